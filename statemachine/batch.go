@@ -81,7 +81,7 @@ type Acquire struct {
 	Trace     string // optional; the caller's trace context, which waiters see in Holder.Trace
 	// MaxWaiters rejects the request with RejectedQueueFull if any of its keys
 	// already has that many waiters. Zero means no limit. It is part of the command
-	// because every input to an outcome must be in the log.
+	// because replicas would diverge if each applied a limit from its own configuration.
 	MaxWaiters uint64
 	Options
 }
@@ -163,9 +163,9 @@ type OpenSession struct {
 	// limit, the new session replaces the least recently used session that has no
 	// requests.
 	MaxSessions uint64
-	// MaxBytes limits the estimated memory used by the requests of all clients. The
-	// session's own requests count twice, so it can use at most half of what other
-	// sessions have left. Zero means no limit. It is ignored for members.
+	// MaxBytes limits the estimated memory used by the requests of all clients. The session
+	// can use at most half of what the other sessions have left, so that one client cannot
+	// lock out the rest. Zero means no limit. It is ignored for members.
 	MaxBytes uint64
 }
 
@@ -194,9 +194,12 @@ type AdvanceTimer struct {
 }
 
 // Revoke marks the lease or waiter that has the given key and token, and results in a
-// [Revoked] event. The request remains until its session ends it or one TTL has passed,
-// because its holder may not have seen the mark. Revoke is a no-op if the request does
-// not exist or is already marked. It takes time linear in the length of the queue.
+// [Revoked] event. It is a no-op if the request does not exist or is already marked. It
+// takes time linear in the length of the queue.
+//
+// The request remains until its session ends it or one TTL has passed. A holder that is cut
+// off does not see the mark, and relies on its lease for up to that long. The same applies
+// to a waiter, which may already hold the key by local handoff.
 type Revoke struct {
 	Key   string
 	Token token.Token
@@ -213,9 +216,10 @@ type Revocation struct{ By, Reason string }
 // verify that all members support it.
 type Upgrade struct{ Version Version }
 
-// SetCatalog stores a description of the cluster, which is opaque to the machine. It
-// is a no-op unless Version exceeds the stored version. If proposers always add one
-// to a committed version, it therefore acts as a compare-and-swap.
+// SetCatalog stores a description of the cluster, which is opaque to the machine. It is a
+// no-op unless Version exceeds the stored version. A proposer must add one to the committed
+// version that it has read. Two proposers that read the same version then propose the same
+// number, and only the first takes effect, as in a compare-and-swap.
 type SetCatalog struct {
 	Version uint64
 	Data    string // at most MaxCatalogBytes
@@ -232,8 +236,9 @@ type Unknown struct {
 // It bounds the time needed to apply an entry.
 const MaxExpiriesPerEntry = 1000
 
-// MaxClientTTLs is the most distinct TTLs among the requests of a client session.
-// Adding or removing a TTL takes time linear in their number.
+// MaxClientTTLs is the most distinct TTLs among the requests of a client session. Adding or
+// removing a TTL takes time linear in their number. Without a limit, one client could slow
+// the apply loop until other processes fail to renew their leases.
 const MaxClientTTLs = 4096
 
 func (Acquire) command()       {}

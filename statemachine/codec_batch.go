@@ -8,8 +8,9 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// batchFormat is the first byte of an encoded batch. It may change only with the
-// machine version, so that no member receives a batch it cannot decode.
+// batchFormat is the first byte of an encoded batch. A replica skips an entry that it cannot
+// decode, so an old binary that met a new format would diverge from the others. A new format
+// may therefore be used only after an Upgrade, which all members support.
 const batchFormat = 1
 
 // Batch encoding. Numbers are shortest-form msgpack integers and strings are

@@ -176,8 +176,9 @@ func (rw *recordWriter) request(r *request) Record {
 	return rw.end()
 }
 
-// recordID returns the numbers in the key of r's record. A delay uses its ticket,
-// because a faulty session could reuse the seq.
+// recordID returns the numbers in the key of r's record. A delay uses its ticket instead of
+// its seq. It no longer belongs to its session, so a faulty session can use the seq again,
+// and a second delay would then overwrite the record of the first.
 func (r *request) recordID(kind recordKind) LeaseID {
 	if kind == recordDelay {
 		return LeaseID{r.bucket.session.ID, Seq(r.ticket)}

@@ -57,8 +57,13 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 	}
 }
 
-// recall asks the sessions that cache the claimed keys whether those are in use. A key with
-// waiters is unavailable in either case.
+// recall asks the sessions that cache the claimed keys whether those are in use.
+//
+// A cached lease looks held to the machine even if no caller uses it, so a request that does
+// not wait would be rejected for as long as the cache lasts. The session answers Recalled
+// with Release if the lease is idle and with Uncache if it is not, and the rejected process
+// can then try again. A key with waiters is skipped, because it would go to them in either
+// case.
 func (m *Machine) recall(claims []Claim) {
 	for _, claim := range claims {
 		if front, inUse := m.keys.get(claim.Key); inUse && front.waiters == 0 && front.request.ext().cache == CacheActive {
@@ -90,16 +95,26 @@ func (m *Machine) queuedEvent(r *request, holders []Holder) Queued {
 	return e
 }
 
-// allowsHandoff reports whether r may give or receive a key by local handoff. In other
-// modes, the release of one holder does not imply that the key is available. A delay
-// would be skipped, either by the recipient or if the recipient expired as a waiter.
+// allowsHandoff reports whether r may give or receive a key by local handoff, in which the
+// session grants the key to its next waiter before the release has committed.
+//
+// The request must be exclusive. Otherwise a reader could hand the key to a writer while a
+// reader in another process still holds it. It must have one key, because the release of one
+// key says nothing about the others.
+//
+// It must also have no minimum hold or lock-delay. If the giver had one, the recipient would
+// start while the key should stay locked. If the recipient had one and its process died, the
+// machine might still know it as a waiter, and a waiter expires without a delay.
 func (r *request) allowsHandoff() bool {
 	return len(r.claims()) == 1 && r.claims()[0].mode == Exclusive && !r.ext().HasDelay()
 }
 
 // availability reports whether c can be granted now, and whether any of its queues has
-// reached c.MaxWaiters. A request never passes a waiter, even a compatible one, because
-// a key's tokens must increase.
+// reached c.MaxWaiters.
+//
+// A request never passes a waiter, even a compatible one. Suppose that a reader with token 5
+// waits for keys a and b, and only b is locked. If a reader with token 6 were granted a,
+// that key would later be granted with token 5, and its tokens would decrease.
 func (m *Machine) availability(c Acquire) (free, full bool, mismatch *Mismatch) {
 	free = true
 	for _, claim := range c.Claims {
@@ -121,8 +136,10 @@ func (m *Machine) availability(c Acquire) (free, full bool, mismatch *Mismatch) 
 	return free, full, nil
 }
 
-// maxHoldersPerEntry is the number of holders after which each further event of an
-// entry lists only one. A small batch could otherwise produce huge events.
+// maxHoldersPerEntry limits the holders that the events of one entry list. Once it is
+// reached, each further event lists only one. A claim takes a few bytes in a batch, but its
+// holder can carry a kilobyte of metadata, so a small batch of conflicting requests could
+// otherwise produce huge events.
 const maxHoldersPerEntry = 1024
 
 // holders returns the first holder of each key, in claim order.
@@ -156,8 +173,11 @@ func (m *Machine) addRequest(s *session, c Acquire) *request {
 	return r
 }
 
-// exceedsQuota reports whether c would leave a client with more than half of the
-// bytes that other clients are not using. m.clientBytes includes its own.
+// exceedsQuota reports whether c would leave a client with more than half of the bytes that
+// other clients are not using. One client therefore cannot take the whole quota.
+//
+// The condition is 2*own > MaxBytes - others, where own includes c. m.clientBytes already
+// counts the session's requests and delays once, so they are added only once more.
 func (m *Machine) exceedsQuota(s *session, c Acquire) bool {
 	delays, _ := m.delayBytes.get(s.ID)
 	return s.Process.IsClient() && s.MaxBytes > 0 && m.clientBytes+s.bytes+delays+2*c.size() > s.MaxBytes
@@ -260,8 +280,12 @@ func (m *Machine) remove(r *request) {
 	r.inline[0] = queueEntry{}
 }
 
-// cancel ends the request whether it is queued or held, because the Cancel may
-// have raced with the grant. If it also raced with the expiry, cancel removes the delay.
+// cancel ends a request whose caller has given up and never received the lease.
+//
+// The machine may have granted the request while the Cancel was in flight, so cancel also
+// ends a lease. No work was done under that lease, so it leaves no delay. The lease may even
+// have expired and become a delay by now. cancel then removes the delay, which would
+// otherwise keep the key locked for nothing.
 func (m *Machine) cancel(s *session, c Cancel) {
 	r, ok := s.requests.get(c.Seq)
 	if !ok {
@@ -324,7 +348,9 @@ func (m *Machine) revoke(c Revoke) {
 	m.startTimers(r, TimerRevoke)
 }
 
-// findToken returns the key's lease or waiter that has reserved the given token, or nil.
+// findToken returns the key's lease or waiter that has reserved the given token, or nil. A
+// request with Options.Tokens reserves a block that starts at its own token. For a token
+// below the block, the unsigned difference wraps around and fails the comparison.
 func (m *Machine) findToken(key string, t token.Token) *request {
 	for e, _ := m.keys.get(key); e != nil; e = e.next {
 		if r := e.request; uint64(t-m.token(r.ticket)) < r.ext().tokens() && r.phase != delayed {

@@ -42,8 +42,9 @@ type Applied struct {
 type Granted struct {
 	Lease LeaseID
 	Token token.Token
-	// LastBatch is the session's last applied batch at the time of the grant. The
-	// holder measures max hold from the time it first sent that batch.
+	// LastBatch is the session's last applied batch at the time of the grant. The holder
+	// does not know when the grant happened, but it first sent that batch earlier. It
+	// measures max hold from then, and so stops before the leader ends the lease.
 	LastBatch BatchNumber
 }
 
@@ -117,8 +118,9 @@ const (
 type Contended struct{ Lease LeaseID }
 
 // Recalled reports that a request was rejected only because of a cached lease, which may be
-// idle. The sender of that request can retry once the lease has left [CacheRecalled]. A waiter
-// needs no answer, so it recalls a lease with [Contended] instead.
+// idle. The lease's session answers with [Release] or [Uncache], and the sender of the
+// request can retry once the lease has left [CacheRecalled]. A request that waits causes
+// [Contended] instead, because it stays queued whether or not the lease is idle.
 type Recalled struct{ Lease LeaseID }
 
 // Revoked reports that a lease or waiter was marked by [Revoke].

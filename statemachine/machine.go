@@ -167,10 +167,12 @@ func (m *Machine) applySessionCommand(s *session, c Command, info commandInfo) {
 	}
 }
 
-// applyControlBatch applies a control batch. All commands after a successful
-// Upgrade are rejected, whatever their content. A binary that does not support
-// the new version therefore reaches the same state at this index, and panics at
-// the next.
+// applyControlBatch applies a control batch.
+//
+// All commands after a successful Upgrade are rejected, whatever their content. A binary
+// that does not support the new version could not apply them as a newer binary does, and
+// might store a different state for this index. With the rule, both reach the same state,
+// and the old binary panics at the next entry before it changes anything.
 func (m *Machine) applyControlBatch(b *Batch) {
 	version := m.meta.Version
 	for i, c := range b.Commands {

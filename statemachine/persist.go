@@ -85,7 +85,9 @@ func (m *Machine) TakeChanges() []Record {
 		if order := bytes.Compare(a.Key, b.Key); order != 0 {
 			return order
 		}
-		// If a seq was reused, keep the new record and drop the deletion.
+		// Two records have the same key if a session ended a request and reused its seq.
+		// Sort the new record before the deletion of the old one, because CompactFunc keeps
+		// the first.
 		return len(b.Value) - len(a.Value)
 	})
 	return slices.CompactFunc(records, func(a, b Record) bool { return bytes.Equal(a.Key, b.Key) })

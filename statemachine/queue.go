@@ -181,7 +181,9 @@ func (m *Machine) notifyHolders(r *request) {
 		if front.waiters == 0 {
 			continue
 		}
-		// The front links back to the tail, which is a waiter and so ends the loop.
+		// Walk backward from the last holder. New holders are appended, so all holders
+		// before a notified one have been notified too. If none has, the walk passes the
+		// front, whose prev is the tail. The tail is a waiter, which also ends the loop.
 		for e := m.holderSet(front).last; e != nil && e.state == entryHeld; e = e.prev {
 			e.state = entryNotified
 			if holder := e.request; holder.phase == held && !holder.contended {

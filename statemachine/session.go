@@ -45,8 +45,11 @@ func (m *Machine) makeRoom(c OpenSession) bool {
 	if uint64(n) < c.MaxSessions {
 		return true
 	}
+	// Only a session without requests can be evicted, because a holder relies on its lease
+	// until the TTL has passed. No two sessions have the same LastUsed, so all replicas
+	// choose the same one despite the random map order.
 	var oldest *session
-	for _, s := range m.sessions { // LastUsed is unique, so map order does not matter
+	for _, s := range m.sessions {
 		if s.Process.IsClient() == client && s.empty() && (oldest == nil || s.LastUsed < oldest.LastUsed) {
 			oldest = s
 		}

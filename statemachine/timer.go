@@ -38,10 +38,10 @@ func (k TimerKind) String() string {
 	return [...]string{"max hold", "revocation", "minimum hold", "lock-delay"}[k-1]
 }
 
-// Command returns the command which reports that t has elapsed.
+// Command returns the command that tells the machine that t has elapsed.
 func (t Timer) Command() Command {
 	if t.Kind == TimerMaxHold {
-		return ExpireMaxHold{t.Lease} // valid in every machine version
+		return ExpireMaxHold{t.Lease}
 	}
 	return AdvanceTimer{Timer: t}
 }
@@ -103,6 +103,9 @@ func (m *Machine) stopTimers(r *request, kinds ...TimerKind) {
 	}
 }
 
+// advanceTimer ends a timer or records its progress. The leader repeats the command until it
+// sees the result, so a copy can arrive after the timer has ended. The command must
+// therefore match a running timer in lease, token and kind, and can only shorten it.
 func (m *Machine) advanceTimer(c AdvanceTimer) {
 	r, ok := m.delays.get(c.Token)
 	if !ok {
@@ -151,7 +154,8 @@ func (m *Machine) endDelay(r *request, kind TimerKind) {
 	}
 }
 
-// cancelDelay removes the latest delay with the given ID, if there is one.
+// cancelDelay removes the latest delay with the given ID, if there is one. Several delays
+// have the same ID only if a faulty session reused a seq.
 func (m *Machine) cancelDelay(id LeaseID) {
 	sameID, ok := m.delaysByID.get(id)
 	if !ok {
@@ -164,8 +168,9 @@ func (m *Machine) cancelDelay(id LeaseID) {
 	m.grantReady()
 }
 
-// detachedBucket returns the bucket of a delay. It describes the former session, but is
-// not part of it.
+// detachedBucket returns the bucket of a delay. A request finds its session ID, process and
+// TTL through its bucket, but a delay must outlive its session. So it gets a private bucket
+// with a copy of those fields, which no session lists.
 func detachedBucket(s Session, ttl time.Duration) *bucket {
 	return &bucket{session: &session{Session: Session{ID: s.ID, Process: s.Process}}, ttl: ttl}
 }

@@ -9,14 +9,19 @@ import (
 	"strings"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
 // Bootstrap is the configuration of a new cluster. All its members must agree on it.
 //
 // The member with the lowest ID calls [Bootstrap.Propose]. The cluster starts once
-// [Catalog.Confirm] finds that every member has stored the proposal. From then on,
-// any one of them prevents a second bootstrap, which would repeat fencing tokens.
+// [Catalog.Confirm] finds that every member has stored the proposal.
+//
+// A second bootstrap would start the token counters again, and so repeat fencing tokens.
+// Propose needs a report from every member that it has no catalog, and every member has
+// stored one before the first lock is granted. A single member that keeps its directory
+// therefore prevents a second bootstrap.
 type Bootstrap struct {
 	Settings
 	Members []NodeID // sorted
@@ -32,7 +37,8 @@ type Recovery struct {
 	HoldersStopped bool
 }
 
-// Retired proves that a directory has permanently left an earlier cluster.
+// Retired proves that a directory has permanently left an earlier cluster. A survivor
+// records it when it archives its data for a recovery, and includes it in its reports.
 type Retired struct {
 	Directory DirectoryID
 	Catalog   Catalog // the last one stored, without groups
@@ -72,16 +78,23 @@ func (b Bootstrap) CheckRecovery(old *Catalog) error {
 	return nil
 }
 
-// MaxLockDelay returns the longest lock-delay in a cluster. It depends on maxTTL so that
-// one setting bounds the recovery wait.
+// MaxLockDelay returns the longest lock-delay in a cluster. A recovery must wait for the
+// longest lease and then for its lock-delay. Limiting the delay to maxTTL lets an operator
+// shorten both parts of that wait with one setting.
 func MaxLockDelay(maxTTL time.Duration) time.Duration { return min(maxTTL, statemachine.MaxLockDelay) }
 
 // safeWait returns how long a lease and its lock-delay can last after the cluster has
-// stopped. It allows for 5% clock drift, and for an earlier recovery whose wait has not
-// ended. The leases in a survivor's state give no bound, because that state may be stale.
+// stopped.
+//
+// It uses MaxTTL instead of the leases in a survivor's lock table, because the survivor may
+// have been behind and never seen the longest lease.
+//
+// The result is at least c.Wait. If c was itself recovered and fails before its wait has
+// ended, the leases of the cluster before it may still be valid, and that cluster may have
+// had a longer MaxTTL.
 func (c *Catalog) safeWait() time.Duration {
 	d := c.MaxTTL + MaxLockDelay(c.MaxTTL)
-	return max(d+d/20, c.Wait)
+	return max(d+d/clock.DriftDivisor, c.Wait)
 }
 
 // Propose returns version 0 of a new cluster's catalog. The error says why the
@@ -114,7 +127,9 @@ func (b Bootstrap) Propose(reports Reports) (*Catalog, error) {
 // addRecovery checks that the previous cluster, if any, has stopped, and sets c.Wait
 // and c.Replaces.
 func (b Bootstrap) addRecovery(c *Catalog, reports Reports) error {
-	var old *Catalog // the newest that a survivor has
+	// Use the newest catalog that a survivor has. An older one may lack a member that was
+	// added later, and nothing would then check that this member has stopped.
+	var old *Catalog
 	for _, id := range b.Members {
 		r := reports[id].Retired
 		if r != nil && (old == nil || cmp.Or(cmp.Compare(r.Catalog.Epoch, old.Epoch), cmp.Compare(r.Catalog.Version, old.Version)) > 0) {
@@ -132,7 +147,10 @@ func (b Bootstrap) addRecovery(c *Catalog, reports Reports) error {
 		return err
 	}
 	for _, m := range old.Members {
-		// An empty directory proves nothing: the old one may still run behind a partition.
+		// The wait must not start while an old member can still renew leases. A node that
+		// reports an empty directory does not prove that: a second process with the same
+		// node ID may still run from the old directory behind a partition. So the old
+		// directory itself must have retired, or the operator must declare it lost.
 		r := reports[m.ID].Retired
 		if m.Directory != "" && (r == nil || r.Directory != m.Directory) && !slices.Contains(b.Recover.Lost, m.ID) {
 			return fmt.Errorf("node %d does not have its data directory from cluster %v: start it with that directory, or list it in Recover.Lost", m.ID, old.ID)
@@ -158,9 +176,12 @@ func (c *Catalog) Confirm(reports Reports) (*Catalog, error) {
 	return c.next(), nil
 }
 
-// Supersedes reports whether c belongs to a running cluster that was recovered from
-// old. An incomplete bootstrap does not count, or one misconfigured node could stop
-// a healthy cluster.
+// Supersedes reports whether c belongs to a running cluster that was recovered from old. A
+// member of old stops when it sees such a catalog.
+//
+// Version 0 does not count, because it is only a proposal that the other members have not
+// confirmed. Otherwise one node that was started with Config.Recover by mistake could stop a
+// healthy cluster.
 func (c *Catalog) Supersedes(old *Catalog) bool {
 	return old != nil && c.Bootstrapped() && c.Epoch > old.Epoch && slices.Contains(c.Replaces, old.ID)
 }

@@ -19,11 +19,16 @@
 //  1. A replica ID belongs to one data directory and is never reused.
 //  2. Replica.Voter and Replica.Leaving are never cleared.
 //  3. Only a leaving replica is removed from Raft. It stays in the catalog until
-//     Raft has barred its ID, so a delayed request cannot add it again.
+//     Raft has barred its ID. (Dragonboat remembers every ID that it was asked to remove,
+//     and never adds it again.)
 //  4. A replica is marked as leaving only if the others, learners included, make up the
 //     group's replica count.
 //
-// These make it safe to act on an outdated catalog.
+// A group's leader acts on the catalog that it has stored, which may be outdated. The
+// invariants make that safe. If its catalog marks a replica as leaving, no later version
+// wants that replica back (2). If its catalog lacks a replica, it leaves that replica alone
+// (3). If its catalog asks for a replica that has since been dropped, Raft refuses to add
+// it, because the ID is barred (3) and no other replica has it (1).
 //
 // The package is deterministic and uses no goroutines or clocks.
 package catalog
@@ -66,16 +71,23 @@ func (id ClusterID) String() string { return fmt.Sprintf("%016x", uint64(id)) }
 // DirectoryID is the random ID of a data directory, in hexadecimal.
 type DirectoryID string
 
-// ReplicaID identifies a replica within its group. The low 32 bits are the node ID.
-// The high bits are the catalog version that assigned the replica.
+// ReplicaID identifies a replica within its group. The low 32 bits are the node ID. The high
+// bits are the catalog version that assigned the replica.
+//
+// The node ID alone would not do. A member that has lost its disk would return under the ID
+// of its old replica, and Raft would count it as a voter that still remembers its votes and
+// its log.
 type ReplicaID uint64
+
+// nodeIDBits is the number of low bits of a ReplicaID that hold the node ID.
+const nodeIDBits = 32
 
 // Node returns the member that hosts the replica.
 func (id ReplicaID) Node() NodeID { return NodeID(id & MaxNodeID) }
 
 // Version returns the catalog version that assigned the replica. It is 0 for an
 // initial voter.
-func (id ReplicaID) Version() uint64 { return uint64(id >> 32) }
+func (id ReplicaID) Version() uint64 { return uint64(id >> nodeIDBits) }
 
 // Catalog is the desired layout of a cluster. It is immutable: methods return a new
 // version. Field names are part of the storage and wire formats.
@@ -89,7 +101,8 @@ type Catalog struct {
 	// BootstrapVersion is the machine version at which the groups started. A replica that
 	// is added after an upgrade may replay the log from its start, and must begin at the same version.
 	BootstrapVersion statemachine.Version
-	// Wait is the recovery wait. No lock is granted until Plan resets it to zero.
+	// Wait is how long a recovered cluster must grant no locks, so that the leases of the
+	// old cluster can end. Plan resets it to zero when that time has passed.
 	Wait time.Duration
 	// Replaces lists the clusters that this one was recovered from.
 	Replaces []ClusterID
@@ -121,8 +134,10 @@ type Member struct {
 
 // Group lists the replicas of a Raft group.
 type Group struct {
-	// Initial lists the voters at bootstrap. It never changes, because each of them
-	// derives the first log entries from it, however late it starts.
+	// Initial lists the voters at bootstrap, and never changes. Each of them writes the
+	// first entries of its Raft log from this list, without asking the others. If the list
+	// followed later changes, a voter that starts late would write different entries at the
+	// same indexes.
 	Initial  []ReplicaID
 	Replicas []Replica
 }
@@ -132,10 +147,12 @@ type Replica struct {
 	ID        ReplicaID
 	Directory DirectoryID
 	Voter     bool `json:",omitzero"` // known to have been promoted
-	// Outgoing marks a replica that Plan intends to move. Unlike Leaving, it can be cleared
-	// and does not allow a removal from Raft.
+	// Outgoing marks a replica that Plan intends to move. It does not allow a removal from
+	// Raft, so Plan can clear it if the move is canceled.
 	Outgoing bool `json:",omitzero"`
-	Leaving  bool `json:",omitzero"`
+	// Leaving allows the group's leader to remove the replica from Raft. It is never
+	// cleared, because a leader that still has this catalog may do so at any later time.
+	Leaving bool `json:",omitzero"`
 }
 
 func (r Replica) wanted() bool { return !r.Outgoing && !r.Leaving }
@@ -172,9 +189,12 @@ func (c *Catalog) Member(id NodeID) (Member, bool) {
 	return find(c.Members, func(m Member) bool { return m.ID == id })
 }
 
-// Admits reports whether a node may take part in Raft with the given directory. A
-// replaced directory is admitted until its last replica is removed, because it may
-// still be needed for a quorum.
+// Admits reports whether a node may take part in Raft with the given directory.
+//
+// A replaced directory is admitted until its last replica is removed. Suppose that a
+// member's volume fails to mount, the operator starts a replacement, and a second voter dies
+// before the new replica votes. Only the old volume can then restore the quorum, so it must
+// not be locked out.
 func (c *Catalog) Admits(node NodeID, dir DirectoryID) bool {
 	m, ok := c.Member(node)
 	return ok && dir != "" && (m.Directory == dir || c.hasReplica(node, func(r Replica) bool { return r.Directory == dir }))
@@ -242,7 +262,8 @@ func (c *Catalog) Check() error {
 		len(c.Members) <= MaxMembers && len(c.Groups) >= 1 && len(c.Groups) <= MaxGroups
 	var last NodeID
 	for _, m := range c.Members {
-		ok, last = ok && m.ID > last && m.ID <= MaxNodeID, m.ID
+		ok = ok && m.ID > last && m.ID <= MaxNodeID
+		last = m.ID
 	}
 	for _, g := range c.Groups {
 		ok = ok && len(g.Initial) > 0 && len(g.Replicas) > 0
@@ -262,7 +283,8 @@ func (c *Catalog) Check() error {
 type Report struct {
 	Address   string
 	Directory DirectoryID
-	// Bound is set if the directory has ever been bound to a member.
+	// Bound is set if a catalog has ever admitted the directory. Such a directory may hold
+	// Raft state, so Plan does not accept it as an empty one.
 	Bound bool
 	// Cluster, Version and Epoch are those of the stored catalog. Without one, Epoch is the
 	// lowest that the node accepts, and the others are zero.
@@ -290,7 +312,8 @@ type ReplicaReport struct {
 	Term     uint64 `json:",omitzero"` // nonzero if the replica is the leader
 	Pinned   bool   `json:",omitzero"` // it leads, and its node makes most of the requests
 	CaughtUp bool   `json:",omitzero"` // it is a learner that keeps up with the log
-	// Membership is the result of a recent read. The leader sets it during a change.
+	// Membership is the group's committed Raft configuration, as the leader last read it.
+	// Only the leader sets it, and only during a change.
 	Membership Membership `json:",omitzero"`
 }
 
@@ -310,7 +333,8 @@ func (rs Reports) replica(group statemachine.GroupID, id ReplicaID) (ReplicaRepo
 	return ReplicaReport{}, false
 }
 
-// leader returns the report of the group's leader, or the zero value.
+// leader returns the report of the group's leader, or the zero value. A deposed leader may
+// not know yet that it was replaced, so the highest term wins.
 func (rs Reports) leader(group statemachine.GroupID, g Group) (leader ReplicaReport) {
 	for _, r := range g.Replicas {
 		if report, _ := rs.replica(group, r.ID); report.Term > leader.Term {

@@ -76,6 +76,8 @@ func (ch Change) Check() error {
 // Apply returns the next version of c, or c itself if it already includes the change.
 // The result is valid only as the direct successor of c. Errors are of type *Error.
 func (c *Catalog) Apply(ch Change, reports Reports) (*Catalog, error) {
+	// A request whose reply was lost is sent again, perhaps much later. It must not take
+	// effect twice: a repeated add would bring back a member that has since been removed.
 	if slices.Contains(c.Changes, ch) {
 		return c, nil
 	}
@@ -119,6 +121,8 @@ func (c *Catalog) memberAt(address string) (Member, bool) {
 	return find(c.Members, func(m Member) bool { return hostport.Equal(m.Address, address) })
 }
 
+// checkRepeatedAdd checks a request to add m, which is already a member. The request
+// succeeds without effect, unless it evidently means another machine.
 func checkRepeatedAdd(m Member, ch Change, reports Reports) error {
 	if !hostport.Equal(m.Address, ch.Address) {
 		return ErrConflict.Errorf("node %d is already a member with the address %s: choose another ID", m.ID, m.Address)
@@ -142,7 +146,11 @@ func (c *Catalog) remove(m *Member, reports Reports) error {
 	m.Replacing = false
 	var affected []*Group
 	for g, r := range c.replicasOn(m.ID) {
-		// A learner cannot wait for its replacement, because it blocks the removal of voters.
+		// A voter is only marked as outgoing, and repair marks it as leaving once it has
+		// assigned a replacement. A learner must leave at once. The only member that can
+		// take its replica may first have to give up a leaving voter of the same group, and
+		// Group.Next removes no running voter while it waits for a learner. If the learner
+		// is down, each would wait for the other forever.
 		r.Outgoing = true
 		r.Leaving = r.Leaving || !r.Voter
 		affected = append(affected, g)
@@ -164,8 +172,10 @@ func (c *Catalog) remove(m *Member, reports Reports) error {
 				down = append(down, other.ID)
 			}
 		}
-		// Removing a member that is down costs nothing. If it were refused, members that are
-		// down could prevent each other's removal.
+		// Refuse to remove a running member if half of the group's remaining replicas are
+		// down. Skip the check if m is down itself, because it then adds nothing to the
+		// quorum. Otherwise, with several members down, the removal of each could be refused
+		// because of the others.
 		if reports.Running(*m) && 2*len(down) >= len(g.wanted()) {
 			return ErrUnsafeChange.Errorf("removing node %d would leave a group without a quorum, because nodes %v are down: "+
 				"start, replace or remove them first", m.ID, down)
@@ -174,6 +184,8 @@ func (c *Catalog) remove(m *Member, reports Reports) error {
 	return nil
 }
 
+// replace makes m wait for a new directory. It has no effect on a member that has never had
+// one, or whose new directory already runs.
 func (c *Catalog) replace(m *Member, reports Reports) error {
 	switch {
 	case !reports.Running(*m):

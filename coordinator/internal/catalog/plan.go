@@ -38,8 +38,9 @@ func (c *Catalog) Plan(reports Reports, elapsed time.Duration) *Catalog {
 	return next
 }
 
-// recordProgress records the promotions and removals that groups have committed. Both
-// are permanent, so the age of a report does not matter.
+// recordProgress records the promotions and removals that groups have committed, and drops
+// the leaving members that have no replica left. An outdated report does no harm: Raft never
+// demotes a voter or adds a removed ID, so such a report can only omit progress.
 func (c *Catalog) recordProgress(reports Reports) {
 	for i, g := range c.Groups {
 		m := reports.leader(groupID(i), g).Membership
@@ -70,7 +71,10 @@ func (c *Catalog) updateMember(m *Member, reports Reports) {
 	if !reports.Running(*m) {
 		return
 	}
-	m.Replacing = false // also if the old directory has returned first
+	// The bound directory runs, so m no longer waits for one. Either it was bound above, or
+	// the old directory has returned before an empty one appeared, which cancels the
+	// replacement.
+	m.Replacing = false
 	if m.Address == report.Address {
 		return
 	}
@@ -96,7 +100,8 @@ func (c *Catalog) bindProblem(m Member, reports Reports) string {
 	case m.Directory == "" && !hostport.Equal(r.Address, m.Address):
 		return fmt.Sprintf("node %d was added with the address %s, but its own entry in Peers is %s: correct that entry, or remove the member and add it again",
 			m.ID, m.Address, r.Address)
-	// One match is enough, so that a rolling restart can change the setting.
+	// All members should have the same election timeout, but they differ while a rolling
+	// restart changes it. A new node is therefore accepted if it matches any running member.
 	case !slices.ContainsFunc(c.Members, func(other Member) bool {
 		return reports.Running(other) && reports[other.ID].ElectionTimeout == r.ElectionTimeout
 	}):
@@ -105,9 +110,10 @@ func (c *Catalog) bindProblem(m Member, reports Reports) string {
 	return ""
 }
 
-// assign gives m a new replica of g.
+// assign gives m a new replica of g. The replicas of version 0 start as voters, and all
+// later ones as learners.
 func (c *Catalog) assign(g *Group, m Member) {
-	g.Replicas = append(g.Replicas, Replica{ID: ReplicaID(c.Version<<32 | uint64(m.ID)), Directory: m.Directory, Voter: c.Version == 0})
+	g.Replicas = append(g.Replicas, Replica{ID: ReplicaID(c.Version<<nodeIDBits | uint64(m.ID)), Directory: m.Directory, Voter: c.Version == 0})
 }
 
 // candidates returns the members that can receive replicas.
@@ -134,12 +140,14 @@ func (c *Catalog) replicaCount() int {
 	return 1
 }
 
-// repair adds replicas to the groups that have too few, and lets outgoing replicas leave
-// the others.
+// repair brings each group up to its replica count, first by canceling moves and then by
+// assigning new replicas to the members that have the fewest. Once a group has enough
+// replicas without its outgoing ones, repair lets those leave.
 func (c *Catalog) repair(reports Reports) {
 	members := c.candidates()
 	load := c.load()
 	target := c.replicaCount()
+	// No load exceeds MaxGroups, so members that are down or draining are chosen last.
 	cost := func(m Member) int {
 		if !reports.Running(m) || reports[m.ID].Draining {
 			return load[m.ID] + MaxGroups
@@ -166,14 +174,21 @@ func (c *Catalog) repair(reports Reports) {
 				missing--
 			}
 		}
-		if missing == 0 { // otherwise, the only candidate must first delete a leaving replica
+		// A directory holds at most one replica of a group. If replicas are still missing,
+		// each remaining candidate has a leaving one, which it must delete first. Until
+		// then the outgoing replicas have no replacement, and must stay.
+		if missing == 0 {
 			c.markLeaving(g)
 		}
 	}
 }
 
-// markLeaving marks g's outgoing replicas as leaving. On a member that stays, it waits until
-// the new replica votes, so that the move can be canceled if the destination fails.
+// markLeaving marks g's outgoing replicas as leaving.
+//
+// That mark cannot be undone. If rebalancing moves a replica and the destination fails, the
+// best outcome is to keep the replica where it is. So a replica whose member stays in the
+// cluster is marked only when all new replicas vote. A replica whose member is being removed
+// must go in any case, and is marked at once.
 func (c *Catalog) markLeaving(g *Group) {
 	promoted := !slices.ContainsFunc(g.Replicas, func(r Replica) bool { return r.wanted() && !r.Voter })
 	for i, r := range g.Replicas {
@@ -202,7 +217,9 @@ func (c *Catalog) rebalance(reports Reports) {
 		if reports[to.ID].Draining {
 			continue
 		}
-		// A move to any but the emptiest members might have to be repeated later.
+		// Fill only the emptiest members. Suppose that the emptiest is busy with another
+		// move. A fuller member that took a replica now could end up above its share, and
+		// have to pass one on later. Each move copies a whole lock table.
 		lowest = min(lowest, load[to.ID])
 		if load[to.ID] > lowest {
 			continue
@@ -216,8 +233,12 @@ func (c *Catalog) rebalance(reports Reports) {
 	}
 }
 
-// chooseMove returns a replica to move from one of the fullest members, or nil. Any other
-// member might need a replica back later.
+// chooseMove returns a replica to move to the member to, or nil. It returns nil while that
+// member is still receiving a replica, or if no member has at least two more, because the
+// move would then only swap the counts.
+//
+// It takes only from the fullest members. A member with fewer replicas could fall below its
+// share, and would need another move to get one back.
 func (c *Catalog) chooseMove(to Member, load map[NodeID]int) (*Group, *Replica) {
 	highest := 0
 	for _, n := range load {
@@ -237,13 +258,17 @@ func (c *Catalog) chooseMove(to Member, load map[NodeID]int) (*Group, *Replica) 
 	return nil, nil
 }
 
-// upgrade raises the machine version once every admitted directory is known to
-// support it.
+// upgrade raises the machine version once every admitted directory is known to support it. A
+// binary that is too old for the catalog refuses to run.
+//
+// So upgrade waits while a member is down, because it may return with an old binary. It also
+// waits while a replaced directory is admitted. That directory may still be needed for a
+// quorum, and the member's report describes only the new one.
 func (c *Catalog) upgrade(reports Reports) {
 	var versions []statemachine.Version
 	for _, m := range c.Members {
 		if m.Directory == "" {
-			continue // bindProblem checks it later
+			continue // bindProblem checks its version when it joins
 		}
 		if !reports.Running(m) || c.hasOldDirectory(m) {
 			return
@@ -259,11 +284,14 @@ type Transfer struct {
 	To    NodeID
 }
 
-// BalanceLeaders returns a transfer from node towards a member that leads at least two
-// fewer groups, or the zero value if there is none.
+// BalanceLeaders returns a transfer from node towards a member that leads at least two fewer
+// groups, or the zero value if there is none.
 //
-// That member may share no group with node. The transfer is then the first on a shortest
-// path through members that lead exactly one group fewer. Each of them continues in turn.
+// That member may have no replica of any group that node leads. Suppose that A leads three
+// groups, B two and C one, and only B's groups have replicas on C. No single transfer
+// improves the balance, but A can pass a group to B, which then leads three and passes one
+// to C. BalanceLeaders therefore searches breadth-first through the members that lead
+// exactly one group fewer than node, and returns the first transfer of the shortest path.
 func (c *Catalog) BalanceLeaders(node NodeID, reports Reports) (best Transfer) {
 	led, possible := c.possibleTransfers(reports)
 	first := map[NodeID]Transfer{} // on the path to each visited member

@@ -6,13 +6,22 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
+// minVotersAfterRemoval is the fewest voters that a removal may leave.
+//
+// A replica changes its Raft configuration when it applies the change, and the log store
+// does not sync the commit index. Suppose that one of two voters is removed and deletes its
+// data, and the other then crashes. It may restart without knowing that the removal has
+// committed, and wait forever for the vote of the deleted replica.
+const minVotersAfterRemoval = 2
+
 // Membership is the committed Raft configuration of a group. The lists are sorted.
 type Membership struct {
-	// Index is the log index of the last change. Raft rejects a step that names another.
+	// Index is the log index of the last change. A step is submitted with it, and Raft
+	// rejects the step if another change has committed since.
 	Index    uint64
 	Voters   []ReplicaID
 	Learners []ReplicaID
-	Removed  []ReplicaID // barred permanently; may omit replicas that are not in the catalog
+	Removed  []ReplicaID // Raft never adds these again; may omit replicas that are not in the catalog
 }
 
 // Action is a kind of Step.
@@ -39,6 +48,8 @@ func (g Group) Next(group statemachine.GroupID, leader ReplicaID, m Membership, 
 		_, ok := reports.replica(group, id)
 		return ok
 	}
+	// leaving collects the voters that must go. ready and behind collect the replicas that
+	// must become voters, according to whether they have caught up with the log.
 	var leaving, ready, behind []ReplicaID
 	for _, r := range g.Replicas {
 		report, _ := reports.replica(group, r.ID)
@@ -47,12 +58,17 @@ func (g Group) Next(group statemachine.GroupID, leader ReplicaID, m Membership, 
 		removed := slices.Contains(m.Removed, r.ID)
 		switch {
 		case removed && !r.Leaving:
-			return Step{} // the catalog is outdated
+			// Only leaving replicas are removed, so an earlier leader had a newer catalog
+			// than g. Wait for that catalog.
+			return Step{}
 		case removed, voter && !r.Leaving:
 		case voter:
 			leaving = append(leaving, r.ID)
 		case r.Leaving:
-			return Step{Remove, r.ID} // even if it is absent, to bar a delayed AddLearner
+			// Remove the replica even if Raft does not have it. An earlier AddLearner may
+			// still be in flight, and would add a replica that no catalog lists any more.
+			// The removal makes Raft refuse that ID.
+			return Step{Remove, r.ID}
 		case !learner && running(r.ID):
 			return Step{AddLearner, r.ID}
 		case learner && report.CaughtUp:
@@ -61,24 +77,32 @@ func (g Group) Next(group statemachine.GroupID, leader ReplicaID, m Membership, 
 			behind = append(behind, r.ID)
 		}
 	}
-	// A sole survivor could forget the removal in a crash and then wait for the other vote.
 	removable := func(id ReplicaID) bool {
 		rest := slices.DeleteFunc(slices.Clone(m.Voters), func(v ReplicaID) bool { return v == id })
-		return len(rest) >= 2 && majority(rest, running)
+		return len(rest) >= minVotersAfterRemoval && majority(rest, running)
 	}
 
-	// A voter that is down goes before its replacement is promoted, which keeps the quorum
-	// small. It stays until the replacement has caught up, in case it returns.
+	// Remove a leaving voter that is down before promoting its replacement. With three
+	// voters of which one is down, promoting first would give four voters and a quorum of
+	// three, so the group would depend on the new replica as well as on both others.
+	//
+	// But keep the voter until its replacement has caught up. If a second voter fails before
+	// then, only the return of the first can restore the quorum. A voter counts as replaced
+	// if more voters are leaving than new replicas are behind, and none of those is on its
+	// own member.
 	for _, id := range leaving {
 		replaced := len(leaving) > len(behind) && !slices.ContainsFunc(behind, func(b ReplicaID) bool { return b.Node() == id.Node() })
 		if !running(id) && replaced && removable(id) {
 			return Step{Remove, id}
 		}
 	}
-	// A sole voter waits for two learners, so that the group has two voters only briefly.
+	// Two voters need each other for every commit. When a group grows from one voter, it
+	// therefore promotes no learner until two have caught up, so that the second promotion
+	// can follow at once.
 	if len(ready) > 0 && len(m.Voters)+len(ready) >= minReplicas && majority(slices.Concat(m.Voters, ready[:1]), running) {
 		return Step{Promote, ready[0]}
 	}
+	// Any other leaving voter goes last, when all new replicas vote.
 	id, ok := find(leaving, removable)
 	switch {
 	case !ok || len(ready)+len(behind) > 0:
@@ -89,9 +113,16 @@ func (g Group) Next(group statemachine.GroupID, leader ReplicaID, m Membership, 
 	return Step{Remove, id}
 }
 
-// ProvesRollback reports whether c shows that dir, which stores old, is an outdated copy
-// of a sole voter. Such a copy elects itself and ignores the other voters. The real
-// directory must have stored a catalog with their replicas before it added them.
+// ProvesRollback reports whether c shows that dir, which stores old, is an outdated copy of
+// a sole voter.
+//
+// Suppose that a cluster grows from one member to three, and the first member is then
+// restored from a backup that predates the growth. Its log says that it is the only voter,
+// so it elects itself and ignores the other two, and both sides could grant the same key.
+//
+// A member that merely missed some catalogs cannot look like this. A sole voter is the
+// leader, so it adds the other voters itself, and it stores the catalog that lists them
+// before it does. If c has such a voter and old does not list it, dir has lost that write.
 func (c *Catalog) ProvesRollback(old *Catalog, dir DirectoryID) bool {
 	if old == nil || old.ID != c.ID {
 		return false

@@ -130,8 +130,9 @@ func (c *Catalog) problem(m Member, reports Reports) string {
 	return fmt.Sprintf("node %d has an empty data directory: %s", m.ID, c.RepairAdvice(m.ID, reports))
 }
 
-// RepairAdvice is like ReplaceAdvice, unless so many directories are missing that no
-// replacement can finish.
+// RepairAdvice tells an operator what to do about a node that has lost its data. That is
+// normally ReplaceAdvice. But a replacement needs a quorum in each group, so if half of some
+// group's voters report another directory, the advice is to recover the cluster.
 func (c *Catalog) RepairAdvice(node NodeID, reports Reports) string {
 	for i, g := range c.Groups {
 		lost := count(g.Replicas, func(r Replica) bool {

@@ -73,8 +73,9 @@ type boottime struct {
 // sample is the cached result of a system call.
 type sample struct {
 	reading // taken before the system call
-	// offset is a lower bound on CLOCK_BOOTTIME minus the monotonic clock. It never
-	// decreases, so time never goes backward.
+	// offset is a lower bound on CLOCK_BOOTTIME minus the monotonic clock. The slower the
+	// system call, the lower the bound. refresh therefore keeps the largest offset so far.
+	// Otherwise a slow call would move the clock backward, and extend leases.
 	offset time.Duration
 }
 
@@ -89,8 +90,11 @@ const (
 )
 
 func (b *boottime) now() Instant {
-	// Load the sample first. A reading taken before the sample would not reveal that
-	// the sampling thread was preempted.
+	// Load the sample before reading the clocks. A thread that is preempted in refresh
+	// can store an offset that is too small by the length of the pause. Such a sample is
+	// already older than maxSampleAge, but only a reading taken after the pause shows that.
+	// With the opposite order, this call could read the clocks, be preempted too, and then
+	// accept the sample. The result would lag, and a lease would seem valid for too long.
 	l := b.last.Load()
 	now := b.read()
 	switch {

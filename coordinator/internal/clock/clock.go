@@ -7,6 +7,11 @@ package clock
 
 import "time"
 
+// DriftDivisor expresses the largest error in a clock's rate that the guarantees allow,
+// which is 5%. A process that must wait for at least d waits for d + d/DriftDivisor on its
+// own clock.
+const DriftDivisor = 20
+
 // Instant is the time since a clock's arbitrary origin. Instants from different
 // clocks are not comparable.
 type Instant time.Duration

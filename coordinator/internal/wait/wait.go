@@ -61,7 +61,8 @@ func (k *Keyed) Subscribe(key string) (changed *Signal, cancel func()) {
 	return &s.Signal, func() {
 		k.mu.Lock()
 		defer k.mu.Unlock()
-		if s.count--; s.count == 0 {
+		s.count--
+		if s.count == 0 {
 			delete(k.keys, key)
 		}
 	}

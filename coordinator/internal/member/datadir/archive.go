@@ -27,6 +27,8 @@ func (s State) successor(dir string, b catalog.Bootstrap) (State, error) {
 	case c == nil:
 		return s, nil
 	case c.ID == b.Recover.From:
+		// The operator recovers from this directory's cluster. After the recovery the stored
+		// catalog has another ID, so a restart with the same configuration archives nothing.
 		if err := b.CheckRecovery(c); err != nil {
 			return s, catalog.ErrInvalid.Errorf("%v", err)
 		}
@@ -38,6 +40,8 @@ func (s State) successor(dir string, b catalog.Bootstrap) (State, error) {
 	case b.Epoch > c.Epoch:
 		return s, fmt.Errorf("%w: only a recovery can raise the epoch, and Recover.From must then be %v", mismatch(dir, "epoch", c.Epoch, b.Epoch), c.ID)
 	case s.RolledBack == s.Directory:
+		// The previous run found that the directory is an old copy. The cluster itself
+		// continues, so keep its catalog.
 		next.Catalog = c
 		next.RolledBack = s.RolledBack
 		return next, nil
@@ -49,8 +53,10 @@ func archivePath(dir string, id catalog.DirectoryID) string {
 	return filepath.Join(dir, archivePrefix+string(id))
 }
 
-// finishArchiving moves the data of the previous directory ID, if any. The new ID is
-// already durable, so the next Open resumes after a crash.
+// finishArchiving moves the data of the previous directory ID, if any. The caller has
+// already stored the new ID along with State.Archiving, so after a crash the next Open
+// continues the move. In the opposite order, a crash would leave the old ID without its
+// logs.
 func (id *Identity) finishArchiving() error {
 	s := id.State()
 	if s.Archiving == "" {

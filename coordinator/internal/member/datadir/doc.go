@@ -4,7 +4,9 @@
 //	identity.json  the [State], which is replaced atomically
 //	archive-<id>/  the data that the directory held under an earlier ID
 //
-// A directory ID stands for the Raft state in the directory. When that state must no
-// longer be used, Open archives it and continues as an empty directory with a new ID.
-// This happens in a recovery and after a rollback.
+// Peers admit a directory to Raft by its ID, and assume that it remembers the votes and
+// log entries that it has acknowledged. Two events end that: a recovery, which abandons the
+// old cluster, and a rollback, in which the directory proves to be an old copy such as a
+// restored backup. Open then archives the data and continues as an empty directory. It
+// draws a new ID, or the peers would go on admitting a voter whose log is gone.
 package datadir

@@ -69,7 +69,8 @@ type State struct {
 	Cluster   string              `json:"cluster"`
 	Node      catalog.NodeID      `json:"node"`
 	Directory catalog.DirectoryID `json:"directory"`
-	// Incarnation counts the starts from this directory.
+	// Incarnation counts the starts from this directory. Peers record it. A restored backup
+	// repeats a number that they have already seen, which tells it from a restart.
 	Incarnation uint64 `json:"incarnation"`
 
 	// Catalog is the latest that the node has seen. It is nil until the node joins or
@@ -77,19 +78,26 @@ type State struct {
 	Catalog *catalog.Catalog `json:"catalog,omitzero"`
 	// Bound is set once a catalog has admitted this directory.
 	Bound bool `json:"bound,omitzero"`
-	// Started is a catalog version. The replicas that were assigned before it have a log.
+	// Started is one more than the highest ReplicaID.Version of the replicas that have run
+	// in this directory, or 0 if none has. A replica with a lower version must have a log.
+	// If the log is missing, the node refuses to start the replica empty, because it could
+	// then vote twice in a term or forget a committed entry.
 	Started uint64 `json:"started,omitzero"`
-	// Peers holds the latest known start of each admitted directory.
+	// Peers holds the latest known start of each admitted directory. It is stored so that
+	// this node still recognizes an old copy of a peer after its own restart.
 	Peers map[catalog.DirectoryID]Start `json:"peers,omitzero"`
 
 	// RolledBack is the ID that this directory had when it proved to be an old copy.
 	RolledBack catalog.DirectoryID `json:"rolled_back,omitzero"`
 	// SupersededBy is a cluster that was recovered from this one.
 	SupersededBy catalog.ClusterID `json:"superseded_by,omitzero"`
-	// MinEpoch exceeds the epochs of the clusters that the directory has left.
-	MinEpoch uint64           `json:"min_epoch,omitzero"`
-	Retired  *catalog.Retired `json:"retired,omitzero"`
-	// Archiving is the previous directory ID until its data has been moved.
+	// MinEpoch exceeds the epochs of the clusters that the directory has left. The node
+	// accepts no cluster with a lower epoch, whose tokens would not exceed the old ones.
+	MinEpoch uint64 `json:"min_epoch,omitzero"`
+	// Retired is set from the start of a recovery until the node stores the new catalog.
+	Retired *catalog.Retired `json:"retired,omitzero"`
+	// Archiving is the previous directory ID until its data has been moved. If it is set at
+	// Open, a crash interrupted the move.
 	Archiving catalog.DirectoryID `json:"archiving,omitzero"`
 }
 
@@ -174,18 +182,22 @@ func (id *Identity) open(cluster string, node catalog.NodeID, b catalog.Bootstra
 	}
 	s, err := read(id.Dir)
 	if errors.Is(err, fs.ErrNotExist) {
-		s, err = newState(cluster, node), checkEmpty(id.Dir)
+		s = newState(cluster, node)
+		err = checkEmpty(id.Dir)
 	}
 	if err != nil {
 		return err
 	}
 	if s.Catalog == nil && s.MinEpoch == 0 && (s.Cluster != cluster || s.Node != node) {
-		s = newState(cluster, node) // the first start was misconfigured
+		// The directory has never belonged to a cluster, so it has nothing to protect. Let
+		// the operator correct a wrong name or node ID without having to empty it.
+		s = newState(cluster, node)
 	}
 	if err := errors.Join(mismatch(id.Dir, "cluster", s.Cluster, cluster), mismatch(id.Dir, "node", s.Node, node)); err != nil {
 		return err
 	}
-	if s, err = s.successor(id.Dir, b); err != nil {
+	s, err = s.successor(id.Dir, b)
+	if err != nil {
 		return err
 	}
 	s.Incarnation++
@@ -267,7 +279,9 @@ func isDevelopmentFormat(data []byte) bool {
 	return err == nil && header.Format != 0
 }
 
-// checkEmpty rejects a directory that has data but has lost its identity file.
+// checkEmpty rejects a directory that has data but has lost its identity file. Open would
+// otherwise draw a new ID, and the node would join as an empty directory while it runs on
+// its old logs.
 func checkEmpty(dir string) error {
 	entries, err := os.ReadDir(dir)
 	for _, e := range entries {

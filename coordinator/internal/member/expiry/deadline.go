@@ -14,26 +14,37 @@ import (
 // come from the log, where a faulty node may have written any value.
 const maxDuration = time.Duration(math.MaxInt64 / 8)
 
-// deadline returns when a session's requests with the given TTL expire. This
-// replica applied the session's last batch at renewed and was last promoted at
-// promoted.
+const (
+	graceDivisor = 2 // a promotion gives each request TTL/graceDivisor to be renewed
+	maxTTLs      = 2 // no request lasts longer than this many TTLs after its renewal
+)
+
+// deadline returns when a session's requests with the given TTL expire. This replica applied
+// the session's last batch at renewed and was last promoted at promoted.
 //
-// The holder stops trusting its lease 0.9*TTL after sending that batch, so
-// renewed+TTL is safe. A leader change may have prevented renewals, so the
-// session also gets a grace period of TTL/2 from the promotion. The cap of
-// renewed+2*TTL keeps repeated elections from extending a dead holder's lease
-// forever (G6 in docs/guarantees.md).
+// The holder stops trusting its lease 0.9*TTL after sending that batch, and the replica
+// applied it after it was sent. Any time from renewed+TTL on is therefore safe.
 //
-// A promotion at p turns a deadline d into min(max(d, p+TTL/2), renewed+2*TTL).
-// The cap is constant and later promotions dominate earlier ones, so only the
-// last promotion needs to be stored.
+// No session can renew while the group has no leader. A new leader that used only
+// renewed+TTL would expire the requests of live processes before their retries arrive. So
+// each session also gets a grace period of TTL/2 from the promotion.
+//
+// If elections followed each other within that period, each would extend a dead holder's
+// lease again. The cap of renewed+2*TTL prevents that (G6 in docs/guarantees.md).
+//
+// Only the last promotion needs to be stored, because its grace period ends after those of
+// all earlier ones, and the cap does not depend on it.
 func deadline(renewed, promoted clock.Instant, ttl time.Duration) clock.Instant {
 	ttl = min(ttl, maxDuration)
-	return min(max(renewed.Add(ttl), promoted.Add(ttl/2)), renewed.Add(2*ttl))
+	graceEnd := promoted.Add(ttl / graceDivisor)
+	latest := renewed.Add(maxTTLs * ttl)
+	return min(max(renewed.Add(ttl), graceEnd), latest)
 }
 
-// checkpointInterval is how often the leader records the progress of a minimum hold.
-// Without checkpoints, daily restarts could keep a long one from ever ending.
+// checkpointInterval is how often the leader commits the remainder of a minimum hold. A
+// replica that restarts does not know how long a timer has run, and starts it again from the
+// duration in the lock table. Without checkpoints, daily restarts could keep a hold of 24
+// hours from ever ending.
 const checkpointInterval = time.Minute
 
 // timerQueue is a priority queue of the running timers.
@@ -53,8 +64,10 @@ type timerEntry struct {
 func (q *timerQueue) start(now clock.Instant, t statemachine.TimerStarted) clock.Instant {
 	d := min(t.Duration, maxDuration)
 	if t.Kind == statemachine.TimerMinHold || t.Kind == statemachine.TimerLockDelay {
-		// This clock may run 5% fast. For the other kinds, the holder allows for that.
-		d += d / 20
+		// These timers promise that the key stays locked for at least d. This clock may run
+		// 5% fast, so wait that much longer. The other kinds end a lease, and need no margin
+		// here because the holder gives the lease up early by its own clock.
+		d += d / clock.DriftDivisor
 	}
 	e := q.byTimer[t.Timer]
 	if e == nil {

@@ -1,5 +1,5 @@
 // Package expiry schedules the commands that a group's leader proposes on its
-// own. They expire the requests of sessions that stopped renewing and report
+// own. They expire the requests of sessions that stopped renewing and end
 // the timers that have elapsed; see [statemachine.Timer].
 //
 // Every replica has a [Proposer], which records when the replica applied each
@@ -10,20 +10,23 @@
 // # Rules
 //
 //  1. A session's requests with TTL T expire at min(max(renewed+T, promoted+T/2),
-//     renewed+2T).
+//     renewed+2T). Here renewed is when this replica applied the session's last batch,
+//     and promoted is when it last became the leader. The function deadline explains
+//     each term.
 //  2. Expire names the largest TTL that is due and covers all smaller ones.
 //  3. Renewals and leader changes do not extend a timer. A minimum hold or lock-delay
 //     of d lasts 1.05d.
 //  4. The remaining requests of a closed session expire immediately.
 //  5. A command that is still needed is proposed again after the retry interval,
-//     or immediately if it was applied but hit the per-entry limit.
+//     or immediately if it ended [statemachine.MaxExpiriesPerEntry] requests and left some.
 //  6. Only a promoted Proposer proposes. It demotes itself if Due is not called
 //     for more than a quarter of the smallest TTL.
 //  7. Reset restarts all deadlines, because a loaded state does not record when
 //     its entries were applied. A minimum hold restarts from its last checkpoint.
 //
-// Commands are conditional on the state that the Proposer saw, so a late or
-// duplicate proposal never ends a renewed lease.
+// A proposal can commit late or twice, and the session may renew in between. An Expire
+// therefore names the last batch that the Proposer saw, and the state machine ignores it
+// if the session has a later one.
 //
 // The package is deterministic and uses no goroutines, locks or clocks. A
 // Proposer is not safe for concurrent use.

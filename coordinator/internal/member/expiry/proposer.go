@@ -15,6 +15,12 @@ const maxPoll = time.Second
 // are longer; the bound keeps a faulty node from making the leader spin.
 const minPollTTL = 16 * time.Millisecond
 
+// Intervals, as divisors of the group's smallest TTL.
+const (
+	pollDivisor  = 16 // between calls to Due
+	pauseDivisor = 4  // a longer gap between two calls means that the leader was paused
+)
+
 // Proposer tracks lease deadlines for one replica. Use New to create one.
 type Proposer struct {
 	retry    time.Duration
@@ -44,8 +50,9 @@ type Plan struct {
 	Batches [][]statemachine.Command
 	// Wake is the latest time for the next call to Due. It is in the future.
 	Wake clock.Instant
-	// Barrier is set if the Proposer demoted itself after a pause. The caller must
-	// pass a read barrier and call Promote again. The other fields are then unset.
+	// Barrier is set if the Proposer demoted itself after a pause. The other fields are then
+	// unset. The caller must pass a read barrier and call Promote again. A read barrier is a
+	// linearizable read, which proves that the replica has applied every committed entry.
 	Barrier bool
 }
 
@@ -104,10 +111,10 @@ func (p *Proposer) applied(now clock.Instant, m *statemachine.Machine, e statema
 	return state.Closed
 }
 
-// ended reports whether the Expire in flight ended a request.
-// That command may have hit the per-entry limit, so it can be repeated
-// immediately. The repetition terminates because each round ends at least one
-// request.
+// ended reports whether the Expire in flight ended a request. One Expire ends at most
+// MaxExpiriesPerEntry requests, so more may be due. ended therefore forgets the command,
+// which lets Due propose it again without waiting for the retry interval. The repetition
+// terminates because each round ends at least one request.
 func (p *Proposer) ended(e statemachine.Ended) bool {
 	if e.Reason != statemachine.EndExpired && e.Reason != statemachine.EndClosed {
 		return false
@@ -129,7 +136,10 @@ func (p *Proposer) needsEarlierPoll(now clock.Instant, m *statemachine.Machine, 
 // Promote records that this replica leads and has passed a read barrier. It
 // starts the grace period of TTL/2.
 func (p *Proposer) Promote(now clock.Instant) {
-	p.leader, p.promoted, p.last, p.wake = true, now, now, now
+	p.leader = true
+	p.promoted = now
+	p.last = now
+	p.wake = now
 	for _, s := range p.sessions {
 		s.expire = statemachine.Expire{}
 	}
@@ -158,9 +168,11 @@ func (p *Proposer) Due(now clock.Instant, m *statemachine.Machine) Plan {
 			minTTL = ttls[i][0]
 		}
 	}
-	// After a pause this replica may have been deposed, and sessions may have been
-	// unable to renew through it.
-	if minTTL > 0 && now.Sub(p.last) > max(minTTL, minPollTTL)/4 {
+	// A long gap since the last call means that this process was paused. Live sessions could
+	// not renew through it in that time, so their deadlines may have passed through no fault
+	// of theirs. The group may also have elected another leader. Treat the pause like an
+	// election: the next Promote starts a new grace period.
+	if minTTL > 0 && now.Sub(p.last) > max(minTTL, minPollTTL)/pauseDivisor {
 		p.Demote()
 		return Plan{Barrier: true}
 	}
@@ -179,9 +191,10 @@ func (p *Proposer) Due(now clock.Instant, m *statemachine.Machine) Plan {
 func (p *Proposer) planSession(now clock.Instant, state statemachine.Session, ttls []time.Duration, plan *Plan) {
 	s := p.sessions[state.ID]
 	if s == nil || s.batch != state.LastBatch {
-		// The recorded time belongs to an older batch. Restarting from now is safe.
-		// Pairing the newer batch with the older time would expire a live session's
-		// leases.
+		// The Proposer has not observed the session's last batch, so any recorded time
+		// belongs to an older one. An Expire that named the new batch but was timed from the
+		// old one would end leases that were just renewed. Counting from now can only make
+		// them expire later.
 		s = p.renew(now, state.ID, state.LastBatch)
 	}
 	due := time.Duration(0)
@@ -198,7 +211,8 @@ func (p *Proposer) planSession(now clock.Instant, state statemachine.Session, tt
 	}
 	expire := statemachine.Expire{Session: state.ID, LastBatch: s.batch, TTL: due}
 	if s.expire != expire || now >= s.retryAt {
-		s.expire, s.retryAt = expire, now.Add(p.retry)
+		s.expire = expire
+		s.retryAt = now.Add(p.retry)
 		plan.Batches = append(plan.Batches, []statemachine.Command{expire})
 	}
 	plan.wakeBy(s.retryAt)
@@ -215,8 +229,11 @@ func (p *Proposer) planTimers(now clock.Instant, plan *Plan) {
 			break
 		}
 		if left := e.end.Sub(now); left > 0 {
-			// Remove the allowance for clock drift, which each replica adds again.
-			commands = append(commands, statemachine.AdvanceTimer{Timer: e.Timer, Remaining: left - left/21})
+			// A checkpoint is due. left includes the 5% that timerQueue.start added for
+			// clock drift, and every replica adds 5% to the committed remainder again.
+			// Divide by 1.05, so that the margin is not counted twice.
+			remaining := left - left/(clock.DriftDivisor+1)
+			commands = append(commands, statemachine.AdvanceTimer{Timer: e.Timer, Remaining: remaining})
 			p.timers.schedule(e, e.next(now))
 		} else {
 			commands = append(commands, e.Command())
@@ -233,7 +250,8 @@ func (p *Proposer) renew(now clock.Instant, id statemachine.SessionID, batch sta
 		s = new(session)
 		p.sessions[id] = s
 	}
-	s.batch, s.renewed = batch, now
+	s.batch = batch
+	s.renewed = now
 	return s
 }
 
@@ -256,5 +274,5 @@ func pollInterval(ttl time.Duration) time.Duration {
 	if ttl <= 0 {
 		return maxPoll
 	}
-	return min(max(ttl, minPollTTL)/16, maxPoll)
+	return min(max(ttl, minPollTTL)/pollDivisor, maxPoll)
 }

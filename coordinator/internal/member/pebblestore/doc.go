@@ -2,11 +2,14 @@
 // database.
 //
 // A [ReplicaState] holds the opaque key-value records of one replica. The apply
-// loop commits the records that each Raft entry changes. The Raft log serves as
-// the write-ahead log, so commits are not guaranteed to be durable until
-// [Store.Flush].
+// loop periodically commits the records that Raft entries have changed. Pebble's own
+// write-ahead log is disabled, because a restart replays the Raft log. Commits are
+// therefore not guaranteed to be durable until [Store.Flush], which must precede any
+// truncation of the Raft log.
 //
-// Records are stored under a generation number. Restoring a snapshot writes a new
+// A snapshot travels as an image, which is a checksummed sequence of its records. An image
+// can be too large for one batch, and a crash must not leave a mix of old and new records.
+// So records are stored under a generation number. Restoring an image writes a new
 // generation and then atomically makes it current.
 //
 // # Invariants

@@ -11,8 +11,9 @@ import (
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
 
-// flusher makes commits durable. Calls that arrive during a flush share the next
-// one, so groups that sync at about the same time cost two flushes in total.
+// flusher makes commits durable. A call that arrives during a flush cannot rely on it,
+// because its commits may be in a newer memtable. All such calls share the next flush, so
+// any number of groups that sync at about the same time cost two flushes in total.
 type flusher struct {
 	db      *pebble.DB
 	failure *failure
@@ -88,8 +89,9 @@ func (f *flusher) run(call *flushCall) error {
 
 // flushMemTables waits until the current memtables are synced or the store fails.
 func (f *flusher) flushMemTables() error {
-	defer f.failure.addWaiter()()
-	if err := f.failure.report(); err != nil {
+	done := f.failure.addWaiter()
+	defer done()
+	if err := f.failure.propagate(); err != nil {
 		return err
 	}
 	flushed, err := f.db.AsyncFlush()
@@ -100,7 +102,7 @@ func (f *flusher) flushMemTables() error {
 	case <-flushed:
 		return nil
 	case <-f.failure.Done():
-		return f.failure.report()
+		return f.failure.propagate()
 	}
 }
 
@@ -112,20 +114,20 @@ func (f *flusher) flushMemTables() error {
 // store panics itself, because there may never be another commit.
 type failure struct {
 	*pebbleutil.Health
-	stalled  atomic.Bool  // Pebble is stalling a writer
-	waiters  atomic.Int32 // running calls that would return a failure
-	reported atomic.Bool  // a call has returned the failure
+	stalled    atomic.Bool  // Pebble is stalling a writer
+	waiters    atomic.Int32 // running calls that would return a failure
+	propagated atomic.Bool  // a call has returned the failure
 }
 
 func newFailure(dir string, log *slog.Logger) *failure {
 	return &failure{Health: pebbleutil.NewHealth("lock store", dir, log)}
 }
 
-// report returns the first failure, or nil. The caller must propagate it.
-func (f *failure) report() error {
+// propagate returns the first failure, or nil. The caller must return it to its own caller.
+func (f *failure) propagate() error {
 	err := f.Err()
 	if err != nil {
-		f.reported.Store(true)
+		f.propagated.Store(true)
 	}
 	return err
 }
@@ -153,7 +155,7 @@ func (f *failure) listener() *pebble.EventListener {
 	return &pebble.EventListener{
 		BackgroundError: func(cause error) {
 			f.record(cause)
-			if f.waiters.Load() == 0 && !f.reported.Load() {
+			if f.waiters.Load() == 0 && !f.propagated.Load() {
 				panic(f.Err())
 			}
 		},
@@ -164,7 +166,7 @@ func (f *failure) listener() *pebble.EventListener {
 		WriteStallBegin: func(info pebble.WriteStallBeginInfo) {
 			f.stalled.Store(true)
 			f.LogStall(info)
-			if err := f.report(); err != nil {
+			if err := f.propagate(); err != nil {
 				// A panic on the writer's goroutine could run a deferred Close, which would
 				// deadlock on the writer's locks.
 				go func() { panic(err) }()

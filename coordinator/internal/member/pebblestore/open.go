@@ -41,7 +41,8 @@ func open(dir string, opts Options, memTable uint64) (s *Store, err error) {
 		return nil, err
 	}
 	failure := newFailure(dir, opts.Logger)
-	defer failure.addWaiter()()
+	done := failure.addWaiter()
+	defer done()
 	db, err := openPebble(path, pebbleOptions(fsys, failure, memTable))
 	if err != nil {
 		return nil, err

@@ -28,9 +28,12 @@ type ReplicaState struct {
 	writeMu sync.Mutex // serializes Commit, Restore and Remove
 	next    uint64     // next unused generation; guarded by writeMu
 
-	// mu is never held during a commit. Its fields change after Pebble has applied
-	// the corresponding record and before the old data is deleted. A reader that
-	// opens its view under mu therefore sees a complete generation.
+	// mu is never held during a commit, so a write stall does not block readers.
+	//
+	// A reader must not pick a generation and then open its Pebble view after Restore or
+	// Remove has deleted that generation. So it does both under mu. A writer first commits
+	// the record that switches or removes the generation, then updates these fields, and
+	// only then deletes the old data.
 	mu struct {
 		sync.Mutex
 		gen     uint64 // current generation, or noGeneration
@@ -229,8 +232,9 @@ func (rs *ReplicaState) Remove() error {
 	}
 	defer leave()
 
-	// Make the marker durable first. Otherwise a restart could find a Raft log that
-	// continues from deleted state.
+	// Make the marker durable before deleting the records. Otherwise a crash could leave a
+	// replica that has neither, but still has its truncated Raft log. The next start would
+	// apply the rest of that log to an empty lock table.
 	if err := rs.markRemoved(); err != nil {
 		return err
 	}

@@ -173,8 +173,9 @@ func (rs *ReplicaState) Restore(r io.Reader, stop <-chan struct{}) error {
 		}
 		return err
 	}
-	// Switch only after the checksum is verified, and drop the old generation only
-	// after the switch is durable.
+	// load has verified the checksum, so the new generation is complete. Make the switch
+	// durable before dropping the old generation, so that a crash at any point leaves one of
+	// the two both current and complete.
 	if err := rs.activate(gen); err != nil {
 		return err
 	}

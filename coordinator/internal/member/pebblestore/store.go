@@ -133,7 +133,8 @@ func (s *Store) DiskBytes() uint64 {
 // Close must not be called from a ForEach callback.
 func (s *Store) Close() error {
 	s.closeOnce.Do(func() {
-		defer s.failure.addWaiter()()
+		done := s.failure.addWaiter()
+		defer done()
 		s.guard.close()
 		s.closeSnapshots()
 		err := s.flusher.flush()
@@ -164,7 +165,7 @@ func (s *Store) readGeneration(id replicaID) (uint64, error) {
 
 // apply commits batch atomically without flushing.
 func (s *Store) apply(batch *pebble.Batch) error {
-	if err := s.failure.report(); err != nil {
+	if err := s.failure.propagate(); err != nil {
 		return err
 	}
 	if err := s.db.Apply(batch, pebble.NoSync); err != nil {

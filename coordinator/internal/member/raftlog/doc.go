@@ -11,7 +11,8 @@
 //  1. Each call writes one batch. A crash leaves a prefix of the batches that
 //     includes every synced batch. All writes are synced before they return,
 //     except RemoveEntriesTo and updates that change only the commit index.
-//  2. removed <= last, and a replica has exactly the entries in (removed, last].
+//  2. A replica has exactly the entries in (removed, last], where removed is the index
+//     up to which its log was truncated, and removed <= last.
 //     Both bounds are stored, not derived from a scan. Overwriting an entry
 //     deletes all later entries in the same batch.
 //  3. snapshot <= commit <= last. Saving a snapshot raises the commit index to
@@ -24,10 +25,10 @@
 // # Unsynced writes
 //
 // The commit index is volatile state in Raft: a replica relearns it from the
-// leader or by becoming leader. It must not exceed the log, and it cannot,
-// because entries are always synced and batches stay in order. At startup
-// Dragonboat requires only invariant 3 and a log that continues from the
-// snapshot.
+// leader or by becoming leader. It must not point beyond the log. A crash cannot
+// cause that, because a commit index is never written before the entries that it
+// covers, and a crash loses only the last batches. At startup
+// Dragonboat requires only invariant 3 and a log that continues from the snapshot.
 //
 // After a crash, the state machine may have applied entries beyond the stored
 // commit index. The same is true with Dragonboat's own store, because Dragonboat

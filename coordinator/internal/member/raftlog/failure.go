@@ -32,10 +32,14 @@ func (f *failure) fatal(cause error) { crash(f.Fail(cause)) }
 
 // walError records and returns the result of a WAL operation.
 //
-// If WAL rotation fails, Pebble panics and then unlocks an unlocked mutex, which
-// kills the process without printing the cause. walError therefore crashes first
-// if a rotation may be in progress. Otherwise Pebble returns the error to the
-// callers waiting for a sync, and no later write reaches Pebble.
+// When a WAL is full, the write that finds it so also rotates to a new file. If that fails,
+// Pebble panics and then unlocks an unlocked mutex, which kills the process without printing
+// the cause. walError cannot tell whether a write is rotating, so it crashes first, with the
+// cause, whenever one is inside Pebble.
+//
+// If none is, the error comes from Pebble's background write or sync. Pebble returns it to
+// the callers that wait for the sync, and txn.commit keeps later writes from reaching
+// Pebble.
 func (f *failure) walError(err error) error {
 	if err == nil || !f.open.Load() {
 		return err
@@ -47,8 +51,9 @@ func (f *failure) walError(err error) error {
 	return err
 }
 
-// crash panics with err and does not return. It panics on a new goroutine because
-// Pebble's deferred calls could deadlock or fail.
+// crash panics with err and does not return. The caller may be inside Pebble, where a panic
+// would run Pebble's deferred calls, which could deadlock or fail and hide err. So crash
+// panics on a new goroutine and blocks the calling one.
 func crash(err error) {
 	go func() { panic(err) }()
 	select {}
@@ -78,12 +83,13 @@ func listener(failure *failure, stall *stallNotifier) *pebble.EventListener {
 	}
 }
 
-// stallNotifier reports Pebble's write stalls to Dragonboat, which then rejects
+// stallNotifier tells Dragonboat about Pebble's write stalls. Dragonboat then rejects
 // proposals with ErrSystemBusy instead of queuing them behind a blocked worker.
 //
-// It uses its own goroutine to avoid a deadlock. Pebble emits events with its
-// mutex held, and Dragonboat's callback needs a mutex that NodeHost.RemoveData
-// holds while writing to this store.
+// It calls Dragonboat from its own goroutine to avoid a deadlock. NodeHost.RemoveData holds
+// a Dragonboat mutex while it writes to this store, and so waits for Pebble's mutex. Pebble
+// holds that mutex while it emits an event, and Dragonboat's callback waits for the first
+// one.
 type stallNotifier struct {
 	stalled atomic.Bool
 	changed chan struct{} // capacity 1
@@ -110,14 +116,15 @@ func (s *stallNotifier) start(fn func(stalled bool)) {
 	s.done = make(chan struct{})
 	go func() {
 		defer close(s.done)
-		for reported := false; ; {
+		notified := false // the value last passed to fn
+		for {
 			select {
 			case <-s.stop:
 				return
 			case <-s.changed:
 			}
-			if stalled := s.stalled.Load(); stalled != reported {
-				reported = stalled
+			if stalled := s.stalled.Load(); stalled != notified {
+				notified = stalled
 				fn(stalled)
 			}
 		}

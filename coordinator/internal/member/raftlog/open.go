@@ -109,7 +109,8 @@ func open(dir string, opts Options, memTable uint64) (s *Store, err error) {
 	failure.open.Store(true)
 	s = newStore(path, db, failure, stall)
 	s.flushed = flushed
-	s.removed.Store(true) // possibly before the restart
+	// The previous run may have removed entries and stopped before it called Reclaim.
+	s.removed.Store(true)
 	if err := s.checkFormat(); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
@@ -232,8 +233,9 @@ func pebbleOptions(fsys vfs.FS, failure *failure, listener *pebble.EventListener
 	opts := pebbleutil.HighChurnOptions(walFS{fsys, failure}, memTable)
 	opts.Logger = failure.Logger(failure.fatal)
 	opts.EventListener = listener
-	// Never split a flush. A removed replica's range tombstone could otherwise end
-	// up alone in a small L0 table that no compaction picks.
+	// Never split a flush into several tables. Removing a replica writes one range
+	// tombstone, and a split could leave it alone in a small level 0 table. No compaction
+	// would pick that table, so the replica's entries would stay on disk.
 	opts.FlushSplitBytes = 1 << 40
 	opts.TargetFileSizes[0] = 2 * int64(memTable)
 	opts.TargetFileSizes[1] = 4 << 20 // doubles with each further level

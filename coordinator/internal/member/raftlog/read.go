@@ -59,7 +59,8 @@ func (s *Store) forEachEntry(id replicaID, low, high uint64, fn func(index uint6
 			err = s.readError(closeErr)
 		}
 	}()
-	for next, ok := low, iter.First(); ok; next, ok = next+1, iter.Next() {
+	next := low // the index that the iterator must yield
+	for ok := iter.First(); ok; ok = iter.Next() {
 		index, err := parseEntryKey(iter.Key())
 		if err != nil {
 			return s.recordError(id, err)
@@ -81,6 +82,7 @@ func (s *Store) forEachEntry(id replicaID, low, high uint64, fn func(index uint6
 		if !more {
 			return nil
 		}
+		next++
 	}
 	return nil
 }

@@ -51,10 +51,14 @@ type Store struct {
 	flushed chan struct{}
 	removed atomic.Bool // entries were removed since the last Reclaim
 
-	// order is held from reading a replica's metadata until its batch is queued in
-	// the WAL, but never during a sync. SaveRaftState takes a read lock, because
-	// each Dragonboat worker that calls it writes a different set of replicas. Other
-	// writes may touch any replica and take the write lock.
+	// order makes batches reach the WAL in the order in which they were validated. It is
+	// held from reading a replica's metadata until its batch is queued in the WAL. Each
+	// batch rewrites the replica's whole status record, so without it RemoveEntriesTo could
+	// overwrite the bounds that a concurrent append has just stored.
+	//
+	// SaveRaftState takes a read lock, because each Dragonboat worker that calls it writes a
+	// different set of replicas. Other writes may touch any replica and take the write lock.
+	// It is never held during a sync, so that concurrent writes can share one.
 	order sync.RWMutex
 
 	mu       sync.Mutex // guards the replicas map; order guards its values
@@ -115,8 +119,9 @@ func (s *Store) DiskUsage(group, replica, index uint64) uint64 {
 	return bytes
 }
 
-// Reclaim frees the space of removed entries, which otherwise waits for further writes. It does
-// nothing if the store is small. It blocks until the whole store is compacted.
+// Reclaim frees the space of removed entries. Pebble frees it in compactions, which only
+// further writes trigger, so an idle store would keep it indefinitely. Reclaim does nothing
+// if the store is small. It blocks until the whole store is compacted.
 func (s *Store) Reclaim() error {
 	if err := s.enterWrite(); err != nil {
 		return err
@@ -196,7 +201,8 @@ func (s *Store) replica(id replicaID) (*replica, error) {
 
 // load reads a replica's metadata and reports whether it has a status record.
 func (s *Store) load(id replicaID) (meta replicaMeta, exists bool, err error) {
-	// Read both records from one consistent view.
+	// Read both records from one view. If a snapshot were saved between the reads, its index
+	// would exceed the commit index read earlier, and the store would seem corrupt.
 	view := s.db.NewSnapshot()
 	defer view.Close()
 	err = s.get(view, id, recordKey(id, kindStatus), func(value []byte) (err error) {

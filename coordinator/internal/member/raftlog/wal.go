@@ -36,7 +36,7 @@ func (w walFS) OpenReadWrite(name string, category vfs.DiskWriteCategory, opts .
 	return w.open(name, func() (vfs.File, error) { return w.FS.OpenReadWrite(name, category, opts...) })
 }
 
-// OpenDir wraps the directory so that its sync errors are reported too. Pebble
+// OpenDir wraps the directory so that its sync errors reach failure.walError too. Pebble
 // syncs the directory for each new WAL.
 func (w walFS) OpenDir(name string) (vfs.File, error) {
 	dir, err := w.FS.OpenDir(name)
@@ -48,8 +48,8 @@ func (w walFS) OpenDir(name string) (vfs.File, error) {
 
 func (w walFS) Unwrap() vfs.FS { return w.FS }
 
-// walFile is a writable WAL file or its directory. Preallocate errors are not
-// reported: some file systems do not support it, and Pebble ignores them.
+// walFile is a writable WAL file or its directory. It passes all errors to failure.walError,
+// except those of Preallocate: some file systems do not support it, and Pebble ignores them.
 type walFile struct {
 	vfs.File
 	failure *failure
@@ -65,7 +65,8 @@ func (f walFile) WriteAt(p []byte, offset int64) (int, error) {
 	return n, f.failure.walError(err)
 }
 
-// Stat reports errors because Pebble needs the size of a recycled WAL.
+// Stat can fail the store too, because Pebble needs the size of a recycled WAL when it
+// rotates to it.
 func (f walFile) Stat() (vfs.FileInfo, error) {
 	info, err := f.File.Stat()
 	return info, f.failure.walError(err)
@@ -95,11 +96,12 @@ var zeros [walPadding]byte
 // not. Pebble recycles WALs for the same reason, but a new database has none to
 // recycle and its first ones are short.
 //
-// The padding is safe after a crash. It never overwrites a record, and Pebble
-// reads every WAL as if it were recycled: each record carries a checksum and a
-// log number. A closed WAL ends with a trailer, and an unclosed one ends after
-// its last valid record. Open flushes an unclosed WAL before starting another, so
-// Pebble never expects a trailer in it.
+// The padding never overwrites a record, and Pebble does not mistake it for corruption
+// after a crash. A recycled WAL has old data after its last record, so Pebble never
+// relies on the file size. It reads a closed WAL up to the trailer that it wrote. It
+// reads the newest WAL, which a crash leaves without a trailer, up to the first record
+// whose checksum or log number is wrong. Only an older WAL without a trailer would count
+// as corrupt, and there is none, because Open flushes the newest before it starts another.
 type paddedFile struct {
 	walFile
 	written int64 // bytes written by Pebble

@@ -66,6 +66,8 @@ func (tx *txn) saveState(r *replica, state raftpb.State) error {
 	if state.Term < r.next.Term {
 		return fmt.Errorf("%w: %s: term decreases from %d to %d", ErrInvalidUpdate, r.id, r.next.Term, state.Term)
 	}
+	// Saving a snapshot raises the stored commit index (invariant 3). An update with a lower
+	// one must not undo that.
 	state.Commit = max(state.Commit, r.next.snapshot)
 	r.next.State = state
 	return nil

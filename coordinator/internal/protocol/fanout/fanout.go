@@ -2,9 +2,10 @@
 // to it.
 //
 // Each subscriber receives the state of its session, followed by every later event
-// of that session. There must be no gaps. A process that missed the outcome of one
-// batch would consider it overtaken by the next, submit its requests again, and
-// wait forever behind its own lease.
+// of that session. There must be no gaps. Suppose that batch 1 is granted a key, and the
+// process misses those events but sees batch 2 applied. A group ignores a batch that
+// arrives after a later one, so the process concludes that batch 1 had no effect. It submits
+// the request again, and waits forever behind its own lease.
 //
 // The package is deterministic and uses no goroutines, locks or clocks.
 package fanout
@@ -92,6 +93,8 @@ func (t *Table[S]) Publish(index statemachine.Index, events []statemachine.Event
 	var affected []*subscription[S]
 	for _, e := range events {
 		sub := t.lookup(e)
+		// Subscribe may have read a machine that was ahead of the published entries. The
+		// state that it delivered then already includes this entry.
 		if sub == nil || index <= sub.index {
 			continue
 		}
@@ -121,7 +124,8 @@ func (t *Table[S]) lookup(e statemachine.Event) *subscription[S] {
 
 func (t *Table[S]) setSession(sub *subscription[S], id statemachine.SessionID) {
 	delete(t.bySession, sub.session)
-	if sub.session = id; id != 0 {
+	sub.session = id
+	if id != 0 {
 		t.bySession[id] = sub
 	}
 }

@@ -10,7 +10,10 @@ import (
 	"strings"
 )
 
-const maxHostBytes = 254 // longest DNS name, including a trailing dot
+const (
+	maxHostBytes  = 254 // longest DNS name, including a trailing dot
+	maxPortDigits = 5   // ParseUint accepts any number of leading zeros
+)
 
 // Address is a host:port in canonical form, so that duplicates compare equal.
 type Address struct {
@@ -32,7 +35,7 @@ func Parse(s string) (Address, error) {
 	}
 	port, err := strconv.ParseUint(portText, 10, 16)
 	switch {
-	case err != nil || port == 0 || len(portText) > 5:
+	case err != nil || port == 0 || len(portText) > maxPortDigits:
 		return Address{}, errors.New("port must be 1 to 65535")
 	case len(host) > maxHostBytes:
 		return Address{}, fmt.Errorf("host has %d bytes: must be at most %d", len(host), maxHostBytes)

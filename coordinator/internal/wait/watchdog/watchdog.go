@@ -26,14 +26,20 @@ type Watchdog struct {
 }
 
 // Begin marks the beginning of an iteration.
-func (w *Watchdog) Begin() { w.since.Store(cmp.Or(int64(time.Since(start)), 1)) }
+func (w *Watchdog) Begin() {
+	now := int64(time.Since(start))
+	w.since.Store(cmp.Or(now, 1)) // 0 would mean idle
+}
 
 // End marks the end of an iteration.
 func (w *Watchdog) End() {
-	if since := w.since.Swap(0); since != 0 {
-		if d := int64(time.Since(start)) - since; d > w.longest.Load() {
-			w.longest.Store(d)
-		}
+	since := w.since.Swap(0)
+	if since == 0 {
+		return
+	}
+	elapsed := int64(time.Since(start)) - since
+	if elapsed > w.longest.Load() {
+		w.longest.Store(elapsed)
 	}
 }
 

@@ -5,6 +5,10 @@
 // times. Once enough groups have batches in flight, a Pacer therefore holds back new batches
 // until those have committed, and then lets all groups send at once.
 //
+// The time between two such releases is a round. A round ends when every group that started
+// to send in it has settled, which means that it has no batch in flight, or when a group has
+// waited for MaxDelay.
+//
 // Pacing affects only latency. Renewals and retries ignore it.
 package pacer
 
@@ -51,6 +55,9 @@ func (g *Group) Step(settled, ready bool) bool {
 	p := g.p
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	// Stop counting a group that has settled. The exception is a group that was admitted
+	// while it waited and is about to send: it has no batch in flight yet, but the round
+	// must wait for the one that follows.
 	if g.inflight && settled && !(g.admitted && ready) {
 		g.inflight = false
 		if g.round == p.round {
@@ -59,7 +66,10 @@ func (g *Group) Step(settled, ready bool) bool {
 	}
 	switch {
 	case !ready, g.admitted, g.waiting:
+		// There is nothing to send, or an earlier call has decided.
 	case len(p.waiting) == 0 && p.pending < p.limit:
+		// A group never passes waiting ones. If it did, a busy group could keep the round
+		// from ending, and the others would always wait for MaxDelay.
 		g.admitLocked()
 	default:
 		g.waitLocked()
@@ -72,33 +82,41 @@ func (g *Group) Step(settled, ready bool) bool {
 	return admitted
 }
 
-// admitLocked lets g send. If g has been in flight since an earlier round, it may be unavailable,
-// so later rounds do not wait for it.
+// admitLocked lets g send. The current round waits for g only if g had no batch in flight. A
+// group that has lost its quorum never settles. If every round counted it, it would delay
+// all other groups by MaxDelay each time, instead of once.
 func (g *Group) admitLocked() {
-	g.admitted, g.waiting = true, false
+	g.admitted = true
+	g.waiting = false
 	if !g.inflight {
-		g.inflight, g.round = true, g.p.round
+		g.inflight = true
+		g.round = g.p.round
 		g.p.pending++
 	}
 }
 
+// waitLocked makes g wait for the next round. The first group to wait starts the timer.
 func (g *Group) waitLocked() {
 	p := g.p
-	if round := p.round; len(p.waiting) == 0 {
+	if len(p.waiting) == 0 {
+		round := p.round
 		p.timer = time.AfterFunc(MaxDelay, func() {
 			p.mu.Lock()
 			defer p.mu.Unlock()
-			if p.round == round {
+			if p.round == round { // the round may have ended while this function waited for p.mu
 				p.nextRoundLocked()
 			}
 		})
 	}
-	g.waiting, p.waiting = true, append(p.waiting, g)
+	g.waiting = true
+	p.waiting = append(p.waiting, g)
 }
 
+// nextRoundLocked starts a round, and admits and wakes all waiting groups.
 func (p *Pacer) nextRoundLocked() {
 	p.timer.Stop()
-	p.round, p.pending = p.round+1, 0
+	p.round++
+	p.pending = 0
 	for _, g := range p.waiting {
 		g.admitLocked()
 		g.wake()

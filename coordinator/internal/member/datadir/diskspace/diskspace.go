@@ -23,9 +23,9 @@ const (
 	// MinFreeBytes is the free space that a node needs to start and to accept new
 	// requests.
 	MinFreeBytes = 256 << 20
-	// ResumeFreeBytes is the free space at which a node recovers from low disk
-	// space. The margin exceeds the 48 MiB that the two stores temporarily use when
-	// they replace tables, so compactions do not cause flapping.
+	// ResumeFreeBytes is the free space at which a node recovers from low disk space. The
+	// two stores temporarily use up to 48 MiB when they replace tables. With a smaller
+	// margin than that, each compaction could take the node below MinFreeBytes and back.
 	ResumeFreeBytes = MinFreeBytes + 64<<20
 )
 

@@ -1,8 +1,8 @@
 // Package shortage makes storage wait while the process lacks file descriptors, kernel memory or
 // disk space. The application can cause such a shortage, and Pebble and Dragonboat would panic.
 //
-// Only operations with a known outcome are repeated. A failed sync may have discarded data, so it
-// stays fatal.
+// Only operations with a known outcome are repeated. A failed sync stays fatal: the kernel may
+// have discarded the unwritten data, and a second sync would then succeed without it.
 package shortage
 
 import (
@@ -18,7 +18,10 @@ import (
 	"github.com/palisade-go/palisade/internal/osutil"
 )
 
-const retryInterval = 20 * time.Millisecond
+const (
+	retryInterval = 20 * time.Millisecond
+	warnInterval  = 10 * time.Second
+)
 
 // A Waiter repeats operations that fail because of a shortage. It is safe for concurrent use.
 type Waiter struct {
@@ -27,10 +30,11 @@ type Waiter struct {
 	enabled atomic.Bool
 }
 
-// New returns a Waiter that passes on all errors until Enable is called, so that a node which
-// cannot start reports the cause. The logger must not block.
+// New returns a Waiter that passes on all errors until Enable is called. A node that meets a
+// shortage while it starts thus fails with the cause, instead of hanging. The logger must
+// not block.
 func New(log *slog.Logger) *Waiter {
-	return &Waiter{log: log, warn: rate.Sometimes{Interval: 10 * time.Second}}
+	return &Waiter{log: log, warn: rate.Sometimes{Interval: warnInterval}}
 }
 
 // Enable makes later operations wait.

@@ -1,19 +1,27 @@
 // Package failover decides when a follower may campaign before its election timeout
 // because the leader's process has exited. It performs no I/O and reads no clock.
 //
-// The kernel closes the connections of a dead process and refuses new ones. A voter
-// that observes both sends a [Report] to the other voters. The campaign bypasses PreVote
-// and would depose a healthy leader, so these rules replace that protection:
+// The kernel closes the connections of a dead process and refuses new ones. A voter that
+// observes both suspects its leader, and sends a suspicion ([Report]) to the other voters.
 //
-//  1. A voter reports only a connection that closed after it learned of the leader, and
-//     only for one election timeout.
-//  2. A campaign needs recent reports for the same leader and term from a majority of
-//     the voters.
-//  3. The campaign is valid only in that term.
-//  4. Only the voter with the most up-to-date log campaigns. Ties go to a voter that is
-//     not slow, and then to the lowest ID.
+// An ordinary election starts with PreVote, in which voters that still receive heartbeats
+// refuse the candidate. An early campaign skips PreVote, so it would depose even a healthy
+// leader. These rules replace that protection:
+//
+//  1. A voter suspects its leader only if the connection closed after it learned of that
+//     leader. Otherwise a node that restarts and wins an election would be deposed at once,
+//     because of the connection that its previous process closed. The voter gives up after
+//     one election timeout, or one that a firewall rejects would send suspicions forever.
+//  2. A campaign needs recent suspicions of the same leader and term from a majority of
+//     the voters. A firewall that rejects connections looks like a dead process, and a
+//     minority behind one must not depose a leader that the others can reach.
+//  3. The campaign is valid only in that term. Otherwise a delayed campaign would depose
+//     the leader that has been elected in the meantime.
+//  4. Only the voter with the most up-to-date log campaigns, because another could be
+//     refused, and several would split the vote. Ties go to a voter that is not slow, and
+//     then to the lowest ID.
 //  5. The campaign is repeated, because Raft ignores it while committed entries are
-//     unapplied. If the election fails, the voters report again in the next term.
+//     unapplied. If the election fails, the voters send new suspicions in the next term.
 //
 // The rules affect only availability. Raft's election still decides, and the election
 // timeout covers every case in which they produce no leader.
@@ -35,7 +43,8 @@ func (p Position) Compare(q Position) int {
 	return cmp.Or(cmp.Compare(p.Term, q.Term), cmp.Compare(p.Index, q.Index))
 }
 
-// Report states that a voter in Term finds its last leader down.
+// Report is a suspicion: it states that a voter in Term finds its last leader down. Log and
+// Slow rank the sender as a candidate.
 type Report struct {
 	Leader catalog.ReplicaID
 	Term   uint64
@@ -68,7 +77,8 @@ type State struct {
 	Log  Position
 	// Slow is set if the node is much slower than its peers.
 	Slow bool
-	// Voters excludes learners. Unreachable lists voters whose reports are not expected.
+	// Voters excludes learners. Unreachable lists the voters from which no suspicion is
+	// expected, so that a campaign need not wait for them.
 	Voters, Unreachable []catalog.ReplicaID
 }
 
@@ -84,9 +94,9 @@ type Action struct {
 // Time limits, as divisors of the election timeout.
 const (
 	stepDivisor   = 500 // between steps
-	resendDivisor = 50  // between copies of a report
-	graceDivisor  = 25  // for the remaining reports, and for an election to finish
-	expiryDivisor = 10  // until a received report expires
+	resendDivisor = 50  // between copies of a suspicion
+	graceDivisor  = 25  // for the remaining suspicions, and for an election to finish
+	expiryDivisor = 10  // until a received suspicion expires
 )
 
 // StepInterval returns the time between calls to Step while Suspects is true.
@@ -109,9 +119,11 @@ type received struct {
 
 // round is an attempt to replace the leader in one term.
 type round struct {
-	report                Report
-	closed                time.Time
-	start, sent, majority time.Time
+	suspicion Report    // this replica's own
+	closed    time.Time // the State.Closed that caused the round
+	start     time.Time
+	sent      time.Time // when the suspicion was last sent
+	majority  time.Time // when a majority first agreed
 }
 
 // New returns the Detector of a replica with the given election timeout.
@@ -119,7 +131,7 @@ func New(self catalog.ReplicaID, election time.Duration) *Detector {
 	return &Detector{self: self, election: election, received: map[catalog.ReplicaID]received{}}
 }
 
-// Receive records another replica's report. The caller must then call Step.
+// Receive records another replica's suspicion. The caller must then call Step.
 func (d *Detector) Receive(now time.Time, from catalog.ReplicaID, r Report) {
 	d.received[from] = received{r, now}
 }
@@ -136,45 +148,60 @@ func (d *Detector) Step(now time.Time, s State) (a Action) {
 		return Action{}
 	}
 	r := &d.round
-	if r.report.Term != s.Term || !r.closed.Equal(s.Closed) {
-		*r = round{report: Report{Leader: s.Leader.ID, Term: s.Term}, closed: s.Closed, start: now}
+	if r.suspicion.Term != s.Term || !r.closed.Equal(s.Closed) {
+		*r = round{suspicion: Report{Leader: s.Leader.ID, Term: s.Term}, closed: s.Closed, start: now}
 	}
+	// The term has risen, so an election is in progress. Give it time to finish, because
+	// another campaign would raise the term again and cancel it.
 	if s.Term > s.Leader.Term && now.Sub(r.start) < d.election/graceDivisor {
 		return Action{}
 	}
-	// The leader's last entries may still be arriving. A fixed position gives all voters
-	// the same ranking; otherwise two could each rank first and split the vote.
+	// Fix this replica's rank when it first sends the suspicion. The leader's last entries
+	// may still be arriving. If two voters each compared their current log with the position
+	// that the other sent earlier, each could rank itself first, and they would split the
+	// vote.
 	if r.sent.IsZero() {
-		r.report.Slow = s.Slow
-		r.report.Log = s.Log
+		r.suspicion.Slow = s.Slow
+		r.suspicion.Log = s.Log
 	}
 	peers := slices.DeleteFunc(slices.Clone(s.Voters), func(id catalog.ReplicaID) bool { return id == d.self || id == s.Leader.ID })
 	if now.Sub(r.sent) >= d.election/resendDivisor {
-		a.SendTo, r.sent = peers, now
+		a.SendTo = peers
+		r.sent = now
 	}
-	a.Report, a.Campaign = r.report, d.shouldCampaign(now, peers, s.Unreachable)
+	a.Report = r.suspicion
+	a.Campaign = d.shouldCampaign(now, peers, s.Unreachable)
 	return a
 }
 
-// shouldCampaign evaluates the reports of the voters other than this one and the leader.
+// shouldCampaign reports whether a majority suspects the leader and this replica ranks first
+// among them. peers lists the voters other than this one and the leader.
 func (d *Detector) shouldCampaign(now time.Time, peers, unreachable []catalog.ReplicaID) bool {
-	own, reports, complete := d.round.report, 1, true
+	own := d.round.suspicion
+	agreeing := 1    // voters that suspect the leader, including this one
+	complete := true // every reachable peer is among them
 	for _, id := range peers {
-		switch r := d.received[id]; {
+		r := d.received[id]
+		switch {
 		case r.Leader != own.Leader || r.Term != own.Term || now.Sub(r.at) >= d.election/expiryDivisor:
 			complete = complete && slices.Contains(unreachable, id)
 		case cmp.Or(r.Log.Compare(own.Log), cmp.Compare(r.priority(), own.priority()), cmp.Compare(d.self, id)) > 0:
-			return false
+			return false // the peer is the better candidate
 		default:
-			reports++
+			agreeing++
 		}
 	}
-	// The leader counts as a voter even if State.Voters does not list it yet.
-	if voters := len(peers) + 2; reports <= voters/2 {
+	// Add this replica and the leader. The leader is a voter even if State.Voters, which
+	// comes from the catalog, does not show its promotion yet.
+	voters := len(peers) + 2
+	if agreeing <= voters/2 {
 		return false
 	}
 	if d.round.majority.IsZero() {
 		d.round.majority = now
 	}
+	// A voter whose suspicion has not arrived may be the better candidate, and may have a
+	// majority of its own. If both campaigned, they would split the vote. So wait for all
+	// reachable voters, but only briefly, because one of them may never suspect the leader.
 	return complete || now.Sub(d.round.majority) >= d.election/graceDivisor
 }
