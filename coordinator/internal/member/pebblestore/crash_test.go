@@ -186,16 +186,16 @@ func TestCrash_RestoreIsAtomic(t *testing.T) {
 		commit(t, next, set(key, value), set("both", "new"))
 		want[key], want["both"] = value, "new"
 	}
-	good := stream(t, next)
+	good := image(t, next)
 
 	for _, c := range []struct {
 		name    string
 		data    []byte
 		succeed bool
 	}{
-		{"valid stream", good, true},
+		{"valid image", good, true},
 		{"bad checksum", append(bytes.Clone(good[:len(good)-1]), good[len(good)-1]^1), false},
-		{"truncated stream", good[:len(good)*2/3], false},
+		{"truncated image", good[:len(good)*2/3], false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			disk := pebbletest.NewCrashFS(testDir, rng)

@@ -20,7 +20,7 @@
 //     each flush is one synced manifest edit, and no batch spans two memtables.
 //  2. A replica has at most one current generation, and no other is read. A
 //     generation becomes current in the batch of its first commit, or after its
-//     whole snapshot stream has been verified.
+//     whole snapshot image has been verified.
 //  3. Generation numbers are not reused while the store is open. Open deletes
 //     generations that are not current.
 //  4. A replica's removal marker is never deleted.
@@ -40,7 +40,7 @@
 //
 // Decimal numbers in the boxes are lengths in bytes, so "version 2" is a two-byte
 // field. Integers are big-endian, so keys sort by kind, group, replica and
-// generation. The files in testdata/golden pin the key and stream formats.
+// generation. The files in testdata/golden pin the key and image formats.
 //
 //	Format record, written first.
 //	+------+          +---------------------+-------------+
@@ -62,7 +62,7 @@
 //	| 0x03 | group 8 | replica 8 |  generation 8  | record key |    ->    | record value |
 //	+------+---------+-----------+----------------+------------+          +--------------+
 //
-// # Snapshot stream format
+// # Snapshot image format
 //
 // Records appear in strictly increasing key order. Nothing follows the trailer.
 //

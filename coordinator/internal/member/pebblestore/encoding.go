@@ -82,48 +82,48 @@ func decodeGeneration(id replicaID, value []byte) (uint64, error) {
 	return gen, nil
 }
 
-// These values, except the buffer size, define the stream format and must not
+// These values, except the buffer size, define the image format and must not
 // change.
 const (
-	streamMagic   = "PALIMAGE"
-	streamVersion = 1
+	imageMagic   = "PALIMAGE"
+	imageVersion = 1
 
 	tagTrailer byte = 0x00
 	tagRecord  byte = 0x01
 
-	streamHeaderBytes = len(streamMagic) + 2
-	recordHeadBytes   = 2 + 4 // after the tag
-	countBytes        = 8
-	checksumBytes     = 4
+	imageHeaderBytes = len(imageMagic) + 2
+	recordHeadBytes  = 2 + 4 // after the tag
+	countBytes       = 8
+	checksumBytes    = 4
 
-	streamBufferBytes = 64 << 10
+	imageBufferBytes = 64 << 10
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// streamWriter encodes a snapshot stream.
-type streamWriter struct {
+// imageWriter encodes a snapshot image.
+type imageWriter struct {
 	out   *bufio.Writer
 	sum   uint32
 	count uint64
 	head  [1 + recordHeadBytes]byte
 }
 
-// newStreamWriter writes the header to w.
-func newStreamWriter(w io.Writer) (*streamWriter, error) {
-	sw := &streamWriter{out: bufio.NewWriterSize(w, streamBufferBytes)}
-	header := binary.BigEndian.AppendUint16([]byte(streamMagic), streamVersion)
+// newImageWriter writes the header to w.
+func newImageWriter(w io.Writer) (*imageWriter, error) {
+	sw := &imageWriter{out: bufio.NewWriterSize(w, imageBufferBytes)}
+	header := binary.BigEndian.AppendUint16([]byte(imageMagic), imageVersion)
 	return sw, sw.write(header)
 }
 
-func (sw *streamWriter) write(data []byte) error {
+func (sw *imageWriter) write(data []byte) error {
 	sw.sum = crc32.Update(sw.sum, castagnoli, data)
 	_, err := sw.out.Write(data)
 	return err
 }
 
 // record writes one record, which must satisfy checkBounds.
-func (sw *streamWriter) record(key, value []byte) error {
+func (sw *imageWriter) record(key, value []byte) error {
 	sw.head[0] = tagRecord
 	binary.BigEndian.PutUint16(sw.head[1:], uint16(len(key)))
 	binary.BigEndian.PutUint32(sw.head[3:], uint32(len(value)))
@@ -138,7 +138,7 @@ func (sw *streamWriter) record(key, value []byte) error {
 }
 
 // trailer writes the trailer and flushes the buffer.
-func (sw *streamWriter) trailer() error {
+func (sw *imageWriter) trailer() error {
 	trailer := binary.BigEndian.AppendUint64([]byte{tagTrailer}, sw.count)
 	if err := sw.write(trailer); err != nil {
 		return err
@@ -149,10 +149,10 @@ func (sw *streamWriter) trailer() error {
 	return sw.out.Flush()
 }
 
-// streamReader decodes an untrusted snapshot stream. It validates lengths before
+// imageReader decodes an untrusted snapshot image. It validates lengths before
 // allocating. It returns ErrFormat for an unsupported version and ErrCorrupt for
 // invalid input.
-type streamReader struct {
+type imageReader struct {
 	in    *bufio.Reader
 	sum   uint32
 	count uint64
@@ -160,24 +160,24 @@ type streamReader struct {
 	value []byte
 }
 
-// newStreamReader reads and validates the header.
-func newStreamReader(r io.Reader) (*streamReader, error) {
-	sr := &streamReader{in: bufio.NewReaderSize(r, streamBufferBytes)}
-	var header [streamHeaderBytes]byte
+// newImageReader reads and validates the header.
+func newImageReader(r io.Reader) (*imageReader, error) {
+	sr := &imageReader{in: bufio.NewReaderSize(r, imageBufferBytes)}
+	var header [imageHeaderBytes]byte
 	if err := sr.read(header[:]); err != nil {
 		return nil, err
 	}
-	if string(header[:len(streamMagic)]) != streamMagic {
-		return nil, fmt.Errorf("%w: stream begins with %x, want %x", ErrCorrupt, header[:len(streamMagic)], streamMagic)
+	if string(header[:len(imageMagic)]) != imageMagic {
+		return nil, fmt.Errorf("%w: image begins with %x, want %x", ErrCorrupt, header[:len(imageMagic)], imageMagic)
 	}
-	if version := binary.BigEndian.Uint16(header[len(streamMagic):]); version != streamVersion {
-		return nil, fmt.Errorf("%w: stream has version %d, want version %d", ErrFormat, version, streamVersion)
+	if version := binary.BigEndian.Uint16(header[len(imageMagic):]); version != imageVersion {
+		return nil, fmt.Errorf("%w: image has version %d, want version %d", ErrFormat, version, imageVersion)
 	}
 	return sr, nil
 }
 
 // read fills data and adds it to the checksum.
-func (sr *streamReader) read(data []byte) error {
+func (sr *imageReader) read(data []byte) error {
 	if err := sr.readRaw(data); err != nil {
 		return err
 	}
@@ -185,20 +185,20 @@ func (sr *streamReader) read(data []byte) error {
 	return nil
 }
 
-func (sr *streamReader) readRaw(data []byte) error {
+func (sr *imageReader) readRaw(data []byte) error {
 	_, err := io.ReadFull(sr.in, data)
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		return fmt.Errorf("%w: stream truncated after %d records", ErrCorrupt, sr.count)
+		return fmt.Errorf("%w: image truncated after %d records", ErrCorrupt, sr.count)
 	}
 	if err != nil {
-		return fmt.Errorf("read stream: %w", err)
+		return fmt.Errorf("read image: %w", err)
 	}
 	return nil
 }
 
 // next reads a record into sr.key and sr.value. It returns false after verifying
 // the trailer and the end of the input.
-func (sr *streamReader) next() (bool, error) {
+func (sr *imageReader) next() (bool, error) {
 	var tag [1]byte
 	if err := sr.read(tag[:]); err != nil {
 		return false, err
@@ -209,11 +209,11 @@ func (sr *streamReader) next() (bool, error) {
 	case tagTrailer:
 		return false, sr.readTrailer()
 	default:
-		return false, fmt.Errorf("%w: invalid stream tag 0x%02x after %d records", ErrCorrupt, tag[0], sr.count)
+		return false, fmt.Errorf("%w: invalid image tag 0x%02x after %d records", ErrCorrupt, tag[0], sr.count)
 	}
 }
 
-func (sr *streamReader) readRecord() error {
+func (sr *imageReader) readRecord() error {
 	var head [recordHeadBytes]byte
 	if err := sr.read(head[:]); err != nil {
 		return err
@@ -221,7 +221,7 @@ func (sr *streamReader) readRecord() error {
 	keyBytes := int(binary.BigEndian.Uint16(head[0:]))
 	valueBytes := binary.BigEndian.Uint32(head[2:])
 	if keyBytes > MaxKeyBytes || valueBytes > MaxValueBytes {
-		return fmt.Errorf("%w: stream record %d has a %d-byte key and a %d-byte value, limits are %d and %d",
+		return fmt.Errorf("%w: image record %d has a %d-byte key and a %d-byte value, limits are %d and %d",
 			ErrCorrupt, sr.count+1, keyBytes, valueBytes, MaxKeyBytes, MaxValueBytes)
 	}
 	record := make([]byte, keyBytes+int(valueBytes))
@@ -229,7 +229,7 @@ func (sr *streamReader) readRecord() error {
 		return err
 	}
 	if sr.count > 0 && bytes.Compare(sr.key, record[:keyBytes]) >= 0 {
-		return fmt.Errorf("%w: stream record %d is out of order", ErrCorrupt, sr.count+1)
+		return fmt.Errorf("%w: image record %d is out of order", ErrCorrupt, sr.count+1)
 	}
 	sr.key = record[:keyBytes]
 	sr.value = record[keyBytes:]
@@ -237,13 +237,13 @@ func (sr *streamReader) readRecord() error {
 	return nil
 }
 
-func (sr *streamReader) readTrailer() error {
+func (sr *imageReader) readTrailer() error {
 	var count [countBytes]byte
 	if err := sr.read(count[:]); err != nil {
 		return err
 	}
 	if n := binary.BigEndian.Uint64(count[:]); n != sr.count {
-		return fmt.Errorf("%w: stream trailer counts %d records, read %d", ErrCorrupt, n, sr.count)
+		return fmt.Errorf("%w: image trailer counts %d records, read %d", ErrCorrupt, n, sr.count)
 	}
 	want := sr.sum
 	var sum [checksumBytes]byte
@@ -251,13 +251,13 @@ func (sr *streamReader) readTrailer() error {
 		return err
 	}
 	if got := binary.BigEndian.Uint32(sum[:]); got != want {
-		return fmt.Errorf("%w: stream checksum is %08x, computed %08x", ErrCorrupt, got, want)
+		return fmt.Errorf("%w: image checksum is %08x, computed %08x", ErrCorrupt, got, want)
 	}
 	switch _, err := sr.in.ReadByte(); {
 	case err == nil:
-		return fmt.Errorf("%w: data after stream trailer", ErrCorrupt)
+		return fmt.Errorf("%w: data after image trailer", ErrCorrupt)
 	case !errors.Is(err, io.EOF):
-		return fmt.Errorf("read stream: %w", err)
+		return fmt.Errorf("read image: %w", err)
 	}
 	return nil
 }

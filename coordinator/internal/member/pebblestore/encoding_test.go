@@ -28,7 +28,7 @@ func fillGoldenRecords(t *testing.T, state *ReplicaState) {
 func fillGoldenStore(t *testing.T, s *Store) {
 	state := replicaState(t, s, 0x0102, 3)
 	fillGoldenRecords(t, state)
-	require.NoError(t, state.Restore(bytes.NewReader(stream(t, state)), nil))
+	require.NoError(t, state.Restore(bytes.NewReader(image(t, state)), nil))
 	commit(t, state, set("b", "3"))
 	commit(t, replicaState(t, s, ^uint64(0), 4), set("k", "v"))
 	removed := replicaState(t, s, 7, 8)
@@ -61,21 +61,21 @@ func TestGolden_OpensVersion1(t *testing.T) {
 	require.ErrorIs(t, err, ErrRemoved)
 }
 
-func TestGolden_Stream(t *testing.T) {
+func TestGolden_Image(t *testing.T) {
 	s := openStore(t, vfs.NewMem())
 	state := replicaState(t, s, 1, 1)
 	fillGoldenRecords(t, state)
 
-	old := pebbletest.Golden(t, "stream-v1.bin")
-	t.Run("write", func(t *testing.T) { require.Equal(t, old, stream(t, state)) })
+	old := pebbletest.Golden(t, "image-v1.bin")
+	t.Run("write", func(t *testing.T) { require.Equal(t, old, image(t, state)) })
 	t.Run("read", func(t *testing.T) {
 		other := replicaState(t, s, 2, 1)
 		require.NoError(t, other.Restore(bytes.NewReader(old), nil))
 		require.Equal(t, goldenRecords, contents(t, other))
 	})
 	t.Run("empty replica", func(t *testing.T) {
-		empty := stream(t, replicaState(t, s, 9, 9))
-		require.Len(t, empty, streamHeaderBytes+1+countBytes+checksumBytes)
+		empty := image(t, replicaState(t, s, 9, 9))
+		require.Len(t, empty, imageHeaderBytes+1+countBytes+checksumBytes)
 		other := replicaState(t, s, 3, 1)
 		commit(t, other, set("a", "1"))
 		require.NoError(t, other.Restore(bytes.NewReader(empty), nil))
@@ -83,11 +83,11 @@ func TestGolden_Stream(t *testing.T) {
 	})
 }
 
-func TestRestore_ValidatesStream(t *testing.T) {
+func TestRestore_ValidatesImage(t *testing.T) {
 	s := openStore(t, vfs.NewMem())
 	source, target := replicaState(t, s, 1, 1), replicaState(t, s, 1, 2)
 	fillGoldenRecords(t, source)
-	good := stream(t, source)
+	good := image(t, source)
 	before := map[string]string{"existing": "kept"}
 	commit(t, target, set("existing", "kept"))
 
@@ -114,7 +114,7 @@ func TestRestore_ValidatesStream(t *testing.T) {
 				bad := bytes.Clone(good)
 				bad[at] ^= mask
 				wantErr := ErrCorrupt
-				if at == len(streamMagic) || at == len(streamMagic)+1 {
+				if at == len(imageMagic) || at == len(imageMagic)+1 {
 					wantErr = ErrFormat
 				}
 				requireRejected(t, bytes.NewReader(bad), wantErr)
@@ -146,12 +146,12 @@ func TestRestore_ValidatesStream(t *testing.T) {
 	})
 	t.Run("newer version", func(t *testing.T) {
 		bad := bytes.Clone(good)
-		bad[len(streamMagic)+1] = streamVersion + 1
+		bad[len(imageMagic)+1] = imageVersion + 1
 		err := requireRejected(t, bytes.NewReader(fixChecksum(bad)), ErrFormat)
 		require.ErrorContains(t, err, "version 2")
 		require.ErrorContains(t, err, "version 1")
-		// The version is checked before the rest of the stream.
-		requireRejected(t, bytes.NewReader(bad[:streamHeaderBytes]), ErrFormat)
+		// The version is checked before the rest of the image.
+		requireRejected(t, bytes.NewReader(bad[:imageHeaderBytes]), ErrFormat)
 	})
 	t.Run("wrong count", func(t *testing.T) {
 		bad := bytes.Clone(good)
@@ -162,7 +162,7 @@ func TestRestore_ValidatesStream(t *testing.T) {
 	t.Run("unsorted keys", func(t *testing.T) {
 		for _, keys := range [][2]string{{"b", "a"}, {"a", "a"}} {
 			var out bytes.Buffer
-			w, err := newStreamWriter(&out)
+			w, err := newImageWriter(&out)
 			require.NoError(t, err)
 			require.NoError(t, w.record([]byte(keys[0]), nil))
 			require.NoError(t, w.record([]byte(keys[1]), nil))
@@ -176,7 +176,7 @@ func TestRestore_ValidatesStream(t *testing.T) {
 			"value": {tagRecord, 0x00, 0x01, 0x00, 0x40, 0x00, 0x01},
 			"huge":  {tagRecord, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff},
 		} {
-			bad := append(bytes.Clone(good[:streamHeaderBytes]), head...)
+			bad := append(bytes.Clone(good[:imageHeaderBytes]), head...)
 			// The lengths must be rejected before the record is allocated and read.
 			r := io.MultiReader(bytes.NewReader(bad), iotest.ErrReader(errors.New("unexpected read")))
 			require.ErrorContains(t, requireRejected(t, r, ErrCorrupt), "limits", name)
@@ -184,13 +184,13 @@ func TestRestore_ValidatesStream(t *testing.T) {
 	})
 	t.Run("read error", func(t *testing.T) {
 		errInjected := errors.New("connection reset")
-		for _, n := range []int{0, 5, streamHeaderBytes, 30, len(good) - 1, len(good)} {
+		for _, n := range []int{0, 5, imageHeaderBytes, 30, len(good) - 1, len(good)} {
 			r := io.MultiReader(bytes.NewReader(good[:n]), iotest.ErrReader(errInjected))
 			err := requireRejected(t, r, errInjected)
 			require.NotErrorIs(t, err, ErrCorrupt)
 		}
 	})
-	t.Run("valid stream with short reads", func(t *testing.T) {
+	t.Run("valid image with short reads", func(t *testing.T) {
 		for name, r := range map[string]io.Reader{
 			"one byte at a time": iotest.OneByteReader(bytes.NewReader(good)),
 			"EOF with data":      iotest.DataErrReader(bytes.NewReader(good)),
@@ -207,10 +207,10 @@ func FuzzRestore(f *testing.F) {
 	s, err := Open(testDir, Options{FS: mem})
 	require.NoError(f, err)
 	defer s.Close()
-	old := pebbletest.Golden(f, "stream-v1.bin")
+	old := pebbletest.Golden(f, "image-v1.bin")
 	f.Add(old)
 	f.Add(old[:len(old)-1])
-	f.Add([]byte(streamMagic))
+	f.Add([]byte(imageMagic))
 	state, err := s.ReplicaState(1, 1)
 	require.NoError(f, err)
 	f.Fuzz(func(t *testing.T, data []byte) {
@@ -221,6 +221,6 @@ func FuzzRestore(f *testing.F) {
 			require.Equal(t, before, contents(t, state))
 			return
 		}
-		require.Equal(t, data, stream(t, state), "accepted a non-canonical stream")
+		require.Equal(t, data, image(t, state), "accepted a non-canonical image")
 	})
 }

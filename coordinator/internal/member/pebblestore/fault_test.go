@@ -55,7 +55,7 @@ var faultCases = map[string]struct {
 	"restore": {
 		prepare: prepareOld,
 		run: func(t *testing.T, state *ReplicaState) error {
-			return state.Restore(bytes.NewReader(newStream(t)), nil)
+			return state.Restore(bytes.NewReader(newImage(t)), nil)
 		},
 		verify: func(t *testing.T, s *Store, succeeded bool) {
 			got := contents(t, replicaState(t, s, 1, 1))
@@ -93,10 +93,10 @@ func prepareOld(t *testing.T, dir string) {
 	require.NoError(t, s.Close())
 }
 
-// newStream returns a stream of 151 records that spans several Restore batches.
-func newStream(t *testing.T) []byte {
+// newImage returns an image of 151 records that spans several Restore batches.
+func newImage(t *testing.T) []byte {
 	var out bytes.Buffer
-	w, err := newStreamWriter(&out)
+	w, err := newImageWriter(&out)
 	require.NoError(t, err)
 	require.NoError(t, w.record([]byte("age"), []byte("new")))
 	for n := range 150 {

@@ -62,8 +62,8 @@ func replicaState(t testing.TB, s *Store, group, replica uint64) *ReplicaState {
 	return state
 }
 
-// stream returns a snapshot of state in the stream format.
-func stream(t testing.TB, state *ReplicaState) []byte {
+// image returns a snapshot of state in the image format.
+func image(t testing.TB, state *ReplicaState) []byte {
 	t.Helper()
 	sn := state.Snapshot()
 	defer sn.Close()

@@ -11,8 +11,8 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Record size limits. They bound the memory that a corrupt snapshot stream can
-// make a reader allocate, and are part of the stream format, so they must not be
+// Record size limits. They bound the memory that a corrupt snapshot image can
+// make a reader allocate, and are part of the image format, so they must not be
 // lowered. State machine records are far smaller.
 const (
 	MaxKeyBytes   = 4 << 10

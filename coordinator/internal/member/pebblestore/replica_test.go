@@ -31,7 +31,7 @@ func TestCommit(t *testing.T) {
 		long.Key, big.Value = long.Key[:MaxKeyBytes], big.Value[:MaxValueBytes]
 		commit(t, state, long, big)
 		other := replicaState(t, s, 1, 2)
-		require.NoError(t, other.Restore(bytes.NewReader(stream(t, state)), nil))
+		require.NoError(t, other.Restore(bytes.NewReader(image(t, state)), nil))
 		require.Equal(t, contents(t, state), contents(t, other))
 	})
 	t.Run("copies its input", func(t *testing.T) {
@@ -197,7 +197,7 @@ func TestDiskUsage_BoundedUnderRestores(t *testing.T) {
 		}
 		commit(t, source, set(fmt.Sprintf("key-%04d", n), string(value)))
 	}
-	data := stream(t, source)
+	data := image(t, source)
 	var peak uint64
 	for range 60 { // 120 MB in total
 		require.NoError(t, state.Restore(bytes.NewReader(data), nil))

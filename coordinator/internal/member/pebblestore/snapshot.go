@@ -54,7 +54,7 @@ func (rs *ReplicaState) view() *Snapshot {
 	return sn
 }
 
-// WriteTo writes the snapshot to w in the stream format. It can be called more
+// WriteTo writes the snapshot to w in the image format. It can be called more
 // than once. It checks stop, which may be nil, before each record. Restore
 // rejects the partial output of a failed call.
 //
@@ -71,7 +71,7 @@ func (sn *Snapshot) WriteTo(w io.Writer, stop <-chan struct{}) error {
 		return err
 	}
 
-	out, err := newStreamWriter(w)
+	out, err := newImageWriter(w)
 	if err != nil {
 		return sn.writeError(err)
 	}
@@ -147,14 +147,14 @@ func (sn *Snapshot) writeError(err error) error {
 const restoreBatchBytes = 512 << 10
 
 // Restore atomically and durably replaces the replica's records with the snapshot
-// stream in r, which must contain nothing else. It checks stop, which may be nil,
+// image in r, which must contain nothing else. It checks stop, which may be nil,
 // before each record. It needs disk space for both the old and new records. Open
 // snapshots are unaffected.
 //
 // After a disk error or a crash, the next Open finds either all old or all new
 // records. After any other error, the old records remain.
 //
-// It returns ErrCorrupt for an invalid stream, ErrFormat for an unsupported
+// It returns ErrCorrupt for an invalid image, ErrFormat for an unsupported
 // version, ErrStopped, ErrRemoved, ErrClosed, an error from r, or the store's
 // disk error.
 func (rs *ReplicaState) Restore(r io.Reader, stop <-chan struct{}) error {
@@ -188,19 +188,19 @@ func (rs *ReplicaState) Restore(r io.Reader, stop <-chan struct{}) error {
 	return rs.drop(old)
 }
 
-// load writes the stream's records to generation gen and verifies the whole
-// stream.
+// load writes the image's records to generation gen and verifies the whole
+// image.
 func (rs *ReplicaState) load(gen uint64, r io.Reader, stop <-chan struct{}) error {
 	if err := rs.store.guard.check(stop); err != nil {
 		return err
 	}
-	stream, err := newStreamReader(r)
+	image, err := newImageReader(r)
 	if err != nil {
 		return err
 	}
 	for more := true; more; {
 		err := rs.store.update(func(batch *pebble.Batch) error {
-			more, err = rs.loadBatch(batch, gen, stream, stop)
+			more, err = rs.loadBatch(batch, gen, image, stop)
 			return err
 		})
 		if err != nil {
@@ -210,20 +210,20 @@ func (rs *ReplicaState) load(gen uint64, r io.Reader, stop <-chan struct{}) erro
 	return nil
 }
 
-// loadBatch fills batch from stream. It returns false after verifying the
+// loadBatch fills batch from image. It returns false after verifying the
 // trailer.
-func (rs *ReplicaState) loadBatch(batch *pebble.Batch, gen uint64, stream *streamReader, stop <-chan struct{}) (bool, error) {
+func (rs *ReplicaState) loadBatch(batch *pebble.Batch, gen uint64, image *imageReader, stop <-chan struct{}) (bool, error) {
 	key := generationPrefix(rs.id, gen)
 	for batch.Len() < restoreBatchBytes {
 		if err := rs.store.guard.check(stop); err != nil {
 			return false, err
 		}
-		more, err := stream.next()
+		more, err := image.next()
 		if err != nil || !more {
 			return false, err
 		}
-		key = append(key[:generationPrefixBytes], stream.key...)
-		if err := batch.Set(key, stream.value, nil); err != nil {
+		key = append(key[:generationPrefixBytes], image.key...)
+		if err := batch.Set(key, image.value, nil); err != nil {
 			return false, fmt.Errorf("batch for %s: %w", rs.id, err)
 		}
 	}

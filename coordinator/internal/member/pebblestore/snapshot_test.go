@@ -17,7 +17,7 @@ type writerFunc func([]byte) (int, error)
 
 func (f writerFunc) Write(p []byte) (int, error) { return f(p) }
 
-// restored restores a stream into a scratch replica and returns its records.
+// restored restores an image into a scratch replica and returns its records.
 func restored(t *testing.T, s *Store, data []byte) map[string]string {
 	t.Helper()
 	state := replicaState(t, s, 77, 77)
@@ -29,7 +29,7 @@ func TestSnapshot(t *testing.T) {
 	t.Run("ignores later commits", func(t *testing.T) {
 		s := openStore(t, vfs.NewMem())
 		state := replicaState(t, s, 1, 1)
-		// Exceed the stream buffer, so that commits interleave with writes.
+		// Exceed the image buffer, so that commits interleave with writes.
 		want := map[string]string{}
 		for n := range 2000 {
 			key, value := fmt.Sprintf("key-%04d", n), fmt.Sprintf("%0200d", n)
@@ -76,7 +76,7 @@ func TestSnapshot(t *testing.T) {
 			}
 		}()
 		for range testutil.ByTier(20, 50, 200) {
-			got := restored(t, s, stream(t, state))
+			got := restored(t, s, image(t, state))
 			require.Equal(t, got["x"], got["y"], "snapshot contains a partial commit")
 		}
 		close(stop)
@@ -89,7 +89,7 @@ func TestSnapshot(t *testing.T) {
 		commit(t, other, set("b", "2"))
 		first := state.Snapshot()
 		defer first.Close()
-		require.NoError(t, state.Restore(bytes.NewReader(stream(t, other)), nil))
+		require.NoError(t, state.Restore(bytes.NewReader(image(t, other)), nil))
 		second := state.Snapshot()
 		defer second.Close()
 		require.NoError(t, state.Remove())

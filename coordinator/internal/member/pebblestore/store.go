@@ -13,13 +13,13 @@ import (
 )
 
 var (
-	// ErrFormat means that a directory or snapshot stream has an unsupported format.
+	// ErrFormat means that a directory or snapshot image has an unsupported format.
 	ErrFormat = errors.New("unknown store format")
 
 	// ErrInUse means that this or another process has the directory open.
 	ErrInUse = errors.New("store directory is in use")
 
-	// ErrCorrupt means that stored data or a snapshot stream failed validation.
+	// ErrCorrupt means that stored data or a snapshot image failed validation.
 	ErrCorrupt = errors.New("store data is corrupt")
 
 	// ErrTooLarge means that a record exceeds MaxKeyBytes or MaxValueBytes.

@@ -62,7 +62,7 @@ func TestStore(t *testing.T) {
 		check(openStore(t, mem.CrashClone(vfs.CrashCloneCfg{})))
 
 		require.NoError(t, replicaState(t, s, 1, 1).Remove())
-		require.NoError(t, replicaState(t, s, 1, 2).Restore(bytes.NewReader(stream(t, replicaState(t, s, 2, 1))), nil))
+		require.NoError(t, replicaState(t, s, 1, 2).Restore(bytes.NewReader(image(t, replicaState(t, s, 2, 1))), nil))
 		require.Equal(t, map[string]string{"k": "c", "": "empty key"}, contents(t, replicaState(t, s, 1, 2)))
 		for n, id := range ids[2:] {
 			require.Equal(t, string(rune('c'+n)), contents(t, replicaState(t, s, id[0], id[1]))["k"], "%v", id)
@@ -124,7 +124,7 @@ func TestStore(t *testing.T) {
 			require.NoError(t, err)
 			source := replicaState(t, s, 1, 1)
 			commit(t, source, set("a", "1"))
-			data, replaced := stream(t, source), replicaState(t, s, 1, 2)
+			data, replaced := image(t, source), replicaState(t, s, 1, 2)
 			calls := map[string]func() error{
 				"Commit":       func() error { return source.Commit([]statemachine.Record{set("a", "2")}) },
 				"ForEach":      func() error { return source.ForEach(func([]byte, []byte) error { return nil }) },
