@@ -79,7 +79,11 @@ func (c *cluster) requireEqualEvents(group statemachine.GroupID) {
 		}
 		require.Equal(c.t, want, entries[:longest], "node %d", p.id)
 		for i := 1; i < longest; i++ {
-			require.Less(c.t, entries[i-1].index, entries[i].index)
+			previous, next := entries[i-1], entries[i]
+			require.LessOrEqual(c.t, previous.index, next.index)
+			if previous.index == next.index { // an entry is delivered once for each session that it affects
+				require.NotEqual(c.t, statemachine.SessionOf(previous.events[0]), statemachine.SessionOf(next.events[0]))
+			}
 		}
 	}
 }
