@@ -248,7 +248,7 @@ func (es *eventState) transition(from, to State, d time.Duration) *StateEvent {
 func (s *leaseState) emitQueued(blockedBy []Holder, now clock.Instant) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.events.queued || s.endErr != nil || s.active {
+	if s.events.queued || s.phase != phaseAcquiring {
 		return
 	}
 	s.events.queued, s.events.blockedBy = true, blockedBy
@@ -289,7 +289,7 @@ func (s *leaseState) emitEndLocked(loss LossReason, now clock.Instant) {
 }
 
 func (s *leaseState) emitReleasedLocked() {
-	if s.events == nil || !s.active || s.endErr != ErrReleased {
+	if s.events == nil || !s.phase.activated() || s.endErr != ErrReleased {
 		return
 	}
 	e := s.events.transition(StateReleasing, StateReleased, 0)

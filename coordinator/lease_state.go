@@ -17,7 +17,10 @@ import (
 )
 
 // leaseState tracks one request, from submission until every group has removed
-// it. It implements both Lease and LeaseSet.
+// it. It implements both Lease and LeaseSet. See leasePhase for its life cycle.
+//
+// A request has one part in each group that serves any of its keys. It obtains them one
+// after another, each with a call, and is activated when it has them all.
 //
 // A lease ends once, by release or by loss. Every method that reports on the lease
 // first compares the clock with its validity and records a loss under mu. An
@@ -38,20 +41,17 @@ type leaseState struct {
 	withdrawn signal        // the groups have removed every call so far, or one was revoked
 	revoked   *RevokedError // set if any call was revoked, even after it was lost or canceled
 	ctx       *leaseContext // created on first use
-	call      *call         // the latest call, until the lease is active
+	call      *call         // the latest call, until the lease is activated
 	parts     []*groupLease
-	endErr    error         // nil until the lease ends
+	endErr    error         // why the lease ended; nil while its phase is live
 	events    *eventState   // nil if there are no observers
 	since     clock.Instant // time of the latest step: request, activation or end
 
-	unfinished  int32 // number of groups that may still have the request
-	active      bool  // all groups have granted the request
-	delivered   bool  // a caller has the lease and is responsible for releasing it
-	releasing   bool  // a release has been submitted for every part
-	retryable   bool  // a part was lost before activation, and not by max hold or revocation
-	interrupted bool  // the function passed to Do did not return
-	cached      bool  // immutable; the request uses WithCache
-	hasID       bool  // immutable
+	unfinished  int32      // number of groups that may still have the request
+	phase       leasePhase // changed only by transitionLocked
+	interrupted bool       // the function passed to Do panicked or called runtime.Goexit
+	cached      bool       // immutable; the request uses WithCache
+	hasID       bool       // immutable; the request uses WithRequestID
 }
 
 // groupLease is the part of a lease that one group granted. It is immutable.
@@ -74,7 +74,18 @@ func (p *groupLease) deadline() (clock.Instant, LossReason) {
 }
 
 func (c *Coordinator) newLeaseState(r *request) *leaseState {
-	s := &leaseState{c: c, view: r.view, keys: r.keys, ttl: r.ttl, values: r.values, hasID: r.hasID, cached: r.hasCache, since: r.began, events: c.newEventState(r)}
+	s := &leaseState{
+		c:      c,
+		view:   r.view,
+		keys:   r.keys,
+		ttl:    r.ttl,
+		values: r.values,
+		events: c.newEventState(r),
+		since:  r.began,
+		phase:  phaseAcquiring,
+		cached: r.hasCache,
+		hasID:  r.hasID,
+	}
 	if r.shared || r.hasPermits || len(r.sharedKeys) > 0 {
 		s.modes = &r.acquireOptions
 	}
@@ -144,10 +155,11 @@ func (s *leaseState) currentCall() *call {
 // canceledError describes what the request was waiting for when ctx was done.
 func (s *leaseState) canceledError(ctx context.Context) error {
 	s.mu.Lock()
-	cl, active := s.call, s.active
+	cl := s.call
+	activated := s.phase.activated()
 	s.mu.Unlock()
 	switch {
-	case active: // the grant raced with the cancellation
+	case activated: // the grant raced with the cancellation
 		return contextError(ctx)
 	case cl == nil:
 		return s.c.unavailable(contextError(ctx))
@@ -168,9 +180,12 @@ func (s *leaseState) addPart(cl *call, p *groupLease) {
 	}
 }
 
-// activate marks the request as fully granted. It fails if a part is already lost
-// or the view has stopped accepting requests, because Shutdown and abandon handle only
-// leases that are already active.
+// activate marks the request as fully granted. It fails if a part is already lost.
+//
+// It also fails if the view has stopped accepting requests. Shutdown and followRecoveries
+// first stop the view and then visit each request once, skipping those that are not activated.
+// If a request could be activated after that visit, Shutdown would not wait for its holder, or
+// its lease would survive the recovery.
 func (s *leaseState) activate() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -178,13 +193,20 @@ func (s *leaseState) activate() error {
 	if err := cmp.Or(s.errLocked(now), s.view.err()); err != nil {
 		return err
 	}
+	if err := s.transitionLocked(onActivate); err != nil {
+		return err
+	}
 	s.emitResultLocked(ResultAcquired, OutcomeApplied, nil, now)
 	if !s.renewalFailingLocked() {
 		s.atRisk = signal{} // forget failures that ended during the wait
 	}
-	s.active, s.call, s.since = true, nil, now
-	s.delivered = !s.hasID // without an ID, this is the goroutine of the only caller
-	return nil
+	s.call = nil
+	s.since = now
+	if s.hasID {
+		return nil // each caller that shares the request calls deliver
+	}
+	// Without an ID, this is the goroutine of the only caller.
+	return s.transitionLocked(onDeliver)
 }
 
 // restart prepares for another attempt if a part was lost before activation, and
@@ -192,12 +214,19 @@ func (s *leaseState) activate() error {
 func (s *leaseState) restart() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.retryable {
+	if s.phase != phaseAttemptLost {
+		return false
+	}
+	if s.transitionLocked(onRestart) != nil {
 		return false
 	}
 	s.releasePartsLocked()
-	s.parts, s.call, s.endErr, s.retryable = nil, nil, nil, false
-	s.done, s.atRisk, s.contended = signal{}, signal{}, signal{}
+	s.parts = nil
+	s.call = nil
+	s.endErr = nil
+	s.done = signal{}
+	s.atRisk = signal{}
+	s.contended = signal{}
 	return true
 }
 
@@ -206,14 +235,15 @@ func (s *leaseState) restart() bool {
 //
 // Suppose AcquireAll has key a and waits for b when its process is isolated. An operator
 // revokes either request. The process loses a by timeout, and cannot know of the revocation.
-// If it started again at once, the new requests would have no mark and receive both keys. A
-// group reports a revocation before it confirms the removal, so waiting is sufficient.
+// If it started again at once, the new requests would not be revoked and would get both keys.
+// A group reports a revocation before it confirms the removal, so waiting is sufficient.
 func (s *leaseState) waitWithdrawn(ctx context.Context) error {
 	s.mu.Lock()
-	delivered, withdrawn := s.delivered, s.withdrawn.channel()
+	delivered := s.phase.delivered()
+	withdrawn := s.withdrawn.channel()
 	s.mu.Unlock()
 	if delivered {
-		return nil // to another caller with the same request ID
+		return nil // another caller with the same request ID received this attempt
 	}
 	select {
 	case <-withdrawn:
@@ -238,8 +268,7 @@ func (s *leaseState) deliver() error {
 	if err := s.errLocked(s.c.now()); err != nil {
 		return err
 	}
-	s.delivered = true
-	return nil
+	return s.transitionLocked(onDeliver)
 }
 
 // neverDelivered reports whether no caller has received p, and none can receive it later.
@@ -249,17 +278,19 @@ func (s *leaseState) neverDelivered(p *groupLease) bool {
 	if !slices.Contains(s.parts, p) {
 		return true // restart has dropped it
 	}
-	return !s.delivered && s.errLocked(s.c.now()) != nil
+	return !s.phase.delivered() && s.errLocked(s.c.now()) != nil
 }
 
 // abort releases a request that no caller will receive, and returns the caller's
 // error.
 func (s *leaseState) abort(r *request, outcome Outcome, err error) error {
-	result := resultOf(err) // outside mu, because err may wrap an application error
+	// err may wrap an application's error, such as the cause of its context. resultOf calls
+	// the methods of that error, which may block, so it must run before mu is locked.
+	result := resultOf(err)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.c.now()
-	if !s.active {
+	if !s.phase.activated() { // otherwise activate has reported the result
 		s.emitResultLocked(result, outcome, err, now)
 	}
 	s.releaseLocked(now)
@@ -282,8 +313,11 @@ func (s *leaseState) errLocked(now clock.Instant) error {
 		return s.endErr
 	}
 	for _, p := range s.parts {
-		if deadline, reason := p.deadline(); now >= deadline {
-			// A late renewal must not revive the part in the session.
+		deadline, reason := p.deadline()
+		if now >= deadline {
+			// The session may be about to handle a renewal with a clock reading from before
+			// the deadline. It would then consider the part valid and go on renewing it,
+			// although the holder has been told of the loss.
 			p.group.inputs.put(func(sess *session.Session, now clock.Instant) { sess.MarkLost(p.ref, now) })
 			s.loseLocked(reason, nil, now)
 		}
@@ -346,10 +380,13 @@ func (s *leaseState) ensureRemaining(ctx context.Context, d time.Duration) error
 	if limit := keepalive.Validity(s.ttl); d >= limit {
 		return s.error(op, OutcomeNotApplied, fmt.Errorf("%w: duration is %v: must be less than %v (90%% of the TTL)", ErrInvalid, d, limit))
 	}
-	for renewed := false; ; {
+	renewed := false
+	for {
 		s.mu.Lock()
 		now := s.c.now()
-		err, remaining, parts := s.errLocked(now), s.remainingLocked(now), s.parts
+		err := s.errLocked(now)
+		remaining := s.remainingLocked(now)
+		parts := s.parts
 		s.mu.Unlock()
 		switch {
 		case err != nil: // before ctx.Err, because ctx may derive from the lease
@@ -412,32 +449,57 @@ func (s *leaseState) lose(p *groupLease, reason LossReason, cause error) {
 	}
 }
 
+// loseLocked is like lose. If the lease has already ended, it keeps the first reason.
 func (s *leaseState) loseLocked(reason LossReason, cause error, now clock.Instant) {
 	if s.endErr == nil {
-		if s.retryable = !s.active && reason != LossMaxHold && reason != LossRevoked; !s.retryable {
+		trigger := onLose
+		if s.phase == phaseAcquiring && reason != LossMaxHold && reason != LossRevoked {
+			trigger = onLoseAttempt
+		}
+		if trigger == onLose {
 			s.c.counters.losses[reason].Add(1)
 		}
 		if cause == nil {
 			cause = errors.New(reason.description())
 		}
-		s.endLocked(fmt.Errorf("%w: %w", ErrLeaseLost, cause), reason, now)
+		s.endByLossLocked(trigger, reason, cause, now)
 	}
-	// The other parts of a delivered set stay locked until the holder releases
-	// them. So does a revoked part, because the holder may rely on an earlier result of
-	// Remaining. A request that is not active yet is released by restart or abort.
-	if s.active && (len(s.parts) == 1 && reason != LossRevoked || !s.delivered) {
+	switch {
+	case !s.phase.activated():
+		// The acquiring goroutine releases the parts, in restart or abort.
+	case !s.phase.delivered():
+		// No caller can receive the lease now, so none would release it.
 		s.releaseLocked(now)
+	case len(s.parts) == 1 && reason != LossRevoked:
+		// The only part has expired, so there is nothing left for the holder to rely on.
+		s.releaseLocked(now)
+	default:
+		// Suppose the holder calls Remaining, is told 10 s, and starts a write of 5 s. Then the
+		// lease is revoked, or a part in another group is lost. If this process released the
+		// keys now, their next holder would overlap with that write. They therefore stay
+		// locked until the holder calls Release, or the group ends them.
 	}
+}
+
+// endByLossLocked ends the lease with ErrLeaseLost, unless it has already ended.
+func (s *leaseState) endByLossLocked(trigger leaseTrigger, reason LossReason, cause error, now clock.Instant) {
+	if s.endErr != nil {
+		return
+	}
+	_ = s.transitionLocked(trigger) // the holder must learn of the loss in any case
+	s.endLocked(fmt.Errorf("%w: %w", ErrLeaseLost, cause), reason, now)
 }
 
 // terminate ends the lease because the coordinator is stopping.
 func (s *leaseState) terminate(cause error, reason LossReason) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.endLocked(fmt.Errorf("%w: %w", ErrLeaseLost, cause), reason, s.c.now())
-	// Closing a session starts the delays of its leases, so first withdraw a request that no
-	// caller has received. Its own goroutine might do that too late.
-	if !s.delivered {
+	s.endByLossLocked(onLose, reason, cause, s.c.now())
+	// Close closes the sessions next, which starts the minimum hold and lock-delay of every
+	// lease that they still have. Those must not apply to a request that no caller received.
+	// The acquiring goroutine cancels such a request when it wakes up, but the session may be
+	// closed by then, so cancel it here.
+	if !s.phase.delivered() {
 		s.releasePartsLocked()
 		if cl := s.call; cl != nil {
 			cl.group.inputs.put(func(sess *session.Session, now clock.Instant) { sess.Cancel(cl.ref, now) })
@@ -446,25 +508,26 @@ func (s *leaseState) terminate(cause error, reason LossReason) {
 }
 
 // abandon ends the lease because its view was superseded. A request that is still
-// waiting is aborted by its caller.
+// waiting is aborted by its caller. No release is sent, because this process no longer
+// talks to the cluster that granted the lease.
 func (s *leaseState) abandon(cause error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.active {
-		s.endLocked(fmt.Errorf("%w: %w", ErrLeaseLost, cause), LossClusterChanged, s.c.now())
-		s.releasing = true
+	if s.phase.activated() {
+		s.endByLossLocked(onLose, LossClusterChanged, cause, s.c.now())
+		s.markReleasingLocked()
 	}
 	s.maybeFinishLocked()
 }
 
-// endLocked ends the lease unless it has already ended. reason is ignored if err
-// is ErrReleased.
+// endLocked records why the lease ended and notifies the holder, unless it had ended before.
+// The caller has already changed the phase. reason is ignored if err is ErrReleased.
 func (s *leaseState) endLocked(err error, reason LossReason, now clock.Instant) {
 	if s.endErr != nil {
 		return
 	}
 	s.endErr = err
-	if s.active {
+	if s.phase.activated() {
 		s.emitEndLocked(reason, now)
 		s.since = now
 	}
@@ -509,10 +572,11 @@ func (s *leaseState) startRelease(op string) (err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.c.now()
-	if end := s.errLocked(now); end != nil && end != ErrReleased {
+	end := s.errLocked(now)
+	if end != nil && end != ErrReleased {
 		s.emitLateReleaseLocked(now)
 		outcome := OutcomeNotApplied
-		if !s.releasing && s.c.running.Err() == nil {
+		if !s.phase.releasing() && s.c.running.Err() == nil {
 			outcome = OutcomeUnknown // a revoked lease or a partly lost set is released only now
 		}
 		err = s.error(op, outcome, end)
@@ -523,21 +587,35 @@ func (s *leaseState) startRelease(op string) (err error) {
 
 // releaseLocked ends the lease and submits a release for every part, once.
 func (s *leaseState) releaseLocked(now clock.Instant) {
-	if s.releasing {
+	if !s.markReleasingLocked() {
 		return
 	}
-	s.releasing = true
 	s.endLocked(ErrReleased, LossUnknown, now)
 	s.releasePartsLocked()
 	s.maybeFinishLocked()
 }
 
+// markReleasingLocked records that nobody needs to release the request any more. It reports
+// whether that changed the phase.
+func (s *leaseState) markReleasingLocked() bool {
+	if s.phase.releasing() {
+		return false
+	}
+	return s.transitionLocked(onRelease) == nil
+}
+
+// releasePartsLocked asks each group to remove its part.
 func (s *leaseState) releasePartsLocked() {
-	end := (*session.Session).Release
-	if !s.delivered {
+	var end func(*session.Session, session.Ref, clock.Instant)
+	switch {
+	case !s.phase.delivered():
+		// No caller has used the keys, so neither minimum hold nor lock-delay applies.
 		end = (*session.Session).Cancel
-	} else if s.endErr != ErrReleased || s.interrupted {
+	case s.endErr != ErrReleased || s.interrupted:
+		// The holder may have left its work unfinished, so the lock-delay applies.
 		end = (*session.Session).Abandon
+	default:
+		end = (*session.Session).Release
 	}
 	for _, p := range s.parts {
 		p.group.inputs.put(func(sess *session.Session, now clock.Instant) { end(sess, p.ref, now) })
@@ -552,18 +630,29 @@ func (s *leaseState) groupFinished() {
 	if s.unfinished == 0 {
 		s.withdrawn.fire()
 	}
-	if s.unfinished == 0 && s.active && len(s.parts) == 1 && s.endErr != nil {
-		s.releasing = true // the group has ended a revoked lease, so Release is not needed
+	if s.unfinished == 0 && s.phase.activated() && len(s.parts) == 1 && s.endErr != nil {
+		// A revoked lease waits for its holder to release it, but the group ends it after one
+		// TTL regardless. There is then nothing left to release.
+		s.markReleasingLocked()
 	}
 	s.maybeFinishLocked()
 }
 
+// maybeFinishLocked stops tracking a releasing request once every group has removed it. The
+// groups of a superseded view will never confirm that, so it does not wait for them.
 func (s *leaseState) maybeFinishLocked() {
-	if s.releasing && (s.unfinished == 0 || s.view.superseded.Load()) && !s.finished.fired() {
-		s.emitReleasedLocked()
-		s.c.unregister(s) // first, so that the caller's next request fits in MaxRequests
-		s.finished.fire()
+	if !s.phase.releasing() {
+		return
 	}
+	removed := s.unfinished == 0 || s.view.superseded.Load()
+	if !removed || s.finished.fired() {
+		return
+	}
+	s.emitReleasedLocked()
+	// Release returns when finished fires, and its caller may acquire again at once. If this
+	// request were still registered, it could push the next one over Limits.MaxRequests.
+	s.c.unregister(s)
+	s.finished.fire()
 }
 
 // waitFinished waits until every group has confirmed the release.
@@ -595,9 +684,9 @@ func (s *leaseState) waitFinished(ctx context.Context, timeout time.Duration) er
 // released, drain also waits for confirmation, up to one TTL after the release.
 func (s *leaseState) drain(ctx context.Context) error {
 	s.mu.Lock()
-	active := s.active
+	activated := s.phase.activated()
 	s.mu.Unlock()
-	if !active {
+	if !activated {
 		return nil
 	}
 	select {
@@ -605,13 +694,15 @@ func (s *leaseState) drain(ctx context.Context) error {
 	case <-ctx.Done():
 	}
 	s.mu.Lock()
-	end, deadline := s.endErr, s.since.Add(s.ttl)
+	end := s.endErr
+	deadline := s.since.Add(s.ttl)
 	s.mu.Unlock()
 	switch {
 	case end == nil:
 		return fmt.Errorf("still held: %w", contextError(ctx))
 	case errors.Is(end, ErrRevoked):
-		// Close would free the key while the holder may rely on an earlier result of Remaining.
+		// A revoked key stays locked until its holder has stopped; see loseLocked. Shutdown
+		// calls Close next, which would free the key, so wait for the holder's release.
 		if s.waitFinished(ctx, deadline.Sub(s.c.now())) != nil && ctx.Err() != nil {
 			return fmt.Errorf("revoked but not released yet: %w", contextError(ctx))
 		}
@@ -627,7 +718,7 @@ func (s *leaseState) drain(ctx context.Context) error {
 func (s *leaseState) needsRelease() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.delivered && !s.releasing
+	return s.phase == phaseHeld || s.phase == phaseLost
 }
 
 // reportLeak runs when a Lease becomes unreachable. It must not release the lease:

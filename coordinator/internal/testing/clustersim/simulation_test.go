@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -33,6 +34,7 @@ func TestMain(m *testing.M) {
 	// Few goroutines can run at any instant of virtual time, so waking more threads costs more
 	// than it gains. Run several processes to use more CPUs.
 	runtime.GOMAXPROCS(1)
+	hooks.PanicOnBug.Store(true)
 	testutil.PrepareBubbles()
 	m.Run()
 }

@@ -21,6 +21,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
 	"github.com/palisade-go/palisade/coordinator/locktest"
@@ -43,8 +44,10 @@ const (
 	SnapshotEntries = 64
 )
 
-// Main runs a package's tests and checks for leaked goroutines.
+// Main runs a package's tests and checks for leaked goroutines. A bug that a coordinator
+// would only log fails them.
 func Main(m *testing.M) {
+	hooks.PanicOnBug.Store(true)
 	testutil.PrepareBubbles()
 	goleak.VerifyTestMain(m)
 }
