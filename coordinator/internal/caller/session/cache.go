@@ -56,7 +56,9 @@ func (s *Session) grantCached(ref Ref, args *Request) bool {
 		switch {
 		case args.Cache == 0 || args.TTL != r.ttl || args.Metadata != e.args.Metadata:
 		case e.next == e.end:
-			// More tokens must come from a new request, which queues behind any waiters.
+			// The block is used up. It cannot be extended in place: waiters got their tokens
+			// when they were queued, so new tokens would exceed theirs, and the key's tokens
+			// would fall when they are granted. A new request queues behind them instead.
 			args.Tokens = min(2*e.args.Tokens, statemachine.MaxTokens)
 		default:
 			heap.Remove(&s.idle, e.position)
@@ -89,8 +91,12 @@ func (s *Session) trimCache(now clock.Instant) {
 	}
 }
 
-// freeQuota releases the idle leases, which count against a client's quota. It reports whether it
-// has released any since r was submitted, possibly for another request of the same batch.
+// freeQuota releases the idle leases, which count against a client's quota. It reports whether
+// r, which the group rejected for exceeding that quota, is worth resubmitting.
+//
+// That is so if any were released since r was submitted, not just by this call. When two
+// requests of one batch are rejected, the call for the first releases all idle leases. The call
+// for the second finds none, but there may now be room for that request too.
 func (s *Session) freeQuota(r *request) bool {
 	for s.idle.Len() > 0 {
 		s.startRelease(s.idle.heap[0].request, release)

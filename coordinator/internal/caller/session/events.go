@@ -50,8 +50,9 @@ func (s *Session) Applied(index statemachine.Index, events []statemachine.Event,
 		}
 	}
 	if local != nil {
-		// Process commands after events, because one batch can both acquire and cancel
-		// a request.
+		// One batch can both acquire and cancel a request. Its Cancel finishes the request. If
+		// that were handled first, the Granted or Queued event of the same entry would match no
+		// request, and the session would release it again as an orphan.
 		for _, c := range local.Commands {
 			s.commandApplied(c)
 		}
@@ -96,8 +97,10 @@ func (s *Session) onOpened(id statemachine.SessionID) {
 // requests and ignores its batches from now on.
 func (s *Session) onDeleted(now clock.Instant) {
 	if !s.batcher.HasSettled() {
-		// Other processes may be competing for the last free sessions. If all reopened
-		// immediately, they would keep evicting each other before their first batch.
+		// A group with no room for a new session evicts one that has no requests. This session
+		// was deleted before its first batch, so other processes may be competing for the last
+		// free ones. If each reopened immediately, it would evict another that has not sent its
+		// first batch either, and none would make progress. So wait for a random time.
 		s.open = new(batcher.Inflight)
 		s.open.RetryAt = now.Add(s.jitter(s.open, s.cfg.Attempt))
 	}
@@ -199,7 +202,9 @@ func (s *Session) commandApplied(c statemachine.Command) {
 		seq = c.Seq
 	case statemachine.Release:
 		if r := s.bySeq[c.Seq]; r != nil && r.cancelsDelay() {
-			return // a Cancel follows
+			// The lease was abandoned, and then the driver found that no caller had received
+			// it. The request must stay until the Cancel that removes its delay is applied.
+			return
 		}
 		seq = c.Seq
 	case statemachine.CloseSession:
@@ -275,12 +280,12 @@ func (s *Session) onContended(seq statemachine.Seq) {
 }
 
 // onRevoked ends the validity of a request. The group ends the request one TTL after
-// the mark, whatever the session renews meanwhile.
+// the revocation, whatever the session renews meanwhile.
 //
-// The mark also matters for a request that is already releasing. Suppose a waiter is revoked
+// A revocation also matters for a request that is already releasing. Suppose a waiter is revoked
 // while its process is isolated. The waiter times out, so the session cancels it in order to
-// resubmit it. The mark arrives only afterwards. If the session ignored it, the request would
-// join the queue again under a new seq, which has no mark, and receive the key.
+// resubmit it. The revocation arrives only afterwards. If the session ignored it, the request
+// would join the queue again under a new seq, which is not revoked, and receive the key.
 func (s *Session) onRevoked(seq statemachine.Seq, v statemachine.Revocation) {
 	r := s.bySeq[seq]
 	if r == nil || r.revokeSeen {
@@ -331,9 +336,13 @@ func (s *Session) onCommandRejected(e statemachine.CommandRejected, batch *batch
 }
 
 // releasedBefore reports whether all holders are local leases whose release began
-// before the non-waiting request try was made. Later releases do not count.
-// Otherwise the request could be resubmitted forever while local callers take
-// turns holding the key.
+// before the non-waiting request try was made.
+//
+// Suppose a caller starts to release a key and then tries to acquire it. If the batch with
+// the Release is overtaken, the group rejects the try because of a lease that the caller has
+// already given up. The session resubmits such a request. Releases that began after the try do
+// not count: the key really was locked then, and the request could be resubmitted forever while
+// local callers take turns holding the key.
 func (s *Session) releasedBefore(holders []statemachine.Holder, try *request) bool {
 	for _, holder := range holders {
 		r := s.bySeq[holder.Lease.Seq]
@@ -415,8 +424,11 @@ func (s *Session) handOff(from statemachine.Seq) {
 }
 
 // predecessorFinished lets the recipients of a handoff finish, now that the group
-// has removed their predecessor. There can be several if the predecessor's
-// release had to be resent.
+// has removed their predecessor.
+//
+// There can be several. Suppose a hands off to b, and a's Release is overtaken. b ends before
+// that Release is resent, so the group still has a as the holder. A new request c then queues
+// directly behind a, and receives a second handoff.
 func (s *Session) predecessorFinished(recipients []*request) {
 	for _, r := range recipients {
 		r.awaitsPredecessor = false

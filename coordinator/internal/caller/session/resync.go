@@ -41,7 +41,12 @@ func (s *Session) resync(state statemachine.SessionState, now clock.Instant) {
 		s.stop(Fatal{err})
 		return
 	}
-	// The last batch may have been applied after a mark, and does not renew that request.
+	// Handle revocations before the renewal and the grants below. Suppose a lease is revoked
+	// while this process receives no events, and the group then applies a batch of this session.
+	// The group ends the lease one TTL after the revocation, whatever is renewed later. The
+	// snapshot shows both. If the session took the batch as a renewal of that lease, the holder
+	// would consider it valid after the group had given the key to someone else. Likewise, a
+	// waiter that was revoked and then granted must not be delivered to its caller.
 	for _, r := range state.Requests {
 		if r.Revoked != nil {
 			s.onRevoked(r.Seq, *r.Revoked)
@@ -98,8 +103,12 @@ func (p stateIndex) contains(seq statemachine.Seq) bool {
 // covers. A command without a visible effect was either overtaken or later
 // undone, and both cases are handled alike.
 //
-// A snapshot does not list delays. A missing request with a minimum hold or lock-delay
-// may have been granted and then expired, so it is canceled, perhaps for the second time.
+// A request with a minimum hold or lock-delay needs more care, because a snapshot does not
+// list delays. Suppose the group grants such a request and then expires it, all within the
+// entries that the snapshot covers. The request is missing, just as if its Acquire had been
+// overtaken, but it has left a delay that blocks the key although no caller ever held it.
+// The session therefore sends Cancel, which removes the delay. The snapshot cannot show
+// whether an earlier Cancel took effect either, so that is treated as overtaken and sent again.
 func (s *Session) reconcileCommand(c statemachine.Command, index stateIndex, closed bool, now clock.Instant) {
 	applied := false
 	switch c := c.(type) {
@@ -143,7 +152,9 @@ func (s *Session) reconcileRequest(r *request, index stateIndex, now clock.Insta
 		s.emit(Requeued{r.ref})
 		s.releaseAndRetry(r, cancel) // see reconcileCommand
 	case r.phase != requested && r.phase != releasing && !ok:
-		// The token is not checked, because a handoff recipient may still be queued.
+		// Only a request that is missing has ended. One that is held here may be a waiter in
+		// the snapshot: it received the key by local handoff, and the group has not applied
+		// its predecessor's release yet.
 		s.onEnded(r, LostUnknown)
 	}
 }

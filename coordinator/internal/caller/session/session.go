@@ -143,7 +143,9 @@ func (s *Session) end(ref Ref, by endKind, now clock.Instant) {
 	case r.phase == releasing:
 		r.retry = false
 		if by == cancel && r.hasDelay && !r.cancelsDelay() {
-			s.startRelease(r, cancel) // the lease was lost, and so abandoned
+			// The lease was lost, so the session has abandoned it, which starts its delay.
+			// Now the driver reports that no caller received it. Cancel removes the delay.
+			s.startRelease(r, cancel)
 		}
 	}
 }
@@ -198,7 +200,10 @@ func (s *Session) Close(now clock.Instant) {
 	if !s.closing {
 		s.closing, s.pausedUntil = true, 0
 		s.batcher.DropPending()
-		// CloseSession abandons every lease, so first end those that are not held.
+		// CloseSession abandons every lease that the group still has, which starts its minimum
+		// hold and lock-delay. That is right only for leases that a caller is using. A release
+		// may have been dropped above or be overtaken by this batch, and a waiting request may
+		// have been granted without the session's knowledge. End those explicitly first.
 		for _, r := range s.sorted() {
 			switch {
 			case !r.hasDelay, r.phase == held, r.phase == revoked:
@@ -319,7 +324,9 @@ func (s *Session) Next(now clock.Instant) (clock.Instant, bool) {
 	if s.idle.Len() > 0 {
 		next = min(next, s.idle.heap[0].until)
 	}
-	// Ignore a due renewal that cannot be sent, or the driver would spin.
+	// Flush cannot send a renewal while the session is stalled or has too many batches in
+	// flight. The renewal then stays due. If Next returned its time, the driver would call Flush
+	// in a busy loop.
 	if due, active := s.keepalive.RenewAt(); active && s.batcher.HasRoom() && !s.stalled(now) {
 		next = min(next, max(now, due))
 	}
@@ -334,8 +341,11 @@ func (s *Session) Next(now clock.Instant) (clock.Instant, bool) {
 	return next, ok
 }
 
-// expire ends the requests whose validity has ended. It runs before each input,
-// so that a late renewal cannot revive a lease.
+// expire ends the requests whose validity has ended.
+//
+// It runs before each input. Suppose a lease's validity ends, and the confirmation of a renewal
+// arrives just afterwards. The holder may already have seen the lease as lost. If the session
+// handled the renewal first, it would consider the lease valid and keep the key locked.
 func (s *Session) expire(now clock.Instant) {
 	for _, o := range s.keepalive.PopExpired(now) {
 		r := s.bySeq[o.Seq]
@@ -442,7 +452,10 @@ func (s *Session) lose(r *request, reason LossReason) {
 // startRelease queues the Release or Cancel that ends r.
 func (s *Session) startRelease(r *request, by endKind) {
 	if r.handoff {
-		by = cancel // the group may still have r queued, and Release ignores waiters
+		// r received the key locally, so the group has it queued until the predecessor's
+		// release is applied. Release ignores a waiter, so r would be granted later with nobody
+		// to release it. Cancel ends both a waiter and a lease.
+		by = cancel
 	}
 	s.untrack(r)
 	r.phase, r.endBy, r.after = releasing, by, s.lastSeq

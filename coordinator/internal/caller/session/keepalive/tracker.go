@@ -15,6 +15,13 @@ import (
 // tracked. It bounds the delay in reporting a lost lease after a system suspend.
 const MaxSleep = time.Second
 
+// Within the shortest TTL or max hold in use, a session sends renewalsPerTimeout renewals, and
+// compares its leases with the clock at least checksPerTimeout times.
+const (
+	renewalsPerTimeout = 4
+	checksPerTimeout   = 16
+)
+
 // Validity returns 0.9*d, the part of a TTL or max hold d that the holder may
 // rely on. The package documentation derives the factor.
 func Validity(d time.Duration) time.Duration { return d - d/10 }
@@ -92,7 +99,11 @@ func (t *Tracker) ClearFailure() (recovered bool) {
 func (t *Tracker) LastRenewal() (clock.Instant, bool) { return t.renewedAt, t.hasRenewed }
 
 // Sent records the first send of a new batch.
-func (t *Tracker) Sent(now clock.Instant) { t.sent, t.hasSent, t.renewNow = now, true, false }
+func (t *Tracker) Sent(now clock.Instant) {
+	t.sent = now
+	t.hasSent = true
+	t.renewNow = false
+}
 
 // Failed records a failed attempt and reports whether it is the first since the
 // last renewal.
@@ -213,7 +224,7 @@ func (t *Tracker) RenewAt() (clock.Instant, bool) {
 	case t.renewNow || !t.hasSent:
 		return immediately, true
 	}
-	return t.sent.Add(p / 4), true
+	return t.sent.Add(p / renewalsPerTimeout), true
 }
 
 // Next returns when PopExpired should next be called, or false if the Tracker is
@@ -223,7 +234,7 @@ func (t *Tracker) Next(now clock.Instant) (clock.Instant, bool) {
 	if p == 0 {
 		return 0, false
 	}
-	next := now.Add(min(p/16, MaxSleep))
+	next := now.Add(min(p/checksPerTimeout, MaxSleep))
 	if t.hasRenewed {
 		next = min(next, t.renewedAt.Add(Validity(t.ttls.shortest())))
 	}
