@@ -1,7 +1,6 @@
 package coordinator
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -139,16 +138,20 @@ func (c *Coordinator) acquire(ctx context.Context, op string, keys []string, try
 	if err := c.closedErr(); err != nil {
 		return nil, r.error(OutcomeNotApplied, err)
 	}
-	// A TracePropagator is application code, so it runs on the caller's goroutine.
-	if !r.hasCache { // a cached lease outlasts its caller's trace
+	// A TracePropagator is application code and may block, so it is called here, on the
+	// caller's goroutine. A cached lease carries no trace: it serves later callers too, and
+	// waiters would be shown the trace of the first one.
+	if !r.hasCache {
 		r.trace = c.events.trace(ctx)
 	}
-	r.values, r.began = ctx, c.now()
+	r.values = ctx
+	r.began = c.now()
 
 	ctx, cancel := c.waitContext(ctx, r)
 	defer cancel()
 	for {
-		switch err = c.route(ctx, r); {
+		err = c.route(ctx, r)
+		switch {
 		case err != nil:
 		case r.hasID:
 			s, err = c.dedup.acquire(ctx, r)
@@ -159,9 +162,12 @@ func (c *Coordinator) acquire(ctx context.Context, op string, keys []string, try
 			c.counters.results[resultOf(err)].Add(1)
 			return s, err
 		}
-		// The new cluster may have other groups and limits. The dedup table may still use r.
+		// The request failed because its cluster was replaced by a recovery, so repeat it in
+		// the new one. That may have other groups and limits, so route must validate the request
+		// again. Change a copy, because a dedupEntry may still be reading r.
 		again := *r
-		again.view, again.validated = c.view(), false
+		again.view = c.view()
+		again.validated = false
 		r = &again
 	}
 }
@@ -170,7 +176,9 @@ func (c *Coordinator) acquire(ctx context.Context, op string, keys []string, try
 // requests. It first waits until this process has reached the cluster.
 func (c *Coordinator) route(ctx context.Context, r *request) error {
 	if !r.validated {
-		if err := r.view.read(ctx, forever, func(context.Context) error { return nil }); err != nil {
+		// With nothing to read, read only waits for the connection.
+		err := r.view.read(ctx, forever, func(context.Context) error { return nil })
+		if err != nil {
 			return c.newLeaseState(r).abort(r, OutcomeNotApplied, err)
 		}
 		if err := c.validate(r, nil); err != nil {
@@ -191,7 +199,8 @@ func (c *Coordinator) route(ctx context.Context, r *request) error {
 
 // waitContext applies the request's timeouts to ctx.
 func (c *Coordinator) waitContext(ctx context.Context, r *request) (context.Context, context.CancelFunc) {
-	switch timeout := c.responseTimeout(); {
+	timeout := c.responseTimeout()
+	switch {
 	case r.try && (!r.hasWaitTimeout || r.waitTimeout > timeout):
 		return context.WithTimeoutCause(ctx, timeout, errNoResponse)
 	case r.hasWaitTimeout:
@@ -231,15 +240,23 @@ func (c *Coordinator) acquireGroups(ctx context.Context, r *request, s *leaseSta
 	}
 }
 
+// acquireOnce makes one attempt to obtain every part of s and to activate it.
 func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState) callResult {
 	metadata := packMetadata(r.trace, r.metadata)
 	holding := r.enclosingLeases()
 	options := statemachine.Options{
-		Permits: uint32(r.permits), Capacity: uint32(r.capacity), MinHold: r.minHold, LockDelay: r.lockDelay, Nested: len(holding) > 0,
+		Permits:   uint32(r.permits),
+		Capacity:  uint32(r.capacity),
+		MinHold:   r.minHold,
+		LockDelay: r.lockDelay,
+		Nested:    len(holding) > 0,
 	}
 	for i, part := range r.groups {
 		if i == 1 && !r.try {
-			holding = append(holding, s) // its earlier groups can be part of another caller's cycle
+			// From now on the request holds keys while it waits. Suppose it has key a and waits
+			// for b, and the holder of b then asks for a. That caller finds the deadlock only if
+			// the waiter for b is known to hold a, so list the request's own parts as well.
+			holding = append(holding, s)
 		}
 		options.Holding = leaseRefs(holding)
 		result := part.group.acquire(ctx, s, holding, session.Request{
@@ -262,33 +279,47 @@ func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState
 // acquire sends a request to the group and waits for the result. holding lists the leases of
 // the caller.
 //
-// If the group rejects the request because of cached leases, acquire waits for their recall and
-// tries again. It waits for only one lease per key. A later lease was in use during the call,
-// which justifies the rejection.
-func (g *group) acquire(ctx context.Context, s *leaseState, holding []*leaseState, req session.Request) (result callResult) {
-	recalled := map[string]token.Token{}
-	for again := true; again; {
+// Another process may have a key in its cache, and the group cannot tell whether that lease is
+// in use or idle. It therefore rejects a request that does not queue, and recalls the lease.
+// The other process then releases the lease if it is idle, or reports that it is in use.
+// acquire waits for that answer and tries again, so that an idle key is not reported as locked.
+//
+// acquire waits for only one lease per key. Suppose the other process releases the idle lease,
+// and one of its callers acquires the key with a new cached lease before the retry arrives.
+// That could repeat forever. But the new lease was granted to a caller after this call began,
+// so the key really was locked at some time during the call, and the rejection is correct.
+func (g *group) acquire(ctx context.Context, s *leaseState, holding []*leaseState, req session.Request) callResult {
+	firstRecalled := map[string]token.Token{} // by key, the lease that this call has waited for
+	for {
 		var cl *call
 		g.inline(req.Cache > 0, func() { cl = g.startCall(s, req) })
+		var result callResult
 		if req.Nested {
 			result = cl.waitNested(ctx, holding)
 		} else {
 			result = cl.wait(ctx, nil)
 		}
-		if again = false; result.outcome != OutcomeNotApplied {
-			break
+		if result.outcome != OutcomeNotApplied {
+			return result
 		}
+
+		retry := false
 		for _, h := range cl.conflicts {
-			if h.Cache != statemachine.CacheRecalled || cmp.Or(recalled[h.Key], h.Token) != h.Token {
+			first := firstRecalled[h.Key]
+			isLaterLease := first != 0 && first != h.Token
+			if h.Cache != statemachine.CacheRecalled || isLaterLease {
 				continue
 			}
-			recalled[h.Key], again = h.Token, true
+			firstRecalled[h.Key] = h.Token
 			if err := g.waitRecalled(ctx, h); err != nil {
 				return callResult{OutcomeNotApplied, err}
 			}
+			retry = true
+		}
+		if !retry {
+			return result
 		}
 	}
-	return result
 }
 
 // waitRecalled waits until h no longer describes the holder of its key.
@@ -324,7 +355,13 @@ type callResult struct {
 }
 
 func (g *group) startCall(owner *leaseState, req session.Request) *call {
-	cl := &call{ref: g.c.newRef(), group: g, owner: owner, claims: req.Claims, result: make(chan callResult, 1)}
+	cl := &call{
+		ref:    g.c.newRef(),
+		group:  g,
+		owner:  owner,
+		claims: req.Claims,
+		result: make(chan callResult, 1),
+	}
 	owner.callStarted(cl)
 	g.inputs.put(func(s *session.Session, now clock.Instant) {
 		g.calls[cl.ref] = cl
@@ -361,12 +398,14 @@ func (cl *call) wait(ctx context.Context, abort <-chan error) callResult {
 	case <-cl.owner.lossChan():
 		cause = cl.owner.err
 	}
+	// If several cases were ready, select chose one at random. Prefer the result.
 	select {
 	case result := <-cl.result:
 		return result
 	default:
 	}
-	// Cancel also releases a grant that races with it.
+	// The group may grant the request between the check above and this input. Nobody receives
+	// that grant, but it does not leak: Session.Cancel also releases a granted request.
 	cl.group.inputs.put(func(s *session.Session, now clock.Instant) {
 		cl.completed = true
 		s.Cancel(cl.ref, now)
@@ -380,7 +419,8 @@ func (cl *call) canceledError(ctx context.Context) error {
 	if cl.queued.Load() == nil {
 		return cl.group.c.unavailable(err)
 	}
-	switch holders := cl.holders(); {
+	holders := cl.holders()
+	switch {
 	case cl.group.route.Local():
 		return fmt.Errorf("canceled while queued: %s: %w", formatHolders(holders), err)
 	case len(holders) > 0:

@@ -74,9 +74,14 @@ func (s *leaseState) bind(parent context.Context) (context.Context, context.Canc
 }
 
 // detach returns a context like ctx that is not canceled by the end of the lease.
-// If ctx derives from the lease, the result keeps only ctx's deadline and the
-// cancellation of the parent passed to Bind. Other cancellations cannot be
-// observed once the end of the lease has canceled ctx.
+//
+// Suppose the holder calls lease.Release(lease.Context()). Release ends the lease, which cancels
+// that context, so Release would return at once without waiting for the group.
+//
+// If ctx derives from the lease, the result therefore keeps only ctx's deadline and the
+// cancellation of the parent passed to Bind. A cancel function between that parent and ctx has
+// no effect on the result: once the end of the lease has canceled ctx, a second cancellation
+// cannot be observed.
 func (s *leaseState) detach(ctx context.Context) (context.Context, context.CancelFunc) {
 	var parent context.Context
 	for lc := enclosingLease(ctx); lc != nil; lc = enclosingLease(lc.parent) {
@@ -106,7 +111,8 @@ func checkContext(ctx context.Context, op string, keys ...string) error {
 
 // contextError returns ctx.Err combined with the context's cause, if they differ.
 func contextError(ctx context.Context) error {
-	err, cause := ctx.Err(), context.Cause(ctx)
+	err := ctx.Err()
+	cause := context.Cause(ctx)
 	if cause != nil && !errors.Is(cause, err) {
 		return fmt.Errorf("%w: %w", err, cause)
 	}

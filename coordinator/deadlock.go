@@ -50,7 +50,10 @@ func (e *DeadlockError) Is(target error) bool { return target == ErrWouldDeadloc
 // enclosingLeases returns the held leases that the context of r's caller derives from,
 // innermost first. It returns nil if r does not wait.
 func (r *request) enclosingLeases() (leases []*leaseState) {
-	for lc := enclosingLease(r.values); lc != nil && !r.try; lc = enclosingLease(lc.parent) {
+	if r.try {
+		return nil
+	}
+	for lc := enclosingLease(r.values); lc != nil; lc = enclosingLease(lc.parent) {
 		if lc.lease.view == r.view && lc.lease.err() == nil && !slices.Contains(leases, lc.lease) {
 			leases = append(leases, lc.lease)
 		}
@@ -66,10 +69,14 @@ func (r *request) checkSelfDeadlock() error {
 		spare := want.Capacity - want.Permits
 		for _, s := range leases {
 			have := s.modes.access(key)
-			if !s.hasKey(key) || have.Capacity != want.Capacity { // the group reports a mismatch
+			if !s.hasKey(key) {
 				continue
 			}
-			if spare -= have.Permits; spare < 0 || have.Mode == ModeExclusive || want.Mode == ModeExclusive {
+			if have.Capacity != want.Capacity {
+				continue // the request will not wait: the group rejects it with ErrModeMismatch
+			}
+			spare -= have.Permits
+			if spare < 0 || have.Mode == ModeExclusive || want.Mode == ModeExclusive {
 				return &DeadlockError{[]DeadlockWait{{processOf(s.c.process), key, true}}}
 			}
 		}
@@ -95,14 +102,16 @@ func (cl *call) waitNested(ctx context.Context, leases []*leaseState) callResult
 	detecting, stop := context.WithCancel(cl.group.view.accepting)
 	defer stop()
 	found := make(chan error, 1)
-	// If the coordinator is closing, wait reports that.
+	// goBackground fails only if the coordinator is closing. cl.wait then returns that error.
 	_ = cl.group.c.goBackground(func() {
-		for next := deadlock.Timeout; wait.Sleep(detecting, next); {
-			var err error
-			if next, err = cl.detectDeadlock(detecting, leases); err != nil {
+		delay := deadlock.Timeout
+		for wait.Sleep(detecting, delay) {
+			next, err := cl.detectDeadlock(detecting, leases)
+			if err != nil {
 				found <- err
 				return
 			}
+			delay = next
 		}
 	})
 	return cl.wait(ctx, found)
@@ -110,19 +119,25 @@ func (cl *call) waitNested(ctx context.Context, leases []*leaseState) callResult
 
 // detectDeadlock returns an error if the call is a victim, or else the time until the next check.
 func (cl *call) detectDeadlock(ctx context.Context, leases []*leaseState) (time.Duration, error) {
-	queued, groups := cl.queued.Load(), cl.group.view.groups
-	// There is no cycle unless some request waits for the caller.
-	if queued == nil || !slices.ContainsFunc(leases, func(s *leaseState) bool { return isClosed(s.contendedChan()) }) {
+	// A cycle needs both a wait by the caller and a wait for the caller. This process knows of
+	// each without asking the groups, so it reads their queues only if there are both.
+	queued := cl.queued.Load()
+	contended := func(s *leaseState) bool { return isClosed(s.contendedChan()) }
+	if queued == nil || !slices.ContainsFunc(leases, contended) {
 		return deadlock.Timeout, nil
 	}
-	self := statemachine.LeaseRef{Group: cl.group.id, Lease: queued.Lease}
-	cycle, next := deadlock.Detect(self, leaseRefs(leases), func(id statemachine.GroupID, requests []statemachine.LeaseID) ([]statemachine.WaitQueue, error) {
+	groups := cl.group.view.groups
+	readQueues := func(id statemachine.GroupID, requests []statemachine.LeaseID) ([]statemachine.WaitQueue, error) {
+		// id comes from the leases that another process claims to hold. A faulty client can
+		// name a group that does not exist.
 		if id < 1 || id > statemachine.GroupID(len(groups)) {
-			return nil, nil // from a faulty client
+			return nil, nil
 		}
 		result, err := groups[id-1].route.Query(ctx, protocol.Query{Linearizable: true, WaitQueues: requests})
 		return result.WaitQueues, err
-	})
+	}
+	self := statemachine.LeaseRef{Group: cl.group.id, Lease: queued.Lease}
+	cycle, next := deadlock.Detect(self, leaseRefs(leases), readQueues)
 	if cycle == nil {
 		return next, nil
 	}

@@ -31,7 +31,10 @@ type dedupEntry struct {
 
 var errAllCanceled = errors.New("canceled by all callers")
 
-func (e *dedupEntry) held() bool { return isClosed(e.done) && e.err == nil && e.lease.err() == nil }
+// held reports whether the request was granted and its lease has not ended.
+func (e *dedupEntry) held() bool {
+	return isClosed(e.done) && e.err == nil && e.lease.err() == nil
+}
 
 // acquire joins the request with r's ID, or starts one. If an earlier request
 // with that ID is being canceled or released, it waits for that to finish.
@@ -49,7 +52,9 @@ func (t *dedupTable) acquire(ctx context.Context, r *request) (*leaseState, erro
 			if e.lease.deliver() == nil {
 				return e.lease, nil
 			}
-			// The lease was lost, or another caller released it.
+			// The lease ended before this caller could receive it: it was lost, or another
+			// caller with the same ID released it. Start a new request, unless this one turns
+			// out to have been revoked.
 			if err := e.lease.waitWithdrawn(ctx); err != nil {
 				return nil, r.error(OutcomeUnknown, err)
 			}
@@ -58,7 +63,8 @@ func (t *dedupTable) acquire(ctx context.Context, r *request) (*leaseState, erro
 		select {
 		case <-retry:
 		case <-ctx.Done():
-			return nil, r.error(OutcomeNotApplied, t.c.unavailable(fmt.Errorf("earlier request %q is still pending: %w", r.id, contextError(ctx))))
+			cause := fmt.Errorf("earlier request %q is still pending: %w", r.id, contextError(ctx))
+			return nil, r.error(OutcomeNotApplied, t.c.unavailable(cause))
 		case <-t.c.Done():
 			return nil, r.error(OutcomeNotApplied, t.c.closedErr())
 		}
@@ -66,8 +72,12 @@ func (t *dedupTable) acquire(ctx context.Context, r *request) (*leaseState, erro
 }
 
 // join adds a caller to an entry. If the caller cannot join yet, join returns a
-// channel that is closed when it should retry. deadlock is returned only if the
-// caller would have to wait for a grant.
+// channel that is closed when it should retry.
+//
+// deadlock is the result of r.checkSelfDeadlock. A caller may repeat a granted request with
+// a context that derives from the resulting lease. That looks like a deadlock, but the caller
+// just receives the same lease again. So join returns deadlock only if the request has no
+// result yet.
 func (t *dedupTable) join(r *request, deadlock error) (e *dedupEntry, retry <-chan struct{}, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -77,12 +87,16 @@ func (t *dedupTable) join(r *request, deadlock error) (e *dedupEntry, retry <-ch
 	case deadlock != nil && !done:
 		return nil, nil, t.c.newLeaseState(r).abort(r, OutcomeNotApplied, deadlock)
 	case e == nil:
-		if e, err = t.startLocked(r); err != nil {
+		e, err = t.startLocked(r)
+		if err != nil {
 			return nil, nil, err
 		}
 	case e.request.view != r.view && e.request.view != t.c.view():
-		return nil, e.lease.finishedChan(), nil // e belongs to the previous cluster and is about to end
+		// e belongs to the cluster before a recovery, and followRecoveries is about to end it.
+		return nil, e.lease.finishedChan(), nil
 	case e.canceled || done && !e.held():
+		// The earlier request has ended, and the ID is free once the groups have removed it.
+		// If that takes a Release by its holder, who may be this caller, do not wait.
 		if e.lease.needsRelease() {
 			return nil, nil, r.error(OutcomeNotApplied, fmt.Errorf("request %q must be released before its ID is reused: %w", r.id, e.lease.err()))
 		}
@@ -90,14 +104,17 @@ func (t *dedupTable) join(r *request, deadlock error) (e *dedupEntry, retry <-ch
 	case !e.request.matches(r):
 		return nil, nil, r.error(OutcomeNotApplied, fmt.Errorf("%w: request ID %q is in use with different keys or options", ErrInvalid, r.id))
 	case done || r.try == e.request.try:
+		// The caller shares the request.
 	case r.try:
+		// The pending request may wait in the queue indefinitely, which a try must not do.
 		locked := &LockedError{}
 		if cl := e.lease.currentCall(); cl != nil {
 			locked.Holders = cl.holders()
 		}
 		return nil, nil, r.error(OutcomeNotApplied, locked)
 	default:
-		// A blocking acquire must not inherit ErrLocked from a pending try.
+		// The pending request is a try, and this caller wants to queue. If it joined, it could
+		// receive the try's ErrLocked. So it waits for the result of the try and looks again.
 		return nil, e.done, nil
 	}
 	e.callers++
@@ -153,8 +170,10 @@ func (t *dedupTable) wait(ctx context.Context, e *dedupEntry, r *request) error 
 	select {
 	case <-e.done:
 	case <-ctx.Done():
-		// Include the context's error so that observers can distinguish a timeout
-		// from a cancellation. Omit its cause, whose methods are application code.
+		// If this is the last caller, the error below becomes the result that observers see.
+		// It includes ctx.Err, so that they can distinguish a timeout from a cancellation. It
+		// omits context.Cause, whose methods are application code: the entry's goroutine would
+		// call them, and Close waits for that goroutine.
 		if t.leave(e, fmt.Errorf("%w: %w", errAllCanceled, ctx.Err())) {
 			return r.error(OutcomeUnknown, fmt.Errorf("request %q: %w", r.id, e.lease.canceledError(ctx)))
 		}
@@ -170,7 +189,8 @@ func (t *dedupTable) leave(e *dedupEntry, cause error) bool {
 	if isClosed(e.done) {
 		return false
 	}
-	if e.callers--; e.callers == 0 {
+	e.callers--
+	if e.callers == 0 {
 		e.canceled = true
 		e.cancel(cause)
 	}
@@ -182,7 +202,8 @@ func (t *dedupTable) leave(e *dedupEntry, cause error) bool {
 func (t *dedupTable) lookup(key, id string) (RequestInfo, *call) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	switch e := t.getLocked(id); {
+	e := t.getLocked(id)
+	switch {
 	case e == nil || !e.lease.hasKey(key):
 		return RequestInfo{State: RequestAbsent}, nil
 	case e.held():

@@ -109,8 +109,12 @@ type subscriber struct {
 
 func newSubscriber(o Observer, backlog int, interval time.Duration) *subscriber {
 	s := &subscriber{
-		observer: o, backlog: backlog, interval: interval,
-		ready: make(chan struct{}, 1), stop: make(chan struct{}), stopped: make(chan struct{}),
+		observer: o,
+		backlog:  backlog,
+		interval: interval,
+		ready:    make(chan struct{}, 1),
+		stop:     make(chan struct{}),
+		stopped:  make(chan struct{}),
 	}
 	go s.run()
 	return s
@@ -125,7 +129,11 @@ func (s *subscriber) put(e Event) {
 		s.dropped.Add(1)
 	default:
 		s.pending = append(s.pending, e)
-		if n := len(s.pending); n == 1 || n == s.backlog/4 {
+		// The first event starts the batch interval. A burst could fill the backlog before
+		// that interval ends, so a second notification cuts it short.
+		first := len(s.pending) == 1
+		quarterFull := len(s.pending) == s.backlog/4
+		if first || quarterFull {
 			wait.Notify(s.ready)
 		}
 	}
@@ -137,7 +145,7 @@ func (s *subscriber) run() {
 		batch    []Event
 		reported uint64
 	)
-	for last := false; !last; {
+	for {
 		select {
 		case <-s.ready:
 			s.waitForBatch()
@@ -146,7 +154,7 @@ func (s *subscriber) run() {
 		s.mu.Lock()
 		batch, s.pending = s.pending, batch[:0]
 		dropped := s.dropped.Load() - reported
-		last = isClosed(s.stop)
+		last := isClosed(s.stop) // if so, put accepts no more events
 		s.mu.Unlock()
 
 		for _, e := range batch {
@@ -157,6 +165,9 @@ func (s *subscriber) run() {
 			s.observer.Observe(&DroppedEvent{dropped})
 			reported += dropped
 		}
+		if last {
+			return
+		}
 	}
 }
 
@@ -166,8 +177,9 @@ func (s *subscriber) waitForBatch() {
 	if s.interval == 0 {
 		return
 	}
+	elapsed := time.Duration(time.Now().UnixNano()) % s.interval
 	select {
-	case <-time.After(s.interval - time.Duration(time.Now().UnixNano())%s.interval):
+	case <-time.After(s.interval - elapsed):
 	case <-s.ready:
 	case <-s.stop:
 	}
@@ -209,7 +221,9 @@ type logWriter struct{ logger *slog.Logger }
 func (w logWriter) Observe(e Event) {
 	switch e := e.(type) {
 	case *logEvent:
-		if ctx, h := context.Background(), e.target(); h.Enabled(ctx, e.record.Level) {
+		ctx := context.Background()
+		h := e.target()
+		if h.Enabled(ctx, e.record.Level) {
 			_ = h.Handle(ctx, e.record) // slog.Logger also ignores this error
 		}
 	case *DroppedEvent:
@@ -232,7 +246,14 @@ func (c *Coordinator) newEventState(r *request) *eventState {
 	if !c.events.enabled() {
 		return nil
 	}
-	meta := RequestMeta{Request: c.nextRequest.Add(1), Keys: r.keys, RequestID: r.id, TTL: r.ttl, Access: r.access(r.keys[0]), Context: r.values}
+	meta := RequestMeta{
+		Request:   c.nextRequest.Add(1),
+		Keys:      r.keys,
+		RequestID: r.id,
+		TTL:       r.ttl,
+		Access:    r.access(r.keys[0]),
+		Context:   r.values,
+	}
 	if r.view.router.Connected() {
 		meta.Group = int(r.view.groupOf(r.keys[0]).id)
 	}
@@ -251,7 +272,8 @@ func (s *leaseState) emitQueued(blockedBy []Holder, now clock.Instant) {
 	if s.events.queued || s.phase != phaseAcquiring {
 		return
 	}
-	s.events.queued, s.events.blockedBy = true, blockedBy
+	s.events.queued = true
+	s.events.blockedBy = blockedBy
 	e := s.events.transition(StateRequested, StateQueued, now.Sub(s.since))
 	e.BlockedBy = blockedBy
 	s.c.events.emit(e)
@@ -262,9 +284,12 @@ func (s *leaseState) emitResultLocked(result AcquireResult, outcome Outcome, err
 		return
 	}
 	e := s.events.transition(StateRequested, StateActive, now.Sub(s.since))
-	e.Result, e.Outcome, e.Err = result, outcome, err
+	e.Result = result
+	e.Outcome = outcome
+	e.Err = err
 	if s.events.queued {
-		e.From, e.BlockedBy = StateQueued, s.events.blockedBy
+		e.From = StateQueued
+		e.BlockedBy = s.events.blockedBy
 		s.events.blockedBy = nil
 	}
 	if err != nil {
@@ -282,7 +307,9 @@ func (s *leaseState) emitEndLocked(loss LossReason, now clock.Instant) {
 		e.Remaining = s.remainingLocked(now)
 		s.events.releasedAt = e.At
 	} else {
-		e.To, e.Loss, e.Err = StateLost, loss, s.endErr
+		e.To = StateLost
+		e.Loss = loss
+		e.Err = s.endErr
 		s.events.loss = loss
 	}
 	s.c.events.emit(e)

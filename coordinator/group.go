@@ -62,6 +62,14 @@ const (
 	// neverRenewed is so early that no lease measured from it is valid.
 	neverRenewed = math.MinInt64 / 2
 
+	// retriesPerElection sets the backoff after a failed proposal, as a fraction of the
+	// election timeout.
+	retriesPerElection = 20
+
+	// persistentAfterDivisor sets when a renewal failure is reported as persistent: after
+	// this fraction of the TTL of a lease that it puts at risk.
+	persistentAfterDivisor = 4
+
 	never   clock.Instant = math.MaxInt64
 	forever time.Duration = math.MaxInt64
 )
@@ -82,7 +90,7 @@ func newGroup(v *clusterView, cluster protocol.Cluster, route *router.Route) *gr
 			OpenAtStart: c.host != nil,
 			Wall:        func() int64 { return c.env.Wall().UnixNano() },
 			Attempt:     cluster.ElectionTimeout,
-			Backoff:     cluster.ElectionTimeout / 20,
+			Backoff:     cluster.ElectionTimeout / retriesPerElection,
 			MaxCached:   c.cfg.Limits.MaxCachedKeys,
 		}),
 		calls:        map[session.Ref]*call{},
@@ -163,7 +171,8 @@ func (g *group) run() {
 			g.step((*session.Session).Flush, now)
 		}
 		if now >= g.persistentAt {
-			g.persistentAt, g.persistent = never, true
+			g.persistentAt = never
+			g.persistent = true
 			g.emitRenewal()
 		}
 		sleep := min(g.nextWakeup(now), protocol.MaxTTL) // so that wakeAt cannot overflow
@@ -196,16 +205,23 @@ func (g *group) inline(enabled bool, put func()) {
 		return
 	}
 	defer g.mu.Unlock()
-	if g.wakeAt == 0 {
+	if g.wakeAt == 0 { // the group goroutine has not started, so the router may not be ready
 		put()
 		return
 	}
 	g.inputs.muted.Store(true)
 	put()
 	g.inputs.muted.Store(false)
-	settled := g.session.Settled()
-	now := g.drain() // includes the inputs of other goroutines, which may settle a batch
-	if g.session.ID() == 0 || g.session.Settled() != settled || g.session.HasBatch(now) || g.nextWakeup(now) < g.wakeAt.Sub(now) {
+	wasSettled := g.session.Settled()
+	now := g.drain()
+
+	// The group goroutine is still waiting, with a timer from before these inputs. Wake it if
+	// they left it something to do. That includes telling the pacer of a settled batch: drain
+	// also handles the inputs of other goroutines, such as an applied entry. If the pacer were
+	// not told, it would count the batch as in flight and keep other groups waiting.
+	mustOpen := g.session.ID() == 0
+	mustTellPacer := g.session.Settled() != wasSettled
+	if mustOpen || mustTellPacer || g.session.HasBatch(now) || g.nextWakeup(now) < g.wakeAt.Sub(now) {
 		wait.Notify(g.inputs.ready)
 	}
 }
@@ -218,11 +234,14 @@ func (g *group) nextWakeup(now clock.Instant) time.Duration {
 	return max(0, wait)
 }
 
-// drain handles all pending inputs. One clock reading, taken after the inputs
-// arrived, serves for all of them; the protocol must tolerate a pause after any
-// reading anyway. drain returns that reading.
+// drain handles all pending inputs, and returns the clock reading that it passed to them.
+//
+// One reading, taken after the inputs arrived, serves for all of them. It is slightly old for
+// the later inputs, but that adds no risk: the process can be paused right after any reading,
+// so the session has to be safe with an old one anyway.
 func (g *group) drain() clock.Instant {
-	g.woken, g.handoff = 0, false
+	g.woken = 0
+	g.handoff = false
 	inputs := g.inputs.take()
 	now := g.c.now()
 	for _, in := range inputs {
@@ -232,8 +251,13 @@ func (g *group) drain() clock.Instant {
 	return now
 }
 
-// step handles one input and its effects. It records losses before it advances
-// lastRenewal, so that a lost lease never appears valid in between.
+// step handles one input and its effects.
+//
+// It records losses and revocations before it advances lastRenewal. One input, such as a
+// snapshot after a reconnect, can both end a lease and confirm a later batch. Holders read
+// lastRenewal without waiting for this goroutine. If it advanced first, a holder that called
+// Remaining in between would be promised almost a full TTL on a lease that the group has
+// ended or is about to end.
 func (g *group) step(in input, now clock.Instant) {
 	in(g.session, now)
 	effects := g.session.Effects()
@@ -254,7 +278,8 @@ func (g *group) step(in input, now clock.Instant) {
 			}
 		}
 	}
-	if id := uint64(g.session.ID()); id != g.sessionID.Load() {
+	id := uint64(g.session.ID())
+	if id != g.sessionID.Load() {
 		g.sessionID.Store(id)
 	}
 	if at, ok := g.session.LastRenewal(); ok {
@@ -273,7 +298,9 @@ func (g *group) handleEffect(e session.Effect, now clock.Instant) {
 		g.granted(e, now)
 	case session.Queued:
 		if cl := g.calls[e.Ref]; cl != nil {
-			// Emit first, so that "canceled while queued" always follows a StateQueued.
+			// Once cl.queued is set, a caller that gives up reports "canceled while queued",
+			// and emitQueued does nothing after that. Emit first, or observers could see that
+			// error for a request that they never saw in StateQueued.
 			if g.c.events.enabled() {
 				cl.owner.emitQueued(holdersOf(e.Holders), now)
 			}
@@ -283,7 +310,9 @@ func (g *group) handleEffect(e session.Effect, now clock.Instant) {
 		if cl := g.calls[e.Ref]; cl != nil {
 			cl.conflicts = e.Holders
 			g.c.counters.countRejection(e.Reason)
-			g.finished(e.Ref) // first, so that the caller's next request fits in MaxRequests
+			// complete wakes the caller, which may acquire again at once. If this request
+			// were still unfinished, it could push the next one over Limits.MaxRequests.
+			g.finished(e.Ref)
 			cl.complete(callResult{OutcomeNotApplied, rejectionError(e)})
 		}
 	case session.Contended:
@@ -296,7 +325,10 @@ func (g *group) handleEffect(e session.Effect, now clock.Instant) {
 			cl.queued.Store(nil)
 		}
 	case session.Finished:
-		if p := g.leases[e.Ref]; p != nil && e.Delayed && p.owner.neverDelivered(p) {
+		// The group may have expired a part before this process could cancel it, which starts
+		// its minimum hold or lock-delay. That must not apply if no caller received the part.
+		p := g.leases[e.Ref]
+		if p != nil && e.Delayed && p.owner.neverDelivered(p) {
 			g.session.CancelDelay(p.id)
 		}
 		g.finished(e.Ref)
@@ -310,7 +342,8 @@ func (g *group) handleEffect(e session.Effect, now clock.Instant) {
 	case session.Recovered:
 		g.renewalFailing.Store(false)
 		g.emitRenewal()
-		g.persistentAt, g.persistent = never, false
+		g.persistentAt = never
+		g.persistent = false
 	case session.BarrierReached:
 		close(g.barriers[e.Ref])
 		delete(g.barriers, e.Ref)
@@ -333,7 +366,9 @@ func (g *group) handleEffect(e session.Effect, now clock.Instant) {
 
 func (g *group) propose(e session.Send) {
 	if g.c.killed.Load() {
-		return // a crashed process does not cancel its waiters
+		// A test is simulating a crash. Stopping still cancels the waiters locally, but a
+		// crashed process could not tell the group.
+		return
 	}
 	if e.Attempt == 1 {
 		g.c.counters.batches.Add(1)
@@ -355,8 +390,9 @@ func (g *group) granted(e session.Granted, now clock.Instant) {
 	g.leases[e.Ref] = p
 	cl.owner.addPart(cl, p)
 	g.handoff = g.handoff || e.Handoff
-	// A local handoff or another process's release can grant a key without renewing
-	// this session.
+	// A grant does not prove that renewals work: it can come from a local handoff, or from
+	// another process's release. session.Failing is emitted once per outage and reached only
+	// the leases of that time, so warn this one separately.
 	if g.renewalFailing.Load() {
 		g.markAtRisk(cl.owner, now)
 	}
@@ -368,7 +404,7 @@ func (g *group) granted(e session.Granted, now clock.Instant) {
 func (g *group) markAtRisk(s *leaseState, now clock.Instant) {
 	s.markAtRisk()
 	if !g.persistent {
-		g.persistentAt = min(g.persistentAt, now.Add(s.ttl/4))
+		g.persistentAt = min(g.persistentAt, now.Add(s.ttl/persistentAfterDivisor))
 	}
 }
 
@@ -415,7 +451,8 @@ func (g *group) applyBegan() time.Time {
 func (g *group) countExpiries(events []statemachine.Event) {
 	expired := 0
 	for _, e := range events {
-		if e, ok := e.(statemachine.Ended); ok && !e.Waiting && e.Reason == statemachine.EndExpired && e.Lease.Session == g.session.ID() {
+		e, ok := e.(statemachine.Ended)
+		if ok && !e.Waiting && e.Reason == statemachine.EndExpired && e.Lease.Session == g.session.ID() {
 			expired++
 		}
 	}
@@ -455,7 +492,11 @@ const maxHandoffYield = 500 * time.Microsecond
 // within microseconds, so the group keeps yielding while handoffs continue.
 func (g *group) yieldToCallers() {
 	start := time.Now()
-	for now := start; (g.woken > 1 || g.handoff) && g.yield.allowed(now) && now.Sub(start) < maxHandoffYield; {
+	now := start
+	for g.woken > 1 || g.handoff {
+		if !g.yield.allowed(now) || now.Sub(start) >= maxHandoffYield {
+			return
+		}
 		now = g.yield.run(g.woken, now)
 		g.drain()
 		if !g.handoff {
@@ -487,8 +528,10 @@ func (y *yieldPolicy) allowed(now time.Time) bool { return !now.Before(y.resumeA
 func (y *yieldPolicy) run(callers int, start time.Time) time.Time {
 	y.gosched()
 	end := time.Now()
-	if d := end.Sub(start); d > slowYield+time.Duration(callers)*slowYieldPerCaller {
-		y.resumeAt = end.Add(yieldBackoff * d)
+	elapsed := end.Sub(start)
+	limit := slowYield + time.Duration(callers)*slowYieldPerCaller
+	if elapsed > limit {
+		y.resumeAt = end.Add(yieldBackoff * elapsed)
 	}
 	return end
 }

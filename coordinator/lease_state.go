@@ -707,7 +707,8 @@ func (s *leaseState) drain(ctx context.Context) error {
 			return fmt.Errorf("revoked but not released yet: %w", contextError(ctx))
 		}
 	case end == ErrReleased:
-		if err := s.waitFinished(ctx, deadline.Sub(s.c.now())); !errors.Is(err, ErrUnavailable) && !errors.Is(err, ErrClosed) {
+		err := s.waitFinished(ctx, deadline.Sub(s.c.now()))
+		if !errors.Is(err, ErrUnavailable) && !errors.Is(err, ErrClosed) {
 			return err
 		}
 	}

@@ -10,9 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/caller/router/pacer"
-
 	"github.com/palisade-go/palisade/coordinator/internal/caller/router"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/router/pacer"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
 )
@@ -46,8 +45,10 @@ func (c *Coordinator) newView() *clusterView {
 // followRecoveries moves a client to each cluster that has a higher epoch.
 func (c *Coordinator) followRecoveries() {
 	for {
-		old, next := c.view(), c.newView()
-		if next.router = old.router.Successor(c.running, next.addGroup); next.router == nil {
+		old := c.view()
+		next := c.newView()
+		next.router = old.router.Successor(c.running, next.addGroup)
+		if next.router == nil {
 			return
 		}
 		from, _ := old.router.Cluster()
@@ -69,11 +70,15 @@ func (c *Coordinator) followRecoveries() {
 		}
 		_ = old.close() // only a host can fail to close
 		for _, g := range old.groups {
+			// Observers may have been told that the old group is failing. The new group has
+			// not failed, so it would never report a recovery. Report one for it.
 			if g.renewalFailing.Swap(false) {
-				g.emitRenewal() // observers would otherwise consider the group failing forever
+				g.emitRenewal()
 			}
 		}
-		close(next.started) // last, so that no new lease overlaps an old one
+		// The new cluster knows nothing of the old leases. If its groups started earlier, one
+		// caller could be granted a key while another still saw its old lease on it as held.
+		close(next.started)
 		c.env.OnChange()
 	}
 }
