@@ -130,8 +130,8 @@ func (r *request) kind() recordKind {
 }
 
 // Load restores a machine from key-value records in any order. It does not retain
-// their bytes. With no records it returns New(g). Otherwise it uses only g.Group,
-// which must match the stored group. It takes O(n log n) time for n records.
+// their bytes. With no records it returns New(g). Otherwise it uses only g.MaxVersion
+// and g.Group, which must match the stored group. It takes O(n log n) time for n records.
 //
 // The error wraps [ErrUnsupportedVersion] if the records require a newer binary.
 // Any other error wraps [ErrMalformed] and identifies the invalid record or the
@@ -141,7 +141,7 @@ func Load(g Bootstrap, records iter.Seq2[[]byte, []byte]) (*Machine, error) {
 	l.m.changes.meta = false
 	var first error
 	found := false
-	d := newRecordDecoder()
+	d := newRecordDecoder(g.maxVersion())
 	defer d.close()
 	for key, value := range records {
 		found = true
@@ -225,7 +225,8 @@ func (l *loader) addSession(state Session) error {
 	if s.stored {
 		return fmt.Errorf("%w: duplicate session %d", ErrMalformed, state.ID)
 	}
-	s.Session, s.stored = state, true
+	s.Session = state
+	s.stored = true
 	l.m.addSession(s)
 	return nil
 }
@@ -243,20 +244,24 @@ func (l *loader) addRequest(rec *record, ph phase) error {
 	if len(lease.Claims) == 0 {
 		return fmt.Errorf("%w: %w", ErrMalformed, violated(10, "request %v has no claim", lease.ID))
 	}
-	r := newRequest(lease.Claims, requestOptions{lease.MaxHold, lease.RequestID, lease.Metadata}, lease.Options)
+	r := newRequest(lease.Claims, requestOptions{lease.MaxHold, lease.RequestID, lease.Metadata, lease.Trace}, lease.Options)
 	if ph == delayed {
 		r.bucket = detachedBucket(rec.session, lease.TTL)
 	} else {
 		r.bucket = l.session(lease.ID.Session).bucket(lease.TTL)
 		l.counts[lease.ID.Session]++
 	}
-	r.phase, r.stored, r.contended = ph, rec.kind, lease.Contended
+	r.phase = ph
+	r.stored = rec.kind
+	r.contended = lease.Contended
 	r.seq = lease.ID.Seq
-	r.token, r.lastBatch = lease.Token, lease.LastBatch
+	r.token = lease.Token
+	r.lastBatch = lease.LastBatch
 	r.ticket = lease.Ticket
 	r.since = lease.Since
 	if lease.Revoked != nil || lease.Cache != CacheNone {
-		r.mutableExt().revoked, r.mutableExt().cache = lease.Revoked, lease.Cache
+		r.mutableExt().revoked = lease.Revoked
+		r.mutableExt().cache = lease.Cache
 	}
 	if ph == held {
 		l.leased += len(lease.Claims)
@@ -295,7 +300,8 @@ func (l *loader) linkClaims(r *request) error {
 	claims := r.claims()
 	for i := range claims {
 		s := &claims[i]
-		switch front, inUse := l.m.keys.get(s.name); {
+		front, inUse := l.m.keys.get(s.name)
+		switch {
 		case r.phase == waiting:
 		case !(holderSet{}).admits(s.access()):
 			return fmt.Errorf("%w: %w", ErrMalformed, violated(10, "request %v is invalid", r.id()))

@@ -152,8 +152,8 @@ func TestServer_BadHello(t *testing.T) {
 		hello  any
 		log    string
 	}{
-		"version":            {"app", wire.Hello{Version: 9}, "client has protocol version 9, member has 3"},
-		"version_and_format": {"app", map[string]int{"Version": 9, "Secret": 1}, "client has protocol version 9, member has 3"},
+		"version":            {"app", wire.Hello{Version: 9}, "client has protocol version 9, member has 1"},
+		"version_and_format": {"app", map[string]int{"Version": 9, "Secret": 1}, "client has protocol version 9, member has 1"},
 		"malformed":          {"app", "hello", "protocol violation"},
 		"instance":           {"app", wire.Hello{Version: wire.Version, Instance: "a\nb"}, "instance name"},
 		"long_name":          {strings.Repeat("a", sm.MaxNameBytes+1), wire.Hello{Version: wire.Version}, "client name"},

@@ -30,7 +30,7 @@ import (
 )
 
 // Version changes when the messages change incompatibly.
-const Version = 3
+const Version = 1
 
 // OtherVersion reports whether a hello or welcome has another version. Its other
 // fields may then have failed to decode, with the error err.
@@ -157,7 +157,7 @@ type Event struct {
 func WrapEvents(events []statemachine.Event) (wrapped []Event, size int) {
 	measure := func(holders []statemachine.Holder) {
 		for _, h := range holders {
-			size += ItemBytes + len(h.Key) + len(h.RequestID) + len(h.Metadata)
+			size += ItemBytes + len(h.Key) + len(h.RequestID) + len(h.Metadata) + len(h.Trace)
 		}
 	}
 	wrapped = make([]Event, len(events))
