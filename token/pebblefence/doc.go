@@ -53,32 +53,9 @@
 //
 // # Format
 //
-// The diagrams omit the prefix. Numbers in the boxes are lengths in bytes, and
-// integers are big-endian. Each sum is the CRC-32C of the key, without the
-// prefix, and the value. The files in testdata/golden pin the format.
-//
-//	Format record, written by the first New.
-//	+------+          +---------------------+-----------+
-//	| 0x00 |    ->    | magic "PALFENCE" 8  | version 2 |
-//	+------+          +---------------------+-----------+
-//
-//	ID of the most recently created Guard.
-//	+------+          +------------------+
-//	| 0x01 |    ->    | random number 16 |
-//	+------+          +------------------+
-//
-//	Fence. The retained operations have sequence numbers in [first, next).
-//	+------+----------+----------+          +---------+---------+--------+-------+
-//	| 0x02 | length 2 | resource |    ->    | token 8 | first 8 | next 8 | sum 4 |
-//	+------+----------+----------+          +---------+---------+--------+-------+
-//
-//	Operation: a completed write with an idempotency key.
-//	+------+----------+----------+-----------------+          +-------+---------+-------+-------+
-//	| 0x03 | length 2 | resource | idempotency key |    ->    | seq 8 | token 8 | value | sum 4 |
-//	+------+----------+----------+-----------------+          +-------+---------+-------+-------+
-//
-//	Index by sequence number, used for eviction.
-//	+------+----------+----------+-------+          +-----------------+-------+
-//	| 0x04 | length 2 | resource | seq 8 |    ->    | idempotency key | sum 4 |
-//	+------+----------+----------+-------+          +-----------------+-------+
+// Under the prefix, the guard stores a format record (magic "PALFENCE" and a
+// version), the random ID of the most recently created Guard, and the fences and
+// receipts, each with a checksum. Checksums exclude the prefix, so the keys can be
+// copied to another one. Package token/internal/fencetable documents the layout,
+// and the files in testdata/golden pin it.
 package pebblefence

@@ -5,7 +5,6 @@ import (
 	"bytes"
 	"encoding/hex"
 	"fmt"
-	"math"
 	"strings"
 	"testing"
 
@@ -15,6 +14,7 @@ import (
 
 	"github.com/palisade-go/palisade/internal/pebbletest"
 	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/internal/fencetable"
 )
 
 // fillGolden writes every kind of record.
@@ -22,7 +22,7 @@ func fillGolden(t *testing.T, db *pebble.DB) {
 	g, err := New(Config{DB: db, Prefix: testPrefix, MaxIdempotencyKeys: 2})
 	require.NoError(t, err)
 	copy(g.id, "the guard's id..")
-	require.NoError(t, db.Set(g.keys.guard(), g.id, pebble.Sync))
+	require.NoError(t, db.Set(g.table.Key(kindGuard), g.id, pebble.Sync))
 	for n, w := range []token.Write{
 		{Resource: "invoices", Token: 33, IdempotencyKey: "evicted"},
 		{Resource: "invoices", Token: 33, IdempotencyKey: "invoices of 2026-11"},
@@ -118,61 +118,15 @@ func TestKeyspace_Overlaps(t *testing.T) {
 	require.Greater(t, overlapping, 100)
 }
 
-func TestDecode_RejectsInvalidRecords(t *testing.T) {
-	for name, f := range map[string]fence{
-		"no token":     {0, 1, 1},
-		"64 bits":      {1<<63 | 1, 1, 1},
-		"counter 0":    {1 << 53, 1, 1},
-		"number 0":     {5, 0, 1},
-		"next below":   {5, 3, 2},
-		"next wrapped": {5, math.MaxUint64, 0},
+func TestCheckRecord(t *testing.T) {
+	f := fencetable.Fence{Highest: 7, First: 2, Next: 5}
+	require.NoError(t, checkRecord(fencetable.Record{Seq: 4, Token: 7, Value: make([]byte, MaxValueBytes)}, f))
+	for name, r := range map[string]fencetable.Record{
+		"evicted":        {Seq: 1, Token: 7},
+		"beyond next":    {Seq: 5, Token: 7},
+		"token above":    {Seq: 3, Token: 8},
+		"value too long": {Seq: 3, Token: 7, Value: make([]byte, MaxValueBytes+1)},
 	} {
-		_, err := decodeFence(f.encode())
-		require.ErrorIs(t, err, ErrCorrupt, name)
+		require.ErrorIs(t, checkRecord(r, f), ErrCorrupt, name)
 	}
-	f := fence{7, 2, 5}
-	_, err := decodeOperation(operation{seq: 4, token: 7, value: make([]byte, MaxValueBytes)}.encode(), f)
-	require.NoError(t, err)
-	for name, o := range map[string]operation{
-		"evicted":        {1, 7, nil},
-		"beyond next":    {5, 7, nil},
-		"token above":    {3, 8, nil},
-		"no token":       {3, 0, nil},
-		"value too long": {3, 7, make([]byte, MaxValueBytes+1)},
-	} {
-		_, err := decodeOperation(o.encode(), f)
-		require.ErrorIs(t, err, ErrCorrupt, name)
-	}
-}
-
-func FuzzFence(f *testing.F) {
-	f.Add(fence{7, 2, 5}.encode())
-	f.Add([]byte{})
-	f.Fuzz(func(t *testing.T, data []byte) {
-		got, err := decodeFence(data)
-		if err != nil {
-			require.ErrorIs(t, err, ErrCorrupt)
-			require.Zero(t, got)
-			return
-		}
-		require.True(t, got.highest.Valid())
-		require.LessOrEqual(t, got.first, got.next)
-		require.Equal(t, data, got.encode())
-	})
-}
-
-func FuzzOperation(f *testing.F) {
-	f.Add(operation{4, 7, []byte("value")}.encode())
-	f.Add([]byte{})
-	f.Fuzz(func(t *testing.T, data []byte) {
-		got, err := decodeOperation(data, fence{1 << 40, 2, 1 << 60})
-		if err != nil {
-			require.ErrorIs(t, err, ErrCorrupt)
-			require.Zero(t, got)
-			return
-		}
-		require.True(t, got.token.Valid())
-		require.LessOrEqual(t, len(got.value), MaxValueBytes)
-		require.Equal(t, data, got.encode())
-	})
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/internal/fencetable"
 	"github.com/palisade-go/palisade/token/internal/keymutex"
 	"github.com/palisade-go/palisade/token/internal/validate"
 )
@@ -89,7 +90,7 @@ func (c Config) validate() error {
 	return errors.Join(problems...)
 }
 
-func (c Config) maxOperations() uint64 {
+func (c Config) maxKeys() uint64 {
 	if c.MaxIdempotencyKeys == 0 {
 		return DefaultMaxIdempotencyKeys
 	}
@@ -99,9 +100,10 @@ func (c Config) maxOperations() uint64 {
 // Guard fences writes to resources stored in a Pebble database. It is safe for
 // concurrent use. Calls for the same resource are serialized.
 type Guard struct {
-	keys          keyspace
-	store         *store
-	maxOperations uint64
+	keys    keyspace
+	table   fencetable.Table
+	store   *store
+	maxKeys uint64
 	// id is random and stored in the database, where a newer Guard overwrites it.
 	id    []byte
 	locks keymutex.Map
@@ -122,17 +124,20 @@ func New(config Config) (*Guard, error) {
 		return nil, err
 	}
 	g := &Guard{
-		keys:          newKeyspace(config.Prefix),
-		store:         newStore(config.DB),
-		maxOperations: config.maxOperations(),
-		id:            make([]byte, guardBytes),
+		keys:    newKeyspace(config.Prefix),
+		store:   newStore(config.DB),
+		maxKeys: config.maxKeys(),
+		id:      make([]byte, guardBytes),
 	}
-	// The ID is random because a stored counter could give two concurrent calls of
-	// New the same ID.
+	g.table = fencetable.Table{Prefix: g.keys.prefix, Get: g.store.get, ErrCorrupt: ErrCorrupt}
+	// The ID is random, not a stored counter. Two concurrent calls of New could read
+	// the same counter and choose the same ID. Neither guard would then see that it
+	// was replaced, and both would write without sharing their locks.
 	if _, err := rand.Read(g.id); err != nil {
 		return nil, fmt.Errorf("pebblefence: %w", err)
 	}
-	format, found, err := g.store.get(g.keys.format())
+	formatKey := g.table.Key(fencetable.KindFormat)
+	format, found, err := g.store.get(formatKey)
 	if err != nil {
 		return nil, err
 	}
@@ -143,10 +148,10 @@ func New(config Config) (*Guard, error) {
 		return nil, err
 	}
 	batch := config.DB.NewBatch()
-	if err := batch.Set(g.keys.format(), format, nil); err != nil {
+	if err := batch.Set(formatKey, format, nil); err != nil {
 		return nil, fmt.Errorf("pebblefence: %w", err)
 	}
-	if err := batch.Set(g.keys.guard(), g.id, nil); err != nil {
+	if err := batch.Set(g.table.Key(kindGuard), g.id, nil); err != nil {
 		return nil, fmt.Errorf("pebblefence: %w", err)
 	}
 	if err := g.store.commit(batch); err != nil {
@@ -169,8 +174,8 @@ func (g *Guard) Accept(ctx context.Context, w token.Write) error {
 		return fmt.Errorf("%w: Accept does not take an idempotency key, got %.64q",
 			token.ErrInvalid, string(w.IdempotencyKey))
 	}
-	return g.withFence(ctx, w.Resource, func(f fence) error {
-		if err := w.CheckFence(f.highest); err != nil {
+	return g.withFence(ctx, w.Resource, func(f fencetable.Fence) error {
+		if err := w.CheckFence(f.Highest); err != nil {
 			return err
 		}
 		return g.raise(w, f)
@@ -196,8 +201,8 @@ func (g *Guard) Read(ctx context.Context, resource string, t token.Token, read f
 		return fmt.Errorf("%w: nil function for resource %.64q", token.ErrInvalid, resource)
 	}
 	var snapshot *pebble.Snapshot
-	err := g.withFence(ctx, resource, func(f fence) error {
-		if err := w.CheckFence(f.highest); err != nil {
+	err := g.withFence(ctx, resource, func(f fencetable.Fence) error {
+		if err := w.CheckFence(f.Highest); err != nil {
 			return err
 		}
 		snapshot = g.store.db.NewSnapshot()
@@ -220,8 +225,8 @@ func (g *Guard) Highest(ctx context.Context, resource string) (highest token.Tok
 	if err := validate.Resource(resource); err != nil {
 		return 0, err
 	}
-	err = g.withFence(ctx, resource, func(f fence) error {
-		highest = f.highest
+	err = g.withFence(ctx, resource, func(f fencetable.Fence) error {
+		highest = f.Highest
 		return nil
 	})
 	return highest, err
@@ -240,18 +245,15 @@ func (g *Guard) Receipt(
 		return token.Receipt{}, false, err
 	}
 	w := token.Write{Resource: resource, IdempotencyKey: id}
-	err = g.withFence(ctx, resource, func(f fence) error {
-		o, found, err := g.operation(w, f)
-		if found {
-			receipt, ok = o.receipt(), true
-		}
+	err = g.withFence(ctx, resource, func(f fencetable.Fence) error {
+		receipt, ok, err = g.storedReceipt(w, f)
 		return err
 	})
 	return receipt, ok, err
 }
 
 // withFence locks resource and calls fn with its fence.
-func (g *Guard) withFence(ctx context.Context, resource string, fn func(fence) error) error {
+func (g *Guard) withFence(ctx context.Context, resource string, fn func(fencetable.Fence) error) error {
 	unlock, err := g.locks.Lock(ctx, resource)
 	if err != nil {
 		return contextError(ctx)
@@ -260,16 +262,20 @@ func (g *Guard) withFence(ctx context.Context, resource string, fn func(fence) e
 	if err := g.checkCurrent(); err != nil {
 		return err
 	}
-	f, err := g.fence(resource)
+	f, found, err := g.table.Fence(resource)
 	if err != nil {
 		return err
+	}
+	if found && f.Highest == 0 {
+		// A guard stores a fence only when it accepts a token.
+		return fmt.Errorf("%w: fence of %.64q has no token", ErrCorrupt, resource)
 	}
 	return fn(f)
 }
 
 // checkCurrent returns ErrReplaced if a newer Guard owns the prefix.
 func (g *Guard) checkCurrent() error {
-	id, _, err := g.store.get(g.keys.guard())
+	id, _, err := g.store.get(g.table.Key(kindGuard))
 	if err != nil {
 		return err
 	}
@@ -279,30 +285,14 @@ func (g *Guard) checkCurrent() error {
 	return nil
 }
 
-// fence reads the fence of a resource.
-func (g *Guard) fence(resource string) (fence, error) {
-	value, found, err := g.get(g.keys.fence(resource))
-	if err != nil {
-		return fence{}, err
-	}
-	if !found {
-		return fence{first: firstSeq, next: firstSeq}, nil
-	}
-	f, err := decodeFence(value)
-	if err != nil {
-		return fence{}, fmt.Errorf("fence of %.64q: %w", resource, err)
-	}
-	return f, nil
-}
-
 // raise commits w.Token as the fence if it is higher than f.
-func (g *Guard) raise(w token.Write, f fence) error {
-	if w.Token <= f.highest {
+func (g *Guard) raise(w token.Write, f fencetable.Fence) error {
+	if w.Token <= f.Highest {
 		return nil
 	}
-	f.highest = w.Token
+	f.Highest = w.Token
 	batch := g.store.db.NewBatch()
-	if err := g.set(batch, g.keys.fence(w.Resource), f.encode()); err != nil {
+	if err := g.table.SetFence(batch, w.Resource, f); err != nil {
 		return err
 	}
 	return g.commit(batch)
@@ -318,30 +308,10 @@ func (g *Guard) commit(batch *pebble.Batch) error {
 	return g.store.commit(batch)
 }
 
-// get reads a record, and verifies and strips its checksum.
-func (g *Guard) get(key []byte) ([]byte, bool, error) {
-	record, found, err := g.store.get(key)
-	if err != nil || !found {
-		return nil, false, err
-	}
-	value, err := pebbleutil.VerifyChecksum(key[len(g.keys.prefix):], record, ErrCorrupt)
-	if err != nil {
-		return nil, false, fmt.Errorf("key %.64q: %w", key, err)
-	}
-	return value, true, nil
-}
-
-// set adds a checksummed record to batch.
-func (g *Guard) set(batch *pebble.Batch, key, value []byte) error {
-	if err := batch.Set(key, pebbleutil.AppendChecksum(key[len(g.keys.prefix):], value), nil); err != nil {
-		return fmt.Errorf("pebblefence: %w", err)
-	}
-	return nil
-}
-
 // contextError wraps both ctx.Err and the cancellation cause.
 func contextError(ctx context.Context) error {
-	err, cause := ctx.Err(), context.Cause(ctx)
+	err := ctx.Err()
+	cause := context.Cause(ctx)
 	if errors.Is(cause, err) {
 		return fmt.Errorf("pebblefence: nothing was written: %w", cause)
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/internal/fencetable"
 )
 
 func TestNew_ReportsAllInvalidFields(t *testing.T) {
@@ -51,7 +52,7 @@ func TestNew_CopiesPrefix(t *testing.T) {
 	require.NoError(t, err)
 	prefix[0] = 'x'
 	require.NoError(t, g.Accept(t.Context(), token.Write{Resource: "r", Token: 5}))
-	require.NotEmpty(t, read(t, g.store.db, string(newKeyspace(testPrefix).fence("r"))))
+	require.NotEmpty(t, read(t, g.store.db, string(g.table.FenceKey("r"))))
 }
 
 func TestNew_Errors(t *testing.T) {
@@ -174,23 +175,29 @@ func TestAccept_SyncsOnlyHigherTokens(t *testing.T) {
 
 func TestDo_CorruptRecord(t *testing.T) {
 	w := token.Write{Resource: "r", Token: 9, IdempotencyKey: "o"}
-	keys := newKeyspace(testPrefix)
+	table := fencetable.Table{Prefix: testPrefix}
 	for name, corrupt := range map[string]func(db *pebble.DB) error{
 		"flipped bit": func(db *pebble.DB) error {
-			key := keys.fence("r")
+			key := table.FenceKey("r")
 			record := []byte(read(t, db, string(key)))
 			record[7] ^= 1
 			return db.Set(key, record, pebble.Sync)
 		},
 		"copied fence": func(db *pebble.DB) error {
-			return db.Set(keys.fence("r"), []byte(read(t, db, string(keys.fence("s")))), pebble.Sync)
+			return db.Set(table.FenceKey("r"), []byte(read(t, db, string(table.FenceKey("s")))), pebble.Sync)
 		},
-		"empty fence": func(db *pebble.DB) error { return db.Set(keys.fence("r"), nil, pebble.Sync) },
+		"empty fence": func(db *pebble.DB) error { return db.Set(table.FenceKey("r"), nil, pebble.Sync) },
 		"missing fence": func(db *pebble.DB) error {
-			return db.Delete(keys.fence("r"), pebble.Sync)
+			return db.Delete(table.FenceKey("r"), pebble.Sync)
 		},
-		"truncated operation": func(db *pebble.DB) error {
-			key := keys.operation("r", "o")
+		"fence without token": func(db *pebble.DB) error {
+			batch := db.NewBatch()
+			require.NoError(t, batch.Delete(table.RecordKey("r", "o"), nil))
+			require.NoError(t, table.SetFence(batch, "r", fencetable.Fence{First: 1, Next: 1}))
+			return batch.Commit(pebble.Sync)
+		},
+		"truncated record": func(db *pebble.DB) error {
+			key := table.RecordKey("r", "o")
 			record := read(t, db, string(key))
 			return db.Set(key, []byte(record[:len(record)-1]), pebble.Sync)
 		},

@@ -3,11 +3,11 @@ package pebblefence
 import (
 	"context"
 	"fmt"
-	"unicode/utf8"
 
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/internal/fencetable"
 	"github.com/palisade-go/palisade/token/internal/validate"
 )
 
@@ -35,7 +35,7 @@ func (g *Guard) Prune(ctx context.Context, resource string, keep int) (pruned in
 	}
 	for {
 		n := 0
-		err := g.withFence(ctx, resource, func(f fence) (err error) {
+		err := g.withFence(ctx, resource, func(f fencetable.Fence) (err error) {
 			n, err = g.pruneBatch(resource, f, uint64(keep))
 			return err
 		})
@@ -50,58 +50,30 @@ func (g *Guard) Prune(ctx context.Context, resource string, keep int) (pruned in
 }
 
 // pruneBatch performs one commit of Prune.
-func (g *Guard) pruneBatch(resource string, f fence, keep uint64) (int, error) {
+func (g *Guard) pruneBatch(resource string, f fencetable.Fence, keep uint64) (int, error) {
 	batch := g.store.db.NewBatch()
-	after, err := g.evict(batch, resource, f, keep)
-	if err != nil || after.first == f.first {
+	before := f.Len()
+	if err := g.evict(batch, resource, &f, keep); err != nil {
 		return 0, err
 	}
-	if err := g.set(batch, g.keys.fence(resource), after.encode()); err != nil {
+	evicted := int(before - f.Len())
+	if evicted == 0 {
+		return 0, nil
+	}
+	if err := g.table.SetFence(batch, resource, f); err != nil {
 		return 0, err
 	}
 	if err := g.commit(batch); err != nil {
 		return 0, err
 	}
-	return int(after.first - f.first), nil
+	return evicted, nil
 }
 
-// addOperation adds w's receipt to batch, evicts operations over the limit, and
-// returns the updated fence.
-func (g *Guard) addOperation(batch *pebble.Batch, w token.Write, f fence, value []byte) (fence, error) {
-	f, err := g.evict(batch, w.Resource, f, g.maxOperations-1)
-	if err != nil {
-		return fence{}, err
+// evict deletes the oldest records until keep remain or maxEvictions is reached,
+// and updates f.
+func (g *Guard) evict(batch *pebble.Batch, resource string, f *fencetable.Fence, keep uint64) error {
+	if f.Len() > keep+maxEvictions {
+		keep = f.Len() - maxEvictions
 	}
-	o := operation{seq: f.next, token: w.Token, value: value}
-	if err := g.set(batch, g.keys.operation(w.Resource, w.IdempotencyKey), o.encode()); err != nil {
-		return fence{}, err
-	}
-	if err := g.set(batch, g.keys.seq(w.Resource, o.seq), []byte(w.IdempotencyKey)); err != nil {
-		return fence{}, err
-	}
-	f.next++
-	return f, nil
-}
-
-// evict deletes the oldest operations until keep remain or maxEvictions is
-// reached, and returns the updated fence.
-func (g *Guard) evict(batch *pebble.Batch, resource string, f fence, keep uint64) (fence, error) {
-	for deleted := 0; f.next-f.first > keep && deleted < maxEvictions; deleted++ {
-		seq := g.keys.seq(resource, f.first)
-		id, found, err := g.get(seq)
-		if err != nil {
-			return fence{}, err
-		}
-		if !found || len(id) == 0 || len(id) > token.MaxIdempotencyKeyBytes || !utf8.Valid(id) {
-			return fence{}, fmt.Errorf("%w: operation %d of %.64q has no valid idempotency key", ErrCorrupt, f.first, resource)
-		}
-		if err := batch.Delete(seq, nil); err != nil {
-			return fence{}, fmt.Errorf("pebblefence: %w", err)
-		}
-		if err := batch.Delete(g.keys.operation(resource, token.IdempotencyKey(id)), nil); err != nil {
-			return fence{}, fmt.Errorf("pebblefence: %w", err)
-		}
-		f.first++
-	}
-	return f, nil
+	return g.table.Evict(batch, resource, f, keep)
 }

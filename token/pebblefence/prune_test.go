@@ -11,6 +11,7 @@ import (
 
 	"github.com/palisade-go/palisade/internal/pebbletest"
 	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/internal/fencetable"
 )
 
 // writeN performs n writes with the idempotency keys 0 to n-1.
@@ -41,7 +42,7 @@ func retained(t *testing.T, g *Guard, resource string, i int) bool {
 }
 
 func countRecords(t *testing.T, g *Guard, kind byte) int {
-	return len(pebbletest.Keys(t, g.store.db, g.keys.key(kind, 0)))
+	return len(pebbletest.Keys(t, g.store.db, g.table.Key(kind)))
 }
 
 func TestEviction_OldestFirst(t *testing.T) {
@@ -56,8 +57,8 @@ func TestEviction_OldestFirst(t *testing.T) {
 		require.Equal(t, want, retained(t, g, "r", i), i)
 	}
 	require.True(t, retained(t, g, "other", 0), "the limit is per resource")
-	require.Equal(t, 5, countRecords(t, g, kindOperation))
-	require.Equal(t, 5, countRecords(t, g, kindSeq))
+	require.Equal(t, 5, countRecords(t, g, fencetable.KindRecord))
+	require.Equal(t, 5, countRecords(t, g, fencetable.KindIndex))
 
 	t.Run("evicted key runs again", func(t *testing.T) {
 		receipt, err := g.Do(t.Context(), nthWrite("r", 0), put("last r", "again"))
@@ -91,7 +92,7 @@ func TestEviction_DefaultLimit(t *testing.T) {
 	writeN(t, g, "r", 1001)
 	require.False(t, retained(t, g, "r", 0))
 	require.True(t, retained(t, g, "r", 1))
-	require.Equal(t, 1000, countRecords(t, g, kindOperation))
+	require.Equal(t, 1000, countRecords(t, g, fencetable.KindRecord))
 }
 
 func TestEviction_LoweredLimit(t *testing.T) {
@@ -104,8 +105,8 @@ func TestEviction_LoweredLimit(t *testing.T) {
 	for i, want := range []int{1501, 502, 10, 10} {
 		_, err := g.Do(t.Context(), nthWrite("r", 2500+i), put("x", "x"))
 		require.NoError(t, err)
-		require.Equal(t, want, countRecords(t, g, kindOperation))
-		require.Equal(t, want, countRecords(t, g, kindSeq))
+		require.Equal(t, want, countRecords(t, g, fencetable.KindRecord))
+		require.Equal(t, want, countRecords(t, g, fencetable.KindIndex))
 	}
 }
 
@@ -134,8 +135,8 @@ func TestPrune(t *testing.T) {
 		require.True(t, retained(t, g, "r", 2098))
 		require.True(t, retained(t, g, "r", 2099))
 		require.False(t, retained(t, g, "r", 2097))
-		require.Equal(t, 3, countRecords(t, g, kindOperation))
-		require.Equal(t, 3, countRecords(t, g, kindSeq))
+		require.Equal(t, 3, countRecords(t, g, fencetable.KindRecord))
+		require.Equal(t, 3, countRecords(t, g, fencetable.KindIndex))
 	})
 	t.Run("keeps fence and other resources", func(t *testing.T) {
 		highest, err := g.Highest(ctx, "r")
@@ -153,7 +154,7 @@ func TestPrune(t *testing.T) {
 		require.Equal(t, written, db.Metrics().WAL.BytesIn)
 	})
 	t.Run("corrupt index", func(t *testing.T) {
-		require.NoError(t, db.Delete(g.keys.seq("r", 2099), pebble.Sync))
+		require.NoError(t, db.Delete(g.table.IndexKey("r", 2099), pebble.Sync))
 		_, err := g.Prune(ctx, "r", 0)
 		require.ErrorIs(t, err, ErrCorrupt)
 	})

@@ -36,7 +36,7 @@ func (s *store) get(key []byte) (value []byte, found bool, err error) {
 	}
 	defer func() {
 		if r := recover(); r != nil {
-			value, found, err = nil, false, closedError(r)
+			err = closedError(r)
 		}
 	}()
 	value, found, err = pebbleutil.Get(s.db, key)
@@ -93,18 +93,22 @@ func (s *store) outcome(batch *pebble.Batch, res applyResult) error {
 			// Apply returns only errors that it detects before writing.
 			return fmt.Errorf("pebblefence: nothing was written: %w", res.err)
 		}
-		// Apply also returns nil if Fatalf returned. The batch holds the sync error.
+		// A nil error does not prove that the batch is durable. If the sync fails, Apply
+		// calls the application's Logger.Fatalf, and if that returns, Apply returns nil.
+		// Only the batch still holds the sync error.
 		if err := batch.SyncWait(); err != nil {
 			s.failure.Set(err)
 			return fmt.Errorf("%w: commit: %w", token.ErrUnknownOutcome, err)
 		}
 		return nil
 	}
-	if started := batch.SeqNum() != 0; !started && res.panicked != nil {
+	started := batch.SeqNum() != 0
+	if !started && res.panicked != nil {
 		return closedError(res.panicked)
 	}
-	// Propagate the panic of the application's Fatalf. Record the failure first,
-	// because a caller such as net/http may recover.
+	// Propagate the panic of the application's Fatalf, but record the failure first.
+	// A caller such as net/http may recover and serve a retry, which would otherwise
+	// find the receipt in Pebble's memory and report a write that is not on disk.
 	err := fmt.Errorf("commit did not return: %v", res.panicked)
 	s.failure.Set(err)
 	if res.panicked != nil {

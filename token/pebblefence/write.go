@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/rangekey"
 
 	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/internal/fencetable"
 )
 
 // Do checks w.Token against the resource's fence, calls write, and commits the
@@ -63,16 +64,16 @@ func (g *Guard) write(
 	if write == nil {
 		return token.Receipt{}, fmt.Errorf("%w: nil write for resource %.64q", token.ErrInvalid, w.Resource)
 	}
-	err = g.withFence(ctx, w.Resource, func(f fence) error {
-		op, found, err := g.operation(w, f)
+	err = g.withFence(ctx, w.Resource, func(f fencetable.Fence) error {
+		stored, found, err := g.storedReceipt(w, f)
 		if err != nil {
 			return err
 		}
 		if found {
-			receipt = op.receipt()
+			receipt = stored
 			return g.raise(w, f)
 		}
-		if err := checkFence(f.highest); err != nil {
+		if err := checkFence(f.Highest); err != nil {
 			return err
 		}
 		receipt, err = g.apply(w, f, write)
@@ -84,25 +85,24 @@ func (g *Guard) write(
 	return receipt, nil
 }
 
-// operation looks up w's idempotency key.
-func (g *Guard) operation(w token.Write, f fence) (operation, bool, error) {
+// storedReceipt looks up w's idempotency key.
+func (g *Guard) storedReceipt(w token.Write, f fencetable.Fence) (token.Receipt, bool, error) {
 	if w.IdempotencyKey == "" {
-		return operation{}, false, nil
+		return token.Receipt{}, false, nil
 	}
-	value, found, err := g.get(g.keys.operation(w.Resource, w.IdempotencyKey))
+	r, found, err := g.table.Record(w.Resource, w.IdempotencyKey)
 	if err != nil || !found {
-		return operation{}, false, err
+		return token.Receipt{}, false, err
 	}
-	o, err := decodeOperation(value, f)
-	if err != nil {
-		return operation{}, false, fmt.Errorf("idempotency key %.64q of %.64q: %w", string(w.IdempotencyKey), w.Resource, err)
+	if err := checkRecord(r, f); err != nil {
+		return token.Receipt{}, false, fencetable.RecordError(w.Resource, w.IdempotencyKey, err)
 	}
-	return o, true, nil
+	return replayedReceipt(r), true, nil
 }
 
 // apply calls write and commits. The caller has locked the resource and checked
 // the token.
-func (g *Guard) apply(w token.Write, f fence, write func(*pebble.Batch) ([]byte, error)) (token.Receipt, error) {
+func (g *Guard) apply(w token.Write, f fencetable.Fence, write func(*pebble.Batch) ([]byte, error)) (token.Receipt, error) {
 	// Do not close the batch. Close returns it to Pebble's pool, where a write
 	// function that retained it could modify another caller's batch.
 	batch := g.store.db.NewIndexedBatch()
@@ -120,13 +120,17 @@ func (g *Guard) apply(w token.Write, f fence, write func(*pebble.Batch) ([]byte,
 		return token.Receipt{}, fmt.Errorf("%w: %d bytes, at most %d are allowed", ErrTooLarge, len(value), MaxValueBytes)
 	}
 	receipt := token.Receipt{Token: w.Token, Value: cloneValue(value)}
-	f.highest = w.Token
+	f.Highest = w.Token
 	if w.IdempotencyKey != "" {
-		if f, err = g.addOperation(batch, w, f, receipt.Value); err != nil {
+		record := fencetable.Record{Token: w.Token, Value: receipt.Value}
+		if err := g.table.SetRecord(batch, w.Resource, &f, w.IdempotencyKey, record); err != nil {
+			return token.Receipt{}, err
+		}
+		if err := g.evict(batch, w.Resource, &f, g.maxKeys); err != nil {
 			return token.Receipt{}, err
 		}
 	}
-	if err := g.set(batch, g.keys.fence(w.Resource), f.encode()); err != nil {
+	if err := g.table.SetFence(batch, w.Resource, f); err != nil {
 		return token.Receipt{}, err
 	}
 	if err := g.commit(batch); err != nil {
@@ -135,9 +139,10 @@ func (g *Guard) apply(w token.Write, f fence, write func(*pebble.Batch) ([]byte,
 	return receipt, nil
 }
 
-// wasCommitted reports whether batch has been committed. It needs both checks: a
-// large batch loses its sequence number, and a coarse clock can leave the stats
-// zero.
+// wasCommitted reports whether batch has been committed. Pebble has no method for
+// this, but a commit leaves two traces: a sequence number and timing statistics.
+// Either can be missing. Pebble takes over the contents of a large batch, including
+// the sequence number, and a coarse clock can measure every duration as zero.
 func wasCommitted(batch *pebble.Batch) bool {
 	return batch.SeqNum() != 0 || batch.CommitStats() != (pebble.BatchCommitStats{})
 }
@@ -149,7 +154,8 @@ func (g *Guard) checkBatch(batch *pebble.Batch) error {
 		return fmt.Errorf("%w: batch was closed", ErrBatch)
 	}
 	count := uint32(0)
-	for reader := batch.Reader(); ; {
+	reader := batch.Reader()
+	for {
 		kind, key, value, more, err := reader.Next()
 		if err != nil {
 			return fmt.Errorf("%w: %w", ErrBatch, err)
@@ -164,8 +170,9 @@ func (g *Guard) checkBatch(batch *pebble.Batch) error {
 			return err
 		}
 	}
-	// SetRepr can cause a mismatch, which would be fatal to the database during the
-	// commit.
+	// With Batch.SetRepr, a write function can install a header whose count differs
+	// from the number of entries. Pebble would notice only during the commit, and
+	// treat it as a fatal error of the whole database.
 	if count != batch.Count() {
 		return fmt.Errorf("%w: batch has %d entries, header counts %d", ErrBatch, count, batch.Count())
 	}

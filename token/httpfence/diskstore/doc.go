@@ -25,25 +25,16 @@
 //
 // # Format
 //
-// Numbers in parentheses are lengths in bytes. Integers are big-endian. Checksums
-// are the CRC-32C of the key and value.
+// The database holds a format record (magic "PALHTTPF" and a version) and the
+// fences and records, each with a checksum. Package token/internal/fencetable
+// documents the layout, and the files in testdata/golden pin it. The value of a
+// record is as follows. Numbers in parentheses are lengths in bytes, and integers
+// are big-endian.
 //
-//	key                                       value
-//	00                                        "PALHTTPF" version (2)
-//	01 resource                               fence
-//	02 length (2) resource idempotency-key    record
-//	03 length (2) resource seq (8)            idempotency-key
-//
-//	fence     highest (8)  first (8)  next (8)  checksum (4)
-//	record    seq (8)  token (8)  fingerprint (32)  state (1)  payload  checksum (4)
+//	value     fingerprint (32)  state (1)  payload
 //
 //	state 0   started (pending): no payload
 //	state 1   completed: status (2)  header fields  trailer fields  body
 //	state 2   completed, response not stored: status (2)
 //	fields    count (4), then pairs sorted by name: length (4) name  length (4) value
-//
-// A resource's records are numbered from 1 in creation order. Those in [first,
-// next) are retained unless individually deleted. Deleting the newest record
-// frees its sequence number. A record and its 03 index entry are always written
-// and deleted together.
 package diskstore

@@ -8,43 +8,20 @@ import (
 	"slices"
 
 	"github.com/palisade-go/palisade/internal/pebbleutil"
-	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/httpfence"
+	"github.com/palisade-go/palisade/token/internal/fencetable"
 )
-
-// The first byte of each key. These values are stored and must not change.
-const (
-	kindFormat byte = 0x00
-	kindFence  byte = 0x01
-	kindRecord byte = 0x02
-	kindSeq    byte = 0x03
-)
-
-func formatKey() []byte { return []byte{kindFormat} }
-
-func fenceKey(resource string) []byte { return append([]byte{kindFence}, resource...) }
-
-// resourcePrefix starts a key with the length-prefixed resource name, so that
-// keys cannot collide. token.MaxResourceBytes ensures that the length fits.
-func resourcePrefix(kind byte, resource string) []byte {
-	key := binary.BigEndian.AppendUint16([]byte{kind}, uint16(len(resource)))
-	return append(key, resource...)
-}
-
-func recordKey(resource string, id token.IdempotencyKey) []byte {
-	return append(resourcePrefix(kindRecord, resource), id...)
-}
-
-func seqKey(resource string, seq uint64) []byte {
-	return binary.BigEndian.AppendUint64(resourcePrefix(kindSeq, resource), seq)
-}
 
 // These values define the stored format and must not change.
 const (
 	formatMagic   = "PALHTTPF"
-	formatVersion = 1
-	firstSeq      = uint64(1)
-	fenceBytes    = 8 + 8 + 8
+	formatVersion = 2
+)
+
+// A stored response has a final status code of three digits.
+const (
+	minStatus = 200
+	maxStatus = 999
 )
 
 // Record states. These values are stored and must not change.
@@ -60,65 +37,29 @@ func checkFormat(value []byte) error {
 	return pebbleutil.CheckFormatRecord(value, formatMagic, formatVersion, ErrFormat)
 }
 
-// fence is the stored state of a resource.
-type fence struct {
-	// highest is the highest accepted token, or zero. It never decreases.
-	highest token.Token
-	// The retained records have sequence numbers in [first, next).
-	first, next uint64
-}
-
-func (f fence) encode() []byte {
-	value := binary.BigEndian.AppendUint64(make([]byte, 0, fenceBytes+pebbleutil.ChecksumBytes), uint64(f.highest))
-	value = binary.BigEndian.AppendUint64(value, f.first)
-	return binary.BigEndian.AppendUint64(value, f.next)
-}
-
-func decodeFence(value []byte) (fence, error) {
-	if len(value) != fenceBytes {
-		return fence{}, fmt.Errorf("%w: fence has %d bytes, want %d", ErrCorrupt, len(value), fenceBytes)
-	}
-	f := fence{
-		highest: token.Token(binary.BigEndian.Uint64(value)),
-		first:   binary.BigEndian.Uint64(value[8:]),
-		next:    binary.BigEndian.Uint64(value[16:]),
-	}
+// encodeRecord returns the stored form of r, without a sequence number.
+func encodeRecord(r *httpfence.Record) fencetable.Record {
+	value := slices.Clone(r.Fingerprint[:])
+	resp := r.Response
 	switch {
-	case f.highest != 0 && !f.highest.Valid():
-		return fence{}, fmt.Errorf("%w: invalid token %s", ErrCorrupt, f.highest)
-	case f.first < firstSeq || f.next < f.first:
-		return fence{}, fmt.Errorf("%w: invalid sequence range [%d, %d)", ErrCorrupt, f.first, f.next)
-	}
-	return f, nil
-}
-
-// record is an httpfence.Record with its sequence number.
-type record struct {
-	seq uint64
-	httpfence.Record
-}
-
-func (r record) encode() []byte {
-	value := binary.BigEndian.AppendUint64(nil, r.seq)
-	value = binary.BigEndian.AppendUint64(value, uint64(r.Token))
-	value = append(value, r.Fingerprint[:]...)
-	switch resp := r.Response; {
 	case resp == nil:
-		return append(value, stateStarted)
+		value = append(value, stateStarted)
 	case resp.Omitted:
-		return binary.BigEndian.AppendUint16(append(value, stateOmitted), uint16(resp.Status))
+		value = append(value, stateOmitted)
+		value = binary.BigEndian.AppendUint16(value, uint16(resp.Status))
 	default:
-		value = binary.BigEndian.AppendUint16(append(value, stateCompleted), uint16(resp.Status))
+		value = append(value, stateCompleted)
+		value = binary.BigEndian.AppendUint16(value, uint16(resp.Status))
 		value = appendFields(value, resp.Header)
 		value = appendFields(value, resp.Trailer)
-		return append(value, resp.Body...)
+		value = append(value, resp.Body...)
 	}
+	return fencetable.Record{Token: r.Token, Value: value}
 }
 
-// setSeq overwrites the sequence number of an encoded record.
-func setSeq(encoded []byte, seq uint64) []byte {
-	binary.BigEndian.PutUint64(encoded, seq)
-	return encoded
+func appendText(dst []byte, text string) []byte {
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(text)))
+	return append(dst, text...)
 }
 
 func appendFields(dst []byte, fields http.Header) []byte {
@@ -127,8 +68,8 @@ func appendFields(dst []byte, fields http.Header) []byte {
 	count := uint32(0)
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
 		for _, value := range fields[name] {
-			dst = append(binary.BigEndian.AppendUint32(dst, uint32(len(name))), name...)
-			dst = append(binary.BigEndian.AppendUint32(dst, uint32(len(value))), value...)
+			dst = appendText(dst, name)
+			dst = appendText(dst, value)
 			count++
 		}
 	}
@@ -136,11 +77,9 @@ func appendFields(dst []byte, fields http.Header) []byte {
 	return dst
 }
 
-func decodeRecord(value []byte) (record, error) {
-	d := decoder{buf: value}
-	var r record
-	r.seq = d.uint64()
-	r.Token = token.Token(d.uint64())
+func decodeRecord(stored fencetable.Record) (*httpfence.Record, error) {
+	d := decoder{buf: stored.Value}
+	r := &httpfence.Record{Token: stored.Token}
 	copy(r.Fingerprint[:], d.take(len(r.Fingerprint)))
 	switch state := d.byte(); state {
 	case stateStarted:
@@ -156,14 +95,11 @@ func decodeRecord(value []byte) (record, error) {
 	if d.err == nil && len(d.buf) > 0 {
 		d.fail("%d trailing bytes", len(d.buf))
 	}
-	if d.err == nil && (r.seq < firstSeq || !r.Token.Valid()) {
-		d.fail("invalid sequence number %d or token %s", r.seq, r.Token)
-	}
-	if d.err == nil && r.Response != nil && (r.Response.Status < 200 || r.Response.Status > 999) {
+	if d.err == nil && r.Response != nil && (r.Response.Status < minStatus || r.Response.Status > maxStatus) {
 		d.fail("invalid status %d", r.Response.Status)
 	}
 	if d.err != nil {
-		return record{}, d.err
+		return nil, d.err
 	}
 	return r, nil
 }
@@ -214,13 +150,6 @@ func (d *decoder) uint32() uint32 {
 	return 0
 }
 
-func (d *decoder) uint64() uint64 {
-	if b := d.take(8); b != nil {
-		return binary.BigEndian.Uint64(b)
-	}
-	return 0
-}
-
 func (d *decoder) text() string { return string(d.take(int(d.uint32()))) }
 
 // fields reads header fields. Names must be sorted, so that each header has one
@@ -229,7 +158,8 @@ func (d *decoder) fields() http.Header {
 	var fields http.Header
 	prev := ""
 	for count := d.uint32(); count > 0 && d.err == nil; count-- {
-		name, value := d.text(), d.text()
+		name := d.text()
+		value := d.text()
 		if name < prev {
 			d.fail("field %.32q after %.32q", name, prev)
 		}

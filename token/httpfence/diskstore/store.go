@@ -13,6 +13,7 @@ import (
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/httpfence"
+	"github.com/palisade-go/palisade/token/internal/fencetable"
 )
 
 var (
@@ -69,9 +70,10 @@ func (c Config) maxKeys() uint64 {
 // Store is a durable httpfence.Store. It is safe for concurrent use if Save calls
 // for the same resource are serialized, which httpfence.Guard ensures.
 type Store struct {
-	dir string
-	max uint64 // idempotency keys per resource
-	db  *pebbleutil.MonitoredDB
+	dir   string
+	max   uint64 // idempotency keys per resource
+	db    *pebbleutil.MonitoredDB
+	table fencetable.Table
 
 	// mu is read-locked by calls that use the database and locked by Close.
 	mu     sync.RWMutex
@@ -98,7 +100,8 @@ func open(dir string, cfg Config) (*Store, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
-	path, fsys := dir, cfg.fs
+	path := dir
+	fsys := cfg.fs
 	if fsys == nil {
 		fsys = vfs.Default
 		if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -114,6 +117,7 @@ func open(dir string, cfg Config) (*Store, error) {
 		return nil, err
 	}
 	s := &Store{dir: dir, max: cfg.maxKeys(), db: db}
+	s.table = fencetable.Table{Get: s.get, ErrCorrupt: ErrCorrupt}
 	if err := s.do(s.init); err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
@@ -123,7 +127,8 @@ func open(dir string, cfg Config) (*Store, error) {
 // init verifies the format record, or writes it if the store is empty. The record
 // is the first commit, so a valid store cannot have other keys without it.
 func (s *Store) init() error {
-	value, found, err := s.get(formatKey())
+	formatKey := s.table.Key(fencetable.KindFormat)
+	value, found, err := s.get(formatKey)
 	if err != nil {
 		return err
 	}
@@ -137,7 +142,7 @@ func (s *Store) init() error {
 	if key != nil {
 		return fmt.Errorf("%w: no format record", ErrFormat)
 	}
-	return s.db.Set(formatKey(), formatValue(), pebble.Sync)
+	return s.db.Set(formatKey, formatValue(), pebble.Sync)
 }
 
 // Close waits for running calls and unlocks the directory, even if it returns an
@@ -156,8 +161,11 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// do calls fn, which may use the database. After a failure it returns ErrFailed
-// even for reads, because Pebble makes a commit visible before it is durable.
+// do calls fn, which may use the database.
+//
+// After a failure it returns ErrFailed even for reads. Pebble makes a commit
+// visible before it is durable. If the sync then fails, a later Load could return
+// a fence or a response that a restart loses.
 func (s *Store) do(fn func() error) error {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -165,7 +173,8 @@ func (s *Store) do(fn func() error) error {
 		return ErrClosed
 	}
 	err := s.db.Do(fn)
-	if cause := s.db.Failure(); err != nil && cause != nil {
+	cause := s.db.Failure()
+	if err != nil && cause != nil {
 		return fmt.Errorf("%w: %w", ErrFailed, cause)
 	}
 	return err
@@ -185,19 +194,16 @@ func (s *Store) Load(_ context.Context, resource string, id token.IdempotencyKey
 	return state, nil
 }
 
-func (s *Store) load(resource string, id token.IdempotencyKey) (state httpfence.ResourceState, err error) {
-	f, err := s.fence(resource)
+func (s *Store) load(resource string, id token.IdempotencyKey) (httpfence.ResourceState, error) {
+	f, _, err := s.table.Fence(resource)
 	if err != nil {
-		return state, err
+		return httpfence.ResourceState{}, err
 	}
-	state.Highest = f.highest
+	state := httpfence.ResourceState{Highest: f.Highest}
 	if id == "" {
 		return state, nil
 	}
-	rec, found, err := s.record(resource, id)
-	if found {
-		state.Record = &rec.Record
-	}
+	state.Record, _, err = s.record(resource, id)
 	return state, err
 }
 
@@ -205,138 +211,79 @@ func (s *Store) load(resource string, id token.IdempotencyKey) (state httpfence.
 // ErrFailed the change may have been applied. After ErrClosed, ErrCorrupt or a
 // read error it was not.
 func (s *Store) Save(_ context.Context, resource string, change httpfence.Change) error {
-	// Encode first: after a failure, save may still be running while the caller
-	// reuses change.Record.
-	var encoded []byte
+	// Copy the record before calling do. If the disk fails, do returns without
+	// waiting for save. The caller may then reuse change.Record while save is still
+	// running.
+	var record *fencetable.Record
 	if change.Record != nil {
-		encoded = record{Record: *change.Record}.encode()
+		encoded := encodeRecord(change.Record)
+		record = &encoded
 	}
-	return s.do(func() error { return s.save(resource, change.Highest, change.IdempotencyKey, encoded) })
+	return s.do(func() error { return s.save(resource, change.Highest, change.IdempotencyKey, record) })
 }
 
-// save applies a change. A nil encoded record deletes the idempotency key.
-func (s *Store) save(resource string, highest token.Token, id token.IdempotencyKey, encoded []byte) error {
-	f, err := s.fence(resource)
+// save applies a change. A nil record deletes the idempotency key.
+func (s *Store) save(resource string, highest token.Token, id token.IdempotencyKey, record *fencetable.Record) error {
+	f, _, err := s.table.Fence(resource)
 	if err != nil {
 		return err
 	}
 	batch := s.db.NewBatch()
 	defer batch.Close()
-	prev := f
 	if id != "" {
-		if f, err = s.updateRecord(batch, f, resource, id, encoded); err != nil {
+		if err := s.updateRecord(batch, resource, &f, id, record); err != nil {
 			return err
 		}
 	}
-	f.highest = max(f.highest, highest)
-	if batch.Empty() && f == prev {
+	if batch.Empty() && highest <= f.Highest {
 		return nil // nothing changed, so do not create a fence
 	}
-	if err := put(batch, fenceKey(resource), f.encode()); err != nil {
+	f.Highest = max(f.Highest, highest)
+	if err := s.table.SetFence(batch, resource, f); err != nil {
 		return err
 	}
 	return s.db.Apply(batch, pebble.Sync)
 }
 
 // updateRecord sets or deletes a record in batch, evicts records over the limit,
-// and returns the updated fence.
-func (s *Store) updateRecord(batch *pebble.Batch, f fence, resource string, id token.IdempotencyKey, encoded []byte) (fence, error) {
-	prev, found, err := s.record(resource, id)
+// and updates f.
+func (s *Store) updateRecord(
+	batch *pebble.Batch, resource string, f *fencetable.Fence, id token.IdempotencyKey, record *fencetable.Record,
+) error {
+	prev, seq, err := s.record(resource, id)
 	if err != nil {
-		return f, err
-	}
-	if encoded == nil {
-		if !found {
-			return f, nil
-		}
-		if prev.seq == f.next-1 {
-			// Reuse the sequence number, so that repeated failed attempts do not evict
-			// completed requests.
-			f.next--
-		}
-		return f, deleteRecord(batch, resource, id, prev.seq)
-	}
-	seq := prev.seq
-	if !found {
-		seq = f.next
-		f.next++
-		if err := batch.Set(seqKey(resource, seq), []byte(id), nil); err != nil {
-			return f, err
-		}
-	}
-	if err := put(batch, recordKey(resource, id), setSeq(encoded, seq)); err != nil {
-		return f, err
-	}
-	for ; f.next-f.first > s.max; f.first++ {
-		oldest, found, err := s.get(seqKey(resource, f.first))
-		if err != nil {
-			return f, err
-		}
-		if found {
-			if err := deleteRecord(batch, resource, token.IdempotencyKey(oldest), f.first); err != nil {
-				return f, err
-			}
-		}
-	}
-	return f, nil
-}
-
-// deleteRecord deletes a record and its index entry.
-func deleteRecord(batch *pebble.Batch, resource string, id token.IdempotencyKey, seq uint64) error {
-	if err := batch.Delete(recordKey(resource, id), nil); err != nil {
 		return err
 	}
-	return batch.Delete(seqKey(resource, seq), nil)
+	if record == nil {
+		if prev == nil {
+			return nil
+		}
+		return s.table.DeleteRecord(batch, resource, f, id, seq)
+	}
+	record.Seq = seq
+	if err := s.table.SetRecord(batch, resource, f, id, *record); err != nil {
+		return err
+	}
+	return s.table.Evict(batch, resource, f, s.max)
 }
 
-// fence reads a resource's fence. An unknown resource has an empty one.
-func (s *Store) fence(resource string) (fence, error) {
-	value, found, err := s.getVerified(fenceKey(resource))
+// record returns the record for an idempotency key and its sequence number, or nil
+// and zero if there is none.
+func (s *Store) record(resource string, id token.IdempotencyKey) (r *httpfence.Record, seq uint64, err error) {
+	stored, found, err := s.table.Record(resource, id)
+	if err != nil || !found {
+		return nil, 0, err
+	}
+	r, err = decodeRecord(stored)
 	if err != nil {
-		return fence{}, fmt.Errorf("fence of %.64q: %w", resource, err)
+		return nil, 0, fencetable.RecordError(resource, id, err)
 	}
-	if !found {
-		return fence{first: firstSeq, next: firstSeq}, nil
-	}
-	f, err := decodeFence(value)
-	if err != nil {
-		return fence{}, fmt.Errorf("fence of %.64q: %w", resource, err)
-	}
-	return f, nil
-}
-
-func (s *Store) record(resource string, id token.IdempotencyKey) (record, bool, error) {
-	value, found, err := s.getVerified(recordKey(resource, id))
-	if err == nil && !found {
-		return record{}, false, nil
-	}
-	var r record
-	if err == nil {
-		r, err = decodeRecord(value)
-	}
-	if err != nil {
-		return record{}, false, fmt.Errorf("idempotency key %.64q of %.64q: %w", id, resource, err)
-	}
-	return r, true, nil
-}
-
-// getVerified reads a value, and verifies and strips its checksum.
-func (s *Store) getVerified(key []byte) (value []byte, found bool, err error) {
-	if value, found, err = s.get(key); err != nil || !found {
-		return nil, false, err
-	}
-	value, err = pebbleutil.VerifyChecksum(key, value, ErrCorrupt)
-	return value, true, err
+	return r, stored.Seq, nil
 }
 
 func (s *Store) get(key []byte) (value []byte, found bool, err error) {
 	value, found, err = pebbleutil.Get(s.db.DB, key)
 	return value, found, pebbleutil.WrapCorruption(err, ErrCorrupt)
-}
-
-// put adds a checksummed value to batch.
-func put(batch *pebble.Batch, key, value []byte) error {
-	return batch.Set(key, pebbleutil.AppendChecksum(key, value), nil)
 }
 
 const memTableBytes = 4 << 20

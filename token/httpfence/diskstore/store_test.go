@@ -18,6 +18,7 @@ import (
 	"github.com/palisade-go/palisade/token/fencetest"
 	"github.com/palisade-go/palisade/token/httpfence"
 	"github.com/palisade-go/palisade/token/httpfence/internal/storetest"
+	"github.com/palisade-go/palisade/token/internal/fencetable"
 )
 
 func TestMain(m *testing.M) { pebbletest.Main(m) }
@@ -132,7 +133,8 @@ func TestOpen_Errors(t *testing.T) {
 		require.EqualValues(t, 1000, openStore(t, testDir, Config{fs: vfs.NewMem()}).max, "the default")
 	})
 	for name, value := range map[string]string{
-		"no format record": "", "wrong magic": "OTHERMAG\x00\x01", "newer version": "PALHTTPF\x00\x02",
+		"no format record": "", "wrong magic": "OTHERMAG\x00\x01",
+		"older version": "PALHTTPF\x00\x01", "newer version": "PALHTTPF\x00\x03",
 	} {
 		t.Run(name, func(t *testing.T) {
 			fs := vfs.NewMem()
@@ -140,7 +142,7 @@ func TestOpen_Errors(t *testing.T) {
 			require.NoError(t, err)
 			require.NoError(t, db.Set([]byte("something"), nil, pebble.Sync))
 			if value != "" {
-				require.NoError(t, db.Set(formatKey(), []byte(value), pebble.Sync))
+				require.NoError(t, db.Set([]byte{fencetable.KindFormat}, []byte(value), pebble.Sync))
 			}
 			require.NoError(t, db.Close())
 			_, err = Open(testDir, Config{fs: fs})
@@ -164,7 +166,7 @@ func TestStore_CorruptRecord(t *testing.T) {
 	save := func(resource string) {
 		require.NoError(t, s.Save(ctx, resource, httpfence.Change{Highest: 5, IdempotencyKey: "op", Record: storetest.Completed(5, 1)}))
 	}
-	for _, key := range [][]byte{fenceKey("a"), recordKey("a", "op")} {
+	for _, key := range [][]byte{s.table.FenceKey("a"), s.table.RecordKey("a", "op")} {
 		save("a")
 		value, closer, err := s.db.Get(key)
 		require.NoError(t, err)
@@ -188,9 +190,9 @@ func TestStore_CorruptRecord(t *testing.T) {
 	}
 	// A fence copied from another resource fails its checksum.
 	save("b")
-	value, closer, err := s.db.Get(fenceKey("b"))
+	value, closer, err := s.db.Get(s.table.FenceKey("b"))
 	require.NoError(t, err)
-	require.NoError(t, s.db.Set(fenceKey("c"), value, pebble.NoSync))
+	require.NoError(t, s.db.Set(s.table.FenceKey("c"), value, pebble.NoSync))
 	require.NoError(t, closer.Close())
 	_, err = s.Load(ctx, "c", "")
 	require.ErrorIs(t, err, ErrCorrupt)
