@@ -10,6 +10,9 @@ import (
 // unsyncedDirs is the set of directories passed to DisableSync.
 var unsyncedDirs sync.Map
 
+// syncFile is replaced by tests of this package.
+var syncFile = (*os.File).Sync
+
 // Sync is f.Sync, unless a test has called DisableSync for the file's directory.
 func Sync(f *os.File) error {
 	const separator = string(filepath.Separator)
@@ -18,7 +21,7 @@ func Sync(f *os.File) error {
 			return nil
 		}
 	}
-	return f.Sync()
+	return syncFile(f)
 }
 
 // DisableSync makes Sync skip dir and everything under it until enable is called.

@@ -1,7 +1,6 @@
 package objectfence
 
 import (
-	"bytes"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -167,15 +166,7 @@ func (s *FileStore) replace(name string, body []byte, match ETag) error {
 	if current != match {
 		return fmt.Errorf("%w: %s in %s", ErrPreconditionFailed, name, s.dir)
 	}
-	// The lock admits one writer, so one temporary name suffices. This also
-	// overwrites anything left by a crashed writer.
-	if err := s.writeFile(tempFile, bytes.NewReader(body)); err != nil {
-		return err
-	}
-	if err := s.disk.rename(tempFile, name); err != nil {
-		return s.wrapError("rename", err)
-	}
-	return s.wrapError("sync", s.disk.syncDir())
+	return s.wrapError("replace", s.disk.replace(name, body))
 }
 
 // writeFile creates or truncates a file, writes body and syncs the file.
@@ -265,8 +256,9 @@ type disk interface {
 	create(name string) error
 	write(name string, body io.Reader) error
 	sync(name string) error
-	rename(from, to string) error
-	// syncDir makes renames and removals durable.
+	// replace writes a file atomically and durably. The caller must hold the lock.
+	replace(name string, body []byte) error
+	// syncDir makes new files, renames and removals durable.
 	syncDir() error
 	// statDir returns an error if the directory does not exist.
 	statDir() error
@@ -306,8 +298,13 @@ func (d osDisk) read(name string) (body []byte, err error) {
 	return body, nil
 }
 
+// openEmpty creates or truncates a file and opens it for writing.
+func (d osDisk) openEmpty(name string) (*os.File, error) {
+	return os.OpenFile(d.path(name), os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o644)
+}
+
 func (d osDisk) create(name string) error {
-	file, err := os.OpenFile(d.path(name), os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o644)
+	file, err := d.openEmpty(name)
 	if err != nil {
 		return err
 	}
@@ -321,7 +318,7 @@ func (d osDisk) write(name string, body io.Reader) error {
 	})
 }
 
-func (d osDisk) sync(name string) error { return d.open(name, (*os.File).Sync) }
+func (d osDisk) sync(name string) error { return d.open(name, osutil.Sync) }
 
 func (d osDisk) open(name string, do func(*os.File) error) error {
 	file, err := os.OpenFile(d.path(name), os.O_WRONLY, 0)
@@ -331,7 +328,15 @@ func (d osDisk) open(name string, do func(*os.File) error) error {
 	return errors.Join(do(file), file.Close())
 }
 
-func (d osDisk) rename(from, to string) error { return osutil.Rename(d.path(from), d.path(to)) }
+func (d osDisk) replace(name string, body []byte) error {
+	// The lock admits one writer, so one temporary name suffices. This also
+	// overwrites anything left by a crashed writer.
+	temp, err := d.openEmpty(tempFile)
+	if err != nil {
+		return err
+	}
+	return osutil.ReplaceFile(d.path(name), body, temp)
+}
 
 func (d osDisk) syncDir() error { return osutil.SyncDir(d.dir) }
 

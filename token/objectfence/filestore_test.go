@@ -72,9 +72,7 @@ func TestFileStore_SyncOrder(t *testing.T) {
 		do()
 		return disk.trace
 	}
-	require.Equal(t, []string{
-		"lock", "read a", "create .next", "write .next", "sync .next", "rename .next a", "sync dir", "unlock",
-	}, steps(func() {
+	require.Equal(t, []string{"lock", "read a", "replace a", "unlock"}, steps(func() {
 		_, err := store.PutIf(ctx, "a", []byte("first"), Absent)
 		require.NoError(t, err)
 	}))
@@ -110,6 +108,7 @@ func TestFileStore_PowerLossAtEveryStep(t *testing.T) {
 					match = etag
 				}
 				faulty := &faultDisk{disk: power, n: n, onFault: func() { panic(errPower) }}
+				power.afterRename = func() { _ = faulty.step("after rename", func() error { return nil }) }
 				err := errPower
 				func() {
 					defer func() { _ = recover() }()
@@ -149,6 +148,7 @@ func TestFileStore_PutFailsAtEveryStep(t *testing.T) {
 			dir := t.TempDir()
 			match, err := openFiles(t, dir).PutIf(ctx, "a", []byte("old"), Absent)
 			require.NoError(t, err)
+			require.NoError(t, os.WriteFile(filepath.Join(dir, tempFile), []byte("left by a crash"), 0o644))
 			faulty := &faultDisk{disk: osDisk{dir}, n: n, after: after}
 			_, err = (&FileStore{dir: dir, disk: faulty}).PutIf(ctx, "a", []byte("new"), match)
 			hit = faulty.hit
@@ -170,7 +170,7 @@ func TestFileStore_PutFailsAtEveryStep(t *testing.T) {
 			require.NoError(t, err, "step %d", n)
 		}
 		require.Positive(t, outcomes["old false"])
-		require.Positive(t, outcomes["new false"])
+		require.Equal(t, after, outcomes["new false"] > 0, "PutIf fails with the new content only if replace fails after taking effect")
 		require.Positive(t, outcomes["new true"])
 	}
 }
@@ -370,7 +370,7 @@ func TestFileStore_ProcessCrashAtEveryStep(t *testing.T) {
 			command := childCommand("crash", dir, step, after)
 			err = command.Run()
 			if err == nil {
-				require.Greater(t, step, 8, "every step was reached")
+				require.Greater(t, step, 4, "every step was reached")
 				break
 			}
 			require.Equal(t, crashExitCode, command.ProcessState.ExitCode(), "%v", err)
@@ -465,8 +465,8 @@ func (d *faultDisk) sync(name string) error {
 	return d.step("sync "+name, func() error { return d.disk.sync(name) })
 }
 
-func (d *faultDisk) rename(from, to string) error {
-	return d.step("rename "+from+" "+to, func() error { return d.disk.rename(from, to) })
+func (d *faultDisk) replace(name string, body []byte) error {
+	return d.step("replace "+name, func() error { return d.disk.replace(name, body) })
 }
 
 func (d *faultDisk) syncDir() error { return d.step("sync dir", d.disk.syncDir) }
@@ -480,6 +480,7 @@ func (d *faultDisk) remove(name string) error {
 type powerDisk struct {
 	visible, durable map[string]*file
 	locked           bool
+	afterRename      func() // optional; called by replace before it syncs the directory
 }
 
 type file struct {
@@ -538,10 +539,13 @@ func (d *powerDisk) sync(name string) error {
 	return nil
 }
 
-func (d *powerDisk) rename(from, to string) error {
-	d.visible[to] = d.visible[from]
-	delete(d.visible, from)
-	return nil
+// replace models osutil.ReplaceFile.
+func (d *powerDisk) replace(name string, body []byte) error {
+	d.visible[name] = &file{body: bytes.Clone(body), synced: true}
+	if d.afterRename != nil {
+		d.afterRename()
+	}
+	return d.syncDir()
 }
 
 func (d *powerDisk) syncDir() error {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/osutil"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/fencetest"
@@ -38,22 +39,16 @@ func TestGuard_Conformance(t *testing.T) {
 		testutil.Nightly(t)
 		run(t, fencetest.MinSteps, func(t *testing.T) func() Store {
 			dir := t.TempDir()
+			// Skip syncs for speed. TestFileStore_PowerLossAtEveryStep covers durability.
+			t.Cleanup(osutil.DisableSync(dir))
 			return func() Store {
 				store, err := OpenFileStore(dir)
 				require.NoError(t, err)
-				store.disk = unsynced{store.disk}
 				return store
 			}
 		})
 	})
 }
-
-// unsynced skips fsync for speed. TestFileStore_PowerLossAtEveryStep covers
-// durability.
-type unsynced struct{ disk }
-
-func (unsynced) sync(string) error { return nil }
-func (unsynced) syncDir() error    { return nil }
 
 func TestNew_InvalidConfig(t *testing.T) {
 	_, err := New(Config{MaxIdempotencyKeys: -1})

@@ -243,16 +243,15 @@ func readPEM(path string) ([]byte, error) {
 	return block.Bytes, nil
 }
 
-// writeFile writes a file atomically, because a running process may reload it.
+// writeFile writes a file atomically, because a running process may reload it. The
+// file gets exactly the given mode, regardless of the umask.
 func writeFile(path string, data []byte, mode fs.FileMode) error {
-	f, err := os.CreateTemp(filepath.Dir(path), ".tmp-")
+	temp, err := os.CreateTemp(filepath.Dir(path), ".tmp-")
 	if err != nil {
 		return err
 	}
-	defer os.Remove(f.Name())
-	_, err = f.Write(data)
-	if err := errors.Join(err, f.Chmod(mode), f.Sync(), f.Close()); err != nil {
-		return err
+	if err := temp.Chmod(mode); err != nil {
+		return errors.Join(err, temp.Close(), os.Remove(temp.Name()))
 	}
-	return osutil.Rename(f.Name(), path)
+	return osutil.ReplaceFile(path, data, temp)
 }

@@ -112,27 +112,8 @@ func readBounded(path string) ([]byte, error) {
 // writeSynced replaces a file atomically and durably.
 func writeSynced(dir, name string, data []byte) error {
 	path := filepath.Join(dir, name)
-	if err := replaceFile(path+".new", path, data); err != nil {
-		return fmt.Errorf("writing %s: %w", path, err)
-	}
-	if err := osutil.SyncDir(dir); err != nil {
+	if err := osutil.WriteFile(path, data, 0o600); err != nil {
 		return fmt.Errorf("writing %s: %w", path, err)
 	}
 	return nil
-}
-
-// replaceFile writes and syncs temp, then renames it to path.
-func replaceFile(temp, path string, data []byte) error {
-	f, err := os.OpenFile(temp, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(data)
-	if err == nil {
-		err = osutil.Sync(f)
-	}
-	if err = errors.Join(err, f.Close()); err != nil {
-		return err
-	}
-	return osutil.Rename(temp, path)
 }

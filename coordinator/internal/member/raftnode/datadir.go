@@ -222,25 +222,13 @@ func writeMetadataFile(dir, name string, content []byte) error {
 	return replaceMetadataFile(dir, name, content)
 }
 
-func replaceMetadataFile(dir, name string, content []byte) (err error) {
+func replaceMetadataFile(dir, name string, content []byte) error {
 	path := filepath.Join(dir, name)
-	defer func() {
-		if err != nil {
-			err = fmt.Errorf("raftnode: write %s: %w", path, err)
-		}
-	}()
-	temp, err := os.OpenFile(path+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o640)
-	if err != nil {
-		return err
+	data := append(checksum(content), content...)
+	if err := osutil.WriteFile(path, data, 0o640); err != nil {
+		return fmt.Errorf("raftnode: write %s: %w", path, err)
 	}
-	_, err = temp.Write(append(checksum(content), content...))
-	if err = errors.Join(err, osutil.Sync(temp), temp.Close()); err != nil {
-		return err
-	}
-	if err := osutil.Rename(temp.Name(), path); err != nil {
-		return err
-	}
-	return syncDir(dir)
+	return nil
 }
 
 func checksum(content []byte) []byte {
