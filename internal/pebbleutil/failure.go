@@ -10,8 +10,9 @@ import (
 
 // Latch holds the first error set on it. It is safe for concurrent use.
 //
-// Disk errors are permanent because a failed write or sync leaves the file's
-// contents unknown, even if a retry succeeds.
+// Stores latch disk errors instead of retrying. After a failed sync, the kernel may
+// drop the unwritten pages or mark them clean. A second sync then succeeds although
+// the data never reached the disk.
 type Latch struct {
 	once sync.Once
 	err  error // written before done is closed
@@ -24,7 +25,8 @@ func NewLatch() *Latch { return &Latch{done: make(chan struct{})} }
 // Set stores err if the latch is unset, and reports whether it did.
 func (l *Latch) Set(err error) (first bool) {
 	l.once.Do(func() {
-		l.err, first = err, true
+		l.err = err
+		first = true
 		close(l.done)
 	})
 	return first

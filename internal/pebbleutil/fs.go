@@ -37,8 +37,11 @@ func (f baseFS) OpenDir(name string) (vfs.File, error) {
 // the first error.
 //
 // A failed sync can lose any new directory entry, even if the next sync succeeds.
-// A flush that synced right after a compaction's failed sync could otherwise
-// treat its table as durable before Pebble reports the compaction's error.
+// Suppose that a flush and a compaction each create a table. The compaction syncs
+// the directory and fails, which loses both entries. Before Pebble reports that
+// error, the flush syncs through another handle and succeeds. It would then treat
+// its table as durable and delete the write-ahead log that holds the only other copy
+// of the data. Returning the first error to every later sync prevents this.
 type dirSyncs struct {
 	mu  sync.Mutex
 	err error
@@ -68,7 +71,8 @@ type monitoredFS struct {
 func (f monitoredFS) open(name string, fn func() (vfs.File, error)) (vfs.File, error) {
 	file := &monitoredFile{monitor: f.monitor, manifest: strings.HasPrefix(f.PathBase(name), "MANIFEST-")}
 	err := f.monitor.mustIO(func() (err error) {
-		if file.File, err = fn(); err == nil {
+		file.File, err = fn()
+		if err == nil {
 			f.monitor.files.add(file)
 		}
 		return err
@@ -170,7 +174,10 @@ type monitoredFile struct {
 func (f *monitoredFile) Write(p []byte) (n int, err error) {
 	err = f.monitor.mustIO(func() (err error) {
 		if f.manifest {
-			f.monitor.files.keepTables() // p may refer to them and reach the disk despite an error
+			// p may add the new tables to the manifest, and may reach the disk even if
+			// Write fails. If cleanup then removed the tables, the next Open would find
+			// a manifest that refers to missing files.
+			f.monitor.files.keepTables()
 		}
 		n, err = f.File.Write(p)
 		return err

@@ -137,9 +137,13 @@ func (m *monitor) tryIO(fn func() error) error {
 	return fn()
 }
 
-// backgroundError handles a failed background read. Open does not depend on such
-// reads, so the error is deferred until Open finishes. This cannot deadlock: Open
-// waits only for flushes, which do not read and which fail in mustIO.
+// backgroundError handles an error of Pebble's background work. A failed write never
+// gets here while the monitor is attached, because mustIO blocks the writer, so the
+// cause is a failed read.
+//
+// Open does not depend on background reads, so such an error must not make it fail.
+// backgroundError therefore waits until Open finishes. Open cannot be waiting for
+// this goroutine in turn: it waits only for flushes, which do not read.
 func (m *monitor) backgroundError(cause error) {
 	select {
 	case <-m.opened:

@@ -86,7 +86,8 @@ func OpenMonitored(dir string, opts *pebble.Options) (*MonitoredDB, error) {
 }
 
 func open(dir string, opts *pebble.Options, detach bool) (*MonitoredDB, error) {
-	d, sched := &MonitoredDB{monitor: newMonitor()}, newScheduler()
+	d := &MonitoredDB{monitor: newMonitor()}
+	sched := newScheduler()
 	opts = d.monitor.options(opts)
 	err := d.monitor.do(func() (err error) {
 		d.DB, err = tryOpen(dir, opts, sched)
@@ -112,7 +113,8 @@ func tryOpen(dir string, opts *pebble.Options, sched *scheduler) (db *pebble.DB,
 		case runtime.Error:
 			panic(r)
 		case error:
-			db, err = nil, r
+			db = nil
+			err = r
 		default:
 			panic(r)
 		}
@@ -252,7 +254,8 @@ func CanonicalPath(dir string) (string, error) {
 		if !errors.Is(err, fs.ErrNotExist) || parent == path {
 			return "", err
 		}
-		path, suffix = parent, filepath.Join(filepath.Base(path), suffix)
+		suffix = filepath.Join(filepath.Base(path), suffix)
+		path = parent
 	}
 }
 
@@ -280,8 +283,10 @@ func (s *scheduler) TrySchedule() (bool, pebble.CompactionGrantHandle) {
 	return s.ConcurrencyLimitScheduler.TrySchedule()
 }
 
-// start enables compactions. Releasing a grant makes the embedded scheduler run
-// any compaction that was denied earlier.
+// start enables compactions. Pebble does not ask again for a compaction that
+// TrySchedule denied during Open; it waits for the scheduler to grant it. The
+// embedded scheduler looks for waiting compactions when a grant is released, so
+// start takes one grant and releases it.
 func (s *scheduler) start() {
 	s.started.Store(true)
 	if ok, grant := s.TrySchedule(); ok {

@@ -97,7 +97,9 @@ type testCase struct {
 }
 
 func testCases(opts Options) []testCase {
-	keys, rollback, durable := !opts.NoIdempotencyKeys, !opts.KeepsFenceOfFailedWrite, opts.Reopen != nil
+	keys := !opts.NoIdempotencyKeys
+	rollback := !opts.KeepsFenceOfFailedWrite
+	durable := opts.Reopen != nil
 	return []testCase{
 		{"InitialState", testInitialState, true},
 		{"LowerToken", testLowerToken, true},

@@ -77,7 +77,8 @@ func newGenerator(t *fixture) *generator {
 // next generates the call for a step. Tokens rise slowly and overlap, like those
 // of successive holders whose writes are delayed.
 func (g *generator) next(step int) call {
-	round, offset := step/stepsPerRound, step%stepsPerRound
+	round := step / stepsPerRound
+	offset := step % stepsPerRound
 	lists := listNames(round)
 	c := g.call(fmt.Sprintf("entry %d", step))
 	c.write = on(lists[g.IntN(len(lists))], token.Token(1+offset/12+g.IntN(4)), "")
@@ -108,9 +109,11 @@ func (g *generator) call(entry string) call {
 	if g.IntN(8) == 0 {
 		c.entry = "fail " + entry
 	}
-	switch n := g.IntN(10); {
+	n := g.IntN(10)
+	switch {
 	case n == 0:
-		c.method, c.entry = accept, ""
+		c.method = accept
+		c.entry = ""
 	case n < 4:
 		c.method = appendStrict
 	}

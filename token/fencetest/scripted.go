@@ -52,7 +52,8 @@ func testStrict(t *fixture) {
 }
 
 func testEpochs(t *fixture) {
-	last, first := mustToken(0, token.MaxCounter), mustToken(1, 1)
+	last := mustToken(0, token.MaxCounter)
+	first := mustToken(1, 1)
 	t.append(on("list", last, ""), written)
 	t.append(on("list", first, ""), written)
 	t.append(on("list", last, ""), stale)

@@ -66,7 +66,8 @@ func newGateway(guard *Guard, cfg GatewayConfig, wrap func(*Guard, http.Handler)
 	gateway := &Gateway{close: func() {}}
 	if cfg.Transport == nil {
 		transport := newUpstreamTransport()
-		cfg.Transport, gateway.close = transport, transport.CloseIdleConnections
+		cfg.Transport = transport
+		gateway.close = transport.CloseIdleConnections
 	}
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
@@ -156,7 +157,8 @@ var strippedHeaders = []string{
 	IdempotencyKeyHeader, "X-Idempotency-Key",
 	// An upgraded connection would bypass the guard.
 	"Upgrade", "Connection",
-	// These could turn an unchecked read into a write.
+	// Some servers let these headers replace the method. The guard would pass a GET
+	// without a token as a read, and the service would run it as a write.
 	"X-Http-Method-Override", "X-Http-Method", "X-Method-Override",
 }
 
@@ -195,7 +197,8 @@ func upstreamError(w http.ResponseWriter, r *http.Request, err error, maybeSent 
 	p := kindUnknown.problem("no response from upstream")
 	p.Status = http.StatusBadGateway
 	if errors.Is(err, context.DeadlineExceeded) {
-		p.Detail, p.Status = "upstream request timed out", http.StatusGatewayTimeout
+		p.Detail = "upstream request timed out"
+		p.Status = http.StatusGatewayTimeout
 	}
 	p.ServeHTTP(w, r)
 }

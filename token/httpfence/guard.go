@@ -218,7 +218,8 @@ func (g *Guard) wrap(next http.Handler, check fenceCheck) http.Handler {
 			kindBusy.problem("%d requests in flight", g.cfg.MaxRequests).ServeHTTP(w, r)
 			return
 		}
-		if resp := serve(w, r, next, check); resp != nil {
+		resp := serve(w, r, next, check)
+		if resp != nil {
 			resp.ServeHTTP(w, r)
 		}
 	})

@@ -109,7 +109,9 @@ func (k kind) problem(format string, args ...any) *Problem {
 
 func staleProblem(stale *token.StaleError) *Problem {
 	p := kindStale.problem("%v", stale)
-	p.Resource, p.Given, p.Highest = stale.Resource, stale.Given, stale.Highest
+	p.Resource = stale.Resource
+	p.Given = stale.Given
+	p.Highest = stale.Highest
 	return p
 }
 
@@ -168,7 +170,8 @@ func Error(resp *http.Response) error {
 	if err == nil && len(body) > maxProblemBytes {
 		err = fmt.Errorf("problem document exceeds %d bytes", maxProblemBytes)
 	}
-	problem, foreign := &Problem{}, false
+	problem := &Problem{}
+	foreign := false
 	if err == nil {
 		problem, foreign, err = decodeProblem(body)
 	}

@@ -94,7 +94,8 @@ func parseKey(text string) (token.IdempotencyKey, error) {
 func parseString(text string) (string, error) {
 	var key strings.Builder
 	for i := 0; i < len(text); i++ {
-		switch c := text[i]; {
+		c := text[i]
+		switch {
 		case c == '"':
 			return key.String(), atEnd(text[i+1:])
 		case c == '\\':
@@ -117,7 +118,8 @@ func parseString(text string) (string, error) {
 func parseDisplayString(text string) (string, error) {
 	var key strings.Builder
 	for i := 0; i < len(text); i++ {
-		switch c := text[i]; {
+		c := text[i]
+		switch {
 		case c == '"':
 			return key.String(), atEnd(text[i+1:])
 		case c == '%':

@@ -41,7 +41,8 @@ func (r *recorder) WriteHeader(status int) {
 	if r.status != 0 || 100 <= status && status < 200 {
 		return
 	}
-	r.status, r.snapshot = status, r.header.Clone()
+	r.status = status
+	r.snapshot = r.header.Clone()
 }
 
 // Write implements http.ResponseWriter.
@@ -248,17 +249,22 @@ type deadlineWriter struct {
 	deadline time.Time
 }
 
+// pastDeadline is a deadline that interrupts blocked I/O immediately.
+var pastDeadline = time.Unix(1, 0)
+
 // minWriteTimeout lets a handler send an error even after its deadline.
 const minWriteTimeout = time.Second
 
 // Write implements http.ResponseWriter.
 func (w *deadlineWriter) Write(p []byte) (int, error) {
-	defer w.limit()()
+	end := w.limit()
+	defer end()
 	return w.ResponseWriter.Write(p)
 }
 
 func (w *deadlineWriter) flush() error {
-	defer w.limit()()
+	end := w.limit()
+	defer end()
 	return http.NewResponseController(w.ResponseWriter).Flush()
 }
 
@@ -267,9 +273,10 @@ func (w *deadlineWriter) flush() error {
 func (w *deadlineWriter) limit() (end func()) {
 	rc := http.NewResponseController(w.ResponseWriter)
 	fired := make(chan struct{})
-	timer := time.AfterFunc(max(time.Until(w.deadline), minWriteTimeout), func() {
+	timeout := max(time.Until(w.deadline), minWriteTimeout)
+	timer := time.AfterFunc(timeout, func() {
 		defer close(fired)
-		_ = rc.SetWriteDeadline(time.Unix(1, 0))
+		_ = rc.SetWriteDeadline(pastDeadline)
 	})
 	return func() {
 		if !timer.Stop() {

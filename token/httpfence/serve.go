@@ -25,15 +25,19 @@ type exchange struct {
 func (x *exchange) parseRequest(r *http.Request) (token.Write, *Problem) {
 	var w token.Write
 	var err error
-	if w.Token, err = tokenOf(r.Header); errors.Is(err, errNoToken) {
+	w.Token, err = tokenOf(r.Header)
+	if errors.Is(err, errNoToken) {
 		return w, kindMissingToken.problem("%v", err)
-	} else if err != nil {
+	}
+	if err != nil {
 		return w, kindInvalid.problem("%v", err)
 	}
-	if w.IdempotencyKey, err = keyOf(r.Header); err != nil {
+	w.IdempotencyKey, err = keyOf(r.Header)
+	if err != nil {
 		return w, kindInvalid.problem("%v", err)
 	}
-	if w.Resource, err = x.cfg.Resource(r); err != nil {
+	w.Resource, err = x.cfg.Resource(r)
+	if err != nil {
 		return w, kindInvalid.problem("invalid resource: %v", err)
 	}
 	if err := w.Validate(); err != nil {
@@ -143,10 +147,14 @@ func (x *exchange) serveWrite(w http.ResponseWriter, r *http.Request, next http.
 	act, staleErr := a.decide(state)
 	change := Change{Highest: a.newFence(act, state)}
 	if act == actionRun && write.IdempotencyKey != "" {
-		change.IdempotencyKey, change.Record = write.IdempotencyKey, &Record{Token: write.Token, Fingerprint: a.fingerprint}
+		change.IdempotencyKey = write.IdempotencyKey
+		change.Record = &Record{Token: write.Token, Fingerprint: a.fingerprint}
 	}
 	if change != (Change{}) {
-		// Save first, because the handler's effects cannot be rolled back.
+		// Save the fence and the pending record before the handler runs, because its effects
+		// cannot be rolled back. If the process crashed after the handler but before the
+		// save, the restarted guard would accept an older token, and would run a retry of
+		// this request a second time.
 		if err := x.store.Save(r.Context(), write.Resource, change); err != nil {
 			return x.storeProblem(write, err)
 		}
@@ -174,7 +182,8 @@ func replayResponse(write token.Write, record *Record) http.Handler {
 	if record.Response.Omitted {
 		p := kindNotStored.problem("operation %.64q was applied with token %s and returned status %d",
 			write.IdempotencyKey, record.Token, record.Response.Status)
-		p.Resource, p.Original = write.Resource, record.Response.Status
+		p.Resource = write.Resource
+		p.Original = record.Response.Status
 		return p
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -186,10 +195,14 @@ func replayResponse(write token.Write, record *Record) http.Handler {
 // run calls the handler with the resource locked. If the handler panics, the
 // record stays pending and retries report an unknown outcome.
 func (x *exchange) run(w http.ResponseWriter, r *http.Request, next http.Handler, a attempt, body []byte) http.Handler {
-	ctx, override := r.Context(), &outcomeOverride{}
+	ctx := r.Context()
+	override := &outcomeOverride{}
 	if !a.readOnly {
-		// Ignore client disconnects. Canceling could leave the resource half written
-		// with no response to replay, and upstream work could outlive the lock.
+		// Do not cancel a write when its client disconnects. The handler could stop halfway,
+		// leaving no response to replay to the client's retry. A handler that calls another
+		// service would also return while that service is still writing. The guard would
+		// unlock the resource and admit a newer holder, whose write the old one could then
+		// overwrite.
 		ctx = context.WithValue(context.WithoutCancel(ctx), outcomeKey{}, override)
 	}
 	ctx, cancel := context.WithTimeout(ctx, x.cfg.HandlerTimeout)
@@ -197,7 +210,8 @@ func (x *exchange) run(w http.ResponseWriter, r *http.Request, next http.Handler
 	deadline, _ := ctx.Deadline()
 	client := &deadlineWriter{ResponseWriter: w, deadline: deadline}
 	r = r.WithContext(ctx)
-	r.ContentLength, r.TransferEncoding = int64(len(body)), nil
+	r.ContentLength = int64(len(body))
+	r.TransferEncoding = nil
 	r.Body = http.NoBody
 	if len(body) > 0 {
 		r.Body = io.NopCloser(bytes.NewReader(body))
@@ -236,7 +250,8 @@ func (x *exchange) saveOutcome(ctx context.Context, a attempt, rec *recorder, ov
 			panic(http.ErrAbortHandler) // the client must not see a complete response
 		}
 		p := kindUnknown.problem("handler returned status %d, but the fence store failed", resp.Status)
-		p.Status, p.Resource = http.StatusInternalServerError, a.write.Resource
+		p.Status = http.StatusInternalServerError
+		p.Resource = a.write.Resource
 		return p
 	}
 	return rec.reply(resp)
@@ -331,7 +346,7 @@ func readBody(w http.ResponseWriter, r *http.Request, maxBytes int64, timeout ti
 	stop := context.AfterFunc(ctx, func() {
 		defer close(fired)
 		// If w does not support deadlines, only the client can end the read.
-		_ = rc.SetReadDeadline(time.Unix(1, 0))
+		_ = rc.SetReadDeadline(pastDeadline)
 	})
 	body, err := io.ReadAll(io.LimitReader(r.Body, maxBytes+1))
 	if !stop() {

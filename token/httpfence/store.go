@@ -239,7 +239,9 @@ func (r *Record) clone() *Record {
 	c := *r
 	if r.Response != nil {
 		a := *r.Response
-		a.Header, a.Trailer, a.Body = cloneHeader(a.Header), cloneHeader(a.Trailer), slices.Clone(a.Body)
+		a.Header = cloneHeader(a.Header)
+		a.Trailer = cloneHeader(a.Trailer)
+		a.Body = slices.Clone(a.Body)
 		c.Response = &a
 	}
 	return &c

@@ -104,7 +104,7 @@ func (t *Transport) prepare(req *http.Request) (*http.Request, error) {
 	if err := sameOrigin(req); err != nil {
 		return nil, err
 	}
-	if n := len(req.Header.Values(TokenHeader)); n > 0 {
+	if len(req.Header.Values(TokenHeader)) > 0 {
 		return nil, fmt.Errorf("%w: request already has a %s header", token.ErrInvalid, TokenHeader)
 	}
 	key, hasKey := req.Context().Value(idempotencyContextKey{}).(token.IdempotencyKey)

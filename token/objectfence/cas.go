@@ -37,9 +37,10 @@ func (g *Guard) read(ctx context.Context, resource string) (state, error) {
 	return state{p, object.ETag}, err
 }
 
-// reread reloads the pointer after its version was not found. If the pointer is
-// unchanged, the version cannot have been superseded, so reread returns
-// ErrCorrupt.
+// reread reloads the pointer after its version was not found. That is normal if,
+// between the two reads, a writer replaced the version and DeleteUnreferenced
+// deleted the old one. But then the pointer has changed. If it has not, the current
+// version is lost, and reread returns ErrCorrupt.
 func (g *Guard) reread(ctx context.Context, before state) (state, error) {
 	latest, err := g.read(ctx, before.Resource)
 	if err != nil {
@@ -103,7 +104,8 @@ func (g *Guard) updatePointerWithID(ctx context.Context, resource, id string, de
 		case next == nil:
 			return nil
 		default:
-			if done, err := g.swap(ctx, cur, *next, id); done || err != nil {
+			done, err := g.swap(ctx, cur, *next, id)
+			if done || err != nil {
 				return err
 			}
 		}
@@ -120,8 +122,12 @@ func (g *Guard) updatePointerWithID(ctx context.Context, resource, id string, de
 // pointer does not prove that it failed. In that case swap sends the same request
 // again. Both copies have the same precondition, so at most one succeeds.
 //
-// A failed precondition does not prove that the write failed either: a proxy or
-// HTTP client may have repeated a request that succeeded. Only the swap IDs do.
+// A failed precondition does not prove that the write failed either. A proxy or HTTP
+// client may send the request twice: the first copy succeeds and changes the ETag,
+// and swap receives the rejection of the second. Treating that as a conflict would
+// apply the write again. So swap reads the pointer and looks for its own ID. If more
+// swaps have happened since cur than a pointer lists, the ID may have been dropped,
+// and the outcome is unknown.
 func (g *Guard) swap(ctx context.Context, cur state, next pointer, id string) (done bool, err error) {
 	body, err := next.withSwap(id).encode()
 	if err != nil {
@@ -165,7 +171,8 @@ const (
 )
 
 func backoffLimit(try int) time.Duration {
-	return min(maxBackoff, minBackoff<<min(try, 10))
+	const maxDoublings = 10 // exceeds maxBackoff without overflowing
+	return min(maxBackoff, minBackoff<<min(try, maxDoublings))
 }
 
 // backoff sleeps with exponential backoff and full jitter, or until ctx is done.
@@ -182,7 +189,8 @@ func backoff(ctx context.Context, try int) error {
 
 // contextError wraps both ctx.Err() and its cause.
 func contextError(ctx context.Context) error {
-	err, cause := ctx.Err(), context.Cause(ctx)
+	err := ctx.Err()
+	cause := context.Cause(ctx)
 	if errors.Is(cause, err) {
 		return fmt.Errorf("objectfence: %w", cause)
 	}

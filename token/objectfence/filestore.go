@@ -45,7 +45,8 @@ func OpenFileStore(dir string) (*FileStore, error) {
 	if !info.IsDir() {
 		return nil, fmt.Errorf("objectfence: %s is not a directory", dir)
 	}
-	if dir, err = filepath.Abs(dir); err != nil {
+	dir, err = filepath.Abs(dir)
+	if err != nil {
 		return nil, fmt.Errorf("objectfence: %w", err)
 	}
 	s := &FileStore{dir: dir, disk: osDisk{dir}}
@@ -61,8 +62,10 @@ func OpenFileStore(dir string) (*FileStore, error) {
 	return s, nil
 }
 
-// Get implements [Store]. It syncs the directory, because the writer that renamed
-// the file may not have done so yet.
+// Get implements [Store]. It syncs the directory before it returns. A writer may
+// have renamed the file into place but not synced the directory yet. If Get returned
+// that content and the power then failed, the caller would have seen a write that no
+// longer exists.
 func (s *FileStore) Get(ctx context.Context, name Name) (Object, error) {
 	if err := name.Validate(); err != nil {
 		return Object{}, err
@@ -157,7 +160,8 @@ func (s *FileStore) PutIf(ctx context.Context, name Name, body []byte, match ETa
 // must hold the directory lock.
 func (s *FileStore) replace(name string, body []byte, match ETag) error {
 	current := Absent
-	switch old, err := s.disk.read(name); {
+	old, err := s.disk.read(name)
+	switch {
 	case err == nil:
 		current = fileETag(old)
 	case !errors.Is(err, fs.ErrNotExist):
@@ -204,7 +208,8 @@ func (s *FileStore) List(ctx context.Context, prefix Name) ([]Name, error) {
 	}
 	var names []Name
 	for _, file := range files {
-		if name := Name(file); strings.HasPrefix(file, string(prefix)) && name.Validate() == nil {
+		name := Name(file)
+		if strings.HasPrefix(file, string(prefix)) && name.Validate() == nil {
 			names = append(names, name)
 		}
 	}

@@ -145,7 +145,8 @@ func (g *Guard) withCurrent(ctx context.Context, resource string, load func(cur 
 	}
 	cur, err := g.read(ctx, resource)
 	for err == nil {
-		if err = load(cur); !errors.Is(err, ErrNotFound) {
+		err = load(cur)
+		if !errors.Is(err, ErrNotFound) {
 			break
 		}
 		cur, err = g.reread(ctx, cur)
@@ -236,7 +237,8 @@ func (g *Guard) write(
 	err = g.updatePointer(ctx, w.Resource, func(cur state) (*pointer, error) {
 		if w.IdempotencyKey != "" {
 			var found bool
-			if receipt, found = cur.receipt(w.IdempotencyKey); found {
+			receipt, found = cur.receipt(w.IdempotencyKey)
+			if found {
 				return raise(cur, w), nil
 			}
 		}
@@ -285,8 +287,12 @@ func (g *Guard) prepare(
 		return nil, nil, err
 	}
 	v, uploadErr := g.upload(ctx, versionName(w, id), bytes.NewReader(update.Body))
-	// Detect a conflict before the swap if possible. After a failed swap, the outcome
-	// is unknown if many other swaps have happened since cur was read.
+	// Read the pointer again, to detect a conflict before the swap if possible. The
+	// change function and the upload can be slow, and other writers may have swapped
+	// more than maxSwaps times meanwhile. Our swap would be rejected, and the pointer
+	// would no longer list every swap since cur. Since swap could not rule out that ours
+	// was among them, it would report an unknown outcome. Here nothing has been sent
+	// yet, so starting over is safe.
 	latest, err := g.read(ctx, w.Resource)
 	if err == nil && latest.lastSwap() != cur.lastSwap() {
 		return nil, nil, errSuperseded
@@ -330,16 +336,25 @@ func (g *Guard) DeleteUnreferenced(ctx context.Context, resource string) (delete
 	if err := validate.Resource(resource); err != nil {
 		return 0, err
 	}
-	// List first, so that the pointer is at least as new as every listed version.
+	// List before reading the pointer. In the other order, a writer could upload and
+	// commit a version between the two steps. That version would be listed but not named
+	// by the pointer that was read, and would look unreferenced.
 	listed, err := g.store.List(ctx, VersionPrefix(resource))
 	if err != nil {
 		return 0, fmt.Errorf("list versions of %.64q: %w", resource, err)
 	}
 	var garbage []Name
 	err = g.updatePointer(ctx, resource, func(cur state) (*pointer, error) {
+		if cur.etag == Absent {
+			// A listed version may belong to the resource's first write, which is about to
+			// create the pointer. Only a swap could stop that write, and we have no token
+			// to create a pointer with. So delete nothing.
+			garbage = nil
+			return nil, nil
+		}
 		garbage = slices.DeleteFunc(slices.Clone(listed), func(name Name) bool {
-			// Without a pointer there is no swap: creating one would require a token.
-			return cur.etag == Absent || cur.Version != nil && cur.Version.Name == name || cur.isPending(name)
+			current := cur.Version != nil && cur.Version.Name == name
+			return current || cur.isPending(name)
 		})
 		if len(garbage) == 0 {
 			return nil, nil

@@ -35,9 +35,12 @@ type pointer struct {
 	Version *version `json:"version,omitempty"`
 	// Operations holds the receipts, oldest first.
 	Operations []operation `json:"operations,omitempty"`
-	// Swaps holds the IDs of recent swaps, oldest first. After a lost response, a
-	// writer looks for its ID here. The IDs also make each state unique, which
-	// prevents the ABA problem with content-based ETags.
+	// Swaps holds the IDs of recent swaps, oldest first. After a lost response, a writer
+	// looks for its ID here.
+	//
+	// The IDs also make every swap change the pointer's bytes. Many stores derive the
+	// ETag from the content. Without the IDs, the swap of DeleteUnreferenced would keep
+	// the ETag, and a writer whose version it deletes could still commit.
 	Swaps []string `json:"moves"`
 }
 

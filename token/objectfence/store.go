@@ -159,7 +159,8 @@ func probe(ctx context.Context, store Store) error {
 	// Read first, because some servers create a mistyped bucket on the first write.
 	first, err := store.Get(ctx, ProbeName)
 	if errors.Is(err, ErrNotFound) {
-		switch _, err := put(ProbeName, Absent); {
+		_, err = put(ProbeName, Absent)
+		switch {
 		case errors.Is(err, ErrPreconditionFailed):
 			return errConcurrentProbe
 		case err != nil:
@@ -171,7 +172,8 @@ func probe(ctx context.Context, store Store) error {
 		return fmt.Errorf("probe: %w", err)
 	}
 	mustFail := func(desc string, name Name, match ETag) error {
-		switch _, err := put(name, match); {
+		_, err := put(name, match)
+		switch {
 		case err == nil:
 			return fmt.Errorf("%w: %s succeeded", ErrNoConditionalWrites, desc)
 		case !errors.Is(err, ErrPreconditionFailed):
@@ -196,7 +198,8 @@ func probe(ctx context.Context, store Store) error {
 		}
 		return err
 	}
-	switch _, err := put(ProbeName, first.ETag); {
+	_, err = put(ProbeName, first.ETag)
+	switch {
 	case errors.Is(err, ErrPreconditionFailed):
 		return errConcurrentProbe
 	case err != nil:

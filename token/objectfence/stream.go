@@ -59,7 +59,8 @@ func (g *Guard) put(
 		var name Name
 		err := g.updatePointerWithID(ctx, w.Resource, id, func(cur state) (*pointer, error) {
 			var found bool
-			if receipt, found = cur.receipt(w.IdempotencyKey); found {
+			receipt, found = cur.receipt(w.IdempotencyKey)
+			if found {
 				return raise(cur, w), nil
 			}
 			if err := check(cur.Token); err != nil {
@@ -83,8 +84,11 @@ func (g *Guard) put(
 			v, err = g.copyVersion(ctx, w.Resource, v, name)
 		}
 		if err != nil {
-			// A store may fail an upload that was deleted because its token is stale.
-			if cur, readErr := g.read(ctx, w.Resource); readErr == nil {
+			// The token may have become stale during the upload. DeleteUnreferenced may then
+			// have deleted the partial version, which makes some stores fail the upload. Check
+			// the token again, so that the caller learns the real cause.
+			cur, readErr := g.read(ctx, w.Resource)
+			if readErr == nil {
 				err = errors.Join(err, check(cur.Token))
 			}
 			return token.Receipt{}, fmt.Errorf("write version of %.64q: %w", w.Resource, err)
@@ -95,18 +99,25 @@ func (g *Guard) put(
 // noBase is the base of a version that Put uploads before the first swap.
 const noBase = "none"
 
-// isPending reports whether name is a version that Put may still commit: its token
+// isPending reports whether name is a version that Put may still commit. Put names a
+// version after its token, the ID of the swap that will commit it, and its base: the
+// pointer's newest swap when the upload began. The version is pending if its token
 // is not stale, and p lists every swap since its base but not its own.
 //
-// Put commits only pending versions and DeleteUnreferenced deletes only others.
-// That is safe because a version that stops being pending never becomes so again.
+// Put uploads without holding any lock, so DeleteUnreferenced can list a version
+// that is not committed yet. If it deleted the version and Put then committed it,
+// the pointer would name a missing object. Therefore Put commits only pending
+// versions, and DeleteUnreferenced deletes only others. A version that stops being
+// pending never becomes so again, because the fence only rises and a swap ID that
+// was dropped from the list never returns.
 func (p pointer) isPending(name Name) bool {
 	fields := strings.Split(strings.TrimPrefix(string(name), string(VersionPrefix(p.Resource))), ".")
 	if len(fields) != 3 {
 		return false
 	}
 	t, err := strconv.ParseUint(fields[0], 16, 64)
-	id, base := fields[1], strings.TrimPrefix(fields[2], noBase)
+	id := fields[1]
+	base := strings.TrimPrefix(fields[2], noBase)
 	return err == nil && token.Token(t) >= p.Token && p.hasSwapsSince(base) && !p.hasSwap(id)
 }
 
@@ -158,7 +169,8 @@ func (g *Guard) Open(ctx context.Context, resource string) (*Reader, error) {
 		if cur.Version == nil {
 			return nil
 		}
-		if r, err = g.openVersion(ctx, resource, *cur.Version); err == nil {
+		r, err = g.openVersion(ctx, resource, *cur.Version)
+		if err == nil {
 			r.Token = cur.Token
 		}
 		return err
@@ -201,8 +213,10 @@ func (r *Reader) Read(p []byte) (int, error) {
 	n, err := r.body.Read(p)
 	_, _ = r.got.Write(p[:n]) // a hash never fails
 	// Verify with the last byte, because a caller that knows Size may not read to EOF.
-	if (err == io.EOF || r.got.bytes >= r.want.Bytes) && (r.got.bytes != r.want.Bytes || r.got.sum() != r.want.SHA256) {
-		n, err = 0, fmt.Errorf("%w: version %s of %.64q: checksum mismatch", ErrCorrupt, r.want.Name, r.resource)
+	atEnd := err == io.EOF || r.got.bytes >= r.want.Bytes
+	if atEnd && (r.got.bytes != r.want.Bytes || r.got.sum() != r.want.SHA256) {
+		n = 0
+		err = fmt.Errorf("%w: version %s of %.64q: checksum mismatch", ErrCorrupt, r.want.Name, r.resource)
 	}
 	r.err = err
 	return n, err

@@ -145,9 +145,12 @@ func (p postgres) lockFence(ctx context.Context, tx *sql.Tx, w token.Write) (fou
 	return found, err
 }
 
-// raise updates the row even if the token is unchanged. At repeatable read, this
-// makes a waiting transaction fail with 40001 and retry with a new snapshot. A
-// row lock alone would let it continue with a snapshot that predates this write.
+// raise updates the row even if the token is unchanged. Suppose that two
+// transactions with the same token run at repeatable read. The second takes its
+// snapshot and waits for the first one's row lock. If the first only locked the row,
+// the second would continue with a snapshot that lacks the first one's writes and
+// receipt. Because the row was updated, PostgreSQL fails the second with SQLSTATE
+// 40001, and it retries with a new snapshot.
 func (postgres) raise(ctx context.Context, tx *sql.Tx, w token.Write, held fence) error {
 	result, err := tx.ExecContext(ctx, fencerow.PostgresRaise, w.Resource, int64(w.Token), held.transaction)
 	if err != nil {
@@ -233,7 +236,8 @@ func (sqlite) lockFence(ctx context.Context, tx *sql.Tx, w token.Write) (fence, 
 		if err := tx.QueryRowContext(ctx, sqliteRead, w.Resource).Scan(&column); err != nil {
 			return found, fmt.Errorf("sqlfence: read fence: %w", err)
 		}
-		if found.highest, err = fencerow.ReadToken("fence", w.Resource, column); err != nil {
+		found.highest, err = fencerow.ReadToken("fence", w.Resource, column)
+		if err != nil {
 			return found, err
 		}
 	}

@@ -56,7 +56,8 @@ func driverCode(err error, code, marker string) int {
 		field, hasCode := v.Type().FieldByName(code)
 		_, hasMarker := v.Type().FieldByName(marker)
 		if hasCode && hasMarker && len(field.Index) == 1 {
-			switch n := v.Field(field.Index[0]); {
+			n := v.Field(field.Index[0])
+			switch {
 			case n.CanInt():
 				return int(n.Int())
 			case n.CanUint():

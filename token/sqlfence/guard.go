@@ -267,7 +267,8 @@ func (g *Guard) do(
 			return false, err
 		}
 		var found bool
-		if receipt, found, err = g.loadReceipt(ctx, tx, w); err != nil {
+		receipt, found, err = g.loadReceipt(ctx, tx, w)
+		if err != nil {
 			return false, err
 		}
 		if found {
@@ -284,8 +285,10 @@ func (g *Guard) do(
 			return false, fmt.Errorf("%w: value of %d bytes exceeds the limit of %d",
 				token.ErrInvalid, len(value), MaxValueBytes)
 		}
-		// Raising the fence after fn also detects whether fn ended or aborted the
-		// transaction.
+		// Raise the fence after fn, not before. If fn ended the transaction, or ignored an
+		// error that ended it, the fence row is no longer locked, and a newer holder may
+		// have written. raise detects this and returns ErrTxDone, so that Do does not record
+		// a receipt and report success.
 		if err := g.database.raise(ctx, tx, w, held); err != nil {
 			return false, err
 		}
@@ -389,7 +392,8 @@ func (g *Guard) Prune(ctx context.Context, age time.Duration) (int64, error) {
 			if err != nil {
 				return fmt.Errorf("sqlfence: prune: %w", err)
 			}
-			if rows, err = result.RowsAffected(); err != nil {
+			rows, err = result.RowsAffected()
+			if err != nil {
 				return fmt.Errorf("sqlfence: prune: %w", err)
 			}
 			return nil

@@ -23,8 +23,10 @@ func Schema(d Dialect) string { return d.queries().schema }
 // done. If the tables are current, it needs only read access. If they are newer
 // than [SchemaVersion], it returns [ErrSchema].
 func Migrate(ctx context.Context, db *sql.DB, d Dialect) error {
-	// At read committed, a process that waited for the migration lock sees the
-	// tables that the previous holder created.
+	// Use read committed, where each statement takes a new snapshot. Suppose that two
+	// processes migrate at once, and the second waits for the migration lock. At a
+	// higher level, it would keep the snapshot from before the wait, and would not see
+	// the schema version that the first one committed.
 	level := sql.LevelReadCommitted
 	if d == SQLite {
 		level = sql.LevelDefault

@@ -17,8 +17,10 @@ type mysql struct{}
 //go:embed schema/mysql.sql
 var mysqlSchema string
 
-// The upsert locks only the row. FOR UPDATE on a missing row would take a gap
-// lock, and the transactions that race to create the row would deadlock.
+// A transaction starts with an upsert, which locks only the row. If it started with
+// SELECT FOR UPDATE and the row were missing, InnoDB would take a gap lock instead.
+// Two transactions can hold the same gap lock. Each would then try to insert the row
+// and wait for the other's lock, which is a deadlock.
 const (
 	mysqlCreate = `INSERT INTO palisade_fence (resource, token, revision) VALUES (?, ?, 0)
 ON DUPLICATE KEY UPDATE revision = revision`
@@ -54,17 +56,26 @@ func (mysql) lockFence(ctx context.Context, tx *sql.Tx, w token.Write) (found fe
 	if err := tx.QueryRowContext(ctx, mysqlLock, w.Resource).Scan(&column, &revision); err != nil {
 		return found, fmt.Errorf("sqlfence: read fence: %w", err)
 	}
-	if found.highest, err = fencerow.ReadToken("fence", w.Resource, column); err != nil {
+	found.highest, err = fencerow.ReadToken("fence", w.Resource, column)
+	if err != nil {
 		return found, err
 	}
 	switch {
 	case revision == 0 && found.highest == w.Token:
-		// The row is new. Revision zero alone does not prove that, because DDL may
-		// have committed another holder's row before it was raised.
+		// The row is new. The upsert creates it with w.Token and revision zero, and raise
+		// increments the revision.
+		//
+		// Revision zero alone does not prove that we created it. Another holder may have
+		// created the row and then run DDL, which commits implicitly, before raise. That
+		// holder's token must still count as the fence.
 		found.highest = 0
 	case found.highest <= w.Token:
-		// At repeatable read, a locking read returns the latest row while plain reads
-		// use the snapshot. If they differ, the transaction would miss a fenced write.
+		// At repeatable read, a locking read returns the latest row, while plain reads use
+		// the transaction's snapshot. Suppose that this transaction takes its snapshot,
+		// another holder commits a write, and we then lock the fence. The token check
+		// passes, but the application would read data from before that write and overwrite
+		// it. Every write increments the revision, so check that the snapshot has the
+		// revision that we locked.
 		var current bool
 		if err := tx.QueryRowContext(ctx, mysqlSnapshot, w.Resource, revision).Scan(&current); err != nil {
 			return found, fmt.Errorf("sqlfence: check snapshot: %w", err)

@@ -54,8 +54,9 @@ func NewCA(cluster string, key crypto.Signer) (CA, error) {
 		IsCA:                  true,
 		BasicConstraintsValid: true,
 	}
-	cert, err := CA{template, key}.Sign(template, key.Public())
-	return CA{cert, key}, err
+	self := CA{Certificate: template, Key: key}
+	cert, err := self.Sign(template, key.Public())
+	return CA{Certificate: cert, Key: key}, err
 }
 
 // Sign issues the certificate described by template for a public key.
@@ -82,9 +83,11 @@ func Template(id transport.Identity, validity time.Duration) (*x509.Certificate,
 	if err != nil {
 		return nil, err
 	}
-	name, usages := id.Client, []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
+	name := id.Client
+	usages := []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
 	if name == "" { // a member also accepts connections
-		name, usages = id.String(), append(usages, x509.ExtKeyUsageServerAuth)
+		name = id.String()
+		usages = append(usages, x509.ExtKeyUsageServerAuth)
 	}
 	return &x509.Certificate{
 		Subject:     pkix.Name{CommonName: name},

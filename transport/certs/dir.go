@@ -59,8 +59,11 @@ func (r Request) identities() (ids []transport.Identity) {
 	for _, node := range r.Members {
 		ids = append(ids, transport.Identity{Cluster: r.Cluster, Node: node})
 	}
-	for i, name := range slices.Concat(r.Clients, r.Admins) {
-		ids = append(ids, transport.Identity{Cluster: r.Cluster, Client: name, Admin: i >= len(r.Clients)})
+	for _, name := range r.Clients {
+		ids = append(ids, transport.Identity{Cluster: r.Cluster, Client: name})
+	}
+	for _, name := range r.Admins {
+		ids = append(ids, transport.Identity{Cluster: r.Cluster, Client: name, Admin: true})
 	}
 	return ids
 }
@@ -85,9 +88,11 @@ type Result struct {
 // or has a different identity or issuer.
 func Ensure(dir string, r Request) ([]Result, error) {
 	caFiles := files(dir, "ca")
-	if ca, err := readCertificate(caFiles.CertFile); err == nil && slices.Contains(ca.Subject.Organization, caOrganization) {
-		name := ca.Subject.CommonName
-		if r.Cluster = cmp.Or(r.Cluster, name); r.Cluster != name {
+	existing, err := readCertificate(caFiles.CertFile)
+	if err == nil && slices.Contains(existing.Subject.Organization, caOrganization) {
+		name := existing.Subject.CommonName
+		r.Cluster = cmp.Or(r.Cluster, name)
+		if r.Cluster != name {
 			return nil, fmt.Errorf("%w: %s is for cluster %q, not %q: use one directory per cluster", transport.ErrInvalid, caFiles.CertFile, name, r.Cluster)
 		}
 	}
@@ -133,7 +138,8 @@ func Ensure(dir string, r Request) ([]Result, error) {
 	for i, id := range ids {
 		result := Result{URI: templates[i].URIs[0].String(), Files: Files(dir, id)}
 		cert, err := readCertificate(result.Files.CertFile)
-		if result.Issued = r.Renew || errors.Is(err, fs.ErrNotExist); result.Issued {
+		result.Issued = r.Renew || errors.Is(err, fs.ErrNotExist)
+		if result.Issued {
 			cert, err = issue(caFiles, result.Files, templates[i], cert)
 		} else if err == nil {
 			err = verify(cert, ca, result.URI)
@@ -179,7 +185,8 @@ func issue(caFiles, to transport.TLS, template, old *x509.Certificate) (*x509.Ce
 		return nil, fmt.Errorf("load CA: %w", err)
 	}
 	ca := CA{Key: pair.PrivateKey.(crypto.Signer)}
-	if ca.Certificate, err = x509.ParseCertificate(pair.Certificate[0]); err != nil {
+	ca.Certificate, err = x509.ParseCertificate(pair.Certificate[0])
+	if err != nil {
 		return nil, err
 	}
 	if template.NotAfter.After(ca.Certificate.NotAfter) {

@@ -108,7 +108,8 @@ func open(dir string, cfg Config) (*Store, error) {
 			return nil, err
 		}
 		var err error
-		if path, err = pebbleutil.CanonicalPath(dir); err != nil {
+		path, err = pebbleutil.CanonicalPath(dir)
+		if err != nil {
 			return nil, err
 		}
 	}

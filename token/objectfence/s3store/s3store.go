@@ -67,7 +67,8 @@ func New(client *s3.Client, bucket, prefix string, options ...func(*transfermana
 	if !bucketPattern.MatchString(bucket) {
 		return nil, fmt.Errorf("%w: %q is not a bucket name or ARN", token.ErrInvalid, bucket)
 	}
-	if prefix = strings.Trim(prefix, "/"); prefix != "" {
+	prefix = strings.Trim(prefix, "/")
+	if prefix != "" {
 		if prefix == "." || !fs.ValidPath(prefix) || strings.Contains(prefix, `\`) || strings.ContainsFunc(prefix, unicode.IsControl) {
 			return nil, fmt.Errorf("%w: prefix %q is not a clean path such as a/b", token.ErrInvalid, prefix)
 		}
@@ -150,7 +151,9 @@ func (s *Store) PutIf(ctx context.Context, name objectfence.Name, body []byte, m
 	if err == nil {
 		return objectfence.ETag(aws.ToString(out.ETag)), nil
 	}
-	switch status, code := httpStatus(err), errorCode(err); {
+	status := httpStatus(err)
+	code := errorCode(err)
+	switch {
 	case status == http.StatusPreconditionFailed,
 		code == "ConditionalRequestConflict", code == "OperationAborted", // 409: a concurrent request won
 		code == "NoSuchKey" && match != objectfence.Absent:
@@ -185,7 +188,8 @@ func (s *Store) List(ctx context.Context, prefix objectfence.Name) ([]objectfenc
 			return nil, s.wrapError(prefix, err)
 		}
 		for _, object := range page.Contents {
-			if name := objectfence.Name(strings.TrimPrefix(aws.ToString(object.Key), s.prefix)); name.Validate() == nil {
+			name := objectfence.Name(strings.TrimPrefix(aws.ToString(object.Key), s.prefix))
+			if name.Validate() == nil {
 				names = append(names, name)
 			}
 		}

@@ -81,7 +81,8 @@ func Serve(t *testing.T, store httpfence.Store, service *Lists) *GuardedLists {
 	t.Helper()
 	guard, err := httpfence.New(store, httpfence.Config{Resource: resourceOf, MaxWaiters: 1000, MaxRequests: 1000})
 	require.NoError(t, err)
-	normal, strict := guard.Wrap(service), guard.WrapStrict(service)
+	normal := guard.Wrap(service)
+	strict := guard.WrapStrict(service)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get(strictHeader) != "" {
 			strict.ServeHTTP(w, r)
@@ -149,7 +150,8 @@ func (g *GuardedLists) send(req *http.Request, w token.Write, shared bool) (toke
 	if err != nil {
 		return token.Receipt{}, err
 	}
-	if receipt.Value, err = io.ReadAll(resp.Body); err != nil {
+	receipt.Value, err = io.ReadAll(resp.Body)
+	if err != nil {
 		return token.Receipt{}, err
 	}
 	if resp.StatusCode != http.StatusOK {

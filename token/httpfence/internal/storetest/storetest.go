@@ -243,7 +243,8 @@ func (n *resourceModel) save(change httpfence.Change) {
 	case at >= 0:
 		n.records[at] = change.Record
 	default:
-		n.keys, n.records = append(n.keys, change.IdempotencyKey), append(n.records, change.Record)
+		n.keys = append(n.keys, change.IdempotencyKey)
+		n.records = append(n.records, change.Record)
 		if len(n.keys) > MaxIdempotencyKeys {
 			n.remove(0)
 		}
@@ -284,13 +285,16 @@ func testRandomChanges(s *fixture) {
 		case 0:
 			counts["fence only"]++
 		case 1:
-			change.IdempotencyKey, change.Record = key, Pending(t, byte(step))
+			change.IdempotencyKey = key
+			change.Record = Pending(t, byte(step))
 			counts["pending"]++
 		case 2:
-			change.IdempotencyKey, change.Record = key, Completed(t, byte(step))
+			change.IdempotencyKey = key
+			change.Record = Completed(t, byte(step))
 			counts["completed"]++
 		case 3:
-			change.IdempotencyKey, change.Record = key, Omitted(t, byte(step))
+			change.IdempotencyKey = key
+			change.Record = Omitted(t, byte(step))
 			counts["omitted"]++
 		case 4:
 			change.IdempotencyKey = key
