@@ -173,9 +173,6 @@ func (e *DiskSpaceError) Error() string {
 // Is reports whether target is ErrDiskSpace.
 func (e *DiskSpaceError) Is(target error) bool { return target == ErrDiskSpace }
 
-// ErrOldGroup means that a feature needs a newer machine version than the group has.
-var ErrOldGroup = catalog.ErrUpgradeRequired.Errorf("this feature is available once all members run a version that supports it")
-
 // Sink receives one group's changes. Its methods are called one at a time and
 // must not block, because they run on workers that all groups share.
 type Sink interface {

@@ -111,13 +111,16 @@ func (b *Batcher) shrink() {
 		b.releases = nil
 	}
 	if len(b.acquires) == 0 {
-		b.acquires, b.wanted = nil, map[statemachine.Seq]struct{}{}
+		b.acquires = nil
+		b.wanted = map[statemachine.Seq]struct{}{}
 	}
 }
 
 // DropPending discards all pending commands.
 func (b *Batcher) DropPending() {
-	b.releases, b.acquires, b.withdrawn = nil, nil, 0
+	b.releases = nil
+	b.acquires = nil
+	b.withdrawn = 0
 	b.shrink()
 }
 
@@ -203,7 +206,7 @@ func sizeOf(c statemachine.Command) int {
 	if !ok {
 		return frame
 	}
-	size := 2*frame + len(a.RequestID) + len(a.Metadata) + 24*len(a.Holding)
+	size := 2*frame + len(a.RequestID) + len(a.Metadata) + len(a.Trace) + 24*len(a.Holding)
 	for _, claim := range a.Claims {
 		size += len(claim.Key) + 8
 	}
@@ -236,7 +239,8 @@ func (b *Batcher) SettleThrough(number statemachine.BatchNumber) ([]*Inflight, e
 	n := 0
 	for n < len(b.inflight) && b.inflight[n].Number <= number {
 		if f := b.inflight[n]; f.Number == number {
-			b.settled, b.settledSend = f.Number, f.FirstSend
+			b.settled = f.Number
+			b.settledSend = f.FirstSend
 		}
 		n++
 	}
