@@ -279,7 +279,7 @@ func (b *invalidCalls) contexts() (cases []invalidCall) {
 			invalidCall{"Inspect", func() error { _, err := b.co.Inspect(bad.ctx, "key"); return err }, bad.wantErr, bad.wantText},
 			invalidCall{"LookupRequest", func() error { _, err := b.co.LookupRequest(bad.ctx, "key", "id"); return err }, bad.wantErr, bad.wantText},
 			invalidCall{"Watch", func() error { return watchErr(bad.ctx, b.co, "key") }, bad.wantErr, bad.wantText},
-			invalidCall{"List", func() error { _, err := b.co.List(bad.ctx, coordinator.ListOptions{}); return err }, bad.wantErr, bad.wantText},
+			invalidCall{"List", func() error { return listErr(bad.ctx, b.co, "") }, bad.wantErr, bad.wantText},
 			invalidCall{"Revoke", func() error { return b.co.Revoke(bad.ctx, "held", b.lease.Token(), "reason") }, bad.wantErr, bad.wantText},
 			invalidCall{"WaitReady", func() error { return b.co.WaitReady(bad.ctx) }, bad.wantErr, bad.wantText},
 			invalidCall{"EnsureRemaining", func() error { return b.lease.EnsureRemaining(bad.ctx, harness.TTL*85/100) }, bad.wantErr, bad.wantText},
@@ -299,16 +299,17 @@ func (b *invalidCalls) others() []invalidCall {
 		tooLong  = []string{"less than 7.2s"}
 		nilLease = []string{"nil"}
 	)
-	list := func(opts coordinator.ListOptions, wantText ...string) invalidCall {
-		return invalidCall{"List", func() error { _, err := b.co.List(b.ctx, opts); return err }, coordinator.ErrInvalid, wantText}
+	list := func(prefix string, opt coordinator.ReadOption, wantText ...string) invalidCall {
+		return invalidCall{"List", func() error { return listErr(b.ctx, b.co, prefix, opt) }, coordinator.ErrInvalid, wantText}
 	}
 	revoke := func(tok token.Token, reason string, wantText ...string) invalidCall {
 		return invalidCall{"Revoke", func() error { return b.co.Revoke(b.ctx, "held", tok, reason) }, coordinator.ErrInvalid, wantText}
 	}
 	return []invalidCall{
-		list(coordinator.ListOptions{Limit: -1}, "Limit is -1"),
-		list(coordinator.ListOptions{Limit: 1001}, "Limit is 1001"),
-		list(coordinator.ListOptions{Prefix: strings.Repeat("k", 513)}, "Prefix", "512"),
+		list("", coordinator.WithMaxWaiters(-1), "WithMaxWaiters is -1"),
+		list("", nil, "nil"),
+		list("", coordinator.WithStartAfter(strings.Repeat("k", 513)), "WithStartAfter", "512"),
+		list(strings.Repeat("k", 513), coordinator.WithStaleRead(), "prefix", "512"),
 		revoke(0, "", "token is zero", "reason is empty"),
 		revoke(b.lease.Token(), strings.Repeat("r", 513), "513 bytes"),
 		revoke(b.lease.Token(), "a\nb", "control characters"),

@@ -45,7 +45,7 @@ type ClientConfig struct {
 	// client is an administrator.
 	TLS transport.TLS
 
-	// Name identifies the application in Holder, Waiter and the members' logs. With TLS,
+	// Name identifies the application in Holder, Request and the members' logs. With TLS,
 	// it defaults to the name in the certificate and cannot differ from it. With
 	// transport.Insecure, the default is "anonymous".
 	Name string

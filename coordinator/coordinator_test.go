@@ -302,16 +302,45 @@ func TestAcquire_EnforcesClusterMaxTTL(t *testing.T) {
 	})
 }
 
-// The response timeout applies to each read, and not to the whole page.
-func TestList_LargePageOverSlowLink(t *testing.T) {
+// The response timeout applies to each page, and not to the whole list.
+func TestList_ManyPagesOverSlowLink(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
-		for i := range 1000 {
-			mustAcquire(t, c, fmt.Sprint(i))
+		var want, got []string
+		for i := range 6 * protocol.MaxPageItems {
+			want = append(want, fmt.Sprintf("%04d", i))
+			mustAcquire(t, c, want[i])
 		}
-		b.queryDelay = c.responseTimeout() / 20
-		page, err := c.List(t.Context(), ListOptions{Limit: 1000})
-		require.NoError(t, err)
-		require.Len(t, page.Keys, 1000)
+		b.queryDelay = c.responseTimeout() / 4
+		start := time.Now()
+		for info, err := range c.List(t.Context(), "") {
+			require.NoError(t, err)
+			got = append(got, info.Key)
+		}
+		require.Equal(t, want, got)
+		require.Greater(t, time.Since(start), c.responseTimeout())
+	})
+}
+
+// If List went on without a group, a caller that continues after the last key would miss keys.
+func TestList_StopsAtFailedPage(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
+		const keys = 4 * protocol.MaxPageItems
+		for i := range keys {
+			mustAcquire(t, c, fmt.Sprintf("%04d", i))
+		}
+		listed := 0
+		var failure error
+		for info, err := range c.List(t.Context(), "") {
+			failure = err
+			if err == nil {
+				require.Equal(t, fmt.Sprintf("%04d", listed), info.Key)
+				listed++
+			}
+			b.queryDelay = time.Hour
+		}
+		b.queryDelay = 0
+		require.ErrorIs(t, failure, ErrUnavailable)
+		require.Less(t, listed, keys)
 	})
 }
 
@@ -348,7 +377,7 @@ func TestClose_DelaysOnlyHeldLeases(t *testing.T) {
 
 		require.NoError(t, mustAcquire(t, c, "released", delay).ReleaseAsync())
 		require.NoError(t, c.Close())
-		require.Equal(t, []string{"held"}, slices.AppendSeq(slices.Collect(b.cluster.Machine(1).Keys()), b.cluster.Machine(2).Keys()))
+		require.Equal(t, []string{"held"}, slices.AppendSeq(slices.Collect(b.cluster.Machine(1).Keys("")), b.cluster.Machine(2).Keys("")))
 	})
 }
 

@@ -24,7 +24,7 @@ func TestError_Format(t *testing.T) {
 	since := time.Date(2026, 11, 29, 12, 0, 0, 0, time.UTC)
 	one, err := token.New(0, 7)
 	require.NoError(t, err)
-	locked := &LockedError{[]Holder{{Key: "a", Process: Process{Node: 2}, Token: one, Since: since, Metadata: "a secret"}, {Key: "b", Process: Process{Client: "worker", Instance: "pod-7"}, Token: one, Since: since}}}
+	locked := &LockedError{[]Holder{{Key: "a", Request: Request{Process: Process{Node: 2}, Token: one, Since: since, Metadata: "a secret"}}, {Key: "b", Request: Request{Process: Process{Client: "worker", Instance: "pod-7"}, Token: one, Since: since}}}}
 	require.EqualError(t, locked, `key is locked: "a" is held by node 2 with token 7 since about 2026-11-29T12:00:00Z; "b" is held by client worker/pod-7 with token 7 since about 2026-11-29T12:00:00Z`)
 	require.ErrorIs(t, locked, ErrLocked)
 	require.NotErrorIs(t, locked, ErrQueueFull)

@@ -673,7 +673,7 @@ func ExampleCoordinator_Watch() {
 	// no primary
 }
 
-// List returns the keys in use, one page at a time.
+// List returns the keys in use that have a prefix, in order.
 func ExampleCoordinator_List() {
 	ctx := context.Background()
 	c, cleanup := openTemp(ctx)
@@ -685,19 +685,11 @@ func ExampleCoordinator_List() {
 	}
 	defer set.Release(ctx)
 
-	opts := coordinator.ListOptions{Prefix: "jobs/", Limit: 2}
-	for {
-		page, err := c.List(ctx, opts)
+	for info, err := range c.List(ctx, "jobs/") {
 		if err != nil {
 			log.Fatal(err)
 		}
-		for _, k := range page.Keys {
-			fmt.Println(k.Key)
-		}
-		if page.Next == "" {
-			break
-		}
-		opts.After = page.Next
+		fmt.Println(info.Key)
 	}
 	// Output:
 	// jobs/a

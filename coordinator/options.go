@@ -180,7 +180,7 @@ func WithMaxHold(d time.Duration) AcquireOption {
 }
 
 // WithMetadata attaches s to the request. Other callers see it in [Holder] and
-// [Waiter]. It is stored on every member, so it must not contain secrets. The limit
+// [Request]. It is stored on every member, so it must not contain secrets. The limit
 // is 1,024 bytes, or 1,022 if s starts with a zero byte.
 func WithMetadata(s string) AcquireOption { return func(o *acquireOptions) { o.metadata = s } }
 

@@ -1,15 +1,11 @@
 package coordinator
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"iter"
 	"math"
-	"slices"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
@@ -30,19 +26,25 @@ func (p Process) String() string {
 
 func processOf(p statemachine.Process) Process { return Process{NodeID(p.Node), p.Client, p.Instance} }
 
-// Holder describes a lease on a key.
-type Holder struct {
-	Key string
+// Request describes a request for a key, which is either queued or part of a [Holder].
+type Request struct {
 	Process
+	// Token is the fencing token. A queued request will have it when granted.
 	Token token.Token
-	// Since is the approximate time of the grant on the holder's wall clock. It can
-	// be early by up to TTL/4 and is for display only.
+	// Since is the approximate time at which the request was queued or, in a Holder, granted.
+	// It is on the wall clock of the Process, can be early by up to TTL/4, and is for display only.
 	Since     time.Time
 	RequestID string
 	Metadata  string
+	Access    Access
+}
+
+// Holder describes a lease on a key.
+type Holder struct {
+	Key string
+	Request
 	// Trace is the value returned by the holder's TracePropagator, if any.
-	Trace  string
-	Access Access
+	Trace string
 	// Revoked reports that the lease was revoked but has not ended yet.
 	Revoked bool
 	// Cached reports that the lease uses WithCache, so it may be idle.
@@ -92,9 +94,19 @@ func holderOf(h statemachine.Holder) Holder {
 		delay = DelayLockDelay
 	}
 	return Holder{
-		Key: h.Key, Process: processOf(h.Process), Token: h.Token, Since: time.Unix(0, h.Since),
-		RequestID: h.RequestID, Metadata: metadata, Trace: trace, Access: accessOf(h.Access), Revoked: h.Revoked, Delay: delay,
-		Cached: h.Cache != statemachine.CacheNone,
+		Key: h.Key,
+		Request: Request{
+			Process:   processOf(h.Process),
+			Token:     h.Token,
+			Since:     time.Unix(0, h.Since),
+			RequestID: h.RequestID,
+			Metadata:  metadata,
+			Access:    accessOf(h.Access),
+		},
+		Trace:   trace,
+		Revoked: h.Revoked,
+		Cached:  h.Cache != statemachine.CacheNone,
+		Delay:   delay,
 	}
 }
 
@@ -105,169 +117,145 @@ func holdersOf(hs []statemachine.Holder) (holders []Holder) {
 	return holders
 }
 
-// Waiter describes a queued request.
-type Waiter struct {
-	Process
-	Since     time.Time // on the waiter's wall clock; for display only
-	RequestID string
-	Metadata  string
-	Token     token.Token // the token that the request will have when granted
-	Access    Access
+func waiterOf(w statemachine.Waiter) Request {
+	_, metadata := unpackMetadata(w.Metadata)
+	return Request{
+		Process:   processOf(w.Process),
+		Token:     w.Token,
+		Since:     time.Unix(0, w.Since),
+		RequestID: w.RequestID,
+		Metadata:  metadata,
+		Access:    accessOf(w.Access),
+	}
 }
 
-// HolderSet describes the leases that keep a key locked. It lists the oldest 4,096.
-type HolderSet struct {
+// KeyInfo describes a key. It is the result of [Coordinator.Inspect], [Coordinator.List] and
+// [Coordinator.Watch]. A free key has no Holders, no Delayed and a QueueLength of zero.
+type KeyInfo struct {
+	Key   string
+	Group int // from 1 to Config.Groups
+
 	// Holder is the first element of Holders, or nil if there is none.
 	Holder *Holder
 	// Holders lists the current leases in token order. An exclusive lock has at most one.
 	Holders []Holder
 	// Delayed lists the ended leases whose minimum hold or lock-delay has not elapsed.
 	Delayed []Holder
-	// Unlisted is the number of leases omitted from the two lists.
+	// Unlisted is the number of leases omitted from Holders and Delayed, which together
+	// list the oldest 4,096.
 	Unlisted int
+
+	// TTL is the TTL of Holder, or 0 if there is none.
+	TTL time.Duration
+	// Remaining estimates how long the lease of Holder lasts without another renewal,
+	// ignoring any max hold. For this process's leases it is the remaining validity.
+	Remaining time.Duration
+
+	// Waiters lists the first queued requests, in queue order. See [WithMaxWaiters].
+	Waiters []Request
+	// QueueLength is the number of queued requests, including those not in Waiters.
+	QueueLength int
 }
 
-func holderSetOf(k protocol.Key) HolderSet {
-	set := HolderSet{Unlisted: k.Unlisted}
+func (g *group) keyInfo(key string, k protocol.Key) KeyInfo {
+	info := KeyInfo{Key: key, Group: int(g.id), Unlisted: k.Unlisted, QueueLength: k.Waiters}
 	for _, h := range k.Holders {
 		if h.Delay == 0 {
-			set.Holders = append(set.Holders, holderOf(h))
-			set.Holder = &set.Holders[0]
+			info.Holders = append(info.Holders, holderOf(h))
 		} else {
-			set.Delayed = append(set.Delayed, holderOf(h))
+			info.Delayed = append(info.Delayed, holderOf(h))
 		}
 	}
-	return set
+	for _, w := range k.Queue {
+		info.Waiters = append(info.Waiters, waiterOf(w))
+	}
+	if first, ok := k.FirstLease(); ok {
+		remaining := k.Remaining
+		if uint64(first.Lease.Session) == g.sessionID.Load() {
+			remaining = g.validUntil(first.TTL).Sub(g.c.now())
+		}
+		info.Holder = &info.Holders[0]
+		info.TTL = first.TTL
+		info.Remaining = min(max(0, remaining), first.TTL)
+	}
+	return info
 }
 
-// KeyInfo is the result of [Coordinator.Inspect].
-type KeyInfo struct {
-	Key   string
-	Group int // from 1 to Config.Groups
-	HolderSet
-	Waiters []Waiter // in queue order
+// A ReadOption configures [Coordinator.Inspect] or [Coordinator.List].
+type ReadOption func(*readOptions)
+
+type readOptions struct {
+	stale      bool
+	maxWaiters int
+	startAfter string
 }
 
-// Inspect returns a key's holders and waiters. The read is linearizable: it
-// reflects everything that the key's group committed before the call. It takes
-// one round trip to a quorum and writes nothing.
+// WithStaleRead reads one replica without asking a quorum, so the result may be out of date
+// by any amount.
+//
+// A member reads its own replica if it has one, which works during any outage and after Close.
+// Otherwise the process reads the replica of another member, and must be able to reach it.
+func WithStaleRead() ReadOption {
+	return func(o *readOptions) { o.stale = true }
+}
+
+// WithMaxWaiters limits KeyInfo.Waiters to the first n, which must not be negative. The default
+// is all of them, except that the replica of another process returns at most 30,000.
+func WithMaxWaiters(n int) ReadOption {
+	return func(o *readOptions) { o.maxWaiters = n }
+}
+
+// WithStartAfter makes List skip the keys that are less than or equal to key, for example to
+// continue an earlier call. Inspect rejects it.
+func WithStartAfter(key string) ReadOption {
+	return func(o *readOptions) { o.startAfter = key }
+}
+
+// newReadOptions applies opts to the defaults, and returns any problems with the result.
+func newReadOptions(opts []ReadOption) (o readOptions, p problems) {
+	o.maxWaiters = math.MaxInt
+	for _, opt := range opts {
+		if opt == nil {
+			p.addf("an option is nil")
+			continue
+		}
+		opt(&o)
+	}
+	if o.maxWaiters < 0 {
+		p.addf("WithMaxWaiters is %d: must not be negative", o.maxWaiters)
+	}
+	return o, p
+}
+
+// Inspect returns a key's holders and waiters. A free key is not an error.
+//
+// Without [WithStaleRead], the read is linearizable: it reflects everything that the key's
+// group committed before the call. It takes one round trip to a quorum and writes nothing.
 //
 // When a holder and the next waiter are in the same process, the waiter may receive
 // the key before the release commits. Until that commit, Inspect still reports
 // the previous holder.
 //
-// Inspect returns [ErrUnavailable] if the group does not respond within 3 election
-// timeouts (at least 1 second). On a client, or on a member that is using another
-// member's replica, Inspect lists at most 30,000 waiters.
-func (c *Coordinator) Inspect(ctx context.Context, key string) (KeyInfo, error) {
-	if err := checkQuery(ctx, "Inspect", key, nil); err != nil {
+// Inspect returns [ErrInvalid] for an invalid key or option, and [ErrUnavailable] if the group
+// does not respond within 3 election timeouts (at least 1 second).
+func (c *Coordinator) Inspect(ctx context.Context, key string, opts ...ReadOption) (KeyInfo, error) {
+	o, p := newReadOptions(opts)
+	if o.startAfter != "" {
+		p.addf("WithStartAfter applies only to List")
+	}
+	if err := checkQuery(ctx, "Inspect", key, p); err != nil {
 		return KeyInfo{}, err
 	}
-	state, _, err := c.readKey(ctx, protocol.Query{Linearizable: true, Key: key, MaxWaiters: math.MaxInt})
+	g, result, err := c.readKey(ctx, protocol.Query{Linearizable: !o.stale, Key: key, MaxWaiters: o.maxWaiters})
 	if err != nil {
 		return KeyInfo{}, &Error{"Inspect", truncate(key), OutcomeNotApplied, err}
 	}
-	return KeyInfo{Key: key, Group: state.Group, HolderSet: state.HolderSet, Waiters: state.Queue}, nil
-}
-
-// KeyState describes a key as seen by one replica. It may be stale.
-type KeyState struct {
-	Key   string
-	Group int // from 1 to Config.Groups
-	HolderSet
-	TTL time.Duration // the TTL of Holder, or 0
-	// Remaining estimates how long that lease lasts without another renewal,
-	// ignoring any max hold. For this process's leases it is the remaining validity.
-	Remaining time.Duration
-	Waiters   int      // queue length
-	Queue     []Waiter // the first waiters, in queue order
-}
-
-// InspectLocal returns a key's state from the local replica, with at most
-// maxWaiters entries in Queue. The boolean reports whether the key has a holder
-// or waiters. Unlike Inspect, it works without a quorum and after Close, but the
-// result may be stale.
-//
-// A process without a replica of the key's group reads that of another member, and
-// fails like Inspect if it cannot reach that member.
-func (c *Coordinator) InspectLocal(ctx context.Context, key string, maxWaiters int) (KeyState, bool, error) {
-	if err := checkQuery(ctx, "InspectLocal", key, nil); err != nil {
-		return KeyState{}, false, err
-	}
-	state, found, err := c.readKey(ctx, protocol.Query{Key: key, MaxWaiters: maxWaiters})
-	if err != nil {
-		return KeyState{}, false, &Error{"InspectLocal", truncate(key), OutcomeNotApplied, err}
-	}
-	return state, found, nil
-}
-
-// Keys iterates, in no particular order, over all keys in the cluster that have a
-// holder or waiters. Like InspectLocal, it reads the local replicas and lists at
-// most maxWaiters waiters for each key. The keys do not form a consistent
-// snapshot.
-//
-// If ctx is done, or if a connection to another member breaks, the iterator yields one
-// error and stops.
-func (c *Coordinator) Keys(ctx context.Context, maxWaiters int) iter.Seq2[KeyState, error] {
-	return func(yield func(KeyState, error) bool) {
-		if err := checkContext(ctx, "Keys"); err != nil {
-			yield(KeyState{}, err)
-			return
-		}
-		if !c.view().router.Connected() {
-			if _, _, err := c.readKey(ctx, protocol.Query{}); err != nil {
-				yield(KeyState{}, &Error{"Keys", "", OutcomeNotApplied, err})
-				return
-			}
-		}
-		// Hosted groups come first, so that an unreachable group does not hide their keys.
-		var hosted, remote []*group
-		for _, g := range c.view().groups {
-			if g.hosted() {
-				hosted = append(hosted, g)
-			} else {
-				remote = append(remote, g)
-			}
-		}
-		for _, g := range append(hosted, remote...) {
-			more := true
-			err := g.scan(ctx, maxWaiters, func(k protocol.Key) bool {
-				more = yield(g.keyState(k.Key, k), nil)
-				return more
-			})
-			if !more {
-				return
-			}
-			if err != nil {
-				yield(KeyState{}, &Error{"Keys", "", OutcomeNotApplied, err})
-				return
-			}
-		}
-	}
-}
-
-func (g *group) scan(ctx context.Context, maxWaiters int, fn func(protocol.Key) bool) error {
-	if g.hosted() {
-		return g.c.host.Scan(ctx, g.id, maxWaiters, fn)
-	}
-	// Wait for a working connection, because a scan is not retried.
-	err := g.view.read(ctx, g.c.responseTimeout(), func(ctx context.Context) error {
-		_, err := g.route.Query(ctx, protocol.Query{})
-		return err
-	})
-	if err != nil {
-		return err
-	}
-	err = g.route.Scan(ctx, maxWaiters, fn)
-	if err != nil && ctx.Err() == nil {
-		return cmp.Or(g.view.err(), g.c.unavailable(err))
-	}
-	return err
+	return g.keyInfo(key, result.Key), nil
 }
 
 // Watch iterates over the holders of key. It yields the current state, read as by Inspect,
 // and again after each change, including a revocation or the end of a delay. Changes to the
-// waiters are not reported.
+// queue are not reported, and KeyInfo.Waiters is empty.
 //
 // Each state is newer than the previous one, but Watch may skip states. It buffers nothing, so a
 // slow loop receives only the latest. Watch waits through outages and resumes on another member
@@ -276,18 +264,18 @@ func (g *group) scan(ctx context.Context, maxWaiters int, fn func(protocol.Key) 
 //
 // Unless the loop breaks, Watch ends by yielding one error. It wraps the context's error,
 // [ErrClosed], [ErrInvalid], or [ErrQueueFull] if the Coordinator already has 4,096 watches.
-func (c *Coordinator) Watch(ctx context.Context, key string) iter.Seq2[HolderSet, error] {
-	return func(yield func(HolderSet, error) bool) {
+func (c *Coordinator) Watch(ctx context.Context, key string) iter.Seq2[KeyInfo, error] {
+	return func(yield func(KeyInfo, error) bool) {
 		if err := checkQuery(ctx, "Watch", key, nil); err != nil {
-			yield(HolderSet{}, err)
+			yield(KeyInfo{}, err)
 		} else if err := c.watch(ctx, key, yield); err != nil {
-			yield(HolderSet{}, &Error{"Watch", truncate(key), OutcomeNotApplied, err})
+			yield(KeyInfo{}, &Error{"Watch", truncate(key), OutcomeNotApplied, err})
 		}
 	}
 }
 
 // watch repeats a blocking query, so members keep no state for it between changes.
-func (c *Coordinator) watch(ctx context.Context, key string, yield func(HolderSet, error) bool) error {
+func (c *Coordinator) watch(ctx context.Context, key string, yield func(KeyInfo, error) bool) error {
 	defer c.watches.Add(-1)
 	if c.watches.Add(1) > protocol.MaxWatches {
 		return fmt.Errorf("%w: process has %d watches: stop some, or use List", ErrQueueFull, protocol.MaxWatches)
@@ -316,128 +304,23 @@ func (c *Coordinator) watch(ctx context.Context, key string, yield func(HolderSe
 			return err
 		}
 		previous := digest
-		if digest = last.Key.Digest(); digest != previous && !yield(holderSetOf(last.Key), nil) {
+		digest = last.Key.Digest()
+		if digest != previous && !yield(view.groupOf(key).keyInfo(key, last.Key), nil) {
 			return nil
 		}
 	}
 }
 
-// ListOptions selects a page of keys for [Coordinator.List].
-type ListOptions struct {
-	Prefix string // empty for all keys
-	After  string // list only greater keys; use ListPage.Next from the previous page
-	Limit  int    // most keys in the page, up to 1,000; the default is 100
-}
-
-// ListPage is the result of [Coordinator.List].
-type ListPage struct {
-	// Keys is sorted by key. Waiters are counted but not listed.
-	Keys []KeyState
-	// Next is the value of ListOptions.After for the next page, or empty on the last page.
-	// Any page can be short or empty, because keys may be freed during the call.
-	Next string
-}
-
-const (
-	defaultListLimit = 100
-	listConcurrency  = 16
-)
-
-// List returns a page of the keys in use, from all groups, in bytewise order. A key is in use if
-// it has a lease, a waiter, or an unfinished minimum hold or lock-delay.
-//
-// A page reflects everything committed before the call, but is not a snapshot. A key that is in
-// use from the first page to the last appears exactly once. Each call scans all keys of each
-// group, so prefer [Coordinator.Keys] for visiting very many keys.
-//
-// List returns [ErrInvalid] if an option is out of range. It returns [ErrUnavailable] if ctx is
-// done first, or if any group does not respond in time, as for Inspect.
-func (c *Coordinator) List(ctx context.Context, opts ListOptions) (page ListPage, err error) {
-	var p problems
-	if opts.Limit < 0 || opts.Limit > protocol.MaxListKeys {
-		p.addf("Limit is %d: must be 0 to %d", opts.Limit, protocol.MaxListKeys)
+// readKey is like query, but serves a stale read from the local replica if there is one. A route
+// would leave that replica once it has lost its quorum, and stops working after Close.
+func (c *Coordinator) readKey(ctx context.Context, q protocol.Query) (*group, protocol.Result, error) {
+	v := c.view()
+	if q.Linearizable || !v.router.Connected() || !v.groupOf(q.Key).hosted() {
+		return c.query(ctx, q)
 	}
-	if max(len(opts.Prefix), len(opts.After)) > statemachine.MaxKeyBytes {
-		p.addf("Prefix and After must have at most %d bytes", statemachine.MaxKeyBytes)
-	}
-	if err := cmp.Or(p.err("List"), checkContext(ctx, "List")); err != nil {
-		return ListPage{}, err
-	}
-	for {
-		v := c.view()
-		if page, err = v.list(ctx, opts); err == nil {
-			return page, nil
-		}
-		if !v.superseded.Load() {
-			return ListPage{}, &Error{"List", truncate(opts.Prefix), OutcomeNotApplied, err}
-		}
-	}
-}
-
-// list merges the first keys of each group, and then reads only those that are on the page.
-func (v *clusterView) list(ctx context.Context, opts ListOptions) (page ListPage, err error) {
-	if err := v.read(ctx, v.c.responseTimeout(), func(context.Context) error { return nil }); err != nil {
-		return page, err
-	}
-	limit := cmp.Or(opts.Limit, defaultListLimit)
-	selection := protocol.Range{Prefix: opts.Prefix, After: opts.After, Limit: limit + 1}
-	results := make([]protocol.Result, len(v.groups))
-	err = v.readEach(ctx, len(v.groups), func(ctx context.Context, i int) (err error) {
-		results[i], err = v.groups[i].route.Query(ctx, protocol.Query{Linearizable: true, List: &selection})
-		return err
-	})
-	if err != nil {
-		return page, err
-	}
-	var keys []string
-	for _, result := range results {
-		for _, key := range result.List {
-			keys = selection.Insert(keys, key)
-		}
-	}
-	if len(keys) > limit {
-		keys, page.Next = keys[:limit], keys[limit-1]
-	}
-	page.Keys = make([]KeyState, len(keys))
-	err = v.readEach(ctx, len(keys), func(ctx context.Context, i int) error {
-		g := v.groupOf(keys[i])
-		result, err := g.route.Query(ctx, protocol.Query{Key: keys[i], MinIndex: results[g.id-1].Index})
-		if result.Found {
-			page.Keys[i] = g.keyState(keys[i], result.Key)
-		}
-		return err
-	})
-	page.Keys = slices.DeleteFunc(page.Keys, func(k KeyState) bool { return k.Key == "" })
-	return page, err
-}
-
-// readEach runs n reads concurrently, each with its own response timeout, and returns the
-// first error.
-func (v *clusterView) readEach(ctx context.Context, n int, fn func(ctx context.Context, i int) error) error {
-	reads, ctx := errgroup.WithContext(ctx)
-	reads.SetLimit(listConcurrency)
-	for i := range n {
-		reads.Go(func() error {
-			return v.read(ctx, v.c.responseTimeout(), func(ctx context.Context) error { return fn(ctx, i) })
-		})
-	}
-	return reads.Wait()
-}
-
-// readKey runs a key query and reports whether the key is in use.
-func (c *Coordinator) readKey(ctx context.Context, q protocol.Query) (_ KeyState, found bool, err error) {
-	var result protocol.Result
-	var g *group
-	if v := c.view(); !q.Linearizable && v.router.Connected() && v.groupOf(q.Key).hosted() {
-		g = v.groupOf(q.Key)
-		result, err = c.host.Query(ctx, g.id, q)
-	} else {
-		g, result, err = c.query(ctx, q)
-	}
-	if err != nil {
-		return KeyState{}, false, err
-	}
-	return g.keyState(q.Key, result.Key), result.Found, nil
+	g := v.groupOf(q.Key)
+	result, err := c.host.Query(ctx, g.id, q)
+	return g, result, err
 }
 
 // query sends q to the group of its key.
@@ -448,22 +331,6 @@ func (c *Coordinator) query(ctx context.Context, q protocol.Query) (g *group, re
 		return err
 	})
 	return g, result, err
-}
-
-func (g *group) keyState(key string, k protocol.Key) KeyState {
-	state := KeyState{Key: key, Group: int(g.id), HolderSet: holderSetOf(k), Waiters: k.Waiters}
-	for _, w := range k.Queue {
-		_, metadata := unpackMetadata(w.Metadata)
-		state.Queue = append(state.Queue, Waiter{processOf(w.Process), time.Unix(0, w.Since), w.RequestID, metadata, w.Token, accessOf(w.Access)})
-	}
-	if holder, ok := k.FirstLease(); ok {
-		state.TTL = holder.TTL
-		if uint64(holder.Lease.Session) == g.sessionID.Load() {
-			k.Remaining = g.validUntil(state.TTL).Sub(g.c.now())
-		}
-		state.Remaining = min(max(0, k.Remaining), state.TTL)
-	}
-	return state
 }
 
 // RequestState is the state of a request made with [WithRequestID].

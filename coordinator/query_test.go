@@ -68,26 +68,26 @@ func TestLookupRequest_AbsentAfterRelease(t *testing.T) {
 	})
 }
 
-// keysErr returns the error that Keys yields, if any.
-func keysErr(ctx context.Context, co *coordinator.Coordinator) (last error) {
-	for _, err := range co.Keys(ctx, 0) {
+// listErr returns the error that List yields, if any.
+func listErr(ctx context.Context, co *coordinator.Coordinator, prefix string, opts ...coordinator.ReadOption) (last error) {
+	for _, err := range co.List(ctx, prefix, opts...) {
 		last = err
 	}
 	return last
 }
 
-// localKeys collects the results of Keys into a map.
-func localKeys(t *testing.T, n *harness.Node, queue int) map[string]coordinator.KeyState {
+// staleKeys collects the results of a stale List into a map.
+func staleKeys(t *testing.T, n *harness.Node, queue int) map[string]coordinator.KeyInfo {
 	t.Helper()
-	all := map[string]coordinator.KeyState{}
-	for k, err := range n.Coordinator().Keys(t.Context(), queue) {
+	all := map[string]coordinator.KeyInfo{}
+	for k, err := range n.Coordinator().List(t.Context(), "", coordinator.WithStaleRead(), coordinator.WithMaxWaiters(queue)) {
 		require.NoError(t, err)
 		all[k.Key] = k
 	}
 	return all
 }
 
-func TestKeys_ReadsOneReplica(t *testing.T) {
+func TestStaleRead_NeedsNoQuorum(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
 		c, n := r.setup(t, 3)
 		held, other, own := c.KeyIn(1, "held"), c.KeyIn(2, "other"), c.KeyIn(2, "own")
@@ -104,7 +104,7 @@ func TestKeys_ReadsOneReplica(t *testing.T) {
 			c.Partition(link[0], link[1])
 		}
 
-		keys := localKeys(t, n, 2)
+		keys := staleKeys(t, n, 2)
 		require.Len(t, keys, 3)
 		got := keys[held]
 		require.Equal(t, 1, got.Group)
@@ -113,48 +113,50 @@ func TestKeys_ReadsOneReplica(t *testing.T) {
 		require.Equal(t, lease.Token(), got.Holder.Token)
 		require.Equal(t, "holder", got.Holder.Metadata)
 		require.Equal(t, "id", got.Holder.RequestID)
-		require.Equal(t, 3, got.Waiters)
-		require.Len(t, got.Queue, 2)
-		require.Equal(t, "waiter 0", got.Queue[0].Metadata)
-		require.Equal(t, "waiter 1", got.Queue[1].Metadata)
+		require.Equal(t, 3, got.QueueLength)
+		require.Len(t, got.Waiters, 2)
+		require.Equal(t, "waiter 0", got.Waiters[0].Metadata)
+		require.Equal(t, "waiter 1", got.Waiters[1].Metadata)
 		require.Equal(t, coordinator.NodeID(3), keys[other].Holder.Node)
-		require.Empty(t, keys[other].Queue)
+		require.Empty(t, keys[other].Waiters)
 
-		for key, want := range localKeys(t, n, 1) {
-			state, found, err := co.InspectLocal(t.Context(), key, 1)
+		for key, want := range staleKeys(t, n, 1) {
+			state, err := co.Inspect(t.Context(), key, coordinator.WithStaleRead(), coordinator.WithMaxWaiters(1))
 			require.NoError(t, err)
-			require.True(t, found)
 			state.Remaining = want.Remaining // changes between the calls
 			require.Equal(t, want, state)
 		}
-		for range co.Keys(t.Context(), 0) {
+		for range co.List(t.Context(), "", coordinator.WithStaleRead()) {
 			break // panics if the iterator continues with the next group
 		}
-		_, found, err := co.InspectLocal(t.Context(), "free", 1)
+		free, err := co.Inspect(t.Context(), c.KeyIn(1, "free"), coordinator.WithStaleRead())
 		require.NoError(t, err)
-		require.False(t, found)
-		_, _, err = co.InspectLocal(t.Context(), "", 1)
+		require.Equal(t, coordinator.KeyInfo{Key: c.KeyIn(1, "free"), Group: 1}, free)
+		_, err = co.Inspect(t.Context(), held, coordinator.WithStartAfter("a"))
 		require.ErrorIs(t, err, coordinator.ErrInvalid)
+		if r == memberRole {
+			require.ErrorIs(t, listErr(t.Context(), co, ""), coordinator.ErrUnavailable)
+		}
 
 		n.Close()
 		if r == memberRole {
-			require.Len(t, localKeys(t, n, 0), 3)
+			require.Len(t, staleKeys(t, n, 0), 3)
 		} else {
-			require.ErrorIs(t, keysErr(t.Context(), co), coordinator.ErrClosed)
+			require.ErrorIs(t, listErr(t.Context(), co, "", coordinator.WithStaleRead()), coordinator.ErrClosed)
 		}
 	})
 }
 
 // Remaining counts down from the validity period (0.9 TTL) for the node's own
 // leases, and from the full TTL for those of other nodes.
-func TestKeys_Remaining(t *testing.T) {
+func TestKeyInfo_Remaining(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
 		c, n := r.setup(t, 3)
 		c.Node(2).Acquire(t, "other")
 		n.Acquire(t, "own")
 		require.NoError(t, n.Coordinator().WaitReady(harness.Context(t)))
 		remaining := func() (own, other time.Duration) {
-			keys := localKeys(t, n, 0)
+			keys := staleKeys(t, n, 0)
 			return keys["own"].Remaining, keys["other"].Remaining
 		}
 		own, other := remaining()
@@ -265,24 +267,37 @@ func TestList(t *testing.T) {
 		harness.Release(t, n.Acquire(t, keys[0], coordinator.WithMinHold(time.Hour)))
 		harness.Release(t, n.Acquire(t, "jobs/released"))
 
-		pages := func(opts coordinator.ListOptions) (pages [][]string) {
-			for {
-				page, err := n.Coordinator().List(harness.Context(t), opts)
+		list := func(prefix string, opts ...coordinator.ReadOption) (names []string) {
+			for info, err := range n.Coordinator().List(harness.Context(t), prefix, opts...) {
 				require.NoError(t, err)
-				var names []string
-				for _, k := range page.Keys {
-					require.Equal(t, n.Inspect(t, k.Key).HolderSet, k.HolderSet)
-					names = append(names, k.Key)
-				}
-				if pages, opts.After = append(pages, names), page.Next; page.Next == "" {
-					return pages
-				}
+				want := n.Inspect(t, info.Key)
+				want.Remaining = info.Remaining // changes between the calls
+				require.Equal(t, want, info)
+				names = append(names, info.Key)
 			}
+			return names
 		}
-		for _, limit := range []int{1, 4, 6, 1000} {
-			require.Equal(t, slices.Collect(slices.Chunk(keys, limit)), pages(coordinator.ListOptions{Prefix: "jobs/", Limit: limit}))
+		require.Equal(t, keys, list("jobs/"))
+		require.Equal(t, slices.Concat([]string{"jobs"}, keys, []string{"jobs0"}), list(""))
+		require.Equal(t, keys[3:], list("jobs/", coordinator.WithStartAfter(keys[2])))
+		require.Equal(t, keys, list("jobs/", coordinator.WithStartAfter("a")))
+		require.Equal(t, []string{"jobs0"}, list("jobs0"))
+		require.Empty(t, list("none"))
+
+		// The index follows the changes after the first List.
+		lease := n.Acquire(t, "new")
+		require.Equal(t, []string{"new"}, list("n"))
+		harness.Release(t, lease)
+		require.Empty(t, list("n"))
+
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		var errs []error
+		for _, err := range n.Coordinator().List(ctx, "") {
+			errs = append(errs, err)
+			cancel()
 		}
-		require.Len(t, pages(coordinator.ListOptions{})[0], 8)
-		require.Equal(t, [][]string{nil}, pages(coordinator.ListOptions{Prefix: "none"}))
+		require.Len(t, errs, 2)
+		require.ErrorIs(t, errs[1], context.Canceled)
 	})
 }

@@ -25,6 +25,7 @@ type Machine struct {
 
 	keys       table[string, *queueEntry] // front of each key's queue
 	holderSets table[string, holderSet]   // of the keys that are held, but not exclusively
+	index      keyIndex
 	lengths    queueLengths
 	leases     int
 	waiters    int

@@ -258,17 +258,6 @@ func (m *Machine) KeySummary(name string, queue int) (KeySummary, bool) {
 	return k, true
 }
 
-// Keys iterates over the keys in use, in no particular order.
-//
-// Unlike the other iterators, Keys allows the machine to change while the loop
-// body runs. A key that is in use throughout is visited exactly once. A key that is
-// freed during the iteration may be visited up to once for each time that it was in use.
-func (m *Machine) Keys() iter.Seq[string] {
-	// If the table is rebuilt, the loop continues over the old map. That map contains
-	// every key that has stayed in use.
-	return func(yield func(string) bool) { maps.Keys(m.keys.entries)(yield) }
-}
-
 // WaitQueue is the part of a key's queue that matters for deadlock detection.
 type WaitQueue struct {
 	Key     string

@@ -2,7 +2,7 @@ package statemachine
 
 import (
 	"fmt"
-	"iter"
+	"maps"
 	"slices"
 	"testing"
 	"time"
@@ -188,7 +188,7 @@ func TestKeySummary(t *testing.T) {
 		require.Equal(t, want, got)
 		require.Equal(t, key != "free", inUse)
 	}
-	require.Equal(t, []string{"a", "b", "x"}, slices.Sorted(g.m.Keys()))
+	require.Equal(t, []string{"a", "b", "x"}, slices.Collect(g.m.Keys("")))
 }
 
 func TestQueries_LimitResults(t *testing.T) {
@@ -237,7 +237,7 @@ func TestWaitQueues(t *testing.T) {
 	}, g.m.WaitQueues([]LeaseID{{1, 1}, {9, 9}, {1, 3}, {2, 1}}))
 }
 
-func TestKeys_MachineChangesDuringIteration(t *testing.T) {
+func TestIndexKeys_MachineChangesBetweenCalls(t *testing.T) {
 	skipIfCheckingInvariants(t)
 	const kept, released, added = 100, 4 * minTableShrink, 100
 	g := newGroup(t)
@@ -253,14 +253,7 @@ func TestKeys_MachineChangesDuringIteration(t *testing.T) {
 	for i := range released {
 		take("released", i)
 	}
-	next, stop := iter.Pull(g.m.Keys())
-	defer stop()
-	seen := map[string]bool{}
-	for range 10 {
-		key, ok := next()
-		require.True(t, ok)
-		seen[key] = true
-	}
+	require.False(t, g.m.IndexKeys(10))
 	for i := range added {
 		take("added", i)
 	}
@@ -269,11 +262,12 @@ func TestKeys_MachineChangesDuringIteration(t *testing.T) {
 		g.send(1, Release{Seq: s})
 	}
 	require.Less(t, g.m.keys.peak, peak, "table was not rebuilt")
-	for key, ok := next(); ok; key, ok = next() {
-		require.NotContains(t, seen, key, "visited twice")
-		seen[key] = true
-	}
-	for i := range kept {
-		require.Contains(t, seen, fmt.Sprintf("kept %d", i))
-	}
+	want := slices.Sorted(maps.Keys(g.m.keys.entries))
+	require.Len(t, want, kept+added)
+	require.Equal(t, want, slices.Collect(g.m.Keys("")))
+	require.Equal(t, want[added:], slices.Collect(g.m.Keys("kept 0")))
+
+	g.send(1, Release{Seq: 1})
+	require.True(t, g.m.IndexKeys(0))
+	require.Equal(t, want[added+1:], slices.Collect(g.m.Keys("kept 0")))
 }

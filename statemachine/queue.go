@@ -107,6 +107,7 @@ func (m *Machine) enqueue(e *queueEntry) {
 	} else {
 		front, e.prev = e, e
 		m.keys.put(e.name, e)
+		m.index.add(e.name)
 	}
 	if e.request.phase != waiting {
 		m.addHolder(front, e)
@@ -156,6 +157,7 @@ func (m *Machine) dequeue(e *queueEntry) {
 		m.updateEligible(front)
 	case next == nil:
 		m.keys.remove(e.name)
+		m.index.remove(e.name)
 	default:
 		next.prev, next.waiters = e.prev, e.waiters
 		m.keys.put(next.name, next)

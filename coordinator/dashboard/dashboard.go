@@ -191,7 +191,7 @@ func (d *Dashboard) serveSearch(w http.ResponseWriter, r *http.Request, query ur
 	h := searchResult{Prefix: query.Get("prefix"), Keys: []keyRow{}}
 	if a := d.attached.Load(); a != nil {
 		var err error
-		if h, err = d.search(r.Context(), a.node.Keys(r.Context(), queuePreview), h.Prefix); err != nil {
+		if h, err = d.search(r.Context(), listKeys(r.Context(), a.node, h.Prefix), h.Prefix); err != nil {
 			serveUnavailable(w, err)
 			return
 		}

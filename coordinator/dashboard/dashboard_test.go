@@ -243,7 +243,7 @@ func TestKeyRow_State(t *testing.T) {
 		{delayed: minHold(shared), waiter: shared, state: "reserved", explanation: "multi-key"},
 		{delayed: minHold(permits(3)), waiter: permits(2), state: "reserved", explanation: "multi-key", permits: 3},
 	} {
-		k := coordinator.KeyState{Waiters: 1, Queue: []coordinator.Waiter{{Process: coordinator.Process{Node: 2}, Access: tt.waiter}}}
+		k := coordinator.KeyInfo{QueueLength: 1, Waiters: []coordinator.Request{{Process: coordinator.Process{Node: 2}, Access: tt.waiter}}}
 		if k.Holders, k.Delayed = tt.holders, tt.delayed; len(k.Holders) > 0 {
 			k.Holder = &k.Holders[0]
 		}

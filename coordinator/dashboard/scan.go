@@ -7,7 +7,6 @@ import (
 	"errors"
 	"iter"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -30,33 +29,39 @@ const (
 // order is a sort order for the lease list.
 type order struct {
 	name string
-	less func(a, b *coordinator.KeyState) bool
+	less func(a, b *coordinator.KeyInfo) bool
 }
 
 // orders lists the sort orders. The first is the default.
 var orders = []order{
-	{"age", func(a, b *coordinator.KeyState) bool { return oldestLease(a).Since.Before(oldestLease(b).Since) }},
+	{"age", func(a, b *coordinator.KeyInfo) bool { return oldestLease(a).Since.Before(oldestLease(b).Since) }},
 	{"waiters", moreWaiters},
-	{"remaining", func(a, b *coordinator.KeyState) bool {
+	{"remaining", func(a, b *coordinator.KeyInfo) bool {
 		return a.Holder != nil && (b.Holder == nil || a.Remaining < b.Remaining)
 	}},
-	{"key", func(a, b *coordinator.KeyState) bool { return a.Key < b.Key }},
+	{"key", func(a, b *coordinator.KeyInfo) bool { return a.Key < b.Key }},
 }
 
-func moreWaiters(a, b *coordinator.KeyState) bool {
-	return a.Waiters > b.Waiters || a.Waiters == b.Waiters && a.Key < b.Key
+func moreWaiters(a, b *coordinator.KeyInfo) bool {
+	return a.QueueLength > b.QueueLength || a.QueueLength == b.QueueLength && a.Key < b.Key
 }
 
 // oldestLease returns the oldest lease on k, or else its oldest delay, or else nil.
-func oldestLease(k *coordinator.KeyState) *coordinator.Holder {
+func oldestLease(k *coordinator.KeyInfo) *coordinator.Holder {
 	if k.Holder == nil && len(k.Delayed) > 0 {
 		return &k.Delayed[0]
 	}
 	return k.Holder
 }
 
-// keySeq is the result of Coordinator.Keys.
-type keySeq = iter.Seq2[coordinator.KeyState, error]
+// keySeq is the result of Coordinator.List.
+type keySeq = iter.Seq2[coordinator.KeyInfo, error]
+
+// listKeys lists the keys that start with prefix. It works without a quorum, because that is when
+// an operator needs the dashboard most.
+func listKeys(ctx context.Context, node *coordinator.Coordinator, prefix string) keySeq {
+	return node.List(ctx, prefix, coordinator.WithStaleRead(), coordinator.WithMaxWaiters(queuePreview))
+}
 
 // scanCache shares one scan of all keys between requests.
 type scanCache struct {
@@ -69,10 +74,10 @@ type scanCache struct {
 type scanResult struct {
 	at       time.Time
 	duration time.Duration
-	leases   map[string][]coordinator.KeyState // up to maxListed per sort order
-	queues   []coordinator.KeyState            // longest first, including keys with no holder
-	held     int                               // number of keys with a lease or delay
-	err      error                             // non-nil if the scan ended early
+	leases   map[string][]coordinator.KeyInfo // up to maxListed per sort order
+	queues   []coordinator.KeyInfo            // longest first, including keys with no holder
+	held     int                              // number of keys with a lease or delay
+	err      error                            // non-nil if the scan ended early
 }
 
 // get returns the cached result, or calls scan if the result is too old. Slow scans
@@ -94,7 +99,7 @@ func (s *scanCache) get(scan func() *scanResult) *scanResult {
 }
 
 func scanKeys(keys keySeq) *scanResult {
-	f := &scanResult{at: time.Now(), leases: make(map[string][]coordinator.KeyState, len(orders))}
+	f := &scanResult{at: time.Now(), leases: make(map[string][]coordinator.KeyInfo, len(orders))}
 	heaps := make([]boundedHeap, len(orders))
 	for i, o := range orders {
 		heaps[i].less = o.less
@@ -111,7 +116,7 @@ func scanKeys(keys keySeq) *scanResult {
 				heaps[i].offer(&k, maxListed)
 			}
 		}
-		if k.Waiters > 0 {
+		if k.QueueLength > 0 {
 			queues.offer(&k, queuesShown)
 		}
 	}
@@ -126,12 +131,12 @@ func scanKeys(keys keySeq) *scanResult {
 // boundedHeap retains the keys that sort first. Its root is the next key to
 // evict.
 type boundedHeap struct {
-	keys []coordinator.KeyState
-	less func(a, b *coordinator.KeyState) bool
+	keys []coordinator.KeyInfo
+	less func(a, b *coordinator.KeyInfo) bool
 }
 
 // offer adds k if it is among the first limit keys seen so far.
-func (h *boundedHeap) offer(k *coordinator.KeyState, limit int) {
+func (h *boundedHeap) offer(k *coordinator.KeyInfo, limit int) {
 	switch {
 	case len(h.keys) < limit:
 		heap.Push(h, *k)
@@ -142,8 +147,8 @@ func (h *boundedHeap) offer(k *coordinator.KeyState, limit int) {
 }
 
 // sorted returns the keys in order. The heap must not be used afterwards.
-func (h *boundedHeap) sorted() []coordinator.KeyState {
-	slices.SortStableFunc(h.keys, func(a, b coordinator.KeyState) int {
+func (h *boundedHeap) sorted() []coordinator.KeyInfo {
+	slices.SortStableFunc(h.keys, func(a, b coordinator.KeyInfo) int {
 		switch {
 		case h.less(&a, &b):
 			return -1
@@ -158,7 +163,7 @@ func (h *boundedHeap) sorted() []coordinator.KeyState {
 func (h *boundedHeap) Len() int           { return len(h.keys) }
 func (h *boundedHeap) Less(i, j int) bool { return h.less(&h.keys[j], &h.keys[i]) }
 func (h *boundedHeap) Swap(i, j int)      { h.keys[i], h.keys[j] = h.keys[j], h.keys[i] }
-func (h *boundedHeap) Push(k any)         { h.keys = append(h.keys, k.(coordinator.KeyState)) }
+func (h *boundedHeap) Push(k any)         { h.keys = append(h.keys, k.(coordinator.KeyInfo)) }
 func (h *boundedHeap) Pop() any           { panic("unreachable") }
 
 const (
@@ -166,8 +171,6 @@ const (
 	maxHits = 100
 	// maxSearches is the maximum number of running and waiting searches.
 	maxSearches = 8
-	// searchStep is the number of keys scanned between checks for cancellation.
-	searchStep = 256
 )
 
 // searchLimiter runs one search at a time and bounds the number waiting.
@@ -200,7 +203,7 @@ func (s *searchLimiter) begin(ctx context.Context) (end func()) {
 	}
 }
 
-// search returns the first maxHits keys that start with prefix.
+// search returns the first maxHits keys, which are those that start with prefix.
 func (d *Dashboard) search(ctx context.Context, keys keySeq, prefix string) (searchResult, error) {
 	h := searchResult{Prefix: prefix, Keys: []keyRow{}}
 	end := d.searches.begin(ctx)
@@ -208,16 +211,10 @@ func (d *Dashboard) search(ctx context.Context, keys keySeq, prefix string) (sea
 		return h, cmp.Or(ctx.Err(), errors.New("too many concurrent searches"))
 	}
 	defer end()
-	now, scanned := time.Now(), 0
+	now := time.Now()
 	for k, err := range keys {
 		if err != nil {
 			return h, err
-		}
-		if scanned++; scanned%searchStep == 0 && ctx.Err() != nil {
-			return h, ctx.Err()
-		}
-		if !strings.HasPrefix(k.Key, prefix) {
-			continue
 		}
 		if len(h.Keys) == maxHits {
 			h.More = true

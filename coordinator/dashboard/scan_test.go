@@ -54,25 +54,11 @@ func TestSearchLimiter(t *testing.T) {
 		require.Empty(t, s.running)
 	})
 }
-func TestSearch_StopsWhenCanceled(t *testing.T) {
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	scanned := 0
-	keys := func(yield func(coordinator.KeyState, error) bool) {
-		cancel()
-		for scanned < 10*searchStep && yield(coordinator.KeyState{Key: "key"}, nil) {
-			scanned++
-		}
-	}
-	_, err := New(Options{}).search(ctx, keys, "other")
-	require.ErrorIs(t, err, context.Canceled)
-	require.LessOrEqual(t, scanned, searchStep)
-}
 
 func TestScan_ReportsIteratorError(t *testing.T) {
-	keys := func(yield func(coordinator.KeyState, error) bool) {
-		if yield(coordinator.KeyState{Key: "key", Waiters: 1}, nil) {
-			yield(coordinator.KeyState{}, coordinator.ErrUnavailable)
+	keys := func(yield func(coordinator.KeyInfo, error) bool) {
+		if yield(coordinator.KeyInfo{Key: "key", QueueLength: 1}, nil) {
+			yield(coordinator.KeyInfo{}, coordinator.ErrUnavailable)
 		}
 	}
 	result := scanKeys(keys)

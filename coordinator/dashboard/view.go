@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -307,7 +308,7 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 		// Other requests share the scan, so this request must not cancel it.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), scanTimeout)
 		defer cancel()
-		return scanKeys(a.node.Keys(ctx, queuePreview))
+		return scanKeys(listKeys(ctx, a.node, ""))
 	})
 	if scan.err != nil {
 		v.Node.Problems = append(v.Node.Problems, "key list is incomplete: "+scan.err.Error())
@@ -435,11 +436,11 @@ func newReplicaView(g coordinator.GroupStatus) *replicaView {
 }
 
 // key converts k to a table row, with ages relative to at.
-func (d *Dashboard) key(k coordinator.KeyState, at time.Time) keyRow {
+func (d *Dashboard) key(k coordinator.KeyInfo, at time.Time) keyRow {
 	row := keyRow{
-		Key: strings.ToValidUTF8(k.Key, "\uFFFD"), KeyHex: hex.EncodeToString([]byte(k.Key)), Group: k.Group, Waiters: k.Waiters,
+		Key: strings.ToValidUTF8(k.Key, "\uFFFD"), KeyHex: hex.EncodeToString([]byte(k.Key)), Group: k.Group, Waiters: k.QueueLength,
 		Held: k.Holder != nil, TTL: seconds(k.TTL), Remaining: seconds(k.Remaining),
-		LeaseCount: len(k.Holders) + len(k.Delayed) + k.Unlisted, Queue: d.waiterRows(k.Queue, 1, at),
+		LeaseCount: len(k.Holders) + len(k.Delayed) + k.Unlisted, Queue: d.waiterRows(k.Waiters, 1, at),
 	}
 	if h := oldestLease(&k); h != nil {
 		row.leaseRow = d.lease(*h, at)
@@ -453,10 +454,10 @@ func (d *Dashboard) key(k coordinator.KeyState, at time.Time) keyRow {
 	}
 	switch {
 	case row.Held:
-	case len(k.Queue) > 0 && compatible(k.Queue[0].Access, k.Delayed, row.PermitsUsed):
+	case len(k.Waiters) > 0 && compatible(k.Waiters[0].Access, k.Delayed, row.PermitsUsed):
 		// The group would have granted this request unless it also needed another key.
 		row.State = "reserved"
-		row.Explanation = fmt.Sprintf("Reserved for a multi-key request of %v that needs another key.", k.Queue[0].Process)
+		row.Explanation = fmt.Sprintf("Reserved for a multi-key request of %v that needs another key.", k.Waiters[0].Process)
 	case len(k.Delayed) == 0:
 	case k.Delayed[0].Delay == coordinator.DelayMinHold:
 		row.Explanation = fmt.Sprintf("The lease of %s ended before its minimum hold elapsed.", row.Holder)
@@ -491,7 +492,7 @@ func (d *Dashboard) lease(h coordinator.Holder, at time.Time) leaseRow {
 }
 
 // waiterRows converts queue to table rows, numbered from position.
-func (d *Dashboard) waiterRows(queue []coordinator.Waiter, position int, at time.Time) []waiterRow {
+func (d *Dashboard) waiterRows(queue []coordinator.Request, position int, at time.Time) []waiterRow {
 	rows := make([]waiterRow, len(queue))
 	for i, w := range queue {
 		rows[i] = waiterRow{
@@ -521,12 +522,14 @@ func (d *Dashboard) inspect(ctx context.Context, key string, page int, lineariza
 	if a == nil {
 		return v, errors.New("node is not open yet")
 	}
-	var latest coordinator.KeyInfo
+	maxWaiters := coordinator.WithMaxWaiters(min(max(1, page), math.MaxInt/waitersShown) * waitersShown)
+	var info coordinator.KeyInfo
+	var err error
 	if linearizable {
 		ctx, cancel := context.WithTimeout(ctx, readTimeout)
 		defer cancel()
-		var err error
-		if latest, err = a.node.Inspect(ctx, key); err != nil {
+		info, err = a.node.Inspect(ctx, key, maxWaiters)
+		if err != nil {
 			v.Problem = "linearizable read failed: " + err.Error()
 		} else {
 			v.Linearizable = true
@@ -534,35 +537,23 @@ func (d *Dashboard) inspect(ctx context.Context, key string, page int, lineariza
 		now = time.Now()
 		v.At = now.UTC()
 	}
-	state, inUse, err := a.node.InspectLocal(ctx, key, max(1, page)*waitersShown)
-	if err != nil {
-		return v, err
+	if !v.Linearizable {
+		info, err = a.node.Inspect(ctx, key, maxWaiters, coordinator.WithStaleRead())
+		if err != nil {
+			return v, err
+		}
 	}
-	if v.Linearizable {
-		state = withLatest(state, latest)
-		inUse = state.Holder != nil || len(state.Delayed) > 0 || state.Waiters > 0
-	}
-	v.Pages = max(1, (state.Waiters+waitersShown-1)/waitersShown)
+	v.Pages = max(1, (info.QueueLength+waitersShown-1)/waitersShown)
 	v.Page = min(max(1, page), v.Pages)
-	from := min((v.Page-1)*waitersShown, len(state.Queue))
-	queue := state.Queue[from:min(from+waitersShown, len(state.Queue))]
-	state.Queue = state.Queue[:min(1, len(state.Queue))] // the first waiter determines the key's state
-	v.InUse, v.keyRow = inUse, d.key(state, now)
+	from := min((v.Page-1)*waitersShown, len(info.Waiters))
+	queue := info.Waiters[from:min(from+waitersShown, len(info.Waiters))]
+	info.Waiters = info.Waiters[:min(1, len(info.Waiters))] // the first waiter determines the key's state
+	v.InUse = oldestLease(&info) != nil || info.QueueLength > 0
+	v.keyRow = d.key(info, now)
 	v.Queue = d.waiterRows(queue, from+1, now)
-	leases := slices.Concat(state.Holders, state.Delayed)
+	leases := slices.Concat(info.Holders, info.Delayed)
 	for _, h := range leases[:min(rowsPerPage, len(leases))] {
 		v.Leases = append(v.Leases, d.lease(h, now))
 	}
 	return v, nil
-}
-
-// withLatest replaces a replica's state with the result of Inspect, which another
-// member may have served. Inspect reports no TTL, so the replica's is kept if it
-// belongs to the same lease.
-func withLatest(state coordinator.KeyState, latest coordinator.KeyInfo) coordinator.KeyState {
-	if state.Holder == nil || latest.Holder == nil || state.Holder.Token != latest.Holder.Token {
-		state.TTL, state.Remaining = 0, 0
-	}
-	state.HolderSet, state.Queue, state.Waiters = latest.HolderSet, latest.Waiters, len(latest.Waiters)
-	return state
 }

@@ -22,7 +22,7 @@ type lockView struct {
 	Queue   []*requestView `json:"queue,omitzero"` // inspect only
 }
 
-// holderSetView mirrors coordinator.HolderSet.
+// holderSetView mirrors the holders of a coordinator.KeyInfo.
 type holderSetView struct {
 	Key       string         `json:"key"`
 	KeyBase64 []byte         `json:"key_base64,omitempty"`
@@ -52,10 +52,10 @@ type requestView struct {
 	access  coordinator.Access
 }
 
-func newRequestView(state string, p coordinator.Process, tok token.Token, a coordinator.Access, since time.Time, id, metadata string) *requestView {
+func newRequestView(state string, r coordinator.Request) *requestView {
 	return &requestView{
-		state, p.Node, p.Client, p.Instance, tok, a.Mode.String(), a.Permits, a.Capacity, since.UTC(),
-		id, binary(id), metadata, binary(metadata), p, a,
+		state, r.Node, r.Client, r.Instance, r.Token, r.Access.Mode.String(), r.Access.Permits, r.Access.Capacity, r.Since.UTC(),
+		r.RequestID, binary(r.RequestID), r.Metadata, binary(r.Metadata), r.Process, r.Access,
 	}
 }
 
@@ -73,13 +73,13 @@ func holderViews(holders []coordinator.Holder) []*requestView {
 		case h.Cached:
 			state = "cached"
 		}
-		views[i] = newRequestView(state, h.Process, h.Token, h.Access, h.Since, h.RequestID, h.Metadata)
+		views[i] = newRequestView(state, h.Request)
 	}
 	return views
 }
 
-func newHolderSetView(key string, set coordinator.HolderSet) holderSetView {
-	v := holderSetView{Key: key, KeyBase64: binary(key), Holders: holderViews(set.Holders), Delayed: holderViews(set.Delayed), Unlisted: set.Unlisted}
+func newHolderSetView(info coordinator.KeyInfo) holderSetView {
+	v := holderSetView{Key: info.Key, KeyBase64: binary(info.Key), Holders: holderViews(info.Holders), Delayed: holderViews(info.Delayed), Unlisted: info.Unlisted}
 	if len(v.Holders) > 0 {
 		v.Holder = v.Holders[0]
 	}
@@ -115,7 +115,7 @@ The list needs a quorum in every group. It is not a consistent snapshot.`,
 	prefix := list.Flags().String("prefix", "", "list only the keys with this prefix")
 	list.RunE = func(cmd *cobra.Command, _ []string) error {
 		return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
-			return c.listLocks(cmd.Context(), client, coordinator.ListOptions{Prefix: *prefix, Limit: 1000})
+			return c.listLocks(cmd.Context(), client, *prefix)
 		})
 	}
 	withKey := func(fn func(context.Context, *coordinator.Coordinator, string) error) func(*cobra.Command, []string) error {
@@ -147,19 +147,37 @@ through outages.`,
 	})
 }
 
-func (c *cli) listLocks(ctx context.Context, client *coordinator.Coordinator, opts coordinator.ListOptions) error {
+// readLocks reads all keys that have the prefix. The timeout limits each outage and not the whole
+// list, which can be long: an attempt that has read a key is followed by one with a new timeout.
+func (c *cli) readLocks(ctx context.Context, client *coordinator.Coordinator, prefix string) ([]lockView, error) {
 	views := []lockView{}
+	last := ""
+	attempt := func(ctx context.Context) (complete bool, _ error) {
+		before := len(views)
+		for info, err := range client.List(ctx, prefix, coordinator.WithStartAfter(last), coordinator.WithMaxWaiters(0)) {
+			if err != nil && len(views) > before {
+				return false, nil
+			}
+			if err != nil {
+				return false, err
+			}
+			views = append(views, lockView{newHolderSetView(info), info.Group, info.TTL.Seconds(), info.QueueLength, nil})
+			last = info.Key
+		}
+		return true, nil
+	}
 	for {
-		page, err := retry(ctx, c, func(ctx context.Context) (coordinator.ListPage, error) { return client.List(ctx, opts) })
-		if err != nil {
-			return err
+		complete, err := retry(ctx, c, attempt)
+		if complete || err != nil {
+			return views, err
 		}
-		for _, k := range page.Keys {
-			views = append(views, lockView{newHolderSetView(k.Key, k.HolderSet), k.Group, k.TTL.Seconds(), k.Waiters, nil})
-		}
-		if opts.After = page.Next; page.Next == "" {
-			break
-		}
+	}
+}
+
+func (c *cli) listLocks(ctx context.Context, client *coordinator.Coordinator, prefix string) error {
+	views, err := c.readLocks(ctx, client, prefix)
+	if err != nil {
+		return err
 	}
 	return c.print(views, func(t table) {
 		t.row("KEY", "GROUP", "STATE", "PROCESS", "TOKEN", "MODE", "SINCE", "TTL", "WAITERS")
@@ -190,9 +208,9 @@ func (c *cli) inspectLock(ctx context.Context, client *coordinator.Coordinator, 
 	if err != nil {
 		return err
 	}
-	v := lockView{newHolderSetView(key, info.HolderSet), info.Group, 0, len(info.Waiters), []*requestView{}}
+	v := lockView{newHolderSetView(info), info.Group, 0, info.QueueLength, []*requestView{}}
 	for _, w := range info.Waiters {
-		v.Queue = append(v.Queue, newRequestView("waiting", w.Process, w.Token, w.Access, w.Since, w.RequestID, w.Metadata))
+		v.Queue = append(v.Queue, newRequestView("waiting", w))
 	}
 	return c.print(v, func(t table) {
 		t.row("Key:", v.Key)
@@ -207,9 +225,9 @@ func (c *cli) watchLock(ctx context.Context, client *coordinator.Coordinator, ke
 	if _, err := c.inspect(ctx, client, key); err != nil {
 		return err
 	}
-	for set, err := range client.Watch(ctx, key) {
+	for info, err := range client.Watch(ctx, key) {
 		if err == nil {
-			err = c.printChange(newHolderSetView(key, set))
+			err = c.printChange(newHolderSetView(info))
 		}
 		if err != nil && ctx.Err() == nil {
 			return err

@@ -187,8 +187,8 @@ func TestLock_ListAndInspect(t *testing.T) {
 	require.NoError(t, err)
 	defer last.ReleaseAsync()
 	var out strings.Builder
-	require.NoError(t, (&cli{stdout: &out, timeout: time.Minute}).listLocks(t.Context(), member, coordinator.ListOptions{Limit: 1}))
-	require.Regexp(t, `^KEY.*\n"a.*\nz .*\n$`, out.String(), "one key from each page")
+	require.NoError(t, (&cli{stdout: &out, timeout: time.Minute}).listLocks(t.Context(), member, ""))
+	require.Regexp(t, `^KEY.*\n"a.*\nz .*\n$`, out.String(), "sorted by key")
 }
 
 func TestLock_WatchAndRevoke(t *testing.T) {

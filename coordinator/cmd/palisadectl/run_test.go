@@ -109,7 +109,7 @@ func TestRun(t *testing.T) {
 	t.Run("environment, input and contention", func(t *testing.T) {
 		holder := startRun(t, "", `echo "got $PALISADE_KEY $PALISADE_TOKEN"; read code; exit $code`)
 		holder.await("got")
-		state, _, err := member.InspectLocal(t.Context(), t.Name(), 0)
+		state, err := member.Inspect(t.Context(), t.Name())
 		require.NoError(t, err)
 		holder.await(fmt.Sprintln(t.Name(), state.Holder.Token))
 

@@ -30,11 +30,6 @@ type Reader interface {
 	// Query reads a group's state. It waits for a leader if it needs one.
 	Query(ctx context.Context, group statemachine.GroupID, q Query) (Result, error)
 
-	// Scan calls fn for each key that has a holder or waiters, in no particular
-	// order, until fn returns false. It may read stale state. It holds no lock
-	// while fn runs.
-	Scan(ctx context.Context, group statemachine.GroupID, maxWaiters int, fn func(Key) bool) error
-
 	// Admin describes the cluster, changes its membership or revokes a request. A refusal is
 	// not an error, so the caller may retry after any error.
 	Admin(ctx context.Context, r AdminRequest) (AdminResult, error)
@@ -45,7 +40,7 @@ type Reader interface {
 }
 
 // Member is one process's access to the replicas of one member. It is safe for concurrent
-// use, and only Query, Scan and Admin block.
+// use, and only Query and Admin block.
 type Member interface {
 	Reader
 
@@ -275,7 +270,7 @@ type Query struct {
 	MinIndex statemachine.Index
 	// Key is the key to read.
 	Key string
-	// MaxWaiters limits the length of Result.Key.Queue.
+	// MaxWaiters limits the length of each Key.Queue in the result.
 	MaxWaiters int
 	// RequestID, if set, selects Session's request for Key instead of the key itself.
 	RequestID string
@@ -286,7 +281,7 @@ type Query struct {
 	// result may still have that digest, for example if the change was undone meanwhile.
 	Unchanged uint64 `cbor:",omitzero"`
 
-	// List, if set, selects a range of keys instead of Key.
+	// List, if set, selects a page of keys instead of Key.
 	List *Range `cbor:",omitzero"`
 	// WaitQueues, if set, selects the queues of these requests instead of Key.
 	WaitQueues []statemachine.LeaseID `cbor:",omitzero"`
@@ -301,7 +296,7 @@ const (
 // Limits on queries.
 const (
 	MaxWatches    = 4096 // concurrent queries of one process with Unchanged set
-	MaxListKeys   = 1000 // keys in a page; Range.Limit may be one more, to detect the end
+	MaxPageItems  = 256  // Range.Limit
 	MaxWaitQueues = 4096 // length of Query.WaitQueues
 )
 
@@ -310,27 +305,41 @@ func (q Query) IsBarrier() bool { return q.Key == "" && q.List == nil && len(q.W
 
 // Valid reports whether q is within the limits.
 func (q Query) Valid() bool {
-	if l := q.List; l != nil && (l.Limit < 1 || l.Limit > MaxListKeys+1 || max(len(l.Prefix), len(l.After)) > statemachine.MaxKeyBytes) {
+	if q.List != nil && !q.List.valid() {
 		return false
 	}
 	return len(q.Key) <= statemachine.MaxKeyBytes && len(q.RequestID) <= statemachine.MaxRequestIDBytes && len(q.WaitQueues) <= MaxWaitQueues
 }
 
-// Range selects the first Limit keys that have the prefix and are greater than After.
+// Range selects a page of the keys in use that have the prefix and are greater than After.
 type Range struct {
 	Prefix, After string
-	Limit         int
+	// Limit is the number of listed holders and waiters at which the page ends. A key that lists
+	// neither counts as one. A key is never split, so the last one can exceed the limit.
+	// A limit of zero lists nothing, but still makes the replica index its keys.
+	Limit int
 }
 
-// Insert adds key to a sorted selection if it belongs there, and returns the result.
-func (r Range) Insert(keys []string, key string) []string {
-	if !strings.HasPrefix(key, r.Prefix) || key <= r.After || len(keys) == r.Limit && key > keys[r.Limit-1] {
-		return keys
+func (r Range) valid() bool {
+	return r.Limit >= 0 && r.Limit <= MaxPageItems && max(len(r.Prefix), len(r.After)) <= statemachine.MaxKeyBytes
+}
+
+// page returns the first keys of the range, and reports whether the range has more.
+func (r Range) page(m *statemachine.Machine, maxWaiters int) (keys []Key, more bool) {
+	successor := r.After + "\x00" // the least string that is greater than After
+	items := 0
+	for name := range m.Keys(max(r.Prefix, successor)) {
+		if !strings.HasPrefix(name, r.Prefix) {
+			break
+		}
+		if items >= r.Limit {
+			return keys, true
+		}
+		summary, _ := m.KeySummary(name, maxWaiters)
+		keys = append(keys, Key{KeySummary: summary})
+		items += max(1, len(summary.Holders)+len(summary.Queue))
 	}
-	if i, found := slices.BinarySearch(keys, key); !found {
-		keys = slices.Insert(keys, i, key)
-	}
-	return keys[:min(len(keys), r.Limit)]
+	return keys, false
 }
 
 // Result is the result of a Query.
@@ -345,7 +354,11 @@ type Result struct {
 	// is not queued.
 	Position int
 
-	List       []string                 `cbor:",omitzero"` // sorted
+	// Page is set by a List query, in key order. More reports whether the range continues
+	// after it.
+	Page []Key `cbor:",omitzero"`
+	More bool  `cbor:",omitzero"`
+
 	WaitQueues []statemachine.WaitQueue `cbor:",omitzero"`
 }
 
@@ -402,10 +415,12 @@ func (k Key) Digest() uint64 {
 }
 
 // Eval runs q against m. It leaves Key.Remaining unset, because the state machine has no
-// clock. It also ignores Unchanged and List, which would block the apply loop.
+// clock. It also ignores Unchanged, because waiting would block the apply loop.
 func (q Query) Eval(m *statemachine.Machine) Result {
 	r := Result{Index: m.Meta().Applied}
 	switch {
+	case q.List != nil:
+		r.Page, r.More = q.List.page(m, q.MaxWaiters)
 	case len(q.WaitQueues) > 0:
 		r.WaitQueues = m.WaitQueues(q.WaitQueues)
 	case q.Token != 0:

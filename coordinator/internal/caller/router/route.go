@@ -16,7 +16,7 @@ import (
 )
 
 // Route is a process's path to one group. It implements failover on its own
-// goroutine and is safe for concurrent use. Only Query and Scan block.
+// goroutine and is safe for concurrent use. Only Query blocks.
 type Route struct {
 	Group statemachine.GroupID
 
@@ -58,8 +58,13 @@ type selection struct {
 
 func newRoute(r *Router, group statemachine.GroupID, first target) *Route {
 	rt := &Route{
-		Group: group, r: r, activated: make(chan struct{}), watched: make(chan struct{}, 1),
-		suspected: make(chan struct{}, 1), preferenceChanged: make(chan struct{}, 1), moved: make(chan struct{}, 1),
+		Group:             group,
+		r:                 r,
+		suspected:         make(chan struct{}, 1),
+		preferenceChanged: make(chan struct{}, 1),
+		moved:             make(chan struct{}, 1),
+		activated:         make(chan struct{}),
+		watched:           make(chan struct{}, 1),
 	}
 	rt.selectTarget(first)
 	if r.cfg.Local != nil || group == catalog.StorageGroup || rt.stable(first.node) {
@@ -97,7 +102,13 @@ func (rt *Route) Status() Status {
 	}
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
-	return Status{rt.leader, rt.current.Load().node, rt.index, rt.switches.Load(), rt.ready.Load()}
+	return Status{
+		LeaderInfo: rt.leader,
+		Via:        rt.current.Load().node,
+		Index:      rt.index,
+		Switches:   rt.switches.Load(),
+		Ready:      rt.ready.Load(),
+	}
 }
 
 func (rt *Route) placement() protocol.Placement { return rt.r.latest.Load().Placement[rt.Group-1] }
@@ -129,7 +140,9 @@ func (rt *Route) Accepting() error {
 func (rt *Route) Propose(s session.Send) {
 	rt.activate()
 	if rt.r.latest.Load().Recovering {
-		return // members would drop it; the Router asks for it again afterwards
+		// Members drop all proposals during the recovery wait. When it ends, the Router calls
+		// Sink.Resend, and the session proposes the batch again.
+		return
 	}
 	if s.Retry {
 		wait.Notify(rt.suspected)
@@ -163,12 +176,11 @@ func (rt *Route) Query(ctx context.Context, q protocol.Query) (result protocol.R
 // suspect, unless mayBlock is set.
 func (rt *Route) retry(ctx context.Context, mayBlock bool, fn func(context.Context, target) error) error {
 	rt.activate()
-	e := rt.r.cluster.ElectionTimeout
 	for {
 		current := rt.current.Load()
 		attempt, cancel := context.WithCancel(ctx)
 		stop := context.AfterFunc(current.ctx, cancel)
-		slow := time.AfterFunc(e, func() { wait.Notify(rt.suspected) })
+		slow := time.AfterFunc(rt.r.timing.slowCall, func() { wait.Notify(rt.suspected) })
 		if mayBlock {
 			slow.Stop()
 		}
@@ -176,7 +188,7 @@ func (rt *Route) retry(ctx context.Context, mayBlock bool, fn func(context.Conte
 		slow.Stop()
 		if err != nil {
 			wait.Notify(rt.suspected)
-			wait.Sleep(attempt, e/10)
+			wait.Sleep(attempt, rt.r.timing.retryPause)
 		}
 		stop()
 		cancel()
@@ -186,17 +198,14 @@ func (rt *Route) retry(ctx context.Context, mayBlock bool, fn func(context.Conte
 	}
 }
 
-// Scan calls fn for the group's keys, as protocol.Reader does. It does not fail over,
-// because another member would repeat keys.
-func (rt *Route) Scan(ctx context.Context, maxWaiters int, fn func(protocol.Key) bool) error {
-	return rt.current.Load().Scan(ctx, rt.Group, maxWaiters, fn)
-}
-
+// query makes one attempt to read a state that is at least as recent as the delivered events.
 func (rt *Route) query(ctx context.Context, t target, q protocol.Query) (protocol.Result, error) {
 	q.MinIndex = max(q.MinIndex, rt.Status().Index)
 	result, err := t.Query(ctx, rt.Group, q)
 	if err == nil && result.Index < q.MinIndex {
-		// The member has made a linearizable read, so committed entries are gone.
+		// A replica that is behind MinIndex makes a linearizable read, so it has applied every
+		// entry that the group considers committed. This process has seen a later entry, which
+		// the group has therefore lost. The group could now grant the same tokens again.
 		err = fmt.Errorf("%w: log index of group %d decreased from %d to %d: restart this process", protocol.ErrClusterChanged, rt.Group, q.MinIndex, result.Index)
 		rt.r.cfg.OnFatal(err)
 	}
@@ -230,19 +239,21 @@ func (rt *Route) probeWhileConnected(current target, id statemachine.NodeID, tim
 
 // run is the route's goroutine.
 func (rt *Route) run() {
-	ctx, e := rt.r.ctx, rt.r.cluster.ElectionTimeout
+	ctx := rt.r.ctx
+	timing := rt.r.timing
 	select {
 	case <-rt.activated:
 	case <-ctx.Done():
 		return
 	}
 	if rt.Hosted() {
-		rt.search(2 * e) // give the replica time to catch up
+		rt.search(timing.startupGrace)
 	} else {
-		rt.search(e / 10)
+		rt.search(timing.grace)
 	}
-	delay := backoff{base: e / 10, limit: 8 * e}
-	var retry, check <-chan time.Time
+	delay := backoff{base: timing.minReturnDelay, limit: timing.maxReturnDelay}
+	var retry <-chan time.Time // when to try to return to a better member
+	var check <-chan time.Time // when to probe on behalf of the watches
 	for ctx.Err() == nil {
 		current := rt.current.Load()
 		if rt.preferred() == current.node && !rt.lastResort() {
@@ -250,41 +261,55 @@ func (rt *Route) run() {
 		} else if retry == nil {
 			retry = time.After(delay.next())
 		}
-		// A watch cannot distinguish an unchanged key from a member that has been cut off.
+		// A watch gets no response until its key changes. If its member is cut off from the
+		// leader, the replica sees no more changes, and the watch would wait forever without any
+		// timeout to make the member suspect. So the member is probed while there are watches.
 		if check == nil && rt.watches.Load() > 0 {
-			check = time.After(2 * e)
+			check = time.After(timing.watchProbeInterval)
 		}
 		select {
 		case <-ctx.Done():
 		case <-rt.watched:
 		case <-check:
 			check = nil
-			rt.search(e)
+			rt.search(timing.watchGrace)
 		case <-rt.suspected:
-			rt.search(e / 10)
+			rt.search(timing.grace)
 		case <-current.Done():
 			rt.search(0)
 		case <-rt.moved:
 			delay.reset()
 			retry = nil
 			if !rt.stable(current.node) {
-				rt.search(e / 10)
+				rt.search(timing.grace)
 			}
 		case <-rt.preferenceChanged:
 			delay.reset()
 			retry = nil
 		case <-retry:
 			retry = nil
-			if preferred := rt.preferred(); rt.lastResort() {
-				rt.search(e / 10)
-			} else if preferred == current.node {
-				continue
-			} else if t, err := rt.probeWhileConnected(current.target, preferred, e/2); err == nil && t.Accepting() == nil {
-				rt.use(t)
+			if rt.lastResort() {
+				rt.search(timing.grace)
+			} else if rt.returnToPreferred(current.target) {
 				delay.reset()
 			}
 		}
 	}
+}
+
+// returnToPreferred switches from current to the preferred member if that passes a probe and has
+// free disk space. It reports whether it did.
+func (rt *Route) returnToPreferred(current target) bool {
+	preferred := rt.preferred()
+	if preferred == current.node {
+		return false
+	}
+	t, err := rt.probeWhileConnected(current, preferred, rt.r.timing.returnTimeout)
+	if err != nil || t.Accepting() != nil {
+		return false
+	}
+	rt.use(t)
+	return true
 }
 
 // lastResort reports whether the current member is in use only for lack of a better one.
@@ -293,7 +318,8 @@ func (rt *Route) lastResort() bool { return rt.allLowDisk.Load() || !rt.stable(r
 // preferred returns the member that the route should use if it is healthy.
 func (rt *Route) preferred() statemachine.NodeID {
 	s := rt.Status()
-	switch stable := rt.placement().Stable; {
+	stable := rt.placement().Stable
+	switch {
 	case rt.Hosted():
 		return rt.r.cfg.Process.Node
 	case rt.used.Load() && rt.stable(s.Leader):
@@ -304,6 +330,16 @@ func (rt *Route) preferred() statemachine.NodeID {
 	return s.Via
 }
 
+// rank orders the members that have passed a probe. Higher is better.
+type rank int
+
+const (
+	rankNone     rank = iota // no member has passed
+	rankLowDisk              // refuses new requests, but can still renew and release leases
+	rankChanging             // its replica is joining or leaving
+	rankStable
+)
+
 // search probes members until it finds one that can serve the group. The current
 // member is kept unless it passes more than grace later than another. After an
 // election all members pass at about the same time, which is no reason to switch.
@@ -313,22 +349,27 @@ func (rt *Route) search(grace time.Duration) {
 	ctx, cancel := context.WithCancel(rt.r.ctx)
 	defer cancel()
 
-	e, current := rt.r.cluster.ElectionTimeout, rt.current.Load().node
-	timeout := protocol.ResponseTimeout(e)
+	timing := rt.r.timing
+	timeout := protocol.ResponseTimeout(rt.r.cluster.ElectionTimeout)
+	current := rt.current.Load().node
 	rt.searching.Store(true)
 	defer rt.searching.Store(false)
-	others := time.After(min(grace, e/10))
+	others := time.After(min(grace, timing.grace)) // when to probe the other members
 	if !rt.stable(current) {
-		current, grace = rt.preferred(), 0 // try one member before dialing all of them
+		// The current member is not worth keeping. Probe the preferred one in its place, so that
+		// a client does not dial all members of the group if that one works.
+		current = rt.preferred()
+		grace = 0
 	}
-	passed, probing := make(chan target), map[statemachine.NodeID]bool{}
+	passed := make(chan target)
+	probing := map[statemachine.NodeID]bool{}
 	start := func(id statemachine.NodeID) {
 		if probing[id] {
 			return
 		}
 		probing[id] = true
 		wg.Go(func() {
-			for ; ctx.Err() == nil; wait.Sleep(ctx, e/10) {
+			for ctx.Err() == nil {
 				if t, err := rt.probe(ctx, id, timeout); err == nil {
 					select {
 					case passed <- t:
@@ -336,6 +377,7 @@ func (rt *Route) search(grace time.Duration) {
 					}
 					return
 				}
+				wait.Sleep(ctx, timing.retryPause)
 			}
 		})
 	}
@@ -343,11 +385,11 @@ func (rt *Route) search(grace time.Duration) {
 
 	var (
 		unready  = time.Tick(timeout) // repeats because Query can set ready meanwhile
-		seeds    = time.Tick(e / 2)
+		seeds    = time.Tick(timing.seedInterval)
 		broken   = rt.current.Load().Done()
 		best     target
-		bestRank int
-		decide   <-chan time.Time
+		bestRank = rankNone
+		decide   <-chan time.Time // when to settle for best
 	)
 	for {
 		select {
@@ -360,8 +402,11 @@ func (rt *Route) search(grace time.Duration) {
 		case <-rt.moved:
 			others = time.After(0)
 		case <-broken:
-			broken, grace, others = nil, 0, time.After(0)
-			if bestRank == 3 {
+			// The connection to the current member is gone, so stop waiting for that member.
+			broken = nil
+			grace = 0
+			others = time.After(0)
+			if bestRank == rankStable {
 				decide = time.After(0)
 			}
 		case <-seeds:
@@ -369,18 +414,26 @@ func (rt *Route) search(grace time.Duration) {
 		case <-unready:
 			rt.setReady(false)
 		case t := <-passed:
-			rank, patience := 3, grace
+			var candidate rank
+			var waitForBetter time.Duration
 			switch {
-			case t.Accepting() != nil: // it can still renew and release leases
-				rank, patience = 1, e
+			case t.Accepting() != nil:
+				candidate = rankLowDisk
+				waitForBetter = timing.lowDiskWait
 			case !rt.stable(t.node):
-				rank, patience = 2, e/10
-			case t.node == current:
+				candidate = rankChanging
+				waitForBetter = timing.changingWait
+			case t.node != current:
+				candidate = rankStable
+				waitForBetter = grace
+			default:
 				rt.use(t)
 				return
 			}
-			if rank > bestRank {
-				best, bestRank, decide = t, rank, time.After(patience)
+			if candidate > bestRank {
+				best = t
+				bestRank = candidate
+				decide = time.After(waitForBetter)
 			}
 		case <-decide:
 			rt.use(best)
@@ -395,7 +448,9 @@ func (rt *Route) use(t target) {
 		wasLocal := rt.Local()
 		rt.switches.Add(1)
 		rt.selectTarget(t)
-		t.Attach(rt.Group) // t reports the leader, which makes the session resend
+		// Proposals in flight through the old member may be lost. t answers Attach with the
+		// group's leader, upon which source.Leader makes the session resend them.
+		t.Attach(rt.Group)
 		old.cancel()
 		old.Detach(rt.Group)
 		if wasLocal && rt.Hosted() {
@@ -454,7 +509,9 @@ func (s source) Leader(info protocol.LeaderInfo) {
 		rt.mu.Unlock()
 		return
 	}
-	// Nothing can have been lost before the first report of the first member.
+	// A report of a leader normally follows an election or a switch of member, either of which
+	// can lose proposals. The exception is the first member's answer to Attach: resending then
+	// would only duplicate the proposals that were made just after it.
 	initial := !rt.reported && rt.switches.Load() == 0
 	rt.reported = true
 	if info != rt.leader {

@@ -15,8 +15,7 @@
 // not pass promptly, the group's members are probed and the first to pass takes over.
 //
 // A healthy route is probed only while a key is watched, so idle groups can quiesce.
-// A client does not dial the
-// members of a group until it needs that group; see [Route.Active].
+// A client does not dial the members of a group until it needs that group; see [Route.Active].
 //
 // A Router serves one cluster. After a recovery, a client continues with its
 // [Router.Successor].
@@ -95,6 +94,7 @@ type Router struct {
 	// These fields are set before connected is closed.
 	connected chan struct{}
 	cluster   protocol.Cluster // the first description, for the settings that never change
+	timing    timing
 	latest    atomic.Pointer[protocol.Cluster]
 	routes    []*Route // indexed by group - 1
 
@@ -120,13 +120,21 @@ const (
 	// seedStagger is how long a dial to one seed may take before the next one starts.
 	// The value is from RFC 8305.
 	seedStagger = 250 * time.Millisecond
+	// The delays between rounds of dials to the seeds, until one has responded. They cannot
+	// scale with the election timeout, which a client learns from the first member.
+	minDiscoveryDelay = 50 * time.Millisecond
+	maxDiscoveryDelay = 2 * time.Second
 )
 
 // New returns a Router. It does nothing until Start is called.
 func New(cfg Config) *Router {
 	r := &Router{
-		cfg: cfg, needSeeds: make(chan struct{}, 1), recovered: make(chan *remote.Conn), connected: make(chan struct{}),
-		members: map[statemachine.NodeID]*member{}, seeds: map[string]error{},
+		cfg:       cfg,
+		needSeeds: make(chan struct{}, 1),
+		recovered: make(chan *remote.Conn),
+		connected: make(chan struct{}),
+		members:   map[statemachine.NodeID]*member{},
+		seeds:     map[string]error{},
 	}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	if cfg.Local != nil {
@@ -140,14 +148,17 @@ func New(cfg Config) *Router {
 // initLocked creates and starts the routes, all of which begin at the same member.
 func (r *Router) initLocked(cluster protocol.Cluster, first target) {
 	r.cluster = cluster
+	r.timing = newTiming(cluster.ElectionTimeout)
 	r.updateLocked(cluster)
 	for i := range cluster.Groups {
 		rt := newRoute(r, statemachine.GroupID(i+1), first)
 		rt.sink = r.cfg.NewSink(cluster, rt)
 		r.routes = append(r.routes, rt)
 	}
+	// A session may propose as soon as connected is closed. Attach first, so that the member is
+	// asked for the session's events before it is asked to cause any.
 	for _, rt := range r.routes {
-		first.Attach(rt.Group) // before any proposal, which may follow the next line
+		first.Attach(rt.Group)
 	}
 	close(r.connected)
 	for _, rt := range r.routes {
@@ -165,8 +176,12 @@ func (r *Router) Initialized() <-chan struct{} { return r.connected }
 func (r *Router) updateLocked(cluster protocol.Cluster) {
 	old := r.latest.Swap(&cluster)
 	for id, m := range r.members {
-		// A replaced process may still answer pings, without knowing about its replacement.
-		if _, ok := cluster.Members[id]; !ok || cluster.Directories[id] != old.Directories[id] {
+		// When a member is replaced, its old process may keep running without learning of it. It
+		// answers pings, so its connection would stay open, and the new process, which has the
+		// same ID, would never be dialed.
+		_, listed := cluster.Members[id]
+		replaced := cluster.Directories[id] != old.Directories[id]
+		if !listed || replaced {
 			delete(r.members, id)
 			if m.conn != nil {
 				m.conn.Close()
@@ -177,7 +192,7 @@ func (r *Router) updateLocked(cluster protocol.Cluster) {
 		if m := r.members[id]; m != nil {
 			m.address = address
 		} else if id != r.cfg.Process.Node {
-			r.members[id] = &member{address: address, backoff: backoff{base: cluster.ElectionTimeout / 2, limit: cluster.ElectionTimeout}}
+			r.members[id] = &member{address: address, backoff: backoff{base: r.timing.minRedialDelay, limit: r.timing.maxRedialDelay}}
 		}
 	}
 	for i, rt := range r.routes {
@@ -253,7 +268,9 @@ func (r *Router) Disconnect() {
 // Close closes the connections and the local host. No Sink is called after it
 // returns.
 func (r *Router) Close() error {
-	r.mu.Lock() // SetCluster starts no goroutine after this
+	// SetCluster starts the routes under mu, unless ctx is canceled. Canceling under mu ensures
+	// that it starts none while Wait is running.
+	r.mu.Lock()
 	r.cancel()
 	r.mu.Unlock()
 	r.wg.Wait()
@@ -291,7 +308,8 @@ var ErrRejected = errors.New("no seed accepted this client")
 func (r *Router) WaitConnected(ctx context.Context) error {
 	for !r.Connected() {
 		r.mu.Lock()
-		changed, err := r.changed.Next(), r.rejected
+		changed := r.changed.Next()
+		err := r.rejected
 		r.mu.Unlock()
 		if err != nil {
 			return err
@@ -357,7 +375,8 @@ func (r *Router) pick(ids []statemachine.NodeID) (id statemachine.NodeID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, i := range rand.Perm(len(ids)) {
-		if id = ids[i]; r.hasConnLocked(id) {
+		id = ids[i]
+		if r.hasConnLocked(id) {
 			break
 		}
 	}
@@ -413,10 +432,12 @@ func (r *Router) connect(ctx context.Context, id statemachine.NodeID) (*remote.C
 			r.mu.Unlock()
 			return nil, fmt.Errorf("node %d is not a member", id)
 		}
-		conn, changed := m.conn, r.changed.Next()
+		conn := m.conn
+		changed := r.changed.Next()
 		if conn == nil && !m.dialing {
 			m.dialing = true
-			address, delay := m.address, time.Until(m.dialAt)
+			address := m.address
+			delay := time.Until(m.dialAt)
 			r.wg.Go(func() { r.redial(id, m, address, delay) })
 		}
 		r.mu.Unlock()
@@ -448,7 +469,8 @@ func (r *Router) redial(id statemachine.NodeID, m *member, address string, delay
 		r.logFailure(address, m.err, err)
 		m.err = err
 	}
-	m.dialing, m.dialAt = false, time.Now().Add(m.backoff.next())
+	m.dialing = false
+	m.dialAt = time.Now().Add(m.backoff.next())
 	r.changed.Broadcast()
 }
 
@@ -472,7 +494,9 @@ func (r *Router) dial(ctx context.Context, address string) (statemachine.NodeID,
 		return 0, err
 	}
 	used, err := r.register(conn)
-	// With the same or a lower epoch, fencing tokens could repeat.
+	// A client follows only a cluster with a higher epoch. The epoch is the most significant part
+	// of a fencing token, so another cluster with the same or a lower one would grant tokens
+	// that this client has already used, or that its resources would reject as stale.
 	if errors.Is(err, protocol.ErrClusterChanged) && r.cfg.Local == nil && conn.Cluster.Epoch > r.cluster.Epoch {
 		select {
 		case r.recovered <- conn:
@@ -491,7 +515,8 @@ func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	c := conn.Cluster
-	switch _, listed := c.Members[conn.Node]; {
+	_, listed := c.Members[conn.Node]
+	switch {
 	case !listed:
 		return false, fmt.Errorf("node %d was removed", conn.Node)
 	case !r.Connected():
@@ -509,7 +534,8 @@ func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 	case m.conn != nil:
 		return false, nil
 	}
-	m.conn, m.err = conn, nil
+	m.conn = conn
+	m.err = nil
 	r.changed.Broadcast()
 	r.wg.Go(func() {
 		defer context.AfterFunc(r.ctx, conn.Close)()
@@ -520,7 +546,8 @@ func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 		})
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		m.conn, m.err = nil, conn.Err()
+		m.conn = nil
+		m.err = conn.Err()
 		if r.members[conn.Node] == m {
 			r.logFailure(m.address, nil, m.err)
 		}
@@ -542,7 +569,7 @@ func (r *Router) otherClusterError(conn *remote.Conn) error {
 // more connections. The members may have moved, or this client may be unable to use
 // the addresses that they use among themselves.
 func (r *Router) discover() {
-	delay := backoff{base: 50 * time.Millisecond, limit: 2 * time.Second}
+	delay := backoff{base: minDiscoveryDelay, limit: maxDiscoveryDelay}
 	for r.ctx.Err() == nil && !r.Connected() {
 		r.dialSeeds(r.Connected)
 		wait.Sleep(r.ctx, delay.next())
@@ -555,21 +582,28 @@ func (r *Router) discover() {
 		}
 		if !r.hasEnough() {
 			r.dialSeeds(r.hasEnough)
-			wait.Sleep(r.ctx, r.cluster.ElectionTimeout)
+			wait.Sleep(r.ctx, r.timing.seedPause)
 		}
 	}
 }
 
-// hasEnough reports whether enough members are connected. While all routes are ready,
-// a majority of each group is enough, because it overlaps every quorum. This avoids a burst of
-// handshakes during each election.
+// hasEnough reports whether enough members are connected, so that the seeds need not be dialed.
+//
+// When a leader crashes, every client searches at once and finds that member missing. If that
+// sent them all to the seeds, the surviving members would face a burst of handshakes during the
+// election. Connections to a majority of a group are enough for a search, because a majority
+// includes a member of any quorum. Only a route that is no longer ready needs every member.
 func (r *Router) hasEnough() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, rt := range r.routes {
 		hosts := rt.placement().All()
 		missing := len(slices.DeleteFunc(slices.Clone(hosts), r.hasConnLocked))
-		if rt.Active() && missing > 0 && (2*missing >= len(hosts) && rt.searching.Load() || !rt.ready.Load()) {
+		if !rt.Active() || missing == 0 {
+			continue
+		}
+		hasMajority := 2*missing < len(hosts)
+		if !rt.ready.Load() || (rt.searching.Load() && !hasMajority) {
 			return false
 		}
 	}
@@ -590,7 +624,8 @@ func (r *Router) dialSeeds(done func() bool) {
 		defer r.mu.Unlock()
 		if r.reportsSeed(err) {
 			r.logFailure(address, r.seeds[address], err)
-			failed[address], r.seeds[address] = err, err
+			failed[address] = err
+			r.seeds[address] = err
 		}
 	}
 	staggered(ctx, r.cfg.Seeds, func(seed string) {
@@ -608,7 +643,8 @@ func (r *Router) dialSeeds(done func() bool) {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.seeds, r.rejected = failed, nil
+	r.seeds = failed
+	r.rejected = nil
 	rejections := 0
 	for _, err := range failed {
 		if errors.Is(err, transport.ErrRejected) {

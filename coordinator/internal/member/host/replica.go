@@ -43,45 +43,63 @@ func (h *Host) Query(ctx context.Context, group statemachine.GroupID, q protocol
 		}
 		q.Linearizable, q.MinIndex = false, result.Index
 	}
-	// Check the index of the result itself, because a new replica can replace this one at any time.
-	eval := func(m *statemachine.Machine) { result = q.Eval(m) }
-	if !q.Linearizable {
-		err = h.node().View(group, eval)
-	}
-	if q.Linearizable || result.Index < q.MinIndex {
-		err = h.node().Read(ctx, group, eval)
-	}
-	if err == nil && q.List != nil {
-		err = h.walk(ctx, group, func(key string) bool {
-			result.List = q.List.Insert(result.List, key)
-			return true
-		})
-	}
-	if holder, ok := result.Key.FirstLease(); ok {
-		result.Key.Remaining = holder.TTL - h.node().SinceRenewal(group, holder.Lease.Session)
+	result, err = h.eval(ctx, group, q)
+	h.setRemaining(group, &result.Key)
+	for i := range result.Page {
+		h.setRemaining(group, &result.Page[i])
 	}
 	return result, err
+}
+
+// indexStep is the number of keys that are indexed per acquisition of a replica's read lock.
+const indexStep = 256
+
+// eval runs q on a replica that is recent enough for it.
+//
+// The first List query on a replica has to index all keys. The replica applies no entries while
+// it is being read, so doing that in one read could delay renewals until leases are lost. eval
+// instead repeats the read, and indexes a few keys each time.
+func (h *Host) eval(ctx context.Context, group statemachine.GroupID, q protocol.Query) (result protocol.Result, err error) {
+	var indexing bool
+	read := func(m *statemachine.Machine) {
+		indexing = q.List != nil && !m.IndexKeys(indexStep)
+		if indexing {
+			result = protocol.Result{Index: m.Meta().Applied}
+		} else {
+			result = q.Eval(m)
+		}
+	}
+	for {
+		// Check the index of the result itself, because a new replica can replace this one at any time.
+		if !q.Linearizable {
+			err = h.node().View(group, read)
+		}
+		if q.Linearizable || result.Index < q.MinIndex {
+			err = h.node().Read(ctx, group, read)
+		}
+		if err != nil || !indexing {
+			return result, err
+		}
+		if err := ctx.Err(); err != nil {
+			return protocol.Result{}, err
+		}
+		if q.Linearizable { // any state from this index on is recent enough
+			q.Linearizable = false
+			q.MinIndex = result.Index
+		}
+	}
+}
+
+// setRemaining sets k.Remaining, which the state machine cannot do without a clock.
+func (h *Host) setRemaining(group statemachine.GroupID, k *protocol.Key) {
+	if holder, ok := k.FirstLease(); ok {
+		k.Remaining = holder.TTL - h.node().SinceRenewal(group, holder.Lease.Session)
+	}
 }
 
 // WaitKey implements protocol.Host.
 func (h *Host) WaitKey(ctx context.Context, group statemachine.GroupID, key string, digest uint64) error {
 	return h.node().WaitKey(ctx, group, key, digest)
-}
-
-// Scan implements protocol.Host.
-func (h *Host) Scan(ctx context.Context, group statemachine.GroupID, maxWaiters int, fn func(protocol.Key) bool) error {
-	var failed error
-	err := h.walk(ctx, group, func(key string) bool {
-		var result protocol.Result
-		result, failed = h.Query(ctx, group, protocol.Query{Key: key, MaxWaiters: maxWaiters})
-		return failed == nil && (!result.Found || fn(result.Key))
-	})
-	return cmp.Or(err, failed)
-}
-
-func (h *Host) walk(ctx context.Context, group statemachine.GroupID, fn func(key string) bool) error {
-	err := h.node().Walk(group, func(key string) bool { return ctx.Err() == nil && fn(key) })
-	return cmp.Or(err, ctx.Err())
 }
 
 // revoke commits c in the group of its key.

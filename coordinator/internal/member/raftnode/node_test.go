@@ -118,7 +118,6 @@ func TestNode_UnknownGroup(t *testing.T) {
 		require.ErrorIs(t, err, ErrNotApplied)
 		require.Zero(t, p.node.Leader(group))
 		require.Zero(t, p.node.Stats(group))
-		require.ErrorIs(t, p.node.Walk(group, nil), ErrUnknownGroup)
 		require.Zero(t, p.node.SinceRenewal(group, 1))
 		_, busy := p.node.ApplyingSince(group)
 		require.False(t, busy)
@@ -144,28 +143,6 @@ func TestOpen_CleansUpAfterFailure(t *testing.T) {
 		require.NoError(t, os.Remove(blocked[0]))
 		require.NoError(t, p.start())
 		p.send(1)
-	})
-}
-
-func TestWalk(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := start(t, 1)
-		p := c.peers[1]
-		const keys = 2*walkStep + 5
-		p.send(1, acquires(1, keys)...)
-		seen := map[string]bool{}
-		require.NoError(t, p.node.Walk(1, func(key string) bool {
-			if len(seen) == 0 {
-				p.send(1, acquires(keys+1, 1)...) // deadlocks if Walk holds the lock
-			}
-			seen[key] = true
-			return true
-		}))
-		delete(seen, fmt.Sprint("key ", keys+1))
-		require.Len(t, seen, keys)
-		calls := 0
-		require.NoError(t, p.node.Walk(1, func(string) bool { calls++; return false }))
-		require.Equal(t, 1, calls)
 	})
 }
 

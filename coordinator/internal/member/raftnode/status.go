@@ -1,8 +1,6 @@
 package raftnode
 
 import (
-	"fmt"
-	"iter"
 	"sync/atomic"
 	"time"
 
@@ -59,47 +57,6 @@ func (n *Node) ApplyingSince(group statemachine.GroupID) (time.Time, bool) {
 		return time.Time{}, false
 	}
 	return r.applying.Since()
-}
-
-// walkStep is the number of keys that Walk reads per acquisition of the read
-// lock.
-const walkStep = 256
-
-// Walk calls fn for each key of the local replica until fn returns false. See
-// statemachine.Machine.Keys for the keys that it visits.
-//
-// Unlike View, it locks the replica for only a few keys at a time and calls fn
-// without the lock. The only error is ErrUnknownGroup.
-func (n *Node) Walk(group statemachine.GroupID, fn func(string) bool) error {
-	r := n.replica(group)
-	if r == nil {
-		return fmt.Errorf("%w: %d", ErrUnknownGroup, group)
-	}
-	var machine *statemachine.Machine
-	r.view(func(m *statemachine.Machine) { machine = m })
-	// If a snapshot is installed meanwhile, the walk continues on the old state
-	// machine, which no longer changes.
-	next, stop := iter.Pull(machine.Keys())
-	defer stop()
-	step := make([]string, 0, walkStep)
-	for {
-		step = step[:0]
-		r.view(func(*statemachine.Machine) {
-			for key, ok := next(); ok; key, ok = next() {
-				if step = append(step, key); len(step) == walkStep {
-					return
-				}
-			}
-		})
-		for _, key := range step {
-			if !fn(key) {
-				return nil
-			}
-		}
-		if len(step) < walkStep {
-			return nil
-		}
-	}
 }
 
 // SinceRenewal returns the time since the local replica applied a session's last

@@ -14,9 +14,11 @@ import (
 
 // admin describes the cluster to any peer, but lets only nodes and admins change it or
 // revoke locks.
-func (c *serverConn) admin(ctx context.Context, r wire.Request, _ <-chan struct{}) (err error) {
+func (c *serverConn) admin(ctx context.Context, r wire.Request) (err error) {
 	var result protocol.AdminResult
-	switch peer, change := c.stream.Peer(), r.Admin.Change; {
+	peer := c.stream.Peer()
+	change := r.Admin.Change
+	switch {
 	case r.Admin.Revoke != nil:
 		result, err = c.revoke(ctx, *r.Admin.Revoke)
 	case change == catalog.Change{}:
@@ -73,13 +75,15 @@ func (s *Server) describe(ctx context.Context, stale bool) (protocol.AdminResult
 	if first {
 		b.next = &description{done: make(chan struct{})}
 	}
-	d, delay := b.next, describeInterval-time.Since(b.started)
+	d := b.next
+	delay := describeInterval - time.Since(b.started)
 	b.mu.Unlock()
 
 	if first {
 		wait.Sleep(s.ctx, delay)
 		b.mu.Lock()
-		b.next, b.started = nil, time.Now()
+		b.next = nil
+		b.started = time.Now()
 		b.mu.Unlock()
 		bounded, cancel := context.WithTimeout(s.ctx, protocol.ResponseTimeout(s.cluster.ElectionTimeout))
 		defer cancel()

@@ -46,7 +46,7 @@ func TestConn_MatchesLocalReplica(t *testing.T) {
 	})
 }
 
-func TestConn_PagedStateAndScan(t *testing.T) {
+func TestConn_PagedState(t *testing.T) {
 	run(t, func(f *fixture) {
 		c := f.connect(victim)
 		var commands []sm.Command
@@ -60,19 +60,6 @@ func TestConn_PagedStateAndScan(t *testing.T) {
 			f.cluster.Hosts[2].Subscribe(1, victim.Owner(), &local)
 			c.Attach(1)
 			f.equal("state and leader", c.take(), local.take())
-		}
-		for _, limit := range []int{scanPageSize + 1, 2 * len(commands)} {
-			seen := map[string]bool{}
-			f.must(c.Scan(f.Context(), 1, 1, func(k protocol.Key) bool {
-				if len(seen) == 0 {
-					c.commit() // the callback does not block the connection
-				}
-				f.equal("repeated", seen[k.Key], false)
-				seen[k.Key] = true
-				return len(seen) < limit
-			}))
-			f.equal("keys", len(seen), min(limit, len(commands)))
-			f.wantIdle()
 		}
 	})
 }
@@ -159,7 +146,7 @@ func FuzzConn(f *testing.F) {
 	f.Add(validWelcome, marshal(wire.Response{Seq: 1, Cluster: &fakehost.New(1).Config}, wire.Response{Seq: 2, ID: 3, Admin: full.Admin}))
 	f.Add(validWelcome, marshal(full, wire.Response{Seq: 2, Group: 1, State: full.State}))
 	f.Add(validWelcome, marshal(wire.Response{Seq: 1, Group: 1, Events: full.Events}, wire.Response{Seq: 2, Group: 2, Leader: full.Leader}))
-	f.Add(validWelcome, marshal(wire.Response{Seq: 1, ID: 1, Result: full.Result}, wire.Response{Seq: 2, ID: 2, Keys: full.Keys, More: true}))
+	f.Add(validWelcome, marshal(wire.Response{Seq: 1, ID: 1, Result: full.Result}, wire.Response{Seq: 2, ID: 2, Result: full.Result, More: true}))
 	f.Fuzz(func(t *testing.T, first, second []byte) {
 		run(t, func(f *fixture) {
 			conn, err := f.script(first, second)
@@ -168,7 +155,7 @@ func FuzzConn(f *testing.F) {
 			}
 			go func() { _, _ = conn.Query(context.Background(), 1, protocol.Query{}) }()
 			time.Sleep(time.Nanosecond)
-			go func() { _ = conn.Scan(context.Background(), 1, 0, func(protocol.Key) bool { return true }) }()
+			go func() { _, _ = conn.Query(context.Background(), 1, firstPage) }()
 			time.Sleep(time.Nanosecond)
 			go func() { _, _ = conn.Admin(context.Background(), protocol.AdminRequest{}) }()
 			time.Sleep(time.Nanosecond)

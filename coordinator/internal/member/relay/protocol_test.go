@@ -9,6 +9,7 @@ import (
 
 	"github.com/fxamacker/cbor/v2"
 
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	sm "github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -53,7 +54,7 @@ func fill(v reflect.Value) reflect.Value {
 func TestProtocol_Golden(t *testing.T) {
 	f := fixture{T: t}
 	got := fmt.Sprintf("version %d\nowner %x\nops %d\nend reasons %d\nreject reasons %d\n", wire.Version, wire.Secret{1}.Owner(),
-		[]wire.Op{wire.OpPing, wire.OpAttach, wire.OpDetach, wire.OpPropose, wire.OpQuery, wire.OpScan, wire.OpNext, wire.OpCancel, wire.OpAdmin},
+		[]wire.Op{wire.OpPing, wire.OpAttach, wire.OpDetach, wire.OpPropose, wire.OpQuery, wire.OpCancel, wire.OpAdmin},
 		[]sm.EndReason{sm.EndReleased, sm.EndCanceled, sm.EndExpired, sm.EndMaxHold, sm.EndClosed, sm.EndAbandoned, sm.EndRevoked},
 		[]sm.CommandRejectReason{sm.RejectedLocked, sm.RejectedQueueFull, sm.RejectedInvalid, sm.RejectedVersion, sm.RejectedExhausted, sm.RejectedQuota, sm.RejectedNoSession, sm.RejectedMismatch})
 	for _, message := range []any{filled[wire.Hello](), filled[wire.Welcome](), filled[wire.Request](), filled[wire.Response]()} {
@@ -86,14 +87,14 @@ func TestWrapEvents_RoundTrip(t *testing.T) {
 	f.equal("events", got, events)
 }
 
-// A page of a scan is the largest response.
+// A page of keys is the largest response.
 func TestProtocol_LargestResponseFitsInFrame(t *testing.T) {
 	const integers = 10 * 8 // each of at most ten can grow by 8 bytes
 	const text = 2*sm.MaxNameBytes + sm.MaxRequestIDBytes + sm.MaxMetadataBytes + 8
 	waiter := len(marshal(filled[sm.Waiter]())) + integers + text
 	holder := len(marshal(filled[sm.Holder]())) + integers + text + sm.MaxKeyBytes
 	// A key without its holders and waiters is smaller than a holder.
-	size := frameBytes + (wire.MaxWaiters+scanPageSize)*waiter + (sm.MaxListedHolders+3*scanPageSize)*holder
+	size := frameBytes + (wire.MaxWaiters+protocol.MaxPageItems)*waiter + (sm.MaxListedHolders+3*protocol.MaxPageItems)*holder
 	if size > transport.MaxFrameBytes {
 		t.Fatalf("a frame can have %d bytes, want at most %d", size, transport.MaxFrameBytes)
 	}

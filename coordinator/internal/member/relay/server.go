@@ -42,6 +42,15 @@ const (
 	helloTimeout = 10 * time.Second
 	// maxRefusing limits the refused connections that wait for a hello.
 	maxRefusing = 32
+	// refusalTimeout is how long each of them waits.
+	refusalTimeout = time.Second
+
+	// maxEvaluating is the capacity of Server.evaluating.
+	maxEvaluating = 4
+
+	// The limit on warnings about clients, which could otherwise flood the log.
+	logsPerSecond = 1
+	logBurst      = 10
 )
 
 // Server serves a member's replicas to other processes. It does not trust them.
@@ -62,7 +71,7 @@ type Server struct {
 	// evaluating limits the number of read results that are being built. Their size
 	// is not known, and so not counted in buffered, until they are encoded.
 	evaluating chan struct{}
-	listing    chan struct{}   // a lock, because listing visits every key of a group
+	indexing   chan struct{}   // a lock; see serverConn.indexKeys
 	attaching  []chan struct{} // locks, indexed by group - 1
 	windows    []windows       // indexed by group - 1
 
@@ -85,11 +94,11 @@ func NewServer(replicas protocol.Replicas, cluster protocol.Cluster, limits Limi
 		cluster:     cluster,
 		limits:      limits,
 		logger:      logger,
-		logLimit:    rate.NewLimiter(1, 10),
+		logLimit:    rate.NewLimiter(logsPerSecond, logBurst),
 		describers:  map[bool]*describer{false: {}, true: {}},
 		maxBuffered: maxBufferedBytes,
-		evaluating:  make(chan struct{}, 4),
-		listing:     make(chan struct{}, 1),
+		evaluating:  make(chan struct{}, maxEvaluating),
+		indexing:    make(chan struct{}, 1),
 		conns:       map[*serverConn]struct{}{},
 		attached:    map[statemachine.Owner]*serverConn{},
 		byName:      map[string]int{},
@@ -141,14 +150,15 @@ var refusing atomic.Int32
 func Refuse(stream transport.Stream, reason error) {
 	// Read the hello first. Closing a socket with unread input can discard the reply.
 	if refusing.Add(1) <= maxRefusing {
-		_, _ = receiveHello(stream, time.Second)
+		_, _ = receiveHello(stream, refusalTimeout)
 	}
 	refusing.Add(-1)
 	_ = wire.Send(stream, wire.Welcome{Version: wire.Version, Error: reason.Error()})
 }
 
 func receiveHello(stream transport.Stream, timeout time.Duration) (h wire.Hello, err error) {
-	defer time.AfterFunc(timeout, func() { _ = stream.Close() }).Stop()
+	timer := time.AfterFunc(timeout, func() { _ = stream.Close() })
+	defer timer.Stop()
 	err = wire.Receive(stream, wire.MaxHelloBytes, &h)
 	return h, err
 }
@@ -190,8 +200,11 @@ func (s *Server) add(c *serverConn) error {
 	if s.ctx.Err() != nil {
 		return errStopped
 	}
-	if name := c.process.Client; c.process.IsClient() {
-		// A name's own connections count twice, which leaves room for other names.
+	if c.process.IsClient() {
+		name := c.process.Client
+		// If one application opened every connection, no other client could connect, not even
+		// an operator's. A name's own connections therefore count twice, which limits it to half
+		// of what the other names leave.
 		if s.clients+s.byName[name] >= s.limits.MaxConnections {
 			return fmt.Errorf("%w: member has %d client connections, %d of them from %q: raise ClientLimits.MaxConnections and the open file limit",
 				errLimit, s.clients, s.byName[name], name)
@@ -210,17 +223,21 @@ func (s *Server) remove(c *serverConn) {
 	if s.attached[c.owner] == c {
 		delete(s.attached, c.owner)
 	}
-	if name := c.process.Client; c.process.IsClient() {
+	if c.process.IsClient() {
+		name := c.process.Client
 		s.clients--
-		if s.byName[name]--; s.byName[name] == 0 {
+		s.byName[name]--
+		if s.byName[name] == 0 {
 			delete(s.byName, name)
 		}
 	}
 }
 
-// setAttached closes the owner's other connection, if it has subscriptions. c may
-// replace one of them, and the process must not wait there for events. It returns
-// false if c itself is closed.
+// setAttached makes c the owner's attached connection. It returns false if c is closed.
+//
+// An owner has one subscription for each group, so an attach on c takes it from any other
+// connection. If that one stayed open, the process could wait there for events that never come.
+// setAttached closes it, which makes the process attach again.
 func (s *Server) setAttached(c *serverConn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -243,7 +260,8 @@ func (s *Server) enforceBufferLimit() {
 		s.mu.Lock()
 		for c := range s.conns {
 			if n := c.buffered.Load(); n > most {
-				largest, most = c, n
+				largest = c
+				most = n
 			}
 		}
 		if largest != nil && s.buffered.Load() > s.maxBuffered {
@@ -259,7 +277,9 @@ func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, gr
 	if len(data) == 0 {
 		open := protocol.MemberSession(owner, p.Node)
 		if p.IsClient() {
-			open.Process, open.MaxSessions, open.MaxBytes = p, uint64(s.limits.MaxSessions), uint64(max(1, s.limits.MaxBytes/s.cluster.Groups))
+			open.Process = p
+			open.MaxSessions = uint64(s.limits.MaxSessions)
+			open.MaxBytes = uint64(max(1, s.limits.MaxBytes/s.cluster.Groups))
 		}
 		return protocol.OpenBatch(open), nil
 	}
@@ -275,16 +295,20 @@ func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, gr
 	for _, c := range batch.Commands {
 		switch c := c.(type) {
 		case statemachine.Acquire:
-			// The leader polls more often for shorter durations. The peer may have learned
-			// a shorter election timeout than this member's.
+			// The leader checks for expiry more often the shorter a duration is, so a tiny one
+			// would keep it busy. The bound is that of the shortest election timeout and not of
+			// this member's, because the peer may have learned a shorter one from another member.
 			shortest := protocol.MinTTL(protocol.MinElectionTimeout)
 			if c.TTL < shortest || c.TTL > s.cluster.MaxTTL || c.MaxHold != 0 && c.MaxHold < shortest {
 				return nil, fmt.Errorf("TTL %v or max hold %v is out of range", c.TTL, c.MaxHold)
 			}
-			if c.LockDelay > catalog.MaxLockDelay(s.cluster.MaxTTL) { // it would outlast the recovery wait
+			// A recovery forgets all lock-delays, and waits long enough for the longest allowed
+			// one to elapse. With a longer one, the key could be granted too early.
+			if c.LockDelay > catalog.MaxLockDelay(s.cluster.MaxTTL) {
 				return nil, fmt.Errorf("lock-delay %v is out of range", c.LockDelay)
 			}
-			// A key that is locked in the wrong group would have two holders.
+			// Groups do not know about each other's keys. If this one granted a key of another
+			// group, that group could grant it as well, and the key would have two holders.
 			for _, claim := range c.Claims {
 				if routing.Group(claim.Key, s.cluster.Groups) != group {
 					return nil, fmt.Errorf("key does not belong to group %d", group)

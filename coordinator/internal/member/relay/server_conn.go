@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -28,13 +27,11 @@ const (
 	frameBytes = 64 << 10
 
 	statePageSize = 4096 // requests
-	scanPageSize  = 256  // holders plus waiters
 
 	// Estimates of memory use.
-	stateBytes     = 40        // a request in a session's state
-	goroutineBytes = 8 << 10   // a proposal or query in progress
-	scanBytes      = 128 << 10 // a scan in progress
-	statusBytes    = 64 << 10  // a description of the cluster
+	stateBytes     = 40       // a request in a session's state
+	goroutineBytes = 8 << 10  // a proposal or query in progress
+	statusBytes    = 64 << 10 // a description of the cluster
 )
 
 // serverConn is the server's end of a connection. It has one goroutine that reads
@@ -61,9 +58,9 @@ type serverConn struct {
 	mu         sync.Mutex
 	queue      []outgoing
 	seq        uint64
-	eventBytes int // size of the changes in queue, except for states
-	reads      map[uint64]read
-	watches    int // reads that wait for a key to change
+	eventBytes int                           // size of the changes in queue, except for states
+	reads      map[uint64]context.CancelFunc // queries and admin requests in progress
+	watches    int                           // reads that wait for a key to change
 }
 
 // outgoing is a queued response.
@@ -73,12 +70,6 @@ type outgoing struct {
 	// evaluate, if set, fills in the response just before it is written. Read results
 	// can be large, and this way a connection buffers only one at a time.
 	evaluate func(*wire.Response) error
-}
-
-// read is a query or scan in progress.
-type read struct {
-	cancel context.CancelFunc
-	next   chan struct{}
 }
 
 func newServerConn(s *Server, stream transport.Stream) *serverConn {
@@ -92,7 +83,7 @@ func newServerConn(s *Server, stream transport.Stream) *serverConn {
 		proposals:   make([]atomic.Int32, s.cluster.Groups),
 		queued:      make(chan struct{}, 1),
 		written:     make(chan struct{}, 1),
-		reads:       map[uint64]read{},
+		reads:       map[uint64]context.CancelFunc{},
 	}
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
 	return c
@@ -145,7 +136,8 @@ func (c *serverConn) handshake() error {
 	case !protocol.ValidInstance(h.Instance):
 		return fmt.Errorf("%w: invalid instance name", wire.ErrProtocol)
 	}
-	c.owner, c.process.Instance = h.Secret.Owner(), h.Instance
+	c.owner = h.Secret.Owner()
+	c.process.Instance = h.Instance
 	return wire.Send(c.stream, wire.Welcome{Version: wire.Version, Cluster: *c.s.latest.Load()})
 }
 
@@ -185,18 +177,14 @@ func (c *serverConn) handle(r wire.Request) error {
 	case wire.OpPropose:
 		return c.propose(r.Group, r.Batch)
 	case wire.OpQuery:
-		return c.startRead(r, goroutineBytes, c.query)
-	case wire.OpScan:
-		return c.startRead(r, scanBytes, c.scan)
+		return c.startRead(r, c.query)
 	case wire.OpAdmin:
-		return c.startRead(r, goroutineBytes, c.admin)
-	case wire.OpNext, wire.OpCancel:
+		return c.startRead(r, c.admin)
+	case wire.OpCancel:
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		if read, ok := c.reads[r.ID]; ok && r.Op == wire.OpNext {
-			wait.Notify(read.next)
-		} else if ok {
-			read.cancel()
+		if cancel := c.reads[r.ID]; cancel != nil {
+			cancel()
 		}
 	default:
 		return fmt.Errorf("unknown request type %d", r.Op)
@@ -204,9 +192,12 @@ func (c *serverConn) handle(r wire.Request) error {
 	return nil
 }
 
-// attach subscribes to a group. Attaches to one group run one at a time, so that a
-// replaced connection cannot take the subscription from its successor, and so that
-// the apply loop does not wait for many states to be copied.
+// attach subscribes to a group.
+//
+// Attaches to one group run one at a time. Suppose that a process abandons connection A, on which
+// an attach is in transit, and attaches on B. A passes setAttached; then B closes A and subscribes;
+// then A subscribes, which replaces B's subscription. B would stay open and never get an event.
+// The lock also keeps the apply loop from waiting for many session states to be copied at once.
 func (c *serverConn) attach(group statemachine.GroupID) {
 	select {
 	case c.s.attaching[group-1] <- struct{}{}:
@@ -223,7 +214,8 @@ func (c *serverConn) propose(group statemachine.GroupID, batch []byte) error {
 	if err != nil {
 		return err
 	}
-	size, inflight := goroutineBytes+len(entry), &c.proposals[group-1]
+	size := goroutineBytes + len(entry)
+	inflight := &c.proposals[group-1]
 	done := func() {
 		inflight.Add(-1)
 		c.charge(-size)
@@ -277,17 +269,20 @@ func (c *serverConn) submit(group statemachine.GroupID, entry []byte, done func(
 	})
 }
 
-// startRead runs a query or scan on its own goroutine.
-func (c *serverConn) startRead(r wire.Request, size int, run func(context.Context, wire.Request, <-chan struct{}) error) error {
-	size += stateBytes * len(r.Query.WaitQueues)
+// startRead runs a query or admin request on its own goroutine.
+func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Request) error) error {
+	size := goroutineBytes + queryBytes(r.Query)
 	watch := 0
-	if r.Op == wire.OpQuery && r.Query.Unchanged != 0 && r.Query.List == nil {
+	if r.Op == wire.OpQuery && r.Query.Unchanged != 0 {
 		watch = 1
 	}
+	// A process can probe each group in addition to its other reads, and a canceled probe may
+	// still be running here when the next one arrives.
+	maxProbes := 2 * c.s.cluster.Groups
 	c.mu.Lock()
 	_, duplicate := c.reads[r.ID]
 	others := len(c.reads) - min(c.watches+watch, protocol.MaxWatches)
-	busy := others >= wire.MaxQueries+wire.MaxScans+2*c.s.cluster.Groups // each group may be probed as well
+	busy := others >= wire.MaxQueries+wire.MaxAdmins+maxProbes
 	c.mu.Unlock()
 	switch {
 	case r.ID == 0 || duplicate:
@@ -300,14 +295,13 @@ func (c *serverConn) startRead(r wire.Request, size int, run func(context.Contex
 	}
 	r.Query.MaxWaiters = min(max(0, r.Query.MaxWaiters), wire.MaxWaiters)
 	ctx, cancel := context.WithCancel(c.ctx)
-	next := make(chan struct{}, 1)
 	c.mu.Lock()
-	c.reads[r.ID] = read{cancel, next}
+	c.reads[r.ID] = cancel
 	c.watches += watch
 	c.mu.Unlock()
 	c.charge(size)
 	c.wg.Go(func() {
-		if err := run(ctx, r, next); err != nil && ctx.Err() == nil {
+		if err := run(ctx, r); err != nil && ctx.Err() == nil {
 			c.respond(outgoing{Response: wire.Response{ID: r.ID, Error: err.Error()}})
 		}
 		cancel()
@@ -320,105 +314,88 @@ func (c *serverConn) startRead(r wire.Request, size int, run func(context.Contex
 	return nil
 }
 
-// query waits until the replica is recent enough, and leaves the read itself to the
-// writer.
-func (c *serverConn) query(ctx context.Context, r wire.Request, _ <-chan struct{}) error {
+// queryBytes estimates the memory for the variable parts of q.
+func queryBytes(q protocol.Query) int {
+	size := len(q.Key) + len(q.RequestID) + stateBytes*len(q.WaitQueues)
+	if q.List != nil {
+		size += len(q.List.Prefix) + len(q.List.After)
+	}
+	return size
+}
+
+// query does all the waiting that a query needs, and leaves the read itself to the writer.
+// See outgoing.evaluate.
+func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 	q := r.Query
 	barrier, err := c.s.replicas.Query(ctx, r.Group, protocol.Query{Linearizable: q.Linearizable, MinIndex: q.MinIndex})
 	if err != nil {
 		return err
 	}
-	if q.IsBarrier() { // probes must not wait behind the reads of other connections
+	// A probe is a barrier, so its result is already known. If it went through evaluate, it would
+	// wait for the large reads of other connections, and a healthy member could fail it.
+	if q.IsBarrier() {
 		c.respond(outgoing{Response: wire.Response{ID: r.ID, Result: &barrier}, size: wire.ItemBytes})
 		return nil
 	}
-	q.Linearizable, q.MinIndex = false, 0
 	if q.List != nil {
-		return c.list(ctx, r.ID, r.Group, protocol.Query{List: q.List, MinIndex: barrier.Index})
+		if err := c.indexKeys(ctx, r.Group); err != nil {
+			return err
+		}
 	}
 	if q.Unchanged != 0 {
 		if err := c.s.replicas.WaitKey(ctx, r.Group, q.Key, q.Unchanged); err != nil {
 			return err
 		}
-		q.Unchanged = 0
 	}
-	c.respond(outgoing{wire.Response{ID: r.ID}, wire.ItemBytes + len(q.Key) + len(q.RequestID) + stateBytes*len(q.WaitQueues), func(resp *wire.Response) error {
-		result, err := c.readKey(r.Group, q)
-		if err == nil && result.Index < barrier.Index {
-			return errBehind // the peer would conclude that committed entries were lost
+	// Nothing is left to wait for.
+	q.Linearizable = false
+	q.MinIndex = 0
+	q.Unchanged = 0
+	evaluate := func(response *wire.Response) error {
+		result, err := c.s.replicas.Query(c.ctx, r.Group, q)
+		if err != nil {
+			return err
 		}
-		resp.Result = &result
-		return err
-	}})
+		// Since the barrier, a membership change may have replaced the replica by an empty one.
+		// A process that saw the log index decrease would conclude that committed entries were
+		// lost, and stop.
+		if result.Index < barrier.Index {
+			return errBehind
+		}
+		omitClaims(result.Key)
+		for _, k := range result.Page {
+			omitClaims(k)
+		}
+		response.Result = &result
+		return nil
+	}
+	c.respond(outgoing{Response: wire.Response{ID: r.ID}, size: wire.ItemBytes + queryBytes(q), evaluate: evaluate})
 	return nil
 }
 
-func (c *serverConn) list(ctx context.Context, id uint64, group statemachine.GroupID, q protocol.Query) error {
+// indexKeys returns when the group's replica can list a page quickly.
+//
+// The first page from a replica takes as long as indexing all its keys. If the writer did that,
+// the connection would carry no events meanwhile, and the process could lose its leases. Calls
+// run one at a time because each holds the replica's read lock for a few keys, and the apply
+// loop would have to wait for all of them.
+func (c *serverConn) indexKeys(ctx context.Context, group statemachine.GroupID) error {
 	select {
-	case c.s.listing <- struct{}{}:
-		defer func() { <-c.s.listing }()
+	case c.s.indexing <- struct{}{}:
+		defer func() { <-c.s.indexing }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	result, err := c.s.replicas.Query(ctx, group, q)
-	if err == nil {
-		c.respond(outgoing{Response: wire.Response{ID: id, Result: &result}, size: len(result.List) * statemachine.MaxKeyBytes})
-	}
+	_, err := c.s.replicas.Query(ctx, group, protocol.Query{List: &protocol.Range{Limit: 0}})
 	return err
 }
 
-// scan sends the group's keys one page at a time, as the peer asks for them.
-func (c *serverConn) scan(ctx context.Context, r wire.Request, next <-chan struct{}) error {
-	respond := func(keys []string, more bool) {
-		c.respond(outgoing{wire.Response{ID: r.ID, More: more}, len(keys) * wire.ItemBytes, func(resp *wire.Response) error {
-			budget := wire.MaxWaiters + scanPageSize // the queues may have grown since they were counted
-			holders := statemachine.MaxListedHolders + scanPageSize
-			for _, key := range keys {
-				result, err := c.readKey(r.Group, protocol.Query{Key: key, MaxWaiters: min(r.Query.MaxWaiters, budget)})
-				if err != nil {
-					return err
-				}
-				k := result.Key
-				if n := max(1, holders); n < len(k.Holders) {
-					k.Unlisted += len(k.Holders) - n
-					k.Holders = slices.Clone(k.Holders[:n])
-				}
-				if result.Found {
-					resp.Keys = append(resp.Keys, k)
-					budget -= len(k.Queue)
-					holders -= len(k.Holders)
-				}
-			}
-			return nil
-		}})
+// omitClaims removes the other keys of each waiter. No caller reads them, and with them a long
+// queue would not fit in a frame.
+func omitClaims(k protocol.Key) {
+	for i := range k.Queue {
+		k.Queue[i].Claims = nil
 	}
-	var keys []string
-	items := 0
-	err := c.s.replicas.Scan(ctx, r.Group, 0, func(k protocol.Key) bool {
-		keys = append(keys, k.Key)
-		if items += max(1, len(k.Holders)) + min(k.Waiters, r.Query.MaxWaiters); items >= scanPageSize {
-			respond(keys, true)
-			keys, items = nil, 0
-			select {
-			case <-next:
-			case <-ctx.Done():
-			}
-		}
-		return ctx.Err() == nil
-	})
-	if err == nil {
-		respond(keys, false)
-	}
-	return err
-}
-
-// readKey runs a query that does not block.
-func (c *serverConn) readKey(group statemachine.GroupID, q protocol.Query) (protocol.Result, error) {
-	result, err := c.s.replicas.Query(c.ctx, group, q)
-	for i := range result.Key.Queue {
-		result.Key.Queue[i].Claims = nil // large, and not part of the public API
-	}
-	return result, err
 }
 
 // respond queues a response. It does not block.
@@ -437,7 +414,8 @@ func (c *serverConn) respond(o outgoing) {
 		c.queue = append(c.queue, o)
 	}
 	if overflow {
-		// Cancel before unlocking, so that no later response can follow the gap.
+		// This response has been discarded. Cancel before unlocking: otherwise the writer could
+		// empty the queue, and another call could then queue a response that follows the gap.
 		c.cancel(fmt.Errorf("%w: client is not reading its events", errLimit))
 	}
 	c.mu.Unlock()
@@ -456,18 +434,20 @@ func (c *serverConn) writeLoop() error {
 		}
 		c.mu.Lock()
 		queue := c.queue
-		c.queue, c.eventBytes = nil, 0
+		c.queue = nil
+		c.eventBytes = 0
 		c.mu.Unlock()
 
 		for len(queue) > 0 {
 			var frame bytes.Buffer
 			size := 0
-			for ; len(queue) > 0 && frame.Len() < frameBytes; queue = queue[1:] {
+			for len(queue) > 0 && frame.Len() < frameBytes {
 				if err := c.encode(&frame, &queue[0]); err != nil {
 					return err
 				}
 				size += queue[0].size
-				queue[0] = outgoing{}
+				queue[0] = outgoing{} // let the result be collected
+				queue = queue[1:]
 			}
 			if err := c.stream.Send(frame.Bytes()); err != nil {
 				return err
@@ -512,8 +492,10 @@ func (s subscriber) Applied(index statemachine.Index, events []statemachine.Even
 
 func (s subscriber) Installed(state statemachine.SessionState) {
 	for more := true; more; {
-		page, n := state, min(len(state.Requests), statePageSize)
-		page.Requests, state.Requests = state.Requests[:n], state.Requests[n:]
+		n := min(len(state.Requests), statePageSize)
+		page := state
+		page.Requests = state.Requests[:n]
+		state.Requests = state.Requests[n:]
 		more = len(state.Requests) > 0
 		if more {
 			page.Revoked = nil // the client reads it from the last page

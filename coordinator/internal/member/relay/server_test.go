@@ -62,11 +62,11 @@ var badRequests = map[string]struct {
 	"unknown_op":      {marshal(wire.Request{Op: 99, Group: 1}), "unknown request type 99"},
 	"group_zero":      {marshal(wire.Request{Op: wire.OpAttach}), "unknown group 0"},
 	"group_too_high":  {marshal(wire.Request{Op: wire.OpPropose, Group: 3}), "unknown group 3"},
-	"no_read_id":      {marshal(wire.Request{Op: wire.OpScan, Group: 1}), "invalid read ID"},
+	"no_read_id":      {marshal(wire.Request{Op: wire.OpQuery, Group: 1}), "invalid read ID"},
 	"long_key":        {queryFrame(protocol.Query{Key: longKey}), "too large"},
 	"long_prefix":     {queryFrame(protocol.Query{List: &protocol.Range{Prefix: longKey, Limit: 1}}), "too large"},
-	"no_list_limit":   {queryFrame(protocol.Query{List: &protocol.Range{Prefix: "k"}}), "malformed"},
-	"long_list":       {queryFrame(protocol.Query{List: &protocol.Range{Limit: protocol.MaxListKeys + 2}}), "too large"},
+	"negative_limit":  {queryFrame(protocol.Query{List: &protocol.Range{Limit: -1}}), "malformed"},
+	"long_list":       {queryFrame(protocol.Query{List: &protocol.Range{Limit: protocol.MaxPageItems + 1}}), "too large"},
 	"many_queues":     {queryFrame(protocol.Query{WaitQueues: make([]sm.LeaseID, protocol.MaxWaitQueues+1)}), "too large"},
 	"long_revoke_key": {revokeFrame(longKey, "r"), "too large"},
 	"long_reason":     {revokeFrame("k", strings.Repeat("r", sm.MaxReasonBytes+1)), "too large"},
@@ -225,10 +225,9 @@ func TestServer_FloodIsBounded(t *testing.T) {
 		"propose":       {Op: wire.OpPropose},
 		"query":         {Op: wire.OpQuery, Query: protocol.Query{Key: key(1, 0)}},
 		"blocked_query": {Op: wire.OpQuery, Query: protocol.Query{Linearizable: true}},
-		"scan":          {Op: wire.OpScan},
+		"list":          {Op: wire.OpQuery, Query: firstPage},
 		"admin":         {Op: wire.OpAdmin, Admin: &protocol.AdminRequest{}},
 		"detach":        {Op: wire.OpDetach},
-		"next":          {Op: wire.OpNext},
 		"cancel":        {Op: wire.OpCancel},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -243,7 +242,7 @@ func TestServer_FloodIsBounded(t *testing.T) {
 					done.Store(true)
 				}()
 				synctest.Wait()
-				unanswered := slices.Contains([]wire.Op{wire.OpPropose, wire.OpDetach, wire.OpNext, wire.OpCancel}, r.Op)
+				unanswered := slices.Contains([]wire.Op{wire.OpPropose, wire.OpDetach, wire.OpCancel}, r.Op)
 				f.equal("paused", !done.Load(), !unanswered)
 				if bytes, n := f.server.buffered.Load(), f.host.Proposals.Load()-2; bytes > 4<<20 || n > wire.MaxProposals {
 					f.Fatalf("server has %d bytes and %d proposals in progress", bytes, n)
@@ -326,7 +325,7 @@ func TestServer_ProbeDoesNotWaitForOtherReads(t *testing.T) {
 	})
 }
 
-// hookedHost calls hook before Subscribe or Scan returns.
+// hookedHost calls hook before Subscribe returns.
 type hookedHost struct {
 	*fakehost.Host
 	hook func()
@@ -335,11 +334,6 @@ type hookedHost struct {
 func (h hookedHost) Subscribe(group sm.GroupID, owner sm.Owner, sink protocol.Sink) func() {
 	defer h.hook()
 	return h.Host.Subscribe(group, owner, sink)
-}
-
-func (h hookedHost) Scan(ctx context.Context, group sm.GroupID, maxWaiters int, fn func(protocol.Key) bool) error {
-	defer h.hook()
-	return h.Host.Scan(ctx, group, wire.MaxWaiters, fn)
 }
 
 // An attach can still be in transit on a connection that the process has abandoned.
@@ -362,41 +356,40 @@ func TestServer_ConcurrentAttachesOfOneOwner(t *testing.T) {
 	})
 }
 
-// A client can delay a page by not reading, and lengthen the queues meanwhile.
-func TestServer_ScanPageIsBoundedIfQueuesGrow(t *testing.T) {
+// firstPage lists the first keys of a group, with as many waiters as possible.
+var firstPage = protocol.Query{List: &protocol.Range{Limit: protocol.MaxPageItems}, MaxWaiters: wire.MaxWaiters}
+
+// One request can hold or wait for many keys, so a small state can have a very large description.
+func TestServer_PageIsBounded(t *testing.T) {
 	run(t, func(f *fixture) {
 		var keys []string
 		for i := range 32 {
 			keys = append(keys, key(1, i))
 		}
-		c := f.connect(attacker)
-		shared := func(seq int) sm.Acquire {
-			a := acquire(seq, keys...)
+		const holders, waiters = protocol.MaxPageItems / 8, protocol.MaxPageItems / 8
+		var commands []sm.Command
+		for i := range holders {
+			a := acquire(1+i, keys...)
 			for i := range a.Claims {
 				a.Claims[i].Mode = sm.Shared
 			}
-			return a
+			commands = append(commands, a)
 		}
-		c.commit(shared(1))
-		f.server.replicas = hookedHost{f.host, func() {
-			var commands []sm.Command
-			for i := range 255 {
-				commands = append(commands, shared(2+i))
-			}
-			for i := range 1000 {
-				commands = append(commands, acquire(1000+i, keys...))
-			}
-			f.cluster.Apply(1, c.next(commands...))
-		}}
-		listed, holders := 0, 0
-		f.must(c.Scan(f.Context(), 1, wire.MaxWaiters, func(k protocol.Key) bool {
-			listed += len(k.Queue)
-			holders += len(k.Holders)
-			f.equal("holders of a key", len(k.Holders)+k.Unlisted, 256)
-			return true
-		}))
-		f.equal("waiters in the page", listed, wire.MaxWaiters+scanPageSize)
-		f.equal("holders in the page", holders, 17*256+15) // every key lists at least one
+		for i := range waiters {
+			commands = append(commands, acquire(1+holders+i, keys...))
+		}
+		c := f.connect(attacker)
+		c.commit(commands...)
+
+		result, err := c.Query(f.Context(), 1, firstPage)
+		f.must(err)
+		f.equal("keys in the page", len(result.Page), protocol.MaxPageItems/(holders+waiters))
+		f.equal("more", result.More, true)
+		for _, k := range result.Page {
+			f.equal("holders", len(k.Holders), holders)
+			f.equal("waiters", len(k.Queue), waiters)
+			f.equal("claims of a waiter", len(k.Queue[0].Claims), 0)
+		}
 	})
 }
 
@@ -463,7 +456,7 @@ func TestServer_WatchesAreBoundedSeparately(t *testing.T) {
 		}
 		watch(protocol.MaxWatches)
 		c.query(key(1, 0))
-		const otherReads = wire.MaxQueries + wire.MaxScans + 4
+		const otherReads = wire.MaxQueries + wire.MaxAdmins + 4
 		watch(otherReads + 1)
 		f.equal("refused", refused.Load(), int32(1))
 		c.commit(acquire(1, key(1, 0)))

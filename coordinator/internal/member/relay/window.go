@@ -24,10 +24,13 @@ type window struct {
 	failed chan struct{}
 }
 
+// classBytes returns the size of the largest entry in a class other than the last.
+func classBytes(class int) int { return minClassBytes << (2 * class) }
+
 func newWindows() (ws windows) {
 	for i := range ws {
-		slots := windowBytes / (minClassBytes << (2 * i))
-		ws[i] = window{make(chan struct{}, slots), make(chan struct{}, slots)}
+		slots := windowBytes / classBytes(i)
+		ws[i] = window{free: make(chan struct{}, slots), failed: make(chan struct{}, slots)}
 		for range slots {
 			ws[i].release(nil)
 		}
@@ -37,7 +40,7 @@ func newWindows() (ws windows) {
 
 func (ws *windows) forSize(bytes int) window {
 	i := 0
-	for i < sizeClasses-1 && bytes > minClassBytes<<(2*i) {
+	for i < sizeClasses-1 && bytes > classBytes(i) {
 		i++
 	}
 	return ws[i]

@@ -47,7 +47,7 @@ const (
 	// Concurrent requests per connection. Proposals are counted per group, and allow
 	// for retries that overlap.
 	MaxQueries   = 192
-	MaxScans     = 64
+	MaxAdmins    = 64
 	MaxProposals = 4 * protocol.MaxInflightBatches
 )
 
@@ -89,23 +89,21 @@ const (
 	OpDetach  Op = 3
 	OpPropose Op = 4 // not answered; without a batch, opens a session
 	OpQuery   Op = 5
-	OpScan    Op = 6 // answered by the first page of keys
-	OpNext    Op = 7 // requests the next page of a scan
-	OpCancel  Op = 8 // ends a query, scan or admin request
-	OpAdmin   Op = 9
+	OpCancel  Op = 6 // ends a query or admin request
+	OpAdmin   Op = 7
 )
 
 // Request is a message from the process after the handshake.
 type Request struct {
 	Op    Op
 	Group statemachine.GroupID
-	ID    uint64                 `cbor:",omitzero"` // identifies a query or scan
+	ID    uint64                 `cbor:",omitzero"` // identifies a query or admin request
 	Query protocol.Query         `cbor:",omitzero"`
 	Batch []byte                 `cbor:",omitzero"`
 	Admin *protocol.AdminRequest `cbor:",omitzero"`
 }
 
-// ValidRead reports whether a query, scan or admin request is well formed.
+// ValidRead reports whether a query or admin request is well formed.
 func (r Request) ValidRead() bool {
 	if r.Admin != nil && r.Admin.Revoke != nil {
 		if v := r.Admin.Revoke; len(v.Key) > statemachine.MaxKeyBytes || len(v.Reason) > statemachine.MaxReasonBytes || !protocol.Printable(v.Reason) {
@@ -119,7 +117,7 @@ func (r Request) ValidRead() bool {
 type Response struct {
 	Seq     uint64 // starts at 1
 	LowDisk bool   `cbor:",omitzero"`
-	More    bool   `cbor:",omitzero"` // State or Keys continues in a later response
+	More    bool   `cbor:",omitzero"` // State continues in a later response
 
 	Cluster *protocol.Cluster `cbor:",omitzero"` // a change in the cluster
 
@@ -130,12 +128,11 @@ type Response struct {
 	State  *statemachine.SessionState `cbor:",omitzero"`
 	Leader *protocol.LeaderInfo       `cbor:",omitzero"`
 
-	// The result of a query, scan or admin request.
+	// The result of a query or admin request.
 	ID     uint64                `cbor:",omitzero"`
 	Error  string                `cbor:",omitzero"`
 	Result *protocol.Result      `cbor:",omitzero"`
 	Admin  *protocol.AdminResult `cbor:",omitzero"`
-	Keys   []protocol.Key        `cbor:",omitzero"`
 }
 
 // Event encodes a statemachine.Event. Exactly one field is set.

@@ -102,7 +102,7 @@ var misuses = []misuse{
 	{"oversized query", func(c *faultyConn) bool {
 		_, err := c.Query(c.ctx, c.group, workload.Pick(c.rng,
 			protocol.Query{Key: strings.Repeat("k", statemachine.MaxKeyBytes+1)},
-			protocol.Query{List: &protocol.Range{Limit: protocol.MaxListKeys + 2}},
+			protocol.Query{List: &protocol.Range{Limit: protocol.MaxPageItems + 1}},
 		))
 		return err == nil
 	}},
@@ -338,12 +338,12 @@ func (c *faultyConn) permitted(request protocol.AdminRequest) bool {
 // the group must ignore the batch. It reports whether the key is in use after a later batch.
 func (c *faultyConn) useOtherSession() bool {
 	victim := c.session
-	_ = c.Scan(c.ctx, c.group, 0, func(k protocol.Key) bool {
-		if holder, ok := k.FirstLease(); ok {
+	result, _ := c.Query(c.ctx, c.group, protocol.Query{List: &protocol.Range{Limit: protocol.MaxPageItems}})
+	for _, k := range result.Page {
+		if holder, ok := k.FirstLease(); ok && victim == c.session {
 			victim = holder.Lease.Session
 		}
-		return victim == c.session
-	})
+	}
 	if victim == c.session {
 		return false
 	}

@@ -136,7 +136,7 @@ func (r *run) revokeProbes(probes []*probe, deadline time.Time) {
 			return info.Waiters[0].Token
 		}
 		if key == p.freeKey {
-			return holderToken(info.HolderSet)
+			return holderToken(info)
 		}
 		return 0
 	}

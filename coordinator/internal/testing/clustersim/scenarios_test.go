@@ -332,7 +332,10 @@ func (s *scenario) cancelCalls() {
 	}
 	s.sleepUpTo(s.r.TTL)
 	check("Inspect", func(ctx context.Context) { _, _ = c.Inspect(ctx, s.key) })
-	check("List", func(ctx context.Context) { _, _ = c.List(ctx, coordinator.ListOptions{Prefix: s.key}) })
+	check("List", func(ctx context.Context) {
+		for range c.List(ctx, s.key) {
+		}
+	})
 	check("LookupRequest", func(ctx context.Context) { _, _ = c.LookupRequest(ctx, s.key, "unused") })
 	check("EnsureRemaining", func(ctx context.Context) { _ = lease.EnsureRemaining(ctx, s.r.TTL*89/100) })
 	check("Acquire", func(ctx context.Context) {

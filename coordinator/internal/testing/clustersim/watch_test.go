@@ -62,7 +62,7 @@ func (w *watches) watch(p *process) {
 	})
 }
 
-func holderToken(set coordinator.HolderSet) token.Token {
+func holderToken(set coordinator.KeyInfo) token.Token {
 	if set.Holder == nil {
 		return 0
 	}
@@ -106,7 +106,7 @@ func (r *run) checkWatches(w *watches, nodes []*node) {
 		if err != nil {
 			return err
 		}
-		want := holderToken(info.HolderSet)
+		want := holderToken(info)
 		for _, p := range processes {
 			if got := token.Token(w.seen[p].Load()); got != want {
 				return fmt.Errorf("%s last saw token %v, but the holder has %v", p.Name, got, want)

@@ -202,14 +202,7 @@ func (h *Host) Query(ctx context.Context, group statemachine.GroupID, q protocol
 	}
 	h.c.mu.Lock()
 	defer h.c.mu.Unlock()
-	m := h.c.machines[group-1]
-	result := q.Eval(m)
-	if q.List != nil {
-		for key := range m.Keys() {
-			result.List = q.List.Insert(result.List, key)
-		}
-	}
-	return result, nil
+	return q.Eval(h.c.machines[group-1]), nil
 }
 
 // WaitKey implements protocol.Replicas.
@@ -225,23 +218,6 @@ func (h *Host) WaitKey(ctx context.Context, group statemachine.GroupID, key stri
 			return ctx.Err()
 		}
 	}
-}
-
-// Scan implements protocol.Host.
-func (h *Host) Scan(ctx context.Context, group statemachine.GroupID, maxWaiters int, fn func(protocol.Key) bool) error {
-	h.c.mu.Lock()
-	var keys []statemachine.KeySummary
-	for key := range h.c.machines[group-1].Keys() {
-		k, _ := h.c.machines[group-1].KeySummary(key, maxWaiters)
-		keys = append(keys, k)
-	}
-	h.c.mu.Unlock()
-	for _, k := range keys {
-		if !fn(protocol.Key{KeySummary: k}) {
-			break
-		}
-	}
-	return ctx.Err()
 }
 
 // Admin implements protocol.Host. The version in the status is the last log index of group 1

@@ -47,7 +47,7 @@ func TestClients_RollingKill(t *testing.T) {
 			waiters = append(waiters, client.StartAcquire(t, key(i%queues)))
 			client.WaitQueueLen(t, key(i%queues), i/queues+1)
 		}
-		queued := func(n *harness.Node) (all []coordinator.Waiter) {
+		queued := func(n *harness.Node) (all []coordinator.Request) {
 			for i := range queues {
 				all = append(all, n.Inspect(t, key(i)).Waiters...)
 			}

@@ -49,7 +49,9 @@ func TestLockState_SurvivesFaults(t *testing.T) {
 			const timer = harness.TTL // outlasts the fault
 			inspect := func(n *harness.Node) (infos []coordinator.KeyInfo) {
 				for _, key := range []string{"shared", "permits", "revoked", "min hold", "lock-delay"} {
-					infos = append(infos, n.Inspect(t, key))
+					info := n.Inspect(t, key)
+					info.Remaining = 0 // changes between the calls
+					infos = append(infos, info)
 				}
 				return infos
 			}
@@ -81,7 +83,8 @@ func TestLockState_SurvivesFaults(t *testing.T) {
 				for _, info := range want {
 					for set, err := range n.Coordinator().Watch(harness.Context(t), info.Key) {
 						require.NoError(t, err)
-						require.Equal(t, info.HolderSet, set)
+						require.Equal(t, info.Holders, set.Holders)
+						require.Equal(t, info.Delayed, set.Delayed)
 						break
 					}
 				}

@@ -401,7 +401,7 @@ func TestReplicas_MemberWithoutGroup(t *testing.T) {
 		require.NoError(t, c.WaitReady(ctx))
 		require.Equal(t, lease.Token(), n.Inspect(t, keys[1]).Holder.Token)
 		var listed []string
-		for k, err := range n.Coordinator().Keys(ctx, 0) {
+		for k, err := range n.Coordinator().List(ctx, "", coordinator.WithStaleRead()) {
 			require.NoError(t, err)
 			listed = append(listed, k.Key)
 		}

@@ -191,7 +191,7 @@ type watchOrder struct {
 
 // advance reports whether set can follow the earlier states. A lease must either be new,
 // with a token higher than all earlier ones, or be in the last state at no later stage.
-func (o *watchOrder) advance(set coordinator.HolderSet) bool {
+func (o *watchOrder) advance(set coordinator.KeyInfo) bool {
 	ok, next := true, watchOrder{map[token.Token]int{}, o.highest}
 	for _, h := range slices.Concat(set.Holders, set.Delayed) {
 		stage := 0

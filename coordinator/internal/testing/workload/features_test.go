@@ -9,12 +9,12 @@ import (
 )
 
 func TestWatchOrder_RejectsEarlierStates(t *testing.T) {
-	states := []coordinator.HolderSet{
-		{Holders: []coordinator.Holder{{Token: 1}}},
-		{Holders: []coordinator.Holder{{Token: 2}, {Token: 3}}},
-		{Holders: []coordinator.Holder{{Token: 2}}},
-		{Holders: []coordinator.Holder{{Token: 2, Revoked: true}}},
-		{Delayed: []coordinator.Holder{{Token: 2, Delay: coordinator.DelayLockDelay}}},
+	states := []coordinator.KeyInfo{
+		{Holders: []coordinator.Holder{{Request: coordinator.Request{Token: 1}}}},
+		{Holders: []coordinator.Holder{{Request: coordinator.Request{Token: 2}}, {Request: coordinator.Request{Token: 3}}}},
+		{Holders: []coordinator.Holder{{Request: coordinator.Request{Token: 2}}}},
+		{Holders: []coordinator.Holder{{Request: coordinator.Request{Token: 2}, Revoked: true}}},
+		{Delayed: []coordinator.Holder{{Request: coordinator.Request{Token: 2}, Delay: coordinator.DelayLockDelay}}},
 		{},
 	}
 	var order watchOrder

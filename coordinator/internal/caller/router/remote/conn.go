@@ -20,7 +20,7 @@ import (
 )
 
 // Conn is a connection to a member. It implements protocol.Member and is
-// safe for concurrent use. Only Run, Query, Scan and Admin block.
+// safe for concurrent use. Only Run, Query and Admin block.
 type Conn struct {
 	Node    statemachine.NodeID // the member's authenticated ID
 	Cluster protocol.Cluster    // as of the handshake
@@ -31,7 +31,7 @@ type Conn struct {
 	lowDisk atomic.Bool
 
 	queued, received, pingNow chan struct{}
-	queries, scans            chan struct{} // semaphores
+	queries, admins           chan struct{} // semaphores
 
 	mu     sync.Mutex
 	queue  []wire.Request // bounded indirectly, because a stalled connection is closed
@@ -50,7 +50,8 @@ func Dial(ctx context.Context, dialer transport.StreamDialer, address string, se
 	}
 	stop := context.AfterFunc(ctx, func() { _ = stream.Close() })
 	var w wire.Welcome
-	if err = wire.Send(stream, wire.Hello{wire.Version, secret, instance}); err == nil {
+	err = wire.Send(stream, wire.Hello{Version: wire.Version, Secret: secret, Instance: instance})
+	if err == nil {
 		err = wire.Receive(stream, wire.MaxRequestBytes, &w)
 	}
 	switch {
@@ -79,7 +80,7 @@ func Dial(ctx context.Context, dialer transport.StreamDialer, address string, se
 		received: make(chan struct{}, 1),
 		pingNow:  make(chan struct{}, 1),
 		queries:  make(chan struct{}, wire.MaxQueries),
-		scans:    make(chan struct{}, wire.MaxScans),
+		admins:   make(chan struct{}, wire.MaxAdmins),
 		reads:    map[uint64]chan wire.Response{},
 	}
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
@@ -139,56 +140,41 @@ func (c *Conn) Accepting() error {
 }
 
 // Query implements protocol.Member.
-func (c *Conn) Query(ctx context.Context, group statemachine.GroupID, q protocol.Query) (result protocol.Result, err error) {
+func (c *Conn) Query(ctx context.Context, group statemachine.GroupID, q protocol.Query) (protocol.Result, error) {
+	// Two kinds of query take no slot. A probe is a barrier: if it waited behind slow reads, a
+	// healthy member would fail it. A watch lasts until its key changes: if it held a slot, a
+	// few hundred watches would block all other reads.
 	semaphore := c.queries
 	if q.IsBarrier() || q.Unchanged != 0 {
-		semaphore = nil // probes must not wait behind reads, nor reads behind watches
+		semaphore = nil
 	}
-	err = c.read(ctx, semaphore, wire.Request{Op: wire.OpQuery, Group: group, Query: q}, func(r wire.Response) bool {
-		if r.Result != nil {
-			result = *r.Result
-		}
-		return false
-	})
-	return result, err
-}
-
-// Scan implements protocol.Member.
-func (c *Conn) Scan(ctx context.Context, group statemachine.GroupID, maxWaiters int, fn func(protocol.Key) bool) error {
-	err := c.read(ctx, c.scans, wire.Request{Op: wire.OpScan, Group: group, Query: protocol.Query{MaxWaiters: maxWaiters}}, func(r wire.Response) bool {
-		for _, k := range r.Keys {
-			if ctx.Err() != nil || !fn(k) {
-				return false
-			}
-		}
-		return true
-	})
-	return cmp.Or(err, ctx.Err())
+	response, err := c.call(ctx, semaphore, wire.Request{Op: wire.OpQuery, Group: group, Query: q})
+	if err != nil || response.Result == nil {
+		return protocol.Result{}, err
+	}
+	return *response.Result, nil
 }
 
 // Admin implements protocol.Member.
 func (c *Conn) Admin(ctx context.Context, r protocol.AdminRequest) (protocol.AdminResult, error) {
-	var result *protocol.AdminResult
-	err := c.read(ctx, c.scans, wire.Request{Op: wire.OpAdmin, Group: catalog.StorageGroup, Admin: &r}, func(r wire.Response) bool {
-		result = r.Admin
-		return false
-	})
-	if result == nil {
+	response, err := c.call(ctx, c.admins, wire.Request{Op: wire.OpAdmin, Group: catalog.StorageGroup, Admin: &r})
+	if err != nil || response.Admin == nil {
 		return protocol.AdminResult{}, cmp.Or(err, wire.ErrProtocol)
 	}
-	return *result, nil
+	return *response.Admin, nil
 }
 
-// read sends a request and passes each response to fn until it returns false.
-func (c *Conn) read(ctx context.Context, semaphore chan struct{}, r wire.Request, fn func(wire.Response) bool) error {
+// call sends a request and waits for its response. It holds a slot of semaphore meanwhile,
+// unless that is nil.
+func (c *Conn) call(ctx context.Context, semaphore chan struct{}, r wire.Request) (wire.Response, error) {
 	if semaphore != nil {
 		select {
 		case semaphore <- struct{}{}:
 			defer func() { <-semaphore }()
 		case <-ctx.Done():
-			return ctx.Err()
+			return wire.Response{}, ctx.Err()
 		case <-c.Done():
-			return c.Err()
+			return wire.Response{}, c.Err()
 		}
 	}
 	responses := make(chan wire.Response, 1)
@@ -197,32 +183,24 @@ func (c *Conn) read(ctx context.Context, semaphore chan struct{}, r wire.Request
 	r.ID = c.lastID
 	c.reads[r.ID] = responses
 	c.mu.Unlock()
-
-	running := true
 	defer func() {
-		if running {
-			c.send(wire.Request{Op: wire.OpCancel, Group: r.Group, ID: r.ID})
-		}
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		delete(c.reads, r.ID)
 	}()
-	for ; ; r.Op = wire.OpNext {
-		c.send(r)
-		select {
-		case resp := <-responses:
-			running = resp.More
-			if resp.Error != "" {
-				return fmt.Errorf("node %d: %s", c.Node, resp.Error)
-			}
-			if !fn(resp) || !running {
-				return nil
-			}
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-c.Done():
-			return c.Err()
+
+	c.send(r)
+	select {
+	case response := <-responses:
+		if response.Error != "" {
+			return wire.Response{}, fmt.Errorf("node %d: %s", c.Node, response.Error)
 		}
+		return response, nil
+	case <-ctx.Done():
+		c.send(wire.Request{Op: wire.OpCancel, Group: r.Group, ID: r.ID})
+		return wire.Response{}, ctx.Err()
+	case <-c.Done():
+		return wire.Response{}, c.Err()
 	}
 }
 
@@ -255,11 +233,14 @@ func (c *Conn) writeLoop() error {
 	}
 }
 
+// pingTimeoutFactor is the ping interval and timeout, in election timeouts of at least a second.
+const pingTimeoutFactor = 5
+
 // pingLoop detects a member that is frozen or a connection that drops packets.
 // Failover does not wait for it, and reconnecting would add load to a member that is
 // merely slow, so the timeout is generous.
 func (c *Conn) pingLoop() error {
-	timeout := 5 * max(c.Cluster.ElectionTimeout, time.Second)
+	timeout := pingTimeoutFactor * max(c.Cluster.ElectionTimeout, time.Second)
 	for {
 		select {
 		case <-time.After(timeout):
@@ -267,8 +248,10 @@ func (c *Conn) pingLoop() error {
 		case <-c.Done():
 			return nil
 		}
+		// Any frame counts as the answer to the ping. Forget those that arrived before it,
+		// because the member may have frozen since.
 		select {
-		case <-c.received: // an earlier frame proves nothing
+		case <-c.received:
 		default:
 		}
 		c.send(wire.Request{Op: wire.OpPing})
@@ -295,7 +278,8 @@ func (c *Conn) readLoop(sink func(statemachine.GroupID) protocol.Sink, onCluster
 			if frame, err = wire.Decoder.UnmarshalFirst(frame, &r); err != nil {
 				return fmt.Errorf("%w: %w", wire.ErrProtocol, err)
 			}
-			if seq++; r.Seq != seq {
+			seq++
+			if r.Seq != seq {
 				return fmt.Errorf("%w: got response %d, want %d", wire.ErrProtocol, r.Seq, seq)
 			}
 			c.lowDisk.Store(r.LowDisk)
@@ -329,7 +313,7 @@ func (c *Conn) readLoop(sink func(statemachine.GroupID) protocol.Sink, onCluster
 	}
 }
 
-// deliver passes a response to its query or scan, unless that has been canceled.
+// deliver passes a response to its query or admin request, unless that has been canceled.
 func (c *Conn) deliver(r wire.Response) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
