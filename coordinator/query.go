@@ -85,7 +85,6 @@ func (h Holder) String() string {
 }
 
 func holderOf(h statemachine.Holder) Holder {
-	trace, metadata := unpackMetadata(h.Metadata)
 	delay := DelayNone
 	switch h.Delay {
 	case statemachine.TimerMinHold:
@@ -100,10 +99,10 @@ func holderOf(h statemachine.Holder) Holder {
 			Token:     h.Token,
 			Since:     time.Unix(0, h.Since),
 			RequestID: h.RequestID,
-			Metadata:  metadata,
+			Metadata:  h.Metadata,
 			Access:    accessOf(h.Access),
 		},
-		Trace:   trace,
+		Trace:   h.Trace,
 		Revoked: h.Revoked,
 		Cached:  h.Cache != statemachine.CacheNone,
 		Delay:   delay,
@@ -118,13 +117,12 @@ func holdersOf(hs []statemachine.Holder) (holders []Holder) {
 }
 
 func waiterOf(w statemachine.Waiter) Request {
-	_, metadata := unpackMetadata(w.Metadata)
 	return Request{
 		Process:   processOf(w.Process),
 		Token:     w.Token,
 		Since:     time.Unix(0, w.Since),
 		RequestID: w.RequestID,
-		Metadata:  metadata,
+		Metadata:  w.Metadata,
 		Access:    accessOf(w.Access),
 	}
 }

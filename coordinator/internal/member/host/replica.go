@@ -105,13 +105,6 @@ func (h *Host) WaitKey(ctx context.Context, group statemachine.GroupID, key stri
 // revoke commits c in the group of its key.
 func (h *Host) revoke(ctx context.Context, c statemachine.Revoke) error {
 	group := routing.Group(c.Key, len(h.id.State().Catalog.Groups))
-	var version statemachine.Version
-	if err := h.node().Read(ctx, group, func(m *statemachine.Machine) { version = m.Meta().Version }); err != nil {
-		return err
-	}
-	if version < statemachine.OptionsVersion {
-		return protocol.ErrOldGroup
-	}
 	if err := h.node().Commit(ctx, group, c); err != nil {
 		return err
 	}
