@@ -301,3 +301,25 @@ func TestList(t *testing.T) {
 		require.ErrorIs(t, errs[1], context.Canceled)
 	})
 }
+
+// A replica needs several steps to index this many keys, and several pages to list them.
+func TestList_ManyKeys(t *testing.T) {
+	forEachRole(t, func(t *testing.T, r role) {
+		_, n := r.setup(t, 1, oneGroup)
+		ctx := harness.Context(t)
+		var want, got []string
+		for i := range 640 {
+			want = append(want, fmt.Sprintf("%03d", i))
+		}
+		for keys := range slices.Chunk(want, 64) {
+			set, err := n.Coordinator().AcquireAll(ctx, keys)
+			require.NoError(t, err)
+			defer set.ReleaseAsync()
+		}
+		for info, err := range n.Coordinator().List(ctx, "") {
+			require.NoError(t, err)
+			got = append(got, info.Key)
+		}
+		require.Equal(t, want, got)
+	})
+}

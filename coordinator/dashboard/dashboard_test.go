@@ -223,7 +223,8 @@ func TestKeyRow_State(t *testing.T) {
 	permits := func(n int) coordinator.Access {
 		return coordinator.Access{Mode: coordinator.ModeSemaphore, Permits: n, Capacity: 5}
 	}
-	minHold := func(a coordinator.Access) holders { return holders{{Access: a, Delay: coordinator.DelayMinHold}} }
+	request := func(a coordinator.Access) coordinator.Request { return coordinator.Request{Access: a} }
+	minHold := func(a coordinator.Access) holders { return holders{{Request: request(a), Delay: coordinator.DelayMinHold}} }
 	for i, tt := range []struct {
 		holders, delayed   holders
 		waiter             coordinator.Access
@@ -232,8 +233,8 @@ func TestKeyRow_State(t *testing.T) {
 	}{
 		{holders: holders{{}}, state: "held"},
 		{holders: holders{{Cached: true}}, state: "cached"},
-		{holders: holders{{Access: shared}, {Access: shared, Revoked: true}}, state: "revoked"},
-		{holders: holders{{Access: permits(2)}}, delayed: minHold(permits(1)), waiter: permits(3), state: "held", permits: 3},
+		{holders: holders{{Request: request(shared)}, {Request: request(shared), Revoked: true}}, state: "revoked"},
+		{holders: holders{{Request: request(permits(2))}}, delayed: minHold(permits(1)), waiter: permits(3), state: "held", permits: 3},
 		{state: "reserved", explanation: "multi-key request of node 2"},
 		{delayed: holders{{Delay: coordinator.DelayLockDelay, Revoked: true}}, state: "lock-delay", explanation: "lock-delay"},
 		{delayed: minHold(exclusive), waiter: shared, state: "minimum hold", explanation: "minimum hold"},
