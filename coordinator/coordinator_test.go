@@ -339,23 +339,28 @@ func TestList_ManyPagesOverSlowLink(t *testing.T) {
 // If List went on without a group, a caller that continues after the last key would miss keys.
 func TestList_StopsAtFailedPage(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
-		const keys = 4 * protocol.MaxPageItems
-		for i := range keys {
-			mustAcquire(t, c, fmt.Sprintf("%04d", i))
+		// Group 1 has two pages. The only key of group 2 sorts after them.
+		var keys []string
+		for i := 0; len(keys) <= protocol.MaxPageItems+1; i++ {
+			key := fmt.Sprintf("%04d", i)
+			inGroup1 := c.view().groupOf(key).id == 1
+			if inGroup1 == (len(keys) <= protocol.MaxPageItems) {
+				mustAcquire(t, c, key)
+				keys = append(keys, key)
+			}
 		}
-		listed := 0
+		var listed []string
 		var failure error
 		for info, err := range c.List(t.Context(), "") {
 			failure = err
 			if err == nil {
-				require.Equal(t, fmt.Sprintf("%04d", listed), info.Key)
-				listed++
+				listed = append(listed, info.Key)
 			}
 			b.queryDelay = time.Hour
 		}
 		b.queryDelay = 0
 		require.ErrorIs(t, failure, ErrUnavailable)
-		require.Less(t, listed, keys)
+		require.Equal(t, keys[:protocol.MaxPageItems], listed)
 	})
 }
 
