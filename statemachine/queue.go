@@ -111,6 +111,7 @@ func (m *Machine) enqueue(e *queueEntry) {
 		front = e
 		e.prev = e
 		m.keys.put(e.name, e)
+		m.index.add(e.name)
 	}
 	if e.request.phase != waiting {
 		m.addHolder(front, e)
@@ -162,6 +163,7 @@ func (m *Machine) dequeue(e *queueEntry) {
 		m.updateEligible(front)
 	case next == nil:
 		m.keys.remove(e.name)
+		m.index.remove(e.name)
 	default:
 		next.prev = e.prev
 		next.waiters = e.waiters
