@@ -35,8 +35,8 @@ import (
 //   - [ErrQueueFull], [ErrWouldDeadlock], [ErrModeMismatch], [ErrRevoked],
 //     [ErrUpgradeRequired], [ErrTokensExhausted] or [ErrClosed].
 //
-// If ctx ends while the request is queued, the error text names the holders. It omits
-// them if the process switched members before it learned that the request was queued.
+// If ctx ends while the request is queued, the error text names a holder. It omits
+// the holder if the process switched members before it learned that the request was queued.
 //
 // Acquire costs one Raft commit, which concurrent requests to the group share.
 func (c *Coordinator) Acquire(ctx context.Context, key string, opts ...AcquireOption) (*Lease, error) {
@@ -156,7 +156,9 @@ func (c *Coordinator) acquire(ctx context.Context, op string, keys []string, try
 			s, err = c.acquireWithoutID(ctx, r)
 		}
 		if err == nil || !r.view.superseded.Load() || ctx.Err() != nil || errors.Is(err, ErrRevoked) {
-			c.counters.results[resultOf(err)].Add(1)
+			if errors.Is(err, ErrWouldDeadlock) {
+				c.counters.deadlocks.Add(1)
+			}
 			return s, err
 		}
 		// The new cluster may have other groups and limits. The dedup table may still use r.
@@ -377,16 +379,21 @@ func (cl *call) wait(ctx context.Context, abort <-chan error) callResult {
 // canceledError describes what the call was waiting for when ctx was done.
 func (cl *call) canceledError(ctx context.Context) error {
 	err := waitError(ctx)
-	if cl.queued.Load() == nil {
-		return cl.group.c.unavailable(err)
+	g := cl.group
+	// If the request was queued and its renewals then began to fail, the key may have been
+	// released since. The outage is then the reason for the wait, not the last known holder.
+	if cl.queued.Load() == nil || g.renewalFailing.Load() {
+		return g.c.unavailable(fmt.Errorf("no response from group %d: %w", g.id, err))
 	}
-	switch holders := cl.holders(); {
-	case cl.group.route.Local():
-		return fmt.Errorf("canceled while queued: %s: %w", formatHolders(holders), err)
-	case len(holders) > 0:
-		return fmt.Errorf("canceled while queued: %s (as of the start of the wait): %w", formatHolders(holders), err)
+	holders := cl.holders()
+	if len(holders) == 0 {
+		return fmt.Errorf("queued behind another request: %w", err)
 	}
-	return fmt.Errorf("canceled while queued: %w", err)
+	blocker := holders[0].String() + formatMore(len(holders)-1)
+	if !g.route.Local() {
+		blocker += " (as of the start of the wait)"
+	}
+	return fmt.Errorf("%s: %w", blocker, err)
 }
 
 // holders returns the holders of the call's keys without blocking. Unless the local

@@ -164,7 +164,7 @@ func TestAcquire_TimeoutAfterMemberSwitch(t *testing.T) {
 
 		c.BlackHole(leader, n.ID())
 		_, err := n.Coordinator().Acquire(harness.Context(t), "key", coordinator.WithWaitTimeout(harness.TTL/2))
-		require.ErrorContains(t, err, "canceled while queued: context deadline exceeded")
+		require.ErrorContains(t, err, "queued behind another request: context deadline exceeded")
 		require.NotErrorIs(t, err, coordinator.ErrUnavailable)
 	})
 }
@@ -532,5 +532,31 @@ func TestTryAcquireAll_AllOrNothing(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, set.Release(ctx))
 		c.WaitIdle(t)
+	})
+}
+
+func TestAcquire_TimeoutMessage(t *testing.T) {
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n := r.setup(t, 3, oneGroup)
+		ctx := harness.Context(t)
+		c.Node(2).Acquire(t, "key")
+		wait := coordinator.WithWaitTimeout(harness.TTL * 3 / 4)
+
+		_, err := n.Coordinator().Acquire(ctx, "key", wait)
+		require.Regexp(t, `^palisade: Acquire "key": "key" is held by node 2 [^;]*: context deadline exceeded$`, err.Error())
+		require.NotErrorIs(t, err, coordinator.ErrUnavailable)
+		n.WaitQueueLen(t, "key", 0)
+
+		// The first request is queued before the outage, and the second is made during it.
+		queued := harness.Go(func() error { _, err := n.Coordinator().Acquire(ctx, "key", wait); return err })
+		n.WaitQueueLen(t, "key", 1)
+		c.Isolate(n.ID())
+		first := harness.Receive(t, queued)
+		_, second := n.Coordinator().Acquire(ctx, "key", wait)
+		for _, err := range []error{first, second} {
+			require.ErrorIs(t, err, coordinator.ErrUnavailable)
+			require.Regexp(t, `^palisade: Acquire "key": unavailable: no response from group 1: context deadline exceeded(; cannot reach [^;]*)?$`, err.Error())
+		}
+		require.ErrorContains(t, second, "cannot reach node")
 	})
 }

@@ -74,15 +74,6 @@ func TestArguments_BoundaryValues(t *testing.T) {
 			}
 			require.Equal(t, before, n.Status().Batches)
 		})
-		step(t, "Bind with nil parent", func() {
-			lease := n.Acquire(t, "bound")
-			var nilCtx context.Context
-			bound, unbind := lease.Bind(nilCtx)
-			defer unbind()
-			require.NoError(t, bound.Err())
-			harness.Release(t, lease)
-			<-bound.Done()
-		})
 	})
 }
 
@@ -254,20 +245,17 @@ func (b *invalidCalls) options() (cases []invalidCall) {
 	return append(cases, expect(b.multi(b.ctx, nil, options{coordinator.WithTTL(-1)}), coordinator.ErrInvalid, "0 keys", "TTL is -1ns")...)
 }
 
-// contexts covers nil and canceled contexts. Shutdown and Release accept a
-// canceled context, so they are tested only with nil.
+// contexts covers contexts that are done. Shutdown and Release accept those.
 func (b *invalidCalls) contexts() (cases []invalidCall) {
 	canceled, cancel := context.WithCancelCause(b.ctx)
 	cancel(errors.New("custom cause"))
 	expired, stop := context.WithDeadline(b.ctx, time.Now().Add(-time.Second))
 	stop()
-	var nilCtx context.Context
 	for _, bad := range []struct {
 		ctx      context.Context
 		wantErr  error
 		wantText []string
 	}{
-		{nilCtx, coordinator.ErrInvalid, []string{"context is nil"}},
 		{canceled, context.Canceled, []string{"custom cause"}},
 		{expired, context.DeadlineExceeded, nil},
 	} {
@@ -285,20 +273,11 @@ func (b *invalidCalls) contexts() (cases []invalidCall) {
 			invalidCall{"EnsureRemaining", func() error { return b.lease.EnsureRemaining(bad.ctx, harness.TTL*85/100) }, bad.wantErr, bad.wantText},
 			invalidCall{"EnsureRemaining", func() error { return b.set.EnsureRemaining(bad.ctx, 0) }, bad.wantErr, bad.wantText})
 	}
-	nilContext := []string{"context is nil"}
-	return append(cases,
-		invalidCall{"Release", func() error { return b.lease.Release(nilCtx) }, coordinator.ErrInvalid, nilContext},
-		invalidCall{"Release", func() error { return b.set.Release(nilCtx) }, coordinator.ErrInvalid, nilContext},
-		invalidCall{"Shutdown", func() error { return b.co.Shutdown(nilCtx) }, coordinator.ErrInvalid, nilContext})
+	return cases
 }
 
 func (b *invalidCalls) others() []invalidCall {
-	var (
-		noLease  *coordinator.Lease
-		noSet    *coordinator.LeaseSet
-		tooLong  = []string{"less than 7.2s"}
-		nilLease = []string{"nil"}
-	)
+	tooLong := []string{"less than 7.2s"}
 	list := func(opts coordinator.ListOptions, wantText ...string) invalidCall {
 		return invalidCall{"List", func() error { _, err := b.co.List(b.ctx, opts); return err }, coordinator.ErrInvalid, wantText}
 	}
@@ -319,10 +298,6 @@ func (b *invalidCalls) others() []invalidCall {
 		{"EnsureRemaining", func() error { return b.lease.EnsureRemaining(b.ctx, harness.TTL*9/10) }, coordinator.ErrInvalid, tooLong},
 		{"EnsureRemaining", func() error { return b.lease.EnsureRemaining(b.ctx, math.MaxInt64) }, coordinator.ErrInvalid, tooLong},
 		{"EnsureRemaining", func() error { return b.set.EnsureRemaining(b.ctx, harness.TTL) }, coordinator.ErrInvalid, tooLong},
-		{"EnsureRemaining", func() error { return noLease.EnsureRemaining(b.ctx, 1) }, coordinator.ErrLeaseLost, nilLease},
-		{"EnsureRemaining", func() error { return noSet.EnsureRemaining(b.ctx, 1) }, coordinator.ErrLeaseLost, nilLease},
-		{"Release", func() error { return noLease.Release(b.ctx) }, coordinator.ErrLeaseLost, nilLease},
-		{"Release", func() error { return (&coordinator.LeaseSet{}).Release(b.ctx) }, coordinator.ErrLeaseLost, nilLease},
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -99,20 +100,20 @@ func TestConnect_TLS(t *testing.T) {
 	for name, tt := range map[string]struct {
 		cluster  string
 		files    transport.TLS
-		want     coordinator.RejectReason
+		want     string
 		wantText string
 	}{
-		"wrong cluster":    {"reports", ca.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "reports", Client: "worker"}), coordinator.RejectCluster, "billing"},
-		"untrusted client": {"billing", transporttest.NewCA(t).Issue(t, t.TempDir(), worker, ca), coordinator.RejectCertificate, "trusted CA"},
-		"untrusted member": {"billing", transporttest.NewCA(t).Issue(t, t.TempDir(), worker), coordinator.RejectCertificate, "trusted CA"},
-		"no TLS":           {"billing", transport.Insecure, coordinator.RejectHandshake, "TLS"},
+		"wrong cluster":    {"reports", ca.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "reports", Client: "worker"}), "cluster", "billing"},
+		"untrusted client": {"billing", transporttest.NewCA(t).Issue(t, t.TempDir(), worker, ca), "certificate", "trusted CA"},
+		"untrusted member": {"billing", transporttest.NewCA(t).Issue(t, t.TempDir(), worker), "certificate", "trusted CA"},
+		"no TLS":           {"billing", transport.Insecure, "handshake", "TLS"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			co := connect(t, tt.cluster, tt.files)
 			_, err := co.Acquire(ctx, "key")
 			require.NoError(t, ctx.Err(), "Acquire kept waiting: %v", err)
 			for _, err := range []error{err, co.WaitReady(ctx), co.Ready(), co.Status().Peers[0].Err} {
-				var rejected *coordinator.PeerRejectedError
+				var rejected *protocol.PeerRejectedError
 				require.ErrorAs(t, err, &rejected)
 				require.Equal(t, tt.want, rejected.Reason, "%v", err)
 				require.ErrorContains(t, err, tt.wantText)
@@ -167,9 +168,8 @@ func TestClient_NeverConnected(t *testing.T) {
 		require.ErrorIs(t, co.Ready(), coordinator.ErrUnavailable)
 		require.NoError(t, co.Live())
 		status := co.Status()
-		require.False(t, status.Admitted)
+		require.Zero(t, status.ClusterID)
 		require.Empty(t, status.Groups)
-		require.EqualValues(t, 6, status.Unavailable)
 
 		results, start := startCalls(t.Context(), co), time.Now()
 		synctest.Wait()
@@ -208,7 +208,6 @@ func TestClientLimits(t *testing.T) {
 		require.ErrorIs(t, err, coordinator.ErrQueueFull)
 		require.ErrorContains(t, err, limit)
 		require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err))
-		require.EqualValues(t, 1, n.Status().RejectedQueueFull)
 	}
 	t.Run("MaxSessions", func(t *testing.T) {
 		inBubble(t, func(t *testing.T) {

@@ -9,7 +9,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
-	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -123,11 +122,7 @@ func TestShutdown_WaitsForHolders(t *testing.T) {
 		waiter := n.StartAcquire(t, "other")
 		c.Node(2).WaitQueueLen(t, "other", 1)
 
-		short, cancel := context.WithTimeout(ctx, locktest.ElectionTimeout)
-		defer cancel()
-		err := co.Shutdown(short)
-		require.ErrorIs(t, err, context.DeadlineExceeded)
-		require.ErrorContains(t, err, "held")
+		stopped := harness.Go(func() error { return co.Shutdown(ctx) })
 		require.ErrorIs(t, waiter.Err(), coordinator.ErrClosed)
 		harness.RequireClosed(t, co)
 		harness.RequireHeld(t, lease)
@@ -140,7 +135,7 @@ func TestShutdown_WaitsForHolders(t *testing.T) {
 		require.False(t, lost.Held())
 		require.False(t, lease.Held())
 
-		require.NoError(t, co.Shutdown(ctx))
+		require.NoError(t, harness.Receive(t, stopped))
 		n.Close()
 		require.True(t, other.Held())
 		c.WaitOtherLeader(t, "key", n.ID())
@@ -155,11 +150,11 @@ func TestShutdown_WaitsForRevokedHolder(t *testing.T) {
 		require.NoError(t, c.Node(1).Coordinator().Revoke(ctx, "key", lease.Token(), "test"))
 		harness.Receive(t, lease.Done())
 
-		short, cancel := context.WithTimeout(ctx, time.Millisecond)
-		defer cancel()
-		require.ErrorIs(t, n.Coordinator().Shutdown(short), context.DeadlineExceeded)
+		stopped := harness.Go(func() error { return n.Coordinator().Shutdown(ctx) })
+		time.Sleep(harness.TTL / 2)
+		require.Empty(t, stopped, "Shutdown did not wait")
 		require.ErrorIs(t, lease.Release(ctx), coordinator.ErrRevoked)
-		require.NoError(t, n.Coordinator().Shutdown(ctx))
+		require.NoError(t, harness.Receive(t, stopped))
 	})
 }
 
@@ -192,5 +187,33 @@ func TestShutdown_WaitsForReleaseAsync(t *testing.T) {
 		require.Equal(t, coordinator.StateReleased, lease.State())
 		_, err := c.Node(2).TryAcquire(t, "key")
 		require.NoError(t, err)
+	})
+}
+
+// The holder may still rely on an earlier result of Remaining, so its key must stay locked.
+func TestShutdown_StopsWhenContextExpires(t *testing.T) {
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n := r.setup(t, 3, oneGroup)
+		co := n.Coordinator()
+		lease := n.Acquire(t, "key")
+		next := c.Node(2).StartAcquire(t, "key")
+		c.Node(2).WaitQueueLen(t, "key", 1)
+		c.Node(2).Acquire(t, "other")
+		n.StartAcquire(t, "other")
+		c.Node(2).WaitQueueLen(t, "other", 1)
+		validUntil := time.Now().Add(lease.Remaining())
+
+		canceled, cancel := context.WithCancel(t.Context())
+		cancel()
+		err := co.Shutdown(canceled)
+		require.ErrorIs(t, err, context.Canceled)
+		require.ErrorContains(t, err, "still held")
+		require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
+		require.ErrorIs(t, lease.Err(), coordinator.ErrClosed)
+		require.Empty(t, c.Node(2).Inspect(t, "other").Waiters)
+
+		require.NoError(t, co.Close()) // as a deferred call would; it must not free the key
+		require.Greater(t, next.Lease().Token(), lease.Token())
+		require.False(t, time.Now().Before(validUntil), "the key passed on before its TTL")
 	})
 }

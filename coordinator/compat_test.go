@@ -75,7 +75,7 @@ func TestMigration_ThreeMembers(t *testing.T) {
 		}
 		for _, n := range c.Nodes() {
 			c.WaitFor(t, func() bool { return strings.Contains(fmt.Sprint(n.Status().Peers[1].Err), "set Config.Epoch to 1") })
-			require.False(t, n.Status().Admitted)
+			require.False(t, n.Status().Member.Admitted)
 		}
 		node3.Restart(func(cfg *member.Config) { cfg.Epoch = 1 })
 		require.NoError(t, c.WaitReady(harness.Context(t)))
@@ -88,7 +88,7 @@ func TestMigration_ThreeMembers(t *testing.T) {
 		require.NoError(t, os.RemoveAll(node2.Dir()))
 		require.NoError(t, os.CopyFS(node2.Dir(), os.DirFS(backup)))
 		node2.Restart()
-		c.WaitFor(t, func() bool { return strings.Contains(fmt.Sprint(node2.Status().MemberErr), "member replace 2") })
+		c.WaitFor(t, func() bool { return strings.Contains(fmt.Sprint(node2.Status().Member.Err), "member replace 2") })
 		require.Greater(t, node1.Acquire(t, "job").Token(), lease.Token())
 	})
 }

@@ -10,21 +10,23 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
+	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
 
 // NodeID identifies a member of the cluster. IDs range from 1 to 2³²−1.
-type NodeID uint64
+type NodeID = topology.NodeID
 
-// Defaults for [ClientConfig], member.Config and [Limits].
+// DefaultTTL is the default for ClientConfig.TTL and member.Config.TTL.
+const DefaultTTL = 15 * time.Second
+
+// Defaults for [Limits].
 const (
-	DefaultTTL = 15 * time.Second
-
-	DefaultMaxKeys       = 64
-	DefaultMaxWaiters    = 10_000
-	DefaultMaxRequests   = 1_000_000
-	DefaultMaxCachedKeys = 4096
+	defaultMaxKeys       = 64
+	defaultMaxWaiters    = 10_000
+	defaultMaxRequests   = 1_000_000
+	defaultMaxCachedKeys = 4096
 )
 
 // ClientConfig configures a client. Cluster, Seeds and TLS are required. For other
@@ -88,10 +90,10 @@ type Limits struct {
 func (c ClientConfig) withDefaults() ClientConfig {
 	c.Observers = slices.Clone(c.Observers)
 	c.TTL = cmp.Or(c.TTL, DefaultTTL)
-	c.Limits.MaxKeys = cmp.Or(c.Limits.MaxKeys, DefaultMaxKeys)
-	c.Limits.MaxWaiters = cmp.Or(c.Limits.MaxWaiters, DefaultMaxWaiters)
-	c.Limits.MaxRequests = cmp.Or(c.Limits.MaxRequests, DefaultMaxRequests)
-	c.Limits.MaxCachedKeys = cmp.Or(c.Limits.MaxCachedKeys, DefaultMaxCachedKeys)
+	c.Limits.MaxKeys = cmp.Or(c.Limits.MaxKeys, defaultMaxKeys)
+	c.Limits.MaxWaiters = cmp.Or(c.Limits.MaxWaiters, defaultMaxWaiters)
+	c.Limits.MaxRequests = cmp.Or(c.Limits.MaxRequests, defaultMaxRequests)
+	c.Limits.MaxCachedKeys = cmp.Or(c.Limits.MaxCachedKeys, defaultMaxCachedKeys)
 	return c
 }
 

@@ -54,7 +54,7 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Coordinator, error) {
 		return nil, problems{err}.err("Connect")
 	}
 	if c.env.OnOpen != nil {
-		c.env.OnOpen(hooks.Controls{Kill: func() error { return c.close(false) }})
+		c.env.OnOpen(hooks.Controls{Kill: func() error { return c.close(simulateCrash) }})
 	}
 	return c, nil
 }
@@ -87,10 +87,10 @@ func openMember(ctx context.Context, cfg ClientConfig, m bridge.Member) (*Coordi
 	}
 	if err != nil {
 		c.events.close()
-		return nil, &Error{"Open", "", OutcomeNotApplied, publicError(err)}
+		return nil, &Error{"Open", "", OutcomeNotApplied, err}
 	}
 	if c.env.OnOpen != nil {
-		c.env.OnOpen(host.Controls(func() error { return c.close(false) }))
+		c.env.OnOpen(host.Controls(func() error { return c.close(simulateCrash) }))
 	}
 	return c, nil
 }

@@ -59,9 +59,6 @@ func (s *leaseState) context() context.Context {
 
 // bind implements Lease.Bind.
 func (s *leaseState) bind(parent context.Context) (context.Context, context.CancelFunc) {
-	if parent == nil {
-		parent = context.Background()
-	}
 	ctx := newLeaseContext(parent, s)
 	if ctx.Err() != nil {
 		return ctx, func() {}
@@ -93,11 +90,8 @@ func (s *leaseState) detach(ctx context.Context) (context.Context, context.Cance
 	return parent, func() {}
 }
 
-// checkContext fails if ctx is nil or already done.
+// checkContext fails if ctx is already done.
 func checkContext(ctx context.Context, op string, keys ...string) error {
-	if ctx == nil {
-		return &Error{op, formatKeys(keys), OutcomeNotApplied, errNilContext}
-	}
 	if ctx.Err() != nil {
 		return &Error{op, formatKeys(keys), OutcomeNotApplied, contextError(ctx)}
 	}

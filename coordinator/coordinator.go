@@ -218,25 +218,26 @@ func (c *Coordinator) fail(cause error) {
 }
 
 // Shutdown stops the coordinator gracefully. It fails new and waiting calls with
-// [ErrClosed], releases cached keys, waits until every held lease is released or lost,
-// and then calls Close. It waits up to one TTL for a revoked lease to be released.
+// [ErrClosed], releases cached keys, and waits until every held lease is released or lost.
+// It waits up to one TTL for a revoked lease to be released. It then stops the coordinator as
+// Close does, which takes at most member.Config.MaxCloseDuration.
 //
-// If ctx is done first, Shutdown returns the context's error and the coordinator
-// keeps renewing the remaining leases. Call Shutdown again, or call Close.
+// If ctx is done first, Shutdown stops the coordinator anyway, and the error wraps the context's
+// error. Leases that are still held are lost, with [ErrClosed] as the cause. Their holders may
+// still be working, so their keys stay locked until their TTL passes, as after a crash.
+//
+// There is no need to call Close after Shutdown, and doing so has no effect.
 func (c *Coordinator) Shutdown(ctx context.Context) error {
-	if ctx == nil {
-		return &Error{"Shutdown", "", OutcomeNotApplied, errNilContext}
-	}
 	requests := c.stopAccepting(ErrClosed)
 	for _, g := range c.view().knownGroups() {
 		g.inputs.put((*session.Session).DisableCache)
 	}
 	for _, s := range requests {
 		if err := s.drain(ctx); err != nil {
-			return s.error("Shutdown", OutcomeUnknown, err)
+			return errors.Join(s.error("Shutdown", OutcomeApplied, err), c.close(keepHeldKeys))
 		}
 	}
-	return c.Close()
+	return c.close(keepHeldKeys)
 }
 
 // Close stops the coordinator without waiting for lease holders. Held leases are
@@ -254,16 +255,25 @@ func (c *Coordinator) Shutdown(ctx context.Context) error {
 // until it completes.
 //
 // Repeated calls return the result of the first.
-func (c *Coordinator) Close() error { return c.close(true) }
+func (c *Coordinator) Close() error { return c.close(freeAllKeys) }
 
-// close stops the coordinator. Tests pass graceful=false to simulate a crash.
-func (c *Coordinator) close(graceful bool) error {
+// stopMode says what a coordinator tells the groups when it stops.
+type stopMode uint8
+
+const (
+	freeAllKeys   stopMode = iota // Close
+	keepHeldKeys                  // Shutdown: keys that a holder has not released expire by TTL
+	simulateCrash                 // tests: the groups are told nothing
+)
+
+// close stops the coordinator. Only the first call has an effect.
+func (c *Coordinator) close(mode stopMode) error {
 	c.closeOnce.Do(func() {
-		c.killed.Store(!graceful)
+		c.killed.Store(mode == simulateCrash)
 		for _, s := range c.stopAccepting(ErrClosed) {
 			s.terminate(ErrClosed, LossClosed)
 		}
-		if err := c.stopWithTimeout(graceful); err != nil {
+		if err := c.stopWithTimeout(mode); err != nil {
 			c.closeErr = &Error{"Close", "", OutcomeApplied, err}
 		}
 		c.events.close()
@@ -275,10 +285,10 @@ func (c *Coordinator) close(graceful bool) error {
 //
 // Any step of stop may wait for storage, and storage waits for as long as the disk is
 // full. A write cannot be canceled, because Pebble and Dragonboat panic if it fails.
-func (c *Coordinator) stopWithTimeout(graceful bool) error {
+func (c *Coordinator) stopWithTimeout(mode stopMode) error {
 	timeout := bridge.StopTimeout(c.electionTimeout())
 	stopped := make(chan error, 1)
-	go func() { stopped <- c.stop(graceful) }()
+	go func() { stopped <- c.stop(mode) }()
 	select {
 	case err := <-stopped:
 		return err
@@ -290,10 +300,10 @@ func (c *Coordinator) stopWithTimeout(graceful bool) error {
 }
 
 // stop leaves the groups and releases all resources. It has no time limit.
-func (c *Coordinator) stop(graceful bool) error {
+func (c *Coordinator) stop(mode stopMode) error {
 	// A process that has failed or has never connected cannot reach the groups.
-	if graceful && c.running.Err() == nil && c.view().router.Connected() {
-		c.closeSessions()
+	if mode != simulateCrash && c.running.Err() == nil && c.view().router.Connected() {
+		c.closeSessions(mode)
 		if c.host != nil {
 			ctx, cancel := context.WithTimeout(c.running, bridge.ResignElections*c.electionTimeout())
 			c.host.Resign(ctx)
@@ -305,20 +315,52 @@ func (c *Coordinator) stop(graceful bool) error {
 	return c.view().close()
 }
 
-// closeSessions closes this process's session in every group, so that waiters on
-// other processes need not wait for its leases to expire.
-func (c *Coordinator) closeSessions() {
+// closeSessions closes this process's sessions, so that waiters on other processes need not
+// wait for its leases to expire.
+//
+// Closing a session frees all of its keys. Suppose that a holder calls EnsureRemaining and starts
+// a step that it cannot interrupt, and that the context of Shutdown then expires. If the session
+// were closed, another process could get the key during that step. With keepHeldKeys, such a
+// session stays open, and closeSessions only commits its pending releases and cancellations.
+func (c *Coordinator) closeSessions(mode stopMode) {
 	ctx, cancel := context.WithTimeout(c.running, bridge.CloseSessionElections*c.electionTimeout())
 	defer cancel()
-	groups := c.view().groups
-	for _, g := range groups {
+	var inUse map[*group]bool
+	if mode == keepHeldKeys {
+		inUse = c.groupsInUse()
+	}
+	var open, closing []*group
+	for _, g := range c.view().groups {
+		if inUse[g] {
+			open = append(open, g)
+			continue
+		}
+		closing = append(closing, g)
 		g.inputs.put((*session.Session).Close)
 	}
-	for _, g := range groups {
+	barrier(ctx, nil, open...)
+	for _, g := range closing {
 		select {
 		case <-g.sessionClosed:
 		case <-g.stopped:
 		case <-ctx.Done():
 		}
 	}
+}
+
+// groupsInUse returns the groups that have a key which its holder has not released.
+func (c *Coordinator) groupsInUse() map[*group]bool {
+	c.mu.Lock()
+	requests := slices.Collect(maps.Keys(c.requests))
+	c.mu.Unlock()
+	inUse := map[*group]bool{}
+	for _, s := range requests {
+		if !s.needsRelease() {
+			continue
+		}
+		for _, key := range s.keys {
+			inUse[s.view.groupOf(key)] = true
+		}
+	}
+	return inUse
 }

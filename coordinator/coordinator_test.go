@@ -93,7 +93,7 @@ func TestErrors_LowDiskSpaceNamesCause(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		b.acceptErr = &protocol.DiskSpaceError{Dir: "dir", FreeBytes: 1, NeededBytes: 2}
 		_, err := c.Acquire(t.Context(), key1)
-		var disk *DiskSpaceError
+		var disk *protocol.DiskSpaceError
 		require.ErrorAs(t, err, &disk)
 		require.ErrorIs(t, err, ErrDiskSpace)
 		require.EqualError(t, errors.Unwrap(err), "unavailable: "+b.acceptErr.Error())

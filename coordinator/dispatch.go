@@ -35,7 +35,7 @@ type dispatcher struct {
 func newDispatcher(observers []Observer, logger *slog.Logger) *dispatcher {
 	d := &dispatcher{logger: slog.New(slog.DiscardHandler)}
 	for _, o := range observers {
-		d.observers = append(d.observers, newSubscriber(o, ObserverBacklog, eventBatchInterval))
+		d.observers = append(d.observers, newSubscriber(o, observerBacklog, eventBatchInterval))
 		if p, ok := o.(TracePropagator); ok {
 			d.propagators = append(d.propagators, p)
 		}

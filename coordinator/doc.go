@@ -62,7 +62,8 @@
 // [Coordinator.AddMember], [Coordinator.ReplaceMember] and [Coordinator.RemoveMember]
 // change the cluster while it serves locks. With Config.Replicas, each group is stored
 // on only some members, so more members add capacity. member.Recovery replaces a cluster
-// that has permanently lost a quorum.
+// that has permanently lost a quorum. [Coordinator.Cluster] describes the members and groups,
+// with the types of package [github.com/palisade-go/palisade/coordinator/topology].
 //
 // # Errors
 //

@@ -57,7 +57,7 @@ var (
 	ErrNotFound = errors.New("not found")
 
 	// ErrUpgradeRequired means that a feature is unavailable until all members have been
-	// upgraded; see ClusterInfo.MachineVersion.
+	// upgraded; see topology.Cluster.MachineVersion.
 	ErrUpgradeRequired error = catalog.ErrUpgradeRequired
 
 	// ErrTokensExhausted means that the key's group has issued the last fencing
@@ -72,13 +72,18 @@ var (
 	ErrClosed = errors.New("coordinator closed")
 
 	// ErrDiskSpace means that a member is low on disk space. If that member is this
-	// process, the error is also a *DiskSpaceError. Except in member.Open, it also
-	// matches ErrUnavailable, because the member recovers when space is freed.
+	// process, the message has the directory and the free and needed bytes. Except in
+	// member.Open, the error also matches ErrUnavailable, because the member recovers when
+	// space is freed.
 	ErrDiskSpace = protocol.ErrDiskSpace
 
 	// ErrPeerRejected means that a handshake between this process and a member was
-	// rejected. The error is also a *PeerRejectedError.
-	ErrPeerRejected = errors.New("peer rejected")
+	// rejected. The message has the reason and a suggested fix.
+	//
+	// Both sides keep retrying, unless the rejected member's data directory is an old copy or is
+	// also in use by another process. That member stops, and its calls fail with this error,
+	// ErrClosed and member.ErrRolledBack.
+	ErrPeerRejected = protocol.ErrPeerRejected
 
 	// ErrClusterChanged means that the cluster was recovered or bootstrapped again.
 	//
@@ -95,9 +100,7 @@ var (
 var (
 	errNoResponse = errors.New("timed out waiting for the cluster")
 	errNodeFull   = fmt.Errorf("%w: process has reached Limits.MaxRequests", ErrQueueFull)
-	errNilContext = fmt.Errorf("%w: context is nil", ErrInvalid)
 	errNilFunc    = fmt.Errorf("%w: function is nil", ErrInvalid)
-	errNilLease   = fmt.Errorf("%w: lease is nil", ErrLeaseLost)
 )
 
 // Outcome reports whether a failed operation took effect.
@@ -127,18 +130,14 @@ type Error struct {
 	Err     error
 }
 
+// Error returns the operation, the key and the cause. It omits the outcome, because most
+// failed operations need no cleanup. For the others, the cause says so.
 func (e *Error) Error() string {
-	op, outcome := e.Op, e.Outcome.String()
-	switch {
-	case e.Outcome == OutcomeUnknown:
-		outcome = "outcome unknown"
-	case e.Outcome == OutcomeApplied && (op == "Do" || op == "DoAll"):
-		outcome = "acquired" // "applied" would suggest that the function succeeded
-	}
+	op := e.Op
 	if e.Key != "" {
 		op += " " + strconv.Quote(e.Key)
 	}
-	return fmt.Sprintf("palisade: %s (%s): %v", op, outcome, e.Err)
+	return fmt.Sprintf("palisade: %s: %v", op, e.Err)
 }
 
 // Unwrap returns e.Err.
@@ -158,105 +157,31 @@ func (e *LockedError) Error() string {
 // Is reports whether target is [ErrLocked].
 func (e *LockedError) Is(target error) bool { return target == ErrLocked }
 
-// DiskSpaceError provides the details of [ErrDiskSpace].
-type DiskSpaceError struct {
-	Dir         string
-	FreeBytes   uint64
-	NeededBytes uint64 // member.MinFreeDiskBytes in member.Open, member.ResumeFreeDiskBytes afterwards
-}
-
-func (e *DiskSpaceError) Error() string { return (*protocol.DiskSpaceError)(e).Error() }
-
-// Is reports whether target is [ErrDiskSpace].
-func (e *DiskSpaceError) Is(target error) bool { return target == ErrDiskSpace }
-
-// publicError replaces internal error types with their public equivalents.
-func publicError(err error) error {
-	var disk *protocol.DiskSpaceError
-	if errors.As(err, &disk) {
-		return (*DiskSpaceError)(disk)
-	}
-	return err
-}
-
-// RejectReason is the reason for a rejected handshake.
-type RejectReason string
-
-// These reasons are fatal to the rejected member. Its calls fail with [ErrClosed],
-// member.ErrRolledBack and the [*PeerRejectedError].
-const (
-	RejectStaleDataDir  RejectReason = "stale_data_dir" // the data directory is an old copy
-	RejectDuplicateNode RejectReason = "duplicate_node" // another process uses a copy of the directory
-)
-
-// After a rejection for one of these reasons, both sides keep retrying.
-const (
-	RejectDirectory   RejectReason = "directory"   // the data directory was wiped or replaced
-	RejectAddress     RejectReason = "address"     // a different node listens at the peer's address
-	RejectCluster     RejectReason = "cluster"     // the cluster names, IDs or bootstrap configs differ
-	RejectCertificate RejectReason = "certificate" // TLS verification failed
-	RejectIdentity    RejectReason = "identity"    // the certificate names another node, role or cluster
-	RejectProtocol    RejectReason = "protocol"    // the two sides share no protocol version
-	RejectHandshake   RejectReason = "handshake"   // not a Palisade node, or only one side uses TLS
-	RejectStorage     RejectReason = "storage"     // the peer record could not be saved
-	RejectPeerFailed  RejectReason = "peer_failed" // the peer has stopped after a fatal error
-	RejectOther       RejectReason = "other"       // see PeerRejectedError.Detail
-)
-
-// PeerRejectedError provides the details of [ErrPeerRejected].
-type PeerRejectedError struct {
-	Peer    NodeID // the ID that the peer reported, or 0
-	Address string // the address that was dialed, if any
-	ByPeer  bool   // true if the peer rejected this process, false for the reverse
-	Reason  RejectReason
-	Detail  string // description of the problem
-	Advice  string // suggested fix
-}
-
-func (e *PeerRejectedError) Error() string {
-	peer := "peer"
-	if e.Peer != 0 {
-		peer = fmt.Sprintf("node %d", e.Peer)
-	}
-	if e.Address != "" {
-		peer += " at " + e.Address
-	}
-	if e.ByPeer {
-		return fmt.Sprintf("%s rejected this process (%s): %s: %s", peer, e.Reason, e.Detail, e.Advice)
-	}
-	return fmt.Sprintf("this process rejected %s (%s): %s: %s", peer, e.Reason, e.Detail, e.Advice)
-}
-
-// Is reports whether target is [ErrPeerRejected].
-func (e *PeerRejectedError) Is(target error) bool { return target == ErrPeerRejected }
-
-// rejections maps handshake rejection codes to public reasons and advice.
-var rejections = map[transport.Code]struct {
-	reason RejectReason
-	advice string
-}{
-	protocol.CodeDirectory:     {RejectDirectory, "if the original directory still exists, restart the node with it instead"},
-	protocol.CodeStaleDataDir:  {RejectStaleDataDir, "a backup cannot be used"},
-	protocol.CodeDuplicateNode: {RejectDuplicateNode, "a copy of a data directory cannot be used"},
-	protocol.CodeAddress:       {RejectAddress, "correct Peers, or wait until the name resolves to the right host"},
-	protocol.CodeFailed:        {RejectPeerFailed, "check the peer's log"},
-	protocol.CodeStorage:       {RejectStorage, "check the rejecting node's log; its disk may be full or faulty"},
-	transport.CodeCluster:      {RejectCluster, "check Peers, and use the same Cluster and bootstrap settings on all nodes"},
-	transport.CodeCertificate:  {RejectCertificate, "check that both certificates are signed by a trusted CA and have not expired"},
-	transport.CodeIdentity:     {RejectIdentity, "use a certificate that names the process's cluster, role and ID, and the same identity mapping on both sides; see transport.TLS"},
-	transport.CodeProtocol:     {RejectProtocol, "upgrade the older process"},
-	transport.CodeHandshake:    {RejectHandshake, "check the address, and that TLS is enabled on all members and clients or on none"},
+// rejections maps handshake rejection codes to the reason and advice in the error message.
+var rejections = map[transport.Code]struct{ reason, advice string }{
+	protocol.CodeDirectory:     {"directory", "if the original directory still exists, restart the node with it instead"},
+	protocol.CodeStaleDataDir:  {"stale_data_dir", "a backup cannot be used"},
+	protocol.CodeDuplicateNode: {"duplicate_node", "a copy of a data directory cannot be used"},
+	protocol.CodeAddress:       {"address", "correct Peers, or wait until the name resolves to the right host"},
+	protocol.CodeFailed:        {"peer_failed", "check the peer's log"},
+	protocol.CodeStorage:       {"storage", "check the rejecting node's log; its disk may be full or faulty"},
+	transport.CodeCluster:      {"cluster", "check Peers, and use the same Cluster and bootstrap settings on all nodes"},
+	transport.CodeCertificate:  {"certificate", "check that both certificates are signed by a trusted CA and have not expired"},
+	transport.CodeIdentity:     {"identity", "use a certificate that names the process's cluster, role and ID, and the same identity mapping on both sides; see transport.TLS"},
+	transport.CodeProtocol:     {"protocol", "upgrade the older process"},
+	transport.CodeHandshake:    {"handshake", "check the address, and that TLS is enabled on all members and clients or on none"},
 }
 
 func (c *Coordinator) peerRejectedError(r *transport.RejectedError) error {
-	e := &PeerRejectedError{
-		Peer: NodeID(r.Peer.Node), Address: r.Peer.Address, ByPeer: r.ByPeer,
-		Reason: RejectOther, Detail: r.Reason, Advice: "check the logs of both processes",
+	e := &protocol.PeerRejectedError{
+		Peer: r.Peer.Node, Address: r.Peer.Address, ByPeer: r.ByPeer,
+		Reason: "other", Detail: r.Reason, Advice: "check the logs of both processes",
 	}
 	if known, ok := rejections[r.Code]; ok {
-		e.Reason, e.Advice = known.reason, known.advice
+		e.Reason = known.reason
+		e.Advice = known.advice
 	}
-	if c.process.IsClient() && e.Reason == RejectCluster {
+	if c.process.IsClient() && r.Code == transport.CodeCluster {
 		e.Advice = "correct ClientConfig.Cluster or Seeds"
 	}
 	return e
@@ -273,29 +198,80 @@ func (c *Coordinator) unavailable(cause error) error {
 	if c.recovering() {
 		err = fmt.Errorf("%w; after a recovery, the cluster waits for old leases to expire", err)
 	}
-	for i, p := range health.Peers {
-		switch {
-		case p.Node == 0 && i > 0 && sameRejection(health.Peers[i-1].Err, p.Err):
-			err = fmt.Errorf("%w; seed %s: same error", err, p.Address)
-		case errors.Is(p.Err, ErrClusterChanged) && errors.Is(err, ErrClusterChanged): // one example is enough
-		case errors.Is(p.Err, ErrPeerRejected), errors.Is(p.Err, ErrClusterChanged):
-			err = fmt.Errorf("%w; %w", err, p.Err)
-		case p.Node == 0:
-			err = fmt.Errorf("%w; seed %s: %v", err, p.Address, p.Err)
-		case p.Err != nil:
-			err = fmt.Errorf("%w; node %d unreachable: %w", err, p.Node, p.Err)
-		}
-	}
+	err = appendPeerErrors(err, health.Peers)
 	if c.host == nil && !c.view().router.Connected() && !errors.Is(err, ErrPeerRejected) {
 		err = fmt.Errorf("%w; check that the members are running and that ClientConfig.Seeds matches their Config.Peers", err)
 	}
 	return err
 }
 
-// sameRejection reports whether a and b are handshake rejections with the same cause.
-func sameRejection(a, b error) bool {
-	var x, y *PeerRejectedError
-	return errors.As(a, &x) && errors.As(b, &y) && x.ByPeer == y.ByPeer && x.Detail == y.Detail
+// appendPeerErrors appends the errors of peers to err. Peers usually fail for the same reason, so
+// it quotes one error of each kind and only names the other peers. Status.Peers has every error.
+func appendPeerErrors(err error, peers []protocol.Peer) error {
+	var (
+		unreachable []protocol.Peer
+		reasons     []string // the keys of rejected, in the order of peers
+		rejected    = map[string][]protocol.Peer{}
+	)
+	for _, p := range peers {
+		var rejection *protocol.PeerRejectedError
+		switch {
+		case p.Err == nil:
+		case errors.Is(p.Err, ErrClusterChanged):
+			if !errors.Is(err, ErrClusterChanged) {
+				err = fmt.Errorf("%w; %w", err, p.Err)
+			}
+		case errors.As(p.Err, &rejection):
+			if rejected[rejection.Reason] == nil {
+				reasons = append(reasons, rejection.Reason)
+			}
+			rejected[rejection.Reason] = append(rejected[rejection.Reason], p)
+		default:
+			unreachable = append(unreachable, p)
+		}
+	}
+	for _, reason := range reasons {
+		same := rejected[reason]
+		err = fmt.Errorf("%w; %w", err, same[0].Err)
+		if len(same) > 1 {
+			err = fmt.Errorf("%w (also %s)", err, formatPeers(same[1:]))
+		}
+	}
+	if len(unreachable) > 0 {
+		// The peer's error is not wrapped. A dial that timed out matches
+		// context.DeadlineExceeded, which the caller would mistake for its own deadline.
+		err = fmt.Errorf("%w; cannot reach %s: %v", err, formatPeers(unreachable), unreachable[0].Err)
+	}
+	return err
+}
+
+// formatPeers returns text such as "node 2", "nodes 1, 2, 3 (+4 more)" or "seeds a:7400, b:7400".
+func formatPeers(peers []protocol.Peer) string {
+	const limit = 3
+	var names []string
+	for _, p := range peers[:min(limit, len(peers))] {
+		if p.Node == 0 {
+			names = append(names, p.Address)
+		} else {
+			names = append(names, strconv.FormatUint(uint64(p.Node), 10))
+		}
+	}
+	noun := "node"
+	if peers[0].Node == 0 {
+		noun = "seed"
+	}
+	if len(peers) > 1 {
+		noun += "s"
+	}
+	return noun + " " + strings.Join(names, ", ") + formatMore(len(peers)-len(names))
+}
+
+// formatMore returns the suffix for a list from which n items were omitted.
+func formatMore(n int) string {
+	if n == 0 {
+		return ""
+	}
+	return fmt.Sprintf(" (+%d more)", n)
 }
 
 // rejectionError converts the state machine's rejection of an acquire.
@@ -358,13 +334,10 @@ func formatHolders(holders []Holder) string {
 }
 
 func formatKeys(keys []string) string {
-	switch len(keys) {
-	case 0:
+	if len(keys) == 0 {
 		return ""
-	case 1:
-		return truncate(keys[0])
 	}
-	return fmt.Sprintf("%s (+%d more)", truncate(keys[0]), len(keys)-1)
+	return truncate(keys[0]) + formatMore(len(keys)-1)
 }
 
 func truncate(s string) string {

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"testing"
@@ -9,15 +10,16 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
 )
 
 func TestError_Format(t *testing.T) {
 	cause := errors.New("why")
-	require.EqualError(t, &Error{"Acquire", "key", OutcomeNotApplied, cause}, `palisade: Acquire "key" (not applied): why`)
-	require.EqualError(t, &Error{"Do", "a\x00", OutcomeApplied, cause}, `palisade: Do "a\x00" (acquired): why`)
-	require.EqualError(t, &Error{Op: "WaitReady", Err: cause}, `palisade: WaitReady (outcome unknown): why`)
+	require.EqualError(t, &Error{"Acquire", "key", OutcomeNotApplied, cause}, `palisade: Acquire "key": why`)
+	require.EqualError(t, &Error{"Do", "a\x00", OutcomeApplied, cause}, `palisade: Do "a\x00": why`)
+	require.EqualError(t, &Error{Op: "WaitReady", Err: cause}, `palisade: WaitReady: why`)
 	require.ErrorIs(t, fmt.Errorf("wrapped: %w", &Error{Err: cause}), cause)
 	require.Equal(t, OutcomeUnknown, (&Error{}).Outcome)
 
@@ -54,4 +56,26 @@ func TestLossReason_DistinctDescriptions(t *testing.T) {
 		require.False(t, seen[text], "duplicate description %q", text)
 		seen[text] = true
 	}
+}
+
+func TestAppendPeerErrors_QuotesOneErrorOfEachKind(t *testing.T) {
+	var peers []protocol.Peer
+	for node := uint64(1); node <= 9; node++ {
+		err := fmt.Errorf("dial %d: %w", node, context.DeadlineExceeded)
+		switch {
+		case node <= 3:
+			err = &protocol.PeerRejectedError{Peer: node, ByPeer: node == 1, Reason: "certificate", Detail: fmt.Sprint("detail ", node), Advice: "renew"}
+		case node == 4:
+			err = &protocol.PeerRejectedError{Peer: node, Reason: "protocol", Detail: "old", Advice: "upgrade"}
+		case node == 5:
+			err = nil
+		}
+		peers = append(peers, protocol.Peer{Node: statemachine.NodeID(node), Err: err})
+	}
+	err := appendPeerErrors(ErrUnavailable, peers)
+	require.EqualError(t, err, "unavailable; node 1 rejected this process (certificate): detail 1: renew (also nodes 2, 3)"+
+		"; this process rejected node 4 (protocol): old: upgrade"+
+		"; cannot reach nodes 6, 7, 8 (+1 more): dial 6: context deadline exceeded")
+	require.ErrorIs(t, err, ErrPeerRejected)
+	require.NotErrorIs(t, err, context.DeadlineExceeded)
 }

@@ -15,7 +15,7 @@ type Observer interface {
 	// Observer. The events of a request arrive in order. Delivery is batched and
 	// may lag by 50 ms. Observers share events and must not modify them.
 	//
-	// A slow Observer does not delay the Coordinator. Once ObserverBacklog events are
+	// A slow Observer does not delay the Coordinator. Once 16,384 events are
 	// waiting, further events are dropped and counted in a DroppedEvent. Close
 	// waits up to 1 second for pending events.
 	Observe(Event)
@@ -29,17 +29,14 @@ type TracePropagator interface {
 	// Trace encodes the trace context in ctx, or returns "". It runs on the
 	// goroutine that acquires the lock. The result is stored on every member, so it
 	// must not contain secrets. If there are several propagators, the first
-	// non-empty result is used.
+	// non-empty result is used. A result is omitted if it is longer than 128 bytes, or
+	// does not fit within the metadata limit.
 	Trace(ctx context.Context) string
 }
 
 const (
-	// ObserverBacklog is the number of events buffered for each Observer.
-	ObserverBacklog = 16_384
-
-	// MaxTraceBytes is the maximum length of a trace context. A longer one is
-	// omitted, as is one that does not fit within the metadata limit.
-	MaxTraceBytes = 128
+	observerBacklog = 16_384 // events buffered for each Observer
+	maxTraceBytes   = 128
 )
 
 // An Event is a [*StateEvent], [*LateReleaseEvent], [*CommitEvent],

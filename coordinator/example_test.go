@@ -348,8 +348,8 @@ func ExampleCoordinator_LookupRequest() {
 //  1. The signal stops new work. Work in progress finishes and releases its lease.
 //  2. Shutdown makes ReadyHandler return 503, fails queued requests and waits
 //     for the remaining holders.
-//  3. If that takes too long, Close ends the remaining leases so that other
-//     nodes need not wait for them to expire.
+//  3. Shutdown stops the node. If step 2 took too long, the remaining leases are
+//     lost, and their keys stay locked until their TTL passes.
 //
 // On Kubernetes, allow enough time for all three steps:
 //
@@ -387,9 +387,6 @@ func ExampleCoordinator_Shutdown() {
 	shutdownCtx, cancelShutdown := context.WithTimeout(context.Background(), longestHold)
 	defer cancelShutdown()
 	err = c.Shutdown(shutdownCtx)
-	if errors.Is(err, context.DeadlineExceeded) {
-		err = errors.Join(err, c.Close())
-	}
 	<-finished
 	fmt.Println("shut down:", err)
 	// Output:
@@ -443,7 +440,7 @@ func Example_cluster() {
 	shutdownCtx, cancelShutdown := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancelShutdown()
 	if err := c.Shutdown(shutdownCtx); err != nil {
-		log.Print(err, c.Close())
+		log.Print(err)
 	}
 }
 

@@ -102,7 +102,7 @@ func (g *group) hosted() bool { return g.route.Hosted() && g.c.host.HasReplica(g
 // checkAccepting returns an error if a new request must be rejected.
 func (g *group) checkAccepting() error {
 	if err := g.route.Accepting(); err != nil {
-		return fmt.Errorf("%w: %w", ErrUnavailable, publicError(err))
+		return fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
 	return nil
 }
@@ -273,7 +273,7 @@ func (g *group) handleEffect(e session.Effect, now clock.Instant) {
 		g.granted(e, now)
 	case session.Queued:
 		if cl := g.calls[e.Ref]; cl != nil {
-			// Emit first, so that "canceled while queued" always follows a StateQueued.
+			// Emit first, so that an error that names the holders always follows a StateQueued.
 			if g.c.events.enabled() {
 				cl.owner.emitQueued(holdersOf(e.Holders), now)
 			}
@@ -282,7 +282,6 @@ func (g *group) handleEffect(e session.Effect, now clock.Instant) {
 	case session.Rejected:
 		if cl := g.calls[e.Ref]; cl != nil {
 			cl.conflicts = e.Holders
-			g.c.counters.countRejection(e.Reason)
 			g.finished(e.Ref) // first, so that the caller's next request fits in MaxRequests
 			cl.complete(callResult{OutcomeNotApplied, rejectionError(e)})
 		}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/caller/router/pacer"
 	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
@@ -47,7 +48,7 @@ func TestRenewal_OutageAffectsOnlyItsGroup(t *testing.T) {
 				require.Equal(t, StateActive, affected.State())
 
 				outage(2*DefaultTTL, StateLost)
-				require.EqualValues(t, 1, c.Status().LostRenewalTimeout)
+				require.EqualValues(t, 1, bridge.CountersOf(c).LostRenewalTimeout)
 				require.Greater(t, mustAcquire(t, c, key1).Token(), affected.Token())
 			})
 		})
@@ -180,7 +181,7 @@ func TestAcquire_WaitsThroughOutage(t *testing.T) {
 					}
 					require.Empty(t, result)
 					require.GreaterOrEqual(t, c.Status().Requeues, 2*tt.requeues)
-					require.Zero(t, c.Status().LostRenewalTimeout)
+					require.Zero(t, bridge.CountersOf(c).LostRenewalTimeout)
 
 					require.NoError(t, holder.Release(t.Context()))
 					require.NoError(t, <-result)

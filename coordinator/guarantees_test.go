@@ -335,7 +335,7 @@ func TestGuarantee_AtMostOnce(t *testing.T) {
 		require.NoError(t, c.MoveLeader(ctx, "key", 1))
 		retries := func() (sum uint64) {
 			for _, n := range c.Nodes() {
-				sum += n.Status().Retries
+				sum += n.Counters().Retries
 			}
 			return sum
 		}

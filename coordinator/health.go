@@ -12,20 +12,21 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 )
 
-// StallThreshold is how long one iteration of an internal loop may run before
+// stallThreshold is how long one iteration of an internal loop may run before
 // [Coordinator.Live] fails. It is twice DefaultTTL, so leases with the default TTL
 // are already lost by the time a liveness probe restarts the process.
-const StallThreshold = 2 * DefaultTTL
+const stallThreshold = 2 * DefaultTTL
 
 // Live returns an error if a group's apply loop or renewal loop has been stalled
-// for [StallThreshold]. The process should then be restarted. Live does not block.
+// for 30 seconds. The process should then be restarted. Live does not block.
 //
 // Live does not fail because the process lacks a quorum, is installing a snapshot,
 // is closed or has stopped after a fatal error.
 func (c *Coordinator) Live() error {
 	var stalls []error
 	check := func(loop string, g *group, since time.Time, busy bool) {
-		if d := time.Since(since); busy && d >= StallThreshold {
+		d := time.Since(since)
+		if busy && d >= stallThreshold {
 			stalls = append(stalls, fmt.Errorf("group %d: %s loop stalled for %v", g.id, loop, d.Round(time.Second)))
 		}
 	}
@@ -53,7 +54,7 @@ var (
 // replica or through another member. Otherwise the error wraps [ErrUnavailable] or
 // [ErrClosed]. Ready does not block.
 //
-// Ready also fails with Status.MemberErr. Otherwise a rollout would count a wiped member
+// Ready also fails with Status.Member.Err. Otherwise a rollout would count a wiped member
 // as healthy, and could lose the quorum by restarting another.
 //
 // Ready fails until a client first connects. It tolerates a normal failover, and
@@ -120,7 +121,7 @@ func (c *Coordinator) WaitReady(ctx context.Context) error {
 		}
 		for _, g = range v.groups {
 			if err := g.route.Accepting(); err != nil {
-				return publicError(err)
+				return err
 			}
 			if _, err := g.route.Query(ctx, protocol.Query{Linearizable: true}); err != nil {
 				return err
@@ -128,11 +129,13 @@ func (c *Coordinator) WaitReady(ctx context.Context) error {
 		}
 		return nil
 	})
-	if removed := c.health().MemberErr; errors.Is(removed, ErrRemoved) && c.closedErr() == nil {
-		err = removed
-	} else if err == nil {
+	memberErr := c.health().MemberErr
+	switch {
+	case errors.Is(memberErr, ErrRemoved) && c.closedErr() == nil:
+		err = memberErr
+	case err == nil:
 		return nil
-	} else if g != nil {
+	case g != nil:
 		err = fmt.Errorf("group %d: %w", g.id, err)
 	}
 	return &Error{"WaitReady", "", OutcomeNotApplied, err}

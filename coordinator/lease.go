@@ -41,8 +41,7 @@ func (s State) String() string {
 // stays locked until its max hold elapses or the Coordinator closes. Such a leak
 // is reported to Config.Logger unless the request has an ID.
 //
-// A Lease is safe for concurrent use. Only Release and EnsureRemaining block. A
-// nil *Lease behaves like a lost lease.
+// A Lease is safe for concurrent use. Only Release and EnsureRemaining block.
 type Lease struct {
 	s         *leaseState
 	leakCheck runtime.Cleanup
@@ -66,78 +65,58 @@ func (l *Lease) init(s *leaseState) {
 	}
 }
 
-// nilLease is the state of a nil or zero Lease.
-var nilLease = &leaseState{
-	values: context.Background(),
-	endErr: errNilLease,
-	done:   signal{closedChan},
-	atRisk: signal{closedChan},
-}
-
-func (l *Lease) state() *leaseState {
-	if l == nil || l.s == nil {
-		return nilLease
-	}
-	return l.s
-}
-
 // Key returns the locked key.
-func (l *Lease) Key() string {
-	if keys := l.state().keys; len(keys) > 0 {
-		return keys[0]
-	}
-	return ""
-}
+func (l *Lease) Key() string { return l.s.keys[0] }
 
 // Token returns the fencing token, which is greater than the token of every
 // earlier lease on the key. It does not change when the lease is renewed or ends.
 // Only the token of an exclusive lease can fence writes.
 func (l *Lease) Token() token.Token {
-	tok, _ := l.state().token(l.Key())
+	tok, _ := l.s.token(l.Key())
 	return tok
 }
 
 // Context returns a context that is canceled when the lease ends, with
 // [Lease.Err] as its cause. It has the values of the context passed to Acquire,
 // but not its deadline or cancellation.
-func (l *Lease) Context() context.Context { return l.state().context() }
+func (l *Lease) Context() context.Context { return l.s.context() }
 
 // Bind returns a copy of parent that is also canceled when the lease ends. Call
 // the returned function to free the context's resources; it does not release the
 // lease.
 func (l *Lease) Bind(parent context.Context) (context.Context, context.CancelFunc) {
-	return l.state().bind(parent)
+	return l.s.bind(parent)
 }
 
 // Done returns a channel that is closed when the lease is released or lost. After
 // a process pause the channel may close slightly late; Held and Err have no such
 // delay.
-func (l *Lease) Done() <-chan struct{} { return l.state().doneChan() }
+func (l *Lease) Done() <-chan struct{} { return l.s.doneChan() }
 
 // AtRisk returns a channel that is closed when a renewal first fails or the lease
 // ends. It stays closed if renewal recovers; State reports the current condition.
-func (l *Lease) AtRisk() <-chan struct{} { return l.state().atRiskChan() }
+func (l *Lease) AtRisk() <-chan struct{} { return l.s.atRiskChan() }
 
 // Contended returns a channel that is closed once another request is waiting for the key,
 // including one that was already waiting at the grant. The holder can use it to release the
 // lease early. The channel stays closed if that request is canceled. TryAcquire does not
 // close it, and neither does the end of the lease.
-func (l *Lease) Contended() <-chan struct{} { return l.state().contendedChan() }
+func (l *Lease) Contended() <-chan struct{} { return l.s.contendedChan() }
 
 // Err returns nil while the lease is held. Afterwards it returns [ErrReleased] or
 // an error that wraps [ErrLeaseLost].
-func (l *Lease) Err() error { return l.state().err() }
+func (l *Lease) Err() error { return l.s.err() }
 
 // Held reports whether the lease is still valid. It reads the clock on every call
 // and does not depend on timers or the network. Once false, it stays false.
 func (l *Lease) Held() bool { return l.Err() == nil }
 
 // State returns the lease's current state.
-func (l *Lease) State() State { return l.state().currentState() }
+func (l *Lease) State() State { return l.s.currentState() }
 
 // Remaining returns how long the lease stays valid without another renewal, from
 // 0 to 0.9 × TTL.
-func (l *Lease) Remaining() time.Duration { return l.state().remaining() }
+func (l *Lease) Remaining() time.Duration { return l.s.remaining() }
 
 // EnsureRemaining returns nil if the lease is valid for at least d. If necessary, it
 // first renews the lease once and blocks until that renewal commits. Call it before a
@@ -151,7 +130,7 @@ func (l *Lease) Remaining() time.Duration { return l.state().remaining() }
 // It returns [ErrLeaseLost] or [ErrReleased] if the lease has ended, and
 // [ErrUnavailable] if ctx is done before a renewal commits.
 func (l *Lease) EnsureRemaining(ctx context.Context, d time.Duration) error {
-	return l.state().ensureRemaining(ctx, d)
+	return l.s.ensureRemaining(ctx, d)
 }
 
 // Release ends the lease immediately and then waits for the group to commit the
@@ -168,7 +147,7 @@ func (l *Lease) EnsureRemaining(ctx context.Context, d time.Duration) error {
 // parent passed to Bind.
 func (l *Lease) Release(ctx context.Context) error {
 	defer l.stopLeakCheck()
-	return l.state().release(ctx)
+	return l.s.release(ctx)
 }
 
 // ReleaseAsync is like Release but does not wait for the commit.
@@ -178,14 +157,12 @@ func (l *Lease) Release(ctx context.Context) error {
 // process that the key is free.
 func (l *Lease) ReleaseAsync() error {
 	defer l.stopLeakCheck()
-	return l.state().releaseAsync("ReleaseAsync")
+	return l.s.releaseAsync("ReleaseAsync")
 }
 
 func (l *Lease) stopLeakCheck() {
-	if l != nil {
-		l.leakCheck.Stop()
-		runtime.KeepAlive(l)
-	}
+	l.leakCheck.Stop()
+	runtime.KeepAlive(l)
 }
 
 // A LeaseSet is a lock on several keys. Its methods behave like those
@@ -204,63 +181,56 @@ func newLeaseSet(s *leaseState, err error) (*LeaseSet, error) {
 	return set, nil
 }
 
-func (s *LeaseSet) lease() *Lease {
-	if s == nil {
-		return nil
-	}
-	return &s.l
-}
-
 // Keys returns the locked keys, sorted and without duplicates.
-func (s *LeaseSet) Keys() []string { return slices.Clone(s.lease().state().keys) }
+func (s *LeaseSet) Keys() []string { return slices.Clone(s.l.s.keys) }
 
 // Token returns the fencing token for key and reports whether key is in the set.
 // Each group has its own token counter, so give each resource the token of the key
 // that protects it.
-func (s *LeaseSet) Token(key string) (token.Token, bool) { return s.lease().state().token(key) }
+func (s *LeaseSet) Token(key string) (token.Token, bool) { return s.l.s.token(key) }
 
 // Context returns a context that is canceled when the set is released or lost.
 // See [Lease.Context].
-func (s *LeaseSet) Context() context.Context { return s.lease().Context() }
+func (s *LeaseSet) Context() context.Context { return s.l.Context() }
 
 // Bind returns a copy of parent that is also canceled when the set is released or
 // lost. See [Lease.Bind].
 func (s *LeaseSet) Bind(parent context.Context) (context.Context, context.CancelFunc) {
-	return s.lease().Bind(parent)
+	return s.l.Bind(parent)
 }
 
 // Done returns a channel that is closed when the set is released or lost.
-func (s *LeaseSet) Done() <-chan struct{} { return s.lease().Done() }
+func (s *LeaseSet) Done() <-chan struct{} { return s.l.Done() }
 
 // AtRisk returns a channel that is closed when a renewal first fails in any group,
 // or when Done is closed.
-func (s *LeaseSet) AtRisk() <-chan struct{} { return s.lease().AtRisk() }
+func (s *LeaseSet) AtRisk() <-chan struct{} { return s.l.AtRisk() }
 
 // Contended returns a channel that is closed once another request is waiting for any of the
 // keys. See [Lease.Contended].
-func (s *LeaseSet) Contended() <-chan struct{} { return s.lease().Contended() }
+func (s *LeaseSet) Contended() <-chan struct{} { return s.l.Contended() }
 
 // Err returns nil while all keys are held. See [Lease.Err].
-func (s *LeaseSet) Err() error { return s.lease().Err() }
+func (s *LeaseSet) Err() error { return s.l.Err() }
 
 // Held reports whether all keys are held. See [Lease.Held].
-func (s *LeaseSet) Held() bool { return s.lease().Held() }
+func (s *LeaseSet) Held() bool { return s.l.Held() }
 
 // State returns the set's current state.
-func (s *LeaseSet) State() State { return s.lease().State() }
+func (s *LeaseSet) State() State { return s.l.State() }
 
 // Remaining returns the shortest remaining validity of any key.
-func (s *LeaseSet) Remaining() time.Duration { return s.lease().Remaining() }
+func (s *LeaseSet) Remaining() time.Duration { return s.l.Remaining() }
 
 // EnsureRemaining returns nil if every key is valid for at least d. See
 // [Lease.EnsureRemaining].
 func (s *LeaseSet) EnsureRemaining(ctx context.Context, d time.Duration) error {
-	return s.lease().EnsureRemaining(ctx, d)
+	return s.l.EnsureRemaining(ctx, d)
 }
 
 // Release releases all keys; see [Lease.Release]. After a loss it releases the
 // remaining keys in the background and returns [ErrLeaseLost].
-func (s *LeaseSet) Release(ctx context.Context) error { return s.lease().Release(ctx) }
+func (s *LeaseSet) Release(ctx context.Context) error { return s.l.Release(ctx) }
 
 // ReleaseAsync is like Release but does not wait. See [Lease.ReleaseAsync].
-func (s *LeaseSet) ReleaseAsync() error { return s.lease().ReleaseAsync() }
+func (s *LeaseSet) ReleaseAsync() error { return s.l.ReleaseAsync() }

@@ -313,9 +313,6 @@ func (s *leaseState) renewalFailingLocked() bool {
 }
 
 func (s *leaseState) remaining() time.Duration {
-	if s == nilLease {
-		return 0
-	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.c.now()
@@ -337,9 +334,6 @@ func (s *leaseState) remainingLocked(now clock.Instant) time.Duration {
 // ensureRemaining implements Lease.EnsureRemaining.
 func (s *leaseState) ensureRemaining(ctx context.Context, d time.Duration) error {
 	const op = "EnsureRemaining"
-	if s == nilLease {
-		return s.error(op, OutcomeNotApplied, errNilLease)
-	}
 	if err := checkContext(ctx, op, s.keys...); err != nil {
 		return err
 	}
@@ -477,9 +471,6 @@ func (s *leaseState) endLocked(err error, reason LossReason, now clock.Instant) 
 
 // release implements Lease.Release.
 func (s *leaseState) release(ctx context.Context) error {
-	if ctx == nil {
-		return s.error("Release", OutcomeNotApplied, errNilContext)
-	}
 	ctx, cancel := s.detach(ctx)
 	defer cancel()
 	if err := s.releaseAsync("Release"); err != nil {
@@ -494,9 +485,6 @@ func (s *leaseState) release(ctx context.Context) error {
 
 // releaseAsync implements Lease.ReleaseAsync.
 func (s *leaseState) releaseAsync(op string) (err error) {
-	if s == nilLease {
-		return s.error(op, OutcomeNotApplied, errNilLease)
-	}
 	if !s.cached {
 		return s.startRelease(op)
 	}

@@ -161,7 +161,7 @@ func TestLease_MaxHold(t *testing.T) {
 			require.False(t, lease.Held())
 			require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
 			require.ErrorContains(t, lease.Err(), "max hold")
-			require.EqualValues(t, 1, n.Status().LostMaxHold)
+			require.EqualValues(t, 1, n.Counters().LostMaxHold)
 			c.WaitIdle(t)
 		})
 		step(t, "enforced by the leader", func() {
@@ -177,21 +177,6 @@ func TestLease_MaxHold(t *testing.T) {
 			require.ErrorContains(t, lease.Err(), "max hold")
 		})
 	})
-}
-
-func TestLease_NilAndZeroValuesAreLost(t *testing.T) {
-	for _, lease := range []*coordinator.Lease{nil, {}} {
-		require.Empty(t, lease.Key())
-		require.Zero(t, lease.Token())
-		requireLost(t, lease)
-	}
-	for _, s := range []*coordinator.LeaseSet{nil, {}} {
-		require.Empty(t, s.Keys())
-		tok, ok := s.Token("key")
-		require.Zero(t, tok)
-		require.False(t, ok)
-		requireLost(t, s)
-	}
 }
 
 func requireLost(t *testing.T, h harness.Handle) {

@@ -202,7 +202,7 @@ func TestRevoke(t *testing.T) {
 		next.RequireBlocked()
 		err := lease.Release(harness.Context(t))
 		requireRevoked(err)
-		require.ErrorContains(t, err, "outcome unknown")
+		require.Equal(t, coordinator.OutcomeUnknown, harness.Outcome(t, err))
 		successor := next.Lease()
 		n.WaitQueueLen(t, "key", 0)
 		require.ErrorIs(t, revoke(t, n, "key", lease.Token()), coordinator.ErrNotFound)
@@ -431,15 +431,14 @@ func TestCache(t *testing.T) {
 		// Shutdown releases idle keys while it waits for holders.
 		use(n.Acquire(t, "key", cache))
 		lease = n.Acquire(t, "held")
-		ctx, cancel := context.WithCancel(t.Context())
-		cancel()
-		require.ErrorIs(t, n.Coordinator().Shutdown(ctx), context.Canceled)
+		stopped := harness.Go(func() error { return n.Coordinator().Shutdown(t.Context()) })
 		for set, err := range other.Coordinator().Watch(harness.Context(t), "key") {
 			if require.NoError(t, err); set.Holder == nil {
 				break
 			}
 		}
 		harness.Release(t, lease)
+		require.NoError(t, harness.Receive(t, stopped))
 	})
 }
 

@@ -6,12 +6,12 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"strconv"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/coordinator/topology"
 )
 
 // Errors concerning membership.
@@ -25,7 +25,7 @@ var (
 	ErrUnsafeChange error = catalog.ErrUnsafeChange
 
 	// ErrNotMember means that the cluster has no member with the given ID. In
-	// Status.MemberErr, it means that this node has not been added or must be replaced.
+	// Status.Member.Err, it means that this node has not been added or must be replaced.
 	ErrNotMember error = catalog.ErrNotMember
 
 	// ErrPermissionDenied means that a client without an admin certificate requested a change
@@ -90,12 +90,14 @@ func (c *Coordinator) changeMembership(ctx context.Context, op string, ch catalo
 	if err := cmp.Or(ch.Check(), c.closedErr()); err != nil {
 		return &Error{op, "", OutcomeNotApplied, err}
 	}
-	ch.ID, ch.By = rand.Uint64(), processOf(c.process).String()
+	ch.ID = rand.Uint64()
+	ch.By = processOf(c.process).String()
 	return c.view().admin(ctx, op, "", forever, protocol.AdminRequest{Change: ch})
 }
 
-// admin commits a change. A change that was meant for one cluster is not repeated in its
-// successor.
+// admin commits a change. Unlike a read, it does not start again if the cluster is recovered
+// during the call. The caller chose the change for the old cluster, and the same node ID or token
+// may mean something else in the new one.
 func (v *clusterView) admin(ctx context.Context, op, key string, timeout time.Duration, r protocol.AdminRequest) error {
 	var result protocol.AdminResult
 	err := v.read(ctx, timeout, func(ctx context.Context) (err error) {
@@ -104,7 +106,7 @@ func (v *clusterView) admin(ctx context.Context, op, key string, timeout time.Du
 	})
 	switch {
 	case err != nil:
-		return &Error{op, key, OutcomeUnknown, err}
+		return &Error{op, key, OutcomeUnknown, fmt.Errorf("outcome unknown: %w", err)}
 	case result.Refused != nil:
 		return &Error{op, key, OutcomeNotApplied, result.Refused}
 	}
@@ -125,21 +127,22 @@ func (c *Coordinator) describe(ctx context.Context, stale bool) (result protocol
 // If group 1 does not respond within 3 election timeouts (at least 1 second), Cluster
 // returns one member's view and sets Stale. If no member responds within a second timeout
 // of the same length, it returns [ErrUnavailable].
-func (c *Coordinator) Cluster(ctx context.Context) (ClusterInfo, error) {
+func (c *Coordinator) Cluster(ctx context.Context) (topology.Cluster, error) {
 	if err := checkContext(ctx, "Cluster"); err != nil {
-		return ClusterInfo{}, err
+		return topology.Cluster{}, err
 	}
 	result, err := c.describe(ctx, false)
 	stale := err != nil
 	if stale {
-		if result, err = c.describe(ctx, true); err != nil {
-			return ClusterInfo{}, &Error{"Cluster", "", OutcomeNotApplied, err}
-		}
+		result, err = c.describe(ctx, true)
+	}
+	if err != nil {
+		return topology.Cluster{}, &Error{"Cluster", "", OutcomeNotApplied, err}
 	}
 	return clusterInfo(c.cfg.Cluster, result.Status, stale), nil
 }
 
-// WaitReconciled blocks until ClusterInfo.Pending is empty: every requested change has
+// WaitReconciled blocks until Cluster reports no pending step: every requested change has
 // finished, and so have the replica moves that it caused. Leaders may continue to move.
 // An added member that never starts blocks the call until that member is removed.
 //
@@ -149,7 +152,7 @@ func (c *Coordinator) WaitReconciled(ctx context.Context) error {
 	if err := checkContext(ctx, "WaitReconciled"); err != nil {
 		return err
 	}
-	var pending []PendingStep
+	var pending []topology.PendingStep
 	err := c.read(ctx, forever, func(ctx context.Context, v *clusterView) error {
 		for {
 			result, err := v.router.Admin(ctx, protocol.AdminRequest{})
@@ -166,13 +169,17 @@ func (c *Coordinator) WaitReconciled(ctx context.Context) error {
 		return nil
 	}
 	if len(pending) > 0 {
-		blocked := slices.IndexFunc(pending, func(p PendingStep) bool { return p.Blocked != "" })
+		blocked := slices.IndexFunc(pending, func(p topology.PendingStep) bool { return p.Blocked != "" })
 		err = fmt.Errorf("%w; pending: %v", err, pending[max(0, blocked)])
 	}
 	return &Error{"WaitReconciled", "", OutcomeNotApplied, err}
 }
 
-func (c *Coordinator) pollInterval() time.Duration { return c.electionTimeout() / 10 }
+// pollsPerElection is how often WaitReady and WaitReconciled check for progress, per election
+// timeout.
+const pollsPerElection = 10
+
+func (c *Coordinator) pollInterval() time.Duration { return c.electionTimeout() / pollsPerElection }
 
 // recovering reports whether the cluster is in its recovery wait.
 func (c *Coordinator) recovering() bool {
@@ -180,124 +187,39 @@ func (c *Coordinator) recovering() bool {
 	return cluster.Recovering
 }
 
-// ClusterID identifies a cluster. Each bootstrap or recovery generates a new ID. Its text
-// form is 16 hexadecimal digits.
-type ClusterID uint64
-
-// ParseClusterID parses the text form of a cluster ID. The error wraps [ErrInvalid].
-func ParseClusterID(s string) (ClusterID, error) {
-	id, err := strconv.ParseUint(s, 16, 64)
-	if err != nil || len(s) != 16 {
-		return 0, fmt.Errorf("%w: cluster ID %q: want 16 hexadecimal digits", ErrInvalid, truncate(s))
-	}
-	return ClusterID(id), nil
-}
-
-func (id ClusterID) String() string { return catalog.ClusterID(id).String() }
-
-// MarshalText implements [encoding.TextMarshaler].
-func (id ClusterID) MarshalText() ([]byte, error) { return []byte(id.String()), nil }
-
-// UnmarshalText implements [encoding.TextUnmarshaler].
-func (id *ClusterID) UnmarshalText(text []byte) (err error) {
-	*id, err = ParseClusterID(string(text))
-	return err
-}
-
-// ClusterInfo is the result of [Coordinator.Cluster].
-type ClusterInfo struct {
-	Name    string
-	ID      ClusterID
-	Version uint64 // increases with every change to the members or replicas
-	// Stale reports that a quorum has not confirmed this information.
-	Stale bool
-
-	// The settings from the bootstrap config.
-	Epoch    uint64
-	Replicas int
-	MaxTTL   time.Duration
-
-	// MachineVersion is the state machine version that members must support. It rises
-	// automatically once all of them support a newer one.
-	MachineVersion uint64
-
-	Members []MemberInfo // sorted by ID
-	Groups  []GroupInfo  // sorted by group
-	Pending []PendingStep
-}
-
-// MemberState is the stage of a member's life cycle. It does not reflect whether the
-// member is running.
-type MemberState string
-
-// The member states.
-const (
-	MemberJoining   MemberState = "joining"   // added, but not started or not yet voting
-	MemberActive    MemberState = "active"    // not being added, replaced or removed
-	MemberReplacing MemberState = "replacing" // moving to a new data directory
-	MemberLeaving   MemberState = "leaving"   // being removed
-)
-
-// MemberInfo describes a member.
-type MemberInfo struct {
-	ID      NodeID
-	Address string
-	State   MemberState
-	// Problem is empty if the member is reachable and has its data directory. Otherwise it
-	// describes the problem and any command that fixes it.
-	Problem        string
-	Replicas       int    // groups in which the member votes
-	Leaders        int    // groups that it leads
-	MachineVersion uint64 // the newest that it supports, or 0 if it is unreachable
-}
-
-// GroupInfo describes the replicas of a Raft group.
-type GroupInfo struct {
-	Group    int
-	Leader   NodeID // 0 if unknown
-	Voters   []NodeID
-	Learners []NodeID // replicas that are catching up
-	Running  int      // voters that are reachable; a quorum is more than half of Voters
-}
-
-// PendingStep is an unfinished part of a membership change or a recovery.
-type PendingStep struct {
-	Node  NodeID // 0 for a recovery
-	Group int    // 0 unless the step concerns one replica
-	// Action is "add member", "replace member", "remove member", "add replica",
-	// "remove replica" or "finish recovery".
-	Action string
-	// Blocked says what the step is waiting for. It is empty if the step is progressing.
-	Blocked string
-}
-
-// String describes the step in one line.
-func (p PendingStep) String() string {
-	s := p.Action
-	if p.Group != 0 {
-		s += fmt.Sprintf(" of group %d on node %d", p.Group, p.Node)
-	} else if p.Node != 0 {
-		s += fmt.Sprintf(" %d", p.Node)
-	}
-	if p.Blocked != "" {
-		s += " (" + p.Blocked + ")"
-	}
-	return s
-}
-
-func clusterInfo(name string, s catalog.Status, stale bool) ClusterInfo {
-	info := ClusterInfo{
-		Name: name, ID: ClusterID(s.ID), Version: s.Version, Stale: stale,
-		Epoch: s.Epoch, Replicas: s.Replicas, MaxTTL: s.MaxTTL, MachineVersion: uint64(s.MachineVersion),
+func clusterInfo(name string, s catalog.Status, stale bool) topology.Cluster {
+	info := topology.Cluster{
+		Name:           name,
+		ID:             topology.ClusterID(s.ID),
+		Version:        s.Version,
+		Stale:          stale,
+		Epoch:          s.Epoch,
+		Replicas:       s.Replicas,
+		MaxTTL:         s.MaxTTL,
+		MachineVersion: uint64(s.MachineVersion),
 	}
 	for _, m := range s.Members {
-		info.Members = append(info.Members, MemberInfo{NodeID(m.ID), m.Address, MemberState(m.State), m.Problem, m.Replicas, m.Leaders, uint64(m.MachineVersion)})
+		info.Members = append(info.Members, topology.Member{
+			ID:             NodeID(m.ID),
+			Address:        m.Address,
+			State:          topology.MemberState(m.State),
+			Problem:        m.Problem,
+			Replicas:       m.Replicas,
+			Leaders:        m.Leaders,
+			MachineVersion: uint64(m.MachineVersion),
+		})
 	}
 	for i, g := range s.Groups {
-		info.Groups = append(info.Groups, GroupInfo{i + 1, NodeID(g.Leader), convertIDs[NodeID](g.Voters), convertIDs[NodeID](g.Learners), g.Running})
+		info.Groups = append(info.Groups, topology.Group{
+			Group:    i + 1,
+			Leader:   NodeID(g.Leader),
+			Voters:   convertIDs[NodeID](g.Voters),
+			Learners: convertIDs[NodeID](g.Learners),
+			Running:  g.Running,
+		})
 	}
 	for _, p := range s.Pending {
-		info.Pending = append(info.Pending, PendingStep{NodeID(p.Node), int(p.Group), p.Action, p.Blocked})
+		info.Pending = append(info.Pending, topology.PendingStep{Node: NodeID(p.Node), Group: int(p.Group), Action: p.Action, Blocked: p.Blocked})
 	}
 	return info
 }

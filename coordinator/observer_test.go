@@ -390,7 +390,8 @@ func TestObserver_BlockedObserverDropsEvents(t *testing.T) {
 		// Events in the observer's first batch do not count against the backlog.
 		harness.Release(t, n.Acquire(t, "key"))
 		harness.Receive(t, blocked.called)
-		const workers, pairs = 64, 2 + coordinator.ObserverBacklog/3/64 // three events per acquire/release pair
+		const backlog = 16_384                      // documented in Observer
+		const workers, pairs = 64, 2 + backlog/3/64 // three events per acquire/release pair
 		harness.Parallel(workers, func(i int) {
 			for range pairs {
 				harness.Release(t, n.Acquire(t, fmt.Sprintf("key %d", i)))
@@ -399,7 +400,7 @@ func TestObserver_BlockedObserverDropsEvents(t *testing.T) {
 		close(blocked.unblock)
 		n.Close()
 		require.Positive(t, blocked.dropped)
-		require.GreaterOrEqual(t, blocked.received, uint64(coordinator.ObserverBacklog))
+		require.GreaterOrEqual(t, blocked.received, uint64(backlog))
 		received, dropped := uint64(0), uint64(0)
 		for _, e := range rec.events {
 			if d, ok := e.(*coordinator.DroppedEvent); ok {

@@ -19,6 +19,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -107,7 +108,7 @@ func (args openArgs) openAndClose(t *testing.T) uint64 {
 	if len(args.cfg.Peers) == 0 {
 		settle(t, c)
 	}
-	return c.Status().Incarnation
+	return c.Status().Member.Incarnation
 }
 
 // settle commits a batch in every group of a single node, after which the node
@@ -265,9 +266,9 @@ func TestOpen_LowDiskSpace(t *testing.T) {
 		_, err := member.Open(ctx, member.Config{Dir: dir})
 		require.ErrorIs(t, err, coordinator.ErrDiskSpace)
 		require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err))
-		var spaceErr *coordinator.DiskSpaceError
+		var spaceErr *protocol.DiskSpaceError
 		require.ErrorAs(t, err, &spaceErr)
-		require.Equal(t, coordinator.DiskSpaceError{Dir: dir, FreeBytes: free, NeededBytes: member.MinFreeDiskBytes}, *spaceErr)
+		require.Equal(t, protocol.DiskSpaceError{Dir: dir, FreeBytes: free, NeededBytes: member.MinFreeDiskBytes}, *spaceErr)
 	}
 	parent := t.TempDir()
 	dir := filepath.Join(parent, "parent", "node")
@@ -291,7 +292,7 @@ func TestOpen_LowDiskSpace(t *testing.T) {
 		free++
 		c, err := member.Open(ctx, member.Config{Dir: dir})
 		require.NoError(t, err)
-		require.EqualValues(t, 2, c.Status().Incarnation) // the failed Open does not count
+		require.EqualValues(t, 2, c.Status().Member.Incarnation) // the failed Open does not count
 		require.NoError(t, c.Close())
 	})
 }
@@ -381,10 +382,6 @@ var invalidSingleNodeConfigs = []openCase{
 	invalidConfig("Listen without Peers", func(c *member.Config) { c.Listen = ":7400" }, "Listen is :7400, but a single node has no network"),
 	invalidConfig("short TTL", func(c *member.Config) { c.TTL = 399 * time.Millisecond }, "TTL is 399ms", "400ms"),
 	invalidConfig("incomplete TLS", func(c *member.Config) { c.TLS = transport.TLS{CAFile: "ca.pem"} }, "CertFile and KeyFile"),
-	{
-		name: "nil context", wantErr: coordinator.ErrInvalid, wantText: []string{"context is nil"},
-		prepare: func(_ *testing.T, args *openArgs) func() { args.ctx = nil; return nil },
-	},
 	{
 		name: "canceled context", wantErr: context.Canceled,
 		prepare: func(_ *testing.T, args *openArgs) func() {

@@ -65,12 +65,6 @@ func accessOf(a statemachine.Access) Access {
 	return Access{Mode(a.Mode - statemachine.Exclusive), int(a.Permits), int(a.Capacity)}
 }
 
-// WithExclusive requires that the caller is the only holder. Locks are exclusive by default, so
-// it is needed only by code that forwards options from its own callers, such as package election.
-// Combining it with WithShared, WithSharedKeys, WithPermits, WithRequestID or WithCache is
-// [ErrInvalid].
-func WithExclusive() AcquireOption { return func(o *acquireOptions) { o.exclusive = true } }
-
 // WithShared requests a read lock on every key. A key can have many shared holders or one
 // exclusive holder. Requests are granted in FIFO order, so a reader waits behind an earlier
 // writer, and writers do not starve.
@@ -240,6 +234,7 @@ func (c *Coordinator) newRequest(op string, keys []string, try bool, opts []Acqu
 }
 
 func init() {
+	bridge.SingleHolder = AcquireOption(func(o *acquireOptions) { o.exclusive = true })
 	bridge.ResolveOptions = func(c *Coordinator, keys []string, opts []AcquireOption) (access []Access, ttl, minHold, lockDelay time.Duration, cached bool) {
 		r, _ := c.newRequest("", keys, false, opts) // the acquire call returns the same error
 		for _, key := range keys {
@@ -251,9 +246,14 @@ func init() {
 
 // validate checks r. p holds any problems found earlier.
 func (c *Coordinator) validate(r *request, p problems) error {
-	e, maxTTL := cmp.Or(c.configuredElection, protocol.MinElectionTimeout), protocol.MaxTTL
+	// A client that has not connected does not know the cluster's settings. It applies the
+	// widest limits now, and route validates the request again once it has connected.
+	e := cmp.Or(c.configuredElection, protocol.MinElectionTimeout)
+	maxTTL := protocol.MaxTTL
 	if cluster, ok := r.view.router.Cluster(); ok {
-		e, maxTTL, r.validated = cluster.ElectionTimeout, cluster.MaxTTL, true
+		e = cluster.ElectionTimeout
+		maxTTL = cluster.MaxTTL
+		r.validated = true
 	}
 	if n := len(r.keys); n == 0 || n > c.cfg.Limits.MaxKeys {
 		p.addf("request has %d keys: must be 1 to %d", n, c.cfg.Limits.MaxKeys)
@@ -342,7 +342,8 @@ func (r *request) claim(key string) statemachine.Claim {
 // claimsByGroup partitions the keys by group, in ascending group order. All processes
 // acquire in this order, which prevents deadlock.
 func (r *request) claimsByGroup() []groupClaims {
-	v, keys := r.view, r.keys
+	v := r.view
+	keys := r.keys
 	if len(keys) == 1 {
 		return []groupClaims{{v.groupOf(keys[0]), []statemachine.Claim{r.claim(keys[0])}}}
 	}
@@ -385,7 +386,7 @@ const (
 
 // packMetadata combines trace and metadata. It drops a trace that does not fit.
 func packMetadata(trace, metadata string) string {
-	if len(trace) > MaxTraceBytes || traceHeaderBytes+len(trace)+len(metadata) > statemachine.MaxMetadataBytes {
+	if len(trace) > maxTraceBytes || traceHeaderBytes+len(trace)+len(metadata) > statemachine.MaxMetadataBytes {
 		trace = ""
 	}
 	if trace == "" && !strings.HasPrefix(metadata, traceMarker) {

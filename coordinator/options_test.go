@@ -16,7 +16,7 @@ func TestPackMetadata_RoundTrip(t *testing.T) {
 		"\x00" + strings.Repeat("m", limit-traceHeaderBytes-1),
 	} {
 		require.LessOrEqual(t, len(metadata), maxMetadata(metadata))
-		for _, trace := range []string{"", "t", "\x00", strings.Repeat("t", MaxTraceBytes)} {
+		for _, trace := range []string{"", "t", "\x00", strings.Repeat("t", maxTraceBytes)} {
 			packed := packMetadata(trace, metadata)
 			require.LessOrEqual(t, len(packed), limit)
 			gotTrace, gotMetadata := unpackMetadata(packed)
@@ -28,7 +28,7 @@ func TestPackMetadata_RoundTrip(t *testing.T) {
 		}
 	}
 	require.Equal(t, "text", packMetadata("", "text"))
-	require.Equal(t, "text", packMetadata(strings.Repeat("t", MaxTraceBytes+1), "text"))
+	require.Equal(t, "text", packMetadata(strings.Repeat("t", maxTraceBytes+1), "text"))
 	require.Equal(t, limit, maxMetadata(strings.Repeat("m", limit)))
 	require.Equal(t, limit-traceHeaderBytes, maxMetadata("\x00"))
 }

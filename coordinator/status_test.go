@@ -1,9 +1,10 @@
 package coordinator_test
 
 import (
-	"context"
+	"encoding/json"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"testing"
 	"time"
 
@@ -12,37 +13,32 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
-	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/coordinator/topology"
 )
 
 func TestStatus(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3, locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Limits.MaxWaiters = 1 }))
+		c, n := r.setup(t, 3)
 		ctx := harness.Context(t)
 		co := n.Coordinator()
 		require.NoError(t, c.MoveLeader(ctx, "key", 2))
-		requireDelta := func(t *testing.T, delta uint64, count func(coordinator.Status) uint64, action func()) {
-			t.Helper()
-			before := count(co.Status())
-			action()
-			require.Equal(t, before+delta, count(co.Status()))
-		}
 		step(t, "identity", func() {
 			s := co.Status()
 			require.Equal(t, "locktest", s.Cluster)
 			require.Equal(t, processOf(n), coordinator.Process{Node: s.NodeID, Client: s.Client, Instance: s.Instance})
-			require.True(t, s.Admitted)
 			require.NoError(t, s.Err)
 			if r == clientRole {
+				require.Nil(t, s.Member)
 				require.Len(t, s.Peers, 3)
-				require.Equal(t, 1, c.Node(int(s.Groups[0].Via)).Status().Clients)
+				require.Equal(t, 1, c.Node(int(s.Groups[0].Via)).Status().Member.Clients)
 				return
 			}
-			require.EqualValues(t, 1, s.Incarnation)
+			require.True(t, s.Member.Admitted)
+			require.EqualValues(t, 1, s.Member.Incarnation)
 			n.Restart()
 			co = n.Coordinator()
 			require.NoError(t, c.WaitReady(ctx))
-			require.EqualValues(t, 2, co.Status().Incarnation)
+			require.EqualValues(t, 2, co.Status().Member.Incarnation)
 		})
 		step(t, "groups", func() {
 			require.NoError(t, c.MoveLeader(ctx, "key", 2))
@@ -67,91 +63,17 @@ func TestStatus(t *testing.T) {
 			harness.Release(t, waiter.Lease())
 			c.WaitIdle(t)
 		})
-		step(t, "acquire results", func() {
-			requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.Acquired }, func() { harness.Release(t, n.Acquire(t, "key")) })
-			holder := c.Node(2).Acquire(t, "key")
-			requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.Locked }, func() {
-				requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.RejectedLocked }, func() {
-					_, err := co.TryAcquire(ctx, "key")
-					require.ErrorIs(t, err, coordinator.ErrLocked)
-				})
-			})
-			requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.Timeouts }, func() {
-				err := n.AcquireUntilTimeout(t, "key")
-				require.ErrorIs(t, err, context.DeadlineExceeded)
-			})
-			n.WaitQueueLen(t, "key", 0)
-			requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.Canceled }, func() {
-				waiter := n.StartAcquire(t, "key")
-				n.WaitQueueLen(t, "key", 1)
-				requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.QueueFull }, func() {
-					requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.RejectedQueueFull }, func() {
-						_, err := co.Acquire(ctx, "key")
-						require.ErrorIs(t, err, coordinator.ErrQueueFull)
-					})
-				})
-				waiter.Cancel()
-				require.ErrorIs(t, waiter.Err(), context.Canceled)
-			})
-			requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.Deadlocks }, func() {
-				lease := n.Acquire(t, "mine")
-				_, err := co.Acquire(lease.Context(), "mine")
-				require.ErrorIs(t, err, coordinator.ErrWouldDeadlock)
-				harness.Release(t, lease)
-			})
-			harness.Release(t, holder)
-		})
-		step(t, "losses", func() {
-			requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.LostRenewalTimeout }, func() {
-				lease := n.Acquire(t, "key")
-				isolateFor(c, n, harness.TTL)
-				require.False(t, lease.Held())
-			})
-			requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.LostMaxHold }, func() {
-				lease := n.Acquire(t, "key", coordinator.WithTTL(2*harness.TTL), coordinator.WithMaxHold(harness.TTL))
-				time.Sleep(harness.TTL)
-				require.False(t, lease.Held())
-			})
-			c.WaitIdle(t)
-			require.NoError(t, c.MoveLeader(ctx, "key", 2))
-			requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.LostExpired }, func() {
-				requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.Expiries }, func() {
-					lease := n.Acquire(t, "key")
-					waitPreferredMember(t, c, n, "key") // a switch could skip the expiry event
-					pauseUntil(t, n, lease.Done())
-				})
-			})
-		})
-		step(t, "batches and failures", func() {
-			lease := n.Acquire(t, "key")
+		step(t, "batches", func() {
+			n.Acquire(t, "key")
 			before := co.Status()
 			time.Sleep(harness.TTL / 2)
 			require.Greater(t, co.Status().Batches, before.Batches)
-
-			before = co.Status()
-			c.Isolate(n.ID())
-			_, err := co.TryAcquire(ctx, "key")
-			require.ErrorIs(t, err, coordinator.ErrUnavailable)
-			c.Heal()
-			require.NoError(t, c.WaitReady(ctx))
-			after := co.Status()
-			require.Equal(t, before.Unavailable+1, after.Unavailable)
-			require.Greater(t, after.Retries, before.Retries)
-			require.Greater(t, after.RenewFailures, before.RenewFailures)
-			require.True(t, lease.Held())
-
-			leader, err := c.WaitLeader(ctx, "key")
-			require.NoError(t, err)
-			require.NoError(t, c.MoveLeader(ctx, "key", leader%3+1))
-			c.WaitFor(t, func() bool {
-				return co.Status().LeaderChanges > after.LeaderChanges
-			})
 		})
 		step(t, "after Close", func() {
 			before := co.Status()
 			n.Close()
 			after := co.Status()
-			require.Equal(t, before.Acquired, after.Acquired)
+			require.GreaterOrEqual(t, after.Batches, before.Batches)
 			require.NoError(t, after.Err)
 		})
 	})
@@ -196,14 +118,13 @@ func TestHealth_DuringShutdown(t *testing.T) {
 		co := n.Coordinator()
 		c.WaitFor(t, func() bool { return co.Ready() == nil })
 		lease := n.Acquire(t, "key")
-		canceled, cancel := context.WithCancel(ctx)
-		cancel()
-		require.ErrorIs(t, co.Shutdown(canceled), context.Canceled)
+		stopped := harness.Go(func() error { return co.Shutdown(ctx) })
+		harness.Receive(t, co.Done())
 		require.ErrorIs(t, co.Ready(), coordinator.ErrClosed)
 		require.True(t, lease.Held())
 		require.NoError(t, co.Live())
 		harness.Release(t, lease)
-		n.Close()
+		require.NoError(t, harness.Receive(t, stopped))
 		require.ErrorIs(t, co.Ready(), coordinator.ErrClosed)
 		require.NoError(t, co.Live())
 	})
@@ -239,5 +160,35 @@ func TestHealth_Handlers(t *testing.T) {
 		require.Equal(t, co.Ready().Error()+"\n", resp.Body.String())
 		require.Equal(t, "text/plain; charset=utf-8", resp.Header().Get("Content-Type"))
 		require.Equal(t, http.StatusOK, serve("Live", http.MethodGet).Code)
+	})
+}
+
+func TestStatus_JSONHasErrorMessages(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, n := memberRole.setup(t, 3, oneGroup)
+		c.Node(2).Kill()
+		n.SetDiskFree(1)
+		c.WaitFor(t, func() bool { return n.Status().Peers[0].Err != nil && n.Status().Member.DiskErr != nil })
+		s := n.Status()
+		encoded, err := json.Marshal(s)
+		require.NoError(t, err)
+		for _, err := range []error{s.Peers[0].Err, s.Member.DiskErr} {
+			message, _ := json.Marshal(err.Error())
+			require.Contains(t, string(encoded), string(message))
+		}
+		require.ErrorIs(t, s.Member.DiskErr, coordinator.ErrDiskSpace)
+	})
+}
+
+func TestHealth_ReadySummarizesUnreachablePeers(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := harness.New(t, 4, oneGroup)
+		c.Isolate(4)
+		co := c.Node(4).Coordinator()
+		c.WaitFor(t, func() bool {
+			return co.Ready() != nil && !slices.ContainsFunc(co.Status().Peers, func(p topology.PeerStatus) bool { return p.Err == nil })
+		})
+		require.ErrorContains(t, co.Ready(), "cannot reach nodes 1, 2, 3: ")
+		require.Less(t, len(co.Ready().Error()), 250, co.Ready())
 	})
 }

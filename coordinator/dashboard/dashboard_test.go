@@ -21,6 +21,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -270,7 +271,6 @@ func TestDashboard_ModesAndStates(t *testing.T) {
 
 		v := s.awaitView("", func(v overview) bool { return len(v.Losses) == 1 })
 		require.Contains(t, v.Losses[0].Detail, "revoked by node 1: hung")
-		require.EqualValues(t, 1, s.coordinator(1).Status().LostRevoked)
 		require.Equal(t, &totals{Groups: locktest.Groups, Leases: 4, Waiters: 1, Delays: 1, Keys: 4}, v.Totals)
 		for path, want := range map[string][]string{
 			"":                             {">shared<", ">revoked<", ">2 of 5<", ">client job/2<", ">minimum hold<", "multi-key request of node 1"},
@@ -346,10 +346,10 @@ func TestDashboard_Membership(t *testing.T) {
 
 func TestOverview_MembershipProblems(t *testing.T) {
 	var v overview
-	v.setStatus(coordinator.Status{NodeID: 1, MemberErr: errors.New("replace node 1"), Membership: coordinator.ClusterInfo{
-		Members: []coordinator.MemberInfo{{ID: 1, Problem: "empty directory"}},
-		Pending: []coordinator.PendingStep{{Action: "finish recovery", Blocked: "1m left"}},
-	}}, false)
+	v.setStatus(coordinator.Status{NodeID: 1, Member: &topology.MemberStatus{Err: errors.New("replace node 1"), Cluster: topology.Cluster{
+		Members: []topology.Member{{ID: 1, Problem: "empty directory"}},
+		Pending: []topology.PendingStep{{Action: "finish recovery", Blocked: "1m left"}},
+	}}}, false)
 	require.Equal(t, []string{"replace node 1", "no locks are granted during the recovery wait: 1m left"}, v.Node.Problems)
 }
 

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/topology"
 )
 
 // overview is the data of the main page, for both HTML and JSON. Durations are in
@@ -64,11 +65,11 @@ type peerView struct {
 
 // membershipView is the local member's view of the cluster.
 type membershipView struct {
-	ClusterID coordinator.ClusterID `json:"cluster_id"`
-	Epoch     uint64                `json:"epoch"`
-	Members   []memberView          `json:"members"`
-	Steps     int                   `json:"pending_steps"` // including those not listed
-	Pending   []stepView            `json:"pending"`       // blocked steps first
+	ClusterID topology.ClusterID `json:"cluster_id"`
+	Epoch     uint64             `json:"epoch"`
+	Members   []memberView       `json:"members"`
+	Steps     int                `json:"pending_steps"` // including those not listed
+	Pending   []stepView         `json:"pending"`       // blocked steps first
 }
 
 type memberView struct {
@@ -80,7 +81,7 @@ type memberView struct {
 	Problem  string `json:"problem"`
 }
 
-// stepView mirrors coordinator.PendingStep.
+// stepView mirrors topology.PendingStep.
 type stepView struct {
 	Node    coordinator.NodeID `json:"node,omitempty"`
 	Group   int                `json:"group,omitempty"`
@@ -330,24 +331,29 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 // whether the node has closed or stopped.
 func (v *overview) setStatus(s coordinator.Status, done bool) {
 	n := &v.Node
-	n.Open, n.Cluster, n.ID, n.Incarnation = !done, s.Cluster, uint64(s.NodeID), s.Incarnation
+	n.Open = !done
+	n.Cluster = s.Cluster
+	n.ID = uint64(s.NodeID)
 	n.Name = coordinator.Process{Node: s.NodeID, Client: s.Client, Instance: s.Instance}.String()
-	n.Requests, n.Clients, n.DiskFree = s.Requests, s.Clients, s.DiskFreeBytes
-	member := s.Client == ""
+	n.Requests = s.Requests
+	member := memberStatus(s)
+	n.Incarnation = member.Incarnation
+	n.Clients = member.Clients
+	n.DiskFree = member.DiskFreeBytes
 	switch {
 	case s.Err != nil:
 		v.problemf("node stopped after a fatal error: %v", s.Err)
 	case done:
 		v.problemf("node is closed; showing its last known state")
 	}
-	if s.DiskErr != nil {
-		v.problemf("%v", s.DiskErr)
+	if member.DiskErr != nil {
+		v.problemf("%v", member.DiskErr)
 	}
-	connected := slices.ContainsFunc(s.Peers, func(p coordinator.PeerStatus) bool { return p.Reachable })
+	connected := slices.ContainsFunc(s.Peers, func(p topology.PeerStatus) bool { return p.Reachable })
 	switch {
-	case s.MemberErr != nil:
-		v.problemf("%v", s.MemberErr)
-	case !member && !connected && !done:
+	case member.Err != nil:
+		v.problemf("%v", member.Err)
+	case s.Member == nil && !connected && !done:
 		v.problemf("client is not connected to any member")
 	}
 	for _, p := range s.Peers {
@@ -361,18 +367,26 @@ func (v *overview) setStatus(s coordinator.Status, done bool) {
 	v.setGroups(s, done)
 }
 
+// memberStatus returns s.Member, or the zero value on a client.
+func memberStatus(s coordinator.Status) topology.MemberStatus {
+	if s.Member == nil {
+		return topology.MemberStatus{}
+	}
+	return *s.Member
+}
+
 func (v *overview) problemf(format string, args ...any) {
 	v.Node.Problems = append(v.Node.Problems, fmt.Sprintf(format, args...))
 }
 
 func (v *overview) setMembership(s coordinator.Status, done bool) {
-	info := s.Membership
+	info := memberStatus(s).Cluster
 	if len(info.Members) == 0 {
 		return
 	}
 	view := &membershipView{ClusterID: info.ID, Epoch: info.Epoch, Steps: len(info.Pending), Pending: []stepView{}}
 	for _, m := range info.Members {
-		if m.Problem != "" && m.ID != s.NodeID && !done { // MemberErr covers this node
+		if m.Problem != "" && m.ID != s.NodeID && !done { // Member.Err covers this node
 			v.problemf("%s", m.Problem)
 		}
 		for _, p := range s.Peers {
@@ -394,11 +408,12 @@ func (v *overview) setMembership(s coordinator.Status, done bool) {
 }
 
 func (v *overview) setGroups(s coordinator.Status, done bool) {
+	member := memberStatus(s)
 	for i, g := range s.Groups {
-		var info coordinator.GroupInfo
-		if i < len(s.Membership.Groups) {
-			info = s.Membership.Groups[i]
-			if !g.Hosted && s.Admitted && 2*info.Running <= len(info.Voters) {
+		var info topology.Group
+		if i < len(member.Cluster.Groups) {
+			info = member.Cluster.Groups[i]
+			if !g.Hosted && member.Admitted && 2*info.Running <= len(info.Voters) {
 				g.Leader = 0 // there may be no replica left to report the loss of the leader
 			}
 		}

@@ -24,6 +24,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -92,7 +93,9 @@ func (e *Election) Resign(ctx context.Context) error {
 	if busy {
 		return errBusy
 	}
-	// A nil lease behaves like a lost one.
+	if lease == nil {
+		return nil
+	}
 	if err := lease.Release(ctx); !errors.Is(err, coordinator.ErrLeaseLost) {
 		return err
 	}
@@ -173,7 +176,7 @@ func isTemporary(err error) bool {
 }
 
 func (e *Election) options(value string) []coordinator.AcquireOption {
-	return append(slices.Clip(e.opts), coordinator.WithExclusive(), coordinator.WithMetadata(value))
+	return append(slices.Clip(e.opts), bridge.SingleHolder.(coordinator.AcquireOption), coordinator.WithMetadata(value))
 }
 
 // begin reserves the Election for Campaign or Run.
@@ -183,10 +186,12 @@ func (e *Election) begin() error {
 	switch {
 	case e.busy:
 		return errBusy
-	case e.lease.Held():
+	case e.lease != nil && e.lease.Held():
 		return fmt.Errorf("election: %w: already the leader: call Resign first", coordinator.ErrInvalid)
 	}
-	_ = e.lease.ReleaseAsync() // a revoked lease would block the new campaign
+	if e.lease != nil {
+		_ = e.lease.ReleaseAsync() // a revoked lease would block the new campaign
+	}
 	e.busy = true
 	return nil
 }

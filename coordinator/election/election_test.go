@@ -245,7 +245,7 @@ func TestRun_CampaignsAgain(t *testing.T) {
 		blocker, err := f.admin.Acquire(f.ctx, "other")
 		require.NoError(t, err)
 		a := f.run(newElection(f.admin), "a")
-		f.await(func() bool { return f.admin.Status().QueueFull > 0 })
+		synctest.Wait() // the first campaign has failed with ErrQueueFull
 		require.NoError(t, blocker.Release(f.ctx))
 		first := receive(f, a.terms)
 

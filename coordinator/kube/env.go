@@ -10,6 +10,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/coordinator/topology"
 )
 
 // ApplyEnv overrides fields of cfg with environment variables, so that an operator can
@@ -40,7 +41,7 @@ func ApplyEnv(cfg *member.Config) error {
 		parseEnv("PALISADE_REPLICAS", &c.Replicas, strconv.Atoi),
 		parseEnv("PALISADE_MAX_TTL", &c.MaxTTL, time.ParseDuration),
 		parseEnv("PALISADE_EPOCH", &c.Epoch, parseUint),
-		parseEnv("PALISADE_RECOVER_FROM", &r.From, coordinator.ParseClusterID),
+		parseEnv("PALISADE_RECOVER_FROM", &r.From, topology.ParseClusterID),
 		parseEnv("PALISADE_RECOVER_LOST", &r.Lost, parseNodeIDs),
 		parseEnv("PALISADE_RECOVER_WAIT", &r.Wait, time.ParseDuration),
 		parseEnv("PALISADE_RECOVER_HOLDERS_STOPPED", &r.HoldersStopped, strconv.ParseBool),

@@ -114,7 +114,7 @@ func TestCluster_AddNode(t *testing.T) {
 		require.NoError(t, admin.RemoveMember(ctx, 1))
 		require.NoError(t, c.Await(ctx, "the removal", func() bool {
 			require.NoError(t, c.WaitReady(ctx))
-			return !c.Node(1).Coordinator().Status().Admitted && len(c.Dumps(locktest.Groups)) == 3
+			return !c.Node(1).Coordinator().Status().Member.Admitted && len(c.Dumps(locktest.Groups)) == 3
 		}))
 		require.ErrorIs(t, c.Node(1).WaitReady(ctx), coordinator.ErrRemoved)
 		require.NoError(t, c.WaitReady(ctx))

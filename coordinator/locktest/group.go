@@ -72,7 +72,7 @@ func (c *Cluster) leaderOf(group int) int {
 	if latest.leader == 0 || votes[coordinator.NodeID(latest.leader)] != latest {
 		return 0
 	}
-	groups := c.Node(int(latest.leader)).Coordinator().Status().Membership.Groups
+	groups := c.Node(int(latest.leader)).Coordinator().Status().Member.Cluster.Groups
 	if group > len(groups) {
 		return 0
 	}

@@ -113,7 +113,7 @@ func (n *Node) WaitReady(ctx context.Context) error {
 	}
 	return n.cluster.Await(ctx, "the member to use its own replicas", func() bool {
 		s := r.coordinator.Status()
-		return s.DiskErr != nil || !slices.ContainsFunc(s.Groups, func(g coordinator.GroupStatus) bool { return g.Hosted && g.Via != s.NodeID })
+		return s.Member.DiskErr != nil || !slices.ContainsFunc(s.Groups, func(g coordinator.GroupStatus) bool { return g.Hosted && g.Via != s.NodeID })
 	})
 }
 
@@ -283,7 +283,7 @@ func (n *Node) stop(stopFn func(*instance) error) error {
 //
 // The node reports low disk space below [member.MinFreeDiskBytes] and
 // recovers at [member.ResumeFreeDiskBytes]. It polls several times per
-// second, so use [Cluster.Await] to wait for Status().DiskErr to change.
+// second, so use [Cluster.Await] to wait for Status().Member.DiskErr to change.
 func (n *Node) SetDiskFree(bytes uint64) { n.diskFree.Store(&bytes) }
 
 // gauge implements diskspace.Gauge.

@@ -78,9 +78,9 @@ func TestNode_Restart(t *testing.T) {
 
 		// Stopped node.
 		node.Kill()
-		before := node.Coordinator().Status().Incarnation
+		before := node.Coordinator().Status().Member.Incarnation
 		node.Restart()
-		require.Equal(t, before+1, node.Coordinator().Status().Incarnation)
+		require.Equal(t, before+1, node.Coordinator().Status().Member.Incarnation)
 		require.NoError(t, node.Coordinator().WaitReady(ctx))
 
 		// Running node.
@@ -141,10 +141,10 @@ func TestNode_SetDiskFree(t *testing.T) {
 		await := func(what string, free uint64, short bool) {
 			require.NoError(t, c.Await(testContext(t), what, func() bool {
 				s := n.Coordinator().Status()
-				return s.DiskFreeBytes == free && (s.DiskErr != nil) == short
+				return s.Member.DiskFreeBytes == free && (s.Member.DiskErr != nil) == short
 			}))
 		}
-		require.NotZero(t, n.Coordinator().Status().DiskFreeBytes)
+		require.NotZero(t, n.Coordinator().Status().Member.DiskFreeBytes)
 		n.SetDiskFree(member.MinFreeDiskBytes - 1)
 		await("low disk space", member.MinFreeDiskBytes-1, true)
 		n.SetDiskFree(member.ResumeFreeDiskBytes)

@@ -43,6 +43,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 )
 
 // DefaultLinesPerMinute is the default for [Options.LinesPerMinute].
@@ -277,11 +278,11 @@ func redactError(err error) string {
 			parts = append(parts, known.Error())
 		}
 	}
-	var rejected *coordinator.PeerRejectedError
+	var rejected *protocol.PeerRejectedError
 	if errors.As(err, &rejected) {
 		parts = append(parts, rejected.Error())
 	}
-	var space *coordinator.DiskSpaceError
+	var space *protocol.DiskSpaceError
 	if errors.As(err, &space) {
 		parts = append(parts, space.Error())
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/logs"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -188,11 +189,11 @@ func TestRateLimit_PerMessage(t *testing.T) {
 func TestNormalizeKey_KeepsErrorCause(t *testing.T) {
 	lines, logger := newLog(slog.LevelDebug)
 	o := logs.New(logger, logs.Options{NormalizeKey: func(string) string { return "order/{id}" }})
-	rejected := &coordinator.PeerRejectedError{Peer: 2, Reason: "lost", Detail: "detail", Advice: "advice"}
+	rejected := &protocol.PeerRejectedError{Peer: 2, Reason: "lost", Detail: "detail", Advice: "advice"}
 	cause := fmt.Errorf("%w: order/4711: %w; %w", coordinator.ErrUnavailable, context.DeadlineExceeded, rejected)
 	o.Observe(&coordinator.StateEvent{RequestMeta: request, To: coordinator.StateFailed, Result: coordinator.ResultUnavailable, Err: cause})
 	require.Contains(t, lines.String(), fmt.Sprintf("%v; %v; %v", coordinator.ErrUnavailable, context.DeadlineExceeded, rejected))
-	space := &coordinator.DiskSpaceError{Dir: "dir"}
+	space := &protocol.DiskSpaceError{Dir: "dir"}
 	o.Observe(&coordinator.StateEvent{RequestMeta: request, To: coordinator.StateFailed, Result: coordinator.ResultUnavailable, Err: fmt.Errorf("order/4711: %w", space)})
 	require.Contains(t, lines.String(), space.Error())
 	require.NotContains(t, lines.String(), "4711")

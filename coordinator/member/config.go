@@ -15,6 +15,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
+	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -144,7 +145,7 @@ type Config struct {
 // new cluster exists, the setting has no further effect.
 type Recovery struct {
 	// From is the ID of the old cluster.
-	From coordinator.ClusterID
+	From topology.ClusterID
 
 	// Lost lists the old members whose data directories are lost or unused, including
 	// those that restart with the same ID and an empty directory. They must never run with

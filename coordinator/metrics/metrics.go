@@ -32,6 +32,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -318,19 +319,19 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 		gauge(certRenewBy, float64(e.RenewBy.Unix()))
 		gauge(rootsExpiry, float64(e.Roots.Unix()))
 	}
-	if status.Client != "" {
+	if status.Member == nil {
 		// Even the leader is omitted: a disconnected client would keep reporting the last
 		// one that it saw, which would suppress the alert for a group without a leader.
 		return
 	}
 
-	gauge(clients, float64(status.Clients))
-	gauge(diskFree, float64(status.DiskFreeBytes))
-	gauge(slow, boolToFloat(status.Slow))
-	gauge(admitted, boolToFloat(status.Admitted))
+	gauge(clients, float64(status.Member.Clients))
+	gauge(diskFree, float64(status.Member.DiskFreeBytes))
+	gauge(slow, boolToFloat(status.Member.Slow))
+	gauge(admitted, boolToFloat(status.Member.Admitted))
 	gauge(replaceNeeded, boolToFloat(needsReplacement(status)))
-	if status.Admitted && !isDone(s.node) { // an outdated view would suppress alerts
-		collectMembership(status.Membership, gauge)
+	if status.Member.Admitted && !isDone(s.node) { // an outdated view would suppress alerts
+		collectMembership(status.Member.Cluster, gauge)
 	}
 	for _, g := range status.Groups {
 		if !g.Hosted {
@@ -353,10 +354,10 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 	}
 }
 
-func collectMembership(info coordinator.ClusterInfo, gauge func(*prometheus.Desc, float64, ...string)) {
+func collectMembership(info topology.Cluster, gauge func(*prometheus.Desc, float64, ...string)) {
 	gauge(clusterInfo, 1, info.ID.String(), strconv.FormatUint(info.Epoch, 10))
-	states := map[coordinator.MemberState]float64{
-		coordinator.MemberJoining: 0, coordinator.MemberActive: 0, coordinator.MemberReplacing: 0, coordinator.MemberLeaving: 0,
+	states := map[topology.MemberState]float64{
+		topology.MemberJoining: 0, topology.MemberActive: 0, topology.MemberReplacing: 0, topology.MemberLeaving: 0,
 	}
 	for _, m := range info.Members {
 		states[m.State]++
@@ -380,10 +381,10 @@ func collectMembership(info coordinator.ClusterInfo, gauge func(*prometheus.Desc
 
 // needsReplacement reports whether the cluster expects this node to have data that it lacks.
 func needsReplacement(s coordinator.Status) bool {
-	active := s.Membership.Version > 0 && slices.ContainsFunc(s.Membership.Members, func(m coordinator.MemberInfo) bool {
-		return m.ID == s.NodeID && m.State == coordinator.MemberActive
+	active := s.Member.Cluster.Version > 0 && slices.ContainsFunc(s.Member.Cluster.Members, func(m topology.Member) bool {
+		return m.ID == s.NodeID && m.State == topology.MemberActive
 	})
-	return active && errors.Is(s.MemberErr, coordinator.ErrNotMember) || errors.Is(s.Err, protocol.ErrRolledBack)
+	return active && errors.Is(s.Member.Err, coordinator.ErrNotMember) || errors.Is(s.Err, protocol.ErrRolledBack)
 }
 
 func isDone(c *coordinator.Coordinator) bool {

@@ -7,13 +7,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"go.opentelemetry.io/otel/trace"
-
-	"github.com/palisade-go/palisade/coordinator"
 )
 
 func TestTraceparent_RoundTrip(t *testing.T) {
 	const text = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01" // from the W3C specification
-	require.LessOrEqual(t, len(text), coordinator.MaxTraceBytes)
+	require.LessOrEqual(t, len(text), 128, "the limit of a TracePropagator")
 	c, ok := parseTraceparent(text)
 	require.True(t, ok)
 	require.True(t, c.IsRemote())

@@ -79,16 +79,12 @@ func run(ctx context.Context, cfg config) error {
 }
 
 // shutdown fails the readiness probe and queued requests, and waits for held leases
-// to be released. Leases still held after timeout are lost. The pod's
-// terminationGracePeriodSeconds must exceed timeout plus Config.MaxCloseDuration.
+// to be released. Leases still held after timeout are lost, and their keys expire by TTL. The
+// pod's terminationGracePeriodSeconds must exceed timeout plus Config.MaxCloseDuration.
 func shutdown(node *coordinator.Coordinator, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	err := node.Shutdown(ctx)
-	if errors.Is(err, context.DeadlineExceeded) {
-		err = errors.Join(err, node.Close())
-	}
-	return err
+	return node.Shutdown(ctx)
 }
 
 // work repeatedly acquires the lock and runs steps, until ctx is done or the node

@@ -91,9 +91,9 @@ func (n *Node) WaitReady(_ process.Empty, reply *ReadyReply) error {
 		}
 		s := n.node.Status()
 		starting := func(g coordinator.GroupStatus) bool {
-			return slices.Contains(s.Membership.Groups[g.Group-1].Voters, s.NodeID) && g.Via != s.NodeID
+			return slices.Contains(s.Member.Cluster.Groups[g.Group-1].Voters, s.NodeID) && g.Via != s.NodeID
 		}
-		if s.Admitted && !slices.ContainsFunc(s.Groups, starting) {
+		if s.Member.Admitted && !slices.ContainsFunc(s.Groups, starting) {
 			reply.Leases, _ = n.counts()
 			return nil
 		}
@@ -286,7 +286,7 @@ func (n *Node) Stats(_ process.Empty, w *driver.Stats) error {
 	w.Heap, w.Stacks = stats.HeapAlloc, stats.StackInuse
 	w.Leases, w.Waiters = n.counts()
 	s := n.node.Status()
-	w.Batches, w.Clients = s.Batches, s.Clients
+	w.Batches, w.Clients = s.Batches, s.Member.Clients
 	for _, g := range s.Groups {
 		if g.Hosted {
 			w.Groups = append(w.Groups, g.Group)

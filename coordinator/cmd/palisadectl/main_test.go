@@ -15,6 +15,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/certs"
@@ -255,16 +256,16 @@ func TestExecute_Errors(t *testing.T) {
 
 func TestFollow_WaitsOnlyForOwnChange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		pending := func(steps ...coordinator.PendingStep) coordinator.ClusterInfo {
-			unrelated := coordinator.PendingStep{Node: 9, Action: "add member", Blocked: "node 9 is down"}
-			return coordinator.ClusterInfo{Members: []coordinator.MemberInfo{{ID: 4, Replicas: 1}}, Pending: append(steps, unrelated)}
+		pending := func(steps ...topology.PendingStep) topology.Cluster {
+			unrelated := topology.PendingStep{Node: 9, Action: "add member", Blocked: "node 9 is down"}
+			return topology.Cluster{Members: []topology.Member{{ID: 4, Replicas: 1}}, Pending: append(steps, unrelated)}
 		}
-		blocked := coordinator.PendingStep{Node: 4, Blocked: "node 4 is down"}
-		infos := []coordinator.ClusterInfo{
+		blocked := topology.PendingStep{Node: 4, Blocked: "node 4 is down"}
+		infos := []topology.Cluster{
 			{Stale: true}, pending(blocked, blocked), pending(blocked),
-			pending(coordinator.PendingStep{Node: 1, Group: 2, Action: "remove replica"}), pending(), {},
+			pending(topology.PendingStep{Node: 1, Group: 2, Action: "remove replica"}), pending(), {},
 		}
-		next := func(context.Context) (info coordinator.ClusterInfo, _ error) {
+		next := func(context.Context) (info topology.Cluster, _ error) {
 			info, infos = infos[0], infos[1:]
 			return info, nil
 		}
@@ -278,9 +279,9 @@ func TestFollow_WaitsOnlyForOwnChange(t *testing.T) {
 
 func TestHealth_GroupsAndRecovery(t *testing.T) {
 	for running, want := range []int{exitUnavailable, exitUnavailable, exitUnavailable, exitDegraded, 0} {
-		code, _ := health(coordinator.ClusterInfo{Groups: []coordinator.GroupInfo{{Leader: 1, Voters: []coordinator.NodeID{1, 2, 3, 4}, Running: running}}})
+		code, _ := health(topology.Cluster{Groups: []topology.Group{{Leader: 1, Voters: []coordinator.NodeID{1, 2, 3, 4}, Running: running}}})
 		require.Equal(t, want, code, "%d running", running)
 	}
-	code, _ := health(coordinator.ClusterInfo{Pending: []coordinator.PendingStep{{Action: "finish recovery"}}})
+	code, _ := health(topology.Cluster{Pending: []topology.PendingStep{{Action: "finish recovery"}}})
 	require.Equal(t, exitUnavailable, code)
 }

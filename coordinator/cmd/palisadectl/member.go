@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/topology"
 )
 
 func parseID(text string) (coordinator.NodeID, error) {
@@ -122,18 +123,18 @@ func (c *cli) commit(ctx context.Context, client *coordinator.Coordinator, ch ch
 		err = client.ReplaceMember(ctx, ch.Member)
 	}
 	var failure *coordinator.Error
-	if errors.As(err, &failure) && failure.Outcome == coordinator.OutcomeUnknown && client.Status().Admitted {
+	if errors.As(err, &failure) && failure.Outcome == coordinator.OutcomeUnknown && client.Status().ClusterID != 0 {
 		return fmt.Errorf("%w; the change may still take effect: check 'palisadectl status' or repeat the command", failure.Err)
 	}
 	return err
 }
 
 // follow prints the progress of a committed change until it has finished.
-func (c *cli) follow(ctx context.Context, cluster func(context.Context) (coordinator.ClusterInfo, error), ch change) error {
+func (c *cli) follow(ctx context.Context, cluster func(context.Context) (topology.Cluster, error), ch change) error {
 	var previous []string
 	for {
 		info, err := cluster(ctx)
-		i := slices.IndexFunc(info.Members, func(m coordinator.MemberInfo) bool { return m.ID == ch.Member })
+		i := slices.IndexFunc(info.Members, func(m topology.Member) bool { return m.ID == ch.Member })
 		var lines []string
 		switch {
 		case ctx.Err() != nil:
@@ -166,7 +167,7 @@ func (c *cli) follow(ctx context.Context, cluster func(context.Context) (coordin
 
 // progress describes the steps that a change to a member waits for. A step on another
 // member may be half of a replica move, so it counts too, unless it is blocked.
-func progress(steps []coordinator.PendingStep, id coordinator.NodeID) (lines []string) {
+func progress(steps []topology.PendingStep, id coordinator.NodeID) (lines []string) {
 	for _, p := range steps {
 		switch {
 		case p.Node == id && p.Blocked != "":

@@ -7,32 +7,33 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/topology"
 )
 
 type clusterView struct {
-	Name           string                `json:"cluster"`
-	ID             coordinator.ClusterID `json:"cluster_id"`
-	Epoch          uint64                `json:"epoch"`
-	Health         string                `json:"health"`
-	Reason         string                `json:"reason,omitzero"`
-	Stale          bool                  `json:"stale"`
-	Version        uint64                `json:"version"`
-	Replicas       int                   `json:"replicas"`
-	MaxTTL         float64               `json:"max_ttl_seconds"`
-	MachineVersion uint64                `json:"machine_version"`
-	Members        []memberView          `json:"members"`
-	Groups         []groupView           `json:"groups"`
-	Pending        []stepView            `json:"pending"`
+	Name           string             `json:"cluster"`
+	ID             topology.ClusterID `json:"cluster_id"`
+	Epoch          uint64             `json:"epoch"`
+	Health         string             `json:"health"`
+	Reason         string             `json:"reason,omitzero"`
+	Stale          bool               `json:"stale"`
+	Version        uint64             `json:"version"`
+	Replicas       int                `json:"replicas"`
+	MaxTTL         float64            `json:"max_ttl_seconds"`
+	MachineVersion uint64             `json:"machine_version"`
+	Members        []memberView       `json:"members"`
+	Groups         []groupView        `json:"groups"`
+	Pending        []stepView         `json:"pending"`
 }
 
 type memberView struct {
-	ID             coordinator.NodeID      `json:"id"`
-	Address        string                  `json:"address"`
-	State          coordinator.MemberState `json:"state"`
-	Problem        string                  `json:"problem,omitzero"`
-	Replicas       int                     `json:"replicas"`
-	Leaders        int                     `json:"leaders"`
-	MachineVersion uint64                  `json:"machine_version"`
+	ID             coordinator.NodeID   `json:"id"`
+	Address        string               `json:"address"`
+	State          topology.MemberState `json:"state"`
+	Problem        string               `json:"problem,omitzero"`
+	Replicas       int                  `json:"replicas"`
+	Leaders        int                  `json:"leaders"`
+	MachineVersion uint64               `json:"machine_version"`
 }
 
 type groupView struct {
@@ -50,7 +51,7 @@ type stepView struct {
 	Blocked string             `json:"blocked,omitzero"`
 }
 
-func newClusterView(info coordinator.ClusterInfo) clusterView {
+func newClusterView(info topology.Cluster) clusterView {
 	code, reason := health(info)
 	v := clusterView{
 		Name: info.Name, ID: info.ID, Epoch: info.Epoch, Health: healthNames[code], Reason: reason, Stale: info.Stale,
@@ -72,7 +73,7 @@ func newClusterView(info coordinator.ClusterInfo) clusterView {
 var healthNames = map[int]string{0: "healthy", exitDegraded: "degraded", exitUnavailable: "unavailable"}
 
 // health returns the exit code of status and the most serious problem.
-func health(info coordinator.ClusterInfo) (code int, reason string) {
+func health(info topology.Cluster) (code int, reason string) {
 	for _, g := range info.Groups {
 		if 2*g.Running <= len(g.Voters) {
 			return exitUnavailable, fmt.Sprintf("group %d has no quorum", g.Group)
@@ -127,7 +128,7 @@ Exit codes:
 }
 
 // showCluster reads and prints the cluster's description.
-func (c *cli) showCluster(cmd *cobra.Command, render func(table, coordinator.ClusterInfo)) (info coordinator.ClusterInfo, err error) {
+func (c *cli) showCluster(cmd *cobra.Command, render func(table, topology.Cluster)) (info topology.Cluster, err error) {
 	err = c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
 		if info, err = retry(cmd.Context(), c, client.Cluster); err != nil {
 			return err
@@ -145,7 +146,7 @@ func (c *cli) showCluster(cmd *cobra.Command, render func(table, coordinator.Clu
 	return info, err
 }
 
-func statusTable(t table, info coordinator.ClusterInfo) {
+func statusTable(t table, info topology.Cluster) {
 	if info.Replicas == 0 {
 		t.row("Replicas:", "automatic")
 	} else {
@@ -170,7 +171,7 @@ func statusTable(t table, info coordinator.ClusterInfo) {
 	}
 }
 
-func memberTable(t table, info coordinator.ClusterInfo) {
+func memberTable(t table, info topology.Cluster) {
 	t.row()
 	t.row("MEMBER", "ADDRESS", "STATE", "REPLICAS", "LEADERS", "VERSION", "PROBLEM")
 	for _, m := range info.Members {

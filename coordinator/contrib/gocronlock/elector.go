@@ -107,7 +107,7 @@ func (e *Elector) IsLeader(context.Context) error {
 }
 
 func (e *Elector) check() error {
-	if e.lease.Held() && e.stopped() == nil {
+	if e.lease != nil && e.lease.Held() && e.stopped() == nil {
 		return nil
 	}
 	select {

@@ -16,6 +16,7 @@ import (
 	"github.com/go-co-op/gocron/v2"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 )
 
 const (
@@ -57,8 +58,8 @@ var _ gocron.Locker = (*Locker)(nil)
 // pauses and waiting in gocron's queues.
 //
 // The options apply to every run. For example, [coordinator.WithTTL] determines how long ticks
-// are skipped after a process crashes during a run. WithMinHold is overridden, and options that
-// conflict with [coordinator.WithExclusive] make Lock fail.
+// are skipped after a process crashes during a run. WithMinHold is overridden. WithShared,
+// WithSharedKeys, WithPermits, WithRequestID and WithCache make Lock fail.
 //
 // NewLocker returns [coordinator.ErrInvalid] if prefix is empty or interval is below 10 ms.
 func NewLocker(c *coordinator.Coordinator, prefix string, interval time.Duration, opts ...coordinator.AcquireOption) (*Locker, error) {
@@ -72,7 +73,7 @@ func NewLocker(c *coordinator.Coordinator, prefix string, interval time.Duration
 	return &Locker{
 		c:      c,
 		prefix: prefix,
-		opts:   append(slices.Clone(opts), coordinator.WithExclusive(), coordinator.WithMinHold(hold)),
+		opts:   append(slices.Clone(opts), bridge.SingleHolder.(coordinator.AcquireOption), coordinator.WithMinHold(hold)),
 		// A later grant could follow the end of another scheduler's hold for the same tick.
 		timeout: hold * 3 / 4,
 		runs:    map[string]*coordinator.Lease{},

@@ -13,6 +13,7 @@ import (
 	"github.com/pressly/goose/v3/lock"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 )
 
 // A Locker is a [lock.Locker] for goose.WithLocker. It is safe for concurrent use, and providers
@@ -37,10 +38,10 @@ var _ lock.Locker = (*Locker)(nil)
 // New returns a Locker for key. It does no I/O. Use one key for each database.
 //
 // The options apply to every Lock. For example, [coordinator.WithTTL] determines the longest
-// outage that a migration survives. Options that conflict with [coordinator.WithExclusive] make
-// Lock fail.
+// outage that a migration survives. WithShared, WithSharedKeys, WithPermits, WithRequestID and
+// WithCache make Lock fail.
 func New(c *coordinator.Coordinator, key string, opts ...coordinator.AcquireOption) *Locker {
-	return &Locker{c: c, key: key, opts: append(slices.Clone(opts), coordinator.WithExclusive()), inUse: make(chan struct{}, 1)}
+	return &Locker{c: c, key: key, opts: append(slices.Clone(opts), bridge.SingleHolder.(coordinator.AcquireOption)), inUse: make(chan struct{}, 1)}
 }
 
 // Lock blocks until it has locked the key or ctx is done. It fails like

@@ -1,4 +1,4 @@
-// Package bridge gives packages member and history access to unexported parts of package
+// Package bridge gives the other packages of this repository access to unexported parts of package
 // coordinator, which sets the variables below when it is initialized.
 //
 // Their signatures mention types of package coordinator, which imports this package. To avoid
@@ -27,6 +27,13 @@ var OpenMember any
 //	func(c *Coordinator, keys []string, opts []AcquireOption) (access []Access, ttl, minHold, lockDelay time.Duration, cached bool)
 var ResolveOptions any
 
+// SingleHolder is an option for packages that forward acquire options from their own callers,
+// but rely on being the only holder. It makes the request invalid if another option allows
+// several holders or hides a change of holder from other processes.
+//
+//	coordinator.AcquireOption
+var SingleHolder any
+
 // Member is what OpenMember needs to know about a member.
 type Member struct {
 	Node            statemachine.NodeID
@@ -44,7 +51,7 @@ type Process struct {
 	TLS    transport.TLS
 	Logger *slog.Logger // never blocks
 	Env    hooks.Env
-	// WrapRejection converts a rejected handshake into a *coordinator.PeerRejectedError.
+	// WrapRejection converts a rejected handshake into a *protocol.PeerRejectedError.
 	WrapRejection func(*transport.RejectedError) error
 }
 
@@ -71,4 +78,21 @@ const (
 // StopTimeout returns how long Close waits for all of its steps together, except for the flush.
 func StopTimeout(election time.Duration) time.Duration {
 	return (CloseSessionElections+ResignElections)*election + storageStopTimeout
+}
+
+// CountersOf returns the Counters of a *coordinator.Coordinator.
+var CountersOf func(coordinator any) Counters
+
+// Counters lets a test verify that an injected fault had the intended effect on a process. All
+// values are totals since Open or Connect.
+type Counters struct {
+	// Lost leases, by reason. LostExpired counts leases that the group removed
+	// before the holder detected the loss.
+	LostRenewalTimeout, LostMaxHold, LostExpired uint64
+
+	Deadlocks     uint64 // acquires that failed with ErrWouldDeadlock
+	Retries       uint64 // repeated proposals
+	RenewFailures uint64 // times that renewal started failing
+	Expiries      uint64 // this process's leases that a group expired
+	LeaderChanges uint64 // changes of leader or term in all groups
 }

@@ -32,7 +32,7 @@ func (c *Catalog) state(m Member) State {
 	return StateActive
 }
 
-// Status describes a cluster to an operator. It mirrors coordinator.ClusterInfo.
+// Status describes a cluster to an operator. It mirrors topology.Cluster.
 type Status struct {
 	ID      ClusterID
 	Version uint64

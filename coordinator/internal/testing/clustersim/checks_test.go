@@ -51,7 +51,7 @@ func (r *run) checkProgress() {
 	for _, n := range r.members {
 		r.eventually(fmt.Sprint("catch up on ", n), func(ctx context.Context) error {
 			status := n.process.Coordinator.Status()
-			if err := errors.Join(status.Err, status.MemberErr, status.DiskErr); err != nil {
+			if err := errors.Join(status.Err, status.Member.Err, status.Member.DiskErr); err != nil {
 				return err
 			}
 			return n.process.controls.CatchUp(ctx)
@@ -71,7 +71,9 @@ func (r *run) checkRecoveryWait() {
 	key := r.pickFreeKeys(first)[0]
 	r.eventually("get a key after the recovery", func(ctx context.Context) error {
 		lease, err := first.process.Coordinator.Acquire(ctx, key)
-		_ = lease.ReleaseAsync()
+		if err == nil {
+			_ = lease.ReleaseAsync()
+		}
 		return err
 	})
 	require.GreaterOrEqual(r.t, time.Since(start), longest*105/100, "time until the first grant after a recovery")
@@ -109,7 +111,7 @@ func (r *run) checkNotReady(n *node) {
 // leadership of all groups, and does not get it back while it is slow.
 func (r *run) checkSlowMemberFollows(n *node) {
 	status := n.process.Coordinator.Status
-	if !status().Slow {
+	if !status().Member.Slow {
 		return
 	}
 	r.reached.add("slow members checked", 1)
@@ -117,7 +119,7 @@ func (r *run) checkSlowMemberFollows(n *node) {
 	follows := func(context.Context) error {
 		s := status()
 		for _, g := range s.Groups {
-			if s.Slow && g.Leader == n.id {
+			if s.Member.Slow && g.Leader == n.id {
 				return fmt.Errorf("it leads group %d", g.Group)
 			}
 		}
@@ -129,7 +131,7 @@ func (r *run) checkSlowMemberFollows(n *node) {
 	before := r.network.monitor.takeoverRequests(n.id)
 	for end := time.Now().Add(2 * r.TTL); time.Now().Before(end); {
 		time.Sleep(r.ElectionTimeout / 2)
-		if !status().Slow {
+		if !status().Member.Slow {
 			return
 		}
 		require.Equal(r.t, before, r.network.monitor.takeoverRequests(n.id), "a group was transferred to the slow %v", n)
@@ -140,7 +142,7 @@ func (r *run) checkSlowMemberFollows(n *node) {
 func (r *run) checkRemoved(n *node) {
 	r.reached.add("removed members checked", 1)
 	r.eventually(fmt.Sprint("notice the removal of ", n), func(context.Context) error {
-		if err := n.process.Coordinator.Status().MemberErr; !errors.Is(err, coordinator.ErrRemoved) {
+		if err := n.process.Coordinator.Status().Member.Err; !errors.Is(err, coordinator.ErrRemoved) {
 			return fmt.Errorf("its MemberErr is %v", err)
 		}
 		return nil

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
@@ -80,12 +81,13 @@ func (c *coverage) add(path string, n uint64) {
 // addProcess adds the counters of a stopped process.
 func (c *coverage) addProcess(p *process) {
 	s := p.Coordinator.Status()
-	c.add("leases lost to a renewal timeout", s.LostRenewalTimeout)
-	c.add("leases lost to their max hold", s.LostMaxHold)
+	counters := bridge.CountersOf(p.Coordinator)
+	c.add("leases lost to a renewal timeout", counters.LostRenewalTimeout)
+	c.add("leases lost to their max hold", counters.LostMaxHold)
 	c.add("waiters requeued", s.Requeues)
 	c.add("member switches", s.MemberSwitches)
-	c.add("proposals repeated", s.Retries)
-	c.add("deadlocks detected", s.Deadlocks)
+	c.add("proposals repeated", counters.Retries)
+	c.add("deadlocks detected", counters.Deadlocks)
 	for group := 1; p.controls.Stats != nil && group <= p.controls.Groups(); group++ {
 		stats := p.controls.Stats(group)
 		c.add("early campaigns", stats.EarlyCampaigns)

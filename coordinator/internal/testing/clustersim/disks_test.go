@@ -19,6 +19,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/coordinator/topology"
 )
 
 // This file has the faults that damage or exchange a member's data directory.
@@ -88,7 +89,7 @@ func hostedGroups(status coordinator.Status) (groups []int) {
 // startMisconfigured tries to start n with a binary or a setting that contradicts its data directory.
 // Open must refuse, and must leave the directory usable.
 func (r *run) startMisconfigured(n *node) effect {
-	joined := n.process.Coordinator.Status().Admitted
+	joined := n.process.Coordinator.Status().Member.Admitted
 	r.crash(n, afterKill)
 	if !joined {
 		return affects(n) // the directory does not record its settings yet
@@ -163,7 +164,7 @@ func (r *run) addToOtherCluster(n *node) {
 	require.LessOrEqual(r.t, sent, maxFramesPerPeer, "frames from the other cluster to %v", peers[0])
 
 	status := c.Status()
-	require.NoError(r.t, errors.Join(status.Err, status.MemberErr), "the other cluster")
+	require.NoError(r.t, errors.Join(status.Err, status.Member.Err), "the other cluster")
 	require.Equal(r.t, id, status.ClusterID, "the ID of the other cluster")
 	for _, peer := range status.Peers {
 		require.ErrorIs(r.t, peer.Err, coordinator.ErrPeerRejected, "node %d as a peer of the other cluster", peer.NodeID)
@@ -259,7 +260,7 @@ func (r *run) restoreBackup(n *node) effect {
 	if refusal == nil {
 		r.eventually(fmt.Sprint("accept or refuse the backup of ", n), func(ctx context.Context) error {
 			status := n.process.Coordinator.Status()
-			if refusal = errors.Join(status.Err, status.MemberErr); refusal != nil {
+			if refusal = errors.Join(status.Err, status.Member.Err); refusal != nil {
 				return nil
 			}
 			if mustBeRefused {
@@ -328,7 +329,7 @@ func (r *run) recoverCluster(survivor *node) effect {
 
 // recoverFrom stops all members and wipes the lost ones. At the next heal they restart with
 // Config.Recover, as a new cluster.
-func (r *run) recoverFrom(cluster coordinator.ClusterID, lost []*node) effect {
+func (r *run) recoverFrom(cluster topology.ClusterID, lost []*node) effect {
 	require.NotZero(r.t, cluster)
 	r.epoch++
 	r.bootstrapped = false

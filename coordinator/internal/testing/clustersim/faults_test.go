@@ -185,7 +185,9 @@ func (r *run) isolateDuringBurst(n *node) effect {
 	granted := make(chan error, 1)
 	go func() {
 		lease, err := n.process.Coordinator.Acquire(ctx, key)
-		_ = lease.ReleaseAsync()
+		if err == nil {
+			_ = lease.ReleaseAsync()
+		}
 		granted <- err
 	}()
 	wait.For(ctx, blocker.Contended(), r.progressTimeout())
@@ -287,8 +289,9 @@ func (r *run) writeWithoutWaiting(n *node) {
 	c := n.process.Coordinator
 	for _, key := range r.pickFreeKeys(n) {
 		go func() {
-			lease, _ := c.TryAcquire(r.ctx, key)
-			_ = lease.ReleaseAsync()
+			if lease, err := c.TryAcquire(r.ctx, key); err == nil {
+				_ = lease.ReleaseAsync()
+			}
 		}()
 	}
 }

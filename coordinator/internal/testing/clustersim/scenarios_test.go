@@ -247,11 +247,11 @@ func (s *scenario) tryIdleKey() {
 	lease, err = s.other.Coordinator.TryAcquire(s.r.ctx, s.key)
 	if err == nil {
 		s.checked()
+		_ = lease.ReleaseAsync()
 	}
 	if errors.Is(err, coordinator.ErrLocked) {
 		s.reportf("TryAcquire of an idle key: %v", err)
 	}
-	_ = lease.ReleaseAsync()
 }
 
 // deadlockThroughSet makes a cycle that only deadlock detection can end. The subject holds
@@ -278,7 +278,9 @@ func (s *scenario) deadlockThroughSet() {
 	if errors.Is(err, coordinator.ErrWouldDeadlock) {
 		s.checked()
 	}
-	_ = inner.ReleaseAsync()
+	if err == nil {
+		_ = inner.ReleaseAsync()
+	}
 	_ = outer.ReleaseAsync()
 	<-returned
 }
@@ -308,7 +310,9 @@ func (s *scenario) lockBoth(p *process) {
 	if errors.Is(err, coordinator.ErrWouldDeadlock) {
 		s.reportf("AcquireAll on %s: %v", p.Name, err)
 	}
-	_ = set.ReleaseAsync()
+	if err == nil {
+		_ = set.ReleaseAsync()
+	}
 }
 
 // cancelCalls checks that calls return as soon as their context is canceled. Computation takes
@@ -336,8 +340,9 @@ func (s *scenario) cancelCalls() {
 	check("LookupRequest", func(ctx context.Context) { _, _ = c.LookupRequest(ctx, s.key, "unused") })
 	check("EnsureRemaining", func(ctx context.Context) { _ = lease.EnsureRemaining(ctx, s.r.TTL*89/100) })
 	check("Acquire", func(ctx context.Context) {
-		second, _ := c.Acquire(ctx, s.key)
-		_ = second.ReleaseAsync()
+		if second, err := c.Acquire(ctx, s.key); err == nil {
+			_ = second.ReleaseAsync()
+		}
 	})
 	check("Release", func(ctx context.Context) {
 		if s.rng.IntN(2) == 0 {

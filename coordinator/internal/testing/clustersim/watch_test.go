@@ -77,10 +77,12 @@ func (r *run) changeWatchedKey(w *watches) {
 	}
 	admin := r.admin.process.Coordinator
 	w.wg.Go(func() {
-		lease, _ := admin.Acquire(w.ctx, w.key) // if it fails, the watches must see a free key
+		lease, err := admin.Acquire(w.ctx, w.key) // if it fails, the watches must see a free key
 		close(w.acquired)
 		<-w.ctx.Done()
-		_ = lease.ReleaseAsync()
+		if err == nil {
+			_ = lease.ReleaseAsync()
+		}
 	})
 }
 

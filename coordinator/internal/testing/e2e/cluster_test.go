@@ -23,6 +23,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
+	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
@@ -283,12 +284,12 @@ func (c *cluster) finishChange() {
 }
 
 // info waits until all members are running and no change is pending.
-func (c *cluster) info() (info coordinator.ClusterInfo) {
+func (c *cluster) info() (info topology.Cluster) {
 	c.t.Helper()
 	waitFor(c.t, "healthy members", func() bool {
-		info = coordinator.ClusterInfo{}
+		info = topology.Cluster{}
 		return c.admin.try("Cluster", nil, &info) == nil && !info.Stale && len(info.Pending) == 0 &&
-			!slices.ContainsFunc(info.Members, func(m coordinator.MemberInfo) bool { return m.Problem != "" })
+			!slices.ContainsFunc(info.Members, func(m topology.Member) bool { return m.Problem != "" })
 	})
 	return info
 }

@@ -84,7 +84,7 @@ func tracedWorkload(tracer *syscallfault.Tracer, nodes []*coordinator.Coordinato
 	ctx, cancel := waitContext()
 	defer cancel()
 	for i, node := range nodes {
-		tracer.Note("%s %d %d", noteOpened, i+1, node.Status().Incarnation)
+		tracer.Note("%s %d %d", noteOpened, i+1, node.Status().Member.Incarnation)
 	}
 	for i := range tracedGrants {
 		node, key := nodes[i%len(nodes)], tracedKeys[i%len(tracedKeys)]
@@ -240,7 +240,7 @@ func (r *replay) requireRecovery(rng *rand.Rand, desc string, byNode ...syscallf
 	}
 	require.NoError(t, withNodes(roots, func(nodes []*coordinator.Coordinator) error {
 		for i, node := range nodes {
-			require.Greater(t, node.Status().Incarnation, r.incarnations[i+1], desc)
+			require.Greater(t, node.Status().Member.Incarnation, r.incarnations[i+1], desc)
 		}
 		ctx := testContext(t)
 		for i, key := range tracedKeys {

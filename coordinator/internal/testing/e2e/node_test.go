@@ -21,6 +21,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/member/host"
@@ -29,6 +30,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
@@ -275,7 +277,7 @@ func (n *Node) Change(ch Change, _ *Empty) (err error) {
 	return n.coord.WaitReconciled(ctx)
 }
 
-func (n *Node) Cluster(_ Empty, info *coordinator.ClusterInfo) (err error) {
+func (n *Node) Cluster(_ Empty, info *topology.Cluster) (err error) {
 	*info, err = n.coord.Cluster(context.Background())
 	return err
 }
@@ -407,28 +409,29 @@ const (
 
 func (n *Node) Sample(_ Empty, s *Sample) error {
 	st := n.coord.Status()
+	counters := bridge.CountersOf(n.coord)
 	*s = Sample{
-		Client: n.config.Client, DiskLow: st.DiskErr != nil, Requests: st.Requests, Goroutines: runtime.NumGoroutine(),
+		Client: n.config.Client, DiskLow: st.Member != nil && st.Member.DiskErr != nil, Requests: st.Requests, Goroutines: runtime.NumGoroutine(),
 		Counters: map[string]uint64{
 			"batches":                 st.Batches,
-			"batch retries":           st.Retries,
-			"renewal failures":        st.RenewFailures,
-			lostToTimeout:             st.LostRenewalTimeout,
-			"leases lost to max hold": st.LostMaxHold,
+			"batch retries":           counters.Retries,
+			"renewal failures":        counters.RenewFailures,
+			lostToTimeout:             counters.LostRenewalTimeout,
+			"leases lost to max hold": counters.LostMaxHold,
 			"waiters requeued":        st.Requeues,
 			"member switches":         st.MemberSwitches,
-			expiredWhileValid:         st.LostExpired,
+			expiredWhileValid:         counters.LostExpired,
 			watchStates:               n.counters.Watched.Load(),
 			nestedGranted:             n.counters.Nested.Load(),
 			cachedGrants:              n.counters.Cached.Load(),
-			deadlocksDetected:         st.Deadlocks,
+			deadlocksDetected:         counters.Deadlocks,
 		},
 	}
 	if st.Err != nil {
 		s.Err = st.Err.Error()
 	}
-	if st.MemberErr != nil {
-		s.MemberErr = st.MemberErr.Error()
+	if st.Member != nil && st.Member.Err != nil {
+		s.MemberErr = st.Member.Err.Error()
 	}
 	if n.config.Client {
 		return nil

@@ -168,7 +168,7 @@ func (p *process) call(method string, args, reply any) {
 	require.NoError(p.t, p.try(method, args, reply), "%s; see %s", method, p.logPath)
 }
 
-// waitMemberErr waits until the node's Status.MemberErr contains text.
+// waitMemberErr waits until the node's Status.Member.Err contains text.
 func (p *process) waitMemberErr(text string) {
 	p.t.Helper()
 	waitFor(p.t, fmt.Sprintf("the error %q; see %s", text, p.logPath), func() bool {

@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/crashfs"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -237,20 +238,20 @@ func TestRollingRestart_UnderLoad(t *testing.T) {
 			require.NoError(t, lease.Release(testContext(t)))
 		}
 	}
-	// With keepOne set, one lease stays held, so Shutdown must time out.
+	// With keepOne set, one lease stays held, so Shutdown waits until Close ends it.
 	shutdown := func(id int, keepOne bool) {
-		leases, timeout, want := held[id], waitTimeout, error(nil)
-		if keepOne {
-			leases, timeout, want = leases[1:], 100*time.Millisecond, context.DeadlineExceeded
-		}
-		ctx, cancel := context.WithTimeout(t.Context(), timeout)
-		defer cancel()
+		node := c.Node(id).Coordinator()
 		done := make(chan error, 1)
-		go func() { done <- c.Node(id).Coordinator().Shutdown(ctx) }()
+		go func() { done <- node.Shutdown(testContext(t)) }()
 		load[id].Wait()
-		release(leases)
-		require.ErrorIs(t, <-done, want)
-		require.Equal(t, keepOne, held[id][0].Held())
+		if keepOne {
+			release(held[id][1:])
+			require.True(t, held[id][0].Held())
+			require.NoError(t, node.Close())
+		} else {
+			release(held[id])
+		}
+		require.NoError(t, <-done)
 		delete(held, id)
 	}
 
@@ -284,8 +285,9 @@ func TestRollingRestart_UnderLoad(t *testing.T) {
 	stopLoad()
 	for _, n := range c.Nodes() {
 		s := n.Coordinator().Status()
-		require.EqualValues(t, rounds+1, s.Incarnation)
-		require.Zero(t, s.LostRenewalTimeout+s.LostExpired+s.Expiries)
+		require.EqualValues(t, rounds+1, s.Member.Incarnation)
+		counters := bridge.CountersOf(n.Coordinator())
+		require.Zero(t, counters.LostRenewalTimeout+counters.LostExpired+counters.Expiries)
 		release(held[n.ID()])
 	}
 	require.Zero(t, c.Stats().ExpiriesProposed)

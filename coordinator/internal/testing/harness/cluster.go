@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -146,7 +147,7 @@ type Counts struct{ Expiries, Dropped uint64 }
 func (n *Node) PartitionHolder(t testing.TB, rounds int, partition func()) (*coordinator.Lease, *Pending, Counts) {
 	t.Helper()
 	c := n.cluster
-	key := fmt.Sprintf("key-%d", n.Status().Acquired)
+	key := fmt.Sprintf("key-%d", n.Status().Batches)
 	require.NoError(t, c.MoveLeader(Context(t), key, 2))
 	lease := n.Acquire(t, key, coordinator.WithTTL(locktest.MinTTL))
 	next := c.Node(2).StartAcquire(t, key)
@@ -158,3 +159,6 @@ func (n *Node) PartitionHolder(t testing.TB, rounds int, partition func()) (*coo
 	RequireHeld(t, lease)
 	return lease, next, before
 }
+
+// Counters returns the counters of the node's current process.
+func (n *Node) Counters() bridge.Counters { return bridge.CountersOf(n.Coordinator()) }

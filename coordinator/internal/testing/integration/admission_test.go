@@ -24,9 +24,11 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/transporttest"
@@ -34,11 +36,11 @@ import (
 
 // requireRejected asserts that WaitReady fails with a peer rejection for the
 // given reason.
-func requireRejected(t *testing.T, n *harness.Node, reason coordinator.RejectReason) *coordinator.PeerRejectedError {
+func requireRejected(t *testing.T, n *harness.Node, reason string) *protocol.PeerRejectedError {
 	t.Helper()
 	err := n.Coordinator().WaitReady(harness.Context(t))
 	require.ErrorIs(t, err, coordinator.ErrPeerRejected)
-	var rejected *coordinator.PeerRejectedError
+	var rejected *protocol.PeerRejectedError
 	require.ErrorAs(t, err, &rejected)
 	require.Equal(t, reason, rejected.Reason, "%v", rejected)
 	require.NotEmpty(t, rejected.Detail)
@@ -50,7 +52,7 @@ func requireRejected(t *testing.T, n *harness.Node, reason coordinator.RejectRea
 func waitRejection(t *testing.T, c *coordinator.Coordinator) {
 	t.Helper()
 	require.Eventually(t, func() bool {
-		return slices.ContainsFunc(c.Status().Peers, func(p coordinator.PeerStatus) bool {
+		return slices.ContainsFunc(c.Status().Peers, func(p topology.PeerStatus) bool {
 			return errors.Is(p.Err, coordinator.ErrPeerRejected)
 		})
 	}, harness.Timeout, 20*time.Millisecond, "node %d reports no rejection", c.Status().NodeID)
@@ -90,11 +92,11 @@ func TestAdmission_WipedNodeCannotVote(t *testing.T) {
 		c.Heal()
 		node3.Restart()
 		c.WaitFor(t, func() bool {
-			return strings.Contains(fmt.Sprint(node3.Status().MemberErr), "palisadectl member replace 3")
+			return strings.Contains(fmt.Sprint(node3.Status().Member.Err), "palisadectl member replace 3")
 		})
-		var rejected *coordinator.PeerRejectedError
+		var rejected *protocol.PeerRejectedError
 		c.WaitFor(t, func() bool {
-			return errors.As(node2.Status().Peers[1].Err, &rejected) && rejected.Reason == coordinator.RejectDirectory
+			return errors.As(node2.Status().Peers[1].Err, &rejected) && rejected.Reason == "directory"
 		})
 		_, err = node3.Coordinator().Acquire(shortContext(t), key)
 		require.ErrorIs(t, err, coordinator.ErrUnavailable)
@@ -165,7 +167,7 @@ func TestAdmission_RejectedNodeCannotVote(t *testing.T) {
 		c.Partition(2, 1)
 		node3.Restart()
 		harness.Receive(t, node3.Coordinator().Done())
-		require.True(t, requireRejected(t, node3, coordinator.RejectDuplicateNode).ByPeer)
+		require.True(t, requireRejected(t, node3, "duplicate_node").ByPeer)
 		require.ErrorIs(t, node3.Status().Err, member.ErrRolledBack)
 		require.ErrorIs(t, node3.Coordinator().Ready(), coordinator.ErrClosed)
 		require.NoError(t, node3.Coordinator().Live())
@@ -190,10 +192,10 @@ func TestAdmission_AddressChanges(t *testing.T) {
 			cfg.Peers[1], cfg.Peers[2], cfg.Peers[3] = "moved:7400", cfg.Peers[3], cfg.Peers[2]
 		})
 		harness.Release(t, c.Node(1).Acquire(t, "job"))
-		c.WaitFor(t, func() bool { return c.Node(2).Status().Membership.Members[0].Address == "moved:7400" })
-		var rejected *coordinator.PeerRejectedError
+		c.WaitFor(t, func() bool { return c.Node(2).Status().Member.Cluster.Members[0].Address == "moved:7400" })
+		var rejected *protocol.PeerRejectedError
 		c.WaitFor(t, func() bool { return errors.As(c.Node(1).Status().Peers[1].Err, &rejected) })
-		require.Equal(t, coordinator.RejectAddress, rejected.Reason)
+		require.Equal(t, "address", rejected.Reason)
 		require.EqualValues(t, 2, rejected.Peer) // the node that responded
 		c.Node(3).Restart()
 		require.NoError(t, c.WaitReady(harness.Context(t)))
@@ -233,10 +235,10 @@ func TestTLS_DNSNames(t *testing.T) {
 		require.ErrorIs(t, co.Revoke(ctx, "key", lease.Token(), "test"), want)
 	}
 
-	var rejected *coordinator.PeerRejectedError
+	var rejected *protocol.PeerRejectedError
 	impostor := connect("worker.apps.test", transport.NameRules{Admins: []string{"worker=worker.apps.test"}})
 	require.ErrorAs(t, impostor.WaitReady(ctx), &rejected)
-	require.Equal(t, coordinator.RejectIdentity, rejected.Reason)
+	require.Equal(t, "identity", rejected.Reason)
 	require.Contains(t, rejected.Detail, `certificate is for client "worker", want admin "worker"`)
 
 	for name, owner := range map[string]string{"node-2.locks.test": "node 2", "worker.apps.test": `client "worker"`} {
@@ -245,7 +247,7 @@ func TestTLS_DNSNames(t *testing.T) {
 			cfg.TLS = issue(name, transport.NameRules{Members: []string{"3=" + name}})
 		})
 		c.WaitFor(t, func() bool { return errors.As(c.Node(3).Status().Peers[0].Err, &rejected) })
-		require.Equal(t, coordinator.RejectIdentity, rejected.Reason)
+		require.Equal(t, "identity", rejected.Reason)
 		require.True(t, rejected.ByPeer)
 		require.Contains(t, rejected.Detail, "certificate is for "+owner+", want node 3")
 	}
@@ -279,11 +281,11 @@ func TestTLS_RejectsUntrustedNode(t *testing.T) {
 	for _, tc := range []struct {
 		name   string
 		tls    transport.TLS
-		reason coordinator.RejectReason
+		reason string
 	}{
-		{"other CA", issue(otherCA, 3), coordinator.RejectCertificate},
-		{"other CA, trusts the cluster CA", issue(otherCA, 3, ca), coordinator.RejectCertificate},
-		{"no TLS", transport.Insecure, coordinator.RejectHandshake},
+		{"other CA", issue(otherCA, 3), "certificate"},
+		{"other CA, trusts the cluster CA", issue(otherCA, 3, ca), "certificate"},
+		{"no TLS", transport.Insecure, "handshake"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			node3.Kill()
@@ -298,7 +300,7 @@ func TestTLS_RejectsUntrustedNode(t *testing.T) {
 			err = node3.Coordinator().WaitReady(ctx)
 			require.ErrorIs(t, err, coordinator.ErrUnavailable)
 			require.ErrorIs(t, err, coordinator.ErrPeerRejected)
-			var rejected *coordinator.PeerRejectedError
+			var rejected *protocol.PeerRejectedError
 			require.ErrorAs(t, err, &rejected)
 			require.Equal(t, tc.reason, rejected.Reason, "%v", rejected)
 			_, err = node3.Coordinator().Acquire(shortContext(t), c.KeyIn(2, "other"))
@@ -413,7 +415,7 @@ func TestTLS_HostileConnections(t *testing.T) {
 		require.NoError(t, lease.Release(harness.Context(t)))
 	}
 	for _, n := range c.Nodes() {
-		s := n.Status()
+		s := n.Counters()
 		require.Zero(t, s.LostRenewalTimeout+s.LostExpired+s.Expiries, "node %d", n.ID())
 	}
 	t.Logf("%d connections, %d rounds, heap %d KiB before, %d KiB at peak", connections, rounds, heap>>10, peak.Load()>>10)
@@ -464,9 +466,9 @@ func TestAdmission_ConfigMismatchCannotSplitCluster(t *testing.T) {
 				keys := []string{"a", "b", "c"}
 				check := func(_ *coordinator.Lease, err error) {
 					assert.ErrorIs(t, err, coordinator.ErrUnavailable)
-					var rejected *coordinator.PeerRejectedError
+					var rejected *protocol.PeerRejectedError
 					if assert.ErrorAs(t, err, &rejected) {
-						assert.Equal(t, coordinator.RejectCluster, rejected.Reason)
+						assert.Equal(t, "cluster", rejected.Reason)
 						for _, text := range []string{tc.field, tc.value, tc.otherValue} {
 							assert.Contains(t, rejected.Detail, text)
 						}

@@ -19,6 +19,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -114,7 +115,7 @@ func TestClients_Churn(t *testing.T) {
 			poll(t, "expiries", func() bool {
 				return !slices.ContainsFunc(members, func(n *coordinator.Coordinator) bool {
 					s := n.Status()
-					return s.Clients > 0 || s.Groups[0].Keys > 0
+					return s.Member.Clients > 0 || s.Groups[0].Keys > 0
 				})
 			})
 
@@ -187,7 +188,7 @@ func TestClients_IdleGroupsQuiesce(t *testing.T) {
 			return time.Since(since) > 5*locktest.ElectionTimeout
 		})
 		for _, n := range []*harness.Node{client, unused} {
-			require.True(t, slices.ContainsFunc(n.Status().Peers, func(p coordinator.PeerStatus) bool { return p.Reachable }))
+			require.True(t, slices.ContainsFunc(n.Status().Peers, func(p topology.PeerStatus) bool { return p.Reachable }))
 			require.NoError(t, n.Coordinator().Ready())
 			harness.Release(t, n.Acquire(t, "key"))
 		}

@@ -186,7 +186,8 @@ func TestClock_ExpiredLeasesAreNotRevived(t *testing.T) {
 		c.Node(1).Clock().Thaw()
 		c.WaitIdle(t)
 		status := c.Node(1).Status()
-		require.EqualValues(t, count, status.LostExpired)
+		counters := c.Node(1).Counters()
+		require.EqualValues(t, count, counters.LostExpired)
 		require.NotZero(t, c.Stats().ExpiriesProposed)
 
 		// From now on, the node sends one batch per Acquire, Release, leader change or
@@ -202,7 +203,7 @@ func TestClock_ExpiredLeasesAreNotRevived(t *testing.T) {
 			harness.Release(t, c.Node(1).Acquire(t, "{key}1"))
 		}
 		after := c.Node(1).Status()
-		changes := after.LeaderChanges - status.LeaderChanges + after.MemberSwitches - status.MemberSwitches
+		changes := c.Node(1).Counters().LeaderChanges - counters.LeaderChanges + after.MemberSwitches - status.MemberSwitches
 		require.LessOrEqual(t, after.Batches, before.Batches+2*pairs+changes)
 	})
 }

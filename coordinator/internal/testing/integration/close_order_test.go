@@ -111,8 +111,8 @@ func (m *stopModel) shutdown() {
 		err := m.node.Shutdown(ctx)
 		require.ErrorIs(m.t, err, ctx.Err())
 		require.ErrorContains(m.t, err, "still held")
-		require.Equal(m.t, coordinator.OutcomeUnknown, harness.Outcome(m.t, err))
-		harness.RequireHeld(m.t, m.lease)
+		require.Equal(m.t, coordinator.OutcomeApplied, harness.Outcome(m.t, err))
+		m.expectStopped()
 	}
 }
 
@@ -176,7 +176,7 @@ func (m *stopModel) run(order []string) {
 		steps[step](m)
 		m.check()
 		if wasHeld && !m.held {
-			orphaned = step == "Kill"
+			orphaned = step == "Kill" || step == "Shutdown"
 		}
 	}
 	require.True(m.t, m.stopped)
@@ -249,7 +249,7 @@ func TestClose_AllCallOrders(t *testing.T) {
 				m := &stopModel{t: t, c: c, n: c.Node(1), wait: r.wait}
 				m.run(order)
 			}
-			require.Equal(t, done+1, c.Node(1).Status().Incarnation)
+			require.Equal(t, done+1, c.Node(1).Status().Member.Incarnation)
 			require.NoError(t, c.WaitReady(harness.Context(t)))
 			c.WaitIdle(t)
 		})

@@ -34,7 +34,7 @@ func testCloseBeforeBootstrap(t *testing.T, m *manualCluster) {
 	const starts = 2
 	for round := range starts {
 		c := m.open(1, hooks.Env{})
-		require.Equal(t, uint64(round+1), c.Status().Incarnation)
+		require.Equal(t, uint64(round+1), c.Status().Member.Incarnation)
 		requireNotReady(t, c)
 		blocked := make(chan error, 2)
 		started := make(chan struct{}, 2)
@@ -67,7 +67,7 @@ func testCloseBeforeBootstrap(t *testing.T, m *manualCluster) {
 		require.NoError(t, err)
 		harness.Release(t, lease)
 		if c.Status().NodeID == 1 {
-			require.Equal(t, uint64(starts+1), c.Status().Incarnation)
+			require.Equal(t, uint64(starts+1), c.Status().Member.Incarnation)
 		}
 	}
 	stopAll(t, nodes, (*coordinator.Coordinator).Close)
@@ -103,8 +103,6 @@ func TestClose_WithoutQuorum(t *testing.T) {
 		node := c.Node(1).Coordinator()
 		err := harness.Call(t, func() error { return node.Shutdown(ctx) })
 		require.ErrorIs(t, err, context.DeadlineExceeded)
-		harness.RequireHeld(t, lease)
-		require.NoError(t, harness.Call(t, node.Close))
 		require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
 		require.NoError(t, harness.Call(t, node.Close))
 		require.NoError(t, harness.Call(t, func() error { return node.Shutdown(ctx) }))

@@ -13,6 +13,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -23,7 +24,7 @@ import (
 func waitDiskLow(t *testing.T, c *harness.Cluster, n *harness.Node, low bool) {
 	t.Helper()
 	c.WaitFor(t, func() bool {
-		return (n.Status().DiskErr != nil) == low
+		return (n.Status().Member.DiskErr != nil) == low
 	})
 }
 
@@ -74,9 +75,9 @@ func TestDiskSpace_OneNodeLow(t *testing.T) {
 		// It stays low below the resume threshold.
 		low.SetDiskFree(member.ResumeFreeDiskBytes - 1)
 		c.WaitFor(t, func() bool {
-			return node.Status().DiskFreeBytes == member.ResumeFreeDiskBytes-1
+			return node.Status().Member.DiskFreeBytes == member.ResumeFreeDiskBytes-1
 		})
-		require.ErrorIs(t, node.Status().DiskErr, coordinator.ErrDiskSpace)
+		require.ErrorIs(t, node.Status().Member.DiskErr, coordinator.ErrDiskSpace)
 		require.NoError(t, node.WaitReady(harness.Context(t)))
 		require.NoError(t, node.Live())
 
@@ -96,7 +97,7 @@ func TestDiskSpace_OneNodeLow(t *testing.T) {
 		// Other nodes are unaffected.
 		require.NoError(t, other.Coordinator().WaitReady(harness.Context(t)))
 		harness.Release(t, other.Acquire(t, "new"))
-		require.NoError(t, other.Status().DiskErr)
+		require.NoError(t, other.Status().Member.DiskErr)
 		require.NoError(t, other.Coordinator().Ready())
 
 		// It transfers leadership again if it is elected.
@@ -218,12 +219,12 @@ func TestDiskSpace_CheckFails(t *testing.T) {
 		// has been processed.
 		results <- nil // zero bytes free
 		results <- nil
-		require.ErrorIs(t, c.Status().DiskErr, coordinator.ErrDiskSpace)
+		require.ErrorIs(t, c.Status().Member.DiskErr, coordinator.ErrDiskSpace)
 		results <- os.ErrDeadlineExceeded
 		results <- os.ErrDeadlineExceeded
-		require.ErrorIs(t, c.Status().DiskErr, coordinator.ErrDiskSpace)
+		require.ErrorIs(t, c.Status().Member.DiskErr, coordinator.ErrDiskSpace)
 		_, err = c.Acquire(ctx, "key")
-		var space *coordinator.DiskSpaceError
+		var space *protocol.DiskSpaceError
 		require.ErrorAs(t, err, &space)
 		require.EqualValues(t, member.ResumeFreeDiskBytes, space.NeededBytes)
 		require.DirExists(t, space.Dir)

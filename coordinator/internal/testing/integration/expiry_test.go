@@ -107,7 +107,7 @@ func TestExpiry_LeaderlessPeriodKeepsLeases(t *testing.T) {
 		}
 		require.Zero(t, c.Stats().ExpiriesProposed)
 		for _, n := range c.Nodes() {
-			require.Zero(t, n.Status().LostRenewalTimeout)
+			require.Zero(t, n.Counters().LostRenewalTimeout)
 		}
 	})
 }

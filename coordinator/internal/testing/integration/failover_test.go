@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -178,12 +179,12 @@ func TestFailover_InterruptedLeadershipTransfer(t *testing.T) {
 			for i := range 20 { // makes node 3 lag
 				requireAvailable(leader, fmt.Sprintf("round %d, entry %d", round, i))
 			}
-			retries, term := leader.Status().Retries, c.Node(1).GroupStatus(key).Term
+			retries, term := bridge.CountersOf(leader).Retries, c.Node(1).GroupStatus(key).Term
 			moving, cancel := context.WithCancel(ctx)
 			moved := make(chan error, 1)
 			go func() { moved <- c.MoveLeader(moving, key, 3) }() // retries until canceled
 			poll(t, "a rejected proposal", func() bool {
-				if s := leader.Status(); s.Retries > retries {
+				if bridge.CountersOf(leader).Retries > retries {
 					return true
 				}
 				short, cancel := context.WithTimeout(ctx, locktest.ElectionTimeout/4)

@@ -20,6 +20,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
@@ -27,7 +28,7 @@ import (
 type nodeIDs = []coordinator.NodeID
 
 // waitCluster calls Coordinator.Cluster until the result satisfies cond.
-func waitCluster(t *testing.T, c *coordinator.Coordinator, cond func(coordinator.ClusterInfo) bool) coordinator.ClusterInfo {
+func waitCluster(t *testing.T, c *coordinator.Coordinator, cond func(topology.Cluster) bool) topology.Cluster {
 	t.Helper()
 	for ctx := harness.Context(t); ; time.Sleep(locktest.ElectionTimeout / 10) {
 		info, err := c.Cluster(ctx)
@@ -41,7 +42,7 @@ func waitCluster(t *testing.T, c *coordinator.Coordinator, cond func(coordinator
 	}
 }
 
-func confirmed(info coordinator.ClusterInfo) bool { return !info.Stale }
+func confirmed(info topology.Cluster) bool { return !info.Stale }
 
 // requireVoters waits until no change is pending, and asserts that the given nodes are
 // the only members and vote in every group.
@@ -89,15 +90,15 @@ func replaceNode3(t *testing.T, c *harness.Cluster) {
 	const command = "palisadectl member replace 3"
 	admin, n := c.Node(1).Coordinator(), c.Node(3)
 	before := nextToken(t, n.Coordinator())
-	require.False(t, n.Status().Admitted)
-	require.ErrorIs(t, n.Status().MemberErr, coordinator.ErrNotMember)
-	require.ErrorContains(t, n.Status().MemberErr, command)
+	require.False(t, n.Status().Member.Admitted)
+	require.ErrorIs(t, n.Status().Member.Err, coordinator.ErrNotMember)
+	require.ErrorContains(t, n.Status().Member.Err, command)
 	require.Len(t, c.Dumps(1), 2, "node 3 must not run a replica")
-	waitCluster(t, admin, func(info coordinator.ClusterInfo) bool { return strings.Contains(info.Members[2].Problem, command) })
+	waitCluster(t, admin, func(info topology.Cluster) bool { return strings.Contains(info.Members[2].Problem, command) })
 
 	require.NoError(t, admin.ReplaceMember(harness.Context(t), 3))
 	requireVoters(t, admin, 1, 2, 3)
-	require.NoError(t, n.Status().MemberErr)
+	require.NoError(t, n.Status().Member.Err)
 	c.Node(2).Kill()
 	require.Greater(t, nextToken(t, n.Coordinator()), before)
 	require.NoError(t, c.WaitReady(harness.Context(t)))
@@ -140,7 +141,7 @@ func TestMembership_ReplaceRolledBackMember(t *testing.T) {
 		require.ErrorContains(t, n.Status().Err, "palisadectl member replace 3")
 
 		n.Restart()
-		require.ErrorIs(t, n.Status().MemberErr, member.ErrRolledBack)
+		require.ErrorIs(t, n.Status().Member.Err, member.ErrRolledBack)
 		replaceNode3(t, c)
 	})
 }
@@ -249,7 +250,7 @@ func TestMembership_FailedJoinCostsNoAvailability(t *testing.T) {
 		require.NoError(t, admin.AddMember(ctx, 5, "never-starts:7400"))
 		c.failLearner(4)
 		requireBlocks(t, admin.WaitReconciled)
-		waitCluster(t, admin, func(info coordinator.ClusterInfo) bool {
+		waitCluster(t, admin, func(info topology.Cluster) bool {
 			pending := fmt.Sprint(info.Pending)
 			return strings.Contains(pending, "node 4 is unreachable") && strings.Contains(pending, "node 5 is unreachable")
 		})
@@ -259,7 +260,7 @@ func TestMembership_FailedJoinCostsNoAvailability(t *testing.T) {
 		info := waitCluster(t, admin, confirmed)
 		require.Equal(t, nodeIDs{4}, info.Groups[0].Learners)
 		for _, m := range info.Members[3:] {
-			require.Equal(t, coordinator.MemberJoining, m.State)
+			require.Equal(t, topology.MemberJoining, m.State)
 			require.NoError(t, admin.RemoveMember(ctx, m.ID))
 		}
 		requireVoters(t, admin, 1, 2, 3)
@@ -368,9 +369,9 @@ func TestReplicas_SpreadAsMembersChange(t *testing.T) {
 			leases = append(leases, client.Acquire(t, c.KeyIn(group, "key")))
 		}
 		waitBalanced := func() {
-			waitCluster(t, admin, func(info coordinator.ClusterInfo) bool {
+			waitCluster(t, admin, func(info topology.Cluster) bool {
 				return len(info.Pending) == 0 && len(info.Members) == 4 &&
-					!slices.ContainsFunc(info.Members, func(m coordinator.MemberInfo) bool { return m.Replicas != 3 || m.Leaders != 1 })
+					!slices.ContainsFunc(info.Members, func(m topology.Member) bool { return m.Replicas != 3 || m.Leaders != 1 })
 			})
 		}
 		c.AddMember(t, admin)
@@ -392,7 +393,7 @@ func TestReplicas_MemberWithoutGroup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, ctx := harness.New(t, 6, harness.Layout(2, 3)), harness.Context(t)
 		n, keys := c.Node(1), []string{c.KeyIn(1, "key"), c.KeyIn(2, "key")}
-		require.Equal(t, nodeIDs{4, 5, 6}, n.Status().Membership.Groups[1].Voters)
+		require.Equal(t, nodeIDs{4, 5, 6}, n.Status().Member.Cluster.Groups[1].Voters)
 		require.False(t, n.GroupStatus(keys[1]).Hosted)
 		n.Acquire(t, keys[0])
 		lease := n.Acquire(t, keys[1])
@@ -417,7 +418,7 @@ func TestReplicas_MemberWithoutGroup(t *testing.T) {
 		for _, n := range []*harness.Node{n, c.Node(4), client} {
 			harness.Release(t, n.Acquire(t, keys[1]))
 		}
-		info := waitCluster(t, client.Coordinator(), func(info coordinator.ClusterInfo) bool { return info.Groups[0].Running == 1 })
+		info := waitCluster(t, client.Coordinator(), func(info topology.Cluster) bool { return info.Groups[0].Running == 1 })
 		require.True(t, info.Stale)
 		err := requireBlocks(t, func(ctx context.Context) error { return n.Coordinator().RemoveMember(ctx, 5) })
 		require.Equal(t, coordinator.OutcomeUnknown, harness.Outcome(t, err))

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -110,12 +111,12 @@ func TestPartition_PermanentQuorumLoss(t *testing.T) {
 		require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
 		require.ErrorContains(t, lease.Err(), "renewal timed out")
 		require.ErrorIs(t, context.Cause(bound), coordinator.ErrLeaseLost)
-		status := node.Status()
-		require.EqualValues(t, 1, status.LostRenewalTimeout)
-		require.NotZero(t, status.RenewFailures)
+		counters := n.Counters()
+		require.EqualValues(t, 1, counters.LostRenewalTimeout)
+		require.NotZero(t, counters.RenewFailures)
 
 		// The node retries the release until it is closed.
-		c.WaitFor(t, func() bool { return node.Status().Retries > status.Retries })
+		c.WaitFor(t, func() bool { return bridge.CountersOf(node).Retries > counters.Retries })
 		n.Close()
 		require.ErrorIs(t, lease.Release(harness.Context(t)), coordinator.ErrLeaseLost)
 	})
@@ -196,9 +197,9 @@ func TestPartition_RenewalIsRetried(t *testing.T) {
 		c.Heal()
 		c.WaitFor(t, func() bool { return lease.State() == coordinator.StateActive })
 		harness.RequireHeld(t, lease)
-		status := c.Node(1).Status()
-		require.NotZero(t, status.RenewFailures)
-		require.NotZero(t, status.Retries)
+		counters := c.Node(1).Counters()
+		require.NotZero(t, counters.RenewFailures)
+		require.NotZero(t, counters.Retries)
 	})
 }
 
@@ -221,14 +222,14 @@ func TestPartition_LeaseSetLosesOneGroup(t *testing.T) {
 		require.NoError(t, err)
 		next := c.Node(2).StartAcquire(t, kept)
 		c.Node(2).WaitQueueLen(t, kept, 1)
-		losses, term := node.Status().LostRenewalTimeout, c.Node(3).GroupStatus(lost).Term
+		losses, term := bridge.CountersOf(node).LostRenewalTimeout, c.Node(3).GroupStatus(lost).Term
 
 		c.BlackHole(1, 3)
 		c.BlackHole(3, 1)
 		harness.Receive(t, set.Done())
 		<-set.AtRisk()
 		require.ErrorIs(t, set.Err(), coordinator.ErrLeaseLost)
-		require.Equal(t, losses+1, node.Status().LostRenewalTimeout)
+		require.Equal(t, losses+1, bridge.CountersOf(node).LostRenewalTimeout)
 		c.WaitLinkDropped(t, 1, 3)
 		for _, key := range []string{kept, lost} {
 			got, ok := set.Token(key)

@@ -190,7 +190,7 @@ func TestRestart_AllNodes(t *testing.T) {
 		p := newPopulatedCluster(t)
 		p.crashAndRecover()
 		for node := 1; node <= 3; node++ {
-			require.Equal(t, uint64(2), p.node(node).Status().Incarnation)
+			require.Equal(t, uint64(2), p.node(node).Status().Member.Incarnation)
 		}
 	})
 

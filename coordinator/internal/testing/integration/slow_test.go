@@ -101,7 +101,7 @@ func testSlowLeader(t *testing.T, fault string, groups int) {
 	start, took := time.Now(), make(chan time.Duration, 1)
 	go func() {
 		// A late heartbeat can cause an election before the node counts as slow.
-		for (leads() || !c.node(1).Status().Slow) && time.Since(start) < 25*time.Second {
+		for (leads() || !c.node(1).Status().Member.Slow) && time.Since(start) < 25*time.Second {
 			time.Sleep(100 * time.Millisecond)
 		}
 		took <- time.Since(start)
@@ -129,11 +129,11 @@ func testSlowLeader(t *testing.T, fault string, groups int) {
 	})
 	require.False(t, elected.Load())
 	for i, n := range c.nodes {
-		require.Equal(t, i == 0, n.Status().Slow)
+		require.Equal(t, i == 0, n.Status().Member.Slow)
 	}
 
 	inject(0)
-	for start = time.Now(); c.node(1).Status().Slow || groups > 1 && !leads(); pairs() {
+	for start = time.Now(); c.node(1).Status().Member.Slow || groups > 1 && !leads(); pairs() {
 		require.Less(t, time.Since(start), 30*time.Second)
 		time.Sleep(time.Second)
 	}

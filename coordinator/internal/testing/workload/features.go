@@ -102,7 +102,7 @@ func (w *Worker) do(ctx context.Context, key string) error {
 		if p := recover(); p != nil && p != errCallback {
 			panic(p)
 		}
-		if lease.Held() {
+		if lease != nil && lease.Held() {
 			w.report("lease on %q still held after Do", key)
 		}
 	}()

@@ -39,7 +39,9 @@ func (w *Worker) lockInvalid(ctx context.Context, key string) {
 	switch {
 	case !errors.As(err, &e) || e.Outcome != coordinator.OutcomeNotApplied:
 		w.report("invalid request (%s) was sent: %v", request.name, err)
-		_ = lease.ReleaseAsync()
+		if err == nil {
+			_ = lease.ReleaseAsync()
+		}
 	case errors.Is(err, coordinator.ErrInvalid):
 		w.Counters.Invalid.Add(1)
 	case connected:

@@ -1,0 +1,163 @@
+// Package topology describes the members and groups of a cluster, for programs that operate or
+// monitor it. Coordinator.Cluster and Coordinator.Status return these types. A program that only
+// takes locks does not need them.
+package topology
+
+import (
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+)
+
+// NodeID identifies a member of the cluster. IDs range from 1 to 2³²−1.
+type NodeID uint64
+
+// ClusterID identifies a cluster. Each bootstrap or recovery generates a new ID. Its text
+// form is 16 hexadecimal digits.
+type ClusterID uint64
+
+// ParseClusterID parses the text form of a cluster ID. The error wraps coordinator.ErrInvalid.
+func ParseClusterID(s string) (ClusterID, error) {
+	id, err := strconv.ParseUint(s, 16, 64)
+	if err != nil || len(s) != 16 {
+		return 0, fmt.Errorf("%w: cluster ID %.64q: want 16 hexadecimal digits", catalog.ErrInvalid, s)
+	}
+	return ClusterID(id), nil
+}
+
+func (id ClusterID) String() string { return catalog.ClusterID(id).String() }
+
+// MarshalText implements [encoding.TextMarshaler].
+func (id ClusterID) MarshalText() ([]byte, error) { return []byte(id.String()), nil }
+
+// UnmarshalText implements [encoding.TextUnmarshaler].
+func (id *ClusterID) UnmarshalText(text []byte) (err error) {
+	*id, err = ParseClusterID(string(text))
+	return err
+}
+
+// Cluster describes the members, the groups and the changes in progress. It is the result of
+// Coordinator.Cluster.
+type Cluster struct {
+	Name    string
+	ID      ClusterID
+	Version uint64 // increases with every change to the members or replicas
+	// Stale reports that a quorum has not confirmed this information.
+	Stale bool
+
+	// The settings from the bootstrap config.
+	Epoch    uint64
+	Replicas int
+	MaxTTL   time.Duration
+
+	// MachineVersion is the state machine version that members must support. It rises
+	// automatically once all of them support a newer one.
+	MachineVersion uint64
+
+	Members []Member // sorted by ID
+	Groups  []Group  // sorted by group
+	Pending []PendingStep
+}
+
+// MemberState is the stage of a member's life cycle. It does not reflect whether the
+// member is running.
+type MemberState string
+
+// The member states.
+const (
+	MemberJoining   MemberState = "joining"   // added, but not started or not yet voting
+	MemberActive    MemberState = "active"    // not being added, replaced or removed
+	MemberReplacing MemberState = "replacing" // moving to a new data directory
+	MemberLeaving   MemberState = "leaving"   // being removed
+)
+
+// Member describes a member.
+type Member struct {
+	ID      NodeID
+	Address string
+	State   MemberState
+	// Problem is empty if the member is reachable and has its data directory. Otherwise it
+	// describes the problem and any command that fixes it.
+	Problem        string
+	Replicas       int    // groups in which the member votes
+	Leaders        int    // groups that it leads
+	MachineVersion uint64 // the newest that it supports, or 0 if it is unreachable
+}
+
+// Group describes the replicas of a Raft group.
+type Group struct {
+	Group    int
+	Leader   NodeID // 0 if unknown
+	Voters   []NodeID
+	Learners []NodeID // replicas that are catching up
+	Running  int      // voters that are reachable; a quorum is more than half of Voters
+}
+
+// PendingStep is an unfinished part of a membership change or a recovery.
+type PendingStep struct {
+	Node  NodeID // 0 for a recovery
+	Group int    // 0 unless the step concerns one replica
+	// Action is "add member", "replace member", "remove member", "add replica",
+	// "remove replica" or "finish recovery".
+	Action string
+	// Blocked says what the step is waiting for. It is empty if the step is progressing.
+	Blocked string
+}
+
+// String describes the step in one line.
+func (p PendingStep) String() string {
+	s := p.Action
+	if p.Group != 0 {
+		s += fmt.Sprintf(" of group %d on node %d", p.Group, p.Node)
+	} else if p.Node != 0 {
+		s += fmt.Sprintf(" %d", p.Node)
+	}
+	if p.Blocked != "" {
+		s += " (" + p.Blocked + ")"
+	}
+	return s
+}
+
+// MemberStatus is the part of coordinator.Status that only a member has.
+type MemberStatus struct {
+	Incarnation uint64 // increases each time the member starts
+
+	// Admitted reports whether this node's data directory belongs to a member of a running
+	// cluster.
+	Admitted bool
+	// Err says why the node is not admitted, and what to do about it. It wraps
+	// coordinator.ErrNotMember or coordinator.ErrRemoved. The node can still take locks
+	// through other members.
+	Err error
+
+	// DiskErr wraps coordinator.ErrDiskSpace while this member is low on disk space.
+	DiskErr error
+	// DiskFreeBytes is the free space for the data directory, sampled at least once
+	// a second. It is 0 if unknown.
+	DiskFreeBytes uint64
+
+	// Slow reports whether this member avoids leadership because its disk, CPU or network has
+	// been much slower than its peers' for about five election timeouts. It still votes and
+	// serves requests.
+	Slow bool
+
+	Clients int // clients connected to this member
+
+	// Cluster is this member's last known state of the cluster, and is always marked Stale.
+	Cluster Cluster
+}
+
+// PeerStatus is the result of the last attempt to connect to a peer. Peers are
+// probed every 10 seconds, and more often while they are unreachable.
+//
+// A client dials only the members that it needs; for the others, Reachable is
+// false and Err is nil. It also lists seeds, with NodeID 0: those that failed before its
+// first connection, and those that belong to another cluster.
+type PeerStatus struct {
+	NodeID    NodeID
+	Address   string
+	Reachable bool
+	Err       error // why the attempt failed; may match coordinator.ErrPeerRejected
+}
