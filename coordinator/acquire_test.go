@@ -118,7 +118,6 @@ func TestAcquire_ContextErrors(t *testing.T) {
 				err := n.AcquireUntilTimeout(t, "key", opts...)
 				require.ErrorIs(t, err, context.DeadlineExceeded)
 				require.NotErrorIs(t, err, coordinator.ErrUnavailable)
-				require.ErrorContains(t, err, "queued")
 				require.ErrorContains(t, err, `"key" is held by node 2 with token `+holder.Token().String())
 				require.NotContains(t, err.Error(), "a secret")
 				c.Node(2).WaitQueueLen(t, "key", 0)

@@ -29,15 +29,12 @@ type TracePropagator interface {
 	// Trace encodes the trace context in ctx, or returns "". It runs on the
 	// goroutine that acquires the lock. The result is stored on every member, so it
 	// must not contain secrets. If there are several propagators, the first
-	// non-empty result is used. A result is omitted if it is longer than 128 bytes, or
-	// does not fit within the metadata limit.
+	// non-empty result is used. A result is omitted if it is longer than 128 bytes.
 	Trace(ctx context.Context) string
 }
 
-const (
-	observerBacklog = 16_384 // events buffered for each Observer
-	maxTraceBytes   = 128
-)
+// observerBacklog is the number of events buffered for each Observer.
+const observerBacklog = 16_384
 
 // An Event is a [*StateEvent], [*LateReleaseEvent], [*CommitEvent],
 // [*RenewalEvent], [*ExpiryEvent], [*LeaderEvent] or [*DroppedEvent].

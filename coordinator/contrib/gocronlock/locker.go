@@ -134,7 +134,7 @@ func (l *Locker) acquire(ctx context.Context, key string) (*coordinator.Lease, e
 // with the lease's Token. gocron does not cancel the job's context if the lease is lost; use
 // [coordinator.Lease.Bind] for that.
 //
-// If the job is not running, the result is nil, which behaves like a lost lease.
+// If the job is not running, the result is nil.
 func (l *Locker) Lease(name string) *coordinator.Lease {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -90,7 +90,7 @@ func (l *Locker) Unlock(ctx context.Context, _ *sql.DB) error {
 }
 
 // Lease returns the current lease, so that a Go migration can fence its transaction. If the Locker
-// is not locked, the result is nil, which behaves like a lost lease.
+// is not locked, the result is nil.
 func (l *Locker) Lease() *coordinator.Lease { return l.lease.Load() }
 
 type cancelKey struct{}

@@ -186,7 +186,9 @@ func (r *run) checkProbes(probes []*probe, unaffected []*node) {
 		// Any of these may be lost, and the call may have failed.
 		_ = p.lease.ReleaseAsync()
 		_ = p.blocker.ReleaseAsync()
-		_ = p.set.ReleaseAsync()
+		if p.set != nil {
+			_ = p.set.ReleaseAsync()
+		}
 	}
 }
 
