@@ -634,7 +634,7 @@ func TestDashboard_AuthorizationAndHeaders(t *testing.T) {
 
 func TestOverview_FatalError(t *testing.T) {
 	var v overview
-	v.setStatus(coordinator.Status{Err: errors.New("superseded"), Admitted: true, Groups: []coordinator.GroupStatus{{Group: 1}}}, true)
+	v.setStatus(coordinator.Status{Err: errors.New("superseded"), Member: &topology.MemberStatus{Admitted: true}, Groups: []coordinator.GroupStatus{{Group: 1}}}, true)
 	require.False(t, v.Node.Open)
 	require.Equal(t, []string{"node stopped after a fatal error: superseded"}, v.Node.Problems)
 }
