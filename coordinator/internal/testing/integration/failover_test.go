@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -179,12 +178,12 @@ func TestFailover_InterruptedLeadershipTransfer(t *testing.T) {
 			for i := range 20 { // makes node 3 lag
 				requireAvailable(leader, fmt.Sprintf("round %d, entry %d", round, i))
 			}
-			retries, term := bridge.CountersOf(leader).Retries, c.Node(1).GroupStatus(key).Term
+			retries, term := leader.Counters().Retries, c.Node(1).GroupStatus(key).Term
 			moving, cancel := context.WithCancel(ctx)
 			moved := make(chan error, 1)
 			go func() { moved <- c.MoveLeader(moving, key, 3) }() // retries until canceled
 			poll(t, "a rejected proposal", func() bool {
-				if bridge.CountersOf(leader).Retries > retries {
+				if leader.Counters().Retries > retries {
 					return true
 				}
 				short, cancel := context.WithTimeout(ctx, locktest.ElectionTimeout/4)
