@@ -13,13 +13,13 @@ import (
 )
 
 var (
-	// ErrFormat means that a directory or snapshot stream has an unsupported format.
+	// ErrFormat means that a directory or snapshot image has an unsupported format.
 	ErrFormat = errors.New("unknown store format")
 
 	// ErrInUse means that this or another process has the directory open.
 	ErrInUse = errors.New("store directory is in use")
 
-	// ErrCorrupt means that stored data or a snapshot stream failed validation.
+	// ErrCorrupt means that stored data or a snapshot image failed validation.
 	ErrCorrupt = errors.New("store data is corrupt")
 
 	// ErrTooLarge means that a record exceeds MaxKeyBytes or MaxValueBytes.
@@ -133,7 +133,8 @@ func (s *Store) DiskBytes() uint64 {
 // Close must not be called from a ForEach callback.
 func (s *Store) Close() error {
 	s.closeOnce.Do(func() {
-		defer s.failure.addWaiter()()
+		done := s.failure.addWaiter()
+		defer done()
 		s.guard.close()
 		s.closeSnapshots()
 		err := s.flusher.flush()
@@ -164,7 +165,7 @@ func (s *Store) readGeneration(id replicaID) (uint64, error) {
 
 // apply commits batch atomically without flushing.
 func (s *Store) apply(batch *pebble.Batch) error {
-	if err := s.failure.report(); err != nil {
+	if err := s.failure.propagate(); err != nil {
 		return err
 	}
 	if err := s.db.Apply(batch, pebble.NoSync); err != nil {
