@@ -1,7 +1,6 @@
 package objectfence
 
 import (
-	"bytes"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -46,7 +45,8 @@ func OpenFileStore(dir string) (*FileStore, error) {
 	if !info.IsDir() {
 		return nil, fmt.Errorf("objectfence: %s is not a directory", dir)
 	}
-	if dir, err = filepath.Abs(dir); err != nil {
+	dir, err = filepath.Abs(dir)
+	if err != nil {
 		return nil, fmt.Errorf("objectfence: %w", err)
 	}
 	s := &FileStore{dir: dir, disk: osDisk{dir}}
@@ -62,8 +62,10 @@ func OpenFileStore(dir string) (*FileStore, error) {
 	return s, nil
 }
 
-// Get implements [Store]. It syncs the directory, because the writer that renamed
-// the file may not have done so yet.
+// Get implements [Store]. It syncs the directory before it returns. A writer may
+// have renamed the file into place but not synced the directory yet. If Get returned
+// that content and the power then failed, the caller would have seen a write that no
+// longer exists.
 func (s *FileStore) Get(ctx context.Context, name Name) (Object, error) {
 	if err := name.Validate(); err != nil {
 		return Object{}, err
@@ -158,7 +160,8 @@ func (s *FileStore) PutIf(ctx context.Context, name Name, body []byte, match ETa
 // must hold the directory lock.
 func (s *FileStore) replace(name string, body []byte, match ETag) error {
 	current := Absent
-	switch old, err := s.disk.read(name); {
+	old, err := s.disk.read(name)
+	switch {
 	case err == nil:
 		current = fileETag(old)
 	case !errors.Is(err, fs.ErrNotExist):
@@ -167,15 +170,7 @@ func (s *FileStore) replace(name string, body []byte, match ETag) error {
 	if current != match {
 		return fmt.Errorf("%w: %s in %s", ErrPreconditionFailed, name, s.dir)
 	}
-	// The lock admits one writer, so one temporary name suffices. This also
-	// overwrites anything left by a crashed writer.
-	if err := s.writeFile(tempFile, bytes.NewReader(body)); err != nil {
-		return err
-	}
-	if err := s.disk.rename(tempFile, name); err != nil {
-		return s.wrapError("rename", err)
-	}
-	return s.wrapError("sync", s.disk.syncDir())
+	return s.wrapError("replace", s.disk.replace(name, body))
 }
 
 // writeFile creates or truncates a file, writes body and syncs the file.
@@ -213,7 +208,8 @@ func (s *FileStore) List(ctx context.Context, prefix Name) ([]Name, error) {
 	}
 	var names []Name
 	for _, file := range files {
-		if name := Name(file); strings.HasPrefix(file, string(prefix)) && name.Validate() == nil {
+		name := Name(file)
+		if strings.HasPrefix(file, string(prefix)) && name.Validate() == nil {
 			names = append(names, name)
 		}
 	}
@@ -265,8 +261,9 @@ type disk interface {
 	create(name string) error
 	write(name string, body io.Reader) error
 	sync(name string) error
-	rename(from, to string) error
-	// syncDir makes renames and removals durable.
+	// replace writes a file atomically and durably. The caller must hold the lock.
+	replace(name string, body []byte) error
+	// syncDir makes new files, renames and removals durable.
 	syncDir() error
 	// statDir returns an error if the directory does not exist.
 	statDir() error
@@ -306,8 +303,13 @@ func (d osDisk) read(name string) (body []byte, err error) {
 	return body, nil
 }
 
+// openEmpty creates or truncates a file and opens it for writing.
+func (d osDisk) openEmpty(name string) (*os.File, error) {
+	return os.OpenFile(d.path(name), os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o644)
+}
+
 func (d osDisk) create(name string) error {
-	file, err := os.OpenFile(d.path(name), os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o644)
+	file, err := d.openEmpty(name)
 	if err != nil {
 		return err
 	}
@@ -321,7 +323,7 @@ func (d osDisk) write(name string, body io.Reader) error {
 	})
 }
 
-func (d osDisk) sync(name string) error { return d.open(name, (*os.File).Sync) }
+func (d osDisk) sync(name string) error { return d.open(name, osutil.Sync) }
 
 func (d osDisk) open(name string, do func(*os.File) error) error {
 	file, err := os.OpenFile(d.path(name), os.O_WRONLY, 0)
@@ -331,7 +333,15 @@ func (d osDisk) open(name string, do func(*os.File) error) error {
 	return errors.Join(do(file), file.Close())
 }
 
-func (d osDisk) rename(from, to string) error { return osutil.Rename(d.path(from), d.path(to)) }
+func (d osDisk) replace(name string, body []byte) error {
+	// The lock admits one writer, so one temporary name suffices. This also
+	// overwrites anything left by a crashed writer.
+	temp, err := d.openEmpty(tempFile)
+	if err != nil {
+		return err
+	}
+	return osutil.ReplaceFile(d.path(name), body, temp)
+}
 
 func (d osDisk) syncDir() error { return osutil.SyncDir(d.dir) }
 
