@@ -56,7 +56,7 @@ func (n *Node) ApplyingSince(group statemachine.GroupID) (time.Time, bool) {
 	if r == nil {
 		return time.Time{}, false
 	}
-	return r.applying.Since()
+	return r.machine.applying.Since()
 }
 
 // SinceRenewal returns the time since the local replica applied a session's last
@@ -67,11 +67,5 @@ func (n *Node) SinceRenewal(group statemachine.GroupID, id statemachine.SessionI
 	if r == nil {
 		return 0
 	}
-	r.proposerMu.Lock()
-	defer r.proposerMu.Unlock()
-	at, ok := r.proposer.LastRenewal(id)
-	if !ok {
-		return 0
-	}
-	return r.clock.Now().Sub(at)
+	return r.machine.proposer.sinceRenewal(id)
 }
