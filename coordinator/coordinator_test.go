@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"iter"
@@ -17,6 +18,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/statemachine"
 )
 
 func TestFatalError_EndsAllRequests(t *testing.T) {
@@ -38,7 +40,10 @@ func TestFatalError_EndsAllRequests(t *testing.T) {
 			require.ErrorIs(t, err, ErrClosed)
 			require.ErrorIs(t, err, errInjected)
 		}
-		require.Equal(t, errInjected, c.Status().Err)
+		require.ErrorIs(t, c.Status().Err, errInjected)
+		encoded, err := json.Marshal(c.Status())
+		require.NoError(t, err)
+		require.Contains(t, string(encoded), `"Err":"injected failure"`)
 		require.NoError(t, c.Live())
 
 		require.NoError(t, c.Close())
@@ -93,7 +98,7 @@ func TestErrors_LowDiskSpaceNamesCause(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		b.acceptErr = &protocol.DiskSpaceError{Dir: "dir", FreeBytes: 1, NeededBytes: 2}
 		_, err := c.Acquire(t.Context(), key1)
-		var disk *DiskSpaceError
+		var disk *protocol.DiskSpaceError
 		require.ErrorAs(t, err, &disk)
 		require.ErrorIs(t, err, ErrDiskSpace)
 		require.EqualError(t, errors.Unwrap(err), "unavailable: "+b.acceptErr.Error())
@@ -232,7 +237,7 @@ func (f fixedTrace) Trace(context.Context) string { return string(f) }
 
 // The state machine would refuse a request with a longer trace.
 func TestDispatcher_OmitsLongTrace(t *testing.T) {
-	longest := strings.Repeat("t", MaxTraceBytes)
+	longest := strings.Repeat("t", statemachine.MaxTraceBytes)
 	for trace, want := range map[string]string{longest: longest, longest + "t": ""} {
 		d := dispatcher{propagators: []TracePropagator{fixedTrace(trace)}}
 		require.Equal(t, want, d.trace(t.Context()))

@@ -35,7 +35,7 @@ type dispatcher struct {
 func newDispatcher(observers []Observer, logger *slog.Logger) *dispatcher {
 	d := &dispatcher{logger: slog.New(slog.DiscardHandler)}
 	for _, o := range observers {
-		d.observers = append(d.observers, newSubscriber(o, ObserverBacklog, eventBatchInterval))
+		d.observers = append(d.observers, newSubscriber(o, observerBacklog, eventBatchInterval))
 		if p, ok := o.(TracePropagator); ok {
 			d.propagators = append(d.propagators, p)
 		}
@@ -60,7 +60,7 @@ func (d *dispatcher) emit(e Event) {
 
 func (d *dispatcher) trace(ctx context.Context) string {
 	for _, p := range d.propagators {
-		if trace := p.Trace(ctx); trace != "" && len(trace) <= MaxTraceBytes {
+		if trace := p.Trace(ctx); trace != "" && len(trace) <= statemachine.MaxTraceBytes {
 			return trace
 		}
 	}

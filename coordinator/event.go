@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
-	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -16,7 +15,7 @@ type Observer interface {
 	// Observer. The events of a request arrive in order. Delivery is batched and
 	// may lag by 50 ms. Observers share events and must not modify them.
 	//
-	// A slow Observer does not delay the Coordinator. Once ObserverBacklog events are
+	// A slow Observer does not delay the Coordinator. Once 16,384 events are
 	// waiting, further events are dropped and counted in a DroppedEvent. Close
 	// waits up to 1 second for pending events.
 	Observe(Event)
@@ -30,18 +29,12 @@ type TracePropagator interface {
 	// Trace encodes the trace context in ctx, or returns "". It runs on the
 	// goroutine that acquires the lock. The result is stored on every member, so it
 	// must not contain secrets. If there are several propagators, the first
-	// non-empty result is used.
+	// non-empty result is used. A result is omitted if it is longer than 128 bytes.
 	Trace(ctx context.Context) string
 }
 
-const (
-	// ObserverBacklog is the number of events buffered for each Observer.
-	ObserverBacklog = 16_384
-
-	// MaxTraceBytes is the maximum length of a trace context. A longer one is
-	// omitted.
-	MaxTraceBytes = statemachine.MaxTraceBytes
-)
+// observerBacklog is the number of events buffered for each Observer.
+const observerBacklog = 16_384
 
 // An Event is a [*StateEvent], [*LateReleaseEvent], [*CommitEvent],
 // [*RenewalEvent], [*ExpiryEvent], [*LeaderEvent] or [*DroppedEvent].

@@ -110,7 +110,7 @@ func (g *group) hosted() bool { return g.route.Hosted() && g.c.host.HasReplica(g
 // checkAccepting returns an error if a new request must be rejected.
 func (g *group) checkAccepting() error {
 	if err := g.route.Accepting(); err != nil {
-		return fmt.Errorf("%w: %w", ErrUnavailable, publicError(err))
+		return fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
 	return nil
 }
@@ -298,7 +298,7 @@ func (g *group) handleEffect(e session.Effect, now clock.Instant) {
 		g.granted(e, now)
 	case session.Queued:
 		if cl := g.calls[e.Ref]; cl != nil {
-			// Once cl.queued is set, a caller that gives up reports "canceled while queued",
+			// Once cl.queued is set, a caller that gives up reports that it was queued,
 			// and emitQueued does nothing after that. Emit first, or observers could see that
 			// error for a request that they never saw in StateQueued.
 			if g.c.events.enabled() {
@@ -309,7 +309,6 @@ func (g *group) handleEffect(e session.Effect, now clock.Instant) {
 	case session.Rejected:
 		if cl := g.calls[e.Ref]; cl != nil {
 			cl.conflicts = e.Holders
-			g.c.counters.countRejection(e.Reason)
 			// complete wakes the caller, which may acquire again at once. If this request
 			// were still unfinished, it could push the next one over Limits.MaxRequests.
 			g.finished(e.Ref)

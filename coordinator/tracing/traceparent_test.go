@@ -8,12 +8,12 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.opentelemetry.io/otel/trace"
 
-	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/statemachine"
 )
 
 func TestTraceparent_RoundTrip(t *testing.T) {
 	const text = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01" // from the W3C specification
-	require.LessOrEqual(t, len(text), coordinator.MaxTraceBytes)
+	require.LessOrEqual(t, len(text), statemachine.MaxTraceBytes)
 	c, ok := parseTraceparent(text)
 	require.True(t, ok)
 	require.True(t, c.IsRemote())

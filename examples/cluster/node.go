@@ -86,7 +86,7 @@ func (w *worker) execute(ctx context.Context, command string) (reply string, err
 	}
 	switch verb {
 	case "acquire":
-		if w.lease.Held() {
+		if w.lease != nil && w.lease.Held() {
 			return "", errors.New("lock already held")
 		}
 		// Acquire keeps waiting while the cluster is unavailable.

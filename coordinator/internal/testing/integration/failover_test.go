@@ -178,12 +178,12 @@ func TestFailover_InterruptedLeadershipTransfer(t *testing.T) {
 			for i := range 20 { // makes node 3 lag
 				requireAvailable(leader, fmt.Sprintf("round %d, entry %d", round, i))
 			}
-			retries, term := leader.Status().Retries, c.Node(1).GroupStatus(key).Term
+			retries, term := leader.Counters().Retries, c.Node(1).GroupStatus(key).Term
 			moving, cancel := context.WithCancel(ctx)
 			moved := make(chan error, 1)
 			go func() { moved <- c.MoveLeader(moving, key, 3) }() // retries until canceled
 			poll(t, "a rejected proposal", func() bool {
-				if s := leader.Status(); s.Retries > retries {
+				if leader.Counters().Retries > retries {
 					return true
 				}
 				short, cancel := context.WithTimeout(ctx, locktest.ElectionTimeout/4)
