@@ -54,7 +54,7 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Coordinator, error) {
 		return nil, problems{err}.err("Connect")
 	}
 	if c.env.OnOpen != nil {
-		c.env.OnOpen(hooks.Controls{Kill: func() error { return c.close(simulateCrash) }})
+		c.env.OnOpen(hooks.Controls{Kill: func() error { return c.close(skipGroups) }})
 	}
 	return c, nil
 }
@@ -90,7 +90,7 @@ func openMember(ctx context.Context, cfg ClientConfig, m bridge.Member) (*Coordi
 		return nil, &Error{"Open", "", OutcomeNotApplied, err}
 	}
 	if c.env.OnOpen != nil {
-		c.env.OnOpen(host.Controls(func() error { return c.close(simulateCrash) }))
+		c.env.OnOpen(host.Controls(func() error { return c.close(skipGroups) }))
 	}
 	return c, nil
 }

@@ -113,7 +113,7 @@ func (c *Coordinator) start(host protocol.Host, dialer transport.StreamDialer, s
 	})
 	c.current.Store(v)
 	if err := v.router.Start(); err != nil {
-		return errors.Join(err, c.stopWithTimeout(false))
+		return errors.Join(err, c.stopWithTimeout(skipGroups))
 	}
 	close(v.started)
 	if host == nil {
@@ -257,19 +257,19 @@ func (c *Coordinator) Shutdown(ctx context.Context) error {
 // Repeated calls return the result of the first.
 func (c *Coordinator) Close() error { return c.close(freeAllKeys) }
 
-// stopMode says what a coordinator tells the groups when it stops.
+// stopMode says what a coordinator proposes to the groups when it stops.
 type stopMode uint8
 
 const (
-	freeAllKeys   stopMode = iota // Close
-	keepHeldKeys                  // Shutdown: keys that a holder has not released expire by TTL
-	simulateCrash                 // tests: the groups are told nothing
+	freeAllKeys  stopMode = iota // Close
+	keepHeldKeys                 // Shutdown: keys that a holder has not released expire by TTL
+	skipGroups                   // a failed start, or a simulated crash: nothing is proposed
 )
 
 // close stops the coordinator. Only the first call has an effect.
 func (c *Coordinator) close(mode stopMode) error {
 	c.closeOnce.Do(func() {
-		c.killed.Store(mode == simulateCrash)
+		c.killed.Store(mode == skipGroups)
 		for _, s := range c.stopAccepting(ErrClosed) {
 			s.terminate(ErrClosed, LossClosed)
 		}
@@ -302,7 +302,7 @@ func (c *Coordinator) stopWithTimeout(mode stopMode) error {
 // stop leaves the groups and releases all resources. It has no time limit.
 func (c *Coordinator) stop(mode stopMode) error {
 	// A process that has failed or has never connected cannot reach the groups.
-	if mode != simulateCrash && c.running.Err() == nil && c.view().router.Connected() {
+	if mode != skipGroups && c.running.Err() == nil && c.view().router.Connected() {
 		c.closeSessions(mode)
 		if c.host != nil {
 			ctx, cancel := context.WithTimeout(c.running, bridge.ResignElections*c.electionTimeout())

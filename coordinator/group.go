@@ -81,7 +81,7 @@ func newGroup(v *clusterView, cluster protocol.Cluster, route *router.Route) *gr
 		view:          v,
 		id:            route.Group,
 		route:         route,
-		inputs:        mailbox{ready: make(chan struct{}, 1)},
+		inputs:        mailbox{Queue: wait.NewQueue[input]()},
 		stop:          make(chan struct{}),
 		stopped:       make(chan struct{}),
 		sessionClosed: make(chan struct{}),
@@ -99,7 +99,7 @@ func newGroup(v *clusterView, cluster protocol.Cluster, route *router.Route) *gr
 		persistentAt: never,
 		yield:        yieldPolicy{gosched: runtime.Gosched},
 	}
-	g.pacer = v.pacer.Add(func() { wait.Notify(g.inputs.ready) })
+	g.pacer = v.pacer.Add(g.inputs.Wake)
 	g.lastRenewal.Store(neverRenewed)
 	return g
 }
@@ -187,7 +187,7 @@ func (g *group) run() {
 		case <-timer.C:
 			g.watchdog.Begin()
 			g.mu.Lock()
-		case <-g.inputs.ready:
+		case <-g.inputs.Ready():
 			g.watchdog.Begin()
 			g.mu.Lock()
 			g.drain()
@@ -222,7 +222,7 @@ func (g *group) inline(enabled bool, put func()) {
 	mustOpen := g.session.ID() == 0
 	mustTellPacer := g.session.Settled() != wasSettled
 	if mustOpen || mustTellPacer || g.session.HasBatch(now) || g.nextWakeup(now) < g.wakeAt.Sub(now) {
-		wait.Notify(g.inputs.ready)
+		g.inputs.Wake()
 	}
 }
 
@@ -242,7 +242,7 @@ func (g *group) nextWakeup(now clock.Instant) time.Duration {
 func (g *group) drain() clock.Instant {
 	g.woken = 0
 	g.handoff = false
-	inputs := g.inputs.take()
+	inputs := g.inputs.Take()
 	now := g.c.now()
 	for _, in := range inputs {
 		g.step(in, now)
@@ -542,31 +542,13 @@ type input func(s *session.Session, now clock.Instant)
 // safe to call from the apply loop. The length is bounded indirectly, by the open
 // calls and the unprocessed log entries.
 type mailbox struct {
-	ready chan struct{} // receives a value when pending may be non-empty
-	muted atomic.Bool   // take is about to be called, so put need not signal ready
-
-	mu             sync.Mutex
-	pending, spare []input
+	*wait.Queue[input]
+	muted atomic.Bool // Take is about to be called, so put need not wake the consumer
 }
 
 func (m *mailbox) put(in input) {
-	m.add(in)
+	m.Add(in)
 	if !m.muted.Load() {
-		wait.Notify(m.ready)
+		m.Wake()
 	}
-}
-
-// add is like put but does not wake the consumer.
-func (m *mailbox) add(in input) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.pending = append(m.pending, in)
-}
-
-// take removes all inputs. The result is valid until the next call.
-func (m *mailbox) take() []input {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.pending, m.spare = m.spare[:0], m.pending
-	return m.spare
 }

@@ -722,7 +722,7 @@ func (s *leaseState) reportLeak() {
 		return
 	}
 	// parts no longer changes once a caller has the lease.
-	s.parts[0].group.inputs.add(func(*session.Session, clock.Instant) {
+	s.parts[0].group.inputs.Add(func(*session.Session, clock.Instant) {
 		tok, _ := s.token(s.keys[0])
 		s.c.logger.Warn("lease was garbage collected without Release; its keys stay locked", "key", formatKeys(s.keys), "token", tok)
 	})

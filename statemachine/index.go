@@ -4,7 +4,6 @@ import (
 	"iter"
 	"math"
 	"reflect"
-	"sync"
 
 	"github.com/google/btree"
 )
@@ -19,9 +18,6 @@ const indexDegree = 32
 // never list keys. The index therefore does not exist until the first call to IndexKeys.
 // From then on, Apply adds and removes keys, while IndexKeys copies those that were in use before.
 type keyIndex struct {
-	// mu serializes calls to IndexKeys. Apply does not need it, because it has exclusive
-	// access to the machine. Nor do readers of a complete index, which only Apply changes.
-	mu   sync.Mutex
 	tree *btree.BTreeG[string] // nil until the first call to IndexKeys
 	// uncopied is the position of IndexKeys in the map of keys, or nil once the index is
 	// complete. Unlike iter.Pull, a MapIter has no goroutine that would have to be stopped
@@ -44,10 +40,11 @@ func (x *keyIndex) remove(key string) {
 // IndexKeys adds up to n keys to the index that [Machine.Keys] needs, and reports whether the
 // index is complete. A complete index stays complete. Apply may run between two calls, so a
 // caller can index many keys without delaying it for long.
+//
+// IndexKeys changes nothing but an incomplete index. It may run concurrently with other reads,
+// but not with itself, nor with Keys before the index is complete.
 func (m *Machine) IndexKeys(n int) (complete bool) {
 	x := &m.index
-	x.mu.Lock()
-	defer x.mu.Unlock()
 	if x.tree == nil {
 		x.tree = btree.NewOrderedG[string](indexDegree)
 		x.uncopied = reflect.ValueOf(m.keys.entries).MapRange()

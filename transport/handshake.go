@@ -136,7 +136,8 @@ func (s *socket) readPreface() error {
 		}
 		preface[at] = b
 	}
-	if s.kind = Kind(preface[len(prefaceMagic)]); !slices.Contains(kinds[:], s.kind) {
+	s.kind = Kind(preface[len(prefaceMagic)])
+	if !slices.Contains(kinds[:], s.kind) {
 		return s.sendRejection(reject(s.peer, CodeProtocol, "unsupported protocol version: unknown connection %s", s.kind))
 	}
 	return nil

@@ -100,7 +100,8 @@ func newNameMapper(rules NameRules, spiffe bool) *nameMapper {
 			}
 		}
 	}
-	if domains = slices.Compact(domains); len(domains) > 1 || len(domains) == 1 && placeholder.MatchString(domains[0]) {
+	domains = slices.Compact(domains)
+	if len(domains) > 1 || len(domains) == 1 && placeholder.MatchString(domains[0]) {
 		m.err = errors.Join(m.err, fmt.Errorf("rules must name one trust domain, got %q", domains))
 	}
 	return m
@@ -178,7 +179,8 @@ func (m *nameMapper) Identify(chains [][]*x509.Certificate) (Identity, error) {
 		}
 		ids = append(ids, found...)
 	}
-	switch ids = slices.Compact(ids); {
+	ids = slices.Compact(ids)
+	switch {
 	case len(ids) == 0:
 		return Identity{}, fmt.Errorf("no rule matches the certificate's names %q", names)
 	case len(ids) > 1:
@@ -201,7 +203,8 @@ func matchRules(rules []nameRule, name string) (ids []Identity) {
 			if rule.variable == "{ordinal}" {
 				n++
 			}
-			if id.Node = n; err != nil || n == 0 {
+			id.Node = n
+			if err != nil || n == 0 {
 				continue
 			}
 		}
@@ -215,7 +218,8 @@ func checkMapped(got, want Identity) error {
 	if got.Cluster != "" && got.Cluster != want.Cluster {
 		return fmt.Errorf("certificate is for cluster %q, want %q: wrong cluster name", got.Cluster, want.Cluster)
 	}
-	if got.Cluster = want.Cluster; got != want {
+	got.Cluster = want.Cluster
+	if got != want {
 		return fmt.Errorf("certificate is for %s, want %s", got, want)
 	}
 	return nil

@@ -194,7 +194,8 @@ func (r *Reloader) updateLocked(next *credentials, err error) {
 		}
 		return
 	}
-	if r.lastErr = ""; next.equal(r.current.Load()) {
+	r.lastErr = ""
+	if next.equal(r.current.Load()) {
 		r.current.Store(next) // a Source may have a new crypto.Signer for the same key
 		return
 	}

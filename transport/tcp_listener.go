@@ -260,7 +260,8 @@ func (ln *tcpListener) handshake(s *socket, deadline time.Time) (reserved bool, 
 		if rejected := s.verify(t.cfg.Endpoint); rejected != nil {
 			return rejected
 		}
-		if reserved = ln.reserve(s.peer.Node); !reserved {
+		reserved = ln.reserve(s.peer.Node)
+		if !reserved {
 			return reject(s.peer, CodeTooManyConns, "node %d already has %d connections to this listener", s.peer.Node, maxConnsPerNode)
 		}
 		return nil
@@ -310,7 +311,8 @@ func (ln *tcpListener) reserve(node uint64) bool {
 func (ln *tcpListener) release(node uint64) {
 	ln.mu.Lock()
 	defer ln.mu.Unlock()
-	if ln.count[node]--; ln.count[node] == 0 {
+	ln.count[node]--
+	if ln.count[node] == 0 {
 		delete(ln.count, node)
 	}
 }
@@ -395,7 +397,8 @@ func (b *backlog) evictLocked() *pendingConn {
 
 func (b *backlog) deleteLocked(at int) {
 	v := b.pending[at]
-	if *v.count--; *v.count == 0 {
+	*v.count--
+	if *v.count == 0 {
 		delete(b.counts, v.source)
 	}
 	b.pending = slices.Delete(b.pending, at, at+1)

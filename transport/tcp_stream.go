@@ -111,7 +111,8 @@ func (s *tcpStream) Peer() Identity { return s.socket.identity }
 func (s *tcpStream) Send(frame []byte) error {
 	if s.sendErr == nil {
 		// After a disconnect, Receive can still return the peer's last frames.
-		if s.sendErr = s.write(frame); s.sendErr != nil && !isDisconnect(s.sendErr) {
+		s.sendErr = s.write(frame)
+		if s.sendErr != nil && !isDisconnect(s.sendErr) {
 			s.socket.raw.Close()
 		}
 	}

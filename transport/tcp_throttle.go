@@ -61,7 +61,8 @@ var dialThrottles = struct {
 func dialThrottle(address netip.AddrPort) (t *throttle, done func()) {
 	dialThrottles.Lock()
 	defer dialThrottles.Unlock()
-	if t = dialThrottles.byAddress[address]; t == nil {
+	t = dialThrottles.byAddress[address]
+	if t == nil {
 		t = newThrottle(maxStreamDials, DefaultHandshakeTimeout)
 		dialThrottles.byAddress[address] = t
 	}
@@ -69,7 +70,8 @@ func dialThrottle(address netip.AddrPort) (t *throttle, done func()) {
 	return t, func() {
 		dialThrottles.Lock()
 		defer dialThrottles.Unlock()
-		if t.users--; t.users == 0 {
+		t.users--
+		if t.users == 0 {
 			delete(dialThrottles.byAddress, address)
 		}
 	}

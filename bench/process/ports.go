@@ -31,7 +31,8 @@ func ReservePorts(count int) (*Ports, error) {
 			last = err
 			continue
 		}
-		if last = checkFree(first+1, count); last == nil {
+		last = checkFree(first+1, count)
+		if last == nil {
 			return &Ports{guard, first + 1}, nil
 		}
 		_ = guard.Close()

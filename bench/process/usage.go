@@ -162,7 +162,8 @@ func waitAttached(messages io.Reader, processes int) error {
 			break // attach failed
 		}
 		if strings.Contains(lines.Text(), " attached") {
-			if processes--; processes == 0 {
+			processes--
+			if processes == 0 {
 				return nil
 			}
 		}

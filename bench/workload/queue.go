@@ -43,7 +43,8 @@ func measureQueue(ctx context.Context, waiters int, d time.Duration) (Values, er
 		return apply(sm.Cancel{Seq: canceled})
 	}
 	for m.Stats().Waiters < waiters {
-		if add(); last%3 == 0 {
+		add()
+		if last%3 == 0 {
 			drop()
 		}
 	}

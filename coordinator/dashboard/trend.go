@@ -53,7 +53,8 @@ func (s *interval) addAcquire(wait time.Duration, acquired bool) {
 func (s *interval) quantile(q float64) time.Duration {
 	sum := 0
 	for i, n := range s.waits {
-		if sum += n; n > 0 && float64(sum) >= q*float64(s.acquired+s.failed) {
+		sum += n
+		if n > 0 && float64(sum) >= q*float64(s.acquired+s.failed) {
 			return waitUnit << i
 		}
 	}

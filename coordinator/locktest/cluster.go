@@ -367,8 +367,8 @@ const pollInterval = 20 * time.Millisecond
 // Await blocks until cond returns true. If ctx is done first, it returns an error
 // that wraps ctx.Err() and includes description.
 //
-// Await calls cond immediately, every 20 ms, and whenever a replica applies an
-// entry, installs a snapshot or sees a leader change. cond should return quickly.
+// Await calls cond immediately, every 20 ms, and whenever a process sees an entry of
+// its session, a snapshot or a leader change. cond should return quickly.
 func (c *Cluster) Await(ctx context.Context, description string, cond func() bool) error {
 	for {
 		changed := c.changed.Next()

@@ -47,7 +47,7 @@ func TestProtocolPackages_ArePure(t *testing.T) {
 	pure := []string{"statemachine"}
 	for _, dir := range []string{
 		"caller/session", "caller/session/batcher", "caller/session/deadlock", "caller/session/keepalive", "catalog",
-		"member/expiry", "member/leadership", "member/leadership/failover", "member/leadership/outlier", "protocol/fanout",
+		"member/expiry", "member/leadership", "member/leadership", "member/leadership/failover", "member/leadership/outlier", "protocol/fanout",
 	} {
 		pure = append(pure, "coordinator/internal/"+dir)
 	}

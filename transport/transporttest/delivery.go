@@ -100,7 +100,8 @@ func testHandlerOwnsFrame(t *testing.T, f fixture) {
 			last := kept[len(kept)-1]
 			copy(last, bytes.Repeat([]byte{0xff}, len(last)))
 		}
-		if kept = append(kept, frame); len(kept) == frames {
+		kept = append(kept, frame)
+		if len(kept) == frames {
 			close(done)
 		}
 		if !bytes.Equal(frame, bytes.Repeat([]byte{byte(len(kept))}, 300)) {
@@ -262,7 +263,8 @@ func testSequentialReceive(t *testing.T, f fixture) {
 		}
 		runtime.Gosched()
 		inside.Add(-1)
-		if received++; received == senders*frames {
+		received++
+		if received == senders*frames {
 			close(done)
 		}
 		return nil

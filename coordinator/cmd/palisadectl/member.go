@@ -148,7 +148,8 @@ func (c *cli) follow(ctx context.Context, cluster func(context.Context) (topolog
 		case ch.Op != "remove" && i < 0:
 			return fmt.Errorf("member %d was removed before the change finished", ch.Member)
 		default:
-			if lines = progress(info.Pending, ch.Member); len(lines) == 0 {
+			lines = progress(info.Pending, ch.Member)
+			if len(lines) == 0 {
 				if ch.Op == "add" && info.Members[i].Replicas == 0 {
 					c.logf("Member %d has no replicas yet. Replicas move only while the cluster has at least three members and all are running.", ch.Member)
 				}

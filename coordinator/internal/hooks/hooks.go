@@ -46,6 +46,9 @@ type Env struct {
 	// Unlike a file system, it is called with no mutex held, so blocking does not stop
 	// the clock of a synctest bubble.
 	OnLogWrite func(entries bool)
+	// OnApply is called after a replica has applied entries and delivered their events. It may
+	// block, which stalls the apply loop.
+	OnApply func()
 	// OnChange is called after the process sees an entry of its session, a snapshot or a
 	// leader change, and when a route changes. It must not block.
 	OnChange func()

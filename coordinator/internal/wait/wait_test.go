@@ -2,6 +2,7 @@ package wait
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -59,4 +60,34 @@ func TestKeyed(t *testing.T) {
 	cancelA()
 	cancelB()
 	require.Empty(t, k.keys)
+}
+
+func TestBackoff(t *testing.T) {
+	b := Backoff{Base: time.Second, Limit: 3 * time.Second}
+	for range 2 {
+		for _, bound := range []time.Duration{time.Second, 2 * time.Second, 3 * time.Second, 3 * time.Second} {
+			if d := b.Next(); d < bound/2 || d >= bound {
+				t.Errorf("delay = %v, want %v to %v", d, bound/2, bound)
+			}
+		}
+		b.Reset()
+	}
+}
+
+func TestQueue(t *testing.T) {
+	q := NewQueue[int]()
+	q.Add(1)
+	if len(q.Ready()) != 0 {
+		t.Error("Add woke the consumer")
+	}
+	q.Put(2)
+	<-q.Ready()
+	taken := q.Take()
+	q.Put(3)
+	if !slices.Equal(taken, []int{1, 2}) {
+		t.Errorf("first values = %v, want [1 2]", taken)
+	}
+	if taken = q.Take(); !slices.Equal(taken, []int{3}) {
+		t.Errorf("second values = %v, want [3]", taken)
+	}
 }

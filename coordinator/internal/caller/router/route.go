@@ -251,7 +251,7 @@ func (rt *Route) run() {
 	} else {
 		rt.search(timing.grace)
 	}
-	delay := backoff{base: timing.minReturnDelay, limit: timing.maxReturnDelay}
+	delay := wait.Backoff{Base: timing.minReturnDelay, Limit: timing.maxReturnDelay}
 	var retry <-chan time.Time // when to try to return to a better member
 	var check <-chan time.Time // when to probe on behalf of the watches
 	for ctx.Err() == nil {
@@ -259,7 +259,7 @@ func (rt *Route) run() {
 		if rt.preferred() == current.node && !rt.lastResort() {
 			retry = nil
 		} else if retry == nil {
-			retry = time.After(delay.next())
+			retry = time.After(delay.Next())
 		}
 		// A watch gets no response until its key changes. If its member is cut off from the
 		// leader, the replica sees no more changes, and the watch would wait forever without any
@@ -278,20 +278,20 @@ func (rt *Route) run() {
 		case <-current.Done():
 			rt.search(0)
 		case <-rt.moved:
-			delay.reset()
+			delay.Reset()
 			retry = nil
 			if !rt.stable(current.node) {
 				rt.search(timing.grace)
 			}
 		case <-rt.preferenceChanged:
-			delay.reset()
+			delay.Reset()
 			retry = nil
 		case <-retry:
 			retry = nil
 			if rt.lastResort() {
 				rt.search(timing.grace)
 			} else if rt.returnToPreferred(current.target) {
-				delay.reset()
+				delay.Reset()
 			}
 		}
 	}

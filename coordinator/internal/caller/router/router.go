@@ -112,7 +112,7 @@ type member struct {
 	err     error        // why the last dial or connection failed
 	dialing bool
 	dialAt  time.Time // earliest time for the next dial
-	backoff backoff
+	backoff wait.Backoff
 }
 
 const (
@@ -192,7 +192,7 @@ func (r *Router) updateLocked(cluster protocol.Cluster) {
 		if m := r.members[id]; m != nil {
 			m.address = address
 		} else if id != r.cfg.Process.Node {
-			r.members[id] = &member{address: address, backoff: backoff{base: r.timing.minRedialDelay, limit: r.timing.maxRedialDelay}}
+			r.members[id] = &member{address: address, backoff: wait.Backoff{Base: r.timing.minRedialDelay, Limit: r.timing.maxRedialDelay}}
 		}
 	}
 	for i, rt := range r.routes {
@@ -464,13 +464,13 @@ func (r *Router) redial(id statemachine.NodeID, m *member, address string, delay
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if err == nil {
-		m.backoff.reset()
+		m.backoff.Reset()
 	} else if m.conn == nil {
 		r.logFailure(address, m.err, err)
 		m.err = err
 	}
 	m.dialing = false
-	m.dialAt = time.Now().Add(m.backoff.next())
+	m.dialAt = time.Now().Add(m.backoff.Next())
 	r.changed.Broadcast()
 }
 
@@ -569,10 +569,10 @@ func (r *Router) otherClusterError(conn *remote.Conn) error {
 // more connections. The members may have moved, or this client may be unable to use
 // the addresses that they use among themselves.
 func (r *Router) discover() {
-	delay := backoff{base: minDiscoveryDelay, limit: maxDiscoveryDelay}
+	delay := wait.Backoff{Base: minDiscoveryDelay, Limit: maxDiscoveryDelay}
 	for r.ctx.Err() == nil && !r.Connected() {
 		r.dialSeeds(r.Connected)
-		wait.Sleep(r.ctx, delay.next())
+		wait.Sleep(r.ctx, delay.Next())
 	}
 	for {
 		select {
@@ -674,14 +674,3 @@ func staggered[T any](ctx context.Context, items []T, fn func(T)) {
 		wait.Sleep(running, seedStagger)
 	}
 }
-
-// backoff produces delays that double from base to limit. They are randomized so
-// that clients do not retry together.
-type backoff struct{ base, limit, last time.Duration }
-
-func (b *backoff) next() time.Duration {
-	b.last = min(max(b.base, 2*b.last), b.limit)
-	return b.last/2 + rand.N(b.last/2)
-}
-
-func (b *backoff) reset() { b.last = 0 }

@@ -113,7 +113,8 @@ func (cs *catalogStore) newer(s datadir.State) *catalog.Catalog {
 		c, _ = cs.advanceBootstrap(s) // memberErr reports the error
 		return c
 	}
-	if c = cs.latest(); c.Version > s.Catalog.Version {
+	c = cs.latest()
+	if c.Version > s.Catalog.Version {
 		return c
 	}
 	return nil

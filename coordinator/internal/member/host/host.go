@@ -165,11 +165,11 @@ func (h *Host) createParts() {
 		Dial: func(ctx context.Context, to string) (transport.Stream, error) {
 			return h.network.dial(ctx, to, reportService)
 		},
-		RetryInterval: cfg.ElectionTimeout / redialsPerElection,
-		ProbeInterval: probeInterval,
-		OnCatalog:     inbox.offer,
-		OnChange:      changed.Broadcast,
-		OnDown:        func(node statemachine.NodeID, closed time.Time) { h.raft.node().SetPeerDown(node, closed) },
+		RetryInterval:    cfg.ElectionTimeout / redialsPerElection,
+		ExchangeInterval: exchangeInterval,
+		OnCatalog:        inbox.offer,
+		OnChange:         changed.Broadcast,
+		OnDown:           func(node statemachine.NodeID, closed time.Time) { h.raft.node().SetPeerDown(node, closed) },
 		OnRejected: func(r *transport.RejectedError) {
 			h.fail(fmt.Errorf("%w: %w", protocol.ErrRolledBack, cfg.WrapRejection(r)))
 		},
@@ -304,6 +304,7 @@ func (h *Host) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		Clock:           cfg.Env.Clock,
 		SnapshotEntries: cfg.Env.SnapshotEntries,
 		Gauge:           cfg.Env.Gauge,
+		OnApply:         cfg.Env.OnApply,
 		OnLogWrite:      cfg.Env.OnLogWrite,
 		LogFS:           h.shortage.PebbleFS(cfg.fileSystems().Log),
 		FS:              raftnode.WaitingFS(cfg.fileSystems().Engine, h.shortage),

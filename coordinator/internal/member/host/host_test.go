@@ -178,12 +178,12 @@ func (cl *cluster) change(via nodeID, op catalog.Op, ids ...nodeID) {
 	}
 }
 
-// requireIdle asserts that periodic probes do not wake the node's loops.
+// requireIdle asserts that periodic exchanges do not wake the node's loops.
 func (cl *cluster) requireIdle(n *testNode) {
 	select {
 	case <-n.loops.changed.Next():
 		require.FailNow(cl.t, "an idle node woke its loops")
-	case <-time.After(probeInterval):
+	case <-time.After(exchangeInterval):
 	}
 }
 
@@ -216,14 +216,14 @@ func TestPropose_FailsDuringRecoveryWait(t *testing.T) {
 	})
 }
 
-func TestRemove_NodeNoticesBeforeNextProbe(t *testing.T) {
+func TestRemove_NodeNoticesBeforeNextExchange(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		// Without the delay, an exchange in progress would fetch the last catalog.
 		cl.peers, cl.delay = []nodeID{1, 2, 3, 4}, election/2
 		cl.start(cl.peers...)
 		cl.waitReady(cl.peers...)
 		cl.change(1, catalog.OpRemove, 4)
-		time.Sleep(probeInterval / 4)
+		time.Sleep(exchangeInterval / 4)
 		require.ErrorIs(t, cl.nodes[4].Health().MemberErr, protocol.ErrRemoved)
 	})
 }

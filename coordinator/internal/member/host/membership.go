@@ -90,7 +90,7 @@ func (a *administrator) change(ctx context.Context, ch catalog.Change) error {
 	if err := a.syncCatalog(ctx); err != nil {
 		return err
 	}
-	reports := a.gate.Probe(ctx, protocol.ResponseTimeout(a.cfg.ElectionTimeout), func(catalog.NodeID) bool { return true })
+	reports := a.gate.Refresh(ctx, protocol.ResponseTimeout(a.cfg.ElectionTimeout), func(catalog.NodeID) bool { return true })
 	for ctx.Err() == nil {
 		c := a.catalogs.latest()
 		next, err := c.Apply(ch, reports)
@@ -150,7 +150,7 @@ func (a *administrator) plan(ctx context.Context) (retry bool) {
 // time that a caller allows, so that a response can include the result.
 func refresh(ctx context.Context, gate *admission.Gate, election time.Duration, reports catalog.Reports) catalog.Reports {
 	timeout := protocol.ResponseTimeout(election) / 2
-	return gate.Probe(ctx, timeout, func(node catalog.NodeID) bool {
+	return gate.Refresh(ctx, timeout, func(node catalog.NodeID) bool {
 		_, ok := reports[node]
 		return ok
 	})

@@ -18,8 +18,8 @@ import (
 var wireVersions = transport.Versions{Lowest: 1, Highest: 1}
 
 const (
-	// probeInterval is how often a reachable peer is probed.
-	probeInterval = 10 * time.Second
+	// exchangeInterval is how often a reachable peer is asked for its report.
+	exchangeInterval = 10 * time.Second
 	// redialsPerElection is how often an unreachable peer is dialed in an election timeout.
 	redialsPerElection = 4
 )

@@ -3,6 +3,7 @@ package host
 import (
 	"context"
 	"errors"
+	"sync"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
@@ -18,6 +19,8 @@ type replicas struct {
 	id      *datadir.Identity
 	raft    *raftHandle
 	stopped <-chan struct{} // closed by Host.Disconnect
+
+	indexing sync.Mutex // see indexKeys
 }
 
 // Propose implements protocol.Host. Every session's batches pass through it on some
@@ -58,6 +61,14 @@ func (r *replicas) Query(ctx context.Context, group statemachine.GroupID, q prot
 // indexStep is the number of keys that are indexed per acquisition of a replica's read lock.
 const indexStep = 256
 
+// indexKeys extends the index of m, and reports whether it is complete. Several readers can
+// hold a replica's read lock, so they take turns here.
+func (r *replicas) indexKeys(m *statemachine.Machine) bool {
+	r.indexing.Lock()
+	defer r.indexing.Unlock()
+	return m.IndexKeys(indexStep)
+}
+
 // eval runs q on a replica that is recent enough for it.
 //
 // The first List query on a replica has to index all keys. The replica applies no entries while
@@ -66,7 +77,7 @@ const indexStep = 256
 func (r *replicas) eval(ctx context.Context, group statemachine.GroupID, q protocol.Query) (result protocol.Result, err error) {
 	var indexing bool
 	read := func(m *statemachine.Machine) {
-		indexing = q.List != nil && !m.IndexKeys(indexStep)
+		indexing = q.List != nil && !r.indexKeys(m)
 		if indexing {
 			result = protocol.Result{Index: m.Meta().Applied}
 		} else {

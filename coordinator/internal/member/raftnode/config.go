@@ -79,7 +79,8 @@ type Config struct {
 	SnapshotEntries uint64
 	// Gauge measures the free disk space for Dir. The default is diskspace.Free.
 	Gauge diskspace.Gauge
-	// OnLogWrite, if set, injects delays; see hooks.Env.
+	// OnApply and OnLogWrite, if set, inject delays; see hooks.Env.
+	OnApply    func()
 	OnLogWrite func(entries bool)
 	// LogFS holds the Raft log. The default is the operating system's file system.
 	LogFS vfs.FS

@@ -56,8 +56,8 @@ func (l *failoverLoop) runWhileSuspecting(ctx context.Context) {
 				suspecting = true
 			}
 		}
-		for member, reports := range out {
-			queues.enqueue(ctx, member, member, reports)
+		for member, suspicions := range out {
+			queues.enqueue(ctx, member, member, suspicions)
 		}
 		if !suspecting || !wait.For(ctx, l.wakeup, failover.StepInterval(l.election)) {
 			return
@@ -79,7 +79,7 @@ func (l *failoverLoop) step(r *replica, out outbox) bool {
 	}
 	a := r.detector.step(s)
 	for _, to := range a.SendTo {
-		out.add(r, to, newReportMessage(a.Report))
+		out.add(r, to, newSuspicionMessage(a.Suspicion))
 	}
 	// Dragonboat ignores a TimeoutNow while committed entries are left to apply, but it
 	// still restarts the election timer. A replica rejects PreVote requests until that timer
@@ -87,7 +87,7 @@ func (l *failoverLoop) step(r *replica, out outbox) bool {
 	// campaign would therefore keep the others from winning.
 	_, applying := r.machine.applying.Since()
 	if a.Campaign && !applying {
-		l.campaign(r, a.Report)
+		l.campaign(r, a.Suspicion)
 	}
 	return true
 }
@@ -113,10 +113,10 @@ func (l *failoverLoop) state(r *replica) (s failover.State, suspects bool) {
 }
 
 // campaign delivers a TimeoutNow to r on behalf of the dead leader.
-func (l *failoverLoop) campaign(r *replica, report failover.Report) {
-	if r.leader.acceptTimeoutNow(report.Term) {
+func (l *failoverLoop) campaign(r *replica, suspicion failover.Suspicion) {
+	if r.leader.acceptTimeoutNow(suspicion.Term) {
 		r.counters.earlyCampaigns.Add(1)
-		l.local.deliver(newTimeoutNowMessage(uint64(r.group), uint64(report.Leader), uint64(r.id), report.Term))
+		l.local.deliver(newTimeoutNowMessage(uint64(r.group), uint64(suspicion.Leader), uint64(r.id), suspicion.Term))
 	}
 }
 
@@ -126,10 +126,10 @@ type lockedDetector struct {
 	detector *failover.Detector
 }
 
-func (d *lockedDetector) receive(from catalog.ReplicaID, report failover.Report) {
+func (d *lockedDetector) receive(from catalog.ReplicaID, suspicion failover.Suspicion) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.detector.Receive(time.Now(), from, report)
+	d.detector.Receive(time.Now(), from, suspicion)
 }
 
 func (d *lockedDetector) suspects(s failover.State) bool {

@@ -88,7 +88,7 @@ func TestFailover(t *testing.T) {
 	simulate(t, "late campaign is ignored", func(t *testing.T) {
 		c := start(t, 3)
 		old := c.leader(1)
-		report := failover.Report{Leader: catalog.ReplicaID(old.id), Term: old.node.Leader(1).Term}
+		report := failover.Suspicion{Leader: catalog.ReplicaID(old.id), Term: old.node.Leader(1).Term}
 		c.requireFastFailover(old)
 		time.Sleep(election)
 		n := c.other(c.leader(1)).node

@@ -17,7 +17,7 @@ type health struct {
 	peerUnreachable func(statemachine.NodeID) bool // see Config.Unreachable
 	peerSlow        func(statemachine.NodeID) bool // see Config.PeerSlow
 
-	slow atomic.Pointer[outlier.Report] // set by latencyMonitor; nil unless this node is slow
+	slow atomic.Pointer[outlier.Sample] // set by latencyMonitor; nil unless this node is slow
 }
 
 func newHealth(cfg Config) *health {

@@ -114,7 +114,7 @@ func (l *latencyMonitor) serve(ctx context.Context, timeout <-chan time.Time, st
 		case p := <-l.pings:
 			l.handlePing(ctx, p)
 		case <-l.writes.delayed:
-			l.sendKeepalives(ctx)
+			l.sendExtraHeartbeats(ctx)
 		case <-timeout:
 			return true
 		case <-stop:
@@ -156,8 +156,8 @@ func (l *latencyMonitor) round(ctx context.Context) (busy bool) {
 		l.detector = outlier.New(l.timing.election)
 	}
 
-	if report := l.detector.Report(); report.Slow {
-		if l.health.slow.Swap(&report) == nil {
+	if sample := l.detector.Sample(); sample.Slow {
+		if l.health.slow.Swap(&sample) == nil {
 			l.log.Warn("node is much slower than its peers; avoiding leadership",
 				"log_write", write, "apply", apply, "scheduling", scheduling, "round_trip", network)
 			l.onChange()
@@ -169,12 +169,12 @@ func (l *latencyMonitor) round(ctx context.Context) (busy bool) {
 	return busy
 }
 
-// ping measures the round trip time between two nodes, and carries the requester's report.
+// ping measures the round trip time between two nodes, and carries the requester's sample.
 type ping struct {
 	from   statemachine.NodeID
 	kind   pingKind
 	sent   time.Duration  // when the request was sent, since the requester's start
-	report outlier.Report // only in a request
+	sample outlier.Sample // only in a request
 }
 
 type pingKind uint64
@@ -187,7 +187,7 @@ const (
 func (l *latencyMonitor) handlePing(ctx context.Context, p ping) {
 	switch p.kind {
 	case pingRequest:
-		l.detector.Receive(p.from, p.report)
+		l.detector.Receive(p.from, p.sample)
 		response := ping{from: l.self, kind: pingResponse, sent: p.sent}
 		l.enqueue(ctx, p.from, newPingMessage(response, p.from))
 	case pingResponse:
@@ -198,7 +198,7 @@ func (l *latencyMonitor) handlePing(ctx context.Context, p ping) {
 // pingPeers sends a request to every reachable peer, and closes the queues to all other
 // addresses.
 func (l *latencyMonitor) pingPeers(ctx context.Context) {
-	request := ping{from: l.self, kind: pingRequest, sent: time.Since(l.start), report: l.detector.Report()}
+	request := ping{from: l.self, kind: pingRequest, sent: time.Since(l.start), sample: l.detector.Sample()}
 	used := map[string]bool{}
 	for member := range l.groups.peers() {
 		address := l.enqueue(ctx, member, newPingMessage(request, member))
@@ -207,21 +207,21 @@ func (l *latencyMonitor) pingPeers(ctx context.Context) {
 	l.queues.closeExcept(used)
 }
 
-// sendKeepalives sends a heartbeat or a heartbeat response for every replica. Dragonboat's own
+// sendExtraHeartbeats sends a heartbeat or a heartbeat response for every replica. Dragonboat's own
 // can be two writes apart: a step waits for the previous write, and sends after the next. If
 // most members are slow, groups would lose their leaders and then fail to elect new ones.
 //
-// Keepalives confirm neither an entry nor a read, and a stalled disk sends none.
-func (l *latencyMonitor) sendKeepalives(ctx context.Context) {
+// Extra heartbeats confirm neither an entry nor a read, and a stalled disk sends none.
+func (l *latencyMonitor) sendExtraHeartbeats(ctx context.Context) {
 	out := outbox{}
 	for r := range l.groups.replicas {
 		leader, leads := r.leader.get()
 		electing := leader.Leader == 0 && leader.Term > 0 // any voter may have just won
 		for _, id := range r.otherVoters() {
 			if leads {
-				out.add(r, id, newLeaderKeepaliveMessage(leader.Term))
+				out.add(r, id, newExtraHeartbeatMessage(leader.Term))
 			} else if id.Node() == leader.Leader || electing {
-				out.add(r, id, newFollowerKeepaliveMessage(leader.Term))
+				out.add(r, id, newExtraHeartbeatRespMessage(leader.Term))
 			}
 		}
 	}

@@ -89,7 +89,7 @@ func TestSlowNode_LeadsOnlyAsLastResort(t *testing.T) {
 				c.transfer(statemachine.GroupID(i+1), c.peers[3])
 			}
 			time.Sleep(election)
-			c.peers[1].node.health.slow.Store(&outlier.Report{Slow: true})
+			c.peers[1].node.health.slow.Store(&outlier.Sample{Slow: true})
 			depose(c, c.peers[3])
 			for i := range groups {
 				require.Equal(t, want, c.leader(statemachine.GroupID(i+1), c.peers[3]).id)

@@ -18,15 +18,12 @@ import (
 // Dragonboat.
 type listener struct {
 	systemEvents
-	wakeup chan struct{} // signals that pending is not empty
-	groups groupTable
-
-	mu      sync.Mutex
-	pending []raftio.LeaderInfo
+	groups  groupTable
+	pending *wait.Queue[raftio.LeaderInfo]
 }
 
 func newListener(groups groupTable) *listener {
-	return &listener{wakeup: make(chan struct{}, 1), groups: groups}
+	return &listener{groups: groups, pending: wait.NewQueue[raftio.LeaderInfo]()}
 }
 
 // LeaderUpdated implements raftio.IRaftEventListener. The queue is unbounded, but
@@ -47,10 +44,7 @@ func (l *listener) NodeDeleted(info raftio.NodeInfo) {
 }
 
 func (l *listener) enqueue(info raftio.LeaderInfo) {
-	l.mu.Lock()
-	l.pending = append(l.pending, info)
-	l.mu.Unlock()
-	wait.Notify(l.wakeup)
+	l.pending.Put(info)
 }
 
 // SnapshotCreated implements raftio.ISystemEventListener. Dragonboat also reports
@@ -68,13 +62,9 @@ func (l *listener) notifyLoop(stop <-chan struct{}) {
 		select {
 		case <-stop:
 			return
-		case <-l.wakeup:
+		case <-l.pending.Ready():
 		}
-		l.mu.Lock()
-		pending := l.pending
-		l.pending = nil
-		l.mu.Unlock()
-		for _, info := range pending {
+		for _, info := range l.pending.Take() {
 			leader := protocol.LeaderInfo{Leader: catalog.ReplicaID(info.LeaderID).Node(), Term: info.Term}
 			l.groups[info.ShardID-1].notifier.setLeader(leader)
 		}

@@ -44,8 +44,8 @@ type messageRules struct {
 	onRollback func(error)
 	rolledBack atomic.Bool
 
-	pings    chan ping     // read by latencyMonitor
-	reported chan struct{} // wakes failoverLoop after a report has arrived
+	pings     chan ping     // read by latencyMonitor
+	suspected chan struct{} // wakes failoverLoop after a suspicion has arrived
 }
 
 func newMessageRules(cfg Config, groups groupTable, health *health) *messageRules {
@@ -59,7 +59,7 @@ func newMessageRules(cfg Config, groups groupTable, health *health) *messageRule
 		tieBreaker: newTieBreaker(cfg.ElectionTimeout/electionTicks, local.deliverBatch),
 		onRollback: cfg.OnRollback,
 		pings:      make(chan ping, pingQueue),
-		reported:   make(chan struct{}, 1),
+		suspected:  make(chan struct{}, 1),
 	}
 }
 
@@ -192,8 +192,8 @@ func (mr *messageRules) transferFor(m *raftpb.Message) *transfer {
 	if m.Type != raftpb.Heartbeat && m.Type != raftpb.HeartbeatResp && m.Type != raftpb.TimeoutNow {
 		return nil
 	}
-	if isKeepalive(m) {
-		return nil // a keepalive says nothing about the replica's progress
+	if isExtraHeartbeat(m) {
+		return nil // an extra heartbeat says nothing about the replica's progress
 	}
 	r := mr.groups.get(m.ShardID)
 	if r == nil {
@@ -218,7 +218,7 @@ func (mr *messageRules) recordDialFailure(messages []raftpb.Message) {
 }
 
 // reportUnreachable tells Raft that a message to a replica was lost. Dragonboat does that
-// itself only after a send error, and a stream returns none.
+// itself only after a send error, and a link returns none.
 func (mr *messageRules) reportUnreachable(group, replica uint64) {
 	if r := mr.groups.get(group); r != nil {
 		mr.local.deliver(newUnreachableMessage(r, replica))
@@ -259,8 +259,8 @@ func (mr *messageRules) withhold(m raftpb.Message) bool {
 		return true
 	case r == nil || !r.running.Load():
 		return true // not an error, because other groups share the connection
-	case m.Type == reportType:
-		mr.receiveReport(r, m)
+	case m.Type == suspicionType:
+		mr.receiveSuspicion(r, m)
 		return true
 	case isCommitAnnouncement(m):
 		mr.learnCommit(r, m) // SAFETY
@@ -357,12 +357,12 @@ func (mr *messageRules) receivePing(m raftpb.Message) {
 	}
 }
 
-// receiveReport passes another voter's failover report to r's detector.
-func (mr *messageRules) receiveReport(r *replica, m raftpb.Message) {
+// receiveSuspicion passes another voter's failover suspicion to r's detector.
+func (mr *messageRules) receiveSuspicion(r *replica, m raftpb.Message) {
 	from := catalog.ReplicaID(m.From)
 	if slices.Contains(r.otherVoters(), from) {
-		r.detector.receive(from, decodeReport(m))
-		wait.Notify(mr.reported)
+		r.detector.receive(from, decodeSuspicion(m))
+		wait.Notify(mr.suspected)
 	}
 }
 
@@ -549,19 +549,19 @@ func newLearnerHeartbeatMessage(term uint64) raftpb.Message {
 	return raftpb.Message{Type: raftpb.Heartbeat, Term: term}
 }
 
-// newLeaderKeepaliveMessage returns a heartbeat that commits nothing and confirms no read.
-// Reject, which Dragonboat ignores in heartbeats and their responses, marks a keepalive.
-func newLeaderKeepaliveMessage(term uint64) raftpb.Message {
+// newExtraHeartbeatMessage returns a heartbeat that commits nothing and confirms no read.
+// Reject, which Dragonboat ignores in heartbeats and their responses, marks an extra heartbeat.
+func newExtraHeartbeatMessage(term uint64) raftpb.Message {
 	return raftpb.Message{Type: raftpb.Heartbeat, Term: term, Reject: true}
 }
 
-// newFollowerKeepaliveMessage returns a heartbeat response that confirms no read.
-func newFollowerKeepaliveMessage(term uint64) raftpb.Message {
+// newExtraHeartbeatRespMessage returns a heartbeat response that confirms no read.
+func newExtraHeartbeatRespMessage(term uint64) raftpb.Message {
 	return raftpb.Message{Type: raftpb.HeartbeatResp, Term: term, Reject: true}
 }
 
-// isKeepalive reports whether a heartbeat or heartbeat response is a keepalive.
-func isKeepalive(m *raftpb.Message) bool { return m.Reject }
+// isExtraHeartbeat reports whether a heartbeat or heartbeat response is an extra heartbeat.
+func isExtraHeartbeat(m *raftpb.Message) bool { return m.Reject }
 
 // newCommitAnnouncementMessage returns the announcement of a saved term and commit index.
 // entryTerm is the term of the entry at that index.
@@ -577,15 +577,15 @@ func isCommitAnnouncement(m raftpb.Message) bool {
 
 // Dragonboat never sends these two types, so they can carry this package's own messages.
 const (
-	reportType = raftpb.Pong
-	pingType   = raftpb.Ping
+	suspicionType = raftpb.Pong
+	pingType      = raftpb.Ping
 )
 
-// newReportMessage encodes a failover report. Term stays zero, which would make Dragonboat
+// newSuspicionMessage encodes a failover suspicion. Term stays zero, which would make Dragonboat
 // ignore the message.
-func newReportMessage(r failover.Report) raftpb.Message {
+func newSuspicionMessage(r failover.Suspicion) raftpb.Message {
 	return raftpb.Message{
-		Type:     reportType,
+		Type:     suspicionType,
 		Hint:     uint64(r.Leader),
 		HintHigh: r.Term,
 		LogTerm:  r.Log.Term,
@@ -594,8 +594,8 @@ func newReportMessage(r failover.Report) raftpb.Message {
 	}
 }
 
-func decodeReport(m raftpb.Message) failover.Report {
-	return failover.Report{
+func decodeSuspicion(m raftpb.Message) failover.Suspicion {
+	return failover.Suspicion{
 		Leader: catalog.ReplicaID(m.Hint),
 		Term:   m.HintHigh,
 		Log:    failover.Position{Term: m.LogTerm, Index: m.LogIndex},
@@ -616,8 +616,8 @@ func newPingMessage(p ping, to statemachine.NodeID) raftpb.Message {
 		To:       uint64(to) | noSuchVersion,
 		Commit:   uint64(p.kind),
 		Hint:     uint64(p.sent),
-		HintHigh: uint64(p.report.Latency),
-		Reject:   p.report.Slow,
+		HintHigh: uint64(p.sample.Latency),
+		Reject:   p.sample.Slow,
 	}
 }
 
@@ -626,6 +626,6 @@ func decodePing(m raftpb.Message) ping {
 		from:   catalog.ReplicaID(m.From).Node(),
 		kind:   pingKind(m.Commit),
 		sent:   time.Duration(m.Hint),
-		report: outlier.Report{Latency: time.Duration(m.HintHigh), Slow: m.Reject},
+		sample: outlier.Sample{Latency: time.Duration(m.HintHigh), Slow: m.Reject},
 	}
 }

@@ -22,7 +22,7 @@ func TestMessageRules_PausedProposals(t *testing.T) {
 	require.Equal(t, []raftpb.Message{heartbeat()}, receive())
 }
 
-func TestMessageRules_TransferIgnoresKeepalives(t *testing.T) {
+func TestMessageRules_TransferIgnoresExtraHeartbeats(t *testing.T) {
 	const term = 5
 	c := newTestInbound()
 	running := &transfer{term: term, peers: map[catalog.ReplicaID]peerProgress{2: {}}}
@@ -35,6 +35,6 @@ func TestMessageRules_TransferIgnoresKeepalives(t *testing.T) {
 		_, responded, _ := running.tally()
 		return responded
 	}
-	require.Zero(t, respondedAfter(newFollowerKeepaliveMessage(term)))
+	require.Zero(t, respondedAfter(newExtraHeartbeatRespMessage(term)))
 	require.Equal(t, 1, respondedAfter(raftpb.Message{Type: raftpb.HeartbeatResp, Term: term}))
 }

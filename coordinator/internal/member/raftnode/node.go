@@ -96,7 +96,7 @@ func (n *Node) open() error {
 		election: cfg.ElectionTimeout,
 		sender:   sender,
 		local:    rules.local,
-		wakeup:   rules.reported,
+		wakeup:   rules.suspected,
 	}
 	n.disk = newDiskMonitor(n)
 	watcher := &groupWatcher{groups: n.groups, engine: engine, health: n.health, election: cfg.ElectionTimeout, sender: sender}

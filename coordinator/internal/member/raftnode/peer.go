@@ -2,25 +2,25 @@ package raftnode
 
 import (
 	"context"
-	"math/rand/v2"
 	"sync"
 	"time"
 
 	"github.com/lni/dragonboat/v4/raftio"
 	"github.com/lni/dragonboat/v4/raftpb"
 
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/transport"
 )
 
-// stream sends messages to one peer and reconnects as needed. It dials lazily and
+// link sends messages to one peer and reconnects as needed. It dials lazily and
 // drops messages that it cannot send, which Raft tolerates. It is not safe for
 // concurrent use.
 //
 // After a send error, Dragonboat would wait 0.25 to 1.5 s before reconnecting.
 // That can exceed the election timeout, so a restarted node would campaign before
-// it received a heartbeat. A stream therefore hides errors, redials immediately,
+// it received a heartbeat. A link therefore hides errors, redials immediately,
 // and then backs off from a tenth to half of the election timeout.
-type stream struct {
+type link struct {
 	ctx         context.Context
 	cancel      context.CancelFunc
 	dial        func(context.Context) (transport.Conn, error)
@@ -29,7 +29,7 @@ type stream struct {
 	out         outbound // out.conn is nil while disconnected
 	dialing     chan dialResult
 	tick        time.Duration // initial backoff, and how long a batch waits for a dial
-	backoff     time.Duration // delay after the next failed dial
+	backoff     wait.Backoff
 	nextDial    time.Time
 	lastFailure time.Time       // when the last connection failed
 	reported    map[uint64]bool // groups already notified of the last failure
@@ -40,13 +40,14 @@ type dialResult struct {
 	err  error
 }
 
-var _ raftio.IConnection = (*stream)(nil)
+var _ raftio.IConnection = (*link)(nil)
 
-func newStream(ctx context.Context, election time.Duration,
-	dial func(context.Context) (transport.Conn, error), unreachable func(group, replica uint64)) *stream {
+func newLink(ctx context.Context, election time.Duration,
+	dial func(context.Context) (transport.Conn, error), unreachable func(group, replica uint64)) *link {
 	ctx, cancel := context.WithCancel(ctx)
 	tick := election / electionTicks
-	return &stream{ctx: ctx, cancel: cancel, dial: dial, unreachable: unreachable, tick: tick, backoff: tick, reported: map[uint64]bool{}}
+	backoff := wait.Backoff{Base: tick, Limit: maxBackoffTicks * tick}
+	return &link{ctx: ctx, cancel: cancel, dial: dial, unreachable: unreachable, tick: tick, backoff: backoff, reported: map[uint64]bool{}}
 }
 
 // SendMessageBatch implements raftio.IConnection. It waits at most one tick for a
@@ -55,7 +56,7 @@ func newStream(ctx context.Context, election time.Duration,
 // If the connection turns out to be broken, the batch is sent again on a new one.
 // The connection may have been idle for hours, and the batch may be needed to
 // wake a group.
-func (s *stream) SendMessageBatch(batch raftpb.MessageBatch) error {
+func (s *link) SendMessageBatch(batch raftpb.MessageBatch) error {
 	for range 2 {
 		if s.out.conn == nil && !s.connect() {
 			s.reportUnreachable(batch)
@@ -72,7 +73,7 @@ func (s *stream) SendMessageBatch(batch raftpb.MessageBatch) error {
 }
 
 // connect tries to establish a connection and reports whether it succeeded.
-func (s *stream) connect() bool {
+func (s *link) connect() bool {
 	if s.dialing == nil {
 		if time.Now().Before(s.nextDial) {
 			return false
@@ -89,7 +90,7 @@ func (s *stream) connect() bool {
 			return false
 		}
 		s.out.conn = done.conn
-		s.backoff = s.tick
+		s.backoff.Reset()
 		return true
 	case <-timer.C:
 	case <-s.ctx.Done():
@@ -97,7 +98,7 @@ func (s *stream) connect() bool {
 	return false
 }
 
-func (s *stream) startDial() {
+func (s *link) startDial() {
 	done := make(chan dialResult, 1)
 	s.dialing = done
 	go func() {
@@ -109,7 +110,7 @@ func (s *stream) startDial() {
 // redial reconnects immediately, unless the previous connection also failed
 // within the last tick. A peer that accepts and then drops every connection must
 // not cause a dial per batch.
-func (s *stream) redial() {
+func (s *link) redial() {
 	now := time.Now()
 	if now.Sub(s.lastFailure) < s.tick {
 		s.backOff()
@@ -125,20 +126,19 @@ const maxBackoffTicks = electionTicks / 2
 
 // backOff postpones the next dial. Jitter keeps peers from reconnecting in
 // lockstep.
-func (s *stream) backOff() {
-	s.nextDial = time.Now().Add(s.backoff/2 + rand.N(s.backoff/2+1))
-	s.backoff = min(2*s.backoff, maxBackoffTicks*s.tick)
+func (s *link) backOff() {
+	s.nextDial = time.Now().Add(s.backoff.Next())
 	clear(s.reported)
 }
 
-func (s *stream) disconnect() {
+func (s *link) disconnect() {
 	s.out.Close()
 	s.out.conn = nil
 	clear(s.reported)
 }
 
 // reportUnreachable notifies Raft of a dropped batch, once per group and failure.
-func (s *stream) reportUnreachable(batch raftpb.MessageBatch) {
+func (s *link) reportUnreachable(batch raftpb.MessageBatch) {
 	for _, m := range batch.Requests {
 		if !s.reported[m.ShardID] {
 			s.reported[m.ShardID] = true
@@ -149,7 +149,7 @@ func (s *stream) reportUnreachable(batch raftpb.MessageBatch) {
 
 // Close implements raftio.IConnection. It cancels a dial in progress and waits
 // for it.
-func (s *stream) Close() {
+func (s *link) Close() {
 	s.cancel()
 	if s.out.conn != nil {
 		s.disconnect()
@@ -162,10 +162,10 @@ func (s *stream) Close() {
 	}
 }
 
-// connection is a handle on a stream. The stream outlives it; see streamPool.
+// connection is a handle on a link. The link outlives it; see linkPool.
 type connection struct {
-	*sharedStream
-	pool  *streamPool
+	*sharedLink
+	pool  *linkPool
 	rules *messageRules
 }
 
@@ -174,7 +174,7 @@ func (c *connection) SendMessageBatch(batch raftpb.MessageBatch) error {
 	batch.Requests = c.rules.outgoing(batch.Requests)
 	c.sending <- struct{}{}
 	defer func() { <-c.sending }()
-	err := c.stream.SendMessageBatch(batch)
+	err := c.link.SendMessageBatch(batch)
 	dialFailed := c.out.conn == nil && c.dialing == nil
 	if dialFailed {
 		c.rules.recordDialFailure(batch.Requests)
@@ -183,67 +183,67 @@ func (c *connection) SendMessageBatch(batch raftpb.MessageBatch) error {
 }
 
 // Close implements raftio.IConnection.
-func (c *connection) Close() { c.pool.release(c.sharedStream) }
+func (c *connection) Close() { c.pool.release(c.sharedLink) }
 
-// sharedStream is a stream that Dragonboat and the sideSender use together.
-type sharedStream struct {
-	*stream
+// sharedLink is a link that Dragonboat and the sideSender use together.
+type sharedLink struct {
+	*link
 	sending chan struct{} // semaphore; waiting for a mutex would stop a synctest clock
-	users   int           // guarded by streamPool.mu
+	users   int           // guarded by linkPool.mu
 }
 
-// streamPool keeps streams open after Dragonboat closes them, which it does after
+// linkPool keeps links open after Dragonboat closes them, which it does after
 // a minute without traffic. The message that wakes a quiesced group must not need
 // a dial: on a slow network it would be dropped, and the next attempt comes an
 // election timeout later.
-type streamPool struct {
+type linkPool struct {
 	inUse func(address string) bool // reports whether a member still has the address
 
-	mu      sync.Mutex
-	streams map[string]*sharedStream // by address
+	mu    sync.Mutex
+	links map[string]*sharedLink // by address
 }
 
-func newStreamPool(inUse func(address string) bool) *streamPool {
-	return &streamPool{inUse: inUse, streams: make(map[string]*sharedStream)}
+func newLinkPool(inUse func(address string) bool) *linkPool {
+	return &linkPool{inUse: inUse, links: make(map[string]*sharedLink)}
 }
 
-// acquire returns the stream to address, creating it if necessary.
-func (p *streamPool) acquire(address string, create func() *stream) *sharedStream {
+// acquire returns the link to address, creating it if necessary.
+func (p *linkPool) acquire(address string, create func() *link) *sharedLink {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.pruneLocked()
-	s := p.streams[address]
+	s := p.links[address]
 	if s == nil {
-		s = &sharedStream{stream: create(), sending: make(chan struct{}, 1)}
-		p.streams[address] = s
+		s = &sharedLink{link: create(), sending: make(chan struct{}, 1)}
+		p.links[address] = s
 	}
 	s.users++
 	return s
 }
 
-func (p *streamPool) release(s *sharedStream) {
+func (p *linkPool) release(s *sharedLink) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s.users--
 	p.pruneLocked()
 }
 
-// pruneLocked closes unused streams to addresses that members no longer have. It also
+// pruneLocked closes unused links to addresses that members no longer have. It also
 // closes disconnected ones, whose backoff would be stale when they are reused.
-func (p *streamPool) pruneLocked() {
-	for address, s := range p.streams {
+func (p *linkPool) pruneLocked() {
+	for address, s := range p.links {
 		if s.users == 0 && (s.out.conn == nil || !p.inUse(address)) {
 			s.Close()
-			delete(p.streams, address)
+			delete(p.links, address)
 		}
 	}
 }
 
-func (p *streamPool) close() {
+func (p *linkPool) close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, s := range p.streams {
+	for _, s := range p.links {
 		s.Close()
 	}
-	clear(p.streams)
+	clear(p.links)
 }

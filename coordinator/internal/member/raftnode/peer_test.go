@@ -24,8 +24,8 @@ func newFakeDialer() *fakeDialer {
 	return &fakeDialer{dials: make(chan chan dialResult, 100), reports: make(chan uint64, 100)}
 }
 
-func (b *fakeDialer) stream(ctx context.Context, election time.Duration) *stream {
-	return newStream(ctx, election, func(ctx context.Context) (transport.Conn, error) {
+func (b *fakeDialer) link(ctx context.Context, election time.Duration) *link {
+	return newLink(ctx, election, func(ctx context.Context) (transport.Conn, error) {
 		result := make(chan dialResult, 1)
 		b.dials <- result
 		select {
@@ -49,13 +49,13 @@ func batchOf(groups ...uint64) raftpb.MessageBatch {
 	return batch
 }
 
-func TestStream(t *testing.T) {
+func TestLink(t *testing.T) {
 	const long = 10 * testTimeout // makes a tick longer than the test
 	refused := dialResult{err: errors.New("connection refused")}
 
 	t.Run("dials lazily", func(t *testing.T) {
 		b, conn := newFakeDialer(), &fakeConn{}
-		s := b.stream(context.Background(), long)
+		s := b.link(context.Background(), long)
 		defer s.Close()
 		require.Empty(t, b.dials, "nothing to send yet")
 		go b.complete(dialResult{conn: conn})
@@ -67,7 +67,7 @@ func TestStream(t *testing.T) {
 
 	t.Run("reports each failure once per group", func(t *testing.T) {
 		b := newFakeDialer()
-		s := b.stream(context.Background(), long)
+		s := b.link(context.Background(), long)
 		defer s.Close()
 		go b.complete(refused)
 		require.NoError(t, s.SendMessageBatch(batchOf(1, 2, 1)))
@@ -85,7 +85,7 @@ func TestStream(t *testing.T) {
 
 	t.Run("resends on a new connection", func(t *testing.T) {
 		b, broken, next := newFakeDialer(), &fakeConn{err: errors.New("broken")}, &fakeConn{}
-		s := b.stream(context.Background(), long)
+		s := b.link(context.Background(), long)
 		defer s.Close()
 		go func() {
 			b.complete(dialResult{conn: broken})
@@ -100,7 +100,7 @@ func TestStream(t *testing.T) {
 
 	t.Run("backoff", func(t *testing.T) {
 		b := newFakeDialer()
-		s := b.stream(context.Background(), time.Hour)
+		s := b.link(context.Background(), time.Hour)
 		defer s.Close()
 		for _, minutes := range []time.Duration{6, 12, 24, 30, 30} {
 			pause := minutes * time.Minute
@@ -115,12 +115,12 @@ func TestStream(t *testing.T) {
 		conn := &fakeConn{}
 		go b.complete(dialResult{conn: conn})
 		require.NoError(t, s.SendMessageBatch(batchOf(1)))
-		require.Equal(t, 6*time.Minute, s.backoff, "success resets the backoff")
+		require.Less(t, s.backoff.Next(), 6*time.Minute, "success resets the backoff")
 	})
 
 	t.Run("backs off if every connection fails", func(t *testing.T) {
 		dials := 0
-		s := newStream(context.Background(), long, func(context.Context) (transport.Conn, error) {
+		s := newLink(context.Background(), long, func(context.Context) (transport.Conn, error) {
 			dials++
 			return &fakeConn{err: errors.New("broken")}, nil
 		}, func(uint64, uint64) {})
@@ -133,7 +133,7 @@ func TestStream(t *testing.T) {
 
 	simulate(t, "does not block on a slow dial", func(t *testing.T) {
 		b := newFakeDialer()
-		s := b.stream(context.Background(), 10*time.Millisecond)
+		s := b.link(context.Background(), 10*time.Millisecond)
 		defer s.Close()
 		require.NoError(t, s.SendMessageBatch(batchOf(1)))
 		require.NoError(t, s.SendMessageBatch(batchOf(1)))
@@ -147,7 +147,7 @@ func TestStream(t *testing.T) {
 
 	t.Run("Close cleans up a pending dial", func(t *testing.T) {
 		late := &fakeConn{}
-		s := newStream(context.Background(), 10*time.Millisecond, func(ctx context.Context) (transport.Conn, error) {
+		s := newLink(context.Background(), 10*time.Millisecond, func(ctx context.Context) (transport.Conn, error) {
 			<-ctx.Done()
 			return late, nil
 		}, func(uint64, uint64) {})
@@ -159,7 +159,7 @@ func TestStream(t *testing.T) {
 	t.Run("canceled context", func(t *testing.T) {
 		b := newFakeDialer()
 		ctx, cancel := context.WithCancel(context.Background())
-		s := b.stream(ctx, long)
+		s := b.link(ctx, long)
 		cancel()
 		require.NoError(t, s.SendMessageBatch(batchOf(1)))
 		s.Close()
@@ -184,7 +184,7 @@ func (n *fakeNetwork) Dial(context.Context, string, string, transport.Kind) (tra
 
 // Dragonboat closes a connection after a minute without traffic and opens a new
 // one for the next message.
-func TestStreamPool(t *testing.T) {
+func TestLinkPool(t *testing.T) {
 	network := &fakeNetwork{}
 	addresses := map[statemachine.NodeID]string{1: "a:1", 2: "b:1"}
 	cfg := Config{

@@ -75,6 +75,7 @@ func openReplica(ctx context.Context, cfg Config, slot *groupSlot, id catalog.Re
 		notifier: &slot.notifier,
 		counters: &r.counters,
 		onChange: cfg.OnChange,
+		onApply:  cfg.OnApply,
 		onClose: func() {
 			r.running.Store(false)
 			cancel()

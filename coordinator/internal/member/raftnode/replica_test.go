@@ -206,11 +206,11 @@ func TestReplica_Save(t *testing.T) {
 		update(t, from, openEntry(), acquireEntry(t, 2, "theirs"))
 		prepared, err := from.PrepareSnapshot()
 		require.NoError(t, err)
-		var stream bytes.Buffer
-		require.NoError(t, from.SaveSnapshot(prepared, &stream, nil))
+		var link bytes.Buffer
+		require.NoError(t, from.SaveSnapshot(prepared, &link, nil))
 		r, _ := newTestReplica(t)
 		update(t, r, openEntry(), acquireEntry(t, 2, "ours"))
-		require.NoError(t, r.RecoverFromSnapshot(&stream, nil))
+		require.NoError(t, r.RecoverFromSnapshot(&link, nil))
 		require.NoError(t, r.Sync())
 		requireSaved(t, r)
 	})
@@ -254,9 +254,9 @@ func TestReplica_Snapshot(t *testing.T) {
 	save := func(t *testing.T, r *stateMachine) []byte {
 		prepared, err := r.PrepareSnapshot()
 		require.NoError(t, err)
-		var stream bytes.Buffer
-		require.NoError(t, r.SaveSnapshot(prepared, &stream, nil))
-		return stream.Bytes()
+		var link bytes.Buffer
+		require.NoError(t, r.SaveSnapshot(prepared, &link, nil))
+		return link.Bytes()
 	}
 
 	t.Run("round trip", func(t *testing.T) {
@@ -277,10 +277,10 @@ func TestReplica_Snapshot(t *testing.T) {
 		require.NoError(t, err)
 		_, err = from.Update([]sm.Entry{acquireEntry(t, 51, "later")})
 		require.NoError(t, err)
-		var stream bytes.Buffer
-		require.NoError(t, from.SaveSnapshot(prepared, &stream, nil))
+		var link bytes.Buffer
+		require.NoError(t, from.SaveSnapshot(prepared, &link, nil))
 		to, _ := newTestReplica(t)
-		require.NoError(t, to.RecoverFromSnapshot(&stream, nil))
+		require.NoError(t, to.RecoverFromSnapshot(&link, nil))
 		require.Equal(t, dump, dumpOf(t, to))
 	})
 
@@ -295,7 +295,7 @@ func TestReplica_Snapshot(t *testing.T) {
 
 	t.Run("stopped", func(t *testing.T) {
 		from := filled(t)
-		stream := save(t, from)
+		link := save(t, from)
 		stop := make(chan struct{})
 		close(stop)
 		prepared, err := from.PrepareSnapshot()
@@ -303,7 +303,7 @@ func TestReplica_Snapshot(t *testing.T) {
 		require.Equal(t, sm.ErrSnapshotStopped, from.SaveSnapshot(prepared, io.Discard, stop))
 		to, sink := newTestReplica(t)
 		before := dumpOf(t, to)
-		require.Equal(t, sm.ErrSnapshotStopped, to.RecoverFromSnapshot(bytes.NewReader(stream), stop))
+		require.Equal(t, sm.ErrSnapshotStopped, to.RecoverFromSnapshot(bytes.NewReader(link), stop))
 		require.Equal(t, before, dumpOf(t, to))
 		require.Empty(t, sink.installed)
 	})
@@ -316,12 +316,12 @@ func TestReplica_Snapshot(t *testing.T) {
 		require.ErrorIs(t, err, sm.ErrSnapshotStreaming, "Dragonboat panics on any other error")
 	})
 
-	t.Run("corrupt stream changes nothing", func(t *testing.T) {
-		stream := save(t, filled(t))
-		stream[len(stream)/2] ^= 1
+	t.Run("corrupt link changes nothing", func(t *testing.T) {
+		link := save(t, filled(t))
+		link[len(link)/2] ^= 1
 		to := filled(t)
 		before := dumpOf(t, to)
-		err := to.RecoverFromSnapshot(bytes.NewReader(stream), nil)
+		err := to.RecoverFromSnapshot(bytes.NewReader(link), nil)
 		require.ErrorIs(t, err, pebblestore.ErrCorrupt)
 		require.Equal(t, before, dumpOf(t, to))
 		require.Zero(t, to.counters.snapshotsInstalled.Load())

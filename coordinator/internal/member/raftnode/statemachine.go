@@ -30,6 +30,7 @@ type stateMachine struct {
 	watchers keyWatchers
 
 	onChange       func() // see Config.OnChange
+	onApply        func() // may be nil
 	onClose        func()
 	wakeLeaderLoop func()
 
@@ -128,6 +129,9 @@ func (s *stateMachine) Update(entries []sm.Entry) ([]sm.Entry, error) {
 	s.counters.applied.Store(entries[len(entries)-1].Index)
 	for _, e := range applied {
 		s.notifier.applied(e.index, e.events)
+	}
+	if s.onApply != nil {
+		s.onApply()
 	}
 	if sooner {
 		s.wakeLeaderLoop()

@@ -25,7 +25,7 @@ type raftTransport struct {
 	address  string // advertised to peers
 	election time.Duration
 	rules    *messageRules
-	pool     *streamPool
+	pool     *linkPool
 	inbound  *inbound  // set by Create
 	listener io.Closer // nil before Start and after Close
 }
@@ -45,7 +45,7 @@ func newRaftTransport(cfg Config, groups groupTable, rules *messageRules) *raftT
 		address:  cfg.Address,
 		election: cfg.ElectionTimeout,
 		rules:    rules,
-		pool:     newStreamPool(isMemberAddress),
+		pool:     newLinkPool(isMemberAddress),
 	}
 }
 
@@ -100,14 +100,14 @@ func (t *raftTransport) dial(ctx context.Context, target string, kind transport.
 }
 
 // GetConnection implements raftio.ITransport. The connection dials lazily.
-// Connections to one target share a stream, so ctx must last until shutdown.
+// Connections to one target share a link, so ctx must last until shutdown.
 func (t *raftTransport) GetConnection(ctx context.Context, target string) (raftio.IConnection, error) {
-	s := t.pool.acquire(target, func() *stream {
-		return newStream(ctx, t.election, func(ctx context.Context) (transport.Conn, error) {
+	s := t.pool.acquire(target, func() *link {
+		return newLink(ctx, t.election, func(ctx context.Context) (transport.Conn, error) {
 			return t.dial(ctx, target, transport.KindRaft)
 		}, t.rules.reportUnreachable)
 	})
-	return &connection{sharedStream: s, pool: t.pool, rules: t.rules}, nil
+	return &connection{sharedLink: s, pool: t.pool, rules: t.rules}, nil
 }
 
 // GetSnapshotConnection implements raftio.ITransport. On shutdown Dragonboat

@@ -302,7 +302,7 @@ func FuzzInbound(f *testing.F) {
 		{Type: raftpb.Replicate, ShardID: 1, From: 2, To: 1, Entries: []raftpb.Entry{{Index: 1, Term: 1, Cmd: []byte("command")}}},
 		{Type: raftpb.NoOP, ShardID: 1, From: 2, To: 1, Term: 5, Commit: 9, LogTerm: 4},
 		{Type: raftpb.Ping, ShardID: 1, From: 2, To: 7<<32 | 1},
-		{Type: reportType, ShardID: 1, From: 2, To: 1},
+		{Type: suspicionType, ShardID: 1, From: 2, To: 1},
 	}}).Marshal()
 	require.NoError(f, err)
 	f.Add(batch)

@@ -107,7 +107,7 @@ func (o *raftMonitor) check(g *raftGroup, m raftpb.Message) error {
 		return g.checkVote(ballot{m.From, m.Term}, m.To)
 	case m.Type == raftpb.NoOP && m.Commit != 0: // a commit announcement
 		return g.checkCommitted(entryID{m.Commit, m.LogTerm})
-	case m.Type == raftpb.Pong: // a failover report, whose Hint is the leader and HintHigh the term
+	case m.Type == raftpb.Pong: // a failover suspicion, whose Hint is the leader and HintHigh the term
 		return o.checkDown(g, m.Hint, m.HintHigh)
 	}
 	return nil

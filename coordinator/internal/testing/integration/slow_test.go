@@ -37,7 +37,7 @@ func TestSlowLeader_StepsDownUntilRecovered(t *testing.T) {
 func testSlowLeader(t *testing.T, fault string, groups int) {
 	var fsync atomic.Int64
 	c := newGatedCluster(t, func(env *hooks.Env, cfg *member.Config) {
-		cfg.Groups, env.DisableLeaderBalancing, env.OnChange = groups, false, nil
+		cfg.Groups, env.DisableLeaderBalancing, env.OnApply = groups, false, nil
 		slowLog := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if cfg.NodeID == 1 && (op.Kind == errorfs.OpFileSync || op.Kind == errorfs.OpFileSyncData) {
 				time.Sleep(time.Duration(fsync.Load()))

@@ -49,16 +49,6 @@ type gatedNode struct {
 	disk     *harness.Gate // when closed, stalls access to the Raft log
 }
 
-// onChange stalls the local apply loop, but not leader changes or events from another member.
-//
-// The stalled loop holds the mutex under which the node delivers leader changes. The node must
-// therefore see none while it is stalled, or virtual time stops and the test hangs.
-func (n *gatedNode) onChange() {
-	if bytes.Contains(debug.Stack(), []byte("/raftnode.(*stateMachine).")) {
-		n.apply.Pass()
-	}
-}
-
 // optionalDialer fails the router's dials unless it is enabled.
 type optionalDialer struct {
 	transport.StreamDialer
@@ -84,7 +74,7 @@ func newGatedCluster(t *testing.T, changes ...func(*hooks.Env, *member.Config)) 
 	for i := 1; i <= 3; i++ {
 		n := &gatedNode{apply: harness.NewGate(), batches: harness.NewGate(), disk: harness.NewGate()}
 		env := hooks.Env{
-			Network: c.network.Join, OnChange: n.onChange, DisableLeaderBalancing: true,
+			Network: c.network.Join, OnApply: n.apply.Pass, DisableLeaderBalancing: true,
 			Dialer: func(self transport.Identity) transport.StreamDialer {
 				return optionalDialer{c.network.Dialer(self, c.address(i)), &c.failover}
 			},
@@ -371,8 +361,6 @@ func electStalledNode(t *testing.T) (*gatedCluster, token.Token) {
 	node1, node2, node3 := c.node(1), c.node(2), c.node(3)
 	c.moveLeader(1)
 	node2.apply.Close()
-	// With latency, node 2 delivers the leader change before it can commit an entry and stall.
-	c.network.Delay(c.address(3), c.address(2), time.Millisecond, time.Millisecond)
 	// Node 2 receives the entries, but its acknowledgments are dropped.
 	c.network.Isolate(c.address(3))
 	c.network.BlackHole(c.address(2), c.address(1))

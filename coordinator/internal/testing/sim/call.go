@@ -126,7 +126,8 @@ func (c *call) release() {
 	if c.delivered {
 		end = (*session.Session).Abandon
 		panicked := c.caller.random.chance(5) // in the function passed to Do
-		if c.clean = c.valid() && !c.lost && !panicked; c.clean {
+		c.clean = c.valid() && !c.lost && !panicked
+		if c.clean {
 			end = (*session.Session).Release
 		}
 	}
@@ -277,7 +278,8 @@ func (c *call) onGranted(e session.Granted, cancelPending bool) {
 	}
 	n.sim.count["held"]++
 	c.granted = e
-	if c.state = oracle.requests[e.Lease]; c.state == nil {
+	c.state = oracle.requests[e.Lease]
+	if c.state == nil {
 		oracle.fail("G3", "%v received %v, which has ended", c, e.Lease)
 		return
 	}

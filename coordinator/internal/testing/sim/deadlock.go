@@ -28,7 +28,8 @@ func (c *call) scheduleDeadlockCheck(after time.Duration) {
 func (c *call) detectDeadlock(self statemachine.LeaseRef, results [][]statemachine.WaitQueue) {
 	n, sim, reads := c.driver.n, c.driver.n.sim, 0
 	cycle, next := deadlock.Detect(self, c.req.Holding, func(id statemachine.GroupID, requests []statemachine.LeaseID) ([]statemachine.WaitQueue, error) {
-		if reads++; reads <= len(results) {
+		reads++
+		if reads <= len(results) {
 			return results[reads-1], nil
 		}
 		n.timer(n.random.within(sim.cfg.latency)+n.faults.applyDelay(), func() {

@@ -320,7 +320,8 @@ func (d *driver) recordCommands(b statemachine.Batch) {
 			if ca := d.calls[refOf(c.RequestID)]; ca != nil {
 				id := statemachine.LeaseID{Session: b.Session, Seq: c.Seq}
 				d.bySeq[c.Seq], d.g.oracle.calls[id] = ca, ca
-				if ca.ids = append(ca.ids, id); len(ca.ids) > 1 {
+				ca.ids = append(ca.ids, id)
+				if len(ca.ids) > 1 {
 					d.n.sim.count["resubmitted"]++
 				}
 			}

@@ -155,7 +155,8 @@ func loseResponses(sim *simulation, inj *injection) {
 func forceElection(sim *simulation, inj *injection) {
 	g := sim.groups[inj.group]
 	before := g.leader
-	if g.elect(); g.leader != nil && g.leader != before {
+	g.elect()
+	if g.leader != nil && g.leader != before {
 		sim.count["election"]++
 	}
 }

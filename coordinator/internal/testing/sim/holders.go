@@ -96,7 +96,8 @@ func (hc *holderChecker) remove(c *call) {
 }
 
 func (hc *holderChecker) set(key string, holders []*call) {
-	if hc.byKey[key] = holders; len(holders) == 0 {
+	hc.byKey[key] = holders
+	if len(holders) == 0 {
 		delete(hc.byKey, key)
 	}
 	hc.contested = slices.DeleteFunc(hc.contested, func(k string) bool { return k == key })

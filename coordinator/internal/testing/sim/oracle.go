@@ -249,7 +249,8 @@ func (o *oracle) event(e statemachine.Event) {
 		o.contended(e)
 	case statemachine.Recalled:
 		s, c := o.lookup(e.Lease, "recalled"), o.calls[e.Lease]
-		if s.recalledAt = o.g.lastIndex(); c != nil && c.canceled {
+		s.recalledAt = o.g.lastIndex()
+		if c != nil && c.canceled {
 			s.idleAtRecall = true
 			o.g.sim.count["idle recalls"]++
 		}
@@ -409,7 +410,8 @@ func (o *oracle) dequeue(id statemachine.LeaseID, s *requestState) {
 		if i := slices.Index(queue, id); i >= 0 {
 			queue = slices.Delete(queue, i, i+1)
 		}
-		if o.queues[c.Key] = queue; len(queue) == 0 {
+		o.queues[c.Key] = queue
+		if len(queue) == 0 {
 			delete(o.queues, c.Key)
 		}
 	}

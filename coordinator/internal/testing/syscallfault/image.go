@@ -179,7 +179,8 @@ func (img *Image) find(at string) (*inode, error) {
 		return found, nil
 	}
 	for _, part := range strings.Split(at, "/") {
-		if found = found.cachedNames[part]; found == nil {
+		found = found.cachedNames[part]
+		if found == nil {
 			return nil, fmt.Errorf("%s: %w", at, syscall.ENOENT)
 		}
 	}

@@ -30,11 +30,12 @@ type Conn struct {
 	cancel  context.CancelCauseFunc
 	lowDisk atomic.Bool
 
-	queued, received, pingNow chan struct{}
-	queries, admins           chan struct{} // semaphores
+	queue *wait.Queue[wire.Request] // bounded indirectly, because a stalled connection is closed
+
+	received, pingNow chan struct{}
+	queries, admins   chan struct{} // semaphores
 
 	mu     sync.Mutex
-	queue  []wire.Request // bounded indirectly, because a stalled connection is closed
 	lastID uint64
 	reads  map[uint64]chan wire.Response
 }
@@ -76,7 +77,7 @@ func Dial(ctx context.Context, dialer transport.StreamDialer, address string, se
 		Node:     statemachine.NodeID(stream.Peer().Node),
 		Cluster:  w.Cluster,
 		stream:   stream,
-		queued:   make(chan struct{}, 1),
+		queue:    wait.NewQueue[wire.Request](),
 		received: make(chan struct{}, 1),
 		pingNow:  make(chan struct{}, 1),
 		queries:  make(chan struct{}, wire.MaxQueries),
@@ -206,30 +207,25 @@ func (c *Conn) call(ctx context.Context, semaphore chan struct{}, r wire.Request
 
 // send queues a request. It drops the request if the connection has ended.
 func (c *Conn) send(r wire.Request) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
 	if c.ctx.Err() == nil {
-		c.queue = append(c.queue, r)
-		wait.Notify(c.queued)
+		c.queue.Put(r)
 	}
 }
 
 func (c *Conn) writeLoop() error {
 	for {
 		select {
-		case <-c.queued:
+		case <-c.queue.Ready():
 		case <-c.Done():
 			return nil
 		}
-		c.mu.Lock()
-		queue := c.queue
-		c.queue = nil
-		c.mu.Unlock()
-		for i := range queue {
-			if err := wire.Send(c.stream, &queue[i]); err != nil {
+		requests := c.queue.Take()
+		for i := range requests {
+			if err := wire.Send(c.stream, &requests[i]); err != nil {
 				return err
 			}
 		}
+		clear(requests)
 	}
 }
 

@@ -22,7 +22,7 @@ import (
 
 const (
 	exchangeTimeout = 5 * time.Second
-	// idleMargin is how long after a missed probe Serve closes a stream.
+	// idleMargin is how long after a missed exchange Serve closes a stream.
 	idleMargin = 10 * exchangeTimeout
 	// pollRetries is the time between the exchanges of a node that is not a member, in
 	// multiples of Config.RetryInterval.
@@ -106,14 +106,14 @@ func (g *Gate) Serve(stream transport.Stream) {
 	node := catalog.NodeID(stream.Peer().Node)
 	// When a member stores a catalog that removes this node, it stops treating the node as a peer
 	// and closes this stream without sending that catalog. The node would learn of its removal
-	// only at its next probe. So it asks the member whenever the stream ends.
+	// only at its next exchange. So it asks the member whenever the stream ends.
 	defer g.wake(node)
 	// When this node stops, closing the stream tells the peer at once.
 	if g.ctx.Err() == nil {
 		defer context.AfterFunc(g.ctx, func() { _ = stream.Close() })()
 	}
 	for {
-		idle := time.AfterFunc(g.cfg.ProbeInterval+idleMargin, func() { _ = stream.Close() })
+		idle := time.AfterFunc(g.cfg.ExchangeInterval+idleMargin, func() { _ = stream.Close() })
 		request, err := g.receive(stream)
 		idle.Stop()
 		if err != nil {
@@ -411,9 +411,9 @@ func (g *Gate) beginExchange(p *peer) bool {
 // to other nodes, so those must poll.
 func (g *Gate) interval() time.Duration {
 	if g.cfg.Identity.State().Admitted() {
-		return g.cfg.ProbeInterval
+		return g.cfg.ExchangeInterval
 	}
-	return min(pollRetries*g.cfg.RetryInterval, g.cfg.ProbeInterval)
+	return min(pollRetries*g.cfg.RetryInterval, g.cfg.ExchangeInterval)
 }
 
 func (g *Gate) handleResponse(p *peer, address string, m message) error {
@@ -538,9 +538,9 @@ func (g *Gate) Reports() catalog.Reports {
 	return reports
 }
 
-// Probe returns the report of this node, and new reports from those of the selected
+// Refresh returns the report of this node, and new reports from those of the selected
 // peers that respond within the timeout.
-func (g *Gate) Probe(ctx context.Context, timeout time.Duration, selected func(catalog.NodeID) bool) catalog.Reports {
+func (g *Gate) Refresh(ctx context.Context, timeout time.Duration, selected func(catalog.NodeID) bool) catalog.Reports {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	before := map[*peer]uint64{}

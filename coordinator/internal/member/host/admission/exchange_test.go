@@ -29,7 +29,7 @@ func TestExchange_OutdatedCatalogNeverStopsPeer(t *testing.T) {
 			three = cl.startAt(3, three.id.Dir, address(3))
 			map[catalog.NodeID]*node{1: three, 3: one}[caller].peers[caller].cancel()
 			cl.network.HealAll()
-			time.Sleep(probeInterval)
+			time.Sleep(exchangeInterval)
 
 			_, err := three.dialRaft(1)
 			require.Equal(t, protocol.CodeDirectory, codeOf(err))
@@ -61,7 +61,7 @@ func TestExchange_Idle(t *testing.T) {
 				tc.prepare(cl)
 				two := cl.start(2)
 				one.requests.Store(0)
-				time.Sleep(3 * probeInterval)
+				time.Sleep(3 * exchangeInterval)
 				require.EqualValues(t, 3, one.requests.Load())
 				require.Equal(t, tc.want, codeOf(one.Peers()[0].Err))
 				require.Equal(t, tc.want != 0, one.Unreachable(2))
@@ -89,13 +89,13 @@ func TestExchange_TracksPeers(t *testing.T) {
 		require.Empty(t, one.log.String(), "a restart is routine")
 
 		cl.network.BlackHole(address(2), address(1))
-		probed := one.Probe(t.Context(), time.Second, func(catalog.NodeID) bool { return true })
-		require.Equal(t, []catalog.NodeID{1, 3}, slices.Sorted(maps.Keys(probed)))
+		refreshed := one.Refresh(t.Context(), time.Second, func(catalog.NodeID) bool { return true })
+		require.Equal(t, []catalog.NodeID{1, 3}, slices.Sorted(maps.Keys(refreshed)))
 		time.Sleep(time.Minute)
 		require.True(t, one.Unreachable(2))
 		require.Len(t, one.Reports(), 2)
 		cl.network.HealAll()
-		time.Sleep(probeInterval)
+		time.Sleep(exchangeInterval)
 		for _, text := range []string{"peer unreachable", "peer connection restored"} {
 			require.Equal(t, 1, strings.Count(one.log.String(), text), text)
 		}
@@ -194,7 +194,7 @@ func TestExchange_ReportsDownPeer(t *testing.T) {
 
 		cl.start(2)
 		cl.network.Isolate(address(2))
-		time.Sleep(3 * probeInterval)
+		time.Sleep(3 * exchangeInterval)
 		require.True(t, one.Unreachable(2))
 		require.Zero(t, one.closedAt(2), "a timeout is not a refusal")
 	})

@@ -28,9 +28,9 @@ type Config struct {
 	Addresses map[catalog.NodeID]string
 	// Dial opens a stream that the peer passes to Gate.Serve.
 	Dial func(ctx context.Context, address string) (transport.Stream, error)
-	// RetryInterval is the delay after a failed exchange, and ProbeInterval the delay
+	// RetryInterval is the delay after a failed exchange, and ExchangeInterval the delay
 	// after a successful one.
-	RetryInterval, ProbeInterval time.Duration
+	RetryInterval, ExchangeInterval time.Duration
 
 	// OnCatalog receives a peer's catalog, which may be old or from another cluster.
 	OnCatalog func(*catalog.Catalog)

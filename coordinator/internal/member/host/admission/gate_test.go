@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-const probeInterval = 10 * time.Second
+const exchangeInterval = 10 * time.Second
 
 // cluster holds the directories of three members, which are not running.
 type cluster struct {
@@ -121,7 +121,7 @@ func (cl *cluster) startAt(id catalog.NodeID, dir, at string) *node {
 			stream, err := dialer.DialStream(ctx, to)
 			return countingStream{stream, &n.requests}, err
 		},
-		RetryInterval: time.Second / 4, ProbeInterval: probeInterval,
+		RetryInterval: time.Second / 4, ExchangeInterval: exchangeInterval,
 		OnCatalog: n.offered.Store, OnChange: func() {}, OnRejected: n.rejected.Store,
 		OnDown:  func(peer catalog.NodeID, closed time.Time) { n.down.Store(peer, closed) },
 		Explain: func(r *transport.RejectedError) error { return r },
@@ -146,7 +146,7 @@ func (cl *cluster) startAt(id catalog.NodeID, dir, at string) *node {
 	return n
 }
 
-// settle waits long enough for exchanges and retries, but not for a periodic probe.
+// settle waits long enough for exchanges and retries, but not for a periodic exchange.
 func settle() {
 	time.Sleep(time.Second)
 	synctest.Wait()
@@ -273,7 +273,7 @@ func TestGate_RejectedCopyStopsAllTraffic(t *testing.T) {
 			require.True(t, three.receives(out) && one.receives(in))
 
 			cl.network.HealAll()
-			time.Sleep(probeInterval)
+			time.Sleep(exchangeInterval)
 			require.Equal(t, want, codeOf(one.rejected.Load()))
 			require.False(t, three.receives(out) || one.receives(in))
 			_, err = one.dialRaft(3)

@@ -2,7 +2,7 @@
 // because the leader's process has exited. It performs no I/O and reads no clock.
 //
 // The kernel closes the connections of a dead process and refuses new ones. A voter that
-// observes both suspects its leader, and sends a suspicion ([Report]) to the other voters.
+// observes both suspects its leader, and sends a suspicion ([Suspicion]) to the other voters.
 //
 // An ordinary election starts with PreVote, in which voters that still receive heartbeats
 // refuse the candidate. An early campaign skips PreVote, so it would depose even a healthy
@@ -43,16 +43,16 @@ func (p Position) Compare(q Position) int {
 	return cmp.Or(cmp.Compare(p.Term, q.Term), cmp.Compare(p.Index, q.Index))
 }
 
-// Report is a suspicion: it states that a voter in Term finds its last leader down. Log and
+// Suspicion is a suspicion: it states that a voter in Term finds its last leader down. Log and
 // Slow rank the sender as a candidate.
-type Report struct {
+type Suspicion struct {
 	Leader catalog.ReplicaID
 	Term   uint64
 	Log    Position
 	Slow   bool
 }
 
-func (r Report) priority() int {
+func (r Suspicion) priority() int {
 	if r.Slow {
 		return 0
 	}
@@ -84,10 +84,10 @@ type State struct {
 
 // Action is the result of a step.
 type Action struct {
-	Report Report
-	// SendTo lists the replicas to which the caller must send Report.
+	Suspicion Suspicion
+	// SendTo lists the replicas to which the caller must send Suspicion.
 	SendTo []catalog.ReplicaID
-	// Campaign asks for an election, provided that Raft is still in Report.Term.
+	// Campaign asks for an election, provided that Raft is still in Suspicion.Term.
 	Campaign bool
 }
 
@@ -113,13 +113,13 @@ type Detector struct {
 }
 
 type received struct {
-	Report
+	Suspicion
 	at time.Time
 }
 
 // round is an attempt to replace the leader in one term.
 type round struct {
-	suspicion Report    // this replica's own
+	suspicion Suspicion // this replica's own
 	closed    time.Time // the State.Closed that caused the round
 	start     time.Time
 	sent      time.Time // when the suspicion was last sent
@@ -132,7 +132,7 @@ func New(self catalog.ReplicaID, election time.Duration) *Detector {
 }
 
 // Receive records another replica's suspicion. The caller must then call Step.
-func (d *Detector) Receive(now time.Time, from catalog.ReplicaID, r Report) {
+func (d *Detector) Receive(now time.Time, from catalog.ReplicaID, r Suspicion) {
 	d.received[from] = received{r, now}
 }
 
@@ -149,7 +149,7 @@ func (d *Detector) Step(now time.Time, s State) (a Action) {
 	}
 	r := &d.round
 	if r.suspicion.Term != s.Term || !r.closed.Equal(s.Closed) {
-		*r = round{suspicion: Report{Leader: s.Leader.ID, Term: s.Term}, closed: s.Closed, start: now}
+		*r = round{suspicion: Suspicion{Leader: s.Leader.ID, Term: s.Term}, closed: s.Closed, start: now}
 	}
 	// The term has risen, so an election is in progress. Give it time to finish, because
 	// another campaign would raise the term again and cancel it.
@@ -169,7 +169,7 @@ func (d *Detector) Step(now time.Time, s State) (a Action) {
 		a.SendTo = peers
 		r.sent = now
 	}
-	a.Report = r.suspicion
+	a.Suspicion = r.suspicion
 	a.Campaign = d.shouldCampaign(now, peers, s.Unreachable)
 	return a
 }

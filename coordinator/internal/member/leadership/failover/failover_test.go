@@ -97,10 +97,10 @@ func (m *model) step(r *replica) {
 	a := r.Step(m.time(), r.State)
 	for _, id := range a.SendTo {
 		m.senders[r] = true
-		report := a.Report
+		report := a.Suspicion
 		m.soon(m.replicas[id], func() { m.replicas[id].Receive(m.time(), r.self, report) })
 	}
-	if term := a.Report.Term; a.Campaign {
+	if term := a.Suspicion.Term; a.Campaign {
 		m.soon(r, func() {
 			if term == r.Term && r.vote != r.self && m.now >= r.busyUntil {
 				m.campaign(r)

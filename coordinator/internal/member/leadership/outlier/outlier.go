@@ -39,14 +39,14 @@ const (
 	penalty   = 2
 	slowScore = 5 * penalty
 
-	// reportRounds is the number of rounds that a report covers, and for which it is valid.
+	// sampleRounds is the number of rounds that a sample covers, and for which it is valid.
 	//
 	// Suppose that all members stall in every second round, but not in the same rounds. If a
-	// report covered only the last round, each member would compare its stall with a good round
+	// sample covered only the last round, each member would compare its stall with a good round
 	// of its peers, and all would become slow although none is worse than the others. A score
-	// rises only if stalls are less than penalty+1 rounds apart. A report that holds the highest
+	// rises only if stalls are less than penalty+1 rounds apart. A sample that holds the highest
 	// latency of that many rounds therefore includes a stall of every peer that stalls as often.
-	reportRounds = penalty + 1
+	sampleRounds = penalty + 1
 
 	// A slow member recovers after minRecoveryRounds consecutive good rounds. Suppose that it is
 	// slow only under the load of leading. It steps down, recovers, receives groups from leader
@@ -58,15 +58,15 @@ const (
 	relapseRounds = 600
 )
 
-// Report is what a member tells its peers in each round.
-type Report struct {
+// Sample is what a member tells its peers in each round.
+type Sample struct {
 	Latency time.Duration // highest of its recent rounds
 	Slow    bool
 }
 
 type peer struct {
-	Report
-	round     int           // in which the report arrived
+	Sample
+	round     int           // in which the sample arrived
 	roundTrip time.Duration // 0 if unknown
 }
 
@@ -75,7 +75,7 @@ type Detector struct {
 	election time.Duration
 	peers    map[statemachine.NodeID]peer
 	round    int
-	recent   [reportRounds]time.Duration
+	recent   [sampleRounds]time.Duration
 
 	slow      bool
 	score     int // 0 while slow
@@ -89,15 +89,15 @@ func New(election time.Duration) *Detector {
 	return &Detector{election: election, peers: map[statemachine.NodeID]peer{}}
 }
 
-// Report returns the member's current report.
-func (d *Detector) Report() Report { return Report{slices.Max(d.recent[:]), d.slow} }
+// Sample returns the member's current sample.
+func (d *Detector) Sample() Sample { return Sample{slices.Max(d.recent[:]), d.slow} }
 
-// Receive records a peer's report.
-func (d *Detector) Receive(from statemachine.NodeID, r Report) {
+// Receive records a peer's sample.
+func (d *Detector) Receive(from statemachine.NodeID, r Sample) {
 	d.peers[from] = peer{r, d.round, d.peers[from].roundTrip}
 }
 
-// SetRoundTrip records the round trip time to a peer, if that peer has a valid report.
+// SetRoundTrip records the round trip time to a peer, if that peer has a valid sample.
 func (d *Detector) SetRoundTrip(to statemachine.NodeID, roundTrip time.Duration) {
 	if p, ok := d.peers[to]; ok {
 		p.roundTrip = max(roundTrip, 1)
@@ -116,7 +116,7 @@ func (d *Detector) Undecided() bool { return d.score > 0 || d.good > 0 }
 func (d *Detector) EndRound(local time.Duration) (network time.Duration) {
 	var roundTrips []time.Duration
 	for id, p := range d.peers {
-		if d.round-p.round >= reportRounds {
+		if d.round-p.round >= sampleRounds {
 			delete(d.peers, id)
 		} else if p.roundTrip > 0 {
 			roundTrips = append(roundTrips, p.roundTrip)
@@ -127,7 +127,7 @@ func (d *Detector) EndRound(local time.Duration) (network time.Duration) {
 		network = roundTrips[(len(roundTrips)-1)/2]
 	}
 	d.round++
-	d.recent[d.round%reportRounds] = local + network
+	d.recent[d.round%sampleRounds] = local + network
 	d.update(d.isBad(local + network))
 	return network
 }
@@ -139,11 +139,11 @@ func (d *Detector) isBad(latency time.Duration) bool {
 		latency += latency / 2
 	}
 	if len(d.peers) == 0 {
-		// A peer reports only while its log is written, so there may be nobody to compare with.
+		// A peer sends samples only while its log is written, so there may be nobody to compare with.
 		// Suppose that a leader's apply loop stalls and a holder then dies. The leader still sends
 		// heartbeats, so there is no election. It has not applied the holder's last renewal, so
 		// its Expire commands are outdated and have no effect. The key stays locked until this
-		// member steps down, which must therefore not depend on reports.
+		// member steps down, which must therefore not depend on samples.
 		return latency > stallElections*d.election
 	}
 	// A slow peer does not count as faster. It has given away its groups, so its latency says

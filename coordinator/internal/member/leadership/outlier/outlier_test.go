@@ -25,14 +25,14 @@ func run(rounds int, links []time.Duration, local func(member, round int) time.D
 		for i, d := range all {
 			for j, peer := range all {
 				if i != j && local(j, round) != silent {
-					d.Receive(statemachine.NodeID(j), peer.Report())
+					d.Receive(statemachine.NodeID(j), peer.Sample())
 					d.SetRoundTrip(statemachine.NodeID(j), links[i]+links[j])
 				}
 			}
 		}
 		for i, d := range all {
-			was := d.Report().Slow
-			if d.EndRound(local(i, round)); d.Report().Slow != was {
+			was := d.Sample().Slow
+			if d.EndRound(local(i, round)); d.Sample().Slow != was {
 				changes[i] = append(changes[i], round)
 			}
 		}
