@@ -428,6 +428,9 @@ func (cl *call) canceledError(ctx context.Context) error {
 		return fmt.Errorf("queued behind another request: %w", err)
 	}
 	blocker := holders[0].String() + formatMore(len(holders)-1)
+	if len(cl.owner.keys) == 1 {
+		blocker = holders[0].describe() // Error already names the key
+	}
 	if !g.route.Local() {
 		blocker += " (as of the start of the wait)"
 	}

@@ -118,7 +118,7 @@ func TestAcquire_ContextErrors(t *testing.T) {
 				err := n.AcquireUntilTimeout(t, "key", opts...)
 				require.ErrorIs(t, err, context.DeadlineExceeded)
 				require.NotErrorIs(t, err, coordinator.ErrUnavailable)
-				require.ErrorContains(t, err, `"key" is held by node 2 with token `+holder.Token().String())
+				require.ErrorContains(t, err, `"key": held by node 2 with token `+holder.Token().String())
 				require.NotContains(t, err.Error(), "a secret")
 				c.Node(2).WaitQueueLen(t, "key", 0)
 			}
@@ -542,7 +542,7 @@ func TestAcquire_TimeoutMessage(t *testing.T) {
 		wait := coordinator.WithWaitTimeout(harness.TTL * 3 / 4)
 
 		_, err := n.Coordinator().Acquire(ctx, "key", wait)
-		require.Regexp(t, `^palisade: Acquire "key": "key" is held by node 2 [^;]*: context deadline exceeded$`, err.Error())
+		require.Regexp(t, `^palisade: Acquire "key": held by node 2 [^;]*: context deadline exceeded$`, err.Error())
 		require.NotErrorIs(t, err, coordinator.ErrUnavailable)
 		n.WaitQueueLen(t, "key", 0)
 

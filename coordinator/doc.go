@@ -52,7 +52,7 @@
 // # Keys and groups
 //
 // A key is any string of 1 to 512 bytes. Keys are sharded by hash over
-// Config.Groups Raft groups, each with its own leader and token counter. If a
+// member.Config.Groups Raft groups, each with its own leader and token counter. If a
 // key contains a hash tag in braces, only the tag is hashed, so "{42}/cart" and
 // "{42}/orders" belong to the same group. [Coordinator.AcquireAll] locks keys in
 // any number of groups.
@@ -60,7 +60,7 @@
 // # Membership
 //
 // [Coordinator.AddMember], [Coordinator.ReplaceMember] and [Coordinator.RemoveMember]
-// change the cluster while it serves locks. With Config.Replicas, each group is stored
+// change the cluster while it serves locks. With member.Config.Replicas, each group is stored
 // on only some members, so more members add capacity. member.Recovery replaces a cluster
 // that has permanently lost a quorum. [Coordinator.Cluster] describes the members and groups,
 // with the types of package [github.com/palisade-go/palisade/coordinator/topology].

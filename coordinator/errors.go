@@ -57,7 +57,7 @@ var (
 	ErrNotFound = errors.New("not found")
 
 	// ErrTokensExhausted means that the key's group has issued the last fencing
-	// token of its epoch. The condition is permanent; see Config.Epoch.
+	// token of its epoch. The condition is permanent; see member.Config.Epoch.
 	ErrTokensExhausted = token.ErrExhausted
 
 	// ErrInvalid means that an argument is invalid. The call had no effect.

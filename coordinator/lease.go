@@ -39,7 +39,7 @@ func (s State) String() string {
 //
 // Always release a lease. Garbage collection never does so: an unreachable Lease
 // stays locked until its max hold elapses or the Coordinator closes. Such a leak
-// is reported to Config.Logger unless the request has an ID.
+// is reported to member.Config.Logger unless the request has an ID.
 //
 // A Lease is safe for concurrent use. Only Release and EnsureRemaining block.
 type Lease struct {

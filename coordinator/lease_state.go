@@ -468,7 +468,7 @@ func (s *leaseState) loseLocked(reason LossReason, cause error, now clock.Instan
 		// The only part has expired, so there is nothing left for the holder to rely on.
 		s.releaseLocked(now)
 	default:
-		// Suppose the holder calls Remaining, is told 10 s, and starts a write of 5 s. Then the
+		// Suppose the holder calls Remaining, gets 10 s, and starts a write of 5 s. Then the
 		// lease is revoked, or a part in another group is lost. If this process released the
 		// keys now, their next holder would overlap with that write. They therefore stay
 		// locked until the holder calls Release, or the group ends them.

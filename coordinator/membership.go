@@ -38,12 +38,12 @@ var (
 )
 
 // AddMember adds a member with the given ID and host:port. Start the new node, before or
-// after the call, with an empty data directory and Config.Join. It receives replicas
+// after the call, with an empty data directory and member.Config.Join. It receives replicas
 // only once it runs, and each replica votes only after it has caught up. A one-member
 // cluster starts replicating only when three members are running.
 //
 // The change stays pending unless the node has the members' ElectionTimeout, and address
-// as its own entry in Config.Peers.
+// as its own entry in member.Config.Peers.
 //
 // AddMember blocks until the cluster has recorded the request, which needs a quorum in
 // group 1. The change then continues in the background, even across restarts; use
@@ -64,7 +64,7 @@ func (c *Coordinator) AddMember(ctx context.Context, id NodeID, address string) 
 //
 // RemoveMember blocks and fails like [Coordinator.AddMember]. It also returns:
 //   - [ErrNotMember]: there is no such member, perhaps because of an earlier call.
-//   - [ErrUnsafeChange]: fewer than max(3, Config.Replicas) members would remain, or a group
+//   - [ErrUnsafeChange]: fewer than max(3, member.Config.Replicas) members would remain, or a group
 //     would lack a running majority. A member without replicas can always be removed.
 //   - [ErrConflict]: no member can take its replicas until an earlier change has finished.
 func (c *Coordinator) RemoveMember(ctx context.Context, id NodeID) error {
@@ -72,7 +72,7 @@ func (c *Coordinator) RemoveMember(ctx context.Context, id NodeID) error {
 }
 
 // ReplaceMember rebuilds a member whose data directory is lost or damaged. Start the node,
-// before or after the call, with the same ID, an empty directory and Config.Join. It may
+// before or after the call, with the same ID, an empty directory and member.Config.Join. It may
 // have a new address. If the node returns with its old directory instead, the request is
 // canceled.
 //

@@ -98,7 +98,7 @@ func WithPermits(n, capacity int) AcquireOption {
 //
 // d must be positive, at most 24 hours, and no longer than any max hold. The group waits
 // 1.05 × d to allow for clock drift. Restarting the members adds their downtime, and can
-// repeat up to about one minute of the hold. [Config.Recover] discards minimum holds.
+// repeat up to about one minute of the hold. member.Config.Recover discards minimum holds.
 //
 // During the hold, a shared lease blocks only writers, and a semaphore lease occupies only
 // its own permits. If the keys are in several groups, each group measures d from its own
@@ -119,7 +119,7 @@ func WithMinHold(d time.Duration) AcquireOption {
 // An end is unclean if the lease is lost for any reason, including revocation and Close, or
 // if the function passed to Do panics. Releasing a held lease causes no delay.
 //
-// d must be positive, and at most 1 minute or Config.MaxTTL, whichever is less. Clock drift,
+// d must be positive, and at most 1 minute or member.Config.MaxTTL, whichever is less. Clock drift,
 // restarts and lock modes affect it as they do [WithMinHold]. Like a minimum hold, it does not
 // apply to keys that the acquire call never returned.
 func WithLockDelay(d time.Duration) AcquireOption {
@@ -146,7 +146,7 @@ func WithCache(d time.Duration) AcquireOption {
 }
 
 // WithTTL sets how long the lease survives without a renewal, from
-// 4 × Config.ElectionTimeout to Config.MaxTTL. The default is Config.TTL or
+// 4 × member.Config.ElectionTimeout to member.Config.MaxTTL. The default is member.Config.TTL or
 // ClientConfig.TTL.
 //
 // The Coordinator renews the lease about every d/4. A short TTL frees a crashed
@@ -166,7 +166,7 @@ func WithWaitTimeout(d time.Duration) AcquireOption {
 
 // WithMaxHold limits the lease's total lifetime, regardless of renewals. The
 // holder loses the lease within 0.9 × d of the grant, and the group frees the key
-// after d. d must be at least 4 × Config.ElectionTimeout. By default there is no
+// after d. d must be at least 4 × member.Config.ElectionTimeout. By default there is no
 // limit.
 func WithMaxHold(d time.Duration) AcquireOption {
 	return func(o *acquireOptions) { o.maxHold, o.hasMaxHold = d, true }

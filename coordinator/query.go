@@ -67,9 +67,12 @@ func (d Delay) String() string { return enumName(d, "none", "minimum hold", "loc
 
 // String describes the holder in one line. It omits Metadata, which may be
 // private.
-func (h Holder) String() string {
+func (h Holder) String() string { return fmt.Sprintf("%q is %s", h.Key, h.describe()) }
+
+// describe is like String, but omits the key.
+func (h Holder) describe() string {
 	if h.Delay != DelayNone {
-		return fmt.Sprintf("%q is in the %v of an ended lease of %v with token %s", h.Key, h.Delay, h.Process, h.Token)
+		return fmt.Sprintf("in the %v of an ended lease of %v with token %s", h.Delay, h.Process, h.Token)
 	}
 	mode := ""
 	if h.Access.Mode != ModeExclusive {
@@ -77,7 +80,7 @@ func (h Holder) String() string {
 	} else if h.Cached {
 		mode = " or cached"
 	}
-	s := fmt.Sprintf("%q is held%s by %v with token %s since about %s", h.Key, mode, h.Process, h.Token, h.Since.UTC().Format(time.RFC3339))
+	s := fmt.Sprintf("held%s by %v with token %s since about %s", mode, h.Process, h.Token, h.Since.UTC().Format(time.RFC3339))
 	if h.Revoked {
 		s += " (revoked)"
 	}
@@ -131,7 +134,7 @@ func waiterOf(w statemachine.Waiter) Request {
 // [Coordinator.Watch]. A free key has no Holders, no Delayed and a QueueLength of zero.
 type KeyInfo struct {
 	Key   string
-	Group int // from 1 to Config.Groups
+	Group int // from 1 to member.Config.Groups
 
 	// Holder is the first element of Holders, or nil if there is none.
 	Holder *Holder

@@ -87,9 +87,10 @@ func (g Group) Next(group statemachine.GroupID, leader ReplicaID, m Membership, 
 	// three, so the group would depend on the new replica as well as on both others.
 	//
 	// But keep the voter until its replacement has caught up. If a second voter fails before
-	// then, only the return of the first can restore the quorum. A voter counts as replaced
-	// if more voters are leaving than new replicas are behind, and none of those is on its
-	// own member.
+	// then, only the return of the first can restore the quorum. The catalog does not pair old
+	// and new replicas, so a leaving voter counts as replaced under two conditions: more voters
+	// are leaving than new replicas are behind, and the voter's own member has no new replica
+	// that is behind, as it would during ReplaceMember.
 	for _, id := range leaving {
 		replaced := len(leaving) > len(behind) && !slices.ContainsFunc(behind, func(b ReplicaID) bool { return b.Node() == id.Node() })
 		if !running(id) && replaced && removable(id) {

@@ -297,8 +297,8 @@ const (
 	MaxWaitQueues = 4096 // length of Query.WaitQueues
 )
 
-// IsBarrier reports whether q reads only the applied index.
-func (q Query) IsBarrier() bool { return q.Key == "" && q.List == nil && len(q.WaitQueues) == 0 }
+// IndexOnly reports whether q reads only the applied index.
+func (q Query) IndexOnly() bool { return q.Key == "" && q.List == nil && len(q.WaitQueues) == 0 }
 
 // Valid reports whether q is within the limits.
 func (q Query) Valid() bool {
@@ -313,7 +313,8 @@ type Range struct {
 	Prefix, After string
 	// Limit is the number of listed holders and waiters at which the page ends. A key that lists
 	// neither counts as one. A key is never split, so the last one can exceed the limit.
-	// A limit of zero lists nothing, but still makes the replica index its keys.
+	// A limit of zero lists nothing, but still makes the replica index its keys. The relay
+	// uses that to build the index before it starts to encode a response.
 	Limit int
 }
 

@@ -16,7 +16,7 @@ const initialTokens = 16
 // cacheEntry is the state of a lease that may be cached when it is released.
 type cacheEntry struct {
 	request   *request
-	args      *Request    // of the latest grant
+	args      *Request    // of the request that the group granted; later grants update Cache
 	next, end token.Token // the unused tokens
 
 	// The remaining fields are valid while the request is idle.
@@ -55,6 +55,7 @@ func (s *Session) grantCached(ref Ref, args *Request) bool {
 		r := e.request
 		switch {
 		case args.Cache == 0 || args.TTL != r.ttl || args.Metadata != e.args.Metadata:
+			// The idle lease has other options than the request, so it is released below.
 		case e.next == e.end:
 			// The block is used up. It cannot be extended in place: waiters got their tokens
 			// when they were queued, so new tokens would exceed theirs, and the key's tokens

@@ -74,8 +74,9 @@ func (s *Session) onOpenResult(e statemachine.Event) {
 	}
 }
 
-// onOpenRejected rejects all requests. Barriers cannot be rejected, so they retry
-// when the attempt times out.
+// onOpenRejected handles a group that has no room for another session. It rejects all requests.
+// A call of Session.Barrier has no way to fail, and still needs a session. If one is waiting,
+// s.open therefore stays set, so that OpenSession is proposed again when its timeout passes.
 func (s *Session) onOpenRejected() {
 	s.cfg.OpenAtStart = false
 	if len(s.barriers) == 0 {
@@ -203,8 +204,9 @@ func (s *Session) commandApplied(c statemachine.Command) {
 		seq = c.Seq
 	case statemachine.Release:
 		if r := s.bySeq[c.Seq]; r != nil && r.cancelsDelay() {
-			// The lease was abandoned, and then the driver found that no caller had received
-			// it. The request must stay until the Cancel that removes its delay is applied.
+			// A lease is lost before any caller receives it, so the session releases it as
+			// abandoned, which starts its lock-delay. The driver then calls Cancel, which must
+			// remove that delay. If the request ended here, that Cancel would never be resent.
 			return
 		}
 		seq = c.Seq

@@ -27,17 +27,21 @@ type reconciler struct {
 	changed  *wait.Signal
 }
 
+// step does what the local replica's role requires. A leader changes the Raft membership or
+// upgrades the group, and a learner reports whether it has caught up. Neither is woken when
+// the other side makes progress in Raft, so step asks for a retry while a change is pending.
 func (r *reconciler) step(ctx context.Context) (retry bool) {
 	s := r.id.State()
 	g := s.Catalog.Groups[r.group-1]
 	assigned, _ := g.In(s.Directory)
 	local, running := r.node.Report(r.group)
+	leads := local.Term != 0
 	switch {
 	case !running || local.ID != assigned.ID:
-	case local.Term != 0 && !g.Stable():
+	case leads && !g.Stable():
 		r.reconfigure(ctx, g, local.ID)
 		return true
-	case local.Term != 0:
+	case leads:
 		retry = r.upgrade(ctx, s.Catalog.MachineVersion)
 	case !assigned.Voter && !assigned.Leaving:
 		r.reporter.setProgress(r.group, catalog.ReplicaReport{ID: local.ID, CaughtUp: r.caughtUp(ctx)})
@@ -91,6 +95,9 @@ func (r *reconciler) reconfigure(ctx context.Context, g catalog.Group, leader ca
 	})
 	r.reporter.setProgress(r.group, catalog.ReplicaReport{ID: leader, Membership: m})
 
+	// The stored reports can be an exchange interval old. A step that relied on them could remove
+	// a voter although another has failed since, and cost the quorum. Asking the peers is too
+	// expensive for every poll, so the stored reports decide only whether to ask.
 	reports := r.gate.Reports()
 	if g.Next(r.group, leader, m, reports).Action == "" {
 		r.throttle(ctx)

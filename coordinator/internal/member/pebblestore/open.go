@@ -13,9 +13,9 @@ import (
 )
 
 // Open opens the store in dir, creating the directory and its parents if
-// necessary. It cleans up after any Restore or Remove that a crash interrupted,
-// reading one key per generation. A relative dir is resolved once, so a later
-// change of the working directory has no effect.
+// necessary. It cleans up after any Restore or Remove that a crash interrupted.
+// A relative dir is resolved once, so a later change of the working directory has
+// no effect.
 //
 // It returns ErrInUse, ErrFormat, ErrCorrupt or an I/O error. All errors include
 // dir.

@@ -108,8 +108,9 @@ type paddedFile struct {
 	size    int64 // including padding
 }
 
-// newPaddedFile wraps a new or recycled WAL. If Stat fails, the file is treated
-// as empty.
+// newPaddedFile wraps a new or recycled WAL. The size only saves writing padding that is
+// already there. So if Stat fails, the file is treated as empty, and newPaddedFile bypasses
+// walFile.Stat, which would fail the store.
 func newPaddedFile(file walFile) *paddedFile {
 	f := &paddedFile{walFile: file}
 	if info, err := file.File.Stat(); err == nil {

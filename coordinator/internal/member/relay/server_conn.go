@@ -333,7 +333,7 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 	}
 	// A probe is a barrier, so its result is already known. If it went through evaluate, it would
 	// wait for the large reads of other connections, and a healthy member could fail it.
-	if q.IsBarrier() {
+	if q.IndexOnly() {
 		c.respond(outgoing{Response: wire.Response{ID: r.ID, Result: &barrier}, size: wire.ItemBytes})
 		return nil
 	}

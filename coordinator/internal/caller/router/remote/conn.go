@@ -146,7 +146,7 @@ func (c *Conn) Query(ctx context.Context, group statemachine.GroupID, q protocol
 	// healthy member would fail it. A watch lasts until its key changes: if it held a slot, a
 	// few hundred watches would block all other reads.
 	semaphore := c.queries
-	if q.IsBarrier() || q.Unchanged != 0 {
+	if q.IndexOnly() || q.Unchanged != 0 {
 		semaphore = nil
 	}
 	response, err := c.call(ctx, semaphore, wire.Request{Op: wire.OpQuery, Group: group, Query: q})

@@ -28,8 +28,8 @@
 // Admission cannot detect:
 //
 //   - a copy taken while the node was running, such as a volume snapshot, which
-//     looks like the next incarnation (package raftnode detects most of these);
-//   - an old copy, if the peer never saw a later incarnation;
+//     looks like the next start (package raftnode detects most of these);
+//   - an old copy, if the peer never saw a later start;
 //   - two copies of a directory that run on opposite sides of a partition;
 //   - a virtual machine that is rolled back without restarting the process.
 package admission
