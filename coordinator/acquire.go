@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
 
 	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
@@ -418,12 +419,12 @@ func (cl *call) wait(ctx context.Context, abort <-chan error) callResult {
 func (cl *call) canceledError(ctx context.Context) error {
 	err := waitError(ctx)
 	g := cl.group
-	// If the request was queued and its renewals then began to fail, the key may have been
+	// If the request was queued and the group then became unreachable, the key may have been
 	// released since. The outage is then the reason for the wait, not the last known holder.
-	if cl.queued.Load() == nil || g.renewalFailing.Load() {
+	if cl.queued.Load() == nil || g.renewalFailing.Load() || !g.route.Status().Ready {
 		return g.c.unavailable(fmt.Errorf("no response from group %d: %w", g.id, err))
 	}
-	holders := cl.holders()
+	holders := slices.DeleteFunc(cl.holders(), cl.sharesWith)
 	if len(holders) == 0 {
 		return fmt.Errorf("queued behind another request: %w", err)
 	}
@@ -435,6 +436,14 @@ func (cl *call) canceledError(ctx context.Context) error {
 		blocker += " (as of the start of the wait)"
 	}
 	return fmt.Errorf("%s: %w", blocker, err)
+}
+
+// sharesWith reports whether both the call and h want h's key as a shared lock, so that h is
+// not the reason for a wait.
+func (cl *call) sharesWith(h Holder) bool {
+	return h.Access.Mode == ModeShared && slices.ContainsFunc(cl.claims, func(c statemachine.Claim) bool {
+		return c.Key == h.Key && c.Mode == statemachine.Shared
+	})
 }
 
 // holders returns the holders of the call's keys without blocking. Unless the local

@@ -118,7 +118,7 @@ func TestAcquire_ContextErrors(t *testing.T) {
 				err := n.AcquireUntilTimeout(t, "key", opts...)
 				require.ErrorIs(t, err, context.DeadlineExceeded)
 				require.NotErrorIs(t, err, coordinator.ErrUnavailable)
-				require.ErrorContains(t, err, `"key": held by node 2 with token `+holder.Token().String())
+				require.ErrorContains(t, err, `: held by node 2 with token `+holder.Token().String())
 				require.NotContains(t, err.Error(), "a secret")
 				c.Node(2).WaitQueueLen(t, "key", 0)
 			}
@@ -557,5 +557,34 @@ func TestAcquire_TimeoutMessage(t *testing.T) {
 			require.Regexp(t, `^palisade: Acquire "key": unavailable: no response from group 1: context deadline exceeded(; cannot reach [^;]*)?$`, err.Error())
 		}
 		require.ErrorContains(t, second, "cannot reach node")
+	})
+}
+
+// With a long TTL, no renewal is due during the wait, so only the route knows of the outage.
+func TestAcquire_TimeoutInOutageBlamesNoHolder(t *testing.T) {
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n := r.setup(t, 3, oneGroup)
+		require.NoError(t, c.MoveLeader(harness.Context(t), "key", 2))
+		c.Node(2).Acquire(t, "key")
+		queued := harness.Go(func() error {
+			_, err := n.Coordinator().Acquire(harness.Context(t), "key", coordinator.WithTTL(time.Hour), coordinator.WithWaitTimeout(30*time.Second))
+			return err
+		})
+		n.WaitQueueLen(t, "key", 1)
+		c.Isolate(n.ID())
+		require.ErrorIs(t, harness.Receive(t, queued), coordinator.ErrUnavailable)
+	})
+}
+
+func TestAcquire_TimeoutNamesConflictingHolder(t *testing.T) {
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n := r.setup(t, 3, oneGroup)
+		harness.Release(t, n.Acquire(t, "first"))
+		waitPreferredMember(t, c, n, "a")
+		c.Node(2).Acquire(t, "a", coordinator.WithShared())
+		c.Node(2).Acquire(t, "b")
+		_, err := n.Coordinator().AcquireAll(harness.Context(t), []string{"a", "b"}, coordinator.WithSharedKeys("a"), coordinator.WithWaitTimeout(time.Second))
+		require.ErrorContains(t, err, `"b" is held by node 2`)
+		require.NotContains(t, err.Error(), "shared")
 	})
 }

@@ -217,3 +217,19 @@ func TestShutdown_StopsWhenContextExpires(t *testing.T) {
 		require.False(t, time.Now().Before(validUntil), "the key passed on before its TTL")
 	})
 }
+
+func TestShutdown_ReleasedLeaseIsNoError(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, n := clientRole.setup(t, 3, oneGroup)
+		lease := n.Acquire(t, "key")
+		for member := 1; member <= 3; member++ {
+			c.Delay(n.ID(), member, time.Millisecond, time.Millisecond)
+		}
+		require.NoError(t, lease.ReleaseAsync())
+		expired, cancel := context.WithCancel(t.Context())
+		cancel()
+		require.NoError(t, n.Coordinator().Shutdown(expired))
+		_, err := c.Node(1).Coordinator().TryAcquire(harness.Context(t), "key")
+		require.NoError(t, err)
+	})
+}

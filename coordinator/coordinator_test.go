@@ -82,7 +82,7 @@ func TestClose_WaitsOnlyIfGroupsCanRespond(t *testing.T) {
 
 func TestErrors_ReadTimeoutNamesLastFailure(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
-		b.queryErr = errInjected
+		b.failQueries(errInjected)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		_, inspectErr := c.Inspect(ctx, key1)
@@ -330,7 +330,7 @@ func TestList_ManyPagesOverSlowLink(t *testing.T) {
 			want = append(want, fmt.Sprintf("%04d", i))
 			mustAcquire(t, c, want[i])
 		}
-		b.queryDelay = c.responseTimeout() / 4
+		b.delayQueries(c.responseTimeout() / 4)
 		start := time.Now()
 		for info, err := range c.List(t.Context(), "") {
 			require.NoError(t, err)
@@ -361,9 +361,9 @@ func TestList_StopsAtFailedPage(t *testing.T) {
 			if err == nil {
 				listed = append(listed, info.Key)
 			}
-			b.queryDelay = time.Hour
+			b.delayQueries(time.Hour)
 		}
-		b.queryDelay = 0
+		b.delayQueries(0)
 		require.ErrorIs(t, failure, ErrUnavailable)
 		require.Equal(t, keys[:protocol.MaxPageItems], listed)
 	})

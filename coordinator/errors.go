@@ -136,6 +136,9 @@ func (e *Error) Error() string {
 	return fmt.Sprintf("palisade: %s: %v", op, e.Err)
 }
 
+// MarshalText returns the message, so that the error does not encode to JSON without its cause.
+func (e *Error) MarshalText() ([]byte, error) { return []byte(e.Error()), nil }
+
 // Unwrap returns e.Err.
 func (e *Error) Unwrap() error { return e.Err }
 
@@ -320,11 +323,12 @@ func formatHolders(holders []Holder) string {
 	if len(holders) == 0 {
 		return "reserved by an earlier waiter"
 	}
-	parts := make([]string, len(holders))
-	for i, h := range holders {
-		parts[i] = h.String()
+	const maxListed = 3
+	var parts []string
+	for _, h := range holders[:min(len(holders), maxListed)] {
+		parts = append(parts, h.String())
 	}
-	return strings.Join(parts, "; ")
+	return strings.Join(parts, "; ") + formatMore(len(holders)-len(parts))
 }
 
 func formatKeys(keys []string) string {

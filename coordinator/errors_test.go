@@ -2,8 +2,10 @@ package coordinator
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -78,4 +80,20 @@ func TestAppendPeerErrors_QuotesOneErrorOfEachKind(t *testing.T) {
 		"; cannot reach nodes 6, 7, 8 (+1 more): dial 6: context deadline exceeded")
 	require.ErrorIs(t, err, ErrPeerRejected)
 	require.NotErrorIs(t, err, context.DeadlineExceeded)
+}
+
+func TestLockedError_MessageIsBounded(t *testing.T) {
+	holders := make([]Holder, 16)
+	for i := range holders {
+		holders[i].Key = strings.Repeat("k", 512)
+	}
+	message := (&LockedError{holders}).Error()
+	require.Less(t, len(message), 500, message)
+	require.Contains(t, message, "(+13 more)")
+}
+
+func TestError_EncodesAsMessage(t *testing.T) {
+	data, err := json.Marshal(&Error{"Acquire", "key", OutcomeNotApplied, ErrLocked})
+	require.NoError(t, err)
+	require.JSONEq(t, `"palisade: Acquire \"key\": key is locked"`, string(data))
 }

@@ -24,13 +24,14 @@ type fakeMember struct {
 	*fakehost.Host
 	cluster *fakehost.Cluster
 
-	mu     sync.Mutex
-	faults map[statemachine.GroupID]proposalFault
+	mu         sync.Mutex
+	faults     map[statemachine.GroupID]proposalFault
+	queryErr   error
+	queryDelay time.Duration
 
 	// The test goroutine may set these between calls.
-	queryErr, acceptErr error
-	queryDelay          time.Duration
-	applyingSince       time.Time
+	acceptErr     error
+	applyingSince time.Time
 }
 
 // proposalFault replaces the handling of a proposal.
@@ -97,11 +98,28 @@ func (b *fakeMember) Propose(group statemachine.GroupID, data []byte, _ time.Dur
 }
 
 func (b *fakeMember) Query(ctx context.Context, group statemachine.GroupID, q protocol.Query) (protocol.Result, error) {
-	if b.queryDelay > 0 && !wait.Sleep(ctx, b.queryDelay) {
+	b.mu.Lock()
+	delay, injected := b.queryDelay, b.queryErr
+	b.mu.Unlock()
+	if delay > 0 && !wait.Sleep(ctx, delay) {
 		return protocol.Result{}, ctx.Err()
 	}
 	result, err := b.Host.Query(ctx, group, q)
-	return result, cmp.Or(err, b.queryErr)
+	return result, cmp.Or(err, injected)
+}
+
+// delayQueries delays all later queries, including the router's probes.
+func (b *fakeMember) delayQueries(d time.Duration) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.queryDelay = d
+}
+
+// failQueries makes all later queries return err, including the router's probes.
+func (b *fakeMember) failQueries(err error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.queryErr = err
 }
 
 func (b *fakeMember) ApplyingSince(statemachine.GroupID) (time.Time, bool) {

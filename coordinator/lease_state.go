@@ -695,10 +695,9 @@ func (s *leaseState) drain(ctx context.Context) error {
 			return fmt.Errorf("revoked but not released yet: %w", contextError(ctx))
 		}
 	case end == ErrReleased:
-		err := s.waitFinished(ctx, deadline.Sub(s.c.now()))
-		if !errors.Is(err, ErrUnavailable) && !errors.Is(err, ErrClosed) {
-			return err
-		}
+		// The holder has finished. If the release is still unconfirmed, closing the session
+		// completes it, or the lease expires.
+		_ = s.waitFinished(ctx, deadline.Sub(s.c.now()))
 	}
 	return nil
 }

@@ -142,7 +142,7 @@ func (c *cursor) readPage(ctx context.Context) (err error) {
 		result, err = g.c.host.Query(ctx, g.id, c.next)
 	} else {
 		err = g.view.read(ctx, g.c.responseTimeout(), func(ctx context.Context) (err error) {
-			result, err = g.route.Query(ctx, c.next)
+			result, err = g.query(ctx, c.next)
 			return err
 		})
 	}

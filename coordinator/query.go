@@ -67,7 +67,7 @@ func (d Delay) String() string { return enumName(d, "none", "minimum hold", "loc
 
 // String describes the holder in one line. It omits Metadata, which may be
 // private.
-func (h Holder) String() string { return fmt.Sprintf("%q is %s", h.Key, h.describe()) }
+func (h Holder) String() string { return fmt.Sprintf("%q is %s", truncate(h.Key), h.describe()) }
 
 // describe is like String, but omits the key.
 func (h Holder) describe() string {
@@ -314,24 +314,26 @@ func (c *Coordinator) watch(ctx context.Context, key string, yield func(KeyInfo,
 
 // readKey is like query, but serves a stale read from the local replica if there is one. A route
 // would leave that replica once it has lost its quorum, and stops working after Close.
-func (c *Coordinator) readKey(ctx context.Context, q protocol.Query) (*group, protocol.Result, error) {
-	v := c.view()
-	if q.Linearizable || !v.router.Connected() || !v.groupOf(q.Key).hosted() {
-		return c.query(ctx, q)
+func (c *Coordinator) readKey(ctx context.Context, q protocol.Query) (g *group, result protocol.Result, err error) {
+	if v := c.view(); !q.Linearizable && v.router.Connected() && v.groupOf(q.Key).hosted() {
+		g = v.groupOf(q.Key)
+		result, err = c.host.Query(ctx, g.id, q)
+		return g, result, err
 	}
-	g := v.groupOf(q.Key)
-	result, err := c.host.Query(ctx, g.id, q)
-	return g, result, err
-}
-
-// query sends q to the group of its key.
-func (c *Coordinator) query(ctx context.Context, q protocol.Query) (g *group, result protocol.Result, err error) {
 	err = c.read(ctx, c.responseTimeout(), func(ctx context.Context, v *clusterView) (err error) {
 		g = v.groupOf(q.Key)
-		result, err = g.route.Query(ctx, q)
+		result, err = g.query(ctx, q)
 		return err
 	})
 	return g, result, err
+}
+
+// query reads through the group's route. If q requires no particular state, any replica will do.
+func (g *group) query(ctx context.Context, q protocol.Query) (protocol.Result, error) {
+	if !q.Linearizable && q.MinIndex == 0 {
+		return g.route.QueryStale(ctx, q)
+	}
+	return g.route.Query(ctx, q)
 }
 
 // RequestState is the state of a request made with [WithRequestID].

@@ -323,3 +323,27 @@ func TestList_ManyKeys(t *testing.T) {
 		require.Equal(t, want, got)
 	})
 }
+
+func TestStaleRead_ClientUsesAnyMemberWithoutQuorum(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, n := clientRole.setup(t, 3, oneGroup)
+		ctx := harness.Context(t)
+		n.Acquire(t, "key", coordinator.WithTTL(time.Hour))
+		waitPreferredMember(t, c, n, "key")
+		time.Sleep(time.Second) // all replicas apply the grant
+		via := int(n.Coordinator().Status().Groups[0].Via)
+		c.Node(via%3 + 1).Kill()
+		c.Node(via).Kill()
+		time.Sleep(time.Second)
+
+		info, err := n.Coordinator().Inspect(ctx, "key", coordinator.WithStaleRead())
+		require.NoError(t, err)
+		require.NotNil(t, info.Holder)
+		var keys []string
+		for info, err := range n.Coordinator().List(ctx, "", coordinator.WithStaleRead()) {
+			require.NoError(t, err)
+			keys = append(keys, info.Key)
+		}
+		require.Equal(t, []string{"key"}, keys)
+	})
+}

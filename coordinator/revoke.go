@@ -49,7 +49,7 @@ func (c *Coordinator) Revoke(ctx context.Context, key string, t token.Token, rea
 		return err
 	}
 	// Check first, because a retried command could not tell whether it had ended the request.
-	g, result, err := c.query(ctx, protocol.Query{Linearizable: true, Key: key, Token: t})
+	g, result, err := c.readKey(ctx, protocol.Query{Linearizable: true, Key: key, Token: t})
 	if err == nil && !result.Found {
 		err = fmt.Errorf("%w: no lease or waiter has token %v; it may have ended", ErrNotFound, t)
 	}

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptrace"
+	"reflect"
 	"sync/atomic"
 
 	"github.com/palisade-go/palisade/token"
@@ -92,7 +93,7 @@ func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 
 // prepare returns a copy of the request with the headers added.
 func (t *Transport) prepare(req *http.Request) (*http.Request, error) {
-	if t.Lease == nil {
+	if v := reflect.ValueOf(t.Lease); !v.IsValid() || v.Kind() == reflect.Pointer && v.IsNil() {
 		return nil, fmt.Errorf("%w: Transport.Lease is nil", token.ErrInvalid)
 	}
 	if err := t.Lease.Err(); err != nil {

@@ -250,3 +250,11 @@ func TestTransport_RejectsSchemeOrPortChange(t *testing.T) {
 	}
 	require.Empty(t, base.requests)
 }
+
+// A function that returns a *coordinator.Lease may return nil, which is not a nil interface.
+func TestTransport_RejectsNilPointerAsLease(t *testing.T) {
+	type lease struct{ httpfence.Lease }
+	transport := &httpfence.Transport{Lease: (*lease)(nil)}
+	_, err := transport.RoundTrip(httptest.NewRequest(http.MethodPut, "http://resource/", nil))
+	require.ErrorIs(t, err, token.ErrInvalid)
+}

@@ -115,8 +115,7 @@ func TestRoute_MemberWithoutReplica(t *testing.T) {
 	})
 }
 
-// The local replica has lost its leader, so its view says nothing about the group.
-func TestRoute_ReportsLeaderOfMemberInUse(t *testing.T) {
+func TestRoute_ReportsLeaderOfMemberInUseAndOfLocalReplica(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.self.Client, f.self.Node = "", 1
 		f.SetLeader(2)
@@ -128,9 +127,11 @@ func TestRoute_ReportsLeaderOfMemberInUse(t *testing.T) {
 		equal(f, "member", f.serving(), 2)
 		equal(f, "leader", f.route().Status().Leader, 2)
 
+		resends := f.sinks[0].resends.Load()
 		f.Hosts[1].ReportLeader(protocol.LeaderInfo{Leader: 3, Term: 3})
 		sleep(0)
-		equal(f, "leader after a report of the unused member", f.route().Status().Leader, 2)
+		equal(f, "leader after a report of the local replica", f.route().Status().Leader, 3)
+		equal(f, "resends", f.sinks[0].resends.Load(), resends)
 	})
 }
 

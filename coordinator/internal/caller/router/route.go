@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/caller/router/remote"
 	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
@@ -169,6 +170,24 @@ func (rt *Route) Query(ctx context.Context, q protocol.Query) (result protocol.R
 	if err == nil && q.Linearizable {
 		rt.setReady(true)
 	}
+	return result, err
+}
+
+// QueryStale is like Query for a read that may return any state, however old.
+//
+// Without a quorum no member passes a probe, so the route keeps its member even if that has
+// exited. While the route is searching, QueryStale therefore asks any connected replica.
+func (rt *Route) QueryStale(ctx context.Context, q protocol.Query) (result protocol.Result, err error) {
+	err = rt.retry(ctx, false, func(ctx context.Context, t target) (err error) {
+		if !rt.searching.Load() {
+			result, err = rt.query(ctx, t, q)
+			return err
+		}
+		result, err = askAny(ctx, rt.r.conns(rt.placement().All()), func(ctx context.Context, conn *remote.Conn) (protocol.Result, error) {
+			return conn.Query(ctx, rt.Group, q)
+		})
+		return err
+	})
 	return result, err
 }
 
@@ -500,12 +519,20 @@ func (s source) advance(index statemachine.Index) {
 	s.rt.index = max(s.rt.index, index)
 }
 
-// Leader ignores the members that are not in use. Events are the same on all replicas, but
-// a member that has been cut off may believe in a leader that no longer exists.
+// Leader passes on the reports of the member in use, and of the process's own replica.
+//
+// Another member may have been cut off, and believe in a leader that no longer exists. The local
+// replica counts even if it is not in use. Suppose it is low on disk space, so the route uses
+// node 2, and then the process is isolated. Node 2 can report nothing more, and only the local
+// replica says that the leader is gone.
 func (s source) Leader(info protocol.LeaderInfo) {
 	rt := s.rt
 	rt.mu.Lock()
-	if rt.current.Load().Member != s.member {
+	inUse := rt.current.Load().Member == s.member
+	if inUse || s.member == rt.r.local && rt.Hosted() {
+		rt.setLeaderLocked(info)
+	}
+	if !inUse {
 		rt.mu.Unlock()
 		return
 	}
@@ -514,16 +541,19 @@ func (s source) Leader(info protocol.LeaderInfo) {
 	// would only duplicate the proposals that were made just after it.
 	initial := !rt.reported && rt.switches.Load() == 0
 	rt.reported = true
-	if info != rt.leader {
-		rt.leader = info
-		rt.sink.Leader(info)
-		wait.Notify(rt.preferenceChanged)
-	}
 	rt.mu.Unlock()
 
 	if info.Leader == 0 {
 		wait.Notify(rt.suspected)
 	} else if !initial {
 		rt.sink.Resend()
+	}
+}
+
+func (rt *Route) setLeaderLocked(info protocol.LeaderInfo) {
+	if info != rt.leader {
+		rt.leader = info
+		rt.sink.Leader(info)
+		wait.Notify(rt.preferenceChanged)
 	}
 }

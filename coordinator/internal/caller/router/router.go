@@ -333,7 +333,7 @@ func (r *Router) Admin(ctx context.Context, req protocol.AdminRequest) (result p
 	}
 	err = r.routes[group-1].retry(ctx, false, func(ctx context.Context, t target) (err error) {
 		if req.Stale {
-			result, err = r.askAny(ctx, req)
+			result, err = r.describeStale(ctx, req)
 		} else {
 			result, err = t.Admin(ctx, req)
 		}
@@ -342,27 +342,38 @@ func (r *Router) Admin(ctx context.Context, req protocol.AdminRequest) (result p
 	return result, err
 }
 
-// askAny returns the response of the local host, or else the first response of a
-// connected member. Without a quorum, probes cannot tell which members work.
-func (r *Router) askAny(ctx context.Context, req protocol.AdminRequest) (result protocol.AdminResult, err error) {
-	if r.cfg.Local != nil {
-		return r.cfg.Local.Admin(ctx, req)
+// describeStale returns the response of the local host, or else that of any connected member.
+func (r *Router) describeStale(ctx context.Context, req protocol.AdminRequest) (protocol.AdminResult, error) {
+	if r.local != nil {
+		return r.local.Admin(ctx, req)
 	}
-	var conns []*remote.Conn
+	members := slices.Collect(maps.Keys(r.latest.Load().Members))
+	return askAny(ctx, r.conns(members), func(ctx context.Context, conn *remote.Conn) (protocol.AdminResult, error) {
+		return conn.Admin(ctx, req)
+	})
+}
+
+// conns returns the open connections to the given members.
+func (r *Router) conns(ids []statemachine.NodeID) (conns []*remote.Conn) {
 	r.mu.Lock()
-	for _, m := range r.members {
-		if m.conn != nil {
-			conns = append(conns, m.conn)
+	defer r.mu.Unlock()
+	for _, id := range ids {
+		if r.hasConnLocked(id) {
+			conns = append(conns, r.members[id].conn)
 		}
 	}
-	r.mu.Unlock()
+	return conns
+}
 
+// askAny returns the first response that ask gets from one of conns. It is for requests that
+// need no quorum: without one, probes cannot tell which members work.
+func askAny[T any](ctx context.Context, conns []*remote.Conn, ask func(context.Context, *remote.Conn) (T, error)) (result T, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var first sync.Once
 	err = errors.New("no member responded")
 	staggered(ctx, conns, func(conn *remote.Conn) {
-		if response, failed := conn.Admin(ctx, req); failed == nil {
+		if response, failed := ask(ctx, conn); failed == nil {
 			first.Do(func() { result, err = response, nil })
 			cancel()
 		}
