@@ -225,7 +225,9 @@ func TestKeyRow_State(t *testing.T) {
 		return coordinator.Access{Mode: coordinator.ModeSemaphore, Permits: n, Capacity: 5}
 	}
 	request := func(a coordinator.Access) coordinator.Request { return coordinator.Request{Access: a} }
-	minHold := func(a coordinator.Access) holders { return holders{{Request: request(a), Delay: coordinator.DelayMinHold}} }
+	minHold := func(a coordinator.Access) holders {
+		return holders{{Request: request(a), Delay: coordinator.DelayMinHold}}
+	}
 	for i, tt := range []struct {
 		holders, delayed   holders
 		waiter             coordinator.Access

@@ -18,9 +18,6 @@ import (
 // outlier. A slow node lets others campaign first. Slow never blocks.
 func (n *Node) Slow() bool { return n != nil && n.health.isSlow() }
 
-// defersLeadership reports whether this node is slow and r's group has a better leader.
-func (n *Node) defersLeadership(r *replica) bool { return n.health.defersLeadership(r) }
-
 // latencyMonitor drives the node's outlier.Detector. A write to the log starts a round, so
 // a healthy, idle node uses no timer and sends nothing.
 type latencyMonitor struct {
