@@ -66,16 +66,18 @@ type Host interface {
 // Time limits for the steps of Coordinator.Close, from which member.Config.MaxCloseDuration
 // is derived.
 const (
-	// CloseSessionElections and ResignElections are in election timeouts.
+	// CloseSessionElections is the time for closing the sessions, and ResignElections the time for
+	// transferring leadership. Both are in election timeouts.
 	CloseSessionElections = 2
 	ResignElections       = 1
-	// FlushTimeout is the time for the observers and the log handler.
+	// FlushTimeout is the time for the observers and the log handler to empty their queues.
 	FlushTimeout = time.Second
 	// storageStopTimeout is the time for stopping the replicas and closing their storage.
 	storageStopTimeout = 29 * time.Second
 )
 
-// StopTimeout returns how long Close waits for all of its steps together, except for the flush.
+// StopTimeout returns how long Close waits for all of its steps together, except for the one that
+// FlushTimeout bounds.
 func StopTimeout(election time.Duration) time.Duration {
 	return (CloseSessionElections+ResignElections)*election + storageStopTimeout
 }

@@ -42,7 +42,7 @@ func (r reading) shift() time.Duration { return r.wall - r.monotonic }
 // time measured from start. There is no monotonic reading if the wall clock is
 // outside the years 1885 to 2157 at start.
 func runtimeSince(start time.Time) func() reading {
-	if start == start.Round(0) {
+	if start == start.Round(0) { // Round(0) changes only a Time that has a monotonic reading
 		return func() reading { return reading{virtual: InBubble()} }
 	}
 	return func() reading {
@@ -89,6 +89,8 @@ const (
 	jitter = 20 * time.Microsecond
 )
 
+// now returns CLOCK_BOOTTIME. It uses the last sample if that is recent and the wall clock has not
+// shifted since, and otherwise makes a system call.
 func (b *boottime) now() Instant {
 	// Load the sample before reading the clocks. A thread that is preempted in refresh
 	// can store an offset that is too small by the length of the pause. Such a sample is
@@ -110,6 +112,9 @@ func (b *boottime) now() Instant {
 
 // refresh takes a new sample and returns the current time.
 func (b *boottime) refresh() Instant {
+	// The first reading dates the sample, so that a pause in this function counts toward its age.
+	// The second gives the offset: it follows the system call, so the offset can be too small but
+	// never too large.
 	before := b.read()
 	boot := b.syscall()
 	after := b.read()

@@ -22,8 +22,8 @@ type Env struct {
 	Wall func() time.Time
 	// Network replaces the TCP transport.
 	Network func(transport.Endpoint) (transport.Network, error)
-	// Dialer replaces the TCP dialer for client connections. Members use it too, so it
-	// must be set if Network is.
+	// Dialer replaces the TCP dialer for connections to the relay of a member. Members make such
+	// connections too, so it must be set if Network is.
 	Dialer func(transport.Identity) transport.StreamDialer
 	// LookupHost resolves the host name of a seed.
 	LookupHost func(ctx context.Context, host string) ([]string, error)
@@ -41,10 +41,10 @@ type Env struct {
 	// FileSystems replaces a member's file systems. It must be nil or a host.FileSystems. That
 	// type is not named here, because clients would then link Pebble and Dragonboat.
 	FileSystems any
-	// OnLogWrite is called before each step of Raft saves its state, with whether that
-	// includes new entries. It may block, which stalls the replicas as a slow disk does.
-	// Unlike a file system, it is called with no mutex held, so blocking does not stop
-	// the clock of a synctest bubble.
+	// OnLogWrite is called each time that Raft is about to write to the log store. entries reports
+	// whether the write includes new entries. It may block, which stalls the replicas as a slow
+	// disk does. Unlike the methods of FileSystems, it is called with no mutex held, so blocking
+	// does not stop the clock of a synctest bubble.
 	OnLogWrite func(entries bool)
 	// OnApply is called after a replica has applied entries and delivered their events. It may
 	// block, which stalls the apply loop.

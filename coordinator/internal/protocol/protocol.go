@@ -30,8 +30,9 @@ type Reader interface {
 	// Query reads a group's state. It waits for a leader if it needs one.
 	Query(ctx context.Context, group statemachine.GroupID, q Query) (Result, error)
 
-	// Admin describes the cluster, changes its membership or revokes a request. A refusal is
-	// not an error, so the caller may retry after any error.
+	// Admin describes the cluster, changes its membership or revokes a request. If the cluster
+	// refuses, Admin sets AdminResult.Refused and returns no error. An error thus means only that
+	// this attempt failed, and the caller may retry.
 	Admin(ctx context.Context, r AdminRequest) (AdminResult, error)
 
 	// Accepting returns an error if the member is low on disk space. It is cheap
@@ -76,7 +77,8 @@ type Replicas interface {
 	// while the replicas are starting, or while the group's replica is applying entries.
 	Subscribe(group statemachine.GroupID, owner statemachine.Owner, sink Sink) (cancel func())
 
-	// WaitKey blocks like a query with Unchanged set to digest, but builds no result.
+	// WaitKey blocks for as long as the key has this Key.Digest, like a query with Unchanged set,
+	// but builds no result. Package relay uses it to wait first and read later.
 	WaitKey(ctx context.Context, group statemachine.GroupID, key string, digest uint64) error
 }
 
@@ -85,8 +87,8 @@ type Replicas interface {
 type Host interface {
 	Replicas
 
-	// Start begins to call l, possibly before Start returns. Close must be called even if
-	// Start fails.
+	// Start starts the node, which reports its changes to l, possibly before Start returns. Close
+	// must be called even if Start fails.
 	Start(l Listener) error
 
 	// Health returns the last known state of the node without blocking.
@@ -148,7 +150,8 @@ const (
 	CodeDuplicateNode transport.Code = 259
 	// CodeAddress means that a member's address leads to a different node.
 	CodeAddress transport.Code = 260
-	// CodeStorage means that the rejecting node could not persist its peer record.
+	// CodeStorage means that the rejecting node could not durably record the start of the peer,
+	// which it must do before it accepts the peer's Raft messages.
 	CodeStorage transport.Code = 262
 	// CodeFailed means that the rejecting node has stopped or is closing.
 	CodeFailed transport.Code = 263
@@ -193,8 +196,8 @@ type Cluster struct {
 	MaxTTL          time.Duration
 
 	// The remaining fields can change.
-	Version     uint64
-	Recovering  bool                           // the recovery wait has not ended
+	Version     uint64                         // of the catalog
+	Recovering  bool                           // in the recovery wait, until the old cluster's leases have ended
 	Members     map[statemachine.NodeID]string // addresses
 	Directories map[statemachine.NodeID]string // directory IDs; one changes when its member is replaced
 	Placement   []Placement                    // indexed by group - 1
@@ -226,7 +229,8 @@ func (c Cluster) Valid() bool {
 		c.ElectionTimeout >= MinElectionTimeout && c.ElectionTimeout <= MaxElectionTimeout
 }
 
-// MinTTL returns the shortest TTL or max hold. It lets a lease survive a failover.
+// MinTTL returns the shortest TTL that a request may have. It lets a lease survive a failover. It
+// is also the shortest max hold, which is the time after which a lease ends even if it is renewed.
 func MinTTL(electionTimeout time.Duration) time.Duration { return 4 * electionTimeout }
 
 // ResponseTimeout returns how long a working group may take to respond. It allows
@@ -240,8 +244,9 @@ func ValidInstance(name string) bool {
 	return len(name) <= statemachine.MaxNameBytes && !strings.ContainsFunc(name, func(r rune) bool { return r <= ' ' || r > '~' })
 }
 
-// MemberSession returns the command that opens a member's session. Each crash leaves
-// a session behind, so the limit is far above the number of members.
+// MemberSession returns the command that opens a member's session. A member has a new owner ID at
+// each start, so each crash leaves a session behind. MaxSessions is therefore far above the number
+// of members.
 func MemberSession(owner statemachine.Owner, node statemachine.NodeID) statemachine.OpenSession {
 	return statemachine.OpenSession{Owner: owner, Process: statemachine.Process{Node: node}, MaxSessions: 4096}
 }
@@ -269,7 +274,8 @@ type Query struct {
 	Key string
 	// MaxWaiters limits the length of each Key.Queue in the result.
 	MaxWaiters int
-	// RequestID, if set, selects Session's request for Key instead of the key itself.
+	// RequestID, if set, selects the request for Key that Session made with this request ID,
+	// instead of the key itself.
 	RequestID string
 	Session   statemachine.SessionID
 	// Token, if set, selects the request for Key that has this token.
@@ -280,7 +286,8 @@ type Query struct {
 
 	// List, if set, selects a page of keys instead of Key.
 	List *Range `cbor:",omitzero"`
-	// WaitQueues, if set, selects the queues of these requests instead of Key.
+	// WaitQueues, if set, selects the queues of these requests instead of Key. Package deadlock
+	// builds the wait-for graph from them.
 	WaitQueues []statemachine.LeaseID `cbor:",omitzero"`
 }
 
@@ -297,7 +304,7 @@ const (
 	MaxWaitQueues = 4096 // length of Query.WaitQueues
 )
 
-// IndexOnly reports whether q reads only the applied index.
+// IndexOnly reports whether q reads only the applied index. The router's probes are such queries.
 func (q Query) IndexOnly() bool { return q.Key == "" && q.List == nil && len(q.WaitQueues) == 0 }
 
 // Valid reports whether q is within the limits.
@@ -313,8 +320,10 @@ type Range struct {
 	Prefix, After string
 	// Limit is the number of listed holders and waiters at which the page ends. A key that lists
 	// neither counts as one. A key is never split, so the last one can exceed the limit.
-	// A limit of zero lists nothing, but still makes the replica index its keys. The relay
-	// uses that to build the index before it starts to encode a response.
+	//
+	// A replica builds its ordered index of keys at its first List query. A limit of zero lists
+	// nothing, but still builds that index. Package relay uses it to do so before it starts to
+	// encode a response.
 	Limit int
 }
 
@@ -391,7 +400,8 @@ type Key struct {
 	Remaining time.Duration
 }
 
-// FirstLease returns the first holder that is not a delay, or false if there is none.
+// FirstLease returns the first holder that is not a delay, or false if there is none. A delay is
+// an ended lease whose minimum hold or lock-delay still keeps the key locked.
 func (k Key) FirstLease() (statemachine.Holder, bool) {
 	for _, h := range k.Holders {
 		if h.Delay == 0 {
@@ -405,11 +415,13 @@ func (k Key) FirstLease() (statemachine.Holder, bool) {
 func (k Key) Digest() uint64 {
 	data := binary.AppendUvarint(nil, uint64(k.Unlisted))
 	for _, h := range k.Holders {
-		cache := min(h.Cache, statemachine.CacheActive) // a recall is not visible to watchers
+		// Hash CacheRecalled as CacheActive. A recall only asks a session to give up its cached
+		// lease. The holder stays the same, so a watch must not see a change.
+		cache := min(h.Cache, statemachine.CacheActive)
 		data = strconv.AppendBool(append(binary.AppendUvarint(data, uint64(h.Token)), byte(h.Delay), byte(cache)), h.Revoked)
 	}
 	sum := sha256.Sum256(data)
-	return binary.BigEndian.Uint64(sum[:]) | 1
+	return binary.BigEndian.Uint64(sum[:]) | 1 // a zero Query.Unchanged means "do not wait"
 }
 
 // Eval runs q against m. It leaves Key.Remaining unset, because the state machine has no
@@ -435,12 +447,12 @@ func (q Query) Eval(m *statemachine.Machine) Result {
 
 // Health describes the node's disk and its connections to other members.
 type Health struct {
-	Incarnation   uint64
+	Incarnation   uint64 // the start counter of the data directory
 	Clients       int    // connected clients
 	DiskFreeBytes uint64 // 0 if unknown
 	Slow          bool   // the node is much slower than its peers
 	Admitted      bool   // the node may exchange Raft messages
-	MemberErr     error  // why it may not
+	MemberErr     error  // why Admitted is false
 	Peers         []Peer // sorted by ID
 }
 

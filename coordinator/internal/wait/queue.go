@@ -20,7 +20,8 @@ func (q *Queue[T]) Put(value T) {
 	q.Wake()
 }
 
-// Add is like Put, but does not wake the consumer.
+// Add is like Put, but does not wake the consumer. The caller must call Wake, or know that Take is
+// about to be called.
 func (q *Queue[T]) Add(value T) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -24,16 +24,16 @@ func newLocalMember(replicas protocol.Replicas, owner statemachine.Owner, node s
 // Attach implements protocol.Member.
 //
 // Subscribe reads the replica's state, so it waits for the apply loop. If the disk stalled just
-// after a probe, the route would wait here instead of switching to another member, and the
-// process would lose its leases. Attach therefore subscribes on another goroutine. That ends
-// when the replica responds or the host is closed.
+// after a probe, the route would wait here instead of switching to another member, and the process
+// would lose its leases. Attach therefore subscribes on another goroutine, which ends when the
+// replica responds or the host is closed. It discards the cancel function; see Detach.
 func (m *localMember) Attach(group statemachine.GroupID) {
 	go m.replicas.Subscribe(group, m.owner, m.sink(group))
 }
 
 // Detach implements protocol.Member. It keeps the subscription, which costs no traffic and which
-// the next Attach replaces. A route detaches from a replica because that has stalled, so
-// canceling could block.
+// the next Attach replaces. A route may be leaving this replica because it has stalled, and
+// canceling the subscription could then block.
 func (m *localMember) Detach(statemachine.GroupID) {}
 
 // Propose implements protocol.Member.

@@ -17,23 +17,23 @@ import (
 )
 
 // Route is a process's path to one group. It implements failover on its own
-// goroutine and is safe for concurrent use. Only Query blocks.
+// goroutine and is safe for concurrent use. Only Query and QueryStale block.
 type Route struct {
 	Group statemachine.GroupID
 
 	r                 *Router
 	sink              Sink
 	suspected         chan struct{} // the current member must be probed
-	preferenceChanged chan struct{}
+	preferenceChanged chan struct{} // the result of preferred may have changed
 	moved             chan struct{} // the placement has changed
-	activated         chan struct{}
+	activated         chan struct{} // closed when Active becomes true
 	watched           chan struct{} // a watch has started
 
 	current    atomic.Pointer[selection]
 	active     atomic.Bool
 	used       atomic.Bool // the process has proposed a batch
-	ready      atomic.Bool
-	searching  atomic.Bool
+	ready      atomic.Bool // see Status.Ready
+	searching  atomic.Bool // search is running
 	allLowDisk atomic.Bool // no member with free disk space passed the last search
 	switches   atomic.Uint64
 	watches    atomic.Int64 // queries that wait for a change
@@ -74,9 +74,11 @@ func newRoute(r *Router, group statemachine.GroupID, first target) *Route {
 	return rt
 }
 
-// Active reports whether the route maintains a path to its group. On a client, a route
-// that needs another connection becomes active on first use. The route of the catalog's
-// group is always active, so that an idle client keeps learning about the cluster.
+// Active reports whether the route maintains a path to its group. On a member, all routes do. On a
+// client, a route is active from the start if the first member that the client reached has a
+// stable replica of the group. Any other route would need a further connection, and becomes active
+// on first use. The route of the catalog's group is always active, so that an idle client keeps
+// learning about the cluster.
 func (rt *Route) Active() bool { return rt.active.Load() }
 
 func (rt *Route) activate() {
@@ -130,6 +132,8 @@ func (rt *Route) Local() bool { return rt.current.Load().node == rt.r.cfg.Proces
 // request.
 func (rt *Route) Accepting() error {
 	err := rt.current.Load().Accepting()
+	// The current member is low on disk space, but another may not be. Accept the request and
+	// start a search, which sets allLowDisk if it finds no such member.
 	if err != nil && len(rt.placement().All()) > 1 && !rt.allLowDisk.Load() {
 		wait.Notify(rt.suspected)
 		return nil
@@ -145,9 +149,10 @@ func (rt *Route) Propose(s session.Send) {
 		// Sink.Resend, and the session proposes the batch again.
 		return
 	}
-	if s.Retry {
+	if s.Retry { // the previous attempt failed or timed out
 		wait.Notify(rt.suspected)
 	}
+	// A route without a local replica prefers the leader only once it proposes; see preferred.
 	if !rt.used.Swap(true) {
 		wait.Notify(rt.preferenceChanged)
 	}
@@ -191,8 +196,10 @@ func (rt *Route) QueryStale(ctx context.Context, q protocol.Query) (result proto
 	return result, err
 }
 
-// retry calls fn with the current member until it succeeds. A slow call makes the member
-// suspect, unless mayBlock is set.
+// retry calls fn with the current member until it succeeds, ctx is done or the Router is closed. A
+// call that fails makes the member suspect. So does a slow one, unless mayBlock is set, as it is
+// for a watch. If the route switches members, the call in progress is canceled and repeated with
+// the new member at once.
 func (rt *Route) retry(ctx context.Context, mayBlock bool, fn func(context.Context, target) error) error {
 	rt.activate()
 	for {
@@ -244,8 +251,9 @@ func (rt *Route) probe(ctx context.Context, id statemachine.NodeID, timeout time
 	return t, err
 }
 
-// probeWhileConnected is like probe, but gives up if the connection in use breaks, so that
-// an unavailable member does not delay the search for another.
+// probeWhileConnected probes the member id while the route still uses current. It gives up if the
+// connection to current breaks. The route's goroutine must then search for another member, and
+// would otherwise first wait for this probe to time out.
 func (rt *Route) probeWhileConnected(current target, id statemachine.NodeID, timeout time.Duration) (target, error) {
 	ctx, cancel := context.WithCancel(rt.r.ctx)
 	defer cancel()
@@ -256,7 +264,10 @@ func (rt *Route) probeWhileConnected(current target, id statemachine.NodeID, tim
 	return rt.probe(ctx, id, timeout)
 }
 
-// run is the route's goroutine.
+// run is the route's goroutine. Once the route is active, it makes a first search, and another
+// whenever the current member becomes suspect, disconnects or loses its stable replica. While the
+// route uses a member other than the preferred one, run also tries to switch to that one, with
+// increasing delays.
 func (rt *Route) run() {
 	ctx := rt.r.ctx
 	timing := rt.r.timing
@@ -289,6 +300,7 @@ func (rt *Route) run() {
 		select {
 		case <-ctx.Done():
 		case <-rt.watched:
+			// The next iteration sets check.
 		case <-check:
 			check = nil
 			rt.search(timing.watchGrace)
@@ -331,10 +343,13 @@ func (rt *Route) returnToPreferred(current target) bool {
 	return true
 }
 
-// lastResort reports whether the current member is in use only for lack of a better one.
+// lastResort reports whether the current member is in use only for lack of a better one: it is low
+// on disk space, or has no stable replica.
 func (rt *Route) lastResort() bool { return rt.allLowDisk.Load() || !rt.stable(rt.current.Load().node) }
 
-// preferred returns the member that the route should use if it is healthy.
+// preferred returns the member that the route should use if it is healthy. That is this process if
+// it has a stable replica, or else the leader once the process has proposed a batch. Otherwise it
+// is the current member, or any member with a stable replica if the current one has none.
 func (rt *Route) preferred() statemachine.NodeID {
 	s := rt.Status()
 	stable := rt.placement().Stable
@@ -359,9 +374,13 @@ const (
 	rankStable
 )
 
-// search probes members until it finds one that can serve the group. The current
-// member is kept unless it passes more than grace later than another. After an
-// election all members pass at about the same time, which is no reason to switch.
+// search probes members until it finds one that can serve the group, and switches to it. It starts
+// with the current member, and adds the group's other members after at most timing.grace. It
+// probes each of them repeatedly until one passes.
+//
+// The current member is kept unless it passes more than grace later than another. After an
+// election all members pass at about the same time, which is no reason to switch. A member below
+// rankStable is used only if no better one passes within a further wait.
 func (rt *Route) search(grace time.Duration) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -403,7 +422,7 @@ func (rt *Route) search(grace time.Duration) {
 	start(current)
 
 	var (
-		unready  = time.Tick(timeout) // repeats because Query can set ready meanwhile
+		unready  = time.Tick(timeout) // when to clear ready; repeats because Query can set it meanwhile
 		seeds    = time.Tick(timing.seedInterval)
 		broken   = rt.current.Load().Done()
 		best     target

@@ -8,11 +8,11 @@
 //
 // # Failover
 //
-// A route is checked when its connection breaks, a proposal or read times out, or
-// its member loses the leader or runs low on disk space. The check is a
-// linearizable read, called a probe. It succeeds only on a member that reaches a
-// leader with a quorum and that keeps up with the log. If the current member does
-// not pass promptly, the group's members are probed and the first to pass takes over.
+// A route is checked when its connection breaks, a proposal or read times out, or its member loses
+// the leader or runs low on disk space. That member is then called suspect. The check is a
+// linearizable read, called a probe. It succeeds only on a member that reaches a leader with a
+// quorum and that keeps up with the log. If the current member does not pass promptly, the group's
+// members are probed and the first to pass takes over. This whole procedure is called a search.
 //
 // A healthy route is probed only while a key is watched, so idle groups can quiesce.
 // A client does not dial the members of a group until it needs that group; see [Route.Active].
@@ -72,8 +72,8 @@ type Config struct {
 type Sink interface {
 	protocol.Sink
 
-	// Failed reports that a proposal to the local replica returned an error. It may
-	// still take effect.
+	// Failed reports that a proposal to the local replica returned an error. The proposal may
+	// still take effect. batch and attempt are those of its session.Send.
 	Failed(batch statemachine.BatchNumber, attempt int)
 
 	// Resend reports that proposals in flight may have been lost, and that a new
@@ -88,7 +88,7 @@ type Router struct {
 	ctx       context.Context
 	cancel    context.CancelFunc
 	wg        sync.WaitGroup
-	needSeeds chan struct{}
+	needSeeds chan struct{}     // asks discover to dial the seeds; sent by a search that takes long
 	recovered chan *remote.Conn // passes a connection with a higher epoch to Successor
 
 	// These fields are set before connected is closed.
@@ -100,9 +100,9 @@ type Router struct {
 
 	mu       sync.Mutex
 	members  map[statemachine.NodeID]*member // all but this process
-	seeds    map[string]error                // failed addresses, from the last round of dials
-	rejected error                           // ErrRejected or nil, according to that round
-	changed  wait.Signal                     // broadcast when the members change, or a dial or a round ends
+	seeds    map[string]error                // the addresses that failed in the last dialSeeds
+	rejected error                           // ErrRejected or nil, according to that call
+	changed  wait.Signal                     // broadcast when the members change, or a dial or dialSeeds ends
 }
 
 // member is the connection state of another process. It is guarded by Router.mu.
@@ -174,7 +174,7 @@ func (r *Router) Initialized() <-chan struct{} { return r.connected }
 
 // updateLocked applies a new description of the cluster.
 func (r *Router) updateLocked(cluster protocol.Cluster) {
-	old := r.latest.Swap(&cluster)
+	old := r.latest.Swap(&cluster) // nil in the first call, when there are no members or routes yet
 	for id, m := range r.members {
 		// When a member is replaced, its old process may keep running without learning of it. It
 		// answers pings, so its connection would stay open, and the new process, which has the
@@ -200,6 +200,7 @@ func (r *Router) updateLocked(cluster protocol.Cluster) {
 			wait.Notify(rt.moved)
 		}
 		if old.Recovering && !cluster.Recovering {
+			// Route.Propose has dropped every proposal until now.
 			rt.sink.Resend()
 		}
 	}
@@ -207,8 +208,9 @@ func (r *Router) updateLocked(cluster protocol.Cluster) {
 	r.cfg.OnChange()
 }
 
-// learnLocked applies another member's description of the cluster unless it is older.
-// Addresses can change within a version. A member uses only the description of its own host.
+// learnLocked applies another member's description of the cluster unless it is older. A
+// description with the same version is applied too, because addresses can change within a version.
+// On a member, learnLocked does nothing: a member uses only the description of its own host.
 func (r *Router) learnLocked(c protocol.Cluster) {
 	if r.cfg.Local == nil && c.Version >= r.latest.Load().Version {
 		r.updateLocked(c)
@@ -416,12 +418,15 @@ func (r *Router) Peers() (peers []protocol.Peer) {
 	return peers
 }
 
+// reportsSeed reports whether the result of dialing a seed is worth logging and listing in Peers.
+// Before the first connection, every failure is. Afterwards, only a seed of another cluster is.
 func (r *Router) reportsSeed(err error) bool {
 	return err != nil && !r.Connected() || errors.Is(err, protocol.ErrClusterChanged)
 }
 
-// reach returns the means of reaching a member, for a probe. If that is a connection, reach
-// also pings it, so that one that carries nothing is closed and dialed again.
+// reach returns the means of reaching a member, for a probe. If that is a connection, reach also
+// pings it. A connection that silently drops packets would fail every probe; the unanswered ping
+// closes it, so that a later probe dials again.
 func (r *Router) reach(ctx context.Context, id statemachine.NodeID) (protocol.Member, error) {
 	if id == r.cfg.Process.Node {
 		return r.local, nil
@@ -485,8 +490,10 @@ func (r *Router) redial(id statemachine.NodeID, m *member, address string, delay
 	r.changed.Broadcast()
 }
 
-// logFailure logs the first failure in a series, and the first rejection. A member's
-// host already logs the state of its peers.
+// logFailure logs that address could not be reached. previous is the error of the attempt before,
+// or nil. It logs only the first failure in a series, and the first that is a rejection or
+// ErrClusterChanged. On a member it logs nothing, because the host already logs the state of its
+// peers.
 func (r *Router) logFailure(address string, previous, err error) {
 	became := func(target error) bool { return errors.Is(err, target) && !errors.Is(previous, target) }
 	first := previous == nil || became(transport.ErrRejected) || became(protocol.ErrClusterChanged)
@@ -521,7 +528,9 @@ func (r *Router) dial(ctx context.Context, address string) (statemachine.NodeID,
 	return conn.Node, err
 }
 
-// register starts using conn, unless its member is already connected.
+// register starts using conn, unless its member is already connected. A client's first connection
+// also creates the routes. If used is false, the caller must close conn or pass it on. The error
+// says why the member must not be used: it was removed or replaced, or belongs to another cluster.
 func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -576,9 +585,10 @@ func (r *Router) otherClusterError(conn *remote.Conn) error {
 	return fmt.Errorf("%w; fencing tokens could repeat there: stop that node, or recover its cluster with a higher Config.Epoch", err)
 }
 
-// discover dials the seeds until one responds, and again whenever a route needs
-// more connections. The members may have moved, or this client may be unable to use
-// the addresses that they use among themselves.
+// discover runs on a client. It dials the seeds until one responds, and again whenever a route
+// needs more connections. The addresses in the cluster's description may not be enough for that:
+// the members may have moved, or this client may be unable to use the addresses that they use
+// among themselves.
 func (r *Router) discover() {
 	delay := wait.Backoff{Base: minDiscoveryDelay, Limit: maxDiscoveryDelay}
 	for r.ctx.Err() == nil && !r.Connected() {

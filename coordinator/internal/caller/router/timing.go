@@ -19,7 +19,7 @@ type timing struct {
 	// watchGrace replaces grace for the probes that are made only because a key is watched.
 	// Nothing suggests a fault then, so a short delay is no reason to switch.
 	watchGrace time.Duration
-	// watchProbeInterval separates those probes.
+	// watchProbeInterval separates the probes that are made because a key is watched.
 	watchProbeInterval time.Duration
 
 	// changingWait and lowDiskWait are how long a search waits for a better member after one

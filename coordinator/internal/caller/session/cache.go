@@ -32,17 +32,18 @@ type idleLeases struct {
 	heap  []*cacheEntry // ordered by until
 }
 
-// DisableCache releases the idle leases and stops caching.
+// DisableCache releases the idle leases and stops caching. The driver calls it when a shutdown
+// begins.
 func (s *Session) DisableCache(now clock.Instant) {
-	s.cfg.MaxCached = 0
+	s.cfg.MaxCached = 0 // makes expire release every idle lease
 	s.expire(now)
 }
 
 // grantCached grants a request from the cache, if possible. Otherwise it releases any idle
 // leases on the request's keys and sets args.Tokens.
 //
-// An idle lease is valid and has not been recalled or revoked, because each of those events
-// ends it, and Session.expire has just run.
+// An idle lease needs no further check. A recall or revocation releases it at once, and so does
+// the end of its validity in Session.expire, which Acquire has just called.
 func (s *Session) grantCached(ref Ref, args *Request) bool {
 	if args.Cache > 0 {
 		args.Tokens = initialTokens
@@ -125,6 +126,8 @@ func (s *Session) recall(r *request) bool {
 	return false
 }
 
+// onRecalled answers a recall: with Release if the lease is idle, and with Uncache if it is in
+// use. The process whose request caused the recall waits for one of the two before it tries again.
 func (s *Session) onRecalled(seq statemachine.Seq) {
 	if s.recall(s.bySeq[seq]) {
 		s.batcher.Add(statemachine.Uncache{Seq: seq})

@@ -6,13 +6,17 @@
 // clock, goroutines or channels. Its driver passes in each input with the current
 // time, calls [Session.Flush], and executes the result of [Session.Effects].
 //
+// The group knows a request by its sequence number within the session, or seq. A request
+// may have a max hold, which is the time after which its lease ends even if it is renewed.
+// A batch is overtaken if the group applies a later one first, and ignores it from then on.
+//
 // # Opening
 //
-// A Session asks the group to open a session when it first has something to send.
-// If the group later deletes that session, the Session discards its batches,
-// opens another and resubmits the requests whose callers are still waiting. It
-// first waits for up to Config.Attempt if the deleted session was never used. If
-// the group has no room for a session, all requests are rejected.
+// A Session asks the group to open a session when it first has something to send. If the group
+// later deletes that session, the Session discards its batches, opens another and resubmits the
+// requests whose callers are still waiting. If no batch of the deleted session was applied, it
+// waits for up to Config.Attempt before it opens the next. If the group has no room for a session,
+// all requests are rejected.
 //
 // # Request lifecycle
 //
@@ -28,7 +32,7 @@
 // The outcome of a request comes from the log, either as an event
 // ([Session.Applied]) or as a snapshot ([Session.Installed]). The result of a
 // proposal only affects retry timing. Any lease or waiter that the group has for
-// this session but that matches no local request is released.
+// this session but that matches no local request is an orphan, and is released.
 //
 // Events may come from any replica, or from several at once. Each replica must
 // send a snapshot followed by all later events of the session, without gaps.
@@ -38,8 +42,7 @@
 // # Retries
 //
 // An unconfirmed batch is resent unchanged. In these cases, a request whose
-// caller is still waiting is instead resubmitted under a new sequence number
-// (seq):
+// caller is still waiting is instead resubmitted under a new seq:
 //
 //   - Its batch was overtaken by a later one and can no longer be applied.
 //   - It was granted or queued, but its validity had ended by the time the event
@@ -48,8 +51,9 @@
 //   - Its session was deleted.
 //   - It was a non-waiting request, rejected only because of leases that this
 //     session had released before the call.
-//   - It exceeded the client's quota while the session had idle cached leases. The
-//     session releases those and resubmits the request once.
+//   - It exceeded the quota, which is the memory that a client may use in the group,
+//     while the session had idle cached leases. The session releases those and
+//     resubmits the request once.
 //
 // A revoked request is never resubmitted. The session resubmits a request only once
 // it has seen the request end, and both events and snapshots report a revocation no
@@ -70,10 +74,11 @@
 //
 // # Stalled sessions
 //
-// A session is stalled if it has batches in flight but has seen none applied for
-// its shortest TTL or max hold. It then creates new batches only for Release,
-// Cancel and CloseSession. Otherwise a process with a stalled replica would keep
-// renewing leases that it cannot use.
+// A session is stalled if it has batches in flight but has seen none applied for its shortest TTL
+// or max hold. It then creates new batches only for Release, Cancel and CloseSession. Suppose that
+// a process's replica still forwards proposals, but has stopped applying entries. The process sees
+// no renewal confirmed, and considers its leases lost. The group still applies its batches,
+// however, so each new one would keep those keys locked.
 //
 // # Local handoff
 //
@@ -94,4 +99,9 @@
 // token. The session releases an idle lease when it times out or another request needs the
 // key. A lease that came by local handoff is not cached, because its release must also
 // confirm that of its predecessor.
+//
+// The group does not know whether a cached lease is idle. If it rejects a non-waiting request
+// only because of such a lease, it recalls the lease; see [statemachine.Recalled]. The session
+// then releases the lease if it is idle. Otherwise it answers with Uncache, and releases the
+// lease after the current use.
 package session

@@ -55,12 +55,13 @@ type Rejected struct {
 // Contended reports that a key of a held lease has had a waiter. It may be repeated.
 type Contended struct{ Ref Ref }
 
-// Revoked reports that a request was revoked. The driver must invalidate a lease before it
-// publishes Session.LastRenewal.
+// Revoked reports that a request was revoked. The group ends a revoked lease one TTL after the
+// revocation, whatever is renewed later. The driver must therefore invalidate the lease before it
+// shows a newer Session.LastRenewal to the holder, which would extend the lease's validity.
 //
-// The session cancels a waiter. It leaves a lease in the group until Abandon is called or
-// the group ends it. Finished follows in both cases. Revoked is also reported for a request
-// that was already lost, canceled or released, at any time before Finished.
+// The session cancels a waiter. It leaves a lease in the group until Abandon is called or the
+// group ends it. Finished follows in both cases. Revoked is also reported for a request that was
+// already lost, canceled or released, at any time before Finished.
 type Revoked struct {
 	Ref Ref
 	statemachine.Revocation

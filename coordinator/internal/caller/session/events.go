@@ -15,7 +15,7 @@ func (s *Session) Applied(index statemachine.Index, events []statemachine.Event,
 	}
 	s.expire(now)
 	s.lastIndex = index
-	var local *batcher.Inflight
+	var local *batcher.Inflight // this session's batch, if the entry is one
 	for _, e := range events {
 		if s.ID() == 0 {
 			s.onOpenResult(e)
@@ -171,6 +171,7 @@ func (s *Session) commandDropped(c statemachine.Command) {
 		r := s.bySeq[c.Seq]
 		switch {
 		case r == nil:
+			// The request has finished, or was resubmitted under another seq.
 		case r.phase == requested:
 			s.submit(r)
 		case r.phase == releasing:
@@ -182,7 +183,7 @@ func (s *Session) commandDropped(c statemachine.Command) {
 	case statemachine.Release:
 		s.resendRelease(c.Seq)
 	case statemachine.Uncache:
-		s.onRecalled(c.Seq)
+		s.onRecalled(c.Seq) // answer the recall again
 	case statemachine.CloseSession:
 		s.batcher.Add(c)
 	}
@@ -241,6 +242,8 @@ func (s *Session) onGranted(seq statemachine.Seq, g grant, now clock.Instant) {
 		}
 		return
 	case r.phase != requested && r.phase != queued:
+		// The request is already being released, or it has the key already, by local handoff or
+		// from an earlier event.
 		return
 	}
 	ttl := r.ttl
@@ -278,6 +281,8 @@ func (s *Session) onQueued(seq statemachine.Seq, holders []statemachine.Holder, 
 	}
 }
 
+// onContended handles a waiter behind one of the session's leases. It releases an idle lease. A
+// lease in use is no longer cached, and its holder is told.
 func (s *Session) onContended(seq statemachine.Seq) {
 	if r := s.bySeq[seq]; s.recall(r) && r.phase == held {
 		s.emit(Contended{r.ref})
@@ -319,6 +324,7 @@ func (s *Session) onCommandRejected(e statemachine.CommandRejected) {
 	r := s.bySeq[e.Seq]
 	switch {
 	case e.Seq == 0 || r == nil:
+		// The command is not an Acquire, or its request has finished.
 	case r.phase == releasing:
 		s.finish(r)
 	case r.phase == requested && conflict && s.releasedBefore(e.Holders, r):
@@ -392,6 +398,8 @@ func (s *Session) trackNextWaiter(e statemachine.Queued) {
 		return
 	}
 	s.nextWaiters[e.Predecessor] = &nextWaiter{r, e.Lease, e.Token}
+	// A predecessor that itself came by handoff always ends with Cancel, even if its holder
+	// released it; see startRelease. So endBy alone does not show that it was a lease.
 	if ahead.phase == releasing && (ahead.endBy == release || ahead.handoff) {
 		s.handOff(e.Predecessor)
 	}

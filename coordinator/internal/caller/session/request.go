@@ -30,13 +30,13 @@ const (
 // request tracks one Acquire call until the group has removed its lease. There
 // can be millions, so the struct is kept small.
 type request struct {
-	ref Ref // zero for an orphan or an idle lease, which have no caller
+	ref Ref // zero if there is no caller: an orphan, an idle lease, or see CancelDelay
 	seq statemachine.Seq
 	// after is the value of Session.lastSeq when the request was made, or when its
 	// release began. It orders acquires and releases for releasedBefore.
 	after statemachine.Seq
 	ttl   time.Duration
-	// args is retained for resubmission until the request is granted.
+	// args is retained for resubmission until the request is granted, and is nil from then on.
 	args  *Request
 	cache *cacheEntry // nil unless the lease may be cached
 	phase phase

@@ -26,6 +26,9 @@ func (s *Session) Installed(state statemachine.SessionState, now clock.Instant) 
 	s.resync(state, now)
 }
 
+// resync does the work of the events that state replaces. It adopts the session ID, settles the
+// batches up to state.LastBatch, and infers the outcome of their commands. It then compares each
+// local request with state, and releases the orphans.
 func (s *Session) resync(state statemachine.SessionState, now clock.Instant) {
 	if state.Session != s.ID() {
 		if s.ID() != 0 {

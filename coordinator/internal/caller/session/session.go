@@ -16,7 +16,7 @@ import (
 // Config configures a Session.
 type Config struct {
 	Owner statemachine.Owner
-	// OpenAtStart opens the session at the first Flush instead of on first use.
+	// OpenAtStart opens the session at the first Flush instead of on first use. Members set it.
 	OpenAtStart bool
 	// Wall returns Unix nanoseconds, for display only. It must not block.
 	Wall func() int64
@@ -34,7 +34,7 @@ type Config struct {
 type Session struct {
 	cfg         Config
 	batcher     *batcher.Batcher
-	open        *batcher.Inflight // the OpenSession in flight or scheduled, as batch 0
+	open        *batcher.Inflight // the OpenSession in flight or scheduled, as batch 0 without data
 	keepalive   *keepalive.Tracker
 	byRef       map[Ref]*request
 	bySeq       map[statemachine.Seq]*request
@@ -47,7 +47,7 @@ type Session struct {
 	lastSeq    statemachine.Seq   // last seq assigned
 	evictedSeq statemachine.Seq   // lastSeq when freeQuota last released idle leases
 	leases     int                // number of held requests
-	lastIndex  statemachine.Index // index of the last entry or snapshot
+	lastIndex  statemachine.Index // index of the last entry or snapshot processed
 	settledAt  clock.Instant      // when a local batch was last seen applied
 	closing    bool               // Close was called
 	stopped    bool               // Closed or Fatal was emitted
@@ -125,6 +125,9 @@ func (s *Session) Release(ref Ref, now clock.Instant) { s.end(ref, release, now)
 // Abandon is like Release, but the lock-delay applies.
 func (s *Session) Abandon(ref Ref, now clock.Instant) { s.end(ref, abandon, now) }
 
+// end implements Cancel, Release and Abandon. What it sends depends on how far the request has
+// come: nothing if its Acquire is still unsent, Cancel if it has not been granted, and otherwise
+// the command that by selects, unless the lease is cached.
 func (s *Session) end(ref Ref, by endKind, now clock.Instant) {
 	s.expire(now)
 	r := s.byRef[ref]
@@ -141,7 +144,7 @@ func (s *Session) end(ref Ref, by endKind, now clock.Instant) {
 		s.startRelease(r, r.leaseEnd(by))
 		s.handOff(r.seq)
 	case r.phase == releasing:
-		r.retry = false
+		r.retry = false // the caller no longer waits, so do not resubmit the request
 		if by == cancel && r.hasDelay && !r.cancelsDelay() {
 			// The lease was lost, so the session has abandoned it, which starts its delay.
 			// Now the driver reports that no caller received it. Cancel removes the delay.
@@ -162,8 +165,9 @@ func (s *Session) CancelDelay(id statemachine.LeaseID) {
 	s.startRelease(r, cancel)
 }
 
-// MarkLost ends a lease whose holder noticed the end of its validity before the
-// session did. If the lease was still held, Lost and Finished follow.
+// MarkLost ends a lease whose holder noticed the end of its validity before the session did. The
+// session could otherwise handle a renewal with an earlier clock reading, and keep renewing a
+// lease that its holder has given up. If the lease was still held, Lost and Finished follow.
 func (s *Session) MarkLost(ref Ref, now clock.Instant) {
 	s.expire(now)
 	if r := s.byRef[ref]; r != nil && r.phase == held {
@@ -207,6 +211,7 @@ func (s *Session) Close(now clock.Instant) {
 		for _, r := range s.sorted() {
 			switch {
 			case !r.hasDelay, r.phase == held, r.phase == revoked:
+				// CloseSession is enough: the request has no delay, or its delay must apply.
 			case r.phase == releasing:
 				s.batcher.Add(r.endCommand())
 			default:
@@ -279,7 +284,9 @@ func (s *Session) AttemptFailed(number statemachine.BatchNumber, attempt int, no
 // after several inputs lets them share a batch.
 func (s *Session) Flush(now clock.Instant) { s.flush(now, false) }
 
-// FlushUrgent is like Flush, but sends a new batch only if a renewal is due.
+// FlushUrgent is like Flush, but sends a new batch only if a renewal is due. The driver calls it
+// before it asks package pacer for permission to call Flush, so that pacing delays neither
+// renewals nor retries.
 func (s *Session) FlushUrgent(now clock.Instant) { s.flush(now, true) }
 
 func (s *Session) flush(now clock.Instant, urgentOnly bool) {
@@ -296,7 +303,7 @@ func (s *Session) flush(now clock.Instant, urgentOnly bool) {
 	for _, f := range s.inflight() {
 		if now >= f.RetryAt {
 			s.recordFailure()
-			s.attempt(f, now, f.Attempt > 0)
+			s.attempt(f, now, f.Attempt > 0) // an OpenSession that onDeleted scheduled has had no attempt
 		}
 	}
 	for s.HasBatch(now) && (!urgentOnly || s.renewalDue(now)) {
@@ -357,7 +364,9 @@ func (s *Session) expire(now clock.Instant) {
 	s.trimCache(now)
 }
 
-// needsBatch reports whether a new batch should be sent now.
+// needsBatch reports whether a new batch should be sent now: a renewal is due, a command is
+// pending, or a barrier waits for a batch that has not been built. A stalled session sends one
+// only to end requests.
 func (s *Session) needsBatch(now clock.Instant) bool {
 	if s.stalled(now) {
 		return s.batcher.HasRelease()
@@ -389,7 +398,8 @@ func (s *Session) stalled(now clock.Instant) bool {
 	return now.Sub(max(s.settledAt, inflight[0].FirstSend)) >= shortest
 }
 
-// attempt sends or resends a batch.
+// attempt sends or resends a batch, and sets the time of its next attempt. retry becomes
+// Send.Retry, which makes the router probe its member.
 func (s *Session) attempt(f *batcher.Inflight, now clock.Instant, retry bool) {
 	if s.stopped {
 		return

@@ -12,8 +12,9 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// admin describes the cluster to any peer, but lets only nodes and admins change it or
-// revoke locks.
+// admin handles an admin request. It describes the cluster to any peer. Only members, which have a
+// nonzero node ID, and clients with an admin certificate may change the membership or revoke
+// locks.
 func (c *serverConn) admin(ctx context.Context, r wire.Request) (err error) {
 	var result protocol.AdminResult
 	peer := c.stream.Peer()
@@ -38,6 +39,8 @@ func (c *serverConn) admin(ctx context.Context, r wire.Request) (err error) {
 	return err
 }
 
+// revoke commits r if the peer may revoke locks. It replaces r.By with the peer's authenticated
+// name, so that the peer cannot attribute the revocation to another process.
 func (c *serverConn) revoke(ctx context.Context, r statemachine.Revoke) (protocol.AdminResult, error) {
 	r.By = c.process.String()
 	if peer := c.stream.Peer(); peer.Node != 0 || peer.Admin {
@@ -49,11 +52,13 @@ func (c *serverConn) revoke(ctx context.Context, r statemachine.Revoke) (protoco
 	return protocol.AdminResult{Refused: &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: r.By + " cannot revoke locks: use an admin certificate"}}, nil
 }
 
-// describeInterval is the shortest time between two descriptions of the same kind.
+// describeInterval is the shortest time between two descriptions with the same value of
+// AdminRequest.Stale.
 const describeInterval = 50 * time.Millisecond
 
-// describer batches requests to describe the cluster. Each description probes every
-// member, so clients could otherwise multiply their load by the size of the cluster.
+// describer lets concurrent requests to describe the cluster share one description. Each
+// description contacts every member, so clients could otherwise multiply their load by the size of
+// the cluster.
 type describer struct {
 	mu      sync.Mutex
 	next    *description // has not started, so it is recent enough for a new request
@@ -66,8 +71,8 @@ type description struct {
 	err    error
 }
 
-// describe returns a description that started after the call. The first caller of each
-// batch does the work, and ignores ctx because the others depend on it.
+// describe returns a description that started after the call. Of the callers that share a
+// description, the first does the work, and ignores ctx because the others depend on it.
 func (s *Server) describe(ctx context.Context, stale bool) (protocol.AdminResult, error) {
 	b := s.describers[stale]
 	b.mu.Lock()

@@ -40,7 +40,7 @@ const (
 	maxBufferedBytes = 256 << 20
 
 	helloTimeout = 10 * time.Second
-	// maxRefusing limits the refused connections that wait for a hello.
+	// maxRefusing limits the refused connections that wait for a wire.Hello; see Refuse.
 	maxRefusing = 32
 	// refusalTimeout is how long each of them waits.
 	refusalTimeout = time.Second
@@ -66,20 +66,20 @@ type Server struct {
 	cancel     context.CancelFunc
 	describers map[bool]*describer // by AdminRequest.Stale
 
-	buffered    atomic.Int64
+	buffered    atomic.Int64 // estimated memory of all connections; see serverConn.charge
 	maxBuffered int64
 	// evaluating limits the number of read results that are being built. Their size
 	// is not known, and so not counted in buffered, until they are encoded.
 	evaluating chan struct{}
 	indexing   chan struct{}   // a lock; see serverConn.indexKeys
-	attaching  []chan struct{} // locks, indexed by group - 1
+	attaching  []chan struct{} // locks, indexed by group - 1; see serverConn.attach
 	windows    []windows       // indexed by group - 1
 
 	mu       sync.Mutex
 	conns    map[*serverConn]struct{}
-	attached map[statemachine.Owner]*serverConn
-	byName   map[string]int // client connections, by certificate name
-	clients  int            // sum of byName
+	attached map[statemachine.Owner]*serverConn // see setAttached
+	byName   map[string]int                     // client connections, by certificate name
+	clients  int                                // sum of byName
 }
 
 // NewServer returns a Server. The logger must not block.
@@ -119,6 +119,8 @@ func (s *Server) SetCluster(cluster protocol.Cluster) {
 	conns := slices.Collect(maps.Keys(s.conns))
 	s.mu.Unlock()
 	for _, c := range conns {
+		// Queue at most one description for each connection. It reads the latest one when it is
+		// written, so it also covers the changes that happen until then.
 		if !c.clusterQueued.Swap(true) {
 			c.respond(outgoing{evaluate: func(r *wire.Response) error {
 				c.clusterQueued.Store(false)
@@ -194,6 +196,8 @@ func (s *Server) log(c *serverConn, cause error) {
 	}
 }
 
+// add registers a connection, or returns why it must be refused. The connections of members count
+// against no limit.
 func (s *Server) add(c *serverConn) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -271,8 +275,9 @@ func (s *Server) enforceBufferLimit() {
 	}
 }
 
-// checkBatch returns the log entry for a proposal, or an error if the peer may not
-// propose it.
+// checkBatch returns the log entry for a proposal, or an error if the peer may not propose it.
+// Empty data asks to open a session. The server builds that entry itself, so that the peer cannot
+// choose its own identity or limits.
 func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, group statemachine.GroupID, data []byte) ([]byte, error) {
 	if len(data) == 0 {
 		open := protocol.MemberSession(owner, p.Node)
@@ -287,7 +292,7 @@ func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, gr
 	switch {
 	case err != nil:
 		return nil, err
-	case batch.Session == 0:
+	case batch.Session == 0: // marks a batch that only members build, for commands such as Expire
 		return nil, errors.New("control batch")
 	case batch.Owner != owner: // the state machine checks that this owner has the session
 		return nil, errors.New("batch of another owner")
@@ -315,6 +320,7 @@ func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, gr
 				}
 			}
 		case statemachine.Cancel, statemachine.Release, statemachine.Uncache, statemachine.CloseSession:
+			// Allowed. These affect only the requests of the batch's own session.
 		default:
 			return nil, fmt.Errorf("command %T is not allowed", c)
 		}

@@ -34,9 +34,9 @@ const (
 	statusBytes    = 64 << 10 // a description of the cluster
 )
 
-// serverConn is the server's end of a connection. It has one goroutine that reads
-// requests, one that writes responses, and one for each read in progress or proposal
-// that waits for a slot.
+// serverConn is the server's end of a connection. One goroutine, the reader, runs readLoop, and
+// another, the writer, runs writeLoop. There is one more for each query or admin request in
+// progress, and for each proposal that waits for a slot of its window.
 type serverConn struct {
 	s       *Server
 	stream  transport.Stream
@@ -53,12 +53,12 @@ type serverConn struct {
 	buffered        atomic.Int64                           // share of Server.buffered; changed under mu
 	unsent          atomic.Int64                           // estimated size of the responses not yet written
 	clusterQueued   atomic.Bool                            // a description of the cluster is in queue
-	queued, written chan struct{}
+	queued, written chan struct{}                          // wake the writer after respond, and the reader after a write
 
 	mu         sync.Mutex
 	queue      []outgoing
-	seq        uint64
-	eventBytes int                           // size of the changes in queue, except for states
+	seq        uint64                        // of the last response
+	eventBytes int                           // size of the events and leader changes in queue
 	reads      map[uint64]context.CancelFunc // queries and admin requests in progress
 	watches    int                           // reads that wait for a key to change
 }
@@ -112,7 +112,9 @@ func (c *serverConn) close(cause error) {
 	_ = c.stream.Close()
 }
 
-// charge adjusts the memory attributed to the connection, which may close it.
+// charge adds bytes, which is negative when memory is freed, to the memory attributed to the
+// connection. If the total of all connections then exceeds the limit, it closes the largest ones,
+// which may include c.
 func (c *serverConn) charge(bytes int) {
 	c.mu.Lock()
 	if c.ctx.Err() == nil {
@@ -209,6 +211,8 @@ func (c *serverConn) attach(group statemachine.GroupID) {
 	}
 }
 
+// propose checks a batch and submits it. If the connection has too many proposals in progress in
+// the group, it drops the batch without an answer, and the process resends it after a timeout.
 func (c *serverConn) propose(group statemachine.GroupID, batch []byte) error {
 	entry, err := c.s.checkBatch(c.owner, c.process, group, batch)
 	if err != nil {
@@ -229,9 +233,13 @@ func (c *serverConn) propose(group statemachine.GroupID, batch []byte) error {
 	return nil
 }
 
-// submit proposes entry once its window has a slot. It does not block. Entries keep
-// their order, because a batch that is overtaken has no effect: c.submitted holds a
-// channel that is closed when the group's last waiting entry has been proposed.
+// submit proposes entry once its window has a slot, and calls done when the proposal has ended or
+// was given up. It does not block.
+//
+// A group ignores a batch that arrives after a later one of the same session. A small entry must
+// therefore not pass a large one that waits for a slot in another window. c.submitted holds a
+// channel that is closed when the group's last waiting entry has been proposed, and the next entry
+// waits for it.
 func (c *serverConn) submit(group statemachine.GroupID, entry []byte, done func()) {
 	w := c.s.windows[group-1].forSize(len(entry))
 	propose := func() {
@@ -281,6 +289,7 @@ func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Re
 	maxProbes := 2 * c.s.cluster.Groups
 	c.mu.Lock()
 	_, duplicate := c.reads[r.ID]
+	// Watches have their own allowance. Only those beyond it count like other reads.
 	others := len(c.reads) - min(c.watches+watch, protocol.MaxWatches)
 	busy := others >= wire.MaxQueries+wire.MaxAdmins+maxProbes
 	c.mu.Unlock()
@@ -327,12 +336,15 @@ func queryBytes(q protocol.Query) int {
 // See outgoing.evaluate.
 func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 	q := r.Query
+	// This first query reads only the applied index. It returns once the replica is as recent as q
+	// requires.
 	barrier, err := c.s.replicas.Query(ctx, r.Group, protocol.Query{Linearizable: q.Linearizable, MinIndex: q.MinIndex})
 	if err != nil {
 		return err
 	}
-	// A probe is a barrier, so its result is already known. If it went through evaluate, it would
-	// wait for the large reads of other connections, and a healthy member could fail it.
+	// The router's probe asks for nothing more, so its result is already known. If it went through
+	// evaluate, it would wait for the large reads of other connections, and a healthy member could
+	// fail it.
 	if q.IndexOnly() {
 		c.respond(outgoing{Response: wire.Response{ID: r.ID, Result: &barrier}, size: wire.ItemBytes})
 		return nil
@@ -356,9 +368,9 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 		if err != nil {
 			return err
 		}
-		// Since the barrier, a membership change may have replaced the replica by an empty one.
-		// A process that saw the log index decrease would conclude that committed entries were
-		// lost, and stop.
+		// Since the first query, a membership change may have replaced the replica by an empty
+		// one. A process that saw the log index decrease would conclude that committed entries
+		// were lost, and stop.
 		if result.Index < barrier.Index {
 			return errBehind
 		}
@@ -420,7 +432,7 @@ func (c *serverConn) respond(o outgoing) {
 	}
 	c.mu.Unlock()
 	if overflow {
-		c.close(nil)
+		c.close(nil) // keeps the cause that was set above
 	}
 	wait.Notify(c.queued)
 }
@@ -452,7 +464,7 @@ func (c *serverConn) writeLoop() error {
 			if err := c.stream.Send(frame.Bytes()); err != nil {
 				return err
 			}
-			c.charge(-size - frame.Cap())
+			c.charge(-size - frame.Cap()) // undoes the charges of respond and encode
 			c.unsent.Add(int64(-size))
 			wait.Notify(c.written)
 		}
@@ -490,6 +502,8 @@ func (s subscriber) Applied(index statemachine.Index, events []statemachine.Even
 	s.c.respond(outgoing{Response: wire.Response{Group: s.group, Index: index, Events: wrapped}, size: size})
 }
 
+// Installed sends state in pages of statePageSize requests, because a whole state may not fit in a
+// frame. A state without requests takes one page. remote.Conn joins the pages.
 func (s subscriber) Installed(state statemachine.SessionState) {
 	for more := true; more; {
 		n := min(len(state.Requests), statePageSize)

@@ -32,7 +32,7 @@ func newWindows() (ws windows) {
 		slots := windowBytes / classBytes(i)
 		ws[i] = window{free: make(chan struct{}, slots), failed: make(chan struct{}, slots)}
 		for range slots {
-			ws[i].release(nil)
+			ws[i].release(nil) // every slot starts out free
 		}
 	}
 	return ws
@@ -56,8 +56,8 @@ func (w window) tryAcquire() bool {
 	}
 }
 
-// acquire waits for a slot, in FIFO order. catchUp must block until the replica has
-// applied all committed entries.
+// acquire waits for a slot, in FIFO order. Before it reuses the slot of a failed proposal, it
+// calls catchUp, which must block until the replica has applied all committed entries.
 func (w window) acquire(ctx context.Context, catchUp func() error) (err error) {
 	select {
 	case <-w.free:

@@ -112,6 +112,8 @@ func (t *Table[S]) Publish(index statemachine.Index, events []statemachine.Event
 	}
 }
 
+// lookup returns the subscription that e concerns, or nil. The result of an OpenSession is looked
+// up by owner, because the subscription has no session ID before it.
 func (t *Table[S]) lookup(e statemachine.Event) *subscription[S] {
 	switch e := e.(type) {
 	case statemachine.SessionOpened:
@@ -122,6 +124,7 @@ func (t *Table[S]) lookup(e statemachine.Event) *subscription[S] {
 	return t.bySession[statemachine.SessionOf(e)]
 }
 
+// setSession files sub under the session id in bySession. An id of 0 only removes it.
 func (t *Table[S]) setSession(sub *subscription[S], id statemachine.SessionID) {
 	delete(t.bySession, sub.session)
 	sub.session = id

@@ -32,8 +32,11 @@ import (
 // Version changes when the messages change incompatibly.
 const Version = 1
 
-// OtherVersion reports whether a hello or welcome has another version. Its other
-// fields may then have failed to decode, with the error err.
+// OtherVersion reports whether a Hello or Welcome comes from a peer with another Version. v is the
+// message's Version field, and err is the result of receiving it.
+//
+// A message of another version may fail to decode although its Version field was read, so an error
+// does not rule out a mismatch. With an error and a zero v, no version was read.
 func OtherVersion(v uint16, err error) bool { return v != Version && (err == nil || v != 0) }
 
 // Limits that both sides rely on.
@@ -41,7 +44,7 @@ const (
 	MaxHelloBytes = 1 << 10
 	// MaxRequestBytes allows for a full batch, which may end with a large command.
 	MaxRequestBytes = protocol.MaxBatchBytes + 128<<10
-	// MaxWaiters keeps the description of one key within a frame.
+	// MaxWaiters caps Query.MaxWaiters, which keeps the description of one key within a frame.
 	MaxWaiters = 30_000
 
 	// Concurrent requests per connection. Proposals are counted per group, and allow
@@ -69,7 +72,7 @@ func (s Secret) Owner() statemachine.Owner {
 type Hello struct {
 	Version  uint16
 	Secret   Secret
-	Instance string
+	Instance string // distinguishes processes with the same name; for display only
 }
 
 // Welcome answers a Hello.
@@ -86,7 +89,7 @@ type Op uint8
 const (
 	OpPing    Op = 1 // answered by an empty response
 	OpAttach  Op = 2 // subscribes to the session's state and events, and to leader changes
-	OpDetach  Op = 3
+	OpDetach  Op = 3 // ends that subscription
 	OpPropose Op = 4 // not answered; without a batch, opens a session
 	OpQuery   Op = 5
 	OpCancel  Op = 6 // ends a query or admin request
@@ -115,8 +118,8 @@ func (r Request) ValidRead() bool {
 
 // Response is a message from the member after the handshake. It need not answer a Request.
 type Response struct {
-	Seq     uint64 // starts at 1
-	LowDisk bool   `cbor:",omitzero"`
+	Seq     uint64 // numbers the responses of a connection, starting at 1
+	LowDisk bool   `cbor:",omitzero"` // the member is low on disk space; set in every response
 	More    bool   `cbor:",omitzero"` // State continues in a later response
 
 	Cluster *protocol.Cluster `cbor:",omitzero"` // a change in the cluster

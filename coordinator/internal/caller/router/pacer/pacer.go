@@ -5,9 +5,9 @@
 // times. Once enough groups have batches in flight, a Pacer therefore holds back new batches
 // until those have committed, and then lets all groups send at once.
 //
-// The time between two such releases is a round. A round ends when every group that started
-// to send in it has settled, which means that it has no batch in flight, or when a group has
-// waited for MaxDelay.
+// A group that is allowed to send is admitted. A round begins each time that the waiting groups
+// are admitted together. It ends when every group that started to send in it has settled, which
+// means that it has no batch in flight, or when a group has waited for MaxDelay.
 //
 // Pacing affects only latency. Renewals and retries ignore it.
 package pacer
@@ -40,8 +40,8 @@ type Group struct {
 	wake func()
 
 	// Guarded by p.mu.
-	round    uint64 // valid if inflight is set
-	inflight bool
+	round    uint64 // the round that counted the group in pending; valid if inflight is set
+	inflight bool   // admitted, and not settled since
 	waiting  bool
 	admitted bool // the next Step may send
 }

@@ -30,14 +30,15 @@ type Conn struct {
 	cancel  context.CancelCauseFunc
 	lowDisk atomic.Bool
 
-	queue *wait.Queue[wire.Request] // bounded indirectly, because a stalled connection is closed
+	queue *wait.Queue[wire.Request] // bounded indirectly: pingLoop ends a connection that stalls
 
+	// readLoop notifies received after each frame, and Ping notifies pingNow. pingLoop reads both.
 	received, pingNow chan struct{}
 	queries, admins   chan struct{} // semaphores
 
 	mu     sync.Mutex
 	lastID uint64
-	reads  map[uint64]chan wire.Response
+	reads  map[uint64]chan wire.Response // queries and admin requests in progress, by ID
 }
 
 var errInvalidCluster = fmt.Errorf("%w: invalid cluster description", wire.ErrProtocol)
@@ -64,6 +65,7 @@ func Dial(ctx context.Context, dialer transport.StreamDialer, address string, se
 			Code: transport.CodeProtocol, Reason: fmt.Sprintf("client has protocol version %d, member has %d", wire.Version, w.Version),
 		}
 	case err != nil:
+		// Returned below. The fields of w are not valid.
 	case w.Error != "":
 		err = errors.New(w.Error)
 	case !w.Cluster.Valid():
@@ -142,9 +144,9 @@ func (c *Conn) Accepting() error {
 
 // Query implements protocol.Member.
 func (c *Conn) Query(ctx context.Context, group statemachine.GroupID, q protocol.Query) (protocol.Result, error) {
-	// Two kinds of query take no slot. A probe is a barrier: if it waited behind slow reads, a
-	// healthy member would fail it. A watch lasts until its key changes: if it held a slot, a
-	// few hundred watches would block all other reads.
+	// Two kinds of query take no slot of the semaphore. The router's probe reads only the applied
+	// index: if it waited behind slow reads, a healthy member would fail it. A watch lasts until
+	// its key changes: if it held a slot, a few hundred watches would block all other reads.
 	semaphore := c.queries
 	if q.IndexOnly() || q.Unchanged != 0 {
 		semaphore = nil
@@ -229,7 +231,8 @@ func (c *Conn) writeLoop() error {
 	}
 }
 
-// pingTimeoutFactor is the ping interval and timeout, in election timeouts of at least a second.
+// pingTimeoutFactor sets both the interval between pings and their timeout. It multiplies the
+// election timeout, or one second if that is longer.
 const pingTimeoutFactor = 5
 
 // pingLoop detects a member that is frozen or a connection that drops packets.
@@ -261,6 +264,8 @@ func (c *Conn) pingLoop() error {
 	}
 }
 
+// readLoop decodes the responses and passes each to its receiver, until the connection fails. A
+// large session state arrives in several responses, which readLoop joins before it calls the sink.
 func (c *Conn) readLoop(sink func(statemachine.GroupID) protocol.Sink, onCluster func(protocol.Cluster)) error {
 	var seq uint64
 	pages := map[statemachine.GroupID][]statemachine.RequestState{} // of incomplete states
@@ -288,6 +293,8 @@ func (c *Conn) readLoop(sink func(statemachine.GroupID) protocol.Sink, onCluster
 				}
 				onCluster(*r.Cluster)
 			case r.Group == 0:
+				// The answer to a query, an admin request or a ping. A ping has no ID, so deliver
+				// drops its answer.
 				c.deliver(r)
 			case r.State != nil && r.More:
 				pages[r.Group] = append(pages[r.Group], r.State.Requests...)

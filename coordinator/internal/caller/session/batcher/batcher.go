@@ -36,8 +36,10 @@ type Batcher struct {
 	session  statemachine.SessionID
 	next     statemachine.BatchNumber
 	inflight []*Inflight // sorted by number
-	// releases and acquires are FIFO queues of pending commands. Withdrawn acquires
-	// are removed from wanted immediately and from acquires lazily.
+	// releases and acquires are FIFO queues of pending commands. releases has those for which
+	// IsRelease is true, and acquires has the rest, including Uncache. wanted has the seq of each
+	// pending Acquire. Withdraw removes a seq from wanted immediately, and its command from
+	// acquires lazily.
 	releases  []statemachine.Command
 	acquires  []statemachine.Command
 	wanted    map[statemachine.Seq]struct{}

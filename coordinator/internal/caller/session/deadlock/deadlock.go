@@ -1,8 +1,9 @@
 // Package deadlock detects cycles among nested acquires.
 //
-// A waiting request lists the leases that its caller holds. To check its own request, a
-// process reads the queues of those leases, then the queues of the leases that the waiters
-// there hold, and so on. Any cycle through the request lies within the resulting graph.
+// An acquire is nested if its caller already holds leases, which it cannot release while it waits.
+// A waiting request lists those leases. To check its own request, a process reads the queues of
+// those leases, then the queues of the leases that the waiters there hold, and so on. Any cycle
+// through the request lies within the resulting graph.
 //
 // A cycle alone is not a deadlock, because another holder of a semaphore may release enough
 // permits. The detector therefore first reduces the graph, as in Holt, "Some Deadlock
@@ -66,6 +67,7 @@ func Detect(self statemachine.LeaseRef, holding []statemachine.LeaseRef, read Re
 	return cycle, next
 }
 
+// detectOnce is Detect with a single reading of the graph.
 func detectOnce(self statemachine.LeaseRef, holding []statemachine.LeaseRef, read Read) ([]Step, time.Duration) {
 	g, err := collect(holding, read)
 	if err != nil || g.waiters[self] == nil {
@@ -79,8 +81,10 @@ func detectOnce(self statemachine.LeaseRef, holding []statemachine.LeaseRef, rea
 	if cycle == nil {
 		return nil, Timeout
 	}
-	// The victim is the nested request with the highest ID among those whose caller holds a
-	// key in a cycle. Canceling a request that is merely queued in a cycle would not end it.
+	// The victim is the nested request with the highest ID among those whose caller holds a key in
+	// a cycle. Canceling a request that is merely queued in a cycle would not end it, and only
+	// nested requests run the detector. self is thus the victim unless one of the candidates,
+	// which have higher IDs, is in a cycle too.
 	var candidates []*waiter
 	for _, w := range holders {
 		if w.nested && compare(w.ref, self) > 0 {
@@ -89,7 +93,9 @@ func detectOnce(self statemachine.LeaseRef, holding []statemachine.LeaseRef, rea
 	}
 	for _, w := range candidates {
 		if other, _ := w.findCycle(); other != nil {
-			// Only the next few victims check early, which bounds the additional reads.
+			// w goes first, but self may be in a cycle that remains. Check again when each
+			// candidate has had time to cancel its request. Because of the cap at Timeout, only
+			// the next few victims check early, which bounds the additional reads.
 			return nil, min(Timeout, time.Duration(len(candidates))*victimInterval)
 		}
 	}
@@ -107,27 +113,32 @@ type graph struct {
 	queues  []*queue
 }
 
+// waiter is a queued request.
 type waiter struct {
 	ref           statemachine.LeaseRef
 	process       statemachine.Process
-	nested        bool
-	holding       []*lease
+	nested        bool     // it runs the detector, so it can be the victim
+	holding       []*lease // the leases of its caller
 	reserved      []*queue // the queues that no longer block it
 	blockedQueues int      // the number of other queues
 	edges         []edge   // empty if the request can eventually be granted
 }
 
+// lease is a request that a waiter lists as held by its caller, or that holds a key in the graph.
+// Its owners are those waiters; they are unrelated to the owner of a session.
 type lease struct {
 	owners        []*waiter // the waiters that prevent its release
 	blockedOwners int       // the number of owners not yet removed
 	claims        []claim
 }
 
+// claim is the part of a key's limit that a lease uses.
 type claim struct {
 	queue  *queue
 	weight uint64
 }
 
+// queue is the queue of one key. reduce removes waiters from its front.
 type queue struct {
 	statemachine.WaitQueue
 	group    statemachine.GroupID
@@ -168,6 +179,8 @@ func collect(leases []statemachine.LeaseRef, read Read) (*graph, error) {
 		}
 		delete(pending, group)
 		for _, wq := range queues {
+			// A read lists only the holders that it names, so a later read can add holders to a
+			// known queue. Its waiters are in the graph already.
 			if q := byKey[wq.Key]; q != nil {
 				q.Holders = append(q.Holders, wq.Holders...)
 				continue
@@ -213,6 +226,7 @@ func (g *graph) lease(ref statemachine.LeaseRef) *lease {
 // reduce removes the waiters that can eventually be granted, and the leases that only they
 // keep. It takes time linear in the size of the graph.
 func (g *graph) reduce() {
+	// Count only the leases whose callers are waiting. Any other lease will be released.
 	for _, q := range g.queues {
 		for _, h := range q.Holders {
 			if l := g.lease(q.ref(h.Lease)); l.blockedOwners > 0 {
@@ -221,6 +235,9 @@ func (g *graph) reduce() {
 			}
 		}
 	}
+	// The first waiter of a queue reserves the key once the counted leases leave room for it. When
+	// it has reserved all its keys, it can be granted, and its caller can release its leases. That
+	// may make room in other queues, which are then examined again.
 	for work := slices.Clone(g.queues); len(work) > 0; work = work[1:] {
 		q := work[0]
 		if len(q.Waiters) == 0 || q.reserved || q.weight > q.Waiters[0].Room {
@@ -260,7 +277,9 @@ func (g *graph) addEdges(q *queue) {
 	for _, h := range q.Holders {
 		q.owners = append(q.owners, g.lease(q.ref(h.Lease)).owners...)
 	}
-	// Wait.Room covers the waiters ahead, unless they are blocked on another key.
+	// A waiter depends on the holders if they leave too little room for it or for a waiter ahead
+	// of it, which is what Wait.Room measures. A waiter ahead that has several keys can also be
+	// blocked on another key, so the nearest such waiter gets an edge of its own.
 	var ahead *waiter
 	for _, entry := range q.Waiters {
 		w := g.waiters[q.ref(entry.ID)]
@@ -283,6 +302,8 @@ func (w *waiter) findCycle() (cycle []Step, holders []*waiter) {
 		from *waiter
 		edge
 	}
+	// Search breadth first from w. All waiters that the holders of a queue block lead to the same
+	// owners, so expanded ensures that those are visited once.
 	parents := map[*waiter]link{}
 	expanded := map[*queue]bool{}
 	for frontier := []*waiter{w}; len(frontier) > 0; frontier = frontier[1:] {
@@ -303,6 +324,7 @@ func (w *waiter) findCycle() (cycle []Step, holders []*waiter) {
 			}
 		}
 	}
+	// If the search came back to w, follow the links backward until they reach w again.
 	for l, ok := parents[w]; ok; l, ok = parents[l.from], l.from != w {
 		cycle = append(cycle, Step{l.from.ref, l.from.process, l.queue.Key, l.ahead == nil})
 	}

@@ -1,5 +1,6 @@
 // Package keepalive decides when a session must be renewed and when its leases
-// stop being valid.
+// stop being valid. A lease may have a max hold, which is the time after which it
+// ends even if it is renewed.
 //
 // Let firstSend(b) be the local time just before batch b was first proposed. A
 // lease is valid until the earlier of:

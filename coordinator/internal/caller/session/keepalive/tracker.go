@@ -11,8 +11,9 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// MaxSleep is the longest interval between clock checks while any request is
-// tracked. It bounds the delay in reporting a lost lease after a system suspend.
+// MaxSleep is the longest interval between clock checks while any request is tracked. The driver's
+// timer stops during a system suspend, while leases keep aging. MaxSleep bounds the delay in
+// reporting a lost lease after the system resumes.
 const MaxSleep = time.Second
 
 // Within the shortest TTL or max hold in use, a session sends renewalsPerTimeout renewals, and
@@ -65,8 +66,8 @@ type Tracker struct {
 	hasRenewed bool
 	sent       clock.Instant // first send of the last batch
 	hasSent    bool
-	renewNow   bool
-	failing    bool
+	renewNow   bool // RenewNow was called after the last Sent
+	failing    bool // Failed was called after the last Renewed or ClearFailure
 }
 
 // New returns an empty Tracker.
@@ -185,6 +186,7 @@ func (t *Tracker) dropMaxHold(l *maxHoldEntry) {
 	}
 	delete(t.maxHolds, l.seq)
 	if len(t.maxHolds) == 0 {
+		// Go maps and slices do not shrink, so replace them.
 		t.maxHolds = map[statemachine.Seq]*maxHoldEntry{}
 		t.deadlines = nil
 	}
