@@ -1,11 +1,11 @@
 // Package pebblestore persists a node's lock state machines in one Pebble
 // database.
 //
-// A [ReplicaState] holds the opaque key-value records of one replica. The apply
-// loop periodically commits the records that Raft entries have changed. Pebble's own
-// write-ahead log is disabled, because a restart replays the Raft log. Commits are
-// therefore not guaranteed to be durable until [Store.Flush], which must precede any
-// truncation of the Raft log.
+// A [ReplicaState] holds the opaque key-value records of one replica. Package raftnode
+// periodically commits the records that Raft entries have changed. A commit here is an
+// atomic write to Pebble, not a Raft commit. Pebble's own write-ahead log is disabled,
+// because a restart replays the Raft log. Commits are therefore not guaranteed to be
+// durable until [Store.Flush], which must precede any truncation of the Raft log.
 //
 // A snapshot travels as an image, which is a checksummed sequence of its records. An image
 // can be too large for one batch, and a crash must not leave a mix of old and new records.
@@ -23,7 +23,7 @@
 //     whole snapshot image has been verified.
 //  3. Generation numbers are not reused while the store is open. Open deletes
 //     generations that are not current.
-//  4. A replica's removal marker is never deleted.
+//  4. [ReplicaState.Remove] leaves a removal marker, which is never deleted.
 //
 // # Failures
 //

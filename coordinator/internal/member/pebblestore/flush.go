@@ -11,9 +11,10 @@ import (
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
 
-// flusher makes commits durable. A call that arrives during a flush cannot rely on it,
-// because its commits may be in a newer memtable. All such calls share the next flush, so
-// any number of groups that sync at about the same time cost two flushes in total.
+// flusher makes commits durable. A caller that arrives during a flush cannot rely on that
+// flush, because the caller's commits may be in a newer memtable. All such callers share the
+// next flush, so any number of groups that sync at about the same time cost two flushes in
+// total.
 type flusher struct {
 	db      *pebble.DB
 	failure *failure
@@ -123,7 +124,8 @@ func newFailure(dir string, log *slog.Logger) *failure {
 	return &failure{Health: pebbleutil.NewHealth("lock store", dir, log)}
 }
 
-// propagate returns the first failure, or nil. The caller must return it to its own caller.
+// propagate returns the first failure, or nil. The caller must return a failure to its own
+// caller, because later background errors then no longer panic on its behalf.
 func (f *failure) propagate() error {
 	err := f.Err()
 	if err != nil {
@@ -139,10 +141,10 @@ func (f *failure) addWaiter() (done func()) {
 	return func() { f.waiters.Add(-1) }
 }
 
-// record latches cause and panics if a writer is stalled. That writer waits for a
-// flush or compaction that may never succeed, and cannot be woken with an error. A
-// crash is better than an apply loop that hangs silently. WriteStallBegin handles
-// writers that stall later.
+// record stores cause unless a failure is already stored, and panics if a writer is stalled.
+// That writer waits for a flush or compaction that may never succeed, and cannot be woken
+// with an error. A crash is better than a replica that silently stops applying entries.
+// WriteStallBegin handles writers that stall later.
 func (f *failure) record(cause error) {
 	if err := f.Fail(cause); f.stalled.Load() {
 		panic(err)

@@ -32,6 +32,7 @@ func open(dir string, opts Options, memTable uint64) (s *Store, err error) {
 	}()
 	path := dir
 	fsys := cmp.Or(opts.FS, vfs.Default)
+	// Only a path in the operating system's file system can be resolved.
 	if vfs.Root(fsys) == vfs.Default {
 		if path, err = pebbleutil.CanonicalPath(dir); err != nil {
 			return nil, err
@@ -41,6 +42,7 @@ func open(dir string, opts Options, memTable uint64) (s *Store, err error) {
 		return nil, err
 	}
 	failure := newFailure(dir, opts.Logger)
+	// A background error during open is returned instead of causing a panic.
 	done := failure.addWaiter()
 	defer done()
 	db, err := openPebble(path, pebbleOptions(fsys, failure, memTable))

@@ -215,13 +215,13 @@ func checkBounds(keyBytes, valueBytes int) error {
 	return nil
 }
 
-// Remove permanently deletes the replica's records, waiting for two flushes. It
-// is idempotent. From then on [Store.ReplicaState] returns ErrRemoved, even after
-// a restart. That error tells the caller to delete the replica's Raft log as
-// well. The replica ID cannot be reused.
+// Remove permanently deletes the replica's records, waiting for two flushes. It is
+// idempotent. From then on [Store.ReplicaState] returns ErrRemoved, even after a restart, so
+// the replica ID cannot be reused. Package raftnode deletes the replica's Raft log
+// afterwards.
 //
-// It returns ErrClosed or the store's disk error. If the removal marker reached
-// the disk before an error, the next Open completes the removal.
+// It returns ErrClosed or the store's disk error. If the removal marker reached the disk
+// before an error, the next Open completes the removal.
 func (rs *ReplicaState) Remove() error {
 	leave, err := rs.enter()
 	if errors.Is(err, ErrRemoved) {

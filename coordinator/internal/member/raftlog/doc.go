@@ -4,7 +4,9 @@
 // changes.
 //
 // For each replica, the store holds the log entries, the hard state (term, vote
-// and commit index), the latest snapshot's metadata and the bootstrap record.
+// and commit index), the latest snapshot's metadata and the bootstrap record, in which
+// Dragonboat notes the replica's initial members. A batch in this package is a Pebble
+// write batch.
 //
 // # Invariants
 //

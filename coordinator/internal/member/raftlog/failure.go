@@ -59,11 +59,12 @@ func crash(err error) {
 	select {}
 }
 
-// listener returns the store's event listener. Pebble calls it with its mutex
-// held, so it must not call back into Pebble.
+// listener returns the store's event listener. Pebble calls it with its mutex held, so it
+// must not call back into Pebble.
 //
-// A background error must also crash the process because stalled writers cannot
-// be woken with an error and would wait forever.
+// A background error, which is a failed flush or compaction, crashes the process. Writers
+// that Pebble has stalled wait for that work. They cannot be woken with an error and would
+// wait forever.
 func listener(failure *failure, stall *stallNotifier) *pebble.EventListener {
 	return &pebble.EventListener{
 		BackgroundError: func(cause error) {
@@ -86,10 +87,12 @@ func listener(failure *failure, stall *stallNotifier) *pebble.EventListener {
 // stallNotifier tells Dragonboat about Pebble's write stalls. Dragonboat then rejects
 // proposals with ErrSystemBusy instead of queuing them behind a blocked worker.
 //
-// It calls Dragonboat from its own goroutine to avoid a deadlock. NodeHost.RemoveData holds
-// a Dragonboat mutex while it writes to this store, and so waits for Pebble's mutex. Pebble
-// holds that mutex while it emits an event, and Dragonboat's callback waits for the first
-// one.
+// It calls Dragonboat from its own goroutine. A call from the event listener could deadlock:
+//
+//  1. Pebble reports a stall while it holds its own mutex.
+//  2. NodeHost.RemoveData holds a Dragonboat mutex and writes to this store, so it waits
+//     for Pebble's mutex.
+//  3. Dragonboat's stall callback waits for the mutex that RemoveData holds.
 type stallNotifier struct {
 	stalled atomic.Bool
 	changed chan struct{} // capacity 1

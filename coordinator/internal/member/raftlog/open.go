@@ -109,7 +109,8 @@ func open(dir string, opts Options, memTable uint64) (s *Store, err error) {
 	failure.open.Store(true)
 	s = newStore(path, db, failure, stall)
 	s.flushed = flushed
-	// The previous run may have removed entries and stopped before it called Reclaim.
+	// The process that last had the store open may have removed entries and stopped before
+	// it called Reclaim.
 	s.removed.Store(true)
 	if err := s.checkFormat(); err != nil {
 		return nil, errors.Join(err, s.Close())

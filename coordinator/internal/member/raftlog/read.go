@@ -105,6 +105,8 @@ func (s *Store) ReadRaftState(group, replica, snapshot uint64) (raftio.RaftState
 	}
 	state := raftio.RaftState{State: meta.State, FirstIndex: snapshot}
 	first := max(snapshot, meta.removed+1)
+	// If no entry follows the snapshot, return only the hard state. Package raftnode passes
+	// math.MaxUint64 for that purpose.
 	if first > meta.last || snapshot == meta.last {
 		return state, nil
 	}

@@ -103,8 +103,8 @@ func (s *Store) Close() error {
 	return s.closeErr
 }
 
-// Flushed returns a channel that receives a value after a memtable was written to disk. Only
-// that increases DiskUsage.
+// Flushed returns a channel that receives a value after a memtable was written to disk.
+// DiskUsage grows only at those times, so package raftnode checks it then.
 func (s *Store) Flushed() <-chan struct{} { return s.flushed }
 
 // DiskUsage estimates the bytes on disk of the replica's entries from index on, excluding the
@@ -121,7 +121,8 @@ func (s *Store) DiskUsage(group, replica, index uint64) uint64 {
 
 // Reclaim frees the space of removed entries. Pebble frees it in compactions, which only
 // further writes trigger, so an idle store would keep it indefinitely. Reclaim does nothing
-// if the store is small. It blocks until the whole store is compacted.
+// if the store is smaller than a memtable, or if no entry was removed since it last
+// compacted. Otherwise it blocks until the whole store is compacted.
 func (s *Store) Reclaim() error {
 	if err := s.enterWrite(); err != nil {
 		return err

@@ -83,6 +83,8 @@ func (tx *txn) finish(err error) error {
 	return nil
 }
 
+// apply adds the changed status records to the batch and commits it. A new term or vote
+// makes the batch durable, but a new commit index does not.
 func (tx *txn) apply() error {
 	for _, r := range tx.edited {
 		if r.next.status == r.current.status {

@@ -13,6 +13,7 @@ type walFS struct {
 	failure *failure
 }
 
+// open calls fn to open a file for writing, and wraps the file if it is a WAL.
 func (w walFS) open(name string, fn func() (vfs.File, error)) (vfs.File, error) {
 	file, err := fn()
 	if !strings.HasSuffix(name, ".log") {
@@ -101,7 +102,8 @@ var zeros [walPadding]byte
 // relies on the file size. It reads a closed WAL up to the trailer that it wrote. It
 // reads the newest WAL, which a crash leaves without a trailer, up to the first record
 // whose checksum or log number is wrong. Only an older WAL without a trailer would count
-// as corrupt, and there is none, because Open flushes the newest before it starts another.
+// as corrupt, and there is none, because pebble.Open flushes the contents of the newest WAL
+// before it starts another.
 type paddedFile struct {
 	walFile
 	written int64 // bytes written by Pebble

@@ -36,6 +36,8 @@ func (tx *txn) saveAll(updates []raftpb.Update) error {
 	return nil
 }
 
+// save adds one replica's update to the batch. A received snapshot replaces the log, so it
+// is saved before the entries, which follow it.
 func (tx *txn) save(u *raftpb.Update) error {
 	id := replicaID{u.ShardID, u.ReplicaID}
 	if raftpb.IsEmptyState(u.State) && raftpb.IsEmptySnapshot(u.Snapshot) && len(u.EntriesToSave) == 0 {

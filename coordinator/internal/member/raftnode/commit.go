@@ -48,9 +48,10 @@ func (w *groupWatcher) announceCommit(r *replica, out outbox) {
 		return
 	}
 	// Suppose r has an uncommitted entry at index 9 and receives a snapshot at that index.
-	// The saved commit index becomes 9 before raftLog learns of the snapshot. The term of the
-	// old entry must not be announced, or a replica that also has it would commit it. Term
-	// fails instead, because the log store deletes all entries when it saves the snapshot.
+	// The saved commit index becomes 9 before r.raftLog learns of the snapshot. The term of
+	// the old entry must not be announced, or a replica that also has that entry would
+	// commit it. That cannot happen: the log store deletes all entries when it saves the
+	// snapshot, so r.raftLog.Term returns an error.
 	entryTerm, err := r.raftLog.Term(state.Commit)
 	if err != nil {
 		return // the log has just changed; the next check tries again

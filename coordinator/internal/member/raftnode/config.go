@@ -29,11 +29,12 @@ type Config struct {
 	Catalog *catalog.Catalog
 	// Directory selects the replicas in Catalog that this node runs.
 	Directory catalog.DirectoryID
-	// Started is a catalog version. Replicas that were assigned before it have run in
-	// this directory, so they must have a log.
+	// Started is one more than the highest catalog.ReplicaID.Version of the replicas that
+	// have run in this directory, or 0 if none has. A replica with a lower version must
+	// therefore have a log. Package host keeps the value in the identity file.
 	Started uint64
-	// MachineVersion is the newest that the replicas accept. The default is
-	// statemachine.CurrentVersion.
+	// MachineVersion is the newest state machine version that the replicas accept. The
+	// default is statemachine.CurrentVersion.
 	MachineVersion statemachine.Version
 
 	// Dir is Dragonboat's directory. It is created if necessary. The caller must
@@ -84,9 +85,8 @@ type Config struct {
 	OnLogWrite func(entries bool)
 	// LogFS holds the Raft log. The default is the operating system's file system.
 	LogFS vfs.FS
-	// FS holds Dragonboat's snapshots and metadata files. It exists for fault
-	// injection and must be a *vfs.ErrorFS from github.com/lni/vfs. The default is
-	// the operating system's file system.
+	// FS holds Dragonboat's snapshots and metadata files. Package host passes a WaitingFS.
+	// The default is the operating system's file system.
 	FS FS
 }
 
@@ -113,8 +113,9 @@ func validAddress(text string) bool {
 	return !strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r == 0x7f })
 }
 
-// Dragonboat settings. The first four are stored in the directory when it is
-// created and can never change.
+// Dragonboat settings. The first four are stored in the directory when it is created, and
+// Dragonboat refuses to start if its own values differ. Only the number of step workers can
+// be changed later; see setStepWorkers.
 const (
 	// storedStepWorkers is the step worker count in a new directory, until setStepWorkers changes it.
 	storedStepWorkers = 2
@@ -214,9 +215,11 @@ func (c Config) hostConfig(events *listener, raft *raftTransport) config.NodeHos
 func (c Config) replicaConfig(group statemachine.GroupID, id catalog.ReplicaID) config.Config {
 	entries := c.snapshotEntries(group)
 	return config.Config{
-		ShardID:             uint64(group),
-		ReplicaID:           uint64(id),
-		IsNonVoting:         id.Version() > 0, // even after its promotion, or replaying the log would panic
+		ShardID:   uint64(group),
+		ReplicaID: uint64(id),
+		// A replica that was added after the bootstrap always starts as a learner, even
+		// after its promotion. Otherwise Dragonboat would panic while replaying its log.
+		IsNonVoting:         id.Version() > 0,
 		CheckQuorum:         true,
 		PreVote:             true,
 		OrderedConfigChange: true,

@@ -251,10 +251,11 @@ func missingLogError(dir string, r *replica) error {
 		ErrTorn, r.group, dir, r.counters.applied.Load())
 }
 
-// checkStore rejects a store that is missing entries already compacted from the
-// log. Dragonboat would panic in that case.
+// checkStore rejects a store that is missing entries already compacted from the log.
+// Dragonboat would panic in that case.
 //
-// It runs after Dragonboat has read the log and before stateMachine.Open returns.
+// startReplica calls it after Dragonboat has read the log, while stateMachine.Open waits for
+// stateMachine.verified.
 func checkStore(dir string, r *replica) error {
 	snapshot := r.raftLog.Snapshot()
 	applied := r.counters.applied.Load()
@@ -283,8 +284,9 @@ func snapshotHasState(dir string, snapshot raftpb.Snapshot) (bool, error) {
 	if snapshot.Dummy {
 		return false, nil
 	}
-	// The recorded path may contain an old host name or directory. Only the part
-	// from the deployment ID on is reliable.
+	// The recorded path may contain an old host name or directory. Only the file name and
+	// the four directories above it are reliable: those of the deployment ID, the partition,
+	// the replica and the snapshot.
 	path := snapshot.Filepath
 	tail := filepath.Base(path)
 	for range 4 {

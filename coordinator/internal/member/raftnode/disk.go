@@ -81,7 +81,7 @@ func (d *diskMonitor) check() {
 			n.cfg.Logger.Warn("low disk space; transferring leadership",
 				"dir", lowErr.Dir, "free_bytes", lowErr.FreeBytes, "needed_bytes", lowErr.NeededBytes)
 		}
-	case changed:
+	case changed: // space was low until this check
 		d.low.Store(nil)
 		n.cfg.Logger.Warn("disk space recovered", "dir", n.cfg.Dir, "free_bytes", free)
 	}

@@ -18,6 +18,20 @@
 // The transport inspects, edits, drops and forges some Raft messages. All of those rules
 // are in messages.go. docs/dragonboat.md explains them and the other workarounds.
 //
+// # Terms
+//
+//   - Dragonboat calls a group a shard and a learner a non-voting replica. Its NodeHost
+//     runs all replicas of a node.
+//   - A tick is Dragonboat's unit of time, a tenth of the election timeout.
+//   - A step worker is a Dragonboat goroutine that runs Raft and writes the log for some
+//     of the groups. An apply worker applies their committed entries. The work that it does
+//     for one group is that group's apply loop.
+//   - The store is the pebblestore.Store, which holds the state machines. The log store is
+//     the raftlog.Store.
+//   - A barrier is a ReadIndex request. It completes when the local replica has applied
+//     every entry that was committed before the request. It is unrelated to the barrier
+//     of a session.
+//
 // # Invariants
 //
 //  1. A Sink receives batches in log order, and its calls never overlap.

@@ -94,7 +94,7 @@ func (e *engine) callSync(ctx context.Context, fn func(context.Context, *dragonb
 	return e.call(func(host *dragonboat.NodeHost) error { return fn(ctx, host) })
 }
 
-// pollsPerTick is the frequency of poll.
+// pollsPerTick is how often engine.poll checks its condition.
 const pollsPerTick = 10
 
 // poll calls done until it returns true, ctx ends or the Node closes.
@@ -176,7 +176,13 @@ func (e *engine) propose(group statemachine.GroupID, data []byte, timeout time.D
 	}()
 }
 
-// outcome waits for the result of a proposal.
+// outcome waits for the result of a proposal. The elected channel is closed when the replica
+// learns of a new leader.
+//
+// A proposal that was forwarded to the previous leader may be lost, and Dragonboat would
+// report that only at the timeout. Package relay limits the proposals in flight, so lost
+// ones would hold back new ones until then. outcome therefore gives up when the leader
+// changes.
 func (e *engine) outcome(request *dragonboat.RequestState, timeout time.Duration, elected <-chan struct{}) error {
 	timer := time.NewTimer(timeout + e.timing.outcomeGrace())
 	defer timer.Stop()
@@ -186,9 +192,9 @@ func (e *engine) outcome(request *dragonboat.RequestState, timeout time.Duration
 		return proposalError(result)
 	case <-timer.C:
 		return fmt.Errorf("%w: no result after %v", ErrUnknownOutcome, timeout+e.timing.outcomeGrace())
-	case <-elected: // a lost proposal must not occupy a flow control window until it times out
+	case <-elected:
 		return fmt.Errorf("%w: leader changed", ErrUnknownOutcome)
-	case <-e.stopped:
+	case <-e.stopped: // handled below
 	}
 	// Dragonboat completes pending requests on shutdown. Prefer that result.
 	select {
@@ -309,9 +315,12 @@ func catchPanic(call func() error) (err error) {
 	return call()
 }
 
-// closeGuard keeps calls into Dragonboat from racing with NodeHost.Close, which
-// frees resources without locking. A caller that holds the guard while it waits for
-// a result must stop waiting when engine.ctx ends.
+// closeGuard keeps calls into Dragonboat from racing with NodeHost.Close, which frees
+// resources without locking. A caller that holds the guard while it waits for a result must
+// stop waiting when engine.ctx ends.
+//
+// replica.receiving uses the same type to keep snapshot chunks from racing with the deletion
+// of a replica.
 type closeGuard struct {
 	mu     sync.RWMutex
 	closed bool

@@ -11,10 +11,10 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// SetPeerDown records that the connection to a member closed at the given time and that
-// the member refuses new ones. The zero time withdraws this. If a majority of a group's
-// voters find its leader down, they elect another at once; see package failover.
-// SetPeerDown does not block.
+// SetPeerDown records that the connection to a member closed at the given time and that the
+// member refuses new ones. A zero time records that the member is no longer down. If a
+// majority of a group's voters find its leader down, they elect another at once; see package
+// failover. SetPeerDown does not block.
 func (n *Node) SetPeerDown(member statemachine.NodeID, closed time.Time) {
 	if n != nil {
 		n.failover.closed.Store(member, closed)
@@ -31,7 +31,7 @@ type failoverLoop struct {
 	sender   *sideSender
 	local    *localDelivery
 	wakeup   chan struct{}
-	closed   sync.Map // statemachine.NodeID to time.Time
+	closed   sync.Map // statemachine.NodeID to the time.Time given to SetPeerDown
 }
 
 func (l *failoverLoop) run(ctx context.Context) {
@@ -45,6 +45,8 @@ func (l *failoverLoop) run(ctx context.Context) {
 	}
 }
 
+// runWhileSuspecting steps the detectors and sends their suspicions to the other voters,
+// until no replica suspects its leader or ctx ends.
 func (l *failoverLoop) runWhileSuspecting(ctx context.Context) {
 	queues := newSideQueues[statemachine.NodeID](l.sender)
 	defer queues.closeExcept(nil)
@@ -92,7 +94,9 @@ func (l *failoverLoop) step(r *replica, out outbox) bool {
 	return true
 }
 
-// state returns r's view of its group, without the log, if r suspects its leader.
+// state reports whether r suspects its leader. If so, it also returns r's view of its group,
+// in which the caller must still set Log. A replica that has resigned suspects nobody; see
+// Node.RefuseLeadership.
 func (l *failoverLoop) state(r *replica) (s failover.State, suspects bool) {
 	s, resigned := r.leader.failoverState()
 	closed, _ := l.closed.Load(s.Leader.ID.Node())

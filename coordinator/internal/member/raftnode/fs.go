@@ -10,8 +10,9 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/shortage"
 )
 
-// WaitingFS returns fs, made to wait through shortages. A nil fs means the operating system's
-// file system.
+// WaitingFS wraps fs so that an operation that fails for lack of disk space, file
+// descriptors or kernel memory is repeated; see package shortage. A nil fs means the
+// operating system's file system.
 func WaitingFS(fs FS, w *shortage.Waiter) FS { return waitingFS{cmp.Or(fs, vfs.Default), w} }
 
 type waitingFS struct {

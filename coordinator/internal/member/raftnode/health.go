@@ -28,7 +28,8 @@ func (h *health) isSlow() bool { return h.slow.Load() != nil }
 
 func (h *health) unreachable(id catalog.ReplicaID) bool { return h.peerUnreachable(id.Node()) }
 
-// defersLeadership reports whether this node is slow and r's group has a better leader.
+// defersLeadership reports whether this node is slow and r's group has another voter that is
+// reachable and not slow.
 func (h *health) defersLeadership(r *replica) bool {
 	return h.isSlow() && slices.ContainsFunc(r.otherVoters(), func(id catalog.ReplicaID) bool {
 		return !h.unreachable(id) && !h.peerSlow(id.Node())
@@ -47,10 +48,12 @@ func (h *health) leaderAvailable(r *replica) bool {
 	return len(slices.DeleteFunc(others, h.unreachable)) >= needed
 }
 
-// slackLatencies is a slow node's transfer slack, in multiples of its latency.
+// slackLatencies is the result of transferSlack on a slow node, in multiples of the node's
+// latency.
 const slackLatencies = 3
 
-// transferSlack returns the additional time that each phase of a transfer needs on this node.
+// transferSlack returns the time by which this node extends each time limit of a leadership
+// transfer. It is 0 unless the node is slow.
 func (h *health) transferSlack() time.Duration {
 	report := h.slow.Load()
 	if report == nil {

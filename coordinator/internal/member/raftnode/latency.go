@@ -18,10 +18,12 @@ import (
 // outlier. A slow node lets others campaign first. Slow never blocks.
 func (n *Node) Slow() bool { return n != nil && n.health.isSlow() }
 
-// latencyMonitor drives the node's outlier.Detector. A write to the log starts a round, so
-// a healthy, idle node uses no timer and sends nothing.
+// latencyMonitor drives the node's outlier.Detector. It measures in rounds of one election
+// timeout. In each round it pings the peers and finds the longest log write, apply and timer
+// delay. A write to the log starts a round, so a healthy, idle node uses no timer and sends
+// nothing.
 type latencyMonitor struct {
-	node     *Node // only for the transfers that backoffs starts
+	node     *Node
 	self     statemachine.NodeID
 	groups   groupTable
 	engine   *engine
@@ -44,8 +46,9 @@ type latencyMonitor struct {
 const (
 	// pingQueue has room for a request and a response from every member.
 	pingQueue = 2 * catalog.MaxMembers
-	// idleProbeElections is the time between the probes of a slow, idle node, in election
-	// timeouts. It lets the group quiesce in between.
+	// idleProbeElections is the time between the empty batches that a slow, idle node
+	// proposes to measure itself, in election timeouts. It lets the group quiesce in
+	// between.
 	idleProbeElections = 60
 )
 
@@ -78,8 +81,12 @@ func (l *latencyMonitor) run(ctx context.Context) {
 	}
 }
 
-// awaitWrite blocks until the log is written. If the detector needs another round, it
-// proposes an empty batch, which every replica of the group must write and apply.
+// awaitWrite blocks until a write to the log begins.
+//
+// A node that is slow, or whose detector is undecided, needs further rounds even if the
+// cluster is idle. If no write begins in time, such a node causes one: it proposes an empty
+// batch, which every replica of the group must write and apply. If it has no peers, it
+// returns instead, and round resets the detector.
 func (l *latencyMonitor) awaitWrite(ctx context.Context) {
 	if !l.health.isSlow() && !l.detector.Undecided() {
 		l.serve(ctx, nil, l.writes.begun)
@@ -104,7 +111,8 @@ func (l *latencyMonitor) awaitWrite(ctx context.Context) {
 	}
 }
 
-// serve handles pings until ctx ends or a channel is ready. It reports whether it timed out.
+// serve handles pings and sends extra heartbeats until timeout or stop is ready, or ctx
+// ends. Either channel may be nil. It reports whether timeout was the cause.
 func (l *latencyMonitor) serve(ctx context.Context, timeout <-chan time.Time, stop <-chan struct{}) bool {
 	for {
 		select {
@@ -122,7 +130,9 @@ func (l *latencyMonitor) serve(ctx context.Context, timeout <-chan time.Time, st
 	}
 }
 
-// round measures for one election timeout. It reports whether an operation is still running.
+// round measures for one election timeout, passes the result to the detector and updates
+// health.slow. It reports whether a log write or an apply is still running, in which case
+// the next round starts at once.
 func (l *latencyMonitor) round(ctx context.Context) (busy bool) {
 	l.pingPeers(ctx)
 	var scheduling, apply time.Duration
@@ -139,7 +149,7 @@ func (l *latencyMonitor) round(ctx context.Context) (busy bool) {
 	maxOverrun := l.timing.election / 2
 	l.overrun = min(time.Since(end), maxOverrun)
 	select {
-	case <-l.writes.begun: // belongs to this round
+	case <-l.writes.begun: // a write that began in this round must not start another
 	default:
 	}
 	write, busy := l.writes.takeLongest()
@@ -204,11 +214,16 @@ func (l *latencyMonitor) pingPeers(ctx context.Context) {
 	l.queues.closeExcept(used)
 }
 
-// sendExtraHeartbeats sends a heartbeat or a heartbeat response for every replica. Dragonboat's own
-// can be two writes apart: a step waits for the previous write, and sends after the next. If
-// most members are slow, groups would lose their leaders and then fail to elect new ones.
+// sendExtraHeartbeats sends a heartbeat or a heartbeat response for every replica. It is
+// called after a slow log write.
 //
-// Extra heartbeats confirm neither an entry nor a read, and a stalled disk sends none.
+// Dragonboat sends those messages from the step worker, which also writes the log. A
+// heartbeat that becomes due waits for the write in progress, and is sent after the next
+// one. If most members are slow, followers would therefore campaign against a live leader.
+// Their votes would be delayed in the same way, so the elections would fail too.
+//
+// Extra heartbeats confirm neither an entry nor a read. A node with a stalled disk completes
+// no write, so it sends none and is replaced as the leader.
 func (l *latencyMonitor) sendExtraHeartbeats(ctx context.Context) {
 	out := outbox{}
 	for r := range l.groups.replicas {
@@ -227,7 +242,8 @@ func (l *latencyMonitor) sendExtraHeartbeats(ctx context.Context) {
 	}
 }
 
-// enqueue queues messages on Raft's own connection, and returns the address, if any.
+// enqueue queues messages on Raft's own connection to a member, and returns the member's
+// address. If the member is unknown or unreachable, it drops them and returns "".
 func (l *latencyMonitor) enqueue(ctx context.Context, to statemachine.NodeID, messages ...raftpb.Message) string {
 	address, err := l.queues.sender.resolve(to)
 	if err != nil || l.health.peerUnreachable(to) {

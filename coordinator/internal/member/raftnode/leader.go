@@ -24,7 +24,7 @@ type leaderLoop struct {
 	timing  timing
 	log     *slog.Logger
 	replica *replica
-	term    uint64 // term of the last promotion
+	term    uint64 // term in which promote last succeeded
 	timer   *time.Timer
 }
 
@@ -82,6 +82,8 @@ func (l *leaderLoop) promote(ctx context.Context, term uint64) bool {
 func (l *leaderLoop) proposeDue() {
 	r := l.replica
 	plan, wait := l.due()
+	// The proposer has noticed a pause and deactivated itself. Run again at once, so that
+	// promote passes a new barrier.
 	if plan.Barrier {
 		l.log.Info("leader loop was paused; extending lease deadlines", "group", r.group)
 		l.timer.Reset(0)

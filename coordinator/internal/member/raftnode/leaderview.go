@@ -20,7 +20,7 @@ type leaderView struct {
 	last    failover.Leader // the latest known leader, even if current has none
 	elected chan struct{}   // closed and replaced when a leader becomes known
 
-	resigned       bool
+	resigned       bool   // set by Node.RefuseLeadership
 	timeoutNowTerm uint64 // term of the last accepted TimeoutNow
 	timeoutNowAt   time.Time
 	firstPreVote   time.Time // see sinceFirstPreVote
@@ -30,7 +30,7 @@ func newLeaderView(self catalog.ReplicaID) *leaderView {
 	return &leaderView{self: self, elected: make(chan struct{})}
 }
 
-// set records the leader of term, which is 0 if none is known.
+// set records the leader of term. A leader of 0 means that none is known.
 func (v *leaderView) set(leader catalog.ReplicaID, term uint64) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -72,8 +72,9 @@ func (v *leaderView) failoverState() (s failover.State, resigned bool) {
 	return failover.State{Leader: v.last, Term: v.current.Term}, v.resigned
 }
 
-// sinceFirstPreVote is called for a PreVote request of this replica. It returns the time
-// since the first such call after a leader last became known.
+// sinceFirstPreVote returns how long this replica has been trying to campaign.
+// withholdPreVote calls it for each PreVote request that it may drop. The time counts from
+// the first such call since a leader last became known.
 func (v *leaderView) sinceFirstPreVote() time.Duration {
 	v.mu.Lock()
 	defer v.mu.Unlock()

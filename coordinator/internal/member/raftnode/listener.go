@@ -37,8 +37,9 @@ func (l *listener) LeaderUpdated(info raftio.LeaderInfo) {
 	l.enqueue(info)
 }
 
-// NodeDeleted implements raftio.ISystemEventListener. A replica stops when it applies
-// its own removal, so its subscribers must fail over.
+// NodeDeleted implements raftio.ISystemEventListener. A replica stops when it applies its
+// own removal. NodeDeleted then reports that the replica has no leader, which makes the
+// routes of its subscribers look for another member.
 func (l *listener) NodeDeleted(info raftio.NodeInfo) {
 	l.LeaderUpdated(raftio.LeaderInfo{ShardID: info.ShardID, ReplicaID: info.ReplicaID})
 }
@@ -102,6 +103,8 @@ func (n *Node) Subscribe(group statemachine.GroupID, owner statemachine.Owner, s
 	notifier.do(func() {
 		subscribe := func(m *statemachine.Machine) { notifier.subscribers.Subscribe(m, owner, sink) }
 		if n.View(group, subscribe) != nil {
+			// The node has no replica of the group, so deliver the state of an empty
+			// machine.
 			subscribe(statemachine.New(n.cfg.bootstrap(group)))
 		}
 		sink.Leader(notifier.leader)
@@ -120,6 +123,7 @@ type notifier struct {
 	leader      protocol.LeaderInfo // as last delivered
 }
 
+// do runs call under n.mu, unless the notifier has stopped.
 func (n *notifier) do(call func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

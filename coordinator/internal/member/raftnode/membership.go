@@ -55,16 +55,21 @@ func (rm *replicaManager) update(c *catalog.Catalog) error {
 	return nil
 }
 
+// updateGroup deletes the local replicas of g that the catalog no longer assigns to this
+// directory, and starts the assigned one unless it is already open. version is that of the
+// catalog, and logs lists the replicas of all groups in the log store.
 func (rm *replicaManager) updateGroup(g *groupSlot, version uint64, logs []raftio.NodeInfo) error {
 	wanted, assigned := g.layout().In(rm.cfg.Directory)
 	hasLog := false
 	for _, log := range logs {
 		id := catalog.ReplicaID(log.ReplicaID)
 		switch {
-		case log.ShardID != uint64(g.group):
+		case log.ShardID != uint64(g.group): // belongs to another group
 		case id == wanted.ID:
 			hasLog = true
 		case id.Version() > version:
+			// A catalog is stored before its replicas start, so the stored one has been
+			// replaced with an older copy.
 			return fmt.Errorf("%w: the log of group %d is newer than catalog version %d", ErrRolledBack, g.group, version)
 		default:
 			if err := rm.deleteReplica(g, id); err != nil {
@@ -79,13 +84,14 @@ func (rm *replicaManager) updateGroup(g *groupSlot, version uint64, logs []rafti
 	switch {
 	case err != nil:
 		return err
-	case hasLog:
+	case hasLog: // an ordinary restart; the remaining cases check a replica without a log
 	// A replica that has run before may have voted and acknowledged entries. If it started
 	// again with an empty log, it could vote a second time in the same term, or help to
 	// elect a leader that lacks a committed entry.
 	case r.id.Version() < rm.cfg.Started || r.counters.applied.Load() > 0:
 		return missingLogError(rm.cfg.Dir, r)
-	// A replica that was added later becomes a voter only after it has run as a learner.
+	// A replica that was added after the bootstrap becomes a voter only after it has run as
+	// a learner, so it must have had a log.
 	case r.id.Version() > 0 && wanted.Voter:
 		return fmt.Errorf("%w: this node is a voter of group %d but has no log", ErrRolledBack, g.group)
 	}
@@ -104,7 +110,10 @@ func (rm *replicaManager) startReplica(r *replica) error {
 	}
 	err := rm.engine.call(func(host *dragonboat.NodeHost) (err error) {
 		r.session = host.GetNoOPSession(uint64(r.group))
-		// Dragonboat saves the state only when it changes. It reports any error itself.
+		// observeSaved sees the term and commit index only when they change, so read their
+		// initial values here. The snapshot index MaxUint64 makes ReadRaftState skip the
+		// entries. An error can be ignored: either the replica is new, or StartOnDiskReplica
+		// fails on the same record.
 		if stored, err := rm.logStore.ReadRaftState(uint64(r.group), uint64(r.id), math.MaxUint64); err == nil {
 			r.saved.Store(&stored.State)
 		}
@@ -136,13 +145,16 @@ func (rm *replicaManager) deleteReplica(g *groupSlot, id catalog.ReplicaID) erro
 		r.receiving.close()
 		// The replica has already stopped if it applied its own removal.
 		_ = rm.engine.call(func(host *dragonboat.NodeHost) error { return host.StopReplica(group, uint64(id)) })
+		// stateMachine.Close cancels r.ctx, but so does closing the Node.
 		<-r.ctx.Done()
 		if rm.engine.ctx.Err() != nil {
 			return ErrClosed
 		}
 		g.replica.Store(nil)
-		rm.events.enqueue(raftio.LeaderInfo{ShardID: group}) // makes subscribers fail over
+		rm.events.enqueue(raftio.LeaderInfo{ShardID: group}) // no leader; see listener.NodeDeleted
 	}
+	// This does not use Dragonboat. engine.call makes Node.Close wait for the removal, so
+	// that the store is not closed meanwhile.
 	err := rm.engine.call(func(*dragonboat.NodeHost) error {
 		state, err := rm.cfg.Store.ReplicaState(group, uint64(id))
 		if err != nil {
@@ -153,6 +165,7 @@ func (rm *replicaManager) deleteReplica(g *groupSlot, id catalog.ReplicaID) erro
 	if err != nil && !errors.Is(err, pebblestore.ErrRemoved) {
 		return err
 	}
+	// RemoveData fails until all of Dragonboat's workers have released the replica.
 	rm.engine.poll(rm.engine.ctx, func() bool {
 		err = rm.engine.call(func(host *dragonboat.NodeHost) error { return host.RemoveData(group, uint64(id)) })
 		return !errors.Is(err, dragonboat.ErrShardNotStopped)
@@ -160,8 +173,8 @@ func (rm *replicaManager) deleteReplica(g *groupSlot, id catalog.ReplicaID) erro
 	return err
 }
 
-// Report describes the local replica of a group, or returns false if none is running.
-// It never blocks.
+// Report describes the local replica of a group, or returns false if none is running. It
+// sets the report's Term only if the replica leads. It never blocks.
 func (n *Node) Report(group statemachine.GroupID) (catalog.ReplicaReport, bool) {
 	r := n.replica(group)
 	if r == nil || !r.running.Load() {
@@ -202,13 +215,16 @@ func replicaIDs[V any](set map[uint64]V) (ids []catalog.ReplicaID) {
 	return ids
 }
 
-// Reconfigure makes one attempt to perform a step. The group rejects it unless index is
-// still that of its Membership. After an error, the step may yet take effect.
+// Reconfigure makes one attempt to perform a step of a membership change. index is the Index
+// of the Membership from which the step was planned. The group rejects the step if its
+// membership has changed since. A StepDown changes no membership and ignores index. After an
+// error, the step may yet take effect.
 func (n *Node) Reconfigure(ctx context.Context, group statemachine.GroupID, step catalog.Step, index uint64) error {
 	if step.Action == catalog.StepDown {
 		if r := n.replica(group); r != nil {
 			n.StepDown(ctx, group, 0, r.transfer.nextRotation(group))
 		}
+		// A report has a term only if this replica still leads.
 		if report, _ := n.Report(group); report.Term != 0 {
 			return fmt.Errorf("%w: no voter took over", ErrNotReady)
 		}
@@ -236,8 +252,9 @@ func (n *Node) Reconfigure(ctx context.Context, group statemachine.GroupID, step
 	return n.Commit(ctx, group)
 }
 
-// Commit makes one attempt to commit a control batch, and waits until it is applied
-// locally. Errors are those of Propose, or the cause of ctx.
+// Commit makes one attempt to commit the commands as a control batch, which belongs to no
+// session, and waits until it is applied locally. Errors are those of Propose, or the cause
+// of ctx.
 func (n *Node) Commit(ctx context.Context, group statemachine.GroupID, commands ...statemachine.Command) error {
 	data, err := statemachine.AppendBatch(nil, statemachine.Batch{Commands: commands})
 	if err != nil {

@@ -139,9 +139,9 @@ func (mr *messageRules) clampCommit(m *raftpb.Message) {
 	m.Commit = durable
 
 	// D may normally store the entries that A has not written. If A crashes, it restarts in
-	// a higher term and overwrites them. There are two exceptions.
+	// a higher term and overwrites them. In two cases they must be removed from the message.
 	//
-	// If the preceding entry is from an earlier term, A may not have written its new term
+	// If the entry before m.Entries is from an earlier term, A may not have written its new term
 	// either. After a crash it would win the same term again and create other entries with
 	// the same indexes and term. D would take its own entries for those.
 	//
@@ -157,7 +157,7 @@ func (mr *messageRules) clampCommit(m *raftpb.Message) {
 // recordReadHeartbeat records that r has sent a heartbeat that confirms a read. Dragonboat
 // sends those only to voters; see groupWatcher.sendLearnerHeartbeats.
 func recordReadHeartbeat(r *replica, m *raftpb.Message) {
-	if m.Type == raftpb.Heartbeat && m.Hint != 0 {
+	if m.Type == raftpb.Heartbeat && m.Hint != 0 { // Hint identifies the read
 		r.readHeartbeatTerm.Store(m.Term)
 	}
 }
@@ -218,7 +218,7 @@ func (mr *messageRules) recordDialFailure(messages []raftpb.Message) {
 }
 
 // reportUnreachable tells Raft that a message to a replica was lost. Dragonboat does that
-// itself only after a send error, and a link returns none.
+// itself only after a send error, and link.SendMessageBatch never returns one.
 func (mr *messageRules) reportUnreachable(group, replica uint64) {
 	if r := mr.groups.get(group); r != nil {
 		mr.local.deliver(newUnreachableMessage(r, replica))
@@ -254,7 +254,7 @@ func (mr *messageRules) incoming(from transport.Peer, batch raftpb.MessageBatch)
 func (mr *messageRules) withhold(m raftpb.Message) bool {
 	r := mr.groups.find(m.ShardID, m.To)
 	switch {
-	case m.Type == pingType && r == nil:
+	case m.Type == pingType && r == nil: // a ping names no real replica; see newPingMessage
 		mr.receivePing(m)
 		return true
 	case r == nil || !r.running.Load():
@@ -266,7 +266,7 @@ func (mr *messageRules) withhold(m raftpb.Message) bool {
 		mr.learnCommit(r, m) // SAFETY
 		return true
 	case m.Type == raftpb.Propose:
-		return r.transfer.proposalsPaused.Load()
+		return r.transfer.proposalsPaused.Load() // see transferLeadership
 	case m.Type == raftpb.Replicate:
 		recordFirstCommit(r, &m)
 		return false
@@ -537,9 +537,10 @@ func (o outbox) add(from *replica, to catalog.ReplicaID, m raftpb.Message) {
 	o[node] = append(o[node], m)
 }
 
-// newDiscoveryMessage returns a ReadIndex request with a random ID. A leader reacts to it
-// with heartbeats, and a follower forwards it to the leader. The sender's Dragonboat drops
-// the response, which matches no pending read.
+// newDiscoveryMessage returns the ReadIndex request, with a random ID, that
+// groupWatcher.discoverLeaders sends. A leader reacts to it with heartbeats, and a follower
+// forwards it to the leader. The sender's Dragonboat drops the response, which matches no
+// pending read.
 func newDiscoveryMessage() raftpb.Message {
 	return raftpb.Message{Type: raftpb.ReadIndex, Hint: 1 + rand.Uint64N(1<<63), HintHigh: 1 + rand.Uint64N(1<<63)}
 }
@@ -581,8 +582,9 @@ const (
 	pingType      = raftpb.Ping
 )
 
-// newSuspicionMessage encodes a failover suspicion. Term stays zero, which would make Dragonboat
-// ignore the message.
+// newSuspicionMessage encodes a failover suspicion. The suspicion's term travels in
+// HintHigh. The message's own Term stays zero, so that it could not change the term of a
+// replica even if it reached Dragonboat.
 func newSuspicionMessage(r failover.Suspicion) raftpb.Message {
 	return raftpb.Message{
 		Type:     suspicionType,
@@ -603,7 +605,8 @@ func decodeSuspicion(m raftpb.Message) failover.Suspicion {
 	}
 }
 
-// noSuchVersion holds the bits of a catalog.ReplicaID for a version that is never reached.
+// noSuchVersion sets all bits of a catalog.ReplicaID that hold the catalog version. No
+// catalog reaches that version, so no replica has such an ID.
 const noSuchVersion = ^uint64(catalog.MaxNodeID)
 
 // newPingMessage encodes a ping. A ping is meant for a node, but validate requires a group

@@ -10,8 +10,12 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Node is a Dragonboat NodeHost with at most one replica of each group. It is safe
-// for concurrent use. For requests and status, a nil Node acts as one without replicas.
+// Node is a Dragonboat NodeHost with at most one replica of each group. It is safe for
+// concurrent use.
+//
+// Package host has a nil Node until Raft starts. Propose, Read, View, WaitKey, Transfer,
+// StepDown, SetPeerDown and the status methods accept one, and act as on a Node without
+// replicas.
 type Node struct {
 	cfg       Config
 	groups    groupTable

@@ -26,9 +26,9 @@ type link struct {
 	dial        func(context.Context) (transport.Conn, error)
 	unreachable func(group, replica uint64)
 
-	out         outbound // out.conn is nil while disconnected
-	dialing     chan dialResult
-	tick        time.Duration // initial backoff, and how long a batch waits for a dial
+	out         outbound        // out.conn is nil while disconnected
+	dialing     chan dialResult // nil unless a dial has started and its result is unread
+	tick        time.Duration   // initial backoff, and how long a batch waits for a dial
 	backoff     wait.Backoff
 	nextDial    time.Time
 	lastFailure time.Time       // when the last connection failed
@@ -162,7 +162,8 @@ func (s *link) Close() {
 	}
 }
 
-// connection is a handle on a link. The link outlives it; see linkPool.
+// connection is the handle on a link that GetConnection returns. It applies the rules for
+// outgoing messages. The link outlives it; see linkPool.
 type connection struct {
 	*sharedLink
 	pool  *linkPool

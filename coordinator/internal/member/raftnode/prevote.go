@@ -72,7 +72,8 @@ func (b *tieBreaker) deliverLater(batch raftpb.MessageBatch) {
 	})
 }
 
-// close drops delayed requests. The listener must already be closed.
+// close drops delayed requests. raftTransport.listener must already be closed, so that no
+// call to deliverLater follows.
 func (b *tieBreaker) close() {
 	b.cancel()
 	b.delayed.Wait()

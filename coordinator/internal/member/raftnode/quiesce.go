@@ -129,8 +129,8 @@ func (w *groupWatcher) run(ctx context.Context) {
 	}
 }
 
-// peerReturned reports whether a peer in down has become reachable, and updates
-// down.
+// peerReturned reports whether a peer that was unreachable at the previous check has become
+// reachable. down holds the result of the previous check, and is updated.
 func (w *groupWatcher) peerReturned(down map[statemachine.NodeID]bool) bool {
 	returned := false
 	for member := range w.groups.peers() {

@@ -18,7 +18,7 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// replica is the local member of one group. It has no lock: each of its parts
+// replica is this node's replica of one group. It has no lock: each of its parts
 // synchronizes itself.
 type replica struct {
 	*groupSlot
@@ -26,8 +26,8 @@ type replica struct {
 	session *client.Session              // Dragonboat's no-op session
 	raftLog dragonboat.ReadonlyLogReader // covers only durable entries; valid once running is set
 
-	running   atomic.Bool
-	receiving closeGuard // held while a snapshot chunk is being stored
+	running   atomic.Bool // set from the end of startReplica until Dragonboat closes the replica
+	receiving closeGuard  // held while a snapshot chunk is being stored
 	// ctx ends when Dragonboat has closed the replica or the Node closes.
 	ctx context.Context
 	// wakeup signals the leader loop.
@@ -41,7 +41,8 @@ type replica struct {
 	firstCommit firstCommit
 	counters    counters
 
-	// readHeartbeatTerm is set by recordReadHeartbeat and cleared by sendLearnerHeartbeats.
+	// readHeartbeatTerm is the term in which this replica last sent a heartbeat for a read,
+	// or 0 if it has sent none since sendLearnerHeartbeats last ran.
 	readHeartbeatTerm atomic.Uint64
 	// saved is the term and commit index in the log store, or nil if it has none.
 	saved atomic.Pointer[raftpb.State]
@@ -120,7 +121,8 @@ type groupSlot struct {
 // the Raft membership, so safety must not depend on it.
 func (g *groupSlot) layout() catalog.Group { return *g.assigned.Load() }
 
-// voterOn returns the newest voter on a node.
+// voterOn returns the voter on a node. If a replacement has left two there, it returns the
+// one that was assigned later.
 func (g *groupSlot) voterOn(node statemachine.NodeID) (id catalog.ReplicaID, ok bool) {
 	for _, r := range g.layout().Replicas {
 		if r.Voter && r.ID.Node() == node {

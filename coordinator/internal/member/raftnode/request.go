@@ -57,6 +57,8 @@ func (n *Node) Read(ctx context.Context, group statemachine.GroupID, fn func(*st
 	last := ErrNotReady
 	var elected, committed <-chan struct{}
 	for {
+		// The first attempt starts at once. A later one starts after the pause, or as soon as
+		// a new leader is known or has committed its first entry.
 		select {
 		case <-r.ctx.Done():
 			return ErrClosed
@@ -71,8 +73,10 @@ func (n *Node) Read(ctx context.Context, group statemachine.GroupID, fn func(*st
 		}
 		elected = r.leader.next()
 		committed = r.firstCommit.changed.Next()
-		// A new leader silently drops reads until it has committed an entry. Give it time
-		// for that, and retry sooner while it is new.
+		// A new leader silently drops reads until it has committed an entry of its term. So
+		// wait for that commit, but only until the leader is firstCommitWait old. After
+		// that, the leader's age limits the timeout of the barrier, so that a dropped read
+		// is soon repeated.
 		age := r.leader.age()
 		if age < firstCommitWait && !r.firstCommit.seen(n.Leader(group).Term) {
 			pause.Reset(firstCommitWait - age)
@@ -119,6 +123,7 @@ func (n *Node) WaitKey(ctx context.Context, group statemachine.GroupID, key stri
 	watchers := &r.machine.watchers
 	signal, cancel := watchers.changed.Subscribe(key)
 	defer cancel()
+	// Take the channel before comparing, so that no change can fall between the two.
 	changed := signal.Next()
 	same := true
 	watchers.checkMu.Lock()
@@ -139,8 +144,9 @@ func (n *Node) WaitKey(ctx context.Context, group statemachine.GroupID, key stri
 	}
 }
 
-// firstCommit detects when a leader has committed an entry of its own term. It drops reads
-// until then. That entry is empty, so the state machine never sees it.
+// firstCommit detects when a leader has committed an entry of its own term. The leader drops
+// reads until then, so Node.Read waits for that commit. The entry is empty and never reaches
+// the state machine, so firstCommit watches the Replicate messages instead.
 type firstCommit struct {
 	changed wait.Signal
 

@@ -18,7 +18,7 @@ import (
 //     messages do not apply.
 //   - sideQueues use Raft's own connection. A ping then measures the delay that Raft's
 //     messages have. Followers normally have no connection to each other, so a failover
-//     report also opens the one that the election needs.
+//     suspicion also opens the one that the election needs.
 type sideSender struct {
 	raft       *raftTransport
 	resolve    func(statemachine.NodeID) (string, error) // see Config.Resolve
@@ -59,7 +59,7 @@ func (s *sideSender) sendQueued(ctx context.Context, member statemachine.NodeID,
 	if err != nil {
 		return
 	}
-	conn, _ := s.raft.GetConnection(ctx, address) // neither call fails
+	conn, _ := s.raft.GetConnection(ctx, address) // never fails, nor does SendMessageBatch
 	defer conn.Close()
 	for messages := range queue {
 		_ = conn.SendMessageBatch(newBatch(s.raft.rules.local.deployment, messages))
@@ -70,8 +70,9 @@ func (s *sideSender) sendQueued(ctx context.Context, member statemachine.NodeID,
 const sideQueueBatches = 4
 
 // sideQueues holds one queue of side messages per key. A queue keeps the address that its
-// member had when it was created, so a long-lived owner must use the address as the key.
-// It is not safe for concurrent use.
+// member had when it was created. latencyMonitor keeps its queues for as long as the node
+// runs, so it uses the address as the key. failoverLoop keeps them only during a failover,
+// and uses the node ID. It is not safe for concurrent use.
 type sideQueues[K comparable] struct {
 	sender *sideSender
 	queues map[K]chan []raftpb.Message

@@ -34,12 +34,12 @@ type stateMachine struct {
 	onClose        func()
 	wakeLeaderLoop func()
 
-	// applying detects a stalled apply loop. Update and Sync can share it because
-	// Dragonboat serializes them.
+	// applying times Update, Sync and PrepareSnapshot, to detect a slow or stalled apply
+	// loop. They can share it because Dragonboat serializes them.
 	applying watchdog.Watchdog
 
-	// verified is closed once the log and the store are known to be consistent.
-	// Dragonboat must wait for that, because it panics if they are not.
+	// verified is closed by startReplica once the log and the store are known to be
+	// consistent. Open waits for that, because Dragonboat panics if they are not.
 	verified chan struct{}
 
 	// The proposer is updated under mu as well as its own lock, so that it and the
@@ -71,7 +71,8 @@ func (s *stateMachine) setMachine(machine *statemachine.Machine) {
 	s.counters.applied.Store(uint64(machine.Meta().Applied))
 }
 
-// notifyInstalled reports the state of its session to each subscriber.
+// notifyInstalled sends each subscriber the state of that subscriber's session. It is called
+// after a machine was loaded, because there are no events for the entries that produced it.
 func (s *stateMachine) notifyInstalled() {
 	s.notifier.do(func() { s.view(s.notifier.subscribers.Reset) })
 }
@@ -95,7 +96,7 @@ type entry struct {
 }
 
 // Update saves once this many records have changed or this many bytes have been
-// applied. The limits bound the size and duration of a commit.
+// applied. The limits bound the size and duration of a write to the store.
 const (
 	maxUnsaved      = 2048
 	maxUnsavedBytes = 4 << 20
@@ -259,7 +260,8 @@ func (s *stateMachine) view(fn func(*statemachine.Machine)) {
 	fn(s.machine)
 }
 
-// inUse reports whether the group has keys in use, or is applying entries.
+// inUse reports whether the group has keys in use, or is applying entries. It does not wait
+// for mu, because a stalled group must not block the transport or groupWatcher.
 func (s *stateMachine) inUse() bool {
 	if !s.mu.TryRLock() {
 		return true

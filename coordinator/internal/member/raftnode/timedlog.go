@@ -69,7 +69,8 @@ func (t timedLog) SaveRaftState(updates []raftpb.Update, worker uint64) error {
 	return nil
 }
 
-// slowWriteTicks is the duration above which a log write is followed by extra heartbeats.
+// slowWriteTicks is the duration above which a log write is followed by extra heartbeats;
+// see latencyMonitor.sendExtraHeartbeats.
 const slowWriteTicks = electionTicks / 3
 
 // writeMonitor passes the timing of log writes to the latencyMonitor. It is safe for

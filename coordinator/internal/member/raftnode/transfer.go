@@ -90,8 +90,8 @@ func (n *Node) RefuseLeadership(ctx context.Context) {
 // transferState is a replica's part in leadership transfers. It is safe for concurrent use.
 type transferState struct {
 	current         atomic.Pointer[transfer] // nil unless a transfer is running
-	attempts        atomic.Uint32
-	proposalsPaused atomic.Bool // set while a slow leader transfers
+	attempts        atomic.Uint32            // calls of nextRotation
+	proposalsPaused atomic.Bool              // set while a slow leader transfers
 }
 
 // nextRotation returns a rotation for transferLeadership that differs between groups and
@@ -135,6 +135,8 @@ func (tr *transferrer) transferLeadership(ctx context.Context, r *replica, rotat
 	tick := tr.timing.tick()
 	start := time.Now()
 	chosen := start
+	// Wait for a new leader. Until then, repeatTimeoutNow adds a TimeoutNow to each heartbeat
+	// for t.target.
 	tr.engine.poll(ctx, func() bool {
 		leader, leads := r.leader.get()
 		switch {
@@ -142,8 +144,11 @@ func (tr *transferrer) transferLeadership(ctx context.Context, r *replica, rotat
 			return true
 		case !leads || time.Since(start) >= resendTicks*tick+t.slack:
 			r.transfer.proposalsPaused.Store(false)
-			t.setTarget(0) // keep waiting: the election may need this node's vote
+			// Stop repeating TimeoutNow, but keep waiting: the caller may be about to close,
+			// and the election may need this node's vote.
+			t.setTarget(0)
 		case time.Since(chosen) >= campaignTicks*tick+2*roundTrip+t.slack:
+			// The target has not campaigned in time. Try the next candidate.
 			candidates, _, _ = t.tally()
 			if len(candidates) > 0 {
 				next := slices.Index(candidates, target) + 1
@@ -158,8 +163,9 @@ func (tr *transferrer) transferLeadership(ctx context.Context, r *replica, rotat
 	})
 }
 
-// beginTransfer waits for any earlier transfer to end and attaches a new one to
-// r. It returns nil if there is nothing to transfer.
+// beginTransfer waits for any earlier transfer to end and attaches a new one to r. It
+// returns nil if r does not lead or has no other voter, or if ctx ends or the Node closes
+// first.
 func (tr *transferrer) beginTransfer(ctx context.Context, r *replica) *transfer {
 	if !r.running.Load() {
 		return nil
@@ -199,9 +205,10 @@ func (tr *transferrer) findCandidates(ctx context.Context, r *replica, t *transf
 		}
 		ready, responded, pending := t.tally()
 		elapsed := time.Since(start)
+		// A slow node waits longer for responses, by one multiple of its latency.
 		late := elapsed >= stragglerTicks*tick+t.slack/slackLatencies
 		if late {
-			// Unreachable may be stale, so consult it only for peers that have not
+			// Config.Unreachable may be stale, so consult it only for peers that have not
 			// responded.
 			pending = slices.DeleteFunc(pending, tr.health.unreachable)
 		}
@@ -245,7 +252,7 @@ func (t *transfer) tally() (ready []catalog.ReplicaID, responded int, pending []
 	defer t.mu.Unlock()
 	for id, p := range t.peers {
 		switch {
-		case p.down:
+		case p.down: // has not responded, and will not
 		case !p.responded:
 			pending = append(pending, id)
 		default:

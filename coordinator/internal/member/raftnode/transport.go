@@ -265,7 +265,7 @@ func (r *registry) Create(string, uint64, config.TargetValidator) (raftio.INodeR
 
 func (r *registry) Resolve(_, replica uint64) (address, key string, err error) {
 	if replica == 0 {
-		return "", "", errors.New("raftnode: message has no recipient") // see learnCommit
+		return "", "", errors.New("raftnode: message has no recipient") // the response to a message from learnCommit
 	}
 	address, err = r.resolve(catalog.ReplicaID(replica).Node())
 	return address, address, err

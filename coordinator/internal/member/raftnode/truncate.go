@@ -36,6 +36,8 @@ type logLimiter struct {
 func (l *logLimiter) run(ctx context.Context) {
 	timer := time.NewTimer(logIdleTime)
 	defer timer.Stop()
+	// After the last flush the timer fires twice: first to truncate the logs to the idle
+	// limit, and then to reclaim the space of the removed entries.
 	truncated := false
 	for {
 		select {
@@ -74,19 +76,23 @@ func (l *logLimiter) truncateLogs(ctx context.Context, limit uint64) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, l.timing.requestTimeout()) // a stalled group must not hold up the others
 	defer cancel()
-	var wg sync.WaitGroup // concurrent snapshots share a flush of the state store
+	var wg sync.WaitGroup // concurrent snapshots share one pebblestore flush
 	defer wg.Wait()
 	for _, r := range replicas {
 		first, _ := r.raftLog.GetRange()
 		size := sizeFrom(r, first)
 		applied := r.counters.applied.Load()
+		// Skip a log that has no applied entry to remove. Also skip logs so small that all
+		// of them together hold less than a quarter of the limit.
 		if applied <= first || size < limit/4/uint64(len(replicas)) {
 			continue
 		}
 		keep := size * (limit / 2) / total
+		// Find the lowest index after which at most keep bytes remain. It must be below the
+		// applied index, at which the snapshot is taken.
 		index := first + uint64(sort.Search(int(applied-first-1), func(i int) bool { return sizeFrom(r, first+uint64(i)+1) <= keep }))
 		wg.Go(func() {
-			// A failed request is repeated after the next flush.
+			// A failed request is repeated after the log store's next flush.
 			_ = l.engine.call(func(host *dragonboat.NodeHost) error {
 				_, err := host.SyncRequestSnapshot(ctx, uint64(r.group), dragonboat.SnapshotOption{OverrideCompactionOverhead: true, CompactionIndex: index})
 				return err
