@@ -37,8 +37,9 @@ type Recovery struct {
 	HoldersStopped bool
 }
 
-// Retired proves that a directory has permanently left an earlier cluster. A survivor
-// records it when it archives its data for a recovery, and includes it in its reports.
+// Retired proves that a directory has permanently left an earlier cluster. A survivor, which is
+// a member of that cluster that still has its directory, records it when datadir.Open archives
+// its data for a recovery. It then includes it in its reports.
 type Retired struct {
 	Directory DirectoryID
 	Catalog   Catalog // the last one stored, without groups
@@ -138,16 +139,18 @@ func (b Bootstrap) addRecovery(c *Catalog, reports Reports) error {
 	}
 	switch {
 	case old == nil && b.Recover.From == 0:
+		// This is a first bootstrap, not a recovery.
 		return nil
 	case old == nil:
-		// Without a survivor, assume that the configuration has not changed.
+		// No survivor has the old catalog. Assume that the old cluster had the same members and
+		// MaxTTL as the new one.
 		old = &Catalog{ID: b.Recover.From, Settings: Settings{MaxTTL: b.MaxTTL}, Members: c.Members}
 	}
 	if err := b.CheckRecovery(old); err != nil {
 		return err
 	}
 	for _, m := range old.Members {
-		// The wait must not start while an old member can still renew leases. A node that
+		// c.Wait must not start while an old member can still renew leases. A node that
 		// reports an empty directory does not prove that: a second process with the same
 		// node ID may still run from the old directory behind a partition. So the old
 		// directory itself must have retired, or the operator must declare it lost.

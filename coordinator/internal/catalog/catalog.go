@@ -14,6 +14,14 @@
 // Each stage depends only on replicated state and current reports, so a new leader
 // resumes after a crash at any point.
 //
+// # Terms
+//
+// A data directory is bound to a member when the catalog records it as that member's
+// directory. A new replica starts as a learner, which receives the log but does not vote, and
+// is then promoted to a voter. A replica that is to be moved is first outgoing, which can be
+// undone, and then leaving, which cannot. A replica that is neither is wanted. The machine
+// version is the version of the lock table's commands; see [statemachine.Version].
+//
 // # Invariants
 //
 //  1. A replica ID belongs to one data directory and is never reused.
@@ -93,7 +101,8 @@ func (id ReplicaID) Version() uint64 { return uint64(id >> nodeIDBits) }
 // version. Field names are part of the storage and wire formats.
 type Catalog struct {
 	ID ClusterID
-	// Version is 0 until every initial member has stored the catalog.
+	// Version rises by one with each change. Version 0 is the proposal of a bootstrap, and
+	// version 1 follows once every initial member has stored that proposal.
 	Version uint64
 	Settings
 	// MachineVersion is supported by all members. Groups upgrade to it.
@@ -128,8 +137,8 @@ type Member struct {
 	// Directory is the data directory that is bound to the member. It is empty until the
 	// member first starts.
 	Directory DirectoryID
-	Replacing bool `json:",omitzero"` // the next empty directory will be bound
-	Leaving   bool `json:",omitzero"`
+	Replacing bool `json:",omitzero"` // set by OpReplace: the next empty directory will be bound
+	Leaving   bool `json:",omitzero"` // set by OpRemove: the member is dropped with its last replica
 }
 
 // Group lists the replicas of a Raft group.
@@ -301,7 +310,9 @@ type Report struct {
 	Slow     bool                                   `json:",omitzero"`
 	Replicas map[statemachine.GroupID]ReplicaReport // those that are running
 
-	// These fields are set only while the node is prepared to bootstrap a cluster.
+	// These fields are set only while the node is prepared to bootstrap a cluster: it has no
+	// catalog, and Config.Join is not set. Retired is nil unless the node survived a cluster
+	// that is being recovered.
 	Bootstrap *Bootstrap
 	Retired   *Retired
 }
@@ -312,7 +323,8 @@ type ReplicaReport struct {
 	Term     uint64 `json:",omitzero"` // nonzero if the replica is the leader
 	CaughtUp bool   `json:",omitzero"` // it is a learner that keeps up with the log
 	// Membership is the group's committed Raft configuration, as the leader last read it.
-	// Only the leader sets it, and only during a change.
+	// Only the leader sets it, and only while the group is not Stable. Plan learns of
+	// promotions and removals from it.
 	Membership Membership `json:",omitzero"`
 }
 

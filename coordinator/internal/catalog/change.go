@@ -86,6 +86,7 @@ func (c *Catalog) Apply(ch Change, reports Reports) (*Catalog, error) {
 	err := ch.Check()
 	switch {
 	case err != nil:
+		// The change is invalid; err is returned below.
 	case !exists && ch.Op == OpAdd:
 		err = next.add(i, ch)
 	case !exists:
@@ -138,6 +139,9 @@ func ReplaceAdvice(node NodeID) string {
 	return fmt.Sprintf("run `palisadectl member replace %d` or call ReplaceMember", node)
 }
 
+// remove marks m as leaving and assigns its replicas to other members. It refuses if the
+// cluster would become too small, if no member can take a replica yet, or if a group would lose
+// its quorum. c is then partly modified, and Apply discards it.
 func (c *Catalog) remove(m *Member, reports Reports) error {
 	if m.Leaving {
 		return nil
@@ -185,7 +189,8 @@ func (c *Catalog) remove(m *Member, reports Reports) error {
 }
 
 // replace makes m wait for a new directory. It has no effect on a member that has never had
-// one, or whose new directory already runs.
+// one. If m runs from its bound directory, replace fails, unless an earlier replacement bound
+// that directory and is still in progress: the request then repeats that one, and has no effect.
 func (c *Catalog) replace(m *Member, reports Reports) error {
 	switch {
 	case !reports.Running(*m):

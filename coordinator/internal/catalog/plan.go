@@ -14,6 +14,10 @@ import (
 // Plan returns the next version of c, or c itself if there is nothing to change.
 // elapsed is a lower bound on the time since the bootstrap completed.
 //
+// In order, Plan ends the recovery wait, records the progress that the groups' leaders report,
+// binds new directories, gives each group its replica count, evens out the replicas if every
+// member that can receive one is running, and raises the machine version.
+//
 // Plan never moves replicas away from a member just because it is down.
 func (c *Catalog) Plan(reports Reports, elapsed time.Duration) *Catalog {
 	next := c.next()
@@ -30,6 +34,7 @@ func (c *Catalog) Plan(reports Reports, elapsed time.Duration) *Catalog {
 	}
 	next.upgrade(reports)
 
+	// Commit no version that differs from c only in its number.
 	same := *c
 	same.Version++
 	if reflect.DeepEqual(&same, next) {
@@ -55,7 +60,8 @@ func (c *Catalog) recordProgress(reports Reports) {
 }
 
 // updateMember binds an empty directory to a member that awaits one, and records a
-// change of address.
+// change of address. If the member had another directory, all replicas there become leaving,
+// and each that was wanted gets a successor in the new directory.
 func (c *Catalog) updateMember(m *Member, reports Reports) {
 	report := reports[m.ID]
 	if m.awaitsDirectory() && !reports.Running(*m) && c.bindProblem(*m, reports) == "" {

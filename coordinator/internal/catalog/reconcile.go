@@ -41,7 +41,8 @@ type Step struct {
 	Replica ReplicaID
 }
 
-// Next returns the step that moves m towards g. It must be submitted with m.Index.
+// Next returns the step that moves m towards g, or the zero Step if none is needed or safe
+// now. leader is the replica that will take the step, and must submit it with m.Index.
 // Every step leaves a majority of the voters running according to reports.
 func (g Group) Next(group statemachine.GroupID, leader ReplicaID, m Membership, reports Reports) Step {
 	running := func(id ReplicaID) bool {
@@ -62,6 +63,7 @@ func (g Group) Next(group statemachine.GroupID, leader ReplicaID, m Membership, 
 			// than g. Wait for that catalog.
 			return Step{}
 		case removed, voter && !r.Leaving:
+			// Raft already matches the catalog for this replica.
 		case voter:
 			leaving = append(leaving, r.ID)
 		case r.Leaving:
@@ -103,7 +105,8 @@ func (g Group) Next(group statemachine.GroupID, leader ReplicaID, m Membership, 
 	if len(ready) > 0 && len(m.Voters)+len(ready) >= minReplicas && majority(slices.Concat(m.Voters, ready[:1]), running) {
 		return Step{Promote, ready[0]}
 	}
-	// Any other leaving voter goes last, when all new replicas vote.
+	// Any other leaving voter goes last, when all new replicas vote. If it is the leader, it
+	// steps down, and its successor removes it.
 	id, ok := find(leaving, removable)
 	switch {
 	case !ok || len(ready)+len(behind) > 0:

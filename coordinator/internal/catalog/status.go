@@ -62,10 +62,10 @@ type GroupStatus struct {
 
 // Pending is an unfinished step of a change.
 type Pending struct {
-	Node    NodeID
-	Group   statemachine.GroupID
+	Node    NodeID               // 0 for the recovery wait
+	Group   statemachine.GroupID // 0 unless the step adds or removes a replica
 	Action  string
-	Blocked string
+	Blocked string // why the step cannot proceed, or ""
 }
 
 // Status describes the cluster. The arguments are those of Plan.
@@ -146,6 +146,8 @@ func (c *Catalog) RepairAdvice(node NodeID, reports Reports) string {
 	return ReplaceAdvice(node)
 }
 
+// pending lists the unfinished steps: the recovery wait, then those of members, then those of
+// replicas.
 func (c *Catalog) pending(reports Reports, elapsed time.Duration) (steps []Pending) {
 	if c.Wait > 0 {
 		left := max(0, c.Wait-elapsed).Round(time.Second)
@@ -183,6 +185,8 @@ func (c *Catalog) blocker(group statemachine.GroupID, reports Reports) string {
 		m, _ := c.Member(id.Node())
 		return c.problem(m, reports)
 	}
+	// A learner whose member has a problem always blocks the change. A voter does so only if
+	// the wanted replicas without a problem are not a majority.
 	quorum := majority(g.wanted(), func(id ReplicaID) bool { return problem(id) == "" })
 	for _, r := range g.Replicas {
 		if p := problem(r.ID); p != "" && !r.Leaving && (!r.Voter || !quorum) {

@@ -25,6 +25,7 @@ func (s State) successor(dir string, b catalog.Bootstrap) (State, error) {
 	c := s.Catalog
 	switch {
 	case c == nil:
+		// Without a catalog, the directory has run no replica under this ID.
 		return s, nil
 	case c.ID == b.Recover.From:
 		// The operator recovers from this directory's cluster. After the recovery the stored

@@ -42,11 +42,12 @@ func lockDir(dir string, flag int) (*flock.Flock, error) {
 	return lock, nil
 }
 
-// checkAccess verifies the permissions that the stores need under dir: all files
-// readable, and directories and lock files writable. The stores would hit a
-// permission error only later, in the background, and then panic or misreport it.
+// checkAccess verifies the permissions that the stores of the Raft log and of the lock tables
+// need in their subdirectories of dir: all files readable, and directories and lock files
+// writable. The stores would hit a permission error only later, in the background, and then
+// panic or misreport it.
 //
-// Other entries are ignored. The root of a volume often has some that belong to root.
+// Other entries of dir are ignored. The root of a volume often has some that belong to root.
 func checkAccess(dir string) error {
 	err := osutil.CheckAccess(dir, true, true)
 	for _, name := range dataFiles {

@@ -69,8 +69,8 @@ type State struct {
 	Cluster   string              `json:"cluster"`
 	Node      catalog.NodeID      `json:"node"`
 	Directory catalog.DirectoryID `json:"directory"`
-	// Incarnation counts the starts from this directory. Peers record it. A restored backup
-	// repeats a number that they have already seen, which tells it from a restart.
+	// Incarnation counts the starts from this directory. Peers record it. After a restart they
+	// see a higher number, but a restored backup repeats one that they have already seen.
 	Incarnation uint64 `json:"incarnation"`
 
 	// Catalog is the latest that the node has seen. It is nil until the node joins or
@@ -87,9 +87,11 @@ type State struct {
 	// this node still recognizes an old copy of a peer after its own restart.
 	Peers map[catalog.DirectoryID]Start `json:"peers,omitzero"`
 
-	// RolledBack is the ID that this directory had when it proved to be an old copy.
+	// RolledBack is the ID that this directory had when it proved to be an old copy. Package
+	// host sets it. While it equals Directory, the data has yet to be archived by Open.
 	RolledBack catalog.DirectoryID `json:"rolled_back,omitzero"`
-	// SupersededBy is a cluster that was recovered from this one.
+	// SupersededBy is the cluster that has replaced that of Catalog in a recovery without this
+	// directory, or 0. If it is set, package host refuses to start.
 	SupersededBy catalog.ClusterID `json:"superseded_by,omitzero"`
 	// MinEpoch exceeds the epochs of the clusters that the directory has left. The node
 	// accepts no cluster with a lower epoch, whose tokens would not exceed the old ones.
@@ -160,7 +162,8 @@ func Exists(dir string) bool {
 
 // Open locks the data directory, initializes it if it is missing or empty, archives
 // data that must no longer be used, and increments the incarnation. A directory that
-// is in use or does not match the arguments is left unchanged.
+// is in use or does not match the arguments is left unchanged. b tells Open whether the
+// operator is recovering from the directory's cluster.
 func Open(dir, cluster string, node catalog.NodeID, b catalog.Bootstrap) (*Identity, error) {
 	if err := makeDir(filepath.Clean(dir)); err != nil {
 		return nil, fmt.Errorf("data directory: %w", err)
@@ -251,6 +254,7 @@ func read(dir string) (s State, err error) {
 	case s.Format > Format: // checked first, because the other fields may have new types
 		return s, fmt.Errorf("%w: %s is of format %d, this version reads up to %d", ErrFormat, dir, s.Format, Format)
 	case err != nil:
+		// The JSON is malformed; err is wrapped below.
 	case s.Format < 1:
 		err = fmt.Errorf("invalid format %d", s.Format)
 	case !ValidDirectory(s.Directory):

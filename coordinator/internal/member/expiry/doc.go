@@ -13,16 +13,18 @@
 //     renewed+2T). Here renewed is when this replica applied the session's last batch,
 //     and promoted is when it last became the leader. The function deadline explains
 //     each term.
-//  2. Expire names the largest TTL that is due and covers all smaller ones.
+//  2. A session's requests can have different TTLs. An Expire command names the largest
+//     that is due, and also ends the requests with a smaller one.
 //  3. Renewals and leader changes do not extend a timer. A minimum hold or lock-delay
-//     of d lasts 1.05d.
+//     of d lasts 1.05d, in case the leader's clock runs fast.
 //  4. The remaining requests of a closed session expire immediately.
 //  5. A command that is still needed is proposed again after the retry interval,
 //     or immediately if it ended [statemachine.MaxExpiriesPerEntry] requests and left some.
 //  6. Only a promoted Proposer proposes. It demotes itself if Due is not called
-//     for more than a quarter of the smallest TTL.
+//     for more than a quarter of the smallest TTL, which shows that the process was paused.
 //  7. Reset restarts all deadlines, because a loaded state does not record when
-//     its entries were applied. A minimum hold restarts from its last checkpoint.
+//     its entries were applied. A minimum hold restarts from its last checkpoint, which
+//     is the remaining time that the leader commits once a minute.
 //
 // A proposal can commit late or twice, and the session may renew in between. An Expire
 // therefore names the last batch that the Proposer saw, and the state machine ignores it

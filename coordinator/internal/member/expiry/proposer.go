@@ -27,8 +27,8 @@ type Proposer struct {
 	sessions map[statemachine.SessionID]*session
 	timers   timerQueue
 
-	leader   bool
-	promoted clock.Instant
+	leader   bool          // Promote was called, and Demote has not been since
+	promoted clock.Instant // last call to Promote
 	last     clock.Instant // last call to Due or Promote
 	wake     clock.Instant // Plan.Wake of the last Due
 }
@@ -111,10 +111,11 @@ func (p *Proposer) applied(now clock.Instant, m *statemachine.Machine, e statema
 	return state.Closed
 }
 
-// ended reports whether the Expire in flight ended a request. One Expire ends at most
-// MaxExpiriesPerEntry requests, so more may be due. ended therefore forgets the command,
-// which lets Due propose it again without waiting for the retry interval. The repetition
-// terminates because each round ends at least one request.
+// ended reports whether e results from the Expire in flight for its session.
+//
+// One Expire ends at most MaxExpiriesPerEntry requests, so more may be due. ended therefore
+// forgets the command, which lets Due propose it again without waiting for the retry interval.
+// The repetition terminates because each round ends at least one request.
 func (p *Proposer) ended(e statemachine.Ended) bool {
 	if e.Reason != statemachine.EndExpired && e.Reason != statemachine.EndClosed {
 		return false
@@ -133,8 +134,8 @@ func (p *Proposer) needsEarlierPoll(now clock.Instant, m *statemachine.Machine, 
 	return p.leader && now.Add(pollInterval(m.TTL(id))) < p.wake
 }
 
-// Promote records that this replica leads and has passed a read barrier. It
-// starts the grace period of TTL/2.
+// Promote records that this replica leads and has passed a read barrier; see Plan.Barrier. It
+// starts the grace period, in which each session has TTL/2 to renew; see deadline.
 func (p *Proposer) Promote(now clock.Instant) {
 	p.leader = true
 	p.promoted = now
@@ -187,7 +188,8 @@ func (p *Proposer) Due(now clock.Instant, m *statemachine.Machine) Plan {
 	return plan
 }
 
-// planSession adds an Expire for the session if one is due.
+// planSession adds an Expire for the session if one is due. ttls lists the distinct TTLs of the
+// session's requests.
 func (p *Proposer) planSession(now clock.Instant, state statemachine.Session, ttls []time.Duration, plan *Plan) {
 	s := p.sessions[state.ID]
 	if s == nil || s.batch != state.LastBatch {

@@ -25,7 +25,14 @@ func (cfg *Config) bootstrap(s datadir.State) catalog.Bootstrap {
 	return b
 }
 
-// accepts reports whether c should replace the stored catalog, or supersedes it.
+// accepts reports whether the node should act on c, a catalog from a peer.
+//
+// A node that has a catalog accepts a later version of it. It also accepts the catalog of a
+// cluster that was recovered from its own, on which catalogStore.update stops the node.
+//
+// A node without a catalog accepts one whose epoch is high enough, except that of the cluster
+// that it is recovering from. If c is only the proposal of a bootstrap, it must also list this
+// node's directory.
 func (cfg *Config) accepts(s datadir.State, c *catalog.Catalog) bool {
 	if s.Catalog != nil {
 		return c.ID == s.Catalog.ID && c.Version > s.Catalog.Version && len(c.Groups) == len(s.Catalog.Groups) || c.Supersedes(s.Catalog)
@@ -34,8 +41,9 @@ func (cfg *Config) accepts(s datadir.State, c *catalog.Catalog) bool {
 	return c.Epoch >= b.Epoch && c.ID != b.Recover.From && (c.Bootstrapped() || c.Admits(s.Node, s.Directory))
 }
 
-// catalogInbox holds the best catalog that peers have sent, until the catalogStore takes it.
-// It is safe for concurrent use.
+// catalogInbox holds the best catalog that peers have sent, for the catalogStore to store. One
+// catalog is better than another if Config.accepts would replace the other with it. A
+// catalogInbox is safe for concurrent use.
 type catalogInbox struct {
 	cfg     *Config
 	id      *datadir.Identity
@@ -87,7 +95,9 @@ type catalogStore struct {
 }
 
 // advanceBootstrap returns the next catalog of a bootstrap, or the reason why there is
-// none yet.
+// none yet. That is version 1 if the node has stored version 0, and otherwise version 0. Only
+// the member with the lowest ID may propose version 0. The others call Propose too, but only
+// for its error, which says what the bootstrap waits for.
 func (cs *catalogStore) advanceBootstrap(s datadir.State) (*catalog.Catalog, error) {
 	if s.Catalog != nil {
 		return s.Catalog.Confirm(cs.gate.Reports())
@@ -144,6 +154,8 @@ func (cs *catalogStore) latest() *catalog.Catalog {
 // its votes.
 func (cs *catalogStore) update(ctx context.Context) error {
 	for ctx.Err() == nil {
+		// Publish at the start of each round, so that every catalog that was stored is reported to
+		// the peers, and so that newer sees the current report of this node.
 		cs.publish()
 		old := cs.id.State()
 		c := cs.newer(old)
@@ -196,7 +208,8 @@ func (cs *catalogStore) logChanges(old, s datadir.State) {
 // minProblemAge is the minimum time for which a problem must last before it is logged.
 const minProblemAge = time.Second
 
-// step updates the stored catalog. It logs each problem that lasts for an election timeout.
+// step updates the stored catalog. If that fails or the node is not an active member, step logs
+// the reason once, after it has stayed the same for an election timeout and for minProblemAge.
 func (cs *catalogStore) step(ctx context.Context) (retry bool) {
 	failed := cs.update(ctx)
 	err := cmp.Or(failed, cs.memberErr(cs.id.State()))

@@ -16,7 +16,12 @@
 //	reconciler     moves the Raft membership of one group towards the catalog
 //	leaderMover    gives away leaderships
 //
-// Those with background work have a step method, which type loops calls after every change.
+// Those with background work have a method, usually named step, that type loops calls after
+// every change in the state of this node or a peer.
+//
+// A Host starts in three stages. Open locks the data directory. Start listens, and begins to
+// exchange reports with the peers through an admission.Gate. Once the node has stored the
+// catalog of a running cluster, startRaft starts the replicas.
 package host
 
 import (
@@ -253,6 +258,8 @@ func (h *Host) Start(l protocol.Listener) error {
 // startRaft starts the replicas, the server for clients and the membership loops.
 func (h *Host) startRaft(c *catalog.Catalog) error {
 	h.log.Info("starting replicas", "cluster_id", c.ID.String(), "epoch", c.Epoch, "members", len(c.Members), "groups", len(c.Groups), "recovery_wait", c.Wait)
+	// A joining node need not repeat the bootstrap settings. Do not warn it if it has left Groups
+	// at the default of 1.
 	if b := h.cfg.Bootstrap; (!h.cfg.Join || b.Groups > 1) && (b.Groups != len(c.Groups) || b.Replicas != c.Replicas || b.MaxTTL != c.MaxTTL) {
 		h.log.Warn("Groups, Replicas and MaxTTL are fixed at bootstrap; using the cluster's values", "groups", len(c.Groups), "replicas", c.Replicas, "max_ttl", c.MaxTTL)
 	}
@@ -262,7 +269,8 @@ func (h *Host) startRaft(c *catalog.Catalog) error {
 	}{h.replicas, h.administrator}
 	h.relay.Store(relay.NewServer(served, h.publisher.describe(c), h.cfg.ClientLimits, h.log))
 	h.publisher.publish()
-	// Open also uses files outside the waiting file systems.
+	// raftnode.Open also uses files outside the file systems that h.shortage wraps, so a
+	// shortage can still make it fail. Repeat the whole call in that case.
 	node, err := shortage.Retry(h.shortage, func() (*raftnode.Node, error) { return raftnode.Open(h.nodeConfig(c)) })
 	if err != nil {
 		return err
@@ -326,6 +334,8 @@ func (h *Host) replicaLoop() func(context.Context) time.Duration {
 	}
 }
 
+// updateReplicas makes the local replicas match c. It starts Raft if Start could not, because
+// the node had no catalog of a running cluster then.
 func (h *Host) updateReplicas(c *catalog.Catalog) error {
 	if err := h.cfg.checkMachineVersion(c); err != nil {
 		return err
@@ -339,8 +349,10 @@ func (h *Host) updateReplicas(c *catalog.Catalog) error {
 	return h.recordStarted(c)
 }
 
-// recordStarted notes that the local replicas in c have a log, so that its loss can be
-// detected.
+// recordStarted stores in datadir.State.Started that the local replicas in c have a log, so
+// that a later start can detect the loss of one. The caller has just started those replicas.
+// reporter.report omits a replica until this record covers it, and admission.Gate drops all
+// Raft frames until the first record.
 func (h *Host) recordStarted(c *catalog.Catalog) error {
 	defer h.loops.changed.Broadcast()
 	change := func(s *datadir.State) bool {
@@ -397,9 +409,10 @@ func (h *Host) fail(err error) {
 	}
 }
 
-// recordFailure returns a fatal error in its public form. It also marks a directory that was
-// rolled back. The proof came from a peer, which may be down when this node restarts. Without
-// the mark, the node would then vote with a log that lacks entries that it has acknowledged.
+// recordFailure returns a fatal error in its public form. If the error says that the directory
+// is an old copy, recordFailure also marks the directory, so that the next datadir.Open archives
+// its data. The peer that exposed the copy may be down when this node restarts. Without the
+// mark, the node would then vote with a log that lacks entries that it has acknowledged.
 func (h *Host) recordFailure(err error) error {
 	if !errors.Is(err, protocol.ErrRolledBack) {
 		return h.explain(err)
@@ -425,7 +438,7 @@ func (h *Host) Disconnect() {
 func (h *Host) Close() (err error) {
 	h.loops.cancel()
 	if h.raft.node() == nil {
-		h.loops.running.Wait() // one of them may be starting Raft
+		h.loops.running.Wait() // replicaLoop may be in startRaft, whose node must be closed below
 	}
 	if server := h.relay.Load(); server != nil {
 		server.Stop()
@@ -453,13 +466,15 @@ var directoryErrors = []struct{ cause, class error }{
 	{raftnode.ErrCorrupt, datadir.ErrCorrupt},
 	{pebblestore.ErrRemoved, datadir.ErrCorrupt},
 	{raftnode.ErrTorn, datadir.ErrCorrupt},
-	// The identity file matched, so the directory mixes files of different nodes.
+	// These two mean that the Raft files belong to another cluster or node. datadir.Open has
+	// accepted the identity file, so the directory mixes files of different nodes.
 	{raftnode.ErrDeployment, datadir.ErrCorrupt},
 	{raftnode.ErrIdentity, datadir.ErrCorrupt},
 }
 
 // explain classifies a storage error and tells a cluster member how to repair corruption.
-// A single node gets no such advice, because it would start again with old tokens.
+// The only member of a cluster gets no such advice. With an empty directory it would bootstrap
+// again, and repeat fencing tokens.
 func (h *Host) explain(err error) error {
 	members := len(h.cfg.Peers)
 	if h.id != nil && h.id.State().Catalog != nil {

@@ -28,7 +28,7 @@ type leaderMover struct {
 
 	mu           sync.Mutex
 	planner      *leadership.Planner
-	transferring map[statemachine.GroupID]bool // by step
+	transferring map[statemachine.GroupID]bool // groups with a running transfer that step started
 	resigned     bool
 }
 
@@ -105,7 +105,7 @@ func (m *leaderMover) input() leadership.Input {
 	}
 	for i := range in.Catalog.Groups {
 		group := statemachine.GroupID(i + 1)
-		if replica, _ := node.Report(group); replica.Term != 0 {
+		if replica, _ := node.Report(group); replica.Term != 0 { // only a leader reports a term
 			in.Leads[group] = true
 		}
 	}

@@ -79,7 +79,8 @@ func newRaftHandle(c clock.Clock) *raftHandle {
 	return &raftHandle{clock: c, started: make(chan struct{})}
 }
 
-// node returns the Raft node. It is nil, and so has no replicas, until set is called.
+// node returns the Raft node, or nil until set is called. Callers often skip the nil check,
+// because a nil *raftnode.Node acts as a node without replicas.
 func (r *raftHandle) node() *raftnode.Node { return r.current.Load() }
 
 // set must be called at most once.
@@ -89,9 +90,11 @@ func (r *raftHandle) set(node *raftnode.Node) {
 	close(r.started)
 }
 
-// sinceBootstrap returns a lower bound on the time since every survivor of the previous
-// cluster retired. The bootstrap ends only after they all have, and Raft starts only after
-// the bootstrap. A restart resets the time.
+// sinceBootstrap returns how long Raft has run in this process. catalog.Catalog.Plan ends the
+// wait of a recovered cluster by it, so it must not exceed the time since the old cluster stopped
+// renewing leases. It does not: the bootstrap ends only after every surviving member has left the
+// old cluster, and Raft starts only after the bootstrap. A restart resets the time, which only
+// lengthens the wait.
 func (r *raftHandle) sinceBootstrap() time.Duration {
 	if r.node() == nil {
 		return 0

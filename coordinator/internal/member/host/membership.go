@@ -35,7 +35,9 @@ func (a *administrator) Membership() catalog.Status {
 	return a.status(c, a.gate.Reports())
 }
 
-// status is like c.Status, but explains why a running member has no report.
+// status is like c.Status, which calls every member without a report unreachable. If a member
+// has no report because one side rejected the other, status gives the reason for that rejection.
+// CodeFailed only means that one side has stopped, so it adds nothing.
 func (a *administrator) status(c *catalog.Catalog, reports catalog.Reports) catalog.Status {
 	s := c.Status(reports, a.raft.sinceBootstrap())
 	for i, m := range s.Members {
@@ -122,12 +124,14 @@ func (a *administrator) commit(ctx context.Context, next *catalog.Catalog) error
 
 // plan advances the catalog if this node leads the group that stores it.
 func (a *administrator) plan(ctx context.Context) (retry bool) {
+	// Only a leader reports a term.
 	if r, _ := a.raft.node().Report(catalog.StorageGroup); r.Term == 0 {
 		return false
 	}
 	c := a.catalogs.latest()
 	reports := a.gate.Reports()
 	if c.Plan(reports, a.raft.sinceBootstrap()) == c {
+		// No change wakes this loop when the recovery wait ends, so poll until then.
 		return c.Wait > 0
 	}
 	// The reports may be older than c. Suppose that a node reports its directory and then loses
@@ -145,9 +149,9 @@ func (a *administrator) plan(ctx context.Context) (retry bool) {
 	return true
 }
 
-// refresh asks the peers in reports for new ones. Other peers are known to be down, and
-// waiting for them would slow down every step of their replacement. It waits for half of the
-// time that a caller allows, so that a response can include the result.
+// refresh asks the peers in reports for new reports. Other peers are known to be down, and
+// waiting for them would slow down every step of their replacement. It waits for at most half of
+// protocol.ResponseTimeout, so that Admin can still respond before the requesting process gives up.
 func refresh(ctx context.Context, gate *admission.Gate, election time.Duration, reports catalog.Reports) catalog.Reports {
 	timeout := protocol.ResponseTimeout(election) / 2
 	return gate.Refresh(ctx, timeout, func(node catalog.NodeID) bool {

@@ -46,7 +46,8 @@ func (cfg *Config) checkListen(ctx context.Context) error {
 }
 
 // network owns the node's listener and dialers. It is safe for concurrent use once open has
-// returned. Its fields stay nil if the node has no peers, in which case nothing dials.
+// returned. If Config.Listen is empty, the node has no peers: nothing dials, and the fields other
+// than cfg stay nil.
 type network struct {
 	cfg *Config
 
@@ -87,7 +88,7 @@ func (n *network) open(id *datadir.Identity, gate *admission.Gate, serveRelay fu
 	case n.cfg.usesTCP():
 		address = n.cfg.Listen
 		err = n.openTCP(self, endpoint)
-	default:
+	default: // a test has supplied the network
 		n.dialer = n.cfg.Env.Dialer(self)
 		n.raft, err = n.cfg.Env.Network(endpoint)
 	}
@@ -144,7 +145,7 @@ func (n *network) dial(ctx context.Context, to, service string) (transport.Strea
 // peer is a client, or a node that need not be a member.
 func readService(stream transport.Stream) string {
 	if stream.Peer().Node == 0 {
-		return relayService // the only one for clients
+		return relayService // a client has no node ID, and does not name its only service
 	}
 	timeout := time.AfterFunc(transport.DefaultHandshakeTimeout, func() { _ = stream.Close() })
 	defer timeout.Stop()

@@ -28,16 +28,17 @@ type reconciler struct {
 }
 
 // step does what the local replica's role requires. A leader changes the Raft membership or
-// upgrades the group, and a learner reports whether it has caught up. Neither is woken when
-// the other side makes progress in Raft, so step asks for a retry while a change is pending.
+// upgrades the group, and a learner reports whether it has caught up. Progress in Raft, such as
+// a learner applying entries, does not wake step, so it asks for a retry while a change is pending.
 func (r *reconciler) step(ctx context.Context) (retry bool) {
 	s := r.id.State()
 	g := s.Catalog.Groups[r.group-1]
 	assigned, _ := g.In(s.Directory)
 	local, running := r.node.Report(r.group)
-	leads := local.Term != 0
+	leads := local.Term != 0 // only a leader reports a term
 	switch {
 	case !running || local.ID != assigned.ID:
+		// Host.replicaLoop has not started the assigned replica yet, or there is none.
 	case leads && !g.Stable():
 		r.reconfigure(ctx, g, local.ID)
 		return true
@@ -52,7 +53,8 @@ func (r *reconciler) step(ctx context.Context) (retry bool) {
 	return retry
 }
 
-// maxPolls is how many times per election timeout the waiting groups together may poll.
+// maxPolls is how many times per election timeout the reconcilers of all changing groups
+// together may poll. A poll is a step that checks for progress with linearizable reads.
 const maxPolls = 200
 
 // throttle delays the next poll. Progress in any group wakes every reconciler, so hundreds
@@ -90,6 +92,7 @@ func (r *reconciler) reconfigure(ctx context.Context, g catalog.Group, leader ca
 	if err != nil {
 		return
 	}
+	// Raft remembers every ID that it has removed. Report only those that the catalog still lists.
 	m.Removed = slices.DeleteFunc(m.Removed, func(id catalog.ReplicaID) bool {
 		return !slices.ContainsFunc(g.Replicas, func(r catalog.Replica) bool { return r.ID == id })
 	})
@@ -103,6 +106,7 @@ func (r *reconciler) reconfigure(ctx context.Context, g catalog.Group, leader ca
 		r.throttle(ctx)
 		return
 	}
+	// Ask only the peers that run a replica of this group.
 	maps.DeleteFunc(reports, func(_ catalog.NodeID, report catalog.Report) bool { return report.Replicas[r.group].ID == 0 })
 	step := g.Next(r.group, leader, m, refresh(ctx, r.gate, r.cfg.ElectionTimeout, reports))
 	if step.Action == "" {

@@ -41,6 +41,9 @@ func (r *replicas) Accepting() error {
 
 // Query implements protocol.Host.
 func (r *replicas) Query(ctx context.Context, group statemachine.GroupID, q protocol.Query) (result protocol.Result, err error) {
+	// A blocking query takes three steps. An empty query brings the replica as far up to date as
+	// q requires. WaitKey then blocks while the key has the digest q.Unchanged. Finally q itself
+	// runs, on any state that is at least as recent as that of the first step.
 	if q.Unchanged != 0 {
 		if result, err = r.Query(ctx, group, protocol.Query{Linearizable: q.Linearizable, MinIndex: q.MinIndex}); err == nil {
 			err = r.WaitKey(ctx, group, q.Key, q.Unchanged)
@@ -61,8 +64,9 @@ func (r *replicas) Query(ctx context.Context, group statemachine.GroupID, q prot
 // indexStep is the number of keys that are indexed per acquisition of a replica's read lock.
 const indexStep = 256
 
-// indexKeys extends the index of m, and reports whether it is complete. Several readers can
-// hold a replica's read lock, so they take turns here.
+// indexKeys extends the ordered index of keys that List needs, and reports whether it is
+// complete. That modifies m under a read lock, which several readers can hold, so they take
+// turns here.
 func (r *replicas) indexKeys(m *statemachine.Machine) bool {
 	r.indexing.Lock()
 	defer r.indexing.Unlock()
@@ -85,7 +89,9 @@ func (r *replicas) eval(ctx context.Context, group statemachine.GroupID, q proto
 		}
 	}
 	for {
-		// Check the index of the result itself, because a new replica can replace this one at any time.
+		// View reads the replica as it is, and Read is linearizable. Compare MinIndex with the log
+		// index of the result itself. An earlier check would not do, because a membership change
+		// can replace the local replica with a new, empty one at any time.
 		if !q.Linearizable {
 			err = r.raft.node().View(group, read)
 		}
@@ -117,7 +123,7 @@ func (r *replicas) WaitKey(ctx context.Context, group statemachine.GroupID, key 
 	return r.raft.node().WaitKey(ctx, group, key, digest)
 }
 
-// Subscribe implements protocol.Host.
+// Subscribe implements protocol.Host. It blocks until Raft has started or the node stops.
 func (r *replicas) Subscribe(group statemachine.GroupID, owner statemachine.Owner, sink protocol.Sink) (cancel func()) {
 	select {
 	case <-r.raft.started:

@@ -25,7 +25,7 @@ type reporter struct {
 	closing atomic.Bool
 
 	mu       sync.Mutex
-	progress map[statemachine.GroupID]catalog.ReplicaReport
+	progress map[statemachine.GroupID]catalog.ReplicaReport // see setProgress
 }
 
 // setClosing makes all later reports say that the node is draining.
@@ -34,7 +34,8 @@ func (rp *reporter) setClosing() {
 	rp.changed.Broadcast()
 }
 
-// setProgress sets the fields of a replica's report that its reconciler determines.
+// setProgress sets the fields of a replica's report that its reconciler determines: CaughtUp
+// and Membership. They apply only to the replica p.ID, so the zero value clears them.
 func (rp *reporter) setProgress(group statemachine.GroupID, p catalog.ReplicaReport) {
 	rp.mu.Lock()
 	defer rp.mu.Unlock()
@@ -120,8 +121,9 @@ func (p *publisher) publish() {
 		p.listener.SetCluster(cluster)
 		server.SetCluster(cluster)
 	}
-	// This directory was removed or replaced, so another process may now have its node ID. Peers
-	// keep one connection per node ID, and would not reach that process while this one serves.
+	// Stop serving if this directory was removed or replaced, because another process may now have
+	// its node ID. Peers keep one connection per node ID, and would not reach that process while
+	// this one serves.
 	if s := p.id.State(); s.Bound && !s.Admitted() {
 		server.Stop()
 	}
@@ -139,6 +141,8 @@ func (p *publisher) describe(c *catalog.Catalog) protocol.Cluster {
 			cluster.Members[m.ID] = cmp.Or(address, p.cfg.Peers[m.ID], m.Address)
 		}
 	}
+	// A replica under this node's ID may be in another directory, if this one is empty or was
+	// replaced. This process cannot serve that replica, so it does not count as stable.
 	own := p.id.State().Directory
 	for _, g := range c.Groups {
 		var placement protocol.Placement

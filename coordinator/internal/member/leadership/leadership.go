@@ -12,6 +12,9 @@
 //	Slow       those with a faster voter  at once           2
 //	Imbalance  one at a time              after two checks  30
 //
+// A check compares the numbers of groups that the members lead. It runs every few election
+// timeouts, and two in a row must find an imbalance.
+//
 // Only a transfer for Imbalance names its target. For the other reasons, the best target
 // depends on which voters respond and have the whole log at that moment. The Raft node finds
 // that out as part of the transfer, and uses a slow or leaving voter only if no other is ready.
@@ -47,8 +50,9 @@ const (
 )
 
 // A leader drops proposals during a transfer, so a failed attempt can pause its group for an
-// election timeout. A group whose leader is slow or low on disk space gains enough from a
-// transfer to risk that often. A group that is moved only for balance is healthy, and does not.
+// election timeout. A group whose leader is unfit, meaning slow or low on disk space, gains
+// enough from a transfer to risk that often. A group that is moved only for balance is healthy,
+// so its attempts are much further apart.
 const (
 	// unfitRetryElections is the first backoff for LowDisk and Slow, in election timeouts.
 	unfitRetryElections = 2
@@ -236,6 +240,7 @@ func (p *Planner) updateBackoff(in Input, group statemachine.GroupID) {
 	b, ok := p.backoffs[group]
 	switch {
 	case !ok:
+		// The group has no backoff.
 	case b.reason == LowDisk && !in.LowDisk,
 		b.reason == Slow && !in.Slow,
 		b.reason == Imbalance && !in.Leads[group]:
@@ -246,7 +251,8 @@ func (p *Planner) updateBackoff(in Input, group statemachine.GroupID) {
 	}
 }
 
-// recordAttempt starts the backoff that follows t. It returns the number of attempts so far.
+// recordAttempt starts the backoff that follows t. It returns the number of consecutive attempts
+// for t's group and reason, including t.
 //
 // The delay stays the same while attempts fail, so that the leadership moves soon after a
 // target becomes available. It doubles when the leadership moved and came back. Suppose that

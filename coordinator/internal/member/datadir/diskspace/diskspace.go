@@ -24,8 +24,9 @@ const (
 	// requests.
 	MinFreeBytes = 256 << 20
 	// ResumeFreeBytes is the free space at which a node recovers from low disk space. The
-	// two stores temporarily use up to 48 MiB when they replace tables. With a smaller
-	// margin than that, each compaction could take the node below MinFreeBytes and back.
+	// stores of the Raft log and of the lock tables temporarily use up to 48 MiB when they
+	// compact their files. With a smaller margin than that, each compaction could take the
+	// node below MinFreeBytes and back.
 	ResumeFreeBytes = MinFreeBytes + 64<<20
 )
 

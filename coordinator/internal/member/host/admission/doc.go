@@ -16,6 +16,11 @@
 // the catalog admits the peer's directory and no later start of that directory is on
 // record.
 //
+// A start is one run of a process from a directory; see datadir.Start. It consists of the
+// incarnation, which is the directory's count of its starts, and a random boot ID. Each node
+// records the latest start of every peer. A lower incarnation reveals an old copy of the
+// directory, and the same incarnation with another boot ID reveals that two copies have run.
+//
 // # Invariants
 //
 //  1. A node accepts a peer only after the record of its start is durable.

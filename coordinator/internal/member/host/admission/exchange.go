@@ -108,7 +108,8 @@ func (g *Gate) Serve(stream transport.Stream) {
 	// and closes this stream without sending that catalog. The node would learn of its removal
 	// only at its next exchange. So it asks the member whenever the stream ends.
 	defer g.wake(node)
-	// When this node stops, closing the stream tells the peer at once.
+	// When this node stops, closing the stream tells the peer at once. If it has already stopped,
+	// the stream stays open, so that checkStart answers with CodeFailed; see isDown.
 	if g.ctx.Err() == nil {
 		defer context.AfterFunc(g.ctx, func() { _ = stream.Close() })()
 	}
@@ -140,13 +141,13 @@ type peer struct {
 	wakeup  chan struct{} // requests an exchange
 	closed  time.Time     // when the last working stream closed; used only by Gate.run
 	down    bool          // as last passed to OnDown; used only by Gate.run
-	started uint64        // exchanges begun; this and the later fields are guarded by Gate.mu
+	started uint64        // dials and exchanges begun; this and the later fields are guarded by Gate.mu
 
-	finished   uint64 // value of started when the last exchange ended
-	exchanged  wait.Signal
+	finished   uint64                   // value of started when the last exchange ended
+	exchanged  wait.Signal              // broadcast when finished is set
 	address    string                   // where the peer last responded
 	advertised string                   // address in the peer's last request
-	redial     bool                     // the right directory is at the advertised address
+	redial     bool                     // dial again, and try advertised first; see observeRequest
 	response   *catalog.Report          // nil if the last exchange failed
 	report     *catalog.Report          // like response, but nil if the peer is in another cluster
 	err        error                    // why the peer cannot take part in Raft
@@ -215,7 +216,10 @@ func (g *Gate) wake(node catalog.NodeID) {
 	}
 }
 
-// observeRequest schedules an exchange if a node's request shows that it has changed.
+// observeRequest schedules an exchange if the report in a node's request differs from its last
+// response. The request may come from another process than the one that this node dials. If it
+// ranks higher than the process that last responded, or if the last exchange was rejected, the
+// next dial tries the requester's address first.
 func (g *Gate) observeRequest(node catalog.NodeID, theirs catalog.Report) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -246,7 +250,8 @@ func (g *Gate) rank(node catalog.NodeID, r catalog.Report) int {
 	return 0
 }
 
-// observeDial schedules an exchange if a Raft dial contradicts the last one.
+// observeDial schedules an exchange with the peer at address if Raft's dial to it has failed
+// although the last exchange succeeded, or the reverse.
 func (g *Gate) observeDial(address string, err error) {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
@@ -257,7 +262,9 @@ func (g *Gate) observeDial(address string, err error) {
 	}
 }
 
-// run keeps a stream to p open until ctx ends.
+// run keeps a stream to p open until ctx ends. When a working stream fails, run redials after
+// firstRedialDelay, because a refused dial is what shows that the peer has exited; see
+// Config.OnDown. The delay doubles until a dial is refused or it reaches Config.RetryInterval.
 func (g *Gate) run(ctx context.Context, p *peer) {
 	delay := g.cfg.RetryInterval
 	for {
@@ -268,11 +275,11 @@ func (g *Gate) run(ctx context.Context, p *peer) {
 		if ctx.Err() != nil {
 			return
 		}
-		if err == nil {
+		if err == nil { // p.redial asks for another address
 			wait.Sleep(ctx, exchangeSpacing)
 			continue
 		}
-		if p.report != nil { // only this goroutine writes it
+		if p.report != nil { // the stream was working; only this goroutine writes p.report
 			if time.Since(p.closed) >= g.cfg.RetryInterval { // a flapping peer must not cause a busy loop
 				delay = firstRedialDelay
 			}
@@ -343,7 +350,8 @@ func about(node uint64, address string, r *transport.RejectedError) error {
 
 var errNoResponse = fmt.Errorf("%w: no response for %v", transport.ErrUnreachable, exchangeTimeout)
 
-// exchangeLoop exchanges reports until the stream fails. It returns nil to redial.
+// exchangeLoop exchanges reports until the stream fails. It returns nil if p.redial asks for a
+// new stream.
 func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream transport.Stream, address string) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
@@ -370,6 +378,9 @@ func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream transport.Strea
 		if err := g.handleResponse(p, address, response); err != nil {
 			return err
 		}
+		// If the response shows that the peer lacks this node's catalog, send it at once, but only
+		// once per stream. A peer in another cluster never adopts it, and the two nodes would
+		// otherwise exchange reports without pause.
 		request.Catalog = g.catalogFor(response.Report)
 		if request.Catalog != nil && request.Catalog != sent {
 			sent = request.Catalog
@@ -416,6 +427,9 @@ func (g *Gate) interval() time.Duration {
 	return min(pollRetries*g.cfg.RetryInterval, g.cfg.ExchangeInterval)
 }
 
+// handleResponse checks a peer's response and records its report. It returns an error, which
+// ends the stream, if either side has rejected the other in checkStart. If the peer is in another
+// cluster or has the wrong directory, it records that but keeps the stream.
 func (g *Gate) handleResponse(p *peer, address string, m message) error {
 	node := uint64(p.node)
 	// Check the peer's start before believing its rejection, which can stop this node. If the peer
@@ -454,7 +468,7 @@ func checkCluster(ours, theirs catalog.Report) *transport.RejectedError {
 			ours.Epoch, theirs.Epoch, cmp.Or(ours.Cluster, theirs.Cluster))
 	case ours.Bootstrap != nil && theirs.Bootstrap != nil:
 		if diff := ours.Bootstrap.Diff(*theirs.Bootstrap); diff != "" {
-			if ours.Epoch != theirs.Epoch { // a recovery raises it without a change to the configuration
+			if ours.Epoch != theirs.Epoch { // State.MinEpoch can raise an epoch above Config.Epoch
 				diff += fmt.Sprintf("; set Config.Epoch to %d", max(ours.Epoch, theirs.Epoch))
 			}
 			return reject(transport.CodeCluster, "%s", diff)
@@ -463,8 +477,9 @@ func checkCluster(ours, theirs catalog.Report) *transport.RejectedError {
 	return nil
 }
 
-// checkDirectory rejects a member that does not have its directory, once both sides have
-// the same catalog.
+// checkDirectory rejects a member that reports a directory that the catalog does not admit. It
+// accepts one that has no bound directory yet, and one whose catalog is newer than this node's,
+// because that catalog may admit the directory.
 func (g *Gate) checkDirectory(node catalog.NodeID, theirs catalog.Report) *transport.RejectedError {
 	c := g.cfg.Identity.State().Catalog
 	if m, _ := c.Member(node); m.Directory == "" || theirs.Version > c.Version || c.Admits(node, theirs.Directory) {
@@ -475,8 +490,9 @@ func (g *Gate) checkDirectory(node catalog.NodeID, theirs catalog.Report) *trans
 	return reject(protocol.CodeDirectory, "node %d does not have its data directory: %s", node, c.RepairAdvice(node, reports))
 }
 
-// record stores the result of an exchange. The address is empty unless the response came
-// from a node that can be in this cluster.
+// record stores the result of an exchange or a failed dial, and logs a change in the peer's
+// state. response is nil if there was none or it was rejected. address is where the peer
+// responded, and is empty unless the response came from a node that can be in this cluster.
 func (g *Gate) record(p *peer, address string, response *catalog.Report, err error) {
 	if down := isDown(err); down != p.down {
 		var closed time.Time
@@ -543,6 +559,8 @@ func (g *Gate) Reports() catalog.Reports {
 func (g *Gate) Refresh(ctx context.Context, timeout time.Duration, selected func(catalog.NodeID) bool) catalog.Reports {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+	// An exchange that is already running may return a report from before this call. So note how
+	// many each peer has begun, and wait for a later one to finish.
 	before := map[*peer]uint64{}
 	g.mu.RLock()
 	defer g.mu.RUnlock()

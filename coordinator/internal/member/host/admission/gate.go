@@ -37,7 +37,8 @@ type Config struct {
 	// OnChange is called when a peer's report or address changes.
 	OnChange func()
 	// OnDown is called with the time at which a peer's stream closed, once the peer refuses
-	// a new one. It is called with the zero time when an attempt has any other result.
+	// a new one. It is called with the zero time when a later dial or exchange has any other
+	// result. Package failover uses this as evidence that a leader's process has exited.
 	OnDown func(node catalog.NodeID, closed time.Time)
 	// OnRejected is called when a peer proves that this node's directory is a copy.
 	OnRejected func(*transport.RejectedError)
@@ -95,7 +96,8 @@ func (g *Gate) Admit(p transport.Peer) error {
 	return nil
 }
 
-// checkStart durably records a start of an admitted directory, or rejects it.
+// checkStart durably records a start of an admitted directory, or rejects it. It ignores a
+// directory that the catalog does not admit, because such a node may still exchange reports.
 //
 // The record must be durable before the peer is accepted. Suppose that this node accepts start 8
 // of a peer, counts its acknowledgments, and crashes without the record. The peer is then
@@ -112,6 +114,7 @@ func (g *Gate) checkStart(node catalog.NodeID, dir catalog.DirectoryID, start da
 		before := s.Peers[dir]
 		switch {
 		case start == before:
+			// Another connection from the same process has recorded it since the check above.
 		case start.Incarnation < before.Incarnation:
 			rejected = reject(protocol.CodeStaleDataDir, "node %d runs from an old copy of its data directory: incarnation %d is older than %d",
 				node, start.Incarnation, before.Incarnation)
@@ -154,9 +157,9 @@ func (g *Gate) Receive(from transport.Peer, kind transport.Kind, frame []byte) e
 	case s.Peers[datadir.DirectoryID(from.Directory)].BootID != from.BootID:
 		return errOldStart
 	case g.raft == nil || s.Started == 0:
-		// Started records that the replicas have a log. Suppose that one voted before that, and
-		// the node then crashed and lost the log. The next start would take the replica for a new
-		// one, which could vote a second time in the same term.
+		// Started is 0 until package host has recorded that the replicas have a log. Suppose that
+		// a replica voted before that, and the node then crashed and lost the log. The next start
+		// would take the replica for a new one, which could vote a second time in the same term.
 		if kind == transport.KindRaft {
 			// Drop the frame but keep the connection. After an error the sender would wait before
 			// it dials again, which takes longer than Raft needs to repeat a lost message.
@@ -168,7 +171,8 @@ func (g *Gate) Receive(from transport.Peer, kind transport.Kind, frame []byte) e
 }
 
 // Network returns the network for Raft. It dials through inner, and receives the frames
-// that pass g.Receive. The listener on inner is separate because it starts earlier.
+// that pass g.Receive. Its Listen opens no socket and only registers Raft's handler: the caller
+// already listens on inner with g as the handler, because reports are exchanged before Raft runs.
 func (g *Gate) Network(inner transport.Network) transport.Network { return raftNetwork{g, inner} }
 
 type raftNetwork struct {

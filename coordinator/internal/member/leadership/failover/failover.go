@@ -2,7 +2,7 @@
 // because the leader's process has exited. It performs no I/O and reads no clock.
 //
 // The kernel closes the connections of a dead process and refuses new ones. A voter that
-// observes both suspects its leader, and sends a suspicion ([Suspicion]) to the other voters.
+// observes both suspects its leader, and sends a [Suspicion] to the other voters.
 //
 // An ordinary election starts with PreVote, in which voters that still receive heartbeats
 // refuse the candidate. An early campaign skips PreVote, so it would depose even a healthy
@@ -43,8 +43,8 @@ func (p Position) Compare(q Position) int {
 	return cmp.Or(cmp.Compare(p.Term, q.Term), cmp.Compare(p.Index, q.Index))
 }
 
-// Suspicion is a suspicion: it states that a voter in Term finds its last leader down. Log and
-// Slow rank the sender as a candidate.
+// Suspicion is the message in which a voter states that it finds Leader, the last leader that it
+// knew, down. Term is the sender's current term. Log and Slow rank the sender as a candidate.
 type Suspicion struct {
 	Leader catalog.ReplicaID
 	Term   uint64
@@ -52,6 +52,7 @@ type Suspicion struct {
 	Slow   bool
 }
 
+// priority ranks candidates whose logs are equal. The higher one campaigns.
 func (r Suspicion) priority() int {
 	if r.Slow {
 		return 0
@@ -136,13 +137,14 @@ func (d *Detector) Receive(now time.Time, from catalog.ReplicaID, r Suspicion) {
 	d.received[from] = received{r, now}
 }
 
-// Suspects reports whether the replica has evidence that its leader is down. It reads
-// only s.Leader and s.Closed.
+// Suspects reports whether the replica has evidence that its leader is down, by rule 1 of the
+// package comment. It reads only s.Leader and s.Closed.
 func (d *Detector) Suspects(now time.Time, s State) bool {
 	return !s.Closed.Before(s.Leader.Since) && now.Sub(s.Closed) < d.election
 }
 
-// Step returns the replica's next action.
+// Step returns the replica's next action. While the replica suspects its leader, that is to
+// send its suspicion to the other voters periodically, and to campaign once shouldCampaign holds.
 func (d *Detector) Step(now time.Time, s State) (a Action) {
 	if !d.Suspects(now, s) || !slices.Contains(s.Voters, d.self) {
 		return Action{}
@@ -184,6 +186,7 @@ func (d *Detector) shouldCampaign(now time.Time, peers, unreachable []catalog.Re
 		r := d.received[id]
 		switch {
 		case r.Leader != own.Leader || r.Term != own.Term || now.Sub(r.at) >= d.election/expiryDivisor:
+			// The peer has sent no recent suspicion of this leader in this term.
 			complete = complete && slices.Contains(unreachable, id)
 		case cmp.Or(r.Log.Compare(own.Log), cmp.Compare(r.priority(), own.priority()), cmp.Compare(d.self, id)) > 0:
 			return false // the peer is the better candidate

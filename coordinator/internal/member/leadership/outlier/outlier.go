@@ -2,15 +2,18 @@
 // which case it should not lead. It performs no I/O and reads no clock.
 //
 // A member measures itself in rounds of one election timeout, and only while its log is
-// written. Its latency in a round is its longest local delay plus the median round trip
-// time to its peers. Suppose that one member has a slow link. All of its round trips are long,
-// but so is one round trip of every other member. By the longest round trip, all members would
-// be equally slow and none would step down. By the median, only the one behind the link is.
+// written. Its latency in a round is its longest local delay (of a log write, an apply or a
+// timer) plus the median round trip time to its peers.
+//
+// Suppose that one member has a slow link. All of its round trips are long, but so is one round
+// trip of every other member. By the longest round trip, all members would be equally slow and
+// none would step down. By the median, only the one behind the link is.
 //
 // A round is bad if the latency exceeds both a minimum and four times the latency of at
 // least half of the peers. Five consecutive bad rounds make the member slow, and so does a
 // longer period in which more than a third are bad. Ten consecutive good rounds end that
-// state. The number doubles with each relapse, because leading may itself be the cause.
+// state. That number doubles each time the member soon becomes slow again (a relapse), because
+// leading may itself be the cause.
 package outlier
 
 import (
@@ -78,7 +81,7 @@ type Detector struct {
 	recent   [sampleRounds]time.Duration
 
 	slow      bool
-	score     int // 0 while slow
+	score     int // see penalty; the member becomes slow at slowScore; 0 while slow
 	good      int // consecutive good rounds while slow
 	needed    int // value of good at which the member recovers
 	recovered int // round of the last recovery
@@ -105,10 +108,11 @@ func (d *Detector) SetRoundTrip(to statemachine.NodeID, roundTrip time.Duration)
 	}
 }
 
-// Undecided reports whether the latest rounds contradict the member's state. The caller
-// should then cause further rounds, even if the cluster is idle. Otherwise a slow leader with
-// few requests would delay five of them before it stepped down, and a member that has
-// recovered would count as slow until the log had been written in ten more rounds.
+// Undecided reports whether the member has had recent bad rounds but is not slow yet, or good
+// rounds but is still slow. The caller should then cause further rounds, even if the cluster
+// is idle. Otherwise a slow leader with few requests would delay five of them before it stepped
+// down, and a member that has recovered would count as slow until the log had been written in
+// ten more rounds.
 func (d *Detector) Undecided() bool { return d.score > 0 || d.good > 0 }
 
 // EndRound evaluates a round with the given longest local delay. It returns the median
@@ -132,6 +136,7 @@ func (d *Detector) EndRound(local time.Duration) (network time.Duration) {
 	return network
 }
 
+// isBad reports whether a round with this latency is bad, as the package comment defines it.
 func (d *Detector) isBad(latency time.Duration) bool {
 	if d.slow {
 		// A member whose latency is close to the threshold would otherwise alternate between
@@ -157,6 +162,7 @@ func (d *Detector) isBad(latency time.Duration) bool {
 	return latency > max(minLatency, d.election/minLatencyDivisor) && 2*faster >= len(d.peers)
 }
 
+// update counts a bad or good round, and changes the state once there are enough of them.
 func (d *Detector) update(bad bool) {
 	switch {
 	case d.slow && bad:
