@@ -23,7 +23,6 @@ func (n *Node) Slow() bool { return n != nil && n.health.isSlow() }
 // delay. A write to the log starts a round, so a healthy, idle node uses no timer and sends
 // nothing.
 type latencyMonitor struct {
-	node     *Node
 	self     statemachine.NodeID
 	groups   groupTable
 	engine   *engine
@@ -54,7 +53,6 @@ const (
 
 func newLatencyMonitor(n *Node, writes *writeMonitor, pings <-chan ping, sender *sideSender) *latencyMonitor {
 	return &latencyMonitor{
-		node:     n,
 		self:     n.cfg.Node,
 		groups:   n.groups,
 		engine:   n.engine,

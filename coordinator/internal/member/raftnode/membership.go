@@ -256,6 +256,9 @@ func (n *Node) Reconfigure(ctx context.Context, group statemachine.GroupID, step
 // session, and waits until it is applied locally. Errors are those of Propose, or the cause
 // of ctx.
 func (n *Node) Commit(ctx context.Context, group statemachine.GroupID, commands ...statemachine.Command) error {
+	if n == nil {
+		return unknownGroupError(group)
+	}
 	data, err := statemachine.AppendBatch(nil, statemachine.Batch{Commands: commands})
 	if err != nil {
 		return err

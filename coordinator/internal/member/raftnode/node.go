@@ -13,9 +13,9 @@ import (
 // Node is a Dragonboat NodeHost with at most one replica of each group. It is safe for
 // concurrent use.
 //
-// Package host has a nil Node until Raft starts. Propose, Read, View, WaitKey, Transfer,
-// StepDown, SetPeerDown and the status methods accept one, and act as on a Node without
-// replicas.
+// Package host has a nil Node until Raft starts. Propose, Commit, Read, View, WaitKey,
+// Transfer, TransferSlack, StepDown, SetPeerDown and the status methods accept one, and act
+// as on a Node without replicas.
 type Node struct {
 	cfg       Config
 	groups    groupTable

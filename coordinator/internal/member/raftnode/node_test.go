@@ -448,3 +448,10 @@ func TestApplyingSince(t *testing.T) {
 		require.False(t, busy)
 	})
 }
+
+// Package host has a nil Node until Raft starts, and an administrator may call it before then.
+func TestNode_NilHasNoReplicas(t *testing.T) {
+	var n *Node
+	require.ErrorIs(t, n.Commit(t.Context(), 1), ErrUnknownGroup)
+	require.Zero(t, n.TransferSlack())
+}

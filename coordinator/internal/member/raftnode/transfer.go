@@ -68,7 +68,12 @@ func (n *Node) StepDown(ctx context.Context, group statemachine.GroupID, to stat
 
 // TransferSlack returns the additional time that each phase of StepDown may take because
 // this node is slow. It never blocks.
-func (n *Node) TransferSlack() time.Duration { return n.health.transferSlack() }
+func (n *Node) TransferSlack() time.Duration {
+	if n == nil {
+		return 0
+	}
+	return n.health.transferSlack()
+}
 
 // RefuseLeadership prepares for Close: from now on the node ignores transfers to itself,
 // although it still votes.

@@ -338,7 +338,7 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 	q := r.Query
 	// This first query reads only the applied index. It returns once the replica is as recent as q
 	// requires.
-	barrier, err := c.s.replicas.Query(ctx, r.Group, protocol.Query{Linearizable: q.Linearizable, MinIndex: q.MinIndex})
+	caughtUp, err := c.s.replicas.Query(ctx, r.Group, protocol.Query{Linearizable: q.Linearizable, MinIndex: q.MinIndex})
 	if err != nil {
 		return err
 	}
@@ -346,7 +346,7 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 	// evaluate, it would wait for the large reads of other connections, and a healthy member could
 	// fail it.
 	if q.IndexOnly() {
-		c.respond(outgoing{Response: wire.Response{ID: r.ID, Result: &barrier}, size: wire.ItemBytes})
+		c.respond(outgoing{Response: wire.Response{ID: r.ID, Result: &caughtUp}, size: wire.ItemBytes})
 		return nil
 	}
 	if q.List != nil {
@@ -371,7 +371,7 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 		// Since the first query, a membership change may have replaced the replica by an empty
 		// one. A process that saw the log index decrease would conclude that committed entries
 		// were lost, and stop.
-		if result.Index < barrier.Index {
+		if result.Index < caughtUp.Index {
 			return errBehind
 		}
 		omitClaims(result.Key)
