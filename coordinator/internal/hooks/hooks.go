@@ -22,8 +22,8 @@ type Env struct {
 	Wall func() time.Time
 	// Network replaces the TCP transport.
 	Network func(transport.Endpoint) (transport.Network, error)
-	// Dialer replaces the TCP dialer for connections to the relay of a member. Members make such
-	// connections too, so it must be set if Network is.
+	// Dialer replaces the TCP dialer for streams, on which a process uses a relay or a member
+	// exchanges reports. Members dial both, so it must be set if Network is.
 	Dialer func(transport.Identity) transport.StreamDialer
 	// LookupHost resolves the host name of a seed.
 	LookupHost func(ctx context.Context, host string) ([]string, error)

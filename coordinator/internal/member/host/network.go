@@ -57,7 +57,8 @@ type network struct {
 }
 
 // open starts listening. It passes Raft's connections and the streams for reports to gate, and
-// all other streams to serveRelay. Even if it fails, close must be called.
+// the streams for the relay to serveRelay. It closes a stream that names another service. Even if
+// open fails, close must be called.
 func (n *network) open(id *datadir.Identity, gate *admission.Gate, serveRelay func(transport.Stream)) (err error) {
 	endpoint := transport.Endpoint{
 		Cluster: n.cfg.Cluster,

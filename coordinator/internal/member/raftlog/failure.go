@@ -12,8 +12,9 @@ import (
 
 // failure decides which disk errors crash the process.
 //
-// A failed write or sync is returned to its caller. A failed flush or compaction
-// has no caller, and Pebble would retry it forever, so it crashes the process.
+// A failed write or sync is returned to its caller, unless Pebble would not survive
+// that; see walError. A failed flush or compaction has no caller, and Pebble would retry
+// it forever, so it crashes the process.
 type failure struct {
 	*pebbleutil.Health
 

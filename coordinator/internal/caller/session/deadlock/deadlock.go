@@ -5,6 +5,10 @@
 // those leases, then the queues of the leases that the waiters there hold, and so on. Any cycle
 // through the request lies within the resulting graph.
 //
+// An AcquireAll that waits in one group also lists its leases in the earlier groups, because it
+// can be part of another caller's cycle. That alone does not make it nested, and only nested
+// requests are chosen as victims.
+//
 // A cycle alone is not a deadlock, because another holder of a semaphore may release enough
 // permits. The detector therefore first reduces the graph, as in Holt, "Some Deadlock
 // Properties of Computer Systems" (1972): it repeatedly removes the waiters that could be

@@ -218,8 +218,8 @@ func (g *Gate) wake(node catalog.NodeID) {
 
 // observeRequest schedules an exchange if the report in a node's request differs from its last
 // response. The request may come from another process than the one that this node dials. If it
-// ranks higher than the process that last responded, or if the last exchange was rejected, the
-// next dial tries the requester's address first.
+// ranks higher than the process that last responded, or if a rejection ended the last stream,
+// the next dial tries the requester's address first.
 func (g *Gate) observeRequest(node catalog.NodeID, theirs catalog.Report) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -491,8 +491,9 @@ func (g *Gate) checkDirectory(node catalog.NodeID, theirs catalog.Report) *trans
 }
 
 // record stores the result of an exchange or a failed dial, and logs a change in the peer's
-// state. response is nil if there was none or it was rejected. address is where the peer
-// responded, and is empty unless the response came from a node that can be in this cluster.
+// state. response is nil if there was none, or if its rejection ended the stream. address is
+// where the peer responded, and is empty unless the response came from a node that can be in
+// this cluster.
 func (g *Gate) record(p *peer, address string, response *catalog.Report, err error) {
 	if down := isDown(err); down != p.down {
 		var closed time.Time
