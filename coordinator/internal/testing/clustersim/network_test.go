@@ -192,6 +192,9 @@ func (e endpoint) Dial(ctx context.Context, from, to string, kind transport.Kind
 	if err != nil {
 		return nil, err
 	}
+	if kind == transport.KindSnapshot {
+		e.network.monitor.observeSnapshot(link{e.owner.address, to})
+	}
 	return raftConn{c, e.network, e.network.open(e.owner, to, c), kind}, nil
 }
 

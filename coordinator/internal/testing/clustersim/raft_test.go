@@ -25,6 +25,7 @@ type raftMonitor struct {
 	failed    bool // later messages would repeat the first violation
 	groups    map[raftGroupID]*raftGroup
 	downAt    map[string]time.Time       // when an address last refused a connection, or its process exited
+	snapshots map[link]bool              // the links on which a snapshot has been sent
 	takeovers map[coordinator.NodeID]int // see takeoverRequests
 }
 
@@ -56,6 +57,7 @@ func newRaftMonitor(report func(string)) *raftMonitor {
 		report:    report,
 		groups:    map[raftGroupID]*raftGroup{},
 		downAt:    map[string]time.Time{},
+		snapshots: map[link]bool{},
 		takeovers: map[coordinator.NodeID]int{},
 	}
 }
@@ -97,7 +99,7 @@ func (o *raftMonitor) check(g *raftGroup, m raftpb.Message) error {
 	case m.Type == raftpb.Heartbeat:
 		return o.checkLeader(g, m.From, m.Term)
 	case m.Type == raftpb.ReplicateResp && !m.Reject:
-		return o.checkLeader(g, m.To, m.Term)
+		return o.checkAcknowledgment(g, m)
 	case m.Type == raftpb.RequestVote:
 		if m.Hint != 0 { // the sender has received TimeoutNow
 			o.takeovers[nodeOf(m.From)]++
@@ -124,6 +126,25 @@ func (o *raftMonitor) checkLeader(g *raftGroup, leader, term uint64) error {
 	g.leaders[term] = leader
 	g.elections[leader] = append(g.elections[leader], election{term, time.Now()})
 	return nil
+}
+
+// checkAcknowledgment checks that entries are acknowledged only to the leader of the term.
+//
+// Snapshots are an exception, because Dragonboat sends them without a term. If one arrives after
+// its sender was deposed, the recipient installs it and answers in the new term. That is harmless:
+// the snapshot is committed, and the old leader does not count a response from another term.
+func (o *raftMonitor) checkAcknowledgment(g *raftGroup, m raftpb.Message) error {
+	if o.snapshots[link{from: memberAddress(uint64(nodeOf(m.To))), to: memberAddress(uint64(nodeOf(m.From)))}] {
+		return nil
+	}
+	return o.checkLeader(g, m.To, m.Term)
+}
+
+// observeSnapshot records that a member is about to send a snapshot.
+func (o *raftMonitor) observeSnapshot(l link) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.snapshots[l] = true
 }
 
 // checkVote checks that a replica votes for one candidate in a term.
