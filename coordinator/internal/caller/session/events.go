@@ -282,7 +282,7 @@ func (s *Session) onQueued(seq statemachine.Seq, holders []statemachine.Holder, 
 }
 
 // onContended handles a waiter behind one of the session's leases. It releases an idle lease. A
-// lease in use is no longer cached, and its holder is told.
+// lease in use is no longer cached, and its holder is notified.
 func (s *Session) onContended(seq statemachine.Seq) {
 	if r := s.bySeq[seq]; s.recall(r) && r.phase == held {
 		s.emit(Contended{r.ref})
