@@ -27,7 +27,7 @@ type Change struct {
 	By      string // the authenticated requester
 }
 
-// maxChanges is the length of Catalog.Changes.
+// maxChanges is the maximum length of Catalog.Changes.
 const maxChanges = 32
 
 // Reason classifies an Error. The values are part of the wire format.

@@ -88,7 +88,7 @@ func (g Group) Next(group statemachine.GroupID, leader ReplicaID, m Membership, 
 	// voters of which one is down, promoting first would give four voters and a quorum of
 	// three, so the group would depend on the new replica as well as on both others.
 	//
-	// But keep the voter until its replacement has caught up. If a second voter fails before
+	// But keep the voter until its replacement has caught up. If a second voter is lost before
 	// then, only the return of the first can restore the quorum. The catalog does not pair old
 	// and new replicas, so a leaving voter counts as replaced under two conditions: more voters
 	// are leaving than new replicas are behind, and the voter's own member has no new replica

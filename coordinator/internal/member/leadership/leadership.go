@@ -85,7 +85,7 @@ type Input struct {
 	Transferring map[statemachine.GroupID]bool // the groups whose last Transfer has not ended
 
 	Closing, LowDisk, Slow bool
-	// Slack is the additional time that a transfer takes because this member is slow.
+	// Slack is the additional time that each phase of a transfer takes because this member is slow.
 	Slack time.Duration
 	// Random is a random number in [0, 1).
 	Random float64

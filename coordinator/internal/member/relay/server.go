@@ -1,7 +1,8 @@
 // Package relay serves a member's replicas to other processes, in the protocol of package wire.
 //
-// The [Server] only forwards. It never renews, renumbers or retries a batch, so to the
-// lock protocol it is just network delay. Closing a connection ends no lease.
+// The [Server] checks each batch, and then forwards, delays or drops it. It never renews,
+// renumbers or retries one, so to the lock protocol it is just a network. Closing a connection
+// ends no lease.
 package relay
 
 import (
