@@ -18,16 +18,16 @@ import (
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/internal/tlstest"
 	"github.com/palisade-go/palisade/transport"
-	"github.com/palisade-go/palisade/transport/transporttest"
 )
 
 func TestConnect_InvalidConfig(t *testing.T) {
 	t.Parallel()
 	type config = coordinator.ClientConfig
-	ca := transporttest.NewCA(t)
-	worker := ca.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "billing", Client: "worker"})
-	node := ca.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "billing", Node: 1})
+	ca := tlstest.NewCA(t)
+	worker := ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: "billing", Client: "worker"})
+	node := ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: "billing", Node: 1})
 	for name, tt := range map[string]struct {
 		change   func(*config)
 		wantText []string
@@ -62,8 +62,8 @@ func TestConnect_InvalidConfig(t *testing.T) {
 
 func TestConnect_TLS(t *testing.T) {
 	t.Parallel()
-	ca, ctx, seeds := transporttest.NewCA(t), harness.Context(t), testutil.ReserveAddrs(t, 1)
-	worker := transporttest.CertSpec{Cluster: "billing", Client: "worker"}
+	ca, ctx, seeds := tlstest.NewCA(t), harness.Context(t), testutil.ReserveAddrs(t, 1)
+	worker := tlstest.CertSpec{Cluster: "billing", Client: "worker"}
 	const ttl = member.DefaultMaxTTL // sockets need real time, in which the host can stall
 	cfg := member.Config{
 		Dir: t.TempDir(), Cluster: "billing", NodeID: 1, Peers: map[coordinator.NodeID]string{1: seeds[0]},
@@ -73,7 +73,7 @@ func TestConnect_TLS(t *testing.T) {
 	require.ErrorIs(t, err, coordinator.ErrInvalid)
 	require.ErrorContains(t, err, "palisade://billing/client/worker")
 
-	cfg.TLS = ca.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "billing", Node: 1})
+	cfg.TLS = ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: "billing", Node: 1})
 	node, err := member.Open(ctx, cfg)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, node.Close()) }()
@@ -103,9 +103,9 @@ func TestConnect_TLS(t *testing.T) {
 		want     string
 		wantText string
 	}{
-		"wrong cluster":    {"reports", ca.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "reports", Client: "worker"}), "cluster", "billing"},
-		"untrusted client": {"billing", transporttest.NewCA(t).Issue(t, t.TempDir(), worker, ca), "certificate", "trusted CA"},
-		"untrusted member": {"billing", transporttest.NewCA(t).Issue(t, t.TempDir(), worker), "certificate", "trusted CA"},
+		"wrong cluster":    {"reports", ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: "reports", Client: "worker"}), "cluster", "billing"},
+		"untrusted client": {"billing", tlstest.NewCA(t).Issue(t, t.TempDir(), worker, ca), "certificate", "trusted CA"},
+		"untrusted member": {"billing", tlstest.NewCA(t).Issue(t, t.TempDir(), worker), "certificate", "trusted CA"},
 		"no TLS":           {"billing", transport.Insecure, "handshake", "TLS"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -101,7 +101,7 @@ func (c ClientConfig) withDefaults() ClientConfig {
 func (c ClientConfig) validateCommon(p *problems, electionTimeout, maxTTL time.Duration) {
 	if c.Cluster == "" {
 		p.addf("Cluster is missing: it is required with Peers or Seeds")
-	} else if _, err := transport.NodeURI(c.Cluster, 1); err != nil {
+	} else if _, err := (transport.Identity{Cluster: c.Cluster, Node: 1}).URI(); err != nil {
 		p.addf("Cluster: %w", err)
 	}
 	validateTTL(p, c.TTL, electionTimeout, maxTTL)
@@ -146,7 +146,7 @@ func (c ClientConfig) validate(ctx context.Context, p *problems) (process statem
 		*p = append(*p, err)
 	}
 	name := cmp.Or(c.Name, certified.Client, "anonymous")
-	if _, err := transport.ClientURI("any", name); err != nil {
+	if _, err := (transport.Identity{Cluster: "any", Client: name}).URI(); err != nil {
 		p.addf("Name: %w", err)
 	} else if certified.Client != "" && name != certified.Client {
 		p.addf("Name is %q, but the certificate names %q: use Instance to distinguish processes", name, certified.Client)

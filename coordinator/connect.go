@@ -38,16 +38,9 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Coordinator, error) {
 
 	c := newCoordinator(cfg, process, hooks.From(ctx))
 	self := transport.Identity{Cluster: cfg.Cluster, Client: process.Client, Admin: admin}
-	var dialer transport.StreamDialer
-	tls, err := c.loadTLS(ctx, cfg.TLS, self)
+	err := c.openEndpoint(ctx, cfg.TLS, self)
 	if err == nil {
-		dialer, err = transport.NewDialer(self, tls, c.logger)
-	}
-	if c.env.Dialer != nil {
-		dialer = c.env.Dialer(self)
-	}
-	if err == nil {
-		err = c.start(nil, dialer, slices.Clone(cfg.Seeds))
+		err = c.start(nil, slices.Clone(cfg.Seeds))
 	}
 	if err != nil {
 		c.events.close()
@@ -62,7 +55,7 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Coordinator, error) {
 func init() { bridge.OpenMember = openMember }
 
 // openMember implements member.Open. It differs from Connect in that the process has a host,
-// from which it learns the cluster and through which it dials.
+// from which it learns the cluster.
 func openMember(ctx context.Context, cfg ClientConfig, m bridge.Member) (*Coordinator, error) {
 	if err := checkContext(ctx, "Open"); err != nil {
 		return nil, err
@@ -76,16 +69,19 @@ func openMember(ctx context.Context, cfg ClientConfig, m bridge.Member) (*Coordi
 
 	c := newCoordinator(cfg, statemachine.Process{Node: m.Node}, hooks.From(ctx))
 	c.configuredElection = m.ElectionTimeout
-	tls, err := c.loadTLS(ctx, cfg.TLS, transport.Identity{Cluster: cfg.Cluster, Node: uint64(m.Node)})
+	err := c.openEndpoint(ctx, cfg.TLS, transport.Identity{Cluster: cfg.Cluster, Node: uint64(m.Node)})
 	if err != nil {
 		c.events.close()
 		return nil, problems{err}.err("Open")
 	}
-	host, err := m.OpenHost(ctx, bridge.Process{TLS: tls, Logger: c.events.logger, Env: c.env, WrapRejection: c.peerRejectedError})
+	host, err := m.OpenHost(ctx, bridge.Process{Endpoint: c.endpoint, Logger: c.events.logger, Env: c.env, WrapRejection: c.peerRejectedError})
 	if err == nil {
-		err = c.start(host, host, nil)
+		err = c.start(host, nil)
 	}
 	if err != nil {
+		if host == nil {
+			c.closeEndpoint() // otherwise start has closed it, or is still doing so
+		}
 		c.events.close()
 		return nil, &Error{"Open", "", OutcomeNotApplied, err}
 	}

@@ -34,7 +34,7 @@ type Coordinator struct {
 	secret   wire.Secret
 	logger   *slog.Logger        // identifies the process; never blocks
 	host     protocol.Host       // nil on a client
-	reloader *transport.Reloader // nil without TLS
+	endpoint *transport.Endpoint // nil on a member without a network
 	current  atomic.Pointer[clusterView]
 	counters counters
 	events   *dispatcher
@@ -82,34 +82,42 @@ func newCoordinator(cfg ClientConfig, process statemachine.Process, env hooks.En
 	return c
 }
 
-// loadTLS loads the credentials of self, if cfg has any. It returns the configuration
-// with which the process's listener and dialers share them.
-func (c *Coordinator) loadTLS(ctx context.Context, cfg transport.TLS, self transport.Identity) (_ transport.TLS, err error) {
-	if cfg.IsInsecure() || cfg == (transport.TLS{}) {
-		return cfg, nil
+// openEndpoint loads the credentials of self and sets c.endpoint, unless tls is not set.
+func (c *Coordinator) openEndpoint(ctx context.Context, tls transport.TLS, self transport.Identity) (err error) {
+	if tls == (transport.TLS{}) {
+		return nil
 	}
-	if c.reloader, err = transport.NewReloader(ctx, cfg, self, c.logger); err != nil {
-		return cfg, err
+	c.endpoint, err = transport.New(ctx, transport.Config{
+		Identity: self,
+		TLS:      tls,
+		Version:  c.env.ProtocolVersion,
+		Logger:   c.logger,
+		Network:  c.env.Network,
+	})
+	return err
+}
+
+func (c *Coordinator) closeEndpoint() {
+	if c.endpoint != nil {
+		c.endpoint.Close()
 	}
-	return c.reloader.TLS(), nil
 }
 
 // start starts the router, which creates the groups once it knows the cluster. If
 // start fails, it closes host, with the same time limit as Close.
-func (c *Coordinator) start(host protocol.Host, dialer transport.StreamDialer, seeds []string) error {
+func (c *Coordinator) start(host protocol.Host, seeds []string) error {
 	c.host = host
 	v := c.newView()
 	v.router = router.New(router.Config{
-		Process:    c.process,
-		Secret:     c.secret,
-		Dialer:     dialer,
-		Logger:     c.logger,
-		Local:      host,
-		Seeds:      seeds,
-		LookupHost: c.env.LookupHost,
-		NewSink:    v.addGroup,
-		OnChange:   c.env.OnChange,
-		OnFatal:    c.fail,
+		Process:  c.process,
+		Secret:   c.secret,
+		Endpoint: c.endpoint,
+		Logger:   c.logger,
+		Local:    host,
+		Seeds:    seeds,
+		NewSink:  v.addGroup,
+		OnChange: c.env.OnChange,
+		OnFatal:  c.fail,
 	})
 	c.current.Store(v)
 	if err := v.router.Start(); err != nil {
@@ -118,9 +126,6 @@ func (c *Coordinator) start(host protocol.Host, dialer transport.StreamDialer, s
 	close(v.started)
 	if host == nil {
 		c.background.Go(c.followRecoveries)
-	}
-	if c.reloader != nil {
-		c.background.Go(func() { c.reloader.Run(c.running) })
 	}
 	return nil
 }
@@ -312,6 +317,7 @@ func (c *Coordinator) stop(mode stopMode) error {
 	}
 	c.cancelRunning()
 	c.background.Wait()
+	defer c.closeEndpoint()
 	return c.view().close()
 }
 

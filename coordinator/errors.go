@@ -173,7 +173,7 @@ var rejections = map[transport.Code]struct{ reason, advice string }{
 
 func (c *Coordinator) peerRejectedError(r *transport.RejectedError) error {
 	e := &protocol.PeerRejectedError{
-		Peer: r.Peer.Node, Address: r.Peer.Address, ByPeer: r.ByPeer,
+		Peer: r.Peer.Node, Address: r.Address, ByPeer: r.ByPeer,
 		Reason: "other", Detail: r.Reason, Advice: "check the logs of both processes",
 	}
 	if known, ok := rejections[r.Code]; ok {

@@ -24,8 +24,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/internal/tlstest"
 	"github.com/palisade-go/palisade/transport"
-	"github.com/palisade-go/palisade/transport/transporttest"
 )
 
 // openCase is a way to make Open fail on a data directory that is otherwise valid.
@@ -227,7 +227,7 @@ func TestOpen_FailsWithoutSideEffects(t *testing.T) {
 }
 
 func TestOpen_CertificateOfAnotherNode(t *testing.T) {
-	files := transporttest.NewCA(t).Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "billing", Node: 2})
+	files := tlstest.NewCA(t).Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: "billing", Node: 2})
 	dir := filepath.Join(t.TempDir(), "data")
 	_, err := member.Open(context.Background(), member.Config{
 		Dir: dir, Cluster: "billing", NodeID: 1, TLS: files,

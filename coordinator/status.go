@@ -134,8 +134,8 @@ func (c *Coordinator) Status() Status {
 	s.Requests = len(c.requests)
 	s.Err = marshalable(c.fatalErr)
 	c.mu.Unlock()
-	if c.reloader != nil {
-		s.TLSExpiry = c.reloader.Expiry()
+	if c.endpoint != nil {
+		s.TLSExpiry = c.endpoint.Expiry()
 	}
 	if c.host != nil {
 		s.Member = &topology.MemberStatus{

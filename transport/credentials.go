@@ -41,7 +41,7 @@ type Source interface {
 	// Credentials returns the current credentials, which must not be modified later.
 	//
 	// Startup waits for it and fails if it does. Afterwards it is called in the background,
-	// at least once a minute and when connections are made, but at most once a second, so
+	// at least every 30 seconds and when connections are made, but at most once a second, so
 	// it should not issue a new certificate each time. If it fails, panics, blocks, or returns
 	// another identity's certificate, the previous credentials stay in use.
 	//
@@ -177,8 +177,9 @@ const (
 	maxNotice         = 30 * 24 * time.Hour
 )
 
+func byExpiry(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }
+
 func newExpiry(chain, roots []*x509.Certificate) Expiry {
-	byExpiry := func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }
 	for i, cert := range chain {
 		issuers := slices.DeleteFunc(slices.Clone(roots), func(root *x509.Certificate) bool {
 			return !bytes.Equal(cert.RawIssuer, root.RawSubject) || cert.CheckSignatureFrom(root) != nil

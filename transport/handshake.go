@@ -5,150 +5,250 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
 	"net"
-	"slices"
 	"strings"
 	"time"
+
+	"github.com/fxamacker/cbor/v2"
 )
 
-// socket is a TCP connection and its handshake state. The package documentation
-// describes the handshake.
-type socket struct {
-	raw    net.Conn     // underlying connection; closing it aborts all I/O
-	conn   net.Conn     // raw, wrapped in TLS if enabled
-	frames *frameReader // reads conn; set by setupClient or setupServer
-	kind   Kind
-	peer   Peer
+const (
+	// protocolName is the ALPN protocol, and the preface of a plaintext connection.
+	protocolName = "palisade/1"
 
-	// certifies checks an identity against the peer's certificate. It is nil without TLS.
-	certifies func(claimed Identity) error
+	// handshakeTimeout limits the connection to one address together with its handshake, which
+	// takes three round trips. It does not include the lookup of the address.
+	handshakeTimeout = 5 * time.Second
 
-	identity Identity // of the peer; set only for kindStream
+	// Limits of the dialer's hello and of the listener's, including the service's data.
+	maxRequestBytes = 4 << 10
+	maxReplyBytes   = 1 << 20
+)
+
+// hello is the first frame of each side. The keys are part of the wire format.
+type hello struct {
+	Cluster string `cbor:"1,keyasint,omitzero"`
+	Node    uint64 `cbor:"2,keyasint,omitzero"`
+	Client  string `cbor:"3,keyasint,omitzero"`
+	Admin   bool   `cbor:"4,keyasint,omitzero"`
+	Version uint16 `cbor:"5,keyasint,omitzero"`
+	Service string `cbor:"6,keyasint,omitzero"`
+	Data    []byte `cbor:"7,keyasint,omitzero"`
 }
 
-// prefaceMagic starts a plaintext connection. It is part of the wire format.
-const prefaceMagic = "palisade"
+func (m hello) identity() Identity {
+	return Identity{Cluster: m.Cluster, Node: m.Node, Client: m.Client, Admin: m.Admin}
+}
+
+// rejection takes the place of the listener's hello.
+type rejection struct {
+	Code   Code   `cbor:"1,keyasint"`
+	Reason string `cbor:"2,keyasint"`
+}
+
+// decoder rejects ambiguous input. The options are constant and valid.
+var decoder, _ = cbor.DecOptions{
+	DupMapKey:   cbor.DupMapKeyEnforcedAPF,
+	IndefLength: cbor.IndefLengthForbidden,
+	TagsMd:      cbor.TagsForbidden,
+}.DecMode()
+
+// parseHello decodes and checks the payload of a hello.
+func parseHello(payload []byte) (hello, error) {
+	var m hello
+	if err := decoder.Unmarshal(payload, &m); err != nil {
+		return hello{}, err
+	}
+	if m.Version == 0 {
+		return hello{}, errors.New("no version")
+	}
+	if err := m.identity().checkProcess(); err != nil {
+		return hello{}, err
+	}
+	return m, nil
+}
+
+// handshake is the state of a connection that is not yet a Stream. The package documentation
+// describes the steps.
+type handshake struct {
+	endpoint *Endpoint
+	raw      net.Conn // closing it aborts all I/O
+	conn     net.Conn // raw, wrapped in TLS once that has started
+	address  string   // see RejectedError.Address
+	deadline time.Time
+
+	certificate *peerCertificate // nil without TLS
+	peer        Identity         // as claimed in the peer's hello
+	version     uint16
+	roundTrip   time.Duration
+}
 
 // errAuthUnavailable means that a private key failed or a Mapper timed out. It is not a
 // rejection, because the next attempt may succeed.
 var errAuthUnavailable = errors.New("authentication is unavailable")
 
-func newSocket(raw net.Conn, peer Peer) *socket {
-	peer.Remote = raw.RemoteAddr()
-	return &socket{raw: raw, conn: raw, peer: peer}
+// The dialer's side.
+
+// request runs the dialer's side of the handshake, and returns the service's reply.
+func (h *handshake) request(ctx context.Context, service string, data []byte) ([]byte, error) {
+	var preface []byte
+	if h.endpoint.credentials == nil {
+		preface = []byte(protocolName)
+	} else if err := h.startClientTLS(ctx); err != nil {
+		return nil, err
+	}
+	// The data may be a secret that only members may learn. Any other listener gets a hello
+	// without it. That handshake fails below, with a reason that names both sides.
+	if h.authenticate(Identity{Cluster: h.endpoint.self.Cluster, Node: AnyNode}) != nil {
+		data = nil
+	}
+	sent := time.Now()
+	// If the listener has already rejected the connection, the write may fail. The
+	// read then reports the reason.
+	_ = h.write(preface, frameHello, h.hello(service, data))
+	reply, err := h.readHello(maxReplyBytes)
+	if err != nil {
+		return nil, err
+	}
+	h.observeRoundTrip(time.Since(sent))
+	if rejected := h.verify(reply); rejected != nil {
+		return nil, rejected
+	}
+	if h.peer.Node == 0 {
+		return nil, h.reject(CodeIdentity, "wrong role: listener is %s, want a node", h.peer)
+	}
+	return reply.Data, nil
 }
 
-// startTLS runs the TLS handshake and switches the socket to conn.
-func (s *socket) startTLS(ctx context.Context, conn *tls.Conn) error {
+func (h *handshake) startClientTLS(ctx context.Context) error {
+	h.certificate = &peerCertificate{}
+	conn := tls.Client(h.raw, h.endpoint.credentials.clientConfig(ctx, h.certificate))
+	start := time.Now()
 	if err := conn.HandshakeContext(ctx); err != nil {
-		return err
+		return h.classify(err)
 	}
-	s.conn, s.frames = conn, newFrameReader(conn)
+	h.observeRoundTrip(time.Since(start))
+	return h.finishTLS(ctx, conn)
+}
+
+// observeRoundTrip records the duration of a step that needs an answer from the peer. The TCP
+// handshake is not one, because a nearby proxy may answer it.
+func (h *handshake) observeRoundTrip(d time.Duration) {
+	if h.roundTrip == 0 || d < h.roundTrip {
+		h.roundTrip = d
+	}
+}
+
+// The listener's side.
+
+// readRequest runs the listener's side of the handshake up to the dialer's hello, which it
+// verifies and returns.
+func (h *handshake) readRequest(ctx context.Context, keyExchanges *throttle) (hello, error) {
+	var err error
+	if h.endpoint.credentials == nil {
+		err = h.readPreface()
+	} else {
+		err = h.startServerTLS(ctx, keyExchanges)
+	}
+	if err != nil {
+		return hello{}, err
+	}
+	request, err := h.readHello(maxRequestBytes)
+	if err != nil {
+		return hello{}, err
+	}
+	if rejected := h.verify(request); rejected != nil {
+		return hello{}, rejected
+	}
+	return request, nil
+}
+
+func (h *handshake) startServerTLS(ctx context.Context, keyExchanges *throttle) error {
+	h.certificate = &peerCertificate{}
+	limited := &handshakeConn{Conn: h.raw}
+	defer limited.finish()
+	conn := tls.Server(limited, &tls.Config{
+		// Check for new credentials only after a valid ClientHello, so that
+		// garbage input causes no disk access.
+		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+			if err := limited.acquire(ctx, keyExchanges); err != nil {
+				return nil, err
+			}
+			return h.endpoint.credentials.serverConfig(ctx, h.certificate), nil
+		},
+	})
+	err := conn.HandshakeContext(ctx)
+	var plain tls.RecordHeaderError
+	switch {
+	case errors.As(err, &plain) && bytes.HasPrefix([]byte(protocolName), plain.RecordHeader[:]):
+		return h.reject(CodeHandshake, "%w", errPlaintextPeer)
+	case err != nil:
+		return h.classify(err)
+	}
+	return h.finishTLS(ctx, conn)
+}
+
+var errPlaintextPeer = errors.New("plaintext connection to a TLS listener")
+
+// tlsHandshakeRecord is the first byte that a TLS client sends.
+const tlsHandshakeRecord = 0x16
+
+// readPreface reads single bytes, to reject other protocols at the first mismatch.
+func (h *handshake) readPreface() error {
+	versionOffset := strings.Index(protocolName, "/") + 1
+	for i := range len(protocolName) {
+		var got [1]byte
+		_, err := io.ReadFull(h.raw, got[:])
+		switch {
+		case err != nil:
+			return err
+		case got[0] == protocolName[i]:
+		case i == 0 && got[0] == tlsHandshakeRecord:
+			return h.reject(CodeHandshake, "TLS connection to a plaintext listener")
+		case i < versionOffset:
+			return h.reject(CodeHandshake, "invalid preface")
+		default:
+			return h.reject(CodeProtocol, "%w", errOtherProtocol)
+		}
+	}
 	return nil
 }
 
-// identifyPeer sets s.certifies from the peer's verified chains.
-func (s *socket) identifyPeer(ctx context.Context, creds *Reloader, chains [][]*x509.Certificate) (err error) {
-	if s.certifies, err = creds.identify(ctx, chains); err != nil {
+var errOtherProtocol = errors.New("one side does not support the protocol " + protocolName)
+
+// sendRejection sends a local rejection to the dialer, if it can read one. After a failed TLS
+// handshake it cannot, and crypto/tls has sent an alert instead.
+func (h *handshake) sendRejection(rejected *RejectedError) {
+	tlsFailed := h.certificate != nil && h.conn == h.raw
+	if rejected.ByPeer || tlsFailed && !errors.Is(rejected, errPlaintextPeer) {
+		return
+	}
+	// The dialer may have disconnected.
+	_ = h.write(nil, frameRejection, rejection{Code: rejected.Code, Reason: printable(rejected.Reason)})
+}
+
+// Both sides.
+
+// finishTLS switches to conn after its handshake, and maps the peer's certificate to an identity.
+func (h *handshake) finishTLS(ctx context.Context, conn *tls.Conn) error {
+	h.conn = conn
+	if conn.ConnectionState().NegotiatedProtocol != protocolName {
+		return h.reject(CodeProtocol, "%w", errOtherProtocol)
+	}
+	var err error
+	h.certificate.certifies, err = h.endpoint.credentials.identify(ctx, h.certificate.chains)
+	if err != nil {
 		err = fmt.Errorf("%w: %s", errAuthUnavailable, err.Error())
 	}
 	return cmp.Or(ctx.Err(), err) // an interrupted Mapper is not a rejection
 }
 
-// setupClient starts TLS, or sends the plaintext preface if creds is nil.
-func (s *socket) setupClient(ctx context.Context, creds *Reloader) error {
-	if creds == nil {
-		s.frames = newFrameReader(s.raw)
-		_, err := s.conn.Write(append([]byte(prefaceMagic), byte(s.kind)))
-		return err
-	}
-	var chains [][]*x509.Certificate
-	conn := tls.Client(s.raw, creds.client(ctx, s.kind, &chains))
-	if err := s.startTLS(ctx, conn); err != nil {
-		return s.classify(err)
-	}
-	if got := conn.ConnectionState().NegotiatedProtocol; got != s.kind.protocol() {
-		return s.sendRejection(reject(s.peer, CodeProtocol, "%s", s.kind.unsupported()))
-	}
-	return s.identifyPeer(ctx, creds, chains)
-}
-
-// setupServer starts TLS, or reads the plaintext preface if creds is nil. It sets
-// s.kind. The key exchanges of streams are limited by throttle.
-func (s *socket) setupServer(ctx context.Context, creds *Reloader, throttle *throttle) error {
-	if creds == nil {
-		s.frames = newFrameReader(s.raw)
-		return s.readPreface()
-	}
-	limited := &handshakeConn{Conn: s.raw}
-	defer limited.finish()
-	conn := tls.Server(limited, &tls.Config{
-		// Check for new credentials only after a valid ClientHello, so that
-		// garbage input causes no disk access.
-		GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-			if slices.ContainsFunc(hello.SupportedProtos, isStreamProtocol) {
-				s.kind = kindStream
-				if err := limited.acquire(ctx, throttle); err != nil {
-					return nil, err
-				}
-			}
-			return creds.server(ctx, creds.get(ctx)), nil
-		},
-	})
-	if err := s.startTLS(ctx, conn); err != nil {
-		var plain tls.RecordHeaderError
-		if errors.As(err, &plain) && bytes.HasPrefix([]byte(prefaceMagic), plain.RecordHeader[:]) {
-			// The peer is a node without TLS and can read a plaintext rejection.
-			return s.sendRejection(reject(s.peer, CodeHandshake, "plaintext connection to a TLS listener"))
-		}
-		return s.classify(err)
-	}
-	for _, kind := range kinds {
-		if conn.ConnectionState().NegotiatedProtocol == kind.protocol() {
-			s.kind = kind
-			return s.identifyPeer(ctx, creds, conn.ConnectionState().VerifiedChains)
-		}
-	}
-	return s.sendRejection(reject(s.peer, CodeProtocol, "no ALPN protocol negotiated, want %s",
-		strings.Join(protocols(), " or ")))
-}
-
-// isStreamProtocol reports whether name is the ALPN name of any stream version.
-func isStreamProtocol(name string) bool { return strings.HasPrefix(name, "palisade-client/") }
-
-func (s *socket) readPreface() error {
-	preface := make([]byte, len(prefaceMagic)+1)
-	for at := range preface {
-		// Read single bytes to reject other protocols at the first mismatch.
-		b, err := s.frames.in.ReadByte()
-		if err != nil {
-			return err
-		}
-		if at < len(prefaceMagic) && b != prefaceMagic[at] {
-			if at == 0 && b == tlsHandshakeRecord {
-				return s.sendRejection(reject(s.peer, CodeHandshake, "TLS connection to a plaintext listener"))
-			}
-			return s.sendRejection(reject(s.peer, CodeHandshake, "invalid preface"))
-		}
-		preface[at] = b
-	}
-	s.kind = Kind(preface[len(prefaceMagic)])
-	if !slices.Contains(kinds[:], s.kind) {
-		return s.sendRejection(reject(s.peer, CodeProtocol, "unsupported protocol version: unknown connection %s", s.kind))
-	}
-	return nil
-}
-
-// tlsHandshakeRecord is the first byte that a TLS client sends.
-const tlsHandshakeRecord = 0x16
-
 // classify converts TLS failures on either side to a *RejectedError. It returns
 // disconnects and timeouts unchanged, and errAuthUnavailable if either side could not sign.
-func (s *socket) classify(err error) error {
+func (h *handshake) classify(err error) error {
 	code := CodeHandshake
 	// crypto/tls does not export types for ALPN errors or most certificate errors.
 	switch {
@@ -163,7 +263,7 @@ func (s *socket) classify(err error) error {
 	}
 	var plain tls.RecordHeaderError
 	var remote *net.OpError
-	var timeout net.Error
+	var netErr net.Error
 	switch {
 	case errors.As(err, &remote) && remote.Op == "remote error":
 		reason := strings.TrimPrefix(remote.Err.Error(), "tls: ")
@@ -171,146 +271,99 @@ func (s *socket) classify(err error) error {
 			reason = "local certificate not accepted: " + reason
 		}
 		if code == CodeProtocol {
-			reason = s.kind.unsupported()
+			reason = errOtherProtocol.Error()
 		}
-		return &RejectedError{Peer: s.peer, ByPeer: true, Code: code, Reason: reason}
-	case errors.As(err, &timeout), errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, net.ErrClosed),
+		return h.rejectedByPeer(code, reason)
+	case errors.As(err, &netErr), errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, net.ErrClosed),
 		errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
 		return err
 	case errors.As(err, &plain):
-		return reject(s.peer, code, "peer is not using TLS")
+		return h.reject(code, "peer is not using TLS")
 	}
-	return reject(s.peer, code, "%w", err)
+	return h.reject(code, "%w", err)
 }
 
-// verify checks the peer's hello against its certificate and then against the
-// local endpoint. It returns nil if the peer is accepted.
-func (s *socket) verify(local Endpoint) *RejectedError {
-	if rejected := s.authenticate(Identity{Cluster: local.Cluster, Node: s.peer.Node}); rejected != nil {
-		return rejected
+func (h *handshake) hello(service string, data []byte) hello {
+	self := h.endpoint.self
+	return hello{
+		Cluster: self.Cluster, Node: self.Node, Client: self.Client, Admin: self.Admin,
+		Version: h.endpoint.version, Service: service, Data: data,
 	}
-	return local.verify(&s.peer)
 }
 
-// authenticate returns nil if the peer's certificate names claimed or TLS is off.
-func (s *socket) authenticate(claimed Identity) *RejectedError {
-	if s.certifies != nil {
-		if err := s.certifies(claimed); err != nil {
-			return reject(s.peer, CodeIdentity, "%w", err)
-		}
-	}
-	return nil
-}
-
-// clientHandshake runs the dialer's side of the hello exchange, advertising the
-// address from. It returns a *RejectedError if either side rejects.
-func (s *socket) clientHandshake(local Hello, from string, verify func() *RejectedError) error {
-	if err := s.write(appendFrame(nil, appendHello(nil, local, from))); err != nil {
-		return err
-	}
-	message, err := s.read()
+// write writes preface and a frame that holds message.
+func (h *handshake) write(preface []byte, t frameType, message any) error {
+	payload, err := cbor.Marshal(message)
 	if err != nil {
 		return err
 	}
-	if message[0] != replyType { // a listener that rejects early sends no hello
-		if err := s.handleHello(message); err != nil {
-			return s.sendRejection(err)
-		}
-		if message, err = s.read(); err != nil {
-			return err
-		}
-	}
-	rejected, err := parseReply(message, s.peer)
-	switch {
-	case err != nil:
-		return s.sendRejection(reject(s.peer, CodeHandshake, "%w", err))
-	case rejected != nil:
-		return rejected
-	case s.peer.Node == 0:
-		return s.sendRejection(reject(s.peer, CodeHandshake, "peer accepted without sending a hello"))
-	}
-	if rejected := verify(); rejected != nil {
-		return s.sendRejection(rejected)
-	}
-	return s.write(appendFrame(nil, appendReply(nil, nil)))
-}
-
-// serverHandshake runs the listener's side of the hello exchange.
-func (s *socket) serverHandshake(local Hello, verify func() *RejectedError) error {
-	message, err := s.read()
-	if err != nil {
-		return err
-	}
-	if err := s.handleHello(message); err != nil {
-		return s.sendRejection(err)
-	}
-	hello := appendFrame(nil, appendHello(nil, local, ""))
-	if s.peer.Address == "" {
-		return s.sendRejection(reject(s.peer, CodeHandshake, "hello has no address"))
-	}
-	if rejected := verify(); rejected != nil {
-		if err := s.write(hello); err != nil {
-			return rejected
-		}
-		return s.sendRejection(rejected)
-	}
-	if err := s.write(appendFrame(hello, appendReply(nil, nil))); err != nil {
-		return err
-	}
-	if message, err = s.read(); err != nil {
-		return err
-	}
-	rejected, err := parseReply(message, s.peer)
-	if err != nil {
-		return s.sendRejection(reject(s.peer, CodeHandshake, "%w", err))
-	}
-	if rejected != nil {
-		return rejected
-	}
-	return nil
-}
-
-// handleHello decodes the peer's hello into s.peer.
-func (s *socket) handleHello(message []byte) *RejectedError {
-	hello, from, err := parseHello(message)
-	if err != nil {
-		return reject(s.peer, CodeHandshake, "%w", err)
-	}
-	s.peer.Hello = hello
-	if s.peer.Accepted {
-		s.peer.Address = from
-	}
-	return nil
-}
-
-// read returns the next handshake message, which is never empty.
-func (s *socket) read() ([]byte, error) {
-	message, err := s.frames.next(maxHelloBytes)
-	switch {
-	case errors.Is(err, errFrame):
-		return nil, s.sendRejection(reject(s.peer, CodeHandshake, "%w", err))
-	case err != nil:
-		return nil, s.classify(err)
-	case len(message) == 0:
-		return nil, s.sendRejection(reject(s.peer, CodeHandshake, "empty handshake message"))
-	}
-	return message, nil
-}
-
-func (s *socket) write(wire []byte) error {
-	_, err := s.conn.Write(wire)
+	_, err = h.conn.Write(appendFrame(preface, t, payload))
 	return err
 }
 
-// sendRejection sends rejected to the peer and returns it.
-func (s *socket) sendRejection(rejected *RejectedError) error {
-	// Best effort: the peer may have disconnected.
-	_ = s.write(appendFrame(nil, appendReply(nil, rejected)))
-	return rejected
+// readHello reads the peer's first frame. If that is a rejection, it returns it as the error. It
+// reads without a buffer, so it leaves the later frames to the Stream.
+func (h *handshake) readHello(limit int) (hello, error) {
+	frames := frameReader{in: h.conn}
+	t, payload, err := frames.next(limit)
+	switch {
+	case errors.Is(err, errFrame):
+		return hello{}, h.reject(CodeHandshake, "%w", err)
+	case err != nil:
+		return hello{}, h.classify(err)
+	case t == frameRejection:
+		var r rejection
+		if err := decoder.Unmarshal(payload, &r); err != nil {
+			return hello{}, h.reject(CodeHandshake, "malformed rejection: %w", err)
+		}
+		return hello{}, h.rejectedByPeer(r.Code, r.Reason)
+	case t != frameHello:
+		return hello{}, h.reject(CodeHandshake, "first frame has type %d, want a hello", t)
+	}
+	m, err := parseHello(payload)
+	if err != nil {
+		return hello{}, h.reject(CodeHandshake, "malformed hello: %w", err)
+	}
+	return m, nil
 }
 
+// verify checks the peer's hello, and sets h.peer and h.version.
+func (h *handshake) verify(m hello) *RejectedError {
+	self := h.endpoint.self
+	h.peer = m.identity()
+	if h.peer.Cluster != self.Cluster {
+		return h.reject(CodeCluster, "cluster name mismatch: %s has %.128q, %s has %.128q", h.peer, h.peer.Cluster, self, self.Cluster)
+	}
+	if err := h.authenticate(h.peer); err != nil {
+		return h.reject(CodeIdentity, "%w", err)
+	}
+	h.version = min(m.Version, h.endpoint.version)
+	if newer := max(m.Version, h.endpoint.version); newer-h.version > 1 {
+		return h.reject(CodeProtocol, "%s has protocol version %d and %s has %d: they may differ by at most 1",
+			h.peer, m.Version, self, h.endpoint.version)
+	}
+	return nil
+}
+
+// authenticate returns nil if the peer's certificate names claimed, or TLS is off.
+func (h *handshake) authenticate(claimed Identity) error {
+	if h.certificate == nil {
+		return nil
+	}
+	return h.certificate.certifies(claimed)
+}
+
+func (h *handshake) reject(code Code, format string, args ...any) *RejectedError {
+	err := fmt.Errorf(format, args...)
+	return &RejectedError{Peer: h.peer, Address: h.address, Code: code, Reason: err.Error(), Err: err}
+}
+
+func (h *handshake) rejectedByPeer(code Code, reason string) *RejectedError {
+	return &RejectedError{Peer: h.peer, Address: h.address, ByPeer: true, Code: code, Reason: printable(reason)}
+}
+
+// Limits on the input that lingerClose drains.
 const (
-	// Limits on the input that lingerClose drains.
 	lingerTimeout = time.Second
 	lingerBytes   = 64 << 10
 )
@@ -318,19 +371,16 @@ const (
 // lingerClose closes the connection after a failed handshake. Closing with unread
 // input would send a TCP reset, which could discard the rejection before the peer
 // reads it. So lingerClose half-closes and drains input until EOF, lingerTimeout
-// or deadline, whichever comes first.
-func (s *socket) lingerClose(deadline time.Time) {
-	defer s.raw.Close()
-	for _, conn := range []net.Conn{s.conn, s.raw} { // identical without TLS, which is harmless
-		if half, ok := conn.(interface{ CloseWrite() error }); !ok || half.CloseWrite() != nil {
-			return
-		}
-	}
-	if soon := time.Now().Add(lingerTimeout); soon.Before(deadline) {
-		deadline = soon
-	}
-	if err := s.raw.SetReadDeadline(deadline); err != nil {
+// or h.deadline, whichever comes first.
+func (h *handshake) lingerClose() {
+	defer h.raw.Close()
+	half, ok := h.raw.(interface{ CloseWrite() error })
+	if !ok || half.CloseWrite() != nil {
 		return
 	}
-	_, _ = io.CopyN(io.Discard, s.raw, lingerBytes)
+	linger := min(lingerTimeout, time.Until(h.deadline))
+	if err := h.raw.SetReadDeadline(time.Now().Add(linger)); err != nil {
+		return
+	}
+	_, _ = io.CopyN(io.Discard, h.raw, lingerBytes)
 }

@@ -219,7 +219,7 @@ func checkMapped(got, want Identity) error {
 		return fmt.Errorf("certificate is for cluster %q, want %q: wrong cluster name", got.Cluster, want.Cluster)
 	}
 	got.Cluster = want.Cluster
-	if got != want {
+	if !matches(got, want) {
 		return fmt.Errorf("certificate is for %s, want %s", got, want)
 	}
 	return nil

@@ -3,8 +3,6 @@ package transport
 import (
 	"cmp"
 	"context"
-	"crypto"
-	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -19,6 +17,9 @@ import (
 )
 
 const (
+	// reloadInterval is short enough that a stream closes within a minute after its CA is removed.
+	reloadInterval = 30 * time.Second
+
 	sourceTimeout  = 30 * time.Second       // limit for a call of a Source
 	sourceInterval = time.Second            // minimum time between calls of a Source
 	sourceWait     = 100 * time.Millisecond // how long handshakes wait for such a call
@@ -32,12 +33,10 @@ const (
 	mtimeGranularity = 2 * time.Second
 )
 
-// A Reloader keeps a process's credentials current and tracks their expiry. If new
+// A reloader keeps a process's credentials current and tracks their expiry. If new
 // credentials are invalid, for example midway through a rotation, it keeps the previous
 // ones. It is safe for concurrent use.
-//
-// A coordinator creates its own Reloader, so most applications do not need this type.
-type Reloader struct {
+type reloader struct {
 	cfg                         TLS
 	self                        Identity
 	logger                      *slog.Logger
@@ -55,10 +54,10 @@ type Reloader struct {
 	nextWarning time.Time
 }
 
-// NewReloader loads the credentials of cfg, which must not be [Insecure], and checks that they
+// loadCredentials loads the credentials of cfg, which must not be [Insecure], and checks that they
 // identify self. It blocks until cfg.Source returns, ctx is done or 30 seconds have passed.
 // The logger receives reload results and expiry warnings, and may be nil.
-func NewReloader(ctx context.Context, cfg TLS, self Identity, logger *slog.Logger) (*Reloader, error) {
+func loadCredentials(ctx context.Context, cfg TLS, self Identity, logger *slog.Logger) (*reloader, error) {
 	if _, err := self.URI(); err != nil {
 		return nil, err
 	}
@@ -79,34 +78,25 @@ func NewReloader(ctx context.Context, cfg TLS, self Identity, logger *slog.Logge
 	return r, nil
 }
 
-func newReloader(cfg TLS, self Identity, logger *slog.Logger) *Reloader {
-	return &Reloader{
+func newReloader(cfg TLS, self Identity, logger *slog.Logger) *reloader {
+	return &reloader{
 		cfg: cfg, self: self, logger: cmp.Or(logger, slog.New(slog.DiscardHandler)),
 		sourceCalls: make(guard, 1), handshakeCalls: make(guard, maxHandshakeCalls),
 	}
 }
 
-// TLS returns a configuration with which [NewTCP] and [NewDialer] share r instead of
-// loading their own credentials. The result must not be modified.
-func (r *Reloader) TLS() TLS {
-	cfg := r.cfg
-	cfg.shared = r
-	return cfg
-}
+func (r *reloader) expiry() Expiry { return r.current.Load().expiry }
 
-// Expiry returns the expiry of the credentials in use. It does not block.
-func (r *Reloader) Expiry() Expiry { return r.current.Load().expiry }
-
-// Run checks for new credentials and logs expiry warnings until ctx is done, which also
-// ends reloading from a Source. It checks once a minute, and up to once a second for
-// short-lived certificates. Without Run, only handshakes trigger reloads.
-func (r *Reloader) Run(ctx context.Context) {
+// run checks for new credentials and logs expiry warnings until ctx is done, which also
+// ends reloading from a Source. It checks every reloadInterval, and up to once a second for
+// short-lived certificates.
+func (r *reloader) run(ctx context.Context) {
 	context.AfterFunc(ctx, r.cancel)
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(min(max(r.Expiry().notice()/10, sourceInterval), time.Minute)):
+		case <-time.After(min(max(r.expiry().notice()/10, sourceInterval), reloadInterval)):
 		}
 		r.get(ctx)
 		r.mu.Lock()
@@ -118,7 +108,7 @@ func (r *Reloader) Run(ctx context.Context) {
 func (e Expiry) notice() time.Duration { return e.Certificate.Sub(e.RenewBy) }
 
 // get checks for new credentials and returns the most recent valid ones.
-func (r *Reloader) get(ctx context.Context) *credentials {
+func (r *reloader) get(ctx context.Context) *credentials {
 	if r.cfg.Source == nil {
 		r.reloadFiles()
 	} else if done, started := r.fetch(); done != nil {
@@ -133,7 +123,7 @@ func (r *Reloader) get(ctx context.Context) *credentials {
 
 // fetch calls the Source in the background if a call is due. If a call is in progress,
 // it returns a channel that is closed when the call ends.
-func (r *Reloader) fetch() (done <-chan struct{}, started time.Time) {
+func (r *reloader) fetch() (done <-chan struct{}, started time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.fetching == nil && time.Since(r.fetched) >= sourceInterval && r.ctx.Err() == nil {
@@ -151,7 +141,7 @@ func (r *Reloader) fetch() (done <-chan struct{}, started time.Time) {
 }
 
 // reloadFiles stats all three files and reads them if they may have changed.
-func (r *Reloader) reloadFiles() {
+func (r *reloader) reloadFiles() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	// Stat before reading, so the next call detects a change between the two.
@@ -177,7 +167,7 @@ func sameFile(a, b fs.FileInfo) bool {
 }
 
 // readChanged reads the credentials and, if they have changed, checks their identity.
-func (r *Reloader) readChanged() (*credentials, error) {
+func (r *reloader) readChanged() (*credentials, error) {
 	next, err := r.read(r.ctx)
 	if err != nil || next.equal(r.current.Load()) {
 		return next, err
@@ -186,7 +176,7 @@ func (r *Reloader) readChanged() (*credentials, error) {
 }
 
 // updateLocked applies the result of readChanged.
-func (r *Reloader) updateLocked(next *credentials, err error) {
+func (r *reloader) updateLocked(next *credentials, err error) {
 	if err != nil {
 		if text := err.Error(); text != r.lastErr && r.ctx.Err() == nil {
 			r.lastErr = text
@@ -205,7 +195,7 @@ func (r *Reloader) updateLocked(next *credentials, err error) {
 
 // useLocked installs c. It only warns about problems that peers will detect, because
 // the local clock may be wrong.
-func (r *Reloader) useLocked(c *credentials) {
+func (r *reloader) useLocked(c *credentials) {
 	r.current.Store(c)
 	r.nextWarning = time.Time{}
 	r.warnLocked()
@@ -219,7 +209,7 @@ func (r *Reloader) useLocked(c *credentials) {
 }
 
 // warnLocked logs a warning if renewal is overdue, and repeats it at least daily.
-func (r *Reloader) warnLocked() {
+func (r *reloader) warnLocked() {
 	now, c := time.Now(), r.current.Load()
 	message := "transport: certificate or CA expires soon; renew it"
 	switch {
@@ -235,7 +225,7 @@ func (r *Reloader) warnLocked() {
 }
 
 // read returns the credentials in the files or the Source.
-func (r *Reloader) read(ctx context.Context) (*credentials, error) {
+func (r *reloader) read(ctx context.Context) (*credentials, error) {
 	if err := r.cfg.Validate(); err != nil {
 		return nil, err
 	}
@@ -285,7 +275,7 @@ func readLimited(path string) ([]byte, error) {
 }
 
 // checkSelf checks that c identifies the local process.
-func (r *Reloader) checkSelf(ctx context.Context, c *credentials) error {
+func (r *reloader) checkSelf(ctx context.Context, c *credentials) error {
 	chains, err := r.localChains(c)
 	var certifies func(Identity) error
 	if err == nil {
@@ -300,7 +290,7 @@ func (r *Reloader) checkSelf(ctx context.Context, c *credentials) error {
 // localChains returns the argument of the Mapper for the local certificate. The
 // application's Mapper only sees verified chains. The built-in mappings only read names,
 // so they allow a process not to trust its own issuer.
-func (r *Reloader) localChains(c *credentials) ([][]*x509.Certificate, error) {
+func (r *reloader) localChains(c *credentials) ([][]*x509.Certificate, error) {
 	if _, builtin := r.cfg.Mapper.(*nameMapper); builtin || r.cfg.Mapper == nil {
 		return [][]*x509.Certificate{c.chain}, nil
 	}
@@ -309,15 +299,14 @@ func (r *Reloader) localChains(c *credentials) ([][]*x509.Certificate, error) {
 
 // identify maps a certificate, and returns a function that checks a claimed identity against it.
 // It fails only if the Mapper timed out, which is not a reason to reject the certificate.
-func (r *Reloader) identify(ctx context.Context, chains [][]*x509.Certificate) (func(claimed Identity) error, error) {
+func (r *reloader) identify(ctx context.Context, chains [][]*x509.Certificate) (func(claimed Identity) error, error) {
 	if r.cfg.Mapper == nil {
 		leaf := chains[0][0]
 		return func(claimed Identity) error {
-			want, err := claimed.URI()
-			if err != nil {
+			if _, err := claimed.URI(); err != nil {
 				return err
 			}
-			return checkURI(leaf, want)
+			return checkURI(leaf, claimed)
 		}, nil
 	}
 	id, err := r.callMapper(ctx, chains)
@@ -332,57 +321,16 @@ func (r *Reloader) identify(ctx context.Context, chains [][]*x509.Certificate) (
 	}, nil
 }
 
-func (r *Reloader) callMapper(ctx context.Context, chains [][]*x509.Certificate) (Identity, error) {
+func (r *reloader) callMapper(ctx context.Context, chains [][]*x509.Certificate) (Identity, error) {
 	id, err := call(ctx, r.handshakeCalls, handshakeCallTimeout, func(context.Context) (Identity, error) { return r.cfg.Mapper.Identify(chains) })
 	if err == nil {
 		err = id.check()
 	}
 	if err == nil && id.Client != "" {
-		err = checkName(id.clientRole(), id.Client)
+		err = checkName(id.role(), id.Client)
 	}
 	if err != nil {
 		return Identity{}, fmt.Errorf("identity mapping: %w", err)
 	}
 	return id, nil
-}
-
-// config returns the settings that listeners and dialers share, for one handshake.
-func (r *Reloader) config(ctx context.Context, c *credentials) *tls.Config {
-	pair := c.pair
-	if key, ok := pair.PrivateKey.(crypto.Signer); ok && r.cfg.Source != nil {
-		pair.PrivateKey = guardedSigner{ctx, r.handshakeCalls, key, pair.Leaf.PublicKey}
-	}
-	// A resumed session would bypass a CA rotation.
-	return &tls.Config{Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true}
-}
-
-// server returns the listener's configuration for one handshake.
-func (r *Reloader) server(ctx context.Context, c *credentials) *tls.Config {
-	config := r.config(ctx, c)
-	config.ClientAuth, config.ClientCAs, config.NextProtos = tls.RequireAndVerifyClientCert, c.roots, protocols()
-	return config
-}
-
-// client returns the dialer's configuration for one handshake, which stores the listener's
-// verified chains in chains. Default verification requires a host name, but nodes are
-// identified by their certificates, so VerifyConnection checks the chain instead.
-func (r *Reloader) client(ctx context.Context, kind Kind, chains *[][]*x509.Certificate) *tls.Config {
-	c := r.get(ctx)
-	config := r.config(ctx, c)
-	config.NextProtos, config.InsecureSkipVerify = []string{kind.protocol()}, true
-	config.VerifyConnection = func(state tls.ConnectionState) (err error) {
-		presented := state.PeerCertificates
-		if len(presented) == 0 {
-			return &tls.CertificateVerificationError{Err: errors.New("no peer certificate")}
-		}
-		// Verify would report a client certificate only as a key usage error.
-		if uris := identityURIs(presented[0]); r.cfg.Mapper == nil && len(uris) == 1 && roleOf(uris[0]) != "node" {
-			return fmt.Errorf("%w: listener has %s certificate %.160s, want a node certificate", errRole, roleOf(uris[0]), uris[0])
-		}
-		if *chains, err = c.verify(presented, x509.ExtKeyUsageServerAuth); err != nil {
-			return &tls.CertificateVerificationError{UnverifiedCertificates: presented, Err: err}
-		}
-		return nil
-	}
-	return config
 }

@@ -1,144 +1,273 @@
 package transport
 
 import (
+	"bufio"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
 )
 
-// Stream is a duplex connection from a client or a node to a node. Frames arrive
-// unchanged, in order and without gaps. Send and Receive may run concurrently with
-// each other, but each allows only one caller at a time.
-//
-// Once Send or Receive has failed, later calls of that method fail too. Errors wrap
-// [ErrClosed] after a local Close, and otherwise [ErrBroken].
-type Stream interface {
-	// Peer returns the identity of the remote side. With TLS, it has been verified
-	// against the certificate.
-	Peer() Identity
-
-	// Send writes frame and does not retain it. It blocks while the peer is not
-	// reading; over TCP, the stream breaks after TCPConfig.IOTimeout without progress.
-	// A nil error does not mean that the frame has arrived. A frame larger than
-	// MaxFrameBytes breaks the stream, and the error wraps ErrInvalid.
-	Send(frame []byte) error
-
-	// Receive blocks until a frame arrives or either side closes the stream. The
-	// caller may retain the frame. A frame of more than limit bytes breaks the stream.
-	Receive(limit int) ([]byte, error)
-
-	// Close closes the stream and unblocks Send and Receive. Frames already sent are
-	// delivered on a best-effort basis. Close never blocks, is idempotent and may be
-	// called from any goroutine.
-	Close() error
-}
-
-// StreamDialer opens streams. It is safe for concurrent use.
-type StreamDialer interface {
-	// DialStream connects to the node listening at the given address. It blocks until
-	// the handshake completes or ctx is done; ctx does not affect the returned stream,
-	// which the caller must close.
-	//
-	// A rejection is a *RejectedError. Other errors wrap ErrUnreachable, ErrInvalid,
-	// ErrClosed or ctx.Err().
-	DialStream(ctx context.Context, to string) (Stream, error)
-}
-
-// Identity names one side of a [Stream]. Exactly one of Node and Client is set.
-// With TLS, names must be valid for [ClientURI].
-type Identity struct {
-	Cluster string // cluster name, at most 2048 bytes
-	Node    uint64 // node ID of a member
-	Client  string // name of a client, at most 512 bytes of printable UTF-8
-	Admin   bool   // the client is an administrator; see AdminURI
-}
-
-// String returns the role and the node ID or client name.
-func (id Identity) String() string {
-	if id.Client != "" {
-		return fmt.Sprintf("%s %q", id.clientRole(), id.Client)
-	}
-	return fmt.Sprintf("node %d", id.Node)
-}
-
-const maxIdentityClusterBytes = 2048
-
-func (id Identity) check() error {
-	switch {
-	case (id.Node == 0) == (id.Client == ""):
-		return errors.New("identity must have exactly one of Node and Client")
-	case id.Admin && id.Client == "":
-		return errors.New("only a client can be an administrator")
-	case id.Client != printable(id.Client):
-		return fmt.Errorf("client name must be at most %d bytes of printable UTF-8", MaxReasonBytes)
-	case len(id.Cluster) > maxIdentityClusterBytes:
-		return fmt.Errorf("cluster name size %d exceeds limit %d", len(id.Cluster), maxIdentityClusterBytes)
-	}
-	return nil
-}
-
-// URI returns the URI SAN that authenticates id: its [NodeURI], [ClientURI] or
-// [AdminURI]. The error wraps [ErrInvalid].
-func (id Identity) URI() (string, error) {
-	if id.Client != "" || id.Admin {
-		return id.checkedClientURI()
-	}
-	return NodeURI(id.Cluster, id.Node)
-}
-
-// verifyCluster rejects peer unless its identity, remote, is in id's cluster.
-func (id Identity) verifyCluster(peer Peer, remote Identity) *RejectedError {
-	if remote.Cluster != id.Cluster {
-		return reject(peer, CodeCluster, "cluster name mismatch: %s has %.128q, %s has %.128q", remote, remote.Cluster, id, id.Cluster)
-	}
-	return nil
-}
-
-func (e Endpoint) identity() Identity { return Identity{Cluster: e.Cluster, Node: e.Self.Node} }
-
-// verifyStream returns nil if e accepts a stream from remote.
-func (e Endpoint) verifyStream(peer Peer, remote Identity) *RejectedError {
-	if e.Serve == nil {
-		return reject(peer, CodeProtocol, "%s", kindStream.unsupported())
-	}
-	return e.identity().verifyCluster(peer, remote)
-}
-
-// Wire format of an identity; see the package documentation.
 const (
-	identityType     = 0x03 // first byte
-	adminType        = 0x04 // first byte if Admin is set
-	minIdentityBytes = 1 + 8 + 2
+	// checkInterval is the time between the calls of Stream.check, each of which sends a heartbeat.
+	checkInterval = 2 * time.Second
+	// receiveTimeout is how long a read may wait for a byte. Two heartbeats in a row can be late.
+	receiveTimeout = 3 * checkInterval
+	// sendTimeout is how long a write of writeBytes may block. It is long because the kernel wakes
+	// a writer only after a third of the socket's buffer, which may be megabytes, has drained.
+	sendTimeout = 30 * time.Second
+
+	// writeBytes is the most data in one write, so that a large frame on a slow link shows progress.
+	writeBytes = 64 << 10
+	// readBufferBytes is small because a member may have thousands of streams.
+	readBufferBytes = 2 << 10
 )
 
-func appendIdentity(to []byte, id Identity) []byte {
-	first := byte(identityType)
-	if id.Admin {
-		first = adminType
-	}
-	to = binary.BigEndian.AppendUint64(append(to, first), id.Node)
-	to = binary.BigEndian.AppendUint16(to, uint16(len(id.Cluster)))
-	return append(append(to, id.Cluster...), id.Client...)
+// A Stream is an authenticated, duplex sequence of frames. [Endpoint.Dial] and [Request.Accept]
+// return one. Its methods are safe for concurrent use, except that only one goroutine may call
+// Receive at a time.
+//
+// Only Receive notices that the peer has become silent. The owner of a stream should therefore keep
+// a goroutine in Receive even if it expects no frames.
+type Stream struct {
+	endpoint    *Endpoint
+	raw         net.Conn // closing it aborts all I/O
+	conn        net.Conn // raw, wrapped in TLS if enabled
+	peer        Identity
+	version     uint16
+	roundTrip   time.Duration
+	certificate *peerCertificate // nil without TLS; guarded by mu
+
+	ctx    context.Context // ends when the stream does, and says why
+	cancel context.CancelCauseFunc
+
+	frames  frameReader
+	reading progress
+
+	sending chan struct{} // a lock; waiting for a mutex would stop a synctest clock
+	sendErr error         // guarded by sending
+	writing progress
+
+	mu    sync.Mutex
+	timer *time.Timer // calls check
 }
 
-func parseIdentity(wire []byte) (Identity, error) {
-	if len(wire) < minIdentityBytes || wire[0] != identityType && wire[0] != adminType {
-		return Identity{}, fmt.Errorf("%w: bad identity header", errHello)
+var (
+	errStreamClosed = fmt.Errorf("%w: stream was closed locally", ErrClosed)
+	errSilent       = fmt.Errorf("%w: nothing received for %v", ErrUnreachable, receiveTimeout)
+	errNotReading   = fmt.Errorf("%w: nothing could be sent for %v", ErrUnreachable, sendTimeout)
+)
+
+// newStream returns the stream on a connection whose handshake has succeeded.
+func newStream(h *handshake) *Stream {
+	s := &Stream{
+		endpoint:    h.endpoint,
+		raw:         h.raw,
+		conn:        h.conn,
+		peer:        h.peer,
+		version:     h.version,
+		roundTrip:   h.roundTrip,
+		certificate: h.certificate,
+		sending:     make(chan struct{}, 1),
 	}
-	length, names := int(binary.BigEndian.Uint16(wire[9:])), string(wire[minIdentityBytes:])
-	if length > len(names) {
-		return Identity{}, fmt.Errorf("%w: cluster name truncated", errHello)
-	}
-	id := Identity{Cluster: names[:length], Node: binary.BigEndian.Uint64(wire[1:]), Client: names[length:], Admin: wire[0] == adminType}
-	if err := id.check(); err != nil {
-		return Identity{}, fmt.Errorf("%w: %w", errHello, err)
-	}
-	return id, nil
+	s.ctx, s.cancel = context.WithCancelCause(context.Background())
+	s.frames.in = bufio.NewReaderSize(progressReader{s.conn, &s.reading}, readBufferBytes)
+	s.mu.Lock()
+	s.timer = time.AfterFunc(checkInterval, s.check)
+	s.mu.Unlock()
+	s.CloseOnDone(h.endpoint.ctx)
+	return s
 }
 
-var errStreamClosed = fmt.Errorf("%w: stream was closed locally", ErrClosed)
+// Peer returns the identity of the remote side. With TLS, it has been verified against the
+// certificate.
+func (s *Stream) Peer() Identity { return s.peer }
 
-func brokenStream(peer Identity, cause error) error {
-	return fmt.Errorf("%w: stream with %s: %w", ErrBroken, peer, cause)
+// Version returns the protocol version to use, which is the lower [Config.Version] of the two sides.
+func (s *Stream) Version() uint16 { return s.version }
+
+// RoundTrip returns an estimate of the round-trip time, which the dialer takes from the fastest
+// step of the handshake. It is zero on the listener's side.
+func (s *Stream) RoundTrip() time.Duration { return s.roundTrip }
+
+// Send writes frame and does not retain it. It blocks while the connection's buffers are full. A
+// nil error does not mean that the frame has arrived.
+//
+// After an error, later calls fail too. The error wraps [ErrClosed] after a local Close, and
+// [ErrInvalid] if frame is larger than [MaxFrameBytes].
+func (s *Stream) Send(frame []byte) error {
+	if len(frame) > MaxFrameBytes {
+		s.fail(fmt.Errorf("%w: frame size %d exceeds limit %d", ErrInvalid, len(frame), MaxFrameBytes))
+	}
+	s.sending <- struct{}{} // the holder returns at the latest when the stream ends
+	defer func() { <-s.sending }()
+	return s.sendLocked(frameData, frame)
+}
+
+// sendLocked writes a frame. It leaves the stream open after an error: if the peer has
+// disconnected, Receive can still return its last frames.
+func (s *Stream) sendLocked(t frameType, payload []byte) error {
+	if s.sendErr == nil && s.ctx.Err() == nil {
+		s.sendErr = s.writeFrame(t, payload)
+	}
+	if cause := context.Cause(s.ctx); cause != nil {
+		return cause
+	}
+	if s.sendErr != nil {
+		return s.broken(s.sendErr)
+	}
+	return nil
+}
+
+var writeBuffers = sync.Pool{New: func() any { return new([writeBytes]byte) }}
+
+// writeFrame takes one write for a small frame, and does not copy a large one in full.
+func (s *Stream) writeFrame(t frameType, payload []byte) error {
+	buffer := writeBuffers.Get().(*[writeBytes]byte)
+	defer writeBuffers.Put(buffer)
+	first := min(len(payload), writeBytes-headerBytes)
+	next := append(appendHeader(buffer[:0], t, payload), payload[:first]...)
+	rest := payload[first:]
+	for len(next) > 0 {
+		s.writing.begin()
+		_, err := s.conn.Write(next)
+		s.writing.end()
+		if err != nil {
+			return err
+		}
+		next = rest[:min(len(rest), writeBytes)]
+		rest = rest[len(next):]
+	}
+	return nil
+}
+
+// Receive blocks until a frame arrives or the stream ends. The caller may retain the frame. A
+// frame of more than limit bytes breaks the stream.
+//
+// After an error, the stream is closed. The error wraps [ErrClosed] after a local Close,
+// [ErrUnreachable] if the peer has become silent, and io.EOF if the peer has closed the stream.
+func (s *Stream) Receive(limit int) ([]byte, error) {
+	for s.ctx.Err() == nil {
+		t, payload, err := s.frames.next(min(max(limit, 0), MaxFrameBytes))
+		switch {
+		case err != nil:
+			if errors.Is(err, errFrame) {
+				s.endpoint.warn("frame", "closed a stream after a malformed frame", "peer", s.peer.String(), "err", err)
+			}
+			s.fail(s.broken(err))
+		case t == frameData:
+			return payload, nil
+		case t != frameHeartbeat:
+			s.fail(s.broken(fmt.Errorf("%w: unexpected type %d", errFrame, t)))
+		}
+	}
+	return nil, context.Cause(s.ctx)
+}
+
+// Close closes the stream and unblocks Send and Receive. Frames already sent are delivered on a
+// best-effort basis. Close never blocks, and may be called more than once.
+func (s *Stream) Close() { s.fail(errStreamClosed) }
+
+// CloseOnDone arranges for the stream to be closed when ctx is done. It retains nothing after the
+// stream has ended.
+func (s *Stream) CloseOnDone(ctx context.Context) {
+	stop := context.AfterFunc(ctx, s.Close)
+	context.AfterFunc(s.ctx, func() { stop() })
+}
+
+// fail ends the stream. Only the first cause is kept. It omits the TLS close_notify alert, which
+// could block; framing detects truncation.
+func (s *Stream) fail(cause error) {
+	s.cancel(cause)
+	_ = s.raw.Close()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.timer.Stop()
+}
+
+func (s *Stream) broken(cause error) error {
+	return fmt.Errorf("transport: stream with %s broken: %w", s.peer, cause)
+}
+
+// check runs every checkInterval. It ends a stream that has stalled or is no longer trusted, and
+// sends a heartbeat on any other.
+func (s *Stream) check() {
+	if err := s.checkAndReschedule(); err != nil {
+		s.fail(s.broken(err))
+		return
+	}
+	select {
+	case s.sending <- struct{}{}:
+		defer func() { <-s.sending }()
+		_ = s.sendLocked(frameHeartbeat, nil) // Send and Receive report a failure
+	default: // a frame is being written, and its bytes serve as well
+	}
+}
+
+// checkAndReschedule returns why the stream must end, or else schedules the next check. That
+// check can thus end a heartbeat that blocks.
+func (s *Stream) checkAndReschedule() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case s.ctx.Err() != nil:
+		return context.Cause(s.ctx)
+	case s.reading.stalledFor() >= receiveTimeout:
+		return errSilent
+	case s.writing.stalledFor() >= sendTimeout:
+		return errNotReading
+	}
+	if s.certificate != nil {
+		if err := s.endpoint.credentials.reverify(s.certificate); err != nil {
+			s.endpoint.warn("trust", "closed a stream whose certificate is no longer trusted", "peer", s.peer.String(), "err", err)
+			return err
+		}
+	}
+	s.timer.Reset(checkInterval)
+	return nil
+}
+
+// progress detects a read or write that blocks for long, without reading a clock for each one.
+//
+// It counts checks instead of time. Suppose that this process is paused for a minute, while the
+// peer's heartbeats arrive in the socket. When it resumes, a deadline would have expired before
+// they are read, but only one check has been added.
+type progress struct {
+	calls atomic.Uint64 // counts both the begin and the end of a call, so it is odd during one
+
+	// Used only by stalledFor.
+	seen   uint64 // calls at the last check
+	checks int    // consecutive checks that have found it unchanged
+}
+
+func (p *progress) begin() { p.calls.Add(1) }
+func (p *progress) end()   { p.calls.Add(1) }
+
+// stalledFor returns a lower bound for the duration of the call in progress. It must be called once
+// every checkInterval.
+func (p *progress) stalledFor() time.Duration {
+	calls := p.calls.Load()
+	inCall := calls%2 == 1
+	if inCall && calls == p.seen {
+		p.checks++
+	} else {
+		p.seen = calls
+		p.checks = 0
+	}
+	return time.Duration(p.checks) * checkInterval
+}
+
+type progressReader struct {
+	in       io.Reader
+	progress *progress
+}
+
+func (r progressReader) Read(p []byte) (int, error) {
+	r.progress.begin()
+	defer r.progress.end()
+	return r.in.Read(p)
 }

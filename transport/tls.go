@@ -3,11 +3,9 @@ package transport
 import (
 	"cmp"
 	"context"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"path/filepath"
-	"slices"
 	"strings"
 )
 
@@ -16,13 +14,13 @@ import (
 //
 // A node's certificate must allow both server and client authentication, and a client's
 // must allow client authentication. By default, a certificate must have the URI SAN
-// returned by [NodeURI], [ClientURI] or [AdminURI]; set Mapper to use other names.
+// returned by [Identity.URI]; set Mapper to use other names.
 // Addresses and revocation lists are not checked. A certificate is trusted until it
 // expires or its CA is removed from the roots.
 //
-// Changed files are reloaded at the next handshake, and a coordinator also checks them
-// once a minute. Established connections are not affected. Relative paths are resolved at
-// the first load, so a later change of the working directory has no effect.
+// Changed files are reloaded at the next handshake, and at least every 30 seconds. A stream is
+// closed when the peer's certificate is no longer trusted. Relative paths are resolved at the first
+// load, so a later change of the working directory has no effect.
 type TLS struct {
 	// CAFile is the path of the trusted CA certificates in PEM format. During a CA
 	// rotation, it should contain both the old and the new CA.
@@ -42,7 +40,6 @@ type TLS struct {
 	Mapper Mapper
 
 	insecure bool
-	shared   *Reloader // set by Reloader.TLS
 }
 
 // Insecure disables TLS. Anyone with network access can then read or modify
@@ -110,12 +107,12 @@ func (t TLS) certificateError(err error) error {
 }
 
 // Check validates t, reads its files and verifies that the certificate names the
-// given cluster and node. It does not call Source. [NewTCP] performs the same checks.
+// given cluster and node. It does not call Source. [New] performs the same checks.
 func (t TLS) Check(cluster string, node uint64) error {
 	if err := t.Validate(); err != nil || t.IsInsecure() || t.Source != nil {
 		return err
 	}
-	_, err := NewReloader(context.Background(), t, Identity{Cluster: cluster, Node: node}, nil)
+	_, err := loadCredentials(context.Background(), t, Identity{Cluster: cluster, Node: node}, nil)
 	return err
 }
 
@@ -140,13 +137,15 @@ func (t TLS) ClientIdentity(ctx context.Context, cluster string) (Identity, erro
 	return id, nil
 }
 
-func (r *Reloader) clientIdentity(ctx context.Context, c *credentials, cluster string) (id Identity, err error) {
+func (r *reloader) clientIdentity(ctx context.Context, c *credentials, cluster string) (id Identity, err error) {
 	if r.cfg.Mapper == nil {
 		for _, uri := range identityURIs(c.pair.Leaf) {
-			id = splitURI(uri)
+			id = parseURI(uri)
 		}
-		id.Cluster, id.Client = cmp.Or(cluster, id.Cluster, "<cluster>"), cmp.Or(id.Client, "<name>")
-		if err = checkURI(c.pair.Leaf, id.clientURI()); err == nil {
+		id.Cluster = cmp.Or(cluster, id.Cluster, "<cluster>")
+		id.Client = cmp.Or(id.Client, "<name>")
+		id.Node = 0
+		if err = checkURI(c.pair.Leaf, id); err == nil {
 			_, err = id.URI()
 		}
 		return id, err
@@ -164,120 +163,4 @@ func (r *Reloader) clientIdentity(ctx context.Context, c *credentials, cluster s
 	}
 	id = Identity{Cluster: cmp.Or(cluster, mapped.Cluster), Client: mapped.Client, Admin: mapped.Admin}
 	return id, checkMapped(mapped, id)
-}
-
-// maxNameBytes is the maximum length of a cluster or client name in a certificate.
-const maxNameBytes = 64
-
-// NodeURI returns the URI SAN that identifies a node:
-// palisade://<cluster>/<node>. A certificate must have exactly one URI with this
-// scheme.
-//
-// The cluster name must be 1 to 64 bytes long and consist of dot-separated labels
-// of ASCII letters, digits, '-' and '_'. The node ID must be nonzero. Otherwise
-// the error wraps [ErrInvalid].
-func NodeURI(cluster string, node uint64) (string, error) {
-	if err := checkName("cluster", cluster); err != nil {
-		return "", err
-	}
-	if node == 0 {
-		return "", fmt.Errorf("%w: node ID is zero", ErrInvalid)
-	}
-	return fmt.Sprintf("%s://%s/%d", uriScheme, cluster, node), nil
-}
-
-// ClientURI returns the URI SAN that identifies a client:
-// palisade://<cluster>/client/<name>. Any number of processes may share it. Both
-// names must follow the rules for cluster names in [NodeURI]. Otherwise the error
-// wraps [ErrInvalid].
-func ClientURI(cluster, name string) (string, error) {
-	return Identity{Cluster: cluster, Client: name}.checkedClientURI()
-}
-
-// AdminURI returns the URI SAN that identifies an administrator:
-// palisade://<cluster>/admin/<name>. An administrator is a client that may also change
-// the cluster's membership. Names and errors are the same as for [ClientURI].
-func AdminURI(cluster, name string) (string, error) {
-	return Identity{Cluster: cluster, Client: name, Admin: true}.checkedClientURI()
-}
-
-func (id Identity) checkedClientURI() (string, error) {
-	if err := errors.Join(checkName("cluster", id.Cluster), checkName(id.clientRole(), id.Client)); err != nil {
-		return "", err
-	}
-	return id.clientURI(), nil
-}
-
-func (id Identity) clientURI() string {
-	return uriScheme + "://" + id.Cluster + "/" + id.clientRole() + "/" + id.Client
-}
-
-func (id Identity) clientRole() string {
-	if id.Admin {
-		return "admin"
-	}
-	return "client"
-}
-
-const uriScheme = "palisade"
-
-func checkName(field, name string) error {
-	illegal := strings.ContainsFunc(name, func(r rune) bool {
-		letter := 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9'
-		return !letter && !strings.ContainsRune("-_.", r)
-	})
-	if illegal || slices.Contains(strings.Split(name, "."), "") || len(name) > maxNameBytes {
-		return fmt.Errorf("%w: %s name %q is not valid in a certificate: "+
-			"want 1 to %d bytes of dot-separated ASCII letters, digits, '-' and '_'", ErrInvalid, field, name, maxNameBytes)
-	}
-	return nil
-}
-
-// splitURI returns the identity in uri, unvalidated and without the node ID.
-func splitURI(uri string) Identity {
-	_, rest, _ := strings.Cut(uri, "://")
-	cluster, path, _ := strings.Cut(rest, "/")
-	if role, name, _ := strings.Cut(path, "/"); role == "client" || role == "admin" {
-		return Identity{Cluster: cluster, Client: name, Admin: role == "admin"}
-	}
-	return Identity{Cluster: cluster}
-}
-
-// roleOf returns "admin", "client" or "node".
-func roleOf(uri string) string {
-	if id := splitURI(uri); id.Client != "" {
-		return id.clientRole()
-	}
-	return "node"
-}
-
-var errRole = errors.New("wrong certificate role")
-
-// identityURIs returns the certificate's URI SANs that have uriScheme.
-func identityURIs(certificate *x509.Certificate) []string {
-	var named []string
-	for _, uri := range certificate.URIs {
-		if strings.EqualFold(uri.Scheme, uriScheme) {
-			named = append(named, uri.String())
-		}
-	}
-	return named
-}
-
-// checkURI checks that want is the certificate's only identity.
-func checkURI(certificate *x509.Certificate, want string) error {
-	named := identityURIs(certificate)
-	switch {
-	case len(named) == 0:
-		return fmt.Errorf("certificate has no %s URI SAN, want %s; for DNS or SPIFFE names, set TLS.Mapper", roleOf(want), want)
-	case len(named) > 1:
-		return fmt.Errorf("certificate has %d %s URI SANs, want only %s", len(named), roleOf(want), want)
-	case roleOf(named[0]) != roleOf(want):
-		return fmt.Errorf("%w: got %s certificate %s, want %s certificate %s", errRole, roleOf(named[0]), named[0], roleOf(want), want)
-	case splitURI(named[0]).Cluster != splitURI(want).Cluster:
-		return fmt.Errorf("certificate is for %s, want %s: wrong cluster name", named[0], want)
-	case named[0] != want:
-		return fmt.Errorf("certificate is for %s, want %s", named[0], want)
-	}
-	return nil
 }

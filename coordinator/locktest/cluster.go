@@ -20,8 +20,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/osutil"
-	"github.com/palisade-go/palisade/transport"
 )
 
 // These timeouts are generous, for busy machines.
@@ -35,7 +35,7 @@ const (
 type Cluster struct {
 	t         testing.TB
 	opts      options
-	network   *transport.Memory // nil with WithTCP
+	network   *memnet.Network // nil with WithTCP
 	root      string
 	addresses map[coordinator.NodeID]string // of the initial members
 	changed   wait.Signal                   // wakes Await
@@ -67,7 +67,7 @@ func New(t testing.TB, nodes int, opts ...Option) *Cluster {
 		t.Fatalf("locktest: WithTCP cannot be used in a synctest bubble: virtual time does not advance while a goroutine waits for a socket")
 	}
 	if !c.opts.tcp {
-		c.network = transport.NewMemory(c.opts.seed)
+		c.network = memnet.New(c.opts.seed)
 	}
 	logs := &logTail{}
 	if c.opts.logger == nil {
@@ -175,14 +175,12 @@ func (c *Cluster) cleanUp(logs *logTail) {
 	}
 }
 
-// stopAll stops the nodes and the network.
+// stopAll heals the network and stops the nodes.
 func (c *Cluster) stopAll() error {
-	if c.network == nil {
-		return c.stopNodes()
+	if c.network != nil {
+		c.network.HealAll()
 	}
-	// Heal first, so that no node waits for an unreachable peer.
-	c.network.HealAll()
-	return errors.Join(c.stopNodes(), c.network.Close())
+	return c.stopNodes()
 }
 
 // stopNodes kills all running nodes concurrently.

@@ -3,41 +3,36 @@ package locktest
 import (
 	"time"
 
-	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/internal/memnet"
 )
 
-// Partition breaks the connections from one node to another and refuses new ones.
-// Frames in flight are lost. The opposite direction is unaffected.
+// Partition resets the connections that one node has dialed to another and refuses new ones, as a
+// firewall does. Data in flight is lost. The connections that the other node dials still work.
 func (c *Cluster) Partition(from, to int) {
 	c.t.Helper()
 	c.memory("Partition").Partition(c.address(from), c.address(to))
 }
 
-// BlackHole silently drops all frames from one node to another. The two cannot
-// establish new connections, but existing ones still work in the opposite
-// direction.
+// BlackHole silently holds back all data from one node to another until Heal. The two cannot
+// establish new connections. Existing ones still work in the opposite
+// direction, until they time out after 6 to 8 seconds.
 func (c *Cluster) BlackHole(from, to int) {
 	c.t.Helper()
 	c.memory("BlackHole").BlackHole(c.address(from), c.address(to))
 }
 
-// Delay delays each frame by a random duration between shortest and longest.
-// Frames on the same connection stay in order.
+// Delay delays the data from one node to another by a random duration between shortest and
+// longest. Data on the same connection stays in order.
 func (c *Cluster) Delay(from, to int, shortest, longest time.Duration) {
 	c.t.Helper()
 	c.memory("Delay").Delay(c.address(from), c.address(to), shortest, longest)
 }
 
-// Drop silently drops each frame with the given probability, from 0 to 1.
+// Drop loses each message from one node to another with the given probability, from 0 to 1. That
+// breaks its connection.
 func (c *Cluster) Drop(from, to int, probability float64) {
 	c.t.Helper()
 	c.memory("Drop").Drop(c.address(from), c.address(to), probability)
-}
-
-// Duplicate delivers each frame twice with the given probability, from 0 to 1.
-func (c *Cluster) Duplicate(from, to int, probability float64) {
-	c.t.Helper()
-	c.memory("Duplicate").Duplicate(c.address(from), c.address(to), probability)
 }
 
 // Isolate applies BlackHole in both directions between a node and all others.
@@ -52,14 +47,25 @@ func (c *Cluster) Heal() {
 	c.memory("Heal").HealAll()
 }
 
+// Traffic counts the messages in one direction, including the heartbeat that each connection
+// carries every 2 seconds.
+type Traffic struct {
+	Sent    uint64 // messages
+	Bytes   uint64 // in those messages
+	Dropped uint64 // messages held back by BlackHole or Isolate, or lost to Drop
+	Delayed uint64 // messages affected by Delay
+	Dials   uint64 // connections established
+	Resets  uint64 // connections broken by Partition or Drop
+}
+
 // Traffic returns the network counters for one direction since New.
-func (c *Cluster) Traffic(from, to int) transport.Stats {
+func (c *Cluster) Traffic(from, to int) Traffic {
 	c.t.Helper()
-	return c.memory("Traffic").Stats(c.address(from), c.address(to))
+	return Traffic(c.memory("Traffic").Stats(c.address(from), c.address(to)))
 }
 
 // memory returns the in-memory network. With TCP it fails the test.
-func (c *Cluster) memory(method string) *transport.Memory {
+func (c *Cluster) memory(method string) *memnet.Network {
 	c.t.Helper()
 	if c.network == nil {
 		c.t.Fatalf("locktest: %s requires the in-memory network", method)

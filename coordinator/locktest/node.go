@@ -184,20 +184,20 @@ func (n *Node) start() error {
 		// A sync takes no virtual time and Kill loses no writes, so it would only slow the test down.
 		env.FileSystems = host.FileSystems{Log: nosync.PebbleFS, Store: nosync.PebbleFS, Engine: nosync.DragonboatFS}
 	}
-	if memory := n.cluster.network; memory != nil {
-		env.Network = memory.Join
-		env.Dialer = func(self transport.Identity) transport.StreamDialer { return memory.Dialer(self, address) }
-		env.LookupHost = func(_ context.Context, host string) ([]string, error) { return []string{host}, nil }
+	ctxAt := func(address string) context.Context {
+		if network := n.cluster.network; network != nil {
+			env.Network = network.Host(address)
+		}
+		return hooks.With(context.Background(), env)
 	}
-	ctx := hooks.With(context.Background(), env)
 	var err error
 	if n.IsClient() {
 		cfg := n.clientConfig()
-		n.cluster.leaks.track(func() { r.coordinator, err = coordinator.Connect(ctx, cfg) })
+		n.cluster.leaks.track(func() { r.coordinator, err = coordinator.Connect(ctxAt(address), cfg) })
 	} else {
 		cfg := n.config()
 		address = cfg.Peers[cfg.NodeID]
-		n.cluster.leaks.track(func() { r.coordinator, err = member.Open(ctx, cfg) })
+		n.cluster.leaks.track(func() { r.coordinator, err = member.Open(ctxAt(address), cfg) })
 	}
 	if err != nil {
 		return err

@@ -76,7 +76,7 @@ func (c Config) openHost(ctx context.Context, p bridge.Process) (bridge.Host, er
 		Peers:           peers,
 		ClientLimits:    relay.Limits(c.ClientLimits),
 		Listen:          c.Listen,
-		TLS:             p.TLS,
+		Endpoint:        p.Endpoint,
 		Bootstrap:       c.bootstrap(),
 		Join:            c.Join,
 		ElectionTimeout: c.ElectionTimeout,

@@ -22,8 +22,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/metrics"
 	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/internal/tlstest"
 	"github.com/palisade-go/palisade/token"
-	"github.com/palisade-go/palisade/transport/transporttest"
 )
 
 func TestMain(m *testing.M) {
@@ -236,7 +236,7 @@ func TestMetrics_Client(t *testing.T) {
 
 func TestMetrics_CertificateExpiry(t *testing.T) {
 	m, expires := metrics.New(), time.Now().Add(1000*time.Hour*24)
-	files := transporttest.NewCA(t).Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "billing", Client: "worker", NotAfter: expires})
+	files := tlstest.NewCA(t).Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: "billing", Client: "worker", NotAfter: expires})
 	client, err := coordinator.Connect(t.Context(), coordinator.ClientConfig{Cluster: "billing", Seeds: testutil.ReserveAddrs(t, 1), TLS: files})
 	require.NoError(t, err)
 	defer client.Close()

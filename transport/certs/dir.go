@@ -44,8 +44,8 @@ type Request struct {
 	Cluster string
 
 	Members []uint64 // node IDs
-	Clients []string // names; see transport.ClientURI
-	Admins  []string // names; see transport.AdminURI
+	Clients []string // names; see transport.Identity.URI
+	Admins  []string // names; see transport.Identity.URI
 
 	// Validity is the lifetime of new certificates, limited by the CA's. The default is
 	// DefaultValidity.

@@ -17,9 +17,9 @@ import (
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/internal/tlstest"
 	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/certs"
-	"github.com/palisade-go/palisade/transport/transporttest"
 )
 
 // mainEnv makes the test binary act as palisadectl.
@@ -105,9 +105,9 @@ func awaitStatus(t *testing.T, want int, text string) {
 }
 
 func TestNameRules(t *testing.T) {
-	ca, addr := transporttest.NewCA(t), testutil.ReserveAddrs(t, 1)[0]
+	ca, addr := tlstest.NewCA(t), testutil.ReserveAddrs(t, 1)[0]
 	issue := func(name string) transport.TLS {
-		return ca.Issue(t, t.TempDir(), transporttest.CertSpec{DNSNames: []string{name + ".test"}, URIs: []string{"spiffe://test/" + name}})
+		return ca.Issue(t, t.TempDir(), tlstest.CertSpec{DNSNames: []string{name + ".test"}, URIs: []string{"spiffe://test/" + name}})
 	}
 	node, alice := issue("node-1"), issue("ops-alice")
 	node.Mapper = transport.DNSMapper(transport.NameRules{Members: []string{"node-{id}.test"}, Admins: []string{"ops-{name}.test"}})

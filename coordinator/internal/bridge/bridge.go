@@ -48,9 +48,9 @@ type Member struct {
 
 // Process is what a Host shares with the callers' side of its process.
 type Process struct {
-	TLS    transport.TLS
-	Logger *slog.Logger // never blocks
-	Env    hooks.Env
+	Endpoint *transport.Endpoint // nil if the member has no TLS setting, and so no network
+	Logger   *slog.Logger        // never blocks
+	Env      hooks.Env
 	// WrapRejection converts a rejected handshake into a *protocol.PeerRejectedError.
 	WrapRejection func(*transport.RejectedError) error
 }
@@ -58,7 +58,6 @@ type Process struct {
 // Host is implemented by package host.
 type Host interface {
 	protocol.Host
-	transport.StreamDialer // reaches the relays of other members
 	// Controls returns the test controls. kill becomes Controls.Kill.
 	Controls(kill func() error) hooks.Controls
 }

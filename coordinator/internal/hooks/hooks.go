@@ -5,10 +5,10 @@ package hooks
 
 import (
 	"context"
-	"net"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -20,13 +20,13 @@ type Env struct {
 	Clock clock.Clock
 	// Wall returns the wall-clock time, which is used only for display.
 	Wall func() time.Time
-	// Network replaces the TCP transport.
-	Network func(transport.Endpoint) (transport.Network, error)
-	// Dialer replaces the TCP dialer for streams, on which a process uses a relay or a member
-	// exchanges reports. Members dial both, so it must be set if Network is.
-	Dialer func(transport.Identity) transport.StreamDialer
-	// LookupHost resolves the host name of a seed.
-	LookupHost func(ctx context.Context, host string) ([]string, error)
+	// Network replaces TCP and DNS.
+	Network transport.Network
+	// ProtocolVersion is the version that the process announces. The default is protocol.Version.
+	ProtocolVersion uint16
+	// InterceptRaft is called in place of send for each frame of Raft messages or snapshot chunks
+	// that a member sends to address. It lets a test inspect, drop or repeat single messages.
+	InterceptRaft func(address, service string, frame []byte, send func([]byte) error) error
 	// SnapshotEntries is the number of log entries between snapshots.
 	SnapshotEntries uint64
 	// MachineVersion is the newest machine version that the node claims to support. The
@@ -105,8 +105,8 @@ func From(ctx context.Context) Env {
 	if env.Wall == nil {
 		env.Wall = time.Now
 	}
-	if env.LookupHost == nil {
-		env.LookupHost = net.DefaultResolver.LookupHost
+	if env.ProtocolVersion == 0 {
+		env.ProtocolVersion = protocol.Version
 	}
 	if env.MachineVersion == 0 {
 		env.MachineVersion = statemachine.CurrentVersion

@@ -137,6 +137,18 @@ var (
 	ErrDiskSpace      = errors.New("low disk space")
 )
 
+// Version is the version of the protocols of all services. A release that changes one of them
+// increments it, and must still speak the version before; see transport.Config.Version.
+const Version = 1
+
+// The services that a member offers on its transport.Endpoint. Clients may use only the first.
+const (
+	ServiceRelay    = "relay"    // see package wire
+	ServiceReports  = "reports"  // see package admission
+	ServiceRaft     = "raft"     // Raft messages, from the dialer to the listener
+	ServiceSnapshot = "snapshot" // the chunks of one snapshot
+)
+
 // Handshake rejection codes, in addition to those of package transport. They are
 // part of the wire format and must not be renumbered.
 const (

@@ -47,17 +47,15 @@ import (
 
 // Config configures a Router. Its functions must not block.
 type Config struct {
-	Process statemachine.Process
-	Secret  wire.Secret
-	Dialer  transport.StreamDialer
-	Logger  *slog.Logger
+	Process  statemachine.Process
+	Secret   wire.Secret
+	Endpoint *transport.Endpoint // nil on a member without a network, which has nobody to dial
+	Logger   *slog.Logger
 
 	// Local is the member's own host. It is nil on a client.
 	Local protocol.Host
 	// Seeds are the addresses through which a client finds the cluster.
 	Seeds []string
-	// LookupHost resolves a seed's host name. It may block until ctx is done.
-	LookupHost func(ctx context.Context, host string) ([]string, error)
 
 	// NewSink is called once for each group, in order, before Connected becomes true.
 	NewSink func(protocol.Cluster, *Route) Sink
@@ -116,7 +114,8 @@ type member struct {
 }
 
 const (
-	dialTimeout = 5 * time.Second
+	// successorTimeout is how long a connection to a recovered cluster waits for Successor.
+	successorTimeout = 5 * time.Second
 	// seedStagger is how long a dial to one seed may take before the next one starts.
 	// The value is from RFC 8305.
 	seedStagger = 250 * time.Millisecond
@@ -177,7 +176,7 @@ func (r *Router) updateLocked(cluster protocol.Cluster) {
 	old := r.latest.Swap(&cluster) // nil in the first call, when there are no members or routes yet
 	for id, m := range r.members {
 		// When a member is replaced, its old process may keep running without learning of it. It
-		// answers pings, so its connection would stay open, and the new process, which has the
+		// sends heartbeats, so its connection would stay open, and the new process, which has the
 		// same ID, would never be dialed.
 		_, listed := cluster.Members[id]
 		replaced := cluster.Directories[id] != old.Directories[id]
@@ -424,9 +423,7 @@ func (r *Router) reportsSeed(err error) bool {
 	return err != nil && !r.Connected() || errors.Is(err, protocol.ErrClusterChanged)
 }
 
-// reach returns the means of reaching a member, for a probe. If that is a connection, reach also
-// pings it. A connection that silently drops packets would fail every probe; the unanswered ping
-// closes it, so that a later probe dials again.
+// reach returns the means of reaching a member, for a probe.
 func (r *Router) reach(ctx context.Context, id statemachine.NodeID) (protocol.Member, error) {
 	if id == r.cfg.Process.Node {
 		return r.local, nil
@@ -435,7 +432,6 @@ func (r *Router) reach(ctx context.Context, id statemachine.NodeID) (protocol.Me
 	if err != nil {
 		return nil, err
 	}
-	conn.Ping()
 	return conn, nil
 }
 
@@ -505,9 +501,7 @@ func (r *Router) logFailure(address string, previous, err error) {
 // dial connects to address and registers the connection under the ID of the member
 // that answers.
 func (r *Router) dial(ctx context.Context, address string) (statemachine.NodeID, error) {
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-	defer cancel()
-	conn, err := remote.Dial(ctx, r.cfg.Dialer, address, r.cfg.Secret, r.cfg.Process.Instance)
+	conn, err := remote.Dial(ctx, r.cfg.Endpoint, address, r.cfg.Secret, r.cfg.Process.Instance)
 	if err != nil {
 		return 0, err
 	}
@@ -519,6 +513,7 @@ func (r *Router) dial(ctx context.Context, address string) (statemachine.NodeID,
 		select {
 		case r.recovered <- conn:
 			used, err = true, nil
+		case <-time.After(successorTimeout):
 		case <-ctx.Done():
 		}
 	}
@@ -651,9 +646,7 @@ func (r *Router) dialSeeds(done func() bool) {
 	}
 	staggered(ctx, r.cfg.Seeds, func(seed string) {
 		host, port, _ := net.SplitHostPort(seed) // validated by Connect
-		bounded, cancel := context.WithTimeout(ctx, dialTimeout)
-		defer cancel()
-		hosts, err := r.cfg.LookupHost(bounded, host)
+		hosts, err := r.cfg.Endpoint.LookupHost(ctx, host)
 		record(seed, err)
 		staggered(ctx, hosts, func(host string) {
 			address := net.JoinHostPort(host, port)

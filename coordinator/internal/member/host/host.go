@@ -6,7 +6,6 @@
 // A Host creates, starts and stops these parts. Each has at most one lock, and none refers
 // to the Host:
 //
-//	network        listens and dials
 //	catalogInbox   holds the best catalog that peers have sent
 //	catalogStore   stores new catalogs, and tells whether the node is a member
 //	reporter       describes the node to its peers
@@ -19,13 +18,12 @@
 // Those with background work have a method, usually named step, that type loops calls after
 // every change in the state of this node or a peer.
 //
-// A Host starts in three stages. Open locks the data directory. Start listens, and begins to
+// A Host starts in three stages. Open binds the address and locks the data directory. Start begins to
 // exchange reports with the peers through an admission.Gate. Once the node has stored the
 // catalog of a running cluster, startRaft starts the replicas.
 package host
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -59,7 +57,7 @@ type Config struct {
 	Peers           map[statemachine.NodeID]string
 	Listen          string // empty if the node has no network
 	ClientLimits    relay.Limits
-	TLS             transport.TLS
+	Endpoint        *transport.Endpoint // may be nil if Listen is empty; Close closes it
 	Bootstrap       catalog.Bootstrap
 	Join            bool
 	ElectionTimeout time.Duration
@@ -99,7 +97,6 @@ type Host struct {
 	shortage *shortage.Waiter
 
 	loops     *loops
-	network   *network
 	gate      *admission.Gate
 	catalogs  *catalogStore
 	reporter  *reporter
@@ -133,7 +130,7 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	if err := diskspace.Check(cfg.Env.Gauge, cfg.Dir); err != nil {
 		return nil, err
 	}
-	if err := cfg.checkListen(ctx); err != nil {
+	if err := cfg.listen(ctx); err != nil {
 		return nil, err
 	}
 
@@ -161,15 +158,12 @@ func (h *Host) createParts() {
 	h.loops = newLoops(h.id, cfg.ElectionTimeout)
 	changed := &h.loops.changed
 	h.raft = newRaftHandle(cfg.Env.Clock)
-	h.network = &network{cfg: cfg}
 	h.reporter = &reporter{cfg: cfg, id: h.id, raft: h.raft, changed: changed, progress: map[statemachine.GroupID]catalog.ReplicaReport{}}
 	inbox := &catalogInbox{cfg: cfg, id: h.id, changed: changed}
 	h.gate = admission.New(admission.Config{
-		Identity:  h.id,
-		Addresses: cfg.Peers,
-		Dial: func(ctx context.Context, to string) (transport.Stream, error) {
-			return h.network.dial(ctx, to, reportService)
-		},
+		Identity:         h.id,
+		Addresses:        cfg.Peers,
+		Endpoint:         cfg.Endpoint,
 		RetryInterval:    cfg.ElectionTimeout / redialsPerElection,
 		ExchangeInterval: exchangeInterval,
 		OnCatalog:        inbox.offer,
@@ -234,8 +228,8 @@ func (cfg *Config) checkMachineVersion(c *catalog.Catalog) error {
 func (h *Host) Start(l protocol.Listener) error {
 	h.listener = l
 	h.publisher.listener = l
-	if err := h.network.open(h.id, h.gate, h.serveRelay); err != nil {
-		return err
+	if h.cfg.Endpoint != nil {
+		h.cfg.Endpoint.Serve(h.serve)
 	}
 	if err := h.catalogs.update(h.loops.ctx); err != nil {
 		return err
@@ -303,7 +297,8 @@ func (h *Host) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		Unreachable:     h.gate.Unreachable,
 		DetectSlow:      !cfg.Env.DisableLeaderBalancing,
 		PeerSlow:        h.gate.Slow,
-		Network:         h.gate.Network(h.network.raft),
+		Network:         h.gate,
+		Intercept:       cfg.Env.InterceptRaft,
 		Store:           h.store,
 		ElectionTimeout: cfg.ElectionTimeout,
 		Logger:          cfg.Logger,
@@ -365,23 +360,6 @@ func (h *Host) recordStarted(c *catalog.Catalog) error {
 		return s.Started > before
 	}
 	return h.shortage.Do(func() error { return h.id.Update(change) }) // each attempt writes a new file
-}
-
-var errNotRunning = errors.New("member is starting or stopping")
-
-// serveRelay serves the requests of another process, if this node is a running member.
-func (h *Host) serveRelay(stream transport.Stream) {
-	err := h.catalogs.memberErr(h.id.State())
-	if err != nil || h.raft.node() == nil || h.loops.ctx.Err() != nil {
-		relay.Refuse(stream, cmp.Or(err, errNotRunning))
-		return
-	}
-	h.relay.Load().Serve(stream)
-}
-
-// DialStream implements transport.StreamDialer for the node's router.
-func (h *Host) DialStream(ctx context.Context, to string) (transport.Stream, error) {
-	return h.network.dial(ctx, to, relayService)
 }
 
 // Health implements protocol.Host.
@@ -447,7 +425,9 @@ func (h *Host) Close() (err error) {
 		err = node.Close()
 	}
 	h.loops.running.Wait()
-	err = errors.Join(err, h.network.close())
+	if h.cfg.Endpoint != nil {
+		h.cfg.Endpoint.Close() // waits for the calls of h.serve, which write the identity file
+	}
 	h.gate.Close()
 	return errors.Join(err, h.store.Close(), h.id.Close())
 }

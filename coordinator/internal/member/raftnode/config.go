@@ -17,7 +17,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftlog"
 	"github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/transport"
 )
 
 // Config configures a Node. Fields are required unless they document a default.
@@ -46,7 +45,9 @@ type Config struct {
 	// Address is the address at which peers reach this node.
 	Address string
 	// Network carries Raft messages and authenticates their sender.
-	Network transport.Network
+	Network Network
+	// Intercept, if set, is called in place of sending a frame; see hooks.Env.InterceptRaft.
+	Intercept func(address, service string, frame []byte, send func([]byte) error) error
 	// Unreachable reports whether the last attempt to dial a member failed. It is
 	// used to detect a dead leader in a quiesced group. If nil, all members are
 	// assumed to be reachable.

@@ -229,7 +229,7 @@ func (mr *messageRules) reportUnreachable(group, replica uint64) {
 
 // incoming applies the rules to a batch from a peer, and passes the remaining messages to
 // Dragonboat. If any message is invalid, it passes none and returns an error.
-func (mr *messageRules) incoming(from transport.Peer, batch raftpb.MessageBatch) error {
+func (mr *messageRules) incoming(from transport.Identity, batch raftpb.MessageBatch) error {
 	if batch.DeploymentId != mr.local.deployment {
 		return errors.New("belongs to another cluster")
 	}
@@ -284,7 +284,7 @@ func (mr *messageRules) withhold(m raftpb.Message) bool {
 
 // incomingChunk checks a snapshot chunk from a peer. It returns the replica that may store
 // the chunk, or nil if there is none.
-func (mr *messageRules) incomingChunk(from transport.Peer, chunk *raftpb.Chunk) (*replica, error) {
+func (mr *messageRules) incomingChunk(from transport.Identity, chunk *raftpb.Chunk) (*replica, error) {
 	if err := mr.checkRoute(from, chunk.ShardID, chunk.From, chunk.ReplicaID); err != nil {
 		return nil, err
 	}
@@ -320,7 +320,7 @@ var peerMessageTypes = map[raftpb.MessageType]bool{
 }
 
 // validate rejects a message that no correct peer sends. Dragonboat would panic on it.
-func (mr *messageRules) validate(from transport.Peer, m *raftpb.Message) error {
+func (mr *messageRules) validate(from transport.Identity, m *raftpb.Message) error {
 	if !peerMessageTypes[m.Type] {
 		return fmt.Errorf("unexpected message type %v", m.Type)
 	}
@@ -328,7 +328,7 @@ func (mr *messageRules) validate(from transport.Peer, m *raftpb.Message) error {
 }
 
 // checkRoute verifies the group, sender and recipient of a message or chunk.
-func (mr *messageRules) checkRoute(peer transport.Peer, group, from, to uint64) error {
+func (mr *messageRules) checkRoute(peer transport.Identity, group, from, to uint64) error {
 	sender := catalog.ReplicaID(from).Node()
 	recipient := catalog.ReplicaID(to).Node()
 	switch {

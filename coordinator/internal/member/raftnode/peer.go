@@ -9,7 +9,6 @@ import (
 	"github.com/lni/dragonboat/v4/raftpb"
 
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
-	"github.com/palisade-go/palisade/transport"
 )
 
 // link sends messages to one peer and reconnects as needed. It dials lazily and
@@ -23,10 +22,10 @@ import (
 type link struct {
 	ctx         context.Context
 	cancel      context.CancelFunc
-	dial        func(context.Context) (transport.Conn, error)
+	dial        func(context.Context) (*outbound, error)
 	unreachable func(group, replica uint64)
 
-	out         outbound        // out.conn is nil while disconnected
+	out         *outbound       // nil while disconnected
 	dialing     chan dialResult // nil unless a dial has started and its result is unread
 	tick        time.Duration   // initial backoff, and how long a batch waits for a dial
 	backoff     wait.Backoff
@@ -36,14 +35,14 @@ type link struct {
 }
 
 type dialResult struct {
-	conn transport.Conn
+	conn *outbound
 	err  error
 }
 
 var _ raftio.IConnection = (*link)(nil)
 
 func newLink(ctx context.Context, election time.Duration,
-	dial func(context.Context) (transport.Conn, error), unreachable func(group, replica uint64)) *link {
+	dial func(context.Context) (*outbound, error), unreachable func(group, replica uint64)) *link {
 	ctx, cancel := context.WithCancel(ctx)
 	tick := election / electionTicks
 	backoff := wait.Backoff{Base: tick, Limit: maxBackoffTicks * tick}
@@ -58,7 +57,7 @@ func newLink(ctx context.Context, election time.Duration,
 // wake a group.
 func (s *link) SendMessageBatch(batch raftpb.MessageBatch) error {
 	for range 2 {
-		if s.out.conn == nil && !s.connect() {
+		if s.out == nil && !s.connect() {
 			s.reportUnreachable(batch)
 			return nil
 		}
@@ -89,7 +88,7 @@ func (s *link) connect() bool {
 			s.backOff()
 			return false
 		}
-		s.out.conn = done.conn
+		s.out = done.conn
 		s.backoff.Reset()
 		return true
 	case <-timer.C:
@@ -133,7 +132,7 @@ func (s *link) backOff() {
 
 func (s *link) disconnect() {
 	s.out.Close()
-	s.out.conn = nil
+	s.out = nil
 	clear(s.reported)
 }
 
@@ -151,14 +150,14 @@ func (s *link) reportUnreachable(batch raftpb.MessageBatch) {
 // for it.
 func (s *link) Close() {
 	s.cancel()
-	if s.out.conn != nil {
+	if s.out != nil {
 		s.disconnect()
 	}
 	if s.dialing == nil {
 		return
 	}
 	if done := <-s.dialing; done.conn != nil {
-		_ = done.conn.Close()
+		done.conn.Close()
 	}
 }
 
@@ -176,7 +175,7 @@ func (c *connection) SendMessageBatch(batch raftpb.MessageBatch) error {
 	c.sending <- struct{}{}
 	defer func() { <-c.sending }()
 	err := c.link.SendMessageBatch(batch)
-	dialFailed := c.out.conn == nil && c.dialing == nil
+	dialFailed := c.out == nil && c.dialing == nil
 	if dialFailed {
 		c.rules.recordDialFailure(batch.Requests)
 	}
@@ -233,7 +232,7 @@ func (p *linkPool) release(s *sharedLink) {
 // closes disconnected ones, whose backoff would be stale when they are reused.
 func (p *linkPool) pruneLocked() {
 	for address, s := range p.links {
-		if s.users == 0 && (s.out.conn == nil || !p.inUse(address)) {
+		if s.users == 0 && (s.out == nil || !p.inUse(address)) {
 			s.Close()
 			delete(p.links, address)
 		}

@@ -72,7 +72,7 @@ func (b *tieBreaker) deliverLater(batch raftpb.MessageBatch) {
 	})
 }
 
-// close drops delayed requests. raftTransport.listener must already be closed, so that no
+// close drops delayed requests. The node must have stopped receiving, so that no
 // call to deliverLater follows.
 func (b *tieBreaker) close() {
 	b.cancel()

@@ -6,8 +6,8 @@ import (
 
 	"github.com/lni/dragonboat/v4/raftpb"
 
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/transport"
 )
 
 // sideSender sends side messages, which are the messages to peers that Dragonboat did not
@@ -42,13 +42,10 @@ func (s *sideSender) dialAndSend(ctx context.Context, member statemachine.NodeID
 	if err != nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-	defer cancel()
-	conn, err := s.raft.network.Dial(ctx, s.raft.address, address, transport.KindRaft)
+	out, err := s.raft.dial(ctx, address, protocol.ServiceRaft)
 	if err != nil {
 		return
 	}
-	out := outbound{conn: closeWithContext(ctx, conn)}
 	defer out.Close()
 	_ = out.sendBatch(newBatch(s.deployment, messages))
 }

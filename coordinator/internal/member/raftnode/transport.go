@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"time"
 
 	"github.com/lni/dragonboat/v4/config"
@@ -12,22 +11,29 @@ import (
 	"github.com/lni/dragonboat/v4/raftpb"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
 
-const dialTimeout = 5 * time.Second
+// Network carries the frames of Raft between admitted members. admission.Gate implements it.
+type Network interface {
+	// DialRaft opens a stream to protocol.ServiceRaft or protocol.ServiceSnapshot of a member.
+	DialRaft(ctx context.Context, address, service string) (*transport.Stream, error)
+	// HandleRaft sets the function that receives the frames of inbound streams, which may be nil.
+	// It waits for the running calls of the previous one.
+	HandleRaft(receive func(stream *transport.Stream, service string, frame []byte) error)
+}
 
-// raftTransport implements Dragonboat's transport on a transport.Network. It is also its own
+// raftTransport implements Dragonboat's transport on a Network. It is also its own
 // factory, so that it exists before the NodeHost does.
 type raftTransport struct {
-	network  transport.Network
-	address  string // advertised to peers
-	election time.Duration
-	rules    *messageRules
-	pool     *linkPool
-	inbound  *inbound  // set by Create
-	listener io.Closer // nil before Start and after Close
+	network   Network
+	intercept func(address, service string, frame []byte, send func([]byte) error) error
+	election  time.Duration
+	rules     *messageRules
+	pool      *linkPool
+	inbound   *inbound // set by Create
 }
 
 func newRaftTransport(cfg Config, groups groupTable, rules *messageRules) *raftTransport {
@@ -41,11 +47,11 @@ func newRaftTransport(cfg Config, groups groupTable, rules *messageRules) *raftT
 		return false
 	}
 	return &raftTransport{
-		network:  cfg.Network,
-		address:  cfg.Address,
-		election: cfg.ElectionTimeout,
-		rules:    rules,
-		pool:     newLinkPool(isMemberAddress),
+		network:   cfg.Network,
+		intercept: cfg.Intercept,
+		election:  cfg.ElectionTimeout,
+		rules:     rules,
+		pool:      newLinkPool(isMemberAddress),
 	}
 }
 
@@ -66,13 +72,9 @@ func (t *raftTransport) Validate(address string) bool { return validAddress(addr
 
 func (t *raftTransport) Name() string { return "palisade" }
 
-// Start begins listening. Dragonboat calls Close even if Start fails.
+// Start begins to receive messages.
 func (t *raftTransport) Start() error {
-	listener, err := t.network.Listen(t.address, t.inbound)
-	if err != nil {
-		return fmt.Errorf("raftnode: listen on %s: %w", t.address, err)
-	}
-	t.listener = listener
+	t.network.HandleRaft(t.inbound.receive)
 	return nil
 }
 
@@ -80,61 +82,38 @@ func (t *raftTransport) Start() error {
 // closed all connections.
 func (t *raftTransport) Close() error {
 	t.pool.close()
-	if t.listener == nil {
-		return nil
-	}
-	err := t.listener.Close()
-	t.listener = nil
+	t.network.HandleRaft(nil)
 	t.rules.tieBreaker.close()
-	return err
+	return nil
 }
 
-func (t *raftTransport) dial(ctx context.Context, target string, kind transport.Kind) (transport.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-	defer cancel()
-	conn, err := t.network.Dial(ctx, t.address, target, kind)
+// dial opens a stream to a service of the member at address. On shutdown Dragonboat
+// cancels ctx and waits for sends in progress. The stream closes with ctx, so
+// that a slow peer cannot block the shutdown.
+func (t *raftTransport) dial(ctx context.Context, address, service string) (*outbound, error) {
+	stream, err := t.network.DialRaft(ctx, address, service)
 	if err != nil {
-		return nil, fmt.Errorf("raftnode: dial %s: %w", target, err)
+		return nil, fmt.Errorf("raftnode: dial %s: %w", address, err)
 	}
-	return conn, nil
+	stream.CloseOnDone(ctx)
+	out := &outbound{stream: stream, sendFrame: stream.Send}
+	if t.intercept != nil {
+		out.sendFrame = func(frame []byte) error { return t.intercept(address, service, frame, stream.Send) }
+	}
+	// The peer sends only heartbeats. Receive closes the stream when they stop.
+	go func() { _, _ = stream.Receive(0) }()
+	return out, nil
 }
 
 // GetConnection implements raftio.ITransport. The connection dials lazily.
 // Connections to one target share a link, so ctx must last until shutdown.
 func (t *raftTransport) GetConnection(ctx context.Context, target string) (raftio.IConnection, error) {
 	s := t.pool.acquire(target, func() *link {
-		return newLink(ctx, t.election, func(ctx context.Context) (transport.Conn, error) {
-			return t.dial(ctx, target, transport.KindRaft)
+		return newLink(ctx, t.election, func(ctx context.Context) (*outbound, error) {
+			return t.dial(ctx, target, protocol.ServiceRaft)
 		}, t.rules.reportUnreachable)
 	})
 	return &connection{sharedLink: s, pool: t.pool, rules: t.rules}, nil
-}
-
-// GetSnapshotConnection implements raftio.ITransport. On shutdown Dragonboat
-// cancels ctx and waits for sends in progress. The connection closes with ctx so
-// that a slow peer cannot block the shutdown.
-func (t *raftTransport) GetSnapshotConnection(ctx context.Context, target string) (raftio.ISnapshotConnection, error) {
-	conn, err := t.dial(ctx, target, transport.KindSnapshot)
-	if err != nil {
-		return nil, err
-	}
-	return &outbound{conn: closeWithContext(ctx, conn)}, nil
-}
-
-// contextConn is a connection that closes when a context ends.
-type contextConn struct {
-	transport.Conn
-	stop func() bool
-}
-
-func closeWithContext(ctx context.Context, conn transport.Conn) contextConn {
-	return contextConn{conn, context.AfterFunc(ctx, func() { _ = conn.Close() })}
-}
-
-// Close implements transport.Conn.
-func (l contextConn) Close() error {
-	l.stop()
-	return l.Conn.Close()
 }
 
 // inbound decodes the frames from peers and passes them to the rules. An error closes the
@@ -144,22 +123,16 @@ type inbound struct {
 	chunks raftio.ChunkHandler
 }
 
-var _ transport.Handler = (*inbound)(nil)
-
 var errInvalidMessage = errors.New("raftnode: invalid message")
 
-// Receive implements transport.Handler.
-func (i *inbound) Receive(from transport.Peer, kind transport.Kind, frame []byte) error {
-	switch kind {
-	case transport.KindRaft:
-		return i.receiveMessages(from, frame)
-	case transport.KindSnapshot:
-		return i.receiveChunk(from, frame)
+func (i *inbound) receive(stream *transport.Stream, service string, frame []byte) error {
+	if service == protocol.ServiceSnapshot {
+		return i.receiveChunk(stream.Peer(), frame)
 	}
-	return fmt.Errorf("%w: from %s: unexpected frame kind %d", errInvalidMessage, from, kind)
+	return i.receiveMessages(stream.Peer(), frame)
 }
 
-func (i *inbound) receiveMessages(from transport.Peer, frame []byte) error {
+func (i *inbound) receiveMessages(from transport.Identity, frame []byte) error {
 	var batch raftpb.MessageBatch
 	if err := catchPanic(func() error { return batch.Unmarshal(frame) }); err != nil {
 		return fmt.Errorf("%w: from %s: %w", errInvalidMessage, from, err)
@@ -170,38 +143,16 @@ func (i *inbound) receiveMessages(from transport.Peer, frame []byte) error {
 	return nil
 }
 
-func (i *inbound) receiveChunk(from transport.Peer, frame []byte) error {
-	var chunk raftpb.Chunk
-	if err := catchPanic(func() error { return chunk.Unmarshal(frame) }); err != nil {
-		return fmt.Errorf("%w: from %s: %w", errInvalidMessage, from, err)
-	}
-	r, err := i.rules.incomingChunk(from, &chunk)
-	if err != nil {
-		return fmt.Errorf("%w: from %s: %w", errInvalidMessage, from, err)
-	}
-	if r == nil || !r.receiving.enter() {
-		return fmt.Errorf("%w %d for the snapshot from %s", ErrUnknownGroup, chunk.ShardID, from)
-	}
-	defer r.receiving.leave()
-	if !i.chunks(chunk) {
-		return fmt.Errorf("raftnode: from %s: snapshot chunk rejected", from)
-	}
-	return nil
-}
-
 // outbound encodes messages into the frames of one connection. It is not safe for
 // concurrent use.
 type outbound struct {
-	conn   transport.Conn
-	buffer []byte
+	stream    *transport.Stream
+	sendFrame func([]byte) error // stream.Send, unless a test intercepts it
+	buffer    []byte
 }
 
-var _ raftio.ISnapshotConnection = (*outbound)(nil)
-
-// Close implements raftio.ISnapshotConnection.
-func (o *outbound) Close() {
-	_ = o.conn.Close()
-}
+// Close closes the stream.
+func (o *outbound) Close() { o.stream.Close() }
 
 // maxBuffer is the size of the largest buffer that is kept for reuse.
 const maxBuffer = 1 << 20
@@ -223,7 +174,7 @@ func (o *outbound) send(message marshaler) error {
 	if err != nil {
 		return fmt.Errorf("raftnode: encode message: %w", err)
 	}
-	err = o.conn.Send(o.buffer[:written])
+	err = o.sendFrame(o.buffer[:written])
 	if cap(o.buffer) > maxBuffer {
 		o.buffer = nil
 	}
@@ -245,9 +196,6 @@ func (o *outbound) sendBatch(batch raftpb.MessageBatch) error {
 	batch.Requests = requests[half:]
 	return o.sendBatch(batch)
 }
-
-// SendChunk implements raftio.ISnapshotConnection.
-func (o *outbound) SendChunk(chunk raftpb.Chunk) error { return o.send(&chunk) }
 
 // registry maps replicas to addresses. Replica IDs contain node IDs, so it ignores
 // the addresses that Dragonboat learns from messages.

@@ -15,7 +15,6 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"golang.org/x/time/rate"
 
@@ -39,12 +38,6 @@ const (
 	// maxBufferedBytes bounds the memory for the requests in progress and the unsent
 	// responses of all connections. Above it, the largest consumer is disconnected.
 	maxBufferedBytes = 256 << 20
-
-	helloTimeout = 10 * time.Second
-	// maxRefusing limits the refused connections that wait for a wire.Hello; see Refuse.
-	maxRefusing = 32
-	// refusalTimeout is how long each of them waits.
-	refusalTimeout = time.Second
 
 	// maxEvaluating is the capacity of Server.evaluating.
 	maxEvaluating = 4
@@ -133,37 +126,26 @@ func (s *Server) SetCluster(cluster protocol.Cluster) {
 }
 
 // Serve handles one connection and returns when it ends.
-func (s *Server) Serve(stream transport.Stream) {
-	c := newServerConn(s, stream)
-	if err := s.add(c); err != nil {
-		Refuse(stream, err)
+func (s *Server) Serve(request *transport.Request) {
+	c := newServerConn(s, request.Peer)
+	err := c.readHello(request.Data)
+	if err == nil {
+		err = s.add(c)
+	}
+	if err != nil {
+		Refuse(request, err)
 		s.log(c, err)
 		return
 	}
 	defer s.remove(c)
-	c.serve()
+	c.serve(request)
 	s.log(c, context.Cause(c.ctx))
 }
 
-// refusing counts the calls to Refuse in progress. It is global because the open file
-// limit applies to the process.
-var refusing atomic.Int32
-
-// Refuse tells the peer why it cannot be served at the moment.
-func Refuse(stream transport.Stream, reason error) {
-	// Read the hello first. Closing a socket with unread input can discard the reply.
-	if refusing.Add(1) <= maxRefusing {
-		_, _ = receiveHello(stream, refusalTimeout)
-	}
-	refusing.Add(-1)
-	_ = wire.Send(stream, wire.Welcome{Version: wire.Version, Error: reason.Error()})
-}
-
-func receiveHello(stream transport.Stream, timeout time.Duration) (h wire.Hello, err error) {
-	timer := time.AfterFunc(timeout, func() { _ = stream.Close() })
-	defer timer.Stop()
-	err = wire.Receive(stream, wire.MaxHelloBytes, &h)
-	return h, err
+// Refuse tells the peer why it cannot be served at the moment. It does not reject the handshake,
+// because a client gives up when its seeds reject it.
+func Refuse(request *transport.Request, reason error) {
+	_, _ = request.Accept(wire.Encode(wire.Welcome{Error: reason.Error()}))
 }
 
 // Stop closes all connections and refuses new ones. It does not block.

@@ -39,7 +39,7 @@ const (
 // progress, and for each proposal that waits for a slot of its window.
 type serverConn struct {
 	s       *Server
-	stream  transport.Stream
+	stream  *transport.Stream // set by serve, and closed when ctx is canceled
 	process statemachine.Process
 	owner   statemachine.Owner
 
@@ -72,11 +72,9 @@ type outgoing struct {
 	evaluate func(*wire.Response) error
 }
 
-func newServerConn(s *Server, stream transport.Stream) *serverConn {
-	peer := stream.Peer()
+func newServerConn(s *Server, peer transport.Identity) *serverConn {
 	c := &serverConn{
 		s:           s,
-		stream:      stream,
 		process:     statemachine.Process{Node: statemachine.NodeID(peer.Node), Client: peer.Client},
 		unsubscribe: map[statemachine.GroupID]func(){},
 		submitted:   map[statemachine.GroupID]chan struct{}{},
@@ -89,9 +87,11 @@ func newServerConn(s *Server, stream transport.Stream) *serverConn {
 	return c
 }
 
-func (c *serverConn) serve() {
-	err := c.handshake()
+func (c *serverConn) serve(request *transport.Request) {
+	var err error
+	c.stream, err = request.Accept(wire.Encode(wire.Welcome{Cluster: *c.s.latest.Load()}))
 	if err == nil {
+		c.stream.CloseOnDone(c.ctx)
 		c.wg.Go(func() { c.close(c.writeLoop()) })
 		err = c.readLoop()
 	}
@@ -109,7 +109,6 @@ func (c *serverConn) close(cause error) {
 	c.queue = nil
 	c.s.buffered.Add(-c.buffered.Swap(0))
 	c.mu.Unlock()
-	_ = c.stream.Close()
 }
 
 // charge adds bytes, which is negative when memory is freed, to the memory attributed to the
@@ -125,12 +124,11 @@ func (c *serverConn) charge(bytes int) {
 	c.s.enforceBufferLimit()
 }
 
-func (c *serverConn) handshake() error {
-	h, err := receiveHello(c.stream, helloTimeout)
+// readHello sets the owner and the instance name from an encoded wire.Hello.
+func (c *serverConn) readHello(data []byte) error {
+	var h wire.Hello
+	err := wire.Decode(data, &h)
 	switch {
-	case wire.OtherVersion(h.Version, err):
-		_ = wire.Send(c.stream, wire.Welcome{Version: wire.Version})
-		return fmt.Errorf("%w: client has protocol version %d, member has %d", wire.ErrProtocol, h.Version, wire.Version)
 	case err != nil:
 		return err
 	case len(c.process.Client) > statemachine.MaxNameBytes:
@@ -140,7 +138,7 @@ func (c *serverConn) handshake() error {
 	}
 	c.owner = h.Secret.Owner()
 	c.process.Instance = h.Instance
-	return wire.Send(c.stream, wire.Welcome{Version: wire.Version, Cluster: *c.s.latest.Load()})
+	return nil
 }
 
 func (c *serverConn) readLoop() error {
@@ -164,12 +162,10 @@ func (c *serverConn) readLoop() error {
 }
 
 func (c *serverConn) handle(r wire.Request) error {
-	if r.Op != wire.OpPing && (r.Group < 1 || r.Group > statemachine.GroupID(c.s.cluster.Groups)) {
+	if r.Group < 1 || r.Group > statemachine.GroupID(c.s.cluster.Groups) {
 		return fmt.Errorf("unknown group %d", r.Group)
 	}
 	switch r.Op {
-	case wire.OpPing:
-		c.respond(outgoing{})
 	case wire.OpAttach:
 		c.attach(r.Group)
 	case wire.OpDetach:

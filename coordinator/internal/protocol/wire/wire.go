@@ -4,9 +4,9 @@
 // Messages are CBOR maps keyed by Go field name, and unknown fields are ignored.
 // Renaming a field of any type that they contain changes the protocol.
 //
-// After the transport has authenticated both sides, the process sends a Hello and the
-// member answers with a Welcome. From then on, each frame from the process holds one
-// Request, and each frame from the member holds one or more Responses.
+// The process sends a Hello in the transport's handshake, and the member replies with a Welcome.
+// From then on, each frame from the process holds one Request, and each frame from the member holds
+// one or more Responses.
 //
 // A failed proposal is not reported. The process resends when it learns of a new
 // leader, or after a timeout. Faster retries by thousands of clients would slow down
@@ -29,19 +29,8 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// Version changes when the messages change incompatibly.
-const Version = 1
-
-// OtherVersion reports whether a Hello or Welcome comes from a peer with another Version. v is the
-// message's Version field, and err is the result of receiving it.
-//
-// A message of another version may fail to decode although its Version field was read, so an error
-// does not rule out a mismatch. With an error and a zero v, no version was read.
-func OtherVersion(v uint16, err error) bool { return v != Version && (err == nil || v != 0) }
-
 // Limits that both sides rely on.
 const (
-	MaxHelloBytes = 1 << 10
 	// MaxRequestBytes allows for a full batch, which may end with a large command.
 	MaxRequestBytes = protocol.MaxBatchBytes + 128<<10
 	// MaxWaiters caps Query.MaxWaiters, which keeps the description of one key within a frame.
@@ -70,14 +59,12 @@ func (s Secret) Owner() statemachine.Owner {
 
 // Hello is the first message from the process.
 type Hello struct {
-	Version  uint16
 	Secret   Secret
 	Instance string // distinguishes processes with the same name; for display only
 }
 
 // Welcome answers a Hello.
 type Welcome struct {
-	Version uint16
 	Error   string // set if the server refuses the connection
 	Cluster protocol.Cluster
 }
@@ -87,13 +74,12 @@ type Op uint8
 
 // The request types.
 const (
-	OpPing    Op = 1 // answered by an empty response
-	OpAttach  Op = 2 // subscribes to the session's state and events, and to leader changes
-	OpDetach  Op = 3 // ends that subscription
-	OpPropose Op = 4 // not answered; without a batch, opens a session
-	OpQuery   Op = 5
-	OpCancel  Op = 6 // ends a query or admin request
-	OpAdmin   Op = 7
+	OpAttach  Op = 1 // subscribes to the session's state and events, and to leader changes
+	OpDetach  Op = 2 // ends that subscription
+	OpPropose Op = 3 // not answered; without a batch, opens a session
+	OpQuery   Op = 4
+	OpCancel  Op = 5 // ends a query or admin request
+	OpAdmin   Op = 6
 )
 
 // Request is a message from the process after the handshake.
@@ -245,7 +231,7 @@ var Decoder, _ = cbor.DecOptions{
 }.DecMode()
 
 // Send writes a frame that holds one message.
-func Send(s transport.Stream, message any) error {
+func Send(s *transport.Stream, message any) error {
 	frame, err := cbor.Marshal(message)
 	if err != nil {
 		return err
@@ -254,13 +240,24 @@ func Send(s transport.Stream, message any) error {
 }
 
 // Receive reads a frame that holds one message of at most limit bytes.
-func Receive(s transport.Stream, limit int, message any) error {
+func Receive(s *transport.Stream, limit int, message any) error {
 	frame, err := s.Receive(limit)
 	if err != nil {
 		return err
 	}
-	if err := Decoder.Unmarshal(frame, message); err != nil {
+	return Decode(frame, message)
+}
+
+// Decode decodes data that holds one message.
+func Decode(data []byte, message any) error {
+	if err := Decoder.Unmarshal(data, message); err != nil {
 		return fmt.Errorf("%w: %w", ErrProtocol, err)
 	}
 	return nil
+}
+
+// Encode encodes a Hello or a Welcome, which cannot fail.
+func Encode[M Hello | Welcome](message M) []byte {
+	data, _ := cbor.Marshal(message)
+	return data
 }

@@ -25,9 +25,9 @@ import (
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
 	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/internal/tlstest"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
-	"github.com/palisade-go/palisade/transport/transporttest"
 )
 
 type nodeID = coordinator.NodeID
@@ -83,13 +83,13 @@ func newCluster(t *testing.T) *cluster {
 			require.NoError(t, os.RemoveAll(dir))
 		}
 	})
-	ca := transporttest.NewCA(t)
-	c.clientTLS = ca.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: clusterName, Client: "worker"})
-	c.adminTLS = ca.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: clusterName, Client: "operator", Admin: true})
+	ca := tlstest.NewCA(t)
+	c.clientTLS = ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: clusterName, Client: "worker"})
+	c.adminTLS = ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: clusterName, Client: "operator", Admin: true})
 	for i, addr := range testutil.ReserveAddrs(t, maxMembers) {
 		id := nodeID(i + 1)
 		c.addrs[id] = addr
-		c.tls[id] = ca.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: clusterName, Node: uint64(id)})
+		c.tls[id] = ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: clusterName, Node: uint64(id)})
 		require.NoError(t, os.Mkdir(c.nodeDir(id), 0o700))
 	}
 	c.nextRound()

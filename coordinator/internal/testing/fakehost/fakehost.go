@@ -6,7 +6,6 @@ package fakehost
 import (
 	"context"
 	"fmt"
-	"io"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -16,6 +15,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/fanout"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -131,21 +131,26 @@ type Host struct {
 // SetLag delays later linearizable reads by d. Unless d is 0, proposals time out.
 func (h *Host) SetLag(d time.Duration) { h.lag.Store(int64(d)) }
 
-// Listen passes the member's inbound streams to serve.
-func (h *Host) Listen(t testing.TB, memory *transport.Memory, serve func(transport.Stream)) io.Closer {
+// Listen passes the member's inbound requests to serve, until the returned endpoint is closed.
+func (h *Host) Listen(t testing.TB, network *memnet.Network, serve func(*transport.Request)) *transport.Endpoint {
 	t.Helper()
-	network, err := memory.Join(transport.Endpoint{Cluster: Name, Serve: serve, Self: transport.Hello{
-		ClusterID: [32]byte{1}, Node: uint64(h.id), Directory: [16]byte{1}, Incarnation: 1, BootID: [16]byte{1},
-		Protocol: transport.Versions{Lowest: 1, Highest: 1},
-	}})
+	endpoint := NewEndpoint(t, network, Address(h.id), transport.Identity{Cluster: Name, Node: uint64(h.id)})
+	if _, err := endpoint.Listen(t.Context(), Address(h.id)); err != nil {
+		t.Fatal(err)
+	}
+	endpoint.Serve(serve)
+	return endpoint
+}
+
+// NewEndpoint returns an endpoint without TLS, which is closed when the test ends.
+func NewEndpoint(t testing.TB, network *memnet.Network, address string, self transport.Identity) *transport.Endpoint {
+	t.Helper()
+	endpoint, err := transport.New(t.Context(), transport.Config{Identity: self, TLS: transport.Insecure, Network: network.Host(address)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	listener, err := network.Listen(Address(h.id), struct{ transport.Handler }{}) // there is no Raft traffic
-	if err != nil {
-		t.Fatal(err)
-	}
-	return listener
+	t.Cleanup(endpoint.Close)
+	return endpoint
 }
 
 // Subscribers returns the number of subscriptions in all groups.

@@ -30,8 +30,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/internal/tlstest"
 	"github.com/palisade-go/palisade/transport"
-	"github.com/palisade-go/palisade/transport/transporttest"
 )
 
 // requireRejected asserts that WaitReady fails with a peer rejection for the
@@ -205,10 +205,10 @@ func TestAdmission_AddressChanges(t *testing.T) {
 func TestTLS_DNSNames(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	ca, ctx, expires := transporttest.NewCA(t), harness.Context(t), time.Now().Add(time.Hour).Truncate(time.Second)
+	ca, ctx, expires := tlstest.NewCA(t), harness.Context(t), time.Now().Add(time.Hour).Truncate(time.Second)
 	// An impostor adds a rule of its own, to pass the check of its local certificate.
 	issue := func(name string, extra transport.NameRules) transport.TLS {
-		files := ca.Issue(t, t.TempDir(), transporttest.CertSpec{DNSNames: []string{"locks.test", name}, NotAfter: expires})
+		files := ca.Issue(t, t.TempDir(), tlstest.CertSpec{DNSNames: []string{"locks.test", name}, NotAfter: expires})
 		files.Mapper = transport.DNSMapper(transport.NameRules{
 			Members: append(extra.Members, "node-{id}.locks.test"),
 			Clients: []string{"{name}.apps.test"},
@@ -258,9 +258,9 @@ func TestTLS_DNSNames(t *testing.T) {
 func TestTLS_RejectsUntrustedNode(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	ca, otherCA := transporttest.NewCA(t), transporttest.NewCA(t)
-	issue := func(issuer *transporttest.CA, node uint64, trusted ...*transporttest.CA) transport.TLS {
-		spec := transporttest.CertSpec{Cluster: "locktest", Node: node}
+	ca, otherCA := tlstest.NewCA(t), tlstest.NewCA(t)
+	issue := func(issuer *tlstest.CA, node uint64, trusted ...*tlstest.CA) transport.TLS {
+		spec := tlstest.CertSpec{Cluster: "locktest", Node: node}
 		return issuer.Issue(t, t.TempDir(), spec, trusted...)
 	}
 	certs := map[int]transport.TLS{}
@@ -320,7 +320,7 @@ func TestTLS_RejectsUntrustedNode(t *testing.T) {
 // attacker opens malformed and unauthenticated connections. It is not safe for
 // concurrent use.
 type attacker struct {
-	*transporttest.HostileClients
+	*tlstest.HostileClients
 	rng     *rand.Rand
 	foreign *tls.Config
 }
@@ -358,10 +358,10 @@ func TestTLS_HostileConnections(t *testing.T) {
 	connections := testutil.ByTier[int64](0, 1000, 10_000)
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
-	ca := transporttest.NewCA(t)
+	ca := tlstest.NewCA(t)
 	certs := map[int]transport.TLS{}
 	for node := 1; node <= 3; node++ {
-		certs[node] = ca.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "locktest", Node: uint64(node)})
+		certs[node] = ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: "locktest", Node: uint64(node)})
 	}
 	var addresses []string
 	c := newTCPCluster(t, locktest.WithConfig(func(node int, cfg *member.Config) {
@@ -374,13 +374,13 @@ func TestTLS_HostileConnections(t *testing.T) {
 		require.NoError(t, err)
 		held = append(held, lease)
 	}
-	foreign := transporttest.NewCA(t).Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "locktest", Node: 3})
+	foreign := tlstest.NewCA(t).Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: "locktest", Node: 3})
 	pair, err := tls.LoadX509KeyPair(foreign.CertFile, foreign.KeyFile)
 	require.NoError(t, err)
 	foreignTLS := &tls.Config{Certificates: []tls.Certificate{pair}, InsecureSkipVerify: true, NextProtos: []string{"palisade-messages/1"}}
 
 	heap, goroutines := testutil.HeapBytes(), runtime.NumGoroutine()
-	clients := transporttest.NewHostileClients(t, 300)
+	clients := tlstest.NewHostileClients(t, 300)
 	defer clients.Close()
 	var dialed, peak atomic.Int64
 	var attacking sync.WaitGroup

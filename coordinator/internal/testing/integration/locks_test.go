@@ -12,8 +12,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/internal/tlstest"
 	"github.com/palisade-go/palisade/token"
-	"github.com/palisade-go/palisade/transport/transporttest"
 )
 
 // Node 1 leads while the state is created. Node 3 leads afterwards and must run the timers.
@@ -215,7 +215,7 @@ func TestRevoke_ClientNeedsAdminCertificate(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newRecoveryCluster(t)
-		certificate := transporttest.NewCA(t).Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "locktest", Client: "app"})
+		certificate := tlstest.NewCA(t).Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: "locktest", Client: "app"})
 		app := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.TLS = certificate })
 		admin := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Name, cfg.Instance = "ops", "pod" })
 		lease := c.Node(1).Acquire(t, "key")

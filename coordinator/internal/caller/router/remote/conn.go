@@ -25,16 +25,14 @@ type Conn struct {
 	Node    statemachine.NodeID // the member's authenticated ID
 	Cluster protocol.Cluster    // as of the handshake
 
-	stream  transport.Stream
+	stream  *transport.Stream
 	ctx     context.Context // canceled by Close
 	cancel  context.CancelCauseFunc
 	lowDisk atomic.Bool
 
-	queue *wait.Queue[wire.Request] // bounded indirectly: pingLoop ends a connection that stalls
+	queue *wait.Queue[wire.Request] // bounded indirectly: the transport ends a stream that stalls
 
-	// readLoop notifies received after each frame, and Ping notifies pingNow. pingLoop reads both.
-	received, pingNow chan struct{}
-	queries, admins   chan struct{} // semaphores
+	queries, admins chan struct{} // semaphores
 
 	mu     sync.Mutex
 	lastID uint64
@@ -45,25 +43,15 @@ var errInvalidCluster = fmt.Errorf("%w: invalid cluster description", wire.ErrPr
 
 // Dial connects to the member at address. ctx applies only to the handshake. The
 // caller must call Run or Close.
-func Dial(ctx context.Context, dialer transport.StreamDialer, address string, secret wire.Secret, instance string) (*Conn, error) {
-	stream, err := dialer.DialStream(ctx, address)
+func Dial(ctx context.Context, endpoint *transport.Endpoint, address string, secret wire.Secret, instance string) (*Conn, error) {
+	hello := wire.Encode(wire.Hello{Secret: secret, Instance: instance})
+	stream, reply, err := endpoint.Dial(ctx, address, protocol.ServiceRelay, hello)
 	if err != nil {
 		return nil, err
 	}
-	stop := context.AfterFunc(ctx, func() { _ = stream.Close() })
 	var w wire.Welcome
-	err = wire.Send(stream, wire.Hello{Version: wire.Version, Secret: secret, Instance: instance})
-	if err == nil {
-		err = wire.Receive(stream, wire.MaxRequestBytes, &w)
-	}
+	err = wire.Decode(reply, &w)
 	switch {
-	case !stop():
-		err = fmt.Errorf("handshake: %w", ctx.Err())
-	case wire.OtherVersion(w.Version, err):
-		err = &transport.RejectedError{
-			Peer: transport.Peer{Hello: transport.Hello{Node: stream.Peer().Node}, Address: address}, ByPeer: true,
-			Code: transport.CodeProtocol, Reason: fmt.Sprintf("client has protocol version %d, member has %d", wire.Version, w.Version),
-		}
 	case err != nil:
 		// Returned below. The fields of w are not valid.
 	case w.Error != "":
@@ -72,19 +60,17 @@ func Dial(ctx context.Context, dialer transport.StreamDialer, address string, se
 		err = errInvalidCluster
 	}
 	if err != nil {
-		_ = stream.Close()
+		stream.Close()
 		return nil, err
 	}
 	c := &Conn{
-		Node:     statemachine.NodeID(stream.Peer().Node),
-		Cluster:  w.Cluster,
-		stream:   stream,
-		queue:    wait.NewQueue[wire.Request](),
-		received: make(chan struct{}, 1),
-		pingNow:  make(chan struct{}, 1),
-		queries:  make(chan struct{}, wire.MaxQueries),
-		admins:   make(chan struct{}, wire.MaxAdmins),
-		reads:    map[uint64]chan wire.Response{},
+		Node:    statemachine.NodeID(stream.Peer().Node),
+		Cluster: w.Cluster,
+		stream:  stream,
+		queue:   wait.NewQueue[wire.Request](),
+		queries: make(chan struct{}, wire.MaxQueries),
+		admins:  make(chan struct{}, wire.MaxAdmins),
+		reads:   map[uint64]chan wire.Response{},
 	}
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
 	return c, nil
@@ -95,7 +81,6 @@ func Dial(ctx context.Context, dialer transport.StreamDialer, address string, se
 func (c *Conn) Run(sink func(statemachine.GroupID) protocol.Sink, onCluster func(protocol.Cluster)) {
 	var wg sync.WaitGroup
 	wg.Go(func() { c.fail(c.writeLoop()) })
-	wg.Go(func() { c.fail(c.pingLoop()) })
 	c.fail(c.readLoop(sink, onCluster))
 	wg.Wait()
 }
@@ -105,7 +90,7 @@ func (c *Conn) Close() { c.fail(transport.ErrClosed) }
 
 func (c *Conn) fail(cause error) {
 	c.cancel(cause)
-	_ = c.stream.Close()
+	c.stream.Close()
 }
 
 // Done returns a channel that is closed when the connection ends.
@@ -129,10 +114,6 @@ func (c *Conn) Detach(group statemachine.GroupID) {
 func (c *Conn) Propose(group statemachine.GroupID, batch []byte, _ time.Duration, _ func()) {
 	c.send(wire.Request{Op: wire.OpPropose, Group: group, Batch: batch})
 }
-
-// Ping checks the connection in the background, and closes it if the member does
-// not respond.
-func (c *Conn) Ping() { wait.Notify(c.pingNow) }
 
 // Accepting implements protocol.Member. It reflects the member's last response.
 func (c *Conn) Accepting() error {
@@ -231,39 +212,6 @@ func (c *Conn) writeLoop() error {
 	}
 }
 
-// pingTimeoutFactor sets both the interval between pings and their timeout. It multiplies the
-// election timeout, or one second if that is longer.
-const pingTimeoutFactor = 5
-
-// pingLoop detects a member that is frozen or a connection that drops packets.
-// Failover does not wait for it, and reconnecting would add load to a member that is
-// merely slow, so the timeout is generous.
-func (c *Conn) pingLoop() error {
-	timeout := pingTimeoutFactor * max(c.Cluster.ElectionTimeout, time.Second)
-	for {
-		select {
-		case <-time.After(timeout):
-		case <-c.pingNow:
-		case <-c.Done():
-			return nil
-		}
-		// Any frame counts as the answer to the ping. Forget those that arrived before it,
-		// because the member may have frozen since.
-		select {
-		case <-c.received:
-		default:
-		}
-		c.send(wire.Request{Op: wire.OpPing})
-		select {
-		case <-c.received:
-		case <-time.After(timeout):
-			return fmt.Errorf("no response for %v", timeout)
-		case <-c.Done():
-			return nil
-		}
-	}
-}
-
 // readLoop decodes the responses and passes each to its receiver, until the connection fails. A
 // large session state arrives in several responses, which readLoop joins before it calls the sink.
 func (c *Conn) readLoop(sink func(statemachine.GroupID) protocol.Sink, onCluster func(protocol.Cluster)) error {
@@ -293,8 +241,7 @@ func (c *Conn) readLoop(sink func(statemachine.GroupID) protocol.Sink, onCluster
 				}
 				onCluster(*r.Cluster)
 			case r.Group == 0:
-				// The answer to a query, an admin request or a ping. A ping has no ID, so deliver
-				// drops its answer.
+				// The answer to a query or an admin request.
 				c.deliver(r)
 			case r.State != nil && r.More:
 				pages[r.Group] = append(pages[r.Group], r.State.Requests...)
@@ -312,7 +259,6 @@ func (c *Conn) readLoop(sink func(statemachine.GroupID) protocol.Sink, onCluster
 				sink(r.Group).Applied(r.Index, events)
 			}
 		}
-		wait.Notify(c.received)
 	}
 }
 

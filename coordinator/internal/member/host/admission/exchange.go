@@ -22,8 +22,6 @@ import (
 
 const (
 	exchangeTimeout = 5 * time.Second
-	// idleMargin is how long after a missed exchange Serve closes a stream.
-	idleMargin = 10 * exchangeTimeout
 	// pollRetries is the time between the exchanges of a node that is not a member, in
 	// multiples of Config.RetryInterval.
 	pollRetries = 4
@@ -50,7 +48,7 @@ type message struct {
 }
 
 // send adds this node's report to m and writes it.
-func (g *Gate) send(stream transport.Stream, m message) error {
+func (g *Gate) send(stream *transport.Stream, m message) error {
 	g.mu.RLock()
 	m.Start = g.cfg.Identity.Start
 	m.Report = g.self
@@ -60,7 +58,7 @@ func (g *Gate) send(stream transport.Stream, m message) error {
 }
 
 // receive reads a message and passes on its catalog.
-func (g *Gate) receive(stream transport.Stream) (m message, err error) {
+func (g *Gate) receive(stream *transport.Stream) (m message, err error) {
 	frame, err := stream.Receive(maxMessageBytes)
 	if err == nil {
 		m, err = decodeMessage(frame)
@@ -101,8 +99,12 @@ func (g *Gate) catalogFor(theirs catalog.Report) *catalog.Catalog {
 	return nil
 }
 
-// Serve responds to a node's requests until the stream fails.
-func (g *Gate) Serve(stream transport.Stream) {
+// ServeReports responds to a node's requests until the stream fails.
+func (g *Gate) ServeReports(request *transport.Request) {
+	stream, err := request.Accept(nil)
+	if err != nil {
+		return
+	}
 	node := catalog.NodeID(stream.Peer().Node)
 	// When a member stores a catalog that removes this node, it stops treating the node as a peer
 	// and closes this stream without sending that catalog. The node would learn of its removal
@@ -111,12 +113,10 @@ func (g *Gate) Serve(stream transport.Stream) {
 	// When this node stops, closing the stream tells the peer at once. If it has already stopped,
 	// the stream stays open, so that checkStart answers with CodeFailed; see isDown.
 	if g.ctx.Err() == nil {
-		defer context.AfterFunc(g.ctx, func() { _ = stream.Close() })()
+		stream.CloseOnDone(g.ctx)
 	}
 	for {
-		idle := time.AfterFunc(g.cfg.ExchangeInterval+idleMargin, func() { _ = stream.Close() })
 		request, err := g.receive(stream)
-		idle.Stop()
 		if err != nil {
 			return
 		}
@@ -307,7 +307,7 @@ func isDown(err error) bool {
 
 // dial tries each known address of p. If all fail, it returns the first rejection, or else
 // the error from the address at which p last responded.
-func (g *Gate) dial(ctx context.Context, p *peer) (_ transport.Stream, address string, failure error) {
+func (g *Gate) dial(ctx context.Context, p *peer) (_ *transport.Stream, address string, failure error) {
 	member, _ := g.cfg.Identity.State().Catalog.Member(p.node)
 	g.mu.Lock()
 	addresses := []string{g.cfg.Addresses[p.node], p.advertised, member.Address, p.address}
@@ -321,15 +321,13 @@ func (g *Gate) dial(ctx context.Context, p *peer) (_ transport.Stream, address s
 		if address == "" || slices.Contains(addresses[:i], address) {
 			continue
 		}
-		bounded, cancel := context.WithTimeout(ctx, exchangeTimeout)
-		stream, err := g.cfg.Dial(bounded, address)
-		cancel()
+		stream, _, err := g.cfg.Endpoint.Dial(ctx, address, protocol.ServiceReports, nil)
 		if err == nil {
 			reached := stream.Peer().Node
 			if reached == uint64(p.node) {
 				return stream, address, nil
 			}
-			_ = stream.Close()
+			stream.Close()
 			err = about(reached, address, reject(protocol.CodeAddress, "address %s of node %d leads to node %d", address, p.node, reached))
 		}
 		if !errors.Is(failure, transport.ErrRejected) && (address == p.address || errors.Is(err, transport.ErrRejected)) {
@@ -344,7 +342,8 @@ func about(node uint64, address string, r *transport.RejectedError) error {
 	if r == nil {
 		return nil
 	}
-	r.Peer = transport.Peer{Hello: transport.Hello{Node: node}, Address: address}
+	r.Peer = transport.Identity{Node: node}
+	r.Address = address
 	return r
 }
 
@@ -352,10 +351,10 @@ var errNoResponse = fmt.Errorf("%w: no response for %v", transport.ErrUnreachabl
 
 // exchangeLoop exchanges reports until the stream fails. It returns nil if p.redial asks for a
 // new stream.
-func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream transport.Stream, address string) error {
+func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream *transport.Stream, address string) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	context.AfterFunc(ctx, func() { _ = stream.Close() })
+	stream.CloseOnDone(ctx)
 	responses := make(chan message)
 	g.wg.Go(func() { fail(g.receiveLoop(ctx, stream, responses)) })
 
@@ -396,7 +395,7 @@ func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream transport.Strea
 }
 
 // receiveLoop reads even between exchanges, to notice at once when the peer exits.
-func (g *Gate) receiveLoop(ctx context.Context, stream transport.Stream, responses chan<- message) error {
+func (g *Gate) receiveLoop(ctx context.Context, stream *transport.Stream, responses chan<- message) error {
 	for {
 		m, err := g.receive(stream)
 		if err != nil {

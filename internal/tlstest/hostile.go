@@ -1,4 +1,4 @@
-package transporttest
+package tlstest
 
 import (
 	"errors"
@@ -28,12 +28,12 @@ func NewHostileClients(t testing.TB, maxIdle int) *HostileClients {
 // Dial opens a connection with a 30-second deadline. On error, it fails the test
 // and returns nil.
 func (h *HostileClients) Dial(address string) net.Conn {
-	conn, err := net.DialTimeout("tcp", address, maxWait)
+	conn, err := net.DialTimeout("tcp", address, time.Minute)
 	if err != nil {
 		h.t.Errorf("dial: %v", err)
 		return nil
 	}
-	if err := conn.SetDeadline(time.Now().Add(maxWait)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(time.Minute)); err != nil {
 		h.t.Error(err)
 	}
 	return conn

@@ -1,4 +1,5 @@
-package transporttest
+// Package tlstest issues certificates and simulates hostile peers for tests.
+package tlstest
 
 import (
 	"crypto/x509"

@@ -4,29 +4,27 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"net/netip"
 	"runtime"
 	"sync"
 	"time"
 )
 
-// throttle limits concurrent handshake work for streams. Without it, a burst of
+// throttle limits concurrent handshake work. Without it, a burst of
 // clients would fill the scheduler's run queues, delay Raft traffic and time out
 // together.
 type throttle struct {
-	slots   chan struct{}
-	timeout time.Duration // of a handshake
-	users   int           // for an entry of dialThrottles, which guards it
+	slots chan struct{}
+	users int // for an entry of dialThrottles, which guards it
 }
 
-func newThrottle(slots int, timeout time.Duration) *throttle {
-	return &throttle{slots: make(chan struct{}, slots), timeout: timeout}
+func newThrottle(slots int) *throttle {
+	return &throttle{slots: make(chan struct{}, slots)}
 }
 
 // acquire takes a slot. It waits for at most half of the available time, so that an
 // overloaded queue does not admit only handshakes that are about to time out.
 func (t *throttle) acquire(ctx context.Context) error {
-	available := t.timeout
+	available := handshakeTimeout
 	if deadline, ok := ctx.Deadline(); ok {
 		available = min(available, time.Until(deadline))
 	}
@@ -42,39 +40,54 @@ func (t *throttle) acquire(ctx context.Context) error {
 
 func (t *throttle) release() { <-t.slots }
 
-// keyExchangeLimit returns the number of CPUs that a listener may use for the TLS
-// key exchanges of streams.
+// keyExchangeLimit returns the number of CPUs that a listener may use for TLS
+// key exchanges.
 func keyExchangeLimit() int { return max(runtime.GOMAXPROCS(0)/2, 1) }
 
-// maxStreamDials limits a process's concurrent stream handshakes with one address.
-const maxStreamDials = 32
+// maxDials limits a process's concurrent handshakes with one address.
+const maxDials = 32
 
-// dialThrottles is shared by all dialers because they share the CPUs. It is keyed
+// dialThrottles is shared by all endpoints because they share the CPUs. It is keyed
 // by address so that an unresponsive node does not delay dials to the others.
 var dialThrottles = struct {
 	sync.Mutex
-	byAddress map[netip.AddrPort]*throttle
-}{byAddress: make(map[netip.AddrPort]*throttle)}
+	byTarget map[dialTarget]*throttle
+}{byTarget: make(map[dialTarget]*throttle)}
 
-// dialThrottle returns the throttle for address. The caller must call done when it
-// no longer uses the throttle.
-func dialThrottle(address netip.AddrPort) (t *throttle, done func()) {
+// dialTarget is an address in one network.
+type dialTarget struct {
+	network Network
+	address string
+}
+
+// acquireDialSlot waits until this process may start another handshake with address.
+func acquireDialSlot(ctx context.Context, network Network, address string) (release func(), err error) {
+	target := dialTarget{network, address}
 	dialThrottles.Lock()
-	defer dialThrottles.Unlock()
-	t = dialThrottles.byAddress[address]
+	t := dialThrottles.byTarget[target]
 	if t == nil {
-		t = newThrottle(maxStreamDials, DefaultHandshakeTimeout)
-		dialThrottles.byAddress[address] = t
+		t = newThrottle(maxDials)
+		dialThrottles.byTarget[target] = t
 	}
 	t.users++
-	return t, func() {
+	dialThrottles.Unlock()
+
+	leave := func() {
 		dialThrottles.Lock()
 		defer dialThrottles.Unlock()
 		t.users--
 		if t.users == 0 {
-			delete(dialThrottles.byAddress, address)
+			delete(dialThrottles.byTarget, target)
 		}
 	}
+	if err := t.acquire(ctx); err != nil {
+		leave()
+		return nil, err
+	}
+	return func() {
+		t.release()
+		leave()
+	}, nil
 }
 
 // maxTLSHandshakeBytes limits the input of an inbound TLS handshake. By itself,

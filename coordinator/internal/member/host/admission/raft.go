@@ -1,0 +1,129 @@
+package admission
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/fxamacker/cbor/v2"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// introduction is the data of each side in the handshake of a Raft or snapshot stream. The keys are
+// part of the wire format.
+type introduction struct {
+	Directory   catalog.DirectoryID `cbor:"1,keyasint"`
+	Incarnation uint64              `cbor:"2,keyasint"`
+	BootID      [16]byte            `cbor:"3,keyasint"`
+}
+
+func (g *Gate) introduce() []byte {
+	id := g.cfg.Identity
+	data, _ := cbor.Marshal(introduction{Directory: id.State().Directory, Incarnation: id.Incarnation, BootID: id.BootID}) // every field can be encoded
+	return data
+}
+
+// admit decides whether to exchange Raft frames with a peer that has sent data in its handshake. If
+// so, the peer's start is durably recorded. Directory IDs are random, so admit also rejects the
+// members of other clusters.
+func (g *Gate) admit(peer transport.Identity, data []byte) (introduction, *transport.RejectedError) {
+	var in introduction
+	if err := wire.Decode(data, &in); err != nil || in.Incarnation == 0 || !datadir.ValidDirectory(in.Directory) {
+		return in, reject(transport.CodeHandshake, "malformed introduction from %s", peer)
+	}
+	node := catalog.NodeID(peer.Node)
+	if node == g.node || !g.cfg.Identity.State().Catalog.Admits(node, in.Directory) {
+		return in, reject(protocol.CodeDirectory, "data directory %s of node %d is not in the catalog", in.Directory, node)
+	}
+	return in, g.checkStart(node, in.Directory, datadir.Start{Incarnation: in.Incarnation, BootID: in.BootID})
+}
+
+// DialRaft opens a stream to the Raft or snapshot service of a member. Each side admits the other
+// before it returns. The stream closes when the Gate stops.
+func (g *Gate) DialRaft(ctx context.Context, address, service string) (_ *transport.Stream, err error) {
+	if g.ctx.Err() != nil {
+		return nil, errStopped
+	}
+	defer func() { g.observeDial(address, err) }()
+	stream, reply, err := g.cfg.Endpoint.Dial(ctx, address, service, g.introduce())
+	if err != nil {
+		return nil, err
+	}
+	if _, rejected := g.admit(stream.Peer(), reply); rejected != nil {
+		stream.Close()
+		return nil, about(stream.Peer().Node, address, rejected)
+	}
+	stream.CloseOnDone(g.ctx)
+	return stream, nil
+}
+
+// HandleRaft sets the function that receives the frames of inbound Raft and snapshot streams. An
+// error from it closes the stream. While it is nil, frames are dropped. HandleRaft waits for the
+// running calls of the previous function.
+func (g *Gate) HandleRaft(receive func(stream *transport.Stream, service string, frame []byte) error) {
+	g.receiving.Lock()
+	defer g.receiving.Unlock()
+	g.raft = receive
+}
+
+// ServeRaft answers a request for the Raft or snapshot service, and delivers the stream's frames
+// until it ends.
+func (g *Gate) ServeRaft(request *transport.Request) {
+	from, rejected := g.admit(request.Peer, request.Data)
+	if rejected != nil {
+		request.Reject(rejected.Code, rejected.Reason)
+		return
+	}
+	stream, err := request.Accept(g.introduce())
+	if err != nil {
+		return
+	}
+	for {
+		frame, err := stream.Receive(transport.MaxFrameBytes)
+		if err != nil {
+			return
+		}
+		if err := g.deliver(from, stream, request.Service, frame); err != nil {
+			if !errors.Is(err, transport.ErrClosed) && g.logLimit.Allow() {
+				g.cfg.Logger.Warn("closed a peer's stream", "peer", request.Peer.Node, "service", request.Service, "err", err)
+			}
+			return
+		}
+	}
+}
+
+// These errors are routine. They wrap ErrClosed, so ServeRaft does not log them.
+var (
+	errStopped    = fmt.Errorf("%w: node stopped", transport.ErrClosed)
+	errNotStarted = fmt.Errorf("%w: Raft is not running", transport.ErrClosed)
+	errOldStart   = fmt.Errorf("%w: peer has restarted or was removed", transport.ErrClosed)
+)
+
+// deliver passes a frame to Raft, unless the sender or this node may no longer take part.
+func (g *Gate) deliver(from introduction, stream *transport.Stream, service string, frame []byte) error {
+	g.receiving.RLock()
+	defer g.receiving.RUnlock()
+	s := g.cfg.Identity.State()
+	switch {
+	case g.ctx.Err() != nil:
+		return errStopped
+	case s.Peers[from.Directory].BootID != from.BootID:
+		return errOldStart
+	case g.raft == nil || s.Started == 0:
+		// Started is 0 until package host has recorded that the replicas have a log. Suppose that
+		// a replica voted before that, and the node then crashed and lost the log. The next start
+		// would take the replica for a new one, which could vote a second time in the same term.
+		if service == protocol.ServiceRaft {
+			// Drop the frame but keep the stream. After an error the sender would wait before
+			// it dials again, which takes longer than Raft needs to repeat a lost message.
+			return nil
+		}
+		return errNotStarted
+	}
+	return g.raft(stream, service, frame)
+}

@@ -1,0 +1,126 @@
+package transport
+
+import (
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+
+	"github.com/palisade-go/palisade/internal/osutil"
+)
+
+// backlogLimit returns the maximum number of pending handshakes per listener. It
+// leaves room for all clients of a failed node to reconnect at once, but keeps a
+// flood from exhausting the process's file descriptors.
+func backlogLimit() int {
+	const lowest, highest = 128, 4096
+	files, err := osutil.FileLimit()
+	if err != nil {
+		return lowest
+	}
+	return int(min(max(files/4, lowest), highest))
+}
+
+// backlog tracks a listener's pending handshakes, oldest first. It is safe for
+// concurrent use.
+//
+// When the backlog is full, a new connection evicts the oldest one from the
+// source with the most entries. A flood therefore evicts its own connections
+// before those of cluster members. If all connections share one source, a
+// handshake survives until limit newer ones arrive. Rejecting new
+// connections instead would let that many idle clients block the listener until
+// they time out.
+type backlog struct {
+	limit int
+
+	mu      sync.Mutex
+	pending []*pendingConn
+	counts  map[string]*int // entries in pending, by source
+}
+
+// pendingConn is a connection that has not completed its handshake.
+type pendingConn struct {
+	conn   net.Conn
+	source string
+	count  *int // backlog.counts[source], to avoid map lookups during eviction
+	closed bool // closed by the backlog; guarded by backlog.mu
+}
+
+// add inserts conn and returns its entry and the entry evicted for it, if any.
+func (b *backlog) add(conn net.Conn) (added, evicted *pendingConn) {
+	v := &pendingConn{conn: conn, source: sourceOf(conn.RemoteAddr())}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if len(b.pending) >= b.limit {
+		evicted = b.evictLocked()
+	}
+	if b.counts == nil {
+		b.counts = make(map[string]*int)
+	}
+	if b.counts[v.source] == nil {
+		b.counts[v.source] = new(int)
+	}
+	v.count = b.counts[v.source]
+	*v.count++
+	b.pending = append(b.pending, v)
+	return v, evicted
+}
+
+// evictLocked closes and removes the oldest connection of the busiest source.
+func (b *backlog) evictLocked() *pendingConn {
+	at := 0
+	for i, v := range b.pending {
+		if *v.count > *b.pending[at].count {
+			at = i
+		}
+	}
+	v := b.pending[at]
+	b.deleteLocked(at)
+	v.closed = true
+	v.conn.Close()
+	return v
+}
+
+func (b *backlog) deleteLocked(at int) {
+	v := b.pending[at]
+	*v.count--
+	if *v.count == 0 {
+		delete(b.counts, v.source)
+	}
+	b.pending = slices.Delete(b.pending, at, at+1)
+}
+
+// remove deletes v from the backlog and reports whether it is still open.
+func (b *backlog) remove(v *pendingConn) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if at := slices.Index(b.pending, v); at >= 0 {
+		b.deleteLocked(at)
+	}
+	return !v.closed
+}
+
+// close closes all pending connections.
+func (b *backlog) close() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, v := range b.pending {
+		v.closed = true
+		v.conn.Close()
+	}
+	b.pending = nil
+}
+
+// sourceOf returns the IPv4 address or IPv6 /64 prefix of addr. A single host
+// often controls an entire /64.
+func sourceOf(addr net.Addr) string {
+	from, err := netip.ParseAddrPort(addr.String())
+	if err != nil {
+		return addr.String()
+	}
+	ip := from.Addr().Unmap().WithZone("")
+	if ip.Is4() {
+		return ip.String()
+	}
+	return netip.PrefixFrom(ip, 64).Masked().String()
+}

@@ -1,0 +1,115 @@
+package transport
+
+import (
+	"context"
+	"crypto"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// peerCertificate is the certificate of a connection's remote side.
+type peerCertificate struct {
+	presented []*x509.Certificate // the certificate and its intermediates
+	usage     x509.ExtKeyUsage
+
+	// The result of the last successful verification.
+	chains  [][]*x509.Certificate
+	roots   *x509.CertPool
+	expires time.Time // of the chain that expires first
+
+	// certifies checks a claimed identity against the certificate.
+	certifies func(claimed Identity) error
+}
+
+// verify checks that the certificate chains to the roots in c.
+func (p *peerCertificate) verify(c *credentials) error {
+	if len(p.presented) == 0 {
+		return &tls.CertificateVerificationError{Err: errors.New("no peer certificate")}
+	}
+	chains, err := c.verify(p.presented, p.usage)
+	if err != nil {
+		return &tls.CertificateVerificationError{UnverifiedCertificates: p.presented, Err: err}
+	}
+	p.chains = chains
+	p.roots = c.roots
+	p.expires = slices.MinFunc(slices.Concat(chains...), byExpiry).NotAfter
+	return nil
+}
+
+// reverify verifies the certificate of an open stream again if the result could have changed.
+// Without it, a process that keeps its stream open would keep its rights after its certificate has
+// expired, or after its CA was removed because a key had leaked.
+func (r *reloader) reverify(p *peerCertificate) error {
+	c := r.current.Load()
+	sameRoots := c.roots == p.roots || c.roots.Equal(p.roots)
+	if sameRoots && !time.Now().After(p.expires) {
+		return nil
+	}
+	return p.verify(c)
+}
+
+// config returns the settings that listeners and dialers share, for one handshake.
+func (r *reloader) config(ctx context.Context, c *credentials) *tls.Config {
+	pair := c.pair
+	if key, ok := pair.PrivateKey.(crypto.Signer); ok && r.cfg.Source != nil {
+		pair.PrivateKey = guardedSigner{ctx, r.handshakeCalls, key, pair.Leaf.PublicKey}
+	}
+	return &tls.Config{
+		Certificates:           []tls.Certificate{pair},
+		MinVersion:             tls.VersionTLS13,
+		NextProtos:             []string{protocolName},
+		SessionTicketsDisabled: true, // a resumed session would bypass a CA rotation
+	}
+}
+
+// serverConfig returns the listener's configuration for one handshake, which stores the dialer's
+// certificate in peer.
+func (r *reloader) serverConfig(ctx context.Context, peer *peerCertificate) *tls.Config {
+	c := r.get(ctx)
+	config := r.config(ctx, c)
+	config.ClientAuth = tls.RequireAnyClientCert
+	config.VerifyConnection = func(state tls.ConnectionState) error {
+		peer.presented = state.PeerCertificates
+		peer.usage = x509.ExtKeyUsageClientAuth
+		return peer.verify(c)
+	}
+	return config
+}
+
+// clientConfig returns the dialer's configuration for one handshake, which stores the listener's
+// certificate in peer. Default verification requires a host name, but nodes are
+// identified by their certificates, so VerifyConnection checks the chain instead.
+func (r *reloader) clientConfig(ctx context.Context, peer *peerCertificate) *tls.Config {
+	c := r.get(ctx)
+	config := r.config(ctx, c)
+	config.InsecureSkipVerify = true
+	config.VerifyConnection = func(state tls.ConnectionState) error {
+		peer.presented = state.PeerCertificates
+		peer.usage = x509.ExtKeyUsageServerAuth
+		if err := r.checkListenerRole(peer.presented); err != nil {
+			return err
+		}
+		return peer.verify(c)
+	}
+	return config
+}
+
+// checkListenerRole reports a listener that has a client's certificate. Verification would report
+// that only as a wrong key usage.
+func (r *reloader) checkListenerRole(presented []*x509.Certificate) error {
+	if r.cfg.Mapper != nil || len(presented) == 0 {
+		return nil
+	}
+	uris := identityURIs(presented[0])
+	if len(uris) != 1 {
+		return nil
+	}
+	if id := parseURI(uris[0]); id.Client != "" {
+		return fmt.Errorf("%w: listener has %s certificate %.160s, want a node certificate", errRole, id.role(), uris[0])
+	}
+	return nil
+}
