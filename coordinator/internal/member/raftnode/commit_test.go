@@ -11,7 +11,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/transport"
 )
 
 // The replica with the longest log misses the commit of a membership change, and then
@@ -106,7 +105,7 @@ func TestInbound_CommitAnnouncement(t *testing.T) {
 			c := newTestInbound()
 			c.rules.groups.observeSaved([]raftpb.Update{{ShardID: 2, ReplicaID: 1, State: raftpb.State{Term: 4, Commit: 7}}})
 			announcement := raftpb.Message{Type: raftpb.NoOP, ShardID: 2, From: 2, To: 1, Term: 6, Commit: test.commit, LogTerm: test.entryTerm}
-			require.NoError(t, c.Receive(node2, transport.KindRaft, frameOf(t, announcement)))
+			require.NoError(t, c.receiveMessages(node2, frameOf(t, announcement)))
 
 			var got, want []raftpb.Message
 			for _, batch := range c.batches {

@@ -10,11 +10,10 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftlog"
 	"github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/transport"
 )
 
 func validConfig() Config {
-	return Config{Node: 1, Catalog: newCatalog(3, 1), Address: "127.0.0.1:7400", Network: transport.NewMemory(0), ElectionTimeout: time.Second}
+	return Config{Node: 1, Catalog: newCatalog(3, 1), Address: "127.0.0.1:7400", Network: &testNetwork{}, ElectionTimeout: time.Second}
 }
 
 func TestValidAddress(t *testing.T) {

@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
@@ -23,10 +22,10 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/nosync"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/transport"
 )
 
 func TestMain(m *testing.M) {
@@ -42,7 +41,7 @@ const testTimeout = time.Minute
 type cluster struct {
 	t       testing.TB
 	dir     string
-	network *transport.Memory // nil when using TCP
+	network *memnet.Network // nil when using TCP
 	change  func(*Config)
 	groups  int
 	voters  int // number of initial voters
@@ -64,7 +63,7 @@ type peer struct {
 
 	// Reset at each start.
 	node        *Node
-	tcp         *transport.TCP // nil on the in-memory network
+	network     *testNetwork
 	store       *pebblestore.Store
 	sinks       []*recorder // indexed by group - 1
 	incarnation uint64
@@ -89,7 +88,7 @@ func withConfig(change func(*Config)) option {
 }
 
 func withTap(tap tap) option {
-	return withConfig(func(cfg *Config) { cfg.Network = tappedNetwork{cfg.Network, tap} })
+	return withConfig(func(cfg *Config) { cfg.Intercept = tap.intercept })
 }
 
 // shortLog compacts the log early, so that a lagging node needs a snapshot.
@@ -101,7 +100,7 @@ func overTCP() option { return func(c *cluster) { c.network = nil } }
 func newCluster(t testing.TB, n int, options ...option) *cluster {
 	c := &cluster{
 		t: t, dir: t.TempDir(), groups: 1, voters: n, change: func(*Config) {},
-		network: transport.NewMemory(1),
+		network: memnet.New(1),
 		peers:   make(map[statemachine.NodeID]*peer), addresses: make(map[statemachine.NodeID]string),
 	}
 	for _, o := range options {
@@ -116,9 +115,6 @@ func newCluster(t testing.TB, n int, options ...option) *cluster {
 	t.Cleanup(func() {
 		for _, p := range c.peers {
 			p.stop()
-		}
-		if c.network != nil {
-			require.NoError(t, c.network.Close())
 		}
 		if t.Failed() {
 			for _, p := range c.peers {
@@ -182,7 +178,7 @@ func newCatalog(voters, groups int) *catalog.Catalog {
 	return &catalog.Catalog{ID: deployment, Version: 1, Settings: catalog.Settings{Epoch: 1}, Groups: slices.Repeat([]catalog.Group{g}, groups)}
 }
 
-// config returns the node's configuration. The store must be open.
+// config returns the node's configuration. The store and the network must be open.
 func (p *peer) config() Config {
 	c := p.cluster
 	cfg := Config{
@@ -196,7 +192,7 @@ func (p *peer) config() Config {
 			return c.address(id), nil
 		},
 		Address:         c.address(p.id),
-		Network:         p.join(),
+		Network:         p.network,
 		LogFS:           pebbleFS(),
 		Store:           p.store,
 		ElectionTimeout: c.electionTimeout(),
@@ -215,36 +211,6 @@ func pebbleFS() vfs.FS {
 		return nosync.PebbleFS
 	}
 	return vfs.Default
-}
-
-// join connects the node's current incarnation to the network.
-func (p *peer) join() transport.Network {
-	t := p.cluster.t
-	member := transport.Endpoint{Self: hello(p.id, p.incarnation)}
-	if p.cluster.network != nil {
-		network, err := p.cluster.network.Join(member)
-		require.NoError(t, err)
-		return network
-	}
-	var err error
-	p.tcp, err = transport.NewTCP(transport.TCPConfig{Endpoint: member, TLS: transport.Insecure})
-	require.NoError(t, err)
-	return p.tcp
-}
-
-func (p *peer) closeTCP() {
-	if p.tcp != nil {
-		require.NoError(p.cluster.t, p.tcp.Close())
-		p.tcp = nil
-	}
-}
-
-func hello(id statemachine.NodeID, incarnation uint64) transport.Hello {
-	return transport.Hello{
-		ClusterID: [32]byte{77}, Node: uint64(id), Directory: [16]byte{byte(id)},
-		Incarnation: incarnation, BootID: [16]byte{byte(id), byte(incarnation)},
-		Protocol: transport.Versions{Lowest: 1, Highest: 1},
-	}
 }
 
 func (p *peer) dir() string { return filepath.Join(p.cluster.dir, fmt.Sprintf("node-%d", p.id)) }
@@ -267,6 +233,10 @@ func (p *peer) start() error {
 	if err != nil {
 		return err
 	}
+	p.network, err = listen(p.cluster.network, p.id, p.cluster.address(p.id))
+	if err != nil {
+		return errors.Join(err, store.Close())
+	}
 	p.store = store
 	p.incarnation++
 	p.seq = 0
@@ -278,7 +248,7 @@ func (p *peer) start() error {
 	}
 	node, err := Open(p.config())
 	if err != nil {
-		p.closeTCP()
+		p.network.Close()
 		return errors.Join(err, store.Close())
 	}
 	p.node = node
@@ -316,7 +286,7 @@ func (p *peer) stop() {
 	}
 	require.NoError(p.cluster.t, p.node.Close())
 	p.node = nil
-	p.closeTCP()
+	p.network.Close()
 	for _, sink := range p.sinks {
 		sink.mu.Lock()
 		sink.closed = true
@@ -487,6 +457,15 @@ func (c *cluster) first() *peer { return c.running()[0] }
 // other returns a running node other than the given ones.
 func (c *cluster) other(except ...*peer) *peer { return c.running(except...)[0] }
 
+// partition breaks the streams between p and all other nodes, and refuses new ones. Unlike with
+// Isolate, the messages that are sent meanwhile do not arrive after the network has healed.
+func (c *cluster) partition(p *peer) {
+	for _, id := range c.members {
+		c.network.Partition(c.address(p.id), c.address(id))
+		c.network.Partition(c.address(id), c.address(p.id))
+	}
+}
+
 // delay sets the one-way latency between all nodes.
 func (c *cluster) delay(d time.Duration) {
 	for _, from := range c.members {
@@ -595,40 +574,4 @@ func (r *recorder) awaitEvent(t testing.TB, want statemachine.Event) {
 func (r *recorder) awaitSnapshot(t testing.TB) {
 	t.Helper()
 	r.await(t, "snapshot install", func() bool { return r.installed[len(r.installed)-1].Index > 0 })
-}
-
-// tap observes each outgoing Raft message. If it returns true, the whole frame is
-// withheld until send is called.
-type tap func(m raftpb.Message, send func()) (withhold bool)
-
-type tappedNetwork struct {
-	transport.Network
-	tap tap
-}
-
-func (n tappedNetwork) Dial(ctx context.Context, from, to string, kind transport.Kind) (transport.Conn, error) {
-	conn, err := n.Network.Dial(ctx, from, to, kind)
-	if err != nil || kind != transport.KindRaft {
-		return conn, err
-	}
-	return tappedConn{conn, n.tap}, nil
-}
-
-type tappedConn struct {
-	transport.Conn
-	tap tap
-}
-
-func (l tappedConn) Send(frame []byte) error {
-	var batch raftpb.MessageBatch
-	if err := batch.Unmarshal(frame); err != nil {
-		return err
-	}
-	clone := bytes.Clone(frame)
-	for _, m := range batch.Requests {
-		if l.tap(m, func() { _ = l.Conn.Send(clone) }) {
-			return nil
-		}
-	}
-	return l.Conn.Send(frame)
 }

@@ -7,14 +7,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/transport"
 )
 
 func TestMessageRules_PausedProposals(t *testing.T) {
 	c := newTestInbound()
 	proposal := raftpb.Message{Type: raftpb.Propose, ShardID: 2, From: 2, To: 1}
 	receive := func() []raftpb.Message {
-		require.NoError(t, c.Receive(node2, transport.KindRaft, frameOf(t, proposal, heartbeat())))
+		require.NoError(t, c.receiveMessages(node2, frameOf(t, proposal, heartbeat())))
 		return c.batches[len(c.batches)-1].Requests
 	}
 	require.Equal(t, []raftpb.Message{proposal, heartbeat()}, receive())
@@ -31,7 +30,7 @@ func TestMessageRules_TransferIgnoresExtraHeartbeats(t *testing.T) {
 		m.ShardID = 2
 		m.From = 2
 		m.To = 1
-		require.NoError(t, c.Receive(node2, transport.KindRaft, frameOf(t, m)))
+		require.NoError(t, c.receiveMessages(node2, frameOf(t, m)))
 		_, responded, _ := running.tally()
 		return responded
 	}

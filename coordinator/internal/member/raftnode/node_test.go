@@ -194,7 +194,7 @@ func TestNode_SnapshotInstall(t *testing.T) {
 		lagging := c.other(leader)
 		id := lagging.acquire(1, "own", time.Hour)
 		lagging.acquire(1, "own", time.Hour) // queued behind the first request
-		c.network.Isolate(c.address(lagging.id))
+		c.partition(lagging)
 		leader.compactLog()
 		c.network.HealAll()
 		sink := lagging.sinks[0]
@@ -235,7 +235,7 @@ func TestNode_SnapshotInstall(t *testing.T) {
 		c := start(t, 3, shortLog())
 		leader := c.leader(1)
 		lagging := c.other(leader)
-		c.network.Isolate(c.address(lagging.id))
+		c.partition(lagging)
 		leader.compactLog()
 		c.network.HealAll()
 		eventually(t, "snapshot install", func() bool {
@@ -271,7 +271,7 @@ func TestSubscribe(t *testing.T) {
 		require.Len(t, sink.entries, 1)
 
 		// A snapshot replaces the missed events with a new state.
-		c.network.Isolate(c.address(relay.id))
+		c.partition(relay)
 		holder.acquire(1, "missed", time.Hour)
 		leader.compactLog()
 		c.network.HealAll()

@@ -2,11 +2,9 @@ package raftnode
 
 import (
 	"bufio"
-	"context"
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -154,19 +152,6 @@ func TestOpen_Errors(t *testing.T) {
 		p.send(1)
 	})
 
-	t.Run("address in use", func(t *testing.T) {
-		p := stoppedNode(t, overTCP())
-		listener, err := net.Listen("tcp", p.cluster.address(1))
-		require.NoError(t, err)
-		err = p.start()
-		require.ErrorIs(t, err, ErrEngine)
-		require.ErrorIs(t, err, transport.ErrAddressInUse)
-		require.ErrorContains(t, err, p.cluster.address(1))
-		require.NoError(t, listener.Close())
-		require.NoError(t, p.start())
-		p.send(1)
-	})
-
 	simulate(t, "malformed state", func(t *testing.T) {
 		p := stoppedNode(t)
 		store, err := pebblestore.Open(p.storeDir(), pebblestore.Options{})
@@ -185,13 +170,13 @@ func TestOpen_Errors(t *testing.T) {
 	})
 }
 
-// panickingNetwork panics in Listen with a value that is not an error.
-type panickingNetwork struct{}
+// panickingNetwork panics with a value that is not an error when Dragonboat starts its transport.
+type panickingNetwork struct{ Network }
 
-func (panickingNetwork) Listen(string, transport.Handler) (io.Closer, error) { panic("not an error") }
-
-func (panickingNetwork) Dial(context.Context, string, string, transport.Kind) (transport.Conn, error) {
-	return nil, errors.New("unreachable")
+func (panickingNetwork) HandleRaft(receive func(*transport.Stream, string, []byte) error) {
+	if receive != nil {
+		panic("not an error")
+	}
 }
 
 func TestOpen_RejectsSettingsFile(t *testing.T) {

@@ -255,7 +255,6 @@ func (r *recording) checkRecovery(dir string, n int, at string) {
 	for _, p := range c.peers {
 		p.stop()
 	}
-	require.NoError(r.t, c.network.Close())
 }
 
 // The crash points include those during a restart.
@@ -369,7 +368,6 @@ func (r *recording) checkPromises(dir string, node statemachine.NodeID, at strin
 		}
 	}
 	p.stop()
-	require.NoError(r.t, c.network.Close())
 	return all, votes
 }
 

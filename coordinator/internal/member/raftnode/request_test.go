@@ -103,7 +103,7 @@ func TestPropose_Outcome(t *testing.T) {
 		// The follower can send but not receive, so its proposal commits without it.
 		for _, p := range c.peers {
 			if p != follower {
-				c.network.BlackHole(c.address(p.id), c.address(follower.id))
+				c.network.Partition(c.address(p.id), c.address(follower.id))
 			}
 		}
 		outcome := make(chan error, 1)
@@ -339,10 +339,10 @@ func TestWaitKey(t *testing.T) {
 		require.NoError(t, result(watchFree("a")), "changed before the call")
 		require.Empty(t, b)
 
-		c.network.Isolate(c.address(p.id))
+		c.partition(p)
 		leader.acquire(1, "b", time.Hour)
 		leader.compactLog()
-		c.network.Rejoin(c.address(p.id))
+		c.network.HealAll()
 		require.NoError(t, result(b))
 		p.read(1)
 		require.NotZero(t, p.node.Stats(1).SnapshotsInstalled)

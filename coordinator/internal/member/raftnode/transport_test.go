@@ -16,24 +16,25 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/leadership/failover"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
 
 func TestTransport(t *testing.T) {
-	network := transport.NewMemory(1)
-	defer func() { require.NoError(t, network.Close()) }()
-	join := func(node statemachine.NodeID) transport.Network {
-		joined, err := network.Join(transport.Endpoint{Self: hello(node, 1)})
+	network := memnet.New(1)
+	join := func(node statemachine.NodeID, address string) Network {
+		joined, err := listen(network, node, address)
 		require.NoError(t, err)
+		t.Cleanup(joined.Close)
 		return joined
 	}
 	received := make(chan raftpb.MessageBatch, 1)
 	chunks := make(chan raftpb.Chunk, 1)
 	resolve := func(node statemachine.NodeID) (string, error) { return string(rune('a'+node-1)) + ":1", nil }
 	create := func(node statemachine.NodeID, address string) raftio.ITransport {
-		cfg := Config{Network: join(node), Address: address, Node: node, Resolve: resolve, ElectionTimeout: testTimeout}
+		cfg := Config{Network: join(node, address), Address: address, Node: node, Resolve: resolve, ElectionTimeout: testTimeout}
 		return newTestTransport(cfg, idleGroups(2)).Create(config.NodeHostConfig{RaftAddress: address},
 			func(b raftpb.MessageBatch) { received <- b },
 			func(c raftpb.Chunk) bool {
@@ -72,7 +73,7 @@ func TestTransport(t *testing.T) {
 		}}))
 		require.Equal(t, []raftpb.Message{{Type: raftpb.Unreachable, ShardID: 2, From: 3, To: 1}}, (<-received).Requests)
 		_, err = l.GetSnapshotConnection(context.Background(), "c:1")
-		require.ErrorIs(t, err, transport.ErrUnreachable)
+		require.ErrorIs(t, err, transport.ErrRefused)
 		require.ErrorContains(t, err, "c:1")
 	})
 
@@ -95,12 +96,6 @@ func TestTransport(t *testing.T) {
 			err = snapshot.SendChunk(raftpb.Chunk{ShardID: 1, ReplicaID: 1, From: 2})
 		}
 		require.ErrorIs(t, err, transport.ErrClosed)
-	})
-
-	t.Run("listen error names the address", func(t *testing.T) {
-		err := create(1, "a:1").Start()
-		require.ErrorIs(t, err, transport.ErrAddressInUse)
-		require.ErrorContains(t, err, "a:1")
 	})
 
 	require.NoError(t, l.Close())
@@ -181,7 +176,7 @@ func newTestInbound() *testInbound {
 	return c
 }
 
-var node2 = transport.Peer{Hello: hello(2, 1), Address: "b", Accepted: true}
+var node2 = identity(2)
 
 // heartbeat returns a valid message from node 2.
 func heartbeat() raftpb.Message {
@@ -197,7 +192,7 @@ func frameOf(t *testing.T, messages ...raftpb.Message) []byte {
 func TestInbound_Messages(t *testing.T) {
 	t.Run("valid", func(t *testing.T) {
 		c := newTestInbound()
-		require.NoError(t, c.Receive(node2, transport.KindRaft, frameOf(t, heartbeat(), heartbeat())))
+		require.NoError(t, c.receiveMessages(node2, frameOf(t, heartbeat(), heartbeat())))
 		require.Len(t, c.batches, 1)
 		require.Equal(t, []raftpb.Message{heartbeat(), heartbeat()}, c.batches[0].Requests)
 	})
@@ -207,7 +202,7 @@ func TestInbound_Messages(t *testing.T) {
 		quiesce := heartbeat()
 		quiesce.Type = raftpb.Quiesce
 		receive := func() []raftpb.Message {
-			require.NoError(t, c.Receive(node2, transport.KindRaft, frameOf(t, heartbeat(), quiesce, heartbeat())))
+			require.NoError(t, c.receiveMessages(node2, frameOf(t, heartbeat(), quiesce, heartbeat())))
 			return c.batches[len(c.batches)-1].Requests
 		}
 		require.Equal(t, []raftpb.Message{heartbeat(), quiesce, heartbeat()}, receive())
@@ -223,7 +218,7 @@ func TestInbound_Messages(t *testing.T) {
 			c := newTestInbound()
 			m := heartbeat()
 			m.Type = kind
-			err := c.Receive(node2, transport.KindRaft, frameOf(t, heartbeat(), m))
+			err := c.receiveMessages(node2, frameOf(t, heartbeat(), m))
 			require.Equal(t, peerMessageTypes[kind], err == nil, "type %v: %v", kind, err)
 			if err != nil {
 				require.ErrorIs(t, err, errInvalidMessage)
@@ -253,7 +248,7 @@ func TestInbound_Messages(t *testing.T) {
 			c := newTestInbound()
 			m := heartbeat()
 			test.mutate(&m)
-			require.ErrorIs(t, c.Receive(node2, transport.KindRaft, frameOf(t, m)), errInvalidMessage)
+			require.ErrorIs(t, c.receiveMessages(node2, frameOf(t, m)), errInvalidMessage)
 			require.Empty(t, c.batches)
 		})
 	}
@@ -261,7 +256,7 @@ func TestInbound_Messages(t *testing.T) {
 	t.Run("other cluster", func(t *testing.T) {
 		c := newTestInbound()
 		c.rules.local.deployment++
-		require.ErrorIs(t, c.Receive(node2, transport.KindRaft, frameOf(t, heartbeat())), errInvalidMessage)
+		require.ErrorIs(t, c.receiveMessages(node2, frameOf(t, heartbeat())), errInvalidMessage)
 		require.Empty(t, c.batches)
 	})
 
@@ -269,7 +264,7 @@ func TestInbound_Messages(t *testing.T) {
 		c, unhosted, other := newTestInbound(), heartbeat(), heartbeat()
 		c.rules.groups[0].replica.Store(nil)
 		unhosted.ShardID, other.To, other.Commit = 1, 7<<32|1, 99
-		require.NoError(t, c.Receive(node2, transport.KindRaft, frameOf(t, unhosted, other, heartbeat())))
+		require.NoError(t, c.receiveMessages(node2, frameOf(t, unhosted, other, heartbeat())))
 		require.Empty(t, c.rollbacks)
 		require.Equal(t, []raftpb.Message{heartbeat()}, c.batches[0].Requests)
 	})
@@ -279,7 +274,7 @@ func TestInbound_Messages(t *testing.T) {
 		delivered := func(kind raftpb.MessageType, commit uint64) bool {
 			m := heartbeat()
 			m.Type, m.Commit, c.batches = kind, commit, nil
-			require.NoError(t, c.Receive(node2, transport.KindRaft, frameOf(t, m)))
+			require.NoError(t, c.receiveMessages(node2, frameOf(t, m)))
 			return len(c.batches) > 0
 		}
 		require.True(t, delivered(raftpb.Heartbeat, 10))
@@ -288,10 +283,6 @@ func TestInbound_Messages(t *testing.T) {
 		require.False(t, delivered(raftpb.Heartbeat, 12))
 		require.False(t, delivered(raftpb.RequestVote, 0))
 		require.Len(t, c.rollbacks, 1)
-	})
-
-	t.Run("unknown frame kind", func(t *testing.T) {
-		require.ErrorIs(t, newTestInbound().Receive(node2, 9, nil), errInvalidMessage)
 	})
 }
 
@@ -311,14 +302,14 @@ func FuzzInbound(f *testing.F) {
 	f.Add(chunk)
 	f.Fuzz(func(t *testing.T, frame []byte) {
 		c := newTestInbound()
-		_ = c.Receive(node2, transport.KindRaft, frame)
+		_ = c.receiveMessages(node2, frame)
 		for _, b := range c.batches {
 			for _, m := range b.Requests {
 				require.True(t, peerMessageTypes[m.Type])
 				require.NoError(t, c.rules.checkRoute(node2, m.ShardID, m.From, m.To))
 			}
 		}
-		_ = c.Receive(node2, transport.KindSnapshot, frame)
+		_ = c.receiveChunk(node2, frame)
 		for _, chunk := range c.snapshots {
 			require.NoError(t, c.rules.checkRoute(node2, chunk.ShardID, chunk.From, chunk.ReplicaID))
 		}
@@ -330,7 +321,7 @@ func TestInbound_Chunks(t *testing.T) {
 	receive := func(c *testInbound, chunk raftpb.Chunk) error {
 		frame, err := chunk.Marshal()
 		require.NoError(t, err)
-		return c.Receive(node2, transport.KindSnapshot, frame)
+		return c.receiveChunk(node2, frame)
 	}
 
 	t.Run("valid", func(t *testing.T) {
@@ -370,7 +361,7 @@ func TestInbound_Chunks(t *testing.T) {
 	})
 
 	t.Run("corrupt frame", func(t *testing.T) {
-		require.ErrorIs(t, newTestInbound().Receive(node2, transport.KindSnapshot, []byte{0xff, 0xff}), errInvalidMessage)
+		require.ErrorIs(t, newTestInbound().receiveChunk(node2, []byte{0xff, 0xff}), errInvalidMessage)
 	})
 }
 
@@ -378,7 +369,6 @@ func TestInbound_Chunks(t *testing.T) {
 type fakeConn struct {
 	frames [][]byte
 	err    error
-	closed int
 }
 
 func (l *fakeConn) Send(frame []byte) error {
@@ -386,11 +376,6 @@ func (l *fakeConn) Send(frame []byte) error {
 		return l.err
 	}
 	l.frames = append(l.frames, append([]byte(nil), frame...))
-	return nil
-}
-
-func (l *fakeConn) Close() error {
-	l.closed++
 	return nil
 }
 
@@ -402,19 +387,19 @@ func TestOutbound(t *testing.T) {
 
 	t.Run("one frame per batch", func(t *testing.T) {
 		conn := &fakeConn{}
-		o := &outbound{conn: conn}
+		o := &outbound{sendFrame: conn.Send}
 		require.NoError(t, o.sendBatch(raftpb.MessageBatch{DeploymentId: 1, Requests: []raftpb.Message{heartbeat(), heartbeat()}}))
 		require.NoError(t, o.sendBatch(raftpb.MessageBatch{DeploymentId: 1, Requests: []raftpb.Message{heartbeat()}}))
 		require.Len(t, conn.frames, 2)
 		c := newTestInbound()
-		require.NoError(t, c.Receive(node2, transport.KindRaft, conn.frames[0]))
+		require.NoError(t, c.receiveMessages(node2, conn.frames[0]))
 		require.Equal(t, []raftpb.Message{heartbeat(), heartbeat()}, c.batches[0].Requests)
 	})
 
 	t.Run("splits a large batch", func(t *testing.T) {
 		testutil.Integration(t)
 		conn := &fakeConn{}
-		o := &outbound{conn: conn}
+		o := &outbound{sendFrame: conn.Send}
 		const size = 20 << 20
 		var sent []raftpb.Message
 		for i := range uint64(5) {
@@ -426,7 +411,7 @@ func TestOutbound(t *testing.T) {
 		var order []uint64
 		for _, frame := range conn.frames {
 			require.LessOrEqual(t, len(frame), transport.MaxFrameBytes)
-			require.NoError(t, c.Receive(node2, transport.KindRaft, frame))
+			require.NoError(t, c.receiveMessages(node2, frame))
 		}
 		for _, b := range c.batches {
 			for _, m := range b.Requests {
@@ -438,43 +423,19 @@ func TestOutbound(t *testing.T) {
 	})
 
 	t.Run("oversized message", func(t *testing.T) {
-		o := &outbound{conn: &fakeConn{}}
+		o := &outbound{sendFrame: new(fakeConn).Send}
 		err := o.sendBatch(raftpb.MessageBatch{Requests: []raftpb.Message{replicate(1, transport.MaxFrameBytes)}})
 		require.ErrorContains(t, err, "exceeds frame limit")
 	})
 
 	t.Run("send error", func(t *testing.T) {
 		broken := errors.New("broken")
-		o := &outbound{conn: &fakeConn{err: broken}}
+		o := &outbound{sendFrame: (&fakeConn{err: broken}).Send}
 		require.ErrorIs(t, o.sendBatch(raftpb.MessageBatch{}), broken)
 		require.ErrorIs(t, o.SendChunk(raftpb.Chunk{}), broken)
 		twice := raftpb.MessageBatch{Requests: []raftpb.Message{replicate(1, 40<<20), replicate(2, 40<<20)}}
 		require.ErrorIs(t, o.sendBatch(twice), broken)
 	})
-}
-
-// countingNetwork counts the frames sent.
-type countingNetwork struct {
-	transport.Network
-	frames *atomic.Int64
-}
-
-func (n countingNetwork) Dial(ctx context.Context, from, to string, kind transport.Kind) (transport.Conn, error) {
-	conn, err := n.Network.Dial(ctx, from, to, kind)
-	if err != nil {
-		return nil, err
-	}
-	return countingConn{conn, n.frames}, nil
-}
-
-type countingConn struct {
-	transport.Conn
-	frames *atomic.Int64
-}
-
-func (c countingConn) Send(frame []byte) error {
-	c.frames.Add(1)
-	return c.Conn.Send(frame)
 }
 
 // Ideally a node sends each peer two frames per tick: heartbeats and responses.
@@ -486,7 +447,10 @@ func TestTransport_BatchesHeartbeats(t *testing.T) {
 		const nodes, groups = 3, 48
 		var frames atomic.Int64
 		c := start(t, nodes, withGroups(groups), withConfig(func(cfg *Config) {
-			cfg.Network = countingNetwork{cfg.Network, &frames}
+			cfg.Intercept = func(_, _ string, frame []byte, send func([]byte) error) error {
+				frames.Add(1)
+				return send(frame)
+			}
 		}))
 		for group := statemachine.GroupID(1); group <= groups; group++ {
 			c.first().send(group)
