@@ -3,8 +3,8 @@ package router
 import (
 	"context"
 	"errors"
-	"io"
 	"log/slog"
+	"net"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -15,6 +15,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
+	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/testutil"
 	sm "github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -31,8 +32,8 @@ const election = time.Second // of a fakehost.Cluster
 type fixture struct {
 	*testing.T
 	*fakehost.Cluster
-	network   *transport.Memory
-	listeners map[sm.NodeID]io.Closer
+	network   *memnet.Network
+	listeners map[sm.NodeID]*transport.Endpoint
 	servers   map[sm.NodeID]*relay.Server
 	self      transport.Identity
 	router    *Router
@@ -56,10 +57,10 @@ func (s *sink) Leader(protocol.LeaderInfo)   {}
 func run(t *testing.T, test func(*fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fixture{
-			T: t, Cluster: fakehost.New(1), network: transport.NewMemory(1), listeners: map[sm.NodeID]io.Closer{},
+			T: t, Cluster: fakehost.New(1), network: memnet.New(1), listeners: map[sm.NodeID]*transport.Endpoint{},
 			servers: map[sm.NodeID]*relay.Server{}, self: transport.Identity{Cluster: fakehost.Name, Client: "app"},
 		}
-		defer f.network.Close()
+		f.network.SetLookup(lookupHost)
 		f.restart(1, 2, 3)
 		test(f)
 		start := time.Now()
@@ -108,7 +109,7 @@ func sleep(d time.Duration) {
 func (f *fixture) kill(ids ...sm.NodeID) {
 	for _, id := range ids {
 		if l := f.listeners[id]; l != nil {
-			f.is(l.Close(), nil)
+			l.Close()
 		}
 	}
 }
@@ -126,20 +127,26 @@ func (f *fixture) restart(ids ...sm.NodeID) {
 	for _, id := range ids {
 		server := relay.NewServer(f.Hosts[id], f.Config, relay.Limits{MaxConnections: 100, MaxSessions: 1}, slog.New(slog.DiscardHandler))
 		f.servers[id] = server
-		f.listeners[id] = f.Hosts[id].Listen(f, f.network, func(s transport.Stream) {
+		f.listeners[id] = f.Hosts[id].Listen(f, f.network, func(r *transport.Request) {
 			f.streams.Add(1)
 			defer f.streams.Add(-1)
-			server.Serve(s)
+			server.Serve(r)
 		})
 	}
 }
 
-func (f *fixture) DialStream(ctx context.Context, to string) (transport.Stream, error) {
-	f.dials.Add(1)
-	return f.network.Dialer(f.self, "self").DialStream(ctx, to)
+// countingHost counts its dials, including those that fail.
+type countingHost struct {
+	*memnet.Host
+	dials *atomic.Int64
 }
 
-func lookupHost(ctx context.Context, host string) ([]string, error) {
+func (h countingHost) Dial(ctx context.Context, address string) (net.Conn, error) {
+	h.dials.Add(1)
+	return h.Host.Dial(ctx, address)
+}
+
+func lookupHost(ctx context.Context, _, host string) ([]string, error) {
 	switch host {
 	case "all":
 		return []string{"n1", "n2", "n3"}, nil
@@ -155,9 +162,14 @@ func lookupHost(ctx context.Context, host string) ([]string, error) {
 func (f *fixture) newSink(_ protocol.Cluster, rt *Route) Sink { return &f.sinks[rt.Group-1] }
 
 func (f *fixture) start(seeds ...string) {
+	endpoint, err := transport.New(f.Context(), transport.Config{
+		Identity: f.self, TLS: transport.Insecure, Network: countingHost{f.network.Host("self"), &f.dials},
+	})
+	f.is(err, nil)
+	f.Cleanup(endpoint.Close)
 	cfg := Config{
-		Process: sm.Process{Node: sm.NodeID(f.self.Node), Client: f.self.Client},
-		Dialer:  f, Seeds: seeds, LookupHost: lookupHost, Logger: slog.New(slog.NewTextHandler(f.Output(), nil)),
+		Process:  sm.Process{Node: sm.NodeID(f.self.Node), Client: f.self.Client},
+		Endpoint: endpoint, Seeds: seeds, Logger: slog.New(slog.NewTextHandler(f.Output(), nil)),
 		NewSink:  f.newSink,
 		OnChange: func() { f.changes.Add(1) },
 		OnFatal:  func(err error) { f.replaced.Store(errors.Is(err, protocol.ErrClusterChanged)) },
