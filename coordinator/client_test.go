@@ -17,6 +17,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/internal/tlstest"
 	"github.com/palisade-go/palisade/transport"
@@ -148,7 +149,9 @@ func startCalls(ctx context.Context, co *coordinator.Coordinator) map[string]<-c
 
 func TestClient_NeverConnected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := hooks.Env{LookupHost: func(context.Context, string) ([]string, error) { return nil, errors.New("no such host") }}
+		network := memnet.New(0)
+		network.SetLookup(func(context.Context, string, string) ([]string, error) { return nil, errors.New("no such host") })
+		env := hooks.Env{Network: network.Host("client")}
 		co, err := coordinator.Connect(hooks.With(t.Context(), env), coordinator.ClientConfig{
 			Cluster: "billing", Seeds: []string{"members:7400"}, TLS: transport.Insecure, Observers: []coordinator.Observer{propagator{}},
 		})

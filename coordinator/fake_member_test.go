@@ -57,7 +57,7 @@ func openFakeWithElection(t *testing.T, cfg ClientConfig, election time.Duration
 	cluster.Config.MaxTTL = fakeMaxTTL
 	b := &fakeMember{Host: cluster.Hosts[1], cluster: cluster, faults: map[statemachine.GroupID]proposalFault{}}
 	c := newCoordinator(cfg.withDefaults(), statemachine.Process{Node: 1}, hooks.From(t.Context()))
-	require.NoError(t, c.start(b, nil, nil))
+	require.NoError(t, c.start(b, nil))
 	t.Cleanup(func() { require.NoError(t, c.Close()) })
 	synctest.Wait()
 	return c, b
@@ -174,7 +174,7 @@ func TestStart_FailsInTimeWhileDiskIsStalled(t *testing.T) {
 		defer close(host.resume)
 		c := newCoordinator(ClientConfig{}.withDefaults(), statemachine.Process{Node: 1}, hooks.From(t.Context()))
 		defer c.events.close()
-		err := c.start(host, nil, nil)
+		err := c.start(host, nil)
 		require.ErrorIs(t, err, errInjected)
 		require.ErrorContains(t, err, "still stopping")
 	})

@@ -330,7 +330,7 @@ type options struct {
 // New fails the test if it receives this option in a synctest bubble.
 func WithTCP() Option { return func(o *options) { o.tcp = true } }
 
-// WithSeed seeds the random choices of Delay, Drop and Duplicate. By default the
+// WithSeed seeds the random choices of Delay and Drop. By default the
 // seed is random. It is logged if the test fails.
 func WithSeed(seed int64) Option { return func(o *options) { o.seed = seed } }
 

@@ -206,7 +206,6 @@ func TestWithTCP_RejectsNetworkFaults(t *testing.T) {
 		"BlackHole": func(c *locktest.Cluster) { c.BlackHole(1, 1) },
 		"Delay":     func(c *locktest.Cluster) { c.Delay(1, 1, 0, 0) },
 		"Drop":      func(c *locktest.Cluster) { c.Drop(1, 1, 1) },
-		"Duplicate": func(c *locktest.Cluster) { c.Duplicate(1, 1, 1) },
 		"Isolate":   func(c *locktest.Cluster) { c.Isolate(1) },
 		"Heal":      func(c *locktest.Cluster) { c.Heal() },
 		"Traffic":   func(c *locktest.Cluster) { c.Traffic(1, 1) },

@@ -8,7 +8,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/locktest"
-	"github.com/palisade-go/palisade/transport"
 )
 
 func TestCluster_NetworkFaults(t *testing.T) {
@@ -17,7 +16,7 @@ func TestCluster_NetworkFaults(t *testing.T) {
 		ctx := testContext(t)
 		// Most of the traffic is between a leader and the others.
 		require.NoError(t, c.MoveLeader(ctx, "key", 1))
-		awaitEffect := func(what string, from, to int, count func(transport.Stats) uint64) {
+		awaitEffect := func(what string, from, to int, count func(locktest.Traffic) uint64) {
 			t.Helper()
 			before := count(c.Traffic(from, to))
 			require.NoError(t, c.Await(ctx, what, func() bool { return count(c.Traffic(from, to)) > before }))
@@ -25,21 +24,22 @@ func TestCluster_NetworkFaults(t *testing.T) {
 		}
 
 		c.Partition(1, 2)
-		require.NotZero(t, c.Traffic(1, 2).ConnsBroken)
-		awaitEffect("a refused dial", 1, 2, func(s transport.Stats) uint64 { return s.DialsRefused })
-		require.Zero(t, c.Traffic(2, 1).ConnsBroken)
+		require.NotZero(t, c.Traffic(1, 2).Resets)
+		require.Zero(t, c.Traffic(2, 1).Resets)
+		dials := c.Traffic(1, 2).Dials
+		time.Sleep(locktest.ElectionTimeout / 2)
+		require.Equal(t, dials, c.Traffic(1, 2).Dials)
+		c.Heal()
+		awaitEffect("a new connection", 1, 2, func(s locktest.Traffic) uint64 { return s.Dials })
 
 		c.BlackHole(2, 1)
-		awaitEffect("a dropped frame", 2, 1, func(s transport.Stats) uint64 { return s.Dropped })
+		awaitEffect("a dropped frame", 2, 1, func(s locktest.Traffic) uint64 { return s.Dropped })
 
 		c.Delay(1, 3, time.Millisecond, 2*time.Millisecond)
-		awaitEffect("a delayed frame", 1, 3, func(s transport.Stats) uint64 { return s.Delayed })
+		awaitEffect("a delayed frame", 1, 3, func(s locktest.Traffic) uint64 { return s.Delayed })
 
 		c.Drop(3, 1, 0.5)
-		awaitEffect("a dropped frame", 3, 1, func(s transport.Stats) uint64 { return s.Dropped })
-
-		c.Duplicate(1, 3, 0.5)
-		awaitEffect("a duplicated frame", 1, 3, func(s transport.Stats) uint64 { return s.Duplicated })
+		awaitEffect("a dropped frame", 3, 1, func(s locktest.Traffic) uint64 { return s.Dropped })
 
 		c.Isolate(2)
 		_, err := c.Node(2).Coordinator().TryAcquire(ctx, "key")

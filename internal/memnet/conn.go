@@ -11,7 +11,7 @@ import (
 )
 
 // packetBytes is the unit in which bytes arrive on a link with a Limit.
-const packetBytes = 4 << 10
+const packetBytes = 1400
 
 var errReset = errors.New("connection reset by peer")
 

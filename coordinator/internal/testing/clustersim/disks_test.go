@@ -158,10 +158,10 @@ func (r *run) addToOtherCluster(n *node) {
 	}
 	id := c.Status().ClusterID
 	time.Sleep(r.TTL)
-	before := r.network.framesSent(link{n.address, peers[0].address})
+	before := r.network.Stats(n.address, peers[0].address).Sent
 	time.Sleep(r.ElectionTimeout)
-	sent := r.network.framesSent(link{n.address, peers[0].address}) - before
-	require.LessOrEqual(r.t, sent, maxFramesPerPeer, "frames from the other cluster to %v", peers[0])
+	sent := r.network.Stats(n.address, peers[0].address).Sent - before
+	require.LessOrEqual(r.t, int(sent), maxFramesPerPeer, "frames from the other cluster to %v", peers[0])
 
 	status := c.Status()
 	require.NoError(r.t, errors.Join(status.Err, status.Member.Err), "the other cluster")

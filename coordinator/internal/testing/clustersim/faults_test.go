@@ -101,15 +101,20 @@ var faultKinds = []faultKind{
 	{"one-way black hole", anyNode, onLink(func(r *run, l link) { r.network.BlackHole(l.from, l.to) })},
 	{"one-way refusal", anyNode, onLink(func(r *run, l link) { r.network.Partition(l.from, l.to) })},
 	{"lossy link", anyNode, onLink(func(r *run, l link) {
+		r.network.setLossRates(l, lossRates{drop: 0.3 * r.rng.Float64(), duplicate: 0.3 * r.rng.Float64()})
+	})},
+	{"connection resets", anyNode, onLink(func(r *run, l link) {
 		r.network.Drop(l.from, l.to, 0.3*r.rng.Float64())
-		r.network.Duplicate(l.from, l.to, 0.3*r.rng.Float64())
 	})},
 	{"slow link", anyNode, onLink(func(r *run, l link) { r.network.Delay(l.from, l.to, 0, r.upTo(2*r.ElectionTimeout)) })},
-	{"limited bandwidth", anyNode, onLink(func(r *run, l link) { r.network.limit(l, workload.Pick(r.rng, 1<<10, 16<<10)) })},
+	{"limited bandwidth", anyNode, onLink(func(r *run, l link) { r.network.Limit(l.from, l.to, workload.Pick(r.rng, 1<<10, 16<<10)) })},
 	{"group without messages", anyMember, (*run).silenceGroup},
 	{"lost message type", anyMember, (*run).loseMessageType},
 	{"stalled connections", anyNode, func(r *run, n *node) effect {
-		r.network.stall(n.address)
+		for _, peer := range without(r.allNodes, n) {
+			r.network.Stall(n.address, peer.address)
+			r.network.Stall(peer.address, n.address)
+		}
 		return affects(n)
 	}},
 	{"slow disk", anyMember, func(r *run, n *node) effect {
@@ -137,7 +142,7 @@ var faultKinds = []faultKind{
 }
 
 // partitionFromMembers cuts a member off from the other members, but not from the clients. It
-// still answers their pings, so they must find out in another way that it cannot serve them.
+// still sends them heartbeats, so they must find out in another way that it cannot serve them.
 func (r *run) partitionFromMembers(n *node) effect {
 	for _, peer := range without(r.members, n) {
 		r.network.BlackHole(n.address, peer.address)

@@ -93,7 +93,21 @@ var misuses = []misuse{
 		for i := range frame {
 			frame[i] = byte(c.rng.Uint32())
 		}
-		return c.stream.Send(frame) == nil && c.responds()
+		hello := wire.Encode(wire.Hello{Secret: c.secret})
+		stream, _, err := c.endpoint.Dial(c.ctx, c.address, protocol.ServiceRelay, hello)
+		if err != nil {
+			return false
+		}
+		stream.CloseOnDone(c.ctx)
+		_ = stream.Send(frame)
+		_ = wire.Send(stream, wire.Request{Op: wire.OpQuery, Group: c.group, ID: 1})
+		var response wire.Response
+		return wire.Receive(stream, transport.MaxFrameBytes, &response) == nil && response.ID == 1
+	}},
+	{"service for members", func(c *faultyConn) bool {
+		service := workload.Pick(c.rng, protocol.ServiceRaft, protocol.ServiceSnapshot, protocol.ServiceReports)
+		_, _, err := c.endpoint.Dial(c.ctx, c.address, service, nil)
+		return err == nil
 	}},
 	{"unknown group", func(c *faultyConn) bool {
 		c.Attach(statemachine.GroupID(workload.Pick(c.rng, 0, c.Cluster.Groups+1)))
@@ -203,38 +217,35 @@ func (f *faultyClient) step(ctx context.Context, address string) {
 type faultyConn struct {
 	*faultyClient
 	*remote.Conn
-	ctx     context.Context
-	address string
-	stream  transport.Stream
-	group   statemachine.GroupID
-	session statemachine.SessionID
-	events  chan statemachine.Event
+	ctx      context.Context
+	address  string
+	endpoint *transport.Endpoint
+	group    statemachine.GroupID
+	session  statemachine.SessionID
+	events   chan statemachine.Event
 }
 
 // dial returns nil if the member cannot be reached.
 func (f *faultyClient) dial(ctx context.Context, address string, group statemachine.GroupID, admin bool) *faultyConn {
 	const maxEvents = 16 // a step causes fewer
 	self := transport.Identity{Cluster: clusterName, Client: faultyName, Admin: admin}
-	stream, err := f.r.network.Dialer(self, faultyName).DialStream(ctx, address)
+	endpoint, err := transport.New(ctx, transport.Config{Identity: self, TLS: transport.Insecure, Network: f.r.network.Host(faultyName)})
 	if err != nil {
+		f.r.report(err.Error())
 		return nil
 	}
-	conn, err := remote.Dial(ctx, dialed{stream}, address, f.secret, "")
+	context.AfterFunc(ctx, endpoint.Close)
+	conn, err := remote.Dial(ctx, endpoint, address, f.secret, "")
 	if err != nil {
 		return nil
 	}
 	c := &faultyConn{
-		faultyClient: f, Conn: conn, ctx: ctx, address: address, stream: stream, group: group,
+		faultyClient: f, Conn: conn, ctx: ctx, address: address, endpoint: endpoint, group: group,
 		events: make(chan statemachine.Event, maxEvents),
 	}
 	go conn.Run(func(statemachine.GroupID) protocol.Sink { return c }, func(protocol.Cluster) {})
 	return c
 }
-
-// dialed is a transport.StreamDialer for a stream that is already open.
-type dialed struct{ stream transport.Stream }
-
-func (d dialed) DialStream(context.Context, string) (transport.Stream, error) { return d.stream, nil }
 
 // Applied implements protocol.Sink.
 func (c *faultyConn) Applied(_ statemachine.Index, events []statemachine.Event) {

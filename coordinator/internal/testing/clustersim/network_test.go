@@ -3,81 +3,45 @@ package clustersim
 import (
 	"context"
 	"errors"
-	"io"
+	"math/rand/v2"
+	"net"
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/lni/dragonboat/v4/raftpb"
 
-	"github.com/palisade-go/palisade/coordinator/internal/wait"
-	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/internal/memnet"
+	"github.com/palisade-go/palisade/internal/osutil"
 )
 
-// network adds the faults that transport.Memory lacks: connections that stay open but
-// carry nothing, limited bandwidth, and the loss of selected Raft messages.
+// network adds to the faults of package memnet the loss and repetition of single Raft messages,
+// which a stream cannot cause but Raft must tolerate. It also shows all of them to the monitor.
 type network struct {
-	*transport.Memory
+	*memnet.Network
 	raftFrames atomic.Uint64 // sent so far
 	monitor    *raftMonitor
 
-	mu     sync.Mutex
-	conns  map[*conn]struct{}
-	links  map[link]*bottleneck
-	frames map[link]int                // sent so far
-	lost   []func(raftpb.Message) bool // each selects messages to drop
-
-	healed wait.Signal
+	mu    sync.Mutex
+	rng   *rand.Rand
+	lost  []func(raftpb.Message) bool // each selects messages to drop
+	lossy map[link]lossRates
 }
 
 // link is one direction between two addresses.
 type link struct{ from, to string }
 
-// bottleneck is the state of a link with limited bandwidth.
-type bottleneck struct {
-	bytesPerSecond int
-	busyUntil      time.Time
-}
-
-// conn is the sending end of a connection or stream.
-type conn struct {
-	link
-	owner   *process
-	closer  io.Closer
-	stalled bool // guarded by network.mu
-}
+// lossRates are the probabilities that a frame of Raft messages is dropped, or else sent twice.
+type lossRates struct{ drop, duplicate float64 }
 
 func newNetwork(seed uint64, report func(violation string)) *network {
 	return &network{
-		Memory:  transport.NewMemory(int64(seed)),
+		Network: memnet.New(int64(seed)),
 		monitor: newRaftMonitor(report),
-		conns:   map[*conn]struct{}{},
-		links:   map[link]*bottleneck{},
-		frames:  map[link]int{},
+		rng:     rand.New(rand.NewPCG(seed, 1)),
+		lossy:   map[link]lossRates{},
 	}
-}
-
-// stall makes the open connections to and from an address discard all frames, as a broken
-// proxy does. New connections work.
-func (n *network) stall(address string) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for c := range n.conns {
-		c.stalled = c.stalled || c.from == address || c.to == address
-	}
-}
-
-func (n *network) limit(l link, bytesPerSecond int) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.links[l] = &bottleneck{bytesPerSecond: bytesPerSecond}
-}
-
-func (n *network) framesSent(l link) int {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.frames[l]
 }
 
 // lose drops the Raft messages for which lost returns true.
@@ -85,6 +49,48 @@ func (n *network) lose(lost func(raftpb.Message) bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.lost = append(n.lost, lost)
+}
+
+func (n *network) setLossRates(l link, rates lossRates) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.lossy[l] = rates
+}
+
+// copies draws how often a frame is sent.
+func (n *network) copies(l link) int {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	rates, ok := n.lossy[l]
+	switch {
+	case !ok:
+		return 1
+	case n.rng.Float64() < rates.drop:
+		return 0
+	case n.rng.Float64() < rates.duplicate:
+		return 2
+	}
+	return 1
+}
+
+// intercept implements hooks.Env.InterceptRaft for p.
+func (n *network) intercept(p *process, address, service string, frame []byte, send func([]byte) error) error {
+	n.raftFrames.Add(1)
+	l := link{from: p.address, to: address}
+	switch {
+	case p.Crashed.Load():
+		return nil
+	case service == protocol.ServiceSnapshot:
+		n.monitor.observeSnapshot(l)
+		return send(frame)
+	}
+	frame = n.inspect(frame)
+	for range n.copies(l) {
+		if err := send(frame); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // inspect shows a frame of Raft messages to the monitor, and returns it without the lost ones.
@@ -104,133 +110,25 @@ func (n *network) inspect(frame []byte) []byte {
 	return raftpb.MustMarshal(&batch)
 }
 
-// heal removes all faults. It closes the stalled connections, which have lost frames.
+// heal removes all faults. Stalled connections stay so, and the transport must replace them.
 func (n *network) heal() {
 	n.HealAll()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	clear(n.links)
 	n.lost = nil
-	n.healed.Broadcast()
-	for c := range n.conns {
-		if c.stalled {
-			_ = c.closer.Close()
-			delete(n.conns, c)
-		}
+	clear(n.lossy)
+}
+
+// monitoredHost is the network as one process sees it. It tells the monitor about refused dials.
+type monitoredHost struct {
+	*memnet.Host
+	monitor *raftMonitor
+}
+
+func (h monitoredHost) Dial(ctx context.Context, address string) (net.Conn, error) {
+	conn, err := h.Host.Dial(ctx, address)
+	if errors.Is(err, osutil.ErrConnRefused) {
+		h.monitor.observeDown(address)
 	}
+	return conn, err
 }
-
-func (n *network) open(owner *process, to string, closer io.Closer) *conn {
-	c := &conn{link: link{owner.address, to}, owner: owner, closer: closer}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.conns[c] = struct{}{}
-	return c
-}
-
-func (n *network) close(c *conn) error {
-	n.mu.Lock()
-	delete(n.conns, c)
-	n.mu.Unlock()
-	return c.closer.Close()
-}
-
-// send passes frame to deliver once the link has had time to carry it. It discards the frame if
-// c is stalled or its owner has crashed.
-//
-// heal ends the wait, but closing c does not. A frame with much of a log can take minutes on a
-// limited link, and the cluster would otherwise miss its progress timeout after the fault.
-func (n *network) send(c *conn, frame []byte, deliver func([]byte) error) error {
-	n.mu.Lock()
-	n.frames[c.link]++
-	_, open := n.conns[c]
-	discard := c.stalled && open || c.owner.Crashed.Load()
-	var delay time.Duration
-	if b := n.links[c.link]; b != nil {
-		delay = max(time.Until(b.busyUntil), 0) + time.Duration(len(frame))*time.Second/time.Duration(b.bytesPerSecond)
-		b.busyUntil = time.Now().Add(delay)
-	}
-	healed := n.healed.Next()
-	n.mu.Unlock()
-	if discard {
-		return nil
-	}
-	// Dragonboat holds a mutex while it waits for its senders to stop, so a sender that kept
-	// sleeping would stop virtual time.
-	if delay > 0 {
-		select {
-		case <-time.After(delay):
-		case <-healed:
-		case <-c.owner.exiting:
-		}
-	}
-	return deliver(frame)
-}
-
-// endpoint is the network as one process sees it.
-type endpoint struct {
-	transport.Network
-	dialer  transport.StreamDialer
-	network *network
-	owner   *process
-}
-
-// join implements hooks.Env.Network. addressOf returns the address of a stream's peer.
-func (n *network) join(owner *process, e transport.Endpoint, addressOf func(transport.Identity) string) (transport.Network, error) {
-	serve := e.Serve
-	e.Serve = func(s transport.Stream) {
-		wrapped := stream{s, n, n.open(owner, addressOf(s.Peer()), s)}
-		defer wrapped.Close()
-		serve(wrapped)
-	}
-	joined, err := n.Join(e)
-	return endpoint{Network: joined, network: n, owner: owner}, err
-}
-
-func (e endpoint) Dial(ctx context.Context, from, to string, kind transport.Kind) (transport.Conn, error) {
-	c, err := e.Network.Dial(ctx, from, to, kind)
-	if err != nil {
-		return nil, err
-	}
-	if kind == transport.KindSnapshot {
-		e.network.monitor.observeSnapshot(link{e.owner.address, to})
-	}
-	return raftConn{c, e.network, e.network.open(e.owner, to, c), kind}, nil
-}
-
-func (e endpoint) DialStream(ctx context.Context, to string) (transport.Stream, error) {
-	s, err := e.dialer.DialStream(ctx, to)
-	if errors.Is(err, transport.ErrRefused) || errors.Is(err, transport.ErrRejected) {
-		e.network.monitor.observeDown(to)
-	}
-	if err != nil {
-		return nil, err
-	}
-	return stream{s, e.network, e.network.open(e.owner, to, s)}, nil
-}
-
-type raftConn struct {
-	transport.Conn
-	network *network
-	conn    *conn
-	kind    transport.Kind
-}
-
-func (c raftConn) Send(frame []byte) error {
-	c.network.raftFrames.Add(1)
-	if c.kind == transport.KindRaft && !c.conn.owner.Crashed.Load() {
-		frame = c.network.inspect(frame)
-	}
-	return c.network.send(c.conn, frame, c.Conn.Send)
-}
-
-func (c raftConn) Close() error { return c.network.close(c.conn) }
-
-type stream struct {
-	transport.Stream
-	network *network
-	conn    *conn
-}
-
-func (s stream) Send(frame []byte) error { return s.network.send(s.conn, frame, s.Stream.Send) }
-func (s stream) Close() error            { return s.network.close(s.conn) }

@@ -20,6 +20,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -48,6 +49,7 @@ type process struct {
 	address          string
 	controls         hooks.Controls
 	maxCloseDuration time.Duration
+	host             *memnet.Host
 	exiting          chan struct{} // closed when a crash or close begins
 	closeFailed      bool          // Close timed out, and the stop continues in the background
 
@@ -89,14 +91,6 @@ func (r *run) newNode(client bool) *node {
 
 func memberAddress(id uint64) string { return fmt.Sprintf("member%d:7400", id) }
 
-// addressOf relies on each client's name being its address.
-func addressOf(id transport.Identity) string {
-	if id.Client != "" {
-		return id.Client
-	}
-	return memberAddress(id.Node)
-}
-
 // start starts a process on n. It does not wait for the cluster.
 func (r *run) start(n *node) { require.NoError(r.t, r.tryStart(n), "start %v", n) }
 
@@ -104,7 +98,7 @@ func (r *run) start(n *node) { require.NoError(r.t, r.tryStart(n), "start %v", n
 // error of Open or Connect.
 func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 	r.starts++
-	p := &process{machine: n.machine, address: n.address, exiting: make(chan struct{})}
+	p := &process{machine: n.machine, address: n.address, host: r.network.Host(n.address), exiting: make(chan struct{})}
 	p.Process = &workload.Process{
 		Name: fmt.Sprintf("%v/%d", n, r.starts), Counters: &r.counters, WaitRunning: p.waitRunning, Report: r.report,
 		TTL: r.TTL, MinTTL: protocol.MinTTL(r.ElectionTimeout), MaxTTL: r.maxTTL(), Pace: r.Pace, AllFeatures: true, LongHolds: true, Admin: true,
@@ -114,11 +108,10 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 		Gauge:           n.freeBytes,
 		OnLogWrite:      p.onLogWrite,
 		SnapshotEntries: r.SnapshotEntries,
-		Network:         func(e transport.Endpoint) (transport.Network, error) { return r.network.join(p, e, addressOf) },
-		Dialer: func(self transport.Identity) transport.StreamDialer {
-			return endpoint{dialer: r.network.Dialer(self, n.address), network: r.network, owner: p}
+		Network:         monitoredHost{p.host, r.network.monitor},
+		InterceptRaft: func(address, service string, frame []byte, send func([]byte) error) error {
+			return r.network.intercept(p, address, service, frame, send)
 		},
-		LookupHost: func(_ context.Context, host string) ([]string, error) { return []string{host}, nil },
 		OnStep: func(step string) {
 			r.announceStep(memberStep{node: n, action: step})
 			n.waitWhile(func(f machineFaults) bool {
@@ -221,6 +214,7 @@ func (r *run) crash(n *node, unsyncedPercent int) {
 	synctest.Wait()
 	r.beginExit(p)
 	p.Crashed.Store(true)
+	p.host.Mute()
 	var disk diskImage
 	if !n.client {
 		disk = r.copyDisk(n, unsyncedPercent)

@@ -291,6 +291,6 @@ func (r *run) stopAll() {
 			r.crash(n, afterKill)
 		}
 	}
-	require.NoError(r.t, r.network.Close())
+	r.network.heal()
 	time.Sleep(r.TTL) // for writes and frames that are being delayed
 }

@@ -120,14 +120,14 @@ func (c *cluster) addProxies() {
 	}
 }
 
-// waitQuiesced waits until no proxy forwards anything for an election timeout, other than
-// for the ignored nodes.
+// waitQuiesced waits until the proxies forward only the transport's heartbeats for an election
+// timeout. It does not count the traffic of the ignored nodes.
 func (c *cluster) waitQuiesced(ignored ...nodeID) {
 	c.t.Helper()
 	traffic := func() (total int64) {
 		for l, p := range c.proxies {
 			if !slices.Contains(ignored, l.from) && !slices.Contains(ignored, l.to) {
-				total += p.forwarded.Load()
+				total += p.messages.Load()
 			}
 		}
 		return total

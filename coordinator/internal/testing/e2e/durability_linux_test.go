@@ -24,6 +24,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/syscallfault"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
@@ -109,14 +110,8 @@ func tracedWorkload(tracer *syscallfault.Tracer, nodes []*coordinator.Coordinato
 // withNodes opens an in-process cluster with one node under each root, calls fn
 // and closes the cluster.
 func withNodes(roots []string, fn func([]*coordinator.Coordinator) error) (err error) {
-	network, peers := transport.NewMemory(1), map[nodeID]string{}
-	ctx := hooks.With(context.Background(), hooks.Env{
-		SnapshotEntries: 8, // exercise log compaction too
-		Network:         network.Join,
-		Dialer: func(self transport.Identity) transport.StreamDialer {
-			return network.Dialer(self, peers[nodeID(self.Node)])
-		},
-	})
+	network := memnet.New(1)
+	peers := map[nodeID]string{}
 	for i := range roots {
 		peers[nodeID(i+1)] = fmt.Sprintf("node-%d:7400", i+1)
 	}
@@ -134,7 +129,11 @@ func withNodes(roots []string, fn func([]*coordinator.Coordinator) error) (err e
 			cfg.Cluster, cfg.NodeID, cfg.Peers = clusterName, nodeID(i+1), peers
 			cfg.ElectionTimeout, cfg.TLS = 500*time.Millisecond, transport.Insecure
 		}
-		node, err := member.Open(ctx, cfg)
+		env := hooks.Env{
+			SnapshotEntries: 8, // exercise log compaction too
+			Network:         network.Host(peers[nodeID(i+1)]),
+		}
+		node, err := member.Open(hooks.With(context.Background(), env), cfg)
 		if err != nil {
 			return err
 		}

@@ -3,17 +3,17 @@
 package e2e
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"maps"
+	"net"
 	"net/rpc"
 	"os"
 	"runtime"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -145,14 +145,7 @@ func (n *Node) Open(cfg NodeConfig, _ *Empty) (err error) {
 		env.OnStep, env.AfterStep = n.stepHook(false), n.stepHook(true)
 	}
 	if len(cfg.Proxies) > 0 {
-		env.Dialer = func(self transport.Identity) transport.StreamDialer {
-			dialer, _ := transport.NewDialer(self, cfg.TLS, logger) // Open and Connect return the same error
-			return proxyDialer{dialer, cfg.Proxies}
-		}
-		env.Network = func(e transport.Endpoint) (transport.Network, error) {
-			tcp, err := transport.NewTCP(transport.TCPConfig{Endpoint: e, TLS: cfg.TLS, Logger: logger})
-			return proxyNetwork{tcp, cfg.Proxies}, err
-		}
+		env.Network = &proxyNetwork{proxies: cfg.Proxies}
 	}
 	if cfg.Client {
 		n.coord, err = coordinator.Connect(hooks.With(context.Background(), env), coordinator.ClientConfig{
@@ -178,36 +171,44 @@ func (n *Node) stepHook(after bool) func(string) {
 	}
 }
 
-// proxyDialer redirects streams; see NodeConfig.Proxies.
-type proxyDialer struct {
-	dialer  transport.StreamDialer
-	proxies map[string]string
+// proxyNetwork redirects dials; see NodeConfig.Proxies.
+type proxyNetwork struct{ proxies map[string]string }
+
+func (*proxyNetwork) Listen(ctx context.Context, address string) (net.Listener, error) {
+	return new(net.ListenConfig).Listen(ctx, "tcp", address)
 }
 
-func (d proxyDialer) DialStream(ctx context.Context, to string) (transport.Stream, error) {
-	stream, err := d.dialer.DialStream(ctx, d.proxies[to])
-	// A proxy accepts and then resets a connection that its target refuses. Without this
-	// translation, proxies would disable fast failover.
-	if err != nil && strings.Contains(err.Error(), syscall.ECONNRESET.Error()) {
-		err = fmt.Errorf("%w: %w", transport.ErrRefused, err)
+func (*proxyNetwork) LookupHost(ctx context.Context, host string) ([]string, error) {
+	return net.DefaultResolver.LookupHost(ctx, host)
+}
+
+func (n *proxyNetwork) Dial(ctx context.Context, address string) (net.Conn, error) {
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", cmp.Or(n.proxies[address], address))
+	if err != nil {
+		return nil, resetAsRefused(err)
 	}
-	return stream, err
+	return proxiedConn{conn}, nil
 }
 
-// proxyNetwork redirects Raft connections.
-type proxyNetwork struct {
-	tcp     *transport.TCP
-	proxies map[string]string
+type proxiedConn struct{ net.Conn }
+
+func (c proxiedConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	return n, resetAsRefused(err)
 }
 
-func (n proxyNetwork) Dial(ctx context.Context, from, to string, kind transport.Kind) (transport.Conn, error) {
-	return n.tcp.Dial(ctx, from, n.proxies[to], kind)
+func (c proxiedConn) Write(p []byte) (int, error) {
+	n, err := c.Conn.Write(p)
+	return n, resetAsRefused(err)
 }
 
-// Listen returns a closer for the whole network, because a node closes only the listener.
-func (n proxyNetwork) Listen(address string, h transport.Handler) (io.Closer, error) {
-	_, err := n.tcp.Listen(address, h)
-	return n.tcp, err
+// resetAsRefused reports a reset as a refusal. A proxy accepts and then resets a connection that its
+// target refuses. Without this translation, proxies would disable fast failover.
+func resetAsRefused(err error) error {
+	if errors.Is(err, syscall.ECONNRESET) {
+		return &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
+	}
+	return err
 }
 
 func (n *Node) Close(Empty, *Empty) error {

@@ -137,9 +137,8 @@ func TestClients_Churn(t *testing.T) {
 func runShortLivedClient(ctx context.Context, m *manualCluster, address string, i int) (err error) {
 	var stop func() error
 	env := hooks.Env{
-		Dialer:     func(self transport.Identity) transport.StreamDialer { return m.network.Dialer(self, address) },
-		LookupHost: lookupHost,
-		OnOpen:     func(c hooks.Controls) { stop = c.Kill },
+		Network: m.network.Host(address),
+		OnOpen:  func(c hooks.Controls) { stop = c.Kill },
 	}
 	key := fmt.Sprint("client-", i)
 	client, err := coordinator.Connect(hooks.With(ctx, env), coordinator.ClientConfig{

@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
+	"net"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -14,6 +14,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -258,45 +259,25 @@ func TestClose_WhileTakingSnapshot(t *testing.T) {
 	})
 }
 
-// stalledNetwork blocks outgoing snapshot chunks, like a peer that has stopped
-// reading.
-type stalledNetwork struct {
-	transport.Network
-	gate *harness.Gate
-}
-
-func (n stalledNetwork) Dial(ctx context.Context, from, to string, kind transport.Kind) (transport.Conn, error) {
-	conn, err := n.Network.Dial(ctx, from, to, kind)
-	if err != nil || kind != transport.KindSnapshot {
-		return conn, err
-	}
-	return &stalledConn{Conn: conn, gate: n.gate, closed: make(chan struct{})}, nil
-}
-
-type stalledConn struct {
-	transport.Conn
-	gate   *harness.Gate
-	once   sync.Once
-	closed chan struct{}
-}
-
-func (c *stalledConn) Send(frame []byte) error {
-	passed := make(chan struct{})
-	go func() {
-		defer close(passed)
-		c.gate.Pass()
-	}()
-	select {
-	case <-passed:
-		return c.Conn.Send(frame)
-	case <-c.closed:
-		return transport.ErrClosed
-	}
-}
-
-func (c *stalledConn) Close() error {
-	c.once.Do(func() { close(c.closed) })
-	return c.Conn.Close()
+// stallSnapshots returns a network that blocks outgoing snapshot chunks while gate is closed, like a
+// peer that has stopped reading.
+func stallSnapshots(inner transport.Network, gate *harness.Gate) transport.Network {
+	return &serviceNetwork{Network: inner, service: protocol.ServiceSnapshot, beforeWrite: func(c *serviceConn) error {
+		if c.writes == 1 {
+			return nil
+		}
+		passed := make(chan struct{})
+		go func() {
+			defer close(passed)
+			gate.Pass()
+		}()
+		select {
+		case <-passed:
+			return nil
+		case <-c.ctx.Done():
+			return net.ErrClosed
+		}
+	}}
 }
 
 // Close aborts a stalled snapshot transfer, and the next leader sends a new
@@ -312,10 +293,7 @@ func TestClose_WhileSendingSnapshot(t *testing.T) {
 		open := func(id coordinator.NodeID, gate *harness.Gate) *coordinator.Coordinator {
 			return m.open(id, hooks.Env{
 				SnapshotEntries: harness.SnapshotEntries, OnOpen: func(c hooks.Controls) { controls[id] = c },
-				Network: func(ep transport.Endpoint) (transport.Network, error) {
-					joined, err := m.network.Join(ep)
-					return stalledNetwork{joined, gate}, err
-				},
+				Network: stallSnapshots(m.network.Host(m.peers[id]), gate),
 			})
 		}
 		node1, node2, lagging := open(1, stall), open(2, harness.NewGate()), open(3, harness.NewGate())

@@ -1,9 +1,11 @@
 package integration
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"maps"
+	"net"
 	"path/filepath"
 	"sync/atomic"
 	"testing"
@@ -17,6 +19,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -92,7 +95,7 @@ func delayLinks(c *harness.Cluster, latency time.Duration) {
 type manualCluster struct {
 	t       *testing.T
 	dir     string
-	network *transport.Memory // nil for TCP
+	network *memnet.Network // nil for TCP
 	peers   map[coordinator.NodeID]string
 }
 
@@ -102,8 +105,7 @@ func newManualCluster(t *testing.T, tcp bool) *manualCluster {
 	if tcp {
 		addresses = testutil.ReserveAddrs(t, len(addresses))
 	} else {
-		m.network = transport.NewMemory(1)
-		t.Cleanup(func() { require.NoError(t, m.network.Close()) })
+		m.network = memnet.New(1)
 	}
 	for i, address := range addresses {
 		m.peers[coordinator.NodeID(i+1)] = address
@@ -129,11 +131,7 @@ func (m *manualCluster) open(id coordinator.NodeID, env hooks.Env, changes ...fu
 		change(&cfg)
 	}
 	if m.network != nil && env.Network == nil {
-		env.Network = m.network.Join
-	}
-	if m.network != nil {
-		env.Dialer = func(self transport.Identity) transport.StreamDialer { return m.network.Dialer(self, cfg.Peers[id]) }
-		env.LookupHost = lookupHost
+		env.Network = m.network.Host(cfg.Peers[id])
 	}
 	c, err := member.Open(hooks.With(context.Background(), env), cfg)
 	require.NoError(m.t, err)
@@ -141,8 +139,51 @@ func (m *manualCluster) open(id coordinator.NodeID, env hooks.Env, changes ...fu
 	return c
 }
 
-// lookupHost resolves the names of an in-memory network.
-func lookupHost(_ context.Context, host string) ([]string, error) { return []string{host}, nil }
+// serviceNetwork calls beforeWrite before each write on the connections that a process dials to one
+// service. An error fails the write. It finds the service's name in the hello, so TLS must be off.
+type serviceNetwork struct {
+	transport.Network
+	service     string
+	beforeWrite func(c *serviceConn) error
+}
+
+func (n *serviceNetwork) Dial(ctx context.Context, address string) (net.Conn, error) {
+	conn, err := n.Network.Dial(ctx, address)
+	if err != nil {
+		return nil, err
+	}
+	c := &serviceConn{Conn: conn, network: n}
+	c.ctx, c.cancel = context.WithCancel(context.Background())
+	return c, nil
+}
+
+type serviceConn struct {
+	net.Conn
+	network  *serviceNetwork
+	ctx      context.Context // canceled by Close
+	cancel   context.CancelFunc
+	writes   int // that have begun; the first is the hello
+	selected bool
+}
+
+func (c *serviceConn) Write(p []byte) (int, error) {
+	c.writes++
+	if c.writes == 1 {
+		c.selected = bytes.Contains(p, []byte(c.network.service))
+	}
+	if c.selected {
+		if err := c.network.beforeWrite(c); err != nil {
+			_ = c.Close()
+			return 0, err
+		}
+	}
+	return c.Conn.Write(p)
+}
+
+func (c *serviceConn) Close() error {
+	c.cancel()
+	return c.Conn.Close()
+}
 
 // stopAll stops the nodes concurrently, so that their waits for a quorum overlap.
 func stopAll(t *testing.T, nodes []*coordinator.Coordinator, stop func(*coordinator.Coordinator) error) {

@@ -59,8 +59,7 @@ func testSlowLeader(t *testing.T, fault string, groups int) {
 	}
 	defer inject(0)
 	client, err := coordinator.Connect(hooks.With(t.Context(), hooks.Env{
-		Dialer:     func(self transport.Identity) transport.StreamDialer { return c.network.Dialer(self, c.address(4)) },
-		LookupHost: lookupHost,
+		Network: c.network.Host(c.address(4)),
 	}), coordinator.ClientConfig{Cluster: "gated", Name: "client", Seeds: []string{c.address(1)}, TLS: transport.Insecure})
 	require.NoError(t, err)
 	defer client.Close()

@@ -1,12 +1,10 @@
 package integration
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"path/filepath"
-	"runtime/debug"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -21,8 +19,10 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/member/host"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
@@ -35,7 +35,7 @@ const gatedTTL = coordinator.DefaultTTL
 // stalled, as by a slow disk, while the network keeps working.
 type gatedCluster struct {
 	t       *testing.T
-	network *transport.Memory
+	network *memnet.Network
 	nodes   []*gatedNode
 	// failover lets a stalled node use another member.
 	failover atomic.Bool
@@ -49,22 +49,17 @@ type gatedNode struct {
 	disk     *harness.Gate // when closed, stalls access to the Raft log
 }
 
-// optionalDialer fails the router's dials unless it is enabled.
-type optionalDialer struct {
-	transport.StreamDialer
-	enabled *atomic.Bool
-}
-
-func (d optionalDialer) DialStream(ctx context.Context, to string) (transport.Stream, error) {
-	if !d.enabled.Load() && !bytes.Contains(debug.Stack(), []byte("/admission.")) {
-		return nil, errors.New("failover is disabled")
+// checkFailover fails the handshakes of the router's dials unless c.failover is set.
+func (c *gatedCluster) checkFailover(conn *serviceConn) error {
+	if conn.writes == 1 && !c.failover.Load() {
+		return errors.New("failover is disabled")
 	}
-	return d.StreamDialer.DialStream(ctx, to)
+	return nil
 }
 
 // newGatedCluster starts the nodes and waits until they are ready.
 func newGatedCluster(t *testing.T, changes ...func(*hooks.Env, *member.Config)) *gatedCluster {
-	c := &gatedCluster{t: t, network: transport.NewMemory(0)}
+	c := &gatedCluster{t: t, network: memnet.New(0)}
 	dir := t.TempDir() // removed after c.stop runs
 	t.Cleanup(c.stop)
 	peers := make(map[coordinator.NodeID]string)
@@ -74,10 +69,8 @@ func newGatedCluster(t *testing.T, changes ...func(*hooks.Env, *member.Config)) 
 	for i := 1; i <= 3; i++ {
 		n := &gatedNode{apply: harness.NewGate(), batches: harness.NewGate(), disk: harness.NewGate()}
 		env := hooks.Env{
-			Network: c.network.Join, OnApply: n.apply.Pass, DisableLeaderBalancing: true,
-			Dialer: func(self transport.Identity) transport.StreamDialer {
-				return optionalDialer{c.network.Dialer(self, c.address(i)), &c.failover}
-			},
+			OnApply: n.apply.Pass, DisableLeaderBalancing: true,
+			Network:     &serviceNetwork{Network: c.network.Host(c.address(i)), service: protocol.ServiceRelay, beforeWrite: c.checkFailover},
 			FileSystems: host.FileSystems{Log: errorfs.Wrap(vfs.Default, errorfs.InjectorFunc(func(errorfs.Op) error { n.disk.Pass(); return nil }))},
 			Wall:        func() time.Time { n.batches.Pass(); return time.Now() },
 			OnOpen:      func(controls hooks.Controls) { n.controls = controls },
@@ -121,7 +114,6 @@ func (c *gatedCluster) stop() {
 			c.t.Errorf("node %d: %v", i+1, err)
 		}
 	})
-	require.NoError(c.t, c.network.Close())
 }
 
 func (n *gatedNode) leader() int {
@@ -372,7 +364,7 @@ func electStalledNode(t *testing.T) (*gatedCluster, token.Token) {
 		})
 		poll(t, "batch sent", func() bool { return node1.Status().Batches > sent })
 	}
-	traffic := func() uint64 { return c.network.Stats(c.address(1), c.address(2)).Delivered }
+	traffic := func() uint64 { return c.network.Stats(c.address(1), c.address(2)).Sent }
 	sent := traffic()
 	poll(t, "entry delivered", func() bool { return traffic() > sent+2 })
 	poll(t, "acknowledgment dropped", func() bool {
