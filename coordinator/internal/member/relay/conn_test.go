@@ -14,7 +14,7 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-var validWelcome = marshal(wire.Welcome{Version: wire.Version, Cluster: fakehost.New(1).Config})
+var validWelcome = marshal(wire.Welcome{Cluster: fakehost.New(1).Config})
 
 func TestConn_MatchesLocalReplica(t *testing.T) {
 	run(t, func(f *fixture) {
@@ -87,21 +87,18 @@ func TestConn_ExcessQueriesWaitAndCanBeCanceled(t *testing.T) {
 
 func TestDial_BadWelcome(t *testing.T) {
 	for name, tc := range map[string]struct {
-		welcome  any
-		err      string
-		rejected bool
+		welcome any
+		err     string
 	}{
-		"version":            {wire.Welcome{Version: 9}, "client has protocol version 1, member has 9", true},
-		"version_and_format": {map[string]int{"Version": 9, "Cluster": 1}, "client has protocol version 1, member has 9", true},
-		"refused":            {wire.Welcome{Version: wire.Version, Error: "busy"}, "busy", false},
-		"cluster":            {wire.Welcome{Version: wire.Version}, "invalid cluster", false},
-		"malformed":          {"welcome", "protocol violation", false},
+		"refused":   {wire.Welcome{Error: "busy"}, "busy"},
+		"cluster":   {wire.Welcome{}, "invalid cluster"},
+		"malformed": {"welcome", "protocol violation"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(f *fixture) {
 				_, err := f.script(marshal(tc.welcome))
 				f.contains(err, tc.err)
-				f.equal("rejected", errors.Is(err, transport.ErrRejected), tc.rejected)
+				f.equal("rejected", errors.Is(err, transport.ErrRejected), false)
 			})
 		})
 	}
@@ -123,7 +120,7 @@ func TestConn_BadResponseIsNotDelivered(t *testing.T) {
 		"malformed":         {[]byte{0xff}, "protocol violation"},
 		"other_cluster":     {marshal(wire.Response{Seq: 2, Cluster: &fakehost.New(2).Config}), "invalid cluster"},
 		"other_group_count": {marshal(wire.Response{Seq: 2, Cluster: &fakehost.NewSized(1, 3, 3).Config}), "invalid cluster"},
-		"partial_state":     {marshal(wire.Response{Seq: 2, Group: 1, State: &sm.SessionState{}, More: true}), "no response"},
+		"partial_state":     {marshal(wire.Response{Seq: 2, Group: 1, State: &sm.SessionState{}, More: true}), "EOF"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(f *fixture) {

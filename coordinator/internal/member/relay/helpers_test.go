@@ -1,7 +1,6 @@
 package relay
 
 import (
-	"context"
 	"fmt"
 	"log/slog"
 	"reflect"
@@ -18,6 +17,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
+	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/testutil"
 	sm "github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -28,7 +28,7 @@ type fixture struct {
 	*testing.T
 	cluster *fakehost.Cluster
 	host    *fakehost.Host
-	network *transport.Memory
+	network *memnet.Network
 	server  *Server
 	log     testutil.Buffer
 }
@@ -37,8 +37,7 @@ type fixture struct {
 // that the server has released everything.
 func run(t *testing.T, test func(*fixture)) {
 	synctest.Test(t, func(t *testing.T) {
-		f := &fixture{T: t, cluster: fakehost.New(1), network: transport.NewMemory(1)}
-		defer f.network.Close()
+		f := &fixture{T: t, cluster: fakehost.New(1), network: memnet.New(1)}
 		f.host = f.cluster.Hosts[1]
 		s := NewServer(f.host, f.cluster.Config, Limits{MaxConnections: 8, MaxSessions: 4, MaxBytes: 1 << 30}, slog.New(slog.NewTextHandler(&f.log, nil)))
 		f.server = s
@@ -81,47 +80,61 @@ func (f *fixture) wantIdle() {
 	f.equal("buffered bytes", f.server.buffered.Load(), int64(0))
 }
 
-func (f *fixture) dialer(name string) transport.StreamDialer {
-	return f.network.Dialer(transport.Identity{Cluster: fakehost.Name, Client: name}, "client")
+// endpoint returns a new process with the given identity.
+func (f *fixture) endpoint(self transport.Identity) *transport.Endpoint {
+	self.Cluster = fakehost.Name
+	return fakehost.NewEndpoint(f, f.network, "client", self)
 }
 
 func (f *fixture) dial(name string, node sm.NodeID, secret wire.Secret) (*remote.Conn, error) {
-	return remote.Dial(f.Context(), f.dialer(name), fakehost.Address(node), secret, "pod")
+	return remote.Dial(f.Context(), f.endpoint(transport.Identity{Client: name}), fakehost.Address(node), secret, "pod")
 }
 
-// handshake returns a connection and its stream.
-func (f *fixture) handshake(secret wire.Secret) (*remote.Conn, transport.Stream) {
-	stream, err := f.dialer("app").DialStream(f.Context(), fakehost.Address(1))
+// hello sends any hello to the server, and returns its answer.
+func (f *fixture) hello(self transport.Identity, hello any) (*transport.Stream, wire.Welcome) {
+	stream, reply, err := f.endpoint(self).Dial(f.Context(), fakehost.Address(1), protocol.ServiceRelay, marshal(hello))
 	f.must(err)
-	conn, err := remote.Dial(f.Context(), dialed{stream}, fakehost.Address(1), secret, "pod")
-	f.must(err)
-	return conn, stream
+	var welcome wire.Welcome
+	f.must(wire.Decode(reply, &welcome))
+	return stream, welcome
 }
-
-// dialed is a transport.StreamDialer for a stream that is already open.
-type dialed struct{ stream transport.Stream }
-
-func (d dialed) DialStream(context.Context, string) (transport.Stream, error) { return d.stream, nil }
 
 // raw returns a stream that has completed the handshake.
-func (f *fixture) raw(secret wire.Secret) transport.Stream {
-	_, stream := f.handshake(secret)
+func (f *fixture) raw(secret wire.Secret) *transport.Stream {
+	stream, welcome := f.hello(transport.Identity{Client: "app"}, wire.Hello{Secret: secret, Instance: "pod"})
+	f.equal("refusal", welcome.Error, "")
 	return stream
 }
 
-// script dials a member that answers the hello with frames and then stays silent.
-func (f *fixture) script(frames ...[]byte) (*remote.Conn, error) {
-	f.cluster.Hosts[2].Listen(f, f.network, func(s transport.Stream) {
-		for _, frame := range frames {
-			_ = s.Send(frame)
+// rawSession is like raw, but also opens a session, and discards all responses.
+func (f *fixture) rawSession(secret wire.Secret) *transport.Stream {
+	stream := f.raw(secret)
+	go drain(stream)
+	f.must(wire.Send(stream, wire.Request{Op: wire.OpAttach, Group: 1}))
+	f.must(wire.Send(stream, wire.Request{Op: wire.OpPropose, Group: 1}))
+	synctest.Wait()
+	return stream
+}
+
+// script dials a member that answers the hello with welcome, sends frames, and disconnects after a
+// second.
+func (f *fixture) script(welcome []byte, frames ...[]byte) (*remote.Conn, error) {
+	f.cluster.Hosts[2].Listen(f, f.network, func(request *transport.Request) {
+		stream, err := request.Accept(welcome)
+		if err != nil {
+			return
 		}
-		drain(s)
+		for _, frame := range frames {
+			_ = stream.Send(frame)
+		}
+		time.AfterFunc(time.Second, stream.Close)
+		drain(stream)
 	})
 	return f.dial("app", 2, wire.Secret{})
 }
 
 // drain reads a stream until it ends.
-func drain(s transport.Stream) {
+func drain(s *transport.Stream) {
 	for {
 		if _, err := s.Receive(transport.MaxFrameBytes); err != nil {
 			return
@@ -160,14 +173,14 @@ func (r *recorder) take() (calls []any) {
 type client struct {
 	*remote.Conn
 	recorder
-	f      *fixture
-	stream transport.Stream
-	last   sm.Batch
+	f    *fixture
+	last sm.Batch
 }
 
 func (f *fixture) connect(secret wire.Secret) *client {
-	conn, stream := f.handshake(secret)
-	c := &client{Conn: conn, stream: stream, f: f}
+	conn, err := f.dial("app", 1, secret)
+	f.must(err)
+	c := &client{Conn: conn, f: f}
 	go c.Run(c.sink, c.setCluster)
 	c.Attach(1)
 	c.Propose(1, nil, 0, nil)

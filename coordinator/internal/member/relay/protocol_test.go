@@ -53,8 +53,8 @@ func fill(v reflect.Value) reflect.Value {
 // constants would silently change the protocol.
 func TestProtocol_Golden(t *testing.T) {
 	f := fixture{T: t}
-	got := fmt.Sprintf("version %d\nowner %x\nops %d\nend reasons %d\nreject reasons %d\n", wire.Version, wire.Secret{1}.Owner(),
-		[]wire.Op{wire.OpPing, wire.OpAttach, wire.OpDetach, wire.OpPropose, wire.OpQuery, wire.OpCancel, wire.OpAdmin},
+	got := fmt.Sprintf("version %d\nowner %x\nops %d\nend reasons %d\nreject reasons %d\n", protocol.Version, wire.Secret{1}.Owner(),
+		[]wire.Op{wire.OpAttach, wire.OpDetach, wire.OpPropose, wire.OpQuery, wire.OpCancel, wire.OpAdmin},
 		[]sm.EndReason{sm.EndReleased, sm.EndCanceled, sm.EndExpired, sm.EndMaxHold, sm.EndClosed, sm.EndAbandoned, sm.EndRevoked},
 		[]sm.CommandRejectReason{sm.RejectedLocked, sm.RejectedQueueFull, sm.RejectedInvalid, sm.RejectedVersion, sm.RejectedExhausted, sm.RejectedQuota, sm.RejectedNoSession, sm.RejectedMismatch})
 	for _, message := range []any{filled[wire.Hello](), filled[wire.Welcome](), filled[wire.Request](), filled[wire.Response]()} {

@@ -57,8 +57,8 @@ var badRequests = map[string]struct {
 	"empty":           {nil, "protocol violation"},
 	"not_cbor":        {[]byte{0xff}, "protocol violation"},
 	"huge_length":     {[]byte("\xa1\x65Batch\x5b\x00\xff\xff\xff\xff\xff\xff\xff"), "protocol violation"},
-	"two_requests":    {marshal(wire.Request{Op: wire.OpPing}, wire.Request{Op: wire.OpPing}), "protocol violation"},
-	"oversized":       {marshal(wire.Request{Op: wire.OpPing, Batch: make([]byte, wire.MaxRequestBytes)}), ""},
+	"two_requests":    {marshal(wire.Request{Op: wire.OpDetach, Group: 1}, wire.Request{Op: wire.OpDetach, Group: 1}), "protocol violation"},
+	"oversized":       {marshal(wire.Request{Op: wire.OpDetach, Group: 1, Batch: make([]byte, wire.MaxRequestBytes)}), ""},
 	"unknown_op":      {marshal(wire.Request{Op: 99, Group: 1}), "unknown request type 99"},
 	"group_zero":      {marshal(wire.Request{Op: wire.OpAttach}), "unknown group 0"},
 	"group_too_high":  {marshal(wire.Request{Op: wire.OpPropose, Group: 3}), "unknown group 3"},
@@ -93,10 +93,10 @@ func TestServer_BadRequestClosesOnlyItsConnection(t *testing.T) {
 	for name, tc := range badRequests {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(f *fixture) {
-				good, bad := f.connect(victim), f.connect(attacker)
-				f.must(bad.stream.Send(tc.frame))
+				good, bad := f.connect(victim), f.rawSession(attacker)
+				_ = bad.Send(tc.frame) // fails if the server disconnects before it has read all
 				f.contains(&f.log, tc.log)
-				f.equal("closed", bad.Err() != nil, true)
+				f.equal("clients", f.server.Clients(), 1)
 				f.equal("proposals", f.host.Proposals.Load(), int64(2))
 				good.commit()
 			})
@@ -110,7 +110,7 @@ func FuzzServer(f *testing.F) {
 	for _, tc := range badRequests {
 		f.Add(tc.frame[:min(len(tc.frame), 1024)])
 	}
-	for op := wire.OpPing; op <= wire.OpCancel; op++ {
+	for op := wire.OpAttach; op <= wire.OpCancel; op++ {
 		r := wire.Request{Op: op, Group: 1, ID: 1, Query: protocol.Query{Key: key(1, 0), MaxWaiters: -1, Linearizable: true}}
 		f.Add(append(proposal(2, attacker, acquire(1, key(1, 0))), marshal(r, r)...))
 	}
@@ -120,11 +120,11 @@ func FuzzServer(f *testing.F) {
 	f.Add(proposal(1, attacker, sm.Release{Seq: 1})) // the victim's session
 	f.Fuzz(func(t *testing.T, data []byte) {
 		run(t, func(f *fixture) {
-			good, bad := f.connect(victim), f.connect(attacker)
+			good, bad := f.connect(victim), f.rawSession(attacker)
 			good.commit(acquire(1, key(1, 0)))
 			for len(data) > 0 {
 				rest, _ := wire.Decoder.UnmarshalFirst(data, new(cbor.RawMessage)) // nil if malformed
-				_ = bad.stream.Send(data[:len(data)-len(rest)])
+				_ = bad.Send(data[:len(data)-len(rest)])
 				data = rest
 			}
 			for _, events := range good.take() {
@@ -152,26 +152,16 @@ func TestServer_BadHello(t *testing.T) {
 		hello  any
 		log    string
 	}{
-		"version":            {"app", wire.Hello{Version: 9}, "client has protocol version 9, member has 1"},
-		"version_and_format": {"app", map[string]int{"Version": 9, "Secret": 1}, "client has protocol version 9, member has 1"},
-		"malformed":          {"app", "hello", "protocol violation"},
-		"instance":           {"app", wire.Hello{Version: wire.Version, Instance: "a\nb"}, "instance name"},
-		"long_name":          {strings.Repeat("a", sm.MaxNameBytes+1), wire.Hello{Version: wire.Version}, "client name"},
-		"silent":             {"app", nil, ""},
+		"malformed": {"app", "hello", "protocol violation"},
+		"instance":  {"app", wire.Hello{Instance: "a\nb"}, "instance name"},
+		"long_name": {strings.Repeat("a", sm.MaxNameBytes+1), wire.Hello{}, "client name"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(f *fixture) {
-				s, err := f.dialer(tc.client).DialStream(f.Context(), fakehost.Address(1))
-				f.must(err)
-				if tc.hello != nil {
-					f.must(wire.Send(s, tc.hello))
-				}
-				time.Sleep(helloTimeout)
+				_, welcome := f.hello(transport.Identity{Client: tc.client}, tc.hello)
+				f.contains(welcome.Error, tc.log)
 				f.contains(&f.log, tc.log)
 				f.equal("clients", f.server.Clients(), 0)
-				var w wire.Welcome
-				_ = wire.Receive(s, wire.MaxHelloBytes, &w)
-				f.equal("reports its version", w.Version == wire.Version, strings.HasPrefix(name, "version"))
 			})
 		})
 	}
@@ -190,7 +180,7 @@ func TestServer_ConnectionLimits(t *testing.T) {
 			_, err = f.dial(name, 1, wire.Secret{})
 			f.contains(err, "raise ClientLimits.MaxConnections")
 		}
-		member := f.network.Dialer(transport.Identity{Cluster: fakehost.Name, Node: 2}, "member")
+		member := f.endpoint(transport.Identity{Node: 2})
 		_, err := remote.Dial(f.Context(), member, fakehost.Address(1), wire.Secret{}, "")
 		f.must(err)
 		last.Close()
@@ -220,7 +210,6 @@ func TestServer_OpensSessionWithClientLimits(t *testing.T) {
 // proposal or linearizable read.
 func TestServer_FloodIsBounded(t *testing.T) {
 	for name, r := range map[string]wire.Request{
-		"ping":          {Op: wire.OpPing},
 		"attach":        {Op: wire.OpAttach},
 		"propose":       {Op: wire.OpPropose},
 		"query":         {Op: wire.OpQuery, Query: protocol.Query{Key: key(1, 0)}},
@@ -278,7 +267,7 @@ func TestServer_ProposalsWaitForLaggingReplica(t *testing.T) {
 			s := f.raw(wire.Secret{3})
 			f.must(s.Send(proposal(3, wire.Secret{3}, large...)))
 			time.Sleep(2 * time.Second)
-			f.must(s.Close())
+			s.Close()
 		}
 		bulk.Propose(1, encodeBatch(bulk.next(large...)), 0, nil)
 		bulk.Propose(1, encodeBatch(bulk.next()), 0, nil)
@@ -396,8 +385,7 @@ func TestServer_PageIsBounded(t *testing.T) {
 func TestServer_OnlyNodesAndAdminsChangeMembership(t *testing.T) {
 	run(t, func(f *fixture) {
 		for by, peer := range map[string]transport.Identity{"": {Client: "app"}, `admin "ops"`: {Client: "ops", Admin: true}, "node 2": {Node: 2}} {
-			peer.Cluster = fakehost.Name
-			conn, err := remote.Dial(f.Context(), f.network.Dialer(peer, "peer"), fakehost.Address(1), wire.Secret{}, "")
+			conn, err := remote.Dial(f.Context(), f.endpoint(peer), fakehost.Address(1), wire.Secret{}, "")
 			f.must(err)
 			go conn.Run(nil, nil)
 			result, err := conn.Admin(f.Context(), protocol.AdminRequest{Change: catalog.Change{Op: catalog.OpRemove, Node: 3, By: "forged"}})
@@ -417,8 +405,7 @@ func TestServer_OnlyNodesAndAdminsChangeMembership(t *testing.T) {
 func TestServer_OnlyNodesAndAdminsRevoke(t *testing.T) {
 	run(t, func(f *fixture) {
 		for by, peer := range map[string]transport.Identity{"": {Client: "app"}, "client ops/pod": {Client: "ops", Admin: true}, "node 2": {Node: 2}} {
-			peer.Cluster = fakehost.Name
-			conn, err := remote.Dial(f.Context(), f.network.Dialer(peer, "peer"), fakehost.Address(1), wire.Secret{}, "pod")
+			conn, err := remote.Dial(f.Context(), f.endpoint(peer), fakehost.Address(1), wire.Secret{}, "pod")
 			f.must(err)
 			go conn.Run(nil, nil)
 			result, err := conn.Admin(f.Context(), filled[protocol.AdminRequest]())

@@ -3,12 +3,12 @@
 package relay
 
 import (
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
 
-	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
+	"github.com/palisade-go/palisade/transport"
 )
 
 func TestServer_ClientsCannotExhaustFileDescriptors(t *testing.T) {
@@ -20,17 +20,10 @@ func TestServer_ClientsCannotExhaustFileDescriptors(t *testing.T) {
 		f.must(syscall.Setrlimit(syscall.RLIMIT_NOFILE, &files))
 		f.server.limits = s.limits
 
-		var open atomic.Int32
 		for range 200 {
-			silent, err := f.dialer("app").DialStream(f.Context(), fakehost.Address(1))
-			f.must(err)
-			open.Add(1)
-			go func() {
-				drain(silent)
-				open.Add(-1)
-			}()
+			f.hello(transport.Identity{Client: "app"}, wire.Hello{})
 		}
 		synctest.Wait()
-		f.equal("open connections", open.Load(), int32(50+maxRefusing))
+		f.equal("clients", f.server.Clients(), 50)
 	})
 }
