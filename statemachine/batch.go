@@ -44,8 +44,9 @@ const (
 // Access describes how a request uses a key. Permits and Capacity are zero unless
 // Mode is Semaphore.
 type Access struct {
-	Mode              Mode
-	Permits, Capacity uint32
+	Mode     Mode   `cbor:"1,keyasint,omitzero"`
+	Permits  uint32 `cbor:"2,keyasint,omitzero"`
+	Capacity uint32 `cbor:"3,keyasint,omitzero"`
 }
 
 // weight expresses every mode as a semaphore. The holders of a key may use up to limit
@@ -62,8 +63,8 @@ func (a Access) weight() (weight, limit uint64) {
 
 // Claim is one key of a request.
 type Claim struct {
-	Key  string
-	Mode Mode
+	Key  string `cbor:"1,keyasint,omitzero"`
+	Mode Mode   `cbor:"2,keyasint,omitzero"`
 }
 
 // Acquire requests a lease on all of its keys atomically. It results in a
@@ -201,13 +202,16 @@ type AdvanceTimer struct {
 // off does not see the mark, and relies on its lease for up to that long. The same applies
 // to a waiter, which may already hold the key by local handoff.
 type Revoke struct {
-	Key   string
-	Token token.Token
-	Revocation
+	Key        string      `cbor:"1,keyasint,omitzero"`
+	Token      token.Token `cbor:"2,keyasint,omitzero"`
+	Revocation `cbor:"3,keyasint,omitzero"`
 }
 
 // Revocation describes the origin of a Revoke. Each field has at most MaxReasonBytes.
-type Revocation struct{ By, Reason string }
+type Revocation struct {
+	By     string `cbor:"1,keyasint,omitzero"`
+	Reason string `cbor:"2,keyasint,omitzero"`
+}
 
 // Upgrade raises the group's machine version, and is a no-op if Version is not
 // newer. If it takes effect, the remaining commands in its batch are rejected.

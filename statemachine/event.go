@@ -20,69 +20,74 @@ func SessionOf(e Event) SessionID { return e.session() }
 
 // SessionOpened reports that Owner has a new session.
 type SessionOpened struct {
-	Session SessionID
-	Owner   Owner
+	Session SessionID `cbor:"1,keyasint,omitzero"`
+	Owner   Owner     `cbor:"2,keyasint,omitzero"`
 }
 
 // SessionRejected reports that OpenSession failed because the group has reached
 // OpenSession.MaxSessions and all those sessions have requests.
-type SessionRejected struct{ Owner Owner }
+type SessionRejected struct {
+	Owner Owner `cbor:"1,keyasint,omitzero"`
+}
 
 // SessionDeleted reports that a session without requests was closed or evicted.
-type SessionDeleted struct{ Session SessionID }
+type SessionDeleted struct {
+	Session SessionID `cbor:"1,keyasint,omitzero"`
+}
 
 // Applied reports that a session's batch took effect. It precedes the events of
 // the batch's commands.
 type Applied struct {
-	Session SessionID
-	Number  BatchNumber
+	Session SessionID   `cbor:"1,keyasint,omitzero"`
+	Number  BatchNumber `cbor:"2,keyasint,omitzero"`
 }
 
 // Granted reports that a request became a lease.
 type Granted struct {
-	Lease LeaseID
-	Token token.Token
+	Lease LeaseID     `cbor:"1,keyasint,omitzero"`
+	Token token.Token `cbor:"2,keyasint,omitzero"`
 	// LastBatch is the session's last applied batch at the time of the grant. The holder
 	// does not know when the grant happened, but it first sent that batch earlier. It
 	// measures max hold from then, and so stops before the leader ends the lease.
-	LastBatch BatchNumber
+	LastBatch BatchNumber `cbor:"3,keyasint,omitzero"`
 }
 
 // Queued reports that a request joined the queues of its keys.
 type Queued struct {
-	Lease LeaseID
+	Lease LeaseID `cbor:"1,keyasint,omitzero"`
 	// Token is the fencing token that the request will have when granted.
-	Token token.Token
+	Token token.Token `cbor:"2,keyasint,omitzero"`
 	// Predecessor is the request directly ahead in the queue, if both are exclusive
 	// single-key requests of the same session without a minimum hold or lock-delay.
 	// Otherwise it is zero. No request can come between the two, which makes local
 	// handoff safe.
-	Predecessor Seq
+	Predecessor Seq `cbor:"3,keyasint,omitzero"`
 	// Holders lists the current leases on the keys, as in CommandRejected.
-	Holders []Holder
+	Holders []Holder `cbor:"4,keyasint,omitzero"`
 }
 
 // CommandRejected reports that one command in an applied batch had no effect.
 type CommandRejected struct {
-	Session SessionID
-	Number  BatchNumber
-	Ordinal int // index in Batch.Commands
+	Session SessionID   `cbor:"1,keyasint,omitzero"`
+	Number  BatchNumber `cbor:"2,keyasint,omitzero"`
+	Ordinal int         `cbor:"3,keyasint,omitzero"` // index in Batch.Commands
 	// Seq identifies a rejected Acquire. It is zero for other commands, and for
 	// RejectedVersion because some replicas may be unable to decode the command.
-	Seq    Seq
-	Reason CommandRejectReason
+	Seq    Seq                 `cbor:"4,keyasint,omitzero"`
+	Reason CommandRejectReason `cbor:"5,keyasint,omitzero"`
 	// Holders lists the conflicting leases for RejectedLocked, RejectedQueueFull and
 	// RejectedMismatch, at most one per claim.
 	// A key that is only reserved by a waiter has no entry.
 	// In a batch with very many conflicts, the list may be cut to one lease.
-	Holders  []Holder
-	Mismatch *Mismatch // set for RejectedMismatch
+	Holders  []Holder  `cbor:"6,keyasint,omitzero"`
+	Mismatch *Mismatch `cbor:"7,keyasint,omitzero"` // set for RejectedMismatch
 }
 
 // Mismatch describes a request whose capacity differs from that of a key in use.
 type Mismatch struct {
-	Key              string
-	InUse, Requested Access
+	Key       string `cbor:"1,keyasint,omitzero"`
+	InUse     Access `cbor:"2,keyasint,omitzero"`
+	Requested Access `cbor:"3,keyasint,omitzero"`
 }
 
 // CommandRejectReason is the reason for a CommandRejected event.
@@ -115,18 +120,22 @@ const (
 )
 
 // Contended reports, once per lease, that one of its keys has a waiter.
-type Contended struct{ Lease LeaseID }
+type Contended struct {
+	Lease LeaseID `cbor:"1,keyasint,omitzero"`
+}
 
 // Recalled reports that a request was rejected only because of a cached lease, which may be
 // idle. The lease's session answers with [Release] or [Uncache], and the sender of the
 // request can retry once the lease has left [CacheRecalled]. A request that waits causes
 // [Contended] instead, because it stays queued whether or not the lease is idle.
-type Recalled struct{ Lease LeaseID }
+type Recalled struct {
+	Lease LeaseID `cbor:"1,keyasint,omitzero"`
+}
 
 // Revoked reports that a lease or waiter was marked by [Revoke].
 type Revoked struct {
-	Lease LeaseID
-	Revocation
+	Lease      LeaseID `cbor:"1,keyasint,omitzero"`
+	Revocation `cbor:"2,keyasint,omitzero"`
 }
 
 // TimerStarted reports that a timer has started, or that at most Duration is left.
@@ -141,9 +150,9 @@ type TimerStopped struct{ Timer }
 // Ended reports that a lease or waiter was removed from its session. The claims of a
 // lease may remain as a delay.
 type Ended struct {
-	Lease   LeaseID
-	Reason  EndReason
-	Waiting bool // the request was still queued
+	Lease   LeaseID   `cbor:"1,keyasint,omitzero"`
+	Reason  EndReason `cbor:"2,keyasint,omitzero"`
+	Waiting bool      `cbor:"3,keyasint,omitzero"` // the request was still queued
 }
 
 // EndReason is the reason for an Ended event.
@@ -162,23 +171,23 @@ const (
 
 // Holder describes a lease or delay on one key.
 type Holder struct {
-	Lease   LeaseID
-	Process Process
-	Key     string
-	Token   token.Token
+	Lease   LeaseID     `cbor:"1,keyasint,omitzero"`
+	Process Process     `cbor:"2,keyasint,omitzero"`
+	Key     string      `cbor:"3,keyasint,omitzero"`
+	Token   token.Token `cbor:"4,keyasint,omitzero"`
 	// Since approximates the grant time in Unix nanoseconds, for display only. It is
 	// the WallTime of the session's last batch before the grant.
-	Since     int64
-	RequestID string
-	Metadata  string
-	Trace     string
-	TTL       time.Duration
-	Access
-	Revoked bool
-	Cache   CacheState
+	Since     int64         `cbor:"5,keyasint,omitzero"`
+	RequestID string        `cbor:"6,keyasint,omitzero"`
+	Metadata  string        `cbor:"7,keyasint,omitzero"`
+	Trace     string        `cbor:"8,keyasint,omitzero"`
+	TTL       time.Duration `cbor:"9,keyasint,omitzero"`
+	Access    `cbor:"10,keyasint,omitzero"`
+	Revoked   bool       `cbor:"11,keyasint,omitzero"`
+	Cache     CacheState `cbor:"12,keyasint,omitzero"`
 	// Delay is zero for a lease. After the lease has ended, it is TimerLockDelay until
 	// that timer elapses, and otherwise TimerMinHold.
-	Delay TimerKind
+	Delay TimerKind `cbor:"13,keyasint,omitzero"`
 }
 
 func (SessionRejected) session() SessionID   { return 0 }

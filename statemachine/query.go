@@ -231,13 +231,13 @@ const MaxListedHolders = 4096
 
 // KeySummary describes a key's holders and the start of its queue.
 type KeySummary struct {
-	Key string
+	Key string `cbor:"1,keyasint,omitzero"`
 	// Holders lists the leases and delays in token order. It is empty if the key is
 	// reserved by its first waiter.
-	Holders  []Holder
-	Unlisted int // holders beyond MaxListedHolders
-	Waiters  int
-	Queue    []Waiter // the first waiters, in queue order
+	Holders  []Holder `cbor:"2,keyasint,omitzero"`
+	Unlisted int      `cbor:"3,keyasint,omitzero"` // holders beyond MaxListedHolders
+	Waiters  int      `cbor:"4,keyasint,omitzero"`
+	Queue    []Waiter `cbor:"5,keyasint,omitzero"` // the first waiters, in queue order
 }
 
 // KeySummary returns a summary of the key, or false if the key is free. The queue
@@ -263,29 +263,29 @@ func (m *Machine) KeySummary(name string, queue int) (KeySummary, bool) {
 
 // WaitQueue is the part of a key's queue that matters for deadlock detection.
 type WaitQueue struct {
-	Key     string
-	Holders []WaitHolder // only those named in the call
+	Key     string       `cbor:"1,keyasint,omitzero"`
+	Holders []WaitHolder `cbor:"2,keyasint,omitzero"` // only those named in the call
 	// Waiters lists, in queue order, the waiters that hold leases or have several keys.
 	// Other waiters affect only this key, which Wait.Room accounts for.
-	Waiters []Wait
+	Waiters []Wait `cbor:"3,keyasint,omitzero"`
 }
 
 // WaitHolder is a lease in a WaitQueue.
 type WaitHolder struct {
-	Lease  LeaseID
-	Weight uint64
+	Lease  LeaseID `cbor:"1,keyasint,omitzero"`
+	Weight uint64  `cbor:"2,keyasint,omitzero"`
 }
 
 // Wait is a waiter in a WaitQueue.
 type Wait struct {
-	ID      LeaseID
-	Process Process
+	ID      LeaseID `cbor:"1,keyasint,omitzero"`
+	Process Process `cbor:"2,keyasint,omitzero"`
 	// Room is the total weight of holders that can remain without blocking this waiter
 	// or one ahead of it.
-	Room     uint64
-	MultiKey bool
-	Holding  []LeaseRef // must not be modified
-	Nested   bool
+	Room     uint64     `cbor:"3,keyasint,omitzero"`
+	MultiKey bool       `cbor:"4,keyasint,omitzero"`
+	Holding  []LeaseRef `cbor:"5,keyasint,omitzero"` // must not be modified
+	Nested   bool       `cbor:"6,keyasint,omitzero"`
 }
 
 // Limits on the work and on the result of one WaitQueues call.

@@ -24,9 +24,9 @@ type Owner [16]byte
 // Process describes the process that owns a session. Exactly one of Node and
 // Client is set.
 type Process struct {
-	Node     NodeID // the member's ID
-	Client   string // the name in the client's certificate
-	Instance string // distinguishes clients that share a name; not authenticated
+	Node     NodeID `cbor:"1,keyasint,omitzero"` // the member's ID
+	Client   string `cbor:"2,keyasint,omitzero"` // the name in the client's certificate
+	Instance string `cbor:"3,keyasint,omitzero"` // distinguishes clients that share a name; not authenticated
 }
 
 // IsClient reports whether the process is a client rather than a member.
@@ -69,8 +69,8 @@ const CurrentVersion Version = 1
 // reused within a group, so a delayed release or expiry cannot affect a later
 // lease.
 type LeaseID struct {
-	Session SessionID
-	Seq     Seq
+	Session SessionID `cbor:"1,keyasint,omitzero"`
+	Seq     Seq       `cbor:"2,keyasint,omitzero"`
 }
 
 // String formats the ID as "session.seq".
@@ -78,8 +78,8 @@ func (id LeaseID) String() string { return fmt.Sprintf("%d.%d", id.Session, id.S
 
 // LeaseRef identifies a request in any group.
 type LeaseRef struct {
-	Group GroupID
-	Lease LeaseID
+	Group GroupID `cbor:"1,keyasint,omitzero"`
+	Lease LeaseID `cbor:"2,keyasint,omitzero"`
 }
 
 // Bootstrap is the initial configuration of a group. Except for MaxVersion, it must
@@ -114,29 +114,29 @@ type Session struct {
 
 // RevokedRequest identifies a request that was revoked and has ended.
 type RevokedRequest struct {
-	Seq Seq
-	Revocation
+	Seq        Seq `cbor:"1,keyasint,omitzero"`
+	Revocation `cbor:"2,keyasint,omitzero"`
 }
 
 // SessionState is the state of one owner's session at a log index.
 type SessionState struct {
-	Index     Index
-	Session   SessionID // 0 if the owner has no session
-	LastBatch BatchNumber
-	Closed    bool
-	Requests  []RequestState
-	Revoked   []RevokedRequest // see Session.Revoked
+	Index     Index            `cbor:"1,keyasint,omitzero"`
+	Session   SessionID        `cbor:"2,keyasint,omitzero"` // 0 if the owner has no session
+	LastBatch BatchNumber      `cbor:"3,keyasint,omitzero"`
+	Closed    bool             `cbor:"4,keyasint,omitzero"`
+	Requests  []RequestState   `cbor:"5,keyasint,omitzero"`
+	Revoked   []RevokedRequest `cbor:"6,keyasint,omitzero"` // see Session.Revoked
 }
 
 // RequestState is the state of a lease or waiter. Token and LastBatch are as in
 // [Granted], and zero for a waiter.
 type RequestState struct {
-	Seq       Seq
-	Token     token.Token
-	LastBatch BatchNumber
-	Contended bool
-	Revoked   *Revocation // nil unless the request was revoked
-	Recalled  bool
+	Seq       Seq         `cbor:"1,keyasint,omitzero"`
+	Token     token.Token `cbor:"2,keyasint,omitzero"`
+	LastBatch BatchNumber `cbor:"3,keyasint,omitzero"`
+	Contended bool        `cbor:"4,keyasint,omitzero"`
+	Revoked   *Revocation `cbor:"5,keyasint,omitzero"` // nil unless the request was revoked
+	Recalled  bool        `cbor:"6,keyasint,omitzero"`
 }
 
 // Lease is a granted request. Holding and Revoked are shared with the machine and must
@@ -162,17 +162,17 @@ type Lease struct {
 
 // Waiter is a queued request.
 type Waiter struct {
-	ID        LeaseID
-	Process   Process
-	Claims    []Claim
-	TTL       time.Duration
-	MaxHold   time.Duration
-	Ticket    uint64
-	Since     int64 // WallTime of the request's batch; for display only
-	RequestID string
-	Metadata  string
-	Token     token.Token // the token that the request will have when granted
-	Access    Access      // to the key of a KeySummary; otherwise zero
+	ID        LeaseID       `cbor:"1,keyasint,omitzero"`
+	Process   Process       `cbor:"2,keyasint,omitzero"`
+	Claims    []Claim       `cbor:"3,keyasint,omitzero"`
+	TTL       time.Duration `cbor:"4,keyasint,omitzero"`
+	MaxHold   time.Duration `cbor:"5,keyasint,omitzero"`
+	Ticket    uint64        `cbor:"6,keyasint,omitzero"`
+	Since     int64         `cbor:"7,keyasint,omitzero"` // WallTime of the request's batch; for display only
+	RequestID string        `cbor:"8,keyasint,omitzero"`
+	Metadata  string        `cbor:"9,keyasint,omitzero"`
+	Token     token.Token   `cbor:"10,keyasint,omitzero"` // the token that the request will have when granted
+	Access    Access        `cbor:"11,keyasint,omitzero"` // to the key of a KeySummary; otherwise zero
 }
 
 // Meta holds a group's version and counters.

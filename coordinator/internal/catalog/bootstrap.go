@@ -23,26 +23,26 @@ import (
 // stored one before the first lock is granted. A single member that keeps its directory
 // therefore prevents a second bootstrap.
 type Bootstrap struct {
-	Settings
-	Members []NodeID // sorted
-	Groups  int
-	Recover Recovery
+	Settings `cbor:"1,keyasint,omitzero"`
+	Members  []NodeID `cbor:"2,keyasint,omitzero"` // sorted
+	Groups   int      `cbor:"3,keyasint,omitzero"`
+	Recover  Recovery `cbor:"4,keyasint,omitzero"`
 }
 
 // Recovery mirrors member.Recovery. The zero value means no recovery.
 type Recovery struct {
-	From           ClusterID
-	Lost           []NodeID // sorted
-	Wait           time.Duration
-	HoldersStopped bool
+	From           ClusterID     `cbor:"1,keyasint,omitzero"`
+	Lost           []NodeID      `cbor:"2,keyasint,omitzero"` // sorted
+	Wait           time.Duration `cbor:"3,keyasint,omitzero"`
+	HoldersStopped bool          `cbor:"4,keyasint,omitzero"`
 }
 
 // Retired proves that a directory has permanently left an earlier cluster. A survivor, which is
 // a member of that cluster that still has its directory, records it when datadir.Open archives
 // its data for a recovery. It then includes it in its reports.
 type Retired struct {
-	Directory DirectoryID
-	Catalog   Catalog // the last one stored, without groups
+	Directory DirectoryID `cbor:"1,keyasint,omitzero"`
+	Catalog   Catalog     `cbor:"2,keyasint,omitzero"` // the last one stored, without groups
 }
 
 // Diff describes how two configurations differ. It returns "" if they are equal.

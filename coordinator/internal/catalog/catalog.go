@@ -100,45 +100,45 @@ func (id ReplicaID) Version() uint64 { return uint64(id >> nodeIDBits) }
 // Catalog is the desired layout of a cluster. It is immutable: methods return a new
 // version. Field names are part of the storage and wire formats.
 type Catalog struct {
-	ID ClusterID
+	ID ClusterID `cbor:"1,keyasint,omitzero"`
 	// Version rises by one with each change. Version 0 is the proposal of a bootstrap, and
 	// version 1 follows once every initial member has stored that proposal.
-	Version uint64
-	Settings
+	Version  uint64 `cbor:"2,keyasint,omitzero"`
+	Settings `cbor:"3,keyasint,omitzero"`
 	// MachineVersion is supported by all members. Groups upgrade to it.
-	MachineVersion statemachine.Version
+	MachineVersion statemachine.Version `cbor:"4,keyasint,omitzero"`
 	// BootstrapVersion is the machine version at which the groups started. A replica that
 	// is added after an upgrade may replay the log from its start, and must begin at the same version.
-	BootstrapVersion statemachine.Version
+	BootstrapVersion statemachine.Version `cbor:"5,keyasint,omitzero"`
 	// Wait is how long a recovered cluster must grant no locks, so that the leases of the
 	// old cluster can end. Plan resets it to zero when that time has passed.
-	Wait time.Duration
+	Wait time.Duration `cbor:"6,keyasint,omitzero"`
 	// Replaces lists the clusters that this one was recovered from.
-	Replaces []ClusterID
+	Replaces []ClusterID `cbor:"7,keyasint,omitzero"`
 
-	Members []Member // sorted by ID
-	Groups  []Group  // indexed by group ID - 1
+	Members []Member `cbor:"8,keyasint,omitzero"` // sorted by ID
+	Groups  []Group  `cbor:"9,keyasint,omitzero"` // indexed by group ID - 1
 	// Changes holds the latest requests of administrators, so that members can log
 	// them and recognize a retry.
-	Changes []Change
+	Changes []Change `cbor:"10,keyasint,omitzero"`
 }
 
 // Settings are fixed at bootstrap.
 type Settings struct {
-	Epoch    uint64
-	Replicas int // per group; 0 means MaxReplicas
-	MaxTTL   time.Duration
+	Epoch    uint64        `cbor:"1,keyasint,omitzero"`
+	Replicas int           `cbor:"2,keyasint,omitzero"` // per group; 0 means MaxReplicas
+	MaxTTL   time.Duration `cbor:"3,keyasint,omitzero"`
 }
 
 // Member is a node that may host replicas.
 type Member struct {
-	ID      NodeID
-	Address string
+	ID      NodeID `cbor:"1,keyasint,omitzero"`
+	Address string `cbor:"2,keyasint,omitzero"`
 	// Directory is the data directory that is bound to the member. It is empty until the
 	// member first starts.
-	Directory DirectoryID
-	Replacing bool `json:",omitzero"` // set by OpReplace: the next empty directory will be bound
-	Leaving   bool `json:",omitzero"` // set by OpRemove: the member is dropped with its last replica
+	Directory DirectoryID `cbor:"3,keyasint,omitzero"`
+	Replacing bool        `cbor:"4,keyasint,omitzero" json:",omitzero"` // set by OpReplace: the next empty directory will be bound
+	Leaving   bool        `cbor:"5,keyasint,omitzero" json:",omitzero"` // set by OpRemove: the member is dropped with its last replica
 }
 
 // Group lists the replicas of a Raft group.
@@ -147,21 +147,21 @@ type Group struct {
 	// first entries of its Raft log from this list, without asking the others. If the list
 	// followed later changes, a voter that starts late would write different entries at the
 	// same indexes.
-	Initial  []ReplicaID
-	Replicas []Replica
+	Initial  []ReplicaID `cbor:"1,keyasint,omitzero"`
+	Replicas []Replica   `cbor:"2,keyasint,omitzero"`
 }
 
 // Replica is a copy of a group in one data directory.
 type Replica struct {
-	ID        ReplicaID
-	Directory DirectoryID
-	Voter     bool `json:",omitzero"` // known to have been promoted
+	ID        ReplicaID   `cbor:"1,keyasint,omitzero"`
+	Directory DirectoryID `cbor:"2,keyasint,omitzero"`
+	Voter     bool        `cbor:"3,keyasint,omitzero" json:",omitzero"` // known to have been promoted
 	// Outgoing marks a replica that Plan intends to move. It does not allow a removal from
 	// Raft, so Plan can clear it if the move is canceled.
-	Outgoing bool `json:",omitzero"`
+	Outgoing bool `cbor:"4,keyasint,omitzero" json:",omitzero"`
 	// Leaving allows the group's leader to remove the replica from Raft. It is never
 	// cleared, because a leader that still has this catalog may do so at any later time.
-	Leaving bool `json:",omitzero"`
+	Leaving bool `cbor:"5,keyasint,omitzero" json:",omitzero"`
 }
 
 func (r Replica) wanted() bool { return !r.Outgoing && !r.Leaving }
@@ -290,42 +290,42 @@ func (c *Catalog) Check() error {
 
 // Report is a node's description of itself.
 type Report struct {
-	Address   string
-	Directory DirectoryID
+	Address   string      `cbor:"1,keyasint,omitzero"`
+	Directory DirectoryID `cbor:"2,keyasint,omitzero"`
 	// Bound is set if a catalog has ever admitted the directory. Such a directory may hold
 	// Raft state, so Plan does not accept it as an empty one.
-	Bound bool
+	Bound bool `cbor:"3,keyasint,omitzero"`
 	// Cluster, Version and Epoch are those of the stored catalog. Without one, Epoch is the
 	// lowest that the node accepts, and the others are zero.
-	Cluster ClusterID
-	Version uint64
-	Epoch   uint64
+	Cluster ClusterID `cbor:"4,keyasint,omitzero"`
+	Version uint64    `cbor:"5,keyasint,omitzero"`
+	Epoch   uint64    `cbor:"6,keyasint,omitzero"`
 	// MachineVersion is the newest that the node supports.
-	MachineVersion statemachine.Version
+	MachineVersion statemachine.Version `cbor:"7,keyasint,omitzero"`
 	// ElectionTimeout is the node's own setting.
-	ElectionTimeout time.Duration `json:",omitzero"`
+	ElectionTimeout time.Duration `cbor:"8,keyasint,omitzero" json:",omitzero"`
 	// Draining is set if the node is closing, low on disk space or slow.
-	Draining bool
+	Draining bool `cbor:"9,keyasint,omitzero"`
 	// Slow is set if the node is persistently much slower than its peers.
-	Slow     bool                                   `json:",omitzero"`
-	Replicas map[statemachine.GroupID]ReplicaReport // those that are running
+	Slow     bool                                   `cbor:"10,keyasint,omitzero" json:",omitzero"`
+	Replicas map[statemachine.GroupID]ReplicaReport `cbor:"11,keyasint,omitzero"` // those that are running
 
 	// These fields are set only while the node is prepared to bootstrap a cluster: it has no
 	// catalog, and Config.Join is not set. Retired is nil unless the node survived a cluster
 	// that is being recovered.
-	Bootstrap *Bootstrap
-	Retired   *Retired
+	Bootstrap *Bootstrap `cbor:"12,keyasint,omitzero"`
+	Retired   *Retired   `cbor:"13,keyasint,omitzero"`
 }
 
 // ReplicaReport describes a running replica.
 type ReplicaReport struct {
-	ID       ReplicaID
-	Term     uint64 `json:",omitzero"` // nonzero if the replica is the leader
-	CaughtUp bool   `json:",omitzero"` // it is a learner that keeps up with the log
+	ID       ReplicaID `cbor:"1,keyasint,omitzero"`
+	Term     uint64    `cbor:"2,keyasint,omitzero" json:",omitzero"` // nonzero if the replica is the leader
+	CaughtUp bool      `cbor:"3,keyasint,omitzero" json:",omitzero"` // it is a learner that keeps up with the log
 	// Membership is the group's committed Raft configuration, as the leader last read it.
 	// Only the leader sets it, and only while the group is not Stable. Plan learns of
 	// promotions and removals from it.
-	Membership Membership `json:",omitzero"`
+	Membership Membership `cbor:"4,keyasint,omitzero" json:",omitzero"`
 }
 
 // Reports holds the reports of the reachable nodes.

@@ -20,11 +20,11 @@ const (
 
 // Change is an administrator's request.
 type Change struct {
-	ID      uint64 // random; the same in each retry
-	Op      Op
-	Node    NodeID
-	Address string `json:",omitzero"` // for OpAdd
-	By      string // the authenticated requester
+	ID      uint64 `cbor:"1,keyasint,omitzero"` // random; the same in each retry
+	Op      Op     `cbor:"2,keyasint,omitzero"`
+	Node    NodeID `cbor:"3,keyasint,omitzero"`
+	Address string `cbor:"4,keyasint,omitzero" json:",omitzero"` // for OpAdd
+	By      string `cbor:"5,keyasint,omitzero"`                  // the authenticated requester
 }
 
 // maxChanges is the maximum length of Catalog.Changes.
@@ -46,8 +46,8 @@ const (
 
 // Error explains why a change was refused.
 type Error struct {
-	Reason Reason
-	Detail string
+	Reason Reason `cbor:"1,keyasint,omitzero"`
+	Detail string `cbor:"2,keyasint,omitzero"`
 }
 
 func (e *Error) Error() string { return string(e.Reason) + ": " + e.Detail }

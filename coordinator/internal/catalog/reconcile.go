@@ -18,10 +18,10 @@ const minVotersAfterRemoval = 2
 type Membership struct {
 	// Index is the log index of the last change. A step is submitted with it, and Raft
 	// rejects the step if another change has committed since.
-	Index    uint64
-	Voters   []ReplicaID
-	Learners []ReplicaID
-	Removed  []ReplicaID // Raft never adds these again; may omit replicas that are not in the catalog
+	Index    uint64      `cbor:"1,keyasint,omitzero"`
+	Voters   []ReplicaID `cbor:"2,keyasint,omitzero"`
+	Learners []ReplicaID `cbor:"3,keyasint,omitzero"`
+	Removed  []ReplicaID `cbor:"4,keyasint,omitzero"` // Raft never adds these again; may omit replicas that are not in the catalog
 }
 
 // Action is a kind of Step.

@@ -34,38 +34,40 @@ func (c *Catalog) state(m Member) State {
 
 // Status describes a cluster to an operator. It mirrors topology.Cluster.
 type Status struct {
-	ID      ClusterID
-	Version uint64
-	Settings
-	MachineVersion statemachine.Version
-	Members        []MemberStatus
-	Groups         []GroupStatus
-	Pending        []Pending
+	ID             ClusterID `cbor:"1,keyasint,omitzero"`
+	Version        uint64    `cbor:"2,keyasint,omitzero"`
+	Settings       `cbor:"3,keyasint,omitzero"`
+	MachineVersion statemachine.Version `cbor:"4,keyasint,omitzero"`
+	Members        []MemberStatus       `cbor:"5,keyasint,omitzero"`
+	Groups         []GroupStatus        `cbor:"6,keyasint,omitzero"`
+	Pending        []Pending            `cbor:"7,keyasint,omitzero"`
 }
 
 // MemberStatus describes a member.
 type MemberStatus struct {
-	ID                NodeID
-	Address           string
-	State             State
-	Problem           string
-	Replicas, Leaders int
-	MachineVersion    statemachine.Version
+	ID             NodeID               `cbor:"1,keyasint,omitzero"`
+	Address        string               `cbor:"2,keyasint,omitzero"`
+	State          State                `cbor:"3,keyasint,omitzero"`
+	Problem        string               `cbor:"4,keyasint,omitzero"`
+	Replicas       int                  `cbor:"5,keyasint,omitzero"`
+	Leaders        int                  `cbor:"6,keyasint,omitzero"`
+	MachineVersion statemachine.Version `cbor:"7,keyasint,omitzero"`
 }
 
 // GroupStatus describes a group.
 type GroupStatus struct {
-	Leader           NodeID
-	Voters, Learners []NodeID
-	Running          int // voters
+	Leader   NodeID   `cbor:"1,keyasint,omitzero"`
+	Voters   []NodeID `cbor:"2,keyasint,omitzero"`
+	Learners []NodeID `cbor:"3,keyasint,omitzero"`
+	Running  int      `cbor:"4,keyasint,omitzero"` // voters
 }
 
 // Pending is an unfinished step of a change.
 type Pending struct {
-	Node    NodeID               // 0 for the recovery wait
-	Group   statemachine.GroupID // 0 unless the step adds or removes a replica
-	Action  string
-	Blocked string // why the step cannot proceed, or ""
+	Node    NodeID               `cbor:"1,keyasint,omitzero"` // 0 for the recovery wait
+	Group   statemachine.GroupID `cbor:"2,keyasint,omitzero"` // 0 unless the step adds or removes a replica
+	Action  string               `cbor:"3,keyasint,omitzero"`
+	Blocked string               `cbor:"4,keyasint,omitzero"` // why the step cannot proceed, or ""
 }
 
 // Status describes the cluster. The arguments are those of Plan.

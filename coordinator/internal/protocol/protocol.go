@@ -201,24 +201,24 @@ type Sink interface {
 
 // Cluster is the part of the catalog that a process needs in order to take locks.
 type Cluster struct {
-	ID              catalog.ClusterID
-	Epoch           uint64
-	Groups          int
-	ElectionTimeout time.Duration
-	MaxTTL          time.Duration
+	ID              catalog.ClusterID `cbor:"1,keyasint,omitzero"`
+	Epoch           uint64            `cbor:"2,keyasint,omitzero"`
+	Groups          int               `cbor:"3,keyasint,omitzero"`
+	ElectionTimeout time.Duration     `cbor:"4,keyasint,omitzero"`
+	MaxTTL          time.Duration     `cbor:"5,keyasint,omitzero"`
 
 	// The remaining fields can change.
-	Version     uint64                         // of the catalog
-	Recovering  bool                           // in the recovery wait, until the old cluster's leases have ended
-	Members     map[statemachine.NodeID]string // addresses
-	Directories map[statemachine.NodeID]string // directory IDs; one changes when its member is replaced
-	Placement   []Placement                    // indexed by group - 1
+	Version     uint64                         `cbor:"6,keyasint,omitzero"`  // of the catalog
+	Recovering  bool                           `cbor:"7,keyasint,omitzero"`  // in the recovery wait, until the old cluster's leases have ended
+	Members     map[statemachine.NodeID]string `cbor:"8,keyasint,omitzero"`  // addresses
+	Directories map[statemachine.NodeID]string `cbor:"9,keyasint,omitzero"`  // directory IDs; one changes when its member is replaced
+	Placement   []Placement                    `cbor:"10,keyasint,omitzero"` // indexed by group - 1
 }
 
 // Placement lists the members that have a replica of a group.
 type Placement struct {
-	Stable   []statemachine.NodeID
-	Changing []statemachine.NodeID // joining or leaving
+	Stable   []statemachine.NodeID `cbor:"1,keyasint,omitzero"`
+	Changing []statemachine.NodeID `cbor:"2,keyasint,omitzero"` // joining or leaving
 }
 
 // All returns both lists.
@@ -271,36 +271,36 @@ func OpenBatch(open statemachine.OpenSession) []byte {
 
 // LeaderInfo is the last known leader of a group. It may be stale.
 type LeaderInfo struct {
-	Leader statemachine.NodeID // 0 if unknown
-	Term   uint64
+	Leader statemachine.NodeID `cbor:"1,keyasint,omitzero"` // 0 if unknown
+	Term   uint64              `cbor:"2,keyasint,omitzero"`
 }
 
 // Query describes a read.
 type Query struct {
 	// Linearizable makes the read reflect every entry committed before it
 	// began. It requires a quorum.
-	Linearizable bool
+	Linearizable bool `cbor:"1,keyasint,omitzero"`
 	// MinIndex makes the read linearizable if the replica is behind this index.
-	MinIndex statemachine.Index
+	MinIndex statemachine.Index `cbor:"2,keyasint,omitzero"`
 	// Key is the key to read.
-	Key string
+	Key string `cbor:"3,keyasint,omitzero"`
 	// MaxWaiters limits the length of each Key.Queue in the result.
-	MaxWaiters int
+	MaxWaiters int `cbor:"4,keyasint,omitzero"`
 	// RequestID, if set, selects the request for Key that Session made with this request ID,
 	// instead of the key itself.
-	RequestID string
-	Session   statemachine.SessionID
+	RequestID string                 `cbor:"5,keyasint,omitzero"`
+	Session   statemachine.SessionID `cbor:"6,keyasint,omitzero"`
 	// Token, if set, selects the request for Key that has this token.
-	Token token.Token `cbor:",omitzero"`
+	Token token.Token `cbor:"7,keyasint,omitzero"`
 	// Unchanged, if set, makes the read wait for as long as the key has this Key.Digest. The
 	// result may still have that digest, for example if the change was undone meanwhile.
-	Unchanged uint64 `cbor:",omitzero"`
+	Unchanged uint64 `cbor:"8,keyasint,omitzero"`
 
 	// List, if set, selects a page of keys instead of Key.
-	List *Range `cbor:",omitzero"`
+	List *Range `cbor:"9,keyasint,omitzero"`
 	// WaitQueues, if set, selects the queues of these requests instead of Key. Package deadlock
 	// builds the wait-for graph from them.
-	WaitQueues []statemachine.LeaseID `cbor:",omitzero"`
+	WaitQueues []statemachine.LeaseID `cbor:"10,keyasint,omitzero"`
 }
 
 // Limits on the batches of one session. A batch may exceed MaxBatchBytes by one command.
@@ -329,14 +329,15 @@ func (q Query) Valid() bool {
 
 // Range selects a page of the keys in use that have the prefix and are greater than After.
 type Range struct {
-	Prefix, After string
+	Prefix string `cbor:"1,keyasint,omitzero"`
+	After  string `cbor:"2,keyasint,omitzero"`
 	// Limit is the number of listed holders and waiters at which the page ends. A key that lists
 	// neither counts as one. A key is never split, so the last one can exceed the limit.
 	//
 	// A replica builds its ordered index of keys at its first List query. A limit of zero lists
 	// nothing, but still builds that index. Package relay uses it to do so before it starts to
 	// encode a response.
-	Limit int
+	Limit int `cbor:"3,keyasint,omitzero"`
 }
 
 func (r Range) valid() bool {
@@ -364,32 +365,32 @@ func (r Range) page(m *statemachine.Machine, maxWaiters int) (keys []Key, more b
 // Result is the result of a Query.
 type Result struct {
 	// Index is the applied index of the state that was read.
-	Index statemachine.Index
+	Index statemachine.Index `cbor:"1,keyasint,omitzero"`
 	// Found reports whether the key is in use, or whether the request exists.
-	Found bool
+	Found bool `cbor:"2,keyasint,omitzero"`
 	// Key is set by a key query.
-	Key Key
+	Key Key `cbor:"3,keyasint,omitzero"`
 	// Position is the request's queue position, starting at 1, or 0 if the request
 	// is not queued.
-	Position int
+	Position int `cbor:"4,keyasint,omitzero"`
 
 	// Page is set by a List query, in key order. More reports whether the range continues
 	// after it.
-	Page []Key `cbor:",omitzero"`
-	More bool  `cbor:",omitzero"`
+	Page []Key `cbor:"5,keyasint,omitzero"`
+	More bool  `cbor:"6,keyasint,omitzero"`
 
-	WaitQueues []statemachine.WaitQueue `cbor:",omitzero"`
+	WaitQueues []statemachine.WaitQueue `cbor:"7,keyasint,omitzero"`
 }
 
 // AdminRequest is the argument of Reader.Admin.
 type AdminRequest struct {
 	// Change is the change to commit. If it and Revoke are zero, the cluster is only described.
-	Change catalog.Change
+	Change catalog.Change `cbor:"1,keyasint,omitzero"`
 	// Revoke is committed instead of Change. It needs a replica of the key's group.
-	Revoke *statemachine.Revoke `cbor:",omitzero"`
+	Revoke *statemachine.Revoke `cbor:"2,keyasint,omitzero"`
 	// Stale makes the member describe its own copy of the catalog. Otherwise it needs a
 	// replica and a quorum of catalog.StorageGroup.
-	Stale bool
+	Stale bool `cbor:"3,keyasint,omitzero"`
 }
 
 // Printable reports whether s is UTF-8 without control characters, as the reason for a
@@ -400,16 +401,16 @@ func Printable(s string) bool {
 
 // AdminResult is the result of Reader.Admin.
 type AdminResult struct {
-	Status  catalog.Status // set unless there was a change
-	Refused *catalog.Error
+	Status  catalog.Status `cbor:"1,keyasint,omitzero"` // set unless there was a change
+	Refused *catalog.Error `cbor:"2,keyasint,omitzero"`
 }
 
 // Key is the state of a key that has a holder or waiters.
 type Key struct {
-	statemachine.KeySummary
+	statemachine.KeySummary `cbor:"1,keyasint,omitzero"`
 	// Remaining estimates the time until the first lease expires if it is not
 	// renewed. It may be negative.
-	Remaining time.Duration
+	Remaining time.Duration `cbor:"2,keyasint,omitzero"`
 }
 
 // FirstLease returns the first holder that is not a delay, or false if there is none. A delay is

@@ -136,8 +136,8 @@ func (s *State) SetPeer(dir catalog.DirectoryID, start Start) {
 // Start identifies one run of a process. The random boot ID distinguishes processes
 // that run from copies of a directory and so have the same incarnation.
 type Start struct {
-	Incarnation uint64
-	BootID      uuid.UUID
+	Incarnation uint64    `cbor:"1,keyasint,omitzero"`
+	BootID      uuid.UUID `cbor:"2,keyasint,omitzero"`
 }
 
 // Identity is an open data directory. It stays locked until Close and is safe for

@@ -10,6 +10,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/wiretest"
 	sm "github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -138,7 +139,7 @@ func TestConn_BadResponseIsNotDelivered(t *testing.T) {
 
 // FuzzConn checks that no response causes a panic or blocks a call forever.
 func FuzzConn(f *testing.F) {
-	full := filled[wire.Response]()
+	full := wiretest.Filled[wire.Response]()
 	full.Cluster = nil // would end the connection
 	f.Add(validWelcome, marshal(wire.Response{Seq: 1, Cluster: &fakehost.New(1).Config}, wire.Response{Seq: 2, ID: 3, Admin: full.Admin}))
 	f.Add(validWelcome, marshal(full, wire.Response{Seq: 2, Group: 1, State: full.State}))

@@ -174,7 +174,8 @@ var (
 
 // log reports a connection that ended through the peer's fault.
 func (s *Server) log(c *serverConn, cause error) {
-	if (errors.Is(cause, wire.ErrProtocol) || errors.Is(cause, errLimit)) && s.logLimit.Allow() {
+	peersFault := errors.Is(cause, wire.ErrProtocol) || errors.Is(cause, wire.ErrUnsupported) || errors.Is(cause, errLimit)
+	if peersFault && s.logLimit.Allow() {
 		s.logger.Warn("closed client connection", "client", c.process.Client, "instance", c.process.Instance, "peer", c.process.Node, "cause", cause)
 	}
 }

@@ -3,6 +3,7 @@ package relay
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -150,8 +151,16 @@ func (c *serverConn) readLoop() error {
 			}
 			continue
 		}
-		var r wire.Request
-		if err := wire.Receive(c.stream, wire.MaxRequestBytes, &r); err != nil {
+		frame, err := c.stream.Receive(wire.MaxRequestBytes)
+		if err != nil {
+			return err
+		}
+		r, err := wire.DecodeRequest(frame)
+		if errors.Is(err, wire.ErrUnsupported) && r.ID != 0 {
+			c.respond(outgoing{Response: wire.Response{ID: r.ID, Error: err.Error()}})
+			continue
+		}
+		if err != nil {
 			return err
 		}
 		if err := c.handle(r); err != nil {
@@ -306,7 +315,7 @@ func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Re
 	c.mu.Unlock()
 	c.charge(size)
 	c.wg.Go(func() {
-		if err := run(ctx, r); err != nil && ctx.Err() == nil {
+		if err := run(ctx, r); err != nil { // also if it was canceled; see package wire
 			c.respond(outgoing{Response: wire.Response{ID: r.ID, Error: err.Error()}})
 		}
 		cancel()

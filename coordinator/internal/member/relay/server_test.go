@@ -17,6 +17,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/wiretest"
 	sm "github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -56,10 +57,12 @@ var badRequests = map[string]struct {
 }{
 	"empty":           {nil, "protocol violation"},
 	"not_cbor":        {[]byte{0xff}, "protocol violation"},
-	"huge_length":     {[]byte("\xa1\x65Batch\x5b\x00\xff\xff\xff\xff\xff\xff\xff"), "protocol violation"},
+	"huge_length":     {[]byte("\xa1\x05\x5b\x00\xff\xff\xff\xff\xff\xff\xff"), "protocol violation"},
 	"two_requests":    {marshal(wire.Request{Op: wire.OpDetach, Group: 1}, wire.Request{Op: wire.OpDetach, Group: 1}), "protocol violation"},
 	"oversized":       {marshal(wire.Request{Op: wire.OpDetach, Group: 1, Batch: make([]byte, wire.MaxRequestBytes)}), ""},
-	"unknown_op":      {marshal(wire.Request{Op: 99, Group: 1}), "unknown request type 99"},
+	"unknown_op":      {marshal(wire.Request{Op: 99, Group: 1}), "upgrade the member"},
+	"unknown_field":   {marshal(map[int]any{1: wire.OpPropose, 2: 1, 99: true}), "upgrade the member"},
+	"no_op":           {marshal(wire.Request{Group: 1}), "unknown request type 0"},
 	"group_zero":      {marshal(wire.Request{Op: wire.OpAttach}), "unknown group 0"},
 	"group_too_high":  {marshal(wire.Request{Op: wire.OpPropose, Group: 3}), "unknown group 3"},
 	"no_read_id":      {marshal(wire.Request{Op: wire.OpQuery, Group: 1}), "invalid read ID"},
@@ -67,7 +70,7 @@ var badRequests = map[string]struct {
 	"long_prefix":     {queryFrame(protocol.Query{List: &protocol.Range{Prefix: longKey, Limit: 1}}), "too large"},
 	"negative_limit":  {queryFrame(protocol.Query{List: &protocol.Range{Limit: -1}}), "malformed"},
 	"long_list":       {queryFrame(protocol.Query{List: &protocol.Range{Limit: protocol.MaxPageItems + 1}}), "too large"},
-	"many_queues":     {queryFrame(protocol.Query{WaitQueues: make([]sm.LeaseID, protocol.MaxWaitQueues+1)}), "too large"},
+	"many_queues":     {queryFrame(protocol.Query{WaitQueues: make([]sm.LeaseID, protocol.MaxWaitQueues+1)}), "exceeded max number of elements"},
 	"long_revoke_key": {revokeFrame(longKey, "r"), "too large"},
 	"long_reason":     {revokeFrame("k", strings.Repeat("r", sm.MaxReasonBytes+1)), "too large"},
 	"control_reason":  {revokeFrame("k", "\x1b[2J"), "malformed"},
@@ -114,7 +117,7 @@ func FuzzServer(f *testing.F) {
 		r := wire.Request{Op: op, Group: 1, ID: 1, Query: protocol.Query{Key: key(1, 0), MaxWaiters: -1, Linearizable: true}}
 		f.Add(append(proposal(2, attacker, acquire(1, key(1, 0))), marshal(r, r)...))
 	}
-	for _, r := range []protocol.AdminRequest{{}, {Stale: true}, filled[protocol.AdminRequest]()} {
+	for _, r := range []protocol.AdminRequest{{}, {Stale: true}, wiretest.Filled[protocol.AdminRequest]()} {
 		f.Add(marshal(wire.Request{Op: wire.OpAdmin, Group: 1, ID: 1, Admin: &r}, wire.Request{Op: wire.OpCancel, Group: 1, ID: 1}))
 	}
 	f.Add(proposal(1, attacker, sm.Release{Seq: 1})) // the victim's session
@@ -123,7 +126,7 @@ func FuzzServer(f *testing.F) {
 			good, bad := f.connect(victim), f.rawSession(attacker)
 			good.commit(acquire(1, key(1, 0)))
 			for len(data) > 0 {
-				rest, _ := wire.Decoder.UnmarshalFirst(data, new(cbor.RawMessage)) // nil if malformed
+				rest, _ := cbor.UnmarshalFirst(data, new(cbor.RawMessage)) // nil if malformed
 				_ = bad.Send(data[:len(data)-len(rest)])
 				data = rest
 			}
@@ -408,7 +411,7 @@ func TestServer_OnlyNodesAndAdminsRevoke(t *testing.T) {
 			conn, err := remote.Dial(f.Context(), f.endpoint(peer), fakehost.Address(1), wire.Secret{}, "pod")
 			f.must(err)
 			go conn.Run(nil, nil)
-			result, err := conn.Admin(f.Context(), filled[protocol.AdminRequest]())
+			result, err := conn.Admin(f.Context(), wiretest.Filled[protocol.AdminRequest]())
 			f.must(err)
 			got := f.host.LastChange.Swap(nil)
 			f.equal("refused", got == nil, by == "")

@@ -1,32 +1,11 @@
-// Package wire defines the messages with which a process uses the replicas of a member.
-// Package remote is the process's end of a connection, and package relay is the member's.
-//
-// Messages are CBOR maps keyed by Go field name, and unknown fields are ignored.
-// Renaming a field of any type that they contain changes the protocol.
-//
-// The process sends a Hello in the transport's handshake, and the member replies with a Welcome.
-// From then on, each frame from the process holds one Request, and each frame from the member holds
-// one or more Responses.
-//
-// A failed proposal is not reported. The process resends when it learns of a new
-// leader, or after a timeout. Faster retries by thousands of clients would slow down
-// the election that they are waiting for.
-//
-// Responses are numbered and never dropped, because a session must see all its
-// events (see package fanout). A member that cannot buffer a response closes the
-// connection, and the process attaches again.
 package wire
 
 import (
 	"crypto/sha256"
-	"errors"
 	"fmt"
-
-	"github.com/fxamacker/cbor/v2"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/transport"
 )
 
 // Limits that both sides rely on.
@@ -59,14 +38,14 @@ func (s Secret) Owner() statemachine.Owner {
 
 // Hello is the first message from the process.
 type Hello struct {
-	Secret   Secret
-	Instance string // distinguishes processes with the same name; for display only
+	Secret   Secret `cbor:"1,keyasint,omitzero"`
+	Instance string `cbor:"2,keyasint,omitzero"` // distinguishes processes with the same name; for display only
 }
 
 // Welcome answers a Hello.
 type Welcome struct {
-	Error   string // set if the server refuses the connection
-	Cluster protocol.Cluster
+	Error   string           `cbor:"1,keyasint,omitzero"` // set if the server refuses the connection
+	Cluster protocol.Cluster `cbor:"2,keyasint,omitzero"`
 }
 
 // Op is the type of a request. The values are part of the protocol.
@@ -80,16 +59,34 @@ const (
 	OpQuery   Op = 4
 	OpCancel  Op = 5 // ends a query or admin request
 	OpAdmin   Op = 6
+
+	lastOp = OpAdmin
 )
 
 // Request is a message from the process after the handshake.
 type Request struct {
-	Op    Op
-	Group statemachine.GroupID
-	ID    uint64                 `cbor:",omitzero"` // identifies a query or admin request
-	Query protocol.Query         `cbor:",omitzero"`
-	Batch []byte                 `cbor:",omitzero"`
-	Admin *protocol.AdminRequest `cbor:",omitzero"`
+	Op    Op                     `cbor:"1,keyasint,omitzero"`
+	Group statemachine.GroupID   `cbor:"2,keyasint,omitzero"`
+	ID    uint64                 `cbor:"3,keyasint,omitzero"` // identifies a query or admin request
+	Query protocol.Query         `cbor:"4,keyasint,omitzero"`
+	Batch []byte                 `cbor:"5,keyasint,omitzero"`
+	Admin *protocol.AdminRequest `cbor:"6,keyasint,omitzero"`
+}
+
+// Size estimates the memory for r in bytes.
+func (r *Request) Size() int {
+	const leaseIDBytes = 16
+	size := ItemBytes + len(r.Batch) + len(r.Query.Key) + len(r.Query.RequestID) + leaseIDBytes*len(r.Query.WaitQueues)
+	if list := r.Query.List; list != nil {
+		size += len(list.Prefix) + len(list.After)
+	}
+	if admin := r.Admin; admin != nil {
+		size += ItemBytes + len(admin.Change.Op) + len(admin.Change.Address) + len(admin.Change.By)
+		if revoke := admin.Revoke; revoke != nil {
+			size += len(revoke.Key) + len(revoke.By) + len(revoke.Reason)
+		}
+	}
+	return size
 }
 
 // ValidRead reports whether a query or admin request is well formed.
@@ -104,39 +101,39 @@ func (r Request) ValidRead() bool {
 
 // Response is a message from the member after the handshake. It need not answer a Request.
 type Response struct {
-	Seq     uint64 // numbers the responses of a connection, starting at 1
-	LowDisk bool   `cbor:",omitzero"` // the member is low on disk space; set in every response
-	More    bool   `cbor:",omitzero"` // State continues in a later response
+	Seq     uint64 `cbor:"1,keyasint,omitzero"` // numbers the responses of a connection, starting at 1
+	LowDisk bool   `cbor:"2,keyasint,omitzero"` // the member is low on disk space; set in every response
+	More    bool   `cbor:"3,keyasint,omitzero"` // State continues in a later response
 
-	Cluster *protocol.Cluster `cbor:",omitzero"` // a change in the cluster
+	Cluster *protocol.Cluster `cbor:"4,keyasint,omitzero"` // a change in the cluster
 
 	// A change in a group.
-	Group  statemachine.GroupID       `cbor:",omitzero"`
-	Index  statemachine.Index         `cbor:",omitzero"` // of Events
-	Events []Event                    `cbor:",omitzero"`
-	State  *statemachine.SessionState `cbor:",omitzero"`
-	Leader *protocol.LeaderInfo       `cbor:",omitzero"`
+	Group  statemachine.GroupID       `cbor:"5,keyasint,omitzero"`
+	Index  statemachine.Index         `cbor:"6,keyasint,omitzero"` // of Events
+	Events []Event                    `cbor:"7,keyasint,omitzero"`
+	State  *statemachine.SessionState `cbor:"8,keyasint,omitzero"`
+	Leader *protocol.LeaderInfo       `cbor:"9,keyasint,omitzero"`
 
 	// The result of a query or admin request.
-	ID     uint64                `cbor:",omitzero"`
-	Error  string                `cbor:",omitzero"`
-	Result *protocol.Result      `cbor:",omitzero"`
-	Admin  *protocol.AdminResult `cbor:",omitzero"`
+	ID     uint64                `cbor:"10,keyasint,omitzero"`
+	Error  string                `cbor:"11,keyasint,omitzero"`
+	Result *protocol.Result      `cbor:"12,keyasint,omitzero"`
+	Admin  *protocol.AdminResult `cbor:"13,keyasint,omitzero"`
 }
 
 // Event encodes a statemachine.Event. Exactly one field is set.
 type Event struct {
-	SessionOpened   *statemachine.SessionOpened   `cbor:",omitempty"`
-	SessionRejected *statemachine.SessionRejected `cbor:",omitempty"`
-	SessionDeleted  *statemachine.SessionDeleted  `cbor:",omitempty"`
-	Applied         *statemachine.Applied         `cbor:",omitempty"`
-	Granted         *statemachine.Granted         `cbor:",omitempty"`
-	Queued          *statemachine.Queued          `cbor:",omitempty"`
-	CommandRejected *statemachine.CommandRejected `cbor:",omitempty"`
-	Contended       *statemachine.Contended       `cbor:",omitempty"`
-	Revoked         *statemachine.Revoked         `cbor:",omitempty"`
-	Recalled        *statemachine.Recalled        `cbor:",omitempty"`
-	Ended           *statemachine.Ended           `cbor:",omitempty"`
+	SessionOpened   *statemachine.SessionOpened   `cbor:"1,keyasint,omitzero"`
+	SessionRejected *statemachine.SessionRejected `cbor:"2,keyasint,omitzero"`
+	SessionDeleted  *statemachine.SessionDeleted  `cbor:"3,keyasint,omitzero"`
+	Applied         *statemachine.Applied         `cbor:"4,keyasint,omitzero"`
+	Granted         *statemachine.Granted         `cbor:"5,keyasint,omitzero"`
+	Queued          *statemachine.Queued          `cbor:"6,keyasint,omitzero"`
+	CommandRejected *statemachine.CommandRejected `cbor:"7,keyasint,omitzero"`
+	Contended       *statemachine.Contended       `cbor:"8,keyasint,omitzero"`
+	Revoked         *statemachine.Revoked         `cbor:"9,keyasint,omitzero"`
+	Recalled        *statemachine.Recalled        `cbor:"10,keyasint,omitzero"`
+	Ended           *statemachine.Ended           `cbor:"11,keyasint,omitzero"`
 }
 
 // WrapEvents converts the events of one entry and estimates their size in bytes.
@@ -215,49 +212,4 @@ func UnwrapEvents(wrapped []Event) ([]statemachine.Event, error) {
 		}
 	}
 	return events, nil
-}
-
-// ErrProtocol means that the peer has sent an invalid message.
-var ErrProtocol = errors.New("protocol violation")
-
-// Decoder checks that a message is well formed before it allocates memory. It
-// accepts invalid UTF-8, because keys and metadata are arbitrary bytes. The options
-// are constant and valid.
-var Decoder, _ = cbor.DecOptions{
-	UTF8:              cbor.UTF8DecodeInvalid,
-	IndefLength:       cbor.IndefLengthForbidden,
-	TagsMd:            cbor.TagsForbidden,
-	FieldNameMatching: cbor.FieldNameMatchingCaseSensitive,
-}.DecMode()
-
-// Send writes a frame that holds one message.
-func Send(s *transport.Stream, message any) error {
-	frame, err := cbor.Marshal(message)
-	if err != nil {
-		return err
-	}
-	return s.Send(frame)
-}
-
-// Receive reads a frame that holds one message of at most limit bytes.
-func Receive(s *transport.Stream, limit int, message any) error {
-	frame, err := s.Receive(limit)
-	if err != nil {
-		return err
-	}
-	return Decode(frame, message)
-}
-
-// Decode decodes data that holds one message.
-func Decode(data []byte, message any) error {
-	if err := Decoder.Unmarshal(data, message); err != nil {
-		return fmt.Errorf("%w: %w", ErrProtocol, err)
-	}
-	return nil
-}
-
-// Encode encodes a Hello or a Welcome, which cannot fail.
-func Encode[M Hello | Welcome](message M) []byte {
-	data, _ := cbor.Marshal(message)
-	return data
 }

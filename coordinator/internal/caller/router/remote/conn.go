@@ -19,6 +19,22 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
+const (
+	// Limits on the estimated size of the requests that wait to be written. The transport ends a
+	// stream that makes no progress, but a member could read slowly forever. Above the first limit,
+	// proposals are dropped, and the session resends them. Other requests cannot be dropped, so the
+	// second limit ends the connection.
+	maxQueuedProposalBytes = 16 << 20
+	maxQueuedBytes         = 32 << 20
+
+	// maxPagedRequests limits the requests in the incomplete session states of a connection. It is
+	// three times what the default ClientLimits.MaxBytes allows one client.
+	maxPagedRequests = 4 << 20
+
+	// answerSlack allows for slow links in the time that a member has to answer a canceled read.
+	answerSlack = 20 * time.Second
+)
+
 // Conn is a connection to a member. It implements protocol.Member and is
 // safe for concurrent use. Only Run, Query and Admin block.
 type Conn struct {
@@ -30,16 +46,24 @@ type Conn struct {
 	cancel  context.CancelCauseFunc
 	lowDisk atomic.Bool
 
-	queue *wait.Queue[wire.Request] // bounded indirectly: the transport ends a stream that stalls
+	queue       *wait.Queue[wire.Request]
+	queuedBytes atomic.Int64 // of the requests that have not been written; see send
 
 	queries, admins chan struct{} // semaphores
 
 	mu     sync.Mutex
 	lastID uint64
 	reads  map[uint64]chan wire.Response // queries and admin requests in progress, by ID
+	// unanswered ends the connection. It is set from when a read is canceled until any read is
+	// answered.
+	unanswered *time.Timer
 }
 
-var errInvalidCluster = fmt.Errorf("%w: invalid cluster description", wire.ErrProtocol)
+var (
+	errInvalidCluster = fmt.Errorf("%w: invalid cluster description", wire.ErrProtocol)
+	errNotReading     = fmt.Errorf("%w: member is not reading its requests", transport.ErrUnreachable)
+	errNotAnswering   = fmt.Errorf("%w: member is not answering requests", transport.ErrUnreachable)
+)
 
 // Dial connects to the member at address. ctx applies only to the handshake. The
 // caller must call Run or Close.
@@ -91,6 +115,9 @@ func (c *Conn) Close() { c.fail(transport.ErrClosed) }
 func (c *Conn) fail(cause error) {
 	c.cancel(cause)
 	c.stream.Close()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.stopUnansweredLocked()
 }
 
 // Done returns a channel that is closed when the connection ends.
@@ -181,16 +208,51 @@ func (c *Conn) call(ctx context.Context, semaphore chan struct{}, r wire.Request
 		}
 		return response, nil
 	case <-ctx.Done():
-		c.send(wire.Request{Op: wire.OpCancel, Group: r.Group, ID: r.ID})
+		c.cancelRead(r)
 		return wire.Response{}, ctx.Err()
 	case <-c.Done():
 		return wire.Response{}, c.Err()
 	}
 }
 
-// send queues a request. It drops the request if the connection has ended.
+// cancelRead asks the member to end a read, and ends the connection unless an answer follows.
+//
+// The transport's heartbeats show only that the member's process is running. Suppose that it has
+// stopped serving this connection. The router's probes time out, and it switches to another member.
+// But it would never replace a connection that stays open, so it could not use this member again,
+// even if it were the only one left. A slow read proves nothing, because it may be waiting for a
+// quorum. A canceled one has nothing to wait for.
+func (c *Conn) cancelRead(r wire.Request) {
+	c.send(wire.Request{Op: wire.OpCancel, Group: r.Group, ID: r.ID})
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	_, pending := c.reads[r.ID]
+	if pending && c.unanswered == nil && c.ctx.Err() == nil {
+		// A description of the cluster is shared, and so runs to its timeout even if it is canceled.
+		timeout := protocol.ResponseTimeout(c.Cluster.ElectionTimeout) + answerSlack
+		c.unanswered = time.AfterFunc(timeout, func() { c.fail(errNotAnswering) })
+	}
+}
+
+func (c *Conn) stopUnansweredLocked() {
+	if c.unanswered != nil {
+		c.unanswered.Stop()
+		c.unanswered = nil
+	}
+}
+
+// send queues a request. It drops the request if the connection has ended, or the queue is full.
 func (c *Conn) send(r wire.Request) {
-	if c.ctx.Err() == nil {
+	if c.ctx.Err() != nil {
+		return
+	}
+	size := int64(r.Size())
+	switch queued := c.queuedBytes.Add(size); {
+	case r.Op == wire.OpPropose && queued > maxQueuedProposalBytes:
+		c.queuedBytes.Add(-size)
+	case queued > maxQueuedBytes:
+		c.fail(errNotReading)
+	default:
 		c.queue.Put(r)
 	}
 }
@@ -207,67 +269,94 @@ func (c *Conn) writeLoop() error {
 			if err := wire.Send(c.stream, &requests[i]); err != nil {
 				return err
 			}
+			c.queuedBytes.Add(-int64(requests[i].Size()))
+			requests[i] = wire.Request{} // let the batch be collected
 		}
-		clear(requests)
 	}
 }
 
-// readLoop decodes the responses and passes each to its receiver, until the connection fails. A
-// large session state arrives in several responses, which readLoop joins before it calls the sink.
+// readLoop decodes the responses and passes each to its receiver, until the connection fails.
 func (c *Conn) readLoop(sink func(statemachine.GroupID) protocol.Sink, onCluster func(protocol.Cluster)) error {
-	var seq uint64
-	pages := map[statemachine.GroupID][]statemachine.RequestState{} // of incomplete states
+	reader := &responseReader{conn: c, sink: sink, onCluster: onCluster, pages: map[statemachine.GroupID][]statemachine.RequestState{}}
 	for {
 		frame, err := c.stream.Receive(transport.MaxFrameBytes)
 		if err != nil {
 			return err
 		}
-		for len(frame) > 0 {
-			var r wire.Response
-			if frame, err = wire.Decoder.UnmarshalFirst(frame, &r); err != nil {
-				return fmt.Errorf("%w: %w", wire.ErrProtocol, err)
-			}
-			seq++
-			if r.Seq != seq {
-				return fmt.Errorf("%w: got response %d, want %d", wire.ErrProtocol, r.Seq, seq)
-			}
-			c.lowDisk.Store(r.LowDisk)
-			switch {
-			case r.Group > statemachine.GroupID(c.Cluster.Groups):
-				return fmt.Errorf("%w: unknown group %d", wire.ErrProtocol, r.Group)
-			case r.Cluster != nil:
-				if !r.Cluster.Valid() || r.Cluster.ID != c.Cluster.ID || r.Cluster.Groups != c.Cluster.Groups {
-					return errInvalidCluster
-				}
-				onCluster(*r.Cluster)
-			case r.Group == 0:
-				// The answer to a query or an admin request.
-				c.deliver(r)
-			case r.State != nil && r.More:
-				pages[r.Group] = append(pages[r.Group], r.State.Requests...)
-			case r.State != nil:
-				r.State.Requests = append(pages[r.Group], r.State.Requests...)
-				delete(pages, r.Group)
-				sink(r.Group).Installed(*r.State)
-			case r.Leader != nil:
-				sink(r.Group).Leader(*r.Leader)
-			case len(r.Events) > 0:
-				events, err := wire.UnwrapEvents(r.Events)
-				if err != nil {
-					return err
-				}
-				sink(r.Group).Applied(r.Index, events)
-			}
+		if err := wire.DecodeResponses(frame, reader.handle); err != nil {
+			return err
 		}
 	}
 }
 
+// responseReader is the state of readLoop.
+type responseReader struct {
+	conn      *Conn
+	sink      func(statemachine.GroupID) protocol.Sink
+	onCluster func(protocol.Cluster)
+
+	seq   uint64                                               // of the last response
+	pages map[statemachine.GroupID][]statemachine.RequestState // of incomplete states
+	paged int                                                  // total length of pages
+}
+
+func (rr *responseReader) handle(r *wire.Response) error {
+	c := rr.conn
+	rr.seq++
+	if r.Seq != rr.seq {
+		return fmt.Errorf("%w: got response %d, want %d", wire.ErrProtocol, r.Seq, rr.seq)
+	}
+	c.lowDisk.Store(r.LowDisk)
+	switch {
+	case r.Group > statemachine.GroupID(c.Cluster.Groups):
+		return fmt.Errorf("%w: unknown group %d", wire.ErrProtocol, r.Group)
+	case r.Cluster != nil:
+		if !r.Cluster.Valid() || r.Cluster.ID != c.Cluster.ID || r.Cluster.Groups != c.Cluster.Groups {
+			return errInvalidCluster
+		}
+		rr.onCluster(*r.Cluster)
+	case r.Group == 0:
+		// The answer to a query or an admin request.
+		c.deliver(r)
+	case r.State != nil:
+		return rr.addPage(r)
+	case r.Leader != nil:
+		rr.sink(r.Group).Leader(*r.Leader)
+	case len(r.Events) > 0:
+		events, err := wire.UnwrapEvents(r.Events)
+		if err != nil {
+			return err
+		}
+		rr.sink(r.Group).Applied(r.Index, events)
+	}
+	return nil
+}
+
+// addPage joins the responses in which a session's state arrives, and calls the sink at the last.
+func (rr *responseReader) addPage(r *wire.Response) error {
+	rr.paged += len(r.State.Requests)
+	if rr.paged > maxPagedRequests {
+		return fmt.Errorf("%w: session state has more than %d requests", wire.ErrProtocol, maxPagedRequests)
+	}
+	requests := append(rr.pages[r.Group], r.State.Requests...)
+	if r.More {
+		rr.pages[r.Group] = requests
+		return nil
+	}
+	delete(rr.pages, r.Group)
+	rr.paged -= len(requests)
+	r.State.Requests = requests
+	rr.sink(r.Group).Installed(*r.State)
+	return nil
+}
+
 // deliver passes a response to its query or admin request, unless that has been canceled.
-func (c *Conn) deliver(r wire.Response) {
+func (c *Conn) deliver(r *wire.Response) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	select {
-	case c.reads[r.ID] <- r:
-	default:
+	c.stopUnansweredLocked()
+	if responses, pending := c.reads[r.ID]; pending {
+		delete(c.reads, r.ID)
+		responses <- *r // has room, because this is the only send
 	}
 }

@@ -3,7 +3,6 @@ package admission
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -11,10 +10,13 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fxamacker/cbor/v2"
+
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -36,15 +38,16 @@ const (
 	maxMessageBytes     = 2 * statemachine.MaxCatalogBytes
 )
 
-// message is a request or a response, encoded as JSON. Unknown fields are ignored.
+// message is a request or a response. It follows the rules of package wire, and unknown fields are
+// ignored.
 type message struct {
-	Start   datadir.Start
-	Report  catalog.Report
-	Catalog *catalog.Catalog `json:",omitzero"` // only if the receiver has reported another
+	Start   datadir.Start    `cbor:"1,keyasint,omitzero"`
+	Report  catalog.Report   `cbor:"2,keyasint,omitzero"`
+	Catalog *catalog.Catalog `cbor:"3,keyasint,omitzero"` // only if the receiver has reported another
 
 	// A response sets these fields to reject the request.
-	Code   transport.Code `json:",omitzero"`
-	Reason string         `json:",omitzero"`
+	Code   transport.Code `cbor:"4,keyasint,omitzero"`
+	Reason string         `cbor:"5,keyasint,omitzero"`
 }
 
 // send adds this node's report to m and writes it.
@@ -53,7 +56,7 @@ func (g *Gate) send(stream *transport.Stream, m message) error {
 	m.Start = g.cfg.Identity.Start
 	m.Report = g.self
 	g.mu.RUnlock()
-	frame, _ := json.Marshal(m) // every field can be encoded
+	frame, _ := cbor.Marshal(m) // every field can be encoded
 	return stream.Send(frame)
 }
 
@@ -71,7 +74,7 @@ func (g *Gate) receive(stream *transport.Stream) (m message, err error) {
 
 // decodeMessage parses and checks a frame.
 func decodeMessage(frame []byte) (m message, err error) {
-	if err := json.Unmarshal(frame, &m); err != nil {
+	if err := wire.DecodeUTF8(frame, &m); err != nil {
 		return m, err
 	}
 	return m, m.check()

@@ -17,9 +17,9 @@ import (
 // introduction is the data of each side in the handshake of a Raft or snapshot stream. The keys are
 // part of the wire format.
 type introduction struct {
-	Directory   catalog.DirectoryID `cbor:"1,keyasint"`
-	Incarnation uint64              `cbor:"2,keyasint"`
-	BootID      [16]byte            `cbor:"3,keyasint"`
+	Directory   catalog.DirectoryID `cbor:"1,keyasint,omitzero"`
+	Incarnation uint64              `cbor:"2,keyasint,omitzero"`
+	BootID      [16]byte            `cbor:"3,keyasint,omitzero"`
 }
 
 func (g *Gate) introduce() []byte {

@@ -1,0 +1,11 @@
+package admission
+
+import (
+	"testing"
+
+	"github.com/palisade-go/palisade/coordinator/internal/testing/wiretest"
+)
+
+func TestMessages_Golden(t *testing.T) {
+	wiretest.CheckGolden(t, "testdata/messages.golden", "", wiretest.Filled[message](), wiretest.Filled[introduction]())
+}
