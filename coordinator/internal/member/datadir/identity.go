@@ -219,23 +219,14 @@ func mismatch(dir, field string, stored, configured any) error {
 }
 
 func newState(cluster string, node catalog.NodeID) State {
-	return State{Format: Format, Cluster: cluster, Node: node, Directory: DirectoryID(uuid.New())}
+	random := uuid.New()
+	return State{Format: Format, Cluster: cluster, Node: node, Directory: catalog.DirectoryID(hex.EncodeToString(random[:]))}
 }
 
-// DirectoryID converts the binary form of a directory ID.
-func DirectoryID(raw [16]byte) catalog.DirectoryID {
-	return catalog.DirectoryID(hex.EncodeToString(raw[:]))
-}
-
-// ValidDirectory reports whether id is a possible result of DirectoryID.
+// ValidDirectory reports whether id has the form of a directory ID: 32 lower-case hexadecimal digits.
 func ValidDirectory(id catalog.DirectoryID) bool {
-	return DirectoryID(State{Directory: id}.RawDirectory()) == id
-}
-
-// RawDirectory returns the directory ID in binary form, or zero if it is malformed.
-func (s State) RawDirectory() [16]byte {
-	raw, _ := uuid.Parse(string(s.Directory))
-	return raw
+	const digits = 32
+	return len(id) == digits && strings.Trim(string(id), "0123456789abcdef") == ""
 }
 
 func read(dir string) (s State, err error) {

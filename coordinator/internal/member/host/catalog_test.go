@@ -358,7 +358,7 @@ func TestRemove_ClosesRelayConnections(t *testing.T) {
 		cl.peers = []nodeID{1, 2, 3, 4}
 		cl.start(cl.peers...)
 		cl.waitReady(cl.peers...)
-		conn, err := remote.Dial(t.Context(), cl.nodes[1], address(4), wire.Secret{}, "")
+		conn, err := remote.Dial(t.Context(), cl.nodes[1].cfg.Endpoint, address(4), wire.Secret{}, "")
 		require.NoError(t, err)
 		go conn.Run(nil, func(protocol.Cluster) {})
 		cl.change(1, catalog.OpRemove, 4)

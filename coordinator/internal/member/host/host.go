@@ -110,7 +110,8 @@ type Host struct {
 }
 
 // Open locks the data directory and opens the state store, creating both if
-// necessary. It does not contact other nodes.
+// necessary. It binds cfg.Listen, but does not contact other nodes. If it fails, the caller must
+// close cfg.Endpoint to release the address.
 func Open(ctx context.Context, cfg Config) (*Host, error) {
 	if cfg.Env.Gauge == nil {
 		cfg.Env.Gauge = diskspace.Free

@@ -24,6 +24,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/nosync"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
@@ -43,7 +44,7 @@ const election = time.Second
 type cluster struct {
 	t         *testing.T
 	root      string
-	network   *transport.Memory
+	network   *memnet.Network
 	nodes     map[nodeID]*testNode // those that are running
 	peers     []nodeID             // other nodes always set Join
 	join      bool
@@ -56,8 +57,7 @@ type cluster struct {
 // withCluster runs test with a fake clock, which also detects leaked goroutines.
 func withCluster(t *testing.T, test func(*testing.T, *cluster)) {
 	synctest.Test(t, func(t *testing.T) {
-		cl := &cluster{t: t, root: t.TempDir(), network: transport.NewMemory(1), nodes: map[nodeID]*testNode{}, peers: []nodeID{1, 2, 3}}
-		defer cl.network.Close()
+		cl := &cluster{t: t, root: t.TempDir(), network: memnet.New(1), nodes: map[nodeID]*testNode{}, peers: []nodeID{1, 2, 3}}
 		defer func() { cl.stop(slices.Collect(maps.Keys(cl.nodes))...) }()
 		test(t, cl)
 	})
@@ -77,16 +77,21 @@ func address(id nodeID) string { return fmt.Sprintf("node-%d:1", id) }
 
 func (cl *cluster) dir(id nodeID) string { return filepath.Join(cl.root, fmt.Sprint(id)) }
 
+// endpoint returns the endpoint of a process at an address. The caller must close it.
+func (cl *cluster) endpoint(self transport.Identity, at string) *transport.Endpoint {
+	endpoint, err := transport.New(cl.t.Context(), transport.Config{Identity: self, TLS: transport.Insecure, Network: cl.network.Host(at)})
+	require.NoError(cl.t, err)
+	return endpoint
+}
+
 func (cl *cluster) open(id nodeID) error {
 	peers := map[nodeID]string{id: address(id)}
 	for _, peer := range cl.peers {
 		peers[peer] = address(peer)
 	}
 	env := hooks.From(cl.t.Context())
-	env.Network = cl.network.Join
 	env.FileSystems = FileSystems{Log: nosync.PebbleFS, Store: nosync.PebbleFS} // preallocation costs CPU time
 	env.OnStep = func(string) { time.Sleep(cl.delay) }
-	env.Dialer = func(self transport.Identity) transport.StreamDialer { return cl.network.Dialer(self, address(id)) }
 	cfg := Config{
 		Dir: cl.dir(id), Cluster: "test", Node: id, Peers: peers, Listen: address(id), Join: cl.join || len(peers) > len(cl.peers),
 		Bootstrap:       catalog.Bootstrap{Members: cl.peers, Groups: 1, Recover: cl.recovery, Settings: catalog.Settings{Epoch: cl.epoch, MaxTTL: time.Minute}},
@@ -96,8 +101,10 @@ func (cl *cluster) open(id nodeID) error {
 	if cl.configure != nil {
 		cl.configure(&cfg)
 	}
+	cfg.Endpoint = cl.endpoint(transport.Identity{Cluster: "test", Node: uint64(id)}, cfg.Listen)
 	h, err := Open(cl.t.Context(), cfg)
 	if err != nil {
+		cfg.Endpoint.Close()
 		return err
 	}
 	n := &testNode{Host: h}

@@ -60,9 +60,9 @@ func TestExchange_Idle(t *testing.T) {
 				one := cl.start(1)
 				tc.prepare(cl)
 				two := cl.start(2)
-				one.requests.Store(0)
+				before := one.exchanges(2)
 				time.Sleep(3 * exchangeInterval)
-				require.EqualValues(t, 3, one.requests.Load())
+				require.EqualValues(t, 3, one.exchanges(2)-before)
 				require.Equal(t, tc.want, codeOf(one.Peers()[0].Err))
 				require.Equal(t, tc.want != 0, one.Unreachable(2))
 				require.Equal(t, tc.want == transport.CodeCluster, len(one.Reports()) == 1)
@@ -148,7 +148,7 @@ func TestServe_RejectsMalformedRequests(t *testing.T) {
 			return string(frame)
 		}
 		request := func(frame string) error {
-			stream, err := cl.network.Dialer(transport.Identity{Node: 2}, address(2)).DialStream(t.Context(), address(1))
+			stream, _, err := cl.endpoint(2, address(2)).Dial(t.Context(), address(1), protocol.ServiceReports, nil)
 			require.NoError(t, err)
 			defer stream.Close()
 			_ = stream.Send([]byte(frame))
@@ -202,7 +202,7 @@ func TestExchange_ReportsDownPeer(t *testing.T) {
 
 // A catalog that a node accepts from a peer can be used, stored and read again.
 func FuzzMessage(f *testing.F) {
-	directory := datadir.DirectoryID([16]byte{1})
+	const directory = otherDirectory
 	seed, err := json.Marshal(message{
 		Start:  datadir.Start{Incarnation: 1},
 		Report: catalog.Report{Address: "a:1", Directory: directory},

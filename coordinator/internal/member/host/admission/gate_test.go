@@ -2,9 +2,9 @@ package admission
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -14,12 +14,14 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/fxamacker/cbor/v2"
 	"github.com/google/uuid"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -31,10 +33,13 @@ func TestMain(m *testing.M) {
 
 const exchangeInterval = 10 * time.Second
 
+// otherDirectory is valid, but belongs to no member.
+const otherDirectory = catalog.DirectoryID("0123456789abcdef0123456789abcdef")
+
 // cluster holds the directories of three members, which are not running.
 type cluster struct {
 	t       *testing.T
-	network *transport.Memory
+	network *memnet.Network
 	catalog *catalog.Catalog
 	dirs    map[catalog.NodeID]string
 }
@@ -44,8 +49,7 @@ func address(id catalog.NodeID) string { return fmt.Sprintf("node-%d:1", id) }
 // withCluster runs test with a fake clock.
 func withCluster(t *testing.T, test func(*testing.T, *cluster)) {
 	synctest.Test(t, func(t *testing.T) {
-		cl := &cluster{t: t, network: transport.NewMemory(1), dirs: map[catalog.NodeID]string{}}
-		t.Cleanup(func() { require.NoError(t, cl.network.Close()) })
+		cl := &cluster{t: t, network: memnet.New(1), dirs: map[catalog.NodeID]string{}}
 		b := catalog.Bootstrap{Members: []catalog.NodeID{1, 2, 3}, Groups: 1, Settings: catalog.Settings{MaxTTL: time.Minute}}
 		reports := catalog.Reports{}
 		for _, node := range b.Members {
@@ -65,16 +69,14 @@ func withCluster(t *testing.T, test func(*testing.T, *cluster)) {
 // node is one start of a member.
 type node struct {
 	*Gate
-	t           *testing.T
-	id          *datadir.Identity
-	raftNetwork transport.Network
-	frames      inbox
-	offered     atomic.Pointer[catalog.Catalog]
-	rejected    atomic.Pointer[transport.RejectedError]
-	requests    atomic.Int64
-	log         testutil.Buffer
-	stop        func()
-	down        sync.Map // arguments of OnDown
+	t        *testing.T
+	id       *datadir.Identity
+	frames   chan string // received by Raft
+	offered  atomic.Pointer[catalog.Catalog]
+	rejected atomic.Pointer[transport.RejectedError]
+	log      testutil.Buffer
+	stop     func()
+	down     sync.Map // arguments of OnDown
 }
 
 func (n *node) closedAt(peer catalog.NodeID) time.Time {
@@ -82,21 +84,16 @@ func (n *node) closedAt(peer catalog.NodeID) time.Time {
 	return closed.(time.Time)
 }
 
-type inbox chan string
-
-func (in inbox) Receive(_ transport.Peer, _ transport.Kind, frame []byte) error {
-	in <- string(frame)
-	return nil
-}
-
-type countingStream struct {
-	transport.Stream
-	sent *atomic.Int64
-}
-
-func (s countingStream) Send(frame []byte) error {
-	s.sent.Add(1)
-	return s.Stream.Send(frame)
+// endpoint returns the endpoint of a process that claims to be node id.
+func (cl *cluster) endpoint(id catalog.NodeID, at string) *transport.Endpoint {
+	endpoint, err := transport.New(cl.t.Context(), transport.Config{
+		Identity: transport.Identity{Cluster: "test", Node: uint64(id)},
+		TLS:      transport.Insecure,
+		Network:  cl.network.Host(at),
+	})
+	require.NoError(cl.t, err)
+	cl.t.Cleanup(endpoint.Close)
+	return endpoint
 }
 
 func (cl *cluster) start(id catalog.NodeID) *node { return cl.startAt(id, cl.dirs[id], address(id)) }
@@ -104,7 +101,7 @@ func (cl *cluster) start(id catalog.NodeID) *node { return cl.startAt(id, cl.dir
 // startAt starts a node with cl.catalog and waits for its first exchanges.
 func (cl *cluster) startAt(id catalog.NodeID, dir, at string) *node {
 	t, c := cl.t, cl.catalog
-	n := &node{t: t, frames: make(inbox, 10)}
+	n := &node{t: t, frames: make(chan string, 10)}
 	var err error
 	n.id, err = datadir.Open(dir, "test", id, catalog.Bootstrap{})
 	require.NoError(t, err)
@@ -112,30 +109,34 @@ func (cl *cluster) startAt(id catalog.NodeID, dir, at string) *node {
 		s.SetCatalog(c)
 		s.Started = 1
 	})
-	s, dialer := n.id.State(), cl.network.Dialer(transport.Identity{Node: uint64(id)}, at)
+	s := n.id.State()
+	endpoint := cl.endpoint(id, at)
 	report := catalog.Report{Address: at, Directory: s.Directory, Bound: s.Bound, Cluster: c.ID, Version: c.Version}
 	n.Gate = New(Config{
-		Identity:  n.id,
-		Addresses: map[catalog.NodeID]string{1: address(1), 2: address(2), 3: address(3)},
-		Dial: func(ctx context.Context, to string) (transport.Stream, error) {
-			stream, err := dialer.DialStream(ctx, to)
-			return countingStream{stream, &n.requests}, err
-		},
+		Identity:      n.id,
+		Addresses:     map[catalog.NodeID]string{1: address(1), 2: address(2), 3: address(3)},
+		Endpoint:      endpoint,
 		RetryInterval: time.Second / 4, ExchangeInterval: exchangeInterval,
 		OnCatalog: n.offered.Store, OnChange: func() {}, OnRejected: n.rejected.Store,
 		OnDown:  func(peer catalog.NodeID, closed time.Time) { n.down.Store(peer, closed) },
 		Explain: func(r *transport.RejectedError) error { return r },
 		Logger:  slog.New(slog.NewTextHandler(&n.log, nil)),
 	}, report)
-	inner, err := cl.network.Join(transport.Endpoint{Self: n.hello(), Admit: n.Admit, Serve: n.Serve})
+	n.HandleRaft(func(_ *transport.Stream, _ string, frame []byte) error {
+		n.frames <- string(frame)
+		return nil
+	})
+	_, err = endpoint.Listen(t.Context(), at)
 	require.NoError(t, err)
-	listener, err := inner.Listen(at, n.Gate)
-	require.NoError(t, err)
-	n.raftNetwork = n.Network(inner)
-	_, err = n.raftNetwork.Listen(at, n.frames)
-	require.NoError(t, err)
+	endpoint.Serve(func(request *transport.Request) {
+		if request.Service == protocol.ServiceReports {
+			n.ServeReports(request)
+		} else {
+			n.ServeRaft(request)
+		}
+	})
 	n.stop = sync.OnceFunc(func() {
-		require.NoError(t, listener.Close())
+		endpoint.Close()
 		n.Close()
 		require.NoError(t, n.id.Close())
 		settle()
@@ -173,20 +174,24 @@ func (n *node) update(change func(*datadir.State)) {
 	}))
 }
 
-func (n *node) hello() transport.Hello {
-	return transport.Hello{
-		ClusterID: [32]byte{1}, Node: uint64(n.node), Directory: n.id.State().RawDirectory(),
-		Incarnation: n.id.Incarnation, BootID: n.id.BootID, Protocol: transport.Versions{Lowest: 1, Highest: 1},
-	}
+func (n *node) introduction() introduction {
+	return introduction{Directory: n.id.State().Directory, Incarnation: n.id.Incarnation, BootID: n.id.BootID}
 }
 
-func (n *node) dialRaft(to catalog.NodeID) (transport.Conn, error) {
-	return n.raftNetwork.Dial(n.t.Context(), address(n.node), address(to), transport.KindRaft)
+func (n *node) dialRaft(to catalog.NodeID) (*transport.Stream, error) {
+	return n.DialRaft(n.t.Context(), address(to), protocol.ServiceRaft)
 }
 
-// receives reports whether a frame that is sent on conn reaches n's Raft node.
-func (n *node) receives(conn transport.Conn) bool {
-	_ = conn.Send([]byte("vote"))
+// exchanges returns the number of exchanges that n has begun with a peer.
+func (n *node) exchanges(peer catalog.NodeID) uint64 {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	return n.peers[peer].started
+}
+
+// receives reports whether a frame that is sent on stream reaches n's Raft node.
+func (n *node) receives(stream *transport.Stream) bool {
+	_ = stream.Send([]byte("vote"))
 	settle()
 	return len(n.frames) > 0 && <-n.frames == "vote"
 }
@@ -206,30 +211,76 @@ func TestGate_Admit(t *testing.T) {
 		two.stop()
 		one.stop()
 		one = cl.start(1) // the record of node 2 must be durable
+		type dialer struct {
+			node catalog.NodeID
+			introduction
+		}
 		for _, tc := range []struct {
 			name   string
-			change func(*transport.Hello)
+			change func(*dialer)
 			want   transport.Code
 		}{
-			{"older incarnation", func(h *transport.Hello) { h.Incarnation-- }, protocol.CodeStaleDataDir},
-			{"other boot ID", func(h *transport.Hello) { h.BootID = uuid.New() }, protocol.CodeDuplicateNode},
-			{"other directory", func(h *transport.Hello) { h.Directory = uuid.New() }, protocol.CodeDirectory},
-			{"directory of another member", func(h *transport.Hello) { h.Node = 3 }, protocol.CodeDirectory},
-			{"not a member", func(h *transport.Hello) { h.Node = 9 }, protocol.CodeDirectory},
-			{"itself", func(h *transport.Hello) { *h = one.hello() }, protocol.CodeDirectory},
-			{"recorded start", func(*transport.Hello) {}, 0},
-			{"next start", func(h *transport.Hello) { h.Incarnation++ }, 0},
-			{"previous start", func(*transport.Hello) {}, protocol.CodeStaleDataDir},
-			{"record cannot be written", func(h *transport.Hello) {
+			{"older incarnation", func(d *dialer) { d.Incarnation-- }, protocol.CodeStaleDataDir},
+			{"other boot ID", func(d *dialer) { d.BootID = uuid.New() }, protocol.CodeDuplicateNode},
+			{"other directory", func(d *dialer) { d.Directory = otherDirectory }, protocol.CodeDirectory},
+			{"malformed directory", func(d *dialer) { d.Directory = "xyz" }, transport.CodeHandshake},
+			{"no incarnation", func(d *dialer) { d.Incarnation = 0 }, transport.CodeHandshake},
+			{"directory of another member", func(d *dialer) { d.node = 3 }, protocol.CodeDirectory},
+			{"not a member", func(d *dialer) { d.node = 9 }, protocol.CodeDirectory},
+			{"itself", func(d *dialer) { *d = dialer{1, one.introduction()} }, protocol.CodeDirectory},
+			{"recorded start", func(*dialer) {}, 0},
+			{"next start", func(d *dialer) { d.Incarnation++ }, 0},
+			{"previous start", func(*dialer) {}, protocol.CodeStaleDataDir},
+			{"record cannot be written", func(d *dialer) {
 				require.NoError(t, os.Mkdir(filepath.Join(one.id.Dir, "identity.json.new"), 0o700))
-				h.Incarnation += 2
+				d.Incarnation += 2
 			}, protocol.CodeStorage},
 		} {
-			hello := two.hello()
-			tc.change(&hello)
-			require.Equal(t, tc.want, codeOf(one.Admit(transport.Peer{Hello: hello})), tc.name)
+			d := dialer{2, two.introduction()}
+			tc.change(&d)
+			data, err := cbor.Marshal(d.introduction)
+			require.NoError(t, err)
+			for _, service := range []string{protocol.ServiceRaft, protocol.ServiceSnapshot} {
+				_, _, err = cl.endpoint(d.node, "dialer:1").Dial(t.Context(), address(1), service, data)
+				require.Equal(t, tc.want, codeOf(err), tc.name)
+				require.Equal(t, tc.want == 0, err == nil, "%s: %v", tc.name, err)
+			}
 		}
 		require.Contains(t, one.log.String(), "cannot persist peer record")
+	})
+}
+
+// The dialer sends its log and its votes on the stream, so it must admit the listener too.
+func TestDialRaft_AdmitsListener(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		one := cl.start(1)
+		backup := cl.copyDir(2)
+		cl.start(2).stop()
+		cl.start(2).stop()
+		for dir, want := range map[string]transport.Code{backup: protocol.CodeStaleDataDir, t.TempDir(): protocol.CodeDirectory} {
+			cl.network.Partition(address(2), address(1)) // node 2 would stop if it learned of the rejection
+			two := cl.startAt(2, dir, address(2))
+			_, err := one.dialRaft(2)
+			var rejected *transport.RejectedError
+			require.ErrorAs(t, err, &rejected)
+			require.Equal(t, want, rejected.Code)
+			require.False(t, rejected.ByPeer)
+			two.stop()
+		}
+	})
+}
+
+// A missing record has the zero boot ID, which a peer can claim too.
+func TestGate_RemovedMemberWithZeroBootID(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		two := cl.start(2)
+		data, err := cbor.Marshal(introduction{Directory: cl.catalog.Members[0].Directory, Incarnation: 1})
+		require.NoError(t, err)
+		stream, _, err := cl.endpoint(1, address(1)).Dial(t.Context(), address(2), protocol.ServiceRaft, data)
+		require.NoError(t, err)
+		require.True(t, two.receives(stream))
+		two.update(func(s *datadir.State) { s.SetCatalog(&catalog.Catalog{Members: s.Catalog.Members[1:]}) })
+		require.False(t, two.receives(stream))
 	})
 }
 
@@ -246,10 +297,14 @@ func TestGate_DropsFrames(t *testing.T) {
 				one, two := cl.start(1), cl.start(2)
 				conn, err := one.dialRaft(2)
 				require.NoError(t, err)
-				require.True(t, two.receives(conn))
+				snapshot, err := one.DialRaft(t.Context(), address(2), protocol.ServiceSnapshot)
+				require.NoError(t, err)
+				require.True(t, two.receives(conn) && two.receives(snapshot))
 				two.update(change)
 				require.False(t, two.receives(conn))
-				require.ErrorIs(t, two.Receive(transport.Peer{Hello: one.hello()}, transport.KindSnapshot, nil), transport.ErrClosed)
+				require.False(t, two.receives(snapshot))
+				_, err = snapshot.Receive(0)
+				require.ErrorIs(t, err, io.EOF, "the sender of a snapshot must learn of the loss")
 			})
 		})
 	}

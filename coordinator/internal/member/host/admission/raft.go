@@ -22,6 +22,10 @@ type introduction struct {
 	BootID      [16]byte            `cbor:"3,keyasint"`
 }
 
+func (in introduction) start() datadir.Start {
+	return datadir.Start{Incarnation: in.Incarnation, BootID: in.BootID}
+}
+
 func (g *Gate) introduce() []byte {
 	id := g.cfg.Identity
 	data, _ := cbor.Marshal(introduction{Directory: id.State().Directory, Incarnation: id.Incarnation, BootID: id.BootID}) // every field can be encoded
@@ -40,7 +44,7 @@ func (g *Gate) admit(peer transport.Identity, data []byte) (introduction, *trans
 	if node == g.node || !g.cfg.Identity.State().Catalog.Admits(node, in.Directory) {
 		return in, reject(protocol.CodeDirectory, "data directory %s of node %d is not in the catalog", in.Directory, node)
 	}
-	return in, g.checkStart(node, in.Directory, datadir.Start{Incarnation: in.Incarnation, BootID: in.BootID})
+	return in, g.checkStart(node, in.Directory, in.start())
 }
 
 // DialRaft opens a stream to the Raft or snapshot service of a member. Each side admits the other
@@ -112,7 +116,7 @@ func (g *Gate) deliver(from introduction, stream *transport.Stream, service stri
 	switch {
 	case g.ctx.Err() != nil:
 		return errStopped
-	case s.Peers[from.Directory].BootID != from.BootID:
+	case s.Peers[from.Directory] != from.start():
 		return errOldStart
 	case g.raft == nil || s.Started == 0:
 		// Started is 0 until package host has recorded that the replicas have a log. Suppose that
