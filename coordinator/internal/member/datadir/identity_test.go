@@ -2,6 +2,7 @@ package datadir
 
 import (
 	"errors"
+	"fmt"
 	"math"
 	"os"
 	"path/filepath"
@@ -31,8 +32,8 @@ func memberDir(t *testing.T, change func(*State)) (string, State) {
 	id, b := mustOpen(t, t.TempDir()), testBootstrap()
 	c, err := b.Propose(catalog.Reports{
 		1: {Address: "a:1", Directory: id.State().Directory, Bootstrap: &b},
-		2: {Address: "b:1", Directory: DirectoryID([16]byte{2}), Bootstrap: &b},
-		3: {Address: "c:1", Directory: DirectoryID([16]byte{3}), Bootstrap: &b},
+		2: {Address: "b:1", Directory: catalog.DirectoryID(fmt.Sprintf("%032d", 2)), Bootstrap: &b},
+		3: {Address: "c:1", Directory: catalog.DirectoryID(fmt.Sprintf("%032d", 3)), Bootstrap: &b},
 	})
 	require.NoError(t, err)
 	c.Version = 1
