@@ -3,7 +3,6 @@
 package coordinator_test
 
 import (
-	"context"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -18,6 +17,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/member/host"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -44,16 +44,13 @@ func TestClose_FullDisk(t *testing.T) {
 }
 
 func testCloseOnFullDisk(t *testing.T, joining bool) {
-	network := transport.NewMemory(1)
-	defer func() { require.NoError(t, network.Close()) }()
+	network := memnet.New(1)
 	peers := map[coordinator.NodeID]string{1: "node-1:7400", 2: "node-2:7400", 3: "node-3:7400"}
 	config := func(id coordinator.NodeID) member.Config {
 		return member.Config{Dir: t.TempDir(), Cluster: "test", NodeID: id, Peers: peers, TLS: transport.Insecure, Groups: 1}
 	}
 	open := func(cfg member.Config, env hooks.Env) *coordinator.Coordinator {
-		env.Network = network.Join
-		env.Dialer = func(self transport.Identity) transport.StreamDialer { return network.Dialer(self, peers[cfg.NodeID]) }
-		env.LookupHost = func(_ context.Context, host string) ([]string, error) { return []string{host}, nil }
+		env.Network = network.Host(peers[cfg.NodeID])
 		c, err := member.Open(hooks.With(t.Context(), env), cfg)
 		require.NoError(t, err)
 		return c
@@ -84,7 +81,7 @@ func testCloseOnFullDisk(t *testing.T, joining bool) {
 	case <-time.After(cfg.MaxCloseDuration()):
 		require.FailNow(t, "Close exceeded MaxCloseDuration")
 	}
-	_, err := member.Open(hooks.With(t.Context(), hooks.Env{Network: transport.NewMemory(1).Join}), cfg)
+	_, err := member.Open(hooks.With(t.Context(), hooks.Env{Network: memnet.New(1).Host(peers[1])}), cfg)
 	require.ErrorIs(t, err, member.ErrDirectoryInUse)
 
 	disk.full.Store(false)

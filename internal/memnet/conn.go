@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"slices"
 	"sync"
 	"time"
 )
@@ -98,6 +99,16 @@ func (p *pipe) rescheduleLocked() {
 			p.changed.Broadcast()
 		}
 	}
+}
+
+// discardHeldLocked drops the data that a black hole holds, because nobody will resend it.
+func (p *pipe) discardHeldLocked() {
+	p.packets = slices.DeleteFunc(p.packets, func(next packet) bool {
+		if next.held {
+			p.bytes -= len(next.data)
+		}
+		return next.held && !next.end
+	})
 }
 
 // endArrivedLocked reports whether the reader can know that the writer has closed its end.
@@ -277,6 +288,7 @@ func (c *conn) Close() error {
 
 func (c *conn) closeLocked() {
 	delete(c.host.network.conns, c)
+	c.out.discardHeldLocked()
 	c.closeWriteLocked()
 	c.in.abandoned = true
 	c.in.packets = nil

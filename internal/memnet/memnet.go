@@ -109,7 +109,8 @@ func (n *Network) Partition(from, to string) {
 	})
 }
 
-// BlackHole holds all bytes in one direction until it is healed.
+// BlackHole holds all bytes in one direction until it is healed. They are lost if their sender
+// closes the connection first.
 func (n *Network) BlackHole(from, to string) {
 	n.setFaults(link{from, to}, func(f *faults) { f.blackHole = true })
 }

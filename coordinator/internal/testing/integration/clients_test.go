@@ -178,10 +178,12 @@ func TestClients_IdleGroupsQuiesce(t *testing.T) {
 			harness.Release(t, client.Acquire(t, c.KeyIn(group, "key")))
 		}
 		// In five election timeouts, an active group sends about 190 frames and a
-		// quiesced group at most 4.
+		// quiesced group at most 4. The transport adds a heartbeat every 2 seconds at both ends of
+		// twelve streams.
+		const heartbeats = uint64(24 * (1 + 5*locktest.ElectionTimeout/(2*time.Second)))
 		sent, since := framesSent(c), time.Now()
 		c.WaitFor(t, func() bool {
-			if now := framesSent(c); now > sent+4*locktest.Groups {
+			if now := framesSent(c); now > sent+4*locktest.Groups+heartbeats {
 				sent, since = now, time.Now()
 			}
 			return time.Since(since) > 5*locktest.ElectionTimeout

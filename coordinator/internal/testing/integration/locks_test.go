@@ -11,9 +11,11 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/internal/tlstest"
 	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/transport"
 )
 
 // Node 1 leads while the state is created. Node 3 leads afterwards and must run the timers.
@@ -214,10 +216,19 @@ func TestRevoke_ClientNeedsAdminCertificate(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := newRecoveryCluster(t)
-		certificate := tlstest.NewCA(t).Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: "locktest", Client: "app"})
-		app := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.TLS = certificate })
-		admin := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Name, cfg.Instance = "ops", "pod" })
+		ca := tlstest.NewCA(t)
+		issue := func(spec tlstest.CertSpec) transport.TLS {
+			spec.Cluster = "locktest"
+			return ca.Issue(t, t.TempDir(), spec)
+		}
+		c := harness.New(t, 3, locktest.WithConfig(func(_ int, cfg *member.Config) {
+			cfg.TLS = issue(tlstest.CertSpec{Node: uint64(cfg.NodeID)})
+		}))
+		app := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.TLS = issue(tlstest.CertSpec{Client: "app"}) })
+		admin := c.AddClient(func(cfg *coordinator.ClientConfig) {
+			cfg.TLS = issue(tlstest.CertSpec{Client: "ops", Admin: true})
+			cfg.Instance = "pod"
+		})
 		lease := c.Node(1).Acquire(t, "key")
 		require.ErrorIs(t, revoke(t, app, lease), coordinator.ErrPermissionDenied)
 		require.False(t, app.Inspect(t, "key").Holder.Revoked)
