@@ -292,7 +292,7 @@ func TestServer_DisconnectsClientThatStopsReading(t *testing.T) {
 				good, slow := f.connect(victim), f.connect(attacker)
 				slow.commit(acquire(1, key(1, 0)))
 				f.must(wire.Send(f.raw(attacker), wire.Request{Op: wire.OpAttach, Group: 1}))
-				for i := range maxEventBytes / wire.ItemBytes {
+				for i := range 2 * maxEventBytes / wire.ItemBytes {
 					if i%100 == 0 {
 						good.commit()
 					}
