@@ -22,8 +22,8 @@ var (
 const (
 	// maxElements limits the elements of all arrays in a frame together.
 	maxElements = 1 << 18
-	// maxMapPairs limits each map. The largest has an entry for each group.
-	maxMapPairs = 4 * protocol.MaxGroups
+	// maxMapPairs limits each map. The largest in use has an entry for each group.
+	maxMapPairs = 1 << 14
 )
 
 var (

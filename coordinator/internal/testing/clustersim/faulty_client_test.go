@@ -102,7 +102,8 @@ var misuses = []misuse{
 		_ = stream.Send(frame)
 		_ = wire.Send(stream, wire.Request{Op: wire.OpQuery, Group: c.group, ID: 1})
 		var response wire.Response
-		return wire.Receive(stream, transport.MaxFrameBytes, &response) == nil && response.ID == 1
+		frame, err = stream.Receive(transport.MaxFrameBytes)
+		return err == nil && wire.Decode(frame, &response) == nil && response.ID == 1
 	}},
 	{"service for members", func(c *faultyConn) bool {
 		service := workload.Pick(c.rng, protocol.ServiceRaft, protocol.ServiceSnapshot, protocol.ServiceReports)

@@ -1,13 +1,13 @@
 package admission
 
 import (
-	"encoding/json"
 	"maps"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/fxamacker/cbor/v2"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
@@ -143,7 +143,7 @@ func TestServe_RejectsMalformedRequests(t *testing.T) {
 		encode := func(change func(*message)) string {
 			m := message{Start: datadir.Start{Incarnation: 1}, Report: catalog.Report{Address: "a:1", Directory: cl.catalog.Members[1].Directory}}
 			change(&m)
-			frame, err := json.Marshal(m)
+			frame, err := cbor.Marshal(m)
 			require.NoError(t, err)
 			return string(frame)
 		}
@@ -157,17 +157,19 @@ func TestServe_RejectsMalformedRequests(t *testing.T) {
 		}
 		valid := encode(func(*message) {})
 		for _, frame := range []string{
-			"", "{", "null", "[]", valid + strings.Repeat(" ", maxMessageBytes),
+			"", "\xa1", "\xf6", "\x80", valid + strings.Repeat(" ", maxMessageBytes),
 			encode(func(m *message) { m.Report.Address = "" }),
 			encode(func(m *message) { m.Report.Directory = "xyz" }),
 			encode(func(m *message) { m.Start.Incarnation = 0 }),
+			encode(func(m *message) { m.Reason = "\xff" }),
 			encode(func(m *message) { m.Catalog = &catalog.Catalog{ID: cl.catalog.ID, Version: 9} }),
 		} {
 			require.Error(t, request(frame), "%.300s", frame)
 		}
 		require.Nil(t, one.offered.Load())
 		require.Empty(t, one.id.State().Peers)
-		require.NoError(t, request(`{"Unknown":1,`+valid[1:]))
+		const unknownField = "\x18\x63\xf5" // 99: true
+		require.NoError(t, request(string([]byte{valid[0] + 1})+unknownField+valid[1:]))
 	})
 }
 
@@ -203,7 +205,7 @@ func TestExchange_ReportsDownPeer(t *testing.T) {
 // A catalog that a node accepts from a peer can be used, stored and read again.
 func FuzzMessage(f *testing.F) {
 	const directory = otherDirectory
-	seed, err := json.Marshal(message{
+	seed, err := cbor.Marshal(message{
 		Start:  datadir.Start{Incarnation: 1},
 		Report: catalog.Report{Address: "a:1", Directory: directory},
 		Catalog: &catalog.Catalog{
