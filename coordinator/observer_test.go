@@ -285,7 +285,7 @@ func TestObserver_LossReasons(t *testing.T) {
 		{coordinator.LossUnknown, 3, nil, func(t *testing.T, c *harness.Cluster, n *harness.Node) {
 			require.NoError(t, c.MoveLeader(harness.Context(t), "key", 2))
 			for _, other := range c.Nodes() {
-				c.Partition(other.ID(), n.ID())
+				c.Partition(n.ID(), other.ID())
 			}
 			next := c.Node(2).StartAcquire(t, "key")
 			pauseUntil(t, n, next.Done())

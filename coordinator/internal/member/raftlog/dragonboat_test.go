@@ -345,6 +345,11 @@ func TestDragonboat_OneSyncPerProposal(t *testing.T) {
 		before := syncs.Load()
 		for number := uint64(2); number < proposals+2; number++ {
 			hosts[0].propose(1, number)
+			// Wait until every node has saved the commit index. A node that lagged could save it
+			// together with the next entry, and the count would depend on the scheduler.
+			for _, h := range hosts {
+				h.counter(1)
+			}
 		}
 		return float64(syncs.Load()-before) / proposals / nodes
 	}
@@ -362,8 +367,7 @@ func TestDragonboat_OneSyncPerProposal(t *testing.T) {
 	baseline := perProposal(baselineHosts, &counter.n)
 
 	t.Logf("syncs per proposal and node: raftlog %.2f, default store %.2f", got, baseline)
-	// A lagging follower may batch several proposals into one sync.
-	require.Greater(t, got, 0.6, "acknowledged proposals were not synced")
+	require.Greater(t, got, 0.9, "acknowledged proposals were not synced")
 	require.Less(t, got, 1.3)
 	require.Greater(t, baseline, got+0.3, "no advantage over the default store")
 }

@@ -43,6 +43,8 @@ var conditionalPaths = []string{
 	"Close gave up on a full disk",
 	"isolated members checked",
 	"slow members checked",
+	"stalled members checked",
+	"expired certificates checked",
 	"removed members checked",
 	"recovery waits checked",
 	"old binaries refused",

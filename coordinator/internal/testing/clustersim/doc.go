@@ -7,8 +7,10 @@
 //
 // # A run
 //
-// A seed chooses a plan: the layout, the timeouts, the pace of the workload and the kinds
-// of fault. The run is a series of rounds. In a round, every process runs the workers of
+// A seed chooses a plan: the layout, the timeouts, the pace of the workload, whether to use TLS,
+// and the kinds of fault. Each process also gets one of two adjacent protocol versions.
+//
+// The run is a series of rounds. In a round, every process runs the workers of
 // package workload and a probe, which is one lease and one waiting call. A round that finds
 // the workers stopped may start nothing, so that its faults reach quiesced groups. Any other
 // round also starts:
@@ -24,7 +26,8 @@
 //   - if there was only one fault, every process that it did not affect kept its probe's
 //     lease, and one of them, chosen at random, got a free key before the fault healed;
 //   - if there was only one fault, an isolated member stopped reporting that it is ready, and a
-//     member that found itself slow led no group;
+//     member that found itself slow led no group, a member with stalled connections caught up, and a
+//     process with an expired certificate got no key;
 //   - a member refused to start with an old binary, with the wrong settings or without its log,
 //     and one that was restored from a backup either caught up or asked to be replaced;
 //   - a recovered cluster granted no key until the old cluster's leases had ended;
@@ -62,8 +65,8 @@
 //   - No clock runs fast, so a delay that lacks its margin for drift (G12) goes unnoticed.
 //   - The faulty client does not exhaust sessions, connections or buffers. That would legally
 //     evict or refuse other clients.
-//   - An old binary only claims an old machine version. No cluster runs with mixed versions.
-//   - Only a client's seeds are resolved. The network connects all other addresses directly.
+//   - An old binary only claims an old machine version. No cluster runs with mixed machine versions.
+//   - Work takes no virtual time, so a stranger cannot exhaust a member's CPU.
 //   - The logs omit Dragonboat's messages, as in any bubble.
 //
 // # Commands

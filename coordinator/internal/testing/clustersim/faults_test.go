@@ -3,6 +3,7 @@ package clustersim
 import (
 	"context"
 	"errors"
+	"io"
 	"slices"
 	"time"
 
@@ -110,13 +111,17 @@ var faultKinds = []faultKind{
 	{"limited bandwidth", anyNode, onLink(func(r *run, l link) { r.network.Limit(l.from, l.to, workload.Pick(r.rng, 1<<10, 16<<10)) })},
 	{"group without messages", anyMember, (*run).silenceGroup},
 	{"lost message type", anyMember, (*run).loseMessageType},
-	{"stalled connections", anyNode, func(r *run, n *node) effect {
-		for _, peer := range without(r.allNodes, n) {
-			r.network.Stall(n.address, peer.address)
-			r.network.Stall(peer.address, n.address)
-		}
+	{"stalled connections", anyNode, (*run).stallConnections},
+	{"distant regions", anyNode, (*run).separateRegions},
+	{"failed region", anyMember, func(r *run, n *node) effect {
+		r.separateRegions(n)
+		time.Sleep(r.upTo(r.TTL))
+		r.network.Isolate(n.address)
 		return affects(n)
 	}},
+	{"DNS outage and restart", anyNode, (*run).restartWithoutDNS},
+	{"strangers", anyMember, (*run).connectStrangers},
+	{"expired certificate", anyNode, (*run).expireCertificate},
 	{"slow disk", anyMember, func(r *run, n *node) effect {
 		delay := r.ElectionTimeout/10 + r.upTo(r.ElectionTimeout)
 		n.set(func(f *machineFaults) { f.writeDelay = delay })
@@ -149,6 +154,91 @@ func (r *run) partitionFromMembers(n *node) effect {
 		r.network.BlackHole(peer.address, n.address)
 	}
 	return affects(n)
+}
+
+// stallConnections makes the open connections of n carry nothing in one or both directions, as
+// behind a broken proxy. Healing does not repair them. A member must catch up on new ones.
+func (r *run) stallConnections(n *node) effect {
+	const replacedWithin = 10 * time.Second
+	inbound := r.rng.IntN(3) > 0
+	outbound := !inbound || r.rng.IntN(2) == 0
+	r.logf("  inbound: %t, outbound: %t", inbound, outbound)
+	for _, peer := range without(r.allNodes, n) {
+		if inbound {
+			r.network.Stall(peer.address, n.address)
+		}
+		if outbound {
+			r.network.Stall(n.address, peer.address)
+		}
+	}
+	if n.client {
+		return affects(n)
+	}
+	replaced := time.Now().Add(replacedWithin)
+	return effect{affected: []*node{n}, checkReaction: func() {
+		time.Sleep(time.Until(replaced))
+		// An election may be running, if n was a leader.
+		ctx, cancel := context.WithTimeout(r.ctx, 4*r.ElectionTimeout)
+		defer cancel()
+		require.NoError(r.t, n.process.controls.CatchUp(ctx), "catch up on %v after its connections stalled", n)
+		r.reached.add("stalled members checked", 1)
+	}}
+}
+
+// separateRegions puts 280 ms of round trip between all nodes. The default settings must suffice.
+func (r *run) separateRegions(*node) effect {
+	const oneWay = 140 * time.Millisecond
+	for _, from := range r.allNodes {
+		for _, to := range without(r.allNodes, from) {
+			r.network.Delay(from.address, to.address, oneWay-r.LinkDelay/2, oneWay+r.LinkDelay/2)
+		}
+	}
+	return affects()
+}
+
+// restartWithoutDNS makes all lookups slow or fail, and then restarts n. The other processes must
+// find each other at the addresses that they already know.
+func (r *run) restartWithoutDNS(n *node) effect {
+	delay := workload.Pick(r.rng, 0, 5*time.Second, 10*time.Second)
+	fails := delay == 0 || r.rng.IntN(2) == 0
+	r.logf("  delay: %v, fails: %t", delay, fails)
+	time.Sleep(r.ElectionTimeout) // a process that has just started needs one successful lookup
+	r.network.SetLookup(func(ctx context.Context, _, host string) ([]string, error) {
+		if !wait.Sleep(ctx, delay) || fails {
+			return nil, errors.New("no such host")
+		}
+		return []string{host}, nil
+	})
+	r.crash(n, afterKill)
+	r.healMachine(n)
+	r.start(n)
+	r.startWorkers(n.process)
+	return affects(n)
+}
+
+// connectStrangers opens connections to n that send random bytes or the beginning of a handshake,
+// and then stay silent until n closes them.
+func (r *run) connectStrangers(n *node) effect {
+	const strangers = 50
+	beginnings := []string{"", "palisade/1", "palisade/1\x01\x00\x00\x0f\xff", "\x16\x03\x01\x3f\xff\x01", "GET / HTTP/1.1\r\n"}
+	for range strangers {
+		data := []byte(workload.Pick(r.rng, beginnings...))
+		for range r.rng.IntN(64) {
+			data = append(data, byte(r.rng.Uint32()))
+		}
+		go func() {
+			conn, err := r.network.Host("stranger").Dial(r.ctx, n.address)
+			if err != nil {
+				return
+			}
+			defer conn.Close()
+			stop := context.AfterFunc(r.ctx, func() { _ = conn.Close() })
+			defer stop()
+			_, _ = conn.Write(data)
+			_, _ = io.Copy(io.Discard, conn)
+		}()
+	}
+	return affects()
 }
 
 // silenceGroup drops all Raft messages of one group. A call that spans several groups can then

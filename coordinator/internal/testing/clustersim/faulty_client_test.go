@@ -229,10 +229,10 @@ type faultyConn struct {
 func (f *faultyClient) dial(ctx context.Context, address string, group statemachine.GroupID, admin bool) *faultyConn {
 	const maxEvents = 16 // a step causes fewer
 	self := transport.Identity{Cluster: clusterName, Client: faultyName, Admin: admin}
-	endpoint, err := transport.New(ctx, transport.Config{Identity: self, TLS: transport.Insecure, Network: f.r.network.Host(faultyName)})
+	tls := f.r.tlsFor(self, func() time.Time { return time.Time{} })
+	endpoint, err := transport.New(ctx, transport.Config{Identity: self, TLS: tls, Network: f.r.network.Host(faultyName)})
 	if err != nil {
-		f.r.report(err.Error())
-		return nil
+		return nil // ctx is done
 	}
 	context.AfterFunc(ctx, endpoint.Close)
 	conn, err := remote.Dial(ctx, endpoint, address, f.secret, "")

@@ -34,6 +34,8 @@ type machineFaults struct {
 	promotionsBlocked bool
 	// oldBinary makes the next process support only the machine version before the cluster's.
 	oldBinary bool
+	// certificateExpires, unless zero, is when the certificate that the process can obtain expires.
+	certificateExpires time.Time
 }
 
 // slowestClockRate makes two clocks differ as much as rates of 0.95 and 1.05 do.

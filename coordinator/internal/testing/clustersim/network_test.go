@@ -113,6 +113,7 @@ func (n *network) inspect(frame []byte) []byte {
 // heal removes all faults. Stalled connections stay so, and the transport must replace them.
 func (n *network) heal() {
 	n.HealAll()
+	n.SetLookup(nil)
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.lost = nil

@@ -129,6 +129,8 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 	if n.get().oldBinary {
 		env.MachineVersion = statemachine.CurrentVersion
 	}
+	env.ProtocolVersion = protocol.Version + uint16(r.rng.IntN(2)) // the second exists only in tests
+	expires := func() time.Time { return n.get().certificateExpires }
 	logger := slog.New(slog.NewTextHandler(&r.log, nil))
 	peers := map[coordinator.NodeID]string{}
 	var seeds []string
@@ -138,12 +140,13 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 	}
 	var err error
 	if n.client {
-		cfg := coordinator.ClientConfig{Cluster: clusterName, Name: n.address, Seeds: seeds, TLS: transport.Insecure, TTL: r.TTL, Logger: logger}
+		cfg := coordinator.ClientConfig{Cluster: clusterName, Name: n.address, Seeds: seeds, TTL: r.TTL, Logger: logger}
+		cfg.TLS = r.tlsFor(transport.Identity{Cluster: clusterName, Client: n.address, Admin: true}, expires)
 		p.Coordinator, err = coordinator.Connect(hooks.With(context.Background(), env), cfg)
 	} else {
 		env.FileSystems = host.FileSystems{Log: n.stores, Store: n.stores}
 		cfg := member.Config{
-			Dir: n.dir, Cluster: clusterName, NodeID: n.id, Peers: peers, Join: r.bootstrapped, TLS: transport.Insecure,
+			Dir: n.dir, Cluster: clusterName, NodeID: n.id, Peers: peers, Join: r.bootstrapped,
 			Groups: r.Groups, Replicas: r.Replicas, MaxTTL: r.maxTTL(), Epoch: r.epoch, Recover: r.recovery,
 			TTL: r.TTL, ElectionTimeout: r.ElectionTimeout, Logger: logger,
 		}
@@ -151,6 +154,7 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 		for _, change := range changes {
 			change(&cfg)
 		}
+		cfg.TLS = r.tlsFor(transport.Identity{Cluster: cfg.Cluster, Node: uint64(cfg.NodeID)}, expires)
 		p.maxCloseDuration = cfg.MaxCloseDuration()
 		p.Coordinator, err = member.Open(hooks.With(context.Background(), env), cfg)
 	}

@@ -21,6 +21,8 @@ type plan struct {
 	LinkDelay                          time.Duration // the longest on a healthy link
 	WriteDelay                         time.Duration // the longest on a healthy disk
 	SnapshotEntries                    uint64        // 0 selects the production interval
+	TLS                                bool
+	SharedCertificate                  bool // with TLS, all members have the identity transport.AnyNode
 	Rounds                             int
 	Faults                             []faultKind
 }
@@ -41,6 +43,8 @@ func newPlan(rng *rand.Rand) plan {
 		SnapshotEntries: workload.Pick[uint64](rng, 30, 200, 0),
 		Rounds:          12,
 	}
+	p.TLS = rng.IntN(3) == 0
+	p.SharedCertificate = p.TLS && rng.IntN(2) == 0
 	p.Grows = p.Members == 1 && rng.IntN(3) > 0
 	if p.Members > 4 {
 		p.Rounds = 6

@@ -56,9 +56,11 @@ type run struct {
 	faulty    *faultyClient // nil until its first use
 	extra     *node         // see startExtraClient
 
-	reached *coverage
-	faults  testutil.Buffer // the lines from logf
-	log     testutil.Buffer // the same lines, interleaved with the nodes' logs
+	reached   *coverage
+	authority *authority // nil without TLS
+
+	faults testutil.Buffer // the lines from logf
+	log    testutil.Buffer // the same lines, interleaved with the nodes' logs
 }
 
 // maxWorkloadGroups limits the groups that workers use, so that they contend.
@@ -77,6 +79,9 @@ func simulate(t *testing.T, seed uint64, reached *coverage) (simulated time.Dura
 		start := time.Now()
 		r.t = t
 		r.network = newNetwork(seed, r.report)
+		if r.TLS {
+			r.authority = r.newAuthority()
+		}
 		r.steps = make(chan memberStep)
 		r.recorder = history.NewRecorder()
 		r.runRounds()

@@ -50,12 +50,7 @@ func newDiskFixture(t *testing.T) diskFixture {
 	c.config.DiskFree = ampleDiskSpace
 	c.start(c.ids...)
 	c.waitReady(c.ids...)
-	waitFor(t, "node 1 to lead all groups", func() bool {
-		for _, id := range c.except(1) {
-			c.running[id].call("TransferLeadership", nodeID(1), nil)
-		}
-		return c.sample(1).GroupsLed == c.config.Groups
-	})
+	c.leadAll(1)
 	leases := newCanaries(c, 2, 3)
 	c.startWorkers(c.ids...)
 	c.waitForWrites(c.ids...)

@@ -65,6 +65,7 @@ var networkFaults = []faultKind{
 	{name: "isolate member", inject: disruptNode(stall)},
 	{name: "blackhole member", inject: disruptNode(discard)},
 	{name: "reset connections", inject: disruptNode(reset)},
+	{name: "abandon connections", inject: (*nemesis).abandonConnections},
 	{name: "stall replies", inject: (*nemesis).stallReplies},
 	{name: "slow network", inject: (*nemesis).slowNetwork},
 	{name: "flapping network", inject: (*nemesis).flap},
@@ -322,6 +323,12 @@ func (n *nemesis) partitionClient() fault {
 // stallClientReplies lets a client's proposals commit but withholds the results.
 func (n *nemesis) stallClientReplies() fault {
 	return setModes(mode{}, mode{action: stall}, n.randomNodeProxies()...)
+}
+
+// abandonConnections breaks the open connections of a member for good, without closing them.
+func (n *nemesis) abandonConnections() fault {
+	n.abandonProxied(n.victim())
+	return fault{}
 }
 
 func (n *nemesis) partitionOneWay() fault {

@@ -76,6 +76,9 @@ type NodeConfig struct {
 	// would not do, because a node falls back to the addresses that it learns.
 	Proxies map[string]string
 
+	// NameServers, if set, replaces the system's name servers; see useNameServers.
+	NameServers []string
+
 	JournalDir     string
 	Workers        int           // goroutines that take locks
 	LongHolds      bool          // workers sometimes hold a lease for up to two TTLs
@@ -122,6 +125,11 @@ func (nopObserver) Trace(context.Context) string { return "" }
 func (n *Node) Open(cfg NodeConfig, _ *Empty) (err error) {
 	if cfg.HostnamePrefix != "" {
 		if err := n.SetHostname(fmt.Sprintf("%s%d", cfg.HostnamePrefix, cfg.ID), nil); err != nil {
+			return err
+		}
+	}
+	if cfg.NameServers != nil {
+		if err := useNameServers(cfg.JournalDir, cfg.NameServers); err != nil {
 			return err
 		}
 	}
@@ -391,6 +399,8 @@ type Sample struct {
 	DiskLow    bool
 	GroupsLed  int
 	Terms      []uint64 // by group; nil on a client, and until a member has reached the cluster
+	Applied    uint64   // sum of the local replicas' applied indexes
+	HeapBytes  uint64   // reserved for the heap, which is at least its peak
 	Requests   int
 	Goroutines int
 	Counters   map[string]uint64
@@ -428,6 +438,9 @@ func (n *Node) Sample(_ Empty, s *Sample) error {
 			deadlocksDetected:         counters.Deadlocks,
 		},
 	}
+	var memory runtime.MemStats
+	runtime.ReadMemStats(&memory)
+	s.HeapBytes = memory.HeapSys
 	if st.Err != nil {
 		s.Err = st.Err.Error()
 	}
@@ -439,6 +452,7 @@ func (n *Node) Sample(_ Empty, s *Sample) error {
 	}
 	for _, g := range st.Groups {
 		s.Terms = append(s.Terms, g.Term)
+		s.Applied += g.AppliedIndex
 		if g.Hosted && g.Leader == st.NodeID {
 			s.GroupsLed++
 		}

@@ -9,11 +9,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// startInUTSNamespace starts a process that can set its own hostname. That
+// startInUTSNamespace starts a process that can set its own hostname.
+func startInUTSNamespace(cmd *exec.Cmd) error { return startInNamespace(cmd, syscall.CLONE_NEWUTS) }
+
+// startInNamespace starts a process in a new namespace. That
 // requires root, so other users also get a user namespace in which they are root.
-func startInUTSNamespace(cmd *exec.Cmd) error {
+func startInNamespace(cmd *exec.Cmd, namespace uintptr) error {
 	attr := cmd.SysProcAttr
-	attr.Cloneflags = syscall.CLONE_NEWUTS
+	attr.Cloneflags = namespace
 	if os.Geteuid() != 0 {
 		attr.Cloneflags |= syscall.CLONE_NEWUSER
 		attr.UidMappings = []syscall.SysProcIDMap{{HostID: os.Geteuid(), Size: 1}}

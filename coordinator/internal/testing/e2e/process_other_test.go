@@ -9,4 +9,6 @@ import (
 
 func startInUTSNamespace(*exec.Cmd) error { return errors.ErrUnsupported }
 
+func useNameServers(string, []string) error { return errors.ErrUnsupported }
+
 func (*Node) SetHostname(string, *Empty) error { return errors.ErrUnsupported }

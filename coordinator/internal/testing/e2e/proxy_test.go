@@ -19,6 +19,8 @@ import (
 type mode struct {
 	action action
 	delay  time.Duration // applied to each chunk that is forwarded
+	// bytesPerSecond, unless zero, limits the bandwidth. All connections share it.
+	bytesPerSecond int
 }
 
 type action int
@@ -49,16 +51,18 @@ type proxy struct {
 	messages  atomic.Int64 // forwarded chunks that are larger than a heartbeat
 	affected  atomic.Int64 // chunks and connections that a fault has hit
 
-	mu      sync.Mutex
-	modes   [2]mode       // by direction
-	changed chan struct{} // closed and replaced when modes change
-	conns   map[*proxyConn]struct{}
+	mu        sync.Mutex
+	modes     [2]mode       // by direction
+	changed   chan struct{} // closed and replaced when modes change
+	conns     map[*proxyConn]struct{}
+	busyUntil [2]time.Time // by direction; see throttle
 }
 
 // proxyConn is one proxied connection. It is guarded by proxy.mu.
 type proxyConn struct {
 	client, server net.Conn // server is nil until dialed
 	lostData       bool
+	abandoned      atomic.Bool // see proxy.abandon
 }
 
 // reset closes both sides with a TCP RST.
@@ -118,6 +122,34 @@ func (p *proxy) set(up, down mode) {
 
 func (p *proxy) heal() { p.set(mode{}, mode{}) }
 
+// abandon makes the open connections carry nothing, not even their end, for good. Their sockets
+// stay open and acknowledge all data. New connections work.
+func (p *proxy) abandon() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for c := range p.conns {
+		p.affected.Add(1)
+		c.abandoned.Store(true)
+	}
+}
+
+// throttle waits until the bandwidth in one direction allows n more bytes.
+func (p *proxy) throttle(direction, n int) {
+	// Unused time is kept for this long, which makes up for sleeps that end late.
+	const burst = 50 * time.Millisecond
+	p.mu.Lock()
+	until := p.busyUntil[direction]
+	if rate := p.modes[direction].bytesPerSecond; rate > 0 {
+		if earliest := time.Now().Add(-burst); until.Before(earliest) {
+			until = earliest
+		}
+		until = until.Add(time.Duration(n) * time.Second / time.Duration(rate))
+		p.busyUntil[direction] = until
+	}
+	p.mu.Unlock()
+	time.Sleep(time.Until(until))
+}
+
 func (p *proxy) serve(c *proxyConn) {
 	p.mu.Lock()
 	p.conns[c] = struct{}{}
@@ -148,7 +180,11 @@ func (p *proxy) serve(c *proxyConn) {
 // the stream just as they delay its data.
 func (p *proxy) pipe(c *proxyConn, direction int, dst, src net.Conn) {
 	defer src.Close()
-	defer dst.Close()
+	defer func() {
+		if !c.abandoned.Load() {
+			_ = dst.Close()
+		}
+	}()
 	buf := make([]byte, 16<<10)
 	for {
 		n, err := src.Read(buf)
@@ -156,7 +192,8 @@ func (p *proxy) pipe(c *proxyConn, direction int, dst, src net.Conn) {
 		if err != nil || act == reset {
 			return
 		}
-		if act == forward {
+		if act == forward && !c.abandoned.Load() {
+			p.throttle(direction, n)
 			p.forwarded.Add(int64(n))
 			if n > heartbeatBytes {
 				p.messages.Add(1)

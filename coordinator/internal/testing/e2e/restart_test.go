@@ -159,7 +159,7 @@ func newMovingCluster(t *testing.T) *cluster {
 	// Close has two election timeouts to release the leases.
 	c.config.TTL, c.config.ElectionTimeout = time.Minute, time.Second
 	var newPrefix string
-	if err := probeHostnames(t); err != nil {
+	if err := probeNamespace(t, startInUTSNamespace, "SetHostname", "probe"); err != nil {
 		t.Logf("changing only addresses, because a child cannot set its hostname: %v", err)
 	} else {
 		c.startCmd, c.config.HostnamePrefix, newPrefix = startInUTSNamespace, "old-host-", "new-host-"
@@ -174,16 +174,15 @@ func newMovingCluster(t *testing.T) *cluster {
 	return c
 }
 
-// probeHostnames checks that a child can have its own hostname. Containers often
-// forbid that.
-func probeHostnames(t *testing.T) error {
+// probeNamespace returns why start cannot start a process, or else the result of a method in it.
+func probeNamespace(t *testing.T, start func(*exec.Cmd) error, method string, args any) error {
 	cmd := exec.Command("true")
 	cmd.SysProcAttr = &syscall.SysProcAttr{}
-	if err := startInUTSNamespace(cmd); err != nil {
+	if err := start(cmd); err != nil {
 		return err
 	}
 	require.NoError(t, cmd.Wait())
-	return startStandalone(t, startInUTSNamespace).try("SetHostname", "probe", nil)
+	return startStandalone(t, start).try(method, args, nil)
 }
 
 // Config.Peers is outdated on the nodes that have yet to restart, and premature on the
