@@ -57,6 +57,7 @@ func checksum(typeAndLength, payload []byte) uint32 {
 type frameReader struct {
 	in     io.Reader
 	header [headerBytes]byte // a field, so that it is not allocated for each frame
+	meter  func(bytes int)   // may be nil; see Stream.ReceiveMetered
 }
 
 // next reads a frame whose payload has at most limit bytes, into a new buffer. It returns io.EOF
@@ -81,13 +82,21 @@ func (r *frameReader) next(limit int) (frameType, []byte, error) {
 	return frameType(r.header[0]), payload, nil
 }
 
+func (r *frameReader) hold(bytes int) {
+	if r.meter != nil {
+		r.meter(bytes)
+	}
+}
+
 func (r *frameReader) readPayload(length int) ([]byte, error) {
 	var payload []byte
 	for len(payload) < length {
 		size := min(length, max(initialFrameBytes, 2*len(payload)))
+		r.hold(len(payload) + size)
 		grown := make([]byte, size)
 		filled := copy(grown, payload)
 		payload = grown
+		r.hold(size)
 		_, err := io.ReadFull(r.in, payload[filled:])
 		if errors.Is(err, io.EOF) {
 			return nil, io.ErrUnexpectedEOF

@@ -23,6 +23,9 @@ const (
 
 	// writeBytes is the most data in one write, so that a large frame on a slow link shows progress.
 	writeBytes = 64 << 10
+	// copyBytes is the part of a frame that is copied, to be written together with its header. A
+	// stream holds the copy for as long as its peer does not read.
+	copyBytes = 4 << 10
 	// readBufferBytes is small because a member may have thousands of streams.
 	readBufferBytes = 2 << 10
 )
@@ -123,13 +126,13 @@ func (s *Stream) sendLocked(t frameType, payload []byte) error {
 	return nil
 }
 
-var writeBuffers = sync.Pool{New: func() any { return new([writeBytes]byte) }}
+var writeBuffers = sync.Pool{New: func() any { return new([copyBytes]byte) }}
 
 // writeFrame takes one write for a small frame, and does not copy a large one in full.
 func (s *Stream) writeFrame(t frameType, payload []byte) error {
-	buffer := writeBuffers.Get().(*[writeBytes]byte)
+	buffer := writeBuffers.Get().(*[copyBytes]byte)
 	defer writeBuffers.Put(buffer)
-	first := min(len(payload), writeBytes-headerBytes)
+	first := min(len(payload), copyBytes-headerBytes)
 	next := append(appendHeader(buffer[:0], t, payload), payload[:first]...)
 	rest := payload[first:]
 	for len(next) > 0 {
@@ -150,7 +153,14 @@ func (s *Stream) writeFrame(t frameType, payload []byte) error {
 //
 // After an error, the stream is closed. The error wraps [ErrClosed] after a local Close,
 // [ErrUnreachable] if the peer has become silent, and io.EOF if the peer has closed the stream.
-func (s *Stream) Receive(limit int) ([]byte, error) {
+func (s *Stream) Receive(limit int) ([]byte, error) { return s.ReceiveMetered(limit, nil) }
+
+// ReceiveMetered is like Receive, but lets the caller account for a frame that is still arriving.
+// The frame's buffer grows with the data. Before each allocation, and after it has dropped an old
+// buffer, ReceiveMetered calls meter with the total number of bytes that it then holds. meter may
+// close the stream.
+func (s *Stream) ReceiveMetered(limit int, meter func(bytes int)) ([]byte, error) {
+	s.frames.meter = meter
 	for s.ctx.Err() == nil {
 		t, payload, err := s.frames.next(min(max(limit, 0), MaxFrameBytes))
 		switch {
@@ -161,7 +171,7 @@ func (s *Stream) Receive(limit int) ([]byte, error) {
 			s.fail(s.broken(err))
 		case t == frameData:
 			return payload, nil
-		case t != frameHeartbeat:
+		case t != frameHeartbeat || len(payload) > 0:
 			s.fail(s.broken(fmt.Errorf("%w: unexpected type %d", errFrame, t)))
 		}
 	}

@@ -4,13 +4,17 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/caller/router/remote"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/wiretest"
+	"github.com/palisade-go/palisade/internal/testutil"
 	sm "github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -160,5 +164,100 @@ func FuzzConn(f *testing.F) {
 			sinks := make([]recorder, conn.Cluster.Groups)
 			conn.Run(func(g sm.GroupID) protocol.Sink { return &sinks[g-1] }, sinks[0].setCluster)
 		})
+	})
+}
+
+// mute dials a member that accepts the stream and sends heartbeats, but no responses.
+func (f *fixture) mute(serve func(*transport.Stream)) *remote.Conn {
+	f.cluster.Hosts[2].Listen(f, f.network, func(request *transport.Request) {
+		if stream, err := request.Accept(validWelcome); err == nil {
+			serve(stream)
+		}
+	})
+	conn, err := f.dial("app", 2, victim)
+	f.must(err)
+	go conn.Run(nil, nil)
+	return conn
+}
+
+// probe sends a linearizable read, and cancels it after a second.
+func (f *fixture) probe(conn *remote.Conn) error {
+	ctx, cancel := context.WithTimeout(f.Context(), time.Second)
+	defer cancel()
+	_, err := conn.Query(ctx, 1, protocol.Query{Linearizable: true})
+	return err
+}
+
+func TestConn_EndsIfCanceledReadIsNotAnswered(t *testing.T) {
+	run(t, func(f *fixture) {
+		conn := f.mute(drain)
+		time.Sleep(time.Minute)
+		f.must(conn.Err())
+		for range 30 {
+			_ = f.probe(conn)
+		}
+		f.contains(conn.Err(), "not answering")
+	})
+}
+
+func TestConn_StaysOpenWithoutQuorum(t *testing.T) {
+	run(t, func(f *fixture) {
+		c := f.connect(victim)
+		f.host.SetLag(time.Hour)
+		for range 100 {
+			f.equal("error", f.probe(c.Conn), context.DeadlineExceeded)
+		}
+		time.Sleep(time.Minute)
+		f.must(c.Err())
+	})
+}
+
+// Proposals are dropped, and other requests end the connection.
+func TestConn_QueueIsBounded(t *testing.T) {
+	run(t, func(f *fixture) {
+		var proposals atomic.Int32
+		resume := make(chan struct{})
+		conn := f.mute(func(stream *transport.Stream) {
+			<-resume
+			for {
+				if _, err := stream.Receive(wire.MaxRequestBytes); err != nil {
+					return
+				}
+				proposals.Add(1)
+			}
+		})
+		batch := make([]byte, protocol.MaxBatchBytes)
+		for range 1000 {
+			conn.Propose(1, batch, 0, nil)
+		}
+		close(resume)
+		synctest.Wait()
+		f.must(conn.Err())
+		f.equal("proposals within 16 MiB", proposals.Load(), int32(63))
+		conn.Propose(1, batch, 0, nil)
+		synctest.Wait()
+		f.equal("proposals", proposals.Load(), int32(64))
+	})
+	run(t, func(f *fixture) {
+		conn := f.mute(func(*transport.Stream) { <-f.Context().Done() })
+		for range 300_000 {
+			conn.Detach(1)
+		}
+		f.contains(conn.Err(), "not reading")
+	})
+}
+
+func TestConn_PagedStateIsBounded(t *testing.T) {
+	testutil.Integration(t)
+	run(t, func(f *fixture) {
+		state := &sm.SessionState{Requests: make([]sm.RequestState, 1<<17)}
+		var frames [][]byte
+		for seq := range uint64(33) {
+			frames = append(frames, marshal(wire.Response{Seq: seq + 1, Group: sm.GroupID(1 + seq%2), State: state, More: true}))
+		}
+		conn, err := f.script(validWelcome, frames...)
+		f.must(err)
+		conn.Run(nil, nil)
+		f.contains(conn.Err(), "session state has more than")
 	})
 }

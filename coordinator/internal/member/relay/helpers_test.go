@@ -46,7 +46,7 @@ func run(t *testing.T, test func(*fixture)) {
 		s.Stop()
 		time.Sleep(time.Minute)
 		f.equal("clients", s.Clients(), 0)
-		f.equal("map entries", len(s.conns)+len(s.attached)+len(s.byName), 0)
+		f.equal("map entries", len(s.conns)+len(s.attached)+len(s.byName)+len(s.byMember), 0)
 		f.equal("subscriptions", f.host.Subscribers(), 0)
 		f.wantIdle()
 	})
@@ -77,7 +77,7 @@ func (f *fixture) contains(got any, want string) {
 func (f *fixture) wantIdle() {
 	f.Helper()
 	synctest.Wait()
-	f.equal("buffered bytes", f.server.buffered.Load(), int64(0))
+	f.equal("buffered bytes", f.server.buffered.Used()+f.server.receiving.Used(), 0)
 }
 
 // endpoint returns a new process with the given identity.
@@ -180,6 +180,11 @@ type client struct {
 func (f *fixture) connect(secret wire.Secret) *client {
 	conn, err := f.dial("app", 1, secret)
 	f.must(err)
+	return f.open(conn, secret)
+}
+
+// open runs conn and opens its session.
+func (f *fixture) open(conn *remote.Conn, secret wire.Secret) *client {
 	c := &client{Conn: conn, f: f}
 	go c.Run(c.sink, c.setCluster)
 	c.Attach(1)

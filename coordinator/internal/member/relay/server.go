@@ -19,6 +19,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/budget"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
@@ -35,9 +36,19 @@ type Limits struct {
 }
 
 const (
-	// maxBufferedBytes bounds the memory for the requests in progress and the unsent
-	// responses of all connections. Above it, the largest consumer is disconnected.
-	maxBufferedBytes = 256 << 20
+	// The documented limit of 256 MiB for the traffic of all connections has three parts.
+	//
+	// maxReceivingBytes is for the frames that are arriving, and maxBufferedBytes for the requests
+	// in progress and the unsent responses. They are separate because they need different rules for
+	// which connection to close; see package budget. The rest is for the batches that are being
+	// decoded, each of which can take about 4 MiB.
+	maxReceivingBytes = 48 << 20
+	maxBufferedBytes  = 192 << 20
+	maxDecoding       = 4
+
+	// connsPerMember is the number of connections that a member may have regardless of
+	// Limits.MaxConnections. It needs one, but those that it has abandoned take seconds to end.
+	connsPerMember = 8
 
 	// maxEvaluating is the capacity of Server.evaluating.
 	maxEvaluating = 4
@@ -60,8 +71,9 @@ type Server struct {
 	cancel     context.CancelFunc
 	describers map[bool]*describer // by AdminRequest.Stale
 
-	buffered    atomic.Int64 // estimated memory of all connections; see serverConn.charge
-	maxBuffered int64
+	receiving *budget.Budget
+	buffered  *budget.Budget
+	decoding  chan struct{} // a semaphore; see serverConn.checkBatch
 	// evaluating limits the number of read results that are being built. Their size
 	// is not known, and so not counted in buffered, until they are encoded.
 	evaluating chan struct{}
@@ -72,8 +84,9 @@ type Server struct {
 	mu       sync.Mutex
 	conns    map[*serverConn]struct{}
 	attached map[statemachine.Owner]*serverConn // see setAttached
-	byName   map[string]int                     // client connections, by certificate name
-	clients  int                                // sum of byName
+	byName   map[string]int                     // connections that count against the limit, by client name
+	limited  int                                // sum of byName
+	byMember map[statemachine.NodeID]int        // the other connections
 }
 
 // NewServer returns a Server. The logger must not block.
@@ -84,18 +97,21 @@ func NewServer(replicas protocol.Replicas, cluster protocol.Cluster, limits Limi
 		limits.MaxConnections = min(limits.MaxConnections, int(min(files/3, math.MaxInt32)))
 	}
 	s := &Server{
-		replicas:    replicas,
-		cluster:     cluster,
-		limits:      limits,
-		logger:      logger,
-		logLimit:    rate.NewLimiter(logsPerSecond, logBurst),
-		describers:  map[bool]*describer{false: {}, true: {}},
-		maxBuffered: maxBufferedBytes,
-		evaluating:  make(chan struct{}, maxEvaluating),
-		indexing:    make(chan struct{}, 1),
-		conns:       map[*serverConn]struct{}{},
-		attached:    map[statemachine.Owner]*serverConn{},
-		byName:      map[string]int{},
+		replicas:   replicas,
+		cluster:    cluster,
+		limits:     limits,
+		logger:     logger,
+		logLimit:   rate.NewLimiter(logsPerSecond, logBurst),
+		describers: map[bool]*describer{false: {}, true: {}},
+		receiving:  budget.New(maxReceivingBytes, budget.Oldest),
+		buffered:   budget.New(maxBufferedBytes, budget.Largest),
+		decoding:   make(chan struct{}, maxDecoding),
+		evaluating: make(chan struct{}, maxEvaluating),
+		indexing:   make(chan struct{}, 1),
+		conns:      map[*serverConn]struct{}{},
+		attached:   map[statemachine.Owner]*serverConn{},
+		byName:     map[string]int{},
+		byMember:   map[statemachine.NodeID]int{},
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.latest.Store(&cluster)
@@ -162,7 +178,7 @@ func (s *Server) Stop() {
 func (s *Server) Clients() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.clients
+	return s.limited - s.byName[otherNodes]
 }
 
 var (
@@ -170,6 +186,9 @@ var (
 	errReplaced = errors.New("replaced by another connection")
 	errBehind   = errors.New("replica was replaced and is catching up")
 	errLimit    = errors.New("limit exceeded")
+
+	errSlowFrame   = fmt.Errorf("%w: the buffers for incoming frames are full, and this connection is the slowest to complete one", errLimit)
+	errBuffersFull = fmt.Errorf("%w: client buffers are full, and this connection uses the most", errLimit)
 )
 
 // log reports a connection that ended through the peer's fault.
@@ -180,26 +199,37 @@ func (s *Server) log(c *serverConn, cause error) {
 	}
 }
 
-// add registers a connection, or returns why it must be refused. The connections of members count
-// against no limit.
+// otherNodes is the name under which the connections of nodes count against the limit. They share
+// one, because a single certificate may be valid for any node ID. No client has an empty name.
+const otherNodes = ""
+
+// add registers a connection and opens its accounts, or returns why it must be refused.
 func (s *Server) add(c *serverConn) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.ctx.Err() != nil {
 		return errStopped
 	}
-	if c.process.IsClient() {
-		name := c.process.Client
+	node := c.process.Node
+	name := c.process.Client
+	_, isMember := s.latest.Load().Members[node]
+	switch {
+	case isMember && s.byMember[node] < connsPerMember:
+		c.reserved = true
+		s.byMember[node]++
+		name = fmt.Sprintf("\x00%d", node) // an owner of its own in the budgets
+	case s.limited+s.byName[name] >= s.limits.MaxConnections:
 		// If one application opened every connection, no other client could connect, not even
 		// an operator's. A name's own connections therefore count twice, which limits it to half
 		// of what the other names leave.
-		if s.clients+s.byName[name] >= s.limits.MaxConnections {
-			return fmt.Errorf("%w: member has %d client connections, %d of them from %q: raise ClientLimits.MaxConnections and the open file limit",
-				errLimit, s.clients, s.byName[name], name)
-		}
-		s.clients++
+		return fmt.Errorf("%w: member has %d client connections, %d of them from %q: raise ClientLimits.MaxConnections and the open file limit",
+			errLimit, s.limited, s.byName[name], name)
+	default:
+		s.limited++
 		s.byName[name]++
 	}
+	c.receiving = s.receiving.Open(name, func() { c.close(errSlowFrame) })
+	c.buffered = s.buffered.Open(name, func() { c.close(errBuffersFull) })
 	s.conns[c] = struct{}{}
 	return nil
 }
@@ -211,13 +241,18 @@ func (s *Server) remove(c *serverConn) {
 	if s.attached[c.owner] == c {
 		delete(s.attached, c.owner)
 	}
-	if c.process.IsClient() {
-		name := c.process.Client
-		s.clients--
-		s.byName[name]--
-		if s.byName[name] == 0 {
-			delete(s.byName, name)
-		}
+	if c.reserved {
+		decrement(s.byMember, c.process.Node)
+	} else {
+		s.limited--
+		decrement(s.byName, c.process.Client)
+	}
+}
+
+func decrement[K comparable](counts map[K]int, key K) {
+	counts[key]--
+	if counts[key] == 0 {
+		delete(counts, key)
 	}
 }
 
@@ -237,26 +272,6 @@ func (s *Server) setAttached(c *serverConn) bool {
 	}
 	s.attached[c.owner] = c
 	return true
-}
-
-// enforceBufferLimit closes the largest connections until the total is within the
-// limit.
-func (s *Server) enforceBufferLimit() {
-	for s.buffered.Load() > s.maxBuffered {
-		var largest *serverConn
-		var most int64
-		s.mu.Lock()
-		for c := range s.conns {
-			if n := c.buffered.Load(); n > most {
-				largest = c
-				most = n
-			}
-		}
-		if largest != nil && s.buffered.Load() > s.maxBuffered {
-			largest.close(fmt.Errorf("%w: client buffers are full, and this connection uses %d bytes", errLimit, most))
-		}
-		s.mu.Unlock()
-	}
 }
 
 // checkBatch returns the log entry for a proposal, or an error if the peer may not propose it.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fxamacker/cbor/v2"
 
+	"github.com/palisade-go/palisade/coordinator/internal/member/budget"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -27,10 +28,14 @@ const (
 	// frameBytes is the size at which the writer starts a new frame.
 	frameBytes = 64 << 10
 
+	// smallBytes is the size up to which a frame counts as part of its connection. An idle client's
+	// renewals thus never depend on Server.receiving or Server.decoding.
+	smallBytes = 4 << 10
+
 	statePageSize = 4096 // requests
 
 	// Estimates of memory use.
-	stateBytes     = 40       // a request in a session's state
+	stateBytes     = 48       // a request in a session's state
 	goroutineBytes = 8 << 10  // a proposal or query in progress
 	statusBytes    = 64 << 10 // a description of the cluster
 )
@@ -44,6 +49,11 @@ type serverConn struct {
 	process statemachine.Process
 	owner   statemachine.Owner
 
+	// Set by Server.add.
+	reserved  bool            // counts against connsPerMember instead of Limits.MaxConnections
+	receiving *budget.Account // the frame that the reader is receiving or handling
+	buffered  *budget.Account // requests in progress and unsent responses
+
 	ctx    context.Context // canceled by close, under mu
 	cancel context.CancelCauseFunc
 	wg     sync.WaitGroup
@@ -51,7 +61,6 @@ type serverConn struct {
 	unsubscribe     map[statemachine.GroupID]func()        // accessed only by the reader
 	submitted       map[statemachine.GroupID]chan struct{} // see submit; accessed only by the reader
 	proposals       []atomic.Int32                         // in progress, indexed by group - 1
-	buffered        atomic.Int64                           // share of Server.buffered; changed under mu
 	unsent          atomic.Int64                           // estimated size of the responses not yet written
 	clusterQueued   atomic.Bool                            // a description of the cluster is in queue
 	queued, written chan struct{}                          // wake the writer after respond, and the reader after a write
@@ -89,8 +98,12 @@ func newServerConn(s *Server, peer transport.Identity) *serverConn {
 }
 
 func (c *serverConn) serve(request *transport.Request) {
+	welcome := wire.Encode(wire.Welcome{Cluster: *c.s.latest.Load()})
+	size := 3 * len(welcome) // the transport copies it into its hello, and that into a frame
+	c.buffered.Add(size)
 	var err error
-	c.stream, err = request.Accept(wire.Encode(wire.Welcome{Cluster: *c.s.latest.Load()}))
+	c.stream, err = request.Accept(welcome)
+	c.buffered.Add(-size)
 	if err == nil {
 		c.stream.CloseOnDone(c.ctx)
 		c.wg.Go(func() { c.close(c.writeLoop()) })
@@ -108,21 +121,9 @@ func (c *serverConn) close(cause error) {
 	c.mu.Lock()
 	c.cancel(cause)
 	c.queue = nil
-	c.s.buffered.Add(-c.buffered.Swap(0))
 	c.mu.Unlock()
-}
-
-// charge adds bytes, which is negative when memory is freed, to the memory attributed to the
-// connection. If the total of all connections then exceeds the limit, it closes the largest ones,
-// which may include c.
-func (c *serverConn) charge(bytes int) {
-	c.mu.Lock()
-	if c.ctx.Err() == nil {
-		c.buffered.Add(int64(bytes))
-		c.s.buffered.Add(int64(bytes))
-	}
-	c.mu.Unlock()
-	c.s.enforceBufferLimit()
+	c.receiving.Close()
+	c.buffered.Close()
 }
 
 // readHello sets the owner and the instance name from an encoded wire.Hello.
@@ -143,6 +144,11 @@ func (c *serverConn) readHello(data []byte) error {
 }
 
 func (c *serverConn) readLoop() error {
+	meter := func(bytes int) {
+		if bytes > smallBytes {
+			c.receiving.Set(bytes)
+		}
+	}
 	for c.ctx.Err() == nil {
 		if c.unsent.Load() > pauseBytes {
 			select {
@@ -151,21 +157,32 @@ func (c *serverConn) readLoop() error {
 			}
 			continue
 		}
-		frame, err := c.stream.Receive(wire.MaxRequestBytes)
+		frame, err := c.stream.ReceiveMetered(wire.MaxRequestBytes, meter)
 		if err != nil {
 			return err
 		}
-		r, err := wire.DecodeRequest(frame)
-		if errors.Is(err, wire.ErrUnsupported) && r.ID != 0 {
-			c.respond(outgoing{Response: wire.Response{ID: r.ID, Error: err.Error()}})
-			continue
+		if len(frame) > smallBytes {
+			c.receiving.Set(2 * len(frame)) // decoding copies it
 		}
-		if err != nil {
+		if err := c.handleFrame(frame); err != nil {
 			return err
 		}
-		if err := c.handle(r); err != nil {
-			return fmt.Errorf("%w: %w", wire.ErrProtocol, err)
-		}
+		c.receiving.Set(0)
+	}
+	return nil
+}
+
+func (c *serverConn) handleFrame(frame []byte) error {
+	r, err := wire.DecodeRequest(frame)
+	if errors.Is(err, wire.ErrUnsupported) && r.ID != 0 {
+		c.respond(outgoing{Response: wire.Response{ID: r.ID, Error: err.Error()}})
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	if err := c.handle(r); err != nil {
+		return fmt.Errorf("%w: %w", wire.ErrProtocol, err)
 	}
 	return nil
 }
@@ -219,7 +236,7 @@ func (c *serverConn) attach(group statemachine.GroupID) {
 // propose checks a batch and submits it. If the connection has too many proposals in progress in
 // the group, it drops the batch without an answer, and the process resends it after a timeout.
 func (c *serverConn) propose(group statemachine.GroupID, batch []byte) error {
-	entry, err := c.s.checkBatch(c.owner, c.process, group, batch)
+	entry, err := c.checkBatch(group, batch)
 	if err != nil {
 		return err
 	}
@@ -227,15 +244,29 @@ func (c *serverConn) propose(group statemachine.GroupID, batch []byte) error {
 	inflight := &c.proposals[group-1]
 	done := func() {
 		inflight.Add(-1)
-		c.charge(-size)
+		c.buffered.Add(-size)
 	}
-	c.charge(size)
+	c.buffered.Add(size)
 	if inflight.Add(1) > wire.MaxProposals {
 		done()
 	} else {
 		c.submit(group, entry, done)
 	}
 	return nil
+}
+
+// checkBatch calls Server.checkBatch. A decoded batch can take ten times its size, so only a few
+// large ones are checked at a time.
+func (c *serverConn) checkBatch(group statemachine.GroupID, batch []byte) ([]byte, error) {
+	if len(batch) > smallBytes {
+		select {
+		case c.s.decoding <- struct{}{}:
+			defer func() { <-c.s.decoding }()
+		case <-c.ctx.Done():
+			return nil, c.ctx.Err()
+		}
+	}
+	return c.s.checkBatch(c.owner, c.process, group, batch)
 }
 
 // submit proposes entry once its window has a slot, and calls done when the proposal has ended or
@@ -284,7 +315,7 @@ func (c *serverConn) submit(group statemachine.GroupID, entry []byte, done func(
 
 // startRead runs a query or admin request on its own goroutine.
 func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Request) error) error {
-	size := goroutineBytes + queryBytes(r.Query)
+	size := goroutineBytes + r.Size()
 	watch := 0
 	if r.Op == wire.OpQuery && r.Query.Unchanged != 0 {
 		watch = 1
@@ -313,28 +344,19 @@ func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Re
 	c.reads[r.ID] = cancel
 	c.watches += watch
 	c.mu.Unlock()
-	c.charge(size)
+	c.buffered.Add(size)
 	c.wg.Go(func() {
 		if err := run(ctx, r); err != nil { // also if it was canceled; see package wire
 			c.respond(outgoing{Response: wire.Response{ID: r.ID, Error: err.Error()}})
 		}
 		cancel()
-		c.charge(-size)
+		c.buffered.Add(-size)
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		delete(c.reads, r.ID)
 		c.watches -= watch
 	})
 	return nil
-}
-
-// queryBytes estimates the memory for the variable parts of q.
-func queryBytes(q protocol.Query) int {
-	size := len(q.Key) + len(q.RequestID) + stateBytes*len(q.WaitQueues)
-	if q.List != nil {
-		size += len(q.List.Prefix) + len(q.List.After)
-	}
-	return size
 }
 
 // query does all the waiting that a query needs, and leaves the read itself to the writer.
@@ -386,7 +408,7 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 		response.Result = &result
 		return nil
 	}
-	c.respond(outgoing{Response: wire.Response{ID: r.ID}, size: wire.ItemBytes + queryBytes(q), evaluate: evaluate})
+	c.respond(outgoing{Response: wire.Response{ID: r.ID}, size: r.Size(), evaluate: evaluate})
 	return nil
 }
 
@@ -418,7 +440,7 @@ func omitClaims(k protocol.Key) {
 // respond queues a response. It does not block.
 func (c *serverConn) respond(o outgoing) {
 	o.size += wire.ItemBytes
-	c.charge(o.size)
+	c.buffered.Add(o.size)
 	c.unsent.Add(int64(o.size))
 	c.mu.Lock()
 	c.seq++ // also for a discarded response, so that the peer could detect the gap
@@ -469,7 +491,7 @@ func (c *serverConn) writeLoop() error {
 			if err := c.stream.Send(frame.Bytes()); err != nil {
 				return err
 			}
-			c.charge(-size - frame.Cap()) // undoes the charges of respond and encode
+			c.buffered.Add(-size - frame.Cap()) // undoes the charges of respond and encode
 			c.unsent.Add(int64(-size))
 			wait.Notify(c.written)
 		}
@@ -492,7 +514,7 @@ func (c *serverConn) encode(frame *bytes.Buffer, o *outgoing) error {
 	o.LowDisk = c.s.replicas.Accepting() != nil
 	before := frame.Cap()
 	err := cbor.MarshalToBuffer(&o.Response, frame)
-	c.charge(frame.Cap() - before)
+	c.buffered.Add(frame.Cap() - before)
 	return err
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/caller/router/remote"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/budget"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
@@ -236,7 +237,7 @@ func TestServer_FloodIsBounded(t *testing.T) {
 				synctest.Wait()
 				unanswered := slices.Contains([]wire.Op{wire.OpPropose, wire.OpDetach, wire.OpCancel}, r.Op)
 				f.equal("paused", !done.Load(), !unanswered)
-				if bytes, n := f.server.buffered.Load(), f.host.Proposals.Load()-2; bytes > 4<<20 || n > wire.MaxProposals {
+				if bytes, n := f.server.buffered.Used(), f.host.Proposals.Load()-2; bytes > 4<<20 || n > wire.MaxProposals {
 					f.Fatalf("server has %d bytes and %d proposals in progress", bytes, n)
 				}
 				f.host.SetLag(0)
@@ -285,10 +286,10 @@ func TestServer_ProposalsWaitForLaggingReplica(t *testing.T) {
 }
 
 func TestServer_DisconnectsClientThatStopsReading(t *testing.T) {
-	for cause, limit := range map[string]int64{"not reading its events": maxBufferedBytes, "buffers are full": 1 << 20} {
+	for cause, limit := range map[string]int{"not reading its events": maxBufferedBytes, "buffers are full": 1 << 20} {
 		t.Run(cause, func(t *testing.T) {
 			run(t, func(f *fixture) {
-				f.server.maxBuffered = limit
+				f.server.buffered = budget.New(limit, budget.Largest)
 				good, slow := f.connect(victim), f.connect(attacker)
 				slow.commit(acquire(1, key(1, 0)))
 				f.must(wire.Send(f.raw(attacker), wire.Request{Op: wire.OpAttach, Group: 1}))
@@ -506,5 +507,38 @@ func TestServer_PushesLatestCluster(t *testing.T) {
 		f.server.SetCluster(cluster)
 		f.equal("next push", c.take(), []any{cluster})
 		f.equal("welcome", f.connect(attacker).Cluster, cluster)
+	})
+}
+
+// A later version could add a condition to a revocation. Ignoring it would revoke the wrong lease.
+func TestServer_RefusesUnsupportedRequestAndKeepsConnection(t *testing.T) {
+	run(t, func(f *fixture) {
+		stream, _ := f.hello(transport.Identity{Client: "ops", Admin: true}, wire.Hello{})
+		ask := func(request map[int]any) wire.Response {
+			request[2] = 1 // Group
+			request[3] = 7 // ID
+			f.must(wire.Send(stream, request))
+			frame, err := stream.Receive(transport.MaxFrameBytes)
+			f.must(err)
+			var response wire.Response
+			f.must(wire.Decode(frame, &response))
+			f.equal("ID", response.ID, uint64(7))
+			return response
+		}
+		revoke := map[int]any{1: "key"}
+		revokeRequest := map[int]any{1: wire.OpAdmin, 6: map[int]any{2: revoke}}
+		revoke[99] = "condition"
+		for _, request := range []map[int]any{
+			{1: 99},
+			{1: wire.OpQuery, 4: map[int]any{99: true}},
+			{1: wire.OpAdmin, 6: map[int]any{99: true}},
+			revokeRequest,
+		} {
+			f.equal("error", ask(request).Error, wire.ErrUnsupported.Error())
+		}
+		f.equal("revoked", f.host.LastChange.Load() != nil, false)
+		delete(revoke, 99)
+		f.equal("error", ask(revokeRequest).Error, "")
+		f.equal("revoked", f.host.LastChange.Load() != nil, true)
 	})
 }

@@ -51,13 +51,16 @@ type message struct {
 }
 
 // send adds this node's report to m and writes it.
-func (g *Gate) send(stream *transport.Stream, m message) error {
+func (g *Gate) send(stream *transport.Stream, m message) error { return stream.Send(g.encode(m)) }
+
+// encode adds this node's report to m and returns its frame.
+func (g *Gate) encode(m message) []byte {
 	g.mu.RLock()
 	m.Start = g.cfg.Identity.Start
 	m.Report = g.self
 	g.mu.RUnlock()
 	frame, _ := cbor.Marshal(m) // every field can be encoded
-	return stream.Send(frame)
+	return frame
 }
 
 // receive reads a message and passes on its catalog.
@@ -118,8 +121,10 @@ func (g *Gate) ServeReports(request *transport.Request) {
 	if g.ctx.Err() == nil {
 		stream.CloseOnDone(g.ctx)
 	}
+	in := g.newInboundStream(stream)
+	defer in.account.Close()
 	for {
-		request, err := g.receive(stream)
+		request, err := in.receive()
 		if err != nil {
 			return
 		}
@@ -130,7 +135,7 @@ func (g *Gate) ServeReports(request *transport.Request) {
 		} else {
 			g.observeRequest(node, request.Report)
 		}
-		if g.send(stream, response) != nil {
+		if in.send(response) != nil {
 			return
 		}
 	}

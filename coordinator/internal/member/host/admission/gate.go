@@ -10,6 +10,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/budget"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/transport"
@@ -58,6 +59,8 @@ type Gate struct {
 
 	logLimit *rate.Limiter // of the warnings that a peer can cause
 
+	inbound inbound
+
 	mu    sync.RWMutex
 	self  catalog.Report
 	peers map[catalog.NodeID]*peer
@@ -71,6 +74,7 @@ type Gate struct {
 func New(cfg Config, self catalog.Report) *Gate {
 	g := &Gate{cfg: cfg, node: cfg.Identity.State().Node, self: self, peers: map[catalog.NodeID]*peer{}}
 	g.logLimit = rate.NewLimiter(rate.Every(unreachableLogDelay), 1)
+	g.inbound.budget = budget.New(maxInboundBytes, budget.Largest)
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	return g
 }

@@ -1,0 +1,173 @@
+// Package budget limits the memory that a member uses for the connections of other processes.
+//
+// Each connection has an [Account] in a [Budget]. When the accounts together exceed the limit, the
+// budget evicts some, which closes their connections. It does not make them wait instead: the
+// connections that hold the memory may never free it, and all others would then wait forever.
+//
+// A peer can open many connections, and keep each smaller than that of a healthy peer. So the
+// budget first selects an owner, such as the name in a certificate, and then one of its accounts.
+package budget
+
+import (
+	"sync"
+	"sync/atomic"
+)
+
+// A Policy selects the account to evict.
+type Policy int
+
+const (
+	// Largest evicts the largest account of the owner that has the most bytes.
+	Largest Policy = iota
+
+	// Oldest is for memory that a healthy peer holds only briefly, such as a frame that is still
+	// arriving. It evicts the account that has held memory for longest, of the owner with the
+	// highest sum of bytes times age.
+	//
+	// Suppose that a thousand peers each send most of a frame of 200 KiB, and then one byte a
+	// second. A healthy peer then sends a frame of 300 KiB. It is the largest, but also the youngest.
+	Oldest
+)
+
+// A Budget is a limit on the sum of its accounts. It is safe for concurrent use.
+type Budget struct {
+	limit  int64
+	policy Policy
+	used   atomic.Int64
+	clock  atomic.Int64 // for Oldest: the number of times that an empty account has been charged
+
+	mu       sync.Mutex
+	accounts map[*Account]struct{}
+}
+
+// New returns a Budget of limit bytes.
+func New(limit int, policy Policy) *Budget {
+	return &Budget{limit: int64(limit), policy: policy, accounts: map[*Account]struct{}{}}
+}
+
+// Used returns the sum of all accounts in bytes.
+func (b *Budget) Used() int { return int(b.used.Load()) }
+
+// An Account is the memory of one connection. It is safe for concurrent use.
+type Account struct {
+	budget *Budget
+	owner  string
+	evict  func()
+
+	mu     sync.Mutex // after Budget.mu
+	bytes  int64
+	since  int64 // Budget.clock when bytes was last zero
+	closed bool
+}
+
+// Open returns an empty account, which the caller must close. If the budget evicts the account, it
+// closes it and calls evict, which must free the memory soon and must not block.
+func (b *Budget) Open(owner string, evict func()) *Account {
+	a := &Account{budget: b, owner: owner, evict: evict}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.accounts[a] = struct{}{}
+	return a
+}
+
+// Add adds bytes, which is negative when memory is freed. It may call the evict function of any
+// account, including this one, so the caller must not hold a lock that those take.
+func (a *Account) Add(bytes int) {
+	a.mu.Lock()
+	a.setLocked(a.bytes + int64(bytes))
+	a.mu.Unlock()
+	a.budget.enforce()
+}
+
+// Set is like Add, but replaces the account's size.
+func (a *Account) Set(bytes int) {
+	a.mu.Lock()
+	a.setLocked(int64(bytes))
+	a.mu.Unlock()
+	a.budget.enforce()
+}
+
+func (a *Account) setLocked(bytes int64) {
+	if a.closed || bytes == a.bytes {
+		return
+	}
+	if a.bytes == 0 && a.budget.policy == Oldest {
+		a.since = a.budget.clock.Add(1)
+	}
+	a.budget.used.Add(bytes - a.bytes)
+	a.bytes = bytes
+}
+
+// Close empties the account. Later calls of its methods leave it empty.
+func (a *Account) Close() {
+	a.budget.mu.Lock()
+	defer a.budget.mu.Unlock()
+	a.budget.closeLocked(a)
+}
+
+func (b *Budget) closeLocked(a *Account) {
+	delete(b.accounts, a)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.setLocked(0)
+	a.closed = true
+}
+
+// enforce evicts accounts until the sum is within the limit.
+func (b *Budget) enforce() {
+	for b.used.Load() > b.limit {
+		if victim := b.closeVictim(); victim != nil {
+			victim.evict()
+		}
+	}
+}
+
+// closeVictim closes and returns the account to evict. It returns nil if other goroutines have
+// freed enough meanwhile.
+func (b *Budget) closeVictim() *Account {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.used.Load() <= b.limit {
+		return nil
+	}
+	type owner struct {
+		weight     float64 // of all its accounts
+		victim     *Account
+		victimRank int64
+	}
+	owners := map[string]owner{}
+	var heaviest owner
+	for a := range b.accounts {
+		weight, rank := a.measure()
+		if weight == 0 {
+			continue
+		}
+		o := owners[a.owner]
+		o.weight += weight
+		if rank > o.victimRank {
+			o.victim = a
+			o.victimRank = rank
+		}
+		owners[a.owner] = o
+		if o.weight > heaviest.weight {
+			heaviest = o
+		}
+	}
+	if heaviest.victim == nil || b.used.Load() <= b.limit {
+		return nil
+	}
+	b.closeLocked(heaviest.victim)
+	return heaviest.victim
+}
+
+// measure returns what the account adds to the weight of its owner, and its rank among the owner's
+// accounts. Both are positive unless the account is empty.
+func (a *Account) measure() (weight float64, rank int64) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.budget.policy == Largest {
+		return float64(a.bytes), a.bytes
+	}
+	age := a.budget.clock.Load() - a.since + 1
+	return float64(a.bytes) * float64(age), age
+}

@@ -1,0 +1,72 @@
+package budget
+
+import (
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestBudget_SelectsVictim(t *testing.T) {
+	// An account is named by its owner's letter and a digit.
+	type set struct {
+		account string
+		bytes   int
+	}
+	for name, tc := range map[string]struct {
+		policy Policy
+		sets   []set
+		want   []string
+	}{
+		"at_limit":           {Largest, []set{{"a1", 60}, {"b1", 40}}, nil},
+		"largest":            {Largest, []set{{"a1", 30}, {"a2", 50}, {"a3", 30}}, []string{"a2"}},
+		"itself":             {Largest, []set{{"a1", 30}, {"b1", 80}}, []string{"b1"}},
+		"many_small":         {Largest, []set{{"a1", 45}, {"b1", 20}, {"b2", 21}, {"b3", 20}}, []string{"b2"}},
+		"oldest":             {Oldest, []set{{"a1", 20}, {"a2", 30}, {"a3", 60}}, []string{"a1"}},
+		"several":            {Oldest, []set{{"a1", 20}, {"a2", 30}, {"a3", 90}}, []string{"a1", "a2"}},
+		"growth_keeps_age":   {Oldest, []set{{"a1", 20}, {"a2", 30}, {"a1", 21}, {"a3", 60}}, []string{"a1"}},
+		"zero_resets_age":    {Oldest, []set{{"a1", 20}, {"a2", 30}, {"a1", 0}, {"a1", 20}, {"a3", 60}}, []string{"a2"}},
+		"many_owners":        {Oldest, []set{{"a1", 20}, {"b1", 20}, {"c1", 20}, {"d1", 45}}, []string{"a1"}},
+		"slow_but_small_one": {Oldest, []set{{"a1", 10}, {"b1", 40}, {"b2", 40}, {"b3", 40}}, []string{"b1"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := New(100, tc.policy)
+			var evicted []string
+			accounts := map[string]*Account{}
+			for _, s := range tc.sets {
+				if accounts[s.account] == nil {
+					accounts[s.account] = b.Open(s.account[:1], func() { evicted = append(evicted, s.account) })
+				}
+				accounts[s.account].Set(s.bytes)
+				require.LessOrEqual(t, b.Used(), 100)
+			}
+			require.Equal(t, tc.want, evicted)
+		})
+	}
+}
+
+// A connection frees its memory only after it has been evicted or closed.
+func TestAccount_StaysEmptyAfterClose(t *testing.T) {
+	for _, policy := range []Policy{Largest, Oldest} {
+		b := New(100, policy)
+		var evictions atomic.Int32
+		var wg sync.WaitGroup
+		for range 8 {
+			wg.Go(func() {
+				for range 100 {
+					a := b.Open("a", func() { evictions.Add(1) })
+					a.Add(60)
+					a.Add(60)
+					a.Add(-120)
+					a.Close()
+					a.Add(1)
+				}
+			})
+		}
+		wg.Wait()
+		require.EqualValues(t, 800, evictions.Load())
+		require.Zero(t, b.Used())
+		require.Empty(t, b.accounts)
+	}
+}

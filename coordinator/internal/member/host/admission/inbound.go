@@ -1,0 +1,85 @@
+package admission
+
+import (
+	"fmt"
+	"sync"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/budget"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// A node must be able to exchange reports before it is a member. A removed node can thus open
+// streams too, and so can the holder of a shared member certificate under any number of node IDs.
+const (
+	// maxInboundBytes limits the memory for all inbound streams of the reports service.
+	maxInboundBytes = 32 << 20
+	// streamBytes is charged for each stream, which limits their number to 256.
+	streamBytes = 128 << 10
+	// smallBytes is the size of the largest request that does not wait for others to be decoded.
+	smallBytes = 4 << 10
+)
+
+// inbound is the state that the inbound streams of the reports service share.
+type inbound struct {
+	budget   *budget.Budget
+	decoding sync.Mutex // see decode
+}
+
+// decode decodes a request. That can take many times its size, so large ones take turns.
+func (in *inbound) decode(frame []byte) (message, error) {
+	if len(frame) > smallBytes {
+		in.decoding.Lock()
+		defer in.decoding.Unlock()
+	}
+	return decodeMessage(frame)
+}
+
+// inboundStream is a stream of the reports service whose frames count against the budget.
+type inboundStream struct {
+	gate    *Gate
+	stream  *transport.Stream
+	account *budget.Account
+}
+
+// newInboundStream opens an account for stream. The caller must close the account.
+func (g *Gate) newInboundStream(stream *transport.Stream) inboundStream {
+	node := catalog.NodeID(stream.Peer().Node)
+	// All unknown nodes count as one owner, so that together they cannot displace a peer.
+	owner := "unknown"
+	if _, member := g.cfg.Identity.State().Catalog.Member(node); member || g.cfg.Addresses[node] != "" {
+		owner = fmt.Sprint(node)
+	}
+	s := inboundStream{gate: g, stream: stream}
+	s.account = g.inbound.budget.Open(owner, func() {
+		stream.Close()
+		if g.logLimit.Allow() {
+			g.cfg.Logger.Warn("closed a node's stream: the buffers for reports are full", "peer", node)
+		}
+	})
+	return s
+}
+
+// hold records that the stream holds a frame of the given size.
+func (s inboundStream) hold(frameBytes int) { s.account.Set(streamBytes + frameBytes) }
+
+// receive reads a request and passes on its catalog.
+func (s inboundStream) receive() (message, error) {
+	s.hold(0)
+	frame, err := s.stream.ReceiveMetered(maxMessageBytes, s.hold)
+	if err != nil {
+		return message{}, err
+	}
+	m, err := s.gate.inbound.decode(frame)
+	if err == nil && m.Catalog != nil {
+		s.gate.cfg.OnCatalog(m.Catalog)
+	}
+	return m, err
+}
+
+// send adds this node's report to a response and writes it.
+func (s inboundStream) send(response message) error {
+	frame := s.gate.encode(response)
+	s.hold(len(frame))
+	return s.stream.Send(frame)
+}
