@@ -52,5 +52,6 @@
 // ID, no answer is possible, and the member closes the connection instead.
 //
 // The reports of package admission and the handshake of a Raft stream follow the rule for
-// Responses. Batches do not depend on this version, but on statemachine.Version.
+// Responses. Batches and the catalog are stored, and older members would drop a new field when they
+// store them. Additions to those must wait for statemachine.Version to rise instead.
 package wire
