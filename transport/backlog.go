@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"context"
 	"net"
 	"net/netip"
 	"slices"
@@ -11,8 +12,8 @@ import (
 
 // backlogLimit returns the maximum number of pending handshakes per listener. It
 // leaves room for all clients of a failed node to reconnect at once, but keeps a
-// flood from exhausting the process's file descriptors.
-func backlogLimit() int {
+// flood from exhausting the process's file descriptors. Tests replace it.
+var backlogLimit = func() int {
 	const lowest, highest = 128, 4096
 	files, err := osutil.FileLimit()
 	if err != nil {
@@ -41,14 +42,15 @@ type backlog struct {
 // pendingConn is a connection that has not completed its handshake.
 type pendingConn struct {
 	conn   net.Conn
+	cancel context.CancelFunc // ends the handshake's waits other than those for I/O
 	source string
 	count  *int // backlog.counts[source], to avoid map lookups during eviction
 	closed bool // closed by the backlog; guarded by backlog.mu
 }
 
 // add inserts conn and returns its entry and the entry evicted for it, if any.
-func (b *backlog) add(conn net.Conn) (added, evicted *pendingConn) {
-	v := &pendingConn{conn: conn, source: sourceOf(conn.RemoteAddr())}
+func (b *backlog) add(conn net.Conn, cancel context.CancelFunc) (added, evicted *pendingConn) {
+	v := &pendingConn{conn: conn, cancel: cancel, source: sourceOf(conn.RemoteAddr())}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if len(b.pending) >= b.limit {
@@ -76,9 +78,14 @@ func (b *backlog) evictLocked() *pendingConn {
 	}
 	v := b.pending[at]
 	b.deleteLocked(at)
-	v.closed = true
-	v.conn.Close()
+	v.closeLocked()
 	return v
+}
+
+func (v *pendingConn) closeLocked() {
+	v.closed = true
+	v.cancel()
+	v.conn.Close()
 }
 
 func (b *backlog) deleteLocked(at int) {
@@ -97,6 +104,7 @@ func (b *backlog) remove(v *pendingConn) bool {
 	if at := slices.Index(b.pending, v); at >= 0 {
 		b.deleteLocked(at)
 	}
+	v.cancel()
 	return !v.closed
 }
 
@@ -105,8 +113,7 @@ func (b *backlog) close() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, v := range b.pending {
-		v.closed = true
-		v.conn.Close()
+		v.closeLocked()
 	}
 	b.pending = nil
 }

@@ -107,10 +107,11 @@ func parseRoots(text []byte) (roots []*x509.Certificate, err error) {
 
 // credentials is an immutable, validated form of Credentials.
 type credentials struct {
-	pair   tls.Certificate
-	chain  []*x509.Certificate // pair.Certificate, parsed
-	roots  *x509.CertPool      // never nil, which would select the system roots
-	expiry Expiry
+	pair     tls.Certificate
+	chain    []*x509.Certificate // pair.Certificate, parsed
+	roots    *x509.CertPool      // never nil, which would select the system roots
+	rootList []*x509.Certificate // a CertPool cannot be listed
+	expiry   Expiry
 }
 
 func newCredentials(from Credentials) (*credentials, error) {
@@ -120,7 +121,7 @@ func newCredentials(from Credentials) (*credentials, error) {
 	case len(from.Certificate.Certificate) == 0:
 		return nil, errors.New("no certificate")
 	}
-	c := &credentials{pair: from.Certificate, roots: newPool(from.Roots)}
+	c := &credentials{pair: from.Certificate, roots: newPool(from.Roots), rootList: slices.Clone(from.Roots)}
 	c.pair.Certificate = nil
 	for _, der := range from.Certificate.Certificate {
 		cert, err := x509.ParseCertificate(bytes.Clone(der))
@@ -153,7 +154,11 @@ func (c *credentials) equal(other *credentials) bool {
 
 // verify returns the chains from presented[0] to the roots.
 func (c *credentials) verify(presented []*x509.Certificate, usage x509.ExtKeyUsage) ([][]*x509.Certificate, error) {
-	return presented[0].Verify(x509.VerifyOptions{Roots: c.roots, Intermediates: newPool(presented[1:]), KeyUsages: []x509.ExtKeyUsage{usage}})
+	intermediates, err := trustedIntermediates(presented, c.rootList, (*x509.Certificate).CheckSignatureFrom)
+	if err != nil {
+		return nil, err
+	}
+	return presented[0].Verify(x509.VerifyOptions{Roots: c.roots, Intermediates: newPool(intermediates), KeyUsages: []x509.ExtKeyUsage{usage}})
 }
 
 // Expiry says when a process's credentials expire. It is zero without TLS.

@@ -125,7 +125,9 @@ func (h *handshake) request(ctx context.Context, service string, data []byte) ([
 
 func (h *handshake) startClientTLS(ctx context.Context) error {
 	h.certificate = &peerCertificate{}
-	conn := tls.Client(h.raw, h.endpoint.credentials.clientConfig(ctx, h.certificate))
+	limited := &handshakeConn{Conn: h.raw}
+	defer limited.finish()
+	conn := tls.Client(limited, h.endpoint.credentials.clientConfig(ctx, h.certificate))
 	start := time.Now()
 	if err := conn.HandshakeContext(ctx); err != nil {
 		return h.classify(err)
@@ -146,12 +148,12 @@ func (h *handshake) observeRoundTrip(d time.Duration) {
 
 // readRequest runs the listener's side of the handshake up to the dialer's hello, which it
 // verifies and returns.
-func (h *handshake) readRequest(ctx context.Context, keyExchanges *throttle) (hello, error) {
+func (h *handshake) readRequest(ctx context.Context, steps *scheduled) (hello, error) {
 	var err error
 	if h.endpoint.credentials == nil {
 		err = h.readPreface()
 	} else {
-		err = h.startServerTLS(ctx, keyExchanges)
+		err = h.startServerTLS(ctx, steps)
 	}
 	if err != nil {
 		return hello{}, err
@@ -166,28 +168,28 @@ func (h *handshake) readRequest(ctx context.Context, keyExchanges *throttle) (he
 	return request, nil
 }
 
-func (h *handshake) startServerTLS(ctx context.Context, keyExchanges *throttle) error {
+func (h *handshake) startServerTLS(ctx context.Context, steps *scheduled) error {
 	h.certificate = &peerCertificate{}
-	limited := &handshakeConn{Conn: h.raw}
-	defer limited.finish()
+	limited := &handshakeConn{Conn: h.raw, ctx: ctx, steps: steps}
 	conn := tls.Server(limited, &tls.Config{
 		// Check for new credentials only after a valid ClientHello, so that
 		// garbage input causes no disk access.
 		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
-			if err := limited.acquire(ctx, keyExchanges); err != nil {
-				return nil, err
-			}
 			return h.endpoint.credentials.serverConfig(ctx, h.certificate), nil
 		},
 	})
 	err := conn.HandshakeContext(ctx)
+	limited.finish()
 	var plain tls.RecordHeaderError
 	switch {
 	case errors.As(err, &plain) && bytes.HasPrefix([]byte(protocolName), plain.RecordHeader[:]):
 		return h.reject(CodeHandshake, "%w", errPlaintextPeer)
 	case err != nil:
+		// The parsed certificates can be large, and the connection lingers.
+		h.certificate.presented = nil
 		return h.classify(err)
 	}
+	steps.refund()
 	return h.finishTLS(ctx, conn)
 }
 

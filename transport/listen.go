@@ -74,11 +74,11 @@ func (e *Endpoint) Serve(handler func(*Request)) {
 		return
 	}
 	s := &server{
-		endpoint:     e,
-		handler:      handler,
-		backlog:      backlog{limit: backlogLimit()},
-		keyExchanges: newThrottle(keyExchangeLimit()),
-		streams:      map[uint64]int{},
+		endpoint:  e,
+		handler:   handler,
+		backlog:   backlog{limit: backlogLimit()},
+		scheduler: newScheduler(),
+		streams:   map[uint64]int{},
 	}
 	e.spawn(func(ctx context.Context) { s.acceptLoop(ctx, listener) })
 }
@@ -123,10 +123,10 @@ func (r *Request) Reject(code Code, reason string) {
 
 // server accepts the connections of one listener.
 type server struct {
-	endpoint     *Endpoint
-	handler      func(*Request)
-	backlog      backlog
-	keyExchanges *throttle
+	endpoint  *Endpoint
+	handler   func(*Request)
+	backlog   backlog
+	scheduler *scheduler
 
 	mu      sync.Mutex
 	streams map[uint64]int // calls of handler in progress, by node ID
@@ -152,33 +152,40 @@ func (s *server) acceptLoop(ctx context.Context, listener net.Listener) {
 			continue
 		}
 		delay = 0
-		pending, evicted := s.backlog.add(conn)
+		handshakeCtx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+		pending, evicted := s.backlog.add(conn, cancel)
 		if evicted != nil {
 			s.endpoint.warn("backlog", "handshake backlog full; evicted a connection", "source", evicted.source)
 		}
-		if !s.endpoint.spawn(func(ctx context.Context) { s.serve(ctx, pending) }) {
+		if !s.endpoint.spawn(func(context.Context) { s.serve(handshakeCtx, pending) }) {
 			return
 		}
 	}
 }
 
-// serve runs the handshake of one connection, and then the handler.
+// serve runs the handshake of one connection, and then the handler. ctx limits the handshake.
 func (s *server) serve(ctx context.Context, pending *pendingConn) {
 	defer s.backlog.remove(pending)
+	deadline, _ := ctx.Deadline()
 	conn := pending.conn
 	h := &handshake{
 		endpoint: s.endpoint,
 		raw:      conn,
 		conn:     conn,
 		address:  conn.RemoteAddr().String(),
-		deadline: time.Now().Add(handshakeTimeout),
+		deadline: deadline,
 	}
 	if err := conn.SetDeadline(h.deadline); err != nil {
 		_ = conn.Close()
 		return
 	}
-	m, err := h.readRequest(ctx, s.keyExchanges)
+	steps := &scheduled{scheduler: s.scheduler, source: pending.source}
+	m, err := h.readRequest(ctx, steps)
 	if err != nil {
+		// A burst of valid clients is throttled too, but its handshakes succeed.
+		if steps.throttled {
+			s.endpoint.warn("throttle", "TLS handshakes are being throttled, and some fail; check for a flood of connections", "source", pending.source)
+		}
 		s.reportFailure(h, err)
 		h.lingerClose()
 		return

@@ -61,6 +61,7 @@ func (r *reloader) config(ctx context.Context, c *credentials) *tls.Config {
 	return &tls.Config{
 		Certificates:           []tls.Certificate{pair},
 		MinVersion:             tls.VersionTLS13,
+		CurvePreferences:       keyExchanges,
 		NextProtos:             []string{protocolName},
 		SessionTicketsDisabled: true, // a resumed session would bypass a CA rotation
 	}

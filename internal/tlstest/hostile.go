@@ -1,12 +1,16 @@
 package tlstest
 
 import (
+	"bytes"
+	"crypto/tls"
 	"errors"
 	"io"
 	"net"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 // HostileClients opens connections that send invalid data or stay idle, to test a
@@ -75,4 +79,23 @@ func (h *HostileClients) Close() {
 			conn.Close()
 		}
 	}
+}
+
+// ClientHello returns the first record that a TLS client with the given configuration sends.
+func ClientHello(t testing.TB, config *tls.Config) []byte {
+	t.Helper()
+	conn := &recordingConn{}
+	require.ErrorIs(t, tls.Client(conn, config).Handshake(), io.ErrClosedPipe)
+	return conn.written
+}
+
+// recordingConn keeps the data of a write, and fails.
+type recordingConn struct {
+	net.Conn
+	written []byte
+}
+
+func (c *recordingConn) Write(p []byte) (int, error) {
+	c.written = bytes.Clone(p)
+	return 0, io.ErrClosedPipe
 }

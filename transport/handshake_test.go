@@ -1,0 +1,396 @@
+package transport_test
+
+import (
+	"bytes"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+	"unicode/utf8"
+
+	"github.com/fxamacker/cbor/v2"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/tlstest"
+	"github.com/palisade-go/palisade/transport"
+)
+
+func TestHandshake_CarriesRequestAndReply(t *testing.T) {
+	withBothModes(t, func(t *testing.T, n *testNetwork) {
+		data := bytes.Repeat([]byte("d"), 3<<10)
+		reply := bytes.Repeat([]byte("r"), 1<<20-100)
+		requests := make(chan *transport.Request, 1)
+		n.listener(func(r *transport.Request) {
+			stream, err := r.Accept(reply)
+			assert.NoError(t, err)
+			assert.Equal(t, r.Peer, stream.Peer())
+			assert.NoError(t, stream.Send([]byte("first")))
+			requests <- r
+		})
+		for _, id := range []transport.Identity{dialerID, clientID, adminID} {
+			stream, got, err := n.endpoint(dialerAddress, id).Dial(t.Context(), listenerAddress, "locks", data)
+			require.NoError(t, err)
+			require.True(t, bytes.Equal(reply, got))
+			require.Equal(t, listenerID, stream.Peer())
+			frame, err := stream.Receive(100)
+			require.NoError(t, err)
+			require.Equal(t, "first", string(frame))
+			request := <-requests
+			require.Equal(t, id, request.Peer)
+			require.Equal(t, "locks", request.Service)
+			require.Equal(t, data, request.Data)
+		}
+	})
+}
+
+func TestHandshake_RoundTrips(t *testing.T) {
+	withBothModes(t, func(t *testing.T, n *testNetwork) {
+		const roundTrip = 280 * time.Millisecond
+		n.Delay(dialerAddress, listenerAddress, roundTrip/2, roundTrip/2)
+		n.Delay(listenerAddress, dialerAddress, roundTrip/2, roundTrip/2)
+		start := time.Now()
+		dialed, _ := n.streamPair()
+		want := 3 * roundTrip
+		if n.ca == nil {
+			want = 2 * roundTrip
+		}
+		require.Equal(t, want, time.Since(start))
+		require.Equal(t, roundTrip, dialed.RoundTrip())
+	})
+}
+
+func TestHandshake_NegotiatesVersion(t *testing.T) {
+	version := func(v uint16) configOption { return func(cfg *transport.Config) { cfg.Version = v } }
+	for _, c := range []struct{ listener, dialer, want uint16 }{
+		{0, 0, 1}, {2, 2, 2}, {1, 2, 1}, {3, 2, 2}, {1, 3, 0}, {3, 1, 0}, {1, 65535, 0},
+	} {
+		withPlaintext(t, func(t *testing.T, n *testNetwork) {
+			n.listener(func(r *transport.Request) {
+				stream, err := r.Accept(nil)
+				assert.NoError(t, err)
+				assert.Equal(t, c.want, stream.Version(), "%+v", c)
+			}, version(c.listener))
+			stream, _, err := n.dialer(version(c.dialer)).Dial(t.Context(), listenerAddress, "", nil)
+			if c.want == 0 {
+				requireRejectedError(t, err, transport.CodeProtocol, fmt.Sprintf("node 2 has protocol version %d and node 1 has %d", c.dialer, c.listener))
+				return
+			}
+			require.NoError(t, err)
+			require.Equal(t, c.want, stream.Version(), "%+v", c)
+		})
+	}
+}
+
+func TestHandshake_RejectionReachesBothSides(t *testing.T) {
+	// An option is created in the bubble, because certificates depend on its clock.
+	type side func(n *testNetwork, id transport.Identity) configOption
+	normal := func(*testNetwork, transport.Identity) configOption { return func(*transport.Config) {} }
+	plaintext := func(*testNetwork, transport.Identity) configOption { return usingPlaintext }
+	untrusted := func(n *testNetwork, id transport.Identity) configOption {
+		return usingCredentials(issueCredentials(n.t, tlstest.NewCA(n.t), certSpecOf(id), n.ca))
+	}
+	expired := func(n *testNetwork, id transport.Identity) configOption {
+		spec := certSpecOf(id)
+		spec.NotAfter = time.Now().Add(-time.Second)
+		return usingCredentials(issueCredentials(n.t, n.ca, spec))
+	}
+	onlyFor := func(usage x509.ExtKeyUsage) side {
+		return func(n *testNetwork, id transport.Identity) configOption {
+			spec := certSpecOf(id)
+			spec.Usages = []x509.ExtKeyUsage{usage}
+			return usingCredentials(issueCredentials(n.t, n.ca, spec))
+		}
+	}
+	otherCluster := func(n *testNetwork, id transport.Identity) configOption {
+		id.Cluster = "search"
+		return func(cfg *transport.Config) {
+			cfg.Identity = id
+			cfg.TLS = transport.TLS{Source: n.credentials(id)}
+		}
+	}
+	const alert = "local certificate not accepted"
+	for _, c := range []struct {
+		name               string
+		listener, dialer   side
+		code               transport.Code
+		byListener         bool
+		logged, dialReason string
+	}{
+		{"untrusted dialer", normal, untrusted, transport.CodeCertificate, true, "unknown authority", alert},
+		{"untrusted listener", untrusted, normal, transport.CodeCertificate, false, alert, "unknown authority"},
+		{"expired dialer", normal, expired, transport.CodeCertificate, true, "has expired", alert},
+		{"expired listener", expired, normal, transport.CodeCertificate, false, alert, "has expired"},
+		{"dialer's key usage", normal, onlyFor(x509.ExtKeyUsageServerAuth), transport.CodeCertificate, true, "incompatible key usage", alert},
+		{"listener's key usage", onlyFor(x509.ExtKeyUsageClientAuth), normal, transport.CodeCertificate, false, alert, "incompatible key usage"},
+		{"other cluster", normal, otherCluster, transport.CodeCluster, true, "cluster name mismatch", `node 2 has "search", node 1 has "billing"`},
+		{"plaintext dialer", normal, plaintext, transport.CodeHandshake, true, "plaintext connection", "plaintext connection to a TLS listener"},
+		{"plaintext listener", plaintext, normal, transport.CodeHandshake, false, "TLS connection to a plaintext listener", "peer is not using TLS"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			withMutualTLS(t, func(t *testing.T, n *testNetwork) {
+				listener := n.listener(forbiddenHandler(t), c.listener(n, listenerID))
+				err := n.dialer(c.dialer(n, dialerID)).dialError(t, listenerAddress)
+				rejected := requireRejectedError(t, err, c.code, c.dialReason)
+				require.ErrorIs(t, err, transport.ErrRejected)
+				require.NotErrorIs(t, err, transport.ErrUnreachable)
+				require.Equal(t, c.byListener, rejected.ByPeer)
+				require.Equal(t, c.byListener, rejected.Err == nil)
+				require.Equal(t, listenerAddress, rejected.Address)
+				synctest.Wait()
+				require.Equal(t, 1, listener.logged("connection rejected"))
+				require.Contains(t, listener.log.String(), c.logged)
+			})
+		})
+	}
+}
+
+func TestHandshake_ServiceRejects(t *testing.T) {
+	withBothModes(t, func(t *testing.T, n *testNetwork) {
+		listener := n.listener(func(r *transport.Request) {
+			if len(r.Data) > 0 {
+				r.Reject(300, string(r.Data))
+			}
+		})
+		dialer := n.dialer()
+		for reason, want := range map[string]string{
+			"denied: ü":                     "denied: ü",
+			"a\nb\x1b[2J\xff\x00c":          "a b [2J  c",
+			strings.Repeat("x", 511) + "üü": strings.Repeat("x", 511),
+		} {
+			_, _, err := dialer.Dial(t.Context(), listenerAddress, "", []byte(reason))
+			require.Equal(t, &transport.RejectedError{Address: listenerAddress, ByPeer: true, Code: 300, Reason: want}, err)
+		}
+		require.ErrorIs(t, dialer.dialError(t, listenerAddress), transport.ErrUnreachable, "no answer")
+		require.Zero(t, listener.logged("rejected"))
+	})
+}
+
+func TestRejectedError(t *testing.T) {
+	cause := errors.New("denied")
+	local := &transport.RejectedError{Peer: dialerID, Address: "b:7400", Reason: "denied", Err: cause}
+	require.EqualError(t, local, "transport: rejected node 2 at b:7400: denied")
+	require.ErrorIs(t, local, cause)
+	require.EqualError(t, &transport.RejectedError{Address: "b:7400", ByPeer: true, Reason: "no"}, "transport: rejected by b:7400: no")
+}
+
+// New does not accept a certificate for another identity, so the dialer is a raw connection.
+func TestHandshake_RejectsForgedIdentity(t *testing.T) {
+	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
+		n.listener(forbiddenHandler(t))
+		anyNode := transport.Identity{Cluster: "billing", Node: transport.AnyNode}
+		for _, c := range []struct {
+			uri     string
+			claimed transport.Identity
+			code    transport.Code
+			reason  string
+		}{
+			{"palisade://billing/client/worker", dialerID, transport.CodeIdentity, "wrong certificate role"},
+			{"palisade://billing/client/worker", adminID, transport.CodeIdentity, "want admin certificate"},
+			{"palisade://billing/client/cron", clientID, transport.CodeIdentity, "client/cron"},
+			{"palisade://search/client/worker", clientID, transport.CodeIdentity, "wrong cluster name"},
+			{"palisade://billing/2", clientID, transport.CodeIdentity, "wrong certificate role"},
+			{"palisade://billing/3", dialerID, transport.CodeIdentity, "want palisade://billing/2"},
+			{"palisade://billing/02", dialerID, transport.CodeIdentity, "is for palisade://billing/02"},
+			{"palisade://billing/2?x", dialerID, transport.CodeIdentity, "is for palisade://billing/2?x"},
+			{"palisade://billing/2 Palisade://billing/3", dialerID, transport.CodeIdentity, "2 node URI SANs"},
+			{"spiffe://billing/2", dialerID, transport.CodeIdentity, "no node URI SAN"},
+			{"palisade://billing/member", adminID, transport.CodeIdentity, "wrong certificate role"},
+			{"palisade://billing/2", anyNode, transport.CodeHandshake, "AnyNode"},
+			{"palisade://billing/2", transport.Identity{Cluster: "billing", Node: 2, Admin: true}, transport.CodeHandshake, "only a client"},
+			{"palisade://billing/client/worker", transport.Identity{Cluster: "billing", Node: 2, Client: "worker"}, transport.CodeHandshake, "exactly one"},
+		} {
+			credentials := issueCredentials(t, n.ca, tlstest.CertSpec{URIs: strings.Fields(c.uri)})
+			conn := tls.Client(n.rawDial(strangerAddress), rawTLS(credentials.Certificate))
+			mustWrite(t, conn, encodedHello(c.claimed))
+			requireRejectionFrame(t, conn, c.code, c.reason)
+		}
+	})
+}
+
+// The listener's certificates allow server authentication, so only their names are wrong.
+func TestHandshake_DialerChecksListener(t *testing.T) {
+	for _, c := range []struct {
+		uri      string
+		claimed  transport.Identity
+		code     transport.Code // zero if the dial succeeds
+		reason   string
+		getsData bool
+	}{
+		{"palisade://billing/1", listenerID, 0, "", true},
+		{"palisade://billing/member", listenerID, 0, "", true},
+		{"palisade://billing/3", listenerID, transport.CodeIdentity, "want palisade://billing/1", true},
+		{"palisade://search/1", listenerID, transport.CodeIdentity, "wrong cluster name", false},
+		{"palisade://search/1", transport.Identity{Cluster: "search", Node: 1}, transport.CodeCluster, "search", false},
+		{"palisade://billing/client/worker", listenerID, transport.CodeIdentity, "wrong certificate role", false},
+		{"palisade://billing/admin/worker", adminID, transport.CodeIdentity, "want a node", false},
+		{"palisade://billing/1 palisade://billing/client/worker", listenerID, transport.CodeIdentity, "2 node URI SANs", false},
+		{"palisade://billing/nonsense", listenerID, transport.CodeIdentity, "want palisade://billing/1", false},
+		{"spiffe://billing/1", listenerID, transport.CodeIdentity, "no node URI SAN", false},
+	} {
+		t.Run(c.uri, func(t *testing.T) {
+			withMutualTLS(t, func(t *testing.T, n *testNetwork) {
+				credentials := issueCredentials(t, n.ca, tlstest.CertSpec{URIs: strings.Fields(c.uri)})
+				var received transport.WireHello
+				n.rawListener(listenerAddress, func(raw net.Conn) {
+					conn := tls.Server(raw, rawTLS(credentials.Certificate))
+					if _, payload, err := transport.ReadFrame(conn); err == nil {
+						assert.NoError(t, cbor.Unmarshal(payload, &received))
+						_, _ = conn.Write(encodedHello(c.claimed))
+					}
+				})
+				_, _, err := n.dialer().Dial(t.Context(), listenerAddress, "raft", []byte("secret"))
+				if c.code == 0 {
+					require.NoError(t, err)
+				} else {
+					require.False(t, requireRejectedError(t, err, c.code, c.reason).ByPeer)
+				}
+				synctest.Wait()
+				require.Equal(t, c.getsData, received.Data != nil)
+			})
+		})
+	}
+}
+
+func TestHandshake_RejectsForeignTLS(t *testing.T) {
+	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
+		listener := n.listener(forbiddenHandler(t))
+		for i, c := range []struct {
+			change func(*tls.Config)
+			logged string
+			code   transport.Code // of a dial to such a listener; zero if the case does not apply
+		}{
+			{func(c *tls.Config) { c.Certificates = nil }, "didn't provide a certificate", 0},
+			{func(c *tls.Config) { c.MaxVersion = tls.VersionTLS12 }, "unsupported versions", transport.CodeHandshake},
+			{func(c *tls.Config) { c.NextProtos = []string{"palisade/2"} }, "unsupported application protocols", transport.CodeProtocol},
+			{func(c *tls.Config) { c.NextProtos = nil }, "does not support the protocol palisade/1", transport.CodeProtocol},
+			{func(c *tls.Config) { c.NextProtos = slices.Repeat([]string{strings.Repeat("x", 200)}, 200) }, "TLS handshake exceeds", 0},
+		} {
+			time.Sleep(transport.LogInterval)
+			config := rawTLS(n.credentials(dialerID).Certificate)
+			c.change(config)
+			_, err := io.ReadAll(tls.Client(n.rawDial(strangerAddress), config))
+			synctest.Wait()
+			require.Equal(t, 1, listener.logged(c.logged), "%s; the dialer got %v", c.logged, err)
+			if c.code != 0 {
+				address := fmt.Sprintf("10.0.1.%d:7400", i)
+				n.rawListener(address, func(conn net.Conn) { _ = tls.Server(conn, config).Handshake() })
+				requireRejectedError(t, listener.dialError(t, address), c.code, "")
+			}
+		}
+	})
+}
+
+func TestHandshake_MalformedRequest(t *testing.T) {
+	frame := func(kind byte, payload []byte) string {
+		return transport.ProtocolName + string(transport.AppendFrame(nil, transport.FrameType(kind), payload))
+	}
+	withPlaintext(t, func(t *testing.T, n *testNetwork) {
+		n.listener(forbiddenHandler(t))
+		for _, c := range []struct {
+			data   string
+			code   transport.Code
+			reason string
+		}{
+			{"GET / HTTP/1.1\r\n\r\n", transport.CodeHandshake, "invalid preface"},
+			{"palisade/2", transport.CodeProtocol, "does not support the protocol"},
+			{transport.ProtocolName + strings.Repeat("\xff", 9), transport.CodeHandshake, "size 4294967295 exceeds limit 4096"},
+			{transport.ProtocolName + "\x01\x00\x00\x00\x00\x01\x02\x03\x04", transport.CodeHandshake, "checksum mismatch"},
+			{frame(1, make([]byte, 4097)), transport.CodeHandshake, "size 4097"},
+			{frame(1, nil), transport.CodeHandshake, "malformed hello"},
+			{frame(2, nil), transport.CodeHandshake, "malformed rejection"},
+			{frame(3, []byte("data")), transport.CodeHandshake, "first frame has type 3"},
+		} {
+			conn := n.rawDial(strangerAddress)
+			mustWrite(t, conn, []byte(c.data))
+			requireRejectionFrame(t, conn, c.code, c.reason)
+		}
+	})
+}
+
+func TestHandshake_MalformedReply(t *testing.T) {
+	rejection := mustMarshal(transport.WireRejection{Code: 300, Reason: "a\nb" + strings.Repeat("x", 1000)})
+	for _, c := range []struct {
+		data []byte
+		want error
+		text string
+	}{
+		{nil, transport.ErrUnreachable, "EOF"},
+		{encodedHello(listenerID)[:12], transport.ErrUnreachable, "unexpected EOF"},
+		{[]byte("HTTP/1.1 400 Bad Request\r\n\r\n"), transport.ErrRejected, "malformed frame"},
+		{transport.AppendFrame(nil, transport.FrameHello, []byte("hello")), transport.ErrRejected, "malformed hello"},
+		{transport.AppendFrame(nil, transport.FrameHeartbeat, nil), transport.ErrRejected, "want a hello"},
+		{transport.AppendFrame(nil, transport.FrameRejection, rejection), transport.ErrRejected, "a bxxx"},
+		{encodedHello(clientID), transport.ErrRejected, "want a node"},
+		{encodedHello(transport.Identity{Cluster: "search", Node: 1}), transport.ErrRejected, "cluster name mismatch"},
+	} {
+		withPlaintext(t, func(t *testing.T, n *testNetwork) {
+			n.rawListener(listenerAddress, func(conn net.Conn) {
+				_, _ = conn.Write(c.data)
+				_ = conn.(interface{ CloseWrite() error }).CloseWrite()
+			})
+			err := n.dialer().dialError(t, listenerAddress)
+			require.ErrorIs(t, err, c.want)
+			require.ErrorContains(t, err, c.text)
+			require.Less(t, len(err.Error()), 600)
+		})
+	}
+}
+
+// A peer chooses the code and the text of its rejection, but not how much is logged.
+func TestListener_RateLimitsWarnings(t *testing.T) {
+	withPlaintext(t, func(t *testing.T, n *testNetwork) {
+		listener := n.listener(forbiddenHandler(t))
+		reject := func(code transport.Code) {
+			payload := mustMarshal(transport.WireRejection{Code: code, Reason: strings.Repeat("x", 4000)})
+			mustWrite(t, n.rawDial(strangerAddress), transport.AppendFrame([]byte(transport.ProtocolName), transport.FrameRejection, payload))
+			synctest.Wait()
+		}
+		for code := range transport.Code(100) {
+			reject(256 + code)
+		}
+		require.Equal(t, 1, listener.logged("connection rejected"))
+		require.Less(t, len(listener.log.String()), 1000)
+		time.Sleep(transport.LogInterval)
+		reject(256)
+		require.Equal(t, 1, listener.logged("skipped=99"))
+	})
+}
+
+// FuzzListener sends arbitrary bytes to a listener, which must close the connection and stay usable.
+func FuzzListener(f *testing.F) {
+	plain := slices.Concat([]byte(transport.ProtocolName), encodedHello(dialerID))
+	rejection := mustMarshal(transport.WireRejection{Code: 300, Reason: "no"})
+	for _, secure := range []bool{false, true} {
+		f.Add(secure, transport.AppendFrame(slices.Clone(plain), transport.FrameData, []byte("ping")))
+		f.Add(secure, transport.AppendFrame([]byte(transport.ProtocolName), transport.FrameRejection, rejection))
+		f.Add(secure, tlstest.ClientHello(f, rawTLS(tls.Certificate{})))
+	}
+	f.Fuzz(func(t *testing.T, secure bool, data []byte) {
+		run := withPlaintext
+		if secure {
+			run = withMutualTLS
+		}
+		run(t, func(t *testing.T, n *testNetwork) {
+			listener := n.listener(func(r *transport.Request) {
+				assert.Equal(t, "billing", r.Peer.Cluster)
+				assert.False(t, secure && r.Service != "echo", "accepted without a certificate")
+				echoHandler(r)
+			})
+			conn := n.rawDial(strangerAddress)
+			mustWrite(t, conn, data)
+			require.NoError(t, conn.SetDeadline(time.Now().Add(time.Minute)))
+			_, err := io.Copy(io.Discard, conn)
+			require.NoError(t, err)
+			require.True(t, utf8.ValidString(listener.log.String()))
+			requireEchoes(t, n.dialer().mustDial(t, listenerAddress))
+		})
+	})
+}
