@@ -17,6 +17,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/wiretest"
 	sm "github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -56,10 +57,12 @@ var badRequests = map[string]struct {
 }{
 	"empty":           {nil, "protocol violation"},
 	"not_cbor":        {[]byte{0xff}, "protocol violation"},
-	"huge_length":     {[]byte("\xa1\x65Batch\x5b\x00\xff\xff\xff\xff\xff\xff\xff"), "protocol violation"},
-	"two_requests":    {marshal(wire.Request{Op: wire.OpPing}, wire.Request{Op: wire.OpPing}), "protocol violation"},
-	"oversized":       {marshal(wire.Request{Op: wire.OpPing, Batch: make([]byte, wire.MaxRequestBytes)}), ""},
-	"unknown_op":      {marshal(wire.Request{Op: 99, Group: 1}), "unknown request type 99"},
+	"huge_length":     {[]byte("\xa1\x05\x5b\x00\xff\xff\xff\xff\xff\xff\xff"), "protocol violation"},
+	"two_requests":    {marshal(wire.Request{Op: wire.OpDetach, Group: 1}, wire.Request{Op: wire.OpDetach, Group: 1}), "protocol violation"},
+	"oversized":       {marshal(wire.Request{Op: wire.OpDetach, Group: 1, Batch: make([]byte, wire.MaxRequestBytes)}), ""},
+	"unknown_op":      {marshal(wire.Request{Op: 99, Group: 1}), "upgrade the member"},
+	"unknown_field":   {marshal(map[int]any{1: wire.OpPropose, 2: 1, 99: true}), "upgrade the member"},
+	"no_op":           {marshal(wire.Request{Group: 1}), "unknown request type 0"},
 	"group_zero":      {marshal(wire.Request{Op: wire.OpAttach}), "unknown group 0"},
 	"group_too_high":  {marshal(wire.Request{Op: wire.OpPropose, Group: 3}), "unknown group 3"},
 	"no_read_id":      {marshal(wire.Request{Op: wire.OpQuery, Group: 1}), "invalid read ID"},
@@ -67,7 +70,7 @@ var badRequests = map[string]struct {
 	"long_prefix":     {queryFrame(protocol.Query{List: &protocol.Range{Prefix: longKey, Limit: 1}}), "too large"},
 	"negative_limit":  {queryFrame(protocol.Query{List: &protocol.Range{Limit: -1}}), "malformed"},
 	"long_list":       {queryFrame(protocol.Query{List: &protocol.Range{Limit: protocol.MaxPageItems + 1}}), "too large"},
-	"many_queues":     {queryFrame(protocol.Query{WaitQueues: make([]sm.LeaseID, protocol.MaxWaitQueues+1)}), "too large"},
+	"many_queues":     {queryFrame(protocol.Query{WaitQueues: make([]sm.LeaseID, protocol.MaxWaitQueues+1)}), "exceeded max number of elements"},
 	"long_revoke_key": {revokeFrame(longKey, "r"), "too large"},
 	"long_reason":     {revokeFrame("k", strings.Repeat("r", sm.MaxReasonBytes+1)), "too large"},
 	"control_reason":  {revokeFrame("k", "\x1b[2J"), "malformed"},
@@ -93,10 +96,10 @@ func TestServer_BadRequestClosesOnlyItsConnection(t *testing.T) {
 	for name, tc := range badRequests {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(f *fixture) {
-				good, bad := f.connect(victim), f.connect(attacker)
-				f.must(bad.stream.Send(tc.frame))
+				good, bad := f.connect(victim), f.rawSession(attacker)
+				_ = bad.Send(tc.frame) // fails if the server disconnects before it has read all
 				f.contains(&f.log, tc.log)
-				f.equal("closed", bad.Err() != nil, true)
+				f.equal("clients", f.server.Clients(), 1)
 				f.equal("proposals", f.host.Proposals.Load(), int64(2))
 				good.commit()
 			})
@@ -110,21 +113,21 @@ func FuzzServer(f *testing.F) {
 	for _, tc := range badRequests {
 		f.Add(tc.frame[:min(len(tc.frame), 1024)])
 	}
-	for op := wire.OpPing; op <= wire.OpCancel; op++ {
+	for op := wire.OpAttach; op <= wire.OpCancel; op++ {
 		r := wire.Request{Op: op, Group: 1, ID: 1, Query: protocol.Query{Key: key(1, 0), MaxWaiters: -1, Linearizable: true}}
 		f.Add(append(proposal(2, attacker, acquire(1, key(1, 0))), marshal(r, r)...))
 	}
-	for _, r := range []protocol.AdminRequest{{}, {Stale: true}, filled[protocol.AdminRequest]()} {
+	for _, r := range []protocol.AdminRequest{{}, {Stale: true}, wiretest.Filled[protocol.AdminRequest]()} {
 		f.Add(marshal(wire.Request{Op: wire.OpAdmin, Group: 1, ID: 1, Admin: &r}, wire.Request{Op: wire.OpCancel, Group: 1, ID: 1}))
 	}
 	f.Add(proposal(1, attacker, sm.Release{Seq: 1})) // the victim's session
 	f.Fuzz(func(t *testing.T, data []byte) {
 		run(t, func(f *fixture) {
-			good, bad := f.connect(victim), f.connect(attacker)
+			good, bad := f.connect(victim), f.rawSession(attacker)
 			good.commit(acquire(1, key(1, 0)))
 			for len(data) > 0 {
-				rest, _ := wire.Decoder.UnmarshalFirst(data, new(cbor.RawMessage)) // nil if malformed
-				_ = bad.stream.Send(data[:len(data)-len(rest)])
+				rest, _ := cbor.UnmarshalFirst(data, new(cbor.RawMessage)) // nil if malformed
+				_ = bad.Send(data[:len(data)-len(rest)])
 				data = rest
 			}
 			for _, events := range good.take() {
@@ -152,26 +155,16 @@ func TestServer_BadHello(t *testing.T) {
 		hello  any
 		log    string
 	}{
-		"version":            {"app", wire.Hello{Version: 9}, "client has protocol version 9, member has 1"},
-		"version_and_format": {"app", map[string]int{"Version": 9, "Secret": 1}, "client has protocol version 9, member has 1"},
-		"malformed":          {"app", "hello", "protocol violation"},
-		"instance":           {"app", wire.Hello{Version: wire.Version, Instance: "a\nb"}, "instance name"},
-		"long_name":          {strings.Repeat("a", sm.MaxNameBytes+1), wire.Hello{Version: wire.Version}, "client name"},
-		"silent":             {"app", nil, ""},
+		"malformed": {"app", "hello", "protocol violation"},
+		"instance":  {"app", wire.Hello{Instance: "a\nb"}, "instance name"},
+		"long_name": {strings.Repeat("a", sm.MaxNameBytes+1), wire.Hello{}, "client name"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(f *fixture) {
-				s, err := f.dialer(tc.client).DialStream(f.Context(), fakehost.Address(1))
-				f.must(err)
-				if tc.hello != nil {
-					f.must(wire.Send(s, tc.hello))
-				}
-				time.Sleep(helloTimeout)
+				_, welcome := f.hello(transport.Identity{Client: tc.client}, tc.hello)
+				f.contains(welcome.Error, tc.log)
 				f.contains(&f.log, tc.log)
 				f.equal("clients", f.server.Clients(), 0)
-				var w wire.Welcome
-				_ = wire.Receive(s, wire.MaxHelloBytes, &w)
-				f.equal("reports its version", w.Version == wire.Version, strings.HasPrefix(name, "version"))
 			})
 		})
 	}
@@ -190,7 +183,7 @@ func TestServer_ConnectionLimits(t *testing.T) {
 			_, err = f.dial(name, 1, wire.Secret{})
 			f.contains(err, "raise ClientLimits.MaxConnections")
 		}
-		member := f.network.Dialer(transport.Identity{Cluster: fakehost.Name, Node: 2}, "member")
+		member := f.endpoint(transport.Identity{Node: 2})
 		_, err := remote.Dial(f.Context(), member, fakehost.Address(1), wire.Secret{}, "")
 		f.must(err)
 		last.Close()
@@ -220,7 +213,6 @@ func TestServer_OpensSessionWithClientLimits(t *testing.T) {
 // proposal or linearizable read.
 func TestServer_FloodIsBounded(t *testing.T) {
 	for name, r := range map[string]wire.Request{
-		"ping":          {Op: wire.OpPing},
 		"attach":        {Op: wire.OpAttach},
 		"propose":       {Op: wire.OpPropose},
 		"query":         {Op: wire.OpQuery, Query: protocol.Query{Key: key(1, 0)}},
@@ -278,7 +270,7 @@ func TestServer_ProposalsWaitForLaggingReplica(t *testing.T) {
 			s := f.raw(wire.Secret{3})
 			f.must(s.Send(proposal(3, wire.Secret{3}, large...)))
 			time.Sleep(2 * time.Second)
-			f.must(s.Close())
+			s.Close()
 		}
 		bulk.Propose(1, encodeBatch(bulk.next(large...)), 0, nil)
 		bulk.Propose(1, encodeBatch(bulk.next()), 0, nil)
@@ -300,7 +292,7 @@ func TestServer_DisconnectsClientThatStopsReading(t *testing.T) {
 				good, slow := f.connect(victim), f.connect(attacker)
 				slow.commit(acquire(1, key(1, 0)))
 				f.must(wire.Send(f.raw(attacker), wire.Request{Op: wire.OpAttach, Group: 1}))
-				for i := range maxEventBytes / wire.ItemBytes {
+				for i := range 2 * maxEventBytes / wire.ItemBytes {
 					if i%100 == 0 {
 						good.commit()
 					}
@@ -396,8 +388,7 @@ func TestServer_PageIsBounded(t *testing.T) {
 func TestServer_OnlyNodesAndAdminsChangeMembership(t *testing.T) {
 	run(t, func(f *fixture) {
 		for by, peer := range map[string]transport.Identity{"": {Client: "app"}, `admin "ops"`: {Client: "ops", Admin: true}, "node 2": {Node: 2}} {
-			peer.Cluster = fakehost.Name
-			conn, err := remote.Dial(f.Context(), f.network.Dialer(peer, "peer"), fakehost.Address(1), wire.Secret{}, "")
+			conn, err := remote.Dial(f.Context(), f.endpoint(peer), fakehost.Address(1), wire.Secret{}, "")
 			f.must(err)
 			go conn.Run(nil, nil)
 			result, err := conn.Admin(f.Context(), protocol.AdminRequest{Change: catalog.Change{Op: catalog.OpRemove, Node: 3, By: "forged"}})
@@ -417,11 +408,10 @@ func TestServer_OnlyNodesAndAdminsChangeMembership(t *testing.T) {
 func TestServer_OnlyNodesAndAdminsRevoke(t *testing.T) {
 	run(t, func(f *fixture) {
 		for by, peer := range map[string]transport.Identity{"": {Client: "app"}, "client ops/pod": {Client: "ops", Admin: true}, "node 2": {Node: 2}} {
-			peer.Cluster = fakehost.Name
-			conn, err := remote.Dial(f.Context(), f.network.Dialer(peer, "peer"), fakehost.Address(1), wire.Secret{}, "pod")
+			conn, err := remote.Dial(f.Context(), f.endpoint(peer), fakehost.Address(1), wire.Secret{}, "pod")
 			f.must(err)
 			go conn.Run(nil, nil)
-			result, err := conn.Admin(f.Context(), filled[protocol.AdminRequest]())
+			result, err := conn.Admin(f.Context(), wiretest.Filled[protocol.AdminRequest]())
 			f.must(err)
 			got := f.host.LastChange.Swap(nil)
 			f.equal("refused", got == nil, by == "")

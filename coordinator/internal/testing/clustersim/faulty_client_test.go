@@ -102,7 +102,8 @@ var misuses = []misuse{
 		_ = stream.Send(frame)
 		_ = wire.Send(stream, wire.Request{Op: wire.OpQuery, Group: c.group, ID: 1})
 		var response wire.Response
-		return wire.Receive(stream, transport.MaxFrameBytes, &response) == nil && response.ID == 1
+		frame, err = stream.Receive(transport.MaxFrameBytes)
+		return err == nil && wire.Decode(frame, &response) == nil && response.ID == 1
 	}},
 	{"service for members", func(c *faultyConn) bool {
 		service := workload.Pick(c.rng, protocol.ServiceRaft, protocol.ServiceSnapshot, protocol.ServiceReports)
@@ -229,10 +230,10 @@ type faultyConn struct {
 func (f *faultyClient) dial(ctx context.Context, address string, group statemachine.GroupID, admin bool) *faultyConn {
 	const maxEvents = 16 // a step causes fewer
 	self := transport.Identity{Cluster: clusterName, Client: faultyName, Admin: admin}
-	endpoint, err := transport.New(ctx, transport.Config{Identity: self, TLS: transport.Insecure, Network: f.r.network.Host(faultyName)})
+	tls := f.r.tlsFor(self, func() time.Time { return time.Time{} })
+	endpoint, err := transport.New(ctx, transport.Config{Identity: self, TLS: tls, Network: f.r.network.Host(faultyName)})
 	if err != nil {
-		f.r.report(err.Error())
-		return nil
+		return nil // ctx is done
 	}
 	context.AfterFunc(ctx, endpoint.Close)
 	conn, err := remote.Dial(ctx, endpoint, address, f.secret, "")

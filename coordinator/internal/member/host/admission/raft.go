@@ -17,9 +17,13 @@ import (
 // introduction is the data of each side in the handshake of a Raft or snapshot stream. The keys are
 // part of the wire format.
 type introduction struct {
-	Directory   catalog.DirectoryID `cbor:"1,keyasint"`
-	Incarnation uint64              `cbor:"2,keyasint"`
-	BootID      [16]byte            `cbor:"3,keyasint"`
+	Directory   catalog.DirectoryID `cbor:"1,keyasint,omitzero"`
+	Incarnation uint64              `cbor:"2,keyasint,omitzero"`
+	BootID      [16]byte            `cbor:"3,keyasint,omitzero"`
+}
+
+func (in introduction) start() datadir.Start {
+	return datadir.Start{Incarnation: in.Incarnation, BootID: in.BootID}
 }
 
 func (g *Gate) introduce() []byte {
@@ -40,7 +44,7 @@ func (g *Gate) admit(peer transport.Identity, data []byte) (introduction, *trans
 	if node == g.node || !g.cfg.Identity.State().Catalog.Admits(node, in.Directory) {
 		return in, reject(protocol.CodeDirectory, "data directory %s of node %d is not in the catalog", in.Directory, node)
 	}
-	return in, g.checkStart(node, in.Directory, datadir.Start{Incarnation: in.Incarnation, BootID: in.BootID})
+	return in, g.checkStart(node, in.Directory, in.start())
 }
 
 // DialRaft opens a stream to the Raft or snapshot service of a member. Each side admits the other
@@ -112,7 +116,7 @@ func (g *Gate) deliver(from introduction, stream *transport.Stream, service stri
 	switch {
 	case g.ctx.Err() != nil:
 		return errStopped
-	case s.Peers[from.Directory].BootID != from.BootID:
+	case s.Peers[from.Directory] != from.start():
 		return errOldStart
 	case g.raft == nil || s.Started == 0:
 		// Started is 0 until package host has recorded that the replicas have a log. Suppose that
