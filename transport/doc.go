@@ -32,23 +32,27 @@
 // A proxy can keep a connection open, and acknowledge its packets, without forwarding them. So
 // TCP cannot tell whether the peer is there. Each side of a stream sends a heartbeat every 2
 // seconds, and breaks the stream when Receive has waited 6 to 8 seconds for a byte. A Send that
-// makes no progress for 30 seconds also breaks it.
+// makes no progress for 30 seconds also breaks it. Progress is seen in units of a TLS record or a
+// write, so a stream that carries large frames needs about 3 KiB per second.
 //
 // A stream also breaks, within 2 seconds, when the peer's certificate expires or its CA is no longer
 // among the loaded roots.
 //
 // # Resource limits
 //
-// Unauthenticated peers can consume only bounded resources. A listener allows one
-// pending handshake for every four descriptors in RLIMIT_NOFILE, at least 128 and
-// at most 4096, and evicts the oldest one from the busiest source when more arrive.
-// Each is limited to 5 seconds and to 32 KiB of TLS handshake
-// messages, including certificates. Frame buffers grow as data arrives, regardless
-// of the declared length.
+// Unauthenticated peers can consume only bounded resources. A listener allows one pending handshake
+// for every four descriptors in RLIMIT_NOFILE, at least 128 and at most 4096, and evicts the oldest
+// one from the busiest source when more arrive. Frame buffers grow as data arrives, regardless of the
+// declared length.
 //
-// A listener runs at most GOMAXPROCS/2 (at least one) TLS key exchanges at once, and a process
-// runs at most 32 dials to one address at once. A dial that queues for half of the handshake's time
-// limit fails with [ErrUnreachable] and should be retried with backoff.
+// On both sides, a handshake is limited to 5 seconds, 32 KiB of TLS messages and 10 certificates. The
+// key exchange is X25519MLKEM768, X25519 or P-256. No key of the peer is used before a trusted CA's
+// signature on it has been verified.
+//
+// A listener computes at most GOMAXPROCS/2 (at least one) TLS handshakes at once. Those that do not
+// succeed get a quarter of one processor in total, and source addresses take turns. A process runs at
+// most 32 dials to one address at once. A dial that waits in either queue for half of its remaining
+// time fails with [ErrUnreachable], and should be retried with backoff.
 //
 // # Wire format
 //

@@ -199,14 +199,15 @@ func TestFlood_QueueIsBoundedByBacklog(t *testing.T) {
 	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
 		const backlog = 20
 		transport.SetBacklogLimit(t, backlog)
-		listener, _ := n.slowListener()
+		listener, key := n.slowListener()
 		hello := tlstest.ClientHello(t, rawTLS(tls.Certificate{}))
 		before := runtime.NumGoroutine()
 		for range 20 {
 			n.replay(strangerAddress, backlog, hello)
 			synctest.Wait()
 		}
-		require.Less(t, runtime.NumGoroutine()-before, 3*backlog+runtime.GOMAXPROCS(0))
+		require.Less(t, runtime.NumGoroutine()-before, 5*backlog+2*runtime.GOMAXPROCS(0))
+		require.LessOrEqual(t, int(key.signatures.Load()), runtime.GOMAXPROCS(0), "an eviction does not end a step")
 		require.Equal(t, 1, listener.logged("backlog full"))
 	})
 }

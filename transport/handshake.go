@@ -175,7 +175,9 @@ func (h *handshake) startServerTLS(ctx context.Context, steps *scheduled) error 
 		// Check for new credentials only after a valid ClientHello, so that
 		// garbage input causes no disk access.
 		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
-			return h.endpoint.credentials.serverConfig(ctx, h.certificate), nil
+			// An eviction cancels ctx. If that ended the wait for the private key, the signature
+			// would still be computed, but outside of the scheduler's limits.
+			return h.endpoint.credentials.serverConfig(h.endpoint.ctx, h.certificate), nil
 		},
 	})
 	err := conn.HandshakeContext(ctx)

@@ -90,6 +90,9 @@ func (p *pipe) competitorsLocked() int {
 func (p *pipe) rescheduleLocked() {
 	blackHoled := p.network.blackHoledLocked(p.link)
 	unlimited := p.network.faults[p.link].bytesPerSecond == 0
+	if unlimited {
+		p.busyUntil = time.Time{}
+	}
 	for i := range p.packets {
 		next := &p.packets[i]
 		if next.held && !blackHoled || next.limited && unlimited {

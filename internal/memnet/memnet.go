@@ -143,6 +143,7 @@ func (n *Network) Stall(from, to string) {
 		for c := range n.conns {
 			if c.out.link == (link{from, to}) {
 				c.out.stalled = true
+				c.out.changed.Broadcast() // a blocked write now succeeds
 			}
 		}
 	})

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"maps"
 	"math/rand/v2"
+	"net"
 	"os"
 	"runtime"
 	"slices"
@@ -338,7 +339,7 @@ func (a *attacker) attack(address string) {
 		}
 		a.Send(conn, noise)
 	case 1: // oversized plaintext frame
-		a.Send(conn, append([]byte("palisade\x01"), bytes.Repeat([]byte{0xff}, 8)...))
+		a.Send(conn, append([]byte("palisade/1"), bytes.Repeat([]byte{0xff}, 9)...))
 	case 2: // oversized TLS record
 		a.Send(conn, []byte{0x16, 3, 1, 0xff, 0xff})
 	case 3: // stalled handshake
@@ -377,7 +378,7 @@ func TestTLS_HostileConnections(t *testing.T) {
 	foreign := tlstest.NewCA(t).Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: "locktest", Node: 3})
 	pair, err := tls.LoadX509KeyPair(foreign.CertFile, foreign.KeyFile)
 	require.NoError(t, err)
-	foreignTLS := &tls.Config{Certificates: []tls.Certificate{pair}, InsecureSkipVerify: true, NextProtos: []string{"palisade-messages/1"}}
+	foreignTLS := &tls.Config{Certificates: []tls.Certificate{pair}, InsecureSkipVerify: true, NextProtos: []string{"palisade/1"}}
 
 	heap, goroutines := testutil.HeapBytes(), runtime.NumGoroutine()
 	clients := tlstest.NewHostileClients(t, 300)
@@ -426,6 +427,87 @@ func TestTLS_HostileConnections(t *testing.T) {
 		return runtime.NumGoroutine() <= goroutines+8 // Raft and the transport start a few on demand
 	})
 	require.Less(t, testutil.HeapBytes(), heap+16<<20)
+}
+
+// replayClientHello sends hello on count connections at once, and waits until the member at address
+// has answered or closed each.
+func replayClientHello(clients *tlstest.HostileClients, address string, hello []byte, count int) {
+	var conns []net.Conn
+	for range count {
+		if conn := clients.Dial(address); conn != nil {
+			conns = append(conns, conn)
+		}
+	}
+	for _, conn := range conns {
+		_, _ = conn.Write(hello)
+	}
+	for _, conn := range conns {
+		_, _ = conn.Read(make([]byte, 1))
+		conn.Close()
+	}
+}
+
+// The replays come from the members' own address, and each makes a member sign. The test loads the
+// processors, so it does not run in parallel.
+func TestTLS_ReplayedClientHellos(t *testing.T) {
+	testutil.Integration(t)
+	const replays, warning = 1000, "TLS handshakes are being throttled"
+	ca := tlstest.NewCA(t)
+	var logs testutil.Buffer
+	c := newTCPCluster(t,
+		locktest.WithLogger(slog.New(slog.NewTextHandler(&logs, nil))),
+		locktest.WithConfig(func(node int, cfg *member.Config) {
+			cfg.TLS = ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: "locktest", Node: uint64(node)})
+		}))
+	connect := func() *coordinator.Coordinator {
+		return c.AddClient(func(cfg *coordinator.ClientConfig) {
+			cfg.Name = ""
+			cfg.TLS = ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: "locktest", Client: "worker"})
+			cfg.TTL = realTimeTTL
+		}).Coordinator()
+	}
+	var held []*coordinator.Lease
+	acquire := func(co *coordinator.Coordinator) {
+		lease, err := co.Acquire(harness.Context(t), fmt.Sprint("held ", len(held)))
+		require.NoError(t, err)
+		held = append(held, lease)
+	}
+	for _, n := range c.Nodes() {
+		acquire(n.Coordinator())
+	}
+	acquire(connect())
+
+	hello := tlstest.ClientHello(t, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"palisade/1"}})
+	clients := tlstest.NewHostileClients(t, 0)
+	start := time.Now()
+	var stopped atomic.Bool
+	var flood sync.WaitGroup
+	stop := func() {
+		stopped.Store(true)
+		flood.Wait()
+	}
+	defer stop()
+	for _, n := range c.Nodes() {
+		flood.Go(func() {
+			for !stopped.Load() {
+				replayClientHello(clients, n.Address(), hello, replays)
+			}
+		})
+	}
+	poll(t, "a warning", func() bool { return strings.Contains(logs.String(), warning) })
+	acquire(connect())
+	stop()
+
+	for _, lease := range held {
+		require.NoError(t, lease.Err())
+		require.NoError(t, lease.Release(harness.Context(t)))
+	}
+	for _, n := range c.Nodes() {
+		s := n.Counters()
+		require.Zero(t, s.LostRenewalTimeout+s.LostExpired+s.Expiries, "node %d", n.ID())
+	}
+	intervals := 1 + int(time.Since(start)/(10*time.Second))
+	require.LessOrEqual(t, strings.Count(logs.String(), warning), len(c.Nodes())*intervals)
 }
 
 // Nodes that disagree on the bootstrap config must not form two clusters. They
