@@ -363,7 +363,10 @@ func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream *transport.Stre
 
 	var request message
 	var sent *catalog.Catalog
-	for g.beginExchange(p) {
+	// A new stream always gets one exchange. Suppose that this node has rejected the peer's previous
+	// process, so each request of the new one sets p.redial. If this node closed the stream at once,
+	// the peer would react with another request, which arrives during the next dial, and so on.
+	for first := true; g.beginExchange(p) || first; first = false {
 		timeout := time.AfterFunc(exchangeTimeout, func() { fail(errNoResponse) })
 		if err := g.send(stream, request); err != nil {
 			fail(err)

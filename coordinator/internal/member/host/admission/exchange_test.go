@@ -229,3 +229,30 @@ func FuzzMessage(f *testing.F) {
 		require.Equal(t, m.Catalog.Encode(), stored.Encode())
 	})
 }
+
+// A node has rejected a copy of a peer's directory. It must notice that the peer has restarted with
+// an empty one, although each of its dials takes long enough for another request to arrive.
+func TestExchange_RequestsDuringEveryDial(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		const oneWay = 20 * time.Millisecond
+		cl.network.Delay(address(1), address(2), oneWay, oneWay)
+		cl.network.Delay(address(2), address(1), oneWay, oneWay)
+		one := cl.start(1)
+		backup := cl.copyDir(2)
+		cl.start(2).stop()
+		restored := cl.startAt(2, backup, address(2))
+		require.Equal(t, protocol.CodeDuplicateNode, one.Rejection(2).Code)
+
+		// Node 2 restarts before node 1 has seen a refused dial, which would replace the rejection.
+		cl.network.BlackHole(address(1), address(2))
+		restored.stop()
+		cl.startAt(2, t.TempDir(), address(2))
+		cl.network.Heal(address(1), address(2))
+		cl.network.Delay(address(1), address(2), oneWay, oneWay)
+		for range time.Second / oneWay {
+			one.observeRequest(2, catalog.Report{Address: address(2)})
+			time.Sleep(oneWay)
+		}
+		require.Equal(t, protocol.CodeDirectory, one.Rejection(2).Code)
+	})
+}
