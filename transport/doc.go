@@ -43,7 +43,7 @@
 // Unauthenticated peers can consume only bounded resources. A listener allows one pending handshake
 // for every four descriptors in RLIMIT_NOFILE, at least 128 and at most 4096, and evicts the oldest
 // one from the busiest source when more arrive. Frame buffers grow as data arrives, regardless of the
-// declared length.
+// declared length, and [Stream.ReceiveMetered] lets a service count them.
 //
 // On both sides, a handshake is limited to 5 seconds, 32 KiB of TLS messages and 10 certificates. The
 // key exchange is X25519MLKEM768, X25519 or P-256. No key of the peer is used before a trusted CA's

@@ -192,7 +192,9 @@ func (h *handshake) startServerTLS(ctx context.Context, steps *scheduled) error 
 		return h.classify(err)
 	}
 	steps.refund()
-	return h.finishTLS(ctx, conn)
+	err = h.finishTLS(ctx, conn)
+	h.conn = serverConn{Conn: conn, input: limited}
+	return err
 }
 
 var errPlaintextPeer = errors.New("plaintext connection to a TLS listener")

@@ -14,6 +14,8 @@ const (
 	// handshakeReadBytes holds a ClientHello. crypto/tls reads in smaller parts, each of which would
 	// otherwise wait for the scheduler.
 	handshakeReadBytes = 4 << 10
+	// maxRecordBytes holds the largest TLS record, and a few key updates.
+	maxRecordBytes = 18 << 10
 )
 
 // keyExchanges omits P-384 and P-521. They take up to milliseconds, and the peer gets to choose.
@@ -32,7 +34,7 @@ type handshakeConn struct {
 	steps    *scheduled // nil on a dialer
 	finished bool
 
-	received int
+	received int // in the handshake, and afterwards in the current call of serverConn.Read
 	buffer   []byte
 	unread   []byte // in buffer
 	unsent   []byte
@@ -42,7 +44,7 @@ type handshakeConn struct {
 func (c *handshakeConn) Read(p []byte) (int, error) {
 	if len(c.unread) == 0 {
 		if c.finished {
-			return c.Conn.Read(p)
+			return c.readRecord(p)
 		}
 		if err := c.fill(); err != nil {
 			return 0, err
@@ -105,9 +107,36 @@ func (c *handshakeConn) endStep() error {
 	return err
 }
 
-// finish removes the limits.
+// finish removes the limits of the handshake.
 func (c *handshakeConn) finish() {
 	_ = c.endStep() // the last step writes at most an alert
 	c.finished = true
 	c.buffer = nil
+}
+
+// readRecord reads after the handshake. On a listener, it applies the limit of serverConn.
+func (c *handshakeConn) readRecord(p []byte) (int, error) {
+	if c.steps == nil {
+		return c.Conn.Read(p)
+	}
+	if c.received >= maxRecordBytes {
+		return 0, fmt.Errorf("more than %d bytes of TLS input without data", maxRecordBytes)
+	}
+	n, err := c.Conn.Read(p[:min(len(p), maxRecordBytes-c.received)])
+	c.received += n
+	return n, err
+}
+
+// serverConn is a listener's TLS connection after its handshake. It limits the input that one Read
+// may consume. Otherwise a client could send most of a handshake message of 256 KiB on each of its
+// connections, and crypto/tls would buffer that where no limit counts it.
+type serverConn struct {
+	*tls.Conn
+	input *handshakeConn
+}
+
+// Read implements io.Reader.
+func (c serverConn) Read(p []byte) (int, error) {
+	c.input.received = 0
+	return c.Conn.Read(p)
 }
