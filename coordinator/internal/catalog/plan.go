@@ -84,7 +84,12 @@ func (c *Catalog) updateMember(m *Member, reports Reports) {
 	if m.Address == report.Address {
 		return
 	}
-	if _, taken := c.memberAt(report.Address); !taken {
+	// Only a running member keeps its address from being taken. If two members exchange
+	// addresses, the catalog still lists each of them at the new address of the other.
+	taken := slices.ContainsFunc(c.Members, func(other Member) bool {
+		return other.ID != m.ID && reports.Running(other) && hostport.Equal(reports[other.ID].Address, report.Address)
+	})
+	if !taken {
 		m.Address = report.Address
 	}
 }

@@ -52,12 +52,15 @@ type cluster struct {
 	recovery  catalog.Recovery
 	delay     time.Duration // before each membership step
 	configure func(*Config)
+	// networkAt returns the network of a process with the given address.
+	networkAt func(address string) transport.Network
 }
 
 // withCluster runs test with a fake clock, which also detects leaked goroutines.
 func withCluster(t *testing.T, test func(*testing.T, *cluster)) {
 	synctest.Test(t, func(t *testing.T) {
 		cl := &cluster{t: t, root: t.TempDir(), network: memnet.New(1), nodes: map[nodeID]*testNode{}, peers: []nodeID{1, 2, 3}}
+		cl.networkAt = func(address string) transport.Network { return cl.network.Host(address) }
 		defer func() { cl.stop(slices.Collect(maps.Keys(cl.nodes))...) }()
 		test(t, cl)
 	})
@@ -79,7 +82,7 @@ func (cl *cluster) dir(id nodeID) string { return filepath.Join(cl.root, fmt.Spr
 
 // endpoint returns the endpoint of a process at an address. The caller must close it.
 func (cl *cluster) endpoint(self transport.Identity, at string) *transport.Endpoint {
-	endpoint, err := transport.New(cl.t.Context(), transport.Config{Identity: self, TLS: transport.Insecure, Network: cl.network.Host(at)})
+	endpoint, err := transport.New(cl.t.Context(), transport.Config{Identity: self, TLS: transport.Insecure, Network: cl.networkAt(at)})
 	require.NoError(cl.t, err)
 	return endpoint
 }

@@ -21,7 +21,6 @@ import (
 )
 
 const (
-	exchangeTimeout = 5 * time.Second
 	// pollRetries is the time between the exchanges of a node that is not a member, in
 	// multiples of Config.RetryInterval.
 	pollRetries = 4
@@ -146,6 +145,7 @@ type peer struct {
 	finished   uint64                   // value of started when the last exchange ended
 	exchanged  wait.Signal              // broadcast when finished is set
 	address    string                   // where the peer last responded
+	displaced  bool                     // another peer has responded at address since; see Resolve
 	advertised string                   // address in the peer's last request
 	redial     bool                     // dial again, and try advertised first; see observeRequest
 	response   *catalog.Report          // nil if the last exchange failed
@@ -306,11 +306,23 @@ func isDown(err error) bool {
 }
 
 // dial tries each known address of p. If all fail, it returns the first rejection, or else
-// the error from the address at which p last responded.
+// the error from the address at which p last responded. Any other address that leads to another
+// node is just outdated, and does not count as a rejection.
+//
+// A node learns a peer's new address from the peer's request. If members exchange addresses, none
+// of them may know where to send that request. So until the catalog has its new address, a node
+// does two more things. It looks for p at its own previous address. And it sends a request to any
+// node that it reaches by mistake, which can then dial back.
 func (g *Gate) dial(ctx context.Context, p *peer) (_ *transport.Stream, address string, failure error) {
-	member, _ := g.cfg.Identity.State().Catalog.Member(p.node)
+	c := g.cfg.Identity.State().Catalog
+	member, _ := c.Member(p.node)
+	self, listed := c.Member(g.node)
 	g.mu.Lock()
 	addresses := []string{g.cfg.Addresses[p.node], p.advertised, member.Address, p.address}
+	moved := listed && self.Address != g.self.Address
+	if moved {
+		addresses = append(addresses, self.Address)
+	}
 	if p.redial {
 		addresses[0], addresses[1] = addresses[1], addresses[0]
 	}
@@ -327,7 +339,13 @@ func (g *Gate) dial(ctx context.Context, p *peer) (_ *transport.Stream, address 
 			if reached == uint64(p.node) {
 				return stream, address, nil
 			}
+			if moved {
+				_ = g.send(stream, message{}) // the next dial repeats it
+			}
 			stream.Close()
+			if address != p.address {
+				continue
+			}
 			err = about(reached, address, reject(protocol.CodeAddress, "address %s of node %d leads to node %d", address, p.node, reached))
 		}
 		if !errors.Is(failure, transport.ErrRejected) && (address == p.address || errors.Is(err, transport.ErrRejected)) {
@@ -347,10 +365,11 @@ func about(node uint64, address string, r *transport.RejectedError) error {
 	return r
 }
 
-var errNoResponse = fmt.Errorf("%w: no response for %v", transport.ErrUnreachable, exchangeTimeout)
-
 // exchangeLoop exchanges reports until the stream fails. It returns nil if p.redial asks for a
 // new stream.
+//
+// An exchange has no time limit, because a large catalog on a slow link can take any time. The
+// transport ends the stream if the peer becomes silent.
 func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream *transport.Stream, address string) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
@@ -361,7 +380,6 @@ func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream *transport.Stre
 	var request message
 	var sent *catalog.Catalog
 	for g.beginExchange(p) {
-		timeout := time.AfterFunc(exchangeTimeout, func() { fail(errNoResponse) })
 		if err := g.send(stream, request); err != nil {
 			fail(err)
 		}
@@ -370,7 +388,6 @@ func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream *transport.Stre
 		case response = <-responses:
 		case <-ctx.Done():
 		}
-		timeout.Stop()
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
@@ -512,6 +529,11 @@ func (g *Gate) record(p *peer, address string, response *catalog.Report, err err
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	if address != "" {
+		for _, other := range g.peers {
+			other.displaced = other != p && (other.displaced || other.address == address)
+		}
+	}
 	address = cmp.Or(address, p.address)
 	if address != p.address || (err == nil) != (p.err == nil) || !reflect.DeepEqual(report, p.report) {
 		g.cfg.OnChange()
@@ -587,13 +609,21 @@ func (g *Gate) Refresh(ctx context.Context, timeout time.Duration, selected func
 }
 
 // Resolve returns the address at which a peer last responded, or else the first to try.
+//
+// It fails if another peer has responded at that address since. Raft keeps one stream per
+// address. Suppose that node 2 stops and node 3 takes its address. The messages for both would
+// share a stream, and node 3 would close it at each message for node 2.
 func (g *Gate) Resolve(node catalog.NodeID) (string, error) {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
-	if p := g.peers[node]; p != nil {
-		return p.address, nil
+	p := g.peers[node]
+	switch {
+	case p == nil:
+		return "", fmt.Errorf("node %d is not a peer", node)
+	case p.displaced:
+		return "", fmt.Errorf("another member has taken the address %s of node %d", p.address, node)
 	}
-	return "", fmt.Errorf("node %d is not a peer", node)
+	return p.address, nil
 }
 
 // Unreachable reports whether a node is known to be unable to take part in Raft.

@@ -13,6 +13,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -225,5 +226,70 @@ func FuzzMessage(f *testing.F) {
 		stored, err := catalog.Decode(m.Catalog.Encode())
 		require.NoError(t, err)
 		require.Equal(t, m.Catalog.Encode(), stored.Encode())
+	})
+}
+
+// Only the transport decides whether a stream has failed. It sees each byte, and not only each message.
+func TestExchange_SlowLink(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		const bytesPerSecond = 4 << 10
+		one, two := cl.start(1), cl.start(2)
+		cl.network.Limit(address(2), address(1), bytesPerSecond)
+		report := two.Reports()[2]
+		report.Replicas = map[statemachine.GroupID]catalog.ReplicaReport{}
+		for group := range statemachine.GroupID(5000) {
+			report.Replicas[group+1] = catalog.ReplicaReport{ID: 2, Term: 1}
+		}
+		start := time.Now()
+		two.Publish(report)
+		for len(one.Reports()[2].Replicas) == 0 {
+			require.Less(t, time.Since(start), 5*time.Minute)
+			require.False(t, one.Unreachable(2) || two.Unreachable(1))
+			settle()
+		}
+		require.Greater(t, time.Since(start), 15*time.Second, "the report must take longer than any timeout")
+	})
+}
+
+// Node 2 stops, and node 3 takes its address.
+func TestResolve_AddressTakenByOtherMember(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		one := cl.start(1)
+		cl.start(2).stop()
+		cl.network.Partition(address(2), address(1)) // node 1 does not learn of the move
+		three := cl.startAt(3, cl.dirs[3], address(2))
+		for _, service := range []string{protocol.ServiceRaft, protocol.ServiceSnapshot} {
+			_, err := one.DialRaft(t.Context(), address(2), service)
+			require.Equal(t, protocol.CodeAddress, codeOf(err), service)
+		}
+
+		cl.network.HealAll()
+		settle()
+		got, err := one.Resolve(3)
+		require.NoError(t, err)
+		require.Equal(t, address(2), got)
+		stream, err := one.DialRaft(t.Context(), got, protocol.ServiceRaft)
+		require.NoError(t, err)
+		require.True(t, three.receives(stream))
+		_, err = one.Resolve(2)
+		require.Error(t, err, "messages for node 2 would share the stream to node 3")
+
+		cl.startAt(2, cl.dirs[2], address(3))
+		got, err = one.Resolve(2)
+		require.NoError(t, err)
+		require.Equal(t, address(3), got)
+
+		// The configured address of node 3 leads to node 2. That must not hide the exit of node 3.
+		three.stop()
+		require.NotZero(t, one.closedAt(3))
+	})
+}
+
+// Each node knows only its own new address, and no third node can pass it on.
+func TestExchange_TwoNodesExchangeAddresses(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		one := cl.startAt(1, cl.dirs[1], address(2))
+		two := cl.startAt(2, cl.dirs[2], address(1))
+		require.False(t, one.Unreachable(2) || two.Unreachable(1))
 	})
 }

@@ -49,6 +49,9 @@ func (g *Gate) admit(peer transport.Identity, data []byte) (introduction, *trans
 
 // DialRaft opens a stream to the Raft or snapshot service of a member. Each side admits the other
 // before it returns. The stream closes when the Gate stops.
+//
+// address must be a result of Resolve. DialRaft fails if it reaches any member but the one that
+// resolves to address, as it can after members have exchanged addresses.
 func (g *Gate) DialRaft(ctx context.Context, address, service string) (_ *transport.Stream, err error) {
 	if g.ctx.Err() != nil {
 		return nil, errStopped
@@ -58,9 +61,14 @@ func (g *Gate) DialRaft(ctx context.Context, address, service string) (_ *transp
 	if err != nil {
 		return nil, err
 	}
-	if _, rejected := g.admit(stream.Peer(), reply); rejected != nil {
+	reached := catalog.NodeID(stream.Peer().Node)
+	_, rejected := g.admit(stream.Peer(), reply)
+	if expected, _ := g.Resolve(reached); rejected == nil && expected != address {
+		rejected = reject(protocol.CodeAddress, "address %s now leads to node %d", address, reached)
+	}
+	if rejected != nil {
 		stream.Close()
-		return nil, about(stream.Peer().Node, address, rejected)
+		return nil, about(uint64(reached), address, rejected)
 	}
 	stream.CloseOnDone(g.ctx)
 	return stream, nil

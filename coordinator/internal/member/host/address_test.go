@@ -1,0 +1,132 @@
+package host
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"net"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+)
+
+// moves says whose address each member takes.
+type moves map[nodeID]nodeID
+
+// withMoves runs test for an exchange between two members and for one among three. restart restarts
+// the members that move, at once or one by one, and calls moved just before each starts.
+func withMoves(t *testing.T, test func(t *testing.T, cl *cluster, m moves, restart func(moved func(nodeID)))) {
+	for _, m := range []moves{{1: 2, 2: 1}, {1: 2, 2: 3, 3: 1}} {
+		for _, rolling := range []bool{false, true} {
+			t.Run(fmt.Sprintf("members=%d,rolling=%t", len(m), rolling), func(t *testing.T) {
+				withCluster(t, func(t *testing.T, cl *cluster) {
+					ids := cl.peers[:len(m)]
+					test(t, cl, m, func(moved func(nodeID)) {
+						if !rolling {
+							cl.stop(ids...)
+						}
+						for _, id := range ids {
+							for _, other := range []nodeID{id, m[id]} {
+								if rolling && other >= id && cl.nodes[other] != nil { // it still has its old address
+									cl.stop(other)
+								}
+							}
+							moved(id)
+							cl.start(id)
+							if rolling && len(cl.nodes) > 1 {
+								cl.requireServing()
+							}
+						}
+						cl.requireServing()
+					})
+				})
+			})
+		}
+	}
+}
+
+// requireServing asserts that the replicas of all running nodes soon have a quorum, and keep it.
+func (cl *cluster) requireServing() {
+	start := time.Now()
+	for id := range cl.nodes {
+		cl.waitReady(id)
+	}
+	require.Less(cl.t, time.Since(start), 6*election)
+	for range 20 {
+		time.Sleep(election / 10)
+		for id, n := range cl.nodes {
+			ctx, cancel := context.WithTimeout(cl.t.Context(), election/2)
+			err := n.syncCatalog(ctx)
+			cancel()
+			require.NoError(cl.t, err, "node %d", id)
+		}
+	}
+}
+
+func TestAddresses_Exchanged(t *testing.T) {
+	for _, updated := range []string{"all entries", "own entry"} {
+		t.Run(updated, func(t *testing.T) {
+			withMoves(t, func(t *testing.T, cl *cluster, m moves, restart func(func(nodeID))) {
+				cl.start(1, 2, 3)
+				cl.waitReady(1, 2, 3)
+				want := maps.Clone(cl.nodes[1].cfg.Peers)
+				for id, previous := range m {
+					want[id] = address(previous)
+				}
+				cl.configure = func(cfg *Config) {
+					cfg.Listen = want[cfg.Node]
+					cfg.Peers = want
+					if updated == "own entry" {
+						cfg.Peers = map[nodeID]string{cfg.Node: cfg.Listen}
+					}
+				}
+				restart(func(nodeID) {})
+				for _, n := range cl.nodes {
+					c := n.id.State().Catalog
+					require.Equal(t, want, addressesIn(c))
+					require.Equal(t, want, n.publisher.describe(c).Members)
+				}
+			})
+		})
+	}
+}
+
+func addressesIn(c *catalog.Catalog) map[nodeID]string {
+	addresses := map[nodeID]string{}
+	for _, m := range c.Members {
+		addresses[m.ID] = m.Address
+	}
+	return addresses
+}
+
+// The members keep their names, as the pods of a StatefulSet do.
+func TestAddresses_ExchangedBehindNames(t *testing.T) {
+	withMoves(t, func(t *testing.T, cl *cluster, m moves, restart func(func(nodeID))) {
+		var records sync.Map // name to IP address
+		setIP := func(id, host nodeID) { records.Store(fmt.Sprint("node-", id), fmt.Sprint("10.0.0.", host)) }
+		lookup := func(name string) string {
+			ip, _ := records.Load(name)
+			return ip.(string)
+		}
+		cl.network.SetLookup(func(_ context.Context, _, name string) ([]string, error) {
+			time.Sleep(time.Millisecond) // so a dial first reaches the previous address
+			return []string{lookup(name)}, nil
+		})
+		cl.configure = func(cfg *Config) { cfg.Listen = net.JoinHostPort(lookup(fmt.Sprint("node-", cfg.Node)), "1") }
+		for _, id := range cl.peers {
+			setIP(id, id)
+		}
+		cl.start(1, 2, 3)
+		cl.waitReady(1, 2, 3)
+		restart(func(id nodeID) { setIP(id, m[id]) })
+		for _, n := range cl.nodes {
+			c := n.id.State().Catalog
+			require.Equal(t, n.cfg.Peers, addressesIn(c))
+			require.Equal(t, n.cfg.Peers, n.publisher.describe(c).Members)
+		}
+	})
+}
