@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"time"
 
@@ -92,6 +93,13 @@ type StateEvent struct {
 
 	// Loss is set if To is StateLost.
 	Loss LossReason
+}
+
+// MarshalJSON implements [json.Marshaler]. It encodes Err as its message.
+func (e StateEvent) MarshalJSON() ([]byte, error) {
+	type withoutMethods StateEvent
+	e.Err = marshalable(e.Err)
+	return json.Marshal(withoutMethods(e))
 }
 
 // LateReleaseEvent reports the first Release of a lease that was already lost. The

@@ -210,12 +210,17 @@ func clusterInfo(name string, s catalog.Status, stale bool) topology.Cluster {
 		})
 	}
 	for i, g := range s.Groups {
+		var lags []topology.Lag
+		for _, l := range g.Lags {
+			lags = append(lags, topology.Lag{Node: NodeID(l.Replica.Node()), Entries: l.Entries, Stalled: l.Stalled()})
+		}
 		info.Groups = append(info.Groups, topology.Group{
 			Group:    i + 1,
 			Leader:   NodeID(g.Leader),
 			Voters:   convertIDs[NodeID](g.Voters),
 			Learners: convertIDs[NodeID](g.Learners),
 			Running:  g.Running,
+			Lags:     lags,
 		})
 	}
 	for _, p := range s.Pending {

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"encoding/json"
 	"errors"
 	"sync/atomic"
 	"time"
@@ -44,6 +45,48 @@ type Status struct {
 	Requeues          uint64 // waiters that lost their position because renewal failed
 	MemberSwitches    uint64 // times that a group switched to another member or connection
 	DroppedLogRecords uint64 // records of any level dropped because Logger was slow
+}
+
+// UnmarshalJSON implements [json.Unmarshaler]. A decoded error has only its message, so it matches
+// no other error.
+func (s *Status) UnmarshalJSON(data []byte) error {
+	// In each of these types, the strings hide the errors of the same name in the embedded struct.
+	type withoutMethods Status
+	var decoded struct {
+		withoutMethods
+		Err    string
+		Member *struct {
+			topology.MemberStatus
+			Err, DiskErr string
+		}
+		Peers []struct {
+			topology.PeerStatus
+			Err string
+		}
+	}
+	if err := json.Unmarshal(data, &decoded); err != nil {
+		return err
+	}
+	*s = Status(decoded.withoutMethods)
+	s.Err = errorWithMessage(decoded.Err)
+	if m := decoded.Member; m != nil {
+		s.Member = &m.MemberStatus
+		s.Member.Err = errorWithMessage(m.Err)
+		s.Member.DiskErr = errorWithMessage(m.DiskErr)
+	}
+	for _, p := range decoded.Peers {
+		p.PeerStatus.Err = errorWithMessage(p.Err)
+		s.Peers = append(s.Peers, p.PeerStatus)
+	}
+	return nil
+}
+
+// errorWithMessage returns nil if message is empty.
+func errorWithMessage(message string) error {
+	if message == "" {
+		return nil
+	}
+	return marshalable(errors.New(message))
 }
 
 // GroupStatus describes a Raft group as seen by the local replica. Unless Hosted is

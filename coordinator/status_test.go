@@ -1,6 +1,7 @@
 package coordinator_test
 
 import (
+	"context"
 	"encoding/json"
 	"net/http"
 	"net/http/httptest"
@@ -177,6 +178,40 @@ func TestStatus_JSONHasErrorMessages(t *testing.T) {
 			require.Contains(t, string(encoded), string(message))
 		}
 		require.ErrorIs(t, s.Member.DiskErr, coordinator.ErrDiskSpace)
+
+		s.Err, s.Member.Err = s.Peers[0].Err, s.Member.DiskErr
+		encoded, err = json.Marshal(s)
+		require.NoError(t, err)
+		var decoded coordinator.Status
+		require.NoError(t, json.Unmarshal(encoded, &decoded))
+		require.EqualError(t, decoded.Peers[0].Err, s.Peers[0].Err.Error())
+		require.NoError(t, decoded.Peers[1].Err)
+		again, err := json.Marshal(decoded)
+		require.NoError(t, err)
+		require.JSONEq(t, string(encoded), string(again))
+	})
+}
+
+func TestStateEvent_JSONHasErrorMessage(t *testing.T) {
+	encoded, err := json.Marshal(&coordinator.StateEvent{RequestMeta: coordinator.RequestMeta{Request: 7}, Err: coordinator.ErrLeaseLost})
+	require.NoError(t, err)
+	var fields map[string]any
+	require.NoError(t, json.Unmarshal(encoded, &fields))
+	require.Equal(t, coordinator.ErrLeaseLost.Error(), fields["Err"])
+	require.EqualValues(t, 7, fields["Request"])
+}
+
+func TestWaitReady_WipedMemberWithoutQuorum(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, n := memberRole.setup(t, 3, oneGroup)
+		c.Node(2).Kill()
+		n.Wipe()
+		n.Restart()
+		ctx, cancel := context.WithTimeout(t.Context(), 10*locktest.ElectionTimeout)
+		defer cancel()
+		err := n.Coordinator().WaitReady(ctx)
+		require.ErrorContains(t, err, "empty data directory")
+		require.NotContains(t, err.Error(), "raftnode")
 	})
 }
 

@@ -356,6 +356,16 @@ func TestOverview_MembershipProblems(t *testing.T) {
 	require.Equal(t, []string{"replace node 1", "no locks are granted during the recovery wait: 1m left"}, v.Node.Problems)
 }
 
+func TestOverview_StalledLocalReplica(t *testing.T) {
+	var v overview
+	v.setStatus(coordinator.Status{NodeID: 1, Groups: []coordinator.GroupStatus{{Group: 1, Leader: 2}}, Member: &topology.MemberStatus{Cluster: topology.Cluster{
+		Members: []topology.Member{{ID: 1, Problem: "node 1 is stalled"}},
+		Groups:  []topology.Group{{Lags: []topology.Lag{{Node: 1, Entries: 7, Stalled: true}, {Node: 3, Entries: 2}}}},
+	}}}, false)
+	require.Equal(t, []string{"node 1 is stalled"}, v.Node.Problems)
+	require.Equal(t, []string{"node 1 is stalled, 7 entries behind", "node 3 is catching up, 2 entries behind"}, v.Groups[0].Lags)
+}
+
 func TestOverview_ManyClients(t *testing.T) {
 	const clients = 4000
 	client := func(i int) coordinator.Process {

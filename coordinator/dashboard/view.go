@@ -101,6 +101,7 @@ type groupView struct {
 	// From the membership, if it is known.
 	Voters   []coordinator.NodeID `json:"voters,omitempty"`
 	Learners []coordinator.NodeID `json:"learners,omitempty"`
+	Lags     []string             `json:"lags,omitempty"` // the voters that do not keep up
 }
 
 // replicaView describes the local replica of a group.
@@ -387,7 +388,8 @@ func (v *overview) setMembership(s coordinator.Status, done bool) {
 	}
 	view := &membershipView{ClusterID: info.ID, Epoch: info.Epoch, Steps: len(info.Pending), Pending: []stepView{}}
 	for _, m := range info.Members {
-		if m.Problem != "" && m.ID != s.NodeID && !done { // Member.Err covers this node
+		shown := m.ID == s.NodeID && s.Member.Err != nil // by setStatus
+		if m.Problem != "" && !shown && !done {
 			v.problemf("%s", m.Problem)
 		}
 		for _, p := range s.Peers {
@@ -422,6 +424,9 @@ func (v *overview) setGroups(s coordinator.Status, done bool) {
 			v.problemf("group %d has no leader", g.Group)
 		}
 		group := groupView{ID: g.Group, Leader: uint64(g.Leader), Term: g.Term, Via: uint64(g.Via), Voters: info.Voters, Learners: info.Learners}
+		for _, l := range info.Lags {
+			group.Lags = append(group.Lags, l.String())
+		}
 		if g.Hosted {
 			if g.Via != s.NodeID && !done {
 				v.problemf("the local replica of group %d cannot serve requests; using node %d", g.Group, g.Via)

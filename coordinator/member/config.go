@@ -114,7 +114,8 @@ type Config struct {
 	// exits and its host refuses connections, the election starts at once.
 	//
 	// It must be a multiple of 50 ms from 100 ms to 1 minute, and the same on all
-	// nodes. The default is 1 second, or 100 ms for a node without a network.
+	// nodes. The default is 1 second, or 100 ms for a node without a network. A member whose
+	// value differs from most others logs a warning, and Coordinator.Cluster reports it.
 	ElectionTimeout time.Duration
 
 	// Limits bounds the size and number of requests.

@@ -272,14 +272,16 @@ var (
 	requeues       = desc("requeues_total", "Waiters that lost their queue position because renewal failed.")
 	switches       = desc("member_switches_total", "Times that a group switched to another member or connection.")
 
-	admitted      = desc("admitted", "Whether this node's data directory belongs to a member of the cluster (1 or 0).")
-	replaceNeeded = desc("needs_replacement", "Whether this member's data directory was lost or rolled back, and ReplaceMember is needed (1 or 0).")
-	clusterInfo   = desc("cluster_info", "Always 1. A recovery needs the values of the labels.", "cluster_id", "epoch")
-	members       = desc("members", "Members of the cluster, by state.", "state")
-	pendingSteps  = desc("membership_pending_steps", "Unfinished steps of membership changes and recovery.")
-	blockedSteps  = desc("membership_blocked_steps", "Pending steps that are waiting for a member or a quorum.")
-	groupVoters   = desc("group_voters", "Voting replicas of the group.", "group")
-	groupSpare    = desc("group_spare_voters", "Running voters beyond the group's quorum; negative without a quorum.", "group")
+	admitted       = desc("admitted", "Whether this node's data directory belongs to a member of the cluster (1 or 0).")
+	replaceNeeded  = desc("needs_replacement", "Whether this member's data directory was lost or rolled back, and ReplaceMember is needed (1 or 0).")
+	clusterInfo    = desc("cluster_info", "Always 1. A recovery needs the values of the labels.", "cluster_id", "epoch")
+	members        = desc("members", "Members of the cluster, by state.", "state")
+	pendingSteps   = desc("membership_pending_steps", "Unfinished steps of membership changes and recovery.")
+	blockedSteps   = desc("membership_blocked_steps", "Pending steps that are waiting for a member or a quorum.")
+	groupVoters    = desc("group_voters", "Voting replicas of the group.", "group")
+	groupSpare     = desc("group_spare_voters", "Running voters beyond the group's quorum; negative without a quorum.", "group")
+	replicaLag     = desc("replica_lag_entries", "Committed entries that a voter lacks; absent while it keeps up.", "group", "member")
+	replicaStalled = desc("replica_stalled", "Whether a voter that does not keep up is stalled (1) or catching up (0).", "group", "member")
 
 	certExpiry  = desc("certificate_expiry_timestamp_seconds", "Earliest expiry in this process's certificate chain, in Unix time.")
 	certRenewBy = desc("certificate_renew_by_timestamp_seconds", "Unix time after which renewal of the certificate or a CA is overdue.")
@@ -289,7 +291,7 @@ var (
 		requests, groupIsLeader, groupHasLeader, groupApplied, groupLeases, groupWaiters, groupDelays, groupQueue,
 		peerReachable, diskFree, slow, up, stopped, droppedLogs,
 		isClient, ready, clients, groupOpen, groupActive, groupRelayed, requeues, switches,
-		admitted, replaceNeeded, clusterInfo, members, pendingSteps, blockedSteps, groupVoters, groupSpare,
+		admitted, replaceNeeded, clusterInfo, members, pendingSteps, blockedSteps, groupVoters, groupSpare, replicaLag, replicaStalled,
 		certExpiry, certRenewBy, rootsExpiry,
 	}
 )
@@ -376,6 +378,11 @@ func collectMembership(info topology.Cluster, gauge func(*prometheus.Desc, float
 		group, quorum := strconv.Itoa(g.Group), len(g.Voters)/2+1
 		gauge(groupVoters, float64(len(g.Voters)), group)
 		gauge(groupSpare, float64(g.Running-quorum), group)
+		for _, l := range g.Lags {
+			member := strconv.FormatUint(uint64(l.Node), 10)
+			gauge(replicaLag, float64(l.Entries), group, member)
+			gauge(replicaStalled, boolToFloat(l.Stalled), group, member)
+		}
 	}
 }
 

@@ -78,8 +78,9 @@ type Member struct {
 	ID      NodeID
 	Address string
 	State   MemberState
-	// Problem is empty if the member is reachable and has its data directory. Otherwise it
-	// describes the problem and any command that fixes it.
+	// Problem is empty if the member is reachable, has its data directory and the cluster's
+	// election timeout, and has no stalled replica. Otherwise it describes the most serious
+	// problem and how to fix it.
 	Problem        string
 	Replicas       int    // groups in which the member votes
 	Leaders        int    // groups that it leads
@@ -92,7 +93,30 @@ type Group struct {
 	Leader   NodeID // 0 if unknown
 	Voters   []NodeID
 	Learners []NodeID // replicas that are catching up
-	Running  int      // voters that are reachable; a quorum is more than half of Voters
+	// Running is the number of voters that are reachable and acknowledge the leader's entries. A
+	// quorum is more than half of Voters.
+	Running int
+	Lags    []Lag // the voters that do not keep up, sorted by node
+}
+
+// Lag describes a voter that has been behind its leader, or has not responded to it, for about two
+// election timeouts.
+type Lag struct {
+	Node NodeID
+	// Entries is the number of committed log entries that the voter lacks. If it has never
+	// responded to the current leader, only the entries since the election count.
+	Entries uint64
+	// Stalled is false while the voter is catching up. Otherwise Member.Problem gives the cause.
+	Stalled bool
+}
+
+// String describes the lag in a few words.
+func (l Lag) String() string {
+	state := "catching up"
+	if l.Stalled {
+		state = "stalled"
+	}
+	return fmt.Sprintf("node %d is %s, %d entries behind", l.Node, state, l.Entries)
 }
 
 // PendingStep is an unfinished part of a membership change or a recovery.

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"text/tabwriter"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -284,4 +285,21 @@ func TestHealth_GroupsAndRecovery(t *testing.T) {
 	}
 	code, _ := health(topology.Cluster{Pending: []topology.PendingStep{{Action: "finish recovery"}}})
 	require.Equal(t, exitUnavailable, code)
+}
+
+func TestStatus_ShowsLag(t *testing.T) {
+	info := topology.Cluster{Groups: []topology.Group{{
+		Group: 1, Leader: 1, Voters: []coordinator.NodeID{1, 2, 3, 4, 5}, Running: 5,
+		Lags: []topology.Lag{{Node: 2, Entries: 70}},
+	}}}
+	code, _ := health(info)
+	require.Zero(t, code, "catching up is not a problem")
+
+	info.Groups[0].Lags = append(info.Groups[0].Lags, topology.Lag{Node: 3, Entries: 9, Stalled: true})
+	var out strings.Builder
+	writer := tabwriter.NewWriter(&out, 0, 0, 1, ' ', 0)
+	statusTable(table{writer}, info)
+	require.NoError(t, writer.Flush())
+	require.Regexp(t, `catching up +2 +1 +70\nstalled +3 +1 +9\n`, out.String())
+	require.Equal(t, []lagView{{2, 70, false}, {3, 9, true}}, newClusterView(info).Groups[0].Lags)
 }

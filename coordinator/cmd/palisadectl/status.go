@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -42,6 +43,13 @@ type groupView struct {
 	Voters   []coordinator.NodeID `json:"voters"`
 	Learners []coordinator.NodeID `json:"learners,omitempty"`
 	Running  int                  `json:"running"`
+	Lags     []lagView            `json:"lags,omitempty"`
+}
+
+type lagView struct {
+	Node    coordinator.NodeID `json:"node"`
+	Entries uint64             `json:"entries"`
+	Stalled bool               `json:"stalled"`
 }
 
 type stepView struct {
@@ -62,7 +70,11 @@ func newClusterView(info topology.Cluster) clusterView {
 		v.Members = append(v.Members, memberView(m))
 	}
 	for _, g := range info.Groups {
-		v.Groups = append(v.Groups, groupView(g))
+		group := groupView{Group: g.Group, Leader: g.Leader, Voters: g.Voters, Learners: g.Learners, Running: g.Running}
+		for _, l := range g.Lags {
+			group.Lags = append(group.Lags, lagView(l))
+		}
+		v.Groups = append(v.Groups, group)
 	}
 	for _, p := range info.Pending {
 		v.Pending = append(v.Pending, stepView(p))
@@ -113,7 +125,7 @@ Without a quorum, it shows one member's view, which may be stale.
 Exit codes:
   0  healthy
   3  unavailable: no member responds, a group has no quorum, or a recovery is waiting
-  6  degraded: a member or replica is not running, or a group has no known leader`,
+  6  degraded: a member has a problem, a replica is stalled or not running, or a group has no known leader`,
 		Example: "  palisadectl status -o json | jq -r .cluster_id",
 		Args:    exactArgs(0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -162,12 +174,30 @@ func statusTable(t table, info topology.Cluster) {
 	for _, g := range info.Groups {
 		t.row(g.Group, nonzero(g.Leader), nonzero(g.Voters...), nonzero(g.Learners...), fmt.Sprintf("%d/%d", g.Running, len(g.Voters)))
 	}
+	lagTable(t, info)
 	if len(info.Pending) > 0 {
 		t.row()
 		t.row("PENDING", "MEMBER", "GROUP", "BLOCKED")
 	}
 	for _, p := range info.Pending {
 		t.row(p.Action, nonzero(p.Node), nonzero(p.Group), p.Blocked)
+	}
+}
+
+// lagTable lists the voters that do not keep up, if there are any.
+func lagTable(t table, info topology.Cluster) {
+	if slices.ContainsFunc(info.Groups, func(g topology.Group) bool { return len(g.Lags) > 0 }) {
+		t.row()
+		t.row("LAG", "MEMBER", "GROUP", "ENTRIES BEHIND")
+	}
+	for _, g := range info.Groups {
+		for _, l := range g.Lags {
+			state := "catching up"
+			if l.Stalled {
+				state = "stalled"
+			}
+			t.row(state, l.Node, g.Group, l.Entries)
+		}
 	}
 }
 

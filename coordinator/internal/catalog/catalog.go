@@ -326,6 +326,9 @@ type ReplicaReport struct {
 	// Only the leader sets it, and only while the group is not Stable. Plan learns of
 	// promotions and removals from it.
 	Membership Membership `json:",omitzero"`
+	// Lags lists the voters that this replica knows not to keep up. It is normally empty, so
+	// that the report does not change with each entry.
+	Lags []Lag `cbor:"5,keyasint,omitzero"`
 }
 
 // Reports holds the reports of the reachable nodes.

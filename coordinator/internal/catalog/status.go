@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -57,7 +58,8 @@ type MemberStatus struct {
 type GroupStatus struct {
 	Leader           NodeID
 	Voters, Learners []NodeID
-	Running          int // voters
+	Running          int   // voters that can count towards a quorum
+	Lags             []Lag `cbor:"5,keyasint,omitzero"` // sorted by node
 }
 
 // Pending is an unfinished step of a change.
@@ -82,8 +84,9 @@ func (c *Catalog) Status(reports Reports, elapsed time.Duration) Status {
 		s.Groups = append(s.Groups, g)
 	}
 	for _, m := range c.Members {
+		problem := cmp.Or(c.problem(m, reports), stallProblem(m.ID, s.Groups), c.ElectionTimeoutProblem(m.ID, reports))
 		s.Members = append(s.Members, MemberStatus{
-			m.ID, m.Address, c.state(m), c.problem(m, reports), hosted[m.ID], led[m.ID], reports[m.ID].MachineVersion,
+			m.ID, m.Address, c.state(m), problem, hosted[m.ID], led[m.ID], reports[m.ID].MachineVersion,
 		})
 	}
 	s.Pending = c.pending(reports, elapsed)
@@ -95,17 +98,23 @@ func (c *Catalog) Status(reports Reports, elapsed time.Duration) Status {
 
 func (c *Catalog) groupStatus(group statemachine.GroupID, reports Reports) GroupStatus {
 	g := c.Groups[group-1]
-	s := GroupStatus{Leader: reports.leader(group, g).ID.Node()}
+	leader := reports.leader(group, g)
+	s := GroupStatus{Leader: leader.ID.Node()}
 	for _, r := range g.Replicas {
 		if !r.Voter {
 			s.Learners = append(s.Learners, r.ID.Node())
 			continue
 		}
 		s.Voters = append(s.Voters, r.ID.Node())
-		if _, ok := reports.replica(group, r.ID); ok {
+		lag, behind := reports.lag(group, leader, r.ID)
+		if behind {
+			s.Lags = append(s.Lags, lag)
+		}
+		if _, ok := reports.replica(group, r.ID); ok && !lag.blocksCommits() {
 			s.Running++
 		}
 	}
+	slices.SortFunc(s.Lags, func(a, b Lag) int { return cmp.Compare(a.Replica.Node(), b.Replica.Node()) })
 	slices.Sort(s.Voters)
 	slices.Sort(s.Learners)
 	return s
@@ -128,6 +137,40 @@ func (c *Catalog) problem(m Member, reports Reports) string {
 		return fmt.Sprintf("node %d has a data directory that was replaced: restart it with the new one, or empty it and %s", m.ID, ReplaceAdvice(m.ID))
 	}
 	return fmt.Sprintf("node %d has an empty data directory: %s", m.ID, c.RepairAdvice(m.ID, reports))
+}
+
+// ElectionTimeoutProblem explains that a running member's election timeout differs from the
+// cluster's, or returns "".
+//
+// The cluster's value is the one that most members have. It is not stored, so that a rolling restart
+// can change it. If several values are equally common, all of them are reported. A member that is
+// down is assumed to agree with node. Otherwise a correct member would be reported whenever it can
+// see only itself and an incorrect one.
+func (c *Catalog) ElectionTimeoutProblem(node NodeID, reports Reports) string {
+	if m, _ := c.Member(node); !reports.Running(m) {
+		return ""
+	}
+	own := reports[node].ElectionTimeout
+	agree := 0
+	others := map[time.Duration][]NodeID{}
+	var common time.Duration // among others
+	for _, m := range c.Members {
+		timeout := reports[m.ID].ElectionTimeout
+		switch {
+		case m.Directory == "": // has not joined
+		case !reports.Running(m) || timeout == own:
+			agree++
+		default:
+			others[timeout] = append(others[timeout], m.ID)
+			if len(others[timeout]) > len(others[common]) {
+				common = timeout
+			}
+		}
+	}
+	if len(others[common]) < agree {
+		return ""
+	}
+	return fmt.Sprintf("node %d has ElectionTimeout %v, but nodes %v have %v: use the same value on all members", node, own, others[common], common)
 }
 
 // RepairAdvice tells an operator what to do about a node that has lost its data. That is

@@ -90,8 +90,9 @@ type catalogStore struct {
 	publish func()      // see publisher.publish
 	fail    func(error) // stops the node
 
-	problem      string    // why the node was not an active member at the last step
-	problemSince time.Time // zero once the problem has been logged
+	problem         string    // why the node was not an active member at the last step
+	problemSince    time.Time // zero once the problem has been logged
+	warnedOfTimeout bool      // see checkElectionTimeout
 }
 
 // advanceBootstrap returns the next catalog of a bootstrap, or the reason why there is
@@ -212,6 +213,7 @@ const minProblemAge = time.Second
 // the reason once, after it has stayed the same for an election timeout and for minProblemAge.
 func (cs *catalogStore) step(ctx context.Context) (retry bool) {
 	failed := cs.update(ctx)
+	cs.checkElectionTimeout()
 	err := cmp.Or(failed, cs.memberErr(cs.id.State()))
 	switch {
 	case err == nil:
@@ -229,6 +231,19 @@ func (cs *catalogStore) step(ctx context.Context) (retry bool) {
 		cs.log.Log(ctx, level, "node is not an active member", "cause", err)
 	}
 	return failed != nil || !cs.problemSince.IsZero()
+}
+
+// checkElectionTimeout logs, once per start, that this node's election timeout differs from the
+// cluster's.
+func (cs *catalogStore) checkElectionTimeout() {
+	c := cs.id.State().Catalog
+	if cs.warnedOfTimeout || !c.Bootstrapped() {
+		return
+	}
+	if problem := c.ElectionTimeoutProblem(cs.cfg.Node, cs.gate.Reports()); problem != "" {
+		cs.warnedOfTimeout = true
+		cs.log.Warn("ElectionTimeout differs from that of the other members", "cause", problem)
+	}
 }
 
 // needsRepair reports whether an inactive node waits for a recovery or for ReplaceMember.

@@ -56,6 +56,21 @@ func (l *listener) SnapshotCreated(info raftio.SnapshotInfo) {
 	}
 }
 
+// SendSnapshotStarted implements raftio.ISystemEventListener.
+func (l *listener) SendSnapshotStarted(info raftio.SnapshotInfo) { l.observeSnapshot(info, true) }
+
+// SendSnapshotCompleted implements raftio.ISystemEventListener.
+func (l *listener) SendSnapshotCompleted(info raftio.SnapshotInfo) { l.observeSnapshot(info, false) }
+
+// SendSnapshotAborted implements raftio.ISystemEventListener.
+func (l *listener) SendSnapshotAborted(info raftio.SnapshotInfo) { l.observeSnapshot(info, false) }
+
+func (l *listener) observeSnapshot(info raftio.SnapshotInfo, sending bool) {
+	if r := l.groups.get(info.ShardID); r != nil {
+		r.lag.observeSnapshot(catalog.ReplicaID(info.ReplicaID), sending) // ReplicaID is the recipient
+	}
+}
+
 // notifyLoop delivers leader changes to the Sinks in order until stop is closed.
 // It runs on its own goroutine so that a slow Sink cannot block Raft.
 func (l *listener) notifyLoop(stop <-chan struct{}) {
@@ -81,9 +96,6 @@ func (systemEvents) NodeReady(raftio.NodeInfo)                   {}
 func (systemEvents) MembershipChanged(raftio.NodeInfo)           {}
 func (systemEvents) ConnectionEstablished(raftio.ConnectionInfo) {}
 func (systemEvents) ConnectionFailed(raftio.ConnectionInfo)      {}
-func (systemEvents) SendSnapshotStarted(raftio.SnapshotInfo)     {}
-func (systemEvents) SendSnapshotCompleted(raftio.SnapshotInfo)   {}
-func (systemEvents) SendSnapshotAborted(raftio.SnapshotInfo)     {}
 func (systemEvents) SnapshotReceived(raftio.SnapshotInfo)        {}
 func (systemEvents) SnapshotRecovered(raftio.SnapshotInfo)       {}
 func (systemEvents) SnapshotCompacted(raftio.SnapshotInfo)       {}

@@ -180,11 +180,11 @@ func (n *Node) Report(group statemachine.GroupID) (catalog.ReplicaReport, bool) 
 	if r == nil || !r.running.Load() {
 		return catalog.ReplicaReport{}, false
 	}
-	leader, leads := r.leader.get()
-	if !leads {
-		return catalog.ReplicaReport{ID: r.id}, true
+	report := catalog.ReplicaReport{ID: r.id, Lags: r.lag.lags(r.id)}
+	if leader, leads := r.leader.get(); leads {
+		report.Term = leader.Term
 	}
-	return catalog.ReplicaReport{ID: r.id, Term: leader.Term}, true
+	return report, true
 }
 
 // HasReplica reports whether the node has state for a group. It may be called after Close.

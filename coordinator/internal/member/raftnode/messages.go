@@ -76,6 +76,7 @@ func (mr *messageRules) outgoing(messages []raftpb.Message) []raftpb.Message {
 		mr.recordPreVote(m)
 		mr.clampCommit(m) // SAFETY
 		if sender := mr.groups.find(m.ShardID, m.From); sender != nil {
+			recordHeartbeat(sender, m)
 			recordReadHeartbeat(sender, m)
 			recordFirstCommit(sender, m)
 		}
@@ -151,6 +152,13 @@ func (mr *messageRules) clampCommit(m *raftpb.Message) {
 	if m.LogTerm != m.Term || durable == 0 {
 		written := sort.Search(len(m.Entries), func(i int) bool { return m.Entries[i].Index > durable })
 		m.Entries = m.Entries[:written]
+	}
+}
+
+// recordHeartbeat passes a heartbeat that r sends to its lagMonitor.
+func recordHeartbeat(r *replica, m *raftpb.Message) {
+	if m.Type == raftpb.Heartbeat && r.lag.observe(catalog.ReplicaID(m.To), m) {
+		r.machine.onChange()
 	}
 }
 
@@ -239,6 +247,7 @@ func (mr *messageRules) incoming(from transport.Identity, batch raftpb.MessageBa
 			return err
 		}
 		mr.recordTransferResponse(m)
+		mr.recordResponse(m)
 	}
 	batch.Requests = slices.DeleteFunc(batch.Requests, func(m raftpb.Message) bool {
 		return mr.withhold(m) || mr.delayTiedPreVote(batch, m)
@@ -346,6 +355,16 @@ func (mr *messageRules) checkRoute(peer transport.Identity, group, from, to uint
 func (mr *messageRules) recordTransferResponse(m *raftpb.Message) {
 	if t := mr.transferFor(m); t != nil {
 		t.setReachable(catalog.ReplicaID(m.From), true)
+	}
+}
+
+// recordResponse passes a follower's response to the leader's lagMonitor.
+func (mr *messageRules) recordResponse(m *raftpb.Message) {
+	if m.Type != raftpb.ReplicateResp && m.Type != raftpb.HeartbeatResp {
+		return
+	}
+	if r := mr.groups.find(m.ShardID, m.To); r != nil && r.lag.observe(catalog.ReplicaID(m.From), m) {
+		r.machine.onChange()
 	}
 }
 

@@ -2,9 +2,11 @@ package raftnode
 
 import (
 	"context"
+	"slices"
 	"sync/atomic"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -23,6 +25,7 @@ import (
 //   - this node has proposed an entry;
 //   - its membership is changing, since a learner cannot wake the voters;
 //   - the leader is unknown, is unreachable, or is this node and lacks a quorum;
+//   - this node leads and a reachable voter lags, since only heartbeats let it catch up;
 //     or
 //   - this node leads and a member has become reachable again, since that member
 //     may be a former leader that does not know it was replaced.
@@ -58,6 +61,8 @@ type groupWatch struct {
 	idle    int    // checks since the last applied entry or wakeup
 
 	leaderless int // consecutive checks without a known leader
+
+	lags []catalog.Lag // at the last check
 }
 
 // shouldAnnounceCommit reports whether to announce the commit index; see commit.go.
@@ -117,7 +122,8 @@ func (w *groupWatcher) run(ctx context.Context) {
 			watch := &watches[r.group-1]
 			leader, leads := r.leader.get()
 			proposed := r.quiescence.proposed.Swap(false)
-			urgent := proposed || !r.layout().Stable() || !w.health.leaderAvailable(r) || leads && returned
+			lagging := w.checkLag(r, watch)
+			urgent := proposed || !r.layout().Stable() || !w.health.leaderAvailable(r) || leads && (returned || lagging)
 			if watch.shouldWake(r.counters.applied.Load(), urgent, r.machine.inUse()) {
 				w.engine.wake(r)
 			}
@@ -127,6 +133,16 @@ func (w *groupWatcher) run(ctx context.Context) {
 		}
 		w.sender.sendOnce(ctx, announcements)
 	}
+}
+
+// checkLag announces a change in r's lags. It reports whether a reachable voter lags.
+func (w *groupWatcher) checkLag(r *replica, watch *groupWatch) bool {
+	lags := r.checkLag()
+	if !slices.Equal(lags, watch.lags) {
+		watch.lags = lags
+		r.machine.onChange()
+	}
+	return slices.ContainsFunc(lags, func(l catalog.Lag) bool { return !w.health.unreachable(l.Replica) })
 }
 
 // peerReturned reports whether a peer that was unreachable at the previous check has become

@@ -36,6 +36,7 @@ type replica struct {
 	machine     *stateMachine
 	leader      *leaderView
 	detector    *lockedDetector
+	lag         *lagMonitor
 	transfer    transferState
 	quiescence  quiescence
 	firstCommit firstCommit
@@ -67,6 +68,7 @@ func openReplica(ctx context.Context, cfg Config, slot *groupSlot, id catalog.Re
 		ctx:       ctx,
 		wakeup:    make(chan struct{}, 1),
 		leader:    newLeaderView(id),
+		lag:       newLagMonitor(cfg.ElectionTimeout),
 		detector:  &lockedDetector{detector: failover.New(id, cfg.ElectionTimeout)},
 	}
 	r.machine = &stateMachine{
@@ -93,6 +95,11 @@ func openReplica(ctx context.Context, cfg Config, slot *groupSlot, id catalog.Re
 func (r *replica) setLeader(leader catalog.ReplicaID, term uint64) {
 	r.transfer.proposalsPaused.Store(false)
 	r.leader.set(leader, term)
+	if leader == r.id {
+		r.lag.reset(term, r.commitIndex())
+	} else {
+		r.lag.reset(0, 0)
+	}
 	r.counters.leaderChanges.Add(1)
 	r.machine.onChange()
 	r.wakeLeaderLoop()

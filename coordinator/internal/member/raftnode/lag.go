@@ -1,0 +1,233 @@
+package raftnode
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/lni/dragonboat/v4/raftpb"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+)
+
+const (
+	// A voter is reported once it has been behind or silent for lagElections election timeouts, and
+	// for at least minLagTime. A working one responds within an election timeout, or it would also
+	// lose its leader.
+	lagElections = 2
+	minLagTime   = time.Second
+	// stallFactor multiplies that time for a voter that responds but makes no progress. It allows
+	// for a sync on a busy disk, and for the pauses before and after a snapshot.
+	stallFactor = 5
+)
+
+// lagMonitor finds the voters of one group that do not keep up, for Node.Report. It is safe for
+// concurrent use.
+//
+// A member's reports travel on another stream than its Raft messages. They can arrive while a
+// proxy discards those messages or the member's disk is stalled, and the group would then look
+// healthy although it cannot survive another failure. The voter itself may not know: if it was
+// quiesced, it expects no messages. So the leader follows the responses of the voters.
+//
+// The monitor counts the checks of groupWatcher instead of time, so that a pause of this process
+// is not taken for a stall of the others.
+type lagMonitor struct {
+	patience int // checks before a lag is reported
+
+	mu        sync.Mutex
+	term      uint64 // in which this replica leads, or 0
+	elected   uint64 // commit index at the election
+	commit    uint64 // at the last check
+	followers []follower
+
+	applyingSince time.Time // of the apply operation that was running at the last check
+	applyingFor   int       // later checks that found the same operation
+	unapplied     uint64    // entries at the last check
+}
+
+// follower is the leader's record of another voter.
+type follower struct {
+	id       catalog.ReplicaID
+	index    uint64 // the last committed entry that it has, as far as known
+	snapshot bool   // one is being sent to it
+
+	responded, advanced bool // since the last check
+
+	// Numbers of checks.
+	behind int // at which it lacked an entry that had been committed at the check before
+	silent int // without a response, although one was due
+	stuck  int // at which it was behind, and neither advanced nor was being sent a snapshot
+}
+
+func newLagMonitor(election time.Duration) *lagMonitor {
+	return &lagMonitor{patience: max(lagElections, int(minLagTime/election))}
+}
+
+// reset forgets the followers after a change of leader. term is 0 unless this replica leads.
+func (l *lagMonitor) reset(term, commit uint64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.term = term
+	l.elected = commit
+	l.commit = commit
+	l.followers = nil
+}
+
+// followerLocked returns the record of a replica, and creates it if necessary.
+func (l *lagMonitor) followerLocked(id catalog.ReplicaID) *follower {
+	for i := range l.followers {
+		if l.followers[i].id == id {
+			return &l.followers[i]
+		}
+	}
+	l.followers = append(l.followers, follower{id: id, index: l.elected})
+	return &l.followers[len(l.followers)-1]
+}
+
+// observe records a heartbeat that the leader sends, or a response that it receives. It reports
+// whether that has changed the result of lags.
+func (l *lagMonitor) observe(voter catalog.ReplicaID, m *raftpb.Message) (changed bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.term == 0 || m.Term != l.term {
+		return false
+	}
+	f := l.followerLocked(voter)
+	before := l.causeLocked(f)
+	switch {
+	case m.Type != raftpb.Heartbeat:
+		f.responded = true
+		f.silent = 0
+		if m.Type == raftpb.ReplicateResp && m.Reject {
+			f.index = min(f.index, m.Hint) // Hint is the voter's last index
+		}
+	case m.Commit != 0 && m.Commit != f.index:
+		// A heartbeat's commit index is capped at what the voter has acknowledged in this term.
+		// Unlike an acknowledgment it is repeated, so it does not matter if f was created late.
+		f.index = m.Commit
+		f.advanced = true
+		f.stuck = 0
+		if f.index >= l.commit {
+			f.behind = 0
+		}
+	}
+	return l.causeLocked(f) != before
+}
+
+// observeSnapshot records that the transfer of a snapshot has started or ended. An end counts as a
+// check without progress, so that a voter whose snapshots all fail is eventually reported.
+func (l *lagMonitor) observeSnapshot(to catalog.ReplicaID, sending bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.term == 0 {
+		return
+	}
+	f := l.followerLocked(to)
+	f.snapshot = sending
+	if !sending {
+		f.stuck++
+	}
+}
+
+// checkFollowers must be called once per election timeout, with the other voters.
+func (l *lagMonitor) checkFollowers(voters []catalog.ReplicaID, commit uint64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.term == 0 {
+		return
+	}
+	l.followers = slices.DeleteFunc(l.followers, func(f follower) bool { return !slices.Contains(voters, f.id) })
+	// A quiesced leader sends no heartbeats, and then no voter responds.
+	awake := slices.ContainsFunc(l.followers, func(f follower) bool { return f.responded })
+	for _, id := range voters {
+		f := l.followerLocked(id)
+		// The newest entries are always in flight under load, so compare with the previous check.
+		if f.index < l.commit {
+			f.behind++
+		} else {
+			f.behind = 0
+			f.stuck = 0
+			f.snapshot = false
+		}
+		if awake && !f.responded {
+			f.silent++
+		} else if f.silent < l.patience {
+			f.silent = 0
+		}
+		if f.behind > 0 && f.responded && !f.advanced && !f.snapshot {
+			f.stuck++
+		}
+		f.responded = false
+		f.advanced = false
+	}
+	l.commit = commit
+}
+
+// checkApply must be called once per election timeout. since is the start of the running apply
+// operation, or zero.
+func (l *lagMonitor) checkApply(since time.Time, unapplied uint64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if since.IsZero() || !since.Equal(l.applyingSince) {
+		l.applyingFor = 0
+	} else {
+		l.applyingFor++
+	}
+	l.applyingSince = since
+	l.unapplied = unapplied
+}
+
+// causeLocked returns 0 if f keeps up.
+func (l *lagMonitor) causeLocked(f *follower) catalog.LagCause {
+	switch {
+	case f.silent >= l.patience:
+		return catalog.LagSilent
+	case f.behind < l.patience:
+		return 0
+	case f.stuck >= stallFactor*l.patience:
+		return catalog.LagNotStoring
+	}
+	return catalog.LagCatchingUp
+}
+
+// lags returns the voters that do not keep up, which may include the local replica, self.
+func (l *lagMonitor) lags(self catalog.ReplicaID) (lags []catalog.Lag) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.applyingFor >= stallFactor*l.patience {
+		lags = append(lags, catalog.Lag{Replica: self, Entries: l.unapplied, Cause: catalog.LagNotApplying})
+	}
+	for i := range l.followers {
+		f := &l.followers[i]
+		if cause := l.causeLocked(f); cause != 0 {
+			lags = append(lags, catalog.Lag{Replica: f.id, Entries: l.commit - min(f.index, l.commit), Cause: cause})
+		}
+	}
+	return lags
+}
+
+// checkLag updates r's lagMonitor, and returns its lags.
+func (r *replica) checkLag() []catalog.Lag {
+	commit := r.commitIndex()
+	since, busy := r.machine.applying.Since()
+	if !busy {
+		since = time.Time{}
+	}
+	r.lag.checkApply(since, commit-min(r.counters.applied.Load(), commit))
+	var voters []catalog.ReplicaID
+	for _, peer := range r.layout().Replicas {
+		if peer.Stable() && peer.ID != r.id { // the others may not be in the Raft membership
+			voters = append(voters, peer.ID)
+		}
+	}
+	r.lag.checkFollowers(voters, commit)
+	return r.lag.lags(r.id)
+}
+
+// commitIndex returns the commit index that was last passed to the log store.
+func (r *replica) commitIndex() uint64 {
+	if state := r.saved.Load(); state != nil {
+		return state.Commit
+	}
+	return 0
+}
