@@ -358,6 +358,9 @@ func TestElectionTimeout_RollingChange(t *testing.T) {
 			id := nodeID(i + 1)
 			cl.stop(id)
 			time.Sleep(election)
+			for other, n := range cl.nodes {
+				require.Empty(t, n.Membership().Members[other-1].Problem, "the stopped member may have either value")
+			}
 			cl.start(id)
 			cl.waitReady(1, 2, 3)
 			time.Sleep(exchangeInterval)

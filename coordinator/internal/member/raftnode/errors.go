@@ -23,15 +23,16 @@ var (
 var (
 	// ErrClosed means that the Node is closed or closing.
 	ErrClosed = errors.New("raftnode: closed")
-	// ErrUnknownGroup means that the Node has no replica of the group.
-	ErrUnknownGroup = errors.New("raftnode: no replica of group")
+	// ErrUnknownGroup means that the Node has no replica of the group. Users see its text, for
+	// example on a member that has lost its data.
+	ErrUnknownGroup = errors.New("member has no replica of group")
 	// ErrNotReady means that the replica is starting, is overloaded, or has no
 	// leader that can serve the request.
 	ErrNotReady = errors.New("raftnode: not ready")
 )
 
 func unknownGroupError(group statemachine.GroupID) error {
-	return fmt.Errorf("%w: %d", ErrUnknownGroup, group)
+	return fmt.Errorf("%w %d", ErrUnknownGroup, group)
 }
 
 // Errors returned by Open and Update.
