@@ -1,0 +1,232 @@
+package integration
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/topology"
+)
+
+// farRoundTrip is the round trip between distant regions.
+const farRoundTrip = 280 * time.Millisecond
+
+var defaultResponseTimeout = protocol.ResponseTimeout(protocol.DefaultElectionTimeout)
+
+// keyInGroup returns a key that belongs to the given one of groups.
+func keyInGroup(group, groups int) string {
+	for i := 0; ; i++ {
+		key := fmt.Sprint("key-", i)
+		if int(routing.Group(key, groups)) == group {
+			return key
+		}
+	}
+}
+
+func TestColdStart_DistantClients(t *testing.T) {
+	for _, between := range []time.Duration{0, farRoundTrip} {
+		runInBubble(t, fmt.Sprint("members_", between, "_apart"), func(t *testing.T) {
+			c := newNamedCluster(t, 3)
+			c.separateMembers(between)
+			c.start()
+			clients := make([]*coordinator.Coordinator, 12)
+			for i := range clients {
+				clients[i] = c.connect(farRoundTrip)
+			}
+			start := time.Now()
+			harness.Parallel(len(clients), func(i int) {
+				_, err := clients[i].TryAcquire(harness.Context(t), fmt.Sprint("key-", i))
+				assert.NoError(t, err)
+			})
+			t.Logf("the last call took %v", time.Since(start))
+		})
+	}
+}
+
+// TCP, TLS, the hello, opening the session and the request take one round trip each.
+func TestColdStart_FirstGrantTakesFiveRoundTrips(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newNamedCluster(t, 3)
+		c.start()
+		start := time.Now()
+		client := c.connect(farRoundTrip, memberName(1))
+		_, err := client.TryAcquire(harness.Context(t), "key")
+		require.NoError(t, err)
+		require.Equal(t, 5, int(time.Since(start)/farRoundTrip))
+	})
+}
+
+// The connection alone takes longer than the response timeout.
+func TestColdStart_EveryCallWaitsForFirstConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newNamedCluster(t, 3)
+		c.start()
+		c.setLookupTime(2 * defaultResponseTimeout)
+		calls := boundedCalls(harness.Context(t))
+		clients := make([]*coordinator.Coordinator, len(calls))
+		for i := range clients {
+			clients[i] = c.connect(farRoundTrip)
+		}
+		harness.Parallel(len(calls), func(i int) { assert.NoError(t, calls[i](clients[i])) })
+	})
+}
+
+// boundedCalls returns the calls that are subject to the response timeout.
+func boundedCalls(ctx context.Context) []func(*coordinator.Coordinator) error {
+	return []func(*coordinator.Coordinator) error{
+		func(c *coordinator.Coordinator) error {
+			_, err := c.TryAcquire(ctx, "a")
+			return err
+		},
+		func(c *coordinator.Coordinator) error {
+			_, err := c.TryAcquire(ctx, "b", coordinator.WithRequestID("id"))
+			return err
+		},
+		func(c *coordinator.Coordinator) error {
+			_, err := c.Inspect(ctx, "a")
+			return err
+		},
+		func(c *coordinator.Coordinator) error {
+			_, err := c.LookupRequest(ctx, "a", "id")
+			return err
+		},
+		func(c *coordinator.Coordinator) error {
+			for _, err := range c.List(ctx, "") {
+				return err
+			}
+			return nil
+		},
+		func(c *coordinator.Coordinator) error {
+			err := c.Revoke(ctx, "c", 1, "test")
+			if errors.Is(err, coordinator.ErrNotFound) {
+				return nil
+			}
+			return err
+		},
+		func(c *coordinator.Coordinator) error {
+			cluster, err := c.Cluster(ctx)
+			if cluster.Stale {
+				return errors.New("the description is stale")
+			}
+			return err
+		},
+	}
+}
+
+func TestColdStart_CallsWithoutDeadlineFailIfClusterIsDown(t *testing.T) {
+	const handshakeTimeout = 5 * time.Second // of package transport
+	for name, dialTime := range map[string]time.Duration{"refused": 0, "silent": handshakeTimeout} {
+		runInBubble(t, name, func(t *testing.T) {
+			c := newNamedCluster(t, 3)
+			if dialTime > 0 {
+				c.network.Isolate(memberAddress(1))
+			}
+			client := c.connect(0, memberName(1))
+			calls := boundedCalls(context.Background())
+			// Only the first attempt to connect extends the timeout.
+			for _, want := range []time.Duration{dialTime + defaultResponseTimeout, defaultResponseTimeout} {
+				start := time.Now()
+				harness.Parallel(len(calls), func(i int) {
+					err := calls[i](client)
+					assert.ErrorIs(t, err, coordinator.ErrUnavailable)
+					assert.ErrorContains(t, err, memberAddress(1))
+					assert.NotErrorIs(t, err, context.Canceled)
+					assert.InDelta(t, want, time.Since(start), float64(defaultResponseTimeout/10), "call %d", i)
+				})
+			}
+		})
+	}
+}
+
+// The first member has no replica of the group, and the others' names take long to resolve.
+func TestColdStart_FirstUseOfGroupWaitsForConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newNamedCluster(t, 4)
+		c.groups = 4
+		c.start()
+		cluster, err := c.members[1].Cluster(harness.Context(t))
+		require.NoError(t, err)
+		i := slices.IndexFunc(cluster.Groups, func(g topology.Group) bool { return !slices.Contains(g.Voters, 1) })
+		c.setLookupTime(2 * defaultResponseTimeout)
+		client := c.connect(farRoundTrip, memberAddress(1))
+		_, err = client.TryAcquire(harness.Context(t), keyInGroup(i+1, c.groups))
+		require.NoError(t, err)
+	})
+}
+
+// The groups are visited in turn, and each needs a session.
+func TestColdStart_TryAcquireAllHasTimeoutForEachGroup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newNamedCluster(t, 3)
+		c.groups = 12
+		c.start()
+		var keys []string
+		for group := 1; group <= c.groups; group++ {
+			keys = append(keys, keyInGroup(group, c.groups))
+		}
+		client := c.connect(farRoundTrip)
+		for range 2 {
+			leases, err := client.TryAcquireAll(harness.Context(t), keys)
+			require.NoError(t, err)
+			harness.Release(t, leases)
+		}
+	})
+}
+
+func TestColdStart_DistantClientSwitchesToUndialedMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const roundTrip = 400 * time.Millisecond
+		c := newNamedCluster(t, 3)
+		c.start()
+		leader := c.leader()
+		client := c.connect(roundTrip, memberName(leader))
+		require.NoError(t, client.WaitReady(harness.Context(t)))
+		harness.Release(t, mustTryAcquire(t, client, "key"))
+		for id := range c.members {
+			if id != leader {
+				require.Zero(t, c.network.Stats(clientAddress(1), memberAddress(id)).Dials, "dials to node %d", id)
+			}
+		}
+		c.network.BlackHole(memberAddress(leader), clientAddress(1))
+		mustTryAcquire(t, client, "key")
+	})
+}
+
+func TestColdStart_DistantClientMovesToLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newNamedCluster(t, 3)
+		c.separateMembers(farRoundTrip)
+		c.start()
+		leader := c.leader()
+		client := c.connect(farRoundTrip, memberName(leader%3+1))
+		mustTryAcquire(t, client, "key")
+		time.Sleep(10 * time.Second)
+		require.Equal(t, leader, client.Status().Groups[0].Via)
+	})
+}
+
+func TestColdStart_DistantMemberRestarts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newNamedCluster(t, 3)
+		c.separateMembers(farRoundTrip)
+		c.start()
+		follower := c.leader()%3 + 1
+		c.kill(follower)
+		start := time.Now()
+		mustTryAcquire(t, c.open(follower), "key")
+		t.Logf("the call took %v", time.Since(start))
+		time.Sleep(10 * time.Second)
+		require.Equal(t, follower, c.members[follower].Status().Groups[0].Via)
+	})
+}
