@@ -48,6 +48,11 @@ func (c *Coordinator) Acquire(ctx context.Context, key string, opts ...AcquireOp
 //
 // TryAcquire blocks until the group responds. It returns [ErrUnavailable] if
 // there is no response within 3 election timeouts (at least 1 second).
+//
+// That timeout does not include the setup that a first call needs: resolving names, connecting, and
+// opening a session. If the cluster is down, a new process therefore waits until its first attempt
+// to connect has failed, which takes one DNS lookup and up to about 5 seconds, and then for the
+// timeout. Use ctx to limit the whole call.
 func (c *Coordinator) TryAcquire(ctx context.Context, key string, opts ...AcquireOption) (*Lease, error) {
 	return newLease(c.acquire(ctx, "TryAcquire", []string{key}, true, opts))
 }
@@ -68,7 +73,8 @@ func (c *Coordinator) AcquireAll(ctx context.Context, keys []string, opts ...Acq
 }
 
 // TryAcquireAll is like AcquireAll but does not queue. If any key has a conflicting
-// holder or an earlier waiter, it returns [ErrLocked]. It times out like TryAcquire.
+// holder or an earlier waiter, it returns [ErrLocked]. It times out like TryAcquire, with
+// a new timeout for each group.
 func (c *Coordinator) TryAcquireAll(ctx context.Context, keys []string, opts ...AcquireOption) (*LeaseSet, error) {
 	return newLeaseSet(c.acquire(ctx, "TryAcquireAll", keys, true, opts))
 }
@@ -148,8 +154,15 @@ func (c *Coordinator) acquire(ctx context.Context, op string, keys []string, try
 	r.values = ctx
 	r.began = c.now()
 
-	ctx, cancel := c.waitContext(ctx, r)
-	defer cancel()
+	if r.hasWaitTimeout {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, r.waitTimeout)
+		defer cancel()
+	}
+	if r.try {
+		ctx, r.timer = c.startResponseTimer(ctx, nil)
+		defer r.timer.stop()
+	}
 	for {
 		err = c.route(ctx, r)
 		switch {
@@ -180,7 +193,7 @@ func (c *Coordinator) acquire(ctx context.Context, op string, keys []string, try
 func (c *Coordinator) route(ctx context.Context, r *request) error {
 	if !r.validated {
 		// With nothing to read, read only waits for the connection.
-		err := r.view.read(ctx, forever, func(context.Context) error { return nil })
+		err := r.view.read(ctx, func(context.Context) error { return nil })
 		if err != nil {
 			return c.newLeaseState(r).abort(r, OutcomeNotApplied, err)
 		}
@@ -192,24 +205,15 @@ func (c *Coordinator) route(ctx context.Context, r *request) error {
 		return c.newLeaseState(r).abort(r, OutcomeNotApplied, c.unavailable(errNotGranting))
 	}
 	r.groups = r.claimsByGroup()
+	if r.try {
+		r.timer.waitFor(r.groups[0].group) // also for a caller that joins a request with the same ID
+	}
 	for _, part := range r.groups {
 		if err := part.group.checkAccepting(); err != nil {
 			return c.newLeaseState(r).abort(r, OutcomeNotApplied, err)
 		}
 	}
 	return nil
-}
-
-// waitContext applies the request's timeouts to ctx.
-func (c *Coordinator) waitContext(ctx context.Context, r *request) (context.Context, context.CancelFunc) {
-	timeout := c.responseTimeout()
-	switch {
-	case r.try && (!r.hasWaitTimeout || r.waitTimeout > timeout):
-		return context.WithTimeoutCause(ctx, timeout, errNoResponse)
-	case r.hasWaitTimeout:
-		return context.WithTimeout(ctx, r.waitTimeout)
-	}
-	return ctx, func() {}
 }
 
 func (c *Coordinator) acquireWithoutID(ctx context.Context, r *request) (*leaseState, error) {
@@ -259,6 +263,9 @@ func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState
 			// for b, and the holder of b then asks for a. That caller finds the deadlock only if
 			// the waiter for b is known to hold a, so list the request's own parts as well.
 			holding = append(holding, s)
+		}
+		if r.try {
+			r.timer.waitFor(part.group)
 		}
 		options.Holding = leaseRefs(holding)
 		result := part.group.acquire(ctx, s, holding, session.Request{
@@ -327,7 +334,7 @@ func (g *group) acquire(ctx context.Context, s *leaseState, holding []*leaseStat
 // waitRecalled waits until h no longer describes the holder of its key.
 func (g *group) waitRecalled(ctx context.Context, h statemachine.Holder) error {
 	key := protocol.Key{KeySummary: statemachine.KeySummary{Holders: []statemachine.Holder{h}}}
-	err := g.view.read(ctx, forever, func(ctx context.Context) error {
+	err := g.view.read(ctx, func(ctx context.Context) error {
 		_, err := g.route.Query(ctx, protocol.Query{Key: h.Key, Unchanged: key.Digest()})
 		return err
 	})
@@ -417,7 +424,7 @@ func (cl *call) wait(ctx context.Context, abort <-chan error) callResult {
 
 // canceledError describes what the call was waiting for when ctx was done.
 func (cl *call) canceledError(ctx context.Context) error {
-	err := waitError(ctx)
+	err := contextError(ctx)
 	g := cl.group
 	// If the request was queued and the group then became unreachable, the key may have been
 	// released since. The outage is then the reason for the wait, not the last known holder.

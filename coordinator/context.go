@@ -103,22 +103,16 @@ func checkContext(ctx context.Context, op string, keys ...string) error {
 	return nil
 }
 
-// contextError returns ctx.Err combined with the context's cause, if they differ.
+// contextError returns ctx.Err combined with the context's cause, if they differ. After the
+// response timeout it returns only errNoResponse, because the caller's own context is not done.
 func contextError(ctx context.Context) error {
 	err := ctx.Err()
 	cause := context.Cause(ctx)
+	if cause == errNoResponse {
+		return cause
+	}
 	if cause != nil && !errors.Is(cause, err) {
 		return fmt.Errorf("%w: %w", err, cause)
-	}
-	return err
-}
-
-// waitError is like contextError, but does not report the response timeout as
-// context.DeadlineExceeded, because the caller's own deadline has not passed.
-func waitError(ctx context.Context) error {
-	err := contextError(ctx)
-	if errors.Is(err, errNoResponse) {
-		return errNoResponse
 	}
 	return err
 }

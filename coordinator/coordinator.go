@@ -137,7 +137,7 @@ func (c *Coordinator) electionTimeout() time.Duration {
 	return cmp.Or(cluster.ElectionTimeout, c.configuredElection, protocol.DefaultElectionTimeout)
 }
 
-// responseTimeout bounds calls that never queue.
+// responseTimeout bounds calls that never queue; see responseTimer.
 func (c *Coordinator) responseTimeout() time.Duration {
 	return protocol.ResponseTimeout(c.electionTimeout())
 }

@@ -174,7 +174,11 @@ func (t *dedupTable) wait(ctx context.Context, e *dedupEntry, r *request) error 
 		// It includes ctx.Err, so that they can distinguish a timeout from a cancellation. It
 		// omits context.Cause, whose methods are application code: the entry's goroutine would
 		// call them, and Close waits for that goroutine.
-		if t.leave(e, fmt.Errorf("%w: %w", errAllCanceled, ctx.Err())) {
+		reason := ctx.Err()
+		if context.Cause(ctx) == errNoResponse {
+			reason = context.DeadlineExceeded // a responseTimer cancels its context
+		}
+		if t.leave(e, fmt.Errorf("%w: %w", errAllCanceled, reason)) {
 			return r.error(OutcomeUnknown, fmt.Errorf("request %q: %w", r.id, e.lease.canceledError(ctx)))
 		}
 	}

@@ -113,7 +113,7 @@ func (c *Coordinator) WaitReady(ctx context.Context) error {
 		return err
 	}
 	var g *group
-	err := c.read(ctx, forever, func(ctx context.Context, v *clusterView) error {
+	err := c.read(ctx, func(ctx context.Context, v *clusterView) error {
 		for c.recovering() {
 			if !wait.Sleep(ctx, c.pollInterval()) {
 				return ctx.Err()

@@ -250,7 +250,7 @@ func (s *leaseState) waitWithdrawn(ctx context.Context) error {
 	case <-s.view.accepting.Done():
 		return s.view.err()
 	case <-ctx.Done():
-		return s.c.unavailable(waitError(ctx))
+		return s.c.unavailable(contextError(ctx))
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -41,30 +41,22 @@ func (c *Coordinator) List(ctx context.Context, prefix string, opts ...ReadOptio
 			yield(KeyInfo{}, err)
 			return
 		}
-		for {
-			v := c.view()
-			err := v.list(ctx, prefix, o, func(info KeyInfo) bool {
+		err := c.inView(func(v *clusterView) error {
+			return v.list(ctx, prefix, o, func(info KeyInfo) bool {
 				o.startAfter = info.Key // where to continue in a recovered cluster
 				return yield(info, nil)
 			})
-			if err == nil {
-				return
-			}
-			if !v.superseded.Load() {
-				yield(KeyInfo{}, &Error{"List", truncate(prefix), OutcomeNotApplied, err})
-				return
-			}
+		})
+		if err != nil {
+			yield(KeyInfo{}, &Error{"List", truncate(prefix), OutcomeNotApplied, err})
 		}
 	}
 }
 
 // list merges the keys of all groups. It returns nil as soon as yield returns false.
 func (v *clusterView) list(ctx context.Context, prefix string, o readOptions, yield func(KeyInfo) bool) error {
-	if !v.router.Connected() {
-		// The groups are not known yet. read waits for them.
-		if err := v.read(ctx, v.c.responseTimeout(), func(context.Context) error { return nil }); err != nil {
-			return err
-		}
+	if err := v.waitConnected(ctx); err != nil {
+		return err
 	}
 	cursors, failure := v.openCursors(ctx, prefix, o)
 	cursors = slices.DeleteFunc(cursors, func(c *cursor) bool { return len(c.page) == 0 })
@@ -104,7 +96,6 @@ func (v *clusterView) openCursors(ctx context.Context, prefix string, o readOpti
 	for _, g := range v.groups {
 		c := &cursor{
 			group: g,
-			local: o.stale && g.hosted(),
 			next: protocol.Query{
 				Linearizable: !o.stale,
 				MaxWaiters:   o.maxWaiters,
@@ -113,7 +104,7 @@ func (v *clusterView) openCursors(ctx context.Context, prefix string, o readOpti
 		}
 		cursors = append(cursors, c)
 		reads.Go(func() error {
-			if c.local {
+			if g.readsLocally(c.next) {
 				return c.readPage(ctx)
 			}
 			return c.readPage(untilError)
@@ -125,7 +116,6 @@ func (v *clusterView) openCursors(ctx context.Context, prefix string, o readOpti
 // A cursor is a position in the keys of one group.
 type cursor struct {
 	group *group
-	local bool           // read this process's replica instead of using the route; see readKey
 	page  []protocol.Key // read but not yet yielded
 	more  bool           // the group has keys after page
 	next  protocol.Query // selects those keys
@@ -135,17 +125,8 @@ type cursor struct {
 func compareCursors(a, b *cursor) int { return cmp.Compare(a.page[0].Key, b.page[0].Key) }
 
 // readPage reads the next page. Each page has its own response timeout.
-func (c *cursor) readPage(ctx context.Context) (err error) {
-	g := c.group
-	var result protocol.Result
-	if c.local {
-		result, err = g.c.host.Query(ctx, g.id, c.next)
-	} else {
-		err = g.view.read(ctx, g.c.responseTimeout(), func(ctx context.Context) (err error) {
-			result, err = g.query(ctx, c.next)
-			return err
-		})
-	}
+func (c *cursor) readPage(ctx context.Context) error {
+	result, err := c.group.query(ctx, c.next)
 	if err != nil || len(result.Page) == 0 {
 		return err
 	}

@@ -92,15 +92,15 @@ func (c *Coordinator) changeMembership(ctx context.Context, op string, ch catalo
 	}
 	ch.ID = rand.Uint64()
 	ch.By = processOf(c.process).String()
-	return c.view().admin(ctx, op, "", forever, protocol.AdminRequest{Change: ch})
+	return c.view().admin(ctx, op, "", protocol.AdminRequest{Change: ch})
 }
 
 // admin commits a change. Unlike a read, it does not start again if the cluster is recovered
 // during the call. The caller chose the change for the old cluster, and the same node ID or token
 // may mean something else in the new one.
-func (v *clusterView) admin(ctx context.Context, op, key string, timeout time.Duration, r protocol.AdminRequest) error {
+func (v *clusterView) admin(ctx context.Context, op, key string, r protocol.AdminRequest) error {
 	var result protocol.AdminResult
-	err := v.read(ctx, timeout, func(ctx context.Context) (err error) {
+	err := v.read(ctx, func(ctx context.Context) (err error) {
 		result, err = v.router.Admin(ctx, r)
 		return err
 	})
@@ -113,29 +113,50 @@ func (v *clusterView) admin(ctx context.Context, op, key string, timeout time.Du
 	return nil
 }
 
-func (c *Coordinator) describe(ctx context.Context, stale bool) (result protocol.AdminResult, err error) {
-	err = c.read(ctx, c.responseTimeout(), func(ctx context.Context, v *clusterView) (err error) {
+// describe asks group 1 for the state of the cluster, and then any member. It reports whether the
+// result is from the second request.
+func (v *clusterView) describe(ctx context.Context) (result protocol.AdminResult, stale bool, err error) {
+	if err := v.waitConnected(ctx); err != nil {
+		return result, false, err
+	}
+	ask := func(ctx context.Context) (err error) {
 		result, err = v.router.Admin(ctx, protocol.AdminRequest{Stale: stale})
 		return err
-	})
-	return result, err
+	}
+	// Suppose that the caller allows 15 seconds, as palisadectl does, and that the election timeout
+	// is 5. Without a quorum, the first request would use up all the time.
+	first := ctx
+	if deadline, ok := ctx.Deadline(); ok {
+		var cancel context.CancelFunc
+		first, cancel = context.WithTimeout(ctx, time.Until(deadline)/2)
+		defer cancel()
+	}
+	g := v.groups[catalog.StorageGroup-1]
+	err = g.read(first, ask)
+	if err != nil {
+		stale = true
+		err = g.read(ctx, ask)
+	}
+	return result, stale, err
 }
 
 // Cluster describes the members, the groups and the changes in progress. Any member or
 // client may call it. The result reflects every change that was recorded before the call.
 //
-// If group 1 does not respond within 3 election timeouts (at least 1 second), Cluster
-// returns one member's view and sets Stale. If no member responds within a second timeout
-// of the same length, it returns [ErrUnavailable].
+// If group 1 does not respond within 3 election timeouts (at least 1 second), or within half
+// of the time until ctx's deadline, Cluster returns one member's view and sets Stale. If no member
+// responds within another 3 election timeouts, it returns [ErrUnavailable]. As for
+// [Coordinator.TryAcquire], these timeouts exclude the time to connect.
 func (c *Coordinator) Cluster(ctx context.Context) (topology.Cluster, error) {
 	if err := checkContext(ctx, "Cluster"); err != nil {
 		return topology.Cluster{}, err
 	}
-	result, err := c.describe(ctx, false)
-	stale := err != nil
-	if stale {
-		result, err = c.describe(ctx, true)
-	}
+	var result protocol.AdminResult
+	var stale bool
+	err := c.inView(func(v *clusterView) (err error) {
+		result, stale, err = v.describe(ctx)
+		return err
+	})
 	if err != nil {
 		return topology.Cluster{}, &Error{"Cluster", "", OutcomeNotApplied, err}
 	}
@@ -153,7 +174,7 @@ func (c *Coordinator) WaitReconciled(ctx context.Context) error {
 		return err
 	}
 	var pending []topology.PendingStep
-	err := c.read(ctx, forever, func(ctx context.Context, v *clusterView) error {
+	err := c.read(ctx, func(ctx context.Context, v *clusterView) error {
 		for {
 			result, err := v.router.Admin(ctx, protocol.AdminRequest{})
 			if err != nil || len(result.Status.Pending) == 0 {

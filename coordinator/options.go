@@ -207,6 +207,7 @@ type request struct {
 	trace     string
 	values    context.Context // the caller's context, used only for its values
 	began     clock.Instant
+	timer     *responseTimer // nil unless try is set
 }
 
 // groupClaims is the part of a request that belongs to one group.

@@ -238,7 +238,8 @@ func newReadOptions(opts []ReadOption) (o readOptions, p problems) {
 // the previous holder.
 //
 // Inspect returns [ErrInvalid] for an invalid key or option, and [ErrUnavailable] if the group
-// does not respond within 3 election timeouts (at least 1 second).
+// does not respond within 3 election timeouts (at least 1 second). As for
+// [Coordinator.TryAcquire], that excludes the time to connect.
 func (c *Coordinator) Inspect(ctx context.Context, key string, opts ...ReadOption) (KeyInfo, error) {
 	o, p := newReadOptions(opts)
 	if o.startAfter != "" {
@@ -287,7 +288,7 @@ func (c *Coordinator) watch(ctx context.Context, key string, yield func(KeyInfo,
 		digest uint64 // of the last state yielded
 	)
 	for {
-		err := c.read(ctx, forever, func(ctx context.Context, v *clusterView) error {
+		err := c.read(ctx, func(ctx context.Context, v *clusterView) error {
 			q := protocol.Query{Key: key, MinIndex: last.Index, Unchanged: digest}
 			if v != view {
 				q = protocol.Query{Key: key, Linearizable: true}
@@ -312,29 +313,38 @@ func (c *Coordinator) watch(ctx context.Context, key string, yield func(KeyInfo,
 	}
 }
 
-// readKey is like query, but serves a stale read from the local replica if there is one. A route
-// would leave that replica once it has lost its quorum, and stops working after Close.
+// readKey is like query for the group of q.Key, which it also returns.
 func (c *Coordinator) readKey(ctx context.Context, q protocol.Query) (g *group, result protocol.Result, err error) {
-	if v := c.view(); !q.Linearizable && v.router.Connected() && v.groupOf(q.Key).hosted() {
-		g = v.groupOf(q.Key)
-		result, err = c.host.Query(ctx, g.id, q)
-		return g, result, err
-	}
-	err = c.read(ctx, c.responseTimeout(), func(ctx context.Context, v *clusterView) (err error) {
-		g = v.groupOf(q.Key)
+	err = c.withGroupOf(ctx, q.Key, func(keyGroup *group) (err error) {
+		g = keyGroup
 		result, err = g.query(ctx, q)
 		return err
 	})
 	return g, result, err
 }
 
-// query reads through the group's route. If q requires no particular state, any replica will do.
-func (g *group) query(ctx context.Context, q protocol.Query) (protocol.Result, error) {
-	if !q.Linearizable && q.MinIndex == 0 {
-		return g.route.QueryStale(ctx, q)
+// query reads the group's state. Unless the read is local, it is subject to the response timeout.
+func (g *group) query(ctx context.Context, q protocol.Query) (result protocol.Result, err error) {
+	if g.readsLocally(q) {
+		return g.c.host.Query(ctx, g.id, q)
 	}
-	return g.route.Query(ctx, q)
+	err = g.read(ctx, func(ctx context.Context) (err error) {
+		if isStale(q) {
+			result, err = g.route.QueryStale(ctx, q)
+		} else {
+			result, err = g.route.Query(ctx, q)
+		}
+		return err
+	})
+	return result, err
 }
+
+// readsLocally reports whether query serves q from this process's replica, without the route. A
+// route would leave that replica once it has lost its quorum, and stops working after Close.
+func (g *group) readsLocally(q protocol.Query) bool { return isStale(q) && g.hosted() }
+
+// isStale reports whether q requires no particular state, so that any replica will do.
+func isStale(q protocol.Query) bool { return !q.Linearizable && q.MinIndex == 0 }
 
 // RequestState is the state of a request made with [WithRequestID].
 type RequestState uint8
@@ -376,9 +386,11 @@ func (c *Coordinator) LookupRequest(ctx context.Context, key, requestID string) 
 		return RequestInfo{}, err
 	}
 	var info RequestInfo
-	err := c.read(ctx, c.responseTimeout(), func(ctx context.Context, v *clusterView) (err error) {
-		info, err = c.lookupRequest(ctx, v, key, requestID)
-		return err
+	err := c.withGroupOf(ctx, key, func(g *group) error {
+		return g.read(ctx, func(ctx context.Context) (err error) {
+			info, err = c.lookupRequest(ctx, g.view, key, requestID)
+			return err
+		})
 	})
 	if err != nil {
 		return RequestInfo{}, &Error{"LookupRequest", truncate(key), OutcomeNotApplied, err}

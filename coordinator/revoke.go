@@ -56,7 +56,9 @@ func (c *Coordinator) Revoke(ctx context.Context, key string, t token.Token, rea
 	if err != nil {
 		return &Error{op, truncate(key), OutcomeNotApplied, err}
 	}
-	return g.view.admin(ctx, op, truncate(key), c.responseTimeout(), protocol.AdminRequest{Revoke: &statemachine.Revoke{
+	ctx, timer := c.startResponseTimer(ctx, g)
+	defer timer.stop()
+	return g.view.admin(ctx, op, truncate(key), protocol.AdminRequest{Revoke: &statemachine.Revoke{
 		Key: key, Token: t, Revocation: statemachine.Revocation{By: c.process.String(), Reason: reason},
 	}})
 }

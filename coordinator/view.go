@@ -8,7 +8,6 @@ import (
 	"runtime"
 	"slices"
 	"sync/atomic"
-	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/caller/router"
 	"github.com/palisade-go/palisade/coordinator/internal/caller/router/pacer"
@@ -129,24 +128,32 @@ func (v *clusterView) switches() uint64 {
 	return n
 }
 
-// read is like clusterView.read, but starts again if the view is superseded.
-func (c *Coordinator) read(ctx context.Context, timeout time.Duration, fn func(context.Context, *clusterView) error) error {
+// inView calls fn with the current view. If fn fails and the view has been superseded, it calls fn
+// again with the new one.
+func (c *Coordinator) inView(fn func(*clusterView) error) error {
 	for {
 		v := c.view()
-		err := v.read(ctx, timeout, func(ctx context.Context) error { return fn(ctx, v) })
+		err := fn(v)
 		if err == nil || !v.superseded.Load() {
 			return err
 		}
 	}
 }
 
+// read is like clusterView.read, but starts again if the view is superseded.
+func (c *Coordinator) read(ctx context.Context, fn func(context.Context, *clusterView) error) error {
+	return c.inView(func(v *clusterView) error {
+		return v.read(ctx, func(ctx context.Context) error { return fn(ctx, v) })
+	})
+}
+
 // read waits until the groups are known and then calls fn. Both steps end when ctx
-// is done, after timeout, or when the view stops accepting requests.
-func (v *clusterView) read(ctx context.Context, timeout time.Duration, fn func(context.Context) error) error {
+// is done, or when the view stops accepting requests.
+func (v *clusterView) read(ctx context.Context, fn func(context.Context) error) error {
 	if err := v.c.closedErr(); err != nil {
 		return err
 	}
-	bounded, cancel := context.WithTimeoutCause(ctx, timeout, errNoResponse)
+	bounded, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(v.accepting, cancel)()
 
@@ -162,7 +169,35 @@ func (v *clusterView) read(ctx context.Context, timeout time.Duration, fn func(c
 	case bounded.Err() == nil:
 		return v.c.unavailable(err)
 	case errors.Is(err, bounded.Err()) || errors.Is(err, context.Cause(bounded)):
-		return v.c.unavailable(waitError(bounded))
+		return v.c.unavailable(contextError(bounded))
 	}
-	return v.c.unavailable(fmt.Errorf("%w; last attempt: %v", waitError(bounded), err))
+	return v.c.unavailable(fmt.Errorf("%w; last attempt: %v", contextError(bounded), err))
+}
+
+// waitConnected waits until the groups are known, subject to the response timeout.
+func (v *clusterView) waitConnected(ctx context.Context) error {
+	if v.router.Connected() {
+		return nil
+	}
+	ctx, timer := v.c.startResponseTimer(ctx, nil)
+	defer timer.stop()
+	return v.read(ctx, func(context.Context) error { return nil })
+}
+
+// read is like clusterView.read for a request to g, and applies the response timeout.
+func (g *group) read(ctx context.Context, fn func(context.Context) error) error {
+	ctx, timer := g.c.startResponseTimer(ctx, g)
+	defer timer.stop()
+	return g.view.read(ctx, fn)
+}
+
+// withGroupOf calls fn with the key's group, once that is known. It starts again if the view is
+// superseded.
+func (c *Coordinator) withGroupOf(ctx context.Context, key string, fn func(*group) error) error {
+	return c.inView(func(v *clusterView) error {
+		if err := v.waitConnected(ctx); err != nil {
+			return err
+		}
+		return fn(v.groupOf(key))
+	})
 }

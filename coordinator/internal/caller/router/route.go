@@ -26,11 +26,11 @@ type Route struct {
 	suspected         chan struct{} // the current member must be probed
 	preferenceChanged chan struct{} // the result of preferred may have changed
 	moved             chan struct{} // the placement has changed
-	activated         chan struct{} // closed when Active becomes true
+	activated         chan struct{} // closed by activate
+	activate          func()        // makes Active true
 	watched           chan struct{} // a watch has started
 
 	current    atomic.Pointer[selection]
-	active     atomic.Bool
 	used       atomic.Bool // the process has proposed a batch
 	ready      atomic.Bool // see Status.Ready
 	searching  atomic.Bool // search is running
@@ -41,7 +41,7 @@ type Route struct {
 	mu       sync.Mutex
 	index    statemachine.Index  // highest index delivered to the sink
 	leader   protocol.LeaderInfo // as last delivered to the sink
-	reported bool                // a member has reported the leader
+	reported bool                // the member in use has reported the leader
 }
 
 // target is a member and the means of reaching it.
@@ -67,6 +67,7 @@ func newRoute(r *Router, group statemachine.GroupID, first target) *Route {
 		activated:         make(chan struct{}),
 		watched:           make(chan struct{}, 1),
 	}
+	rt.activate = sync.OnceFunc(func() { close(rt.activated) })
 	rt.selectTarget(first)
 	if r.cfg.Local != nil || group == catalog.StorageGroup || rt.stable(first.node) {
 		rt.activate()
@@ -79,12 +80,31 @@ func newRoute(r *Router, group statemachine.GroupID, first target) *Route {
 // stable replica of the group. Any other route would need a further connection, and becomes active
 // on first use. The route of the catalog's group is always active, so that an idle client keeps
 // learning about the cluster.
-func (rt *Route) Active() bool { return rt.active.Load() }
+func (rt *Route) Active() bool { return isClosed(rt.activated) }
 
-func (rt *Route) activate() {
-	if !rt.Active() && !rt.active.Swap(true) {
-		close(rt.activated)
+func isClosed(ch <-chan struct{}) bool {
+	select {
+	case <-ch:
+		return true
+	default:
+		return false
 	}
+}
+
+// Connecting reports whether the route has no member to send requests to, and waits for the first
+// attempt to dial one.
+func (rt *Route) Connecting() bool {
+	current := rt.current.Load()
+	hosts := rt.placement().All()
+	if slices.Contains(hosts, current.node) && !isClosed(current.Done()) {
+		return false
+	}
+	rt.r.mu.Lock()
+	defer rt.r.mu.Unlock()
+	return slices.ContainsFunc(hosts, func(id statemachine.NodeID) bool {
+		m := rt.r.members[id]
+		return m != nil && m.dialing && m.err == nil
+	})
 }
 
 // Status describes a route.
@@ -251,15 +271,30 @@ func (rt *Route) probe(ctx context.Context, id statemachine.NodeID, timeout time
 	return t, err
 }
 
-// probeWhileConnected probes the member id while the route still uses current. It gives up if the
-// connection to current breaks. The route's goroutine must then search for another member, and
-// would otherwise first wait for this probe to time out.
-func (rt *Route) probeWhileConnected(current target, id statemachine.NodeID, timeout time.Duration) (target, error) {
+// probePreferred probes the member id while the route still uses current. It gives up if id takes
+// returnTimeout longer than current does. A fixed limit would not do: on a wide network, every
+// probe takes longer than returnTimeout, and the route would never return.
+//
+// It also gives up if current breaks or becomes suspect. The route's goroutine must then search for
+// another member, and would otherwise first wait for this probe to time out.
+func (rt *Route) probePreferred(current target, id statemachine.NodeID) (target, error) {
+	timeout := protocol.ResponseTimeout(rt.r.cluster.ElectionTimeout)
 	ctx, cancel := context.WithCancel(rt.r.ctx)
 	defer cancel()
 	rt.r.wg.Go(func() {
-		wait.For(ctx, current.Done(), timeout)
-		cancel()
+		defer cancel()
+		select {
+		case <-rt.suspected:
+			wait.Notify(rt.suspected) // for run
+		case <-current.Done():
+		case <-ctx.Done():
+		}
+	})
+	rt.r.wg.Go(func() {
+		defer cancel()
+		if wait.Sleep(ctx, rt.r.timing.returnTimeout) {
+			_, _ = rt.probe(ctx, current.node, timeout) // only its duration matters
+		}
 	})
 	return rt.probe(ctx, id, timeout)
 }
@@ -335,7 +370,7 @@ func (rt *Route) returnToPreferred(current target) bool {
 	if preferred == current.node {
 		return false
 	}
-	t, err := rt.probeWhileConnected(current, preferred, rt.r.timing.returnTimeout)
+	t, err := rt.probePreferred(current, preferred)
 	if err != nil || t.Accepting() != nil {
 		return false
 	}
@@ -375,8 +410,8 @@ const (
 )
 
 // search probes members until it finds one that can serve the group, and switches to it. It starts
-// with the current member, and adds the group's other members after at most timing.grace. It
-// probes each of them repeatedly until one passes.
+// with the current member, and adds the group's other members after at most timing.grace
+// and the round trips to the current one. It probes each of them repeatedly until one passes.
 //
 // The current member is kept unless it passes more than grace later than another. After an
 // election all members pass at about the same time, which is no reason to switch. A member below
@@ -392,13 +427,19 @@ func (rt *Route) search(grace time.Duration) {
 	current := rt.current.Load().node
 	rt.searching.Store(true)
 	defer rt.searching.Store(false)
-	others := time.After(min(grace, timing.grace)) // when to probe the other members
+	headStart := min(grace, timing.grace)
 	if !rt.stable(current) {
 		// The current member is not worth keeping. Probe the preferred one in its place, so that
 		// a client does not dial all members of the group if that one works.
 		current = rt.preferred()
 		grace = 0
 	}
+	if headStart > 0 {
+		// A distant member cannot pass within timing.grace. Without this, each distant client would
+		// dial all members of a healthy group.
+		headStart += rt.r.probeTime(current)
+	}
+	others := time.After(headStart) // when to probe the other members
 	passed := make(chan target)
 	probing := map[statemachine.NodeID]bool{}
 	start := func(id statemachine.NodeID) {
@@ -486,9 +527,8 @@ func (rt *Route) use(t target) {
 		wasLocal := rt.Local()
 		rt.switches.Add(1)
 		rt.selectTarget(t)
-		// Proposals in flight through the old member may be lost. t answers Attach with the
-		// group's leader, upon which source.Leader makes the session resend them.
 		t.Attach(rt.Group)
+		rt.sink.Resend() // proposals in flight through the old member may be lost
 		old.cancel()
 		old.Detach(rt.Group)
 		if wasLocal && rt.Hosted() {
@@ -508,6 +548,7 @@ func (rt *Route) selectTarget(t target) {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	rt.current.Store(&selection{t, ctx, cancel})
+	rt.reported = false
 }
 
 func (rt *Route) setReady(ready bool) {
@@ -555,10 +596,10 @@ func (s source) Leader(info protocol.LeaderInfo) {
 		rt.mu.Unlock()
 		return
 	}
-	// A report of a leader normally follows an election or a switch of member, either of which
-	// can lose proposals. The exception is the first member's answer to Attach: resending then
-	// would only duplicate the proposals that were made just after it.
-	initial := !rt.reported && rt.switches.Load() == 0
+	// A report of a leader normally follows an election, which can lose proposals. The exception is
+	// the member's answer to Attach: resending then would only duplicate the proposals that were
+	// made just after it.
+	initial := !rt.reported
 	rt.reported = true
 	rt.mu.Unlock()
 

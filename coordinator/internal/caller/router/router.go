@@ -96,6 +96,10 @@ type Router struct {
 	latest    atomic.Pointer[protocol.Cluster]
 	routes    []*Route // indexed by group - 1
 
+	connections atomic.Uint64 // see Connections
+	roundTrip   atomic.Int64  // a time.Duration, measured by the latest connection
+	triedSeeds  atomic.Bool   // the first call of dialSeeds has ended
+
 	mu       sync.Mutex
 	members  map[statemachine.NodeID]*member // all but this process
 	seeds    map[string]error                // the addresses that failed in the last dialSeeds
@@ -105,12 +109,13 @@ type Router struct {
 
 // member is the connection state of another process. It is guarded by Router.mu.
 type member struct {
-	address string
-	conn    *remote.Conn // nil if not connected
-	err     error        // why the last dial or connection failed
-	dialing bool
-	dialAt  time.Time // earliest time for the next dial
-	backoff wait.Backoff
+	address  string
+	resolved string       // the address whose host has been looked up, or is being looked up
+	conn     *remote.Conn // nil if not connected
+	err      error        // why the last dial or connection failed
+	dialing  bool
+	dialAt   time.Time // earliest time for the next dial
+	backoff  wait.Backoff
 }
 
 const (
@@ -194,6 +199,9 @@ func (r *Router) updateLocked(cluster protocol.Cluster) {
 			r.members[id] = &member{address: address, backoff: wait.Backoff{Base: r.timing.minRedialDelay, Limit: r.timing.maxRedialDelay}}
 		}
 	}
+	for _, m := range r.members {
+		r.resolveLocked(m)
+	}
 	for i, rt := range r.routes {
 		if !reflect.DeepEqual(old.Placement[i], cluster.Placement[i]) {
 			wait.Notify(rt.moved)
@@ -205,6 +213,27 @@ func (r *Router) updateLocked(cluster protocol.Cluster) {
 	}
 	r.changed.Broadcast()
 	r.cfg.OnChange()
+}
+
+// resolveLocked looks up a member's host in the background, so that the endpoint remembers the
+// answer. Suppose that a client has needed only one member, that DNS fails, and that the member
+// then crashes. Without an earlier lookup, the client could reach none of the others.
+//
+// A failed lookup is repeated at the next change of the cluster. The name of a new member often
+// appears only when it starts, and it receives replicas after that.
+func (r *Router) resolveLocked(m *member) {
+	if m.resolved == m.address || r.cfg.Endpoint == nil || r.ctx.Err() != nil {
+		return
+	}
+	m.resolved = m.address
+	host, _, _ := net.SplitHostPort(m.address) // a dial reports a malformed address
+	r.wg.Go(func() {
+		if _, err := r.cfg.Endpoint.LookupHost(r.ctx, host); err != nil {
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			m.resolved = ""
+		}
+	})
 }
 
 // learnLocked applies another member's description of the cluster unless it is older. A
@@ -291,14 +320,15 @@ func (r *Router) Cluster() (protocol.Cluster, bool) {
 }
 
 // Connected reports whether the cluster and its routes are known.
-func (r *Router) Connected() bool {
-	select {
-	case <-r.connected:
-		return true
-	default:
-		return false
-	}
+func (r *Router) Connected() bool { return isClosed(r.connected) }
+
+// Connecting reports whether a client's first attempt to reach its seeds is still in progress.
+func (r *Router) Connecting() bool {
+	return r.cfg.Local == nil && !r.Connected() && !r.triedSeeds.Load()
 }
+
+// Connections returns the number of connections that have been established so far.
+func (r *Router) Connections() uint64 { return r.connections.Load() }
 
 // ErrRejected means that no seed address accepted the handshake and at least half
 // rejected it. Fewer rejections may just be stale DNS records. Peers has the details.
@@ -421,6 +451,21 @@ func (r *Router) Peers() (peers []protocol.Peer) {
 // Before the first connection, every failure is. Afterwards, only a seed of another cluster is.
 func (r *Router) reportsSeed(err error) bool {
 	return err != nil && !r.Connected() || errors.Is(err, protocol.ErrClusterChanged)
+}
+
+// probeTime estimates how much of a probe of a member is spent between this process and that
+// member: one round trip, and three more if the probe needs a dial.
+func (r *Router) probeTime(id statemachine.NodeID) time.Duration {
+	const dialRoundTrips = 3
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	switch {
+	case id == r.cfg.Process.Node:
+		return 0
+	case r.hasConnLocked(id):
+		return r.members[id].conn.RoundTrip()
+	}
+	return (dialRoundTrips + 1) * time.Duration(r.roundTrip.Load())
 }
 
 // reach returns the means of reaching a member, for a probe.
@@ -550,6 +595,8 @@ func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 		return false, nil
 	}
 	m.conn = conn
+	r.roundTrip.Store(int64(conn.RoundTrip()))
+	r.connections.Add(1)
 	m.err = nil
 	r.changed.Broadcast()
 	r.wg.Go(func() {
@@ -585,9 +632,15 @@ func (r *Router) otherClusterError(conn *remote.Conn) error {
 // the members may have moved, or this client may be unable to use the addresses that they use
 // among themselves.
 func (r *Router) discover() {
+	// dialSeeds stops at the first seed that responds. Look up the others now; see resolveLocked.
+	for _, seed := range r.cfg.Seeds {
+		host, _, _ := net.SplitHostPort(seed) // validated by Connect
+		r.wg.Go(func() { _, _ = r.cfg.Endpoint.LookupHost(r.ctx, host) })
+	}
 	delay := wait.Backoff{Base: minDiscoveryDelay, Limit: maxDiscoveryDelay}
 	for r.ctx.Err() == nil && !r.Connected() {
 		r.dialSeeds(r.Connected)
+		r.triedSeeds.Store(true)
 		wait.Sleep(r.ctx, delay.Next())
 	}
 	for {

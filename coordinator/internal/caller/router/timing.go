@@ -11,7 +11,8 @@ type timing struct {
 	retryPause time.Duration
 
 	// grace is how much later than another member the current one may pass a probe and
-	// still be kept. It is also the longest that a search probes only the current member.
+	// still be kept. It is also the longest that a search probes only the current member,
+	// not counting the round trips to that member.
 	grace time.Duration
 	// startupGrace replaces grace when a member starts. Its own replica has to catch up
 	// first, and would otherwise always lose to the others.
@@ -30,7 +31,8 @@ type timing struct {
 	seedInterval time.Duration
 
 	// A route that works but does not use its preferred member tries to return to it, with
-	// delays from minReturnDelay to maxReturnDelay. Each attempt may take returnTimeout.
+	// delays from minReturnDelay to maxReturnDelay. In each attempt, the preferred member may take
+	// returnTimeout longer than the current one.
 	minReturnDelay time.Duration
 	maxReturnDelay time.Duration
 	returnTimeout  time.Duration

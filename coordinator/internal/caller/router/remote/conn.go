@@ -93,6 +93,9 @@ func (c *Conn) fail(cause error) {
 	c.stream.Close()
 }
 
+// RoundTrip returns an estimate of the round-trip time to the member.
+func (c *Conn) RoundTrip() time.Duration { return c.stream.RoundTrip() }
+
 // Done returns a channel that is closed when the connection ends.
 func (c *Conn) Done() <-chan struct{} { return c.ctx.Done() }
 
