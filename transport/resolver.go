@@ -3,6 +3,7 @@ package transport
 import (
 	"context"
 	"errors"
+	"net"
 	"net/netip"
 	"sync"
 	"time"
@@ -29,6 +30,7 @@ type resolver struct {
 	mu      sync.Mutex
 	known   map[string][]string // the last answer, by host
 	running map[string]*lookup  // by host
+	sources map[string]string   // by host; see Stream.SetPeerHost
 }
 
 // lookup is one call of Network.LookupHost. The other fields are set before done is closed.
@@ -39,7 +41,7 @@ type lookup struct {
 }
 
 func newResolver(network Network, spawn func(func(context.Context)) bool) *resolver {
-	return &resolver{network: network, spawn: spawn, known: map[string][]string{}, running: map[string]*lookup{}}
+	return &resolver{network: network, spawn: spawn, known: map[string][]string{}, running: map[string]*lookup{}, sources: map[string]string{}}
 }
 
 // resolve returns the addresses that host had at its last successful lookup, if any, and a lookup
@@ -75,6 +77,9 @@ func (r *resolver) run(ctx context.Context, host string, l *lookup) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.running, host)
+	if source := r.sources[host]; l.err != nil && r.known[host] == nil && source != "" {
+		l.addresses, l.err = []string{source}, nil
+	}
 	if l.err != nil {
 		// Keep the last answer even if the name does not exist. Some name servers say so while
 		// they start, and the handshake detects an address that now belongs to another process.
@@ -87,6 +92,22 @@ func (r *resolver) run(ctx context.Context, host string, l *lookup) {
 		}
 	}
 	r.known[host] = l.addresses
+}
+
+// SetPeerHost records that host is the name of the peer, which has dialed this stream. If no lookup
+// of host has ever succeeded, Dial then falls back to the IP address that the stream comes from.
+//
+// Suppose that a member restarts while DNS is down. The others remember its address and reach it.
+// It remembers nothing, so it could not dial them, and would take no part until DNS is repaired.
+// The fallback does not help if the stream comes through NAT or a proxy.
+func (s *Stream) SetPeerHost(host string) {
+	source, _, err := net.SplitHostPort(s.raw.RemoteAddr().String())
+	r := s.endpoint.resolver
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if err == nil && (r.sources[host] != "" || len(r.sources) < maxHosts) {
+		r.sources[host] = source
+	}
 }
 
 // LookupHost returns the addresses of a host. If the host has been resolved before, it waits only

@@ -97,14 +97,14 @@ type Router struct {
 	routes    []*Route // indexed by group - 1
 
 	connections atomic.Uint64 // see Connections
-	roundTrip   atomic.Int64  // a time.Duration, measured by the latest connection
 	triedSeeds  atomic.Bool   // the first call of dialSeeds has ended
 
-	mu       sync.Mutex
-	members  map[statemachine.NodeID]*member // all but this process
-	seeds    map[string]error                // the addresses that failed in the last dialSeeds
-	rejected error                           // ErrRejected or nil, according to that call
-	changed  wait.Signal                     // broadcast when the members change, or a dial or dialSeeds ends
+	mu        sync.Mutex
+	members   map[statemachine.NodeID]*member // all but this process
+	seeds     map[string]error                // the addresses that failed in the last dialSeeds
+	rejected  error                           // ErrRejected or nil, according to that call
+	roundTrip time.Duration                   // of the latest connection
+	changed   wait.Signal                     // broadcast when the members change, or a dial or dialSeeds ends
 }
 
 // member is the connection state of another process. It is guarded by Router.mu.
@@ -463,9 +463,9 @@ func (r *Router) probeTime(id statemachine.NodeID) time.Duration {
 	case id == r.cfg.Process.Node:
 		return 0
 	case r.hasConnLocked(id):
-		return r.members[id].conn.RoundTrip()
+		return min(r.members[id].conn.RoundTrip(), r.timing.maxRoundTrip)
 	}
-	return (dialRoundTrips + 1) * time.Duration(r.roundTrip.Load())
+	return (dialRoundTrips + 1) * min(r.roundTrip, r.timing.maxRoundTrip)
 }
 
 // reach returns the means of reaching a member, for a probe.
@@ -595,7 +595,7 @@ func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 		return false, nil
 	}
 	m.conn = conn
-	r.roundTrip.Store(int64(conn.RoundTrip()))
+	r.roundTrip = conn.RoundTrip()
 	r.connections.Add(1)
 	m.err = nil
 	r.changed.Broadcast()
@@ -726,6 +726,9 @@ func (r *Router) dialSeeds(done func() bool) {
 
 // staggered calls fn for each item in random order, until ctx is done. A call starts
 // when the previous one returns or has run for seedStagger. It waits for all calls.
+//
+// transport.Endpoint.Dial staggers the addresses of one host in the same way, but ends with the
+// first handshake. dialSeeds may need several members, and the outcome for each address.
 func staggered[T any](ctx context.Context, items []T, fn func(T)) {
 	var wg sync.WaitGroup
 	defer wg.Wait()

@@ -304,6 +304,42 @@ func TestRouter_UsesSeedsIfConnectedMajorityLags(t *testing.T) {
 	})
 }
 
+func TestRouter_ResolvesUnusedSeeds(t *testing.T) {
+	run(t, func(f *fixture) {
+		for id := range f.Config.Members {
+			f.Config.Members[id] = "internal:1"
+		}
+		f.start("n1:1", "n2:1", "n3:1")
+		id := f.serving()
+		f.network.SetLookup(failLookup)
+		f.kill(id)
+		sleep(2 * election)
+		equal(f, "switched", f.serving() != id, true)
+	})
+}
+
+// The name of a new member appears only when that member starts.
+func TestRouter_ResolvesMemberAgainAfterChange(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.network.SetLookup(func(ctx context.Context, from, host string) ([]string, error) {
+			if host != "n1" {
+				return failLookup(ctx, from, host)
+			}
+			return []string{host}, nil
+		})
+		f.start("n1:1")
+		f.network.SetLookup(nil)
+		f.place(nodes{1, 2, 3})
+		f.network.SetLookup(failLookup)
+		f.kill(1)
+		equal(f, "switched", f.serving() != 1, true)
+	})
+}
+
+func failLookup(context.Context, string, string) ([]string, error) {
+	return nil, errors.New("no such host")
+}
+
 func TestRouter_DetectsLostEntries(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.start("all:1")
@@ -367,6 +403,40 @@ func TestRoute_ClientFailsOver(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The proposal follows the attach on the same connection, so it need not wait for the answer.
+func TestRoute_ResendsAtSwitch(t *testing.T) {
+	run(t, func(f *fixture) {
+		const roundTrip = 200 * time.Millisecond
+		f.start("n1:1")
+		f.serving()
+		f.kill(3)
+		f.network.Delay("self", fakehost.Address(2), roundTrip, roundTrip)
+		f.kill(1)
+		for f.route().Status().Via == 1 {
+			sleep(roundTrip / 10)
+		}
+		equal(f, "resends at the switch", f.sinks[0].resends.Load(), 1)
+		sleep(2 * roundTrip)
+		equal(f, "resends after the answer to the attach", f.sinks[0].resends.Load(), 1)
+		f.network.HealAll() // run expects the member to see the disconnection at once
+		sleep(roundTrip)
+	})
+}
+
+// The route is trying to return to a frozen leader when its own member starts to lag.
+func TestRoute_SuspicionEndsAttemptToReturn(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.freeze(1)
+		f.start("n2:1")
+		f.serving()
+		f.Hosts[2].SetLag(time.Hour)
+		sleep(election)
+		f.retry()
+		sleep(election / 4)
+		equal(f, "member", f.serving(), 3)
+	})
 }
 
 func TestRoute_LeavesLaggingMemberAndReturns(t *testing.T) {

@@ -14,6 +14,9 @@ type timing struct {
 	// still be kept. It is also the longest that a search probes only the current member,
 	// not counting the round trips to that member.
 	grace time.Duration
+	// maxRoundTrip limits the estimate of those round trips. It comes from one handshake, and a
+	// pause during that must not delay every later failover.
+	maxRoundTrip time.Duration
 	// startupGrace replaces grace when a member starts. Its own replica has to catch up
 	// first, and would otherwise always lose to the others.
 	startupGrace time.Duration
@@ -49,6 +52,7 @@ func newTiming(electionTimeout time.Duration) timing {
 		slowCall:           electionTimeout,
 		retryPause:         electionTimeout / 10,
 		grace:              electionTimeout / 10,
+		maxRoundTrip:       electionTimeout / 2,
 		startupGrace:       2 * electionTimeout,
 		watchGrace:         electionTimeout,
 		watchProbeInterval: 2 * electionTimeout,

@@ -230,3 +230,18 @@ func TestColdStart_DistantMemberRestarts(t *testing.T) {
 		require.Equal(t, follower, c.members[follower].Status().Groups[0].Via)
 	})
 }
+
+// The caller allows less than the response timeout, which must not prevent the stale description.
+func TestCluster_StaleWithinShortDeadline(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newNamedCluster(t, 3)
+		c.start()
+		c.kill(2)
+		c.kill(3)
+		ctx, cancel := context.WithTimeout(t.Context(), defaultResponseTimeout/3)
+		defer cancel()
+		cluster, err := c.connect(0, memberName(1)).Cluster(ctx)
+		require.NoError(t, err)
+		require.True(t, cluster.Stale)
+	})
+}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"reflect"
 	"slices"
 	"time"
@@ -125,6 +126,8 @@ func (g *Gate) ServeReports(request *transport.Request) {
 			response.Code = r.Code
 			response.Reason = r.Reason
 		} else {
+			host, _, _ := net.SplitHostPort(request.Report.Address) // checked by receive
+			stream.SetPeerHost(host)
 			g.observeRequest(node, request.Report)
 		}
 		if g.send(stream, response) != nil {
