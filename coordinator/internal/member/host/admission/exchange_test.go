@@ -1,13 +1,13 @@
 package admission
 
 import (
-	"encoding/json"
 	"maps"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/fxamacker/cbor/v2"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
@@ -143,7 +143,7 @@ func TestServe_RejectsMalformedRequests(t *testing.T) {
 		encode := func(change func(*message)) string {
 			m := message{Start: datadir.Start{Incarnation: 1}, Report: catalog.Report{Address: "a:1", Directory: cl.catalog.Members[1].Directory}}
 			change(&m)
-			frame, err := json.Marshal(m)
+			frame, err := cbor.Marshal(m)
 			require.NoError(t, err)
 			return string(frame)
 		}
@@ -157,17 +157,19 @@ func TestServe_RejectsMalformedRequests(t *testing.T) {
 		}
 		valid := encode(func(*message) {})
 		for _, frame := range []string{
-			"", "{", "null", "[]", valid + strings.Repeat(" ", maxMessageBytes),
+			"", "\xa1", "\xf6", "\x80", valid + strings.Repeat(" ", maxMessageBytes),
 			encode(func(m *message) { m.Report.Address = "" }),
 			encode(func(m *message) { m.Report.Directory = "xyz" }),
 			encode(func(m *message) { m.Start.Incarnation = 0 }),
+			encode(func(m *message) { m.Reason = "\xff" }),
 			encode(func(m *message) { m.Catalog = &catalog.Catalog{ID: cl.catalog.ID, Version: 9} }),
 		} {
 			require.Error(t, request(frame), "%.300s", frame)
 		}
 		require.Nil(t, one.offered.Load())
 		require.Empty(t, one.id.State().Peers)
-		require.NoError(t, request(`{"Unknown":1,`+valid[1:]))
+		const unknownField = "\x18\x63\xf5" // 99: true
+		require.NoError(t, request(string([]byte{valid[0] + 1})+unknownField+valid[1:]))
 	})
 }
 
@@ -203,7 +205,7 @@ func TestExchange_ReportsDownPeer(t *testing.T) {
 // A catalog that a node accepts from a peer can be used, stored and read again.
 func FuzzMessage(f *testing.F) {
 	const directory = otherDirectory
-	seed, err := json.Marshal(message{
+	seed, err := cbor.Marshal(message{
 		Start:  datadir.Start{Incarnation: 1},
 		Report: catalog.Report{Address: "a:1", Directory: directory},
 		Catalog: &catalog.Catalog{
@@ -225,5 +227,32 @@ func FuzzMessage(f *testing.F) {
 		stored, err := catalog.Decode(m.Catalog.Encode())
 		require.NoError(t, err)
 		require.Equal(t, m.Catalog.Encode(), stored.Encode())
+	})
+}
+
+// A node has rejected a copy of a peer's directory. It must notice that the peer has restarted with
+// an empty one, although each of its dials takes long enough for another request to arrive.
+func TestExchange_RequestsDuringEveryDial(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		const oneWay = 20 * time.Millisecond
+		cl.network.Delay(address(1), address(2), oneWay, oneWay)
+		cl.network.Delay(address(2), address(1), oneWay, oneWay)
+		one := cl.start(1)
+		backup := cl.copyDir(2)
+		cl.start(2).stop()
+		restored := cl.startAt(2, backup, address(2))
+		require.Equal(t, protocol.CodeDuplicateNode, one.Rejection(2).Code)
+
+		// Node 2 restarts before node 1 has seen a refused dial, which would replace the rejection.
+		cl.network.BlackHole(address(1), address(2))
+		restored.stop()
+		cl.startAt(2, t.TempDir(), address(2))
+		cl.network.Heal(address(1), address(2))
+		cl.network.Delay(address(1), address(2), oneWay, oneWay)
+		for range time.Second / oneWay {
+			one.observeRequest(2, catalog.Report{Address: address(2)})
+			time.Sleep(oneWay)
+		}
+		require.Equal(t, protocol.CodeDirectory, one.Rejection(2).Code)
 	})
 }
