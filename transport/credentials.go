@@ -41,7 +41,7 @@ type Source interface {
 	// Credentials returns the current credentials, which must not be modified later.
 	//
 	// Startup waits for it and fails if it does. Afterwards it is called in the background,
-	// at least every 30 seconds and when connections are made, but at most once a second, so
+	// at least every 15 seconds and when connections are made, but at most once a second, so
 	// it should not issue a new certificate each time. If it fails, panics, blocks, or returns
 	// another identity's certificate, the previous credentials stay in use.
 	//
@@ -127,9 +127,11 @@ func newCredentials(from Credentials) (*credentials, error) {
 		if err != nil {
 			return nil, err
 		}
-		c.chain, c.pair.Certificate = append(c.chain, cert), append(c.pair.Certificate, cert.Raw)
+		c.chain = append(c.chain, cert)
+		c.pair.Certificate = append(c.pair.Certificate, cert.Raw)
 	}
-	c.pair.Leaf, c.expiry = c.chain[0], newExpiry(c.chain, from.Roots)
+	c.pair.Leaf = c.chain[0]
+	c.expiry = newExpiry(c.chain, from.Roots)
 	key, isSigner := c.pair.PrivateKey.(crypto.Signer)
 	public, ok := c.pair.Leaf.PublicKey.(interface{ Equal(crypto.PublicKey) bool })
 	if !isSigner || !ok || !public.Equal(key.Public()) {
@@ -148,7 +150,12 @@ func newPool(certs []*x509.Certificate) *x509.CertPool {
 
 // equal reports whether c and other have the same certificates and roots.
 func (c *credentials) equal(other *credentials) bool {
-	return slices.EqualFunc(c.pair.Certificate, other.pair.Certificate, bytes.Equal) && c.roots.Equal(other.roots)
+	return c.sameChain(other) && c.roots.Equal(other.roots)
+}
+
+// sameChain reports whether c and other have the same certificate and intermediates.
+func (c *credentials) sameChain(other *credentials) bool {
+	return slices.EqualFunc(c.pair.Certificate, other.pair.Certificate, bytes.Equal)
 }
 
 // verify returns the chains from presented[0] to the roots.
@@ -239,7 +246,7 @@ func call[T any](ctx context.Context, g guard, timeout time.Duration, fn func(co
 }
 
 // guardedSigner keeps a private key, which may be in a remote key store, from blocking
-// a handshake after ctx is done.
+// its caller after ctx is done.
 type guardedSigner struct {
 	ctx    context.Context
 	guard  guard
@@ -252,5 +259,7 @@ func (s guardedSigner) Public() crypto.PublicKey { return s.public }
 
 // Sign implements crypto.Signer.
 func (s guardedSigner) Sign(rand io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte, error) {
-	return call(s.ctx, s.guard, handshakeCallTimeout, func(context.Context) ([]byte, error) { return s.key.Sign(rand, digest, opts) })
+	return call(s.ctx, s.guard, handshakeCallTimeout, func(context.Context) ([]byte, error) {
+		return s.key.Sign(rand, digest, opts)
+	})
 }

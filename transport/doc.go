@@ -34,8 +34,12 @@
 // seconds, and breaks the stream when Receive has waited 6 to 8 seconds for a byte. A Send that
 // makes no progress for 30 seconds also breaks it.
 //
-// A stream also breaks, within 2 seconds, when the peer's certificate expires or its CA is no longer
-// among the loaded roots.
+// # Trust
+//
+// A stream stays open only while the peer has a certificate that a handshake would accept. It breaks
+// about 2 seconds after a certificate in the chain expires, and within a minute after the CA leaves
+// the roots or the [Mapper] changes its answer. A process that loads a new certificate presents it
+// on its open streams, so a rotation breaks none. Only Receive reads such a renewal.
 //
 // # Resource limits
 //
@@ -68,6 +72,7 @@
 //	2     rejection  a CBOR map: 1 is the [Code], and 2 the reason
 //	3     data       the argument of [Stream.Send]
 //	4     heartbeat  empty
+//	5     renewal    a CBOR map: 1 is an array of DER certificates, and 2 a signature; see renewal.go
 //
 // A hello has these keys. Unknown keys are ignored:
 //

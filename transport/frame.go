@@ -19,6 +19,7 @@ const (
 	frameRejection frameType = 2
 	frameData      frameType = 3
 	frameHeartbeat frameType = 4
+	frameRenewal   frameType = 5
 )
 
 // The layout of a frame's header; see the package documentation.
@@ -57,6 +58,9 @@ func checksum(typeAndLength, payload []byte) uint32 {
 type frameReader struct {
 	in     io.Reader
 	header [headerBytes]byte // a field, so that it is not allocated for each frame
+
+	// renewals says that renewal frames are expected, and are exempt from the limit of next.
+	renewals bool
 }
 
 // next reads a frame whose payload has at most limit bytes, into a new buffer. It returns io.EOF
@@ -67,6 +71,9 @@ func (r *frameReader) next(limit int) (frameType, []byte, error) {
 		return 0, nil, err
 	}
 	length := binary.BigEndian.Uint32(r.header[lengthOffset:])
+	if r.renewals && frameType(r.header[0]) == frameRenewal {
+		limit = maxRenewalBytes
+	}
 	if int64(length) > int64(limit) {
 		return 0, nil, fmt.Errorf("%w: size %d exceeds limit %d", errFrame, length, limit)
 	}

@@ -238,8 +238,9 @@ func (h *handshake) finishTLS(ctx context.Context, conn *tls.Conn) error {
 	if conn.ConnectionState().NegotiatedProtocol != protocolName {
 		return h.reject(CodeProtocol, "%w", errOtherProtocol)
 	}
+	credentials := h.endpoint.credentials
 	var err error
-	h.certificate.certifies, err = h.endpoint.credentials.identify(ctx, h.certificate.chains)
+	h.certificate.certifies, err = credentials.identify(ctx, credentials.handshakeCalls, h.certificate.chains)
 	if err != nil {
 		err = fmt.Errorf("%w: %s", errAuthUnavailable, err.Error())
 	}

@@ -18,8 +18,12 @@ type Identity struct {
 	Admin   bool   // the client is an administrator, and may change the cluster's membership
 }
 
-// AnyNode is the Node in the identity of a certificate that all members may use. It is not the ID
-// of any process. Such a certificate cannot be withdrawn from a single member.
+// AnyNode is the Node in the identity of a certificate that all members may use, including those
+// that are added later. It is not the ID of any process. A cluster may mix such a certificate with
+// those of single members.
+//
+// Whoever has the certificate's key can claim any node ID, so it cannot be withdrawn from a single
+// member.
 const AnyNode uint64 = math.MaxUint64
 
 // String returns the role and the node ID or client name.

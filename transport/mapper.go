@@ -17,14 +17,18 @@ type Mapper interface {
 	// error's text is sent to the peer. chains is as in tls.ConnectionState.VerifiedChains:
 	// it is never empty, and chains[0][0] is the certificate. It must not be modified.
 	//
-	// The identity must have either Node or Client. An empty Cluster means the local
-	// cluster, so if the CA also serves other clusters, Identify must reject their
-	// certificates or set Cluster.
+	// The identity must have either Node or Client. Node is [AnyNode] for a certificate that the
+	// members share. An empty Cluster means the local cluster, so if the CA also serves other
+	// clusters, Identify must reject their certificates or set Cluster.
 	//
-	// Identify is called concurrently, once per handshake. It is also called for the
-	// local certificate, which must therefore chain to the local roots. A panic rejects
-	// the certificate. If a call takes more than 2 seconds or returns
-	// context.DeadlineExceeded, the connection fails as if the peer were unreachable.
+	// Identify is called concurrently: in each handshake, and then every 30 seconds for each open
+	// stream. The stream closes if Identify rejects the certificate or returns another identity,
+	// so a Mapper can implement a deny list. Identify is also called for the local certificate,
+	// which must therefore chain to the local roots.
+	//
+	// A panic rejects the certificate. A call that takes more than 2 seconds, or whose error wraps
+	// context.DeadlineExceeded, does not: a handshake then fails as if the peer were unreachable,
+	// and an open stream stays open. Return that error if a deny list is unavailable.
 	Identify(chains [][]*x509.Certificate) (Identity, error)
 }
 
@@ -35,18 +39,21 @@ type MapperFunc func(chains [][]*x509.Certificate) (Identity, error)
 func (f MapperFunc) Identify(chains [][]*x509.Certificate) (Identity, error) { return f(chains) }
 
 // NameRules lists the certificate names of each role, for [DNSMapper] and [SPIFFEMapper].
-// A rule is a name with one placeholder, or an exact name preceded by a node ID or
-// client name and "=":
+// A rule is a name with one placeholder, or an exact name preceded by "=" and a node ID, "all" or
+// a client name:
 //
 //	node-{id}.locks.example.com     {id} is the node ID, without leading zeros
 //	locks-{ordinal}.locks.prod.svc  {ordinal} is the node ID minus 1, as in a StatefulSet
 //	7=db-a.example.com              node 7
+//	all=locks.prod.svc              in Members, a certificate that they share; see [AnyNode]
+//	all=*.locks.prod.svc            the same, for a certificate with exactly this wildcard SAN
 //	{name}.apps.example.com         {name} is the client's name: one label or path segment
 //	alice=laptop-12.example.com     the client or administrator "alice"
 //
 // For each name in a certificate, exact rules take precedence over placeholders. Names
 // that match no rule are ignored. The certificate is rejected unless its names yield
-// exactly one identity. Clusters that share a CA must use rules that do not overlap.
+// exactly one identity, so the name in an "all" rule must not also be in the certificate of a
+// single member. Clusters that share a CA must use rules that do not overlap.
 type NameRules struct {
 	Members []string // required
 	Clients []string
@@ -54,23 +61,26 @@ type NameRules struct {
 }
 
 // DNSMapper returns a Mapper that applies rules to a certificate's DNS SANs, ignoring case.
-// Wildcard SANs and the common name never match. Names are not resolved or compared
-// with addresses. [TLS.Validate] reports invalid rules.
+// Wildcards are never expanded: a wildcard SAN matches only an "all" rule with the same text. The
+// common name never matches. Names are not resolved or compared with addresses. [TLS.Validate]
+// reports invalid rules.
 func DNSMapper(rules NameRules) Mapper { return newNameMapper(rules, false) }
 
 // SPIFFEMapper returns a Mapper that applies rules to the SPIFFE ID of an X.509-SVID, such
 // as "spiffe://example.org/locks/node/{id}". As the X.509-SVID specification requires, the
-// certificate must have exactly one URI SAN and must not be a CA. Each member needs its
-// own SPIFFE ID.
+// certificate must have exactly one URI SAN and must not be a CA. On Kubernetes, all pods of
+// a service account usually have the same ID. Give the members a service account of their own,
+// and use a rule such as "all=spiffe://example.org/ns/prod/sa/locks".
 //
 // All rules must be in one trust domain, and the roots must be that domain's bundle
 // only, because any root can certify any name. [TLS.Validate] reports invalid rules.
 func SPIFFEMapper(rules NameRules) Mapper { return newNameMapper(rules, true) }
 
 type nameMapper struct {
-	spiffe          bool
-	exact, patterns []nameRule
-	err             error // invalid rules
+	spiffe   bool
+	exact    []nameRule
+	patterns []nameRule
+	err      error // invalid rules
 }
 
 type nameRule struct {
@@ -79,10 +89,29 @@ type nameRule struct {
 	id       Identity       // complete in an exact rule; otherwise only Admin is set
 }
 
+// ruleRole says in which field of NameRules a rule is.
+type ruleRole int
+
+const (
+	memberRule ruleRole = iota
+	clientRule
+	adminRule
+)
+
+// allMembers takes the place of the node ID in the rule for a shared certificate.
+const allMembers = "all"
+
 var (
 	placeholder = regexp.MustCompile(`\{(id|ordinal|name)\}`)
 	dnsName     = regexp.MustCompile(`^[\w-]+(\.[\w-]+)*$`)
 	spiffeID    = regexp.MustCompile(`^spiffe://[a-z0-9_.-]+(/[\w.-]+)+$`)
+)
+
+// The text that a placeholder matches.
+const (
+	numberPattern      = `(0|[1-9]\d*)`
+	dnsLabelPattern    = `([\w-]+)`
+	pathSegmentPattern = `([\w.-]+)`
 )
 
 func newNameMapper(rules NameRules, spiffe bool) *nameMapper {
@@ -91,64 +120,102 @@ func newNameMapper(rules NameRules, spiffe bool) *nameMapper {
 		m.err = errors.New("no rule for members")
 	}
 	var domains []string
-	for role, texts := range [][]string{rules.Members, rules.Clients, rules.Admins} {
+	byRole := [][]string{memberRule: rules.Members, clientRule: rules.Clients, adminRule: rules.Admins}
+	for role, texts := range byRole {
 		for _, text := range texts {
-			if err := m.add(text, role == 0, role == 2); err != nil {
+			if err := m.add(text, ruleRole(role)); err != nil {
 				m.err = errors.Join(m.err, fmt.Errorf("rule %q: %w", text, err))
 			} else if spiffe {
-				domains = append(domains, strings.Split(text, "/")[2])
+				_, rest, _ := strings.Cut(text, "://")
+				domain, _, _ := strings.Cut(rest, "/")
+				domains = append(domains, domain)
 			}
 		}
 	}
 	domains = slices.Compact(domains)
-	if len(domains) > 1 || len(domains) == 1 && placeholder.MatchString(domains[0]) {
+	if len(domains) > 1 || slices.ContainsFunc(domains, placeholder.MatchString) {
 		m.err = errors.Join(m.err, fmt.Errorf("rules must name one trust domain, got %q", domains))
 	}
 	return m
 }
 
-// add parses a rule for members, clients or administrators.
-func (m *nameMapper) add(text string, member, admin bool) error {
-	value, name, exact := strings.Cut(text, "=")
+// add parses a rule.
+func (m *nameMapper) add(text string, role ruleRole) error {
+	owner, name, exact := strings.Cut(text, "=")
 	if !exact {
 		name = text
 	}
 	name = m.normalize(name)
-	if sample := placeholder.ReplaceAllString(name, "1"); m.spiffe && !spiffeID.MatchString(sample) {
-		return errors.New("want a SPIFFE ID, such as spiffe://example.org/locks/{id}")
-	} else if !m.spiffe && !dnsName.MatchString(sample) {
-		return errors.New("want a DNS name without wildcards, such as node-{id}.example.com")
+
+	sample := placeholder.ReplaceAllString(name, "1")
+	if !m.spiffe && role == memberRule && owner == allMembers {
+		sample = strings.TrimPrefix(sample, "*.")
 	}
-	rule, parts := nameRule{variable: placeholder.FindString(name), id: Identity{Admin: admin}}, placeholder.Split(name, -1)
 	switch {
-	case exact && len(parts) == 1:
-		if member {
-			rule.id.Node, _ = strconv.ParseUint(value, 10, 64)
-		} else {
-			rule.id.Client = value
-		}
-		if member && (rule.id.Node == 0 || strconv.FormatUint(rule.id.Node, 10) != value) {
-			return errors.New(`want a positive node ID before "="`)
-		} else if !member && checkName("client", value) != nil {
-			return errors.New(`want a client name before "="`)
-		}
-		rule.name = regexp.MustCompile("^" + regexp.QuoteMeta(name) + "$")
-		m.exact = append(m.exact, rule)
+	case m.spiffe && !spiffeID.MatchString(sample):
+		return errors.New("want a SPIFFE ID, such as spiffe://example.org/locks/{id}")
+	case !m.spiffe && !dnsName.MatchString(sample):
+		return errors.New("want a DNS name, such as node-{id}.example.com; only a rule like all=*.example.com may have a wildcard")
+	}
+
+	variables := placeholder.FindAllString(name, -1)
+	switch {
+	case exact && len(variables) == 0:
+		return m.addExact(owner, name, role)
+	case !exact && len(variables) == 1 && (variables[0] == "{name}") == (role != memberRule):
+		m.addPattern(name, variables[0], role)
 		return nil
-	case !exact && len(parts) == 2 && member != (rule.variable == "{name}"):
-		capture := `(0|[1-9]\d*)`
-		if !member && m.spiffe {
-			capture = `([\w.-]+)`
-		} else if !member {
-			capture = `([\w-]+)`
-		}
-		rule.name = regexp.MustCompile("^" + regexp.QuoteMeta(parts[0]) + capture + regexp.QuoteMeta(parts[1]) + "$")
-		m.patterns = append(m.patterns, rule)
-		return nil
-	case member:
-		return errors.New(`want either one {id} or {ordinal}, or the prefix "<node ID>="`)
+	case role == memberRule:
+		return errors.New(`want either one {id} or {ordinal}, or the prefix "<node ID>=" or "all="`)
 	}
 	return errors.New(`want either one {name}, or the prefix "<client name>="`)
+}
+
+// addExact adds the rule "owner=name".
+func (m *nameMapper) addExact(owner, name string, role ruleRole) error {
+	var id Identity
+	switch {
+	case role != memberRule:
+		if checkName("client", owner) != nil {
+			return errors.New(`want a client name before "="`)
+		}
+		id = Identity{Client: owner, Admin: role == adminRule}
+	case owner == allMembers:
+		id.Node = AnyNode
+	default:
+		node, ok := parseNodeID(owner, 0)
+		if !ok {
+			return errors.New(`want a positive node ID or "all" before "="`)
+		}
+		id.Node = node
+	}
+	pattern := regexp.MustCompile("^" + regexp.QuoteMeta(name) + "$")
+	m.exact = append(m.exact, nameRule{name: pattern, id: id})
+	return nil
+}
+
+// addPattern adds a rule whose name contains the placeholder variable.
+func (m *nameMapper) addPattern(name, variable string, role ruleRole) {
+	capture := dnsLabelPattern
+	if role == memberRule {
+		capture = numberPattern
+	} else if m.spiffe {
+		capture = pathSegmentPattern
+	}
+	before, after, _ := strings.Cut(name, variable)
+	pattern := regexp.MustCompile("^" + regexp.QuoteMeta(before) + capture + regexp.QuoteMeta(after) + "$")
+	m.patterns = append(m.patterns, nameRule{name: pattern, variable: variable, id: Identity{Admin: role == adminRule}})
+}
+
+// parseNodeID returns the sum of offset and a decimal number without leading zeros. It returns
+// false unless that is the ID of a single node: no number in a name may stand for AnyNode.
+func parseNodeID(text string, offset uint64) (uint64, bool) {
+	n, err := strconv.ParseUint(text, 10, 64)
+	if err != nil || strconv.FormatUint(n, 10) != text || n >= AnyNode-offset {
+		return 0, false
+	}
+	node := n + offset
+	return node, node != 0
 }
 
 func (m *nameMapper) normalize(name string) string {
@@ -189,26 +256,27 @@ func (m *nameMapper) Identify(chains [][]*x509.Certificate) (Identity, error) {
 	return ids[0], nil
 }
 
-func matchRules(rules []nameRule, name string) (ids []Identity) {
+// matchRules returns the identities that rules give to name.
+func matchRules(rules []nameRule, name string) []Identity {
+	var ids []Identity
 	for _, rule := range rules {
-		match, id := rule.name.FindStringSubmatch(name), rule.id
+		match := rule.name.FindStringSubmatch(name)
 		if match == nil {
 			continue
 		}
+		id := rule.id
+		valid := true
 		switch rule.variable {
 		case "{name}":
 			id.Client = match[1]
-		case "{id}", "{ordinal}":
-			n, err := strconv.ParseUint(match[1], 10, 64)
-			if rule.variable == "{ordinal}" {
-				n++
-			}
-			id.Node = n
-			if err != nil || n == 0 {
-				continue
-			}
+		case "{id}":
+			id.Node, valid = parseNodeID(match[1], 0)
+		case "{ordinal}":
+			id.Node, valid = parseNodeID(match[1], 1)
 		}
-		ids = append(ids, id)
+		if valid {
+			ids = append(ids, id)
+		}
 	}
 	return ids
 }

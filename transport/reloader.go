@@ -17,8 +17,9 @@ import (
 )
 
 const (
-	// reloadInterval is short enough that a stream closes within a minute after its CA is removed.
-	reloadInterval = 30 * time.Second
+	// reloadInterval is the longest time between checks for new credentials. It takes two checks to
+	// close a stream after its CA is removed, and that must happen within a minute.
+	reloadInterval = 15 * time.Second
 
 	sourceTimeout  = 30 * time.Second       // limit for a call of a Source
 	sourceInterval = time.Second            // minimum time between calls of a Source
@@ -27,6 +28,7 @@ const (
 	// Limits for calls of a Mapper or a private key.
 	handshakeCallTimeout = 2 * time.Second
 	maxHandshakeCalls    = 256
+	maxStreamCalls       = 256
 
 	// mtimeGranularity is the coarsest expected resolution of file timestamps. A file
 	// modified less than this long ago may change again without a new timestamp.
@@ -37,13 +39,20 @@ const (
 // credentials are invalid, for example midway through a rotation, it keeps the previous
 // ones. It is safe for concurrent use.
 type reloader struct {
-	cfg                         TLS
-	self                        Identity
-	logger                      *slog.Logger
-	sourceCalls, handshakeCalls guard
-	ctx                         context.Context // for reloads
-	cancel                      context.CancelFunc
-	current                     atomic.Pointer[credentials]
+	cfg    TLS
+	self   Identity
+	logger *slog.Logger
+	ctx    context.Context // for reloads
+	cancel context.CancelFunc
+
+	sourceCalls    guard
+	handshakeCalls guard
+	streamCalls    guard // separate, so that blocked calls for open streams do not prevent new ones
+
+	current atomic.Pointer[credentials]
+	// checked is when the last finished check for new credentials began. It is stored after the
+	// result of that check, and is never nil.
+	checked atomic.Pointer[time.Time]
 
 	mu          sync.Mutex
 	loaded      []fs.FileInfo
@@ -73,15 +82,21 @@ func loadCredentials(ctx context.Context, cfg TLS, self Identity, logger *slog.L
 		return nil, fmt.Errorf("transport: TLS: %w", err)
 	}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
-	r.fetched = time.Now()
+	now := time.Now()
+	r.fetched = now
+	r.checked.Store(&now)
 	r.useLocked(first)
 	return r, nil
 }
 
 func newReloader(cfg TLS, self Identity, logger *slog.Logger) *reloader {
 	return &reloader{
-		cfg: cfg, self: self, logger: cmp.Or(logger, slog.New(slog.DiscardHandler)),
-		sourceCalls: make(guard, 1), handshakeCalls: make(guard, maxHandshakeCalls),
+		cfg:            cfg,
+		self:           self,
+		logger:         cmp.Or(logger, slog.New(slog.DiscardHandler)),
+		sourceCalls:    make(guard, 1),
+		handshakeCalls: make(guard, maxHandshakeCalls),
+		streamCalls:    make(guard, maxStreamCalls),
 	}
 }
 
@@ -93,10 +108,11 @@ func (r *reloader) expiry() Expiry { return r.current.Load().expiry }
 func (r *reloader) run(ctx context.Context) {
 	context.AfterFunc(ctx, r.cancel)
 	for {
+		interval := min(max(r.expiry().notice()/10, sourceInterval), reloadInterval)
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(min(max(r.expiry().notice()/10, sourceInterval), reloadInterval)):
+		case <-time.After(interval):
 		}
 		r.get(ctx)
 		r.mu.Lock()
@@ -127,12 +143,15 @@ func (r *reloader) fetch() (done <-chan struct{}, started time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.fetching == nil && time.Since(r.fetched) >= sourceInterval && r.ctx.Err() == nil {
-		r.fetching, r.fetched = make(chan struct{}), time.Now()
+		now := time.Now()
+		r.fetching = make(chan struct{})
+		r.fetched = now
 		go func() {
 			next, err := r.readChanged()
 			r.mu.Lock()
 			defer r.mu.Unlock()
 			r.updateLocked(next, err)
+			r.checked.Store(&now)
 			close(r.fetching)
 			r.fetching = nil
 		}()
@@ -144,6 +163,8 @@ func (r *reloader) fetch() (done <-chan struct{}, started time.Time) {
 func (r *reloader) reloadFiles() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	started := time.Now()
+	defer r.checked.Store(&started)
 	// Stat before reading, so the next call detects a change between the two.
 	var infos []fs.FileInfo
 	for _, path := range r.cfg.paths() {
@@ -156,10 +177,12 @@ func (r *reloader) reloadFiles() {
 	}
 	next, err := r.readChanged()
 	r.updateLocked(next, err)
-	// The cause of an error, such as a lack of file descriptors, may be temporary.
-	r.loaded, r.settled = infos, err == nil && !slices.ContainsFunc(infos, func(file fs.FileInfo) bool {
+	recent := slices.ContainsFunc(infos, func(file fs.FileInfo) bool {
 		return time.Since(file.ModTime()) < mtimeGranularity
 	})
+	r.loaded = infos
+	// The cause of an error, such as a lack of file descriptors, may be temporary.
+	r.settled = err == nil && !recent
 }
 
 func sameFile(a, b fs.FileInfo) bool {
@@ -210,7 +233,8 @@ func (r *reloader) useLocked(c *credentials) {
 
 // warnLocked logs a warning if renewal is overdue, and repeats it at least daily.
 func (r *reloader) warnLocked() {
-	now, c := time.Now(), r.current.Load()
+	now := time.Now()
+	c := r.current.Load()
 	message := "transport: certificate or CA expires soon; renew it"
 	switch {
 	case now.Before(r.nextWarning):
@@ -277,21 +301,21 @@ func readLimited(path string) ([]byte, error) {
 // checkSelf checks that c identifies the local process.
 func (r *reloader) checkSelf(ctx context.Context, c *credentials) error {
 	chains, err := r.localChains(c)
-	var certifies func(Identity) error
-	if err == nil {
-		certifies, err = r.identify(ctx, chains)
+	if err != nil {
+		return r.cfg.certificateError(err)
 	}
-	if err == nil {
-		err = certifies(r.self)
+	certifies, err := r.identify(ctx, r.handshakeCalls, chains)
+	if err != nil {
+		return r.cfg.certificateError(err)
 	}
-	return r.cfg.certificateError(err)
+	return r.cfg.certificateError(certifies(r.self))
 }
 
 // localChains returns the argument of the Mapper for the local certificate. The
 // application's Mapper only sees verified chains. The built-in mappings only read names,
 // so they allow a process not to trust its own issuer.
 func (r *reloader) localChains(c *credentials) ([][]*x509.Certificate, error) {
-	if _, builtin := r.cfg.Mapper.(*nameMapper); builtin || r.cfg.Mapper == nil {
+	if !r.cfg.hasCustomMapper() {
 		return [][]*x509.Certificate{c.chain}, nil
 	}
 	return c.verify(c.chain, x509.ExtKeyUsageAny)
@@ -299,7 +323,7 @@ func (r *reloader) localChains(c *credentials) ([][]*x509.Certificate, error) {
 
 // identify maps a certificate, and returns a function that checks a claimed identity against it.
 // It fails only if the Mapper timed out, which is not a reason to reject the certificate.
-func (r *reloader) identify(ctx context.Context, chains [][]*x509.Certificate) (func(claimed Identity) error, error) {
+func (r *reloader) identify(ctx context.Context, g guard, chains [][]*x509.Certificate) (func(claimed Identity) error, error) {
 	if r.cfg.Mapper == nil {
 		leaf := chains[0][0]
 		return func(claimed Identity) error {
@@ -309,7 +333,7 @@ func (r *reloader) identify(ctx context.Context, chains [][]*x509.Certificate) (
 			return checkURI(leaf, claimed)
 		}, nil
 	}
-	id, err := r.callMapper(ctx, chains)
+	id, err := r.callMapper(ctx, g, chains)
 	if errors.Is(err, context.DeadlineExceeded) {
 		return nil, err
 	}
@@ -321,8 +345,11 @@ func (r *reloader) identify(ctx context.Context, chains [][]*x509.Certificate) (
 	}, nil
 }
 
-func (r *reloader) callMapper(ctx context.Context, chains [][]*x509.Certificate) (Identity, error) {
-	id, err := call(ctx, r.handshakeCalls, handshakeCallTimeout, func(context.Context) (Identity, error) { return r.cfg.Mapper.Identify(chains) })
+// callMapper calls the Mapper through g, and validates its result.
+func (r *reloader) callMapper(ctx context.Context, g guard, chains [][]*x509.Certificate) (Identity, error) {
+	id, err := call(ctx, g, handshakeCallTimeout, func(context.Context) (Identity, error) {
+		return r.cfg.Mapper.Identify(chains)
+	})
 	if err == nil {
 		err = id.check()
 	}

@@ -34,13 +34,13 @@ const (
 // Only Receive notices that the peer has become silent. The owner of a stream should therefore keep
 // a goroutine in Receive even if it expects no frames.
 type Stream struct {
-	endpoint    *Endpoint
-	raw         net.Conn // closing it aborts all I/O
-	conn        net.Conn // raw, wrapped in TLS if enabled
-	peer        Identity
-	version     uint16
-	roundTrip   time.Duration
-	certificate *peerCertificate // nil without TLS; guarded by mu
+	endpoint  *Endpoint
+	raw       net.Conn // closing it aborts all I/O
+	conn      net.Conn // raw, wrapped in TLS if enabled
+	peer      Identity
+	version   uint16
+	roundTrip time.Duration
+	trust     *streamTrust // nil without TLS
 
 	ctx    context.Context // ends when the stream does, and says why
 	cancel context.CancelCauseFunc
@@ -65,17 +65,20 @@ var (
 // newStream returns the stream on a connection whose handshake has succeeded.
 func newStream(h *handshake) *Stream {
 	s := &Stream{
-		endpoint:    h.endpoint,
-		raw:         h.raw,
-		conn:        h.conn,
-		peer:        h.peer,
-		version:     h.version,
-		roundTrip:   h.roundTrip,
-		certificate: h.certificate,
-		sending:     make(chan struct{}, 1),
+		endpoint:  h.endpoint,
+		raw:       h.raw,
+		conn:      h.conn,
+		peer:      h.peer,
+		version:   h.version,
+		roundTrip: h.roundTrip,
+		sending:   make(chan struct{}, 1),
 	}
 	s.ctx, s.cancel = context.WithCancelCause(context.Background())
 	s.frames.in = bufio.NewReaderSize(progressReader{s.conn, &s.reading}, readBufferBytes)
+	if h.certificate != nil {
+		s.trust = newStreamTrust(s, h.certificate)
+		s.frames.renewals = true
+	}
 	s.mu.Lock()
 	s.timer = time.AfterFunc(checkInterval, s.check)
 	s.mu.Unlock()
@@ -161,6 +164,8 @@ func (s *Stream) Receive(limit int) ([]byte, error) {
 			s.fail(s.broken(err))
 		case t == frameData:
 			return payload, nil
+		case t == frameRenewal && s.trust != nil:
+			s.trust.received.Store(&payload)
 		case t != frameHeartbeat:
 			s.fail(s.broken(fmt.Errorf("%w: unexpected type %d", errFrame, t)))
 		}
@@ -193,12 +198,15 @@ func (s *Stream) broken(cause error) error {
 	return fmt.Errorf("transport: stream with %s broken: %w", s.peer, cause)
 }
 
-// check runs every checkInterval. It ends a stream that has stalled or is no longer trusted, and
-// sends a heartbeat on any other.
+// check runs every checkInterval. It ends a stream that has stalled. On any other, it sends a
+// heartbeat and starts the checks of the certificates.
 func (s *Stream) check() {
 	if err := s.checkAndReschedule(); err != nil {
 		s.fail(s.broken(err))
 		return
+	}
+	if s.trust != nil {
+		s.trust.startChecks()
 	}
 	select {
 	case s.sending <- struct{}{}:
@@ -220,12 +228,6 @@ func (s *Stream) checkAndReschedule() error {
 		return errSilent
 	case s.writing.stalledFor() >= sendTimeout:
 		return errNotReading
-	}
-	if s.certificate != nil {
-		if err := s.endpoint.credentials.reverify(s.certificate); err != nil {
-			s.endpoint.warn("trust", "closed a stream whose certificate is no longer trusted", "peer", s.peer.String(), "err", err)
-			return err
-		}
 	}
 	s.timer.Reset(checkInterval)
 	return nil

@@ -14,13 +14,16 @@ import (
 //
 // A node's certificate must allow both server and client authentication, and a client's
 // must allow client authentication. By default, a certificate must have the URI SAN
-// returned by [Identity.URI]; set Mapper to use other names.
+// returned by [Identity.URI]; set Mapper to use other names. Members may have one certificate
+// each, or share one; see [AnyNode].
+//
 // Addresses and revocation lists are not checked. A certificate is trusted until it
 // expires or its CA is removed from the roots.
 //
-// Changed files are reloaded at the next handshake, and at least every 30 seconds. A stream is
-// closed when the peer's certificate is no longer trusted. Relative paths are resolved at the first
-// load, so a later change of the working directory has no effect.
+// Changed files are reloaded at the next handshake, and at least every 15 seconds. Open streams
+// switch to a renewed certificate without interruption. A stream closes within a minute after the
+// peer's certificate has expired, has lost its CA or is no longer accepted by Mapper. Relative paths
+// are resolved at the first load, so a later change of the working directory has no effect.
 type TLS struct {
 	// CAFile is the path of the trusted CA certificates in PEM format. During a CA
 	// rotation, it should contain both the old and the new CA.
@@ -75,6 +78,13 @@ func (t TLS) Validate() error {
 		return fmt.Errorf("TLS name rules: %w", m.err)
 	}
 	return nil
+}
+
+// hasCustomMapper reports whether t.Mapper is application code. The other mappings depend only on
+// the names in a certificate.
+func (t TLS) hasCustomMapper() bool {
+	_, builtin := t.Mapper.(*nameMapper)
+	return t.Mapper != nil && !builtin
 }
 
 func (t TLS) paths() []string { return []string{t.CAFile, t.CertFile, t.KeyFile} }
@@ -154,7 +164,7 @@ func (r *reloader) clientIdentity(ctx context.Context, c *credentials, cluster s
 	if err != nil {
 		return id, err
 	}
-	mapped, err := r.callMapper(ctx, chains)
+	mapped, err := r.callMapper(ctx, r.handshakeCalls, chains)
 	if err != nil {
 		return id, err
 	}

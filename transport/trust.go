@@ -15,6 +15,7 @@ import (
 type peerCertificate struct {
 	presented []*x509.Certificate // the certificate and its intermediates
 	usage     x509.ExtKeyUsage
+	local     *credentials // what this side presented in the handshake
 
 	// The result of the last successful verification.
 	chains  [][]*x509.Certificate
@@ -40,30 +41,26 @@ func (p *peerCertificate) verify(c *credentials) error {
 	return nil
 }
 
-// reverify verifies the certificate of an open stream again if the result could have changed.
-// Without it, a process that keeps its stream open would keep its rights after its certificate has
-// expired, or after its CA was removed because a key had leaked.
-func (r *reloader) reverify(p *peerCertificate) error {
-	c := r.current.Load()
-	sameRoots := c.roots == p.roots || c.roots.Equal(p.roots)
-	if sameRoots && !time.Now().After(p.expires) {
-		return nil
-	}
-	return p.verify(c)
-}
-
 // config returns the settings that listeners and dialers share, for one handshake.
 func (r *reloader) config(ctx context.Context, c *credentials) *tls.Config {
 	pair := c.pair
-	if key, ok := pair.PrivateKey.(crypto.Signer); ok && r.cfg.Source != nil {
-		pair.PrivateKey = guardedSigner{ctx, r.handshakeCalls, key, pair.Leaf.PublicKey}
-	}
+	pair.PrivateKey = r.signer(ctx, r.handshakeCalls, c)
 	return &tls.Config{
 		Certificates:           []tls.Certificate{pair},
 		MinVersion:             tls.VersionTLS13,
 		NextProtos:             []string{protocolName},
 		SessionTicketsDisabled: true, // a resumed session would bypass a CA rotation
 	}
+}
+
+// signer returns the private key of c. A key from a Source is application code, so its calls go
+// through g and end when ctx is done.
+func (r *reloader) signer(ctx context.Context, g guard, c *credentials) crypto.Signer {
+	key := c.pair.PrivateKey.(crypto.Signer) // checked by newCredentials
+	if r.cfg.Source == nil {
+		return key
+	}
+	return guardedSigner{ctx: ctx, guard: g, key: key, public: c.pair.Leaf.PublicKey}
 }
 
 // serverConfig returns the listener's configuration for one handshake, which stores the dialer's
@@ -75,6 +72,7 @@ func (r *reloader) serverConfig(ctx context.Context, peer *peerCertificate) *tls
 	config.VerifyConnection = func(state tls.ConnectionState) error {
 		peer.presented = state.PeerCertificates
 		peer.usage = x509.ExtKeyUsageClientAuth
+		peer.local = c
 		return peer.verify(c)
 	}
 	return config
@@ -90,6 +88,7 @@ func (r *reloader) clientConfig(ctx context.Context, peer *peerCertificate) *tls
 	config.VerifyConnection = func(state tls.ConnectionState) error {
 		peer.presented = state.PeerCertificates
 		peer.usage = x509.ExtKeyUsageServerAuth
+		peer.local = c
 		if err := r.checkListenerRole(peer.presented); err != nil {
 			return err
 		}

@@ -22,7 +22,7 @@ type CA struct{ ca certs.CA }
 // Node and Client are required.
 type CertSpec struct {
 	Cluster string
-	Node    uint64
+	Node    uint64 // transport.AnyNode for a certificate that the members share
 	Client  string
 	Admin   bool // Client is an administrator
 
@@ -73,7 +73,8 @@ func (spec CertSpec) template(t testing.TB) *x509.Certificate {
 	t.Helper()
 	id := transport.Identity{Cluster: spec.Cluster, Node: spec.Node, Client: spec.Client, Admin: spec.Admin}
 	if spec.URIs != nil || spec.DNSNames != nil {
-		id.Cluster, id.Node = "unused", 1
+		id.Cluster = "unused"
+		id.Node = 1
 	}
 	template, err := certs.Template(id, certs.DefaultValidity)
 	require.NoError(t, err)
@@ -84,7 +85,8 @@ func (spec CertSpec) template(t testing.TB) *x509.Certificate {
 		template.ExtKeyUsage = spec.Usages
 	}
 	if spec.URIs != nil || spec.DNSNames != nil {
-		template.URIs, template.DNSNames = nil, spec.DNSNames
+		template.URIs = nil
+		template.DNSNames = spec.DNSNames
 	}
 	for _, text := range spec.URIs {
 		uri, err := url.Parse(text)

@@ -22,13 +22,16 @@ import (
 )
 
 // Files returns the paths in dir that [Ensure] uses for id: ca.pem, and node-<ID>,
-// client-<name> or admin-<name> with the extensions .pem and .key. It ignores id.Cluster.
+// client-<name> or admin-<name> with the extensions .pem and .key. The name for
+// [transport.AnyNode] is member. Files ignores id.Cluster.
 func Files(dir string, id transport.Identity) transport.TLS {
 	switch {
 	case id.Admin:
 		return files(dir, "admin-"+id.Client)
 	case id.Client != "":
 		return files(dir, "client-"+id.Client)
+	case id.Node == transport.AnyNode:
+		return files(dir, "member")
 	}
 	return files(dir, fmt.Sprintf("node-%d", id.Node))
 }
@@ -43,7 +46,7 @@ type Request struct {
 	// Cluster is the cluster's name. It may be empty if Ensure has already created the CA.
 	Cluster string
 
-	Members []uint64 // node IDs
+	Members []uint64 // node IDs, or transport.AnyNode for one certificate that all members share
 	Clients []string // names; see transport.Identity.URI
 	Admins  []string // names; see transport.Identity.URI
 

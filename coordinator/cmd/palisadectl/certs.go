@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/certs"
 )
 
@@ -28,9 +29,15 @@ An existing CA and existing certificates are kept, so run the command again to
 add more. Keys are never overwritten. The cluster is not contacted.
 
 Give each process ca.pem and its own .pem and .key files. Keep ca.key private:
-it can issue a certificate for any role.`,
+it can issue a certificate for any role.
+
+With "--members all", the members share member.pem and member.key. Whoever has
+that key can act as any member, so it cannot be withdrawn from a single one.`,
 		Example: `  # Set up a new cluster.
   palisadectl certs --cluster billing --members 1,2,3 --clients worker --admins alice
+
+  # Or let all members, including later ones, share one certificate.
+  palisadectl certs --cluster billing --members all --clients worker --admins alice
 
   # Add a certificate. The cluster name is read from the CA.
   palisadectl certs --members 4
@@ -42,7 +49,7 @@ it can issue a certificate for any role.`,
 	var r certs.Request
 	f := cmd.Flags()
 	dir := f.String("dir", "certs", "output `directory`")
-	members := f.StringSlice("members", nil, "comma-separated member `IDs`")
+	members := f.StringSlice("members", nil, "comma-separated member `IDs`, or \"all\" for one certificate that they share")
 	f.StringSliceVar(&r.Clients, "clients", nil, "comma-separated client `names`")
 	f.StringSliceVar(&r.Admins, "admins", nil, "comma-separated administrator `names`")
 	days := f.Int("days", 365, "validity of new certificates in days")
@@ -51,8 +58,13 @@ it can issue a certificate for any role.`,
 		if *days < 1 || *days > 3650 {
 			return exitf(exitUsage, "--days must be from 1 to 3650")
 		}
-		r.Cluster, r.Validity = c.cluster, time.Duration(*days)*24*time.Hour
+		r.Cluster = c.cluster
+		r.Validity = time.Duration(*days) * 24 * time.Hour
 		for _, text := range *members {
+			if text == "all" {
+				r.Members = append(r.Members, transport.AnyNode)
+				continue
+			}
 			id, err := parseID(text)
 			if err != nil {
 				return err

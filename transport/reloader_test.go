@@ -1,0 +1,253 @@
+package transport_test
+
+import (
+	"context"
+	"crypto"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/transport/certs"
+	"github.com/palisade-go/palisade/internal/tlstest"
+)
+
+const (
+	day             = 24 * time.Hour
+	expiringMessage = "transport: certificate or CA expires soon; renew it"
+)
+
+// testReloader is the reloader of dialerID, and its log.
+type testReloader struct {
+	*transport.Reloader
+	log *testutil.Buffer
+}
+
+func newReloader(t *testing.T, config transport.TLS) testReloader {
+	t.Helper()
+	log := &testutil.Buffer{}
+	r, err := transport.LoadCredentials(t.Context(), config, dialerID, slog.New(slog.NewTextHandler(log, nil)))
+	require.NoError(t, err)
+	return testReloader{r, log}
+}
+
+func (r testReloader) logged(text string) int { return strings.Count(r.log.String(), text) }
+
+// newChain returns credentials for id from a new root and intermediate. Each lifetime starts now.
+func newChain(t *testing.T, id transport.Identity, root, intermediate, leaf time.Duration) transport.Credentials {
+	var chain []certs.CA
+	for i, lifetime := range []time.Duration{root, intermediate, leaf} {
+		template, err := certs.Template(id, lifetime)
+		require.NoError(t, err)
+		template.NotBefore = time.Now()
+		if i < 2 {
+			template.Subject.CommonName = []string{"root", "intermediate"}[i]
+			template.URIs = nil
+			template.IsCA = true
+			template.BasicConstraintsValid = true
+			template.KeyUsage = x509.KeyUsageCertSign
+		}
+		key, _, err := certs.NewKey()
+		require.NoError(t, err)
+		issuer := certs.CA{Certificate: template, Key: key}
+		if i > 0 {
+			issuer = chain[i-1]
+		}
+		cert, err := issuer.Sign(template, key.Public())
+		require.NoError(t, err)
+		chain = append(chain, certs.CA{Certificate: cert, Key: key})
+	}
+	return transport.Credentials{
+		Certificate: tls.Certificate{Certificate: [][]byte{chain[2].Certificate.Raw, chain[1].Certificate.Raw}, PrivateKey: chain[2].Key},
+		Roots:       []*x509.Certificate{chain[0].Certificate},
+	}
+}
+
+func TestSource_Invalid(t *testing.T) {
+	valid, other := newChain(t, dialerID, day, day, day), newChain(t, listenerID, day, day, day)
+	wrongKey := valid
+	wrongKey.Certificate.PrivateKey = other.Certificate.PrivateKey
+	for want, source := range map[string]transport.Source{
+		"Roots is empty":            transport.Credentials{Certificate: valid.Certificate},
+		"contains nil":              transport.Credentials{Certificate: valid.Certificate, Roots: []*x509.Certificate{nil}},
+		"no certificate":            transport.Credentials{Roots: valid.Roots},
+		"does not match":            wrongKey,
+		"want palisade://billing/2": other,
+		"agent is down":             transport.SourceFunc(func(context.Context) (transport.Credentials, error) { return valid, errors.New("agent is down") }),
+		"panic":                     transport.SourceFunc(nil),
+		"did not return": transport.SourceFunc(func(context.Context) (transport.Credentials, error) {
+			time.Sleep(time.Hour)
+			return valid, nil
+		}),
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			defer time.Sleep(2 * time.Hour) // lets blocked calls return
+			_, err := transport.LoadCredentials(t.Context(), transport.TLS{Source: source}, dialerID, nil)
+			require.ErrorContains(t, err, want)
+
+			// After startup, the previous credentials stay in use.
+			var started atomic.Bool
+			r := newReloader(t, transport.TLS{Source: transport.SourceFunc(func(ctx context.Context) (transport.Credentials, error) {
+				if started.Swap(true) {
+					return source.Credentials(ctx)
+				}
+				return valid, nil
+			})})
+			before := r.Serial()
+			time.Sleep(time.Second)
+			start := time.Now()
+			for range 3 {
+				require.Equal(t, before, r.Serial())
+			}
+			require.LessOrEqual(t, time.Since(start), 100*time.Millisecond)
+			time.Sleep(time.Minute)
+			require.Equal(t, 1, r.logged(reloadFailedMessage), want)
+			require.Equal(t, before, r.Serial())
+		})
+	}
+}
+
+// blockedKey is a private key whose Sign calls block.
+type blockedKey struct {
+	crypto.Signer
+	block func()
+}
+
+func (k blockedKey) Sign(io.Reader, []byte, crypto.SignerOpts) ([]byte, error) {
+	k.block()
+	return nil, errors.New("key store is down")
+}
+
+func TestReloader_Expiry(t *testing.T) {
+	for name, c := range map[string]struct{ root, intermediate, leaf, certificate, roots, renewBy time.Duration }{
+		"one year":           {3650 * day, 1000 * day, 365 * day, 365 * day, 2 * day, 335 * day},
+		"one hour":           {day, day, time.Hour, time.Hour, day, 45 * time.Minute},
+		"intermediate first": {3650 * day, 10 * day, 365 * day, 10 * day, 2 * day, 9 * day},
+		"root first":         {10 * day, 1000 * day, 365 * day, 10 * day, 2 * day, 9 * day},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			creds, now := newChain(t, dialerID, c.root, c.intermediate, c.leaf), time.Now().UTC()
+			creds.Roots = append(creds.Roots, newChain(t, dialerID, 2*day, day, day).Roots...) // unused
+			want := transport.Expiry{Certificate: now.Add(c.certificate), Roots: now.Add(c.roots), RenewBy: now.Add(c.renewBy)}
+			require.Equal(t, want, newReloader(t, transport.TLS{Source: creds}).Expiry(), name)
+		})
+	}
+}
+
+func TestReloader_WarnsUntilRenewed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		source := newChangingSource(newChain(t, dialerID, day, day, time.Hour))
+		r := newReloader(t, transport.TLS{Source: source})
+		go r.Run(t.Context())
+		after := func(d time.Duration) int {
+			time.Sleep(d)
+			synctest.Wait()
+			return r.logged(expiringMessage)
+		}
+		require.Equal(t, 0, after(44*time.Minute))
+		require.Equal(t, 1, after(2*time.Minute))
+		require.Equal(t, 2, after(4*time.Minute))
+
+		source.set(newChain(t, dialerID, day, day, time.Hour))
+		renewed := time.Now().Add(time.Hour)
+		require.Equal(t, 2, after(time.Minute))
+		require.WithinDuration(t, renewed, r.Expiry().Certificate, 0)
+		require.Equal(t, 2, after(40*time.Minute))
+		after(30 * time.Minute)
+		require.Positive(t, r.logged(expiredMessage))
+	})
+}
+
+func TestCredentials_PrintingOmitsKey(t *testing.T) {
+	c := transport.Credentials{Certificate: tls.Certificate{PrivateKey: struct{ D string }{"secret"}}}
+	for _, cfg := range []transport.TLS{{Source: c}, {Source: &c}} {
+		text, err := json.Marshal(cfg)
+		require.NoError(t, err)
+		require.NotContains(t, fmt.Sprintf("%s %v %+[2]v %#[2]v", text, cfg), "secret")
+	}
+}
+
+func TestTLS_Intermediates(t *testing.T) {
+	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
+		server, client := newChain(t, listenerID, day, day, day), newChain(t, dialerID, day, day, day)
+		server.Roots, client.Roots = client.Roots, server.Roots
+		n.listener(echoHandler, usingCredentials(server))
+		require.NoError(t, n.dialer(usingCredentials(client)).dialError(t, listenerAddress))
+	})
+}
+
+// withFailingKey returns c with a key that calls block and then fails.
+func withFailingKey(c transport.Credentials, block func()) transport.Credentials {
+	c.Certificate.PrivateKey = blockedKey{c.Certificate.PrivateKey.(crypto.Signer), block}
+	return c
+}
+
+func TestSource_BlockedKeyDoesNotBlockClose(t *testing.T) {
+	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
+		entered := make(chan struct{})
+		listener := n.listener(echoHandler, usingCredentials(withFailingKey(n.credentials(listenerID), func() {
+			close(entered)
+			<-t.Context().Done()
+		})))
+		dialer := n.dialer()
+		dialed := goError(func() error { return dialer.dialError(t, listenerAddress) })
+		<-entered
+		start := time.Now()
+		listener.Close()
+		require.Zero(t, time.Since(start))
+		require.ErrorIs(t, <-dialed, transport.ErrUnreachable)
+	})
+}
+
+func TestSource_KeyFailureIsNotRejection(t *testing.T) {
+	for _, failing := range []transport.Identity{listenerID, dialerID} {
+		withMutualTLS(t, func(t *testing.T, n *testNetwork) {
+			credentials := map[transport.Identity]transport.Credentials{listenerID: n.credentials(listenerID), dialerID: n.credentials(dialerID)}
+			credentials[failing] = withFailingKey(credentials[failing], func() {})
+			n.listener(echoHandler, usingCredentials(credentials[listenerID]))
+			dialer := n.dialer(usingCredentials(credentials[dialerID]))
+			require.ErrorIs(t, dialer.dialError(t, listenerAddress), transport.ErrUnreachable)
+		})
+	}
+}
+
+// A key store may replace the handle of a key without changing the certificate.
+func TestSource_ReplacesSigner(t *testing.T) {
+	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
+		working := n.credentials(listenerID)
+		source := newChangingSource(withFailingKey(working, func() {}))
+		n.listener(echoHandler, usingTLS(transport.TLS{Source: source}))
+		dialer := n.dialer()
+		require.Error(t, dialer.dialError(t, listenerAddress))
+		source.set(working)
+		time.Sleep(time.Second)
+		require.NoError(t, dialer.dialError(t, listenerAddress))
+	})
+}
+
+// changingSource is a Source whose credentials a test replaces.
+type changingSource struct {
+	current atomic.Pointer[transport.Credentials]
+}
+
+func newChangingSource(c transport.Credentials) *changingSource {
+	s := &changingSource{}
+	s.set(c)
+	return s
+}
+
+func (s *changingSource) set(c transport.Credentials) { s.current.Store(&c) }
+
+func (s *changingSource) Credentials(context.Context) (transport.Credentials, error) {
+	return *s.current.Load(), nil
+}
