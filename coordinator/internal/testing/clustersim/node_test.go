@@ -20,6 +20,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -48,6 +49,7 @@ type process struct {
 	address          string
 	controls         hooks.Controls
 	maxCloseDuration time.Duration
+	host             *memnet.Host
 	exiting          chan struct{} // closed when a crash or close begins
 	closeFailed      bool          // Close timed out, and the stop continues in the background
 
@@ -89,14 +91,6 @@ func (r *run) newNode(client bool) *node {
 
 func memberAddress(id uint64) string { return fmt.Sprintf("member%d:7400", id) }
 
-// addressOf relies on each client's name being its address.
-func addressOf(id transport.Identity) string {
-	if id.Client != "" {
-		return id.Client
-	}
-	return memberAddress(id.Node)
-}
-
 // start starts a process on n. It does not wait for the cluster.
 func (r *run) start(n *node) { require.NoError(r.t, r.tryStart(n), "start %v", n) }
 
@@ -104,7 +98,7 @@ func (r *run) start(n *node) { require.NoError(r.t, r.tryStart(n), "start %v", n
 // error of Open or Connect.
 func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 	r.starts++
-	p := &process{machine: n.machine, address: n.address, exiting: make(chan struct{})}
+	p := &process{machine: n.machine, address: n.address, host: r.network.Host(n.address), exiting: make(chan struct{})}
 	p.Process = &workload.Process{
 		Name: fmt.Sprintf("%v/%d", n, r.starts), Counters: &r.counters, WaitRunning: p.waitRunning, Report: r.report,
 		TTL: r.TTL, MinTTL: protocol.MinTTL(r.ElectionTimeout), MaxTTL: r.maxTTL(), Pace: r.Pace, AllFeatures: true, LongHolds: true, Admin: true,
@@ -114,11 +108,10 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 		Gauge:           n.freeBytes,
 		OnLogWrite:      p.onLogWrite,
 		SnapshotEntries: r.SnapshotEntries,
-		Network:         func(e transport.Endpoint) (transport.Network, error) { return r.network.join(p, e, addressOf) },
-		Dialer: func(self transport.Identity) transport.StreamDialer {
-			return endpoint{dialer: r.network.Dialer(self, n.address), network: r.network, owner: p}
+		Network:         monitoredHost{p.host, r.network.monitor},
+		InterceptRaft: func(address, service string, frame []byte, send func([]byte) error) error {
+			return r.network.intercept(p, address, service, frame, send)
 		},
-		LookupHost: func(_ context.Context, host string) ([]string, error) { return []string{host}, nil },
 		OnStep: func(step string) {
 			r.announceStep(memberStep{node: n, action: step})
 			n.waitWhile(func(f machineFaults) bool {
@@ -136,6 +129,8 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 	if n.get().oldBinary {
 		env.MachineVersion = statemachine.CurrentVersion
 	}
+	env.ProtocolVersion = protocol.Version + uint16(r.rng.IntN(2)) // the second exists only in tests
+	expires := func() time.Time { return n.get().certificateExpires }
 	logger := slog.New(slog.NewTextHandler(&r.log, nil))
 	peers := map[coordinator.NodeID]string{}
 	var seeds []string
@@ -145,12 +140,13 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 	}
 	var err error
 	if n.client {
-		cfg := coordinator.ClientConfig{Cluster: clusterName, Name: n.address, Seeds: seeds, TLS: transport.Insecure, TTL: r.TTL, Logger: logger}
+		cfg := coordinator.ClientConfig{Cluster: clusterName, Name: n.address, Seeds: seeds, TTL: r.TTL, Logger: logger}
+		cfg.TLS = r.tlsFor(transport.Identity{Cluster: clusterName, Client: n.address, Admin: true}, expires)
 		p.Coordinator, err = coordinator.Connect(hooks.With(context.Background(), env), cfg)
 	} else {
 		env.FileSystems = host.FileSystems{Log: n.stores, Store: n.stores}
 		cfg := member.Config{
-			Dir: n.dir, Cluster: clusterName, NodeID: n.id, Peers: peers, Join: r.bootstrapped, TLS: transport.Insecure,
+			Dir: n.dir, Cluster: clusterName, NodeID: n.id, Peers: peers, Join: r.bootstrapped,
 			Groups: r.Groups, Replicas: r.Replicas, MaxTTL: r.maxTTL(), Epoch: r.epoch, Recover: r.recovery,
 			TTL: r.TTL, ElectionTimeout: r.ElectionTimeout, Logger: logger,
 		}
@@ -158,6 +154,7 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 		for _, change := range changes {
 			change(&cfg)
 		}
+		cfg.TLS = r.tlsFor(transport.Identity{Cluster: cfg.Cluster, Node: uint64(cfg.NodeID)}, expires)
 		p.maxCloseDuration = cfg.MaxCloseDuration()
 		p.Coordinator, err = member.Open(hooks.With(context.Background(), env), cfg)
 	}
@@ -221,6 +218,7 @@ func (r *run) crash(n *node, unsyncedPercent int) {
 	synctest.Wait()
 	r.beginExit(p)
 	p.Crashed.Store(true)
+	p.host.Mute()
 	var disk diskImage
 	if !n.client {
 		disk = r.copyDisk(n, unsyncedPercent)
