@@ -1,6 +1,9 @@
 package transport
 
-import "io"
+import (
+	"context"
+	"io"
+)
 
 // Internals for the tests in package transport_test.
 const (
@@ -35,4 +38,27 @@ var (
 func ReadFrame(in io.Reader) (frameType, []byte, error) {
 	frames := frameReader{in: in}
 	return frames.next(MaxFrameBytes)
+}
+
+// Reloader keeps credentials current.
+type Reloader = reloader
+
+const (
+	FrameRenewal    = frameRenewal
+	MaxRenewalBytes = maxRenewalBytes
+)
+
+type WireRenewal = renewal
+
+var (
+	LoadCredentials = loadCredentials
+	SignRenewal     = signRenewal
+)
+
+func (r *reloader) Run(ctx context.Context) { r.run(ctx) }
+func (r *reloader) Expiry() Expiry          { return r.expiry() }
+
+// Serial checks for new credentials and returns the serial number of the certificate in use.
+func (r *reloader) Serial() string {
+	return r.get(context.Background()).pair.Leaf.SerialNumber.String()
 }

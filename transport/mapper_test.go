@@ -7,11 +7,12 @@ import (
 	"net/url"
 	"os"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/internal/tlstest"
+	"github.com/palisade-go/palisade/transport"
 )
 
 var (
@@ -84,7 +85,7 @@ func TestSPIFFEMapper(t *testing.T) {
 	for want, certificates := range map[string][]*x509.Certificate{
 		`^node 1$`:          {svid(node1)},
 		`^client "Job.v2"$`: {svid("spiffe://example.org/ns/prod/sa/Job.v2")},
-		`^any node$`: {svid("spiffe://example.org/ns/prod/sa/billing")},
+		`^any node$`:        {svid("spiffe://example.org/ns/prod/sa/billing")},
 		`not a leaf`:        {svid(), svid(node1, "https://example.org"), ca},
 		`^no rule matches`: {
 			svid("spiffe://other.org/billing/node/1"), svid("spiffe://example.org/Billing/node/1"), svid(node1 + "?x"),
@@ -101,21 +102,21 @@ func TestNameRules_Invalid(t *testing.T) {
 	members := func(rules ...string) transport.NameRules { return transport.NameRules{Members: rules} }
 	for want, mappers := range map[string][]transport.Mapper{
 		"no rule for members": {transport.DNSMapper(members())},
-		"want a DNS name":     {
+		"want a DNS name": {
 			transport.DNSMapper(members("*.{id}.test")), transport.DNSMapper(members("{node}.test")),
 			transport.DNSMapper(members("1=*.test")), transport.DNSMapper(members("all=a.*.test")),
 			transport.DNSMapper(transport.NameRules{Clients: []string{"all=*.test"}}),
 		},
-		"want a SPIFFE ID":    {transport.SPIFFEMapper(members("node-{id}.test"))},
-		"positive node ID":    {
+		"want a SPIFFE ID": {transport.SPIFFEMapper(members("node-{id}.test"))},
+		"positive node ID": {
 			transport.DNSMapper(members("0=a.test")), transport.DNSMapper(members("a=a.test")),
 			transport.DNSMapper(members("01=a.test")), transport.DNSMapper(members("18446744073709551615=a.test")),
 		},
-		"one {name}":          {transport.DNSMapper(transport.NameRules{Admins: []string{"{id}.test"}})},
+		"one {name}": {transport.DNSMapper(transport.NameRules{Admins: []string{"{id}.test"}})},
 		"one {id}": {
 			transport.DNSMapper(members("a.test")), transport.DNSMapper(members("{name}.test")),
 			transport.DNSMapper(members("{id}.{id}.test")), transport.DNSMapper(members("1={id}.test")),
-transport.DNSMapper(members("all={id}.test")),
+			transport.DNSMapper(members("all={id}.test")),
 		},
 		"one trust domain": {
 			transport.SPIFFEMapper(members("spiffe://a/{id}", "spiffe://b/{id}")), transport.SPIFFEMapper(members("spiffe://{id}/a")),

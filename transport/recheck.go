@@ -48,7 +48,7 @@ type streamTrust struct {
 
 	checkingLocal atomic.Bool  // set while checkLocal runs; guards the next fields
 	presented     *credentials // the local certificate that the peer has last been sent
-	signFailed time.Time // when a renewal last could not be signed
+	signFailed    time.Time    // when a renewal last could not be signed
 }
 
 func newStreamTrust(s *Stream, peer *peerCertificate) *streamTrust {

@@ -2,7 +2,6 @@ package transport_test
 
 import (
 	"bytes"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -11,8 +10,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/internal/tlstest"
+	"github.com/palisade-go/palisade/transport"
 )
 
 func TestTLS_Validate(t *testing.T) {
@@ -246,7 +245,6 @@ func TestCredentials_WarnsWhenExpired(t *testing.T) {
 	require.Equal(t, 1, s.logged(expiredMessage))
 }
 
-
 func TestTLS_ClientIdentity(t *testing.T) {
 	ca := tlstest.NewCA(t)
 	issue := func(spec tlstest.CertSpec) transport.TLS { return ca.Issue(t, t.TempDir(), spec) }
@@ -262,12 +260,12 @@ func TestTLS_ClientIdentity(t *testing.T) {
 		}
 	}
 	for want, files := range map[string]transport.TLS{
-		"TLS is not set":         {},
-		"wrong certificate role": issue(certSpecOf(listenerID)),
+		"TLS is not set":                                 {},
+		"wrong certificate role":                         issue(certSpecOf(listenerID)),
 		"got node certificate palisade://billing/member": issue(certSpecOf(sharedID)),
-		"wrong cluster name":     issue(tlstest.CertSpec{Cluster: "search", Client: "worker"}),
-		"is not valid":           issue(tlstest.CertSpec{URIs: []string{"palisade://billing/client/a/b"}}),
-		"certificate is for any node": issueSVID(t, ca, "ns/prod/sa/billing", spiffeMapper),
+		"wrong cluster name":                             issue(tlstest.CertSpec{Cluster: "search", Client: "worker"}),
+		"is not valid":                                   issue(tlstest.CertSpec{URIs: []string{"palisade://billing/client/a/b"}}),
+		"certificate is for any node":                    issueSVID(t, ca, "ns/prod/sa/billing", spiffeMapper),
 	} {
 		_, err := files.ClientIdentity(t.Context(), "billing")
 		require.ErrorIs(t, err, transport.ErrInvalid)

@@ -39,7 +39,7 @@ func parseConfig(args []string, hostname string) (config, error) {
 	flags.StringVar(&cfg.httpAddr, "http", ":8080", "listen `address` for /livez and /readyz")
 	flags.DurationVar(&cfg.step, "step", time.Second, "duration of one simulated work step")
 	flags.DurationVar(&cfg.drainTimeout, "drain", 20*time.Second, "time allowed to finish the current step after SIGTERM")
-	tlsDir := flags.String("tls", "", "`directory` containing ca.pem and either node-ID.{pem,key} or client.{pem,key}")
+	tlsDir := flags.String("tls", "", "`directory` containing ca.pem and either member.{pem,key} or client.{pem,key}")
 	insecure := flags.Bool("insecure", false, "disable TLS, which lets any client impersonate a node")
 	service := flags.String("service", "", "`name` of the StatefulSet's headless Service")
 	initial := flags.Int("initial", 3, "`number` of pods that bootstrap or recover the cluster")
@@ -74,7 +74,7 @@ func parseConfig(args []string, hostname string) (config, error) {
 		return config{}, err
 	}
 
-	name := fmt.Sprintf("node-%d", cfg.node.NodeID)
+	name := "member" // all members share one certificate
 	if cfg.seeds != nil {
 		name = "client"
 	}

@@ -134,6 +134,7 @@ func TestManifests_MatchProgram(t *testing.T) {
 
 	require.Equal(t, cfg.node.Cluster, client.node.Cluster)
 	require.Equal(t, []string{fmt.Sprintf("%v:%v", set("serviceName"), service("ports.0.port"))}, client.seeds)
+	require.Equal(t, "/tls/member.pem", cfg.node.TLS.CertFile)
 	require.Equal(t, "/tls/client.pem", client.node.TLS.CertFile)
 	require.Equal(t, deployment("template.metadata.labels"), policy("ingress.0.from.1.podSelector.matchLabels"))
 	for _, field := range []string{"template.metadata.labels.app", "template.spec.volumes.0.secret.secretName"} {

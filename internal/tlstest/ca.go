@@ -2,7 +2,9 @@
 package tlstest
 
 import (
+	"crypto"
 	"crypto/x509"
+	"encoding/pem"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -30,6 +32,7 @@ type CertSpec struct {
 	DNSNames []string           // DNS SANs; if set, there is no default URI
 	NotAfter time.Time          // defaults to a year from now
 	Usages   []x509.ExtKeyUsage // defaults to client and, for a node, server authentication
+	Key      crypto.Signer      // defaults to a new ECDSA P-256 key
 }
 
 // NewCA returns a CA with a new self-signed certificate.
@@ -56,6 +59,12 @@ func (a *CA) Issue(t testing.TB, dir string, spec CertSpec, trusted ...*CA) tran
 	}
 	key, keyPEM, err := certs.NewKey()
 	require.NoError(t, err)
+	if spec.Key != nil {
+		key = spec.Key
+		der, err := x509.MarshalPKCS8PrivateKey(key)
+		require.NoError(t, err)
+		keyPEM = pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})
+	}
 	cert, err := a.ca.Sign(spec.template(t), key.Public())
 	require.NoError(t, err)
 	files := transport.TLS{

@@ -69,6 +69,18 @@ func TestEnsure_ReusesCAAndKeys(t *testing.T) {
 	})
 }
 
+func TestEnsure_SharedCertificate(t *testing.T) {
+	dir := t.TempDir()
+	results, err := certs.Ensure(dir, certs.Request{Cluster: "billing", Members: []uint64{transport.AnyNode}})
+	require.NoError(t, err)
+	shared := results[1]
+	require.Equal(t, "palisade://billing/member", shared.URI)
+	require.Equal(t, filepath.Join(dir, "member.pem"), shared.Files.CertFile)
+	require.NoError(t, shared.Files.Check("billing", 1))
+	require.NoError(t, shared.Files.Check("billing", 40))
+	require.ErrorContains(t, shared.Files.Check("search", 1), "wrong cluster name")
+}
+
 func TestEnsure_InvalidRequestWritesNothing(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "certs")
 	for _, r := range []certs.Request{

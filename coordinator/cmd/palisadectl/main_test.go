@@ -104,6 +104,12 @@ func awaitStatus(t *testing.T, want int, text string) {
 	})
 }
 
+func TestCerts_SharedCertificate(t *testing.T) {
+	t.Chdir(t.TempDir())
+	expect(t, "certs --cluster billing --members all,2", 0, `billing/member +certs/member.pem +certs/member.key .* issued\n.*billing/2 `)
+	expect(t, "certs --members all", 0, `billing/member .* kept`)
+}
+
 func TestNameRules(t *testing.T) {
 	ca, addr := tlstest.NewCA(t), testutil.ReserveAddrs(t, 1)[0]
 	issue := func(name string) transport.TLS {

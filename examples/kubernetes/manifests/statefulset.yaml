@@ -113,9 +113,9 @@ spec:
               mountPath: /tls
               readOnly: true
       volumes:
-        # Contains ca.pem, node-1.pem, node-1.key, and so on. The certificate for
-        # worker-0 has the URI SAN palisade://billing/1. Every pod mounts all keys,
-        # so a compromised pod can impersonate any node.
+        # Contains ca.pem, member.pem and member.key. All pods share the certificate,
+        # whose URI SAN is palisade://billing/member. A compromised pod can therefore
+        # impersonate any node, and the certificate cannot be withdrawn from one pod.
         - name: tls
           secret:
             secretName: worker-tls

@@ -1,0 +1,518 @@
+package transport_test
+
+import (
+	"context"
+	"crypto"
+	"crypto/ecdsa"
+	"crypto/ed25519"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/rsa"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"io"
+	"os"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/tlstest"
+	"github.com/palisade-go/palisade/transport"
+)
+
+const (
+	// lifetime is that of the certificates that expire during a test.
+	lifetime = 2 * time.Minute
+
+	untrustedMessage = "closed a stream whose certificate is no longer trusted"
+)
+
+// streamEnd is one end of a stream that a goroutine reads.
+type streamEnd struct {
+	testEndpoint
+	stream *transport.Stream
+	ended  chan error // the error of Receive
+}
+
+// read receives the stream's frames until it ends. Its limit is less than the size of a renewal.
+func (e *streamEnd) read() {
+	for {
+		if _, err := e.stream.Receive(1); err != nil {
+			e.ended <- err
+			return
+		}
+	}
+}
+
+// trustTest is a stream between a verifier, whose checks are tested, and a peer.
+type trustTest struct {
+	*testNetwork
+	verifierID, peerID transport.Identity
+	verifier, peer     *streamEnd
+}
+
+// withBothDirections runs f with the verifier as the listener, and as the dialer.
+func withBothDirections(t *testing.T, f func(*testing.T, *trustTest)) {
+	for name, ids := range map[string][2]transport.Identity{"listener": {listenerID, dialerID}, "dialer": {dialerID, listenerID}} {
+		t.Run(name, func(t *testing.T) {
+			withMutualTLS(t, func(t *testing.T, n *testNetwork) {
+				f(t, &trustTest{testNetwork: n, verifierID: ids[0], peerID: ids[1]})
+			})
+		})
+	}
+}
+
+// connect opens the stream, and reads both of its ends.
+func (c *trustTest) connect(verifier, peer transport.TLS) {
+	configs := map[transport.Identity]transport.TLS{c.verifierID: verifier, c.peerID: peer}
+	listener := &streamEnd{ended: make(chan error, 1)}
+	dialer := &streamEnd{ended: make(chan error, 1)}
+	listener.testEndpoint = c.listener(func(r *transport.Request) {
+		var err error
+		if listener.stream, err = r.Accept(nil); err == nil {
+			listener.read()
+		}
+	}, usingTLS(configs[listenerID]))
+	dialer.testEndpoint = c.dialer(usingTLS(configs[dialerID]))
+	dialer.stream = dialer.mustDial(c.t, listenerAddress)
+	go dialer.read()
+	synctest.Wait()
+	ends := map[transport.Identity]*streamEnd{listenerID: listener, dialerID: dialer}
+	c.verifier = ends[c.verifierID]
+	c.peer = ends[c.peerID]
+}
+
+func (c *trustTest) requireOpenFor(d time.Duration) {
+	c.t.Helper()
+	select {
+	case err := <-c.verifier.ended:
+		c.t.Fatalf("stream has ended: %v\n%s\n%s", err, c.verifier.log, c.peer.log)
+	case <-time.After(d):
+	}
+}
+
+// requireClosedWithin checks that the verifier closes the stream, for the given reason.
+func (c *trustTest) requireClosedWithin(d time.Duration, reason string) {
+	c.t.Helper()
+	start := time.Now()
+	select {
+	case err := <-c.verifier.ended:
+		require.ErrorContains(c.t, err, reason)
+	case <-time.After(d):
+		c.t.Fatalf("stream is still open after %v", d)
+	}
+	c.t.Logf("closed after %v", time.Since(start))
+	require.ErrorIs(c.t, <-c.peer.ended, io.EOF)
+	synctest.Wait()
+	require.Equal(c.t, 1, c.verifier.logged(untrustedMessage))
+}
+
+// expiring returns the specification of a certificate for id that expires after lifetime.
+func expiring(id transport.Identity) tlstest.CertSpec {
+	spec := certSpecOf(id)
+	spec.NotAfter = time.Now().Add(lifetime)
+	return spec
+}
+
+// A store holds the credentials of one process. Each call replaces them and returns their
+// configuration.
+type store func(ca *tlstest.CA, spec tlstest.CertSpec, trusted ...*tlstest.CA) transport.TLS
+
+func newFileStore(t *testing.T) store {
+	dir := t.TempDir()
+	return func(ca *tlstest.CA, spec tlstest.CertSpec, trusted ...*tlstest.CA) transport.TLS {
+		return ca.Issue(t, dir, spec, trusted...)
+	}
+}
+
+func newSourceStore(t *testing.T) store {
+	source := &changingSource{}
+	return func(ca *tlstest.CA, spec tlstest.CertSpec, trusted ...*tlstest.CA) transport.TLS {
+		source.set(issueCredentials(t, ca, spec, trusted...))
+		return transport.TLS{Source: source}
+	}
+}
+
+// withBothStores runs f in both directions, with files and with a Source.
+func withBothStores(t *testing.T, f func(t *testing.T, c *trustTest, verifier, peer store)) {
+	for name, newStore := range map[string]func(*testing.T) store{"files": newFileStore, "Source": newSourceStore} {
+		t.Run(name, func(t *testing.T) {
+			withBothDirections(t, func(t *testing.T, c *trustTest) { f(t, c, newStore(t), newStore(t)) })
+		})
+	}
+}
+
+func TestTrust_Expiry(t *testing.T) {
+	for name, lifetimes := range map[string][3]time.Duration{
+		"root":         {lifetime, day, day},
+		"intermediate": {day, lifetime, day},
+		"leaf":         {day, day, lifetime},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withBothDirections(t, func(t *testing.T, c *trustTest) {
+				verifier := newChain(t, c.verifierID, day, day, day)
+				peer := newChain(t, c.peerID, lifetimes[0], lifetimes[1], lifetimes[2])
+				verifier.Roots, peer.Roots = peer.Roots, verifier.Roots
+				c.connect(transport.TLS{Source: verifier}, transport.TLS{Source: peer})
+				c.requireOpenFor(lifetime)
+				c.requireClosedWithin(transport.CheckInterval+time.Second, "expired")
+			})
+		})
+	}
+}
+
+func TestTrust_CARemoved(t *testing.T) {
+	withBothStores(t, func(t *testing.T, c *trustTest, verifier, peer store) {
+		removed := tlstest.NewCA(t)
+		c.connect(verifier(c.ca, certSpecOf(c.verifierID), c.ca, removed), peer(removed, certSpecOf(c.peerID), c.ca))
+		c.requireOpenFor(time.Minute + time.Second) // just after a reload
+		verifier(c.ca, certSpecOf(c.verifierID))
+		c.requireClosedWithin(time.Minute, "unknown authority")
+	})
+}
+
+// Roots that change all the time must not extend the grace period of a removed CA.
+func TestTrust_CARemovedWhileRootsChange(t *testing.T) {
+	withBothDirections(t, func(t *testing.T, c *trustTest) {
+		removed := tlstest.NewCA(t)
+		verifier := newFileStore(t)
+		c.connect(verifier(c.ca, certSpecOf(c.verifierID), removed), newFileStore(t)(removed, certSpecOf(c.peerID), c.ca))
+		for range 12 {
+			verifier(c.ca, certSpecOf(c.verifierID), tlstest.NewCA(t))
+			time.Sleep(5 * time.Second)
+		}
+		c.requireClosedWithin(time.Nanosecond, "unknown authority")
+	})
+}
+
+func TestTrust_IncompleteCAFile(t *testing.T) {
+	for name, damage := range map[string]func(path string, text []byte) error{
+		"missing":      func(path string, _ []byte) error { return os.Remove(path) },
+		"empty":        func(path string, _ []byte) error { return os.WriteFile(path, nil, 0o600) },
+		"partial line": func(path string, text []byte) error { return os.WriteFile(path, text[:len(text)-100], 0o600) },
+		"first CA only": func(path string, text []byte) error {
+			_, rest := pem.Decode(text)
+			return os.WriteFile(path, text[:len(text)-len(rest)], 0o600)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withBothDirections(t, func(t *testing.T, c *trustTest) {
+				files := c.ca.Issue(t, t.TempDir(), certSpecOf(c.verifierID), tlstest.NewCA(t), c.ca)
+				c.connect(files, transport.TLS{Source: c.credentials(c.peerID)})
+				text, err := os.ReadFile(files.CAFile)
+				require.NoError(t, err)
+				// The 15-second reloads see the damaged file twice, with a good one between.
+				for range 2 {
+					c.requireOpenFor(29 * time.Second)
+					require.NoError(t, damage(files.CAFile, text))
+					c.requireOpenFor(9 * time.Second)
+					require.NoError(t, os.WriteFile(files.CAFile, text, 0o600))
+					c.requireOpenFor(22 * time.Second)
+				}
+				require.GreaterOrEqual(t, c.verifier.logged("reload"), 2, "the damage must have been seen")
+			})
+		})
+	}
+}
+
+func TestTrust_Renewal(t *testing.T) {
+	withBothStores(t, func(t *testing.T, c *trustTest, verifier, peer store) {
+		c.connect(verifier(c.ca, expiring(c.verifierID)), peer(c.ca, expiring(c.peerID)))
+		for _, id := range []transport.Identity{c.peerID, sharedID, c.peerID} {
+			c.requireOpenFor(lifetime * 2 / 3)
+			verifier(c.ca, certSpecOf(c.verifierID))
+			peer(c.ca, expiring(id))
+		}
+		// The last certificate is checked like the first.
+		c.requireOpenFor(lifetime)
+		c.requireClosedWithin(transport.CheckInterval+time.Second, "expired")
+	})
+}
+
+func TestTrust_RotateCA(t *testing.T) {
+	withBothStores(t, func(t *testing.T, c *trustTest, verifier, peer store) {
+		first, second := c.ca, tlstest.NewCA(t)
+		c.connect(verifier(first, certSpecOf(c.verifierID)), peer(first, certSpecOf(c.peerID)))
+
+		// The peer is too early: the verifier cannot accept its renewal yet, and must keep it.
+		peer(second, certSpecOf(c.peerID), first, second)
+		c.requireOpenFor(time.Minute)
+		require.Positive(t, c.verifier.logged("cannot accept a peer's new certificate"))
+		verifier(second, certSpecOf(c.verifierID))
+		c.requireOpenFor(time.Minute)
+		peer(second, certSpecOf(c.peerID))
+		c.requireOpenFor(time.Minute)
+	})
+}
+
+func TestTrust_RenewalKeyTypes(t *testing.T) {
+	for name, generate := range map[string]func() (crypto.Signer, error){
+		"P-384": func() (crypto.Signer, error) { return ecdsa.GenerateKey(elliptic.P384(), rand.Reader) },
+		"P-521": func() (crypto.Signer, error) { return ecdsa.GenerateKey(elliptic.P521(), rand.Reader) },
+		"RSA":   func() (crypto.Signer, error) { return rsa.GenerateKey(rand.Reader, 2048) },
+		"Ed25519": func() (crypto.Signer, error) {
+			_, key, err := ed25519.GenerateKey(rand.Reader)
+			return key, err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			key, err := generate()
+			require.NoError(t, err)
+			withBothDirections(t, func(t *testing.T, c *trustTest) {
+				peer := newChangingSource(issueCredentials(t, c.ca, expiring(c.peerID)))
+				c.connect(transport.TLS{Source: c.credentials(c.verifierID)}, transport.TLS{Source: peer})
+				spec := certSpecOf(c.peerID)
+				spec.Key = key
+				peer.set(issueCredentials(t, c.ca, spec))
+				c.requireOpenFor(lifetime + time.Minute)
+			})
+		})
+	}
+}
+
+func TestTrust_RenewalIsSignedAgain(t *testing.T) {
+	withBothDirections(t, func(t *testing.T, c *trustTest) {
+		peer := newChangingSource(issueCredentials(t, c.ca, expiring(c.peerID)))
+		c.connect(transport.TLS{Source: c.credentials(c.verifierID)}, transport.TLS{Source: peer})
+		renewed := c.credentials(c.peerID)
+		peer.set(withFailingKey(renewed, func() { <-t.Context().Done() }))
+		c.requireOpenFor(time.Minute)
+		require.Positive(t, c.peer.logged("cannot present the new certificate"))
+		peer.set(renewed)
+		c.requireOpenFor(lifetime)
+	})
+}
+
+// rawStream completes a handshake with the listener, as dialerID.
+func (n *testNetwork) rawStream(certificate tls.Certificate) *tls.Conn {
+	conn := tls.Client(n.rawDial(strangerAddress), rawTLS(certificate))
+	mustWrite(n.t, conn, encodedHello(dialerID))
+	frameType, _, err := transport.ReadFrame(conn)
+	require.NoError(n.t, err)
+	require.Equal(n.t, transport.FrameHello, frameType)
+	return conn
+}
+
+// A thief has the key of a shared certificate that is about to expire, and tries to keep its stream.
+func TestTrust_ForgedRenewal(t *testing.T) {
+	type thief struct {
+		*testNetwork
+		conn    *tls.Conn
+		stolen  tls.Certificate
+		renewed tls.Certificate // only the valid renewal may use its key
+	}
+	sign := func(t *testing.T, conn *tls.Conn, certificate, key tls.Certificate) []byte {
+		payload, err := transport.SignRenewal(conn, true, certificate.Certificate, key.PrivateKey.(crypto.Signer))
+		require.NoError(t, err)
+		return payload
+	}
+	own := func(spec tlstest.CertSpec) func(*testing.T, thief) []byte {
+		return func(t *testing.T, th thief) []byte {
+			certificate := issueCredentials(t, th.ca, spec).Certificate
+			return sign(t, th.conn, certificate, certificate)
+		}
+	}
+	serverOnly := certSpecOf(sharedID)
+	serverOnly.Usages = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}
+	for _, c := range []struct {
+		name    string
+		renewal func(*testing.T, thief) []byte
+		reason  string // empty if the renewal is valid
+	}{
+		{"valid", func(t *testing.T, th thief) []byte { return sign(t, th.conn, th.renewed, th.renewed) }, ""},
+		{"old key", func(t *testing.T, th thief) []byte { return sign(t, th.conn, th.renewed, th.stolen) }, "invalid signature"},
+		{"other stream", func(t *testing.T, th thief) []byte {
+			return sign(t, th.rawStream(th.stolen), th.renewed, th.renewed)
+		}, "invalid signature"},
+		{"reflected", func(t *testing.T, th thief) []byte {
+			for {
+				frameType, payload, err := transport.ReadFrame(th.conn)
+				require.NoError(t, err)
+				if frameType == transport.FrameRenewal {
+					return payload
+				}
+				mustWrite(t, th.conn, transport.AppendFrame(nil, transport.FrameHeartbeat, nil))
+			}
+		}, "invalid signature"},
+		{"other CA", func(t *testing.T, th thief) []byte {
+			certificate := issueCredentials(t, tlstest.NewCA(t), certSpecOf(sharedID)).Certificate
+			return sign(t, th.conn, certificate, certificate)
+		}, "unknown authority"},
+		{"other node", own(certSpecOf(listenerID)), "want palisade://billing/2"},
+		{"other role", own(certSpecOf(clientID)), "wrong certificate role"},
+		{"other usage", own(serverOnly), "key usage"},
+		{"not CBOR", func(*testing.T, thief) []byte { return []byte("garbage") }, "malformed renewal"},
+		{"no certificate", func(*testing.T, thief) []byte { return mustMarshal(transport.WireRenewal{}) }, "malformed renewal"},
+		{"not DER", func(*testing.T, thief) []byte {
+			return mustMarshal(transport.WireRenewal{Certificates: [][]byte{{1}}})
+		}, "malformed renewal"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			withMutualTLS(t, func(t *testing.T, n *testNetwork) {
+				stolen := issueCredentials(t, n.ca, expiring(sharedID))
+				source := newChangingSource(stolen)
+				listener := n.listener(echoHandler, usingTLS(transport.TLS{Source: source}))
+				conn := n.rawStream(stolen.Certificate)
+				renewed := n.credentials(sharedID)
+				source.set(renewed)
+
+				payload := c.renewal(t, thief{n, conn, stolen.Certificate, renewed.Certificate})
+				mustWrite(t, conn, transport.AppendFrame(nil, transport.FrameRenewal, payload))
+				for range (lifetime + time.Minute) / transport.CheckInterval {
+					_, _ = conn.Write(transport.AppendFrame(nil, transport.FrameHeartbeat, nil))
+					time.Sleep(transport.CheckInterval)
+				}
+				_, err := conn.Write(transport.AppendFrame(nil, transport.FrameHeartbeat, nil))
+				if c.reason == "" {
+					require.NoError(t, err)
+					return
+				}
+				require.Error(t, err)
+				require.Positive(t, listener.logged(c.reason), listener.log)
+				require.Equal(t, 1, listener.logged(untrustedMessage))
+			})
+		})
+	}
+}
+
+func TestTrust_OversizedRenewal(t *testing.T) {
+	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
+		listener := n.listener(echoHandler)
+		conn := n.rawStream(n.credentials(dialerID).Certificate)
+		_, _ = conn.Write(transport.AppendFrame(nil, transport.FrameRenewal, make([]byte, transport.MaxRenewalBytes+1)))
+		synctest.Wait()
+		require.Equal(t, 1, listener.logged("exceeds limit"))
+	})
+}
+
+// The peer has sent a request before its certificate expired, and does not read. Neither the
+// request nor a blocked renewal may outlive the certificate.
+func TestTrust_EndsCallsInProgress(t *testing.T) {
+	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
+		source := newChangingSource(n.credentials(listenerID))
+		results := make(chan error, 2)
+		n.listener(func(r *transport.Request) {
+			stream, err := r.Accept(nil)
+			if err != nil {
+				return
+			}
+			results <- stream.Send(make([]byte, 1<<20))
+			_, err = stream.Receive(transport.MaxFrameBytes)
+			results <- err
+		}, usingTLS(transport.TLS{Source: source}))
+		const shortLifetime = 20 * time.Second // more than a reload, and less than the send timeout
+		spec := certSpecOf(dialerID)
+		spec.NotAfter = time.Now().Add(shortLifetime)
+		stream := n.dialer(usingCredentials(issueCredentials(t, n.ca, spec))).mustDial(t, listenerAddress)
+		require.NoError(t, stream.Send([]byte("request")))
+		source.set(n.credentials(listenerID))
+
+		require.ErrorContains(t, <-results, "expired", "Send")
+		require.ErrorContains(t, <-results, "expired", "Receive")
+		require.LessOrEqual(t, time.Since(spec.NotAfter), transport.CheckInterval)
+	})
+}
+
+// peerMapper is a Mapper for the verifier, whose answer about the peer a test can change.
+type peerMapper struct {
+	c      *trustTest
+	answer atomic.Pointer[mapperAnswer]
+	calls  atomic.Int64
+}
+
+type mapperAnswer func(peer *x509.Certificate) (transport.Identity, error)
+
+func (m *peerMapper) set(answer mapperAnswer) { m.answer.Store(&answer) }
+
+func (m *peerMapper) Identify(chains [][]*x509.Certificate) (transport.Identity, error) {
+	leaf := chains[0][0]
+	if leaf.Subject.CommonName == m.c.verifierID.String() {
+		return m.c.verifierID, nil
+	}
+	m.calls.Add(1)
+	if answer := m.answer.Load(); answer != nil {
+		return (*answer)(leaf)
+	}
+	return m.c.peerID, nil
+}
+
+// connectWithMapper connects a verifier that has a peerMapper.
+func (c *trustTest) connectWithMapper(peer transport.Source) *peerMapper {
+	m := &peerMapper{c: c}
+	c.connect(transport.TLS{Source: c.credentials(c.verifierID), Mapper: m}, transport.TLS{Source: peer})
+	return m
+}
+
+func deny(*x509.Certificate) (transport.Identity, error) {
+	return transport.Identity{}, errors.New("on the deny list")
+}
+
+func TestTrust_MapperChanges(t *testing.T) {
+	for reason, answer := range map[string]mapperAnswer{
+		"on the deny list":          deny,
+		"certificate is for client": func(*x509.Certificate) (transport.Identity, error) { return clientID, nil },
+		"panic":                     func(*x509.Certificate) (transport.Identity, error) { panic("bug") },
+	} {
+		t.Run(reason, func(t *testing.T) {
+			withBothDirections(t, func(t *testing.T, c *trustTest) {
+				m := c.connectWithMapper(c.credentials(c.peerID))
+				c.requireOpenFor(time.Minute + time.Second)
+				require.EqualValues(t, 3, m.calls.Load(), "the handshake, and one call every 30 seconds")
+				m.set(answer)
+				c.requireClosedWithin(time.Minute, reason)
+			})
+		})
+	}
+}
+
+func TestTrust_MapperTimesOut(t *testing.T) {
+	for _, blocks := range []bool{false, true} {
+		withBothDirections(t, func(t *testing.T, c *trustTest) {
+			m := c.connectWithMapper(c.credentials(c.peerID))
+			m.set(func(*x509.Certificate) (transport.Identity, error) {
+				if blocks {
+					<-t.Context().Done()
+				}
+				return transport.Identity{}, context.DeadlineExceeded
+			})
+			c.requireOpenFor(5 * time.Minute)
+			require.Positive(t, c.verifier.logged("keeping the stream"))
+			m.set(deny)
+			c.requireClosedWithin(time.Minute, "on the deny list")
+		})
+	}
+}
+
+// An identity that could not be checked does not extend a stream.
+func TestTrust_RenewalWaitsForMapper(t *testing.T) {
+	withBothDirections(t, func(t *testing.T, c *trustTest) {
+		peer := newChangingSource(issueCredentials(t, c.ca, expiring(c.peerID)))
+		m := c.connectWithMapper(peer)
+		m.set(func(*x509.Certificate) (transport.Identity, error) { return c.peerID, context.DeadlineExceeded })
+		peer.set(c.credentials(c.peerID))
+		c.requireOpenFor(lifetime)
+		c.requireClosedWithin(transport.CheckInterval+time.Second, "expired")
+	})
+}
+
+// After a leak, the owner gets a new certificate and the old one is denied.
+func TestTrust_DenyingOldCertificateKeepsRenewedStream(t *testing.T) {
+	withBothDirections(t, func(t *testing.T, c *trustTest) {
+		leaked := c.credentials(c.peerID)
+		peer := newChangingSource(leaked)
+		m := c.connectWithMapper(peer)
+		peer.set(c.credentials(c.peerID))
+		m.set(func(leaf *x509.Certificate) (transport.Identity, error) {
+			if leaf.Equal(leaked.Certificate.Leaf) {
+				return deny(leaf)
+			}
+			return c.peerID, nil
+		})
+		c.requireOpenFor(2 * time.Minute)
+	})
+}
