@@ -15,6 +15,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/internal/tlstest"
 	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/certs"
@@ -73,6 +74,9 @@ func TestTrust_AdminLosesItsRights(t *testing.T) {
 	const alice = "alice.ops.test"
 	for _, event := range []string{"certificate expires", "CA is removed", "Mapper denies it"} {
 		runInBubble(t, event, func(t *testing.T) {
+			if event != "certificate expires" {
+				testutil.Integration(t)
+			}
 			ca, adminCA := tlstest.NewCA(t), tlstest.NewCA(t)
 			d := newCertificateDirs(t)
 			eventTime := time.Now().Add(20 * time.Second)
@@ -117,7 +121,8 @@ func TestTrust_AdminLosesItsRights(t *testing.T) {
 }
 
 // The streams of Raft, of reports and of the relay all close, in both directions.
-func TestTrust_ExpiredMemberIsCutOff(t *testing.T) {
+func TestTrust_ExpiredMemberIsDisconnected(t *testing.T) {
+	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		ca := tlstest.NewCA(t)
 		d := newCertificateDirs(t)
@@ -151,6 +156,9 @@ func TestTrust_RotationIsHarmless(t *testing.T) {
 	const latency = 140 * time.Millisecond
 	for _, rotation := range []string{"renewal", "new CA"} {
 		runInBubble(t, rotation, func(t *testing.T) {
+			if rotation != "renewal" {
+				testutil.Integration(t)
+			}
 			first, second := tlstest.NewCA(t), tlstest.NewCA(t)
 			d := newCertificateDirs(t)
 			names := []string{nodeName(1), nodeName(2), nodeName(3), "worker.apps.test"}
