@@ -3,6 +3,7 @@ package transport
 import (
 	"context"
 	"io"
+	"testing"
 )
 
 // Internals for the tests in package transport_test.
@@ -26,12 +27,13 @@ const (
 
 type (
 	WireHello     = hello
+	FrameType     = frameType
 	WireRejection = rejection
 )
 
 var (
-	AppendFrame  = appendFrame
-	BacklogLimit = backlogLimit
+	AppendFrame          = appendFrame
+	TrustedIntermediates = trustedIntermediates
 )
 
 // ReadFrame reads one frame, and nothing beyond it.
@@ -61,4 +63,11 @@ func (r *reloader) Expiry() Expiry          { return r.expiry() }
 // Serial checks for new credentials and returns the serial number of the certificate in use.
 func (r *reloader) Serial() string {
 	return r.get(context.Background()).pair.Leaf.SerialNumber.String()
+}
+
+// SetBacklogLimit changes the limit for later calls of Serve. The test must not be parallel.
+func SetBacklogLimit(t *testing.T, limit int) {
+	previous := backlogLimit
+	backlogLimit = func() int { return limit }
+	t.Cleanup(func() { backlogLimit = previous })
 }
