@@ -145,9 +145,10 @@ func (c *serverConn) readHello(data []byte) error {
 
 func (c *serverConn) readLoop() error {
 	meter := func(bytes int) {
-		if bytes > smallBytes {
-			c.receiving.Set(bytes)
+		if bytes <= smallBytes {
+			bytes = 0
 		}
+		c.receiving.Set(bytes)
 	}
 	for c.ctx.Err() == nil {
 		if c.unsent.Load() > pauseBytes {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"reflect"
 	"slices"
 	"time"
@@ -132,6 +133,8 @@ func (g *Gate) ServeReports(request *transport.Request) {
 			response.Code = r.Code
 			response.Reason = r.Reason
 		} else {
+			host, _, _ := net.SplitHostPort(request.Report.Address) // checked by receive
+			stream.SetPeerHost(host)
 			g.observeRequest(node, request.Report)
 		}
 		if in.send(response) != nil {
