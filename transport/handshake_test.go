@@ -182,35 +182,19 @@ func TestRejectedError(t *testing.T) {
 }
 
 // New does not accept a certificate for another identity, so the dialer is a raw connection.
-func TestHandshake_RejectsForgedIdentity(t *testing.T) {
+// No process has these identities. AnyNode would match the certificate of every node.
+func TestHandshake_RejectsImpossibleIdentity(t *testing.T) {
 	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
 		n.listener(forbiddenHandler(t))
-		anyNode := transport.Identity{Cluster: "billing", Node: transport.AnyNode}
-		for _, c := range []struct {
-			uri     string
-			claimed transport.Identity
-			code    transport.Code
-			reason  string
-		}{
-			{"palisade://billing/client/worker", dialerID, transport.CodeIdentity, "wrong certificate role"},
-			{"palisade://billing/client/worker", adminID, transport.CodeIdentity, "want admin certificate"},
-			{"palisade://billing/client/cron", clientID, transport.CodeIdentity, "client/cron"},
-			{"palisade://search/client/worker", clientID, transport.CodeIdentity, "wrong cluster name"},
-			{"palisade://billing/2", clientID, transport.CodeIdentity, "wrong certificate role"},
-			{"palisade://billing/3", dialerID, transport.CodeIdentity, "want palisade://billing/2"},
-			{"palisade://billing/02", dialerID, transport.CodeIdentity, "is for palisade://billing/02"},
-			{"palisade://billing/2?x", dialerID, transport.CodeIdentity, "is for palisade://billing/2?x"},
-			{"palisade://billing/2 Palisade://billing/3", dialerID, transport.CodeIdentity, "2 node URI SANs"},
-			{"spiffe://billing/2", dialerID, transport.CodeIdentity, "no node URI SAN"},
-			{"palisade://billing/member", adminID, transport.CodeIdentity, "wrong certificate role"},
-			{"palisade://billing/2", anyNode, transport.CodeHandshake, "AnyNode"},
-			{"palisade://billing/2", transport.Identity{Cluster: "billing", Node: 2, Admin: true}, transport.CodeHandshake, "only a client"},
-			{"palisade://billing/client/worker", transport.Identity{Cluster: "billing", Node: 2, Client: "worker"}, transport.CodeHandshake, "exactly one"},
+		credentials := n.credentials(dialerID)
+		for reason, claimed := range map[string]transport.Identity{
+			"AnyNode":       sharedID,
+			"only a client": {Cluster: "billing", Node: 2, Admin: true},
+			"exactly one":   {Cluster: "billing", Node: 2, Client: "worker"},
 		} {
-			credentials := issueCredentials(t, n.ca, tlstest.CertSpec{URIs: strings.Fields(c.uri)})
 			conn := tls.Client(n.rawDial(strangerAddress), rawTLS(credentials.Certificate))
-			mustWrite(t, conn, encodedHello(c.claimed))
-			requireRejectionFrame(t, conn, c.code, c.reason)
+			mustWrite(t, conn, encodedHello(claimed))
+			requireRejectionFrame(t, conn, transport.CodeHandshake, reason)
 		}
 	})
 }

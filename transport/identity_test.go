@@ -109,16 +109,6 @@ func TestIdentity_Forged(t *testing.T) {
 	}
 }
 
-// AnyNode matches every node's certificate, so no hello may claim it.
-func TestIdentity_AnyNodeCannotBeClaimed(t *testing.T) {
-	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
-		n.listener(forbiddenHandler(t))
-		conn := tls.Client(n.rawDial(strangerAddress), rawTLS(n.credentials(dialerID).Certificate))
-		mustWrite(t, conn, encodedHello(sharedID))
-		requireRejectionFrame(t, conn, transport.CodeHandshake, "not the ID of a process")
-	})
-}
-
 func TestIdentity_SharedCertificate(t *testing.T) {
 	for _, ids := range [][2]transport.Identity{{sharedID, sharedID}, {sharedID, dialerID}, {listenerID, sharedID}} {
 		withMutualTLS(t, func(t *testing.T, n *testNetwork) {
