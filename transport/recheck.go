@@ -207,4 +207,9 @@ func (t *streamTrust) checkLocal(ctx context.Context) {
 	_ = s.sendLocked(frameRenewal, payload) // Send and Receive report a failure
 }
 
-func (t *streamTrust) conn() *tls.Conn { return t.stream.conn.(*tls.Conn) }
+func (t *streamTrust) conn() *tls.Conn {
+	if server, ok := t.stream.conn.(serverConn); ok {
+		return server.Conn
+	}
+	return t.stream.conn.(*tls.Conn)
+}
