@@ -2,6 +2,8 @@ package raftnode
 
 import (
 	"github.com/lni/dragonboat/v4/raftpb"
+
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
 )
 
 // Replicas that have no leader tell each other their commit index. Raft does not need
@@ -42,7 +44,7 @@ func (gs groupTable) observeSaved(updates []raftpb.Update) {
 }
 
 // announceCommit adds to out an announcement for each reachable replica of r's group.
-func (w *groupWatcher) announceCommit(r *replica, out outbox) {
+func (w *groupWatcher) announceCommit(r *replica, out outbox[raftwire.Commit]) {
 	state := r.saved.Load()
 	if state == nil || state.Commit == 0 {
 		return
@@ -57,8 +59,8 @@ func (w *groupWatcher) announceCommit(r *replica, out outbox) {
 		return // the log has just changed; the next check tries again
 	}
 	for _, peer := range r.layout().Replicas {
-		if !w.health.unreachable(peer.ID) {
-			out.add(r, peer.ID, newCommitAnnouncementMessage(*state, entryTerm))
+		if peer.ID.Node() != r.id.Node() && !w.health.unreachable(peer.ID) {
+			out.add(peer.ID.Node(), raftwire.Commit{Route: r.routeTo(peer.ID), Term: state.Term, Index: state.Commit, EntryTerm: entryTerm})
 		}
 	}
 }

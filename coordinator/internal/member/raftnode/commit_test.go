@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
 )
 
 // The replica with the longest log misses the commit of a membership change, and then
@@ -104,8 +105,8 @@ func TestInbound_CommitAnnouncement(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			c := newTestInbound()
 			c.rules.groups.observeSaved([]raftpb.Update{{ShardID: 2, ReplicaID: 1, State: raftpb.State{Term: 4, Commit: 7}}})
-			announcement := raftpb.Message{Type: raftpb.NoOP, ShardID: 2, From: 2, To: 1, Term: 6, Commit: test.commit, LogTerm: test.entryTerm}
-			require.NoError(t, c.receiveMessages(node2, frameOf(t, announcement)))
+			announcement := raftwire.Commit{Route: routeFrom2, Term: 6, Index: test.commit, EntryTerm: test.entryTerm}
+			require.NoError(t, c.receiveMessages(node2, sideFrameOf(announcement)))
 
 			var got, want []raftpb.Message
 			for _, batch := range c.batches {

@@ -26,6 +26,8 @@
 //   - A step worker is a Dragonboat goroutine that runs Raft and writes the log for some
 //     of the groups. An apply worker applies their committed entries. The work that it does
 //     for one group is that group's apply loop.
+//   - A side message is a message between members that Dragonboat did not create; see package
+//     raftwire.
 //   - The store is the pebblestore.Store, which holds the state machines. The log store is
 //     the raftlog.Store.
 //   - A barrier is a ReadIndex request. It completes when the local replica has applied

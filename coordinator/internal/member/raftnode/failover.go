@@ -7,6 +7,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/leadership/failover"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -28,7 +29,7 @@ type failoverLoop struct {
 	groups   groupTable
 	health   *health
 	election time.Duration
-	sender   *sideSender
+	senders  *senders
 	local    *localDelivery
 	wakeup   chan struct{}
 	closed   sync.Map // statemachine.NodeID to the time.Time given to SetPeerDown
@@ -48,19 +49,15 @@ func (l *failoverLoop) run(ctx context.Context) {
 // runWhileSuspecting steps the detectors and sends their suspicions to the other voters,
 // until no replica suspects its leader or ctx ends.
 func (l *failoverLoop) runWhileSuspecting(ctx context.Context) {
-	queues := newSideQueues[statemachine.NodeID](l.sender)
-	defer queues.closeExcept(nil)
 	for {
-		out := outbox{}
+		out := outbox[raftwire.Suspicion]{}
 		suspecting := false
 		for r := range l.groups.replicas {
 			if l.step(r, out) {
 				suspecting = true
 			}
 		}
-		for member, suspicions := range out {
-			queues.enqueue(ctx, member, member, suspicions)
-		}
+		out.send(l.senders)
 		if !suspecting || !wait.For(ctx, l.wakeup, failover.StepInterval(l.election)) {
 			return
 		}
@@ -68,7 +65,7 @@ func (l *failoverLoop) runWhileSuspecting(ctx context.Context) {
 }
 
 // step advances r's detector and reports whether r suspects its leader.
-func (l *failoverLoop) step(r *replica, out outbox) bool {
+func (l *failoverLoop) step(r *replica, out outbox[raftwire.Suspicion]) bool {
 	s, suspects := l.state(r)
 	if !suspects {
 		return false
@@ -81,7 +78,14 @@ func (l *failoverLoop) step(r *replica, out outbox) bool {
 	}
 	a := r.detector.step(s)
 	for _, to := range a.SendTo {
-		out.add(r, to, newSuspicionMessage(a.Suspicion))
+		out.add(to.Node(), raftwire.Suspicion{
+			Route:    r.routeTo(to),
+			Leader:   a.Suspicion.Leader,
+			Term:     a.Suspicion.Term,
+			LogTerm:  a.Suspicion.Log.Term,
+			LogIndex: a.Suspicion.Log.Index,
+			Slow:     a.Suspicion.Slow,
+		})
 	}
 	// Dragonboat ignores a TimeoutNow while committed entries are left to apply, but it
 	// still restarts the election timer. A replica rejects PreVote requests until that timer

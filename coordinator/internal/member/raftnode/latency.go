@@ -7,10 +7,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/lni/dragonboat/v4/raftpb"
-
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/leadership/outlier"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -23,7 +22,6 @@ func (n *Node) Slow() bool { return n != nil && n.health.isSlow() }
 // delay. A write to the log starts a round, so a healthy, idle node uses no timer and sends
 // nothing.
 type latencyMonitor struct {
-	self     statemachine.NodeID
 	groups   groupTable
 	engine   *engine
 	health   *health
@@ -31,11 +29,11 @@ type latencyMonitor struct {
 	log      *slog.Logger
 	onChange func()
 	writes   *writeMonitor
-	pings    <-chan ping
+	pings    <-chan receivedPing
+	senders  *senders
 
 	detector *outlier.Detector
-	start    time.Time           // origin of the timestamps in pings
-	queues   *sideQueues[string] // by address
+	start    time.Time // origin of the timestamps in pings
 	// overrun is the time by which the last round ended late. The next round is shorter by
 	// that much. Otherwise a process that is often paused would complete fewer rounds, and
 	// the pauses would delay their own detection.
@@ -51,9 +49,8 @@ const (
 	idleProbeElections = 60
 )
 
-func newLatencyMonitor(n *Node, writes *writeMonitor, pings <-chan ping, sender *sideSender) *latencyMonitor {
+func newLatencyMonitor(n *Node, writes *writeMonitor, pings <-chan receivedPing) *latencyMonitor {
 	return &latencyMonitor{
-		self:     n.cfg.Node,
 		groups:   n.groups,
 		engine:   n.engine,
 		health:   n.health,
@@ -62,14 +59,13 @@ func newLatencyMonitor(n *Node, writes *writeMonitor, pings <-chan ping, sender 
 		onChange: n.cfg.OnChange,
 		writes:   writes,
 		pings:    pings,
+		senders:  n.senders,
 		detector: outlier.New(n.cfg.ElectionTimeout),
 		start:    time.Now(),
-		queues:   newSideQueues[string](sender),
 	}
 }
 
 func (l *latencyMonitor) run(ctx context.Context) {
-	defer l.queues.closeExcept(nil)
 	busy := false
 	for ctx.Err() == nil {
 		if !busy {
@@ -115,9 +111,9 @@ func (l *latencyMonitor) serve(ctx context.Context, timeout <-chan time.Time, st
 	for {
 		select {
 		case p := <-l.pings:
-			l.handlePing(ctx, p)
+			l.handlePing(p)
 		case <-l.writes.delayed:
-			l.sendExtraHeartbeats(ctx)
+			l.sendExtraHeartbeats()
 		case <-timeout:
 			return true
 		case <-stop:
@@ -132,7 +128,7 @@ func (l *latencyMonitor) serve(ctx context.Context, timeout <-chan time.Time, st
 // health.slow. It reports whether a log write or an apply is still running, in which case
 // the next round starts at once.
 func (l *latencyMonitor) round(ctx context.Context) (busy bool) {
-	l.pingPeers(ctx)
+	l.pingPeers()
 	var scheduling, apply time.Duration
 	end := time.Now().Add(l.timing.election - l.overrun)
 	for time.Now().Before(end) {
@@ -174,42 +170,35 @@ func (l *latencyMonitor) round(ctx context.Context) (busy bool) {
 	return busy
 }
 
-// ping measures the round trip time between two nodes, and carries the requester's sample.
-type ping struct {
-	from   statemachine.NodeID
-	kind   pingKind
-	sent   time.Duration  // when the request was sent, since the requester's start
-	sample outlier.Sample // only in a request
+// receivedPing is a ping and its authenticated sender.
+type receivedPing struct {
+	raftwire.Ping
+	from statemachine.NodeID
 }
 
-type pingKind uint64
-
-const (
-	pingRequest pingKind = iota
-	pingResponse
-)
-
-func (l *latencyMonitor) handlePing(ctx context.Context, p ping) {
-	switch p.kind {
-	case pingRequest:
-		l.detector.Receive(p.from, p.sample)
-		response := ping{from: l.self, kind: pingResponse, sent: p.sent}
-		l.enqueue(ctx, p.from, newPingMessage(response, p.from))
-	case pingResponse:
-		l.detector.SetRoundTrip(p.from, time.Since(l.start)-p.sent)
+func (l *latencyMonitor) handlePing(p receivedPing) {
+	if p.Response {
+		l.detector.SetRoundTrip(p.from, time.Since(l.start)-p.Sent)
+		return
 	}
+	l.detector.Receive(p.from, outlier.Sample{Latency: p.Latency, Slow: p.Slow})
+	out := outbox[raftwire.Ping]{}
+	if !l.health.peerUnreachable(p.from) {
+		out.add(p.from, raftwire.Ping{To: p.from, Response: true, Sent: p.Sent})
+	}
+	out.send(l.senders)
 }
 
-// pingPeers sends a request to every reachable peer, and closes the queues to all other
-// addresses.
-func (l *latencyMonitor) pingPeers(ctx context.Context) {
-	request := ping{from: l.self, kind: pingRequest, sent: time.Since(l.start), sample: l.detector.Sample()}
-	used := map[string]bool{}
+// pingPeers sends a request to every reachable peer.
+func (l *latencyMonitor) pingPeers() {
+	sample := l.detector.Sample()
+	out := outbox[raftwire.Ping]{}
 	for member := range l.groups.peers() {
-		address := l.enqueue(ctx, member, newPingMessage(request, member))
-		used[address] = true
+		if !l.health.peerUnreachable(member) {
+			out.add(member, raftwire.Ping{To: member, Sent: time.Since(l.start), Latency: sample.Latency, Slow: sample.Slow})
+		}
 	}
-	l.queues.closeExcept(used)
+	out.send(l.senders)
 }
 
 // sendExtraHeartbeats sends a heartbeat or a heartbeat response for every replica. It is
@@ -222,31 +211,17 @@ func (l *latencyMonitor) pingPeers(ctx context.Context) {
 //
 // Extra heartbeats confirm neither an entry nor a read. A node with a stalled disk completes
 // no write, so it sends none and is replaced as the leader.
-func (l *latencyMonitor) sendExtraHeartbeats(ctx context.Context) {
-	out := outbox{}
+func (l *latencyMonitor) sendExtraHeartbeats() {
+	out := outbox[raftwire.Heartbeat]{}
 	for r := range l.groups.replicas {
 		leader, leads := r.leader.get()
 		electing := leader.Leader == 0 && leader.Term > 0 // any voter may have just won
 		for _, id := range r.otherVoters() {
-			if leads {
-				out.add(r, id, newExtraHeartbeatMessage(leader.Term))
-			} else if id.Node() == leader.Leader || electing {
-				out.add(r, id, newExtraHeartbeatRespMessage(leader.Term))
+			expected := leads || electing || id.Node() == leader.Leader
+			if expected && !l.health.unreachable(id) {
+				out.add(id.Node(), raftwire.Heartbeat{Route: r.routeTo(id), Term: leader.Term, Response: !leads})
 			}
 		}
 	}
-	for member, messages := range out {
-		l.enqueue(ctx, member, messages...)
-	}
-}
-
-// enqueue queues messages on Raft's own connection to a member, and returns the member's
-// address. If the member is unknown or unreachable, it drops them and returns "".
-func (l *latencyMonitor) enqueue(ctx context.Context, to statemachine.NodeID, messages ...raftpb.Message) string {
-	address, err := l.queues.sender.resolve(to)
-	if err != nil || l.health.peerUnreachable(to) {
-		return ""
-	}
-	l.queues.enqueue(ctx, address, to, messages)
-	return address
+	out.send(l.senders)
 }

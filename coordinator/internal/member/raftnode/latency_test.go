@@ -7,10 +7,10 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
-	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/leadership/outlier"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -20,11 +20,13 @@ func detectSlow() option { return withConfig(func(cfg *Config) { cfg.DetectSlow 
 func TestLatencyMonitor(t *testing.T) {
 	simulate(t, "idle cluster", func(t *testing.T) {
 		var pings atomic.Int64
-		c := start(t, 3, detectSlow(), withTap(func(m raftpb.Message, _ func()) bool {
-			if m.Type == raftpb.Ping {
-				pings.Add(1)
+		c := start(t, 3, detectSlow(), withConfig(func(cfg *Config) {
+			cfg.Intercept = func(_, _ string, frame []byte, send func([]byte) error) error {
+				if raftwire.Type(frame[0]) == raftwire.TypePing {
+					pings.Add(1)
+				}
+				return send(frame)
 			}
-			return false
 		}))
 		slow := c.leader(1)
 		time.Sleep(3 * election)

@@ -14,7 +14,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/leadership/failover"
-	"github.com/palisade-go/palisade/coordinator/internal/member/leadership/outlier"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -24,7 +24,8 @@ import (
 // three parts:
 //
 //   - messageRules.outgoing lists the rules for the messages that this node sends.
-//   - messageRules.incoming lists the rules for the messages that it receives.
+//   - messageRules.incoming lists the rules for the messages that it receives, and
+//     inbound.dispatch those for side messages; see package raftwire.
 //   - The functions named new...Message build the messages that Dragonboat did not send.
 //
 // Three rules are marked SAFETY: clampCommit, detectRollback and learnCommit. A mistake in
@@ -40,42 +41,39 @@ type messageRules struct {
 	health     *health
 	election   time.Duration
 	local      *localDelivery
-	tieBreaker *tieBreaker
 	onRollback func(error)
 	rolledBack atomic.Bool
 
-	pings     chan ping     // read by latencyMonitor
-	suspected chan struct{} // wakes failoverLoop after a suspicion has arrived
+	pings     chan receivedPing // read by latencyMonitor
+	suspected chan struct{}     // wakes failoverLoop after a suspicion has arrived
 }
 
 func newMessageRules(cfg Config, groups groupTable, health *health) *messageRules {
-	local := &localDelivery{}
 	return &messageRules{
 		node:       cfg.Node,
 		groups:     groups,
 		health:     health,
 		election:   cfg.ElectionTimeout,
-		local:      local,
-		tieBreaker: newTieBreaker(cfg.ElectionTimeout/electionTicks, local.deliverBatch),
+		local:      &localDelivery{},
 		onRollback: cfg.OnRollback,
-		pings:      make(chan ping, pingQueue),
+		pings:      make(chan receivedPing, pingQueue),
 		suspected:  make(chan struct{}, 1),
 	}
 }
 
 // Outgoing messages.
 
-// outgoing applies the rules to a batch that is about to be sent on Raft's connection to a
-// peer, and returns the messages to send. It modifies messages in place.
+// outgoing applies the rules to a batch that is about to be sent to a peer,
+// and returns the messages to send. It modifies messages in place.
 func (mr *messageRules) outgoing(messages []raftpb.Message) []raftpb.Message {
 	if mr.health.isSlow() {
 		messages = slices.DeleteFunc(messages, mr.withholdPreVote)
 	}
 	for i := range len(messages) { // the rules do not apply to appended messages
 		m := &messages[i]
-		mr.recordPreVote(m)
 		mr.clampCommit(m) // SAFETY
 		if sender := mr.groups.find(m.ShardID, m.From); sender != nil {
+			recordPreVote(sender, m)
 			recordReadHeartbeat(sender, m)
 			recordFirstCommit(sender, m)
 		}
@@ -104,15 +102,19 @@ func (mr *messageRules) withholdPreVote(m raftpb.Message) bool {
 	return r.leader.sinceFirstPreVote() < maxPreVoteDelayElections*mr.election
 }
 
-// recordPreVote records this node's PreVote request for delayTiedPreVote.
-func (mr *messageRules) recordPreVote(m *raftpb.Message) {
+// recordPreVote records r's own PreVote request; see tieBreaker.
+func recordPreVote(r *replica, m *raftpb.Message) {
 	if m.Type == raftpb.RequestPreVote {
-		mr.tieBreaker.record(m.ShardID, preVoteOf(m))
+		r.tieBreaker.send(catalog.ReplicaID(m.To).Node(), preVoteOf(m))
 	}
 }
 
 func preVoteOf(m *raftpb.Message) preVote {
-	return preVote{term: m.Term, logTerm: m.LogTerm, logIndex: m.LogIndex}
+	return preVote{
+		candidate: catalog.ReplicaID(m.From).Node(),
+		term:      m.Term,
+		log:       failover.Position{Term: m.LogTerm, Index: m.LogIndex},
+	}
 }
 
 // clampCommit limits the commit index in a Replicate message to the sender's durable log.
@@ -192,9 +194,6 @@ func (mr *messageRules) transferFor(m *raftpb.Message) *transfer {
 	if m.Type != raftpb.Heartbeat && m.Type != raftpb.HeartbeatResp && m.Type != raftpb.TimeoutNow {
 		return nil
 	}
-	if isExtraHeartbeat(m) {
-		return nil // an extra heartbeat says nothing about the replica's progress
-	}
 	r := mr.groups.get(m.ShardID)
 	if r == nil {
 		return nil
@@ -217,21 +216,31 @@ func (mr *messageRules) recordDialFailure(messages []raftpb.Message) {
 	}
 }
 
-// reportUnreachable tells Raft that a message to a replica was lost. Dragonboat does that
-// itself only after a send error, and link.SendMessageBatch never returns one.
-func (mr *messageRules) reportUnreachable(group, replica uint64) {
-	if r := mr.groups.get(group); r != nil {
-		mr.local.deliver(newUnreachableMessage(r, replica))
+// reportUnreachable tells the leaders on this node that messages to a peer may have been lost.
+// Dragonboat does that itself only after a send error, and connection.SendMessageBatch never
+// returns one.
+func (mr *messageRules) reportUnreachable(peer statemachine.NodeID) {
+	for r := range mr.groups.replicas {
+		if _, leads := r.leader.get(); !leads {
+			continue
+		}
+		for _, follower := range r.layout().Replicas {
+			if follower.ID.Node() == peer {
+				mr.local.deliver(newUnreachableMessage(r, uint64(follower.ID)))
+			}
+		}
 	}
 }
 
 // Incoming messages.
 
+var errOtherCluster = errors.New("belongs to another cluster")
+
 // incoming applies the rules to a batch from a peer, and passes the remaining messages to
 // Dragonboat. If any message is invalid, it passes none and returns an error.
 func (mr *messageRules) incoming(from transport.Identity, batch raftpb.MessageBatch) error {
 	if batch.DeploymentId != mr.local.deployment {
-		return errors.New("belongs to another cluster")
+		return errOtherCluster
 	}
 	for i := range batch.Requests {
 		m := &batch.Requests[i]
@@ -240,9 +249,7 @@ func (mr *messageRules) incoming(from transport.Identity, batch raftpb.MessageBa
 		}
 		mr.recordTransferResponse(m)
 	}
-	batch.Requests = slices.DeleteFunc(batch.Requests, func(m raftpb.Message) bool {
-		return mr.withhold(m) || mr.delayTiedPreVote(batch, m)
-	})
+	batch.Requests = slices.DeleteFunc(batch.Requests, mr.withhold)
 	if !mr.rolledBack.Load() { // SAFETY; see detectRollback
 		mr.local.deliverBatch(batch)
 	}
@@ -254,17 +261,8 @@ func (mr *messageRules) incoming(from transport.Identity, batch raftpb.MessageBa
 func (mr *messageRules) withhold(m raftpb.Message) bool {
 	r := mr.groups.find(m.ShardID, m.To)
 	switch {
-	case m.Type == pingType && r == nil: // a ping names no real replica; see newPingMessage
-		mr.receivePing(m)
-		return true
 	case r == nil || !r.running.Load():
 		return true // not an error, because other groups share the connection
-	case m.Type == suspicionType:
-		mr.receiveSuspicion(r, m)
-		return true
-	case isCommitAnnouncement(m):
-		mr.learnCommit(r, m) // SAFETY
-		return true
 	case m.Type == raftpb.Propose:
 		return r.transfer.proposalsPaused.Load() // see transferLeadership
 	case m.Type == raftpb.Replicate:
@@ -278,6 +276,11 @@ func (mr *messageRules) withhold(m raftpb.Message) bool {
 		return !acceptQuiesce(r)
 	case m.Type == raftpb.RateLimit:
 		return mr.justQuiesced(r)
+	case m.Type == raftpb.RequestPreVote:
+		r.tieBreaker.receive(preVoteOf(&m))
+		return false
+	case m.Type == raftpb.RequestPreVoteResp:
+		return !m.Reject && r.tieBreaker.yielded(catalog.ReplicaID(m.From).Node())
 	}
 	return false
 }
@@ -299,8 +302,6 @@ func (mr *messageRules) incomingChunk(from transport.Identity, chunk *raftpb.Chu
 // are local to Dragonboat, and InstallSnapshot even names a local file.
 var peerMessageTypes = map[raftpb.MessageType]bool{
 	raftpb.NoOP:               true,
-	raftpb.Ping:               true,
-	raftpb.Pong:               true,
 	raftpb.Propose:            true,
 	raftpb.Replicate:          true,
 	raftpb.ReplicateResp:      true,
@@ -349,21 +350,88 @@ func (mr *messageRules) recordTransferResponse(m *raftpb.Message) {
 	}
 }
 
-// receivePing queues a ping for the latencyMonitor, or drops it if the queue is full.
-func (mr *messageRules) receivePing(m raftpb.Message) {
-	select {
-	case mr.pings <- decodePing(m):
-	default:
+// decodeSide decodes a frame of side messages from this cluster.
+func decodeSide[M raftwire.Message](mr *messageRules, payload []byte) ([]M, error) {
+	batch, err := raftwire.Decode[M](payload)
+	if err != nil {
+		return nil, err
 	}
+	if batch.Deployment != mr.local.deployment {
+		return nil, errOtherCluster
+	}
+	return batch.Messages, nil
+}
+
+// incomingSide checks a frame of side messages as incoming checks Raft's, and passes each message
+// to receive, together with the replica that it names. If any message is invalid, it passes none
+// and returns an error.
+func incomingSide[M raftwire.Routed](mr *messageRules, from transport.Identity, payload []byte, receive func(*replica, M)) error {
+	messages, err := decodeSide[M](mr, payload)
+	if err != nil {
+		return err
+	}
+	for _, m := range messages {
+		route := m.Routing()
+		if err := mr.checkRoute(from, uint64(route.Group), uint64(route.From), uint64(route.To)); err != nil {
+			return err
+		}
+	}
+	if mr.rolledBack.Load() { // SAFETY; see detectRollback
+		return nil
+	}
+	for _, m := range messages {
+		route := m.Routing()
+		if r := mr.groups.find(uint64(route.Group), uint64(route.To)); r != nil && r.running.Load() {
+			receive(r, m)
+		}
+	}
+	return nil
+}
+
+// incomingPings queues the pings in a frame for the latencyMonitor. It drops them if the queue is
+// full.
+func (mr *messageRules) incomingPings(from transport.Identity, payload []byte) error {
+	pings, err := decodeSide[raftwire.Ping](mr, payload)
+	if err != nil {
+		return err
+	}
+	for _, p := range pings {
+		if p.To != mr.node || p.Sent < 0 || p.Latency < 0 {
+			return fmt.Errorf("invalid ping %+v for node %d", p, mr.node)
+		}
+	}
+	for _, p := range pings {
+		select {
+		case mr.pings <- receivedPing{Ping: p, from: statemachine.NodeID(from.Node)}:
+		default:
+		}
+	}
+	return nil
 }
 
 // receiveSuspicion passes another voter's failover suspicion to r's detector.
-func (mr *messageRules) receiveSuspicion(r *replica, m raftpb.Message) {
-	from := catalog.ReplicaID(m.From)
-	if slices.Contains(r.otherVoters(), from) {
-		r.detector.receive(from, decodeSuspicion(m))
-		wait.Notify(mr.suspected)
+func (mr *messageRules) receiveSuspicion(r *replica, m raftwire.Suspicion) {
+	if !slices.Contains(r.otherVoters(), m.From) {
+		return
 	}
+	r.detector.receive(m.From, failover.Suspicion{
+		Leader: m.Leader,
+		Term:   m.Term,
+		Log:    failover.Position{Term: m.LogTerm, Index: m.LogIndex},
+		Slow:   m.Slow,
+	})
+	wait.Notify(mr.suspected)
+}
+
+// receiveExtraHeartbeat passes an extra heartbeat to Dragonboat. It says nothing about the
+// progress of a replica, so a running transfer does not see it.
+func (mr *messageRules) receiveExtraHeartbeat(_ *replica, m raftwire.Heartbeat) {
+	mr.local.deliver(newHeartbeatMessage(m))
+}
+
+// receiveDiscovery makes the leader send heartbeats; see groupWatcher.discoverLeaders.
+func (mr *messageRules) receiveDiscovery(_ *replica, m raftwire.Discovery) {
+	mr.local.deliver(newReadIndexMessage(m.Route))
 }
 
 // learnCommit makes r adopt the commit index that another replica has announced, unless r
@@ -384,21 +452,19 @@ func (mr *messageRules) receiveSuspicion(r *replica, m raftpb.Message) {
 //     for entries that r does not have.
 //   - The message names no sender. So r does not take the announcer for the leader, and
 //     its response goes nowhere, so no leader counts it.
-func (mr *messageRules) learnCommit(r *replica, announcement raftpb.Message) {
-	index := announcement.Commit
+func (mr *messageRules) learnCommit(r *replica, announcement raftwire.Commit) {
+	index := announcement.Index
 	state := r.saved.Load()
 	if state == nil || state.Commit >= index {
 		return
 	}
-	// Dragonboat considers an entry that it lacks to have term 0. A LogTerm of 0 would match
+	// Dragonboat considers an entry that it lacks to have term 0. An EntryTerm of 0 would match
 	// such an entry, and Dragonboat would panic on a commit index past the end of its log.
 	entryTerm, err := r.raftLog.Term(index)
-	if err != nil || entryTerm == 0 || entryTerm != announcement.LogTerm {
+	if err != nil || entryTerm == 0 || entryTerm != announcement.EntryTerm {
 		return
 	}
-	if !mr.rolledBack.Load() {
-		mr.local.deliver(newCommitMessage(r, announcement))
-	}
+	mr.local.deliver(newCommitMessage(r, announcement))
 }
 
 // detectRollback reports whether a heartbeat commits entries that r lacks. If so, the node
@@ -454,21 +520,6 @@ func (mr *messageRules) justQuiesced(r *replica) bool {
 	return r.quiescence.acceptedWithin(maxTimeInFlight)
 }
 
-// delayTiedPreVote reports whether m is a PreVote request from a higher node ID that ties
-// with this node's own; see tieBreaker. If so, m is delivered one tick later, and the caller
-// must remove it from the batch.
-func (mr *messageRules) delayTiedPreVote(batch raftpb.MessageBatch, m raftpb.Message) bool {
-	if m.Type != raftpb.RequestPreVote || catalog.ReplicaID(m.From).Node() < mr.node {
-		return false
-	}
-	if !mr.tieBreaker.ties(m.ShardID, preVoteOf(&m)) {
-		return false
-	}
-	batch.Requests = []raftpb.Message{m}
-	mr.tieBreaker.deliverLater(batch)
-	return true
-}
-
 // Forged messages that Dragonboat receives as if a peer had sent them.
 
 // localDelivery passes messages to this node's Dragonboat. No rule applies to them.
@@ -492,15 +543,15 @@ func newBatch(deployment uint64, messages []raftpb.Message) raftpb.MessageBatch 
 // to the announced one.
 //
 // SAFETY. It must carry the announcer's term and no sender; see learnCommit.
-func newCommitMessage(r *replica, announcement raftpb.Message) raftpb.Message {
+func newCommitMessage(r *replica, announcement raftwire.Commit) raftpb.Message {
 	return raftpb.Message{
 		Type:     raftpb.Replicate,
 		ShardID:  uint64(r.group),
 		To:       uint64(r.id),
 		Term:     announcement.Term,
-		LogIndex: announcement.Commit,
-		LogTerm:  announcement.LogTerm,
-		Commit:   announcement.Commit,
+		LogIndex: announcement.Index,
+		LogTerm:  announcement.EntryTerm,
+		Commit:   announcement.Index,
 	}
 }
 
@@ -520,115 +571,32 @@ func newTimeoutNowMessage(group, leader, to, term uint64) raftpb.Message {
 	return raftpb.Message{Type: raftpb.TimeoutNow, ShardID: group, From: leader, To: to, Term: term}
 }
 
-// Forged messages to peers, called side messages. A sideSender sends them.
-
-// outbox collects side messages by recipient.
-type outbox map[statemachine.NodeID][]raftpb.Message
-
-// add addresses m from one replica to another, unless both are on the same node.
-func (o outbox) add(from *replica, to catalog.ReplicaID, m raftpb.Message) {
-	node := to.Node()
-	if node == from.id.Node() {
-		return
+// newHeartbeatMessage returns a heartbeat or heartbeat response that commits nothing and confirms
+// no read.
+func newHeartbeatMessage(extra raftwire.Heartbeat) raftpb.Message {
+	m := raftpb.Message{
+		Type:    raftpb.Heartbeat,
+		ShardID: uint64(extra.Group),
+		From:    uint64(extra.From),
+		To:      uint64(extra.To),
+		Term:    extra.Term,
 	}
-	m.ShardID = uint64(from.group)
-	m.From = uint64(from.id)
-	m.To = uint64(to)
-	o[node] = append(o[node], m)
+	if extra.Response {
+		m.Type = raftpb.HeartbeatResp
+	}
+	return m
 }
 
-// newDiscoveryMessage returns the ReadIndex request, with a random ID, that
-// groupWatcher.discoverLeaders sends. A leader reacts to it with heartbeats, and a follower
-// forwards it to the leader. The sender's Dragonboat drops the response, which matches no
-// pending read.
-func newDiscoveryMessage() raftpb.Message {
-	return raftpb.Message{Type: raftpb.ReadIndex, Hint: 1 + rand.Uint64N(1<<63), HintHigh: 1 + rand.Uint64N(1<<63)}
-}
-
-// newLearnerHeartbeatMessage returns a heartbeat that commits nothing and confirms no read.
-func newLearnerHeartbeatMessage(term uint64) raftpb.Message {
-	return raftpb.Message{Type: raftpb.Heartbeat, Term: term}
-}
-
-// newExtraHeartbeatMessage returns a heartbeat that commits nothing and confirms no read.
-// Reject, which Dragonboat ignores in heartbeats and their responses, marks an extra heartbeat.
-func newExtraHeartbeatMessage(term uint64) raftpb.Message {
-	return raftpb.Message{Type: raftpb.Heartbeat, Term: term, Reject: true}
-}
-
-// newExtraHeartbeatRespMessage returns a heartbeat response that confirms no read.
-func newExtraHeartbeatRespMessage(term uint64) raftpb.Message {
-	return raftpb.Message{Type: raftpb.HeartbeatResp, Term: term, Reject: true}
-}
-
-// isExtraHeartbeat reports whether a heartbeat or heartbeat response is an extra heartbeat.
-func isExtraHeartbeat(m *raftpb.Message) bool { return m.Reject }
-
-// newCommitAnnouncementMessage returns the announcement of a saved term and commit index.
-// entryTerm is the term of the entry at that index.
-func newCommitAnnouncementMessage(saved raftpb.State, entryTerm uint64) raftpb.Message {
-	return raftpb.Message{Type: raftpb.NoOP, Term: saved.Term, Commit: saved.Commit, LogTerm: entryTerm}
-}
-
-// isCommitAnnouncement reports whether m is an announcement. Dragonboat's own NoOP messages
-// carry only a term.
-func isCommitAnnouncement(m raftpb.Message) bool {
-	return m.Type == raftpb.NoOP && m.Commit != 0
-}
-
-// Dragonboat never sends these two types, so they can carry this package's own messages.
-const (
-	suspicionType = raftpb.Pong
-	pingType      = raftpb.Ping
-)
-
-// newSuspicionMessage encodes a failover suspicion. The suspicion's term travels in
-// HintHigh. The message's own Term stays zero, so that it could not change the term of a
-// replica even if it reached Dragonboat.
-func newSuspicionMessage(r failover.Suspicion) raftpb.Message {
+// newReadIndexMessage returns a ReadIndex request with a random ID. A leader reacts to it with
+// heartbeats, and a follower forwards it to the leader. The response matches no pending read, so
+// Dragonboat drops it.
+func newReadIndexMessage(route raftwire.Route) raftpb.Message {
 	return raftpb.Message{
-		Type:     suspicionType,
-		Hint:     uint64(r.Leader),
-		HintHigh: r.Term,
-		LogTerm:  r.Log.Term,
-		LogIndex: r.Log.Index,
-		Reject:   r.Slow,
-	}
-}
-
-func decodeSuspicion(m raftpb.Message) failover.Suspicion {
-	return failover.Suspicion{
-		Leader: catalog.ReplicaID(m.Hint),
-		Term:   m.HintHigh,
-		Log:    failover.Position{Term: m.LogTerm, Index: m.LogIndex},
-		Slow:   m.Reject,
-	}
-}
-
-// noSuchVersion sets all bits of a catalog.ReplicaID that hold the catalog version. No
-// catalog reaches that version, so no replica has such an ID.
-const noSuchVersion = ^uint64(catalog.MaxNodeID)
-
-// newPingMessage encodes a ping. A ping is meant for a node, but validate requires a group
-// and a replica. It therefore names group 1 and a replica that cannot exist.
-func newPingMessage(p ping, to statemachine.NodeID) raftpb.Message {
-	return raftpb.Message{
-		Type:     pingType,
-		ShardID:  1,
-		From:     uint64(p.from),
-		To:       uint64(to) | noSuchVersion,
-		Commit:   uint64(p.kind),
-		Hint:     uint64(p.sent),
-		HintHigh: uint64(p.sample.Latency),
-		Reject:   p.sample.Slow,
-	}
-}
-
-func decodePing(m raftpb.Message) ping {
-	return ping{
-		from:   catalog.ReplicaID(m.From).Node(),
-		kind:   pingKind(m.Commit),
-		sent:   time.Duration(m.Hint),
-		sample: outlier.Sample{Latency: time.Duration(m.HintHigh), Slow: m.Reject},
+		Type:     raftpb.ReadIndex,
+		ShardID:  uint64(route.Group),
+		From:     uint64(route.From),
+		To:       uint64(route.To),
+		Hint:     1 + rand.Uint64N(1<<63),
+		HintHigh: 1 + rand.Uint64N(1<<63),
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
 )
 
 func TestMessageRules_PausedProposals(t *testing.T) {
@@ -26,14 +27,74 @@ func TestMessageRules_TransferIgnoresExtraHeartbeats(t *testing.T) {
 	c := newTestInbound()
 	running := &transfer{term: term, peers: map[catalog.ReplicaID]peerProgress{2: {}}}
 	c.rules.groups.get(2).transfer.current.Store(running)
-	respondedAfter := func(m raftpb.Message) int {
-		m.ShardID = 2
-		m.From = 2
-		m.To = 1
-		require.NoError(t, c.receiveMessages(node2, frameOf(t, m)))
+	respondedAfter := func(frame []byte) int {
+		require.NoError(t, c.receiveMessages(node2, frame))
 		_, responded, _ := running.tally()
 		return responded
 	}
-	require.Zero(t, respondedAfter(newExtraHeartbeatRespMessage(term)))
-	require.Equal(t, 1, respondedAfter(raftpb.Message{Type: raftpb.HeartbeatResp, Term: term}))
+	require.Zero(t, respondedAfter(sideFrameOf(raftwire.Heartbeat{Route: routeFrom2, Term: term, Response: true})))
+	require.Equal(t, 1, respondedAfter(frameOf(t, raftpb.Message{Type: raftpb.HeartbeatResp, ShardID: 2, From: 2, To: 1, Term: term})))
+}
+
+func TestInbound_SideMessages(t *testing.T) {
+	// Each function returns a frame whose first message is valid, and whose second has the route.
+	for name, frame := range map[string]func(raftwire.Route) []byte{
+		"suspicion": func(r raftwire.Route) []byte {
+			return sideFrameOf(raftwire.Suspicion{Route: routeFrom2}, raftwire.Suspicion{Route: r})
+		},
+		"commit": func(r raftwire.Route) []byte {
+			return sideFrameOf(raftwire.Commit{Route: routeFrom2, Term: 6, Index: 9, EntryTerm: 4}, raftwire.Commit{Route: r})
+		},
+		"heartbeat": func(r raftwire.Route) []byte {
+			return sideFrameOf(raftwire.Heartbeat{Route: routeFrom2}, raftwire.Heartbeat{Route: r})
+		},
+		"discovery": func(r raftwire.Route) []byte {
+			return sideFrameOf(raftwire.Discovery{Route: routeFrom2}, raftwire.Discovery{Route: r})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			// check receives a frame after prepare, and compares its effect and its error.
+			check := func(frame []byte, prepare func(*testInbound), wantEffect bool, wantErr error) {
+				t.Helper()
+				c := newTestInbound()
+				c.rules.groups.observeSaved([]raftpb.Update{{ShardID: 2, ReplicaID: 1, State: raftpb.State{Term: 4, Commit: 7}}})
+				if prepare != nil {
+					prepare(c)
+				}
+				require.ErrorIs(t, c.receiveMessages(node2, frame), wantErr)
+				require.Equal(t, wantEffect, len(c.batches)+len(c.rules.suspected) > 0)
+			}
+			valid := frame(routeFrom2)
+			check(valid, nil, true, nil)
+			check(frame(raftwire.Route{Group: 2, From: 2, To: 7<<32 | 1}), nil, true, nil)
+			check(valid, func(c *testInbound) { c.rules.groups.get(2).running.Store(false) }, false, nil)
+			check(valid, func(c *testInbound) { c.rules.rolledBack.Store(true) }, false, nil)
+			check(valid, func(c *testInbound) { c.rules.local.deployment++ }, false, errInvalidMessage)
+			check(valid[:len(valid)-1], nil, false, errInvalidMessage)
+			for _, invalid := range []raftwire.Route{
+				{Group: 2, From: 3, To: 1}, {Group: 2, From: 2, To: 3}, {Group: 0, From: 2, To: 1}, {Group: 3, From: 2, To: 1},
+			} {
+				check(frame(invalid), nil, false, errInvalidMessage)
+			}
+		})
+	}
+
+	t.Run("ping", func(t *testing.T) {
+		c := newTestInbound()
+		valid := raftwire.Ping{To: 1, Sent: 5, Latency: 6, Slow: true}
+		for _, invalid := range []raftwire.Ping{{To: 3}, {To: 1, Sent: -1}, {To: 1, Latency: -1}} {
+			require.ErrorIs(t, c.receiveMessages(node2, sideFrameOf(valid, invalid)), errInvalidMessage)
+		}
+		require.Empty(t, c.rules.pings)
+		for range pingQueue + 1 {
+			require.NoError(t, c.receiveMessages(node2, sideFrameOf(valid)))
+		}
+		require.Equal(t, receivedPing{Ping: valid, from: 2}, <-c.rules.pings)
+	})
+
+	t.Run("unknown frame type", func(t *testing.T) {
+		for _, frame := range [][]byte{nil, {0}, {byte(raftwire.TypeDiscovery + 1)}} {
+			require.ErrorIs(t, newTestInbound().receiveMessages(node2, frame), errInvalidMessage)
+		}
+	})
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/lni/dragonboat/v4/raftpb"
 
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/statemachine"
@@ -82,11 +83,11 @@ type tap func(m raftpb.Message, send func()) (withhold bool)
 
 // intercept implements Config.Intercept.
 func (tap tap) intercept(_, service string, frame []byte, send func([]byte) error) error {
-	if service != protocol.ServiceRaft {
+	if service != protocol.ServiceRaft || raftwire.Type(frame[0]) != raftwire.TypeRaft {
 		return send(frame)
 	}
 	var batch raftpb.MessageBatch
-	if err := batch.Unmarshal(frame); err != nil {
+	if err := batch.Unmarshal(frame[1:]); err != nil {
 		return err
 	}
 	clone := bytes.Clone(frame)

@@ -21,6 +21,7 @@ type Node struct {
 	groups    groupTable
 	health    *health
 	engine    *engine
+	senders   *senders
 	manager   *replicaManager
 	transfers *transferrer
 	failover  *failoverLoop
@@ -81,7 +82,7 @@ func (n *Node) open() error {
 
 	events := newListener(n.groups)
 	rules := newMessageRules(cfg, n.groups, n.health)
-	raft := newRaftTransport(cfg, n.groups, rules)
+	raft := newRaftTransport(cfg, rules)
 	hostConfig := cfg.hostConfig(events, raft)
 	logs := newTimedLogFactory(cfg, hostConfig.Expert.LogDBFactory, n.groups)
 	hostConfig.Expert.LogDBFactory = logs
@@ -90,22 +91,22 @@ func (n *Node) open() error {
 		return err
 	}
 
-	sender := newSideSender(cfg, raft, &n.workers)
+	n.senders = raft.senders
 	n.engine = engine
 	n.manager = &replicaManager{cfg: cfg, groups: n.groups, engine: engine, events: events, logStore: logs.store, workers: &n.workers}
-	n.transfers = &transferrer{engine: engine, health: n.health, timing: cfg.timing()}
+	n.transfers = &transferrer{engine: engine, health: n.health, senders: n.senders, timing: cfg.timing()}
 	n.failover = &failoverLoop{
 		groups:   n.groups,
 		health:   n.health,
 		election: cfg.ElectionTimeout,
-		sender:   sender,
+		senders:  n.senders,
 		local:    rules.local,
 		wakeup:   rules.suspected,
 	}
 	n.disk = newDiskMonitor(n)
-	watcher := &groupWatcher{groups: n.groups, engine: engine, health: n.health, election: cfg.ElectionTimeout, sender: sender}
+	watcher := &groupWatcher{groups: n.groups, engine: engine, health: n.health, election: cfg.ElectionTimeout, senders: n.senders}
 	limiter := &logLimiter{groups: n.groups, engine: engine, store: logs.store, timing: cfg.timing(), log: cfg.Logger}
-	latency := newLatencyMonitor(n, logs.writes, rules.pings, sender)
+	latency := newLatencyMonitor(n, logs.writes, rules.pings)
 	if err := n.Update(cfg.Catalog); err != nil {
 		return errors.Join(err, n.Close())
 	}
@@ -119,7 +120,7 @@ func (n *Node) open() error {
 	if cfg.DetectSlow {
 		n.workers.Go(func() { latency.run(ctx) })
 	}
-	watcher.discoverLeaders(ctx)
+	watcher.discoverLeaders()
 	return nil
 }
 

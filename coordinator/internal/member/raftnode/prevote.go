@@ -1,80 +1,79 @@
 package raftnode
 
 import (
-	"context"
 	"sync"
-	"time"
 
-	"github.com/lni/dragonboat/v4/raftio"
-	"github.com/lni/dragonboat/v4/raftpb"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/leadership/failover"
 )
 
-// tieBreaker prevents a split vote when two followers campaign simultaneously.
+// tieBreaker prevents a split vote when several followers campaign at about the same time:
 //
-// If their PreVote requests cross, both are granted. Each node then votes for
-// itself, and the group waits another election timeout. To avoid this, a node
-// that has just sent a PreVote delays an equivalent request from a higher node ID
-// by one tick, which is enough time to win. Raft tolerates any message delay, and
-// one delay of one tick cannot prevent an election.
+//  1. The election timers of B and C expire less than a one-way delay apart. With 280 ms between
+//     regions, that happens in about a quarter of all elections.
+//  2. Their PreVote requests cross. A PreVote binds nobody, so both are granted.
+//  3. Each votes for itself, and the group waits for another election timeout.
 //
-// Requests are equivalent if they have the same term and last log entry.
-// Otherwise one of them is rejected anyway.
+// So a replica yields if, after sending a request, it receives one for the same term from a better
+// candidate: it drops the grants that answer its own request. It still grants the other's. The
+// better candidate has the more up-to-date log, or else the lower node ID. A stream delivers in
+// order, so a request that has crossed this replica's arrives before its sender's grant, and the
+// rule needs no time limit.
+//
+// Raft tolerates the loss of any message. If the better candidate does not win, this replica's next
+// request counts again.
+//
+// The zero value is ready for use. It is safe for concurrent use.
 type tieBreaker struct {
-	tick    time.Duration
-	deliver raftio.MessageHandler
-
-	closing context.Context
-	cancel  context.CancelFunc
-	delayed sync.WaitGroup
-
-	mu   sync.Mutex
-	sent map[uint64]sentPreVote // by group
+	mu sync.Mutex
+	// sent holds the last request to each voter. Each peer has its own sender, which may be
+	// blocked, so the requests of one campaign can leave at very different times.
+	sent map[catalog.NodeID]sentPreVote
 }
 
-// preVote identifies a PreVote request by its term and last log entry.
-type preVote struct{ term, logTerm, logIndex uint64 }
+// preVote is a PreVote request.
+type preVote struct {
+	candidate catalog.NodeID
+	term      uint64
+	log       failover.Position
+}
 
-// sentPreVote is the last request that this node sent in a group.
+// beats reports whether p is for the same term as q, and from a better candidate.
+func (p preVote) beats(q preVote) bool {
+	order := p.log.Compare(q.log)
+	return p.term == q.term && (order > 0 || order == 0 && p.candidate < q.candidate)
+}
+
 type sentPreVote struct {
-	request preVote
-	at      time.Time
+	preVote
+	yielded bool
 }
 
-func newTieBreaker(tick time.Duration, deliver raftio.MessageHandler) *tieBreaker {
-	b := &tieBreaker{tick: tick, deliver: deliver, sent: make(map[uint64]sentPreVote)}
-	b.closing, b.cancel = context.WithCancel(context.Background())
-	return b
-}
-
-// record records a request that this node sends.
-func (b *tieBreaker) record(group uint64, request preVote) {
+// send records a request that this replica sends to a voter.
+func (b *tieBreaker) send(voter catalog.NodeID, request preVote) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.sent[group] = sentPreVote{request: request, at: time.Now()}
+	if b.sent == nil {
+		b.sent = map[catalog.NodeID]sentPreVote{}
+	}
+	b.sent[voter] = sentPreVote{preVote: request}
 }
 
-// ties reports whether this node sent an equivalent request less than a tick ago.
-func (b *tieBreaker) ties(group uint64, request preVote) bool {
+// receive records a request from another candidate.
+func (b *tieBreaker) receive(request preVote) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	own := b.sent[group]
-	return own.request == request && time.Since(own.at) < b.tick
-}
-
-// deliverLater delivers batch after one tick. It does not block.
-func (b *tieBreaker) deliverLater(batch raftpb.MessageBatch) {
-	b.delayed.Go(func() {
-		select {
-		case <-time.After(b.tick):
-			b.deliver(batch)
-		case <-b.closing.Done():
+	for voter, own := range b.sent {
+		if request.beats(own.preVote) {
+			own.yielded = true
+			b.sent[voter] = own
 		}
-	})
+	}
 }
 
-// close drops delayed requests. The node must have stopped receiving, so that no
-// call to deliverLater follows.
-func (b *tieBreaker) close() {
-	b.cancel()
-	b.delayed.Wait()
+// yielded reports whether to drop a grant from a voter.
+func (b *tieBreaker) yielded(voter catalog.NodeID) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.sent[voter].yielded
 }

@@ -5,60 +5,36 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/lni/dragonboat/v4/raftio"
-	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/member/leadership/failover"
 )
 
 func TestTieBreaker(t *testing.T) {
-	const node, long = 2, 10 * testTimeout
-	request := func(from, to uint64) raftpb.Message {
-		return raftpb.Message{Type: raftpb.RequestPreVote, ShardID: 1, From: from, To: to, Term: 8, LogTerm: 7, LogIndex: 70}
-	}
-	batchWith := func(m raftpb.Message) raftpb.MessageBatch {
-		return raftpb.MessageBatch{DeploymentId: 5, Requests: []raftpb.Message{heartbeat(), m}}
-	}
-	newRules := func(deliver raftio.MessageHandler) *messageRules {
-		rules := newTestRules(Config{Node: node, ElectionTimeout: electionTicks * long}, nil)
-		rules.local.handler = deliver
-		return rules
-	}
-
-	simulate(t, "delays the higher node ID by one tick", func(t *testing.T) {
-		late := make(chan raftpb.MessageBatch, 1)
-		c := newRules(func(b raftpb.MessageBatch) { late <- b })
-		defer c.tieBreaker.close()
-		start := time.Now()
-		c.outgoing(batchWith(request(node, 3)).Requests)
-		require.False(t, c.delayTiedPreVote(batchWith(request(1, node)), request(1, node)))
-		require.True(t, c.delayTiedPreVote(batchWith(request(3, node)), request(3, node)))
-		require.Equal(t, raftpb.MessageBatch{DeploymentId: 5, Requests: []raftpb.Message{request(3, node)}}, <-late)
-		require.Equal(t, long, time.Since(start))
-	})
-
-	t.Run("does not allocate for other messages", func(t *testing.T) {
-		c, batch := newRules(nil), batchWith(heartbeat())
-		defer c.tieBreaker.close()
-		require.Zero(t, testing.AllocsPerRun(100, func() {
-			c.outgoing(batch.Requests)
-			c.delayTiedPreVote(batch, batch.Requests[0])
-		}))
-	})
-
-	for name, change := range map[string]func(c *messageRules, m *raftpb.Message){
-		"other message type":  func(_ *messageRules, m *raftpb.Message) { m.Type = raftpb.RequestVote },
-		"other group":         func(_ *messageRules, m *raftpb.Message) { m.ShardID = 2 },
-		"other term":          func(_ *messageRules, m *raftpb.Message) { m.Term++ },
-		"longer log":          func(_ *messageRules, m *raftpb.Message) { m.LogIndex++ },
-		"newer log":           func(_ *messageRules, m *raftpb.Message) { m.LogTerm++ },
-		"own request too old": func(c *messageRules, _ *raftpb.Message) { c.tieBreaker.tick = 0 },
+	own := preVote{candidate: 2, term: 8, log: failover.Position{Term: 7, Index: 70}}
+	for name, test := range map[string]struct {
+		other  preVote
+		yields bool
+	}{
+		"lower node ID":  {preVote{1, 8, own.log}, true},
+		"higher node ID": {preVote{3, 8, own.log}, false},
+		"longer log":     {preVote{3, 8, failover.Position{Term: 7, Index: 71}}, true},
+		"shorter log":    {preVote{1, 8, failover.Position{Term: 7, Index: 69}}, false},
+		"newer log":      {preVote{3, 8, failover.Position{Term: 8, Index: 69}}, true},
+		"other term":     {preVote{1, 9, own.log}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c, m := newRules(nil), request(3, node)
-			defer c.tieBreaker.close()
-			c.outgoing(batchWith(request(node, 3)).Requests)
-			change(c, &m)
-			require.False(t, c.delayTiedPreVote(batchWith(m), m))
+			var b tieBreaker
+			b.receive(test.other)
+			b.send(4, own)
+			b.send(5, own)
+			require.False(t, b.yielded(4), "an earlier request has not crossed")
+			b.receive(test.other)
+			require.Equal(t, test.yields, b.yielded(4))
+			require.Equal(t, test.yields, b.yielded(5))
+			b.send(4, own)
+			require.False(t, b.yielded(4), "the next campaign must count")
+			require.Equal(t, test.yields, b.yielded(5))
 		})
 	}
 }
@@ -78,6 +54,6 @@ func TestTieBreaker_PreventsSplitVote(t *testing.T) {
 			p.node.engine.wake(p.node.replica(1))
 		}
 		require.Equal(t, term+1, c.leader(1).node.Leader(1).Term)
-		require.Greater(t, s.preVotes.Load()-before, int64(2), "both followers must have campaigned")
+		require.EqualValues(t, 2, s.preVotes.Load()-before, "both followers must have campaigned")
 	})
 }

@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
 )
 
 // An idle group quiesces: its replicas stop sending heartbeats and do not
@@ -21,11 +21,10 @@ import (
 // once per election timeout, and wakes a group that has applied nothing if:
 //   - it has keys in use, which cannot expire without a live leader;
 //   - this node has proposed an entry;
-//   - its membership is changing, since a learner cannot wake the voters;
-//   - the leader is unknown, is unreachable, or is this node and lacks a quorum;
-//     or
-//   - this node leads and a member has become reachable again, since that member
-//     may be a former leader that does not know it was replaced.
+//   - its membership is changing, since a learner cannot wake the voters; or
+//   - the leader is unknown, is unreachable, or is this node and lacks a quorum.
+//
+// A node also wakes the groups that it leads when it has replaced a stream; see wakeLedGroups.
 
 // quiescence holds the recent events that decide whether a replica may stay quiesced. It is
 // safe for concurrent use.
@@ -88,13 +87,13 @@ func (w *groupWatch) shouldWake(applied uint64, urgent, inUse bool) bool {
 }
 
 // groupWatcher prompts the groups that would otherwise make no progress. It wakes quiesced
-// groups, sends heartbeats to learners and announces commit indexes.
+// groups, sends heartbeats to learners, announces commit indexes and keeps the streams to peers open.
 type groupWatcher struct {
 	groups   groupTable
 	engine   *engine
 	health   *health
 	election time.Duration
-	sender   *sideSender
+	senders  *senders
 }
 
 // run checks all groups once per election timeout until ctx ends. It never blocks on a
@@ -103,21 +102,23 @@ func (w *groupWatcher) run(ctx context.Context) {
 	ticker := time.NewTicker(w.election)
 	defer ticker.Stop()
 	watches := make([]groupWatch, len(w.groups))
-	down := make(map[statemachine.NodeID]bool)
 	for {
 		select {
 		case <-ctx.Done():
 			return
+		case <-w.senders.reconnected:
+			w.wakeLedGroups()
+			continue
 		case <-ticker.C:
 		}
-		w.sendLearnerHeartbeats(ctx)
-		returned := w.peerReturned(down)
-		announcements := outbox{}
+		w.senders.maintain(w.groups.peers())
+		w.sendLearnerHeartbeats()
+		announcements := outbox[raftwire.Commit]{}
 		for r := range w.groups.replicas {
 			watch := &watches[r.group-1]
-			leader, leads := r.leader.get()
+			leader, _ := r.leader.get()
 			proposed := r.quiescence.proposed.Swap(false)
-			urgent := proposed || !r.layout().Stable() || !w.health.leaderAvailable(r) || leads && returned
+			urgent := proposed || !r.layout().Stable() || !w.health.leaderAvailable(r)
 			if watch.shouldWake(r.counters.applied.Load(), urgent, r.machine.inUse()) {
 				w.engine.wake(r)
 			}
@@ -125,20 +126,25 @@ func (w *groupWatcher) run(ctx context.Context) {
 				w.announceCommit(r, announcements)
 			}
 		}
-		w.sender.sendOnce(ctx, announcements)
+		announcements.send(w.senders)
 	}
 }
 
-// peerReturned reports whether a peer that was unreachable at the previous check has become
-// reachable. down holds the result of the previous check, and is updated.
-func (w *groupWatcher) peerReturned(down map[statemachine.NodeID]bool) bool {
-	returned := false
-	for member := range w.groups.peers() {
-		unreachable := w.health.peerUnreachable(member)
-		returned = returned || down[member] && !unreachable
-		down[member] = unreachable
+// wakeLedGroups wakes the groups that this node leads. It is called when a stream has been
+// replaced, because the old one may have lost messages:
+//
+//  1. A proxy stops forwarding the stream from leader A to follower C. C is quiesced.
+//  2. A and B commit an entry, and the group quiesces again.
+//  3. The transport ends the stream, and A dials a new one. A has nothing to send, and C never
+//     receives the entry.
+//
+// C may also be a former leader that does not know that it was replaced.
+func (w *groupWatcher) wakeLedGroups() {
+	for r := range w.groups.replicas {
+		if _, leads := r.leader.get(); leads {
+			w.engine.wake(r)
+		}
 	}
-	return returned
 }
 
 // discoverLeaders prompts all leaders to contact this node after it starts. A
@@ -147,14 +153,14 @@ func (w *groupWatcher) peerReturned(down map[statemachine.NodeID]bool) bool {
 //
 // The messages are not repeated. A member that is down runs discoverLeaders itself when
 // it starts.
-func (w *groupWatcher) discoverLeaders(ctx context.Context) {
-	out := outbox{}
+func (w *groupWatcher) discoverLeaders() {
+	out := outbox[raftwire.Discovery]{}
 	for r := range w.groups.replicas {
 		for _, voter := range r.otherVoters() {
-			out.add(r, voter, newDiscoveryMessage())
+			out.add(voter.Node(), raftwire.Discovery{Route: r.routeTo(voter)})
 		}
 	}
-	w.sender.sendOnce(ctx, out)
+	out.send(w.senders)
 }
 
 // sendLearnerHeartbeats sends the heartbeats that Dragonboat omits. It does not block.
@@ -162,18 +168,18 @@ func (w *groupWatcher) discoverLeaders(ctx context.Context) {
 // While a read is pending, a leader sends heartbeats only to voters. It resends lost entries
 // to a replica only after a response from it. Under continuous reads, a learner that has
 // missed an entry would therefore never catch up.
-func (w *groupWatcher) sendLearnerHeartbeats(ctx context.Context) {
-	out := outbox{}
+func (w *groupWatcher) sendLearnerHeartbeats() {
+	out := outbox[raftwire.Heartbeat]{}
 	for r := range w.groups.replicas {
 		term := r.readHeartbeatTerm.Swap(0)
 		if term == 0 {
 			continue
 		}
 		for _, peer := range r.layout().Replicas {
-			if !peer.Voter && !peer.Leaving && !w.health.unreachable(peer.ID) {
-				out.add(r, peer.ID, newLearnerHeartbeatMessage(term))
+			if peer.ID.Node() != r.id.Node() && !peer.Voter && !peer.Leaving && !w.health.unreachable(peer.ID) {
+				out.add(peer.ID.Node(), raftwire.Heartbeat{Route: r.routeTo(peer.ID), Term: term})
 			}
 		}
 	}
-	w.sender.sendOnce(ctx, out)
+	out.send(w.senders)
 }

@@ -36,6 +36,7 @@ type replica struct {
 	machine     *stateMachine
 	leader      *leaderView
 	detector    *lockedDetector
+	tieBreaker  tieBreaker
 	transfer    transferState
 	quiescence  quiescence
 	firstCommit firstCommit

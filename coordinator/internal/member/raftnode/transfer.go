@@ -107,9 +107,10 @@ func (s *transferState) nextRotation(group statemachine.GroupID) int {
 
 // transferrer runs leadership transfers. It is safe for concurrent use.
 type transferrer struct {
-	engine *engine
-	health *health
-	timing timing
+	engine  *engine
+	health  *health
+	senders *senders
+	timing  timing
 }
 
 // transferLeadership moves the leadership of r's group to another member, if this

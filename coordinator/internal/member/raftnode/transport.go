@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/lni/dragonboat/v4/config"
 	"github.com/lni/dragonboat/v4/raftio"
 	"github.com/lni/dragonboat/v4/raftpb"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -30,28 +30,24 @@ type Network interface {
 type raftTransport struct {
 	network   Network
 	intercept func(address, service string, frame []byte, send func([]byte) error) error
-	election  time.Duration
 	rules     *messageRules
-	pool      *linkPool
+	senders   *senders
 	inbound   *inbound // set by Create
 }
 
-func newRaftTransport(cfg Config, groups groupTable, rules *messageRules) *raftTransport {
-	isMemberAddress := func(address string) bool {
-		for member := range groups.peers() {
-			current, err := cfg.Resolve(member)
-			if err == nil && current == address {
-				return true
+func newRaftTransport(cfg Config, rules *messageRules) *raftTransport {
+	onLoss := func(address string) {
+		for member := range rules.groups.peers() {
+			if current, err := cfg.Resolve(member); err == nil && current == address {
+				rules.reportUnreachable(member)
 			}
 		}
-		return false
 	}
 	return &raftTransport{
 		network:   cfg.Network,
 		intercept: cfg.Intercept,
-		election:  cfg.ElectionTimeout,
 		rules:     rules,
-		pool:      newLinkPool(isMemberAddress),
+		senders:   newSenders(cfg, onLoss),
 	}
 }
 
@@ -78,12 +74,10 @@ func (t *raftTransport) Start() error {
 	return nil
 }
 
-// Close waits until no more messages are being received. Dragonboat has already
-// closed all connections.
+// Close waits until no more messages are being sent or received.
 func (t *raftTransport) Close() error {
-	t.pool.close()
+	t.senders.close()
 	t.network.HandleRaft(nil)
-	t.rules.tieBreaker.close()
 	return nil
 }
 
@@ -105,15 +99,69 @@ func (t *raftTransport) dial(ctx context.Context, address, service string) (*out
 	return out, nil
 }
 
-// GetConnection implements raftio.ITransport. The connection dials lazily.
-// Connections to one target share a link, so ctx must last until shutdown.
+// GetConnection implements raftio.ITransport. On shutdown Dragonboat cancels ctx and waits for
+// sends in progress, so the senders stop with ctx.
 func (t *raftTransport) GetConnection(ctx context.Context, target string) (raftio.IConnection, error) {
-	s := t.pool.acquire(target, func() *link {
-		return newLink(ctx, t.election, func(ctx context.Context) (*outbound, error) {
-			return t.dial(ctx, target, protocol.ServiceRaft)
-		}, t.rules.reportUnreachable)
+	stop := context.AfterFunc(ctx, t.senders.cancel)
+	return &connection{transport: t, address: target, stop: stop}, nil
+}
+
+// connection is Dragonboat's handle on the sender for an address. It is not safe for concurrent use.
+type connection struct {
+	transport *raftTransport
+	address   string
+	stop      func() bool
+	encoder   batchEncoder
+}
+
+// SendMessageBatch implements raftio.IConnection. It applies the rules for outgoing messages.
+//
+// It never returns an error. After one, Dragonboat would wait 0.25 to 1.5 s before it sent again.
+// That can exceed the election timeout, so a restarted node would campaign before it received a
+// heartbeat.
+func (c *connection) SendMessageBatch(batch raftpb.MessageBatch) error {
+	rules := c.transport.rules
+	sender := c.transport.senders.get(c.address)
+	batch.Requests = rules.outgoing(batch.Requests)
+	c.encoder.encode(batch, func(frame []byte) {
+		if !sender.send(frame) {
+			rules.recordDialFailure(batch.Requests)
+		}
 	})
-	return &connection{sharedLink: s, pool: t.pool, rules: t.rules}, nil
+	return nil
+}
+
+// Close implements raftio.IConnection. Dragonboat calls it after a minute without traffic. The
+// stream stays open, so that the message that wakes a quiesced group needs no dial.
+func (c *connection) Close() { c.stop() }
+
+// batchEncoder encodes Raft messages into frames. It is not safe for concurrent use.
+type batchEncoder struct{ buffer []byte }
+
+// encode passes the frames of a batch to send, in order. send must not retain them.
+//
+// A batch that exceeds one frame is split. Dragonboat has the same size limit, but does not count
+// the envelope. A single message of that size is passed on, and breaks the stream.
+func (e *batchEncoder) encode(batch raftpb.MessageBatch, send func(frame []byte)) {
+	size := 1 + batch.Size()
+	if requests := batch.Requests; size > transport.MaxFrameBytes && len(requests) > 1 {
+		half := len(requests) / 2
+		batch.Requests = requests[:half]
+		e.encode(batch, send)
+		batch.Requests = requests[half:]
+		e.encode(batch, send)
+		return
+	}
+	if cap(e.buffer) < size {
+		e.buffer = make([]byte, size)
+	}
+	frame := e.buffer[:size]
+	frame[0] = byte(raftwire.TypeRaft)
+	written, _ := batch.MarshalTo(frame[1:]) // every field can be encoded
+	send(frame[:1+written])
+	if cap(e.buffer) > maxBuffer {
+		e.buffer = nil
+	}
 }
 
 // inbound decodes the frames from peers and passes them to the rules. An error closes the
@@ -132,15 +180,39 @@ func (i *inbound) receive(stream *transport.Stream, service string, frame []byte
 	return i.receiveMessages(stream.Peer(), frame)
 }
 
+// receiveMessages handles a frame of protocol.ServiceRaft.
 func (i *inbound) receiveMessages(from transport.Identity, frame []byte) error {
-	var batch raftpb.MessageBatch
-	if err := catchPanic(func() error { return batch.Unmarshal(frame) }); err != nil {
-		return fmt.Errorf("%w: from %s: %w", errInvalidMessage, from, err)
-	}
-	if err := i.rules.incoming(from, batch); err != nil {
+	if err := i.dispatch(from, frame); err != nil {
 		return fmt.Errorf("%w: from %s: %w", errInvalidMessage, from, err)
 	}
 	return nil
+}
+
+func (i *inbound) dispatch(from transport.Identity, frame []byte) error {
+	if len(frame) == 0 {
+		return errors.New("empty frame")
+	}
+	mr := i.rules
+	payload := frame[1:]
+	switch raftwire.Type(frame[0]) {
+	case raftwire.TypeRaft:
+		var batch raftpb.MessageBatch
+		if err := catchPanic(func() error { return batch.Unmarshal(payload) }); err != nil {
+			return err
+		}
+		return mr.incoming(from, batch)
+	case raftwire.TypePing:
+		return mr.incomingPings(from, payload)
+	case raftwire.TypeSuspicion:
+		return incomingSide(mr, from, payload, mr.receiveSuspicion)
+	case raftwire.TypeCommit:
+		return incomingSide(mr, from, payload, mr.learnCommit) // SAFETY
+	case raftwire.TypeHeartbeat:
+		return incomingSide(mr, from, payload, mr.receiveExtraHeartbeat)
+	case raftwire.TypeDiscovery:
+		return incomingSide(mr, from, payload, mr.receiveDiscovery)
+	}
+	return fmt.Errorf("unknown frame type %d", frame[0])
 }
 
 // outbound encodes messages into the frames of one connection. It is not safe for
@@ -179,22 +251,6 @@ func (o *outbound) send(message marshaler) error {
 		o.buffer = nil
 	}
 	return err
-}
-
-// sendBatch sends messages in order, splitting a batch that exceeds one frame.
-// Dragonboat has the same size limit but does not count the envelope.
-func (o *outbound) sendBatch(batch raftpb.MessageBatch) error {
-	requests := batch.Requests
-	if len(requests) <= 1 || batch.Size() <= transport.MaxFrameBytes {
-		return o.send(&batch)
-	}
-	half := len(requests) / 2
-	batch.Requests = requests[:half]
-	if err := o.sendBatch(batch); err != nil {
-		return err
-	}
-	batch.Requests = requests[half:]
-	return o.sendBatch(batch)
 }
 
 // registry maps replicas to addresses. Replica IDs contain node IDs, so it ignores

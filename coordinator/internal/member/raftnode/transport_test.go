@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/leadership/failover"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -47,7 +48,7 @@ func TestTransport(t *testing.T) {
 	}
 	l, two := create(1, "a:1"), create(2, "b:1")
 	require.NotEmpty(t, l.Name())
-	require.NoError(t, l.Close(), "Dragonboat calls Close after a failed Start")
+	defer two.Close()
 	require.NoError(t, l.Start())
 
 	t.Run("delivers messages and chunks", func(t *testing.T) {
@@ -65,6 +66,7 @@ func TestTransport(t *testing.T) {
 
 	t.Run("reports an unreachable peer", func(t *testing.T) {
 		network.Partition("a:1", "c:1")
+		l.(*raftTransport).rules.groups.get(2).leader.set(1, 5)
 		connection, err := l.GetConnection(context.Background(), "c:1")
 		require.NoError(t, err, "an error would trigger Dragonboat's own backoff")
 		defer connection.Close()
@@ -159,7 +161,8 @@ func newTestRules(cfg Config, groups groupTable) *messageRules {
 }
 
 func newTestTransport(cfg Config, groups groupTable) *raftTransport {
-	return newRaftTransport(cfg, groups, newTestRules(cfg, groups))
+	cfg.Catalog = newCatalog(3, len(groups))
+	return newRaftTransport(cfg, newTestRules(cfg, groups))
 }
 
 func newTestInbound() *testInbound {
@@ -186,7 +189,14 @@ func heartbeat() raftpb.Message {
 func frameOf(t *testing.T, messages ...raftpb.Message) []byte {
 	frame, err := (&raftpb.MessageBatch{Requests: messages, DeploymentId: 1}).Marshal()
 	require.NoError(t, err)
-	return frame
+	return append([]byte{byte(raftwire.TypeRaft)}, frame...)
+}
+
+// routeFrom2 is a valid route of a side message.
+var routeFrom2 = raftwire.Route{Group: 2, From: 2, To: 1}
+
+func sideFrameOf[M raftwire.Message](messages ...M) []byte {
+	return raftwire.Encode(raftwire.Batch[M]{Deployment: 1, Messages: messages})
 }
 
 func TestInbound_Messages(t *testing.T) {
@@ -291,12 +301,14 @@ func FuzzInbound(f *testing.F) {
 	batch, err := (&raftpb.MessageBatch{DeploymentId: 1, Requests: []raftpb.Message{
 		heartbeat(),
 		{Type: raftpb.Replicate, ShardID: 1, From: 2, To: 1, Entries: []raftpb.Entry{{Index: 1, Term: 1, Cmd: []byte("command")}}},
-		{Type: raftpb.NoOP, ShardID: 1, From: 2, To: 1, Term: 5, Commit: 9, LogTerm: 4},
-		{Type: raftpb.Ping, ShardID: 1, From: 2, To: 7<<32 | 1},
-		{Type: suspicionType, ShardID: 1, From: 2, To: 1},
 	}}).Marshal()
 	require.NoError(f, err)
-	f.Add(batch)
+	f.Add(append([]byte{byte(raftwire.TypeRaft)}, batch...))
+	f.Add(sideFrameOf(raftwire.Ping{To: 1, Sent: 5}))
+	f.Add(sideFrameOf(raftwire.Suspicion{Route: routeFrom2, Leader: 3, Term: 5}))
+	f.Add(sideFrameOf(raftwire.Commit{Route: routeFrom2, Term: 5, Index: 9, EntryTerm: 4}))
+	f.Add(sideFrameOf(raftwire.Heartbeat{Route: routeFrom2, Term: 5}))
+	f.Add(sideFrameOf(raftwire.Discovery{Route: routeFrom2}))
 	chunk, err := (&raftpb.Chunk{ShardID: 1, ReplicaID: 1, From: 2, Index: 7, Data: []byte("data")}).Marshal()
 	require.NoError(f, err)
 	f.Add(chunk)
@@ -365,76 +377,45 @@ func TestInbound_Chunks(t *testing.T) {
 	})
 }
 
-// fakeConn records the frames sent.
-type fakeConn struct {
-	frames [][]byte
-	err    error
-}
-
-func (l *fakeConn) Send(frame []byte) error {
-	if l.err != nil {
-		return l.err
-	}
-	l.frames = append(l.frames, append([]byte(nil), frame...))
-	return nil
-}
-
-func TestOutbound(t *testing.T) {
-	entries := func(size int) []raftpb.Entry { return []raftpb.Entry{{Index: 1, Cmd: make([]byte, size)}} }
-	replicate := func(index uint64, size int) raftpb.Message {
-		return raftpb.Message{Type: raftpb.Replicate, ShardID: 1, From: 2, To: 1, LogIndex: index, Entries: entries(size)}
+func TestBatchEncoder(t *testing.T) {
+	// receive returns the messages that arrive, and the number of frames.
+	receive := func(e *batchEncoder, sent []raftpb.Message) (received []raftpb.Message, frames int) {
+		c := newTestInbound()
+		e.encode(raftpb.MessageBatch{DeploymentId: 1, Requests: sent}, func(frame []byte) {
+			require.LessOrEqual(t, len(frame), transport.MaxFrameBytes)
+			require.NoError(t, c.receiveMessages(node2, frame))
+		})
+		for _, batch := range c.batches {
+			received = append(received, batch.Requests...)
+		}
+		return received, len(c.batches)
 	}
 
 	t.Run("one frame per batch", func(t *testing.T) {
-		conn := &fakeConn{}
-		o := &outbound{sendFrame: conn.Send}
-		require.NoError(t, o.sendBatch(raftpb.MessageBatch{DeploymentId: 1, Requests: []raftpb.Message{heartbeat(), heartbeat()}}))
-		require.NoError(t, o.sendBatch(raftpb.MessageBatch{DeploymentId: 1, Requests: []raftpb.Message{heartbeat()}}))
-		require.Len(t, conn.frames, 2)
-		c := newTestInbound()
-		require.NoError(t, c.receiveMessages(node2, conn.frames[0]))
-		require.Equal(t, []raftpb.Message{heartbeat(), heartbeat()}, c.batches[0].Requests)
+		var e batchEncoder
+		for _, sent := range [][]raftpb.Message{{heartbeat(), heartbeat()}, {heartbeat()}} {
+			received, frames := receive(&e, sent)
+			require.Equal(t, sent, received)
+			require.Equal(t, 1, frames)
+		}
 	})
 
 	t.Run("splits a large batch", func(t *testing.T) {
 		testutil.Integration(t)
-		conn := &fakeConn{}
-		o := &outbound{sendFrame: conn.Send}
-		const size = 20 << 20
+		entries := []raftpb.Entry{{Index: 1, Cmd: make([]byte, 20<<20)}}
 		var sent []raftpb.Message
 		for i := range uint64(5) {
-			sent = append(sent, replicate(i, size))
+			sent = append(sent, raftpb.Message{Type: raftpb.Replicate, ShardID: 1, From: 2, To: 1, LogIndex: i, Entries: entries})
 		}
-		require.NoError(t, o.sendBatch(raftpb.MessageBatch{DeploymentId: 1, Requests: sent}))
-		require.Greater(t, len(conn.frames), 1)
-		c := newTestInbound()
+		var e batchEncoder
+		received, frames := receive(&e, sent)
+		require.Greater(t, frames, 1)
 		var order []uint64
-		for _, frame := range conn.frames {
-			require.LessOrEqual(t, len(frame), transport.MaxFrameBytes)
-			require.NoError(t, c.receiveMessages(node2, frame))
-		}
-		for _, b := range c.batches {
-			for _, m := range b.Requests {
-				order = append(order, m.LogIndex)
-			}
+		for _, m := range received {
+			order = append(order, m.LogIndex)
 		}
 		require.Equal(t, []uint64{0, 1, 2, 3, 4}, order)
-		require.Nil(t, o.buffer, "a large buffer is not kept")
-	})
-
-	t.Run("oversized message", func(t *testing.T) {
-		o := &outbound{sendFrame: new(fakeConn).Send}
-		err := o.sendBatch(raftpb.MessageBatch{Requests: []raftpb.Message{replicate(1, transport.MaxFrameBytes)}})
-		require.ErrorContains(t, err, "exceeds frame limit")
-	})
-
-	t.Run("send error", func(t *testing.T) {
-		broken := errors.New("broken")
-		o := &outbound{sendFrame: (&fakeConn{err: broken}).Send}
-		require.ErrorIs(t, o.sendBatch(raftpb.MessageBatch{}), broken)
-		require.ErrorIs(t, o.SendChunk(raftpb.Chunk{}), broken)
-		twice := raftpb.MessageBatch{Requests: []raftpb.Message{replicate(1, 40<<20), replicate(2, 40<<20)}}
-		require.ErrorIs(t, o.sendBatch(twice), broken)
+		require.Nil(t, e.buffer, "a large buffer is not kept")
 	})
 }
 

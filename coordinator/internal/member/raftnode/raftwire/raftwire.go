@@ -1,0 +1,130 @@
+// Package raftwire defines the frames on a stream of protocol.ServiceRaft.
+//
+// The first byte of a frame is its [Type]. A frame of TypeRaft continues with a
+// raftpb.MessageBatch. All other types carry side messages, which are the messages between
+// members that Dragonboat did not create. They continue with a [Batch] in CBOR.
+//
+// The type numbers and the CBOR keys are part of the wire format. Unknown keys are ignored. An
+// unknown type is an error, so a new one may be sent only on a stream whose version has it.
+package raftwire
+
+import (
+	"time"
+
+	"github.com/fxamacker/cbor/v2"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// Type is the first byte of a frame.
+type Type byte
+
+// The types of frames.
+const (
+	TypeRaft Type = 1 + iota
+	TypePing
+	TypeSuspicion
+	TypeCommit
+	TypeHeartbeat
+	TypeDiscovery
+)
+
+// Message is a side message.
+type Message interface {
+	// Type returns the type of the frames that carry the message.
+	Type() Type
+}
+
+// Batch is the content of a frame of side messages.
+type Batch[M Message] struct {
+	Deployment uint64 `cbor:"1,keyasint"` // as in raftpb.MessageBatch
+	Messages   []M    `cbor:"2,keyasint"`
+}
+
+// Encode returns the frame of a batch.
+func Encode[M Message](batch Batch[M]) []byte {
+	var message M
+	payload, _ := cbor.Marshal(batch) // every field can be encoded
+	return append([]byte{byte(message.Type())}, payload...)
+}
+
+// Decode decodes the part of a frame that follows its type.
+func Decode[M Message](payload []byte) (Batch[M], error) {
+	var batch Batch[M]
+	err := wire.Decode(payload, &batch)
+	return batch, err
+}
+
+// Route addresses a message from one replica of a group to another.
+type Route struct {
+	Group statemachine.GroupID `cbor:"1,keyasint"`
+	From  catalog.ReplicaID    `cbor:"2,keyasint"`
+	To    catalog.ReplicaID    `cbor:"3,keyasint"`
+}
+
+// Routed is a side message that has a Route.
+type Routed interface {
+	Message
+	Routing() Route
+}
+
+// Routing returns r. It lets the messages that embed a Route implement Routed.
+func (r Route) Routing() Route { return r }
+
+// Ping measures the round-trip time between two nodes. A request also carries the fields of the
+// requester's outlier.Sample.
+type Ping struct {
+	To       statemachine.NodeID `cbor:"1,keyasint"`
+	Response bool                `cbor:"2,keyasint,omitempty"`
+	Sent     time.Duration       `cbor:"3,keyasint"` // when the request was sent, since the requester's start
+	Latency  time.Duration       `cbor:"4,keyasint,omitempty"`
+	Slow     bool                `cbor:"5,keyasint,omitempty"`
+}
+
+// Suspicion states that the sender finds its leader down. It has the fields of a failover.Suspicion.
+type Suspicion struct {
+	Route    `cbor:"1,keyasint"`
+	Leader   catalog.ReplicaID `cbor:"2,keyasint"`
+	Term     uint64            `cbor:"3,keyasint"`
+	LogTerm  uint64            `cbor:"4,keyasint"`
+	LogIndex uint64            `cbor:"5,keyasint"`
+	Slow     bool              `cbor:"6,keyasint,omitempty"`
+}
+
+// Commit announces the saved term and commit index of a replica that has no leader.
+type Commit struct {
+	Route     `cbor:"1,keyasint"`
+	Term      uint64 `cbor:"2,keyasint"`
+	Index     uint64 `cbor:"3,keyasint"`
+	EntryTerm uint64 `cbor:"4,keyasint"` // of the entry at Index
+}
+
+// Heartbeat is an extra heartbeat from the leader of Term, or an extra response to that leader.
+// It confirms neither an entry nor a read.
+type Heartbeat struct {
+	Route    `cbor:"1,keyasint"`
+	Term     uint64 `cbor:"2,keyasint"`
+	Response bool   `cbor:"3,keyasint,omitempty"`
+}
+
+// Discovery asks for heartbeats from the group's leader, even if the group is quiesced.
+type Discovery struct {
+	Route `cbor:"1,keyasint"`
+}
+
+// Type implements Message.
+func (Ping) Type() Type { return TypePing }
+
+// Type implements Message.
+func (Suspicion) Type() Type { return TypeSuspicion }
+
+// Type implements Message.
+func (Commit) Type() Type { return TypeCommit }
+
+// Type implements Message.
+func (Heartbeat) Type() Type { return TypeHeartbeat }
+
+// Type implements Message.
+func (Discovery) Type() Type { return TypeDiscovery }

@@ -1,0 +1,284 @@
+package raftnode
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+const (
+	// sideQueueFrames is the number of frames of side messages that can wait for one peer.
+	sideQueueFrames = 16
+	// maxBackoffTicks is half an election timeout, so that a restarted peer receives a heartbeat
+	// before it campaigns.
+	maxBackoffTicks = electionTicks / 2
+)
+
+// senders holds one sender for each peer. It is safe for concurrent use.
+//
+// They are indexed by address, as Dragonboat's queues are, so a peer that moves gets a new one.
+type senders struct {
+	cfg        Config
+	deployment uint64
+	// onLoss is called when frames to an address may have been lost. It must not block.
+	onLoss func(address string)
+	// reconnected is notified when a sender has a stream again after such a loss.
+	reconnected chan struct{}
+
+	ctx     context.Context // canceled by close, under mu
+	cancel  context.CancelFunc
+	running sync.WaitGroup // one goroutine for each sender, which waits for that sender's dials
+
+	mu        sync.Mutex
+	byAddress map[string]*sender
+}
+
+func newSenders(cfg Config, onLoss func(address string)) *senders {
+	ss := &senders{
+		cfg:         cfg,
+		deployment:  cfg.deploymentID(),
+		onLoss:      onLoss,
+		reconnected: make(chan struct{}, 1),
+		byAddress:   map[string]*sender{},
+	}
+	ss.ctx, ss.cancel = context.WithCancel(context.Background())
+	return ss
+}
+
+// get returns the sender for an address, and creates it if necessary.
+func (ss *senders) get(address string) *sender {
+	ss.mu.Lock()
+	defer ss.mu.Unlock()
+	s := ss.byAddress[address]
+	if s == nil {
+		tick := ss.cfg.timing().tick()
+		s = &sender{
+			owner:   ss,
+			address: address,
+			queue:   make(chan []byte, sideQueueFrames),
+			backoff: wait.Backoff{Base: tick, Limit: maxBackoffTicks * tick},
+		}
+		s.ctx, s.cancel = context.WithCancel(ss.ctx)
+		ss.byAddress[address] = s
+		if ss.ctx.Err() == nil {
+			ss.running.Go(s.run)
+		}
+	}
+	s.used = true
+	return s
+}
+
+// maintain dials the reachable peers that have no stream. It stops the senders for other
+// addresses, unless they have been used since the last call. It does not block.
+//
+// Followers send each other nothing while they have a leader, but must not wait for a dial when it
+// fails. A dial takes three round trips, and an election only two. Suppose that B campaigns and
+// dials C, and that C then dials B to answer. With 280 ms between them, the answer arrives after
+// two seconds, by which time both have campaigned again.
+func (ss *senders) maintain(peers map[statemachine.NodeID]bool) {
+	for node := range peers {
+		address, err := ss.cfg.Resolve(node)
+		if err != nil {
+			continue
+		}
+		s := ss.get(address)
+		if !ss.cfg.Unreachable(node) {
+			s.connect()
+		}
+	}
+	ss.mu.Lock()
+	defer ss.mu.Unlock()
+	for address, s := range ss.byAddress {
+		if !s.used {
+			s.cancel()
+			delete(ss.byAddress, address)
+		}
+		s.used = false
+	}
+}
+
+// roundTrip returns the longest round-trip time of the open streams, as measured by their
+// handshakes. It is at most the election timeout, because Raft cannot work with a longer one.
+func (ss *senders) roundTrip() time.Duration {
+	ss.mu.Lock()
+	defer ss.mu.Unlock()
+	var longest time.Duration
+	for _, s := range ss.byAddress {
+		longest = max(longest, time.Duration(s.roundTrip.Load()))
+	}
+	return min(longest, ss.cfg.ElectionTimeout)
+}
+
+// close stops all senders and waits for them. Later frames are dropped.
+func (ss *senders) close() {
+	ss.mu.Lock()
+	ss.cancel()
+	ss.mu.Unlock()
+	ss.running.Wait()
+}
+
+// outbox collects side messages of one type by recipient.
+type outbox[M raftwire.Message] map[statemachine.NodeID][]M
+
+func (o outbox[M]) add(to statemachine.NodeID, m M) { o[to] = append(o[to], m) }
+
+// send queues one frame for each recipient. It does not block: it drops the frame if the recipient
+// is unknown or its queue is full.
+func (o outbox[M]) send(ss *senders) {
+	for node, messages := range o {
+		address, err := ss.cfg.Resolve(node)
+		if err != nil {
+			continue
+		}
+		frame := raftwire.Encode(raftwire.Batch[M]{Deployment: ss.deployment, Messages: messages})
+		select {
+		case ss.get(address).queue <- frame:
+		default:
+		}
+	}
+}
+
+// routeTo addresses a side message from r to another replica of its group.
+func (r *replica) routeTo(to catalog.ReplicaID) raftwire.Route {
+	return raftwire.Route{Group: r.group, From: r.id, To: to}
+}
+
+// sender keeps a stream to one peer, and sends both Raft's messages and side messages on it. A
+// ping thus measures the delay that Raft's messages have. It is safe for concurrent use.
+//
+// A frame waits for a dial in progress, however long that takes. Frames are dropped only when a
+// dial fails, and during the backoff that follows, which grows from a tenth to half of the election
+// timeout.
+//
+// Dragonboat has its own queue and goroutine for each peer, so it calls send directly. Side
+// messages come from loops that must not wait for any one peer, so they pass through queue.
+type sender struct {
+	owner     *senders
+	address   string
+	queue     chan []byte  // frames of side messages
+	roundTrip atomic.Int64 // a time.Duration; 0 without a stream
+	used      bool         // since the last call of maintain; guarded by owner.mu
+
+	ctx    context.Context
+	cancel context.CancelFunc
+
+	mu       sync.Mutex
+	current  *attempt // nil unless a dial is in progress or a stream is open
+	attempts sync.WaitGroup
+	backoff  wait.Backoff
+	nextDial time.Time
+	lost     bool // an attempt has ended
+}
+
+// attempt is a dial and the stream that results from it.
+type attempt struct {
+	dialed chan struct{}     // closed when the dial has returned
+	stream *transport.Stream // set before that; nil if the dial failed
+}
+
+// run sends the queued frames until the sender is stopped, and then waits for its attempt.
+func (s *sender) run() {
+	for s.ctx.Err() == nil {
+		select {
+		case frame := <-s.queue:
+			s.send(frame)
+		case <-s.ctx.Done():
+		}
+	}
+	// connect checks s.ctx under the lock, so no attempt starts after this.
+	s.mu.Lock()
+	s.current = nil
+	s.mu.Unlock()
+	s.attempts.Wait()
+}
+
+// send writes a frame and does not retain it. It blocks during a dial, and while the stream's
+// buffers are full. It reports false if it dropped the frame because the peer cannot be dialed.
+func (s *sender) send(frame []byte) (dialed bool) {
+	a := s.connect()
+	if a == nil {
+		return false
+	}
+	<-a.dialed
+	if a.stream == nil {
+		return false
+	}
+	var err error
+	if intercept := s.owner.cfg.Intercept; intercept != nil {
+		err = intercept(s.address, protocol.ServiceRaft, frame, a.stream.Send)
+	} else {
+		err = a.stream.Send(frame)
+	}
+	if err != nil {
+		a.stream.Close() // runAttempt reports the loss
+	}
+	return true
+}
+
+// connect returns the current attempt, and starts one if there is none. It returns nil during a
+// backoff, or if the sender has been stopped. It does not block.
+func (s *sender) connect() *attempt {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.current == nil && s.ctx.Err() == nil && !time.Now().Before(s.nextDial) {
+		a := &attempt{dialed: make(chan struct{})}
+		afterLoss := s.lost
+		s.current = a
+		s.attempts.Go(func() { s.runAttempt(a, afterLoss) })
+	}
+	return s.current
+}
+
+// runAttempt dials, and then waits until the stream ends.
+func (s *sender) runAttempt(a *attempt, afterLoss bool) {
+	stream, err := s.owner.cfg.Network.DialRaft(s.ctx, s.address, protocol.ServiceRaft)
+	if err != nil {
+		s.endAttempt(0)
+		close(a.dialed)
+		return
+	}
+	stream.CloseOnDone(s.ctx)
+	s.roundTrip.Store(int64(stream.RoundTrip()))
+	a.stream = stream
+	close(a.dialed)
+	if afterLoss {
+		wait.Notify(s.owner.reconnected)
+	}
+
+	// The peer sends only the transport's heartbeats. Receive returns when they stop, even if
+	// every Send still succeeds.
+	opened := time.Now()
+	_, _ = stream.Receive(0)
+	stream.Close()
+	s.roundTrip.Store(0)
+	s.endAttempt(time.Since(opened))
+	s.connect()
+}
+
+// endAttempt reports that frames may have been lost, and decides when to dial again. lifetime is
+// how long the stream was open.
+//
+// A stream that has worked is replaced at once. One that ended within a tick counts as a failed
+// dial, or a peer that closes every stream would cause a busy loop.
+func (s *sender) endAttempt(lifetime time.Duration) {
+	if s.ctx.Err() == nil {
+		s.owner.onLoss(s.address)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.current = nil
+	s.lost = true
+	if lifetime < s.owner.cfg.timing().tick() {
+		s.nextDial = time.Now().Add(s.backoff.Next())
+	} else {
+		s.backoff.Reset()
+	}
+}
