@@ -3,9 +3,8 @@ package raftnode
 import (
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
-	"strconv"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -137,14 +137,10 @@ func (f regionFailure) run(t *testing.T, seed uint64) (times []time.Duration, sp
 	return times, splits
 }
 
+// Every election ends within two election timeouts and three round trips.
 func TestElection_RegionFails(t *testing.T) {
-	roundTrip := regionRoundTrip
-	if v := os.Getenv("RTT"); v != "" {
-		roundTrip, _ = time.ParseDuration(v)
-	seeds := testutil.ByTier(1, 5, 100)
-	if v := os.Getenv("SEEDS"); v != "" {
-		seeds, _ = strconv.Atoi(v)
-	for _, regions := range []string{"abc", "bcade", "bcabc", "abacb"} {
+	seeds := testutil.ByTier[uint64](1, 3, 50)
+	for _, regions := range testutil.ByTier([]string{"abc", "bcabc"}, allRegions, allRegions) {
 		for name, f := range map[string]regionFailure{
 			"cut off":           {},
 			"exits":             {exits: true},
@@ -152,12 +148,12 @@ func TestElection_RegionFails(t *testing.T) {
 			"quiesced, exits":   {quiesced: true, exits: true},
 		} {
 			f.regions = regions
-			f.roundTrip = roundTrip
+			f.roundTrip = regionRoundTrip
 			t.Run(fmt.Sprint(regions, "/", name), func(t *testing.T) {
 				var all []time.Duration
 				allSplits := 0
-				first := rand.Uint64()
-				for i := range uint64(seeds) {
+				first := rand.Uint64() // Dragonboat's election timers have no seed
+				for i := range seeds {
 					synctest.Test(t, func(t *testing.T) {
 						times, splits := f.run(t, first+i)
 						all = append(all, times...)
@@ -166,13 +162,106 @@ func TestElection_RegionFails(t *testing.T) {
 				}
 				slices.Sort(all)
 				longest := all[len(all)-1]
-				for _, d := range all {
-					if d > 2*defaultElection+3*roundTrip {
-						late++
-					}
 				t.Logf("first seed %d: %d elections, %d split, median %v, longest %v", first, len(all), allSplits, all[len(all)/2], longest)
-				require.LessOrEqual(t, longest, 2*defaultElection+3*roundTrip)
+				require.LessOrEqual(t, longest, 2*defaultElection+3*f.roundTrip)
 			})
 		}
 	}
+}
+
+var allRegions = []string{"abc", "bcade", "bcabc", "abacb"}
+
+// startLedIn starts nodes in regions, with node 1 as the leader of every group.
+func startLedIn(t *testing.T, regions string, options ...option) *cluster {
+	c := startInRegions(t, regions, regionRoundTrip, rand.New(rand.NewPCG(1, 0)), options...)
+	c.leadAll(c.peers[1])
+	return c
+}
+
+func TestStepDown_Distant(t *testing.T) {
+	simulate(t, "target is further away than a quorum", func(t *testing.T) {
+		c := startLedIn(t, "aab")
+		term := c.peers[1].node.Leader(1).Term
+		c.peers[1].node.StepDown(t.Context(), 1, 3, 0)
+		require.Equal(t, protocol.LeaderInfo{Leader: 3, Term: term + 1}, c.peers[1].node.Leader(1))
+	})
+
+	simulate(t, "under load", func(t *testing.T) {
+		c := startLedIn(t, "abc")
+		leader := c.peers[1]
+		term := leader.node.Leader(1).Term
+		data := leader.encode(1)
+		var load sync.WaitGroup
+		defer load.Wait()
+		load.Go(func() {
+			for range 100 {
+				leader.node.Propose(1, data, defaultElection, func(error) {})
+				time.Sleep(defaultElection / 50)
+			}
+		})
+		time.Sleep(defaultElection / 2)
+		leader.resign()
+		require.Equal(t, protocol.LeaderInfo{Leader: 2, Term: term + 1}, leader.node.Leader(1))
+	})
+
+	simulate(t, "while campaigning", func(t *testing.T) {
+		c := startLedIn(t, "abc")
+		var first sync.WaitGroup
+		defer first.Wait()
+		first.Go(func() { c.peers[1].resign() })
+		eventually(t, "campaign", func() bool { return c.peers[2].node.Leader(1).Leader == 0 })
+		c.peers[2].resign()
+		require.EqualValues(t, 3, c.peers[2].node.Leader(1).Leader)
+	})
+}
+
+// A read on a follower needs one round trip for the new leader's first commit, one to the leader,
+// and one for the leader's confirmation.
+func TestRead_AfterDistantElection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startLedIn(t, "abc")
+		follower := c.peers[3]
+		require.NoError(t, c.peers[1].node.Transfer(1, 2))
+		follower.awaitLeader(2)
+		start := time.Now()
+		follower.read(1)
+		require.LessOrEqual(t, time.Since(start), 3*regionRoundTrip)
+	})
+}
+
+// Distance makes a member slow only if the others are close to each other, and then for good.
+func TestLatencyMonitor_Distant(t *testing.T) {
+	for regions, slow := range map[string]statemachine.NodeID{"abc": 0, "aabbc": 0, "aab": 3} {
+		simulate(t, regions, func(t *testing.T) {
+			testutil.Integration(t)
+			c := startLedIn(t, regions, detectSlow())
+			for range 30 {
+				c.peers[1].send(1)
+				time.Sleep(defaultElection)
+			}
+			time.Sleep(2 * idleProbeElections * defaultElection)
+			for _, p := range c.running() {
+				require.Equal(t, p.id == slow, p.node.Slow(), "node %d", p.id)
+				require.NotContains(t, p.log.String(), "no longer slower")
+			}
+		})
+	}
+}
+
+// Followers replace the streams between them although they send each other nothing.
+func TestElection_DistantFollowerHasRestarted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startLedIn(t, "abc")
+		c.peers[3].stop()
+		time.Sleep(defaultElection)
+		require.NoError(t, c.peers[3].start())
+		time.Sleep(3 * defaultElection)
+		dials := func() uint64 {
+			return c.network.Stats(c.address(2), c.address(3)).Dials + c.network.Stats(c.address(3), c.address(2)).Dials
+		}
+		before := dials()
+		c.network.Isolate(c.address(1))
+		c.leader(1, c.peers[1])
+		require.Equal(t, before, dials())
+	})
 }

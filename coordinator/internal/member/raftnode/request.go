@@ -51,7 +51,6 @@ func (n *Node) Read(ctx context.Context, group statemachine.GroupID, fn func(*st
 		return unknownGroupError(group)
 	}
 	timing := n.cfg.timing()
-	firstCommitWait := timing.election / 20
 	pause := time.NewTimer(0)
 	defer pause.Stop()
 	last := ErrNotReady
@@ -76,13 +75,16 @@ func (n *Node) Read(ctx context.Context, group statemachine.GroupID, fn func(*st
 		// A new leader silently drops reads until it has committed an entry of its term. So
 		// wait for that commit, but only until the leader is firstCommitWait old. After
 		// that, the leader's age limits the timeout of the barrier, so that a dropped read
-		// is soon repeated.
+		// is soon repeated. The first commit takes a round trip. A follower's barrier takes two:
+		// one to the leader, and one from the leader to a quorum.
+		roundTrip := n.senders.roundTrip()
+		firstCommitWait := timing.election/20 + roundTrip
 		age := r.leader.age()
 		if age < firstCommitWait && !r.firstCommit.seen(n.Leader(group).Term) {
 			pause.Reset(firstCommitWait - age)
 			continue
 		}
-		err := n.engine.barrier(ctx, r, min(age, timing.requestTimeout()))
+		err := n.engine.barrier(ctx, r, min(age+2*roundTrip, timing.requestTimeout()))
 		if err == nil {
 			r.machine.view(fn)
 			return nil

@@ -23,15 +23,18 @@ import (
 // campaigns, and moves on to another member if it does not. Extra TimeoutNow
 // messages are safe: they carry the leader's term and only start an election.
 
-// Time limits of a transfer, in ticks.
+// Time limits of a transfer, in ticks. All but resendTicks are extended by the round trips that
+// they cover, measured to the most distant peer. Suppose that the leader and B are in one region,
+// and the target C is 280 ms away. B alone completes a quorum, at once. If the limits followed B,
+// the leader would give up on C before C could answer.
 const (
 	// stragglerTicks is how long to wait for all peers before choosing among
 	// those that have responded.
 	stragglerTicks = 1
 	// quorumTicks is how long to wait for a quorum and a caught-up peer.
 	quorumTicks = electionTicks / 2
-	// campaignTicks is how long a target has to start its campaign, not counting
-	// network delay. Moving on too early risks a split vote.
+	// campaignTicks is how long a target has to start its campaign.
+	// Moving on too early risks a split vote.
 	campaignTicks = 2
 	// resendTicks is how long TimeoutNow is repeated. It ends before Dragonboat
 	// accepts proposals again, because a target that lacks an entry could depose
@@ -58,8 +61,8 @@ func (n *Node) Transfer(group statemachine.GroupID, to statemachine.NodeID) erro
 //
 // StepDown blocks until another member leads, ctx ends, or the attempt fails. It returns
 // promptly if there is no other voter or if too few peers accept connections to form a
-// quorum. It waits up to half an election timeout for peers that are connected but do not
-// respond.
+// quorum. It waits up to half an election timeout and a round trip for peers that are
+// connected but do not respond.
 func (n *Node) StepDown(ctx context.Context, group statemachine.GroupID, to statemachine.NodeID, rotation int) {
 	if r := n.replica(group); r != nil {
 		n.transfers.transferLeadership(ctx, r, rotation, to)
@@ -80,13 +83,13 @@ func (n *Node) TransferSlack() time.Duration {
 //
 // A replica that has just accepted a transfer may be about to win its election. If the caller
 // gave away only the groups that it leads at that moment, it would close as that group's
-// leader. RefuseLeadership therefore waits for such elections, for at most campaignTicks or
-// until ctx ends.
+// leader. RefuseLeadership therefore waits for such elections, for at most campaignTicks and a
+// round trip, or until ctx ends.
 func (n *Node) RefuseLeadership(ctx context.Context) {
 	for r := range n.groups.replicas {
 		r.leader.resign()
 	}
-	maxAge := campaignTicks * n.cfg.timing().tick()
+	maxAge := campaignTicks*n.cfg.timing().tick() + n.senders.roundTrip()
 	for r := range n.groups.replicas {
 		n.engine.poll(ctx, func() bool { return !r.leader.campaigning(maxAge) })
 	}
@@ -123,7 +126,8 @@ func (tr *transferrer) transferLeadership(ctx context.Context, r *replica, rotat
 	}
 	defer r.transfer.current.Store(nil)
 
-	candidates, roundTrip := tr.findCandidates(ctx, r, t)
+	candidates, quorumTime := tr.findCandidates(ctx, r, t)
+	roundTrip := max(quorumTime, t.roundTrip)
 	candidates = slices.DeleteFunc(candidates, func(id catalog.ReplicaID) bool { return to != 0 && id.Node() != to })
 	if len(candidates) == 0 {
 		return
@@ -165,7 +169,7 @@ func (tr *transferrer) transferLeadership(ctx context.Context, r *replica, rotat
 		default:
 			tr.engine.wake(r) // sends the heartbeat that carries TimeoutNow
 		}
-		return time.Since(start) >= tr.timing.election+t.slack
+		return time.Since(start) >= tr.timing.election+t.roundTrip+t.slack
 	})
 }
 
@@ -176,7 +180,12 @@ func (tr *transferrer) beginTransfer(ctx context.Context, r *replica) *transfer 
 	if !r.running.Load() {
 		return nil
 	}
-	t := &transfer{log: r.raftLog, slack: tr.health.transferSlack(), peers: make(map[catalog.ReplicaID]peerProgress)}
+	t := &transfer{
+		log:       r.raftLog,
+		roundTrip: tr.senders.roundTrip(),
+		slack:     tr.health.transferSlack(),
+		peers:     make(map[catalog.ReplicaID]peerProgress),
+	}
 	for _, peer := range r.layout().Replicas {
 		if peer.Voter && peer.ID != r.id {
 			t.peers[peer.ID] = peerProgress{lastResort: peer.Leaving || tr.health.peerSlow(peer.ID.Node())}
@@ -201,7 +210,7 @@ func (tr *transferrer) beginTransfer(ctx context.Context, r *replica) *transfer 
 // findCandidates sends heartbeats until it knows which peers can take over. It
 // returns them, or none if no transfer can succeed, and the time that a quorum
 // took to respond. The group keeps serving requests meanwhile.
-func (tr *transferrer) findCandidates(ctx context.Context, r *replica, t *transfer) (candidates []catalog.ReplicaID, roundTrip time.Duration) {
+func (tr *transferrer) findCandidates(ctx context.Context, r *replica, t *transfer) (candidates []catalog.ReplicaID, quorumTime time.Duration) {
 	tick := tr.timing.tick()
 	start := time.Now()
 	needed := t.voters / 2 // peers that form a quorum with this node
@@ -212,22 +221,22 @@ func (tr *transferrer) findCandidates(ctx context.Context, r *replica, t *transf
 		ready, responded, pending := t.tally()
 		elapsed := time.Since(start)
 		// A slow node waits longer for responses, by one multiple of its latency.
-		late := elapsed >= stragglerTicks*tick+t.slack/slackLatencies
+		late := elapsed >= stragglerTicks*tick+t.roundTrip+t.slack/slackLatencies
 		if late {
 			// Config.Unreachable may be stale, so consult it only for peers that have not
 			// responded.
 			pending = slices.DeleteFunc(pending, tr.health.unreachable)
 		}
 		if responded < needed {
-			roundTrip = elapsed
+			quorumTime = elapsed
 		} else if len(ready) > 0 && (late || len(ready) == responded+len(pending)) {
 			candidates = ready
 			return true
 		}
 		tr.engine.wake(r) // sends heartbeats now, even if the group is quiesced
-		return responded+len(pending) < needed || elapsed >= quorumTicks*tick+t.slack
+		return responded+len(pending) < needed || elapsed >= quorumTicks*tick+t.roundTrip+t.slack
 	})
-	return candidates, roundTrip
+	return candidates, quorumTime
 }
 
 // transfer holds the peer state that the transport observes during a leadership
@@ -237,6 +246,7 @@ type transfer struct {
 	term       uint64
 	voters     int
 	startIndex uint64        // last log index when the transfer began
+	roundTrip  time.Duration // to the most distant peer
 	slack      time.Duration // extends the time limits on a slow node
 
 	mu     sync.Mutex

@@ -3,6 +3,7 @@ package clustersim
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"net"
 	"slices"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/lni/dragonboat/v4/raftpb"
 
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/osutil"
@@ -93,21 +95,67 @@ func (n *network) intercept(p *process, address, service string, frame []byte, s
 	return nil
 }
 
-// inspect shows a frame of Raft messages to the monitor, and returns it without the lost ones.
+// inspect shows the messages in a frame to the monitor, and returns it without the lost ones.
 func (n *network) inspect(frame []byte) []byte {
-	var batch raftpb.MessageBatch
-	raftpb.MustUnmarshal(&batch, frame)
-	n.monitor.observe(batch)
-	n.mu.Lock()
-	lost := n.lost
-	n.mu.Unlock()
-	if len(lost) == 0 {
+	payload := frame[1:]
+	switch raftwire.Type(frame[0]) {
+	case raftwire.TypeRaft:
+		var batch raftpb.MessageBatch
+		raftpb.MustUnmarshal(&batch, payload)
+		for _, m := range batch.Requests {
+			n.monitor.observe(batch.DeploymentId, m)
+		}
+		batch.Requests = slices.DeleteFunc(batch.Requests, n.isLost)
+		return append([]byte{frame[0]}, raftpb.MustMarshal(&batch)...)
+	case raftwire.TypePing:
 		return frame
+	case raftwire.TypeSuspicion:
+		return inspectSide(n, payload, n.monitor.observeSuspicion)
+	case raftwire.TypeCommit:
+		return inspectSide(n, payload, n.monitor.observeCommit)
+	case raftwire.TypeHeartbeat:
+		return inspectSide(n, payload, n.monitor.observeHeartbeat)
+	case raftwire.TypeDiscovery:
+		return inspectSide(n, payload, func(uint64, raftwire.Discovery) {})
 	}
-	for _, selected := range lost {
-		batch.Requests = slices.DeleteFunc(batch.Requests, selected)
+	panic(fmt.Sprint("unknown frame type ", frame[0]))
+}
+
+// inspectSide is inspect for a frame of side messages.
+func inspectSide[M raftwire.Routed](n *network, payload []byte, observe func(deployment uint64, m M)) []byte {
+	batch, err := raftwire.Decode[M](payload)
+	if err != nil {
+		panic(err)
 	}
-	return raftpb.MustMarshal(&batch)
+	for _, m := range batch.Messages {
+		observe(batch.Deployment, m)
+	}
+	batch.Messages = slices.DeleteFunc(batch.Messages, func(m M) bool { return n.isLost(asRaftMessage(m)) })
+	return raftwire.Encode(batch)
+}
+
+// asRaftMessage returns a message with the route of a side message. Its type is the one that the
+// recipient passes to Dragonboat, for heartbeats and leader discovery, and otherwise NoOP.
+func asRaftMessage(side raftwire.Routed) raftpb.Message {
+	route := side.Routing()
+	m := raftpb.Message{Type: raftpb.NoOP, ShardID: uint64(route.Group), From: uint64(route.From), To: uint64(route.To)}
+	switch side := side.(type) {
+	case raftwire.Discovery:
+		m.Type = raftpb.ReadIndex
+	case raftwire.Heartbeat:
+		m.Type = raftpb.Heartbeat
+		m.Term = side.Term
+		if side.Response {
+			m.Type = raftpb.HeartbeatResp
+		}
+	}
+	return m
+}
+
+func (n *network) isLost(m raftpb.Message) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return slices.ContainsFunc(n.lost, func(selected func(raftpb.Message) bool) bool { return selected(m) })
 }
 
 // heal removes all faults. Stalled connections stay so, and the transport must replace them.

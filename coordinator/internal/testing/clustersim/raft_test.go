@@ -11,6 +11,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
 )
 
 // raftMonitor checks the messages between replicas against the safety properties of Raft (figure
@@ -66,26 +67,55 @@ func nodeOf(replica uint64) coordinator.NodeID {
 	return coordinator.NodeID(catalog.ReplicaID(replica).Node())
 }
 
-// observe checks a batch that a running process has sent.
-func (o *raftMonitor) observe(batch raftpb.MessageBatch) {
+// observe checks a Raft message that a running process has sent.
+func (o *raftMonitor) observe(deployment uint64, m raftpb.Message) {
+	o.checkGroup(raftGroupID{deployment, m.ShardID}, func(g *raftGroup) error {
+		if err := o.check(g, m); err != nil {
+			return fmt.Errorf("%v from node %d to node %d in term %d: %w", m.Type, nodeOf(m.From), nodeOf(m.To), m.Term, err)
+		}
+		return nil
+	})
+}
+
+// observeHeartbeat checks an extra heartbeat like any other.
+func (o *raftMonitor) observeHeartbeat(deployment uint64, m raftwire.Heartbeat) {
+	o.observe(deployment, asRaftMessage(m))
+}
+
+func (o *raftMonitor) observeCommit(deployment uint64, m raftwire.Commit) {
+	o.checkGroup(raftGroupID{deployment, uint64(m.Group)}, func(g *raftGroup) error {
+		if err := g.checkCommitted(entryID{m.Index, m.EntryTerm}); err != nil {
+			return fmt.Errorf("commit announcement %+v: %w", m, err)
+		}
+		return nil
+	})
+}
+
+func (o *raftMonitor) observeSuspicion(deployment uint64, m raftwire.Suspicion) {
+	o.checkGroup(raftGroupID{deployment, uint64(m.Group)}, func(g *raftGroup) error {
+		if err := o.checkDown(g, uint64(m.Leader), m.Term); err != nil {
+			return fmt.Errorf("suspicion %+v: %w", m, err)
+		}
+		return nil
+	})
+}
+
+// checkGroup calls check with the lock held, and reports the first violation.
+func (o *raftMonitor) checkGroup(id raftGroupID, check func(*raftGroup) error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for _, m := range batch.Requests {
-		id := raftGroupID{batch.DeploymentId, m.ShardID}
-		if o.groups[id] == nil {
-			o.groups[id] = &raftGroup{
-				leaders:   map[uint64]uint64{},
-				elections: map[uint64][]election{},
-				votes:     map[ballot]uint64{},
-				checksums: map[entryID]uint32{},
-				committed: map[uint64]uint64{},
-			}
+	if o.groups[id] == nil {
+		o.groups[id] = &raftGroup{
+			leaders:   map[uint64]uint64{},
+			elections: map[uint64][]election{},
+			votes:     map[ballot]uint64{},
+			checksums: map[entryID]uint32{},
+			committed: map[uint64]uint64{},
 		}
-		if err := o.check(o.groups[id], m); err != nil && !o.failed {
-			o.failed = true
-			o.report(fmt.Sprintf("%v from node %d to node %d in term %d of group %d: %v",
-				m.Type, nodeOf(m.From), nodeOf(m.To), m.Term, m.ShardID, err))
-		}
+	}
+	if err := check(o.groups[id]); err != nil && !o.failed {
+		o.failed = true
+		o.report(fmt.Sprintf("group %d: %v", id.group, err))
 	}
 }
 
@@ -107,10 +137,6 @@ func (o *raftMonitor) check(g *raftGroup, m raftpb.Message) error {
 		return g.checkVote(ballot{m.From, m.Term}, m.From)
 	case m.Type == raftpb.RequestVoteResp && !m.Reject:
 		return g.checkVote(ballot{m.From, m.Term}, m.To)
-	case m.Type == raftpb.NoOP && m.Commit != 0: // a commit announcement
-		return g.checkCommitted(entryID{m.Commit, m.LogTerm})
-	case m.Type == raftpb.Pong: // a failover suspicion, whose Hint is the leader and HintHigh the term
-		return o.checkDown(g, m.Hint, m.HintHigh)
 	}
 	return nil
 }
