@@ -204,14 +204,14 @@ func TestStepDown_Distant(t *testing.T) {
 		require.Equal(t, protocol.LeaderInfo{Leader: 2, Term: term + 1}, leader.node.Leader(1))
 	})
 
-	simulate(t, "while campaigning", func(t *testing.T) {
+	simulate(t, "RefuseLeadership waits for an election", func(t *testing.T) {
 		c := startLedIn(t, "abc")
 		var first sync.WaitGroup
 		defer first.Wait()
 		first.Go(func() { c.peers[1].resign() })
 		eventually(t, "campaign", func() bool { return c.peers[2].node.Leader(1).Leader == 0 })
-		c.peers[2].resign()
-		require.EqualValues(t, 3, c.peers[2].node.Leader(1).Leader)
+		c.peers[2].node.RefuseLeadership(t.Context())
+		require.EqualValues(t, 2, c.peers[2].node.Leader(1).Leader)
 	})
 }
 

@@ -24,7 +24,7 @@ import (
 //   - its membership is changing, since a learner cannot wake the voters; or
 //   - the leader is unknown, is unreachable, or is this node and lacks a quorum.
 //
-// A node also wakes the groups that it leads when it has replaced a stream; see wakeLedGroups.
+// A node also wakes the leaders of its groups when it has replaced a stream; see wakeLeaders.
 
 // quiescence holds the recent events that decide whether a replica may stay quiesced. It is
 // safe for concurrent use.
@@ -107,7 +107,7 @@ func (w *groupWatcher) run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-w.senders.reconnected:
-			w.wakeLedGroups()
+			w.wakeLeaders()
 			continue
 		case <-ticker.C:
 		}
@@ -130,7 +130,7 @@ func (w *groupWatcher) run(ctx context.Context) {
 	}
 }
 
-// wakeLedGroups wakes the groups that this node leads. It is called when a stream has been
+// wakeLeaders makes the leader of every group send heartbeats. It is called when a stream has been
 // replaced, because the old one may have lost messages:
 //
 //  1. A proxy stops forwarding the stream from leader A to follower C. C is quiesced.
@@ -139,12 +139,20 @@ func (w *groupWatcher) run(ctx context.Context) {
 //     receives the entry.
 //
 // C may also be a former leader that does not know that it was replaced.
-func (w *groupWatcher) wakeLedGroups() {
+//
+// A follower wakes its leader too. The stream from C to A may be replaced seconds after the one
+// from A to C. Until then C's responses are lost, and A resends entries only after a response.
+func (w *groupWatcher) wakeLeaders() {
+	out := outbox[raftwire.Discovery]{}
 	for r := range w.groups.replicas {
-		if _, leads := r.leader.get(); leads {
+		leader, leads := r.leader.get()
+		if leads {
 			w.engine.wake(r)
+		} else if id, ok := r.voterOn(leader.Leader); ok {
+			out.add(leader.Leader, raftwire.Discovery{Route: r.routeTo(id)})
 		}
 	}
+	out.send(w.senders)
 }
 
 // discoverLeaders prompts all leaders to contact this node after it starts. A
