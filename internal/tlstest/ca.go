@@ -2,7 +2,9 @@
 package tlstest
 
 import (
+	"crypto"
 	"crypto/x509"
+	"encoding/pem"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -22,7 +24,7 @@ type CA struct{ ca certs.CA }
 // Node and Client are required.
 type CertSpec struct {
 	Cluster string
-	Node    uint64
+	Node    uint64 // transport.AnyNode for a certificate that the members share
 	Client  string
 	Admin   bool // Client is an administrator
 
@@ -30,6 +32,7 @@ type CertSpec struct {
 	DNSNames []string           // DNS SANs; if set, there is no default URI
 	NotAfter time.Time          // defaults to a year from now
 	Usages   []x509.ExtKeyUsage // defaults to client and, for a node, server authentication
+	Key      crypto.Signer      // defaults to a new ECDSA P-256 key
 }
 
 // NewCA returns a CA with a new self-signed certificate.
@@ -56,6 +59,12 @@ func (a *CA) Issue(t testing.TB, dir string, spec CertSpec, trusted ...*CA) tran
 	}
 	key, keyPEM, err := certs.NewKey()
 	require.NoError(t, err)
+	if spec.Key != nil {
+		key = spec.Key
+		der, err := x509.MarshalPKCS8PrivateKey(key)
+		require.NoError(t, err)
+		keyPEM = pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})
+	}
 	cert, err := a.ca.Sign(spec.template(t), key.Public())
 	require.NoError(t, err)
 	files := transport.TLS{
@@ -73,7 +82,8 @@ func (spec CertSpec) template(t testing.TB) *x509.Certificate {
 	t.Helper()
 	id := transport.Identity{Cluster: spec.Cluster, Node: spec.Node, Client: spec.Client, Admin: spec.Admin}
 	if spec.URIs != nil || spec.DNSNames != nil {
-		id.Cluster, id.Node = "unused", 1
+		id.Cluster = "unused"
+		id.Node = 1
 	}
 	template, err := certs.Template(id, certs.DefaultValidity)
 	require.NoError(t, err)
@@ -84,7 +94,8 @@ func (spec CertSpec) template(t testing.TB) *x509.Certificate {
 		template.ExtKeyUsage = spec.Usages
 	}
 	if spec.URIs != nil || spec.DNSNames != nil {
-		template.URIs, template.DNSNames = nil, spec.DNSNames
+		template.URIs = nil
+		template.DNSNames = spec.DNSNames
 	}
 	for _, text := range spec.URIs {
 		uri, err := url.Parse(text)

@@ -74,6 +74,7 @@ func (mr *messageRules) outgoing(messages []raftpb.Message) []raftpb.Message {
 		mr.clampCommit(m) // SAFETY
 		if sender := mr.groups.find(m.ShardID, m.From); sender != nil {
 			recordPreVote(sender, m)
+			recordHeartbeat(sender, m)
 			recordReadHeartbeat(sender, m)
 			recordFirstCommit(sender, m)
 		}
@@ -153,6 +154,13 @@ func (mr *messageRules) clampCommit(m *raftpb.Message) {
 	if m.LogTerm != m.Term || durable == 0 {
 		written := sort.Search(len(m.Entries), func(i int) bool { return m.Entries[i].Index > durable })
 		m.Entries = m.Entries[:written]
+	}
+}
+
+// recordHeartbeat passes a heartbeat that r sends to its lagMonitor.
+func recordHeartbeat(r *replica, m *raftpb.Message) {
+	if m.Type == raftpb.Heartbeat && r.lag.observe(catalog.ReplicaID(m.To), m) {
+		r.machine.onChange()
 	}
 }
 
@@ -248,6 +256,7 @@ func (mr *messageRules) incoming(from transport.Identity, batch raftpb.MessageBa
 			return err
 		}
 		mr.recordTransferResponse(m)
+		mr.recordResponse(m)
 	}
 	batch.Requests = slices.DeleteFunc(batch.Requests, mr.withhold)
 	if !mr.rolledBack.Load() { // SAFETY; see detectRollback
@@ -269,6 +278,7 @@ func (mr *messageRules) withhold(m raftpb.Message) bool {
 		recordFirstCommit(r, &m)
 		return false
 	case m.Type == raftpb.Heartbeat:
+		r.quiescence.recordHeartbeat()
 		return mr.detectRollback(r, m) // SAFETY
 	case m.Type == raftpb.TimeoutNow:
 		return !r.leader.acceptTimeoutNow(m.Term)
@@ -350,6 +360,16 @@ func (mr *messageRules) recordTransferResponse(m *raftpb.Message) {
 	}
 }
 
+// recordResponse passes a follower's response to the leader's lagMonitor.
+func (mr *messageRules) recordResponse(m *raftpb.Message) {
+	if m.Type != raftpb.ReplicateResp && m.Type != raftpb.HeartbeatResp {
+		return
+	}
+	if r := mr.groups.find(m.ShardID, m.To); r != nil && r.lag.observe(catalog.ReplicaID(m.From), m) {
+		r.machine.onChange()
+	}
+}
+
 // decodeSide decodes a frame of side messages from this cluster.
 func decodeSide[M raftwire.Message](mr *messageRules, payload []byte) ([]M, error) {
 	batch, err := raftwire.Decode[M](payload)
@@ -426,12 +446,17 @@ func (mr *messageRules) receiveSuspicion(r *replica, m raftwire.Suspicion) {
 // receiveExtraHeartbeat passes an extra heartbeat to Dragonboat. It says nothing about the
 // progress of a replica, so a running transfer does not see it.
 func (mr *messageRules) receiveExtraHeartbeat(_ *replica, m raftwire.Heartbeat) {
-	mr.local.deliver(newHeartbeatMessage(m))
+	message := newHeartbeatMessage(m)
+	mr.recordResponse(&message)
+	mr.local.deliver(message)
 }
 
-// receiveDiscovery makes the leader send heartbeats; see groupWatcher.discoverLeaders.
-func (mr *messageRules) receiveDiscovery(_ *replica, m raftwire.Discovery) {
-	mr.local.deliver(newReadIndexMessage(m.Route))
+// receiveDiscovery makes r send heartbeats if it leads; see groupWatcher.discoverLeaders. A
+// follower must not be woken by it; see quiesce.go.
+func (mr *messageRules) receiveDiscovery(r *replica, m raftwire.Discovery) {
+	if _, leads := r.leader.get(); leads {
+		mr.local.deliver(newReadIndexMessage(m.Route))
+	}
 }
 
 // learnCommit makes r adopt the commit index that another replica has announced, unless r
@@ -588,8 +613,7 @@ func newHeartbeatMessage(extra raftwire.Heartbeat) raftpb.Message {
 }
 
 // newReadIndexMessage returns a ReadIndex request with a random ID. A leader reacts to it with
-// heartbeats, and a follower forwards it to the leader. The response matches no pending read, so
-// Dragonboat drops it.
+// heartbeats. The response matches no pending read, so Dragonboat drops it.
 func newReadIndexMessage(route raftwire.Route) raftpb.Message {
 	return raftpb.Message{
 		Type:     raftpb.ReadIndex,

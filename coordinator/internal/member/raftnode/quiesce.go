@@ -2,10 +2,13 @@ package raftnode
 
 import (
 	"context"
+	"slices"
 	"sync/atomic"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 )
 
 // An idle group quiesces: its replicas stop sending heartbeats and do not
@@ -21,18 +24,62 @@ import (
 // once per election timeout, and wakes a group that has applied nothing if:
 //   - it has keys in use, which cannot expire without a live leader;
 //   - this node has proposed an entry;
-//   - its membership is changing, since a learner cannot wake the voters; or
-//   - the leader is unknown, is unreachable, or is this node and lacks a quorum.
+//   - its membership is changing, since a learner cannot wake the voters;
+//   - the leader is unknown, is unreachable, or is this node and lacks a quorum; or
+//   - this node leads and a reachable voter lags, since only heartbeats let it catch up.
 //
-// A node also wakes the leaders of its groups when it has replaced a stream; see wakeLeaders.
+// A node also wakes the groups that it leads when it has replaced a stream; see wakeLedGroups.
+//
+// A follower's election timer keeps running while it is quiesced, so it campaigns at the first
+// tick after it wakes, unless a message from the leader arrives first:
+//
+//  1. Leader A is 280 ms away from B and C, which are close to each other.
+//  2. A read wakes B, which forwards it to A.
+//  3. B campaigns within 100 ms. C has not heard from A either, and elects B.
+//
+// A follower therefore lets its leader wake it. It wakes itself only after the leader has had time
+// to do so; see Node.awaitHeartbeat, quiescence.takeProposed and messageRules.receiveDiscovery.
 
 // quiescence holds the recent events that decide whether a replica may stay quiesced. It is
 // safe for concurrent use.
 type quiescence struct {
-	// proposed is set by engine.propose and cleared by groupWatcher.
-	proposed atomic.Bool
+	// proposedAt is the time of the first proposal that takeProposed has not reported, or nil.
+	proposedAt atomic.Pointer[time.Time]
+	// heartbeatAt is the time of the last heartbeat from a leader, or nil.
+	heartbeatAt atomic.Pointer[time.Time]
+	heartbeat   wait.Signal
 	// acceptedAt is the time of the last accepted Quiesce message, or nil.
 	acceptedAt atomic.Pointer[time.Time]
+}
+
+func (q *quiescence) recordProposal() {
+	if q.proposedAt.Load() == nil {
+		now := time.Now()
+		q.proposedAt.Store(&now)
+	}
+}
+
+// takeProposed reports whether this node has proposed an entry at least minAge ago, and forgets
+// all proposals if so.
+func (q *quiescence) takeProposed(minAge time.Duration) bool {
+	at := q.proposedAt.Load()
+	if at == nil || time.Since(*at) < minAge {
+		return false
+	}
+	q.proposedAt.Store(nil)
+	return true
+}
+
+func (q *quiescence) recordHeartbeat() {
+	now := time.Now()
+	q.heartbeatAt.Store(&now)
+	q.heartbeat.Broadcast()
+}
+
+// heartbeatWithin reports whether a heartbeat arrived less than d ago.
+func (q *quiescence) heartbeatWithin(d time.Duration) bool {
+	at := q.heartbeatAt.Load()
+	return at != nil && time.Since(*at) < d
 }
 
 func (q *quiescence) recordAccepted() {
@@ -46,6 +93,28 @@ func (q *quiescence) acceptedWithin(d time.Duration) bool {
 	return at != nil && time.Since(*at) < d
 }
 
+// wakeRoundTrips is the time that a leader has to wake a follower. It needs one round trip, and the
+// second allows for variation.
+const wakeRoundTrips = 2
+
+// awaitHeartbeat prepares r for a read. If r is a follower that may be quiesced, it asks the leader
+// for a heartbeat, and waits for it for at most wakeRoundTrips or until ctx ends.
+func (n *Node) awaitHeartbeat(ctx context.Context, r *replica) {
+	if r.quiescence.heartbeatWithin(n.cfg.ElectionTimeout / 2) {
+		return
+	}
+	leader, leads := r.leader.get()
+	id, known := r.voterOn(leader.Leader)
+	if leads || !known || n.health.unreachable(id) {
+		return
+	}
+	heartbeat := r.quiescence.heartbeat.Next()
+	out := outbox[raftwire.Discovery]{}
+	out.add(leader.Leader, raftwire.Discovery{Route: r.routeTo(id)})
+	out.send(n.senders)
+	wait.For(ctx, heartbeat, wakeRoundTrips*n.senders.roundTrip())
+}
+
 // wakeAfter is the number of consecutive checks without an applied entry after
 // which a group with keys in use is woken. It leaves time for several
 // attempts before the group quiesces.
@@ -57,6 +126,8 @@ type groupWatch struct {
 	idle    int    // checks since the last applied entry or wakeup
 
 	leaderless int // consecutive checks without a known leader
+
+	lags []catalog.Lag // at the last check
 }
 
 // shouldAnnounceCommit reports whether to announce the commit index; see commit.go.
@@ -107,18 +178,20 @@ func (w *groupWatcher) run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-w.senders.reconnected:
-			w.wakeLeaders()
+			w.wakeLedGroups()
 			continue
 		case <-ticker.C:
 		}
 		w.senders.maintain(w.groups.peers())
 		w.sendLearnerHeartbeats()
+		roundTrip := w.senders.roundTrip()
 		announcements := outbox[raftwire.Commit]{}
 		for r := range w.groups.replicas {
 			watch := &watches[r.group-1]
 			leader, _ := r.leader.get()
-			proposed := r.quiescence.proposed.Swap(false)
-			urgent := proposed || !r.layout().Stable() || !w.health.leaderAvailable(r)
+			proposed := r.quiescence.takeProposed(wakeRoundTrips * roundTrip)
+			lagging := w.checkLag(r, watch)
+			urgent := proposed || !r.layout().Stable() || !w.health.leaderAvailable(r) || leads && lagging
 			if watch.shouldWake(r.counters.applied.Load(), urgent, r.machine.inUse()) {
 				w.engine.wake(r)
 			}
@@ -130,29 +203,28 @@ func (w *groupWatcher) run(ctx context.Context) {
 	}
 }
 
-// wakeLeaders makes the leader of every group send heartbeats. It is called when a stream has been
+// checkLag announces a change in r's lags. It reports whether a reachable voter lags.
+func (w *groupWatcher) checkLag(r *replica, watch *groupWatch) bool {
+	lags := r.checkLag()
+	if !slices.Equal(lags, watch.lags) {
+		watch.lags = lags
+		r.machine.onChange()
+	}
+	return slices.ContainsFunc(lags, func(l catalog.Lag) bool { return !w.health.unreachable(l.Replica) })
+}
+
+// wakeLedGroups wakes the groups that this node leads. It is called when a stream has been
 // replaced, because the old one may have lost messages:
 //
-//  1. A proxy stops forwarding the stream from leader A to follower C. C is quiesced.
-//  2. A and B commit an entry, and the group quiesces again.
-//  3. The transport ends the stream, and A dials a new one. A has nothing to send, and C never
-//     receives the entry.
-//
-// C may also be a former leader that does not know that it was replaced.
-//
-// A follower wakes its leader too. The stream from C to A may be replaced seconds after the one
-// from A to C. Until then C's responses are lost, and A resends entries only after a response.
-func (w *groupWatcher) wakeLeaders() {
-	out := outbox[raftwire.Discovery]{}
+//  1. A leads a quiesced group. B and C cannot reach it, and elect B.
+//  2. B's heartbeats to A are lost, and the group quiesces again.
+//  3. The network heals. B has nothing to send, and A still considers itself the leader.
+func (w *groupWatcher) wakeLedGroups() {
 	for r := range w.groups.replicas {
-		leader, leads := r.leader.get()
-		if leads {
+		if _, leads := r.leader.get(); leads {
 			w.engine.wake(r)
-		} else if id, ok := r.voterOn(leader.Leader); ok {
-			out.add(leader.Leader, raftwire.Discovery{Route: r.routeTo(id)})
 		}
 	}
-	out.send(w.senders)
 }
 
 // discoverLeaders prompts all leaders to contact this node after it starts. A

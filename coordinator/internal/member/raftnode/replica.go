@@ -37,6 +37,7 @@ type replica struct {
 	leader      *leaderView
 	detector    *lockedDetector
 	tieBreaker  tieBreaker
+	lag         *lagMonitor
 	transfer    transferState
 	quiescence  quiescence
 	firstCommit firstCommit
@@ -68,6 +69,7 @@ func openReplica(ctx context.Context, cfg Config, slot *groupSlot, id catalog.Re
 		ctx:       ctx,
 		wakeup:    make(chan struct{}, 1),
 		leader:    newLeaderView(id),
+		lag:       newLagMonitor(cfg.ElectionTimeout),
 		detector:  &lockedDetector{detector: failover.New(id, cfg.ElectionTimeout)},
 	}
 	r.machine = &stateMachine{
@@ -94,6 +96,11 @@ func openReplica(ctx context.Context, cfg Config, slot *groupSlot, id catalog.Re
 func (r *replica) setLeader(leader catalog.ReplicaID, term uint64) {
 	r.transfer.proposalsPaused.Store(false)
 	r.leader.set(leader, term)
+	if leader == r.id {
+		r.lag.reset(term, r.commitIndex())
+	} else {
+		r.lag.reset(0, 0)
+	}
 	r.counters.leaderChanges.Add(1)
 	r.machine.onChange()
 	r.wakeLeaderLoop()
