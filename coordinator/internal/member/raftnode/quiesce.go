@@ -188,7 +188,7 @@ func (w *groupWatcher) run(ctx context.Context) {
 		announcements := outbox[raftwire.Commit]{}
 		for r := range w.groups.replicas {
 			watch := &watches[r.group-1]
-			leader, _ := r.leader.get()
+			leader, leads := r.leader.get()
 			proposed := r.quiescence.takeProposed(wakeRoundTrips * roundTrip)
 			lagging := w.checkLag(r, watch)
 			urgent := proposed || !r.layout().Stable() || !w.health.leaderAvailable(r) || leads && lagging
