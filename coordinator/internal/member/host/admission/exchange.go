@@ -314,16 +314,14 @@ func isDown(err error) bool {
 //
 // A node learns a peer's new address from the peer's request. If members exchange addresses, none
 // of them may know where to send that request. So until the catalog has its new address, a node
-// does two more things. It looks for p at its own previous address. And it sends a request to any
-// node that it reaches by mistake, which can then dial back.
+// also looks for p at its own previous address.
 func (g *Gate) dial(ctx context.Context, p *peer) (_ *transport.Stream, address string, failure error) {
 	c := g.cfg.Identity.State().Catalog
 	member, _ := c.Member(p.node)
 	self, listed := c.Member(g.node)
 	g.mu.Lock()
 	addresses := []string{g.cfg.Addresses[p.node], p.advertised, member.Address, p.address}
-	moved := listed && self.Address != g.self.Address
-	if moved {
+	if listed && self.Address != g.self.Address {
 		addresses = append(addresses, self.Address)
 	}
 	if p.redial {
@@ -341,9 +339,6 @@ func (g *Gate) dial(ctx context.Context, p *peer) (_ *transport.Stream, address 
 			reached := stream.Peer().Node
 			if reached == uint64(p.node) {
 				return stream, address, nil
-			}
-			if moved {
-				_ = g.send(stream, message{}) // the next dial repeats it
 			}
 			stream.Close()
 			if address != p.address {
