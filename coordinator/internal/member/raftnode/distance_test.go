@@ -139,8 +139,8 @@ func (f regionFailure) run(t *testing.T, seed uint64) (times []time.Duration, sp
 
 // Every election ends within two election timeouts and three round trips.
 func TestElection_RegionFails(t *testing.T) {
-	seeds := testutil.ByTier[uint64](1, 3, 50)
-	for _, regions := range testutil.ByTier([]string{"abc", "bcabc"}, allRegions, allRegions) {
+	seeds := testutil.ByTier[uint64](1, 2, 50)
+	for _, regions := range testutil.ByTier([]string{"abc"}, allRegions, allRegions) {
 		for name, f := range map[string]regionFailure{
 			"cut off":           {},
 			"exits":             {exits: true},

@@ -74,6 +74,14 @@ func startTracked(t *testing.T, options ...option) (*cluster, *quiesceTracker) {
 	return c, s
 }
 
+// withUnreachable makes Config.Unreachable report the node with the stored ID. A group does not
+// quiesce while a voter that counts as reachable lags.
+func withUnreachable(id *atomic.Uint64) option {
+	return withConfig(func(cfg *Config) {
+		cfg.Unreachable = func(node statemachine.NodeID) bool { return uint64(node) == id.Load() }
+	})
+}
+
 // awaitQuiesced waits until the group is quiesced on all running nodes, except for
 // the given ones.
 func (c *cluster) awaitQuiesced(s *quiesceTracker, group uint64, except ...*peer) {
@@ -141,9 +149,7 @@ func TestQuiesce_UnreachablePeerWakesGroup(t *testing.T) {
 func TestQuiesce_DeposedLeaderCatchesUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var unreachable atomic.Uint64
-		c, s := startTracked(t, withConfig(func(cfg *Config) {
-			cfg.Unreachable = func(node statemachine.NodeID) bool { return uint64(node) == unreachable.Load() }
-		}))
+		c, s := startTracked(t, withUnreachable(&unreachable))
 		c.awaitQuiesced(s, 1)
 		old := c.leader(1)
 		for _, p := range c.running(old) {
@@ -196,12 +202,15 @@ func TestQuiesce_RestartKeepsLeader(t *testing.T) {
 
 func TestQuiesce_IsolatedNodeRejoins(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, s := startTracked(t)
+		var unreachable atomic.Uint64
+		c, s := startTracked(t, withUnreachable(&unreachable))
 		p := c.other(c.leader(1))
 		c.network.Isolate(c.address(p.id))
+		unreachable.Store(uint64(p.id))
 		c.awaitQuiesced(s, 1, p)
 		p.awaitLeader(0)
 		c.network.Rejoin(c.address(p.id))
+		unreachable.Store(0)
 		c.leader(1)
 		p.send(1)
 	})
@@ -210,10 +219,12 @@ func TestQuiesce_IsolatedNodeRejoins(t *testing.T) {
 // A transfer blocks proposals and times out only while the group is awake.
 func TestQuiesce_FailedTransferTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, s := startTracked(t)
+		var unreachable atomic.Uint64
+		c, s := startTracked(t, withUnreachable(&unreachable))
 		leader := c.leader(1)
 		dead := c.other(leader)
 		dead.stop()
+		unreachable.Store(uint64(dead.id))
 		c.awaitQuiesced(s, 1)
 		require.NoError(t, leader.node.Transfer(1, dead.id))
 		time.Sleep(2 * election)

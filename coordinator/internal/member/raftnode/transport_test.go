@@ -147,7 +147,7 @@ func idleGroups(n int) groupTable {
 	cfg := Config{Catalog: newCatalog(3, n)}
 	groups := newGroupTable(cfg)
 	for _, g := range groups {
-		r := &replica{groupSlot: g, id: 1, raftLog: fakeLog{}, leader: newLeaderView(1)}
+		r := &replica{groupSlot: g, id: 1, raftLog: fakeLog{}, leader: newLeaderView(1), lag: newLagMonitor(election)}
 		r.machine = &stateMachine{machine: statemachine.New(cfg.bootstrap(g.group))}
 		r.running.Store(true)
 		r.detector = &lockedDetector{detector: failover.New(r.id, election)}
