@@ -158,7 +158,7 @@ func (e *engine) propose(group statemachine.GroupID, data []byte, timeout time.D
 		done(fmt.Errorf("%w: %w", ErrNotApplied, ErrClosed))
 		return
 	}
-	r.quiescence.proposed.Store(true)
+	r.quiescence.recordProposal()
 	timeout = max(timeout, e.timing.minTimeout())
 	elected := r.leader.next()
 	request, err := e.host.Propose(r.session, data, timeout)

@@ -7,7 +7,8 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 )
 
 // An idle group quiesces: its replicas stop sending heartbeats and do not
@@ -24,19 +25,61 @@ import (
 //   - it has keys in use, which cannot expire without a live leader;
 //   - this node has proposed an entry;
 //   - its membership is changing, since a learner cannot wake the voters;
-//   - the leader is unknown, is unreachable, or is this node and lacks a quorum;
-//   - this node leads and a reachable voter lags, since only heartbeats let it catch up;
-//     or
-//   - this node leads and a member has become reachable again, since that member
-//     may be a former leader that does not know it was replaced.
+//   - the leader is unknown, is unreachable, or is this node and lacks a quorum; or
+//   - this node leads and a reachable voter lags, since only heartbeats let it catch up.
+//
+// A node also wakes the groups that it leads when it has replaced a stream; see wakeLedGroups.
+//
+// A follower's election timer keeps running while it is quiesced, so it campaigns at the first
+// tick after it wakes, unless a message from the leader arrives first:
+//
+//  1. Leader A is 280 ms away from B and C, which are close to each other.
+//  2. A read wakes B, which forwards it to A.
+//  3. B campaigns within 100 ms. C has not heard from A either, and elects B.
+//
+// A follower therefore lets its leader wake it. It wakes itself only after the leader has had time
+// to do so; see Node.awaitHeartbeat, quiescence.takeProposed and messageRules.receiveDiscovery.
 
 // quiescence holds the recent events that decide whether a replica may stay quiesced. It is
 // safe for concurrent use.
 type quiescence struct {
-	// proposed is set by engine.propose and cleared by groupWatcher.
-	proposed atomic.Bool
+	// proposedAt is the time of the first proposal that takeProposed has not reported, or nil.
+	proposedAt atomic.Pointer[time.Time]
+	// heartbeatAt is the time of the last heartbeat from a leader, or nil.
+	heartbeatAt atomic.Pointer[time.Time]
+	heartbeat   wait.Signal
 	// acceptedAt is the time of the last accepted Quiesce message, or nil.
 	acceptedAt atomic.Pointer[time.Time]
+}
+
+func (q *quiescence) recordProposal() {
+	if q.proposedAt.Load() == nil {
+		now := time.Now()
+		q.proposedAt.Store(&now)
+	}
+}
+
+// takeProposed reports whether this node has proposed an entry at least minAge ago, and forgets
+// all proposals if so.
+func (q *quiescence) takeProposed(minAge time.Duration) bool {
+	at := q.proposedAt.Load()
+	if at == nil || time.Since(*at) < minAge {
+		return false
+	}
+	q.proposedAt.Store(nil)
+	return true
+}
+
+func (q *quiescence) recordHeartbeat() {
+	now := time.Now()
+	q.heartbeatAt.Store(&now)
+	q.heartbeat.Broadcast()
+}
+
+// heartbeatWithin reports whether a heartbeat arrived less than d ago.
+func (q *quiescence) heartbeatWithin(d time.Duration) bool {
+	at := q.heartbeatAt.Load()
+	return at != nil && time.Since(*at) < d
 }
 
 func (q *quiescence) recordAccepted() {
@@ -48,6 +91,28 @@ func (q *quiescence) recordAccepted() {
 func (q *quiescence) acceptedWithin(d time.Duration) bool {
 	at := q.acceptedAt.Load()
 	return at != nil && time.Since(*at) < d
+}
+
+// wakeRoundTrips is the time that a leader has to wake a follower. It needs one round trip, and the
+// second allows for variation.
+const wakeRoundTrips = 2
+
+// awaitHeartbeat prepares r for a read. If r is a follower that may be quiesced, it asks the leader
+// for a heartbeat, and waits for it for at most wakeRoundTrips or until ctx ends.
+func (n *Node) awaitHeartbeat(ctx context.Context, r *replica) {
+	if r.quiescence.heartbeatWithin(n.cfg.ElectionTimeout / 2) {
+		return
+	}
+	leader, leads := r.leader.get()
+	id, known := r.voterOn(leader.Leader)
+	if leads || !known || n.health.unreachable(id) {
+		return
+	}
+	heartbeat := r.quiescence.heartbeat.Next()
+	out := outbox[raftwire.Discovery]{}
+	out.add(leader.Leader, raftwire.Discovery{Route: r.routeTo(id)})
+	out.send(n.senders)
+	wait.For(ctx, heartbeat, wakeRoundTrips*n.senders.roundTrip())
 }
 
 // wakeAfter is the number of consecutive checks without an applied entry after
@@ -93,13 +158,13 @@ func (w *groupWatch) shouldWake(applied uint64, urgent, inUse bool) bool {
 }
 
 // groupWatcher prompts the groups that would otherwise make no progress. It wakes quiesced
-// groups, sends heartbeats to learners and announces commit indexes.
+// groups, sends heartbeats to learners, announces commit indexes and keeps the streams to peers open.
 type groupWatcher struct {
 	groups   groupTable
 	engine   *engine
 	health   *health
 	election time.Duration
-	sender   *sideSender
+	senders  *senders
 }
 
 // run checks all groups once per election timeout until ctx ends. It never blocks on a
@@ -108,22 +173,25 @@ func (w *groupWatcher) run(ctx context.Context) {
 	ticker := time.NewTicker(w.election)
 	defer ticker.Stop()
 	watches := make([]groupWatch, len(w.groups))
-	down := make(map[statemachine.NodeID]bool)
 	for {
 		select {
 		case <-ctx.Done():
 			return
+		case <-w.senders.reconnected:
+			w.wakeLedGroups()
+			continue
 		case <-ticker.C:
 		}
-		w.sendLearnerHeartbeats(ctx)
-		returned := w.peerReturned(down)
-		announcements := outbox{}
+		w.senders.maintain(w.groups.peers())
+		w.sendLearnerHeartbeats()
+		roundTrip := w.senders.roundTrip()
+		announcements := outbox[raftwire.Commit]{}
 		for r := range w.groups.replicas {
 			watch := &watches[r.group-1]
 			leader, leads := r.leader.get()
-			proposed := r.quiescence.proposed.Swap(false)
+			proposed := r.quiescence.takeProposed(wakeRoundTrips * roundTrip)
 			lagging := w.checkLag(r, watch)
-			urgent := proposed || !r.layout().Stable() || !w.health.leaderAvailable(r) || leads && (returned || lagging)
+			urgent := proposed || !r.layout().Stable() || !w.health.leaderAvailable(r) || leads && lagging
 			if watch.shouldWake(r.counters.applied.Load(), urgent, r.machine.inUse()) {
 				w.engine.wake(r)
 			}
@@ -131,7 +199,7 @@ func (w *groupWatcher) run(ctx context.Context) {
 				w.announceCommit(r, announcements)
 			}
 		}
-		w.sender.sendOnce(ctx, announcements)
+		announcements.send(w.senders)
 	}
 }
 
@@ -145,16 +213,18 @@ func (w *groupWatcher) checkLag(r *replica, watch *groupWatch) bool {
 	return slices.ContainsFunc(lags, func(l catalog.Lag) bool { return !w.health.unreachable(l.Replica) })
 }
 
-// peerReturned reports whether a peer that was unreachable at the previous check has become
-// reachable. down holds the result of the previous check, and is updated.
-func (w *groupWatcher) peerReturned(down map[statemachine.NodeID]bool) bool {
-	returned := false
-	for member := range w.groups.peers() {
-		unreachable := w.health.peerUnreachable(member)
-		returned = returned || down[member] && !unreachable
-		down[member] = unreachable
+// wakeLedGroups wakes the groups that this node leads. It is called when a stream has been
+// replaced, because the old one may have lost messages:
+//
+//  1. A leads a quiesced group. B and C cannot reach it, and elect B.
+//  2. B's heartbeats to A are lost, and the group quiesces again.
+//  3. The network heals. B has nothing to send, and A still considers itself the leader.
+func (w *groupWatcher) wakeLedGroups() {
+	for r := range w.groups.replicas {
+		if _, leads := r.leader.get(); leads {
+			w.engine.wake(r)
+		}
 	}
-	return returned
 }
 
 // discoverLeaders prompts all leaders to contact this node after it starts. A
@@ -163,14 +233,14 @@ func (w *groupWatcher) peerReturned(down map[statemachine.NodeID]bool) bool {
 //
 // The messages are not repeated. A member that is down runs discoverLeaders itself when
 // it starts.
-func (w *groupWatcher) discoverLeaders(ctx context.Context) {
-	out := outbox{}
+func (w *groupWatcher) discoverLeaders() {
+	out := outbox[raftwire.Discovery]{}
 	for r := range w.groups.replicas {
 		for _, voter := range r.otherVoters() {
-			out.add(r, voter, newDiscoveryMessage())
+			out.add(voter.Node(), raftwire.Discovery{Route: r.routeTo(voter)})
 		}
 	}
-	w.sender.sendOnce(ctx, out)
+	out.send(w.senders)
 }
 
 // sendLearnerHeartbeats sends the heartbeats that Dragonboat omits. It does not block.
@@ -178,18 +248,18 @@ func (w *groupWatcher) discoverLeaders(ctx context.Context) {
 // While a read is pending, a leader sends heartbeats only to voters. It resends lost entries
 // to a replica only after a response from it. Under continuous reads, a learner that has
 // missed an entry would therefore never catch up.
-func (w *groupWatcher) sendLearnerHeartbeats(ctx context.Context) {
-	out := outbox{}
+func (w *groupWatcher) sendLearnerHeartbeats() {
+	out := outbox[raftwire.Heartbeat]{}
 	for r := range w.groups.replicas {
 		term := r.readHeartbeatTerm.Swap(0)
 		if term == 0 {
 			continue
 		}
 		for _, peer := range r.layout().Replicas {
-			if !peer.Voter && !peer.Leaving && !w.health.unreachable(peer.ID) {
-				out.add(r, peer.ID, newLearnerHeartbeatMessage(term))
+			if peer.ID.Node() != r.id.Node() && !peer.Voter && !peer.Leaving && !w.health.unreachable(peer.ID) {
+				out.add(peer.ID.Node(), raftwire.Heartbeat{Route: r.routeTo(peer.ID), Term: term})
 			}
 		}
 	}
-	w.sender.sendOnce(ctx, out)
+	out.send(w.senders)
 }
