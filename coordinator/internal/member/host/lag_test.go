@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -316,14 +317,15 @@ func TestLag_RespondsWithoutProgress(t *testing.T) {
 						time.Sleep(election)
 					}
 				}
-				cfg.Env.InterceptRaft = func(to, _ string, frame []byte, send func([]byte) error) error {
-					if want != catalog.LagNotStoring || to != address(nodeID(victim.Load())) {
+				cfg.Env.InterceptRaft = func(to, service string, frame []byte, send func([]byte) error) error {
+					isRaft := service == protocol.ServiceRaft && raftwire.Type(frame[0]) == raftwire.TypeRaft
+					if !isRaft || want != catalog.LagNotStoring || to != address(nodeID(victim.Load())) {
 						return send(frame)
 					}
 					var batch raftpb.MessageBatch
-					raftpb.MustUnmarshal(&batch, frame)
+					raftpb.MustUnmarshal(&batch, frame[1:])
 					batch.Requests = slices.DeleteFunc(batch.Requests, func(m raftpb.Message) bool { return m.Type == raftpb.Replicate })
-					return send(raftpb.MustMarshal(&batch))
+					return send(append([]byte{frame[0]}, raftpb.MustMarshal(&batch)...))
 				}
 			}
 			leader, follower := cl.startGroup()

@@ -189,11 +189,14 @@ func TestQuiesce_LeaseKeepsGroupAwake(t *testing.T) {
 
 func TestQuiesce_RestartKeepsLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, s := startTracked(t)
+		var unreachable atomic.Uint64
+		c, s := startTracked(t, withUnreachable(&unreachable))
 		c.awaitQuiesced(s, 1)
 		leader, preVotes := c.leader(1), s.preVotes.Load()
 		p := c.other(leader)
 		p.stop()
+		unreachable.Store(uint64(p.id)) // the others learn of the restart only later
+		time.Sleep(election)
 		require.NoError(t, p.start())
 		p.awaitLeader(leader.id)
 		require.Equal(t, preVotes, s.preVotes.Load())
