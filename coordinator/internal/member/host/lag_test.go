@@ -191,7 +191,7 @@ func TestLag_StalledProxy(t *testing.T) {
 				proxy.stall(victim, tc.stall)
 				stopWriting := cl.write(other, election/10)
 				defer stopWriting()
-				if tc.quiesced { // a single entry must be enough
+				if tc.quiesced && !tc.leader { // a single entry must be enough
 					time.Sleep(election / 20)
 					stopWriting()
 				}
@@ -204,15 +204,15 @@ func TestLag_StalledProxy(t *testing.T) {
 				if !tc.leader { // otherwise an election comes first
 					require.LessOrEqual(t, reported, reportedWithin)
 				}
-				result, err := cl.nodes[other].Admin(t.Context(), protocol.AdminRequest{})
-				require.NoError(t, err)
-				require.NotZero(t, lagOf(result.Status, victim).Entries)
-				require.Equal(t, 2, result.Status.Groups[0].Running)
-				problem := result.Status.Members[victim-1].Problem
-				require.NotEmpty(t, problem)
-				if tc.stall.raftOnly {
-					require.Contains(t, problem, "does not respond to the leader")
+				status := cl.nodes[other].Membership()
+				if tc.stall.raftOnly { // otherwise Admin waits for the victim's report, and the stall can end meanwhile
+					result, err := cl.nodes[other].Admin(t.Context(), protocol.AdminRequest{})
+					require.NoError(t, err)
+					status = result.Status
 				}
+				require.NotZero(t, lagOf(status, victim).Entries)
+				require.Equal(t, 2, status.Groups[0].Running)
+				require.Contains(t, status.Members[victim-1].Problem, "does not respond to the leader")
 
 				missed := cl.applied(other)
 				cl.waitFor(func() bool { return cl.applied(victim) >= missed && cl.healthy() })
