@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -317,13 +318,13 @@ func TestLag_RespondsWithoutProgress(t *testing.T) {
 					}
 				}
 				cfg.Env.InterceptRaft = func(to, _ string, frame []byte, send func([]byte) error) error {
-					if want != catalog.LagNotStoring || to != address(nodeID(victim.Load())) {
+					if want != catalog.LagNotStoring || to != address(nodeID(victim.Load())) || raftwire.Type(frame[0]) != raftwire.TypeRaft {
 						return send(frame)
 					}
 					var batch raftpb.MessageBatch
-					raftpb.MustUnmarshal(&batch, frame)
+					raftpb.MustUnmarshal(&batch, frame[1:])
 					batch.Requests = slices.DeleteFunc(batch.Requests, func(m raftpb.Message) bool { return m.Type == raftpb.Replicate })
-					return send(raftpb.MustMarshal(&batch))
+					return send(slices.Concat(frame[:1], raftpb.MustMarshal(&batch)))
 				}
 			}
 			leader, follower := cl.startGroup()
