@@ -192,8 +192,8 @@ func TestLag_StalledProxy(t *testing.T) {
 				proxy.stall(victim, tc.stall)
 				stopWriting := cl.write(other, election/10)
 				defer stopWriting()
-				if tc.quiesced && !tc.leader { // a single entry must be enough
-					time.Sleep(election / 20)
+				if tc.quiesced && !tc.leader { // the first entries must be enough
+					cl.waitFor(func() bool { return cl.applied(other) > 0 })
 					stopWriting()
 				}
 				if tc.restart {
