@@ -26,9 +26,9 @@ import (
 //   - this node has proposed an entry;
 //   - its membership is changing, since a learner cannot wake the voters;
 //   - the leader is unknown, is unreachable, or is this node and lacks a quorum; or
-//   - this node leads and a reachable voter lags, since only heartbeats let it catch up.
-//
-// A node also wakes the groups that it leads when it has replaced a stream; see wakeLedGroups.
+//   - this node leads and a reachable voter lags, since only heartbeats let it catch up. A
+//     stalled stream may have lost its entries, or it may be a former leader that does not know
+//     that it was replaced.
 //
 // A follower's election timer keeps running while it is quiesced, so it campaigns at the first
 // tick after it wakes, unless a message from the leader arrives first:
@@ -177,9 +177,6 @@ func (w *groupWatcher) run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-w.senders.reconnected:
-			w.wakeLedGroups()
-			continue
 		case <-ticker.C:
 		}
 		w.senders.maintain(w.groups.peers())
@@ -211,20 +208,6 @@ func (w *groupWatcher) checkLag(r *replica, watch *groupWatch) bool {
 		r.machine.onChange()
 	}
 	return slices.ContainsFunc(lags, func(l catalog.Lag) bool { return !w.health.unreachable(l.Replica) })
-}
-
-// wakeLedGroups wakes the groups that this node leads. It is called when a stream has been
-// replaced, because the old one may have lost messages:
-//
-//  1. A leads a quiesced group. B and C cannot reach it, and elect B.
-//  2. B's heartbeats to A are lost, and the group quiesces again.
-//  3. The network heals. B has nothing to send, and A still considers itself the leader.
-func (w *groupWatcher) wakeLedGroups() {
-	for r := range w.groups.replicas {
-		if _, leads := r.leader.get(); leads {
-			w.engine.wake(r)
-		}
-	}
 }
 
 // discoverLeaders prompts all leaders to contact this node after it starts. A

@@ -30,8 +30,6 @@ type senders struct {
 	deployment uint64
 	// onLoss is called when frames to an address may have been lost. It must not block.
 	onLoss func(address string)
-	// reconnected is notified when a sender has a stream again after such a loss.
-	reconnected chan struct{}
 
 	ctx     context.Context // canceled by close, under mu
 	cancel  context.CancelFunc
@@ -43,11 +41,10 @@ type senders struct {
 
 func newSenders(cfg Config, onLoss func(address string)) *senders {
 	ss := &senders{
-		cfg:         cfg,
-		deployment:  cfg.deploymentID(),
-		onLoss:      onLoss,
-		reconnected: make(chan struct{}, 1),
-		byAddress:   map[string]*sender{},
+		cfg:        cfg,
+		deployment: cfg.deploymentID(),
+		onLoss:     onLoss,
+		byAddress:  map[string]*sender{},
 	}
 	ss.ctx, ss.cancel = context.WithCancel(context.Background())
 	return ss
@@ -175,7 +172,6 @@ type sender struct {
 	attempts sync.WaitGroup
 	backoff  wait.Backoff
 	nextDial time.Time
-	lost     bool // an attempt has ended
 }
 
 // attempt is a dial and the stream that results from it.
@@ -230,15 +226,14 @@ func (s *sender) connect() *attempt {
 	defer s.mu.Unlock()
 	if s.current == nil && s.ctx.Err() == nil && !time.Now().Before(s.nextDial) {
 		a := &attempt{dialed: make(chan struct{})}
-		afterLoss := s.lost
 		s.current = a
-		s.attempts.Go(func() { s.runAttempt(a, afterLoss) })
+		s.attempts.Go(func() { s.runAttempt(a) })
 	}
 	return s.current
 }
 
 // runAttempt dials, and then waits until the stream ends.
-func (s *sender) runAttempt(a *attempt, afterLoss bool) {
+func (s *sender) runAttempt(a *attempt) {
 	stream, err := s.owner.cfg.Network.DialRaft(s.ctx, s.address, protocol.ServiceRaft)
 	if err != nil {
 		s.endAttempt(0)
@@ -249,9 +244,6 @@ func (s *sender) runAttempt(a *attempt, afterLoss bool) {
 	s.roundTrip.Store(int64(stream.RoundTrip()))
 	a.stream = stream
 	close(a.dialed)
-	if afterLoss {
-		wait.Notify(s.owner.reconnected)
-	}
 
 	// The peer sends only the transport's heartbeats. Receive returns when they stop, even if
 	// every Send still succeeds.
@@ -275,7 +267,6 @@ func (s *sender) endAttempt(lifetime time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.current = nil
-	s.lost = true
 	if lifetime < s.owner.cfg.timing().tick() {
 		s.nextDial = time.Now().Add(s.backoff.Next())
 	} else {

@@ -78,7 +78,6 @@ func TestSender(t *testing.T) {
 		require.Len(t, s.received, 2)
 		require.Equal(t, 1, s.dials())
 		require.Zero(t, s.losses.Load())
-		require.Empty(t, s.reconnected)
 		require.Equal(t, roundTrip, s.roundTrip())
 	})
 
@@ -98,7 +97,6 @@ func TestSender(t *testing.T) {
 		time.Sleep(defaultElection / 2)
 		require.True(t, s.send("delivered"))
 		require.Equal(t, "delivered", string(<-s.received))
-		<-s.reconnected
 	})
 
 	simulate(t, "backs off if every stream ends", func(t *testing.T) {
@@ -122,7 +120,6 @@ func TestSender(t *testing.T) {
 		time.Sleep(9 * time.Second)
 		require.Equal(t, 2, s.dials())
 		require.EqualValues(t, 1, s.losses.Load())
-		require.Len(t, s.reconnected, 1)
 	})
 
 	simulate(t, "does not dial an unreachable peer without a frame", func(t *testing.T) {

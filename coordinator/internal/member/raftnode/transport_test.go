@@ -73,6 +73,7 @@ func TestTransport(t *testing.T) {
 		require.NoError(t, connection.SendMessageBatch(raftpb.MessageBatch{Requests: []raftpb.Message{
 			{Type: raftpb.Heartbeat, ShardID: 2, From: 1, To: 3}, {Type: raftpb.Heartbeat, ShardID: 2, From: 1, To: 3},
 		}}))
+		require.Len(t, received, 1)
 		require.Equal(t, []raftpb.Message{{Type: raftpb.Unreachable, ShardID: 2, From: 3, To: 1}}, (<-received).Requests)
 		_, err = l.GetSnapshotConnection(context.Background(), "c:1")
 		require.ErrorIs(t, err, transport.ErrRefused)
