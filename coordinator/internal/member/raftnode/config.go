@@ -89,6 +89,9 @@ type Config struct {
 	// FS holds Dragonboat's snapshots and metadata files. Package host passes a WaitingFS.
 	// The default is the operating system's file system.
 	FS FS
+
+	// maxRetainedBytes replaces the constant of that name in tests.
+	maxRetainedBytes uint64
 }
 
 // hostID returns a Dragonboat NodeHostID for a node or replica ID. Messages are routed
@@ -178,6 +181,9 @@ func (t timing) requestTimeout() time.Duration { return 2 * t.election }
 // readRetryDelay returns the time between the attempts of a failed read barrier.
 func (t timing) readRetryDelay() time.Duration { return t.election / 10 }
 
+// catchUpIdle returns the duration of catchUpIdleElections.
+func (t timing) catchUpIdle() time.Duration { return catchUpIdleElections * t.election }
+
 // outcomeGrace is how long to wait for Dragonboat to report a timeout. The report
 // can be three ticks late, or never come if a hung disk stops the ticks.
 func (t timing) outcomeGrace() time.Duration { return max(time.Second, 4*t.tick()) }
@@ -214,7 +220,6 @@ func (c Config) hostConfig(events *listener, raft *raftTransport) config.NodeHos
 }
 
 func (c Config) replicaConfig(group statemachine.GroupID, id catalog.ReplicaID) config.Config {
-	entries := c.snapshotEntries(group)
 	return config.Config{
 		ShardID:   uint64(group),
 		ReplicaID: uint64(id),
@@ -228,8 +233,8 @@ func (c Config) replicaConfig(group statemachine.GroupID, id catalog.ReplicaID) 
 		WaitReady:           false,
 		ElectionRTT:         electionTicks,
 		HeartbeatRTT:        heartbeatTicks,
-		SnapshotEntries:     entries,
-		CompactionOverhead:  max(entries/4, 1),
+		SnapshotEntries:     0, // logLimiter requests the snapshots
+		CompactionOverhead:  c.retainedEntries(group),
 		MaxInMemLogSize:     logBytes,
 		// Pebble's own compactions reclaim truncated entries. Forcing one after every
 		// truncation would flush the memtable that all groups share.
@@ -249,4 +254,9 @@ func (c Config) snapshotEntries(group statemachine.GroupID) uint64 {
 	const steps = 16
 	step := (uint64(group)*5 + uint64(c.Node)*3) % steps
 	return max(entries-entries/4+entries/2*step/steps, 1)
+}
+
+// retainedEntries returns the number of applied entries that a snapshot leaves in the log.
+func (c Config) retainedEntries(group statemachine.GroupID) uint64 {
+	return max(c.snapshotEntries(group)/4, 1)
 }

@@ -49,7 +49,6 @@ func TestConfig_ReplicaSettings(t *testing.T) {
 		Quiesce:                true,
 		ElectionRTT:            10,
 		HeartbeatRTT:           1,
-		SnapshotEntries:        cfg.snapshotEntries(3),
 		CompactionOverhead:     cfg.snapshotEntries(3) / 4,
 		MaxInMemLogSize:        256 << 20,
 		DisableAutoCompactions: true,

@@ -43,6 +43,8 @@ type messageRules struct {
 	tieBreaker *tieBreaker
 	onRollback func(error)
 	rolledBack atomic.Bool
+	// startCatchUp is catchUpSender.start. newRaftTransport sets it.
+	startCatchUp func(*replica, *follower)
 
 	pings     chan ping     // read by latencyMonitor
 	suspected chan struct{} // wakes failoverLoop after a suspicion has arrived
@@ -83,7 +85,42 @@ func (mr *messageRules) outgoing(messages []raftpb.Message) []raftpb.Message {
 			messages = append(messages, newTimeoutNowMessage(m.ShardID, m.From, m.To, m.Term))
 		}
 	}
-	return messages
+	kept := messages[:0]
+	for i := range messages {
+		if mr.limitBacklog(&messages[i]) {
+			kept = append(kept, messages[i])
+		}
+	}
+	clear(messages[len(kept):])
+	return kept
+}
+
+// limitBacklog keeps a follower's backlog off Raft's stream; see follower.go. It may remove entries
+// from m, and reports whether m is still to be sent. It must follow clampCommit, because no rule
+// applies to the catch-up stream.
+func (mr *messageRules) limitBacklog(m *raftpb.Message) bool {
+	if m.Type != raftpb.Replicate {
+		return true
+	}
+	r := mr.groups.find(m.ShardID, m.From)
+	if r == nil {
+		return true
+	}
+	f := r.followers.get(catalog.ReplicaID(m.To), m.Term)
+	if f == nil {
+		return true
+	}
+	switch f.route(m, timing{mr.election}.catchUpIdle()) {
+	case routeRaft:
+		return true
+	case routeStartCatchUp:
+		mr.startCatchUp(r, f)
+	case routeDrop:
+		// Otherwise Dragonboat would go on to read and send the rest of the log.
+		mr.reportUnreachable(m.ShardID, m.To)
+	case routeCatchUp:
+	}
+	return false
 }
 
 // maxPreVoteDelayElections is how long a slow node withholds its PreVote requests, in
@@ -270,6 +307,8 @@ func (mr *messageRules) withhold(m raftpb.Message) bool {
 	case m.Type == raftpb.Replicate:
 		recordFirstCommit(r, &m)
 		return false
+	case m.Type == raftpb.ReplicateResp, m.Type == raftpb.HeartbeatResp:
+		return !mr.trackFollower(r, &m)
 	case m.Type == raftpb.Heartbeat:
 		return mr.detectRollback(r, m) // SAFETY
 	case m.Type == raftpb.TimeoutNow:
@@ -280,6 +319,20 @@ func (mr *messageRules) withhold(m raftpb.Message) bool {
 		return mr.justQuiesced(r)
 	}
 	return false
+}
+
+// trackFollower passes a response to r's record of its sender, and reports whether Dragonboat may
+// receive it.
+func (mr *messageRules) trackFollower(r *replica, m *raftpb.Message) bool {
+	f := r.followers.find(catalog.ReplicaID(m.From), m.Term)
+	if f == nil {
+		return true
+	}
+	if m.Type == raftpb.HeartbeatResp {
+		return f.acceptHeartbeatResp(timing{mr.election}.tick())
+	}
+	f.recordResponse(m)
+	return true
 }
 
 // incomingChunk checks a snapshot chunk from a peer. It returns the replica that may store
@@ -543,6 +596,16 @@ func (o outbox) add(from *replica, to catalog.ReplicaID, m raftpb.Message) {
 // pending read.
 func newDiscoveryMessage() raftpb.Message {
 	return raftpb.Message{Type: raftpb.ReadIndex, Hint: 1 + rand.Uint64N(1<<63), HintHigh: 1 + rand.Uint64N(1<<63)}
+}
+
+// newProbeMessage returns a Replicate message without entries that follows those of m. The recipient
+// acknowledges it if it has m's entries, and rejects it otherwise.
+func newProbeMessage(m *raftpb.Message) raftpb.Message {
+	probe := *m
+	probe.LogIndex = lastEntry(m).Index
+	probe.LogTerm = lastEntry(m).Term
+	probe.Entries = nil
+	return probe
 }
 
 // newLearnerHeartbeatMessage returns a heartbeat that commits nothing and confirms no read.

@@ -78,6 +78,9 @@ func (n *Node) open() error {
 	if err := prepareDirectory(cfg); err != nil {
 		return err
 	}
+	if err := removeSpoolFiles(cfg.Dir); err != nil {
+		return err
+	}
 
 	events := newListener(n.groups)
 	rules := newMessageRules(cfg, n.groups, n.health)
@@ -104,7 +107,7 @@ func (n *Node) open() error {
 	}
 	n.disk = newDiskMonitor(n)
 	watcher := &groupWatcher{groups: n.groups, engine: engine, health: n.health, election: cfg.ElectionTimeout, sender: sender}
-	limiter := &logLimiter{groups: n.groups, engine: engine, store: logs.store, timing: cfg.timing(), log: cfg.Logger}
+	limiter := &logLimiter{groups: n.groups, engine: engine, store: logs.store, cfg: cfg}
 	latency := newLatencyMonitor(n, logs.writes, rules.pings, sender)
 	if err := n.Update(cfg.Catalog); err != nil {
 		return errors.Join(err, n.Close())

@@ -36,6 +36,7 @@ type replica struct {
 	machine     *stateMachine
 	leader      *leaderView
 	detector    *lockedDetector
+	followers   followerTable
 	transfer    transferState
 	quiescence  quiescence
 	firstCommit firstCommit
@@ -44,6 +45,8 @@ type replica struct {
 	// readHeartbeatTerm is the term in which this replica last sent a heartbeat for a read,
 	// or 0 if it has sent none since sendLearnerHeartbeats last ran.
 	readHeartbeatTerm atomic.Uint64
+	// snapshotAfter is the applied index above which logLimiter must check the number of entries.
+	snapshotAfter atomic.Uint64
 	// saved is the term and commit index in the log store, or nil if it has none.
 	saved atomic.Pointer[raftpb.State]
 }
@@ -82,8 +85,13 @@ func openReplica(ctx context.Context, cfg Config, slot *groupSlot, id catalog.Re
 			cancel()
 		},
 		wakeLeaderLoop: r.wakeLeaderLoop,
-		verified:       make(chan struct{}),
-		proposer:       &lockedProposer{clock: cfg.Clock, expiry: expiry.New(cfg.timing().requestTimeout())},
+		onApplied: func(index uint64) {
+			if index > r.snapshotAfter.Load() {
+				wait.Notify(slot.snapshotDue)
+			}
+		},
+		verified: make(chan struct{}),
+		proposer: &lockedProposer{clock: cfg.Clock, expiry: expiry.New(cfg.timing().requestTimeout())},
 	}
 	r.machine.setMachine(machine)
 	return r, nil
@@ -93,6 +101,7 @@ func openReplica(ctx context.Context, cfg Config, slot *groupSlot, id catalog.Re
 func (r *replica) setLeader(leader catalog.ReplicaID, term uint64) {
 	r.transfer.proposalsPaused.Store(false)
 	r.leader.set(leader, term)
+	r.followers.setTerm(term)
 	r.counters.leaderChanges.Add(1)
 	r.machine.onChange()
 	r.wakeLeaderLoop()
@@ -115,6 +124,8 @@ type groupSlot struct {
 	notifier notifier
 	assigned atomic.Pointer[catalog.Group]
 	replica  atomic.Pointer[replica] // nil if this node has none
+	// snapshotDue wakes logLimiter. All groups share it.
+	snapshotDue chan struct{}
 }
 
 // layout returns the group's entry in the catalog. During a change it can lag behind
@@ -136,9 +147,10 @@ func (g *groupSlot) voterOn(node statemachine.NodeID) (id catalog.ReplicaID, ok 
 type groupTable []*groupSlot
 
 func newGroupTable(cfg Config) (gs groupTable) {
+	snapshotDue := make(chan struct{}, 1)
 	for i := range cfg.Catalog.Groups {
 		group := statemachine.GroupID(i + 1)
-		slot := &groupSlot{group: group}
+		slot := &groupSlot{group: group, snapshotDue: snapshotDue}
 		slot.notifier.subscribers = fanout.New[protocol.Sink]()
 		slot.assigned.Store(&cfg.Catalog.Groups[i])
 		gs = append(gs, slot)

@@ -2,28 +2,282 @@ package raftnode
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"time"
 
 	"github.com/lni/dragonboat/v4/raftio"
 	"github.com/lni/dragonboat/v4/raftpb"
 
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
 
-// GetSnapshotConnection implements raftio.ITransport.
-func (t *raftTransport) GetSnapshotConnection(ctx context.Context, target string) (raftio.ISnapshotConnection, error) {
-	out, err := t.dial(ctx, target, protocol.ServiceSnapshot)
+// Dragonboat considers a snapshot delivered when SendChunk has returned for its last chunk. If that
+// only meant that the chunk was queued:
+//
+//  1. Leader A's last chunk enters a socket buffer that takes seconds to drain.
+//  2. A sends follower C the entries after the snapshot. They arrive first, and C rejects them.
+//  3. A sends another snapshot.
+//
+// So the last SendChunk returns only when C has acknowledged that it has stored the snapshot.
+//
+// The earlier calls write their chunks to a spool file instead of the network. Dragonboat produces
+// chunks on one of a few workers, which also truncate logs and install snapshots for all groups, and
+// a group produces one snapshot at a time. A slow link would hold up all of that, and keep 14 MiB
+// of chunks in memory for each worker.
+
+const (
+	// spoolPrefix begins the names of the spool files in Config.Dir. No host name contains a "+".
+	spoolPrefix = "snapshot+"
+	// maxSnapshotsPerPeer is the number of snapshots that a node sends to one peer at a time. Each
+	// holds a chunk of 2 MiB in memory, and takes a share of the link from Raft's stream.
+	maxSnapshotsPerPeer = 2
+)
+
+// removeSpoolFiles removes the files that a crash has left in dir.
+func removeSpoolFiles(dir string) error {
+	entries, err := os.ReadDir(dir)
 	if err != nil {
-		return nil, err
+		return fmt.Errorf("raftnode: read directory: %w", err)
 	}
-	return out, nil
+	for _, entry := range entries {
+		if !strings.HasPrefix(entry.Name(), spoolPrefix) {
+			continue
+		}
+		if err := os.Remove(filepath.Join(dir, entry.Name())); err != nil {
+			return fmt.Errorf("raftnode: remove unsent snapshot: %w", err)
+		}
+	}
+	return nil
 }
 
-// SendChunk implements raftio.ISnapshotConnection.
-func (o *outbound) SendChunk(chunk raftpb.Chunk) error { return o.send(&chunk) }
+// snapshotSender holds what the outgoing snapshots of a node share.
+type snapshotSender struct {
+	network   Network
+	intercept func(address, service string, frame []byte, send func([]byte) error) error
+	resolve   func(statemachine.NodeID) (string, error)
+	groups    groupTable
+	dir       string
+	timing    timing
+	log       *slog.Logger
 
-func (i *inbound) receiveChunk(from transport.Identity, frame []byte) error {
+	slots sync.Map // statemachine.NodeID to a semaphore of maxSnapshotsPerPeer
+}
+
+func newSnapshotSender(cfg Config, groups groupTable) *snapshotSender {
+	return &snapshotSender{
+		network:   cfg.Network,
+		intercept: cfg.Intercept,
+		resolve:   cfg.Resolve,
+		groups:    groups,
+		dir:       cfg.Dir,
+		timing:    cfg.timing(),
+		log:       cfg.Logger,
+	}
+}
+
+// GetSnapshotConnection implements raftio.ITransport. The connection dials after the last chunk.
+func (t *raftTransport) GetSnapshotConnection(context.Context, string) (raftio.ISnapshotConnection, error) {
+	return &outgoingSnapshot{sender: t.snapshots}, nil
+}
+
+// outgoingSnapshot is one attempt to send a snapshot. It is not safe for concurrent use.
+type outgoingSnapshot struct {
+	sender *snapshotSender
+
+	// The first chunk sets either these fields, or running, or none if the replica does not lead.
+	replica  *replica
+	follower *follower
+	spool    *os.File
+	// running is closed at the end of an earlier attempt for the same follower.
+	running <-chan struct{}
+
+	frames []int // sizes of the encoded chunks in spool
+	buffer []byte
+	err    error // the first failure
+	stored bool  // the follower has acknowledged the snapshot
+}
+
+// SendChunk implements raftio.ISnapshotConnection. For the last chunk, it blocks until the follower
+// has stored the snapshot or the transfer has failed.
+//
+// It returns no error. After one, Dragonboat would drop the messages of all groups for the peer,
+// including heartbeats, for up to 1.5 s. It learns of a failure when the follower rejects the next
+// entries, and then sends another snapshot.
+func (o *outgoingSnapshot) SendChunk(chunk raftpb.Chunk) error {
+	if chunk.ChunkId == 0 {
+		o.begin(&chunk)
+	}
+	if o.follower != nil && o.err == nil {
+		o.err = o.write(&chunk)
+	}
+	switch {
+	case !chunk.IsLastChunk():
+	case o.running != nil:
+		<-o.running
+	case o.follower != nil:
+		o.finish()
+	}
+	return nil
+}
+
+// begin starts a transfer, unless one is running. Dragonboat's reports of success name no snapshot
+// and are delayed, so it can take the report of an earlier transfer for that of the running one.
+func (o *outgoingSnapshot) begin(first *raftpb.Chunk) {
+	r := o.sender.groups.find(first.ShardID, first.From)
+	if r == nil {
+		return
+	}
+	leader, leads := r.leader.get()
+	if !leads {
+		return
+	}
+	f := r.followers.get(catalog.ReplicaID(first.ReplicaID), leader.Term)
+	if f == nil {
+		return
+	}
+	o.running = f.beginSnapshot()
+	if o.running != nil {
+		return
+	}
+	o.replica = r
+	o.follower = f
+	o.spool, o.err = os.CreateTemp(o.sender.dir, spoolPrefix)
+}
+
+// write appends a chunk to the spool file.
+func (o *outgoingSnapshot) write(chunk *raftpb.Chunk) error {
+	frame := o.frame(chunk.Size())
+	size, err := chunk.MarshalTo(frame)
+	if err != nil {
+		return fmt.Errorf("encode chunk: %w", err)
+	}
+	o.frames = append(o.frames, size)
+	_, err = o.spool.Write(frame[:size])
+	return err
+}
+
+// frame returns a buffer of the given size, which is valid until the next call.
+func (o *outgoingSnapshot) frame(size int) []byte {
+	if cap(o.buffer) < size {
+		o.buffer = make([]byte, size)
+	}
+	return o.buffer[:size]
+}
+
+// finish sends the spool file and logs the result.
+func (o *outgoingSnapshot) finish() {
+	ctx, cancel := transferContext(o.replica, o.follower)
+	defer cancel()
+	o.buffer = nil // the transfer may have to wait for others
+	start := time.Now()
+	if o.err == nil {
+		o.err = o.transfer(ctx)
+	}
+	o.stored = o.err == nil
+
+	bytes := 0
+	for _, size := range o.frames {
+		bytes += size
+	}
+	log := o.sender.log.With("group", o.replica.group, "member", o.follower.id.Node(), "bytes", bytes, "duration", time.Since(start))
+	switch {
+	case o.stored:
+		log.Info("sent snapshot")
+	case ctx.Err() == nil:
+		log.Warn("cannot send snapshot", "cause", o.err)
+	}
+}
+
+// transfer sends the spool file and waits for the acknowledgment. It has no time limit, because
+// the stream breaks if the follower stops responding.
+func (o *outgoingSnapshot) transfer(ctx context.Context) error {
+	node := o.follower.id.Node()
+	stored, _ := o.sender.slots.LoadOrStore(node, make(chan struct{}, maxSnapshotsPerPeer))
+	slots := stored.(chan struct{})
+	select {
+	case slots <- struct{}{}:
+		defer func() { <-slots }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+
+	address, err := o.sender.resolve(node)
+	if err != nil {
+		return err
+	}
+	stream, err := o.sender.network.DialRaft(ctx, address, protocol.ServiceSnapshot)
+	if err != nil {
+		return err
+	}
+	stream.CloseOnDone(ctx)
+	defer stream.Close()
+	// Only Receive notices a silent peer, so it must run while the chunks are being sent.
+	acknowledged := make(chan error, 1)
+	go func() {
+		_, err := stream.Receive(0)
+		acknowledged <- err
+	}()
+	if err := o.sendFrames(stream, address); err != nil {
+		stream.Close()
+		<-acknowledged
+		return err
+	}
+	err = <-acknowledged
+	if errors.Is(err, io.EOF) {
+		return fmt.Errorf("the member closed the stream without storing the snapshot; see its log: %w", err)
+	}
+	return err
+}
+
+func (o *outgoingSnapshot) sendFrames(stream *transport.Stream, address string) error {
+	var offset int64
+	for _, size := range o.frames {
+		frame := o.frame(size)
+		_, err := o.spool.ReadAt(frame, offset)
+		if err != nil {
+			return err
+		}
+		offset += int64(size)
+		if o.sender.intercept != nil {
+			err = o.sender.intercept(address, protocol.ServiceSnapshot, frame, stream.Send)
+		} else {
+			err = stream.Send(frame)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Close implements raftio.ISnapshotConnection.
+func (o *outgoingSnapshot) Close() {
+	if o.spool != nil {
+		_ = o.spool.Close()
+		_ = os.Remove(o.spool.Name()) // otherwise the next Open removes it
+	}
+	switch {
+	case o.stored:
+		o.follower.endSnapshot(o.sender.timing.catchUpIdle())
+	case o.follower != nil:
+		o.follower.endSnapshot(0)
+	}
+}
+
+// receiveChunk passes a chunk to Dragonboat. After the last one, Dragonboat has synced the snapshot
+// and queued it for the replica ahead of all later messages. receiveChunk then calls reply with the
+// acknowledgment, which is an empty frame.
+func (i *inbound) receiveChunk(from transport.Identity, frame []byte, reply func([]byte) error) error {
 	var chunk raftpb.Chunk
 	if err := catchPanic(func() error { return chunk.Unmarshal(frame) }); err != nil {
 		return fmt.Errorf("%w: from %s: %w", errInvalidMessage, from, err)
@@ -38,6 +292,9 @@ func (i *inbound) receiveChunk(from transport.Identity, frame []byte) error {
 	defer r.receiving.leave()
 	if !i.chunks(chunk) {
 		return fmt.Errorf("raftnode: from %s: snapshot chunk rejected", from)
+	}
+	if chunk.IsLastChunk() {
+		return reply(nil)
 	}
 	return nil
 }

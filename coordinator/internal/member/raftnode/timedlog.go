@@ -1,6 +1,7 @@
 package raftnode
 
 import (
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -67,6 +68,21 @@ func (t timedLog) SaveRaftState(updates []raftpb.Update, worker uint64) error {
 	}
 	t.groups.observeSaved(updates)
 	return nil
+}
+
+// IterateEntries implements raftio.ILogDB. It stops after catchUpBytes, where Dragonboat would read
+// up to 64 MiB for one message.
+func (t timedLog) IterateEntries(entries []raftpb.Entry, size, group, replica, low, high, maxSize uint64) ([]raftpb.Entry, uint64, error) {
+	limit := maxSize
+	if maxSize != math.MaxUint64 { // that value asks for all entries
+		limit = min(maxSize, catchUpBytes)
+	}
+	entries, size, err := t.ILogDB.IterateEntries(entries, size, group, replica, low, high, limit)
+	if size > limit && uint64(len(entries)) < high-low {
+		// Dragonboat takes missing entries for a gap in the log unless the size exceeds its own limit.
+		size = max(size, maxSize+1)
+	}
+	return entries, size, err
 }
 
 // slowWriteTicks is the duration above which a log write is followed by extra heartbeats;

@@ -33,6 +33,8 @@ type raftTransport struct {
 	election  time.Duration
 	rules     *messageRules
 	pool      *linkPool
+	snapshots *snapshotSender
+	catchUp   *catchUpSender
 	inbound   *inbound // set by Create
 }
 
@@ -46,13 +48,17 @@ func newRaftTransport(cfg Config, groups groupTable, rules *messageRules) *raftT
 		}
 		return false
 	}
-	return &raftTransport{
+	t := &raftTransport{
 		network:   cfg.Network,
 		intercept: cfg.Intercept,
 		election:  cfg.ElectionTimeout,
 		rules:     rules,
 		pool:      newLinkPool(isMemberAddress),
+		snapshots: newSnapshotSender(cfg, groups),
 	}
+	t.catchUp = &catchUpSender{transport: t, resolve: cfg.Resolve, timing: cfg.timing(), log: cfg.Logger}
+	rules.startCatchUp = t.catchUp.start
+	return t
 }
 
 var (
@@ -81,6 +87,7 @@ func (t *raftTransport) Start() error {
 // Close waits until no more messages are being received. Dragonboat has already
 // closed all connections.
 func (t *raftTransport) Close() error {
+	t.catchUp.running.Wait()
 	t.pool.close()
 	t.network.HandleRaft(nil)
 	t.rules.tieBreaker.close()
@@ -127,7 +134,7 @@ var errInvalidMessage = errors.New("raftnode: invalid message")
 
 func (i *inbound) receive(stream *transport.Stream, service string, frame []byte) error {
 	if service == protocol.ServiceSnapshot {
-		return i.receiveChunk(stream.Peer(), frame)
+		return i.receiveChunk(stream.Peer(), frame, stream.Send)
 	}
 	return i.receiveMessages(stream.Peer(), frame)
 }

@@ -31,36 +31,24 @@ func TestTransport(t *testing.T) {
 		return joined
 	}
 	received := make(chan raftpb.MessageBatch, 1)
-	chunks := make(chan raftpb.Chunk, 1)
 	resolve := func(node statemachine.NodeID) (string, error) { return string(rune('a'+node-1)) + ":1", nil }
 	create := func(node statemachine.NodeID, address string) raftio.ITransport {
 		cfg := Config{Network: join(node, address), Address: address, Node: node, Resolve: resolve, ElectionTimeout: testTimeout}
 		return newTestTransport(cfg, idleGroups(2)).Create(config.NodeHostConfig{RaftAddress: address},
 			func(b raftpb.MessageBatch) { received <- b },
-			func(c raftpb.Chunk) bool {
-				select {
-				case chunks <- c:
-				default:
-				}
-				return true
-			})
+			nil)
 	}
 	l, two := create(1, "a:1"), create(2, "b:1")
 	require.NotEmpty(t, l.Name())
 	require.NoError(t, l.Close(), "Dragonboat calls Close after a failed Start")
 	require.NoError(t, l.Start())
 
-	t.Run("delivers messages and chunks", func(t *testing.T) {
+	t.Run("delivers messages", func(t *testing.T) {
 		connection, err := two.GetConnection(context.Background(), "a:1")
 		require.NoError(t, err)
 		defer connection.Close()
 		require.NoError(t, connection.SendMessageBatch(raftpb.MessageBatch{DeploymentId: 1, Requests: []raftpb.Message{heartbeat()}}))
 		require.Equal(t, []raftpb.Message{heartbeat()}, (<-received).Requests)
-		snapshot, err := two.GetSnapshotConnection(context.Background(), "a:1")
-		require.NoError(t, err)
-		defer snapshot.Close()
-		require.NoError(t, snapshot.SendChunk(raftpb.Chunk{ShardID: 1, ReplicaID: 1, From: 2}))
-		require.EqualValues(t, 1, (<-chunks).ShardID)
 	})
 
 	t.Run("reports an unreachable peer", func(t *testing.T) {
@@ -72,30 +60,6 @@ func TestTransport(t *testing.T) {
 			{Type: raftpb.Heartbeat, ShardID: 2, From: 1, To: 3}, {Type: raftpb.Heartbeat, ShardID: 2, From: 1, To: 3},
 		}}))
 		require.Equal(t, []raftpb.Message{{Type: raftpb.Unreachable, ShardID: 2, From: 3, To: 1}}, (<-received).Requests)
-		_, err = l.GetSnapshotConnection(context.Background(), "c:1")
-		require.ErrorIs(t, err, transport.ErrRefused)
-		require.ErrorContains(t, err, "c:1")
-	})
-
-	t.Run("context cancels a snapshot dial", func(t *testing.T) {
-		network.BlackHole("a:1", "d:1")
-		ctx, cancel := context.WithCancel(context.Background())
-		cancel()
-		_, err := l.GetSnapshotConnection(ctx, "d:1")
-		require.ErrorIs(t, err, context.Canceled)
-	})
-
-	t.Run("context closes a snapshot connection", func(t *testing.T) {
-		ctx, cancel := context.WithCancel(context.Background())
-		snapshot, err := two.GetSnapshotConnection(ctx, "a:1")
-		require.NoError(t, err)
-		defer snapshot.Close()
-		cancel()
-		for end := time.Now().Add(testTimeout); err == nil; { // the close is asynchronous
-			require.Less(t, time.Now(), end)
-			err = snapshot.SendChunk(raftpb.Chunk{ShardID: 1, ReplicaID: 1, From: 2})
-		}
-		require.ErrorIs(t, err, transport.ErrClosed)
 	})
 
 	require.NoError(t, l.Close())
@@ -309,7 +273,7 @@ func FuzzInbound(f *testing.F) {
 				require.NoError(t, c.rules.checkRoute(node2, m.ShardID, m.From, m.To))
 			}
 		}
-		_ = c.receiveChunk(node2, frame)
+		_ = c.receiveChunk(node2, frame, noReply)
 		for _, chunk := range c.snapshots {
 			require.NoError(t, c.rules.checkRoute(node2, chunk.ShardID, chunk.From, chunk.ReplicaID))
 		}
@@ -321,7 +285,7 @@ func TestInbound_Chunks(t *testing.T) {
 	receive := func(c *testInbound, chunk raftpb.Chunk) error {
 		frame, err := chunk.Marshal()
 		require.NoError(t, err)
-		return c.receiveChunk(node2, frame)
+		return c.receiveChunk(node2, frame, noReply)
 	}
 
 	t.Run("valid", func(t *testing.T) {
@@ -361,7 +325,7 @@ func TestInbound_Chunks(t *testing.T) {
 	})
 
 	t.Run("corrupt frame", func(t *testing.T) {
-		require.ErrorIs(t, newTestInbound().receiveChunk(node2, []byte{0xff, 0xff}), errInvalidMessage)
+		require.ErrorIs(t, newTestInbound().receiveChunk(node2, []byte{0xff, 0xff}, noReply), errInvalidMessage)
 	})
 }
 

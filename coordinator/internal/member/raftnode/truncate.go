@@ -1,8 +1,9 @@
 package raftnode
 
 import (
+	"cmp"
 	"context"
-	"log/slog"
+	"math"
 	"slices"
 	"sort"
 	"sync"
@@ -13,22 +14,31 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftlog"
 )
 
-// Dragonboat truncates a log after a fixed number of entries, but their sizes differ by a factor
+// A log is truncated after a fixed number of entries, but their sizes differ by a factor
 // of thousands. These limits apply to the logs of all groups together.
 const (
 	busyLogBytes = 32 << 20
 	// idleLogBytes applies once no memtable has filled for logIdleTime.
 	idleLogBytes = 4 << 20
 	logIdleTime  = 5 * time.Second
+	// maxRetainedBytes limits the additional entries that followers need to catch up.
+	maxRetainedBytes = 256 << 20
 )
 
-// logLimiter bounds the size of the log store.
+// logLimiter truncates the logs, by requesting snapshots.
+//
+// Dragonboat could do that by the number of entries, but it would ignore the followers:
+//
+//  1. Leader A sends follower C a snapshot at index 100,000, which takes a minute.
+//  2. Meanwhile A applies 30,000 entries, and truncates its log at index 125,000.
+//  3. C installs the snapshot. It needs entry 100,001, so A sends another snapshot, and so on.
+//
+// logLimiter retains the entries that a follower needs while it is catching up.
 type logLimiter struct {
 	groups groupTable
 	engine *engine
 	store  *raftlog.Store
-	timing timing
-	log    *slog.Logger
+	cfg    Config
 }
 
 // run truncates the logs as needed until ctx ends. It uses no timer while the store does
@@ -43,44 +53,123 @@ func (l *logLimiter) run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
+		case <-l.groups[0].snapshotDue:
+			for r := range l.groups.replicas {
+				l.limitEntries(r)
+			}
 		case <-l.store.Flushed():
 			l.truncateLogs(ctx, busyLogBytes)
 			truncated = false
 			timer.Reset(logIdleTime)
 		case <-timer.C:
 			if !truncated {
-				l.truncateLogs(ctx, idleLogBytes)
-				truncated = true
-				timer.Reset(l.timing.election) // Dragonboat removes the entries at its next tick
+				retaining := l.truncateLogs(ctx, idleLogBytes)
+				truncated = !retaining
+				timer.Reset(l.cfg.ElectionTimeout) // Dragonboat removes the entries at its next tick
 			} else if err := l.store.Reclaim(); err != nil {
-				l.log.Warn("cannot reclaim log space", "cause", err)
+				l.cfg.Logger.Warn("cannot reclaim log space", "cause", err)
 			}
 		}
 	}
 }
 
-// truncateLogs shrinks the logs to about half of limit if they exceed it. Each log keeps the
-// same fraction of its bytes, so that followers which are slightly behind need no snapshot.
-func (l *logLimiter) truncateLogs(ctx context.Context, limit uint64) {
-	replicas := slices.Collect(l.groups.replicas)
-	sizeFrom := func(r *replica, index uint64) uint64 {
-		return l.store.DiskUsage(uint64(r.group), uint64(r.id), index)
-	}
-	var total uint64
-	for _, r := range replicas {
-		first, _ := r.raftLog.GetRange()
-		total += sizeFrom(r, first)
-	}
-	if total <= limit {
+// limitEntries requests a snapshot if r has applied Config.SnapshotEntries entries since the last
+// one. It does not wait for the snapshot.
+func (l *logLimiter) limitEntries(r *replica) {
+	applied := r.counters.applied.Load()
+	if applied <= r.snapshotAfter.Load() {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, l.timing.requestTimeout()) // a stalled group must not hold up the others
+	interval := l.cfg.snapshotEntries(r.group)
+	retained := l.cfg.retainedEntries(r.group)
+	// A restart, an installed snapshot or truncateLogs may have left a short log.
+	first, _ := r.raftLog.GetRange()
+	if due := first - 1 + retained + interval; applied <= due {
+		r.snapshotAfter.Store(due)
+		return
+	}
+	index := applied - retained
+	if needed, ok := r.followers.retainAfter(); ok {
+		index = min(index, needed)
+	}
+	option := dragonboat.SnapshotOption{OverrideCompactionOverhead: true, CompactionIndex: index}
+	if index < first {
+		option = dragonboat.SnapshotOption{OverrideCompactionOverhead: true, CompactionOverhead: math.MaxUint64}
+	}
+	err := l.engine.call(func(host *dragonboat.NodeHost) error {
+		_, err := host.RequestSnapshot(uint64(r.group), option, l.cfg.timing().requestTimeout())
+		return err
+	})
+	if err == nil { // otherwise the next entry repeats the request
+		r.snapshotAfter.Store(applied + interval)
+	}
+}
+
+// sizeFrom estimates the size of r's entries from index on.
+func (l *logLimiter) sizeFrom(r *replica, index uint64) uint64 {
+	return l.store.DiskUsage(uint64(r.group), uint64(r.id), index)
+}
+
+// retainedLogs returns the index after which each log must be retained for followers, if any.
+//
+// A follower never catches up if its link is slower than the writes. When the retained entries
+// exceed maxRetainedBytes, the group with the most gives up its transfers, and its log is truncated.
+func (l *logLimiter) retainedLogs(replicas []*replica) map[*replica]uint64 {
+	indexes := map[*replica]uint64{}
+	var total, largestSize uint64
+	var largest *replica
+	for _, r := range replicas {
+		index, ok := r.followers.retainAfter()
+		if !ok {
+			continue
+		}
+		indexes[r] = index
+		first, _ := r.raftLog.GetRange()
+		size := l.sizeFrom(r, max(first, index+1))
+		total += size
+		if size > largestSize {
+			largest = r
+			largestSize = size
+		}
+	}
+	if total > cmp.Or(l.cfg.maxRetainedBytes, maxRetainedBytes) {
+		l.cfg.Logger.Warn("a follower cannot catch up, because its link or disk is slower than the writes",
+			"group", largest.group, "retained_bytes", largestSize)
+		largest.followers.reset()
+		delete(indexes, largest)
+	}
+	return indexes
+}
+
+// truncateLogs shrinks the logs to about half of limit if they exceed it. Each log keeps the
+// same fraction of its bytes, so that followers which are slightly behind need no snapshot.
+//
+// The entries that are retained for followers remain, and do not count toward the limit.
+// truncateLogs reports whether there are any.
+func (l *logLimiter) truncateLogs(ctx context.Context, limit uint64) (retaining bool) {
+	replicas := slices.Collect(l.groups.replicas)
+	retained := l.retainedLogs(replicas)
+	sizes := make([]uint64, len(replicas)) // without the retained entries
+	var total uint64
+	for i, r := range replicas {
+		first, _ := r.raftLog.GetRange()
+		sizes[i] = l.sizeFrom(r, first)
+		if index, ok := retained[r]; ok {
+			sizes[i] -= min(sizes[i], l.sizeFrom(r, max(first, index+1)))
+		}
+		total += sizes[i]
+	}
+	retaining = len(retained) > 0
+	if total <= limit {
+		return retaining
+	}
+	ctx, cancel := context.WithTimeout(ctx, l.cfg.timing().requestTimeout()) // a stalled group must not hold up the others
 	defer cancel()
 	var wg sync.WaitGroup // concurrent snapshots share one pebblestore flush
 	defer wg.Wait()
-	for _, r := range replicas {
+	for i, r := range replicas {
 		first, _ := r.raftLog.GetRange()
-		size := sizeFrom(r, first)
+		size := sizes[i]
 		applied := r.counters.applied.Load()
 		// Skip a log that has no applied entry to remove. Also skip logs so small that all
 		// of them together hold less than a quarter of the limit.
@@ -90,7 +179,13 @@ func (l *logLimiter) truncateLogs(ctx context.Context, limit uint64) {
 		keep := size * (limit / 2) / total
 		// Find the lowest index after which at most keep bytes remain. It must be below the
 		// applied index, at which the snapshot is taken.
-		index := first + uint64(sort.Search(int(applied-first-1), func(i int) bool { return sizeFrom(r, first+uint64(i)+1) <= keep }))
+		index := first + uint64(sort.Search(int(applied-first-1), func(i int) bool { return l.sizeFrom(r, first+uint64(i)+1) <= keep }))
+		if needed, ok := retained[r]; ok {
+			index = min(index, needed)
+		}
+		if index < first {
+			continue
+		}
 		wg.Go(func() {
 			// A failed request is repeated after the log store's next flush.
 			_ = l.engine.call(func(host *dragonboat.NodeHost) error {
@@ -99,4 +194,5 @@ func (l *logLimiter) truncateLogs(ctx context.Context, limit uint64) {
 			})
 		})
 	}
+	return retaining
 }

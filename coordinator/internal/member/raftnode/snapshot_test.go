@@ -1,0 +1,491 @@
+package raftnode
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/lni/dragonboat/v4/raftpb"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+const (
+	mebibyte = 1 << 20
+	megabit  = 1_000_000 / 8 // bytes per second at 1 Mbit/s
+)
+
+func noReply([]byte) error { return nil }
+
+// slowCluster is a cluster in which node 1 leads all groups, and node 3 is behind a slow link.
+type slowCluster struct {
+	*cluster
+	leader, slow *peer
+
+	transfers atomic.Int64 // snapshot transfers to slow that have begun
+	campaigns atomic.Int64 // PreVote requests since limit was called
+}
+
+// startSlow starts a cluster with socket buffers as large as real ones can be.
+func startSlow(t *testing.T, options ...option) *slowCluster {
+	c := &slowCluster{}
+	count := withConfig(func(cfg *Config) {
+		messages := tap(func(m raftpb.Message, _ func()) bool {
+			if m.Type == raftpb.RequestPreVote {
+				c.campaigns.Add(1)
+			}
+			return false
+		})
+		cfg.Intercept = func(address, service string, frame []byte, send func([]byte) error) error {
+			if service == protocol.ServiceSnapshot && address == c.address(3) {
+				var chunk raftpb.Chunk
+				raftpb.MustUnmarshal(&chunk, frame)
+				if chunk.ChunkId == 0 {
+					c.transfers.Add(1)
+				}
+			}
+			return messages.intercept(address, service, frame, send)
+		}
+	})
+	c.cluster = newCluster(t, 3, append(options, count)...)
+	c.network.SetBuffer(4 * mebibyte)
+	for _, id := range c.members {
+		require.NoError(t, c.peers[id].start())
+	}
+	c.leader = c.peers[1]
+	c.slow = c.peers[3]
+	for group := range c.eachGroup {
+		if c.voters == len(c.members) {
+			c.transfer(group, c.leader)
+		}
+		c.leader.acquire(group, "keeps the group awake", time.Hour)
+	}
+	return c
+}
+
+func (c *slowCluster) eachGroup(yield func(statemachine.GroupID) bool) {
+	for i := range c.groups {
+		if !yield(statemachine.GroupID(i + 1)) {
+			return
+		}
+	}
+}
+
+// limit sets the bandwidth of the links to the slow node.
+func (c *slowCluster) limit(bytesPerSecond int) {
+	c.network.Limit(c.address(1), c.address(3), bytesPerSecond)
+	c.network.Limit(c.address(2), c.address(3), bytesPerSecond)
+	c.campaigns.Store(0)
+}
+
+// sent returns the number of bytes that the leader has sent to the slow node.
+func (c *slowCluster) sent() int { return int(c.network.Stats(c.address(1), c.address(3)).Bytes) }
+
+// grow commits one entry that adds the given number of leases, of a little over 1 KiB each.
+func (c *slowCluster) grow(group statemachine.GroupID, leases int) {
+	p := c.leader
+	var commands []statemachine.Command
+	for range leases {
+		metadata := make([]byte, statemachine.MaxMetadataBytes)
+		_, _ = rand.Read(metadata) // the stores would compress zeros
+		p.seq++
+		commands = append(commands, statemachine.Acquire{
+			Seq: p.seq, Claims: []statemachine.Claim{{Key: fmt.Sprint(p.seq), Mode: statemachine.Exclusive}},
+			TTL: time.Hour, Metadata: string(metadata),
+		})
+	}
+	require.NoError(c.t, p.propose(group, p.encode(group, commands...), election))
+}
+
+// fill adds about the given number of bytes to the state and the log of a group.
+func (c *slowCluster) fill(group statemachine.GroupID, bytes int) {
+	const leases = 32
+	const leaseBytes = 1070
+	for range bytes / (leases * leaseBytes) {
+		c.grow(group, leases)
+	}
+}
+
+// needSnapshot restarts the slow node after each group has grown by bytes and truncated its log.
+func (c *slowCluster) needSnapshot(bytes, bytesPerSecond int) {
+	c.slow.stop()
+	for group := range c.eachGroup {
+		c.fill(group, bytes)
+		for range 60 {
+			c.leader.send(group)
+		}
+	}
+	time.Sleep(election)
+	c.limit(bytesPerSecond)
+	require.NoError(c.t, c.slow.start())
+}
+
+// catchUp calls step every interval until the slow node has applied all that the leader had before
+// the step. It returns the time that this took.
+func (c *slowCluster) catchUp(interval time.Duration, step func()) time.Duration {
+	c.t.Helper()
+	start := time.Now()
+	for behind := true; behind; {
+		require.Less(c.t, time.Since(start), 5*time.Minute, "not caught up after %d transfers", c.transfers.Load())
+		var want []statemachine.Index
+		for group := range c.eachGroup {
+			want = append(want, c.leader.node.Stats(group).AppliedIndex)
+		}
+		step()
+		time.Sleep(interval)
+		behind = false
+		for group := range c.eachGroup {
+			behind = behind || c.slow.node.Stats(group).AppliedIndex < want[group-1]
+		}
+	}
+	return time.Since(start)
+}
+
+// write commits a small entry in every group, and requires that it does not wait for the slow link.
+func (c *slowCluster) write() {
+	start := time.Now()
+	for group := range c.eachGroup {
+		c.grow(group, 1)
+	}
+	require.Less(c.t, time.Since(start), election/electionTicks)
+}
+
+func (c *slowCluster) awaitTransfer() {
+	eventually(c.t, "snapshot transfer", func() bool { return c.transfers.Load() > 0 })
+	time.Sleep(time.Second)
+}
+
+// firstIndex returns the index at which the leader's log of group 1 begins.
+func (c *slowCluster) firstIndex() uint64 {
+	first, _ := c.leader.node.replica(1).raftLog.GetRange()
+	return first
+}
+
+func (p *peer) spoolFiles() []string {
+	files, err := filepath.Glob(filepath.Join(p.raftDir(), spoolPrefix+"*"))
+	require.NoError(p.cluster.t, err)
+	return files
+}
+
+// transferTime returns how long a link needs for a number of bytes.
+func transferTime(bytes, bytesPerSecond int) time.Duration {
+	return time.Duration(bytes) * time.Second / time.Duration(bytesPerSecond)
+}
+
+func liveHeap() int {
+	runtime.GC()
+	runtime.GC() // empties the sync.Pools
+	var stats runtime.MemStats
+	runtime.ReadMemStats(&stats)
+	return int(stats.HeapAlloc)
+}
+
+// The writes would truncate the leader's log many times during each transfer.
+func TestSnapshot_SlowLink(t *testing.T) {
+	for _, test := range []struct {
+		name           string
+		groups, bytes  int
+		bytesPerSecond int
+		election       time.Duration
+	}{
+		{"8 Mbit", 1, 3 * mebibyte, 8 * megabit, election},
+		{"1 Mbit and a short election timeout", 1, mebibyte, megabit, 100 * time.Millisecond},
+		{"more groups than workers", snapshotShards + 2, mebibyte / 2, 8 * megabit, election},
+	} {
+		simulate(t, test.name, func(t *testing.T) {
+			c := startSlow(t, shortLog(), withGroups(test.groups), withConfig(func(cfg *Config) { cfg.ElectionTimeout = test.election }))
+			c.needSnapshot(test.bytes, test.bytesPerSecond)
+			took := c.catchUp(50*time.Millisecond, c.write)
+			t.Logf("caught up in %v; %d bytes sent", took, c.sent())
+			require.EqualValues(t, test.groups, c.transfers.Load())
+			require.Less(t, took, 2*transferTime(test.groups*test.bytes, test.bytesPerSecond))
+			require.Zero(t, c.campaigns.Load())
+			require.Equal(t, c.leader.read(1), c.slow.read(1))
+			require.Empty(t, c.leader.spoolFiles())
+
+			retained := c.firstIndex()
+			eventually(t, "truncation", func() bool {
+				c.write()
+				return c.firstIndex() > retained
+			})
+		})
+	}
+}
+
+func TestSnapshot_30MiBOver8Mbit(t *testing.T) {
+	testutil.Integration(t)
+	simulate(t, "with writes", func(t *testing.T) {
+		const bytes = 30 * mebibyte
+		c := startSlow(t, shortLog())
+		c.needSnapshot(bytes, 8*megabit)
+		before := liveHeap()
+		growth := 0
+		steps := 0
+		took := c.catchUp(20*time.Millisecond, func() {
+			c.write()
+			steps++
+			if steps%200 == 0 && c.slow.node.Stats(1).SnapshotsInstalled == 0 {
+				growth = max(growth, liveHeap()-before)
+			}
+		})
+		t.Logf("caught up in %v; %.1f MiB sent; the heap of all nodes grew by %.1f MiB", took, float64(c.sent())/mebibyte, float64(growth)/mebibyte)
+		require.EqualValues(t, 1, c.transfers.Load())
+		require.Greater(t, c.sent(), bytes)
+		require.Less(t, took, 40*time.Second)
+		require.Less(t, growth, bytes)
+		require.Zero(t, c.campaigns.Load())
+	})
+}
+
+func TestSnapshot_Interrupted(t *testing.T) {
+	begin := func(t *testing.T) *slowCluster {
+		c := startSlow(t, shortLog())
+		c.needSnapshot(mebibyte, 2*megabit)
+		c.awaitTransfer()
+		return c
+	}
+	idle := func() {}
+
+	simulate(t, "stalled proxy", func(t *testing.T) {
+		c := begin(t)
+		c.network.Stall(c.address(1), c.address(3))
+		c.network.Stall(c.address(3), c.address(1))
+		c.catchUp(election, idle)
+		require.EqualValues(t, 2, c.transfers.Load())
+		require.Contains(t, c.leader.log.String(), "cannot send snapshot")
+	})
+
+	simulate(t, "receiver restarts", func(t *testing.T) {
+		c := begin(t)
+		c.slow.restart()
+		c.catchUp(election, idle)
+		require.EqualValues(t, 2, c.transfers.Load())
+	})
+
+	simulate(t, "leader changes", func(t *testing.T) {
+		c := begin(t)
+		c.transfer(1, c.peers[2])
+		time.Sleep(election)
+		require.Empty(t, c.leader.spoolFiles(), "the old leader must end its transfer")
+		c.catchUp(election, idle)
+		require.EqualValues(t, 2, c.transfers.Load())
+	})
+
+	simulate(t, "sender closes", func(t *testing.T) {
+		c := begin(t)
+		start := time.Now()
+		c.leader.stop()
+		require.Less(t, time.Since(start), election)
+		require.Empty(t, c.leader.spoolFiles())
+	})
+
+	simulate(t, "sender crashes", func(t *testing.T) {
+		p := start(t, 1).first()
+		require.NoError(t, os.WriteFile(filepath.Join(p.raftDir(), spoolPrefix+"1"), nil, 0o600))
+		p.restart()
+		require.Empty(t, p.spoolFiles())
+	})
+
+	simulate(t, "report of an earlier transfer", func(t *testing.T) {
+		c := begin(t)
+		report := raftpb.Message{Type: raftpb.SnapshotReceived, ShardID: 1, From: 3, To: 1}
+		c.leader.node.failover.local.deliver(report)
+		c.catchUp(election, idle)
+		require.EqualValues(t, 1, c.transfers.Load())
+	})
+}
+
+func TestSnapshot_FailureDropsNoHeartbeats(t *testing.T) {
+	simulate(t, "two attempts fail", func(t *testing.T) {
+		c := startSlow(t, shortLog(), withConfig(func(cfg *Config) { cfg.ElectionTimeout = 100 * time.Millisecond }))
+		var attempts atomic.Int64
+		snapshots := c.leader.node.engine.host.NodeHostConfig().Expert.TransportFactory.(*raftTransport).snapshots
+		snapshots.intercept = func(_, _ string, frame []byte, send func([]byte) error) error {
+			if attempts.Add(1) <= 2 {
+				return os.ErrDeadlineExceeded
+			}
+			return send(frame)
+		}
+		c.needSnapshot(0, 0)
+		c.catchUp(election, func() {})
+		require.Greater(t, attempts.Load(), int64(2))
+		require.Zero(t, c.campaigns.Load())
+	})
+}
+
+// One follower's slow transfer must not delay the snapshot of another.
+func TestSnapshot_OtherFollower(t *testing.T) {
+	simulate(t, "fast learner", func(t *testing.T) {
+		c := startSlow(t, shortLog(), withVoters(1))
+		c.fill(1, 3*mebibyte)
+		c.limit(megabit)
+		slow := c.leader.addLearner(c.slow)
+		c.awaitTransfer()
+		c.leader.addLearner(c.peers[2])
+		c.peers[2].sinks[0].awaitSnapshot(t)
+		require.Zero(t, c.slow.node.Stats(1).SnapshotsInstalled)
+
+		c.catchUp(200*time.Millisecond, c.write)
+		c.leader.promote(slow)
+		require.EqualValues(t, 1, c.transfers.Load())
+		require.Equal(t, c.leader.read(1), c.slow.read(1))
+	})
+}
+
+func TestSnapshot_RetainedLogIsBounded(t *testing.T) {
+	testutil.Integration(t)
+	simulate(t, "link slower than the writes", func(t *testing.T) {
+		c := startSlow(t, shortLog(), withConfig(func(cfg *Config) { cfg.maxRetainedBytes = 4 * mebibyte }))
+		c.needSnapshot(mebibyte, megabit/10)
+		c.awaitTransfer()
+		first := c.firstIndex()
+		c.fill(1, 2*mebibyte)
+		time.Sleep(election)
+		require.Equal(t, first, c.firstIndex())
+
+		c.fill(1, 16*mebibyte) // the limit is checked when a memtable of 8 MiB is full
+		time.Sleep(election)
+		require.Greater(t, c.firstIndex(), first)
+		require.Contains(t, c.leader.log.String(), "cannot catch up")
+
+		c.limit(0)
+		c.catchUp(election, c.write)
+	})
+}
+
+func TestCatchUp_SlowLink(t *testing.T) {
+	// requireOneCopy waits for the slow node to receive a backlog, during writes and reads.
+	requireOneCopy := func(t *testing.T, c *slowCluster, backlog, sentBefore int) {
+		took := c.catchUp(100*time.Millisecond, func() {
+			c.write()
+			require.NoError(t, c.leader.node.Read(context.Background(), 1, func(*statemachine.Machine) {}))
+		})
+		sent := c.sent() - sentBefore
+		t.Logf("caught up in %v; %d bytes sent for a backlog of %d", took, sent, backlog)
+		require.Less(t, sent, backlog*5/4)
+		require.Zero(t, c.transfers.Load())
+		require.Zero(t, c.campaigns.Load())
+		require.Equal(t, c.leader.read(1), c.slow.read(1))
+	}
+	const backlog = 3 * mebibyte
+
+	for name, bytesPerSecond := range map[string]int{"8 Mbit": 8 * megabit, "1 Mbit": megabit} {
+		simulate(t, "restart at "+name, func(t *testing.T) {
+			c := startSlow(t)
+			c.slow.stop()
+			c.fill(1, backlog)
+			c.limit(bytesPerSecond)
+			before := c.sent()
+			require.NoError(t, c.slow.start())
+			requireOneCopy(t, c, backlog, before)
+		})
+	}
+
+	simulate(t, "burst of writes", func(t *testing.T) {
+		c := startSlow(t)
+		c.limit(8 * megabit)
+		before := c.sent()
+		c.fill(1, backlog)
+		requireOneCopy(t, c, backlog, before)
+	})
+
+	simulate(t, "messages are limited", func(t *testing.T) {
+		c := startSlow(t)
+		c.fill(1, backlog)
+		log := c.leader.node.replica(1).raftLog
+		first, last := log.GetRange()
+		entries, err := log.Entries(first, last+1, 64*mebibyte)
+		require.NoError(t, err)
+		require.InDelta(t, catchUpBytes, raftpb.GetEntrySliceSize(entries), catchUpBytes/10)
+	})
+}
+
+func TestCatchUp_LostMessage(t *testing.T) {
+	simulate(t, "dropped by the receiver", func(t *testing.T) {
+		var lose atomic.Bool
+		var once sync.Once
+		c := start(t, 3, withTap(func(m raftpb.Message, _ func()) (lost bool) {
+			if lose.Load() && m.Size() > maxBacklogBytes {
+				once.Do(func() { lost = true })
+			}
+			return lost
+		}))
+		s := &slowCluster{cluster: c, leader: c.leader(1)}
+		s.slow = c.other(s.leader)
+		s.leader.open(1)
+		s.slow.stop()
+		s.fill(1, mebibyte/4)
+		lose.Store(true)
+		require.NoError(t, s.slow.start())
+		took := s.catchUp(election/10, func() {})
+		require.Greater(t, took, election, "the message was not lost")
+	})
+}
+
+func TestFollower(t *testing.T) {
+	// replicate returns a message with entries of 40 KiB, so that two exceed maxBacklogBytes.
+	replicate := func(first, last, commit uint64) *raftpb.Message {
+		m := &raftpb.Message{Type: raftpb.Replicate, LogIndex: first - 1, LogTerm: 1, Commit: commit}
+		for index := first; index <= last; index++ {
+			m.Entries = append(m.Entries, raftpb.Entry{Index: index, Term: 2, Cmd: []byte(strings.Repeat("x", 40<<10))})
+		}
+		return m
+	}
+	acknowledge := func(f *follower, index uint64) { f.recordResponse(&raftpb.Message{LogIndex: index}) }
+
+	t.Run("uncommitted entries are not limited", func(t *testing.T) {
+		f := newFollower(2)
+		for first := uint64(1); first < 20; first += 4 {
+			m := replicate(first, first+3, 0)
+			require.Equal(t, routeRaft, f.route(m, 0))
+			require.Len(t, m.Entries, 4)
+		}
+	})
+
+	t.Run("uncommitted entries are repeated once", func(t *testing.T) {
+		f := newFollower(2)
+		require.Equal(t, routeRaft, f.route(replicate(1, 2, 0), 0))
+		require.Equal(t, routeStartCatchUp, f.route(replicate(1, 2, 0), 0))
+		require.Equal(t, routeDrop, f.route(replicate(1, 2, 0), 0))
+	})
+
+	t.Run("entries wait until the logs are known to match", func(t *testing.T) {
+		f := newFollower(2)
+		m := replicate(5, 8, 8)
+		require.Equal(t, routeRaft, f.route(m, 0))
+		require.Empty(t, m.Entries)
+		acknowledge(f, 4)
+		require.Equal(t, routeStartCatchUp, f.route(replicate(5, 8, 8), 0))
+	})
+
+	t.Run("acknowledged entries are removed", func(t *testing.T) {
+		f := newFollower(2)
+		acknowledge(f, 2)
+		require.Equal(t, routeStartCatchUp, f.route(replicate(1, 4, 4), 0))
+		want := replicate(3, 4, 4)
+		want.LogTerm = 2
+		require.Equal(t, want, f.pendingCatchUp())
+	})
+
+	simulate(t, "heartbeat responses are limited during a catch-up", func(t *testing.T) {
+		f := newFollower(2)
+		f.route(replicate(1, 4, 4), 0)
+		require.True(t, f.acceptHeartbeatResp(time.Second))
+		require.False(t, f.acceptHeartbeatResp(time.Second))
+		time.Sleep(time.Second)
+		require.True(t, f.acceptHeartbeatResp(time.Second))
+		acknowledge(f, 4)
+		require.True(t, f.acceptHeartbeatResp(time.Second))
+	})
+}
