@@ -54,6 +54,7 @@ func (s *catchUpSender) run(ctx context.Context, r *replica, f *follower) error 
 		return err
 	}
 	defer out.Close()
+	f.recordConnected()
 	send := func(m raftpb.Message) error {
 		return out.sendBatch(newBatch(s.transport.rules.local.deployment, []raftpb.Message{m}))
 	}
@@ -70,6 +71,7 @@ func (s *catchUpSender) run(ctx context.Context, r *replica, f *follower) error 
 		case !slices.ContainsFunc(r.layout().Replicas, func(peer catalog.Replica) bool { return peer.ID == f.id }):
 			return nil // a removed replica never responds
 		default:
+			f.recordProbe(pending)
 			err = send(newProbeMessage(pending))
 		}
 		if err != nil {

@@ -134,6 +134,8 @@ type follower struct {
 
 	catchUp       *raftpb.Message // the unacknowledged message for the catch-up stream, or nil
 	streaming     bool            // the catch-up goroutine is running
+	connected     bool            // it has a stream; the log is not retained for a follower that is down
+	probed        bool            // a probe has followed catchUp
 	lastHeartbeat time.Time       // see acceptHeartbeatResp
 
 	snapshot    chan struct{} // closed when the snapshot transfer ends; nil if there is none
@@ -155,7 +157,7 @@ func newFollower(id catalog.ReplicaID) *follower {
 func (f *follower) progress() (match uint64, catchingUp bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.match, f.streaming || f.snapshot != nil || time.Now().Before(f.retainUntil)
+	return f.match, f.connected || f.snapshot != nil || time.Now().Before(f.retainUntil)
 }
 
 // A route says what to do with a Replicate message.
@@ -208,6 +210,7 @@ func (f *follower) route(m *raftpb.Message, idle time.Duration) route {
 	message := *m
 	message.Entries = slices.Clone(m.Entries)
 	f.catchUp = &message
+	f.probed = false
 	if f.streaming {
 		wait.Notify(f.wakeup)
 		return routeCatchUp
@@ -257,8 +260,9 @@ func (f *follower) recordResponse(m *raftpb.Message) {
 	defer f.mu.Unlock()
 	if m.Reject {
 		f.inFlight = f.inFlight[:0] // Dragonboat sends them all again
-		// A rejection names the index that precedes the entries of the rejected message.
-		if f.catchUp != nil && m.LogIndex == lastEntry(f.catchUp).Index {
+		// A rejection names the index that precedes the entries of the rejected message. Before
+		// the probe, the same index can come from an earlier message on Raft's stream.
+		if f.catchUp != nil && f.probed && m.LogIndex == lastEntry(f.catchUp).Index {
 			f.catchUp = nil // see newProbeMessage
 		}
 		return
@@ -295,12 +299,27 @@ func (f *follower) pendingCatchUp() *raftpb.Message {
 	return f.catchUp
 }
 
+// recordConnected records that the catch-up goroutine has opened its stream.
+func (f *follower) recordConnected() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.connected = true
+}
+
+// recordProbe records that a probe is about to follow the catch-up message m.
+func (f *follower) recordProbe(m *raftpb.Message) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.probed = f.catchUp == m
+}
+
 // endCatchUp records that the catch-up goroutine has ended. Dragonboat repeats a message that is
 // still unacknowledged.
 func (f *follower) endCatchUp() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.streaming = false
+	f.connected = false
 	f.catchUp = nil
 }
 

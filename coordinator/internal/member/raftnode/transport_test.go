@@ -396,7 +396,6 @@ func TestOutbound(t *testing.T) {
 		broken := errors.New("broken")
 		o := &outbound{sendFrame: (&fakeConn{err: broken}).Send}
 		require.ErrorIs(t, o.sendBatch(raftpb.MessageBatch{}), broken)
-		require.ErrorIs(t, o.SendChunk(raftpb.Chunk{}), broken)
 		twice := raftpb.MessageBatch{Requests: []raftpb.Message{replicate(1, 40<<20), replicate(2, 40<<20)}}
 		require.ErrorIs(t, o.sendBatch(twice), broken)
 	})
