@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 	"slices"
+	"sort"
 	"sync"
 	"time"
 )
@@ -20,9 +21,8 @@ var errReset = errors.New("connection reset by peer")
 type packet struct {
 	data    []byte
 	end     bool
-	held    bool      // by a black hole
+	held    bool      // by a black hole, or until its turn on a link with a Limit
 	arrives time.Time // unless held
-	limited bool      // arrives depends on a Limit
 }
 
 // pipe is one direction of a connection. It is guarded by Network.mu.
@@ -32,11 +32,10 @@ type pipe struct {
 	changed *sync.Cond // wakes the reader and the writer
 
 	packets   []packet
-	bytes     int       // in packets
-	busyUntil time.Time // when a link with a Limit has carried the last packet
-	stalled   bool      // see Network.Stall
-	ended     bool      // the writer has closed its end
-	abandoned bool      // the reader has closed its end
+	bytes     int  // in packets
+	stalled   bool // see Network.Stall
+	ended     bool // the writer has closed its end
+	abandoned bool // the reader has closed its end
 	reset     bool
 }
 
@@ -45,64 +44,86 @@ func (p *pipe) pushLocked(next packet) {
 	if p.stalled || p.abandoned {
 		return
 	}
-	next.held = p.network.blackHoledLocked(p.link)
-	if !next.held {
-		p.scheduleLocked(&next)
-	}
+	next.held = true
 	p.packets = append(p.packets, next)
 	p.bytes += len(next.data)
+	p.rescheduleLocked()
+}
+
+// heldLocked returns the packets that have not been sent. They follow all others.
+func (p *pipe) heldLocked() []packet {
+	first := sort.Search(len(p.packets), func(i int) bool { return p.packets[i].held })
+	return p.packets[first:]
+}
+
+// rescheduleLocked sends the held packets, as far as the link's faults allow.
+func (p *pipe) rescheduleLocked() {
+	n := p.network
+	held := p.heldLocked()
+	switch {
+	case len(held) == 0 || n.blackHoledLocked(p.link):
+	case n.faults[p.link].bytesPerSecond > 0:
+		if n.queues[p.link] == nil {
+			n.queues[p.link] = &linkQueue{}
+		}
+		n.queues[p.link].addLocked(p)
+	default:
+		for i := range held {
+			p.sendLocked(&held[i], 0)
+		}
+	}
+}
+
+// sendLocked sends a held packet, which occupies the link for the given time.
+func (p *pipe) sendLocked(next *packet, duration time.Duration) {
+	next.held = false
+	next.arrives = time.Now().Add(duration + p.network.delayLocked(p.link))
 	p.changed.Broadcast()
 }
 
-// scheduleLocked sets the time at which a packet that is sent now arrives.
-func (p *pipe) scheduleLocked(next *packet) {
-	n := p.network
-	sent := time.Now()
-	if rate := n.faults[p.link].bytesPerSecond; rate > 0 {
-		if p.busyUntil.After(sent) {
-			sent = p.busyUntil
-		}
-		share := time.Duration(len(next.data) * p.competitorsLocked())
-		sent = sent.Add(share * time.Second / time.Duration(rate))
-		p.busyUntil = sent
-		next.limited = true
-	}
-	next.arrives = sent.Add(n.delayLocked(p.link))
+// linkQueue lets the pipes on a link with a Limit take turns, one packet at a time. It is guarded by
+// Network.mu.
+type linkQueue struct {
+	pipes []*pipe // waiting for a turn
+	busy  bool    // a packet occupies the link
 }
 
-// competitorsLocked returns the number of pipes that have data to send on p's link, including p.
-func (p *pipe) competitorsLocked() int {
-	n := p.network
-	if n.busy[p.link] == nil {
-		n.busy[p.link] = map[*pipe]struct{}{}
+func (q *linkQueue) addLocked(p *pipe) {
+	if !slices.Contains(q.pipes, p) {
+		q.pipes = append(q.pipes, p)
 	}
-	busy := n.busy[p.link]
-	for other := range busy {
-		if other.abandoned || other.reset || !other.busyUntil.After(time.Now()) {
-			delete(busy, other)
-		}
-	}
-	busy[p] = struct{}{}
-	return len(busy)
+	q.sendNextLocked()
 }
 
-// rescheduleLocked sends the packets that were waiting for a fault that has been healed.
-func (p *pipe) rescheduleLocked() {
-	blackHoled := p.network.blackHoledLocked(p.link)
-	unlimited := p.network.faults[p.link].bytesPerSecond == 0
-	for i := range p.packets {
-		next := &p.packets[i]
-		if next.held && !blackHoled || next.limited && unlimited {
-			next.held = false
-			next.limited = false
-			p.scheduleLocked(next)
-			p.changed.Broadcast()
+// sendNextLocked gives the next pipe its turn, unless the link is busy. A pipe that cannot send
+// leaves the queue until it is rescheduled.
+func (q *linkQueue) sendNextLocked() {
+	for !q.busy && len(q.pipes) > 0 {
+		p := q.pipes[0]
+		q.pipes = q.pipes[1:]
+		n := p.network
+		held := p.heldLocked()
+		rate := n.faults[p.link].bytesPerSecond
+		if len(held) == 0 || rate == 0 || p.reset || n.blackHoledLocked(p.link) {
+			continue
 		}
+		duration := time.Duration(len(held[0].data)) * time.Second / time.Duration(rate)
+		p.sendLocked(&held[0], duration)
+		q.busy = true
+		time.AfterFunc(duration, func() {
+			n.mu.Lock()
+			defer n.mu.Unlock()
+			q.busy = false
+			q.addLocked(p)
+		})
 	}
 }
 
 // discardHeldLocked drops the data that a black hole holds, because nobody will resend it.
 func (p *pipe) discardHeldLocked() {
+	if !p.network.blackHoledLocked(p.link) {
+		return
+	}
 	p.packets = slices.DeleteFunc(p.packets, func(next packet) bool {
 		if next.held {
 			p.bytes -= len(next.data)

@@ -37,7 +37,7 @@ type Network struct {
 	faults      map[link]faults
 	isolated    map[string]bool
 	stats       map[link]*Stats
-	busy        map[link]map[*pipe]struct{} // pipes that have used a link with a Limit
+	queues      map[link]*linkQueue // of the links that have had a Limit
 }
 
 // link is one direction between two hosts.
@@ -74,7 +74,7 @@ func New(seed int64) *Network {
 		faults:      map[link]faults{},
 		isolated:    map[string]bool{},
 		stats:       map[link]*Stats{},
-		busy:        map[link]map[*pipe]struct{}{},
+		queues:      map[link]*linkQueue{},
 	}
 	n.changed = sync.NewCond(&n.mu)
 	return n
