@@ -2,7 +2,6 @@ package raftnode
 
 import (
 	"context"
-	"log/slog"
 	"slices"
 	"sync"
 	"time"
@@ -10,80 +9,74 @@ import (
 	"github.com/lni/dragonboat/v4/raftpb"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/wait"
-	"github.com/palisade-go/palisade/statemachine"
 )
 
-// catchUpSender runs the catch-up streams, one for each follower with a large backlog; see
-// follower.go. The receiver treats them like Raft's stream.
+// catchUpSender sends the catch-up messages of all groups; see follower.go. The receiver treats
+// them like those on Raft's stream.
+//
+// The groups share one stream for each peer. TCP divides a link equally among connections, so a
+// stream for each group would leave Raft's stream too little for its heartbeats.
 type catchUpSender struct {
-	transport *raftTransport
-	resolve   func(statemachine.NodeID) (string, error)
-	timing    timing
-	log       *slog.Logger
-	running   sync.WaitGroup // the goroutines end with their replicas
+	cfg     Config
+	senders *senders // they dial on first use
+	running sync.WaitGroup
 }
 
-// start starts the goroutine that sends the catch-up messages of r to f.
-func (s *catchUpSender) start(r *replica, f *follower) {
+func newCatchUpSender(cfg Config) *catchUpSender {
+	ignoreLoss := func(string) {} // a probe detects it
+	return &catchUpSender{cfg: cfg, senders: newSenders(cfg, ignoreLoss)}
+}
+
+// start sends a catch-up message from r to f. It does not block.
+func (s *catchUpSender) start(r *replica, f *follower, c *catchUp) {
 	s.running.Go(func() {
-		defer f.endCatchUp()
+		defer f.abandonCatchUp(c)
 		ctx, cancel := transferContext(r, f)
 		defer cancel()
-		if err := s.run(ctx, r, f); err != nil {
-			s.log.Debug("cannot send log entries", "group", r.group, "member", f.id.Node(), "cause", err)
-			wait.Sleep(ctx, s.timing.election) // Dragonboat would retry at the next tick
-		}
+		s.run(ctx, r, f, c)
 	})
 }
 
-// run sends catch-up messages until there has been none for catchUpIdleElections.
+// run sends the message and waits for the response.
 //
 // No time limit suits every link, so a message is never repeated because it is late. But Dragonboat
-// drops messages when it is busy, and a response can be lost. A probe therefore follows an
-// unacknowledged message once per election timeout. It arrives after the message, so its response
-// shows whether the follower has the entries.
-func (s *catchUpSender) run(ctx context.Context, r *replica, f *follower) error {
-	address, err := s.resolve(f.id.Node())
+// drops messages when it is busy, and a stream can break. A probe therefore follows the message once
+// per election timeout. It arrives after the message, so its response shows whether the follower
+// has the entries.
+func (s *catchUpSender) run(ctx context.Context, r *replica, f *follower, c *catchUp) {
+	address, err := s.cfg.Resolve(f.id.Node())
 	if err != nil {
-		return err
+		return
 	}
-	out, err := s.transport.dial(ctx, address, protocol.ServiceRaft)
-	if err != nil {
-		return err
+	sender := s.senders.get(address)
+	send := func(m raftpb.Message) (dialed bool) {
+		var encoder batchEncoder
+		encoder.encode(newBatch(s.senders.deployment, []raftpb.Message{m}), func(frame []byte) { dialed = sender.send(frame) })
+		return dialed
 	}
-	defer out.Close()
-	f.recordConnected()
-	send := func(m raftpb.Message) error {
-		return out.sendBatch(newBatch(s.transport.rules.local.deployment, []raftpb.Message{m}))
+	if sender.awaitStream() == nil {
+		return
 	}
+	c.connected.Store(true)
 
-	var sent *raftpb.Message
-	for idle := 0; idle < catchUpIdleElections; {
-		pending := f.pendingCatchUp()
-		switch {
-		case pending == nil:
-			idle++
-		case pending != sent:
-			idle = 0
-			err = send(*pending)
-		case !slices.ContainsFunc(r.layout().Replicas, func(peer catalog.Replica) bool { return peer.ID == f.id }):
-			return nil // a removed replica never responds
-		default:
-			f.recordProbe(pending)
-			err = send(newProbeMessage(pending))
-		}
-		if err != nil {
-			return err
-		}
-		sent = pending
+	for next := c.message; send(next); next = newProbeMessage(&c.message) {
 		select {
-		case <-f.wakeup:
-		case <-time.After(s.timing.election):
+		case <-c.answered:
+			return
 		case <-ctx.Done():
-			return nil
+			return
+		case <-time.After(s.cfg.ElectionTimeout):
 		}
+		assigned := slices.ContainsFunc(r.layout().Replicas, func(peer catalog.Replica) bool { return peer.ID == f.id })
+		if !assigned {
+			return // a removed replica never responds
+		}
+		c.probed.Store(true)
 	}
-	return nil
+}
+
+// close ends all sends and waits for them. The replicas must have stopped.
+func (s *catchUpSender) close() {
+	s.senders.close()
+	s.running.Wait()
 }

@@ -26,9 +26,8 @@ import (
 // Otherwise the entries take a catch-up stream, which delays no heartbeat, one message at a time.
 
 const (
-	// maxBacklogBytes is the largest backlog of one follower on Raft's stream. Heartbeats wait
-	// behind it, for half a second at 1 Mbit/s.
-	maxBacklogBytes = 64 << 10
+	// slowLinkBytesPerSecond is the slowest link on which a backlog must cause no election, 1 Mbit/s.
+	slowLinkBytesPerSecond = 125_000
 	// catchUpBytes is how much Dragonboat reads from the log for one message. A follower catches
 	// up by at most this much per round trip.
 	catchUpBytes = 1 << 20
@@ -36,6 +35,31 @@ const (
 	// a catch-up message, in election timeouts. The next message normally follows within a tick.
 	catchUpIdleElections = 10
 )
+
+// maxBacklogBytes returns the limit for the backlog of all groups on Raft's stream to one peer.
+// Heartbeats wait behind it, on a slow link for a third of the election timeout.
+func (t timing) maxBacklogBytes() int {
+	return int(slowLinkBytesPerSecond * t.election.Seconds() / 3)
+}
+
+// peerBacklog returns the backlog on Raft's stream to a peer, in the groups other than except's.
+func (gs groupTable) peerBacklog(peer statemachine.NodeID, except *replica) (bytes int) {
+	for r := range gs.replicas {
+		leader, leads := r.leader.get()
+		if !leads || r == except {
+			continue
+		}
+		for _, assigned := range r.layout().Replicas {
+			if assigned.ID.Node() != peer {
+				continue
+			}
+			if f := r.followers.find(assigned.ID, leader.Term); f != nil {
+				bytes += f.lastBacklog()
+			}
+		}
+	}
+	return bytes
+}
 
 // followerTable holds what a replica knows about its followers in the latest term. The zero value
 // is ready for use, and it is safe for concurrent use.
@@ -125,21 +149,26 @@ type follower struct {
 	id     catalog.ReplicaID
 	ctx    context.Context // ends when the followerTable forgets the follower
 	cancel context.CancelFunc
-	wakeup chan struct{} // signals the catch-up goroutine
 
 	mu       sync.Mutex
 	match    uint64        // the highest index that the follower has acknowledged
 	sent     uint64        // the highest index that was sent on Raft's stream
 	inFlight []sentEntries // unacknowledged messages on Raft's stream, by increasing index
+	backlog  int           // bytes of inFlight that were part of the backlog at the last message
 
-	catchUp       *raftpb.Message // the unacknowledged message for the catch-up stream, or nil
-	streaming     bool            // the catch-up goroutine is running
-	connected     bool            // it has a stream; the log is not retained for a follower that is down
-	probed        bool            // a probe has followed catchUp
-	lastHeartbeat time.Time       // see acceptHeartbeatResp
+	catchUp       *catchUp  // nil unless one awaits its response
+	lastHeartbeat time.Time // see acceptHeartbeatResp
 
 	snapshot    chan struct{} // closed when the snapshot transfer ends; nil if there is none
 	retainUntil time.Time     // the follower counts as catching up until then, even without a transfer
+}
+
+// catchUp is a message for the catch-up stream.
+type catchUp struct {
+	message   raftpb.Message // has entries, and is not modified
+	answered  chan struct{}  // closed when the follower has acknowledged it, or has rejected a probe
+	connected atomic.Bool    // the stream was open; the log is not retained for a follower that is down
+	probed    atomic.Bool    // a probe has followed the message
 }
 
 // sentEntries describes the entries of a message.
@@ -150,77 +179,30 @@ type sentEntries struct {
 
 func newFollower(id catalog.ReplicaID) *follower {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &follower{id: id, ctx: ctx, cancel: cancel, wakeup: make(chan struct{}, 1)}
+	return &follower{id: id, ctx: ctx, cancel: cancel}
 }
 
 // progress returns the highest acknowledged index, and reports whether the follower is catching up.
 func (f *follower) progress() (match uint64, catchingUp bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.match, f.connected || f.snapshot != nil || time.Now().Before(f.retainUntil)
+	receivingEntries := f.catchUp != nil && f.catchUp.connected.Load()
+	return f.match, receivingEntries || f.snapshot != nil || time.Now().Before(f.retainUntil)
 }
 
 // A route says what to do with a Replicate message.
 type route int
 
 const (
-	routeRaft         route = iota // send it on Raft's stream
-	routeCatchUp                   // the catch-up goroutine sends it
-	routeStartCatchUp              // likewise, but the caller must start that goroutine
-	routeDrop                      // an earlier catch-up message is still unacknowledged
+	routeRaft    route = iota // send it on Raft's stream
+	routeCatchUp              // send it on the catch-up stream
+	routeDrop                 // an earlier catch-up message awaits its response
 )
 
-// route decides how to send a Replicate message, and may remove entries from it. idle is the
-// duration of catchUpIdleElections.
-func (f *follower) route(m *raftpb.Message, idle time.Duration) route {
+// backlogWith returns the size that the backlog on Raft's stream would have with m.
+func (f *follower) backlogWith(m *raftpb.Message) (bytes int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.catchUp != nil {
-		return routeDrop
-	}
-	if len(m.Entries) == 0 {
-		return routeRaft
-	}
-	if f.backlogLocked(m) <= maxBacklogBytes {
-		f.recordSentLocked(m.Entries)
-		return routeRaft
-	}
-
-	// Dragonboat may have queued a copy of the last catch-up message before the response arrived.
-	for len(m.Entries) > 0 && m.Entries[0].Index <= f.match {
-		m.LogIndex = m.Entries[0].Index
-		m.LogTerm = m.Entries[0].Term
-		m.Entries = m.Entries[1:]
-	}
-	if len(m.Entries) == 0 {
-		return routeRaft
-	}
-	// The follower may reject entries that do not follow the acknowledged ones. If its log has
-	// diverged, it rejects one message for each divergent entry. A message without entries gets
-	// the same response, after which Dragonboat sends the entries again.
-	if m.LogIndex > f.match {
-		m.Entries = nil
-		// A follower ignores these messages while it installs a large snapshot.
-		if now := time.Now(); now.Before(f.retainUntil) {
-			f.retainUntil = now.Add(idle)
-		}
-		return routeRaft
-	}
-
-	message := *m
-	message.Entries = slices.Clone(m.Entries)
-	f.catchUp = &message
-	f.probed = false
-	if f.streaming {
-		wait.Notify(f.wakeup)
-		return routeCatchUp
-	}
-	f.streaming = true
-	return routeStartCatchUp
-}
-
-// backlogLocked returns the size that the backlog on Raft's stream would have with m.
-func (f *follower) backlogLocked(m *raftpb.Message) (bytes int) {
 	isResent := m.LogIndex < f.sent
 	for _, sent := range f.inFlight {
 		if sent.last > m.Commit && !isResent {
@@ -237,7 +219,56 @@ func (f *follower) backlogLocked(m *raftpb.Message) (bytes int) {
 	return bytes
 }
 
-func (f *follower) recordSentLocked(entries []raftpb.Entry) {
+func (f *follower) lastBacklog() int {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.backlog
+}
+
+// route decides how to send a Replicate message, and may remove entries from it. backlog is the
+// result of backlogWith, and fits says whether Raft's stream has room for it. The second result is
+// set for routeCatchUp.
+func (f *follower) route(m *raftpb.Message, backlog int, fits bool, t timing) (route, *catchUp) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.catchUp != nil {
+		return routeDrop, nil
+	}
+	if len(m.Entries) == 0 {
+		return routeRaft, nil
+	}
+	if fits {
+		f.recordSentLocked(m.Entries, backlog)
+		return routeRaft, nil
+	}
+
+	// Dragonboat may have queued a copy of the last catch-up message before the response arrived.
+	for len(m.Entries) > 0 && m.Entries[0].Index <= f.match {
+		m.LogIndex = m.Entries[0].Index
+		m.LogTerm = m.Entries[0].Term
+		m.Entries = m.Entries[1:]
+	}
+	if len(m.Entries) == 0 {
+		return routeRaft, nil
+	}
+	// The follower may reject entries that do not follow the acknowledged ones. If its log has
+	// diverged, it rejects one message for each divergent entry. A message without entries gets
+	// the same response, after which Dragonboat sends the entries again.
+	if m.LogIndex > f.match {
+		m.Entries = nil
+		// A follower ignores these messages while it installs a large snapshot.
+		if now := time.Now(); now.Before(f.retainUntil) {
+			f.retainUntil = now.Add(t.catchUpIdle())
+		}
+		return routeRaft, nil
+	}
+
+	f.catchUp = &catchUp{message: *m, answered: make(chan struct{})}
+	f.catchUp.message.Entries = slices.Clone(m.Entries)
+	return routeCatchUp, f.catchUp
+}
+
+func (f *follower) recordSentLocked(entries []raftpb.Entry, backlog int) {
 	last := entries[len(entries)-1].Index
 	if last <= f.match {
 		return
@@ -246,6 +277,7 @@ func (f *follower) recordSentLocked(entries []raftpb.Entry) {
 	for i := range entries {
 		bytes += entries[i].Size()
 	}
+	f.backlog = backlog
 	f.sent = max(f.sent, last)
 	if n := len(f.inFlight); n > 0 && last <= f.inFlight[n-1].last {
 		f.inFlight[n-1].bytes += bytes
@@ -255,22 +287,28 @@ func (f *follower) recordSentLocked(entries []raftpb.Entry) {
 }
 
 // recordResponse records a ReplicateResp message.
-func (f *follower) recordResponse(m *raftpb.Message) {
+func (f *follower) recordResponse(m *raftpb.Message, t timing) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if m.Reject {
-		f.inFlight = f.inFlight[:0] // Dragonboat sends them all again
-		// A rejection names the index that precedes the entries of the rejected message. Before
-		// the probe, the same index can come from an earlier message on Raft's stream.
-		if f.catchUp != nil && f.probed && m.LogIndex == lastEntry(f.catchUp).Index {
-			f.catchUp = nil // see newProbeMessage
-		}
+	if !m.Reject {
+		f.match = max(f.match, m.LogIndex)
+	}
+	// After a rejection, Dragonboat sends all unacknowledged entries again.
+	for len(f.inFlight) > 0 && (m.Reject || f.inFlight[0].last <= f.match) {
+		f.backlog = max(f.backlog-f.inFlight[0].bytes, 0)
+		f.inFlight = f.inFlight[1:]
+	}
+	if f.catchUp == nil {
 		return
 	}
-	f.match = max(f.match, m.LogIndex)
-	f.inFlight = slices.DeleteFunc(f.inFlight, func(sent sentEntries) bool { return sent.last <= f.match })
-	if f.catchUp != nil && lastEntry(f.catchUp).Index <= f.match {
+	last := lastEntry(&f.catchUp.message).Index
+	// A rejection names the index that precedes the entries of the rejected message. Before the
+	// probe, the same index can come from an earlier message on Raft's stream.
+	lost := m.Reject && m.LogIndex == last && f.catchUp.probed.Load()
+	if last <= f.match || lost {
+		close(f.catchUp.answered)
 		f.catchUp = nil
+		f.retainUntil = time.Now().Add(t.catchUpIdle())
 	}
 }
 
@@ -292,35 +330,13 @@ func (f *follower) acceptHeartbeatResp(interval time.Duration) bool {
 	return true
 }
 
-// pendingCatchUp returns the unacknowledged catch-up message, or nil. It must not be modified.
-func (f *follower) pendingCatchUp() *raftpb.Message {
+// abandonCatchUp stops waiting for the response to c. Dragonboat then repeats the message.
+func (f *follower) abandonCatchUp(c *catchUp) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.catchUp
-}
-
-// recordConnected records that the catch-up goroutine has opened its stream.
-func (f *follower) recordConnected() {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.connected = true
-}
-
-// recordProbe records that a probe is about to follow the catch-up message m.
-func (f *follower) recordProbe(m *raftpb.Message) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.probed = f.catchUp == m
-}
-
-// endCatchUp records that the catch-up goroutine has ended. Dragonboat repeats a message that is
-// still unacknowledged.
-func (f *follower) endCatchUp() {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.streaming = false
-	f.connected = false
-	f.catchUp = nil
+	if f.catchUp == c {
+		f.catchUp = nil
+	}
 }
 
 // beginSnapshot records the start of a snapshot transfer, and returns nil. If one is already

@@ -44,7 +44,7 @@ type messageRules struct {
 	onRollback func(error)
 	rolledBack atomic.Bool
 	// startCatchUp is catchUpSender.start. newRaftTransport sets it.
-	startCatchUp func(*replica, *follower)
+	startCatchUp func(*replica, *follower, *catchUp)
 
 	pings     chan ping     // read by latencyMonitor
 	suspected chan struct{} // wakes failoverLoop after a suspicion has arrived
@@ -110,15 +110,19 @@ func (mr *messageRules) limitBacklog(m *raftpb.Message) bool {
 	if f == nil {
 		return true
 	}
-	switch f.route(m, timing{mr.election}.catchUpIdle()) {
+	t := timing{election: mr.election}
+	limit := t.maxBacklogBytes()
+	backlog := f.backlogWith(m)
+	// A small backlog always fits, so that most messages need not consult the other groups.
+	fits := backlog <= limit/len(mr.groups) || backlog+mr.groups.peerBacklog(f.id.Node(), r) <= limit
+	switch route, c := f.route(m, backlog, fits, t); route {
 	case routeRaft:
 		return true
-	case routeStartCatchUp:
-		mr.startCatchUp(r, f)
+	case routeCatchUp:
+		mr.startCatchUp(r, f, c)
 	case routeDrop:
 		// Otherwise Dragonboat would go on to read and send the rest of the log.
-		mr.reportUnreachable(m.ShardID, m.To)
-	case routeCatchUp:
+		mr.local.deliver(newUnreachableMessage(r, m.To))
 	}
 	return false
 }
@@ -328,10 +332,11 @@ func (mr *messageRules) trackFollower(r *replica, m *raftpb.Message) bool {
 	if f == nil {
 		return true
 	}
+	t := timing{election: mr.election}
 	if m.Type == raftpb.HeartbeatResp {
-		return f.acceptHeartbeatResp(timing{mr.election}.tick())
+		return f.acceptHeartbeatResp(t.tick() / 2)
 	}
-	f.recordResponse(m)
+	f.recordResponse(m, t)
 	return true
 }
 

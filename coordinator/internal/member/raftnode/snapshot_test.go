@@ -258,7 +258,10 @@ func TestSnapshot_Interrupted(t *testing.T) {
 	idle := func() {}
 
 	simulate(t, "stalled proxy", func(t *testing.T) {
-		c := begin(t)
+		c := startSlow(t, shortLog())
+		c.network.SetBuffer(64 << 10) // Stall does not affect the bytes in a buffer
+		c.needSnapshot(mebibyte, 2*megabit)
+		c.awaitTransfer()
 		c.network.Stall(c.address(1), c.address(3))
 		c.network.Stall(c.address(3), c.address(1))
 		c.catchUp(election, idle)
@@ -392,6 +395,21 @@ func TestCatchUp_SlowLink(t *testing.T) {
 		})
 	}
 
+	for name, bytes := range map[string]int{"large backlogs": 100 << 10, "small backlogs": 16 << 10} {
+		simulate(t, "many groups with "+name, func(t *testing.T) {
+			const groups = 16
+			c := startSlow(t, withGroups(groups))
+			c.slow.stop()
+			for group := range c.eachGroup {
+				c.grow(group, bytes>>10)
+			}
+			c.limit(megabit)
+			require.NoError(t, c.slow.start())
+			c.catchUp(election, func() {})
+			require.Zero(t, c.campaigns.Load())
+		})
+	}
+
 	simulate(t, "burst of writes", func(t *testing.T) {
 		c := startSlow(t)
 		c.limit(8 * megabit)
@@ -416,7 +434,7 @@ func TestCatchUp_LostMessage(t *testing.T) {
 		var lose atomic.Bool
 		var once sync.Once
 		c := start(t, 3, withTap(func(m raftpb.Message, _ func()) (lost bool) {
-			if lose.Load() && m.Size() > maxBacklogBytes {
+			if lose.Load() && m.Size() > mebibyte/8 {
 				once.Do(func() { lost = true })
 			}
 			return lost
@@ -434,7 +452,7 @@ func TestCatchUp_LostMessage(t *testing.T) {
 }
 
 func TestFollower(t *testing.T) {
-	// replicate returns a message with entries of 40 KiB, so that two exceed maxBacklogBytes.
+	// replicate returns a message with entries of 40 KiB, so that one fits in the backlog and two do not.
 	replicate := func(first, last, commit uint64) *raftpb.Message {
 		m := &raftpb.Message{Type: raftpb.Replicate, LogIndex: first - 1, LogTerm: 1, Commit: commit}
 		for index := first; index <= last; index++ {
@@ -442,45 +460,50 @@ func TestFollower(t *testing.T) {
 		}
 		return m
 	}
-	acknowledge := func(f *follower, index uint64) { f.recordResponse(&raftpb.Message{LogIndex: index}) }
+	acknowledge := func(f *follower, index uint64) { f.recordResponse(&raftpb.Message{LogIndex: index}, timing{}) }
+	send := func(f *follower, m *raftpb.Message) route {
+		backlog := f.backlogWith(m)
+		route, _ := f.route(m, backlog, backlog <= 64<<10, timing{})
+		return route
+	}
 
 	t.Run("uncommitted entries are not limited", func(t *testing.T) {
 		f := newFollower(2)
 		for first := uint64(1); first < 20; first += 4 {
 			m := replicate(first, first+3, 0)
-			require.Equal(t, routeRaft, f.route(m, 0))
+			require.Equal(t, routeRaft, send(f, m))
 			require.Len(t, m.Entries, 4)
 		}
 	})
 
 	t.Run("uncommitted entries are repeated once", func(t *testing.T) {
 		f := newFollower(2)
-		require.Equal(t, routeRaft, f.route(replicate(1, 2, 0), 0))
-		require.Equal(t, routeStartCatchUp, f.route(replicate(1, 2, 0), 0))
-		require.Equal(t, routeDrop, f.route(replicate(1, 2, 0), 0))
+		require.Equal(t, routeRaft, send(f, replicate(1, 2, 0)))
+		require.Equal(t, routeCatchUp, send(f, replicate(1, 2, 0)))
+		require.Equal(t, routeDrop, send(f, replicate(1, 2, 0)))
 	})
 
 	t.Run("entries wait until the logs are known to match", func(t *testing.T) {
 		f := newFollower(2)
 		m := replicate(5, 8, 8)
-		require.Equal(t, routeRaft, f.route(m, 0))
+		require.Equal(t, routeRaft, send(f, m))
 		require.Empty(t, m.Entries)
 		acknowledge(f, 4)
-		require.Equal(t, routeStartCatchUp, f.route(replicate(5, 8, 8), 0))
+		require.Equal(t, routeCatchUp, send(f, replicate(5, 8, 8)))
 	})
 
 	t.Run("acknowledged entries are removed", func(t *testing.T) {
 		f := newFollower(2)
 		acknowledge(f, 2)
-		require.Equal(t, routeStartCatchUp, f.route(replicate(1, 4, 4), 0))
+		require.Equal(t, routeCatchUp, send(f, replicate(1, 4, 4)))
 		want := replicate(3, 4, 4)
 		want.LogTerm = 2
-		require.Equal(t, want, f.pendingCatchUp())
+		require.Equal(t, want, &f.catchUp.message)
 	})
 
 	simulate(t, "heartbeat responses are limited during a catch-up", func(t *testing.T) {
 		f := newFollower(2)
-		f.route(replicate(1, 4, 4), 0)
+		send(f, replicate(1, 4, 4))
 		require.True(t, f.acceptHeartbeatResp(time.Second))
 		require.False(t, f.acceptHeartbeatResp(time.Second))
 		time.Sleep(time.Second)
