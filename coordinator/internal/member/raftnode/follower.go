@@ -4,12 +4,13 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/lni/dragonboat/v4/raftpb"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/statemachine"
 )
 
 // Dragonboat has no flow control for log entries. Suppose that follower C is 20 MiB behind leader

@@ -37,6 +37,7 @@ type replica struct {
 	leader      *leaderView
 	detector    *lockedDetector
 	followers   followerTable
+	tieBreaker  tieBreaker
 	transfer    transferState
 	quiescence  quiescence
 	firstCommit firstCommit
