@@ -28,6 +28,13 @@ func (c *Cluster) Delay(from, to int, shortest, longest time.Duration) {
 	c.memory("Delay").Delay(c.address(from), c.address(to), shortest, longest)
 }
 
+// Limit limits the bandwidth from one node to another, in bytes per second. The connections share
+// it equally.
+func (c *Cluster) Limit(from, to, bytesPerSecond int) {
+	c.t.Helper()
+	c.memory("Limit").Limit(c.address(from), c.address(to), bytesPerSecond)
+}
+
 // Drop loses each message from one node to another with the given probability, from 0 to 1. That
 // breaks its connection.
 func (c *Cluster) Drop(from, to int, probability float64) {
