@@ -395,7 +395,7 @@ func TestCatchUp_SlowLink(t *testing.T) {
 		})
 	}
 
-	for name, bytes := range map[string]int{"large backlogs": 100 << 10, "small backlogs": 16 << 10} {
+	for name, bytes := range map[string]int{"large backlogs": 100 << 10, "small backlogs": 9 << 10} {
 		simulate(t, "many groups with "+name, func(t *testing.T) {
 			const groups = 16
 			c := startSlow(t, withGroups(groups))
