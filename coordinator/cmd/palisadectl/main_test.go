@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"text/tabwriter"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -102,6 +103,12 @@ func awaitStatus(t *testing.T, want int, text string) {
 		code, output := invoke(t, "status")
 		return code == want && strings.Contains(output, text)
 	})
+}
+
+func TestCerts_SharedCertificate(t *testing.T) {
+	t.Chdir(t.TempDir())
+	expect(t, "certs --cluster billing --members all,2", 0, `billing/member +certs/member.pem +certs/member.key .* issued\n.*billing/2 `)
+	expect(t, "certs --members all", 0, `billing/member .* kept`)
 }
 
 func TestNameRules(t *testing.T) {
@@ -284,4 +291,21 @@ func TestHealth_GroupsAndRecovery(t *testing.T) {
 	}
 	code, _ := health(topology.Cluster{Pending: []topology.PendingStep{{Action: "finish recovery"}}})
 	require.Equal(t, exitUnavailable, code)
+}
+
+func TestStatus_ShowsLag(t *testing.T) {
+	info := topology.Cluster{Groups: []topology.Group{{
+		Group: 1, Leader: 1, Voters: []coordinator.NodeID{1, 2, 3, 4, 5}, Running: 5,
+		Lags: []topology.Lag{{Node: 2, Entries: 70}},
+	}}}
+	code, _ := health(info)
+	require.Zero(t, code, "catching up is not a problem")
+
+	info.Groups[0].Lags = append(info.Groups[0].Lags, topology.Lag{Node: 3, Entries: 9, Stalled: true})
+	var out strings.Builder
+	writer := tabwriter.NewWriter(&out, 0, 0, 1, ' ', 0)
+	statusTable(table{writer}, info)
+	require.NoError(t, writer.Flush())
+	require.Regexp(t, `catching up +2 +1 +70\nstalled +3 +1 +9\n`, out.String())
+	require.Equal(t, []lagView{{2, 70, false}, {3, 9, true}}, newClusterView(info).Groups[0].Lags)
 }

@@ -11,8 +11,12 @@ type timing struct {
 	retryPause time.Duration
 
 	// grace is how much later than another member the current one may pass a probe and
-	// still be kept. It is also the longest that a search probes only the current member.
+	// still be kept. It is also the longest that a search probes only the current member,
+	// not counting the round trips to that member.
 	grace time.Duration
+	// maxRoundTrip limits the estimate of those round trips. It comes from one handshake, and a
+	// pause during that must not delay every later failover.
+	maxRoundTrip time.Duration
 	// startupGrace replaces grace when a member starts. Its own replica has to catch up
 	// first, and would otherwise always lose to the others.
 	startupGrace time.Duration
@@ -30,7 +34,8 @@ type timing struct {
 	seedInterval time.Duration
 
 	// A route that works but does not use its preferred member tries to return to it, with
-	// delays from minReturnDelay to maxReturnDelay. Each attempt may take returnTimeout.
+	// delays from minReturnDelay to maxReturnDelay. In each attempt, the preferred member may take
+	// returnTimeout longer than the current one.
 	minReturnDelay time.Duration
 	maxReturnDelay time.Duration
 	returnTimeout  time.Duration
@@ -47,6 +52,7 @@ func newTiming(electionTimeout time.Duration) timing {
 		slowCall:           electionTimeout,
 		retryPause:         electionTimeout / 10,
 		grace:              electionTimeout / 10,
+		maxRoundTrip:       electionTimeout / 2,
 		startupGrace:       2 * electionTimeout,
 		watchGrace:         electionTimeout,
 		watchProbeInterval: 2 * electionTimeout,

@@ -204,14 +204,14 @@ func TestStepDown_Distant(t *testing.T) {
 		require.Equal(t, protocol.LeaderInfo{Leader: 2, Term: term + 1}, leader.node.Leader(1))
 	})
 
-	simulate(t, "while campaigning", func(t *testing.T) {
+	simulate(t, "RefuseLeadership waits for an election", func(t *testing.T) {
 		c := startLedIn(t, "abc")
 		var first sync.WaitGroup
 		defer first.Wait()
 		first.Go(func() { c.peers[1].resign() })
 		eventually(t, "campaign", func() bool { return c.peers[2].node.Leader(1).Leader == 0 })
-		c.peers[2].resign()
-		require.EqualValues(t, 3, c.peers[2].node.Leader(1).Leader)
+		c.peers[2].node.RefuseLeadership(t.Context())
+		require.EqualValues(t, 2, c.peers[2].node.Leader(1).Leader)
 	})
 }
 
@@ -264,4 +264,37 @@ func TestElection_DistantFollowerHasRestarted(t *testing.T) {
 		c.leader(1, c.peers[1])
 		require.Equal(t, before, dials())
 	})
+}
+
+// A quiesced follower campaigns at its first tick after waking. Nodes 2 and 3 are close enough to
+// elect one of them before the leader's heartbeat arrives.
+func TestQuiesce_KeepsDistantLeader(t *testing.T) {
+	for name, wake := range map[string]func(*cluster){
+		"read": func(c *cluster) {
+			start := time.Now()
+			c.peers[2].read(1)
+			require.LessOrEqual(c.t, time.Since(start), 3*regionRoundTrip)
+		},
+		"proposal": func(c *cluster) {
+			p := c.peers[2]
+			require.NoError(c.t, p.propose(1, p.encode(1), 2*defaultElection))
+		},
+		"restart": func(c *cluster) {
+			c.peers[3].stop()
+			require.NoError(c.t, c.peers[3].start())
+		},
+	} {
+		simulate(t, name, func(t *testing.T) {
+			c := startLedIn(t, "baa")
+			before := c.peers[1].node.Leader(1)
+			// The events fall on different phases of the groupWatcher's checks.
+			const phases = 5
+			for range phases {
+				next := time.After(30*defaultElection + defaultElection/phases)
+				wake(c)
+				<-next
+				require.Equal(t, before, c.peers[1].node.Leader(1))
+			}
+		})
+	}
 }

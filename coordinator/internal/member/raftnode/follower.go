@@ -187,8 +187,18 @@ func newFollower(id catalog.ReplicaID) *follower {
 func (f *follower) progress() (match uint64, catchingUp bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	receivingEntries := f.catchUp != nil && f.catchUp.connected.Load()
-	return f.match, receivingEntries || f.snapshot != nil || time.Now().Before(f.retainUntil)
+	return f.match, f.receivingEntriesLocked() || f.snapshot != nil || time.Now().Before(f.retainUntil)
+}
+
+// receivingEntries reports whether a catch-up message is on its way to the follower.
+func (f *follower) receivingEntries() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.receivingEntriesLocked()
+}
+
+func (f *follower) receivingEntriesLocked() bool {
+	return f.catchUp != nil && f.catchUp.connected.Load()
 }
 
 // A route says what to do with a Replicate message.

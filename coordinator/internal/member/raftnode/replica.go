@@ -38,6 +38,7 @@ type replica struct {
 	detector    *lockedDetector
 	followers   followerTable
 	tieBreaker  tieBreaker
+	lag         *lagMonitor
 	transfer    transferState
 	quiescence  quiescence
 	firstCommit firstCommit
@@ -71,6 +72,7 @@ func openReplica(ctx context.Context, cfg Config, slot *groupSlot, id catalog.Re
 		ctx:       ctx,
 		wakeup:    make(chan struct{}, 1),
 		leader:    newLeaderView(id),
+		lag:       newLagMonitor(cfg.ElectionTimeout),
 		detector:  &lockedDetector{detector: failover.New(id, cfg.ElectionTimeout)},
 	}
 	r.machine = &stateMachine{
@@ -103,6 +105,11 @@ func (r *replica) setLeader(leader catalog.ReplicaID, term uint64) {
 	r.transfer.proposalsPaused.Store(false)
 	r.leader.set(leader, term)
 	r.followers.setTerm(term)
+	if leader == r.id {
+		r.lag.reset(term, r.commitIndex())
+	} else {
+		r.lag.reset(0, 0)
+	}
 	r.counters.leaderChanges.Add(1)
 	r.machine.onChange()
 	r.wakeLeaderLoop()

@@ -16,6 +16,7 @@ import (
 	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
@@ -373,6 +374,9 @@ func TestCatchUp_SlowLink(t *testing.T) {
 		took := c.catchUp(100*time.Millisecond, func() {
 			c.write()
 			require.NoError(t, c.leader.node.Read(context.Background(), 1, func(*statemachine.Machine) {}))
+			for _, lag := range c.leader.node.replica(1).lag.lags(1) {
+				require.Equal(t, catalog.LagCatchingUp, lag.Cause)
+			}
 		})
 		sent := c.sent() - sentBefore
 		t.Logf("caught up in %v; %d bytes sent for a backlog of %d", took, sent, backlog)
