@@ -270,9 +270,10 @@ func TestLimit(t *testing.T) {
 		n.Heal(a, b)
 		start = time.Now()
 		requireRead(t, accepted, string(make([]byte, 100*rate)))
-		require.Zero(t, time.Since(start))
+		require.LessOrEqual(t, time.Since(start), packetBytes*time.Second/rate, "only the packet in transit is slow")
 
 		// The healed transfer does not count against a new limit.
+		start = time.Now()
 		n.Limit(a, b, rate)
 		transfer(dialed, accepted, rate)
 		require.InDelta(t, 1, time.Since(start).Seconds(), 0.01)

@@ -88,7 +88,7 @@ func openReplica(ctx context.Context, cfg Config, slot *groupSlot, id catalog.Re
 			cancel()
 		},
 		wakeLeaderLoop: r.wakeLeaderLoop,
-		onApplied: func(index uint64) {
+		checkLogLength: func(index uint64) {
 			if index > r.snapshotAfter.Load() {
 				wait.Notify(slot.snapshotDue)
 			}

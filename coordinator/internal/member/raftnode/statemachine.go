@@ -33,8 +33,8 @@ type stateMachine struct {
 	onApply        func() // may be nil
 	onClose        func()
 	wakeLeaderLoop func()
-	// onApplied is called with the last index of each Update.
-	onApplied func(index uint64)
+	// checkLogLength is called with the last index of each Update.
+	checkLogLength func(index uint64)
 
 	// applying times Update, Sync and PrepareSnapshot, to detect a slow or stalled apply
 	// loop. They can share it because Dragonboat serializes them.
@@ -130,10 +130,10 @@ func (s *stateMachine) Update(entries []sm.Entry) ([]sm.Entry, error) {
 		}
 	}
 	s.counters.applied.Store(entries[len(entries)-1].Index)
-	s.onApplied(entries[len(entries)-1].Index)
 	for _, e := range applied {
 		s.notifier.applied(e.index, e.events)
 	}
+	s.checkLogLength(entries[len(entries)-1].Index)
 	if s.onApply != nil {
 		s.onApply()
 	}
