@@ -1,4 +1,4 @@
-package memnet
+package memnet_test
 
 import (
 	"io"
@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/memnet"
 )
 
 // A small write on one connection must take only its own size from a large write on another,
@@ -15,7 +17,7 @@ import (
 func TestLimit_SmallWriteBesideLargeWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const rate = 1 << 20
-		n := New(1)
+		n := memnet.New(1)
 		listener, err := n.Host("b:1").Listen(t.Context(), "")
 		require.NoError(t, err)
 		connect := func() (client, server net.Conn) {

@@ -270,7 +270,7 @@ func TestLimit(t *testing.T) {
 		n.Heal(a, b)
 		start = time.Now()
 		requireRead(t, accepted, string(make([]byte, 100*rate)))
-		require.LessOrEqual(t, time.Since(start), packetBytes*time.Second/rate, "only the packet in transit is slow")
+		require.LessOrEqual(t, time.Since(start), 1400*time.Second/rate, "only the packet in transit is slow")
 
 		// The healed transfer does not count against a new limit.
 		start = time.Now()
