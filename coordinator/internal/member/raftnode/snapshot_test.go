@@ -205,6 +205,9 @@ func TestSnapshot_SlowLink(t *testing.T) {
 		{"more groups than workers", snapshotShards + 2, mebibyte / 2, 8 * megabit, election},
 	} {
 		simulate(t, test.name, func(t *testing.T) {
+			if test.groups > 1 {
+				testutil.Integration(t)
+			}
 			c := startSlow(t, shortLog(), withGroups(test.groups), withConfig(func(cfg *Config) { cfg.ElectionTimeout = test.election }))
 			c.needSnapshot(test.bytes, test.bytesPerSecond)
 			took := c.catchUp(50*time.Millisecond, c.write)
@@ -330,6 +333,7 @@ func TestSnapshot_FailureDropsNoHeartbeats(t *testing.T) {
 
 // One follower's slow transfer must not delay the snapshot of another.
 func TestSnapshot_OtherFollower(t *testing.T) {
+	testutil.Integration(t)
 	simulate(t, "fast learner", func(t *testing.T) {
 		c := startSlow(t, shortLog(), withVoters(1))
 		c.fill(1, 3*mebibyte)
@@ -389,6 +393,7 @@ func TestCatchUp_SlowLink(t *testing.T) {
 
 	for name, bytesPerSecond := range map[string]int{"8 Mbit": 8 * megabit, "1 Mbit": megabit} {
 		simulate(t, "restart at "+name, func(t *testing.T) {
+			testutil.Integration(t)
 			c := startSlow(t)
 			c.slow.stop()
 			c.fill(1, backlog)
