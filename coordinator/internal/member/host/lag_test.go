@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -191,8 +192,8 @@ func TestLag_StalledProxy(t *testing.T) {
 				proxy.stall(victim, tc.stall)
 				stopWriting := cl.write(other, election/10)
 				defer stopWriting()
-				if tc.quiesced { // a single entry must be enough
-					time.Sleep(election / 20)
+				if tc.quiesced && !tc.leader { // the first entries must be enough
+					cl.waitFor(func() bool { return cl.applied(other) > 0 })
 					stopWriting()
 				}
 				if tc.restart {
@@ -204,15 +205,15 @@ func TestLag_StalledProxy(t *testing.T) {
 				if !tc.leader { // otherwise an election comes first
 					require.LessOrEqual(t, reported, reportedWithin)
 				}
-				result, err := cl.nodes[other].Admin(t.Context(), protocol.AdminRequest{})
-				require.NoError(t, err)
-				require.NotZero(t, lagOf(result.Status, victim).Entries)
-				require.Equal(t, 2, result.Status.Groups[0].Running)
-				problem := result.Status.Members[victim-1].Problem
-				require.NotEmpty(t, problem)
-				if tc.stall.raftOnly {
-					require.Contains(t, problem, "does not respond to the leader")
+				status := cl.nodes[other].Membership()
+				if tc.stall.raftOnly { // otherwise Admin waits for the victim's report, and the stall can end meanwhile
+					result, err := cl.nodes[other].Admin(t.Context(), protocol.AdminRequest{})
+					require.NoError(t, err)
+					status = result.Status
 				}
+				require.NotZero(t, lagOf(status, victim).Entries)
+				require.Equal(t, 2, status.Groups[0].Running)
+				require.Contains(t, status.Members[victim-1].Problem, "does not respond to the leader")
 
 				missed := cl.applied(other)
 				cl.waitFor(func() bool { return cl.applied(victim) >= missed && cl.healthy() })
@@ -317,13 +318,13 @@ func TestLag_RespondsWithoutProgress(t *testing.T) {
 					}
 				}
 				cfg.Env.InterceptRaft = func(to, _ string, frame []byte, send func([]byte) error) error {
-					if want != catalog.LagNotStoring || to != address(nodeID(victim.Load())) {
+					if want != catalog.LagNotStoring || to != address(nodeID(victim.Load())) || raftwire.Type(frame[0]) != raftwire.TypeRaft {
 						return send(frame)
 					}
 					var batch raftpb.MessageBatch
-					raftpb.MustUnmarshal(&batch, frame)
+					raftpb.MustUnmarshal(&batch, frame[1:])
 					batch.Requests = slices.DeleteFunc(batch.Requests, func(m raftpb.Message) bool { return m.Type == raftpb.Replicate })
-					return send(raftpb.MustMarshal(&batch))
+					return send(slices.Concat(frame[:1], raftpb.MustMarshal(&batch)))
 				}
 			}
 			leader, follower := cl.startGroup()
