@@ -43,6 +43,8 @@ type messageRules struct {
 	local      *localDelivery
 	onRollback func(error)
 	rolledBack atomic.Bool
+	// startCatchUp is catchUpSender.start. newRaftTransport sets it.
+	startCatchUp func(*replica, *follower, *catchUp)
 
 	pings     chan receivedPing // read by latencyMonitor
 	suspected chan struct{}     // wakes failoverLoop after a suspicion has arrived
@@ -82,7 +84,46 @@ func (mr *messageRules) outgoing(messages []raftpb.Message) []raftpb.Message {
 			messages = append(messages, newTimeoutNowMessage(m.ShardID, m.From, m.To, m.Term))
 		}
 	}
-	return messages
+	kept := messages[:0]
+	for i := range messages {
+		if mr.limitBacklog(&messages[i]) {
+			kept = append(kept, messages[i])
+		}
+	}
+	clear(messages[len(kept):])
+	return kept
+}
+
+// limitBacklog keeps a follower's backlog off Raft's stream; see follower.go. It may remove entries
+// from m, and reports whether m is still to be sent. It must follow clampCommit, because no rule
+// applies to the catch-up stream.
+func (mr *messageRules) limitBacklog(m *raftpb.Message) bool {
+	if m.Type != raftpb.Replicate {
+		return true
+	}
+	r := mr.groups.find(m.ShardID, m.From)
+	if r == nil {
+		return true
+	}
+	f := r.followers.get(catalog.ReplicaID(m.To), m.Term)
+	if f == nil {
+		return true
+	}
+	t := timing{election: mr.election}
+	limit := t.maxBacklogBytes()
+	backlog := f.backlogWith(m)
+	// A small backlog always fits, so that most messages need not consult the other groups.
+	fits := backlog <= limit/len(mr.groups) || backlog+mr.groups.peerBacklog(f.id.Node(), r) <= limit
+	switch route, c := f.route(m, backlog, fits, t); route {
+	case routeRaft:
+		return true
+	case routeCatchUp:
+		mr.startCatchUp(r, f, c)
+	case routeDrop:
+		// Otherwise Dragonboat would go on to read and send the rest of the log.
+		mr.local.deliver(newUnreachableMessage(r, m.To))
+	}
+	return false
 }
 
 // maxPreVoteDelayElections is how long a slow node withholds its PreVote requests, in
@@ -277,6 +318,8 @@ func (mr *messageRules) withhold(m raftpb.Message) bool {
 	case m.Type == raftpb.Replicate:
 		recordFirstCommit(r, &m)
 		return false
+	case m.Type == raftpb.ReplicateResp, m.Type == raftpb.HeartbeatResp:
+		return !mr.trackFollower(r, &m)
 	case m.Type == raftpb.Heartbeat:
 		r.quiescence.recordHeartbeat()
 		return mr.detectRollback(r, m) // SAFETY
@@ -293,6 +336,21 @@ func (mr *messageRules) withhold(m raftpb.Message) bool {
 		return !m.Reject && r.tieBreaker.yielded(catalog.ReplicaID(m.From).Node())
 	}
 	return false
+}
+
+// trackFollower passes a response to r's record of its sender, and reports whether Dragonboat may
+// receive it.
+func (mr *messageRules) trackFollower(r *replica, m *raftpb.Message) bool {
+	f := r.followers.find(catalog.ReplicaID(m.From), m.Term)
+	if f == nil {
+		return true
+	}
+	t := timing{election: mr.election}
+	if m.Type == raftpb.HeartbeatResp {
+		return f.acceptHeartbeatResp(t.tick() / 2)
+	}
+	f.recordResponse(m, t)
+	return true
 }
 
 // incomingChunk checks a snapshot chunk from a peer. It returns the replica that may store
@@ -610,6 +668,16 @@ func newHeartbeatMessage(extra raftwire.Heartbeat) raftpb.Message {
 		m.Type = raftpb.HeartbeatResp
 	}
 	return m
+}
+
+// newProbeMessage returns a Replicate message without entries that follows those of m. The recipient
+// acknowledges it if it has m's entries, and rejects it otherwise.
+func newProbeMessage(m *raftpb.Message) raftpb.Message {
+	probe := *m
+	probe.LogIndex = lastEntry(m).Index
+	probe.LogTerm = lastEntry(m).Term
+	probe.Entries = nil
+	return probe
 }
 
 // newReadIndexMessage returns a ReadIndex request with a random ID. A leader reacts to it with

@@ -199,24 +199,31 @@ func (s *sender) run() {
 // send writes a frame and does not retain it. It blocks during a dial, and while the stream's
 // buffers are full. It reports false if it dropped the frame because the peer cannot be dialed.
 func (s *sender) send(frame []byte) (dialed bool) {
-	a := s.connect()
-	if a == nil {
-		return false
-	}
-	<-a.dialed
-	if a.stream == nil {
+	stream := s.awaitStream()
+	if stream == nil {
 		return false
 	}
 	var err error
 	if intercept := s.owner.cfg.Intercept; intercept != nil {
-		err = intercept(s.address, protocol.ServiceRaft, frame, a.stream.Send)
+		err = intercept(s.address, protocol.ServiceRaft, frame, stream.Send)
 	} else {
-		err = a.stream.Send(frame)
+		err = stream.Send(frame)
 	}
 	if err != nil {
-		a.stream.Close() // runAttempt reports the loss
+		stream.Close() // runAttempt reports the loss
 	}
 	return true
+}
+
+// awaitStream returns the open stream, and dials if there is none. It returns nil if the peer cannot
+// be dialed.
+func (s *sender) awaitStream() *transport.Stream {
+	a := s.connect()
+	if a == nil {
+		return nil
+	}
+	<-a.dialed
+	return a.stream
 }
 
 // connect returns the current attempt, and starts one if there is none. It returns nil during a

@@ -33,6 +33,8 @@ type stateMachine struct {
 	onApply        func() // may be nil
 	onClose        func()
 	wakeLeaderLoop func()
+	// checkLogLength is called with the last index of each Update.
+	checkLogLength func(index uint64)
 
 	// applying times Update, Sync and PrepareSnapshot, to detect a slow or stalled apply
 	// loop. They can share it because Dragonboat serializes them.
@@ -131,6 +133,7 @@ func (s *stateMachine) Update(entries []sm.Entry) ([]sm.Entry, error) {
 	for _, e := range applied {
 		s.notifier.applied(e.index, e.events)
 	}
+	s.checkLogLength(entries[len(entries)-1].Index)
 	if s.onApply != nil {
 		s.onApply()
 	}

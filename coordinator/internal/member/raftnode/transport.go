@@ -29,9 +29,10 @@ type Network interface {
 // factory, so that it exists before the NodeHost does.
 type raftTransport struct {
 	network   Network
-	intercept func(address, service string, frame []byte, send func([]byte) error) error
 	rules     *messageRules
 	senders   *senders
+	snapshots *snapshotSender
+	catchUp   *catchUpSender
 	inbound   *inbound // set by Create
 }
 
@@ -43,12 +44,15 @@ func newRaftTransport(cfg Config, rules *messageRules) *raftTransport {
 			}
 		}
 	}
-	return &raftTransport{
+	t := &raftTransport{
 		network:   cfg.Network,
-		intercept: cfg.Intercept,
 		rules:     rules,
 		senders:   newSenders(cfg, onLoss),
+		snapshots: newSnapshotSender(cfg, rules.groups),
+		catchUp:   newCatchUpSender(cfg),
 	}
+	rules.startCatchUp = t.catchUp.start
+	return t
 }
 
 var (
@@ -77,26 +81,9 @@ func (t *raftTransport) Start() error {
 // Close waits until no more messages are being sent or received.
 func (t *raftTransport) Close() error {
 	t.senders.close()
+	t.catchUp.close()
 	t.network.HandleRaft(nil)
 	return nil
-}
-
-// dial opens a stream to a service of the member at address. On shutdown Dragonboat
-// cancels ctx and waits for sends in progress. The stream closes with ctx, so
-// that a slow peer cannot block the shutdown.
-func (t *raftTransport) dial(ctx context.Context, address, service string) (*outbound, error) {
-	stream, err := t.network.DialRaft(ctx, address, service)
-	if err != nil {
-		return nil, fmt.Errorf("raftnode: dial %s: %w", address, err)
-	}
-	stream.CloseOnDone(ctx)
-	out := &outbound{stream: stream, sendFrame: stream.Send}
-	if t.intercept != nil {
-		out.sendFrame = func(frame []byte) error { return t.intercept(address, service, frame, stream.Send) }
-	}
-	// The peer sends only heartbeats. Receive closes the stream when they stop.
-	go func() { _, _ = stream.Receive(0) }()
-	return out, nil
 }
 
 // GetConnection implements raftio.ITransport. On shutdown Dragonboat cancels ctx and waits for
@@ -134,6 +121,9 @@ func (c *connection) SendMessageBatch(batch raftpb.MessageBatch) error {
 // Close implements raftio.IConnection. Dragonboat calls it after a minute without traffic. The
 // stream stays open, so that the message that wakes a quiesced group needs no dial.
 func (c *connection) Close() { c.stop() }
+
+// maxBuffer is the size of the largest buffer that is kept for reuse.
+const maxBuffer = 1 << 20
 
 // batchEncoder encodes Raft messages into frames. It is not safe for concurrent use.
 type batchEncoder struct{ buffer []byte }
@@ -175,7 +165,7 @@ var errInvalidMessage = errors.New("raftnode: invalid message")
 
 func (i *inbound) receive(stream *transport.Stream, service string, frame []byte) error {
 	if service == protocol.ServiceSnapshot {
-		return i.receiveChunk(stream.Peer(), frame)
+		return i.receiveChunk(stream.Peer(), frame, stream.Send)
 	}
 	return i.receiveMessages(stream.Peer(), frame)
 }
@@ -213,44 +203,6 @@ func (i *inbound) dispatch(from transport.Identity, frame []byte) error {
 		return incomingSide(mr, from, payload, mr.receiveDiscovery)
 	}
 	return fmt.Errorf("unknown frame type %d", frame[0])
-}
-
-// outbound encodes messages into the frames of one connection. It is not safe for
-// concurrent use.
-type outbound struct {
-	stream    *transport.Stream
-	sendFrame func([]byte) error // stream.Send, unless a test intercepts it
-	buffer    []byte
-}
-
-// Close closes the stream.
-func (o *outbound) Close() { o.stream.Close() }
-
-// maxBuffer is the size of the largest buffer that is kept for reuse.
-const maxBuffer = 1 << 20
-
-type marshaler interface {
-	Size() int
-	MarshalTo([]byte) (int, error)
-}
-
-func (o *outbound) send(message marshaler) error {
-	size := message.Size()
-	if size > transport.MaxFrameBytes {
-		return fmt.Errorf("raftnode: message of %d bytes exceeds frame limit of %d", size, transport.MaxFrameBytes)
-	}
-	if cap(o.buffer) < size {
-		o.buffer = make([]byte, size)
-	}
-	written, err := message.MarshalTo(o.buffer[:size])
-	if err != nil {
-		return fmt.Errorf("raftnode: encode message: %w", err)
-	}
-	err = o.sendFrame(o.buffer[:written])
-	if cap(o.buffer) > maxBuffer {
-		o.buffer = nil
-	}
-	return err
 }
 
 // registry maps replicas to addresses. Replica IDs contain node IDs, so it ignores
