@@ -70,7 +70,7 @@ func Decode(data []byte, message any) error { return decode(decoder, data, messa
 func DecodeUTF8(data []byte, message any) error { return decode(utf8Decoder, data, message) }
 
 func decode(mode cbor.DecMode, data []byte, message any) error {
-	if err := checkElements(data); err != nil {
+	if err := checkElements(data, maxElements); err != nil {
 		return err
 	}
 	if err := mode.Unmarshal(data, message); err != nil {
@@ -104,7 +104,7 @@ func DecodeRequest(frame []byte) (Request, error) {
 // DecodeResponses calls fn for each response in a frame from a member. It stops at the first error,
 // which is that of fn or wraps [ErrProtocol].
 func DecodeResponses(frame []byte, fn func(*Response) error) error {
-	err := checkElements(frame)
+	err := checkElements(frame, maxElements)
 	for err == nil && len(frame) > 0 {
 		var r Response
 		frame, err = decoder.UnmarshalFirst(frame, &r)
@@ -127,11 +127,11 @@ const (
 	maxArgumentBytes = 8
 )
 
-// checkElements returns an error if the arrays in data have more than maxElements elements in
+// checkElements returns an error if the arrays in data have more than limit elements in
 // total. The decoder limits only each array, and nested ones multiply. checkElements may accept
 // malformed data, which the decoder rejects before it allocates.
-func checkElements(data []byte) error {
-	if len(data) <= maxElements {
+func checkElements(data []byte, limit uint64) error {
+	if uint64(len(data)) <= limit {
 		return nil // each element takes at least a byte
 	}
 	var elements uint64
@@ -151,8 +151,8 @@ func checkElements(data []byte) error {
 		case majorBytes, majorText:
 			data = data[min(argument, uint64(len(data))):]
 		case majorArray:
-			if argument > maxElements-elements {
-				return fmt.Errorf("%w: frame has more than %d array elements", ErrProtocol, maxElements)
+			if argument > limit-elements {
+				return fmt.Errorf("%w: frame has more than %d array elements", ErrProtocol, limit)
 			}
 			elements += argument
 		}

@@ -181,22 +181,21 @@ func countElements(value any) (elements int) {
 	return elements
 }
 
-// FuzzCheckElements compares checkElements with the decoder, on frames that are filled up to the
-// limit.
+// FuzzCheckElements compares checkElements with the decoder.
 func FuzzCheckElements(f *testing.F) {
 	f.Add(marshal(f, wiretest.Filled[Response]()))
 	f.Add(marshal(f, []any{bytes.Repeat([]byte{0x9b}, 300), 1.5, -1 << 40, make([]bool, 30)}))
 	f.Add([]byte{0x5b, 0xff})
 	f.Fuzz(func(t *testing.T, data []byte) {
-		check := func(padding int) error { return checkElements(append(marshal(t, make([]bool, padding)), data...)) }
-		_ = check(maxElements) // must not panic
+		_ = checkElements(data, 1) // must not panic
 		var value any
-		err := newDecoder(cbor.DecOptions{DupMapKey: cbor.DupMapKeyEnforcedAPF}).Unmarshal(data, &value)
-		if err != nil || len(data) > maxElements {
+		if newDecoder(cbor.DecOptions{DupMapKey: cbor.DupMapKeyEnforcedAPF}).Unmarshal(data, &value) != nil {
 			return
 		}
-		room := maxElements - countElements(value)
-		require.NoError(t, check(room))
-		require.Error(t, check(room+1))
+		elements := uint64(countElements(value))
+		require.NoError(t, checkElements(data, elements))
+		if elements > 0 {
+			require.Error(t, checkElements(data, elements-1))
+		}
 	})
 }
