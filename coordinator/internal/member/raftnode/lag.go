@@ -38,15 +38,15 @@ type lagMonitor struct {
 	term      uint64 // in which this replica leads, or 0
 	elected   uint64 // commit index at the election
 	commit    uint64 // at the last check
-	followers []follower
+	followers []voterLag
 
 	applyingSince time.Time // of the apply operation that was running at the last check
 	applyingFor   int       // later checks that found the same operation
 	unapplied     uint64    // entries at the last check
 }
 
-// follower is the leader's record of another voter.
-type follower struct {
+// voterLag is the leader's record of another voter.
+type voterLag struct {
 	id       catalog.ReplicaID
 	index    uint64 // the last committed entry that it has, as far as known
 	snapshot bool   // one is being sent to it
@@ -74,13 +74,13 @@ func (l *lagMonitor) reset(term, commit uint64) {
 }
 
 // followerLocked returns the record of a replica, and creates it if necessary.
-func (l *lagMonitor) followerLocked(id catalog.ReplicaID) *follower {
+func (l *lagMonitor) followerLocked(id catalog.ReplicaID) *voterLag {
 	for i := range l.followers {
 		if l.followers[i].id == id {
 			return &l.followers[i]
 		}
 	}
-	l.followers = append(l.followers, follower{id: id, index: l.elected})
+	l.followers = append(l.followers, voterLag{id: id, index: l.elected})
 	return &l.followers[len(l.followers)-1]
 }
 
@@ -129,6 +129,16 @@ func (l *lagMonitor) observeSnapshot(to catalog.ReplicaID, sending bool) {
 	}
 }
 
+// observeCatchUp records that a catch-up message is on its way to a voter. That counts as progress
+// for one check, because the message can take many seconds on a slow link.
+func (l *lagMonitor) observeCatchUp(to catalog.ReplicaID) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.term != 0 {
+		l.followerLocked(to).advanced = true
+	}
+}
+
 // checkFollowers must be called once per election timeout, with the other voters.
 func (l *lagMonitor) checkFollowers(voters []catalog.ReplicaID, commit uint64) {
 	l.mu.Lock()
@@ -136,9 +146,9 @@ func (l *lagMonitor) checkFollowers(voters []catalog.ReplicaID, commit uint64) {
 	if l.term == 0 {
 		return
 	}
-	l.followers = slices.DeleteFunc(l.followers, func(f follower) bool { return !slices.Contains(voters, f.id) })
+	l.followers = slices.DeleteFunc(l.followers, func(f voterLag) bool { return !slices.Contains(voters, f.id) })
 	// A quiesced leader sends no heartbeats, and then no voter responds.
-	awake := slices.ContainsFunc(l.followers, func(f follower) bool { return f.responded })
+	awake := slices.ContainsFunc(l.followers, func(f voterLag) bool { return f.responded })
 	for _, id := range voters {
 		f := l.followerLocked(id)
 		// The newest entries are always in flight under load, so compare with the previous check.
@@ -178,7 +188,7 @@ func (l *lagMonitor) checkApply(since time.Time, unapplied uint64) {
 }
 
 // causeLocked returns 0 if f keeps up.
-func (l *lagMonitor) causeLocked(f *follower) catalog.LagCause {
+func (l *lagMonitor) causeLocked(f *voterLag) catalog.LagCause {
 	switch {
 	case f.silent >= l.patience:
 		return catalog.LagSilent
@@ -218,6 +228,12 @@ func (r *replica) checkLag() []catalog.Lag {
 	for _, peer := range r.layout().Replicas {
 		if peer.Stable() && peer.ID != r.id { // the others may not be in the Raft membership
 			voters = append(voters, peer.ID)
+		}
+	}
+	leader, _ := r.leader.get()
+	for _, id := range voters {
+		if f := r.followers.find(id, leader.Term); f != nil && f.receivingEntries() {
+			r.lag.observeCatchUp(id)
 		}
 	}
 	r.lag.checkFollowers(voters, commit)

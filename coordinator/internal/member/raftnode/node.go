@@ -79,6 +79,9 @@ func (n *Node) open() error {
 	if err := prepareDirectory(cfg); err != nil {
 		return err
 	}
+	if err := removeSpoolFiles(cfg.Dir); err != nil {
+		return err
+	}
 
 	events := newListener(n.groups)
 	rules := newMessageRules(cfg, n.groups, n.health)
@@ -105,7 +108,7 @@ func (n *Node) open() error {
 	}
 	n.disk = newDiskMonitor(n)
 	watcher := &groupWatcher{groups: n.groups, engine: engine, health: n.health, election: cfg.ElectionTimeout, senders: n.senders}
-	limiter := &logLimiter{groups: n.groups, engine: engine, store: logs.store, timing: cfg.timing(), log: cfg.Logger}
+	limiter := &logLimiter{groups: n.groups, engine: engine, store: logs.store, cfg: cfg}
 	latency := newLatencyMonitor(n, logs.writes, rules.pings)
 	if err := n.Update(cfg.Catalog); err != nil {
 		return errors.Join(err, n.Close())

@@ -1,0 +1,82 @@
+package raftnode
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/lni/dragonboat/v4/raftpb"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+)
+
+// catchUpSender sends the catch-up messages of all groups; see follower.go. The receiver treats
+// them like those on Raft's stream.
+//
+// The groups share one stream for each peer. TCP divides a link equally among connections, so a
+// stream for each group would leave Raft's stream too little for its heartbeats.
+type catchUpSender struct {
+	cfg     Config
+	senders *senders // they dial on first use
+	running sync.WaitGroup
+}
+
+func newCatchUpSender(cfg Config) *catchUpSender {
+	ignoreLoss := func(string) {} // a probe detects it
+	return &catchUpSender{cfg: cfg, senders: newSenders(cfg, ignoreLoss)}
+}
+
+// start sends a catch-up message from r to f. It does not block.
+func (s *catchUpSender) start(r *replica, f *follower, c *catchUp) {
+	s.running.Go(func() {
+		defer f.abandonCatchUp(c)
+		ctx, cancel := transferContext(r, f)
+		defer cancel()
+		s.run(ctx, r, f, c)
+	})
+}
+
+// run sends the message and waits for the response.
+//
+// No time limit suits every link, so a message is never repeated because it is late. But Dragonboat
+// drops messages when it is busy, and a stream can break. A probe therefore follows the message once
+// per election timeout. It arrives after the message, so its response shows whether the follower
+// has the entries.
+func (s *catchUpSender) run(ctx context.Context, r *replica, f *follower, c *catchUp) {
+	address, err := s.cfg.Resolve(f.id.Node())
+	if err != nil {
+		return
+	}
+	sender := s.senders.get(address)
+	send := func(m raftpb.Message) (dialed bool) {
+		var encoder batchEncoder
+		encoder.encode(newBatch(s.senders.deployment, []raftpb.Message{m}), func(frame []byte) { dialed = sender.send(frame) })
+		return dialed
+	}
+	if sender.awaitStream() == nil {
+		return
+	}
+	c.connected.Store(true)
+
+	for next := c.message; send(next); next = newProbeMessage(&c.message) {
+		select {
+		case <-c.answered:
+			return
+		case <-ctx.Done():
+			return
+		case <-time.After(s.cfg.ElectionTimeout):
+		}
+		assigned := slices.ContainsFunc(r.layout().Replicas, func(peer catalog.Replica) bool { return peer.ID == f.id })
+		if !assigned {
+			return // a removed replica never responds
+		}
+		c.probed.Store(true)
+	}
+}
+
+// close ends all sends and waits for them. The replicas must have stopped.
+func (s *catchUpSender) close() {
+	s.senders.close()
+	s.running.Wait()
+}
