@@ -144,10 +144,13 @@ func (mr *messageRules) withholdPreVote(m raftpb.Message) bool {
 	return r.leader.sinceFirstPreVote() < maxPreVoteDelayElections*mr.election
 }
 
-// recordPreVote records r's own PreVote request; see tieBreaker.
+// recordPreVote records r's own PreVote request or grant; see tieBreaker.
 func recordPreVote(r *replica, m *raftpb.Message) {
 	if m.Type == raftpb.RequestPreVote {
 		r.tieBreaker.send(catalog.ReplicaID(m.To).Node(), preVoteOf(m))
+	}
+	if m.Type == raftpb.RequestPreVoteResp && !m.Reject {
+		r.tieBreaker.grant(catalog.ReplicaID(m.To).Node())
 	}
 }
 
@@ -333,7 +336,7 @@ func (mr *messageRules) withhold(m raftpb.Message) bool {
 		r.tieBreaker.receive(preVoteOf(&m))
 		return false
 	case m.Type == raftpb.RequestPreVoteResp:
-		return !m.Reject && r.tieBreaker.yielded(catalog.ReplicaID(m.From).Node())
+		return !m.Reject && r.tieBreaker.yielded(catalog.ReplicaID(m.From).Node(), mr.election/electionTicks)
 	}
 	return false
 }

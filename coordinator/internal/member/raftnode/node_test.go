@@ -27,6 +27,8 @@ func TestOpen_DoesNotWaitForPeers(t *testing.T) {
 	require.NoError(t, c.peers[2].start())
 	sink := c.peers[2].sinks[0]
 	sink.await(t, "initial state", func() bool { return len(sink.installed) > 0 })
+	sink.mu.Lock()
+	defer sink.mu.Unlock()
 	require.Zero(t, sink.installed[0].Session)
 }
 

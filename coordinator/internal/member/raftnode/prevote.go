@@ -2,6 +2,7 @@ package raftnode
 
 import (
 	"sync"
+	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/leadership/failover"
@@ -17,8 +18,13 @@ import (
 // So a replica yields if, after sending a request, it receives one for the same term from a better
 // candidate: it drops the grants that answer its own request. It still grants the other's. The
 // better candidate has the more up-to-date log, or else the lower node ID. A stream delivers in
-// order, so a request that has crossed this replica's arrives before its sender's grant, and the
-// rule needs no time limit.
+// order, so a request that has crossed this replica's arrives before its sender's grant, at any
+// distance.
+//
+// A replica also yields to a better candidate whose request it granted just before it sent its own.
+// Suppose that B and C are in one region and both need the grant of a distant voter. C campaigns a
+// few milliseconds after B, so their requests do not cross, but both grants can arrive at the same
+// moment. This margin covers jitter and a sync of the log, and does not depend on distance.
 //
 // Raft tolerates the loss of any message. If the better candidate does not win, this replica's next
 // request counts again.
@@ -28,7 +34,9 @@ type tieBreaker struct {
 	mu sync.Mutex
 	// sent holds the last request to each voter. Each peer has its own sender, which may be
 	// blocked, so the requests of one campaign can leave at very different times.
-	sent map[catalog.NodeID]sentPreVote
+	sent map[catalog.NodeID]recordedPreVote
+	// received holds the last request from each candidate.
+	received map[catalog.NodeID]recordedPreVote
 }
 
 // preVote is a PreVote request.
@@ -44,9 +52,10 @@ func (p preVote) beats(q preVote) bool {
 	return p.term == q.term && (order > 0 || order == 0 && p.candidate < q.candidate)
 }
 
-type sentPreVote struct {
+type recordedPreVote struct {
 	preVote
-	yielded bool
+	at      time.Time
+	granted bool // by this replica
 }
 
 // send records a request that this replica sends to a voter.
@@ -54,26 +63,42 @@ func (b *tieBreaker) send(voter catalog.NodeID, request preVote) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.sent == nil {
-		b.sent = map[catalog.NodeID]sentPreVote{}
+		b.sent = map[catalog.NodeID]recordedPreVote{}
 	}
-	b.sent[voter] = sentPreVote{preVote: request}
+	b.sent[voter] = recordedPreVote{preVote: request, at: time.Now()}
 }
 
 // receive records a request from another candidate.
 func (b *tieBreaker) receive(request preVote) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for voter, own := range b.sent {
-		if request.beats(own.preVote) {
-			own.yielded = true
-			b.sent[voter] = own
-		}
+	if b.received == nil {
+		b.received = map[catalog.NodeID]recordedPreVote{}
+	}
+	b.received[request.candidate] = recordedPreVote{preVote: request, at: time.Now()}
+}
+
+// grant records that this replica has granted a candidate's last request.
+func (b *tieBreaker) grant(candidate catalog.NodeID) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if request, ok := b.received[candidate]; ok {
+		request.granted = true
+		b.received[candidate] = request
 	}
 }
 
-// yielded reports whether to drop a grant from a voter.
-func (b *tieBreaker) yielded(voter catalog.NodeID) bool {
+// yielded reports whether to drop a grant from a voter. margin is how long before this replica's
+// request a granted one counts.
+func (b *tieBreaker) yielded(voter catalog.NodeID, margin time.Duration) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.sent[voter].yielded
+	own := b.sent[voter]
+	for _, other := range b.received {
+		lead := own.at.Sub(other.at)
+		if other.beats(own.preVote) && (lead <= 0 || other.granted && lead < margin) {
+			return true
+		}
+	}
+	return false
 }

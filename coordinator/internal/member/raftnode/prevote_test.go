@@ -23,18 +23,24 @@ func TestTieBreaker(t *testing.T) {
 		"newer log":      {preVote{3, 8, failover.Position{Term: 8, Index: 69}}, true},
 		"other term":     {preVote{1, 9, own.log}, false},
 	} {
-		t.Run(name, func(t *testing.T) {
+		simulate(t, name, func(t *testing.T) {
+			const margin = time.Second
 			var b tieBreaker
 			b.receive(test.other)
+			time.Sleep(margin / 2)
 			b.send(4, own)
 			b.send(5, own)
-			require.False(t, b.yielded(4), "an earlier request has not crossed")
+			require.False(t, b.yielded(4, margin), "an earlier request has not crossed")
+			b.grant(test.other.candidate)
+			require.Equal(t, test.yields, b.yielded(4, margin))
+			require.False(t, b.yielded(4, margin/2), "the grant is too old")
+
 			b.receive(test.other)
-			require.Equal(t, test.yields, b.yielded(4))
-			require.Equal(t, test.yields, b.yielded(5))
+			require.Equal(t, test.yields, b.yielded(4, margin))
+			time.Sleep(margin)
 			b.send(4, own)
-			require.False(t, b.yielded(4), "the next campaign must count")
-			require.Equal(t, test.yields, b.yielded(5))
+			require.False(t, b.yielded(4, margin), "the next campaign must count")
+			require.Equal(t, test.yields, b.yielded(5, margin))
 		})
 	}
 }
