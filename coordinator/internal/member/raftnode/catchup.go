@@ -18,7 +18,7 @@ import (
 // stream for each group would leave Raft's stream too little for its heartbeats.
 type catchUpSender struct {
 	cfg     Config
-	senders *senders // they dial on first use
+	senders *senders // they dial on first use, and groupWatcher stops the idle ones
 	running sync.WaitGroup
 }
 
@@ -48,7 +48,9 @@ func (s *catchUpSender) run(ctx context.Context, r *replica, f *follower, c *cat
 	if err != nil {
 		return
 	}
-	sender := s.senders.get(address)
+	// On a slow link, one dial or write can last for several checks of groupWatcher.
+	sender, release := s.senders.hold(address)
+	defer release()
 	send := func(m raftpb.Message) (dialed bool) {
 		var encoder batchEncoder
 		encoder.encode(newBatch(s.senders.deployment, []raftpb.Message{m}), func(frame []byte) { dialed = sender.send(frame) })

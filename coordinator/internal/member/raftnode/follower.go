@@ -21,13 +21,13 @@ import (
 //     The copies fill A's memory and the link.
 //  3. A's later heartbeats wait behind the copies, so C campaigns.
 //
-// A leader therefore tracks each follower's backlog: the entries that the follower has not
-// acknowledged, although they are committed or are being sent again. While the backlog is small,
+// A leader therefore tracks each follower's overdue entries: those that the follower has not
+// acknowledged, although they are committed or are being sent again. While they are few,
 // messages take Raft's stream unchanged. A follower that a commit waits for normally has none.
 // Otherwise the entries take a catch-up stream, which delays no heartbeat, one message at a time.
 
 const (
-	// slowLinkBytesPerSecond is the slowest link on which a backlog must cause no election, 1 Mbit/s.
+	// slowLinkBytesPerSecond is the slowest link on which catching up must cause no election, 1 Mbit/s.
 	slowLinkBytesPerSecond = 125_000
 	// catchUpBytes is how much Dragonboat reads from the log for one message. A follower catches
 	// up by at most this much per round trip.
@@ -37,14 +37,15 @@ const (
 	catchUpIdleElections = 10
 )
 
-// maxBacklogBytes returns the limit for the backlog of all groups on Raft's stream to one peer.
-// Heartbeats wait behind it, on a slow link for a third of the election timeout.
-func (t timing) maxBacklogBytes() int {
+// maxOverdueBytes returns the limit for the overdue entries of all groups on Raft's stream to one peer.
+// Heartbeats wait behind them, on a slow link for a third of the election timeout.
+func (t timing) maxOverdueBytes() int {
 	return int(slowLinkBytesPerSecond * t.election.Seconds() / 3)
 }
 
-// peerBacklog returns the backlog on Raft's stream to a peer, in the groups other than except's.
-func (gs groupTable) peerBacklog(peer statemachine.NodeID, except *replica) (bytes int) {
+// peerOverdueBytes returns the size of the overdue entries on Raft's stream to a peer, in the groups
+// other than except's.
+func (gs groupTable) peerOverdueBytes(peer statemachine.NodeID, except *replica) (bytes int) {
 	for r := range gs.replicas {
 		leader, leads := r.leader.get()
 		if !leads || r == except {
@@ -55,7 +56,7 @@ func (gs groupTable) peerBacklog(peer statemachine.NodeID, except *replica) (byt
 				continue
 			}
 			if f := r.followers.find(assigned.ID, leader.Term); f != nil {
-				bytes += f.lastBacklog()
+				bytes += f.lastOverdueBytes()
 			}
 		}
 	}
@@ -129,9 +130,16 @@ func (t *followerTable) find(id catalog.ReplicaID, term uint64) *follower {
 // retainAfter returns the index after which the followers that are catching up need the log. It
 // returns false if there are none.
 //
-// During a snapshot transfer the index precedes the log, which is thus retained in full. The
-// entries after the snapshot would not be enough. If the follower's response is lost, Dragonboat
-// continues from the index of its own last snapshot, which is older than the one that it sent.
+// The index is the last one that the follower has acknowledged. A follower that needs a snapshot is
+// behind the start of the log, so the whole log is retained. Suppose that only the entries after
+// the snapshot were:
+//
+//  1. Leader A took its last snapshot at index 100, and has since applied the entries up to 150.
+//  2. Follower C needs a snapshot. Dragonboat records that it is sending index 100, but sends the
+//     current state, at index 150.
+//  3. A truncates its log at index 150.
+//  4. C installs the snapshot. Its response, which names index 150, is lost.
+//  5. A continues with entry 101. That entry is gone, so A sends another snapshot.
 func (t *followerTable) retainAfter() (index uint64, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -155,7 +163,7 @@ type follower struct {
 	match    uint64        // the highest index that the follower has acknowledged
 	sent     uint64        // the highest index that was sent on Raft's stream
 	inFlight []sentEntries // unacknowledged messages on Raft's stream, by increasing index
-	backlog  int           // bytes of inFlight that were part of the backlog at the last message
+	overdue  int           // bytes of inFlight that were overdue at the last message
 
 	catchUp       *catchUp  // nil unless one awaits its response
 	lastHeartbeat time.Time // see acceptHeartbeatResp
@@ -201,17 +209,17 @@ func (f *follower) receivingEntriesLocked() bool {
 	return f.catchUp != nil && f.catchUp.connected.Load()
 }
 
-// A route says what to do with a Replicate message.
-type route int
+// A replicateAction says what to do with a Replicate message.
+type replicateAction int
 
 const (
-	routeRaft    route = iota // send it on Raft's stream
-	routeCatchUp              // send it on the catch-up stream
-	routeDrop                 // an earlier catch-up message awaits its response
+	actionSend    replicateAction = iota // send it on Raft's stream
+	actionCatchUp                        // send it on the catch-up stream
+	actionDrop                           // an earlier catch-up message awaits its response
 )
 
-// backlogWith returns the size that the backlog on Raft's stream would have with m.
-func (f *follower) backlogWith(m *raftpb.Message) (bytes int) {
+// overdueBytesWith returns the size that the overdue entries on Raft's stream would have with m.
+func (f *follower) overdueBytesWith(m *raftpb.Message) (bytes int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	isResent := m.LogIndex < f.sent
@@ -230,27 +238,27 @@ func (f *follower) backlogWith(m *raftpb.Message) (bytes int) {
 	return bytes
 }
 
-func (f *follower) lastBacklog() int {
+func (f *follower) lastOverdueBytes() int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.backlog
+	return f.overdue
 }
 
-// route decides how to send a Replicate message, and may remove entries from it. backlog is the
-// result of backlogWith, and fits says whether Raft's stream has room for it. The second result is
-// set for routeCatchUp.
-func (f *follower) route(m *raftpb.Message, backlog int, fits bool, t timing) (route, *catchUp) {
+// chooseAction decides how to send a Replicate message, and may remove entries from it. overdue is
+// the result of overdueBytesWith, and fits says whether Raft's stream has room for that many bytes.
+// The second result is set for actionCatchUp.
+func (f *follower) chooseAction(m *raftpb.Message, overdue int, fits bool, t timing) (replicateAction, *catchUp) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.catchUp != nil {
-		return routeDrop, nil
+		return actionDrop, nil
 	}
 	if len(m.Entries) == 0 {
-		return routeRaft, nil
+		return actionSend, nil
 	}
 	if fits {
-		f.recordSentLocked(m.Entries, backlog)
-		return routeRaft, nil
+		f.recordSentLocked(m.Entries, overdue)
+		return actionSend, nil
 	}
 
 	// Dragonboat may have queued a copy of the last catch-up message before the response arrived.
@@ -260,7 +268,7 @@ func (f *follower) route(m *raftpb.Message, backlog int, fits bool, t timing) (r
 		m.Entries = m.Entries[1:]
 	}
 	if len(m.Entries) == 0 {
-		return routeRaft, nil
+		return actionSend, nil
 	}
 	// The follower may reject entries that do not follow the acknowledged ones. If its log has
 	// diverged, it rejects one message for each divergent entry. A message without entries gets
@@ -271,15 +279,15 @@ func (f *follower) route(m *raftpb.Message, backlog int, fits bool, t timing) (r
 		if now := time.Now(); now.Before(f.retainUntil) {
 			f.retainUntil = now.Add(t.catchUpIdle())
 		}
-		return routeRaft, nil
+		return actionSend, nil
 	}
 
 	f.catchUp = &catchUp{message: *m, answered: make(chan struct{})}
 	f.catchUp.message.Entries = slices.Clone(m.Entries)
-	return routeCatchUp, f.catchUp
+	return actionCatchUp, f.catchUp
 }
 
-func (f *follower) recordSentLocked(entries []raftpb.Entry, backlog int) {
+func (f *follower) recordSentLocked(entries []raftpb.Entry, overdue int) {
 	last := entries[len(entries)-1].Index
 	if last <= f.match {
 		return
@@ -288,7 +296,7 @@ func (f *follower) recordSentLocked(entries []raftpb.Entry, backlog int) {
 	for i := range entries {
 		bytes += entries[i].Size()
 	}
-	f.backlog = backlog
+	f.overdue = overdue
 	f.sent = max(f.sent, last)
 	if n := len(f.inFlight); n > 0 && last <= f.inFlight[n-1].last {
 		f.inFlight[n-1].bytes += bytes
@@ -306,7 +314,7 @@ func (f *follower) recordResponse(m *raftpb.Message, t timing) {
 	}
 	// After a rejection, Dragonboat sends all unacknowledged entries again.
 	for len(f.inFlight) > 0 && (m.Reject || f.inFlight[0].last <= f.match) {
-		f.backlog = max(f.backlog-f.inFlight[0].bytes, 0)
+		f.overdue = max(f.overdue-f.inFlight[0].bytes, 0)
 		f.inFlight = f.inFlight[1:]
 	}
 	if f.catchUp == nil {

@@ -46,6 +46,10 @@ type lagMonitor struct {
 }
 
 // voterLag is the leader's record of another voter.
+//
+// It is separate from the follower record, which describes the transfers to a replica. logLimiter
+// discards that record when a follower cannot catch up. If the counts below were lost with it, the
+// group would look healthy again just when the leader has given up on a voter.
 type voterLag struct {
 	id       catalog.ReplicaID
 	index    uint64 // the last committed entry that it has, as far as known
@@ -60,7 +64,8 @@ type voterLag struct {
 }
 
 func newLagMonitor(election time.Duration) *lagMonitor {
-	return &lagMonitor{patience: max(lagElections, int(minLagTime/election))}
+	minChecks := int((minLagTime + election - 1) / election) // rounded up
+	return &lagMonitor{patience: max(lagElections, minChecks)}
 }
 
 // reset forgets the followers after a change of leader. term is 0 unless this replica leads.

@@ -86,7 +86,7 @@ func (mr *messageRules) outgoing(messages []raftpb.Message) []raftpb.Message {
 	}
 	kept := messages[:0]
 	for i := range messages {
-		if mr.limitBacklog(&messages[i]) {
+		if mr.limitOverdue(&messages[i]) {
 			kept = append(kept, messages[i])
 		}
 	}
@@ -94,10 +94,10 @@ func (mr *messageRules) outgoing(messages []raftpb.Message) []raftpb.Message {
 	return kept
 }
 
-// limitBacklog keeps a follower's backlog off Raft's stream; see follower.go. It may remove entries
-// from m, and reports whether m is still to be sent. It must follow clampCommit, because no rule
-// applies to the catch-up stream.
-func (mr *messageRules) limitBacklog(m *raftpb.Message) bool {
+// limitOverdue keeps a follower's overdue entries off Raft's stream; see follower.go. It may remove
+// entries from m, and reports whether m is still to be sent. It must follow clampCommit, because no
+// rule applies to the catch-up stream.
+func (mr *messageRules) limitOverdue(m *raftpb.Message) bool {
 	if m.Type != raftpb.Replicate {
 		return true
 	}
@@ -110,16 +110,16 @@ func (mr *messageRules) limitBacklog(m *raftpb.Message) bool {
 		return true
 	}
 	t := timing{election: mr.election}
-	limit := t.maxBacklogBytes()
-	backlog := f.backlogWith(m)
-	// A small backlog always fits, so that most messages need not consult the other groups.
-	fits := backlog <= limit/len(mr.groups) || backlog+mr.groups.peerBacklog(f.id.Node(), r) <= limit
-	switch route, c := f.route(m, backlog, fits, t); route {
-	case routeRaft:
+	limit := t.maxOverdueBytes()
+	overdue := f.overdueBytesWith(m)
+	// A few bytes always fit, so that most messages need not consult the other groups.
+	fits := overdue <= limit/len(mr.groups) || overdue+mr.groups.peerOverdueBytes(f.id.Node(), r) <= limit
+	switch action, c := f.chooseAction(m, overdue, fits, t); action {
+	case actionSend:
 		return true
-	case routeCatchUp:
+	case actionCatchUp:
 		mr.startCatchUp(r, f, c)
-	case routeDrop:
+	case actionDrop:
 		// Otherwise Dragonboat would go on to read and send the rest of the log.
 		mr.local.deliver(newUnreachableMessage(r, m.To))
 	}

@@ -107,7 +107,14 @@ func (n *Node) open() error {
 		wakeup:   rules.suspected,
 	}
 	n.disk = newDiskMonitor(n)
-	watcher := &groupWatcher{groups: n.groups, engine: engine, health: n.health, election: cfg.ElectionTimeout, senders: n.senders}
+	watcher := &groupWatcher{
+		groups:         n.groups,
+		engine:         engine,
+		health:         n.health,
+		election:       cfg.ElectionTimeout,
+		senders:        n.senders,
+		catchUpSenders: raft.catchUp.senders,
+	}
 	limiter := &logLimiter{groups: n.groups, engine: engine, store: logs.store, cfg: cfg}
 	latency := newLatencyMonitor(n, logs.writes, rules.pings)
 	if err := n.Update(cfg.Catalog); err != nil {

@@ -165,6 +165,8 @@ type groupWatcher struct {
 	health   *health
 	election time.Duration
 	senders  *senders
+	// catchUpSenders have streams only while a follower catches up.
+	catchUpSenders *senders
 }
 
 // run checks all groups once per election timeout until ctx ends. It never blocks on a
@@ -180,6 +182,7 @@ func (w *groupWatcher) run(ctx context.Context) {
 		case <-ticker.C:
 		}
 		w.senders.maintain(w.groups.peers())
+		w.catchUpSenders.stopUnused()
 		w.sendLearnerHeartbeats()
 		roundTrip := w.senders.roundTrip()
 		announcements := outbox[raftwire.Commit]{}

@@ -31,7 +31,7 @@ type senders struct {
 	// onLoss is called when frames to an address may have been lost. It must not block.
 	onLoss func(address string)
 
-	ctx     context.Context // canceled by close, under mu
+	ctx     context.Context // canceled by close, or earlier by raftTransport.GetConnection
 	cancel  context.CancelFunc
 	running sync.WaitGroup // one goroutine for each sender, which waits for that sender's dials
 
@@ -54,6 +54,24 @@ func newSenders(cfg Config, onLoss func(address string)) *senders {
 func (ss *senders) get(address string) *sender {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
+	return ss.getLocked(address)
+}
+
+// hold is like get, but stopUnused does not stop the sender until release has been called.
+func (ss *senders) hold(address string) (s *sender, release func()) {
+	ss.mu.Lock()
+	defer ss.mu.Unlock()
+	s = ss.getLocked(address)
+	s.holds++
+	return s, func() {
+		ss.mu.Lock()
+		defer ss.mu.Unlock()
+		s.holds--
+		s.used = true
+	}
+}
+
+func (ss *senders) getLocked(address string) *sender {
 	s := ss.byAddress[address]
 	if s == nil {
 		tick := ss.cfg.timing().tick()
@@ -91,10 +109,16 @@ func (ss *senders) maintain(peers map[statemachine.NodeID]bool) {
 			s.connect()
 		}
 	}
+	ss.stopUnused()
+}
+
+// stopUnused stops the senders that are not held and have not been used since the last call. It
+// does not block.
+func (ss *senders) stopUnused() {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	for address, s := range ss.byAddress {
-		if !s.used {
+		if !s.used && s.holds == 0 {
 			s.cancel()
 			delete(ss.byAddress, address)
 		}
@@ -116,6 +140,8 @@ func (ss *senders) roundTrip() time.Duration {
 
 // close stops all senders and waits for them. Later frames are dropped.
 func (ss *senders) close() {
+	// getLocked checks ss.ctx and starts a goroutine under the lock, so none starts during Wait.
+	// That also holds if ss.ctx has already been canceled without the lock.
 	ss.mu.Lock()
 	ss.cancel()
 	ss.mu.Unlock()
@@ -151,9 +177,13 @@ func (r *replica) routeTo(to catalog.ReplicaID) raftwire.Route {
 // sender keeps a stream to one peer, and sends both Raft's messages and side messages on it. A
 // ping thus measures the delay that Raft's messages have. It is safe for concurrent use.
 //
-// A frame waits for a dial in progress, however long that takes. Frames are dropped only when a
-// dial fails, and during the backoff that follows, which grows from a tenth to half of the election
-// timeout.
+// A frame waits for a dial in progress, however long that takes. It is lost in these cases:
+//
+//   - The dial fails, or the frame is sent during the backoff that follows. The backoff grows from a
+//     tenth to half of the election timeout.
+//   - The write fails, or the stream breaks before the peer has received the frame.
+//   - It holds side messages, and queue is full.
+//   - The sender has been stopped.
 //
 // Dragonboat has its own queue and goroutine for each peer, so it calls send directly. Side
 // messages come from loops that must not wait for any one peer, so they pass through queue.
@@ -162,7 +192,8 @@ type sender struct {
 	address   string
 	queue     chan []byte  // frames of side messages
 	roundTrip atomic.Int64 // a time.Duration; 0 without a stream
-	used      bool         // since the last call of maintain; guarded by owner.mu
+	used      bool         // since the last call of stopUnused; guarded by owner.mu
+	holds     int          // unreleased calls of hold; guarded by owner.mu
 
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -203,13 +234,7 @@ func (s *sender) send(frame []byte) (dialed bool) {
 	if stream == nil {
 		return false
 	}
-	var err error
-	if intercept := s.owner.cfg.Intercept; intercept != nil {
-		err = intercept(s.address, protocol.ServiceRaft, frame, stream.Send)
-	} else {
-		err = stream.Send(frame)
-	}
-	if err != nil {
+	if err := s.owner.cfg.sendFrame(stream, s.address, protocol.ServiceRaft, frame); err != nil {
 		stream.Close() // runAttempt reports the loss
 	}
 	return true

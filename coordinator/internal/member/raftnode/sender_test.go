@@ -150,6 +150,19 @@ func TestSender(t *testing.T) {
 		require.Equal(t, 1, s.dials())
 	})
 
+	simulate(t, "keeps a held sender", func(t *testing.T) {
+		s := newSenderTest(t)
+		held, release := s.hold(s.peerAddress)
+		s.stopUnused()
+		s.stopUnused()
+		require.NoError(t, held.ctx.Err())
+		release()
+		s.stopUnused()
+		require.NoError(t, held.ctx.Err(), "the next catch-up message must need no dial")
+		s.stopUnused()
+		require.Error(t, held.ctx.Err())
+	})
+
 	simulate(t, "side messages do not block", func(t *testing.T) {
 		s := newSenderTest(t)
 		s.startPeer()

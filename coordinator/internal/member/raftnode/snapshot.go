@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -17,7 +16,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -36,7 +34,9 @@ import (
 // of chunks in memory for each worker.
 
 const (
-	// spoolPrefix begins the names of the spool files in Config.Dir. No host name contains a "+".
+	// spoolPrefix begins the names of the spool files in Config.Dir. That directory also holds a
+	// symlink that is named after the host; see datadir.go. No host name contains a "+", so
+	// removeSpoolFiles cannot take the symlink for a spool file.
 	spoolPrefix = "snapshot+"
 	// maxSnapshotsPerPeer is the number of snapshots that a node sends to one peer at a time. Each
 	// holds a chunk of 2 MiB in memory, and takes a share of the link from Raft's stream.
@@ -62,27 +62,13 @@ func removeSpoolFiles(dir string) error {
 
 // snapshotSender holds what the outgoing snapshots of a node share.
 type snapshotSender struct {
-	network   Network
-	intercept func(address, service string, frame []byte, send func([]byte) error) error
-	resolve   func(statemachine.NodeID) (string, error)
-	groups    groupTable
-	dir       string
-	timing    timing
-	log       *slog.Logger
-
-	slots sync.Map // statemachine.NodeID to a semaphore of maxSnapshotsPerPeer
+	cfg    Config
+	groups groupTable
+	slots  sync.Map // statemachine.NodeID to a semaphore of maxSnapshotsPerPeer
 }
 
 func newSnapshotSender(cfg Config, groups groupTable) *snapshotSender {
-	return &snapshotSender{
-		network:   cfg.Network,
-		intercept: cfg.Intercept,
-		resolve:   cfg.Resolve,
-		groups:    groups,
-		dir:       cfg.Dir,
-		timing:    cfg.timing(),
-		log:       cfg.Logger,
-	}
+	return &snapshotSender{cfg: cfg, groups: groups}
 }
 
 // GetSnapshotConnection implements raftio.ITransport. The connection dials after the last chunk.
@@ -130,8 +116,16 @@ func (o *outgoingSnapshot) SendChunk(chunk raftpb.Chunk) error {
 	return nil
 }
 
-// begin starts a transfer, unless one is running. Dragonboat's reports of success name no snapshot
-// and are delayed, so it can take the report of an earlier transfer for that of the running one.
+// begin starts a transfer, unless one to the same follower is running. Dragonboat can start a
+// second one, because its reports that a snapshot was delivered are delayed and name no snapshot:
+//
+//  1. Leader A finishes sending snapshot 1 to follower C. The report is delayed.
+//  2. C turns out to need another snapshot, and A starts to send snapshot 2.
+//  3. The report arrives. A takes it for that of snapshot 2, and sends the entries that follow.
+//  4. C does not have snapshot 2 yet and rejects them, so A starts snapshot 3.
+//
+// Snapshot 3 would compete with snapshot 2 for the link. So its chunks are discarded, and its last
+// SendChunk returns when the transfer of snapshot 2 has ended.
 func (o *outgoingSnapshot) begin(first *raftpb.Chunk) {
 	r := o.sender.groups.find(first.ShardID, first.From)
 	if r == nil {
@@ -151,7 +145,7 @@ func (o *outgoingSnapshot) begin(first *raftpb.Chunk) {
 	}
 	o.replica = r
 	o.follower = f
-	o.spool, o.err = os.CreateTemp(o.sender.dir, spoolPrefix)
+	o.spool, o.err = os.CreateTemp(o.sender.cfg.Dir, spoolPrefix)
 }
 
 // write appends a chunk to the spool file.
@@ -189,7 +183,7 @@ func (o *outgoingSnapshot) finish() {
 	for _, size := range o.frames {
 		bytes += size
 	}
-	log := o.sender.log.With("group", o.replica.group, "member", o.follower.id.Node(), "bytes", bytes, "duration", time.Since(start))
+	log := o.sender.cfg.Logger.With("group", o.replica.group, "member", o.follower.id.Node(), "bytes", bytes, "duration", time.Since(start))
 	switch {
 	case o.stored:
 		log.Info("sent snapshot")
@@ -202,8 +196,8 @@ func (o *outgoingSnapshot) finish() {
 // the stream breaks if the follower stops responding.
 func (o *outgoingSnapshot) transfer(ctx context.Context) error {
 	node := o.follower.id.Node()
-	stored, _ := o.sender.slots.LoadOrStore(node, make(chan struct{}, maxSnapshotsPerPeer))
-	slots := stored.(chan struct{})
+	semaphore, _ := o.sender.slots.LoadOrStore(node, make(chan struct{}, maxSnapshotsPerPeer))
+	slots := semaphore.(chan struct{})
 	select {
 	case slots <- struct{}{}:
 		defer func() { <-slots }()
@@ -211,11 +205,11 @@ func (o *outgoingSnapshot) transfer(ctx context.Context) error {
 		return ctx.Err()
 	}
 
-	address, err := o.sender.resolve(node)
+	address, err := o.sender.cfg.Resolve(node)
 	if err != nil {
 		return err
 	}
-	stream, err := o.sender.network.DialRaft(ctx, address, protocol.ServiceSnapshot)
+	stream, err := o.sender.cfg.Network.DialRaft(ctx, address, protocol.ServiceSnapshot)
 	if err != nil {
 		return err
 	}
@@ -243,17 +237,11 @@ func (o *outgoingSnapshot) sendFrames(stream *transport.Stream, address string) 
 	var offset int64
 	for _, size := range o.frames {
 		frame := o.frame(size)
-		_, err := o.spool.ReadAt(frame, offset)
-		if err != nil {
+		if _, err := o.spool.ReadAt(frame, offset); err != nil {
 			return err
 		}
 		offset += int64(size)
-		if o.sender.intercept != nil {
-			err = o.sender.intercept(address, protocol.ServiceSnapshot, frame, stream.Send)
-		} else {
-			err = stream.Send(frame)
-		}
-		if err != nil {
+		if err := o.sender.cfg.sendFrame(stream, address, protocol.ServiceSnapshot, frame); err != nil {
 			return err
 		}
 	}
@@ -268,7 +256,7 @@ func (o *outgoingSnapshot) Close() {
 	}
 	switch {
 	case o.stored:
-		o.follower.endSnapshot(o.sender.timing.catchUpIdle())
+		o.follower.endSnapshot(o.sender.cfg.timing().catchUpIdle())
 	case o.follower != nil:
 		o.follower.endSnapshot(0)
 	}

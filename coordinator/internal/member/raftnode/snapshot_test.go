@@ -83,6 +83,10 @@ func (c *slowCluster) eachGroup(yield func(statemachine.GroupID) bool) {
 	}
 }
 
+func (p *peer) transport() *raftTransport {
+	return p.node.engine.host.NodeHostConfig().Expert.TransportFactory.(*raftTransport)
+}
+
 // limit sets the bandwidth of the links to the slow node.
 func (c *slowCluster) limit(bytesPerSecond int) {
 	c.network.Limit(c.address(1), c.address(3), bytesPerSecond)
@@ -317,8 +321,7 @@ func TestSnapshot_FailureDropsNoHeartbeats(t *testing.T) {
 	simulate(t, "two attempts fail", func(t *testing.T) {
 		c := startSlow(t, shortLog(), withConfig(func(cfg *Config) { cfg.ElectionTimeout = 100 * time.Millisecond }))
 		var attempts atomic.Int64
-		snapshots := c.leader.node.engine.host.NodeHostConfig().Expert.TransportFactory.(*raftTransport).snapshots
-		snapshots.intercept = func(_, _ string, frame []byte, send func([]byte) error) error {
+		c.leader.transport().snapshots.cfg.Intercept = func(_, _ string, frame []byte, send func([]byte) error) error {
 			if attempts.Add(1) <= 2 {
 				return os.ErrDeadlineExceeded
 			}
@@ -373,8 +376,8 @@ func TestSnapshot_RetainedLogIsBounded(t *testing.T) {
 }
 
 func TestCatchUp_SlowLink(t *testing.T) {
-	// requireOneCopy waits for the slow node to receive a backlog, during writes and reads.
-	requireOneCopy := func(t *testing.T, c *slowCluster, backlog, sentBefore int) {
+	// requireOneCopy waits for the slow node to receive the overdue bytes, during writes and reads.
+	requireOneCopy := func(t *testing.T, c *slowCluster, overdue, sentBefore int) {
 		took := c.catchUp(100*time.Millisecond, func() {
 			c.write()
 			require.NoError(t, c.leader.node.Read(context.Background(), 1, func(*statemachine.Machine) {}))
@@ -383,28 +386,28 @@ func TestCatchUp_SlowLink(t *testing.T) {
 			}
 		})
 		sent := c.sent() - sentBefore
-		t.Logf("caught up in %v; %d bytes sent for a backlog of %d", took, sent, backlog)
-		require.Less(t, sent, backlog*5/4)
+		t.Logf("caught up in %v; %d bytes sent for %d overdue", took, sent, overdue)
+		require.Less(t, sent, overdue*5/4)
 		require.Zero(t, c.transfers.Load())
 		require.Zero(t, c.campaigns.Load())
 		require.Equal(t, c.leader.read(1), c.slow.read(1))
 	}
-	const backlog = 3 * mebibyte
+	const overdue = 3 * mebibyte
 
 	for name, bytesPerSecond := range map[string]int{"8 Mbit": 8 * megabit, "1 Mbit": megabit} {
 		simulate(t, "restart at "+name, func(t *testing.T) {
 			testutil.Integration(t)
 			c := startSlow(t)
 			c.slow.stop()
-			c.fill(1, backlog)
+			c.fill(1, overdue)
 			c.limit(bytesPerSecond)
 			before := c.sent()
 			require.NoError(t, c.slow.start())
-			requireOneCopy(t, c, backlog, before)
+			requireOneCopy(t, c, overdue, before)
 		})
 	}
 
-	for name, bytes := range map[string]int{"large backlogs": 100 << 10, "small backlogs": 9 << 10} {
+	for name, bytes := range map[string]int{"many overdue bytes": 100 << 10, "few overdue bytes": 9 << 10} {
 		simulate(t, "many groups with "+name, func(t *testing.T) {
 			const groups = 16
 			c := startSlow(t, withGroups(groups))
@@ -423,18 +426,37 @@ func TestCatchUp_SlowLink(t *testing.T) {
 		c := startSlow(t)
 		c.limit(8 * megabit)
 		before := c.sent()
-		c.fill(1, backlog)
-		requireOneCopy(t, c, backlog, before)
+		c.fill(1, overdue)
+		requireOneCopy(t, c, overdue, before)
 	})
 
 	simulate(t, "messages are limited", func(t *testing.T) {
 		c := startSlow(t)
-		c.fill(1, backlog)
+		c.fill(1, overdue)
 		log := c.leader.node.replica(1).raftLog
 		first, last := log.GetRange()
 		entries, err := log.Entries(first, last+1, 64*mebibyte)
 		require.NoError(t, err)
 		require.InDelta(t, catchUpBytes, raftpb.GetEntrySliceSize(entries), catchUpBytes/10)
+	})
+}
+
+func TestCatchUp_ClosesIdleStream(t *testing.T) {
+	simulate(t, "after the follower has caught up", func(t *testing.T) {
+		c := startSlow(t)
+		senders := c.leader.transport().catchUp.senders
+		count := func() int {
+			senders.mu.Lock()
+			defer senders.mu.Unlock()
+			return len(senders.byAddress)
+		}
+		c.slow.stop()
+		c.fill(1, mebibyte/4)
+		require.NoError(t, c.slow.start())
+		eventually(t, "a catch-up stream", func() bool { return count() == 1 })
+		c.catchUp(election/10, func() {})
+		time.Sleep(3 * election)
+		require.Zero(t, count())
 	})
 }
 
@@ -461,7 +483,7 @@ func TestCatchUp_LostMessage(t *testing.T) {
 }
 
 func TestFollower(t *testing.T) {
-	// replicate returns a message with entries of 40 KiB, so that one fits in the backlog and two do not.
+	// replicate returns a message with entries of 40 KiB, so that one may be overdue but not two.
 	replicate := func(first, last, commit uint64) *raftpb.Message {
 		m := &raftpb.Message{Type: raftpb.Replicate, LogIndex: first - 1, LogTerm: 1, Commit: commit}
 		for index := first; index <= last; index++ {
@@ -470,41 +492,41 @@ func TestFollower(t *testing.T) {
 		return m
 	}
 	acknowledge := func(f *follower, index uint64) { f.recordResponse(&raftpb.Message{LogIndex: index}, timing{}) }
-	send := func(f *follower, m *raftpb.Message) route {
-		backlog := f.backlogWith(m)
-		route, _ := f.route(m, backlog, backlog <= 64<<10, timing{})
-		return route
+	send := func(f *follower, m *raftpb.Message) replicateAction {
+		overdue := f.overdueBytesWith(m)
+		action, _ := f.chooseAction(m, overdue, overdue <= 64<<10, timing{})
+		return action
 	}
 
 	t.Run("uncommitted entries are not limited", func(t *testing.T) {
 		f := newFollower(2)
 		for first := uint64(1); first < 20; first += 4 {
 			m := replicate(first, first+3, 0)
-			require.Equal(t, routeRaft, send(f, m))
+			require.Equal(t, actionSend, send(f, m))
 			require.Len(t, m.Entries, 4)
 		}
 	})
 
 	t.Run("uncommitted entries are repeated once", func(t *testing.T) {
 		f := newFollower(2)
-		require.Equal(t, routeRaft, send(f, replicate(1, 2, 0)))
-		require.Equal(t, routeCatchUp, send(f, replicate(1, 2, 0)))
-		require.Equal(t, routeDrop, send(f, replicate(1, 2, 0)))
+		require.Equal(t, actionSend, send(f, replicate(1, 2, 0)))
+		require.Equal(t, actionCatchUp, send(f, replicate(1, 2, 0)))
+		require.Equal(t, actionDrop, send(f, replicate(1, 2, 0)))
 	})
 
 	t.Run("entries wait until the logs are known to match", func(t *testing.T) {
 		f := newFollower(2)
 		m := replicate(5, 8, 8)
-		require.Equal(t, routeRaft, send(f, m))
+		require.Equal(t, actionSend, send(f, m))
 		require.Empty(t, m.Entries)
 		acknowledge(f, 4)
-		require.Equal(t, routeCatchUp, send(f, replicate(5, 8, 8)))
+		require.Equal(t, actionCatchUp, send(f, replicate(5, 8, 8)))
 	})
 
 	t.Run("acknowledged entries are removed", func(t *testing.T) {
 		f := newFollower(2)
 		acknowledge(f, 2)
-		require.Equal(t, routeCatchUp, send(f, replicate(1, 4, 4)))
+		require.Equal(t, actionCatchUp, send(f, replicate(1, 4, 4)))
 		want := replicate(3, 4, 4)
 		want.LogTerm = 2
 		require.Equal(t, want, &f.catchUp.message)

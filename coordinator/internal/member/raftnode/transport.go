@@ -25,6 +25,14 @@ type Network interface {
 	HandleRaft(receive func(stream *transport.Stream, service string, frame []byte) error)
 }
 
+// sendFrame sends a frame on a stream that DialRaft has opened to a service at address.
+func (c Config) sendFrame(stream *transport.Stream, address, service string, frame []byte) error {
+	if c.Intercept != nil {
+		return c.Intercept(address, service, frame, stream.Send)
+	}
+	return stream.Send(frame)
+}
+
 // raftTransport implements Dragonboat's transport on a Network. It is also its own
 // factory, so that it exists before the NodeHost does.
 type raftTransport struct {

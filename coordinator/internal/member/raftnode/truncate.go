@@ -25,6 +25,11 @@ const (
 	maxRetainedBytes = 256 << 20
 )
 
+// keepAllEntries is the CompactionOverhead of a snapshot that removes no entry. Dragonboat keeps
+// that many entries before the snapshot's index. A CompactionIndex of 0 cannot express this:
+// Dragonboat takes it for unset, and removes all entries up to the snapshot.
+const keepAllEntries = math.MaxUint64
+
 // logLimiter truncates the logs, by requesting snapshots.
 //
 // Dragonboat could do that by the number of entries, but it would ignore the followers:
@@ -41,14 +46,18 @@ type logLimiter struct {
 	cfg    Config
 }
 
-// run truncates the logs as needed until ctx ends. It uses no timer while the store does
-// not grow.
+// run truncates the logs as needed until ctx ends.
+//
+// A timer starts with run, and again at each flush of the store. If no flush follows:
+//
+//  1. After logIdleTime, run truncates the logs to the idle limit.
+//  2. While entries are retained for a follower, it repeats that once per election timeout.
+//  3. One election timeout after the last truncation, it reclaims the space of the removed entries.
+//     The timer then stays off until the next flush.
 func (l *logLimiter) run(ctx context.Context) {
 	timer := time.NewTimer(logIdleTime)
 	defer timer.Stop()
-	// After the last flush the timer fires twice: first to truncate the logs to the idle
-	// limit, and then to reclaim the space of the removed entries.
-	truncated := false
+	truncated := false // steps 1 and 2 are complete
 	for {
 		select {
 		case <-ctx.Done():
@@ -93,8 +102,8 @@ func (l *logLimiter) limitEntries(r *replica) {
 		index = min(index, needed)
 	}
 	option := dragonboat.SnapshotOption{OverrideCompactionOverhead: true, CompactionIndex: index}
-	if index < first {
-		option = dragonboat.SnapshotOption{OverrideCompactionOverhead: true, CompactionOverhead: math.MaxUint64}
+	if index < first { // a follower needs the whole log
+		option = dragonboat.SnapshotOption{OverrideCompactionOverhead: true, CompactionOverhead: keepAllEntries}
 	}
 	err := l.engine.call(func(host *dragonboat.NodeHost) error {
 		_, err := host.RequestSnapshot(uint64(r.group), option, l.cfg.timing().requestTimeout())
