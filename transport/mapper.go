@@ -39,8 +39,8 @@ type MapperFunc func(chains [][]*x509.Certificate) (Identity, error)
 func (f MapperFunc) Identify(chains [][]*x509.Certificate) (Identity, error) { return f(chains) }
 
 // NameRules lists the certificate names of each role, for [DNSMapper] and [SPIFFEMapper].
-// A rule is a name with one placeholder, or an exact name preceded by "=" and a node ID, "all" or
-// a client name:
+// A rule is a name with one placeholder, or an exact name in the form "owner=name", where the owner is a node
+// ID, "all" or a client name:
 //
 //	node-{id}.locks.example.com     {id} is the node ID, without leading zeros
 //	locks-{ordinal}.locks.prod.svc  {ordinal} is the node ID minus 1, as in a StatefulSet

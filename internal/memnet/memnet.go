@@ -2,14 +2,15 @@
 // connections, and injects faults below them. It works in a synctest bubble.
 //
 // Each process has a [Host], which is named by its address. A link is one direction between two
-// hosts. Faults on a link combine, and last until they are healed:
+// hosts. Faults on a link combine, and last until they are healed, except for Stall:
 //
 //	Fault      Bytes on the link                       Dials
-//	Partition  see below                               from the link's source are refused
+//	Partition  end with a reset                        from the link's source are refused
 //	BlackHole  are held, as TCP would resend them      block, in both directions
 //	Delay      arrive later, still in order            take a round trip
 //	Limit      share the bandwidth                     unaffected
 //	Drop       break their connection at random        unaffected
+//	Stall      are lost, on the open connections only  unaffected
 package memnet
 
 import (

@@ -120,6 +120,7 @@ var faultKinds = []faultKind{
 		return affects(n)
 	}},
 	{"DNS outage and restart", anyNode, (*run).restartWithoutDNS},
+	{"exchanged addresses", exclusive, (*run).exchangeAddresses},
 	{"strangers", anyMember, (*run).connectStrangers},
 	{"expired certificate", anyNode, (*run).expireCertificate},
 	{"slow disk", anyMember, func(r *run, n *node) effect {
@@ -214,6 +215,21 @@ func (r *run) restartWithoutDNS(n *node) effect {
 	r.start(n)
 	r.startWorkers(n.process)
 	return affects(n)
+}
+
+// exchangeAddresses restarts n and another member with each other's addresses. The remaining
+// processes keep their outdated configuration.
+func (r *run) exchangeAddresses(n *node) effect {
+	if len(r.members) == 1 {
+		return skipped
+	}
+	other := workload.Pick(r.rng, without(r.members, n)...)
+	r.logf("  with %v", other)
+	r.crash(n, afterKill)
+	r.crash(other, afterKill)
+	n.address, other.address = other.address, n.address
+	r.start(n) // the other starts when the fault heals
+	return affects(r.nodes()...)
 }
 
 // connectStrangers opens connections to n that send random bytes or the beginning of a handshake,

@@ -40,7 +40,12 @@ type node struct {
 	backup  *backup    // nil if the node has none
 }
 
-func (n *node) String() string { return n.address }
+func (n *node) String() string {
+	if n.client {
+		return n.address
+	}
+	return fmt.Sprint("member", n.id)
+}
 
 // process is one start of a node.
 type process struct {
@@ -76,7 +81,7 @@ func (p *process) onLogWrite(entries bool) {
 
 func (r *run) newNode(client bool) *node {
 	n := &node{machine: newMachine(), id: coordinator.NodeID(len(r.allNodes) + 1), client: client}
-	n.address = memberAddress(uint64(n.id))
+	n.address = fmt.Sprintf("host%d:7400", n.id)
 	if client {
 		n.address = fmt.Sprint("client", n.id)
 	} else {
@@ -89,8 +94,6 @@ func (r *run) newNode(client bool) *node {
 	return n
 }
 
-func memberAddress(id uint64) string { return fmt.Sprintf("member%d:7400", id) }
-
 // start starts a process on n. It does not wait for the cluster.
 func (r *run) start(n *node) { require.NoError(r.t, r.tryStart(n), "start %v", n) }
 
@@ -98,6 +101,7 @@ func (r *run) start(n *node) { require.NoError(r.t, r.tryStart(n), "start %v", n
 // error of Open or Connect.
 func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 	r.starts++
+	r.network.monitor.observeStart(n.id, n.address)
 	p := &process{machine: n.machine, address: n.address, host: r.network.Host(n.address), exiting: make(chan struct{})}
 	p.Process = &workload.Process{
 		Name: fmt.Sprintf("%v/%d", n, r.starts), Counters: &r.counters, WaitRunning: p.waitRunning, Report: r.report,

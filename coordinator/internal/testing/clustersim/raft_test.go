@@ -25,9 +25,10 @@ type raftMonitor struct {
 	mu        sync.Mutex
 	failed    bool // later messages would repeat the first violation
 	groups    map[raftGroupID]*raftGroup
-	downAt    map[string]time.Time       // when an address last refused a connection, or its process exited
-	snapshots map[link]bool              // the links on which a snapshot has been sent
-	takeovers map[coordinator.NodeID]int // see takeoverRequests
+	owners    map[string][]coordinator.NodeID  // the nodes that have ever had an address
+	downAt    map[coordinator.NodeID]time.Time // when one of its addresses last refused a connection, or its process exited
+	snapshots map[[2]coordinator.NodeID]bool   // the senders and recipients of snapshots
+	takeovers map[coordinator.NodeID]int       // see takeoverRequests
 }
 
 // raftGroupID distinguishes the groups of different clusters, such as those before and after
@@ -57,8 +58,9 @@ func newRaftMonitor(report func(string)) *raftMonitor {
 	return &raftMonitor{
 		report:    report,
 		groups:    map[raftGroupID]*raftGroup{},
-		downAt:    map[string]time.Time{},
-		snapshots: map[link]bool{},
+		owners:    map[string][]coordinator.NodeID{},
+		downAt:    map[coordinator.NodeID]time.Time{},
+		snapshots: map[[2]coordinator.NodeID]bool{},
 		takeovers: map[coordinator.NodeID]int{},
 	}
 }
@@ -160,7 +162,7 @@ func (o *raftMonitor) checkLeader(g *raftGroup, leader, term uint64) error {
 // its sender was deposed, the recipient installs it and answers in the new term. That is harmless:
 // the snapshot is committed, and the old leader does not count a response from another term.
 func (o *raftMonitor) checkAcknowledgment(g *raftGroup, m raftpb.Message) error {
-	if o.snapshots[link{from: memberAddress(uint64(nodeOf(m.To))), to: memberAddress(uint64(nodeOf(m.From)))}] {
+	if o.snapshots[[2]coordinator.NodeID{nodeOf(m.To), nodeOf(m.From)}] {
 		return nil
 	}
 	return o.checkLeader(g, m.To, m.Term)
@@ -170,7 +172,11 @@ func (o *raftMonitor) checkAcknowledgment(g *raftGroup, m raftpb.Message) error 
 func (o *raftMonitor) observeSnapshot(l link) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.snapshots[l] = true
+	for _, from := range o.owners[l.from] {
+		for _, to := range o.owners[l.to] {
+			o.snapshots[[2]coordinator.NodeID{from, to}] = true
+		}
+	}
 }
 
 // checkVote checks that a replica votes for one candidate in a term.
@@ -228,7 +234,7 @@ func (o *raftMonitor) checkDown(g *raftGroup, leader, term uint64) error {
 	}
 	i := max(0, slices.IndexFunc(won, func(e election) bool { return e.term == term }))
 	node := nodeOf(leader)
-	if o.downAt[memberAddress(uint64(node))].Before(won[i].at) {
+	if o.downAt[node].Before(won[i].at) {
 		return fmt.Errorf("node %d is reported as down, but has refused no connection", node)
 	}
 	return nil
@@ -238,7 +244,18 @@ func (o *raftMonitor) checkDown(g *raftGroup, leader, term uint64) error {
 func (o *raftMonitor) observeDown(address string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.downAt[address] = time.Now()
+	for _, node := range o.owners[address] {
+		o.downAt[node] = time.Now()
+	}
+}
+
+// observeStart records that a node has an address. Its peers may still dial the earlier ones.
+func (o *raftMonitor) observeStart(node coordinator.NodeID, address string) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if !slices.Contains(o.owners[address], node) {
+		o.owners[address] = append(o.owners[address], node)
+	}
 }
 
 // takeoverRequests returns how many votes a node has requested after a leadership transfer or
