@@ -137,9 +137,12 @@ func (f regionFailure) run(t *testing.T, seed uint64) (times []time.Duration, sp
 	return times, splits
 }
 
-// Elections end within two election timeouts and three round trips. With three or more candidates,
-// there is a rare exception: all can yield to one whose request a voter has ignored, because that
-// voter had heard from the leader less than an election timeout before. They then campaign again.
+// Elections end within two election timeouts and three round trips, unless all candidates yield and
+// campaign again; see tieBreaker. Dragonboat's election timers have no seed, so the test cannot
+// exclude that case. It tolerates three late elections, and one more for every fifty.
+//
+// Fewer than 0.3% are late, and each group has its own timers. At that rate, a subtest exceeds the
+// tolerance with a probability below one in a million, in every tier.
 func TestElection_RegionFails(t *testing.T) {
 	seeds := testutil.ByTier[uint64](1, 2, 50)
 	for _, regions := range testutil.ByTier([]string{"abc"}, allRegions, allRegions) {
@@ -165,11 +168,11 @@ func TestElection_RegionFails(t *testing.T) {
 				slices.Sort(all)
 				longest := all[len(all)-1]
 				t.Logf("first seed %d: %d elections, %d split, median %v, longest %v", first, len(all), allSplits, all[len(all)/2], longest)
-				exceptions := 0
-				if len(regions) > 3 {
-					exceptions = 1 + len(all)/100
-				}
-				require.LessOrEqual(t, all[len(all)-1-exceptions], 2*defaultElection+3*f.roundTrip)
+				limit := 2*defaultElection + 3*f.roundTrip
+				tolerated := 3 + len(all)/50
+				require.LessOrEqual(t, all[len(all)-1-tolerated], limit)
+				// A replica campaigns again within two election timeouts. Allow that twice.
+				require.LessOrEqual(t, longest, limit+4*defaultElection)
 			})
 		}
 	}

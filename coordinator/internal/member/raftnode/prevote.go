@@ -27,7 +27,16 @@ import (
 // moment. This margin covers jitter and a sync of the log, and does not depend on distance.
 //
 // Raft tolerates the loss of any message. If the better candidate does not win, this replica's next
-// request counts again.
+// request counts again. With three candidates, it can happen that none wins:
+//
+//  1. B, C and D remain of five voters, so a candidate needs both other grants. B is the best
+//     candidate, and D the worst.
+//  2. B campaigns. D ignores the request, because by its own ticks it heard from the leader less
+//     than an election timeout ago.
+//  3. C grants B's request and campaigns, so it yields to B.
+//  4. D campaigns. Its request crosses C's, so it yields to C.
+//
+// Like a split vote, that costs another election timeout, but it is far less frequent.
 //
 // The zero value is ready for use. It is safe for concurrent use.
 type tieBreaker struct {
