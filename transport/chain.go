@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto/x509"
 	"fmt"
+	"reflect"
 	"slices"
 )
 
@@ -14,10 +15,11 @@ const (
 	// maxInvalidSignatures leaves room for certificates from other CAs that have the name of a
 	// trusted one, as they do during a rotation.
 	maxInvalidSignatures = 4
-	// maxUnusedBytes limits the certificates that do not lead to a root, such as those that another
-	// CA has cross-signed. Anyone can add them to a copy of a member's chain. They stay in memory
-	// while the handshake waits for the proof of the key, and can grow 50-fold when parsed.
-	maxUnusedBytes = 8 << 10
+	// maxUnusedBytes limits the memory of the certificates that do not lead to a root, such as those
+	// that another CA has cross-signed. Anyone can add them to a copy of a member's chain, and
+	// crypto/tls keeps them as long as the connection. A limit on their encoding would not do: an empty
+	// URI has 2 bytes there, and over 150 when parsed.
+	maxUnusedBytes = 24 << 10
 )
 
 // trustedIntermediates returns the certificates in presented[1:] that have a path of valid
@@ -68,12 +70,43 @@ func trustedIntermediates(presented, roots []*x509.Certificate, checkSignature f
 	}
 	unusedBytes := 0
 	for _, cert := range search.untrusted {
-		unusedBytes += len(cert.Raw)
+		unusedBytes += referencedBytes(reflect.ValueOf(cert))
 	}
 	if unusedBytes > maxUnusedBytes {
-		return nil, fmt.Errorf("%d bytes of certificates do not lead to a trusted CA, limit is %d", unusedBytes, maxUnusedBytes)
+		return nil, fmt.Errorf("certificates that do not lead to a trusted CA need %d bytes of memory, limit is %d", unusedBytes, maxUnusedBytes)
 	}
 	return intermediates, nil
+}
+
+// referencedBytes estimates the memory that v refers to through exported fields, which must not form
+// a cycle. Shared memory is counted once for each reference. It uses reflection because
+// [x509.Certificate] has some twenty lists, and gains more with new versions of Go.
+func referencedBytes(v reflect.Value) int {
+	total := 0
+	switch v.Kind() {
+	case reflect.String:
+		total = v.Len()
+	case reflect.Pointer, reflect.Interface:
+		if !v.IsNil() {
+			total = int(v.Elem().Type().Size()) + referencedBytes(v.Elem())
+		}
+	case reflect.Struct:
+		for i := range v.NumField() {
+			if field := v.Field(i); field.CanInterface() {
+				total += referencedBytes(field)
+			}
+		}
+	case reflect.Slice:
+		element := v.Type().Elem()
+		if element.Kind() == reflect.Uint8 {
+			return v.Len() // a part of the encoding, whose capacity extends to the end of that
+		}
+		total = v.Cap() * int(element.Size())
+		for i := range v.Len() {
+			total += referencedBytes(v.Index(i))
+		}
+	}
+	return total
 }
 
 // chainSearch is the state of trustedIntermediates.

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"slices"
 	"time"
 )
@@ -18,7 +19,8 @@ import (
 // [Source] that never changes.
 type Credentials struct {
 	// Certificate is the certificate, any intermediates, and the private key, which
-	// may be any crypto.Signer.
+	// may be any crypto.Signer. One that is not a key type of the standard library is
+	// called concurrently, and must return within 2 seconds.
 	Certificate tls.Certificate `json:"-"`
 	// Roots lists the trusted CAs. It must not be empty; system roots are never used.
 	Roots []*x509.Certificate
@@ -112,6 +114,9 @@ type credentials struct {
 	roots    *x509.CertPool      // never nil, which would select the system roots
 	rootList []*x509.Certificate // a CertPool cannot be listed
 	expiry   Expiry
+	// files describes the files that were read. It is nil for a Source, and if a file could change
+	// without a new timestamp.
+	files []fs.FileInfo
 }
 
 func newCredentials(from Credentials) (*credentials, error) {
@@ -215,8 +220,17 @@ func newExpiry(chain, roots []*x509.Certificate) Expiry {
 	}
 }
 
-// A guard runs application code. Its capacity limits the goroutines that blocked calls can hold.
+// A guard runs code that may block forever. Its capacity limits the goroutines that blocked calls can hold.
 type guard chan struct{}
+
+// callGuards keeps the calls of a private key apart from those of a Mapper. With one guard, a key
+// store that hangs would fill it. The Mapper could then not be asked, so a denied peer would keep its
+// stream, and a new certificate could not be loaded.
+type callGuards struct{ mapper, signer guard }
+
+func newCallGuards() callGuards {
+	return callGuards{mapper: make(guard, maxGuardedCalls), signer: make(guard, maxGuardedCalls)}
+}
 
 // call runs fn in a new goroutine and converts a panic to an error. It returns when fn
 // does, ctx is done or timeout has passed.

@@ -24,7 +24,7 @@ const dialStagger = 250 * time.Millisecond
 // Dial tries the host's addresses in parallel with staggered starts, and returns the first stream
 // to complete the handshake. More than one handler may thus see the request. Dial looks up the host
 // every time, but starts with the addresses from the last lookup. Only the first dial of a host
-// waits for DNS.
+// waits for DNS, and one that is rejected waits 250 milliseconds for a new address.
 //
 // Each attempt takes three round trips, or two without TLS, and is limited to 5 seconds. The
 // lookup has its own limit, so the caller needs none. ctx does not affect the returned stream.
@@ -75,7 +75,8 @@ type dialResult struct {
 //
 // It does not wait for the lookup if all known addresses have failed. A refused dial is how members
 // learn that their leader has exited, and a silent name server must not delay that. The next dial
-// has the lookup's result.
+// has the lookup's result. A rejection is different: the address may now belong to another cluster,
+// and callers may take the error as final. So run then waits for the lookup, for dialStagger.
 func (d *dial) run(ctx context.Context, host string) (dialResult, bool) {
 	known, fresh := d.endpoint.resolver.resolve(host)
 	hosts := slices.Clone(known)
@@ -85,6 +86,7 @@ func (d *dial) run(ctx context.Context, host string) (dialResult, bool) {
 	}
 	stagger := time.NewTimer(dialStagger)
 	defer stagger.Stop()
+	var giveUp <-chan time.Time // non-nil while a rejection waits for the lookup
 	started := 0
 	running := 0
 	mayStart := true
@@ -98,7 +100,7 @@ func (d *dial) run(ctx context.Context, host string) (dialResult, bool) {
 			mayStart = false
 			stagger.Reset(dialStagger)
 		}
-		needsLookup := len(hosts) == 0 && resolved != nil
+		needsLookup := resolved != nil && (len(hosts) == 0 || giveUp != nil)
 		if running == 0 && !needsLookup {
 			break
 		}
@@ -110,6 +112,11 @@ func (d *dial) run(ctx context.Context, host string) (dialResult, bool) {
 			d.failures = append(d.failures, result.err)
 			running--
 			mayStart = true
+			if errors.Is(result.err, ErrRejected) {
+				giveUp = time.After(dialStagger)
+			}
+		case <-giveUp:
+			giveUp = nil
 		case <-stagger.C:
 			mayStart = true
 		case <-resolved:

@@ -303,3 +303,47 @@ func TestResolver_ChangedAddress(t *testing.T) {
 		})
 	})
 }
+
+// The old address now belongs to another cluster.
+func TestResolver_RejectionWaitsForLookup(t *testing.T) {
+	withPlaintext(t, func(t *testing.T, n *testNetwork) {
+		const old = "10.0.1.1"
+		const lookupTime = 20 * time.Millisecond
+		previous := n.listenerAt(old+":7400", listenerID, echoHandler)
+		names := n.nameServer(0, old)
+		dialer := n.dialer()
+		dialer.requireDialTakes(t, 0)
+		previous.Close()
+		n.listenerAt(old+":7400", transport.Identity{Cluster: "search", Node: 1}, forbiddenHandler(t))
+		n.listener(echoHandler)
+
+		names.set(silence, nil)
+		took, err := dialer.timedDial(t)
+		require.ErrorIs(t, err, transport.ErrRejected)
+		require.Equal(t, transport.DialStagger, took)
+
+		time.Sleep(transport.LookupTimeout)
+		names.set(lookupTime, nil, "10.0.0.1")
+		dialer.requireDialTakes(t, lookupTime)
+	})
+}
+
+func TestResolver_FallbackFollowsPeer(t *testing.T) {
+	withPlaintext(t, func(t *testing.T, n *testNetwork) {
+		n.nameServer(silence)
+		member := n.listener(func(r *transport.Request) {
+			if stream, err := r.Accept(nil); err == nil {
+				stream.SetPeerHost("node")
+			}
+		})
+		wait := transport.LookupTimeout // only until a lookup has failed
+		for _, address := range []string{"10.0.0.2:7400", "10.0.0.3:7400"} {
+			peer := n.listenerAt(address, dialerID, echoHandler)
+			peer.mustDial(t, listenerAddress)
+			synctest.Wait()
+			member.requireDialTakes(t, wait)
+			wait = 0
+			peer.Close()
+		}
+	})
+}

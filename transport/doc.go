@@ -49,7 +49,8 @@
 // one from the busiest source when more arrive. Frame buffers grow as data arrives, regardless of the
 // declared length, and [Stream.ReceiveMetered] lets a service count them.
 //
-// On both sides, a handshake is limited to 5 seconds, 32 KiB of TLS messages and 10 certificates. The
+// On both sides, a handshake is limited to 5 seconds, 32 KiB of TLS messages and 10 certificates.
+// The ClientHello may have 4 KiB, and certificates that lead to no trusted CA 24 KiB when parsed. The
 // key exchange is X25519MLKEM768, X25519 or P-256. No key of the peer is used before a trusted CA's
 // signature on it has been verified.
 //
@@ -57,6 +58,9 @@
 // succeed get a quarter of one processor in total, and source addresses take turns. A process runs at
 // most 32 dials to one address at once. A dial that waits in either queue for half of its remaining
 // time fails with [ErrUnreachable], and should be retried with backoff.
+//
+// A private key that is not of a type of the standard library may be remote. The wait for it does not
+// count as computing, but handshakes that do not succeed get at most 125 of its signatures per second.
 //
 // # Wire format
 //

@@ -50,7 +50,7 @@ type Endpoint struct {
 }
 
 // New returns an Endpoint, which the caller must close. It loads the credentials, which blocks
-// until [TLS.Source] returns, ctx is done or 30 seconds have passed. ctx applies only to the call.
+// until they are read, ctx is done or 30 seconds have passed. ctx applies only to the call.
 //
 // The error wraps [ErrInvalid] if the identity or the credentials are invalid, or if the
 // certificate names another cluster, role, node or client.

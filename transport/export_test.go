@@ -2,7 +2,10 @@ package transport
 
 import (
 	"context"
+	"crypto"
 	"io"
+	"os"
+	"sync"
 	"testing"
 )
 
@@ -70,4 +73,37 @@ func SetBacklogLimit(t *testing.T, limit int) {
 	previous := backlogLimit
 	backlogLimit = func() int { return limit }
 	t.Cleanup(func() { backlogLimit = previous })
+}
+
+const MaxGuardedCalls = maxGuardedCalls
+
+// PeerCertificates returns the number of the peer's certificates that s retains. Its endpoint must
+// be closed.
+func (s *Stream) PeerCertificates() int { return len(s.trust.peer.presented) }
+
+// blockedFiles maps a path to a channel that is closed when the file can be opened again.
+var blockedFiles sync.Map
+
+// BlockFile makes the opening of a TLS file wait until unblock is called.
+func BlockFile(path string) (unblock func()) {
+	unblocked := make(chan struct{})
+	blockedFiles.Store(path, unblocked)
+	return func() {
+		blockedFiles.Delete(path)
+		close(unblocked)
+	}
+}
+
+func init() {
+	openFile = func(path string) (*os.File, error) {
+		if unblocked, ok := blockedFiles.Load(path); ok {
+			<-unblocked.(chan struct{})
+		}
+		return os.Open(path)
+	}
+	isStandard := isInMemory
+	isInMemory = func(key crypto.PrivateKey) bool {
+		_, marked := key.(interface{ InMemory() })
+		return marked || isStandard(key)
+	}
 }

@@ -38,6 +38,9 @@ func (k *slowKey) Sign(random io.Reader, digest []byte, opts crypto.SignerOpts) 
 	return k.Signer.Sign(random, digest, opts)
 }
 
+// InMemory makes the transport treat the key like one of the standard library.
+func (*slowKey) InMemory() {}
+
 func (k *slowKey) busy() time.Duration { return time.Duration(k.signatures.Load()) * signingTime }
 
 // slowListener returns a listener whose handshakes take signingTime each.
@@ -45,7 +48,6 @@ func (n *testNetwork) slowListener() (testEndpoint, *slowKey) {
 	credentials := n.credentials(listenerID)
 	key := &slowKey{Signer: credentials.Certificate.PrivateKey.(crypto.Signer)}
 	credentials.Certificate.PrivateKey = key
-	n.t.Cleanup(func() { time.Sleep(signingTime) }) // Close does not wait for the key
 	return n.listener(echoHandler, usingCredentials(credentials)), key
 }
 
@@ -235,5 +237,95 @@ func TestFlood_IdleConnectionsCannotBlockPeers(t *testing.T) {
 		}
 		require.NoError(t, <-dialed)
 		time.Sleep(transport.HandshakeTimeout)
+	})
+}
+
+// A HelloRetryRequest costs the listener nothing, so it earns no priority.
+func TestFlood_HelloRetryRequestHasNoPriority(t *testing.T) {
+	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
+		n.slowListener()
+		dialer := n.dialer()
+		hellos := retriedClientHellos(t)
+		var conns []net.Conn
+		for range 100 {
+			conn := n.rawDial(dialerAddress)
+			mustWrite(t, conn, hellos[:len(hellos)/2])
+			conns = append(conns, conn)
+		}
+		synctest.Wait()
+		for _, conn := range conns {
+			mustWrite(t, conn, hellos[len(hellos)/2:])
+		}
+		synctest.Wait()
+		start := time.Now()
+		require.NoError(t, dialer.dialError(t, listenerAddress))
+		require.Less(t, time.Since(start), 50*signingTime)
+	})
+}
+
+// A trusted CA may also sign for other clusters, and for processes that are now denied.
+func TestFlood_RejectedCertificatesAreCharged(t *testing.T) {
+	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
+		_, key := n.slowListener()
+		config := rawTLS(n.credentials(transport.Identity{Cluster: "search", Client: "worker"}).Certificate)
+		start := time.Now()
+		for range 60 {
+			conn := tls.Client(n.rawDial(strangerAddress), config)
+			mustWrite(t, conn, encodedHello(clientID))
+			requireRejectionFrame(t, conn, transport.CodeIdentity, "")
+		}
+		require.Less(t, key.busy(), time.Since(start)/3)
+	})
+}
+
+// remoteKey is a private key in a key store.
+type remoteKey struct {
+	crypto.Signer
+	signatures atomic.Int64
+}
+
+const keyStoreLatency = 100 * time.Millisecond
+
+func (k *remoteKey) Sign(random io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte, error) {
+	k.signatures.Add(1)
+	time.Sleep(keyStoreLatency)
+	return k.Signer.Sign(random, digest, opts)
+}
+
+func (n *testNetwork) remoteKeyListener() *remoteKey {
+	credentials := n.credentials(listenerID)
+	key := &remoteKey{Signer: credentials.Certificate.PrivateKey.(crypto.Signer)}
+	credentials.Certificate.PrivateKey = key
+	n.t.Cleanup(func() { time.Sleep(keyStoreLatency) }) // Close does not wait for the key
+	n.listener(echoHandler, usingCredentials(credentials))
+	return key
+}
+
+func TestFlood_RemoteKeyHoldsNoSlot(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2))
+	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
+		n.remoteKeyListener()
+		dialer := n.dialer()
+		var dials sync.WaitGroup
+		var failures atomic.Int64
+		for range 100 {
+			dials.Go(func() {
+				if dialer.dialError(t, listenerAddress) != nil {
+					failures.Add(1)
+				}
+			})
+		}
+		dials.Wait()
+		require.Zero(t, failures.Load())
+	})
+}
+
+func TestFlood_RemoteSignaturesAreCharged(t *testing.T) {
+	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
+		key := n.remoteKeyListener()
+		n.replay(strangerAddress, 300, tlstest.ClientHello(t, rawTLS(tls.Certificate{})))
+		time.Sleep(time.Second)
+		require.InDelta(t, 50+125, key.signatures.Load(), 5, "the burst, and the rate for one second")
+		require.NoError(t, n.dialer().dialError(t, listenerAddress))
 	})
 }

@@ -165,6 +165,7 @@ func (h *handshake) readRequest(ctx context.Context, steps *scheduled) (hello, e
 	if rejected := h.verify(request); rejected != nil {
 		return hello{}, rejected
 	}
+	steps.refund()
 	return request, nil
 }
 
@@ -175,9 +176,7 @@ func (h *handshake) startServerTLS(ctx context.Context, steps *scheduled) error 
 		// Check for new credentials only after a valid ClientHello, so that
 		// garbage input causes no disk access.
 		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
-			// An eviction cancels ctx. If that ended the wait for the private key, the signature
-			// would still be computed, but outside of the scheduler's limits.
-			return h.endpoint.credentials.serverConfig(h.endpoint.ctx, h.certificate), nil
+			return h.endpoint.credentials.serverConfig(ctx, h.certificate, steps), nil
 		},
 	})
 	err := conn.HandshakeContext(ctx)
@@ -191,7 +190,6 @@ func (h *handshake) startServerTLS(ctx context.Context, steps *scheduled) error 
 		h.certificate.presented = nil
 		return h.classify(err)
 	}
-	steps.refund()
 	err = h.finishTLS(ctx, conn)
 	h.conn = serverConn{Conn: conn, input: limited}
 	return err
@@ -246,7 +244,7 @@ func (h *handshake) finishTLS(ctx context.Context, conn *tls.Conn) error {
 	}
 	credentials := h.endpoint.credentials
 	var err error
-	h.certificate.certifies, err = credentials.identify(ctx, credentials.handshakeCalls, h.certificate.chains)
+	h.certificate.certifies, err = credentials.identify(ctx, credentials.handshakeCalls.mapper, h.certificate.chains)
 	if err != nil {
 		err = fmt.Errorf("%w: %s", errAuthUnavailable, err.Error())
 	}

@@ -255,7 +255,7 @@ func TestHandshake_RejectsForeignTLS(t *testing.T) {
 			{func(c *tls.Config) { c.MaxVersion = tls.VersionTLS12 }, "unsupported versions", transport.CodeHandshake},
 			{func(c *tls.Config) { c.NextProtos = []string{"palisade/2"} }, "unsupported application protocols", transport.CodeProtocol},
 			{func(c *tls.Config) { c.NextProtos = nil }, "does not support the protocol palisade/1", transport.CodeProtocol},
-			{func(c *tls.Config) { c.NextProtos = slices.Repeat([]string{strings.Repeat("x", 200)}, 200) }, "TLS handshake exceeds", 0},
+			{func(c *tls.Config) { c.NextProtos = slices.Repeat([]string{"x"}, 2000) }, "ClientHello exceeds", 0},
 		} {
 			time.Sleep(transport.LogInterval)
 			config := rawTLS(n.credentials(dialerID).Certificate)

@@ -11,6 +11,9 @@ const (
 	// maxTLSHandshakeBytes limits the input of a TLS handshake, and thus the work of parsing it. By
 	// itself, crypto/tls would buffer 256 KiB for each connection in the backlog.
 	maxTLSHandshakeBytes = 32 << 10
+	// maxClientHelloBytes limits the part of that input before the listener answers. A dialer sends
+	// about 1.5 KiB. crypto/tls keeps the parsed message, in which a list can be ten times as large.
+	maxClientHelloBytes = 4 << 10
 	// handshakeReadBytes holds a ClientHello. crypto/tls reads in smaller parts, each of which would
 	// otherwise wait for the scheduler.
 	handshakeReadBytes = 4 << 10
@@ -63,13 +66,17 @@ func (c *handshakeConn) fill() error {
 	if err := c.endStep(); err != nil {
 		return err
 	}
-	if c.received == maxTLSHandshakeBytes {
-		return fmt.Errorf("TLS handshake exceeds %d bytes", maxTLSHandshakeBytes)
+	input, limit := "TLS handshake", maxTLSHandshakeBytes
+	if c.steps != nil && !c.steps.answered {
+		input, limit = "ClientHello", maxClientHelloBytes
+	}
+	if c.received >= limit {
+		return fmt.Errorf("%s exceeds %d bytes", input, limit)
 	}
 	if c.buffer == nil {
 		c.buffer = make([]byte, handshakeReadBytes)
 	}
-	n, err := c.Conn.Read(c.buffer[:min(len(c.buffer), maxTLSHandshakeBytes-c.received)])
+	n, err := c.Conn.Read(c.buffer[:min(len(c.buffer), limit-c.received)])
 	if n == 0 {
 		return err
 	}
@@ -101,7 +108,6 @@ func (c *handshakeConn) endStep() error {
 	if len(c.unsent) == 0 {
 		return nil
 	}
-	c.steps.answered = true
 	_, err := c.Conn.Write(c.unsent)
 	c.unsent = nil
 	return err

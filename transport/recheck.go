@@ -151,7 +151,7 @@ func (t *streamTrust) checkMapping(ctx context.Context) error {
 // checkIdentity checks that a verified certificate names the stream's peer. The error wraps
 // errAuthUnavailable if the Mapper has timed out.
 func (t *streamTrust) checkIdentity(ctx context.Context, p *peerCertificate) error {
-	certifies, err := t.credentials.identify(ctx, t.credentials.streamCalls, p.chains)
+	certifies, err := t.credentials.identify(ctx, t.credentials.streamCalls.mapper, p.chains)
 	if err != nil {
 		return fmt.Errorf("%w: %w", errAuthUnavailable, err)
 	}
@@ -177,6 +177,7 @@ func (t *streamTrust) acceptRenewal(ctx context.Context, payload *[]byte) error 
 	if err := t.checkIdentity(ctx, next); err != nil {
 		return err
 	}
+	next.dropUnused()
 	t.peer = next
 	t.mapped = time.Now()
 	t.rootMissing = time.Time{}
@@ -192,7 +193,7 @@ func (t *streamTrust) checkLocal(ctx context.Context) {
 	if c.sameChain(t.presented) || time.Since(t.signFailed) < recheckInterval {
 		return
 	}
-	key := t.credentials.signer(ctx, t.credentials.streamCalls, c)
+	key := t.credentials.signer(ctx, t.credentials.streamCalls.signer, c)
 	payload, err := signRenewal(t.conn(), t.dialer, c.pair.Certificate, key)
 	if err != nil {
 		t.signFailed = time.Now()

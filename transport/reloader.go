@@ -21,14 +21,14 @@ const (
 	// close a stream after its CA is removed, and that must happen within a minute.
 	reloadInterval = 15 * time.Second
 
-	sourceTimeout  = 30 * time.Second       // limit for a call of a Source
+	readTimeout    = 30 * time.Second       // limit for a call of a Source, or for reading the files
 	sourceInterval = time.Second            // minimum time between calls of a Source
-	sourceWait     = 100 * time.Millisecond // how long handshakes wait for such a call
+	sourceWait     = 100 * time.Millisecond // how long after the start of such a call handshakes wait for it
+	filesWait      = time.Second            // the same for files; only a faulty file system needs as long
 
 	// Limits for calls of a Mapper or a private key.
 	handshakeCallTimeout = 2 * time.Second
-	maxHandshakeCalls    = 256
-	maxStreamCalls       = 256
+	maxGuardedCalls      = 256
 
 	// mtimeGranularity is the coarsest expected resolution of file timestamps. A file
 	// modified less than this long ago may change again without a new timestamp.
@@ -45,9 +45,9 @@ type reloader struct {
 	ctx    context.Context // for reloads
 	cancel context.CancelFunc
 
-	sourceCalls    guard
-	handshakeCalls guard
-	streamCalls    guard // separate, so that blocked calls for open streams do not prevent new ones
+	reads          guard
+	handshakeCalls callGuards
+	streamCalls    callGuards // separate, so that blocked calls for open streams do not prevent new ones
 
 	current atomic.Pointer[credentials]
 	// checked is when the last finished check for new credentials began. It is stored after the
@@ -55,16 +55,14 @@ type reloader struct {
 	checked atomic.Pointer[time.Time]
 
 	mu          sync.Mutex
-	loaded      []fs.FileInfo
-	settled     bool          // all mtimes in loaded were at least mtimeGranularity old
-	fetched     time.Time     // start of the last call of the Source
-	fetching    chan struct{} // non-nil during that call, and then closed
+	fetched     time.Time     // start of the last check for new credentials
+	fetching    chan struct{} // non-nil during that check, and then closed
 	lastErr     string        // last load error, to avoid logging it repeatedly
 	nextWarning time.Time
 }
 
 // loadCredentials loads the credentials of cfg, which must not be [Insecure], and checks that they
-// identify self. It blocks until cfg.Source returns, ctx is done or 30 seconds have passed.
+// identify self. It blocks until they are read, ctx is done or 30 seconds have passed.
 // The logger receives reload results and expiry warnings, and may be nil.
 func loadCredentials(ctx context.Context, cfg TLS, self Identity, logger *slog.Logger) (*reloader, error) {
 	if _, err := self.URI(); err != nil {
@@ -94,16 +92,16 @@ func newReloader(cfg TLS, self Identity, logger *slog.Logger) *reloader {
 		cfg:            cfg,
 		self:           self,
 		logger:         cmp.Or(logger, slog.New(slog.DiscardHandler)),
-		sourceCalls:    make(guard, 1),
-		handshakeCalls: make(guard, maxHandshakeCalls),
-		streamCalls:    make(guard, maxStreamCalls),
+		reads:          make(guard, 1),
+		handshakeCalls: newCallGuards(),
+		streamCalls:    newCallGuards(),
 	}
 }
 
 func (r *reloader) expiry() Expiry { return r.current.Load().expiry }
 
 // run checks for new credentials and logs expiry warnings until ctx is done, which also
-// ends reloading from a Source. It checks every reloadInterval, and up to once a second for
+// ends reloading. It checks every reloadInterval, and up to once a second for
 // short-lived certificates.
 func (r *reloader) run(ctx context.Context) {
 	context.AfterFunc(ctx, r.cancel)
@@ -123,26 +121,47 @@ func (r *reloader) run(ctx context.Context) {
 
 func (e Expiry) notice() time.Duration { return e.Certificate.Sub(e.RenewBy) }
 
-// get checks for new credentials and returns the most recent valid ones.
+// get checks for new credentials and returns the most recent valid ones. The check runs in the
+// background, because both a Source and a file system can block forever, and get waits only briefly.
 func (r *reloader) get(ctx context.Context) *credentials {
-	if r.cfg.Source == nil {
-		r.reloadFiles()
-	} else if done, started := r.fetch(); done != nil {
-		select {
-		case <-done:
-		case <-ctx.Done():
-		case <-time.After(time.Until(started.Add(sourceWait))):
-		}
+	// A check that was already running may have read a file just before it changed. The next one
+	// begins after this call, whoever starts it.
+	if joined := r.awaitCheck(ctx); joined {
+		r.awaitCheck(ctx)
 	}
 	return r.current.Load()
 }
 
-// fetch calls the Source in the background if a call is due. If a call is in progress,
-// it returns a channel that is closed when the call ends.
-func (r *reloader) fetch() (done <-chan struct{}, started time.Time) {
+// pacing returns the minimum time between checks, and how long after its start a check is awaited.
+func (r *reloader) pacing() (interval, wait time.Duration) {
+	if r.cfg.Source != nil {
+		return sourceInterval, sourceWait
+	}
+	return 0, filesWait
+}
+
+// awaitCheck waits for the running check, or for a new one if that is due. It reports whether the
+// check was already running.
+func (r *reloader) awaitCheck(ctx context.Context) (joined bool) {
+	done, deadline, joined := r.fetch()
+	if done != nil {
+		select {
+		case <-done:
+		case <-ctx.Done():
+		case <-time.After(time.Until(deadline)):
+		}
+	}
+	return joined
+}
+
+// fetch starts a check if one is due. If one is in progress, it returns a channel that is closed
+// when it ends, and the time until which to wait for that.
+func (r *reloader) fetch() (done <-chan struct{}, deadline time.Time, joined bool) {
+	interval, wait := r.pacing()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.fetching == nil && time.Since(r.fetched) >= sourceInterval && r.ctx.Err() == nil {
+	joined = r.fetching != nil
+	if !joined && time.Since(r.fetched) >= interval && r.ctx.Err() == nil {
 		now := time.Now()
 		r.fetching = make(chan struct{})
 		r.fetched = now
@@ -156,33 +175,7 @@ func (r *reloader) fetch() (done <-chan struct{}, started time.Time) {
 			r.fetching = nil
 		}()
 	}
-	return r.fetching, r.fetched
-}
-
-// reloadFiles stats all three files and reads them if they may have changed.
-func (r *reloader) reloadFiles() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	started := time.Now()
-	defer r.checked.Store(&started)
-	// Stat before reading, so the next call detects a change between the two.
-	var infos []fs.FileInfo
-	for _, path := range r.cfg.paths() {
-		if info, err := os.Stat(path); err == nil { // readChanged reports a missing file
-			infos = append(infos, info)
-		}
-	}
-	if r.settled && slices.EqualFunc(r.loaded, infos, sameFile) {
-		return
-	}
-	next, err := r.readChanged()
-	r.updateLocked(next, err)
-	recent := slices.ContainsFunc(infos, func(file fs.FileInfo) bool {
-		return time.Since(file.ModTime()) < mtimeGranularity
-	})
-	r.loaded = infos
-	// The cause of an error, such as a lack of file descriptors, may be temporary.
-	r.settled = err == nil && !recent
+	return r.fetching, r.fetched.Add(wait), joined
 }
 
 func sameFile(a, b fs.FileInfo) bool {
@@ -209,7 +202,7 @@ func (r *reloader) updateLocked(next *credentials, err error) {
 	}
 	r.lastErr = ""
 	if next.equal(r.current.Load()) {
-		r.current.Store(next) // a Source may have a new crypto.Signer for the same key
+		r.current.Store(next) // it may have new timestamps, or a new crypto.Signer for the same key
 		return
 	}
 	r.logger.Info("transport: reloaded TLS credentials", "expires", next.expiry.Certificate)
@@ -253,19 +246,44 @@ func (r *reloader) read(ctx context.Context) (*credentials, error) {
 	if err := r.cfg.Validate(); err != nil {
 		return nil, err
 	}
-	if r.cfg.Source != nil {
-		c, err := call(ctx, r.sourceCalls, sourceTimeout, func(ctx context.Context) (*credentials, error) {
-			c, err := r.cfg.Source.Credentials(ctx)
-			if err != nil {
-				return nil, err
-			}
-			return newCredentials(c)
-		})
-		if err != nil {
-			return nil, fmt.Errorf("cannot use Source: %w", err)
+	if r.cfg.Source == nil {
+		c, err := call(ctx, r.reads, readTimeout, r.readFiles)
+		if errors.Is(err, context.DeadlineExceeded) {
+			err = fmt.Errorf("cannot read CAFile, CertFile and KeyFile; check their file system: %w", err)
 		}
-		return c, nil
+		return c, err
 	}
+	c, err := call(ctx, r.reads, readTimeout, r.readSource)
+	if err != nil {
+		return nil, fmt.Errorf("cannot use Source: %w", err)
+	}
+	return c, nil
+}
+
+func (r *reloader) readSource(ctx context.Context) (*credentials, error) {
+	c, err := r.cfg.Source.Credentials(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return newCredentials(c)
+}
+
+// readFiles reads the three files, or returns the current credentials if they cannot have changed.
+func (r *reloader) readFiles(context.Context) (*credentials, error) {
+	// Stat before reading, so the next call detects a change between the two.
+	var files []fs.FileInfo
+	for _, path := range r.cfg.paths() {
+		if info, err := os.Stat(path); err == nil { // readLimited reports a missing file
+			files = append(files, info)
+		}
+	}
+	current := r.current.Load()
+	if current != nil && current.files != nil && slices.EqualFunc(current.files, files, sameFile) {
+		return current, nil
+	}
+	recent := slices.ContainsFunc(files, func(file fs.FileInfo) bool {
+		return time.Since(file.ModTime()) < mtimeGranularity
+	})
 	var texts [][]byte
 	for _, path := range r.cfg.paths() {
 		text, err := readLimited(path)
@@ -274,19 +292,26 @@ func (r *reloader) read(ctx context.Context) (*credentials, error) {
 		}
 		texts = append(texts, text)
 	}
-	c, err := ParseCredentials(texts[0], texts[1], texts[2])
+	parsed, err := ParseCredentials(texts[0], texts[1], texts[2])
 	if err != nil {
 		return nil, err
 	}
-	return newCredentials(c)
+	c, err := newCredentials(parsed)
+	if err == nil && !recent {
+		c.files = files
+	}
+	return c, err
 }
 
 // maxCredentialsBytes is the maximum size of each TLS file.
 const maxCredentialsBytes = 1 << 20
 
+// openFile is replaced by tests.
+var openFile = os.Open
+
 // readLimited reads a file of at most maxCredentialsBytes.
 func readLimited(path string) ([]byte, error) {
-	file, err := os.Open(path)
+	file, err := openFile(path)
 	if err != nil {
 		return nil, err
 	}
@@ -304,7 +329,7 @@ func (r *reloader) checkSelf(ctx context.Context, c *credentials) error {
 	if err != nil {
 		return r.cfg.certificateError(err)
 	}
-	certifies, err := r.identify(ctx, r.handshakeCalls, chains)
+	certifies, err := r.identify(ctx, r.handshakeCalls.mapper, chains)
 	if err != nil {
 		return r.cfg.certificateError(err)
 	}

@@ -31,6 +31,7 @@ type resolver struct {
 	known   map[string][]string // the last answer, by host
 	running map[string]*lookup  // by host
 	sources map[string]string   // by host; see Stream.SetPeerHost
+	failed  map[string]bool     // the hosts in sources for which a lookup has failed
 }
 
 // lookup is one call of Network.LookupHost. The other fields are set before done is closed.
@@ -41,10 +42,17 @@ type lookup struct {
 }
 
 func newResolver(network Network, spawn func(func(context.Context)) bool) *resolver {
-	return &resolver{network: network, spawn: spawn, known: map[string][]string{}, running: map[string]*lookup{}, sources: map[string]string{}}
+	return &resolver{
+		network: network,
+		spawn:   spawn,
+		known:   map[string][]string{},
+		running: map[string]*lookup{},
+		sources: map[string]string{},
+		failed:  map[string]bool{},
+	}
 }
 
-// resolve returns the addresses that host had at its last successful lookup, if any, and a lookup
+// resolve returns the addresses to try for host without waiting, if any, and a lookup
 // that is in progress. For an IP address it returns that address, and no lookup. It does not block.
 func (r *resolver) resolve(host string) (known []string, fresh *lookup) {
 	if _, err := netip.ParseAddr(host); err == nil {
@@ -53,7 +61,7 @@ func (r *resolver) resolve(host string) (known []string, fresh *lookup) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if l := r.running[host]; l != nil {
-		return r.known[host], l
+		return r.addressesLocked(host), l
 	}
 	l := &lookup{done: make(chan struct{})}
 	if r.spawn(func(ctx context.Context) { r.run(ctx, host, l) }) {
@@ -62,7 +70,16 @@ func (r *resolver) resolve(host string) (known []string, fresh *lookup) {
 		l.err = ErrClosed
 		close(l.done)
 	}
-	return r.known[host], l
+	return r.addressesLocked(host), l
+}
+
+// addressesLocked returns the last answer for host. If all lookups so far have failed, it returns
+// the address of the peer's latest stream, if any.
+func (r *resolver) addressesLocked(host string) []string {
+	if r.known[host] == nil && r.failed[host] {
+		return []string{r.sources[host]}
+	}
+	return r.known[host]
 }
 
 func (r *resolver) run(ctx context.Context, host string, l *lookup) {
@@ -77,8 +94,11 @@ func (r *resolver) run(ctx context.Context, host string, l *lookup) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.running, host)
-	if source := r.sources[host]; l.err != nil && r.known[host] == nil && source != "" {
-		l.addresses, l.err = []string{source}, nil
+	if l.err != nil && r.known[host] == nil && r.sources[host] != "" {
+		// This is not stored as an answer, because the peer may reconnect from another address.
+		r.failed[host] = true
+		l.addresses, l.err = r.addressesLocked(host), nil
+		return
 	}
 	if l.err != nil {
 		// Keep the last answer even if the name does not exist. Some name servers say so while

@@ -15,9 +15,13 @@ const (
 	// budgetBurst is how long they may run at full speed after a quiet period.
 	budgetBurst = 100 * time.Millisecond
 	// maxStepCharge limits the charge for one step. A longer step was not computing: the process was
-	// paused, or a remote key was slow. Charging for that would stop all handshakes for several times
+	// paused, or a reload was slow. Charging for that would stop all handshakes for several times
 	// as long.
 	maxStepCharge = 50 * time.Millisecond
+	// remoteSignatureCharge is the charge for a signature by a key that is not in memory. It lets
+	// strangers cause 50 at once, and 125 per second. Those that are pending within
+	// handshakeCallTimeout thus about fit into maxGuardedCalls.
+	remoteSignatureCharge = 2 * time.Millisecond
 )
 
 // scheduler decides when the inbound TLS handshakes of one listener may compute. A step is the work
@@ -58,7 +62,7 @@ type scheduled struct {
 	scheduler *scheduler
 	source    string
 
-	answered  bool          // the listener has sent data
+	answered  bool          // the listener has sent its certificate, not just a HelloRetryRequest
 	throttled bool          // has waited for the budget, or for too long
 	granted   chan struct{} // closed when the next step may start
 	running   bool
@@ -98,12 +102,23 @@ func (h *scheduled) begin(ctx context.Context) error {
 }
 
 // end ends the running step, if any.
-func (h *scheduled) end() {
+func (h *scheduled) end() { h.endWithCharge(0) }
+
+// endForRemoteSignature ends the running step before the wait for a key that is not in memory.
+//
+// Suppose that a key store takes 30 ms, and that one step may run at a time. If the wait were part
+// of the step, the listener would complete 33 handshakes per second while its processors are idle.
+// If it were free, a flood could use up the key store's capacity. So it has a fixed charge.
+//
+// The little work between the signature and the next read needs no step.
+func (h *scheduled) endForRemoteSignature() { h.endWithCharge(remoteSignatureCharge) }
+
+func (h *scheduled) endWithCharge(extra time.Duration) {
 	if !h.running {
 		return
 	}
 	h.running = false
-	charge := min(time.Since(h.started), maxStepCharge) * budgetDivisor
+	charge := (min(time.Since(h.started), maxStepCharge) + extra) * budgetDivisor
 	h.charged += charge
 
 	s := h.scheduler
@@ -117,7 +132,8 @@ func (h *scheduled) end() {
 	s.dispatchLocked()
 }
 
-// refund returns the charges of a handshake whose peer has proved that it has a trusted certificate.
+// refund returns the charges of a handshake whose peer has been accepted. A certificate from a
+// trusted CA is not enough: it may be for another cluster, or on a deny list.
 func (h *scheduled) refund() {
 	s := h.scheduler
 	s.mu.Lock()

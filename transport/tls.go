@@ -23,7 +23,8 @@ import (
 // Changed files are reloaded at the next handshake, and at least every 15 seconds. Open streams
 // switch to a renewed certificate without interruption. A stream closes within a minute after the
 // peer's certificate has expired, has lost its CA or is no longer accepted by Mapper. Relative paths
-// are resolved at the first load, so a later change of the working directory has no effect.
+// are resolved at the first load, so a later change of the working directory has no effect. If the
+// file system blocks, handshakes wait for at most a second and then use the previous credentials.
 type TLS struct {
 	// CAFile is the path of the trusted CA certificates in PEM format. During a CA
 	// rotation, it should contain both the old and the new CA.
@@ -164,7 +165,7 @@ func (r *reloader) clientIdentity(ctx context.Context, c *credentials, cluster s
 	if err != nil {
 		return id, err
 	}
-	mapped, err := r.callMapper(ctx, r.handshakeCalls, chains)
+	mapped, err := r.callMapper(ctx, r.handshakeCalls.mapper, chains)
 	if err != nil {
 		return id, err
 	}

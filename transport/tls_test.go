@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -286,5 +287,48 @@ func TestTLS_ReloadOnDialAndAccept(t *testing.T) {
 		requireRejectedError(t, dialer.dialError(t, listenerAddress), transport.CodeCertificate, "unknown authority")
 		n.ca.Issue(t, dialerDir, certSpecOf(dialerID), second)
 		require.NoError(t, dialer.dialError(t, listenerAddress))
+	})
+}
+
+func TestTLS_BlockedFileSystem(t *testing.T) {
+	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
+		dir := t.TempDir()
+		files := n.ca.Issue(t, dir, certSpecOf(listenerID))
+		listener := n.listener(echoHandler, usingTLS(files))
+		dialer := n.dialer()
+		unblock := transport.BlockFile(files.CAFile)
+		require.NoError(t, dialer.dialError(t, listenerAddress))
+		start := time.Now()
+		require.NoError(t, dialer.dialError(t, listenerAddress))
+		require.Zero(t, time.Since(start), "only the first handshake waits")
+		time.Sleep(40 * time.Second)
+		require.Equal(t, 1, listener.logged(reloadFailedMessage))
+
+		unblock()
+		n.ca.Issue(t, dir, certSpecOf(listenerID))
+		time.Sleep(time.Minute)
+		require.Equal(t, 1, listener.logged("reloaded TLS credentials"))
+
+		defer transport.BlockFile(files.CAFile)()
+		time.Sleep(time.Minute)
+		start = time.Now()
+		listener.Close()
+		require.Zero(t, time.Since(start))
+	})
+}
+
+// A check that began before a file changed does not count for a handshake that begins afterwards.
+func TestCredentials_ChangeDuringCheck(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ca, dir := tlstest.NewCA(t), t.TempDir()
+		files := ca.Issue(t, dir, node2Spec)
+		r := newReloader(t, files)
+		before := r.Serial()
+		unblock := transport.BlockFile(files.KeyFile) // the last one to be read
+		go r.Serial()
+		synctest.Wait()
+		ca.Issue(t, dir, node2Spec)
+		time.AfterFunc(time.Millisecond, unblock)
+		require.NotEqual(t, before, r.Serial())
 	})
 }

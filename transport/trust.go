@@ -3,6 +3,9 @@ package transport
 import (
 	"context"
 	"crypto"
+	"crypto/ecdsa"
+	"crypto/ed25519"
+	"crypto/rsa"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -41,10 +44,19 @@ func (p *peerCertificate) verify(c *credentials) error {
 	return nil
 }
 
+// dropUnused forgets the certificates that are in no verified chain. If a later change of the roots
+// needs one of them, the stream closes and the peer presents it in a new handshake.
+func (p *peerCertificate) dropUnused() {
+	used := slices.Concat(p.chains...)
+	p.presented = slices.DeleteFunc(p.presented, func(cert *x509.Certificate) bool {
+		return !slices.Contains(used, cert)
+	})
+}
+
 // config returns the settings that listeners and dialers share, for one handshake.
 func (r *reloader) config(ctx context.Context, c *credentials) *tls.Config {
 	pair := c.pair
-	pair.PrivateKey = r.signer(ctx, r.handshakeCalls, c)
+	pair.PrivateKey = r.signer(ctx, r.handshakeCalls.signer, c)
 	return &tls.Config{
 		Certificates:           []tls.Certificate{pair},
 		MinVersion:             tls.VersionTLS13,
@@ -54,11 +66,21 @@ func (r *reloader) config(ctx context.Context, c *credentials) *tls.Config {
 	}
 }
 
-// signer returns the private key of c. A key from a Source is application code, so its calls go
+// isInMemory reports whether key is of a type of the standard library, which only computes. Any
+// other key is application code, and may be in a remote key store. Tests replace the function.
+var isInMemory = func(key crypto.PrivateKey) bool {
+	switch key.(type) {
+	case *ecdsa.PrivateKey, *rsa.PrivateKey, ed25519.PrivateKey:
+		return true
+	}
+	return false
+}
+
+// signer returns the private key of c. Unless it is in memory, its calls go
 // through g and end when ctx is done.
 func (r *reloader) signer(ctx context.Context, g guard, c *credentials) crypto.Signer {
 	key := c.pair.PrivateKey.(crypto.Signer) // checked by newCredentials
-	if r.cfg.Source == nil {
+	if isInMemory(key) {
 		return key
 	}
 	return guardedSigner{ctx: ctx, guard: g, key: key, public: c.pair.Leaf.PublicKey}
@@ -66,9 +88,19 @@ func (r *reloader) signer(ctx context.Context, g guard, c *credentials) crypto.S
 
 // serverConfig returns the listener's configuration for one handshake, which stores the dialer's
 // certificate in peer.
-func (r *reloader) serverConfig(ctx context.Context, peer *peerCertificate) *tls.Config {
+func (r *reloader) serverConfig(ctx context.Context, peer *peerCertificate, steps *scheduled) *tls.Config {
 	c := r.get(ctx)
 	config := r.config(ctx, c)
+	pair := &config.Certificates[0]
+	config.Certificates = nil
+	// crypto/tls calls this after any HelloRetryRequest and the key exchange, just before it signs.
+	config.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
+		steps.answered = true
+		if !isInMemory(c.pair.PrivateKey) {
+			steps.endForRemoteSignature()
+		}
+		return pair, nil
+	}
 	config.ClientAuth = tls.RequireAnyClientCert
 	config.VerifyConnection = func(state tls.ConnectionState) error {
 		peer.presented = state.PeerCertificates

@@ -516,3 +516,32 @@ func TestTrust_DenyingOldCertificateKeepsRenewedStream(t *testing.T) {
 		c.requireOpenFor(2 * time.Minute)
 	})
 }
+
+// The calls of a key that never returns must not use up those of the Mapper.
+func TestTrust_BlockedKeyDoesNotDisableMapper(t *testing.T) {
+	withBothDirections(t, func(t *testing.T, c *trustTest) {
+		m := &peerMapper{c: c}
+		source := newChangingSource(c.credentials(c.verifierID))
+		c.connect(transport.TLS{Source: source, Mapper: m}, transport.TLS{Source: c.credentials(c.peerID)})
+		source.set(withFailingKey(c.credentials(c.verifierID), func() { <-t.Context().Done() }))
+		c.requireOpenFor(transport.MaxGuardedCalls * 35 * time.Second) // each attempt to renew blocks
+		m.set(deny)
+		c.requireClosedWithin(time.Minute, "on the deny list")
+	})
+}
+
+func TestSource_BlockedKeyDoesNotPreventReload(t *testing.T) {
+	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
+		source := newChangingSource(withFailingKey(n.credentials(listenerID), func() { <-t.Context().Done() }))
+		mapper := transport.MapperFunc(func([][]*x509.Certificate) (transport.Identity, error) { return listenerID, nil })
+		listener := n.listener(echoHandler, usingTLS(transport.TLS{Source: source, Mapper: mapper}))
+		hello := tlstest.ClientHello(t, rawTLS(tls.Certificate{}))
+		for range transport.MaxGuardedCalls {
+			n.replay(strangerAddress, 1, hello)
+			time.Sleep(3 * time.Second)
+		}
+		source.set(n.credentials(listenerID))
+		time.Sleep(time.Minute)
+		require.Equal(t, 1, listener.logged("reloaded TLS credentials"))
+	})
+}
