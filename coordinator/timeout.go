@@ -15,6 +15,9 @@ const (
 	// maxRestarts bounds the call of a process whose connections keep breaking. A call normally
 	// needs at most two: one for a connection, and one for a session.
 	maxRestarts = 3
+	// maxConnecting bounds the time that a call waits for a first attempt. It exceeds the transport's
+	// limits for a lookup and a handshake, so it matters only if a peer accepts but never answers.
+	maxConnecting = 90 * time.Second
 )
 
 // A responseTimer ends a call that never queues, if a group does not respond within
@@ -36,11 +39,12 @@ type responseTimer struct {
 	cancel context.CancelCauseFunc
 
 	mu       sync.Mutex
-	timer    *time.Timer // calls check; nil after stop
-	group    *group      // nil while the call waits to reach the cluster
-	setup    setupState  // of group, as last seen
-	checks   int         // that count against the timeout
-	restarts int         // in group
+	timer    *time.Timer   // calls check; nil after stop
+	group    *group        // nil while the call waits to reach the cluster
+	setup    setupState    // of group, as last seen
+	checks   int           // that count against the timeout
+	restarts int           // in group
+	paused   time.Duration // in total, while connecting
 }
 
 // setupState changes whenever a process completes a step towards using a group.
@@ -100,7 +104,9 @@ func (t *responseTimer) check() {
 		t.checks = 0
 		t.restarts++
 	}
-	if !t.connecting() {
+	if t.paused < maxConnecting && t.connecting() {
+		t.paused += t.interval()
+	} else {
 		t.checks++
 	}
 	if t.checks == checksPerTimeout {

@@ -69,12 +69,25 @@ func (s *catchUpSender) run(ctx context.Context, r *replica, f *follower, c *cat
 			return
 		case <-time.After(s.cfg.ElectionTimeout):
 		}
-		assigned := slices.ContainsFunc(r.layout().Replicas, func(peer catalog.Replica) bool { return peer.ID == f.id })
-		if !assigned {
-			return // a removed replica never responds
+		if !s.mayProbe(r, f, address) {
+			return
 		}
 		c.probed.Store(true)
 	}
+}
+
+// mayProbe reports whether r should keep waiting for f's response from address. Without the
+// response, r sends f no other entries in this term. It stops waiting in three cases:
+//
+//   - f was removed, and will never respond.
+//   - r no longer leads. A leader that hears from nobody steps down but keeps its term. Each of its
+//     probes would restart f's election timer, and f would refuse to elect another leader.
+//   - f has moved. Another member may now have the address, and accepts the stream.
+func (s *catchUpSender) mayProbe(r *replica, f *follower, address string) bool {
+	assigned := slices.ContainsFunc(r.layout().Replicas, func(peer catalog.Replica) bool { return peer.ID == f.id })
+	_, leads := r.leader.get()
+	current, err := s.cfg.Resolve(f.id.Node())
+	return assigned && leads && err == nil && current == address
 }
 
 // close ends all sends and waits for them. The replicas must have stopped.

@@ -10,6 +10,7 @@ import (
 	"github.com/lni/dragonboat/v4/raftpb"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -158,6 +159,8 @@ type follower struct {
 	id     catalog.ReplicaID
 	ctx    context.Context // ends when the followerTable forgets the follower
 	cancel context.CancelFunc
+
+	snapshotBackoff wait.Backoff // used only between beginSnapshot and endSnapshot
 
 	mu       sync.Mutex
 	match    uint64        // the highest index that the follower has acknowledged

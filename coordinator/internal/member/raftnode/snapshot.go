@@ -16,6 +16,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -41,6 +42,8 @@ const (
 	// maxSnapshotsPerPeer is the number of snapshots that a node sends to one peer at a time. Each
 	// holds a chunk of 2 MiB in memory, and takes a share of the link from Raft's stream.
 	maxSnapshotsPerPeer = 2
+	// maxSnapshotBackoffElections limits the pause after a failed attempt, in election timeouts.
+	maxSnapshotBackoffElections = 10
 )
 
 // removeSpoolFiles removes the files that a crash has left in dir.
@@ -187,9 +190,21 @@ func (o *outgoingSnapshot) finish() {
 	switch {
 	case o.stored:
 		log.Info("sent snapshot")
+		o.follower.snapshotBackoff = wait.Backoff{}
 	case ctx.Err() == nil:
 		log.Warn("cannot send snapshot", "cause", o.err)
+		o.backOff(ctx)
 	}
+}
+
+// backOff delays the end of a failed attempt. Dragonboat would otherwise start the next one within
+// a heartbeat, and each writes the group's whole state to the disk.
+func (o *outgoingSnapshot) backOff(ctx context.Context) {
+	t := o.sender.cfg.timing()
+	backoff := &o.follower.snapshotBackoff
+	backoff.Base = t.tick()
+	backoff.Limit = maxSnapshotBackoffElections * t.election
+	wait.Sleep(ctx, backoff.Next())
 }
 
 // transfer sends the spool file and waits for the acknowledgment. It has no time limit, because

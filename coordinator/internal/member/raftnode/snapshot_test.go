@@ -34,8 +34,10 @@ type slowCluster struct {
 	*cluster
 	leader, slow *peer
 
-	transfers atomic.Int64 // snapshot transfers to slow that have begun
-	campaigns atomic.Int64 // PreVote requests since limit was called
+	transfers     atomic.Int64 // snapshot transfers to slow that have begun
+	replicates    atomic.Int64 // Replicate messages
+	failSnapshots atomic.Bool
+	campaigns     atomic.Int64 // PreVote requests since limit was called
 }
 
 // startSlow starts a cluster with socket buffers as large as real ones can be.
@@ -46,6 +48,9 @@ func startSlow(t *testing.T, options ...option) *slowCluster {
 			if m.Type == raftpb.RequestPreVote {
 				c.campaigns.Add(1)
 			}
+			if m.Type == raftpb.Replicate {
+				c.replicates.Add(1)
+			}
 			return false
 		})
 		cfg.Intercept = func(address, service string, frame []byte, send func([]byte) error) error {
@@ -54,6 +59,9 @@ func startSlow(t *testing.T, options ...option) *slowCluster {
 				raftpb.MustUnmarshal(&chunk, frame)
 				if chunk.ChunkId == 0 {
 					c.transfers.Add(1)
+				}
+				if c.failSnapshots.Load() {
+					return os.ErrDeadlineExceeded
 				}
 			}
 			return messages.intercept(address, service, frame, send)

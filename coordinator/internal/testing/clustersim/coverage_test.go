@@ -26,6 +26,7 @@ var loggedPaths = []string{
 	"node is much slower than its peers",
 	"low disk space; transferring leadership",
 	"recovery wait ended",
+	"sent snapshot",
 }
 
 // conditionalPaths are the other paths that a run counts only when it reaches them.

@@ -3,8 +3,11 @@ package clustersim
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"slices"
+	"strings"
+	"sync"
 	"time"
 
 	"github.com/lni/dragonboat/v4/raftpb"
@@ -14,6 +17,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/statemachine"
 )
 
 // faultKind is a kind of fault. It lasts until run.heal, which also restarts the nodes
@@ -111,6 +115,7 @@ var faultKinds = []faultKind{
 	{"limited bandwidth", anyNode, onLink(func(r *run, l link) { r.network.Limit(l.from, l.to, workload.Pick(r.rng, 1<<10, 16<<10)) })},
 	{"group without messages", anyMember, (*run).silenceGroup},
 	{"lost message type", anyMember, (*run).loseMessageType},
+	{"catch-up on slow links", anyMember, (*run).catchUpSlowly},
 	{"stalled connections", anyNode, (*run).stallConnections},
 	{"distant regions", anyNode, (*run).separateRegions},
 	{"failed region", anyMember, func(r *run, n *node) effect {
@@ -155,6 +160,40 @@ func (r *run) partitionFromMembers(n *node) effect {
 		r.network.BlackHole(peer.address, n.address)
 	}
 	return affects(n)
+}
+
+// catchUpSlowly restarts n after it has missed more entries than Raft's stream may carry at once,
+// and limits the links to it. Later faults of the round then meet a catch-up or a snapshot transfer.
+func (r *run) catchUpSlowly(n *node) effect {
+	const writers = 8
+	const leasesPerElectionSecond = 80 // raftnode allows about 40 KB for each second
+	if len(r.members) == 1 {
+		return skipped
+	}
+	r.crash(n, afterKill)
+	ctx, cancel := context.WithTimeout(r.ctx, r.TTL/4)
+	defer cancel()
+	key := r.pickFreeKeys(r.admin)[0]
+	metadata := coordinator.WithMetadata(strings.Repeat("m", statemachine.MaxMetadataBytes))
+	var wg sync.WaitGroup
+	for i := range writers {
+		wg.Go(func() {
+			for range int(r.ElectionTimeout.Seconds() * leasesPerElectionSecond / writers) {
+				if lease, err := r.admin.process.Coordinator.Acquire(ctx, fmt.Sprint(key, "/missed", i), metadata); err == nil {
+					_ = lease.ReleaseAsync()
+				}
+			}
+		})
+	}
+	wg.Wait()
+	bytesPerSecond := workload.Pick(r.rng, 16<<10, 128<<10)
+	for _, peer := range without(r.members, n) {
+		r.network.Limit(peer.address, n.address, bytesPerSecond)
+	}
+	r.healMachine(n)
+	r.start(n)
+	// If n becomes the leader, the others' responses are slow too.
+	return affects(r.nodes()...)
 }
 
 // stallConnections makes the open connections of n carry nothing in one or both directions, as

@@ -13,10 +13,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/topology"
+	"github.com/palisade-go/palisade/transport"
 )
 
 // farRoundTrip is the round trip between distant regions.
@@ -243,5 +246,29 @@ func TestCluster_StaleWithinShortDeadline(t *testing.T) {
 		cluster, err := c.connect(0, memberName(1)).Cluster(ctx)
 		require.NoError(t, err)
 		require.True(t, cluster.Stale)
+	})
+}
+
+// A peer that is blocked on its disk sends the transport's heartbeats, but no report.
+func TestColdStart_MemberCallFailsIfPeersNeverReport(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		m := newManualCluster(t, false)
+		for _, id := range []coordinator.NodeID{2, 3} {
+			peer := fakehost.NewEndpoint(t, m.network, m.peers[id], transport.Identity{Cluster: "manual", Node: uint64(id)})
+			_, err := peer.Listen(t.Context(), m.peers[id])
+			require.NoError(t, err)
+			peer.Serve(func(request *transport.Request) {
+				stream, err := request.Accept(nil)
+				for err == nil {
+					_, err = stream.Receive(transport.MaxFrameBytes)
+				}
+			})
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+		defer cancel()
+		_, err := m.open(1, hooks.Env{}).TryAcquire(ctx, "key")
+		require.ErrorIs(t, err, coordinator.ErrUnavailable)
+		require.NoError(t, ctx.Err())
 	})
 }
