@@ -157,5 +157,5 @@ func (c ClientConfig) validate(ctx context.Context, p *problems) (process statem
 	if host, _ := os.Hostname(); c.Instance == "" && protocol.ValidInstance(host) {
 		c.Instance = host
 	}
-	return statemachine.Process{Client: name, Instance: c.Instance}, certified.Admin || c.TLS.IsInsecure()
+	return statemachine.Process{Client: name, Instance: c.Instance}, certified.Admin || c.TLS == transport.Insecure
 }

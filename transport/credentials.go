@@ -29,13 +29,10 @@ type Credentials struct {
 // Credentials returns c.
 func (c Credentials) Credentials(context.Context) (Credentials, error) { return c, nil }
 
-// String describes c without its private key, so that a configuration can be logged.
-func (c Credentials) String() string {
-	return fmt.Sprintf("credentials (%d certificates, %d roots)", len(c.Certificate.Certificate), len(c.Roots))
+// Format describes c without its private key, whatever the verb, so that a configuration can be logged.
+func (c Credentials) Format(f fmt.State, _ rune) {
+	_, _ = fmt.Fprintf(f, "credentials (%d certificates, %d roots)", len(c.Certificate.Certificate), len(c.Roots))
 }
-
-// GoString is like String.
-func (c Credentials) GoString() string { return c.String() }
 
 // A Source supplies credentials that may change, for example from the SPIFFE Workload
 // API or a secret store. Use [Credentials] or [SourceFunc].

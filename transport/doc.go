@@ -47,7 +47,7 @@
 // Unauthenticated peers can consume only bounded resources. A listener allows one pending handshake
 // for every four descriptors in RLIMIT_NOFILE, at least 128 and at most 4096, and evicts the oldest
 // one from the busiest source when more arrive. Frame buffers grow as data arrives, regardless of the
-// declared length, and [Stream.ReceiveMetered] lets a service count them.
+// declared length, and [Stream.Receive] lets a service count them.
 //
 // On both sides, a handshake is limited to 5 seconds, 32 KiB of TLS messages and 10 certificates.
 // The ClientHello may have 4 KiB, and certificates that lead to no trusted CA 24 KiB when parsed. The

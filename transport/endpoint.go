@@ -67,7 +67,7 @@ func New(ctx context.Context, cfg Config) (*Endpoint, error) {
 	if e.network == nil {
 		e.network = tcpNetwork{}
 	}
-	if !cfg.TLS.IsInsecure() {
+	if !cfg.TLS.isInsecure() {
 		var err error
 		e.credentials, err = loadCredentials(ctx, cfg.TLS, e.self, e.logger)
 		if err != nil {

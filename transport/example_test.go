@@ -46,7 +46,7 @@ func Example() {
 		log.Panic(err)
 	}
 	defer stream.Close()
-	frame, err := stream.Receive(1024)
+	frame, err := stream.Receive(1024, nil)
 	if err != nil {
 		log.Panic(err)
 	}

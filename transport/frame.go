@@ -58,7 +58,7 @@ func checksum(typeAndLength, payload []byte) uint32 {
 type frameReader struct {
 	in     io.Reader
 	header [headerBytes]byte // a field, so that it is not allocated for each frame
-	meter  func(bytes int)   // may be nil; see Stream.ReceiveMetered
+	meter  func(bytes int)   // may be nil; see Stream.Receive
 
 	// renewals says that renewal frames are expected, and are exempt from the limit of next.
 	renewals bool

@@ -40,7 +40,7 @@ func TestHandshake_CarriesRequestAndReply(t *testing.T) {
 			require.NoError(t, err)
 			require.True(t, bytes.Equal(reply, got))
 			require.Equal(t, listenerID, stream.Peer())
-			frame, err := stream.Receive(100)
+			frame, err := stream.Receive(100, nil)
 			require.NoError(t, err)
 			require.Equal(t, "first", string(frame))
 			request := <-requests

@@ -179,7 +179,7 @@ func echoHandler(r *transport.Request) {
 	stream, err := r.Accept(r.Data)
 	for err == nil {
 		var frame []byte
-		frame, err = stream.Receive(transport.MaxFrameBytes)
+		frame, err = stream.Receive(transport.MaxFrameBytes, nil)
 		if err == nil {
 			err = stream.Send(frame)
 		}
@@ -194,7 +194,7 @@ func forbiddenHandler(t *testing.T) func(*transport.Request) {
 func requireEchoes(t *testing.T, stream *transport.Stream) {
 	t.Helper()
 	require.NoError(t, stream.Send([]byte("ping")))
-	frame, err := stream.Receive(transport.MaxFrameBytes)
+	frame, err := stream.Receive(transport.MaxFrameBytes, nil)
 	require.NoError(t, err)
 	require.Equal(t, "ping", string(frame))
 }

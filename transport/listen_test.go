@@ -69,7 +69,7 @@ func TestTCP_CloseFreesPort(t *testing.T) {
 
 	// The port is closed by the time a peer sees its stream end.
 	closed := goError(func() error { first.Close(); return nil })
-	_, err = stream.Receive(0)
+	_, err = stream.Receive(0, nil)
 	require.Error(t, err)
 	require.ErrorIs(t, dialer.dialError(t, address), transport.ErrRefused)
 	<-closed
@@ -192,7 +192,7 @@ func TestEndpoint_Close(t *testing.T) {
 		e := n.listener(func(r *transport.Request) {
 			stream, err := r.Accept(nil)
 			assert.NoError(t, err)
-			_, err = stream.Receive(0)
+			_, err = stream.Receive(0, nil)
 			assert.ErrorIs(t, err, transport.ErrClosed)
 			time.Sleep(time.Second)
 			returned.Store(true)
@@ -207,7 +207,7 @@ func TestEndpoint_Close(t *testing.T) {
 		e.Close()
 		require.True(t, returned.Load(), "Close waits for the handler")
 		require.ErrorIs(t, outbound.Send(nil), transport.ErrClosed)
-		_, err := inbound.Receive(0)
+		_, err := inbound.Receive(0, nil)
 		require.ErrorIs(t, err, io.EOF)
 		_, err = pending.Read(make([]byte, 1))
 		require.ErrorIs(t, err, io.EOF)

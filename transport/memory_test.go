@@ -57,7 +57,7 @@ func TestStream_TLSBuffersAreBounded(t *testing.T) {
 		n.listener(func(r *transport.Request) {
 			stream, err := r.Accept(nil)
 			if err == nil {
-				_, err = stream.Receive(0)
+				_, err = stream.Receive(0, nil)
 			}
 			ended <- err
 		})
@@ -78,12 +78,12 @@ func TestStream_TLSBuffersAreBounded(t *testing.T) {
 	})
 }
 
-func TestStream_ReceiveMetered(t *testing.T) {
+func TestStream_ReceiveCallsMeter(t *testing.T) {
 	withPlaintext(t, func(t *testing.T, n *testNetwork) {
 		dialed, accepted := n.streamPair()
 		require.NoError(t, dialed.Send(make([]byte, 200<<10)))
 		var kibibytes []int
-		_, err := accepted.ReceiveMetered(transport.MaxFrameBytes, func(bytes int) { kibibytes = append(kibibytes, bytes>>10) })
+		_, err := accepted.Receive(transport.MaxFrameBytes, func(bytes int) { kibibytes = append(kibibytes, bytes>>10) })
 		require.NoError(t, err)
 		require.Equal(t, []int{64, 64, 64 + 128, 128, 128 + 200, 200}, kibibytes)
 	})

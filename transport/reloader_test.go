@@ -164,7 +164,7 @@ func TestReloader_WarnsUntilRenewed(t *testing.T) {
 		require.Equal(t, 2, after(time.Minute))
 		require.WithinDuration(t, renewed, r.Expiry().Certificate, 0)
 		require.Equal(t, 2, after(40*time.Minute))
-		after(30 * time.Minute)
+		after(time.Until(renewed) + 20*time.Second)
 		require.Positive(t, r.logged(expiredMessage))
 	})
 }

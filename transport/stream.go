@@ -156,13 +156,11 @@ func (s *Stream) writeFrame(t frameType, payload []byte) error {
 //
 // After an error, the stream is closed. The error wraps [ErrClosed] after a local Close,
 // [ErrUnreachable] if the peer has become silent, and io.EOF if the peer has closed the stream.
-func (s *Stream) Receive(limit int) ([]byte, error) { return s.ReceiveMetered(limit, nil) }
-
-// ReceiveMetered is like Receive, but lets the caller account for a frame that is still arriving.
-// The frame's buffer grows with the data. Before each allocation, and after it has dropped an old
-// buffer, ReceiveMetered calls meter with the total number of bytes that it then holds. meter may
-// close the stream.
-func (s *Stream) ReceiveMetered(limit int, meter func(bytes int)) ([]byte, error) {
+//
+// meter, if not nil, lets the caller account for a frame that is still arriving. The frame's buffer
+// grows with the data. Before each allocation, and after it has dropped an old buffer, Receive calls
+// meter with the total number of bytes that it then holds. meter may close the stream.
+func (s *Stream) Receive(limit int, meter func(bytes int)) ([]byte, error) {
 	s.frames.meter = meter
 	for s.ctx.Err() == nil {
 		t, payload, err := s.frames.next(min(max(limit, 0), MaxFrameBytes))

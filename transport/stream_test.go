@@ -21,7 +21,7 @@ import (
 func receiveError(stream *transport.Stream) <-chan error {
 	return goError(func() error {
 		for {
-			if _, err := stream.Receive(transport.MaxFrameBytes); err != nil {
+			if _, err := stream.Receive(transport.MaxFrameBytes, nil); err != nil {
 				return err
 			}
 		}
@@ -58,14 +58,14 @@ func TestStream_DeliversFrames(t *testing.T) {
 		}()
 		var frames [][]byte
 		for _, size := range sizes {
-			frame, err := accepted.Receive(size)
+			frame, err := accepted.Receive(size, nil)
 			require.NoError(t, err)
 			frames = append(frames, frame)
 		}
 		for i, size := range sizes {
 			require.True(t, bytes.Equal(pattern[:size], frames[i]), "%d bytes", size)
 		}
-		_, err := accepted.Receive(0)
+		_, err := accepted.Receive(0, nil)
 		require.ErrorIs(t, err, io.EOF)
 	})
 }
@@ -86,7 +86,7 @@ func TestStream_ConcurrentSenders(t *testing.T) {
 		}
 		var next [senders]byte
 		for range senders * frames {
-			frame, err := accepted.Receive(transport.MaxFrameBytes)
+			frame, err := accepted.Receive(transport.MaxFrameBytes, nil)
 			require.NoError(t, err)
 			require.Equal(t, next[frame[0]], frame[1])
 			next[frame[0]]++
@@ -107,7 +107,7 @@ func TestStream_OversizedFrame(t *testing.T) {
 		withPlaintext(t, func(t *testing.T, n *testNetwork) {
 			dialed, accepted := n.streamPair()
 			require.NoError(t, dialed.Send(make([]byte, 101)))
-			_, err := accepted.Receive(100)
+			_, err := accepted.Receive(100, nil)
 			require.ErrorContains(t, err, "size 101 exceeds limit 100")
 			require.ErrorIs(t, <-receiveError(dialed), io.EOF)
 		})
@@ -126,7 +126,7 @@ func TestStream_MalformedInput(t *testing.T) {
 			n.listener(func(r *transport.Request) {
 				stream, err := r.Accept(nil)
 				assert.NoError(t, err)
-				_, err = stream.Receive(100)
+				_, err = stream.Receive(100, nil)
 				ended <- err
 			})
 			mustWrite(t, n.rawDial(dialerAddress), []byte(transport.ProtocolName), encodedHello(dialerID), data)
@@ -158,7 +158,7 @@ func TestStream_ReceivesLastFramesAfterSendFails(t *testing.T) {
 		require.NoError(t, accepted.Send([]byte("goodbye")))
 		accepted.Close()
 		require.NotErrorIs(t, <-sendError(dialed), transport.ErrClosed)
-		frame, err := dialed.Receive(100)
+		frame, err := dialed.Receive(100, nil)
 		require.NoError(t, err)
 		require.Equal(t, "goodbye", string(frame))
 	})
@@ -214,7 +214,7 @@ func TestLiveness_SlowLinkIsNotAStall(t *testing.T) {
 		ended := receiveError(dialed)
 		sent := goError(func() error { return dialed.Send(make([]byte, size)) })
 		start := time.Now()
-		frame, err := accepted.Receive(size)
+		frame, err := accepted.Receive(size, nil)
 		require.NoError(t, err)
 		require.Len(t, frame, size)
 		require.Greater(t, time.Since(start), 4*transport.SendTimeout)

@@ -50,13 +50,12 @@ type TLS struct {
 // traffic and impersonate any node.
 var Insecure = TLS{insecure: true}
 
-// IsInsecure reports whether t equals [Insecure].
-func (t TLS) IsInsecure() bool { return t == TLS{insecure: true} }
+func (t TLS) isInsecure() bool { return t == TLS{insecure: true} }
 
 // Validate checks that t is [Insecure] or specifies either all three files or Source, and
 // that any [NameRules] are valid. It does not read the files or call Source.
 func (t TLS) Validate() error {
-	if t.IsInsecure() {
+	if t.isInsecure() {
 		return nil
 	}
 	var missing []string
@@ -120,7 +119,7 @@ func (t TLS) certificateError(err error) error {
 // Check validates t, reads its files and verifies that the certificate names the
 // given cluster and node. It does not call Source. [New] performs the same checks.
 func (t TLS) Check(cluster string, node uint64) error {
-	if err := t.Validate(); err != nil || t.IsInsecure() || t.Source != nil {
+	if err := t.Validate(); err != nil || t.isInsecure() || t.Source != nil {
 		return err
 	}
 	_, err := loadCredentials(context.Background(), t, Identity{Cluster: cluster, Node: node}, nil)
@@ -133,7 +132,7 @@ func (t TLS) Check(cluster string, node uint64) error {
 // the calls of Source and Mapper. The error wraps [ErrInvalid] if the credentials are
 // unusable or the certificate is for a node or another cluster.
 func (t TLS) ClientIdentity(ctx context.Context, cluster string) (Identity, error) {
-	if t.IsInsecure() {
+	if t.isInsecure() {
 		return Identity{}, nil
 	}
 	r := newReloader(t, Identity{}, nil)

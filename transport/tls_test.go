@@ -37,7 +37,7 @@ func TestTLS_Validate(t *testing.T) {
 		{"files and Source", transport.TLS{CAFile: "ca", Source: transport.Credentials{}}, false, "cannot be combined with Source"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			require.Equal(t, c.insecure, c.tls.IsInsecure())
+			require.Equal(t, c.insecure, c.tls == transport.Insecure)
 			err := c.tls.Validate()
 			if c.wantErr == "" {
 				require.NoError(t, err)

@@ -42,7 +42,7 @@ type streamEnd struct {
 // read receives the stream's frames until it ends. Its limit is less than the size of a renewal.
 func (e *streamEnd) read() {
 	for {
-		if _, err := e.stream.Receive(1); err != nil {
+		if _, err := e.stream.Receive(1, nil); err != nil {
 			e.ended <- err
 			return
 		}
@@ -402,7 +402,7 @@ func TestTrust_EndsCallsInProgress(t *testing.T) {
 				return
 			}
 			results <- stream.Send(make([]byte, 1<<20))
-			_, err = stream.Receive(transport.MaxFrameBytes)
+			_, err = stream.Receive(transport.MaxFrameBytes, nil)
 			results <- err
 		}, usingTLS(transport.TLS{Source: source}))
 		const shortLifetime = 20 * time.Second // more than a reload, and less than the send timeout

@@ -22,7 +22,7 @@ func (f *fixture) muteFirstStream() {
 		}
 		stream, err := request.Accept(wire.Encode(wire.Welcome{Cluster: f.Config}))
 		for err == nil {
-			_, err = stream.Receive(wire.MaxRequestBytes)
+			_, err = stream.Receive(wire.MaxRequestBytes, nil)
 		}
 	})
 }

@@ -61,7 +61,7 @@ func (n *testNetwork) serve(request *transport.Request) {
 	stream, err := request.Accept(nil)
 	for err == nil {
 		var frame []byte
-		frame, err = stream.Receive(transport.MaxFrameBytes)
+		frame, err = stream.Receive(transport.MaxFrameBytes, nil)
 		if err == nil {
 			err = n.deliver(stream, request.Service, frame)
 		}

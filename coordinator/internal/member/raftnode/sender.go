@@ -280,7 +280,7 @@ func (s *sender) runAttempt(a *attempt) {
 	// The peer sends only the transport's heartbeats. Receive returns when they stop, even if
 	// every Send still succeeds.
 	opened := time.Now()
-	_, _ = stream.Receive(0)
+	_, _ = stream.Receive(0, nil)
 	stream.Close()
 	s.roundTrip.Store(0)
 	s.endAttempt(time.Since(opened))

@@ -233,7 +233,7 @@ func (o *outgoingSnapshot) transfer(ctx context.Context) error {
 	// Only Receive notices a silent peer, so it must run while the chunks are being sent.
 	acknowledged := make(chan error, 1)
 	go func() {
-		_, err := stream.Receive(0)
+		_, err := stream.Receive(0, nil)
 		acknowledged <- err
 	}()
 	if err := o.sendFrames(stream, address); err != nil {

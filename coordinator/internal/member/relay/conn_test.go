@@ -220,7 +220,7 @@ func TestConn_QueueIsBounded(t *testing.T) {
 		conn := f.mute(func(stream *transport.Stream) {
 			<-resume
 			for {
-				if _, err := stream.Receive(wire.MaxRequestBytes); err != nil {
+				if _, err := stream.Receive(wire.MaxRequestBytes, nil); err != nil {
 					return
 				}
 				proposals.Add(1)

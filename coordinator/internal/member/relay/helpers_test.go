@@ -136,7 +136,7 @@ func (f *fixture) script(welcome []byte, frames ...[]byte) (*remote.Conn, error)
 // drain reads a stream until it ends.
 func drain(s *transport.Stream) {
 	for {
-		if _, err := s.Receive(transport.MaxFrameBytes); err != nil {
+		if _, err := s.Receive(transport.MaxFrameBytes, nil); err != nil {
 			return
 		}
 	}

@@ -158,7 +158,7 @@ func (c *serverConn) readLoop() error {
 			}
 			continue
 		}
-		frame, err := c.stream.ReceiveMetered(wire.MaxRequestBytes, meter)
+		frame, err := c.stream.Receive(wire.MaxRequestBytes, meter)
 		if err != nil {
 			return err
 		}

@@ -518,7 +518,7 @@ func TestServer_RefusesUnsupportedRequestAndKeepsConnection(t *testing.T) {
 			request[2] = 1 // Group
 			request[3] = 7 // ID
 			f.must(wire.Send(stream, request))
-			frame, err := stream.Receive(transport.MaxFrameBytes)
+			frame, err := stream.Receive(transport.MaxFrameBytes, nil)
 			f.must(err)
 			var response wire.Response
 			f.must(wire.Decode(frame, &response))

@@ -102,7 +102,7 @@ var misuses = []misuse{
 		_ = stream.Send(frame)
 		_ = wire.Send(stream, wire.Request{Op: wire.OpQuery, Group: c.group, ID: 1})
 		var response wire.Response
-		frame, err = stream.Receive(transport.MaxFrameBytes)
+		frame, err = stream.Receive(transport.MaxFrameBytes, nil)
 		return err == nil && wire.Decode(frame, &response) == nil && response.ID == 1
 	}},
 	{"service for members", func(c *faultyConn) bool {

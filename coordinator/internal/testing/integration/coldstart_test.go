@@ -261,7 +261,7 @@ func TestColdStart_MemberCallFailsIfPeersNeverReport(t *testing.T) {
 			peer.Serve(func(request *transport.Request) {
 				stream, err := request.Accept(nil)
 				for err == nil {
-					_, err = stream.Receive(transport.MaxFrameBytes)
+					_, err = stream.Receive(transport.MaxFrameBytes, nil)
 				}
 			})
 		}

@@ -282,7 +282,7 @@ func (c *Conn) writeLoop() error {
 func (c *Conn) readLoop(sink func(statemachine.GroupID) protocol.Sink, onCluster func(protocol.Cluster)) error {
 	reader := &responseReader{conn: c, sink: sink, onCluster: onCluster, pages: map[statemachine.GroupID][]statemachine.RequestState{}}
 	for {
-		frame, err := c.stream.Receive(transport.MaxFrameBytes)
+		frame, err := c.stream.Receive(transport.MaxFrameBytes, nil)
 		if err != nil {
 			return err
 		}

@@ -65,7 +65,7 @@ func (g *Gate) encode(m message) []byte {
 
 // receive reads a message and passes on its catalog.
 func (g *Gate) receive(stream *transport.Stream) (m message, err error) {
-	frame, err := stream.Receive(maxMessageBytes)
+	frame, err := stream.Receive(maxMessageBytes, nil)
 	if err == nil {
 		m, err = decodeMessage(frame)
 	}

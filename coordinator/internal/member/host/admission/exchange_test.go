@@ -153,7 +153,7 @@ func TestServe_RejectsMalformedRequests(t *testing.T) {
 			require.NoError(t, err)
 			defer stream.Close()
 			_ = stream.Send([]byte(frame))
-			_, err = stream.Receive(maxMessageBytes)
+			_, err = stream.Receive(maxMessageBytes, nil)
 			return err
 		}
 		valid := encode(func(*message) {})

@@ -303,7 +303,7 @@ func TestGate_DropsFrames(t *testing.T) {
 				two.update(change)
 				require.False(t, two.receives(conn))
 				require.False(t, two.receives(snapshot))
-				_, err = snapshot.Receive(0)
+				_, err = snapshot.Receive(0, nil)
 				require.ErrorIs(t, err, io.EOF, "the sender of a snapshot must learn of the loss")
 			})
 		})

@@ -66,7 +66,7 @@ func (s inboundStream) hold(frameBytes int) { s.account.Set(streamBytes + frameB
 // receive reads a request and passes on its catalog.
 func (s inboundStream) receive() (message, error) {
 	s.hold(0)
-	frame, err := s.stream.ReceiveMetered(maxMessageBytes, s.hold)
+	frame, err := s.stream.Receive(maxMessageBytes, s.hold)
 	if err != nil {
 		return message{}, err
 	}

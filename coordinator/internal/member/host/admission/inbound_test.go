@@ -41,7 +41,7 @@ func TestServeReports_UnknownNodesAreBounded(t *testing.T) {
 						_ = stream.Send(frame) // fails after an eviction
 					}
 					go func() {
-						_, _ = stream.Receive(0)
+						_, _ = stream.Receive(0, nil)
 						closed <- struct{}{}
 					}()
 					synctest.Wait()

@@ -96,7 +96,7 @@ func (g *Gate) ServeRaft(request *transport.Request) {
 		return
 	}
 	for {
-		frame, err := stream.Receive(transport.MaxFrameBytes)
+		frame, err := stream.Receive(transport.MaxFrameBytes, nil)
 		if err != nil {
 			return
 		}
