@@ -28,9 +28,9 @@ const (
 //
 // It only bounds the work of [x509.Certificate.Verify], which must still be called. Verify starts at
 // the peer's certificate, and checks up to 100 signatures with the keys of the presented issuers. A
-// stranger chooses those keys, and picks the slowest, so that one handshake takes hundreds of
+// attacker chooses those keys, and picks the slowest, so that one handshake takes hundreds of
 // milliseconds. trustedIntermediates starts at the roots instead, and uses a key only after a trusted
-// CA has signed it. A stranger can thus cause only the checks of chains that it has copied, and
+// CA has signed it. An attacker can thus cause only the checks of chains that it has copied, and
 // maxInvalidSignatures more.
 func trustedIntermediates(presented, roots []*x509.Certificate, checkSignature func(cert, issuer *x509.Certificate) error) ([]*x509.Certificate, error) {
 	if len(presented) > maxPresented {

@@ -244,7 +244,7 @@ type hostileChain struct {
 }
 
 // hostileChains returns chains for a victim that trusts root. genuine is a valid chain, which any
-// stranger can obtain by connecting to a member.
+// attacker can obtain by connecting to a member.
 func hostileChains(t *testing.T, root *keyedCert, genuine []*keyedCert) []hostileChain {
 	const unknown = "unknown authority"
 	// candidates returns a leaf and count certificates that all have the name and key of its issuer.
@@ -324,7 +324,7 @@ func TestChain_HostileChainsAreCheap(t *testing.T) {
 			time.Sleep(transport.LogInterval + time.Second)
 			before := len(victim.log.String())
 			asListener := leastCPU(func() {
-				conn := tls.Client(n.rawDial(strangerAddress), config)
+				conn := tls.Client(n.rawDial(attackerAddress), config)
 				_, err := conn.Read(make([]byte, 1))
 				require.Error(t, err, c.name)
 				synctest.Wait()
@@ -376,8 +376,8 @@ func TestHandshake_RefusesExpensiveKeyExchanges(t *testing.T) {
 		victim := n.listener(forbiddenHandler(t))
 		config := rawTLS(n.credentials(dialerID).Certificate)
 		config.CurvePreferences = []tls.CurveID{tls.CurveP384, tls.CurveP521}
-		require.ErrorContains(t, tls.Client(n.rawDial(strangerAddress), config).Handshake(), "handshake failure")
-		n.rawListener(strangerAddress, func(conn net.Conn) { _ = tls.Server(conn, config).Handshake() })
-		requireRejectedError(t, victim.dialError(t, strangerAddress), transport.CodeHandshake, "handshake failure")
+		require.ErrorContains(t, tls.Client(n.rawDial(attackerAddress), config).Handshake(), "handshake failure")
+		n.rawListener(attackerAddress, func(conn net.Conn) { _ = tls.Server(conn, config).Handshake() })
+		requireRejectedError(t, victim.dialError(t, attackerAddress), transport.CodeHandshake, "handshake failure")
 	})
 }

@@ -59,7 +59,7 @@ func (n *testNetwork) replay(from string, count int, data []byte) {
 }
 
 // retriedClientHellos returns a ClientHello that gets a HelloRetryRequest, and the ClientHello that
-// follows it. A stranger can send both at once.
+// follows it. An attacker can send both at once.
 func retriedClientHellos(t *testing.T) []byte {
 	config := rawTLS(tls.Certificate{})
 	config.CurvePreferences = []tls.CurveID{tls.X25519}
@@ -99,7 +99,7 @@ func TestFlood_HasBoundedShare(t *testing.T) {
 				established := dialer.mustDial(t, listenerAddress)
 				start := time.Now()
 				for range 30 {
-					n.replay(strangerAddress, 20, c.data)
+					n.replay(attackerAddress, 20, c.data)
 					time.Sleep(100 * time.Millisecond)
 					requireEchoes(t, established)
 				}
@@ -123,12 +123,12 @@ func TestFlood_LaterStepsAreThrottled(t *testing.T) {
 	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
 		n.slowListener()
 		n.Delay(listenerAddress, dialerAddress, time.Second, time.Second)
-		stranger := rawTLS(issueCredentials(t, tlstest.NewCA(t), certSpecOf(dialerID)).Certificate)
+		attacker := rawTLS(issueCredentials(t, tlstest.NewCA(t), certSpecOf(dialerID)).Certificate)
 		raw := n.rawDial(dialerAddress)
-		conn := tls.Client(raw, stranger)
+		conn := tls.Client(raw, attacker)
 		handshake := goError(conn.Handshake)
 		time.Sleep(signingTime + 3*time.Millisecond)
-		n.replay(strangerAddress, 100, tlstest.ClientHello(t, stranger))
+		n.replay(attackerAddress, 100, tlstest.ClientHello(t, attacker))
 		n.Heal(listenerAddress, dialerAddress)
 		require.NoError(t, <-handshake)
 		sent := time.Now()
@@ -186,7 +186,7 @@ func TestFlood_StalledPeersHoldNoSlot(t *testing.T) {
 		n.listener(echoHandler)
 		n.SetBuffer(1) // the listener's second write blocks
 		for _, data := range [][]byte{tlstest.ClientHello(t, rawTLS(tls.Certificate{})), retriedClientHellos(t), {0x16}} {
-			n.replay(strangerAddress, runtime.GOMAXPROCS(0), data)
+			n.replay(attackerAddress, runtime.GOMAXPROCS(0), data)
 		}
 		synctest.Wait()
 		start := time.Now()
@@ -205,7 +205,7 @@ func TestFlood_QueueIsBoundedByBacklog(t *testing.T) {
 		hello := tlstest.ClientHello(t, rawTLS(tls.Certificate{}))
 		before := runtime.NumGoroutine()
 		for range 20 {
-			n.replay(strangerAddress, backlog, hello)
+			n.replay(attackerAddress, backlog, hello)
 			synctest.Wait()
 		}
 		require.Less(t, runtime.NumGoroutine()-before, 5*backlog+2*runtime.GOMAXPROCS(0))
@@ -270,7 +270,7 @@ func TestFlood_RejectedCertificatesAreCharged(t *testing.T) {
 		config := rawTLS(n.credentials(transport.Identity{Cluster: "search", Client: "worker"}).Certificate)
 		start := time.Now()
 		for range 60 {
-			conn := tls.Client(n.rawDial(strangerAddress), config)
+			conn := tls.Client(n.rawDial(attackerAddress), config)
 			mustWrite(t, conn, encodedHello(clientID))
 			requireRejectionFrame(t, conn, transport.CodeIdentity, "")
 		}
@@ -323,7 +323,7 @@ func TestFlood_RemoteKeyHoldsNoSlot(t *testing.T) {
 func TestFlood_RemoteSignaturesAreCharged(t *testing.T) {
 	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
 		key := n.remoteKeyListener()
-		n.replay(strangerAddress, 300, tlstest.ClientHello(t, rawTLS(tls.Certificate{})))
+		n.replay(attackerAddress, 300, tlstest.ClientHello(t, rawTLS(tls.Certificate{})))
 		time.Sleep(time.Second)
 		require.InDelta(t, 50+125, key.signatures.Load(), 5, "the burst, and the rate for one second")
 		require.NoError(t, n.dialer().dialError(t, listenerAddress))

@@ -192,7 +192,7 @@ func TestHandshake_RejectsImpossibleIdentity(t *testing.T) {
 			"only a client": {Cluster: "billing", Node: 2, Admin: true},
 			"exactly one":   {Cluster: "billing", Node: 2, Client: "worker"},
 		} {
-			conn := tls.Client(n.rawDial(strangerAddress), rawTLS(credentials.Certificate))
+			conn := tls.Client(n.rawDial(attackerAddress), rawTLS(credentials.Certificate))
 			mustWrite(t, conn, encodedHello(claimed))
 			requireRejectionFrame(t, conn, transport.CodeHandshake, reason)
 		}
@@ -260,7 +260,7 @@ func TestHandshake_RejectsForeignTLS(t *testing.T) {
 			time.Sleep(transport.LogInterval)
 			config := rawTLS(n.credentials(dialerID).Certificate)
 			c.change(config)
-			_, err := io.ReadAll(tls.Client(n.rawDial(strangerAddress), config))
+			_, err := io.ReadAll(tls.Client(n.rawDial(attackerAddress), config))
 			synctest.Wait()
 			require.Equal(t, 1, listener.logged(c.logged), "%s; the dialer got %v", c.logged, err)
 			if c.code != 0 {
@@ -292,7 +292,7 @@ func TestHandshake_MalformedRequest(t *testing.T) {
 			{frame(2, nil), transport.CodeHandshake, "malformed rejection"},
 			{frame(3, []byte("data")), transport.CodeHandshake, "first frame has type 3"},
 		} {
-			conn := n.rawDial(strangerAddress)
+			conn := n.rawDial(attackerAddress)
 			mustWrite(t, conn, []byte(c.data))
 			requireRejectionFrame(t, conn, c.code, c.reason)
 		}
@@ -334,7 +334,7 @@ func TestListener_RateLimitsWarnings(t *testing.T) {
 		listener := n.listener(forbiddenHandler(t))
 		reject := func(code transport.Code) {
 			payload := mustMarshal(transport.WireRejection{Code: code, Reason: strings.Repeat("x", 4000)})
-			mustWrite(t, n.rawDial(strangerAddress), transport.AppendFrame([]byte(transport.ProtocolName), transport.FrameRejection, payload))
+			mustWrite(t, n.rawDial(attackerAddress), transport.AppendFrame([]byte(transport.ProtocolName), transport.FrameRejection, payload))
 			synctest.Wait()
 		}
 		for code := range transport.Code(100) {
@@ -368,7 +368,7 @@ func FuzzListener(f *testing.F) {
 				assert.False(t, secure && r.Service != "echo", "accepted without a certificate")
 				echoHandler(r)
 			})
-			conn := n.rawDial(strangerAddress)
+			conn := n.rawDial(attackerAddress)
 			mustWrite(t, conn, data)
 			require.NoError(t, conn.SetDeadline(time.Now().Add(time.Minute)))
 			_, err := io.Copy(io.Discard, conn)

@@ -37,7 +37,7 @@ var (
 const (
 	listenerAddress = "10.0.0.1:7400"
 	dialerAddress   = "10.0.0.2:7400"
-	strangerAddress = "10.0.0.66:7400"
+	attackerAddress = "10.0.0.66:7400"
 )
 
 // testNetwork creates endpoints and raw connections on an in-memory network, and closes them when

@@ -92,17 +92,17 @@ func TestIdentity_Forged(t *testing.T) {
 			withMutualTLS(t, func(t *testing.T, n *testNetwork) {
 				config := rawTLS(issueCredentials(t, n.ca, tlstest.CertSpec{URIs: c.uris}).Certificate)
 				member := n.listener(forbiddenHandler(t))
-				conn := tls.Client(n.rawDial(strangerAddress), config)
+				conn := tls.Client(n.rawDial(attackerAddress), config)
 				mustWrite(t, conn, encodedHello(c.claimed))
 				requireRejectionFrame(t, conn, transport.CodeIdentity, c.reason)
 
 				if c.claimed.Node == 0 {
 					return
 				}
-				n.rawListener(strangerAddress, func(conn net.Conn) {
+				n.rawListener(attackerAddress, func(conn net.Conn) {
 					_, _ = tls.Server(conn, config).Write(encodedHello(c.claimed)) // the TLS handshake may fail
 				})
-				rejected := requireRejectedError(t, member.dialError(t, strangerAddress), transport.CodeIdentity, c.reason)
+				rejected := requireRejectedError(t, member.dialError(t, attackerAddress), transport.CodeIdentity, c.reason)
 				require.False(t, rejected.ByPeer)
 			})
 		})

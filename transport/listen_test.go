@@ -200,7 +200,7 @@ func TestEndpoint_Close(t *testing.T) {
 		other := n.listenerAt(dialerAddress, dialerID, echoHandler)
 		outbound := e.mustDial(t, dialerAddress)
 		inbound := other.mustDial(t, listenerAddress)
-		pending := n.rawDial(strangerAddress)
+		pending := n.rawDial(attackerAddress)
 		synctest.Wait()
 
 		start := time.Now()

@@ -184,10 +184,10 @@ func TestTLS_SPIFFE(t *testing.T) {
 			}
 		}
 
-		n.listenerAt(strangerAddress, listenerID, echoHandler, usingTLS(issueSVID(t, n.ca, "ns/prod/sa/worker", transport.SPIFFEMapper(transport.NameRules{
+		n.listenerAt(attackerAddress, listenerID, echoHandler, usingTLS(issueSVID(t, n.ca, "ns/prod/sa/worker", transport.SPIFFEMapper(transport.NameRules{
 			Members: []string{"1=spiffe://example.org/ns/prod/sa/worker", "spiffe://example.org/billing/node/{id}"},
 		}))))
-		err := n.dialAs(dialerID, issueSVID(t, n.ca, "billing/node/2", spiffeMapper), strangerAddress)
+		err := n.dialAs(dialerID, issueSVID(t, n.ca, "billing/node/2", spiffeMapper), attackerAddress)
 		requireRejectedError(t, err, transport.CodeIdentity, `certificate is for client "worker", want node 1`)
 	})
 }
@@ -219,8 +219,8 @@ func TestMapper_SeesOnlyVerifiedChains(t *testing.T) {
 		require.ErrorIs(t, err, transport.ErrInvalid)
 		err = n.dialAs(clientID, issueSVID(t, other, "forged", mapTo(clientID), n.ca, other), listenerAddress)
 		requireRejectedError(t, err, transport.CodeCertificate, "")
-		n.listenerAt(strangerAddress, listenerID, echoHandler, usingTLS(issueSVID(t, other, "forged", mapTo(listenerID), n.ca, other)))
-		requireRejectedError(t, n.dialAs(clientID, client, strangerAddress), transport.CodeCertificate, "")
+		n.listenerAt(attackerAddress, listenerID, echoHandler, usingTLS(issueSVID(t, other, "forged", mapTo(listenerID), n.ca, other)))
+		requireRejectedError(t, n.dialAs(clientID, client, attackerAddress), transport.CodeCertificate, "")
 	})
 }
 

@@ -64,7 +64,7 @@ func TestStream_TLSBuffersAreBounded(t *testing.T) {
 		var keyLog bytes.Buffer
 		config := rawTLS(n.credentials(clientID).Certificate)
 		config.KeyLogWriter = &keyLog
-		raw := n.rawDial(strangerAddress)
+		raw := n.rawDial(attackerAddress)
 		conn := tls.Client(raw, config)
 		mustWrite(t, conn, encodedHello(clientID))
 		if conn.ConnectionState().CipherSuite != tls.TLS_AES_128_GCM_SHA256 {

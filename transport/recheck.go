@@ -82,7 +82,7 @@ func (t *streamTrust) start(running *atomic.Bool, check func(context.Context)) {
 // if the peer has no acceptable certificate.
 //
 // A renewal that is not acceptable is kept and tried again. The peer may have been given a
-// certificate from a new CA shortly before this process is told to trust that CA.
+// certificate from a new CA shortly before this process loads that CA.
 func (t *streamTrust) checkPeer(ctx context.Context) {
 	s := t.stream
 	err := t.checkChain()

@@ -238,7 +238,7 @@ func (r *reloader) warnLocked() {
 		return
 	}
 	r.nextWarning = now.Add(min(max(c.expiry.notice()/4, time.Minute), 24*time.Hour))
-	if expires := c.expiry.Certificate; now.Before(expires) && expires.Before(r.nextWarning) {
+	if expires := c.expiry.Certificate; !now.After(expires) && expires.Before(r.nextWarning) {
 		r.nextWarning = expires // the message changes then
 	}
 	r.logger.Warn(message, "notBefore", c.pair.Leaf.NotBefore, "expires", c.expiry.Certificate, "rootsExpire", c.expiry.Roots)

@@ -19,7 +19,7 @@ const (
 	// as long.
 	maxStepCharge = 50 * time.Millisecond
 	// remoteSignatureCharge is the charge for a signature by a key that is not in memory. It lets
-	// strangers cause 50 at once, and 125 per second. Those that are pending within
+	// attackers cause 50 at once, and 125 per second. Those that are pending within
 	// handshakeCallTimeout thus about fit into maxGuardedCalls.
 	remoteSignatureCharge = 2 * time.Millisecond
 )
@@ -28,7 +28,7 @@ const (
 // between two reads, such as a key exchange or the verification of a chain. The scheduler is safe
 // for concurrent use.
 //
-// A stranger can replay one ClientHello at almost no cost, and each copy makes the listener sign.
+// An attacker can replay one ClientHello at almost no cost, and each copy makes the listener sign.
 // Nothing in a ClientHello is authenticated, so its contents must not earn an exemption. There are
 // three rules instead:
 //

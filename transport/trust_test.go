@@ -290,7 +290,7 @@ func TestTrust_RenewalIsSignedAgain(t *testing.T) {
 
 // rawStream completes a handshake with the listener, as dialerID.
 func (n *testNetwork) rawStream(certificate tls.Certificate) *tls.Conn {
-	conn := tls.Client(n.rawDial(strangerAddress), rawTLS(certificate))
+	conn := tls.Client(n.rawDial(attackerAddress), rawTLS(certificate))
 	mustWrite(n.t, conn, encodedHello(dialerID))
 	frameType, _, err := transport.ReadFrame(conn)
 	require.NoError(n.t, err)
@@ -537,7 +537,7 @@ func TestSource_BlockedKeyDoesNotPreventReload(t *testing.T) {
 		listener := n.listener(echoHandler, usingTLS(transport.TLS{Source: source, Mapper: mapper}))
 		hello := tlstest.ClientHello(t, rawTLS(tls.Certificate{}))
 		for range transport.MaxGuardedCalls {
-			n.replay(strangerAddress, 1, hello)
+			n.replay(attackerAddress, 1, hello)
 			time.Sleep(3 * time.Second)
 		}
 		source.set(n.credentials(listenerID))

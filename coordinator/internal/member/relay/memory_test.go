@@ -157,7 +157,7 @@ func TestServer_NodesCountAgainstConnectionLimit(t *testing.T) {
 		}
 		share := uint64(f.server.limits.MaxConnections / 2)
 		for i := range share + 1 {
-			f.equal("stranger accepted", accepted(100+i), i < share)
+			f.equal("attacker accepted", accepted(100+i), i < share)
 		}
 		for i := range connsPerMember + 1 {
 			f.equal("member accepted", accepted(2), i < connsPerMember)

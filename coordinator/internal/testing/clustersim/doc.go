@@ -66,7 +66,7 @@
 //   - The faulty client does not exhaust sessions, connections or buffers. That would legally
 //     evict or refuse other clients.
 //   - An old binary only claims an old machine version. No cluster runs with mixed machine versions.
-//   - Work takes no virtual time, so a stranger cannot exhaust a member's CPU.
+//   - Work takes no virtual time, so an attacker cannot exhaust a member's CPU.
 //   - The logs omit Dragonboat's messages, as in any bubble.
 //
 // # Commands

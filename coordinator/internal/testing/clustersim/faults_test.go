@@ -126,7 +126,7 @@ var faultKinds = []faultKind{
 	}},
 	{"DNS outage and restart", anyNode, (*run).restartWithoutDNS},
 	{"exchanged addresses", exclusive, (*run).exchangeAddresses},
-	{"strangers", anyMember, (*run).connectStrangers},
+	{"attackers", anyMember, (*run).connectAttackers},
 	{"expired certificate", anyNode, (*run).expireCertificate},
 	{"slow disk", anyMember, func(r *run, n *node) effect {
 		delay := r.ElectionTimeout/10 + r.upTo(r.ElectionTimeout)
@@ -271,18 +271,18 @@ func (r *run) exchangeAddresses(n *node) effect {
 	return affects(r.nodes()...)
 }
 
-// connectStrangers opens connections to n that send random bytes or the beginning of a handshake,
+// connectAttackers opens connections to n that send random bytes or the beginning of a handshake,
 // and then stay silent until n closes them.
-func (r *run) connectStrangers(n *node) effect {
-	const strangers = 50
+func (r *run) connectAttackers(n *node) effect {
+	const attackers = 50
 	beginnings := []string{"", "palisade/1", "palisade/1\x01\x00\x00\x0f\xff", "\x16\x03\x01\x3f\xff\x01", "GET / HTTP/1.1\r\n"}
-	for range strangers {
+	for range attackers {
 		data := []byte(workload.Pick(r.rng, beginnings...))
 		for range r.rng.IntN(64) {
 			data = append(data, byte(r.rng.Uint32()))
 		}
 		go func() {
-			conn, err := r.network.Host("stranger").Dial(r.ctx, n.address)
+			conn, err := r.network.Host("attacker").Dial(r.ctx, n.address)
 			if err != nil {
 				return
 			}

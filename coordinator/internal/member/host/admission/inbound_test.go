@@ -31,7 +31,7 @@ func TestServeReports_UnknownNodesAreBounded(t *testing.T) {
 					endpoint, err := transport.New(t.Context(), transport.Config{
 						Identity: transport.Identity{Cluster: "test", Node: uint64(100 + i)},
 						TLS:      transport.Insecure,
-						Network:  &stallingNetwork{Network: cl.network.Host("stranger"), remaining: 3 << 18},
+						Network:  &stallingNetwork{Network: cl.network.Host("attacker"), remaining: 3 << 18},
 					})
 					require.NoError(t, err)
 					t.Cleanup(endpoint.Close)
