@@ -227,16 +227,19 @@ func TestConn_QueueIsBounded(t *testing.T) {
 			}
 		})
 		batch := make([]byte, protocol.MaxBatchBytes)
+		// The first proposal leaves the queue for the socket's buffer, at a time that the scheduler picks.
+		conn.Propose(1, batch, 0, nil)
+		synctest.Wait()
 		for range 1000 {
 			conn.Propose(1, batch, 0, nil)
 		}
 		close(resume)
 		synctest.Wait()
 		f.must(conn.Err())
-		f.equal("proposals within 16 MiB", proposals.Load(), int32(63))
+		f.equal("proposals in the buffer and within 16 MiB", proposals.Load(), int32(1+63))
 		conn.Propose(1, batch, 0, nil)
 		synctest.Wait()
-		f.equal("proposals", proposals.Load(), int32(64))
+		f.equal("proposals", proposals.Load(), int32(1+63+1))
 	})
 	run(t, func(f *fixture) {
 		conn := f.mute(func(*transport.Stream) { <-f.Context().Done() })
