@@ -133,7 +133,9 @@ func TestOpen_ConcurrentCreate(t *testing.T) {
 					assert.NoError(t, finish(db))
 					return nil
 				})))
-				reached = operations.Load() >= n
+				// Skip the count past n. Otherwise operation n could be the last one of Close below. A second
+				// Open would then get the lock, and nothing would close its database.
+				reached = operations.Add(n) >= 2*n
 				if err != nil {
 					require.True(t, IsLocked(err), "%v", err)
 					require.NoError(t, other.Close())
