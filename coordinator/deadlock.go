@@ -122,7 +122,7 @@ func (cl *call) detectDeadlock(ctx context.Context, leases []*leaseState) (time.
 	// A cycle needs both a wait by the caller and a wait for the caller. This process knows of
 	// each without asking the groups, so it reads their queues only if there are both.
 	queued := cl.queued.Load()
-	contended := func(s *leaseState) bool { return isClosed(s.contendedChan()) }
+	contended := func(s *leaseState) bool { return wait.IsClosed(s.contendedChan()) }
 	if queued == nil || !slices.ContainsFunc(leases, contended) {
 		return deadlock.Timeout, nil
 	}

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 )
 
 // dedupTable lets callers that use the same request ID share one request.
@@ -33,7 +35,7 @@ var errAllCanceled = errors.New("canceled by all callers")
 
 // held reports whether the request was granted and its lease has not ended.
 func (e *dedupEntry) held() bool {
-	return isClosed(e.done) && e.err == nil && e.lease.err() == nil
+	return wait.IsClosed(e.done) && e.err == nil && e.lease.err() == nil
 }
 
 // acquire joins the request with r's ID, or starts one. If an earlier request
@@ -82,7 +84,7 @@ func (t *dedupTable) join(r *request, deadlock error) (e *dedupEntry, retry <-ch
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	e = t.getLocked(r.id)
-	done := e != nil && isClosed(e.done)
+	done := e != nil && wait.IsClosed(e.done)
 	switch {
 	case deadlock != nil && !done:
 		return nil, nil, t.c.newLeaseState(r).abort(r, OutcomeNotApplied, deadlock)
@@ -124,7 +126,7 @@ func (t *dedupTable) join(r *request, deadlock error) (e *dedupEntry, retry <-ch
 // getLocked returns the entry for id, or nil. It ignores a finished entry that
 // its goroutine has not deleted yet.
 func (t *dedupTable) getLocked(id string) *dedupEntry {
-	if e := t.entries[id]; e != nil && !isClosed(e.lease.finishedChan()) {
+	if e := t.entries[id]; e != nil && !wait.IsClosed(e.lease.finishedChan()) {
 		return e
 	}
 	return nil
@@ -190,7 +192,7 @@ func (t *dedupTable) wait(ctx context.Context, e *dedupEntry, r *request) error 
 func (t *dedupTable) leave(e *dedupEntry, cause error) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if isClosed(e.done) {
+	if wait.IsClosed(e.done) {
 		return false
 	}
 	e.callers--
@@ -213,7 +215,7 @@ func (t *dedupTable) lookup(key, id string) (RequestInfo, *call) {
 	case e.held():
 		tok, _ := e.lease.token(key)
 		return RequestInfo{State: RequestHeld, Token: tok}, nil
-	case e.canceled || isClosed(e.done):
+	case e.canceled || wait.IsClosed(e.done):
 		return RequestInfo{State: RequestPending}, nil
 	default:
 		return RequestInfo{State: RequestPending}, e.lease.currentCall()

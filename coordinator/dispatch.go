@@ -124,7 +124,7 @@ func (s *subscriber) put(e Event) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case isClosed(s.stop):
+	case wait.IsClosed(s.stop):
 	case len(s.pending) >= s.backlog:
 		s.dropped.Add(1)
 	default:
@@ -154,7 +154,7 @@ func (s *subscriber) run() {
 		s.mu.Lock()
 		batch, s.pending = s.pending, batch[:0]
 		dropped := s.dropped.Load() - reported
-		last := isClosed(s.stop) // if so, put accepts no more events
+		last := wait.IsClosed(s.stop) // if so, put accepts no more events
 		s.mu.Unlock()
 
 		for _, e := range batch {

@@ -355,7 +355,7 @@ func (g *group) handleEffect(e session.Effect, now clock.Instant) {
 		for ref := range g.leases {
 			g.finished(ref)
 		}
-		if !isClosed(g.sessionClosed) {
+		if !wait.IsClosed(g.sessionClosed) {
 			close(g.sessionClosed)
 		}
 	case session.Fatal:
@@ -439,7 +439,7 @@ func (g *group) Applied(index statemachine.Index, events []statemachine.Event) {
 
 // applyBegan returns when this process began to handle the entry being delivered.
 func (g *group) applyBegan() time.Time {
-	if g.route.Local() && isClosed(g.view.started) {
+	if g.route.Local() && wait.IsClosed(g.view.started) {
 		if since, busy := g.c.host.ApplyingSince(g.id); busy {
 			return since
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/caller/router/pacer"
 	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -72,7 +73,7 @@ func TestGroup_GrantDuringOutageAdvancesPersistentEvent(t *testing.T) {
 
 		cl.group.handleEffect(session.Granted{Ref: cl.ref, Handoff: true}, c.now())
 		require.Equal(t, c.now().Add(10*time.Second), cl.group.persistentAt)
-		require.True(t, isClosed(cl.owner.atRiskChan()))
+		require.True(t, wait.IsClosed(cl.owner.atRiskChan()))
 	})
 }
 
@@ -140,12 +141,12 @@ func TestLeaseState_SignalsFireLast(t *testing.T) {
 	done, finished := s.doneChan(), s.finishedChan()
 
 	var doneBeforeCancel bool
-	s.ctx = &leaseContext{cancel: func(error) { doneBeforeCancel = isClosed(done) }}
+	s.ctx = &leaseContext{cancel: func(error) { doneBeforeCancel = wait.IsClosed(done) }}
 	c.mu.Lock() // pauses unregister
 	go func() { _ = s.releaseAsync("Release") }()
 	<-done
 	require.False(t, doneBeforeCancel)
-	require.Never(t, func() bool { return isClosed(finished) }, 20*time.Millisecond, time.Millisecond)
+	require.Never(t, func() bool { return wait.IsClosed(finished) }, 20*time.Millisecond, time.Millisecond)
 	c.mu.Unlock()
 	<-finished
 }
@@ -186,7 +187,7 @@ func TestAcquire_WaitsThroughOutage(t *testing.T) {
 					require.NoError(t, holder.Release(t.Context()))
 					require.NoError(t, <-result)
 					require.Equal(t, StateActive, set.State())
-					require.False(t, isClosed(set.AtRisk()), "the outage ended before the grant")
+					require.False(t, wait.IsClosed(set.AtRisk()), "the outage ended before the grant")
 					for _, key := range tt.keys {
 						info, err := c.Inspect(t.Context(), key)
 						require.NoError(t, err)

@@ -12,6 +12,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
 	"github.com/palisade-go/palisade/coordinator/internal/caller/session/keepalive"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
 )
@@ -646,7 +647,7 @@ func (s *leaseState) maybeFinishLocked() {
 // waitFinished waits until every group has confirmed the release.
 func (s *leaseState) waitFinished(ctx context.Context, timeout time.Duration) error {
 	finished := s.finishedChan()
-	if isClosed(finished) {
+	if wait.IsClosed(finished) {
 		return nil
 	}
 	timer := time.NewTimer(timeout)
@@ -658,7 +659,7 @@ func (s *leaseState) waitFinished(ctx context.Context, timeout time.Duration) er
 	case <-timer.C:
 	}
 	switch {
-	case isClosed(finished):
+	case wait.IsClosed(finished):
 		return nil
 	case s.c.running.Err() != nil:
 		return s.c.closedErr()
@@ -746,19 +747,10 @@ func (s *signal) fire() {
 	}
 }
 
-func (s *signal) fired() bool { return isClosed(s.ch) }
+func (s *signal) fired() bool { return wait.IsClosed(s.ch) }
 
 var closedChan = func() chan struct{} {
 	ch := make(chan struct{})
 	close(ch)
 	return ch
 }()
-
-func isClosed(ch <-chan struct{}) bool {
-	select {
-	case <-ch:
-		return true
-	default:
-		return false
-	}
-}

@@ -106,3 +106,13 @@ func For(ctx context.Context, ch <-chan struct{}, d time.Duration) bool {
 	}
 	return ctx.Err() == nil
 }
+
+// IsClosed reports whether ch is closed. Nothing may be sent on ch. It does not block.
+func IsClosed(ch <-chan struct{}) bool {
+	select {
+	case <-ch:
+		return true
+	default:
+		return false
+	}
+}

@@ -80,23 +80,14 @@ func newRoute(r *Router, group statemachine.GroupID, first target) *Route {
 // stable replica of the group. Any other route would need a further connection, and becomes active
 // on first use. The route of the catalog's group is always active, so that an idle client keeps
 // learning about the cluster.
-func (rt *Route) Active() bool { return isClosed(rt.activated) }
-
-func isClosed(ch <-chan struct{}) bool {
-	select {
-	case <-ch:
-		return true
-	default:
-		return false
-	}
-}
+func (rt *Route) Active() bool { return wait.IsClosed(rt.activated) }
 
 // Connecting reports whether the route has no member to send requests to, and waits for the first
 // attempt to dial one.
 func (rt *Route) Connecting() bool {
 	current := rt.current.Load()
 	hosts := rt.placement().All()
-	if slices.Contains(hosts, current.node) && !isClosed(current.Done()) {
+	if slices.Contains(hosts, current.node) && !wait.IsClosed(current.Done()) {
 		return false
 	}
 	rt.r.mu.Lock()

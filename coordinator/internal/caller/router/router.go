@@ -320,7 +320,7 @@ func (r *Router) Cluster() (protocol.Cluster, bool) {
 }
 
 // Connected reports whether the cluster and its routes are known.
-func (r *Router) Connected() bool { return isClosed(r.connected) }
+func (r *Router) Connected() bool { return wait.IsClosed(r.connected) }
 
 // Connecting reports whether a client's first attempt to reach its seeds is still in progress.
 func (r *Router) Connecting() bool {
