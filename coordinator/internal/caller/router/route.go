@@ -143,11 +143,15 @@ func (rt *Route) Local() bool { return rt.current.Load().node == rt.r.cfg.Proces
 // request.
 func (rt *Route) Accepting() error {
 	err := rt.current.Load().Accepting()
-	// The current member is low on disk space, but another may not be. Accept the request and
-	// start a search, which sets allLowDisk if it finds no such member.
-	if err != nil && len(rt.placement().All()) > 1 && !rt.allLowDisk.Load() {
-		wait.Notify(rt.suspected)
-		return nil
+	if err == nil || rt.allLowDisk.Load() {
+		return err
+	}
+	// Start a search, which sets allLowDisk if it finds no member with free space. The route then
+	// probes until one has some. Even a sole member needs that: a client learns that space was freed
+	// only from a response, and it sends no request while it rejects them all.
+	wait.Notify(rt.suspected)
+	if len(rt.placement().All()) > 1 {
+		return nil // another member may have space
 	}
 	return err
 }

@@ -495,6 +495,21 @@ func TestRoute_LowDisk(t *testing.T) {
 	})
 }
 
+// A client learns of low disk space from any response, and of its end only from a later one.
+func TestRoute_LowDiskOfSoleMemberEnds(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.Cluster = fakehost.NewSized(1, 1, 1)
+		f.restart(1)
+		f.start("n1:1")
+		f.Hosts[1].LowDisk.Store(true)
+		f.serving()
+		f.Hosts[1].LowDisk.Store(false)
+		f.is(f.route().Accepting(), protocol.ErrDiskSpace)
+		sleep(election)
+		f.is(f.route().Accepting(), nil)
+	})
+}
+
 func TestRoute_Readiness(t *testing.T) {
 	runBoth(t, func(f *fixture) {
 		timeout, changes := protocol.ResponseTimeout(election), f.changes.Load()
