@@ -103,7 +103,7 @@ func (c *Coordinator) closeEndpoint() {
 	}
 }
 
-// start starts the router, which creates the groups once it knows the cluster. If
+// start starts the host, if any, and the router, which creates the groups once it knows the cluster. If
 // start fails, it closes host, with the same time limit as Close.
 func (c *Coordinator) start(host protocol.Host, seeds []string) error {
 	c.host = host
@@ -120,13 +120,14 @@ func (c *Coordinator) start(host protocol.Host, seeds []string) error {
 		OnFatal:  c.fail,
 	})
 	c.current.Store(v)
-	if err := v.router.Start(); err != nil {
-		return errors.Join(err, c.stopWithTimeout(skipGroups))
+	if host != nil {
+		if err := host.Start(c.fail); err != nil {
+			return errors.Join(err, c.stopWithTimeout(skipGroups))
+		}
 	}
+	v.router.Start()
 	close(v.started)
-	if host == nil {
-		c.background.Go(c.followRecoveries)
-	}
+	c.background.Go(c.followRecoveries)
 	return nil
 }
 
@@ -215,11 +216,19 @@ func (c *Coordinator) fail(cause error) {
 	}
 	c.logger.Error("coordinator stopped after a fatal error", "cause", cause)
 	requests := c.stopAccepting(fmt.Errorf("%w: %w", ErrClosed, cause))
-	c.view().router.Disconnect()
+	c.disconnect()
 	for _, s := range requests {
 		s.terminate(cause, LossStopped)
 	}
 	c.cancelRunning()
+}
+
+// disconnect permanently stops all traffic with the cluster. It does not block.
+func (c *Coordinator) disconnect() {
+	c.view().router.Disconnect()
+	if c.host != nil {
+		c.host.Disconnect()
+	}
 }
 
 // Shutdown stops the coordinator gracefully. It fails new and waiting calls with
@@ -299,7 +308,7 @@ func (c *Coordinator) stopWithTimeout(mode stopMode) error {
 		return err
 	case <-time.After(timeout):
 		c.cancelRunning()
-		c.view().router.Disconnect()
+		c.disconnect()
 		return fmt.Errorf("still stopping after %v; the disk may be full or stalled", timeout)
 	}
 }
@@ -318,7 +327,11 @@ func (c *Coordinator) stop(mode stopMode) error {
 	c.cancelRunning()
 	c.background.Wait()
 	defer c.closeEndpoint()
-	return c.view().close()
+	c.view().close()
+	if c.host != nil {
+		return c.host.Close()
+	}
+	return nil
 }
 
 // closeSessions closes this process's sessions, so that waiters on other processes need not

@@ -155,13 +155,18 @@ type recorder []Event
 
 func (r *recorder) Observe(e Event) { *r = append(*r, e) }
 
+// Local implements protocol.Host.
+func (b *fakeMember) Local() (protocol.Local, <-chan struct{}) {
+	return protocol.Local{Replicas: b, Cluster: b.cluster.Config}, nil
+}
+
 // stalledHost fails to start, and then blocks in Close like a member whose disk is stalled.
 type stalledHost struct {
 	*fakehost.Host
 	resume chan struct{}
 }
 
-func (stalledHost) Start(protocol.Listener) error { return errInjected }
+func (stalledHost) Start(func(error)) error { return errInjected }
 
 func (h stalledHost) Close() error {
 	<-h.resume

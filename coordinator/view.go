@@ -16,7 +16,7 @@ import (
 )
 
 // clusterView holds the state that is valid in only one cluster: connections, routes
-// and sessions. A client replaces its view after a recovery. Each request and each read
+// and sessions. A process replaces its view after a recovery. Each request and each read
 // belongs to one view, so it never mixes the groups of two clusters.
 type clusterView struct {
 	c       *Coordinator
@@ -41,7 +41,7 @@ func (c *Coordinator) newView() *clusterView {
 	return v
 }
 
-// followRecoveries moves a client to each cluster that has a higher epoch.
+// followRecoveries moves the process to each cluster that has a higher epoch.
 func (c *Coordinator) followRecoveries() {
 	for {
 		old := c.view()
@@ -67,7 +67,7 @@ func (c *Coordinator) followRecoveries() {
 				s.abandon(cause)
 			}
 		}
-		_ = old.close() // only a host can fail to close
+		old.close()
 		for _, g := range old.groups {
 			// Observers may have been told that the old group is failing. The new group has
 			// not failed, so it would never report a recovery. Report one for it.
@@ -89,14 +89,13 @@ func (v *clusterView) addGroup(cluster protocol.Cluster, route *router.Route) ro
 	return g
 }
 
-// close stops the router, the host and the groups.
-func (v *clusterView) close() error {
-	err := v.router.Close()
+// close stops the router and the groups.
+func (v *clusterView) close() {
+	v.router.Close()
 	for _, g := range v.groups {
 		close(g.stop)
 		<-g.stopped
 	}
-	return err
 }
 
 // err returns nil while the view accepts requests.

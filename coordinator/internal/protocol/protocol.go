@@ -85,11 +85,15 @@ type Replicas interface {
 // Host is the part of a member that a client does not have: its replicas, their life cycle
 // and their status. Its methods are safe for concurrent use once Start has returned.
 type Host interface {
-	Replicas
+	Reader
 
-	// Start starts the node, which reports its changes to l, possibly before Start returns. Close
-	// must be called even if Start fails.
-	Start(l Listener) error
+	// Start starts the node. It calls onFatal, which must not block, if the process can no longer
+	// take locks. Close must be called even if Start fails.
+	Start(onFatal func(error)) error
+
+	// Local returns the node's current replicas, and a channel that is closed when the result
+	// may have changed. It does not block.
+	Local() (_ Local, changed <-chan struct{})
 
 	// Health returns the last known state of the node without blocking.
 	Health() Health
@@ -121,12 +125,15 @@ type Host interface {
 	Resign(ctx context.Context)
 }
 
-// Listener receives the changes of a Host. Its methods must not block.
-type Listener interface {
-	// SetCluster is called once the node has joined a cluster, and after each change.
-	SetCluster(Cluster)
-	// Fail reports that the node must stop.
-	Fail(error)
+// Local is a member's own replicas, and the cluster that they belong to. It is zero while the node
+// has no catalog of a running cluster.
+//
+// A process can outlive its replicas. They stop when their storage fails, and the node continues
+// with new ones after it has archived its data.
+type Local struct {
+	Replicas Replicas
+	Done     <-chan struct{} // closed when Replicas have stopped for good
+	Cluster  Cluster
 }
 
 // Errors that packages coordinator and member export.

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -11,14 +12,73 @@ import (
 type localMember struct {
 	protocol.Reader
 	replicas protocol.Replicas
+	done     <-chan struct{}
 	owner    statemachine.Owner
 	open     []byte // the log entry that opens the session
 	sink     func(statemachine.GroupID) protocol.Sink
 }
 
-func newLocalMember(replicas protocol.Replicas, owner statemachine.Owner, node statemachine.NodeID, sink func(statemachine.GroupID) protocol.Sink) *localMember {
-	open := protocol.OpenBatch(protocol.MemberSession(owner, node))
-	return &localMember{Reader: replicas, replicas: replicas, owner: owner, open: open, sink: sink}
+// followHost passes each change of the local host to setLocal.
+func (r *Router) followHost() {
+	for r.ctx.Err() == nil {
+		local, changed := r.cfg.Local.Local()
+		var recovered chan<- func(*Router) // nil, so never ready, unless there was a recovery
+		if !r.setLocal(local) {
+			recovered = r.recovered
+		}
+		select {
+		case recovered <- func(next *Router) { next.setLocal(local) }:
+			return
+		case <-changed:
+		case <-r.ctx.Done():
+		}
+	}
+}
+
+// setLocal makes the routes use the host's current replicas. It returns false if those belong to
+// a recovered cluster, which needs the Successor.
+func (r *Router) setLocal(local protocol.Local) (ok bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	switch {
+	case local.Replicas == nil:
+		return true
+	case r.Connected() && local.Cluster.ID != r.cluster.ID:
+		// The epoch is lower if this process has followed a recovery that its replicas missed.
+		return local.Cluster.Epoch <= r.cluster.Epoch
+	}
+	m := r.local.Load()
+	if m == nil || m.replicas != local.Replicas {
+		m = r.newLocalMember(local)
+		r.local.Store(m)
+	}
+	if !r.Connected() {
+		r.initLocked(local.Cluster, target{m, r.cfg.Process.Node})
+	} else if local.Cluster.Version >= r.latest.Load().Version {
+		r.updateLocked(local.Cluster)
+	}
+	return true
+}
+
+// runningLocal returns this process's own replicas, or nil if it has none or they have stopped.
+func (r *Router) runningLocal() *localMember {
+	if m := r.local.Load(); m != nil && !wait.IsClosed(m.done) {
+		return m
+	}
+	return nil
+}
+
+func (r *Router) newLocalMember(local protocol.Local) *localMember {
+	owner := r.cfg.Secret.Owner()
+	m := &localMember{
+		Reader:   local.Replicas,
+		replicas: local.Replicas,
+		done:     local.Done,
+		owner:    owner,
+		open:     protocol.OpenBatch(protocol.MemberSession(owner, r.cfg.Process.Node)),
+	}
+	m.sink = func(g statemachine.GroupID) protocol.Sink { return source{r.routes[g-1], m} }
+	return m
 }
 
 // Attach implements protocol.Member.
@@ -48,5 +108,5 @@ func (m *localMember) Propose(group statemachine.GroupID, batch []byte, timeout 
 	})
 }
 
-// Done implements protocol.Member. There is no connection that could break.
-func (m *localMember) Done() <-chan struct{} { return nil }
+// Done implements protocol.Member.
+func (m *localMember) Done() <-chan struct{} { return m.done }

@@ -32,7 +32,7 @@ func (f *fixture) update(change func(*protocol.Cluster)) {
 		s.SetCluster(*c)
 	}
 	if f.router != nil && f.self.Node != 0 {
-		hostListener{f.router}.SetCluster(*c)
+		f.router.setLocal(protocol.Local{Replicas: f.router.local.Load().replicas, Cluster: *c})
 	}
 	sleep(0)
 }
@@ -53,7 +53,7 @@ func TestRouter_FollowsOnlyHigherEpoch(t *testing.T) {
 			other.Config.ID = 99
 			f.rebuild(other)
 			if next := f.router.Successor(f.within(time.Minute), f.newSink); next != nil {
-				_ = next.Close()
+				next.Close()
 				f.Fatalf("moved from epoch 1 to epoch %d", epoch)
 			}
 			equal(f, "ready", f.route().Status().Ready, false)
@@ -65,7 +65,7 @@ func TestRouter_FollowsOnlyHigherEpoch(t *testing.T) {
 		}
 		f.rebuild(fakehost.NewSized(2, 3, 5))
 		next := f.router.Successor(f.within(2*election), f.newSink)
-		f.is(f.router.Close(), nil)
+		f.router.Close()
 		f.router = next
 		f.serving()
 		equal(f, "groups", len(next.routes), 5)

@@ -584,7 +584,7 @@ func (s source) Leader(info protocol.LeaderInfo) {
 	rt := s.rt
 	rt.mu.Lock()
 	inUse := rt.current.Load().Member == s.member
-	if inUse || s.member == rt.r.local && rt.Hosted() {
+	if inUse || s.member == rt.r.local.Load() && rt.Hosted() {
 		rt.setLeaderLocked(info)
 	}
 	if !inUse {

@@ -17,7 +17,7 @@
 // A healthy route is probed only while a key is watched, so idle groups can quiesce.
 // A client does not dial the members of a group until it needs that group; see [Route.Active].
 //
-// A Router serves one cluster. After a recovery, a client continues with its
+// A Router serves one cluster. After a recovery, a process continues with its
 // [Router.Successor].
 package router
 
@@ -52,7 +52,7 @@ type Config struct {
 	Endpoint *transport.Endpoint // nil on a member without a network, which has nobody to dial
 	Logger   *slog.Logger
 
-	// Local is the member's own host. It is nil on a client.
+	// Local is the member's own host. It is nil on a client. The caller starts and closes it.
 	Local protocol.Host
 	// Seeds are the addresses through which a client finds the cluster.
 	Seeds []string
@@ -61,7 +61,7 @@ type Config struct {
 	NewSink func(protocol.Cluster, *Route) Sink
 	// OnChange is called when a route switches members or changes its readiness.
 	OnChange func()
-	// OnFatal is called if the local host fails or the cluster has lost committed entries.
+	// OnFatal is called if the cluster has lost committed entries.
 	OnFatal func(error)
 }
 
@@ -82,12 +82,12 @@ type Sink interface {
 // Router holds a process's routes and connections. It is safe for concurrent use.
 type Router struct {
 	cfg       Config
-	local     *localMember // nil on a client
+	local     atomic.Pointer[localMember] // nil until the host has replicas of this cluster
 	ctx       context.Context
 	cancel    context.CancelFunc
 	wg        sync.WaitGroup
-	needSeeds chan struct{}     // asks discover to dial the seeds; sent by a search that takes long
-	recovered chan *remote.Conn // passes a connection with a higher epoch to Successor
+	needSeeds chan struct{}           // asks discover to dial the seeds; sent by a search that takes long
+	recovered chan func(next *Router) // tells Successor how to connect to a cluster with a higher epoch
 
 	// These fields are set before connected is closed.
 	connected chan struct{}
@@ -135,17 +135,12 @@ func New(cfg Config) *Router {
 	r := &Router{
 		cfg:       cfg,
 		needSeeds: make(chan struct{}, 1),
-		recovered: make(chan *remote.Conn),
+		recovered: make(chan func(*Router)),
 		connected: make(chan struct{}),
 		members:   map[statemachine.NodeID]*member{},
 		seeds:     map[string]error{},
 	}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
-	if cfg.Local != nil {
-		r.local = newLocalMember(cfg.Local, cfg.Secret.Owner(), cfg.Process.Node, func(g statemachine.GroupID) protocol.Sink {
-			return source{r.routes[g-1], r.local}
-		})
-	}
 	return r
 }
 
@@ -238,49 +233,34 @@ func (r *Router) resolveLocked(m *member) {
 
 // learnLocked applies another member's description of the cluster unless it is older. A
 // description with the same version is applied too, because addresses can change within a version.
-// On a member, learnLocked does nothing: a member uses only the description of its own host.
+// While a member's own replicas run, it uses only the description of its own host.
 func (r *Router) learnLocked(c protocol.Cluster) {
-	if r.cfg.Local == nil && c.Version >= r.latest.Load().Version {
+	if r.runningLocal() == nil && c.Version >= r.latest.Load().Version {
 		r.updateLocked(c)
 	}
 }
 
-// hostListener implements protocol.Listener.
-type hostListener struct{ r *Router }
-
-func (l hostListener) Fail(err error) { l.r.cfg.OnFatal(err) }
-
-func (l hostListener) SetCluster(cluster protocol.Cluster) {
-	r := l.r
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.Connected() {
-		r.updateLocked(cluster)
-	} else {
-		r.initLocked(cluster, target{r.local, r.cfg.Process.Node})
-	}
-}
-
-// Start starts the local host, or begins to dial the seeds. Close must be called
-// even if Start fails.
-func (r *Router) Start() error {
+// Start begins to use the local host, or to dial the seeds.
+func (r *Router) Start() {
 	if r.cfg.Local == nil {
 		r.wg.Go(r.discover)
-		return nil
+		return
 	}
-	return r.cfg.Local.Start(hostListener{r})
+	local, _ := r.cfg.Local.Local()
+	r.setLocal(local) // so that a member that has a catalog is connected when Open returns
+	r.wg.Go(r.followHost)
 }
 
-// Successor blocks until a client reaches a cluster with a higher epoch. It returns a
+// Successor blocks until the process reaches a cluster with a higher epoch. It returns a
 // started Router that is connected to that cluster, or nil if ctx is done first. The two
-// Routers share no state, and the caller must close both.
+// Routers share only the local host, and the caller must close both.
 func (r *Router) Successor(ctx context.Context, newSink func(protocol.Cluster, *Route) Sink) *Router {
 	select {
-	case conn := <-r.recovered:
+	case connect := <-r.recovered:
 		next := New(r.cfg)
 		next.cfg.NewSink = newSink
-		_, _ = next.register(conn) // the first connection is always used
-		next.wg.Go(next.discover)
+		connect(next)
+		next.Start()
 		return next
 	case <-ctx.Done():
 		return nil
@@ -288,26 +268,16 @@ func (r *Router) Successor(ctx context.Context, newSink func(protocol.Cluster, *
 }
 
 // Disconnect permanently stops all traffic with the cluster. It does not block.
-func (r *Router) Disconnect() {
-	r.cancel()
-	if r.cfg.Local != nil {
-		r.cfg.Local.Disconnect()
-	}
-}
+func (r *Router) Disconnect() { r.cancel() }
 
-// Close closes the connections and the local host. No Sink is called after it
-// returns.
-func (r *Router) Close() error {
-	// SetCluster starts the routes under mu, unless ctx is canceled. Canceling under mu ensures
+// Close closes the connections. Afterwards, only the local host can still call a Sink.
+func (r *Router) Close() {
+	// initLocked starts the routes under mu, unless ctx is canceled. Canceling under mu ensures
 	// that it starts none while Wait is running.
 	r.mu.Lock()
 	r.cancel()
 	r.mu.Unlock()
 	r.wg.Wait()
-	if r.cfg.Local != nil {
-		return r.cfg.Local.Close()
-	}
-	return nil
 }
 
 // Cluster returns the cluster's description, or false if this process has not yet
@@ -375,8 +345,8 @@ func (r *Router) Admin(ctx context.Context, req protocol.AdminRequest) (result p
 
 // describeStale returns the response of the local host, or else that of any connected member.
 func (r *Router) describeStale(ctx context.Context, req protocol.AdminRequest) (protocol.AdminResult, error) {
-	if r.local != nil {
-		return r.local.Admin(ctx, req)
+	if local := r.runningLocal(); local != nil {
+		return local.Admin(ctx, req)
 	}
 	members := slices.Collect(maps.Keys(r.latest.Load().Members))
 	return askAny(ctx, r.conns(members), func(ctx context.Context, conn *remote.Conn) (protocol.AdminResult, error) {
@@ -471,7 +441,10 @@ func (r *Router) probeTime(id statemachine.NodeID) time.Duration {
 // reach returns the means of reaching a member, for a probe.
 func (r *Router) reach(ctx context.Context, id statemachine.NodeID) (protocol.Member, error) {
 	if id == r.cfg.Process.Node {
-		return r.local, nil
+		if local := r.runningLocal(); local != nil {
+			return local, nil
+		}
+		return nil, errors.New("the local replicas have stopped")
 	}
 	conn, err := r.connect(ctx, id)
 	if err != nil {
@@ -551,12 +524,12 @@ func (r *Router) dial(ctx context.Context, address string) (statemachine.NodeID,
 		return 0, err
 	}
 	used, err := r.register(conn)
-	// A client follows only a cluster with a higher epoch. The epoch is the most significant part
+	// A process follows only a cluster with a higher epoch. The epoch is the most significant part
 	// of a fencing token, so another cluster with the same or a lower one would grant tokens
-	// that this client has already used, or that its resources would reject as stale.
-	if errors.Is(err, protocol.ErrClusterChanged) && r.cfg.Local == nil && conn.Cluster.Epoch > r.cluster.Epoch {
+	// that this process has already used, or that its resources would reject as stale.
+	if errors.Is(err, protocol.ErrClusterChanged) && conn.Cluster.Epoch > r.cluster.Epoch {
 		select {
-		case r.recovered <- conn:
+		case r.recovered <- func(next *Router) { _, _ = next.register(conn) }: // the first connection is always used
 			used, err = true, nil
 		case <-time.After(successorTimeout):
 		case <-ctx.Done():

@@ -64,7 +64,7 @@ func run(t *testing.T, test func(*fixture)) {
 		f.restart(1, 2, 3)
 		test(f)
 		start := time.Now()
-		f.is(f.router.Close(), nil)
+		f.router.Close()
 		equal(f, "duration of Close", time.Since(start), 0)
 		f.network.HealAll()
 		sleep(0)
@@ -178,8 +178,8 @@ func (f *fixture) start(seeds ...string) {
 		cfg.Local = h
 	}
 	f.router = New(cfg)
-	f.Cleanup(func() { _ = f.router.Close() })
-	f.is(f.router.Start(), nil)
+	f.Cleanup(f.router.Close)
+	f.router.Start()
 	sleep(0)
 }
 
@@ -346,7 +346,7 @@ func TestRouter_DetectsLostEntries(t *testing.T) {
 		f.serving()
 		f.rebuild(fakehost.New(1))
 		sleep(election)
-		f.is(f.router.Close(), nil)
+		f.router.Close()
 		equal(f, "cluster replaced", f.replaced.Swap(false), true)
 	})
 }
@@ -539,7 +539,7 @@ func TestRoute_CloseEndsQuery(t *testing.T) {
 	runBoth(t, func(f *fixture) {
 		f.lagAll(time.Hour)
 		f.freeze(2)
-		time.AfterFunc(time.Minute, func() { _ = f.router.Close() })
+		time.AfterFunc(time.Minute, f.router.Close)
 		start := time.Now()
 		_, err := f.route().Query(f.Context(), protocol.Query{Linearizable: true})
 		equal(f, "failed", err != nil, true)

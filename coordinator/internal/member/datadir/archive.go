@@ -14,6 +14,14 @@ import (
 
 const archivePrefix = "archive-"
 
+// Cause says why a directory's data is archived. The values are part of the storage format.
+type Cause string
+
+// The causes.
+const (
+	RolledBack Cause = "rolled back" // the directory proved to be an old copy
+)
+
 // dataFiles are moved to an archive.
 var dataFiles = []string{MachinesDir, RaftDir}
 
@@ -40,11 +48,10 @@ func (s State) successor(dir string, b catalog.Bootstrap) (State, error) {
 		return next, nil
 	case b.Epoch > c.Epoch:
 		return s, fmt.Errorf("%w: only a recovery can raise the epoch, and Recover.From must then be %v", mismatch(dir, "epoch", c.Epoch, b.Epoch), c.ID)
-	case s.RolledBack == s.Directory:
-		// The previous run found that the directory is an old copy. The cluster itself
-		// continues, so keep its catalog.
+	case s.Discard != "":
+		// The cluster itself continues, so keep its catalog.
 		next.Catalog = c
-		next.RolledBack = s.RolledBack
+		next.Discarded = s.Discard
 		return next, nil
 	}
 	return s, nil

@@ -11,7 +11,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 )
 
-func rolledBack(s *State) { s.RolledBack = s.Directory }
+func rolledBack(s *State) { s.Discard = RolledBack }
 
 func recovery(s State) catalog.Bootstrap {
 	b := testBootstrap()
@@ -51,7 +51,7 @@ func TestArchive_ResumesAfterCrash(t *testing.T) {
 				want := State{Format: Format, Cluster: "billing", Node: 1, Directory: s.Directory, Incarnation: 1}
 				switch cause {
 				case "rollback":
-					want.Catalog, want.RolledBack = old.Catalog, old.Directory
+					want.Catalog, want.Discarded = old.Catalog, RolledBack
 				case "recovery":
 					old.Catalog.Groups = nil
 					want.MinEpoch, want.Retired = 4, &catalog.Retired{Directory: old.Directory, Catalog: *old.Catalog}

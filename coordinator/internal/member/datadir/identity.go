@@ -35,7 +35,7 @@ var (
 	ErrCorrupt = errors.New("data directory corrupt")
 )
 
-// ErrClosed is returned by Update after Close.
+// ErrClosed is returned by Update after Close or Reopen.
 var ErrClosed = errors.New("data directory closed")
 
 const (
@@ -87,9 +87,11 @@ type State struct {
 	// this node still recognizes an old copy of a peer after its own restart.
 	Peers map[catalog.DirectoryID]Start `json:"peers,omitzero"`
 
-	// RolledBack is the ID that this directory had when it proved to be an old copy. Package
-	// host sets it. While it equals Directory, the data has yet to be archived by Open.
-	RolledBack catalog.DirectoryID `json:"rolled_back,omitzero"`
+	// Discard says why the data must no longer be used. Package host sets it, and the next
+	// Open or Reopen archives the data.
+	Discard Cause `json:"discard,omitzero"`
+	// Discarded is the value that Discard had under the previous directory ID.
+	Discarded Cause `json:"discarded,omitzero"`
 	// SupersededBy is the cluster that has replaced that of Catalog in a recovery without this
 	// directory, or 0. If it is set, package host refuses to start.
 	SupersededBy catalog.ClusterID `json:"superseded_by,omitzero"`
@@ -150,8 +152,9 @@ type Identity struct {
 
 	state atomic.Pointer[State] // readers never wait for the disk
 
-	mu   sync.Mutex
-	lock *flock.Flock // nil after Close
+	mu    sync.Mutex
+	lock  *flock.Flock // nil after Close
+	stale bool         // set by Close and Reopen, after which the file may hold another state
 }
 
 // Exists reports whether dir may hold an identity.
@@ -177,6 +180,24 @@ func Open(dir, cluster string, node catalog.NodeID, b catalog.Bootstrap) (*Ident
 		return nil, errors.Join(err, lock.Unlock())
 	}
 	return id, nil
+}
+
+// Reopen is like Close followed by Open, but keeps the directory locked meanwhile. Nothing may
+// use the data. If Reopen succeeds, id is closed. Otherwise id keeps the lock until Close.
+func (id *Identity) Reopen(b catalog.Bootstrap) (*Identity, error) {
+	id.mu.Lock()
+	defer id.mu.Unlock()
+	if id.stale {
+		return nil, ErrClosed
+	}
+	id.stale = true
+	s := id.State()
+	next := &Identity{Dir: id.Dir, lock: id.lock}
+	if err := next.open(s.Cluster, s.Node, b); err != nil {
+		return nil, err
+	}
+	id.lock = nil
+	return next, nil
 }
 
 func (id *Identity) open(cluster string, node catalog.NodeID, b catalog.Bootstrap) error {
@@ -295,8 +316,8 @@ func (id *Identity) State() State { return *id.state.Load() }
 func (id *Identity) Update(change func(*State) bool) error {
 	id.mu.Lock()
 	defer id.mu.Unlock()
-	if id.lock == nil {
-		return ErrClosed // another process may own the directory by now
+	if id.stale {
+		return ErrClosed
 	}
 	s := id.State()
 	if change(&s) {
@@ -318,6 +339,7 @@ func (id *Identity) store(s State) error {
 func (id *Identity) Close() (err error) {
 	id.mu.Lock()
 	defer id.mu.Unlock()
+	id.stale = true
 	if id.lock != nil {
 		err = id.lock.Unlock()
 		id.lock = nil

@@ -60,7 +60,7 @@ func (cl *cluster) requireServing() {
 		time.Sleep(election / 10)
 		for id, n := range cl.nodes {
 			ctx, cancel := context.WithTimeout(cl.t.Context(), election/2)
-			err := n.syncCatalog(ctx)
+			err := n.in().syncCatalog(ctx)
 			cancel()
 			require.NoError(cl.t, err, "node %d", id)
 		}
@@ -86,9 +86,9 @@ func TestAddresses_Exchanged(t *testing.T) {
 				}
 				restart(func(nodeID) {})
 				for _, n := range cl.nodes {
-					c := n.id.State().Catalog
+					c := n.in().id.State().Catalog
 					require.Equal(t, want, addressesIn(c))
-					require.Equal(t, want, n.publisher.describe(c).Members)
+					require.Equal(t, want, n.in().publisher.describe(c).Members)
 				}
 			})
 		})
@@ -124,9 +124,9 @@ func TestAddresses_ExchangedBehindNames(t *testing.T) {
 		cl.waitReady(1, 2, 3)
 		restart(func(id nodeID) { setIP(id, m[id]) })
 		for _, n := range cl.nodes {
-			c := n.id.State().Catalog
+			c := n.in().id.State().Catalog
 			require.Equal(t, n.cfg.Peers, addressesIn(c))
-			require.Equal(t, n.cfg.Peers, n.publisher.describe(c).Members)
+			require.Equal(t, n.cfg.Peers, n.in().publisher.describe(c).Members)
 		}
 	})
 }

@@ -88,7 +88,9 @@ type catalogStore struct {
 	raft    *raftHandle
 	changed *wait.Signal
 	publish func()      // see publisher.publish
-	fail    func(error) // stops the node
+	fail    func(error) // see incarnation.fail
+
+	stopSoleVoter func(error) // see incarnation.stopSoleVoter
 
 	problem         string    // why the node was not an active member at the last step
 	problemSince    time.Time // zero once the problem has been logged
@@ -164,7 +166,7 @@ func (cs *catalogStore) update(ctx context.Context) error {
 			return nil
 		}
 		if c.ProvesRollback(old.Catalog, old.Directory) {
-			cs.fail(fmt.Errorf("%w: it predates the growth of the cluster from a single member", protocol.ErrRolledBack))
+			cs.stopSoleVoter(fmt.Errorf("%w: it predates the growth of the cluster from a single member", protocol.ErrRolledBack))
 			return nil
 		}
 		superseded := c.Supersedes(old.Catalog)
@@ -274,7 +276,7 @@ func (cs *catalogStore) memberErr(s datadir.State) error {
 		return notMember.Errorf("run `palisadectl member add %d %s` or call AddMember", s.Node, cs.cfg.Peers[s.Node])
 	case m.Directory == "" || m.Replacing:
 		return notMember.Errorf("waiting for the cluster to accept this data directory; see `palisadectl status`")
-	case m.Directory == s.RolledBack:
+	case s.Discarded == datadir.RolledBack:
 		return fmt.Errorf("%w: %w: %s", notMember, protocol.ErrRolledBack, s.Catalog.RepairAdvice(s.Node, cs.gate.Reports()))
 	}
 	return notMember.Errorf("node %d has an empty data directory: if the previous one is lost, %s", s.Node, s.Catalog.RepairAdvice(s.Node, cs.gate.Reports()))

@@ -49,7 +49,7 @@ func TestBootstrap_NeedsAllMembers(t *testing.T) {
 		time.Sleep(5 * election)
 		for _, n := range cl.nodes {
 			require.ErrorContains(t, n.Health().MemberErr, "waiting for node 3")
-			require.Nil(t, n.raft.node())
+			require.Nil(t, n.in().raft.node())
 			cl.requireIdle(n)
 		}
 		cl.start(3)
@@ -87,7 +87,7 @@ func TestBootstrap_SurvivesClose(t *testing.T) {
 				func(s datadir.State) bool { return s.Started > 0 },
 			} {
 				n := cl.nodes[victim]
-				for changed := n.loops.changed.Next(); !reached(n.id.State()); changed = n.loops.changed.Next() {
+				for changed := n.in().loops.changed.Next(); !reached(n.in().id.State()); changed = n.in().loops.changed.Next() {
 					<-changed
 				}
 				cl.stop(victim)
@@ -105,14 +105,14 @@ func TestBootstrap_SecondClusterNeverMixes(t *testing.T) {
 		cl.start(1, 2, 3, 4, 5)
 		cl.change(1, catalog.OpAdd, 4, 5)
 		cl.waitReady(4, 5)
-		old := cl.nodes[4].id.State().Catalog.ID
+		old := cl.nodes[4].in().id.State().Catalog.ID
 		cl.stop(4, 5)
 		cl.wipe(1, 2, 3)
 
 		cl.join = true
 		cl.start(1, 2, 3)
 		time.Sleep(5 * election)
-		require.Nil(t, cl.nodes[1].id.State().Catalog, "Join must prevent the bootstrap")
+		require.Nil(t, cl.nodes[1].in().id.State().Catalog, "Join must prevent the bootstrap")
 		cl.stop(1, 2, 3)
 
 		cl.join = false
@@ -123,7 +123,7 @@ func TestBootstrap_SecondClusterNeverMixes(t *testing.T) {
 		cl.waitReady(1, 2, 3)
 		for id, n := range cl.nodes {
 			require.NoError(t, n.failure())
-			require.Equal(t, id > 3, n.id.State().Catalog.ID == old, "node %d", id)
+			require.Equal(t, id > 3, n.in().id.State().Catalog.ID == old, "node %d", id)
 			if id > 3 {
 				require.Zero(t, n.Status(1).Leader)
 				require.ErrorContains(t, n.Health().Peers[0].Err, "cluster ID is "+old.String())
@@ -185,7 +185,7 @@ func TestMachineVersion_RisesAfterRollingUpgrade(t *testing.T) {
 	const newVersion = oldVersion + 1 // exists only in tests
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		groupVersion := func(id nodeID) (version statemachine.Version) {
-			require.NoError(t, cl.nodes[id].raft.node().View(1, func(m *statemachine.Machine) { version = m.Meta().Version }))
+			require.NoError(t, cl.nodes[id].in().raft.node().View(1, func(m *statemachine.Machine) { version = m.Meta().Version }))
 			return version
 		}
 		cl.start(1, 2, 3)
@@ -218,16 +218,16 @@ func TestMachineVersion_RefusesOldBinary(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		cl.start(1, 2, 3)
 		cl.waitReady(1)
-		upgraded := *cl.nodes[1].id.State().Catalog
+		upgraded := *cl.nodes[1].in().id.State().Catalog
 		upgraded.MachineVersion = statemachine.CurrentVersion + 1
 		cl.stop(1, 2, 3)
 
 		cl.start(4)
 		n := cl.nodes[4]
-		n.catalogs.inbox.offer(&upgraded)
+		n.in().catalogs.inbox.offer(&upgraded)
 		time.Sleep(election)
 		require.ErrorIs(t, n.failure(), datadir.ErrFormat)
-		require.Nil(t, n.raft.node())
+		require.Nil(t, n.in().raft.node())
 		cl.stop(4)
 		require.ErrorIs(t, cl.open(4), datadir.ErrFormat)
 	})
@@ -242,14 +242,14 @@ func TestStart_DetectsLostLog(t *testing.T) {
 
 		// The leader adds a replica once it is reported, so the marker must come first.
 		n := cl.nodes[4]
-		started := n.id.State().Started
+		started := n.in().id.State().Started
 		for want, marker := range []uint64{started - 1, started} {
-			require.NoError(t, n.id.Update(func(s *datadir.State) bool {
+			require.NoError(t, n.in().id.Update(func(s *datadir.State) bool {
 				s.Started = marker
 				return true
 			}))
-			n.publisher.publish()
-			require.Len(t, n.gate.Reports()[4].Replicas, want)
+			n.in().publisher.publish()
+			require.Len(t, n.in().gate.Reports()[4].Replicas, want)
 		}
 
 		for _, id := range []nodeID{3, 4} {
@@ -278,7 +278,8 @@ func TestRollback_MarkerSurvivesRestart(t *testing.T) {
 		cl.wipe(3)
 		require.NoError(t, os.CopyFS(cl.dir(3), os.DirFS(backup)))
 		cl.start(3)
-		cl.waitFor(func() bool { return errors.Is(cl.nodes[3].failure(), protocol.ErrRolledBack) })
+		cl.waitFor(func() bool { return errors.Is(cl.nodes[3].Health().MemberErr, protocol.ErrRolledBack) })
+		require.NoError(t, cl.nodes[3].failure())
 
 		cl.stop(3)
 		cl.start(3)

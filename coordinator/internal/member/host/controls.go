@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -14,8 +15,9 @@ import (
 
 // Controls returns the test controls for the node. kill becomes Controls.Kill.
 func (h *Host) Controls(kill func() error) hooks.Controls {
+	node := func() *raftnode.Node { return h.current.Load().raft.node() }
 	groups := func() int {
-		if c := h.id.State().Catalog; c != nil {
+		if c := h.current.Load().id.State().Catalog; c != nil {
 			return len(c.Groups)
 		}
 		return 0
@@ -25,12 +27,12 @@ func (h *Host) Controls(kill func() error) hooks.Controls {
 		Groups: groups,
 		Group:  func(key string) int { return int(routing.Group(key, cmp.Or(groups(), h.cfg.Bootstrap.Groups))) },
 		Leader: func(group int) (leader, term uint64) {
-			info := h.raft.node().Leader(statemachine.GroupID(group))
+			info := node().Leader(statemachine.GroupID(group))
 			return uint64(info.Leader), info.Term
 		},
 		Dump: func(group int) (index uint64, dump string, err error) {
 			var b strings.Builder
-			viewErr := h.raft.node().View(statemachine.GroupID(group), func(m *statemachine.Machine) {
+			viewErr := node().View(statemachine.GroupID(group), func(m *statemachine.Machine) {
 				index, err = uint64(m.Meta().Applied), m.Dump(&b)
 			})
 			return index, b.String(), cmp.Or(viewErr, err)
@@ -42,7 +44,7 @@ func (h *Host) Controls(kill func() error) hooks.Controls {
 					if err == nil {
 						break
 					}
-					if h.loops.ctx.Err() != nil || !wait.Sleep(ctx, h.loops.retryDelay) {
+					if h.ctx.Err() != nil || !wait.Sleep(ctx, h.current.Load().loops.retryDelay) {
 						return err
 					}
 				}
@@ -50,10 +52,10 @@ func (h *Host) Controls(kill func() error) hooks.Controls {
 			return nil
 		},
 		TransferLeadership: func(group int, to uint64) error {
-			return h.raft.node().Transfer(statemachine.GroupID(group), statemachine.NodeID(to))
+			return node().Transfer(statemachine.GroupID(group), statemachine.NodeID(to))
 		},
 		Stats: func(group int) hooks.Stats {
-			s := h.raft.node().Stats(statemachine.GroupID(group))
+			s := node().Stats(statemachine.GroupID(group))
 			return hooks.Stats{
 				LeaderChanges: s.LeaderChanges, EarlyCampaigns: s.EarlyCampaigns, ExpiriesProposed: s.ExpireProposed,
 				SnapshotsInstalled: s.SnapshotsInstalled, SnapshotsCreated: s.SnapshotsCreated,

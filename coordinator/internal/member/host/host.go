@@ -3,8 +3,13 @@
 // also carries out the membership changes that package catalog computes, and the transfers
 // that package leadership plans.
 //
-// A Host creates, starts and stops these parts. Each has at most one lock, and none refers
-// to the Host:
+// A Host lasts as long as its process. It holds the address and the lock on the data directory.
+// Everything else belongs to an incarnation, which is one start of the directory. When the data
+// must be discarded, the Host closes the incarnation, archives the data and starts another, just
+// as a restart of the process would.
+//
+// An incarnation creates, starts and stops these parts. Each has at most one lock, and none refers
+// to the incarnation:
 //
 //	catalogInbox   holds the best catalog that peers have sent
 //	catalogStore   stores new catalogs, and tells whether the node is a member
@@ -18,7 +23,7 @@
 // Those with background work have a method, usually named step, that type loops calls after
 // every change in the state of this node or a peer.
 //
-// A Host starts in three stages. Open binds the address and locks the data directory. Start begins to
+// An incarnation starts in three stages. Host.newIncarnation opens the state store. start begins to
 // exchange reports with the peers through an admission.Gate. Once the node has stored the
 // catalog of a running cluster, startRaft starts the replicas.
 package host
@@ -28,7 +33,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"path/filepath"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -39,12 +44,11 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/shortage"
-	"github.com/palisade-go/palisade/coordinator/internal/member/host/admission"
-	"github.com/palisade-go/palisade/coordinator/internal/member/leadership"
 	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -87,26 +91,17 @@ func (cfg *Config) fileSystems() FileSystems {
 
 // Host runs the local replicas. It implements protocol.Host.
 type Host struct {
-	*replicas
-	*administrator
-
 	cfg      *Config
 	log      *slog.Logger
-	id       *datadir.Identity
-	store    *pebblestore.Store
 	shortage *shortage.Waiter
+	onFatal  func(error) // set by Start
 
-	loops     *loops
-	gate      *admission.Gate
-	catalogs  *catalogStore
-	reporter  *reporter
-	publisher *publisher
-	leaders   *leaderMover
-	listener  protocol.Listener // set by Start
+	ctx     context.Context // canceled by Disconnect and Close; ends the incarnations
+	cancel  context.CancelFunc
+	running sync.WaitGroup
 
-	// Set by startRaft, once the node has the catalog of a running cluster.
-	raft  *raftHandle
-	relay atomic.Pointer[relay.Server]
+	current atomic.Pointer[incarnation]
+	changed wait.Signal // broadcast when the result of Local changes
 }
 
 // Open locks the data directory and opens the state store, creating both if
@@ -118,6 +113,7 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	}
 	h := &Host{cfg: &cfg, log: cfg.Logger.With("node", cfg.Node)}
 	h.shortage = shortage.New(h.log)
+	h.ctx, h.cancel = context.WithCancel(context.Background())
 
 	// These checks come first so that a failure leaves the directory untouched.
 	if !datadir.Exists(cfg.Dir) {
@@ -135,59 +131,16 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 		return nil, err
 	}
 
-	var err error
-	if h.id, err = datadir.Open(cfg.Dir, cfg.Cluster, cfg.Node, cfg.Bootstrap); err != nil {
-		return nil, h.explain(err)
-	}
-	if h.id.Archive != "" {
-		h.log.Warn("archived the previous data; continuing with an empty data directory", "archive", h.id.Archive)
-	}
-	if err := cfg.checkState(h.id.State()); err != nil {
-		return nil, errors.Join(err, h.id.Close())
-	}
-	h.store, err = pebblestore.Open(filepath.Join(cfg.Dir, datadir.MachinesDir), pebblestore.Options{FS: h.shortage.PebbleFS(cfg.fileSystems().Store), Logger: cfg.Logger})
+	id, err := datadir.Open(cfg.Dir, cfg.Cluster, cfg.Node, cfg.Bootstrap)
 	if err != nil {
-		return nil, errors.Join(h.explain(err), h.id.Close())
+		return nil, cfg.explain(datadir.State{}, err)
 	}
-	h.createParts()
+	in, err := h.newIncarnation(id)
+	if err != nil {
+		return nil, errors.Join(cfg.explain(id.State(), err), id.Close())
+	}
+	h.current.Store(in)
 	return h, nil
-}
-
-// createParts creates the parts of h, each after those that it uses. It starts nothing.
-func (h *Host) createParts() {
-	cfg := h.cfg
-	h.loops = newLoops(h.id, cfg.ElectionTimeout)
-	changed := &h.loops.changed
-	h.raft = newRaftHandle(cfg.Env.Clock)
-	h.reporter = &reporter{cfg: cfg, id: h.id, raft: h.raft, changed: changed, progress: map[statemachine.GroupID]catalog.ReplicaReport{}}
-	inbox := &catalogInbox{cfg: cfg, id: h.id, changed: changed}
-	h.gate = admission.New(admission.Config{
-		Identity:         h.id,
-		Addresses:        cfg.Peers,
-		Endpoint:         cfg.Endpoint,
-		RetryInterval:    cfg.ElectionTimeout / redialsPerElection,
-		ExchangeInterval: exchangeInterval,
-		OnCatalog:        inbox.offer,
-		OnChange:         changed.Broadcast,
-		OnDown:           func(node statemachine.NodeID, closed time.Time) { h.raft.node().SetPeerDown(node, closed) },
-		OnRejected: func(r *transport.RejectedError) {
-			h.fail(fmt.Errorf("%w: %w", protocol.ErrRolledBack, cfg.WrapRejection(r)))
-		},
-		Explain: cfg.WrapRejection,
-		Logger:  h.log,
-	}, h.reporter.report())
-	h.publisher = &publisher{cfg: cfg, id: h.id, gate: h.gate, reporter: h.reporter, server: &h.relay}
-	h.catalogs = &catalogStore{
-		cfg: cfg, log: h.log, id: h.id, inbox: inbox, gate: h.gate, raft: h.raft,
-		changed: changed, publish: h.publisher.publish, fail: h.fail,
-	}
-	h.replicas = &replicas{id: h.id, raft: h.raft, stopped: h.loops.ctx.Done()}
-	h.administrator = &administrator{cfg: cfg, log: h.log, id: h.id, gate: h.gate, raft: h.raft, catalogs: h.catalogs}
-	h.leaders = &leaderMover{
-		log: h.log, id: h.id, gate: h.gate, raft: h.raft, loops: h.loops,
-		planner:      leadership.New(leadership.Config{Node: cfg.Node, ElectionTimeout: cfg.ElectionTimeout, Balance: !cfg.Env.DisableLeaderBalancing}),
-		transferring: map[statemachine.GroupID]bool{},
-	}
 }
 
 // checkState returns an error if the node cannot start with this state.
@@ -224,213 +177,133 @@ func (cfg *Config) checkMachineVersion(c *catalog.Catalog) error {
 	return nil
 }
 
-// Start implements protocol.Host. If the node needs no peer to obtain a catalog, Start
-// also starts the replicas, so that it can return their errors.
-func (h *Host) Start(l protocol.Listener) error {
-	h.listener = l
-	h.publisher.listener = l
+// Start implements protocol.Host.
+func (h *Host) Start(onFatal func(error)) error {
+	h.onFatal = onFatal
 	if h.cfg.Endpoint != nil {
 		h.cfg.Endpoint.Serve(h.serve)
 	}
-	if err := h.catalogs.update(h.loops.ctx); err != nil {
-		return err
-	}
-	if c := h.id.State().Catalog; c.Bootstrapped() {
-		if err := h.startRaft(c); err != nil {
-			return h.recordFailure(err)
-		}
+	in := h.current.Load()
+	if err := in.start(); err != nil {
+		return h.cfg.explain(in.id.State(), err)
 	}
 	h.shortage.Enable()
-	h.loops.startRetrying(h.catalogs.step)
-	h.loops.start(h.replicaLoop())
-	h.loops.start(func(context.Context) time.Duration {
-		h.publisher.publish()
-		return untilChange
-	})
+	h.running.Go(h.run)
 	return nil
 }
 
-// startRaft starts the replicas, the server for clients and the membership loops.
-func (h *Host) startRaft(c *catalog.Catalog) error {
-	h.log.Info("starting replicas", "cluster_id", c.ID.String(), "epoch", c.Epoch, "members", len(c.Members), "groups", len(c.Groups), "recovery_wait", c.Wait)
-	// A joining node need not repeat the bootstrap settings. Do not warn it if it has left Groups
-	// at the default of 1.
-	if b := h.cfg.Bootstrap; (!h.cfg.Join || b.Groups > 1) && (b.Groups != len(c.Groups) || b.Replicas != c.Replicas || b.MaxTTL != c.MaxTTL) {
-		h.log.Warn("Groups, Replicas and MaxTTL are fixed at bootstrap; using the cluster's values", "groups", len(c.Groups), "replicas", c.Replicas, "max_ttl", c.MaxTTL)
+// run replaces each incarnation whose data is discarded.
+func (h *Host) run() {
+	for {
+		select {
+		case <-h.ctx.Done():
+			return
+		case <-h.current.Load().discarded:
+		}
+		if err := h.restart(); err != nil {
+			h.fail(err)
+			return
+		}
 	}
-	served := struct {
-		*replicas
-		*administrator
-	}{h.replicas, h.administrator}
-	h.relay.Store(relay.NewServer(served, h.publisher.describe(c), h.cfg.ClientLimits, h.log))
-	h.publisher.publish()
-	// raftnode.Open also uses files outside the file systems that h.shortage wraps, so a
-	// shortage can still make it fail. Repeat the whole call in that case.
-	node, err := shortage.Retry(h.shortage, func() (*raftnode.Node, error) { return raftnode.Open(h.nodeConfig(c)) })
+}
+
+// restart closes the current incarnation, archives its data and starts another.
+func (h *Host) restart() error {
+	old := h.current.Load()
+	if err := old.close(); err != nil {
+		return err
+	}
+	id, err := old.id.Reopen(h.cfg.Bootstrap)
 	if err != nil {
 		return err
 	}
-	h.raft.set(node)
-	h.loops.startRetrying(h.administrator.plan)
-	for i := range c.Groups {
-		r := &reconciler{
-			group: statemachine.GroupID(i + 1),
-			cfg:   h.cfg, log: h.log, id: h.id, gate: h.gate, node: node, reporter: h.reporter, changed: &h.loops.changed,
-		}
-		h.loops.startRetrying(r.step)
+	in, err := h.newIncarnation(id)
+	if err != nil {
+		return errors.Join(err, id.Close())
 	}
-	h.loops.start(h.leaders.step)
-	return h.recordStarted(c)
+	h.current.Store(in)
+	h.changed.Broadcast()
+	if h.ctx.Err() != nil {
+		return nil // Disconnect may have reached only the old incarnation
+	}
+	return in.start()
 }
 
-func (h *Host) nodeConfig(c *catalog.Catalog) raftnode.Config {
-	cfg := h.cfg
-	s := h.id.State()
-	return raftnode.Config{
-		Node:            cfg.Node,
-		Catalog:         c,
-		Directory:       s.Directory,
-		Started:         s.Started,
-		MachineVersion:  cfg.Env.MachineVersion,
-		Dir:             filepath.Join(h.id.Dir, datadir.RaftDir),
-		Resolve:         h.gate.Resolve,
-		Address:         cfg.Peers[cfg.Node],
-		Unreachable:     h.gate.Unreachable,
-		DetectSlow:      !cfg.Env.DisableLeaderBalancing,
-		PeerSlow:        h.gate.Slow,
-		Network:         h.gate,
-		Intercept:       cfg.Env.InterceptRaft,
-		Store:           h.store,
-		ElectionTimeout: cfg.ElectionTimeout,
-		Logger:          cfg.Logger,
-		OnChange:        h.loops.changed.Broadcast,
-		OnRollback:      h.fail,
-		Clock:           cfg.Env.Clock,
-		SnapshotEntries: cfg.Env.SnapshotEntries,
-		Gauge:           cfg.Env.Gauge,
-		OnApply:         cfg.Env.OnApply,
-		OnLogWrite:      cfg.Env.OnLogWrite,
-		LogFS:           h.shortage.PebbleFS(cfg.fileSystems().Log),
-		FS:              raftnode.WaitingFS(cfg.fileSystems().Engine, h.shortage),
+// fail stops the process's use of the cluster after a fatal error.
+func (h *Host) fail(err error) {
+	if h.ctx.Err() == nil {
+		h.Disconnect()
+		h.onFatal(h.cfg.explain(h.current.Load().id.State(), err))
 	}
 }
 
-// replicaLoop returns a step that starts and deletes replicas as the catalog changes.
-func (h *Host) replicaLoop() func(context.Context) time.Duration {
-	var applied *catalog.Catalog
-	return func(context.Context) time.Duration {
-		c := h.id.State().Catalog
-		if c.Bootstrapped() && c != applied {
-			applied = c
-			if err := h.updateReplicas(c); err != nil {
-				h.fail(err)
-			}
-		}
-		return untilChange
-	}
+// Local implements protocol.Host.
+func (h *Host) Local() (protocol.Local, <-chan struct{}) {
+	changed := h.changed.Next()
+	return h.current.Load().local(), changed
 }
 
-// updateReplicas makes the local replicas match c. It starts Raft if Start could not, because
-// the node had no catalog of a running cluster then.
-func (h *Host) updateReplicas(c *catalog.Catalog) error {
-	if err := h.cfg.checkMachineVersion(c); err != nil {
-		return err
-	}
-	if h.raft.node() == nil {
-		return h.startRaft(c)
-	}
-	if err := h.raft.node().Update(c); err != nil {
-		return err
-	}
-	return h.recordStarted(c)
+// Query implements protocol.Host.
+func (h *Host) Query(ctx context.Context, group statemachine.GroupID, q protocol.Query) (protocol.Result, error) {
+	return h.current.Load().Query(ctx, group, q)
 }
 
-// recordStarted stores in datadir.State.Started that the local replicas in c have a log, so
-// that a later start can detect the loss of one. The caller has just started those replicas.
-// reporter.report omits a replica until this record covers it, and admission.Gate drops all
-// Raft frames until the first record.
-func (h *Host) recordStarted(c *catalog.Catalog) error {
-	defer h.loops.changed.Broadcast()
-	change := func(s *datadir.State) bool {
-		before := s.Started
-		for _, g := range c.Groups {
-			if r, ok := g.In(s.Directory); ok {
-				s.Started = max(s.Started, r.ID.Version()+1)
-			}
-		}
-		return s.Started > before
-	}
-	return h.shortage.Do(func() error { return h.id.Update(change) }) // each attempt writes a new file
+// Admin implements protocol.Host.
+func (h *Host) Admin(ctx context.Context, r protocol.AdminRequest) (protocol.AdminResult, error) {
+	return h.current.Load().Admin(ctx, r)
 }
+
+// Accepting implements protocol.Host.
+func (h *Host) Accepting() error { return h.current.Load().Accepting() }
 
 // Health implements protocol.Host.
-func (h *Host) Health() protocol.Health {
-	free, _ := h.raft.node().DiskSpace() // Accepting reports the error
-	err := h.catalogs.memberErr(h.id.State())
-	health := protocol.Health{Incarnation: h.id.Incarnation, DiskFreeBytes: free, Slow: h.raft.node().Slow(), Admitted: err == nil, MemberErr: err, Peers: h.gate.Peers()}
-	if server := h.relay.Load(); server != nil {
-		health.Clients = server.Clients()
-	}
-	return health
+func (h *Host) Health() protocol.Health { return h.current.Load().health() }
+
+// Membership implements protocol.Host.
+func (h *Host) Membership() catalog.Status { return h.current.Load().Membership() }
+
+// HasReplica implements protocol.Host.
+func (h *Host) HasReplica(group statemachine.GroupID) bool { return h.current.Load().HasReplica(group) }
+
+// Status implements protocol.Host.
+func (h *Host) Status(group statemachine.GroupID) protocol.GroupStatus {
+	return h.current.Load().Status(group)
+}
+
+// ApplyingSince implements protocol.Host.
+func (h *Host) ApplyingSince(group statemachine.GroupID) (time.Time, bool) {
+	return h.current.Load().ApplyingSince(group)
+}
+
+// Holders implements protocol.Host.
+func (h *Host) Holders(group statemachine.GroupID, claims []statemachine.Claim) []statemachine.Holder {
+	return h.current.Load().Holders(group, claims)
 }
 
 // Resign implements protocol.Host.
 func (h *Host) Resign(ctx context.Context) {
-	h.reporter.setClosing()
-	h.leaders.resign(ctx)
-}
-
-// fail stops the node after a fatal error.
-func (h *Host) fail(err error) {
-	if h.loops.ctx.Err() == nil {
-		h.Disconnect()
-		h.listener.Fail(h.recordFailure(err))
-	}
-}
-
-// recordFailure returns a fatal error in its public form. If the error says that the directory
-// is an old copy, recordFailure also marks the directory, so that the next datadir.Open archives
-// its data. The peer that exposed the copy may be down when this node restarts. Without the
-// mark, the node would then vote with a log that lacks entries that it has acknowledged.
-func (h *Host) recordFailure(err error) error {
-	if !errors.Is(err, protocol.ErrRolledBack) {
-		return h.explain(err)
-	}
-	err = fmt.Errorf("%w; restart this node, which discards the data, then %s", err, catalog.ReplaceAdvice(h.cfg.Node))
-	return errors.Join(err, h.id.Update(func(s *datadir.State) bool {
-		s.RolledBack = s.Directory
-		return true
-	}))
+	in := h.current.Load()
+	in.reporter.setClosing()
+	in.leaders.resign(ctx)
 }
 
 // Disconnect implements protocol.Host. The replicas stop voting.
 func (h *Host) Disconnect() {
-	h.loops.cancel()
-	if server := h.relay.Load(); server != nil {
-		server.Stop()
-	}
-	h.gate.Stop()
+	h.cancel()
+	h.current.Load().disconnect()
 }
 
 // Close implements protocol.Host. It has no time limit, and blocks for as long as the
 // disk is full or stalled. The directory is unlocked last, when nothing uses it.
-func (h *Host) Close() (err error) {
-	h.loops.cancel()
-	if h.raft.node() == nil {
-		h.loops.running.Wait() // replicaLoop may be in startRaft, whose node must be closed below
-	}
-	if server := h.relay.Load(); server != nil {
-		server.Stop()
-	}
-	if node := h.raft.node(); node != nil {
-		err = node.Close()
-	}
-	h.loops.running.Wait()
+func (h *Host) Close() error {
+	h.cancel()
+	h.running.Wait()
+	in := h.current.Load()
+	err := in.close()
 	if h.cfg.Endpoint != nil {
 		h.cfg.Endpoint.Close() // waits for the calls of h.serve, which write the identity file
 	}
-	h.gate.Close()
-	return errors.Join(err, h.store.Close(), h.id.Close())
+	return errors.Join(err, in.id.Close())
 }
 
 // directoryErrors classifies storage errors. The first match wins, because data
@@ -456,14 +329,14 @@ var directoryErrors = []struct{ cause, class error }{
 // explain classifies a storage error and tells a cluster member how to repair corruption.
 // The only member of a cluster gets no such advice. With an empty directory it would bootstrap
 // again, and repeat fencing tokens.
-func (h *Host) explain(err error) error {
-	members := len(h.cfg.Peers)
-	if h.id != nil && h.id.State().Catalog != nil {
-		members = len(h.id.State().Catalog.Members)
+func (cfg *Config) explain(s datadir.State, err error) error {
+	members := len(cfg.Peers)
+	if s.Catalog != nil {
+		members = len(s.Catalog.Members)
 	}
-	err = directoryError(h.cfg.Dir, err)
+	err = directoryError(cfg.Dir, err)
 	if errors.Is(err, datadir.ErrCorrupt) && members > 1 {
-		return fmt.Errorf("%w; empty the directory, start this node with Config.Join, then %s", err, catalog.ReplaceAdvice(h.cfg.Node))
+		return fmt.Errorf("%w; empty the directory, start this node with Config.Join, then %s", err, catalog.ReplaceAdvice(cfg.Node))
 	}
 	return err
 }

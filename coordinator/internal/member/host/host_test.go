@@ -66,15 +66,15 @@ func withCluster(t *testing.T, test func(*testing.T, *cluster)) {
 	})
 }
 
-// testNode is a Host and its protocol.Listener.
+// testNode is a Host and its fatal error.
 type testNode struct {
 	*Host
 	failed atomic.Pointer[error]
 }
 
-func (*testNode) SetCluster(protocol.Cluster) {}
-func (n *testNode) Fail(err error)            { n.failed.Store(&err) }
-func (n *testNode) failure() error            { return *cmp.Or(n.failed.Load(), new(error)) }
+func (n *testNode) in() *incarnation { return n.current.Load() }
+func (n *testNode) fail(err error)   { n.failed.Store(&err) }
+func (n *testNode) failure() error   { return *cmp.Or(n.failed.Load(), new(error)) }
 
 func address(id nodeID) string { return fmt.Sprintf("node-%d:1", id) }
 
@@ -111,7 +111,7 @@ func (cl *cluster) open(id nodeID) error {
 		return err
 	}
 	n := &testNode{Host: h}
-	if err := h.Start(n); err != nil {
+	if err := h.Start(n.fail); err != nil {
 		return errors.Join(err, h.Close())
 	}
 	cl.nodes[id] = n
@@ -151,7 +151,7 @@ func (cl *cluster) waitReady(ids ...nodeID) {
 			require.NoError(cl.t, cl.nodes[id].failure())
 			ctx, cancel := context.WithTimeout(cl.t.Context(), election)
 			defer cancel()
-			return cl.nodes[id].syncCatalog(ctx) == nil
+			return cl.nodes[id].in().syncCatalog(ctx) == nil
 		})
 	}
 }
@@ -162,7 +162,7 @@ func (cl *cluster) waitReady(ids ...nodeID) {
 func (cl *cluster) commitChange(via nodeID, ch catalog.Change) {
 	ch.ID = rand.Uint64()
 	cl.waitFor(func() bool {
-		err := cl.nodes[via].change(cl.t.Context(), ch)
+		err := cl.nodes[via].in().change(cl.t.Context(), ch)
 		if errors.Is(err, raftnode.ErrUnknownOutcome) || errors.Is(err, raftnode.ErrNotApplied) {
 			return false
 		}
@@ -181,7 +181,7 @@ func (cl *cluster) change(via nodeID, op catalog.Op, ids ...nodeID) {
 		cl.waitReady(via)
 		cl.commitChange(via, ch)
 		cl.waitFor(func() bool {
-			c := cl.nodes[via].catalogs.latest()
+			c := cl.nodes[via].in().catalogs.latest()
 			m, listed := c.Member(id)
 			return c.Groups[0].Stable() && (!listed || m.Directory != "" && !m.Replacing && !m.Leaving)
 		})
@@ -191,7 +191,7 @@ func (cl *cluster) change(via nodeID, op catalog.Op, ids ...nodeID) {
 // requireIdle asserts that periodic exchanges do not wake the node's loops.
 func (cl *cluster) requireIdle(n *testNode) {
 	select {
-	case <-n.loops.changed.Next():
+	case <-n.in().loops.changed.Next():
 		require.FailNow(cl.t, "an idle node woke its loops")
 	case <-time.After(exchangeInterval):
 	}
@@ -221,7 +221,7 @@ func TestPropose_FailsDuringRecoveryWait(t *testing.T) {
 		cl.start(1)
 		cl.waitReady(1)
 		done := make(chan error, 1)
-		cl.nodes[1].Propose(1, protocol.OpenBatch(protocol.MemberSession(statemachine.Owner{1}, 1)), time.Minute, func(err error) { done <- err })
+		cl.nodes[1].in().Propose(1, protocol.OpenBatch(protocol.MemberSession(statemachine.Owner{1}, 1)), time.Minute, func(err error) { done <- err })
 		require.ErrorIs(t, <-done, errRecovering)
 	})
 }
@@ -259,7 +259,7 @@ func TestQuery_MinIndex(t *testing.T) {
 		lagging := leader%3 + 1
 		cl.network.Isolate(address(lagging))
 		done := make(chan error, 1)
-		cl.nodes[leader].Propose(1, protocol.OpenBatch(protocol.MemberSession(statemachine.Owner{1}, leader)), time.Minute, func(err error) { done <- err })
+		cl.nodes[leader].in().Propose(1, protocol.OpenBatch(protocol.MemberSession(statemachine.Owner{1}, leader)), time.Minute, func(err error) { done <- err })
 		require.NoError(t, <-done)
 		seen := index(leader, protocol.Query{})
 

@@ -115,7 +115,7 @@ func (cl *cluster) write(via nodeID, interval time.Duration) (stop func()) {
 	var writer sync.WaitGroup
 	writer.Go(func() {
 		for ctx.Err() == nil {
-			n.Propose(1, batch, election, func(error) {})
+			n.in().Propose(1, batch, election, func(error) {})
 			time.Sleep(interval)
 		}
 	})
@@ -126,7 +126,7 @@ func (cl *cluster) write(via nodeID, interval time.Duration) (stop func()) {
 }
 
 func (cl *cluster) applied(id nodeID) statemachine.Index {
-	return cl.nodes[id].raft.node().Stats(1).AppliedIndex
+	return cl.nodes[id].in().raft.node().Stats(1).AppliedIndex
 }
 
 // lagOf returns a voter's lag, or the zero value.
@@ -298,7 +298,7 @@ func TestLag_Snapshot(t *testing.T) {
 				}
 				finish()
 				cl.waitFor(cl.healthy)
-				cl.waitFor(func() bool { return cl.nodes[follower].raft.node().Stats(1).SnapshotsInstalled > 0 })
+				cl.waitFor(func() bool { return cl.nodes[follower].in().raft.node().Stats(1).SnapshotsInstalled > 0 })
 			})
 		})
 	}

@@ -33,7 +33,7 @@ func TestLeaderMover_LowDiskSpace(t *testing.T) {
 		// A write of the identity file that never ends must not delay the transfer.
 		resume := make(chan struct{})
 		defer close(resume)
-		go cl.nodes[leader].id.Update(func(*datadir.State) bool { //nolint:errcheck // nothing is written
+		go cl.nodes[leader].in().id.Update(func(*datadir.State) bool { //nolint:errcheck // nothing is written
 			<-resume
 			return false
 		})

@@ -23,7 +23,7 @@ const (
 	untilChange = time.Duration(math.MaxInt64)
 )
 
-// loops runs the goroutines of a Host. It is safe for concurrent use.
+// loops runs the goroutines of an incarnation. It is safe for concurrent use.
 type loops struct {
 	id         *datadir.Identity
 	retryDelay time.Duration
@@ -34,9 +34,9 @@ type loops struct {
 	changed wait.Signal // broadcast after each change in the state of this node or a peer
 }
 
-func newLoops(id *datadir.Identity, election time.Duration) *loops {
+func newLoops(ctx context.Context, id *datadir.Identity, election time.Duration) *loops {
 	l := &loops{id: id, retryDelay: election / retriesPerElection}
-	l.ctx, l.cancel = context.WithCancel(context.Background())
+	l.ctx, l.cancel = context.WithCancel(ctx)
 	return l
 }
 

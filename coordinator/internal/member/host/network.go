@@ -38,15 +38,16 @@ func (cfg *Config) listen(ctx context.Context) error {
 
 // serve passes a request to its service. The peer is a client, or a node that need not be a member.
 func (h *Host) serve(request *transport.Request) {
+	in := h.current.Load()
 	switch service := request.Service; {
 	case service == protocol.ServiceRelay:
-		h.serveRelay(request)
+		in.serveRelay(request)
 	case request.Peer.Node == 0:
 		request.Reject(transport.CodeIdentity, fmt.Sprintf("only a member may use service %.32q", service))
 	case service == protocol.ServiceReports:
-		h.gate.ServeReports(request)
+		in.gate.ServeReports(request)
 	case service == protocol.ServiceRaft, service == protocol.ServiceSnapshot:
-		h.gate.ServeRaft(request)
+		in.gate.ServeRaft(request)
 	default:
 		request.Reject(transport.CodeProtocol, fmt.Sprintf("unknown service %.32q", service))
 	}
@@ -55,11 +56,11 @@ func (h *Host) serve(request *transport.Request) {
 var errNotRunning = errors.New("member is starting or stopping")
 
 // serveRelay serves the requests of another process, if this node is a running member.
-func (h *Host) serveRelay(request *transport.Request) {
-	err := h.catalogs.memberErr(h.id.State())
-	if err != nil || h.raft.node() == nil || h.loops.ctx.Err() != nil {
+func (in *incarnation) serveRelay(request *transport.Request) {
+	err := in.catalogs.memberErr(in.id.State())
+	if err != nil || in.raft.node() == nil || in.loops.ctx.Err() != nil {
 		relay.Refuse(request, cmp.Or(err, errNotRunning))
 		return
 	}
-	h.relay.Load().Serve(request)
+	in.relay.Load().Serve(request)
 }

@@ -38,7 +38,7 @@ func (r *reconciler) step(ctx context.Context) (retry bool) {
 	leads := local.Term != 0 // only a leader reports a term
 	switch {
 	case !running || local.ID != assigned.ID:
-		// Host.replicaLoop has not started the assigned replica yet, or there is none.
+		// incarnation.replicaLoop has not started the assigned replica yet, or there is none.
 	case leads && !g.Stable():
 		r.reconfigure(ctx, g, local.ID)
 		return true

@@ -18,12 +18,12 @@ var errRecovering = errors.New("the recovery wait has not ended")
 type replicas struct {
 	id      *datadir.Identity
 	raft    *raftHandle
-	stopped <-chan struct{} // closed by Host.Disconnect
+	stopped <-chan struct{} // closed when the incarnation stops
 
 	indexing sync.Mutex // see indexKeys
 }
 
-// Propose implements protocol.Host. Every session's batches pass through it on some
+// Propose implements protocol.Replicas. Every session's batches pass through it on some
 // member, so it enforces the recovery wait.
 func (r *replicas) Propose(group statemachine.GroupID, batch []byte, timeout time.Duration, done func(error)) {
 	if c := r.id.State().Catalog; c == nil || c.Wait > 0 {
@@ -118,12 +118,12 @@ func (r *replicas) setRemaining(group statemachine.GroupID, k *protocol.Key) {
 	}
 }
 
-// WaitKey implements protocol.Host.
+// WaitKey implements protocol.Replicas.
 func (r *replicas) WaitKey(ctx context.Context, group statemachine.GroupID, key string, digest uint64) error {
 	return r.raft.node().WaitKey(ctx, group, key, digest)
 }
 
-// Subscribe implements protocol.Host. It blocks until Raft has started or the node stops.
+// Subscribe implements protocol.Replicas. It blocks until Raft has started or the node stops.
 func (r *replicas) Subscribe(group statemachine.GroupID, owner statemachine.Owner, sink protocol.Sink) (cancel func()) {
 	select {
 	case <-r.raft.started:

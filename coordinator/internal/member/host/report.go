@@ -99,12 +99,12 @@ type publisher struct {
 	gate     *admission.Gate
 	reporter *reporter
 	server   *atomic.Pointer[relay.Server] // nil until the replicas start
-	listener protocol.Listener             // set by Host.Start
+	changed  *wait.Signal                  // broadcast when cluster changes
 
 	// mu is held from reading the state until it is passed on, so that an older state never
 	// replaces a newer one.
 	mu      sync.Mutex
-	cluster protocol.Cluster // as last published
+	cluster atomic.Pointer[protocol.Cluster] // as last published; nil until the replicas start
 }
 
 // publish passes on the current state. It does not block.
@@ -116,9 +116,9 @@ func (p *publisher) publish() {
 	if server == nil {
 		return
 	}
-	if cluster := p.describe(p.id.State().Catalog); !reflect.DeepEqual(cluster, p.cluster) {
-		p.cluster = cluster
-		p.listener.SetCluster(cluster)
+	if cluster := p.describe(p.id.State().Catalog); !reflect.DeepEqual(&cluster, p.cluster.Load()) {
+		p.cluster.Store(&cluster)
+		p.changed.Broadcast()
 		server.SetCluster(cluster)
 	}
 	// Stop serving if this directory was removed or replaced, because another process may now have

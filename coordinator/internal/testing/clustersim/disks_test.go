@@ -61,9 +61,16 @@ func (r *run) wipe(n *node) {
 	n.stores = vfs.NewCrashableMem()
 }
 
-// discardStores completes the archiving that the next Open of n will do. Open archives the
-// old stores by renaming their directories on disk, which does not reach n.stores.
-func (*run) discardStores(n *node) { n.stores = vfs.NewCrashableMem() }
+// emptyStores implements hooks.Env.OnArchive.
+func (r *run) emptyStores(dir string, stores *vfs.MemFS) {
+	err := errors.Join(stores.RemoveAll(filepath.Join(dir, datadir.RaftDir)), stores.RemoveAll(filepath.Join(dir, datadir.MachinesDir)))
+	if parent, missing := stores.OpenDir(dir); missing == nil {
+		err = errors.Join(err, parent.Sync(), parent.Close())
+	}
+	if err != nil {
+		r.report(fmt.Sprint("empty the stores: ", err))
+	}
+}
 
 // takeBackups gives a backup to each member that has none. A sole member gets none, because
 // nobody could detect that it was restored.
@@ -288,7 +295,6 @@ func (r *run) restoreBackup(n *node) effect {
 	switch {
 	case errors.Is(refusal, member.ErrRolledBack):
 		r.reached.add("backup: rolled back", 1)
-		r.discardStores(n)
 	case errors.Is(refusal, coordinator.ErrRemoved), errors.Is(refusal, coordinator.ErrClusterChanged), errors.As(refusal, &mismatch):
 		r.reached.add("backup: of a former member", 1)
 		r.wipe(n)
@@ -336,7 +342,6 @@ func (r *run) recoverFrom(cluster topology.ClusterID, lost []*node) effect {
 	r.recovery = &member.Recovery{From: cluster}
 	for _, n := range r.members {
 		r.crash(n, afterPowerLoss)
-		r.discardStores(n)
 	}
 	for _, n := range lost {
 		r.wipe(n)

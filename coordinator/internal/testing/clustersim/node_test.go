@@ -149,6 +149,8 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 		p.Coordinator, err = coordinator.Connect(hooks.With(context.Background(), env), cfg)
 	} else {
 		env.FileSystems = host.FileSystems{Log: n.stores, Store: n.stores}
+		stores := n.stores
+		env.OnArchive = func() { r.emptyStores(n.dir, stores) }
 		cfg := member.Config{
 			Dir: n.dir, Cluster: clusterName, NodeID: n.id, Peers: peers, Join: r.bootstrapped,
 			Groups: r.Groups, Replicas: r.Replicas, MaxTTL: r.maxTTL(), Epoch: r.epoch, Recover: r.recovery,

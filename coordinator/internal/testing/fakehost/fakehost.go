@@ -176,7 +176,7 @@ func (h *Host) Subscribe(group statemachine.GroupID, owner statemachine.Owner, s
 	}
 }
 
-// Propose implements protocol.Host.
+// Propose implements protocol.Replicas.
 func (h *Host) Propose(group statemachine.GroupID, data []byte, timeout time.Duration, done func(error)) {
 	h.Proposals.Add(1)
 	if h.lag.Load() > 0 {
@@ -245,9 +245,11 @@ func (h *Host) Accepting() error {
 }
 
 // Start implements protocol.Host.
-func (h *Host) Start(l protocol.Listener) error {
-	l.SetCluster(h.c.Config)
-	return nil
+func (h *Host) Start(func(error)) error { return nil }
+
+// Local implements protocol.Host.
+func (h *Host) Local() (protocol.Local, <-chan struct{}) {
+	return protocol.Local{Replicas: h, Cluster: h.c.Config}, nil
 }
 
 // Close implements protocol.Host.

@@ -1,0 +1,333 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/shortage"
+	"github.com/palisade-go/palisade/coordinator/internal/member/host/admission"
+	"github.com/palisade-go/palisade/coordinator/internal/member/leadership"
+	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
+	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// incarnation is one start of the data directory. It implements protocol.Replicas.
+type incarnation struct {
+	*replicas
+	*administrator
+
+	host     *Host
+	cfg      *Config
+	log      *slog.Logger
+	id       *datadir.Identity
+	store    *pebblestore.Store
+	shortage *shortage.Waiter
+
+	loops     *loops
+	gate      *admission.Gate
+	catalogs  *catalogStore
+	reporter  *reporter
+	publisher *publisher
+	leaders   *leaderMover
+
+	// Set by startRaft, once the node has the catalog of a running cluster.
+	raft  *raftHandle
+	relay atomic.Pointer[relay.Server]
+
+	discarded chan struct{} // notified by discard
+	close     func() error  // calls release once
+}
+
+// newIncarnation opens the state store of id. It starts nothing.
+func (h *Host) newIncarnation(id *datadir.Identity) (*incarnation, error) {
+	cfg := h.cfg
+	if id.Archive != "" {
+		h.log.Warn("archived the previous data; continuing with an empty data directory", "archive", id.Archive, "cause", id.State().Discarded)
+		cfg.Env.OnArchive()
+	}
+	if err := cfg.checkState(id.State()); err != nil {
+		return nil, err
+	}
+	options := pebblestore.Options{FS: h.shortage.PebbleFS(cfg.fileSystems().Store), Logger: cfg.Logger}
+	store, err := pebblestore.Open(filepath.Join(cfg.Dir, datadir.MachinesDir), options)
+	if err != nil {
+		return nil, err
+	}
+	in := &incarnation{host: h, cfg: cfg, log: h.log, id: id, store: store, shortage: h.shortage, discarded: make(chan struct{}, 1)}
+	in.close = sync.OnceValue(in.release)
+	in.createParts()
+	return in, nil
+}
+
+// createParts creates the parts of in, each after those that it uses. It starts nothing.
+func (in *incarnation) createParts() {
+	cfg := in.cfg
+	in.loops = newLoops(in.host.ctx, in.id, cfg.ElectionTimeout)
+	changed := &in.loops.changed
+	in.raft = newRaftHandle(cfg.Env.Clock)
+	in.reporter = &reporter{cfg: cfg, id: in.id, raft: in.raft, changed: changed, progress: map[statemachine.GroupID]catalog.ReplicaReport{}}
+	inbox := &catalogInbox{cfg: cfg, id: in.id, changed: changed}
+	in.gate = admission.New(admission.Config{
+		Identity:         in.id,
+		Addresses:        cfg.Peers,
+		Endpoint:         cfg.Endpoint,
+		RetryInterval:    cfg.ElectionTimeout / redialsPerElection,
+		ExchangeInterval: exchangeInterval,
+		OnCatalog:        inbox.offer,
+		OnChange:         changed.Broadcast,
+		OnDown:           func(node statemachine.NodeID, closed time.Time) { in.raft.node().SetPeerDown(node, closed) },
+		OnRejected: func(r *transport.RejectedError) {
+			in.fail(fmt.Errorf("%w: %w", protocol.ErrRolledBack, cfg.WrapRejection(r)))
+		},
+		Explain: cfg.WrapRejection,
+		Logger:  in.log,
+	}, in.reporter.report())
+	in.publisher = &publisher{cfg: cfg, id: in.id, gate: in.gate, reporter: in.reporter, server: &in.relay, changed: &in.host.changed}
+	in.catalogs = &catalogStore{
+		cfg: cfg, log: in.log, id: in.id, inbox: inbox, gate: in.gate, raft: in.raft,
+		changed: changed, publish: in.publisher.publish, fail: in.fail, stopSoleVoter: in.stopSoleVoter,
+	}
+	in.replicas = &replicas{id: in.id, raft: in.raft, stopped: in.loops.ctx.Done()}
+	in.administrator = &administrator{cfg: cfg, log: in.log, id: in.id, gate: in.gate, raft: in.raft, catalogs: in.catalogs}
+	in.leaders = &leaderMover{
+		log: in.log, id: in.id, gate: in.gate, raft: in.raft, loops: in.loops,
+		planner:      leadership.New(leadership.Config{Node: cfg.Node, ElectionTimeout: cfg.ElectionTimeout, Balance: !cfg.Env.DisableLeaderBalancing}),
+		transferring: map[statemachine.GroupID]bool{},
+	}
+}
+
+// start starts the loops. If the node needs no peer to obtain a catalog, start also starts the
+// replicas, so that it can return their errors.
+func (in *incarnation) start() error {
+	if err := in.catalogs.update(in.loops.ctx); err != nil {
+		return err
+	}
+	if c := in.id.State().Catalog; c.Bootstrapped() {
+		err := in.startRaft(c)
+		if errors.Is(err, protocol.ErrRolledBack) {
+			in.fail(err)
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+	}
+	in.loops.startRetrying(in.catalogs.step)
+	in.loops.start(in.replicaLoop())
+	in.loops.start(func(context.Context) time.Duration {
+		in.publisher.publish()
+		return untilChange
+	})
+	return nil
+}
+
+// startRaft starts the replicas, the server for clients and the membership loops.
+func (in *incarnation) startRaft(c *catalog.Catalog) error {
+	in.log.Info("starting replicas", "cluster_id", c.ID.String(), "epoch", c.Epoch, "members", len(c.Members), "groups", len(c.Groups), "recovery_wait", c.Wait)
+	// A joining node need not repeat the bootstrap settings. Do not warn it if it has left Groups
+	// at the default of 1.
+	if b := in.cfg.Bootstrap; (!in.cfg.Join || b.Groups > 1) && (b.Groups != len(c.Groups) || b.Replicas != c.Replicas || b.MaxTTL != c.MaxTTL) {
+		in.log.Warn("Groups, Replicas and MaxTTL are fixed at bootstrap; using the cluster's values", "groups", len(c.Groups), "replicas", c.Replicas, "max_ttl", c.MaxTTL)
+	}
+	in.relay.Store(relay.NewServer(in, in.publisher.describe(c), in.cfg.ClientLimits, in.log))
+	in.publisher.publish()
+	// raftnode.Open also uses files outside the file systems that in.shortage wraps, so a
+	// shortage can still make it fail. Repeat the whole call in that case.
+	node, err := shortage.Retry(in.shortage, func() (*raftnode.Node, error) { return raftnode.Open(in.nodeConfig(c)) })
+	if err != nil {
+		return err
+	}
+	in.raft.set(node)
+	in.loops.startRetrying(in.administrator.plan)
+	for i := range c.Groups {
+		r := &reconciler{
+			group: statemachine.GroupID(i + 1),
+			cfg:   in.cfg, log: in.log, id: in.id, gate: in.gate, node: node, reporter: in.reporter, changed: &in.loops.changed,
+		}
+		in.loops.startRetrying(r.step)
+	}
+	in.loops.start(in.leaders.step)
+	return in.recordStarted(c)
+}
+
+func (in *incarnation) nodeConfig(c *catalog.Catalog) raftnode.Config {
+	cfg := in.cfg
+	s := in.id.State()
+	return raftnode.Config{
+		Node:            cfg.Node,
+		Catalog:         c,
+		Directory:       s.Directory,
+		Started:         s.Started,
+		MachineVersion:  cfg.Env.MachineVersion,
+		Dir:             filepath.Join(in.id.Dir, datadir.RaftDir),
+		Resolve:         in.gate.Resolve,
+		Address:         cfg.Peers[cfg.Node],
+		Unreachable:     in.gate.Unreachable,
+		DetectSlow:      !cfg.Env.DisableLeaderBalancing,
+		PeerSlow:        in.gate.Slow,
+		Network:         in.gate,
+		Intercept:       cfg.Env.InterceptRaft,
+		Store:           in.store,
+		ElectionTimeout: cfg.ElectionTimeout,
+		Logger:          cfg.Logger,
+		OnChange:        in.loops.changed.Broadcast,
+		OnRollback:      in.fail,
+		Clock:           cfg.Env.Clock,
+		SnapshotEntries: cfg.Env.SnapshotEntries,
+		Gauge:           cfg.Env.Gauge,
+		OnApply:         cfg.Env.OnApply,
+		OnLogWrite:      cfg.Env.OnLogWrite,
+		LogFS:           in.shortage.PebbleFS(cfg.fileSystems().Log),
+		FS:              raftnode.WaitingFS(cfg.fileSystems().Engine, in.shortage),
+	}
+}
+
+// replicaLoop returns a step that starts and deletes replicas as the catalog changes.
+func (in *incarnation) replicaLoop() func(context.Context) time.Duration {
+	var applied *catalog.Catalog
+	return func(context.Context) time.Duration {
+		c := in.id.State().Catalog
+		if c.Bootstrapped() && c != applied {
+			applied = c
+			if err := in.updateReplicas(c); err != nil {
+				in.fail(err)
+			}
+		}
+		return untilChange
+	}
+}
+
+// updateReplicas makes the local replicas match c. It starts Raft if start could not, because
+// the node had no catalog of a running cluster then.
+func (in *incarnation) updateReplicas(c *catalog.Catalog) error {
+	if err := in.cfg.checkMachineVersion(c); err != nil {
+		return err
+	}
+	if in.raft.node() == nil {
+		return in.startRaft(c)
+	}
+	if err := in.raft.node().Update(c); err != nil {
+		return err
+	}
+	return in.recordStarted(c)
+}
+
+// recordStarted stores in datadir.State.Started that the local replicas in c have a log, so
+// that a later start can detect the loss of one. The caller has just started those replicas.
+// reporter.report omits a replica until this record covers it, and admission.Gate drops all
+// Raft frames until the first record.
+func (in *incarnation) recordStarted(c *catalog.Catalog) error {
+	defer in.loops.changed.Broadcast()
+	change := func(s *datadir.State) bool {
+		before := s.Started
+		for _, g := range c.Groups {
+			if r, ok := g.In(s.Directory); ok {
+				s.Started = max(s.Started, r.ID.Version()+1)
+			}
+		}
+		return s.Started > before
+	}
+	return in.shortage.Do(func() error { return in.id.Update(change) }) // each attempt writes a new file
+}
+
+// local implements Host.Local.
+func (in *incarnation) local() protocol.Local {
+	cluster := in.publisher.cluster.Load()
+	if cluster == nil {
+		return protocol.Local{}
+	}
+	return protocol.Local{Replicas: in, Done: in.loops.ctx.Done(), Cluster: *cluster}
+}
+
+// health implements Host.Health.
+func (in *incarnation) health() protocol.Health {
+	free, _ := in.raft.node().DiskSpace() // Accepting reports the error
+	err := in.catalogs.memberErr(in.id.State())
+	health := protocol.Health{Incarnation: in.id.Incarnation, DiskFreeBytes: free, Slow: in.raft.node().Slow(), Admitted: err == nil, MemberErr: err, Peers: in.gate.Peers()}
+	if server := in.relay.Load(); server != nil {
+		health.Clients = server.Clients()
+	}
+	return health
+}
+
+// fail stops the replicas after an error that they cannot continue from.
+func (in *incarnation) fail(err error) {
+	switch {
+	case in.loops.ctx.Err() != nil:
+		// The incarnation is already stopping.
+	case errors.Is(err, protocol.ErrRolledBack):
+		in.log.Warn("discarding the data directory", "cause", err)
+		in.discard(func(s *datadir.State) { s.Discard = datadir.RolledBack })
+	default:
+		in.host.fail(err)
+	}
+}
+
+// discard stops the replicas, and has the Host continue with an empty directory. mark must change
+// the state so that datadir.Open archives the data.
+//
+// The mark is stored first, because the process may crash at any moment. Suppose that a peer has
+// exposed the directory as an old copy, and is down when this node restarts. Without the mark, the
+// node would vote with a log that lacks entries that it has acknowledged.
+func (in *incarnation) discard(mark func(*datadir.State)) {
+	in.disconnect()
+	if err := in.mark(mark); err != nil {
+		in.host.fail(err)
+		return
+	}
+	wait.Notify(in.discarded)
+}
+
+func (in *incarnation) mark(mark func(*datadir.State)) error {
+	return in.id.Update(func(s *datadir.State) bool {
+		mark(s)
+		return true
+	})
+}
+
+// stopSoleVoter is like fail for an old copy that has been running as a cluster of its own. The
+// process has taken locks there, which the real cluster knows nothing of, so it must restart.
+func (in *incarnation) stopSoleVoter(cause error) {
+	in.disconnect()
+	err := in.mark(func(s *datadir.State) { s.Discard = datadir.RolledBack })
+	in.host.fail(errors.Join(fmt.Errorf("%w; restart this process, which discards the data", cause), err))
+}
+
+// disconnect permanently stops the traffic of the replicas. It does not block.
+func (in *incarnation) disconnect() {
+	in.loops.cancel()
+	if server := in.relay.Load(); server != nil {
+		server.Stop()
+	}
+	in.gate.Stop()
+}
+
+// release stops the replicas and closes their stores. It leaves the identity open.
+func (in *incarnation) release() (err error) {
+	in.loops.cancel()
+	if in.raft.node() == nil {
+		in.loops.running.Wait() // replicaLoop may be in startRaft, whose node must be closed below
+	}
+	if server := in.relay.Load(); server != nil {
+		server.Stop()
+	}
+	if node := in.raft.node(); node != nil {
+		err = node.Close()
+	}
+	in.loops.running.Wait()
+	in.gate.Close()
+	return errors.Join(err, in.store.Close())
+}
