@@ -218,6 +218,7 @@ func clusterInfo(name string, s catalog.Status, stale bool) topology.Cluster {
 		Replicas:       s.Replicas,
 		MaxTTL:         s.MaxTTL,
 		MachineVersion: uint64(s.MachineVersion),
+		Warnings:       s.Warnings,
 	}
 	for _, m := range s.Members {
 		info.Members = append(info.Members, topology.Member{

@@ -71,6 +71,7 @@ type membershipView struct {
 	Members   []memberView       `json:"members"`
 	Steps     int                `json:"pending_steps"` // including those not listed
 	Pending   []stepView         `json:"pending"`       // blocked steps first
+	Warnings  []string           `json:"warnings,omitempty"`
 }
 
 type memberView struct {
@@ -386,7 +387,7 @@ func (v *overview) setMembership(s coordinator.Status, done bool) {
 	if len(info.Members) == 0 {
 		return
 	}
-	view := &membershipView{ClusterID: info.ID, Epoch: info.Epoch, Steps: len(info.Pending), Pending: []stepView{}}
+	view := &membershipView{ClusterID: info.ID, Epoch: info.Epoch, Steps: len(info.Pending), Pending: []stepView{}, Warnings: info.Warnings}
 	for _, m := range info.Members {
 		shown := m.ID == s.NodeID && s.Member.Err != nil // by setStatus
 		if m.Problem != "" && !shown && !done {

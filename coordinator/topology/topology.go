@@ -59,6 +59,10 @@ type Cluster struct {
 	Members []Member // sorted by ID
 	Groups  []Group  // sorted by group
 	Pending []PendingStep
+
+	// Warnings lists conditions that do not affect the cluster now, but would make a later failure
+	// worse. Each is one line of text that says what to do. The wording may change.
+	Warnings []string
 }
 
 // MemberState is the stage of a member's life cycle. It does not reflect whether the

@@ -309,3 +309,13 @@ func TestStatus_ShowsLag(t *testing.T) {
 	require.Regexp(t, `catching up +2 +1 +70\nstalled +3 +1 +9\n`, out.String())
 	require.Equal(t, []lagView{{2, 70, false}, {3, 9, true}}, newClusterView(info).Groups[0].Lags)
 }
+
+func TestStatus_ShowsWarnings(t *testing.T) {
+	info := topology.Cluster{Warnings: []string{"first", "second"}}
+	var out strings.Builder
+	writer := tabwriter.NewWriter(&out, 0, 0, 1, ' ', 0)
+	statusTable(table{writer}, info)
+	require.NoError(t, writer.Flush())
+	require.Regexp(t, `Health: +healthy\nWarning: +first\nWarning: +second\n`, out.String())
+	require.Equal(t, info.Warnings, newClusterView(info).Warnings)
+}

@@ -25,6 +25,7 @@ type clusterView struct {
 	Members        []memberView       `json:"members"`
 	Groups         []groupView        `json:"groups"`
 	Pending        []stepView         `json:"pending"`
+	Warnings       []string           `json:"warnings"`
 }
 
 type memberView struct {
@@ -64,7 +65,7 @@ func newClusterView(info topology.Cluster) clusterView {
 	v := clusterView{
 		Name: info.Name, ID: info.ID, Epoch: info.Epoch, Health: healthNames[code], Reason: reason, Stale: info.Stale,
 		Version: info.Version, Replicas: info.Replicas, MaxTTL: info.MaxTTL.Seconds(), MachineVersion: info.MachineVersion,
-		Pending: []stepView{},
+		Pending: []stepView{}, Warnings: append([]string{}, info.Warnings...),
 	}
 	for _, m := range info.Members {
 		v.Members = append(v.Members, memberView(m))
@@ -120,7 +121,8 @@ func (c *cli) statusCommand() *cobra.Command {
 		Use:   "status",
 		Short: "Show the cluster's health, members, groups and pending changes",
 		Long: `Show the cluster's ID, epoch, health, members, groups and pending changes.
-Without a quorum, it shows one member's view, which may be stale.
+Without a quorum, it shows one member's view, which may be stale. Warnings do not
+change the exit code.
 
 Exit codes:
   0  healthy
@@ -168,6 +170,9 @@ func statusTable(t table, info topology.Cluster) {
 	t.row("Machine version:", info.MachineVersion)
 	code, reason := health(info)
 	t.row("Health:", strings.TrimSuffix(healthNames[code]+": "+reason, ": "))
+	for _, warning := range info.Warnings {
+		t.row("Warning:", warning)
+	}
 	memberTable(t, info)
 	t.row()
 	t.row("GROUP", "LEADER", "VOTERS", "LEARNERS", "RUNNING")

@@ -42,6 +42,7 @@ type Status struct {
 	Members        []MemberStatus       `cbor:"5,keyasint,omitzero"`
 	Groups         []GroupStatus        `cbor:"6,keyasint,omitzero"`
 	Pending        []Pending            `cbor:"7,keyasint,omitzero"`
+	Warnings       []string             `cbor:"33,keyasint,omitzero"`
 }
 
 // MemberStatus describes a member.
@@ -91,6 +92,7 @@ func (c *Catalog) Status(reports Reports, elapsed time.Duration) Status {
 			m.ID, m.Address, c.state(m), problem, hosted[m.ID], led[m.ID], reports[m.ID].MachineVersion,
 		})
 	}
+	s.Warnings = c.warnings(reports)
 	s.Pending = c.pending(reports, elapsed)
 	if len(s.Pending) == 0 {
 		s.Pending = c.Plan(reports, elapsed).pending(reports, elapsed) // moves that are about to start
