@@ -17,6 +17,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/coordinator/recovery"
 	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/internal/tlstest"
@@ -251,11 +252,6 @@ func TestClient_ClusterChanged(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, n := clientRole.setup(t, 1)
 		co, ctx := n.Coordinator(), harness.Context(t)
-		rebuild := func(epoch uint64, groups int) {
-			c.Node(1).Kill()
-			c.Node(1).Wipe()
-			c.Node(1).Restart(func(cfg *member.Config) { cfg.Epoch, cfg.Groups, cfg.MaxTTL = epoch, groups, harness.TTL })
-		}
 		set, err := co.AcquireAll(ctx, []string{"a", "b", "c"}, coordinator.WithRequestID("set"))
 		require.NoError(t, err)
 		released := n.Acquire(t, "d")
@@ -265,7 +261,8 @@ func TestClient_ClusterChanged(t *testing.T) {
 			n.WaitQueueLen(t, key, 1)
 		}
 
-		rebuild(0, 1)
+		c.Node(1).Wipe()
+		c.Node(1).Restart(func(cfg *member.Config) { cfg.Groups, cfg.MaxTTL = 1, harness.TTL })
 		c.WaitFor(t, func() bool { return errors.Is(co.Ready(), coordinator.ErrClusterChanged) })
 		require.ErrorIs(t, co.Ready(), coordinator.ErrUnavailable)
 		require.ErrorContains(t, co.Ready(), "fencing tokens could repeat")
@@ -274,7 +271,7 @@ func TestClient_ClusterChanged(t *testing.T) {
 		ready := harness.Go(func() error { return co.WaitReady(ctx) })
 		harness.Receive(t, released.Done())
 
-		rebuild(1, 3)
+		harness.Recover(t, co, recovery.Options{Groups: 3, HoldersStopped: true})
 		for _, w := range waiting {
 			require.EqualValues(t, 1, w.Lease().Token().Epoch())
 			require.ErrorIs(t, set.Err(), coordinator.ErrClusterChanged)

@@ -35,6 +35,7 @@ type Coordinator struct {
 	logger   *slog.Logger        // identifies the process; never blocks
 	host     protocol.Host       // nil on a client
 	endpoint *transport.Endpoint // nil on a member without a network
+	seeds    []string            // nil on a member
 	current  atomic.Pointer[clusterView]
 	counters counters
 	events   *dispatcher
@@ -107,6 +108,7 @@ func (c *Coordinator) closeEndpoint() {
 // start fails, it closes host, with the same time limit as Close.
 func (c *Coordinator) start(host protocol.Host, seeds []string) error {
 	c.host = host
+	c.seeds = seeds
 	v := c.newView()
 	v.router = router.New(router.Config{
 		Process:  c.process,

@@ -61,7 +61,7 @@
 //
 // [Coordinator.AddMember], [Coordinator.ReplaceMember] and [Coordinator.RemoveMember]
 // change the cluster while it serves locks. With member.Config.Replicas, each group is stored
-// on only some members, so more members add capacity. member.Recovery replaces a cluster
+// on only some members, so more members add capacity. Package recovery replaces a cluster
 // that has permanently lost a quorum. [Coordinator.Cluster] describes the members and groups,
 // with the types of package [github.com/palisade-go/palisade/coordinator/topology].
 //

@@ -57,7 +57,7 @@ var (
 	ErrNotFound = errors.New("not found")
 
 	// ErrTokensExhausted means that the key's group has issued the last fencing
-	// token of its epoch. The condition is permanent; see member.Config.Epoch.
+	// token of its epoch. The condition is permanent; see package recovery.
 	ErrTokensExhausted = token.ErrExhausted
 
 	// ErrInvalid means that an argument is invalid. The call had no effect.
@@ -291,7 +291,7 @@ func rejectionError(e session.Rejected) error {
 				ErrModeMismatch, truncate(m.Key), accessOf(m.InUse), accessOf(m.Requested))
 		}
 	case statemachine.RejectedExhausted:
-		return fmt.Errorf("%w: raise Config.Epoch with Config.Recover", ErrTokensExhausted)
+		return fmt.Errorf("%w: raise the epoch with `palisadectl recover --epoch`", ErrTokensExhausted)
 	}
 	// The request passed local validation, so the group applies different rules.
 	return fmt.Errorf("%w: rejected by the group (code %d): check that all processes run the same version", ErrInvalid, e.Reason)

@@ -94,8 +94,6 @@ var mismatchedConfigs = []openCase{
 	}, "node", "1", "2"),
 	mismatchCase("Cluster", func(c *member.Config) { c.Cluster = "reports" },
 		"cluster", "billing", "reports"),
-	mismatchCase("Epoch", func(c *member.Config) { c.Epoch = 7 },
-		"epoch", "0", "7", "Recover.From"),
 	mismatchCase("multiple fields", func(c *member.Config) { c.Cluster, c.NodeID = "reports", 2 },
 		"cluster: ", "node: "),
 	{name: "no Peers", wantErr: coordinator.ErrInvalid, wantText: []string{"the cluster has 3 members"}, opensStores: true, prepare: func(_ *testing.T, args *openArgs) func() {

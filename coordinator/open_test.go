@@ -349,19 +349,14 @@ var invalidMemberConfigs = []openCase{
 	invalidConfig("unaligned ElectionTimeout", func(c *member.Config) { c.ElectionTimeout = 1001 * time.Millisecond }, "ElectionTimeout is 1.001s"),
 	invalidConfig("negative ElectionTimeout", func(c *member.Config) { c.ElectionTimeout = -time.Second }, "ElectionTimeout is -1s"),
 	invalidConfig("overflowing ElectionTimeout", func(c *member.Config) { c.ElectionTimeout = math.MaxInt64 }, "ElectionTimeout is 2562047h"),
-	invalidConfig("Epoch too high", func(c *member.Config) { c.Epoch = 1024 }, "Epoch is 1024: must be at most 1023"),
 	invalidConfig("negative ClientLimits", func(c *member.Config) { c.ClientLimits.MaxBytes = -1 }, "ClientLimits", "MaxBytes:-1"),
 	invalidConfig("negative Groups", func(c *member.Config) { c.Groups = -1 }, "Groups is -1: must be 1 to 256"),
 	invalidConfig("too many Groups", func(c *member.Config) { c.Groups = 257 }, "Groups is 257"),
-	invalidConfig("short TTL", func(c *member.Config) { c.TTL = 400*time.Millisecond - 1 }, "TTL is 399.999999ms: must be 400ms (4 election timeouts) to 10m0s"),
+	invalidConfig("short TTL", func(c *member.Config) { c.TTL = 400*time.Millisecond - 1 }, "TTL is 399.999999ms: must be 400ms (4 election timeouts) to 1m0s"),
 	invalidConfig("negative TTL", func(c *member.Config) { c.TTL = -1 }, "TTL is -1ns"),
-	invalidConfig("long TTL", func(c *member.Config) { c.TTL = member.DefaultMaxTTL + 1 }, "TTL is 10m0.000000001s", "Config.MaxTTL"),
+	invalidConfig("long TTL", func(c *member.Config) { c.TTL = member.DefaultMaxTTL + 1 }, "TTL is 1m0.000000001s", "Config.MaxTTL"),
 	invalidConfig("long MaxTTL", func(c *member.Config) { c.MaxTTL = 24*time.Hour + 1 }, "MaxTTL is 24h0m0.000000001s"),
 	invalidConfig("even Replicas", func(c *member.Config) { c.Replicas = 4 }, "Replicas is 4"),
-	invalidConfig("invalid Recover", func(c *member.Config) {
-		c.Join, c.Recover = true, &member.Recovery{Wait: -1}
-		delete(c.Peers, 3)
-	}, "Join and Recover", "Recover.From is missing", "Recover.Wait is -1ns", "Epoch is 0", "Peers has 2 members"),
 	invalidConfig("MaxKeys too high", func(c *member.Config) { c.Limits.MaxKeys = 129 }, "Limits.MaxKeys is 129: must be 1 to 128"),
 	invalidConfig("negative MaxWaiters", func(c *member.Config) { c.Limits.MaxWaiters = -1 }, "Limits.MaxWaiters is -1"),
 	invalidConfig("negative MaxRequests", func(c *member.Config) { c.Limits.MaxRequests = -1 }, "Limits.MaxRequests is -1"),
@@ -374,7 +369,7 @@ var invalidMemberConfigs = []openCase{
 	invalidConfig("TLS files not PEM", func(c *member.Config) {
 		c.TLS = transport.TLS{CAFile: "config.go", CertFile: "config.go", KeyFile: "config.go"}
 	}, "CAFile", "PEM"),
-	invalidConfig("multiple errors", func(c *member.Config) { c.Dir, c.Groups, c.Epoch = "", 999, 9999 }, "Dir is missing", "Groups is 999", "Epoch is 9999"),
+	invalidConfig("multiple errors", func(c *member.Config) { c.Dir, c.Groups, c.Replicas = "", 999, 9999 }, "Dir is missing", "Groups is 999", "Replicas is 9999"),
 }
 
 var invalidSingleNodeConfigs = []openCase{

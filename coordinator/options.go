@@ -98,7 +98,7 @@ func WithPermits(n, capacity int) AcquireOption {
 //
 // d must be positive, at most 24 hours, and no longer than any max hold. The group waits
 // 1.05 × d to allow for clock drift. Restarting the members adds their downtime, and can
-// repeat up to about one minute of the hold. member.Config.Recover discards minimum holds.
+// repeat up to about one minute of the hold. A recovery discards minimum holds.
 //
 // During the hold, a shared lease blocks only writers, and a semaphore lease occupies only
 // its own permits. If the keys are in several groups, each group measures d from its own

@@ -113,8 +113,13 @@ func (e *StaleError) Error() string {
 	if e.Given == e.Highest {
 		return fmt.Sprintf("%v: resource %s rejected token %s: already used", ErrStale, clip(e.Resource), e.Given)
 	}
-	return fmt.Sprintf("%v: resource %s rejected token %s: highest accepted is %s",
+	text := fmt.Sprintf("%v: resource %s rejected token %s: highest accepted is %s",
 		ErrStale, clip(e.Resource), e.Given, e.Highest)
+	if epoch := e.Highest.Epoch(); epoch > e.Given.Epoch() && epoch < MaxEpoch {
+		text += fmt.Sprintf(", from a later epoch; if new leases are rejected too, "+
+			"the cluster was rebuilt after a recovery: run `palisadectl recover --epoch %d`", epoch+1)
+	}
+	return text
 }
 
 // Unwrap returns [ErrStale].

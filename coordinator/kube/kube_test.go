@@ -104,18 +104,15 @@ func TestApplyEnv(t *testing.T) {
 		}
 		return ApplyEnv(&cfg)
 	}
-	require.NoError(t, apply("JOIN=true", "GROUPS=", "RECOVER_FROM="))
-	require.ErrorContains(t, apply("JOIN=false", "RECOVER_LOST=2, 3"), "PALISADE_RECOVER_FROM is missing")
+	require.NoError(t, apply("JOIN=true", "GROUPS="))
 	require.Equal(t, member.Config{Groups: 4, Join: true}, cfg)
 
-	require.NoError(t, apply("GROUPS=12", "REPLICAS=3", "MAX_TTL=1m", "EPOCH=2",
-		"RECOVER_FROM=00000000000000ab", "RECOVER_WAIT=1s", "RECOVER_HOLDERS_STOPPED=true"))
-	require.Equal(t, member.Config{
-		Groups: 12, Replicas: 3, MaxTTL: time.Minute, Epoch: 2,
-		Recover: &member.Recovery{From: 0xab, Lost: []coordinator.NodeID{2, 3}, Wait: time.Second, HoldersStopped: true},
-	}, cfg)
+	require.NoError(t, apply("JOIN=false", "GROUPS=12", "REPLICAS=3", "MAX_TTL=1m"))
+	want := member.Config{Groups: 12, Replicas: 3, MaxTTL: time.Minute}
+	require.Equal(t, want, cfg)
 
-	err := apply("JOIN=yes", "RECOVER_FROM=ab", "RECOVER_LOST=0,1")
+	err := apply("JOIN=yes", "GROUPS=2", "MAX_TTL=1")
 	require.ErrorIs(t, err, coordinator.ErrInvalid)
-	require.Regexp(t, `PALISADE_JOIN.*\nPALISADE_RECOVER_FROM.*\nPALISADE_RECOVER_LOST`, err.Error())
+	require.Regexp(t, `PALISADE_JOIN.*\nPALISADE_MAX_TTL`, err.Error())
+	require.Equal(t, want, cfg)
 }

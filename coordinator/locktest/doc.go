@@ -42,7 +42,7 @@
 //	err = admin.WaitReconciled(ctx)
 //
 // A removed member keeps running until the test stops it, and can restart only
-// after Wipe. To test a recovery, set Config.Recover through [Node.Restart].
+// after Wipe. To test a recovery, pass a node's coordinator to package recovery.
 //
 // # Faults
 //

@@ -15,15 +15,13 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
-	"github.com/palisade-go/palisade/coordinator/topology"
-	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
 )
 
 // Defaults for [Config] and [ClientLimits].
 const (
 	DefaultGroups                    = 1
-	DefaultMaxTTL                    = 10 * time.Minute
+	DefaultMaxTTL                    = time.Minute
 	DefaultElectionTimeout           = protocol.DefaultElectionTimeout // 1 second
 	DefaultSingleNodeElectionTimeout = 100 * time.Millisecond
 
@@ -36,9 +34,10 @@ const (
 // also needs Cluster, NodeID, Peers and TLS. For other fields, the zero value
 // selects the default.
 //
-// Groups, Replicas, MaxTTL, Epoch, Recover and the IDs in Peers form the bootstrap
+// Groups, Replicas, MaxTTL and the IDs in Peers form the bootstrap
 // config, which must be the same on all members of a new cluster. Afterwards, members
-// use the values that the cluster has stored.
+// use the values that the cluster has stored. Only a recovery changes the first three;
+// see package recovery.
 type Config struct {
 	// Dir is the data directory, which must be on a persistent local disk. Open
 	// creates it if necessary and locks it. Open resolves a relative path once, so
@@ -90,19 +89,11 @@ type Config struct {
 	// carries only part of the load. The default, 0, uses every member, up to 7.
 	Replicas int
 
-	// MaxTTL is the longest TTL that any process may request, up to 24 hours. A recovery
-	// waits about this long, plus up to a minute, before it grants locks. The default is
-	// 10 minutes. If it is below coordinator.DefaultTTL, also set TTL on all members and clients.
+	// MaxTTL is the longest TTL that any process may request, up to 24 hours. Leases are
+	// renewed, so it does not limit how long a lock is held. A recovery waits about this long,
+	// plus up to a minute, before it grants locks. The default is 1 minute.
+	// If it is below coordinator.DefaultTTL, also set TTL on all members and clients.
 	MaxTTL time.Duration
-
-	// Epoch sets the high bits of every fencing token, from 0 to 1023. Raise it only
-	// together with Recover. A node joins only a cluster whose epoch is at least this
-	// value; Status.Epoch has the value in use.
-	Epoch uint64
-
-	// Recover replaces a cluster that has permanently lost a quorum. It cannot be combined
-	// with Join.
-	Recover *Recovery
 
 	// TTL is the time to live of leases acquired without WithTTL, from
 	// 4 × ElectionTimeout to MaxTTL. The default is 15 seconds.
@@ -135,35 +126,6 @@ type Config struct {
 	// Observers receive events about requests, leases and groups. Packages logs,
 	// metrics, tracing and dashboard provide implementations.
 	Observers []coordinator.Observer
-}
-
-// Recovery replaces a cluster with a new one whose fencing tokens are higher. Use it
-// after a permanent loss of quorum, or to change Groups, Replicas or MaxTTL. All leases
-// and queue positions are lost. See docs/operations.md for the procedure.
-//
-// Start every member of the new cluster with the same Recovery and with an Epoch above
-// any used before. Each survivor permanently leaves the old cluster in Open. Once the
-// new cluster exists, the setting has no further effect.
-type Recovery struct {
-	// From is the ID of the old cluster.
-	From topology.ClusterID
-
-	// Lost lists the old members whose data directories are lost or unused, including
-	// those that restart with the same ID and an empty directory. They must never run with
-	// the old directories again. Palisade cannot check this: if a majority of the old
-	// cluster keeps running, a key can have two holders, and only fencing protects the resource.
-	Lost []coordinator.NodeID
-
-	// Wait is how long the new cluster waits for old leases to expire before it grants locks.
-	// The default and minimum is 1.05 × (MaxTTL + min(MaxTTL, 1 minute)) of the old cluster,
-	// which allows for lock-delays and clock drift.
-	// If no member survives, Config.MaxTTL is used instead; set Wait if the old
-	// value was higher.
-	Wait time.Duration
-
-	// HoldersStopped declares that no process still relies on a lease from the old cluster.
-	// The default and minimum of Wait are then zero.
-	HoldersStopped bool
 }
 
 // ClientLimits protects members from their clients. Use the same values on all
@@ -261,9 +223,6 @@ func (c Config) validate() problems {
 }
 
 func (c Config) validateBootstrap(p *problems) {
-	if c.Epoch > token.MaxEpoch {
-		p.addf("Epoch is %d: must be at most %d", c.Epoch, uint64(token.MaxEpoch))
-	}
 	if c.Groups < 1 || c.Groups > protocol.MaxGroups {
 		p.addf("Groups is %d: must be 1 to %d", c.Groups, protocol.MaxGroups)
 	}
@@ -273,39 +232,15 @@ func (c Config) validateBootstrap(p *problems) {
 	if c.MaxTTL < 0 || c.MaxTTL > protocol.MaxTTL {
 		p.addf("MaxTTL is %v: must be positive and at most %v", c.MaxTTL, protocol.MaxTTL)
 	}
-	r := c.Recover
-	if r == nil {
-		return
-	}
-	if c.Join {
-		p.addf("Join and Recover are both set: clear Join until the recovery has finished")
-	}
-	if r.From == 0 {
-		p.addf("Recover.From is missing: use the cluster ID from `palisadectl status` or from a member's log")
-	}
-	if r.Wait < 0 {
-		p.addf("Recover.Wait is %v: must not be negative", r.Wait)
-	}
-	if c.Epoch == 0 {
-		p.addf("Epoch is 0: a recovery needs a higher epoch than any used before")
-	}
-	if len(c.Peers) == 2 {
-		p.addf("Peers has 2 members: a recovered cluster needs 1 or at least 3")
-	}
 }
 
 // bootstrap returns the bootstrap config in canonical form.
 func (c Config) bootstrap() catalog.Bootstrap {
-	b := catalog.Bootstrap{
-		Settings: catalog.Settings{Epoch: c.Epoch, Replicas: c.Replicas, MaxTTL: c.MaxTTL},
+	return catalog.Bootstrap{
+		Settings: catalog.Settings{Replicas: c.Replicas, MaxTTL: c.MaxTTL},
 		Members:  sortedIDs(maps.Keys(c.Peers)),
 		Groups:   c.Groups,
 	}
-	if r := c.Recover; r != nil {
-		lost := sortedIDs(slices.Values(r.Lost))
-		b.Recover = catalog.Recovery{From: catalog.ClusterID(r.From), Lost: lost, Wait: r.Wait, HoldersStopped: r.HoldersStopped}
-	}
-	return b
 }
 
 func (c Config) validatePeers(p *problems) {

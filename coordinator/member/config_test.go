@@ -27,9 +27,8 @@ func TestConfig_Defaults(t *testing.T) {
 	c := Config{Dir: "d", Cluster: "billing", NodeID: 2, Peers: threePeers(), TLS: transport.Insecure}.withDefaults()
 	require.Empty(t, c.validate())
 	require.Equal(t, time.Second, c.ElectionTimeout)
-	require.Equal(t, 10*time.Minute, c.MaxTTL)
+	require.Equal(t, time.Minute, c.MaxTTL)
 	require.Equal(t, 1, c.Groups)
-	require.Equal(t, uint64(0), c.Epoch)
 	require.Equal(t, ":7400", c.Listen)
 	require.Equal(t, ClientLimits{MaxConnections: 8192, MaxSessions: 4096, MaxBytes: 1 << 30}, c.ClientLimits)
 
@@ -41,8 +40,7 @@ func TestConfig_AcceptsBoundaryValues(t *testing.T) {
 	for _, c := range []Config{
 		{ElectionTimeout: 100 * time.Millisecond},
 		{ElectionTimeout: time.Minute, MaxTTL: 24 * time.Hour},
-		{Epoch: 1023, Groups: 256, Replicas: 7},
-		{Epoch: 1, Recover: &Recovery{From: 1}},
+		{Groups: 256, Replicas: 7},
 		{Groups: 1, Listen: "127.0.0.1:1"},
 		{Listen: ":1"},
 		{Listen: "[::1]:7400"},

@@ -9,6 +9,7 @@
 package member
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,7 +36,7 @@ import (
 //   - [coordinator.ErrDiskSpace]: less than [MinFreeDiskBytes] is free.
 //   - [ErrDirectoryInUse], [ErrDirectoryFormat], [ErrDirectoryCorrupt] or
 //     [*MismatchError]: the data directory cannot be used.
-//   - [coordinator.ErrRemoved] or [coordinator.ErrClusterChanged]: the data directory no longer belongs to
+//   - [coordinator.ErrRemoved]: the data directory no longer belongs to
 //     the cluster.
 //   - [transport.ErrAddressInUse]: the listen address is taken.
 func Open(ctx context.Context, cfg Config) (*coordinator.Coordinator, error) {
@@ -80,6 +81,7 @@ func (c Config) openHost(ctx context.Context, p bridge.Process) (bridge.Host, er
 		Bootstrap:       c.bootstrap(),
 		Join:            c.Join,
 		ElectionTimeout: c.ElectionTimeout,
+		TTL:             cmp.Or(c.TTL, coordinator.DefaultTTL),
 		Logger:          p.Logger,
 		Env:             p.Env,
 		WrapRejection:   p.WrapRejection,

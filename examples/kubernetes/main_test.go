@@ -143,7 +143,6 @@ func TestManifests_MatchProgram(t *testing.T) {
 
 	require.Equal(t, time.Minute, cfg.node.MaxTTL)
 	require.False(t, cfg.node.Join, "the first deployment must bootstrap")
-	require.Nil(t, cfg.node.Recover)
 	require.Equal(t, set("replicas"), len(cfg.node.Peers))
 	require.Equal(t, container("volumeMounts.0.mountPath"), filepath.Dir(cfg.node.Dir))
 	require.Equal(t, "/livez", container("startupProbe.httpGet.path"))

@@ -150,10 +150,10 @@ var libraryTerms = strings.NewReplacer(
 )
 
 func (c *cli) rootCommand() *cobra.Command {
-	root := parentCommand("palisadectl", "Administer a Palisade cluster", c.statusCommand(), c.memberCommand(), c.lockCommand(), c.runCommand(), c.certsCommand())
+	root := parentCommand("palisadectl", "Administer a Palisade cluster", c.statusCommand(), c.memberCommand(), c.recoverCommand(), c.lockCommand(), c.runCommand(), c.certsCommand())
 	root.Long = `Administer a Palisade cluster.
 
-palisadectl connects as a client. Membership changes and revocations need an admin
+palisadectl connects as a client. Membership changes, recoveries and revocations need an admin
 certificate.
 
 Each global flag defaults to an environment variable: PALISADECTL_ENDPOINTS for
@@ -165,7 +165,7 @@ Exit codes (run has its own):
   2      invalid usage
   3      cluster unreachable or without a quorum
   4      connection rejected, or admin certificate required
-  5      membership change or revocation refused
+  5      membership change, recovery or revocation refused
   6      cluster degraded (status)
   7      membership change committed, but not finished
   128+N  interrupted by signal N`

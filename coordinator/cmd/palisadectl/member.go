@@ -55,7 +55,7 @@ running, stop it only after the removal has finished. A removal cannot be cancel
 		Long: `Rebuild a member whose data directory is lost or damaged. Start the node, before
 or after this command, with the same ID, an empty data directory and Config.Join.
 If it returns with its old directory instead, the replacement is canceled.
-Without a quorum, follow "Lost quorum" in docs/operations.md instead.`,
+Without a quorum, use 'palisadectl recover' instead.`,
 		Example: "  palisadectl member replace 2",
 		Args:    exactArgs(1),
 	}))

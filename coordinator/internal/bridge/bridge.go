@@ -12,6 +12,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/recoveryrpc"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -60,7 +61,13 @@ type Host interface {
 	protocol.Host
 	// Controls returns the test controls. kill becomes Controls.Kill.
 	Controls(kill func() error) hooks.Controls
+	// RecoveryClient returns a client that knows this member and its peers.
+	RecoveryClient() recoveryrpc.Client
 }
+
+// RecoveryClientOf returns the means by which a *coordinator.Coordinator reaches the recovery
+// service of the nodes. It fails if the Coordinator is closed.
+var RecoveryClientOf func(coordinator any) (recoveryrpc.Client, error)
 
 // Time limits for the steps of Coordinator.Close, from which member.Config.MaxCloseDuration
 // is derived.

@@ -1,7 +1,6 @@
 package catalog
 
 import (
-	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
@@ -26,23 +25,8 @@ type Bootstrap struct {
 	Settings `cbor:"1,keyasint,omitzero"`
 	Members  []NodeID `cbor:"2,keyasint,omitzero"` // sorted
 	Groups   int      `cbor:"3,keyasint,omitzero"`
-	Recover  Recovery `cbor:"4,keyasint,omitzero"`
-}
-
-// Recovery mirrors member.Recovery. The zero value means no recovery.
-type Recovery struct {
-	From           ClusterID     `cbor:"1,keyasint,omitzero"`
-	Lost           []NodeID      `cbor:"2,keyasint,omitzero"` // sorted
-	Wait           time.Duration `cbor:"3,keyasint,omitzero"`
-	HoldersStopped bool          `cbor:"4,keyasint,omitzero"`
-}
-
-// Retired proves that a directory has permanently left an earlier cluster. A survivor, which is
-// a member of that cluster that still has its directory, records it when datadir.Open archives
-// its data for a recovery. It then includes it in its reports.
-type Retired struct {
-	Directory DirectoryID `cbor:"1,keyasint,omitzero"`
-	Catalog   Catalog     `cbor:"2,keyasint,omitzero"` // the last one stored, without groups
+	// Recovery is the plan that the members carry out. It is nil in a first bootstrap.
+	Recovery *Recovery `cbor:"4,keyasint,omitzero"`
 }
 
 // Diff describes how two configurations differ. It returns "" if they are equal.
@@ -58,25 +42,8 @@ func (b Bootstrap) Diff(other Bootstrap) string {
 	compare("Replicas", b.Replicas, other.Replicas)
 	compare("Epoch", b.Epoch, other.Epoch)
 	compare("MaxTTL", b.MaxTTL, other.MaxTTL)
-	compare("Recover", b.Recover, other.Recover)
+	compare("the recovery plan", b.Recovery.ID(), other.Recovery.ID())
 	return strings.Join(diffs, ", ")
-}
-
-// CheckRecovery returns an error unless b can safely replace the cluster of old.
-func (b Bootstrap) CheckRecovery(old *Catalog) error {
-	if b.Epoch <= old.Epoch {
-		return fmt.Errorf("cluster %v has epoch %d: set Config.Epoch to a higher value", old.ID, old.Epoch)
-	}
-	if r := b.Recover; r.Wait != 0 && r.Wait < old.safeWait() && !r.HoldersStopped {
-		return fmt.Errorf("leases of cluster %v can last %v, but Recover.Wait is %v: "+
-			"leave it unset, or stop every process that may hold a lock and set Recover.HoldersStopped", old.ID, old.safeWait(), r.Wait)
-	}
-	for _, m := range old.Members {
-		if m.Directory != "" && !slices.Contains(b.Members, m.ID) && !slices.Contains(b.Recover.Lost, m.ID) {
-			return fmt.Errorf("node %d is a member of cluster %v: list it in Peers, or stop it permanently and list it in Recover.Lost", m.ID, old.ID)
-		}
-	}
-	return nil
 }
 
 // MaxLockDelay returns the longest lock-delay in a cluster. A recovery must wait for the
@@ -113,10 +80,11 @@ func (b Bootstrap) Propose(reports Reports) (*Catalog, error) {
 	}
 	c.MachineVersion = slices.Min(versions)
 	c.BootstrapVersion = c.MachineVersion
-	if err := b.addRecovery(c, reports); err != nil {
+	if b.Recovery == nil {
+		c.repair(reports)
+	} else if err := b.Recovery.complete(c, reports); err != nil {
 		return nil, err
 	}
-	c.repair(reports)
 	for i, g := range c.Groups {
 		c.Groups[i].Initial = g.wanted()
 	}
@@ -125,53 +93,11 @@ func (b Bootstrap) Propose(reports Reports) (*Catalog, error) {
 	return c, nil
 }
 
-// addRecovery checks that the previous cluster, if any, has stopped, and sets c.Wait
-// and c.Replaces.
-func (b Bootstrap) addRecovery(c *Catalog, reports Reports) error {
-	// Use the newest catalog that a survivor has. An older one may lack a member that was
-	// added later, and nothing would then check that this member has stopped.
-	var old *Catalog
-	for _, id := range b.Members {
-		r := reports[id].Retired
-		if r != nil && (old == nil || cmp.Or(cmp.Compare(r.Catalog.Epoch, old.Epoch), cmp.Compare(r.Catalog.Version, old.Version)) > 0) {
-			old = &r.Catalog
-		}
-	}
-	switch {
-	case old == nil && b.Recover.From == 0:
-		// This is a first bootstrap, not a recovery.
-		return nil
-	case old == nil:
-		// No survivor has the old catalog. Assume that the old cluster had the same members and
-		// MaxTTL as the new one.
-		old = &Catalog{ID: b.Recover.From, Settings: Settings{MaxTTL: b.MaxTTL}, Members: c.Members}
-	}
-	if err := b.CheckRecovery(old); err != nil {
-		return err
-	}
-	for _, m := range old.Members {
-		// c.Wait must not start while an old member can still renew leases. A node that
-		// reports an empty directory does not prove that: a second process with the same
-		// node ID may still run from the old directory behind a partition. So the old
-		// directory itself must have retired, or the operator must declare it lost.
-		r := reports[m.ID].Retired
-		if m.Directory != "" && (r == nil || r.Directory != m.Directory) && !slices.Contains(b.Recover.Lost, m.ID) {
-			return fmt.Errorf("node %d does not have its data directory from cluster %v: start it with that directory, or list it in Recover.Lost", m.ID, old.ID)
-		}
-	}
-	c.Replaces = append(slices.Clone(old.Replaces), old.ID)
-	c.Wait = b.Recover.Wait
-	if !b.Recover.HoldersStopped {
-		c.Wait = max(c.Wait, old.safeWait())
-	}
-	return nil
-}
-
 // Confirm returns version 1 of c if every member has stored version 0.
 func (c *Catalog) Confirm(reports Reports) (*Catalog, error) {
-	for _, m := range c.Members {
+	for _, m := range c.candidates() { // the others are Recovery.Absent
 		if r, ok := reports[m.ID]; ok && !reports.Running(m) {
-			return nil, fmt.Errorf("node %d lost its data directory during the bootstrap of cluster %v: restart the members with Config.Recover", m.ID, c.ID)
+			return nil, fmt.Errorf("node %d lost its data directory during the bootstrap of cluster %v: run `palisadectl recover`", m.ID, c.ID)
 		} else if r.Cluster != c.ID {
 			return nil, fmt.Errorf("waiting for node %d to confirm the bootstrap", m.ID)
 		}
@@ -180,11 +106,13 @@ func (c *Catalog) Confirm(reports Reports) (*Catalog, error) {
 }
 
 // Supersedes reports whether c belongs to a running cluster that was recovered from old. A
-// member of old stops when it sees such a catalog.
+// member of old archives its data when it sees such a catalog.
 //
 // Version 0 does not count, because it is only a proposal that the other members have not
-// confirmed. Otherwise one node that was started with Config.Recover by mistake could stop a
-// healthy cluster.
+// confirmed. The recovery may never finish, and the old data would then be lost for nothing.
 func (c *Catalog) Supersedes(old *Catalog) bool {
-	return old != nil && c.Bootstrapped() && c.Epoch > old.Epoch && slices.Contains(c.Replaces, old.ID)
+	if old == nil || !c.Bootstrapped() || c.Epoch <= old.Epoch {
+		return false
+	}
+	return slices.Contains(c.Replaces, old.ID) || slices.Contains(c.Replaces, unknownCluster)
 }

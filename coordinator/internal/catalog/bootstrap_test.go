@@ -49,57 +49,6 @@ func TestBootstrap(t *testing.T) {
 	require.True(t, c.Bootstrapped())
 }
 
-func TestBootstrap_Recovery(t *testing.T) {
-	const s = time.Second
-	// Nodes 1 and 2 survive from a cluster with a MaxTTL of 60s. Node 2 has the newer catalog.
-	var (
-		b       Bootstrap
-		retired map[NodeID]*Retired
-	)
-	addMember := func(m Member) { retired[2].Catalog.Members = append(retired[2].Catalog.Members, m) }
-	for name, tc := range map[string]struct {
-		change func()
-		wait   time.Duration
-		err    string
-	}{
-		"default wait":         {func() {}, 126 * s, ""},
-		"longer wait":          {func() { b.Recover.Wait = 130 * s }, 130 * s, ""},
-		"shorter wait":         {func() { b.Recover.Wait = 125 * s }, 0, "can last 2m6s"},
-		"holders stopped":      {func() { b.Recover.Wait, b.Recover.HoldersStopped = s, true }, s, ""},
-		"unfinished wait":      {func() { retired[2].Catalog.Wait = 190 * s }, 190 * s, ""},
-		"same epoch":           {func() { b.Epoch = 0 }, 0, "set Config.Epoch"},
-		"failed attempt":       {func() { retired[1].Catalog.Epoch = 1 }, 0, "has epoch 1"},
-		"empty directory":      {func() { b.Recover.Lost = nil }, 0, "node 3 does not have its data directory"},
-		"replaced directory":   {func() { retired[1].Directory = "old" }, 0, "node 1 does not have its data directory"},
-		"unlisted member":      {func() { addMember(Member{ID: 4, Directory: "4a"}) }, 0, "node 4 is a member"},
-		"member never started": {func() { addMember(Member{ID: 4}) }, 126 * s, ""},
-		"no survivor":          {func() { retired, b.Recover.Lost = nil, b.Members }, 42 * s, ""},
-		"survivors missing":    {func() { retired = nil }, 0, "node 1 does not have its data directory"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			old := newCluster(t, 1, 3, 1, 0).Catalog
-			b = Bootstrap{Settings: Settings{Epoch: 1, MaxTTL: 20 * s}, Recover: Recovery{From: old.ID, Lost: []NodeID{3}}}
-			retired = map[NodeID]*Retired{1: {"1a", *old}, 2: {"2a", *old.next()}}
-			reports := emptyNodes(&b)
-			tc.change()
-			for node, r := range reports {
-				r.Retired = retired[node]
-				reports[node] = r
-			}
-			c, err := b.Propose(reports)
-			if tc.err != "" {
-				require.ErrorContains(t, err, tc.err)
-				return
-			}
-			require.NoError(t, err)
-			require.Equal(t, tc.wait, c.Wait)
-			require.False(t, c.Supersedes(old), "before the bootstrap completes")
-			require.True(t, c.next().Supersedes(old))
-			require.False(t, c.next().Supersedes(&Catalog{ID: old.ID + 1}))
-		})
-	}
-}
-
 func TestBootstrap_StartsAtOldestMachineVersion(t *testing.T) {
 	for _, oldest := range []statemachine.Version{1, 2} {
 		var b Bootstrap

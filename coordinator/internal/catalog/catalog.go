@@ -115,6 +115,8 @@ type Catalog struct {
 	Wait time.Duration `cbor:"6,keyasint,omitzero"`
 	// Replaces lists the clusters that this one was recovered from.
 	Replaces []ClusterID `cbor:"7,keyasint,omitzero"`
+	// Recovery identifies the plan that created this cluster. It is zero after a first bootstrap.
+	Recovery RecoveryID `cbor:"45,keyasint,omitzero" json:",omitzero"`
 
 	Members []Member `cbor:"8,keyasint,omitzero"` // sorted by ID
 	Groups  []Group  `cbor:"9,keyasint,omitzero"` // indexed by group ID - 1
@@ -311,8 +313,8 @@ type Report struct {
 	Replicas map[statemachine.GroupID]ReplicaReport `cbor:"11,keyasint,omitzero"` // those that are running
 
 	// These fields are set only while the node is prepared to bootstrap a cluster: it has no
-	// catalog, and Config.Join is not set. Retired is nil unless the node survived a cluster
-	// that is being recovered.
+	// catalog, and either Config.Join is not set or it has committed a recovery. Retired is nil
+	// unless the node has left a cluster for that recovery.
 	Bootstrap *Bootstrap `cbor:"12,keyasint,omitzero"`
 	Retired   *Retired   `cbor:"13,keyasint,omitzero"`
 }

@@ -153,6 +153,7 @@ const (
 	ServiceRelay    = "relay"    // see package wire
 	ServiceReports  = "reports"  // see package admission
 	ServiceRaft     = "raft"     // Raft messages, from the dialer to the listener
+	ServiceRecovery = "recovery" // see package recoveryrpc
 	ServiceSnapshot = "snapshot" // the chunks of one snapshot
 )
 
@@ -237,7 +238,7 @@ const (
 	MinElectionTimeout     = 100 * time.Millisecond
 	DefaultElectionTimeout = time.Second
 	MaxElectionTimeout     = time.Minute
-	MaxTTL                 = 24 * time.Hour
+	MaxTTL                 = catalog.MaxTTL
 )
 
 // Valid reports whether the settings are within their limits.

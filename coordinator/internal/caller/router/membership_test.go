@@ -60,7 +60,7 @@ func TestRouter_FollowsOnlyHigherEpoch(t *testing.T) {
 			equal(f, "members and seeds", len(f.router.Peers()), 6)
 			for _, p := range f.router.Peers() {
 				f.is(p.Err, protocol.ErrClusterChanged)
-				equal(f, "error has advice", strings.Contains(p.Err.Error(), "higher Config.Epoch"), true)
+				equal(f, "error has advice", strings.Contains(p.Err.Error(), "palisadectl recover --epoch"), true)
 			}
 		}
 		f.rebuild(fakehost.NewSized(2, 3, 5))

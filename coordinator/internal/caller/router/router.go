@@ -597,7 +597,7 @@ func (r *Router) otherClusterError(conn *remote.Conn) error {
 	if conn.Cluster.Epoch > r.cluster.Epoch {
 		return err
 	}
-	return fmt.Errorf("%w; fencing tokens could repeat there: stop that node, or recover its cluster with a higher Config.Epoch", err)
+	return fmt.Errorf("%w; fencing tokens could repeat there: stop that node, or run `palisadectl recover --epoch %d`", err, r.cluster.Epoch+1)
 }
 
 // discover runs on a client. It dials the seeds until one responds, and again whenever a route

@@ -20,6 +20,8 @@ type Cause string
 // The causes.
 const (
 	RolledBack Cause = "rolled back" // the directory proved to be an old copy
+	Recovered  Cause = "recovered"   // the node has left its cluster for a recovery
+	Superseded Cause = "superseded"  // the cluster was recovered without the directory
 )
 
 // dataFiles are moved to an archive.
@@ -27,34 +29,47 @@ var dataFiles = []string{MachinesDir, RaftDir}
 
 // successor returns the state with which the node starts: s itself, or that of an
 // empty directory if the data must be archived.
-func (s State) successor(dir string, b catalog.Bootstrap) (State, error) {
+func (s State) successor() State {
 	next := newState(s.Cluster, s.Node)
 	next.Archiving = cmp.Or(s.Archiving, s.Directory)
 	c := s.Catalog
 	switch {
 	case c == nil:
 		// Without a catalog, the directory has run no replica under this ID.
-		return s, nil
-	case c.ID == b.Recover.From:
-		// The operator recovers from this directory's cluster. After the recovery the stored
-		// catalog has another ID, so a restart with the same configuration archives nothing.
-		if err := b.CheckRecovery(c); err != nil {
-			return s, catalog.ErrInvalid.Errorf("%v", err)
-		}
-		next.MinEpoch = c.Epoch + 1
-		next.Retired = &catalog.Retired{Directory: s.Directory, Catalog: *c}
-		next.Retired.Catalog.Groups = nil
-		next.Retired.Catalog.Changes = nil
-		return next, nil
-	case b.Epoch > c.Epoch:
-		return s, fmt.Errorf("%w: only a recovery can raise the epoch, and Recover.From must then be %v", mismatch(dir, "epoch", c.Epoch, b.Epoch), c.ID)
+		return s
+	case s.Retiring():
+		return s.retire(next)
+	case s.SupersededBy != nil:
+		next.Catalog = s.SupersededBy
+		next.Discarded = Superseded
+		return next
 	case s.Discard != "":
 		// The cluster itself continues, so keep its catalog.
 		next.Catalog = c
 		next.Discarded = s.Discard
-		return next, nil
+		return next
 	}
-	return s, nil
+	return s
+}
+
+// retire returns the state of a directory that has left its cluster for s.Recovery. empty is the
+// state of an empty directory.
+func (s State) retire(empty State) State {
+	next := empty
+	next.Discarded = Recovered
+	if !s.Catalog.Bootstrapped() {
+		// No replica has run under a mere proposal, so there is nothing to archive. The archive of
+		// an earlier attempt, which has the data, stays.
+		next = s
+		next.Catalog = nil
+		next.Bound = false
+		next.Peers = nil
+	}
+	next.Prepared = nil
+	next.Recovery = s.Recovery
+	next.MinEpoch = s.Recovery.Epoch
+	next.Retired = s.Catalog.Retire(s.Directory)
+	return next
 }
 
 func archivePath(dir string, id catalog.DirectoryID) string {

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -13,30 +14,26 @@ import (
 
 func rolledBack(s *State) { s.Discard = RolledBack }
 
-func recovery(s State) catalog.Bootstrap {
-	b := testBootstrap()
-	b.Epoch, b.Recover.From = 4, s.Catalog.ID
-	return b
+var testRecovery = &catalog.Recovery{
+	Settings: catalog.Settings{Epoch: 4, MaxTTL: time.Minute}, Groups: 1, Members: []catalog.Member{{ID: 1, Address: "a:1"}},
 }
 
+func recovered(s *State) { s.Recovery = testRecovery }
+
 func TestArchive_ResumesAfterCrash(t *testing.T) {
-	for cause, change := range map[string]func(*State){"rollback": rolledBack, "recovery": unchanged} {
+	for cause, change := range map[string]func(*State){"rollback": rolledBack, "recovery": recovered} {
 		// A crash can keep any subset of the renames. At -1, the archive does not exist yet.
 		for moved := -1; moved < 1<<len(dataFiles); moved++ {
 			t.Run(fmt.Sprint(cause, moved), func(t *testing.T) {
 				dir, old := memberDir(t, change)
-				data, archive, b := list(t, dir), archivePath(dir, old.Directory), testBootstrap()
+				data, archive := list(t, dir), archivePath(dir, old.Directory)
 				delete(data, lockFile)
 				delete(data, identityFile)
-				if cause == "recovery" {
-					b = recovery(old)
-				}
 
 				// Open stores the successor before it moves any data.
 				s, err := read(dir)
 				require.NoError(t, err)
-				s, err = s.successor(dir, b)
-				require.NoError(t, err)
+				s = s.successor()
 				s.Incarnation++
 				require.NoError(t, (&Identity{Dir: dir}).store(s))
 				for i, name := range dataFiles {
@@ -54,11 +51,12 @@ func TestArchive_ResumesAfterCrash(t *testing.T) {
 					want.Catalog, want.Discarded = old.Catalog, RolledBack
 				case "recovery":
 					old.Catalog.Groups = nil
+					want.Recovery, want.Discarded = testRecovery, Recovered
 					want.MinEpoch, want.Retired = 4, &catalog.Retired{Directory: old.Directory, Catalog: *old.Catalog}
 				}
 				require.NotEqual(t, old.Directory, want.Directory)
 				for _, wantArchive := range []string{archive, ""} {
-					id := mustOpen(t, dir) // clearing Recover does not undo the retirement
+					id := mustOpen(t, dir)
 					require.NoError(t, id.Close())
 					want.Incarnation++
 					require.Equal(t, want, id.State())
@@ -81,14 +79,16 @@ func TestArchive_SameBackupTwice(t *testing.T) {
 }
 
 func TestArchive_FailsWithoutSideEffects(t *testing.T) {
-	requireFails := func(dir string, b catalog.Bootstrap, want string) {
-		t.Helper()
-		require.ErrorContains(t, openErr(t, dir, "billing", 1, b), want)
-	}
-	dir, s := memberDir(t, unchanged)
-	b := recovery(s)
-	b.Epoch--
-	requireFails(dir, b, "Config.Epoch")
+	dir, _ := memberDir(t, recovered)
 	require.NoError(t, os.Mkdir(filepath.Join(dir, identityFile+".new"), 0o700))
-	requireFails(dir, recovery(s), identityFile) // no data moves before the new ID is durable
+	require.ErrorContains(t, openErr(t, dir, "billing", 1), identityFile) // no data moves before the new ID is durable
+}
+
+// A catalog of the old cluster may be stored between the commit of a recovery and the archiving.
+func TestSetCatalog_KeepsCommittedRecovery(t *testing.T) {
+	_, s := memberDir(t, recovered)
+	newer := *s.Catalog
+	newer.Version++
+	s.SetCatalog(&newer)
+	require.True(t, s.Retiring())
 }

@@ -92,13 +92,18 @@ type State struct {
 	Discard Cause `json:"discard,omitzero"`
 	// Discarded is the value that Discard had under the previous directory ID.
 	Discarded Cause `json:"discarded,omitzero"`
-	// SupersededBy is the cluster that has replaced that of Catalog in a recovery without this
-	// directory, or 0. If it is set, package host refuses to start.
-	SupersededBy catalog.ClusterID `json:"superseded_by,omitzero"`
+	// SupersededBy is the catalog of a cluster that has replaced that of Catalog in a recovery
+	// without this directory. The next Open or Reopen archives the data and continues with it.
+	SupersededBy *catalog.Catalog `json:"superseded_by,omitzero"`
+	// Prepared is the recovery plan that the node has last validated. It has no effect unless it is
+	// committed.
+	Prepared *catalog.Recovery `json:"prepared,omitzero"`
+	// Recovery is the plan that the node has committed, until the new cluster runs; see Retiring.
+	Recovery *catalog.Recovery `json:"recovery,omitzero"`
 	// MinEpoch exceeds the epochs of the clusters that the directory has left. The node
 	// accepts no cluster with a lower epoch, whose tokens would not exceed the old ones.
 	MinEpoch uint64 `json:"min_epoch,omitzero"`
-	// Retired is set from the start of a recovery until the node stores the new catalog.
+	// Retired is set from the start of a recovery until the new cluster runs.
 	Retired *catalog.Retired `json:"retired,omitzero"`
 	// Archiving is the previous directory ID until its data has been moved. If it is set at
 	// Open, a crash interrupted the move.
@@ -108,11 +113,20 @@ type State struct {
 // Admitted reports whether the catalog admits this directory.
 func (s State) Admitted() bool { return s.Catalog.Admits(s.Node, s.Directory) }
 
+// Retiring reports whether the node has committed a recovery that replaces the cluster of its
+// catalog. The next Open or Reopen then leaves that cluster.
+func (s State) Retiring() bool {
+	return s.Recovery != nil && s.Catalog != nil && s.Catalog.Epoch < s.Recovery.Epoch
+}
+
 // SetCatalog replaces the catalog and drops the records of directories that it does
 // not admit.
 func (s *State) SetCatalog(c *catalog.Catalog) {
 	s.Catalog = c
-	s.Retired = nil
+	if c.Bootstrapped() && !s.Retiring() {
+		s.Recovery = nil
+		s.Retired = nil
+	}
 	s.Peers = maps.Clone(s.Peers)
 	s.Bound = s.Bound || s.Admitted()
 	admitted := map[catalog.DirectoryID]bool{}
@@ -165,9 +179,8 @@ func Exists(dir string) bool {
 
 // Open locks the data directory, initializes it if it is missing or empty, archives
 // data that must no longer be used, and increments the incarnation. A directory that
-// is in use or does not match the arguments is left unchanged. b tells Open whether the
-// operator is recovering from the directory's cluster.
-func Open(dir, cluster string, node catalog.NodeID, b catalog.Bootstrap) (*Identity, error) {
+// is in use or does not match the arguments is left unchanged.
+func Open(dir, cluster string, node catalog.NodeID) (*Identity, error) {
 	if err := makeDir(filepath.Clean(dir)); err != nil {
 		return nil, fmt.Errorf("data directory: %w", err)
 	}
@@ -176,7 +189,7 @@ func Open(dir, cluster string, node catalog.NodeID, b catalog.Bootstrap) (*Ident
 		return nil, err
 	}
 	id := &Identity{Dir: dir, lock: lock}
-	if err := id.open(cluster, node, b); err != nil {
+	if err := id.open(cluster, node); err != nil {
 		return nil, errors.Join(err, lock.Unlock())
 	}
 	return id, nil
@@ -184,7 +197,7 @@ func Open(dir, cluster string, node catalog.NodeID, b catalog.Bootstrap) (*Ident
 
 // Reopen is like Close followed by Open, but keeps the directory locked meanwhile. Nothing may
 // use the data. If Reopen succeeds, id is closed. Otherwise id keeps the lock until Close.
-func (id *Identity) Reopen(b catalog.Bootstrap) (*Identity, error) {
+func (id *Identity) Reopen() (*Identity, error) {
 	id.mu.Lock()
 	defer id.mu.Unlock()
 	if id.stale {
@@ -193,14 +206,14 @@ func (id *Identity) Reopen(b catalog.Bootstrap) (*Identity, error) {
 	id.stale = true
 	s := id.State()
 	next := &Identity{Dir: id.Dir, lock: id.lock}
-	if err := next.open(s.Cluster, s.Node, b); err != nil {
+	if err := next.open(s.Cluster, s.Node); err != nil {
 		return nil, err
 	}
 	id.lock = nil
 	return next, nil
 }
 
-func (id *Identity) open(cluster string, node catalog.NodeID, b catalog.Bootstrap) error {
+func (id *Identity) open(cluster string, node catalog.NodeID) error {
 	if err := checkAccess(id.Dir); err != nil {
 		return err
 	}
@@ -220,10 +233,7 @@ func (id *Identity) open(cluster string, node catalog.NodeID, b catalog.Bootstra
 	if err := errors.Join(mismatch(id.Dir, "cluster", s.Cluster, cluster), mismatch(id.Dir, "node", s.Node, node)); err != nil {
 		return err
 	}
-	s, err = s.successor(id.Dir, b)
-	if err != nil {
-		return err
-	}
+	s = s.successor()
 	s.Incarnation++
 	id.Start = Start{s.Incarnation, uuid.New()}
 	if err := id.store(s); err != nil {
@@ -259,7 +269,7 @@ func read(dir string) (s State, err error) {
 	if isDevelopmentFormat(data) {
 		return s, fmt.Errorf("%w: %s was written by a development version and cannot be upgraded: "+
 			"stop all members and clients, empty the data directory of every member, "+
-			"and start them with a Config.Epoch above the old cluster's epoch, so that tokens keep rising", ErrFormat, dir)
+			"start them, and run `palisadectl recover --epoch N` with an N above the old cluster's epoch, so that tokens keep rising", ErrFormat, dir)
 	}
 	err = json.Unmarshal(data, &s)
 	switch {
@@ -275,6 +285,10 @@ func read(dir string) (s State, err error) {
 		err = fmt.Errorf("invalid directory ID %.64q", s.Archiving)
 	case s.Incarnation == 0 || s.Incarnation > math.MaxInt64:
 		err = fmt.Errorf("invalid incarnation %d", s.Incarnation)
+	case s.Recovery != nil && s.Recovery.Validate() != nil:
+		err = errors.New("invalid recovery plan")
+	case s.SupersededBy != nil:
+		err = s.SupersededBy.Check()
 	case s.Catalog != nil:
 		err = s.Catalog.Check()
 	}

@@ -59,17 +59,17 @@ func writeData(t *testing.T, dir string) {
 }
 
 // openErr returns the error of an Open that must not change the directory.
-func openErr(t *testing.T, dir, cluster string, node catalog.NodeID, b catalog.Bootstrap) error {
+func openErr(t *testing.T, dir, cluster string, node catalog.NodeID) error {
 	t.Helper()
 	before := list(t, dir)
-	_, err := Open(dir, cluster, node, b)
+	_, err := Open(dir, cluster, node)
 	require.Equal(t, before, list(t, dir))
 	return err
 }
 
 func mustOpen(t *testing.T, dir string) *Identity {
 	t.Helper()
-	id, err := Open(dir, "billing", 1, testBootstrap())
+	id, err := Open(dir, "billing", 1)
 	require.NoError(t, err)
 	return id
 }
@@ -98,12 +98,12 @@ func TestOpen_InUse(t *testing.T) {
 	dir := t.TempDir()
 	id := mustOpen(t, dir)
 	before := list(t, dir)
-	_, err := Open(dir, "billing", 1, testBootstrap())
+	_, err := Open(dir, "billing", 1)
 	require.ErrorIs(t, err, ErrInUse)
 	require.ErrorContains(t, err, dir)
 	link := filepath.Join(t.TempDir(), "link")
 	require.NoError(t, os.Symlink(dir, link))
-	_, err = Open(link, "billing", 1, testBootstrap())
+	_, err = Open(link, "billing", 1)
 	require.ErrorIs(t, err, ErrInUse)
 	require.ErrorIs(t, CheckFree(dir), ErrInUse)
 	require.ErrorContains(t, CheckFree(dir), dir)
@@ -119,9 +119,8 @@ func TestOpen_InUse(t *testing.T) {
 func TestOpen_Mismatch(t *testing.T) {
 	dir, _ := memberDir(t, unchanged)
 	for want, err := range map[MismatchError]error{
-		{dir, "cluster", "billing", "other"}: openErr(t, dir, "other", 1, testBootstrap()),
-		{dir, "node", "1", "2"}:              openErr(t, dir, "billing", 2, testBootstrap()),
-		{dir, "epoch", "3", "4"}:             openErr(t, dir, "billing", 1, catalog.Bootstrap{Settings: catalog.Settings{Epoch: 4}}),
+		{dir, "cluster", "billing", "other"}: openErr(t, dir, "other", 1),
+		{dir, "node", "1", "2"}:              openErr(t, dir, "billing", 2),
 	} {
 		var got *MismatchError
 		require.ErrorAs(t, err, &got)
@@ -132,7 +131,7 @@ func TestOpen_Mismatch(t *testing.T) {
 func TestOpen_UnusedDirectoryAcceptsNewSettings(t *testing.T) {
 	old := mustOpen(t, t.TempDir())
 	require.NoError(t, old.Close())
-	id, err := Open(old.Dir, "other", 2, testBootstrap())
+	id, err := Open(old.Dir, "other", 2)
 	require.NoError(t, err)
 	defer id.Close()
 	require.NotEqual(t, old.State().Directory, id.State().Directory, "a peer may have bound the old ID to node 1")
@@ -141,7 +140,7 @@ func TestOpen_UnusedDirectoryAcceptsNewSettings(t *testing.T) {
 func TestOpen_KeepsState(t *testing.T) {
 	dir, want := memberDir(t, unchanged)
 	write(identityFile+".new", "left by a crash")(t, dir)
-	id, err := Open(dir, "billing", 1, catalog.Bootstrap{Groups: 9, Recover: catalog.Recovery{From: want.Catalog.ID + 1}})
+	id, err := Open(dir, "billing", 1)
 	require.NoError(t, err)
 	defer id.Close()
 	want.Incarnation++
@@ -174,7 +173,7 @@ func TestOpen_CorruptDirectory(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			dir, _ := memberDir(t, unchanged)
 			corrupt(t, dir)
-			err := openErr(t, dir, "billing", 1, testBootstrap())
+			err := openErr(t, dir, "billing", 1)
 			require.ErrorIs(t, err, ErrCorrupt)
 			require.ErrorContains(t, err, dir)
 		})
@@ -196,7 +195,7 @@ func TestOpen_UnsupportedFormat(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			dir, _ := memberDir(t, unchanged)
 			write(identityFile, test.identity)(t, dir)
-			err := openErr(t, dir, "billing", 1, testBootstrap())
+			err := openErr(t, dir, "billing", 1)
 			require.ErrorIs(t, err, ErrFormat)
 			require.ErrorContains(t, err, dir)
 			require.ErrorContains(t, err, test.want)

@@ -47,6 +47,6 @@ func TestOpen_IgnoresInaccessibleUnrelatedEntries(t *testing.T) {
 	}
 	require.NoError(t, mustOpen(t, ".").Close())
 	require.NoError(t, os.Mkdir(RaftDir, 0))
-	_, err := Open(".", "billing", 1, testBootstrap())
+	_, err := Open(".", "billing", 1)
 	require.ErrorIs(t, err, os.ErrPermission)
 }

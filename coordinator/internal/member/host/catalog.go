@@ -20,6 +20,9 @@ import (
 
 // bootstrap returns the configuration with which an empty directory would start a cluster.
 func (cfg *Config) bootstrap(s datadir.State) catalog.Bootstrap {
+	if s.Recovery != nil {
+		return s.Recovery.Bootstrap()
+	}
 	b := cfg.Bootstrap
 	b.Epoch = max(b.Epoch, s.MinEpoch)
 	return b
@@ -28,9 +31,9 @@ func (cfg *Config) bootstrap(s datadir.State) catalog.Bootstrap {
 // accepts reports whether the node should act on c, a catalog from a peer.
 //
 // A node that has a catalog accepts a later version of it. It also accepts the catalog of a
-// cluster that was recovered from its own, on which catalogStore.update stops the node.
+// cluster that was recovered from its own, on which catalogStore.update discards the data.
 //
-// A node without a catalog accepts one whose epoch is high enough, except that of the cluster
+// A node without a catalog accepts one whose epoch is high enough, which excludes the cluster
 // that it is recovering from. If c is only the proposal of a bootstrap, it must also list this
 // node's directory.
 func (cfg *Config) accepts(s datadir.State, c *catalog.Catalog) bool {
@@ -38,7 +41,7 @@ func (cfg *Config) accepts(s datadir.State, c *catalog.Catalog) bool {
 		return c.ID == s.Catalog.ID && c.Version > s.Catalog.Version && len(c.Groups) == len(s.Catalog.Groups) || c.Supersedes(s.Catalog)
 	}
 	b := cfg.bootstrap(s)
-	return c.Epoch >= b.Epoch && c.ID != b.Recover.From && (c.Bootstrapped() || c.Admits(s.Node, s.Directory))
+	return c.Epoch >= b.Epoch && (c.Bootstrapped() || c.Admits(s.Node, s.Directory))
 }
 
 // catalogInbox holds the best catalog that peers have sent, for the catalogStore to store. One
@@ -90,7 +93,8 @@ type catalogStore struct {
 	publish func()      // see publisher.publish
 	fail    func(error) // see incarnation.fail
 
-	stopSoleVoter func(error) // see incarnation.stopSoleVoter
+	discard       func(mark func(*datadir.State)) // see incarnation.discard
+	stopSoleVoter func(error)                     // see incarnation.stopSoleVoter
 
 	problem         string    // why the node was not an active member at the last step
 	problemSince    time.Time // zero once the problem has been logged
@@ -105,7 +109,7 @@ func (cs *catalogStore) advanceBootstrap(s datadir.State) (*catalog.Catalog, err
 	if s.Catalog != nil {
 		return s.Catalog.Confirm(cs.gate.Reports())
 	}
-	if cs.cfg.Join {
+	if cs.cfg.Join && s.Recovery == nil {
 		return nil, errors.New("waiting to reach a member of a running cluster")
 	}
 	b := cs.cfg.bootstrap(s)
@@ -169,24 +173,20 @@ func (cs *catalogStore) update(ctx context.Context) error {
 			cs.stopSoleVoter(fmt.Errorf("%w: it predates the growth of the cluster from a single member", protocol.ErrRolledBack))
 			return nil
 		}
-		superseded := c.Supersedes(old.Catalog)
+		if c.Supersedes(old.Catalog) {
+			cs.log.Warn("the cluster was recovered without this node; discarding the data directory", "cluster_id", c.ID.String(), "epoch", c.Epoch)
+			cs.discard(func(s *datadir.State) { s.SupersededBy = c })
+			return nil
+		}
 		err := cs.id.Update(func(s *datadir.State) bool {
-			if superseded {
-				s.SupersededBy = c.ID
-			} else {
-				s.SetCatalog(c)
-			}
+			s.SetCatalog(c)
 			return true
 		})
-		if superseded {
-			old.SupersededBy = c.ID
-			cs.fail(errors.Join(cs.cfg.checkState(old), err))
-		} else if err != nil {
+		if err != nil {
 			return err
-		} else {
-			cs.logChanges(old, cs.id.State())
-			cs.changed.Broadcast()
 		}
+		cs.logChanges(old, cs.id.State())
+		cs.changed.Broadcast()
 	}
 	return nil
 }
@@ -251,7 +251,7 @@ func (cs *catalogStore) checkElectionTimeout() {
 // needsRepair reports whether an inactive node waits for a recovery or for ReplaceMember.
 func (cs *catalogStore) needsRepair(s datadir.State) bool {
 	if !s.Catalog.Bootstrapped() {
-		return cs.cfg.Bootstrap.Recover.From != 0
+		return s.Recovery != nil
 	}
 	m, _ := s.Catalog.Member(s.Node)
 	return m.Directory != "" && !m.Replacing
@@ -262,9 +262,10 @@ func (cs *catalogStore) memberErr(s datadir.State) error {
 	const notMember = catalog.ErrNotMember
 	m, listed := s.Catalog.Member(s.Node)
 	switch {
-	case s.Retired != nil && cs.cfg.Bootstrap.Recover.From == 0:
-		return notMember.Errorf("this data directory has left cluster %v for a recovery: set Config.Recover to finish it; "+
-			"to rejoin that cluster instead, empty the directory and %s", s.Retired.Catalog.ID, catalog.ReplaceAdvice(s.Node))
+	case s.Recovery != nil:
+		_, err := cs.advanceBootstrap(s)
+		return notMember.Errorf("the recovery to epoch %d has not finished: %v; if this lasts, repeat `palisadectl recover`",
+			s.Recovery.Epoch, cmp.Or(err, errors.New("bootstrapping")))
 	case !s.Catalog.Bootstrapped():
 		_, err := cs.advanceBootstrap(s)
 		return notMember.Errorf("no running cluster yet: %v", cmp.Or(err, errors.New("bootstrapping")))

@@ -21,7 +21,8 @@ import (
 func TestAccepts(t *testing.T) {
 	type cat = catalog.Catalog
 	epoch := func(e uint64) catalog.Settings { return catalog.Settings{Epoch: e} }
-	cfg := Config{Bootstrap: catalog.Bootstrap{Recover: catalog.Recovery{From: 9}}}
+	var cfg Config
+	recovering := datadir.State{Recovery: &catalog.Recovery{Settings: epoch(1)}}
 	member, empty := datadir.State{Catalog: &cat{ID: 1, Version: 5}}, datadir.State{Node: 1, Directory: "a"}
 	for name, tc := range map[string]struct {
 		state   datadir.State
@@ -34,7 +35,7 @@ func TestAccepts(t *testing.T) {
 		"other cluster":             {member, cat{ID: 2, Version: 6, Settings: epoch(1)}, false},
 		"recovered cluster":         {member, cat{ID: 2, Version: 1, Settings: epoch(1), Replaces: []catalog.ClusterID{1}}, true},
 		"running cluster":           {empty, cat{ID: 1, Version: 1}, true},
-		"cluster being recovered":   {empty, cat{ID: 9, Version: 1}, false},
+		"cluster being recovered":   {recovering, cat{ID: 9, Version: 1}, false},
 		"lower epoch":               {datadir.State{MinEpoch: 1}, cat{ID: 1, Version: 1}, false},
 		"proposal":                  {empty, cat{ID: 1, Members: []catalog.Member{{ID: 1, Directory: "a"}}}, true},
 		"proposal with an old disk": {empty, cat{ID: 1, Members: []catalog.Member{{ID: 1, Directory: "b"}}}, false},
@@ -325,9 +326,8 @@ func TestAdd_ReportsMisconfiguredNode(t *testing.T) {
 		cl.waitReady(1)
 		cl.commitChange(1, catalog.Change{Op: catalog.OpAdd, Node: 2, Address: address(2)})
 		for want, configure := range map[string]func(*Config){
-			"ElectionTimeout 2s":          func(c *Config) { c.ElectionTimeout *= 2 },
-			"typo:1":                      func(c *Config) { c.Peers[2] = "typo:1" },
-			"Epoch is 0 here and 3 there": func(c *Config) { c.Bootstrap.Epoch = 3 },
+			"ElectionTimeout 2s": func(c *Config) { c.ElectionTimeout *= 2 },
+			"typo:1":             func(c *Config) { c.Peers[2] = "typo:1" },
 		} {
 			cl.configure = configure
 			cl.start(2)
@@ -337,20 +337,6 @@ func TestAdd_ReportsMisconfiguredNode(t *testing.T) {
 			require.Contains(t, s.Pending[0].Blocked, want)
 			cl.wipe(2)
 		}
-	})
-}
-
-func TestRecover_ExplainsAbandonedAttempt(t *testing.T) {
-	withCluster(t, func(t *testing.T, cl *cluster) {
-		cl.start(1, 2, 3)
-		cl.waitReady(1)
-		cl.epoch, cl.recovery.From = 1, cl.nodes[1].Membership().ID
-		cl.stop(1)
-		cl.start(1)
-		cl.stop(1)
-		cl.epoch, cl.recovery.From = 0, 0
-		cl.start(1)
-		require.ErrorContains(t, cl.nodes[1].Health().MemberErr, "empty the directory")
 	})
 }
 

@@ -65,7 +65,8 @@ type Config struct {
 	Bootstrap       catalog.Bootstrap
 	Join            bool
 	ElectionTimeout time.Duration
-	Logger          *slog.Logger // must not block
+	TTL             time.Duration // the default of the process's own leases
+	Logger          *slog.Logger  // must not block
 	Env             hooks.Env
 
 	// WrapRejection converts a rejected handshake into the error that the Host
@@ -102,6 +103,8 @@ type Host struct {
 
 	current atomic.Pointer[incarnation]
 	changed wait.Signal // broadcast when the result of Local changes
+
+	recovery *recoveryServer
 }
 
 // Open locks the data directory and opens the state store, creating both if
@@ -113,6 +116,7 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	}
 	h := &Host{cfg: &cfg, log: cfg.Logger.With("node", cfg.Node)}
 	h.shortage = shortage.New(h.log)
+	h.recovery = newRecoveryServer(h)
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 
 	// These checks come first so that a failure leaves the directory untouched.
@@ -131,7 +135,7 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 		return nil, err
 	}
 
-	id, err := datadir.Open(cfg.Dir, cfg.Cluster, cfg.Node, cfg.Bootstrap)
+	id, err := datadir.Open(cfg.Dir, cfg.Cluster, cfg.Node)
 	if err != nil {
 		return nil, cfg.explain(datadir.State{}, err)
 	}
@@ -153,9 +157,6 @@ func (cfg *Config) checkState(s datadir.State) error {
 		return catalog.ErrInvalid.Errorf("Peers has 2 members: a new cluster needs 1 or at least 3; to join an existing one, set Join")
 	case s.Catalog == nil:
 		return nil
-	case s.SupersededBy != 0:
-		return fmt.Errorf("%w: cluster %v was recovered as %v without this data directory: to rejoin, empty %s",
-			protocol.ErrClusterChanged, s.Catalog.ID, s.SupersededBy, cfg.Dir)
 	case s.Bound && !s.Admitted():
 		return cfg.removedError(s)
 	case cfg.Listen == "" && len(s.Catalog.Members) > 1:
@@ -213,7 +214,7 @@ func (h *Host) restart() error {
 	if err := old.close(); err != nil {
 		return err
 	}
-	id, err := old.id.Reopen(h.cfg.Bootstrap)
+	id, err := old.id.Reopen()
 	if err != nil {
 		return err
 	}

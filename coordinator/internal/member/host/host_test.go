@@ -48,8 +48,6 @@ type cluster struct {
 	nodes     map[nodeID]*testNode // those that are running
 	peers     []nodeID             // other nodes always set Join
 	join      bool
-	epoch     uint64
-	recovery  catalog.Recovery
 	delay     time.Duration // before each membership step
 	configure func(*Config)
 	// networkAt returns the network of a process with the given address.
@@ -97,7 +95,7 @@ func (cl *cluster) open(id nodeID) error {
 	env.OnStep = func(string) { time.Sleep(cl.delay) }
 	cfg := Config{
 		Dir: cl.dir(id), Cluster: "test", Node: id, Peers: peers, Listen: address(id), Join: cl.join || len(peers) > len(cl.peers),
-		Bootstrap:       catalog.Bootstrap{Members: cl.peers, Groups: 1, Recover: cl.recovery, Settings: catalog.Settings{Epoch: cl.epoch, MaxTTL: time.Minute}},
+		Bootstrap:       catalog.Bootstrap{Members: cl.peers, Groups: 1, Settings: catalog.Settings{MaxTTL: time.Minute}},
 		ElectionTimeout: election, Logger: slog.New(slog.NewTextHandler(cl.t.Output(), nil)), Env: env,
 		WrapRejection: func(r *transport.RejectedError) error { return r },
 	}
@@ -217,8 +215,10 @@ func TestDirectoryError_Classifies(t *testing.T) {
 // Routers send nothing during the wait, but members must not rely on that.
 func TestPropose_FailsDuringRecoveryWait(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
-		cl.peers, cl.epoch, cl.recovery = []nodeID{1}, 1, catalog.Recovery{From: 9, Lost: []nodeID{1}}
+		cl.peers = []nodeID{1}
 		cl.start(1)
+		cl.waitReady(1)
+		cl.recover(cl.plan(catalog.RecoveryRequest{Epoch: 1}))
 		cl.waitReady(1)
 		done := make(chan error, 1)
 		cl.nodes[1].in().Propose(1, protocol.OpenBatch(protocol.MemberSession(statemachine.Owner{1}, 1)), time.Minute, func(err error) { done <- err })

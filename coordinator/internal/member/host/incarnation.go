@@ -98,7 +98,7 @@ func (in *incarnation) createParts() {
 	in.publisher = &publisher{cfg: cfg, id: in.id, gate: in.gate, reporter: in.reporter, server: &in.relay, changed: &in.host.changed}
 	in.catalogs = &catalogStore{
 		cfg: cfg, log: in.log, id: in.id, inbox: inbox, gate: in.gate, raft: in.raft,
-		changed: changed, publish: in.publisher.publish, fail: in.fail, stopSoleVoter: in.stopSoleVoter,
+		changed: changed, publish: in.publisher.publish, fail: in.fail, discard: in.discard, stopSoleVoter: in.stopSoleVoter,
 	}
 	in.replicas = &replicas{id: in.id, raft: in.raft, stopped: in.loops.ctx.Done()}
 	in.administrator = &administrator{cfg: cfg, log: in.log, id: in.id, gate: in.gate, raft: in.raft, catalogs: in.catalogs}
@@ -138,9 +138,9 @@ func (in *incarnation) start() error {
 func (in *incarnation) startRaft(c *catalog.Catalog) error {
 	in.log.Info("starting replicas", "cluster_id", c.ID.String(), "epoch", c.Epoch, "members", len(c.Members), "groups", len(c.Groups), "recovery_wait", c.Wait)
 	// A joining node need not repeat the bootstrap settings. Do not warn it if it has left Groups
-	// at the default of 1.
-	if b := in.cfg.Bootstrap; (!in.cfg.Join || b.Groups > 1) && (b.Groups != len(c.Groups) || b.Replicas != c.Replicas || b.MaxTTL != c.MaxTTL) {
-		in.log.Warn("Groups, Replicas and MaxTTL are fixed at bootstrap; using the cluster's values", "groups", len(c.Groups), "replicas", c.Replicas, "max_ttl", c.MaxTTL)
+	// at the default of 1. Nor is a difference a mistake after a recovery, which can change them.
+	if b := in.cfg.Bootstrap; c.Recovery == 0 && (!in.cfg.Join || b.Groups > 1) && (b.Groups != len(c.Groups) || b.Replicas != c.Replicas || b.MaxTTL != c.MaxTTL) {
+		in.log.Warn("Groups, Replicas and MaxTTL are fixed at bootstrap, and only `palisadectl recover` changes them; using the cluster's values", "groups", len(c.Groups), "replicas", c.Replicas, "max_ttl", c.MaxTTL)
 	}
 	in.relay.Store(relay.NewServer(in, in.publisher.describe(c), in.cfg.ClientLimits, in.log))
 	in.publisher.publish()

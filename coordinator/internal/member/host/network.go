@@ -42,6 +42,8 @@ func (h *Host) serve(request *transport.Request) {
 	switch service := request.Service; {
 	case service == protocol.ServiceRelay:
 		in.serveRelay(request)
+	case service == protocol.ServiceRecovery:
+		h.recovery.serve(request)
 	case request.Peer.Node == 0:
 		request.Reject(transport.CodeIdentity, fmt.Sprintf("only a member may use service %.32q", service))
 	case service == protocol.ServiceReports:

@@ -65,7 +65,7 @@ func (rp *reporter) report() catalog.Report {
 	if s.Catalog == nil {
 		b := rp.cfg.bootstrap(s)
 		r.Epoch = b.Epoch
-		if !rp.cfg.Join {
+		if !rp.cfg.Join || s.Recovery != nil {
 			r.Bootstrap = &b
 			r.Retired = s.Retired
 		}

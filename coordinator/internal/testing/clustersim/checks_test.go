@@ -37,7 +37,7 @@ func (r *run) eventually(what string, check func(context.Context) error) {
 // checkProgress checks that the cluster works again after the faults have healed.
 func (r *run) checkProgress() {
 	if r.recovery != nil {
-		r.checkRecoveryWait()
+		r.recover(*r.recovery)
 	}
 	r.eventually("finish membership changes", func(ctx context.Context) error {
 		if r.pendingChanges.Load() > 0 {
@@ -60,24 +60,6 @@ func (r *run) checkProgress() {
 	r.bootstrapped = true
 	r.recovery = nil
 	r.logf("progress")
-}
-
-// checkRecoveryWait checks that members that have just started a recovery grant no key while a
-// lease or a lock-delay of the old cluster may remain. Their clocks may run 5% fast.
-func (r *run) checkRecoveryWait() {
-	longest := r.maxTTL() + catalog.MaxLockDelay(r.maxTTL())
-	start := time.Now()
-	first := r.members[0]
-	key := r.pickFreeKeys(first)[0]
-	r.eventually("get a key after the recovery", func(ctx context.Context) error {
-		lease, err := first.process.Coordinator.Acquire(ctx, key)
-		if err == nil {
-			_ = lease.ReleaseAsync()
-		}
-		return err
-	})
-	require.GreaterOrEqual(r.t, time.Since(start), longest*105/100, "time until the first grant after a recovery")
-	r.reached.add("recovery waits checked", 1)
 }
 
 // checkAcquires checks that n can acquire and release free keys.

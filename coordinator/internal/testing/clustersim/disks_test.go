@@ -107,7 +107,6 @@ func (r *run) startMisconfigured(n *node) effect {
 	r.healMachine(n)
 	mistakes := []func(*member.Config){
 		func(cfg *member.Config) { cfg.Cluster = "other" },
-		func(cfg *member.Config) { cfg.Epoch++ },
 	}
 	if others := without(r.members, n); len(others) > 0 {
 		other := workload.Pick(r.rng, others...)
@@ -298,6 +297,8 @@ func (r *run) restoreBackup(n *node) effect {
 	case errors.Is(refusal, coordinator.ErrRemoved), errors.Is(refusal, coordinator.ErrClusterChanged), errors.As(refusal, &mismatch):
 		r.reached.add("backup: of a former member", 1)
 		r.wipe(n)
+	case errors.Is(refusal, coordinator.ErrNotMember):
+		r.reached.add("backup: of a former member", 1) // it has archived its data by itself
 	default:
 		require.NoError(r.t, refusal, "start %v from a backup", n)
 	}
@@ -307,11 +308,10 @@ func (r *run) restoreBackup(n *node) effect {
 
 // wipeCluster erases all members and restarts them. Config.Join must keep them from forming
 // a new cluster, which would repeat tokens. The cluster is then recovered.
-func (r *run) wipeCluster(n *node) effect {
+func (r *run) wipeCluster(*node) effect {
 	if len(r.members) == 1 {
 		return skipped // Join needs a peer
 	}
-	lostCluster := n.process.Coordinator.Status().ClusterID
 	for _, n := range r.members {
 		r.crash(n, afterPowerLoss)
 		r.wipe(n)
@@ -323,30 +323,5 @@ func (r *run) wipeCluster(n *node) effect {
 	for _, n := range r.members {
 		require.Zero(r.t, n.process.Coordinator.Status().ClusterID, "%v has formed a cluster despite Join", n)
 	}
-	return r.recoverFrom(lostCluster, r.members)
-}
-
-// recoverCluster recovers the cluster after the loss of some members other than survivor.
-func (r *run) recoverCluster(survivor *node) effect {
-	lost := workload.Shuffled(r.rng, without(r.members, survivor))
-	lost = lost[:r.rng.IntN(len(lost)+1)]
-	return r.recoverFrom(survivor.process.Coordinator.Status().ClusterID, lost)
-}
-
-// recoverFrom stops all members and wipes the lost ones. At the next heal they restart with
-// Config.Recover, as a new cluster.
-func (r *run) recoverFrom(cluster topology.ClusterID, lost []*node) effect {
-	require.NotZero(r.t, cluster)
-	r.epoch++
-	r.bootstrapped = false
-	r.recovery = &member.Recovery{From: cluster}
-	for _, n := range r.members {
-		r.crash(n, afterPowerLoss)
-	}
-	for _, n := range lost {
-		r.wipe(n)
-		r.recovery.Lost = append(r.recovery.Lost, n.id)
-	}
-	r.logf("  lost %v", r.recovery.Lost)
-	return affects(r.nodes()...)
+	return r.scheduleRecovery(r.members)
 }

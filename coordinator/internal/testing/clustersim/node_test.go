@@ -153,7 +153,7 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 		env.OnArchive = func() { r.emptyStores(n.dir, stores) }
 		cfg := member.Config{
 			Dir: n.dir, Cluster: clusterName, NodeID: n.id, Peers: peers, Join: r.bootstrapped,
-			Groups: r.Groups, Replicas: r.Replicas, MaxTTL: r.maxTTL(), Epoch: r.epoch, Recover: r.recovery,
+			Groups: r.Groups, Replicas: r.Replicas, MaxTTL: r.maxTTL(),
 			TTL: r.TTL, ElectionTimeout: r.ElectionTimeout, Logger: logger,
 		}
 		cfg.ClientLimits.MaxBytes = r.Groups * clientBytes

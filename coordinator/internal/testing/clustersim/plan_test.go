@@ -73,7 +73,7 @@ func newPlan(rng *rand.Rand) plan {
 func (p plan) maxTTL() time.Duration { return 2 * p.TTL }
 
 // progressTimeout bounds each wait for the cluster to make progress. It allows for the wait
-// that follows Config.Recover, or for the expiry of a lease and its delays.
+// that follows a recovery, or for the expiry of a lease and its delays.
 func (p plan) progressTimeout() time.Duration { return 8 * p.TTL }
 
 // without returns the elements of all that differ from one.

@@ -16,7 +16,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
-	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/coordinator/recovery"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -41,8 +41,7 @@ type run struct {
 	steps chan memberStep // unbuffered; a step that nobody waits for is not sent
 
 	bootstrapped   bool             // the cluster has formed, so members start with Config.Join
-	epoch          uint64           // Config.Epoch; each recovery increments it
-	recovery       *member.Recovery // nil unless one is in progress
+	recovery *recovery.Options // nil unless the cluster must be recovered after the next heal
 	changes        sync.WaitGroup   // the goroutines of run.change
 	pendingChanges atomic.Int64     // membership requests that the cluster has not recorded
 

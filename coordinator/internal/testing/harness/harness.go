@@ -25,6 +25,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/recovery"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -92,6 +93,15 @@ func Retry[T any](t testing.TB, fn func(context.Context) (T, error)) (T, error) 
 			return v, err
 		}
 	}
+}
+
+// Recover plans and executes a recovery through c, and waits until the new cluster grants locks.
+func Recover(t testing.TB, c *coordinator.Coordinator, opts recovery.Options) *recovery.Plan {
+	t.Helper()
+	plan, err := recovery.NewPlan(Context(t), c, opts)
+	require.NoError(t, err)
+	require.NoError(t, plan.Execute(Context(t), nil))
+	return plan
 }
 
 // Parallel calls fn(0) to fn(n-1) concurrently and waits for them to return.

@@ -524,8 +524,6 @@ func TestAdmission_ConfigMismatchCannotSplitCluster(t *testing.T) {
 	}{
 		{"Groups", "3", "6", func(cfg *member.Config, _ []string) { cfg.Groups = 6 },
 			ids{3}, []ids{{3, 1, 2}, {1, 2, 3}}},
-		{"Epoch", "0", "7", func(cfg *member.Config, _ []string) { cfg.Epoch = 7 },
-			ids{3}, []ids{{1, 3, 2}}},
 		{"cluster", "billing", "reports", func(cfg *member.Config, _ []string) { cfg.Cluster = "reports" },
 			ids{3}, []ids{{3, 1, 2}}},
 		{"Peers", "[1 2 3]", "[1 2 3 4 5]", func(cfg *member.Config, addrs []string) { cfg.Peers[4], cfg.Peers[5] = addrs[3], addrs[4] },

@@ -11,6 +11,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/recovery"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/internal/tlstest"
@@ -135,7 +136,7 @@ func TestWatch_ResumesAndNeverGoesBackwards(t *testing.T) {
 			require.NoError(t, other.Coordinator().WaitReconciled(harness.Context(t)))
 		},
 		"recovered": func(t *testing.T, c *harness.Cluster, n, _ *harness.Node) {
-			crashAndRestart(t, c, recoverFrom(n), holdersStopped)
+			harness.Recover(t, n.Coordinator(), recovery.Options{Epoch: 1, HoldersStopped: true})
 		},
 	} {
 		runInBubble(t, name, func(t *testing.T) {

@@ -3,7 +3,6 @@ package integration
 import (
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -16,12 +15,14 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/coordinator/recovery"
 	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/token"
 )
 
 const (
 	maxLockDelay = harness.TTL // limited by MaxTTL
-	// recoveryWait is the default Recovery.Wait after newRecoveryCluster.
+	// recoveryWait is the default wait of a recovery after newRecoveryCluster.
 	recoveryWait = (harness.TTL + maxLockDelay) * 105 / 100
 )
 
@@ -29,16 +30,6 @@ const (
 func newRecoveryCluster(t *testing.T) *harness.Cluster {
 	return harness.New(t, 3, locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Groups, cfg.MaxTTL = 1, harness.TTL }))
 }
-
-// recoverFrom returns the configuration that replaces the cluster that n is in.
-func recoverFrom(n *harness.Node, lost ...coordinator.NodeID) func(*member.Config) {
-	s := n.Status()
-	return func(cfg *member.Config) {
-		cfg.Epoch, cfg.Recover = s.Epoch+1, &member.Recovery{From: s.ClusterID, Lost: lost}
-	}
-}
-
-func holdersStopped(cfg *member.Config) { cfg.Recover.HoldersStopped = true }
 
 // crashAndRestart kills all members, starts them again and waits for their replicas.
 func crashAndRestart(t *testing.T, c *harness.Cluster, changes ...func(*member.Config)) {
@@ -52,6 +43,32 @@ func crashAndRestart(t *testing.T, c *harness.Cluster, changes ...func(*member.C
 	c.WaitFor(t, func() bool {
 		return !slices.ContainsFunc(c.Nodes(), func(n *harness.Node) bool { return len(n.Status().Groups) == 0 }) && len(c.Dumps(1)) == 3
 	})
+}
+
+// loseDisks wipes the given members at once, and starts them again with Join.
+func loseDisks(c *harness.Cluster, lost ...coordinator.NodeID) {
+	for _, id := range lost {
+		c.Node(int(id)).Wipe()
+	}
+	for _, id := range lost {
+		c.Node(int(id)).Restart(func(cfg *member.Config) { cfg.Join = true })
+	}
+}
+
+// startRecovery runs a recovery until the new cluster begins its wait.
+func startRecovery(t *testing.T, via *coordinator.Coordinator, opts recovery.Options) *recovery.Plan {
+	t.Helper()
+	plan, err := recovery.NewPlan(harness.Context(t), via, opts)
+	require.NoError(t, err)
+	ctx, cancel := context.WithCancel(harness.Context(t))
+	defer cancel()
+	err = plan.Execute(ctx, func(state string) {
+		if strings.Contains(state, "grants locks") {
+			cancel()
+		}
+	})
+	require.ErrorIs(t, err, context.Canceled)
+	return plan
 }
 
 // requireRecovering asserts that the cluster has a leader but does not grant locks.
@@ -88,12 +105,13 @@ func TestRecovery_OutlastsPartitionedHolder(t *testing.T) {
 				n.Close()
 				lease := holder.Acquire(t, "key")
 				c.Isolate(holder.ID())
-				for _, id := range lost {
-					c.Node(int(id)).Wipe()
-				}
+				loseDisks(c, lost...)
+				n.Restart()
 				start := time.Now()
-				crashAndRestart(t, c, recoverFrom(n, lost...))
 				next := n.StartAcquire(t, "key")
+				plan := startRecovery(t, c.AddClient().Coordinator(), recovery.Options{Lost: lost})
+				require.Equal(t, recoveryWait, plan.Wait)
+				require.Equal(t, len(lost) == 3, plan.NoSurvivor)
 				requireRecovering(t, n.Coordinator())
 				require.True(t, lease.Held())
 
@@ -107,22 +125,18 @@ func TestRecovery_OutlastsPartitionedHolder(t *testing.T) {
 	}
 }
 
+// The members have run for longer than the wait, which must not count.
 func TestRecovery_WaitStartsAfterLastSurvivorRetires(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newRecoveryCluster(t)
-		recovery := recoverFrom(c.Node(1))
-		c.Node(1).Restart(recovery)
+		n := c.Node(1)
 		time.Sleep(recoveryWait)
-		lease := c.Node(2).Acquire(t, "key") // the old cluster still has a quorum
-		c.Node(2).Kill()
-		c.Node(3).Kill()
-		c.Node(2).Restart(recovery)
-		c.Node(3).Restart(recovery)
-		c.MoveAllLeaders(t, 1)
-		requireRecovering(t, c.Node(1).Coordinator())
-		require.Greater(t, nextToken(t, c.Node(1).Coordinator()), lease.Token())
+		lease := n.Acquire(t, "key")
+		startRecovery(t, n.Coordinator(), recovery.Options{Epoch: 1})
+		requireRecovering(t, n.Coordinator())
+		require.Greater(t, nextToken(t, n.Coordinator()), lease.Token())
 	})
 }
 
@@ -135,15 +149,21 @@ func TestRecovery_InterruptedWait(t *testing.T) {
 		n := c.Node(1)
 		lease := n.Acquire(t, "key")
 		const pastShortWait = 2*shortTTL*105/100 + time.Second
-		crashAndRestart(t, c, recoverFrom(n), func(cfg *member.Config) { cfg.TTL, cfg.MaxTTL = shortTTL, shortTTL })
+		shorten := recovery.Options{MaxTTL: shortTTL}
+		_, err := recovery.NewPlan(harness.Context(t), n.Coordinator(), shorten)
+		require.ErrorIs(t, err, coordinator.ErrInvalid, "MaxTTL is below the members' TTL")
+		crashAndRestart(t, c, func(cfg *member.Config) { cfg.TTL = shortTTL })
+		startRecovery(t, n.Coordinator(), shorten)
 
 		crashAndRestart(t, c)
 		time.Sleep(pastShortWait)
 		requireRecovering(t, n.Coordinator())
+		repeated := startRecovery(t, n.Coordinator(), shorten)
+		require.True(t, repeated.Resumed)
+		require.EqualValues(t, 1, repeated.Epoch)
 
-		c.Node(2).Wipe()
-		c.Node(3).Wipe()
-		crashAndRestart(t, c, recoverFrom(n, 2, 3))
+		loseDisks(c, 2, 3)
+		startRecovery(t, n.Coordinator(), recovery.Options{Lost: nodeIDs{2, 3}})
 		time.Sleep(pastShortWait)
 		requireRecovering(t, n.Coordinator())
 
@@ -152,84 +172,118 @@ func TestRecovery_InterruptedWait(t *testing.T) {
 	})
 }
 
-func TestRecovery_ChangesGroups(t *testing.T) {
+// A member's callers lose their leases and keep waiting, with more groups and with fewer. The
+// members' configurations stay as they were.
+func TestRecovery_ChangesSettings(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newRecoveryCluster(t)
 		n := c.Node(1)
-		before := nextToken(t, n.Coordinator())
-		crashAndRestart(t, c, recoverFrom(n), holdersStopped, func(cfg *member.Config) { cfg.Groups = 3 })
-		for group := 1; group <= 3; group++ {
-			require.Greater(t, n.Acquire(t, c.KeyIn(group, "key")).Token(), before)
+		lease := n.Acquire(t, "key")
+		for _, groups := range []int{4, 2} {
+			waiter := n.StartAcquire(t, "key")
+			n.WaitQueueLen(t, "key", 1)
+			harness.Recover(t, c.Node(2).Coordinator(), recovery.Options{Groups: groups, Replicas: 3, MaxTTL: 2 * harness.TTL, HoldersStopped: true})
+			next := waiter.Lease()
+			require.Greater(t, next.Token(), lease.Token())
+			require.ErrorIs(t, lease.Err(), coordinator.ErrClusterChanged)
+			require.Len(t, n.Status().Groups, groups)
+			lease = next
 		}
-	})
-}
 
-func TestRecovery_SettingIsHarmlessAfterwards(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		c := newRecoveryCluster(t)
-		n := c.Node(1)
-		crashAndRestart(t, c, recoverFrom(n))
-		lease, id := n.Acquire(t, "held"), n.Status().ClusterID
-
-		crashAndRestart(t, c)
+		id := n.Status().ClusterID
+		c.Node(2).Restart()
 		c.Node(3).Wipe()
 		c.Node(3).Restart()
 		replaceNode3(t, c)
 		require.Equal(t, id, c.Node(3).Status().ClusterID)
-		require.Equal(t, lease.Token(), n.Inspect(t, "held").Holder.Token)
+		harness.Release(t, c.Node(3).Acquire(t, "long", coordinator.WithTTL(2*harness.TTL)))
+		harness.Release(t, lease)
 	})
 }
 
-func TestRecovery_ReturningMemberStops(t *testing.T) {
-	testutil.Integration(t)
+func TestRecovery_SoleMemberWithoutNetwork(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := newRecoveryCluster(t)
-		n, old := c.Node(1), c.Node(2)
-		for _, n := range c.Nodes() {
-			n.Kill()
-		}
-		n.Restart(recoverFrom(n, 2, 3), holdersStopped, func(cfg *member.Config) {
-			maps.DeleteFunc(cfg.Peers, func(id coordinator.NodeID, _ string) bool { return id != 1 })
+		c, err := member.Open(harness.Context(t), member.Config{Dir: t.TempDir()})
+		require.NoError(t, err)
+		defer func() { require.NoError(t, c.Close()) }()
+		before := nextToken(t, c)
+		_, err = recovery.NewPlan(harness.Context(t), c, recovery.Options{})
+		require.ErrorIs(t, err, coordinator.ErrUnsafeChange)
+		harness.Recover(t, c, recovery.Options{Groups: 2, HoldersStopped: true})
+		require.Greater(t, nextToken(t, c), before)
+		require.Len(t, c.Status().Groups, 2)
+	})
+}
+
+// A member that was left out joins when it starts, even with its old directory.
+func TestRecovery_AbsentMembersJoin(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	for name, running := range map[string]int{"one node": 1, "two nodes": 2} {
+		runInBubble(t, name, func(t *testing.T) {
+			c := newRecoveryCluster(t)
+			n := c.Node(1)
+			c.Node(3).Kill()
+			c.Node(2).Wipe()
+			if running == 2 {
+				c.Node(2).Restart()
+			}
+			plan := harness.Recover(t, n.Coordinator(), recovery.Options{Lost: nodeIDs{2, 3}, HoldersStopped: true})
+			require.Len(t, plan.Members, running)
+			require.Len(t, plan.Absent, 3-running)
+			lease := n.Acquire(t, "key")
+
+			c.Node(2).Restart()
+			c.Node(3).Restart()
+			requireVoters(t, n.Coordinator(), 1, 2, 3)
+			require.EqualValues(t, 1, nextToken(t, c.Node(3).Coordinator()).Epoch())
+			harness.Release(t, lease)
 		})
-		lease := n.Acquire(t, "key")
-
-		old.Restart()
-		harness.Receive(t, old.Coordinator().Done())
-		require.ErrorIs(t, old.Status().Err, coordinator.ErrClusterChanged)
-		require.ErrorIs(t, reopenErr(t, old), coordinator.ErrClusterChanged)
-
-		// With empty directories and their old configuration, the lost members can join.
-		for _, old := range c.Nodes()[1:] {
-			old.Wipe()
-			old.Restart()
-			require.NoError(t, n.Coordinator().AddMember(harness.Context(t), coordinator.NodeID(old.ID()), old.Address()))
-		}
-		requireVoters(t, n.Coordinator(), 1, 2, 3)
-		harness.Release(t, lease)
-	})
+	}
 }
 
-func TestRecovery_OneNodeCannotStopHealthyCluster(t *testing.T) {
+// Without Join, members that have all lost their disks form a cluster with epoch 0.
+func TestRecovery_RebuiltClusterNeedsEpoch(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newRecoveryCluster(t)
-		n, lease := c.Node(3), c.Node(1).Acquire(t, "held")
-		n.Restart(recoverFrom(n, 1, 2), holdersStopped)
-		for _, healthy := range c.Nodes()[:2] {
-			c.WaitFor(t, func() bool { return strings.Contains(fmt.Sprint(healthy.Status().Peers[1].Err), "Epoch") })
-			nextToken(t, healthy.Coordinator())
+		client := c.AddClient()
+		harness.Recover(t, c.Node(1).Coordinator(), recovery.Options{Epoch: 5, HoldersStopped: true})
+		before := nextToken(t, client.Coordinator())
+		for _, n := range c.Nodes() {
+			n.Wipe()
 		}
-		requireBlocks(t, n.WaitReady)
+		for _, n := range c.Nodes() {
+			n.Restart()
+		}
+		rebuilt := nextToken(t, c.Node(1).Coordinator())
+		require.ErrorContains(t, &token.StaleError{Given: rebuilt, Highest: before}, "palisadectl recover --epoch 6")
 
-		n.Wipe() // its directory has left the cluster permanently
-		n.Restart(func(cfg *member.Config) { cfg.Epoch, cfg.Recover = 0, nil })
-		replaceNode3(t, c)
-		harness.Release(t, lease)
+		harness.Recover(t, c.Node(1).Coordinator(), recovery.Options{Epoch: 6, HoldersStopped: true})
+		require.Greater(t, nextToken(t, client.Coordinator()), before)
+	})
+}
+
+func TestRecovery_TwoOperators(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newRecoveryCluster(t)
+		var plans [2]*recovery.Plan
+		var errs [2]error
+		for i := range plans {
+			plans[i], errs[i] = recovery.NewPlan(harness.Context(t), c.AddClient().Coordinator(), recovery.Options{Groups: i + 2, HoldersStopped: true})
+			require.NoError(t, errs[i])
+		}
+		harness.Parallel(len(plans), func(i int) { errs[i] = plans[i].Execute(harness.Context(t), nil) })
+		winner := slices.Index(errs[:], nil)
+		require.NotEqual(t, -1, winner, "%v", errs)
+		require.ErrorIs(t, errs[1-winner], coordinator.ErrConflict)
+		nextToken(t, c.Node(1).Coordinator())
+		require.Len(t, c.Node(1).Status().Groups, plans[winner].Groups)
 	})
 }

@@ -209,6 +209,11 @@ func (g *Gate) wantedPeers() map[catalog.NodeID]string {
 			}
 		}
 	}
+	if s.Recovery != nil {
+		for _, m := range s.Recovery.Members {
+			addresses[m.ID] = m.Address
+		}
+	}
 	// Suppose that all the members in this node's catalog were removed while it was down. None
 	// responds, so the node would never learn of their successors. In that case, as before it has
 	// joined, it also contacts the configured addresses, which the operator can update.
@@ -493,9 +498,6 @@ func checkCluster(ours, theirs catalog.Report) *transport.RejectedError {
 			ours.Epoch, theirs.Epoch, cmp.Or(ours.Cluster, theirs.Cluster))
 	case ours.Bootstrap != nil && theirs.Bootstrap != nil:
 		if diff := ours.Bootstrap.Diff(*theirs.Bootstrap); diff != "" {
-			if ours.Epoch != theirs.Epoch { // State.MinEpoch can raise an epoch above Config.Epoch
-				diff += fmt.Sprintf("; set Config.Epoch to %d", max(ours.Epoch, theirs.Epoch))
-			}
 			return reject(transport.CodeCluster, "%s", diff)
 		}
 	}

@@ -53,7 +53,7 @@ func withCluster(t *testing.T, test func(*testing.T, *cluster)) {
 		b := catalog.Bootstrap{Members: []catalog.NodeID{1, 2, 3}, Groups: 1, Settings: catalog.Settings{MaxTTL: time.Minute}}
 		reports := catalog.Reports{}
 		for _, node := range b.Members {
-			id, err := datadir.Open(t.TempDir(), "test", node, b)
+			id, err := datadir.Open(t.TempDir(), "test", node)
 			require.NoError(t, err)
 			require.NoError(t, id.Close())
 			cl.dirs[node], reports[node] = id.Dir, catalog.Report{Address: address(node), Directory: id.State().Directory, Bootstrap: &b}
@@ -103,7 +103,7 @@ func (cl *cluster) startAt(id catalog.NodeID, dir, at string) *node {
 	t, c := cl.t, cl.catalog
 	n := &node{t: t, frames: make(chan string, 10)}
 	var err error
-	n.id, err = datadir.Open(dir, "test", id, catalog.Bootstrap{})
+	n.id, err = datadir.Open(dir, "test", id)
 	require.NoError(t, err)
 	n.update(func(s *datadir.State) {
 		s.SetCatalog(c)

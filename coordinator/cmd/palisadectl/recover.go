@@ -1,0 +1,142 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/recovery"
+)
+
+func (c *cli) recoverCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "recover",
+		Short: "Replace a cluster that has lost a quorum, or change its fixed settings",
+		Long: `Replace a cluster that has permanently lost a quorum, or change Groups, Replicas or
+MaxTTL. The running nodes archive their data and form a new cluster with higher
+fencing tokens. No process restarts. All leases and queue positions are lost, and
+nothing is granted until the old leases have expired.
+
+If you can, first start the lost members with empty data directories. Those that do
+not answer join when they start.
+
+The command needs an admin certificate. It prints the plan, asks for confirmation,
+and follows the recovery until locks are granted. If it is interrupted, repeat it.`,
+		Example: "  palisadectl recover --lost 2,3\n  palisadectl recover --groups 8",
+		Args:    exactArgs(0),
+	}
+	var opts recovery.Options
+	f := cmd.Flags()
+	lost := f.StringSlice("lost", nil, "`IDs` of the members whose data directories are lost, even if they run with empty ones")
+	f.IntVar(&opts.Groups, "groups", 0, "new number of groups")
+	f.IntVar(&opts.Replicas, "replicas", 0, "new number of replicas per group: 3, 5, 7, or 0 for every member")
+	f.DurationVar(&opts.MaxTTL, "max-ttl", 0, "new longest TTL")
+	f.Uint64Var(&opts.Epoch, "epoch", 0, "epoch of the new tokens (default: one more than the highest that a node knows)")
+	f.DurationVar(&opts.Wait, "wait", 0, "time without grants (default: as long as an old lease can last)")
+	f.BoolVar(&opts.HoldersStopped, "holders-stopped", false, "declare that no process relies on an old lease, and skip the wait")
+	yes := f.Bool("yes", false, "do not ask for confirmation")
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		for _, name := range []string{"groups", "max-ttl", "epoch"} {
+			if flag := f.Lookup(name); flag.Changed && flag.Value.String() == flag.DefValue {
+				return exitf(exitUsage, "--%s must be positive", name)
+			}
+		}
+		if opts.Replicas < 0 {
+			return exitf(exitUsage, "--replicas must be 3, 5 or 7, or 0 for every member")
+		}
+		if f.Changed("replicas") && opts.Replicas == 0 {
+			opts.Replicas = recovery.EveryMember
+		}
+		for _, text := range *lost {
+			id, err := parseID(strings.TrimSpace(text))
+			if err != nil {
+				return err
+			}
+			opts.Lost = append(opts.Lost, id)
+		}
+		ctx := cmd.Context()
+		return c.withClient(ctx, func(client *coordinator.Coordinator) error {
+			plan, err := retry(ctx, c, func(ctx context.Context) (*recovery.Plan, error) { return recovery.NewPlan(ctx, client, opts) })
+			if err != nil {
+				return err
+			}
+			c.describePlan(plan)
+			if !*yes {
+				if err := c.confirm(ctx, cmd.InOrStdin()); err != nil {
+					return err
+				}
+			}
+			return c.executePlan(ctx, plan)
+		})
+	}
+	return cmd
+}
+
+// describePlan prints a plan to standard error.
+func (c *cli) describePlan(p *recovery.Plan) {
+	if p.Resumed {
+		c.logf("This recovery has already begun, and will be resumed.")
+	}
+	replicas := fmt.Sprint(p.Replicas)
+	if p.Replicas == recovery.EveryMember {
+		replicas = "every member"
+	}
+	c.logf("New cluster: epoch %d, groups: %d, replicas: %s, MaxTTL: %v", p.Epoch, p.Groups, replicas, p.MaxTTL)
+	for _, m := range p.Members {
+		c.logf("  node %d at %s takes part", m.ID, m.Address)
+	}
+	for _, m := range p.Absent {
+		c.logf("  node %d at %s is left out: it joins when it starts, or run 'palisadectl member remove %[1]d' afterwards", m.ID, m.Address)
+	}
+	const minReplicas = 3
+	if len(p.Members) < minReplicas {
+		c.logf("Until three members run, node %d stores the only replica of each group.", p.Members[0].ID)
+	}
+	if p.NoSurvivor {
+		c.logf("No node has any data. If the cluster was recovered before, set --epoch above its last epoch, and --wait if it had a longer MaxTTL.")
+	}
+	c.logf("All leases and queue positions will be lost, and no lock will be granted for %v.", p.Wait)
+}
+
+// confirm returns nil if the operator types "yes".
+func (c *cli) confirm(ctx context.Context, stdin io.Reader) error {
+	c.logf("Make sure that no process with a member certificate runs, other than the nodes that take part.\n" +
+		"If the old cluster keeps running elsewhere, a key can have two holders.\nType 'yes' to confirm:")
+	answer := make(chan string, 1)
+	go func() {
+		line, _ := bufio.NewReader(stdin).ReadString('\n') // an error leaves the answer incomplete
+		answer <- strings.TrimSpace(line)
+	}()
+	select {
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	case line := <-answer:
+		if line != "yes" {
+			return exitf(exitFailure, "not confirmed, so nothing was changed: type 'yes', or use --yes")
+		}
+		return nil
+	}
+}
+
+func (c *cli) executePlan(ctx context.Context, p *recovery.Plan) error {
+	err := p.Execute(ctx, func(state string) { c.logf("In progress: %s", state) })
+	if err != nil && ctx.Err() != nil {
+		return exitf(exitPending, "stopped before the recovery had finished: repeat the command to resume it")
+	}
+	if err != nil {
+		return err
+	}
+	result := struct {
+		Epoch   uint64               `json:"epoch"`
+		Members []coordinator.NodeID `json:"members"`
+	}{Epoch: p.Epoch}
+	for _, m := range p.Members {
+		result.Members = append(result.Members, m.ID)
+	}
+	return c.print(result, func(t table) { t.row(fmt.Sprintf("Finished: the cluster grants locks with epoch %d.", p.Epoch)) })
+}

@@ -1,0 +1,255 @@
+package catalog
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
+	"github.com/palisade-go/palisade/token"
+)
+
+// MaxTTL is the highest value of Settings.MaxTTL.
+const MaxTTL = 24 * time.Hour
+
+// maxWait is the highest value of Recovery.Wait. It exceeds the safe wait for any MaxTTL.
+const maxWait = 2 * MaxTTL
+
+// unknownCluster stands in Catalog.Replaces for a cluster of which no node had a catalog. It matches
+// any cluster with a lower epoch, so that a directory that was declared lost gives way if it returns.
+const unknownCluster ClusterID = 0
+
+// Recovery is a plan to replace a cluster with a new, empty one that has a higher epoch.
+//
+// [Survey.Plan] computes it from the states of the nodes. Each of its Members then prepares it,
+// which changes nothing, and commits it, which makes the node leave the old cluster for good.
+// Before either step, the node takes a Survey of its own and calls [Recovery.CheckPrepare] or
+// [Recovery.CheckCommit]. Once all have committed, an ordinary [Bootstrap] follows. The new cluster
+// grants nothing until the leases of the old one have ended; see Catalog.Wait.
+//
+// The checks of the nodes protect against mistakes, and can be outdated by the time that a node
+// acts. The wait does not depend on them: it is derived again in the bootstrap, from the last
+// catalogs that the nodes had.
+type Recovery struct {
+	Settings `cbor:"1,keyasint,omitzero"`
+	Groups   int `cbor:"2,keyasint,omitzero"`
+	// Members take part in the recovery, each with the directory that it had when the plan was
+	// made. They are sorted by ID.
+	Members []Member `cbor:"3,keyasint,omitzero"`
+	// Absent lists the old members that do not take part. They become members without a directory,
+	// so that each joins when it starts. They are sorted by ID.
+	Absent []Member `cbor:"4,keyasint,omitzero"`
+	// Lost lists the old members whose directories, as the operator declares, will not run again.
+	Lost []NodeID `cbor:"5,keyasint,omitzero"`
+	// Wait is the minimum of Catalog.Wait.
+	Wait time.Duration `cbor:"6,keyasint,omitzero"`
+	// HoldersStopped declares that nobody relies on an old lease, so that Wait may be zero.
+	HoldersStopped bool `cbor:"7,keyasint,omitzero"`
+	// SetsEpoch is true if the operator has chosen the epoch, which counts as a change of settings.
+	SetsEpoch bool `cbor:"8,keyasint,omitzero"`
+}
+
+// RecoveryID identifies a Recovery by its content.
+type RecoveryID uint64
+
+// ID returns the ID of r, which is zero only if r is nil.
+func (r *Recovery) ID() RecoveryID {
+	if r == nil {
+		return 0
+	}
+	data, _ := json.Marshal(r) // every field can be encoded
+	sum := sha256.Sum256(data)
+	return RecoveryID(max(1, binary.BigEndian.Uint64(sum[:])))
+}
+
+// Member returns the node with the given ID if it takes part. A nil Recovery has none.
+func (r *Recovery) Member(id NodeID) (Member, bool) {
+	if r == nil {
+		return Member{}, false
+	}
+	return find(r.Members, func(m Member) bool { return m.ID == id })
+}
+
+// Bootstrap returns the configuration of the new cluster.
+func (r *Recovery) Bootstrap() Bootstrap {
+	b := Bootstrap{Settings: r.Settings, Groups: r.Groups, Recovery: r}
+	for _, m := range r.Members {
+		b.Members = append(b.Members, m.ID)
+	}
+	return b
+}
+
+// Validate returns an *Error if r is invalid in any cluster.
+func (r *Recovery) Validate() error {
+	all := slices.Concat(r.Members, r.Absent)
+	switch {
+	case r.Epoch < 1 || r.Epoch > token.MaxEpoch:
+		return ErrInvalid.Errorf("the epoch is %d: must be 1 to %d", r.Epoch, token.MaxEpoch)
+	case r.Groups < 1 || r.Groups > MaxGroups:
+		return ErrInvalid.Errorf("Groups is %d: must be 1 to %d", r.Groups, MaxGroups)
+	case !slices.Contains([]int{0, 3, 5, 7}, r.Replicas):
+		return ErrInvalid.Errorf("Replicas is %d: must be 3, 5 or 7, or 0 for every member", r.Replicas)
+	case r.MaxTTL <= 0 || r.MaxTTL > MaxTTL:
+		return ErrInvalid.Errorf("MaxTTL is %v: must be positive and at most %v", r.MaxTTL, MaxTTL)
+	case r.Wait < 0 || r.Wait > maxWait:
+		return ErrInvalid.Errorf("the wait is %v: must be 0 to %v", r.Wait, maxWait)
+	case len(r.Members) == 0 || len(all) > MaxMembers:
+		return ErrInvalid.Errorf("%d of %d members take part: a cluster has 1 to %d", len(r.Members), len(all), MaxMembers)
+	case !slices.IsSortedFunc(r.Members, compareMembers):
+		return ErrInvalid.Errorf("the members are not sorted")
+	}
+	for i, m := range all {
+		if err := (Change{Op: OpAdd, Node: m.ID, Address: m.Address}).Check(); err != nil {
+			return err
+		}
+		for _, other := range all[:i] {
+			if other.ID == m.ID || hostport.Equal(other.Address, m.Address) {
+				return ErrInvalid.Errorf("nodes %d and %d have the same ID or address", other.ID, m.ID)
+			}
+		}
+	}
+	return nil
+}
+
+// Retired proves that a directory has permanently left an earlier cluster. A node records it when
+// it commits a recovery, and includes it in its reports.
+type Retired struct {
+	Directory DirectoryID `cbor:"1,keyasint,omitzero"`
+	Catalog   Catalog     `cbor:"2,keyasint,omitzero"` // the last one stored, without groups
+}
+
+// Retire returns the proof that dir has left the cluster of c.
+func (c *Catalog) Retire(dir DirectoryID) *Retired {
+	retired := &Retired{Directory: dir, Catalog: *c}
+	retired.Catalog.Groups = nil
+	retired.Catalog.Changes = nil
+	return retired
+}
+
+// oldClusters holds the catalogs of the clusters that a recovery replaces. There is usually one.
+// There are more if some members have lost their disks and bootstrapped a cluster of their own.
+type oldClusters []*Catalog
+
+// newOldClusters selects the newest catalog of each cluster, except for those that have already
+// been replaced. An older catalog may lack a member that was added later, and nothing would then
+// check that this member has stopped.
+func newOldClusters(catalogs []*Catalog) (old oldClusters) {
+	for _, c := range catalogs {
+		outdated := slices.ContainsFunc(catalogs, func(other *Catalog) bool {
+			if other.ID == c.ID {
+				return other.Version > c.Version
+			}
+			return other.Epoch > c.Epoch && slices.Contains(other.Replaces, c.ID)
+		})
+		if !outdated && !slices.ContainsFunc(old, func(other *Catalog) bool { return other.ID == c.ID }) {
+			old = append(old, c)
+		}
+	}
+	return old
+}
+
+func (old oldClusters) safeWait() (wait time.Duration) {
+	for _, c := range old {
+		wait = max(wait, c.safeWait())
+	}
+	return wait
+}
+
+// missing returns the members whose bound directories are not among those that take part.
+func (old oldClusters) missing(takesPart func(Member) bool) (ids []NodeID) {
+	for _, c := range old {
+		for _, m := range c.Members {
+			if m.Directory != "" && !takesPart(m) {
+				ids = append(ids, m.ID)
+			}
+		}
+	}
+	slices.Sort(ids)
+	return slices.Compact(ids)
+}
+
+// checkLost returns an error unless r declares all missing members as lost.
+//
+// The wait must not start while an old member can still renew leases. A node that reports an empty
+// directory does not prove that: a second process with the same node ID may still run from the old
+// directory behind a partition. So the old directory itself must retire, or the operator must
+// declare it lost.
+func (r *Recovery) checkLost(missing []NodeID) error {
+	for _, id := range missing {
+		if !slices.Contains(r.Lost, id) {
+			return ErrUnsafeChange.Errorf("node %d does not answer with its data directory: start it with that directory, "+
+				"or make sure that the directory never runs again and use `palisadectl recover --lost %s`", id, joinIDs(missing))
+		}
+	}
+	return nil
+}
+
+// complete finishes the proposal c, whose members have all committed r. It checks that the old
+// clusters have stopped, sets the wait and places the replicas.
+func (r *Recovery) complete(c *Catalog, reports Reports) error {
+	var catalogs []*Catalog
+	for _, m := range r.Members {
+		if retired := reports[m.ID].Retired; retired != nil {
+			catalogs = append(catalogs, &retired.Catalog)
+		}
+	}
+	old := newOldClusters(catalogs)
+	missing := old.missing(func(m Member) bool {
+		_, takesPart := r.Member(m.ID)
+		report := reports[m.ID]
+		return takesPart && hasOrHad(report.Directory, report.Retired, m.Directory)
+	})
+	if err := r.checkLost(missing); err != nil {
+		return err
+	}
+	for _, previous := range old {
+		if previous.Epoch >= r.Epoch {
+			return fmt.Errorf("cluster %v already has epoch %d", previous.ID, previous.Epoch)
+		}
+		c.Replaces = append(c.Replaces, previous.Replaces...)
+		c.Replaces = append(c.Replaces, previous.ID)
+	}
+	if len(old) == 0 {
+		c.Replaces = append(c.Replaces, unknownCluster)
+	}
+	c.Recovery = r.ID()
+	c.Wait = r.Wait
+	if !r.HoldersStopped {
+		c.Wait = max(c.Wait, old.safeWait())
+	}
+
+	// Two members give each group a single voter. Put them all on the first, as in a sole member
+	// to which a second was added. Otherwise the loss of either would stop some groups.
+	members := c.Members
+	if len(members) < minReplicas {
+		c.Members = members[:1]
+	}
+	c.repair(reports)
+	c.Members = members
+	for _, m := range r.Absent {
+		c.Members = append(c.Members, Member{ID: m.ID, Address: m.Address})
+	}
+	slices.SortFunc(c.Members, compareMembers)
+	return nil
+}
+
+// hasOrHad reports whether dir is a node's current directory, or the one that it has retired.
+func hasOrHad(current DirectoryID, retired *Retired, dir DirectoryID) bool {
+	return current == dir || retired != nil && retired.Directory == dir
+}
+
+func compareMembers(a, b Member) int { return cmp.Compare(a.ID, b.ID) }
+
+// joinIDs formats ids as the argument of a flag.
+func joinIDs(ids []NodeID) string {
+	var texts []string
+	for _, id := range ids {
+		texts = append(texts, fmt.Sprint(id))
+	}
+	return strings.Join(texts, ",")
+}

@@ -1,0 +1,418 @@
+package catalog
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
+	"github.com/palisade-go/palisade/token"
+)
+
+// NodeState is what a recovery needs to know about a process with a member certificate.
+type NodeState struct {
+	Node      NodeID      `cbor:"1,keyasint,omitzero"`
+	Directory DirectoryID `cbor:"2,keyasint,omitzero"`
+	// Peers, Configured and TTL are from the node's configuration. Peers includes the node itself.
+	Peers      map[NodeID]string `cbor:"3,keyasint,omitzero"`
+	Configured Bootstrap         `cbor:"4,keyasint,omitzero"`
+	TTL        time.Duration     `cbor:"5,keyasint,omitzero"`
+
+	Catalog *Catalog `cbor:"6,keyasint,omitzero"` // the stored one, or nil
+	Retired *Retired `cbor:"7,keyasint,omitzero"`
+	// Prepared is the plan that the node has recently prepared, or nil.
+	Prepared *Recovery `cbor:"8,keyasint,omitzero"`
+	// Committed is the plan that the node has committed, until the new cluster runs.
+	Committed *Recovery `cbor:"9,keyasint,omitzero"`
+	// Failure says why the replicas have stopped until the process restarts, or is empty.
+	Failure string `cbor:"10,keyasint,omitzero"`
+}
+
+// Address returns the address at which the node expects its peers.
+func (n NodeState) Address() string { return n.Peers[n.Node] }
+
+// Addresses returns the addresses of all nodes that n knows of.
+func (n NodeState) Addresses() []string {
+	var members []Member
+	if n.Catalog != nil {
+		members = append(members, n.Catalog.Members...)
+	}
+	if n.Retired != nil {
+		members = append(members, n.Retired.Catalog.Members...)
+	}
+	if n.Committed != nil {
+		members = slices.Concat(members, n.Committed.Members, n.Committed.Absent)
+	}
+	addresses := slices.Collect(maps.Values(n.Peers))
+	for _, m := range members {
+		addresses = append(addresses, m.Address)
+	}
+	return addresses
+}
+
+// Follows reports whether the node has committed r.
+func (n NodeState) Follows(r *Recovery) bool {
+	if n.Committed != nil {
+		return n.Committed.ID() == r.ID()
+	}
+	return n.Catalog != nil && n.Catalog.Recovery == r.ID()
+}
+
+// running reports whether the node takes part in the Raft groups of its cluster.
+func (n NodeState) running() bool {
+	return n.Failure == "" && n.Committed == nil && n.Catalog.Bootstrapped() && n.Catalog.Admits(n.Node, n.Directory)
+}
+
+// epoch returns the highest epoch that the node has used or has committed to.
+func (n NodeState) epoch() (epoch uint64) {
+	if n.Catalog != nil {
+		epoch = n.Catalog.Epoch
+	}
+	if n.Committed != nil {
+		epoch = max(epoch, n.Committed.Epoch)
+	}
+	return epoch
+}
+
+// Survey holds the states of the processes that answer at any known address, sorted by node ID. An
+// ID appears more than once if processes with different directories use it.
+type Survey []NodeState
+
+func (s Survey) old() oldClusters {
+	var current, retired []*Catalog
+	for _, n := range s {
+		if n.Catalog != nil {
+			current = append(current, n.Catalog)
+		}
+		if n.Retired != nil {
+			retired = append(retired, &n.Retired.Catalog)
+		}
+	}
+	return newOldClusters(append(current, retired...)) // of two equal versions, prefer the one with groups
+}
+
+// unfinished returns the committed plan with the highest epoch, or nil if there is none or it has
+// been overtaken.
+func (s Survey) unfinished() (r *Recovery) {
+	for _, n := range s {
+		if n.Committed != nil && n.Committed.Epoch == s.epoch() {
+			r = n.Committed
+		}
+	}
+	return r
+}
+
+func (s Survey) epoch() (epoch uint64) {
+	for _, n := range s {
+		epoch = max(epoch, n.epoch())
+	}
+	return epoch
+}
+
+// current returns the settings that a recovery keeps by default. They are those of an unfinished
+// recovery, or else of the old cluster, or else of the first node's configuration.
+func (s Survey) current() (Settings, int) {
+	if r := s.unfinished(); r != nil {
+		return r.Settings, r.Groups
+	}
+	if old := s.old(); len(old) > 0 {
+		c := slices.MaxFunc(old, func(a, b *Catalog) int { return cmp.Compare(a.Epoch, b.Epoch) })
+		return c.Settings, len(c.Groups)
+	}
+	return s[0].Configured.Settings, s[0].Configured.Groups
+}
+
+// members returns the addresses of the old members. If no catalog has survived, it takes them from
+// the nodes' configurations.
+func (s Survey) members() map[NodeID]string {
+	members := map[NodeID]string{}
+	old := s.old()
+	for _, c := range old {
+		for _, m := range c.Members {
+			members[m.ID] = m.Address
+		}
+	}
+	if len(old) == 0 {
+		for _, n := range s {
+			maps.Copy(members, n.Peers)
+		}
+	}
+	return members
+}
+
+// safeWait returns how long the old leases can last. If no catalog has survived, it assumes that
+// the old cluster had the highest MaxTTL that a node is configured with.
+func (s Survey) safeWait() time.Duration {
+	old := s.old()
+	if len(old) == 0 {
+		for _, n := range s {
+			assumed := &Catalog{Settings: n.Configured.Settings}
+			if n.Committed != nil {
+				assumed.Wait = n.Committed.Wait
+			}
+			old = append(old, assumed)
+		}
+	}
+	return old.safeWait()
+}
+
+// HasCatalog reports whether any node knows of an earlier cluster.
+func (s Survey) HasCatalog() bool { return len(s.old()) > 0 }
+
+// hasQuorums reports whether there is one cluster, and most voters of each of its groups run.
+//
+// It does not ask whether the groups have leaders, because an election would then make a healthy
+// cluster look lost for a moment.
+func (s Survey) hasQuorums() bool {
+	old := s.old()
+	if len(old) != 1 || !old[0].Bootstrapped() || s.unfinished() != nil {
+		return false
+	}
+	runs := func(r Replica) bool {
+		return slices.ContainsFunc(s, func(n NodeState) bool { return n.Directory == r.Directory && n.running() })
+	}
+	for _, g := range old[0].Groups {
+		voters := slices.DeleteFunc(slices.Clone(g.Replicas), func(r Replica) bool { return !r.Voter })
+		if !majority(voters, runs) {
+			return false
+		}
+	}
+	return true
+}
+
+// RecoveryRequest is what an operator asks for. Zero fields keep the current settings.
+type RecoveryRequest struct {
+	Lost           []NodeID
+	Groups         int
+	Replicas       *int
+	MaxTTL         time.Duration
+	Epoch          uint64
+	Wait           time.Duration
+	HoldersStopped bool
+
+	// UsedEpoch is an epoch that the requester has seen, and that the nodes may have forgotten.
+	UsedEpoch uint64
+}
+
+// keeps reports whether the request asks for no other settings than the given ones.
+func (req RecoveryRequest) keeps(settings Settings, groups int) bool {
+	return (req.Groups == 0 || req.Groups == groups) &&
+		(req.Replicas == nil || *req.Replicas == settings.Replicas) &&
+		(req.MaxTTL == 0 || req.MaxTTL == settings.MaxTTL) &&
+		(req.Epoch == 0 || req.Epoch == settings.Epoch)
+}
+
+// Waiting returns the catalog of a recovered cluster that already satisfies the request and only
+// has to finish its wait, or nil. A request that is repeated at that stage must not start over.
+func (s Survey) Waiting(req RecoveryRequest) *Catalog {
+	if !s.hasQuorums() || req.HoldersStopped {
+		return nil
+	}
+	c := s.old()[0]
+	if c.Wait == 0 || req.Wait > c.Wait || !req.keeps(c.Settings, len(c.Groups)) {
+		return nil
+	}
+	return c
+}
+
+// Plan returns a recovery that satisfies the request. That is the unfinished one, if it does and
+// can still finish, and otherwise a new one with a higher epoch. s must not be empty.
+func (s Survey) Plan(req RecoveryRequest) (*Recovery, error) {
+	if r := s.unfinished(); r != nil && req.keeps(r.Settings, r.Groups) && req.Wait <= r.Wait &&
+		(r.HoldersStopped || !req.HoldersStopped) && r.CheckPrepare(s) == nil {
+		return r, nil
+	}
+	used := max(s.epoch(), req.UsedEpoch)
+	for _, n := range s {
+		if n.Prepared != nil {
+			used = max(used, n.Prepared.Epoch)
+		}
+	}
+	if used >= token.MaxEpoch {
+		return nil, ErrUnsafeChange.Errorf("epoch %d is the last one, so no recovery can issue higher tokens: "+
+			"start a cluster with another name, and reset the fences of the resources", used)
+	}
+	r := &Recovery{
+		Lost:           slices.Compact(slices.Sorted(slices.Values(req.Lost))),
+		Wait:           req.Wait,
+		HoldersStopped: req.HoldersStopped,
+		SetsEpoch:      req.Epoch != 0,
+	}
+	r.Settings, r.Groups = s.current()
+	r.Epoch = cmp.Or(req.Epoch, used+1)
+	r.Groups = cmp.Or(req.Groups, r.Groups)
+	r.MaxTTL = cmp.Or(req.MaxTTL, r.MaxTTL)
+	if req.Replicas != nil {
+		r.Replicas = *req.Replicas
+	}
+	if r.Wait == 0 && !r.HoldersStopped {
+		r.Wait = s.safeWait()
+	}
+	if err := s.chooseMembers(r); err != nil {
+		return nil, err
+	}
+	return r, r.CheckPrepare(s)
+}
+
+// chooseMembers sets r.Members and r.Absent.
+func (s Survey) chooseMembers(r *Recovery) error {
+	members := s.members()
+	for _, id := range r.Lost {
+		if _, listed := members[id]; !listed {
+			return ErrNotMember.Errorf("node %d is named as lost, but the members are %s", id, joinIDs(slices.Sorted(maps.Keys(members))))
+		}
+	}
+	for _, n := range s {
+		_, listed := members[n.Node]
+		if !listed || n.Failure != "" && slices.Contains(r.Lost, n.Node) {
+			continue
+		}
+		if other, twice := r.Member(n.Node); twice {
+			return ErrConflict.Errorf("two processes run as node %d, at %s and %s: stop one of them", n.Node, other.Address, n.Address())
+		}
+		r.Members = append(r.Members, Member{ID: n.Node, Address: n.Address(), Directory: n.Directory})
+	}
+	for _, id := range slices.Sorted(maps.Keys(members)) {
+		taken := slices.ContainsFunc(slices.Concat(r.Members, r.Absent), func(m Member) bool {
+			return m.ID == id || hostport.Equal(m.Address, members[id])
+		})
+		leaving := slices.ContainsFunc(s.old(), func(c *Catalog) bool {
+			m, _ := c.Member(id)
+			return m.Leaving
+		})
+		if !taken && !leaving {
+			r.Absent = append(r.Absent, Member{ID: id, Address: members[id]})
+		}
+	}
+	return nil
+}
+
+// Includes reports whether n is one of the processes that take part in r.
+func (r *Recovery) Includes(n NodeState) bool {
+	m, listed := r.Member(n.Node)
+	return listed && (m.Directory == n.Directory || n.Follows(r))
+}
+
+// CheckPrepare returns nil if a node that has taken the survey s may prepare r. An *Error is a
+// refusal. After any other error, a later attempt may succeed.
+func (r *Recovery) CheckPrepare(s Survey) error {
+	if err := r.Validate(); err != nil {
+		return err
+	}
+	if err := r.checkNodes(s); err != nil {
+		return err
+	}
+	if slices.ContainsFunc(s, func(n NodeState) bool { return n.Catalog != nil && n.Catalog.Recovery == r.ID() }) {
+		return nil // the bootstrap has repeated the remaining checks
+	}
+
+	// Without a catalog, no directory is known to have survived.
+	missing := slices.Sorted(maps.Keys(s.members()))
+	if s.HasCatalog() {
+		missing = s.old().missing(func(m Member) bool {
+			return slices.ContainsFunc(s, func(n NodeState) bool { return r.Includes(n) && hasOrHad(n.Directory, n.Retired, m.Directory) })
+		})
+	}
+	if err := r.checkLost(missing); err != nil {
+		return err
+	}
+	if safe := s.safeWait(); r.Wait < safe && !r.HoldersStopped {
+		return ErrUnsafeChange.Errorf("the old leases can last %v, but the wait is %v: "+
+			"leave it unset, or stop every process that may hold a lock and use --holders-stopped", safe, r.Wait)
+	}
+	if s.unfinished() != nil {
+		// A node has left the old cluster for good, so only a recovery can bring it back. The
+		// checks below would prevent that if the others still have a quorum.
+		return nil
+	}
+	for _, n := range s {
+		if n.running() && slices.Contains(r.Lost, n.Node) && !slices.Contains(missing, n.Node) {
+			return ErrUnsafeChange.Errorf("node %d is named as lost, but it is running with its data directory", n.Node)
+		}
+	}
+	settings, groups := s.current()
+	unchanged := !r.SetsEpoch && r.Groups == groups && r.Replicas == settings.Replicas && r.MaxTTL == settings.MaxTTL
+	if unchanged && s.hasQuorums() {
+		return ErrUnsafeChange.Errorf("every group has a quorum and no setting changes, so a recovery would only end all leases: "+
+			"see `palisadectl status`, or use `--epoch %d` to recover anyway", r.Epoch)
+	}
+	return nil
+}
+
+// checkNodes checks that all members of r are able to carry it out, and that no other process runs
+// replicas.
+func (r *Recovery) checkNodes(s Survey) error {
+	settings, _ := s.current()
+	for _, n := range s {
+		_, listed := r.Member(n.Node)
+		switch {
+		case n.Follows(r) && n.Failure == "":
+		case !r.Includes(n) && n.running():
+			return ErrUnsafeChange.Errorf("node %d is running with its data directory at %s, but is not part of the plan: stop it, or make a new plan", n.Node, n.Address())
+		case !r.Includes(n) && listed:
+			return ErrConflict.Errorf("node %d has another data directory than when the plan was made: repeat the command", n.Node)
+		case !r.Includes(n):
+		case n.Failure != "":
+			return ErrConflict.Errorf("the storage of node %d has failed (%s): restart its process, or name it as lost", n.Node, n.Failure)
+		case n.epoch() >= r.Epoch:
+			return ErrConflict.Errorf("node %d already has epoch %d: a recovery needs a higher one", n.Node, n.epoch())
+		case n.Prepared != nil && n.Prepared.Epoch >= r.Epoch && n.Prepared.ID() != r.ID():
+			return ErrConflict.Errorf("node %d has prepared another recovery with epoch %d: if nobody else is recovering the cluster, repeat the command", n.Node, n.Prepared.Epoch)
+		case r.MaxTTL < n.TTL && r.MaxTTL != settings.MaxTTL:
+			return ErrInvalid.Errorf("MaxTTL is %v, but node %d takes its locks with a TTL of %v", r.MaxTTL, n.Node, n.TTL)
+		}
+	}
+	for _, m := range r.Members {
+		if !slices.ContainsFunc(s, func(n NodeState) bool { return n.Node == m.ID }) {
+			return fmt.Errorf("node %d does not answer at %s", m.ID, m.Address)
+		}
+	}
+	return nil
+}
+
+// CheckCommit is like CheckPrepare for the second step.
+//
+// It repeats the checks, because the cluster may have healed since the plan was prepared. It also
+// requires that every member has prepared the plan. Otherwise a command that reaches only one node
+// would make that survivor discard its data, and would repair nothing.
+func (r *Recovery) CheckCommit(s Survey) error {
+	if err := r.CheckPrepare(s); err != nil {
+		return err
+	}
+	for _, n := range s {
+		if r.Includes(n) && !n.Follows(r) && n.Prepared.ID() != r.ID() {
+			return fmt.Errorf("node %d has not prepared the plan", n.Node)
+		}
+	}
+	return nil
+}
+
+// Progress reports whether the cluster of a recovery has started. If so, the error is nil once it
+// grants locks, and otherwise says what it waits for. It is an *Error if another recovery has
+// replaced that cluster.
+func (s Survey) Progress(id RecoveryID) (started bool, _ error) {
+	var c *Catalog
+	var behind []NodeID
+	for _, n := range s {
+		recovered := n.Catalog.Bootstrapped() && n.Catalog.Recovery == id
+		if recovered && (c == nil || n.Catalog.Version > c.Version) {
+			c = n.Catalog
+		}
+		if !recovered || n.Catalog.Wait > 0 {
+			behind = append(behind, n.Node)
+		}
+	}
+	switch {
+	case c == nil:
+		return false, nil
+	case s.epoch() > c.Epoch:
+		return true, ErrConflict.Errorf("a recovery with epoch %d has replaced this one", s.epoch())
+	case c.Wait > 0:
+		return true, fmt.Errorf("cluster %v is running, and grants locks %v after its start", c.ID, c.Wait)
+	case len(behind) > 0:
+		return true, fmt.Errorf("waiting for node %d to catch up", behind[0])
+	}
+	return true, nil
+}

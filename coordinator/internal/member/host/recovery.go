@@ -1,0 +1,198 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/recoveryrpc"
+	"github.com/palisade-go/palisade/transport"
+)
+
+const (
+	// preparedLifetime is how long a prepared plan counts. The operator has confirmed it for the
+	// cluster as it was then. If the command dies, the plan must neither be committed much later,
+	// nor keep others from using its epoch.
+	preparedLifetime = 2 * recoveryrpc.Timeout
+	// maxRecoveryStreams leaves room for every member to take a survey at once.
+	maxRecoveryStreams = 4 * catalog.MaxMembers
+)
+
+var errRestarting = errors.New("the node is restarting its replicas")
+
+// recoveryServer serves the recovery service; see catalog.Recovery. It belongs to the Host, because
+// it must answer whatever the state of the incarnation. It is safe for concurrent use.
+type recoveryServer struct {
+	host       *Host
+	streams    chan struct{}             // has an element for each open stream
+	changing   chan struct{}             // has an element while a plan is prepared or committed
+	preparedAt atomic.Pointer[time.Time] // nil until this process prepares a plan
+}
+
+func newRecoveryServer(h *Host) *recoveryServer {
+	return &recoveryServer{host: h, streams: make(chan struct{}, maxRecoveryStreams), changing: make(chan struct{}, 1)}
+}
+
+// RecoveryClient implements bridge.Host.
+func (h *Host) RecoveryClient() recoveryrpc.Client {
+	self := transport.Identity{Node: uint64(h.cfg.Node)}
+	client := recoveryrpc.Client{
+		Local: func(ctx context.Context, r recoveryrpc.Request) recoveryrpc.Response {
+			return h.recovery.handle(ctx, self, r)
+		},
+	}
+	if h.cfg.Listen != "" {
+		client.Endpoint = h.cfg.Endpoint
+	}
+	for _, peer := range h.current.Load().gate.Peers() {
+		client.Addresses = append(client.Addresses, peer.Address)
+	}
+	return client
+}
+
+// serve answers the one request of a stream.
+func (rs *recoveryServer) serve(request *transport.Request) {
+	if request.Peer.Node == 0 && !request.Peer.Admin {
+		request.Reject(transport.CodeIdentity, "a recovery needs an admin certificate")
+		return
+	}
+	select {
+	case rs.streams <- struct{}{}:
+		defer func() { <-rs.streams }()
+	default:
+		return // the dial fails, and the peer may try again
+	}
+	stream, err := request.Accept(nil)
+	if err != nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(rs.host.ctx, recoveryrpc.Timeout)
+	defer cancel()
+	stream.CloseOnDone(ctx)
+	frame, err := stream.Receive(recoveryrpc.MaxRequestBytes, nil)
+	if err != nil {
+		return
+	}
+	r, err := recoveryrpc.DecodeRequest(frame)
+	response := recoveryrpc.ErrorResponse(err)
+	if err == nil {
+		response = rs.handle(ctx, request.Peer, r)
+	}
+	if stream.Send(recoveryrpc.Encode(response)) == nil {
+		_, _ = stream.Receive(0, nil) // closing first could discard the response
+	}
+}
+
+func (rs *recoveryServer) handle(ctx context.Context, from transport.Identity, r recoveryrpc.Request) recoveryrpc.Response {
+	if r.Op == recoveryrpc.OpInspect {
+		state := rs.state(rs.host.current.Load())
+		return recoveryrpc.Response{State: &state}
+	}
+	select {
+	case rs.changing <- struct{}{}:
+		defer func() { <-rs.changing }()
+	case <-ctx.Done():
+		return recoveryrpc.ErrorResponse(ctx.Err())
+	}
+	response := recoveryrpc.ErrorResponse(rs.change(ctx, from, r))
+	if response.Refused != nil {
+		rs.host.log.Warn("refused a recovery", "by", from.String(), "cause", response.Refused)
+	}
+	return response
+}
+
+// state describes the node.
+func (rs *recoveryServer) state(in *incarnation) catalog.NodeState {
+	cfg := rs.host.cfg
+	s := in.id.State()
+	state := catalog.NodeState{
+		Node:       s.Node,
+		Directory:  s.Directory,
+		Peers:      cfg.Peers,
+		Configured: cfg.Bootstrap,
+		TTL:        cfg.TTL,
+		Catalog:    s.Catalog,
+		Retired:    s.Retired,
+		Committed:  s.Recovery,
+	}
+	if at := rs.preparedAt.Load(); at != nil && time.Since(*at) < preparedLifetime {
+		state.Prepared = s.Prepared
+	}
+	return state
+}
+
+// mayRecover reports whether a process may prepare and commit plans. It must be an administrator,
+// or a member as far as this node knows.
+func (rs *recoveryServer) mayRecover(from transport.Identity, s catalog.NodeState) bool {
+	node := catalog.NodeID(from.Node)
+	_, inCatalog := s.Catalog.Member(node)
+	_, inPlan := s.Committed.Member(node)
+	hasNoCluster := s.Catalog == nil && s.Committed == nil
+	return from.Admin || inCatalog || inPlan || hasNoCluster && s.Peers[node] != ""
+}
+
+// change prepares or commits a plan. It relies on no check of the sender, whose view may be
+// incomplete: it asks the other nodes itself.
+func (rs *recoveryServer) change(ctx context.Context, from transport.Identity, r recoveryrpc.Request) error {
+	in := rs.host.current.Load()
+	self := rs.state(in)
+	switch {
+	case !rs.mayRecover(from, self):
+		return catalog.ErrPermissionDenied.Errorf("%v is not a member, as far as node %d knows: use an admin certificate", from, self.Node)
+	case self.Follows(r.Plan):
+		return nil
+	case !r.Plan.Includes(self):
+		return catalog.ErrConflict.Errorf("the plan does not list node %d with its present data directory: repeat the command", self.Node)
+	}
+
+	client := rs.host.RecoveryClient()
+	for _, m := range slices.Concat(r.Plan.Members, r.Plan.Absent) {
+		if m.ID != self.Node {
+			client.Addresses = append(client.Addresses, m.Address)
+		}
+	}
+	survey := client.Survey(ctx).Survey
+	if err := ctx.Err(); err != nil {
+		return err // the survey may lack nodes that would have answered
+	}
+	check, apply := r.Plan.CheckPrepare, rs.prepare
+	if r.Op == recoveryrpc.OpCommit {
+		check, apply = r.Plan.CheckCommit, rs.commit
+	}
+	if err := check(survey); err != nil {
+		return err
+	}
+	if in.loops.ctx.Err() != nil {
+		return errRestarting
+	}
+	rs.host.log.Warn("recovery step accepted", "step", r.Op, "by", from.String(), "epoch", r.Plan.Epoch, "lost", r.Plan.Lost, "wait", r.Plan.Wait)
+	return apply(in, r.Plan)
+}
+
+// prepare stores plan. That also shows that the disk works, before any node retires.
+func (rs *recoveryServer) prepare(in *incarnation, plan *catalog.Recovery) error {
+	if err := in.mark(func(s *datadir.State) { s.Prepared = plan }); err != nil {
+		return fmt.Errorf("store the plan: %w", err)
+	}
+	now := time.Now()
+	rs.preparedAt.Store(&now)
+	return nil
+}
+
+// commit makes the node leave its cluster and bootstrap that of plan.
+func (rs *recoveryServer) commit(in *incarnation, plan *catalog.Recovery) error {
+	in.discard(func(s *datadir.State) {
+		s.Prepared = nil
+		s.Recovery = plan
+		s.MinEpoch = plan.Epoch
+	})
+	if in.id.State().Recovery != plan {
+		return errors.New("cannot store the plan; see the node's log")
+	}
+	return nil
+}

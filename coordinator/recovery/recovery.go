@@ -1,0 +1,284 @@
+// Package recovery replaces a cluster with a new one whose fencing tokens are higher. Use it after
+// a permanent loss of quorum, or to change Groups, Replicas or MaxTTL. It is the library form of
+// `palisadectl recover`.
+//
+// A recovery has two steps. [NewPlan] asks the nodes for their states and changes nothing.
+// [Plan.Execute] makes them archive their data and form the new cluster. No process restarts.
+//
+// All leases and queue positions are lost. Holders get [coordinator.ErrClusterChanged], and calls
+// that wait for a lock continue in the new cluster. That cluster grants nothing until the old leases
+// have expired, which takes about two minutes with the default MaxTTL.
+//
+// Between the two steps, a person must confirm that no process with a member certificate runs
+// outside [Plan.Members]. Palisade refuses the plan if it finds one, but cannot see behind a
+// partition. If a majority of the old cluster keeps running there, a key can have two holders, and
+// only fencing protects the resource. So never start a recovery automatically.
+package recovery
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/recoveryrpc"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// EveryMember is the value of Options.Replicas that stores each group on every member, up to 7.
+const EveryMember = -1
+
+// pollInterval is the time between the rounds of Execute.
+const pollInterval = 500 * time.Millisecond
+
+// Options says what to recover from and what to change. Zero fields keep the current values.
+type Options struct {
+	// Lost lists the members whose data directories are lost, including those that run again with an
+	// empty one. The old directories must never run again.
+	Lost []coordinator.NodeID
+
+	// Groups, Replicas and MaxTTL replace the settings that member.Config had at the bootstrap. The
+	// members' configurations need not be updated. Replicas is 3, 5, 7 or EveryMember.
+	Groups   int
+	Replicas int
+	MaxTTL   time.Duration
+
+	// Epoch sets the high bits of the new fencing tokens, up to 1023. The default is one more than the
+	// highest that any node or the Coordinator knows of. Set it if all members have lost their data
+	// since an earlier recovery, or to recover a cluster that has a quorum and keeps its settings.
+	Epoch uint64
+
+	// Wait is how long the new cluster grants no locks. The default and minimum is
+	// 1.05 × (MaxTTL + min(MaxTTL, 1 minute)) of the old cluster, which allows for lock-delays and
+	// clock drift. If no member has its data, their Config.MaxTTL is used; set Wait if the
+	// cluster's value was higher.
+	Wait time.Duration
+
+	// HoldersStopped declares that no process, member or client, still relies on a lease from the old
+	// cluster. The default and minimum of Wait are then zero.
+	HoldersStopped bool
+}
+
+// Member is a member of the new cluster.
+type Member struct {
+	ID      coordinator.NodeID
+	Address string
+}
+
+// Plan describes a recovery. Changing its fields has no effect.
+type Plan struct {
+	// Members are the running nodes that form the new cluster. With fewer than three, the first
+	// stores all groups, and the cluster tolerates no failure until a third member runs.
+	Members []Member
+	// Absent are the old members that do not answer. They stay listed without replicas, and each joins
+	// when it starts, with any data directory. Remove those that will not return.
+	Absent []Member
+
+	// The settings of the new cluster. Replicas is 3, 5, 7 or EveryMember.
+	Epoch    uint64
+	Groups   int
+	Replicas int
+	MaxTTL   time.Duration
+	// Wait is how long the new cluster will grant no locks.
+	Wait time.Duration
+
+	// Resumed reports that this recovery has already begun.
+	Resumed bool
+	// NoSurvivor reports that no node knows the old cluster. Epoch and Wait are then right only if it
+	// was never recovered before; see Options.
+	NoSurvivor bool
+
+	coordinator *coordinator.Coordinator
+	id          catalog.RecoveryID
+	recovery    *catalog.Recovery // nil if only the wait remains
+	addresses   []string          // at which Members have answered
+}
+
+// NewPlan finds the nodes and returns a plan for them. It changes nothing. c is a member, or a client
+// with an admin certificate, and need not be ready. NewPlan asks at c's seeds, and at every address
+// in the nodes' catalogs and Peers. It waits about 5 seconds for those that do not respond.
+//
+// If an unfinished recovery satisfies opts, the plan resumes it. Otherwise the plan replaces it.
+//
+// Errors:
+//   - [coordinator.ErrUnsafeChange]: a member has neither its data directory nor an entry in
+//     opts.Lost, a member in opts.Lost runs with its directory, every group has a quorum and no
+//     setting changes, or all epochs are used.
+//   - [coordinator.ErrConflict]: opts.Epoch is too low, a member's storage has failed, or two
+//     processes have the same node ID.
+//   - [coordinator.ErrInvalid] or [coordinator.ErrNotMember]: opts is invalid.
+//   - [coordinator.ErrPermissionDenied]: the nodes reject c's certificate.
+//   - [coordinator.ErrUnavailable]: no node answers.
+func NewPlan(ctx context.Context, c *coordinator.Coordinator, opts Options) (*Plan, error) {
+	client, err := bridge.RecoveryClientOf(c)
+	if err != nil {
+		return nil, err
+	}
+	result := client.Survey(ctx)
+	survey := result.Survey
+	switch {
+	case ctx.Err() != nil:
+		return nil, ctx.Err()
+	case len(survey) == 0 && errors.Is(result.Err(), transport.ErrRejected):
+		return nil, fmt.Errorf("%w: %w", coordinator.ErrPermissionDenied, result.Err())
+	case len(survey) == 0:
+		return nil, fmt.Errorf("%w: no node answers: %w", coordinator.ErrUnavailable, result.Err())
+	}
+
+	request := opts.request()
+	request.UsedEpoch = c.Status().Epoch
+	p := &Plan{coordinator: c, NoSurvivor: !survey.HasCatalog()}
+	if waiting := survey.Waiting(request); waiting != nil {
+		p.id = waiting.Recovery
+		p.Resumed = true
+		p.setSettings(waiting.Settings, len(waiting.Groups), waiting.Wait)
+		for _, m := range waiting.Members {
+			p.addMember(m, result)
+		}
+		return p, nil
+	}
+	r, err := survey.Plan(request)
+	if err != nil {
+		return nil, err
+	}
+	p.id = r.ID()
+	p.recovery = r
+	p.Resumed = slices.ContainsFunc(survey, func(n catalog.NodeState) bool { return n.Follows(r) })
+	p.setSettings(r.Settings, r.Groups, r.Wait)
+	for _, m := range slices.Concat(r.Members, r.Absent) {
+		p.addMember(m, result)
+	}
+	return p, nil
+}
+
+func (o Options) request() catalog.RecoveryRequest {
+	r := catalog.RecoveryRequest{Groups: o.Groups, MaxTTL: o.MaxTTL, Epoch: o.Epoch, Wait: o.Wait, HoldersStopped: o.HoldersStopped}
+	for _, id := range o.Lost {
+		r.Lost = append(r.Lost, catalog.NodeID(id))
+	}
+	switch o.Replicas {
+	case 0:
+	case EveryMember:
+		r.Replicas = new(int)
+	default:
+		r.Replicas = &o.Replicas
+	}
+	return r
+}
+
+func (p *Plan) setSettings(s catalog.Settings, groups int, wait time.Duration) {
+	p.Epoch = s.Epoch
+	p.Groups = groups
+	p.Replicas = cmp.Or(s.Replicas, EveryMember)
+	p.MaxTTL = s.MaxTTL
+	p.Wait = wait
+}
+
+func (p *Plan) addMember(m catalog.Member, result recoveryrpc.Result) {
+	member := Member{ID: coordinator.NodeID(m.ID), Address: m.Address}
+	i := slices.IndexFunc(result.Survey, func(n catalog.NodeState) bool { return n.Node == m.ID })
+	if i < 0 || m.Directory == "" {
+		p.Absent = append(p.Absent, member)
+		return
+	}
+	p.Members = append(p.Members, member)
+	p.addresses = append(p.addresses, result.Addresses[result.Survey[i].Directory])
+}
+
+// Execute carries out the plan, and blocks until the new cluster grants locks. It keeps trying while
+// a node of the plan is down. If progress is not nil, Execute calls it with a sentence whenever what
+// it waits for changes.
+//
+// Every node checks the plan for itself, and none leaves the old cluster before all have stored it.
+// Once all have left, the recovery finishes without this call. If Execute returns earlier, because
+// ctx is done or the process exits, call NewPlan and Execute again.
+//
+// A refusal has the errors of NewPlan. [coordinator.ErrConflict] also means that another recovery has
+// overtaken this one, or that a node has lost its data directory since NewPlan.
+func (p *Plan) Execute(ctx context.Context, progress func(string)) error {
+	if p == nil || p.coordinator == nil {
+		return fmt.Errorf("%w: the plan is not a result of NewPlan", coordinator.ErrInvalid)
+	}
+	var last string
+	for {
+		client, err := bridge.RecoveryClientOf(p.coordinator)
+		if err != nil {
+			return err
+		}
+		pending := p.step(ctx, client)
+		var refused *catalog.Error
+		switch {
+		case pending == nil, errors.As(pending, &refused):
+			return pending
+		case ctx.Err() != nil:
+			return fmt.Errorf("%w; last state: %s", ctx.Err(), cmp.Or(last, "asking the nodes"))
+		case pending.Error() != last:
+			last = pending.Error()
+			if progress != nil {
+				progress(last)
+			}
+		}
+		wait.Sleep(ctx, pollInterval)
+	}
+}
+
+// step advances the recovery. It returns nil once that has finished, a *catalog.Error if it cannot,
+// and otherwise an error that says what it waits for.
+func (p *Plan) step(ctx context.Context, client recoveryrpc.Client) error {
+	result := client.Inspect(ctx, p.addresses)
+	started, err := result.Survey.Progress(p.id)
+	switch {
+	case started && err != nil && len(result.Errors) > 0:
+		return fmt.Errorf("%w; %w", err, result.Err())
+	case started:
+		return err
+	case p.recovery == nil && len(result.Survey) == 0:
+		return fmt.Errorf("no node answers: %v", result.Err())
+	case p.recovery == nil:
+		return catalog.ErrConflict.Errorf("the nodes have left the cluster of this recovery: repeat the command")
+	}
+	// The first node decides between two operators. If each reached some nodes first, both would be refused.
+	if err := p.send(ctx, client, recoveryrpc.OpPrepare, 0, 1); err != nil {
+		return err
+	}
+	if err := p.send(ctx, client, recoveryrpc.OpPrepare, 1, len(p.addresses)); err != nil {
+		return err
+	}
+	if err := p.send(ctx, client, recoveryrpc.OpCommit, 0, len(p.addresses)); err != nil {
+		return err
+	}
+	// All nodes accept a plan that they have committed, even if the bootstrap cannot finish.
+	if result = client.Inspect(ctx, p.addresses); len(result.Errors) == 0 {
+		if err := p.recovery.CheckPrepare(result.Survey); err != nil {
+			return err
+		}
+	}
+	return errors.New("all nodes have left the old cluster, and are forming the new one")
+}
+
+// send sends the plan to p.addresses[from:to] at once.
+func (p *Plan) send(ctx context.Context, client recoveryrpc.Client, op recoveryrpc.Op, from, to int) error {
+	errs := make([]error, to-from)
+	var wg sync.WaitGroup
+	for i, address := range p.addresses[from:to] {
+		wg.Go(func() {
+			_, err := client.Call(ctx, address, recoveryrpc.Request{Op: op, Plan: p.recovery})
+			var rejected *transport.RejectedError
+			if errors.As(err, &rejected) && rejected.Code == transport.CodeIdentity {
+				err = catalog.ErrPermissionDenied.Errorf("%v", err)
+			}
+			if err != nil {
+				errs[i] = fmt.Errorf("%s on node %d: %w", op, p.recovery.Members[from+i].ID, err)
+			}
+		})
+	}
+	wg.Wait()
+	return errors.Join(errs...)
+}
