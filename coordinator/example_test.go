@@ -789,20 +789,22 @@ func ExampleWithCache() {
 	c, cleanup := openTemp(ctx)
 	defer cleanup()
 
+	var previous token.Token
 	for range 3 {
 		lease, err := c.Acquire(ctx, "account/7", coordinator.WithCache(time.Minute))
 		if err != nil {
 			log.Fatal(err)
 		}
-		fmt.Println("token", lease.Token())
+		fmt.Println("higher token:", lease.Token() > previous)
+		previous = lease.Token()
 		if err := lease.Release(ctx); err != nil {
 			log.Fatal(err)
 		}
 	}
 	// Output:
-	// token 1
-	// token 2
-	// token 3
+	// higher token: true
+	// higher token: true
+	// higher token: true
 }
 
 // A member can use certificates that have only DNS names.

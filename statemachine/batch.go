@@ -22,7 +22,15 @@ type Batch struct {
 	WallTime int64
 	// Commands may be empty. An empty batch only renews the session.
 	Commands []Command
+	// RaiseCounter raises the group's counter to this value before the commands are applied,
+	// even if the batch is then ignored. It has no effect if the counter is already as high, or if
+	// it exceeds MaxRaiseCounter. Only members set it; see [WithRaiseCounter].
+	RaiseCounter uint64
 }
+
+// MaxRaiseCounter is the highest Batch.RaiseCounter that takes effect. It is half of the range, so
+// that no value can leave a group without tokens.
+const MaxRaiseCounter = token.MaxCounter / 2
 
 // Command is an operation in a [Batch]. Sessions send [Acquire], [Cancel],
 // [Release], [Uncache] and [CloseSession].

@@ -3,6 +3,7 @@ package statemachine
 import (
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/palisade-go/palisade/token"
@@ -18,7 +19,7 @@ const batchFormat = 1
 // marked otherwise, and durations are in nanoseconds.
 //
 //	batch    format (raw byte), session, owner (bin 16), number,
-//	         wall time (int), count, commands
+//	         wall time (int), count, commands, raise counter (omitted if zero)
 //	command  code, version, body (bin)
 //	claim    mode, key (bin)
 //	process  node, client (bin), instance (bin)
@@ -66,6 +67,9 @@ func AppendBatch(dst []byte, b Batch) ([]byte, error) {
 			w.err = fmt.Errorf("command %d: %w", i, w.err)
 		}
 	}
+	if b.RaiseCounter != 0 {
+		w.uint(b.RaiseCounter)
+	}
 	data, err := w.finish()
 	if err == nil && len(data)-len(dst) > MaxBatchBytes {
 		err = fmt.Errorf("batch has %d bytes, limit is %d", len(data)-len(dst), MaxBatchBytes)
@@ -74,6 +78,15 @@ func AppendBatch(dst []byte, b Batch) ([]byte, error) {
 		return dst, fmt.Errorf("statemachine: encode batch: %w", err)
 	}
 	return data, nil
+}
+
+// WithRaiseCounter returns a copy of an encoded batch with its RaiseCounter set to counter. The
+// batch must not have one yet, and counter must not be zero. It does not decode the batch.
+func WithRaiseCounter(batch []byte, counter uint64) []byte {
+	w := newWriter(slices.Clip(batch))
+	w.uint(counter)
+	data, _ := w.finish() // writing a number cannot fail
+	return data
 }
 
 // DecodeBatch decodes a batch encoded by [AppendBatch]. Unrecognized commands
@@ -111,16 +124,21 @@ func (r *reader) batch() Batch {
 		WallTime: r.int("wall time"),
 	}
 	n := r.count("commands", MaxCommands, minCommandBytes)
-	if n == 0 {
-		return b
+	if n > 0 {
+		b.Commands = make([]Command, 0, n)
 	}
-	b.Commands = make([]Command, 0, n)
 	for range n {
 		c := r.command()
 		if r.err != nil {
 			return Batch{}
 		}
 		b.Commands = append(b.Commands, c)
+	}
+	if r.err == nil && r.at() < r.limit {
+		b.RaiseCounter = r.uint("raise counter")
+		if r.err == nil && b.RaiseCounter == 0 {
+			r.fail("raise counter: zero must be omitted")
+		}
 	}
 	return b
 }

@@ -31,6 +31,7 @@ func sampleBatches() map[string]Batch {
 	return map[string]Batch{
 		"empty": {Session: 1, Owner: sampleOwner, Number: 1, WallTime: 1700000000000000000},
 		"zero":  {},
+		"raise": {Session: 1, Owner: sampleOwner, Number: 1, Commands: []Command{Cancel{Seq: 1}}, RaiseCounter: 31e12},
 		"control": {Commands: []Command{
 			Expire{Session: 300, LastBatch: 9, TTL: 15 * time.Second}, ExpireMaxHold{Lease: leaseID(300, 70000)}, Upgrade{Version: 2},
 			OpenSession{Owner: sampleOwner, Process: Process{Node: 2}, MaxSessions: 64},
@@ -101,6 +102,15 @@ func TestBatch_RoundTrip(t *testing.T) {
 	})
 }
 
+func TestWithRaiseCounter(t *testing.T) {
+	b := sampleBatches()["session"]
+	original := slices.Grow(encoded(t, b), 16)
+	first := WithRaiseCounter(original, 7)
+	WithRaiseCounter(original, 8) // must not share memory with first
+	b.RaiseCounter = 7
+	require.Equal(t, encoded(t, b), first)
+}
+
 func TestAppendBatch_Errors(t *testing.T) {
 	one := func(c Command) Batch { return Batch{Commands: []Command{c}} }
 	many := Batch{Commands: make([]Command, MaxCommands)}
@@ -143,7 +153,8 @@ func TestDecodeBatch_Errors(t *testing.T) {
 		}
 	})
 	t.Run("trailing bytes", func(t *testing.T) {
-		requireMalformed(t, append(bytes.Clone(good), 0), "batch: 1 trailing bytes")
+		requireMalformed(t, append(bytes.Clone(good), 0), "zero must be omitted")
+		requireMalformed(t, append(WithRaiseCounter(good, 1), 0), "batch: 1 trailing bytes")
 	})
 	t.Run("newer format", func(t *testing.T) {
 		data := bytes.Clone(good)
@@ -194,7 +205,7 @@ func TestDecodeBatch_Errors(t *testing.T) {
 		"too many claims":       {command(codeAcquire, 1, 1, 0xc2, 1, 0, 0xc4, 0, 0xc4, 0, 0xc4, 0, 0, 0xcc, 129), "claims: 129, limit is 128"},
 		"mode overflow":         {command(codeAcquire, 1, 1, 0xc2, 1, 0, 0xc4, 0, 0xc4, 0, 0xc4, 0, 0, 1, 0xcd, 1, 0, 0xc4, 0), "mode: 256"},
 		"short owner":           {[]byte{batchFormat, 1, 0xc4, 1, 0, 1, 0, 0}, "owner: 1 bytes, expected 16"},
-		"extra command":         {append(command(codeCloseSession, 1), codeCloseSession, 1, 0xc4, 0), "batch: 4 trailing bytes"},
+		"extra command":         {append(command(codeCloseSession, 1), codeCloseSession, 1, 0xc4, 0), "batch: 3 trailing bytes"},
 		"truncated unknown":     {with(1, 99, 1, 0xc4, 200, 0), "command body: 200 bytes, only 1 remain"},
 	} {
 		t.Run(name, func(t *testing.T) { requireMalformed(t, c.data, c.text) })

@@ -75,6 +75,9 @@ func (g Bootstrap) maxVersion() Version { return cmp.Or(g.MaxVersion, CurrentVer
 // and an OpenSession that must evict a session, which visits all sessions.
 func (m *Machine) Apply(index Index, b Batch) []Event {
 	m.advance(index)
+	if b.RaiseCounter <= MaxRaiseCounter {
+		m.meta.Counter = max(m.meta.Counter, b.RaiseCounter)
+	}
 	if b.Session == 0 {
 		m.applyControlBatch(&b)
 	} else {

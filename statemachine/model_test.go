@@ -39,6 +39,9 @@ func newModel() *model { return &model{meta: Meta{Version: CurrentVersion}} }
 
 func (m *model) apply(index Index, b Batch) []Event {
 	m.meta.Applied, m.events = index, nil
+	if b.RaiseCounter > m.meta.Counter && b.RaiseCounter < 1<<52 {
+		m.meta.Counter = b.RaiseCounter
+	}
 	s := m.session(b.Session)
 	if b.Session != 0 {
 		if s == nil || s.Owner != b.Owner || s.Closed || b.Number <= s.LastBatch {

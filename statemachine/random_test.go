@@ -69,6 +69,9 @@ func runAgainstModel(t *testing.T, seed int64, seen eventCounts) {
 	for range 300 {
 		index += Index(1 + c.rng.Intn(2))
 		b := c.next(m)
+		if c.rng.Intn(20) == 0 {
+			b.RaiseCounter = uint64(c.rng.Intn(1000))
+		}
 		if _, exists := m.Session(b.Session); b.Session != 0 && !exists {
 			seen["batch of deleted session"]++
 		}

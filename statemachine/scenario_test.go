@@ -43,6 +43,7 @@ import (
 //	revoke KEY TOKEN [by=S] [reason=S]
 //	open OWNER [node=N] [client=S] [instance=S] [max-sessions=100] [max-bytes=N]
 //	upgrade VERSION
+//	raise COUNTER
 //	set-catalog VERSION DATA
 //	unknown CODE VERSION
 //	wall N          set Batch.WallTime
@@ -127,6 +128,8 @@ func (s *scenario) addCommand(b *Batch, c *scenariotest.Command) {
 	const defaultTTL = 10 * time.Second
 	add := func(cmd Command) { b.Commands = append(b.Commands, cmd) }
 	switch c.Verb {
+	case "raise":
+		b.RaiseCounter = c.UintArg(0)
 	case "acquire":
 		a := Acquire{
 			Seq: Seq(c.UintArg(0)), Claims: claims(strings.Split(c.Arg(1), ",")...), Wait: c.Flag("wait"),

@@ -20,9 +20,11 @@
 //	    +----+------------+---------------------------------------+
 //	       1    10 bits                   53 bits
 //
-// The counter starts at 1 and increases with every request that a Raft group
-// accepts. An operator who rebuilds a cluster gives it a higher epoch, so that
-// its tokens exceed every fence left by the old cluster.
+// The counter increases with every request that a Raft group accepts. After a start or an
+// election it also skips ahead to the number of microseconds since 2026, so that a cluster that
+// has lost its data does not repeat tokens. Even a first token thus has 14 or more digits, and
+// needs a 64-bit integer. A recovery raises the epoch, so that the new cluster's tokens exceed
+// every fence left by the old one, whatever the clocks say.
 //
 // # Encodings
 //

@@ -18,8 +18,8 @@ const (
 const (
 	// MaxEpoch is the highest epoch, 1023.
 	MaxEpoch uint64 = 1<<epochBits - 1
-	// MaxCounter is the highest counter, 2^53-1. At a million requests per second, a
-	// group reaches it after 285 years.
+	// MaxCounter is the highest counter, 2^53-1. A counter that grows by a million per
+	// second reaches it after 285 years.
 	MaxCounter uint64 = 1<<counterBits - 1
 )
 
@@ -56,7 +56,7 @@ func (t Token) Valid() bool { return t.check() == nil }
 
 // Next returns the next token in the same epoch, or [ErrInvalid] if t is invalid.
 // At [MaxCounter] it returns [ErrExhausted] instead of carrying into the epoch,
-// which only the operator assigns.
+// which only a recovery raises.
 func (t Token) Next() (Token, error) {
 	if err := t.check(); err != nil {
 		return 0, err
@@ -113,8 +113,16 @@ func (e *StaleError) Error() string {
 	if e.Given == e.Highest {
 		return fmt.Sprintf("%v: resource %s rejected token %s: already used", ErrStale, clip(e.Resource), e.Given)
 	}
-	return fmt.Sprintf("%v: resource %s rejected token %s: highest accepted is %s",
+	text := fmt.Sprintf("%v: resource %s rejected token %s: highest accepted is %s",
 		ErrStale, clip(e.Resource), e.Given, e.Highest)
+	if e.Given.Epoch() == e.Highest.Epoch() {
+		return text
+	}
+	// A guard cannot tell a lease from before a recovery from one of a cluster that was rebuilt
+	// from empty directories, and so has returned to epoch 0.
+	return fmt.Sprintf("%s (epoch %d is older than %d: the lease predates a recovery; "+
+		"if new leases are rejected too, the cluster was rebuilt and needs `palisadectl recover --epoch %d`)",
+		text, e.Given.Epoch(), e.Highest.Epoch(), e.Highest.Epoch()+1)
 }
 
 // Unwrap returns [ErrStale].

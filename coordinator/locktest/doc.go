@@ -23,6 +23,10 @@
 // The package example is a complete version of this test. There is no fake
 // Coordinator. For unit tests, use a cluster of one node.
 //
+// Tokens start at 1 in each group, so that a test gets the same ones in every run. In production
+// they are large and have gaps, because members raise them to the wall clock. For the same reason,
+// a cluster whose nodes are all wiped repeats its tokens here, but not in production.
+//
 // # Clients
 //
 // [New] starts the members. [Cluster.AddClient] adds a client, as created by

@@ -174,6 +174,7 @@ func (n *Node) start() error {
 	env := hooks.Env{
 		Clock:                  nodeClock{n.clock},
 		Wall:                   n.clock.wall,
+		TokenClock:             func() time.Time { return time.Time{} }, // so that tokens start at 1
 		SnapshotEntries:        n.cluster.opts.snapshotEntries,
 		DisableLeaderBalancing: !n.cluster.opts.leaderBalancing,
 		Gauge:                  n.gauge,

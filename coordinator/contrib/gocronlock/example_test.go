@@ -52,7 +52,7 @@ func ExampleLocker() {
 		defer cancel()
 
 		// Work until ctx is done, and send lease.Token() with every write.
-		fmt.Println("running with token", lease.Token())
+		fmt.Println("running with a token:", lease.Token().Valid())
 		done <- struct{}{}
 		return ctx.Err()
 	}
@@ -68,7 +68,7 @@ func ExampleLocker() {
 	s.Start()
 	check(job.RunNow()) // instead of waiting for the full hour
 	<-done
-	// Output: running with token 1
+	// Output: running with a token: true
 }
 
 // Every replica of a service runs this scheduler, and the leader runs all jobs.

@@ -20,6 +20,9 @@ type Env struct {
 	Clock clock.Clock
 	// Wall returns the wall-clock time, which is used only for display.
 	Wall func() time.Time
+	// TokenClock returns the wall-clock time from which a member raises token counters; see
+	// package tokenclock. With a time before 2026, tokens start at 1.
+	TokenClock func() time.Time
 	// Network replaces TCP and DNS.
 	Network transport.Network
 	// ProtocolVersion is the version that the process announces. The default is protocol.Version.
@@ -107,6 +110,9 @@ func From(ctx context.Context) Env {
 	}
 	if env.Wall == nil {
 		env.Wall = time.Now
+	}
+	if env.TokenClock == nil {
+		env.TokenClock = time.Now
 	}
 	if env.ProtocolVersion == 0 {
 		env.ProtocolVersion = protocol.Version

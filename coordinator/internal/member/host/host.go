@@ -16,6 +16,7 @@
 //	reporter       describes the node to its peers
 //	publisher      passes that report to the peers, and the catalog to the router and clients
 //	replicas       serves proposals and queries
+//	counterRaiser  keeps tokens rising after a loss of state
 //	administrator  serves membership requests, and advances the catalog
 //	reconciler     moves the Raft membership of one group towards the catalog
 //	leaderMover    gives away leaderships

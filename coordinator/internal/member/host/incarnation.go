@@ -18,6 +18,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
+	"github.com/palisade-go/palisade/coordinator/internal/member/tokenclock"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
@@ -80,7 +81,10 @@ func (in *incarnation) createParts() {
 	in.raft = newRaftHandle(cfg.Env.Clock)
 	in.reporter = &reporter{cfg: cfg, id: in.id, raft: in.raft, changed: changed, progress: map[statemachine.GroupID]catalog.ReplicaReport{}}
 	inbox := &catalogInbox{cfg: cfg, id: in.id, changed: changed}
+	clocks := tokenclock.New(cfg.Env.TokenClock)
+	raiser := newCounterRaiser(in.log, in.id, in.raft, clocks)
 	in.gate = admission.New(admission.Config{
+		Clocks:           clocks,
 		Identity:         in.id,
 		Addresses:        cfg.Peers,
 		Endpoint:         cfg.Endpoint,
@@ -100,8 +104,8 @@ func (in *incarnation) createParts() {
 		cfg: cfg, log: in.log, id: in.id, inbox: inbox, gate: in.gate, raft: in.raft,
 		changed: changed, publish: in.publisher.publish, fail: in.fail, stopSoleVoter: in.stopSoleVoter,
 	}
-	in.replicas = &replicas{id: in.id, raft: in.raft, stopped: in.loops.ctx.Done()}
-	in.administrator = &administrator{cfg: cfg, log: in.log, id: in.id, gate: in.gate, raft: in.raft, catalogs: in.catalogs}
+	in.replicas = &replicas{id: in.id, raiser: raiser, raft: in.raft, stopped: in.loops.ctx.Done()}
+	in.administrator = &administrator{cfg: cfg, raiser: raiser, log: in.log, id: in.id, gate: in.gate, raft: in.raft, catalogs: in.catalogs}
 	in.leaders = &leaderMover{
 		log: in.log, id: in.id, gate: in.gate, raft: in.raft, loops: in.loops,
 		planner:      leadership.New(leadership.Config{Node: cfg.Node, ElectionTimeout: cfg.ElectionTimeout, Balance: !cfg.Env.DisableLeaderBalancing}),

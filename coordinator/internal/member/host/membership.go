@@ -23,6 +23,7 @@ type administrator struct {
 	id       *datadir.Identity
 	gate     *admission.Gate
 	raft     *raftHandle
+	raiser   *counterRaiser
 	catalogs *catalogStore
 }
 
@@ -40,6 +41,7 @@ func (a *administrator) Membership() catalog.Status {
 // CodeFailed only means that one side has stopped, so it adds nothing.
 func (a *administrator) status(c *catalog.Catalog, reports catalog.Reports) catalog.Status {
 	s := c.Status(reports, a.raft.sinceBootstrap())
+	s.Warnings = append(s.Warnings, a.raiser.warnings(c)...)
 	for i, m := range s.Members {
 		r := a.gate.Rejection(m.ID)
 		if _, reported := reports[m.ID]; reported || r == nil || r.Code == protocol.CodeFailed {

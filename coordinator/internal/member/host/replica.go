@@ -18,6 +18,7 @@ var errRecovering = errors.New("the recovery wait has not ended")
 type replicas struct {
 	id      *datadir.Identity
 	raft    *raftHandle
+	raiser  *counterRaiser
 	stopped <-chan struct{} // closed when the incarnation stops
 
 	indexing sync.Mutex // see indexKeys
@@ -30,7 +31,7 @@ func (r *replicas) Propose(group statemachine.GroupID, batch []byte, timeout tim
 		done(errRecovering)
 		return
 	}
-	r.raft.node().Propose(group, batch, timeout, done)
+	r.raiser.propose(group, batch, timeout, done)
 }
 
 // Accepting implements protocol.Host. It fails while disk space is low.

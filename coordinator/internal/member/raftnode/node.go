@@ -153,6 +153,16 @@ func (n *Node) Leader(group statemachine.GroupID) protocol.LeaderInfo {
 	return leader
 }
 
+// TokenCounter returns the token counter of the group's local replica, or 0 if there is none. It
+// never blocks.
+func (n *Node) TokenCounter(group statemachine.GroupID) uint64 {
+	r := n.replica(group)
+	if r == nil {
+		return 0
+	}
+	return r.machine.tokenCounter.Load()
+}
+
 // Close stops the Node without transferring leadership; see StepDown. Pending calls
 // fail with ErrClosed or ErrUnknownOutcome. When Close returns, every Propose
 // callback has run and no further Sink call starts. Later calls to Close wait for

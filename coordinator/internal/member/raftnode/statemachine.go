@@ -7,6 +7,7 @@ import (
 	"iter"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 
 	sm "github.com/lni/dragonboat/v4/statemachine"
 
@@ -28,6 +29,8 @@ type stateMachine struct {
 	notifier *notifier
 	counters *counters
 	watchers keyWatchers
+	// tokenCounter is a copy of Meta.Counter that can be read without mu.
+	tokenCounter atomic.Uint64
 
 	onChange       func() // see Config.OnChange
 	onApply        func() // may be nil
@@ -71,6 +74,7 @@ func (s *stateMachine) setMachine(machine *statemachine.Machine) {
 	s.watchers.changed.BroadcastAll()
 	s.proposer.expiry.Reset(s.proposer.clock.Now(), machine)
 	s.counters.applied.Store(uint64(machine.Meta().Applied))
+	s.tokenCounter.Store(machine.Meta().Counter)
 }
 
 // notifyInstalled sends each subscriber the state of that subscriber's session. It is called
@@ -168,6 +172,7 @@ func (s *stateMachine) apply(entries []sm.Entry, batches []*statemachine.Batch) 
 			applied = append(applied, entry{index, events})
 		}
 	}
+	s.tokenCounter.Store(s.machine.Meta().Counter)
 	if s.machine.Catalog().Version != version {
 		s.onChange()
 	}

@@ -293,6 +293,8 @@ func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, gr
 		return nil, err
 	case batch.Session == 0: // marks a batch that only members build, for commands such as Expire
 		return nil, errors.New("control batch")
+	case batch.RaiseCounter != 0: // would let a client use up half of the tokens
+		return nil, errors.New("raising the counter is not allowed")
 	case batch.Owner != owner: // the state machine checks that this owner has the session
 		return nil, errors.New("batch of another owner")
 	}

@@ -79,6 +79,7 @@ var badRequests = map[string]struct {
 	"advance_timer":   {proposal(2, attacker, sm.AdvanceTimer{}), "not allowed"},
 	"long_lock_delay": {optionsProposal(sm.Options{LockDelay: sm.MaxLockDelay + 1}), "out of range"},
 	"malformed_batch": {marshal(wire.Request{Op: wire.OpPropose, Group: 1, Batch: []byte{0}}), "malformed"},
+	"raise_counter":   {marshal(wire.Request{Op: wire.OpPropose, Group: 1, Batch: encodeBatch(sm.Batch{Session: 2, Owner: attacker.Owner(), Number: 9, RaiseCounter: 1})}), "not allowed"},
 	"control_batch":   {proposal(0, attacker), "control batch"},
 	"other_owner":     {proposal(1, victim, sm.CloseSession{}), "another owner"},
 	"expire":          {proposal(2, attacker, sm.Expire{Session: 1, LastBatch: 1, TTL: time.Minute}), "not allowed"},

@@ -56,6 +56,7 @@ type misuse struct {
 var misuses = []misuse{
 	{"no session", inBatch(func(_ *faultyConn, b *statemachine.Batch) { b.Session = 0 })},
 	{"another owner", inBatch(func(c *faultyConn, b *statemachine.Batch) { b.Owner[c.rng.IntN(len(b.Owner))]++ })},
+	{"raised counter", inBatch(func(_ *faultyConn, b *statemachine.Batch) { b.RaiseCounter = statemachine.MaxRaiseCounter })},
 	{"another session", (*faultyConn).useOtherSession},
 	{"control command", inBatch(func(c *faultyConn, b *statemachine.Batch) {
 		lease := statemachine.LeaseID{Session: b.Session, Seq: 1}

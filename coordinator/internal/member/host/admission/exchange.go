@@ -15,6 +15,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/member/tokenclock"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
@@ -48,6 +49,10 @@ type message struct {
 	// A response sets these fields to reject the request.
 	Code   transport.Code `cbor:"4,keyasint,omitzero"`
 	Reason string         `cbor:"5,keyasint,omitzero"`
+
+	// Clock is the sender's wall clock. It is not part of the report, because each change of a
+	// report causes an exchange.
+	Clock tokenclock.Reading `cbor:"30,keyasint,omitzero"`
 }
 
 // send adds this node's report to m and writes it.
@@ -59,6 +64,7 @@ func (g *Gate) encode(m message) []byte {
 	m.Start = g.cfg.Identity.Start
 	m.Report = g.self
 	g.mu.RUnlock()
+	m.Clock = g.cfg.Clocks.Own()
 	frame, _ := cbor.Marshal(m) // every field can be encoded
 	return frame
 }
@@ -472,6 +478,7 @@ func (g *Gate) handleResponse(p *peer, address string, m message) error {
 		}
 		return err
 	}
+	g.observeClock(p.node, m.Report.Directory, m.Start, m.Clock)
 	g.mu.RLock()
 	self := g.self
 	g.mu.RUnlock()

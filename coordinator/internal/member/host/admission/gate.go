@@ -12,6 +12,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/budget"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/member/tokenclock"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -29,6 +30,8 @@ type Config struct {
 	Addresses map[catalog.NodeID]string
 	// Endpoint dials the peers. It may be nil if the node never has any.
 	Endpoint *transport.Endpoint
+	// Clocks provides this node's wall clock, and receives those of the members.
+	Clocks *tokenclock.Clocks
 	// RetryInterval is the delay after a failed exchange, and ExchangeInterval the delay
 	// after a successful one.
 	RetryInterval, ExchangeInterval time.Duration

@@ -20,6 +20,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/member/tokenclock"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -113,6 +114,7 @@ func (cl *cluster) startAt(id catalog.NodeID, dir, at string) *node {
 	endpoint := cl.endpoint(id, at)
 	report := catalog.Report{Address: at, Directory: s.Directory, Bound: s.Bound, Cluster: c.ID, Version: c.Version}
 	n.Gate = New(Config{
+		Clocks:        tokenclock.New(time.Now),
 		Identity:      n.id,
 		Addresses:     map[catalog.NodeID]string{1: address(1), 2: address(2), 3: address(3)},
 		Endpoint:      endpoint,

@@ -9,6 +9,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/member/tokenclock"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/transport"
@@ -20,6 +21,9 @@ type introduction struct {
 	Directory   catalog.DirectoryID `cbor:"1,keyasint,omitzero"`
 	Incarnation uint64              `cbor:"2,keyasint,omitzero"`
 	BootID      [16]byte            `cbor:"3,keyasint,omitzero"`
+	// Clock is also in each message, but a node can win an election before its first exchange.
+	// It then knows the clocks of its voters only from here.
+	Clock tokenclock.Reading `cbor:"30,keyasint,omitzero"`
 }
 
 func (in introduction) start() datadir.Start {
@@ -28,7 +32,7 @@ func (in introduction) start() datadir.Start {
 
 func (g *Gate) introduce() []byte {
 	id := g.cfg.Identity
-	data, _ := cbor.Marshal(introduction{Directory: id.State().Directory, Incarnation: id.Incarnation, BootID: id.BootID}) // every field can be encoded
+	data, _ := cbor.Marshal(introduction{Directory: id.State().Directory, Incarnation: id.Incarnation, BootID: id.BootID, Clock: g.cfg.Clocks.Own()}) // every field can be encoded
 	return data
 }
 
@@ -44,7 +48,18 @@ func (g *Gate) admit(peer transport.Identity, data []byte) (introduction, *trans
 	if node == g.node || !g.cfg.Identity.State().Catalog.Admits(node, in.Directory) {
 		return in, reject(protocol.CodeDirectory, "data directory %s of node %d is not in the catalog", in.Directory, node)
 	}
-	return in, g.checkStart(node, in.Directory, in.start())
+	if rejected := g.checkStart(node, in.Directory, in.start()); rejected != nil {
+		return in, rejected
+	}
+	g.observeClock(node, in.Directory, in.start(), in.Clock)
+	return in, nil
+}
+
+// observeClock records the clock of a peer whose start has been accepted, if it is a member.
+func (g *Gate) observeClock(node catalog.NodeID, dir catalog.DirectoryID, start datadir.Start, clock tokenclock.Reading) {
+	if g.cfg.Identity.State().Catalog.Admits(node, dir) {
+		g.cfg.Clocks.Observe(node, start.BootID, clock)
+	}
 }
 
 // DialRaft opens a stream to the Raft or snapshot service of a member. Each side admits the other

@@ -1,0 +1,119 @@
+package host
+
+import (
+	"fmt"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/member/tokenclock"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+const (
+	// maxCounterLead is how far a token counter may be ahead of the clock without a warning.
+	maxCounterLead = time.Minute
+	// counterLogInterval is the shortest time between two such warnings in the log.
+	counterLogInterval = time.Hour
+)
+
+// counterRaiser keeps a group from repeating tokens after it has lost acknowledged state; see
+// package tokenclock. It is safe for concurrent use.
+//
+// A member cannot tell whether state was lost, so it raises the counter after each event that can
+// bring in an older state:
+//
+//   - It has started. Its directory may be empty or a copy.
+//   - The group has a new term. The leader may have been elected by such members.
+//   - A peer has started. Suppose that leader A is paused, and B and C grant a key. B then restarts
+//     from a copy, and A resumes. A commits entries with B in its old term, without an election.
+//
+// After such an event, the member sets RaiseCounter in every batch that it proposes, until one of
+// them has been applied. The raise shares a log entry with the batch, so no grant can precede it,
+// no request waits for it, and an idle group is not woken. A separate entry could be dropped on its
+// way to the leader while the batch after it arrives.
+type counterRaiser struct {
+	log      *slog.Logger
+	id       *datadir.Identity
+	raft     *raftHandle
+	clocks   *tokenclock.Clocks
+	logAhead rate.Sometimes
+
+	raised [catalog.MaxGroups]atomic.Pointer[raisePeriod] // indexed by group - 1; nil until the first raise
+}
+
+// raisePeriod identifies the time between two events that require a raise.
+type raisePeriod struct {
+	term       uint64
+	peerStarts uint64
+}
+
+func newCounterRaiser(log *slog.Logger, id *datadir.Identity, raft *raftHandle, clocks *tokenclock.Clocks) *counterRaiser {
+	return &counterRaiser{log: log, id: id, raft: raft, clocks: clocks, logAhead: rate.Sometimes{Interval: counterLogInterval}}
+}
+
+// propose is like raftnode.Node.Propose, but also raises the counter if that is due. The node must
+// have a catalog that contains the group.
+func (cr *counterRaiser) propose(group statemachine.GroupID, batch []byte, timeout time.Duration, done func(error)) {
+	node := cr.raft.node()
+	raised := &cr.raised[group-1]
+	period := raisePeriod{term: node.Leader(group).Term, peerStarts: cr.clocks.Starts()}
+	if last := raised.Load(); last != nil && *last == period {
+		node.Propose(group, batch, timeout, done)
+		return
+	}
+	now := cr.now(cr.id.State().Catalog)
+	if now == 0 { // no clock has been set; try again with the next batch
+		node.Propose(group, batch, timeout, done)
+		return
+	}
+	if lead := cr.lead(group, now); lead > maxCounterLead {
+		cr.logAhead.Do(func() {
+			cr.log.Warn("token counter is ahead of the clock; tokens could repeat after a loss of data", "group", group, "lead", lead)
+		})
+	}
+	node.Propose(group, statemachine.WithRaiseCounter(batch, uint64(now)), timeout, func(err error) {
+		if err == nil {
+			applied := period // a copy, so that the common path does not allocate
+			raised.Store(&applied)
+		}
+		done(err)
+	})
+}
+
+// now returns the median clock of the members of c.
+func (cr *counterRaiser) now(c *catalog.Catalog) tokenclock.Reading {
+	return cr.clocks.Now(func(node statemachine.NodeID) bool {
+		_, ok := c.Member(node)
+		return ok
+	})
+}
+
+// lead returns how long the clock needs to reach the counter of the group's local replica. It is
+// negative if the clock has passed the counter.
+func (cr *counterRaiser) lead(group statemachine.GroupID, now tokenclock.Reading) time.Duration {
+	counter := cr.raft.node().TokenCounter(group)
+	return (time.Duration(counter) - time.Duration(now)) * time.Microsecond
+}
+
+// warnings returns a warning for catalog.Status if the counter of a local replica is ahead of the
+// clock. It names the group with the longest lead.
+func (cr *counterRaiser) warnings(c *catalog.Catalog) []string {
+	now := cr.now(c)
+	var warnings []string
+	longest := maxCounterLead
+	for i := range c.Groups {
+		group := statemachine.GroupID(i + 1)
+		if lead := cr.lead(group, now); lead > longest {
+			longest = lead
+			warnings = []string{fmt.Sprintf(
+				"the token counter of group %d is %v ahead of the clock, so tokens could repeat if data is lost; check the members' clocks",
+				group, lead.Round(time.Minute))}
+		}
+	}
+	return warnings
+}

@@ -1,0 +1,106 @@
+package host
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/member/tokenclock"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// clockOffset takes the clock of a bubble to the year 2030.
+const clockOffset = 30 * 365 * 24 * time.Hour
+
+func trueReading() uint64 { return uint64(tokenclock.At(time.Now().Add(clockOffset))) }
+
+// setClocks gives the nodes clocks in 2030, with the given errors. Later changes of skew take effect
+// at the next start.
+func (cl *cluster) setClocks(skew map[nodeID]time.Duration) {
+	cl.configure = func(cfg *Config) {
+		offset := clockOffset + skew[cfg.Node]
+		cfg.Env.TokenClock = func() time.Time { return time.Now().Add(offset) }
+		cfg.Env.DisableLeaderBalancing = true
+	}
+}
+
+// proposeBatch commits a batch through a node, and returns the counter of the group afterwards.
+func (cl *cluster) proposeBatch(via nodeID) uint64 {
+	batch := protocol.OpenBatch(protocol.MemberSession(statemachine.Owner{1}, via))
+	cl.waitFor(func() bool {
+		done := make(chan error, 1)
+		cl.nodes[via].in().Propose(1, batch, election, func(err error) { done <- err })
+		return <-done == nil
+	})
+	return cl.nodes[via].Status(1).Meta.Counter
+}
+
+// requireRaise asserts that the next batch through a node raises the counter to the true time, and
+// that a later one does not.
+func (cl *cluster) requireRaise(via nodeID) {
+	cl.t.Helper()
+	time.Sleep(election)
+	before := trueReading()
+	counter := cl.proposeBatch(via)
+	require.GreaterOrEqual(cl.t, counter, before)
+	require.LessOrEqual(cl.t, counter, trueReading())
+	time.Sleep(election)
+	require.Equal(cl.t, counter, cl.proposeBatch(via), "the counter follows the clock")
+}
+
+func TestCounter_Raised(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.setClocks(map[nodeID]time.Duration{1: clockOffset})
+		cl.start(1, 2, 3)
+		cl.waitReady(1, 2, 3)
+		t.Log("after a start, to the median")
+		cl.requireRaise(1)
+
+		t.Log("after an election")
+		before := cl.nodes[1].Status(1).LeaderInfo
+		ctx, cancel := context.WithTimeout(t.Context(), 10*election)
+		defer cancel()
+		cl.network.Isolate(address(before.Leader))
+		other := before.Leader%3 + 1
+		require.NoError(t, cl.nodes[other].in().syncCatalog(ctx))
+		cl.network.Heal()
+		cl.waitReady(1, 2, 3)
+		cl.requireRaise(1)
+
+		t.Log("after the start of a peer")
+		follower := nodeID(2)
+		if cl.nodes[1].Status(1).Leader == 2 {
+			follower = 3
+		}
+		cl.stop(follower)
+		cl.start(follower)
+		cl.waitReady(follower)
+		cl.requireRaise(1)
+	})
+}
+
+func TestCounter_WarnsWhenAhead(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		warned := func() bool {
+			return strings.Contains(strings.Join(cl.nodes[1].Membership().Warnings, "\n"), "ahead of the clock")
+		}
+		skew := map[nodeID]time.Duration{1: maxCounterLead + 30*election}
+		cl.peers = []nodeID{1}
+		cl.setClocks(skew)
+		cl.start(1)
+		counter := cl.proposeBatch(1)
+		require.False(t, warned())
+
+		cl.stop(1)
+		clear(skew)
+		cl.start(1)
+		require.Equal(t, counter, cl.proposeBatch(1))
+		require.True(t, warned())
+		time.Sleep(30 * election)
+		require.False(t, warned())
+	})
+}
