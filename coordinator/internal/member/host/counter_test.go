@@ -67,7 +67,7 @@ func TestCounter_Raised(t *testing.T) {
 		cl.network.Isolate(address(before.Leader))
 		other := before.Leader%3 + 1
 		require.NoError(t, cl.nodes[other].in().syncCatalog(ctx))
-		cl.network.Heal()
+		cl.network.HealAll()
 		cl.waitReady(1, 2, 3)
 		cl.requireRaise(1)
 

@@ -206,6 +206,7 @@ func (d *driver) attemptFailed(sent session.Send) {
 
 // send proposes a batch and reports a failed attempt to the session.
 func (d *driver) send(sent session.Send) {
+	const raiseEvery = 8 // batches
 	n := d.n
 	if sent.Retry && !n.sim.cfg.pinned && n.random.chance(50) {
 		d.reroute()
@@ -224,6 +225,10 @@ func (d *driver) send(sent session.Send) {
 		}
 		if n.clock.wall != 0 {
 			n.sim.count["wall clock jump"]++
+		}
+		if batch.Number%raiseEvery == 0 { // as a member does after an election, with any clock
+			const maxCounter = 1 << 20
+			sent.Data = statemachine.WithRaiseCounter(sent.Data, 1+uint64(n.wall())%maxCounter)
 		}
 	}
 	d.propose(sent.Data, func() {
