@@ -226,9 +226,10 @@ func (d *driver) send(sent session.Send) {
 		if n.clock.wall != 0 {
 			n.sim.count["wall clock jump"]++
 		}
-		if batch.Number%raiseEvery == 0 { // as a member does after an election, with any clock
-			const maxCounter = 1 << 20
-			sent.Data = statemachine.WithRaiseCounter(sent.Data, 1+uint64(n.wall())%maxCounter)
+		if batch.Number%raiseEvery == 0 {
+			// A member does this after an election. Sessions are at different numbers, so the value
+			// is sometimes below the counter.
+			sent.Data = statemachine.WithRaiseCounter(sent.Data, 100*uint64(batch.Number))
 		}
 	}
 	d.propose(sent.Data, func() {
