@@ -13,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"

@@ -19,7 +19,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/coordinator/topology"
 )
 
 // This file has the faults that damage or exchange a member's data directory.

@@ -40,10 +40,10 @@ type run struct {
 
 	steps chan memberStep // unbuffered; a step that nobody waits for is not sent
 
-	bootstrapped   bool             // the cluster has formed, so members start with Config.Join
-	recovery *recovery.Options // nil unless the cluster must be recovered after the next heal
-	changes        sync.WaitGroup   // the goroutines of run.change
-	pendingChanges atomic.Int64     // membership requests that the cluster has not recorded
+	bootstrapped   bool              // the cluster has formed, so members start with Config.Join
+	recovery       *recovery.Options // nil unless the cluster must be recovered after the next heal
+	changes        sync.WaitGroup    // the goroutines of run.change
+	pendingChanges atomic.Int64      // membership requests that the cluster has not recorded
 
 	keys     workload.Keys
 	freeTags []string // hash tags that no worker uses, one in each group
