@@ -180,10 +180,10 @@ func TestRecovery_ChangesSettings(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newRecoveryCluster(t)
 		n := c.Node(1)
-		lease := n.Acquire(t, "key")
+		lease := n.Acquire(t, "held")
 		for _, groups := range []int{4, 2} {
-			waiter := n.StartAcquire(t, "key")
-			n.WaitQueueLen(t, "key", 1)
+			waiter := n.StartAcquire(t, "held")
+			n.WaitQueueLen(t, "held", 1)
 			harness.Recover(t, c.Node(2).Coordinator(), recovery.Options{Groups: groups, Replicas: 3, MaxTTL: 2 * harness.TTL, HoldersStopped: true})
 			next := waiter.Lease()
 			require.Greater(t, next.Token(), lease.Token())
@@ -234,7 +234,7 @@ func TestRecovery_AbsentMembersJoin(t *testing.T) {
 			plan := harness.Recover(t, n.Coordinator(), recovery.Options{Lost: nodeIDs{2, 3}, HoldersStopped: true})
 			require.Len(t, plan.Members, running)
 			require.Len(t, plan.Absent, 3-running)
-			lease := n.Acquire(t, "key")
+			lease := n.Acquire(t, "held")
 
 			c.Node(2).Restart()
 			c.Node(3).Restart()
