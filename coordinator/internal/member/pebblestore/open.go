@@ -173,7 +173,7 @@ func openPebble(path string, opts *pebble.Options) (*pebble.DB, error) {
 }
 
 func pebbleOptions(fsys vfs.FS, failure *failure, memTable uint64) *pebble.Options {
-	opts := pebbleutil.HighChurnOptions(fsys, memTable)
+	opts := pebbleutil.HighChurnOptions(pebbleutil.RecordSyncs(fsys), memTable)
 	opts.Logger = failure.Logger(failure.Panic)
 	opts.EventListener = failure.listener()
 	opts.DisableWAL = true // the Raft log is the write-ahead log

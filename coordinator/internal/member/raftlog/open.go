@@ -231,7 +231,7 @@ func openPebble(dir string, opts *pebble.Options) (*pebble.DB, error) {
 }
 
 func pebbleOptions(fsys vfs.FS, failure *failure, listener *pebble.EventListener, memTable uint64) *pebble.Options {
-	opts := pebbleutil.HighChurnOptions(walFS{fsys, failure}, memTable)
+	opts := pebbleutil.HighChurnOptions(pebbleutil.RecordSyncs(walFS{fsys, failure}), memTable)
 	opts.Logger = failure.Logger(failure.fatal)
 	opts.EventListener = listener
 	// Never split a flush into several tables. Removing a replica writes one range

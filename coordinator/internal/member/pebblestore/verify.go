@@ -1,0 +1,27 @@
+package pebblestore
+
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/palisade-go/palisade/internal/pebbleutil"
+)
+
+// Verify reads all of the closed store in dir, if there is one, without changing it. Errors are
+// those of Open.
+func Verify(dir string, opts Options) error {
+	fsys := cmp.Or(opts.FS, vfs.Default)
+	err := checkPebbleFormat(fsys, dir)
+	if err == nil {
+		_, err = pebbleutil.Verify(fsys, dir, ErrCorrupt)
+	}
+	if pebbleutil.IsLocked(err) {
+		err = fmt.Errorf("%w: %w", ErrInUse, err)
+	}
+	if err != nil {
+		return fmt.Errorf("verify lock store %s: %w", dir, err)
+	}
+	return nil
+}
