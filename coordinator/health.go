@@ -101,8 +101,9 @@ func (c *Coordinator) checkReady() error {
 // WaitReady blocks until this process can take locks in every group. Unlike Ready,
 // it contacts a quorum on every call. A new cluster becomes ready only after all
 // its members have started; afterwards a majority of each group is enough. After a
-// recovery, WaitReady also blocks for the recovery wait. On a member that has been
-// removed, it returns [ErrRemoved].
+// recovery, WaitReady also blocks for the recovery wait. A node that is not a member, for
+// example because it was removed, takes locks through the members. WaitReady then succeeds,
+// although Ready fails.
 //
 // If ctx is done first, the error wraps [ErrUnavailable] and names any members that
 // are unreachable or rejected the handshake. WaitReady fails without waiting for ctx
@@ -129,10 +130,7 @@ func (c *Coordinator) WaitReady(ctx context.Context) error {
 		}
 		return nil
 	})
-	memberErr := c.health().MemberErr
 	switch {
-	case errors.Is(memberErr, ErrRemoved) && c.closedErr() == nil:
-		err = memberErr
 	case err == nil:
 		return nil
 	case g != nil:

@@ -98,11 +98,10 @@ var mismatchedConfigs = []openCase{
 		"epoch", "0", "7", "Recover.From"),
 	mismatchCase("multiple fields", func(c *member.Config) { c.Cluster, c.NodeID = "reports", 2 },
 		"cluster: ", "node: "),
-	{name: "no Peers", wantErr: coordinator.ErrInvalid, wantText: []string{"the cluster has 3 members"}, opensStores: true, prepare: func(_ *testing.T, args *openArgs) func() {
+	{name: "no Peers", wantErr: coordinator.ErrInvalid, wantText: []string{"the cluster has 3 members"}, prepare: func(_ *testing.T, args *openArgs) func() {
 		args.cfg.Peers, args.cfg.Listen = nil, ""
 		return func() {}
 	}},
-	replaceFile("corrupt member", "identity.json", "", member.ErrDirectoryCorrupt, false, "empty the directory", "palisadectl member replace 1"),
 }
 
 // replaceFile overwrites a file in the data directory.
@@ -126,7 +125,7 @@ func logStoreDir(t *testing.T, dir string) string {
 
 // corruptManifest flips a bit in the manifest of a Pebble database.
 func corruptManifest(name string, locate func(t *testing.T, dir string) string, wantText ...string) openCase {
-	return openCase{name: name, wantErr: member.ErrDirectoryCorrupt, wantText: wantText, opensStores: true, prepare: func(t *testing.T, args *openArgs) func() {
+	return openCase{name: name, wantErr: member.ErrDirectoryCorrupt, wantText: wantText, prepare: func(t *testing.T, args *openArgs) func() {
 		manifests, err := filepath.Glob(filepath.Join(locate(t, args.cfg.Dir), "MANIFEST-*"))
 		require.NoError(t, err)
 		require.NotEmpty(t, manifests)
@@ -161,18 +160,18 @@ var corruptFiles = []openCase{
 	replaceFile("newer format", "identity.json", `{"format_version":2}`, member.ErrDirectoryFormat, false, "format 2"),
 	replaceFile("development format", "identity.json", `{"format":3}`, member.ErrDirectoryFormat, false, "development version"),
 	replaceFile("empty identity", "identity.json", "", member.ErrDirectoryCorrupt, false, "identity.json"),
-	replaceFile("corrupt Dragonboat marker", "raft/dragonboat.ds", "0123456789", member.ErrDirectoryCorrupt, true, "dragonboat.ds: checksum"),
+	replaceFile("corrupt Dragonboat marker", "raft/dragonboat.ds", "0123456789", member.ErrDirectoryCorrupt, false, "dragonboat.ds: checksum"),
 	wrongFileType("LOCK is a directory", "LOCK", syscall.EISDIR, false, makeDir),
 	wrongFileType("identity is a directory", "identity.json", syscall.EISDIR, false, makeDir),
-	wrongFileType("machines is a file", "machines", syscall.ENOTDIR, true, makeFile),
-	wrongFileType("raft is a file", "raft", syscall.ENOTDIR, true, makeFile),
+	wrongFileType("machines is a file", "machines", syscall.ENOTDIR, false, makeFile),
+	wrongFileType("raft is a file", "raft", syscall.ENOTDIR, false, makeFile),
 	corruptManifest("corrupt log store", logStoreDir, "DIR/raft", "raftlog"),
-	{name: "Dragonboat log store", wantErr: member.ErrDirectoryFormat, wantText: []string{"DIR/raft", "sharded"}, opensStores: true, prepare: func(t *testing.T, args *openArgs) func() {
+	{name: "Dragonboat log store", wantErr: member.ErrDirectoryFormat, wantText: []string{"DIR/raft", "sharded"}, prepare: func(t *testing.T, args *openArgs) func() {
 		logDB := filepath.Join(filepath.Dir(logStoreDir(t, args.cfg.Dir)), "logdb-0")
 		require.NoError(t, os.Mkdir(logDB, 0o700))
 		return func() { require.NoError(t, os.Remove(logDB)) }
 	}},
-	{name: "missing log", wantErr: member.ErrDirectoryCorrupt, wantText: []string{"DIR", "has no log"}, opensStores: true, prepare: func(t *testing.T, args *openArgs) func() {
+	{name: "missing log", wantErr: member.ErrDirectoryCorrupt, wantText: []string{"DIR", "has no log"}, prepare: func(t *testing.T, args *openArgs) func() {
 		path, backup := filepath.Join(args.cfg.Dir, "raft"), filepath.Join(t.TempDir(), "raft")
 		require.NoError(t, os.Rename(path, backup))
 		return func() { require.NoError(t, os.Rename(backup, path)) }

@@ -277,22 +277,15 @@ func TestOpen_LowDiskSpace(t *testing.T) {
 		requireFails(t, dir)
 		require.NoDirExists(t, filepath.Dir(dir))
 	})
-	t.Run("leaves the directory unchanged", func(t *testing.T) {
+	t.Run("starts an existing member", func(t *testing.T) {
 		free++
 		c, err := member.Open(ctx, member.Config{Dir: dir})
 		require.NoError(t, err)
 		require.NoError(t, c.Close())
-		before := readTree(t, dir, false)
-		require.NotEmpty(t, before)
 		free--
-		requireFails(t, dir)
-		require.Equal(t, before, readTree(t, dir, false))
-	})
-	t.Run("succeeds once space is free", func(t *testing.T) {
-		free++
-		c, err := member.Open(ctx, member.Config{Dir: dir})
+		c, err = member.Open(ctx, member.Config{Dir: dir})
 		require.NoError(t, err)
-		require.EqualValues(t, 2, c.Status().Member.Incarnation) // the failed Open does not count
+		require.ErrorIs(t, c.Status().Member.DiskErr, coordinator.ErrDiskSpace)
 		require.NoError(t, c.Close())
 	})
 }

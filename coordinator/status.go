@@ -183,6 +183,7 @@ func (c *Coordinator) Status() Status {
 	if c.host != nil {
 		s.Member = &topology.MemberStatus{
 			Incarnation:   health.Incarnation,
+			Archives:      health.Archives,
 			Admitted:      health.Admitted,
 			Err:           marshalable(health.MemberErr),
 			DiskErr:       marshalable(c.host.Accepting()),

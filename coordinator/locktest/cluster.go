@@ -256,14 +256,14 @@ func (c *Cluster) Clients() []*Node {
 }
 
 // WaitReady calls [Node.WaitReady] on all running members concurrently and returns
-// their joined errors. It ignores members that were removed.
+// their joined errors.
 func (c *Cluster) WaitReady(ctx context.Context) error {
 	running := c.running()
 	errs := make([]error, len(running))
 	var waiting sync.WaitGroup
 	for i, r := range running {
 		waiting.Go(func() {
-			if err := c.Node(r.id).WaitReady(ctx); err != nil && !errors.Is(err, coordinator.ErrRemoved) {
+			if err := c.Node(r.id).WaitReady(ctx); err != nil {
 				errs[i] = fmt.Errorf("node %d: %w", r.id, err)
 			}
 		})

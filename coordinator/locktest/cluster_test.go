@@ -116,7 +116,7 @@ func TestCluster_AddNode(t *testing.T) {
 			require.NoError(t, c.WaitReady(ctx))
 			return !c.Node(1).Coordinator().Status().Member.Admitted && len(c.Dumps(locktest.Groups)) == 3
 		}))
-		require.ErrorIs(t, c.Node(1).WaitReady(ctx), coordinator.ErrRemoved)
+		require.ErrorIs(t, c.Node(1).Coordinator().Ready(), coordinator.ErrRemoved)
 		require.NoError(t, c.WaitReady(ctx))
 		require.NoError(t, c.MoveLeader(ctx, key, 4))
 		require.NoError(t, c.WaitEqualDumps(ctx))

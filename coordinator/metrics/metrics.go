@@ -259,6 +259,7 @@ var (
 	groupQueue     = desc("group_longest_queue", "Length of the group's longest queue.", "group")
 	peerReachable  = desc("peer_reachable", "Whether the last probe of the peer succeeded (1 or 0).", "peer")
 	diskFree       = desc("disk_free_bytes", "Free space on the data directory's file system.")
+	archives       = desc("member_archives_total", "Times that this process archived its data directory and continued with an empty one.")
 	slow           = desc("member_slow", "Whether this member avoids leadership because it is much slower than its peers (1 or 0).")
 	up             = desc("up", "Whether the node is running (1) or has closed or stopped (0).")
 	stopped        = desc("stopped", "Whether the node stopped after a fatal error (1 or 0).")
@@ -329,6 +330,7 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 
 	gauge(clients, float64(status.Member.Clients))
 	gauge(diskFree, float64(status.Member.DiskFreeBytes))
+	count(archives, status.Member.Archives)
 	gauge(slow, boolToFloat(status.Member.Slow))
 	gauge(admitted, boolToFloat(status.Member.Admitted))
 	gauge(replaceNeeded, boolToFloat(needsReplacement(status)))

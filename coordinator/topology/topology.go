@@ -151,6 +151,10 @@ func (p PendingStep) String() string {
 // MemberStatus is the part of coordinator.Status that only a member has.
 type MemberStatus struct {
 	Incarnation uint64 // increases each time the member starts
+	// Archives is how often this process has archived the data directory and continued with an
+	// empty one, because it was corrupt, rolled back, removed or left behind by a recovery. The
+	// log has the cause.
+	Archives uint64
 
 	// Admitted reports whether this node's data directory belongs to a member of a running
 	// cluster.

@@ -209,6 +209,18 @@ func (c *Catalog) Admits(node NodeID, dir DirectoryID) bool {
 	return ok && dir != "" && (m.Directory == dir || c.hasReplica(node, func(r Replica) bool { return r.Directory == dir }))
 }
 
+// HasOtherVoter reports whether a node other than the given one votes in some group.
+func (c *Catalog) HasOtherVoter(node NodeID) bool {
+	for _, g := range c.Groups {
+		for _, r := range g.Replicas {
+			if r.Voter && r.ID.Node() != node {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // replicasOn iterates over the replicas of a node.
 func (c *Catalog) replicasOn(node NodeID) iter.Seq2[*Group, *Replica] {
 	return func(yield func(*Group, *Replica) bool) {
@@ -315,6 +327,9 @@ type Report struct {
 	// that is being recovered.
 	Bootstrap *Bootstrap `cbor:"12,keyasint,omitzero"`
 	Retired   *Retired   `cbor:"13,keyasint,omitzero"`
+
+	// Disk classifies the free disk space. The number of bytes would change the report all the time.
+	Disk DiskLevel `cbor:"23,keyasint,omitzero" json:",omitzero"`
 }
 
 // ReplicaReport describes a running replica.

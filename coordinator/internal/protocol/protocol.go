@@ -468,6 +468,7 @@ func (q Query) Eval(m *statemachine.Machine) Result {
 // Health describes the node's disk and its connections to other members.
 type Health struct {
 	Incarnation   uint64 // the start counter of the data directory
+	Archives      uint64 // how often this process has archived the data directory
 	Clients       int    // connected clients
 	DiskFreeBytes uint64 // 0 if unknown
 	Slow          bool   // the node is much slower than its peers

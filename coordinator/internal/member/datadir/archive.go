@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/internal/osutil"
@@ -20,6 +21,8 @@ type Cause string
 // The causes.
 const (
 	RolledBack Cause = "rolled back" // the directory proved to be an old copy
+	Corrupt    Cause = "corrupt"     // a file was missing or damaged at a start
+	Removed    Cause = "removed"     // the catalog no longer admitted the directory
 )
 
 // dataFiles are moved to an archive.
@@ -30,8 +33,21 @@ var dataFiles = []string{MachinesDir, RaftDir}
 func (s State) successor(dir string, b catalog.Bootstrap) (State, error) {
 	next := newState(s.Cluster, s.Node)
 	next.Archiving = cmp.Or(s.Archiving, s.Directory)
+	next.KeepArchive = !s.hasReplicas(dir) && len(otherArchives(dir, next.Archiving)) > 0
+	if s.Archiving != "" {
+		next.KeepArchive = s.KeepArchive
+	}
+	if s.Removed() {
+		s.Discard = cmp.Or(s.Discard, Removed)
+	}
 	c := s.Catalog
 	switch {
+	case c == nil && s.Discard != "":
+		next.Discarded = s.Discard
+		next.MinEpoch = s.MinEpoch
+		next.Retired = s.Retired
+		next.Rejoin = s.Rejoin
+		return next, nil
 	case c == nil:
 		// Without a catalog, the directory has run no replica under this ID.
 		return s, nil
@@ -57,8 +73,67 @@ func (s State) successor(dir string, b catalog.Bootstrap) (State, error) {
 	return s, nil
 }
 
+// Replaceable reports whether the node can continue without the data in this directory. A sole
+// member cannot, because it has the only copy.
+func (s State) Replaceable() bool {
+	return s.Catalog == nil || s.Catalog.HasOtherVoter(s.Node)
+}
+
+// hasReplicas reports whether the directory may hold data of replicas that the cluster still has.
+func (s State) hasReplicas(dir string) bool {
+	return s.Admitted() && s.Started > 0 && exists(filepath.Join(dir, RaftDir))
+}
+
+// stateAfterLoss returns the state that follows a missing or corrupt identity file. The previous
+// directory ID is unknown, so the archive gets a random one.
+func stateAfterLoss(dir, cluster string, node catalog.NodeID) State {
+	s := newState(cluster, node)
+	s.Discarded = Corrupt
+	s.Rejoin = true
+	s.Archiving = newState(cluster, node).Directory
+	s.KeepArchive = !exists(filepath.Join(dir, RaftDir)) && len(otherArchives(dir, s.Archiving)) > 0
+	return s
+}
+
+func exists(path string) bool {
+	_, err := os.Lstat(path)
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
 func archivePath(dir string, id catalog.DirectoryID) string {
 	return filepath.Join(dir, archivePrefix+string(id))
+}
+
+// otherArchives returns the paths of the archives in dir, except that of id.
+func otherArchives(dir string, id catalog.DirectoryID) (paths []string) {
+	entries, _ := os.ReadDir(dir) // after an error, the archives stay until the next one is made
+	for _, e := range entries {
+		other, isArchive := strings.CutPrefix(e.Name(), archivePrefix)
+		if isArchive && ValidDirectory(catalog.DirectoryID(other)) && other != string(id) {
+			paths = append(paths, filepath.Join(dir, e.Name()))
+		}
+	}
+	return paths
+}
+
+// archiveIdentity copies the identity file to the archive, if next is about to replace it with
+// another directory ID. The file holds the catalog and the retirement proof that go with the data.
+func archiveIdentity(dir string, next State) error {
+	archive := archivePath(dir, next.Archiving)
+	if next.Archiving == "" || next.KeepArchive || exists(filepath.Join(archive, identityFile)) {
+		return nil
+	}
+	data, err := readBounded(filepath.Join(dir, identityFile))
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, ErrCorrupt) {
+		return nil // lost, or far too large to be an identity file
+	}
+	if err != nil {
+		return err
+	}
+	if err := makeDir(archive); err != nil {
+		return fmt.Errorf("archive data directory %s: %w", dir, err)
+	}
+	return writeSynced(archive, identityFile, data)
 }
 
 // finishArchiving moves the data of the previous directory ID, if any. The caller has
@@ -70,20 +145,45 @@ func (id *Identity) finishArchiving() error {
 	if s.Archiving == "" {
 		return nil
 	}
-	id.Archive = archivePath(id.Dir, s.Archiving)
-	err := makeDir(id.Archive)
+	var err error
+	if s.KeepArchive {
+		err = deleteData(id.Dir)
+	} else {
+		err = moveData(id.Dir, s.Archiving)
+	}
+	if err != nil {
+		return fmt.Errorf("archive data directory %s: %w", id.Dir, err)
+	}
+	id.Archived = true
+	s.Archiving = ""
+	s.KeepArchive = false
+	return id.store(s)
+}
+
+// moveData moves the data to the archive of id, and then deletes the other archives.
+func moveData(dir string, id catalog.DirectoryID) error {
+	archive := archivePath(dir, id)
+	err := makeDir(archive)
 	for _, name := range dataFiles {
-		from := filepath.Join(id.Dir, name)
-		to := filepath.Join(id.Archive, name)
-		if _, e := os.Lstat(from); !errors.Is(e, fs.ErrNotExist) {
+		from := filepath.Join(dir, name)
+		to := filepath.Join(archive, name)
+		if exists(from) {
 			// The target exists if the same backup was restored and archived before.
 			err = errors.Join(err, os.RemoveAll(to), osutil.Rename(from, to))
 		}
 	}
-	err = errors.Join(err, osutil.SyncDir(id.Archive), osutil.SyncDir(id.Dir))
-	if err != nil {
-		return fmt.Errorf("archive data directory %s: %w", id.Dir, err)
+	if err = errors.Join(err, osutil.SyncDir(archive), osutil.SyncDir(dir)); err != nil {
+		return err
 	}
-	s.Archiving = ""
-	return id.store(s)
+	for _, other := range otherArchives(dir, id) {
+		err = errors.Join(err, os.RemoveAll(other))
+	}
+	return errors.Join(err, osutil.SyncDir(dir))
+}
+
+func deleteData(dir string) (err error) {
+	for _, name := range dataFiles {
+		err = errors.Join(err, os.RemoveAll(filepath.Join(dir, name)))
+	}
+	return errors.Join(err, osutil.SyncDir(dir))
 }

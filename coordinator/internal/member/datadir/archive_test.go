@@ -21,13 +21,12 @@ func recovery(s State) catalog.Bootstrap {
 
 func TestArchive_ResumesAfterCrash(t *testing.T) {
 	for cause, change := range map[string]func(*State){"rollback": rolledBack, "recovery": unchanged} {
-		// A crash can keep any subset of the renames. At -1, the archive does not exist yet.
-		for moved := -1; moved < 1<<len(dataFiles); moved++ {
+		// A crash can keep any subset of the renames.
+		for moved := 0; moved < 1<<len(dataFiles); moved++ {
 			t.Run(fmt.Sprint(cause, moved), func(t *testing.T) {
 				dir, old := memberDir(t, change)
 				data, archive, b := list(t, dir), archivePath(dir, old.Directory), testBootstrap()
 				delete(data, lockFile)
-				delete(data, identityFile)
 				if cause == "recovery" {
 					b = recovery(old)
 				}
@@ -38,12 +37,10 @@ func TestArchive_ResumesAfterCrash(t *testing.T) {
 				s, err = s.successor(dir, b)
 				require.NoError(t, err)
 				s.Incarnation++
+				require.NoError(t, archiveIdentity(dir, s))
 				require.NoError(t, (&Identity{Dir: dir}).store(s))
 				for i, name := range dataFiles {
-					if moved >= 0 {
-						require.NoError(t, makeDir(archive))
-					}
-					if moved > 0 && moved>>i&1 == 1 {
+					if moved>>i&1 == 1 {
 						require.NoError(t, os.Rename(filepath.Join(dir, name), filepath.Join(archive, name)))
 					}
 				}
@@ -57,12 +54,12 @@ func TestArchive_ResumesAfterCrash(t *testing.T) {
 					want.MinEpoch, want.Retired = 4, &catalog.Retired{Directory: old.Directory, Catalog: *old.Catalog}
 				}
 				require.NotEqual(t, old.Directory, want.Directory)
-				for _, wantArchive := range []string{archive, ""} {
+				for _, wantArchived := range []bool{true, false} {
 					id := mustOpen(t, dir) // clearing Recover does not undo the retirement
 					require.NoError(t, id.Close())
 					want.Incarnation++
 					require.Equal(t, want, id.State())
-					require.Equal(t, wantArchive, id.Archive)
+					require.Equal(t, wantArchived, id.Archived)
 					require.Equal(t, data, list(t, archive))
 					require.Len(t, list(t, dir), len(data)+2)
 				}
@@ -91,4 +88,53 @@ func TestArchive_FailsWithoutSideEffects(t *testing.T) {
 	requireFails(dir, b, "Config.Epoch")
 	require.NoError(t, os.Mkdir(filepath.Join(dir, identityFile+".new"), 0o700))
 	requireFails(dir, recovery(s), identityFile) // no data moves before the new ID is durable
+}
+
+func TestArchive_KeepsOne(t *testing.T) {
+	dir, first := memberDir(t, rolledBack)
+	// discard archives the directory after change has been applied to its state.
+	discard := func(change func(*State)) catalog.DirectoryID {
+		id := mustOpen(t, dir)
+		writeData(t, dir)
+		require.NoError(t, id.Update(func(s *State) bool {
+			change(s)
+			s.Discard = Corrupt
+			return true
+		}))
+		require.NoError(t, id.Close())
+		require.NoError(t, mustOpen(t, dir).Close())
+		require.NoDirExists(t, filepath.Join(dir, RaftDir))
+		return id.State().Directory
+	}
+
+	discard(unchanged)
+	require.Equal(t, []string{archivePath(dir, first.Directory)}, otherArchives(dir, ""), "a directory without replicas displaced the archive")
+
+	third := discard(func(s *State) {
+		s.Catalog.Members[0].Directory = s.Directory
+		s.Started = 1
+	})
+	require.Equal(t, []string{archivePath(dir, third)}, otherArchives(dir, ""))
+}
+
+func TestOpen_ArchivesRemovedDirectory(t *testing.T) {
+	dir, old := memberDir(t, func(s *State) { s.Directory = newState("", 0).Directory })
+	id := mustOpen(t, dir)
+	defer id.Close()
+	require.Equal(t, Removed, id.State().Discarded)
+	require.Equal(t, old.Catalog, id.State().Catalog)
+	require.False(t, id.State().Bound)
+}
+
+func TestOpen_DetectsEveryChangedDigit(t *testing.T) {
+	dir, _ := memberDir(t, unchanged)
+	original := list(t, dir)[identityFile]
+	for i, c := range original {
+		if c < '0' || c > '9' {
+			continue
+		}
+		write(identityFile, original[:i]+string(c^1)+original[i+1:])(t, dir)
+		_, err := read(dir)
+		require.ErrorIs(t, err, ErrCorrupt, "offset %d", i)
+	}
 }

@@ -1,10 +1,12 @@
 package datadir
 
 import (
+	"bytes"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io/fs"
 	"maps"
 	"math"
@@ -103,16 +105,26 @@ type State struct {
 	// Archiving is the previous directory ID until its data has been moved. If it is set at
 	// Open, a crash interrupted the move.
 	Archiving catalog.DirectoryID `json:"archiving,omitzero"`
+	// KeepArchive is set along with Archiving if the previous data is worth less than the existing
+	// archive. It is then deleted instead of moved.
+	KeepArchive bool `json:"keep_archive,omitzero"`
+	// Rejoin is set if the directory has lost its identity file, and so the catalog that would have
+	// kept it from bootstrapping a second cluster. The node then acts as if Config.Join were set.
+	Rejoin bool `json:"rejoin,omitzero"`
 }
 
 // Admitted reports whether the catalog admits this directory.
 func (s State) Admitted() bool { return s.Catalog.Admits(s.Node, s.Directory) }
+
+// Removed reports whether the catalog once admitted this directory and no longer does.
+func (s State) Removed() bool { return s.Bound && !s.Admitted() }
 
 // SetCatalog replaces the catalog and drops the records of directories that it does
 // not admit.
 func (s *State) SetCatalog(c *catalog.Catalog) {
 	s.Catalog = c
 	s.Retired = nil
+	s.Rejoin = false
 	s.Peers = maps.Clone(s.Peers)
 	s.Bound = s.Bound || s.Admitted()
 	admitted := map[catalog.DirectoryID]bool{}
@@ -147,8 +159,12 @@ type Start struct {
 type Identity struct {
 	Dir string
 	Start
-	// Archive is the path to which this Open moved the previous data, if any.
-	Archive string
+	// Archived reports whether this Open archived the previous data.
+	Archived bool
+	// Damage is the corruption that made it do so, or nil.
+	Damage error
+
+	options Options
 
 	state atomic.Pointer[State] // readers never wait for the disk
 
@@ -157,17 +173,33 @@ type Identity struct {
 	stale bool         // set by Close and Reopen, after which the file may hold another state
 }
 
-// Exists reports whether dir may hold an identity.
+// Exists reports whether dir may have been used before.
 func Exists(dir string) bool {
 	_, err := os.Lstat(filepath.Join(dir, identityFile))
-	return !errors.Is(err, fs.ErrNotExist)
+	return !errors.Is(err, fs.ErrNotExist) || errors.Is(checkEmpty(dir), ErrCorrupt)
+}
+
+// Options tell Open how to detect and handle corruption. The zero value is valid.
+type Options struct {
+	// Verify, if not nil, checks the data of the locked directory before anything is written. Open
+	// archives the data if the error wraps ErrCorrupt and State.Replaceable is true. Otherwise it
+	// returns the error.
+	Verify func(State) error
+	// HasPeers reports whether the node is configured with other members. If the identity file is
+	// lost, nothing else tells whether the directory holds the only copy of the data.
+	HasPeers bool
+}
+
+// Open is like Options.Open with the zero Options.
+func Open(dir, cluster string, node catalog.NodeID, b catalog.Bootstrap) (*Identity, error) {
+	return Options{}.Open(dir, cluster, node, b)
 }
 
 // Open locks the data directory, initializes it if it is missing or empty, archives
 // data that must no longer be used, and increments the incarnation. A directory that
 // is in use or does not match the arguments is left unchanged. b tells Open whether the
 // operator is recovering from the directory's cluster.
-func Open(dir, cluster string, node catalog.NodeID, b catalog.Bootstrap) (*Identity, error) {
+func (o Options) Open(dir, cluster string, node catalog.NodeID, b catalog.Bootstrap) (*Identity, error) {
 	if err := makeDir(filepath.Clean(dir)); err != nil {
 		return nil, fmt.Errorf("data directory: %w", err)
 	}
@@ -175,7 +207,7 @@ func Open(dir, cluster string, node catalog.NodeID, b catalog.Bootstrap) (*Ident
 	if err != nil {
 		return nil, err
 	}
-	id := &Identity{Dir: dir, lock: lock}
+	id := &Identity{Dir: dir, options: o, lock: lock}
 	if err := id.open(cluster, node, b); err != nil {
 		return nil, errors.Join(err, lock.Unlock())
 	}
@@ -192,7 +224,7 @@ func (id *Identity) Reopen(b catalog.Bootstrap) (*Identity, error) {
 	}
 	id.stale = true
 	s := id.State()
-	next := &Identity{Dir: id.Dir, lock: id.lock}
+	next := &Identity{Dir: id.Dir, options: id.options, lock: id.lock}
 	if err := next.open(s.Cluster, s.Node, b); err != nil {
 		return nil, err
 	}
@@ -209,10 +241,14 @@ func (id *Identity) open(cluster string, node catalog.NodeID, b catalog.Bootstra
 		s = newState(cluster, node)
 		err = checkEmpty(id.Dir)
 	}
+	if errors.Is(err, ErrCorrupt) && id.options.HasPeers {
+		id.Damage = err
+		return id.start(stateAfterLoss(id.Dir, cluster, node))
+	}
 	if err != nil {
 		return err
 	}
-	if s.Catalog == nil && s.MinEpoch == 0 && (s.Cluster != cluster || s.Node != node) {
+	if s.Catalog == nil && s.MinEpoch == 0 && !s.Rejoin && (s.Cluster != cluster || s.Node != node) {
 		// The directory has never belonged to a cluster, so it has nothing to protect. Let
 		// the operator correct a wrong name or node ID without having to empty it.
 		s = newState(cluster, node)
@@ -220,12 +256,31 @@ func (id *Identity) open(cluster string, node catalog.NodeID, b catalog.Bootstra
 	if err := errors.Join(mismatch(id.Dir, "cluster", s.Cluster, cluster), mismatch(id.Dir, "node", s.Node, node)); err != nil {
 		return err
 	}
-	s, err = s.successor(id.Dir, b)
+	next, err := s.successor(id.Dir, b)
 	if err != nil {
 		return err
 	}
+	if next.Archiving == "" && id.options.Verify != nil {
+		err := id.options.Verify(s)
+		if errors.Is(err, ErrCorrupt) && s.Replaceable() {
+			id.Damage = err
+			s.Discard = Corrupt
+			next, err = s.successor(id.Dir, b)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return id.start(next)
+}
+
+// start stores s as the next incarnation, and archives the previous data if s says so.
+func (id *Identity) start(s State) error {
 	s.Incarnation++
 	id.Start = Start{s.Incarnation, uuid.New()}
+	if err := archiveIdentity(id.Dir, s); err != nil {
+		return err
+	}
 	if err := id.store(s); err != nil {
 		return err
 	}
@@ -267,6 +322,8 @@ func read(dir string) (s State, err error) {
 		return s, fmt.Errorf("%w: %s is of format %d, this version reads up to %d", ErrFormat, dir, s.Format, Format)
 	case err != nil:
 		// The JSON is malformed; err is wrapped below.
+	case !hasValidChecksum(data):
+		err = errors.New("checksum mismatch")
 	case s.Format < 1:
 		err = fmt.Errorf("invalid format %d", s.Format)
 	case !ValidDirectory(s.Directory):
@@ -282,6 +339,19 @@ func read(dir string) (s State, err error) {
 		return s, fmt.Errorf("%w: %s: %w", ErrCorrupt, path, err)
 	}
 	return s, nil
+}
+
+// addChecksum inserts a first member into a JSON object. It holds the CRC-32 of the bytes that
+// follow it.
+func addChecksum(object []byte) []byte {
+	rest := object[len("{"):]
+	return fmt.Appendf(nil, "{\n \"checksum\": \"%08x\",%s", crc32.ChecksumIEEE(rest), rest)
+}
+
+// hasValidChecksum reports whether data is a result of addChecksum.
+func hasValidChecksum(data []byte) bool {
+	_, rest, _ := bytes.Cut(data, []byte(","))
+	return bytes.Equal(data, addChecksum(append([]byte("{"), rest...)))
 }
 
 // isDevelopmentFormat reports whether an identity file predates the first release. Those
@@ -328,7 +398,7 @@ func (id *Identity) Update(change func(*State) bool) error {
 
 func (id *Identity) store(s State) error {
 	data, _ := json.MarshalIndent(s, "", " ") // every field can be encoded
-	if err := writeSynced(id.Dir, identityFile, append(data, '\n')); err != nil {
+	if err := writeSynced(id.Dir, identityFile, addChecksum(append(data, '\n'))); err != nil {
 		return err
 	}
 	id.state.Store(&s)

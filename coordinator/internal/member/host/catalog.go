@@ -25,6 +25,12 @@ func (cfg *Config) bootstrap(s datadir.State) catalog.Bootstrap {
 	return b
 }
 
+// joins reports whether the node, if it has no catalog, must wait for that of a running cluster
+// instead of helping to bootstrap one.
+func (cfg *Config) joins(s datadir.State) bool {
+	return cfg.Join || s.Rejoin && cfg.Bootstrap.Recover.From == 0
+}
+
 // accepts reports whether the node should act on c, a catalog from a peer.
 //
 // A node that has a catalog accepts a later version of it. It also accepts the catalog of a
@@ -105,7 +111,7 @@ func (cs *catalogStore) advanceBootstrap(s datadir.State) (*catalog.Catalog, err
 	if s.Catalog != nil {
 		return s.Catalog.Confirm(cs.gate.Reports())
 	}
-	if cs.cfg.Join {
+	if cs.cfg.joins(s) {
 		return nil, errors.New("waiting to reach a member of a running cluster")
 	}
 	b := cs.cfg.bootstrap(s)
@@ -161,6 +167,10 @@ func (cs *catalogStore) update(ctx context.Context) error {
 		// the peers, and so that newer sees the current report of this node.
 		cs.publish()
 		old := cs.id.State()
+		if old.Removed() {
+			cs.fail(protocol.ErrRemoved)
+			return nil
+		}
 		c := cs.newer(old)
 		if c == nil {
 			return nil
@@ -270,12 +280,16 @@ func (cs *catalogStore) memberErr(s datadir.State) error {
 		return notMember.Errorf("no running cluster yet: %v", cmp.Or(err, errors.New("bootstrapping")))
 	case s.Admitted():
 		return nil
-	case s.Bound:
-		return cs.cfg.removedError(s)
+	case (s.Bound || s.Discarded == datadir.Removed) && (!listed || m.Leaving):
+		return fmt.Errorf("%w: to rejoin, run `palisadectl member add %d %s` or call AddMember", protocol.ErrRemoved, s.Node, cs.cfg.Peers[s.Node])
 	case !listed || m.Leaving:
 		return notMember.Errorf("run `palisadectl member add %d %s` or call AddMember", s.Node, cs.cfg.Peers[s.Node])
 	case m.Directory == "" || m.Replacing:
 		return notMember.Errorf("waiting for the cluster to accept this data directory; see `palisadectl status`")
+	case s.Bound || s.Discarded == datadir.Removed:
+		return fmt.Errorf("%w: another data directory has replaced that of node %d", protocol.ErrRemoved, s.Node)
+	case s.Discarded == datadir.Corrupt:
+		return fmt.Errorf("%w: %w: %s", notMember, datadir.ErrCorrupt, s.Catalog.RepairAdvice(s.Node, cs.gate.Reports()))
 	case s.Discarded == datadir.RolledBack:
 		return fmt.Errorf("%w: %w: %s", notMember, protocol.ErrRolledBack, s.Catalog.RepairAdvice(s.Node, cs.gate.Reports()))
 	}

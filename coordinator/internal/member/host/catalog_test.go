@@ -175,7 +175,8 @@ func TestCatchUp_AfterTurnover(t *testing.T) {
 			cl.start(3)
 			cl.waitFor(func() bool { return errors.Is(cl.nodes[3].Health().MemberErr, protocol.ErrRemoved) })
 			cl.stop(3)
-			require.ErrorIs(t, cl.open(3), protocol.ErrRemoved)
+			cl.start(3)
+			require.ErrorIs(t, cl.nodes[3].Health().MemberErr, protocol.ErrRemoved)
 		})
 	}
 }
@@ -257,10 +258,8 @@ func TestStart_DetectsLostLog(t *testing.T) {
 			for _, name := range []string{datadir.RaftDir, datadir.MachinesDir} {
 				require.NoError(t, os.RemoveAll(filepath.Join(cl.dir(id), name)))
 			}
-			err := cl.open(id)
-			require.ErrorIs(t, err, datadir.ErrCorrupt)
-			require.ErrorContains(t, err, "empty the directory")
-			require.ErrorContains(t, err, catalog.ReplaceAdvice(id))
+			cl.start(id)
+			require.Equal(t, datadir.Corrupt, cl.nodes[id].in().id.State().Discarded)
 		}
 	})
 }

@@ -102,6 +102,8 @@ type Host struct {
 
 	current atomic.Pointer[incarnation]
 	changed wait.Signal // broadcast when the result of Local changes
+
+	archives atomic.Uint64 // see protocol.Health.Archives
 }
 
 // Open locks the data directory and opens the state store, creating both if
@@ -120,24 +122,26 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 		if err := cfg.checkState(datadir.State{}); err != nil {
 			return nil, err
 		}
+		// An existing member starts even if space is low, because its vote may be needed.
+		if err := diskspace.Check(cfg.Env.Gauge, cfg.Dir); err != nil {
+			return nil, err
+		}
 	}
 	if err := raftnode.Preflight(); err != nil {
-		return nil, err
-	}
-	if err := diskspace.Check(cfg.Env.Gauge, cfg.Dir); err != nil {
 		return nil, err
 	}
 	if err := cfg.listen(ctx); err != nil {
 		return nil, err
 	}
 
-	id, err := datadir.Open(cfg.Dir, cfg.Cluster, cfg.Node, cfg.Bootstrap)
+	options := datadir.Options{Verify: h.verify, HasPeers: len(cfg.Peers) > 1}
+	id, err := options.Open(cfg.Dir, cfg.Cluster, cfg.Node, cfg.Bootstrap)
 	if err != nil {
-		return nil, cfg.explain(datadir.State{}, err)
+		return nil, err
 	}
-	in, err := h.newIncarnation(id)
+	in, err := h.openIncarnation(id)
 	if err != nil {
-		return nil, errors.Join(cfg.explain(id.State(), err), id.Close())
+		return nil, directoryError(cfg.Dir, err)
 	}
 	h.current.Store(in)
 	return h, nil
@@ -149,24 +153,17 @@ func (cfg *Config) checkState(s datadir.State) error {
 	switch {
 	case s.Catalog == nil && cfg.Join && peers == 1:
 		return catalog.ErrInvalid.Errorf("Join is set and the data directory is empty, so Peers must list another member")
-	case s.Catalog == nil && !cfg.Join && peers == 2:
+	case s.Catalog == nil && !cfg.joins(s) && peers == 2:
 		return catalog.ErrInvalid.Errorf("Peers has 2 members: a new cluster needs 1 or at least 3; to join an existing one, set Join")
 	case s.Catalog == nil:
 		return nil
 	case s.SupersededBy != 0:
 		return fmt.Errorf("%w: cluster %v was recovered as %v without this data directory: to rejoin, empty %s",
 			protocol.ErrClusterChanged, s.Catalog.ID, s.SupersededBy, cfg.Dir)
-	case s.Bound && !s.Admitted():
-		return cfg.removedError(s)
 	case cfg.Listen == "" && len(s.Catalog.Members) > 1:
 		return catalog.ErrInvalid.Errorf("the cluster has %d members, so Peers and TLS must be set", len(s.Catalog.Members))
 	}
 	return cfg.checkMachineVersion(s.Catalog)
-}
-
-// removedError returns the error for a directory that the catalog no longer admits.
-func (cfg *Config) removedError(s datadir.State) error {
-	return fmt.Errorf("%w: data directory %s no longer belongs to node %d: to rejoin, empty it", protocol.ErrRemoved, cfg.Dir, s.Node)
 }
 
 func (cfg *Config) checkMachineVersion(c *catalog.Catalog) error {
@@ -184,8 +181,12 @@ func (h *Host) Start(onFatal func(error)) error {
 		h.cfg.Endpoint.Serve(h.serve)
 	}
 	in := h.current.Load()
-	if err := in.start(); err != nil {
-		return h.cfg.explain(in.id.State(), err)
+	err := in.start()
+	if err == nil && in.loops.ctx.Err() != nil {
+		err = h.restartIfDiscarded()
+	}
+	if err != nil {
+		return directoryError(h.cfg.Dir, err)
 	}
 	h.shortage.Enable()
 	h.running.Go(h.run)
@@ -207,6 +208,16 @@ func (h *Host) run() {
 	}
 }
 
+// restartIfDiscarded is like one round of run, but does not wait.
+func (h *Host) restartIfDiscarded() error {
+	select {
+	case <-h.current.Load().discarded:
+		return h.restart()
+	default:
+		return nil
+	}
+}
+
 // restart closes the current incarnation, archives its data and starts another.
 func (h *Host) restart() error {
 	old := h.current.Load()
@@ -217,9 +228,9 @@ func (h *Host) restart() error {
 	if err != nil {
 		return err
 	}
-	in, err := h.newIncarnation(id)
+	in, err := h.openIncarnation(id)
 	if err != nil {
-		return errors.Join(err, id.Close())
+		return err
 	}
 	h.current.Store(in)
 	h.changed.Broadcast()
@@ -233,7 +244,7 @@ func (h *Host) restart() error {
 func (h *Host) fail(err error) {
 	if h.ctx.Err() == nil {
 		h.Disconnect()
-		h.onFatal(h.cfg.explain(h.current.Load().id.State(), err))
+		h.onFatal(directoryError(h.cfg.Dir, err))
 	}
 }
 
@@ -326,23 +337,12 @@ var directoryErrors = []struct{ cause, class error }{
 	{raftnode.ErrIdentity, datadir.ErrCorrupt},
 }
 
-// explain classifies a storage error and tells a cluster member how to repair corruption.
-// The only member of a cluster gets no such advice. With an empty directory it would bootstrap
-// again, and repeat fencing tokens.
-func (cfg *Config) explain(s datadir.State, err error) error {
-	members := len(cfg.Peers)
-	if s.Catalog != nil {
-		members = len(s.Catalog.Members)
-	}
-	err = directoryError(cfg.Dir, err)
-	if errors.Is(err, datadir.ErrCorrupt) && members > 1 {
-		return fmt.Errorf("%w; empty the directory, start this node with Config.Join, then %s", err, catalog.ReplaceAdvice(cfg.Node))
-	}
-	return err
-}
-
+// directoryError wraps a storage error in its class, if it has one.
 func directoryError(dir string, err error) error {
 	for _, e := range directoryErrors {
+		if errors.Is(err, e.class) {
+			return err
+		}
 		if errors.Is(err, e.cause) {
 			return fmt.Errorf("%w: %s: %w", e.class, dir, err)
 		}

@@ -54,8 +54,9 @@ type incarnation struct {
 // newIncarnation opens the state store of id. It starts nothing.
 func (h *Host) newIncarnation(id *datadir.Identity) (*incarnation, error) {
 	cfg := h.cfg
-	if id.Archive != "" {
-		h.log.Warn("archived the previous data; continuing with an empty data directory", "archive", id.Archive, "cause", id.State().Discarded)
+	if id.Archived {
+		h.logArchive(id)
+		h.archives.Add(1)
 		cfg.Env.OnArchive()
 	}
 	if err := cfg.checkState(id.State()); err != nil {
@@ -115,14 +116,9 @@ func (in *incarnation) start() error {
 	if err := in.catalogs.update(in.loops.ctx); err != nil {
 		return err
 	}
-	if c := in.id.State().Catalog; c.Bootstrapped() {
-		err := in.startRaft(c)
-		if errors.Is(err, protocol.ErrRolledBack) {
-			in.fail(err)
-			return nil
-		}
-		if err != nil {
-			return err
+	if c := in.id.State().Catalog; c.Bootstrapped() && in.loops.ctx.Err() == nil {
+		if err := in.startRaft(c); err != nil {
+			return in.startFailed(err)
 		}
 	}
 	in.loops.startRetrying(in.catalogs.step)
@@ -217,7 +213,7 @@ func (in *incarnation) updateReplicas(c *catalog.Catalog) error {
 		return err
 	}
 	if in.raft.node() == nil {
-		return in.startRaft(c)
+		return in.startFailed(in.startRaft(c))
 	}
 	if err := in.raft.node().Update(c); err != nil {
 		return err
@@ -257,6 +253,7 @@ func (in *incarnation) health() protocol.Health {
 	free, _ := in.raft.node().DiskSpace() // Accepting reports the error
 	err := in.catalogs.memberErr(in.id.State())
 	health := protocol.Health{Incarnation: in.id.Incarnation, DiskFreeBytes: free, Slow: in.raft.node().Slow(), Admitted: err == nil, MemberErr: err, Peers: in.gate.Peers()}
+	health.Archives = in.host.archives.Load()
 	if server := in.relay.Load(); server != nil {
 		health.Clients = server.Clients()
 	}
@@ -268,9 +265,12 @@ func (in *incarnation) fail(err error) {
 	switch {
 	case in.loops.ctx.Err() != nil:
 		// The incarnation is already stopping.
-	case errors.Is(err, protocol.ErrRolledBack):
+	case errors.Is(err, protocol.ErrRolledBack) && in.id.State().Replaceable():
 		in.log.Warn("discarding the data directory", "cause", err)
 		in.discard(func(s *datadir.State) { s.Discard = datadir.RolledBack })
+	case errors.Is(err, protocol.ErrRemoved):
+		// The stored catalog already makes datadir.Open archive the data.
+		in.discard(func(*datadir.State) {})
 	default:
 		in.host.fail(err)
 	}

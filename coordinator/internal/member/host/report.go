@@ -61,11 +61,12 @@ func (rp *reporter) report() catalog.Report {
 		MachineVersion:  rp.cfg.Env.MachineVersion,
 		Draining:        rp.closing.Load() || diskErr != nil || slow,
 		Slow:            slow,
+		Disk:            node.DiskLevel(),
 	}
 	if s.Catalog == nil {
 		b := rp.cfg.bootstrap(s)
 		r.Epoch = b.Epoch
-		if !rp.cfg.Join {
+		if !rp.cfg.joins(s) {
 			r.Bootstrap = &b
 			r.Retired = s.Retired
 		}
@@ -120,12 +121,6 @@ func (p *publisher) publish() {
 		p.cluster.Store(&cluster)
 		p.changed.Broadcast()
 		server.SetCluster(cluster)
-	}
-	// Stop serving if this directory was removed or replaced, because another process may now have
-	// its node ID. Peers keep one connection per node ID, and would not reach that process while
-	// this one serves.
-	if s := p.id.State(); s.Bound && !s.Admitted() {
-		server.Stop()
 	}
 }
 

@@ -241,9 +241,13 @@ func checksum(content []byte) []byte {
 func checkLog(cfg Config) error {
 	_, err := os.Lstat(filepath.Join(cfg.Dir, deploymentFile))
 	if errors.Is(err, fs.ErrNotExist) && cfg.Started > 0 {
-		return fmt.Errorf("%w: %s has no log, but the node has run before", ErrTorn, cfg.Dir)
+		return noLogError(cfg.Dir)
 	}
 	return nil // other errors surface when the file is read
+}
+
+func noLogError(dir string) error {
+	return fmt.Errorf("%w: %s has no log, but the node has run before", ErrTorn, dir)
 }
 
 func missingLogError(dir string, r *replica) error {
@@ -251,23 +255,21 @@ func missingLogError(dir string, r *replica) error {
 		ErrTorn, r.group, dir, r.counters.applied.Load())
 }
 
-// checkStore rejects a store that is missing entries already compacted from the log.
-// Dragonboat would panic in that case.
+// checkStore rejects a damaged snapshot, and a store that is missing entries already compacted
+// from the log. Dragonboat would panic in those cases.
 //
 // startReplica calls it after Dragonboat has read the log, while stateMachine.Open waits for
 // stateMachine.verified.
 func checkStore(dir string, r *replica) error {
 	snapshot := r.raftLog.Snapshot()
 	applied := r.counters.applied.Load()
-	if snapshot.OnDiskIndex <= applied {
-		return nil
-	}
 	hasState, err := snapshotHasState(dir, snapshot)
 	if err != nil {
-		return fmt.Errorf("%w: group %d: %w", ErrTorn, r.group, err)
+		return fmt.Errorf("group %d: %w", r.group, err)
 	}
-	if hasState {
-		return nil // a snapshot from a peer, which Dragonboat installs again
+	// A snapshot with state came from a peer, and Dragonboat installs it again if necessary.
+	if snapshot.OnDiskIndex <= applied || hasState {
+		return nil
 	}
 	return fmt.Errorf("%w: group %d: the store has applied up to index %d, but the log in %s begins after %d",
 		ErrTorn, r.group, statemachine.Index(applied), dir, snapshot.OnDiskIndex)
@@ -281,8 +283,8 @@ const stubBytes = 1024 + 16 + 4 + 16
 // Local snapshots of an on-disk state machine never do. Dragonboat shrinks a
 // received snapshot to a stub once it is installed and synced.
 func snapshotHasState(dir string, snapshot raftpb.Snapshot) (bool, error) {
-	if snapshot.Dummy {
-		return false, nil
+	if snapshot.Dummy || snapshot.Index == 0 {
+		return false, nil // Dragonboat reads no file
 	}
 	// The recorded path may contain an old host name or directory. Only the file name and
 	// the four directories above it are reliable: those of the deployment ID, the partition,
@@ -293,13 +295,13 @@ func snapshotHasState(dir string, snapshot raftpb.Snapshot) (bool, error) {
 		path = filepath.Dir(path)
 		tail = filepath.Join(filepath.Base(path), tail)
 	}
-	info, err := os.Stat(filepath.Join(dir, replicasDir, tail))
+	size, err := verifySnapshotFile(filepath.Join(dir, replicasDir, tail))
 	if err != nil {
 		return false, fmt.Errorf("inspect snapshot: %w", err)
 	}
 	// Dragonboat records no size for a streamed snapshot, but stubs have a fixed
 	// size.
-	return info.Size() > stubBytes, nil
+	return size > stubBytes, nil
 }
 
 // Preflight checks that Dragonboat can run in this process. It returns

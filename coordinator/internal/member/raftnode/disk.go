@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 )
@@ -33,8 +34,9 @@ type diskMonitor struct {
 	// applies.
 	checkFailed bool
 
-	free atomic.Uint64
-	low  atomic.Pointer[protocol.DiskSpaceError] // nil if there is enough space
+	free  atomic.Uint64
+	class atomic.Uint32                           // a catalog.DiskLevel
+	low   atomic.Pointer[protocol.DiskSpaceError] // nil if there is enough space
 }
 
 func newDiskMonitor(n *Node) *diskMonitor {
@@ -70,7 +72,7 @@ func (d *diskMonitor) check() {
 	d.checkFailed = false
 	d.free.Store(free)
 	low, changed := d.level.Update(free)
-	if changed {
+	if class := uint32(d.level.Class()); d.class.Swap(class) != class {
 		defer n.cfg.OnChange()
 	}
 	switch {
@@ -97,4 +99,12 @@ func (n *Node) DiskSpace() (free uint64, err error) {
 		err = low
 	}
 	return n.disk.free.Load(), err
+}
+
+// DiskLevel classifies the free space at the last check. It never blocks.
+func (n *Node) DiskLevel() catalog.DiskLevel {
+	if n == nil {
+		return catalog.DiskAmple
+	}
+	return catalog.DiskLevel(n.disk.class.Load())
 }

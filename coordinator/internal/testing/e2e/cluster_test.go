@@ -173,18 +173,11 @@ func (c *cluster) spawn(id nodeID) *process {
 	return c.running[id]
 }
 
-// start starts and opens nodes. It does not wait until they are ready. A member whose
-// removal has finished stays down.
+// start starts and opens nodes. It does not wait until they are ready.
 func (c *cluster) start(ids ...nodeID) {
 	c.t.Helper()
 	for _, id := range ids {
-		err := c.spawn(id).try("Open", c.nodeConfig(id), nil)
-		if id == c.leaving && err != nil {
-			require.ErrorContains(c.t, err, coordinator.ErrRemoved.Error())
-			c.remove(id).kill()
-		} else {
-			require.NoError(c.t, err, "node %d", id)
-		}
+		require.NoError(c.t, c.spawn(id).try("Open", c.nodeConfig(id), nil), "node %d", id)
 	}
 }
 

@@ -121,11 +121,6 @@ func TestDisk_FullFollowerWaitsAndRejoins(t *testing.T) {
 	f := newDiskFixture(t)
 	f.lowerDiskSpace()
 	f.failWrites(syscall.ENOSPC)
-
-	cfg := f.nodeConfig(1)
-	cfg.DiskFree = 1
-	require.ErrorContains(t, f.spawn(1).try("Open", cfg, nil), coordinator.ErrDiskSpace.Error())
-	f.remove(1).kill()
 	f.rejoin()
 	f.finish()
 }

@@ -190,7 +190,8 @@ func (s *scenario) replace(id nodeID, returnAt catalog.Action) {
 		p.waitMemberErr(coordinator.ErrRemoved.Error())
 		s.checkLeases()
 		p.call("Close", nil, nil)
-		require.ErrorContains(s.t, p.try("Open", cfg, nil), coordinator.ErrRemoved.Error())
+		p.call("Open", cfg, nil)
+		p.waitMemberErr(coordinator.ErrRemoved.Error())
 		p.kill()
 	}
 }

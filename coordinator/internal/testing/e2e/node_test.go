@@ -248,9 +248,6 @@ func (n *Node) WaitReady(Empty, *Empty) error {
 	remote := func(g coordinator.GroupStatus) bool { return g.Hosted && g.Via != n.config.ID }
 	for ; ; wait.Sleep(ctx, 20*time.Millisecond) {
 		err := n.coord.WaitReady(ctx)
-		if errors.Is(err, coordinator.ErrRemoved) {
-			return ctx.Err() // the node continues as a client
-		}
 		if err != nil || !slices.ContainsFunc(n.coord.Status().Groups, remote) {
 			return err
 		}

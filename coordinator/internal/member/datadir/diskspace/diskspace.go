@@ -1,7 +1,7 @@
 // Package diskspace detects low disk space. A member stalls on the first failed
 // write, so a node must react before the disk is full.
 //
-// [Check] tests the free space at startup, and [Level] tracks it with hysteresis
+// [Check] tests the free space for a new directory, and [Level] tracks it with hysteresis
 // while the node runs. Both consider only the free bytes that the file system
 // reports, not inodes or user quotas.
 package diskspace
@@ -16,29 +16,47 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 )
 
 const (
-	// MinFreeBytes is the free space that a node needs to start and to accept new
-	// requests.
+	// MinFreeBytes is the free space that a node needs to create its directory and to accept
+	// new requests.
 	MinFreeBytes = 256 << 20
 	// ResumeFreeBytes is the free space at which a node recovers from low disk space. The
 	// stores of the Raft log and of the lock tables temporarily use up to 48 MiB when they
 	// compact their files. With a smaller margin than that, each compaction could take the
 	// node below MinFreeBytes and back.
-	ResumeFreeBytes = MinFreeBytes + 64<<20
+	ResumeFreeBytes = MinFreeBytes + marginBytes
+	// WarnFreeBytes is the free space below which the cluster's status warns. The warning ends
+	// with the same margin.
+	WarnFreeBytes = 1 << 30
+
+	marginBytes = 64 << 20
 )
 
 // Level tracks whether disk space is low. The zero value means that it is not.
-type Level struct{ low bool }
+type Level struct{ low, scarce bool }
 
 // Update records the current free bytes. It reports whether space is low and
 // whether that has changed since the previous call.
 func (l *Level) Update(free uint64) (low, changed bool) {
 	before := l.low
 	l.low = free < l.NeededBytes()
+	l.scarce = free < WarnFreeBytes || l.scarce && free < WarnFreeBytes+marginBytes
 	return l.low, l.low != before
+}
+
+// Class returns the level as a node reports it to its peers.
+func (l *Level) Class() catalog.DiskLevel {
+	switch {
+	case l.low:
+		return catalog.DiskLow
+	case l.scarce:
+		return catalog.DiskScarce
+	}
+	return catalog.DiskAmple
 }
 
 // NeededBytes returns the threshold for the next Update.

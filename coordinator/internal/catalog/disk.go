@@ -1,0 +1,26 @@
+package catalog
+
+import "fmt"
+
+// DiskLevel classifies a node's free disk space. Package diskspace has the thresholds.
+type DiskLevel uint8
+
+// The levels. The values are part of the wire format.
+const (
+	DiskAmple  DiskLevel = 0
+	DiskScarce DiskLevel = 1 // the node works normally, but is approaching DiskLow
+	DiskLow    DiskLevel = 2 // the node votes, but avoids leadership and refuses new requests
+)
+
+// diskWarnings names the members that are low on disk space or close to it.
+func (c *Catalog) diskWarnings(reports Reports) (warnings []string) {
+	for _, m := range c.Members {
+		switch reports[m.ID].Disk {
+		case DiskScarce:
+			warnings = append(warnings, fmt.Sprintf("node %d is running out of disk space: about 1 GiB or less is free, and it refuses new requests below 256 MiB", m.ID))
+		case DiskLow:
+			warnings = append(warnings, fmt.Sprintf("node %d is in low-disk mode: it still votes, but refuses new requests until 320 MiB is free", m.ID))
+		}
+	}
+	return warnings
+}
