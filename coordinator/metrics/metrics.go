@@ -290,7 +290,7 @@ var (
 
 	statusDescs = []*prometheus.Desc{
 		requests, groupIsLeader, groupHasLeader, groupApplied, groupLeases, groupWaiters, groupDelays, groupQueue,
-		peerReachable, diskFree, slow, up, stopped, droppedLogs,
+		peerReachable, diskFree, archives, slow, up, stopped, droppedLogs,
 		isClient, ready, clients, groupOpen, groupActive, groupRelayed, requeues, switches,
 		admitted, replaceNeeded, clusterInfo, members, pendingSteps, blockedSteps, groupVoters, groupSpare, replicaLag, replicaStalled,
 		certExpiry, certRenewBy, rootsExpiry,
@@ -330,7 +330,7 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 
 	gauge(clients, float64(status.Member.Clients))
 	gauge(diskFree, float64(status.Member.DiskFreeBytes))
-	count(archives, status.Member.Archives)
+	total(archives, status.Member.Archives)
 	gauge(slow, boolToFloat(status.Member.Slow))
 	gauge(admitted, boolToFloat(status.Member.Admitted))
 	gauge(replaceNeeded, boolToFloat(needsReplacement(status)))

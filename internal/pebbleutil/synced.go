@@ -53,6 +53,10 @@ func isManifest(name string) bool { return strings.HasPrefix(name, "MANIFEST-") 
 type syncRecorder struct {
 	vfs.FS
 
+	// syncing keeps file open during a sync. Pebble may still be removing files when it unlocks
+	// the directory. It is acquired before mu.
+	syncing sync.Mutex
+
 	mu     sync.Mutex
 	file   vfs.File          // SyncedFile; nil unless the directory is locked
 	synced map[string]prefix // by file name
@@ -89,6 +93,8 @@ type recorderLock struct {
 
 func (l recorderLock) Close() error {
 	r := l.recorder
+	r.syncing.Lock()
+	defer r.syncing.Unlock()
 	r.mu.Lock()
 	file := r.file
 	r.file = nil
@@ -154,6 +160,8 @@ func (r *syncRecorder) hasRecord(path string) bool {
 // forget durably removes the record of a file. It syncs even if there is none, because an earlier
 // process may have removed the record and crashed before its sync.
 func (r *syncRecorder) forget(path string) error {
+	r.syncing.Lock()
+	defer r.syncing.Unlock()
 	r.mu.Lock()
 	file := r.file
 	delete(r.synced, r.PathBase(path))

@@ -119,10 +119,13 @@ func otherArchives(dir string, id catalog.DirectoryID) (paths []string) {
 // archiveIdentity copies the identity file to the archive, if next is about to replace it with
 // another directory ID. The file holds the catalog and the retirement proof that go with the data.
 func archiveIdentity(dir string, next State) error {
-	archive := archivePath(dir, next.Archiving)
-	if next.Archiving == "" || next.KeepArchive || exists(filepath.Join(archive, identityFile)) {
+	if next.Archiving == "" || next.KeepArchive {
 		return nil
 	}
+	if stored, err := read(dir); err == nil && stored.Directory != next.Archiving {
+		return nil // an interrupted Open has already copied and replaced the file
+	}
+	archive := archivePath(dir, next.Archiving)
 	data, err := readBounded(filepath.Join(dir, identityFile))
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, ErrCorrupt) {
 		return nil // lost, or far too large to be an identity file

@@ -87,7 +87,9 @@ func TestArchive_FailsWithoutSideEffects(t *testing.T) {
 	b.Epoch--
 	requireFails(dir, b, "Config.Epoch")
 	require.NoError(t, os.Mkdir(filepath.Join(dir, identityFile+".new"), 0o700))
-	requireFails(dir, recovery(s), identityFile) // no data moves before the new ID is durable
+	_, err := Open(dir, "billing", 1, recovery(s))
+	require.ErrorContains(t, err, identityFile)
+	require.DirExists(t, filepath.Join(dir, RaftDir), "data moved before the new ID was durable")
 }
 
 func TestArchive_KeepsOne(t *testing.T) {

@@ -82,8 +82,12 @@ const maxFileBytes = 8 << 20
 // crash could lose the directory along with its synced files.
 func makeDir(dir string) error {
 	parent := filepath.Dir(dir)
-	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) || parent == dir {
-		return os.MkdirAll(dir, 0o700) // a no-op unless there is an error to report
+	_, err := os.Stat(dir)
+	switch {
+	case err == nil:
+		return os.MkdirAll(dir, 0o700) // a no-op unless dir is a file
+	case !errors.Is(err, fs.ErrNotExist) || parent == dir:
+		return err
 	}
 	if err := makeDir(parent); err != nil {
 		return err

@@ -116,16 +116,16 @@ func TestOpen_ReadErrorKeepsData(t *testing.T) {
 func TestStart_SoleMemberReturnsRollback(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		cl.peers = []nodeID{1}
-		cl.start(1, 2, 3)
+		cl.start(1, 2, 3, 4)
 		cl.waitReady(1)
 		path := filepath.Join(cl.dir(1), "identity.json")
 		old, err := os.ReadFile(path)
 		require.NoError(t, err)
-		cl.change(1, catalog.OpAdd, 2, 3)
+		cl.change(1, catalog.OpAdd, 2, 3, 4)
 		cl.change(2, catalog.OpRemove, 1)
 		cl.change(2, catalog.OpAdd, 1)
 		cl.waitReady(1)
-		cl.stop(1, 2, 3)
+		cl.stop(1, 2, 3, 4)
 
 		require.NoError(t, os.WriteFile(path, old, 0o600))
 		require.ErrorIs(t, cl.open(1), protocol.ErrRolledBack)
