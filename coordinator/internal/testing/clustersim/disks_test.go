@@ -101,7 +101,7 @@ func (r *run) startMisconfigured(n *node) effect {
 	if !joined {
 		return affects(n) // the directory does not record its settings yet
 	}
-	r.healMachine(n) // Open reports a full disk first
+	r.healMachine(n)
 	n.set(func(f *machineFaults) { f.oldBinary = true })
 	require.ErrorIs(r.t, r.tryStart(n), member.ErrDirectoryFormat, "start an old binary on %v", n)
 	r.healMachine(n)
@@ -179,32 +179,6 @@ func (r *run) addToOtherCluster(n *node) {
 	r.reached.add("members added to another cluster", 1)
 }
 
-// loseFiles deletes a part of n's data directory. If n is a voter, Open must refuse the rest,
-// because n could otherwise vote twice or forget a commit. The member is then replaced.
-func (r *run) loseFiles(n *node) effect {
-	if len(r.members) == 1 {
-		return skipped
-	}
-	voter := len(hostedGroups(n.process.Coordinator.Status())) > 0
-	r.crash(n, afterKill)
-	lost := workload.Pick(r.rng, []string{"identity.json"}, []string{datadir.RaftDir}, []string{datadir.RaftDir, datadir.MachinesDir}, nil)
-	r.logf("  lost %v", lost)
-	for _, name := range lost {
-		path := filepath.Join(n.dir, name)
-		require.NoError(r.t, os.RemoveAll(path))
-		require.NoError(r.t, n.stores.RemoveAll(path))
-	}
-	if lost == nil {
-		n.stores = vfs.NewCrashableMem() // both databases are lost, but not the files around them
-	}
-	if voter {
-		require.ErrorIs(r.t, r.tryStart(n), member.ErrDirectoryCorrupt, "start %v", n)
-	}
-	r.wipe(n)
-	r.replace(n)
-	return affects(n)
-}
-
 func (r *run) wipeMember(n *node) effect {
 	if len(r.members) == 1 {
 		return skipped
@@ -233,6 +207,10 @@ func (r *run) joinWithOldBinary(n *node) {
 // replace starts n, whose directory has no data, and requests its replacement.
 func (r *run) replace(n *node) {
 	r.start(n)
+	r.requestReplacement(n)
+}
+
+func (r *run) requestReplacement(n *node) {
 	r.change(func(ctx context.Context, c *coordinator.Coordinator) error {
 		err := c.ReplaceMember(ctx, n.id)
 		if errors.Is(err, coordinator.ErrConflict) {
@@ -287,6 +265,17 @@ func (r *run) restoreBackup(n *node) effect {
 		return affects(n)
 	}
 	r.logf("  refused: %v", refusal)
+	if n.process != nil && n.process.Coordinator.Status().Err == nil {
+		// The node archives its data by itself.
+		if errors.Is(refusal, coordinator.ErrRemoved) {
+			r.reached.add("backup: of a former member", 1)
+		} else {
+			require.ErrorIs(r.t, refusal, member.ErrRolledBack, "start %v from a backup", n)
+			r.reached.add("backup: rolled back", 1)
+		}
+		r.requestReplacement(n)
+		return affects(n)
+	}
 	if n.process != nil {
 		time.Sleep(r.upTo(r.TTL)) // the others must keep working meanwhile
 		r.crash(n, afterKill)
@@ -295,7 +284,7 @@ func (r *run) restoreBackup(n *node) effect {
 	switch {
 	case errors.Is(refusal, member.ErrRolledBack):
 		r.reached.add("backup: rolled back", 1)
-	case errors.Is(refusal, coordinator.ErrRemoved), errors.Is(refusal, coordinator.ErrClusterChanged), errors.As(refusal, &mismatch):
+	case errors.Is(refusal, coordinator.ErrClusterChanged), errors.As(refusal, &mismatch):
 		r.reached.add("backup: of a former member", 1)
 		r.wipe(n)
 	default:

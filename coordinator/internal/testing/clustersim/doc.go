@@ -28,7 +28,8 @@
 //   - if there was only one fault, an isolated member stopped reporting that it is ready, and a
 //     member that found itself slow led no group, a member with stalled connections caught up, and a
 //     process with an expired certificate got no key;
-//   - a member refused to start with an old binary, with the wrong settings or without its log,
+//   - a member refused to start with an old binary or with the wrong settings, one without its log
+//     archived its data or, if it was alone, refused to start, one with a low disk caught up,
 //     and one that was restored from a backup either caught up or asked to be replaced;
 //   - a recovered cluster granted no key until the old cluster's leases had ended;
 //   - no client or member used another cluster that took over a member's address;

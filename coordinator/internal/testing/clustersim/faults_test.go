@@ -146,6 +146,8 @@ var faultKinds = []faultKind{
 	{"misconfigured start", anyMember, (*run).startMisconfigured},
 	{"wiped disk", membership, (*run).wipeMember},
 	{"lost files", membership, (*run).loseFiles},
+	{"corrupt file", membership, (*run).corruptFile},
+	{"restart on a low disk", anyMember, (*run).restartOnLowDisk},
 	{"restored backup", exclusive, (*run).restoreBackup},
 	{"other cluster", exclusive, (*run).startAsOtherCluster},
 	{"all disks wiped", exclusive, (*run).wipeCluster},

@@ -30,6 +30,7 @@ type machineFaults struct {
 	paused     bool
 	writeDelay time.Duration // a log write takes between half of this and all of it
 	diskFull   bool
+	diskLow    bool // writes succeed, but there is too little space for new requests
 	// promotionsBlocked keeps the groups that the node leads from promoting learners.
 	promotionsBlocked bool
 	// oldBinary makes the next process support only the machine version before the cluster's.
@@ -93,6 +94,9 @@ func (m *machine) waitWhile(blocked func(machineFaults) bool) {
 func (m *machine) freeBytes(string) (uint64, error) {
 	if m.get().diskFull {
 		return 0, nil
+	}
+	if m.get().diskLow {
+		return 200 << 20, nil
 	}
 	return 1 << 40, nil
 }

@@ -90,6 +90,7 @@ var membershipChanges = []faultKind{
 	{name: "membership: add", inject: (*nemesis).addMember},
 	{name: "membership: remove", inject: (*nemesis).removeMember},
 	{name: "membership: wipe and replace", inject: (*nemesis).replaceMember, restarts: true},
+	{name: "membership: corrupt and replace", inject: (*nemesis).corruptMember, restarts: true},
 }
 
 func (n *nemesis) addMember() fault {
@@ -109,13 +110,18 @@ func (n *nemesis) removeMember() fault {
 }
 
 func (n *nemesis) replaceMember() fault {
+	return n.replaceAfter(func(dir string) { require.NoError(n.t, os.RemoveAll(dir)) })
+}
+
+// replaceAfter kills a member, calls destroy with its data directory, and restarts it.
+func (n *nemesis) replaceAfter(destroy func(dir string)) fault {
 	ids := slices.DeleteFunc(n.healthy(), func(id nodeID) bool { return id == tmpfsNode }) // its disk may be full
 	if len(ids) == 0 {
 		return noFault
 	}
 	id := workload.Pick(n.rng, ids...)
 	n.kill(id)
-	require.NoError(n.t, os.RemoveAll(n.dataDir(id)))
+	destroy(n.dataDir(id))
 	n.restart(id)
 	return n.startChange(catalog.OpReplace, id)
 }

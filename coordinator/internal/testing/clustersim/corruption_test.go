@@ -1,0 +1,147 @@
+package clustersim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/member"
+)
+
+// This file has the faults that a member meets when it starts.
+
+// loseFiles deletes a part of n's data directory. If n is a voter, it must not use the rest,
+// because it could vote twice or forget a commit.
+func (r *run) loseFiles(n *node) effect {
+	voter := len(hostedGroups(n.process.Coordinator.Status())) > 0
+	detected := r.startDamaged(n, afterKill, func() {
+		lost := workload.Pick(r.rng, []string{"identity.json"}, []string{datadir.RaftDir}, []string{datadir.RaftDir, datadir.MachinesDir}, nil)
+		r.logf("  lost %v", lost)
+		for _, name := range lost {
+			path := filepath.Join(n.dir, name)
+			require.NoError(r.t, errors.Join(vfs.Default.RemoveAll(path), n.stores.RemoveAll(path)))
+		}
+		if lost == nil {
+			n.stores = vfs.NewCrashableMem() // both databases are lost, but not the files around them
+		}
+	})
+	require.True(r.t, detected || !voter, "%v has not noticed the loss", n)
+	return affects(n)
+}
+
+// corruptFile deletes, truncates or overwrites one of n's files. If n does not notice, it must have
+// lost nothing, which raftMonitor and the history check.
+func (r *run) corruptFile(n *node) effect {
+	detected := r.startDamaged(n, workload.Pick(r.rng, afterKill, afterPowerLoss), func() {
+		var fsys vfs.FS = n.stores
+		if r.rng.IntN(3) == 0 {
+			fsys = vfs.Default
+		}
+		if paths := r.listFiles(fsys, n.dir); len(paths) > 0 {
+			r.damage(fsys, workload.Pick(r.rng, paths...))
+		}
+	})
+	if !detected {
+		r.reached.add("corruption: harmless", 1)
+	}
+	return affects(n)
+}
+
+// startDamaged crashes n, calls damage and starts n again. It reports whether n found its directory
+// corrupt. A sole member must then refuse to start, and gets its intact disk back. Any other must
+// continue with an empty directory.
+func (r *run) startDamaged(n *node, unsyncedPercent int, damage func()) (detected bool) {
+	r.crash(n, unsyncedPercent)
+	intact := r.copyDisk(n, afterKill)
+	damage()
+	err := r.tryStart(n)
+	if len(r.members) == 1 && err != nil {
+		require.ErrorIs(r.t, err, member.ErrDirectoryCorrupt, "start %v", n)
+		r.reached.add("corruption: refused by a sole member", 1)
+		r.mount(n, intact)
+		return true
+	}
+	require.NoError(r.t, err, "start %v", n)
+	if n.process.Coordinator.Status().Member.Archives == 0 {
+		return false
+	}
+	require.Greater(r.t, len(r.members), 1, "the only member has archived its data")
+	r.reached.add("corruption: archived", 1)
+	r.requestReplacement(n)
+	return true
+}
+
+// listFiles returns the paths of the regular files under dir, except for archives.
+func (r *run) listFiles(fsys vfs.FS, dir string) (paths []string) {
+	names, err := fsys.List(dir)
+	require.NoError(r.t, err)
+	slices.Sort(names)
+	for _, name := range names {
+		path := filepath.Join(dir, name)
+		info, err := fsys.Stat(path)
+		require.NoError(r.t, err)
+		switch {
+		case strings.HasPrefix(name, "archive-"):
+		case info.IsDir():
+			paths = append(paths, r.listFiles(fsys, path)...)
+		default:
+			paths = append(paths, path)
+		}
+	}
+	return paths
+}
+
+// damage durably deletes a file, truncates it or inverts one of its bytes.
+func (r *run) damage(fsys vfs.FS, path string) {
+	file, err := fsys.Open(path)
+	require.NoError(r.t, err)
+	data, err := io.ReadAll(file)
+	require.NoError(r.t, errors.Join(err, file.Close(), fsys.Remove(path)))
+
+	kind := workload.Pick(r.rng, "delete", "truncate", "overwrite")
+	offset := r.rng.IntN(max(1, len(strings.TrimRight(string(data), "\x00")))) // a write-ahead log is padded
+	r.logf("  %s %s at %d of %d", kind, path, offset, len(data))
+	if kind == "truncate" {
+		data = data[:offset]
+	} else if len(data) > 0 {
+		data[offset] ^= 0xff
+	}
+	if kind != "delete" {
+		file, err = fsys.Create(path, vfs.WriteCategoryUnspecified)
+		require.NoError(r.t, err)
+		_, err = file.Write(data)
+		require.NoError(r.t, errors.Join(err, file.Sync(), file.Close()))
+	}
+	dir, err := fsys.OpenDir(filepath.Dir(path))
+	require.NoError(r.t, err)
+	require.NoError(r.t, errors.Join(dir.Sync(), dir.Close()))
+}
+
+// restartOnLowDisk restarts n with too little free space for new requests. It must still take part
+// in Raft, and the cluster's status must name it.
+func (r *run) restartOnLowDisk(n *node) effect {
+	r.crash(n, afterKill)
+	r.healMachine(n)
+	n.set(func(f *machineFaults) { f.diskLow = true })
+	r.start(n)
+	return effect{affected: []*node{n}, checkReaction: func() {
+		r.eventually(fmt.Sprint("run ", n, " in low-disk mode"), func(ctx context.Context) error {
+			status := n.process.Coordinator.Status().Member
+			require.ErrorIs(r.t, status.DiskErr, coordinator.ErrDiskSpace)
+			if want := fmt.Sprintf("node %d is in low-disk mode", n.id); !strings.Contains(fmt.Sprint(status.Cluster.Warnings), want) {
+				return fmt.Errorf("the warnings are %q", status.Cluster.Warnings)
+			}
+			return n.process.controls.CatchUp(ctx)
+		})
+	}}
+}
