@@ -71,7 +71,27 @@ func (c *Coordinator) RemoveMember(ctx context.Context, id NodeID) error {
 	return c.changeMembership(ctx, "RemoveMember", catalog.Change{Op: catalog.OpRemove, Node: catalog.NodeID(id)})
 }
 
-// ReplaceMember rebuilds a member whose data directory is lost or damaged. Start the node,
+// SetAutoRepair turns automatic repair on or off for the whole cluster. It is on in a new cluster.
+// While it is on, the cluster:
+//   - replaces a member that has run with an empty data directory for 5 election timeouts, provided
+//     that no member can reach the old directory and each of its groups has a quorum without it;
+//   - moves the replicas of a member that has been unreachable for 5 minutes, if other members can
+//     take them. The member gets replicas again when it returns.
+//
+// The cluster never adds or removes a member by itself. Turning repair off does not stop the replica
+// moves that have begun. [Coordinator.Cluster] reports the setting and the repairs.
+//
+// SetAutoRepair blocks and fails like [Coordinator.AddMember].
+func (c *Coordinator) SetAutoRepair(ctx context.Context, enabled bool) error {
+	op := catalog.OpDisableRepair
+	if enabled {
+		op = catalog.OpEnableRepair
+	}
+	return c.changeMembership(ctx, "SetAutoRepair", catalog.Change{Op: op})
+}
+
+// ReplaceMember rebuilds a member whose data directory is lost or damaged. It is needed only
+// if automatic repair is off; see [Coordinator.SetAutoRepair]. Start the node,
 // before or after the call, with the same ID, an empty directory and member.Config.Join. It may
 // have a new address. If the node returns with its old directory instead, the request is
 // canceled.
@@ -164,7 +184,8 @@ func (c *Coordinator) Cluster(ctx context.Context) (topology.Cluster, error) {
 }
 
 // WaitReconciled blocks until Cluster reports no pending step: every requested change has
-// finished, and so have the replica moves that it caused. Leaders may continue to move.
+// finished, and so have the replica moves that it caused, and the automatic replacement of any
+// member that runs with an empty directory. Leaders may continue to move.
 // An added member that never starts blocks the call until that member is removed.
 //
 // If ctx is done first, the error wraps [ErrUnavailable] and the context's error, and
@@ -219,12 +240,14 @@ func clusterInfo(name string, s catalog.Status, stale bool) topology.Cluster {
 		MaxTTL:         s.MaxTTL,
 		MachineVersion: uint64(s.MachineVersion),
 		Warnings:       s.Warnings,
+		AutoRepair:     autoRepairInfo(s.AutoRepair),
 	}
 	for _, m := range s.Members {
 		info.Members = append(info.Members, topology.Member{
 			ID:             NodeID(m.ID),
 			Address:        m.Address,
 			State:          topology.MemberState(m.State),
+			Zone:           m.Zone,
 			Problem:        m.Problem,
 			Replicas:       m.Replicas,
 			Leaders:        m.Leaders,
@@ -247,6 +270,24 @@ func clusterInfo(name string, s catalog.Status, stale bool) topology.Cluster {
 	}
 	for _, p := range s.Pending {
 		info.Pending = append(info.Pending, topology.PendingStep{Node: NodeID(p.Node), Group: int(p.Group), Action: p.Action, Blocked: p.Blocked})
+	}
+	return info
+}
+
+func autoRepairInfo(a catalog.AutoRepair) topology.AutoRepair {
+	info := topology.AutoRepair{Disabled: a.Disabled, Totals: map[topology.RepairAction]uint64{
+		topology.RepairReplace: 0, topology.RepairRebind: 0, topology.RepairEvacuate: 0, topology.RepairReinstate: 0,
+	}}
+	for kind, n := range a.Totals {
+		info.Totals[topology.RepairAction(kind)] = n
+	}
+	for _, r := range slices.Backward(a.Recent) {
+		info.Recent = append(info.Recent, topology.Repair{
+			Time:   time.Unix(r.Time, 0).UTC(),
+			Action: topology.RepairAction(r.Kind),
+			Node:   NodeID(r.Node),
+			Reason: r.Reason,
+		})
 	}
 	return info
 }

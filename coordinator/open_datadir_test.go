@@ -102,7 +102,7 @@ var mismatchedConfigs = []openCase{
 		args.cfg.Peers, args.cfg.Listen = nil, ""
 		return func() {}
 	}},
-	replaceFile("corrupt member", "identity.json", "", member.ErrDirectoryCorrupt, false, "empty the directory", "palisadectl member replace 1"),
+	replaceFile("corrupt member", "identity.json", "", member.ErrDirectoryCorrupt, false, "empty the directory"),
 }
 
 // replaceFile overwrites a file in the data directory.

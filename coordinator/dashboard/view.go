@@ -66,17 +66,34 @@ type peerView struct {
 
 // membershipView is the local member's view of the cluster.
 type membershipView struct {
-	ClusterID topology.ClusterID `json:"cluster_id"`
-	Epoch     uint64             `json:"epoch"`
-	Members   []memberView       `json:"members"`
-	Steps     int                `json:"pending_steps"` // including those not listed
-	Pending   []stepView         `json:"pending"`       // blocked steps first
-	Warnings  []string           `json:"warnings,omitempty"`
+	ClusterID  topology.ClusterID `json:"cluster_id"`
+	Epoch      uint64             `json:"epoch"`
+	Members    []memberView       `json:"members"`
+	Steps      int                `json:"pending_steps"` // including those not listed
+	Pending    []stepView         `json:"pending"`       // blocked steps first
+	Warnings   []string           `json:"warnings,omitempty"`
+	AutoRepair autoRepairView     `json:"auto_repair"`
+}
+
+// autoRepairView mirrors topology.AutoRepair.
+type autoRepairView struct {
+	Enabled bool                             `json:"enabled"`
+	Totals  map[topology.RepairAction]uint64 `json:"totals"`
+	Recent  []repairView                     `json:"recent,omitempty"` // newest first
+}
+
+// repairView mirrors topology.Repair.
+type repairView struct {
+	Time   time.Time             `json:"time"`
+	Action topology.RepairAction `json:"action"`
+	Node   coordinator.NodeID    `json:"node"`
+	Reason string                `json:"reason"`
 }
 
 type memberView struct {
 	ID       uint64 `json:"id"`
 	Address  string `json:"address"`
+	Zone     string `json:"zone,omitempty"`
 	State    string `json:"state"`
 	Replicas int    `json:"replicas"`
 	Leaders  int    `json:"leaders"`
@@ -388,6 +405,10 @@ func (v *overview) setMembership(s coordinator.Status, done bool) {
 		return
 	}
 	view := &membershipView{ClusterID: info.ID, Epoch: info.Epoch, Steps: len(info.Pending), Pending: []stepView{}, Warnings: info.Warnings}
+	view.AutoRepair = autoRepairView{Enabled: !info.AutoRepair.Disabled, Totals: info.AutoRepair.Totals}
+	for _, r := range info.AutoRepair.Recent {
+		view.AutoRepair.Recent = append(view.AutoRepair.Recent, repairView(r))
+	}
 	for _, m := range info.Members {
 		shown := m.ID == s.NodeID && s.Member.Err != nil // by setStatus
 		if m.Problem != "" && !shown && !done {
@@ -398,7 +419,7 @@ func (v *overview) setMembership(s coordinator.Status, done bool) {
 				m.Problem += fmt.Sprintf(" (%v)", p.Err)
 			}
 		}
-		view.Members = append(view.Members, memberView{uint64(m.ID), m.Address, string(m.State), m.Replicas, m.Leaders, m.Problem})
+		view.Members = append(view.Members, memberView{uint64(m.ID), m.Address, m.Zone, string(m.State), m.Replicas, m.Leaders, m.Problem})
 	}
 	for _, p := range info.Pending {
 		if p.Node == 0 && !done {

@@ -19,6 +19,7 @@ import (
 //
 //	Variable                          Field                   Example
 //	PALISADE_JOIN                     Join                    true
+//	PALISADE_ZONE                     Zone                    us-east-1a
 //	PALISADE_GROUPS                   Groups                  12
 //	PALISADE_REPLICAS                 Replicas                3
 //	PALISADE_MAX_TTL                  MaxTTL                  1m
@@ -37,6 +38,7 @@ func ApplyEnv(cfg *member.Config) error {
 	c, r := *cfg, member.Recovery{}
 	err := errors.Join(
 		parseEnv("PALISADE_JOIN", &c.Join, strconv.ParseBool),
+		parseEnv("PALISADE_ZONE", &c.Zone, parseString),
 		parseEnv("PALISADE_GROUPS", &c.Groups, strconv.Atoi),
 		parseEnv("PALISADE_REPLICAS", &c.Replicas, strconv.Atoi),
 		parseEnv("PALISADE_MAX_TTL", &c.MaxTTL, time.ParseDuration),
@@ -66,6 +68,8 @@ func parseEnv[T any](name string, field *T, parse func(string) (T, error)) (err 
 	}
 	return nil
 }
+
+func parseString(s string) (string, error) { return s, nil }
 
 func parseUint(s string) (uint64, error) { return strconv.ParseUint(s, 10, 64) }
 

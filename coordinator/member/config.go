@@ -90,6 +90,12 @@ type Config struct {
 	// carries only part of the load. The default, 0, uses every member, up to 7.
 	Replicas int
 
+	// Zone names the failure domain of this member, such as an availability zone or a rack: up to 63
+	// letters, digits, '.', '_' or '-'. The cluster spreads the replicas of each group over as many
+	// zones as it can, and Coordinator.Cluster warns of the groups that the loss of one zone would
+	// stop. Zone may change at a restart. A member without one, the default, counts as a zone of its own.
+	Zone string
+
 	// MaxTTL is the longest TTL that any process may request, up to 24 hours. A recovery
 	// waits about this long, plus up to a minute, before it grants locks. The default is
 	// 10 minutes. If it is below coordinator.DefaultTTL, also set TTL on all members and clients.
@@ -246,6 +252,9 @@ func (c Config) validate() problems {
 	}
 	c.validatePeers(&p)
 	c.validateBootstrap(&p)
+	if err := catalog.CheckZone(c.Zone); err != nil {
+		p.addf("Zone is %v", err)
+	}
 	if d := c.ElectionTimeout; d < protocol.MinElectionTimeout || d > protocol.MaxElectionTimeout || d%electionTimeoutStep != 0 {
 		p.addf("ElectionTimeout is %v: must be %v to %v in steps of %v", d, protocol.MinElectionTimeout, protocol.MaxElectionTimeout, electionTimeoutStep)
 	}

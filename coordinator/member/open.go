@@ -75,6 +75,7 @@ func (c Config) openHost(ctx context.Context, p bridge.Process) (bridge.Host, er
 		Node:            statemachine.NodeID(c.NodeID),
 		Peers:           peers,
 		ClientLimits:    relay.Limits(c.ClientLimits),
+		Zone:            c.Zone,
 		Listen:          c.Listen,
 		Endpoint:        p.Endpoint,
 		Bootstrap:       c.bootstrap(),

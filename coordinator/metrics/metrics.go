@@ -273,7 +273,10 @@ var (
 	switches       = desc("member_switches_total", "Times that a group switched to another member or connection.")
 
 	admitted       = desc("admitted", "Whether this node's data directory belongs to a member of the cluster (1 or 0).")
-	replaceNeeded  = desc("needs_replacement", "Whether this member's data directory was lost or rolled back, and ReplaceMember is needed (1 or 0).")
+	replaceNeeded  = desc("needs_replacement", "Whether this member's data directory was lost or rolled back, and its replacement has not begun (1 or 0).")
+	repairEnabled  = desc("auto_repair_enabled", "Whether the cluster repairs its members automatically (1 or 0).")
+	repairs        = desc("auto_repairs_total", "Automatic repairs in the whole cluster, by action.", "action")
+	warnings       = desc("cluster_warnings", "Warnings that palisadectl status shows.")
 	clusterInfo    = desc("cluster_info", "Always 1. A recovery needs the values of the labels.", "cluster_id", "epoch")
 	members        = desc("members", "Members of the cluster, by state.", "state")
 	pendingSteps   = desc("membership_pending_steps", "Unfinished steps of membership changes and recovery.")
@@ -292,6 +295,7 @@ var (
 		peerReachable, diskFree, slow, up, stopped, droppedLogs,
 		isClient, ready, clients, groupOpen, groupActive, groupRelayed, requeues, switches,
 		admitted, replaceNeeded, clusterInfo, members, pendingSteps, blockedSteps, groupVoters, groupSpare, replicaLag, replicaStalled,
+		repairEnabled, repairs, warnings,
 		certExpiry, certRenewBy, rootsExpiry,
 	}
 )
@@ -304,8 +308,8 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 	gauge := func(d *prometheus.Desc, value float64, labels ...string) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, labels...)
 	}
-	total := func(d *prometheus.Desc, value uint64) {
-		ch <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(value))
+	total := func(d *prometheus.Desc, value uint64, labels ...string) {
+		ch <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(value), labels...)
 	}
 	status := s.node.Status()
 	gauge(requests, float64(status.Requests))
@@ -334,6 +338,9 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 	gauge(replaceNeeded, boolToFloat(needsReplacement(status)))
 	if status.Member.Admitted && !isDone(s.node) { // an outdated view would suppress alerts
 		collectMembership(status.Member.Cluster, gauge)
+		for action, n := range status.Member.Cluster.AutoRepair.Totals {
+			total(repairs, n, string(action))
+		}
 	}
 	for _, g := range status.Groups {
 		if !g.Hosted {
@@ -358,8 +365,10 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 
 func collectMembership(info topology.Cluster, gauge func(*prometheus.Desc, float64, ...string)) {
 	gauge(clusterInfo, 1, info.ID.String(), strconv.FormatUint(info.Epoch, 10))
+	gauge(repairEnabled, boolToFloat(!info.AutoRepair.Disabled))
+	gauge(warnings, float64(len(info.Warnings)))
 	states := map[topology.MemberState]float64{
-		topology.MemberJoining: 0, topology.MemberActive: 0, topology.MemberReplacing: 0, topology.MemberLeaving: 0,
+		topology.MemberJoining: 0, topology.MemberActive: 0, topology.MemberReplacing: 0, topology.MemberLeaving: 0, topology.MemberEvacuated: 0,
 	}
 	for _, m := range info.Members {
 		states[m.State]++

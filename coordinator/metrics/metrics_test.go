@@ -264,6 +264,7 @@ func TestMetrics_Membership(t *testing.T) {
 			return values
 		}
 		admin := c.Node(1).Coordinator()
+		require.NoError(t, admin.SetAutoRepair(ctx, false))
 		c.Node(3).Close()
 		c.Node(3).Wipe()
 		c.Node(3).Restart()
@@ -272,16 +273,17 @@ func TestMetrics_Membership(t *testing.T) {
 		for name := range await(3, map[string]float64{"admitted": 0, "needs_replacement": 1}) {
 			require.NotRegexp(t, "^group_", name, "the node hosts no group")
 		}
-		await(1, map[string]float64{"group_voters 1": 3, "group_spare_voters 1": 0, "membership_pending_steps": 0})
+		await(1, map[string]float64{"group_voters 1": 3, "group_spare_voters 1": 0, "membership_pending_steps": 0, "auto_repair_enabled": 0, "auto_repairs_total replace": 0})
 		time.Sleep(4 * max(locktest.ElectionTimeout, time.Second))
 		group := c.Group("key")
 		values := await(1, map[string]float64{fmt.Sprintf("replica_stalled %d 3", group): 1})
 		require.Positive(t, values[fmt.Sprintf("replica_lag_entries %d 3", group)])
 
-		require.NoError(t, admin.ReplaceMember(ctx, 3))
+		require.NoError(t, admin.SetAutoRepair(ctx, true))
 		require.NoError(t, admin.WaitReconciled(ctx))
 		require.NoError(t, admin.AddMember(ctx, 4, "never-started:1"))
 		await(3, map[string]float64{
+			"auto_repair_enabled": 1, "auto_repairs_total replace": 1, "cluster_warnings": 0,
 			"admitted": 1, "needs_replacement": 0, "group_spare_voters 1": 1, "group_has_leader 1": 1,
 			"members active": 3, "members joining": 1, "members leaving": 0, "membership_pending_steps": 1, "membership_blocked_steps": 1,
 			fmt.Sprintf("cluster_info %v 0", admin.Status().ClusterID): 1,

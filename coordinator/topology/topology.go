@@ -60,6 +60,8 @@ type Cluster struct {
 	Groups  []Group  // sorted by group
 	Pending []PendingStep
 
+	AutoRepair AutoRepair
+
 	// Warnings lists conditions that do not affect the cluster now, but would make a later failure
 	// worse. Each is one line of text that says what to do. The wording may change.
 	Warnings []string
@@ -75,12 +77,16 @@ const (
 	MemberActive    MemberState = "active"    // not being added, replaced or removed
 	MemberReplacing MemberState = "replacing" // moving to a new data directory
 	MemberLeaving   MemberState = "leaving"   // being removed
+	// MemberEvacuated means that the member was out of service for 5 minutes. Its replicas move to
+	// other members, where possible, until it returns.
+	MemberEvacuated MemberState = "evacuated"
 )
 
 // Member describes a member.
 type Member struct {
 	ID      NodeID
 	Address string
+	Zone    string // member.Config.Zone, as last reported
 	State   MemberState
 	// Problem is empty if the member is reachable, has its data directory and the cluster's
 	// election timeout, and has no stalled replica. Otherwise it describes the most serious

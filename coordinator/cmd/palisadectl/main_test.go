@@ -138,6 +138,7 @@ func TestMember_EndToEnd(t *testing.T) {
 	add := func(id int) string { return fmt.Sprintf("member add %d %s", id, c.addrs[id-1]) }
 	expect(t, add(4)+" --cert certs/client-worker.pem --key certs/client-worker.key", exitDenied, "admin certificate")
 	expect(t, "status --cert certs/node-1.pem --key certs/node-1.key", exitUsage, "--cert: wrong certificate role")
+	expect(t, "auto-repair off --cert certs/client-worker.pem --key certs/client-worker.key", exitDenied, "admin certificate")
 	expect(t, "member remove 4", exitRefused, "no node 4")
 	expect(t, add(4)+" --wait-timeout 10ms", exitPending, "the change continues")
 	eventually(t, func() bool { return strings.Contains(c.log.String(), `by="admin \"alice\"`) })
@@ -157,9 +158,16 @@ func TestMember_EndToEnd(t *testing.T) {
 
 		require.NoError(t, third.Close())
 		third = c.open(t, 3)
+		awaitStatus(t, 0, "on (replace: 1)")
+		expect(t, "status", 0, `\nreplace +3 +20\S+ +it had an empty data directory`)
+		expect(t, "status -o json", 0, `"replace": 1`, `"action": "replace"`)
+
+		expect(t, "auto-repair off", 0, "is off")
+		require.NoError(t, third.Close())
+		third = c.open(t, 3)
 		awaitStatus(t, exitDegraded, "palisadectl member replace 3")
 		expect(t, "member replace 3", 0, "Finished")
-		awaitStatus(t, 0, "healthy")
+		awaitStatus(t, 0, "off (replace: 1)")
 
 		info, err := c.first.Cluster(t.Context())
 		require.NoError(t, err)
@@ -236,6 +244,7 @@ func TestExecute_Errors(t *testing.T) {
 		"stats":                             "unknown command",
 		"member delete 1":                   "unknown command",
 		"member add 4":                      "add ID ADDRESS",
+		"auto-repair maybe":                 "must be on or off",
 		"member remove x":                   "must be a number",
 		"status":                            "PALISADECTL_ENDPOINTS",
 		"status -o yaml":                    "table or json",

@@ -52,8 +52,9 @@ running, stop it only after the removal has finished. A removal cannot be cancel
 	}), c.changeCommand(&cobra.Command{
 		Use:   "replace ID",
 		Short: "Rebuild a member whose data directory is lost or damaged",
-		Long: `Rebuild a member whose data directory is lost or damaged. Start the node, before
-or after this command, with the same ID, an empty data directory and Config.Join.
+		Long: `Rebuild a member whose data directory is lost or damaged. The cluster does this by
+itself unless auto-repair is off. Start the node, before or after this command,
+with the same ID, an empty data directory and Config.Join.
 If it returns with its old directory instead, the replacement is canceled.
 Without a quorum, follow "Lost quorum" in docs/operations.md instead.`,
 		Example: "  palisadectl member replace 2",

@@ -26,11 +26,13 @@ type clusterView struct {
 	Groups         []groupView        `json:"groups"`
 	Pending        []stepView         `json:"pending"`
 	Warnings       []string           `json:"warnings"`
+	AutoRepair     autoRepairView     `json:"auto_repair"`
 }
 
 type memberView struct {
 	ID             coordinator.NodeID   `json:"id"`
 	Address        string               `json:"address"`
+	Zone           string               `json:"zone,omitzero"`
 	State          topology.MemberState `json:"state"`
 	Problem        string               `json:"problem,omitzero"`
 	Replicas       int                  `json:"replicas"`
@@ -65,7 +67,7 @@ func newClusterView(info topology.Cluster) clusterView {
 	v := clusterView{
 		Name: info.Name, ID: info.ID, Epoch: info.Epoch, Health: healthNames[code], Reason: reason, Stale: info.Stale,
 		Version: info.Version, Replicas: info.Replicas, MaxTTL: info.MaxTTL.Seconds(), MachineVersion: info.MachineVersion,
-		Pending: []stepView{}, Warnings: append([]string{}, info.Warnings...),
+		Pending: []stepView{}, Warnings: append([]string{}, info.Warnings...), AutoRepair: newAutoRepairView(info.AutoRepair),
 	}
 	for _, m := range info.Members {
 		v.Members = append(v.Members, memberView(m))
@@ -168,6 +170,7 @@ func statusTable(t table, info topology.Cluster) {
 	}
 	t.row("Max TTL:", info.MaxTTL)
 	t.row("Machine version:", info.MachineVersion)
+	t.row("Auto repair:", autoRepairSummary(info.AutoRepair))
 	code, reason := health(info)
 	t.row("Health:", strings.TrimSuffix(healthNames[code]+": "+reason, ": "))
 	for _, warning := range info.Warnings {
@@ -187,6 +190,7 @@ func statusTable(t table, info topology.Cluster) {
 	for _, p := range info.Pending {
 		t.row(p.Action, nonzero(p.Node), nonzero(p.Group), p.Blocked)
 	}
+	repairTable(t, info.AutoRepair)
 }
 
 // lagTable lists the voters that do not keep up, if there are any.
@@ -208,9 +212,9 @@ func lagTable(t table, info topology.Cluster) {
 
 func memberTable(t table, info topology.Cluster) {
 	t.row()
-	t.row("MEMBER", "ADDRESS", "STATE", "REPLICAS", "LEADERS", "VERSION", "PROBLEM")
+	t.row("MEMBER", "ADDRESS", "STATE", "REPLICAS", "LEADERS", "VERSION", "ZONE", "PROBLEM")
 	for _, m := range info.Members {
-		t.row(m.ID, m.Address, m.State, m.Replicas, m.Leaders, nonzero(m.MachineVersion), m.Problem)
+		t.row(m.ID, m.Address, m.State, m.Replicas, m.Leaders, nonzero(m.MachineVersion), m.Zone, m.Problem)
 	}
 }
 

@@ -108,7 +108,7 @@ func (b Bootstrap) Propose(reports Reports) (*Catalog, error) {
 		if r.Bootstrap == nil || b.Diff(*r.Bootstrap) != "" {
 			return nil, fmt.Errorf("waiting for node %d to start with the same bootstrap config", id)
 		}
-		c.Members = append(c.Members, Member{ID: id, Address: r.Address, Directory: r.Directory})
+		c.Members = append(c.Members, Member{ID: id, Address: r.Address, Directory: r.Directory, Zone: r.Zone})
 		versions = append(versions, r.MachineVersion)
 	}
 	c.MachineVersion = slices.Min(versions)
@@ -116,7 +116,7 @@ func (b Bootstrap) Propose(reports Reports) (*Catalog, error) {
 	if err := b.addRecovery(c, reports); err != nil {
 		return nil, err
 	}
-	c.repair(reports)
+	c.fillGroups(reports)
 	for i, g := range c.Groups {
 		c.Groups[i].Initial = g.wanted()
 	}

@@ -5,7 +5,8 @@
 // compare-and-swap, and members pass committed versions to each other along with a
 // [Report] of their own state. A change has three stages:
 //
-//  1. [Catalog.Apply] records an administrator's request.
+//  1. [Catalog.Apply] records an administrator's request. An automatic repair has no request,
+//     and starts when an [Outage] has lasted long enough.
 //  2. The leader of group 1 runs [Catalog.Plan], which assigns replicas to members
 //     and marks others as leaving.
 //  3. The leader of each group runs [Group.Next] until the group's Raft membership
@@ -30,7 +31,8 @@
 //     Raft has barred its ID. (Dragonboat remembers every ID that it was asked to remove,
 //     and never adds it again.)
 //  4. A replica is marked as leaving only if the others, learners included, make up the
-//     group's replica count.
+//     group's replica count. A leaving replica in a directory that was bound again stands for
+//     its successor, which that directory can hold only afterwards.
 //
 // A group's leader acts on the catalog that it has stored, which may be outdated. The
 // invariants make that safe. If its catalog marks a replica as leaving, no later version
@@ -45,6 +47,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"iter"
+	"maps"
 	"math"
 	"slices"
 	"time"
@@ -121,6 +124,8 @@ type Catalog struct {
 	// Changes holds the latest requests of administrators, so that members can log
 	// them and recognize a retry.
 	Changes []Change `cbor:"10,keyasint,omitzero"`
+
+	AutoRepair AutoRepair `cbor:"33,keyasint,omitzero" json:",omitzero"`
 }
 
 // Settings are fixed at bootstrap.
@@ -139,6 +144,10 @@ type Member struct {
 	Directory DirectoryID `cbor:"3,keyasint,omitzero"`
 	Replacing bool        `cbor:"4,keyasint,omitzero" json:",omitzero"` // set by OpReplace: the next empty directory will be bound
 	Leaving   bool        `cbor:"5,keyasint,omitzero" json:",omitzero"` // set by OpRemove: the member is dropped with its last replica
+	// Evacuated is set once the member has been out of service for EvacuateAfter. Its replicas are
+	// moved, and it receives none until it returns.
+	Evacuated bool   `cbor:"33,keyasint,omitzero" json:",omitzero"`
+	Zone      string `cbor:"34,keyasint,omitzero" json:",omitzero"` // as last reported; may be empty
 }
 
 // Group lists the replicas of a Raft group.
@@ -244,6 +253,8 @@ func (c *Catalog) next() *Catalog {
 	next.Members = slices.Clone(c.Members)
 	next.Groups = slices.Clone(c.Groups)
 	next.Changes = slices.Clone(c.Changes)
+	next.AutoRepair.Recent = slices.Clone(c.AutoRepair.Recent)
+	next.AutoRepair.Totals = maps.Clone(c.AutoRepair.Totals)
 	for i, g := range next.Groups {
 		next.Groups[i].Replicas = slices.Clone(g.Replicas)
 	}
@@ -309,6 +320,10 @@ type Report struct {
 	// Slow is set if the node is persistently much slower than its peers.
 	Slow     bool                                   `cbor:"10,keyasint,omitzero" json:",omitzero"`
 	Replicas map[statemachine.GroupID]ReplicaReport `cbor:"11,keyasint,omitzero"` // those that are running
+	// Connected lists the directories of the peers that respond to the node, ordered by node ID. It
+	// changes only when a peer appears or disappears.
+	Connected []DirectoryID `cbor:"33,keyasint,omitzero" json:",omitzero"`
+	Zone      string        `cbor:"34,keyasint,omitzero" json:",omitzero"`
 
 	// These fields are set only while the node is prepared to bootstrap a cluster: it has no
 	// catalog, and Config.Join is not set. Retired is nil unless the node survived a cluster

@@ -16,6 +16,10 @@ const (
 	OpAdd     Op = "add"
 	OpRemove  Op = "remove"
 	OpReplace Op = "replace"
+
+	// These concern no member, so Change.Node is 0.
+	OpEnableRepair  Op = "enable repair"
+	OpDisableRepair Op = "disable repair"
 )
 
 // Change is an administrator's request.
@@ -60,6 +64,9 @@ func (r Reason) Errorf(format string, args ...any) error {
 
 // Check returns an *Error if the change is invalid in any cluster.
 func (ch Change) Check() error {
+	if ch.setsRepair() && ch.Node == 0 && ch.Address == "" {
+		return nil
+	}
 	if ch.Node < 1 || ch.Node > MaxNodeID {
 		return ErrInvalid.Errorf("node ID is %d: must be 1 to %d", ch.Node, uint64(MaxNodeID))
 	}
@@ -72,6 +79,8 @@ func (ch Change) Check() error {
 	}
 	return nil
 }
+
+func (ch Change) setsRepair() bool { return ch.Op == OpEnableRepair || ch.Op == OpDisableRepair }
 
 // Apply returns the next version of c, or c itself if it already includes the change.
 // The result is valid only as the direct successor of c. Errors are of type *Error.
@@ -87,6 +96,8 @@ func (c *Catalog) Apply(ch Change, reports Reports) (*Catalog, error) {
 	switch {
 	case err != nil:
 		// The change is invalid; err is returned below.
+	case ch.setsRepair():
+		next.AutoRepair.Disabled = ch.Op == OpDisableRepair
 	case !exists && ch.Op == OpAdd:
 		err = next.add(i, ch)
 	case !exists:
@@ -98,9 +109,9 @@ func (c *Catalog) Apply(ch Change, reports Reports) (*Catalog, error) {
 	case ch.Op == OpReplace:
 		err = next.replace(&next.Members[i], reports)
 	default:
-		err = checkRepeatedAdd(c.Members[i], ch, reports)
+		err = c.checkRepeatedAdd(c.Members[i], ch, reports)
 	}
-	if err != nil || slices.Equal(next.Members, c.Members) {
+	if err != nil || slices.Equal(next.Members, c.Members) && next.AutoRepair.Disabled == c.AutoRepair.Disabled {
 		return c, err
 	}
 	next.Changes = append(next.Changes[max(0, len(next.Changes)+1-maxChanges):], ch)
@@ -124,12 +135,12 @@ func (c *Catalog) memberAt(address string) (Member, bool) {
 
 // checkRepeatedAdd checks a request to add m, which is already a member. The request
 // succeeds without effect, unless it evidently means another machine.
-func checkRepeatedAdd(m Member, ch Change, reports Reports) error {
+func (c *Catalog) checkRepeatedAdd(m Member, ch Change, reports Reports) error {
 	if !hostport.Equal(m.Address, ch.Address) {
 		return ErrConflict.Errorf("node %d is already a member with the address %s: choose another ID", m.ID, m.Address)
 	}
 	if _, ok := reports[m.ID]; ok && m.Directory != "" && !reports.Running(m) {
-		return ErrConflict.Errorf("node %d is already a member with another data directory: %s", m.ID, ReplaceAdvice(m.ID))
+		return ErrConflict.Errorf("node %d is already a member with another data directory: %s", m.ID, c.RepairAdvice(m.ID, reports))
 	}
 	return nil
 }
@@ -150,7 +161,7 @@ func (c *Catalog) remove(m *Member, reports Reports) error {
 	m.Replacing = false
 	var affected []*Group
 	for g, r := range c.replicasOn(m.ID) {
-		// A voter is only marked as outgoing, and repair marks it as leaving once it has
+		// A voter is only marked as outgoing, and fillGroups marks it as leaving once it has
 		// assigned a replacement. A learner must leave at once. The only member that can
 		// take its replica may first have to give up a leaving voter of the same group, and
 		// Group.Next removes no running voter while it waits for a learner. If the learner
@@ -163,11 +174,11 @@ func (c *Catalog) remove(m *Member, reports Reports) error {
 		return ErrUnsafeChange.Errorf("removing node %d would leave %d of the %d members that the cluster needs: "+
 			"add and start another member first, or replace node %[1]d if it has lost its disk", m.ID, n, needed)
 	}
-	c.repair(reports)
+	c.fillGroups(reports)
 	target := c.replicaCount()
 	for _, g := range affected {
 		if count(g.Replicas, func(r Replica) bool { return !r.Leaving }) < target {
-			return ErrConflict.Errorf("no member can take the replicas of node %d until an earlier change has finished: "+
+			return ErrConflict.Errorf("no member can take the replicas of node %d until an earlier change has finished or an evacuated member has returned: "+
 				"try again later, or add and start another member first", m.ID)
 		}
 		var down []NodeID

@@ -25,8 +25,11 @@ type cluster struct {
 	machine *statemachine.Machine
 	disks   map[NodeID][]*disk // oldest first
 	up      map[NodeID]*disk
+	zoneOf  map[NodeID]string // for new disks
+	hidden  []*disk           // processes that the planner knows of only through Report.Connected
 	rafts   []*raftGroup
 	elapsed time.Duration
+	timers  Timers
 	copies  int      // replicas assigned since the bootstrap
 	trace   []string // committed steps
 }
@@ -47,10 +50,15 @@ type raftGroup struct {
 
 func address(node NodeID) string { return fmt.Sprintf("n%d:1", node) }
 
-func newCluster(t testing.TB, seed uint64, members, groups, replicas int) *cluster {
+// newCluster bootstraps a cluster. zones holds the zone of each node, starting with node 1.
+func newCluster(t testing.TB, seed uint64, members, groups, replicas int, zones ...string) *cluster {
 	c := &cluster{
 		t: t, rng: rand.New(rand.NewPCG(seed, 0)), disks: map[NodeID][]*disk{}, up: map[NodeID]*disk{},
 		machine: statemachine.New(statemachine.Bootstrap{Group: StorageGroup}),
+	}
+	c.zoneOf = map[NodeID]string{}
+	for i, zone := range zones {
+		c.zoneOf[NodeID(i+1)] = zone
 	}
 	b := &Bootstrap{Settings: Settings{Replicas: replicas, MaxTTL: time.Minute}, Groups: groups}
 	for i := range NodeID(members) {
@@ -80,7 +88,7 @@ func (c *cluster) check(ok bool, violation string) {
 // startEmpty starts a node with a new directory. Node 2 gets "2a", then "2b", and so on.
 func (c *cluster) startEmpty(node NodeID) *disk {
 	dir := DirectoryID(fmt.Sprintf("%d%c", node, 'a'+len(c.disks[node])))
-	d := &disk{Report: Report{Address: address(node), Directory: dir, MachineVersion: 1}}
+	d := &disk{Report: Report{Address: address(node), Directory: dir, MachineVersion: 1, ElectionTimeout: time.Second, Zone: c.zoneOf[node]}}
 	c.up[node], c.disks[node] = d, append(c.disks[node], d)
 	return d
 }
@@ -138,9 +146,14 @@ func (c *cluster) sync() {
 
 func (c *cluster) reports() Reports {
 	reports := Reports{}
+	var connected []DirectoryID
+	for _, d := range slices.Concat(slices.Collect(maps.Values(c.up)), c.hidden) {
+		connected = append(connected, d.Directory)
+	}
 	for node, d := range c.up {
 		report := d.Report
 		report.Replicas = map[statemachine.GroupID]ReplicaReport{}
+		report.Connected = connected
 		reports[node] = report
 		if !d.catalog.Bootstrapped() {
 			continue
@@ -173,16 +186,26 @@ func (c *cluster) commit(base, next *Catalog) bool {
 	c.check(c.MachineVersion >= base.MachineVersion, "the machine version decreased")
 	for node, disks := range c.disks {
 		for _, d := range disks {
-			c.check(d.MachineVersion >= c.MachineVersion || !c.Admits(node, d.Directory), "an admitted node lacks the machine version")
+			exempt := c.evacuated(node) && !c.hasReplica(node, func(Replica) bool { return true })
+			c.check(d.MachineVersion >= c.MachineVersion || !c.Admits(node, d.Directory) || exempt, "an admitted node lacks the machine version")
 		}
 	}
 	target := c.targetReplicas()
 	for i, g := range c.Groups {
-		c.check(count(g.Replicas, staying) >= target, "a replica is leaving without a replacement")
+		c.check(c.promised(g) >= min(target, base.promised(base.Groups[i])), "a replica is leaving without a replacement")
 		c.checkTransition(base.Groups[i], g, c.rafts[i])
 	}
 	c.check(target >= min(3, count(base.Groups[0].Replicas, staying)), "too few members remain")
 	return true
+}
+
+// promised returns the number of replicas that g has or will get. A directory that was bound again
+// gets its new replica once it has deleted the leaving one.
+func (c *Catalog) promised(g Group) int {
+	return count(g.Replicas, func(r Replica) bool {
+		m, _ := c.Member(r.ID.Node())
+		return !r.Leaving || !r.Outgoing && m.Directory == r.Directory
+	})
 }
 
 func (c *cluster) checkTransition(before, after Group, raft *raftGroup) {
@@ -275,7 +298,20 @@ func (c *cluster) round() (progress bool) {
 
 func (c *cluster) plan() bool {
 	c.sync()
-	return c.commit(c.Catalog, c.Plan(c.reports(), c.elapsed))
+	return c.commit(c.Catalog, c.Plan(c.reports(), c.times(c.Catalog, c.reports())))
+}
+
+// times observes the outages as the leader of group 1 does.
+func (c *cluster) times(cached *Catalog, reports Reports) Times {
+	held, _ := c.timers.Observe(cached, reports, c.elapsed)
+	return Times{SinceBootstrap: c.elapsed, Held: held}
+}
+
+// wait lets time pass after the planner has seen the current state, and then plans once.
+func (c *cluster) wait(d time.Duration) {
+	c.plan()
+	c.elapsed += d
+	c.plan()
 }
 
 // settle runs rounds until nothing changes.

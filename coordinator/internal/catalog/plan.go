@@ -5,33 +5,32 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
-	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
 // Plan returns the next version of c, or c itself if there is nothing to change.
-// elapsed is a lower bound on the time since the bootstrap completed.
 //
 // In order, Plan ends the recovery wait, records the progress that the groups' leaders report,
-// binds new directories, gives each group its replica count, evens out the replicas if every
-// member that can receive one is running, and raises the machine version.
+// binds the directories that an administrator has asked for, makes the automatic repairs that are
+// due, gives each group its replica count, rebalances the replicas if every member that can receive
+// one is running, and raises the machine version.
 //
-// Plan never moves replicas away from a member just because it is down.
-func (c *Catalog) Plan(reports Reports, elapsed time.Duration) *Catalog {
+// Plan never adds or removes a member by itself. Suppose that every new process became a voter, and
+// an application scaled from three processes to seven and back. Four of seven voters would be gone.
+func (c *Catalog) Plan(reports Reports, times Times) *Catalog {
 	next := c.next()
-	if elapsed >= c.Wait {
+	if times.SinceBootstrap >= c.Wait {
 		next.Wait = 0
 	}
 	next.recordProgress(reports)
 	for i := range next.Members {
 		next.updateMember(&next.Members[i], reports)
 	}
-	next.repair(reports)
-	if members := next.candidates(); count(members, reports.Running) == len(members) {
-		next.rebalance(reports)
-	}
+	next.repairMembers(reports, times)
+	next.fillGroups(reports)
+	next.rebalance(reports)
 	next.upgrade(reports)
 
 	// Commit no version that differs from c only in its number.
@@ -60,19 +59,11 @@ func (c *Catalog) recordProgress(reports Reports) {
 }
 
 // updateMember binds an empty directory to a member that awaits one, and records a
-// change of address. If the member had another directory, all replicas there become leaving,
-// and each that was wanted gets a successor in the new directory.
+// change of address or zone.
 func (c *Catalog) updateMember(m *Member, reports Reports) {
 	report := reports[m.ID]
 	if m.awaitsDirectory() && !reports.Running(*m) && c.bindProblem(*m, reports) == "" {
-		m.Directory = report.Directory
-		for g, r := range c.replicasOn(m.ID) {
-			wanted := r.wanted()
-			r.Leaving = true
-			if wanted {
-				c.assign(g, *m)
-			}
-		}
+		c.bind(m, report.Directory)
 	}
 	if !reports.Running(*m) {
 		return
@@ -81,6 +72,7 @@ func (c *Catalog) updateMember(m *Member, reports Reports) {
 	// the old directory has returned before an empty one appeared, which cancels the
 	// replacement.
 	m.Replacing = false
+	m.Zone = report.Zone
 	if m.Address == report.Address {
 		return
 	}
@@ -91,6 +83,20 @@ func (c *Catalog) updateMember(m *Member, reports Reports) {
 	})
 	if !taken {
 		m.Address = report.Address
+	}
+}
+
+// bind makes dir the directory of m. All replicas that m has become leaving, and each that was
+// wanted gets a successor in dir. If dir still holds a replica of that group, fillGroups assigns the
+// successor instead.
+func (c *Catalog) bind(m *Member, dir DirectoryID) {
+	m.Directory = dir
+	for g, r := range c.replicasOn(m.ID) {
+		wanted := r.wanted()
+		r.Leaving = true
+		if _, occupied := g.In(dir); wanted && !occupied {
+			c.assign(g, *m)
+		}
 	}
 }
 
@@ -127,9 +133,15 @@ func (c *Catalog) assign(g *Group, m Member) {
 	g.Replicas = append(g.Replicas, Replica{ID: ReplicaID(c.Version<<nodeIDBits | uint64(m.ID)), Directory: m.Directory, Voter: c.Version == 0})
 }
 
-// candidates returns the members that can receive replicas.
+// candidates returns the members that count towards the replica count. They include evacuated
+// members, so that an outage never lowers that count.
 func (c *Catalog) candidates() []Member {
 	return slices.DeleteFunc(slices.Clone(c.Members), func(m Member) bool { return m.Leaving || m.Directory == "" })
+}
+
+// receivers returns the members that can receive replicas.
+func (c *Catalog) receivers() []Member {
+	return slices.DeleteFunc(c.candidates(), func(m Member) bool { return m.Evacuated })
 }
 
 // load returns the number of wanted replicas of each member.
@@ -151,43 +163,23 @@ func (c *Catalog) replicaCount() int {
 	return 1
 }
 
-// repair brings each group up to its replica count, first by canceling moves and then by
-// assigning new replicas to the members that have the fewest. Once a group has enough
-// replicas without its outgoing ones, repair lets those leave.
-func (c *Catalog) repair(reports Reports) {
-	members := c.candidates()
-	load := c.load()
+// fillGroups brings each group up to its replica count, first by canceling moves and then by
+// assigning new replicas. Once a group has enough replicas without its outgoing ones, fillGroups
+// lets those leave.
+func (c *Catalog) fillGroups(reports Reports) {
+	p := c.newPlacer(reports)
+	candidates := c.candidates()
+	receivers := c.receivers()
 	target := c.replicaCount()
-	// No load exceeds MaxGroups, so members that are down or draining are chosen last.
-	cost := func(m Member) int {
-		if !reports.Running(m) || reports[m.ID].Draining {
-			return load[m.ID] + MaxGroups
-		}
-		return load[m.ID]
-	}
 	for i := range c.Groups {
 		g := &c.Groups[i]
 		missing := target - count(g.Replicas, Replica.wanted)
-		for j, r := range g.Replicas {
-			if missing > 0 && r.Outgoing && !r.Leaving && !c.leaving(r.ID.Node()) {
-				g.Replicas[j].Outgoing = false // cancels a move
-				load[r.ID.Node()]++
-				missing--
-			}
-		}
-		if missing > 0 {
-			slices.SortStableFunc(members, func(a, b Member) int { return cost(a) - cost(b) })
-		}
-		for j := 0; j < len(members) && missing > 0; j++ {
-			if _, has := g.In(members[j].Directory); !has {
-				c.assign(g, members[j])
-				load[members[j].ID]++
-				missing--
-			}
+		for missing > 0 && (p.cancelMove(g, candidates) || p.add(g, receivers)) {
+			missing--
 		}
 		// A directory holds at most one replica of a group. If replicas are still missing,
-		// each remaining candidate has a leaving one, which it must delete first. Until
-		// then the outgoing replicas have no replacement, and must stay.
+		// each remaining candidate is evacuated, or has a leaving one that it must delete first.
+		// Until then the outgoing replicas have no replacement, and must stay.
 		if missing == 0 {
 			c.markLeaving(g)
 		}
@@ -214,59 +206,9 @@ func (c *Catalog) leaving(node NodeID) bool {
 	return m.Leaving
 }
 
-// rebalance moves replicas until the members' counts differ by at most one. To limit
-// the extra load, each group and each receiving member has one move at a time.
-func (c *Catalog) rebalance(reports Reports) {
-	members := c.candidates()
-	load := c.load()
-	if len(members) < minReplicas {
-		return
-	}
-	slices.SortStableFunc(members, func(a, b Member) int { return load[a.ID] - load[b.ID] })
-	lowest := MaxGroups
-	for _, to := range members {
-		if reports[to.ID].Draining {
-			continue
-		}
-		// Fill only the emptiest members. Suppose that the emptiest is busy with another
-		// move. A fuller member that took a replica now could end up above its share, and
-		// have to pass one on later. Each move copies a whole lock table.
-		lowest = min(lowest, load[to.ID])
-		if load[to.ID] > lowest {
-			continue
-		}
-		if g, from := c.chooseMove(to, load); g != nil {
-			from.Outgoing = true
-			load[from.ID.Node()]--
-			load[to.ID]++
-			c.assign(g, to)
-		}
-	}
-}
-
-// chooseMove returns a replica to move to the member to, or nil. It returns nil while that
-// member is still receiving a replica, or if no member has at least two more, because the
-// move would then only swap the counts.
-//
-// It takes only from the fullest members. A member with fewer replicas could fall below its
-// share, and would need another move to get one back.
-func (c *Catalog) chooseMove(to Member, load map[NodeID]int) (*Group, *Replica) {
-	highest := 0
-	for _, n := range load {
-		highest = max(highest, n)
-	}
-	if highest < load[to.ID]+2 || c.hasReplica(to.ID, func(r Replica) bool { return !r.Voter }) {
-		return nil, nil
-	}
-	for i, g := range c.Groups {
-		if _, has := g.In(to.Directory); has || !g.Stable() {
-			continue
-		}
-		if j := slices.IndexFunc(g.Replicas, func(r Replica) bool { return load[r.ID.Node()] == highest }); j >= 0 {
-			return &c.Groups[i], &g.Replicas[j]
-		}
-	}
-	return nil, nil
+func (c *Catalog) evacuated(node NodeID) bool {
+	m, _ := c.Member(node)
+	return m.Evacuated
 }
 
 // upgrade raises the machine version once every admitted directory is known to support it. A
@@ -275,11 +217,17 @@ func (c *Catalog) chooseMove(to Member, load map[NodeID]int) (*Group, *Replica) 
 // So upgrade waits while a member is down, because it may return with an old binary. It also
 // waits while a replaced directory is admitted. That directory may still be needed for a
 // quorum, and the member's report describes only the new one.
+//
+// It does not wait for an evacuated member without replicas, which no group needs. repairMembers
+// checks that member's version when it returns.
 func (c *Catalog) upgrade(reports Reports) {
 	var versions []statemachine.Version
 	for _, m := range c.Members {
 		if m.Directory == "" {
 			continue // bindProblem checks its version when it joins
+		}
+		if m.Evacuated && !c.hasReplica(m.ID, func(Replica) bool { return true }) {
+			continue
 		}
 		if !reports.Running(m) || c.hasOldDirectory(m) {
 			return

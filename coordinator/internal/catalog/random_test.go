@@ -66,7 +66,7 @@ func (c *cluster) runFaults(nodes int) {
 			ch.ID, ch.Node = c.rng.Uint64(), node
 			next, _ = cached.Apply(ch, reports)
 		case n < 35:
-			next = cached.Plan(reports, 0)
+			next = cached.Plan(reports, c.times(cached, reports))
 		case n < 55:
 			c.deliver(node, cached)
 			c.replicate(group)
@@ -198,9 +198,10 @@ func TestCatalog_Limits(t *testing.T) {
 	// Every field has its longest value, and every replica is being replaced three times over.
 	long, dir := strings.Repeat("x", 260), DirectoryID(strings.Repeat("f", 32))
 	r := Replica{ID: 1<<64 - 1, Directory: dir, Voter: true, Outgoing: true, Leaving: true}
-	c.Members = slices.Repeat([]Member{{MaxNodeID, long, dir, true, true}}, MaxMembers)
+	c.Members = slices.Repeat([]Member{{MaxNodeID, long, dir, true, true, true, long[:63]}}, MaxMembers)
 	c.Changes = slices.Repeat([]Change{{1<<64 - 1, OpReplace, MaxNodeID, long, long + long}}, maxChanges)
 	c.Groups = slices.Repeat([]Group{{slices.Repeat([]ReplicaID{MaxNodeID}, MaxReplicas), slices.Repeat([]Replica{r}, 4*MaxReplicas)}}, MaxGroups)
+	c.AutoRepair.Recent = slices.Repeat([]Repair{{1<<64 - 1, 1<<63 - 1, RepairReinstate, MaxNodeID, long}}, maxRepairs)
 	require.Less(t, len(c.Encode()), statemachine.MaxCatalogBytes)
 }
 
@@ -209,7 +210,7 @@ func BenchmarkLargestCluster(b *testing.B) {
 	c.balanceLeaders()
 	reports := c.reports()
 	for name, run := range map[string]func(){
-		"Plan":           func() { c.Plan(reports, 0) },
+		"Plan":           func() { c.Plan(reports, Times{}) },
 		"Status":         func() { c.Status(reports, 0) },
 		"BalanceLeaders": func() { c.BalanceLeaders(1, reports) },
 	} {

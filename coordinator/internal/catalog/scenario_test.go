@@ -1,9 +1,12 @@
 package catalog
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/internal/scenariotest"
 	"github.com/palisade-go/palisade/statemachine"
@@ -11,12 +14,16 @@ import (
 
 // TestScenarios runs each file in testdata against the cluster model. The commands are:
 //
-//	bootstrap MEMBERS [groups=1] [replicas=0] [wait=D]
-//	start NODE [dir=2a] [version=3] [address=A] [draining]    default: an empty directory
+//	bootstrap MEMBERS [groups=1] [replicas=0] [wait=D] [zones=a,b,c]          zones also of later nodes
+//	start NODE [dir=2a] [version=3] [address=A] [zone=Z] [draining]    default: an empty directory
 //	stop NODE...
 //	join NODE...                                              start and add
 //	add|remove|replace NODE [address=A] [id=N]                print any error
+//	hide NODE                                                 only others are connected to its process
+//	unhide                                                    stop the hidden processes
+//	repair on|off
 //	plan [elapsed=D]
+//	wait for=D                                                plan, let time pass, and plan again
 //	round [n=1]                                               take and print Raft steps, then plan
 //	settle                                                    run rounds until nothing changes
 //	status
@@ -28,7 +35,7 @@ func TestScenarios(t *testing.T) {
 			if cmd.Verb != "bootstrap" {
 				return c.run(cmd)
 			}
-			c = newCluster(t, 1, int(cmd.UintArg(0)), int(cmd.Uint("groups", 1)), int(cmd.Uint("replicas", 0)))
+			c = newCluster(t, 1, int(cmd.UintArg(0)), int(cmd.Uint("groups", 1)), int(cmd.Uint("replicas", 0)), strings.Split(cmd.Option("zones"), ",")...)
 			c.Wait = cmd.Duration("wait", 0)
 			return ""
 		}
@@ -47,6 +54,7 @@ func (c *cluster) run(cmd *scenariotest.Command) string {
 		if a := cmd.Option("address"); a != "" {
 			d.Address = a
 		}
+		d.Zone = cmp.Or(cmd.Option("zone"), d.Zone)
 		c.up[node(0)], d.Draining, d.MachineVersion = d, cmd.Flag("draining"), statemachine.Version(cmd.Uint("version", 1))
 	case "stop":
 		for i := range cmd.Args() {
@@ -59,6 +67,16 @@ func (c *cluster) run(cmd *scenariotest.Command) string {
 	case "plan":
 		c.elapsed = cmd.Duration("elapsed", 0)
 		c.plan()
+	case "wait":
+		c.wait(cmd.Duration("for", 0))
+	case "hide":
+		c.hidden = append(c.hidden, c.up[node(0)])
+		delete(c.up, node(0))
+	case "unhide":
+		c.hidden = nil
+	case "repair":
+		op := map[string]Op{"on": OpEnableRepair, "off": OpDisableRepair}[cmd.Args()[0]]
+		require.NoError(c.t, c.change(Change{Op: op}))
 	case "round":
 		for range cmd.Uint("n", 1) {
 			c.round()
@@ -94,6 +112,12 @@ func (c *cluster) status() string {
 	}
 	for _, p := range s.Pending {
 		line("  pending %s node=%d group=%d: %s", p.Action, p.Node, p.Group, p.Blocked)
+	}
+	for _, r := range s.AutoRepair.Recent {
+		line("  repaired: %s %d", r.Kind, r.Node)
+	}
+	for _, warning := range s.Warnings {
+		line("  warning: %s", warning)
 	}
 	return out.String()
 }

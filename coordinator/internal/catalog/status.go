@@ -18,12 +18,15 @@ const (
 	StateActive    State = "active"
 	StateReplacing State = "replacing"
 	StateLeaving   State = "leaving"
+	StateEvacuated State = "evacuated"
 )
 
 func (c *Catalog) state(m Member) State {
 	switch {
 	case m.Leaving:
 		return StateLeaving
+	case m.Evacuated:
+		return StateEvacuated
 	case m.Replacing || c.hasOldDirectory(m):
 		return StateReplacing
 	case m.Directory == "",
@@ -43,6 +46,7 @@ type Status struct {
 	Groups         []GroupStatus        `cbor:"6,keyasint,omitzero"`
 	Pending        []Pending            `cbor:"7,keyasint,omitzero"`
 	Warnings       []string             `cbor:"33,keyasint,omitzero"`
+	AutoRepair     AutoRepair           `cbor:"34,keyasint,omitzero"`
 }
 
 // MemberStatus describes a member.
@@ -54,6 +58,7 @@ type MemberStatus struct {
 	Replicas       int                  `cbor:"5,keyasint,omitzero"`
 	Leaders        int                  `cbor:"6,keyasint,omitzero"`
 	MachineVersion statemachine.Version `cbor:"7,keyasint,omitzero"`
+	Zone           string               `cbor:"33,keyasint,omitzero"`
 }
 
 // GroupStatus describes a group.
@@ -73,9 +78,9 @@ type Pending struct {
 	Blocked string               `cbor:"4,keyasint,omitzero"` // why the step cannot proceed, or ""
 }
 
-// Status describes the cluster. The arguments are those of Plan.
+// Status describes the cluster. elapsed is Times.SinceBootstrap.
 func (c *Catalog) Status(reports Reports, elapsed time.Duration) Status {
-	s := Status{ID: c.ID, Version: c.Version, Settings: c.Settings, MachineVersion: c.MachineVersion}
+	s := Status{ID: c.ID, Version: c.Version, Settings: c.Settings, MachineVersion: c.MachineVersion, AutoRepair: c.AutoRepair}
 	hosted := map[NodeID]int{}
 	led := map[NodeID]int{}
 	for i := range c.Groups {
@@ -89,13 +94,13 @@ func (c *Catalog) Status(reports Reports, elapsed time.Duration) Status {
 	for _, m := range c.Members {
 		problem := cmp.Or(c.problem(m, reports), stallProblem(m.ID, s.Groups), c.ElectionTimeoutProblem(m.ID, reports))
 		s.Members = append(s.Members, MemberStatus{
-			m.ID, m.Address, c.state(m), problem, hosted[m.ID], led[m.ID], reports[m.ID].MachineVersion,
+			m.ID, m.Address, c.state(m), problem, hosted[m.ID], led[m.ID], reports[m.ID].MachineVersion, m.Zone,
 		})
 	}
 	s.Warnings = c.warnings(reports)
 	s.Pending = c.pending(reports, elapsed)
 	if len(s.Pending) == 0 {
-		s.Pending = c.Plan(reports, elapsed).pending(reports, elapsed) // moves that are about to start
+		s.Pending = c.Plan(reports, Times{SinceBootstrap: elapsed}).pending(reports, elapsed) // moves that are about to start
 	}
 	return s
 }
@@ -124,21 +129,34 @@ func (c *Catalog) groupStatus(group statemachine.GroupID, reports Reports) Group
 	return s
 }
 
+// hasQuorum reports whether a group has a leader, and a majority of its voters can acknowledge entries.
+func (c *Catalog) hasQuorum(group statemachine.GroupID, reports Reports) bool {
+	s := c.groupStatus(group, reports)
+	return s.Leader != 0 && 2*s.Running > len(s.Voters)
+}
+
 // problem explains why m cannot run its replicas, or returns "".
 func (c *Catalog) problem(m Member, reports Reports) string {
 	r, ok := reports[m.ID]
 	switch {
+	case m.Evacuated && reports.Running(m) && r.MachineVersion < c.MachineVersion:
+		return c.bindProblem(m, reports)
 	case reports.Running(m):
 		return ""
+	case c.awaitsSuccessor(m, reports) && c.Admits(m.ID, r.Directory):
+		blocker := cmp.Or(c.replaceBlocker(m, reports), "the new one may still return")
+		return fmt.Sprintf("node %d has its previous data directory: the cluster is waiting to bind it again, because %s", m.ID, blocker)
 	case !m.Leaving && c.Admits(m.ID, r.Directory):
 		return fmt.Sprintf("node %d has its previous data directory, which may be needed for a quorum: "+
 			"once the other members are healthy, restart it with the new one, or with an empty one and %s", m.ID, ReplaceAdvice(m.ID))
 	case m.awaitsDirectory():
 		return c.bindProblem(m, reports)
+	case !ok && c.state(m) == StateEvacuated:
+		return fmt.Sprintf("node %d is unreachable: it gets replicas again when it returns; if it is gone for good, remove it", m.ID)
 	case !ok || m.Leaving:
 		return fmt.Sprintf("node %d is unreachable", m.ID)
 	case r.Bound:
-		return fmt.Sprintf("node %d has a data directory that was replaced: restart it with the new one, or empty it and %s", m.ID, ReplaceAdvice(m.ID))
+		return fmt.Sprintf("node %d has a data directory that was replaced: restart it with the new one, or empty it; %s", m.ID, c.replaceAdvice(m.ID, reports))
 	}
 	return fmt.Sprintf("node %d has an empty data directory: %s", m.ID, c.RepairAdvice(m.ID, reports))
 }
@@ -178,7 +196,7 @@ func (c *Catalog) ElectionTimeoutProblem(node NodeID, reports Reports) string {
 }
 
 // RepairAdvice tells an operator what to do about a node that has lost its data. That is
-// normally ReplaceAdvice. But a replacement needs a quorum in each group, so if half of some
+// normally replaceAdvice. But a replacement needs a quorum in each group, so if half of some
 // group's voters report another directory, the advice is to recover the cluster.
 func (c *Catalog) RepairAdvice(node NodeID, reports Reports) string {
 	for i, g := range c.Groups {
@@ -190,7 +208,7 @@ func (c *Catalog) RepairAdvice(node NodeID, reports Reports) string {
 			return fmt.Sprintf(`follow "Lost quorum" in docs/operations.md, because %d of the %d voters of group %d do not have their data`, lost, voters, groupID(i))
 		}
 	}
-	return ReplaceAdvice(node)
+	return c.replaceAdvice(node, reports)
 }
 
 // pending lists the unfinished steps: the recovery wait, then those of members, then those of
@@ -200,38 +218,40 @@ func (c *Catalog) pending(reports Reports, elapsed time.Duration) (steps []Pendi
 		left := max(0, c.Wait-elapsed).Round(time.Second)
 		steps = append(steps, Pending{Action: "finish recovery", Blocked: fmt.Sprintf("old leases may be valid for another %v", left)})
 	}
+	problems := map[NodeID]string{}
 	for _, m := range c.Members {
+		problems[m.ID] = c.problem(m, reports)
 		switch {
 		case m.Leaving:
 			steps = append(steps, Pending{Node: m.ID, Action: "remove member"})
 		case m.Replacing:
-			steps = append(steps, Pending{Node: m.ID, Action: "replace member", Blocked: c.problem(m, reports)})
+			steps = append(steps, Pending{Node: m.ID, Action: "replace member", Blocked: problems[m.ID]})
 		case m.Directory == "":
-			steps = append(steps, Pending{Node: m.ID, Action: "add member", Blocked: c.problem(m, reports)})
+			steps = append(steps, Pending{Node: m.ID, Action: "add member", Blocked: problems[m.ID]})
+		case c.awaitsSuccessor(m, reports):
+			steps = append(steps, Pending{Node: m.ID, Action: "replace member", Blocked: c.replaceBlocker(m, reports)})
 		}
 	}
 	for i, g := range c.Groups {
 		for _, r := range g.Replicas {
 			if !r.wanted() {
-				steps = append(steps, Pending{r.ID.Node(), groupID(i), "remove replica", c.blocker(groupID(i), reports)})
+				steps = append(steps, Pending{r.ID.Node(), groupID(i), "remove replica", c.blocker(groupID(i), reports, problems)})
 			} else if !r.Voter {
-				steps = append(steps, Pending{r.ID.Node(), groupID(i), "add replica", c.blocker(groupID(i), reports)})
+				steps = append(steps, Pending{r.ID.Node(), groupID(i), "add replica", c.blocker(groupID(i), reports, problems)})
 			}
 		}
 	}
 	return steps
 }
 
-// blocker explains why a group's change cannot finish, or returns "".
-func (c *Catalog) blocker(group statemachine.GroupID, reports Reports) string {
+// blocker explains why a group's change cannot finish, or returns "". problems holds the result of
+// problem for each member.
+func (c *Catalog) blocker(group statemachine.GroupID, reports Reports, problems map[NodeID]string) string {
 	g := c.Groups[group-1]
 	if s := c.groupStatus(group, reports); s.Leader == 0 && 2*s.Running <= len(s.Voters) {
 		return fmt.Sprintf("group %d has no quorum: %d of its voters %v are running", group, s.Running, s.Voters)
 	}
-	problem := func(id ReplicaID) string {
-		m, _ := c.Member(id.Node())
-		return c.problem(m, reports)
-	}
+	problem := func(id ReplicaID) string { return problems[id.Node()] }
 	// A learner whose member has a problem always blocks the change. A voter does so only if
 	// the wanted replicas without a problem are not a majority.
 	quorum := majority(g.wanted(), func(id ReplicaID) bool { return problem(id) == "" })

@@ -200,6 +200,11 @@ func (cs *catalogStore) logChanges(old, s datadir.State) {
 			cs.log.Info("membership change committed", "op", ch.Op, "member", ch.Node, "address", ch.Address, "by", ch.By)
 		}
 	}
+	for _, r := range s.Catalog.AutoRepair.Recent {
+		if r.Version > old.Catalog.Version {
+			cs.log.Warn("automatic repair committed", "action", r.Kind, "member", r.Node, "reason", r.Reason)
+		}
+	}
 	if !old.Admitted() && s.Admitted() {
 		cs.log.Info("joined the cluster", "cluster_id", s.Catalog.ID.String())
 	}
@@ -248,7 +253,7 @@ func (cs *catalogStore) checkElectionTimeout() {
 	}
 }
 
-// needsRepair reports whether an inactive node waits for a recovery or for ReplaceMember.
+// needsRepair reports whether an inactive node waits for a recovery or a replacement.
 func (cs *catalogStore) needsRepair(s datadir.State) bool {
 	if !s.Catalog.Bootstrapped() {
 		return cs.cfg.Bootstrap.Recover.From != 0
@@ -264,7 +269,7 @@ func (cs *catalogStore) memberErr(s datadir.State) error {
 	switch {
 	case s.Retired != nil && cs.cfg.Bootstrap.Recover.From == 0:
 		return notMember.Errorf("this data directory has left cluster %v for a recovery: set Config.Recover to finish it; "+
-			"to rejoin that cluster instead, empty the directory and %s", s.Retired.Catalog.ID, catalog.ReplaceAdvice(s.Node))
+			"to rejoin that cluster instead, empty the directory", s.Retired.Catalog.ID)
 	case !s.Catalog.Bootstrapped():
 		_, err := cs.advanceBootstrap(s)
 		return notMember.Errorf("no running cluster yet: %v", cmp.Or(err, errors.New("bootstrapping")))
@@ -279,5 +284,5 @@ func (cs *catalogStore) memberErr(s datadir.State) error {
 	case s.Discarded == datadir.RolledBack:
 		return fmt.Errorf("%w: %w: %s", notMember, protocol.ErrRolledBack, s.Catalog.RepairAdvice(s.Node, cs.gate.Reports()))
 	}
-	return notMember.Errorf("node %d has an empty data directory: if the previous one is lost, %s", s.Node, s.Catalog.RepairAdvice(s.Node, cs.gate.Reports()))
+	return notMember.Errorf("node %d has an empty data directory: %s", s.Node, s.Catalog.RepairAdvice(s.Node, cs.gate.Reports()))
 }

@@ -142,7 +142,7 @@ func TestCatchUp_AfterReplacements(t *testing.T) {
 		for _, id := range cl.peers[:4] {
 			cl.wipe(id)
 			cl.start(id)
-			cl.change(id%4+1, catalog.OpReplace, id)
+			cl.waitReplaced(id)
 		}
 		cl.waitReady(3, 4)
 		cl.stop(1, 2) // the quorum needs node 5
@@ -260,7 +260,6 @@ func TestStart_DetectsLostLog(t *testing.T) {
 			err := cl.open(id)
 			require.ErrorIs(t, err, datadir.ErrCorrupt)
 			require.ErrorContains(t, err, "empty the directory")
-			require.ErrorContains(t, err, catalog.ReplaceAdvice(id))
 		}
 	})
 }
@@ -285,7 +284,7 @@ func TestRollback_MarkerSurvivesRestart(t *testing.T) {
 		cl.start(3)
 		require.False(t, cl.nodes[3].HasReplica(1))
 		require.ErrorIs(t, cl.nodes[3].Health().MemberErr, protocol.ErrRolledBack)
-		cl.change(1, catalog.OpReplace, 3)
+		cl.waitReplaced(3)
 		cl.stop(2)
 		cl.waitReady(1, 3)
 	})
@@ -313,7 +312,7 @@ func TestRollback_FormerSoleVoter(t *testing.T) {
 
 		cl.stop(1)
 		cl.start(1)
-		cl.change(2, catalog.OpReplace, 1)
+		cl.waitReplaced(1)
 		cl.waitReady(1)
 	})
 }

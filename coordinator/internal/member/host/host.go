@@ -59,6 +59,7 @@ type Config struct {
 	Cluster         string
 	Node            statemachine.NodeID
 	Peers           map[statemachine.NodeID]string
+	Zone            string
 	Listen          string // empty if the node has no network
 	ClientLimits    relay.Limits
 	Endpoint        *transport.Endpoint // may be nil if Listen is empty; Close closes it
@@ -336,7 +337,7 @@ func (cfg *Config) explain(s datadir.State, err error) error {
 	}
 	err = directoryError(cfg.Dir, err)
 	if errors.Is(err, datadir.ErrCorrupt) && members > 1 {
-		return fmt.Errorf("%w; empty the directory, start this node with Config.Join, then %s", err, catalog.ReplaceAdvice(cfg.Node))
+		return fmt.Errorf("%w; empty the directory and start this node again, so that the cluster replaces it", err)
 	}
 	return err
 }

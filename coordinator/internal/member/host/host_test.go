@@ -188,6 +188,14 @@ func (cl *cluster) change(via nodeID, op catalog.Op, ids ...nodeID) {
 	}
 }
 
+// waitReplaced waits until the cluster has bound the node's directory, and its replica votes.
+func (cl *cluster) waitReplaced(id nodeID) {
+	cl.waitFor(func() bool {
+		s := cl.nodes[id].in().id.State()
+		return s.Admitted() && s.Catalog.Groups[0].Stable()
+	})
+}
+
 // requireIdle asserts that periodic exchanges do not wake the node's loops.
 func (cl *cluster) requireIdle(n *testNode) {
 	select {

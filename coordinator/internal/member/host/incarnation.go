@@ -151,7 +151,7 @@ func (in *incarnation) startRaft(c *catalog.Catalog) error {
 		return err
 	}
 	in.raft.set(node)
-	in.loops.startRetrying(in.administrator.plan)
+	in.loops.start(in.administrator.plan)
 	for i := range c.Groups {
 		r := &reconciler{
 			group: statemachine.GroupID(i + 1),

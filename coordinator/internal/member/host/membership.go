@@ -16,7 +16,7 @@ import (
 )
 
 // administrator answers an administrator's requests, and commits the catalogs that follow from
-// them. It is safe for concurrent use.
+// them. Only one goroutine at a time may call plan; the other methods are safe for concurrent use.
 type administrator struct {
 	cfg      *Config
 	log      *slog.Logger
@@ -24,6 +24,10 @@ type administrator struct {
 	gate     *admission.Gate
 	raft     *raftHandle
 	catalogs *catalogStore
+
+	// Used only by plan.
+	term   uint64         // in which this node leads catalog.StorageGroup, or 0
+	timers catalog.Timers // since the start of that term
 }
 
 // Membership implements protocol.Host.
@@ -122,23 +126,37 @@ func (a *administrator) commit(ctx context.Context, next *catalog.Catalog) error
 	return a.raft.node().Commit(ctx, catalog.StorageGroup, statemachine.SetCatalog{Version: next.Version, Data: next.Encode()})
 }
 
-// plan advances the catalog if this node leads the group that stores it.
-func (a *administrator) plan(ctx context.Context) (retry bool) {
+// plan advances the catalog if this node leads the group that stores it. It returns the time after
+// which it must run again, even if nothing changes.
+func (a *administrator) plan(ctx context.Context) (delay time.Duration) {
 	// Only a leader reports a term.
-	if r, _ := a.raft.node().Report(catalog.StorageGroup); r.Term == 0 {
-		return false
+	leader, _ := a.raft.node().Report(catalog.StorageGroup)
+	if leader.Term != a.term {
+		a.term = leader.Term
+		a.timers = catalog.Timers{}
 	}
+	if leader.Term == 0 {
+		return untilChange
+	}
+	retryDelay := a.cfg.ElectionTimeout / retriesPerElection
 	c := a.catalogs.latest()
 	reports := a.gate.Reports()
-	if c.Plan(reports, a.raft.sinceBootstrap()) == c {
-		// No change wakes this loop when the recovery wait ends, so poll until then.
-		return c.Wait > 0
+	times := catalog.Times{SinceBootstrap: a.raft.sinceBootstrap(), Unix: time.Now().Unix()}
+	times.Held, delay = a.timers.Observe(c, reports, times.SinceBootstrap)
+	if c.Plan(reports, times) == c {
+		switch {
+		case c.Wait > 0:
+			return retryDelay // no change wakes this loop when the recovery wait ends
+		case delay > 0:
+			return max(delay, retryDelay)
+		}
+		return untilChange
 	}
 	// The reports may be older than c. Suppose that a node reports its directory and then loses
 	// it, and an administrator commits its replacement as c. Planning from the old report would
 	// treat the lost directory as running. So plan again, from reports that are newer than c.
 	reports = refresh(ctx, a.gate, a.cfg.ElectionTimeout, reports)
-	if next := c.Plan(reports, a.raft.sinceBootstrap()); next != c {
+	if next := c.Plan(reports, times); next != c {
 		a.cfg.Env.OnStep("update catalog")
 		if err := a.commit(ctx, next); err != nil {
 			a.log.Debug("cannot update catalog", "version", next.Version, "cause", err)
@@ -146,7 +164,7 @@ func (a *administrator) plan(ctx context.Context) (retry bool) {
 			a.cfg.Env.AfterStep("update catalog")
 		}
 	}
-	return true
+	return retryDelay
 }
 
 // refresh asks the peers in reports for new reports. Other peers are known to be down, and

@@ -57,6 +57,7 @@ func (rp *reporter) report() catalog.Report {
 		Address:         rp.cfg.Peers[s.Node],
 		Directory:       s.Directory,
 		Bound:           s.Bound,
+		Zone:            rp.cfg.Zone,
 		ElectionTimeout: rp.cfg.ElectionTimeout,
 		MachineVersion:  rp.cfg.Env.MachineVersion,
 		Draining:        rp.closing.Load() || diskErr != nil || slow,
@@ -111,7 +112,9 @@ type publisher struct {
 func (p *publisher) publish() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.gate.Publish(p.reporter.report())
+	report := p.reporter.report()
+	report.Connected = p.gate.Connected()
+	p.gate.Publish(report)
 	server := p.server.Load()
 	if server == nil {
 		return

@@ -43,6 +43,12 @@ func (r *run) checkProgress() {
 		if r.pendingChanges.Load() > 0 {
 			return errors.New("the cluster has not accepted a request")
 		}
+		// A replacement is pending only once the cluster has seen the empty directory.
+		for _, n := range r.members {
+			if err := n.process.Coordinator.Status().Member.Err; err != nil {
+				return fmt.Errorf("%v: %w", n, err)
+			}
+		}
 		return r.admin.process.Coordinator.WaitReconciled(ctx)
 	})
 	for _, n := range r.nodes() {

@@ -201,7 +201,7 @@ func (r *run) loseFiles(n *node) effect {
 		require.ErrorIs(r.t, r.tryStart(n), member.ErrDirectoryCorrupt, "start %v", n)
 	}
 	r.wipe(n)
-	r.replace(n)
+	r.start(n)
 	return affects(n)
 }
 
@@ -214,7 +214,7 @@ func (r *run) wipeMember(n *node) effect {
 	if r.rng.IntN(2) == 0 {
 		r.joinWithOldBinary(n)
 	}
-	r.replace(n)
+	r.start(n)
 	return affects(n)
 }
 
@@ -228,18 +228,6 @@ func (r *run) joinWithOldBinary(n *node) {
 	r.reached.add("old binaries refused", 1)
 	r.crash(n, afterKill)
 	r.healMachine(n)
-}
-
-// replace starts n, whose directory has no data, and requests its replacement.
-func (r *run) replace(n *node) {
-	r.start(n)
-	r.change(func(ctx context.Context, c *coordinator.Coordinator) error {
-		err := c.ReplaceMember(ctx, n.id)
-		if errors.Is(err, coordinator.ErrConflict) {
-			return nil // an earlier attempt succeeded; checkProgress fails if not
-		}
-		return err
-	})
 }
 
 // restoreBackup starts n from its backup, which may predate a restart, a replacement or a
@@ -301,7 +289,7 @@ func (r *run) restoreBackup(n *node) effect {
 	default:
 		require.NoError(r.t, refusal, "start %v from a backup", n)
 	}
-	r.replace(n)
+	r.start(n)
 	return affects(n)
 }
 

@@ -93,7 +93,7 @@ func TestAdmission_WipedNodeCannotVote(t *testing.T) {
 		c.Heal()
 		node3.Restart()
 		c.WaitFor(t, func() bool {
-			return strings.Contains(fmt.Sprint(node3.Status().Member.Err), "palisadectl member replace 3")
+			return strings.Contains(fmt.Sprint(node3.Status().Member.Err), "automatic replacement is waiting")
 		})
 		var rejected *protocol.PeerRejectedError
 		c.WaitFor(t, func() bool {
@@ -101,7 +101,7 @@ func TestAdmission_WipedNodeCannotVote(t *testing.T) {
 		})
 		_, err = node3.Coordinator().Acquire(shortContext(t), key)
 		require.ErrorIs(t, err, coordinator.ErrUnavailable)
-		require.ErrorContains(t, err, "palisadectl member replace 3")
+		require.ErrorContains(t, err, "group 1 has no quorum without node 3")
 
 		// Node 2 keeps running, but has no quorum.
 		_, err = node2.Coordinator().Acquire(shortContext(t), key)

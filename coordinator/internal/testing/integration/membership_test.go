@@ -83,20 +83,18 @@ func reopenErr(t *testing.T, n *harness.Node) error {
 	return err
 }
 
-// replaceNode3 asserts that node 3 asks to be replaced, and that the cluster tolerates a
-// failure once it has been.
+// replaceNode3 asserts that the cluster replaces node 3, and then tolerates a failure.
 func replaceNode3(t *testing.T, c *harness.Cluster) {
 	t.Helper()
-	const command = "palisadectl member replace 3"
 	admin, n := c.Node(1).Coordinator(), c.Node(3)
 	before := nextToken(t, n.Coordinator())
 	require.False(t, n.Status().Member.Admitted)
 	require.ErrorIs(t, n.Status().Member.Err, coordinator.ErrNotMember)
-	require.ErrorContains(t, n.Status().Member.Err, command)
 	require.Len(t, c.Dumps(1), 2, "node 3 must not run a replica")
-	waitCluster(t, admin, func(info topology.Cluster) bool { return strings.Contains(info.Members[2].Problem, command) })
+	waitCluster(t, admin, func(info topology.Cluster) bool {
+		return strings.Contains(info.Members[2].Problem, "replace it automatically")
+	})
 
-	require.NoError(t, admin.ReplaceMember(harness.Context(t), 3))
 	requireVoters(t, admin, 1, 2, 3)
 	require.NoError(t, n.Status().Member.Err)
 	c.Node(2).Kill()

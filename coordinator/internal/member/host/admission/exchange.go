@@ -91,6 +91,9 @@ func (m message) check() error {
 	if !datadir.ValidDirectory(m.Report.Directory) || m.Start.Incarnation == 0 {
 		return errors.New("malformed report: invalid directory ID or incarnation")
 	}
+	if err := catalog.CheckZone(m.Report.Zone); err != nil {
+		return fmt.Errorf("malformed report: zone %w", err)
+	}
 	if m.Catalog != nil {
 		return m.Catalog.Check()
 	}
@@ -583,6 +586,18 @@ func (g *Gate) Reports() catalog.Reports {
 		}
 	}
 	return reports
+}
+
+// Connected returns the value for catalog.Report.Connected.
+func (g *Gate) Connected() (dirs []catalog.DirectoryID) {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	for _, node := range slices.Sorted(maps.Keys(g.peers)) {
+		if report := g.peers[node].report; report != nil {
+			dirs = append(dirs, report.Directory)
+		}
+	}
+	return dirs
 }
 
 // Refresh returns the report of this node, and new reports from those of the selected

@@ -1,0 +1,95 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/topology"
+)
+
+func (c *cli) autoRepairCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "auto-repair on|off",
+		Short: "Turn automatic repair on or off",
+		Long: `Turn automatic repair on or off. While it is on, which is the default, the cluster
+replaces a member that starts with an empty data directory, and moves the replicas
+of one that has been unreachable for 5 minutes. 'palisadectl status' shows the
+setting and the latest repairs.
+
+The command needs an admin certificate. Replica moves that have begun continue.`,
+		Example: "  palisadectl auto-repair off",
+		Args:    exactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			setting := args[0]
+			if setting != "on" && setting != "off" {
+				return exitf(exitUsage, "the setting is %q: must be on or off", setting)
+			}
+			enabled := setting == "on"
+			return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
+				ctx, cancel := context.WithTimeout(cmd.Context(), c.timeout)
+				defer cancel()
+				if err := client.SetAutoRepair(ctx, enabled); err != nil {
+					return err
+				}
+				return c.print(map[string]bool{"enabled": enabled}, func(t table) { t.row("Automatic repair is " + setting + ".") })
+			})
+		},
+	}
+}
+
+type autoRepairView struct {
+	Enabled bool                             `json:"enabled"`
+	Totals  map[topology.RepairAction]uint64 `json:"totals"`
+	Recent  []repairView                     `json:"recent"`
+}
+
+type repairView struct {
+	Time   time.Time             `json:"time"`
+	Action topology.RepairAction `json:"action"`
+	Node   coordinator.NodeID    `json:"node"`
+	Reason string                `json:"reason"`
+}
+
+func newAutoRepairView(a topology.AutoRepair) autoRepairView {
+	v := autoRepairView{Enabled: !a.Disabled, Totals: a.Totals, Recent: []repairView{}}
+	for _, r := range a.Recent {
+		v.Recent = append(v.Recent, repairView(r))
+	}
+	return v
+}
+
+// autoRepairSummary returns the setting and the nonzero totals, as in "on (evacuate: 1, replace: 2)".
+func autoRepairSummary(a topology.AutoRepair) string {
+	setting := "on"
+	if a.Disabled {
+		setting = "off"
+	}
+	var totals []string
+	for _, action := range slices.Sorted(maps.Keys(a.Totals)) {
+		if n := a.Totals[action]; n > 0 {
+			totals = append(totals, fmt.Sprintf("%s: %d", action, n))
+		}
+	}
+	if len(totals) == 0 {
+		return setting
+	}
+	return fmt.Sprintf("%s (%s)", setting, strings.Join(totals, ", "))
+}
+
+// repairTable lists the latest automatic repairs, if there are any.
+func repairTable(t table, a topology.AutoRepair) {
+	if len(a.Recent) > 0 {
+		t.row()
+		t.row("REPAIR", "MEMBER", "TIME", "REASON")
+	}
+	for _, r := range a.Recent {
+		t.row(r.Action, r.Node, r.Time.Format(time.RFC3339), r.Reason)
+	}
+}
