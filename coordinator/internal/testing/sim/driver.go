@@ -206,6 +206,7 @@ func (d *driver) attemptFailed(sent session.Send) {
 
 // send proposes a batch and reports a failed attempt to the session.
 func (d *driver) send(sent session.Send) {
+	const raiseEvery = 8 // batches
 	n := d.n
 	if sent.Retry && !n.sim.cfg.pinned && n.random.chance(50) {
 		d.reroute()
@@ -224,6 +225,11 @@ func (d *driver) send(sent session.Send) {
 		}
 		if n.clock.wall != 0 {
 			n.sim.count["wall clock jump"]++
+		}
+		if batch.Number%raiseEvery == 0 {
+			// A member does this after an election. Sessions are at different numbers, so the value
+			// is sometimes below the counter.
+			sent.Data = statemachine.WithRaiseCounter(sent.Data, 100*uint64(batch.Number))
 		}
 	}
 	d.propose(sent.Data, func() {
