@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -29,7 +30,12 @@ func TestRandom(t *testing.T) {
 	for i := range n {
 		seed = first + i
 		rng := rand.New(rand.NewPCG(seed, 1))
-		c := newCluster(t, seed, pick(rng, []int{1, 3, 3, 4, 5, 8}), 1+rng.IntN(5), pick(rng, []int{0, 3, 3, 5}))
+		names := pick(rng, [][]string{{""}, {""}, {"a", "b"}, {"a", "b", "c"}, {"a", "b", "c", "d", ""}})
+		zones := make([]string, 10)
+		for j := range zones {
+			zones[j] = pick(rng, names)
+		}
+		c := newCluster(t, seed, pick(rng, []int{1, 3, 3, 4, 5, 6, 8}), 1+rng.IntN(5), pick(rng, []int{0, 3, 3, 5}), zones...)
 		c.runFaults(max(3, len(c.Members)) + 1 + rng.IntN(2))
 		if c.heal() {
 			c.checkConverged()
@@ -64,9 +70,14 @@ func (c *cluster) runFaults(nodes int) {
 		case n < 20:
 			ch := pick(c.rng, []Change{{Op: OpAdd, Address: address(node)}, {Op: OpRemove}, {Op: OpReplace}})
 			ch.ID, ch.Node = c.rng.Uint64(), node
+			if c.rng.IntN(20) == 0 {
+				ch = Change{ID: ch.ID, Op: pick(c.rng, []Op{OpEnableRepair, OpEnableRepair, OpDisableRepair})}
+			}
 			next, _ = cached.Apply(ch, reports)
 		case n < 35:
+			c.elapsed += pick(c.rng, []time.Duration{0, time.Second, 5 * time.Second, EvacuateAfter})
 			next = cached.Plan(reports, c.times(cached, reports))
+			c.checkIrrevocable(cached, next, reports)
 		case n < 55:
 			c.deliver(node, cached)
 			c.replicate(group)
@@ -89,6 +100,18 @@ func (c *cluster) runFaults(nodes int) {
 	}
 }
 
+// checkIrrevocable checks that an automatic repair has not touched a group without a quorum.
+func (c *cluster) checkIrrevocable(before, after *Catalog, reports Reports) {
+	for i, g := range before.Groups {
+		for _, old := range g.Replicas {
+			m, _ := before.Member(old.ID.Node())
+			if r, _ := lookup(after.Groups[i], old.ID); old.wanted() && r.Leaving && !m.Replacing {
+				c.check(reports.leader(groupID(i), g).Term != 0, "a replica became leaving in a group without a leader")
+			}
+		}
+	}
+}
+
 func (c *cluster) injectFault(node NodeID, group int) {
 	m, _ := c.Member(node)
 	switch n, d := c.rng.IntN(12), c.up[node]; {
@@ -100,6 +123,7 @@ func (c *cluster) injectFault(node NodeID, group int) {
 		c.up[node] = pick(c.rng, c.disks[node])
 	case n < 6 && d != nil:
 		d.MachineVersion++
+		d.Zone = c.zoneOf[pick(c.rng, []NodeID{node, node, node, 1})]
 		d.Draining, c.rafts[group].leader = n == 3, 0
 	default:
 		c.up[node] = c.disk(node, m.Directory)
@@ -107,11 +131,14 @@ func (c *cluster) injectFault(node NodeID, group int) {
 }
 
 // heal acts as an operator for whom the failed members are lost, unless a quorum needs
-// their disks. It either replaces or removes all of them. It returns false if the
+// their disks. It either removes all of them, or gives them empty disks and lets the cluster
+// replace them. It returns false if the
 // current directories have no quorum.
 func (c *cluster) heal() bool {
 	op, spare := pick(c.rng, []Op{OpReplace, OpRemove}), NodeID(100)
 	quorum := func() bool {
+		c.settle()
+		c.wait(ReplaceElections * time.Second)
 		c.settle()
 		return !slices.ContainsFunc(c.rafts, func(g *raftGroup) bool { return g.leader == 0 })
 	}
@@ -135,7 +162,9 @@ func (c *cluster) heal() bool {
 			return true
 		case op == OpReplace:
 			c.startEmpty(m.ID).MachineVersion = c.MachineVersion
-			require.NoError(c.t, c.change(Change{Op: op, Node: m.ID}))
+			if c.AutoRepair.Disabled {
+				require.NoError(c.t, c.change(Change{Op: op, Node: m.ID}))
+			}
 		case c.change(Change{Op: op, Node: m.ID}) != nil:
 			spare++
 			c.join(spare)
@@ -160,11 +189,28 @@ func (c *cluster) checkConverged() {
 	for _, a := range s.Members {
 		c.check(a.State == StateActive, "a member is not active")
 		for _, b := range s.Members {
-			c.check(target == 1 || a.Replicas <= b.Replicas+1, "replicas are unbalanced")
-			c.check(target == 1 || a.Leaders <= b.Leaders+1, "leaders are unbalanced")
+			c.check(target == 1 || a.Zone != b.Zone || a.Replicas <= b.Replicas+1, "replicas are unbalanced")
+			c.check(target == 1 || len(c.zones()) > 0 || a.Leaders <= b.Leaders+1, "leaders are unbalanced")
 		}
 	}
+	c.checkSpread()
 	c.check(slices.ContainsFunc(s.Members, func(m MemberStatus) bool { return m.MachineVersion == c.MachineVersion }), "an upgrade is missing")
+}
+
+// checkSpread checks that no zone has two more replicas of a group than a zone with a spare member.
+func (c *cluster) checkSpread() {
+	zone := func(node NodeID) string { return cmp.Or(c.zones()[node], fmt.Sprint("node ", node)) }
+	for _, g := range c.Groups {
+		counts := map[string]int{}
+		for _, r := range g.Replicas {
+			counts[zone(r.ID.Node())]++
+		}
+		fullest := slices.Max(slices.Collect(maps.Values(counts)))
+		for _, m := range c.Members {
+			_, has := g.In(m.Directory)
+			c.check(has || fullest <= counts[zone(m.ID)]+1, "a group is not spread over the zones")
+		}
+	}
 }
 
 func TestPlan_GrowAndShrink(t *testing.T) {

@@ -1,0 +1,50 @@
+package catalog
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestTimers_Observe(t *testing.T) {
+	c := newCluster(t, 1, 5, 1, 0)
+	var timers Timers
+	nextAt := func(now time.Duration) time.Duration {
+		_, next := timers.Observe(c.Catalog, c.reports(), now)
+		return next
+	}
+	require.Zero(t, nextAt(0), "a healthy cluster needs no timer")
+
+	delete(c.up, 5)
+	require.Equal(t, EvacuateAfter, nextAt(0))
+	c.startEmpty(4)
+	c.sync()
+	require.Equal(t, 5*time.Second, nextAt(time.Minute))
+	c.up[4] = c.disk(4, "4a")
+	require.Equal(t, 3*time.Minute, nextAt(2*time.Minute))
+	require.Zero(t, nextAt(EvacuateAfter), "a repair that is due but blocked needs no timer")
+
+	c.up[5] = c.disk(5, "5a")
+	require.Zero(t, nextAt(time.Hour))
+	delete(c.up, 5)
+	require.Equal(t, EvacuateAfter, nextAt(time.Hour), "a new outage starts a new delay")
+}
+
+func TestAutoRepair_KeepsLatestAndCountsAll(t *testing.T) {
+	const repairs = maxRepairs + 3
+	c := newCluster(t, 1, 3, 1, 0)
+	for range repairs {
+		c.startEmpty(3)
+		c.wait(5 * time.Second)
+		c.settle()
+	}
+	require.Len(t, c.AutoRepair.Recent, maxRepairs)
+	require.Equal(t, c.Groups[0].Replicas[2].ID.Version(), c.AutoRepair.Recent[maxRepairs-1].Version)
+	require.Equal(t, map[RepairKind]uint64{RepairReplace: repairs}, c.AutoRepair.Totals)
+}
+
+func TestFormatGroups(t *testing.T) {
+	require.Equal(t, "group 4", formatGroups([]int{4}))
+	require.Equal(t, "groups 1-3,7,9-10", formatGroups([]int{1, 2, 3, 7, 9, 10}))
+}
