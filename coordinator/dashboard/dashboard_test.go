@@ -323,10 +323,10 @@ func TestDashboard_Membership(t *testing.T) {
 		s.hold(1, nil, s.KeyIn(1, "k"), s.KeyIn(2, "k"), s.KeyIn(3, "k"))
 		require.NoError(t, s.coordinator(1).AddMember(testContext(t), 7, "never-started:1"))
 		v := s.awaitView("", func(v overview) bool {
-			return len(v.Leases.Rows) == 3 && v.Totals.Keys > 0 && v.Membership.Steps == 1 && len(v.Node.Problems) == 1
+			return len(v.Leases.Rows) == 3 && v.Totals.Keys > 1 && v.Membership.Steps == 1 && len(v.Node.Problems) == 1
 		})
 		require.Contains(t, v.Node.Problems[0], "node 7 is unreachable")
-		require.Equal(t, &totals{Groups: 1, Leases: 1, Keys: 1}, v.Totals)
+		require.Equal(t, &totals{Groups: 2, Leases: 2, Keys: 2}, v.Totals)
 		require.Equal(t, []coordinator.NodeID{4, 5, 6}, v.Groups[1].Voters)
 		_, _, html := get(s.dashboard, "")
 		require.Contains(t, section(html, "state"), "Leases (hosted)")
@@ -343,7 +343,7 @@ func TestDashboard_Membership(t *testing.T) {
 		}
 		v = s.awaitView("", func(v overview) bool { return v.Groups[0].Leader == 0 })
 		require.False(t, v.Scan.Complete)
-		require.Len(t, v.Leases.Rows, 2, "hosted groups must still be listed")
+		require.Len(t, v.Leases.Rows, 1, "hosted groups must still be listed")
 	})
 }
 
@@ -354,6 +354,25 @@ func TestOverview_MembershipProblems(t *testing.T) {
 		Pending: []topology.PendingStep{{Action: "finish recovery", Blocked: "1m left"}},
 	}}}, false)
 	require.Equal(t, []string{"replace node 1", "no locks are granted during the recovery wait: 1m left"}, v.Node.Problems)
+}
+
+func TestOverview_RepairsZonesAndWarnings(t *testing.T) {
+	var v overview
+	v.setStatus(coordinator.Status{NodeID: 1, Member: &topology.MemberStatus{Cluster: topology.Cluster{
+		Members:  []topology.Member{{ID: 1, Zone: "east"}},
+		Warnings: []string{"too few zones"},
+		AutoRepair: topology.AutoRepair{
+			Recent: []topology.Repair{{Action: topology.RepairReplace, Node: 3, Reason: "it was empty"}},
+			Totals: map[topology.RepairAction]uint64{topology.RepairReplace: 7},
+		},
+	}}}, false)
+	response := httptest.NewRecorder()
+	render(response, http.StatusOK, "main", v)
+	html := response.Body.String()
+	require.Contains(t, section(html, "state"), "too few zones")
+	for _, shown := range []string{"east", "it was empty", "Automatic repair</dt><dd>on", "replace</dt><dd>7"} {
+		require.Contains(t, section(html, "members"), shown)
+	}
 }
 
 func TestOverview_StalledLocalReplica(t *testing.T) {

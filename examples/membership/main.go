@@ -94,7 +94,8 @@ func (o operator) replace(ctx context.Context, id coordinator.NodeID) error {
 	if err := o.nodes.wipe(id); err != nil {
 		return err
 	}
-	// With an empty directory, the node does not vote until it is replaced.
+	// With an empty directory, the node does not vote until it is replaced. The cluster would do
+	// that by itself after five election timeouts. ReplaceMember skips the delay.
 	if err := o.nodes.start(ctx, id); err != nil {
 		return err
 	}

@@ -241,6 +241,10 @@ func (c *Catalog) hasReplica(node NodeID, match func(Replica) bool) bool {
 	return false
 }
 
+func (c *Catalog) hasAnyReplica(node NodeID) bool {
+	return c.hasReplica(node, func(Replica) bool { return true })
+}
+
 // hasOldDirectory reports whether a replaced directory of m is still admitted.
 func (c *Catalog) hasOldDirectory(m Member) bool {
 	return c.hasReplica(m.ID, func(r Replica) bool { return r.Directory != m.Directory })

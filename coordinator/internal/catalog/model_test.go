@@ -186,7 +186,7 @@ func (c *cluster) commit(base, next *Catalog) bool {
 	c.check(c.MachineVersion >= base.MachineVersion, "the machine version decreased")
 	for node, disks := range c.disks {
 		for _, d := range disks {
-			exempt := c.evacuated(node) && !c.hasReplica(node, func(Replica) bool { return true })
+			exempt := c.evacuated(node) && !c.hasAnyReplica(node)
 			c.check(d.MachineVersion >= c.MachineVersion || !c.Admits(node, d.Directory) || exempt, "an admitted node lacks the machine version")
 		}
 	}

@@ -54,7 +54,7 @@ func (c *Catalog) recordProgress(reports Reports) {
 		c.Groups[i].Replicas = slices.DeleteFunc(g.Replicas, func(r Replica) bool { return slices.Contains(m.Removed, r.ID) })
 	}
 	c.Members = slices.DeleteFunc(c.Members, func(m Member) bool {
-		return m.Leaving && !c.hasReplica(m.ID, func(Replica) bool { return true })
+		return m.Leaving && !c.hasAnyReplica(m.ID)
 	})
 }
 
@@ -133,10 +133,10 @@ func (c *Catalog) assign(g *Group, m Member) {
 	g.Replicas = append(g.Replicas, Replica{ID: ReplicaID(c.Version<<nodeIDBits | uint64(m.ID)), Directory: m.Directory, Voter: c.Version == 0})
 }
 
-// candidates returns the members that count towards the replica count. They include evacuated
-// members, so that an outage never lowers that count.
+// candidates returns the members that count towards the replica count. An evacuated member
+// counts until the others have taken all of its replicas, so that an outage never costs a group a voter.
 func (c *Catalog) candidates() []Member {
-	return slices.DeleteFunc(slices.Clone(c.Members), func(m Member) bool { return m.Leaving || m.Directory == "" })
+	return slices.DeleteFunc(slices.Clone(c.Members), func(m Member) bool { return m.Leaving || m.Directory == "" || c.vacant(m) })
 }
 
 // receivers returns the members that can receive replicas.
@@ -206,6 +206,9 @@ func (c *Catalog) leaving(node NodeID) bool {
 	return m.Leaving
 }
 
+// vacant reports whether m is evacuated and has no replica left.
+func (c *Catalog) vacant(m Member) bool { return m.Evacuated && !c.hasAnyReplica(m.ID) }
+
 func (c *Catalog) evacuated(node NodeID) bool {
 	m, _ := c.Member(node)
 	return m.Evacuated
@@ -226,7 +229,7 @@ func (c *Catalog) upgrade(reports Reports) {
 		if m.Directory == "" {
 			continue // bindProblem checks its version when it joins
 		}
-		if m.Evacuated && !c.hasReplica(m.ID, func(Replica) bool { return true }) {
+		if c.vacant(m) {
 			continue
 		}
 		if !reports.Running(m) || c.hasOldDirectory(m) {

@@ -148,12 +148,19 @@ func (c *Catalog) repairMembers(reports Reports, times Times) {
 			c.moveReplicas(*m, reports) // those that could not be moved before
 		case due(Outage{Node: m.ID, Bound: m.Directory}):
 			// A member that has to keep all of its replicas is not marked. Nothing would change.
-			if c.moveReplicas(*m, reports) || c.load()[m.ID] == 0 {
+			if c.moveReplicas(*m, reports) || c.spare(*m) {
 				m.Evacuated = true
 				c.recordRepair(RepairEvacuate, m.ID, times, fmt.Sprintf("it has been out of service for %v", EvacuateAfter))
 			}
 		}
 	}
+}
+
+// spare reports whether m has no replica, and no group lacks one.
+func (c *Catalog) spare(m Member) bool {
+	target := c.replicaCount()
+	incomplete := slices.ContainsFunc(c.Groups, func(g Group) bool { return count(g.Replicas, Replica.wanted) < target })
+	return !incomplete && !c.hasAnyReplica(m.ID)
 }
 
 // bindSuccessor binds the directory that m reports, in place of one that has vanished.

@@ -117,7 +117,7 @@ func (n *nemesis) replaceMember() fault {
 	n.kill(id)
 	require.NoError(n.t, os.RemoveAll(n.dataDir(id)))
 	n.restart(id)
-	return n.startChange(catalog.OpReplace, id)
+	return n.startChange(opAwaitRepair, id)
 }
 
 func (n *nemesis) startChange(op catalog.Op, id nodeID) fault {
@@ -246,8 +246,8 @@ func (n *nemesis) pauseLong() fault {
 	}
 }
 
-// wipe restarts a node with an empty data directory, which must ask for a
-// replacement. Healing restores the original directory.
+// wipe restarts a node with an empty data directory, and kills it before the cluster replaces
+// it. Healing restores the original directory.
 func (n *nemesis) wipe() fault {
 	id := n.victim()
 	n.kill(id)
@@ -255,9 +255,9 @@ func (n *nemesis) wipe() fault {
 	require.NoError(n.t, os.Rename(dir, backup))
 	n.start(id)
 	p := n.remove(id)
-	p.waitMemberErr(catalog.ReplaceAdvice(catalog.NodeID(id)))
+	p.waitMemberErr("empty data directory")
+	p.kill()
 	return fault{heal: func() {
-		p.kill()
 		require.NoError(n.t, os.RemoveAll(dir))
 		require.NoError(n.t, os.Rename(backup, dir))
 		n.restart(id)

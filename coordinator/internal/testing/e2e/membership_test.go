@@ -106,7 +106,8 @@ func newScenario(t *testing.T, v variant, replicas int) *scenario {
 func (s *scenario) run() {
 	s.launch(s.all()...)
 	s.startAdmin()
-	for range 2 * s.config.SnapshotEntries { // compacts every log
+	s.running[1].call("SetAutoRepair", false, nil) // so that each change starts when its phase is ready
+	for range 2 * s.config.SnapshotEntries {       // compacts every log
 		s.running[1].call("RenewSessions", nil, nil)
 	}
 	s.armKills()

@@ -263,6 +263,9 @@ type Change struct {
 	IDs []nodeID
 }
 
+// opAwaitRepair requests nothing. It waits until the cluster has repaired the member by itself.
+const opAwaitRepair catalog.Op = "await the repair of"
+
 // Change changes each member and waits until the cluster has reconciled.
 func (n *Node) Change(ch Change, _ *Empty) (err error) {
 	ctx, cancel := waitContext()
@@ -273,6 +276,8 @@ func (n *Node) Change(ch Change, _ *Empty) (err error) {
 			err = n.coord.AddMember(ctx, id, n.config.Peers[id])
 		case catalog.OpReplace:
 			err = n.coord.ReplaceMember(ctx, id)
+		case opAwaitRepair:
+			err = n.awaitRepair(ctx, id)
 		case catalog.OpRemove:
 			// A fault can make the removal unsafe until it is healed.
 			for err = coordinator.ErrUnsafeChange; errors.Is(err, coordinator.ErrUnsafeChange); wait.Sleep(ctx, 100*time.Millisecond) {
@@ -284,6 +289,25 @@ func (n *Node) Change(ch Change, _ *Empty) (err error) {
 		}
 	}
 	return n.coord.WaitReconciled(ctx)
+}
+
+func (n *Node) awaitRepair(ctx context.Context, id nodeID) error {
+	healthy := func(m topology.Member) bool { return m.ID == id && m.Problem == "" }
+	for {
+		info, err := n.coord.Cluster(ctx)
+		if err == nil && !info.Stale && slices.ContainsFunc(info.Members, healthy) {
+			return nil
+		}
+		if !wait.Sleep(ctx, 100*time.Millisecond) {
+			return fmt.Errorf("node %d was not repaired: %+v", id, info.Members)
+		}
+	}
+}
+
+func (n *Node) SetAutoRepair(enabled bool, _ *Empty) error {
+	ctx, cancel := waitContext()
+	defer cancel()
+	return n.coord.SetAutoRepair(ctx, enabled)
 }
 
 func (n *Node) Cluster(_ Empty, info *topology.Cluster) (err error) {
