@@ -357,7 +357,7 @@ func TestOverview_MembershipProblems(t *testing.T) {
 }
 
 func TestOverview_RepairsZonesAndWarnings(t *testing.T) {
-	var v overview
+	v := New(Options{}).view(t.Context(), time.Now(), listOptions{})
 	v.setStatus(coordinator.Status{NodeID: 1, Member: &topology.MemberStatus{Cluster: topology.Cluster{
 		Members:  []topology.Member{{ID: 1, Zone: "east"}},
 		Warnings: []string{"too few zones"},

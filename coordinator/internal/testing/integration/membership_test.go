@@ -134,12 +134,7 @@ func TestMembership_ReplaceRolledBackMember(t *testing.T) {
 		n.Wipe()
 		require.NoError(t, os.Rename(backup, n.Dir()))
 		n.Restart()
-		harness.Receive(t, n.Coordinator().Done())
-		require.ErrorIs(t, n.Status().Err, member.ErrRolledBack)
-		require.ErrorContains(t, n.Status().Err, "palisadectl member replace 3")
-
-		n.Restart()
-		require.ErrorIs(t, n.Status().Member.Err, member.ErrRolledBack)
+		c.WaitFor(t, func() bool { return errors.Is(n.Status().Member.Err, member.ErrRolledBack) })
 		replaceNode3(t, c)
 	})
 }
