@@ -29,12 +29,6 @@ func (cl *cluster) remove(id nodeID, pattern string) {
 	}
 }
 
-// waitReplaced waits until a node that has lost its data votes again.
-func (cl *cluster) waitReplaced(id nodeID) {
-	cl.change(id%3+1, catalog.OpReplace, id)
-	cl.waitReady(id)
-}
-
 func TestOpen_ArchivesCorruptDirectory(t *testing.T) {
 	for name, pattern := range map[string]string{
 		"found by Verify":    "raft/replicas/*/raftlog/*.log",
@@ -56,7 +50,7 @@ func TestOpen_ArchivesCorruptDirectory(t *testing.T) {
 				cl.start(3)
 				require.EqualValues(t, 1, cl.nodes[3].Health().Archives)
 				require.Equal(t, datadir.Corrupt, cl.nodes[3].in().id.State().Discarded)
-				cl.waitReplaced(3)
+				cl.waitReady(3)
 			})
 		})
 	}

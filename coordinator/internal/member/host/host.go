@@ -60,6 +60,7 @@ type Config struct {
 	Cluster         string
 	Node            statemachine.NodeID
 	Peers           map[statemachine.NodeID]string
+	Zone            string
 	Listen          string // empty if the node has no network
 	ClientLimits    relay.Limits
 	Endpoint        *transport.Endpoint // may be nil if Listen is empty; Close closes it

@@ -77,7 +77,6 @@ func (r *run) startDamaged(n *node, unsyncedPercent int, damage func()) (detecte
 	}
 	require.Greater(r.t, len(r.members), 1, "the only member has archived its data")
 	r.reached.add("corruption: archived", 1)
-	r.requestReplacement(n)
 	return true
 }
 

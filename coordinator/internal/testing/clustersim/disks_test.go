@@ -188,7 +188,7 @@ func (r *run) wipeMember(n *node) effect {
 	if r.rng.IntN(2) == 0 {
 		r.joinWithOldBinary(n)
 	}
-	r.replace(n)
+	r.start(n)
 	return affects(n)
 }
 
@@ -202,22 +202,6 @@ func (r *run) joinWithOldBinary(n *node) {
 	r.reached.add("old binaries refused", 1)
 	r.crash(n, afterKill)
 	r.healMachine(n)
-}
-
-// replace starts n, whose directory has no data, and requests its replacement.
-func (r *run) replace(n *node) {
-	r.start(n)
-	r.requestReplacement(n)
-}
-
-func (r *run) requestReplacement(n *node) {
-	r.change(func(ctx context.Context, c *coordinator.Coordinator) error {
-		err := c.ReplaceMember(ctx, n.id)
-		if errors.Is(err, coordinator.ErrConflict) {
-			return nil // an earlier attempt succeeded; checkProgress fails if not
-		}
-		return err
-	})
 }
 
 // restoreBackup starts n from its backup, which may predate a restart, a replacement or a
@@ -273,7 +257,6 @@ func (r *run) restoreBackup(n *node) effect {
 			require.ErrorIs(r.t, refusal, member.ErrRolledBack, "start %v from a backup", n)
 			r.reached.add("backup: rolled back", 1)
 		}
-		r.requestReplacement(n)
 		return affects(n)
 	}
 	if n.process != nil {
@@ -290,7 +273,7 @@ func (r *run) restoreBackup(n *node) effect {
 	default:
 		require.NoError(r.t, refusal, "start %v from a backup", n)
 	}
-	r.replace(n)
+	r.start(n)
 	return affects(n)
 }
 

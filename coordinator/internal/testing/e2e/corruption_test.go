@@ -13,7 +13,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/topology"
 )
@@ -56,7 +55,6 @@ func TestCorruption_MemberIsReplaced(t *testing.T) {
 	archives, err := filepath.Glob(filepath.Join(c.dataDir(3), "archive-*", "identity.json"))
 	require.NoError(t, err)
 	require.Len(t, archives, 1)
-	require.NoError(t, awaitCall(c.change(catalog.OpReplace, 3), waitTimeout))
 	c.finishChange()
 	t.Logf("replaced after %v", time.Since(start))
 
