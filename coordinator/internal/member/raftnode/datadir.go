@@ -295,13 +295,16 @@ func snapshotHasState(dir string, snapshot raftpb.Snapshot) (bool, error) {
 		path = filepath.Dir(path)
 		tail = filepath.Join(filepath.Base(path), tail)
 	}
-	size, err := verifySnapshotFile(filepath.Join(dir, replicasDir, tail))
+	info, err := os.Stat(filepath.Join(dir, replicasDir, tail))
+	if errors.Is(err, fs.ErrNotExist) {
+		err = fmt.Errorf("%w: %w", ErrCorrupt, err)
+	}
 	if err != nil {
 		return false, fmt.Errorf("inspect snapshot: %w", err)
 	}
 	// Dragonboat records no size for a streamed snapshot, but stubs have a fixed
 	// size.
-	return size > stubBytes, nil
+	return info.Size() > stubBytes, nil
 }
 
 // Preflight checks that Dragonboat can run in this process. It returns
