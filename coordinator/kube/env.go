@@ -16,6 +16,7 @@ import (
 //
 //	Variable                          Field                   Example
 //	PALISADE_JOIN                     Join                    true
+//	PALISADE_ZONE                     Zone                    us-east-1a
 //	PALISADE_GROUPS                   Groups                  12
 //	PALISADE_REPLICAS                 Replicas                3
 //	PALISADE_MAX_TTL                  MaxTTL                  1m
@@ -26,6 +27,7 @@ func ApplyEnv(cfg *member.Config) error {
 	c := *cfg
 	err := errors.Join(
 		parseEnv("PALISADE_JOIN", &c.Join, strconv.ParseBool),
+		parseEnv("PALISADE_ZONE", &c.Zone, parseString),
 		parseEnv("PALISADE_GROUPS", &c.Groups, strconv.Atoi),
 		parseEnv("PALISADE_REPLICAS", &c.Replicas, strconv.Atoi),
 		parseEnv("PALISADE_MAX_TTL", &c.MaxTTL, time.ParseDuration),
@@ -45,3 +47,5 @@ func parseEnv[T any](name string, field *T, parse func(string) (T, error)) (err 
 	}
 	return nil
 }
+
+func parseString(s string) (string, error) { return s, nil }

@@ -75,13 +75,13 @@ func (b Bootstrap) Propose(reports Reports) (*Catalog, error) {
 		if r.Bootstrap == nil || b.Diff(*r.Bootstrap) != "" {
 			return nil, fmt.Errorf("waiting for node %d to start with the same bootstrap config", id)
 		}
-		c.Members = append(c.Members, Member{ID: id, Address: r.Address, Directory: r.Directory})
+		c.Members = append(c.Members, Member{ID: id, Address: r.Address, Directory: r.Directory, Zone: r.Zone})
 		versions = append(versions, r.MachineVersion)
 	}
 	c.MachineVersion = slices.Min(versions)
 	c.BootstrapVersion = c.MachineVersion
 	if b.Recovery == nil {
-		c.repair(reports)
+		c.fillGroups(reports)
 	} else if err := b.Recovery.complete(c, reports); err != nil {
 		return nil, err
 	}

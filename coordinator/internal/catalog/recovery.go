@@ -229,7 +229,7 @@ func (r *Recovery) complete(c *Catalog, reports Reports) error {
 	if len(members) < minReplicas {
 		c.Members = members[:1]
 	}
-	c.repair(reports)
+	c.fillGroups(reports)
 	c.Members = members
 	for _, m := range r.Absent {
 		c.Members = append(c.Members, Member{ID: m.ID, Address: m.Address})

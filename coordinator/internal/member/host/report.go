@@ -57,15 +57,17 @@ func (rp *reporter) report() catalog.Report {
 		Address:         rp.cfg.Peers[s.Node],
 		Directory:       s.Directory,
 		Bound:           s.Bound,
+		Zone:            rp.cfg.Zone,
 		ElectionTimeout: rp.cfg.ElectionTimeout,
 		MachineVersion:  rp.cfg.Env.MachineVersion,
 		Draining:        rp.closing.Load() || diskErr != nil || slow,
 		Slow:            slow,
+		Disk:            node.DiskLevel(),
 	}
 	if s.Catalog == nil {
 		b := rp.cfg.bootstrap(s)
 		r.Epoch = b.Epoch
-		if !rp.cfg.Join || s.Recovery != nil {
+		if !rp.cfg.joins(s) {
 			r.Bootstrap = &b
 			r.Retired = s.Retired
 		}
@@ -111,7 +113,9 @@ type publisher struct {
 func (p *publisher) publish() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.gate.Publish(p.reporter.report())
+	report := p.reporter.report()
+	report.Connected = p.gate.Connected()
+	p.gate.Publish(report)
 	server := p.server.Load()
 	if server == nil {
 		return
@@ -120,12 +124,6 @@ func (p *publisher) publish() {
 		p.cluster.Store(&cluster)
 		p.changed.Broadcast()
 		server.SetCluster(cluster)
-	}
-	// Stop serving if this directory was removed or replaced, because another process may now have
-	// its node ID. Peers keep one connection per node ID, and would not reach that process while
-	// this one serves.
-	if s := p.id.State(); s.Bound && !s.Admitted() {
-		server.Stop()
 	}
 }
 

@@ -90,6 +90,7 @@ var membershipChanges = []faultKind{
 	{name: "membership: add", inject: (*nemesis).addMember},
 	{name: "membership: remove", inject: (*nemesis).removeMember},
 	{name: "membership: wipe and replace", inject: (*nemesis).replaceMember, restarts: true},
+	{name: "membership: corrupt and replace", inject: (*nemesis).corruptMember, restarts: true},
 }
 
 func (n *nemesis) addMember() fault {
@@ -109,15 +110,20 @@ func (n *nemesis) removeMember() fault {
 }
 
 func (n *nemesis) replaceMember() fault {
+	return n.replaceAfter(func(dir string) { require.NoError(n.t, os.RemoveAll(dir)) })
+}
+
+// replaceAfter kills a member, calls destroy with its data directory, and restarts it.
+func (n *nemesis) replaceAfter(destroy func(dir string)) fault {
 	ids := slices.DeleteFunc(n.healthy(), func(id nodeID) bool { return id == tmpfsNode }) // its disk may be full
 	if len(ids) == 0 {
 		return noFault
 	}
 	id := workload.Pick(n.rng, ids...)
 	n.kill(id)
-	require.NoError(n.t, os.RemoveAll(n.dataDir(id)))
+	destroy(n.dataDir(id))
 	n.restart(id)
-	return n.startChange(catalog.OpReplace, id)
+	return n.startChange(opAwaitRepair, id)
 }
 
 func (n *nemesis) startChange(op catalog.Op, id nodeID) fault {
@@ -246,8 +252,8 @@ func (n *nemesis) pauseLong() fault {
 	}
 }
 
-// wipe restarts a node with an empty data directory, which must ask for a
-// replacement. Healing restores the original directory.
+// wipe restarts a node with an empty data directory, and kills it before the cluster replaces
+// it. Healing restores the original directory.
 func (n *nemesis) wipe() fault {
 	id := n.victim()
 	n.kill(id)
@@ -255,9 +261,9 @@ func (n *nemesis) wipe() fault {
 	require.NoError(n.t, os.Rename(dir, backup))
 	n.start(id)
 	p := n.remove(id)
-	p.waitMemberErr(catalog.ReplaceAdvice(catalog.NodeID(id)))
+	p.waitMemberErr("empty data directory")
+	p.kill()
 	return fault{heal: func() {
-		p.kill()
 		require.NoError(n.t, os.RemoveAll(dir))
 		require.NoError(n.t, os.Rename(backup, dir))
 		n.restart(id)
