@@ -42,7 +42,7 @@ func parseConfig(args []string, hostname string) (config, error) {
 	tlsDir := flags.String("tls", "", "`directory` containing ca.pem and either member.{pem,key} or client.{pem,key}")
 	insecure := flags.Bool("insecure", false, "disable TLS, which lets any client impersonate a node")
 	service := flags.String("service", "", "`name` of the StatefulSet's headless Service")
-	initial := flags.Int("initial", 3, "`number` of pods that bootstrap or recover the cluster")
+	initial := flags.Int("initial", 3, "`number` of pods that bootstrap the cluster")
 	port := flags.Uint("port", 7400, "`port` for Raft and clients")
 	id := flags.Uint64("node", 0, "node `ID`, used with -peers")
 	peers := flags.String("peers", "", "this node and its peers as `id=host:port,...`; replaces -service")

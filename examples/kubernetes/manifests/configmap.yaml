@@ -11,13 +11,8 @@ data:
   # all volumes starts a new cluster that repeats old fencing tokens.
   PALISADE_JOIN: "false"
 
-  # Only a recovery can change these.
+  # These apply to the first start. Afterwards, `palisadectl recover` changes them.
   PALISADE_GROUPS: "1"
   # Members per group: 3, 5 or 7, or 0 for every member.
   PALISADE_REPLICAS: "0"
   PALISADE_MAX_TTL: 1m
-  PALISADE_EPOCH: "0"
-
-  # Set only during a recovery: the old cluster ID, and node IDs such as "2,3".
-  PALISADE_RECOVER_FROM: ""
-  PALISADE_RECOVER_LOST: ""

@@ -31,7 +31,8 @@
 //   - a member refused to start with an old binary or with the wrong settings, one without its log
 //     archived its data or, if it was alone, refused to start, one with a low disk caught up,
 //     and one that was restored from a backup either caught up or asked to be replaced;
-//   - a recovered cluster granted no key until the old cluster's leases had ended;
+//   - a recovery of a healthy cluster was refused, an interrupted one could be finished, and a
+//     recovered cluster granted no key until the old cluster's leases had ended;
 //   - no client or member used another cluster that took over a member's address;
 //   - a removed member learned of its removal;
 //   - every Watch catches up, and does so before the fault heals if that did not affect it;

@@ -70,6 +70,7 @@ type NodeConfig struct {
 	Client, Join         bool
 	Groups, Replicas     int
 	ElectionTimeout, TTL time.Duration
+	MaxTTL               time.Duration // the default is longTTL
 	SnapshotEntries      uint64
 
 	// Proxies maps a member's address to the proxy to dial instead. Listing proxies in Peers
@@ -164,7 +165,7 @@ func (n *Node) Open(cfg NodeConfig, _ *Empty) (err error) {
 	}
 	n.coord, err = member.Open(hooks.With(context.Background(), env), member.Config{
 		Dir: cfg.Dir, Cluster: clusterName, NodeID: cfg.ID, Peers: cfg.Peers, TLS: cfg.TLS, Join: cfg.Join,
-		Groups: cfg.Groups, Replicas: cfg.Replicas, ElectionTimeout: cfg.ElectionTimeout, TTL: cfg.TTL, MaxTTL: longTTL,
+		Groups: cfg.Groups, Replicas: cfg.Replicas, ElectionTimeout: cfg.ElectionTimeout, TTL: cfg.TTL, MaxTTL: cmp.Or(cfg.MaxTTL, longTTL),
 		Logger: logger, Observers: observers,
 	})
 	return err

@@ -1,0 +1,115 @@
+//go:build unix
+
+package e2e
+
+import (
+	"context"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/coordinator/recovery"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/token"
+)
+
+// NextToken acquires and releases a key with the default TTL.
+func (n *Node) NextToken(key string, tok *token.Token) error {
+	ctx, cancel := waitContext()
+	defer cancel()
+	return n.coord.Do(ctx, key, func(_ context.Context, lease *coordinator.Lease) error {
+		*tok = lease.Token()
+		return nil
+	})
+}
+
+// requireHigherTokens asserts that every process gets a higher token for one key than the one before.
+func (c *cluster) requireHigherTokens(last token.Token) token.Token {
+	c.t.Helper()
+	for _, id := range c.all() {
+		var next token.Token
+		c.running[id].call("NextToken", "key", &next)
+		require.Greater(c.t, next, last, "node %d", id)
+		last = next
+	}
+	return last
+}
+
+// loseDisks kills the members, and starts them again with empty directories.
+func (c *cluster) loseDisks(ids ...nodeID) {
+	c.t.Helper()
+	for _, id := range ids {
+		c.kill(id)
+		require.NoError(c.t, os.RemoveAll(c.dataDir(id)))
+	}
+	c.start(ids...)
+}
+
+func TestRecovery_WithoutRestart(t *testing.T) {
+	integration(t)
+	c := newCluster(t)
+	c.config.TTL = 2 * time.Second
+	c.config.MaxTTL = c.config.TTL
+	c.addClient()
+	c.start(c.all()...)
+	c.waitReady(c.all()...)
+	last := c.requireHigherTokens(0)
+	admin, err := coordinator.Connect(t.Context(), coordinator.ClientConfig{Cluster: clusterName, Seeds: []string{c.addrs[1]}, TLS: c.adminTLS})
+	require.NoError(t, err)
+	defer func() { require.NoError(t, admin.Close()) }()
+
+	opts := recovery.Options{Lost: []nodeID{2, 3}, Groups: 2, Replicas: 3, MaxTTL: time.Minute}
+	_, err = recovery.NewPlan(testContext(t), admin, opts)
+	require.ErrorIs(t, err, coordinator.ErrUnsafeChange, "the members are healthy")
+
+	c.loseDisks(2, 3)
+	start := time.Now()
+	plan, err := recovery.NewPlan(testContext(t), admin, opts)
+	require.NoError(t, err)
+	require.Len(t, plan.Members, 3)
+	require.NoError(t, plan.Execute(testContext(t), func(state string) { c.logf("%s", state) }))
+	last = c.requireHigherTokens(last)
+	t.Logf("granted after %v, with a wait of %v", time.Since(start), plan.Wait)
+	require.EqualValues(t, 1, last.Epoch())
+
+	c.kill(1)
+	c.start(1) // with the old settings
+	c.waitReady(1)
+	c.requireHigherTokens(last)
+	info, err := admin.Cluster(testContext(t))
+	require.NoError(t, err)
+	require.Len(t, info.Groups, 2)
+	require.Equal(t, time.Minute, info.MaxTTL)
+}
+
+// TestRecovery_Runbook follows "Lost quorum" in docs/operations.md with the default settings.
+func TestRecovery_Runbook(t *testing.T) {
+	testutil.Nightly(t)
+	t.Parallel()
+	binary := filepath.Join(t.TempDir(), "palisadectl")
+	out, err := exec.CommandContext(t.Context(), "go", "build", "-o", binary, "../../../cmd/palisadectl").CombinedOutput()
+	require.NoError(t, err, "%s", out)
+
+	c := newCluster(t)
+	c.config = NodeConfig{MaxTTL: member.DefaultMaxTTL}
+	c.start(c.ids...)
+	c.waitReady(c.ids...)
+	last := c.requireHigherTokens(0)
+	c.loseDisks(2, 3)
+
+	start := time.Now()
+	cmd := exec.CommandContext(t.Context(), binary, "recover", "--lost", "2,3",
+		"--endpoints", c.addrs[1], "--cacert", c.adminTLS.CAFile, "--cert", c.adminTLS.CertFile, "--key", c.adminTLS.KeyFile)
+	cmd.Stdin = strings.NewReader("yes\n")
+	out, err = cmd.CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	c.requireHigherTokens(last)
+	t.Logf("granted after %v:\n%s", time.Since(start), out)
+}
