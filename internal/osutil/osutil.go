@@ -16,6 +16,12 @@ func IsShortage(err error) bool {
 	return errors.As(err, &errno) && slices.Contains(shortageErrors, errno)
 }
 
+// IsDiskFull reports whether err was caused by a lack of disk space, or by a quota.
+func IsDiskFull(err error) bool {
+	var errno syscall.Errno
+	return errors.As(err, &errno) && slices.Contains(diskFullErrors, errno)
+}
+
 // Rename is like [os.Rename], with the retries of [RetryIfBusy].
 func Rename(from, to string) error {
 	return RetryIfBusy(func() error { return os.Rename(from, to) })

@@ -17,6 +17,8 @@ const (
 	ErrConnRefused = syscall.ECONNREFUSED
 )
 
+var diskFullErrors = []syscall.Errno{syscall.ENOSPC, syscall.EDQUOT}
+
 var shortageErrors = []syscall.Errno{syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.ENOSPC, syscall.EDQUOT}
 
 // IsLockConflict reports whether Pebble could not lock a file because another

@@ -163,6 +163,10 @@ type Identity struct {
 	Archived bool
 	// Damage is the corruption that made it do so, or nil.
 	Damage error
+	// Postponed is the error that kept this Open from storing the start, or nil. If it is set, Start
+	// is zero and State is that of the previous start. The caller must not use the data or show the
+	// directory to peers until Reopen has succeeded.
+	Postponed error
 
 	options Options
 
@@ -188,6 +192,9 @@ type Options struct {
 	// HasPeers reports whether the node is configured with other members. If the identity file is
 	// lost, nothing else tells whether the directory holds the only copy of the data.
 	HasPeers bool
+	// CanPostpone, if not nil, is called if the start cannot be stored. If it returns true, Open
+	// succeeds and sets Identity.Postponed.
+	CanPostpone func(State, error) bool
 }
 
 // Open is like Options.Open with the zero Options.
@@ -271,7 +278,14 @@ func (id *Identity) open(cluster string, node catalog.NodeID, b catalog.Bootstra
 			return err
 		}
 	}
-	return id.start(next)
+	err = id.start(next)
+	if err != nil && id.options.CanPostpone != nil && id.options.CanPostpone(s, err) {
+		id.Postponed = err
+		id.Start = Start{}
+		id.state.Store(&s)
+		return nil
+	}
+	return err
 }
 
 // start stores s as the next incarnation, and archives the previous data if s says so.

@@ -92,9 +92,13 @@ func (h *Host) openIncarnation(id *datadir.Identity) (*incarnation, error) {
 	return h.openIncarnation(next)
 }
 
-// startFailed handles the result of startRaft. It either discards the data and returns nil, or
-// returns err.
+// startFailed handles the result of a start. It returns nil if it has discarded the data or
+// postponed the start, and otherwise err.
 func (in *incarnation) startFailed(err error) error {
+	if canPostpone(in.id.State(), err) {
+		in.postpone(err)
+		return nil
+	}
 	cause := in.host.discardCause(in.id, err)
 	if cause == "" {
 		return err

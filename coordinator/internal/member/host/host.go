@@ -30,6 +30,7 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -50,6 +51,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/internal/osutil"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -136,10 +138,10 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 		return nil, err
 	}
 
-	options := datadir.Options{Verify: h.verify, HasPeers: len(cfg.Peers) > 1}
+	options := datadir.Options{Verify: h.verify, HasPeers: len(cfg.Peers) > 1, CanPostpone: canPostpone}
 	id, err := options.Open(cfg.Dir, cfg.Cluster, cfg.Node, cfg.Bootstrap)
 	if err != nil {
-		return nil, err
+		return nil, directoryError(cfg.Dir, err)
 	}
 	in, err := h.openIncarnation(id)
 	if err != nil {
@@ -184,7 +186,7 @@ func (h *Host) Start(onFatal func(error)) error {
 	}
 	in := h.current.Load()
 	err := in.start()
-	if err == nil && in.loops.ctx.Err() != nil {
+	if err == nil && in.postponedErr() == nil {
 		err = h.restartIfDiscarded()
 	}
 	if err != nil {
@@ -202,6 +204,9 @@ func (h *Host) run() {
 		case <-h.ctx.Done():
 			return
 		case <-h.current.Load().discarded:
+		}
+		if h.current.Load().postponedErr() != nil && !h.waitForSpace() {
+			return
 		}
 		if err := h.restart(); err != nil {
 			h.fail(err)
@@ -267,7 +272,10 @@ func (h *Host) Admin(ctx context.Context, r protocol.AdminRequest) (protocol.Adm
 }
 
 // Accepting implements protocol.Host.
-func (h *Host) Accepting() error { return h.current.Load().Accepting() }
+func (h *Host) Accepting() error {
+	in := h.current.Load()
+	return cmp.Or(in.postponedErr(), in.Accepting())
+}
 
 // Health implements protocol.Host.
 func (h *Host) Health() protocol.Health { return h.current.Load().health() }
@@ -348,6 +356,9 @@ func directoryError(dir string, err error) error {
 		if errors.Is(err, e.cause) {
 			return fmt.Errorf("%w: %s: %w", e.class, dir, err)
 		}
+	}
+	if osutil.IsDiskFull(err) && !errors.Is(err, protocol.ErrDiskSpace) {
+		return fmt.Errorf("%w: %w", protocol.ErrDiskSpace, err)
 	}
 	return err
 }

@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -48,8 +49,9 @@ type incarnation struct {
 	raft  *raftHandle
 	relay atomic.Pointer[relay.Server]
 
-	discarded chan struct{} // notified by discard
-	close     func() error  // calls release once
+	discarded chan struct{}         // notified by discard and postpone
+	postponed atomic.Pointer[error] // set by postpone
+	close     func() error          // calls release once
 }
 
 // newIncarnation opens the state store of id. It starts nothing.
@@ -63,14 +65,21 @@ func (h *Host) newIncarnation(id *datadir.Identity) (*incarnation, error) {
 	if err := cfg.checkState(id.State()); err != nil {
 		return nil, err
 	}
-	options := pebblestore.Options{FS: h.shortage.PebbleFS(cfg.fileSystems().Store), Logger: cfg.Logger}
-	store, err := pebblestore.Open(filepath.Join(cfg.Dir, datadir.MachinesDir), options)
-	if err != nil {
+	var store *pebblestore.Store
+	err := id.Postponed
+	if err == nil {
+		options := pebblestore.Options{FS: h.shortage.PebbleFS(cfg.fileSystems().Store), Logger: cfg.Logger}
+		store, err = pebblestore.Open(filepath.Join(cfg.Dir, datadir.MachinesDir), options)
+	}
+	if err != nil && !canPostpone(id.State(), err) {
 		return nil, err
 	}
 	in := &incarnation{host: h, cfg: cfg, log: h.log, id: id, store: store, shortage: h.shortage, discarded: make(chan struct{}, 1)}
 	in.close = sync.OnceValue(in.release)
 	in.createParts()
+	if err != nil {
+		in.postpone(err)
+	}
 	return in, nil
 }
 
@@ -118,7 +127,7 @@ func (in *incarnation) createParts() {
 // replicas, so that it can return their errors.
 func (in *incarnation) start() error {
 	if err := in.catalogs.update(in.loops.ctx); err != nil {
-		return err
+		return in.startFailed(err)
 	}
 	if c := in.id.State().Catalog; c.Bootstrapped() && in.loops.ctx.Err() == nil {
 		if err := in.startRaft(c); err != nil {
@@ -255,7 +264,7 @@ func (in *incarnation) local() protocol.Local {
 // health implements Host.Health.
 func (in *incarnation) health() protocol.Health {
 	free, _ := in.raft.node().DiskSpace() // Accepting reports the error
-	err := in.catalogs.memberErr(in.id.State())
+	err := cmp.Or(in.postponedErr(), in.catalogs.memberErr(in.id.State()))
 	health := protocol.Health{Incarnation: in.id.Incarnation, DiskFreeBytes: free, Slow: in.raft.node().Slow(), Admitted: err == nil, MemberErr: err, Peers: in.gate.Peers()}
 	health.Archives = in.host.archives.Load()
 	if server := in.relay.Load(); server != nil {
@@ -333,5 +342,8 @@ func (in *incarnation) release() (err error) {
 	}
 	in.loops.running.Wait()
 	in.gate.Close()
+	if in.store == nil {
+		return err // the start was postponed
+	}
 	return errors.Join(err, in.store.Close())
 }

@@ -40,6 +40,8 @@ func (cfg *Config) listen(ctx context.Context) error {
 func (h *Host) serve(request *transport.Request) {
 	in := h.current.Load()
 	switch service := request.Service; {
+	case in.postponedErr() != nil:
+		request.Reject(protocol.CodeFailed, "the disk is full")
 	case service == protocol.ServiceRelay:
 		in.serveRelay(request)
 	case request.Peer.Node == 0:

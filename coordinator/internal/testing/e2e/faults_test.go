@@ -411,6 +411,12 @@ func (n *nemesis) fillDisk() fault {
 	wait.Sleep(n.ctx, n.randomTTLs(0.2, 0.5))
 	n.growBallast(0)
 	require.False(n.t, p.exitsWithin(n.randomTTLs(0.5, 1.5)), "node %d exited on a full disk", tmpfsNode)
+	if n.rng.IntN(2) == 0 {
+		n.logf("restart on the full disk")
+		n.kill(tmpfsNode)
+		n.growBallast(0)
+		n.restart(tmpfsNode)
+	}
 	return fault{heal: func() {
 		require.NoError(n.t, os.Remove(n.ballastPath()))
 		waitFor(n.t, "the node to recover", func() bool { return !n.sample(tmpfsNode).DiskLow })
