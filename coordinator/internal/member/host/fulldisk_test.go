@@ -29,8 +29,9 @@ func TestOpen_FullDiskPostponesStart(t *testing.T) {
 				cl.stop(3)
 
 				var free atomic.Uint64
+				// A later failure would leak goroutines of Pebble, which a bubble does not allow.
 				full := errorfs.Wrap(nosync.PebbleFS, errorfs.InjectorFunc(func(op errorfs.Op) error {
-					if op.Kind == errorfs.OpCreate && free.Load() == 0 {
+					if op.Kind == errorfs.OpMkdirAll && free.Load() == 0 {
 						return syscall.ENOSPC
 					}
 					return nil

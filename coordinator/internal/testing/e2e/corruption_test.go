@@ -8,9 +8,11 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -118,6 +120,38 @@ func TestDisk_MajorityRestartsWithLowSpace(t *testing.T) {
 	// The two keep a quorum, and their leases, without the member that has space.
 	c.kill(1)
 	leases.requireRenewable(2, 3)
+}
+
+func TestDisk_RestartOnFullDisk(t *testing.T) {
+	integration(t)
+	// With 8 KiB, the identity file can be replaced, but the stores cannot open.
+	for _, free := range []int64{0, 8 << 10} {
+		t.Run(fmt.Sprint(free), func(t *testing.T) {
+			c := newCluster(t)
+			dir := c.nodeDir(3)
+			if out, err := exec.Command("mount", "-t", "tmpfs", "-o", "size=64m,mode=700", "tmpfs", dir).CombinedOutput(); err != nil {
+				t.Skipf("mount: %v: %s", err, out)
+			}
+			t.Cleanup(func() { assert.NoError(t, exec.Command("umount", dir).Run()) })
+			c.config.DiskFree = ampleDiskSpace // as with a quota, only a write shows that the disk is full
+			c.start(c.ids...)
+			c.waitReady(c.ids...)
+			c.kill(3)
+			ballast := filepath.Join(dir, "ballast")
+			require.ErrorIs(t, os.WriteFile(ballast, make([]byte, 64<<20), 0o600), syscall.ENOSPC)
+			info, err := os.Stat(ballast)
+			require.NoError(t, err)
+			require.NoError(t, os.Truncate(ballast, info.Size()-free))
+
+			c.start(3)
+			leases := newCanaries(c, 3)
+			require.NoError(t, os.Remove(ballast))
+			waitFor(t, "node 3 to start its replicas", func() bool { return c.sample(3).MemberErr == "" })
+			c.waitReady(3)
+			c.kill(1) // the quorum needs node 3
+			leases.requireRenewable(3)
+		})
+	}
 }
 
 // corruptMember restarts a member with a corrupt Raft log. It must archive its data and be replaced.
