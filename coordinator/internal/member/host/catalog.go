@@ -294,6 +294,9 @@ func (cs *catalogStore) memberErr(s datadir.State) error {
 		return notMember.Errorf("waiting for the cluster to accept this data directory; see `palisadectl status`")
 	case s.Bound || s.Discarded == datadir.Removed:
 		return fmt.Errorf("%w: another data directory has replaced that of node %d", protocol.ErrRemoved, s.Node)
+	case s.Discarded == datadir.Superseded:
+		return fmt.Errorf("%w: %w: the previous data directory predates a recovery: %s",
+			notMember, protocol.ErrClusterChanged, s.Catalog.RepairAdvice(s.Node, cs.gate.Reports()))
 	case s.Discarded == datadir.Corrupt:
 		return fmt.Errorf("%w: %w: %s", notMember, datadir.ErrCorrupt, s.Catalog.RepairAdvice(s.Node, cs.gate.Reports()))
 	case s.Discarded == datadir.RolledBack:

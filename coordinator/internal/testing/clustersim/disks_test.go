@@ -249,7 +249,7 @@ func (r *run) restoreBackup(n *node) effect {
 	r.logf("  refused: %v", refusal)
 	if n.process != nil && n.process.Coordinator.Status().Err == nil {
 		// The node archives its data by itself.
-		if errors.Is(refusal, coordinator.ErrRemoved) {
+		if errors.Is(refusal, coordinator.ErrRemoved) || errors.Is(refusal, coordinator.ErrClusterChanged) {
 			r.reached.add("backup: of a former member", 1)
 		} else {
 			require.ErrorIs(r.t, refusal, member.ErrRolledBack, "start %v from a backup", n)
@@ -268,8 +268,6 @@ func (r *run) restoreBackup(n *node) effect {
 	case errors.Is(refusal, coordinator.ErrClusterChanged), errors.As(refusal, &mismatch):
 		r.reached.add("backup: of a former member", 1)
 		r.wipe(n)
-	case errors.Is(refusal, coordinator.ErrNotMember):
-		r.reached.add("backup: of a former member", 1) // it has archived its data by itself
 	default:
 		require.NoError(r.t, refusal, "start %v from a backup", n)
 	}

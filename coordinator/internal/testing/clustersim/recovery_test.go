@@ -102,11 +102,11 @@ func (r *run) planRecovery(opts *recovery.Options) (plan *recovery.Plan) {
 
 // interruptRecovery executes plan until a member loses power, and then restarts that member.
 func (r *run) interruptRecovery(plan *recovery.Plan) {
-	const maxHalvings = 10 // the first steps take only a few round trips
+	const delaysUntilBootstrap = 100
 	ctx, cancel := context.WithCancel(r.ctx)
 	done := make(chan error, 1)
 	go func() { done <- plan.Execute(ctx, nil) }()
-	time.Sleep(r.upTo(2 * r.ElectionTimeout >> r.rng.IntN(maxHalvings)))
+	time.Sleep(r.upTo(workload.Pick(r.rng, delaysUntilBootstrap*r.LinkDelay, 3*r.ElectionTimeout)))
 	n := workload.Pick(r.rng, r.members...)
 	r.crash(n, afterPowerLoss)
 	cancel()
