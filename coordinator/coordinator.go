@@ -298,7 +298,7 @@ func (c *Coordinator) close(mode stopMode) error {
 // stopWithTimeout runs stop, and leaves it running if it exceeds bridge.StopTimeout.
 //
 // Any step of stop may wait for storage, and storage waits for as long as the disk is
-// full. A write cannot be canceled, because Pebble and Dragonboat panic if it fails.
+// full. A write cannot be canceled.
 func (c *Coordinator) stopWithTimeout(mode stopMode) error {
 	timeout := bridge.StopTimeout(c.electionTimeout())
 	stopped := make(chan error, 1)

@@ -21,7 +21,8 @@ const stallThreshold = 2 * DefaultTTL
 // for 30 seconds. The process should then be restarted. Live does not block.
 //
 // Live does not fail because the process lacks a quorum, is installing a snapshot,
-// is closed or has stopped after a fatal error.
+// is closed or has stopped after a fatal error. Nor does it fail after a storage failure, because
+// the process keeps its leases then; see Status.Member.StorageErr.
 func (c *Coordinator) Live() error {
 	var stalls []error
 	check := func(loop string, g *group, since time.Time, busy bool) {
@@ -57,6 +58,9 @@ var (
 // Ready also fails with Status.Member.Err. Otherwise a rollout would count a wiped member
 // as healthy, and could lose the quorum by restarting another.
 //
+// For the same reason, Ready fails with Status.Member.StorageErr, although the process can still
+// take locks through the other members. WaitReady succeeds then.
+//
 // Ready fails until a client first connects. It tolerates a normal failover, and
 // fails once a group has been unreachable for 3 election timeouts (at least 1
 // second). An idle process can take about 20 seconds longer to notice. A client skips
@@ -77,6 +81,9 @@ func (c *Coordinator) checkReady() error {
 	}
 	if !c.view().router.Connected() {
 		return c.unavailable(errNotConnected)
+	}
+	if err := c.health().StorageErr; err != nil {
+		return err
 	}
 	if err := c.health().MemberErr; err != nil {
 		return err

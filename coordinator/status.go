@@ -57,7 +57,7 @@ func (s *Status) UnmarshalJSON(data []byte) error {
 		Err    string
 		Member *struct {
 			topology.MemberStatus
-			Err, DiskErr string
+			Err, DiskErr, StorageErr string
 		}
 		Peers []struct {
 			topology.PeerStatus
@@ -73,6 +73,7 @@ func (s *Status) UnmarshalJSON(data []byte) error {
 		s.Member = &m.MemberStatus
 		s.Member.Err = errorWithMessage(m.Err)
 		s.Member.DiskErr = errorWithMessage(m.DiskErr)
+		s.Member.StorageErr = errorWithMessage(m.StorageErr)
 	}
 	for _, p := range decoded.Peers {
 		p.PeerStatus.Err = errorWithMessage(p.Err)
@@ -186,6 +187,7 @@ func (c *Coordinator) Status() Status {
 			Admitted:      health.Admitted,
 			Err:           marshalable(health.MemberErr),
 			DiskErr:       marshalable(c.host.Accepting()),
+			StorageErr:    marshalable(health.StorageErr),
 			DiskFreeBytes: health.DiskFreeBytes,
 			Slow:          health.Slow,
 			Clients:       health.Clients,

@@ -349,6 +349,9 @@ func (v *overview) setStatus(s coordinator.Status, done bool) {
 	case done:
 		v.problemf("node is closed; showing its last known state")
 	}
+	if member.StorageErr != nil {
+		v.problemf("%v", member.StorageErr)
+	}
 	if member.DiskErr != nil {
 		v.problemf("%v", member.DiskErr)
 	}

@@ -101,7 +101,7 @@ const (
 	// fail with ErrDiskSpace. Existing leases and queued requests are not affected.
 	//
 	// The node keeps replicating the log. If the disk fills completely, its writes block until
-	// space is freed. The process panics only if a sync fails; committed data is not lost.
+	// space is freed. A failed sync stops the replicas; see [ErrStorageFailed].
 	MinFreeDiskBytes = diskspace.MinFreeBytes
 
 	// ResumeFreeDiskBytes is the free space at which a node that was low on space
@@ -128,6 +128,15 @@ var (
 	// volume snapshot. The member stops. At its next start it archives the data and waits
 	// for [coordinator.Coordinator.ReplaceMember].
 	ErrRolledBack = protocol.ErrRolledBack
+
+	// ErrStorageFailed means that a running member has stopped its replicas, because of an I/O
+	// error, a deleted or corrupt file, or a panic in the state machine or the Raft library. It
+	// appears in Status.Member.StorageErr and in the result of Ready, together with the cause.
+	//
+	// The process keeps its leases and continues through the other members, and its data is kept.
+	// The replicas run again after the process is restarted. The only member of a cluster cannot
+	// continue, so it closes Done.
+	ErrStorageFailed = protocol.ErrStorageFailed
 )
 
 // MismatchError reports that an immutable setting, such as NodeID or Cluster,

@@ -160,6 +160,11 @@ type MemberStatus struct {
 	// through other members.
 	Err error
 
+	// StorageErr wraps member.ErrStorageFailed and the cause once this member has stopped its
+	// replicas. The process keeps its leases and takes locks through the other members. Restart
+	// it when convenient, after the disk has been repaired.
+	StorageErr error
+
 	// DiskErr wraps coordinator.ErrDiskSpace while this member is low on disk space.
 	DiskErr error
 	// DiskFreeBytes is the free space for the data directory, sampled at least once

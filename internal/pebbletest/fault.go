@@ -92,9 +92,9 @@ func Faults(t *testing.T, stride int) iter.Seq[*Fault] {
 	}
 }
 
-// Sweep is like [Faults] for stores that may crash the process. It runs the workload
-// in child processes. Each fault must be tolerated, returned as an error, or reported
-// in a panic value.
+// Sweep is like [Faults] for stores that may leak goroutines or crash the process. It runs the
+// workload in child processes. Each fault must be tolerated or returned as an error, unless
+// KnownCrash is set.
 type Sweep struct {
 	// Stride is the increase in Fault.N from one trial to the next.
 	Stride int
@@ -107,8 +107,8 @@ type Sweep struct {
 	Workload func(t *testing.T, trial *Trial) error
 	// Check verifies dir after a trial, given the last values passed to Trial.Progress.
 	Check func(t *testing.T, dir string, durable, started int)
-	// KnownCrash, if set, is text that identifies an unavoidable Pebble crash that does
-	// not report its cause.
+	// KnownCrash, if set, allows the workload to panic with the fault. It is text that identifies
+	// an unavoidable Pebble crash that does not report its cause.
 	KnownCrash string
 }
 
@@ -172,7 +172,8 @@ func (s Sweep) runParent(t *testing.T) {
 		for _, text := range []string{"runtime error", "test timed out", "Error Trace:", "DATA RACE"} {
 			require.NotContains(t, output, text)
 		}
-		if s.KnownCrash == "" || !strings.Contains(output, s.KnownCrash) {
+		require.NotEmpty(t, s.KnownCrash, "%s", output)
+		if !strings.Contains(output, s.KnownCrash) {
 			requirePanic(t, output, "", syscall.EIO)
 		}
 		s.Check(t, filepath.Join(root, "work"), durable, started)

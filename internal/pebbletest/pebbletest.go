@@ -93,18 +93,6 @@ func InSubprocess(t *testing.T) bool {
 	return false
 }
 
-// RequireCrash runs fn in a child process. It requires some goroutine to panic with a
-// message that contains prefix and cause, possibly after fn has returned.
-func RequireCrash(t *testing.T, prefix string, cause error, fn func()) {
-	t.Helper()
-	if ChildArg() != "" {
-		fn()
-		select {}
-	}
-	out, _ := ChildCommand(t, "1").CombinedOutput()
-	requirePanic(t, string(out), prefix, cause)
-}
-
 // requirePanic checks the panic value itself, because a log record may be lost in a crash.
 func requirePanic(t *testing.T, output, prefix string, cause error) {
 	t.Helper()

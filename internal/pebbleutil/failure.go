@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 )
@@ -45,11 +47,16 @@ func (l *Latch) Err() error {
 // Done returns a channel that is closed when the latch is set.
 func (l *Latch) Done() <-chan struct{} { return l.done }
 
-// Health latches a store's first failure and logs its problems.
+// Health latches a store's first failure and logs its problems. A store that uses it never
+// panics because of its disk: it fails, and closes itself.
 type Health struct {
 	*Latch
 	name, dir string
 	log       *slog.Logger
+
+	running    atomic.Bool // set by Start
+	closeStore func() error // valid once running is set
+	stalled    atomic.Bool // Pebble is stalling a writer
 }
 
 // NewHealth returns the Health of the store in dir. The name, such as "log store",
@@ -61,44 +68,74 @@ func NewHealth(name, dir string, log *slog.Logger) *Health {
 	return &Health{Latch: NewLatch(), name: name, dir: dir, log: log}
 }
 
+// Configure makes a database report its failures to h. It replaces the logger and the event listener
+// in opts, and wraps the file system; see failStopFS. Corruption is reported as errCorrupt.
+func (h *Health) Configure(opts *pebble.Options, errCorrupt error) {
+	opts.FS = failStopFS{FS: opts.FS, health: h}
+	opts.Logger = Logger{health: h}
+	// Pebble calls the listener with its mutex held, so it must not call back into Pebble.
+	opts.EventListener = &pebble.EventListener{
+		BackgroundError: func(cause error) { h.backgroundError(WrapCorruption(cause, errCorrupt)) },
+		DataCorruption: func(info pebble.DataCorruptionInfo) {
+			// Pebble's default handler is fatal. The reader also gets an error.
+			_ = h.Fail(fmt.Errorf("%w: %s: %w", errCorrupt, info.Path, info.Details))
+		},
+		WriteStallBegin: func(info pebble.WriteStallBeginInfo) {
+			h.stalled.Store(true)
+			h.log.Warn(h.name+" writes stalled", "dir", h.dir, "reason", info.Reason)
+		},
+		WriteStallEnd: func() { h.stalled.Store(false) },
+	}
+}
+
+// Start is called once the store is open. Until then, Pebble sees the errors of the disk, and
+// [Open] returns them.
+//
+// When the store fails, closeStore is called on a new goroutine, possibly more than once. Only
+// closing the database keeps Pebble from retrying, without a pause, a compaction that cannot read
+// its input.
+func (h *Health) Start(closeStore func() error) {
+	h.closeStore = closeStore
+	h.running.Store(true)
+	if h.Err() != nil {
+		go h.close()
+	}
+}
+
+// close ignores the result, which the owner of the store gets from its own call of Close.
+func (h *Health) close() { _ = h.closeStore() }
+
 // Fail marks the store as failed and returns its first failure. The error includes
-// the store's name, its directory and the cause. Use it as the value of any
-// resulting panic, because the log record may not be written before the process exits.
+// the store's name, its directory and the cause.
 func (h *Health) Fail(cause error) error {
-	if h.Set(h.wrap(cause)) {
-		h.logFailure(cause)
+	if h.Set(fmt.Errorf("%s %s failed: %w", h.name, h.dir, cause)) {
+		// Formatting Pebble's error itself would add a stack trace.
+		h.log.Error(h.name+" failed", "dir", h.dir, "cause", cause.Error())
+		if h.running.Load() {
+			go h.close()
+		}
 	}
 	return h.Err()
 }
 
-// Panic logs cause and panics with an error in the same form as that of Fail.
-func (h *Health) Panic(cause error) {
-	h.logFailure(cause)
-	panic(h.wrap(cause))
-}
+// stalledRetryDelay is the pause after a background error while a writer is stalled.
+const stalledRetryDelay = 100 * time.Millisecond
 
-func (h *Health) wrap(cause error) error {
-	return fmt.Errorf("%s %s failed: %w", h.name, h.dir, cause)
+// backgroundError handles a failed read of a compaction or of Pebble's other background work.
+//
+// If a writer is stalled until that compaction succeeds, the store cannot be closed, because
+// Pebble cannot wake the writer with an error. The pause keeps the retries from using a whole CPU.
+func (h *Health) backgroundError(cause error) {
+	_ = h.Fail(cause)
+	if h.stalled.Load() {
+		time.Sleep(stalledRetryDelay)
+	}
 }
-
-func (h *Health) logFailure(cause error) {
-	h.log.Error(h.name+" failed", "dir", h.dir, "cause", cause)
-}
-
-// LogStall logs the start of a write stall.
-func (h *Health) LogStall(info pebble.WriteStallBeginInfo) {
-	h.log.Warn(h.name+" writes stalled", "dir", h.dir, "reason", info.Reason)
-}
-
-// Logger returns a Pebble logger that writes to the store's log and passes fatal
-// errors to onFatal, which must not return.
-func (h *Health) Logger(onFatal func(error)) Logger { return Logger{h, onFatal} }
 
 // Logger is a pebble.Logger that, unlike the default, never calls os.Exit. The zero
 // value discards messages and panics on fatal errors.
 type Logger struct {
-	health  *Health
-	onFatal func(error)
+	health *Health
 }
 
 // Infof discards the message.
@@ -111,11 +148,13 @@ func (l Logger) Errorf(format string, args ...any) {
 	}
 }
 
-// Fatalf does not return. Pebble calls it when the state on disk is unknown.
+// Fatalf does not return. Pebble calls it when the state on disk is unknown, or one of its
+// invariants is violated. With a Health, Fatalf fails the store and blocks forever.
 func (l Logger) Fatalf(format string, args ...any) {
 	err := newFatalError(format, args...)
-	if l.onFatal != nil {
-		l.onFatal(err)
+	if l.health != nil {
+		_ = l.health.Fail(err)
+		select {}
 	}
 	panic(err)
 }

@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/pebbletest"
 )
 
 func TestHealth_KeepsFirstFailure(t *testing.T) {
@@ -20,16 +22,21 @@ func TestHealth_KeepsFirstFailure(t *testing.T) {
 func TestLogger_Levels(t *testing.T) {
 	var out bytes.Buffer
 	h := NewHealth("store", "/dir", slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelDebug})))
-	logger := h.Logger(h.Panic)
+	logger := Logger{health: h}
 	logger.Infof("flushed %d", 1)
 	require.Empty(t, out.String())
 	logger.Errorf("bad table %d", 2)
 	require.Contains(t, out.String(), `level=ERROR msg="bad table 2" dir=/dir`)
 
-	defer func() {
-		err, _ := recover().(error)
-		require.EqualError(t, err, "store /dir failed: MANIFEST 3: short write")
-		require.ErrorIs(t, err, io.ErrShortWrite)
-	}()
-	logger.Fatalf("MANIFEST %d: %s", 3, io.ErrShortWrite)
+}
+
+func TestLogger_FatalFailsStore(t *testing.T) {
+	if !pebbletest.InSubprocess(t) { // Fatalf blocks forever
+		return
+	}
+	h := NewHealth("store", "/dir", nil)
+	go Logger{health: h}.Fatalf("MANIFEST %d: %s", 3, io.ErrShortWrite)
+	<-h.Done()
+	require.EqualError(t, h.Err(), "store /dir failed: MANIFEST 3: short write")
+	require.ErrorIs(t, h.Err(), io.ErrShortWrite)
 }

@@ -69,7 +69,7 @@ func HighChurnOptions(fsys vfs.FS, memTableBytes uint64) *pebble.Options {
 // opened database, but they can no longer write to disk.
 //
 // After Open returns, the caller must handle failures through the event listener
-// and logger in opts. Pebble retries a failed flush or compaction forever,
+// and logger in opts, as [Health.Configure] does. Pebble retries a failed flush or compaction forever,
 // without backoff.
 func Open(dir string, opts *pebble.Options) (*pebble.DB, error) {
 	d, err := open(dir, opts, true)

@@ -55,6 +55,9 @@ type Env struct {
 	// OnApply is called after a replica has applied entries and delivered their events. It may
 	// block, which stalls the apply loop.
 	OnApply func()
+	// BeforeEntry is called before a state machine applies an entry. It must not block, but may panic
+	// as a faulty state machine would.
+	BeforeEntry func()
 	// OnChange is called after the process sees an entry of its session, a snapshot or a
 	// leader change, and when a route changes. It must not block.
 	OnChange func()

@@ -141,6 +141,7 @@ var (
 	ErrClusterChanged = errors.New("cluster was rebuilt")
 	ErrRemoved        = errors.New("member was removed")
 	ErrRolledBack     = errors.New("data directory was rolled back")
+	ErrStorageFailed  = errors.New("storage failed")
 	ErrDiskSpace      = errors.New("low disk space")
 )
 
@@ -174,6 +175,9 @@ const (
 	CodeStorage transport.Code = 262
 	// CodeFailed means that the rejecting node has stopped or is closing.
 	CodeFailed transport.Code = 263
+	// CodeStorageFailed is like CodeFailed, for a node whose storage has failed. The reason gives
+	// the cause.
+	CodeStorageFailed transport.Code = 270
 )
 
 // DiskSpaceError reports that a directory has too little free space.
@@ -473,6 +477,7 @@ type Health struct {
 	Slow          bool   // the node is much slower than its peers
 	Admitted      bool   // the node may exchange Raft messages
 	MemberErr     error  // why Admitted is false
+	StorageErr    error  // why the replicas have stopped; wraps ErrStorageFailed
 	Peers         []Peer // sorted by ID
 }
 

@@ -132,8 +132,8 @@ func (rt *Route) stable(id statemachine.NodeID) bool {
 	return slices.Contains(rt.placement().Stable, id)
 }
 
-// Hosted reports whether this process has a replica that is neither joining nor leaving.
-func (rt *Route) Hosted() bool { return rt.stable(rt.r.cfg.Process.Node) }
+// Hosted reports whether this process has a replica that is running, and neither joining nor leaving.
+func (rt *Route) Hosted() bool { return rt.r.runningLocal() != nil && rt.stable(rt.r.cfg.Process.Node) }
 
 // Local reports whether the route uses this process's own replica.
 func (rt *Route) Local() bool { return rt.current.Load().node == rt.r.cfg.Process.Node }

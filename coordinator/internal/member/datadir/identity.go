@@ -19,6 +19,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/internal/osutil"
 )
 
 // Format is the version of the data directory's layout.
@@ -149,6 +150,10 @@ type Identity struct {
 	Start
 	// Archive is the path to which this Open moved the previous data, if any.
 	Archive string
+
+	// OnFailure, if set, is called when Update fails for a reason other than a shortage of disk space
+	// or file descriptors. It must be set before the first Update, and must not block.
+	OnFailure func(error)
 
 	state atomic.Pointer[State] // readers never wait for the disk
 
@@ -320,8 +325,23 @@ func (id *Identity) Update(change func(*State) bool) error {
 		return ErrClosed
 	}
 	s := id.State()
-	if change(&s) {
-		return id.store(s)
+	if !change(&s) {
+		return nil
+	}
+	err := id.store(s)
+	if err != nil && !osutil.IsShortage(err) && id.OnFailure != nil {
+		id.OnFailure(err)
+	}
+	return err
+}
+
+// CheckPresent returns an error if the identity file, the lock file or one of the named entries has
+// been deleted. Files that are open keep working then, so an idle node would not notice.
+func (id *Identity) CheckPresent(names ...string) error {
+	for _, name := range append([]string{identityFile, lockFile}, names...) {
+		if _, err := os.Lstat(filepath.Join(id.Dir, name)); err != nil && !osutil.IsShortage(err) {
+			return err
+		}
 	}
 	return nil
 }

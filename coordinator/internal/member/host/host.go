@@ -50,6 +50,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -101,8 +102,10 @@ type Host struct {
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 
-	current atomic.Pointer[incarnation]
-	changed wait.Signal // broadcast when the result of Local changes
+	current   atomic.Pointer[incarnation]
+	published atomic.Bool       // Local has described a cluster
+	storage   *pebbleutil.Latch // set by stopReplicas
+	changed   wait.Signal       // broadcast when the result of Local changes
 }
 
 // Open locks the data directory and opens the state store, creating both if
@@ -112,7 +115,7 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	if cfg.Env.Gauge == nil {
 		cfg.Env.Gauge = diskspace.Free
 	}
-	h := &Host{cfg: &cfg, log: cfg.Logger.With("node", cfg.Node)}
+	h := &Host{cfg: &cfg, storage: pebbleutil.NewLatch(), log: cfg.Logger.With("node", cfg.Node)}
 	h.shortage = shortage.New(h.log)
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 
@@ -121,6 +124,9 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 		if err := cfg.checkState(datadir.State{}); err != nil {
 			return nil, err
 		}
+	}
+	if err := checkNotAbandoned(cfg.Dir); err != nil {
+		return nil, err
 	}
 	if err := raftnode.Preflight(); err != nil {
 		return nil, err
@@ -193,17 +199,28 @@ func (h *Host) Start(onFatal func(error)) error {
 	return nil
 }
 
-// run replaces each incarnation whose data is discarded.
+// run replaces each incarnation whose data is discarded, and closes one whose storage has failed.
 func (h *Host) run() {
 	for {
 		select {
 		case <-h.ctx.Done():
 			return
+		case <-h.storage.Done():
+			_ = h.current.Load().close() // Close handles the result
+			return
 		case <-h.current.Load().discarded:
 		}
-		if err := h.restart(); err != nil {
+		if h.storage.Err() != nil {
+			continue
+		}
+		err := h.restart()
+		switch {
+		case err == nil:
+		case isFatal(directoryError(h.cfg.Dir, err)):
 			h.fail(err)
 			return
+		default:
+			h.stopReplicas(err)
 		}
 	}
 }
@@ -295,12 +312,23 @@ func (h *Host) Disconnect() {
 }
 
 // Close implements protocol.Host. It has no time limit, and blocks for as long as the
-// disk is full or stalled. The directory is unlocked last, when nothing uses it.
+// disk is full or stalled. The directory is unlocked last, when nothing uses it. It stays locked
+// if the replicas have failed and cannot be stopped completely.
 func (h *Host) Close() error {
 	h.cancel()
 	h.running.Wait()
 	in := h.current.Load()
 	err := in.close()
+	if errors.Is(err, raftnode.ErrAbandoned) {
+		abandonedDirs.Store(absolutePath(h.cfg.Dir), in.id)
+		if h.cfg.Endpoint != nil {
+			h.cfg.Endpoint.Close()
+		}
+		return nil
+	}
+	if h.storage.Err() != nil {
+		err = nil // it repeats the failure, which has been reported
+	}
 	if h.cfg.Endpoint != nil {
 		h.cfg.Endpoint.Close() // waits for the calls of h.serve, which write the identity file
 	}

@@ -70,6 +70,7 @@ func (h *Host) newIncarnation(id *datadir.Identity) (*incarnation, error) {
 	in := &incarnation{host: h, cfg: cfg, log: h.log, id: id, store: store, shortage: h.shortage, discarded: make(chan struct{}, 1)}
 	in.close = sync.OnceValue(in.release)
 	in.createParts()
+	id.OnFailure = in.fail
 	return in, nil
 }
 
@@ -148,6 +149,7 @@ func (in *incarnation) startRaft(c *catalog.Catalog) error {
 	}
 	in.relay.Store(relay.NewServer(in, in.publisher.describe(c), in.cfg.ClientLimits, in.log))
 	in.publisher.publish()
+	in.host.published.Store(true)
 	// raftnode.Open also uses files outside the file systems that in.shortage wraps, so a
 	// shortage can still make it fail. Repeat the whole call in that case.
 	node, err := shortage.Retry(in.shortage, func() (*raftnode.Node, error) { return raftnode.Open(in.nodeConfig(c)) })
@@ -189,6 +191,9 @@ func (in *incarnation) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		Logger:          cfg.Logger,
 		OnChange:        in.loops.changed.Broadcast,
 		OnRollback:      in.fail,
+		OnFailure:       in.fail,
+		CheckDir:        in.checkDir,
+		BeforeEntry:     cfg.Env.BeforeEntry,
 		Clock:           cfg.Env.Clock,
 		SnapshotEntries: cfg.Env.SnapshotEntries,
 		Gauge:           cfg.Env.Gauge,
@@ -197,6 +202,14 @@ func (in *incarnation) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		LogFS:           in.shortage.PebbleFS(cfg.fileSystems().Log),
 		FS:              raftnode.WaitingFS(cfg.fileSystems().Engine, in.shortage),
 	}
+}
+
+// checkDir implements raftnode.Config.CheckDir. A test may keep the stores outside the directory.
+func (in *incarnation) checkDir() error {
+	if in.cfg.Env.FileSystems != nil {
+		return in.id.CheckPresent()
+	}
+	return in.id.CheckPresent(datadir.MachinesDir, datadir.RaftDir)
 }
 
 // replicaLoop returns a step that starts and deletes replicas as the catalog changes.
@@ -260,7 +273,7 @@ func (in *incarnation) local() protocol.Local {
 func (in *incarnation) health() protocol.Health {
 	free, _ := in.raft.node().DiskSpace() // Accepting reports the error
 	err := in.catalogs.memberErr(in.id.State())
-	health := protocol.Health{Incarnation: in.id.Incarnation, DiskFreeBytes: free, Slow: in.raft.node().Slow(), Admitted: err == nil, MemberErr: err, Peers: in.gate.Peers()}
+	health := protocol.Health{StorageErr: in.host.storage.Err(), Incarnation: in.id.Incarnation, DiskFreeBytes: free, Slow: in.raft.node().Slow(), Admitted: err == nil, MemberErr: err, Peers: in.gate.Peers()}
 	if server := in.relay.Load(); server != nil {
 		health.Clients = server.Clients()
 	}
@@ -275,8 +288,10 @@ func (in *incarnation) fail(err error) {
 	case errors.Is(err, protocol.ErrRolledBack):
 		in.log.Warn("discarding the data directory", "cause", err)
 		in.discard(func(s *datadir.State) { s.Discard = datadir.RolledBack })
-	default:
+	case isFatal(directoryError(in.cfg.Dir, err)):
 		in.host.fail(err)
+	default:
+		in.host.stopReplicas(err)
 	}
 }
 
@@ -289,7 +304,7 @@ func (in *incarnation) fail(err error) {
 func (in *incarnation) discard(mark func(*datadir.State)) {
 	in.disconnect()
 	if err := in.mark(mark); err != nil {
-		in.host.fail(err)
+		in.host.stopReplicas(err)
 		return
 	}
 	wait.Notify(in.discarded)
@@ -330,6 +345,10 @@ func (in *incarnation) release() (err error) {
 	}
 	if node := in.raft.node(); node != nil {
 		err = node.Close()
+	}
+	if errors.Is(err, raftnode.ErrAbandoned) {
+		in.gate.Stop()
+		return err // the loops and the store may be waiting for Dragonboat
 	}
 	in.loops.running.Wait()
 	in.gate.Close()

@@ -48,6 +48,9 @@ func (a *administrator) status(c *catalog.Catalog, reports catalog.Reports) cata
 			continue
 		}
 		s.Members[i].Problem = fmt.Sprintf("node %d is unreachable from node %d: %s; check its configuration and log", m.ID, a.cfg.Node, r.Reason)
+		if r.Code == protocol.CodeStorageFailed {
+			s.Members[i].Problem = fmt.Sprintf("node %d has stopped its replicas: %s; repair the disk and restart its process", m.ID, r.Reason)
+		}
 		for j, p := range s.Pending {
 			if p.Blocked == m.Problem {
 				s.Pending[j].Blocked = s.Members[i].Problem

@@ -59,7 +59,7 @@ var errNotRunning = errors.New("member is starting or stopping")
 func (in *incarnation) serveRelay(request *transport.Request) {
 	err := in.catalogs.memberErr(in.id.State())
 	if err != nil || in.raft.node() == nil || in.loops.ctx.Err() != nil {
-		relay.Refuse(request, cmp.Or(err, errNotRunning))
+		relay.Refuse(request, cmp.Or(in.host.storage.Err(), err, errNotRunning))
 		return
 	}
 	in.relay.Load().Serve(request)

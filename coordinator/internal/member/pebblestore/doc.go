@@ -27,11 +27,9 @@
 //
 // # Failures
 //
-// The first failed background write is permanent. Later commits and flushes
-// return it, and the process is expected to exit. The store panics if Pebble
-// reports a fatal error, if a stalled writer would wait forever, or if no running
-// call can return the error. The panic value is an error that contains the
-// directory and the cause.
+// The first failed flush or compaction is permanent, and so is a corrupt table. The store then
+// writes nothing more and closes itself, and all calls return an error that contains the
+// directory and the cause. The directory is left as after a crash.
 //
 // The directory lock does not detect two stores that reach one directory through
 // different mounts.

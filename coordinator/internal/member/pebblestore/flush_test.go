@@ -3,7 +3,6 @@ package pebblestore
 import (
 	"bytes"
 	"fmt"
-	"io"
 	"runtime"
 	"strings"
 	"sync"
@@ -11,7 +10,6 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/assert"
@@ -156,7 +154,6 @@ func TestFailure_FlushErrorIsPermanent(t *testing.T) {
 	require.ErrorIs(t, state.Commit([]statemachine.Record{set("a", "later")}), syscall.ENOSPC)
 	require.ErrorIs(t, state.Restore(bytes.NewReader(nil), nil), syscall.ENOSPC)
 	require.ErrorIs(t, state.Remove(), syscall.ENOSPC)
-	require.Equal(t, "not durable", contents(t, state)["a"], "reads must still work")
 	require.ErrorIs(t, s.Close(), syscall.ENOSPC)
 	require.ErrorIs(t, s.Close(), syscall.ENOSPC)
 
@@ -194,34 +191,19 @@ func TestFailure_WakesAllFlushCalls(t *testing.T) {
 	require.ErrorIs(t, s.Close(), syscall.EIO)
 }
 
-func TestFailure_PanicsIfWriterIsStalled(t *testing.T) {
-	f := newFailure(testDir, nil)
-	defer f.addWaiter()()
-	listener := f.listener()
-	listener.WriteStallBegin(pebble.WriteStallBeginInfo{})
-	require.PanicsWithError(t, "lock store "+testDir+" failed: short write", func() { listener.BackgroundError(io.ErrShortWrite) })
-	listener.WriteStallEnd()
-	require.NotPanics(t, func() { listener.BackgroundError(io.ErrShortWrite) })
-}
-
-func TestFailure_PanicsIfWriterStallsLater(t *testing.T) {
-	pebbletest.RequireCrash(t, "lock store "+testDir, syscall.ENOSPC, func() {
-		f := newFailure(testDir, nil)
-		f.record(syscall.ENOSPC)
-		f.listener().WriteStallBegin(pebble.WriteStallBeginInfo{})
-	})
-}
-
-// Pebble would retry forever, and an idle store has no call to return the error.
-func TestFailure_BackgroundFlushPanics(t *testing.T) {
-	pebbletest.RequireCrash(t, "lock store "+testDir, syscall.ENOSPC, func() {
-		fs := newFailingFS(vfs.NewMem())
-		s := openStore(t, fs)
-		commit(t, replicaState(t, s, 1, 1), set("a", "1"))
-		fs.failing.Store(true)
-		_, err := s.db.AsyncFlush() // as if the memtable were full
-		require.NoError(t, err)
-	})
+// Pebble would retry the flush forever, and the writers would wait for it.
+func TestFailure_BackgroundFlush(t *testing.T) {
+	fs := newFailingFS(vfs.NewMem())
+	s, err := open(testDir, Options{FS: fs}, smallMemTable)
+	require.NoError(t, err)
+	state := replicaState(t, s, 1, 1)
+	fs.failing.Store(true)
+	for err == nil {
+		err = state.Commit([]statemachine.Record{set("a", strings.Repeat("x", smallMemTable/4))})
+	}
+	require.ErrorIs(t, err, syscall.ENOSPC)
+	require.Equal(t, err, s.Failure().Err())
+	require.ErrorIs(t, s.Close(), syscall.ENOSPC)
 }
 
 func TestFailure_IgnoresDiskUsageErrors(t *testing.T) {

@@ -41,10 +41,7 @@ func open(dir string, opts Options, memTable uint64) (s *Store, err error) {
 	if err := checkPebbleFormat(fsys, path); err != nil {
 		return nil, err
 	}
-	failure := newFailure(dir, opts.Logger)
-	// A background error during open is returned instead of causing a panic.
-	done := failure.addWaiter()
-	defer done()
+	failure := pebbleutil.NewHealth("lock store", dir, opts.Logger)
 	db, err := openPebble(path, pebbleOptions(fsys, failure, memTable))
 	if err != nil {
 		return nil, err
@@ -52,14 +49,18 @@ func open(dir string, opts Options, memTable uint64) (s *Store, err error) {
 	s = &Store{
 		dir:     dir,
 		db:      db,
-		guard:   newCloseGuard(),
+		guard:   newCloseGuard(failure.Latch),
 		failure: failure,
 		flusher: &flusher{db: db, failure: failure},
 	}
 	s.mu.replicas = make(map[replicaID]*ReplicaState)
 	s.mu.snapshots = make(map[*Snapshot]struct{})
-	if err := s.init(); err != nil {
-		return nil, errors.Join(err, s.db.Close())
+	_ = s.guard.enter() // keeps a failure from closing the store during init; nothing has closed it yet
+	failure.Start(s.Close)
+	err = s.init()
+	s.guard.leave()
+	if err != nil {
+		return nil, errors.Join(err, s.Close())
 	}
 	return s, nil
 }
@@ -172,10 +173,9 @@ func openPebble(path string, opts *pebble.Options) (*pebble.DB, error) {
 	return db, pebbleutil.WrapCorruption(err, ErrCorrupt)
 }
 
-func pebbleOptions(fsys vfs.FS, failure *failure, memTable uint64) *pebble.Options {
+func pebbleOptions(fsys vfs.FS, failure *pebbleutil.Health, memTable uint64) *pebble.Options {
 	opts := pebbleutil.HighChurnOptions(fsys, memTable)
-	opts.Logger = failure.Logger(failure.Panic)
-	opts.EventListener = failure.listener()
+	failure.Configure(opts, ErrCorrupt)
 	opts.DisableWAL = true // the Raft log is the write-ahead log
 	return opts
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/internal/pebbletest"
+	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -211,7 +212,7 @@ func TestDiskUsage_BoundedUnderRestores(t *testing.T) {
 }
 
 func TestPebbleOptions_DisablesWAL(t *testing.T) {
-	require.True(t, pebbleOptions(nil, newFailure(testDir, nil), memTableBytes).DisableWAL)
+	require.True(t, pebbleOptions(nil, pebbleutil.NewHealth("store", testDir, nil), memTableBytes).DisableWAL)
 }
 
 func BenchmarkCommit(b *testing.B) {

@@ -142,6 +142,16 @@ func (sn *Snapshot) writeError(err error) error {
 	return fmt.Errorf("write snapshot of %s: %w", sn.id, err)
 }
 
+// VerifyImage reads a snapshot image to its end. It returns the error that [ReplicaState.Restore]
+// would return because of the image: ErrCorrupt, ErrFormat or an error from r.
+func VerifyImage(r io.Reader) error {
+	image, err := newImageReader(r)
+	for more := true; more && err == nil; {
+		more, err = image.next()
+	}
+	return err
+}
+
 // restoreBatchBytes bounds a Restore batch, so that memory use does not grow with
 // the snapshot.
 const restoreBatchBytes = 512 << 10

@@ -1,6 +1,7 @@
 package pebblestore
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -49,7 +50,7 @@ type Store struct {
 	dir     string
 	db      *pebble.DB
 	guard   *closeGuard
-	failure *failure
+	failure *pebbleutil.Health
 	flusher *flusher
 
 	mu struct {
@@ -115,6 +116,9 @@ func (s *Store) Flush() error {
 	return s.flusher.flush()
 }
 
+// Failure returns the latch that holds the store's first disk error.
+func (s *Store) Failure() *pebbleutil.Latch { return s.failure.Latch }
+
 // DiskBytes returns the store's disk usage, including obsolete files and files
 // being written. It does no I/O and returns 0 after Close.
 func (s *Store) DiskBytes() uint64 {
@@ -133,15 +137,13 @@ func (s *Store) DiskBytes() uint64 {
 // Close must not be called from a ForEach callback.
 func (s *Store) Close() error {
 	s.closeOnce.Do(func() {
-		done := s.failure.addWaiter()
-		defer done()
 		s.guard.close()
 		s.closeSnapshots()
 		err := s.flusher.flush()
 		if closeErr := s.db.Close(); closeErr != nil {
 			err = errors.Join(err, fmt.Errorf("close lock store %s: %w", s.dir, closeErr))
 		}
-		s.closeErr = err
+		s.closeErr = cmp.Or(s.failure.Err(), err)
 	})
 	return s.closeErr
 }
@@ -165,7 +167,7 @@ func (s *Store) readGeneration(id replicaID) (uint64, error) {
 
 // apply commits batch atomically without flushing.
 func (s *Store) apply(batch *pebble.Batch) error {
-	if err := s.failure.propagate(); err != nil {
+	if err := s.failure.Err(); err != nil {
 		return err
 	}
 	if err := s.db.Apply(batch, pebble.NoSync); err != nil {
@@ -192,6 +194,8 @@ func (s *Store) readError(err error) error {
 // closeGuard delays Close until running calls finish, because Pebble panics if it
 // is used after Close.
 type closeGuard struct {
+	failure *pebbleutil.Latch // a store that has failed closes itself
+
 	mu struct {
 		sync.Mutex
 		active int
@@ -201,17 +205,20 @@ type closeGuard struct {
 	idle    chan struct{} // closed after that, when no call is active
 }
 
-func newCloseGuard() *closeGuard {
-	return &closeGuard{closing: make(chan struct{}), idle: make(chan struct{})}
+func newCloseGuard(failure *pebbleutil.Latch) *closeGuard {
+	return &closeGuard{failure: failure, closing: make(chan struct{}), idle: make(chan struct{})}
 }
 
-// enter registers a call, or returns ErrClosed. On success the caller must call
+// closedErr returns the store's failure, or else ErrClosed.
+func (g *closeGuard) closedErr() error { return cmp.Or(g.failure.Err(), ErrClosed) }
+
+// enter registers a call, or returns closedErr. On success the caller must call
 // leave.
 func (g *closeGuard) enter() error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.mu.closed {
-		return ErrClosed
+		return g.closedErr()
 	}
 	g.mu.active++
 	return nil
@@ -245,7 +252,7 @@ func (g *closeGuard) check(stop <-chan struct{}) error {
 	case <-stop:
 		return ErrStopped
 	case <-g.closing:
-		return ErrClosed
+		return g.closedErr()
 	default:
 		return nil
 	}

@@ -22,7 +22,7 @@
 //  4. A replica's term never decreases, except through ImportSnapshot.
 //
 // An update that would violate an invariant writes nothing and returns
-// ErrInvalidUpdate. Dragonboat panics on any log store error.
+// ErrInvalidUpdate. Any log store error stops the node.
 //
 // # Unsynced writes
 //
@@ -78,9 +78,9 @@
 //
 // # Disk errors
 //
-// The first failed write or sync is permanent, and all later writes return it. If
-// a flush or compaction fails, or Pebble reports a fatal error, the store panics
-// with an error that contains the directory and the cause.
+// The first failed write, sync, flush or compaction is permanent, and so is a corrupt table. The
+// store then writes nothing more and closes itself, and all calls return an error that contains
+// the directory and the cause. The directory is left as after a crash.
 //
 // # Concurrency
 //

@@ -3,14 +3,14 @@ package raftlog
 import (
 	"bytes"
 	"errors"
-	"runtime"
+	"math"
+	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
 
-	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/lni/dragonboat/v4/config"
@@ -22,80 +22,56 @@ import (
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
 
-// Pebble would also crash, but without printing the cause.
-func TestFailure_WALRotationPanics(t *testing.T) {
-	pebbletest.RequireCrash(t, "log store "+testStoreDir, syscall.ENOSPC, func() {
-		var full atomic.Bool
-		s := openStore(t, pebbletest.FailIf(vfs.NewMem(), syscall.ENOSPC, func(op errorfs.Op) bool {
-			return full.Load() && (op.Kind == errorfs.OpCreate || op.Kind == errorfs.OpReuseForWrite) && strings.HasSuffix(op.Path, ".log")
-		}))
-		full.Store(true)
-		fill(t, s, 1, 1, 10_000)
-	})
-}
+func TestFailure_IsPermanent(t *testing.T) {
+	isWAL := func(op errorfs.Op) bool { return strings.HasSuffix(op.Path, ".log") }
+	for name, fails := range map[string]func(errorfs.Op) bool{
+		"write":          func(op errorfs.Op) bool { return isWAL(op) && op.Kind == errorfs.OpFileWrite },
+		"sync":           func(op errorfs.Op) bool { return isWAL(op) && op.Kind == errorfs.OpFileSyncData },
+		"rotation":       func(op errorfs.Op) bool { return isWAL(op) && op.Kind == errorfs.OpCreate },
+		"directory sync": func(op errorfs.Op) bool { return op.Path == testStoreDir && op.Kind == errorfs.OpFileSync },
+		"flush":          pebbletest.CreatesTable,
+		"manifest":       func(op errorfs.Op) bool { return strings.Contains(op.Path, "MANIFEST") && pebbletest.IsWrite(op) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			var failing atomic.Bool
+			disk := vfs.NewCrashableMem()
+			fs := pebbletest.FailIf(disk, syscall.EIO, func(op errorfs.Op) bool {
+				return fails(op) && failing.Swap(false) // the disk works again after one error
+			})
+			s, err := open(testDir, Options{FS: fs}, smallMemTable)
+			require.NoError(t, err)
+			failing.Store(true)
+			var saved uint64
+			for {
+				list := entries(1, saved+1, saved+1)
+				list[0].Cmd = make([]byte, smallMemTable/16)
+				err = s.SaveRaftState([]raftpb.Update{update(raftpb.State{Term: 1}, list...)}, 1)
+				if err != nil {
+					break
+				}
+				saved++
+			}
+			require.ErrorIs(t, err, syscall.EIO)
+			requirePermanent(t, s)
+			require.ErrorIs(t, s.Close(), syscall.EIO)
 
-// startFailingFlush opens a store and starts a flush that fails once the returned
-// channel is closed.
-func startFailingFlush(t *testing.T) (*Store, chan struct{}) {
-	t.Helper()
-	release := make(chan struct{})
-	s, err := open(testDir, Options{FS: pebbletest.Inject(vfs.NewMem(), func(op errorfs.Op) error {
-		if pebbletest.CreatesTable(op) {
-			<-release
-			return syscall.ENOSPC
-		}
-		return nil
-	})}, memTableBytes)
-	require.NoError(t, err)
-	_, err = s.db.AsyncFlush()
-	require.NoError(t, err)
-	return s, release
-}
-
-// Pebble would retry forever, and an idle store has no call to return the error.
-func TestFailure_FlushPanics(t *testing.T) {
-	pebbletest.RequireCrash(t, "log store "+testStoreDir, syscall.ENOSPC, func() {
-		_, release := startFailingFlush(t)
-		close(release)
-	})
-}
-
-func TestFailure_CloseReturnsFlushError(t *testing.T) {
-	s, release := startFailingFlush(t)
-	closed := make(chan error, 1)
-	go func() { closed <- s.Close() }()
-	for s.failure.open.Load() {
-		runtime.Gosched()
+			u := update(raftpb.State{})
+			s = openStore(t, disk.CrashClone(vfs.CrashCloneCfg{}))
+			found, _, err := s.IterateEntries(nil, 0, u.ShardID, u.ReplicaID, 1, saved+1, math.MaxUint64)
+			require.NoError(t, err)
+			require.Len(t, found, int(saved), "entries that were reported as saved")
+		})
 	}
-	close(release)
-	require.ErrorIs(t, <-closed, syscall.ENOSPC)
 }
 
-func TestFailure_DirectorySyncFailsStore(t *testing.T) {
-	f := newFailure("/", nil)
-	f.open.Store(true)
-	fs := walFS{pebbletest.FailIf(vfs.NewMem(), syscall.EIO, func(op errorfs.Op) bool { return op.Kind == errorfs.OpFileSync }), f}
-	dir, err := fs.OpenDir("/")
+func TestFailure_DeletedWAL(t *testing.T) {
+	disk := vfs.NewMem()
+	s, err := open(testDir, Options{FS: disk}, memTableBytes)
 	require.NoError(t, err)
-	require.ErrorIs(t, dir.Sync(), syscall.EIO)
-	require.NoError(t, dir.Close())
-	require.ErrorIs(t, f.Err(), syscall.EIO)
-}
-
-// A write that started before the WAL failed must not reach Pebble, where it could
-// trigger a rotation and a crash that does not print the cause.
-func TestFailure_AbortsRunningWrite(t *testing.T) {
-	s, err := open(t.TempDir(), Options{}, memTableBytes)
-	require.NoError(t, err)
-	key := []byte{spaceFormat + 1}
-	err = s.updateExclusive(func(c *txn) error {
-		_ = s.failure.walError(syscall.EIO)
-		return c.batch.Set(key, nil, nil)
-	})
-	require.ErrorIs(t, err, syscall.EIO)
-	_, _, err = s.db.Get(key)
-	require.ErrorIs(t, err, pebble.ErrNotFound)
-	_ = s.Close()
+	require.NoError(t, disk.RemoveAll(testDir))
+	err = s.SaveRaftState([]raftpb.Update{update(raftpb.State{Term: 1}, entries(1, 1, 1)...)}, 1)
+	require.ErrorIs(t, err, os.ErrNotExist)
+	require.ErrorIs(t, s.Close(), os.ErrNotExist)
 }
 
 // The workload reopens a populated store and runs 40 more operations.

@@ -65,7 +65,8 @@ func (f *Factory) Create(cfg config.NodeHostConfig, busy config.LogDBCallback,
 	if err != nil {
 		return nil, err
 	}
-	if busy != nil {
+	if busy != nil && s.enter() == nil { // a store that has failed is closing itself
+		defer s.leave()
 		// Dragonboat tracks the busy state per LogDB shard, and this store serves all
 		// shards.
 		shards := max(cfg.Expert.LogDB.Shards, 1)
@@ -97,22 +98,33 @@ func open(dir string, opts Options, memTable uint64) (s *Store, err error) {
 	if err := checkPebbleFormat(fsys, path); err != nil {
 		return nil, err
 	}
-	failure := newFailure(path, opts.Logger)
+	failure := pebbleutil.NewHealth("log store", path, opts.Logger)
 	stall := newStallNotifier()
 	flushed := make(chan struct{}, 1)
-	events := listener(failure, stall)
-	events.FlushEnd = func(pebble.FlushInfo) { wait.Notify(flushed) }
-	db, err := openPebble(path, pebbleOptions(fsys, failure, events, memTable))
+	options := pebbleOptions(fsys, failure, memTable)
+	options.AddEventListener(pebble.EventListener{
+		BackgroundError: func(error) {},                     // the default would log it
+		DataCorruption:  func(pebble.DataCorruptionInfo) {}, // the default is fatal
+		FlushEnd:        func(pebble.FlushInfo) { wait.Notify(flushed) },
+		WriteStallBegin: func(pebble.WriteStallBeginInfo) { stall.set(true) },
+		WriteStallEnd:   func() { stall.set(false) },
+	})
+	db, err := openPebble(path, options)
 	if err != nil {
 		return nil, err
 	}
-	failure.open.Store(true)
 	s = newStore(path, db, failure, stall)
 	s.flushed = flushed
 	// The process that last had the store open may have removed entries and stopped before
 	// it called Reclaim.
 	s.removed.Store(true)
-	if err := s.checkFormat(); err != nil {
+	failure.Start(s.Close)
+	if err := s.enter(); err != nil {
+		return nil, errors.Join(err, s.Close())
+	}
+	err = s.checkFormat()
+	s.leave()
+	if err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
 	return s, nil
@@ -178,10 +190,9 @@ func checkPebbleFormat(fsys vfs.FS, path string) error {
 // isEmpty reports whether path holds a database with no keys. It opens it
 // read-only.
 func isEmpty(fsys vfs.FS, path string) bool {
-	failure := newFailure(path, nil)
-	db, err := openPebble(path, &pebble.Options{
-		FS: fsys, ReadOnly: true, Logger: failure.Logger(failure.fatal), EventListener: listener(failure, newStallNotifier()),
-	})
+	options := &pebble.Options{FS: fsys, ReadOnly: true}
+	pebbleutil.NewHealth("log store", path, nil).Configure(options, ErrCorrupt)
+	db, err := openPebble(path, options)
 	if err != nil {
 		return false
 	}
@@ -212,7 +223,7 @@ func (s *Store) checkFormat() error {
 	if other != nil {
 		return &FormatError{Dir: s.dir, Found: fmt.Sprintf("key %x but no format record", other)}
 	}
-	return s.updateExclusive(func(tx *txn) error {
+	return s.updateEntered(func(tx *txn) error {
 		tx.durable = true
 		return tx.batch.Set(key, formatValue(), nil)
 	})
@@ -230,10 +241,9 @@ func openPebble(dir string, opts *pebble.Options) (*pebble.DB, error) {
 	return db, pebbleutil.WrapCorruption(err, ErrCorrupt)
 }
 
-func pebbleOptions(fsys vfs.FS, failure *failure, listener *pebble.EventListener, memTable uint64) *pebble.Options {
-	opts := pebbleutil.HighChurnOptions(walFS{fsys, failure}, memTable)
-	opts.Logger = failure.Logger(failure.fatal)
-	opts.EventListener = listener
+func pebbleOptions(fsys vfs.FS, failure *pebbleutil.Health, memTable uint64) *pebble.Options {
+	opts := pebbleutil.HighChurnOptions(walFS{fsys}, memTable)
+	failure.Configure(opts, ErrCorrupt)
 	// Never split a flush into several tables. Removing a replica writes one range
 	// tombstone, and a split could leave it alone in a small level 0 table. No compaction
 	// would pick that table, so the replica's entries would stay on disk.

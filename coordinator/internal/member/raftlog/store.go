@@ -1,6 +1,7 @@
 package raftlog
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -46,7 +47,7 @@ func (e *FormatError) Error() string {
 type Store struct {
 	dir     string
 	db      *pebble.DB
-	failure *failure
+	failure *pebbleutil.Health
 	stall   *stallNotifier
 	flushed chan struct{}
 	removed atomic.Bool // entries were removed since the last Reclaim
@@ -71,7 +72,7 @@ type Store struct {
 
 var _ raftio.ILogDB = (*Store)(nil)
 
-func newStore(dir string, db *pebble.DB, failure *failure, stall *stallNotifier) *Store {
+func newStore(dir string, db *pebble.DB, failure *pebbleutil.Health, stall *stallNotifier) *Store {
 	return &Store{
 		dir: dir, db: db, failure: failure, stall: stall,
 		replicas: make(map[replicaID]*replica),
@@ -94,7 +95,6 @@ func (s *Store) Close() error {
 		return s.closeErr
 	}
 	s.closed = true
-	s.failure.open.Store(false)
 	if err := s.db.Close(); err != nil {
 		s.closeErr = fmt.Errorf("close log store %s: %w", s.dir, err)
 	}
@@ -124,7 +124,7 @@ func (s *Store) DiskUsage(group, replica, index uint64) uint64 {
 // if the store is smaller than a memtable, or if no entry was removed since it last
 // compacted. Otherwise it blocks until the whole store is compacted.
 func (s *Store) Reclaim() error {
-	if err := s.enterWrite(); err != nil {
+	if err := s.enter(); err != nil {
 		return err
 	}
 	defer s.leave()
@@ -135,24 +135,19 @@ func (s *Store) Reclaim() error {
 	return s.db.Compact(context.Background(), []byte{0}, []byte{0xff}, false)
 }
 
-// enter keeps the store open until leave is called, or returns ErrClosed.
+// Failure returns the latch that holds the store's first disk error.
+func (s *Store) Failure() *pebbleutil.Latch { return s.failure.Latch }
+
+// enter keeps the store open until leave is called. It returns the store's failure or ErrClosed
+// instead, if there is one.
 func (s *Store) enter() error {
+	if err := s.failure.Err(); err != nil {
+		return err
+	}
 	s.closeMu.RLock()
 	if s.closed {
 		s.closeMu.RUnlock()
-		return fmt.Errorf("%w: %s", ErrClosed, s.dir)
-	}
-	return nil
-}
-
-// enterWrite is like enter but also returns an error if the store has failed.
-func (s *Store) enterWrite() error {
-	if err := s.enter(); err != nil {
-		return err
-	}
-	if err := s.failure.Err(); err != nil {
-		s.leave()
-		return err
+		return cmp.Or(s.failure.Err(), fmt.Errorf("%w: %s", ErrClosed, s.dir))
 	}
 	return nil
 }

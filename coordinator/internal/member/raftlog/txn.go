@@ -21,10 +21,15 @@ func (s *Store) begin() txn { return txn{store: s, batch: s.db.NewBatch()} }
 // updateExclusive runs fill in a transaction that may modify any replica. If fill
 // returns an error, nothing is written.
 func (s *Store) updateExclusive(fill func(*txn) error) error {
-	if err := s.enterWrite(); err != nil {
+	if err := s.enter(); err != nil {
 		return err
 	}
 	defer s.leave()
+	return s.updateEntered(fill)
+}
+
+// updateEntered is updateExclusive for a caller that has called enter.
+func (s *Store) updateEntered(fill func(*txn) error) error {
 	tx := s.begin()
 	defer tx.close()
 	s.order.Lock()
@@ -106,16 +111,9 @@ func (tx *txn) apply() error {
 	return nil
 }
 
-// commit applies the batch without waiting for the sync. It checks again for a
-// failure, because the WAL may have failed since enterWrite; see
-// failure.walError.
+// commit applies the batch without waiting for the sync.
 func (tx *txn) commit() error {
 	s := tx.store
-	s.failure.writing.Add(1)
-	defer s.failure.writing.Add(-1)
-	if err := s.failure.Err(); err != nil {
-		return err
-	}
 	if !tx.durable {
 		return s.db.Apply(tx.batch, pebble.NoSync)
 	}
@@ -123,16 +121,16 @@ func (tx *txn) commit() error {
 	return s.db.ApplyNoSyncWait(tx.batch, pebble.Sync)
 }
 
-// wait blocks until the requested sync, if any, completes.
+// wait blocks until the requested sync, if any, completes. Pebble does not see disk errors and
+// reports success after one, so only the store's failure tells whether the batch was written.
 func (tx *txn) wait() error {
-	if !tx.waiting {
-		return nil
+	if tx.waiting {
+		tx.waiting = false
+		if err := tx.batch.SyncWait(); err != nil {
+			return tx.store.failure.Fail(err)
+		}
 	}
-	tx.waiting = false
-	if err := tx.batch.SyncWait(); err != nil {
-		return tx.store.failure.Fail(err)
-	}
-	return nil
+	return tx.store.failure.Err()
 }
 
 func (tx *txn) close() {

@@ -23,8 +23,6 @@ type paddingFS struct {
 
 func newPaddingFS() *paddingFS {
 	fs := &paddingFS{mem: vfs.NewMem()}
-	f := newFailure(testStoreDir, nil)
-	f.open.Store(true)
 	fs.walFS = walFS{pebbletest.Inject(fs.mem, func(op errorfs.Op) error {
 		if op.Kind != errorfs.OpFileWriteAt {
 			return nil
@@ -34,7 +32,7 @@ func newPaddingFS() *paddingFS {
 			return syscall.ENOSPC
 		}
 		return nil
-	}), f}
+	})}
 	return fs
 }
 
@@ -121,7 +119,6 @@ func TestWALPadding_IgnoresFullDisk(t *testing.T) {
 	}
 	require.NoError(t, file.SyncData())
 	require.NoError(t, file.Close())
-	require.NoError(t, fs.failure.Err())
 	require.Equal(t, 1, fs.n, "padding was retried")
 	require.Equal(t, bytes.Repeat([]byte("entry"), 10), fs.content(t, "1.log"))
 }

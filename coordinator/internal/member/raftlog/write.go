@@ -12,7 +12,7 @@ import (
 //
 // After an error, either nothing was written or the store has failed permanently.
 func (s *Store) SaveRaftState(updates []raftpb.Update, _ uint64) error {
-	if err := s.enterWrite(); err != nil {
+	if err := s.enter(); err != nil {
 		return err
 	}
 	defer s.leave()

@@ -1,7 +1,6 @@
 package raftlog
 
 import (
-	"runtime"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -23,7 +22,7 @@ import (
 type syncCountFS struct {
 	vfs.FS
 	syncs   atomic.Int64
-	failing atomic.Pointer[Store] // if set, the store whose syncs fail
+	failing atomic.Bool
 }
 
 func newSyncCountFS(base vfs.FS) *syncCountFS {
@@ -35,12 +34,7 @@ func newSyncCountFS(base vfs.FS) *syncCountFS {
 		switch op.Kind {
 		case errorfs.OpFileSync, errorfs.OpFileSyncData, errorfs.OpFileSyncTo:
 			l.syncs.Add(1)
-			if s := l.failing.Load(); s != nil {
-				// Wait until the writer is waiting for the sync. An earlier error
-				// crashes the process; see failure.walError.
-				for s.failure.writing.Load() > 0 {
-					runtime.Gosched()
-				}
+			if l.failing.Load() {
 				return syscall.EIO
 			}
 		}
@@ -104,11 +98,11 @@ func TestWrite_SyncErrorIsPermanent(t *testing.T) {
 	require.NoError(t, err)
 	save(t, s, update(raftpb.State{Term: 1}, entries(1, 1, 3)...))
 
-	fs.failing.Store(s)
+	fs.failing.Store(true)
 	failed := s.SaveRaftState([]raftpb.Update{update(raftpb.State{}, entries(1, 4, 5)...)}, 1)
 	require.ErrorIs(t, failed, syscall.EIO)
 	require.ErrorContains(t, failed, testDir)
-	fs.failing.Store(nil)
+	fs.failing.Store(false)
 
 	// The disk has recovered, but the WAL's contents are unknown.
 	require.Equal(t, failed, s.SaveRaftState([]raftpb.Update{update(raftpb.State{}, entries(1, 6, 6)...)}, 1))

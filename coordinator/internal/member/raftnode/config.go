@@ -74,6 +74,12 @@ type Config struct {
 	// OnRollback is called once if a leader proves that the directory has lost
 	// acknowledged entries. The node then ignores all messages.
 	OnRollback func(error)
+	// OnFailure is called once if the node fails while it runs: its storage returns an error, a
+	// state machine panics, or Dragonboat reports a fatal error. The node has then stopped all
+	// traffic, and must be closed. OnFailure must not block or call Close.
+	OnFailure func(error)
+	// CheckDir, if set, is called about once a second. An error fails the node.
+	CheckDir func() error
 
 	// SnapshotEntries is the number of entries between log compactions. Each replica
 	// adjusts it by up to 25%, and retains a quarter as many entries for lagging
@@ -84,6 +90,8 @@ type Config struct {
 	// OnApply and OnLogWrite, if set, inject delays; see hooks.Env.
 	OnApply    func()
 	OnLogWrite func(entries bool)
+	// BeforeEntry, if set, injects panics; see hooks.Env.
+	BeforeEntry func()
 	// LogFS holds the Raft log. The default is the operating system's file system.
 	LogFS vfs.FS
 	// FS holds Dragonboat's snapshots and metadata files. Package host passes a WaitingFS.
@@ -92,6 +100,8 @@ type Config struct {
 
 	// maxRetainedBytes replaces the constant of that name in tests.
 	maxRetainedBytes uint64
+	// failure is shared by the parts of a Node. Open sets it.
+	failure *failure
 }
 
 // hostID returns a Dragonboat NodeHostID for a node or replica ID. Messages are routed
@@ -214,7 +224,7 @@ func (c Config) hostConfig(events *listener, raft *raftTransport) config.NodeHos
 			},
 			NodeRegistryFactory: &registry{c.Resolve},
 			TransportFactory:    raft,
-			FS:                  c.FS,
+			FS:                  newEngineFS(c.FS, c.failure),
 		},
 	}
 }

@@ -21,31 +21,38 @@ type engine struct {
 	host   *dragonboat.NodeHost // used only under guard
 	guard  closeGuard
 
-	ctx     context.Context // ends when the Node begins to close
+	failure       *failure
+	forgetWorkers func() // see failure.adoptWorkers
+
+	ctx     context.Context // ends when the Node fails or begins to close
 	cancel  context.CancelFunc
 	stopped chan struct{}  // closed when Dragonboat has stopped
 	waiters sync.WaitGroup // goroutines that wait for proposal results
 }
 
 // startEngine creates the NodeHost. It starts no replica.
-func startEngine(cfg config.NodeHostConfig, groups groupTable, timing timing) (*engine, error) {
+func startEngine(cfg config.NodeHostConfig, groups groupTable, timing timing, failure *failure) (*engine, error) {
 	dir := cfg.NodeHostDir
 	if err := setStepWorkers(dir, cfg.Expert.Engine.ExecShards); err != nil {
 		return nil, err
 	}
 	var host *dragonboat.NodeHost
-	err := catchPanic(func() (err error) {
-		host, err = dragonboat.NewNodeHost(cfg)
-		return err
+	var err error
+	forgetWorkers := failure.adoptWorkers(func() {
+		err = catchPanic(func() (err error) {
+			host, err = dragonboat.NewNodeHost(cfg)
+			return err
+		})
 	})
 	if err == nil && host == nil {
 		// NewNodeHost swallows a panic whose value is not an error.
 		err = errors.New("NewNodeHost failed without an error")
 	}
 	if err != nil {
+		forgetWorkers()
 		return nil, startError(dir, err)
 	}
-	e := &engine{groups: groups, timing: timing, host: host, stopped: make(chan struct{})}
+	e := &engine{groups: groups, timing: timing, host: host, failure: failure, forgetWorkers: forgetWorkers, stopped: make(chan struct{})}
 	e.ctx, e.cancel = context.WithCancel(context.Background())
 	return e, nil
 }
@@ -59,6 +66,7 @@ func (e *engine) drain() {
 // stop closes the NodeHost after drain, and waits for the callbacks of all proposals.
 func (e *engine) stop(dir string) error {
 	err := closeHost(e.host, dir)
+	e.forgetWorkers()
 	close(e.stopped)
 	e.waiters.Wait()
 	return err
@@ -172,7 +180,11 @@ func (e *engine) propose(group statemachine.GroupID, data []byte, timeout time.D
 	}
 	go func() {
 		defer e.waiters.Done()
-		done(e.outcome(request, timeout, elected))
+		err := e.outcome(request, timeout, elected)
+		if e.failure.err() != nil { // Dragonboat completes proposals that the state machine has ignored
+			err = fmt.Errorf("%w: %w", ErrUnknownOutcome, e.failure.err())
+		}
+		done(err)
 	}()
 }
 
@@ -194,6 +206,8 @@ func (e *engine) outcome(request *dragonboat.RequestState, timeout time.Duration
 		return fmt.Errorf("%w: no result after %v", ErrUnknownOutcome, timeout+e.timing.outcomeGrace())
 	case <-elected:
 		return fmt.Errorf("%w: leader changed", ErrUnknownOutcome)
+	case <-e.failure.cause.Done():
+		return ErrUnknownOutcome
 	case <-e.stopped: // handled below
 	}
 	// Dragonboat completes pending requests on shutdown. Prefer that result.
@@ -304,12 +318,8 @@ func barrierError(result dragonboat.RequestResult) error {
 // catchPanic runs call and converts a panic into an error.
 func catchPanic(call func() error) (err error) {
 	defer func() {
-		switch p := recover().(type) {
-		case nil:
-		case error:
-			err = p
-		default:
-			err = fmt.Errorf("%v", p)
+		if value := recover(); value != nil {
+			err = panicError(value)
 		}
 	}()
 	return call()

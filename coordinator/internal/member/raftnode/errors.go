@@ -26,6 +26,8 @@ var (
 	// ErrUnknownGroup means that the Node has no replica of the group. Users see its text, for
 	// example on a member that has lost its data.
 	ErrUnknownGroup = errors.New("member has no replica of group")
+	// ErrAbandoned means that the Node has failed and some of its goroutines cannot be stopped.
+	ErrAbandoned = errors.New("raftnode: Dragonboat cannot be stopped")
 	// ErrNotReady means that the replica is starting, is overloaded, or has no
 	// leader that can serve the request.
 	ErrNotReady = errors.New("raftnode: not ready")

@@ -2,6 +2,7 @@ package raftnode
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -60,6 +61,7 @@ type peer struct {
 	cluster *cluster
 	id      statemachine.NodeID
 	log     *testutil.Buffer
+	storeFS vfs.FS // the default is pebbleFS()
 
 	// Reset at each start.
 	node        *Node
@@ -187,6 +189,7 @@ func (p *peer) config() Config {
 		Directory:  directory(p.id),
 		Dir:        p.raftDir(),
 		OnChange:   func() {},
+		OnFailure:  func(err error) { c.t.Errorf("node %d: %v", p.id, err) },
 		OnRollback: func(err error) { c.t.Errorf("node %d: %v", p.id, err) },
 		Resolve: func(id statemachine.NodeID) (string, error) {
 			return c.address(id), nil
@@ -229,7 +232,7 @@ func simulate(t *testing.T, name string, test func(*testing.T)) {
 
 // start opens the store and the node with the next incarnation.
 func (p *peer) start() error {
-	store, err := pebblestore.Open(filepath.Join(p.dir(), "store"), pebblestore.Options{FS: pebbleFS()})
+	store, err := pebblestore.Open(filepath.Join(p.dir(), "store"), pebblestore.Options{FS: cmp.Or(p.storeFS, pebbleFS())})
 	if err != nil {
 		return err
 	}
@@ -292,7 +295,7 @@ func (p *peer) stop() {
 		sink.closed = true
 		sink.mu.Unlock()
 	}
-	require.NoError(p.cluster.t, p.store.Close())
+	require.Equal(p.cluster.t, p.store.Failure().Err(), p.store.Close())
 	for _, sink := range p.sinks {
 		sink.mu.Lock()
 		require.Zero(p.cluster.t, sink.late, "Sink called after Close")

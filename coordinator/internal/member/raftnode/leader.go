@@ -105,7 +105,8 @@ func (l *leaderLoop) proposeDue() {
 // due returns the proposer's plan and the time until the next check.
 func (l *leaderLoop) due() (plan expiry.Plan, wait time.Duration) {
 	machine := l.replica.machine
-	machine.view(func(m *statemachine.Machine) {
+	wait = l.timing.election // if the Node has failed
+	_ = machine.view(func(m *statemachine.Machine) {
 		plan, wait = machine.proposer.due(m)
 		wait = alignWait(time.Now(), wait)
 	})

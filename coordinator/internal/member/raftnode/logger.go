@@ -2,11 +2,13 @@ package raftnode
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"log/slog"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -79,19 +81,31 @@ func (dragonboatLogger) Infof(string, ...any)     {}
 func (l dragonboatLogger) Warningf(format string, args ...any) { l.log(slog.LevelDebug, format, args) }
 func (l dragonboatLogger) Errorf(format string, args ...any)   { l.log(slog.LevelError, format, args) }
 
-// Panicf panics with an error, because NewNodeHost swallows other panic values.
-// The error holds the whole message, since the process may exit before the log
-// record is written.
+// Panicf fails the Node whose worker calls it; see stopWorker. If that returns, Panicf panics with
+// an error, because NewNodeHost swallows other panic values.
 func (l dragonboatLogger) Panicf(format string, args ...any) {
-	err := &fatalError{pkg: string(l), text: fmt.Sprintf(format, args...)}
-	l.emit(slog.LevelError, err.text, 0)
+	// With %+v, Dragonboat's errors would include a stack trace.
+	err := &fatalError{pkg: string(l), text: fmt.Sprintf(strings.ReplaceAll(format, "%+v", "%v"), args...)}
+	for _, arg := range args {
+		if cause, ok := arg.(error); ok {
+			err.cause = cause
+		}
+	}
+	if !errors.Is(err, errInvalidSnapshot) { // the transport logs that as a warning
+		l.emit(slog.LevelError, err.text, 0)
+	}
+	stopWorker(err)
 	panic(err)
 }
 
 // fatalError is the panic value for a fatal Dragonboat error.
-type fatalError struct{ pkg, text string }
+type fatalError struct {
+	pkg, text string
+	cause     error // the last error among the arguments, or nil
+}
 
 func (e *fatalError) Error() string { return e.pkg + ": " + e.text }
+func (e *fatalError) Unwrap() error { return e.cause }
 
 func (l dragonboatLogger) log(level slog.Level, format string, args []any) {
 	suppressed, allowed := allowLog(string(l)+format, time.Now())

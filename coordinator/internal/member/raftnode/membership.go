@@ -22,7 +22,13 @@ import (
 // Update starts the replicas that c assigns to this node, and deletes all others with
 // their data. c must be durable, and no older than in earlier calls. Calls must not
 // overlap. After an error, the Node must be closed.
-func (n *Node) Update(c *catalog.Catalog) error { return n.manager.update(c) }
+func (n *Node) Update(c *catalog.Catalog) error {
+	err := n.manager.update(c)
+	if failure := n.cfg.failure.err(); failure != nil {
+		return startError(n.cfg.Dir, failure) // err may be only a consequence, or even nil
+	}
+	return err
+}
 
 // replicaManager starts and deletes the replicas of a node.
 type replicaManager struct {

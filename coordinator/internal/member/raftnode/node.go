@@ -54,6 +54,7 @@ func Open(cfg Config) (*Node, error) {
 	if err := Preflight(); err != nil {
 		return nil, err
 	}
+	cfg.failure = newFailure()
 	n := &Node{
 		cfg:          cfg,
 		groups:       newGroupTable(cfg),
@@ -61,9 +62,7 @@ func Open(cfg Config) (*Node, error) {
 		removeLogger: addLogger(cfg.Logger),
 	}
 	if err := n.open(); err != nil {
-		for _, g := range n.groups {
-			g.notifier.stop()
-		}
+		n.stopNotifiers()
 		n.removeLogger()
 		return nil, err
 	}
@@ -89,7 +88,7 @@ func (n *Node) open() error {
 	hostConfig := cfg.hostConfig(events, raft)
 	logs := newTimedLogFactory(cfg, hostConfig.Expert.LogDBFactory, n.groups)
 	hostConfig.Expert.LogDBFactory = logs
-	engine, err := startEngine(hostConfig, n.groups, cfg.timing())
+	engine, err := startEngine(hostConfig, n.groups, cfg.timing(), cfg.failure)
 	if err != nil {
 		return err
 	}
@@ -117,11 +116,14 @@ func (n *Node) open() error {
 	}
 	limiter := &logLimiter{groups: n.groups, engine: engine, store: logs.store, cfg: cfg}
 	latency := newLatencyMonitor(n, logs.writes, rules.pings)
-	if err := n.Update(cfg.Catalog); err != nil {
+	// The first replicas replay their logs while the others start. A panic during that replay is
+	// left to watchFailure, so that the result of Open does not depend on its timing.
+	if err := n.Update(cfg.Catalog); err != nil && !errors.Is(err, errApply) {
 		return errors.Join(err, n.Close())
 	}
 
 	ctx := engine.ctx
+	n.workers.Go(func() { n.watchFailure(ctx) })
 	n.workers.Go(func() { events.notifyLoop(ctx.Done()) })
 	n.workers.Go(func() { n.disk.run(ctx) })
 	n.workers.Go(func() { watcher.run(ctx) })
@@ -134,9 +136,9 @@ func (n *Node) open() error {
 	return nil
 }
 
-// replica returns the replica of a group, or nil.
+// replica returns the replica of a group, or nil. A Node that has failed has no replicas.
 func (n *Node) replica(group statemachine.GroupID) *replica {
-	if n == nil {
+	if n == nil || n.cfg.failure.err() != nil {
 		return nil
 	}
 	return n.groups.get(uint64(group))
@@ -169,22 +171,41 @@ func (n *Node) TokenCounter(group statemachine.GroupID) uint64 {
 // the first and return its result.
 //
 // Close has no time limit: it waits for snapshots, log writes and Sink calls in
-// progress. It returns ErrEngine if Dragonboat stopped but failed to close a file.
+// progress. It returns ErrEngine if Dragonboat stopped but failed to close a file, unless the Node
+// had already failed. It returns ErrAbandoned, without waiting, if a worker of Dragonboat is blocked
+// forever. The directory must then not be used again in this process.
 func (n *Node) Close() error {
-	n.closeOnce.Do(func() { n.closeErr = n.close() })
+	n.closeOnce.Do(func() {
+		failed := n.cfg.failure.err() != nil
+		stopped := make(chan error, 1)
+		go func() { stopped <- n.stop() }()
+		select {
+		case err := <-stopped:
+			if !failed {
+				n.closeErr = err
+			}
+			n.stopNotifiers()
+			for _, g := range n.groups {
+				g.notifier.wait()
+			}
+		case <-n.cfg.failure.abandoned.Done():
+			n.closeErr = ErrAbandoned
+			n.stopNotifiers()
+		}
+		n.removeLogger()
+	})
 	return n.closeErr
 }
 
-func (n *Node) close() error {
-	n.engine.drain()
-	n.workers.Wait()
-	err := n.engine.stop(n.cfg.Dir)
+func (n *Node) stopNotifiers() {
 	for _, g := range n.groups {
 		g.notifier.stop()
 	}
-	for _, g := range n.groups {
-		g.notifier.wait()
-	}
-	n.removeLogger()
-	return err
+}
+
+// stop stops the goroutines of the Node and of Dragonboat.
+func (n *Node) stop() error {
+	n.engine.drain()
+	n.workers.Wait()
+	return n.engine.stop(n.cfg.Dir)
 }

@@ -76,13 +76,15 @@ func openReplica(ctx context.Context, cfg Config, slot *groupSlot, id catalog.Re
 		detector:  &lockedDetector{detector: failover.New(id, cfg.ElectionTimeout)},
 	}
 	r.machine = &stateMachine{
-		group:    group,
-		log:      cfg.Logger,
-		stored:   stored,
-		notifier: &slot.notifier,
-		counters: &r.counters,
-		onChange: cfg.OnChange,
-		onApply:  cfg.OnApply,
+		group:       group,
+		log:         cfg.Logger,
+		stored:      stored,
+		failure:     cfg.failure,
+		notifier:    &slot.notifier,
+		counters:    &r.counters,
+		onChange:    cfg.OnChange,
+		onApply:     cfg.OnApply,
+		beforeEntry: cfg.BeforeEntry,
 		onClose: func() {
 			r.running.Store(false)
 			cancel()

@@ -39,6 +39,7 @@ func openTestReplica(store *pebblestore.Store, sink *recorder) (*stateMachine, e
 		Logger:          slog.New(slog.DiscardHandler),
 		OnChange:        func() {},
 		ElectionTimeout: election,
+		failure:         newFailure(),
 	}
 	r, err := openReplica(context.Background(), cfg, newGroupTable(cfg)[0], 1)
 	if err != nil {
@@ -115,7 +116,8 @@ func TestReplica_Update(t *testing.T) {
 		r, sink := newTestReplica(t)
 		require.NoError(t, r.stored.store.Close())
 		_, err := r.Update([]sm.Entry{openEntry(), batchEntry(t, 2, acquires(1, maxUnsaved)...)})
-		require.ErrorIs(t, err, pebblestore.ErrClosed)
+		require.NoError(t, err, "Dragonboat panics on an error")
+		require.ErrorIs(t, r.failure.err(), pebblestore.ErrClosed)
 		require.ErrorContains(t, err, "group 1")
 		require.Zero(t, len(sink.entries)) // not Empty, which would print them all
 	})
@@ -223,10 +225,11 @@ func TestReplica_Save(t *testing.T) {
 		r.stored.state, err = closed.ReplicaState(1, 1)
 		require.NoError(t, err)
 		require.NoError(t, closed.Close())
-		require.ErrorIs(t, r.Sync(), pebblestore.ErrClosed)
+		require.NoError(t, r.Sync(), "Dragonboat panics on an error")
+		require.ErrorIs(t, r.failure.err(), pebblestore.ErrClosed)
 		r.stored.state = state
 		update(t, r, acquireEntry(t, 2, "k"))
-		require.ErrorIs(t, r.Sync(), pebblestore.ErrClosed, "the store is missing entry 1")
+		require.NoError(t, r.Sync())
 		require.NoError(t, r.Close())
 		require.Zero(t, saved(t, r))
 	})
@@ -316,14 +319,17 @@ func TestReplica_Snapshot(t *testing.T) {
 		require.ErrorIs(t, err, sm.ErrSnapshotStreaming, "Dragonboat panics on any other error")
 	})
 
-	t.Run("corrupt link changes nothing", func(t *testing.T) {
+	t.Run("corrupt link fails the node", func(t *testing.T) {
 		link := save(t, filled(t))
 		link[len(link)/2] ^= 1
 		to := filled(t)
-		before := dumpOf(t, to)
-		err := to.RecoverFromSnapshot(bytes.NewReader(link), nil)
-		require.ErrorIs(t, err, pebblestore.ErrCorrupt)
-		require.Equal(t, before, dumpOf(t, to))
+		stop := make(chan struct{})
+		go func() {
+			<-to.failure.cause.Done()
+			close(stop)
+		}()
+		require.Equal(t, sm.ErrSnapshotStopped, to.RecoverFromSnapshot(bytes.NewReader(link), stop))
+		require.ErrorIs(t, to.failure.err(), pebblestore.ErrCorrupt)
 		require.Zero(t, to.counters.snapshotsInstalled.Load())
 	})
 }

@@ -87,8 +87,7 @@ func (n *Node) Read(ctx context.Context, group statemachine.GroupID, fn func(*st
 		}
 		err := n.engine.barrier(ctx, r, min(age+2*roundTrip, timing.requestTimeout()))
 		if err == nil {
-			r.machine.view(fn)
-			return nil
+			return r.machine.view(fn)
 		}
 		if errors.Is(err, ErrClosed) {
 			return err
@@ -105,15 +104,14 @@ func (n *Node) Read(ctx context.Context, group statemachine.GroupID, fn func(*st
 }
 
 // View calls fn with the local state machine, which may be stale. It does not
-// contact other nodes. The restrictions of Read apply to fn. The only error is
-// ErrUnknownGroup.
+// contact other nodes. The restrictions of Read apply to fn. The error is
+// ErrUnknownGroup, or ErrClosed if the Node has just failed.
 func (n *Node) View(group statemachine.GroupID, fn func(*statemachine.Machine)) error {
 	r := n.replica(group)
 	if r == nil {
 		return unknownGroupError(group)
 	}
-	r.machine.view(fn)
-	return nil
+	return r.machine.view(fn)
 }
 
 // WaitKey blocks until the holders of key may differ from those with the given
@@ -131,7 +129,8 @@ func (n *Node) WaitKey(ctx context.Context, group statemachine.GroupID, key stri
 	same := true
 	watchers.checkMu.Lock()
 	if ctx.Err() == nil {
-		r.machine.view(func(m *statemachine.Machine) { same = protocol.Query{Key: key}.Eval(m).Key.Digest() == digest })
+		// After an error, r.ctx is about to end.
+		_ = r.machine.view(func(m *statemachine.Machine) { same = protocol.Query{Key: key}.Eval(m).Key.Digest() == digest })
 	}
 	watchers.checkMu.Unlock()
 	if !same {

@@ -1,6 +1,7 @@
 package raftnode
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -293,11 +294,27 @@ func (i *inbound) receiveChunk(from transport.Identity, frame []byte, reply func
 		return fmt.Errorf("%w %d for the snapshot from %s", ErrUnknownGroup, chunk.ShardID, from)
 	}
 	defer r.receiving.leave()
-	if !i.chunks(chunk) {
-		return fmt.Errorf("raftnode: from %s: snapshot chunk rejected", from)
+	if err := i.storeChunk(chunk); err != nil {
+		return fmt.Errorf("raftnode: from %s: %w", from, err)
 	}
 	if chunk.IsLastChunk() {
 		return reply(nil)
 	}
 	return nil
+}
+
+// storeChunk passes a chunk to Dragonboat, which panics if the chunk is malformed or cannot be
+// written. Only the second case, in which it calls Panicf, fails the Node.
+func (i *inbound) storeChunk(chunk raftpb.Chunk) error {
+	err := catchPanic(func() error {
+		if !i.chunks(chunk) {
+			return errors.New("snapshot chunk rejected")
+		}
+		return nil
+	})
+	var fatal *fatalError
+	if errors.As(err, &fatal) && !errors.Is(err, errInvalidSnapshot) {
+		i.failure.set(err)
+	}
+	return cmp.Or(err, i.failure.err())
 }

@@ -20,12 +20,17 @@ import (
 // stateMachine implements Dragonboat's on-disk state machine with an in-memory state
 // machine that it saves to the store.
 //
+// Dragonboat panics on any error from a state machine. So an error or a panic fails the Node
+// instead, and from then on the methods do nothing and report success. The machine may be in the
+// middle of an entry then, and must be neither read nor saved.
+//
 // Locks are acquired in this order: notifier.mu, stored.mu or watchers.checkMu first, then
 // mu, then proposer.mu.
 type stateMachine struct {
 	group    statemachine.GroupID
 	log      *slog.Logger
 	stored   *storedState
+	failure  *failure
 	notifier *notifier
 	counters *counters
 	watchers keyWatchers
@@ -34,6 +39,7 @@ type stateMachine struct {
 
 	onChange       func() // see Config.OnChange
 	onApply        func() // may be nil
+	beforeEntry    func() // may be nil
 	onClose        func()
 	wakeLeaderLoop func()
 	// checkLogLength is called with the last index of each Update.
@@ -80,7 +86,7 @@ func (s *stateMachine) setMachine(machine *statemachine.Machine) {
 // notifyInstalled sends each subscriber the state of that subscriber's session. It is called
 // after a machine was loaded, because there are no events for the entries that produced it.
 func (s *stateMachine) notifyInstalled() {
-	s.notifier.do(func() { s.view(s.notifier.subscribers.Reset) })
+	s.notifier.do(func() { _ = s.view(s.notifier.subscribers.Reset) })
 }
 
 // Open implements sm.IOnDiskStateMachine. The state was loaded before Dragonboat
@@ -110,9 +116,26 @@ const (
 
 // Update implements sm.IOnDiskStateMachine. It saves only occasionally, so most
 // short leases never reach the store. This is safe because Dragonboat retains all
-// log entries after the last Sync. Update fails only if the store fails, and
-// Dragonboat then panics.
+// log entries after the last Sync.
 func (s *stateMachine) Update(entries []sm.Entry) ([]sm.Entry, error) {
+	s.try(func() error { return s.update(entries) })
+	return entries, nil
+}
+
+// try calls fn unless the Node has failed, and fails the Node if fn returns an error or panics. It
+// reports whether the Node still works.
+func (s *stateMachine) try(fn func() error) (ok bool) {
+	if s.failure.err() != nil {
+		return false
+	}
+	err := catchPanic(fn)
+	if err != nil {
+		err = fmt.Errorf("state machine of group %d: %w", s.group, err)
+	}
+	return !s.failure.set(err)
+}
+
+func (s *stateMachine) update(entries []sm.Entry) error {
 	s.applying.Begin()
 	defer s.applying.End()
 	batches := make([]*statemachine.Batch, len(entries)) // nil for a malformed entry
@@ -127,10 +150,14 @@ func (s *stateMachine) Update(entries []sm.Entry) ([]sm.Entry, error) {
 		}
 		batches[i] = &batch
 	}
-	applied, due, sooner := s.apply(entries, batches)
+	var applied []entry
+	var due, sooner bool
+	if !s.modify(func() { applied, due, sooner = s.apply(entries, batches) }) {
+		return nil
+	}
 	if due {
 		if err := s.save(); err != nil {
-			return nil, err
+			return err
 		}
 	}
 	s.counters.applied.Store(entries[len(entries)-1].Index)
@@ -144,17 +171,34 @@ func (s *stateMachine) Update(entries []sm.Entry) ([]sm.Entry, error) {
 	if sooner {
 		s.wakeLeaderLoop()
 	}
-	return entries, nil
+	return nil
+}
+
+// errApply marks a panic of the in-memory state machine.
+var errApply = errors.New("cannot apply entries")
+
+// modify is like try, but holds mu. If fn panics, the Node has failed before a reader gets the lock.
+func (s *stateMachine) modify(fn func()) (ok bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.try(func() error {
+		err := catchPanic(func() error {
+			fn()
+			return nil
+		})
+		if err != nil {
+			return fmt.Errorf("%w: %w", errApply, err)
+		}
+		return nil
+	})
 }
 
 // apply applies decoded entries. It returns those that produced events, whether a
-// save is due, and whether the leader loop must run sooner than planned.
+// save is due, and whether the leader loop must run sooner than planned. The caller holds mu.
 //
 // All entries share one timestamp. Lease deadlines only require it to be later
 // than the time at which the entries were appended.
 func (s *stateMachine) apply(entries []sm.Entry, batches []*statemachine.Batch) (applied []entry, due, sooner bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	s.proposer.mu.Lock()
 	defer s.proposer.mu.Unlock()
 	now := s.proposer.clock.Now()
@@ -165,6 +209,9 @@ func (s *stateMachine) apply(entries []sm.Entry, batches []*statemachine.Batch) 
 		if batch == nil {
 			s.machine.Skip(index)
 			continue
+		}
+		if s.beforeEntry != nil {
+			s.beforeEntry()
 		}
 		events := s.machine.Apply(index, *batch)
 		sooner = s.proposer.expiry.Observe(now, s.machine, events) || sooner
@@ -184,11 +231,12 @@ func (s *stateMachine) apply(entries []sm.Entry, batches []*statemachine.Batch) 
 // failure it always fails.
 func (s *stateMachine) save() error { return s.stored.commit(s.takeChanges) }
 
-func (s *stateMachine) takeChanges() []statemachine.Record {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.unsaved = 0
-	return s.machine.TakeChanges()
+func (s *stateMachine) takeChanges() (changes []statemachine.Record) {
+	s.modify(func() {
+		s.unsaved = 0
+		changes = s.machine.TakeChanges()
+	})
+	return changes
 }
 
 // Lookup implements sm.IOnDiskStateMachine and is never called: reads go
@@ -202,19 +250,16 @@ func (s *stateMachine) Lookup(any) (any, error) {
 func (s *stateMachine) Sync() error {
 	s.applying.Begin()
 	defer s.applying.End()
-	if err := s.save(); err != nil {
-		return err
-	}
-	return s.stored.store.Flush()
+	s.try(s.save)
+	s.try(s.stored.store.Flush)
+	return nil
 }
 
 // PrepareSnapshot implements sm.IOnDiskStateMachine. No Update runs meanwhile.
 func (s *stateMachine) PrepareSnapshot() (any, error) {
 	s.applying.Begin()
 	defer s.applying.End()
-	if err := s.save(); err != nil {
-		return nil, err
-	}
+	s.try(s.save)
 	return s.stored.state.Snapshot(), nil
 }
 
@@ -223,20 +268,48 @@ func (s *stateMachine) PrepareSnapshot() (any, error) {
 func (s *stateMachine) SaveSnapshot(prepared any, w io.Writer, stop <-chan struct{}) error {
 	snapshot := prepared.(*pebblestore.Snapshot)
 	defer snapshot.Close()
-	err := snapshot.WriteTo(w, stop)
-	if errors.Is(err, pebblestore.ErrStopped) {
+	var interrupted error
+	ok := s.try(func() error {
+		err := snapshot.WriteTo(w, stop)
+		switch {
+		case errors.Is(err, pebblestore.ErrStopped), errors.Is(err, sm.ErrSnapshotStopped):
+			interrupted = sm.ErrSnapshotStopped
+		case errors.Is(err, sm.ErrSnapshotStreaming):
+			interrupted = sm.ErrSnapshotStreaming
+		default:
+			return err
+		}
+		return nil
+	})
+	if !ok {
 		return sm.ErrSnapshotStopped
 	}
-	return err
+	return interrupted
 }
 
 // RecoverFromSnapshot implements sm.IOnDiskStateMachine. It replaces the stored
 // state atomically and durably, and then reloads the state machine.
 func (s *stateMachine) RecoverFromSnapshot(from io.Reader, stop <-chan struct{}) error {
-	err := s.stored.state.Restore(from, stop)
-	if errors.Is(err, pebblestore.ErrStopped) {
-		return sm.ErrSnapshotStopped
+	stopped := false
+	ok := s.try(func() error {
+		err := s.install(from, stop)
+		stopped = errors.Is(err, pebblestore.ErrStopped)
+		if stopped {
+			return nil
+		}
+		return err
+	})
+	if ok && !stopped {
+		return nil
 	}
+	// Dragonboat accepts this error only from a replica that has stopped. It would otherwise apply the
+	// entries that follow the snapshot, and panic on the gap.
+	<-stop
+	return sm.ErrSnapshotStopped
+}
+
+func (s *stateMachine) install(from io.Reader, stop <-chan struct{}) error {
+	err := s.stored.state.Restore(from, stop)
 	if err != nil {
 		return fmt.Errorf("raftnode: install snapshot of group %d: %w", s.group, err)
 	}
@@ -255,17 +328,22 @@ func (s *stateMachine) RecoverFromSnapshot(from io.Reader, stop <-chan struct{})
 // Close implements sm.IOnDiskStateMachine. Saving only shortens the log replay at
 // the next start, so an error is ignored. The store stays open.
 func (s *stateMachine) Close() error {
-	_ = s.save()
+	_ = catchPanic(s.save)
 	s.onClose()
 	s.onChange()
 	return nil
 }
 
-// view calls fn with the machine under the read lock.
-func (s *stateMachine) view(fn func(*statemachine.Machine)) {
+// view calls fn with the machine under the read lock. If the Node has failed, it returns
+// ErrClosed instead. Dragonboat then still completes read barriers, but the machine is stale.
+func (s *stateMachine) view(fn func(*statemachine.Machine)) error {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
+	if s.failure.err() != nil {
+		return ErrClosed
+	}
 	fn(s.machine)
+	return nil
 }
 
 // inUse reports whether the group has keys in use, or is applying entries. It does not wait
@@ -275,7 +353,7 @@ func (s *stateMachine) inUse() bool {
 		return true
 	}
 	defer s.mu.RUnlock()
-	return s.machine.Stats().Keys > 0
+	return s.failure.err() != nil || s.machine.Stats().Keys > 0
 }
 
 // storedState is the copy of one state machine in the store.

@@ -20,6 +20,7 @@ type timedLogFactory struct {
 	config.LogDBFactory
 	writes  *writeMonitor
 	groups  groupTable
+	failure *failure
 	onWrite func(entries bool) // see Config.OnLogWrite
 
 	store *raftlog.Store // set by Create
@@ -31,7 +32,7 @@ func newTimedLogFactory(cfg Config, factory config.LogDBFactory, groups groupTab
 		begun:     make(chan struct{}, 1),
 		delayed:   make(chan struct{}, 1),
 	}
-	return &timedLogFactory{LogDBFactory: factory, writes: writes, groups: groups, onWrite: cfg.OnLogWrite}
+	return &timedLogFactory{LogDBFactory: factory, writes: writes, groups: groups, failure: cfg.failure, onWrite: cfg.OnLogWrite}
 }
 
 // Create implements config.LogDBFactory.
@@ -41,14 +42,16 @@ func (f *timedLogFactory) Create(cfg config.NodeHostConfig, busy config.LogDBCal
 		return nil, err
 	}
 	f.store = log.(*raftlog.Store)
-	return timedLog{ILogDB: log, writes: f.writes, groups: f.groups, onWrite: f.onWrite}, nil
+	return timedLog{ILogDB: log, writes: f.writes, groups: f.groups, failure: f.failure, onWrite: f.onWrite}, nil
 }
 
 // timedLog measures the writes to the log store, and tells the replicas what it has saved.
+// An error from the store fails the Node, and nothing is written after the Node has failed.
 type timedLog struct {
 	raftio.ILogDB
 	writes  *writeMonitor
 	groups  groupTable
+	failure *failure
 	onWrite func(entries bool)
 }
 
@@ -63,11 +66,54 @@ func (t timedLog) SaveRaftState(updates []raftpb.Update, worker uint64) error {
 	if t.onWrite != nil {
 		t.onWrite(hasEntries)
 	}
-	if err := t.ILogDB.SaveRaftState(updates, worker); err != nil {
+	if err := t.write(func() error { return t.ILogDB.SaveRaftState(updates, worker) }); err != nil {
 		return err
 	}
 	t.groups.observeSaved(updates)
 	return nil
+}
+
+// write calls the store unless the Node has failed, and returns the Node's failure.
+func (t timedLog) write(call func() error) error {
+	if t.failure.err() == nil {
+		t.failure.set(catchPanic(call))
+	}
+	return t.failure.err()
+}
+
+// RemoveEntriesTo implements raftio.ILogDB. After a failure, Dragonboat may believe that a state
+// machine has synced entries which it has not, and must not remove them.
+func (t timedLog) RemoveEntriesTo(group, replica, index uint64) error {
+	return t.write(func() error { return t.ILogDB.RemoveEntriesTo(group, replica, index) })
+}
+
+// SaveSnapshots implements raftio.ILogDB. It runs on a snapshot worker, which must get no error.
+func (t timedLog) SaveSnapshots(updates []raftpb.Update) error {
+	_ = t.write(func() error { return t.ILogDB.SaveSnapshots(updates) })
+	return nil
+}
+
+// GetSnapshot implements raftio.ILogDB. It can run on a snapshot worker, which must get no error.
+//
+// Such a worker reads the record for two purposes. It asserts that a snapshot that it removes is older
+// than the recorded one. And once a received snapshot is installed, it erases the state in that file,
+// unless the record says that there is none. After a failure the file may be the only copy of the
+// state. So GetSnapshot then describes a snapshot that is newer than any other and has no state.
+func (t timedLog) GetSnapshot(group, replica uint64) (raftpb.Snapshot, error) {
+	snapshot, err := t.ILogDB.GetSnapshot(group, replica)
+	if t.failure.set(err) {
+		return raftpb.Snapshot{Index: math.MaxUint64, Dummy: true}, nil
+	}
+	return snapshot, nil
+}
+
+// ReadRaftState implements raftio.ILogDB. After a failure it keeps a replica from starting with the
+// result of GetSnapshot.
+func (t timedLog) ReadRaftState(group, replica, snapshot uint64) (raftio.RaftState, error) {
+	if err := t.failure.err(); err != nil {
+		return raftio.RaftState{}, err
+	}
+	return t.ILogDB.ReadRaftState(group, replica, snapshot)
 }
 
 // IterateEntries implements raftio.ILogDB. It stops after catchUpBytes, where Dragonboat would read
@@ -78,6 +124,7 @@ func (t timedLog) IterateEntries(entries []raftpb.Entry, size, group, replica, l
 		limit = min(maxSize, catchUpBytes)
 	}
 	entries, size, err := t.ILogDB.IterateEntries(entries, size, group, replica, low, high, limit)
+	t.failure.set(err)
 	if size > limit && uint64(len(entries)) < high-low {
 		// Dragonboat takes missing entries for a gap in the log unless the size exceeds its own limit.
 		size = max(size, maxSize+1)

@@ -26,7 +26,13 @@ type Network interface {
 }
 
 // sendFrame sends a frame on a stream that DialRaft has opened to a service at address.
+//
+// A Node that has failed sends nothing. Its state machines no longer apply entries, so as a leader
+// it would keep the others from electing one that does.
 func (c Config) sendFrame(stream *transport.Stream, address, service string, frame []byte) error {
+	if err := c.failure.err(); err != nil {
+		return err
+	}
 	if c.Intercept != nil {
 		return c.Intercept(address, service, frame, stream.Send)
 	}
@@ -37,6 +43,7 @@ func (c Config) sendFrame(stream *transport.Stream, address, service string, fra
 // factory, so that it exists before the NodeHost does.
 type raftTransport struct {
 	network   Network
+	failure   *failure
 	rules     *messageRules
 	senders   *senders
 	snapshots *snapshotSender
@@ -54,6 +61,7 @@ func newRaftTransport(cfg Config, rules *messageRules) *raftTransport {
 	}
 	t := &raftTransport{
 		network:   cfg.Network,
+		failure:   cfg.failure,
 		rules:     rules,
 		senders:   newSenders(cfg, onLoss),
 		snapshots: newSnapshotSender(cfg, rules.groups),
@@ -71,7 +79,7 @@ var (
 // Create implements config.TransportFactory. Dragonboat calls it once, before Start.
 func (t *raftTransport) Create(host config.NodeHostConfig, messages raftio.MessageHandler, chunks raftio.ChunkHandler) raftio.ITransport {
 	*t.rules.local = localDelivery{deployment: host.GetDeploymentID(), handler: messages}
-	t.inbound = &inbound{rules: t.rules, chunks: chunks}
+	t.inbound = &inbound{rules: t.rules, chunks: chunks, failure: t.failure}
 	return t
 }
 
@@ -165,13 +173,17 @@ func (e *batchEncoder) encode(batch raftpb.MessageBatch, send func(frame []byte)
 // inbound decodes the frames from peers and passes them to the rules. An error closes the
 // connection.
 type inbound struct {
-	rules  *messageRules
-	chunks raftio.ChunkHandler
+	rules   *messageRules
+	chunks  raftio.ChunkHandler
+	failure *failure
 }
 
 var errInvalidMessage = errors.New("raftnode: invalid message")
 
 func (i *inbound) receive(stream *transport.Stream, service string, frame []byte) error {
+	if i.failure.err() != nil {
+		return transport.ErrClosed
+	}
 	if service == protocol.ServiceSnapshot {
 		return i.receiveChunk(stream.Peer(), frame, stream.Send)
 	}

@@ -51,7 +51,7 @@ func (r *run) checkProgress() {
 	for _, n := range r.members {
 		r.eventually(fmt.Sprint("catch up on ", n), func(ctx context.Context) error {
 			status := n.process.Coordinator.Status()
-			if err := errors.Join(status.Err, status.Member.Err, status.Member.DiskErr); err != nil {
+			if err := errors.Join(status.Err, status.Member.Err, status.Member.DiskErr, status.Member.StorageErr); err != nil {
 				return err
 			}
 			return n.process.controls.CatchUp(ctx)

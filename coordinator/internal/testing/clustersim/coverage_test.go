@@ -44,6 +44,8 @@ var conditionalPaths = []string{
 	"Close gave up on a full disk",
 	"isolated members checked",
 	"slow members checked",
+	"storage failures checked",
+	"leases kept after a storage failure",
 	"stalled members checked",
 	"expired certificates checked",
 	"removed members checked",

@@ -28,6 +28,8 @@
 //   - if there was only one fault, an isolated member stopped reporting that it is ready, and a
 //     member that found itself slow led no group, a member with stalled connections caught up, and a
 //     process with an expired certificate got no key;
+//   - if there was only one fault, a member whose storage failed kept its probe's lease and got a free
+//     key, and the cluster's status named the cause;
 //   - a member refused to start with an old binary, with the wrong settings or without its log,
 //     and one that was restored from a backup either caught up or asked to be replaced;
 //   - a recovered cluster granted no key until the old cluster's leases had ended;
@@ -60,6 +62,8 @@
 //
 //   - A power loss discards unsynced data only in the Raft log and the replicas' states. The
 //     identity and Dragonboat's snapshots are real files, and survive intact.
+//   - Storage errors reach only the Raft log and the replicas' states. An error in a snapshot file
+//     blocks a goroutine forever, which a bubble does not allow.
 //   - A pause isolates the node, stops its lease clock, and blocks its log writes and its
 //     workers. Its other goroutines and its Raft timers keep running.
 //   - No clock runs fast, so a delay that lacks its margin for drift (G12) goes unnoticed.
@@ -88,7 +92,7 @@
 // changes the plan of every seed.
 //
 // A fault must not block a goroutine that holds a sync.Mutex: a bubble's clock advances only
-// when no goroutine waits for one. That is why disk faults are injected through
+// when no goroutine waits for one. That is why disk delays are injected through
 // hooks.Env.OnLogWrite and not in the file system.
 //
 // # Adding a check

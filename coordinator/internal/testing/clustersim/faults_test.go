@@ -141,6 +141,7 @@ var faultKinds = []faultKind{
 		}
 		return affects(n)
 	}},
+	{"storage failure", anyMember, (*run).failStorage},
 	{"add member", membership, (*run).addMember},
 	{"remove member", membership, (*run).removeMember},
 	{"misconfigured start", anyMember, (*run).startMisconfigured},

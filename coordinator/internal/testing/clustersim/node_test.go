@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"testing/synctest"
 	"time"
 
@@ -57,6 +58,8 @@ type process struct {
 	host             *memnet.Host
 	exiting          chan struct{} // closed when a crash or close begins
 	closeFailed      bool          // Close timed out, and the stop continues in the background
+
+	storageFault atomic.Pointer[storageFault] // nil if there is none
 
 	cancelWorkers context.CancelFunc // nil unless workers are running
 	workers       sync.WaitGroup
@@ -148,7 +151,8 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 		cfg.TLS = r.tlsFor(transport.Identity{Cluster: clusterName, Client: n.address, Admin: true}, expires)
 		p.Coordinator, err = coordinator.Connect(hooks.With(context.Background(), env), cfg)
 	} else {
-		env.FileSystems = host.FileSystems{Log: n.stores, Store: n.stores}
+		env.FileSystems = host.FileSystems{Log: p.faultyFS(n.stores), Store: p.faultyFS(n.stores)}
+		env.BeforeEntry = p.beforeEntry
 		stores := n.stores
 		env.OnArchive = func() { r.emptyStores(n.dir, stores) }
 		cfg := member.Config{

@@ -166,6 +166,7 @@ func (r *run) round() {
 		r.checkWatches(watches, unaffected)
 	}
 
+	unaffected = r.stopFailedMembers(probes, unaffected)
 	r.logf("heal")
 	r.heal()
 	r.checkProgress()

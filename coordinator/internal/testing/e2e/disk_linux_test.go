@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -17,7 +16,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
-	"golang.org/x/sys/unix"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
@@ -67,22 +65,15 @@ func (f diskFixture) lowerDiskSpace() {
 	})
 }
 
-// failWrites breaks the disk of node 1. The node must wait if the disk is full, and otherwise
-// exit and print the cause. The other nodes must continue without losing a lease.
-func (f diskFixture) failWrites(errno syscall.Errno) {
+// fillDisk makes the writes of node 1 fail for lack of space, and later kills it. The node must wait.
+// The other nodes must continue without losing a lease.
+func (f diskFixture) fillDisk() {
 	p := f.remove(1)
-	if err := p.try("FailWrites", errno, nil); err != nil {
-		require.ErrorIs(f.t, err, io.ErrUnexpectedEOF) // exited before replying
-	}
-	if errno == syscall.ENOSPC {
-		defer func() {
-			require.NoError(f.t, p.try("SetDiskFree", ampleDiskSpace, nil), "the process must still be running")
-			p.kill()
-		}()
-	} else {
-		require.Positive(f.t, p.wait().ExitCode())
-		require.Contains(f.t, p.output(), errno.Error())
-	}
+	p.call("FailWrites", syscall.ENOSPC, nil)
+	defer func() {
+		require.NoError(f.t, p.try("SetDiskFree", ampleDiskSpace, nil), "the process must still be running")
+		p.kill()
+	}()
 	f.waitReady(2, 3)
 	f.leases.requireRenewable(2, 3)
 	f.waitForWrites(2, 3)
@@ -120,7 +111,7 @@ func TestDisk_FullFollowerWaitsAndRejoins(t *testing.T) {
 	integration(t)
 	f := newDiskFixture(t)
 	f.lowerDiskSpace()
-	f.failWrites(syscall.ENOSPC)
+	f.fillDisk()
 
 	cfg := f.nodeConfig(1)
 	cfg.DiskFree = 1
@@ -132,16 +123,12 @@ func TestDisk_FullFollowerWaitsAndRejoins(t *testing.T) {
 
 // A leader that cannot write must stop sending heartbeats. They would keep it
 // the leader of groups that cannot commit.
-func TestDisk_FailingLeaderIsReplaced(t *testing.T) {
+func TestDisk_FullLeaderIsReplaced(t *testing.T) {
 	integration(t)
-	for _, errno := range []syscall.Errno{syscall.ENOSPC, syscall.EROFS, syscall.EIO} {
-		t.Run(unix.ErrnoName(errno), func(t *testing.T) {
-			f := newDiskFixture(t)
-			f.failWrites(errno)
-			f.rejoin()
-			f.finish()
-		})
-	}
+	f := newDiskFixture(t)
+	f.fillDisk()
+	f.rejoin()
+	f.finish()
 }
 
 // churn acquires and releases keys until about the given number of bytes has been logged.

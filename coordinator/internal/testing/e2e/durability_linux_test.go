@@ -119,7 +119,7 @@ func withNodes(roots []string, fn func([]*coordinator.Coordinator) error) (err e
 	defer func() {
 		// The last node may hold a lease, and needs a quorum to release it.
 		for _, node := range slices.Backward(nodes) {
-			err = errors.Join(err, node.Close())
+			err = errors.Join(err, node.Close(), node.Status().Member.StorageErr)
 		}
 	}()
 	for i, root := range roots {
@@ -294,7 +294,7 @@ func TestPowerLoss_KeepsAcknowledgedState(t *testing.T) {
 	}
 }
 
-// When a file operation fails, the node must return the error, panic with it, or
+// When a file operation fails, the node must report the error or
 // complete the workload. A power loss after that must lose no acknowledged state.
 func TestSyscallFault_ReportedAndRecoverable(t *testing.T) {
 	integration(t)
@@ -303,7 +303,6 @@ func TestSyscallFault_ReportedAndRecoverable(t *testing.T) {
 			t.Parallel()
 			result := sweepFaults(t, 12, syscallfault.Fault{Persistent: persistent})
 			require.Positive(t, result.errors)
-			require.Positive(t, result.panics)
 		})
 	}
 }
@@ -317,15 +316,15 @@ func TestSyscallFault_FailedSyncOrWriteIsFatal(t *testing.T) {
 			t.Parallel()
 			result := sweepFaults(t, 8, syscallfault.Fault{Only: kind})
 			require.Empty(t, result.unsafe)
-			require.Positive(t, result.panics)
+			require.Positive(t, result.errors)
 		})
 	}
 }
 
 // sweepResult counts how the node reacted to the injected faults.
 type sweepResult struct {
-	errors, panics, ignored int
-	unsafe                  []string // ignored faults that safeToIgnore does not allow
+	errors, ignored int
+	unsafe          []string // ignored faults that safeToIgnore does not allow
 }
 
 // sweepFaults runs the workload repeatedly and injects the fault at a later call
@@ -350,12 +349,8 @@ func sweepFaults(t *testing.T, samples int, fault syscallfault.Fault) (result sw
 		op := tr.journal[tr.failed[0]]
 		desc := fmt.Sprintf("%+v at %v", fault, op)
 		require.True(t, fault.Persistent || len(tr.failed) == 1, desc)
+		require.False(t, tr.crashed, "%s: %s", desc, tr.output)
 		switch {
-		case tr.crashed:
-			result.panics++
-			require.Contains(t, tr.output, "panic: ", desc)
-			require.Contains(t, tr.output, fault.Errno.Error(), desc)
-			require.NotRegexp(t, "runtime error|fatal error:", tr.output, desc)
 		case tr.final.err != "":
 			result.errors++
 			cause := fault.Errno.Error()
@@ -373,8 +368,8 @@ func sweepFaults(t *testing.T, samples int, fault syscallfault.Fault) (result sw
 		}
 		tr.final.requireRecovery(nil, desc, workload.Pick(rng, syscallfault.Synced, syscallfault.Synced, syscallfault.All))
 	}
-	t.Logf("%d errors, %d panics, %d faults ignored", result.errors, result.panics, result.ignored)
-	require.Greater(t, result.errors+result.panics+result.ignored, samples/2)
+	t.Logf("%d errors, %d faults ignored", result.errors, result.ignored)
+	require.Greater(t, result.errors+result.ignored, samples/2)
 	return result
 }
 

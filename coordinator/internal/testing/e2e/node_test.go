@@ -395,6 +395,7 @@ func (n *Node) TransferLeadership(to nodeID, _ *Empty) error {
 type Sample struct {
 	Err        string // Status.Err
 	MemberErr  string
+	StorageErr string
 	Client     bool
 	DiskLow    bool
 	GroupsLed  int
@@ -449,6 +450,9 @@ func (n *Node) Sample(_ Empty, s *Sample) error {
 	}
 	if n.config.Client {
 		return nil
+	}
+	if st.Member.StorageErr != nil {
+		s.StorageErr = st.Member.StorageErr.Error()
 	}
 	for _, g := range st.Groups {
 		s.Terms = append(s.Terms, g.Term)

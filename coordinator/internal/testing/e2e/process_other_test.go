@@ -12,3 +12,6 @@ func startInUTSNamespace(*exec.Cmd) error { return errors.ErrUnsupported }
 func useNameServers(string, []string) error { return errors.ErrUnsupported }
 
 func (*Node) SetHostname(string, *Empty) error { return errors.ErrUnsupported }
+
+// storageFaults need seccomp.
+var storageFaults []faultKind

@@ -51,7 +51,7 @@ func TestTorture(t *testing.T) {
 		faults: map[string]uint64{}, operations: map[string]uint64{}, features: map[string]uint64{},
 	}
 	defer n.report()
-	nodeFaults := slices.Concat(processFaults, n.diskFaults())
+	nodeFaults := slices.Concat(processFaults, storageFaults, n.diskFaults())
 
 	c.start(c.all()...)
 	c.startWorkers(c.all()...)

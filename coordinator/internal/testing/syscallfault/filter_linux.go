@@ -114,10 +114,12 @@ func installTraceFilter() (listener int, err error) {
 	return installFilter(append(program, allow), unix.SECCOMP_FILTER_FLAG_NEW_LISTENER|unix.SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV)
 }
 
-// FailWrites simulates a broken disk for the rest of the process's life. Writes
-// to the files now open under dir fail with errno. So does every call that
-// creates, resizes or syncs a file, opens one for writing or writes at an offset,
-// in any directory. Sockets keep working.
+// FailWrites simulates a broken disk for the rest of the process's life. Every call that
+// creates, resizes or syncs a file, opens one for writing or writes at an offset fails with
+// errno, in any directory. Sockets keep working.
+//
+// If errno is ENOSPC, plain writes to the files now open under dir fail too. The filter knows those only
+// by their descriptors. After any other error a store closes its files, and sockets get their numbers.
 //
 // FailWrites does not need a Tracer. It returns an error if no file under dir is
 // open.
@@ -136,6 +138,9 @@ func FailWrites(dir string, errno syscall.Errno) error {
 		unix.SYS_PWRITE64, unix.SYS_MKDIRAT, unix.SYS_LINKAT, unix.SYS_SYMLINKAT,
 	} {
 		program = append(program, whenEqual(call, 1), fail)
+	}
+	if errno != unix.ENOSPC {
+		fds = nil
 	}
 	for _, fd := range fds {
 		program = append(program, load(offsetNumber), whenEqual(unix.SYS_WRITE, 3), load(offsetArg0), whenEqual(fd, 1), fail)

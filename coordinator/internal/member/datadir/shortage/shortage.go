@@ -1,5 +1,5 @@
 // Package shortage makes storage wait while the process lacks file descriptors, kernel memory or
-// disk space. The application can cause such a shortage, and Pebble and Dragonboat would panic.
+// disk space. The application can cause such a shortage, and an error would stop the replicas.
 //
 // Only operations with a known outcome are repeated. A failed sync stays fatal: the kernel may
 // have discarded the unwritten data, and a second sync would then succeed without it.

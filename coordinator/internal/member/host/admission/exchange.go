@@ -319,7 +319,7 @@ func (g *Gate) run(ctx context.Context, p *peer) {
 // isDown reports whether err shows that a peer has exited or has stopped permanently.
 func isDown(err error) bool {
 	var r *transport.RejectedError
-	return errors.Is(err, transport.ErrRefused) || errors.As(err, &r) && r.ByPeer && r.Code == protocol.CodeFailed
+	return errors.Is(err, transport.ErrRefused) || errors.As(err, &r) && r.ByPeer && (r.Code == protocol.CodeFailed || r.Code == protocol.CodeStorageFailed)
 }
 
 // dial tries each known address of p. If all fail, it returns the first rejection, or else

@@ -4,7 +4,9 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -63,6 +65,7 @@ type Gate struct {
 	logLimit *rate.Limiter // of the warnings that a peer can cause
 
 	inbound inbound
+	failure atomic.Pointer[transport.RejectedError] // set by Fail
 
 	mu    sync.RWMutex
 	self  catalog.Report
@@ -85,6 +88,14 @@ func New(cfg Config, self catalog.Report) *Gate {
 // Stop permanently ends all traffic to and from this node. It does not block.
 func (g *Gate) Stop() { g.cancel() }
 
+// Fail is like Stop, but tells the cause to each peer that asks for a report. That needs no disk.
+func (g *Gate) Fail(cause error) {
+	// The transport limits the size of a reason in a handshake, and a report must be valid UTF-8.
+	reason := strings.ToValidUTF8(fmt.Sprintf("%.400s", cause), "?")
+	g.failure.Store(&transport.RejectedError{Code: protocol.CodeStorageFailed, Reason: reason, Err: cause})
+	g.Stop()
+}
+
 // Close stops the Gate and waits for its goroutines. It must not overlap Publish.
 func (g *Gate) Close() {
 	g.Stop()
@@ -99,6 +110,10 @@ func (g *Gate) Close() {
 // restored from a copy that was made before start 8. This node would accept it, although it has
 // forgotten those acknowledgments.
 func (g *Gate) checkStart(node catalog.NodeID, dir catalog.DirectoryID, start datadir.Start) (rejected *transport.RejectedError) {
+	if failure := g.failure.Load(); failure != nil {
+		rejected := *failure // the caller may modify it
+		return &rejected
+	}
 	if g.ctx.Err() != nil {
 		return reject(protocol.CodeFailed, "node %d has stopped", g.node)
 	}

@@ -1,0 +1,83 @@
+package host
+
+import (
+	"errors"
+	"fmt"
+	"path/filepath"
+	"sync"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+)
+
+// isFatal reports whether err means that this process must not take locks, as opposed to an error
+// that concerns only its replicas.
+func isFatal(err error) bool {
+	return errors.Is(err, protocol.ErrClusterChanged) || errors.Is(err, datadir.ErrFormat) || errors.Is(err, catalog.ErrInvalid)
+}
+
+// stopReplicas stops the replicas for the rest of the life of the process, which continues through
+// the other members. It does not block, and does not use the disk.
+//
+// The data is kept. Suppose that the storage network of two members fails for a second. If both
+// continued with empty directories, the cluster would lose its quorum for good, although the data of
+// both is intact.
+//
+// The stores are not reopened either. The disk may fail again at once, and each cycle would cost
+// the groups an election. The application decides when to restart; see protocol.Health.StorageErr.
+func (h *Host) stopReplicas(cause error) {
+	if h.ctx.Err() != nil {
+		return
+	}
+	in := h.current.Load()
+	cause = directoryError(h.cfg.Dir, cause)
+	err := fmt.Errorf("%w: %w", protocol.ErrStorageFailed, cause)
+	if !h.storage.Set(err) {
+		return
+	}
+	in.gate.Fail(err)
+	in.disconnect()
+	if !in.hasOtherMembers() {
+		h.fail(err)
+		return
+	}
+	h.log.Error("storage failed; continuing through the other members until this process is restarted", "cause", cause.Error())
+}
+
+// hasOtherMembers reports whether the process can reach the cluster without its own replicas. It
+// cannot before it has learned of the cluster from them.
+func (in *incarnation) hasOtherMembers() bool {
+	if !in.host.published.Load() {
+		return false
+	}
+	c := in.id.State().Catalog
+	if c == nil {
+		return true // the data was archived, and the router still knows the members
+	}
+	for _, m := range c.Members {
+		if m.ID != in.cfg.Node && m.Directory != "" {
+			return true
+		}
+	}
+	return false
+}
+
+// abandonedDirs maps the path of each data directory that stays locked after Close to its
+// *datadir.Identity. It also keeps the garbage collector from closing the lock file.
+var abandonedDirs sync.Map
+
+func absolutePath(dir string) string {
+	if path, err := filepath.Abs(dir); err == nil {
+		return path
+	}
+	return dir
+}
+
+// checkNotAbandoned returns an error if goroutines of an earlier Host may still use dir.
+func checkNotAbandoned(dir string) error {
+	if _, abandoned := abandonedDirs.Load(absolutePath(dir)); abandoned {
+		return fmt.Errorf("%w: the replicas that used %s in this process could not be stopped after a storage failure: restart the process", datadir.ErrInUse, dir)
+	}
+	return nil
+}

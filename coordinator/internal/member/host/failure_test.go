@@ -1,0 +1,140 @@
+package host
+
+import (
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/internal/nosync"
+	"github.com/palisade-go/palisade/internal/pebbletest"
+)
+
+// waitStorageErr waits until the storage of a node has failed, and returns the error.
+func (cl *cluster) waitStorageErr(id nodeID) error {
+	cl.waitFor(func() bool { return cl.nodes[id].Health().StorageErr != nil })
+	return cl.nodes[id].Health().StorageErr
+}
+
+// Two of three members lose their disks for a moment.
+func TestStorageFailure_KeepsData(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		var failing atomic.Bool
+		cl.configure = func(cfg *Config) {
+			fs := pebbletest.FailIf(nosync.PebbleFS, syscall.EIO, func(errorfs.Op) bool { return cfg.Node != 3 && failing.Load() })
+			cfg.Env.FileSystems = FileSystems{Log: fs, Store: fs}
+		}
+		cl.start(1, 2, 3)
+		cl.waitReady(1, 2, 3)
+		directory := cl.nodes[1].in().id.State().Directory
+		failing.Store(true)
+		cl.waitFor(func() bool { // causes log writes
+			_ = cl.nodes[3].in().raft.node().Commit(t.Context(), catalog.StorageGroup)
+			return cl.nodes[1].Health().StorageErr != nil && cl.nodes[2].Health().StorageErr != nil
+		})
+		failing.Store(false)
+		time.Sleep(20 * election)
+
+		for i, id := range []nodeID{1, 2} {
+			n := cl.nodes[id]
+			require.ErrorIs(t, n.Health().StorageErr, protocol.ErrStorageFailed)
+			require.ErrorIs(t, n.Health().StorageErr, syscall.EIO)
+			require.NoError(t, n.failure(), "the process must continue")
+			local, _ := n.Local()
+			require.True(t, wait.IsClosed(local.Done), "the replicas must not start again")
+			require.Contains(t, cl.nodes[3].Membership().Members[i].Problem, syscall.EIO.Error())
+		}
+
+		cl.stop(1, 2)
+		cl.start(1, 2)
+		cl.waitReady(1, 2, 3)
+		require.Equal(t, directory, cl.nodes[1].in().id.State().Directory)
+	})
+}
+
+func TestStorageFailure_DeletedDirectory(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.start(1, 2, 3)
+		cl.waitReady(1, 2, 3)
+		time.Sleep(30 * election) // the group quiesces, and writes nothing
+		require.NoError(t, os.RemoveAll(cl.dir(1)))
+		require.ErrorIs(t, cl.waitStorageErr(1), os.ErrNotExist)
+		cl.waitReady(2, 3)
+	})
+}
+
+func TestStorageFailure_IdentityFile(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.start(1, 2, 3)
+		cl.waitReady(1, 2, 3)
+		// A file cannot be renamed over a directory.
+		path := filepath.Join(cl.dir(1), "identity.json")
+		require.NoError(t, os.Remove(path))
+		require.NoError(t, os.Mkdir(path, 0o700))
+		cl.stop(2)
+		cl.start(2) // node 1 must record this start
+		require.ErrorContains(t, cl.waitStorageErr(1), "identity.json")
+		cl.waitReady(2, 3)
+	})
+}
+
+func TestStorageFailure_DuringArchiving(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.start(1, 2, 3)
+		cl.waitReady(1, 2, 3)
+		in := cl.nodes[1].in()
+		in.discard(func(s *datadir.State) {
+			s.Discard = datadir.RolledBack
+			s.Format = -1 // Reopen cannot read the result
+		})
+		require.ErrorIs(t, cl.waitStorageErr(1), protocol.ErrStorageFailed)
+		require.NoError(t, cl.nodes[1].failure())
+	})
+}
+
+func TestStorageFailure_SoleMemberStops(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.peers = []nodeID{1}
+		cl.start(1)
+		cl.waitReady(1)
+		require.NoError(t, os.RemoveAll(cl.dir(1)))
+		cl.waitFor(func() bool { return cl.nodes[1].failure() != nil })
+		require.ErrorIs(t, cl.nodes[1].failure(), protocol.ErrStorageFailed)
+	})
+}
+
+// Dragonboat's snapshot worker is blocked forever here, so the directory must not be opened again.
+func TestStorageFailure_AbandonedDirectoryStaysLocked(t *testing.T) {
+	if !pebbletest.InSubprocess(t) {
+		return
+	}
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.configure = func(cfg *Config) { cfg.Env.SnapshotEntries = 10 }
+		cl.start(1, 2, 3)
+		cl.waitReady(1, 2, 3)
+		snapshots, err := filepath.Glob(filepath.Join(cl.dir(1), datadir.RaftDir, "replicas/*/snapshot-part-*/*"))
+		require.NoError(t, err)
+		require.NoError(t, os.RemoveAll(snapshots[0]))
+		require.NoError(t, os.WriteFile(snapshots[0], nil, 0o600))
+		cl.waitFor(func() bool {
+			_ = cl.nodes[3].in().raft.node().Commit(t.Context(), catalog.StorageGroup)
+			return cl.nodes[1].Health().StorageErr != nil
+		})
+		time.Sleep(election)
+		cl.stop(1)
+		require.ErrorIs(t, datadir.CheckFree(cl.dir(1)), datadir.ErrInUse)
+		err = cl.open(1)
+		require.ErrorIs(t, err, datadir.ErrInUse)
+		require.ErrorContains(t, err, "restart the process")
+		syscall.Exit(0) // the bubble cannot end
+	})
+}

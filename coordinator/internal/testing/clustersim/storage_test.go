@@ -1,0 +1,124 @@
+package clustersim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"syscall"
+	"testing/synctest"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/coordinator/topology"
+	"github.com/palisade-go/palisade/internal/pebbletest"
+)
+
+// This file has the faults that make the storage of a running member fail.
+
+// storageFault makes some operations of a process fail with EIO.
+type storageFault struct {
+	name   string
+	fails  func(errorfs.Op) bool // may be nil
+	panics bool                  // the state machines panic
+}
+
+var storageFaults = []*storageFault{
+	{name: "log write", fails: func(op errorfs.Op) bool { return op.Kind == errorfs.OpFileWrite && strings.HasSuffix(op.Path, ".log") }},
+	{name: "log sync", fails: func(op errorfs.Op) bool {
+		return op.Kind == errorfs.OpFileSyncData && strings.HasSuffix(op.Path, ".log")
+	}},
+	{name: "store flush", fails: func(op errorfs.Op) bool {
+		return pebbletest.IsWrite(op) && strings.Contains(op.Path, datadir.MachinesDir)
+	}},
+	{name: "read", fails: func(op errorfs.Op) bool { return !pebbletest.IsWrite(op) }},
+	{name: "every operation", fails: func(errorfs.Op) bool { return true }},
+	{name: "panic in the state machine", panics: true},
+}
+
+// faultyFS returns fs with the storage fault of p.
+func (p *process) faultyFS(fs vfs.FS) vfs.FS {
+	return pebbletest.FailIf(fs, syscall.EIO, func(op errorfs.Op) bool {
+		f := p.storageFault.Load()
+		return f != nil && f.fails != nil && f.fails(op)
+	})
+}
+
+// beforeEntry implements hooks.Env.BeforeEntry.
+func (p *process) beforeEntry() {
+	if f := p.storageFault.Load(); f != nil && f.panics {
+		panic(syscall.EIO)
+	}
+}
+
+// failStorage injects a storage fault. It affects no process, not even that of n, which must
+// continue through the other members.
+func (r *run) failStorage(n *node) effect {
+	const minMembers = 3
+	status := n.process.Coordinator.Status().Member
+	active := slices.DeleteFunc(status.Cluster.Members, func(m topology.Member) bool { return m.State != topology.MemberActive })
+	if !status.Admitted || len(active) < minMembers {
+		return skipped // n might become the only member, which stops its process
+	}
+	f := workload.Pick(r.rng, storageFaults...)
+	r.logf("  %s", f.name)
+	n.process.storageFault.Store(f)
+	return effect{checkReaction: func() { r.checkStorageFailure(n) }}
+}
+
+// checkStorageFailure checks a member whose storage has failed. It does nothing if the member has
+// not needed the faulty operation yet.
+func (r *run) checkStorageFailure(n *node) {
+	c := n.process.Coordinator
+	if c.Status().Member.StorageErr == nil {
+		return
+	}
+	require.ErrorIs(r.t, c.Ready(), member.ErrStorageFailed, "Ready on %v", n)
+	require.NoError(r.t, errors.Join(c.Live(), c.Status().Err), "%v after its storage failed", n)
+	r.checkAcquires(n)
+	r.eventually(fmt.Sprint("report the storage failure of ", n), func(ctx context.Context) error {
+		cluster, err := r.admin.process.Coordinator.Cluster(ctx)
+		named := slices.ContainsFunc(cluster.Members, func(m topology.Member) bool {
+			return m.ID == n.id && strings.Contains(m.Problem, syscall.EIO.Error())
+		})
+		if !named {
+			return errors.Join(fmt.Errorf("the members are %+v", cluster.Members), err)
+		}
+		return nil
+	})
+	r.reached.add("storage failures checked", 1)
+}
+
+// stopFailedMembers ends the storage faults, and stops the processes whose storage has failed, so
+// that run.heal restarts them. Those among unaffected must have kept their probe's lease until now.
+// It returns the rest of unaffected.
+func (r *run) stopFailedMembers(probes []*probe, unaffected []*node) []*node {
+	for _, n := range slices.Concat(r.members, r.leaving) {
+		if n.process == nil || n.process.storageFault.Swap(nil) == nil {
+			continue
+		}
+		synctest.Wait() // for the report of an operation that has just failed
+		if n.process.Coordinator.Status().Member.StorageErr == nil {
+			continue
+		}
+		if !slices.Contains(unaffected, n) {
+			r.crash(n, afterPowerLoss)
+			continue
+		}
+		for _, p := range probes {
+			if p.node == n {
+				require.NoError(r.t, p.lease.Err(), "the lease of %v after its storage failed", n)
+				r.reached.add("leases kept after a storage failure", 1)
+			}
+		}
+		unaffected = without(unaffected, n)
+		r.close(n)
+	}
+	return unaffected
+}
