@@ -259,6 +259,7 @@ var (
 	groupQueue     = desc("group_longest_queue", "Length of the group's longest queue.", "group")
 	peerReachable  = desc("peer_reachable", "Whether the last probe of the peer succeeded (1 or 0).", "peer")
 	diskFree       = desc("disk_free_bytes", "Free space on the data directory's file system.")
+	storageFailed  = desc("storage_failed", "Whether this member has stopped its replicas after a storage failure (1 or 0).")
 	slow           = desc("member_slow", "Whether this member avoids leadership because it is much slower than its peers (1 or 0).")
 	up             = desc("up", "Whether the node is running (1) or has closed or stopped (0).")
 	stopped        = desc("stopped", "Whether the node stopped after a fatal error (1 or 0).")
@@ -292,7 +293,7 @@ var (
 
 	statusDescs = []*prometheus.Desc{
 		requests, groupIsLeader, groupHasLeader, groupApplied, groupLeases, groupWaiters, groupDelays, groupQueue,
-		peerReachable, diskFree, slow, up, stopped, droppedLogs,
+		peerReachable, diskFree, storageFailed, slow, up, stopped, droppedLogs,
 		isClient, ready, clients, groupOpen, groupActive, groupRelayed, requeues, switches,
 		admitted, replaceNeeded, clusterInfo, members, pendingSteps, blockedSteps, groupVoters, groupSpare, replicaLag, replicaStalled,
 		repairEnabled, repairs, warnings,
@@ -333,6 +334,7 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 
 	gauge(clients, float64(status.Member.Clients))
 	gauge(diskFree, float64(status.Member.DiskFreeBytes))
+	gauge(storageFailed, boolToFloat(status.Member.StorageErr != nil))
 	gauge(slow, boolToFloat(status.Member.Slow))
 	gauge(admitted, boolToFloat(status.Member.Admitted))
 	gauge(replaceNeeded, boolToFloat(needsReplacement(status)))

@@ -178,6 +178,7 @@ func TestMetrics_Attach(t *testing.T) {
 		require.Equal(t, 1.0, values["requests_in_flight"])
 		require.Positive(t, values["disk_free_bytes"])
 		require.Contains(t, values, "member_slow")
+		require.Contains(t, values, "storage_failed")
 		require.Contains(t, values, "log_records_dropped_total")
 		for _, opts := range [][]coordinator.AcquireOption{nil, {coordinator.WithRequestID("id")}} {
 			_, err = node.Acquire(lease.Context(), "key", opts...)

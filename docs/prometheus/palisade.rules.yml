@@ -56,6 +56,14 @@ groups:
           summary: Node {{ $labels.instance }} of {{ $labels.job }} stopped after a fatal error.
           runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenodestopped
 
+      - alert: PalisadeStorageFailed
+        expr: palisade_storage_failed == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: The storage of node {{ $labels.instance }} of {{ $labels.job }} has failed.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadestoragefailed
+
       # The cluster size is a node's number of peers plus one.
       - alert: PalisadeNodeMissing
         expr: count by (job) (instance:palisade_up:member) < max by (job) (count by (job, instance) (palisade_peer_reachable)) + 1
@@ -86,9 +94,9 @@ groups:
           runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenometrics
 
       # Blocked acquires keep waiting, so they do not trigger PalisadeUnavailable.
-      # The offset ignores processes that have just started.
+      # The offset ignores processes that have just started. A member whose storage has failed still takes locks.
       - alert: PalisadeNotReady
-        expr: count by (job) (palisade_ready == 0 and palisade_up == 1 and palisade_ready offset 2m == 0)
+        expr: count by (job) (palisade_ready == 0 and palisade_up == 1 and palisade_ready offset 2m == 0 unless palisade_storage_failed == 1)
         for: 3m
         labels:
           severity: critical

@@ -49,6 +49,22 @@ tests:
               summary: Node a of w stopped after a fatal error.
               runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenodestopped
 
+  - name: PalisadeStorageFailed
+    interval: 1m
+    input_series:
+      - series: palisade_storage_failed{job="w", instance="a"}
+        values: 0x9 1x9
+    alert_rule_test:
+      - alertname: PalisadeStorageFailed
+        eval_time: 9m
+      - alertname: PalisadeStorageFailed
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {job: w, instance: a, severity: critical}
+            exp_annotations:
+              summary: The storage of node a of w has failed.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadestoragefailed
+
   - name: PalisadeNodeMissing
     interval: 1m
     input_series: # c stops at 10m; the other job is a single-node cluster

@@ -53,9 +53,7 @@ func (d *diskMonitor) run(ctx context.Context) {
 			return
 		case <-timer.C:
 			d.check()
-			if cfg := &d.node.cfg; cfg.CheckDir != nil {
-				cfg.failure.set(cfg.CheckDir())
-			}
+			d.node.checkSilentFailures()
 		}
 	}
 }

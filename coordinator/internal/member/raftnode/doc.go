@@ -49,7 +49,6 @@
 //
 // The caller locks the data directory, owns Config.Store and retries proposals.
 //
-// Dragonboat panics on its own goroutines if the log or store fails or an
-// internal invariant is violated. The panic value describes the cause, but the
-// panic cannot be recovered.
+// A Node fails for good if its storage returns an error, a state machine panics or
+// Dragonboat reports a fatal error; see failure.go and Config.OnFailure.
 package raftnode

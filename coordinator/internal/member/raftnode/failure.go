@@ -73,6 +73,15 @@ func (n *Node) watchFailure(ctx context.Context) {
 	n.engine.cancel()
 }
 
+// checkSilentFailures looks for the failures that produce no error. It shares the timer of
+// diskMonitor, so that an idle process wakes no more often.
+func (n *Node) checkSilentFailures() {
+	if n.cfg.CheckDir != nil {
+		n.cfg.failure.set(n.cfg.CheckDir())
+	}
+	n.cfg.failure.set(n.steps.check(n.groups))
+}
+
 // nodesByCreator maps the ID of the goroutine that created a NodeHost to the *failure of its Node.
 //
 // Dragonboat has one logger per process, and Panicf is not told which NodeHost calls it. But

@@ -86,6 +86,14 @@ func TestFailure_StopsLeader(t *testing.T) {
 				}
 			}
 		}, "raft: broken invariant"},
+		"bare panic on a step worker": {func(v *victim, cfg *Config) {
+			cfg.Gauge = func(string) (uint64, error) { return ampleFreeBytes / 2, nil } // more frequent checks
+			cfg.OnLogWrite = func(bool) {
+				if v.armed.Load() {
+					panic("broken invariant")
+				}
+			}
+		}, "step worker 1 has stopped"},
 		"deleted directory": {func(v *victim, cfg *Config) {
 			cfg.CheckDir = func() error { return v.MaybeError(vfs.OpRead) }
 		}, syscall.EIO.Error()},

@@ -26,6 +26,7 @@ type Node struct {
 	transfers *transferrer
 	failover  *failoverLoop
 	disk      *diskMonitor
+	steps     *stepWorkerMonitor
 
 	workers      sync.WaitGroup // goroutines that end with engine.ctx
 	removeLogger func()
@@ -95,6 +96,7 @@ func (n *Node) open() error {
 
 	n.senders = raft.senders
 	n.engine = engine
+	n.steps = logs.steps
 	n.manager = &replicaManager{cfg: cfg, groups: n.groups, engine: engine, events: events, logStore: logs.store, workers: &n.workers}
 	n.transfers = &transferrer{engine: engine, health: n.health, senders: n.senders, timing: cfg.timing()}
 	n.failover = &failoverLoop{

@@ -118,7 +118,7 @@ func TestReplica_Update(t *testing.T) {
 		_, err := r.Update([]sm.Entry{openEntry(), batchEntry(t, 2, acquires(1, maxUnsaved)...)})
 		require.NoError(t, err, "Dragonboat panics on an error")
 		require.ErrorIs(t, r.failure.err(), pebblestore.ErrClosed)
-		require.ErrorContains(t, err, "group 1")
+		require.ErrorContains(t, r.failure.err(), "group 1")
 		require.Zero(t, len(sink.entries)) // not Empty, which would print them all
 	})
 

@@ -21,6 +21,7 @@ type timedLogFactory struct {
 	writes  *writeMonitor
 	groups  groupTable
 	failure *failure
+	steps   *stepWorkerMonitor
 	onWrite func(entries bool) // see Config.OnLogWrite
 
 	store *raftlog.Store // set by Create
@@ -41,8 +42,9 @@ func (f *timedLogFactory) Create(cfg config.NodeHostConfig, busy config.LogDBCal
 	if err != nil {
 		return nil, err
 	}
+	f.steps = &stepWorkerMonitor{workers: make([]stepWorker, cfg.Expert.Engine.ExecShards)}
 	f.store = log.(*raftlog.Store)
-	return timedLog{ILogDB: log, writes: f.writes, groups: f.groups, failure: f.failure, onWrite: f.onWrite}, nil
+	return timedLog{ILogDB: log, writes: f.writes, groups: f.groups, failure: f.failure, steps: f.steps, onWrite: f.onWrite}, nil
 }
 
 // timedLog measures the writes to the log store, and tells the replicas what it has saved.
@@ -52,11 +54,15 @@ type timedLog struct {
 	writes  *writeMonitor
 	groups  groupTable
 	failure *failure
+	steps   *stepWorkerMonitor
 	onWrite func(entries bool)
 }
 
 // SaveRaftState implements raftio.ILogDB. Dragonboat also calls it on every tick.
 func (t timedLog) SaveRaftState(updates []raftpb.Update, worker uint64) error {
+	saves := &t.steps.workers[worker-1].saves
+	saves.Add(1)
+	defer saves.Add(1)
 	defer t.writes.notifyIfSlow(time.Now())
 	hasEntries := slices.ContainsFunc(updates, func(u raftpb.Update) bool { return len(u.EntriesToSave) > 0 })
 	if hasEntries {
@@ -84,6 +90,8 @@ func (t timedLog) write(call func() error) error {
 // RemoveEntriesTo implements raftio.ILogDB. After a failure, Dragonboat may believe that a state
 // machine has synced entries which it has not, and must not remove them.
 func (t timedLog) RemoveEntriesTo(group, replica, index uint64) error {
+	t.steps.otherCalls.Add(1)
+	defer t.steps.otherCalls.Add(-1)
 	return t.write(func() error { return t.ILogDB.RemoveEntriesTo(group, replica, index) })
 }
 
@@ -119,6 +127,8 @@ func (t timedLog) ReadRaftState(group, replica, snapshot uint64) (raftio.RaftSta
 // IterateEntries implements raftio.ILogDB. It stops after catchUpBytes, where Dragonboat would read
 // up to 64 MiB for one message.
 func (t timedLog) IterateEntries(entries []raftpb.Entry, size, group, replica, low, high, maxSize uint64) ([]raftpb.Entry, uint64, error) {
+	t.steps.otherCalls.Add(1)
+	defer t.steps.otherCalls.Add(-1)
 	limit := maxSize
 	if maxSize != math.MaxUint64 { // that value asks for all entries
 		limit = min(maxSize, catchUpBytes)

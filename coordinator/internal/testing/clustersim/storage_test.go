@@ -17,7 +17,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/topology"
-	"github.com/palisade-go/palisade/internal/pebbletest"
 )
 
 // This file has the faults that make the storage of a running member fail.
@@ -35,19 +34,23 @@ var storageFaults = []*storageFault{
 		return op.Kind == errorfs.OpFileSyncData && strings.HasSuffix(op.Path, ".log")
 	}},
 	{name: "store flush", fails: func(op errorfs.Op) bool {
-		return pebbletest.IsWrite(op) && strings.Contains(op.Path, datadir.MachinesDir)
+		return isWrite(op) && strings.Contains(op.Path, datadir.MachinesDir)
 	}},
-	{name: "read", fails: func(op errorfs.Op) bool { return !pebbletest.IsWrite(op) }},
+	{name: "read", fails: func(op errorfs.Op) bool { return !isWrite(op) }},
 	{name: "every operation", fails: func(errorfs.Op) bool { return true }},
 	{name: "panic in the state machine", panics: true},
 }
 
+func isWrite(op errorfs.Op) bool { return op.Kind.ReadOrWrite() == errorfs.OpIsWrite }
+
 // faultyFS returns fs with the storage fault of p.
 func (p *process) faultyFS(fs vfs.FS) vfs.FS {
-	return pebbletest.FailIf(fs, syscall.EIO, func(op errorfs.Op) bool {
-		f := p.storageFault.Load()
-		return f != nil && f.fails != nil && f.fails(op)
-	})
+	return errorfs.Wrap(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if f := p.storageFault.Load(); f != nil && f.fails != nil && f.fails(op) {
+			return syscall.EIO
+		}
+		return nil
+	}))
 }
 
 // beforeEntry implements hooks.Env.BeforeEntry.
