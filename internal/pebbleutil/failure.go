@@ -54,9 +54,9 @@ type Health struct {
 	name, dir string
 	log       *slog.Logger
 
-	running    atomic.Bool // set by Start
+	running    atomic.Bool  // set by Start
 	closeStore func() error // valid once running is set
-	stalled    atomic.Bool // Pebble is stalling a writer
+	stalled    atomic.Bool  // Pebble is stalling a writer
 }
 
 // NewHealth returns the Health of the store in dir. The name, such as "log store",

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"sync"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
@@ -14,7 +15,8 @@ import (
 // isFatal reports whether err means that this process must not take locks, as opposed to an error
 // that concerns only its replicas.
 func isFatal(err error) bool {
-	return errors.Is(err, protocol.ErrClusterChanged) || errors.Is(err, datadir.ErrFormat) || errors.Is(err, catalog.ErrInvalid)
+	fatal := []error{protocol.ErrClusterChanged, protocol.ErrRolledBack, datadir.ErrFormat, catalog.ErrInvalid}
+	return slices.ContainsFunc(fatal, func(target error) bool { return errors.Is(err, target) })
 }
 
 // stopReplicas stops the replicas for the rest of the life of the process, which continues through

@@ -174,7 +174,7 @@ func openPebble(path string, opts *pebble.Options) (*pebble.DB, error) {
 }
 
 func pebbleOptions(fsys vfs.FS, failure *pebbleutil.Health, memTable uint64) *pebble.Options {
-	opts := pebbleutil.HighChurnOptions(fsys, memTable)
+	opts := pebbleutil.HighChurnOptions(pebbleutil.RecordSyncs(fsys), memTable)
 	failure.Configure(opts, ErrCorrupt)
 	opts.DisableWAL = true // the Raft log is the write-ahead log
 	return opts

@@ -242,7 +242,7 @@ func openPebble(dir string, opts *pebble.Options) (*pebble.DB, error) {
 }
 
 func pebbleOptions(fsys vfs.FS, failure *pebbleutil.Health, memTable uint64) *pebble.Options {
-	opts := pebbleutil.HighChurnOptions(walFS{fsys}, memTable)
+	opts := pebbleutil.HighChurnOptions(pebbleutil.RecordSyncs(walFS{fsys}), memTable)
 	failure.Configure(opts, ErrCorrupt)
 	// Never split a flush into several tables. Removing a replica writes one range
 	// tombstone, and a split could leave it alone in a small level 0 table. No compaction

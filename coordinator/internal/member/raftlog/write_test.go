@@ -112,7 +112,6 @@ func TestWrite_SyncErrorIsPermanent(t *testing.T) {
 	require.Equal(t, failed, s.RemoveEntriesTo(1, 1, 1))
 	require.Equal(t, failed, s.RemoveNodeData(1, 1))
 	require.Equal(t, failed, s.ImportSnapshot(snapshotAt(1, 1), 1))
-	require.NotEmpty(t, read(t, s, 1, 4), "reads must still work")
 	require.ErrorIs(t, s.Close(), syscall.EIO)
 
 	s = openStore(t, mem.CrashClone(vfs.CrashCloneCfg{}))

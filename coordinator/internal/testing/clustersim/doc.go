@@ -30,7 +30,8 @@
 //     process with an expired certificate got no key;
 //   - if there was only one fault, a member whose storage failed kept its probe's lease and got a free
 //     key, and the cluster's status named the cause;
-//   - a member refused to start with an old binary, with the wrong settings or without its log,
+//   - a member refused to start with an old binary or with the wrong settings, one without its log
+//     archived its data or, if it was alone, refused to start, one with a low disk caught up,
 //     and one that was restored from a backup either caught up or asked to be replaced;
 //   - a recovered cluster granted no key until the old cluster's leases had ended;
 //   - no client or member used another cluster that took over a member's address;
