@@ -87,16 +87,18 @@ func TestStorageFailure_IdentityFile(t *testing.T) {
 	})
 }
 
-func TestStorageFailure_DuringArchiving(t *testing.T) {
+func TestStorageFailure_AfterArchiving(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
+		var archived atomic.Bool
+		cl.configure = func(cfg *Config) {
+			fs := pebbletest.FailIf(nosync.PebbleFS, syscall.EIO, func(errorfs.Op) bool { return cfg.Node == 1 && archived.Load() })
+			cfg.Env.FileSystems = FileSystems{Log: fs, Store: fs}
+			cfg.Env.OnArchive = func() { archived.Store(true) }
+		}
 		cl.start(1, 2, 3)
 		cl.waitReady(1, 2, 3)
-		in := cl.nodes[1].in()
-		in.discard(func(s *datadir.State) {
-			s.Discard = datadir.RolledBack
-			s.Format = -1 // Reopen cannot read the result
-		})
-		require.ErrorIs(t, cl.waitStorageErr(1), protocol.ErrStorageFailed)
+		cl.nodes[1].in().discard(func(s *datadir.State) { s.Discard = datadir.RolledBack })
+		require.ErrorIs(t, cl.waitStorageErr(1), syscall.EIO)
 		require.NoError(t, cl.nodes[1].failure())
 	})
 }
