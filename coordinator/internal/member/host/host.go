@@ -68,7 +68,8 @@ type Config struct {
 	Bootstrap       catalog.Bootstrap
 	Join            bool
 	ElectionTimeout time.Duration
-	Logger          *slog.Logger // must not block
+	TTL             time.Duration // the default of the process's own leases
+	Logger          *slog.Logger  // must not block
 	Env             hooks.Env
 
 	// WrapRejection converts a rejected handshake into the error that the Host
@@ -106,6 +107,7 @@ type Host struct {
 	current atomic.Pointer[incarnation]
 	changed wait.Signal // broadcast when the result of Local changes
 
+	recovery *recoveryServer
 	archives atomic.Uint64 // see protocol.Health.Archives
 
 	published atomic.Bool       // Local has described a cluster
@@ -121,6 +123,7 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	}
 	h := &Host{cfg: &cfg, storage: pebbleutil.NewLatch(), log: cfg.Logger.With("node", cfg.Node)}
 	h.shortage = shortage.New(h.log)
+	h.recovery = newRecoveryServer(h)
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 
 	// These checks come first so that a failure leaves the directory untouched.
@@ -144,7 +147,7 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	}
 
 	options := datadir.Options{Verify: h.verify, HasPeers: len(cfg.Peers) > 1}
-	id, err := options.Open(cfg.Dir, cfg.Cluster, cfg.Node, cfg.Bootstrap)
+	id, err := options.Open(cfg.Dir, cfg.Cluster, cfg.Node)
 	if err != nil {
 		return nil, err
 	}
@@ -160,15 +163,14 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 func (cfg *Config) checkState(s datadir.State) error {
 	peers := len(cfg.Peers)
 	switch {
+	case s.Catalog == nil && s.Recovery != nil:
+		return nil
 	case s.Catalog == nil && cfg.Join && peers == 1:
 		return catalog.ErrInvalid.Errorf("Join is set and the data directory is empty, so Peers must list another member")
 	case s.Catalog == nil && !cfg.joins(s) && peers == 2:
 		return catalog.ErrInvalid.Errorf("Peers has 2 members: a new cluster needs 1 or at least 3; to join an existing one, set Join")
 	case s.Catalog == nil:
 		return nil
-	case s.SupersededBy != 0:
-		return fmt.Errorf("%w: cluster %v was recovered as %v without this data directory: to rejoin, empty %s",
-			protocol.ErrClusterChanged, s.Catalog.ID, s.SupersededBy, cfg.Dir)
 	case cfg.Listen == "" && len(s.Catalog.Members) > 1:
 		return catalog.ErrInvalid.Errorf("the cluster has %d members, so Peers and TLS must be set", len(s.Catalog.Members))
 	}
@@ -244,7 +246,7 @@ func (h *Host) restart() error {
 	if err := old.close(); err != nil {
 		return err
 	}
-	id, err := old.id.Reopen(h.cfg.Bootstrap)
+	id, err := old.id.Reopen()
 	if err != nil {
 		return err
 	}
