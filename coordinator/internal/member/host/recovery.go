@@ -167,6 +167,9 @@ func (rs *recoveryServer) change(ctx context.Context, from transport.Identity, r
 	if err := check(survey); err != nil {
 		return err
 	}
+	if err := rs.host.storage.Err(); err != nil {
+		return catalog.ErrConflict.Errorf("node %d cannot take part: %v; restart its process", self.Node, err)
+	}
 	if in.loops.ctx.Err() != nil {
 		return errRestarting
 	}
