@@ -1,7 +1,6 @@
 package clustersim
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -201,6 +200,7 @@ func (r *run) checkSettled() {
 		}
 		return nil
 	})
+	r.countRepairs(r.checkPlacement(r.members))
 	for group := 1; group <= r.Groups; group++ {
 		r.eventually(fmt.Sprint("apply the same entries in group ", group), func(context.Context) error { return r.compareReplicas(group) })
 	}
@@ -223,7 +223,7 @@ func (r *run) compareReplicas(group int) error {
 		dumps[index] = dump
 		replicas++
 	}
-	if want := min(len(r.members), cmp.Or(r.Replicas, maxMembers)); replicas != want {
+	if want := r.replicaCount(); replicas != want {
 		return fmt.Errorf("%d replicas are running, want %d", replicas, want)
 	}
 	if len(dumps) != 1 {

@@ -33,6 +33,9 @@
 //   - a recovered cluster granted no key until the old cluster's leases had ended;
 //   - no client or member used another cluster that took over a member's address;
 //   - a removed member learned of its removal;
+//   - members with empty volumes were replaced without a command, unless a quorum needed the volumes;
+//   - the replicas of a member that stayed down moved after five minutes, if others could take them;
+//   - the loss of a zone stopped a group only if the status had warned of it;
 //   - every Watch catches up, and does so before the fault heals if that did not affect it;
 //   - a probe's lease was not held past its deadline or past a recovery, and if it was lost,
 //     its key is locked for its lock-delay;
@@ -46,7 +49,7 @@
 // The checks for one fault are skipped if it affects the only member.
 //
 // After some rounds the workers stop. Every scenario must then end, every key must become
-// free, and the replicas of each group must reach the same state. The cluster may then stay
+// free, and the replicas of each group must be spread over the zones and reach the same state. The cluster may then stay
 // idle. Its groups must quiesce, unless a dead process or a minimum hold keeps a key in use.
 // A quiesced leader may then be isolated, which it and the others must notice.
 //

@@ -34,6 +34,7 @@ type node struct {
 	id      coordinator.NodeID
 	client  bool
 	address string
+	zone    string
 	dir     string     // has the identity and Dragonboat's snapshots
 	stores  *vfs.MemFS // has the Raft log and the replicas' states
 	process *process   // nil while the node is down
@@ -87,6 +88,7 @@ func (r *run) newNode(client bool) *node {
 	} else {
 		n.dir = filepath.Join(r.dir, fmt.Sprint(n.id))
 		n.stores = vfs.NewCrashableMem()
+		n.zone = r.pickZone()
 	}
 	r.allNodes = append(r.allNodes, n)
 	r.healMachine(n)
@@ -156,6 +158,7 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 			Groups: r.Groups, Replicas: r.Replicas, MaxTTL: r.maxTTL(), Epoch: r.epoch, Recover: r.recovery,
 			TTL: r.TTL, ElectionTimeout: r.ElectionTimeout, Logger: logger,
 		}
+		cfg.Zone = n.zone
 		cfg.ClientLimits.MaxBytes = r.Groups * clientBytes
 		for _, change := range changes {
 			change(&cfg)

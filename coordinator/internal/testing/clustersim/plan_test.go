@@ -14,6 +14,7 @@ import (
 // plan is the part of a run that is chosen before it starts.
 type plan struct {
 	Members, Clients, Groups, Replicas int
+	Zones                              int  // 0 if the members have none
 	Grows                              bool // a sole member gets peers in the first round
 	Workers                            int  // per process
 	ElectionTimeout, TTL               time.Duration
@@ -57,6 +58,7 @@ func newPlan(rng *rand.Rand) plan {
 	if p.Replicas > p.Members {
 		p.Replicas = 0
 	}
+	p.Zones = workload.Pick(rng, 0, 0, 2, 3, 3, 4)
 	p.TTL = defaultTTLElections * p.ElectionTimeout
 	p.Pace = p.TTL / workload.Pick[time.Duration](rng, 3, 10, 30)
 	// Every call costs real time on every replica, so large clusters get slower workers.

@@ -33,7 +33,7 @@ import (
 type nodeID = coordinator.NodeID
 
 // maxMembers is the highest member ID. The IDs of clients follow it.
-const maxMembers = 5
+const maxMembers = 6
 
 // cluster is a set of members and clients, each in its own process. Its
 // methods fail the test on error and must be called from the test goroutine.

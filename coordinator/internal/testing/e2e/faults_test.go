@@ -93,7 +93,8 @@ var membershipChanges = []faultKind{
 }
 
 func (n *nemesis) addMember() fault {
-	if len(n.ids) == maxMembers {
+	const mostMembers = 5 // each costs CPU time
+	if len(n.ids) == mostMembers {
 		return noFault
 	}
 	id := n.newMember()

@@ -71,6 +71,7 @@ type NodeConfig struct {
 	Groups, Replicas     int
 	ElectionTimeout, TTL time.Duration
 	SnapshotEntries      uint64
+	Zones                map[nodeID]string
 
 	// Proxies maps a member's address to the proxy to dial instead. Listing proxies in Peers
 	// would not do, because a node falls back to the addresses that it learns.
@@ -165,7 +166,7 @@ func (n *Node) Open(cfg NodeConfig, _ *Empty) (err error) {
 	n.coord, err = member.Open(hooks.With(context.Background(), env), member.Config{
 		Dir: cfg.Dir, Cluster: clusterName, NodeID: cfg.ID, Peers: cfg.Peers, TLS: cfg.TLS, Join: cfg.Join,
 		Groups: cfg.Groups, Replicas: cfg.Replicas, ElectionTimeout: cfg.ElectionTimeout, TTL: cfg.TTL, MaxTTL: longTTL,
-		Logger: logger, Observers: observers,
+		Zone: cfg.Zones[cfg.ID], Logger: logger, Observers: observers,
 	})
 	return err
 }

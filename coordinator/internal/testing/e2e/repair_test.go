@@ -1,0 +1,74 @@
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/coordinator/topology"
+	"github.com/palisade-go/palisade/internal/testutil"
+)
+
+// A member starts on an empty volume, and nobody runs a command.
+func TestRepair_EmptyVolume(t *testing.T) {
+	integration(t)
+	t.Parallel()
+	c := newCluster(t)
+	c.config.ElectionTimeout = testutil.ByTier(c.config.ElectionTimeout, c.config.ElectionTimeout, member.DefaultElectionTimeout)
+	c.config.TTL = coordinator.DefaultTTL
+	c.start(c.ids...)
+	c.waitReady(c.ids...)
+	c.startAdmin()
+	held := c.token(1, "Acquire", "held")
+
+	c.kill(3)
+	require.NoError(t, os.RemoveAll(c.dataDir(3)))
+	start := time.Now()
+	c.start(3)
+	info := c.info()
+	c.logf("replaced after %v, with an election timeout of %v", time.Since(start).Round(time.Millisecond), c.config.ElectionTimeout)
+	require.EqualValues(t, 1, info.AutoRepair.Totals[topology.RepairReplace])
+	require.Contains(t, c.running[1].output(), `msg="automatic repair committed" node=1 action=replace member=3`)
+
+	c.kill(2) // the quorum needs the new replicas
+	waitFor(t, "a read through node 3", func() bool { return c.running[3].try("Inspect", "held", nil) == nil })
+	require.Equal(t, held, c.token(3, "Inspect", "held"))
+}
+
+// Three members in three zones grow to six, and one zone fails.
+func TestZones_SurviveLossOfOne(t *testing.T) {
+	integration(t)
+	t.Parallel()
+	const keys = 120
+	c := newCluster(t)
+	c.config.Groups = testutil.ByTier(6, 6, 12)
+	c.config.Replicas = 3
+	c.config.Zones = map[nodeID]string{1: "a", 2: "b", 3: "c", 4: "c", 5: "a", 6: "b"}
+	c.start(c.ids...)
+	c.waitReady(c.ids...)
+	c.startAdmin()
+	added := []nodeID{c.newMember(), c.newMember(), c.newMember()}
+	c.start(added...)
+	require.NoError(t, awaitCall(c.change(catalog.OpAdd, added...), waitTimeout))
+	var info topology.Cluster
+	waitFor(t, "balanced members", func() bool {
+		info = c.info()
+		return !slices.ContainsFunc(info.Members, func(m topology.Member) bool { return m.Replicas != c.config.Groups/2 })
+	})
+	require.Empty(t, info.Warnings)
+
+	c.kill(1)
+	c.kill(5)
+	start := time.Now()
+	for i := range keys {
+		c.token(2, "Acquire", fmt.Sprint("key", i))
+	}
+	c.logf("acquired all %d keys within %v of the failure", keys, time.Since(start).Round(time.Millisecond))
+}
