@@ -19,7 +19,6 @@ import (
 // A member starts on an empty volume, and nobody runs a command.
 func TestRepair_EmptyVolume(t *testing.T) {
 	integration(t)
-	t.Parallel()
 	c := newCluster(t)
 	c.config.ElectionTimeout = testutil.ByTier(c.config.ElectionTimeout, c.config.ElectionTimeout, member.DefaultElectionTimeout)
 	c.config.TTL = coordinator.DefaultTTL
@@ -45,7 +44,6 @@ func TestRepair_EmptyVolume(t *testing.T) {
 // Three members in three zones grow to six, and one zone fails.
 func TestZones_SurviveLossOfOne(t *testing.T) {
 	integration(t)
-	t.Parallel()
 	const keys = 120
 	c := newCluster(t)
 	c.config.Groups = testutil.ByTier(6, 6, 12)
