@@ -151,6 +151,8 @@ var faultKinds = []faultKind{
 	{"failed zone", exclusive, (*run).failZone},
 	{"changed zone", membership, (*run).changeZone},
 	{"lost files", membership, (*run).loseFiles},
+	{"corrupt file", membership, (*run).corruptFile},
+	{"restart on a low disk", anyMember, (*run).restartOnLowDisk},
 	{"restored backup", exclusive, (*run).restoreBackup},
 	{"other cluster", exclusive, (*run).startAsOtherCluster},
 	{"all disks wiped", exclusive, (*run).wipeCluster},
