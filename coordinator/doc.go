@@ -60,7 +60,8 @@
 // # Membership
 //
 // [Coordinator.AddMember], [Coordinator.ReplaceMember] and [Coordinator.RemoveMember]
-// change the cluster while it serves locks. With member.Config.Replicas, each group is stored
+// change the cluster while it serves locks. A member that loses its disk or stays down is repaired
+// automatically; see [Coordinator.SetAutoRepair]. With member.Config.Replicas, each group is stored
 // on only some members, so more members add capacity. member.Recovery replaces a cluster
 // that has permanently lost a quorum. [Coordinator.Cluster] describes the members and groups,
 // with the types of package [github.com/palisade-go/palisade/coordinator/topology].

@@ -350,6 +350,7 @@ var invalidMemberConfigs = []openCase{
 	invalidConfig("negative TTL", func(c *member.Config) { c.TTL = -1 }, "TTL is -1ns"),
 	invalidConfig("long TTL", func(c *member.Config) { c.TTL = member.DefaultMaxTTL + 1 }, "TTL is 10m0.000000001s", "Config.MaxTTL"),
 	invalidConfig("long MaxTTL", func(c *member.Config) { c.MaxTTL = 24*time.Hour + 1 }, "MaxTTL is 24h0m0.000000001s"),
+	invalidConfig("malformed Zone", func(c *member.Config) { c.Zone = "us east" }, `Zone is "us east"`),
 	invalidConfig("even Replicas", func(c *member.Config) { c.Replicas = 4 }, "Replicas is 4"),
 	invalidConfig("invalid Recover", func(c *member.Config) {
 		c.Join, c.Recover = true, &member.Recovery{Wait: -1}

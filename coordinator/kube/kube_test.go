@@ -95,6 +95,13 @@ func TestPeersFromStatefulSet_InvalidArguments(t *testing.T) {
 	require.NoError(t, err, "63 bytes")
 }
 
+func TestApplyEnv_Zone(t *testing.T) {
+	t.Setenv("PALISADE_ZONE", "us-east-1a")
+	var cfg member.Config
+	require.NoError(t, ApplyEnv(&cfg))
+	require.Equal(t, "us-east-1a", cfg.Zone)
+}
+
 func TestApplyEnv(t *testing.T) {
 	cfg := member.Config{Groups: 4}
 	apply := func(vars ...string) error {

@@ -236,7 +236,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Node {{ $labels.instance }} of {{ $labels.job }} has lost its data and must be replaced.
+          summary: Node {{ $labels.instance }} of {{ $labels.job }} has lost its data and has not been replaced.
           runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadememberneedsreplacement
 
       # Uses the view of the best-connected member, and ignores single-member clusters.

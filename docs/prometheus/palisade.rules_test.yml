@@ -436,7 +436,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: w, instance: a, severity: warning}
             exp_annotations:
-              summary: Node a of w has lost its data and must be replaced.
+              summary: Node a of w has lost its data and has not been replaced.
               runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadememberneedsreplacement
 
   - name: PalisadeNoSpareVoters

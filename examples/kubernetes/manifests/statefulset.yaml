@@ -40,6 +40,13 @@ spec:
               labelSelector:
                 matchLabels:
                   app: worker
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app: worker
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -60,6 +67,13 @@ spec:
             - -http=:8080
             - -drain=20s
             - -tls=/tls
+          env:
+            # The variable is empty, and the member has no zone, unless the cluster
+            # copies this label from nodes to pods (PodTopologyLabelsAdmission).
+            - name: PALISADE_ZONE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
           envFrom:
             - configMapRef:
                 name: worker
@@ -121,8 +135,8 @@ spec:
             secretName: worker-tls
             # Readable only by the owner and fsGroup.
             defaultMode: 0440
-  # Each node needs its own persistent volume. With an emptyDir, a replacement pod
-  # would lose its state and need `palisadectl member replace`. If the volume
+  # Each node needs its own persistent volume. With an emptyDir, two of three
+  # pods that are deleted at once would cost the quorum. If the volume
   # can be reattached while the old host still runs, wait twice the longest TTL in
   # use before forcing the pod onto another host.
   volumeClaimTemplates:
