@@ -93,8 +93,9 @@ func (c *Catalog) outages(reports Reports) map[Outage]time.Duration {
 	return outages
 }
 
-// Timers measures how long each outage has lasted. The leader of group 1 keeps one in memory. A
-// new leader starts with the zero value, which only delays a repair.
+// Timers measures how long each outage has lasted. Every member keeps one in memory, although only
+// the leader of group 1 acts on it. If each new leader started again, a dead member would never be
+// evacuated while leadership moves every few minutes.
 type Timers struct {
 	began map[Outage]time.Duration
 }
@@ -104,6 +105,11 @@ type Timers struct {
 func (t *Timers) Observe(c *Catalog, reports Reports, now time.Duration) (held map[Outage]time.Duration, next time.Duration) {
 	began := map[Outage]time.Duration{}
 	held = map[Outage]time.Duration{}
+	// A member that is cut off would take its own outage for one of all the others.
+	if s := c.groupStatus(StorageGroup, reports); 2*s.Running <= len(s.Voters) {
+		t.began = nil
+		return nil, 0
+	}
 	for outage, delay := range c.outages(reports) {
 		start, known := t.began[outage]
 		if !known {

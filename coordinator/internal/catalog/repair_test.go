@@ -29,6 +29,10 @@ func TestTimers_Observe(t *testing.T) {
 	require.Zero(t, nextAt(time.Hour))
 	delete(c.up, 5)
 	require.Equal(t, EvacuateAfter, nextAt(time.Hour), "a new outage starts a new delay")
+
+	_, next := timers.Observe(c.Catalog, Reports{1: c.reports()[1]}, time.Hour+time.Minute)
+	require.Zero(t, next, "an isolated member measures nothing")
+	require.Equal(t, EvacuateAfter, nextAt(2*time.Hour))
 }
 
 func TestAutoRepair_KeepsLatestAndCountsAll(t *testing.T) {

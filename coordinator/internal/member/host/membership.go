@@ -26,9 +26,7 @@ type administrator struct {
 	raiser   *counterRaiser
 	catalogs *catalogStore
 
-	// Used only by plan.
-	term   uint64         // in which this node leads catalog.StorageGroup, or 0
-	timers catalog.Timers // since the start of that term
+	timers catalog.Timers // used only by plan
 }
 
 // Membership implements protocol.Host.
@@ -131,20 +129,15 @@ func (a *administrator) commit(ctx context.Context, next *catalog.Catalog) error
 // plan advances the catalog if this node leads the group that stores it. It returns the time after
 // which it must run again, even if nothing changes.
 func (a *administrator) plan(ctx context.Context) (delay time.Duration) {
-	// Only a leader reports a term.
-	leader, _ := a.raft.node().Report(catalog.StorageGroup)
-	if leader.Term != a.term {
-		a.term = leader.Term
-		a.timers = catalog.Timers{}
-	}
-	if leader.Term == 0 {
-		return untilChange
-	}
-	retryDelay := a.cfg.ElectionTimeout / retriesPerElection
 	c := a.catalogs.latest()
 	reports := a.gate.Reports()
 	times := catalog.Times{SinceBootstrap: a.raft.sinceBootstrap(), Unix: time.Now().Unix()}
 	times.Held, delay = a.timers.Observe(c, reports, times.SinceBootstrap)
+	// Only a leader reports a term.
+	if r, _ := a.raft.node().Report(catalog.StorageGroup); r.Term == 0 {
+		return untilChange
+	}
+	retryDelay := a.cfg.ElectionTimeout / retriesPerElection
 	if c.Plan(reports, times) == c {
 		switch {
 		case c.Wait > 0:

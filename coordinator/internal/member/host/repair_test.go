@@ -9,7 +9,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 )
 
-// Nothing but the planner's own timer marks the end of the delay.
+// Nothing but the planner's own timer marks the end of the delay. A new leader does not start it again.
 func TestRepair_EvacuatesIdleCluster(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		cl.peers = []nodeID{1, 2, 3, 4}
@@ -19,7 +19,12 @@ func TestRepair_EvacuatesIdleCluster(t *testing.T) {
 		voters := func() []nodeID { return cl.nodes[1].Membership().Groups[0].Voters }
 
 		cl.stop(3)
-		time.Sleep(catalog.EvacuateAfter - 2*exchangeInterval)
+		time.Sleep(catalog.EvacuateAfter / 2)
+		leader := cl.nodes[1].Status(1).Leader
+		successor := leader%2 + 1
+		require.NoError(t, cl.nodes[leader].in().raft.node().Transfer(1, successor))
+		time.Sleep(catalog.EvacuateAfter/2 - 2*exchangeInterval)
+		require.Equal(t, successor, cl.nodes[1].Status(1).Leader)
 		cl.requireIdle(cl.nodes[1])
 		require.Equal(t, []nodeID{1, 2, 3}, voters())
 		time.Sleep(exchangeInterval + 10*election)

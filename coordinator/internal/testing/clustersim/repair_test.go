@@ -49,6 +49,12 @@ func (r *run) checkPlacement(members []*node) (info topology.Cluster) {
 }
 
 func (r *run) placementError(info topology.Cluster, members []*node) error {
+	for _, n := range members {
+		current := func(m topology.Member) bool { return m.ID == n.id && m.Zone == n.zone && m.State == topology.MemberActive }
+		if !slices.ContainsFunc(info.Members, current) {
+			return fmt.Errorf("%v is not active in zone %q: %+v", n, n.zone, info.Members)
+		}
+	}
 	load := map[*node]int{}
 	for _, g := range info.Groups {
 		voters := votersAmong(g, members)
