@@ -134,9 +134,11 @@ func (c *Catalog) assign(g *Group, m Member) {
 }
 
 // candidates returns the members that count towards the replica count. An evacuated member
-// counts until the others have taken all of its replicas, so that an outage never costs a group a voter.
+// counts until each of its replicas has a successor, so that an outage never costs a group a voter.
 func (c *Catalog) candidates() []Member {
-	return slices.DeleteFunc(slices.Clone(c.Members), func(m Member) bool { return m.Leaving || m.Directory == "" || c.vacant(m) })
+	return slices.DeleteFunc(slices.Clone(c.Members), func(m Member) bool {
+		return m.Leaving || m.Directory == "" || m.Evacuated && !c.hasReplica(m.ID, Replica.wanted)
+	})
 }
 
 // receivers returns the members that can receive replicas.
@@ -206,9 +208,6 @@ func (c *Catalog) leaving(node NodeID) bool {
 	return m.Leaving
 }
 
-// vacant reports whether m is evacuated and has no replica left.
-func (c *Catalog) vacant(m Member) bool { return m.Evacuated && !c.hasAnyReplica(m.ID) }
-
 func (c *Catalog) evacuated(node NodeID) bool {
 	m, _ := c.Member(node)
 	return m.Evacuated
@@ -229,7 +228,7 @@ func (c *Catalog) upgrade(reports Reports) {
 		if m.Directory == "" {
 			continue // bindProblem checks its version when it joins
 		}
-		if c.vacant(m) {
+		if m.Evacuated && !c.hasAnyReplica(m.ID) {
 			continue
 		}
 		if !reports.Running(m) || c.hasOldDirectory(m) {

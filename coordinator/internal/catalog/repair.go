@@ -237,11 +237,17 @@ func (c *Catalog) quorumProblem(node NodeID, reports Reports) string {
 // one is down, and would then depend on each of the other three.
 func (c *Catalog) moveReplicas(m Member, reports Reports) (moved bool) {
 	p := c.newPlacer(reports)
+	target := c.replicaCount()
 	ready := slices.DeleteFunc(c.receivers(), func(other Member) bool { return !p.ready(other) })
 	for i := range c.Groups {
 		g := &c.Groups[i]
 		j := slices.IndexFunc(g.Replicas, func(r Replica) bool { return r.Directory == m.Directory && r.wanted() })
 		if j < 0 || !c.hasQuorum(groupID(i), reports) {
+			continue
+		}
+		// If the group already lacks a replica, the member that could take this one is needed for that.
+		voters := count(g.Replicas, func(r Replica) bool { return r.Voter })
+		if count(g.Replicas, Replica.wanted) < min(voters, target) {
 			continue
 		}
 		g.Replicas[j].Outgoing = true // so that its zone counts as vacant
