@@ -85,7 +85,7 @@ func (h *Host) openIncarnation(id *datadir.Identity) (*incarnation, error) {
 	if err != nil {
 		return nil, errors.Join(err, id.Close())
 	}
-	next, err := id.Reopen(h.cfg.Bootstrap)
+	next, err := id.Reopen()
 	if err != nil {
 		return nil, errors.Join(err, id.Close())
 	}
