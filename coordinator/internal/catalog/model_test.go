@@ -191,21 +191,14 @@ func (c *cluster) commit(base, next *Catalog) bool {
 		}
 	}
 	target := c.targetReplicas()
+	// A directory that is bound again gets its new replica only after it has deleted the old one.
+	rebound := int(c.AutoRepair.Totals[RepairRebind] - base.AutoRepair.Totals[RepairRebind])
 	for i, g := range c.Groups {
-		c.check(c.promised(g) >= min(target, base.promised(base.Groups[i])), "a replica is leaving without a replacement")
+		c.check(count(g.Replicas, staying) >= min(target, count(base.Groups[i].Replicas, staying))-rebound, "a replica is leaving without a replacement")
 		c.checkTransition(base.Groups[i], g, c.rafts[i])
 	}
 	c.check(target >= min(3, count(base.Groups[0].Replicas, staying)), "too few members remain")
 	return true
-}
-
-// promised returns the number of replicas that g has or will get. A directory that was bound again
-// gets its new replica once it has deleted the leaving one.
-func (c *Catalog) promised(g Group) int {
-	return count(g.Replicas, func(r Replica) bool {
-		m, _ := c.Member(r.ID.Node())
-		return !r.Leaving || !r.Outgoing && m.Directory == r.Directory
-	})
 }
 
 func (c *cluster) checkTransition(before, after Group, raft *raftGroup) {

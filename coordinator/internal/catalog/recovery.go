@@ -128,6 +128,7 @@ func (c *Catalog) Retire(dir DirectoryID) *Retired {
 	retired := &Retired{Directory: dir, Catalog: *c}
 	retired.Catalog.Groups = nil
 	retired.Catalog.Changes = nil
+	retired.Catalog.AutoRepair = AutoRepair{Disabled: c.AutoRepair.Disabled}
 	return retired
 }
 
