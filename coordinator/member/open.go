@@ -128,8 +128,8 @@ var (
 	ErrDirectoryCorrupt = datadir.ErrCorrupt
 
 	// ErrRolledBack means that the directory is an old copy, such as a restored backup or
-	// volume snapshot. The member stops. At its next start it archives the data and waits
-	// for [coordinator.Coordinator.ReplaceMember].
+	// volume snapshot. The member archives the data, and the cluster replaces it; see
+	// [coordinator.Coordinator.SetAutoRepair].
 	ErrRolledBack = protocol.ErrRolledBack
 )
 

@@ -313,10 +313,13 @@ func (c *cluster) settle() {
 		c.check(i < 5000, "the cluster does not settle")
 		c.sync()
 		done, copies, steps := len(c.Status(c.reports(), c.elapsed).Pending) == 0, c.copies, len(c.trace)
+		repairs := c.AutoRepair.Totals
 		if !c.round() {
 			return
 		}
-		c.check(!done || c.copies == copies && len(c.trace) == steps, "replicas changed although nothing was pending")
+		// An evacuation is not pending during its delay, because the member may return.
+		evacuated := c.AutoRepair.Totals[RepairEvacuate] > repairs[RepairEvacuate]
+		c.check(!done || evacuated || c.copies == copies && len(c.trace) == steps, "replicas changed although nothing was pending")
 	}
 }
 

@@ -214,6 +214,7 @@ func (r *Recovery) complete(c *Catalog, reports Reports) error {
 		}
 		c.Replaces = append(c.Replaces, previous.Replaces...)
 		c.Replaces = append(c.Replaces, previous.ID)
+		c.AutoRepair.Disabled = c.AutoRepair.Disabled || previous.AutoRepair.Disabled
 	}
 	if len(old) == 0 {
 		c.Replaces = append(c.Replaces, unknownCluster)

@@ -260,5 +260,11 @@ func (c *Catalog) blocker(group statemachine.GroupID, reports Reports, problems 
 			return p
 		}
 	}
+	// The only member that could take a missing replica may be evacuated.
+	if len(g.wanted()) < c.replicaCount() {
+		if m, ok := find(c.candidates(), func(m Member) bool { return m.Evacuated }); ok {
+			return problems[m.ID]
+		}
+	}
 	return ""
 }
