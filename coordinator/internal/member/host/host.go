@@ -52,6 +52,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/internal/osutil"
+	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -110,6 +111,9 @@ type Host struct {
 
 	recovery *recoveryServer
 	archives atomic.Uint64 // see protocol.Health.Archives
+
+	published atomic.Bool       // Local has described a cluster
+	storage   *pebbleutil.Latch // set by stopReplicas
 }
 
 // Open locks the data directory and opens the state store, creating both if
@@ -119,7 +123,7 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	if cfg.Env.Gauge == nil {
 		cfg.Env.Gauge = diskspace.Free
 	}
-	h := &Host{cfg: &cfg, log: cfg.Logger.With("node", cfg.Node)}
+	h := &Host{cfg: &cfg, storage: pebbleutil.NewLatch(), log: cfg.Logger.With("node", cfg.Node)}
 	h.shortage = shortage.New(h.log)
 	h.recovery = newRecoveryServer(h)
 	h.ctx, h.cancel = context.WithCancel(context.Background())
@@ -133,6 +137,9 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 		if err := diskspace.Check(cfg.Env.Gauge, cfg.Dir); err != nil {
 			return nil, err
 		}
+	}
+	if err := checkNotAbandoned(cfg.Dir); err != nil {
+		return nil, err
 	}
 	if err := raftnode.Preflight(); err != nil {
 		return nil, err
@@ -199,20 +206,31 @@ func (h *Host) Start(onFatal func(error)) error {
 	return nil
 }
 
-// run replaces each incarnation whose data is discarded.
+// run replaces each incarnation whose data is discarded, and closes one whose storage has failed.
 func (h *Host) run() {
 	for {
 		select {
 		case <-h.ctx.Done():
+			return
+		case <-h.storage.Done():
+			_ = h.current.Load().close() // Close handles the result
 			return
 		case <-h.current.Load().discarded:
 		}
 		if h.current.Load().postponedErr() != nil && !h.waitForSpace() {
 			return
 		}
-		if err := h.restart(); err != nil {
+		if h.storage.Err() != nil {
+			continue
+		}
+		err := h.restart()
+		switch {
+		case err == nil:
+		case isFatal(directoryError(h.cfg.Dir, err)):
 			h.fail(err)
 			return
+		default:
+			h.stopReplicas(err)
 		}
 	}
 }
@@ -317,12 +335,23 @@ func (h *Host) Disconnect() {
 }
 
 // Close implements protocol.Host. It has no time limit, and blocks for as long as the
-// disk is full or stalled. The directory is unlocked last, when nothing uses it.
+// disk is full or stalled. The directory is unlocked last, when nothing uses it. It stays locked
+// if the replicas have failed and cannot be stopped completely.
 func (h *Host) Close() error {
 	h.cancel()
 	h.running.Wait()
 	in := h.current.Load()
 	err := in.close()
+	if errors.Is(err, raftnode.ErrAbandoned) {
+		abandonedDirs.Store(absolutePath(h.cfg.Dir), in.id)
+		if h.cfg.Endpoint != nil {
+			h.cfg.Endpoint.Close()
+		}
+		return nil
+	}
+	if h.storage.Err() != nil {
+		err = nil // it repeats the failure, which has been reported
+	}
 	if h.cfg.Endpoint != nil {
 		h.cfg.Endpoint.Close() // waits for the calls of h.serve, which write the identity file
 	}
