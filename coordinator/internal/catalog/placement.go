@@ -184,6 +184,9 @@ func (p *placer) balance(members []Member) {
 // below its share, and would need another move to get one back.
 func (p *placer) balancingMoves(to Member) (moves []move) {
 	highest := p.load[to.ID] + 2
+	if !slices.ContainsFunc(p.c.Members, func(m Member) bool { return p.load[m.ID] >= highest }) {
+		return nil // the usual case, which needs no search
+	}
 	for i := range p.c.Groups {
 		g := &p.c.Groups[i]
 		if slices.ContainsFunc(g.Replicas, func(r Replica) bool { return r.ID.Node() == to.ID && r.wanted() }) {

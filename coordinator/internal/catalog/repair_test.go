@@ -52,3 +52,17 @@ func TestFormatGroups(t *testing.T) {
 	require.Equal(t, "group 4", formatGroups([]int{4}))
 	require.Equal(t, "groups 1-3,7,9-10", formatGroups([]int{1, 2, 3, 7, 9, 10}))
 }
+
+func TestAutoRepair_StaysOffAfterRecovery(t *testing.T) {
+	c := newCluster(t, 1, 3, 1, 0)
+	require.NoError(t, c.change(Change{Op: OpDisableRepair}))
+	recovery := &Recovery{Settings: Settings{Epoch: 1, MaxTTL: time.Minute}, Groups: 1, Members: c.Members}
+	b := recovery.Bootstrap()
+	reports := Reports{}
+	for _, m := range c.Members {
+		reports[m.ID] = Report{Directory: "new" + m.Directory, Bootstrap: &b, Retired: c.Retire(m.Directory)}
+	}
+	next, err := b.Propose(reports)
+	require.NoError(t, err)
+	require.True(t, next.AutoRepair.Disabled)
+}
