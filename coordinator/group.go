@@ -86,7 +86,7 @@ func newGroup(v *clusterView, cluster protocol.Cluster, route *router.Route) *gr
 		stopped:       make(chan struct{}),
 		sessionClosed: make(chan struct{}),
 		session: session.New(session.Config{
-			Owner:       c.secret.Owner(),
+			Owner:       route.Owner(),
 			OpenAtStart: c.host != nil,
 			Wall:        func() int64 { return c.env.Wall().UnixNano() },
 			Attempt:     cluster.ElectionTimeout,

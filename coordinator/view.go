@@ -41,7 +41,8 @@ func (c *Coordinator) newView() *clusterView {
 	return v
 }
 
-// followRecoveries moves the process to each cluster that has a higher epoch.
+// followRecoveries moves the process to each cluster that has a higher epoch. A member also starts
+// again in the same cluster if that has lost entries that the process has seen.
 func (c *Coordinator) followRecoveries() {
 	for {
 		old := c.view()
@@ -53,7 +54,12 @@ func (c *Coordinator) followRecoveries() {
 		from, _ := old.router.Cluster()
 		to, _ := next.router.Cluster()
 		cause := fmt.Errorf("%w: epoch rose from %d to %d", ErrClusterChanged, from.Epoch, to.Epoch)
-		c.logger.Warn("cluster was recovered; all leases and queue positions are lost", "cluster_id", to.ID.String(), "epoch", to.Epoch)
+		if to.ID == from.ID {
+			cause = fmt.Errorf("%w: a group has lost committed entries", ErrClusterChanged)
+			c.logger.Warn("a group has lost committed entries; all leases and queue positions are lost")
+		} else {
+			c.logger.Warn("cluster was recovered; all leases and queue positions are lost", "cluster_id", to.ID.String(), "epoch", to.Epoch)
+		}
 
 		next.earlierSwitches = old.switches()
 		c.current.Store(next)

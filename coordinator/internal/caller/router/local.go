@@ -1,6 +1,7 @@
 package router
 
 import (
+	"crypto/rand"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
@@ -59,6 +60,31 @@ func (r *Router) setLocal(local protocol.Local) (ok bool) {
 	}
 	return true
 }
+
+// restartSessions connects a new Router to the cluster of old, which has seen entries that a group
+// has lost.
+//
+// The process becomes a new owner, because the group may still have its old sessions. The routes
+// attach to no member until one has passed a probe. The local replica may be the one that has the
+// lost entries, and a route that received its index would again refuse all other members.
+func (r *Router) restartSessions(old *Router) {
+	rand.Read(r.cfg.Secret[:])
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.initLocked(*old.latest.Load(), target{noMember{r.cfg.Local}, r.cfg.Process.Node})
+}
+
+// noMember is the target of a route that has not chosen a member. It delivers no events.
+type noMember struct{ protocol.Reader }
+
+func (noMember) Attach(statemachine.GroupID) {}
+func (noMember) Detach(statemachine.GroupID) {}
+
+// Propose implements protocol.Member. The session proposes again when the route has found a member.
+func (noMember) Propose(statemachine.GroupID, []byte, time.Duration, func()) {}
+
+// Done implements protocol.Member. The route searches once when it starts, which suffices.
+func (noMember) Done() <-chan struct{} { return nil }
 
 // runningLocal returns this process's own replicas, or nil if it has none or they have stopped.
 func (r *Router) runningLocal() *localMember {

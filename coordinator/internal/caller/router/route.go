@@ -135,6 +135,9 @@ func (rt *Route) stable(id statemachine.NodeID) bool {
 // Hosted reports whether this process has a replica that is neither joining nor leaving.
 func (rt *Route) Hosted() bool { return rt.stable(rt.r.cfg.Process.Node) }
 
+// Owner returns the owner of the process's session.
+func (rt *Route) Owner() statemachine.Owner { return rt.r.cfg.Secret.Owner() }
+
 // Local reports whether the route uses this process's own replica.
 func (rt *Route) Local() bool { return rt.current.Load().node == rt.r.cfg.Process.Node }
 
@@ -246,9 +249,14 @@ func (rt *Route) query(ctx context.Context, t target, q protocol.Query) (protoco
 	if err == nil && result.Index < q.MinIndex {
 		// A replica that is behind MinIndex makes a linearizable read, so it has applied every
 		// entry that the group considers committed. This process has seen a later entry, which
-		// the group has therefore lost. The group could now grant the same tokens again.
-		err = fmt.Errorf("%w: log index of group %d decreased from %d to %d: restart this process", protocol.ErrClusterChanged, rt.Group, q.MinIndex, result.Index)
-		rt.r.cfg.OnFatal(err)
+		// the group has therefore lost. The sessions of this process cannot continue: they would
+		// ignore the group's events up to that index.
+		err = fmt.Errorf("%w: log index of group %d decreased from %d to %d", protocol.ErrClusterChanged, rt.Group, q.MinIndex, result.Index)
+		if rt.r.cfg.Local != nil {
+			wait.Notify(rt.r.rolledBack)
+		} else {
+			rt.r.cfg.OnFatal(fmt.Errorf("%w: restart this process", err))
+		}
 	}
 	return result, err
 }

@@ -61,7 +61,8 @@ type Config struct {
 	NewSink func(protocol.Cluster, *Route) Sink
 	// OnChange is called when a route switches members or changes its readiness.
 	OnChange func()
-	// OnFatal is called if the cluster has lost committed entries.
+	// OnFatal is called on a client if the cluster has lost committed entries. A member continues
+	// with its Successor instead, because its replicas must keep running.
 	OnFatal func(error)
 }
 
@@ -81,13 +82,14 @@ type Sink interface {
 
 // Router holds a process's routes and connections. It is safe for concurrent use.
 type Router struct {
-	cfg       Config
-	local     atomic.Pointer[localMember] // nil until the host has replicas of this cluster
-	ctx       context.Context
-	cancel    context.CancelFunc
-	wg        sync.WaitGroup
-	needSeeds chan struct{}           // asks discover to dial the seeds; sent by a search that takes long
-	recovered chan func(next *Router) // tells Successor how to connect to a cluster with a higher epoch
+	cfg        Config
+	local      atomic.Pointer[localMember] // nil until the host has replicas of this cluster
+	ctx        context.Context
+	cancel     context.CancelFunc
+	wg         sync.WaitGroup
+	needSeeds  chan struct{}           // asks discover to dial the seeds; sent by a search that takes long
+	recovered  chan func(next *Router) // tells Successor how to connect to a cluster with a higher epoch
+	rolledBack chan struct{}           // tells Successor that a group has lost entries that this member has seen
 
 	// These fields are set before connected is closed.
 	connected chan struct{}
@@ -133,12 +135,13 @@ const (
 // New returns a Router. It does nothing until Start is called.
 func New(cfg Config) *Router {
 	r := &Router{
-		cfg:       cfg,
-		needSeeds: make(chan struct{}, 1),
-		recovered: make(chan func(*Router)),
-		connected: make(chan struct{}),
-		members:   map[statemachine.NodeID]*member{},
-		seeds:     map[string]error{},
+		cfg:        cfg,
+		needSeeds:  make(chan struct{}, 1),
+		recovered:  make(chan func(*Router)),
+		rolledBack: make(chan struct{}, 1),
+		connected:  make(chan struct{}),
+		members:    map[statemachine.NodeID]*member{},
+		seeds:      map[string]error{},
 	}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	return r
@@ -254,12 +257,21 @@ func (r *Router) Start() {
 // Successor blocks until the process reaches a cluster with a higher epoch. It returns a
 // started Router that is connected to that cluster, or nil if ctx is done first. The two
 // Routers share only the local host, and the caller must close both.
+//
+// On a member, Successor also returns when a group has lost entries that the process has seen. The
+// new Router then serves the same cluster, with new sessions.
 func (r *Router) Successor(ctx context.Context, newSink func(protocol.Cluster, *Route) Sink) *Router {
 	select {
 	case connect := <-r.recovered:
 		next := New(r.cfg)
 		next.cfg.NewSink = newSink
 		connect(next)
+		next.Start()
+		return next
+	case <-r.rolledBack:
+		next := New(r.cfg)
+		next.cfg.NewSink = newSink
+		next.restartSessions(r)
 		next.Start()
 		return next
 	case <-ctx.Done():

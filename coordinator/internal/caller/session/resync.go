@@ -155,6 +155,10 @@ func (s *Session) reconcileRequest(r *request, index stateIndex, now clock.Insta
 	case r.phase == queued && r.hasDelay && !ok:
 		s.emit(Requeued{r.ref})
 		s.releaseAndRetry(r, cancel) // see reconcileCommand
+	case r.phase != requested && r.phase != queued && r.phase != releasing && ok && g.token == 0 && !r.handoff:
+		// The group granted the request, and has since lost that entry, so the request is a waiter
+		// again. Its key has another holder, and later batches must not renew the lease.
+		s.onEnded(r, LostUnknown)
 	case r.phase != requested && r.phase != releasing && !ok:
 		// Only a request that is missing has ended. One that is held here may be a waiter in
 		// the snapshot: it received the key by local handoff, and the group has not applied

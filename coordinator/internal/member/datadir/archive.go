@@ -19,7 +19,8 @@ type Cause string
 
 // The causes.
 const (
-	RolledBack Cause = "rolled back" // the directory proved to be an old copy
+	RolledBack  Cause = "rolled back"  // the directory proved to be an old copy
+	LogConflict Cause = "log conflict" // a group continued without entries that the directory had committed
 )
 
 // dataFiles are moved to an archive.

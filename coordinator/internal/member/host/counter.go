@@ -10,6 +10,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/member/tokenclock"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -20,6 +21,8 @@ const (
 	// counterLogInterval is the shortest time between two such warnings in the log.
 	counterLogInterval = time.Hour
 )
+
+var errNoLeader = fmt.Errorf("%w: %w: no leader is known", raftnode.ErrNotApplied, raftnode.ErrNotReady)
 
 // counterRaiser keeps a group from repeating tokens after it has lost acknowledged state; see
 // package tokenclock. It is safe for concurrent use.
@@ -61,7 +64,8 @@ func newCounterRaiser(log *slog.Logger, id *datadir.Identity, raft *raftHandle, 
 func (cr *counterRaiser) propose(group statemachine.GroupID, batch []byte, timeout time.Duration, done func(error)) {
 	node := cr.raft.node()
 	raised := &cr.raised[group-1]
-	period := raisePeriod{term: node.Leader(group).Term, peerStarts: cr.clocks.Starts()}
+	leader := node.Leader(group)
+	period := raisePeriod{term: leader.Term, peerStarts: cr.clocks.Starts()}
 	if last := raised.Load(); last != nil && *last == period {
 		node.Propose(group, batch, timeout, done)
 		return
@@ -69,6 +73,12 @@ func (cr *counterRaiser) propose(group statemachine.GroupID, batch []byte, timeo
 	now := cr.now(cr.id.State().Catalog)
 	if now == 0 { // no clock has been set; try again with the next batch
 		node.Propose(group, batch, timeout, done)
+		return
+	}
+	if leader.Leader == 0 {
+		// This node may not have heard from any peer yet, so that now is only its own clock. Raft
+		// would most likely drop the proposal anyway.
+		done(errNoLeader)
 		return
 	}
 	if lead := cr.lead(group, now); lead > maxCounterLead {

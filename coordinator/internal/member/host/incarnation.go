@@ -275,6 +275,9 @@ func (in *incarnation) fail(err error) {
 	case errors.Is(err, protocol.ErrRolledBack):
 		in.log.Warn("discarding the data directory", "cause", err)
 		in.discard(func(s *datadir.State) { s.Discard = datadir.RolledBack })
+	case errors.Is(err, raftnode.ErrLogConflict):
+		in.log.Warn("discarding the data directory", "cause", err)
+		in.discard(func(s *datadir.State) { s.Discard = datadir.LogConflict })
 	default:
 		in.host.fail(err)
 	}

@@ -32,11 +32,16 @@ import (
 // check could delay an ordinary election.
 const announceCommitAfter = 2
 
-// observeSaved records the term and commit index that the log store has saved.
+// observeSaved records the entries, term and commit index that the log store has saved.
 func (gs groupTable) observeSaved(updates []raftpb.Update) {
 	for i := range updates {
 		u := &updates[i]
-		if r := gs.find(u.ShardID, u.ReplicaID); r != nil && !raftpb.IsEmptyState(u.State) {
+		r := gs.find(u.ShardID, u.ReplicaID)
+		if r == nil {
+			continue
+		}
+		r.recent.observe(u) // first, so that it has the entries that the commit index covers
+		if !raftpb.IsEmptyState(u.State) {
 			state := u.State
 			r.saved.Store(&state)
 		}

@@ -72,7 +72,8 @@ type Config struct {
 	// or recovers, Slow changes, or a replica applies a new catalog. It must not block.
 	OnChange func()
 	// OnRollback is called once if a leader proves that the directory has lost
-	// acknowledged entries. The node then ignores all messages.
+	// acknowledged entries (ErrRolledBack), or has committed entries that the group has
+	// lost (ErrLogConflict). The node then ignores all messages.
 	OnRollback func(error)
 
 	// SnapshotEntries is the number of entries between log compactions. Each replica

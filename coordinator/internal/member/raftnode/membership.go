@@ -116,6 +116,7 @@ func (rm *replicaManager) startReplica(r *replica) error {
 		// fails on the same record.
 		if stored, err := rm.logStore.ReadRaftState(uint64(r.group), uint64(r.id), math.MaxUint64); err == nil {
 			r.saved.Store(&stored.State)
+			r.startTerm = stored.State.Term
 		}
 		r.replica.Store(r)
 		create := func(uint64, uint64) sm.IOnDiskStateMachine { return r.machine }

@@ -28,9 +28,9 @@ import (
 //     inbound.dispatch those for side messages; see package raftwire.
 //   - The functions named new...Message build the messages that Dragonboat did not send.
 //
-// Three rules are marked SAFETY: clampCommit, detectRollback and learnCommit. A mistake in
-// one of them can lose a committed entry or make replicas diverge. The other rules keep a
-// group available, or keep Dragonboat from panicking.
+// Four rules are marked SAFETY: clampCommit, detectRollback, learnCommit and detectConflict, which
+// is in conflict.go. A mistake in one of them can lose a committed entry or make replicas diverge.
+// The other rules keep a group available, or keep Dragonboat from panicking.
 //
 // docs/dragonboat.md gives the failing history and the test of each rule.
 
@@ -79,6 +79,7 @@ func (mr *messageRules) outgoing(messages []raftpb.Message) []raftpb.Message {
 			recordHeartbeat(sender, m)
 			recordReadHeartbeat(sender, m)
 			recordFirstCommit(sender, m)
+			addPreviousKey(sender, m)
 		}
 		if mr.repeatTimeoutNow(m) {
 			messages = append(messages, newTimeoutNowMessage(m.ShardID, m.From, m.To, m.Term))
@@ -316,9 +317,14 @@ func (mr *messageRules) withhold(m raftpb.Message) bool {
 	switch {
 	case r == nil || !r.running.Load():
 		return true // not an error, because other groups share the connection
+	case r.conflicts.ignores(catalog.ReplicaID(m.From)):
+		return true
 	case m.Type == raftpb.Propose:
 		return r.transfer.proposalsPaused.Load() // see transferLeadership
 	case m.Type == raftpb.Replicate:
+		if mr.detectConflict(r, &m) { // SAFETY
+			return true
+		}
 		recordFirstCommit(r, &m)
 		return false
 	case m.Type == raftpb.ReplicateResp, m.Type == raftpb.HeartbeatResp:
@@ -364,6 +370,9 @@ func (mr *messageRules) incomingChunk(from transport.Identity, chunk *raftpb.Chu
 	}
 	r := mr.groups.find(chunk.ShardID, chunk.ReplicaID)
 	if r == nil || !r.running.Load() || mr.rolledBack.Load() {
+		return nil, nil
+	}
+	if r.conflicts.ignores(catalog.ReplicaID(chunk.From)) || mr.detectSnapshotConflict(r, chunk) { // SAFETY
 		return nil, nil
 	}
 	return r, nil
@@ -506,7 +515,10 @@ func (mr *messageRules) receiveSuspicion(r *replica, m raftwire.Suspicion) {
 
 // receiveExtraHeartbeat passes an extra heartbeat to Dragonboat. It says nothing about the
 // progress of a replica, so a running transfer does not see it.
-func (mr *messageRules) receiveExtraHeartbeat(_ *replica, m raftwire.Heartbeat) {
+func (mr *messageRules) receiveExtraHeartbeat(r *replica, m raftwire.Heartbeat) {
+	if r.conflicts.ignores(m.From) {
+		return
+	}
 	message := newHeartbeatMessage(m)
 	mr.recordResponse(&message)
 	mr.local.deliver(message)
@@ -566,12 +578,16 @@ func (mr *messageRules) learnCommit(r *replica, announcement raftwire.Commit) {
 // Lowering the index would not repair B, because A never resends acknowledged entries.
 // Dropping only the heartbeat would leave B a voter: if A stopped, B would elect C, and the
 // committed entry 11 would be lost.
+//
+// It is too late for that once B and C have elected a leader and committed other entries. B is then
+// needed for their quorum, and it is A that must give up its data; see conflict.go. So B only drops
+// the heartbeat.
 func (mr *messageRules) detectRollback(r *replica, heartbeat raftpb.Message) bool {
 	_, last := r.raftLog.GetRange()
 	if heartbeat.Commit <= last {
 		return false
 	}
-	if !mr.rolledBack.Swap(true) {
+	if !r.committedInNewTerm() && !mr.rolledBack.Swap(true) {
 		mr.onRollback(fmt.Errorf("%w: the log of group %d ends at index %d, but this node has acknowledged %d",
 			ErrRolledBack, r.group, last, heartbeat.Commit))
 	}

@@ -158,7 +158,8 @@ func (w *groupWatch) shouldWake(applied uint64, urgent, inUse bool) bool {
 }
 
 // groupWatcher prompts the groups that would otherwise make no progress. It wakes quiesced
-// groups, sends heartbeats to learners, announces commit indexes and keeps the streams to peers open.
+// groups, sends heartbeats to learners, announces commit indexes, resolves conflicts and keeps the
+// streams to peers open.
 type groupWatcher struct {
 	groups   groupTable
 	engine   *engine
@@ -186,7 +187,10 @@ func (w *groupWatcher) run(ctx context.Context) {
 		w.sendLearnerHeartbeats()
 		roundTrip := w.senders.roundTrip()
 		announcements := outbox[raftwire.Commit]{}
+		conflicts := outbox[raftwire.Conflict]{}
 		for r := range w.groups.replicas {
+			w.reportConflicts(r, conflicts)
+			w.confirmConflicts(r)
 			watch := &watches[r.group-1]
 			leader, leads := r.leader.get()
 			proposed := r.quiescence.takeProposed(wakeRoundTrips * roundTrip)
@@ -200,6 +204,7 @@ func (w *groupWatcher) run(ctx context.Context) {
 			}
 		}
 		announcements.send(w.senders)
+		conflicts.send(w.senders)
 	}
 }
 

@@ -43,7 +43,11 @@ type replica struct {
 	quiescence  quiescence
 	firstCommit firstCommit
 	counters    counters
+	recent      recentEntries
+	conflicts   conflictTable
 
+	// startTerm is the term that the log store had when the replica started.
+	startTerm uint64
 	// readHeartbeatTerm is the term in which this replica last sent a heartbeat for a read,
 	// or 0 if it has sent none since sendLearnerHeartbeats last ran.
 	readHeartbeatTerm atomic.Uint64

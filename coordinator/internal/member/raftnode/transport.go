@@ -209,6 +209,8 @@ func (i *inbound) dispatch(from transport.Identity, frame []byte) error {
 		return incomingSide(mr, from, payload, mr.receiveExtraHeartbeat)
 	case raftwire.TypeDiscovery:
 		return incomingSide(mr, from, payload, mr.receiveDiscovery)
+	case raftwire.TypeConflict:
+		return incomingSide(mr, from, payload, mr.receiveConflict)
 	}
 	return fmt.Errorf("unknown frame type %d", frame[0])
 }

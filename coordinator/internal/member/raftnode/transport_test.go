@@ -3,6 +3,7 @@ package raftnode
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -107,13 +108,17 @@ func (fakeLog) Term(index uint64) (uint64, error) {
 	return 4, nil
 }
 
+func (fakeLog) Entries(low, _, _ uint64) ([]raftpb.Entry, error) {
+	return []raftpb.Entry{{Index: low, Term: 4}}, nil
+}
+
 // idleGroups returns groups in which replica 1 runs with no leases or waiters.
 func idleGroups(n int) groupTable {
 	cfg := Config{Catalog: newCatalog(3, n)}
 	groups := newGroupTable(cfg)
 	for _, g := range groups {
 		r := &replica{groupSlot: g, id: 1, raftLog: fakeLog{}, leader: newLeaderView(1), lag: newLagMonitor(election)}
-		r.machine = &stateMachine{machine: statemachine.New(cfg.bootstrap(g.group))}
+		r.machine = &stateMachine{log: slog.New(slog.DiscardHandler), machine: statemachine.New(cfg.bootstrap(g.group))}
 		r.running.Store(true)
 		r.detector = &lockedDetector{detector: failover.New(r.id, election)}
 		g.replica.Store(r)
@@ -274,6 +279,7 @@ func FuzzInbound(f *testing.F) {
 	f.Add(sideFrameOf(raftwire.Commit{Route: routeFrom2, Term: 5, Index: 9, EntryTerm: 4}))
 	f.Add(sideFrameOf(raftwire.Heartbeat{Route: routeFrom2, Term: 5}))
 	f.Add(sideFrameOf(raftwire.Discovery{Route: routeFrom2}))
+	f.Add(sideFrameOf(raftwire.Conflict{Route: routeFrom2, Confirmed: true}))
 	chunk, err := (&raftpb.Chunk{ShardID: 1, ReplicaID: 1, From: 2, Index: 7, Data: []byte("data")}).Marshal()
 	require.NoError(f, err)
 	f.Add(chunk)

@@ -235,6 +235,9 @@ func (r *run) checkHistory(t *testing.T) {
 	// the cycle is cut, the run and its disks are never freed.
 	r.recorder = nil
 	r.reached.addHistory(records, &r.counters)
+	for _, at := range r.losses {
+		endLeasesAt(records, at)
+	}
 	require.NoError(t, history.Check(records, time.Minute))
 }
 

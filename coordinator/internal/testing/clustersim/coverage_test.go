@@ -27,6 +27,7 @@ var loggedPaths = []string{
 	"low disk space; transferring leadership",
 	"recovery wait ended",
 	"sent snapshot",
+	"log conflicts with the leader's",
 }
 
 // conditionalPaths are the other paths that a run counts only when it reaches them.
@@ -41,6 +42,8 @@ var conditionalPaths = []string{
 	"backup: rolled back",
 	"backup: of a former member",
 	"all groups quiesced",
+	"data loss: rebuilt cluster",
+	"data loss: split history",
 	"Close gave up on a full disk",
 	"isolated members checked",
 	"slow members checked",

@@ -50,6 +50,10 @@
 // idle. Its groups must quiesce, unless a dead process or a minimum hold keeps a key in use.
 // A quiesced leader may then be isolated, which it and the others must notice.
 //
+// The cluster may instead lose acknowledged state: all disks are wiped, or a restored copy and a
+// stale member form a quorum. Leases from before such a loss may overlap later ones, but tokens must
+// still rise, and a member with a conflicting log must be repaired. See loss_test.go.
+//
 // Throughout, raftMonitor checks the messages between replicas against the safety properties
 // of Raft. At the end, the history must pass history.Check. Labels such as G12 refer to the
 // guarantees in docs/guarantees.md.

@@ -97,6 +97,7 @@ var faultKinds = []faultKind{
 		n.set(func(f *machineFaults) { f.clockRate = slowestClockRate })
 		return affects()
 	}},
+	{"wall clock jump", anyMember, (*run).jumpWallClock},
 	{"isolation", anyNode, func(r *run, n *node) effect {
 		r.network.Isolate(n.address)
 		return effect{affected: []*node{n}, checkReaction: func() { r.checkNotReady(n) }}

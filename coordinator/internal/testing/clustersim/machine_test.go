@@ -11,7 +11,8 @@ import (
 
 // machine is the clock and the disk of a node, with their faults. It outlives processes.
 type machine struct {
-	changed wait.Signal
+	changed  wait.Signal
+	wallSkew time.Duration // the error of a healthy wall clock
 
 	mu       sync.Mutex
 	faults   machineFaults
@@ -30,6 +31,7 @@ type machineFaults struct {
 	paused     bool
 	writeDelay time.Duration // a log write takes between half of this and all of it
 	diskFull   bool
+	wallJump   time.Duration // added to the wall clock
 	// promotionsBlocked keeps the groups that the node leads from promoting learners.
 	promotionsBlocked bool
 	// oldBinary makes the next process support only the machine version before the cluster's.
@@ -42,7 +44,7 @@ type machineFaults struct {
 const slowestClockRate = 0.95 / 1.05
 
 func newMachine() *machine {
-	return &machine{since: time.Now(), reading: clock.Instant(time.Hour + rand.N(time.Hour))}
+	return &machine{wallSkew: rand.N(maxWallSkew), since: time.Now(), reading: clock.Instant(time.Hour + rand.N(time.Hour))}
 }
 
 func (m *machine) set(change func(*machineFaults)) {

@@ -117,6 +117,8 @@ func (n *network) inspect(frame []byte) []byte {
 		return inspectSide(n, payload, n.monitor.observeHeartbeat)
 	case raftwire.TypeDiscovery:
 		return inspectSide(n, payload, func(uint64, raftwire.Discovery) {})
+	case raftwire.TypeConflict:
+		return inspectSide(n, payload, n.monitor.observeConflict)
 	}
 	panic(fmt.Sprint("unknown frame type ", frame[0]))
 }

@@ -109,6 +109,7 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 	}
 	env := hooks.Env{
 		Clock:           n.machine,
+		TokenClock:      n.wall,
 		Gauge:           n.freeBytes,
 		OnLogWrite:      p.onLogWrite,
 		SnapshotEntries: r.SnapshotEntries,

@@ -24,6 +24,7 @@ type raftMonitor struct {
 
 	mu        sync.Mutex
 	failed    bool // later messages would repeat the first violation
+	split     bool // see setSplit
 	groups    map[raftGroupID]*raftGroup
 	owners    map[string][]coordinator.NodeID  // the nodes that have ever had an address
 	downAt    map[coordinator.NodeID]time.Time // when one of its addresses last refused a connection, or its process exited
@@ -102,10 +103,26 @@ func (o *raftMonitor) observeSuspicion(deployment uint64, m raftwire.Suspicion) 
 	})
 }
 
+// observeConflict reports a conflict between logs that no loss of data explains.
+func (o *raftMonitor) observeConflict(deployment uint64, m raftwire.Conflict) {
+	o.checkGroup(raftGroupID{deployment, uint64(m.Group)}, func(*raftGroup) error { return fmt.Errorf("false conflict %+v", m) })
+}
+
+// setSplit suspends the checks while the groups have two histories. It forgets the earlier messages.
+func (o *raftMonitor) setSplit(split bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.split = split
+	clear(o.groups)
+}
+
 // checkGroup calls check with the lock held, and reports the first violation.
 func (o *raftMonitor) checkGroup(id raftGroupID, check func(*raftGroup) error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+	if o.split {
+		return
+	}
 	if o.groups[id] == nil {
 		o.groups[id] = &raftGroup{
 			leaders:   map[uint64]uint64{},

@@ -51,6 +51,7 @@ type run struct {
 	recorder *history.Recorder
 	register register
 	counters workload.Counters
+	losses   []history.Instant // when the cluster lost acknowledged state; see loseData
 
 	scenarios sync.Map      // the running *scenario values
 	faulty    *faultyClient // nil until its first use
@@ -102,6 +103,9 @@ func (r *run) runRounds() {
 		r.round()
 		if round == r.Rounds || r.rng.IntN(4) == 0 {
 			r.checkSettled()
+			if r.rng.IntN(3) == 0 {
+				r.loseData()
+			}
 		}
 		if !r.busy() && round < r.Rounds && r.rng.IntN(2) == 0 {
 			r.idle()

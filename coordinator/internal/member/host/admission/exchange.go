@@ -478,7 +478,7 @@ func (g *Gate) handleResponse(p *peer, address string, m message) error {
 		}
 		return err
 	}
-	g.observeClock(p.node, m.Report.Directory, m.Start, m.Clock)
+	g.cfg.Clocks.Observe(p.node, m.Start.BootID, m.Clock)
 	g.mu.RLock()
 	self := g.self
 	g.mu.RUnlock()

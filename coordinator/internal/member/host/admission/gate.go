@@ -30,7 +30,7 @@ type Config struct {
 	Addresses map[catalog.NodeID]string
 	// Endpoint dials the peers. It may be nil if the node never has any.
 	Endpoint *transport.Endpoint
-	// Clocks provides this node's wall clock, and receives those of the members.
+	// Clocks provides this node's wall clock, and receives those of its peers.
 	Clocks *tokenclock.Clocks
 	// RetryInterval is the delay after a failed exchange, and ExchangeInterval the delay
 	// after a successful one.

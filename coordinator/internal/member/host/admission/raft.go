@@ -51,15 +51,8 @@ func (g *Gate) admit(peer transport.Identity, data []byte) (introduction, *trans
 	if rejected := g.checkStart(node, in.Directory, in.start()); rejected != nil {
 		return in, rejected
 	}
-	g.observeClock(node, in.Directory, in.start(), in.Clock)
+	g.cfg.Clocks.Observe(node, in.BootID, in.Clock)
 	return in, nil
-}
-
-// observeClock records the clock of a peer whose start has been accepted, if it is a member.
-func (g *Gate) observeClock(node catalog.NodeID, dir catalog.DirectoryID, start datadir.Start, clock tokenclock.Reading) {
-	if g.cfg.Identity.State().Catalog.Admits(node, dir) {
-		g.cfg.Clocks.Observe(node, start.BootID, clock)
-	}
 }
 
 // DialRaft opens a stream to the Raft or snapshot service of a member. Each side admits the other

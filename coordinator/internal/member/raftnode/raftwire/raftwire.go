@@ -29,6 +29,7 @@ const (
 	TypeCommit
 	TypeHeartbeat
 	TypeDiscovery
+	TypeConflict
 )
 
 // Message is a side message.
@@ -114,6 +115,13 @@ type Discovery struct {
 	Route `cbor:"1,keyasint"`
 }
 
+// Conflict reports that the recipient's log contradicts entries that the sender has committed. If
+// Confirmed is set, it answers such a report: the sender's group has committed another entry since.
+type Conflict struct {
+	Route     `cbor:"1,keyasint"`
+	Confirmed bool `cbor:"2,keyasint,omitempty"`
+}
+
 // Type implements Message.
 func (Ping) Type() Type { return TypePing }
 
@@ -128,3 +136,6 @@ func (Heartbeat) Type() Type { return TypeHeartbeat }
 
 // Type implements Message.
 func (Discovery) Type() Type { return TypeDiscovery }
+
+// Type implements Message.
+func (Conflict) Type() Type { return TypeConflict }

@@ -1,0 +1,286 @@
+package raftnode
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/lni/dragonboat/v4/raftpb"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// A member that has lost acknowledged entries can split the history of a group:
+//
+//  1. B's directory is copied while B runs, and C stops.
+//  2. A and B commit entries 11 to 20. A is paused.
+//  3. B starts from the copy, and C starts. They elect B, and commit other entries from 11 on.
+//  4. A resumes.
+//
+// Dragonboat assumes that this cannot happen. A answers B's entries by acknowledging its own commit
+// index, 20, without comparing them, so B counts A for entries that A does not have. Depending on
+// the lengths and terms of the logs, A then rejects B's entries forever, or appends them to its own
+// history and serves a different state.
+//
+// The conflict is resolved in three steps:
+//
+//   - A compares each Replicate message and snapshot with its committed entries. If they differ, it
+//     ignores the sender, and sends it a Conflict message once per election timeout.
+//   - B reacts by committing an empty entry, and then responds with a confirmed Conflict.
+//   - A reports ErrLogConflict, and package host discards its directory.
+//
+// A discards nothing on its own evidence, because the evidence is symmetric. A may still consider
+// itself the leader, so that C finds the same conflict in A's messages. If both discarded their
+// data, the group would lose its quorum. But only one history can commit the empty entry, because
+// that takes a quorum of replicas that agree with it. A also discards nothing on B's word alone.
+
+// conflictElections is how long a replica ignores a peer after a conflicting message, in election
+// timeouts. The time is limited because the peer's entry may be uncommitted, and may be replaced by
+// the right one. If the conflict remains, the peer's next entries reveal it again.
+const conflictElections = 5
+
+// entryID identifies a log entry.
+//
+// Index and term do not suffice. In the history above, B may have voted for A in term 6 after the
+// copy was taken. The copy does not remember that and wins term 6 itself, so both histories have
+// entries of that term. But Dragonboat gives each proposal a random key.
+type entryID struct {
+	index, term uint64
+	key         uint64 // 0 if unknown, and for the first entry of a term
+}
+
+func idOf(e *raftpb.Entry) entryID { return entryID{index: e.Index, term: e.Term, key: e.Key} }
+
+// recentEntries holds the IDs of the entries that were saved last, so that most messages need no
+// read from the log store. It is safe for concurrent use.
+type recentEntries struct {
+	mu  sync.Mutex
+	ids [32]entryID // by index, modulo the length
+}
+
+// observe records an update that the log store has saved.
+func (re *recentEntries) observe(u *raftpb.Update) {
+	re.mu.Lock()
+	defer re.mu.Unlock()
+	if !raftpb.IsEmptySnapshot(u.Snapshot) { // it replaces all entries
+		clear(re.ids[:])
+	}
+	for i := range u.EntriesToSave {
+		id := idOf(&u.EntriesToSave[i])
+		re.ids[id.index%uint64(len(re.ids))] = id
+	}
+}
+
+func (re *recentEntries) get(index uint64) (entryID, bool) {
+	re.mu.Lock()
+	defer re.mu.Unlock()
+	id := re.ids[index%uint64(len(re.ids))]
+	return id, id.index == index
+}
+
+// entryAt returns the ID of r's durable entry at index, or false if it has none. An entry above the
+// commit index may since have been replaced. r must be running.
+func (r *replica) entryAt(index uint64) (entryID, bool) {
+	if index == 0 {
+		return entryID{}, false
+	}
+	if id, ok := r.recent.get(index); ok {
+		return id, true
+	}
+	first, last := r.raftLog.GetRange()
+	if index+1 == first { // only the term of the last compacted entry is known
+		term, err := r.raftLog.Term(index)
+		return entryID{index: index, term: term}, err == nil && term != 0
+	}
+	if index < first || index > last {
+		return entryID{}, false
+	}
+	entries, err := r.raftLog.Entries(index, index+1, 0)
+	if err != nil || len(entries) == 0 {
+		return entryID{}, false
+	}
+	return idOf(&entries[0]), true
+}
+
+// contradicts reports whether no log can contain both theirs and r's entries up to commit. It
+// returns false if it cannot tell.
+func (r *replica) contradicts(theirs entryID, commit uint64) bool {
+	if theirs.index == 0 {
+		return false
+	}
+	if theirs.index <= commit {
+		if own, ok := r.entryAt(theirs.index); ok {
+			keysKnown := own.key != 0 && theirs.key != 0
+			return own.term != theirs.term || keysKnown && own.key != theirs.key
+		}
+	}
+	// The entry is above the commit index or has been compacted. Terms never decrease along a log.
+	last, ok := r.entryAt(commit)
+	if theirs.index > commit {
+		return ok && theirs.term < last.term
+	}
+	return ok && theirs.term > last.term
+}
+
+// conflictTable holds a replica's conflicts with its peers. It is safe for concurrent use.
+type conflictTable struct {
+	mu           sync.Mutex
+	ignoredUntil map[catalog.ReplicaID]time.Time // the peers in whose messages this replica found one
+	reporters    map[catalog.ReplicaID]bool      // the peers that wait for a confirmation
+}
+
+// ignore records a conflicting message, and reports whether it is the peer's first.
+func (t *conflictTable) ignore(peer catalog.ReplicaID, d time.Duration) (first bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.ignoredUntil == nil {
+		t.ignoredUntil = map[catalog.ReplicaID]time.Time{}
+	}
+	_, known := t.ignoredUntil[peer]
+	t.ignoredUntil[peer] = time.Now().Add(d)
+	return !known
+}
+
+func (t *conflictTable) ignores(peer catalog.ReplicaID) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	until, ok := t.ignoredUntil[peer]
+	return ok && time.Now().Before(until)
+}
+
+func (t *conflictTable) addReporter(peer catalog.ReplicaID) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.reporters == nil {
+		t.reporters = map[catalog.ReplicaID]bool{}
+	}
+	t.reporters[peer] = true
+}
+
+// takeReporters returns and forgets the peers that were passed to addReporter.
+func (t *conflictTable) takeReporters() []catalog.ReplicaID {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	peers := slices.Collect(maps.Keys(t.reporters))
+	t.reporters = nil
+	return peers
+}
+
+// addPreviousKey adds to a Replicate message the key of the entry that precedes its entries.
+// Dragonboat does not use the two hints in such a message. The second repeats the index, because
+// later rules may change LogIndex.
+func addPreviousKey(r *replica, m *raftpb.Message) {
+	if m.Type != raftpb.Replicate || !r.running.Load() {
+		return
+	}
+	if id, ok := r.entryAt(m.LogIndex); ok && id.term == m.LogTerm && id.key != 0 {
+		m.Hint = id.key
+		m.HintHigh = id.index
+	}
+}
+
+// detectConflict reports whether a Replicate message contradicts an entry that r has committed.
+//
+// SAFETY. A false report could discard a good replica. There is none unless a member has lost
+// acknowledged state. The saved commit index covers only entries that were committed in the saved
+// term or before. By Raft's Leader Completeness property, the leader of that term or a later one has
+// them all. The leader of an earlier term may not, but Dragonboat ignores its messages. The entries
+// are saved before the commit index that covers them is published, and never change afterwards.
+func (mr *messageRules) detectConflict(r *replica, m *raftpb.Message) bool {
+	state := r.saved.Load()
+	if state == nil || m.Term < state.Term {
+		return false
+	}
+	previous := entryID{index: m.LogIndex, term: m.LogTerm}
+	if m.HintHigh == m.LogIndex {
+		previous.key = m.Hint
+	}
+	if mr.checkEntry(r, m.From, previous, state.Commit) {
+		return true
+	}
+	if len(m.Entries) == 0 || m.LogIndex >= state.Commit {
+		return false
+	}
+	// Two logs that differ in one entry differ in all later ones, so one comparison suffices.
+	committed := min(state.Commit-m.LogIndex, uint64(len(m.Entries)))
+	return mr.checkEntry(r, m.From, idOf(&m.Entries[committed-1]), state.Commit)
+}
+
+// detectSnapshotConflict is like detectConflict for a chunk. A snapshot is committed, so the term
+// of its sender does not matter.
+func (mr *messageRules) detectSnapshotConflict(r *replica, chunk *raftpb.Chunk) bool {
+	state := r.saved.Load()
+	if state == nil || chunk.Term == 0 {
+		return false
+	}
+	return mr.checkEntry(r, chunk.From, entryID{index: chunk.Index, term: chunk.Term}, state.Commit)
+}
+
+// checkEntry reports whether a peer's entry contradicts r's log. If so, r begins to ignore the peer.
+func (mr *messageRules) checkEntry(r *replica, from uint64, theirs entryID, commit uint64) bool {
+	if !r.contradicts(theirs, commit) {
+		return false
+	}
+	peer := catalog.ReplicaID(from)
+	if r.conflicts.ignore(peer, conflictElections*mr.election) {
+		r.machine.log.Warn("a peer's log conflicts with committed entries; a member has lost data or runs from a copy",
+			"group", r.group, "peer", peer.Node(), "index", theirs.index, "commit_index", commit)
+	}
+	return true
+}
+
+// receiveConflict handles a peer's report of a conflict, or its confirmation of r's report.
+func (mr *messageRules) receiveConflict(r *replica, m raftwire.Conflict) {
+	switch {
+	case !m.Confirmed:
+		if slices.ContainsFunc(r.layout().Replicas, func(peer catalog.Replica) bool { return peer.ID == m.From }) {
+			r.conflicts.addReporter(m.From)
+		}
+	case r.conflicts.ignores(m.From) && !mr.rolledBack.Swap(true):
+		mr.onRollback(fmt.Errorf("%w: group %d continues on node %d without entries that this node has committed",
+			ErrLogConflict, r.group, m.From.Node()))
+	}
+}
+
+// reportConflicts adds to out a report for each peer that r ignores.
+func (w *groupWatcher) reportConflicts(r *replica, out outbox[raftwire.Conflict]) {
+	for _, peer := range r.layout().Replicas {
+		if r.conflicts.ignores(peer.ID) {
+			out.add(peer.ID.Node(), raftwire.Conflict{Route: r.routeTo(peer.ID)})
+		}
+	}
+}
+
+// confirmConflicts answers the reports that r has received, if its group can still commit an entry.
+// It does not block. A peer repeats its report until it has an answer.
+func (w *groupWatcher) confirmConflicts(r *replica) {
+	reporters := r.conflicts.takeReporters()
+	if len(reporters) == 0 {
+		return
+	}
+	empty, _ := statemachine.AppendBatch(nil, statemachine.Batch{}) // cannot fail
+	w.engine.propose(r.group, empty, w.engine.timing.requestTimeout(), func(err error) {
+		if err != nil {
+			return
+		}
+		out := outbox[raftwire.Conflict]{}
+		for _, peer := range reporters {
+			out.add(peer.Node(), raftwire.Conflict{Route: r.routeTo(peer), Confirmed: true})
+		}
+		out.send(w.senders)
+	})
+}
+
+// committedInNewTerm reports whether r has committed an entry of a term that began after r started.
+func (r *replica) committedInNewTerm() bool {
+	state := r.saved.Load()
+	if state == nil {
+		return false
+	}
+	last, ok := r.entryAt(state.Commit)
+	return ok && last.term > r.startTerm
+}

@@ -1,0 +1,123 @@
+package raftnode
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/lni/dragonboat/v4/raftpb"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
+)
+
+// newConflictInbound returns a node whose replica of group 2 is in term 5. It has entries 1 to 10 of
+// term 4, and has committed 8. Entry 8 has the key 88.
+func newConflictInbound() (*testInbound, *replica) {
+	c := newTestInbound()
+	c.rules.election = election
+	c.rules.groups.observeSaved([]raftpb.Update{{
+		ShardID: 2, ReplicaID: 1,
+		State:         raftpb.State{Term: 5, Commit: 8},
+		EntriesToSave: []raftpb.Entry{{Index: 8, Term: 4, Key: 88}},
+	}})
+	r := c.rules.groups.get(2)
+	r.startTerm = 4
+	return c, r
+}
+
+func replicateAfter(index, term uint64, entries ...raftpb.Entry) raftpb.Message {
+	return raftpb.Message{Type: raftpb.Replicate, ShardID: 2, From: 2, To: 1, Term: 5, LogIndex: index, LogTerm: term, Entries: entries}
+}
+
+func TestConflict_Detection(t *testing.T) {
+	withKey := func(m raftpb.Message, index, key uint64) raftpb.Message {
+		m.HintHigh = index
+		m.Hint = key
+		return m
+	}
+	deposed := replicateAfter(8, 3)
+	deposed.Term = 4
+	for name, test := range map[string]struct {
+		message  raftpb.Message
+		conflict bool
+	}{
+		"same entries":                     {replicateAfter(7, 4, raftpb.Entry{Index: 8, Term: 4, Key: 88}, raftpb.Entry{Index: 9, Term: 5}), false},
+		"replaces uncommitted entries":     {replicateAfter(8, 4, raftpb.Entry{Index: 9, Term: 5}), false},
+		"follows another uncommitted one":  {replicateAfter(9, 5), false},
+		"past the end":                     {replicateAfter(20, 5), false},
+		"from the beginning":               {replicateAfter(0, 0, raftpb.Entry{Index: 1, Term: 4}), false},
+		"from a deposed leader":            {deposed, false},
+		"same previous key":                {withKey(replicateAfter(8, 4), 8, 88), false},
+		"key of an earlier previous entry": {withKey(replicateAfter(8, 4), 7, 77), false},
+		"other previous term":              {replicateAfter(8, 5), true},
+		"other previous key":               {withKey(replicateAfter(8, 4), 8, 99), true},
+		"shorter log":                      {replicateAfter(5, 4, raftpb.Entry{Index: 6, Term: 5}), true},
+		"other entry of the same term":     {replicateAfter(7, 4, raftpb.Entry{Index: 8, Term: 4, Key: 99}), true},
+		"later entry of an earlier term":   {replicateAfter(20, 3), true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c, r := newConflictInbound()
+			require.NoError(t, c.receiveMessages(node2, frameOf(t, test.message)))
+			require.Equal(t, test.conflict, r.conflicts.ignores(2))
+			require.Equal(t, test.conflict, len(c.batches[0].Requests) == 0)
+			require.Empty(t, c.rollbacks)
+		})
+	}
+
+	t.Run("snapshot", func(t *testing.T) {
+		c, _ := newConflictInbound()
+		for _, term := range []uint64{4, 5} {
+			r, err := c.rules.incomingChunk(node2, &raftpb.Chunk{ShardID: 2, From: 2, ReplicaID: 1, Index: 7, Term: term})
+			require.NoError(t, err)
+			require.Equal(t, term == 4, r != nil)
+		}
+	})
+
+	t.Run("a snapshot has replaced the entry", func(t *testing.T) {
+		c, r := newConflictInbound()
+		c.rules.groups.observeSaved([]raftpb.Update{{ShardID: 2, ReplicaID: 1, Snapshot: raftpb.Snapshot{Index: 8}}})
+		require.NoError(t, c.receiveMessages(node2, frameOf(t, withKey(replicateAfter(8, 4), 8, 99))))
+		require.False(t, r.conflicts.ignores(2))
+	})
+
+	t.Run("the sender adds the previous key", func(t *testing.T) {
+		c, _ := newConflictInbound()
+		m := replicateAfter(8, 4)
+		m.From, m.To = 1, 2
+		require.Equal(t, []raftpb.Message{withKey(m, 8, 88)}, c.rules.outgoing([]raftpb.Message{m}))
+	})
+}
+
+func TestConflict_NeedsEvidenceAndConfirmation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, _ := newConflictInbound()
+		receive := func(frame []byte) { require.NoError(t, c.receiveMessages(node2, frame)) }
+		confirmation := sideFrameOf(raftwire.Conflict{Route: routeFrom2, Confirmed: true})
+		receive(confirmation)
+		require.Empty(t, c.rollbacks)
+
+		receive(frameOf(t, replicateAfter(8, 5), heartbeat()))
+		require.Empty(t, c.batches[0].Requests)
+		time.Sleep(conflictElections * election)
+		receive(frameOf(t, heartbeat()))
+		require.Len(t, c.batches[1].Requests, 1)
+
+		receive(frameOf(t, replicateAfter(8, 5)))
+		receive(sideFrameOf(raftwire.Conflict{Route: routeFrom2}))
+		require.Empty(t, c.rollbacks)
+		receive(confirmation)
+		require.Len(t, c.rollbacks, 1)
+		require.ErrorIs(t, c.rollbacks[0], ErrLogConflict)
+	})
+}
+
+func TestConflict_CopyInNewHistoryIsNotRolledBack(t *testing.T) {
+	c, r := newConflictInbound()
+	r.startTerm = 3
+	m := heartbeat()
+	m.Commit = 11
+	require.NoError(t, c.receiveMessages(node2, frameOf(t, m)))
+	require.Empty(t, c.batches[0].Requests)
+	require.Empty(t, c.rollbacks)
+}

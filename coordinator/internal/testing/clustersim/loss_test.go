@@ -1,0 +1,244 @@
+package clustersim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/member/tokenclock"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/locktest/history"
+	"github.com/palisade-go/palisade/token"
+)
+
+// This file has the faults that lose acknowledged state, and the wall clocks that keep tokens rising
+// afterwards. The faults run between rounds, because probes and scenarios rely on their leases.
+
+const (
+	year = 365 * 24 * time.Hour
+	// wallOffset takes the bubble's clock, which starts in 2000, past tokenclock.Origin.
+	wallOffset  = 30 * year
+	maxWallSkew = time.Second
+)
+
+// wall implements hooks.Env.TokenClock.
+func (m *machine) wall() time.Time {
+	return time.Now().Add(wallOffset + m.wallSkew + m.get().wallJump)
+}
+
+// jumpWallClock must have no effect but on the size of tokens.
+func (r *run) jumpWallClock(n *node) effect {
+	jump := workload.Pick(r.rng, -50*year, -year, -time.Hour, time.Minute, year, 200*year)
+	r.logf("  by %v", jump)
+	n.set(func(f *machineFaults) { f.wallJump = jump })
+	return affects()
+}
+
+// loseData makes a settled cluster lose acknowledged state, and leaves it settled again.
+func (r *run) loseData() {
+	if !r.clockIsAhead() {
+		return // tokens may repeat; see docs/guarantees.md
+	}
+	switch {
+	case len(r.members) == 3 && r.rng.IntN(4) > 0:
+		r.splitHistory()
+	case r.admin.process.Coordinator.Status().Epoch == 0: // otherwise the epoch would fall
+		r.rebuildCluster()
+	default:
+		return
+	}
+	// A client refuses a cluster that was rebuilt or rolled back.
+	for _, n := range append(slices.Clone(r.clients), r.admin) {
+		r.crash(n, afterKill)
+		r.start(n)
+	}
+	for _, n := range r.members {
+		n.backup = nil
+	}
+	r.checkProgress()
+	r.network.monitor.setSplit(false)
+	r.work(r.nodes()...)
+	r.checkSettled()
+}
+
+// clockIsAhead reports whether the true time has passed the counters of all groups. It first lets
+// the members exchange their clocks, which may have jumped in the last round.
+func (r *run) clockIsAhead() bool {
+	const exchangeTime = time.Minute
+	time.Sleep(exchangeTime)
+	for _, tag := range r.freeTags {
+		lease := r.acquire(r.admin.process, tag+"counter"+r.admin.process.Name)
+		require.NoError(r.t, lease.Release(r.ctx))
+		if lease.Token().Counter() > uint64(tokenclock.At(time.Now().Add(wallOffset+2*maxWallSkew))) {
+			return false
+		}
+	}
+	return true
+}
+
+// work runs workers on the nodes for a while, and leaves them running.
+func (r *run) work(nodes ...*node) {
+	for _, n := range nodes {
+		r.startWorkers(n.process)
+	}
+	time.Sleep(r.upTo(r.TTL))
+}
+
+// recordLoss is called once no process can be granted a key in the state that is lost. It waits until
+// the slowest healthy clock has passed the tokens from the fastest one.
+func (r *run) recordLoss() {
+	r.losses = append(r.losses, history.Now())
+	time.Sleep(3 * maxWallSkew)
+}
+
+// rebuildCluster wipes all members under load. They bootstrap again, in the same epoch.
+func (r *run) rebuildCluster() {
+	r.logf("rebuild the cluster")
+	r.work(r.nodes()...)
+	for _, n := range r.nodes() {
+		r.crash(n, afterPowerLoss)
+	}
+	for _, n := range r.members {
+		r.wipe(n)
+	}
+	r.recordLoss()
+	r.bootstrapped = false
+	r.heal()
+	r.reached.add("data loss: rebuilt cluster", 1)
+}
+
+// splitHistory lets a restored copy and a stale member continue without the entries that the third
+// member has committed. That member then returns. Its leases must be lost, and so must those of a
+// client.
+func (r *run) splitHistory() {
+	shuffled := workload.Shuffled(r.rng, r.members)
+	third, copied, stale := shuffled[0], shuffled[1], shuffled[2]
+	r.logf("split the history: copy %v, stop %v, pause %v", copied, stale, third)
+	synctest.Wait() // see copyDisk
+	image := r.copyDisk(copied, afterKill)
+	r.crash(stale, afterKill)
+
+	var lost []*coordinator.Lease
+	for _, n := range []*node{third, r.clients[0]} {
+		lost = append(lost, r.acquire(n.process, r.pickFreeKeys(n)[0]+"/lost"))
+	}
+	if r.rng.IntN(2) == 0 { // either log may be the longer one
+		r.work(third, copied)
+		third.process.stopWorkers()
+	}
+	lostTerms := terms(third)
+	r.network.Isolate(third.address)
+	third.set(func(f *machineFaults) { f.paused = true })
+	r.crash(copied, afterKill)
+	r.recordLoss()
+
+	r.network.monitor.setSplit(true)
+	r.mount(copied, image)
+	r.startQuorum(copied, stale)
+	// A snapshot of a later or equal term can replace the new history before anyone sees a conflict.
+	for r.SnapshotEntries != 0 && !allAbove(terms(stale), lostTerms) {
+		r.crash(copied, afterKill)
+		r.crash(stale, afterKill)
+		r.startQuorum(copied, stale)
+	}
+	for _, old := range lost {
+		lease := r.acquire(stale.process, old.Key())
+		require.Greater(r.t, lease.Token(), old.Token(), "the token of %q after the loss", old.Key())
+		_ = lease.ReleaseAsync()
+	}
+	if r.rng.IntN(2) == 0 {
+		r.work(copied, stale)
+		copied.process.stopWorkers()
+		stale.process.stopWorkers()
+	}
+
+	r.logf("resume %v", third)
+	r.heal()
+	r.eventually(fmt.Sprint("repair ", third), func(ctx context.Context) error {
+		status := third.process.Coordinator.Status()
+		require.NoError(r.t, status.Err, "the process on %v", third)
+		if slices.ContainsFunc(lost, (*coordinator.Lease).Held) {
+			return errors.New("a lease from the lost history is held")
+		}
+		ctx, cancel := context.WithTimeout(ctx, 4*r.ElectionTimeout)
+		defer cancel()
+		if err := errors.Join(status.Member.Err, third.process.controls.CatchUp(ctx)); err != nil {
+			return err
+		}
+		if !allAbove(terms(third), make([]uint64, r.Groups)) {
+			return errors.New("a group has no leader")
+		}
+		return nil
+	})
+	for _, lease := range lost {
+		_ = lease.ReleaseAsync()
+	}
+	r.reached.add("data loss: split history", 1)
+}
+
+// startQuorum starts members, and waits until every group has committed an entry on each.
+func (r *run) startQuorum(members ...*node) {
+	for _, n := range members {
+		r.start(n)
+	}
+	for _, n := range members {
+		r.eventually(fmt.Sprint("catch up on ", n), n.process.controls.CatchUp)
+	}
+}
+
+// terms returns the term of each group, as known on n.
+func terms(n *node) (terms []uint64) {
+	for _, g := range n.process.Coordinator.Status().Groups {
+		terms = append(terms, g.Term)
+	}
+	return terms
+}
+
+func allAbove(a, b []uint64) bool {
+	return slices.EqualFunc(a, b, func(x, y uint64) bool { return x > y })
+}
+
+// endLeasesAt changes a history so that the leases that were granted before a loss of state may end
+// at that instant, together with their delays. history.Check still requires all tokens to rise.
+func endLeasesAt(records []history.Record, loss history.Instant) {
+	type grant struct {
+		key   string
+		token token.Token
+	}
+	requests := map[grant]*history.Record{}
+	for i := range records {
+		request := &records[i]
+		granted := (request.Kind == history.Acquire || request.Kind == history.Try) && request.Outcome == history.OK
+		if granted && request.Return <= loss {
+			for k, key := range request.Keys {
+				requests[grant{key, request.Tokens[k]}] = request
+			}
+		}
+	}
+	ends := map[*history.Record][]*history.Record{} // by request
+	for i := range records {
+		if end := &records[i]; end.Kind == history.End {
+			request := requests[grant{end.Keys[0], end.Tokens[0]}]
+			ends[request] = append(ends[request], end)
+		}
+	}
+	delete(ends, nil)
+	for request, ends := range ends {
+		outlastsLoss := func(end *history.Record) bool { return end.Call+history.Instant(request.LockDelay) > loss }
+		if request.Return+history.Instant(request.MinHold) <= loss && !slices.ContainsFunc(ends, outlastsLoss) {
+			continue
+		}
+		request.MinHold = 0
+		request.LockDelay = 0
+		for _, end := range ends {
+			end.Call = min(end.Call, loss)
+			end.Return = history.Never
+		}
+	}
+}
