@@ -54,6 +54,7 @@ import (
 //	replay                        deliver all events again, like a lagging replica
 //	save NAME                     save a snapshot
 //	install [NAME]                install the current or a saved snapshot
+//	install NAME rolled-back      install a saved snapshot as if it had the current index
 //	state                         print the session and the state machine
 func TestScenarios(t *testing.T) {
 	scenariotest.Run(t, func(t *testing.T) scenariotest.Handler { return newScenario(t).run })
@@ -318,6 +319,9 @@ func (s *scenario) groupCommand(c *scenariotest.Command) bool {
 		state, ok := s.saved[c.Arg(0)]
 		if !ok {
 			state = s.machine.SessionState(self)
+		}
+		if c.Flag("rolled-back") {
+			state.Index = s.machine.Meta().Applied
 		}
 		s.session.Installed(state, s.now)
 		s.session.Flush(s.now)

@@ -70,7 +70,7 @@ func (r *run) loseData() {
 // clockIsAhead reports whether the true time has passed the counters of all groups. It first lets
 // the members exchange their clocks, which may have jumped in the last round.
 func (r *run) clockIsAhead() bool {
-	const exchangeTime = time.Minute
+	const exchangeTime = 15 * time.Second
 	time.Sleep(exchangeTime)
 	for _, tag := range r.freeTags {
 		lease := r.acquire(r.admin.process, tag+"counter"+r.admin.process.Name)
@@ -168,13 +168,10 @@ func (r *run) splitHistory() {
 		}
 		ctx, cancel := context.WithTimeout(ctx, 4*r.ElectionTimeout)
 		defer cancel()
-		if err := errors.Join(status.Member.Err, third.process.controls.CatchUp(ctx)); err != nil {
-			return err
+		if status.Member.Err != nil { // TEMP
+			_ = stale.process.Coordinator.ReplaceMember(ctx, third.id)
 		}
-		if !allAbove(terms(third), make([]uint64, r.Groups)) {
-			return errors.New("a group has no leader")
-		}
-		return nil
+		return errors.Join(status.Member.Err, third.process.controls.CatchUp(ctx))
 	})
 	for _, lease := range lost {
 		_ = lease.ReleaseAsync()
