@@ -88,8 +88,9 @@ var (
 	// lower epoch, where fencing tokens could repeat; calls then time out with this error
 	// and ErrUnavailable.
 	//
-	// The error is fatal to a member that was left out of a recovery, and to any process
-	// that finds committed log entries missing.
+	// The error is fatal to a member that was left out of a recovery, and to a client
+	// that finds committed log entries missing. A member that finds them missing loses its
+	// leases with this cause, and continues.
 	ErrClusterChanged = protocol.ErrClusterChanged
 )
 

@@ -25,6 +25,8 @@ const (
 	// wallOffset takes the bubble's clock, which starts in 2000, past tokenclock.Origin.
 	wallOffset  = 30 * year
 	maxWallSkew = time.Second
+	// conflictElections is how long a replica may still report a conflict that has been resolved.
+	conflictElections = 6
 )
 
 // wall implements hooks.Env.TokenClock.
@@ -62,6 +64,7 @@ func (r *run) loseData() {
 		n.backup = nil
 	}
 	r.checkProgress()
+	time.Sleep(conflictElections * r.ElectionTimeout)
 	r.network.monitor.setSplit(false)
 	r.work(r.nodes()...)
 	r.checkSettled()
@@ -171,7 +174,13 @@ func (r *run) splitHistory() {
 		if status.Member.Err != nil { // TEMP
 			_ = stale.process.Coordinator.ReplaceMember(ctx, third.id)
 		}
-		return errors.Join(status.Member.Err, third.process.controls.CatchUp(ctx))
+		if err := third.process.controls.CatchUp(ctx); err != nil {
+			return err
+		}
+		if hosted := hostedGroups(third.process.Coordinator.Status()); len(hosted) < r.Groups {
+			return fmt.Errorf("it hosts only groups %v", hosted)
+		}
+		return third.process.Coordinator.Status().Member.Err
 	})
 	for _, lease := range lost {
 		_ = lease.ReleaseAsync()
