@@ -3,7 +3,6 @@ package coordinator
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -31,7 +30,6 @@ type Coordinator struct {
 	cfg      ClientConfig // a member sets only the fields that member.Config also has
 	env      hooks.Env
 	process  statemachine.Process
-	secret   wire.Secret
 	logger   *slog.Logger        // identifies the process; never blocks
 	host     protocol.Host       // nil on a client
 	endpoint *transport.Endpoint // nil on a member without a network
@@ -71,7 +69,6 @@ func newCoordinator(cfg ClientConfig, process statemachine.Process, env hooks.En
 		events:   newDispatcher(cfg.Observers, cfg.Logger),
 		requests: map[*leaseState]struct{}{},
 	}
-	rand.Read(c.secret[:])
 	c.logger = c.events.logger.With("node", NodeID(process.Node))
 	if process.IsClient() {
 		c.logger = c.events.logger.With("client", process.Client, "instance", process.Instance)
@@ -110,7 +107,7 @@ func (c *Coordinator) start(host protocol.Host, seeds []string) error {
 	v := c.newView()
 	v.router = router.New(router.Config{
 		Process:  c.process,
-		Secret:   c.secret,
+		Secret:   wire.NewSecret(),
 		Endpoint: c.endpoint,
 		Logger:   c.logger,
 		Local:    host,

@@ -260,12 +260,12 @@ func TestGroup_RevokesBeforePublishingRenewal(t *testing.T) {
 		cancel := ctx.cancel
 		ctx.cancel = func(err error) { atLoss = g.lastRenewal.Load(); cancel(err) }
 
-		b.Subscribe(1, c.secret.Owner(), g)() // replaces the subscription, and cancels it
+		b.Subscribe(1, g.route.Owner(), g)() // replaces the subscription, and cancels it
 		b.cluster.Apply(1, statemachine.Batch{Commands: []statemachine.Command{
 			statemachine.Revoke{Key: key1, Token: lease.Token(), Revocation: statemachine.Revocation{By: "node 2", Reason: "test"}},
 		}})
 		renew()
-		b.Subscribe(1, c.secret.Owner(), g)
+		b.Subscribe(1, g.route.Owner(), g)
 		synctest.Wait()
 		require.ErrorIs(t, lease.Err(), ErrRevoked)
 		require.Equal(t, before, atLoss)

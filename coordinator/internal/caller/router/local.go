@@ -1,10 +1,10 @@
 package router
 
 import (
-	"crypto/rand"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -68,7 +68,7 @@ func (r *Router) setLocal(local protocol.Local) (ok bool) {
 // attach to no member until one has passed a probe. The local replica may be the one that has the
 // lost entries, and a route that received its index would again refuse all other members.
 func (r *Router) restartSessions(old *Router) {
-	rand.Read(r.cfg.Secret[:])
+	r.cfg.Secret = wire.NewSecret()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.initLocked(*old.latest.Load(), target{noMember{r.cfg.Local}, r.cfg.Process.Node})

@@ -12,6 +12,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
 	sm "github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
 )
 
 type nodes = []sm.NodeID
@@ -212,5 +213,25 @@ func TestRouter_StaleAdminSkipsFrozenMembers(t *testing.T) {
 			f.is(err, nil)
 		}
 		sleep(protocol.ResponseTimeout(election)) // the server finishes the first request for other callers
+	})
+}
+
+// A member must keep running, so that its replicas can be repaired.
+func TestRouter_MemberRestartsSessionsAfterLostEntries(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.self = transport.Identity{Cluster: fakehost.Name, Node: 1}
+		f.start()
+		f.serving()
+		stale := f.Hosts[1]
+		f.rebuild(fakehost.New(1))
+		stale.SetLag(time.Hour)
+		f.retry()
+		next := f.router.Successor(f.within(time.Minute), f.newSink)
+		equal(f, "has a successor", next != nil, true)
+		equal(f, "same owner", next.routes[0].Owner() == f.route().Owner(), false)
+		f.router.Close()
+		f.router = next
+		sleep(time.Minute)
+		equal(f, "uses the stale replica", f.serving() == 1, false)
 	})
 }

@@ -50,10 +50,13 @@ const conflictElections = 5
 // entries of that term. But Dragonboat gives each proposal a random key.
 type entryID struct {
 	index, term uint64
-	key         uint64 // 0 if unknown, and for the first entry of a term
+	key         uint64 // 0 for the first entry of a term
+	keyKnown    bool
 }
 
-func idOf(e *raftpb.Entry) entryID { return entryID{index: e.Index, term: e.Term, key: e.Key} }
+func idOf(e *raftpb.Entry) entryID {
+	return entryID{index: e.Index, term: e.Term, key: e.Key, keyKnown: true}
+}
 
 // recentEntries holds the IDs of the entries that were saved last, so that most messages need no
 // read from the log store. It is safe for concurrent use.
@@ -106,17 +109,19 @@ func (r *replica) entryAt(index uint64) (entryID, bool) {
 	return idOf(&entries[0]), true
 }
 
-// contradicts reports whether no log can contain both theirs and r's entries up to commit. It
-// returns false if it cannot tell.
+// contradicts reports whether no log can contain both theirs and r's entries up to commit, or r has
+// another entry with the same index and term. It returns false if it cannot tell.
 func (r *replica) contradicts(theirs entryID, commit uint64) bool {
 	if theirs.index == 0 {
 		return false
 	}
-	if theirs.index <= commit {
-		if own, ok := r.entryAt(theirs.index); ok {
-			keysKnown := own.key != 0 && theirs.key != 0
-			return own.term != theirs.term || keysKnown && own.key != theirs.key
-		}
+	own, ok := r.entryAt(theirs.index)
+	if ok && own.term == theirs.term {
+		// It does not matter whether the entry is committed. Dragonboat would keep it either way.
+		return own.keyKnown && theirs.keyKnown && own.key != theirs.key
+	}
+	if ok && theirs.index <= commit {
+		return true
 	}
 	// The entry is above the commit index or has been compacted. Terms never decrease along a log.
 	last, ok := r.entryAt(commit)
@@ -177,19 +182,20 @@ func addPreviousKey(r *replica, m *raftpb.Message) {
 	if m.Type != raftpb.Replicate || !r.running.Load() {
 		return
 	}
-	if id, ok := r.entryAt(m.LogIndex); ok && id.term == m.LogTerm && id.key != 0 {
+	if id, ok := r.entryAt(m.LogIndex); ok && id.term == m.LogTerm && id.keyKnown {
 		m.Hint = id.key
 		m.HintHigh = id.index
 	}
 }
 
-// detectConflict reports whether a Replicate message contradicts an entry that r has committed.
+// detectConflict reports whether a Replicate message contradicts r's log.
 //
 // SAFETY. A false report could discard a good replica. There is none unless a member has lost
 // acknowledged state. The saved commit index covers only entries that were committed in the saved
 // term or before. By Raft's Leader Completeness property, the leader of that term or a later one has
 // them all. The leader of an earlier term may not, but Dragonboat ignores its messages. The entries
 // are saved before the commit index that covers them is published, and never change afterwards.
+// And by the Log Matching property, an index and a term identify one entry, committed or not.
 func (mr *messageRules) detectConflict(r *replica, m *raftpb.Message) bool {
 	state := r.saved.Load()
 	if state == nil || m.Term < state.Term {
@@ -198,16 +204,27 @@ func (mr *messageRules) detectConflict(r *replica, m *raftpb.Message) bool {
 	previous := entryID{index: m.LogIndex, term: m.LogTerm}
 	if m.HintHigh == m.LogIndex {
 		previous.key = m.Hint
+		previous.keyKnown = true
 	}
 	if mr.checkEntry(r, m.From, previous, state.Commit) {
 		return true
 	}
-	if len(m.Entries) == 0 || m.LogIndex >= state.Commit {
-		return false
+	_, last := r.raftLog.GetRange()
+	for i := range m.Entries {
+		e := &m.Entries[i]
+		if e.Index > last {
+			break
+		}
+		// Two logs that differ in one entry differ in all later ones, so it suffices to compare the
+		// last of the committed entries.
+		if e.Index < state.Commit && i < len(m.Entries)-1 {
+			continue
+		}
+		if mr.checkEntry(r, m.From, idOf(e), state.Commit) {
+			return true
+		}
 	}
-	// Two logs that differ in one entry differ in all later ones, so one comparison suffices.
-	committed := min(state.Commit-m.LogIndex, uint64(len(m.Entries)))
-	return mr.checkEntry(r, m.From, idOf(&m.Entries[committed-1]), state.Commit)
+	return false
 }
 
 // detectSnapshotConflict is like detectConflict for a chunk. A snapshot is committed, so the term

@@ -42,19 +42,20 @@ func TestConflict_Detection(t *testing.T) {
 		message  raftpb.Message
 		conflict bool
 	}{
-		"same entries":                     {replicateAfter(7, 4, raftpb.Entry{Index: 8, Term: 4, Key: 88}, raftpb.Entry{Index: 9, Term: 5}), false},
-		"replaces uncommitted entries":     {replicateAfter(8, 4, raftpb.Entry{Index: 9, Term: 5}), false},
-		"follows another uncommitted one":  {replicateAfter(9, 5), false},
-		"past the end":                     {replicateAfter(20, 5), false},
-		"from the beginning":               {replicateAfter(0, 0, raftpb.Entry{Index: 1, Term: 4}), false},
-		"from a deposed leader":            {deposed, false},
-		"same previous key":                {withKey(replicateAfter(8, 4), 8, 88), false},
-		"key of an earlier previous entry": {withKey(replicateAfter(8, 4), 7, 77), false},
-		"other previous term":              {replicateAfter(8, 5), true},
-		"other previous key":               {withKey(replicateAfter(8, 4), 8, 99), true},
-		"shorter log":                      {replicateAfter(5, 4, raftpb.Entry{Index: 6, Term: 5}), true},
-		"other entry of the same term":     {replicateAfter(7, 4, raftpb.Entry{Index: 8, Term: 4, Key: 99}), true},
-		"later entry of an earlier term":   {replicateAfter(20, 3), true},
+		"same entries":                             {replicateAfter(7, 4, raftpb.Entry{Index: 8, Term: 4, Key: 88}, raftpb.Entry{Index: 9, Term: 5}), false},
+		"replaces uncommitted entries":             {replicateAfter(8, 4, raftpb.Entry{Index: 9, Term: 5}), false},
+		"follows another uncommitted one":          {replicateAfter(9, 5), false},
+		"past the end":                             {replicateAfter(20, 5), false},
+		"from the beginning":                       {replicateAfter(0, 0, raftpb.Entry{Index: 1, Term: 4}), false},
+		"from a deposed leader":                    {deposed, false},
+		"same previous key":                        {withKey(replicateAfter(8, 4), 8, 88), false},
+		"key of an earlier previous entry":         {withKey(replicateAfter(8, 4), 7, 77), false},
+		"other previous term":                      {replicateAfter(8, 5), true},
+		"other previous key":                       {withKey(replicateAfter(8, 4), 8, 99), true},
+		"shorter log":                              {replicateAfter(5, 4, raftpb.Entry{Index: 6, Term: 5}), true},
+		"other entry of the same term":             {replicateAfter(7, 4, raftpb.Entry{Index: 8, Term: 4, Key: 99}), true},
+		"other uncommitted entry of the same term": {replicateAfter(8, 4, raftpb.Entry{Index: 9, Term: 4, Key: 99}, raftpb.Entry{Index: 10, Term: 5}), true},
+		"later entry of an earlier term":           {replicateAfter(20, 3), true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c, r := newConflictInbound()

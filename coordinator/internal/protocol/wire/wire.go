@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"crypto/rand"
 	"crypto/sha256"
 	"fmt"
 
@@ -29,6 +30,13 @@ const ItemBytes = 192
 // reveals it only to members. A certificate would not be enough, because many
 // processes can share it.
 type Secret [32]byte
+
+// NewSecret returns a random Secret.
+func NewSecret() Secret {
+	var s Secret
+	rand.Read(s[:])
+	return s
+}
 
 // Owner returns the owner ID that the secret proves.
 func (s Secret) Owner() statemachine.Owner {

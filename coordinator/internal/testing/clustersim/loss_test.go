@@ -171,9 +171,6 @@ func (r *run) splitHistory() {
 		}
 		ctx, cancel := context.WithTimeout(ctx, 4*r.ElectionTimeout)
 		defer cancel()
-		if status.Member.Err != nil { // TEMP
-			_ = stale.process.Coordinator.ReplaceMember(ctx, third.id)
-		}
 		if err := third.process.controls.CatchUp(ctx); err != nil {
 			return err
 		}

@@ -11,7 +11,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -63,9 +62,9 @@ func TestTokens_RestoredCopyFormsQuorum(t *testing.T) {
 	waitFor(t, "node 1 to lose its lease", func() bool { return c.running[1].try("Held", "key", new(token.Token)) != nil })
 	t.Log("reported after", time.Since(resumed))
 	c.startAdmin()
-	c.running[1].waitMemberErr("")                                             // TEMP
-	time.Sleep(time.Second)                                                    // TEMP
-	require.NoError(t, awaitCall(c.change(catalog.OpReplace, 1), waitTimeout)) // TEMP
+	waitFor(t, "node 1 to be replaced", func() bool {
+		return strings.Contains(c.running[1].output(), "archived the previous data") && c.sample(1).MemberErr == "" && c.sample(1).Applied > 0
+	})
 	c.finishChange()
 	t.Log("replaced after", time.Since(resumed))
 
