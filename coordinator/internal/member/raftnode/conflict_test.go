@@ -78,7 +78,7 @@ func TestConflict_Detection(t *testing.T) {
 	t.Run("a snapshot has replaced the entry", func(t *testing.T) {
 		c, r := newConflictInbound()
 		c.rules.groups.observeSaved([]raftpb.Update{{ShardID: 2, ReplicaID: 1, Snapshot: raftpb.Snapshot{Index: 8}}})
-		require.NoError(t, c.receiveMessages(node2, frameOf(t, withKey(replicateAfter(8, 4), 8, 99))))
+		require.NoError(t, c.receiveMessages(node2, frameOf(t, withKey(replicateAfter(8, 4), 8, 0)))) // the key in fakeLog
 		require.False(t, r.conflicts.ignores(2))
 	})
 
