@@ -63,7 +63,11 @@ func TestTokens_RestoredCopyFormsQuorum(t *testing.T) {
 	t.Log("reported after", time.Since(resumed))
 	c.startAdmin()
 	waitFor(t, "node 1 to be replaced", func() bool {
-		return strings.Contains(c.running[1].output(), "archived the previous data") && c.sample(1).MemberErr == "" && c.sample(1).Applied > 0
+		archived := strings.Contains(c.running[1].output(), "archived the previous data")
+		var s Sample // cluster.sample would object to the lease that ended early
+		c.running[1].call("Sample", nil, &s)
+		require.Empty(t, s.Err)
+		return archived && s.MemberErr == "" && s.Applied > 0
 	})
 	c.finishChange()
 	t.Log("replaced after", time.Since(resumed))
