@@ -89,7 +89,7 @@ func (c *testCluster) open(t *testing.T, id coordinator.NodeID) *coordinator.Coo
 		Dir: t.TempDir(), Cluster: "billing", NodeID: id, Groups: 2, Join: id != 1,
 		Peers:           map[coordinator.NodeID]string{1: c.addrs[0], id: c.addrs[id-1]},
 		TLS:             certs.Files("certs", transport.Identity{Node: uint64(id)}),
-		ElectionTimeout: 200 * time.Millisecond, TTL: time.Minute,
+		ElectionTimeout: 200 * time.Millisecond, TTL: time.Minute, MaxTTL: time.Hour,
 		Logger: slog.New(slog.NewTextHandler(&c.log, nil)),
 	})
 	require.NoError(t, err)

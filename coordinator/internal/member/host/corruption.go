@@ -85,16 +85,20 @@ func (h *Host) openIncarnation(id *datadir.Identity) (*incarnation, error) {
 	if err != nil {
 		return nil, errors.Join(err, id.Close())
 	}
-	next, err := id.Reopen(h.cfg.Bootstrap)
+	next, err := id.Reopen()
 	if err != nil {
 		return nil, errors.Join(err, id.Close())
 	}
 	return h.openIncarnation(next)
 }
 
-// startFailed handles the result of startRaft. It either discards the data and returns nil, or
-// returns err.
+// startFailed handles the result of a start. It returns nil if it has discarded the data or
+// postponed the start, and otherwise err.
 func (in *incarnation) startFailed(err error) error {
+	if canPostpone(in.id.State(), err) {
+		in.postpone(err)
+		return nil
+	}
 	cause := in.host.discardCause(in.id, err)
 	if cause == "" {
 		return err

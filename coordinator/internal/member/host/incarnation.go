@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -48,8 +49,9 @@ type incarnation struct {
 	raft  *raftHandle
 	relay atomic.Pointer[relay.Server]
 
-	discarded chan struct{} // notified by discard
-	close     func() error  // calls release once
+	discarded chan struct{}         // notified by discard and postpone
+	postponed atomic.Pointer[error] // set by postpone
+	close     func() error          // calls release once
 }
 
 // newIncarnation opens the state store of id. It starts nothing.
@@ -63,14 +65,21 @@ func (h *Host) newIncarnation(id *datadir.Identity) (*incarnation, error) {
 	if err := cfg.checkState(id.State()); err != nil {
 		return nil, err
 	}
-	options := pebblestore.Options{FS: h.shortage.PebbleFS(cfg.fileSystems().Store), Logger: cfg.Logger}
-	store, err := pebblestore.Open(filepath.Join(cfg.Dir, datadir.MachinesDir), options)
-	if err != nil {
+	var store *pebblestore.Store
+	err := id.Postponed
+	if err == nil {
+		options := pebblestore.Options{FS: h.shortage.PebbleFS(cfg.fileSystems().Store), Logger: cfg.Logger}
+		store, err = pebblestore.Open(filepath.Join(cfg.Dir, datadir.MachinesDir), options)
+	}
+	if err != nil && !canPostpone(id.State(), err) {
 		return nil, err
 	}
 	in := &incarnation{host: h, cfg: cfg, log: h.log, id: id, store: store, shortage: h.shortage, discarded: make(chan struct{}, 1)}
 	in.close = sync.OnceValue(in.release)
 	in.createParts()
+	if err != nil {
+		in.postpone(err)
+	}
 	return in, nil
 }
 
@@ -103,7 +112,7 @@ func (in *incarnation) createParts() {
 	in.publisher = &publisher{cfg: cfg, id: in.id, gate: in.gate, reporter: in.reporter, server: &in.relay, changed: &in.host.changed}
 	in.catalogs = &catalogStore{
 		cfg: cfg, log: in.log, id: in.id, inbox: inbox, gate: in.gate, raft: in.raft,
-		changed: changed, publish: in.publisher.publish, fail: in.fail, stopSoleVoter: in.stopSoleVoter,
+		changed: changed, publish: in.publisher.publish, fail: in.fail, discard: in.discard, stopSoleVoter: in.stopSoleVoter,
 	}
 	in.replicas = &replicas{id: in.id, raiser: raiser, raft: in.raft, stopped: in.loops.ctx.Done()}
 	in.administrator = &administrator{cfg: cfg, raiser: raiser, log: in.log, id: in.id, gate: in.gate, raft: in.raft, catalogs: in.catalogs}
@@ -118,7 +127,7 @@ func (in *incarnation) createParts() {
 // replicas, so that it can return their errors.
 func (in *incarnation) start() error {
 	if err := in.catalogs.update(in.loops.ctx); err != nil {
-		return err
+		return in.startFailed(err)
 	}
 	if c := in.id.State().Catalog; c.Bootstrapped() && in.loops.ctx.Err() == nil {
 		if err := in.startRaft(c); err != nil {
@@ -138,9 +147,9 @@ func (in *incarnation) start() error {
 func (in *incarnation) startRaft(c *catalog.Catalog) error {
 	in.log.Info("starting replicas", "cluster_id", c.ID.String(), "epoch", c.Epoch, "members", len(c.Members), "groups", len(c.Groups), "recovery_wait", c.Wait)
 	// A joining node need not repeat the bootstrap settings. Do not warn it if it has left Groups
-	// at the default of 1.
-	if b := in.cfg.Bootstrap; (!in.cfg.Join || b.Groups > 1) && (b.Groups != len(c.Groups) || b.Replicas != c.Replicas || b.MaxTTL != c.MaxTTL) {
-		in.log.Warn("Groups, Replicas and MaxTTL are fixed at bootstrap; using the cluster's values", "groups", len(c.Groups), "replicas", c.Replicas, "max_ttl", c.MaxTTL)
+	// at the default of 1. Nor is a difference a mistake after a recovery, which can change them.
+	if b := in.cfg.Bootstrap; c.Recovery == 0 && (!in.cfg.Join || b.Groups > 1) && (b.Groups != len(c.Groups) || b.Replicas != c.Replicas || b.MaxTTL != c.MaxTTL) {
+		in.log.Warn("Groups, Replicas and MaxTTL are fixed at bootstrap, and only `palisadectl recover` changes them; using the cluster's values", "groups", len(c.Groups), "replicas", c.Replicas, "max_ttl", c.MaxTTL)
 	}
 	in.relay.Store(relay.NewServer(in, in.publisher.describe(c), in.cfg.ClientLimits, in.log))
 	in.publisher.publish()
@@ -255,7 +264,7 @@ func (in *incarnation) local() protocol.Local {
 // health implements Host.Health.
 func (in *incarnation) health() protocol.Health {
 	free, _ := in.raft.node().DiskSpace() // Accepting reports the error
-	err := in.catalogs.memberErr(in.id.State())
+	err := cmp.Or(in.postponedErr(), in.catalogs.memberErr(in.id.State()))
 	health := protocol.Health{Incarnation: in.id.Incarnation, DiskFreeBytes: free, Slow: in.raft.node().Slow(), Admitted: err == nil, MemberErr: err, Peers: in.gate.Peers()}
 	health.Archives = in.host.archives.Load()
 	if server := in.relay.Load(); server != nil {
@@ -336,5 +345,8 @@ func (in *incarnation) release() (err error) {
 	}
 	in.loops.running.Wait()
 	in.gate.Close()
+	if in.store == nil {
+		return err // the start was postponed
+	}
 	return errors.Join(err, in.store.Close())
 }
