@@ -132,8 +132,8 @@ func (rt *Route) stable(id statemachine.NodeID) bool {
 	return slices.Contains(rt.placement().Stable, id)
 }
 
-// Hosted reports whether this process has a replica that is neither joining nor leaving.
-func (rt *Route) Hosted() bool { return rt.stable(rt.r.cfg.Process.Node) }
+// Hosted reports whether this process has a replica that is running, and neither joining nor leaving.
+func (rt *Route) Hosted() bool { return rt.r.runningLocal() != nil && rt.stable(rt.r.cfg.Process.Node) }
 
 // Owner returns the owner of the process's session.
 func (rt *Route) Owner() statemachine.Owner { return rt.r.cfg.Secret.Owner() }
