@@ -71,6 +71,7 @@ func (r *run) failStorage(n *node) effect {
 	}
 	f := workload.Pick(r.rng, storageFaults...)
 	r.logf("  %s", f.name)
+	r.network.monitor.observeDown(n.address) // its peers may suspect it from now on
 	n.process.storageFault.Store(f)
 	return effect{checkReaction: func() { r.checkStorageFailure(n) }}
 }

@@ -67,6 +67,9 @@ func TestStorageFailure_ProcessContinues(t *testing.T) {
 	require.NoError(t, os.RemoveAll(f.dataDir(1)+".moved"))
 	f.requireContinues(syscall.ENOENT.Error())
 	f.closeFailed()
+	for _, p := range f.running {
+		p.call("Drain", nil, nil)
+	}
 	f.checkRound(f.round)
 }
 
