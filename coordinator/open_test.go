@@ -349,6 +349,7 @@ var invalidMemberConfigs = []openCase{
 	invalidConfig("negative TTL", func(c *member.Config) { c.TTL = -1 }, "TTL is -1ns"),
 	invalidConfig("long TTL", func(c *member.Config) { c.TTL = member.DefaultMaxTTL + 1 }, "TTL is 1m0.000000001s", "Config.MaxTTL"),
 	invalidConfig("long MaxTTL", func(c *member.Config) { c.MaxTTL = 24*time.Hour + 1 }, "MaxTTL is 24h0m0.000000001s"),
+	invalidConfig("malformed Zone", func(c *member.Config) { c.Zone = "us east" }, `Zone is "us east"`),
 	invalidConfig("even Replicas", func(c *member.Config) { c.Replicas = 4 }, "Replicas is 4"),
 	invalidConfig("MaxKeys too high", func(c *member.Config) { c.Limits.MaxKeys = 129 }, "Limits.MaxKeys is 129: must be 1 to 128"),
 	invalidConfig("negative MaxWaiters", func(c *member.Config) { c.Limits.MaxWaiters = -1 }, "Limits.MaxWaiters is -1"),

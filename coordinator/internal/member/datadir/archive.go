@@ -20,11 +20,12 @@ type Cause string
 
 // The causes.
 const (
-	RolledBack Cause = "rolled back" // the directory proved to be an old copy
-	Recovered  Cause = "recovered"   // the node has left its cluster for a recovery
-	Superseded Cause = "superseded"  // the cluster was recovered without the directory
-	Corrupt    Cause = "corrupt"     // a file was missing or damaged at a start
-	Removed    Cause = "removed"     // the catalog no longer admitted the directory
+	RolledBack  Cause = "rolled back"  // the directory proved to be an old copy
+	LogConflict Cause = "log conflict" // a group continued without entries that the directory had committed
+	Recovered   Cause = "recovered"    // the node has left its cluster for a recovery
+	Superseded  Cause = "superseded"   // the cluster was recovered without the directory
+	Corrupt     Cause = "corrupt"      // a file was missing or damaged at a start
+	Removed     Cause = "removed"      // the catalog no longer admitted the directory
 )
 
 // dataFiles are moved to an archive.

@@ -295,6 +295,9 @@ func (in *incarnation) fail(err error) {
 	case errors.Is(err, protocol.ErrRolledBack) && in.id.State().Replaceable():
 		in.log.Warn("discarding the data directory", "cause", err)
 		in.discard(func(s *datadir.State) { s.Discard = datadir.RolledBack })
+	case errors.Is(err, raftnode.ErrLogConflict):
+		in.log.Warn("discarding the data directory", "cause", err)
+		in.discard(func(s *datadir.State) { s.Discard = datadir.LogConflict })
 	case errors.Is(err, protocol.ErrRemoved):
 		// The stored catalog already makes datadir.Open archive the data.
 		in.discard(func(*datadir.State) {})

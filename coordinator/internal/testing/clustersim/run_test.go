@@ -50,6 +50,7 @@ type run struct {
 	recorder *history.Recorder
 	register register
 	counters workload.Counters
+	losses   []history.Instant // when the cluster lost acknowledged state; see loseData
 
 	scenarios sync.Map      // the running *scenario values
 	faulty    *faultyClient // nil until its first use
@@ -71,7 +72,7 @@ func simulate(t *testing.T, seed uint64, reached *coverage) (simulated time.Dura
 	r := &run{plan: newPlan(rng), rng: rng, dir: t.TempDir(), reached: reached}
 	tags := workload.Shuffled(rng, workload.KeyPerGroup("key", r.Groups))
 	r.keys = workload.NewKeys(tags[:min(len(tags), maxWorkloadGroups)], 0)
-	r.freeTags = workload.KeyPerGroup("free", r.Groups)
+	r.freeTags = workload.KeyPerGroup("free", 2*r.Groups)[:r.Groups] // they keep their groups if a recovery doubles the number
 	defer r.printFailure(t, seed)
 
 	synctest.Test(t, func(t *testing.T) {
@@ -101,6 +102,9 @@ func (r *run) runRounds() {
 		r.round()
 		if round == r.Rounds || r.rng.IntN(4) == 0 {
 			r.checkSettled()
+			if r.rng.IntN(3) == 0 {
+				r.loseData()
+			}
 		}
 		if !r.busy() && round < r.Rounds && r.rng.IntN(2) == 0 {
 			r.idle()

@@ -72,6 +72,7 @@ type NodeConfig struct {
 	ElectionTimeout, TTL time.Duration
 	MaxTTL               time.Duration // the default is longTTL
 	SnapshotEntries      uint64
+	Zones                map[nodeID]string
 
 	// Proxies maps a member's address to the proxy to dial instead. Listing proxies in Peers
 	// would not do, because a node falls back to the addresses that it learns.
@@ -166,7 +167,7 @@ func (n *Node) Open(cfg NodeConfig, _ *Empty) (err error) {
 	n.coord, err = member.Open(hooks.With(context.Background(), env), member.Config{
 		Dir: cfg.Dir, Cluster: clusterName, NodeID: cfg.ID, Peers: cfg.Peers, TLS: cfg.TLS, Join: cfg.Join,
 		Groups: cfg.Groups, Replicas: cfg.Replicas, ElectionTimeout: cfg.ElectionTimeout, TTL: cfg.TTL, MaxTTL: cmp.Or(cfg.MaxTTL, longTTL),
-		Logger: logger, Observers: observers,
+		Zone: cfg.Zones[cfg.ID], Logger: logger, Observers: observers,
 	})
 	return err
 }
