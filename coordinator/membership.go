@@ -32,8 +32,9 @@ var (
 	// or a revocation.
 	ErrPermissionDenied error = catalog.ErrPermissionDenied
 
-	// ErrRemoved means that this member was removed or replaced. A running process keeps its
-	// leases and takes locks like a client, but the data directory cannot be opened again.
+	// ErrRemoved means that this member was removed or replaced. The node archives its data, keeps
+	// its leases and takes locks like a client, also after a restart. Ready and Status.Member.Err
+	// report this error until the node is added again.
 	ErrRemoved = protocol.ErrRemoved
 )
 

@@ -30,14 +30,19 @@ import (
 // other nodes; use [coordinator.Coordinator.WaitReady] for that. ctx applies only to startup. The
 // caller must eventually call Shutdown or Close.
 //
+// Open reads and verifies the whole data directory. If it is corrupt, or no longer belongs to the
+// cluster, Open archives the data and continues with an empty directory. The process then takes
+// locks through the other members, and the cluster replaces a corrupt member by itself. A member
+// with a full disk also takes locks through the others, and starts its replicas once there is space.
+// The only member of a cluster returns an error in these cases.
+//
 // If Open fails, it leaves nothing running and unlocks the data directory.
 // Common causes are:
 //   - [coordinator.ErrInvalid]: cfg is invalid. The error lists every problem.
-//   - [coordinator.ErrDiskSpace]: less than [MinFreeDiskBytes] is free.
+//   - [coordinator.ErrDiskSpace]: the directory is new and less than [MinFreeDiskBytes] is
+//     free, or the only member's disk is full.
 //   - [ErrDirectoryInUse], [ErrDirectoryFormat], [ErrDirectoryCorrupt] or
 //     [*MismatchError]: the data directory cannot be used.
-//   - [coordinator.ErrRemoved]: the data directory no longer belongs to
-//     the cluster.
 //   - [transport.ErrAddressInUse]: the listen address is taken.
 func Open(ctx context.Context, cfg Config) (*coordinator.Coordinator, error) {
 	cfg = cfg.withDefaults()
@@ -99,9 +104,10 @@ func (c Config) openHost(ctx context.Context, p bridge.Process) (bridge.Host, er
 // Free space thresholds for the file system that contains Config.Dir.
 const (
 	// MinFreeDiskBytes is the free space that a node needs: 256 MiB. Below it, Open
-	// fails, and a running node transfers its leaderships and serves its callers
-	// through another member. If no reachable member has enough space, new requests
-	// fail with ErrDiskSpace. Existing leases and queued requests are not affected.
+	// creates no data directory. An existing node starts and votes, but transfers its
+	// leaderships and serves its callers through another member. If no reachable member has
+	// enough space, new requests fail with ErrDiskSpace. Existing leases and queued requests
+	// are not affected. The cluster's status warns below 1 GiB.
 	//
 	// The node keeps replicating the log. If the disk fills completely, its writes block until
 	// space is freed. The process panics only if a sync fails; committed data is not lost.
@@ -122,14 +128,13 @@ var (
 	// version of this library.
 	ErrDirectoryFormat = datadir.ErrFormat
 
-	// ErrDirectoryCorrupt means that part of the directory is missing or
-	// unreadable. Open does not reinitialize it, because a node that has lost its
-	// Raft state could vote twice in one term. Empty the directory and replace the member.
+	// ErrDirectoryCorrupt means that a file is missing or damaged. Open returns it if the
+	// cluster has no other copy of the data. Any other member archives the data, and reports
+	// this error in Status.Member.Err until it is replaced.
 	ErrDirectoryCorrupt = datadir.ErrCorrupt
 
 	// ErrRolledBack means that the directory is an old copy, such as a restored backup or
-	// volume snapshot. The member stops. At its next start it archives the data and waits
-	// for [coordinator.Coordinator.ReplaceMember].
+	// volume snapshot. It is handled like ErrDirectoryCorrupt.
 	ErrRolledBack = protocol.ErrRolledBack
 )
 

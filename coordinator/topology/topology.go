@@ -166,8 +166,8 @@ type MemberStatus struct {
 	// cluster.
 	Admitted bool
 	// Err says why the node is not admitted, and what to do about it. It wraps
-	// coordinator.ErrNotMember or coordinator.ErrRemoved. The node can still take locks
-	// through other members.
+	// coordinator.ErrNotMember or coordinator.ErrRemoved, or coordinator.ErrDiskSpace if the node has
+	// started on a full disk. The node can still take locks through other members.
 	Err error
 
 	// DiskErr wraps coordinator.ErrDiskSpace while this member is low on disk space.

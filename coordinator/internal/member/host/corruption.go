@@ -58,6 +58,8 @@ func (h *Host) discardCause(id *datadir.Identity, err error) datadir.Cause {
 		return ""
 	case id.Archived && !id.State().Bound:
 		return "" // the directory is new, so another would fail in the same way
+	case errors.Is(err, raftnode.ErrHostName):
+		return "" // a tool that copied the volumes has replaced a symlink, and the data is intact
 	case errors.Is(err, protocol.ErrRolledBack):
 		return datadir.RolledBack
 	case errors.Is(directoryError(h.cfg.Dir, err), datadir.ErrCorrupt):

@@ -21,6 +21,7 @@ import (
 
 func openCrash(t *testing.T, crash pebbletest.Crash) *Store {
 	t.Helper()
+	require.NoError(t, Verify(testDir, Options{FS: crash.FS}), crash.At)
 	s, err := open(testDir, Options{FS: crash.FS}, smallMemTable)
 	require.NoError(t, err, "after a crash at %s", crash.At)
 	return s

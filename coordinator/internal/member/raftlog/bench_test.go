@@ -11,6 +11,7 @@ import (
 	"github.com/lni/dragonboat/v4/plugin/tan"
 	"github.com/lni/dragonboat/v4/raftio"
 	"github.com/lni/dragonboat/v4/raftpb"
+	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/internal/nosync"
 )
@@ -125,4 +126,24 @@ func benchmarkPropose(b *testing.B, h *host, callers int) {
 	wg.Wait()
 	b.StopTimer()
 	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "proposals/s")
+}
+
+// BenchmarkVerify measures what Verify adds to a start with 256 MiB of log in the page cache.
+func BenchmarkVerify(b *testing.B) {
+	const entryBytes, batch, batches = 1 << 10, 1 << 10, 256
+	dir := b.TempDir()
+	s, err := open(dir, Options{FS: nosync.PebbleFS}, memTableBytes)
+	require.NoError(b, err)
+	for i := range uint64(batches) {
+		list := benchEntries(i*batch+1, batch)
+		for j := range list {
+			list[j].Cmd = make([]byte, entryBytes)
+		}
+		save(b, s, update(raftpb.State{Term: 1}, list...))
+	}
+	require.NoError(b, s.Close())
+	for b.Loop() {
+		_, err := Verify(dir, Options{})
+		require.NoError(b, err)
+	}
 }

@@ -27,6 +27,7 @@ func TestCrash_KeepsSyncedPrefix(t *testing.T) {
 	checkCrashes := func() {
 		disk.Drain(func(crash pebbletest.Crash) {
 			crashes++
+			requireIntact(t, crash)
 			s, err := open(testDir, Options{FS: crash.FS}, smallMemTable)
 			require.NoError(t, err, crash.At)
 			n := h.requirePrefix(t, s, crash.Durable, crash.Started, crash.At)
@@ -70,6 +71,13 @@ func TestCrash_KeepsSyncedPrefix(t *testing.T) {
 	require.Greater(t, rotations, int64(5))
 }
 
+// requireIntact checks that Verify does not take the effects of a crash for corruption.
+func requireIntact(t *testing.T, crash pebbletest.Crash) {
+	t.Helper()
+	_, err := Verify(testDir, Options{FS: crash.FS})
+	require.NoError(t, err, crash.At)
+}
+
 // requireUsable checks that a recovered store accepts writes.
 func requireUsable(t *testing.T, s *Store) {
 	t.Helper()
@@ -100,6 +108,7 @@ func TestCrash_DuringFirstOpen(t *testing.T) {
 	require.Equal(t, []byte{spaceFormat}, key, "Open returned before the format was on disk")
 
 	crashes := disk.Drain(func(crash pebbletest.Crash) {
+		requireIntact(t, crash)
 		s, err := open(testDir, Options{FS: crash.FS}, smallMemTable)
 		require.NoError(t, err, crash.At)
 		require.NoError(t, s.SaveBootstrapInfo(1, 1, raftpb.Bootstrap{Join: true}))
@@ -132,6 +141,7 @@ func TestCrash_WALWithOnlyPadding(t *testing.T) {
 		disk.Drain(func(crash pebbletest.Crash) {
 			crashes++
 			for range 3 {
+				requireIntact(t, crash)
 				s, err := open(testDir, Options{FS: crash.FS}, smallMemTable)
 				require.NoError(t, err, crash.At)
 				require.Len(t, read(t, s, 1, 4), 3, crash.At)

@@ -76,6 +76,9 @@
 // The raftpb types use Dragonboat's encoding. In addition to Pebble's checksums,
 // every value is validated when it is read.
 //
+// The file pebbleutil.SyncedFile records how much of the WALs and the manifest was synced. [Verify]
+// uses it to tell a lost or damaged end of one from a write that a crash interrupted.
+//
 // # Disk errors
 //
 // The first failed write or sync is permanent, and all later writes return it. If

@@ -79,7 +79,7 @@ func linkHost(dir, host string) error {
 		path := filepath.Join(dir, entry.Name())
 		if entry.Type()&os.ModeSymlink == 0 {
 			if entry.Name() == host {
-				return fmt.Errorf("%w: %s exists but is not a symlink to %s", ErrCorrupt, path, replicasDir)
+				return fmt.Errorf("%w: %w: %s exists but is not a symlink to %s: remove it", ErrCorrupt, ErrHostName, path, replicasDir)
 			}
 			continue
 		}

@@ -1,0 +1,63 @@
+package raftlog
+
+import (
+	"io"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/lni/dragonboat/v4/raftpb"
+	"github.com/stretchr/testify/require"
+)
+
+func TestVerify_DetectsDamage(t *testing.T) {
+	disk := vfs.NewCrashableMem()
+	s := openStore(t, disk)
+	save(t, s, update(raftpb.State{Term: 1}, entries(1, 1, 100)...))
+	require.NoError(t, s.db.Flush())
+	save(t, s, update(raftpb.State{Term: 2, Vote: 3}))
+	require.NoError(t, s.Close())
+
+	invertMiddle := func(data []byte) []byte {
+		data[len(data)/2] ^= 0xff
+		return data
+	}
+	dropEnd := func(data []byte) []byte { return data[:len(strings.TrimRight(string(data), "\x00"))-16] }
+	for name, test := range map[string]struct {
+		file   string                   // part of the name; the last match is damaged
+		change func(data []byte) []byte // nil deletes the file
+	}{
+		"corrupt table":      {".sst", invertMiddle},
+		"missing table":      {".sst", nil},
+		"truncated WAL":      {".log", dropEnd},
+		"missing WAL":        {".log", nil},
+		"truncated manifest": {"MANIFEST-", dropEnd},
+		"missing marker":     {"marker.manifest", nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			fsys := disk.CrashClone(vfs.CrashCloneCfg{})
+			names, err := fsys.List(testStoreDir)
+			require.NoError(t, err)
+			names = slices.DeleteFunc(names, func(name string) bool {
+				return !strings.Contains(name, test.file) || strings.HasPrefix(name, "marker") != strings.HasPrefix(test.file, "marker")
+			})
+			path := fsys.PathJoin(testStoreDir, slices.Max(names))
+			file, err := fsys.Open(path)
+			require.NoError(t, err)
+			data, err := io.ReadAll(file)
+			require.NoError(t, err)
+			require.NoError(t, file.Close())
+			require.NoError(t, fsys.Remove(path))
+			if test.change != nil {
+				file, err = fsys.Create(path, vfs.WriteCategoryUnspecified)
+				require.NoError(t, err)
+				_, err = file.Write(test.change(data))
+				require.NoError(t, err)
+				require.NoError(t, file.Close())
+			}
+			_, err = Verify(testDir, Options{FS: fsys})
+			require.ErrorIs(t, err, ErrCorrupt)
+		})
+	}
+}
