@@ -110,7 +110,7 @@ const (
 	// are not affected. The cluster's status warns below 1 GiB.
 	//
 	// The node keeps replicating the log. If the disk fills completely, its writes block until
-	// space is freed. The process panics only if a sync fails; committed data is not lost.
+	// space is freed. A failed sync stops the replicas; see [ErrStorageFailed].
 	MinFreeDiskBytes = diskspace.MinFreeBytes
 
 	// ResumeFreeDiskBytes is the free space at which a node that was low on space
@@ -136,6 +136,15 @@ var (
 	// ErrRolledBack means that the directory is an old copy, such as a restored backup or
 	// volume snapshot. It is handled like ErrDirectoryCorrupt.
 	ErrRolledBack = protocol.ErrRolledBack
+
+	// ErrStorageFailed means that a running member has stopped its replicas, because of an I/O
+	// error, a deleted or corrupt file, or a panic in the state machine or the Raft library. It
+	// appears in Status.Member.StorageErr and in the result of Ready, together with the cause.
+	//
+	// The process keeps its leases and continues through the other members, and its data is kept.
+	// The replicas run again after the process is restarted. The only member of a cluster cannot
+	// continue, so it closes Done.
+	ErrStorageFailed = protocol.ErrStorageFailed
 )
 
 // MismatchError reports that an immutable setting, such as NodeID or Cluster,
