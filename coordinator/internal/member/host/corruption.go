@@ -56,6 +56,8 @@ func (h *Host) discardCause(id *datadir.Identity, err error) datadir.Cause {
 	switch {
 	case !id.State().Replaceable():
 		return ""
+	case h.storage.Err() != nil, errors.Is(err, raftnode.ErrAbandoned):
+		return "" // the disk has failed, or goroutines may still use the paths
 	case id.Archived && !id.State().Bound:
 		return "" // the directory is new, so another would fail in the same way
 	case errors.Is(err, raftnode.ErrHostName):

@@ -1,7 +1,10 @@
 package host
 
 import (
+	"errors"
+
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/internal/osutil"
 )
@@ -21,6 +24,9 @@ const minStartBytes = 1 << 20
 // canPostpone reports whether a start that has failed with err can wait for disk space. It
 // implements datadir.Options.CanPostpone.
 func canPostpone(s datadir.State, err error) bool {
+	if errors.Is(err, raftnode.ErrAbandoned) {
+		return false // the directory must not be used again in this process
+	}
 	return osutil.IsDiskFull(err) && s.Catalog.Bootstrapped() && s.Replaceable()
 }
 
@@ -34,6 +40,7 @@ func (in *incarnation) postpone(cause error) {
 	in.postponed.Store(&err)
 	cluster := in.publisher.describe(in.id.State().Catalog)
 	in.publisher.cluster.Store(&cluster)
+	in.host.published.Store(true)
 	in.host.changed.Broadcast()
 	wait.Notify(in.discarded)
 }

@@ -263,6 +263,9 @@ func missingLogError(dir string, r *replica) error {
 func checkStore(dir string, r *replica) error {
 	snapshot := r.raftLog.Snapshot()
 	applied := r.counters.applied.Load()
+	if err := verifySnapshot(dir, snapshot); err != nil {
+		return fmt.Errorf("group %d: %w", r.group, err)
+	}
 	hasState, err := snapshotHasState(dir, snapshot)
 	if err != nil {
 		return fmt.Errorf("group %d: %w", r.group, err)
@@ -283,28 +286,32 @@ const stubBytes = 1024 + 16 + 4 + 16
 // Local snapshots of an on-disk state machine never do. Dragonboat shrinks a
 // received snapshot to a stub once it is installed and synced.
 func snapshotHasState(dir string, snapshot raftpb.Snapshot) (bool, error) {
-	if snapshot.Dummy || snapshot.Index == 0 {
-		return false, nil // Dragonboat reads no file
+	if !readsFile(snapshot) {
+		return false, nil
 	}
-	// The recorded path may contain an old host name or directory. Only the file name and
-	// the four directories above it are reliable: those of the deployment ID, the partition,
-	// the replica and the snapshot.
-	path := snapshot.Filepath
-	tail := filepath.Base(path)
-	for range 4 {
-		path = filepath.Dir(path)
-		tail = filepath.Join(filepath.Base(path), tail)
-	}
-	info, err := os.Stat(filepath.Join(dir, replicasDir, tail))
-	if errors.Is(err, fs.ErrNotExist) {
-		err = fmt.Errorf("%w: %w", ErrCorrupt, err)
-	}
+	info, err := os.Stat(snapshotPath(dir, snapshot))
 	if err != nil {
 		return false, fmt.Errorf("inspect snapshot: %w", err)
 	}
 	// Dragonboat records no size for a streamed snapshot, but stubs have a fixed
 	// size.
 	return info.Size() > stubBytes, nil
+}
+
+// readsFile reports whether Dragonboat reads the file of a replica's snapshot when it starts.
+func readsFile(snapshot raftpb.Snapshot) bool { return snapshot.Index != 0 && !snapshot.Dummy }
+
+// snapshotPath returns the path of a snapshot's file. The recorded path may contain an old host
+// name or directory. Only the file name and the four directories above it are reliable: those of
+// the deployment ID, the partition, the replica and the snapshot.
+func snapshotPath(dir string, snapshot raftpb.Snapshot) string {
+	path := snapshot.Filepath
+	tail := filepath.Base(path)
+	for range 4 {
+		path = filepath.Dir(path)
+		tail = filepath.Join(filepath.Base(path), tail)
+	}
+	return filepath.Join(dir, replicasDir, tail)
 }
 
 // Preflight checks that Dragonboat can run in this process. It returns

@@ -4,9 +4,13 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"path/filepath"
 	"strings"
+
+	"github.com/lni/dragonboat/v4/raftpb"
+	"github.com/lni/vfs"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftlog"
 )
@@ -57,6 +61,21 @@ func verifySnapshotFlag(path string, entry fs.DirEntry, err error) error {
 		return fs.SkipDir // an unfinished snapshot, which Dragonboat deletes
 	case entry.Name() == snapshotFlagFile:
 		_, err = readMetadataFile(filepath.Split(path))
+	}
+	return err
+}
+
+// verifySnapshot checks the file of a replica's snapshot, if Dragonboat needs it.
+func verifySnapshot(dir string, snapshot raftpb.Snapshot) error {
+	if !readsFile(snapshot) {
+		return nil
+	}
+	err := readSnapshotFile(vfs.Default, snapshotPath(dir, snapshot), func(payload io.Reader) error {
+		_, err := io.Copy(io.Discard, payload)
+		return err
+	})
+	if errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
 	return err
 }
