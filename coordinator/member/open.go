@@ -134,7 +134,8 @@ var (
 	ErrDirectoryCorrupt = datadir.ErrCorrupt
 
 	// ErrRolledBack means that the directory is an old copy, such as a restored backup or
-	// volume snapshot. It is handled like ErrDirectoryCorrupt.
+	// volume snapshot. The member archives the data, and the cluster replaces it; see
+	// [coordinator.Coordinator.SetAutoRepair].
 	ErrRolledBack = protocol.ErrRolledBack
 
 	// ErrStorageFailed means that a running member has stopped its replicas, because of an I/O

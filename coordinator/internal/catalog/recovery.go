@@ -128,6 +128,7 @@ func (c *Catalog) Retire(dir DirectoryID) *Retired {
 	retired := &Retired{Directory: dir, Catalog: *c}
 	retired.Catalog.Groups = nil
 	retired.Catalog.Changes = nil
+	retired.Catalog.AutoRepair = AutoRepair{Disabled: c.AutoRepair.Disabled}
 	return retired
 }
 
@@ -213,6 +214,7 @@ func (r *Recovery) complete(c *Catalog, reports Reports) error {
 		}
 		c.Replaces = append(c.Replaces, previous.Replaces...)
 		c.Replaces = append(c.Replaces, previous.ID)
+		c.AutoRepair.Disabled = c.AutoRepair.Disabled || previous.AutoRepair.Disabled
 	}
 	if len(old) == 0 {
 		c.Replaces = append(c.Replaces, unknownCluster)

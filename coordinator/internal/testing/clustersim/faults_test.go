@@ -97,6 +97,7 @@ var faultKinds = []faultKind{
 		n.set(func(f *machineFaults) { f.clockRate = slowestClockRate })
 		return affects()
 	}},
+	{"wall clock jump", anyMember, (*run).jumpWallClock},
 	{"isolation", anyNode, func(r *run, n *node) effect {
 		r.network.Isolate(n.address)
 		return effect{affected: []*node{n}, checkReaction: func() { r.checkNotReady(n) }}
@@ -146,6 +147,11 @@ var faultKinds = []faultKind{
 	{"remove member", membership, (*run).removeMember},
 	{"misconfigured start", anyMember, (*run).startMisconfigured},
 	{"wiped disk", membership, (*run).wipeMember},
+	{"disk wiped twice", membership, (*run).loseDiskTwice},
+	{"unmounted volumes", exclusive, (*run).unmountVolumes},
+	{"long outage", exclusive, (*run).stayDown},
+	{"failed zone", exclusive, (*run).failZone},
+	{"changed zone", membership, (*run).changeZone},
 	{"lost files", membership, (*run).loseFiles},
 	{"corrupt file", membership, (*run).corruptFile},
 	{"restart on a low disk", anyMember, (*run).restartOnLowDisk},

@@ -35,6 +35,7 @@ type node struct {
 	id      coordinator.NodeID
 	client  bool
 	address string
+	zone    string
 	dir     string     // has the identity and Dragonboat's snapshots
 	stores  *vfs.MemFS // has the Raft log and the replicas' states
 	process *process   // nil while the node is down
@@ -90,6 +91,7 @@ func (r *run) newNode(client bool) *node {
 	} else {
 		n.dir = filepath.Join(r.dir, fmt.Sprint(n.id))
 		n.stores = vfs.NewCrashableMem()
+		n.zone = r.pickZone()
 	}
 	r.allNodes = append(r.allNodes, n)
 	r.healMachine(n)
@@ -112,6 +114,7 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 	}
 	env := hooks.Env{
 		Clock:           n.machine,
+		TokenClock:      n.wall,
 		Gauge:           n.freeBytes,
 		OnLogWrite:      p.onLogWrite,
 		SnapshotEntries: r.SnapshotEntries,
@@ -160,6 +163,7 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 			Groups: r.Groups, Replicas: r.Replicas, MaxTTL: r.maxTTL(),
 			TTL: r.TTL, ElectionTimeout: r.ElectionTimeout, Logger: logger,
 		}
+		cfg.Zone = n.zone
 		cfg.ClientLimits.MaxBytes = r.Groups * clientBytes
 		for _, change := range changes {
 			change(&cfg)
