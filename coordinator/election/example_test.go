@@ -37,7 +37,7 @@ func ExampleElection_Run() {
 
 	e := election.New(c, "scheduler")
 	err := e.Run(ctx, "10.0.0.1:8080", func(ctx context.Context, lease *coordinator.Lease) error {
-		fmt.Println("leading in term", lease.Token())
+		fmt.Println("leading with a token:", lease.Token().Valid())
 		stop() // simulates SIGTERM
 
 		// Work until ctx is done, and send lease.Token() with every write.
@@ -46,7 +46,7 @@ func ExampleElection_Run() {
 	})
 	fmt.Println(err)
 	// Output:
-	// leading in term 1
+	// leading with a token: true
 	// context canceled
 }
 

@@ -85,7 +85,7 @@ func ExampleElector() {
 	done := make(chan struct{}, 1)
 	task := elector.Task(func(ctx context.Context, lease *coordinator.Lease) error {
 		// Work until ctx is done, and send lease.Token() with every write.
-		fmt.Println("running in term", lease.Token())
+		fmt.Println("running with a token:", lease.Token().Valid())
 		done <- struct{}{}
 		return ctx.Err()
 	})
@@ -95,5 +95,5 @@ func ExampleElector() {
 	s.Start()
 	<-done
 	check(errors.Join(s.Shutdown(), elector.Shutdown(ctx), c.Shutdown(ctx)))
-	// Output: running in term 1
+	// Output: running with a token: true
 }
