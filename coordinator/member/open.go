@@ -128,6 +128,11 @@ var (
 	// volume snapshot. The member stops. At its next start it archives the data and waits
 	// for [coordinator.Coordinator.ReplaceMember].
 	ErrRolledBack = protocol.ErrRolledBack
+
+	// ErrDuplicate means that the directory is a copy, such as a volume snapshot, of one that
+	// another process is running. The Coordinator stops, and leaves the data in place. If it is
+	// started again when the other process is gone, it is treated like a restored backup.
+	ErrDuplicate = protocol.ErrDuplicate
 )
 
 // MismatchError reports that an immutable setting, such as NodeID or Cluster,

@@ -54,9 +54,12 @@ func (c *Catalog) recordProgress(reports Reports) {
 		}
 		c.Groups[i].Replicas = slices.DeleteFunc(g.Replicas, func(r Replica) bool { return slices.Contains(m.Removed, r.ID) })
 	}
-	c.Members = slices.DeleteFunc(c.Members, func(m Member) bool {
-		return m.Leaving && !c.hasReplica(m.ID, func(Replica) bool { return true })
-	})
+	for _, m := range c.Members {
+		if m.Leaving && !c.hasReplica(m.ID, func(Replica) bool { return true }) {
+			c.recordRemoval(m.ID)
+		}
+	}
+	c.Members = slices.DeleteFunc(c.Members, func(m Member) bool { return c.WasRemoved(m.ID) })
 }
 
 // updateMember binds an empty directory to a member that awaits one, and records a

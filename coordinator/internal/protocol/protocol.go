@@ -140,6 +140,7 @@ type Local struct {
 var (
 	ErrClusterChanged = errors.New("cluster was rebuilt")
 	ErrRemoved        = errors.New("member was removed")
+	ErrDuplicate      = errors.New("member is already running elsewhere")
 	ErrRolledBack     = errors.New("data directory was rolled back")
 	ErrDiskSpace      = errors.New("low disk space")
 )
@@ -174,6 +175,11 @@ const (
 	CodeStorage transport.Code = 262
 	// CodeFailed means that the rejecting node has stopped or is closing.
 	CodeFailed transport.Code = 263
+	// CodeRemoved means that the node was removed from the cluster.
+	CodeRemoved transport.Code = 266
+	// CodeUnconfirmed means that the node may run from a copy of its data directory. The rejecting
+	// node may decide otherwise later.
+	CodeUnconfirmed transport.Code = 267
 )
 
 // DiskSpaceError reports that a directory has too little free space.
@@ -220,6 +226,7 @@ type Cluster struct {
 	Members     map[statemachine.NodeID]string `cbor:"8,keyasint,omitzero"`  // addresses
 	Directories map[statemachine.NodeID]string `cbor:"9,keyasint,omitzero"`  // directory IDs; one changes when its member is replaced
 	Placement   []Placement                    `cbor:"10,keyasint,omitzero"` // indexed by group - 1
+	Removed     []statemachine.NodeID          `cbor:"26,keyasint,omitzero"` // see catalog.Catalog.Removed
 }
 
 // Placement lists the members that have a replica of a group.
@@ -398,6 +405,8 @@ type AdminRequest struct {
 	// Stale makes the member describe its own copy of the catalog. Otherwise it needs a
 	// replica and a quorum of catalog.StorageGroup.
 	Stale bool `cbor:"3,keyasint,omitzero"`
+	// Node is the authenticated node ID of the requester, or 0. The relay sets it.
+	Node statemachine.NodeID `cbor:"26,keyasint,omitzero"`
 }
 
 // Printable reports whether s is UTF-8 without control characters, as the reason for a

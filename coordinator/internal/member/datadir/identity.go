@@ -72,6 +72,8 @@ type State struct {
 	// Incarnation counts the starts from this directory. Peers record it. After a restart they
 	// see a higher number, but a restored backup repeats one that they have already seen.
 	Incarnation uint64 `json:"incarnation"`
+	// BootIDs holds the boot IDs of the latest starts, beginning with that of Incarnation.
+	BootIDs []uuid.UUID `json:"boot_ids,omitzero"`
 
 	// Catalog is the latest that the node has seen. It is nil until the node joins or
 	// bootstraps a cluster.
@@ -142,11 +144,17 @@ type Start struct {
 	BootID      uuid.UUID `cbor:"2,keyasint,omitzero"`
 }
 
+// MaxEarlierStarts is the maximum length of Identity.Earlier.
+const MaxEarlierStarts = 8
+
 // Identity is an open data directory. It stays locked until Close and is safe for
 // concurrent use.
 type Identity struct {
 	Dir string
 	Start
+	// Earlier holds the boot IDs of up to MaxEarlierStarts previous starts, latest first. A copy that
+	// has been restarted can have a higher incarnation than the original, but lacks its boot IDs.
+	Earlier []uuid.UUID
 	// Archive is the path to which this Open moved the previous data, if any.
 	Archive string
 
@@ -226,6 +234,8 @@ func (id *Identity) open(cluster string, node catalog.NodeID, b catalog.Bootstra
 	}
 	s.Incarnation++
 	id.Start = Start{s.Incarnation, uuid.New()}
+	id.Earlier = s.BootIDs[:min(len(s.BootIDs), MaxEarlierStarts)]
+	s.BootIDs = append([]uuid.UUID{id.BootID}, id.Earlier...)
 	if err := id.store(s); err != nil {
 		return err
 	}

@@ -162,7 +162,7 @@ func (cl *cluster) waitReady(ids ...nodeID) {
 func (cl *cluster) commitChange(via nodeID, ch catalog.Change) {
 	ch.ID = rand.Uint64()
 	cl.waitFor(func() bool {
-		err := cl.nodes[via].in().change(cl.t.Context(), ch)
+		err := cl.nodes[via].in().change(cl.t.Context(), ch, 0)
 		if errors.Is(err, raftnode.ErrUnknownOutcome) || errors.Is(err, raftnode.ErrNotApplied) {
 			return false
 		}

@@ -90,7 +90,13 @@ func (in *incarnation) createParts() {
 		OnChange:         changed.Broadcast,
 		OnDown:           func(node statemachine.NodeID, closed time.Time) { in.raft.node().SetPeerDown(node, closed) },
 		OnRejected: func(r *transport.RejectedError) {
-			in.fail(fmt.Errorf("%w: %w", protocol.ErrRolledBack, cfg.WrapRejection(r)))
+			cause := protocol.ErrRolledBack
+			if r.Code == protocol.CodeDuplicateNode {
+				// The process may have taken locks among other copies, so it cannot continue
+				// through the real members. Its data stays as it is.
+				cause = protocol.ErrDuplicate
+			}
+			in.fail(fmt.Errorf("%w: %w", cause, cfg.WrapRejection(r)))
 		},
 		Explain: cfg.WrapRejection,
 		Logger:  in.log,

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
@@ -61,7 +62,7 @@ func (a *administrator) Admin(ctx context.Context, r protocol.AdminRequest) (res
 		if r.Revoke != nil {
 			err = a.revoke(ctx, *r.Revoke)
 		} else {
-			err = a.change(ctx, r.Change)
+			err = a.change(ctx, r.Change, r.Node)
 		}
 		if errors.As(err, &result.Refused) {
 			err = nil
@@ -84,8 +85,8 @@ func (a *administrator) syncCatalog(ctx context.Context) error {
 }
 
 // change commits an administrator's request. If another version is committed first, it
-// validates the request again.
-func (a *administrator) change(ctx context.Context, ch catalog.Change) error {
+// validates the request again. by is the requester's node ID, or 0.
+func (a *administrator) change(ctx context.Context, ch catalog.Change, by catalog.NodeID) error {
 	if a.cfg.Listen == "" && ch.Op == catalog.OpAdd {
 		return catalog.ErrInvalid.Errorf("this node has no network: restart it with Cluster %q, Peers and TLS", a.cfg.Cluster)
 	}
@@ -95,6 +96,11 @@ func (a *administrator) change(ctx context.Context, ch catalog.Change) error {
 	reports := a.gate.Refresh(ctx, protocol.ResponseTimeout(a.cfg.ElectionTimeout), func(catalog.NodeID) bool { return true })
 	for ctx.Err() == nil {
 		c := a.catalogs.latest()
+		// The relay's catalog may be outdated, so the removal is checked here. A repeated request has
+		// no effect, and may be the one with which the node has removed itself.
+		if c.WasRemoved(by) && !slices.Contains(c.Changes, ch) {
+			return catalog.ErrPermissionDenied.Errorf("node %d was removed from the cluster: use a member or an admin certificate", by)
+		}
 		next, err := c.Apply(ch, reports)
 		if next == c {
 			return err

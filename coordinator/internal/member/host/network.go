@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
@@ -42,6 +43,9 @@ func (h *Host) serve(request *transport.Request) {
 	switch service := request.Service; {
 	case service == protocol.ServiceRelay:
 		in.serveRelay(request)
+	case service != protocol.ServiceReports && in.id.State().Catalog.WasRemoved(catalog.NodeID(request.Peer.Node)):
+		// The relay treats a removed node as a client, and the reports tell it of its removal.
+		request.Reject(protocol.CodeRemoved, fmt.Sprintf("node %d was removed from the cluster", request.Peer.Node))
 	case request.Peer.Node == 0:
 		request.Reject(transport.CodeIdentity, fmt.Sprintf("only a member may use service %.32q", service))
 	case service == protocol.ServiceReports:

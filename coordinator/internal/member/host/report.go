@@ -133,7 +133,7 @@ func (p *publisher) publish() {
 func (p *publisher) describe(c *catalog.Catalog) protocol.Cluster {
 	cluster := protocol.Cluster{
 		ID: c.ID, Epoch: c.Epoch, Groups: len(c.Groups), ElectionTimeout: p.cfg.ElectionTimeout, MaxTTL: c.MaxTTL,
-		Version: c.Version, Recovering: c.Wait > 0, Members: map[statemachine.NodeID]string{}, Directories: map[statemachine.NodeID]string{},
+		Removed: c.Removed, Version: c.Version, Recovering: c.Wait > 0, Members: map[statemachine.NodeID]string{}, Directories: map[statemachine.NodeID]string{},
 	}
 	for _, m := range c.Members {
 		if address, _ := p.gate.Resolve(m.ID); m.Directory != "" {

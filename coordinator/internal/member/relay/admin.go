@@ -14,7 +14,7 @@ import (
 
 // admin handles an admin request. It describes the cluster to any peer. Only members, which have a
 // nonzero node ID, and clients with an admin certificate may change the membership or revoke
-// locks.
+// locks. A removed node may do neither, even on a connection from before its removal.
 func (c *serverConn) admin(ctx context.Context, r wire.Request) (err error) {
 	var result protocol.AdminResult
 	peer := c.stream.Peer()
@@ -26,7 +26,7 @@ func (c *serverConn) admin(ctx context.Context, r wire.Request) (err error) {
 		result, err = c.s.describe(ctx, r.Admin.Stale)
 	case peer.Node != 0 || peer.Admin:
 		change.By = peer.String()
-		result, err = c.s.replicas.Admin(ctx, protocol.AdminRequest{Change: change})
+		result, err = c.s.replicas.Admin(ctx, protocol.AdminRequest{Change: change, Node: c.process.Node})
 	default:
 		result.Refused = &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: peer.String() + " cannot change the membership: use an admin certificate"}
 		if c.s.logLimit.Allow() {
@@ -43,7 +43,7 @@ func (c *serverConn) admin(ctx context.Context, r wire.Request) (err error) {
 // name, so that the peer cannot attribute the revocation to another process.
 func (c *serverConn) revoke(ctx context.Context, r statemachine.Revoke) (protocol.AdminResult, error) {
 	r.By = c.process.String()
-	if peer := c.stream.Peer(); peer.Node != 0 || peer.Admin {
+	if peer := c.stream.Peer(); peer.Node != 0 && !c.s.wasRemoved(c.process.Node) || peer.Admin {
 		return c.s.replicas.Admin(ctx, protocol.AdminRequest{Revoke: &r})
 	}
 	if c.s.logLimit.Allow() {

@@ -141,6 +141,11 @@ func (s *Server) SetCluster(cluster protocol.Cluster) {
 	}
 }
 
+// wasRemoved reports whether node is a former member, which has only the rights of a client.
+func (s *Server) wasRemoved(node statemachine.NodeID) bool {
+	return slices.Contains(s.latest.Load().Removed, node)
+}
+
 // Serve handles one connection and returns when it ends.
 func (s *Server) Serve(request *transport.Request) {
 	c := newServerConn(s, request.Peer)
@@ -280,6 +285,10 @@ func (s *Server) setAttached(c *serverConn) bool {
 func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, group statemachine.GroupID, data []byte) ([]byte, error) {
 	if len(data) == 0 {
 		open := protocol.MemberSession(owner, p.Node)
+		if s.wasRemoved(p.Node) {
+			// A member's session has no quota.
+			p = statemachine.Process{Client: fmt.Sprint("removed-node-", p.Node), Instance: p.Instance}
+		}
 		if p.IsClient() {
 			open.Process = p
 			open.MaxSessions = uint64(s.limits.MaxSessions)

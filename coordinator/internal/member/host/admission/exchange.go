@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/fxamacker/cbor/v2"
+	"github.com/google/uuid"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
@@ -48,6 +49,27 @@ type message struct {
 	// A response sets these fields to reject the request.
 	Code   transport.Code `cbor:"4,keyasint,omitzero"`
 	Reason string         `cbor:"5,keyasint,omitzero"`
+
+	Earlier []uuid.UUID `cbor:"26,keyasint,omitzero"` // see datadir.Identity.Earlier
+	// Peers holds the starts that the sender has on record. Only the first request and the first
+	// response of a stream have it; see Gate.checkMoved.
+	Peers map[catalog.DirectoryID]datadir.Start `cbor:"27,keyasint,omitzero"`
+	// Ignored is set in a response if the sender did not trust the catalog of the request, but may
+	// do so later. The next request repeats the catalog.
+	Ignored bool `cbor:"28,keyasint,omitzero"`
+}
+
+// sender describes the process that has sent m. address is empty unless this node has dialed it.
+func (m message) sender(node catalog.NodeID, address string) candidate {
+	in := introduction{Directory: m.Report.Directory, Incarnation: m.Start.Incarnation, BootID: m.Start.BootID, Earlier: m.Earlier}
+	return candidate{node: node, introduction: in, address: address, peers: m.Peers}
+}
+
+// recordedStarts returns the value of message.Peers, which is not nil.
+func (g *Gate) recordedStarts() map[catalog.DirectoryID]datadir.Start {
+	starts := map[catalog.DirectoryID]datadir.Start{}
+	maps.Copy(starts, g.cfg.Identity.State().Peers)
+	return starts
 }
 
 // send adds this node's report to m and writes it.
@@ -57,22 +79,20 @@ func (g *Gate) send(stream *transport.Stream, m message) error { return stream.S
 func (g *Gate) encode(m message) []byte {
 	g.mu.RLock()
 	m.Start = g.cfg.Identity.Start
+	m.Earlier = g.cfg.Identity.Earlier
 	m.Report = g.self
 	g.mu.RUnlock()
 	frame, _ := cbor.Marshal(m) // every field can be encoded
 	return frame
 }
 
-// receive reads a message and passes on its catalog.
-func (g *Gate) receive(stream *transport.Stream) (m message, err error) {
+// receive reads a message.
+func (g *Gate) receive(stream *transport.Stream) (message, error) {
 	frame, err := stream.Receive(maxMessageBytes, nil)
-	if err == nil {
-		m, err = decodeMessage(frame)
+	if err != nil {
+		return message{}, err
 	}
-	if err == nil && m.Catalog != nil {
-		g.cfg.OnCatalog(m.Catalog)
-	}
-	return m, err
+	return decodeMessage(frame)
 }
 
 // decodeMessage parses and checks a frame.
@@ -91,6 +111,9 @@ func (m message) check() error {
 	if !datadir.ValidDirectory(m.Report.Directory) || m.Start.Incarnation == 0 {
 		return errors.New("malformed report: invalid directory ID or incarnation")
 	}
+	if len(m.Earlier) > datadir.MaxEarlierStarts {
+		return errors.New("malformed report: too many earlier starts")
+	}
 	if m.Catalog != nil {
 		return m.Catalog.Check()
 	}
@@ -107,7 +130,11 @@ func (g *Gate) catalogFor(theirs catalog.Report) *catalog.Catalog {
 
 // ServeReports responds to a node's requests until the stream fails.
 func (g *Gate) ServeReports(request *transport.Request) {
-	stream, err := request.Accept(nil)
+	var reply []byte
+	if g.ctx.Err() == nil {
+		reply = g.introduce() // see probe
+	}
+	stream, err := request.Accept(reply)
 	if err != nil {
 		return
 	}
@@ -123,19 +150,24 @@ func (g *Gate) ServeReports(request *transport.Request) {
 	}
 	in := g.newInboundStream(stream)
 	defer in.account.Close()
-	for {
+	for first := true; ; first = false {
 		request, err := in.receive()
 		if err != nil {
 			return
 		}
 		response := message{Catalog: g.catalogFor(request.Report)}
-		if r := g.checkStart(node, request.Report.Directory, request.Start); r != nil {
+		if first {
+			response.Peers = g.recordedStarts()
+		}
+		// A removed node gets the catalog, which tells it of its removal. Its request has no effect.
+		if r := g.checkStart(request.sender(node, "")); r != nil {
 			response.Code = r.Code
 			response.Reason = r.Reason
-		} else {
+		} else if !g.cfg.Identity.State().Catalog.WasRemoved(node) {
+			response.Ignored = g.offerCatalog(node, request)
 			host, _, _ := net.SplitHostPort(request.Report.Address) // checked by receive
 			stream.SetPeerHost(host)
-			g.observeRequest(node, request.Report)
+			g.observeRequest(node, *g.trustedReport(node, request))
 		}
 		if in.send(response) != nil {
 			return
@@ -165,6 +197,10 @@ type peer struct {
 	rejected   *transport.RejectedError // the cause of err, if it is a rejection
 	failing    time.Time                // when err became non-nil
 	logged     string                   // the failure that was last logged
+
+	admitted   introduction // the last admitted process that has accepted a request of this node
+	admittedAt string       // its address
+	refused    introduction // the last copy that was refused; see checkRefused
 }
 
 // Publish updates this node's report and sends it to all peers if it has changed. It
@@ -175,6 +211,12 @@ func (g *Gate) Publish(self catalog.Report) {
 	addresses := g.wantedPeers()
 	changed := !reflect.DeepEqual(g.self, self)
 	g.self = self
+	if s := g.cfg.Identity.State(); !g.published && s.Admitted() && g.cfg.Endpoint != nil {
+		if m, _ := s.Catalog.Member(g.node); m.Address != self.Address {
+			g.wg.Go(func() { g.checkPreviousAddress(m.Address) })
+		}
+	}
+	g.published = true
 	for node, p := range g.peers {
 		if addresses[node] == "" {
 			p.cancel()
@@ -214,6 +256,7 @@ func (g *Gate) wantedPeers() map[catalog.NodeID]string {
 	// joined, it also contacts the configured addresses, which the operator can update.
 	if !s.Bound || failing > 0 && failing >= len(addresses)-1 {
 		maps.Copy(addresses, g.cfg.Addresses)
+		maps.DeleteFunc(addresses, func(node catalog.NodeID, _ string) bool { return s.Catalog.WasRemoved(node) })
 	}
 	return addresses
 }
@@ -383,7 +426,7 @@ func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream *transport.Stre
 	responses := make(chan message)
 	g.wg.Go(func() { fail(g.receiveLoop(ctx, stream, responses)) })
 
-	var request message
+	request := message{Peers: g.recordedStarts()}
 	var sent *catalog.Catalog
 	// A new stream always gets one exchange. Suppose that this node has rejected the peer's previous
 	// process, so each request of the new one sets p.redial. If this node closed the stream at once,
@@ -400,7 +443,9 @@ func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream *transport.Stre
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
-		if err := g.handleResponse(p, address, response); err != nil {
+		request.Peers = nil
+		ignored, err := g.handleResponse(p, address, response)
+		if err != nil {
 			return err
 		}
 		// If the response shows that the peer lacks this node's catalog, send it at once, but only
@@ -411,9 +456,12 @@ func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream *transport.Stre
 			sent = request.Catalog
 			continue
 		}
-		request.Catalog = nil
+		if !response.Ignored {
+			request.Catalog = nil
+		}
+		interval := g.interval(ignored || response.Ignored)
 		spacing := exchangeSpacing + time.Duration(len(response.Report.Replicas))*spacingPerReplica
-		if !wait.Sleep(ctx, spacing) || !wait.For(ctx, p.wakeup, g.interval()) {
+		if !wait.Sleep(ctx, spacing) || !wait.For(ctx, p.wakeup, interval) {
 			return context.Cause(ctx)
 		}
 	}
@@ -444,9 +492,10 @@ func (g *Gate) beginExchange(p *peer) bool {
 }
 
 // interval returns the time between exchanges. Members do not announce their changes
-// to other nodes, so those must poll.
-func (g *Gate) interval() time.Duration {
-	if g.cfg.Identity.State().Admitted() {
+// to other nodes, so those must poll. A catalog that either side has ignored is offered
+// again just as often.
+func (g *Gate) interval(ignored bool) time.Duration {
+	if g.cfg.Identity.State().Admitted() && !ignored {
 		return g.cfg.ExchangeInterval
 	}
 	return min(pollRetries*g.cfg.RetryInterval, g.cfg.ExchangeInterval)
@@ -454,33 +503,47 @@ func (g *Gate) interval() time.Duration {
 
 // handleResponse checks a peer's response and records its report. It returns an error, which
 // ends the stream, if either side has rejected the other in checkStart. If the peer is in another
-// cluster or has the wrong directory, it records that but keeps the stream.
-func (g *Gate) handleResponse(p *peer, address string, m message) error {
+// cluster or has the wrong directory, it records that but keeps the stream. ignored is the result
+// of offerCatalog.
+func (g *Gate) handleResponse(p *peer, address string, m message) (ignored bool, _ error) {
 	node := uint64(p.node)
-	// Check the peer's start before believing its rejection, which can stop this node. If the peer
-	// runs from a copy of its directory, its records of other nodes may come from a different
-	// history. One restored member could then stop every healthy member that it talks to.
-	if r := g.checkStart(p.node, m.Report.Directory, m.Start); r != nil {
-		return about(node, address, r)
+	rejection := &transport.RejectedError{ByPeer: true, Code: m.Code, Reason: m.Reason}
+	if m.Code == protocol.CodeFailed {
+		return false, about(node, address, rejection) // it may be a refused copy, so record nothing
 	}
+	// Check the peer's start before believing its catalog or its rejection, which can stop this node.
+	// If the peer runs from a copy of its directory, they may come from a different history. One
+	// restored member could then stop every healthy member that it talks to.
+	sender := m.sender(p.node, address)
+	if r := g.checkStart(sender); r != nil {
+		return false, about(node, address, r)
+	}
+	admitted := g.isAdmitted(p.node, m)
 	if m.Code != 0 {
-		r := &transport.RejectedError{ByPeer: true, Code: m.Code, Reason: m.Reason}
-		err := about(node, address, r)
-		if isPermanent(r.Code) && g.cfg.Identity.State().Catalog.Admits(p.node, m.Report.Directory) {
+		err := about(node, address, rejection)
+		if admitted && g.isVerdict(p, m.Code) {
 			g.Stop()
-			g.cfg.OnRejected(r)
+			g.cfg.OnRejected(rejection)
+		} else {
+			g.offerCatalog(p.node, m)
 		}
-		return err
+		return false, err
 	}
-	g.mu.RLock()
+	g.mu.Lock()
 	self := g.self
-	g.mu.RUnlock()
-	if r := checkCluster(self, m.Report); r != nil {
-		g.record(p, "", &m.Report, about(node, address, r))
-	} else {
-		g.record(p, address, &m.Report, about(node, address, g.checkDirectory(p.node, m.Report)))
+	if admitted {
+		p.admitted = sender.introduction
+		p.admittedAt = address
 	}
-	return nil
+	g.mu.Unlock()
+	ignored = g.offerCatalog(p.node, m)
+	report := g.trustedReport(p.node, m)
+	if r := checkCluster(self, m.Report); r != nil {
+		g.record(p, "", report, about(node, address, r))
+	} else {
+		g.record(p, address, report, about(node, address, g.checkDirectory(p.node, m.Report)))
+	}
+	return ignored, nil
 }
 
 // checkCluster rejects a peer that cannot be in the same cluster as this node.
@@ -538,6 +601,9 @@ func (g *Gate) record(p *peer, address string, response *catalog.Report, err err
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	if p.report != nil && report == nil && g.cfg.Identity.State().Catalog.HasQuorum(g.reportsLocked()) {
+		g.hadQuorum = time.Now()
+	}
 	if address != "" {
 		for _, other := range g.peers {
 			other.displaced = other != p && (other.displaced || other.address == address)
@@ -576,6 +642,10 @@ func (g *Gate) record(p *peer, address string, response *catalog.Report, err err
 func (g *Gate) Reports() catalog.Reports {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
+	return g.reportsLocked()
+}
+
+func (g *Gate) reportsLocked() catalog.Reports {
 	reports := catalog.Reports{g.node: g.self}
 	for node, p := range g.peers {
 		if p.report != nil {

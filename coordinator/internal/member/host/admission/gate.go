@@ -12,14 +12,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/budget"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/transport"
 )
-
-// isPermanent reports whether a rejection with this code stops the rejected node.
-func isPermanent(code transport.Code) bool {
-	return code == protocol.CodeStaleDataDir || code == protocol.CodeDuplicateNode
-}
 
 // Config configures a Gate. All fields are required. Its functions must not block for long.
 type Config struct {
@@ -33,7 +27,7 @@ type Config struct {
 	// after a successful one.
 	RetryInterval, ExchangeInterval time.Duration
 
-	// OnCatalog receives a peer's catalog, which may be old or from another cluster.
+	// OnCatalog receives the catalog of a trusted peer, which may be old or from another cluster.
 	OnCatalog func(*catalog.Catalog)
 	// OnChange is called when a peer's report or address changes.
 	OnChange func()
@@ -41,7 +35,8 @@ type Config struct {
 	// a new one. It is called with the zero time when a later dial or exchange has any other
 	// result. Package failover uses this as evidence that a leader's process has exited.
 	OnDown func(node catalog.NodeID, closed time.Time)
-	// OnRejected is called when a peer proves that this node's directory is a copy.
+	// OnRejected is called, once the Gate has stopped, if this node's directory is a copy. The code is
+	// protocol.CodeDuplicateNode if another process runs it, and otherwise protocol.CodeStaleDataDir.
 	OnRejected func(*transport.RejectedError)
 	// Explain converts a rejection into the error that the Gate logs and reports.
 	Explain func(*transport.RejectedError) error
@@ -61,9 +56,11 @@ type Gate struct {
 
 	inbound inbound
 
-	mu    sync.RWMutex
-	self  catalog.Report
-	peers map[catalog.NodeID]*peer
+	mu        sync.RWMutex
+	self      catalog.Report
+	peers     map[catalog.NodeID]*peer
+	published bool      // Publish has been called
+	hadQuorum time.Time // when this node last had a quorum, or else started; see quorumLost
 
 	receiving sync.RWMutex                                                       // held while raft handles a frame
 	raft      func(stream *transport.Stream, service string, frame []byte) error // nil while Raft is not running
@@ -73,6 +70,7 @@ type Gate struct {
 // Publish is called.
 func New(cfg Config, self catalog.Report) *Gate {
 	g := &Gate{cfg: cfg, node: cfg.Identity.State().Node, self: self, peers: map[catalog.NodeID]*peer{}}
+	g.hadQuorum = time.Now()
 	g.logLimit = rate.NewLimiter(rate.Every(unreachableLogDelay), 1)
 	g.inbound.budget = budget.New(maxInboundBytes, budget.Largest)
 	g.ctx, g.cancel = context.WithCancel(context.Background())
@@ -86,44 +84,6 @@ func (g *Gate) Stop() { g.cancel() }
 func (g *Gate) Close() {
 	g.Stop()
 	g.wg.Wait()
-}
-
-// checkStart durably records a start of an admitted directory, or rejects it. It ignores a
-// directory that the catalog does not admit, because such a node may still exchange reports.
-//
-// The record must be durable before the peer is accepted. Suppose that this node accepts start 8
-// of a peer, counts its acknowledgments, and crashes without the record. The peer is then
-// restored from a copy that was made before start 8. This node would accept it, although it has
-// forgotten those acknowledgments.
-func (g *Gate) checkStart(node catalog.NodeID, dir catalog.DirectoryID, start datadir.Start) (rejected *transport.RejectedError) {
-	if g.ctx.Err() != nil {
-		return reject(protocol.CodeFailed, "node %d has stopped", g.node)
-	}
-	if s := g.cfg.Identity.State(); s.Peers[dir] == start || !s.Catalog.Admits(node, dir) {
-		return nil
-	}
-	err := g.cfg.Identity.Update(func(s *datadir.State) bool {
-		before := s.Peers[dir]
-		switch {
-		case start == before:
-			// Another connection from the same process has recorded it since the check above.
-		case start.Incarnation < before.Incarnation:
-			rejected = reject(protocol.CodeStaleDataDir, "node %d runs from an old copy of its data directory: incarnation %d is older than %d",
-				node, start.Incarnation, before.Incarnation)
-		case start.Incarnation == before.Incarnation:
-			rejected = reject(protocol.CodeDuplicateNode, "incarnation %d of node %d was used by another process with a copy of the same data directory",
-				before.Incarnation, node)
-		default:
-			s.SetPeer(dir, start)
-			return true
-		}
-		return false
-	})
-	if err != nil {
-		g.cfg.Logger.Error("cannot persist peer record", "peer", node, "err", err)
-		return reject(protocol.CodeStorage, "cannot persist peer record: %w", err)
-	}
-	return rejected
 }
 
 func reject(code transport.Code, format string, args ...any) *transport.RejectedError {

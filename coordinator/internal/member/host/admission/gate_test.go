@@ -174,10 +174,6 @@ func (n *node) update(change func(*datadir.State)) {
 	}))
 }
 
-func (n *node) introduction() introduction {
-	return introduction{Directory: n.id.State().Directory, Incarnation: n.id.Incarnation, BootID: n.id.BootID}
-}
-
 func (n *node) dialRaft(to catalog.NodeID) (*transport.Stream, error) {
 	return n.DialRaft(n.t.Context(), address(to), protocol.ServiceRaft)
 }

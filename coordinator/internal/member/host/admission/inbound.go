@@ -63,18 +63,14 @@ func (g *Gate) newInboundStream(stream *transport.Stream) inboundStream {
 // hold records that the stream holds a frame of the given size.
 func (s inboundStream) hold(frameBytes int) { s.account.Set(streamBytes + frameBytes) }
 
-// receive reads a request and passes on its catalog.
+// receive reads a request.
 func (s inboundStream) receive() (message, error) {
 	s.hold(0)
 	frame, err := s.stream.Receive(maxMessageBytes, s.hold)
 	if err != nil {
 		return message{}, err
 	}
-	m, err := s.gate.inbound.decode(frame)
-	if err == nil && m.Catalog != nil {
-		s.gate.cfg.OnCatalog(m.Catalog)
-	}
-	return m, err
+	return s.gate.inbound.decode(frame)
 }
 
 // send adds this node's report to a response and writes it.

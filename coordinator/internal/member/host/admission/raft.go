@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/fxamacker/cbor/v2"
+	"github.com/google/uuid"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
@@ -14,21 +15,43 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// introduction is the data of each side in the handshake of a Raft or snapshot stream. The keys are
-// part of the wire format.
+// introduction is the data of each side in the handshake of a Raft or snapshot stream, and of the
+// listener in that of a reports stream. It describes a process. The keys are part of the wire format.
 type introduction struct {
 	Directory   catalog.DirectoryID `cbor:"1,keyasint,omitzero"`
 	Incarnation uint64              `cbor:"2,keyasint,omitzero"`
 	BootID      [16]byte            `cbor:"3,keyasint,omitzero"`
+	Earlier     []uuid.UUID         `cbor:"26,keyasint,omitzero"` // see datadir.Identity.Earlier
 }
 
 func (in introduction) start() datadir.Start {
 	return datadir.Start{Incarnation: in.Incarnation, BootID: in.BootID}
 }
 
-func (g *Gate) introduce() []byte {
+// includes reports whether s is the start of the process, or one of the earlier starts that it lists.
+func (in introduction) includes(s datadir.Start) bool {
+	if s.Incarnation >= in.Incarnation {
+		return s == in.start()
+	}
+	age := in.Incarnation - s.Incarnation
+	return age <= uint64(len(in.Earlier)) && in.Earlier[age-1] == s.BootID
+}
+
+// follows reports whether the process can have everything that its directory stored during s. It
+// assumes so if s is too old to be listed, or is the zero value.
+func (in introduction) follows(s datadir.Start) bool {
+	unlisted := s.Incarnation < in.Incarnation && in.Incarnation-s.Incarnation > uint64(len(in.Earlier))
+	return s.Incarnation == 0 || unlisted || in.includes(s)
+}
+
+// introduction describes this process.
+func (g *Gate) introduction() introduction {
 	id := g.cfg.Identity
-	data, _ := cbor.Marshal(introduction{Directory: id.State().Directory, Incarnation: id.Incarnation, BootID: id.BootID}) // every field can be encoded
+	return introduction{Directory: id.State().Directory, Incarnation: id.Incarnation, BootID: id.BootID, Earlier: id.Earlier}
+}
+
+func (g *Gate) introduce() []byte {
+	data, _ := cbor.Marshal(g.introduction()) // every field can be encoded
 	return data
 }
 
@@ -44,7 +67,7 @@ func (g *Gate) admit(peer transport.Identity, data []byte) (introduction, *trans
 	if node == g.node || !g.cfg.Identity.State().Catalog.Admits(node, in.Directory) {
 		return in, reject(protocol.CodeDirectory, "data directory %s of node %d is not in the catalog", in.Directory, node)
 	}
-	return in, g.checkStart(node, in.Directory, in.start())
+	return in, g.checkStart(candidate{node: node, introduction: in})
 }
 
 // DialRaft opens a stream to the Raft or snapshot service of a member. Each side admits the other

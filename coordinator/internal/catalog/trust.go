@@ -1,0 +1,84 @@
+package catalog
+
+import "slices"
+
+// MaxRemoved is the number of removed node IDs that a catalog remembers.
+const MaxRemoved = 256
+
+// WasRemoved reports whether node was a member and has not been added again. It is false if c is nil.
+func (c *Catalog) WasRemoved(node NodeID) bool {
+	return c != nil && slices.Contains(c.Removed, node)
+}
+
+// recordRemoval adds node to c.Removed, and forgets the oldest ID if there is no room.
+func (c *Catalog) recordRemoval(node NodeID) {
+	kept := c.Removed[max(0, len(c.Removed)+1-MaxRemoved):]
+	c.Removed = slices.Concat(kept, []NodeID{node})
+}
+
+// clearRemoval deletes node from c.Removed, which earlier versions may share.
+func (c *Catalog) clearRemoval(node NodeID) {
+	if i := slices.Index(c.Removed, node); i >= 0 {
+		c.Removed = slices.Concat(c.Removed[:i], c.Removed[i+1:])
+	}
+}
+
+// HasQuorum reports whether a majority of the voters of StorageGroup run from their directories.
+// A node that has their reports learns of every later version of c from one of them. The result
+// does not depend on Raft traffic, so it also holds for a quiesced group, and for a node that has
+// no replica. It is false unless c is bootstrapped.
+func (c *Catalog) HasQuorum(reports Reports) bool {
+	if !c.Bootstrapped() {
+		return false
+	}
+	voters := 0
+	running := 0
+	for _, r := range c.Groups[StorageGroup-1].Replicas {
+		if !r.Voter {
+			continue
+		}
+		voters++
+		if reports[r.ID.Node()].Directory == r.Directory {
+			running++
+		}
+	}
+	return 2*running > voters
+}
+
+// Sender is what a node knows about the process that has sent it a catalog.
+type Sender struct {
+	Node NodeID
+	// Admitted is set if the node's catalog admits the sender's directory, and the node has recorded
+	// the sender's start as the latest of that directory.
+	Admitted bool
+}
+
+// Trusts reports whether a node whose catalog is c may act on the catalog that a process has sent.
+// c may be nil. quorumLost is set if the node has tried to reach its peers, and has been without a
+// quorum for some time; see HasQuorum.
+//
+// A catalog can remove the node or supersede its cluster, and is not signed. Suppose that copies of
+// all directories have run as a cluster of their own, or that one node has been recovered by
+// mistake. Their catalogs are newer than c, and would stop a cluster that works. A node that has a
+// quorum needs no such source.
+//
+// Without a quorum it does. Suppose that the node was down while all other members were replaced,
+// or while the cluster was recovered. Only processes that c does not admit can tell it so.
+func (c *Catalog) Trusts(from Sender, offered *Catalog, quorumLost bool) bool {
+	switch {
+	case !c.Bootstrapped():
+		return true
+	case c.WasRemoved(from.Node):
+		return false
+	case quorumLost:
+		return true
+	case offered.ID != c.ID:
+		// The members of a recovered cluster have new directories, so an admitted process has no
+		// such catalog. It may have been removed while this node was down, and have forged one.
+		return false
+	}
+	// A sole voter is always a quorum, even if it is a backup from before the cluster grew. Only the
+	// later members can expose it; see ProvesRollback.
+	soleVoter := len(c.Groups[StorageGroup-1].Replicas) == 1
+	return from.Admitted || soleVoter
+}

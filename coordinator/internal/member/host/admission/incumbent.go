@@ -1,0 +1,275 @@
+package admission
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// This file decides whether a start that is not on record is a restart or a copy.
+
+const (
+	// probeTimeout is how long a new start waits for an address of its member that does not answer.
+	probeTimeout = time.Second
+	// connectedProbeTimeout replaces probeTimeout while this node has a working stream to the member,
+	// which is then more likely to be slow than gone. If it has lost power, the stream takes longer
+	// than this to fail, and this node sends nothing to a new address until then.
+	connectedProbeTimeout = 4 * time.Second
+	// absenceRetries is how long a member must be absent, in multiples of Config.RetryInterval, before
+	// a copy that was refused for its sake is told to discard its data.
+	absenceRetries = 80
+)
+
+// candidate is a process that asks to be admitted.
+type candidate struct {
+	node catalog.NodeID
+	introduction
+	// address is where this node has reached the process. It is empty if the process has dialed.
+	address string
+	// peers holds the starts that the process has on record. It is nil if they were not sent.
+	peers map[catalog.DirectoryID]datadir.Start
+}
+
+// checkStart durably records a start of an admitted directory, or rejects it. It ignores a
+// directory that the catalog does not admit, because such a node may still exchange reports. For a
+// start that is not on record, it blocks for up to connectedProbeTimeout.
+//
+// The record must be durable before the peer is accepted. Suppose that this node accepts start 8
+// of a peer, counts its acknowledgments, and crashes without the record. The peer is then
+// restored from a copy that was made before start 8. This node would accept it, although it has
+// forgotten those acknowledgments.
+func (g *Gate) checkStart(c candidate) *transport.RejectedError {
+	for g.ctx.Err() == nil {
+		s := g.cfg.Identity.State()
+		recorded := s.Peers[c.Directory]
+		if recorded == c.start() || !s.Catalog.Admits(c.node, c.Directory) {
+			return nil
+		}
+		rejected := g.checkNewStart(c, recorded)
+		if g.ctx.Err() != nil {
+			break // the probes were canceled, and prove nothing
+		}
+		if rejected != nil && g.cfg.Identity.State().Peers[c.Directory] == recorded {
+			return rejected
+		}
+		// If another stream has changed the record meanwhile, the next iteration decides again.
+		err := g.cfg.Identity.Update(func(s *datadir.State) bool {
+			if rejected != nil || s.Peers[c.Directory] != recorded {
+				return false
+			}
+			s.SetPeer(c.Directory, c.start())
+			return true
+		})
+		if err != nil {
+			g.cfg.Logger.Error("cannot persist peer record", "peer", c.node, "err", err)
+			return reject(protocol.CodeStorage, "cannot persist peer record: %w", err)
+		}
+	}
+	return reject(protocol.CodeFailed, "node %d has stopped", g.node)
+}
+
+// checkNewStart decides whether c may replace the start that is on record for its directory.
+//
+// A copy of a running member's directory starts with the next incarnation, just as the member would
+// after a restart. Suppose that this node recorded it. The member would then have an old start, and
+// would discard its data. So this node first looks for the member where it last ran.
+func (g *Gate) checkNewStart(c candidate, recorded datadir.Start) *transport.RejectedError {
+	found := map[string]introduction{}
+	if g.cfg.Identity.State().Catalog.Bootstrapped() {
+		found = g.findProcesses(c)
+	}
+	s := g.cfg.Identity.State()
+	member, _ := s.Catalog.Member(c.node)
+	for address, other := range found {
+		// If the member has restarted too, neither start is on record. The one that has not moved wins.
+		restarted := address == member.Address && other.follows(recorded)
+		if other.start() != c.start() && (other.start() == recorded || restarted) {
+			g.observeIncumbent(c, address)
+			return duplicateError(c.node, address)
+		}
+	}
+	if rejected := g.checkRefused(c); rejected != nil {
+		return rejected
+	}
+	if !c.follows(recorded) {
+		return reject(protocol.CodeStaleDataDir, "node %d runs from an old copy of its data directory: it has incarnation %d, and another process has run as incarnation %d",
+			c.node, c.Incarnation, recorded.Incarnation)
+	}
+	stayed := c.address == member.Address || c.address != "" && c.address == g.cfg.Addresses[c.node]
+	for _, other := range found {
+		stayed = stayed || other.start() == c.start()
+	}
+	if stayed || recorded == (datadir.Start{}) {
+		return nil
+	}
+	return g.checkMoved(c)
+}
+
+func duplicateError(node catalog.NodeID, address string) *transport.RejectedError {
+	return reject(protocol.CodeDuplicateNode, "node %d is already running at %s, with a copy of the same data directory", node, address)
+}
+
+// findProcesses returns the processes that run c's directory at the addresses where its member is
+// expected. It dials even if it has a stream, which a power loss may have left open. After an
+// ordinary restart the dial reaches c itself, or is refused, so it takes no timeout.
+func (g *Gate) findProcesses(c candidate) map[string]introduction {
+	member, _ := g.cfg.Identity.State().Catalog.Member(c.node)
+	addresses := []string{member.Address, g.cfg.Addresses[c.node]}
+	timeout := probeTimeout
+	g.mu.RLock()
+	if p := g.peers[c.node]; p != nil && p.admitted.Directory == c.Directory {
+		addresses = []string{p.admittedAt}
+		if p.report != nil {
+			timeout = connectedProbeTimeout
+		}
+	}
+	g.mu.RUnlock()
+	addresses = slices.Compact(addresses)
+
+	ctx, cancel := context.WithTimeout(g.ctx, timeout)
+	defer cancel()
+	type result struct {
+		address string
+		introduction
+	}
+	results := make(chan result)
+	for _, address := range addresses {
+		go func() {
+			r := result{address: address, introduction: c.introduction}
+			if address == "" || address != c.address {
+				r.introduction = g.probe(ctx, c.node, address)
+			}
+			results <- r
+		}()
+	}
+	found := map[string]introduction{}
+	for range addresses {
+		if r := <-results; r.Directory == c.Directory {
+			found[r.address] = r.introduction
+		}
+	}
+	return found
+}
+
+// probe returns the introduction of the process at address, or the zero value unless that process
+// has the given node ID and has not stopped.
+func (g *Gate) probe(ctx context.Context, node catalog.NodeID, address string) introduction {
+	if address == "" {
+		return introduction{}
+	}
+	stream, reply, err := g.cfg.Endpoint.Dial(ctx, address, protocol.ServiceReports, nil)
+	if err != nil {
+		return introduction{}
+	}
+	defer stream.Close()
+	var in introduction
+	if stream.Peer().Node != uint64(node) || wire.Decode(reply, &in) != nil {
+		return introduction{}
+	}
+	return in
+}
+
+// observeIncumbent notes that c was refused because its member runs at address.
+func (g *Gate) observeIncumbent(c candidate, address string) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	p := g.peers[c.node]
+	if p == nil {
+		return
+	}
+	p.refused = c.introduction
+	if p.report == nil {
+		// The configured address may lead to c, so try the other one first.
+		p.advertised = address
+		p.redial = true
+	}
+	if g.logLimit.Allow() {
+		g.cfg.Logger.Warn("refused a second process with a member's data directory", "peer", c.node, "running_at", address)
+	}
+}
+
+// checkRefused rejects c if its directory has been refused before. The member does not respond now.
+//
+// Suppose that a supervisor restarts a refused copy again and again. One of these starts falls into
+// a restart of the member, and would take its place. The copy must not even discard its data then,
+// because its empty directory would replace the member. It does so once the member stays away.
+func (g *Gate) checkRefused(c candidate) *transport.RejectedError {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	p := g.peers[c.node]
+	if p == nil || p.refused.Directory != c.Directory || !c.includes(p.refused.start()) {
+		return nil
+	}
+	p.refused = c.introduction // an introduction lists only the latest starts
+	reason := fmt.Sprintf("node %d runs from a copy of its data directory that was refused while the original ran", c.node)
+	if p.err == nil || time.Since(p.failing) < absenceRetries*g.cfg.RetryInterval {
+		return reject(protocol.CodeUnconfirmed, "%s, and the original may return", reason)
+	}
+	return reject(protocol.CodeStaleDataDir, "%s", reason)
+}
+
+// checkMoved rejects a process at a new address that has run together with copies of other members.
+//
+// Suppose that copies of several directories start where they cannot reach the originals. They admit
+// each other, and commit entries and catalogs of their own. Later one of them reaches this node while
+// its original restarts. Only its records tell it from that restart: they have a start that a running
+// member has never made. A member that has really moved can have such a record too, of a restart that
+// this node has yet to see, so the rejection is not permanent.
+func (g *Gate) checkMoved(c candidate) *transport.RejectedError {
+	if c.peers == nil {
+		return reject(protocol.CodeUnconfirmed, "node %d has moved, and has not sent a report yet", c.node)
+	}
+	running := map[catalog.NodeID]introduction{g.node: g.introduction()}
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	for node, p := range g.peers {
+		if p.report != nil && p.report.Directory == p.admitted.Directory {
+			running[node] = p.admitted
+		}
+	}
+	for node, in := range running {
+		if !in.follows(c.peers[in.Directory]) {
+			return reject(protocol.CodeUnconfirmed, "node %d has moved, and has run together with another process of node %d", c.node, node)
+		}
+	}
+	return nil
+}
+
+// checkPreviousAddress stops this node if its directory still runs at the address from which the node
+// has moved. Copies that are configured with each other's addresses may never contact a member that
+// could tell them so, and the copy of a sole member has no peer at all.
+func (g *Gate) checkPreviousAddress(address string) {
+	self := g.introduction()
+	other := g.probe(g.ctx, g.node, address)
+	if other.Directory == self.Directory && other.start() != self.start() {
+		rejected := duplicateError(g.node, address)
+		rejected.ByPeer = true
+		_ = about(uint64(g.node), address, rejected)
+		g.Stop()
+		g.cfg.OnRejected(rejected)
+	}
+}
+
+// isVerdict reports whether this node must stop because p, an admitted process, has rejected it.
+//
+// Suppose that p could not reach this node for a while, and admitted a copy in its place. If this
+// node still has a quorum, those members refuse the copy, which then stops. This node must not stop
+// too. Once the copy is gone, p answers with CodeStaleDataDir, because the copy may have voted.
+func (g *Gate) isVerdict(p *peer, code transport.Code) bool {
+	if code != protocol.CodeDuplicateNode {
+		return code == protocol.CodeStaleDataDir
+	}
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	others := g.reportsLocked()
+	delete(others, p.node)
+	wasAccepted := p.admittedAt != ""
+	return !wasAccepted || !g.cfg.Identity.State().Catalog.HasQuorum(others)
+}

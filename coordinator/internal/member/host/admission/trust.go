@@ -1,0 +1,64 @@
+package admission
+
+import (
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+)
+
+// quorumLossRetries is how long a node must be without a quorum, in multiples of Config.RetryInterval,
+// before it believes a process that it has not admitted. Members that start together, or reconnect,
+// find each other sooner.
+const quorumLossRetries = 20
+
+// isAdmitted reports whether m comes from the recorded start of a directory that the catalog admits.
+func (g *Gate) isAdmitted(node catalog.NodeID, m message) bool {
+	s := g.cfg.Identity.State()
+	return s.Catalog.Admits(node, m.Report.Directory) && s.Peers[m.Report.Directory] == m.Start
+}
+
+// offerCatalog passes on the catalog of m, if it has one and catalog.Catalog.Trusts allows it. The
+// caller has checked the sender's start. offerCatalog reports whether it has ignored a catalog that
+// this node would need if it lost its quorum.
+func (g *Gate) offerCatalog(node catalog.NodeID, m message) (ignored bool) {
+	if m.Catalog == nil {
+		return false
+	}
+	c := g.cfg.Identity.State().Catalog
+	from := catalog.Sender{Node: node, Admitted: g.isAdmitted(node, m)}
+	if c.Trusts(from, m.Catalog, g.quorumLost()) {
+		g.cfg.OnCatalog(m.Catalog)
+		return false
+	}
+	newer := m.Catalog.ID == c.ID && m.Catalog.Version > c.Version
+	return !c.WasRemoved(node) && (newer || m.Catalog.Supersedes(c))
+}
+
+// quorumLost reports whether this node has tried to reach every member, and has had no quorum for
+// quorumLossRetries. A node that has just started has no quorum either, and a forged catalog could
+// arrive before the first response of a peer.
+func (g *Gate) quorumLost() bool {
+	c := g.cfg.Identity.State().Catalog
+	if c == nil {
+		return true
+	}
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	for _, m := range c.Members {
+		if p := g.peers[m.ID]; m.ID != g.node && (p == nil || p.finished == 0) {
+			return false
+		}
+	}
+	return !c.HasQuorum(g.reportsLocked()) && time.Since(g.hadQuorum) >= quorumLossRetries*g.cfg.RetryInterval
+}
+
+// trustedReport returns the part of m's report that this node may plan with. A process that is not
+// admitted may offer its directory, but could otherwise claim to lead a group, and that Raft has
+// removed the other replicas.
+func (g *Gate) trustedReport(node catalog.NodeID, m message) *catalog.Report {
+	report := m.Report
+	if !g.isAdmitted(node, m) {
+		report.Replicas = nil
+	}
+	return &report
+}
