@@ -549,8 +549,10 @@ func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 	defer r.mu.Unlock()
 	c := conn.Cluster
 	_, listed := c.Members[conn.Node]
+	// A removed member may still run at a seed's address, and claim to be in a recovered cluster.
+	removed := r.Connected() && slices.Contains(r.latest.Load().Removed, conn.Node)
 	switch {
-	case !listed:
+	case !listed || removed:
 		return false, fmt.Errorf("node %d was removed", conn.Node)
 	case !r.Connected():
 		r.initLocked(c, target{conn, conn.Node})

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/google/uuid"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
@@ -61,6 +62,7 @@ func TestArchive_ResumesAfterCrash(t *testing.T) {
 					id := mustOpen(t, dir) // clearing Recover does not undo the retirement
 					require.NoError(t, id.Close())
 					want.Incarnation++
+					want.BootIDs = append([]uuid.UUID{id.BootID}, id.Earlier...)
 					require.Equal(t, want, id.State())
 					require.Equal(t, wantArchive, id.Archive)
 					require.Equal(t, data, list(t, archive))

@@ -16,6 +16,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/member/tokenclock"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
@@ -50,6 +51,10 @@ type message struct {
 	Code   transport.Code `cbor:"4,keyasint,omitzero"`
 	Reason string         `cbor:"5,keyasint,omitzero"`
 
+	// Clock is the sender's wall clock. It is not part of the report, because each change of a
+	// report causes an exchange.
+	Clock tokenclock.Reading `cbor:"30,keyasint,omitzero"`
+
 	Earlier []uuid.UUID `cbor:"26,keyasint,omitzero"` // see datadir.Identity.Earlier
 	// Peers holds the starts that the sender has on record. Only the first request and the first
 	// response of a stream have it; see Gate.checkMoved.
@@ -82,6 +87,7 @@ func (g *Gate) encode(m message) []byte {
 	m.Earlier = g.cfg.Identity.Earlier
 	m.Report = g.self
 	g.mu.RUnlock()
+	m.Clock = g.cfg.Clocks.Own()
 	frame, _ := cbor.Marshal(m) // every field can be encoded
 	return frame
 }
@@ -529,6 +535,7 @@ func (g *Gate) handleResponse(p *peer, address string, m message) (ignored bool,
 		}
 		return false, err
 	}
+	g.observeClock(p.node, m.Report.Directory, m.Start, m.Clock)
 	g.mu.Lock()
 	self := g.self
 	if admitted {

@@ -20,6 +20,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/member/tokenclock"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -42,6 +43,7 @@ type cluster struct {
 	network *memnet.Network
 	catalog *catalog.Catalog
 	dirs    map[catalog.NodeID]string
+	peers   map[catalog.NodeID]string // Config.Addresses of the nodes that start later
 }
 
 func address(id catalog.NodeID) string { return fmt.Sprintf("node-%d:1", id) }
@@ -50,6 +52,7 @@ func address(id catalog.NodeID) string { return fmt.Sprintf("node-%d:1", id) }
 func withCluster(t *testing.T, test func(*testing.T, *cluster)) {
 	synctest.Test(t, func(t *testing.T) {
 		cl := &cluster{t: t, network: memnet.New(1), dirs: map[catalog.NodeID]string{}}
+		cl.peers = map[catalog.NodeID]string{1: address(1), 2: address(2), 3: address(3)}
 		b := catalog.Bootstrap{Members: []catalog.NodeID{1, 2, 3}, Groups: 1, Settings: catalog.Settings{MaxTTL: time.Minute}}
 		reports := catalog.Reports{}
 		for _, node := range b.Members {
@@ -113,8 +116,9 @@ func (cl *cluster) startAt(id catalog.NodeID, dir, at string) *node {
 	endpoint := cl.endpoint(id, at)
 	report := catalog.Report{Address: at, Directory: s.Directory, Bound: s.Bound, Cluster: c.ID, Version: c.Version}
 	n.Gate = New(Config{
+		Clocks:        tokenclock.New(time.Now),
 		Identity:      n.id,
-		Addresses:     map[catalog.NodeID]string{1: address(1), 2: address(2), 3: address(3)},
+		Addresses:     cl.peers,
 		Endpoint:      endpoint,
 		RetryInterval: time.Second / 4, ExchangeInterval: exchangeInterval,
 		OnCatalog: n.offered.Store, OnChange: func() {}, OnRejected: n.rejected.Store,
@@ -217,7 +221,7 @@ func TestGate_Admit(t *testing.T) {
 			want   transport.Code
 		}{
 			{"older incarnation", func(d *dialer) { d.Incarnation-- }, protocol.CodeStaleDataDir},
-			{"other boot ID", func(d *dialer) { d.BootID = uuid.New() }, protocol.CodeDuplicateNode},
+			{"other boot ID", func(d *dialer) { d.BootID = uuid.New() }, protocol.CodeStaleDataDir},
 			{"other directory", func(d *dialer) { d.Directory = otherDirectory }, protocol.CodeDirectory},
 			{"malformed directory", func(d *dialer) { d.Directory = "xyz" }, transport.CodeHandshake},
 			{"no incarnation", func(d *dialer) { d.Incarnation = 0 }, transport.CodeHandshake},
@@ -225,12 +229,14 @@ func TestGate_Admit(t *testing.T) {
 			{"not a member", func(d *dialer) { d.node = 9 }, protocol.CodeDirectory},
 			{"itself", func(d *dialer) { *d = dialer{1, one.introduction()} }, protocol.CodeDirectory},
 			{"recorded start", func(*dialer) {}, 0},
-			{"next start", func(d *dialer) { d.Incarnation++ }, 0},
-			{"previous start", func(*dialer) {}, protocol.CodeStaleDataDir},
-			{"record cannot be written", func(d *dialer) {
-				require.NoError(t, os.Mkdir(filepath.Join(one.id.Dir, "identity.json.new"), 0o700))
-				d.Incarnation += 2
-			}, protocol.CodeStorage},
+			{"restarted copy", func(d *dialer) {
+				d.Incarnation++
+				d.Earlier = []uuid.UUID{uuid.New()}
+			}, protocol.CodeStaleDataDir},
+			{"next start at an unknown address", func(d *dialer) {
+				d.Incarnation++
+				d.Earlier = []uuid.UUID{d.BootID}
+			}, protocol.CodeUnconfirmed},
 		} {
 			d := dialer{2, two.introduction()}
 			tc.change(&d)
@@ -242,6 +248,10 @@ func TestGate_Admit(t *testing.T) {
 				require.Equal(t, tc.want == 0, err == nil, "%s: %v", tc.name, err)
 			}
 		}
+
+		require.NoError(t, os.Mkdir(filepath.Join(one.id.Dir, "identity.json.new"), 0o700))
+		_, err := cl.start(2).dialRaft(1)
+		require.Equal(t, protocol.CodeStorage, codeOf(err))
 		require.Contains(t, one.log.String(), "cannot persist peer record")
 	})
 }
@@ -309,7 +319,7 @@ func TestGate_DropsFrames(t *testing.T) {
 // Only node 2 can tell that node 1 runs from a copy. Once rejected, node 1 must also
 // stop communicating with node 3.
 func TestGate_RejectedCopyStopsAllTraffic(t *testing.T) {
-	for starts, want := range map[int]transport.Code{1: protocol.CodeDuplicateNode, 2: protocol.CodeStaleDataDir} {
+	for _, starts := range []int{1, 2} {
 		withCluster(t, func(t *testing.T, cl *cluster) {
 			two, backup := cl.start(2), cl.copyDir(1)
 			for range starts {
@@ -325,7 +335,7 @@ func TestGate_RejectedCopyStopsAllTraffic(t *testing.T) {
 
 			cl.network.HealAll()
 			time.Sleep(exchangeInterval)
-			require.Equal(t, want, codeOf(one.rejected.Load()))
+			require.Equal(t, protocol.CodeStaleDataDir, codeOf(one.rejected.Load()))
 			require.False(t, three.receives(out) || one.receives(in))
 			_, err = one.dialRaft(3)
 			require.ErrorIs(t, err, errStopped)

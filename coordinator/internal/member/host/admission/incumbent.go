@@ -91,7 +91,7 @@ func (g *Gate) checkNewStart(c candidate, recorded datadir.Start) *transport.Rej
 		// If the member has restarted too, neither start is on record. The one that has not moved wins.
 		restarted := address == member.Address && other.follows(recorded)
 		if other.start() != c.start() && (other.start() == recorded || restarted) {
-			g.observeIncumbent(c, address)
+			g.observeIncumbent(c, other, address)
 			return duplicateError(c.node, address)
 		}
 	}
@@ -176,13 +176,13 @@ func (g *Gate) probe(ctx context.Context, node catalog.NodeID, address string) i
 	return in
 }
 
-// observeIncumbent notes that c was refused because its member runs at address.
-func (g *Gate) observeIncumbent(c candidate, address string) {
+// observeIncumbent notes that c was refused because incumbent runs at address.
+func (g *Gate) observeIncumbent(c candidate, incumbent introduction, address string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	p := g.peers[c.node]
-	if p == nil {
-		return
+	if p == nil || incumbent.follows(c.start()) {
+		return // c is no copy, but a late message from before a restart
 	}
 	p.refused = c.introduction
 	if p.report == nil {

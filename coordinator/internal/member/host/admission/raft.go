@@ -10,6 +10,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/member/tokenclock"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/transport"
@@ -22,6 +23,9 @@ type introduction struct {
 	Incarnation uint64              `cbor:"2,keyasint,omitzero"`
 	BootID      [16]byte            `cbor:"3,keyasint,omitzero"`
 	Earlier     []uuid.UUID         `cbor:"26,keyasint,omitzero"` // see datadir.Identity.Earlier
+	// Clock is also in each message, but a node can win an election before its first exchange.
+	// It then knows the clocks of its voters only from here.
+	Clock tokenclock.Reading `cbor:"30,keyasint,omitzero"`
 }
 
 func (in introduction) start() datadir.Start {
@@ -51,7 +55,9 @@ func (g *Gate) introduction() introduction {
 }
 
 func (g *Gate) introduce() []byte {
-	data, _ := cbor.Marshal(g.introduction()) // every field can be encoded
+	in := g.introduction()
+	in.Clock = g.cfg.Clocks.Own()
+	data, _ := cbor.Marshal(in) // every field can be encoded
 	return data
 }
 
@@ -67,7 +73,18 @@ func (g *Gate) admit(peer transport.Identity, data []byte) (introduction, *trans
 	if node == g.node || !g.cfg.Identity.State().Catalog.Admits(node, in.Directory) {
 		return in, reject(protocol.CodeDirectory, "data directory %s of node %d is not in the catalog", in.Directory, node)
 	}
-	return in, g.checkStart(candidate{node: node, introduction: in})
+	if rejected := g.checkStart(candidate{node: node, introduction: in}); rejected != nil {
+		return in, rejected
+	}
+	g.observeClock(node, in.Directory, in.start(), in.Clock)
+	return in, nil
+}
+
+// observeClock records the clock of a peer whose start has been accepted, if it is a member.
+func (g *Gate) observeClock(node catalog.NodeID, dir catalog.DirectoryID, start datadir.Start, clock tokenclock.Reading) {
+	if g.cfg.Identity.State().Catalog.Admits(node, dir) {
+		g.cfg.Clocks.Observe(node, start.BootID, clock)
+	}
 }
 
 // DialRaft opens a stream to the Raft or snapshot service of a member. Each side admits the other

@@ -1,0 +1,114 @@
+package admission
+
+import (
+	"testing"
+	"time"
+
+	"github.com/fxamacker/cbor/v2"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// successor returns the catalog of a cluster that was recovered from cl's.
+func (cl *cluster) successor() *catalog.Catalog {
+	c := *cl.catalog
+	c.ID++
+	c.Epoch++
+	c.Replaces = []catalog.ClusterID{cl.catalog.ID}
+	return &c
+}
+
+// offer sends c to node 1 from a process that is not admitted, and returns the response.
+func (cl *cluster) offer(from catalog.NodeID, c *catalog.Catalog) message {
+	stream, _, err := cl.endpoint(from, "forger:1").Dial(cl.t.Context(), address(1), protocol.ServiceReports, nil)
+	require.NoError(cl.t, err)
+	defer stream.Close()
+	report := catalog.Report{Address: "forger:1", Directory: otherDirectory}
+	frame, err := cbor.Marshal(message{Start: datadir.Start{Incarnation: 1}, Report: report, Catalog: c})
+	require.NoError(cl.t, err)
+	require.NoError(cl.t, stream.Send(frame))
+	frame, err = stream.Receive(maxMessageBytes, nil)
+	require.NoError(cl.t, err)
+	response, err := decodeMessage(frame)
+	require.NoError(cl.t, err)
+	return response
+}
+
+func TestTrust_QuorumIgnoresOtherProcesses(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		const removed = 4
+		cl.changeCatalog(func(c *catalog.Catalog) { c.Removed = []catalog.NodeID{removed} })
+		later := *cl.catalog
+		later.Version++
+		offerAll := func() {
+			for _, from := range []catalog.NodeID{2, removed, 9} {
+				cl.offer(from, cl.successor())
+				cl.offer(from, &later)
+			}
+		}
+		one := cl.start(1)
+		offerAll()
+		require.Nil(t, one.offered.Load(), "just started")
+
+		two := cl.start(2)
+		time.Sleep(time.Minute)
+		offerAll()
+		require.Nil(t, one.offered.Load(), "with a quorum")
+
+		two.stop()
+		offerAll()
+		require.Nil(t, one.offered.Load(), "while a peer restarts")
+
+		time.Sleep(quorumLossRetries * one.cfg.RetryInterval)
+		require.Equal(t, cl.catalog, cl.offer(removed, cl.successor()).Catalog, "it must learn of its removal")
+		require.Nil(t, one.offered.Load(), "from a removed node")
+		cl.offer(9, cl.successor())
+		require.Equal(t, cl.successor(), one.offered.Load(), "without a quorum")
+	})
+}
+
+// Each attempt to reach a peer takes longer than the node must be without a quorum.
+func TestTrust_WaitsForFirstDials(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.peers[2] = "silent:1"
+		cl.network.Isolate("silent:1")
+		cl.network.Isolate(address(2))
+		one := cl.start(1)
+		time.Sleep(quorumLossRetries * one.cfg.RetryInterval)
+		require.True(t, cl.offer(9, cl.successor()).Ignored)
+		require.Nil(t, one.offered.Load())
+	})
+}
+
+// Either direction must be enough, although the catalog is ignored at first.
+func TestTrust_MissedRecovery(t *testing.T) {
+	for _, caller := range []catalog.NodeID{1, 2} {
+		withCluster(t, func(t *testing.T, cl *cluster) {
+			recovered := *cl
+			recovered.catalog = cl.successor()
+			cl.network.Partition(address(3-caller), address(caller))
+			one := cl.start(1)
+			recovered.startAt(2, t.TempDir(), address(2))
+			require.Nil(t, one.offered.Load())
+			time.Sleep(quorumLossRetries * one.cfg.RetryInterval)
+			require.Equal(t, recovered.catalog, one.offered.Load())
+		})
+	}
+}
+
+func TestTrust_ReplicasOfUnadmittedProcess(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		one, empty := cl.start(1), cl.startAt(2, t.TempDir(), address(2))
+		report := empty.Reports()[2]
+		report.Draining = true
+		report.Replicas = map[statemachine.GroupID]catalog.ReplicaReport{1: {ID: 2, Term: 99}}
+		empty.Publish(report)
+		settle()
+		require.True(t, one.Reports()[2].Draining)
+		require.Empty(t, one.Reports()[2].Replicas)
+	})
+}

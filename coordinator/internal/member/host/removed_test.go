@@ -1,0 +1,61 @@
+package host
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/caller/router/remote"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+func TestRemoved_HasOnlyRightsOfClient(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.peers = []nodeID{1, 2, 3, 4}
+		cl.start(cl.peers...)
+		cl.waitReady(cl.peers...)
+		endpoint := cl.endpoint(transport.Identity{Cluster: "test", Node: 4}, "removed:1")
+		defer endpoint.Close()
+		secret := wire.Secret{4}
+		conn, err := remote.Dial(t.Context(), endpoint, address(1), secret, "") // before the removal
+		require.NoError(t, err)
+		go conn.Run(nil, func(protocol.Cluster) {})
+		cl.change(1, catalog.OpRemove, 4)
+		time.Sleep(election)
+
+		add := protocol.AdminRequest{Change: catalog.Change{Op: catalog.OpAdd, Node: 9, Address: address(9)}}
+		revoke := protocol.AdminRequest{Revoke: &statemachine.Revoke{Key: "key", Token: 1}}
+		for _, request := range []protocol.AdminRequest{add, revoke} {
+			result, err := conn.Admin(t.Context(), request)
+			require.NoError(t, err)
+			require.NotNil(t, result.Refused)
+			require.ErrorIs(t, result.Refused, catalog.ErrPermissionDenied)
+		}
+		for _, service := range []string{protocol.ServiceRaft, protocol.ServiceSnapshot, "added later"} {
+			_, _, err := endpoint.Dial(t.Context(), address(1), service, nil)
+			var rejected *transport.RejectedError
+			require.ErrorAs(t, err, &rejected)
+			require.Equal(t, protocol.CodeRemoved, rejected.Code, service)
+		}
+
+		conn.Propose(1, nil, election, nil) // opens a session
+		time.Sleep(election)
+		var session statemachine.Session
+		require.NoError(t, cl.nodes[1].in().raft.node().View(1, func(m *statemachine.Machine) {
+			session, _ = m.Session(m.SessionState(secret.Owner()).Session)
+		}))
+		require.Equal(t, "removed-node-4", session.Process.Client)
+		require.NotZero(t, session.MaxBytes)
+
+		cl.commitChange(1, catalog.Change{Op: catalog.OpAdd, Node: 4, Address: address(4)})
+		time.Sleep(election)
+		result, err := conn.Admin(t.Context(), add)
+		require.NoError(t, err)
+		require.Nil(t, result.Refused, "after it was added again")
+	})
+}
