@@ -8,6 +8,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/caller/router/remote"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/statemachine"
@@ -17,6 +18,9 @@ import (
 func TestRemoved_HasOnlyRightsOfClient(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		cl.peers = []nodeID{1, 2, 3, 4}
+		cl.configure = func(cfg *Config) {
+			cfg.ClientLimits = relay.Limits{MaxConnections: 8, MaxSessions: 8, MaxBytes: 1 << 20}
+		}
 		cl.start(cl.peers...)
 		cl.waitReady(cl.peers...)
 		endpoint := cl.endpoint(transport.Identity{Cluster: "test", Node: 4}, "removed:1")

@@ -32,7 +32,9 @@
 //     and one that was restored from a backup either caught up or asked to be replaced;
 //   - a recovered cluster granted no key until the old cluster's leases had ended;
 //   - no client or member used another cluster that took over a member's address;
-//   - a removed member learned of its removal;
+//   - a removed member learned of its removal, and its admin calls were refused;
+//   - a copy of a running member stopped and kept its data, and neither copies nor forged catalogs
+//     made a member stop or archive its own;
 //   - every Watch catches up, and does so before the fault heals if that did not affect it;
 //   - a probe's lease was not held past its deadline or past a recovery, and if it was lost,
 //     its key is locked for its lock-delay;

@@ -147,6 +147,8 @@ var faultKinds = []faultKind{
 	{"wiped disk", membership, (*run).wipeMember},
 	{"lost files", membership, (*run).loseFiles},
 	{"restored backup", exclusive, (*run).restoreBackup},
+	{"running copies", exclusive, (*run).runCopies},
+	{"forged messages", exclusive, (*run).forgeMessages},
 	{"other cluster", exclusive, (*run).startAsOtherCluster},
 	{"all disks wiped", exclusive, (*run).wipeCluster},
 	{"recovery", exclusive, (*run).recoverCluster},

@@ -1,0 +1,102 @@
+// Package forge sends the messages with which a node that is not a member could try to stop a
+// cluster, or to change it. It is for tests.
+package forge
+
+import (
+	"context"
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/fxamacker/cbor/v2"
+
+	"github.com/palisade-go/palisade/coordinator/internal/caller/router/remote"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// ReadState returns the identity of a data directory, which may be in use.
+func ReadState(dir string) (s datadir.State, err error) {
+	data, err := os.ReadFile(filepath.Join(dir, "identity.json"))
+	if err != nil {
+		return s, err
+	}
+	return s, json.Unmarshal(data, &s)
+}
+
+// Superseding returns the catalog of a cluster that claims to be recovered from c.
+func Superseding(c *catalog.Catalog) *catalog.Catalog {
+	forged := *c
+	forged.ID++
+	forged.Epoch++
+	forged.Replaces = []catalog.ClusterID{c.ID}
+	return &forged
+}
+
+// Replacing returns a later version of c that admits none of its directories.
+func Replacing(c *catalog.Catalog) *catalog.Catalog {
+	const lead = 1000 // no real version catches up during a test
+	forged := *c
+	forged.Version += lead
+	forged.Members = slices.Clone(c.Members)
+	for i := range forged.Members {
+		forged.Members[i].Directory = directory
+	}
+	forged.Groups = slices.Clone(c.Groups)
+	for i, g := range c.Groups {
+		forged.Groups[i].Replicas = []catalog.Replica{{ID: g.Replicas[0].ID, Directory: directory, Voter: true}}
+	}
+	return &forged
+}
+
+var directory = catalog.DirectoryID(strings.Repeat("f", 32))
+
+// report has the keys of a request of package admission.
+type report struct {
+	Start   datadir.Start    `cbor:"1,keyasint"`
+	Report  catalog.Report   `cbor:"2,keyasint"`
+	Catalog *catalog.Catalog `cbor:"3,keyasint"`
+}
+
+// SendCatalog sends a report with c to a member. It returns nil once the member has responded, and so
+// has decoded it.
+func SendCatalog(ctx context.Context, from *transport.Endpoint, address string, c *catalog.Catalog) error {
+	frame, err := cbor.Marshal(report{
+		Start:   datadir.Start{Incarnation: 1},
+		Report:  catalog.Report{Address: "forger:1", Directory: directory, Cluster: c.ID, Version: c.Version, Epoch: c.Epoch},
+		Catalog: c,
+	})
+	if err != nil {
+		return err
+	}
+	stream, _, err := from.Dial(ctx, address, protocol.ServiceReports, nil)
+	if err != nil {
+		return err
+	}
+	defer stream.Close()
+	if err := stream.Send(frame); err != nil {
+		return err
+	}
+	_, err = stream.Receive(transport.MaxFrameBytes, nil)
+	return err
+}
+
+// Admin sends a request to a member. If the member refuses it, the error is a *catalog.Error.
+func Admin(ctx context.Context, from *transport.Endpoint, address string, r protocol.AdminRequest) error {
+	conn, err := remote.Dial(ctx, from, address, wire.Secret{}, "forger")
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	go conn.Run(nil, func(protocol.Cluster) {})
+	result, err := conn.Admin(ctx, r)
+	if err == nil && result.Refused != nil {
+		return result.Refused
+	}
+	return err
+}
