@@ -58,7 +58,7 @@ type message struct {
 	Earlier []uuid.UUID `cbor:"26,keyasint,omitzero"` // see datadir.Identity.Earlier
 	// Peers holds the starts that the sender has on record. Only the first request and the first
 	// response of a stream have it; see Gate.checkMoved.
-	Peers map[catalog.DirectoryID]datadir.Start `cbor:"27,keyasint,omitzero"`
+	Peers []recordedStart `cbor:"27,keyasint,omitzero"`
 	// Ignored is set in a response if the sender did not trust the catalog of the request, but may
 	// do so later. The next request repeats the catalog.
 	Ignored bool `cbor:"28,keyasint,omitzero"`
@@ -70,10 +70,18 @@ func (m message) sender(node catalog.NodeID, address string) candidate {
 	return candidate{node: node, introduction: in, address: address, peers: m.Peers}
 }
 
+// recordedStart is an entry of datadir.State.Peers.
+type recordedStart struct {
+	Directory catalog.DirectoryID `cbor:"1,keyasint,omitzero"`
+	Start     datadir.Start       `cbor:"2,keyasint,omitzero"`
+}
+
 // recordedStarts returns the value of message.Peers, which is not nil.
-func (g *Gate) recordedStarts() map[catalog.DirectoryID]datadir.Start {
-	starts := map[catalog.DirectoryID]datadir.Start{}
-	maps.Copy(starts, g.cfg.Identity.State().Peers)
+func (g *Gate) recordedStarts() []recordedStart {
+	starts := []recordedStart{}
+	for dir, start := range g.cfg.Identity.State().Peers {
+		starts = append(starts, recordedStart{Directory: dir, Start: start})
+	}
 	return starts
 }
 
@@ -119,6 +127,9 @@ func (m message) check() error {
 	}
 	if len(m.Earlier) > datadir.MaxEarlierStarts {
 		return errors.New("malformed report: too many earlier starts")
+	}
+	if err := catalog.CheckZone(m.Report.Zone); err != nil {
+		return fmt.Errorf("malformed report: zone %w", err)
 	}
 	if m.Catalog != nil {
 		return m.Catalog.Check()
@@ -660,6 +671,18 @@ func (g *Gate) reportsLocked() catalog.Reports {
 		}
 	}
 	return reports
+}
+
+// Connected returns the value for catalog.Report.Connected.
+func (g *Gate) Connected() (dirs []catalog.DirectoryID) {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	for _, node := range slices.Sorted(maps.Keys(g.peers)) {
+		if report := g.peers[node].report; report != nil {
+			dirs = append(dirs, report.Directory)
+		}
+	}
+	return dirs
 }
 
 // Refresh returns the report of this node, and new reports from those of the selected

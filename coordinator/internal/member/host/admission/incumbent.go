@@ -34,7 +34,7 @@ type candidate struct {
 	// address is where this node has reached the process. It is empty if the process has dialed.
 	address string
 	// peers holds the starts that the process has on record. It is nil if they were not sent.
-	peers map[catalog.DirectoryID]datadir.Start
+	peers []recordedStart
 }
 
 // checkStart durably records a start of an admitted directory, or rejects it. It ignores a
@@ -235,7 +235,8 @@ func (g *Gate) checkMoved(c candidate) *transport.RejectedError {
 		}
 	}
 	for node, in := range running {
-		if !in.follows(c.peers[in.Directory]) {
+		conflicts := func(r recordedStart) bool { return r.Directory == in.Directory && !in.follows(r.Start) }
+		if slices.ContainsFunc(c.peers, conflicts) {
 			return reject(protocol.CodeUnconfirmed, "node %d has moved, and has run together with another process of node %d", c.node, node)
 		}
 	}
