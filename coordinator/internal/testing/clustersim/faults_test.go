@@ -146,6 +146,8 @@ var faultKinds = []faultKind{
 	{"misconfigured start", anyMember, (*run).startMisconfigured},
 	{"wiped disk", membership, (*run).wipeMember},
 	{"lost files", membership, (*run).loseFiles},
+	{"corrupt file", membership, (*run).corruptFile},
+	{"restart on a low disk", anyMember, (*run).restartOnLowDisk},
 	{"restored backup", exclusive, (*run).restoreBackup},
 	{"running copies", exclusive, (*run).runCopies},
 	{"forged messages", exclusive, (*run).forgeMessages},
