@@ -102,7 +102,7 @@ func (r *run) removedNode() coordinator.NodeID {
 	id := unused
 	admin := r.admin.process.Coordinator
 	if removed := r.storedState(r.members[0]).Catalog.Removed; len(removed) > 0 {
-		id = workload.Pick(r.rng, removed...)
+		id = coordinator.NodeID(workload.Pick(r.rng, removed...))
 	} else {
 		r.eventually("add a node", func(ctx context.Context) error { return admin.AddMember(ctx, id, "unused:7400") })
 		r.eventually("remove that node", func(ctx context.Context) error {
@@ -114,7 +114,7 @@ func (r *run) removedNode() coordinator.NodeID {
 	}
 	r.eventually("store the removal", func(context.Context) error {
 		for _, n := range r.members {
-			if !r.storedState(n).Catalog.WasRemoved(id) {
+			if !r.storedState(n).Catalog.WasRemoved(catalog.NodeID(id)) {
 				return fmt.Errorf("%v has not stored the removal of node %d", n, id)
 			}
 		}
@@ -152,7 +152,7 @@ func (r *run) forgeMessages(n *node) effect {
 		}
 	}
 	for _, request := range []protocol.AdminRequest{
-		{Change: catalog.Change{ID: r.rng.Uint64(), Op: catalog.OpAdd, Node: removed, Address: "forger:7400"}},
+		{Change: catalog.Change{ID: r.rng.Uint64(), Op: catalog.OpAdd, Node: catalog.NodeID(removed), Address: "forger:7400"}},
 		{Revoke: &statemachine.Revoke{Key: "key", Token: 1}},
 	} {
 		// Only a member with a replica of the right group answers.

@@ -67,7 +67,7 @@ type message struct {
 // sender describes the process that has sent m. address is empty unless this node has dialed it.
 func (m message) sender(node catalog.NodeID, address string) candidate {
 	in := introduction{Directory: m.Report.Directory, Incarnation: m.Start.Incarnation, BootID: m.Start.BootID, Earlier: m.Earlier}
-	return candidate{node: node, introduction: in, address: address, peers: m.Peers}
+	return candidate{node: node, introduction: in, address: address, advertised: m.Report.Address, peers: m.Peers}
 }
 
 // recordedStart is an entry of datadir.State.Peers.
@@ -217,6 +217,7 @@ type peer struct {
 
 	admitted   introduction // the last admitted process that has accepted a request of this node
 	admittedAt string       // its address
+	expectedAt string       // address of the recorded start, if that has not responded yet
 	refused    introduction // the last copy that was refused; see checkRefused
 }
 
@@ -552,6 +553,7 @@ func (g *Gate) handleResponse(p *peer, address string, m message) (ignored bool,
 	if admitted {
 		p.admitted = sender.introduction
 		p.admittedAt = address
+		p.expectedAt = ""
 	}
 	g.mu.Unlock()
 	ignored = g.offerCatalog(p.node, m)

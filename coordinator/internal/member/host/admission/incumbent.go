@@ -33,6 +33,8 @@ type candidate struct {
 	introduction
 	// address is where this node has reached the process. It is empty if the process has dialed.
 	address string
+	// advertised is the address in the process's report. It is empty in the handshake of a Raft stream.
+	advertised string
 	// peers holds the starts that the process has on record. It is nil if they were not sent.
 	peers []recordedStart
 }
@@ -59,6 +61,9 @@ func (g *Gate) checkStart(c candidate) *transport.RejectedError {
 		if rejected != nil && g.cfg.Identity.State().Peers[c.Directory] == recorded {
 			return rejected
 		}
+		if rejected == nil {
+			g.expectAt(c.node, c.advertised)
+		}
 		// If another stream has changed the record meanwhile, the next iteration decides again.
 		err := g.cfg.Identity.Update(func(s *datadir.State) bool {
 			if rejected != nil || s.Peers[c.Directory] != recorded {
@@ -73,6 +78,15 @@ func (g *Gate) checkStart(c candidate) *transport.RejectedError {
 		}
 	}
 	return reject(protocol.CodeFailed, "node %d has stopped", g.node)
+}
+
+// expectAt notes the address of a start that is about to be recorded, for findProcesses.
+func (g *Gate) expectAt(node catalog.NodeID, address string) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if p := g.peers[node]; p != nil {
+		p.expectedAt = address
+	}
 }
 
 // checkNewStart decides whether c may replace the start that is on record for its directory.
@@ -124,10 +138,15 @@ func (g *Gate) findProcesses(c candidate) map[string]introduction {
 	addresses := []string{member.Address, g.cfg.Addresses[c.node]}
 	timeout := probeTimeout
 	g.mu.RLock()
-	if p := g.peers[c.node]; p != nil && p.admitted.Directory == c.Directory {
-		addresses = []string{p.admittedAt}
-		if p.report != nil {
-			timeout = connectedProbeTimeout
+	if p := g.peers[c.node]; p != nil {
+		if p.admitted.Directory == c.Directory {
+			addresses = []string{p.admittedAt}
+			if p.report != nil {
+				timeout = connectedProbeTimeout
+			}
+		}
+		if p.expectedAt != "" && !slices.Contains(addresses, p.expectedAt) {
+			addresses = append(addresses, p.expectedAt)
 		}
 	}
 	g.mu.RUnlock()
