@@ -46,6 +46,8 @@ func (h *Host) serve(request *transport.Request) {
 	case service != protocol.ServiceReports && in.id.State().Catalog.WasRemoved(catalog.NodeID(request.Peer.Node)):
 		// The relay treats a removed node as a client, and the reports tell it of its removal.
 		request.Reject(protocol.CodeRemoved, fmt.Sprintf("node %d was removed from the cluster", request.Peer.Node))
+	case service == protocol.ServiceRecovery:
+		h.recovery.serve(request)
 	case request.Peer.Node == 0:
 		request.Reject(transport.CodeIdentity, fmt.Sprintf("only a member may use service %.32q", service))
 	case service == protocol.ServiceReports:
