@@ -166,9 +166,14 @@ type MemberStatus struct {
 	// cluster.
 	Admitted bool
 	// Err says why the node is not admitted, and what to do about it. It wraps
-	// coordinator.ErrNotMember or coordinator.ErrRemoved. The node can still take locks
-	// through other members.
+	// coordinator.ErrNotMember or coordinator.ErrRemoved, or coordinator.ErrDiskSpace if the node has
+	// started on a full disk. The node can still take locks through other members.
 	Err error
+
+	// StorageErr wraps member.ErrStorageFailed and the cause once this member has stopped its
+	// replicas. The process keeps its leases and takes locks through the other members. Restart
+	// it when convenient, after the disk has been repaired.
+	StorageErr error
 
 	// DiskErr wraps coordinator.ErrDiskSpace while this member is low on disk space.
 	DiskErr error

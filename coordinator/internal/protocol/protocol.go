@@ -142,6 +142,7 @@ var (
 	ErrRemoved        = errors.New("member was removed")
 	ErrDuplicate      = errors.New("member is already running elsewhere")
 	ErrRolledBack     = errors.New("data directory was rolled back")
+	ErrStorageFailed  = errors.New("storage failed")
 	ErrDiskSpace      = errors.New("low disk space")
 )
 
@@ -181,6 +182,9 @@ const (
 	// CodeUnconfirmed means that the node may run from a copy of its data directory. The rejecting
 	// node may decide otherwise later.
 	CodeUnconfirmed transport.Code = 267
+	// CodeStorageFailed is like CodeFailed, for a node whose storage has failed. The reason gives
+	// the cause.
+	CodeStorageFailed transport.Code = 270
 )
 
 // DiskSpaceError reports that a directory has too little free space.
@@ -484,6 +488,7 @@ type Health struct {
 	Slow          bool   // the node is much slower than its peers
 	Admitted      bool   // the node may exchange Raft messages
 	MemberErr     error  // why Admitted is false
+	StorageErr    error  // why the replicas have stopped; wraps ErrStorageFailed
 	Peers         []Peer // sorted by ID
 }
 

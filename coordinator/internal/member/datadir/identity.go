@@ -21,6 +21,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/internal/osutil"
 )
 
 // Format is the version of the data directory's layout.
@@ -185,8 +186,16 @@ type Identity struct {
 	Archived bool
 	// Damage is the corruption that made it do so, or nil.
 	Damage error
+	// Postponed is the error that kept this Open from storing the start, or nil. If it is set, Start
+	// is zero and State is that of the previous start. The caller must not use the data or show the
+	// directory to peers until Reopen has succeeded.
+	Postponed error
 
 	options Options
+
+	// OnFailure, if set, is called when Update fails for a reason other than a shortage of disk space
+	// or file descriptors. It must be set before the first Update, and must not block.
+	OnFailure func(error)
 
 	state atomic.Pointer[State] // readers never wait for the disk
 
@@ -210,6 +219,9 @@ type Options struct {
 	// HasPeers reports whether the node is configured with other members. If the identity file is
 	// lost, nothing else tells whether the directory holds the only copy of the data.
 	HasPeers bool
+	// CanPostpone, if not nil, is called if the start cannot be stored. If it returns true, Open
+	// succeeds and sets Identity.Postponed.
+	CanPostpone func(State, error) bool
 }
 
 // Open is like Options.Open with the zero Options.
@@ -288,7 +300,14 @@ func (id *Identity) open(cluster string, node catalog.NodeID) error {
 			return err
 		}
 	}
-	return id.start(next)
+	err = id.start(next)
+	if err != nil && id.options.CanPostpone != nil && id.options.CanPostpone(s, err) {
+		id.Postponed = err
+		id.Start = Start{}
+		id.state.Store(&s)
+		return nil
+	}
+	return err
 }
 
 // start stores s as the next incarnation, and archives the previous data if s says so.
@@ -413,8 +432,23 @@ func (id *Identity) Update(change func(*State) bool) error {
 		return ErrClosed
 	}
 	s := id.State()
-	if change(&s) {
-		return id.store(s)
+	if !change(&s) {
+		return nil
+	}
+	err := id.store(s)
+	if err != nil && !osutil.IsShortage(err) && id.OnFailure != nil {
+		id.OnFailure(err)
+	}
+	return err
+}
+
+// CheckPresent returns an error if the identity file, the lock file or one of the named entries has
+// been deleted. Files that are open keep working then, so an idle node would not notice.
+func (id *Identity) CheckPresent(names ...string) error {
+	for _, name := range append([]string{identityFile, lockFile}, names...) {
+		if _, err := os.Lstat(filepath.Join(id.Dir, name)); err != nil && !osutil.IsShortage(err) {
+			return err
+		}
 	}
 	return nil
 }

@@ -41,6 +41,8 @@ func (cfg *Config) listen(ctx context.Context) error {
 func (h *Host) serve(request *transport.Request) {
 	in := h.current.Load()
 	switch service := request.Service; {
+	case in.postponedErr() != nil:
+		request.Reject(protocol.CodeFailed, "the disk is full")
 	case service == protocol.ServiceRelay:
 		in.serveRelay(request)
 	case service != protocol.ServiceReports && in.id.State().Catalog.WasRemoved(catalog.NodeID(request.Peer.Node)):
@@ -65,7 +67,7 @@ var errNotRunning = errors.New("member is starting or stopping")
 func (in *incarnation) serveRelay(request *transport.Request) {
 	err := in.catalogs.memberErr(in.id.State())
 	if err != nil || in.raft.node() == nil || in.loops.ctx.Err() != nil {
-		relay.Refuse(request, cmp.Or(err, errNotRunning))
+		relay.Refuse(request, cmp.Or(in.host.storage.Err(), err, errNotRunning))
 		return
 	}
 	in.relay.Load().Serve(request)

@@ -43,7 +43,11 @@ type replica struct {
 	quiescence  quiescence
 	firstCommit firstCommit
 	counters    counters
+	recent      recentEntries
+	conflicts   conflictTable
 
+	// startTerm is the term that the log store had when the replica started.
+	startTerm uint64
 	// readHeartbeatTerm is the term in which this replica last sent a heartbeat for a read,
 	// or 0 if it has sent none since sendLearnerHeartbeats last ran.
 	readHeartbeatTerm atomic.Uint64
@@ -76,13 +80,15 @@ func openReplica(ctx context.Context, cfg Config, slot *groupSlot, id catalog.Re
 		detector:  &lockedDetector{detector: failover.New(id, cfg.ElectionTimeout)},
 	}
 	r.machine = &stateMachine{
-		group:    group,
-		log:      cfg.Logger,
-		stored:   stored,
-		notifier: &slot.notifier,
-		counters: &r.counters,
-		onChange: cfg.OnChange,
-		onApply:  cfg.OnApply,
+		group:       group,
+		log:         cfg.Logger,
+		stored:      stored,
+		failure:     cfg.failure,
+		notifier:    &slot.notifier,
+		counters:    &r.counters,
+		onChange:    cfg.OnChange,
+		onApply:     cfg.OnApply,
+		beforeEntry: cfg.BeforeEntry,
 		onClose: func() {
 			r.running.Store(false)
 			cancel()

@@ -379,7 +379,7 @@ func (g *Gate) run(ctx context.Context, p *peer) {
 // isDown reports whether err shows that a peer has exited or has stopped permanently.
 func isDown(err error) bool {
 	var r *transport.RejectedError
-	return errors.Is(err, transport.ErrRefused) || errors.As(err, &r) && r.ByPeer && r.Code == protocol.CodeFailed
+	return errors.Is(err, transport.ErrRefused) || errors.As(err, &r) && r.ByPeer && (r.Code == protocol.CodeFailed || r.Code == protocol.CodeStorageFailed)
 }
 
 // dial tries each known address of p. If all fail, it returns the first rejection, or else
@@ -531,7 +531,7 @@ func (g *Gate) interval(ignored bool) time.Duration {
 func (g *Gate) handleResponse(p *peer, address string, m message) (ignored bool, _ error) {
 	node := uint64(p.node)
 	rejection := &transport.RejectedError{ByPeer: true, Code: m.Code, Reason: m.Reason}
-	if m.Code == protocol.CodeFailed {
+	if m.Code == protocol.CodeFailed || m.Code == protocol.CodeStorageFailed {
 		return false, about(node, address, rejection) // it may be a refused copy, so record nothing
 	}
 	// Check the peer's start before believing its catalog or its rejection, which can stop this node.
@@ -552,7 +552,7 @@ func (g *Gate) handleResponse(p *peer, address string, m message) (ignored bool,
 		}
 		return false, err
 	}
-	g.observeClock(p.node, m.Report.Directory, m.Start, m.Clock)
+	g.cfg.Clocks.Observe(p.node, m.Start.BootID, m.Clock)
 	g.mu.Lock()
 	self := g.self
 	if admitted {

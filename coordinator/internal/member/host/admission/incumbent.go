@@ -77,6 +77,10 @@ func (g *Gate) checkStart(c candidate) *transport.RejectedError {
 			return reject(protocol.CodeStorage, "cannot persist peer record: %w", err)
 		}
 	}
+	if failure := g.failure.Load(); failure != nil {
+		rejected := *failure // the caller may modify it
+		return &rejected
+	}
 	return reject(protocol.CodeFailed, "node %d has stopped", g.node)
 }
 
