@@ -54,8 +54,11 @@ var (
 // replica or through another member. Otherwise the error wraps [ErrUnavailable] or
 // [ErrClosed]. Ready does not block.
 //
-// Ready also fails with Status.Member.Err. Otherwise a rollout would count a wiped member
-// as healthy, and could lose the quorum by restarting another.
+// On a member, Ready also tells a rollout when it may stop the next member. After Open,
+// and after the member has discarded its data, Ready fails until the cluster has accepted
+// the data directory, the replicas of any previous directory are removed, and the member's
+// own replicas vote and have caught up. The error says what remains; it is Status.Member.Err
+// if that is set. There is no time limit. Lag or rebalancing after that does not make Ready fail.
 //
 // Ready fails until a client first connects. It tolerates a normal failover, and
 // fails once a group has been unreachable for 3 election timeouts (at least 1
@@ -78,8 +81,9 @@ func (c *Coordinator) checkReady() error {
 	if !c.view().router.Connected() {
 		return c.unavailable(errNotConnected)
 	}
-	if err := c.health().MemberErr; err != nil {
-		return err
+	health := c.health()
+	if health.MemberErr != nil {
+		return health.MemberErr
 	}
 	if c.recovering() {
 		return c.unavailable(errNotGranting)
@@ -95,6 +99,9 @@ func (c *Coordinator) checkReady() error {
 			return fmt.Errorf("group %d: %w", g.id, c.unavailable(errNoRoute))
 		}
 	}
+	if health.CatchUpErr != nil {
+		return c.unavailable(health.CatchUpErr)
+	}
 	return nil
 }
 
@@ -103,6 +110,10 @@ func (c *Coordinator) checkReady() error {
 // its members have started; afterwards a majority of each group is enough. After a
 // recovery, WaitReady also blocks for the recovery wait. On a member that has been
 // removed, it returns [ErrRemoved].
+//
+// WaitReady does not wait until a member has been added or its replicas have caught up,
+// because the member takes locks through the others meanwhile. Ready can therefore still
+// fail after WaitReady has returned.
 //
 // If ctx is done first, the error wraps [ErrUnavailable] and names any members that
 // are unreachable or rejected the handshake. WaitReady fails without waiting for ctx

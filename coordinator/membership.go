@@ -38,12 +38,12 @@ var (
 )
 
 // AddMember adds a member with the given ID and host:port. Start the new node, before or
-// after the call, with an empty data directory and member.Config.Join. It receives replicas
+// after the call, with an empty data directory; see member.Config.Join. It receives replicas
 // only once it runs, and each replica votes only after it has caught up. A one-member
 // cluster starts replicating only when three members are running.
 //
 // The change stays pending unless the node has the members' ElectionTimeout, and address
-// as its own entry in member.Config.Peers.
+// as its own entry in member.Config.Peers. To correct a mistyped address, call AddMember again.
 //
 // AddMember blocks until the cluster has recorded the request, which needs a quorum in
 // group 1. The change then continues in the background, even across restarts; use
@@ -51,7 +51,7 @@ var (
 //
 // If ctx is done first, the error wraps [ErrUnavailable] and the request may still take
 // effect. After the following errors, nothing has changed:
-//   - [ErrConflict]: another member has the ID or the address.
+//   - [ErrConflict]: a member that has joined has the ID, or another member has the address.
 //   - [ErrInvalid]: an argument is malformed, or the cluster already has 64 members.
 //   - [ErrPermissionDenied]: the caller is a client without an admin certificate.
 func (c *Coordinator) AddMember(ctx context.Context, id NodeID, address string) error {

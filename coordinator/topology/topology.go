@@ -100,10 +100,10 @@ type Group struct {
 	// Running is the number of voters that are reachable and acknowledge the leader's entries. A
 	// quorum is more than half of Voters.
 	Running int
-	Lags    []Lag // the voters that do not keep up, sorted by node
+	Lags    []Lag // the replicas that do not keep up, sorted by node
 }
 
-// Lag describes a voter that has been behind its leader, or has not responded to it, for about two
+// Lag describes a replica that has been behind its leader, or has not responded to it, for about two
 // election timeouts.
 type Lag struct {
 	Node NodeID

@@ -171,6 +171,30 @@ func TestMember_EndToEnd(t *testing.T) {
 	})
 }
 
+func TestMember_AddRunningNode(t *testing.T) {
+	c := newTestCluster(t)
+	expect(t, "certs --members 2,3", 0, `CA .* kept`)
+	for _, id := range []coordinator.NodeID{2, 3} {
+		node := c.open(t, id)
+		eventually(t, func() bool { return node.Status().ClusterID != 0 })
+	}
+	const down = "unreachable|does not respond"
+	require.NotRegexp(t, down, expect(t, "member add 2 "+c.addrs[1], 0, "Finished"))
+
+	mistyped := c.addrs[3]
+	expect(t, "member add 3 --no-wait "+mistyped, 0, "Committed")
+	correction := "member add 3 " + c.addrs[2]
+	eventually(t, func() bool {
+		_, output := invoke(t, "status")
+		require.NotRegexp(t, down, output)
+		return strings.Contains(output, correction)
+	})
+	expect(t, correction, 0, "Finished")
+
+	expect(t, "member add 4 --no-wait "+mistyped, 0, "Committed")
+	awaitStatus(t, exitDegraded, "if the address is wrong, run `palisadectl member add 4 ADDRESS`")
+}
+
 func TestLock_ListAndInspect(t *testing.T) {
 	member := newTestCluster(t).first
 	const key = "a\x1b[2J\xff"

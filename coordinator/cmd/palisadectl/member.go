@@ -37,7 +37,8 @@ func (c *cli) memberCommand() *cobra.Command {
 		Use:   "add ID ADDRESS",
 		Short: "Add a member",
 		Long: `Add a member that listens on ADDRESS (host:port). Start the new node, before or
-after this command, with an empty data directory and Config.Join.
+after this command, with an empty data directory. To correct a mistyped address,
+repeat the command with the right one.
 
 A one-member cluster starts replicating only when three members are running.`,
 		Example: "  palisadectl certs --members 4\n  palisadectl member add 4 10.0.0.4:7400",

@@ -20,8 +20,8 @@ import (
 //
 // A second bootstrap would start the token counters again, and so repeat fencing tokens.
 // Propose needs a report from every member that it has no catalog, and every member has
-// stored one before the first lock is granted. A single member that keeps its directory
-// therefore prevents a second bootstrap.
+// stored one or lost its directory before the first lock is granted. A single member that keeps
+// its directory therefore prevents a second bootstrap.
 type Bootstrap struct {
 	Settings `cbor:"1,keyasint,omitzero"`
 	Members  []NodeID `cbor:"2,keyasint,omitzero"` // sorted
@@ -167,12 +167,21 @@ func (b Bootstrap) addRecovery(c *Catalog, reports Reports) error {
 	return nil
 }
 
-// Confirm returns version 1 of c if every member has stored version 0.
+// Confirm returns version 1 of c if every member has either stored version 0 or lost the
+// directory that version 0 lists.
+//
+// A member that has lost its directory can never store version 0, so waiting for it would not
+// end. Nor can the others simply propose again. Suppose that A and C have stored version 1 and
+// granted a lock, and that C is then wiped. B still has version 0, and sees just what it would
+// see if nobody had confirmed. So the cluster starts with the lost directory as one of its
+// voters, and replaces it like any other. There is never a second proposal, so a recovery keeps
+// its epoch and its wait.
 func (c *Catalog) Confirm(reports Reports) (*Catalog, error) {
 	for _, m := range c.Members {
-		if r, ok := reports[m.ID]; ok && !reports.Running(m) {
-			return nil, fmt.Errorf("node %d lost its data directory during the bootstrap of cluster %v: restart the members with Config.Recover", m.ID, c.ID)
-		} else if r.Cluster != c.ID {
+		if _, ok := reports[m.ID]; ok && !reports.Running(m) {
+			continue
+		}
+		if reports[m.ID].Cluster != c.ID {
 			return nil, fmt.Errorf("waiting for node %d to confirm the bootstrap", m.ID)
 		}
 	}

@@ -41,8 +41,9 @@ func TestBootstrap(t *testing.T) {
 	_, err = c.Confirm(reports)
 	require.ErrorContains(t, err, "waiting for node 3")
 	reports[3] = Report{Directory: "wiped"}
-	_, err = c.Confirm(reports)
-	require.ErrorContains(t, err, "node 3 lost its data directory")
+	confirmed, err := c.Confirm(reports)
+	require.NoError(t, err)
+	require.Equal(t, c.next(), confirmed, "the lost directory is replaced later")
 	reports[3] = Report{Directory: "z", Cluster: c.ID}
 	c, err = c.Confirm(reports)
 	require.NoError(t, err)

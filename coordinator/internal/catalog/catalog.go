@@ -149,6 +149,9 @@ type Group struct {
 	// same indexes.
 	Initial  []ReplicaID `cbor:"1,keyasint,omitzero"`
 	Replicas []Replica   `cbor:"2,keyasint,omitzero"`
+	// Queued is set while the group's change waits for those of other groups; see
+	// maxChangingGroups. Safety does not depend on it.
+	Queued bool `cbor:"40,keyasint,omitzero" json:",omitzero"`
 }
 
 // Replica is a copy of a group in one data directory.
@@ -310,6 +313,10 @@ type Report struct {
 	Slow     bool                                   `cbor:"10,keyasint,omitzero" json:",omitzero"`
 	Replicas map[statemachine.GroupID]ReplicaReport `cbor:"11,keyasint,omitzero"` // those that are running
 
+	// Peers lists the nodes with which this one would bootstrap a cluster if all of them lost their
+	// data. It is empty if Config.Join is set.
+	Peers []NodeID `cbor:"40,keyasint,omitzero" json:",omitzero"`
+
 	// These fields are set only while the node is prepared to bootstrap a cluster: it has no
 	// catalog, and Config.Join is not set. Retired is nil unless the node survived a cluster
 	// that is being recovered.
@@ -326,7 +333,7 @@ type ReplicaReport struct {
 	// Only the leader sets it, and only while the group is not Stable. Plan learns of
 	// promotions and removals from it.
 	Membership Membership `cbor:"4,keyasint,omitzero" json:",omitzero"`
-	// Lags lists the voters that this replica knows not to keep up. It is normally empty, so
+	// Lags lists the replicas that this replica knows not to keep up. It is normally empty, so
 	// that the report does not change with each entry.
 	Lags []Lag `cbor:"5,keyasint,omitzero"`
 }

@@ -36,7 +36,7 @@ func TestDecode(t *testing.T) {
 
 func TestNext(t *testing.T) {
 	// A replica is a node ID with flags. In Raft it is a Voter, a Learner, Removed or absent. It
-	// may be leaving (-), down (!) or caught up (+). Replica 1 is the leader.
+	// may be leaving (-), down (!), stalled (?) or caught up (+). Replica 1 is the leader.
 	for name, tc := range map[string]struct {
 		replicas string
 		want     Step
@@ -57,6 +57,8 @@ func TestNext(t *testing.T) {
 		"removal needs a majority":       {"1V 2V 3V- 4V! 5V!", Step{}},
 		"removal leaves two voters":      {"1V 2V-", Step{}},
 		"leader steps down":              {"1V- 2V 3V 4V", Step{StepDown, 1}},
+		"stalled voter is no quorum":     {"1V 2V? 3V- 4V?", Step{}},
+		"stalled voter goes first":       {"1V 2V 3V-? 4L+", Step{Remove, 3}},
 		"outdated catalog":               {"1V 2V 3V- 4R", Step{}},
 	} {
 		var g Group
@@ -72,7 +74,11 @@ func TestNext(t *testing.T) {
 				*ids = append(*ids, id)
 			}
 			if !strings.Contains(text, "!") {
-				reports[id.Node()] = Report{Replicas: map[statemachine.GroupID]ReplicaReport{1: {ID: id, CaughtUp: strings.Contains(text, "+")}}}
+				report := ReplicaReport{ID: id, CaughtUp: strings.Contains(text, "+")}
+				if strings.Contains(text, "?") {
+					report.Lags = []Lag{{Replica: id, Cause: LagNotApplying}}
+				}
+				reports[id.Node()] = Report{Replicas: map[statemachine.GroupID]ReplicaReport{1: report}}
 			}
 		}
 		require.Equal(t, tc.want, g.Next(1, 1, m, reports), name)

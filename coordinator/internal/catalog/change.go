@@ -97,12 +97,15 @@ func (c *Catalog) Apply(ch Change, reports Reports) (*Catalog, error) {
 		err = ErrConflict.Errorf("node %d is being removed: wait until it is gone, then add it again", ch.Node)
 	case ch.Op == OpReplace:
 		err = next.replace(&next.Members[i], reports)
+	case c.Members[i].Directory == "":
+		err = next.correctAddress(&next.Members[i], ch.Address)
 	default:
 		err = checkRepeatedAdd(c.Members[i], ch, reports)
 	}
 	if err != nil || slices.Equal(next.Members, c.Members) {
 		return c, err
 	}
+	next.queueChanges(c, reports)
 	next.Changes = append(next.Changes[max(0, len(next.Changes)+1-maxChanges):], ch)
 	return next, nil
 }
@@ -122,13 +125,28 @@ func (c *Catalog) memberAt(address string) (Member, bool) {
 	return find(c.Members, func(m Member) bool { return hostport.Equal(m.Address, address) })
 }
 
-// checkRepeatedAdd checks a request to add m, which is already a member. The request
+// correctAddress handles a request to add m, which was added before but has never had a
+// directory. Nothing depends on its address yet, so the latest request sets it.
+func (c *Catalog) correctAddress(m *Member, address string) error {
+	if other, taken := c.memberAt(address); taken && other.ID != m.ID {
+		return ErrConflict.Errorf("node %d already has the address %s", other.ID, other.Address)
+	}
+	m.Address = address
+	return nil
+}
+
+// AddressAdvice tells an operator how to correct the address of a member that has never started.
+func AddressAdvice(node NodeID) string {
+	return fmt.Sprintf("if the address is wrong, run `palisadectl member add %d ADDRESS` with the right one", node)
+}
+
+// checkRepeatedAdd checks a request to add m, which already has a directory. The request
 // succeeds without effect, unless it evidently means another machine.
 func checkRepeatedAdd(m Member, ch Change, reports Reports) error {
 	if !hostport.Equal(m.Address, ch.Address) {
 		return ErrConflict.Errorf("node %d is already a member with the address %s: choose another ID", m.ID, m.Address)
 	}
-	if _, ok := reports[m.ID]; ok && m.Directory != "" && !reports.Running(m) {
+	if _, ok := reports[m.ID]; ok && !reports.Running(m) {
 		return ErrConflict.Errorf("node %d is already a member with another data directory: %s", m.ID, ReplaceAdvice(m.ID))
 	}
 	return nil
@@ -165,23 +183,29 @@ func (c *Catalog) remove(m *Member, reports Reports) error {
 	}
 	c.repair(reports)
 	target := c.replicaCount()
-	for _, g := range affected {
+	for i := range c.Groups {
+		g := &c.Groups[i]
+		if !slices.Contains(affected, g) {
+			continue
+		}
+		stalled := func(id ReplicaID) bool { return reports.stalled(groupID(i), *g, id) }
 		if count(g.Replicas, func(r Replica) bool { return !r.Leaving }) < target {
 			return ErrConflict.Errorf("no member can take the replicas of node %d until an earlier change has finished: "+
 				"try again later, or add and start another member first", m.ID)
 		}
 		var down []NodeID
 		for _, id := range g.wanted() {
-			if other, _ := c.Member(id.Node()); !reports.Running(other) {
+			if other, _ := c.Member(id.Node()); !reports.Running(other) || stalled(id) {
 				down = append(down, other.ID)
 			}
 		}
 		// Refuse to remove a running member if half of the group's remaining replicas are
-		// down. Skip the check if m is down itself, because it then adds nothing to the
+		// down or stalled. Skip the check if m is so itself, because it then adds nothing to the
 		// quorum. Otherwise, with several members down, the removal of each could be refused
 		// because of the others.
-		if reports.Running(*m) && 2*len(down) >= len(g.wanted()) {
-			return ErrUnsafeChange.Errorf("removing node %d would leave a group without a quorum, because nodes %v are down: "+
+		own, _ := g.In(m.Directory)
+		if reports.Running(*m) && !stalled(own.ID) && 2*len(down) >= len(g.wanted()) {
+			return ErrUnsafeChange.Errorf("removing node %d would leave a group without a quorum, because nodes %v are down or stalled: "+
 				"start, replace or remove them first", m.ID, down)
 		}
 	}

@@ -33,6 +33,7 @@ func (c *Catalog) Plan(reports Reports, elapsed time.Duration) *Catalog {
 		next.rebalance(reports)
 	}
 	next.upgrade(reports)
+	next.queueChanges(c, reports)
 
 	// Commit no version that differs from c only in its number.
 	same := *c
@@ -100,8 +101,10 @@ func (m Member) awaitsDirectory() bool { return !m.Leaving && (m.Directory == ""
 func (c *Catalog) bindProblem(m Member, reports Reports) string {
 	r, ok := reports[m.ID]
 	switch {
+	case !ok && m.Directory == "":
+		return fmt.Sprintf("node %d does not respond at %s: start it there with an empty data directory; %s", m.ID, m.Address, AddressAdvice(m.ID))
 	case !ok:
-		return fmt.Sprintf("node %d is unreachable: start it at %s with an empty data directory and Config.Join", m.ID, m.Address)
+		return fmt.Sprintf("node %d is unreachable: start it at %s with an empty data directory", m.ID, m.Address)
 	case r.MachineVersion < c.MachineVersion:
 		return fmt.Sprintf("node %d supports machine version %d, but the cluster needs %d: upgrade it", m.ID, r.MachineVersion, c.MachineVersion)
 	case r.Bound || c.Admits(m.ID, r.Directory):
@@ -109,7 +112,8 @@ func (c *Catalog) bindProblem(m Member, reports Reports) string {
 	case r.Cluster != c.ID:
 		return fmt.Sprintf("node %d has not joined yet: check its log", m.ID)
 	case m.Directory == "" && !hostport.Equal(r.Address, m.Address):
-		return fmt.Sprintf("node %d was added with the address %s, but its own entry in Peers is %s: correct that entry, or remove the member and add it again",
+		return fmt.Sprintf("node %d was added with the address %s, but runs at %s: "+
+			"run `palisadectl member add %[1]d %[3]s`, or correct the node's own entry in Peers",
 			m.ID, m.Address, r.Address)
 	// All members should have the same election timeout, but they differ while a rolling
 	// restart changes it. A new node is therefore accepted if it matches any running member.

@@ -200,7 +200,7 @@ func TestCatalog_Limits(t *testing.T) {
 	r := Replica{ID: 1<<64 - 1, Directory: dir, Voter: true, Outgoing: true, Leaving: true}
 	c.Members = slices.Repeat([]Member{{MaxNodeID, long, dir, true, true}}, MaxMembers)
 	c.Changes = slices.Repeat([]Change{{1<<64 - 1, OpReplace, MaxNodeID, long, long + long}}, maxChanges)
-	c.Groups = slices.Repeat([]Group{{slices.Repeat([]ReplicaID{MaxNodeID}, MaxReplicas), slices.Repeat([]Replica{r}, 4*MaxReplicas)}}, MaxGroups)
+	c.Groups = slices.Repeat([]Group{{slices.Repeat([]ReplicaID{MaxNodeID}, MaxReplicas), slices.Repeat([]Replica{r}, 4*MaxReplicas), true}}, MaxGroups)
 	require.Less(t, len(c.Encode()), statemachine.MaxCatalogBytes)
 }
 

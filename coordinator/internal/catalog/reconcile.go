@@ -43,12 +43,10 @@ type Step struct {
 
 // Next returns the step that moves m towards g, or the zero Step if none is needed or safe
 // now. leader is the replica that will take the step, and must submit it with m.Index.
-// Every step leaves a majority of the voters running according to reports.
+// Every step leaves a majority of the voters working according to reports. A stalled voter counts
+// as one that is down.
 func (g Group) Next(group statemachine.GroupID, leader ReplicaID, m Membership, reports Reports) Step {
-	running := func(id ReplicaID) bool {
-		_, ok := reports.replica(group, id)
-		return ok
-	}
+	running := func(id ReplicaID) bool { return reports.working(group, g, id) }
 	// leaving collects the voters that must go. ready and behind collect the replicas that
 	// must become voters, according to whether they have caught up with the log.
 	var leaving, ready, behind []ReplicaID
@@ -95,7 +93,7 @@ func (g Group) Next(group statemachine.GroupID, leader ReplicaID, m Membership, 
 	// that is behind, as it would during ReplaceMember.
 	for _, id := range leaving {
 		replaced := len(leaving) > len(behind) && !slices.ContainsFunc(behind, func(b ReplicaID) bool { return b.Node() == id.Node() })
-		if !running(id) && replaced && removable(id) {
+		if !running(id) && id != leader && replaced && removable(id) {
 			return Step{Remove, id}
 		}
 	}

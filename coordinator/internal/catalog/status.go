@@ -105,15 +105,16 @@ func (c *Catalog) groupStatus(group statemachine.GroupID, reports Reports) Group
 	leader := reports.leader(group, g)
 	s := GroupStatus{Leader: leader.ID.Node()}
 	for _, r := range g.Replicas {
+		// A replica that Raft has removed is silent until the catalog drops it.
+		lag, behind := reports.lag(group, leader, r.ID)
+		if behind && !slices.Contains(leader.Membership.Removed, r.ID) {
+			s.Lags = append(s.Lags, lag)
+		}
 		if !r.Voter {
 			s.Learners = append(s.Learners, r.ID.Node())
 			continue
 		}
 		s.Voters = append(s.Voters, r.ID.Node())
-		lag, behind := reports.lag(group, leader, r.ID)
-		if behind {
-			s.Lags = append(s.Lags, lag)
-		}
 		if _, ok := reports.replica(group, r.ID); ok && !lag.blocksCommits() {
 			s.Running++
 		}
@@ -230,7 +231,10 @@ func (c *Catalog) blocker(group statemachine.GroupID, reports Reports) string {
 	}
 	problem := func(id ReplicaID) string {
 		m, _ := c.Member(id.Node())
-		return c.problem(m, reports)
+		if p := c.problem(m, reports); p != "" || !reports.stalled(group, g, id) {
+			return p
+		}
+		return fmt.Sprintf("node %d is stalled in group %d", m.ID, group)
 	}
 	// A learner whose member has a problem always blocks the change. A voter does so only if
 	// the wanted replicas without a problem are not a majority.

@@ -10,4 +10,6 @@ func (c *Catalog) warnings(reports Reports) (warnings []string) {
 }
 
 // warningChecks holds a function for each kind of warning, in the order in which they are shown.
-var warningChecks = []func(*Catalog, Reports) []string{}
+var warningChecks = []func(*Catalog, Reports) []string{
+	(*Catalog).peersWarnings,
+}

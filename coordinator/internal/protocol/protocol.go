@@ -473,6 +473,7 @@ type Health struct {
 	Slow          bool   // the node is much slower than its peers
 	Admitted      bool   // the node may exchange Raft messages
 	MemberErr     error  // why Admitted is false
+	CatchUpErr    error  // what the node's replicas have waited for since they started, or nil
 	Peers         []Peer // sorted by ID
 }
 

@@ -19,6 +19,7 @@
 //	administrator  serves membership requests, and advances the catalog
 //	reconciler     moves the Raft membership of one group towards the catalog
 //	leaderMover    gives away leaderships
+//	readiness      tells when the replicas have caught up after the start
 //
 // Those with background work have a method, usually named step, that type loops calls after
 // every change in the state of this node or a peer.

@@ -42,6 +42,7 @@ type incarnation struct {
 	reporter  *reporter
 	publisher *publisher
 	leaders   *leaderMover
+	readiness *readiness
 
 	// Set by startRaft, once the node has the catalog of a running cluster.
 	raft  *raftHandle
@@ -78,8 +79,8 @@ func (in *incarnation) createParts() {
 	in.loops = newLoops(in.host.ctx, in.id, cfg.ElectionTimeout)
 	changed := &in.loops.changed
 	in.raft = newRaftHandle(cfg.Env.Clock)
-	in.reporter = &reporter{cfg: cfg, id: in.id, raft: in.raft, changed: changed, progress: map[statemachine.GroupID]catalog.ReplicaReport{}}
 	inbox := &catalogInbox{cfg: cfg, id: in.id, changed: changed}
+	in.reporter = &reporter{cfg: cfg, id: in.id, inbox: inbox, raft: in.raft, changed: changed, progress: map[statemachine.GroupID]catalog.ReplicaReport{}}
 	in.gate = admission.New(admission.Config{
 		Identity:         in.id,
 		Addresses:        cfg.Peers,
@@ -102,6 +103,7 @@ func (in *incarnation) createParts() {
 	}
 	in.replicas = &replicas{id: in.id, raft: in.raft, stopped: in.loops.ctx.Done()}
 	in.administrator = &administrator{cfg: cfg, log: in.log, id: in.id, gate: in.gate, raft: in.raft, catalogs: in.catalogs}
+	in.readiness = newReadiness(in.catalogs)
 	in.leaders = &leaderMover{
 		log: in.log, id: in.id, gate: in.gate, raft: in.raft, loops: in.loops,
 		planner:      leadership.New(leadership.Config{Node: cfg.Node, ElectionTimeout: cfg.ElectionTimeout, Balance: !cfg.Env.DisableLeaderBalancing}),
@@ -160,6 +162,7 @@ func (in *incarnation) startRaft(c *catalog.Catalog) error {
 		in.loops.startRetrying(r.step)
 	}
 	in.loops.start(in.leaders.step)
+	in.loops.startRetrying(in.readiness.step)
 	return in.recordStarted(c)
 }
 
@@ -257,6 +260,7 @@ func (in *incarnation) health() protocol.Health {
 	free, _ := in.raft.node().DiskSpace() // Accepting reports the error
 	err := in.catalogs.memberErr(in.id.State())
 	health := protocol.Health{Incarnation: in.id.Incarnation, DiskFreeBytes: free, Slow: in.raft.node().Slow(), Admitted: err == nil, MemberErr: err, Peers: in.gate.Peers()}
+	health.CatchUpErr = in.readiness.err()
 	if server := in.relay.Load(); server != nil {
 		health.Clients = server.Clients()
 	}

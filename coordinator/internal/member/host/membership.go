@@ -1,10 +1,12 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
@@ -35,17 +37,15 @@ func (a *administrator) Membership() catalog.Status {
 	return a.status(c, a.gate.Reports())
 }
 
-// status is like c.Status, which calls every member without a report unreachable. If a member
-// has no report because one side rejected the other, status gives the reason for that rejection.
-// CodeFailed only means that one side has stopped, so it adds nothing.
+// status is like c.Status, which calls every member without a report unreachable. It gives the
+// actual reason if there is another.
 func (a *administrator) status(c *catalog.Catalog, reports catalog.Reports) catalog.Status {
 	s := c.Status(reports, a.raft.sinceBootstrap())
 	for i, m := range s.Members {
-		r := a.gate.Rejection(m.ID)
-		if _, reported := reports[m.ID]; reported || r == nil || r.Code == protocol.CodeFailed {
+		if _, reported := reports[m.ID]; reported {
 			continue
 		}
-		s.Members[i].Problem = fmt.Sprintf("node %d is unreachable from node %d: %s; check its configuration and log", m.ID, a.cfg.Node, r.Reason)
+		s.Members[i].Problem = cmp.Or(a.explainMissingReport(c.Members[i]), m.Problem)
 		for j, p := range s.Pending {
 			if p.Blocked == m.Problem {
 				s.Pending[j].Blocked = s.Members[i].Problem
@@ -53,6 +53,30 @@ func (a *administrator) status(c *catalog.Catalog, reports catalog.Reports) cata
 		}
 	}
 	return s
+}
+
+// explainMissingReport says why m has no report, or returns "" if m is just unreachable.
+func (a *administrator) explainMissingReport(m catalog.Member) string {
+	r := a.gate.Rejection(m.ID)
+	rejected := r != nil && r.Code != protocol.CodeFailed // that code only means that one side has stopped
+	isNew := m.Directory == ""
+	switch {
+	case rejected && isNew:
+		return fmt.Sprintf("node %d cannot join at %s: %s; check its configuration and log; %s", m.ID, m.Address, r.Reason, catalog.AddressAdvice(m.ID))
+	case rejected:
+		return fmt.Sprintf("node %d is unreachable from node %d: %s; check its configuration and log", m.ID, a.cfg.Node, r.Reason)
+	case isNew && !a.hasFailedToReach(m):
+		return fmt.Sprintf("waiting for a first response from node %d at %s", m.ID, m.Address)
+	}
+	return ""
+}
+
+// hasFailedToReach reports whether the last attempt to reach m has failed. The gate works from the
+// stored catalog, so it may not have tried m's present address yet.
+func (a *administrator) hasFailedToReach(m catalog.Member) bool {
+	stored, _ := a.id.State().Catalog.Member(m.ID)
+	failed := func(p protocol.Peer) bool { return p.Node == m.ID && p.Err != nil }
+	return stored.Address == m.Address && slices.ContainsFunc(a.gate.Peers(), failed)
 }
 
 // Admin implements protocol.Host.
@@ -73,7 +97,16 @@ func (a *administrator) Admin(ctx context.Context, r protocol.AdminRequest) (res
 			return result, err
 		}
 	}
-	reports := refresh(ctx, a.gate, a.cfg.ElectionTimeout, a.gate.Reports())
+	// Also ask the members that have never started. An operator may have just added or started
+	// one, and must not be told that it is down because of an earlier attempt to reach it.
+	c := a.catalogs.latest()
+	asked := a.gate.Reports()
+	for _, m := range c.Members {
+		if m.Directory == "" {
+			asked[m.ID] = catalog.Report{}
+		}
+	}
+	reports := refresh(ctx, a.gate, a.cfg.ElectionTimeout, asked)
 	result.Status = a.status(a.catalogs.latest(), reports)
 	return result, ctx.Err()
 }

@@ -39,12 +39,12 @@ func (r *reconciler) step(ctx context.Context) (retry bool) {
 	switch {
 	case !running || local.ID != assigned.ID:
 		// incarnation.replicaLoop has not started the assigned replica yet, or there is none.
-	case leads && !g.Stable():
+	case leads && g.Changing():
 		r.reconfigure(ctx, g, local.ID)
 		return true
 	case leads:
 		retry = r.upgrade(ctx, s.Catalog.MachineVersion)
-	case !assigned.Voter && !assigned.Leaving:
+	case !assigned.Voter && !assigned.Leaving && g.Changing():
 		r.reporter.setProgress(r.group, catalog.ReplicaReport{ID: local.ID, CaughtUp: r.caughtUp(ctx)})
 		r.throttle(ctx)
 		return true
@@ -57,12 +57,12 @@ func (r *reconciler) step(ctx context.Context) (retry bool) {
 // together may poll. A poll is a step that checks for progress with linearizable reads.
 const maxPolls = 200
 
-// throttle delays the next poll. Progress in any group wakes every reconciler, so hundreds
+// throttle delays the next poll. Progress in any group wakes every reconciler, so dozens
 // of changing groups would otherwise flood the members with linearizable reads.
 func (r *reconciler) throttle(ctx context.Context) {
 	var delay time.Duration
 	for _, g := range r.id.State().Catalog.Groups {
-		if !g.Stable() {
+		if g.Changing() {
 			delay += r.cfg.ElectionTimeout / maxPolls
 		}
 	}

@@ -20,6 +20,7 @@ import (
 type reporter struct {
 	cfg     *Config
 	id      *datadir.Identity
+	inbox   *catalogInbox
 	raft    *raftHandle
 	changed *wait.Signal
 	closing atomic.Bool
@@ -65,11 +66,16 @@ func (rp *reporter) report() catalog.Report {
 	if s.Catalog == nil {
 		b := rp.cfg.bootstrap(s)
 		r.Epoch = b.Epoch
-		if !rp.cfg.Join {
+		// A node that is about to store a peer's catalog must not help to bootstrap another
+		// cluster. Its disk may be slow, and the others would propose one meanwhile.
+		if !rp.cfg.Join && rp.inbox.best() == nil {
 			r.Bootstrap = &b
 			r.Retired = s.Retired
 		}
 		return r
+	}
+	if !rp.cfg.Join {
+		r.Peers = rp.cfg.Bootstrap.Members
 	}
 	r.Cluster = s.Catalog.ID
 	r.Version = s.Catalog.Version

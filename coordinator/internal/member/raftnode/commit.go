@@ -32,13 +32,24 @@ import (
 // check could delay an ordinary election.
 const announceCommitAfter = 2
 
-// observeSaved records the term and commit index that the log store has saved.
+// observeSaved records the term and commit index that the log store has saved, and the entries
+// that Dragonboat passes on to be applied.
 func (gs groupTable) observeSaved(updates []raftpb.Update) {
 	for i := range updates {
 		u := &updates[i]
-		if r := gs.find(u.ShardID, u.ReplicaID); r != nil && !raftpb.IsEmptyState(u.State) {
+		r := gs.find(u.ShardID, u.ReplicaID)
+		if r == nil {
+			continue
+		}
+		if !raftpb.IsEmptyState(u.State) {
 			state := u.State
 			r.saved.Store(&state)
+		}
+		for j := len(u.CommittedEntries) - 1; j >= 0; j-- {
+			if e := &u.CommittedEntries[j]; e.IsUpdateEntry() {
+				r.lastCommand.Store(e.Index)
+				break
+			}
 		}
 	}
 }

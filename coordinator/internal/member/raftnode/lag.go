@@ -21,13 +21,17 @@ const (
 	stallFactor = 5
 )
 
-// lagMonitor finds the voters of one group that do not keep up, for Node.Report. It is safe for
+// lagMonitor finds the replicas of one group that do not keep up, for Node.Report. It is safe for
 // concurrent use.
 //
 // A member's reports travel on another stream than its Raft messages. They can arrive while a
 // proxy discards those messages or the member's disk is stalled, and the group would then look
 // healthy although it cannot survive another failure. The voter itself may not know: if it was
-// quiesced, it expects no messages. So the leader follows the responses of the voters.
+// quiesced, it expects no messages. So the leader follows the responses of the voters
+// and learners.
+//
+// Each replica also checks itself. Its leader cannot see whether it applies what it has
+// acknowledged, and nobody follows the responses of a leader or a sole voter.
 //
 // The monitor counts the checks of groupWatcher instead of time, so that a pause of this process
 // is not taken for a stall of the others.
@@ -38,19 +42,30 @@ type lagMonitor struct {
 	term      uint64 // in which this replica leads, or 0
 	elected   uint64 // commit index at the election
 	commit    uint64 // at the last check
-	followers []voterLag
+	followers []followerLag
 
-	applyingSince time.Time // of the apply operation that was running at the last check
-	applyingFor   int       // later checks that found the same operation
-	unapplied     uint64    // entries at the last check
+	local       localProgress // at the last check
+	applyingFor int           // consecutive checks that found the same apply operation running
+	waitingFor  int           // consecutive checks that found the same entry waiting to be applied
+	writingFor  int           // consecutive checks that found the same log write running
 }
 
-// voterLag is the leader's record of another voter.
+// localProgress is the state of the local replica at a check.
+type localProgress struct {
+	applied       uint64    // index
+	unapplied     uint64    // committed entries
+	waiting       bool      // one of those entries is meant for the state machine
+	installing    bool      // a snapshot
+	applyingSince time.Time // zero unless an apply operation is running
+	writingSince  time.Time // zero unless the node is writing entries to its log
+}
+
+// followerLag is the leader's record of another replica.
 //
 // It is separate from the follower record, which describes the transfers to a replica. logLimiter
 // discards that record when a follower cannot catch up. If the counts below were lost with it, the
 // group would look healthy again just when the leader has given up on a voter.
-type voterLag struct {
+type followerLag struct {
 	id       catalog.ReplicaID
 	index    uint64 // the last committed entry that it has, as far as known
 	snapshot bool   // one is being sent to it
@@ -79,13 +94,13 @@ func (l *lagMonitor) reset(term, commit uint64) {
 }
 
 // followerLocked returns the record of a replica, and creates it if necessary.
-func (l *lagMonitor) followerLocked(id catalog.ReplicaID) *voterLag {
+func (l *lagMonitor) followerLocked(id catalog.ReplicaID) *followerLag {
 	for i := range l.followers {
 		if l.followers[i].id == id {
 			return &l.followers[i]
 		}
 	}
-	l.followers = append(l.followers, voterLag{id: id, index: l.elected})
+	l.followers = append(l.followers, followerLag{id: id, index: l.elected})
 	return &l.followers[len(l.followers)-1]
 }
 
@@ -106,17 +121,34 @@ func (l *lagMonitor) observe(voter catalog.ReplicaID, m *raftpb.Message) (change
 		if m.Type == raftpb.ReplicateResp && m.Reject {
 			f.index = min(f.index, m.Hint) // Hint is the voter's last index
 		}
+		// During continuous reads, a learner gets only heartbeats without a commit index; see
+		// sendLearnerHeartbeats. Its acknowledgments are then the only sign of progress.
+		if index := min(m.LogIndex, l.commit); m.Type == raftpb.ReplicateResp && !m.Reject && index > f.index {
+			f.advanceTo(index, l.commit)
+		}
 	case m.Commit != 0 && m.Commit != f.index:
 		// A heartbeat's commit index is capped at what the voter has acknowledged in this term.
 		// Unlike an acknowledgment it is repeated, so it does not matter if f was created late.
-		f.index = m.Commit
-		f.advanced = true
-		f.stuck = 0
-		if f.index >= l.commit {
-			f.behind = 0
-		}
+		f.advanceTo(m.Commit, l.commit)
 	}
 	return l.causeLocked(f) != before
+}
+
+// advanceTo records that f has the entries up to index. commit is that of the last check.
+func (f *followerLag) advanceTo(index, commit uint64) {
+	f.index = index
+	f.advanced = true
+	f.stuck = 0
+	if index >= commit {
+		f.behind = 0
+	}
+}
+
+// follows reports whether the leader has exchanged a message with a replica in this term.
+func (l *lagMonitor) follows(id catalog.ReplicaID) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.ContainsFunc(l.followers, func(f followerLag) bool { return f.id == id })
 }
 
 // observeSnapshot records that the transfer of a snapshot has started or ended. An end counts as a
@@ -144,16 +176,17 @@ func (l *lagMonitor) observeCatchUp(to catalog.ReplicaID) {
 	}
 }
 
-// checkFollowers must be called once per election timeout, with the other voters.
+// checkFollowers must be called once per election timeout, with the other replicas in the
+// Raft membership.
 func (l *lagMonitor) checkFollowers(voters []catalog.ReplicaID, commit uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.term == 0 {
 		return
 	}
-	l.followers = slices.DeleteFunc(l.followers, func(f voterLag) bool { return !slices.Contains(voters, f.id) })
+	l.followers = slices.DeleteFunc(l.followers, func(f followerLag) bool { return !slices.Contains(voters, f.id) })
 	// A quiesced leader sends no heartbeats, and then no voter responds.
-	awake := slices.ContainsFunc(l.followers, func(f voterLag) bool { return f.responded })
+	awake := slices.ContainsFunc(l.followers, func(f followerLag) bool { return f.responded })
 	for _, id := range voters {
 		f := l.followerLocked(id)
 		// The newest entries are always in flight under load, so compare with the previous check.
@@ -178,22 +211,43 @@ func (l *lagMonitor) checkFollowers(voters []catalog.ReplicaID, commit uint64) {
 	l.commit = commit
 }
 
-// checkApply must be called once per election timeout. since is the start of the running apply
-// operation, or zero.
-func (l *lagMonitor) checkApply(since time.Time, unapplied uint64) {
+// checkLocal must be called once per election timeout.
+//
+// It is not enough to time the apply operations. Groups share Dragonboat's apply workers, so while
+// one group is blocked, the entries of others wait without any operation of their own.
+func (l *lagMonitor) checkLocal(now localProgress) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if since.IsZero() || !since.Equal(l.applyingSince) {
-		l.applyingFor = 0
-	} else {
-		l.applyingFor++
+	count := func(checks *int, unchanged bool) {
+		if unchanged {
+			*checks++
+		} else {
+			*checks = 0
+		}
 	}
-	l.applyingSince = since
-	l.unapplied = unapplied
+	last := l.local
+	count(&l.applyingFor, !now.applyingSince.IsZero() && now.applyingSince.Equal(last.applyingSince))
+	count(&l.waitingFor, now.waiting && last.waiting && now.applied == last.applied)
+	count(&l.writingFor, !now.writingSince.IsZero() && now.writingSince.Equal(last.writingSince))
+	l.local = now
+}
+
+// localCauseLocked returns 0 if the local replica keeps up, as far as it can tell.
+func (l *lagMonitor) localCauseLocked() catalog.LagCause {
+	stall := stallFactor * l.patience
+	switch {
+	case l.writingFor >= stall:
+		return catalog.LagDiskBlocked
+	case l.local.installing && l.waitingFor >= l.patience:
+		return catalog.LagCatchingUp // a large snapshot can take any time
+	case l.applyingFor >= stall, l.waitingFor >= stall:
+		return catalog.LagNotApplying
+	}
+	return 0
 }
 
 // causeLocked returns 0 if f keeps up.
-func (l *lagMonitor) causeLocked(f *voterLag) catalog.LagCause {
+func (l *lagMonitor) causeLocked(f *followerLag) catalog.LagCause {
 	switch {
 	case f.silent >= l.patience:
 		return catalog.LagSilent
@@ -205,12 +259,12 @@ func (l *lagMonitor) causeLocked(f *voterLag) catalog.LagCause {
 	return catalog.LagCatchingUp
 }
 
-// lags returns the voters that do not keep up, which may include the local replica, self.
+// lags returns the replicas that do not keep up, which may include the local replica, self.
 func (l *lagMonitor) lags(self catalog.ReplicaID) (lags []catalog.Lag) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.applyingFor >= stallFactor*l.patience {
-		lags = append(lags, catalog.Lag{Replica: self, Entries: l.unapplied, Cause: catalog.LagNotApplying})
+	if cause := l.localCauseLocked(); cause != 0 {
+		lags = append(lags, catalog.Lag{Replica: self, Entries: l.local.unapplied, Cause: cause})
 	}
 	for i := range l.followers {
 		f := &l.followers[i]
@@ -221,17 +275,28 @@ func (l *lagMonitor) lags(self catalog.ReplicaID) (lags []catalog.Lag) {
 	return lags
 }
 
-// checkLag updates r's lagMonitor, and returns its lags.
-func (r *replica) checkLag() []catalog.Lag {
+// checkLag updates r's lagMonitor, and returns its lags. writingSince is as in localProgress.
+func (r *replica) checkLag(writingSince time.Time) []catalog.Lag {
 	commit := r.commitIndex()
-	since, busy := r.machine.applying.Since()
-	if !busy {
-		since = time.Time{}
-	}
-	r.lag.checkApply(since, commit-min(r.counters.applied.Load(), commit))
+	applied := r.counters.applied.Load()
+	applyingSince, _ := r.machine.applying.Since()
+	r.lag.checkLocal(localProgress{
+		applied:       applied,
+		unapplied:     commit - min(applied, commit),
+		waiting:       r.lastCommand.Load() > applied,
+		installing:    r.machine.installing.Load(),
+		applyingSince: applyingSince,
+		writingSince:  writingSince,
+	})
 	var voters []catalog.ReplicaID
-	for _, peer := range r.layout().Replicas {
-		if peer.Stable() && peer.ID != r.id { // the others may not be in the Raft membership
+	replicas := r.layout().Replicas
+	for _, peer := range replicas {
+		// A replica that is joining or leaving may not be in the Raft membership. One whose member
+		// has a new directory is silent because it is gone, which says nothing about that member.
+		replaced := slices.ContainsFunc(replicas, func(other catalog.Replica) bool {
+			return other.ID.Node() == peer.ID.Node() && other.ID > peer.ID
+		})
+		if peer.ID != r.id && (peer.Stable() || !replaced && r.lag.follows(peer.ID)) {
 			voters = append(voters, peer.ID)
 		}
 	}

@@ -108,6 +108,7 @@ func (n *Node) open() error {
 	}
 	n.disk = newDiskMonitor(n)
 	watcher := &groupWatcher{
+		writes:         logs.writes,
 		groups:         n.groups,
 		engine:         engine,
 		health:         n.health,

@@ -163,6 +163,7 @@ type groupWatcher struct {
 	groups   groupTable
 	engine   *engine
 	health   *health
+	writes   *writeMonitor
 	election time.Duration
 	senders  *senders
 	// catchUpSenders have streams only while a follower catches up.
@@ -191,7 +192,7 @@ func (w *groupWatcher) run(ctx context.Context) {
 			leader, leads := r.leader.get()
 			proposed := r.quiescence.takeProposed(wakeRoundTrips * roundTrip)
 			lagging := w.checkLag(r, watch)
-			urgent := proposed || !r.layout().Stable() || !w.health.leaderAvailable(r) || leads && lagging
+			urgent := proposed || r.layout().Changing() || !w.health.leaderAvailable(r) || leads && lagging
 			if watch.shouldWake(r.counters.applied.Load(), urgent, r.machine.inUse()) {
 				w.engine.wake(r)
 			}
@@ -203,9 +204,9 @@ func (w *groupWatcher) run(ctx context.Context) {
 	}
 }
 
-// checkLag announces a change in r's lags. It reports whether a reachable voter lags.
+// checkLag announces a change in r's lags. It reports whether a reachable replica lags.
 func (w *groupWatcher) checkLag(r *replica, watch *groupWatch) bool {
-	lags := r.checkLag()
+	lags := r.checkLag(w.writes.oldestRunning())
 	if !slices.Equal(lags, watch.lags) {
 		watch.lags = lags
 		r.machine.onChange()

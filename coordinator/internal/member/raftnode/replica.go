@@ -51,6 +51,10 @@ type replica struct {
 	snapshotAfter atomic.Uint64
 	// saved is the term and commit index in the log store, or nil if it has none.
 	saved atomic.Pointer[raftpb.State]
+	// lastCommand is the index of the last committed entry that is meant for the state machine.
+	// The commit index can stay above the applied index, because Dragonboat handles a leader's
+	// empty entry and membership changes itself.
+	lastCommand atomic.Uint64
 }
 
 // openReplica loads a group's state machine from the store.

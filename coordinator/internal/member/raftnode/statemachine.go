@@ -7,6 +7,7 @@ import (
 	"iter"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 
 	sm "github.com/lni/dragonboat/v4/statemachine"
 
@@ -39,6 +40,8 @@ type stateMachine struct {
 	// applying times Update, Sync and PrepareSnapshot, to detect a slow or stalled apply
 	// loop. They can share it because Dragonboat serializes them.
 	applying watchdog.Watchdog
+	// installing is set during RecoverFromSnapshot.
+	installing atomic.Bool
 
 	// verified is closed by startReplica once the log and the store are known to be
 	// consistent. Open waits for that, because Dragonboat panics if they are not.
@@ -228,6 +231,8 @@ func (s *stateMachine) SaveSnapshot(prepared any, w io.Writer, stop <-chan struc
 // RecoverFromSnapshot implements sm.IOnDiskStateMachine. It replaces the stored
 // state atomically and durably, and then reloads the state machine.
 func (s *stateMachine) RecoverFromSnapshot(from io.Reader, stop <-chan struct{}) error {
+	s.installing.Store(true)
+	defer s.installing.Store(false)
 	err := s.stored.state.Restore(from, stop)
 	if errors.Is(err, pebblestore.ErrStopped) {
 		return sm.ErrSnapshotStopped

@@ -117,6 +117,17 @@ func (m *writeMonitor) notifyIfSlow(start time.Time) {
 	}
 }
 
+// oldestRunning returns the start of the oldest write of entries that is still running, or zero.
+func (m *writeMonitor) oldestRunning() (oldest time.Time) {
+	for _, w := range m.writers.Range {
+		since, busy := w.(*watchdog.Watchdog).Since()
+		if busy && (oldest.IsZero() || since.Before(oldest)) {
+			oldest = since
+		}
+	}
+	return oldest
+}
+
 // takeLongest returns the longest write of entries since the last call, and reports whether
 // one is still running.
 func (m *writeMonitor) takeLongest() (longest time.Duration, running bool) {

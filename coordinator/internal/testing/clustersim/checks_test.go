@@ -56,6 +56,7 @@ func (r *run) checkProgress() {
 			}
 			return n.process.controls.CatchUp(ctx)
 		})
+		r.waitUntilReady(n)
 	}
 	r.bootstrapped = true
 	r.recovery = nil

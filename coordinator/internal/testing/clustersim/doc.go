@@ -21,8 +21,8 @@
 //
 // Each round injects one or more faults, heals them, and checks that:
 //
-//   - every membership change finishes, every member catches up, and every process gets a
-//     free key, each within eight TTLs;
+//   - every membership change finishes, every member catches up and becomes ready, and every
+//     process gets a free key, each within eight TTLs;
 //   - if there was only one fault, every process that it did not affect kept its probe's
 //     lease, and one of them, chosen at random, got a free key before the fault healed;
 //   - if there was only one fault, an isolated member stopped reporting that it is ready, and a
@@ -32,6 +32,7 @@
 //     and one that was restored from a backup either caught up or asked to be replaced;
 //   - a recovered cluster granted no key until the old cluster's leases had ended;
 //   - no client or member used another cluster that took over a member's address;
+//   - a rollout that wiped each member once the one before was ready cost no client its lease;
 //   - a removed member learned of its removal;
 //   - every Watch catches up, and does so before the fault heals if that did not affect it;
 //   - a probe's lease was not held past its deadline or past a recovery, and if it was lost,

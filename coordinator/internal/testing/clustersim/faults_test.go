@@ -145,6 +145,7 @@ var faultKinds = []faultKind{
 	{"remove member", membership, (*run).removeMember},
 	{"misconfigured start", anyMember, (*run).startMisconfigured},
 	{"wiped disk", membership, (*run).wipeMember},
+	{"rollout without disks", exclusive, (*run).rollOutWithoutDisks},
 	{"lost files", membership, (*run).loseFiles},
 	{"restored backup", exclusive, (*run).restoreBackup},
 	{"other cluster", exclusive, (*run).startAsOtherCluster},

@@ -116,6 +116,7 @@ func (g *Gate) ServeReports(request *transport.Request) {
 	// and closes this stream without sending that catalog. The node would learn of its removal
 	// only at its next exchange. So it asks the member whenever the stream ends.
 	defer g.wake(node)
+	defer g.forgetApplicant(node)
 	// When this node stops, closing the stream tells the peer at once. If it has already stopped,
 	// the stream stays open, so that checkStart answers with CodeFailed; see isDown.
 	if g.ctx.Err() == nil {
@@ -186,7 +187,7 @@ func (g *Gate) Publish(self catalog.Report) {
 	for node, address := range addresses {
 		if node != g.node && address != "" && g.peers[node] == nil {
 			ctx, cancel := context.WithCancel(g.ctx)
-			p := &peer{node: node, address: address, cancel: cancel, wakeup: make(chan struct{}, 1)}
+			p := &peer{node: node, address: address, advertised: g.applicants[node], cancel: cancel, wakeup: make(chan struct{}, 1)}
 			g.peers[node] = p
 			g.wg.Go(func() { g.run(ctx, p) })
 		}
@@ -235,7 +236,11 @@ func (g *Gate) observeRequest(node catalog.NodeID, theirs catalog.Report) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	p := g.peers[node]
-	if p == nil || reflect.DeepEqual(p.response, &theirs) {
+	if p == nil {
+		g.applicants[node] = theirs.Address
+		return
+	}
+	if reflect.DeepEqual(p.response, &theirs) {
 		return
 	}
 	if p.response == nil || g.rank(node, theirs) > g.rank(node, *p.response) {
@@ -243,6 +248,12 @@ func (g *Gate) observeRequest(node catalog.NodeID, theirs catalog.Report) {
 		p.redial = p.response != nil || p.rejected != nil
 	}
 	wait.Notify(p.wakeup)
+}
+
+func (g *Gate) forgetApplicant(node catalog.NodeID) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	delete(g.applicants, node)
 }
 
 // rank orders processes that have the same node ID. Suppose that a member was replaced, and its

@@ -64,6 +64,9 @@ type Gate struct {
 	mu    sync.RWMutex
 	self  catalog.Report
 	peers map[catalog.NodeID]*peer
+	// applicants holds the addresses of the connected nodes that are not peers. If such a node is
+	// added with a mistyped address, it is still found at once, and the status can name the right one.
+	applicants map[catalog.NodeID]string
 
 	receiving sync.RWMutex                                                       // held while raft handles a frame
 	raft      func(stream *transport.Stream, service string, frame []byte) error // nil while Raft is not running
@@ -73,6 +76,7 @@ type Gate struct {
 // Publish is called.
 func New(cfg Config, self catalog.Report) *Gate {
 	g := &Gate{cfg: cfg, node: cfg.Identity.State().Node, self: self, peers: map[catalog.NodeID]*peer{}}
+	g.applicants = map[catalog.NodeID]string{}
 	g.logLimit = rate.NewLimiter(rate.Every(unreachableLogDelay), 1)
 	g.inbound.budget = budget.New(maxInboundBytes, budget.Largest)
 	g.ctx, g.cancel = context.WithCancel(context.Background())

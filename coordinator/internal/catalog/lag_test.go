@@ -1,0 +1,41 @@
+package catalog
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// withLag returns the reports of a cluster whose replica of group 1 on a node reports a lag.
+func (c *cluster) withLag(node NodeID, cause LagCause) Reports {
+	reports := c.reports()
+	replica := reports[node].Replicas[1]
+	replica.Lags = []Lag{{Replica: replica.ID, Cause: cause}}
+	reports[node].Replicas[1] = replica
+	return reports
+}
+
+func TestRemove_DoesNotCountStalledVoter(t *testing.T) {
+	c := newCluster(t, 1, 4, 1, 0)
+	delete(c.up, 3)
+	c.sync()
+	remove := func(node NodeID, cause LagCause) error {
+		_, err := c.Apply(Change{Op: OpRemove, Node: node}, c.withLag(2, cause))
+		return err
+	}
+	require.NoError(t, remove(4, LagCatchingUp))
+	require.ErrorIs(t, remove(4, LagNotApplying), ErrUnsafeChange)
+	require.ErrorIs(t, remove(4, LagDiskBlocked), ErrUnsafeChange)
+	delete(c.up, 4)
+	require.NoError(t, remove(2, LagDiskBlocked), "it adds nothing to the quorum")
+}
+
+func TestStatus_StalledLearner(t *testing.T) {
+	c := newCluster(t, 1, 3, 1, 0)
+	c.join(4)
+	c.plan()
+	c.sync()
+	s := c.Status(c.withLag(4, LagNotApplying), 0)
+	require.Contains(t, s.Members[3].Problem, "applies no entries")
+	require.Equal(t, []Pending{{4, 1, "add replica", "node 4 is stalled in group 1"}}, s.Pending)
+}

@@ -1,0 +1,73 @@
+package catalog
+
+import (
+	"fmt"
+	"slices"
+)
+
+// ReadyProblem explains why a node that has started with dir is not yet a full member according to
+// c, or returns "". A full member has the bound directory, no replica left in another one, and no
+// replica that has yet to be promoted. It need not have any replica.
+//
+// A rollout stops the next member once this one is ready. Suppose that A, B and C vote, and that C
+// has lost its disk. Until C's new replica votes, stopping B ends the quorum. If B loses its disk
+// too, the quorum never returns. The same is true after the promotion, for as long as C's old
+// replica is a fourth voter.
+func (c *Catalog) ReadyProblem(node NodeID, dir DirectoryID) string {
+	if m, _ := c.Member(node); m.Directory != dir {
+		return "waiting for the cluster to accept this data directory"
+	}
+	var learners, old int
+	for _, r := range c.replicasOn(node) {
+		switch {
+		case r.Directory != dir:
+			old++
+		case !r.Voter && !r.Leaving:
+			learners++
+		}
+	}
+	switch {
+	case learners > 0:
+		return fmt.Sprintf("waiting for this member's replicas to become voters (%d left)", learners)
+	case old > 0:
+		return fmt.Sprintf("waiting for the replicas of this member's previous data directory to be removed (%d left)", old)
+	}
+	return ""
+}
+
+// IsCurrent reports whether a majority of the voters of StorageGroup have reported, and no node has
+// reported a later version than c.
+//
+// A member that starts cannot judge itself by its stored catalog alone. It may have been assigned
+// replicas while it was down, and would find that it has nothing to wait for.
+func (c *Catalog) IsCurrent(reports Reports) bool {
+	for _, r := range reports {
+		if r.Cluster == c.ID && r.Version > c.Version {
+			return false
+		}
+	}
+	voters := slices.DeleteFunc(slices.Clone(c.Groups[StorageGroup-1].Replicas), func(r Replica) bool { return !r.Voter })
+	return majority(voters, func(r Replica) bool { return reports[r.ID.Node()].Directory == r.Directory })
+}
+
+// peersWarnings warns of each member that could start a second cluster.
+//
+// Suppose that a cluster has grown from A, B and C to seven members, and that A, B and C still
+// list only each other in Config.Peers. They lose their disks, and restart while they cannot reach
+// the others. They bootstrap a new cluster. The other four still have a quorum, so both clusters
+// grant the same keys.
+func (c *Catalog) peersWarnings(reports Reports) (warnings []string) {
+	for _, m := range c.Members {
+		peers := reports[m.ID].Peers
+		if len(peers) == 0 || m.Leaving {
+			continue
+		}
+		unlisted := func(id ReplicaID) bool { return !slices.Contains(peers, id.Node()) }
+		i := slices.IndexFunc(c.Groups, func(g Group) bool { return majority(g.wanted(), unlisted) })
+		if i >= 0 {
+			warnings = append(warnings, fmt.Sprintf("node %d could start a second cluster if its Peers %v lose their disks, "+
+				"because group %d has a majority on other members: set Config.Join on node %[1]d, or list all members in its Peers", m.ID, peers, groupID(i)))
+		}
+	}
+	return warnings
+}

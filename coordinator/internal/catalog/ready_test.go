@@ -1,0 +1,72 @@
+package catalog
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestReadyProblem(t *testing.T) {
+	c := newCluster(t, 1, 3, 2, 0)
+	require.Empty(t, c.ReadyProblem(3, "3a"))
+	c.startEmpty(3)
+	require.Contains(t, c.ReadyProblem(3, "3b"), "accept this data directory")
+	require.NoError(t, c.change(Change{Op: OpReplace, Node: 3}))
+	c.plan()
+	require.Contains(t, c.ReadyProblem(3, "3a"), "accept this data directory", "admitted, but no longer bound")
+	require.Contains(t, c.ReadyProblem(3, "3b"), "become voters (2 left)")
+
+	promotedFirst := c.next()
+	for _, r := range promotedFirst.replicasOn(3) {
+		r.Voter = true
+	}
+	require.Contains(t, promotedFirst.ReadyProblem(3, "3b"), "to be removed (2 left)")
+	c.settle()
+	require.Empty(t, c.ReadyProblem(3, "3b"))
+}
+
+// The second member gets no replica until there is a third, which may start only once it is ready.
+func TestReadyProblem_NoReplicas(t *testing.T) {
+	c := newCluster(t, 1, 1, 1, 0)
+	c.join(2)
+	c.settle()
+	require.Empty(t, c.ReadyProblem(2, "2a"))
+}
+
+func TestIsCurrent(t *testing.T) {
+	c := newCluster(t, 1, 3, 1, 0)
+	stale := c.Catalog
+	c.join(4)
+	c.sync()
+	require.False(t, stale.IsCurrent(c.reports()))
+	delete(c.up, 3)
+	require.True(t, c.IsCurrent(c.reports()))
+	delete(c.up, 2)
+	require.False(t, c.IsCurrent(c.reports()), "nodes 2 and 3 may have committed another version")
+}
+
+func TestPeersWarnings(t *testing.T) {
+	for name, tc := range map[string]struct {
+		members, replicas int
+		peers             []NodeID
+		warns             bool
+	}{
+		"all members":            {3, 0, []NodeID{1, 2, 3}, false},
+		"grown from one":         {3, 0, []NodeID{1}, true},
+		"minority outside":       {5, 0, []NodeID{1, 2, 3}, false},
+		"half outside":           {6, 0, []NodeID{1, 2, 3}, false},
+		"majority outside":       {7, 0, []NodeID{1, 2, 3}, true},
+		"majority of some group": {5, 3, []NodeID{1, 2, 3}, true},
+		"Join":                   {7, 0, nil, false},
+	} {
+		c := newCluster(t, 1, tc.members, 5, tc.replicas)
+		c.up[1].Peers = tc.peers
+		warnings := c.Status(c.reports(), 0).Warnings
+		if tc.warns {
+			require.Len(t, warnings, 1, name)
+			require.Contains(t, warnings[0], "set Config.Join on node 1", name)
+		} else {
+			require.Empty(t, warnings, name)
+		}
+	}
+}

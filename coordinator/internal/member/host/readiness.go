@@ -1,0 +1,100 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+var (
+	errStarting     = errors.New("waiting for this member's replicas to start")
+	errStaleCatalog = errors.New("waiting to learn the current membership from the other members")
+)
+
+// readiness tells when an incarnation has become a full member whose replicas have caught up; see
+// catalog.Catalog.ReadyProblem. The result is then final. Otherwise a burst of writes or a
+// rebalancing could make all members unready at once. Only one goroutine at a time may call step.
+type readiness struct {
+	catalogs *catalogStore
+
+	waiting atomic.Pointer[error] // nil once the member is ready
+	// caughtUp holds, for each group, the local voter that has completed a linearizable read. A read
+	// wakes a quiesced group, so none is repeated after it has succeeded.
+	caughtUp [catalog.MaxGroups]catalog.ReplicaID
+}
+
+func newReadiness(catalogs *catalogStore) *readiness {
+	r := &readiness{catalogs: catalogs}
+	r.waiting.Store(&errStarting)
+	return r
+}
+
+// err says what the member waits for, or returns nil if it is ready. It does not block.
+func (r *readiness) err() error {
+	if err := r.waiting.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// step updates the result of err. It asks for a retry while a voter is behind, because progress
+// in Raft does not wake the loops.
+func (r *readiness) step(ctx context.Context) (retry bool) {
+	if r.err() == nil {
+		return false
+	}
+	s := r.catalogs.id.State()
+	behind := r.catchUp(ctx, s.Catalog, s.Directory)
+	problem := s.Catalog.ReadyProblem(s.Node, s.Directory)
+	var err error
+	switch {
+	case problem != "":
+		err = errors.New(problem)
+	case behind > 0:
+		err = fmt.Errorf("waiting for this member's replicas to catch up (%d left)", behind)
+	case !s.Catalog.IsCurrent(r.catalogs.gate.Reports()) || r.catalogs.latest().Version > s.Catalog.Version:
+		err = errStaleCatalog
+	default:
+		r.waiting.Store(nil)
+		r.catalogs.cfg.Env.OnChange()
+		return false
+	}
+	r.waiting.Store(&err)
+	return behind > 0
+}
+
+// catchUp makes a linearizable read on each voter in dir that has not completed one, and returns
+// how many of the reads failed.
+//
+// A read counts only if it begins after the catalog has recorded the promotion. The replica has
+// then applied that promotion, and knows that it may vote.
+func (r *readiness) catchUp(ctx context.Context, c *catalog.Catalog, dir catalog.DirectoryID) (behind int64) {
+	ctx, cancel := context.WithTimeout(ctx, protocol.ResponseTimeout(r.catalogs.cfg.ElectionTimeout))
+	defer cancel()
+	node := r.catalogs.raft.node()
+	var reads sync.WaitGroup
+	var failed atomic.Int64
+	for i, g := range c.Groups {
+		group := statemachine.GroupID(i + 1)
+		replica, _ := g.In(dir)
+		if !replica.Voter || r.caughtUp[i] == replica.ID {
+			continue
+		}
+		reads.Go(func() {
+			local, _ := node.Report(group)
+			if local.ID == replica.ID && node.Read(ctx, group, func(*statemachine.Machine) {}) == nil {
+				r.caughtUp[i] = replica.ID
+			} else {
+				failed.Add(1)
+			}
+		})
+	}
+	reads.Wait()
+	return failed.Load()
+}

@@ -1,0 +1,138 @@
+package host
+
+import (
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+)
+
+func (cl *cluster) waitCaughtUp(id nodeID) {
+	cl.waitFor(func() bool { return cl.nodes[id].Health().CatchUpErr == nil })
+}
+
+// blockWhile returns a hook that blocks for as long as blocked is set.
+func blockWhile(blocked *atomic.Bool) func() {
+	return func() {
+		for blocked.Load() {
+			time.Sleep(election)
+		}
+	}
+}
+
+func TestReadiness_WaitsForPromotion(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		var blocked atomic.Bool
+		defer blocked.Store(false)
+		cl.configure = func(cfg *Config) {
+			cfg.Env.OnStep = func(step string) {
+				if step == string(catalog.Promote) {
+					blockWhile(&blocked)()
+				}
+			}
+		}
+		cl.startGroup()
+		blocked.Store(true)
+		cl.wipe(3)
+		cl.start(3)
+		cl.waitReady(1)
+		cl.commitChange(1, catalog.Change{Op: catalog.OpReplace, Node: 3})
+		time.Sleep(20 * election)
+		require.NoError(t, cl.nodes[3].Health().MemberErr)
+		require.ErrorContains(t, cl.nodes[3].Health().CatchUpErr, "become voters")
+
+		blocked.Store(false)
+		cl.waitCaughtUp(3)
+		cl.wipe(2)
+		cl.waitReady(1, 3)
+	})
+}
+
+func TestReadiness_WaitsForCatchUpOnlyOnce(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		leader, follower := cl.startGroup()
+		cl.stop(follower)
+		stopWriting := cl.write(leader, election/2)
+		defer stopWriting()
+		time.Sleep(election)
+
+		var blocked atomic.Bool
+		defer blocked.Store(false)
+		blocked.Store(true)
+		cl.configure = func(cfg *Config) { cfg.Env.OnApply = blockWhile(&blocked) }
+		cl.start(follower)
+		catchUpErr := func() error { return cl.nodes[follower].Health().CatchUpErr }
+		time.Sleep(20 * election)
+		require.ErrorContains(t, catchUpErr(), "to catch up")
+		blocked.Store(false)
+		cl.waitCaughtUp(follower)
+
+		blocked.Store(true)
+		cl.stop(follower%3 + 1)
+		cl.stop((follower+1)%3 + 1)
+		time.Sleep(5 * election)
+		require.NoError(t, catchUpErr(), "later lag")
+	})
+}
+
+// Node 2 stops while it has no replica, and is assigned one while it is down.
+func TestReadiness_DistrustsStoredCatalog(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.peers = []nodeID{1}
+		cl.start(1, 2)
+		cl.change(1, catalog.OpAdd, 2)
+		cl.waitCaughtUp(2)
+		cl.stop(2)
+		cl.start(3)
+		cl.commitChange(1, catalog.Change{Op: catalog.OpAdd, Node: 3, Address: address(3)})
+		cl.waitFor(func() bool { return cl.nodes[3].HasReplica(1) })
+
+		cl.network.Isolate(address(2))
+		cl.start(2)
+		time.Sleep(5 * election)
+		require.ErrorIs(t, cl.nodes[2].Health().CatchUpErr, errStaleCatalog)
+		cl.network.HealAll()
+		cl.waitCaughtUp(2)
+		require.Len(t, cl.nodes[2].Membership().Groups[0].Voters, 3)
+
+		require.Len(t, cl.nodes[2].Membership().Warnings, 1, "only node 1 lacks Join")
+		require.Contains(t, cl.nodes[2].Membership().Warnings[0], "node 1 could start a second cluster")
+	})
+}
+
+// A node loses its disk after the proposal has listed it, and before the others have confirmed.
+func TestBootstrap_SurvivesWipe(t *testing.T) {
+	for _, victim := range []nodeID{1, 3} {
+		withCluster(t, func(t *testing.T, cl *cluster) {
+			reports := catalog.Reports{}
+			var b catalog.Bootstrap
+			for _, id := range cl.peers {
+				cl.start(id)
+				reports[id] = cl.nodes[id].in().reporter.report()
+				b = *reports[id].Bootstrap
+				cl.stop(id)
+			}
+			proposal, err := b.Propose(reports)
+			require.NoError(t, err)
+			cl.start(2)
+			require.NoError(t, cl.nodes[2].in().id.Update(func(s *datadir.State) bool {
+				s.SetCatalog(proposal)
+				return true
+			}))
+			cl.stop(2)
+			cl.start(victim)
+			cl.wipe(victim)
+
+			cl.start(1, 2, 3)
+			cl.change(2, catalog.OpReplace, victim)
+			for _, id := range cl.peers {
+				cl.waitCaughtUp(id)
+				require.Equal(t, proposal.ID, cl.nodes[id].Membership().ID)
+			}
+		})
+	}
+}

@@ -1,0 +1,47 @@
+package clustersim
+
+import (
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/member"
+)
+
+// rollOutWithoutDisks restarts each member with an empty disk, as a rolling update with ephemeral
+// volumes does. It goes on as soon as the last one is ready, and runs no command.
+func (r *run) rollOutWithoutDisks(*node) effect {
+	if len(r.members) == 1 {
+		return skipped
+	}
+	join := r.rng.IntN(2) == 0
+	for _, n := range workload.Shuffled(r.rng, r.members) {
+		r.logf("  restart %v", n)
+		if r.rng.IntN(2) == 0 {
+			r.close(n)
+		} else {
+			r.crash(n, afterKill)
+		}
+		r.wipe(n)
+		time.Sleep(r.upTo(2 * r.ElectionTimeout))
+		require.NoError(r.t, r.tryStart(n, func(cfg *member.Config) { cfg.Join = join }), "start %v", n)
+		r.waitUntilReady(n)
+	}
+	return affects(r.members...)
+}
+
+// waitUntilReady polls the readiness probe of n. It polls much more often than eventually does, so
+// that a rollout also acts on a result that is only slightly early.
+func (r *run) waitUntilReady(n *node) {
+	const pollsPerElection = 50
+	deadline := time.Now().Add(r.progressTimeout())
+	for {
+		err := n.process.Coordinator.Ready()
+		if err == nil {
+			return
+		}
+		require.True(r.t, time.Now().Before(deadline), "%v is not ready: %v", n, err)
+		time.Sleep(r.ElectionTimeout / pollsPerElection)
+	}
+}
