@@ -25,6 +25,7 @@ type administrator struct {
 	id       *datadir.Identity
 	gate     *admission.Gate
 	raft     *raftHandle
+	raiser   *counterRaiser
 	catalogs *catalogStore
 }
 
@@ -41,6 +42,7 @@ func (a *administrator) Membership() catalog.Status {
 // actual reason if there is another.
 func (a *administrator) status(c *catalog.Catalog, reports catalog.Reports) catalog.Status {
 	s := c.Status(reports, a.raft.sinceBootstrap())
+	s.Warnings = append(s.Warnings, a.raiser.warnings(c)...)
 	for i, m := range s.Members {
 		if _, reported := reports[m.ID]; reported {
 			continue
