@@ -87,7 +87,7 @@ func newGroup(v *clusterView, cluster protocol.Cluster, route *router.Route) *gr
 		sessionClosed: make(chan struct{}),
 		session: session.New(session.Config{
 			Owner:       c.secret.Owner(),
-			OpenAtStart: c.host != nil,
+			OpenAtStart: c.host != nil && route.Active(),
 			Wall:        func() int64 { return c.env.Wall().UnixNano() },
 			Attempt:     cluster.ElectionTimeout,
 			Backoff:     cluster.ElectionTimeout / retriesPerElection,

@@ -64,9 +64,14 @@ type Config struct {
 	// from a single member, or to add members to it, list that member and set TLS.
 	Peers map[coordinator.NodeID]string
 
-	// Join prevents a node with an empty data directory from bootstrapping a cluster. Set it
-	// on all members once the cluster exists. Otherwise, if every node in Peers loses its
-	// disk, those nodes start a new cluster that repeats old fencing tokens.
+	// Join prevents a node with an empty data directory from bootstrapping a cluster.
+	//
+	// It is optional while Peers lists the members. A node with an empty directory joins any
+	// running cluster that it reaches, and bootstraps only if every node in Peers is empty.
+	// Set Join once a majority of some group is outside this node's Peers. Otherwise, if the
+	// nodes in Peers lose their disks, they could start a second cluster beside the first.
+	// Coordinator.Cluster and palisadectl status warn of this. A node whose Peers has two
+	// entries can only join, and must set Join.
 	Join bool
 
 	// TLS configures mutual authentication with peers and clients. For local

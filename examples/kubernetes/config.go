@@ -66,6 +66,7 @@ func parseConfig(args []string, hostname string) (config, error) {
 	case *service != "":
 		cfg.node.NodeID, cfg.node.Peers, err = kube.PeersFromStatefulSet(
 			hostname, kube.HeadlessService(*service), *initial, uint16(*port))
+		cfg.node.Join = int(cfg.node.NodeID) > *initial // a later pod never bootstraps
 	default:
 		cfg.node.NodeID = coordinator.NodeID(*id)
 		cfg.node.Peers, err = parsePeers(*peers)

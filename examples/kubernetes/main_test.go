@@ -127,7 +127,7 @@ func TestManifests_MatchProgram(t *testing.T) {
 	policy, budget := loadSpec(t, "networkpolicy"), loadSpec(t, "poddisruptionbudget")
 	container := func(fields string) any { return set("template.spec.containers.0." + fields) }
 	require.Equal(t, "worker", container("envFrom.0.configMapRef.name"))
-	for _, name := range []string{"JOIN", "GROUPS", "REPLICAS", "MAX_TTL", "EPOCH", "RECOVER_FROM", "RECOVER_LOST"} {
+	for _, name := range []string{"GROUPS", "REPLICAS", "MAX_TTL", "EPOCH", "RECOVER_FROM", "RECOVER_LOST"} {
 		t.Setenv("PALISADE_"+name, loadSpec(t, "configmap")("PALISADE_"+name).(string))
 	}
 	cfg, client := checkPod(t, set, "volumeMounts.1", "ports.1"), checkPod(t, deployment, "volumeMounts.0", "ports.0")

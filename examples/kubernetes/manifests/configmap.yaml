@@ -7,10 +7,6 @@ metadata:
   labels:
     app: worker
 data:
-  # Set to "true" as soon as the pods are ready for the first time. Otherwise, losing
-  # all volumes starts a new cluster that repeats old fencing tokens.
-  PALISADE_JOIN: "false"
-
   # Only a recovery can change these.
   PALISADE_GROUPS: "1"
   # Members per group: 3, 5 or 7, or 0 for every member.

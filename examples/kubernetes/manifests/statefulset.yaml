@@ -11,13 +11,12 @@ spec:
   # Must match -initial at bootstrap. Run `palisadectl member add` after raising it,
   # and `palisadectl member remove` before lowering it. Never autoscale it.
   replicas: 3
-  # OrderedReady would deadlock: a new cluster is not ready until all nodes run.
+  # OrderedReady would deadlock: no pod is ready until a quorum runs.
   podManagementPolicy: Parallel
-  # Update one pod at a time, waiting for each to become ready.
+  # Update one pod at a time, waiting for each to become ready. A member is ready
+  # only once its replicas vote and have caught up, even if it has lost its volume.
   updateStrategy:
     type: RollingUpdate
-  # A member can be ready before its replicas have caught up. Give them time.
-  minReadySeconds: 10
   selector:
     matchLabels:
       app: worker
@@ -121,8 +120,8 @@ spec:
             secretName: worker-tls
             # Readable only by the owner and fsGroup.
             defaultMode: 0440
-  # Each node needs its own persistent volume. With an emptyDir, a replacement pod
-  # would lose its state and need `palisadectl member replace`. If the volume
+  # Each node needs its own persistent volume. An emptyDir survives a rolling update,
+  # but not the loss of two pods at once; see docs/operations.md. If the volume
   # can be reattached while the old host still runs, wait twice the longest TTL in
   # use before forcing the pod onto another host.
   volumeClaimTemplates:

@@ -69,13 +69,22 @@ func newRoute(r *Router, group statemachine.GroupID, first target) *Route {
 	}
 	rt.activate = sync.OnceFunc(func() { close(rt.activated) })
 	rt.selectTarget(first)
-	if r.cfg.Local != nil || group == catalog.StorageGroup || rt.stable(first.node) {
+	if rt.keptByMember() || group == catalog.StorageGroup || rt.stable(first.node) {
 		rt.activate()
 	}
 	return rt
 }
 
-// Active reports whether the route maintains a path to its group. On a member, all routes do. On a
+// keptByMember reports whether this process is a member that keeps the route active while unused.
+//
+// It does so unless its replica of the group is being replaced. An active route probes its group,
+// which wakes it. A member that starts with an empty disk would otherwise wake all its groups at
+// once, although the cluster repairs only a few at a time in order to leave CPU time for renewals.
+func (rt *Route) keptByMember() bool {
+	return rt.r.cfg.Local != nil && !slices.Contains(rt.placement().Changing, rt.r.cfg.Process.Node)
+}
+
+// Active reports whether the route maintains a path to its group. For a member, see keptByMember. On a
 // client, a route is active from the start if the first member that the client reached has a
 // stable replica of the group. Any other route would need a further connection, and becomes active
 // on first use. The route of the catalog's group is always active, so that an idle client keeps

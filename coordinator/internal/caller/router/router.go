@@ -201,6 +201,11 @@ func (r *Router) updateLocked(cluster protocol.Cluster) {
 		if !reflect.DeepEqual(old.Placement[i], cluster.Placement[i]) {
 			wait.Notify(rt.moved)
 		}
+		if !rt.Active() && rt.keptByMember() {
+			// The member may be ready already, and must stay so unless the first search fails.
+			rt.ready.Store(true)
+			rt.activate()
+		}
 		if old.Recovering && !cluster.Recovering {
 			// Route.Propose has dropped every proposal until now.
 			rt.sink.Resend()
