@@ -108,8 +108,9 @@ func (c *Coordinator) checkReady() error {
 // WaitReady blocks until this process can take locks in every group. Unlike Ready,
 // it contacts a quorum on every call. A new cluster becomes ready only after all
 // its members have started; afterwards a majority of each group is enough. After a
-// recovery, WaitReady also blocks for the recovery wait. On a member that has been
-// removed, it returns [ErrRemoved].
+// recovery, WaitReady also blocks for the recovery wait. A node that is not a member, for
+// example because it was removed, takes locks through the members. WaitReady then succeeds,
+// although Ready fails.
 //
 // WaitReady does not wait until a member has been added or its replicas have caught up,
 // because the member takes locks through the others meanwhile. Ready can therefore still
@@ -140,10 +141,7 @@ func (c *Coordinator) WaitReady(ctx context.Context) error {
 		}
 		return nil
 	})
-	memberErr := c.health().MemberErr
 	switch {
-	case errors.Is(memberErr, ErrRemoved) && c.closedErr() == nil:
-		err = memberErr
 	case err == nil:
 		return nil
 	case g != nil:

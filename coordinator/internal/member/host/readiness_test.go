@@ -39,8 +39,6 @@ func TestReadiness_WaitsForPromotion(t *testing.T) {
 		blocked.Store(true)
 		cl.wipe(3)
 		cl.start(3)
-		cl.waitReady(1)
-		cl.commitChange(1, catalog.Change{Op: catalog.OpReplace, Node: 3})
 		time.Sleep(20 * election)
 		require.NoError(t, cl.nodes[3].Health().MemberErr)
 		require.ErrorContains(t, cl.nodes[3].Health().CatchUpErr, "become voters")
@@ -128,7 +126,6 @@ func TestBootstrap_SurvivesWipe(t *testing.T) {
 			cl.wipe(victim)
 
 			cl.start(1, 2, 3)
-			cl.change(2, catalog.OpReplace, victim)
 			for _, id := range cl.peers {
 				cl.waitCaughtUp(id)
 				require.Equal(t, proposal.ID, cl.nodes[id].Membership().ID)

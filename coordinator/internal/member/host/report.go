@@ -58,17 +58,19 @@ func (rp *reporter) report() catalog.Report {
 		Address:         rp.cfg.Peers[s.Node],
 		Directory:       s.Directory,
 		Bound:           s.Bound,
+		Zone:            rp.cfg.Zone,
 		ElectionTimeout: rp.cfg.ElectionTimeout,
 		MachineVersion:  rp.cfg.Env.MachineVersion,
 		Draining:        rp.closing.Load() || diskErr != nil || slow,
 		Slow:            slow,
+		Disk:            node.DiskLevel(),
 	}
 	if s.Catalog == nil {
 		b := rp.cfg.bootstrap(s)
 		r.Epoch = b.Epoch
 		// A node that is about to store a peer's catalog must not help to bootstrap another
 		// cluster. Its disk may be slow, and the others would propose one meanwhile.
-		if !rp.cfg.Join && rp.inbox.best() == nil {
+		if !rp.cfg.joins(s) && rp.inbox.best() == nil {
 			r.Bootstrap = &b
 			r.Retired = s.Retired
 		}
@@ -117,7 +119,9 @@ type publisher struct {
 func (p *publisher) publish() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.gate.Publish(p.reporter.report())
+	report := p.reporter.report()
+	report.Connected = p.gate.Connected()
+	p.gate.Publish(report)
 	server := p.server.Load()
 	if server == nil {
 		return
@@ -126,12 +130,6 @@ func (p *publisher) publish() {
 		p.cluster.Store(&cluster)
 		p.changed.Broadcast()
 		server.SetCluster(cluster)
-	}
-	// Stop serving if this directory was removed or replaced, because another process may now have
-	// its node ID. Peers keep one connection per node ID, and would not reach that process while
-	// this one serves.
-	if s := p.id.State(); s.Bound && !s.Admitted() {
-		server.Stop()
 	}
 }
 

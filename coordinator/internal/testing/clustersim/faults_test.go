@@ -147,6 +147,8 @@ var faultKinds = []faultKind{
 	{"wiped disk", membership, (*run).wipeMember},
 	{"rollout without disks", exclusive, (*run).rollOutWithoutDisks},
 	{"lost files", membership, (*run).loseFiles},
+	{"corrupt file", membership, (*run).corruptFile},
+	{"restart on a low disk", anyMember, (*run).restartOnLowDisk},
 	{"restored backup", exclusive, (*run).restoreBackup},
 	{"other cluster", exclusive, (*run).startAsOtherCluster},
 	{"all disks wiped", exclusive, (*run).wipeCluster},
