@@ -118,6 +118,8 @@ type Catalog struct {
 	Wait time.Duration `cbor:"6,keyasint,omitzero"`
 	// Replaces lists the clusters that this one was recovered from.
 	Replaces []ClusterID `cbor:"7,keyasint,omitzero"`
+	// Recovery identifies the plan that created this cluster. It is zero after a first bootstrap.
+	Recovery RecoveryID `cbor:"45,keyasint,omitzero" json:",omitzero"`
 
 	Members []Member `cbor:"8,keyasint,omitzero"` // sorted by ID
 	Groups  []Group  `cbor:"9,keyasint,omitzero"` // indexed by group ID - 1
@@ -187,6 +189,11 @@ func (g Group) Stable() bool { return count(g.Replicas, Replica.Stable) == len(g
 // In returns the group's replica in a directory. There is at most one.
 func (g Group) In(dir DirectoryID) (Replica, bool) {
 	return find(g.Replicas, func(r Replica) bool { return r.Directory == dir })
+}
+
+// voters returns the replicas that are known to have been promoted, including leaving ones.
+func (g Group) voters() []Replica {
+	return slices.DeleteFunc(slices.Clone(g.Replicas), func(r Replica) bool { return !r.Voter })
 }
 
 // wanted returns the IDs of the replicas that are neither outgoing nor leaving.
@@ -349,8 +356,8 @@ type Report struct {
 	Peers []NodeID `cbor:"40,keyasint,omitzero" json:",omitzero"`
 
 	// These fields are set only while the node is prepared to bootstrap a cluster: it has no
-	// catalog, and Config.Join is not set. Retired is nil unless the node survived a cluster
-	// that is being recovered.
+	// catalog, and either Config.Join is not set or it has committed a recovery. Retired is nil
+	// unless the node has left a cluster for that recovery.
 	Bootstrap *Bootstrap `cbor:"12,keyasint,omitzero"`
 	Retired   *Retired   `cbor:"13,keyasint,omitzero"`
 

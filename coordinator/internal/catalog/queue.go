@@ -54,16 +54,9 @@ func (c *Catalog) canProceed(group statemachine.GroupID, reports Reports) bool {
 	up := func(r Replica) bool {
 		return reports[r.ID.Node()].Directory == r.Directory && !reports.stalled(group, g, r.ID)
 	}
-	var voters, learners []Replica
-	for _, r := range g.Replicas {
-		if r.Voter {
-			voters = append(voters, r)
-		} else {
-			learners = append(learners, r)
-		}
-	}
+	learners := slices.DeleteFunc(slices.Clone(g.Replicas), func(r Replica) bool { return r.Voter })
 	hasStep := func(learner Replica) bool { return learner.Leaving || up(learner) }
-	return majority(voters, up) && (len(learners) == 0 || slices.ContainsFunc(learners, hasStep))
+	return majority(g.voters(), up) && (len(learners) == 0 || slices.ContainsFunc(learners, hasStep))
 }
 
 // changeCounts holds a number of changing groups for each member.

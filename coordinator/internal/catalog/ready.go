@@ -46,7 +46,7 @@ func (c *Catalog) IsCurrent(reports Reports) bool {
 			return false
 		}
 	}
-	voters := slices.DeleteFunc(slices.Clone(c.Groups[StorageGroup-1].Replicas), func(r Replica) bool { return !r.Voter })
+	voters := c.Groups[StorageGroup-1].voters()
 	return majority(voters, func(r Replica) bool { return reports[r.ID.Node()].Directory == r.Directory })
 }
 

@@ -130,10 +130,11 @@ func (c *Catalog) groupStatus(group statemachine.GroupID, reports Reports) Group
 	return s
 }
 
-// hasQuorum reports whether a group has a leader, and a majority of its voters can acknowledge entries.
+// hasQuorum reports whether a group has a leader, and a majority of its voters are working.
 func (c *Catalog) hasQuorum(group statemachine.GroupID, reports Reports) bool {
-	s := c.groupStatus(group, reports)
-	return s.Leader != 0 && 2*s.Running > len(s.Voters)
+	g := c.Groups[group-1]
+	working := func(r Replica) bool { return reports.working(group, g, r.ID) }
+	return reports.leader(group, g).ID != 0 && majority(g.voters(), working)
 }
 
 // problem explains why m cannot run its replicas, or returns "".

@@ -31,6 +31,7 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -51,6 +52,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/internal/osutil"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -68,7 +70,8 @@ type Config struct {
 	Bootstrap       catalog.Bootstrap
 	Join            bool
 	ElectionTimeout time.Duration
-	Logger          *slog.Logger // must not block
+	TTL             time.Duration // the default of the process's own leases
+	Logger          *slog.Logger  // must not block
 	Env             hooks.Env
 
 	// WrapRejection converts a rejected handshake into the error that the Host
@@ -106,6 +109,7 @@ type Host struct {
 	current atomic.Pointer[incarnation]
 	changed wait.Signal // broadcast when the result of Local changes
 
+	recovery *recoveryServer
 	archives atomic.Uint64 // see protocol.Health.Archives
 }
 
@@ -118,6 +122,7 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	}
 	h := &Host{cfg: &cfg, log: cfg.Logger.With("node", cfg.Node)}
 	h.shortage = shortage.New(h.log)
+	h.recovery = newRecoveryServer(h)
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 
 	// These checks come first so that a failure leaves the directory untouched.
@@ -137,10 +142,10 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 		return nil, err
 	}
 
-	options := datadir.Options{Verify: h.verify, HasPeers: len(cfg.Peers) > 1}
-	id, err := options.Open(cfg.Dir, cfg.Cluster, cfg.Node, cfg.Bootstrap)
+	options := datadir.Options{Verify: h.verify, HasPeers: len(cfg.Peers) > 1, CanPostpone: canPostpone}
+	id, err := options.Open(cfg.Dir, cfg.Cluster, cfg.Node)
 	if err != nil {
-		return nil, err
+		return nil, directoryError(cfg.Dir, err)
 	}
 	in, err := h.openIncarnation(id)
 	if err != nil {
@@ -154,15 +159,14 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 func (cfg *Config) checkState(s datadir.State) error {
 	peers := len(cfg.Peers)
 	switch {
+	case s.Catalog == nil && s.Recovery != nil:
+		return nil
 	case s.Catalog == nil && cfg.Join && peers == 1:
 		return catalog.ErrInvalid.Errorf("Join is set and the data directory is empty, so Peers must list another member")
 	case s.Catalog == nil && !cfg.joins(s) && peers == 2:
 		return catalog.ErrInvalid.Errorf("Peers has 2 members: a new cluster needs 1 or at least 3; to join an existing one, set Join")
 	case s.Catalog == nil:
 		return nil
-	case s.SupersededBy != 0:
-		return fmt.Errorf("%w: cluster %v was recovered as %v without this data directory: to rejoin, empty %s",
-			protocol.ErrClusterChanged, s.Catalog.ID, s.SupersededBy, cfg.Dir)
 	case cfg.Listen == "" && len(s.Catalog.Members) > 1:
 		return catalog.ErrInvalid.Errorf("the cluster has %d members, so Peers and TLS must be set", len(s.Catalog.Members))
 	}
@@ -185,7 +189,7 @@ func (h *Host) Start(onFatal func(error)) error {
 	}
 	in := h.current.Load()
 	err := in.start()
-	if err == nil && in.loops.ctx.Err() != nil {
+	if err == nil && in.postponedErr() == nil {
 		err = h.restartIfDiscarded()
 	}
 	if err != nil {
@@ -203,6 +207,9 @@ func (h *Host) run() {
 		case <-h.ctx.Done():
 			return
 		case <-h.current.Load().discarded:
+		}
+		if h.current.Load().postponedErr() != nil && !h.waitForSpace() {
+			return
 		}
 		if err := h.restart(); err != nil {
 			h.fail(err)
@@ -227,7 +234,7 @@ func (h *Host) restart() error {
 	if err := old.close(); err != nil {
 		return err
 	}
-	id, err := old.id.Reopen(h.cfg.Bootstrap)
+	id, err := old.id.Reopen()
 	if err != nil {
 		return err
 	}
@@ -268,7 +275,10 @@ func (h *Host) Admin(ctx context.Context, r protocol.AdminRequest) (protocol.Adm
 }
 
 // Accepting implements protocol.Host.
-func (h *Host) Accepting() error { return h.current.Load().Accepting() }
+func (h *Host) Accepting() error {
+	in := h.current.Load()
+	return cmp.Or(in.postponedErr(), in.Accepting())
+}
 
 // Health implements protocol.Host.
 func (h *Host) Health() protocol.Health { return h.current.Load().health() }
@@ -349,6 +359,9 @@ func directoryError(dir string, err error) error {
 		if errors.Is(err, e.cause) {
 			return fmt.Errorf("%w: %s: %w", e.class, dir, err)
 		}
+	}
+	if osutil.IsDiskFull(err) && !errors.Is(err, protocol.ErrDiskSpace) {
+		return fmt.Errorf("%w: %w", protocol.ErrDiskSpace, err)
 	}
 	return err
 }

@@ -40,8 +40,12 @@ func (cfg *Config) listen(ctx context.Context) error {
 func (h *Host) serve(request *transport.Request) {
 	in := h.current.Load()
 	switch service := request.Service; {
+	case in.postponedErr() != nil:
+		request.Reject(protocol.CodeFailed, "the disk is full")
 	case service == protocol.ServiceRelay:
 		in.serveRelay(request)
+	case service == protocol.ServiceRecovery:
+		h.recovery.serve(request)
 	case request.Peer.Node == 0:
 		request.Reject(transport.CodeIdentity, fmt.Sprintf("only a member may use service %.32q", service))
 	case service == protocol.ServiceReports:

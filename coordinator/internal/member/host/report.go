@@ -70,7 +70,9 @@ func (rp *reporter) report() catalog.Report {
 		r.Epoch = b.Epoch
 		// A node that is about to store a peer's catalog must not help to bootstrap another
 		// cluster. Its disk may be slow, and the others would propose one meanwhile.
-		if !rp.cfg.joins(s) && rp.inbox.best() == nil {
+		offered := rp.inbox.best()
+		joining := offered != nil && rp.cfg.accepts(s, offered)
+		if !rp.cfg.joins(s) && !joining {
 			r.Bootstrap = &b
 			r.Retired = s.Retired
 		}
