@@ -44,7 +44,7 @@ func TestStatus_StalledLearner(t *testing.T) {
 	c.join(4)
 	c.plan()
 	c.sync()
-	s := c.Status(c.withLag(4, LagNotApplying), Times{})
+	s := c.Status(c.withLag(4, LagNotApplying), 0)
 	require.Contains(t, s.Members[3].Problem, "applies no entries")
 	require.Equal(t, []Pending{{4, 1, "add replica", "node 4 is stalled in group 1"}}, s.Pending)
 }

@@ -61,7 +61,7 @@ func TestPeersWarnings(t *testing.T) {
 	} {
 		c := newCluster(t, 1, tc.members, 5, tc.replicas)
 		c.up[1].Peers = tc.peers
-		warnings := c.Status(c.reports(), Times{}).Warnings
+		warnings := c.Status(c.reports(), 0).Warnings
 		if tc.warns {
 			require.Len(t, warnings, 1, name)
 			require.Contains(t, warnings[0], "set Config.Join on node 1", name)
