@@ -3,7 +3,6 @@ package coordinator
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -31,7 +30,6 @@ type Coordinator struct {
 	cfg      ClientConfig // a member sets only the fields that member.Config also has
 	env      hooks.Env
 	process  statemachine.Process
-	secret   wire.Secret
 	logger   *slog.Logger        // identifies the process; never blocks
 	host     protocol.Host       // nil on a client
 	endpoint *transport.Endpoint // nil on a member without a network
@@ -72,7 +70,6 @@ func newCoordinator(cfg ClientConfig, process statemachine.Process, env hooks.En
 		events:   newDispatcher(cfg.Observers, cfg.Logger),
 		requests: map[*leaseState]struct{}{},
 	}
-	rand.Read(c.secret[:])
 	c.logger = c.events.logger.With("node", NodeID(process.Node))
 	if process.IsClient() {
 		c.logger = c.events.logger.With("client", process.Client, "instance", process.Instance)
@@ -112,7 +109,7 @@ func (c *Coordinator) start(host protocol.Host, seeds []string) error {
 	v := c.newView()
 	v.router = router.New(router.Config{
 		Process:  c.process,
-		Secret:   c.secret,
+		Secret:   wire.NewSecret(),
 		Endpoint: c.endpoint,
 		Logger:   c.logger,
 		Local:    host,
@@ -300,7 +297,7 @@ func (c *Coordinator) close(mode stopMode) error {
 // stopWithTimeout runs stop, and leaves it running if it exceeds bridge.StopTimeout.
 //
 // Any step of stop may wait for storage, and storage waits for as long as the disk is
-// full. A write cannot be canceled, because Pebble and Dragonboat panic if it fails.
+// full. A write cannot be canceled.
 func (c *Coordinator) stopWithTimeout(mode stopMode) error {
 	timeout := bridge.StopTimeout(c.electionTimeout())
 	stopped := make(chan error, 1)

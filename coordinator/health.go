@@ -21,7 +21,8 @@ const stallThreshold = 2 * DefaultTTL
 // for 30 seconds. The process should then be restarted. Live does not block.
 //
 // Live does not fail because the process lacks a quorum, is installing a snapshot,
-// is closed or has stopped after a fatal error.
+// is closed or has stopped after a fatal error. Nor does it fail after a storage failure, because
+// the process keeps its leases then; see Status.Member.StorageErr.
 func (c *Coordinator) Live() error {
 	var stalls []error
 	check := func(loop string, g *group, since time.Time, busy bool) {
@@ -60,6 +61,9 @@ var (
 // own replicas vote and have caught up. The error says what remains; it is Status.Member.Err
 // if that is set. There is no time limit. Lag or rebalancing after that does not make Ready fail.
 //
+// For the same reason, Ready fails with Status.Member.StorageErr, although the process can still
+// take locks through the other members. WaitReady succeeds then.
+//
 // Ready fails until a client first connects. It tolerates a normal failover, and
 // fails once a group has been unreachable for 3 election timeouts (at least 1
 // second). An idle process can take about 20 seconds longer to notice. A client skips
@@ -82,6 +86,9 @@ func (c *Coordinator) checkReady() error {
 		return c.unavailable(errNotConnected)
 	}
 	health := c.health()
+	if health.StorageErr != nil {
+		return health.StorageErr
+	}
 	if health.MemberErr != nil {
 		return health.MemberErr
 	}

@@ -29,6 +29,10 @@ func TestTimers_Observe(t *testing.T) {
 	require.Zero(t, nextAt(time.Hour))
 	delete(c.up, 5)
 	require.Equal(t, EvacuateAfter, nextAt(time.Hour), "a new outage starts a new delay")
+
+	_, next := timers.Observe(c.Catalog, Reports{1: c.reports()[1]}, time.Hour+time.Minute)
+	require.Zero(t, next, "an isolated member measures nothing")
+	require.Equal(t, EvacuateAfter, nextAt(2*time.Hour))
 }
 
 func TestAutoRepair_KeepsLatestAndCountsAll(t *testing.T) {
@@ -47,4 +51,18 @@ func TestAutoRepair_KeepsLatestAndCountsAll(t *testing.T) {
 func TestFormatGroups(t *testing.T) {
 	require.Equal(t, "group 4", formatGroups([]int{4}))
 	require.Equal(t, "groups 1-3,7,9-10", formatGroups([]int{1, 2, 3, 7, 9, 10}))
+}
+
+func TestAutoRepair_StaysOffAfterRecovery(t *testing.T) {
+	c := newCluster(t, 1, 3, 1, 0)
+	require.NoError(t, c.change(Change{Op: OpDisableRepair}))
+	recovery := &Recovery{Settings: Settings{Epoch: 1, MaxTTL: time.Minute}, Groups: 1, Members: c.Members}
+	b := recovery.Bootstrap()
+	reports := Reports{}
+	for _, m := range c.Members {
+		reports[m.ID] = Report{Directory: "new" + m.Directory, Bootstrap: &b, Retired: c.Retire(m.Directory)}
+	}
+	next, err := b.Propose(reports)
+	require.NoError(t, err)
+	require.True(t, next.AutoRepair.Disabled)
 }

@@ -39,6 +39,13 @@ spec:
               labelSelector:
                 matchLabels:
                   app: worker
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app: worker
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -59,6 +66,13 @@ spec:
             - -http=:8080
             - -drain=20s
             - -tls=/tls
+          env:
+            # The variable is empty, and the member has no zone, unless the cluster
+            # copies this label from nodes to pods (PodTopologyLabelsAdmission).
+            - name: PALISADE_ZONE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
           envFrom:
             - configMapRef:
                 name: worker
@@ -120,8 +134,8 @@ spec:
             secretName: worker-tls
             # Readable only by the owner and fsGroup.
             defaultMode: 0440
-  # Each node needs its own persistent volume. An emptyDir survives a rolling update,
-  # but not the loss of two pods at once; see docs/operations.md. If the volume
+  # Each node needs its own persistent volume. With an emptyDir, two of three
+  # pods that are deleted at once would cost the quorum. If the volume
   # can be reattached while the old host still runs, wait twice the longest TTL in
   # use before forcing the pod onto another host.
   volumeClaimTemplates:

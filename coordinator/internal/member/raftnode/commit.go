@@ -32,8 +32,8 @@ import (
 // check could delay an ordinary election.
 const announceCommitAfter = 2
 
-// observeSaved records the term and commit index that the log store has saved, and the entries
-// that Dragonboat passes on to be applied.
+// observeSaved records the entries, term and commit index that the log store has saved, and the
+// entries that Dragonboat passes on to be applied.
 func (gs groupTable) observeSaved(updates []raftpb.Update) {
 	for i := range updates {
 		u := &updates[i]
@@ -41,6 +41,7 @@ func (gs groupTable) observeSaved(updates []raftpb.Update) {
 		if r == nil {
 			continue
 		}
+		r.recent.observe(u) // first, so that it has the entries that the commit index covers
 		if !raftpb.IsEmptyState(u.State) {
 			state := u.State
 			r.saved.Store(&state)

@@ -55,6 +55,7 @@ func (d *diskMonitor) run(ctx context.Context) {
 			return
 		case <-timer.C:
 			d.check()
+			d.node.checkSilentFailures()
 		}
 	}
 }

@@ -26,6 +26,8 @@ var (
 	// ErrUnknownGroup means that the Node has no replica of the group. Users see its text, for
 	// example on a member that has lost its data.
 	ErrUnknownGroup = errors.New("member has no replica of group")
+	// ErrAbandoned means that the Node has failed and some of its goroutines cannot be stopped.
+	ErrAbandoned = errors.New("raftnode: Dragonboat cannot be stopped")
 	// ErrNotReady means that the replica is starting, is overloaded, or has no
 	// leader that can serve the request.
 	ErrNotReady = errors.New("raftnode: not ready")
@@ -63,6 +65,8 @@ var (
 	ErrTorn = errors.New("raftnode: log and store are inconsistent")
 	// ErrRolledBack means that the directory lacks state that other members know it had.
 	ErrRolledBack = protocol.ErrRolledBack
+	// ErrLogConflict means that a group has continued without entries that this node has committed.
+	ErrLogConflict = errors.New("log conflicts with the leader's")
 	// ErrEngine means that Dragonboat failed for any other reason.
 	ErrEngine = errors.New("raftnode: Dragonboat error")
 )

@@ -28,6 +28,8 @@
 //   - if there was only one fault, an isolated member stopped reporting that it is ready, and a
 //     member that found itself slow led no group, a member with stalled connections caught up, and a
 //     process with an expired certificate got no key;
+//   - if there was only one fault, a member whose storage failed kept its probe's lease and got a free
+//     key, and the cluster's status named the cause;
 //   - a member refused to start with an old binary or with the wrong settings, one without its log
 //     archived its data or, if it was alone, refused to start, one with a low disk caught up,
 //     and one that was restored from a backup either caught up or asked to be replaced;
@@ -35,6 +37,9 @@
 //   - no client or member used another cluster that took over a member's address;
 //   - a rollout that wiped each member once the one before was ready cost no client its lease;
 //   - a removed member learned of its removal;
+//   - members with empty volumes were replaced without a command, unless a quorum needed the volumes;
+//   - the replicas of a member that stayed down moved after five minutes, if others could take them;
+//   - the loss of a zone stopped a group only if the status had warned of it;
 //   - every Watch catches up, and does so before the fault heals if that did not affect it;
 //   - a probe's lease was not held past its deadline or past a recovery, and if it was lost,
 //     its key is locked for its lock-delay;
@@ -48,9 +53,13 @@
 // The checks for one fault are skipped if it affects the only member.
 //
 // After some rounds the workers stop. Every scenario must then end, every key must become
-// free, and the replicas of each group must reach the same state. The cluster may then stay
+// free, and the replicas of each group must be spread over the zones and reach the same state. The cluster may then stay
 // idle. Its groups must quiesce, unless a dead process or a minimum hold keeps a key in use.
 // A quiesced leader may then be isolated, which it and the others must notice.
+//
+// The cluster may instead lose acknowledged state: all disks are wiped, or a restored copy and a
+// stale member form a quorum. Leases from before such a loss may overlap later ones, but tokens must
+// still rise, and a member with a conflicting log must be repaired. See loss_test.go.
 //
 // Throughout, raftMonitor checks the messages between replicas against the safety properties
 // of Raft. At the end, the history must pass history.Check. Labels such as G12 refer to the
@@ -62,6 +71,8 @@
 //
 //   - A power loss discards unsynced data only in the Raft log and the replicas' states. The
 //     identity and Dragonboat's snapshots are real files, and survive intact.
+//   - Storage errors reach only the Raft log and the replicas' states. An error in a snapshot file
+//     blocks a goroutine forever, which a bubble does not allow.
 //   - A pause isolates the node, stops its lease clock, and blocks its log writes and its
 //     workers. Its other goroutines and its Raft timers keep running.
 //   - No clock runs fast, so a delay that lacks its margin for drift (G12) goes unnoticed.
@@ -90,7 +101,7 @@
 // changes the plan of every seed.
 //
 // A fault must not block a goroutine that holds a sync.Mutex: a bubble's clock advances only
-// when no goroutine waits for one. That is why disk faults are injected through
+// when no goroutine waits for one. That is why disk delays are injected through
 // hooks.Env.OnLogWrite and not in the file system.
 //
 // # Adding a check

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"testing/synctest"
 	"time"
 
@@ -34,6 +35,7 @@ type node struct {
 	id      coordinator.NodeID
 	client  bool
 	address string
+	zone    string
 	dir     string     // has the identity and Dragonboat's snapshots
 	stores  *vfs.MemFS // has the Raft log and the replicas' states
 	process *process   // nil while the node is down
@@ -57,6 +59,8 @@ type process struct {
 	host             *memnet.Host
 	exiting          chan struct{} // closed when a crash or close begins
 	closeFailed      bool          // Close timed out, and the stop continues in the background
+
+	storageFault atomic.Pointer[storageFault] // nil if there is none
 
 	cancelWorkers context.CancelFunc // nil unless workers are running
 	workers       sync.WaitGroup
@@ -87,6 +91,7 @@ func (r *run) newNode(client bool) *node {
 	} else {
 		n.dir = filepath.Join(r.dir, fmt.Sprint(n.id))
 		n.stores = vfs.NewCrashableMem()
+		n.zone = r.pickZone()
 	}
 	r.allNodes = append(r.allNodes, n)
 	r.healMachine(n)
@@ -109,6 +114,7 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 	}
 	env := hooks.Env{
 		Clock:           n.machine,
+		TokenClock:      n.wall,
 		Gauge:           n.freeBytes,
 		OnLogWrite:      p.onLogWrite,
 		SnapshotEntries: r.SnapshotEntries,
@@ -148,7 +154,8 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 		cfg.TLS = r.tlsFor(transport.Identity{Cluster: clusterName, Client: n.address, Admin: true}, expires)
 		p.Coordinator, err = coordinator.Connect(hooks.With(context.Background(), env), cfg)
 	} else {
-		env.FileSystems = host.FileSystems{Log: n.stores, Store: n.stores}
+		env.FileSystems = host.FileSystems{Log: p.faultyFS(n.stores), Store: p.faultyFS(n.stores)}
+		env.BeforeEntry = p.beforeEntry
 		stores := n.stores
 		env.OnArchive = func() { r.emptyStores(n.dir, stores) }
 		cfg := member.Config{
@@ -156,6 +163,7 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 			Groups: r.Groups, Replicas: r.Replicas, MaxTTL: r.maxTTL(),
 			TTL: r.TTL, ElectionTimeout: r.ElectionTimeout, Logger: logger,
 		}
+		cfg.Zone = n.zone
 		cfg.ClientLimits.MaxBytes = r.Groups * clientBytes
 		for _, change := range changes {
 			change(&cfg)

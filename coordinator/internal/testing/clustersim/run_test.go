@@ -50,6 +50,7 @@ type run struct {
 	recorder *history.Recorder
 	register register
 	counters workload.Counters
+	losses   []history.Instant // when the cluster lost acknowledged state; see loseData
 
 	scenarios sync.Map      // the running *scenario values
 	faulty    *faultyClient // nil until its first use
@@ -101,6 +102,9 @@ func (r *run) runRounds() {
 		r.round()
 		if round == r.Rounds || r.rng.IntN(4) == 0 {
 			r.checkSettled()
+			if r.rng.IntN(3) == 0 {
+				r.loseData()
+			}
 		}
 		if !r.busy() && round < r.Rounds && r.rng.IntN(2) == 0 {
 			r.idle()
@@ -165,6 +169,7 @@ func (r *run) round() {
 		r.checkWatches(watches, unaffected)
 	}
 
+	unaffected = r.stopFailedMembers(probes, unaffected)
 	r.logf("heal")
 	r.heal()
 	r.checkProgress()

@@ -338,7 +338,7 @@ func (g *Gate) run(ctx context.Context, p *peer) {
 // isDown reports whether err shows that a peer has exited or has stopped permanently.
 func isDown(err error) bool {
 	var r *transport.RejectedError
-	return errors.Is(err, transport.ErrRefused) || errors.As(err, &r) && r.ByPeer && r.Code == protocol.CodeFailed
+	return errors.Is(err, transport.ErrRefused) || errors.As(err, &r) && r.ByPeer && (r.Code == protocol.CodeFailed || r.Code == protocol.CodeStorageFailed)
 }
 
 // dial tries each known address of p. If all fail, it returns the first rejection, or else
@@ -497,7 +497,7 @@ func (g *Gate) handleResponse(p *peer, address string, m message) error {
 		}
 		return err
 	}
-	g.observeClock(p.node, m.Report.Directory, m.Start, m.Clock)
+	g.cfg.Clocks.Observe(p.node, m.Start.BootID, m.Clock)
 	g.mu.RLock()
 	self := g.self
 	g.mu.RUnlock()
