@@ -1,6 +1,7 @@
 package host
 
 import (
+	"syscall"
 	"testing"
 	"time"
 
@@ -140,4 +141,12 @@ func TestRecovery_Interrupted(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestRecovery_FailedStorageNeedsRestart(t *testing.T) {
+	withRunningCluster(t, func(t *testing.T, cl *cluster) {
+		plan := cl.plan(catalog.RecoveryRequest{Epoch: 1})
+		cl.nodes[2].stopReplicas(syscall.EIO)
+		require.ErrorContains(t, cl.sendAs(admin, recoveryrpc.OpPrepare, plan, 1), "restart its process")
+	})
 }

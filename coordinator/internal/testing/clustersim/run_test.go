@@ -72,7 +72,7 @@ func simulate(t *testing.T, seed uint64, reached *coverage) (simulated time.Dura
 	r := &run{plan: newPlan(rng), rng: rng, dir: t.TempDir(), reached: reached}
 	tags := workload.Shuffled(rng, workload.KeyPerGroup("key", r.Groups))
 	r.keys = workload.NewKeys(tags[:min(len(tags), maxWorkloadGroups)], 0)
-	r.freeTags = workload.KeyPerGroup("free", r.Groups)
+	r.freeTags = workload.KeyPerGroup("free", 2*r.Groups)[:r.Groups] // they keep their groups if a recovery doubles the number
 	defer r.printFailure(t, seed)
 
 	synctest.Test(t, func(t *testing.T) {
