@@ -163,6 +163,9 @@ type Group struct {
 	// same indexes.
 	Initial  []ReplicaID `cbor:"1,keyasint,omitzero"`
 	Replicas []Replica   `cbor:"2,keyasint,omitzero"`
+	// Queued is set while the group's change waits for those of other groups; see
+	// maxChangingGroups. Safety does not depend on it.
+	Queued bool `cbor:"40,keyasint,omitzero" json:",omitzero"`
 }
 
 // Replica is a copy of a group in one data directory.
@@ -189,6 +192,11 @@ func (g Group) Stable() bool { return count(g.Replicas, Replica.Stable) == len(g
 // In returns the group's replica in a directory. There is at most one.
 func (g Group) In(dir DirectoryID) (Replica, bool) {
 	return find(g.Replicas, func(r Replica) bool { return r.Directory == dir })
+}
+
+// voters returns the replicas that are known to have been promoted, including leaving ones.
+func (g Group) voters() []Replica {
+	return slices.DeleteFunc(slices.Clone(g.Replicas), func(r Replica) bool { return !r.Voter })
 }
 
 // wanted returns the IDs of the replicas that are neither outgoing nor leaving.
@@ -346,6 +354,10 @@ type Report struct {
 	Connected []DirectoryID `cbor:"33,keyasint,omitzero" json:",omitzero"`
 	Zone      string        `cbor:"34,keyasint,omitzero" json:",omitzero"`
 
+	// Peers lists the nodes with which this one would bootstrap a cluster if all of them lost their
+	// data. It is empty if Config.Join is set.
+	Peers []NodeID `cbor:"40,keyasint,omitzero" json:",omitzero"`
+
 	// These fields are set only while the node is prepared to bootstrap a cluster: it has no
 	// catalog, and either Config.Join is not set or it has committed a recovery. Retired is nil
 	// unless the node has left a cluster for that recovery.
@@ -365,7 +377,7 @@ type ReplicaReport struct {
 	// Only the leader sets it, and only while the group is not Stable. Plan learns of
 	// promotions and removals from it.
 	Membership Membership `cbor:"4,keyasint,omitzero" json:",omitzero"`
-	// Lags lists the voters that this replica knows not to keep up. It is normally empty, so
+	// Lags lists the replicas that this replica knows not to keep up. It is normally empty, so
 	// that the report does not change with each entry.
 	Lags []Lag `cbor:"5,keyasint,omitzero"`
 }

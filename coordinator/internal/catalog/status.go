@@ -110,15 +110,16 @@ func (c *Catalog) groupStatus(group statemachine.GroupID, reports Reports) Group
 	leader := reports.leader(group, g)
 	s := GroupStatus{Leader: leader.ID.Node()}
 	for _, r := range g.Replicas {
+		// A replica that Raft has removed is silent until the catalog drops it.
+		lag, behind := reports.lag(group, leader, r.ID)
+		if behind && !slices.Contains(leader.Membership.Removed, r.ID) {
+			s.Lags = append(s.Lags, lag)
+		}
 		if !r.Voter {
 			s.Learners = append(s.Learners, r.ID.Node())
 			continue
 		}
 		s.Voters = append(s.Voters, r.ID.Node())
-		lag, behind := reports.lag(group, leader, r.ID)
-		if behind {
-			s.Lags = append(s.Lags, lag)
-		}
 		if _, ok := reports.replica(group, r.ID); ok && !lag.blocksCommits() {
 			s.Running++
 		}
@@ -129,10 +130,11 @@ func (c *Catalog) groupStatus(group statemachine.GroupID, reports Reports) Group
 	return s
 }
 
-// hasQuorum reports whether a group has a leader, and a majority of its voters can acknowledge entries.
+// hasQuorum reports whether a group has a leader, and a majority of its voters are working.
 func (c *Catalog) hasQuorum(group statemachine.GroupID, reports Reports) bool {
-	s := c.groupStatus(group, reports)
-	return s.Leader != 0 && 2*s.Running > len(s.Voters)
+	g := c.Groups[group-1]
+	working := func(r Replica) bool { return reports.working(group, g, r.ID) }
+	return reports.leader(group, g).ID != 0 && majority(g.voters(), working)
 }
 
 // problem explains why m cannot run its replicas, or returns "".
@@ -251,7 +253,12 @@ func (c *Catalog) blocker(group statemachine.GroupID, reports Reports, problems 
 	if s := c.groupStatus(group, reports); s.Leader == 0 && 2*s.Running <= len(s.Voters) {
 		return fmt.Sprintf("group %d has no quorum: %d of its voters %v are running", group, s.Running, s.Voters)
 	}
-	problem := func(id ReplicaID) string { return problems[id.Node()] }
+	problem := func(id ReplicaID) string {
+		if p := problems[id.Node()]; p != "" || !reports.stalled(group, g, id) {
+			return p
+		}
+		return fmt.Sprintf("node %d is stalled in group %d", id.Node(), group)
+	}
 	// A learner whose member has a problem always blocks the change. A voter does so only if
 	// the wanted replicas without a problem are not a majority.
 	quorum := majority(g.wanted(), func(id ReplicaID) bool { return problem(id) == "" })

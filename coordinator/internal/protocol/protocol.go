@@ -489,6 +489,7 @@ type Health struct {
 	Admitted      bool   // the node may exchange Raft messages
 	MemberErr     error  // why Admitted is false
 	StorageErr    error  // why the replicas have stopped; wraps ErrStorageFailed
+	CatchUpErr    error  // what the node's replicas have waited for since they started, or nil
 	Peers         []Peer // sorted by ID
 }
 

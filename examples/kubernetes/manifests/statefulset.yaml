@@ -11,13 +11,12 @@ spec:
   # Must match -initial at bootstrap. Run `palisadectl member add` after raising it,
   # and `palisadectl member remove` before lowering it. Never autoscale it.
   replicas: 3
-  # OrderedReady would deadlock: a new cluster is not ready until all nodes run.
+  # OrderedReady would deadlock: no pod is ready until a quorum runs.
   podManagementPolicy: Parallel
-  # Update one pod at a time, waiting for each to become ready.
+  # Update one pod at a time, waiting for each to become ready. A member is ready
+  # only once its replicas vote and have caught up, even if it has lost its volume.
   updateStrategy:
     type: RollingUpdate
-  # A member can be ready before its replicas have caught up. Give them time.
-  minReadySeconds: 10
   selector:
     matchLabels:
       app: worker

@@ -120,6 +120,9 @@ func (rs *recoveryServer) state(in *incarnation) catalog.NodeState {
 		Retired:    s.Retired,
 		Committed:  s.Recovery,
 	}
+	if err := rs.host.storage.Err(); err != nil {
+		state.Failure = err.Error()
+	}
 	if at := rs.preparedAt.Load(); at != nil && time.Since(*at) < preparedLifetime {
 		state.Prepared = s.Prepared
 	}
@@ -166,9 +169,6 @@ func (rs *recoveryServer) change(ctx context.Context, from transport.Identity, r
 	}
 	if err := check(survey); err != nil {
 		return err
-	}
-	if err := rs.host.storage.Err(); err != nil {
-		return catalog.ErrConflict.Errorf("node %d cannot take part: %v; restart its process", self.Node, err)
 	}
 	if in.loops.ctx.Err() != nil {
 		return errRestarting
