@@ -61,3 +61,20 @@ func TestVerify_DetectsDamage(t *testing.T) {
 		})
 	}
 }
+
+// Close makes the record of the WAL durable, and the next start deletes that WAL.
+func TestVerify_AcceptsPowerLossAfterRestart(t *testing.T) {
+	disk := vfs.NewCrashableMem()
+	s := openStore(t, disk)
+	save(t, s, update(raftpb.State{Term: 1}, entries(1, 1, 100)...))
+	require.NoError(t, s.Close())
+	openStore(t, disk).db.TestOnlyWaitForCleaning()
+	dir, err := disk.OpenDir(testStoreDir)
+	require.NoError(t, err)
+	require.NoError(t, dir.Sync())
+	require.NoError(t, dir.Close())
+
+	exists, err := Verify(testDir, Options{FS: disk.CrashClone(vfs.CrashCloneCfg{})})
+	require.NoError(t, err)
+	require.True(t, exists)
+}
