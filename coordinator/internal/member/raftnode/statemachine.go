@@ -48,6 +48,8 @@ type stateMachine struct {
 	// applying times Update, Sync and PrepareSnapshot, to detect a slow or stalled apply
 	// loop. They can share it because Dragonboat serializes them.
 	applying watchdog.Watchdog
+	// installing is set during RecoverFromSnapshot.
+	installing atomic.Bool
 
 	// verified is closed by startReplica once the log and the store are known to be
 	// consistent. Open waits for that, because Dragonboat panics if they are not.
@@ -290,6 +292,8 @@ func (s *stateMachine) SaveSnapshot(prepared any, w io.Writer, stop <-chan struc
 // RecoverFromSnapshot implements sm.IOnDiskStateMachine. It replaces the stored
 // state atomically and durably, and then reloads the state machine.
 func (s *stateMachine) RecoverFromSnapshot(from io.Reader, stop <-chan struct{}) error {
+	s.installing.Store(true)
+	defer s.installing.Store(false)
 	stopped := false
 	ok := s.try(func() error {
 		err := s.install(from, stop)

@@ -152,6 +152,7 @@ var faultKinds = []faultKind{
 	{"long outage", exclusive, (*run).stayDown},
 	{"failed zone", exclusive, (*run).failZone},
 	{"changed zone", membership, (*run).changeZone},
+	{"rollout without disks", exclusive, (*run).rollOutWithoutDisks},
 	{"lost files", membership, (*run).loseFiles},
 	{"corrupt file", membership, (*run).corruptFile},
 	{"restart on a low disk", anyMember, (*run).restartOnLowDisk},
