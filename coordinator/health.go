@@ -55,8 +55,11 @@ var (
 // replica or through another member. Otherwise the error wraps [ErrUnavailable] or
 // [ErrClosed]. Ready does not block.
 //
-// Ready also fails with Status.Member.Err. Otherwise a rollout would count a wiped member
-// as healthy, and could lose the quorum by restarting another.
+// On a member, Ready also tells a rollout when it may stop the next member. After Open,
+// and after the member has discarded its data, Ready fails until the cluster has accepted
+// the data directory, the replicas of any previous directory are removed, and the member's
+// own replicas vote and have caught up. The error says what remains; it is Status.Member.Err
+// if that is set. There is no time limit. Lag or rebalancing after that does not make Ready fail.
 //
 // For the same reason, Ready fails with Status.Member.StorageErr, although the process can still
 // take locks through the other members. WaitReady succeeds then.
@@ -82,11 +85,12 @@ func (c *Coordinator) checkReady() error {
 	if !c.view().router.Connected() {
 		return c.unavailable(errNotConnected)
 	}
-	if err := c.health().StorageErr; err != nil {
-		return err
+	health := c.health()
+	if health.StorageErr != nil {
+		return health.StorageErr
 	}
-	if err := c.health().MemberErr; err != nil {
-		return err
+	if health.MemberErr != nil {
+		return health.MemberErr
 	}
 	if c.recovering() {
 		return c.unavailable(errNotGranting)
@@ -102,6 +106,9 @@ func (c *Coordinator) checkReady() error {
 			return fmt.Errorf("group %d: %w", g.id, c.unavailable(errNoRoute))
 		}
 	}
+	if health.CatchUpErr != nil {
+		return c.unavailable(health.CatchUpErr)
+	}
 	return nil
 }
 
@@ -111,6 +118,10 @@ func (c *Coordinator) checkReady() error {
 // recovery, WaitReady also blocks for the recovery wait. A node that is not a member, for
 // example because it was removed, takes locks through the members. WaitReady then succeeds,
 // although Ready fails.
+//
+// WaitReady does not wait until a member has been added or its replicas have caught up,
+// because the member takes locks through the others meanwhile. Ready can therefore still
+// fail after WaitReady has returned.
 //
 // If ctx is done first, the error wraps [ErrUnavailable] and names any members that
 // are unreachable or rejected the handshake. WaitReady fails without waiting for ctx

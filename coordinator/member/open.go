@@ -138,6 +138,11 @@ var (
 	// [coordinator.Coordinator.SetAutoRepair].
 	ErrRolledBack = protocol.ErrRolledBack
 
+	// ErrDuplicate means that the directory is a copy, such as a volume snapshot, of one that
+	// another process is running. The Coordinator stops, and leaves the data in place. If it is
+	// started again when the other process is gone, it is treated like a restored backup.
+	ErrDuplicate = protocol.ErrDuplicate
+
 	// ErrStorageFailed means that a running member has stopped its replicas, because of an I/O
 	// error, a deleted or corrupt file, or a panic in the state machine or the Raft library. It
 	// appears in Status.Member.StorageErr and in the result of Ready, together with the cause.

@@ -140,6 +140,7 @@ type Local struct {
 var (
 	ErrClusterChanged = errors.New("cluster was rebuilt")
 	ErrRemoved        = errors.New("member was removed")
+	ErrDuplicate      = errors.New("member is already running elsewhere")
 	ErrRolledBack     = errors.New("data directory was rolled back")
 	ErrStorageFailed  = errors.New("storage failed")
 	ErrDiskSpace      = errors.New("low disk space")
@@ -176,6 +177,11 @@ const (
 	CodeStorage transport.Code = 262
 	// CodeFailed means that the rejecting node has stopped or is closing.
 	CodeFailed transport.Code = 263
+	// CodeRemoved means that the node was removed from the cluster.
+	CodeRemoved transport.Code = 266
+	// CodeUnconfirmed means that the node may run from a copy of its data directory. The rejecting
+	// node may decide otherwise later.
+	CodeUnconfirmed transport.Code = 267
 	// CodeStorageFailed is like CodeFailed, for a node whose storage has failed. The reason gives
 	// the cause.
 	CodeStorageFailed transport.Code = 270
@@ -225,6 +231,7 @@ type Cluster struct {
 	Members     map[statemachine.NodeID]string `cbor:"8,keyasint,omitzero"`  // addresses
 	Directories map[statemachine.NodeID]string `cbor:"9,keyasint,omitzero"`  // directory IDs; one changes when its member is replaced
 	Placement   []Placement                    `cbor:"10,keyasint,omitzero"` // indexed by group - 1
+	Removed     []statemachine.NodeID          `cbor:"26,keyasint,omitzero"` // see catalog.Catalog.Removed
 }
 
 // Placement lists the members that have a replica of a group.
@@ -403,6 +410,8 @@ type AdminRequest struct {
 	// Stale makes the member describe its own copy of the catalog. Otherwise it needs a
 	// replica and a quorum of catalog.StorageGroup.
 	Stale bool `cbor:"3,keyasint,omitzero"`
+	// Node is the authenticated node ID of the requester, or 0. The relay sets it.
+	Node statemachine.NodeID `cbor:"26,keyasint,omitzero"`
 }
 
 // Printable reports whether s is UTF-8 without control characters, as the reason for a
@@ -480,6 +489,7 @@ type Health struct {
 	Admitted      bool   // the node may exchange Raft messages
 	MemberErr     error  // why Admitted is false
 	StorageErr    error  // why the replicas have stopped; wraps ErrStorageFailed
+	CatchUpErr    error  // what the node's replicas have waited for since they started, or nil
 	Peers         []Peer // sorted by ID
 }
 

@@ -204,6 +204,11 @@ func (r *Router) updateLocked(cluster protocol.Cluster) {
 		if !reflect.DeepEqual(old.Placement[i], cluster.Placement[i]) {
 			wait.Notify(rt.moved)
 		}
+		if !rt.Active() && rt.keptByMember() {
+			// The member may be ready already, and must stay so unless the first search fails.
+			rt.ready.Store(true)
+			rt.activate()
+		}
 		if old.Recovering && !cluster.Recovering {
 			// Route.Propose has dropped every proposal until now.
 			rt.sink.Resend()
@@ -561,8 +566,10 @@ func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 	defer r.mu.Unlock()
 	c := conn.Cluster
 	_, listed := c.Members[conn.Node]
+	// A removed member may still run at a seed's address, and claim to be in a recovered cluster.
+	removed := r.Connected() && slices.Contains(r.latest.Load().Removed, conn.Node)
 	switch {
-	case !listed:
+	case !listed || removed:
 		return false, fmt.Errorf("node %d was removed", conn.Node)
 	case !r.Connected():
 		r.initLocked(c, target{conn, conn.Node})

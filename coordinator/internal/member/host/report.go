@@ -20,6 +20,7 @@ import (
 type reporter struct {
 	cfg     *Config
 	id      *datadir.Identity
+	inbox   *catalogInbox
 	raft    *raftHandle
 	changed *wait.Signal
 	closing atomic.Bool
@@ -67,11 +68,18 @@ func (rp *reporter) report() catalog.Report {
 	if s.Catalog == nil {
 		b := rp.cfg.bootstrap(s)
 		r.Epoch = b.Epoch
-		if !rp.cfg.joins(s) {
+		// A node that is about to store a peer's catalog must not help to bootstrap another
+		// cluster. Its disk may be slow, and the others would propose one meanwhile.
+		offered := rp.inbox.best()
+		joining := offered != nil && rp.cfg.accepts(s, offered)
+		if !rp.cfg.joins(s) && !joining {
 			r.Bootstrap = &b
 			r.Retired = s.Retired
 		}
 		return r
+	}
+	if !rp.cfg.Join {
+		r.Peers = rp.cfg.Bootstrap.Members
 	}
 	r.Cluster = s.Catalog.ID
 	r.Version = s.Catalog.Version
@@ -131,7 +139,7 @@ func (p *publisher) publish() {
 func (p *publisher) describe(c *catalog.Catalog) protocol.Cluster {
 	cluster := protocol.Cluster{
 		ID: c.ID, Epoch: c.Epoch, Groups: len(c.Groups), ElectionTimeout: p.cfg.ElectionTimeout, MaxTTL: c.MaxTTL,
-		Version: c.Version, Recovering: c.Wait > 0, Members: map[statemachine.NodeID]string{}, Directories: map[statemachine.NodeID]string{},
+		Removed: c.Removed, Version: c.Version, Recovering: c.Wait > 0, Members: map[statemachine.NodeID]string{}, Directories: map[statemachine.NodeID]string{},
 	}
 	for _, m := range c.Members {
 		if address, _ := p.gate.Resolve(m.ID); m.Directory != "" {

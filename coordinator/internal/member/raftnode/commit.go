@@ -32,7 +32,8 @@ import (
 // check could delay an ordinary election.
 const announceCommitAfter = 2
 
-// observeSaved records the entries, term and commit index that the log store has saved.
+// observeSaved records the entries, term and commit index that the log store has saved, and the
+// entries that Dragonboat passes on to be applied.
 func (gs groupTable) observeSaved(updates []raftpb.Update) {
 	for i := range updates {
 		u := &updates[i]
@@ -44,6 +45,12 @@ func (gs groupTable) observeSaved(updates []raftpb.Update) {
 		if !raftpb.IsEmptyState(u.State) {
 			state := u.State
 			r.saved.Store(&state)
+		}
+		for j := len(u.CommittedEntries) - 1; j >= 0; j-- {
+			if e := &u.CommittedEntries[j]; e.IsUpdateEntry() {
+				r.lastCommand.Store(e.Index)
+				break
+			}
 		}
 	}
 }

@@ -5,7 +5,7 @@
 //
 // A node has a stream to every member. It exchanges a catalog.Report with the peer
 // when either side changes, on demand, and periodically. The side with the newer
-// catalog passes it on. Any node with a valid certificate can take part, so the
+// catalog passes it on, and catalog.Catalog.Trusts decides whether it is used. Any node with a valid certificate can take part, so the
 // same exchange serves to bootstrap a cluster, to join one, and to catch up.
 //
 // # Admission
@@ -18,8 +18,9 @@
 //
 // A start is one run of a process from a directory; see datadir.Start. It consists of the
 // incarnation, which is the directory's count of its starts, and a random boot ID. Each node
-// records the latest start of every peer. A lower incarnation reveals an old copy of the
-// directory, and the same incarnation with another boot ID reveals that two copies have run.
+// records the latest start of every peer. A start that does not descend from the recorded one
+// reveals an old copy of the directory. A start that does may be a restart, or a copy of a member
+// that still runs, so the node first looks for that member; see incumbent.go.
 //
 // # Invariants
 //
@@ -27,13 +28,16 @@
 //  2. A node receives Raft frames only from a peer's latest start.
 //  3. Rejecting a directory that is not in the catalog never stops the peer, because
 //     the catalog may be outdated.
+//  4. A start is not recorded while the recorded process responds.
+//  5. Only the rejection of an admitted process stops a node, unless the node itself finds
+//     another process with its directory.
 //
 // # Limitations
 //
 // Admission cannot detect:
 //
 //   - a copy taken while the node was running, such as a volume snapshot, which
-//     looks like the next start (package raftnode detects most of these);
+//     starts while the node is down and then looks like the next start (package raftnode detects most of these);
 //   - an old copy, if the peer never saw a later start;
 //   - two copies of a directory that run on opposite sides of a partition;
 //   - a virtual machine that is rolled back without restarting the process.

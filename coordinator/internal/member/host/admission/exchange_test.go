@@ -307,7 +307,7 @@ func TestExchange_RequestsDuringEveryDial(t *testing.T) {
 		backup := cl.copyDir(2)
 		cl.start(2).stop()
 		restored := cl.startAt(2, backup, address(2))
-		require.Equal(t, protocol.CodeDuplicateNode, one.Rejection(2).Code)
+		require.NotNil(t, one.Rejection(2))
 
 		// Node 2 restarts before node 1 has seen a refused dial, which would replace the rejection.
 		cl.network.BlackHole(address(1), address(2))

@@ -19,11 +19,6 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// isPermanent reports whether a rejection with this code stops the rejected node.
-func isPermanent(code transport.Code) bool {
-	return code == protocol.CodeStaleDataDir || code == protocol.CodeDuplicateNode
-}
-
 // Config configures a Gate. All fields are required. Its functions must not block for long.
 type Config struct {
 	Identity *datadir.Identity
@@ -38,7 +33,7 @@ type Config struct {
 	// after a successful one.
 	RetryInterval, ExchangeInterval time.Duration
 
-	// OnCatalog receives a peer's catalog, which may be old or from another cluster.
+	// OnCatalog receives the catalog of a trusted peer, which may be old or from another cluster.
 	OnCatalog func(*catalog.Catalog)
 	// OnChange is called when a peer's report or address changes.
 	OnChange func()
@@ -46,7 +41,8 @@ type Config struct {
 	// a new one. It is called with the zero time when a later dial or exchange has any other
 	// result. Package failover uses this as evidence that a leader's process has exited.
 	OnDown func(node catalog.NodeID, closed time.Time)
-	// OnRejected is called when a peer proves that this node's directory is a copy.
+	// OnRejected is called, once the Gate has stopped, if this node's directory is a copy. The code is
+	// protocol.CodeDuplicateNode if another process runs it, and otherwise protocol.CodeStaleDataDir.
 	OnRejected func(*transport.RejectedError)
 	// Explain converts a rejection into the error that the Gate logs and reports.
 	Explain func(*transport.RejectedError) error
@@ -67,9 +63,14 @@ type Gate struct {
 	inbound inbound
 	failure atomic.Pointer[transport.RejectedError] // set by Fail
 
-	mu    sync.RWMutex
-	self  catalog.Report
-	peers map[catalog.NodeID]*peer
+	mu        sync.RWMutex
+	self      catalog.Report
+	peers     map[catalog.NodeID]*peer
+	published bool      // Publish has been called
+	hadQuorum time.Time // when this node last had a quorum, or else started; see quorumLost
+	// applicants holds the addresses of the connected nodes that are not peers. If such a node is
+	// added with a mistyped address, it is still found at once, and the status can name the right one.
+	applicants map[catalog.NodeID]string
 
 	receiving sync.RWMutex                                                       // held while raft handles a frame
 	raft      func(stream *transport.Stream, service string, frame []byte) error // nil while Raft is not running
@@ -79,6 +80,8 @@ type Gate struct {
 // Publish is called.
 func New(cfg Config, self catalog.Report) *Gate {
 	g := &Gate{cfg: cfg, node: cfg.Identity.State().Node, self: self, peers: map[catalog.NodeID]*peer{}}
+	g.hadQuorum = time.Now()
+	g.applicants = map[catalog.NodeID]string{}
 	g.logLimit = rate.NewLimiter(rate.Every(unreachableLogDelay), 1)
 	g.inbound.budget = budget.New(maxInboundBytes, budget.Largest)
 	g.ctx, g.cancel = context.WithCancel(context.Background())
@@ -100,48 +103,6 @@ func (g *Gate) Fail(cause error) {
 func (g *Gate) Close() {
 	g.Stop()
 	g.wg.Wait()
-}
-
-// checkStart durably records a start of an admitted directory, or rejects it. It ignores a
-// directory that the catalog does not admit, because such a node may still exchange reports.
-//
-// The record must be durable before the peer is accepted. Suppose that this node accepts start 8
-// of a peer, counts its acknowledgments, and crashes without the record. The peer is then
-// restored from a copy that was made before start 8. This node would accept it, although it has
-// forgotten those acknowledgments.
-func (g *Gate) checkStart(node catalog.NodeID, dir catalog.DirectoryID, start datadir.Start) (rejected *transport.RejectedError) {
-	if failure := g.failure.Load(); failure != nil {
-		rejected := *failure // the caller may modify it
-		return &rejected
-	}
-	if g.ctx.Err() != nil {
-		return reject(protocol.CodeFailed, "node %d has stopped", g.node)
-	}
-	if s := g.cfg.Identity.State(); s.Peers[dir] == start || !s.Catalog.Admits(node, dir) {
-		return nil
-	}
-	err := g.cfg.Identity.Update(func(s *datadir.State) bool {
-		before := s.Peers[dir]
-		switch {
-		case start == before:
-			// Another connection from the same process has recorded it since the check above.
-		case start.Incarnation < before.Incarnation:
-			rejected = reject(protocol.CodeStaleDataDir, "node %d runs from an old copy of its data directory: incarnation %d is older than %d",
-				node, start.Incarnation, before.Incarnation)
-		case start.Incarnation == before.Incarnation:
-			rejected = reject(protocol.CodeDuplicateNode, "incarnation %d of node %d was used by another process with a copy of the same data directory",
-				before.Incarnation, node)
-		default:
-			s.SetPeer(dir, start)
-			return true
-		}
-		return false
-	})
-	if err != nil {
-		g.cfg.Logger.Error("cannot persist peer record", "peer", node, "err", err)
-		return reject(protocol.CodeStorage, "cannot persist peer record: %w", err)
-	}
-	return rejected
 }
 
 func reject(code transport.Code, format string, args ...any) *transport.RejectedError {

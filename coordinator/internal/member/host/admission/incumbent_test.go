@@ -1,0 +1,189 @@
+package admission
+
+import (
+	"fmt"
+	"maps"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+)
+
+func copyAddress(id catalog.NodeID) string { return fmt.Sprintf("copy-%d:1", id) }
+
+// withCopies returns a cluster with copies of the given directories. If ownPeers is set, the copies
+// are configured with each other's addresses.
+func (cl *cluster) withCopies(ownPeers bool, ids ...catalog.NodeID) *cluster {
+	copies := *cl
+	copies.dirs = map[catalog.NodeID]string{}
+	copies.peers = maps.Clone(cl.peers)
+	for _, id := range ids {
+		copies.dirs[id] = cl.copyDir(id)
+		if ownPeers {
+			copies.peers[id] = copyAddress(id)
+		}
+	}
+	return &copies
+}
+
+func (cl *cluster) startCopy(id catalog.NodeID) *node {
+	return cl.startAt(id, cl.dirs[id], copyAddress(id))
+}
+
+// requireUndisturbed checks that the nodes have recorded and reach each other, and have been given
+// no catalog or verdict.
+func requireUndisturbed(t *testing.T, nodes ...*node) {
+	t.Helper()
+	for _, n := range nodes {
+		require.Nil(t, n.rejected.Load(), "node %d", n.node)
+		require.Nil(t, n.offered.Load(), "node %d", n.node)
+		for _, other := range nodes {
+			if other != n {
+				require.Equal(t, other.id.Start, n.id.State().Peers[other.id.State().Directory])
+				require.False(t, n.Unreachable(other.node))
+				got, _ := n.Resolve(other.node)
+				require.Equal(t, other.Reports()[other.node].Address, got)
+			}
+		}
+	}
+}
+
+func TestIncumbent_CopiesAreRefused(t *testing.T) {
+	for _, ownPeers := range []bool{false, true} {
+		for _, ids := range [][]catalog.NodeID{{2}, {1, 3}, {1, 2, 3}} {
+			withCluster(t, func(t *testing.T, cl *cluster) {
+				one, two, three := cl.start(1), cl.start(2), cl.start(3)
+				copies := cl.withCopies(ownPeers, ids...)
+				copies.changeCatalog(func(c *catalog.Catalog) { c.Version++ })
+				cl.network.Partition(copyAddress(ids[0]), address(ids[0])) // only a peer can refuse this one
+				for _, id := range ids {
+					require.Equal(t, protocol.CodeDuplicateNode, codeOf(copies.startCopy(id).rejected.Load()), "copy %d", id)
+				}
+				requireUndisturbed(t, one, two, three)
+				two.stop()
+				requireUndisturbed(t, one, cl.start(2), three)
+			})
+		}
+	}
+}
+
+func TestIncumbent_CopyFindsItsOriginal(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		one := cl.start(1)
+		duplicate := cl.withCopies(false, 1).startCopy(1)
+		require.Equal(t, protocol.CodeDuplicateNode, codeOf(duplicate.rejected.Load()))
+		requireUndisturbed(t, one)
+	})
+}
+
+// The copies have admitted each other and committed a catalog before they reach the originals. At
+// that moment one original is down, and then it restarts.
+func TestIncumbent_CopiesThatRanApart(t *testing.T) {
+	for _, ids := range [][]catalog.NodeID{{1, 3}, {1, 2, 3}} {
+		withCluster(t, func(t *testing.T, cl *cluster) {
+			one, two, three := cl.start(1), cl.start(2), cl.start(3)
+			copies := cl.withCopies(true, ids...)
+			copies.changeCatalog(func(c *catalog.Catalog) { c.Version++ })
+			for _, id := range ids {
+				for original := range cl.dirs {
+					cl.network.Partition(copyAddress(id), address(original))
+				}
+			}
+			running := map[catalog.NodeID]*node{}
+			for _, id := range ids {
+				running[id] = copies.startCopy(id)
+			}
+			require.False(t, running[1].Unreachable(3))
+
+			one.stop()
+			cl.network.Heal(copyAddress(1), address(2))
+			if running[2] != nil {
+				running[2].stop() // so that copy 1 tries the address in the catalog
+			}
+			time.Sleep(exchangeInterval)
+			require.NotNil(t, running[1].Rejection(2))
+			cl.network.HealAll()
+			one = cl.start(1)
+			time.Sleep(exchangeInterval)
+			requireUndisturbed(t, one, two, three)
+		})
+	}
+}
+
+func TestIncumbent_RefusedCopyRestarts(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		one, two := cl.start(1), cl.start(2)
+		copies := cl.withCopies(false, 2)
+		cl.network.Partition(copyAddress(2), address(2))
+		copies.startCopy(2).stop()
+
+		two.stop()
+		duplicate := copies.startCopy(2)
+		require.Nil(t, duplicate.rejected.Load(), "the original may only be restarting")
+		two = cl.start(2)
+		requireUndisturbed(t, one, two)
+		require.Equal(t, protocol.CodeDuplicateNode, codeOf(duplicate.rejected.Load()))
+		duplicate.stop()
+
+		two.stop()
+		duplicate = copies.startCopy(2)
+		time.Sleep(absenceRetries * one.cfg.RetryInterval)
+		require.Equal(t, protocol.CodeStaleDataDir, codeOf(duplicate.rejected.Load()), "the original is gone")
+	})
+}
+
+// Node 1 cannot reach node 2, and admits a copy. Node 3 knows better.
+func TestIncumbent_OriginalWithQuorumKeepsRunning(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		one, two, three := cl.start(1), cl.start(2), cl.start(3)
+		cl.network.Partition(address(1), address(2))
+		cl.network.Partition(copyAddress(2), address(2))
+		cl.network.Partition(copyAddress(2), address(3))
+		duplicate := cl.withCopies(false, 2).startCopy(2)
+		require.Equal(t, duplicate.id.Start, one.id.State().Peers[two.id.State().Directory])
+		time.Sleep(exchangeInterval)
+		require.Equal(t, protocol.CodeDuplicateNode, two.Rejection(1).Code)
+		requireUndisturbed(t, two, three)
+	})
+}
+
+// The streams of the previous process stay open, as after a power loss.
+func TestIncumbent_RestartIsNotDelayed(t *testing.T) {
+	for name, tc := range map[string]struct {
+		at     string
+		silent bool // the previous address does not refuse connections
+		want   time.Duration
+	}{
+		"same address":                 {address(2), false, 0},
+		"new address":                  {"moved:1", false, 0},
+		"new address, old one is gone": {"moved:1", true, connectedProbeTimeout},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, func(t *testing.T, cl *cluster) {
+				one, two := cl.start(1), cl.start(2)
+				cl.network.Stall(address(1), address(2))
+				cl.network.Stall(address(2), address(1))
+				if tc.silent {
+					cl.network.Isolate(address(2))
+				}
+				two.stop()
+				require.False(t, one.Unreachable(2), "the stream must still be open")
+
+				before := one.id.State().Peers[two.id.State().Directory]
+				start := time.Now()
+				admitted := make(chan time.Duration, 1)
+				go func() {
+					for one.id.State().Peers[two.id.State().Directory] == before && time.Since(start) < time.Minute {
+						time.Sleep(time.Millisecond)
+					}
+					admitted <- time.Since(start)
+				}()
+				cl.startAt(2, cl.dirs[2], tc.at)
+				require.LessOrEqual(t, <-admitted, tc.want+10*time.Millisecond)
+			})
+		})
+	}
+}
