@@ -164,6 +164,7 @@ var rejections = map[transport.Code]struct{ reason, advice string }{
 	protocol.CodeDuplicateNode: {"duplicate_node", "a copy of a data directory cannot be used"},
 	protocol.CodeAddress:       {"address", "correct Peers, or wait until the name resolves to the right host"},
 	protocol.CodeFailed:        {"peer_failed", "check the peer's log"},
+	protocol.CodeStorageFailed: {"peer_failed", "repair the peer's disk and restart its process"},
 	protocol.CodeStorage:       {"storage", "check the rejecting node's log; its disk may be full or faulty"},
 	transport.CodeCluster:      {"cluster", "check Peers, and use the same Cluster and bootstrap settings on all nodes"},
 	transport.CodeCertificate:  {"certificate", "check that both certificates are signed by a trusted CA and have not expired"},

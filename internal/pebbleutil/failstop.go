@@ -8,7 +8,7 @@ import (
 // later writes report success without reaching the disk. The disk thus stays as a crash at that
 // moment would have left it, and the next Open recovers in the usual way.
 //
-// Pebble cannot be told of the error. It panics if it cannot rotate its write-ahead log, calls
+// Pebble must not see the error. It panics if it cannot rotate its write-ahead log, calls
 // Logger.Fatalf if it cannot write its manifest, and retries a failed flush forever while the
 // writers wait. None of its goroutines could be stopped afterwards. When it sees only successes,
 // every call returns and the database can be closed.

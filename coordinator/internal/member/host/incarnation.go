@@ -162,6 +162,9 @@ func (in *incarnation) startRaft(c *catalog.Catalog) error {
 		return err
 	}
 	in.raft.set(node)
+	if node.Failure() != nil {
+		return nil // OnFailure reports it; some replicas may have no log, and must not be recorded
+	}
 	in.loops.start(in.administrator.plan)
 	for i := range c.Groups {
 		r := &reconciler{

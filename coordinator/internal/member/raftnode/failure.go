@@ -22,7 +22,7 @@ import (
 //   - A step worker runs Raft and writes the log. It gets the error and panics, but Dragonboat
 //     recovers and ends the worker; see newEngineFS. The worker thus never sends the
 //     acknowledgments that follow a write.
-//   - An apply worker or snapshot worker is not told of the error. The state machine and the log
+//   - An apply worker or snapshot worker never sees the error. The state machine and the log
 //     report success and do nothing; see stateMachine and timedLog.
 //   - If such a worker reaches Panicf anyway, it is blocked there forever; see stopWorker. The Node
 //     cannot be closed completely then, and Close returns ErrAbandoned.
@@ -54,6 +54,9 @@ func (f *failure) err() error {
 	return f.cause.Err()
 }
 
+// Failure returns the error with which the Node has failed, or nil. It does not block.
+func (n *Node) Failure() error { return n.cfg.failure.err() }
+
 // watchFailure waits until ctx ends or the Node fails, which includes a failure in the background
 // work of a store. It then ends the pending requests and calls Config.OnFailure.
 func (n *Node) watchFailure(ctx context.Context) {
@@ -84,7 +87,7 @@ func (n *Node) checkSilentFailures() {
 
 // nodesByCreator maps the ID of the goroutine that created a NodeHost to the *failure of its Node.
 //
-// Dragonboat has one logger per process, and Panicf is not told which NodeHost calls it. But
+// Dragonboat has one logger per process, and Panicf does not know which NodeHost calls it. But
 // NewNodeHost starts all the workers, and a goroutine's stack trace names its creator.
 var nodesByCreator sync.Map
 

@@ -135,7 +135,7 @@ func TestFailure_FailedSyncIsNotAcknowledged(t *testing.T) {
 	}
 }
 
-// Dragonboat is not told that Sync has failed, and goes on to truncate the log.
+// Dragonboat does not learn that Sync has failed, and goes on to truncate the log.
 func TestFailure_FailedFlushKeepsLog(t *testing.T) {
 	simulate(t, "sole voter", func(t *testing.T) {
 		v := newVictim()
