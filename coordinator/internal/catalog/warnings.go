@@ -13,4 +13,5 @@ func (c *Catalog) warnings(reports Reports) (warnings []string) {
 var warningChecks = []func(*Catalog, Reports) []string{
 	(*Catalog).diskWarnings,
 	(*Catalog).zoneWarnings,
+	(*Catalog).peersWarnings,
 }

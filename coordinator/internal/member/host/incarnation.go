@@ -44,6 +44,7 @@ type incarnation struct {
 	reporter  *reporter
 	publisher *publisher
 	leaders   *leaderMover
+	readiness *readiness
 
 	// Set by startRaft, once the node has the catalog of a running cluster.
 	raft  *raftHandle
@@ -90,8 +91,8 @@ func (in *incarnation) createParts() {
 	in.loops = newLoops(in.host.ctx, in.id, cfg.ElectionTimeout)
 	changed := &in.loops.changed
 	in.raft = newRaftHandle(cfg.Env.Clock)
-	in.reporter = &reporter{cfg: cfg, id: in.id, raft: in.raft, changed: changed, progress: map[statemachine.GroupID]catalog.ReplicaReport{}}
 	inbox := &catalogInbox{cfg: cfg, id: in.id, changed: changed}
+	in.reporter = &reporter{cfg: cfg, id: in.id, inbox: inbox, raft: in.raft, changed: changed, progress: map[statemachine.GroupID]catalog.ReplicaReport{}}
 	clocks := tokenclock.New(cfg.Env.TokenClock)
 	raiser := newCounterRaiser(in.log, in.id, in.raft, clocks)
 	in.gate = admission.New(admission.Config{
@@ -105,7 +106,13 @@ func (in *incarnation) createParts() {
 		OnChange:         changed.Broadcast,
 		OnDown:           func(node statemachine.NodeID, closed time.Time) { in.raft.node().SetPeerDown(node, closed) },
 		OnRejected: func(r *transport.RejectedError) {
-			in.fail(fmt.Errorf("%w: %w", protocol.ErrRolledBack, cfg.WrapRejection(r)))
+			cause := protocol.ErrRolledBack
+			if r.Code == protocol.CodeDuplicateNode {
+				// The process may have taken locks among other copies, so it cannot continue
+				// through the real members. Its data stays as it is.
+				cause = protocol.ErrDuplicate
+			}
+			in.fail(fmt.Errorf("%w: %w", cause, cfg.WrapRejection(r)))
 		},
 		Explain: cfg.WrapRejection,
 		Logger:  in.log,
@@ -117,6 +124,7 @@ func (in *incarnation) createParts() {
 	}
 	in.replicas = &replicas{id: in.id, raiser: raiser, raft: in.raft, stopped: in.loops.ctx.Done()}
 	in.administrator = &administrator{cfg: cfg, raiser: raiser, log: in.log, id: in.id, gate: in.gate, raft: in.raft, catalogs: in.catalogs}
+	in.readiness = newReadiness(in.catalogs)
 	in.leaders = &leaderMover{
 		log: in.log, id: in.id, gate: in.gate, raft: in.raft, loops: in.loops,
 		planner:      leadership.New(leadership.Config{Node: cfg.Node, ElectionTimeout: cfg.ElectionTimeout, Balance: !cfg.Env.DisableLeaderBalancing}),
@@ -174,6 +182,7 @@ func (in *incarnation) startRaft(c *catalog.Catalog) error {
 		in.loops.startRetrying(r.step)
 	}
 	in.loops.start(in.leaders.step)
+	in.loops.startRetrying(in.readiness.step)
 	return in.recordStarted(c)
 }
 
@@ -284,6 +293,7 @@ func (in *incarnation) health() protocol.Health {
 	health := protocol.Health{Incarnation: in.id.Incarnation, DiskFreeBytes: free, Slow: in.raft.node().Slow(), Admitted: err == nil, MemberErr: err, Peers: in.gate.Peers()}
 	health.Archives = in.host.archives.Load()
 	health.StorageErr = in.host.storage.Err()
+	health.CatchUpErr = in.readiness.err()
 	if server := in.relay.Load(); server != nil {
 		health.Clients = server.Clients()
 	}

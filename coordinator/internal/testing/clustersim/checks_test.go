@@ -60,6 +60,7 @@ func (r *run) checkProgress() {
 			}
 			return n.process.controls.CatchUp(ctx)
 		})
+		r.waitUntilReady(n)
 	}
 	r.bootstrapped = true
 	r.recovery = nil
