@@ -93,7 +93,7 @@ func (c *Coordinator) SetAutoRepair(ctx context.Context, enabled bool) error {
 
 // ReplaceMember rebuilds a member whose data directory is lost or damaged. It is needed only
 // if automatic repair is off; see [Coordinator.SetAutoRepair]. Start the node,
-// before or after the call, with the same ID, an empty directory and member.Config.Join. It may
+// before or after the call, with the same ID and an empty directory. It may
 // have a new address. If the node returns with its old directory instead, the request is
 // canceled.
 //

@@ -55,7 +55,7 @@ running, stop it only after the removal has finished. A removal cannot be cancel
 		Short: "Rebuild a member whose data directory is lost or damaged",
 		Long: `Rebuild a member whose data directory is lost or damaged. The cluster does this by
 itself unless auto-repair is off. Start the node, before or after this command,
-with the same ID, an empty data directory and Config.Join.
+with the same ID and an empty data directory.
 If it returns with its old directory instead, the replacement is canceled.
 Without a quorum, use 'palisadectl recover' instead.`,
 		Example: "  palisadectl member replace 2",
