@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/uuid"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
@@ -56,6 +57,7 @@ func TestArchive_ResumesAfterCrash(t *testing.T) {
 					id := mustOpen(t, dir)
 					require.NoError(t, id.Close())
 					want.Incarnation++
+					want.BootIDs = append([]uuid.UUID{id.BootID}, id.Earlier...)
 					require.Equal(t, want, id.State())
 					require.Equal(t, wantArchived, id.Archived)
 					require.Equal(t, data, list(t, archive))

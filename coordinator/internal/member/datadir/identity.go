@@ -75,6 +75,8 @@ type State struct {
 	// Incarnation counts the starts from this directory. Peers record it. After a restart they
 	// see a higher number, but a restored backup repeats one that they have already seen.
 	Incarnation uint64 `json:"incarnation"`
+	// BootIDs holds the boot IDs of the latest starts, beginning with that of Incarnation.
+	BootIDs []uuid.UUID `json:"boot_ids,omitzero"`
 
 	// Catalog is the latest that the node has seen. It is nil until the node joins or
 	// bootstraps a cluster.
@@ -169,11 +171,17 @@ type Start struct {
 	BootID      uuid.UUID `cbor:"2,keyasint,omitzero"`
 }
 
+// MaxEarlierStarts is the maximum length of Identity.Earlier.
+const MaxEarlierStarts = 8
+
 // Identity is an open data directory. It stays locked until Close and is safe for
 // concurrent use.
 type Identity struct {
 	Dir string
 	Start
+	// Earlier holds the boot IDs of up to MaxEarlierStarts previous starts, latest first. A copy that
+	// has been restarted can have a higher incarnation than the original, but lacks its boot IDs.
+	Earlier []uuid.UUID
 	// Archived reports whether this Open archived the previous data.
 	Archived bool
 	// Damage is the corruption that made it do so, or nil.
@@ -306,6 +314,8 @@ func (id *Identity) open(cluster string, node catalog.NodeID) error {
 func (id *Identity) start(s State) error {
 	s.Incarnation++
 	id.Start = Start{s.Incarnation, uuid.New()}
+	id.Earlier = s.BootIDs[:min(len(s.BootIDs), MaxEarlierStarts)]
+	s.BootIDs = append([]uuid.UUID{id.BootID}, id.Earlier...)
 	if err := archiveIdentity(id.Dir, s); err != nil {
 		return err
 	}

@@ -144,6 +144,8 @@ func TestOpen_KeepsState(t *testing.T) {
 	require.NoError(t, err)
 	defer id.Close()
 	want.Incarnation++
+	require.Equal(t, want.BootIDs, id.Earlier)
+	want.BootIDs = append([]uuid.UUID{id.BootID}, want.BootIDs...)
 	require.Equal(t, want, id.State())
 }
 

@@ -37,7 +37,9 @@
 //     recovered cluster granted no key until the old cluster's leases had ended;
 //   - no client or member used another cluster that took over a member's address;
 //   - a rollout that wiped each member once the one before was ready cost no client its lease;
-//   - a removed member learned of its removal;
+//   - a removed member learned of its removal, and its admin calls were refused;
+//   - a copy of a running member stopped and kept its data, and neither copies nor forged catalogs
+//     made a member stop or archive its own;
 //   - members with empty volumes were replaced without a command, unless a quorum needed the volumes;
 //   - the replicas of a member that stayed down moved after five minutes, if others could take them;
 //   - the loss of a zone stopped a group only if the status had warned of it;

@@ -157,6 +157,8 @@ var faultKinds = []faultKind{
 	{"corrupt file", membership, (*run).corruptFile},
 	{"restart on a low disk", anyMember, (*run).restartOnLowDisk},
 	{"restored backup", exclusive, (*run).restoreBackup},
+	{"running copies", exclusive, (*run).runCopies},
+	{"forged messages", exclusive, (*run).forgeMessages},
 	{"other cluster", exclusive, (*run).startAsOtherCluster},
 	{"all disks wiped", exclusive, (*run).wipeCluster},
 	{"recovery", exclusive, (*run).recoverCluster},
