@@ -68,7 +68,7 @@ func TestRemoved_BoundedAndClearedByAdd(t *testing.T) {
 		var err error
 		c, err = c.Apply(ch, nil)
 		require.NoError(t, err)
-		c = c.Plan(nil, 0)
+		c = c.Plan(nil, Times{})
 	}
 	for node := NodeID(first); node <= first+MaxRemoved; node++ {
 		apply(Change{Op: OpAdd, Node: node, Address: "new:1"})

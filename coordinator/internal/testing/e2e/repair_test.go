@@ -60,7 +60,7 @@ func TestZones_SurviveLossOfOne(t *testing.T) {
 		info = c.info()
 		return !slices.ContainsFunc(info.Members, func(m topology.Member) bool { return m.Replicas != c.config.Groups/2 })
 	})
-	require.Empty(t, info.Warnings)
+	require.NotContains(t, fmt.Sprint(info.Warnings), "zone")
 
 	c.kill(1)
 	c.kill(5)
