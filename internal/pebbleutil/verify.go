@@ -23,7 +23,7 @@ import (
 // the format version. Nothing is left running.
 func Verify(fsys vfs.FS, dir string, corrupt error) (exists bool, err error) {
 	// Pebble reports many kinds of damage with plain errors, and flattens some I/O errors to text.
-	// So the two are told apart by whether the file system has failed.
+	// So only a failure of the file system distinguishes the two.
 	observed := observedFS{fsys, NewLatch()}
 	exists, err = verify(observed, dir)
 	if err == nil {
