@@ -119,7 +119,7 @@ type Catalog struct {
 	// Replaces lists the clusters that this one was recovered from.
 	Replaces []ClusterID `cbor:"7,keyasint,omitzero"`
 	// Recovery identifies the plan that created this cluster. It is zero after a first bootstrap.
-	Recovery RecoveryID `cbor:"45,keyasint,omitzero" json:",omitzero"`
+	Recovery RecoveryID `cbor:"11,keyasint,omitzero" json:",omitzero"`
 
 	Members []Member `cbor:"8,keyasint,omitzero"` // sorted by ID
 	Groups  []Group  `cbor:"9,keyasint,omitzero"` // indexed by group ID - 1
@@ -128,9 +128,9 @@ type Catalog struct {
 	Changes []Change `cbor:"10,keyasint,omitzero"`
 	// Removed holds the IDs of the last MaxRemoved members that were removed, oldest first. Their
 	// certificates are still valid, so members must refuse them by ID. OpAdd clears an ID.
-	Removed []NodeID `cbor:"26,keyasint,omitzero" json:",omitzero"`
+	Removed []NodeID `cbor:"12,keyasint,omitzero" json:",omitzero"`
 
-	AutoRepair AutoRepair `cbor:"33,keyasint,omitzero" json:",omitzero"`
+	AutoRepair AutoRepair `cbor:"13,keyasint,omitzero" json:",omitzero"`
 }
 
 // Settings are fixed at bootstrap.
@@ -151,8 +151,8 @@ type Member struct {
 	Leaving   bool        `cbor:"5,keyasint,omitzero" json:",omitzero"` // set by OpRemove: the member is dropped with its last replica
 	// Evacuated is set once the member has been out of service for EvacuateAfter. Its replicas are
 	// moved, and it receives none until it returns.
-	Evacuated bool   `cbor:"33,keyasint,omitzero" json:",omitzero"`
-	Zone      string `cbor:"34,keyasint,omitzero" json:",omitzero"` // as last reported; may be empty
+	Evacuated bool   `cbor:"6,keyasint,omitzero" json:",omitzero"`
+	Zone      string `cbor:"7,keyasint,omitzero" json:",omitzero"` // as last reported; may be empty
 }
 
 // Group lists the replicas of a Raft group.
@@ -165,7 +165,7 @@ type Group struct {
 	Replicas []Replica   `cbor:"2,keyasint,omitzero"`
 	// Queued is set while the group's change waits for those of other groups; see
 	// maxChangingGroups. Safety does not depend on it.
-	Queued bool `cbor:"40,keyasint,omitzero" json:",omitzero"`
+	Queued bool `cbor:"3,keyasint,omitzero" json:",omitzero"`
 }
 
 // Replica is a copy of a group in one data directory.
@@ -351,12 +351,12 @@ type Report struct {
 	Replicas map[statemachine.GroupID]ReplicaReport `cbor:"11,keyasint,omitzero"` // those that are running
 	// Connected lists the directories of the peers that respond to the node, ordered by node ID. It
 	// changes only when a peer appears or disappears.
-	Connected []DirectoryID `cbor:"33,keyasint,omitzero" json:",omitzero"`
-	Zone      string        `cbor:"34,keyasint,omitzero" json:",omitzero"`
+	Connected []DirectoryID `cbor:"14,keyasint,omitzero" json:",omitzero"`
+	Zone      string        `cbor:"15,keyasint,omitzero" json:",omitzero"`
 
 	// Peers lists the nodes with which this one would bootstrap a cluster if all of them lost their
 	// data. It is empty if Config.Join is set.
-	Peers []NodeID `cbor:"40,keyasint,omitzero" json:",omitzero"`
+	Peers []NodeID `cbor:"16,keyasint,omitzero" json:",omitzero"`
 
 	// These fields are set only while the node is prepared to bootstrap a cluster: it has no
 	// catalog, and either Config.Join is not set or it has committed a recovery. Retired is nil
@@ -365,7 +365,7 @@ type Report struct {
 	Retired   *Retired   `cbor:"13,keyasint,omitzero"`
 
 	// Disk classifies the free disk space. The number of bytes would change the report all the time.
-	Disk DiskLevel `cbor:"23,keyasint,omitzero" json:",omitzero"`
+	Disk DiskLevel `cbor:"17,keyasint,omitzero" json:",omitzero"`
 }
 
 // ReplicaReport describes a running replica.

@@ -45,8 +45,8 @@ type Status struct {
 	Members        []MemberStatus       `cbor:"5,keyasint,omitzero"`
 	Groups         []GroupStatus        `cbor:"6,keyasint,omitzero"`
 	Pending        []Pending            `cbor:"7,keyasint,omitzero"`
-	Warnings       []string             `cbor:"33,keyasint,omitzero"`
-	AutoRepair     AutoRepair           `cbor:"34,keyasint,omitzero"`
+	Warnings       []string             `cbor:"8,keyasint,omitzero"`
+	AutoRepair     AutoRepair           `cbor:"9,keyasint,omitzero"`
 }
 
 // MemberStatus describes a member.
@@ -58,7 +58,7 @@ type MemberStatus struct {
 	Replicas       int                  `cbor:"5,keyasint,omitzero"`
 	Leaders        int                  `cbor:"6,keyasint,omitzero"`
 	MachineVersion statemachine.Version `cbor:"7,keyasint,omitzero"`
-	Zone           string               `cbor:"33,keyasint,omitzero"`
+	Zone           string               `cbor:"8,keyasint,omitzero"`
 }
 
 // GroupStatus describes a group.

@@ -231,7 +231,7 @@ type Cluster struct {
 	Members     map[statemachine.NodeID]string `cbor:"8,keyasint,omitzero"`  // addresses
 	Directories map[statemachine.NodeID]string `cbor:"9,keyasint,omitzero"`  // directory IDs; one changes when its member is replaced
 	Placement   []Placement                    `cbor:"10,keyasint,omitzero"` // indexed by group - 1
-	Removed     []statemachine.NodeID          `cbor:"26,keyasint,omitzero"` // see catalog.Catalog.Removed
+	Removed     []statemachine.NodeID          `cbor:"11,keyasint,omitzero"` // see catalog.Catalog.Removed
 }
 
 // Placement lists the members that have a replica of a group.
@@ -411,7 +411,7 @@ type AdminRequest struct {
 	// replica and a quorum of catalog.StorageGroup.
 	Stale bool `cbor:"3,keyasint,omitzero"`
 	// Node is the authenticated node ID of the requester, or 0. The relay sets it.
-	Node statemachine.NodeID `cbor:"26,keyasint,omitzero"`
+	Node statemachine.NodeID `cbor:"4,keyasint,omitzero"`
 }
 
 // Printable reports whether s is UTF-8 without control characters, as the reason for a

@@ -141,8 +141,11 @@ func (rt *Route) stable(id statemachine.NodeID) bool {
 	return slices.Contains(rt.placement().Stable, id)
 }
 
-// Hosted reports whether this process has a replica that is running, and neither joining nor leaving.
-func (rt *Route) Hosted() bool { return rt.r.runningLocal() != nil && rt.stable(rt.r.cfg.Process.Node) }
+// Hosted reports whether the cluster assigns this process a replica that is neither joining nor leaving.
+func (rt *Route) Hosted() bool { return rt.stable(rt.r.cfg.Process.Node) }
+
+// canUseLocal is like Hosted, but is false once the local replicas have stopped.
+func (rt *Route) canUseLocal() bool { return rt.Hosted() && rt.r.runningLocal() != nil }
 
 // Owner returns the owner of the process's session.
 func (rt *Route) Owner() statemachine.Owner { return rt.r.cfg.Secret.Owner() }
@@ -323,7 +326,7 @@ func (rt *Route) run() {
 	case <-ctx.Done():
 		return
 	}
-	if rt.Hosted() {
+	if rt.canUseLocal() {
 		rt.search(timing.startupGrace)
 	} else {
 		rt.search(timing.grace)
@@ -401,7 +404,7 @@ func (rt *Route) preferred() statemachine.NodeID {
 	s := rt.Status()
 	stable := rt.placement().Stable
 	switch {
-	case rt.Hosted():
+	case rt.canUseLocal():
 		return rt.r.cfg.Process.Node
 	case rt.used.Load() && rt.stable(s.Leader):
 		return s.Leader
@@ -543,7 +546,7 @@ func (rt *Route) use(t target) {
 		rt.sink.Resend() // proposals in flight through the old member may be lost
 		old.cancel()
 		old.Detach(rt.Group)
-		if wasLocal && rt.Hosted() {
+		if wasLocal && rt.canUseLocal() {
 			rt.r.cfg.Logger.Warn("local replica cannot serve requests; using another member", "group", rt.Group, "member", t.node)
 		} else if rt.ready.Load() || rt.used.Load() {
 			rt.r.cfg.Logger.Info("switched member", "group", rt.Group, "member", t.node)
@@ -601,7 +604,7 @@ func (s source) Leader(info protocol.LeaderInfo) {
 	rt := s.rt
 	rt.mu.Lock()
 	inUse := rt.current.Load().Member == s.member
-	if inUse || s.member == rt.r.local.Load() && rt.Hosted() {
+	if inUse || s.member == rt.r.local.Load() && rt.canUseLocal() {
 		rt.setLeaderLocked(info)
 	}
 	if !inUse {

@@ -78,7 +78,7 @@ func withUnknownField(t *testing.T, message any) (variants [][]byte) {
 				visit(element)
 			}
 		case map[any]any:
-			if len(value) == 1 && value[uint64(1)] == "s" {
+			if len(value) == 1 && (value[uint64(1)] == "s" || value["s"] != nil) {
 				return // a Go map
 			}
 			value[0] = []any{"new"} // sorts before all known fields

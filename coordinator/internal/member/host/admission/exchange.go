@@ -53,15 +53,15 @@ type message struct {
 
 	// Clock is the sender's wall clock. It is not part of the report, because each change of a
 	// report causes an exchange.
-	Clock tokenclock.Reading `cbor:"30,keyasint,omitzero"`
+	Clock tokenclock.Reading `cbor:"6,keyasint,omitzero"`
 
-	Earlier []uuid.UUID `cbor:"26,keyasint,omitzero"` // see datadir.Identity.Earlier
+	Earlier []uuid.UUID `cbor:"7,keyasint,omitzero"` // see datadir.Identity.Earlier
 	// Peers holds the starts that the sender has on record. Only the first request and the first
 	// response of a stream have it; see Gate.checkMoved.
-	Peers []recordedStart `cbor:"27,keyasint,omitzero"`
+	Peers []recordedStart `cbor:"8,keyasint,omitzero"`
 	// Ignored is set in a response if the sender did not trust the catalog of the request, but may
 	// do so later. The next request repeats the catalog.
-	Ignored bool `cbor:"28,keyasint,omitzero"`
+	Ignored bool `cbor:"9,keyasint,omitzero"`
 }
 
 // sender describes the process that has sent m. address is empty unless this node has dialed it.

@@ -22,10 +22,10 @@ type introduction struct {
 	Directory   catalog.DirectoryID `cbor:"1,keyasint,omitzero"`
 	Incarnation uint64              `cbor:"2,keyasint,omitzero"`
 	BootID      [16]byte            `cbor:"3,keyasint,omitzero"`
-	Earlier     []uuid.UUID         `cbor:"26,keyasint,omitzero"` // see datadir.Identity.Earlier
+	Earlier     []uuid.UUID         `cbor:"4,keyasint,omitzero"` // see datadir.Identity.Earlier
 	// Clock is also in each message, but a node can win an election before its first exchange.
 	// It then knows the clocks of its voters only from here.
-	Clock tokenclock.Reading `cbor:"30,keyasint,omitzero"`
+	Clock tokenclock.Reading `cbor:"5,keyasint,omitzero"`
 }
 
 func (in introduction) start() datadir.Start {
