@@ -325,7 +325,7 @@ func TestDashboard_Membership(t *testing.T) {
 		v := s.awaitView("", func(v overview) bool {
 			return len(v.Leases.Rows) == 3 && v.Totals.Keys > 1 && v.Membership.Steps == 1 && len(v.Node.Problems) == 1
 		})
-		require.Contains(t, v.Node.Problems[0], "node 7 does not respond")
+		require.Contains(t, v.Node.Problems[0], "never-started:1")
 		require.Equal(t, &totals{Groups: 2, Leases: 2, Keys: 2}, v.Totals)
 		require.Equal(t, []coordinator.NodeID{4, 5, 6}, v.Groups[1].Voters)
 		_, _, html := get(s.dashboard, "")
