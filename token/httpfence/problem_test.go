@@ -56,7 +56,7 @@ func TestProblem_RoundTrip(t *testing.T) {
 		t.Run(want.name, func(t *testing.T) {
 			sent := kinds[i].problem("because of %d", 7)
 			if want.name == "stale-token" {
-				sent = staleProblem(&token.StaleError{Resource: "r", Given: 1 << 62, Highest: 1<<62 + 1})
+				sent = staleProblem(&token.StaleError{Resource: "r", Given: 33, Highest: 1<<62 + 1})
 			}
 			sent.Resource, sent.Original = "r", 201
 			resp := responseOf(sent)
@@ -83,7 +83,7 @@ func TestProblem_RoundTrip(t *testing.T) {
 }
 
 func TestProblem_StaleJSON(t *testing.T) {
-	p := staleProblem(&token.StaleError{Resource: "r", Given: 33, Highest: 1<<62 + 1})
+	p := staleProblem(&token.StaleError{Resource: "r", Given: 1 << 62, Highest: 1<<62 + 1})
 	var fields map[string]any
 	require.NoError(t, json.NewDecoder(responseOf(p).Body).Decode(&fields))
 	require.Equal(t, map[string]any{

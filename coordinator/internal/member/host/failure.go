@@ -15,7 +15,7 @@ import (
 // isFatal reports whether err means that this process must not take locks, as opposed to an error
 // that concerns only its replicas.
 func isFatal(err error) bool {
-	fatal := []error{protocol.ErrClusterChanged, protocol.ErrRolledBack, datadir.ErrFormat, catalog.ErrInvalid}
+	fatal := []error{protocol.ErrClusterChanged, protocol.ErrRolledBack, protocol.ErrDuplicate, datadir.ErrFormat, catalog.ErrInvalid}
 	return slices.ContainsFunc(fatal, func(target error) bool { return errors.Is(err, target) })
 }
 
