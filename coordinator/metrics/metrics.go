@@ -340,7 +340,9 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 	gauge(slow, boolToFloat(status.Member.Slow))
 	gauge(admitted, boolToFloat(status.Member.Admitted))
 	gauge(replaceNeeded, boolToFloat(needsReplacement(status)))
-	if status.Member.Admitted && !isDone(s.node) { // an outdated view would suppress alerts
+	// A member that has stopped its replicas hears nothing more from its peers. Its outdated view
+	// would suppress alerts.
+	if status.Member.Admitted && status.Member.StorageErr == nil && !isDone(s.node) {
 		collectMembership(status.Member.Cluster, gauge)
 		for action, n := range status.Member.Cluster.AutoRepair.Totals {
 			total(repairs, n, string(action))

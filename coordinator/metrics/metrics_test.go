@@ -292,6 +292,23 @@ func TestMetrics_Membership(t *testing.T) {
 	})
 }
 
+func TestMetrics_StorageFailureHidesOutdatedView(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		c := locktest.New(t, 3)
+		m := metrics.New()
+		m.Attach(c.Node(3).Coordinator())
+		require.Contains(t, scrape(t, m), "group_spare_voters 1")
+		require.Contains(t, scrape(t, m), "peer_reachable 1")
+
+		require.NoError(t, os.RemoveAll(c.Node(3).Dir()))
+		require.NoError(t, c.Await(ctx, "the failure", func() bool { return scrape(t, m)["storage_failed"] == 1 }))
+		require.NotContains(t, scrape(t, m), "group_spare_voters 1")
+		require.NotContains(t, scrape(t, m), "peer_reachable 1")
+	})
+}
+
 const rulesFile = "../../docs/prometheus/palisade.rules.yml"
 
 // promtool uses its own input series, so it cannot detect a renamed metric.

@@ -13,17 +13,23 @@ import (
 // has lost its disk. Until C's new replica votes, stopping B ends the quorum. If B loses its disk
 // too, the quorum never returns. The same is true after the promotion, for as long as C's old
 // replica is a fourth voter.
+//
+// A directory that was bound again still has its old replicas, which vote. But each is about to be
+// removed, and only then gets a successor, so its group will have one voter less for a while.
 func (c *Catalog) ReadyProblem(node NodeID, dir DirectoryID) string {
 	if m, _ := c.Member(node); m.Directory != dir {
 		return "waiting for the cluster to accept this data directory"
 	}
 	var learners, old int
-	for _, r := range c.replicasOn(node) {
+	target := c.replicaCount()
+	for g, r := range c.replicasOn(node) {
 		switch {
 		case r.Directory != dir:
 			old++
 		case !r.Voter && !r.Leaving:
 			learners++
+		case r.Leaving && len(g.wanted()) < target:
+			learners++ // its successor
 		}
 	}
 	switch {

@@ -2,6 +2,7 @@ package catalog
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -23,6 +24,21 @@ func TestReadyProblem(t *testing.T) {
 	require.Contains(t, promotedFirst.ReadyProblem(3, "3b"), "to be removed (2 left)")
 	c.settle()
 	require.Empty(t, c.ReadyProblem(3, "3b"))
+}
+
+// The replica of a directory that was bound again leaves its group before it is added again.
+func TestReadyProblem_BoundAgain(t *testing.T) {
+	c := newCluster(t, 1, 3, 1, 0)
+	c.startEmpty(3)
+	c.wait(5 * time.Second)
+	c.up[3] = c.disk(3, "3a")
+	c.wait(5 * time.Second)
+	require.EqualValues(t, 1, c.AutoRepair.Totals[RepairRebind])
+	for !c.Groups[0].Stable() {
+		require.NotEmpty(t, c.ReadyProblem(3, "3a"), "%+v", c.Groups[0])
+		c.round()
+	}
+	require.Empty(t, c.ReadyProblem(3, "3a"))
 }
 
 // The second member gets no replica until there is a third, which may start only once it is ready.

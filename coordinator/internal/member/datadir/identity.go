@@ -248,11 +248,12 @@ func (o Options) Open(dir, cluster string, node catalog.NodeID) (*Identity, erro
 }
 
 // Reopen is like Close followed by Open, but keeps the directory locked meanwhile. Nothing may
-// use the data. If Reopen succeeds, id is closed. Otherwise id keeps the lock until Close.
+// use the data. If Reopen succeeds, id is closed. Otherwise id keeps the lock until Close, and Reopen
+// may be called again.
 func (id *Identity) Reopen() (*Identity, error) {
 	id.mu.Lock()
 	defer id.mu.Unlock()
-	if id.stale {
+	if id.lock == nil {
 		return nil, ErrClosed
 	}
 	id.stale = true

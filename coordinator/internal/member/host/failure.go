@@ -48,21 +48,9 @@ func (h *Host) stopReplicas(cause error) {
 }
 
 // hasOtherMembers reports whether the process can reach the cluster without its own replicas. It
-// cannot before it has learned of the cluster from them.
+// cannot before it has learned of the cluster from them, or if no other member votes.
 func (in *incarnation) hasOtherMembers() bool {
-	if !in.host.published.Load() {
-		return false
-	}
-	c := in.id.State().Catalog
-	if c == nil {
-		return true // the data was archived, and the router still knows the members
-	}
-	for _, m := range c.Members {
-		if m.ID != in.cfg.Node && m.Directory != "" {
-			return true
-		}
-	}
-	return false
+	return in.host.published.Load() && in.id.State().Replaceable()
 }
 
 // abandonedDirs maps the path of each data directory that stays locked after Close to its

@@ -114,6 +114,43 @@ func TestStorageFailure_SoleMemberStops(t *testing.T) {
 	})
 }
 
+// The second member of a cluster has no replica, so it cannot serve the first.
+func TestStorageFailure_SoleVoterStops(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.peers = []nodeID{1}
+		cl.start(1, 2)
+		cl.change(1, catalog.OpAdd, 2)
+		cl.waitCaughtUp(2)
+		require.NoError(t, os.RemoveAll(cl.dir(1)))
+		cl.waitFor(func() bool { return cl.nodes[1].failure() != nil })
+		require.ErrorIs(t, cl.nodes[1].failure(), protocol.ErrStorageFailed)
+	})
+}
+
+// A copy may have taken locks among other copies, so it must not continue through the real members.
+func TestFail_DuplicateIsFatal(t *testing.T) {
+	withRunningCluster(t, func(t *testing.T, cl *cluster) {
+		const elsewhere = "copy:1"
+		dir := t.TempDir()
+		cl.stop(3)
+		require.NoError(t, os.CopyFS(dir, os.DirFS(cl.dir(3))))
+		cl.start(3)
+		cl.waitReady(3)
+		original := cl.nodes[3]
+		defer original.Close()
+		cl.configure = func(cfg *Config) {
+			cfg.Dir = dir
+			cfg.Listen = elsewhere
+			cfg.Peers[3] = elsewhere
+		}
+		cl.start(3)
+		duplicate := cl.nodes[3]
+		cl.waitFor(func() bool { return duplicate.failure() != nil || duplicate.Health().StorageErr != nil })
+		require.NoError(t, duplicate.Health().StorageErr)
+		require.ErrorIs(t, duplicate.failure(), protocol.ErrDuplicate)
+	})
+}
+
 // Dragonboat's snapshot worker is blocked forever here, so the directory must not be opened again.
 func TestStorageFailure_AbandonedDirectoryStaysLocked(t *testing.T) {
 	if !pebbletest.InSubprocess(t) {

@@ -21,6 +21,9 @@ import (
 // it waits like any other write; see package shortage.
 const minStartBytes = 1 << 20
 
+// reasonDiskFull is the reason with which a node rejects its peers while its start is postponed.
+const reasonDiskFull = "the disk is full"
+
 // canPostpone reports whether a start that has failed with err can wait for disk space. It
 // implements datadir.Options.CanPostpone.
 func canPostpone(s datadir.State, err error) bool {

@@ -63,6 +63,7 @@ func TestOpen_FullDiskPostponesStart(t *testing.T) {
 				require.True(t, wait.IsClosed(local.Done))
 				require.ErrorIs(t, n.Accepting(), protocol.ErrDiskSpace)
 				require.ErrorIs(t, n.Health().MemberErr, protocol.ErrDiskSpace)
+				require.Contains(t, cl.nodes[1].Membership().Members[2].Problem, "disk is full")
 
 				free.Store(diskspace.ResumeFreeBytes)
 				cl.waitReady(3)

@@ -196,7 +196,8 @@ func (h *Host) Start(onFatal func(error)) error {
 	}
 	in := h.current.Load()
 	err := in.start()
-	if err == nil && in.postponedErr() == nil {
+	// Start must not wait for disk space, so it leaves such a restart to run.
+	if err == nil && in.postponedErr() == nil && in.unstoredMark.Load() == nil {
 		err = h.restartIfDiscarded()
 	}
 	if err != nil {
@@ -252,7 +253,16 @@ func (h *Host) restart() error {
 	if err := old.close(); err != nil {
 		return err
 	}
-	id, err := old.id.Reopen()
+	if mark := old.unstoredMark.Load(); mark != nil {
+		if err := h.shortage.DoContext(h.ctx, func() error { return old.mark(*mark) }); err != nil {
+			return err
+		}
+	}
+	var id *datadir.Identity
+	err := h.shortage.DoContext(h.ctx, func() (err error) {
+		id, err = old.id.Reopen()
+		return err
+	})
 	if err != nil {
 		return err
 	}

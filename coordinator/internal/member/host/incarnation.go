@@ -22,6 +22,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/member/tokenclock"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/internal/osutil"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -53,6 +54,8 @@ type incarnation struct {
 	discarded chan struct{}         // notified by discard and postpone
 	postponed atomic.Pointer[error] // set by postpone
 	close     func() error          // calls release once
+
+	unstoredMark atomic.Pointer[func(*datadir.State)] // set by discard if Host.restart must store the mark
 }
 
 // newIncarnation opens the state store of id. It starts nothing.
@@ -70,7 +73,11 @@ func (h *Host) newIncarnation(id *datadir.Identity) (*incarnation, error) {
 	err := id.Postponed
 	if err == nil {
 		options := pebblestore.Options{FS: h.shortage.PebbleFS(cfg.fileSystems().Store), Logger: cfg.Logger}
-		store, err = pebblestore.Open(filepath.Join(cfg.Dir, datadir.MachinesDir), options)
+		// h.shortage does not wrap all the operations of Open. Repeat the whole call if one fails.
+		err = h.shortage.DoContext(h.ctx, func() (err error) {
+			store, err = pebblestore.Open(filepath.Join(cfg.Dir, datadir.MachinesDir), options)
+			return err
+		})
 	}
 	if err != nil && !canPostpone(id.State(), err) {
 		return nil, err
@@ -293,7 +300,13 @@ func (in *incarnation) health() protocol.Health {
 	health := protocol.Health{Incarnation: in.id.Incarnation, DiskFreeBytes: free, Slow: in.raft.node().Slow(), Admitted: err == nil, MemberErr: err, Peers: in.gate.Peers()}
 	health.Archives = in.host.archives.Load()
 	health.StorageErr = in.host.storage.Err()
+	if health.StorageErr != nil {
+		health.Peers = nil // the gate has stopped, so they are outdated
+	}
 	health.CatchUpErr = in.readiness.err()
+	if in.loops.ctx.Err() != nil {
+		health.CatchUpErr = errStarting // the replicas no longer vote, and the next incarnation is not there yet
+	}
 	if server := in.relay.Load(); server != nil {
 		health.Clients = server.Clients()
 	}
@@ -327,9 +340,18 @@ func (in *incarnation) fail(err error) {
 // The mark is stored first, because the process may crash at any moment. Suppose that a peer has
 // exposed the directory as an old copy, and is down when this node restarts. Without the mark, the
 // node would vote with a log that lacks entries that it has acknowledged.
+//
+// A lack of disk space or file descriptors passes, so it is no storage failure. The replicas then
+// stay stopped until Host.restart has stored the mark.
 func (in *incarnation) discard(mark func(*datadir.State)) {
 	in.disconnect()
-	if err := in.mark(mark); err != nil {
+	err := in.mark(mark)
+	switch {
+	case errors.Is(err, datadir.ErrClosed):
+		return // the data is already discarded for another reason, or the Host is closed
+	case osutil.IsShortage(err):
+		in.unstoredMark.Store(&mark)
+	case err != nil:
 		in.host.stopReplicas(err)
 		return
 	}

@@ -65,6 +65,8 @@ func (a *administrator) explainMissingReport(m catalog.Member) string {
 	rejected := r != nil && r.Code != protocol.CodeFailed // that code only means that one side has stopped
 	isNew := m.Directory == ""
 	switch {
+	case r != nil && r.Code == protocol.CodeFailed && r.Reason == reasonDiskFull:
+		return fmt.Sprintf("node %d cannot start its replicas, because its disk is full: free some space, and they start by themselves", m.ID)
 	case rejected && r.Code == protocol.CodeStorageFailed:
 		return fmt.Sprintf("node %d has stopped its replicas: %s; repair the disk and restart its process", m.ID, r.Reason)
 	case rejected && isNew:

@@ -42,7 +42,7 @@ func (h *Host) serve(request *transport.Request) {
 	in := h.current.Load()
 	switch service := request.Service; {
 	case in.postponedErr() != nil:
-		request.Reject(protocol.CodeFailed, "the disk is full")
+		request.Reject(protocol.CodeFailed, reasonDiskFull)
 	case service == protocol.ServiceRelay:
 		in.serveRelay(request)
 	case service != protocol.ServiceReports && in.id.State().Catalog.WasRemoved(catalog.NodeID(request.Peer.Node)):

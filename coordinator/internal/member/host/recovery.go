@@ -195,7 +195,7 @@ func (rs *recoveryServer) commit(in *incarnation, plan *catalog.Recovery) error 
 		s.MinEpoch = plan.Epoch
 	})
 	if in.id.State().Recovery != plan {
-		return errors.New("cannot store the plan; see the node's log")
+		return errors.New("cannot store the plan: check the node's log, and repeat the command")
 	}
 	return nil
 }

@@ -7,6 +7,7 @@ package shortage
 
 import (
 	"cmp"
+	"context"
 	"io"
 	"log/slog"
 	"sync/atomic"
@@ -45,10 +46,13 @@ func (w *Waiter) waitsFor(err error) bool {
 }
 
 // Do calls fn until it does not fail because of a shortage.
-func (w *Waiter) Do(fn func() error) error {
+func (w *Waiter) Do(fn func() error) error { return w.DoContext(context.Background(), fn) }
+
+// DoContext is like Do, but returns the last error of fn once ctx is done.
+func (w *Waiter) DoContext(ctx context.Context, fn func() error) error {
 	for {
 		err := fn()
-		if !w.waitsFor(err) {
+		if !w.waitsFor(err) || ctx.Err() != nil {
 			return err
 		}
 		// Formatting Pebble's error itself would add a stack trace.

@@ -1,0 +1,114 @@
+package host
+
+import (
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/internal/nosync"
+)
+
+func markRolledBack(s *datadir.State) { s.Discard = datadir.RolledBack }
+
+// failNextIdentityWrite makes the next write of a node's identity file find the disk full.
+func (cl *cluster) failNextIdentityWrite(id nodeID) {
+	if _, err := os.Stat("/dev/full"); err != nil {
+		cl.t.Skip(err)
+	}
+	path := filepath.Join(cl.dir(id), "identity.json.new")
+	require.NoError(cl.t, os.Symlink("/dev/full", path))
+}
+
+// A rollout must not stop the next member while this one is between two incarnations.
+func TestDiscard_EndsReadiness(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		var blocked atomic.Bool
+		defer blocked.Store(false)
+		cl.configure = func(cfg *Config) { cfg.Env.OnArchive = blockWhile(&blocked) }
+		cl.start(1, 2, 3)
+		cl.waitCaughtUp(3)
+		blocked.Store(true)
+		cl.nodes[3].in().discard(markRolledBack)
+		time.Sleep(election)
+		require.Error(t, cl.nodes[3].Health().CatchUpErr)
+		blocked.Store(false)
+		cl.waitCaughtUp(3)
+	})
+}
+
+// The recovery service does not stop with an incarnation, so it can call discard at any later time.
+func TestDiscard_LateCallSparesSuccessor(t *testing.T) {
+	withRunningCluster(t, func(t *testing.T, cl *cluster) {
+		n := cl.nodes[3]
+		old := n.in()
+		old.discard(markRolledBack)
+		cl.waitFor(func() bool { return n.in() != old })
+		old.discard(markRolledBack)
+		require.NoError(t, n.Health().StorageErr)
+	})
+}
+
+func TestDiscard_WaitsForSpaceToStoreMark(t *testing.T) {
+	withRunningCluster(t, func(t *testing.T, cl *cluster) {
+		n := cl.nodes[3]
+		cl.failNextIdentityWrite(3)
+		n.in().discard(markRolledBack)
+		cl.waitFor(func() bool {
+			require.NoError(t, n.Health().StorageErr)
+			return n.Health().Archives == 1
+		})
+		cl.waitCaughtUp(3)
+	})
+}
+
+// A sole member cannot postpone its start.
+func TestDiscard_WaitsForSpaceToArchive(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.peers = []nodeID{1}
+		cl.start(1)
+		cl.waitReady(1)
+		n := cl.nodes[1]
+		plan := cl.plan(catalog.RecoveryRequest{Epoch: 1})
+		old := n.in()
+		require.NoError(t, old.mark(func(s *datadir.State) { s.Recovery = plan }))
+		cl.failNextIdentityWrite(1)
+		wait.Notify(old.discarded)
+		time.Sleep(election)
+		cl.waitReady(1)
+		cl.requireEpoch(1, 1)
+	})
+}
+
+func TestDiscard_WaitsForFileDescriptors(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		var exhausted atomic.Bool
+		fs := errorfs.Wrap(nosync.PebbleFS, errorfs.InjectorFunc(func(op errorfs.Op) error {
+			if op.Kind == errorfs.OpLock && exhausted.Load() {
+				return syscall.EMFILE
+			}
+			return nil
+		}))
+		cl.configure = func(cfg *Config) { cfg.Env.FileSystems = FileSystems{Log: fs, Store: fs} }
+		cl.start(1, 2, 3)
+		cl.waitReady(1, 2, 3)
+		exhausted.Store(true)
+		for _, id := range []nodeID{2, 3} {
+			cl.nodes[id].in().discard(markRolledBack)
+		}
+		time.Sleep(election / 10)
+		require.NoError(t, cl.nodes[3].Health().StorageErr)
+		cl.stop(2) // Close does not wait
+
+		exhausted.Store(false)
+		cl.waitFor(func() bool { return cl.nodes[3].in().raft.node() != nil })
+	})
+}
