@@ -76,9 +76,8 @@ var (
 	// ErrPeerRejected means that a handshake between this process and a member was
 	// rejected. The message has the reason and a suggested fix.
 	//
-	// Both sides keep retrying, unless the rejected member's data directory is an old copy or is
-	// also in use by another process. That member stops, and its calls fail with this error,
-	// ErrClosed and member.ErrRolledBack.
+	// Both sides keep retrying, unless the rejected member's data directory is a copy; see
+	// member.ErrRolledBack and member.ErrDuplicate.
 	ErrPeerRejected = protocol.ErrPeerRejected
 
 	// ErrClusterChanged means that the cluster was recovered or bootstrapped again.

@@ -29,7 +29,7 @@ type HeadlessService string
 // hostname is the pod name without a domain, which os.Hostname returns unless the
 // pod sets setHostnameAsFQDN. Ordinals must start at 0.
 //
-// initial is the number of pods that bootstrap or recover the cluster: 1, or 3 to 64.
+// initial is the number of pods that bootstrap the cluster: 1, or 3 to 64.
 // It need not follow the size of the StatefulSet, except that it should not stay at 1:
 // pod 0 needs a peer to rejoin after losing its volume. The peers of a later pod are
 // itself and all pods before it. Set Config.Join if its ID exceeds initial, and add it with

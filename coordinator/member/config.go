@@ -39,7 +39,7 @@ const (
 // use the values that the cluster has stored. Only a recovery changes the first three;
 // see package recovery.
 type Config struct {
-	// Dir is the data directory, which must be on a persistent local disk. Open
+	// Dir is the data directory, which should be on a persistent local disk. Open
 	// creates it if necessary and locks it. Open resolves a relative path once, so
 	// a later change of the working directory has no effect. Never start a node from
 	// a copy or a backup of a data directory.
@@ -53,7 +53,7 @@ type Config struct {
 	NodeID coordinator.NodeID
 
 	// Peers maps node IDs, including this node's, to distinct host:port addresses. Host
-	// names are resolved on every dial.
+	// names are resolved again in the background, so their IP addresses may change.
 	//
 	// For a new cluster, it lists all members: 1, or 3 to 64. A node that joins lists itself
 	// and at least one member. Peers need not be updated when the membership changes, but
@@ -101,8 +101,8 @@ type Config struct {
 	Zone string
 
 	// MaxTTL is the longest TTL that any process may request, up to 24 hours. Leases are
-	// renewed, so it does not limit how long a lock is held. A recovery waits about this long,
-	// plus up to a minute, before it grants locks. The default is 1 minute.
+	// renewed, so it does not limit how long a lock is held. The default is 1 minute.
+	// A recovery grants no locks for 1.05 × (MaxTTL + min(MaxTTL, 1 minute)).
 	// If it is below coordinator.DefaultTTL, also set TTL on all members and clients.
 	MaxTTL time.Duration
 

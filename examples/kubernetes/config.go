@@ -28,8 +28,8 @@ type config struct {
 
 // parseConfig parses the command line. In a StatefulSet, the node ID and peers
 // follow from hostname, -service and -initial. Elsewhere, -node and -peers set them.
-// A client needs only -seeds. The settings that change during the life of a cluster come
-// from the environment; see manifests/configmap.yaml.
+// A client needs only -seeds. The bootstrap settings come from the environment;
+// see manifests/configmap.yaml.
 func parseConfig(args []string, hostname string) (config, error) {
 	cfg := config{node: member.Config{Logger: slog.Default()}}
 	flags := flag.NewFlagSet("kubernetes", flag.ContinueOnError)

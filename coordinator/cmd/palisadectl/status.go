@@ -164,7 +164,7 @@ func (c *cli) showCluster(cmd *cobra.Command, render func(table, topology.Cluste
 
 func statusTable(t table, info topology.Cluster) {
 	if info.Replicas == 0 {
-		t.row("Replicas:", "automatic")
+		t.row("Replicas:", "every member, up to 7")
 	} else {
 		t.row("Replicas:", info.Replicas)
 	}

@@ -23,6 +23,11 @@
 // undone, and then leaving, which cannot. A replica that is neither is wanted. The machine
 // version is the version of the lock table's commands; see [statemachine.Version].
 //
+// A repair rebuilds or moves the replicas of one member, and needs a quorum. A [Recovery]
+// replaces the whole cluster, and needs an operator. A directory is retired once it has left its
+// cluster for a recovery. A member is evacuated once its replicas are being moved because it has
+// been out of service for [EvacuateAfter].
+//
 // # Invariants
 //
 //  1. A replica ID belongs to one data directory and is never reused.

@@ -105,7 +105,9 @@ type Timers struct {
 func (t *Timers) Observe(c *Catalog, reports Reports, now time.Duration) (held map[Outage]time.Duration, next time.Duration) {
 	began := map[Outage]time.Duration{}
 	held = map[Outage]time.Duration{}
-	// A member that is cut off would take its own outage for one of all the others.
+	// Measure nothing without a quorum. Suppose that this member is cut off for EvacuateAfter, so
+	// that all others seem to be down. It reconnects and becomes the leader. A member whose report
+	// has not arrived yet, or that has just begun to restart, would be evacuated at once.
 	if s := c.groupStatus(StorageGroup, reports); 2*s.Running <= len(s.Voters) {
 		t.began = nil
 		return nil, 0

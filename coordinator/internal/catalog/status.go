@@ -12,7 +12,7 @@ import (
 // State summarizes a member's part in the current changes.
 type State string
 
-// The states. Package coordinator documents them.
+// The states. Package topology documents them.
 const (
 	StateJoining   State = "joining"
 	StateActive    State = "active"
@@ -207,7 +207,7 @@ func (c *Catalog) RepairAdvice(node NodeID, reports Reports) string {
 			return r.Voter && ok && report.Directory != r.Directory
 		})
 		if voters := count(g.Replicas, func(r Replica) bool { return r.Voter }); 2*lost >= voters {
-			return fmt.Sprintf(`follow "Lost quorum" in docs/operations.md, because %d of the %d voters of group %d do not have their data`, lost, voters, groupID(i))
+			return fmt.Sprintf("%d of the %d voters of group %d do not have their data; if that data is lost for good, see `palisadectl help recover`", lost, voters, groupID(i))
 		}
 	}
 	return c.replaceAdvice(node, reports)

@@ -27,6 +27,8 @@ func (c *Catalog) clearRemoval(node NodeID) {
 // A node that has their reports learns of every later version of c from one of them. The result
 // does not depend on Raft traffic, so it also holds for a quiesced group, and for a node that has
 // no replica. It is false unless c is bootstrapped.
+//
+// It is weaker than hasQuorum, which also requires a leader and voters that are not stalled.
 func (c *Catalog) HasQuorum(reports Reports) bool {
 	if !c.Bootstrapped() {
 		return false

@@ -33,6 +33,13 @@ var dataFiles = []string{MachinesDir, RaftDir}
 
 // successor returns the state with which the node starts: s itself, or that of an
 // empty directory if the data must be archived.
+//
+// The data is deleted instead if it has no replicas and an archive exists. Suppose that a member
+// archives its replicas, and that its new directory is discarded too before it has received any.
+// There is only one archive, so the empty directory would take the place of the only real data.
+//
+// If s.Archiving is set, a crash has interrupted an earlier move. The files then still belong to
+// that earlier directory ID, and the earlier choice between moving and deleting them stands.
 func (s State) successor(dir string) State {
 	next := newState(s.Cluster, s.Node)
 	next.Archiving = cmp.Or(s.Archiving, s.Directory)

@@ -7,7 +7,7 @@
 // Peers admit a directory to Raft by its ID, and assume that it remembers the votes and
 // log entries that it has acknowledged. Several events end that: a recovery, which abandons the
 // old cluster; a rollback, in which the directory proves to be an old copy such as a restored
-// backup; corruption; and the removal or replacement of the member. Open then archives the data
+// backup; a log that conflicts with the leader's; corruption; and the removal or replacement of the member. Open then archives the data
 // and continues as an empty directory. It draws a new ID, or the peers would go on admitting a
 // voter whose log is gone. It keeps the catalog, so that the node cannot help to bootstrap a
 // second cluster.

@@ -184,7 +184,7 @@ type Identity struct {
 	Earlier []uuid.UUID
 	// Archived reports whether this Open archived the previous data.
 	Archived bool
-	// Damage is the corruption that made it do so, or nil.
+	// Damage is the corruption that made this Open archive the data, or nil.
 	Damage error
 	// Postponed is the error that kept this Open from storing the start, or nil. If it is set, Start
 	// is zero and State is that of the previous start. The caller must not use the data or show the

@@ -18,7 +18,8 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// bootstrap returns the configuration with which an empty directory would start a cluster.
+// bootstrap returns the configuration with which an empty directory would start a cluster. That is
+// the committed recovery plan, if there is one.
 func (cfg *Config) bootstrap(s datadir.State) catalog.Bootstrap {
 	if s.Recovery != nil {
 		return s.Recovery.Bootstrap()

@@ -67,8 +67,8 @@ func TestBootstrap_NeedsAllMembers(t *testing.T) {
 		cl.start(1, 2, 3)
 		time.Sleep(5 * election)
 		for _, id := range []nodeID{1, 2} {
-			require.ErrorContains(t, cl.nodes[id].Health().MemberErr, "Lost quorum")
-			require.Contains(t, cl.nodes[3].Membership().Members[id-1].Problem, "Lost quorum")
+			require.ErrorContains(t, cl.nodes[id].Health().MemberErr, "palisadectl help recover")
+			require.Contains(t, cl.nodes[3].Membership().Members[id-1].Problem, "palisadectl help recover")
 			require.False(t, cl.nodes[id].HasReplica(1))
 		}
 		require.Zero(t, cl.nodes[3].Status(1).Leader)

@@ -8,6 +8,14 @@
 // must be discarded, the Host closes the incarnation, archives the data and starts another, just
 // as a restart of the process would.
 //
+// An error that the replicas cannot continue from has one of four results, which incarnation.fail
+// and incarnation.startFailed choose:
+//
+//	incarnation.discard   the data is unusable: archive it, and start with an empty directory
+//	incarnation.postpone  the disk is full at a start: start again when there is space
+//	Host.stopReplicas     the storage has failed: keep the data, and use the other members
+//	Host.fail             the process must take no more locks: stop the Coordinator
+//
 // An incarnation creates, starts and stops these parts. Each has at most one lock, and none refers
 // to the incarnation:
 //
@@ -113,8 +121,8 @@ type Host struct {
 	recovery *recoveryServer
 	archives atomic.Uint64 // see protocol.Health.Archives
 
-	published atomic.Bool       // Local has described a cluster
-	storage   *pebbleutil.Latch // set by stopReplicas
+	published atomic.Bool       // set once Local has described a cluster to the router
+	storage   *pebbleutil.Latch // holds the storage failure; set by stopReplicas
 }
 
 // Open locks the data directory and opens the state store, creating both if
@@ -207,7 +215,8 @@ func (h *Host) Start(onFatal func(error)) error {
 	return nil
 }
 
-// run replaces each incarnation whose data is discarded, and closes one whose storage has failed.
+// run replaces each incarnation that has discarded its data or postponed its start, and closes one
+// whose storage has failed.
 func (h *Host) run() {
 	for {
 		select {
@@ -246,7 +255,8 @@ func (h *Host) restartIfDiscarded() error {
 	}
 }
 
-// restart closes the current incarnation, archives its data and starts another.
+// restart closes the current incarnation and starts another. Identity.Reopen archives the data in
+// between if it was discarded.
 func (h *Host) restart() error {
 	old := h.current.Load()
 	if err := old.close(); err != nil {

@@ -50,7 +50,7 @@ type incarnation struct {
 	raft  *raftHandle
 	relay atomic.Pointer[relay.Server]
 
-	discarded chan struct{}         // notified by discard and postpone
+	discarded chan struct{}         // asks Host.run for a new incarnation; notified by discard and postpone
 	postponed atomic.Pointer[error] // set by postpone
 	close     func() error          // calls release once
 }
@@ -300,7 +300,8 @@ func (in *incarnation) health() protocol.Health {
 	return health
 }
 
-// fail stops the replicas after an error that they cannot continue from.
+// fail stops the replicas after an error that they cannot continue from. Depending on the error, it
+// also discards the data or stops the Coordinator; see the package comment.
 func (in *incarnation) fail(err error) {
 	switch {
 	case in.loops.ctx.Err() != nil:
@@ -336,6 +337,7 @@ func (in *incarnation) discard(mark func(*datadir.State)) {
 	wait.Notify(in.discarded)
 }
 
+// mark changes the state in the identity file, and returns once the change is durable.
 func (in *incarnation) mark(mark func(*datadir.State)) error {
 	return in.id.Update(func(s *datadir.State) bool {
 		mark(s)

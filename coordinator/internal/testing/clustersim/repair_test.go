@@ -50,7 +50,9 @@ func (r *run) checkPlacement(members []*node) (info topology.Cluster) {
 
 func (r *run) placementError(info topology.Cluster, members []*node) error {
 	for _, n := range members {
-		current := func(m topology.Member) bool { return m.ID == n.id && m.Zone == n.zone && m.State == topology.MemberActive }
+		current := func(m topology.Member) bool {
+			return m.ID == n.id && m.Zone == n.zone && m.State == topology.MemberActive
+		}
 		if !slices.ContainsFunc(info.Members, current) {
 			return fmt.Errorf("%v is not active in zone %q: %+v", n, n.zone, info.Members)
 		}
