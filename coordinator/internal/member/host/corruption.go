@@ -2,7 +2,9 @@ package host
 
 import (
 	"errors"
+	"fmt"
 	"path/filepath"
+	"syscall"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
@@ -40,7 +42,7 @@ func (h *Host) verify(s datadir.State) error {
 	// Any other error takes precedence over corruption, so that the data stays.
 	var corruption error
 	for _, err := range errs {
-		err = directoryError(cfg.Dir, err)
+		err = startError(cfg.Dir, err)
 		if errors.Is(err, datadir.ErrCorrupt) {
 			corruption = err
 		} else if err != nil {
@@ -48,6 +50,15 @@ func (h *Host) verify(s datadir.State) error {
 		}
 	}
 	return corruption
+}
+
+// startError is like directoryError for an error of the stores at a start. A directory in place of
+// one of their files, or the reverse, is corruption too. Unlike an I/O error, it does not pass.
+func startError(dir string, err error) error {
+	if errors.Is(err, syscall.EISDIR) || errors.Is(err, syscall.ENOTDIR) {
+		return fmt.Errorf("%w: %w", datadir.ErrCorrupt, err)
+	}
+	return directoryError(dir, err)
 }
 
 // discardCause returns why the data must be archived after a start has failed with err, or "" if it
@@ -64,7 +75,7 @@ func (h *Host) discardCause(id *datadir.Identity, err error) datadir.Cause {
 		return "" // a tool that copied the volumes has replaced a symlink, and the data is intact
 	case errors.Is(err, protocol.ErrRolledBack):
 		return datadir.RolledBack
-	case errors.Is(directoryError(h.cfg.Dir, err), datadir.ErrCorrupt):
+	case errors.Is(startError(h.cfg.Dir, err), datadir.ErrCorrupt):
 		return datadir.Corrupt
 	}
 	return ""

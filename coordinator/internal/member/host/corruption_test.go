@@ -170,3 +170,28 @@ func TestOpen_LowDiskKeepsQuorum(t *testing.T) {
 		waitForWarning("node 3 is in low-disk mode")
 	})
 }
+
+func TestOpen_ArchivesEntryOfWrongType(t *testing.T) {
+	for name, pattern := range map[string]string{
+		"file":               "raft/replicas/*/raftlog/*.log",
+		"directory":          datadir.MachinesDir,
+		"found by startRaft": "raft/replicas/*/snapshot-part-*",
+	} {
+		t.Run(name, func(t *testing.T) {
+			withRunningCluster(t, func(t *testing.T, cl *cluster) {
+				cl.stop(3)
+				paths, err := filepath.Glob(filepath.Join(cl.dir(3), pattern))
+				require.NoError(t, err)
+				cl.remove(3, pattern)
+				if name == "file" {
+					require.NoError(t, os.Mkdir(paths[0], 0o700))
+				} else {
+					require.NoError(t, os.WriteFile(paths[0], nil, 0o600))
+				}
+				cl.start(3)
+				require.EqualValues(t, 1, cl.nodes[3].Health().Archives)
+				cl.waitReady(3)
+			})
+		})
+	}
+}
