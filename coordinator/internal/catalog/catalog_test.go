@@ -44,6 +44,7 @@ func TestNext(t *testing.T) {
 		"stable":                         {"1V 2V 3V!", Step{}},
 		"add":                            {"1V 2V 3V 4+", Step{AddLearner, 4}},
 		"add waits for start":            {"1V 2V 3V 4!", Step{}},
+		"add ignores a stall":            {"1V 2V 3V 4?", Step{AddLearner, 4}},
 		"canceled add is barred":         {"1V 2V 3V 4-", Step{Remove, 4}},
 		"running voter waits":            {"1V 2V 3V- 4L", Step{}},
 		"running voter goes last":        {"1V 2V 3V- 4L+", Step{Promote, 4}},

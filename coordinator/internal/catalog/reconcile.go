@@ -51,7 +51,7 @@ func (g Group) Next(group statemachine.GroupID, leader ReplicaID, m Membership, 
 	// must become voters, according to whether they have caught up with the log.
 	var leaving, ready, behind []ReplicaID
 	for _, r := range g.Replicas {
-		report, _ := reports.replica(group, r.ID)
+		report, started := reports.replica(group, r.ID)
 		voter := slices.Contains(m.Voters, r.ID)
 		learner := slices.Contains(m.Learners, r.ID)
 		removed := slices.Contains(m.Removed, r.ID)
@@ -69,7 +69,9 @@ func (g Group) Next(group statemachine.GroupID, leader ReplicaID, m Membership, 
 			// still be in flight, and would add a replica that no catalog lists any more.
 			// The removal makes Raft refuse that ID.
 			return Step{Remove, r.ID}
-		case !learner && running(r.ID):
+		case !learner && started:
+			// A stall is no reason to wait. A learner is part of no quorum, and a replica can
+			// make no progress until it is added.
 			return Step{AddLearner, r.ID}
 		case learner && report.CaughtUp:
 			ready = append(ready, r.ID)

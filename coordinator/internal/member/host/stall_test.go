@@ -62,7 +62,9 @@ func TestLag_WaitsForBlockedApplyWorker(t *testing.T) {
 			cl.nodes[1].in().raft.node().Propose(group, batch, election, func(error) {})
 			time.Sleep(election)
 		}
-		cl.waitFor(func() bool { return lagOf(cl.nodes[1].Membership(), 1).Cause == catalog.LagNotApplying })
+		// waitFor would not fail before the groups quiesce, which takes 20 election timeouts.
+		time.Sleep(14 * election)
+		require.Equal(t, catalog.LagNotApplying, lagOf(cl.nodes[1].Membership(), 1).Cause)
 		blocked.Store(false)
 		cl.waitFor(cl.healthy)
 	})

@@ -104,17 +104,29 @@ func (l *lagMonitor) followerLocked(id catalog.ReplicaID) *followerLag {
 	return &l.followers[len(l.followers)-1]
 }
 
-// observe records a heartbeat that the leader sends, or a response that it receives. It reports
-// whether that has changed the result of lags.
+// observe records a Heartbeat or Replicate message that Dragonboat sends as the leader, or a
+// response that it receives. It reports whether that has changed the result of lags.
+//
+// A heartbeat response does not prove that its sender is in the Raft membership, so it counts only
+// for a replica that the leader already follows:
+//
+//  1. The catalog assigns replica D, but the change is queued, so the leader does not add D yet.
+//  2. The group serves reads, so sendLearnerHeartbeats sends heartbeats to D, and D responds.
+//  3. Dragonboat sends D no entries. D would be reported as stalled, although nothing is wrong.
 func (l *lagMonitor) observe(voter catalog.ReplicaID, m *raftpb.Message) (changed bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.term == 0 || m.Term != l.term {
 		return false
 	}
+	if m.Type == raftpb.HeartbeatResp && !l.followsLocked(voter) {
+		return false
+	}
 	f := l.followerLocked(voter)
 	before := l.causeLocked(f)
 	switch {
+	case m.Type == raftpb.Replicate:
+		// It only shows that the recipient is in the Raft membership.
 	case m.Type != raftpb.Heartbeat:
 		f.responded = true
 		f.silent = 0
@@ -144,10 +156,14 @@ func (f *followerLag) advanceTo(index, commit uint64) {
 	}
 }
 
-// follows reports whether the leader has exchanged a message with a replica in this term.
+// follows reports whether the leader has a record of a replica in this term.
 func (l *lagMonitor) follows(id catalog.ReplicaID) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	return l.followsLocked(id)
+}
+
+func (l *lagMonitor) followsLocked(id catalog.ReplicaID) bool {
 	return slices.ContainsFunc(l.followers, func(f followerLag) bool { return f.id == id })
 }
 

@@ -76,7 +76,7 @@ func (mr *messageRules) outgoing(messages []raftpb.Message) []raftpb.Message {
 		mr.clampCommit(m) // SAFETY
 		if sender := mr.groups.find(m.ShardID, m.From); sender != nil {
 			recordPreVote(sender, m)
-			recordHeartbeat(sender, m)
+			recordRequest(sender, m)
 			recordReadHeartbeat(sender, m)
 			recordFirstCommit(sender, m)
 			addPreviousKey(sender, m)
@@ -202,9 +202,12 @@ func (mr *messageRules) clampCommit(m *raftpb.Message) {
 	}
 }
 
-// recordHeartbeat passes a heartbeat that r sends to its lagMonitor.
-func recordHeartbeat(r *replica, m *raftpb.Message) {
-	if m.Type == raftpb.Heartbeat && r.lag.observe(catalog.ReplicaID(m.To), m) {
+// recordRequest passes a Heartbeat or Replicate message that r sends to its lagMonitor.
+func recordRequest(r *replica, m *raftpb.Message) {
+	if m.Type != raftpb.Heartbeat && m.Type != raftpb.Replicate {
+		return
+	}
+	if r.lag.observe(catalog.ReplicaID(m.To), m) {
 		r.machine.onChange()
 	}
 }
