@@ -11,11 +11,13 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 // The new replica of a queued group runs long before its leader adds it to the Raft membership. If
 // the group serves reads, the replica responds to heartbeats during that time, but gets no entries.
 func TestReplace_QueuedGroupServesReads(t *testing.T) {
+	testutil.Integration(t)
 	const lastGroup = 33 // one more than may change at once
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		var blocked atomic.Bool
