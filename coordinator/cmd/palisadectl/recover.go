@@ -126,7 +126,8 @@ func (c *cli) confirm(ctx context.Context, stdin io.Reader) error {
 func (c *cli) executePlan(ctx context.Context, p *recovery.Plan) error {
 	err := p.Execute(ctx, func(state string) { c.logf("In progress: %s", state) })
 	if err != nil && ctx.Err() != nil {
-		return exitf(exitPending, "stopped before the recovery had finished: repeat the command to resume it")
+		c.logf("Stopped before the recovery had finished. Repeat the command to resume it.")
+		return context.Cause(ctx)
 	}
 	if err != nil {
 		return err

@@ -371,6 +371,8 @@ type Report struct {
 
 	// Disk classifies the free disk space. The number of bytes would change the report all the time.
 	Disk DiskLevel `cbor:"17,keyasint,omitzero" json:",omitzero"`
+	// WasCorrupt is set if the node has archived its previous directory because that was corrupt.
+	WasCorrupt bool `cbor:"18,keyasint,omitzero" json:",omitzero"`
 }
 
 // ReplicaReport describes a running replica.

@@ -180,9 +180,12 @@ func (c *Catalog) spare(m Member) bool {
 // removed from its group and then added again.
 func (c *Catalog) bindSuccessor(m *Member, reports Reports, times Times) {
 	dir := reports[m.ID].Directory
-	if c.Admits(m.ID, dir) {
+	switch {
+	case c.Admits(m.ID, dir):
 		c.recordRepair(RepairRebind, m.ID, times, "it returned with its previous data directory, and no member could reach the new one")
-	} else {
+	case reports[m.ID].WasCorrupt:
+		c.recordRepair(RepairReplace, m.ID, times, "its data directory was corrupt; check its disk")
+	default:
 		c.recordRepair(RepairReplace, m.ID, times, "it had an empty data directory, and no member could reach the previous one")
 	}
 	c.bind(m, dir)
@@ -222,7 +225,8 @@ func (c *Catalog) quorumProblem(node NodeID, reports Reports) string {
 	for i, g := range c.Groups {
 		hosted := slices.ContainsFunc(g.Replicas, func(r Replica) bool { return r.ID.Node() == node })
 		if hosted && !c.hasQuorum(groupID(i), reports) {
-			return fmt.Sprintf("group %d has no quorum without node %d: start its other voters with their data directories", groupID(i), node)
+			return fmt.Sprintf("group %d has no quorum without node %d: start its other voters with their data directories, "+
+				"or if those are lost, see `palisadectl help recover`", groupID(i), node)
 		}
 	}
 	return ""

@@ -159,6 +159,8 @@ func (c *Catalog) problem(m Member, reports Reports) string {
 		return fmt.Sprintf("node %d is unreachable", m.ID)
 	case r.Bound:
 		return fmt.Sprintf("node %d has a data directory that was replaced: restart it with the new one, or empty it; %s", m.ID, c.replaceAdvice(m.ID, reports))
+	case r.WasCorrupt:
+		return fmt.Sprintf("node %d has archived a corrupt data directory, so check its disk: %s", m.ID, c.RepairAdvice(m.ID, reports))
 	}
 	return fmt.Sprintf("node %d has an empty data directory: %s", m.ID, c.RepairAdvice(m.ID, reports))
 }

@@ -51,6 +51,7 @@ func TestOpen_ArchivesCorruptDirectory(t *testing.T) {
 				require.EqualValues(t, 1, cl.nodes[3].Health().Archives)
 				require.Equal(t, datadir.Corrupt, cl.nodes[3].in().id.State().Discarded)
 				cl.waitReady(3)
+				require.Contains(t, cl.nodes[3].Membership().AutoRepair.Recent[0].Reason, "corrupt")
 			})
 		})
 	}

@@ -64,6 +64,7 @@ func (rp *reporter) report() catalog.Report {
 		Draining:        rp.closing.Load() || diskErr != nil || slow,
 		Slow:            slow,
 		Disk:            node.DiskLevel(),
+		WasCorrupt:      s.Discarded == datadir.Corrupt,
 	}
 	if s.Catalog == nil {
 		b := rp.cfg.bootstrap(s)
