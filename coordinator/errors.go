@@ -161,6 +161,7 @@ func (e *LockedError) Is(target error) bool { return target == ErrLocked }
 var rejections = map[transport.Code]struct{ reason, advice string }{
 	protocol.CodeDirectory:     {"directory", "if the original directory still exists, restart the node with it instead"},
 	protocol.CodeStaleDataDir:  {"stale_data_dir", "a backup cannot be used"},
+	protocol.CodeDiverged:      {"stale_data_dir", "a backup cannot be used"},
 	protocol.CodeDuplicateNode: {"duplicate_node", "stop the process that runs from the copy"},
 	protocol.CodeUnconfirmed:   {"unconfirmed", "if the node runs from a copy of a data directory, stop it"},
 	protocol.CodeRemoved:       {"removed", "add the node again from a member, or with an admin certificate"},

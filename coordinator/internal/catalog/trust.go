@@ -23,6 +23,22 @@ func (c *Catalog) clearRemoval(node NodeID) {
 	}
 }
 
+// inheritRemovals records the removals of a cluster that c replaces, including those that were in
+// progress, except for the members of c.
+func (c *Catalog) inheritRemovals(previous *Catalog) {
+	removed := slices.Clone(previous.Removed)
+	for _, m := range previous.Members {
+		if m.Leaving {
+			removed = append(removed, m.ID)
+		}
+	}
+	for _, node := range removed {
+		if _, listed := c.Member(node); !listed && !c.WasRemoved(node) {
+			c.recordRemoval(node)
+		}
+	}
+}
+
 // HasQuorum reports whether a majority of the voters of StorageGroup run from their directories.
 // A node that has their reports learns of every later version of c from one of them. The result
 // does not depend on Raft traffic, so it also holds for a quiesced group, and for a node that has
@@ -48,7 +64,7 @@ func (c *Catalog) HasQuorum(reports Reports) bool {
 // Sender is what a node knows about the process that has sent it a catalog.
 type Sender struct {
 	Node NodeID
-	// Admitted is set if the node's catalog admits the sender's directory, and the node has recorded
+	// Admitted is set if both catalogs admit the sender's directory, and the node has recorded
 	// the sender's start as the latest of that directory.
 	Admitted bool
 }
@@ -81,4 +97,27 @@ func (c *Catalog) Trusts(from Sender, offered *Catalog, quorumLost bool) bool {
 	// later members can expose it; see ProvesRollback.
 	soleVoter := len(c.Groups[StorageGroup-1].Replicas) == 1
 	return from.Admitted || soleVoter
+}
+
+// MissedRecovery reports whether a node whose catalog is c must act on offered although it has a
+// quorum. offered comes from the address of the member from, which has not been part of c's cluster
+// since the node started.
+//
+// Suppose that two of three members are down, and the third is recovered without them. If they return
+// together, they have a quorum. By Trusts alone they would never give way, and two clusters would
+// grant the same keys for good.
+//
+// The sender's old directory must be gone, or else the sender is a copy. And no peer may have a later
+// version of c, which could show that the sender was removed.
+func (c *Catalog) MissedRecovery(from NodeID, offered *Catalog, reports Reports) bool {
+	if !offered.Supersedes(c) || !c.HasQuorum(reports) {
+		return false
+	}
+	for _, r := range reports {
+		if r.Version > c.Version {
+			return false
+		}
+	}
+	m, _ := c.Member(from)
+	return m.Directory != "" && c.connectedTo(m, reports) == 0
 }

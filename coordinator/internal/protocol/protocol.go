@@ -182,6 +182,9 @@ const (
 	// CodeUnconfirmed means that the node may run from a copy of its data directory. The rejecting
 	// node may decide otherwise later.
 	CodeUnconfirmed transport.Code = 267
+	// CodeDiverged means that the node's data directory has run together with a copy of the rejecting
+	// node's directory.
+	CodeDiverged transport.Code = 268
 	// CodeStorageFailed is like CodeFailed, for a node whose storage has failed. The reason gives
 	// the cause.
 	CodeStorageFailed transport.Code = 270

@@ -39,12 +39,17 @@ func (cfg *Config) joins(s datadir.State) bool {
 // A node that has a catalog accepts a later version of it. It also accepts the catalog of a
 // cluster that was recovered from its own, on which catalogStore.update discards the data.
 //
+// A directory that has never been admitted also accepts an earlier version that admits it. Its own
+// catalog may come from a discarded copy, which has committed versions together with other copies.
+//
 // A node without a catalog accepts one whose epoch is high enough, which excludes the cluster
 // that it is recovering from. If c is only the proposal of a bootstrap, it must also list this
 // node's directory.
 func (cfg *Config) accepts(s datadir.State, c *catalog.Catalog) bool {
 	if s.Catalog != nil {
-		return c.ID == s.Catalog.ID && c.Version > s.Catalog.Version && len(c.Groups) == len(s.Catalog.Groups) || c.Supersedes(s.Catalog)
+		sameCluster := c.ID == s.Catalog.ID && len(c.Groups) == len(s.Catalog.Groups)
+		binds := !s.Bound && !s.Admitted() && c.Admits(s.Node, s.Directory)
+		return sameCluster && (c.Version > s.Catalog.Version || binds) || c.Supersedes(s.Catalog)
 	}
 	b := cfg.bootstrap(s)
 	return c.Epoch >= b.Epoch && (c.Bootstrapped() || c.Admits(s.Node, s.Directory))

@@ -329,11 +329,15 @@ func (in *incarnation) fail(err error) {
 // node would vote with a log that lacks entries that it has acknowledged.
 func (in *incarnation) discard(mark func(*datadir.State)) {
 	in.disconnect()
-	if err := in.mark(mark); err != nil {
+	err := in.mark(mark)
+	switch {
+	case err == nil:
+		wait.Notify(in.discarded)
+	case errors.Is(err, datadir.ErrClosed):
+		// Another call has come first, and the Host has already started the next incarnation.
+	default:
 		in.host.stopReplicas(err)
-		return
 	}
-	wait.Notify(in.discarded)
 }
 
 func (in *incarnation) mark(mark func(*datadir.State)) error {

@@ -8,7 +8,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/recoveryrpc"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -148,5 +150,70 @@ func TestRecovery_FailedStorageNeedsRestart(t *testing.T) {
 		plan := cl.plan(catalog.RecoveryRequest{Epoch: 1})
 		cl.nodes[2].stopReplicas(syscall.EIO)
 		require.ErrorContains(t, cl.sendAs(admin, recoveryrpc.OpPrepare, plan, 1), "restart its process")
+	})
+}
+
+// The members that were named as lost had only been down, and have a quorum when they return.
+func TestRecovery_LostQuorumReturns(t *testing.T) {
+	withRunningCluster(t, func(t *testing.T, cl *cluster) {
+		cl.stop(2, 3)
+		cl.recover(cl.plan(catalog.RecoveryRequest{Lost: []nodeID{2, 3}}))
+		cl.start(2, 3)
+		cl.waitFor(func() bool { return cl.nodes[2].Membership().Epoch == 1 && cl.nodes[3].Membership().Epoch == 1 })
+		cl.requireEpoch(1, 1, 2, 3)
+	})
+}
+
+// The members that were named as lost have kept running behind a partition.
+func TestRecovery_RunningQuorumContinues(t *testing.T) {
+	withRunningCluster(t, func(t *testing.T, cl *cluster) {
+		for _, id := range []nodeID{2, 3} {
+			for _, from := range []string{address(1), "operator"} {
+				cl.network.Partition(from, address(id))
+				cl.network.Partition(address(id), from)
+			}
+		}
+		cl.recover(cl.plan(catalog.RecoveryRequest{Lost: []nodeID{2, 3}}))
+		cl.network.HealAll()
+		time.Sleep(2 * exchangeInterval)
+		cl.requireEpoch(0, 2, 3)
+	})
+}
+
+func TestRecovery_RemovedNodeStaysRefused(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.peers = []nodeID{1, 2, 3, 4}
+		cl.start(cl.peers...)
+		cl.waitReady(cl.peers...)
+		cl.change(1, catalog.OpRemove, 4)
+		cl.stop(4)
+		forged := forge.Superseding(cl.nodes[1].in().id.State().Catalog)
+		plan := cl.plan(catalog.RecoveryRequest{Epoch: 1})
+		cl.sendPlan(recoveryrpc.OpPrepare, plan, 1, 2, 3)
+		cl.sendPlan(recoveryrpc.OpCommit, plan, 1)
+		time.Sleep(election)
+
+		for _, id := range []uint64{4, 9} {
+			endpoint := cl.endpoint(transport.Identity{Cluster: "test", Node: id}, "forger:1")
+			require.NoError(t, forge.SendCatalog(t.Context(), endpoint, address(1), forged))
+			endpoint.Close()
+			time.Sleep(election)
+			require.Nil(t, cl.nodes[1].in().id.State().Catalog, "from node %d", id)
+		}
+		cl.recover(plan)
+		require.True(t, cl.nodes[1].in().id.State().Catalog.WasRemoved(4))
+	})
+}
+
+// A commit can find its incarnation already replaced, for example after a rollback.
+func TestRecovery_CommitAfterDiscard(t *testing.T) {
+	withRunningCluster(t, func(t *testing.T, cl *cluster) {
+		plan := cl.plan(catalog.RecoveryRequest{Epoch: 1})
+		n := cl.nodes[1]
+		old := n.in()
+		old.fail(protocol.ErrRolledBack)
+		cl.waitFor(func() bool { return n.in() != old })
+		require.Error(t, n.recovery.commit(old, plan))
+		require.NoError(t, n.Health().StorageErr)
 	})
 }

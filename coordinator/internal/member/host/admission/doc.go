@@ -30,7 +30,8 @@
 //     the catalog may be outdated.
 //  4. A start is not recorded while the recorded process responds.
 //  5. Only the rejection of an admitted process stops a node, unless the node itself finds
-//     another process with its directory.
+//     another process with its directory, or has just started and meets a member that
+//     has a quorum and another history.
 //
 // # Limitations
 //

@@ -57,7 +57,7 @@ type message struct {
 
 	Earlier []uuid.UUID `cbor:"7,keyasint,omitzero"` // see datadir.Identity.Earlier
 	// Peers holds the starts that the sender has on record. Only the first request and the first
-	// response of a stream have it; see Gate.checkMoved.
+	// response of a stream have it; see Gate.checkRecords.
 	Peers []recordedStart `cbor:"8,keyasint,omitzero"`
 	// Ignored is set in a response if the sender did not trust the catalog of the request, but may
 	// do so later. The next request repeats the catalog.
@@ -139,7 +139,13 @@ func (m message) check() error {
 
 // catalogFor returns this node's catalog unless the peer already has it.
 func (g *Gate) catalogFor(theirs catalog.Report) *catalog.Catalog {
-	if c := g.cfg.Identity.State().Catalog; c != nil && (c.ID != theirs.Cluster || c.Version > theirs.Version) {
+	c := g.cfg.Identity.State().Catalog
+	if c == nil {
+		return nil
+	}
+	// A peer that does not know of its admission may have a higher version from another history.
+	unaware := !theirs.Bound && slices.ContainsFunc(c.Members, func(m catalog.Member) bool { return m.Directory == theirs.Directory })
+	if c.ID != theirs.Cluster || c.Version > theirs.Version || unaware {
 		return c
 	}
 	return nil
@@ -549,7 +555,14 @@ func (g *Gate) handleResponse(p *peer, address string, m message) (ignored bool,
 	// If the peer runs from a copy of its directory, they may come from a different history. One
 	// restored member could then stop every healthy member that it talks to.
 	sender := m.sender(p.node, address)
-	if r := g.checkStart(sender); r != nil {
+	r := g.checkStart(sender)
+	// With CodeDiverged, each side takes the other for a copy. The one that has just started gives way.
+	if r != nil && m.Code == protocol.CodeDiverged && g.isFirstContact(p, address) {
+		g.Stop()
+		g.cfg.OnRejected(rejection)
+		return false, about(node, address, rejection)
+	}
+	if r != nil {
 		return false, about(node, address, r)
 	}
 	admitted := g.isAdmitted(p.node, m)
@@ -573,6 +586,9 @@ func (g *Gate) handleResponse(p *peer, address string, m message) (ignored bool,
 	}
 	g.mu.Unlock()
 	ignored = g.offerCatalog(p.node, m)
+	if ignored && g.isFirstContact(p, address) && g.cfg.Identity.State().Catalog.MissedRecovery(p.node, m.Catalog, g.Reports()) {
+		g.cfg.OnCatalog(m.Catalog)
+	}
 	report := g.trustedReport(p.node, m)
 	if r := checkCluster(self, m.Report); r != nil {
 		g.record(p, "", report, about(node, address, r))

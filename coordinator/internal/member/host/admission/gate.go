@@ -42,7 +42,8 @@ type Config struct {
 	// result. Package failover uses this as evidence that a leader's process has exited.
 	OnDown func(node catalog.NodeID, closed time.Time)
 	// OnRejected is called, once the Gate has stopped, if this node's directory is a copy. The code is
-	// protocol.CodeDuplicateNode if another process runs it, and otherwise protocol.CodeStaleDataDir.
+	// protocol.CodeDuplicateNode if another process runs it, and otherwise protocol.CodeStaleDataDir
+	// or protocol.CodeDiverged.
 	OnRejected func(*transport.RejectedError)
 	// Explain converts a rejection into the error that the Gate logs and reports.
 	Explain func(*transport.RejectedError) error

@@ -124,10 +124,54 @@ func (g *Gate) checkNewStart(c candidate, recorded datadir.Start) *transport.Rej
 	for _, other := range found {
 		stayed = stayed || other.start() == c.start()
 	}
-	if stayed || recorded == (datadir.Start{}) {
+	switch {
+	case recorded == (datadir.Start{}):
 		return nil
+	case !stayed:
+		return g.checkRecords(c)
+	case g.hasQuorumWithout(c.node):
+		return g.checkRestored(c)
 	}
-	return g.checkMoved(c)
+	return nil
+}
+
+// hasQuorumWithout reports whether a process of node has accepted this one, which now has a quorum
+// that does not include node.
+func (g *Gate) hasQuorumWithout(node catalog.NodeID) bool {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	p := g.peers[node]
+	others := g.reportsLocked()
+	delete(others, node)
+	return p != nil && p.admittedAt != "" && g.cfg.Identity.State().Catalog.HasQuorum(others)
+}
+
+// checkRestored rejects a process at its member's usual address if it has run together with copies of
+// other members. An earlier process of the member has accepted this node, which has a quorum.
+//
+// Suppose that copies of all directories run in a test environment, and that one of them is later
+// used to restore its member. It looks like a restart. But it has the starts of the other copies on
+// record, and so takes every running member for an old copy. If they admitted it, they would believe
+// it, and all discard their data.
+//
+// If the record is that of this node, the directory of c must go; see isFirstContact. The record of
+// another member may be that of a restart that this node has yet to see.
+func (g *Gate) checkRestored(c candidate) *transport.RejectedError {
+	if c.advertised == "" {
+		// The handshake of a Raft stream has no records, and a refusal would delay an ordinary
+		// restart. An exchange records the start, and checkStart then ignores the result below.
+		g.Refresh(g.ctx, probeTimeout, func(node catalog.NodeID) bool { return node == c.node })
+	}
+	if c.contradicts(g.introduction()) {
+		return reject(protocol.CodeDiverged, "the data directory of node %d has run together with a copy of node %d", c.node, g.node)
+	}
+	return g.checkRecords(c)
+}
+
+// contradicts reports whether c has on record a start of in's directory that in does not follow.
+func (c candidate) contradicts(in introduction) bool {
+	conflicts := func(r recordedStart) bool { return r.Directory == in.Directory && !in.follows(r.Start) }
+	return slices.ContainsFunc(c.peers, conflicts)
 }
 
 func duplicateError(node catalog.NodeID, address string) *transport.RejectedError {
@@ -238,16 +282,16 @@ func (g *Gate) checkRefused(c candidate) *transport.RejectedError {
 	return reject(protocol.CodeStaleDataDir, "%s", reason)
 }
 
-// checkMoved rejects a process at a new address that has run together with copies of other members.
+// checkRecords rejects a process that has run together with copies of other members.
 //
 // Suppose that copies of several directories start where they cannot reach the originals. They admit
 // each other, and commit entries and catalogs of their own. Later one of them reaches this node while
 // its original restarts. Only its records tell it from that restart: they have a start that a running
 // member has never made. A member that has really moved can have such a record too, of a restart that
 // this node has yet to see, so the rejection is not permanent.
-func (g *Gate) checkMoved(c candidate) *transport.RejectedError {
+func (g *Gate) checkRecords(c candidate) *transport.RejectedError {
 	if c.peers == nil {
-		return reject(protocol.CodeUnconfirmed, "node %d has moved, and has not sent a report yet", c.node)
+		return reject(protocol.CodeUnconfirmed, "node %d has restarted, and has not sent a report yet", c.node)
 	}
 	running := map[catalog.NodeID]introduction{g.node: g.introduction()}
 	g.mu.RLock()
@@ -258,9 +302,8 @@ func (g *Gate) checkMoved(c candidate) *transport.RejectedError {
 		}
 	}
 	for node, in := range running {
-		conflicts := func(r recordedStart) bool { return r.Directory == in.Directory && !in.follows(r.Start) }
-		if slices.ContainsFunc(c.peers, conflicts) {
-			return reject(protocol.CodeUnconfirmed, "node %d has moved, and has run together with another process of node %d", c.node, node)
+		if c.contradicts(in) {
+			return reject(protocol.CodeUnconfirmed, "node %d has run together with another process of node %d", c.node, node)
 		}
 	}
 	return nil
@@ -290,10 +333,5 @@ func (g *Gate) isVerdict(p *peer, code transport.Code) bool {
 	if code != protocol.CodeDuplicateNode {
 		return code == protocol.CodeStaleDataDir
 	}
-	g.mu.RLock()
-	defer g.mu.RUnlock()
-	others := g.reportsLocked()
-	delete(others, p.node)
-	wasAccepted := p.admittedAt != ""
-	return !wasAccepted || !g.cfg.Identity.State().Catalog.HasQuorum(others)
+	return !g.hasQuorumWithout(p.node)
 }

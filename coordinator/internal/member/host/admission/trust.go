@@ -1,9 +1,11 @@
 package admission
 
 import (
+	"slices"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 )
 
 // quorumLossRetries is how long a node must be without a quorum, in multiples of Config.RetryInterval,
@@ -24,14 +26,50 @@ func (g *Gate) offerCatalog(node catalog.NodeID, m message) (ignored bool) {
 	if m.Catalog == nil {
 		return false
 	}
-	c := g.cfg.Identity.State().Catalog
-	from := catalog.Sender{Node: node, Admitted: g.isAdmitted(node, m)}
+	s := g.cfg.Identity.State()
+	if s.Recovery != nil && !g.trustsDuringRecovery(s, node) {
+		return true
+	}
+	c := s.Catalog
+	// The catalog must list its sender's directory. A node that has discarded a copy keeps the copy's
+	// catalog, which may come from another history, until it learns that its new directory is admitted.
+	admitted := g.isAdmitted(node, m) && m.Catalog.Admits(node, m.Report.Directory)
+	from := catalog.Sender{Node: node, Admitted: admitted}
 	if c.Trusts(from, m.Catalog, g.quorumLost()) {
 		g.cfg.OnCatalog(m.Catalog)
 		return false
 	}
 	newer := m.Catalog.ID == c.ID && m.Catalog.Version > c.Version
 	return !c.WasRemoved(node) && (newer || m.Catalog.Supersedes(c))
+}
+
+// trustsDuringRecovery reports whether this node, which has committed s.Recovery, may take a catalog
+// from node. It has no catalog by which to judge the sender, and a forged one would end the recovery.
+//
+// A node outside the plan counts only if none in the plan responds. They may all have been replaced
+// while this node was down.
+func (g *Gate) trustsDuringRecovery(s datadir.State, node catalog.NodeID) bool {
+	planned := slices.Concat(s.Recovery.Members, s.Recovery.Absent)
+	if slices.ContainsFunc(planned, func(m catalog.Member) bool { return m.ID == node }) {
+		return true
+	}
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	responds := func(m catalog.Member) bool { return g.peers[m.ID] != nil && g.peers[m.ID].response != nil }
+	removed := s.Retired != nil && s.Retired.Catalog.WasRemoved(node)
+	waited := time.Since(g.hadQuorum) >= quorumLossRetries*g.cfg.RetryInterval
+	return !removed && waited && !slices.ContainsFunc(planned, responds)
+}
+
+// isFirstContact reports whether address is where p is expected, and no admitted process of p has
+// accepted this one. What p says about the time before this start is then all that this node knows
+// of it. A member that has worked together with p cannot be stopped in this way.
+func (g *Gate) isFirstContact(p *peer, address string) bool {
+	member, _ := g.cfg.Identity.State().Catalog.Member(p.node)
+	expected := address == member.Address || address == g.cfg.Addresses[p.node]
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	return expected && p.admittedAt == ""
 }
 
 // quorumLost reports whether this node has tried to reach every member, and has had no quorum for
