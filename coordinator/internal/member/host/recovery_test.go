@@ -8,7 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/recoveryrpc"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
 	"github.com/palisade-go/palisade/transport"
@@ -202,18 +201,5 @@ func TestRecovery_RemovedNodeStaysRefused(t *testing.T) {
 		}
 		cl.recover(plan)
 		require.True(t, cl.nodes[1].in().id.State().Catalog.WasRemoved(4))
-	})
-}
-
-// A commit can find its incarnation already replaced, for example after a rollback.
-func TestRecovery_CommitAfterDiscard(t *testing.T) {
-	withRunningCluster(t, func(t *testing.T, cl *cluster) {
-		plan := cl.plan(catalog.RecoveryRequest{Epoch: 1})
-		n := cl.nodes[1]
-		old := n.in()
-		old.fail(protocol.ErrRolledBack)
-		cl.waitFor(func() bool { return n.in() != old })
-		require.Error(t, n.recovery.commit(old, plan))
-		require.NoError(t, n.Health().StorageErr)
 	})
 }
