@@ -130,6 +130,24 @@ func TestRoute_MemberWithoutReplica(t *testing.T) {
 	})
 }
 
+func TestRoute_ReturnsToRestartedLocalReplicas(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.self = transport.Identity{Cluster: fakehost.Name, Node: 1}
+		f.start("n1:1")
+		type otherReplicas struct{ protocol.Replicas }
+		stopped := make(chan struct{})
+		close(stopped)
+		f.router.setLocal(protocol.Local{Replicas: otherReplicas{f.Hosts[1]}, Done: stopped, Cluster: f.Config})
+		f.retry()
+		sleep(time.Minute)
+		equal(f, "local", f.route().Local(), false)
+
+		f.router.setLocal(protocol.Local{Replicas: f.Hosts[1], Cluster: f.Config})
+		sleep(election)
+		equal(f, "local", f.route().Local(), true)
+	})
+}
+
 func TestRoute_ReportsLeaderOfMemberInUseAndOfLocalReplica(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.self.Client, f.self.Node = "", 1

@@ -2,12 +2,14 @@ package clustersim
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing/synctest"
 	"time"
 
@@ -244,7 +246,7 @@ func (r *run) crash(n *node, unsyncedPercent int) {
 	if p.closeFailed {
 		time.Sleep(r.ElectionTimeout) // the stop continues in the background
 	} else {
-		require.NoError(r.t, p.controls.Kill(), "kill %v", n)
+		require.NoError(r.t, p.ignoreStorageFault(p.controls.Kill()), "kill %v", n)
 	}
 	r.stopped(n)
 	if !n.client {
@@ -258,7 +260,7 @@ func (r *run) close(n *node) {
 	r.beginExit(p)
 	p.stopWorkers()
 	start := time.Now()
-	err := p.Coordinator.Close()
+	err := p.ignoreStorageFault(p.Coordinator.Close())
 	if !n.get().diskFull {
 		require.NoError(r.t, err, "close %v", n)
 	}
@@ -272,6 +274,14 @@ func (r *run) close(n *node) {
 		return
 	}
 	r.stopped(n)
+}
+
+// ignoreStorageFault filters the result of Close, which may be the first to meet a storage fault.
+func (p *process) ignoreStorageFault(err error) error {
+	if p.storageFault.Load() != nil && errors.Is(err, syscall.EIO) {
+		return nil
+	}
+	return err
 }
 
 func (r *run) stopped(n *node) {
