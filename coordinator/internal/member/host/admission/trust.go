@@ -27,7 +27,10 @@ func (g *Gate) offerCatalog(node catalog.NodeID, m message) (ignored bool) {
 		return false
 	}
 	s := g.cfg.Identity.State()
-	if s.Recovery != nil && !g.trustsDuringRecovery(s, node) {
+	switch {
+	case s.Recovery != nil && !g.trustsDuringRecovery(s, node):
+		return true
+	case s.Recovery == nil && s.Catalog == nil && !g.trustsWhileEmpty(s, node):
 		return true
 	}
 	c := s.Catalog
@@ -41,6 +44,26 @@ func (g *Gate) offerCatalog(node catalog.NodeID, m message) (ignored bool) {
 	}
 	newer := m.Catalog.ID == c.ID && m.Catalog.Version > c.Version
 	return !c.WasRemoved(node) && (newer || m.Catalog.Supersedes(c))
+}
+
+// trustsWhileEmpty reports whether this node, which has no catalog, may take one from node. A forged
+// one would keep it out of its cluster for good.
+//
+// A node that is not configured counts only once every configured peer has been tried, and none is in a
+// cluster. The configuration may be outdated, and this node must not then bootstrap a second cluster.
+func (g *Gate) trustsWhileEmpty(s datadir.State, node catalog.NodeID) bool {
+	if g.cfg.Addresses[node] != "" {
+		return true
+	}
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	for _, p := range g.peers {
+		inCluster := p.report != nil && p.report.Version > 0 && p.report.Epoch >= s.MinEpoch
+		if p.finished == 0 || inCluster {
+			return false
+		}
+	}
+	return g.published
 }
 
 // trustsDuringRecovery reports whether this node, which has committed s.Recovery, may take a catalog
