@@ -134,6 +134,7 @@ func TestRoute_ReturnsToRestartedLocalReplicas(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.self = transport.Identity{Cluster: fakehost.Name, Node: 1}
 		f.start("n1:1")
+		f.SetLeader(2) // otherwise the route would keep trying node 1 because it leads
 		type otherReplicas struct{ protocol.Replicas }
 		stopped := make(chan struct{})
 		close(stopped)

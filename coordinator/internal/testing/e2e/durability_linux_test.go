@@ -25,6 +25,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/memnet"
+	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
@@ -377,9 +378,13 @@ func sweepFaults(t *testing.T, samples int, fault syscallfault.Fault) (result sw
 // have lost data. That holds for the zeros that preallocate a write-ahead log.
 // It also holds for a compaction, which keeps its durable inputs when it fails.
 // A failed compaction marks the store as failed, so the workload completes only
-// if the node was about to close.
+// if the node was about to close. And it holds for pebbleutil.SyncedFile, which
+// has no data and may understate what was synced.
 func safeToIgnore(journal []syscallfault.Operation, failed int) bool {
 	path, data := journal[failed].Path, journal[failed].Data
+	if filepath.Base(path) == pebbleutil.SyncedFile {
+		return true
+	}
 	switch filepath.Ext(path) {
 	case ".sst":
 		return true
