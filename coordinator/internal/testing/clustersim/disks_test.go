@@ -119,7 +119,7 @@ func (r *run) startMisconfigured(n *node) effect {
 }
 
 // startAsOtherCluster starts n without its volume and without its peers, so that it forms a
-// cluster of its own, with the same name and epoch, at a member's address. That cluster repeats
+// cluster of its own, with the same name, at a member's address. That cluster repeats
 // the tokens of the real one, so no other process may use it. Then n gets its volume back.
 func (r *run) startAsOtherCluster(n *node) effect {
 	if len(r.members) == 1 {
@@ -134,6 +134,7 @@ func (r *run) startAsOtherCluster(n *node) effect {
 		cfg.Join = false
 		cfg.Replicas = 0
 	}))
+	r.otherClusters.Store(n.process.Coordinator.Status().ClusterID, true)
 	if r.rng.IntN(2) == 0 {
 		r.addToOtherCluster(n)
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -327,7 +328,10 @@ func (c *faultyConn) checkReads() {
 // so recently that a lease or its lock-delay may remain, the member had to drop the proposal.
 func (c *faultyConn) checkRecoveryWait() {
 	longest := c.Cluster.MaxTTL + catalog.MaxLockDelay(c.Cluster.MaxTTL)
-	for _, old := range c.clusters {
+	for id, old := range c.clusters {
+		if _, unrelated := c.r.otherClusters.Load(topology.ClusterID(id)); unrelated {
+			continue
+		}
 		if elapsed := time.Since(old.quorumAt); old.epoch < c.Cluster.Epoch && elapsed < longest {
 			c.r.report(fmt.Sprintf("%s opened a session %v after epoch %d had a quorum", c.address, elapsed, old.epoch))
 		}

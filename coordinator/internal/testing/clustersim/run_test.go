@@ -52,6 +52,8 @@ type run struct {
 	counters workload.Counters
 	losses   []history.Instant // when the cluster lost acknowledged state; see loseData
 
+	otherClusters sync.Map // the IDs of the clusters that startAsOtherCluster has formed
+
 	scenarios sync.Map      // the running *scenario values
 	faulty    *faultyClient // nil until its first use
 	extra     *node         // see startExtraClient
