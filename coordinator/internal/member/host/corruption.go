@@ -2,6 +2,7 @@ package host
 
 import (
 	"errors"
+	"log/slog"
 	"path/filepath"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
@@ -117,5 +118,9 @@ func (h *Host) logArchive(id *datadir.Identity) {
 	if id.Damage != nil {
 		args = append(args, "err", id.Damage)
 	}
-	h.log.Warn("archived the previous data; continuing with an empty data directory", args...)
+	level := slog.LevelWarn
+	if id.State().Discarded == datadir.Removed {
+		level = slog.LevelInfo // the routine result of a removal
+	}
+	h.log.Log(h.ctx, level, "archived the previous data; continuing with an empty data directory", args...)
 }

@@ -137,7 +137,7 @@ func TestAdmission_RoutineChangesLogNoWarnings(t *testing.T) {
 	require.NoError(t, admin.WaitReconciled(ctx))
 	require.NoError(t, admin.RemoveMember(ctx, 1))
 	require.NoError(t, admin.WaitReconciled(ctx))
-	waitLogged("no longer belongs to node 1")
+	waitLogged("archived the previous data")
 	c.Node(1).Close()
 	for line := range strings.Lines(logs.String()) {
 		assert.Regexp(t, "level=INFO|insecure mode", line)

@@ -187,10 +187,11 @@ func TestMembership_ConcurrentAdmins(t *testing.T) {
 		requireVoters(t, admin, 1, 2, coordinator.NodeID(4-winner))
 
 		for id := coordinator.NodeID(10); id < 20; id++ {
-			address := func(i int) string { return fmt.Sprintf("admin-%d:%d", i, id) }
-			winner := race(coordinator.ErrConflict, func(i int, admin *coordinator.Coordinator) error { return admin.AddMember(ctx, id, address(i)) })
+			address := fmt.Sprintf("added:%d", id)
+			ids := nodeIDs{2 * id, 2*id + 1}
+			winner := race(coordinator.ErrConflict, func(i int, admin *coordinator.Coordinator) error { return admin.AddMember(ctx, ids[i], address) })
 			members := waitCluster(t, admin, confirmed).Members
-			require.Equal(t, address(winner), members[len(members)-1].Address)
+			require.Equal(t, ids[winner], members[len(members)-1].ID)
 		}
 	})
 }
@@ -245,7 +246,7 @@ func TestMembership_FailedJoinCostsNoAvailability(t *testing.T) {
 		requireBlocks(t, admin.WaitReconciled)
 		waitCluster(t, admin, func(info topology.Cluster) bool {
 			pending := fmt.Sprint(info.Pending)
-			return strings.Contains(pending, "node 4 is unreachable") && strings.Contains(pending, "node 5 is unreachable")
+			return strings.Contains(pending, "node 4 is unreachable") && strings.Contains(pending, "node 5 does not respond")
 		})
 
 		c.stop(3)
