@@ -3,6 +3,7 @@ package host
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"path/filepath"
 	"syscall"
 
@@ -128,5 +129,9 @@ func (h *Host) logArchive(id *datadir.Identity) {
 	if id.Damage != nil {
 		args = append(args, "err", id.Damage)
 	}
-	h.log.Warn("archived the previous data; continuing with an empty data directory", args...)
+	level := slog.LevelWarn
+	if id.State().Discarded == datadir.Removed {
+		level = slog.LevelInfo // the routine result of a removal
+	}
+	h.log.Log(h.ctx, level, "archived the previous data; continuing with an empty data directory", args...)
 }
