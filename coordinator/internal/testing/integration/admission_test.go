@@ -35,20 +35,6 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// requireRejected asserts that WaitReady fails with a peer rejection for the
-// given reason.
-func requireRejected(t *testing.T, n *harness.Node, reason string) *protocol.PeerRejectedError {
-	t.Helper()
-	err := n.Coordinator().WaitReady(harness.Context(t))
-	require.ErrorIs(t, err, coordinator.ErrPeerRejected)
-	var rejected *protocol.PeerRejectedError
-	require.ErrorAs(t, err, &rejected)
-	require.Equal(t, reason, rejected.Reason, "%v", rejected)
-	require.NotEmpty(t, rejected.Detail)
-	require.NotEmpty(t, rejected.Advice)
-	return rejected
-}
-
 // waitRejection waits until c has rejected a peer or been rejected by one.
 func waitRejection(t *testing.T, c *coordinator.Coordinator) {
 	t.Helper()

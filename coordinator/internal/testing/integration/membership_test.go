@@ -76,13 +76,6 @@ func requireBlocks(t *testing.T, call func(context.Context) error) error {
 	return err
 }
 
-// reopenErr stops n and returns the error from opening its directory again.
-func reopenErr(t *testing.T, n *harness.Node) error {
-	n.Close()
-	_, err := member.Open(t.Context(), member.Config{Dir: n.Dir(), Cluster: n.Status().Cluster, NodeID: n.Status().NodeID})
-	return err
-}
-
 // replaceNode3 asserts that the cluster replaces node 3, and then tolerates a failure.
 func replaceNode3(t *testing.T, c *harness.Cluster) {
 	t.Helper()
