@@ -30,13 +30,13 @@ func TestRemove_DoesNotCountStalledVoter(t *testing.T) {
 	require.NoError(t, remove(2, LagDiskBlocked), "it adds nothing to the quorum")
 }
 
-// Automatic repairs wait for hasQuorum.
-func TestHasQuorum_DoesNotCountStalledVoter(t *testing.T) {
+// Automatic repairs wait for canCommit.
+func TestCanCommit_DoesNotCountStalledVoter(t *testing.T) {
 	c := newCluster(t, 1, 3, 1, 0)
 	delete(c.up, 3)
 	c.sync()
-	require.True(t, c.hasQuorum(1, c.withLag(2, LagCatchingUp)))
-	require.False(t, c.hasQuorum(1, c.withLag(2, LagNotApplying)))
+	require.True(t, c.canCommit(1, c.withLag(2, LagCatchingUp)))
+	require.False(t, c.canCommit(1, c.withLag(2, LagNotApplying)))
 }
 
 func TestStatus_StalledLearner(t *testing.T) {

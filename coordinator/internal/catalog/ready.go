@@ -52,8 +52,7 @@ func (c *Catalog) IsCurrent(reports Reports) bool {
 			return false
 		}
 	}
-	voters := c.Groups[StorageGroup-1].voters()
-	return majority(voters, func(r Replica) bool { return reports[r.ID.Node()].Directory == r.Directory })
+	return c.HasQuorum(reports)
 }
 
 // peersWarnings warns of each member that could start a second cluster.

@@ -21,7 +21,7 @@ const MaxTTL = 24 * time.Hour
 const maxWait = 2 * MaxTTL
 
 // unknownCluster stands in Catalog.Replaces for a cluster of which no node had a catalog. It matches
-// any cluster with a lower epoch, so that a directory that was declared lost gives way if it returns.
+// any cluster with a lower epoch, so that a directory that was declared lost is archived if it returns.
 const unknownCluster ClusterID = 0
 
 // Recovery is a plan to replace a cluster with a new, empty one that has a higher epoch.

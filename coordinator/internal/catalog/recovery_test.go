@@ -177,5 +177,5 @@ func TestRecovery_TwoEmptyNodes(t *testing.T) {
 	for _, g := range c.Groups {
 		require.Equal(t, []ReplicaID{1}, g.Initial)
 	}
-	require.True(t, c.next().Supersedes(old), "a directory that was declared lost must give way")
+	require.True(t, c.next().Supersedes(old), "a directory that was declared lost must be superseded")
 }

@@ -224,7 +224,7 @@ func (c *Catalog) connectedTo(m Member, reports Reports) NodeID {
 func (c *Catalog) quorumProblem(node NodeID, reports Reports) string {
 	for i, g := range c.Groups {
 		hosted := slices.ContainsFunc(g.Replicas, func(r Replica) bool { return r.ID.Node() == node })
-		if hosted && !c.hasQuorum(groupID(i), reports) {
+		if hosted && !c.canCommit(groupID(i), reports) {
 			return fmt.Sprintf("group %d has no quorum without node %d: start its other voters with their data directories, "+
 				"or if those are lost, see `palisadectl help recover`", groupID(i), node)
 		}
@@ -248,7 +248,7 @@ func (c *Catalog) moveReplicas(m Member, reports Reports) (moved bool) {
 	for i := range c.Groups {
 		g := &c.Groups[i]
 		j := slices.IndexFunc(g.Replicas, func(r Replica) bool { return r.Directory == m.Directory && r.wanted() })
-		if j < 0 || !c.hasQuorum(groupID(i), reports) {
+		if j < 0 || !c.canCommit(groupID(i), reports) {
 			continue
 		}
 		// If the group already lacks a replica, the member that could take this one is needed for that.

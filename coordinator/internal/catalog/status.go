@@ -130,8 +130,8 @@ func (c *Catalog) groupStatus(group statemachine.GroupID, reports Reports) Group
 	return s
 }
 
-// hasQuorum reports whether a group has a leader, and a majority of its voters are working.
-func (c *Catalog) hasQuorum(group statemachine.GroupID, reports Reports) bool {
+// canCommit reports whether a group has a leader, and a majority of its voters are working.
+func (c *Catalog) canCommit(group statemachine.GroupID, reports Reports) bool {
 	g := c.Groups[group-1]
 	working := func(r Replica) bool { return reports.working(group, g, r.ID) }
 	return reports.leader(group, g).ID != 0 && majority(g.voters(), working)

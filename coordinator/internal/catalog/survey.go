@@ -174,8 +174,7 @@ func (s Survey) hasQuorums() bool {
 		return slices.ContainsFunc(s, func(n NodeState) bool { return n.Directory == r.Directory && n.running() })
 	}
 	for _, g := range old[0].Groups {
-		voters := slices.DeleteFunc(slices.Clone(g.Replicas), func(r Replica) bool { return !r.Voter })
-		if !majority(voters, runs) {
+		if !majority(g.voters(), runs) {
 			return false
 		}
 	}

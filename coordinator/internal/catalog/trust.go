@@ -44,23 +44,13 @@ func (c *Catalog) inheritRemovals(previous *Catalog) {
 // does not depend on Raft traffic, so it also holds for a quiesced group, and for a node that has
 // no replica. It is false unless c is bootstrapped.
 //
-// It is weaker than hasQuorum, which also requires a leader and voters that are not stalled.
+// It is weaker than canCommit, which also requires a leader and voters that are not stalled.
 func (c *Catalog) HasQuorum(reports Reports) bool {
 	if !c.Bootstrapped() {
 		return false
 	}
-	voters := 0
-	running := 0
-	for _, r := range c.Groups[StorageGroup-1].Replicas {
-		if !r.Voter {
-			continue
-		}
-		voters++
-		if reports[r.ID.Node()].Directory == r.Directory {
-			running++
-		}
-	}
-	return 2*running > voters
+	voters := c.Groups[StorageGroup-1].voters()
+	return majority(voters, func(r Replica) bool { return reports[r.ID.Node()].Directory == r.Directory })
 }
 
 // Sender is what a node knows about the process that has sent it a catalog.
@@ -106,7 +96,7 @@ func (c *Catalog) Trusts(from Sender, offered *Catalog, quorumLost bool) bool {
 // since the node started.
 //
 // Suppose that two of three members are down, and the third is recovered without them. If they return
-// together, they have a quorum. By Trusts alone they would never give way, and two clusters would
+// together, they have a quorum. By Trusts alone they would never stop, and two clusters would
 // grant the same keys for good.
 //
 // The sender's old directory must be gone, or else the sender is a copy. And no peer may have a later

@@ -39,7 +39,7 @@ func TestTrusts(t *testing.T) {
 	later := &Catalog{ID: 1, Version: 2}
 	recovered := &Catalog{ID: 2, Version: 1}
 	member := Sender{Node: 2, Admitted: true}
-	stranger := Sender{Node: 9}
+	unknown := Sender{Node: 9}
 	for name, tc := range map[string]struct {
 		own        *Catalog
 		from       Sender
@@ -47,15 +47,15 @@ func TestTrusts(t *testing.T) {
 		quorumLost bool
 		want       bool
 	}{
-		"joining":                   {nil, stranger, later, false, true},
+		"joining":                   {nil, unknown, later, false, true},
 		"member":                    {three, member, later, false, true},
 		"member, other cluster":     {three, member, recovered, false, false},
-		"stranger":                  {three, stranger, later, false, false},
-		"missed turnover":           {three, stranger, later, true, true},
-		"missed recovery":           {three, stranger, recovered, true, true},
+		"unknown node":              {three, unknown, later, false, false},
+		"missed turnover":           {three, unknown, later, true, true},
+		"missed recovery":           {three, unknown, recovered, true, true},
 		"removed":                   {three, Sender{Node: 4}, later, true, false},
-		"sole voter":                {sole, stranger, later, false, true},
-		"sole voter, other cluster": {sole, stranger, recovered, false, false},
+		"sole voter":                {sole, unknown, later, false, true},
+		"sole voter, other cluster": {sole, unknown, recovered, false, false},
 	} {
 		require.Equal(t, tc.want, tc.own.Trusts(tc.from, tc.offered, tc.quorumLost), name)
 	}

@@ -45,7 +45,7 @@ func (in *incarnation) postpone(cause error) {
 	in.publisher.cluster.Store(&cluster)
 	in.host.published.Store(true)
 	in.host.changed.Broadcast()
-	wait.Notify(in.discarded)
+	wait.Notify(in.needsRestart)
 }
 
 // postponedErr returns why the start was postponed, or nil.

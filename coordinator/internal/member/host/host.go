@@ -226,7 +226,7 @@ func (h *Host) run() {
 		case <-h.storage.Done():
 			_ = h.current.Load().close() // Close handles the result
 			return
-		case <-h.current.Load().discarded:
+		case <-h.current.Load().needsRestart:
 		}
 		if h.current.Load().postponedErr() != nil && !h.waitForSpace() {
 			return
@@ -249,7 +249,7 @@ func (h *Host) run() {
 // restartIfDiscarded is like one round of run, but does not wait.
 func (h *Host) restartIfDiscarded() error {
 	select {
-	case <-h.current.Load().discarded:
+	case <-h.current.Load().needsRestart:
 		return h.restart()
 	default:
 		return nil

@@ -51,9 +51,9 @@ type incarnation struct {
 	raft  *raftHandle
 	relay atomic.Pointer[relay.Server]
 
-	discarded chan struct{}         // asks Host.run for a new incarnation; notified by discard and postpone
-	postponed atomic.Pointer[error] // set by postpone
-	close     func() error          // calls release once
+	needsRestart chan struct{}         // asks Host.run for a new incarnation; notified by discard and postpone
+	postponed    atomic.Pointer[error] // set by postpone
+	close        func() error          // calls release once
 
 	unstoredMark atomic.Pointer[func(*datadir.State)] // set by discard if Host.restart must store the mark
 }
@@ -82,7 +82,7 @@ func (h *Host) newIncarnation(id *datadir.Identity) (*incarnation, error) {
 	if err != nil && !canPostpone(id.State(), err) {
 		return nil, err
 	}
-	in := &incarnation{host: h, cfg: cfg, log: h.log, id: id, store: store, shortage: h.shortage, discarded: make(chan struct{}, 1)}
+	in := &incarnation{host: h, cfg: cfg, log: h.log, id: id, store: store, shortage: h.shortage, needsRestart: make(chan struct{}, 1)}
 	in.close = sync.OnceValue(in.release)
 	in.createParts()
 	id.OnFailure = in.fail
@@ -356,7 +356,7 @@ func (in *incarnation) discard(mark func(*datadir.State)) {
 		in.host.stopReplicas(err)
 		return
 	}
-	wait.Notify(in.discarded)
+	wait.Notify(in.needsRestart)
 }
 
 // mark changes the state in the identity file, and returns once the change is durable.

@@ -106,7 +106,7 @@ func (a *administrator) Admin(ctx context.Context, r protocol.AdminRequest) (res
 		}
 	}
 	// Also ask the members that have never started. An operator may have just added or started
-	// one, and must not be told that it is down because of an earlier attempt to reach it.
+	// one, and must not read that it is down because of an earlier attempt to reach it.
 	c := a.catalogs.latest()
 	asked := a.gate.Reports()
 	for _, m := range c.Members {

@@ -81,7 +81,7 @@ func TestDiscard_WaitsForSpaceToArchive(t *testing.T) {
 		old := n.in()
 		require.NoError(t, old.mark(func(s *datadir.State) { s.Recovery = plan }))
 		cl.failNextIdentityWrite(1)
-		wait.Notify(old.discarded)
+		wait.Notify(old.needsRestart)
 		time.Sleep(election)
 		cl.waitReady(1)
 		cl.requireEpoch(1, 1)

@@ -126,7 +126,7 @@ func (r *run) removedNode() coordinator.NodeID {
 // forgeMessages sends catalogs that would stop every member, from a removed node and from one that
 // has never been a member. The removed node also makes admin calls.
 func (r *run) forgeMessages(n *node) effect {
-	const stranger = 2000
+	const unknownNode = 2000
 	check := r.expectSameDirectories()
 	removed := r.removedNode()
 	r.logf("  as node %d", removed)
@@ -139,16 +139,16 @@ func (r *run) forgeMessages(n *node) effect {
 	}
 	fromRemoved := endpoint(removed)
 	defer fromRemoved.Close()
-	fromStranger := endpoint(stranger)
-	defer fromStranger.Close()
+	fromUnknown := endpoint(unknownNode)
+	defer fromUnknown.Close()
 
 	c := r.storedState(n).Catalog
 	for _, m := range r.members {
 		require.NoError(r.t, forge.SendCatalog(r.ctx, fromRemoved, m.address, forge.Superseding(c)))
 		require.NoError(r.t, forge.SendCatalog(r.ctx, fromRemoved, m.address, forge.Replacing(c)))
-		require.NoError(r.t, forge.SendCatalog(r.ctx, fromStranger, m.address, forge.Superseding(c)))
+		require.NoError(r.t, forge.SendCatalog(r.ctx, fromUnknown, m.address, forge.Superseding(c)))
 		if len(r.members) > 1 { // a sole member must believe that its cluster has grown
-			require.NoError(r.t, forge.SendCatalog(r.ctx, fromStranger, m.address, forge.Replacing(c)))
+			require.NoError(r.t, forge.SendCatalog(r.ctx, fromUnknown, m.address, forge.Replacing(c)))
 		}
 	}
 	for _, request := range []protocol.AdminRequest{

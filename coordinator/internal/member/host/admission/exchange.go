@@ -556,7 +556,7 @@ func (g *Gate) handleResponse(p *peer, address string, m message) (ignored bool,
 	// restored member could then stop every healthy member that it talks to.
 	sender := m.sender(p.node, address)
 	r := g.checkStart(sender)
-	// With CodeDiverged, each side takes the other for a copy. The one that has just started gives way.
+	// With CodeDiverged, each side takes the other for a copy. The one that has just started stops.
 	if r != nil && m.Code == protocol.CodeDiverged && g.isFirstContact(p, address) {
 		g.Stop()
 		g.cfg.OnRejected(rejection)

@@ -23,7 +23,7 @@ const (
 	// than this to fail, and this node sends nothing to a new address until then.
 	connectedProbeTimeout = 4 * time.Second
 	// absenceRetries is how long a member must be absent, in multiples of Config.RetryInterval, before
-	// a copy that was refused for its sake is told to discard its data.
+	// a copy that was refused for its sake must discard its data.
 	absenceRetries = 80
 )
 
