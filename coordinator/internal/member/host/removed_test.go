@@ -75,6 +75,7 @@ func TestEmptyDirectory_PrefersConfiguredPeers(t *testing.T) {
 		cl.network.Partition(address(3), address(2))
 		cl.network.Partition(address(2), address(3))
 		cl.start(3)
+		time.Sleep(election) // so that its first dials have failed
 		endpoint := cl.endpoint(transport.Identity{Cluster: "test", Node: 9}, "forger:1")
 		defer endpoint.Close()
 		require.NoError(t, forge.SendCatalog(t.Context(), endpoint, address(3), forged))

@@ -51,6 +51,8 @@ func (g *Gate) offerCatalog(node catalog.NodeID, m message) (ignored bool) {
 //
 // A node that is not configured counts only once every configured peer has been tried, and none is in a
 // cluster. The configuration may be outdated, and this node must not then bootstrap a second cluster.
+// A peer that does not respond may only be restarting, and no bootstrap is possible without it, so
+// this node first waits for it.
 func (g *Gate) trustsWhileEmpty(s datadir.State, node catalog.NodeID) bool {
 	if g.cfg.Addresses[node] != "" {
 		return true
@@ -58,8 +60,9 @@ func (g *Gate) trustsWhileEmpty(s datadir.State, node catalog.NodeID) bool {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	for _, p := range g.peers {
+		awaited := p.response == nil && !g.quorumIsOverdueLocked()
 		inCluster := p.report != nil && p.report.Version > 0 && p.report.Epoch >= s.MinEpoch
-		if p.finished == 0 || inCluster {
+		if p.finished == 0 || awaited || inCluster {
 			return false
 		}
 	}
@@ -80,8 +83,7 @@ func (g *Gate) trustsDuringRecovery(s datadir.State, node catalog.NodeID) bool {
 	defer g.mu.RUnlock()
 	responds := func(m catalog.Member) bool { return g.peers[m.ID] != nil && g.peers[m.ID].response != nil }
 	removed := s.Retired != nil && s.Retired.Catalog.WasRemoved(node)
-	waited := time.Since(g.hadQuorum) >= quorumLossRetries*g.cfg.RetryInterval
-	return !removed && waited && !slices.ContainsFunc(planned, responds)
+	return !removed && g.quorumIsOverdueLocked() && !slices.ContainsFunc(planned, responds)
 }
 
 // isFirstContact reports whether address is where p is expected, and no admitted process of p has
@@ -110,7 +112,13 @@ func (g *Gate) quorumLost() bool {
 			return false
 		}
 	}
-	return !c.HasQuorum(g.reportsLocked()) && time.Since(g.hadQuorum) >= quorumLossRetries*g.cfg.RetryInterval
+	return !c.HasQuorum(g.reportsLocked()) && g.quorumIsOverdueLocked()
+}
+
+// quorumIsOverdueLocked reports whether quorumLossRetries have passed since this node started or
+// last had a quorum.
+func (g *Gate) quorumIsOverdueLocked() bool {
+	return time.Since(g.hadQuorum) >= quorumLossRetries*g.cfg.RetryInterval
 }
 
 // trustedReport returns the part of m's report that this node may plan with. A process that is not
