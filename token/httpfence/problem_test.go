@@ -83,13 +83,13 @@ func TestProblem_RoundTrip(t *testing.T) {
 }
 
 func TestProblem_StaleJSON(t *testing.T) {
-	p := staleProblem(&token.StaleError{Resource: "r", Given: 1 << 62, Highest: 1<<62 + 1})
+	p := staleProblem(&token.StaleError{Resource: "r", Given: 1<<62 + 1, Highest: 1<<62 + 3})
 	var fields map[string]any
 	require.NoError(t, json.NewDecoder(responseOf(p).Body).Decode(&fields))
 	require.Equal(t, map[string]any{
 		"type": ProblemBase + "stale-token", "title": "Stale fencing token", "status": 412.0, "outcome": "not applied",
-		"detail":   `token: stale: resource "r" rejected token 4611686018427387904: highest accepted is 4611686018427387905`,
-		"resource": "r", "given": "4611686018427387904", "highest": "4611686018427387905",
+		"detail":   `token: stale: resource "r" rejected token 4611686018427387905: highest accepted is 4611686018427387907`,
+		"resource": "r", "given": "4611686018427387905", "highest": "4611686018427387907",
 	}, fields)
 }
 

@@ -32,7 +32,7 @@
 //     key, and the cluster's status named the cause;
 //   - a member refused to start with an old binary or with the wrong settings, one without its log
 //     archived its data or, if it was alone, refused to start, one with a low disk caught up,
-//     and one that was restored from a backup either caught up or asked to be replaced;
+//     and one that was restored from a backup either caught up or was replaced;
 //   - a recovery of a healthy cluster was refused, an interrupted one could be finished, and a
 //     recovered cluster granted no key until the old cluster's leases had ended;
 //   - no client or member used another cluster that took over a member's address;
