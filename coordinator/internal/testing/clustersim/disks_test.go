@@ -267,7 +267,7 @@ func (r *run) restoreBackup(n *node) effect {
 	case errors.Is(refusal, member.ErrRolledBack):
 		r.reached.add("backup: rolled back", 1)
 	case errors.Is(refusal, coordinator.ErrClusterChanged), errors.As(refusal, &mismatch):
-		r.reached.add("backup: of a former member", 1)
+		r.reached.add("backup: wiped by the operator", 1)
 		r.wipe(n)
 	default:
 		require.NoError(r.t, refusal, "start %v from a backup", n)

@@ -55,6 +55,7 @@ func (n *node) String() string {
 type process struct {
 	*workload.Process
 	machine          *machine
+	monitor          *raftMonitor
 	address          string
 	controls         hooks.Controls
 	maxCloseDuration time.Duration
@@ -109,7 +110,7 @@ func (r *run) start(n *node) { require.NoError(r.t, r.tryStart(n), "start %v", n
 func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 	r.starts++
 	r.network.monitor.observeStart(n.id, n.address)
-	p := &process{machine: n.machine, address: n.address, host: r.network.Host(n.address), exiting: make(chan struct{})}
+	p := &process{machine: n.machine, monitor: r.network.monitor, address: n.address, host: r.network.Host(n.address), exiting: make(chan struct{})}
 	p.Process = &workload.Process{
 		Name: fmt.Sprintf("%v/%d", n, r.starts), Counters: &r.counters, WaitRunning: p.waitRunning, Report: r.report,
 		TTL: r.TTL, MinTTL: protocol.MinTTL(r.ElectionTimeout), MaxTTL: r.maxTTL(), Pace: r.Pace, AllFeatures: true, LongHolds: true, Admin: true,

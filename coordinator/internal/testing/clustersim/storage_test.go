@@ -47,6 +47,7 @@ func isWrite(op errorfs.Op) bool { return op.Kind.ReadOrWrite() == errorfs.OpIsW
 func (p *process) faultyFS(fs vfs.FS) vfs.FS {
 	return errorfs.Wrap(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if f := p.storageFault.Load(); f != nil && f.fails != nil && f.fails(op) {
+			p.monitor.observeDown(p.address) // its peers may suspect it from now on
 			return syscall.EIO
 		}
 		return nil
@@ -56,6 +57,7 @@ func (p *process) faultyFS(fs vfs.FS) vfs.FS {
 // beforeEntry implements hooks.Env.BeforeEntry.
 func (p *process) beforeEntry() {
 	if f := p.storageFault.Load(); f != nil && f.panics {
+		p.monitor.observeDown(p.address)
 		panic(syscall.EIO)
 	}
 }
@@ -71,7 +73,6 @@ func (r *run) failStorage(n *node) effect {
 	}
 	f := workload.Pick(r.rng, storageFaults...)
 	r.logf("  %s", f.name)
-	r.network.monitor.observeDown(n.address) // its peers may suspect it from now on
 	n.process.storageFault.Store(f)
 	return effect{checkReaction: func() { r.checkStorageFailure(n) }}
 }
