@@ -184,7 +184,7 @@ func (g *Gate) ServeReports(request *transport.Request) {
 			response.Peers = g.recordedStarts()
 		}
 		// A removed node gets the catalog, which tells it of its removal. Its request has no effect.
-		if r := g.checkStart(request.sender(node, "")); r != nil {
+		if r := g.checkStart(g.ctx, request.sender(node, "")); r != nil {
 			response.Code = r.Code
 			response.Reason = r.Reason
 		} else if !g.cfg.Identity.State().Catalog.WasRemoved(node) {
@@ -555,7 +555,7 @@ func (g *Gate) handleResponse(p *peer, address string, m message) (ignored bool,
 	// If the peer runs from a copy of its directory, they may come from a different history. One
 	// restored member could then stop every healthy member that it talks to.
 	sender := m.sender(p.node, address)
-	r := g.checkStart(sender)
+	r := g.checkStart(g.ctx, sender)
 	// With CodeDiverged, each side takes the other for a copy. The one that has just started stops.
 	if r != nil && m.Code == protocol.CodeDiverged && g.isFirstContact(p, address) {
 		g.Stop()

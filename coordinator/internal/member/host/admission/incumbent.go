@@ -41,21 +41,24 @@ type candidate struct {
 
 // checkStart durably records a start of an admitted directory, or rejects it. It ignores a
 // directory that the catalog does not admit, because such a node may still exchange reports. For a
-// start that is not on record, it blocks for up to connectedProbeTimeout.
+// start that is not on record, it blocks for up to connectedProbeTimeout, or until caller is done.
 //
 // The record must be durable before the peer is accepted. Suppose that this node accepts start 8
 // of a peer, counts its acknowledgments, and crashes without the record. The peer is then
 // restored from a copy that was made before start 8. This node would accept it, although it has
 // forgotten those acknowledgments.
-func (g *Gate) checkStart(c candidate) *transport.RejectedError {
-	for g.ctx.Err() == nil {
+func (g *Gate) checkStart(caller context.Context, c candidate) *transport.RejectedError {
+	ctx, cancel := context.WithCancel(g.ctx)
+	defer cancel()
+	defer context.AfterFunc(caller, cancel)()
+	for ctx.Err() == nil {
 		s := g.cfg.Identity.State()
 		recorded := s.Peers[c.Directory]
 		if recorded == c.start() || !s.Catalog.Admits(c.node, c.Directory) {
 			return nil
 		}
-		rejected := g.checkNewStart(c, recorded)
-		if g.ctx.Err() != nil {
+		rejected := g.checkNewStart(ctx, c, recorded)
+		if ctx.Err() != nil {
 			break // the probes were canceled, and prove nothing
 		}
 		if rejected != nil && g.cfg.Identity.State().Peers[c.Directory] == recorded {
@@ -98,10 +101,10 @@ func (g *Gate) expectAt(node catalog.NodeID, address string) {
 // A copy of a running member's directory starts with the next incarnation, just as the member would
 // after a restart. Suppose that this node recorded it. The member would then have an old start, and
 // would discard its data. So this node first looks for the member where it last ran.
-func (g *Gate) checkNewStart(c candidate, recorded datadir.Start) *transport.RejectedError {
+func (g *Gate) checkNewStart(ctx context.Context, c candidate, recorded datadir.Start) *transport.RejectedError {
 	found := map[string]introduction{}
 	if g.cfg.Identity.State().Catalog.Bootstrapped() {
-		found = g.findProcesses(c)
+		found = g.findProcesses(ctx, c)
 	}
 	s := g.cfg.Identity.State()
 	member, _ := s.Catalog.Member(c.node)
@@ -130,7 +133,7 @@ func (g *Gate) checkNewStart(c candidate, recorded datadir.Start) *transport.Rej
 	case !stayed:
 		return g.checkRecords(c)
 	case g.hasQuorumWithout(c.node):
-		return g.checkRestored(c)
+		return g.checkRestored(ctx, c)
 	}
 	return nil
 }
@@ -156,11 +159,11 @@ func (g *Gate) hasQuorumWithout(node catalog.NodeID) bool {
 //
 // If the record is that of this node, the directory of c must go; see isFirstContact. The record of
 // another member may be that of a restart that this node has yet to see.
-func (g *Gate) checkRestored(c candidate) *transport.RejectedError {
+func (g *Gate) checkRestored(ctx context.Context, c candidate) *transport.RejectedError {
 	if c.advertised == "" {
 		// The handshake of a Raft stream has no records, and a refusal would delay an ordinary
 		// restart. An exchange records the start, and checkStart then ignores the result below.
-		g.Refresh(g.ctx, probeTimeout, func(node catalog.NodeID) bool { return node == c.node })
+		g.Refresh(ctx, probeTimeout, func(node catalog.NodeID) bool { return node == c.node })
 	}
 	if c.contradicts(g.introduction()) {
 		return reject(protocol.CodeDiverged, "the data directory of node %d has run together with a copy of node %d", c.node, g.node)
@@ -181,7 +184,7 @@ func duplicateError(node catalog.NodeID, address string) *transport.RejectedErro
 // findProcesses returns the processes that run c's directory at the addresses where its member is
 // expected. It dials even if it has a stream, which a power loss may have left open. After an
 // ordinary restart the dial reaches c itself, or is refused, so it takes no timeout.
-func (g *Gate) findProcesses(c candidate) map[string]introduction {
+func (g *Gate) findProcesses(ctx context.Context, c candidate) map[string]introduction {
 	member, _ := g.cfg.Identity.State().Catalog.Member(c.node)
 	addresses := []string{member.Address, g.cfg.Addresses[c.node]}
 	timeout := probeTimeout
@@ -200,7 +203,7 @@ func (g *Gate) findProcesses(c candidate) map[string]introduction {
 	g.mu.RUnlock()
 	addresses = slices.Compact(addresses)
 
-	ctx, cancel := context.WithTimeout(g.ctx, timeout)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	type result struct {
 		address string

@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"testing"
@@ -68,6 +69,23 @@ func TestIncumbent_CopiesAreRefused(t *testing.T) {
 			})
 		}
 	}
+}
+
+// Closing the Raft node cancels its dials and waits for them, before the Gate stops.
+func TestIncumbent_CheckCanBeCanceled(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		one, two := cl.start(1), cl.start(2)
+		restarted := two.introduction()
+		restarted.Incarnation++
+		cl.network.BlackHole(address(1), address(2))
+		const patience = probeTimeout / 10
+		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		defer cancel()
+		start := time.Now()
+		require.NotNil(t, one.checkStart(ctx, candidate{node: 2, introduction: restarted}))
+		require.Equal(t, patience, time.Since(start))
+		require.Equal(t, two.id.Start, one.id.State().Peers[restarted.Directory])
+	})
 }
 
 func TestIncumbent_CopyFindsItsOriginal(t *testing.T) {
