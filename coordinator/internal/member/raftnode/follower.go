@@ -279,8 +279,8 @@ func (f *follower) chooseAction(m *raftpb.Message, overdue int, fits bool, t tim
 	if m.LogIndex > f.match {
 		m.Entries = nil
 		// A follower ignores these messages while it installs a large snapshot.
-		if now := time.Now(); now.Before(f.retainUntil) {
-			f.retainUntil = now.Add(t.catchUpIdle())
+		if remaining := time.Until(f.retainUntil); remaining > 0 {
+			f.retainUntil = time.Now().Add(max(remaining, t.catchUpIdle()))
 		}
 		return actionSend, nil
 	}

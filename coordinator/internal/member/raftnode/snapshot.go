@@ -93,8 +93,9 @@ type outgoingSnapshot struct {
 
 	frames []int // sizes of the encoded chunks in spool
 	buffer []byte
-	err    error // the first failure
-	stored bool  // the follower has acknowledged the snapshot
+	err    error         // the first failure
+	stored bool          // the follower has acknowledged the snapshot
+	took   time.Duration // of the transfer
 }
 
 // SendChunk implements raftio.ISnapshotConnection. For the last chunk, it blocks until the follower
@@ -182,12 +183,13 @@ func (o *outgoingSnapshot) finish() {
 		o.err = o.transfer(ctx)
 	}
 	o.stored = o.err == nil
+	o.took = time.Since(start)
 
 	bytes := 0
 	for _, size := range o.frames {
 		bytes += size
 	}
-	log := o.sender.cfg.Logger.With("group", o.replica.group, "member", o.follower.id.Node(), "bytes", bytes, "duration", time.Since(start))
+	log := o.sender.cfg.Logger.With("group", o.replica.group, "member", o.follower.id.Node(), "bytes", bytes, "duration", o.took)
 	switch {
 	case o.stored:
 		log.Info("sent snapshot")
@@ -272,7 +274,9 @@ func (o *outgoingSnapshot) Close() {
 	}
 	switch {
 	case o.stored:
-		o.follower.endSnapshot(o.sender.cfg.timing().catchUpIdle())
+		// The follower acknowledges nothing until it has installed the snapshot, which takes longer
+		// for a large one. If the log were truncated meanwhile, the whole transfer would be repeated.
+		o.follower.endSnapshot(o.sender.cfg.timing().catchUpIdle() + o.took)
 	case o.follower != nil:
 		o.follower.endSnapshot(0)
 	}

@@ -239,6 +239,26 @@ func TestSnapshot_SlowLink(t *testing.T) {
 	}
 }
 
+// The isolation stands for a slow installation, during which the follower acknowledges nothing.
+func TestSnapshot_SlowInstallation(t *testing.T) {
+	simulate(t, "one transfer", func(t *testing.T) {
+		const installElections = catchUpIdleElections + 5
+		c := startSlow(t, shortLog())
+		c.needSnapshot(2*mebibyte, megabit)
+		for c.slow.node.Stats(1).SnapshotsInstalled == 0 {
+			time.Sleep(election / electionTicks)
+		}
+		c.network.Isolate(c.address(3))
+		for end := time.Now().Add(installElections * election); time.Now().Before(end); {
+			c.write()
+			time.Sleep(election / electionTicks)
+		}
+		c.network.HealAll()
+		c.catchUp(election/electionTicks, c.write)
+		require.EqualValues(t, 1, c.transfers.Load())
+	})
+}
+
 func TestSnapshot_30MiBOver8Mbit(t *testing.T) {
 	testutil.Integration(t)
 	simulate(t, "with writes", func(t *testing.T) {
