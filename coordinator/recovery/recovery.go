@@ -255,7 +255,8 @@ func (p *Plan) step(ctx context.Context, client recoveryrpc.Client) error {
 		return err
 	}
 	// All nodes accept a plan that they have committed, even if the bootstrap cannot finish.
-	if result = client.Inspect(ctx, p.addresses); len(result.Errors) == 0 {
+	result = client.Inspect(ctx, p.addresses)
+	if len(result.Errors) == 0 {
 		if err := p.recovery.CheckPrepare(result.Survey); err != nil {
 			return err
 		}

@@ -1,6 +1,10 @@
 package raftlog
 
-import "sync/atomic"
+import (
+	"sync/atomic"
+
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+)
 
 // stallNotifier tells Dragonboat about Pebble's write stalls. Dragonboat then rejects
 // proposals with ErrSystemBusy instead of queuing them behind a blocked worker.
@@ -25,10 +29,7 @@ func newStallNotifier() *stallNotifier {
 // set never blocks.
 func (s *stallNotifier) set(stalled bool) {
 	s.stalled.Store(stalled)
-	select {
-	case s.changed <- struct{}{}:
-	default: // a notification is already pending
-	}
+	wait.Notify(s.changed)
 }
 
 // start calls fn sequentially on state changes until close. Rapid changes are
