@@ -6,10 +6,12 @@ import (
 	"fmt"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
 )
@@ -60,10 +62,14 @@ func (c *Coordinator) TryAcquire(ctx context.Context, key string, opts ...Acquir
 // AcquireAll is like Acquire but locks all of keys or none of them. It ignores
 // duplicates and accepts up to Limits.MaxKeys keys.
 //
-// The order of keys does not matter. AcquireAll visits groups in ascending order
-// and locks each group's keys atomically, so callers that hold no other locks
-// cannot deadlock. While AcquireAll is queued in a group, later requests for any
-// of its keys in that group queue behind it, even if the key is free.
+// AcquireAll asks all groups at once, so free keys cost about as much time as one Acquire. If
+// a group cannot grant its keys, AcquireAll keeps those of the lower-numbered groups, gives back
+// those of the higher ones, and queues. It thus waits only in ascending group order, whatever the
+// order of keys, and callers that hold no other locks cannot deadlock. Keys that were given back
+// leave no minimum hold or lock-delay, but other callers can see them locked for a moment.
+//
+// Each group grants its keys atomically. While AcquireAll is queued in a group, later requests for
+// any of its keys in that group queue behind it, even if the key is free.
 //
 // If the keys of one group are lost during the wait for another, AcquireAll
 // releases everything and starts again. If they reach their max hold, it returns
@@ -75,6 +81,10 @@ func (c *Coordinator) AcquireAll(ctx context.Context, keys []string, opts ...Acq
 // TryAcquireAll is like AcquireAll but does not queue. If any key has a conflicting
 // holder or an earlier waiter, it returns [ErrLocked]. It times out like TryAcquire, with
 // a new timeout for each group.
+//
+// If several calls compete for free keys, one of them gets its keys. To that end, a call that
+// finds a key that another TryAcquireAll may be about to give back waits for the outcome. That
+// takes about one commit, or one election timeout if the other process has crashed.
 func (c *Coordinator) TryAcquireAll(ctx context.Context, keys []string, opts ...AcquireOption) (*LeaseSet, error) {
 	return newLeaseSet(c.acquire(ctx, "TryAcquireAll", keys, true, opts))
 }
@@ -227,7 +237,7 @@ func (c *Coordinator) acquireWithoutID(ctx context.Context, r *request) (*leaseS
 	return s, nil
 }
 
-// acquireGroups acquires the request's keys one group at a time. It either
+// acquireGroups acquires the request's keys in all their groups. It either
 // activates s or aborts it.
 func (c *Coordinator) acquireGroups(ctx context.Context, r *request, s *leaseState) error {
 	if err := c.register(s); err != nil {
@@ -247,34 +257,54 @@ func (c *Coordinator) acquireGroups(ctx context.Context, r *request, s *leaseSta
 	}
 }
 
-// acquireOnce makes one attempt to obtain every part of s and to activate it.
+// acquireOnce makes one attempt to obtain every part of s and to activate it. It waits for the
+// parts in ascending group order, but usually requests them together; see round.
 func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState) callResult {
 	holding := r.enclosingLeases()
-	options := statemachine.Options{
-		Permits:   uint32(r.permits),
-		Capacity:  uint32(r.capacity),
-		MinHold:   r.minHold,
-		LockDelay: r.lockDelay,
-		Nested:    len(holding) > 0,
+	req := session.Request{
+		Wait: !r.try, TTL: r.ttl, MaxHold: r.maxHold, Cache: r.cache,
+		RequestID: r.id, Metadata: r.metadata, Trace: r.trace, MaxWaiters: uint64(c.cfg.Limits.MaxWaiters),
+		Options: statemachine.Options{
+			Permits:   uint32(r.permits),
+			Capacity:  uint32(r.capacity),
+			MinHold:   r.minHold,
+			LockDelay: r.lockDelay,
+			Nested:    len(holding) > 0,
+		},
 	}
+	otherGroups := false // a group other than the current one has been asked
 	for i, part := range r.groups {
 		if i == 1 && !r.try {
 			// From now on the request holds keys while it waits. Suppose it has key a and waits
 			// for b, and the holder of b then asks for a. That caller finds the deadlock only if
-			// the waiter for b is known to hold a, so list the request's own parts as well.
+			// the waiter for b is known to hold a, so list the request's own parts as well. Those
+			// do not include early parts, which are withdrawn and so cannot cause a deadlock.
 			holding = append(holding, s)
 		}
 		if r.try {
 			r.timer.waitFor(part.group)
 		}
-		options.Holding = leaseRefs(holding)
-		result := part.group.acquire(ctx, s, holding, session.Request{
-			Claims: part.claims, Wait: !r.try, TTL: r.ttl, MaxHold: r.maxHold, Cache: r.cache,
-			RequestID: r.id, Metadata: r.metadata, Trace: r.trace, MaxWaiters: uint64(c.cfg.Limits.MaxWaiters), Options: options,
-		})
+		req.Claims = part.claims
+
+		var cl *call
+		if i > 0 {
+			otherGroups = true
+			cl = s.nextCall()
+		}
+		if cl == nil {
+			if size := r.roundSize(r.groups[i:]); size > 1 {
+				otherGroups = true
+				req.Holding = leaseRefs(holding)
+				cl = s.startRound(r.groups[i:i+size], req)
+			}
+		}
+		result := part.group.acquire(ctx, s, holding, req, cl)
+		if r.try && len(r.groups) > 1 {
+			part.recordTry(result.err != nil)
+		}
 		if result.err != nil {
-			if i > 0 {
-				result.outcome = OutcomeUnknown // earlier groups are not released yet
+			if otherGroups {
+				result.outcome = OutcomeUnknown // they have not removed their parts yet
 			}
 			return result
 		}
@@ -285,8 +315,17 @@ func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState
 	return callResult{}
 }
 
-// acquire sends a request to the group and waits for the result. holding lists the leases of
-// the caller.
+// tentativeBackoff is the first delay before a try that met a tentative lease is repeated. Each
+// further delay is twice as long.
+const tentativeBackoff = time.Millisecond
+
+// acquire obtains one part of s. holding lists the leases of the caller. cl is the call that a round
+// has made for the part, or nil. If that call did not queue and was rejected, acquire sends req.
+//
+// Suppose A and B call TryAcquireAll for keys a and b. A gets a, and B gets b. If each failed
+// because of the other, nobody would get the free keys. B's part is therefore tentative until B has
+// all parts before it, and confirms it. A repeats its request while the holder is tentative, and
+// gets b once B has withdrawn it. B does either within multigroup.EarlyLimit, unless it has crashed.
 //
 // Another process may have a key in its cache, and the group cannot tell whether that lease is
 // in use or idle. It therefore rejects a request that does not queue, and recalls the lease.
@@ -297,19 +336,40 @@ func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState
 // and one of its callers acquires the key with a new cached lease before the retry arrives.
 // That could repeat forever. But the new lease was granted to a caller after this call began,
 // so the key really was locked at some time during the call, and the rejection is correct.
-func (g *group) acquire(ctx context.Context, s *leaseState, holding []*leaseState, req session.Request) callResult {
+func (g *group) acquire(ctx context.Context, s *leaseState, holding []*leaseState, req session.Request, cl *call) callResult {
 	firstRecalled := map[string]token.Token{} // by key, the lease that this call has waited for
-	for {
-		var cl *call
-		g.inline(req.Cache > 0, func() { cl = g.startCall(s, req) })
+	backoff := tentativeBackoff
+	giveUpAt := never // on tentative holders
+	for ; ; cl = nil {
+		if cl == nil {
+			req.Holding = leaseRefs(holding)
+			g.inline(req.Cache > 0, func() { cl = g.startCall(s, req) })
+		}
 		var result callResult
-		if req.Nested {
+		if req.Nested && cl.queues {
 			result = cl.waitNested(ctx, holding)
 		} else {
 			result = cl.wait(ctx, nil)
 		}
+		if result.err == nil && cl.tentative {
+			cl.confirm()
+		}
 		if result.outcome != OutcomeNotApplied {
 			return result
+		}
+
+		_, locked := result.err.(*LockedError)
+		if locked && req.Wait {
+			continue
+		}
+		if now := g.c.now(); locked && allTentative(cl.conflicts) && now < giveUpAt {
+			giveUpAt = min(giveUpAt, now.Add(g.c.electionTimeout()))
+			wait.For(ctx, g.view.accepting.Done(), min(backoff, giveUpAt.Sub(now)))
+			if ctx.Err() != nil || g.view.err() != nil {
+				return result
+			}
+			backoff *= 2
+			continue
 		}
 
 		retry := false
@@ -331,6 +391,12 @@ func (g *group) acquire(ctx context.Context, s *leaseState, holding []*leaseStat
 	}
 }
 
+// allTentative reports whether there are holders, and each may still be withdrawn.
+func allTentative(holders []statemachine.Holder) bool {
+	confirmed := func(h statemachine.Holder) bool { return !h.Tentative }
+	return len(holders) > 0 && !slices.ContainsFunc(holders, confirmed)
+}
+
 // waitRecalled waits until h no longer describes the holder of its key.
 func (g *group) waitRecalled(ctx context.Context, h statemachine.Holder) error {
 	key := protocol.Key{KeySummary: statemachine.KeySummary{Holders: []statemachine.Holder{h}}}
@@ -350,11 +416,15 @@ type call struct {
 	group  *group
 	owner  *leaseState
 	claims []statemachine.Claim
+	round  *round // nil if the call was made alone
 	// queued is nil unless the request is queued.
 	queued    atomic.Pointer[session.Queued]
 	result    chan callResult       // buffered, so the group goroutine never blocks
 	conflicts []statemachine.Holder // set before a rejection is sent to result
+	early     *groupLease           // the grant, if it came before its turn; guarded by owner.mu
 	completed bool                  // guarded by group.mu
+	queues    bool                  // the request waits if its keys are locked
+	tentative bool                  // a grant must be confirmed or withdrawn
 }
 
 // callResult is the result of a call. The zero value means granted.
@@ -364,19 +434,38 @@ type callResult struct {
 }
 
 func (g *group) startCall(owner *leaseState, req session.Request) *call {
-	cl := &call{
-		ref:    g.c.newRef(),
-		group:  g,
-		owner:  owner,
-		claims: req.Claims,
-		result: make(chan callResult, 1),
-	}
+	cl := g.newCall(owner, req)
 	owner.callStarted(cl)
-	g.inputs.put(func(s *session.Session, now clock.Instant) {
-		g.calls[cl.ref] = cl
+	cl.submit(req)
+	return cl
+}
+
+func (g *group) newCall(owner *leaseState, req session.Request) *call {
+	return &call{
+		ref:       g.c.newRef(),
+		group:     g,
+		owner:     owner,
+		claims:    req.Claims,
+		result:    make(chan callResult, 1),
+		queues:    req.Wait,
+		tentative: req.Tentative,
+	}
+}
+
+// submit passes the request to the session.
+func (cl *call) submit(req session.Request) {
+	cl.group.inputs.put(func(s *session.Session, now clock.Instant) {
+		cl.group.calls[cl.ref] = cl
 		s.Acquire(cl.ref, req, now)
 	})
-	return cl
+}
+
+// cancel withdraws the request, whether or not it has been granted.
+func (cl *call) cancel() {
+	cl.group.inputs.put(func(s *session.Session, now clock.Instant) {
+		cl.completed = true
+		s.Cancel(cl.ref, now)
+	})
 }
 
 // complete delivers the first result and ignores later ones. group.mu must be held.
@@ -413,12 +502,9 @@ func (cl *call) wait(ctx context.Context, abort <-chan error) callResult {
 		return result
 	default:
 	}
-	// The group may grant the request between the check above and this input. Nobody receives
-	// that grant, but it does not leak: Session.Cancel also releases a granted request.
-	cl.group.inputs.put(func(s *session.Session, now clock.Instant) {
-		cl.completed = true
-		s.Cancel(cl.ref, now)
-	})
+	// The group may grant the request between the check above and the cancellation. Nobody
+	// receives that grant, but it does not leak: Session.Cancel also releases a granted request.
+	cl.cancel()
 	return callResult{OutcomeUnknown, cause()}
 }
 

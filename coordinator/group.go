@@ -39,6 +39,8 @@ type group struct {
 	renewalFailing atomic.Bool
 	sessionID      atomic.Uint64
 	watchdog       watchdog.Watchdog
+	// lastLocked is the first key of the part at which a TryAcquireAll last failed, or nil.
+	lastLocked atomic.Pointer[string]
 
 	// mu guards the remaining fields. The group goroutine holds it except while it waits.
 	mu     sync.Mutex
@@ -270,10 +272,10 @@ func (g *group) step(in input, now clock.Instant) {
 		case session.Revoked:
 			cause := &RevokedError{e.By, e.Reason}
 			if p := g.leases[e.Ref]; p != nil {
-				p.owner.markRevoked(cause)
+				p.owner.markRevoked(e.Ref, cause)
 				p.owner.lose(p, LossRevoked, cause)
 			} else if cl := g.calls[e.Ref]; cl != nil {
-				cl.owner.markRevoked(cause)
+				cl.owner.markRevoked(e.Ref, cause)
 				cl.complete(callResult{OutcomeNotApplied, cause})
 			}
 		}
@@ -305,10 +307,12 @@ func (g *group) handleEffect(e session.Effect, now clock.Instant) {
 				cl.owner.emitQueued(holdersOf(e.Holders), now)
 			}
 			cl.queued.Store(&e)
+			cl.markConflict()
 		}
 	case session.Rejected:
 		if cl := g.calls[e.Ref]; cl != nil {
 			cl.conflicts = e.Holders
+			cl.markConflict()
 			// complete wakes the caller, which may acquire again at once. If this request
 			// were still unfinished, it could push the next one over Limits.MaxRequests.
 			g.finished(e.Ref)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
 	"github.com/palisade-go/palisade/coordinator/internal/caller/session/keepalive"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/session/multigroup"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
@@ -20,8 +21,8 @@ import (
 // leaseState tracks one request, from submission until every group has removed
 // it. It implements both Lease and LeaseSet. See leasePhase for its life cycle.
 //
-// A request has one part in each group that serves any of its keys. It obtains them one
-// after another, each with a call, and is activated when it has them all.
+// A request has one part in each group that serves any of its keys. It obtains each with
+// a call, adds them in ascending group order, and is activated when it has them all.
 //
 // A lease ends once, by release or by loss. Every method that reports on the lease
 // first compares the clock with its validity and records a loss under mu. An
@@ -42,7 +43,7 @@ type leaseState struct {
 	withdrawn signal        // the groups have removed every call so far, or one was revoked
 	revoked   *RevokedError // set if any call was revoked, even after it was lost or canceled
 	ctx       *leaseContext // created on first use
-	call      *call         // the latest call, until the lease is activated
+	call      *call         // the call for the next part, until the lease is activated
 	parts     []*groupLease
 	endErr    error         // why the lease ended; nil while its phase is live
 	events    *eventState   // nil if there are no observers
@@ -55,7 +56,7 @@ type leaseState struct {
 	hasID       bool       // immutable; the request uses WithRequestID
 }
 
-// groupLease is the part of a lease that one group granted. It is immutable.
+// groupLease is the part of a lease that one group granted. Only its flags change.
 type groupLease struct {
 	group      *group
 	owner      *leaseState
@@ -63,6 +64,9 @@ type groupLease struct {
 	id         statemachine.LeaseID
 	token      token.Token
 	maxHoldEnd clock.Instant // 0 if unlimited
+
+	// Guarded by owner.mu. They record what happened before the part was added to its lease.
+	lost, contended bool
 }
 
 // deadline returns the end of the part's validity and the limit that sets it.
@@ -128,12 +132,12 @@ func (s *leaseState) channel(sig *signal) <-chan struct{} {
 	return sig.channel()
 }
 
-// lossChan is like doneChan but returns nil while there is no part to lose. This
-// saves single-group requests an allocation.
+// lossChan is like doneChan but returns nil for a request with one key, which has no other
+// part to lose. This saves an allocation.
 func (s *leaseState) lossChan() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.parts) == 0 && s.endErr == nil {
+	if len(s.keys) == 1 && s.endErr == nil {
 		return nil
 	}
 	return s.done.channel()
@@ -142,8 +146,13 @@ func (s *leaseState) lossChan() <-chan struct{} {
 func (s *leaseState) callStarted(cl *call) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.call = cl
-	s.unfinished++
+	s.callsStartedLocked(cl)
+}
+
+// callsStartedLocked records new calls. The acquiring goroutine waits for the first.
+func (s *leaseState) callsStartedLocked(calls ...*call) {
+	s.call = calls[0]
+	s.unfinished += int32(len(calls))
 	s.withdrawn = signal{}
 }
 
@@ -168,14 +177,25 @@ func (s *leaseState) canceledError(ctx context.Context) error {
 	return cl.canceledError(ctx)
 }
 
-// addPart records the grant of cl, unless restart has abandoned that call.
+// addPart records the grant of cl. It becomes a part of the lease only if the acquiring goroutine
+// has reached that call, or does so later. It never reaches one that was withdrawn or that restart
+// has abandoned.
 func (s *leaseState) addPart(cl *call, p *groupLease) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.call != cl {
-		return
+	if s.call == cl {
+		s.addPartLocked(p)
+	} else {
+		cl.early = p
 	}
+	cl.round.answeredLocked(cl, multigroup.Granted)
+}
+
+func (s *leaseState) addPartLocked(p *groupLease) {
 	s.parts = append(s.parts, p)
+	if p.contended {
+		s.contended.fire()
+	}
 	if s.events != nil && s.events.meta.Group == int(p.group.id) {
 		s.events.meta.Token = p.token
 	}
@@ -201,6 +221,7 @@ func (s *leaseState) activate() error {
 	if !s.renewalFailingLocked() {
 		s.atRisk = signal{} // forget failures that ended during the wait
 	}
+	s.endRoundLocked()
 	s.call = nil
 	s.since = now
 	if s.hasID {
@@ -277,7 +298,7 @@ func (s *leaseState) neverDelivered(p *groupLease) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !slices.Contains(s.parts, p) {
-		return true // restart has dropped it
+		return true // it was withdrawn, or was lost before its turn, or restart has dropped it
 	}
 	return !s.phase.delivered() && s.errLocked(s.c.now()) != nil
 }
@@ -417,16 +438,23 @@ func (s *leaseState) markAtRisk() {
 func (s *leaseState) markContended(p *groupLease) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if slices.Contains(s.parts, p) { // restart may have dropped it
+	p.contended = true
+	if slices.Contains(s.parts, p) { // it may be early, or restart may have dropped it
 		s.contended.fire()
 	}
 }
 
-func (s *leaseState) markRevoked(cause *RevokedError) {
+// markRevoked records that the call or part with the given ref was revoked.
+func (s *leaseState) markRevoked(ref session.Ref, cause *RevokedError) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.revoked = cause
 	s.withdrawn.fire()
+	// The revoked part may be early or withdrawn, so that the acquiring goroutine waits for another
+	// call. It would then request the part again, and get the key despite the revocation.
+	if s.phase == phaseAcquiring && s.call != nil && s.call.ref != ref {
+		s.loseLocked(LossRevoked, cause, s.c.now())
+	}
 }
 
 func (s *leaseState) markInterrupted() {
@@ -439,7 +467,8 @@ func (s *leaseState) markInterrupted() {
 func (s *leaseState) lose(p *groupLease, reason LossReason, cause error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if slices.Contains(s.parts, p) { // restart may have dropped it
+	p.lost = true
+	if slices.Contains(s.parts, p) { // it may be early, or restart may have dropped it
 		s.loseLocked(reason, cause, s.c.now())
 	}
 }
@@ -595,6 +624,7 @@ func (s *leaseState) markReleasingLocked() bool {
 
 // releasePartsLocked asks each group to remove its part.
 func (s *leaseState) releasePartsLocked() {
+	s.endRoundLocked()
 	var end func(*session.Session, session.Ref, clock.Instant)
 	switch {
 	case !s.phase.delivered():

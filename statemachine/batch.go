@@ -116,6 +116,9 @@ type Options struct {
 	// fields; see [Machine.WaitQueues].
 	Holding []LeaseRef
 	Nested  bool
+	// Tentative means that the sender may withdraw the lease without using it. [Uncache] clears
+	// it. The machine only reports it, in [Holder].
+	Tentative bool
 }
 
 // HasDelay reports whether the claims can outlast the lease.
@@ -125,7 +128,7 @@ func (o Options) HasDelay() bool { return o.MinHold != 0 || o.LockDelay != 0 }
 func (o Options) tokens() uint64 { return max(1, uint64(o.Tokens)) }
 
 func (o Options) isZero() bool {
-	return o.Permits == 0 && o.Capacity == 0 && o.Tokens == 0 && !o.HasDelay() && len(o.Holding) == 0 && !o.Nested
+	return o.Permits == 0 && o.Capacity == 0 && o.Tokens == 0 && !o.HasDelay() && len(o.Holding) == 0 && !o.Nested && !o.Tentative
 }
 
 // Cancel dequeues the sender's request, or releases it if it has been granted. It
@@ -143,7 +146,8 @@ type Release struct {
 }
 
 // Uncache answers [Recalled] for a lease that is in use. The sender promises to release the
-// lease after this use. It is a no-op unless the lease was recalled.
+// lease after this use. Uncache also confirms that a lease with Options.Tentative is in use. It is
+// a no-op for any other lease.
 type Uncache struct{ Seq Seq }
 
 // CacheState is the state of a lease that has Options.Tokens.

@@ -42,7 +42,7 @@ const batchFormat = 1
 //	12 Uncache        seq
 //
 //	options     permits, capacity, minimum hold (int), lock-delay (int), tokens,
-//	            nested (bool), count, (group, session, seq)...
+//	            nested (bool), tentative (bool), count, (group, session, seq)...
 //	revocation  by (bin), reason (bin)
 
 // minCommandBytes is the encoded size of a command with an empty body.
@@ -425,6 +425,7 @@ func (w *writer) options(o Options) {
 	w.int(int64(o.LockDelay))
 	w.uint(uint64(o.Tokens))
 	w.bool(o.Nested)
+	w.bool(o.Tentative)
 	w.count("held leases", len(o.Holding), MaxHolding)
 	for _, ref := range o.Holding {
 		w.uint(uint64(ref.Group))
@@ -440,6 +441,7 @@ func (r *reader) options() Options {
 		LockDelay: time.Duration(r.int("lock-delay")),
 		Tokens:    uint32(r.uintUpTo("tokens", math.MaxUint32)),
 		Nested:    r.bool("nested"),
+		Tentative: r.bool("tentative"),
 	}
 	for range r.count("held leases", MaxHolding, 3) {
 		o.Holding = append(o.Holding, LeaseRef{GroupID(r.uint("group")), r.leaseID()})

@@ -22,7 +22,7 @@ var sampleOwner = Owner{0: 0xab, 15: 0xcd}
 
 var sampleOptions = Options{
 	Permits: 2, Capacity: math.MaxUint32, MinHold: MaxMinHold, LockDelay: MaxLockDelay,
-	Holding: []LeaseRef{{1, leaseID(2, 3)}, {4, leaseID(300, 70000)}}, Nested: true,
+	Holding: []LeaseRef{{1, leaseID(2, 3)}, {4, leaseID(300, 70000)}}, Nested: true, Tentative: true,
 }
 
 // sampleBatches covers every command and the boundaries of the integer encodings.

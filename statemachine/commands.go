@@ -75,11 +75,15 @@ func (m *Machine) recall(claims []Claim) {
 }
 
 func (m *Machine) uncache(s *session, c Uncache) {
-	if r, ok := s.requests.get(c.Seq); ok && r.ext().cache == CacheRecalled {
+	if r, ok := s.requests.get(c.Seq); ok && r.awaitsUncache() {
 		r.mutableExt().cache = CacheNone
+		r.mutableExt().Tentative = false
 		m.changed(r)
 	}
 }
+
+// awaitsUncache reports whether r's session has yet to say that r is in use.
+func (r *request) awaitsUncache() bool { return r.ext().cache == CacheRecalled || r.ext().Tentative }
 
 // queuedEvent returns the Queued event for r.
 func (m *Machine) queuedEvent(r *request, holders []Holder) Queued {

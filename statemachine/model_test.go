@@ -103,8 +103,11 @@ func (m *model) sessionCommand(s *Session, c Command, reject rejectFunc) {
 		}
 		m.end(reason, func(r modelRequest) bool { return r.id == leaseID(s.ID, c.Seq) && r.token != 0 })
 	case Uncache:
-		if r := m.find(func(r modelRequest) bool { return r.id == leaseID(s.ID, c.Seq) && r.cache == CacheRecalled }); r != nil {
+		if r := m.find(func(r modelRequest) bool {
+			return r.id == leaseID(s.ID, c.Seq) && (r.cache == CacheRecalled || r.Tentative)
+		}); r != nil {
 			r.cache = CacheNone
+			r.Tentative = false
 		}
 	case CloseSession:
 		s.Closed = true
@@ -306,7 +309,7 @@ func (m *model) queue(key string) (holders, waiters []*modelRequest) {
 func (m *model) holders(key string) (list []Holder) {
 	holders, _ := m.queue(key)
 	for _, r := range holders {
-		h := Holder{r.id, r.process, key, r.token, r.since, r.RequestID, r.Metadata, r.Trace, r.TTL, r.access(key), r.revoked != nil, r.cache, 0}
+		h := Holder{r.id, r.process, key, r.token, r.since, r.RequestID, r.Metadata, r.Trace, r.TTL, r.access(key), r.revoked != nil, r.cache, r.Tentative && !r.delay, 0}
 		if r.delay && r.LockDelay > 0 {
 			h.Delay = TimerLockDelay
 		} else if r.delay {
@@ -526,7 +529,7 @@ func (m *model) dump() string {
 		out.WriteString(field(" max-hold=%v", r.MaxHold) + field(" since=%d", r.since) + field(" request=%q", r.RequestID) + field(" metadata=%q", r.Metadata) + field(" trace=%q", r.Trace) +
 			field(" permits=%d", r.Permits) + field("/%d", r.Capacity) + field(" min-hold=%v", r.MinHold) + field(" lock-delay=%v", r.LockDelay) +
 			textIf(fmt.Sprint(" holding=", r.Holding), r.Holding != nil) + field(" tokens=%d", r.Tokens) +
-			textIf(" cached", r.cache == CacheActive) + textIf(" recalled", r.cache == CacheRecalled) + textIf(" nested", r.Nested) + textIf(" contended", r.contended))
+			textIf(" cached", r.cache == CacheActive) + textIf(" recalled", r.cache == CacheRecalled) + textIf(" tentative", r.Tentative) + textIf(" nested", r.Nested) + textIf(" contended", r.contended))
 		if r.revoked != nil {
 			fmt.Fprintf(&out, " revoked=%q", *r.revoked)
 		}

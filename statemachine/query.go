@@ -108,7 +108,7 @@ func (m *Machine) SessionState(owner Owner) SessionState {
 		state.Revoked = s.Revoked
 		state.Requests = slices.Grow(state.Requests, s.requests.size())
 		for r := range s.all() {
-			state.Requests = append(state.Requests, RequestState{r.seq, r.token, r.lastBatch, r.contended, r.ext().revoked, r.ext().cache == CacheRecalled})
+			state.Requests = append(state.Requests, RequestState{r.seq, r.token, r.lastBatch, r.contended, r.ext().revoked, r.awaitsUncache()})
 		}
 	}
 	return state
@@ -428,6 +428,7 @@ func (l *line) request(r *request) {
 	l.opt(o.Tokens != 0, " tokens=%d", o.Tokens)
 	l.opt(o.cache == CacheActive, " cached")
 	l.opt(o.cache == CacheRecalled, " recalled")
+	l.opt(o.Tentative, " tentative")
 	l.opt(o.Nested, " nested")
 	l.opt(r.contended, " contended")
 	if o.revoked != nil {

@@ -308,6 +308,7 @@ func (g *generator) acquire(s *sender, many bool) Acquire {
 	}
 	if g.rng.Intn(10) == 0 {
 		a.Holding, a.Nested = []LeaseRef{{2, leaseID(s.session, 1)}}, a.Wait
+		a.Tentative = !a.Wait
 	}
 	switch g.rng.Intn(100) {
 	case 0:

@@ -46,7 +46,7 @@ func submatches(pattern, text string) (found []string) {
 func TestProtocolPackages_ArePure(t *testing.T) {
 	pure := []string{"statemachine"}
 	for _, dir := range []string{
-		"caller/session", "caller/session/batcher", "caller/session/deadlock", "caller/session/keepalive", "catalog",
+		"caller/session", "caller/session/batcher", "caller/session/deadlock", "caller/session/keepalive", "caller/session/multigroup", "catalog",
 		"member/expiry", "member/leadership", "member/leadership", "member/leadership/failover", "member/leadership/outlier", "protocol/fanout",
 	} {
 		pure = append(pure, "coordinator/internal/"+dir)

@@ -327,7 +327,7 @@ type Query struct {
 
 // Limits on the batches of one session. A batch may exceed MaxBatchBytes by one command.
 const (
-	MaxInflightBatches = 4
+	MaxInflightBatches = 64
 	MaxBatchBytes      = 256 << 10
 )
 

@@ -165,6 +165,13 @@ func (s *Session) CancelDelay(id statemachine.LeaseID) {
 	s.startRelease(r, cancel)
 }
 
+// Confirm tells the group that a lease that was requested with Options.Tentative is in use.
+func (s *Session) Confirm(ref Ref) {
+	if r := s.byRef[ref]; r != nil && r.phase == held {
+		s.batcher.Add(statemachine.Uncache{Seq: r.seq})
+	}
+}
+
 // MarkLost ends a lease whose holder noticed the end of its validity before the session did. The
 // session could otherwise handle a renewal with an earlier clock reading, and keep renewing a
 // lease that its holder has given up. If the lease was still held, Lost and Finished follow.
@@ -238,7 +245,7 @@ func (s *Session) Settled() bool { return len(s.batcher.Inflight()) == 0 }
 
 // HasBatch reports whether Flush would send a new batch.
 func (s *Session) HasBatch(now clock.Instant) bool {
-	return !s.stopped && s.ID() != 0 && s.batcher.HasRoom() && s.needsBatch(now)
+	return !s.stopped && s.ID() != 0 && s.batcher.HasRoom(now) && s.needsBatch(now)
 }
 
 // inflight returns the proposals whose outcome is unknown.
@@ -330,8 +337,12 @@ func (s *Session) Next(now clock.Instant) (clock.Instant, bool) {
 	// Flush cannot send a renewal while the session is stalled or has too many batches in
 	// flight. The renewal then stays due. If Next returned its time, the driver would call Flush
 	// in a busy loop.
-	if due, active := s.keepalive.RenewAt(); active && s.batcher.HasRoom() && !s.stalled(now) {
-		next = min(next, max(now, due))
+	roomAt, hasRoom := s.batcher.RoomAt()
+	if due, active := s.keepalive.RenewAt(); active && hasRoom && !s.stalled(now) {
+		next = min(next, max(now, due, roomAt))
+	}
+	if hasRoom && roomAt > now && s.needsBatch(now) && (!ok || roomAt < next) {
+		next, ok = roomAt, true
 	}
 	for _, f := range s.inflight() {
 		if !ok || f.RetryAt < next {

@@ -267,7 +267,7 @@ func TestSession_FreesMemory(t *testing.T) {
 		s.Cancel(requests-ref, 0)
 	}
 	s.Effects()
-	require.Less(t, s.Len(), batcher.MaxInflight+1)
+	require.Less(t, s.Len(), batcher.BaseInflight+1)
 	for len(s.batcher.Inflight()) > 0 {
 		f := s.batcher.Inflight()[0]
 		s.Applied(s.Index()+1, []statemachine.Event{

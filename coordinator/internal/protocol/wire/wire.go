@@ -20,7 +20,7 @@ const (
 	// for retries that overlap.
 	MaxQueries   = 192
 	MaxAdmins    = 64
-	MaxProposals = 4 * protocol.MaxInflightBatches
+	MaxProposals = 2 * protocol.MaxInflightBatches
 )
 
 // ItemBytes estimates the memory for one response, event or holder.

@@ -189,6 +189,7 @@ func (c *call) handle(e session.Effect) {
 		if c.pending() {
 			sim.count["queued"]++
 			c.setPhase(queued)
+			c.caller.onAnswer()
 		}
 	case session.Granted:
 		c.onGranted(e, cancelPending)
@@ -291,7 +292,7 @@ func (c *call) onGranted(e session.Granted, cancelPending bool) {
 	if !c.valid() {
 		n.sim.fail("G3", "node %d, group %d, call %d: granted after its validity ended", n.id, c.driver.g.id, c.ref)
 	}
-	c.caller.onGranted()
+	c.caller.onAnswer()
 }
 
 func (c *call) end(to phase) {
@@ -300,5 +301,5 @@ func (c *call) end(to phase) {
 		delete(c.driver.bySeq, id.Seq)
 	}
 	delete(c.driver.calls, c.ref)
-	c.caller.onDone()
+	c.caller.onDone(c)
 }

@@ -5,12 +5,13 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/session/multigroup"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
 // caller simulates an application goroutine. In each round it acquires keys from
-// one or more groups in increasing group order, holds them and releases them. It
+// one or more groups, by the rules of package multigroup, holds them and releases them. It
 // releases early if a request fails or a lease is lost. While it holds keys, it may
 // make nested acquires in any order.
 type caller struct {
@@ -21,7 +22,9 @@ type caller struct {
 	round     int // invalidates timers from earlier rounds
 	requests  []groupRequest
 	calls     []*call       // one per group requested so far
-	granted   int           // number of calls granted
+	withdrawn []*call       // the calls that no longer belong to a request
+	granted   int           // number of leading calls granted
+	overdue   bool          // the latest calls may not keep early parts any longer
 	holdTime  time.Duration // measured from the last grant
 	releasing bool
 	closed    bool // the node has stopped
@@ -67,9 +70,10 @@ func (c *caller) begin() {
 	}
 }
 
-// acquire submits the requests one at a time, each after the previous grant.
+// acquire starts a round with the given requests.
 func (c *caller) acquire(all []groupRequest, holdTime time.Duration) {
 	c.requests, c.holdTime, c.calls, c.granted, c.releasing = all, holdTime, nil, 0, false
+	c.withdrawn = nil
 	c.acquireNext()
 }
 
@@ -170,22 +174,93 @@ func (g *group) claims(r stream, n int, semaphore bool) []statemachine.Claim {
 	return claims
 }
 
+// acquireNext submits all remaining requests of the current acquire. Only the first may queue.
 func (c *caller) acquireNext() {
 	if c.releasing {
 		return
 	}
+	depth := c.requests[len(c.calls)].depth
+	first := c.submitNext()
+	for _, next := range c.requests[len(c.calls):] {
+		if next.depth == depth {
+			next.req.Wait = false
+			next.req.Nested = false
+			c.calls = append(c.calls, newCall(c, next.driver, next.req))
+		}
+	}
+	c.overdue = false
+	if last := c.calls[len(c.calls)-1]; last != first {
+		// The coordinator counts from the first early grant. The rules must hold for any limit.
+		c.after(c.random.between(0, time.Second), func() {
+			if slices.Contains(c.calls[c.granted:], last) {
+				c.overdue = true
+				c.onAnswer()
+			}
+		})
+	}
+}
+
+// submitNext submits the first remaining request.
+func (c *caller) submitNext() *call {
 	next := c.requests[len(c.calls)]
 	if next.req.Wait {
 		for _, ca := range c.calls {
 			next.req.Holding = append(next.req.Holding, statemachine.LeaseRef{Group: ca.driver.g.id, Lease: ca.granted.Lease})
 		}
 	}
-	c.calls = append(c.calls, newCall(c, next.driver, next.req))
+	ca := newCall(c, next.driver, next.req)
+	c.calls = append(c.calls, ca)
+	return ca
 }
 
-// onGranted requests the next group's keys, or else delivers the lease to the application.
+// onAnswer withdraws the calls that the caller must not keep, and continues with the first call
+// that has not been granted.
+func (c *caller) onAnswer() {
+	if c.releasing || c.granted == len(c.calls) {
+		return
+	}
+	var states []multigroup.State
+	for _, ca := range c.calls[c.granted:] {
+		switch {
+		case ca.state != nil:
+			states = append(states, multigroup.Granted)
+		case ca.phase == requested:
+			states = append(states, multigroup.Pending)
+		default:
+			states = append(states, multigroup.Conflict)
+		}
+	}
+	keep, _ := multigroup.Decide(states, c.overdue)
+	c.withdrawFrom(c.granted + keep)
+	for c.granted < len(c.calls) && c.calls[c.granted].state != nil {
+		c.granted++
+	}
+	switch {
+	case c.granted == len(c.calls):
+		c.onGranted()
+	case c.calls[c.granted].phase != rejected:
+	case c.requests[c.granted].req.Wait && !c.calls[c.granted].req.Wait:
+		c.withdrawFrom(c.granted)
+		c.submitNext()
+	default:
+		c.onFailed()
+	}
+}
+
+// withdrawFrom cancels the calls from index i on, so that their requests are submitted again.
+func (c *caller) withdrawFrom(i int) {
+	for _, ca := range c.calls[i:] {
+		if ca.phase == held {
+			c.n.sim.count["early parts withdrawn"]++
+		}
+		ca.release()
+		c.withdrawn = append(c.withdrawn, ca)
+	}
+	c.calls = c.calls[:i]
+}
+
+// onGranted requests the remaining groups' keys, or else delivers the lease to the application.
 func (c *caller) onGranted() {
-	c.granted++
 	sim, more := c.n.sim, c.granted < len(c.requests)
 	if more && c.requests[c.granted].depth == c.requests[c.granted-1].depth {
 		c.acquireNext()
@@ -230,9 +305,13 @@ func (c *caller) releaseAll() {
 }
 
 // onDone starts the next round once all calls are done.
-func (c *caller) onDone() {
-	if !c.releasing {
-		c.onFailed() // rejected, or ended by the group
+func (c *caller) onDone(ca *call) {
+	switch {
+	case c.releasing, slices.Contains(c.withdrawn, ca):
+	case ca.phase == rejected:
+		c.onAnswer()
+	default:
+		c.onFailed() // ended by the group
 	}
 	if !c.busy() {
 		c.round++
@@ -242,13 +321,13 @@ func (c *caller) onDone() {
 
 // busy reports whether any call is not yet done.
 func (c *caller) busy() bool {
-	return slices.ContainsFunc(c.calls, func(ca *call) bool { return !ca.done() })
+	return slices.ContainsFunc(slices.Concat(c.calls, c.withdrawn), func(ca *call) bool { return !ca.done() })
 }
 
 // close stops the caller when its node shuts down.
 func (c *caller) close() {
 	c.closed = true
-	for _, ca := range c.calls {
+	for _, ca := range slices.Concat(c.calls, c.withdrawn) {
 		ca.close()
 	}
 }

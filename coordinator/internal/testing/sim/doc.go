@@ -28,7 +28,7 @@
 // member is healthy. Safety must not depend on the choices of package router.
 //
 // Package coordinator is modeled instead of run: the validity of a lease, the choice of
-// Cancel, Release or Abandon, the order in which a multi-key acquire visits groups, and
+// Cancel, Release or Abandon, the way in which a multi-key acquire drives package multigroup, and
 // the schedule of deadlock checks.
 //
 // Clocks keep running during a suspend. A holder cannot detect a stopped clock,

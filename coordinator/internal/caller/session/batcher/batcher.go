@@ -3,7 +3,9 @@ package batcher
 import (
 	"errors"
 	"fmt"
+	"math"
 	"slices"
+	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
@@ -16,6 +18,20 @@ const (
 	MaxInflight = protocol.MaxInflightBatches
 	MaxCommands = 1024
 	MaxBytes    = protocol.MaxBatchBytes
+)
+
+// Parameters of Batcher.RoomAt.
+const (
+	// BaseInflight is the number of batches that may be in flight under any load.
+	BaseInflight = 4
+	// minSpacing is the shortest time between further batches. It exceeds a quarter of a commit on
+	// a local network, where BaseInflight batches are enough.
+	minSpacing = 2 * time.Millisecond
+	// spacingDivisor spreads further batches over a long round trip, so that they do not reach
+	// MaxInflight in its first part.
+	spacingDivisor = MaxInflight / 2
+	// maxLightBytes is the size of the batches in flight at which the load counts as heavy.
+	maxLightBytes = 64 << 10
 )
 
 // Inflight is a batch that has been sent and whose outcome is not yet known.
@@ -139,8 +155,35 @@ func (b *Batcher) Next() statemachine.BatchNumber { return b.next }
 // HasSettled reports whether any batch has been seen applied.
 func (b *Batcher) HasSettled() bool { return b.settled != 0 }
 
-// HasRoom reports whether fewer than MaxInflight batches are in flight.
-func (b *Batcher) HasRoom() bool { return len(b.inflight) < MaxInflight }
+// RoomAt returns the time from which another batch may be sent. It returns false if one must
+// settle first.
+//
+// Commands that must wait share a batch, which saves work under heavy load. But a fixed limit
+// of n batches also delays a light load by about 1/n of a round trip, however long that is. So
+// there may be more than BaseInflight batches if they are small and some time apart. They are
+// not allowed once the oldest batch has been retried, because they would only add to the retries.
+func (b *Batcher) RoomAt() (clock.Instant, bool) {
+	if len(b.inflight) < BaseInflight {
+		return math.MinInt64, true
+	}
+	bytes := 0
+	for _, f := range b.inflight {
+		bytes += len(f.Data)
+	}
+	oldest := b.inflight[0]
+	newest := b.inflight[len(b.inflight)-1]
+	if len(b.inflight) >= MaxInflight || bytes >= maxLightBytes || oldest.Attempt > 1 {
+		return 0, false
+	}
+	spacing := max(minSpacing, newest.FirstSend.Sub(oldest.FirstSend)/spacingDivisor)
+	return newest.FirstSend.Add(spacing), true
+}
+
+// HasRoom reports whether another batch may be sent at now.
+func (b *Batcher) HasRoom(now clock.Instant) bool {
+	at, ok := b.RoomAt()
+	return ok && now >= at
+}
 
 // Build creates the next batch from as many pending commands as fit and marks it
 // as sent at now. The batch may be empty, in which case it only renews the

@@ -3,6 +3,7 @@ package batcher
 import (
 	"flag"
 	"fmt"
+	"math"
 	"math/rand"
 	"runtime"
 	"slices"
@@ -101,16 +102,42 @@ func TestBuild_ReleasesFirstAcrossBatches(t *testing.T) {
 	require.Equal(t, []statemachine.Command{statemachine.Release{Seq: MaxCommands + 2}, acquire(1)}, build(t, b, 0).Commands)
 }
 
-func TestHasRoom(t *testing.T) {
-	b := newBatcher()
-	for range MaxInflight {
-		require.True(t, b.HasRoom())
-		build(t, b, 0)
+func TestRoomAt(t *testing.T) {
+	const ms, anyTime, notUntilSettled = time.Millisecond, math.MinInt64, math.MaxInt64
+	tests := []struct {
+		name     string
+		batches  int
+		interval time.Duration
+		metadata int // bytes in each batch
+		retried  bool
+		want     time.Duration
+	}{
+		{name: "few batches", batches: BaseInflight - 1, metadata: 1000, retried: true, want: anyTime},
+		{name: "burst", batches: BaseInflight, want: minSpacing},
+		{name: "short round trip", batches: 11, interval: 3 * ms, want: 30*ms + minSpacing},
+		{name: "long round trip", batches: 33, interval: 10 * ms, want: 330 * ms},
+		{name: "limit", batches: MaxInflight, interval: 10 * ms, want: notUntilSettled},
+		{name: "heavy load", batches: MaxInflight - 1, interval: 10 * ms, metadata: 1024, want: notUntilSettled},
+		{name: "outage", batches: BaseInflight, interval: 10 * ms, retried: true, want: notUntilSettled},
 	}
-	require.False(t, b.HasRoom())
-	_, _, err := b.Settle(1)
-	require.NoError(t, err)
-	require.True(t, b.HasRoom())
+	for _, tc := range tests {
+		t.Run(tc.name, func(t *testing.T) {
+			b := newBatcher()
+			for i := range tc.batches {
+				a := acquire(statemachine.Seq(i + 1))
+				a.Metadata = strings.Repeat("m", tc.metadata)
+				f := build(t, b, time.Duration(i)*tc.interval, a)
+				if tc.retried {
+					f.Attempt = 2
+				}
+			}
+			at, ok := b.RoomAt()
+			if !ok {
+				at = notUntilSettled
+			}
+			require.EqualValues(t, tc.want, at)
+		})
+	}
 }
 
 func TestSettle_ReturnsOvertakenBatches(t *testing.T) {
@@ -394,12 +421,12 @@ func TestBatcher_FreesMemory(t *testing.T) {
 	t.Run("settled", func(t *testing.T) {
 		b := newBatcher()
 		before := testutil.HeapBytes()
-		for seq := range statemachine.Seq(MaxInflight) {
+		for seq := range statemachine.Seq(BaseInflight) {
 			build(t, b, 0, large(2*seq+1), large(2*seq+2))
 		}
-		_, err := b.SettleThrough(MaxInflight - 1)
+		_, err := b.SettleThrough(BaseInflight - 1)
 		require.NoError(t, err)
-		_, _, err = b.Settle(MaxInflight)
+		_, _, err = b.Settle(BaseInflight)
 		require.NoError(t, err)
 		require.Less(t, testutil.HeapBytes()-before, int64(maxRetained))
 		runtime.KeepAlive(b)

@@ -1,0 +1,168 @@
+package coordinator
+
+import (
+	"slices"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/session/multigroup"
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
+)
+
+// round holds the calls that a request has made to several groups at once. Package multigroup
+// gives the rules. It is guarded by the mu of the request.
+//
+// The acquiring goroutine waits for the calls in order, and leaseState.call is the one that it has
+// reached. The grant of a later call stays in call.early until then. It is not a part of the lease,
+// so neither the caller nor an observer learns of it if it is withdrawn. The group goroutines
+// withdraw calls as the answers arrive, without waking the acquiring goroutine.
+type round struct {
+	// calls starts with the call that the acquiring goroutine has reached, and omits those that
+	// were withdrawn. states has one element for each.
+	calls  []*call
+	states []multigroup.State
+
+	timer   *time.Timer // sets overdue; nil until a part is early
+	overdue bool
+}
+
+// roundSize returns how many of the remaining parts of r to request at once.
+func (r *request) roundSize(parts []groupClaims) int {
+	for i, part := range parts {
+		// The group is unlikely to answer, so later parts would only be withdrawn again.
+		if part.group.renewalFailing.Load() {
+			return i + 1
+		}
+		// Suppose A and B call TryAcquireAll for keys a and b in a loop. A gets a, and B gets b. B
+		// fails and withdraws b, but asks for it again in the same batch, so A never finds it free
+		// and fails too. To end that, B asks for b only once it has a.
+		if key := part.group.lastLocked.Load(); r.try && key != nil && *key == part.claims[0].Key {
+			return i + 1
+		}
+	}
+	return len(parts)
+}
+
+// recordTry remembers whether a TryAcquireAll was rejected at part. See roundSize.
+func (part groupClaims) recordTry(rejected bool) {
+	key := part.claims[0].Key
+	if rejected {
+		part.group.lastLocked.Store(&key)
+	} else if last := part.group.lastLocked.Load(); last != nil && *last == key {
+		part.group.lastLocked.CompareAndSwap(last, nil)
+	}
+}
+
+// startRound requests all of parts at once, and returns the first call. req is the request for
+// the first part. The others are the same, except that they do not queue.
+func (s *leaseState) startRound(parts []groupClaims, req session.Request) *call {
+	rd := &round{calls: make([]*call, len(parts)), states: make([]multigroup.State, len(parts))}
+	later := req
+	later.Wait = false
+	later.Holding = nil
+	later.Nested = false
+	later.Tentative = !req.Wait // see group.acquire
+
+	// Hold mu until all calls are submitted. Otherwise the answer to the first could withdraw a
+	// later one, whose Cancel would precede its Acquire and have no effect.
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for i, part := range parts {
+		if i > 0 {
+			req = later
+		}
+		req.Claims = part.claims
+		rd.calls[i] = part.group.newCall(s, req)
+		rd.calls[i].round = rd
+		rd.calls[i].submit(req)
+	}
+	s.callsStartedLocked(rd.calls...)
+	return rd.calls[0]
+}
+
+// nextCall moves on to the next call of the round, after the current one was granted. It returns
+// nil if there is none, so that the request needs another round for its remaining parts.
+func (s *leaseState) nextCall() *call {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	rd := s.call.round
+	if rd == nil || len(rd.calls) == 1 {
+		s.endRoundLocked()
+		return nil
+	}
+	cl := rd.calls[1]
+	if p := cl.early; p != nil {
+		// The request never relied on this part, so its loss need not end the attempt.
+		if deadline, _ := p.deadline(); p.lost || s.c.now() >= deadline {
+			s.endRoundLocked()
+			return nil
+		}
+		s.addPartLocked(p)
+	}
+	rd.calls = rd.calls[1:]
+	rd.states = rd.states[1:]
+	s.call = cl
+	return cl
+}
+
+// markConflict records that the call was queued or rejected.
+func (cl *call) markConflict() {
+	if cl.round == nil {
+		return
+	}
+	cl.owner.mu.Lock()
+	defer cl.owner.mu.Unlock()
+	cl.round.answeredLocked(cl, multigroup.Conflict)
+}
+
+// answeredLocked records the answer to cl, unless that was withdrawn. rd may be nil.
+func (rd *round) answeredLocked(cl *call, state multigroup.State) {
+	if rd == nil {
+		return
+	}
+	if i := slices.Index(rd.calls, cl); i >= 0 {
+		rd.states[i] = state
+		rd.decideLocked(cl.owner)
+	}
+}
+
+// decideLocked withdraws the calls that s must not keep.
+func (rd *round) decideLocked(s *leaseState) {
+	keep, early := multigroup.Decide(rd.states, rd.overdue)
+	rd.withdrawFrom(keep)
+	if !early || rd.timer != nil {
+		return
+	}
+	rd.timer = time.AfterFunc(multigroup.EarlyLimit(s.c.electionTimeout()), func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		rd.overdue = true
+		rd.decideLocked(s)
+	})
+}
+
+// endRoundLocked withdraws the calls that the acquiring goroutine has not reached.
+func (s *leaseState) endRoundLocked() {
+	if s.call == nil || s.call.round == nil {
+		return
+	}
+	rd := s.call.round
+	rd.withdrawFrom(1)
+	if rd.timer != nil {
+		rd.timer.Stop()
+	}
+}
+
+// withdrawFrom cancels the calls from index i on. Cancel leaves no minimum hold or lock-delay.
+func (rd *round) withdrawFrom(i int) {
+	for _, cl := range rd.calls[i:] {
+		cl.cancel()
+	}
+	rd.calls = rd.calls[:i]
+	rd.states = rd.states[:i]
+}
+
+// confirm tells the group that the request keeps the tentative part that cl obtained.
+func (cl *call) confirm() {
+	cl.group.inputs.put(func(s *session.Session, _ clock.Instant) { s.Confirm(cl.ref) })
+}
