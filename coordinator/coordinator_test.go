@@ -326,7 +326,7 @@ func TestAcquire_EnforcesClusterMaxTTL(t *testing.T) {
 func TestList_ManyPagesOverSlowLink(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		var want, got []string
-		for i := range 6 * protocol.MaxPageItems {
+		for i := range 10 * protocol.MaxPageItems {
 			want = append(want, fmt.Sprintf("%04d", i))
 			mustAcquire(t, c, want[i])
 		}
@@ -338,6 +338,21 @@ func TestList_ManyPagesOverSlowLink(t *testing.T) {
 		}
 		require.Equal(t, want, got)
 		require.Greater(t, time.Since(start), c.responseTimeout())
+	})
+}
+
+func TestList_ReadsGroupsConcurrently(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
+		const roundTrip = 10 * time.Millisecond
+		for i := range 2 * protocol.MaxPageItems {
+			mustAcquire(t, c, fmt.Sprintf("%04d", i))
+		}
+		b.delayQueries(roundTrip)
+		start := time.Now()
+		for _, err := range c.List(t.Context(), "") {
+			require.NoError(t, err)
+		}
+		require.Equal(t, 2*roundTrip, time.Since(start), "two pages from each group")
 	})
 }
 
@@ -365,7 +380,8 @@ func TestList_StopsAtFailedPage(t *testing.T) {
 		}
 		b.delayQueries(0)
 		require.ErrorIs(t, failure, ErrUnavailable)
-		require.Equal(t, keys[:protocol.MaxPageItems], listed)
+		require.NotEmpty(t, listed)
+		require.Equal(t, keys[:len(listed)], listed)
 	})
 }
 

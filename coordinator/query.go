@@ -143,7 +143,7 @@ type KeyInfo struct {
 	// Delayed lists the ended leases whose minimum hold or lock-delay has not elapsed.
 	Delayed []Holder
 	// Unlisted is the number of leases omitted from Holders and Delayed, which together
-	// list the oldest 4,096.
+	// list the oldest 4,096. List reports only the oldest 32, and Holder.
 	Unlisted int
 
 	// TTL is the TTL of Holder, or 0 if there is none.
@@ -201,7 +201,7 @@ func WithStaleRead() ReadOption {
 }
 
 // WithMaxWaiters limits KeyInfo.Waiters to the first n, which must not be negative. The default
-// is all of them, except that the replica of another process returns at most 30,000.
+// is 32 for List, and all of them for Inspect. The replica of another process returns at most 30,000.
 func WithMaxWaiters(n int) ReadOption {
 	return func(o *readOptions) { o.maxWaiters = n }
 }
@@ -213,8 +213,8 @@ func WithStartAfter(key string) ReadOption {
 }
 
 // newReadOptions applies opts to the defaults, and returns any problems with the result.
-func newReadOptions(opts []ReadOption) (o readOptions, p problems) {
-	o.maxWaiters = math.MaxInt
+func newReadOptions(maxWaiters int, opts []ReadOption) (o readOptions, p problems) {
+	o.maxWaiters = maxWaiters
 	for _, opt := range opts {
 		if opt == nil {
 			p.addf("an option is nil")
@@ -241,7 +241,7 @@ func newReadOptions(opts []ReadOption) (o readOptions, p problems) {
 // does not respond within 3 election timeouts (at least 1 second). As for
 // [Coordinator.TryAcquire], that excludes the time to connect.
 func (c *Coordinator) Inspect(ctx context.Context, key string, opts ...ReadOption) (KeyInfo, error) {
-	o, p := newReadOptions(opts)
+	o, p := newReadOptions(math.MaxInt, opts)
 	if o.startAfter != "" {
 		p.addf("WithStartAfter applies only to List")
 	}

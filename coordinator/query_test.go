@@ -284,7 +284,6 @@ func TestList(t *testing.T) {
 		require.Equal(t, []string{"jobs0"}, list("jobs0"))
 		require.Empty(t, list("none"))
 
-		// The index follows the changes after the first List.
 		lease := n.Acquire(t, "new")
 		require.Equal(t, []string{"new"}, list("n"))
 		harness.Release(t, lease)
@@ -302,7 +301,7 @@ func TestList(t *testing.T) {
 	})
 }
 
-// A replica needs several steps to index this many keys, and several pages to list them.
+// This many keys need several pages.
 func TestList_ManyKeys(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
 		_, n := r.setup(t, 1, oneGroup)

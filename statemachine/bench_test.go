@@ -74,24 +74,11 @@ func BenchmarkHeap(b *testing.B) {
 // BenchmarkApply acquires and releases 1,000 leases in two batches.
 func BenchmarkApply(b *testing.B) { benchmarkApply(b, newGroup(b)) }
 
-// BenchmarkApplyIndexed is like BenchmarkApply, on a machine whose keys have been listed.
-func BenchmarkApplyIndexed(b *testing.B) {
-	g := newGroup(b)
-	g.m.IndexKeys(1)
-	benchmarkApply(b, g)
-}
-
-// BenchmarkKeys reads a page of keys, and reports the one-time cost of the index.
+// BenchmarkKeys reads a page of keys.
 func BenchmarkKeys(b *testing.B) {
 	const pageSize = 256
 	forEachSize(b, func(b *testing.B, leases int) {
 		m := fill(b, leases)
-		before := int(testutil.HeapBytes())
-		var indexing cpuTimer
-		indexing.start()
-		m.IndexKeys(leases + 1)
-		indexing.stop()
-		indexBytes := int(testutil.HeapBytes()) - before
 		from := fmt.Sprintf("customer/%08d", leases/2)
 		for b.Loop() {
 			var page []KeySummary
@@ -103,8 +90,6 @@ func BenchmarkKeys(b *testing.B) {
 				}
 			}
 		}
-		b.ReportMetric(float64(indexing.sum.Nanoseconds())/float64(leases), "index-cpu-ns/key")
-		b.ReportMetric(float64(indexBytes)/float64(leases), "index-B/key")
 	})
 }
 

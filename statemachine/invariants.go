@@ -241,8 +241,14 @@ func (c *checker) keys() error {
 	if n := c.m.keys.size(); n != len(c.fronts) {
 		return violated(5, "%d keys are indexed, counted %d queues", n, len(c.fronts))
 	}
+	if n := c.m.index.tree.Len(); n != len(c.fronts) {
+		return violated(5, "the ordered index has %d keys, counted %d queues", n, len(c.fronts))
+	}
 	entries := 0
 	for _, front := range c.fronts {
+		if !c.fresh && !c.m.index.tree.Has(front.name) {
+			return violated(8, "key %q is not in the ordered index", front.name)
+		}
 		if !c.fresh && !c.m.indexed(front) {
 			return violated(1, "key %q is not indexed to its first request %v", front.name, front.request.id())
 		}

@@ -26,6 +26,8 @@ func TestCheck_DetectsCorruption(t *testing.T) {
 		"leftover ready":          {"invariant 3", func(m *Machine, lease, first, _ *request) { m.ready = append(m.ready, first) }},
 		"waiter not queued":       {"invariant 4", func(m *Machine, _, first, _ *request) { m.dequeue(&first.claims()[0]) }},
 		"free key retained":       {"invariant 5", func(m *Machine, _, _, _ *request) { m.keys.put("free", new(queueEntry)) }},
+		"free key listed":         {"invariant 5", func(m *Machine, _, _, _ *request) { m.index.add("free") }},
+		"wrong key listed":        {"invariant 8", func(m *Machine, _, _, _ *request) { m.index.remove("a"); m.index.add("free") }},
 		"ended request retained":  {"invariant 5", func(m *Machine, _, _, second *request) { second.phase = ended }},
 		"closed session retained": {"invariant 5", func(m *Machine, _, _, _ *request) { m.sessions[7].Closed = true }},
 		"duplicate owner":         {"invariant 6", func(m *Machine, _, _, _ *request) { m.sessions[7].Owner = owner(1) }},

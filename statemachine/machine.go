@@ -54,6 +54,7 @@ func New(g Bootstrap) *Machine {
 		sessions:   map[SessionID]*session{},
 		active:     map[SessionID]*session{},
 		owners:     map[Owner]*session{},
+		index:      newKeyIndex(nil),
 		changes:    changes{meta: true, sessions: map[SessionID]*session{}},
 	}
 }

@@ -183,6 +183,7 @@ type loader struct {
 	counts   map[SessionID]int      // requests per session
 	requests []*request             // not yet linked into their buckets
 	leased   int                    // number of held keys
+	keys     []string               // in use, of the requests linked so far
 }
 
 // add decodes and collects one record.
@@ -282,6 +283,8 @@ func (l *loader) link() error {
 	}
 	slices.SortFunc(l.requests, byTicket)
 	l.m.keys.reserve(l.leased)
+	l.m.index = keyIndex{} // built below, which is faster than one key at a time
+	l.keys = make([]string, 0, l.leased)
 	for _, r := range l.requests {
 		switch {
 		case r.phase == delayed:
@@ -295,6 +298,7 @@ func (l *loader) link() error {
 			return err
 		}
 	}
+	l.m.index = newKeyIndex(l.keys)
 	return nil
 }
 
@@ -312,6 +316,9 @@ func (l *loader) linkClaims(r *request) error {
 		case inUse && front.waiters > 0:
 			return fmt.Errorf("%w: %w", ErrMalformed,
 				violated(2, "key %q: lease %v is queued behind waiter %v", s.name, r.id(), front.prev.request.id()))
+		}
+		if !inUse {
+			l.keys = append(l.keys, s.name)
 		}
 		l.m.enqueue(s)
 	}

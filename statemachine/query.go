@@ -235,7 +235,7 @@ type KeySummary struct {
 	// Holders lists the leases and delays in token order. It is empty if the key is
 	// reserved by its first waiter.
 	Holders  []Holder `cbor:"2,keyasint,omitzero"`
-	Unlisted int      `cbor:"3,keyasint,omitzero"` // holders beyond MaxListedHolders
+	Unlisted int      `cbor:"3,keyasint,omitzero"` // holders that are not in Holders
 	Waiters  int      `cbor:"4,keyasint,omitzero"`
 	Queue    []Waiter `cbor:"5,keyasint,omitzero"` // the first waiters, in queue order
 }
@@ -244,15 +244,34 @@ type KeySummary struct {
 // argument limits the number of waiters listed. It takes time linear in the size of the
 // result.
 func (m *Machine) KeySummary(name string, queue int) (KeySummary, bool) {
+	return m.ShortKeySummary(name, MaxListedHolders, queue)
+}
+
+// ShortKeySummary is like KeySummary, but lists only the given number of holders. If those are all
+// delays, it adds the first lease that KeySummary would list, so that a key in use by a process
+// does not appear to be only delayed.
+func (m *Machine) ShortKeySummary(name string, holders, queue int) (KeySummary, bool) {
 	front, inUse := m.keys.get(name)
 	if !inUse {
 		return KeySummary{}, false
 	}
-	holders := m.holderSet(front).count
-	k := KeySummary{Key: name, Unlisted: max(0, holders-MaxListedHolders), Waiters: int(front.waiters)}
-	for e := front; len(k.Holders)+k.Unlisted < holders; e = e.next {
-		k.Holders = append(k.Holders, e.holder())
+	k := KeySummary{Key: name, Waiters: int(front.waiters)}
+	count := m.holderSet(front).count
+	hasLease := false
+	next := front
+	for range min(count, MaxListedHolders) {
+		full := len(k.Holders) >= holders
+		if full && hasLease {
+			break
+		}
+		isLease := next.request.phase == held
+		if isLease || !full {
+			k.Holders = append(k.Holders, next.holder())
+		}
+		hasLease = hasLease || isLease
+		next = next.next
 	}
+	k.Unlisted = count - len(k.Holders)
 	for e := m.firstWaiter(front); e != nil && len(k.Queue) < queue; e = e.next {
 		w := m.waiter(e.request)
 		w.Access = e.access()

@@ -1,8 +1,6 @@
 package statemachine
 
 import (
-	"fmt"
-	"maps"
 	"slices"
 	"testing"
 	"time"
@@ -237,37 +235,48 @@ func TestWaitQueues(t *testing.T) {
 	}, g.m.WaitQueues([]LeaseID{{1, 1}, {9, 9}, {1, 3}, {2, 1}}))
 }
 
-func TestIndexKeys_MachineChangesBetweenCalls(t *testing.T) {
-	skipIfCheckingInvariants(t)
-	const kept, released, added = 100, 4 * minTableShrink, 100
+func TestKeys_FollowsChangesAndLoad(t *testing.T) {
 	g := newGroup(t)
-	seq := Seq(0)
-	take := func(name string, i int) {
-		seq++
-		g.send(1, acquire(seq, fmt.Sprintf("%s %d", name, i)))
-	}
-	for i := range kept {
-		take("kept", i)
-	}
-	before := seq
-	for i := range released {
-		take("released", i)
-	}
-	require.False(t, g.m.IndexKeys(10))
-	for i := range added {
-		take("added", i)
-	}
-	peak := g.m.keys.peak
-	for s := before + 1; s <= before+released; s++ {
-		g.send(1, Release{Seq: s})
-	}
-	require.Less(t, g.m.keys.peak, peak, "table was not rebuilt")
-	want := slices.Sorted(maps.Keys(g.m.keys.entries))
-	require.Len(t, want, kept+added)
+	g.send(1, acquire(1, "d"), acquire(2, "b"), acquire(3, "freed"), acquire(4, "handed over"))
+	g.send(2, waitFor(1, "a", "b"), waitFor(2, "handed over"))
+	g.send(1, Release{Seq: 3}, Release{Seq: 4})
+	want := []string{"a", "b", "d", "handed over"}
 	require.Equal(t, want, slices.Collect(g.m.Keys("")))
-	require.Equal(t, want[added:], slices.Collect(g.m.Keys("kept 0")))
+	require.Equal(t, want[1:], slices.Collect(g.m.Keys("b")))
 
-	g.send(1, Release{Seq: 1})
-	require.True(t, g.m.IndexKeys(0))
-	require.Equal(t, want[added+1:], slices.Collect(g.m.Keys("kept 0")))
+	loaded, err := Load(testBootstrap, sequence(recordsOf(g.m)))
+	require.NoError(t, err)
+	g.m = loaded
+	require.Equal(t, want, slices.Collect(g.m.Keys("")))
+	g.send(1, Release{Seq: 1}, acquire(5, "c"))
+	require.Equal(t, []string{"c", "handed over"}, slices.Collect(g.m.Keys("b\x00")))
+}
+
+func TestShortKeySummary(t *testing.T) {
+	const holders, limit = 5, 2
+	for _, c := range []struct {
+		delays Seq // the oldest holders
+		want   []Seq
+	}{
+		{0, []Seq{1, 2}},
+		{1, []Seq{1, 2}},
+		{2, []Seq{1, 2, 3}},
+		{3, []Seq{1, 2, 4}},
+		{5, []Seq{1, 2}},
+	} {
+		g := newGroup(t)
+		for seq := range Seq(holders) {
+			g.send(1, inMode(acquire(seq+1, "k"), Shared, Options{MinHold: 1}))
+		}
+		for seq := range c.delays {
+			g.send(1, Release{Seq: seq + 1})
+		}
+		summary, _ := g.m.ShortKeySummary("k", limit, 0)
+		var got []Seq
+		for _, h := range summary.Holders {
+			got = append(got, h.Lease.Seq)
+		}
+		require.Equal(t, c.want, got, "%d delays", c.delays)
+		require.Equal(t, holders-len(c.want), summary.Unlisted)
+	}
 }

@@ -99,8 +99,8 @@ func TestMachine_BoundedUnderSessionChurn(t *testing.T) {
 }
 
 // leaseBytes is the expected memory per single-key lease: a 128-byte request, a
-// 16-byte key and two map entries.
-const leaseBytes = 202
+// 16-byte key, two map entries and an entry in the ordered index.
+const leaseBytes = 240
 
 func TestMachine_MemoryPerLease(t *testing.T) {
 	skipIfCheckingInvariants(t)

@@ -2,6 +2,7 @@ package dashboard
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,7 +15,7 @@ import (
 func invalidateScan(d *Dashboard) {
 	d.scanCache.mu.Lock()
 	defer d.scanCache.mu.Unlock()
-	d.scanCache.scan = nil
+	d.scanCache.expires = time.Time{}
 }
 
 // blockSearches occupies all search slots until free is called.
@@ -78,5 +79,31 @@ func TestScanCache_ReusesRecentResult(t *testing.T) {
 		require.Same(t, result, cache.get(scan))
 		time.Sleep(time.Nanosecond)
 		require.NotSame(t, result, cache.get(scan))
+	})
+}
+
+func TestScanCache_ShowsRecentResultDuringSlowScan(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const scanTime = time.Second
+		var cache scanCache
+		var scans atomic.Int32
+		scan := func() *scanResult {
+			scans.Add(1)
+			time.Sleep(scanTime)
+			return new(scanResult)
+		}
+		first := cache.get(scan)
+		require.NotNil(t, first)
+
+		time.Sleep(scanCacheTTL)
+		require.Same(t, first, cache.get(scan))
+		require.Same(t, first, cache.get(scan))
+		time.Sleep(scanTime)
+		second := cache.get(scan)
+		require.NotSame(t, first, second)
+		require.EqualValues(t, 2, scans.Load())
+
+		time.Sleep(scanCacheTTL + scanGrace)
+		require.NotSame(t, second, cache.get(scan), "too old to show")
 	})
 }

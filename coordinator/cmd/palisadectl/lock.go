@@ -106,16 +106,23 @@ func (c *cli) lockCommand() *cobra.Command {
 		Use:   "list",
 		Short: "List the keys in use",
 		Long: `List the keys that have a lease, a waiter, a minimum hold or a lock-delay, sorted
-by key. The table has one row for each lease or delay.
+by key. The table has one row for each lease or delay, up to 32 for a key. Use
+lock inspect to see more of them.
+
+To read a long list in pages, set --limit, and pass the last key of each page to
+--after.
 
 The list needs a quorum in every group. It is not a consistent snapshot.`,
-		Example: "  palisadectl lock list --prefix invoice/",
+		Example: "  palisadectl lock list --prefix invoice/ --limit 100",
 		Args:    exactArgs(0),
 	}
-	prefix := list.Flags().String("prefix", "", "list only the keys with this prefix")
+	var keys keyRange
+	list.Flags().StringVar(&keys.prefix, "prefix", "", "list only the keys with this prefix")
+	list.Flags().StringVar(&keys.after, "after", "", "list only the keys that sort after this one")
+	list.Flags().UintVar(&keys.limit, "limit", 0, "list at most this many keys (0 means all)")
 	list.RunE = func(cmd *cobra.Command, _ []string) error {
 		return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
-			return c.listLocks(cmd.Context(), client, *prefix)
+			return c.listLocks(cmd.Context(), client, keys)
 		})
 	}
 	withKey := func(fn func(context.Context, *coordinator.Coordinator, string) error) func(*cobra.Command, []string) error {
@@ -147,14 +154,21 @@ through outages.`,
 	})
 }
 
-// readLocks reads all keys that have the prefix. The timeout limits each outage and not the whole
+// keyRange selects the keys that lock list prints.
+type keyRange struct {
+	prefix string
+	after  string
+	limit  uint // 0 for no limit
+}
+
+// readLocks reads the selected keys. The timeout limits each outage and not the whole
 // list, which can be long: an attempt that has read a key is followed by one with a new timeout.
-func (c *cli) readLocks(ctx context.Context, client *coordinator.Coordinator, prefix string) ([]lockView, error) {
+func (c *cli) readLocks(ctx context.Context, client *coordinator.Coordinator, keys keyRange) ([]lockView, error) {
 	views := []lockView{}
-	last := ""
+	last := keys.after
 	attempt := func(ctx context.Context) (complete bool, _ error) {
 		before := len(views)
-		for info, err := range client.List(ctx, prefix, coordinator.WithStartAfter(last), coordinator.WithMaxWaiters(0)) {
+		for info, err := range client.List(ctx, keys.prefix, coordinator.WithStartAfter(last), coordinator.WithMaxWaiters(0)) {
 			if err != nil && len(views) > before {
 				return false, nil
 			}
@@ -163,6 +177,9 @@ func (c *cli) readLocks(ctx context.Context, client *coordinator.Coordinator, pr
 			}
 			views = append(views, lockView{newHolderSetView(info), info.Group, info.TTL.Seconds(), info.QueueLength, nil})
 			last = info.Key
+			if uint(len(views)) == keys.limit {
+				break
+			}
 		}
 		return true, nil
 	}
@@ -174,8 +191,8 @@ func (c *cli) readLocks(ctx context.Context, client *coordinator.Coordinator, pr
 	}
 }
 
-func (c *cli) listLocks(ctx context.Context, client *coordinator.Coordinator, prefix string) error {
-	views, err := c.readLocks(ctx, client, prefix)
+func (c *cli) listLocks(ctx context.Context, client *coordinator.Coordinator, keys keyRange) error {
+	views, err := c.readLocks(ctx, client, keys)
 	if err != nil {
 		return err
 	}

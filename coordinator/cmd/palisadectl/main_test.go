@@ -227,8 +227,10 @@ func TestLock_ListAndInspect(t *testing.T) {
 	require.NoError(t, err)
 	defer last.ReleaseAsync()
 	var out strings.Builder
-	require.NoError(t, (&cli{stdout: &out, timeout: time.Minute}).listLocks(t.Context(), member, ""))
+	require.NoError(t, (&cli{stdout: &out, timeout: time.Minute}).listLocks(t.Context(), member, keyRange{}))
 	require.Regexp(t, `^KEY.*\n"a.*\nz .*\n$`, out.String(), "sorted by key")
+	expect(t, "lock list --limit 1", 0, `^KEY.*\n"a.*\n$`)
+	expect(t, "lock list --after b", 0, `^KEY.*\nz .*\n$`)
 }
 
 func TestLock_WatchAndRevoke(t *testing.T) {

@@ -333,9 +333,10 @@ const (
 
 // Limits on queries.
 const (
-	MaxWatches    = 4096 // concurrent queries of one process with Unchanged set
-	MaxPageItems  = 256  // Range.Limit
-	MaxWaitQueues = 4096 // length of Query.WaitQueues
+	MaxWatches     = 4096 // concurrent queries of one process with Unchanged set
+	MaxPageItems   = 256  // Range.Limit
+	MaxPageHolders = 32   // holders of one key in a page; see statemachine.Machine.ShortKeySummary
+	MaxWaitQueues  = 4096 // length of Query.WaitQueues
 )
 
 // IndexOnly reports whether q reads only the applied index. The router's probes are such queries.
@@ -353,12 +354,8 @@ func (q Query) Valid() bool {
 type Range struct {
 	Prefix string `cbor:"1,keyasint,omitzero"`
 	After  string `cbor:"2,keyasint,omitzero"`
-	// Limit is the number of listed holders and waiters at which the page ends. A key that lists
-	// neither counts as one. A key is never split, so the last one can exceed the limit.
-	//
-	// A replica builds its ordered index of keys at its first List query. A limit of zero lists
-	// nothing, but still builds that index. Package relay uses it to do so before it starts to
-	// encode a response.
+	// Limit is the number of items at which the page ends; see Key.Items. A key is never split, so
+	// the last one can exceed the limit.
 	Limit int `cbor:"3,keyasint,omitzero"`
 }
 
@@ -377,9 +374,10 @@ func (r Range) page(m *statemachine.Machine, maxWaiters int) (keys []Key, more b
 		if items >= r.Limit {
 			return keys, true
 		}
-		summary, _ := m.KeySummary(name, maxWaiters)
-		keys = append(keys, Key{KeySummary: summary})
-		items += max(1, len(summary.Holders)+len(summary.Queue))
+		summary, _ := m.ShortKeySummary(name, MaxPageHolders, maxWaiters)
+		key := Key{KeySummary: summary}
+		keys = append(keys, key)
+		items += key.Items()
 	}
 	return keys, false
 }
@@ -436,6 +434,10 @@ type Key struct {
 	// renewed. It may be negative.
 	Remaining time.Duration `cbor:"2,keyasint,omitzero"`
 }
+
+// Items returns the size of k in a page, which is the number of its listed holders and waiters. A
+// key that lists neither counts as one.
+func (k Key) Items() int { return max(1, len(k.Holders)+len(k.Queue)) }
 
 // FirstLease returns the first holder that is not a delay, or false if there is none. A delay is
 // an ended lease whose minimum hold or lock-delay still keeps the key locked.

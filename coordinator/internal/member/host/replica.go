@@ -3,7 +3,6 @@ package host
 import (
 	"context"
 	"errors"
-	"sync"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
@@ -20,8 +19,6 @@ type replicas struct {
 	raft    *raftHandle
 	raiser  *counterRaiser
 	stopped <-chan struct{} // closed when the incarnation stops
-
-	indexing sync.Mutex // see indexKeys
 }
 
 // Propose implements protocol.Replicas. Every session's batches pass through it on some
@@ -62,54 +59,19 @@ func (r *replicas) Query(ctx context.Context, group statemachine.GroupID, q prot
 	return result, err
 }
 
-// indexStep is the number of keys that are indexed per acquisition of a replica's read lock.
-const indexStep = 256
-
-// indexKeys extends the ordered index of keys that List needs, and reports whether it is
-// complete. That modifies m under a read lock, which several readers can hold, so they take
-// turns here.
-func (r *replicas) indexKeys(m *statemachine.Machine) bool {
-	r.indexing.Lock()
-	defer r.indexing.Unlock()
-	return m.IndexKeys(indexStep)
-}
-
 // eval runs q on a replica that is recent enough for it.
-//
-// The first List query on a replica has to index all keys. The replica applies no entries while
-// it is being read, so doing that in one read could delay renewals until leases are lost. eval
-// instead repeats the read, and indexes a few keys each time.
 func (r *replicas) eval(ctx context.Context, group statemachine.GroupID, q protocol.Query) (result protocol.Result, err error) {
-	var indexing bool
-	read := func(m *statemachine.Machine) {
-		indexing = q.List != nil && !r.indexKeys(m)
-		if indexing {
-			result = protocol.Result{Index: m.Meta().Applied}
-		} else {
-			result = q.Eval(m)
-		}
+	read := func(m *statemachine.Machine) { result = q.Eval(m) }
+	// View reads the replica as it is, and Read is linearizable. Compare MinIndex with the log
+	// index of the result itself. An earlier check would not do, because a membership change
+	// can replace the local replica with a new, empty one at any time.
+	if !q.Linearizable {
+		err = r.raft.node().View(group, read)
 	}
-	for {
-		// View reads the replica as it is, and Read is linearizable. Compare MinIndex with the log
-		// index of the result itself. An earlier check would not do, because a membership change
-		// can replace the local replica with a new, empty one at any time.
-		if !q.Linearizable {
-			err = r.raft.node().View(group, read)
-		}
-		if q.Linearizable || result.Index < q.MinIndex {
-			err = r.raft.node().Read(ctx, group, read)
-		}
-		if err != nil || !indexing {
-			return result, err
-		}
-		if err := ctx.Err(); err != nil {
-			return protocol.Result{}, err
-		}
-		if q.Linearizable { // any state from this index on is recent enough
-			q.Linearizable = false
-			q.MinIndex = result.Index
-		}
+	if q.Linearizable || result.Index < q.MinIndex {
+		err = r.raft.node().Read(ctx, group, read)
 	}
+	return result, err
 }
 
 // setRemaining sets k.Remaining, which the state machine cannot do without a clock.

@@ -77,7 +77,6 @@ type Server struct {
 	// evaluating limits the number of read results that are being built. Their size
 	// is not known, and so not counted in buffered, until they are encoded.
 	evaluating chan struct{}
-	indexing   chan struct{}   // a lock; see serverConn.indexKeys
 	attaching  []chan struct{} // locks, indexed by group - 1; see serverConn.attach
 	windows    []windows       // indexed by group - 1
 
@@ -107,7 +106,6 @@ func NewServer(replicas protocol.Replicas, cluster protocol.Cluster, limits Limi
 		buffered:   budget.New(maxBufferedBytes, budget.Largest),
 		decoding:   make(chan struct{}, maxDecoding),
 		evaluating: make(chan struct{}, maxEvaluating),
-		indexing:   make(chan struct{}, 1),
 		conns:      map[*serverConn]struct{}{},
 		attached:   map[statemachine.Owner]*serverConn{},
 		byName:     map[string]int{},

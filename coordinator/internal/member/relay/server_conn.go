@@ -377,11 +377,6 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 		c.respond(outgoing{Response: wire.Response{ID: r.ID, Result: &caughtUp}, size: wire.ItemBytes})
 		return nil
 	}
-	if q.List != nil {
-		if err := c.indexKeys(ctx, r.Group); err != nil {
-			return err
-		}
-	}
 	if q.Unchanged != 0 {
 		if err := c.s.replicas.WaitKey(ctx, r.Group, q.Key, q.Unchanged); err != nil {
 			return err
@@ -411,23 +406,6 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 	}
 	c.respond(outgoing{Response: wire.Response{ID: r.ID}, size: r.Size(), evaluate: evaluate})
 	return nil
-}
-
-// indexKeys returns when the group's replica can list a page quickly.
-//
-// The first page from a replica takes as long as indexing all its keys. If the writer did that,
-// the connection would carry no events meanwhile, and the process could lose its leases. Calls
-// run one at a time because each holds the replica's read lock for a few keys, and the apply
-// loop would have to wait for all of them.
-func (c *serverConn) indexKeys(ctx context.Context, group statemachine.GroupID) error {
-	select {
-	case c.s.indexing <- struct{}{}:
-		defer func() { <-c.s.indexing }()
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-	_, err := c.s.replicas.Query(ctx, group, protocol.Query{List: &protocol.Range{Limit: 0}})
-	return err
 }
 
 // omitClaims removes the other keys of each waiter. No caller reads them, and with them a long

@@ -19,6 +19,15 @@ func Group(key string, groups int) statemachine.GroupID {
 	return statemachine.GroupID(int(slotOf(key))%groups + 1)
 }
 
+// GroupOfPrefix returns the group that owns all keys with the prefix, or false if they can be in
+// any group. They are in one group if the prefix contains a whole hash tag.
+func GroupOfPrefix(prefix string, groups int) (statemachine.GroupID, bool) {
+	if tagOf(prefix) == prefix {
+		return 0, false
+	}
+	return Group(prefix, groups), true
+}
+
 // slotOf returns the 64-bit FNV-1a hash of the key's hash tag, XOR-folded to 32
 // bits, modulo Slots.
 func slotOf(key string) uint32 {

@@ -59,3 +59,19 @@ func TestSlot_UniformDistribution(t *testing.T) {
 		}
 	}
 }
+
+func TestGroupOfPrefix(t *testing.T) {
+	const groups = 64
+	for prefix, want := range map[string]bool{
+		"": false, "a": false, "{a": false, "a}": false, "{}": false, "{}{a}": false, "}{a": false,
+		"{a}": true, "x{a}/": true, "{a}{": true,
+	} {
+		group, ok := GroupOfPrefix(prefix, groups)
+		require.Equal(t, want, ok, "prefix %q", prefix)
+		for _, suffix := range []string{"", "b", "}", "{b}"} {
+			if ok {
+				require.Equal(t, Group(prefix+suffix, groups), group, "key %q", prefix+suffix)
+			}
+		}
+	}
+}

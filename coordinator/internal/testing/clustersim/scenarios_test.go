@@ -46,6 +46,7 @@ var scenarioKinds = []scenarioKind{
 	{name: "nested deadlock", run: (*scenario).deadlockThroughSet},
 	{name: "competing sets", run: (*scenario).competeForSet},
 	{name: "canceled calls", run: (*scenario).cancelCalls},
+	{name: "list", run: (*scenario).listHeldKeys},
 }
 
 // scenariosPerRound limits the cost of the scenarios.
