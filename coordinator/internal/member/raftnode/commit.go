@@ -33,7 +33,7 @@ import (
 const announceCommitAfter = 2
 
 // observeSaved records the entries, term and commit index that the log store has saved, and the
-// entries that Dragonboat passes on to be applied.
+// entries that Dragonboat passes on to be applied. It may modify updates; see memoryLogTrimmer.
 func (gs groupTable) observeSaved(updates []raftpb.Update) {
 	for i := range updates {
 		u := &updates[i]
@@ -41,6 +41,7 @@ func (gs groupTable) observeSaved(updates []raftpb.Update) {
 		if r == nil {
 			continue
 		}
+		r.trimmer.step(u)
 		r.recent.observe(u) // first, so that it has the entries that the commit index covers
 		if !raftpb.IsEmptyState(u.State) {
 			state := u.State

@@ -45,6 +45,7 @@ type replica struct {
 	counters    counters
 	recent      recentEntries
 	conflicts   conflictTable
+	trimmer     memoryLogTrimmer
 
 	// startTerm is the term that the log store had when the replica started.
 	startTerm uint64
