@@ -8,6 +8,7 @@ import (
 	"runtime"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -15,6 +16,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
@@ -90,6 +92,36 @@ func TestMemory_FinishedRequestsAreFreed(t *testing.T) {
 	require.NoError(t, err)
 	defer store.Close()
 	require.Less(t, store.DiskBytes(), uint64(64<<20))
+}
+
+// The garbage collector of the host program pays for what a member allocates. A caller that makes
+// one request at a time is the worst case, because its requests share nothing.
+func TestMemory_BytesAllocatedPerPair(t *testing.T) {
+	if testutil.Race {
+		t.Skip("the race detector empties sync.Pools at random")
+	}
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3, oneGroup)
+		ctx := harness.Context(t)
+		require.NoError(t, c.MoveLeader(ctx, "key", 1))
+		leader := c.Node(1).Coordinator()
+		allocatedBy := func(pairs int) uint64 {
+			var before, after runtime.MemStats
+			runtime.ReadMemStats(&before)
+			for range pairs {
+				lease, err := leader.Acquire(ctx, "key")
+				require.NoError(t, err)
+				require.NoError(t, lease.Release(ctx))
+			}
+			runtime.ReadMemStats(&after)
+			return after.TotalAlloc - before.TotalAlloc
+		}
+		const warmup, pairs = 100, 500
+		allocatedBy(warmup)
+		perPair := allocatedBy(pairs) / pairs
+		t.Logf("%d bytes per pair", perPair)
+		require.LessOrEqual(t, perPair, uint64(50_000))
+	})
 }
 
 // A node must be able to hold a million leases. The limit covers the replica, the

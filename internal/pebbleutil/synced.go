@@ -60,6 +60,7 @@ type syncRecorder struct {
 	mu     sync.Mutex
 	file   vfs.File          // SyncedFile; nil unless the directory is locked
 	synced map[string]prefix // by file name
+	buffer [syncedFileBytes]byte
 }
 
 func (r *syncRecorder) Unwrap() vfs.FS { return r.FS }
@@ -189,7 +190,8 @@ func (r *syncRecorder) writeLocked() error {
 		return fs.ErrClosed
 	}
 	const capacity = syncedFileBytes - ChecksumBytes
-	data := make([]byte, 0, syncedFileBytes)
+	clear(r.buffer[:])
+	data := r.buffer[:0]
 	for name, p := range r.synced {
 		if len(data)+1+len(name)+prefixBytes > capacity {
 			break

@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
@@ -65,13 +67,21 @@ func TestFailure_IsPermanent(t *testing.T) {
 }
 
 func TestFailure_DeletedWAL(t *testing.T) {
-	disk := vfs.NewMem()
-	s, err := open(testDir, Options{FS: disk}, memTableBytes)
-	require.NoError(t, err)
-	require.NoError(t, disk.RemoveAll(testDir))
-	err = s.SaveRaftState([]raftpb.Update{update(raftpb.State{Term: 1}, entries(1, 1, 1)...)}, 1)
-	require.ErrorIs(t, err, os.ErrNotExist)
-	require.ErrorIs(t, s.Close(), os.ErrNotExist)
+	synctest.Test(t, func(t *testing.T) {
+		disk := vfs.NewMem()
+		s, err := open(testDir, Options{FS: disk}, memTableBytes)
+		require.NoError(t, err)
+		save := func(term uint64) error {
+			return s.SaveRaftState([]raftpb.Update{update(raftpb.State{Term: term})}, 1)
+		}
+		require.NoError(t, save(1))
+		require.NoError(t, disk.RemoveAll(testDir))
+		require.NoError(t, save(2), "the file must not be checked after every sync")
+
+		time.Sleep(presenceInterval)
+		require.ErrorIs(t, save(3), os.ErrNotExist)
+		require.ErrorIs(t, s.Close(), os.ErrNotExist)
+	})
 }
 
 // The workload reopens a populated store and runs 40 more operations.

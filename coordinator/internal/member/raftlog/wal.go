@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
@@ -60,6 +61,8 @@ type paddedFile struct {
 	name    string
 	written int64 // bytes written by Pebble
 	size    int64 // including padding
+
+	checked time.Time // when checkPresent last looked at the file
 }
 
 // newPaddedFile wraps a new or recycled WAL. The size only saves writing padding that is
@@ -91,10 +94,21 @@ func (f *paddedFile) grow() {
 func (f *paddedFile) Sync() error     { return cmp.Or(f.File.Sync(), f.checkPresent()) }
 func (f *paddedFile) SyncData() error { return cmp.Or(f.File.SyncData(), f.checkPresent()) }
 
+// presenceInterval is the shortest time between two checks of a WAL's presence.
+const presenceInterval = 100 * time.Millisecond
+
 // checkPresent fails if the file has been deleted or truncated. Writes and syncs through an open
 // descriptor still succeed then. A follower would go on acknowledging entries that no restart can
 // find, and the leader would count it toward the quorum.
+//
+// It does not look after every sync. Once a file's times have been read, Linux 6.13 and later give
+// the next write a new timestamp, and the sync that follows may have to write the inode too. The
+// entries that are acknowledged in between are lost as if the file had been deleted that much later.
 func (f *paddedFile) checkPresent() error {
+	if time.Since(f.checked) < presenceInterval {
+		return nil
+	}
+	f.checked = time.Now()
 	info, err := f.fs.Stat(f.name)
 	if err != nil {
 		return err
