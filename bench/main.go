@@ -6,9 +6,9 @@
 // Use -peers to select systems and -only to select workloads. Systems that are
 // not installed are skipped, with an installation hint. Only Linux is supported.
 //
-// Each round runs the systems one at a time, with empty data directories on the
-// same disk. Ratios are computed within a round, which reduces the effect of
-// changing machine load. See docs/benchmarks.md for the method.
+// The systems take short turns in random order, and ratios are computed between
+// the turns of one round, which reduces the effect of changing machine load. See
+// docs/benchmarks.md for the method.
 package main
 
 import (
@@ -16,17 +16,21 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"os/signal"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
+	"github.com/palisade-go/palisade/bench/baseline"
 	"github.com/palisade-go/palisade/bench/driver"
 	"github.com/palisade-go/palisade/bench/driver/engine"
 	"github.com/palisade-go/palisade/bench/driver/etcd"
+	"github.com/palisade-go/palisade/bench/driver/floor"
 	"github.com/palisade-go/palisade/bench/driver/holder"
 	"github.com/palisade-go/palisade/bench/driver/palisade"
 	"github.com/palisade-go/palisade/bench/driver/postgres"
@@ -36,9 +40,12 @@ import (
 	"github.com/palisade-go/palisade/bench/workload"
 )
 
-// allDrivers returns the supported systems in run order.
+// allDrivers returns the systems that "-peers all" selects.
 func allDrivers() []driver.Driver {
-	return []driver.Driver{palisade.Driver{}, palisade.ClientDriver{}, etcd.Driver{}, zookeeper.Driver{}, redis.Driver{}, postgres.Driver{}}
+	return []driver.Driver{
+		palisade.Driver{}, palisade.ClientDriver{}, palisade.GroupsDriver{Groups: 1}, palisade.GroupsDriver{Groups: 8},
+		etcd.Driver{}, zookeeper.Driver{}, redis.Driver{}, postgres.Driver{},
+	}
 }
 
 // roles returns the services that this program can run as a child process.
@@ -46,6 +53,7 @@ func roles() map[string]func() process.Service {
 	return map[string]func() process.Service{
 		palisade.Role: palisade.NewNode,
 		engine.Role:   engine.NewNode,
+		floor.Role:    floor.NewNode,
 		etcd.Role:     etcd.NewServer,
 		holder.Role: func() process.Service {
 			return holder.NewClient(map[string]holder.Dialer{
@@ -76,14 +84,17 @@ const (
 
 // settings holds the parsed flags.
 type settings struct {
-	systems   []driver.Driver
-	workloads []workload.Workload
-	rounds    int
-	trial     workload.Trial
-	dir       string
-	out       string
-	profiles  string
-	command   string // command line without local paths
+	systems    []driver.Driver
+	workloads  []workload.Workload
+	baselines  []baseline.System
+	rounds     int
+	longRounds int
+	seed       uint64
+	trial      workload.Trial
+	dir        string
+	out        string
+	profiles   string
+	command    string // command line without local paths
 }
 
 func bench(ctx context.Context, args []string) (err error) {
@@ -98,7 +109,7 @@ func bench(ctx context.Context, args []string) (err error) {
 	defer func() { err = errors.Join(err, stopProfile()) }()
 	r := newRun(s, os.Stdout)
 	r.results.Command = s.command
-	if err := r.runRounds(ctx); err != nil {
+	if err := r.runAll(ctx); err != nil {
 		return err
 	}
 	if err := r.publish(); err != nil {
@@ -114,12 +125,15 @@ func parse(args []string) (settings, error) {
 	var s settings
 	var systems, only, previous string
 	flags := flag.NewFlagSet("bench", flag.ContinueOnError)
-	flags.StringVar(&systems, "peers", "all", "comma-separated systems to compare: "+strings.Join(systemNames(), ", "))
+	flags.StringVar(&systems, "peers", "all", "comma-separated systems and baselines to compare: "+strings.Join(systemNames(), ", ")+
+		"; groups-N is Palisade with any number of groups")
 	flags.StringVar(&only, "only", "", "comma-separated workloads or families, such as own-256 or own (default all)")
 	flags.StringVar(&previous, "previous", "", "an earlier build of this program, to compare with on the own, one and many workloads")
-	flags.IntVar(&s.rounds, "rounds", 3, "number of rounds")
-	flags.DurationVar(&s.trial.Duration, "for", 3*time.Second, "measurement time of throughput workloads")
-	flags.DurationVar(&s.trial.Warmup, "warm", 500*time.Millisecond, "warm-up time of throughput workloads")
+	flags.IntVar(&s.rounds, "rounds", 20, "number of rounds of the workloads that take short turns")
+	flags.IntVar(&s.longRounds, "long-rounds", 3, "number of rounds of the failure workloads")
+	flags.Uint64Var(&s.seed, "seed", 0, "seed for the order of the turns (default random)")
+	flags.DurationVar(&s.trial.Duration, "for", 300*time.Millisecond, "measurement time of a short turn")
+	flags.DurationVar(&s.trial.Warmup, "warm", 100*time.Millisecond, "warm-up time of a short turn")
 	flags.DurationVar(&s.trial.Settle, "settle", 25*time.Second, "delay before measuring the idle and scale workloads")
 	flags.DurationVar(&s.trial.Idle, "idle", 10*time.Second, "measurement time of the idle and scale workloads")
 	flags.DurationVar(&s.trial.Reject, "reject", time.Minute, "duration of the fault in the rejected workload")
@@ -136,18 +150,21 @@ func parse(args []string) (settings, error) {
 	if flags.NArg() > 0 {
 		return s, fmt.Errorf("unexpected argument %q", flags.Arg(0))
 	}
-	if s.rounds < 1 || s.trial.Duration <= 0 || s.trial.Warmup < 0 || s.trial.Settle < 0 || min(s.trial.Idle, s.trial.Reject) <= 0 || min(s.trial.Leases, s.trial.Waiters, s.trial.Holders) < 1 {
-		return s, errors.New("-rounds, -for, -reject, -idle, -leases, -waiters and -holders must be positive; -warm and -settle must not be negative")
+	if min(s.rounds, s.longRounds) < 1 || s.trial.Duration <= 0 || s.trial.Warmup < 0 || s.trial.Settle < 0 || min(s.trial.Idle, s.trial.Reject) <= 0 || min(s.trial.Leases, s.trial.Waiters, s.trial.Holders) < 1 {
+		return s, errors.New("-rounds, -long-rounds, -for, -reject, -idle, -leases, -waiters and -holders must be positive; -warm and -settle must not be negative")
 	}
 	s.command = command(flags)
+	if s.seed == 0 {
+		s.seed = rand.Uint64()
+	}
 	var err error
 	if s.workloads, err = workload.Select(only); err != nil {
 		return s, err
 	}
-	s.systems, err = selectSystems(systems)
+	err = s.selectSystems(systems)
 	if err == nil && previous != "" {
 		previous, err = filepath.Abs(previous)
-		s.systems = slices.Insert(s.systems, 1, driver.Driver(palisade.PreviousDriver{Program: previous}))
+		s.systems = append(s.systems, palisade.PreviousDriver{Program: previous})
 	}
 	return s, err
 }
@@ -168,21 +185,33 @@ func systemNames() []string {
 	for _, p := range allDrivers() {
 		names = append(names, p.Name())
 	}
+	for _, b := range baseline.Systems() {
+		names = append(names, b.Name())
+	}
 	return names
 }
 
-func selectSystems(list string) ([]driver.Driver, error) {
-	all := allDrivers()
+// selectSystems sets the systems and baselines from the -peers flag.
+func (s *settings) selectSystems(list string) error {
+	systems, baselines := allDrivers(), baseline.Systems()
 	if list == "all" {
-		return all, nil
+		s.systems, s.baselines = systems, baselines
+		return nil
 	}
-	var selected []driver.Driver
-	for _, name := range strings.Split(list, ",") {
+	for name := range strings.SplitSeq(list, ",") {
 		i := slices.Index(systemNames(), name)
-		if i < 0 {
-			return nil, fmt.Errorf("unknown system %q (available: %s)", name, strings.Join(systemNames(), " "))
+		count, isGroups := strings.CutPrefix(name, "groups-")
+		groups, _ := strconv.Atoi(count) // 0 if invalid
+		switch {
+		case isGroups && groups > 0:
+			s.systems = append(s.systems, palisade.GroupsDriver{Groups: groups})
+		case i < 0:
+			return fmt.Errorf("unknown system %q (available: %s)", name, strings.Join(systemNames(), " "))
+		case i < len(systems):
+			s.systems = append(s.systems, systems[i])
+		default:
+			s.baselines = append(s.baselines, baselines[i-len(systems)])
 		}
-		selected = append(selected, all[i])
 	}
-	return selected, nil
+	return nil
 }

@@ -29,11 +29,13 @@ func TestMain(m *testing.M) {
 func TestParse_Defaults(t *testing.T) {
 	s, err := parse(nil)
 	require.NoError(t, err)
-	require.Equal(t, []string{"palisade", "clients", "etcd", "zookeeper", "redis", "postgres"}, systemNames())
-	require.Len(t, s.systems, 6)
+	require.Equal(t, []string{"palisade", "clients", "groups-1", "groups-8", "etcd", "zookeeper", "redis", "postgres", "engine", "floor"}, systemNames())
+	require.Len(t, s.systems, 8)
+	require.Len(t, s.baselines, 2)
 	require.NotEmpty(t, s.workloads)
-	require.Equal(t, 3, s.rounds)
-	require.Equal(t, 3*time.Second, s.trial.Duration)
+	require.Equal(t, 20, s.rounds)
+	require.Equal(t, 300*time.Millisecond, s.trial.Duration)
+	require.NotZero(t, s.seed)
 	require.Greater(t, s.trial.Settle, 20*member.DefaultElectionTimeout, "groups need time to quiesce")
 	require.Equal(t, 10*time.Second, s.trial.Idle)
 	require.Equal(t, 1_000_000, s.trial.Leases)
@@ -42,10 +44,11 @@ func TestParse_Defaults(t *testing.T) {
 }
 
 func TestParse_Selection(t *testing.T) {
-	s, err := parse([]string{"-peers", "etcd,palisade", "-only", "own-1,one"})
+	s, err := parse([]string{"-peers", "etcd,floor,groups-5", "-only", "own-1,one"})
 	require.NoError(t, err)
 	require.Equal(t, "etcd", s.systems[0].Name())
-	require.Equal(t, "palisade", s.systems[1].Name())
+	require.Equal(t, "groups-5", s.systems[1].Name())
+	require.Equal(t, "floor", s.baselines[0].Name())
 	require.Len(t, s.systems, 2)
 	require.Len(t, s.workloads, 3)
 }
@@ -61,6 +64,7 @@ func TestParse_CommandOmitsPaths(t *testing.T) {
 func TestParse_Errors(t *testing.T) {
 	for want, args := range map[string][]string{
 		`unknown system "consul"`:       {"-peers", "palisade,consul"},
+		`unknown system "groups-0"`:     {"-peers", "groups-0"},
 		`unknown workload "speed"`:      {"-only", "speed"},
 		"must be positive":              {"-rounds", "0"},
 		"-idle, -leases":                {"-leases", "-1"},
@@ -91,8 +95,8 @@ func TestBench_Smoke(t *testing.T) {
 	dir := diskDir(t)
 	out := t.TempDir()
 	err := bench(t.Context(), []string{
-		"-peers", "palisade", "-only", "idle,own-1,own-16,one-16,many,leases,waiters", "-rounds", "1",
-		"-for", "300ms", "-warm", "50ms", "-settle", "100ms", "-idle", "100ms", "-leases", "300", "-waiters", "3000",
+		"-peers", "palisade,engine,floor", "-only", "idle,own-1,on-leader,own-16,one-16,many,leases,waiters", "-rounds", "1",
+		"-for", "100ms", "-warm", "20ms", "-settle", "100ms", "-idle", "100ms", "-leases", "300", "-waiters", "3000",
 		"-dir", dir, "-out", out,
 	})
 	require.NoError(t, err)
@@ -109,7 +113,8 @@ func TestBench_Smoke(t *testing.T) {
 		{"baseline", "machine", workload.RoundTripP50},
 		{"own-1", "engine", workload.AcquireP50},
 		{"own-1", "engine", workload.ProposalsPerSecond},
-		{"own-256", "engine", workload.ProposalsPerSecond},
+		{"one-16", "engine", workload.ProposalsPerSecond},
+		{"on-leader", "floor", workload.AcquireP50},
 		{"own-1", "palisade", workload.AcquireP50},
 		{"own-1", "palisade", workload.ReleaseP50},
 		{"own-16", "palisade", workload.PairsPerSecond},
@@ -147,7 +152,7 @@ func TestBench_Clients(t *testing.T) {
 	out := t.TempDir()
 	require.NoError(t, bench(t.Context(), []string{
 		"-peers", "clients", "-only", "on-leader,own-16,connect,idle-holders", "-rounds", "1",
-		"-for", "300ms", "-warm", "50ms", "-settle", "100ms", "-idle", "100ms", "-holders", "10",
+		"-for", "100ms", "-warm", "20ms", "-settle", "100ms", "-idle", "100ms", "-holders", "10",
 		"-dir", diskDir(t), "-out", out, "-cpuprofile", out,
 	}))
 	csv, err := os.ReadFile(filepath.Join(out, "results.csv"))

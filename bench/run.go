@@ -7,9 +7,9 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
-	"slices"
 	"time"
 
 	"github.com/palisade-go/palisade/bench/baseline"
@@ -19,22 +19,32 @@ import (
 	"github.com/palisade-go/palisade/bench/workload"
 )
 
-const openTimeout = 2 * time.Minute
-
 // run holds the state of one benchmark invocation.
 type run struct {
 	settings
 	stdout  io.Writer
-	base    string // parent of the cluster directories
+	base    string     // parent of the cluster directories
+	order   *rand.Rand // decides the order of the turns
 	results report.Results
+
+	clusters     map[clusterKey]*openCluster
+	failedToOpen map[clusterKey]bool
 }
 
-func newRun(s settings, stdout io.Writer) *run { return &run{settings: s, stdout: stdout} }
+func newRun(s settings, stdout io.Writer) *run {
+	return &run{
+		settings:     s,
+		stdout:       stdout,
+		order:        rand.New(rand.NewPCG(s.seed, 0)),
+		clusters:     map[clusterKey]*openCluster{},
+		failedToOpen: map[clusterKey]bool{},
+	}
+}
 
 func (r *run) logf(format string, args ...any) { fmt.Fprintf(r.stdout, format+"\n", args...) }
 
-// runRounds runs all rounds. It records failed workloads and continues.
-func (r *run) runRounds(ctx context.Context) error {
+// runAll runs all comparisons. It records failed workloads and continues.
+func (r *run) runAll(ctx context.Context) error {
 	start := time.Now()
 	if err := driver.CheckDisk(r.dir); err != nil {
 		return err
@@ -50,21 +60,17 @@ func (r *run) runRounds(ctx context.Context) error {
 		return err
 	}
 	r.recordEnvironment(start)
-	installed := r.installed()
-	for round := 1; round <= r.rounds; round++ {
-		trial := r.trial
-		trial.Round, trial.Dir = round, base
-		if err := r.runBaseline(ctx, trial); err != nil {
-			return err
-		}
-		for _, p := range installed {
-			for _, c := range r.planClusters(p, round) {
-				r.runCluster(ctx, p, c, trial)
-				if ctx.Err() != nil {
-					return fmt.Errorf("stopped: %w", context.Cause(ctx))
-				}
-			}
-		}
+	r.logf("seed %d", r.seed)
+	comparisons := r.planComparisons(r.installed())
+	if err := r.measureMachine(); err != nil {
+		return err
+	}
+	for _, c := range comparisons {
+		r.compare(ctx, c)
+	}
+	r.closeClustersExcept(nil)
+	if ctx.Err() != nil {
+		return fmt.Errorf("stopped: %w", context.Cause(ctx))
 	}
 	r.results.Duration = time.Since(start).Round(time.Second).String()
 	r.results.CheckTargets(r.trial.Leases)
@@ -109,132 +115,43 @@ func (r *run) skip(g report.Skip) {
 
 func (r *run) sample(name, system string, round int, v workload.Values) {
 	r.results.Samples = append(r.results.Samples, report.Sample{Workload: name, System: system, Round: round, Values: v})
-	r.logf("%-9s %-12s round %d: %s", system, name, round, report.Line(v))
 }
 
-// runBaseline measures the disk, the loopback interface and bare Dragonboat.
-func (r *run) runBaseline(ctx context.Context, t workload.Trial) error {
+// logMedians prints the medians of one workload and system, if it has samples.
+func (r *run) logMedians(name, system string) {
+	medians := workload.Values{}
+	for _, m := range workload.Metrics {
+		if s := r.results.Summary(name, system, m.Name); s.Rounds > 0 {
+			medians[m.Name] = s.Median
+		}
+	}
+	if len(medians) > 0 {
+		r.logf("%-9s %-12s %s", system, name, report.Line(medians))
+	}
+}
+
+// measureMachine measures the disk and the loopback interface.
+func (r *run) measureMachine() error {
 	dir, err := r.newClusterDir()
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	values, err := baseline.Disk(dir, t)
+	values, err := baseline.Disk(dir, r.trial)
 	if err != nil {
 		return fmt.Errorf("measure the disk: %w", err)
 	}
-	loopback, err := baseline.Loopback(t)
+	loopback, err := baseline.Loopback(r.trial)
 	if err != nil {
 		return fmt.Errorf("measure the loopback interface: %w", err)
 	}
 	maps.Copy(values, loopback)
-	r.sample(baseline.Name, baseline.Machine, t.Round, values)
-	proposals, err := baseline.Proposals(ctx, dir, t)
-	if err != nil {
-		return fmt.Errorf("measure Dragonboat: %w", err)
-	}
-	for _, name := range slices.Sorted(maps.Keys(proposals)) {
-		r.sample(name, "engine", t.Round, proposals[name])
-	}
+	r.sample(baseline.Name, baseline.Machine, 1, values)
+	r.logMedians(baseline.Name, baseline.Machine)
 	return nil
 }
 
 func (r *run) newClusterDir() (string, error) { return os.MkdirTemp(r.base, "cluster-") }
-
-// clusterPlan lists the workloads that share a cluster.
-type clusterPlan struct {
-	groups    int
-	workloads []workload.Workload
-}
-
-// planClusters returns the clusters that a system needs in a round: one for each
-// group count, and one for each exclusive workload.
-func (r *run) planClusters(p driver.Driver, round int) []clusterPlan {
-	var plans []clusterPlan
-	byGroups := map[int]int{} // group count to index in plans
-	grouped, hasGroups := p.(driver.Sharded)
-	for _, w := range r.workloads {
-		groups := w.Groups
-		switch {
-		case p.Name() == "previous" && !slices.Contains([]string{"own", "one", "many"}, w.Family()):
-			continue // an earlier build may misread the plans of other workloads
-		case w.TLS && p.Name() != "palisade" && p.Name() != "etcd":
-			r.skip(report.Skip{System: p.Name(), Workload: w.Name, Reason: "the driver has no TLS"})
-			continue
-		case groups != 0 && !hasGroups:
-			r.skip(report.Skip{System: p.Name(), Workload: w.Name, Reason: "not sharded"})
-			continue
-		case w.Exclusive:
-			if round == 1 {
-				plans = append(plans, clusterPlan{groups, []workload.Workload{w}})
-			}
-			continue
-		case groups != 0 && groups == grouped.DefaultGroups():
-			groups = 0
-		}
-		i, planned := byGroups[groups]
-		if !planned {
-			i = len(plans)
-			byGroups[groups] = i
-			plans = append(plans, clusterPlan{groups: groups})
-		}
-		plans[i].workloads = append(plans[i].workloads, w)
-	}
-	return plans
-}
-
-// runCluster runs the workloads of a plan. After a failure, it opens a new
-// cluster for the remaining workloads.
-func (r *run) runCluster(ctx context.Context, p driver.Driver, plan clusterPlan, t workload.Trial) {
-	for len(plan.workloads) > 0 && ctx.Err() == nil {
-		done := 0
-		err := r.withCluster(ctx, p, plan, func(c driver.Cluster) error {
-			t.Cluster = c
-			for _, w := range plan.workloads {
-				done++
-				v, err := w.Measure(ctx, t)
-				var unsupported *workload.UnsupportedError
-				switch {
-				case errors.As(err, &unsupported):
-					r.skip(report.Skip{System: p.Name(), Workload: w.Name, Reason: unsupported.Reason})
-				case err != nil:
-					return err
-				default:
-					r.sample(w.Name, p.Name(), t.Round, v)
-				}
-			}
-			return nil
-		})
-		if err != nil {
-			name := ""
-			if done > 0 {
-				name = plan.workloads[done-1].Name
-			}
-			r.skip(report.Skip{System: p.Name(), Workload: name, Reason: err.Error(), Failed: true})
-		}
-		if done == 0 {
-			return // Open failed
-		}
-		plan.workloads = plan.workloads[done:]
-	}
-}
-
-// withCluster opens a cluster, calls do and closes the cluster.
-func (r *run) withCluster(ctx context.Context, p driver.Driver, plan clusterPlan, do func(driver.Cluster) error) error {
-	dir, err := r.newClusterDir()
-	if err != nil {
-		return err
-	}
-	defer os.RemoveAll(dir)
-	openCtx, cancel := context.WithTimeout(ctx, openTimeout)
-	defer cancel()
-	w := plan.workloads[0]
-	c, err := p.Open(openCtx, driver.Config{Dir: dir, Groups: plan.groups, Members: w.Members, Clients: w.Clients, Proxied: w.Proxied, TLS: w.TLS})
-	if err != nil {
-		return fmt.Errorf("open: %w", err)
-	}
-	return errors.Join(do(c), c.Close())
-}
 
 // publish prints the tables and writes all output files.
 func (r *run) publish() error {

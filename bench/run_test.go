@@ -5,13 +5,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/bench/baseline"
 	"github.com/palisade-go/palisade/bench/driver"
+	"github.com/palisade-go/palisade/bench/driver/palisade"
 	"github.com/palisade-go/palisade/bench/loadgen"
 	"github.com/palisade-go/palisade/bench/report"
 	"github.com/palisade-go/palisade/bench/workload"
@@ -45,10 +50,6 @@ func (p *fakeDriver) Open(_ context.Context, s driver.Config) (driver.Cluster, e
 	return c, nil
 }
 
-type shardedDriver struct{ fakeDriver }
-
-func (*shardedDriver) DefaultGroups() int { return 8 }
-
 type fakeCluster struct {
 	system *fakeDriver
 	pools  [driver.Members]*loadgen.Pool
@@ -74,7 +75,7 @@ func newTestRun(t *testing.T, only string, systems ...driver.Driver) (*run, *byt
 	require.NoError(t, err)
 	var stdout bytes.Buffer
 	r := newRun(settings{
-		systems: systems, workloads: selected, rounds: 1, dir: t.TempDir(), out: t.TempDir(),
+		systems: systems, workloads: selected, rounds: 1, longRounds: 1, dir: t.TempDir(), out: t.TempDir(),
 		trial: workload.Trial{Duration: 20 * time.Millisecond, Idle: time.Millisecond, Leases: 3, Waiters: 3},
 	}, &stdout)
 	r.base = t.TempDir()
@@ -89,7 +90,7 @@ func TestRun_RejectsTmpfs(t *testing.T) {
 	p := &fakeDriver{name: "fake"}
 	r, _ := newTestRun(t, "own-1", p)
 	r.dir = shared
-	require.ErrorContains(t, r.runRounds(t.Context()), "-dir")
+	require.ErrorContains(t, r.runAll(t.Context()), "-dir")
 	require.Empty(t, p.opened)
 	require.Empty(t, r.results.Samples)
 }
@@ -109,41 +110,103 @@ func TestRun_SkipsMissingSystem(t *testing.T) {
 	require.Contains(t, string(tables), "gone: not installed (apt-get install gone)")
 }
 
-// formatPlans returns the group count and workload names of each plan.
-func formatPlans(list []clusterPlan) []string {
-	var all []string
-	for _, c := range list {
-		text := fmt.Sprint(c.groups)
-		for _, w := range c.workloads {
-			text += " " + w.Name
-		}
-		all = append(all, text)
+// runComparisons runs the selected workloads on the selected systems.
+func runComparisons(t *testing.T, r *run) {
+	for _, c := range r.planComparisons(r.systems) {
+		r.compare(t.Context(), c)
 	}
-	return all
+	r.closeClustersExcept(nil)
 }
 
-func TestRun_PlanClusters(t *testing.T) {
-	const only = "idle,idle-64,own-1,groups,leases,waiters"
-	p := &shardedDriver{fakeDriver{name: "grouped"}}
-	r, _ := newTestRun(t, only, p)
-	require.Equal(t, []string{"0 idle own-1 groups-8", "64 idle-64 groups-64", "1 groups-1", "0 leases", "0 waiters"}, formatPlans(r.planClusters(p, 1)))
-	require.Equal(t, []string{"0 idle own-1 groups-8", "64 idle-64 groups-64", "1 groups-1"}, formatPlans(r.planClusters(p, 2)))
-	require.Empty(t, r.results.Skips)
+func TestRun_PlanComparisons(t *testing.T) {
+	r, _ := newTestRun(t, "own-1,on-leader,one,cached-1,leader,leader-8,leases",
+		palisade.Driver{}, palisade.GroupsDriver{Groups: 1}, &fakeDriver{name: "plain"})
+	r.baselines = baseline.Systems()
+	var got []string
+	for _, c := range r.planComparisons(r.systems) {
+		var names []string
+		for _, m := range c {
+			names = append(names, m.workload.Name+":"+m.system.Name())
+		}
+		got = append(got, strings.Join(names, " "))
+	}
+	require.Equal(t, []string{
+		"own-1:palisade own-1:groups-1 own-1:plain own-1:engine cached-1:palisade",
+		"on-leader:palisade on-leader:plain on-leader:floor",
+		"one-16:palisade one-16:groups-1 one-16:plain one-16:engine one-256:palisade one-256:groups-1 one-256:plain",
+		"leader:palisade leader:plain leader-8:palisade",
+		"leases:palisade",
+		"leases:plain",
+	}, got)
+	require.Equal(t, []report.Skip{{System: "plain", Workload: "leader-8", Reason: "not sharded"}}, r.results.Skips)
+}
 
-	plain := &fakeDriver{name: "plain"}
-	require.Equal(t, []string{"0 idle own-1", "0 leases", "0 waiters"}, formatPlans(r.planClusters(plain, 1)))
-	require.Len(t, r.results.Skips, 4)
-	r.planClusters(plain, 2)
-	require.Len(t, r.results.Skips, 4, "skips must be deduplicated")
-	require.False(t, r.results.Failed())
+// constant returns a workload that calls observe in each turn.
+func constant(name string, observe func(workload.Trial)) workload.Workload {
+	return workload.Workload{Name: name, Measure: func(_ context.Context, t workload.Trial) (workload.Values, error) {
+		observe(t)
+		return workload.Values{workload.PairsPerSecond.Name: 100}, nil
+	}}
+}
+
+func TestRun_TurnsInRandomOrder(t *testing.T) {
+	const rounds = 40
+	orders := func(seed uint64) []string {
+		r, _ := newTestRun(t, "", &fakeDriver{name: "a"}, &fakeDriver{name: "b"}, &fakeDriver{name: "c"})
+		r.seed, r.rounds = seed, rounds
+		byRound := make([]string, 1+rounds)
+		r.workloads = []workload.Workload{constant("w", func(t workload.Trial) {
+			byRound[t.Round] += t.Cluster.(*fakeCluster).system.name
+		})}
+		base := r.base
+		r = newRun(r.settings, io.Discard)
+		r.base = base
+		runComparisons(t, r)
+		require.Len(t, r.results.Samples, 3*rounds, "round 0 must not be recorded")
+		return byRound
+	}
+	first := orders(1)
+	require.Equal(t, first, orders(1))
+	require.NotEqual(t, first, orders(2))
+	slices.Sort(first)
+	require.Equal(t, []string{"abc", "acb", "bac", "bca", "cab", "cba"}, slices.Compact(first))
+}
+
+func TestRun_OpenClusters(t *testing.T) {
+	a, b := &fakeDriver{name: "a"}, &fakeDriver{name: "b"}
+	r, _ := newTestRun(t, "", a, b)
+	r.longRounds = 2
+	var open []int // in each recorded turn
+	count := func(t workload.Trial) {
+		if t.Round > 0 {
+			open = append(open, a.open+b.open)
+		}
+	}
+	r.workloads = []workload.Workload{constant("short", count), constant("long", count), constant("exclusive", count)}
+	r.workloads[1].Long = true
+	r.workloads[2].Exclusive = true
+	runComparisons(t, r)
+	require.Equal(t, []int{2, 2, 2, 2, 2, 2, 1, 1}, open)
+	require.Len(t, a.opened, 2, "one shared cluster and one exclusive")
+}
+
+func TestRun_StretchesSlowTurns(t *testing.T) {
+	for workers, want := range map[int]time.Duration{1: 300 * time.Millisecond, 50: 1500 * time.Millisecond} {
+		r, _ := newTestRun(t, "", &fakeDriver{name: "fake"})
+		r.trial.Warmup, r.trial.Duration = 100*time.Millisecond, 300*time.Millisecond
+		var last workload.Trial
+		r.workloads = []workload.Workload{constant("w", func(t workload.Trial) { last = t })}
+		r.workloads[0].Workers = workers
+		runComparisons(t, r)
+		require.InEpsilon(t, want, last.Duration, 0.001)
+		require.InEpsilon(t, want/3, last.Warmup, 0.001)
+	}
 }
 
 func TestRun_ClosesCluster(t *testing.T) {
 	p := &fakeDriver{name: "fake"}
 	r, _ := newTestRun(t, "own-1,one-16,leases", p)
-	for _, c := range r.planClusters(p, 1) {
-		r.runCluster(t.Context(), p, c, r.trial)
-	}
+	runComparisons(t, r)
 	require.False(t, r.results.Failed(), "%v", r.results.Skips)
 	require.Len(t, r.results.Samples, 2)
 	require.Positive(t, r.results.Summary("own-1", "fake", workload.PairsPerSecond.Name).Median)
@@ -156,14 +219,12 @@ func TestRun_ClosesCluster(t *testing.T) {
 
 func TestRun_ReopensAfterFailure(t *testing.T) {
 	p := &fakeDriver{name: "fake"}
-	r, stdout := newTestRun(t, "own-1", p)
-	own := r.workloads[0]
-	broken := own
-	broken.Name = "broken"
-	broken.Measure = func(context.Context, workload.Trial) (workload.Values, error) {
+	r, stdout := newTestRun(t, "", p)
+	broken := workload.Workload{Name: "broken", Measure: func(context.Context, workload.Trial) (workload.Values, error) {
 		return nil, errors.New("injected error")
-	}
-	r.runCluster(t.Context(), p, clusterPlan{workloads: []workload.Workload{broken, own}}, r.trial)
+	}}
+	r.workloads = []workload.Workload{broken, constant("w", func(workload.Trial) {})}
+	runComparisons(t, r)
 	require.Equal(t, []report.Skip{{System: "fake", Workload: "broken", Reason: "injected error", Failed: true}}, r.results.Skips)
 	require.Contains(t, stdout.String(), "FAILED: injected error")
 	require.True(t, r.results.Failed())
@@ -175,9 +236,7 @@ func TestRun_ReopensAfterFailure(t *testing.T) {
 func TestRun_OpenErrorNotRetried(t *testing.T) {
 	p := &fakeDriver{name: "fake", broken: errors.New("no port")}
 	r, _ := newTestRun(t, "own-1,own-16", p)
-	for _, c := range r.planClusters(p, 1) {
-		r.runCluster(t.Context(), p, c, r.trial)
-	}
+	runComparisons(t, r)
 	require.Len(t, p.opened, 1)
 	require.Equal(t, []report.Skip{{System: "fake", Reason: "open: no port", Failed: true}}, r.results.Skips)
 }

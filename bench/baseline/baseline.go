@@ -1,5 +1,6 @@
 // Package baseline measures the costs underlying any replicated lock on this
-// machine: a disk sync, a loopback round trip and a bare Dragonboat proposal.
+// machine: a disk sync, a loopback round trip, a record synced by three processes
+// and a bare Dragonboat proposal.
 package baseline
 
 import (
@@ -14,6 +15,7 @@ import (
 
 	"github.com/palisade-go/palisade/bench/driver"
 	"github.com/palisade-go/palisade/bench/driver/engine"
+	"github.com/palisade-go/palisade/bench/driver/floor"
 	"github.com/palisade-go/palisade/bench/loadgen"
 	"github.com/palisade-go/palisade/bench/measure"
 	"github.com/palisade-go/palisade/bench/workload"
@@ -99,22 +101,35 @@ func echo(listener net.Listener) {
 	_, _ = io.Copy(conn, conn)
 }
 
-// Proposals measures bare Dragonboat with 1 and 256 proposers. It returns the
-// values by workload name.
-func Proposals(ctx context.Context, dir string, t workload.Trial) (byWorkload map[string]workload.Values, err error) {
-	cluster, err := engine.Driver{}.Open(ctx, driver.Config{Dir: dir})
-	if err != nil {
-		return nil, err
+// System is a baseline that takes turns with the lock systems in some workloads.
+type System struct {
+	driver.Driver
+	// workloads holds what the baseline runs, by the name of the workload that it joins.
+	workloads map[string]workload.Workload
+}
+
+// Systems returns bare Dragonboat and the floor.
+func Systems() []System {
+	return []System{
+		{engine.Driver{}, map[string]workload.Workload{"own-1": proposals(1), "own-256": proposals(256), "one-16": proposals(1)}},
+		{floor.Driver{}, map[string]workload.Workload{"on-leader": workload.Own(1)}},
 	}
-	defer func() {
-		if closeErr := cluster.Close(); err == nil {
-			err = closeErr
-		}
-	}()
-	t.Cluster = cluster
-	byWorkload = make(map[string]workload.Values)
-	for _, w := range []workload.Workload{workload.Own(1), workload.Own(256)} {
-		v, err := w.Measure(ctx, t)
+}
+
+// Adapt returns what the baseline runs in place of w, under the name of w. It returns false
+// if the baseline takes no turns in w.
+func (s System) Adapt(w workload.Workload) (workload.Workload, bool) {
+	replacement, ok := s.workloads[w.Name]
+	w.Workers, w.Measure = replacement.Workers, replacement.Measure
+	return w, ok
+}
+
+// proposals returns the workload of bare Dragonboat with the given number of proposers.
+func proposals(proposers int) workload.Workload {
+	w := workload.Own(proposers)
+	measurePairs := w.Measure
+	w.Measure = func(ctx context.Context, t workload.Trial) (workload.Values, error) {
+		v, err := measurePairs(ctx, t)
 		if err != nil {
 			return nil, err
 		}
@@ -124,7 +139,7 @@ func Proposals(ctx context.Context, dir string, t workload.Trial) (byWorkload ma
 		for _, m := range []workload.Metric{workload.PairsPerSecond, workload.ReleaseP50, workload.ReleaseP99, workload.ReleaseP999} {
 			delete(v, m.Name)
 		}
-		byWorkload[w.Name] = v
+		return v, nil
 	}
-	return byWorkload, nil
+	return w
 }

@@ -47,6 +47,13 @@ type Sharded interface {
 	DefaultGroups() int
 }
 
+// Variant is a Driver for another build or configuration of Palisade. It runs only the own,
+// one and many workloads.
+type Variant interface {
+	// Variant does nothing.
+	Variant()
+}
+
 // Members is the default cluster size of replicated systems.
 const Members = 3
 

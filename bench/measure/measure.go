@@ -3,6 +3,7 @@
 package measure
 
 import (
+	"math"
 	"slices"
 	"time"
 
@@ -61,11 +62,15 @@ type Summary struct {
 	Median float64 `json:"median"`
 	Min    float64 `json:"min"`
 	Max    float64 `json:"max"`
+	// Low and High bound a 95% confidence interval of the median, which assumes only that the
+	// rounds are independent. With fewer than nine rounds they equal Min and Max, and with
+	// fewer than six the confidence is lower: 75% with three.
+	Low    float64 `json:"low"`
+	High   float64 `json:"high"`
 	Rounds int     `json:"rounds"`
 }
 
-// Summarize returns the median and range of values, or the zero Summary if there
-// are none.
+// Summarize returns the summary of values, or the zero Summary if there are none.
 func Summarize(values []float64) Summary {
 	if len(values) == 0 {
 		return Summary{}
@@ -76,7 +81,30 @@ func Summarize(values []float64) Summary {
 	if len(sorted)%2 == 0 {
 		median = (sorted[middle-1] + sorted[middle]) / 2
 	}
-	return Summary{Median: median, Min: sorted[0], Max: sorted[len(sorted)-1], Rounds: len(sorted)}
+	last := len(sorted) - 1
+	outside := outsideInterval(len(sorted))
+	return Summary{Median: median, Min: sorted[0], Max: sorted[last], Low: sorted[outside], High: sorted[last-outside], Rounds: len(sorted)}
+}
+
+// tailProbability is the chance that the true median is beyond one end of its interval.
+const tailProbability = 0.025
+
+// outsideInterval returns how many of n values lie outside the confidence interval of the
+// median, on each side.
+//
+// Each value is below the true median with probability 1/2. An interval that omits the k
+// lowest values is too high if at most k values are below the true median, and that count
+// has a binomial distribution.
+func outsideInterval(n int) int {
+	logChance := -float64(n) * math.Ln2 // of exactly k values below; 2^-n itself could underflow
+	atMost := 0.0
+	for k := 0; ; k++ {
+		atMost += math.Exp(logChance)
+		if atMost > tailProbability {
+			return max(k-1, 0)
+		}
+		logChance += math.Log(float64(n-k) / float64(k+1))
+	}
 }
 
 // Ratio summarizes a/b per round, so that a slowdown of a whole round cancels

@@ -37,9 +37,9 @@ func TestSummarize(t *testing.T) {
 		want   measure.Summary
 	}{
 		{"empty", nil, measure.Summary{}},
-		{"single value", []float64{7}, measure.Summary{Median: 7, Min: 7, Max: 7, Rounds: 1}},
-		{"even count", []float64{4, 2}, measure.Summary{Median: 3, Min: 2, Max: 4, Rounds: 2}},
-		{"odd count", []float64{9, 1, 2}, measure.Summary{Median: 2, Min: 1, Max: 9, Rounds: 3}},
+		{"single value", []float64{7}, measure.Summary{Median: 7, Min: 7, Max: 7, Low: 7, High: 7, Rounds: 1}},
+		{"even count", []float64{4, 2}, measure.Summary{Median: 3, Min: 2, Max: 4, Low: 2, High: 4, Rounds: 2}},
+		{"odd count", []float64{9, 1, 2}, measure.Summary{Median: 2, Min: 1, Max: 9, Low: 1, High: 9, Rounds: 3}},
 	} {
 		t.Run(c.name, func(t *testing.T) { require.Equal(t, c.want, measure.Summarize(c.values)) })
 	}
@@ -49,6 +49,18 @@ func TestSummarize(t *testing.T) {
 func TestRatio_PerRound(t *testing.T) {
 	a := map[int]float64{1: 2, 2: 20, 3: 2, 4: 1}
 	b := map[int]float64{1: 4, 2: 40, 3: 40, 5: 1, 4: 0}
-	require.Equal(t, measure.Summary{Median: 0.5, Min: 0.05, Max: 0.5, Rounds: 3}, measure.Ratio(a, b))
+	require.Equal(t, measure.Summary{Median: 0.5, Min: 0.05, Max: 0.5, Low: 0.05, High: 0.5, Rounds: 3}, measure.Ratio(a, b))
 	require.Zero(t, measure.Ratio(a, nil))
+}
+
+// The expected ranks are those of the published tables for the sign test.
+func TestSummarize_ConfidenceInterval(t *testing.T) {
+	for n, want := range map[int][2]float64{1: {1, 1}, 3: {1, 3}, 8: {1, 8}, 9: {2, 8}, 12: {3, 10}, 20: {6, 15}, 100: {40, 61}, 2000: {956, 1045}} {
+		var ranks []float64
+		for i := range n {
+			ranks = append(ranks, float64(n-i))
+		}
+		s := measure.Summarize(ranks)
+		require.Equal(t, want, [2]float64{s.Low, s.High}, "%d values", n)
+	}
 }

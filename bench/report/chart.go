@@ -16,7 +16,7 @@ import (
 )
 
 // Chart is a grid of bar charts. Each panel shows one metric of one workload, with
-// a bar for each system's median and whiskers for its range.
+// a bar for each system's median and whiskers for its confidence interval.
 type Chart struct {
 	File   string
 	Title  string
@@ -42,9 +42,8 @@ var Charts = []Chart{
 	{"one.svg", "Throughput on one contended key (pairs per second)", []panel{
 		{"one-16", workload.PairsPerSecond, "16 workers"}, {"one-256", workload.PairsPerSecond, "256 workers"},
 	}},
-	{"groups.svg", "Sharded (256 workers) and multi-key (16 workers) throughput (pairs per second)", []panel{
-		{"groups-1", workload.PairsPerSecond, "1 group"}, {"groups-8", workload.PairsPerSecond, "8 groups"},
-		{"groups-64", workload.PairsPerSecond, "64 groups"}, {"many-16", workload.PairsPerSecond, "16 keys at once"},
+	{"many.svg", "Multi-key throughput (pairs per second)", []panel{
+		{"many-16", workload.PairsPerSecond, "16 workers, 16 keys at once"},
 	}},
 	{"recovery.svg", "Time from a crash to the next grant (ms)", []panel{
 		{"leader", workload.ToNextGrant, "leader crash"}, {"holder", workload.ToNextGrant, "holder crash, TTL 5 s"},
@@ -105,9 +104,9 @@ func (r *Results) plotPanel(spec panel) (*plot.Plot, error) {
 		whiskers, whiskersErr := plotter.NewXErrorBars(struct {
 			plotter.XYs
 			plotter.XErrors
-		}{plotter.XYs{{X: s.Median, Y: y}}, plotter.XErrors{{Low: s.Median - s.Min, High: s.Max - s.Median}}})
+		}{plotter.XYs{{X: s.Median, Y: y}}, plotter.XErrors{{Low: s.Median - s.Low, High: s.High - s.Median}}})
 		label, labelErr := plotter.NewLabels(plotter.XYLabels{
-			XYs: plotter.XYs{{X: s.Max, Y: y}}, Labels: []string{formatNumber(s.Median)},
+			XYs: plotter.XYs{{X: s.High, Y: y}}, Labels: []string{formatNumber(s.Median)},
 		})
 		if err := errors.Join(barErr, whiskersErr, labelErr); err != nil {
 			return nil, err

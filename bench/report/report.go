@@ -114,6 +114,8 @@ type target struct {
 	byMin bool
 	// atLeast makes limit a lower bound instead of an upper bound.
 	atLeast bool
+	// noLimit reports the value without judging it.
+	noLimit bool
 	// leases is the smallest -leases value for which the target applies.
 	leases int
 }
@@ -134,7 +136,7 @@ var targets = []target{
 	{text: "own-16: throughput / etcd", value: rate("own-16", palisade), by: rate("own-16", "etcd"), limit: 2, atLeast: true},
 	{text: "own-256: throughput / etcd", value: rate("own-256", palisade), by: rate("own-256", "etcd"), limit: 10, atLeast: true},
 	{text: "own-256: throughput / Redis", value: rate("own-256", palisade), by: rate("own-256", "redis"), limit: 1, atLeast: true},
-	{text: "one-16: throughput / serial Dragonboat proposals", value: rate("one-16", palisade), by: serial("engine", workload.ProposalsPerSecond), limit: 0.8, atLeast: true},
+	{text: "one-16: throughput / serial Dragonboat proposals", value: rate("one-16", palisade), by: series{"one-16", "engine", workload.ProposalsPerSecond}, limit: 0.8, atLeast: true},
 	{text: "one-16: throughput / etcd", value: rate("one-16", palisade), by: rate("one-16", "etcd"), limit: 5, atLeast: true},
 	{text: "handoff time: one-256 / one-16", value: rate("one-16", palisade), by: rate("one-256", palisade), limit: 1.3},
 	{text: "rw-16: throughput / etcd", value: rate("rw-16", palisade), by: rate("rw-16", "etcd"), limit: 5, atLeast: true},
@@ -145,7 +147,12 @@ var targets = []target{
 	{text: "own-1: throughput / previous build", value: rate("own-1", palisade), by: rate("own-1", "previous"), limit: 0.9, atLeast: true},
 	{text: "own-256: throughput / previous build", value: rate("own-256", palisade), by: rate("own-256", "previous"), limit: 0.9, atLeast: true},
 	{text: "one-16: throughput / previous build", value: rate("one-16", palisade), by: rate("one-16", "previous"), limit: 0.9, atLeast: true},
-	{text: "throughput: groups-8 / groups-1", value: rate("groups-8", palisade), by: rate("groups-1", palisade), limit: 0.7, atLeast: true},
+	{text: "own-256: throughput, 8 groups / 1 group", value: rate("own-256", "groups-8"), by: rate("own-256", "groups-1"), limit: 0.85, atLeast: true},
+	{text: "own-1: throughput, default / 1 group", value: rate("own-1", palisade), by: rate("own-1", "groups-1"), limit: 0.9, atLeast: true},
+	{text: "own-16: throughput, default / 1 group", value: rate("own-16", palisade), by: rate("own-16", "groups-1"), limit: 0.9, atLeast: true},
+	{text: "own-256: throughput, default / 1 group", value: rate("own-256", palisade), by: rate("own-256", "groups-1"), limit: 0.9, atLeast: true},
+	{text: "many-16: throughput, default / 1 group", value: rate("many-16", palisade), by: rate("many-16", "groups-1"), noLimit: true},
+	{text: "on-leader: acquire p50 / floor", value: series{"on-leader", palisade, workload.AcquireP50}, by: series{"on-leader", "floor", workload.AcquireP50}, limit: 2.6},
 	{text: "throughput: cached-1 / own-1 of Redis", value: rate("cached-1", palisade), by: rate("own-1", "redis"), limit: 100, atLeast: true},
 	{text: "acquire p50: cached-recall / own-1", value: series{"cached-recall", palisade, workload.AcquireP50}, by: serial(palisade, workload.AcquireP50), limit: 3},
 	{text: "renewal entries: 1,000,000 leases / 3,000 leases", value: series{"leases", palisade, workload.Renewals}, by: series{"renewing", palisade, workload.Renewals}, limit: 1.1, leases: fullLoad},
@@ -174,7 +181,8 @@ var targets = []target{
 const (
 	Met       = "met"
 	Missed    = "missed"
-	Undecided = "undecided" // met in only some rounds
+	Undecided = "undecided" // the confidence interval contains the limit
+	Reported  = "reported"  // there is no limit
 	Unknown   = "not measured"
 )
 
@@ -183,6 +191,7 @@ type Verdict struct {
 	Target  string          `json:"target"`
 	Limit   float64         `json:"limit"`
 	AtLeast bool            `json:"atLeast,omitempty"`
+	NoLimit bool            `json:"noLimit,omitempty"`
 	Got     measure.Summary `json:"got"`
 	Outcome string          `json:"outcome"`
 }
@@ -191,7 +200,7 @@ type Verdict struct {
 func (r *Results) CheckTargets(leases int) {
 	r.Verdicts = nil
 	for _, t := range targets {
-		v := Verdict{Target: t.text, Limit: t.limit, AtLeast: t.atLeast, Outcome: Unknown}
+		v := Verdict{Target: t.text, Limit: t.limit, AtLeast: t.atLeast, NoLimit: t.noLimit, Outcome: Unknown}
 		if leases >= t.leases {
 			v.Got = r.evaluate(t)
 			v.Outcome = outcome(t, v.Got)
@@ -214,16 +223,19 @@ func (r *Results) evaluate(t target) measure.Summary {
 	return measure.Ratio(value, by)
 }
 
-// outcome returns Met or Missed only if all rounds agree.
+// outcome returns Met or Missed only if the whole confidence interval agrees.
 func outcome(t target, got measure.Summary) string {
 	if got.Rounds == 0 {
 		return Unknown
 	}
+	if t.noLimit {
+		return Reported
+	}
 	meets := func(value float64) bool { return value <= t.limit && !t.atLeast || value >= t.limit && t.atLeast }
-	switch minOK, maxOK := meets(got.Min), meets(got.Max); {
-	case minOK && maxOK:
+	switch lowOK, highOK := meets(got.Low), meets(got.High); {
+	case lowOK && highOK:
 		return Met
-	case !minOK && !maxOK:
+	case !lowOK && !highOK:
 		return Missed
 	default:
 		return Undecided
@@ -231,6 +243,9 @@ func outcome(t target, got measure.Summary) string {
 }
 
 func (v Verdict) formatLimit() string {
+	if v.NoLimit {
+		return "none"
+	}
 	if v.AtLeast {
 		return fmt.Sprintf("at least %s", formatNumber(v.Limit))
 	}

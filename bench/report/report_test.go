@@ -40,7 +40,7 @@ func sampleResults() *Results {
 			Processor: "A Processor", Cores: 2, MemoryBytes: 24 << 30, Kernel: "6.1.0", Go: "go1.26.1",
 			FileSystem: "ext4", LoadBefore: 0.25,
 		},
-		Revision: "0123456789ab", Settings: map[string]string{"rounds": "3", "for": "3s"},
+		Revision: "0123456789ab", Settings: map[string]string{"rounds": "3", "for": "3s", "seed": "7"},
 		Systems: map[string]string{"palisade": "this checkout", "etcd": "3.6.16"},
 	}
 	add := func(name, system string, round int, values map[string]float64) {
@@ -50,6 +50,7 @@ func sampleResults() *Results {
 		slow := []float64{1, 10, 1.25}[round-1]
 		add("baseline", "machine", round, map[string]float64{"fdatasync p50": 0.25 * slow, "round trip p50": 0.02})
 		add("own-1", "engine", round, map[string]float64{"proposals/s": 1000 / slow, "acquire p50": slow})
+		add("one-16", "engine", round, map[string]float64{"proposals/s": 1000 / slow})
 		add("own-1", "palisade", round, map[string]float64{"pairs/s": 800 / slow, "acquire p50": 1.25 * slow})
 		add("one-16", "palisade", round, map[string]float64{"pairs/s": 900 / slow, "max pairs/worker": 300, "min pairs/worker": 290})
 		add("own-1", "etcd", round, map[string]float64{"pairs/s": 400 / slow, "acquire p50": 2.5 * slow})
@@ -62,7 +63,7 @@ func sampleResults() *Results {
 		Sample{"scale-12", clients, 1, workload.Values{workload.LeasesStored.Name: 12_000}})
 	r.Skips = []Skip{
 		{System: "zookeeper", Reason: "not installed (apt-get install zookeeper)"},
-		{System: "etcd", Workload: "groups-1", Reason: "not sharded"},
+		{System: "etcd", Workload: "leader-8", Reason: "not sharded"},
 		{System: "etcd", Workload: "idle-64", Reason: "not sharded"},
 		{System: "palisade", Workload: "own-1024", Reason: "open: no port", Failed: true},
 	}
@@ -132,6 +133,9 @@ func TestOutcome(t *testing.T) {
 		{"below upper limit", atMost, summary(1, 1.5, 2), Met},
 		{"above upper limit", atMost, summary(2.1, 3), Missed},
 		{"spans upper limit", atMost, summary(1, 1, 2.1), Undecided},
+		{"one outlier in nine rounds", atMost, summary(1, 1, 1, 1, 1, 1, 1, 1, 3), Met},
+		{"two outliers in nine rounds", atMost, summary(1, 1, 1, 1, 1, 1, 1, 3, 3), Undecided},
+		{"no limit", target{noLimit: true}, summary(1), Reported},
 		{"above lower limit", atLeast, summary(2, 3), Met},
 		{"below lower limit", atLeast, summary(1, 1.9), Missed},
 		{"spans lower limit", atLeast, summary(1.9, 3, 3), Undecided},

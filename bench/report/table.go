@@ -46,15 +46,15 @@ func thousands(digits string) string {
 	return sign + digits
 }
 
-// formatSummary formats the median, followed by the range if the rounds differ.
+// formatSummary formats the median, followed by its confidence interval if the rounds differ.
 func formatSummary(s measure.Summary) string {
 	switch {
 	case s.Rounds == 0:
 		return "-"
-	case s.Rounds == 1 || s.Min == s.Max:
+	case s.Rounds == 1 || s.Low == s.High:
 		return formatNumber(s.Median)
 	default:
-		return fmt.Sprintf("%s (%s–%s)", formatNumber(s.Median), formatNumber(s.Min), formatNumber(s.Max))
+		return fmt.Sprintf("%s (%s–%s)", formatNumber(s.Median), formatNumber(s.Low), formatNumber(s.High))
 	}
 }
 
@@ -98,7 +98,8 @@ func (t *table) line(w io.Writer, row []string, widths []int) {
 	fmt.Fprintln(w, b.String()+" |")
 }
 
-// systems returns the systems that have samples for a workload, in run order.
+// systems returns the systems that have samples for a workload: Palisade first, and then
+// the others by name.
 func (r *Results) systems(name string) []string {
 	var list []string
 	for _, s := range r.Samples {
@@ -106,6 +107,8 @@ func (r *Results) systems(name string) []string {
 			list = append(list, s.System)
 		}
 	}
+	rank := map[string]int{palisade: -2, clients: -1}
+	slices.SortFunc(list, func(a, b string) int { return cmp.Or(cmp.Compare(rank[a], rank[b]), cmp.Compare(a, b)) })
 	return list
 }
 
@@ -132,7 +135,7 @@ func (r *Results) WriteTables(w io.Writer) {
 
 // WriteCSV writes one row for each workload, metric and system.
 func (r *Results) WriteCSV(w io.Writer) error {
-	rows := [][]string{{"workload", "metric", "system", "median", "min", "max"}}
+	rows := [][]string{{"workload", "metric", "system", "median", "low", "high", "min", "max", "rounds"}}
 	number := func(f float64) string { return strings.ReplaceAll(formatNumber(f), ",", "") }
 	for _, l := range append([]workload.Workload{{Name: baseline.Name}}, workload.All()...) {
 		for _, m := range workload.Metrics {
@@ -142,7 +145,7 @@ func (r *Results) WriteCSV(w io.Writer) error {
 			}
 			for _, system := range r.systems(l.Name) {
 				if s := r.Summary(l.Name, system, m.Name); s.Rounds > 0 {
-					rows = append(rows, []string{l.Name, label, system, number(s.Median), number(s.Min), number(s.Max)})
+					rows = append(rows, []string{l.Name, label, system, number(s.Median), number(s.Low), number(s.High), number(s.Min), number(s.Max), strconv.Itoa(s.Rounds)})
 				}
 			}
 		}
@@ -185,9 +188,13 @@ func (r *Results) writeVerdicts(w io.Writer) {
 	var t table
 	t.row("target", "limit", "result", "verdict")
 	for _, v := range r.Verdicts {
-		t.row(v.Target, v.formatLimit(), formatSummary(v.Got), v.Outcome)
+		if v.Outcome != Unknown {
+			t.row(v.Target, v.formatLimit(), formatSummary(v.Got), v.Outcome)
+		}
 	}
 	t.write(w)
+	measured := len(t.rows) - 1
+	fmt.Fprintf(w, "\n%d of %d targets were measured. Results are medians, with confidence intervals in parentheses.\n", measured, len(r.Verdicts))
 }
 
 // column selects the samples of one workload and system.
@@ -285,6 +292,7 @@ func (r *Results) writeEnvironment(w io.Writer) {
 	if r.Revision != "" {
 		fmt.Fprintf(w, " Revision %s.", r.Revision)
 	}
+	fmt.Fprintf(w, " Seed %s.", r.Settings["seed"])
 	var versions []string
 	for _, system := range slices.Sorted(maps.Keys(r.Systems)) {
 		versions = append(versions, system+": "+r.Systems[system])

@@ -8,12 +8,15 @@ import (
 	"github.com/palisade-go/palisade/bench/loadgen"
 )
 
+var cachingSystems = []string{"palisade", "clients"}
+
 // cached is like own-1, with lock caching.
 func cached() Workload {
 	const name = "cached-1"
 	return Workload{
 		Name:        name,
 		Description: "1 worker that re-acquires cached keys, without a commit",
+		Systems:     cachingSystems,
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
 			return measurePairs(ctx, t.Cluster.Pools(), loadgen.Plan{Workers: 1, Prefix: t.key(name), Warmup: t.Warmup, Duration: t.Duration, Cache: true})
 		},
@@ -26,11 +29,12 @@ func recall() Workload {
 	return Workload{
 		Name:        name,
 		Description: "first acquire of a key that another process has cached",
+		Systems:     cachingSystems,
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
 			var sum loadgen.Result
 			pools := t.Cluster.Pools()
 			for i, pool := range pools {
-				plan := loadgen.Plan{Workers: 1, Keys: loadgen.Unique, Prefix: t.key(fmt.Sprint(name, i)), Iterations: 100, Duration: time.Minute, Cache: true}
+				plan := loadgen.Plan{Workers: 1, Keys: loadgen.Unique, Prefix: t.key(fmt.Sprint(name, i)), Iterations: 30, Duration: time.Minute, Cache: true}
 				if _, err := measurePairs(ctx, pools[(i+1)%len(pools):][:1], plan); err != nil {
 					return nil, err
 				}
@@ -51,6 +55,7 @@ func recall() Workload {
 // zipf measures latency at a fixed arrival rate. variant is "cached" or "uncached".
 func zipf(variant string) Workload {
 	const workers, perSecond = 48, 200
+	const turns = 40 // length of the measurement, in short turns
 	return Workload{
 		Name:        "zipf-" + variant,
 		Description: fmt.Sprintf("%d pairs/s on Zipf-distributed keys, 1 ms hold, mutual TLS, %s", perSecond, variant),
@@ -59,7 +64,7 @@ func zipf(variant string) Workload {
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
 			return measurePairs(ctx, t.Cluster.Pools(), loadgen.Plan{
 				Workers: workers, Keys: loadgen.Zipf, Prefix: "zipf", Interval: workers * time.Second / perSecond, Hold: time.Millisecond,
-				Warmup: 4 * t.Warmup, Duration: 4 * t.Duration, Cache: variant == "cached",
+				Warmup: turns / 2 * t.Warmup, Duration: turns * t.Duration, Cache: variant == "cached",
 			})
 		},
 	}

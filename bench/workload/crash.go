@@ -31,6 +31,7 @@ func leaderFailure(name, event string, freeze bool) Workload {
 	return Workload{
 		Name:        name,
 		Description: "time from " + event + " to the next grant of a free key",
+		Long:        true,
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
 			cluster, ok := t.Cluster.(driver.LeaderKiller)
 			if !ok {
@@ -85,6 +86,7 @@ func rollingRestart() Workload {
 	return Workload{
 		Name:        name,
 		Description: fmt.Sprintf("longest pause of any of %d workers during a rolling restart", restartWorkers),
+		Long:        true,
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
 			cluster, ok := t.Cluster.(driver.Stopper)
 			if !ok {
@@ -213,6 +215,7 @@ func holderCrash() Workload {
 	return Workload{
 		Name:        name,
 		Description: fmt.Sprintf("time from a holder crash to the next grant, TTL %v", holderTTL),
+		Long:        true,
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
 			cluster, ok := t.Cluster.(driver.HolderStarter)
 			if !ok {

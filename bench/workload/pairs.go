@@ -31,6 +31,7 @@ func pairs(k keyPattern, workers int) Workload {
 	return Workload{
 		Name:        name,
 		Description: fmt.Sprintf("%s %s", plural(workers, "worker"), k.description),
+		Workers:     workers,
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
 			plan := loadgen.Plan{Workers: workers, Keys: k.keys, Prefix: t.key(name), Warmup: t.Warmup, Duration: t.Duration}
 			return measurePairs(ctx, t.Cluster.Pools(), plan)
@@ -43,7 +44,7 @@ func measurePairs(ctx context.Context, pools []driver.Pool, plan loadgen.Plan) (
 	if errors.Is(err, errors.ErrUnsupported) {
 		return nil, &UnsupportedError{"the driver does not have this kind of lock"}
 	}
-	if err == nil && result.Pairs == 0 {
+	for retry := 0; err == nil && result.Pairs == 0 && retry < slowRetries; retry++ {
 		plan.Duration *= slowFactor
 		result, err = Run(ctx, pools, plan)
 	}
@@ -78,16 +79,6 @@ func onLeader() Workload {
 	}
 }
 
-// grouped returns the own-256 workload with the given number of Raft groups.
-func grouped(groups int) Workload {
-	const workers = 256
-	w := pairs(ownKeys, workers)
-	w.Name = fmt.Sprintf("groups-%d", groups)
-	w.Description = fmt.Sprintf("%d workers on uncontended keys, %s", workers, plural(groups, "group"))
-	w.Groups = groups
-	return w
-}
-
 func plural(n int, noun string) string {
 	if n == 1 {
 		return "1 " + noun
@@ -102,6 +93,7 @@ func Run(ctx context.Context, pools []driver.Pool, plan loadgen.Plan) (loadgen.R
 	if plan.Workers >= len(pools) {
 		return runConcurrently(ctx, pools, plan.Split(len(pools)))
 	}
+	plan.Warmup /= time.Duration(len(pools))
 	plan.Duration /= time.Duration(len(pools))
 	var sum loadgen.Result
 	for _, pool := range pools {
@@ -156,9 +148,12 @@ func forEachPool(pools []driver.Pool, do func(int, driver.Pool) error) error {
 	return errors.Join(all...)
 }
 
-// slowFactor extends the measurement time for a second attempt if no pair
-// completed.
-const slowFactor = 5
+// If no pair completed, the measurement is repeated up to slowRetries times, each time
+// slowFactor times as long.
+const (
+	slowFactor  = 5
+	slowRetries = 2
+)
 
 var errNoPair = errors.New("no pair completed during the measurement: increase -for")
 

@@ -14,7 +14,7 @@ func queue(waiters int) Workload {
 	return Workload{
 		Name:        fmt.Sprintf("queue-%d", waiters),
 		Description: fmt.Sprintf("state machine time per command, with %d waiters on one key", waiters),
-		Groups:      1, // skips the other systems
+		Systems:     membersOnly,
 		Measure:     func(ctx context.Context, t Trial) (Values, error) { return measureQueue(ctx, waiters, t.Duration) },
 	}
 }

@@ -29,6 +29,7 @@ func idle(groups int) Workload {
 		Name:        "idle",
 		Description: "total CPU use of an idle cluster",
 		Groups:      groups,
+		Exclusive:   true,
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
 			if err := sleep(ctx, t.Settle); err != nil {
 				return nil, err
@@ -61,11 +62,13 @@ func idle(groups int) Workload {
 // counts syncs in a separate pass, because tracing slows the members down.
 func disk() Workload {
 	const name = "disk"
+	const turns = 10 // length of each pass, in short turns
 	return Workload{
 		Name:        name,
 		Description: "cluster-wide disk I/O per pair, 1 worker",
+		Exclusive:   true, // the device counts the writes of all clusters
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
-			plan := loadgen.Plan{Workers: 1, Prefix: t.key(name), Duration: t.Duration}
+			plan := loadgen.Plan{Workers: 1, Prefix: t.key(name), Duration: turns * t.Duration}
 			for _, pool := range t.Cluster.Pools() {
 				if err := pool.Prepare(ctx, plan.Workers); err != nil {
 					return nil, err

@@ -2,6 +2,7 @@
 package workload
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -17,18 +18,44 @@ type Workload struct {
 	Name string
 	// Description is the heading of its result table.
 	Description string
+	// Systems names the systems that run the workload. Nil selects all.
+	Systems []string
+	// Comparison is the name of another workload whose rounds this one joins, because a
+	// target compares the two. Both must have the same Long, and neither may be Exclusive.
+	Comparison string
+	// Workers is the number of workers, if each runs pairs back to back.
+	Workers int
 	// Groups is the number of Raft groups. Zero selects the system's default.
 	Groups int
-	// Members and Clients size the cluster of an exclusive workload; see driver.Config.
+	// Members and Clients size the cluster; see driver.Config.
 	Members, Clients int
-	// Proxied and TLS set those fields of driver.Config for an exclusive workload.
+	// Proxied and TLS set those fields of driver.Config.
 	Proxied, TLS bool
-	// Exclusive workloads need a dedicated cluster and run only in the first round.
+	// Long workloads need seconds for a turn, so they run in fewer rounds.
+	Long bool
+	// Exclusive workloads run once, on a new cluster, while no other cluster is open.
 	Exclusive bool
 	// Measure runs the workload. It returns an *UnsupportedError if the cluster
 	// lacks a required capability.
 	Measure func(context.Context, Trial) (Values, error)
 }
+
+// Config returns the configuration of the workload's cluster, without a directory.
+func (w Workload) Config() driver.Config {
+	return driver.Config{Groups: w.Groups, Members: w.Members, Clients: w.Clients, Proxied: w.Proxied, TLS: w.TLS}
+}
+
+// ComparisonName is equal for the workloads that take turns in the same rounds.
+func (w Workload) ComparisonName() string { return cmp.Or(w.Comparison, w.Name) }
+
+// comparedWith returns w with the given Comparison.
+func (w Workload) comparedWith(name string) Workload {
+	w.Comparison = name
+	return w
+}
+
+// membersOnly is the Systems of workloads that need Palisade members.
+var membersOnly = []string{"palisade"}
 
 // Trial holds the cluster and parameters for one measurement.
 type Trial struct {
@@ -63,17 +90,16 @@ func (e *UnsupportedError) Error() string { return e.Reason }
 // All returns the workloads in run order.
 func All() []Workload {
 	return append([]Workload{
-		// These run first, before client sessions generate keepalive traffic.
-		idle(0), idle(8), idle(64),
 		pairs(ownKeys, 1), onLeader(), pairs(ownKeys, 16), pairs(ownKeys, 256), pairs(ownKeys, 1024),
-		pairs(oneKey, 16), pairs(oneKey, 256),
-		pairs(rwKey, 16), pairs(rwKey, 256), queue(10), queue(100_000),
+		pairs(oneKey, 16), pairs(oneKey, 256).comparedWith("one-16"),
+		pairs(rwKey, 16), pairs(rwKey, 256),
 		pairs(manyKeys, 16),
-		grouped(1), grouped(8), grouped(64),
-		disk(), connect(),
-		cached(), recall(), zipf("uncached"), zipf("cached"),
-		holderCrash(), leaderCrash(), withGroups(leaderCrash(), 8), leaderFreeze(),
+		connect(), cached().comparedWith("own-1"), recall().comparedWith("own-1"),
+		holderCrash(), leaderCrash(), withGroups(leaderCrash(), 8).comparedWith("leader"), leaderFreeze(),
 		rollingRestart(), withGroups(rollingRestart(), 8), rejectedFollower(),
+		queue(10), queue(100_000).comparedWith("queue-10"),
+		zipf("uncached"), zipf("cached"),
+		disk(), idle(0), idle(8), idle(64),
 		renewing(), leases(), waiters(), idleHolders(),
 	}, Scale()...)
 }

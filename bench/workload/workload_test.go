@@ -21,7 +21,7 @@ func TestSelect(t *testing.T) {
 		{"own-16", "own-16"},
 		{"one,own-1", "own-1 one-16 one-256"}, // run order
 		{"idle", "idle"},                      // an exact match takes precedence
-		{"groups", "groups-1 groups-8 groups-64"},
+		{"rw", "rw-16 rw-256"},
 		{"leases,leases", "leases"},
 	} {
 		selected, err := Select(c.list)

@@ -60,7 +60,7 @@ func (Driver) Open(ctx context.Context, s driver.Config) (driver.Cluster, error)
 func (c *cluster) open(ctx context.Context, s driver.Config) error {
 	args := OpenArgs{Addresses: map[uint64]string{}, Groups: s.Groups}
 	if args.Groups == 0 {
-		args.Groups = member.DefaultGroups
+		args.Groups = 1 // the fastest configuration, and so the strictest baseline
 	}
 	for i := range c.nodes {
 		args.Addresses[uint64(i+1)] = c.ports.Address(i)

@@ -51,6 +51,24 @@ func (Driver) DefaultGroups() int { return member.DefaultGroups }
 // Open implements driver.Driver.
 func (Driver) Open(ctx context.Context, s driver.Config) (driver.Cluster, error) { return Open(ctx, s) }
 
+// GroupsDriver is like Driver, with another number of groups.
+type GroupsDriver struct {
+	Driver
+	Groups int
+}
+
+// Name implements driver.Driver.
+func (d GroupsDriver) Name() string { return fmt.Sprint("groups-", d.Groups) }
+
+// Variant implements driver.Variant.
+func (GroupsDriver) Variant() {}
+
+// Open implements driver.Driver.
+func (d GroupsDriver) Open(ctx context.Context, s driver.Config) (driver.Cluster, error) {
+	s.Groups = d.Groups
+	return Open(ctx, s)
+}
+
 // PreviousDriver is like Driver, but uses an earlier build of this benchmark for the nodes.
 type PreviousDriver struct{ Program string }
 
@@ -62,6 +80,9 @@ func (d PreviousDriver) Version() string { return filepath.Base(d.Program) }
 
 // Missing implements driver.Driver.
 func (PreviousDriver) Missing() string { return "" }
+
+// Variant implements driver.Variant.
+func (PreviousDriver) Variant() {}
 
 // Open implements driver.Driver.
 func (d PreviousDriver) Open(ctx context.Context, s driver.Config) (driver.Cluster, error) {
