@@ -52,10 +52,10 @@
 // # Keys and groups
 //
 // A key is any string of 1 to 512 bytes. Keys are sharded by hash over
-// member.Config.Groups Raft groups, each with its own leader and token counter. If a
-// key contains a hash tag in braces, only the tag is hashed, so "{42}/cart" and
-// "{42}/orders" belong to the same group. [Coordinator.AcquireAll] locks keys in
-// any number of groups.
+// member.Config.Groups Raft groups, four by default. Each has its own log and token
+// counter, so the tokens of different keys are not comparable. If a key contains a hash tag
+// in braces, only the tag is hashed, so "{42}/cart" and "{42}/orders" belong to the same
+// group. [Coordinator.AcquireAll] locks keys in any number of groups.
 //
 // # Membership
 //

@@ -19,12 +19,12 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// openForMeasurement opens a single node on which nothing times out.
+// openForMeasurement opens a single node with one group, on which nothing times out.
 func openForMeasurement(t *testing.T, dir string) *coordinator.Coordinator {
 	if testutil.Race {
 		t.Skip("too slow under the race detector")
 	}
-	c, err := member.Open(t.Context(), member.Config{Dir: dir, TTL: time.Hour, MaxTTL: time.Hour})
+	c, err := member.Open(t.Context(), member.Config{Dir: dir, Groups: 1, TTL: time.Hour, MaxTTL: time.Hour})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, c.Close()) })
 	require.NoError(t, c.WaitReady(t.Context()))

@@ -310,7 +310,8 @@ const (
 	MinTTL = 4 * ElectionTimeout
 )
 
-// Groups is the default Config.Groups.
+// Groups is the default Config.Groups of a Cluster. It differs from member.DefaultGroups, so use
+// hash tags or Cluster.KeyIn if a test depends on which keys share a group.
 const Groups = 3
 
 // Option configures a Cluster.

@@ -20,7 +20,7 @@ import (
 
 // Defaults for [Config] and [ClientLimits].
 const (
-	DefaultGroups                    = 1
+	DefaultGroups                    = 4
 	DefaultMaxTTL                    = time.Minute
 	DefaultElectionTimeout           = protocol.DefaultElectionTimeout // 1 second
 	DefaultSingleNodeElectionTimeout = 100 * time.Millisecond
@@ -84,9 +84,9 @@ type Config struct {
 	Listen string
 
 	// Groups is the number of Raft groups that keys are sharded over, from 1 to
-	// 256. More groups can use more CPU cores and confine a stall to fewer keys.
-	// Fewer groups put more requests in each log entry and are faster on small
-	// machines. The default is 1.
+	// 256. Groups apply their logs in parallel, and can be stored on different members.
+	// For the most capacity, use the largest number of members that you expect,
+	// divided by Replicas. The default is 4.
 	Groups int
 
 	// Replicas is the number of members that store each group: 3, 5 or 7. A group tolerates

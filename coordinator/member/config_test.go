@@ -28,7 +28,7 @@ func TestConfig_Defaults(t *testing.T) {
 	require.Empty(t, c.validate())
 	require.Equal(t, time.Second, c.ElectionTimeout)
 	require.Equal(t, time.Minute, c.MaxTTL)
-	require.Equal(t, 1, c.Groups)
+	require.Equal(t, 4, c.Groups)
 	require.Equal(t, ":7400", c.Listen)
 	require.Equal(t, ClientLimits{MaxConnections: 8192, MaxSessions: 4096, MaxBytes: 1 << 30}, c.ClientLimits)
 

@@ -37,7 +37,8 @@ func run(ctx context.Context, out *log.Logger, addrs []string) error {
 	}
 	defer os.RemoveAll(dir)
 
-	// In production, each instance of your service opens one node.
+	// In production, each instance of your service opens one node. By default, the
+	// keys are sharded over four Raft groups.
 	peers := map[coordinator.NodeID]string{1: addrs[0], 2: addrs[1], 3: addrs[2]}
 	nodes := cluster{}
 	for id := range peers {
@@ -46,7 +47,6 @@ func run(ctx context.Context, out *log.Logger, addrs []string) error {
 			Cluster:         "quickstart",
 			NodeID:          id,
 			Peers:           peers,
-			Groups:          4,                  // keys are sharded over four Raft groups
 			TLS:             transport.Insecure, // see examples/cluster for mutual TLS
 			ElectionTimeout: 300 * time.Millisecond,
 		})

@@ -36,7 +36,7 @@ func newPlan(rng *rand.Rand) plan {
 	p := plan{
 		Members:         workload.Pick(rng, 1, 1, 1, 3, 3, 3, 3, 3, 3, 4, 4, 5, 6, maxMembers),
 		Clients:         1 + rng.IntN(3),
-		Groups:          workload.Pick(rng, 1, 1, 2, 2, 2, 2, 3, 4),
+		Groups:          workload.Pick(rng, 1, 1, 2, 2, 3, member.DefaultGroups, member.DefaultGroups, member.DefaultGroups),
 		Workers:         1 + rng.IntN(2),
 		ElectionTimeout: workload.Pick(rng, time.Second, time.Second, 2*time.Second, 5*time.Second),
 		LinkDelay:       workload.Pick(rng, time.Millisecond, time.Millisecond, 20*time.Millisecond),

@@ -22,6 +22,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
+	"github.com/palisade-go/palisade/coordinator/member"
 )
 
 var (
@@ -39,7 +40,7 @@ func TestTorture(t *testing.T) {
 		defer stop()
 	}
 	c := newCluster(t)
-	c.config.Groups, c.config.SnapshotEntries, c.config.LongHolds, c.config.AllFeatures = 8, 150, true, true
+	c.config.Groups, c.config.SnapshotEntries, c.config.LongHolds, c.config.AllFeatures = member.DefaultGroups, 150, true, true
 	c.config.TTL, c.config.ElectionTimeout = *tortureTTL, *tortureTTL/4
 	c.addClient()
 	c.addClient()
