@@ -82,7 +82,7 @@ func (c *Coordinator) AcquireAll(ctx context.Context, keys []string, opts ...Acq
 // holder or an earlier waiter, it returns [ErrLocked]. It times out like TryAcquire, with
 // a new timeout for each group.
 //
-// If several calls compete for free keys, one of them gets its keys. To that end, a call that
+// If several calls compete for the same free keys, one of them gets them. To that end, a try that
 // finds a key that another TryAcquireAll may be about to give back waits for the outcome. That
 // takes about one commit, or one election timeout if the other process has crashed.
 func (c *Coordinator) TryAcquireAll(ctx context.Context, keys []string, opts ...AcquireOption) (*LeaseSet, error) {

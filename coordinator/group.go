@@ -169,7 +169,7 @@ func (g *group) run() {
 	for {
 		now := g.c.now()
 		g.step((*session.Session).FlushUrgent, now)
-		if g.pacer.Step(g.session.Settled(), g.session.HasBatch(now)) {
+		if g.pacer.Step(g.session.Settled(), g.session.HasBatch(now), g.session.Unconfirmed()) {
 			g.step((*session.Session).Flush, now)
 		}
 		if now >= g.persistentAt {

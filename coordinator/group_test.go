@@ -288,6 +288,7 @@ func TestGroup_InlineReportsSettledBatchToPacer(t *testing.T) {
 		g.inline(true, <-proposed)
 		require.NoError(t, <-result)
 		synctest.Wait()
-		require.True(t, p.Add(func() {}).Step(true, true), "another group must wait")
+		const heavyLoad = 100
+		require.True(t, p.Add(func() {}).Step(true, true, heavyLoad), "another group must wait")
 	})
 }

@@ -228,3 +228,57 @@ func TestRound_TryGivesUpOnCrashedTentativeHolder(t *testing.T) {
 		require.Equal(t, c.electionTimeout(), time.Since(start))
 	})
 }
+
+func TestRound_TryStopsAtKeyThatWasLocked(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
+		// try reports whether the call had key2 before group 1 answered.
+		try := func(want error) (early bool) {
+			resume := b.holdProposals(1)
+			result := spawn(func() error {
+				set, err := c.TryAcquireAll(t.Context(), bothKeys)
+				if err != nil {
+					return err
+				}
+				return set.Release(t.Context())
+			})
+			early = len(b.holdersOfKey2()) > 0
+			resume()
+			require.ErrorIs(t, <-result, want)
+			return early
+		}
+		blocker := mustAcquire(t, c, key1)
+		require.True(t, try(ErrLocked))
+		require.False(t, try(ErrLocked))
+		require.NoError(t, blocker.Release(t.Context()))
+		require.False(t, try(nil))
+		require.True(t, try(nil))
+	})
+}
+
+// The timer of a try restarts for each group, which may have been asked only after the one before.
+func TestRound_TryHasTimeoutForEachGroup(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
+		resume1 := b.holdProposals(1)
+		resume2 := b.holdProposals(2)
+		result := spawn(func() error {
+			_, err := c.TryAcquireAll(t.Context(), bothKeys)
+			return err
+		})
+		time.Sleep(c.responseTimeout() * 3 / 4)
+		resume1()
+		time.Sleep(c.responseTimeout() * 3 / 4)
+		resume2()
+		require.NoError(t, <-result)
+	})
+}
+
+func TestRound_LaterPartDoesNotQueue(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
+		holder := mustAcquire(t, c, key2)
+		resume := b.holdProposals(1)
+		spawnAcquire(t.Context(), c, bothKeys)
+		require.False(t, wait.IsClosed(holder.Contended()))
+		resume()
+		require.True(t, wait.IsClosed(holder.Contended()))
+	})
+}

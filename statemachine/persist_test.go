@@ -213,7 +213,7 @@ func TestLoad_Errors(t *testing.T) {
 		"excess permits":    {with(func(l *Lease) { l.Claims[0].Mode, l.Permits, l.Capacity = Semaphore, 2, 1 }), "invariant 10"},
 		"reader and writer": {with(func(l *Lease) { l.Claims = []Claim{{"{c}", Shared}} }), "held by both 2.2 and 1.77"},
 		"endless delay":     {requestRecord(delayed, wait, Process{Node: 1}), "invariant 5"},
-		"empty extension":   {Record{Key: waiterRecord(wait).Key, Value: append(waiterRecord(wait).Value, 0, 0, 0, 0, 0, 0xc2, 0, 0xc2, 0, 0xc2)}, "empty extension"},
+		"empty extension":   {Record{Key: waiterRecord(wait).Key, Value: append(waiterRecord(wait).Value, 0, 0, 0, 0, 0, 0xc2, 0xc2, 0, 0xc2, 0, 0xc2)}, "empty extension"},
 		"zero seq":          {with(func(l *Lease) { l.ID.Seq = 0 }), "invariant 10"},
 		"truncated value":   {Record{Key: with(func(*Lease) {}).Key, Value: with(func(*Lease) {}).Value[:9]}, "record 03"},
 	} {

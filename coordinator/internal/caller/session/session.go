@@ -243,6 +243,15 @@ func (s *Session) Close(now clock.Instant) {
 // Settled reports whether no batch is in flight.
 func (s *Session) Settled() bool { return len(s.batcher.Inflight()) == 0 }
 
+// Unconfirmed returns the number of commands that are pending or in flight.
+func (s *Session) Unconfirmed() int {
+	n := s.batcher.Pending()
+	for _, f := range s.batcher.Inflight() {
+		n += len(f.Commands)
+	}
+	return n
+}
+
 // HasBatch reports whether Flush would send a new batch.
 func (s *Session) HasBatch(now clock.Instant) bool {
 	return !s.stopped && s.ID() != 0 && s.batcher.HasRoom(now) && s.needsBatch(now)

@@ -29,7 +29,7 @@ type probe struct {
 	reliedUntil chan time.Time
 
 	// The call is an AcquireAll of these keys, with a minimum hold. It waits because blocker,
-	// a lease of the admin, holds blockedKey. AcquireAll visits groups in ascending order, so
+	// a lease of the admin, holds blockedKey. AcquireAll waits for groups in ascending order, so
 	// if freeKey is in an earlier group, the call holds it while it waits.
 	freeKey, blockedKey string
 	blocker             *coordinator.Lease

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/token"
@@ -28,7 +29,7 @@ type scenario struct {
 
 	subject, other *process // random, and possibly the same
 	admin          *process
-	key, laterKey  string // AcquireAll does not visit laterKey before key
+	key, laterKey  string // the group of laterKey is not lower than that of key
 }
 
 type scenarioKind struct {
@@ -45,6 +46,7 @@ var scenarioKinds = []scenarioKind{
 	{name: "idle key", run: (*scenario).tryIdleKey},
 	{name: "nested deadlock", run: (*scenario).deadlockThroughSet},
 	{name: "competing sets", run: (*scenario).competeForSet},
+	{name: "withdrawn part", run: (*scenario).waitForEarlierKey},
 	{name: "canceled calls", run: (*scenario).cancelCalls},
 	{name: "list", run: (*scenario).listHeldKeys},
 }
@@ -287,7 +289,7 @@ func (s *scenario) deadlockThroughSet() {
 }
 
 // competeForSet frees two keys at once while three processes wait for both. Processes that
-// visited the groups in different orders would each get one key, and wait forever.
+// each kept the key that they got first would wait forever.
 func (s *scenario) competeForSet() {
 	blocker, err := s.admin.Coordinator.AcquireAll(s.r.ctx, []string{s.key, s.laterKey})
 	if err != nil {
@@ -301,6 +303,28 @@ func (s *scenario) competeForSet() {
 	_ = blocker.ReleaseAsync()
 	wg.Wait()
 	s.checked()
+}
+
+// waitForEarlierKey checks that an AcquireAll that waits for key gives back laterKey, which it has
+// requested at the same time. The admin holds key until the other process has had laterKey, so
+// all three would otherwise wait forever.
+func (s *scenario) waitForEarlierKey() {
+	if routing.Group(s.key, s.r.Groups) == routing.Group(s.laterKey, s.r.Groups) {
+		return // the request reserves both keys
+	}
+	blocker, err := s.admin.Coordinator.Acquire(s.r.ctx, s.key)
+	if err != nil {
+		return
+	}
+	var wg sync.WaitGroup
+	wg.Go(func() { s.lockBoth(s.subject) })
+	s.sleepUpTo(s.r.ElectionTimeout)
+	if lease, err := s.other.Coordinator.Acquire(s.r.ctx, s.laterKey); err == nil {
+		s.checked()
+		_ = lease.ReleaseAsync()
+	}
+	_ = blocker.ReleaseAsync()
+	wg.Wait()
 }
 
 // lockBoth acquires and releases both keys. It holds nothing else, so it cannot deadlock (G8).

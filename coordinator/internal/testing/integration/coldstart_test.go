@@ -168,25 +168,6 @@ func TestColdStart_FirstUseOfGroupWaitsForConnection(t *testing.T) {
 	})
 }
 
-// The groups are visited in turn, and each needs a session.
-func TestColdStart_TryAcquireAllHasTimeoutForEachGroup(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := newNamedCluster(t, 3)
-		c.groups = 12
-		c.start()
-		var keys []string
-		for group := 1; group <= c.groups; group++ {
-			keys = append(keys, keyInGroup(group, c.groups))
-		}
-		client := c.connect(farRoundTrip)
-		for range 2 {
-			leases, err := client.TryAcquireAll(harness.Context(t), keys)
-			require.NoError(t, err)
-			harness.Release(t, leases)
-		}
-	})
-}
-
 func TestColdStart_DistantClientSwitchesToUndialedMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const roundTrip = 400 * time.Millisecond

@@ -7,7 +7,14 @@
 //
 // A group that is allowed to send is admitted. A round begins each time that the waiting groups
 // are admitted together. It ends when every group that started to send in it has settled, which
-// means that it has no batch in flight, or when a group has waited for MaxDelay.
+// means that it has no batch in flight, or when a group has waited for the longest delay.
+//
+// That delay depends on the load. Suppose one caller asks eight groups for keys, and a commit takes
+// 30 ms. Holding back five of the batches would save no work, because no other command joins them,
+// and would add most of a round trip. The load is therefore the number of unconfirmed commands that
+// could share a batch with another, which is all but one in each group. A light load is never held
+// back, and a heavier one for about as long as its commands take to process. Neither depends on the
+// round trip.
 //
 // Pacing affects only latency. Renewals and retries ignore it.
 package pacer
@@ -17,8 +24,23 @@ import (
 	"time"
 )
 
-// MaxDelay bounds the time for which a slow or unavailable group can delay the others.
-const MaxDelay = 20 * time.Millisecond
+const (
+	// MaxDelay bounds the time for which a slow or unavailable group can delay the others.
+	MaxDelay = 20 * time.Millisecond
+
+	// minLoad is the lowest load that is paced.
+	minLoad = 8
+	// delayPerCommand is what each unit of load adds to the longest delay.
+	delayPerCommand = 250 * time.Microsecond
+)
+
+// longestDelay returns how long a group may be held back under the given load.
+func longestDelay(load int) time.Duration {
+	if load < minLoad {
+		return 0
+	}
+	return min(MaxDelay, time.Duration(load)*delayPerCommand)
+}
 
 // A Pacer decides when groups may send. It is safe for concurrent use and never blocks.
 type Pacer struct {
@@ -27,11 +49,13 @@ type Pacer struct {
 	mu      sync.Mutex
 	round   uint64 // incremented when the waiting groups are admitted
 	pending int    // groups of this round that have not settled
+	load    int    // the sum of Group.load
 	waiting []*Group
 	timer   *time.Timer // runs while groups are waiting
 }
 
-// New returns a Pacer that starts pacing when limit groups have batches in flight.
+// New returns a Pacer that starts pacing when limit groups have batches in flight, unless the load
+// is light.
 func New(limit int) *Pacer { return &Pacer{limit: limit} }
 
 // Group is the state of one group in a Pacer.
@@ -41,6 +65,7 @@ type Group struct {
 
 	// Guarded by p.mu.
 	round    uint64 // the round that counted the group in pending; valid if inflight is set
+	load     int    // the unconfirmed commands other than the first
 	inflight bool   // admitted, and not settled since
 	waiting  bool
 	admitted bool // the next Step may send
@@ -51,10 +76,15 @@ func (p *Pacer) Add(wake func()) *Group { return &Group{p: p, wake: wake} }
 
 // Step reports whether the group may send a new batch now. settled means that it has no batch in
 // flight, and ready that it has commands to send. The group must call Step when either changes.
-func (g *Group) Step(settled, ready bool) bool {
+// commands is the number of its commands that are pending or in flight.
+func (g *Group) Step(settled, ready bool, commands int) bool {
 	p := g.p
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	load := max(0, commands-1)
+	p.load += load - g.load
+	g.load = load
+
 	// Stop counting a group that has settled. The exception is a group that was admitted
 	// while it waited and is about to send: it has no batch in flight yet, but the round
 	// must wait for the one that follows.
@@ -67,9 +97,9 @@ func (g *Group) Step(settled, ready bool) bool {
 	switch {
 	case !ready, g.admitted, g.waiting:
 		// There is nothing to send, or an earlier call has decided.
-	case len(p.waiting) == 0 && p.pending < p.limit:
+	case len(p.waiting) == 0 && (p.pending < p.limit || longestDelay(p.load) == 0):
 		// A group never passes waiting ones. If it did, a busy group could keep the round
-		// from ending, and the others would always wait for MaxDelay.
+		// from ending, and the others would always wait for the longest delay.
 		g.admitLocked()
 	default:
 		g.waitLocked()
@@ -100,7 +130,7 @@ func (g *Group) waitLocked() {
 	p := g.p
 	if len(p.waiting) == 0 {
 		round := p.round
-		p.timer = time.AfterFunc(MaxDelay, func() {
+		p.timer = time.AfterFunc(longestDelay(p.load), func() {
 			p.mu.Lock()
 			defer p.mu.Unlock()
 			if p.round == round { // the round may have ended while this function waited for p.mu

@@ -22,28 +22,58 @@ func TestPacer(t *testing.T) {
 		p, wake := New(2), func() { woken.Add(1) }
 		a, b, c := p.Add(wake), p.Add(wake), p.Add(wake)
 		const settled, inflight, ready, empty = true, false, true, false
+		const heavy = 100 // commands
 
-		require.True(t, a.Step(settled, ready))
-		require.True(t, a.Step(inflight, ready), "a single group is not paced")
-		require.True(t, b.Step(settled, ready))
-		require.False(t, c.Step(settled, ready))
-		require.False(t, a.Step(settled, ready), "a must not pass c")
+		require.True(t, a.Step(settled, ready, heavy))
+		require.True(t, a.Step(inflight, ready, heavy), "a single group is not paced")
+		require.True(t, b.Step(settled, ready, heavy))
+		require.False(t, c.Step(settled, ready, heavy))
+		require.False(t, a.Step(settled, ready, heavy), "a must not pass c")
 		require.Zero(t, woken.Load())
 
-		b.Step(settled, empty)
+		b.Step(settled, empty, heavy)
 		require.EqualValues(t, 2, woken.Swap(0))
-		require.True(t, a.Step(settled, ready))
-		require.True(t, c.Step(settled, ready))
+		require.True(t, a.Step(settled, ready, heavy))
+		require.True(t, c.Step(settled, ready, heavy))
 
 		// a and c never settle. They delay b only once.
-		require.False(t, b.Step(settled, ready))
+		require.False(t, b.Step(settled, ready, heavy))
 		time.Sleep(MaxDelay)
 		synctest.Wait()
 		require.EqualValues(t, 1, woken.Load())
 		for range 3 {
-			require.True(t, b.Step(settled, ready))
-			require.True(t, a.Step(inflight, ready))
-			require.True(t, c.Step(inflight, ready))
+			require.True(t, b.Step(settled, ready, heavy))
+			require.True(t, a.Step(inflight, ready, heavy))
+			require.True(t, c.Step(inflight, ready, heavy))
 		}
 	})
+}
+
+func TestPacer_DelayDependsOnLoad(t *testing.T) {
+	tests := []struct {
+		name     string
+		commands int // in the first group; the others have one each
+		want     time.Duration
+	}{
+		{"one request for all groups", 1, 0},
+		{"light", minLoad, 0},
+		{"moderate", minLoad + 1, 2 * time.Millisecond},
+		{"heavy", 1000, MaxDelay},
+	}
+	for _, tc := range tests {
+		t.Run(tc.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				p := New(2)
+				woken := make(chan struct{}, 1)
+				add := func() *Group { return p.Add(func() { woken <- struct{}{} }) }
+				start := time.Now()
+				require.True(t, add().Step(true, true, tc.commands))
+				require.True(t, add().Step(true, true, 1))
+				if !add().Step(true, true, 1) {
+					<-woken
+				}
+				require.Equal(t, tc.want, time.Since(start))
+			})
+		})
+	}
 }
