@@ -20,8 +20,9 @@
 // A data directory is bound to a member when the catalog records it as that member's
 // directory. A new replica starts as a learner, which receives the log but does not vote, and
 // is then promoted to a voter. A replica that is to be moved is first outgoing, which can be
-// undone, and then leaving, which cannot. A replica that is neither is wanted. The machine
-// version is the version of the lock table's commands; see [statemachine.Version].
+// undone, and then leaving, which cannot. A replica that is neither is wanted. A group's
+// replica set is the members that have its replicas. The machine version is the version of the lock
+// table's commands; see [statemachine.Version].
 //
 // A repair rebuilds or moves the replicas of one member, and needs a quorum. A [Recovery]
 // replaces the whole cluster, and needs an operator. A directory is retired once it has left its
@@ -171,6 +172,9 @@ type Group struct {
 	// Queued is set while the group's change waits for those of other groups; see
 	// maxChangingGroups. Safety does not depend on it.
 	Queued bool `cbor:"3,keyasint,omitzero" json:",omitzero"`
+	// Target lists, in ascending order, the members that the group's replicas are to be moved to. It
+	// is nil if the wanted replicas are there already; see updateTargets. Only Plan acts on it.
+	Target []NodeID `cbor:"50,keyasint,omitzero" json:",omitzero"`
 }
 
 // Replica is a copy of a group in one data directory.
@@ -212,6 +216,15 @@ func (g Group) wanted() (ids []ReplicaID) {
 		}
 	}
 	return ids
+}
+
+// wantedNodes returns the members that have a wanted replica, in ascending order.
+func (g Group) wantedNodes() (nodes []NodeID) {
+	for _, id := range g.wanted() {
+		nodes = append(nodes, id.Node())
+	}
+	slices.Sort(nodes)
+	return nodes
 }
 
 // Bootstrapped reports whether the cluster may run. It is false if c is nil.

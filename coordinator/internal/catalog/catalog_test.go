@@ -85,23 +85,3 @@ func TestNext(t *testing.T) {
 		require.Equal(t, tc.want, g.Next(1, 1, m, reports), name)
 	}
 }
-
-func TestBalanceLeaders(t *testing.T) {
-	for name, tc := range map[string]struct {
-		change func(*cluster)
-		want   Transfer
-	}{
-		"fewest leaders": {func(*cluster) {}, Transfer{1, 3}},
-		"down":           {func(c *cluster) { delete(c.up, 3) }, Transfer{1, 2}},
-		"draining":       {func(c *cluster) { c.up[3].Draining = true }, Transfer{1, 2}},
-		"changing":       {func(c *cluster) { c.Groups[0].Replicas[1].Leaving = true }, Transfer{2, 3}},
-		"balanced":       {func(c *cluster) { c.rafts[0].leader = 3 }, Transfer{}},
-	} {
-		c := newCluster(t, 1, 3, 4, 3)
-		for i, leader := range []ReplicaID{1, 1, 1, 2} {
-			c.rafts[i].leader = leader
-		}
-		tc.change(c)
-		require.Equal(t, tc.want, c.BalanceLeaders(1, c.reports()), name)
-	}
-}

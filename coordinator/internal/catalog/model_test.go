@@ -323,23 +323,25 @@ func (c *cluster) settle() {
 	}
 }
 
-// balanceLeaders lets the nodes transfer leaderships in turn until none wants to.
-func (c *cluster) balanceLeaders() {
+// balanceLeaders lets the nodes transfer leaderships in turn until none wants to. It returns the
+// number of transfers.
+func (c *cluster) balanceLeaders() (n int) {
 	c.sync()
 	reports := c.reports()
-	for before, n := -1, 0; n > before; {
+	for before := -1; n > before; {
 		before = n
 		for _, node := range slices.Sorted(maps.Keys(c.up)) {
-			if t := c.BalanceLeaders(node, reports); t.Group != 0 {
+			for _, t := range c.BalanceLeaders(node, reports) {
 				g := c.rafts[t.Group-1]
 				to := reports[t.To].Replicas[t.Group].ID
 				c.check(g.leader.Node() == node && slices.Contains(g.Voters, to), "invalid transfer")
-				c.check(n < 2*len(c.Groups), "too many transfers")
+				c.check(n < 3*len(c.Groups), "too many transfers")
 				g.leader, g.term, n = to, g.term+1, n+1
 				reports[t.To].Replicas[t.Group] = ReplicaReport{ID: to, Term: g.term}
 			}
 		}
 	}
+	return n
 }
 
 func staying(r Replica) bool { return !r.Leaving }

@@ -8,9 +8,9 @@ import (
 // placer chooses the members for new replicas, and keeps count of its choices. It modifies the
 // catalog that it was created from.
 //
-// It has two goals. The first is to spread each group over the zones as evenly as possible, so that
-// the loss of a zone costs the group as few voters as possible. The second, which never overrides
-// the first, is to give all members the same number of replicas.
+// It follows the groups' targets, which updateTargets computes. But a target may name a member that
+// cannot take a replica now. A group that lacks a replica, or has too many in one zone, then uses
+// another member instead of waiting.
 type placer struct {
 	c       *Catalog
 	reports Reports
@@ -45,11 +45,8 @@ func (p *placer) choose(g *Group, members []Member) (best Member, ok bool) {
 		if _, has := g.In(m.Directory); has {
 			continue
 		}
-		unready := 1
-		if p.ready(m) {
-			unready = 0
-		}
-		if cost := []int{unready, p.sharing(g, m.ID), p.load[m.ID]}; !ok || slices.Compare(cost, lowest) < 0 {
+		cost := []int{rank(!p.ready(m)), p.sharing(g, m.ID), rank(!slices.Contains(g.Target, m.ID)), p.load[m.ID]}
+		if !ok || slices.Compare(cost, lowest) < 0 {
 			best = m
 			lowest = cost
 			ok = true
@@ -94,6 +91,7 @@ func (p *placer) start(m move) {
 	p.load[from.ID.Node()]--
 	p.load[m.to.ID]++
 	p.c.assign(m.group, m.to)
+	m.group.dropReachedTarget()
 }
 
 // receiving reports whether a member has a replica that does not vote yet.
@@ -110,13 +108,13 @@ func (p *placer) crowding(g *Group, from, to NodeID) int {
 	return p.sharing(g, to) - p.sharing(g, from)
 }
 
-// rebalance moves replicas until each group is spread over the zones as evenly as possible. It
-// then evens out the members' counts, as far as single moves can without undoing that: the counts
-// within a zone, or of members without one, end up differing by at most one. To limit the extra
-// load, each group and each receiving member has one move at a time.
+// rebalance starts moves towards the groups' targets. To limit the extra load, each group and each
+// receiving member has one move at a time. The moves that improve the spread over the zones come
+// first.
 //
-// The moves come to an end. One of the first kind lowers the number of pairs that share a zone.
-// One of the second kind keeps that number, and lowers the sum of the squares of the counts.
+// The moves come to an end. updateTargets changes the targets only finitely often, because each
+// change lowers their cost or removes them. In between, each move either lowers the number of pairs
+// of replicas that share a zone, or keeps it and lowers the number of replicas outside their targets.
 func (c *Catalog) rebalance(reports Reports) {
 	members := c.receivers()
 	if len(c.candidates()) < minReplicas || count(members, reports.Running) < len(members) {
@@ -125,7 +123,7 @@ func (c *Catalog) rebalance(reports Reports) {
 	p := c.newPlacer(reports)
 	ready := slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return !p.ready(m) })
 	if spread := p.spread(ready); spread {
-		p.balance(ready)
+		p.approachTargets(ready)
 	}
 }
 
@@ -135,9 +133,10 @@ func (p *placer) spread(members []Member) (done bool) {
 	done = true
 	for i := range p.c.Groups {
 		g := &p.c.Groups[i]
+		outside := func(node NodeID) int { return rank(!slices.Contains(g.Target, node)) }
 		crowded := slices.MaxFunc(g.Replicas, func(a, b Replica) int {
 			x, y := a.ID.Node(), b.ID.Node()
-			return cmp.Or(p.sharing(g, x)-p.sharing(g, y), p.load[x]-p.load[y])
+			return cmp.Or(p.sharing(g, x)-p.sharing(g, y), outside(x)-outside(y), p.load[x]-p.load[y])
 		})
 		if !g.Stable() || p.sharing(g, crowded.ID.Node()) == 0 {
 			continue
@@ -154,55 +153,41 @@ func (p *placer) spread(members []Member) (done bool) {
 	return done
 }
 
-// balance starts moves from the fullest members to the emptiest. It sorts members.
-func (p *placer) balance(members []Member) {
-	slices.SortStableFunc(members, func(a, b Member) int { return p.load[a.ID] - p.load[b.ID] })
-	lowest := MaxGroups
+// approachTargets starts a move to each of members that is not receiving a replica, and that the
+// target of a stable group names.
+func (p *placer) approachTargets(members []Member) {
 	for _, to := range members {
-		// Fill only the emptiest members. Suppose that the emptiest is busy with another
-		// move. A fuller member that took a replica now could end up above its share, and
-		// have to pass one on later. Each move copies a whole lock table.
-		load := p.load[to.ID]
-		if load > lowest {
+		if p.receiving(to.ID) {
 			continue
 		}
-		moves := p.balancingMoves(to)
-		if len(moves) == 0 {
-			continue // the zones allow it no more, so it must not hold up the others
-		}
-		lowest = load
-		if m, ok := find(moves, func(m move) bool { return m.group.Stable() }); ok && !p.receiving(to.ID) {
-			p.start(m)
+		for i := range p.c.Groups {
+			if m, ok := p.moveToTarget(&p.c.Groups[i], to); ok {
+				p.start(m)
+				break
+			}
 		}
 	}
 }
 
-// balancingMoves returns the moves to a member that leave their groups as well spread, and come
-// from a member with at least two more replicas. With one more, a move would only swap the counts.
+// moveToTarget returns the move of a replica from outside g's target to a member of it, which
+// leaves g as well spread. Every target is spread as evenly as possible, so each of its members
+// has such a move.
 //
-// It returns only the moves from the fullest such members. A member with fewer replicas could fall
-// below its share, and would need another move to get one back.
-func (p *placer) balancingMoves(to Member) (moves []move) {
-	highest := p.load[to.ID] + 2
-	if !slices.ContainsFunc(p.c.Members, func(m Member) bool { return p.load[m.ID] >= highest }) {
-		return nil // the usual case, which needs no search
+// It leaves the replicas of an evacuated member to moveReplicas.
+func (p *placer) moveToTarget(g *Group, to Member) (m move, ok bool) {
+	if _, has := g.In(to.Directory); has || !slices.Contains(g.Target, to.ID) || !g.Stable() {
+		return move{}, false
 	}
-	for i := range p.c.Groups {
-		g := &p.c.Groups[i]
-		if slices.ContainsFunc(g.Replicas, func(r Replica) bool { return r.ID.Node() == to.ID && r.wanted() }) {
-			continue
-		}
-		for j, r := range g.Replicas {
-			from := r.ID.Node()
-			if !r.wanted() || p.load[from] < highest || p.crowding(g, from, to.ID) > 0 || p.c.evacuated(from) {
-				continue
-			}
-			if p.load[from] > highest {
-				highest = p.load[from]
-				moves = nil
-			}
-			moves = append(moves, move{g, j, to})
-		}
+	from := slices.IndexFunc(g.Replicas, func(r Replica) bool {
+		node := r.ID.Node()
+		return r.wanted() && !slices.Contains(g.Target, node) && p.crowding(g, node, to.ID) <= 0 && !p.c.evacuated(node)
+	})
+	return move{g, from, to}, from >= 0
+}
+
+// dropReachedTarget clears g's target if the wanted replicas are there.
+func (g *Group) dropReachedTarget() {
+	if slices.Equal(g.Target, g.wantedNodes()) {
+		g.Target = nil
 	}
-	return moves
 }

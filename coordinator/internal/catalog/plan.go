@@ -172,10 +172,11 @@ func (c *Catalog) replicaCount() int {
 	return 1
 }
 
-// fillGroups brings each group up to its replica count, first by canceling moves and then by
-// assigning new replicas. Once a group has enough replicas without its outgoing ones, fillGroups
-// lets those leave.
+// fillGroups updates the targets, and brings each group up to its replica count, first by canceling
+// moves and then by assigning new replicas. Once a group has enough replicas without its outgoing
+// ones, fillGroups lets those leave.
 func (c *Catalog) fillGroups(reports Reports) {
+	c.updateTargets()
 	p := c.newPlacer(reports)
 	candidates := c.candidates()
 	receivers := c.receivers()
@@ -192,6 +193,7 @@ func (c *Catalog) fillGroups(reports Reports) {
 		if missing == 0 {
 			c.markLeaving(g)
 		}
+		g.dropReachedTarget()
 	}
 }
 
@@ -244,57 +246,4 @@ func (c *Catalog) upgrade(reports Reports) {
 		versions = append(versions, reports[m.ID].MachineVersion)
 	}
 	c.MachineVersion = max(c.MachineVersion, slices.Min(versions))
-}
-
-// Transfer is a planned leadership transfer.
-type Transfer struct {
-	Group statemachine.GroupID
-	To    NodeID
-}
-
-// BalanceLeaders returns a transfer from node towards a member that leads at least two fewer
-// groups, or the zero value if there is none.
-//
-// That member may have no replica of any group that node leads. Suppose that A leads three
-// groups, B two and C one, and only B's groups have replicas on C. No single transfer
-// improves the balance, but A can pass a group to B, which then leads three and passes one
-// to C. BalanceLeaders therefore searches breadth-first through the members that lead
-// exactly one group fewer than node, and returns the first transfer of the shortest path.
-func (c *Catalog) BalanceLeaders(node NodeID, reports Reports) (best Transfer) {
-	led, possible := c.possibleTransfers(reports)
-	first := map[NodeID]Transfer{} // on the path to each visited member
-	lowest := led[node] - 1
-	for queue := []NodeID{node}; len(queue) > 0 && best.Group == 0; queue = queue[1:] {
-		for _, t := range possible[queue[0]] {
-			if _, visited := first[t.To]; visited || led[t.To] >= led[node] {
-				continue
-			}
-			first[t.To] = cmp.Or(first[queue[0]], t)
-			queue = append(queue, t.To)
-			if led[t.To] < lowest {
-				lowest = led[t.To]
-				best = first[t.To]
-			}
-		}
-	}
-	return best
-}
-
-// possibleTransfers returns how many groups each member leads and where it can move them.
-func (c *Catalog) possibleTransfers(reports Reports) (led map[NodeID]int, possible map[NodeID][]Transfer) {
-	led = map[NodeID]int{}
-	possible = map[NodeID][]Transfer{}
-	for i, g := range c.Groups {
-		from := reports.leader(groupID(i), g).ID.Node()
-		led[from]++
-		if !g.Stable() {
-			continue
-		}
-		for _, r := range g.Replicas {
-			if _, running := reports.replica(groupID(i), r.ID); running && !reports[r.ID.Node()].Draining {
-				possible[from] = append(possible[from], Transfer{groupID(i), r.ID.Node()})
-			}
-		}
-	}
-	return led, possible
 }

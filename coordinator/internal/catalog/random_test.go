@@ -190,10 +190,11 @@ func (c *cluster) checkConverged() {
 		c.check(a.State == StateActive, "a member is not active")
 		for _, b := range s.Members {
 			c.check(target == 1 || a.Zone != b.Zone || a.Replicas <= b.Replicas+1, "replicas are unbalanced")
-			c.check(target == 1 || len(c.zones()) > 0 || a.Leaders <= b.Leaders+1, "leaders are unbalanced")
 		}
 	}
 	c.checkSpread()
+	c.checkReplicaSets()
+	c.checkLeaders()
 	c.check(slices.ContainsFunc(s.Members, func(m MemberStatus) bool { return m.MachineVersion == c.MachineVersion }), "an upgrade is missing")
 }
 
@@ -228,7 +229,9 @@ func TestPlan_GrowAndShrink(t *testing.T) {
 			c.checkConverged()
 			// At best, the old members keep the remainder of an even division.
 			total := size.groups * min(size.to, cmp.Or(size.replicas, MaxReplicas))
-			require.Equal(t, total/size.to*(size.to-size.from)+max(0, total%size.to-size.from), c.copies, "replicas copied")
+			fewest := total/size.to*(size.to-size.from) + max(0, total%size.to-size.from)
+			// Keeping the replica sets few may take some more.
+			require.LessOrEqual(t, c.copies, fewest+fewest/8, "replicas copied")
 
 			require.NoError(t, c.change(Change{Op: OpRemove, Node: 1}))
 			c.settle()
@@ -246,7 +249,7 @@ func TestCatalog_Limits(t *testing.T) {
 	r := Replica{ID: 1<<64 - 1, Directory: dir, Voter: true, Outgoing: true, Leaving: true}
 	c.Members = slices.Repeat([]Member{{MaxNodeID, long, dir, true, true, true, long[:63]}}, MaxMembers)
 	c.Changes = slices.Repeat([]Change{{1<<64 - 1, OpReplace, MaxNodeID, long, long + long}}, maxChanges)
-	c.Groups = slices.Repeat([]Group{{slices.Repeat([]ReplicaID{MaxNodeID}, MaxReplicas), slices.Repeat([]Replica{r}, 4*MaxReplicas), true}}, MaxGroups)
+	c.Groups = slices.Repeat([]Group{{slices.Repeat([]ReplicaID{MaxNodeID}, MaxReplicas), slices.Repeat([]Replica{r}, 4*MaxReplicas), true, slices.Repeat([]NodeID{MaxNodeID}, MaxReplicas)}}, MaxGroups)
 	c.AutoRepair.Recent = slices.Repeat([]Repair{{1<<64 - 1, 1<<63 - 1, RepairReinstate, MaxNodeID, long}}, maxRepairs)
 	require.Less(t, len(c.Encode()), statemachine.MaxCatalogBytes)
 }

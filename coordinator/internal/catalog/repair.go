@@ -242,6 +242,7 @@ func (c *Catalog) quorumProblem(node NodeID, reports Reports) string {
 // successor. If it were only outgoing, a group of three would first grow to four voters, of which
 // one is down, and would then depend on each of the other three.
 func (c *Catalog) moveReplicas(m Member, reports Reports) (moved bool) {
+	c.updateTargets()
 	p := c.newPlacer(reports)
 	target := c.replicaCount()
 	ready := slices.DeleteFunc(c.receivers(), func(other Member) bool { return !p.ready(other) })

@@ -196,6 +196,10 @@ func (in *incarnation) startRaft(c *catalog.Catalog) error {
 func (in *incarnation) nodeConfig(c *catalog.Catalog) raftnode.Config {
 	cfg := in.cfg
 	s := in.id.State()
+	var firstLeaders []catalog.NodeID
+	if len(c.Groups) > 1 && !cfg.Env.DisableLeaderBalancing {
+		firstLeaders = c.FirstLeaders()
+	}
 	return raftnode.Config{
 		Node:            cfg.Node,
 		Catalog:         c,
@@ -208,6 +212,8 @@ func (in *incarnation) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		Unreachable:     in.gate.Unreachable,
 		DetectSlow:      !cfg.Env.DisableLeaderBalancing,
 		PeerSlow:        in.gate.Slow,
+		PeerDraining:    in.gate.Draining,
+		FirstLeaders:    firstLeaders,
 		Network:         in.gate,
 		Intercept:       cfg.Env.InterceptRaft,
 		Store:           in.store,

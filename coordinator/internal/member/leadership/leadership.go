@@ -2,22 +2,24 @@
 // no I/O and reads no clock.
 //
 // Raft replaces a leader only when its heartbeats stop. It keeps one that is about to close,
-// is about to fill its disk, delays every request, or does far more work than its peers. Each
-// member therefore runs a Planner for the groups that it leads. The first Reason that holds
-// applies:
+// is about to fill its disk, delays every request, or shares its followers with another leader.
+// Each member therefore runs a Planner for the groups that it leads. The first Reason that
+// holds applies:
 //
 //	Reason     Groups                     When              Retry, in election timeouts
 //	Closing    all                        at once           never
 //	LowDisk    all                        at once           2
 //	Slow       those with a faster voter  at once           2
-//	Imbalance  one at a time              after two checks  30
+//	Imbalance  those that both name       after two checks  30
 //
-// A check compares the numbers of groups that the members lead. It runs every few election
-// timeouts, and two in a row must find an imbalance.
+// A check calls catalog.Catalog.BalanceLeaders, which gives the groups of each replica set one
+// leader, and spreads those leaders over the members. It runs every few election timeouts, and two
+// in a row must find the same transfer.
 //
 // Only a transfer for Imbalance names its target. For the other reasons, the best target
 // depends on which voters respond and have the whole log at that moment. The Raft node finds
-// that out as part of the transfer, and uses a slow or leaving voter only if no other is ready.
+// that out as part of the transfer, and uses a draining or leaving voter only if no other is
+// ready. The groups of a replica set try the voters in the same order, and so stay together.
 // A leader whose replica must be removed steps down in the same way, but as a step of the
 // membership change; see catalog.StepDown.
 //
@@ -27,6 +29,7 @@
 package leadership
 
 import (
+	"slices"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
@@ -45,7 +48,8 @@ const (
 	LowDisk Reason = "low disk space"
 	// Slow means that the member is persistently much slower than its peers.
 	Slow Reason = "slow"
-	// Imbalance means that another member leads at least two groups fewer.
+	// Imbalance means that another member leads more groups of the same replica set, or leads at
+	// least two replica sets fewer.
 	Imbalance Reason = "imbalance"
 )
 
@@ -98,7 +102,7 @@ type Transfer struct {
 	// To is the only acceptable target, or 0 if any voter will do.
 	To statemachine.NodeID
 	// Rotation selects among equally good targets, modulo their number. It differs between
-	// groups, so that they do not all go to one member. It also differs between attempts, in
+	// replica sets, so that they do not all go to one member. It also differs between attempts, in
 	// case a target passes the leadership back.
 	Rotation int
 }
@@ -123,8 +127,8 @@ type Planner struct {
 	cfg      Config
 	backoffs map[statemachine.GroupID]backoff
 
-	nextBalanceCheck time.Time // zero before the first call of Plan
-	imbalanced       bool      // result of the last check
+	nextBalanceCheck time.Time          // zero before the first call of Plan
+	lastCheck        []catalog.Transfer // the result of the last check of the balance
 }
 
 // backoff delays the next attempt for one group.
@@ -148,9 +152,9 @@ func (p *Planner) Plan(in Input) Plan {
 		return planClosing(in)
 	}
 	var plan Plan
-	var surplus catalog.Transfer
+	var targets map[statemachine.GroupID]statemachine.NodeID
 	if p.cfg.Balance {
-		surplus = p.checkBalance(in)
+		targets = p.checkBalance(in)
 		plan.wakeBy(p.nextBalanceCheck)
 	}
 	for i, g := range in.Catalog.Groups {
@@ -165,21 +169,43 @@ func (p *Planner) Plan(in Input) Plan {
 			t.Reason = LowDisk
 		case in.Slow && p.hasFasterVoter(in.Reports, group, g):
 			t.Reason = Slow
-		case group == surplus.Group:
+		case targets[group] != 0:
 			t.Reason = Imbalance
-			t.To = surplus.To
+			t.To = targets[group]
 		default:
 			continue
 		}
 		if b := p.backoffs[group]; b.reason != t.Reason || !in.Now.Before(b.until) {
-			t.Rotation = int(group) + p.recordAttempt(in, t)
+			t.Rotation = p.recordAttempt(in, t)
 			plan.Transfers = append(plan.Transfers, t)
 		}
 		if t.Reason != Imbalance { // which is retried only at a check of the balance
 			plan.wakeBy(p.backoffs[group].until)
 		}
 	}
+	rotateBySet(in.Catalog, plan.Transfers)
 	return plan
+}
+
+// rotateBySet adds the same number to the rotations of all transfers of one replica set, and the next
+// number to those of the next set.
+func rotateBySet(c *catalog.Catalog, transfers []Transfer) {
+	if len(transfers) == 0 {
+		return
+	}
+	offset := 0
+	for _, set := range c.ReplicaSets() {
+		found := false
+		for i, t := range transfers {
+			if slices.Contains(set.Groups, t.Group) {
+				transfers[i].Rotation += offset
+				found = true
+			}
+		}
+		if found {
+			offset++
+		}
+	}
 }
 
 // planClosing gives away every leadership. It ignores backoffs and running transfers, because
@@ -188,9 +214,10 @@ func planClosing(in Input) Plan {
 	var plan Plan
 	for i := range in.Catalog.Groups {
 		if group := statemachine.GroupID(i + 1); in.Leads[group] {
-			plan.Transfers = append(plan.Transfers, Transfer{Group: group, Reason: Closing, Rotation: len(plan.Transfers)})
+			plan.Transfers = append(plan.Transfers, Transfer{Group: group, Reason: Closing})
 		}
 	}
+	rotateBySet(in.Catalog, plan.Transfers)
 	return plan
 }
 
@@ -207,31 +234,33 @@ func (p *Planner) hasFasterVoter(reports catalog.Reports, group statemachine.Gro
 	return false
 }
 
-// checkBalance returns a transfer that improves the balance, if a check is due and the
-// previous one also found an imbalance. Otherwise it returns the zero value.
+// checkBalance returns the target of each group that should move for balance, if a check is due and
+// the previous one found the same target.
 //
 // One check is not enough, because reports lag. During an election or another member's transfer,
 // a group can be missing from the count of its new leader, who then seems to have room for more.
 // The checks have jitter for a similar reason: members that check at the same moment all find
 // the same target, and together give it too many groups.
-func (p *Planner) checkBalance(in Input) catalog.Transfer {
+func (p *Planner) checkBalance(in Input) map[statemachine.GroupID]statemachine.NodeID {
 	if in.Now.Before(p.nextBalanceCheck) {
-		return catalog.Transfer{}
+		return nil
 	}
 	starting := p.nextBalanceCheck.IsZero()
 	interval := balanceElections * p.cfg.ElectionTimeout
 	jitter := time.Duration(in.Random * balanceJitter * float64(interval))
 	p.nextBalanceCheck = in.Now.Add(interval + jitter)
 	if starting {
-		return catalog.Transfer{}
+		return nil
 	}
-	t := in.Catalog.BalanceLeaders(p.cfg.Node, in.Reports)
-	confirmed := p.imbalanced
-	p.imbalanced = t.Group != 0
-	if !confirmed {
-		return catalog.Transfer{}
+	transfers := in.Catalog.BalanceLeaders(p.cfg.Node, in.Reports)
+	targets := map[statemachine.GroupID]statemachine.NodeID{}
+	for _, t := range transfers {
+		if slices.Contains(p.lastCheck, t) {
+			targets[t.Group] = t.To
+		}
 	}
-	return t
+	p.lastCheck = transfers
+	return targets
 }
 
 // updateBackoff forgets a group's backoff once its reason has ended, and otherwise notes

@@ -70,29 +70,29 @@ func TestPlan(t *testing.T) {
 		seconds int
 		want    []string // time, group, reason, target and rotation of each transfer
 	}{
-		"healthy": {leaders: []nodeID{1, 2, 3, 1}, balance: true, seconds: 100},
+		"healthy": {leaders: []nodeID{1, 1, 1, 1}, balance: true, seconds: 100},
 		"closing ignores backoffs and running transfers": {
 			leaders: []nodeID{1, 2, 1}, seconds: 1,
 			changes: changes{0: {lowDisk}, 1: {func(in *Input) { in.Transferring[1] = true }, func(in *Input) { in.Closing = true }}},
-			want:    []string{"0s g1 low disk space to 0 r2", "0s g3 low disk space to 0 r4", "1s g1 closing to 0 r0", "1s g3 closing to 0 r1"},
+			want:    []string{"0s g1 low disk space to 0 r1", "0s g3 low disk space to 0 r1", "1s g1 closing to 0 r0", "1s g3 closing to 0 r0"},
 		},
 		"constant backoff while attempts fail": {
 			leaders: []nodeID{1, 2}, seconds: 6, changes: changes{1: {lowDisk}},
-			want: []string{"1s g1 low disk space to 0 r2", "3s g1 low disk space to 0 r3", "5s g1 low disk space to 0 r4"},
+			want: []string{"1s g1 low disk space to 0 r1", "3s g1 low disk space to 0 r2", "5s g1 low disk space to 0 r3"},
 		},
 		"recovery resets the backoff": {
 			leaders: []nodeID{1}, seconds: 2,
 			changes: changes{0: {slow, func(in *Input) { in.Slack = time.Minute }}, 1: {func(in *Input) { in.Slow = false }}, 2: {slow}},
-			want:    []string{"0s g1 slow to 0 r2", "2s g1 slow to 0 r2"},
+			want:    []string{"0s g1 slow to 0 r1", "2s g1 slow to 0 r1"},
 		},
 		"one attempt at a time": {
 			leaders: []nodeID{1}, seconds: 5,
 			changes: changes{0: {slow}, 1: {func(in *Input) { in.Transferring[1] = true }}, 5: {func(in *Input) { clear(in.Transferring) }}},
-			want:    []string{"0s g1 slow to 0 r2", "5s g1 slow to 0 r3"},
+			want:    []string{"0s g1 slow to 0 r1", "5s g1 slow to 0 r2"},
 		},
 		"slack extends the backoff": {
 			leaders: []nodeID{1}, seconds: 5, changes: changes{0: {slow, func(in *Input) { in.Slack = 3 * time.Second }}},
-			want: []string{"0s g1 slow to 0 r2", "5s g1 slow to 0 r3"},
+			want: []string{"0s g1 slow to 0 r1", "5s g1 slow to 0 r2"},
 		},
 		"slow, with slow or unreachable peers": {
 			leaders: []nodeID{1}, seconds: 10, changes: changes{0: {slow, slowPeer(2), func(in *Input) { delete(in.Reports, 3) }}},
@@ -103,31 +103,40 @@ func TestPlan(t *testing.T) {
 		},
 		"low on disk space, with slow peers": {
 			leaders: []nodeID{1}, changes: changes{0: {lowDisk, slow, slowPeer(2), slowPeer(3)}},
-			want: []string{"0s g1 low disk space to 0 r2"},
+			want: []string{"0s g1 low disk space to 0 r1"},
 		},
-		"imbalance, one group at a time": {
-			leaders: []nodeID{1, 1, 1}, balance: true, seconds: 100, changes: changes{7: {lead(2, 1, 1)}, 10: {lead(2, 3, 1)}},
-			want: []string{"6s g1 imbalance to 2 r2", "9s g2 imbalance to 3 r3"},
+		"imbalance": {
+			leaders: []nodeID{1, 2, 1, 2, 2}, balance: true, seconds: 100, changes: changes{7: {lead(2, 2, 2, 2, 2)}},
+			want: []string{"6s g1 imbalance to 2 r1", "6s g3 imbalance to 2 r1"},
 		},
-		"imbalance at one check only": {leaders: []nodeID{1, 1}, balance: true, seconds: 100, changes: changes{4: {lead(1, 2)}}},
+		"imbalance at one check only": {leaders: []nodeID{1, 2, 2}, balance: true, seconds: 100, changes: changes{4: {lead(1, 1, 2)}}},
+		"imbalance, with another target": {
+			leaders: []nodeID{1, 2, 2}, balance: true, seconds: 10, changes: changes{4: {lead(1, 3, 3)}},
+			want: []string{"9s g1 imbalance to 3 r1"},
+		},
 		"imbalance, failing attempts": {
-			leaders: []nodeID{1, 1}, balance: true, seconds: 60,
-			want: []string{"6s g1 imbalance to 2 r2", "36s g1 imbalance to 2 r3"},
+			leaders: []nodeID{1, 2, 2}, balance: true, seconds: 60,
+			want: []string{"6s g1 imbalance to 2 r1", "36s g1 imbalance to 2 r2"},
 		},
 		"imbalance returns after a successful attempt": {
-			leaders: []nodeID{1, 1}, balance: true, seconds: 15, changes: changes{7: {lead(2, 1)}, 10: {lead(1, 1)}},
-			want: []string{"6s g1 imbalance to 2 r2", "15s g1 imbalance to 2 r2"},
+			leaders: []nodeID{1, 2, 2}, balance: true, seconds: 15, changes: changes{7: {lead(2, 2, 2)}, 10: {lead(1, 2, 2)}},
+			want: []string{"6s g1 imbalance to 2 r1", "15s g1 imbalance to 2 r1"},
 		},
 		"a failed attempt to balance delays no other reason": {
-			leaders: []nodeID{1, 1}, balance: true, seconds: 7, changes: changes{7: {slow}},
-			want: []string{"6s g1 imbalance to 2 r2", "7s g1 slow to 0 r2", "7s g2 slow to 0 r3"},
+			leaders: []nodeID{1, 2, 2}, balance: true, seconds: 7, changes: changes{7: {slow}},
+			want: []string{"6s g1 imbalance to 2 r1", "7s g1 slow to 0 r1"},
 		},
 		"imbalance, with jitter": {
-			leaders: []nodeID{1, 1}, balance: true, seconds: 10, changes: changes{0: {func(in *Input) { in.Random = 0.5 }}},
-			want: []string{"8s g1 imbalance to 2 r2"},
+			leaders: []nodeID{1, 2, 2}, balance: true, seconds: 10, changes: changes{0: {func(in *Input) { in.Random = 0.5 }}},
+			want: []string{"8s g1 imbalance to 2 r1"},
 		},
-		"imbalance, with draining peers": {leaders: []nodeID{1, 1}, balance: true, seconds: 100, changes: changes{0: {slowPeer(2), slowPeer(3)}}},
-		"balancing disabled":             {leaders: []nodeID{1, 1}, seconds: 100},
+		"imbalance, with a draining peer": {leaders: []nodeID{1, 2, 2}, balance: true, seconds: 100, changes: changes{0: {slowPeer(2)}}},
+		"balancing disabled":              {leaders: []nodeID{1, 2, 2}, seconds: 100},
+		"each replica set has its own rotation": {
+			leaders: []nodeID{1, 1, 1},
+			changes: changes{0: {func(in *Input) { in.Catalog.Groups[1].Replicas[2].ID = 4 }, func(in *Input) { in.Closing = true }}},
+			want:    []string{"0s g1 closing to 0 r0", "0s g2 closing to 0 r1", "0s g3 closing to 0 r0"},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			planner := New(Config{Node: 1, ElectionTimeout: time.Second, Balance: tc.balance})

@@ -16,17 +16,23 @@ type health struct {
 	election        time.Duration
 	peerUnreachable func(statemachine.NodeID) bool // see Config.Unreachable
 	peerSlow        func(statemachine.NodeID) bool // see Config.PeerSlow
+	peerDraining    func(statemachine.NodeID) bool // see Config.PeerDraining
 
 	slow atomic.Pointer[outlier.Sample] // set by latencyMonitor; nil unless this node is slow
 }
 
 func newHealth(cfg Config) *health {
-	return &health{election: cfg.ElectionTimeout, peerUnreachable: cfg.Unreachable, peerSlow: cfg.PeerSlow}
+	return &health{election: cfg.ElectionTimeout, peerUnreachable: cfg.Unreachable, peerSlow: cfg.PeerSlow, peerDraining: cfg.PeerDraining}
 }
 
 func (h *health) isSlow() bool { return h.slow.Load() != nil }
 
 func (h *health) unreachable(id catalog.ReplicaID) bool { return h.peerUnreachable(id.Node()) }
+
+// unfit reports whether a peer would give away any leadership that it received.
+func (h *health) unfit(id catalog.ReplicaID) bool {
+	return h.peerSlow(id.Node()) || h.peerDraining(id.Node())
+}
 
 // defersLeadership reports whether this node is slow and r's group has another voter that is
 // reachable and not slow.

@@ -52,6 +52,9 @@ func Open(cfg Config) (*Node, error) {
 	if cfg.PeerSlow == nil {
 		cfg.PeerSlow = func(statemachine.NodeID) bool { return false }
 	}
+	if cfg.PeerDraining == nil {
+		cfg.PeerDraining = func(statemachine.NodeID) bool { return false }
+	}
 	if err := Preflight(); err != nil {
 		return nil, err
 	}

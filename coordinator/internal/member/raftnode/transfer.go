@@ -1,6 +1,7 @@
 package raftnode
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"sync"
@@ -55,7 +56,7 @@ func (n *Node) Transfer(group statemachine.GroupID, to statemachine.NodeID) erro
 }
 
 // StepDown transfers this node's leadership of a group to the given member. If to is 0, it
-// chooses among the voters: it prefers those that are neither slow nor leaving, and starts
+// chooses among the voters: it prefers those that are neither draining nor leaving, and starts
 // with the one at index rotation, modulo their number. It does nothing unless the target is
 // reachable and caught up.
 //
@@ -188,7 +189,7 @@ func (tr *transferrer) beginTransfer(ctx context.Context, r *replica) *transfer 
 	}
 	for _, peer := range r.layout().Replicas {
 		if peer.Voter && peer.ID != r.id {
-			t.peers[peer.ID] = peerProgress{lastResort: peer.Leaving || tr.health.peerSlow(peer.ID.Node())}
+			t.peers[peer.ID] = peerProgress{lastResort: peer.Leaving || tr.health.unfit(peer.ID)}
 		}
 	}
 	t.voters = len(t.peers) + 1
@@ -255,14 +256,15 @@ type transfer struct {
 }
 
 type peerProgress struct {
-	lastResort bool // leaving or slow
+	lastResort bool // leaving, slow or draining
 	responded  bool // answered a heartbeat
 	down       bool // the last dial failed
 	caughtUp   bool // has the log up to startIndex
 }
 
-// tally returns the peers that can take over in ascending order, the number of
-// peers that have responded, and the peers that may still respond.
+// tally returns the peers that can take over, the number of peers that have responded, and the peers
+// that may still respond. The first are ordered by node, which unlike the order of replica IDs is the
+// same in all groups of a replica set.
 func (t *transfer) tally() (ready []catalog.ReplicaID, responded int, pending []catalog.ReplicaID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -282,7 +284,7 @@ func (t *transfer) tally() (ready []catalog.ReplicaID, responded int, pending []
 	if preferred := slices.DeleteFunc(slices.Clone(ready), lastResort); len(preferred) > 0 {
 		ready = preferred
 	}
-	slices.Sort(ready)
+	slices.SortFunc(ready, func(a, b catalog.ReplicaID) int { return cmp.Or(cmp.Compare(a.Node(), b.Node()), cmp.Compare(a, b)) })
 	return ready, responded, pending
 }
 

@@ -782,6 +782,14 @@ func (g *Gate) Slow(node catalog.NodeID) bool {
 	return p != nil && p.report != nil && p.report.Slow
 }
 
+// Draining reports whether a reachable peer has reported that it is draining.
+func (g *Gate) Draining(node catalog.NodeID) bool {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	p := g.peers[node]
+	return p != nil && p.report != nil && p.report.Draining
+}
+
 // Rejection returns the rejection that ended the last exchange with a node, or nil.
 func (g *Gate) Rejection(node catalog.NodeID) *transport.RejectedError {
 	g.mu.RLock()

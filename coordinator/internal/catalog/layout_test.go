@@ -1,0 +1,176 @@
+package catalog
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/testutil"
+)
+
+// checkReplicaSets checks that a settled cluster has few replica sets.
+func (c *cluster) checkReplicaSets() {
+	c.check(!slices.ContainsFunc(c.Groups, func(g Group) bool { return g.Target != nil }), "a target was not reached")
+	members := len(c.Members)
+	replicas := c.targetReplicas()
+	sets := len(c.ReplicaSets())
+	switch {
+	case len(c.zones()) > 0:
+		c.check(sets <= members+replicas, "too many replica sets")
+	case members%replicas == 0:
+		c.check(sets <= members/replicas, "the replica sets are not disjoint")
+	default:
+		c.check(sets <= min(members, members/replicas+2*replicas), "too many replica sets")
+	}
+}
+
+// describeSets returns each replica set and its number of groups, as in "[1 2 3]x2 [4 5 6]x1".
+func (c *cluster) describeSets() string {
+	var sets []string
+	for _, s := range c.ReplicaSets() {
+		sets = append(sets, fmt.Sprintf("%vx%d", s.Nodes, len(s.Groups)))
+	}
+	slices.Sort(sets)
+	return strings.Join(sets, " ")
+}
+
+func TestLayout_Bootstrap(t *testing.T) {
+	for _, tc := range []struct {
+		members, groups, replicas int
+		zones, want               string
+	}{
+		{members: 1, groups: 4, want: "[1]x4"},
+		{members: 5, groups: 4, want: "[1 2 3 4 5]x4"},
+		{members: 4, groups: 4, replicas: 3, want: "[1 2 3]x1 [1 2 4]x1 [1 3 4]x1 [2 3 4]x1"},
+		{members: 6, groups: 12, replicas: 3, want: "[1 2 3]x6 [4 5 6]x6"},
+		{members: 7, groups: 14, replicas: 3, want: "[1 2 3]x6 [4 5 6]x2 [4 5 7]x2 [4 6 7]x2 [5 6 7]x2"},
+		{members: 9, groups: 3, replicas: 3, want: "[1 2 3]x1 [4 5 6]x1 [7 8 9]x1"},
+		{members: 9, groups: 4, replicas: 3, want: "[1 2 3]x2 [4 5 6]x1 [7 8 9]x1"},
+		{members: 9, groups: 4, replicas: 3, zones: "aaabbbccc", want: "[1 4 7]x2 [2 5 8]x1 [3 6 9]x1"},
+		{members: 6, groups: 12, replicas: 3, zones: "aaaabc", want: "[1 5 6]x3 [2 5 6]x3 [3 5 6]x3 [4 5 6]x3"},
+	} {
+		c := newCluster(t, 1, tc.members, tc.groups, tc.replicas, strings.Split(tc.zones, "")...)
+		require.Equal(t, tc.want, c.describeSets())
+	}
+}
+
+// A new cluster needs no move and no transfer.
+func TestLayout_BootstrapIsFinal(t *testing.T) {
+	for _, members := range []int{1, 3, 4, 5, 6, 7, 9, MaxMembers} {
+		for _, groups := range []int{1, 4, 12, MaxGroups} {
+			for _, replicas := range []int{3, 5} {
+				c := newCluster(t, 1, members, groups, replicas)
+				require.False(t, c.plan(), "%d members: %s", members, c.describeSets())
+				c.lead(c.FirstLeaders()...)
+				require.Zero(t, c.balanceLeaders(), "%d members: %s", members, c.describeSets())
+				c.checkConverged()
+			}
+		}
+	}
+}
+
+func TestLayout_GrowAndShrink(t *testing.T) {
+	for _, zones := range []string{"", "abcabcabc"} {
+		c := newCluster(t, 1, 3, 12, 3, strings.Split(zones, "")...)
+		for _, step := range []struct {
+			add, remove []NodeID
+			want        string
+			copies      int
+		}{
+			{add: []NodeID{4, 5, 6}, want: "[1 2 3]x6 [4 5 6]x6", copies: 18},
+			{add: []NodeID{7, 8, 9}, want: "[1 2 3]x4 [4 5 6]x4 [7 8 9]x4", copies: 12},
+			{remove: []NodeID{4, 5, 6}, want: "[1 2 3]x6 [7 8 9]x6", copies: 24},
+		} {
+			c.copies = 0
+			for _, node := range step.add {
+				c.join(node)
+			}
+			for _, node := range step.remove {
+				require.NoError(t, c.change(Change{Op: OpRemove, Node: node}))
+			}
+			c.settle()
+			require.Equal(t, step.want, c.describeSets())
+			require.LessOrEqual(t, c.copies, step.copies)
+		}
+	}
+}
+
+// The counts are even and no single move helps, but there are four sets where two would do.
+func TestLayout_MergesSets(t *testing.T) {
+	c := newCluster(t, 1, 6, 4, 3)
+	for i, voters := range [][]ReplicaID{{1, 2, 3}, {1, 2, 4}, {3, 5, 6}, {4, 5, 6}} {
+		c.Groups[i] = Group{Initial: voters}
+		c.rafts[i].Voters = voters
+		for _, id := range voters {
+			c.Groups[i].Replicas = append(c.Groups[i].Replicas, Replica{ID: id, Directory: c.up[id.Node()].Directory, Voter: true})
+		}
+	}
+	c.settle()
+	require.Equal(t, "[1 2 3]x2 [4 5 6]x2", c.describeSets())
+	require.Equal(t, 2, c.copies)
+}
+
+// TestLayout_RandomHistories adds, removes, replaces and evacuates members, often before the
+// previous change has finished.
+func TestLayout_RandomHistories(t *testing.T) {
+	first, n := testutil.ByTier(1, 1, rand.Uint64()), testutil.ByTier[uint64](20, 100, 2000)
+	if *seedFlag != 0 {
+		first, n = *seedFlag, 1
+	}
+	seed := first
+	defer func() { t.Logf("replay the last run with -seed %d", seed) }()
+	for i := range n {
+		seed = first + i
+		rng := rand.New(rand.NewPCG(seed, 2))
+		names := pick(rng, [][]string{{""}, {""}, {"a", "b"}, {"a", "b", "c"}, {"a", "b", "c", "d", ""}})
+		zones := make([]string, 30)
+		for j := range zones {
+			zones[j] = pick(rng, names)
+		}
+		replicas := pick(rng, []int{0, 3, 3, 3, 5})
+		members := max(3, replicas) + rng.IntN(8)
+		c := newCluster(t, seed, members, pick(rng, []int{1, 3, 4, 4, 12, 17}), replicas, zones...)
+		newest := NodeID(members)
+		settled := true
+		for range 8 {
+			c.copies = 0
+			load := len(c.Groups) * c.targetReplicas()
+			m := pick(rng, c.Members)
+			switch op := rng.IntN(8); {
+			case op < 4:
+				newest++
+				c.join(newest)
+			case op < 6:
+				_ = c.change(Change{Op: OpRemove, Node: m.ID}) // the cluster may be too small
+			case !settled:
+			case op == 6:
+				sets := c.describeSets()
+				c.startEmpty(m.ID)
+				require.NoError(t, c.change(Change{Op: OpReplace, Node: m.ID}))
+				c.settle()
+				require.Equal(t, sets, c.describeSets(), "a replacement changed the layout")
+			default:
+				delete(c.up, m.ID)
+				c.wait(EvacuateAfter)
+				c.settle()
+				c.up[m.ID] = c.disk(m.ID, m.Directory)
+				load *= 2
+			}
+			if rng.IntN(3) == 0 {
+				c.round()
+				settled = false
+				continue
+			}
+			c.settle()
+			c.checkConverged()
+			if settled {
+				require.LessOrEqual(t, c.copies, load+len(c.Groups), "replicas copied")
+			}
+			settled = true
+		}
+	}
+}

@@ -1,0 +1,204 @@
+package catalog
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// ReplicaSet is a set of members, and the groups whose replicas are on exactly those members.
+type ReplicaSet struct {
+	Nodes  []NodeID               // sorted
+	Groups []statemachine.GroupID // sorted
+}
+
+// ReplicaSets returns the replica sets of the stable groups, in the order of their first groups.
+func (c *Catalog) ReplicaSets() (sets []ReplicaSet) {
+	for i, g := range c.Groups {
+		if !g.Stable() {
+			continue
+		}
+		nodes := g.wantedNodes()
+		j := slices.IndexFunc(sets, func(s ReplicaSet) bool { return slices.Equal(s.Nodes, nodes) })
+		if j < 0 {
+			j = len(sets)
+			sets = append(sets, ReplicaSet{Nodes: nodes})
+		}
+		sets[j].Groups = append(sets[j].Groups, groupID(i))
+	}
+	return sets
+}
+
+// Transfer is a planned leadership transfer.
+type Transfer struct {
+	Group statemachine.GroupID
+	To    NodeID
+}
+
+// BalanceLeaders returns the transfers that node should make, so that the groups of each replica
+// set have one leader, and the members lead about equally many sets.
+//
+// A leader sends the entries of all its groups to a follower in one frame, and each member writes
+// them with one sync. If the same groups have different leaders, every member both leads and
+// follows, and their entries reach it at different times. Eight such groups needed more than twice
+// the syncs and frames.
+//
+// A set belongs to the eligible member that leads the most of its groups, or else has the lowest
+// ID. The others pass their groups to it. That only adds to its lead, so members that act at different
+// times agree. A member that restarts or recovers leads nothing, and so takes no set back unless the
+// balance requires it.
+//
+// A member that has no such group to pass on may give away a whole set; see surplus.
+func (c *Catalog) BalanceLeaders(node NodeID, reports Reports) (transfers []Transfer) {
+	var sets []ledSet
+	for _, set := range c.ReplicaSets() {
+		if s, ok := c.observe(set, reports); ok {
+			sets = append(sets, s)
+		}
+	}
+	for _, s := range sets {
+		for i, group := range s.Groups {
+			if s.leaders[i] == node && s.owner != node {
+				transfers = append(transfers, Transfer{group, s.owner})
+			}
+		}
+	}
+	if len(transfers) > 0 {
+		return transfers
+	}
+	m := surplus(node, sets)
+	for _, group := range m.groups {
+		transfers = append(transfers, Transfer{group, m.to})
+	}
+	return transfers
+}
+
+// ledSet is a replica set and what the reports say about its leaders.
+type ledSet struct {
+	ReplicaSet
+	leaders  []NodeID // of each group
+	eligible []NodeID // the members that may receive its groups
+	owner    NodeID   // the member that should lead all of them
+}
+
+// observe returns false if the set must be left alone, because no member is eligible or the leader
+// of a group is unknown. Suppose that A and B cannot reach each other, and each leads two groups. If
+// they counted only the groups that they see, they would disagree on the owner.
+//
+// A member is eligible unless it is draining, or one of its replicas in the set does not work.
+// Such a member could receive only some of the groups, and might have to return them.
+func (c *Catalog) observe(set ReplicaSet, reports Reports) (s ledSet, ok bool) {
+	s.ReplicaSet = set
+	s.eligible = slices.DeleteFunc(slices.Clone(set.Nodes), func(node NodeID) bool { return reports[node].Draining })
+	led := map[NodeID]int{}
+	for _, group := range set.Groups {
+		g := c.Groups[group-1]
+		leader := reports.leader(group, g).ID.Node()
+		if leader == 0 {
+			return s, false
+		}
+		s.leaders = append(s.leaders, leader)
+		led[leader]++
+		for _, r := range g.Replicas {
+			if !reports.working(group, g, r.ID) {
+				s.eligible = slices.DeleteFunc(s.eligible, func(node NodeID) bool { return node == r.ID.Node() })
+			}
+		}
+	}
+	if led[s.leaders[0]] == len(set.Groups) {
+		s.owner = s.leaders[0] // if it is unfit, it steps down by itself
+		return s, true
+	}
+	if len(s.eligible) == 0 {
+		return s, false
+	}
+	s.owner = slices.MaxFunc(s.eligible, func(a, b NodeID) int { return led[a] - led[b] })
+	return s, true
+}
+
+// setMove is the transfer of all groups of a replica set.
+type setMove struct {
+	set    int // index in the argument of surplus
+	groups []statemachine.GroupID
+	to     NodeID
+}
+
+// surplus returns a move from node towards a member that owns at least two fewer sets, or the zero
+// value if there is none. Only a set that has one leader can move.
+//
+// That member may be in none of the sets that node owns. Suppose that A owns three sets, B two and
+// C one, and only B's sets include C. No single move improves the balance, but A can pass a set to
+// B, which then owns three and passes one to C. surplus therefore searches breadth-first through the
+// members that own exactly one set fewer than node, and returns the first move of the shortest path.
+func surplus(node NodeID, sets []ledSet) (best setMove) {
+	owned := map[NodeID]int{}
+	possible := map[NodeID][]setMove{}
+	for i, s := range sets {
+		owned[s.owner]++
+		if slices.ContainsFunc(s.leaders, func(leader NodeID) bool { return leader != s.owner }) {
+			continue
+		}
+		for _, to := range s.eligible {
+			possible[s.owner] = append(possible[s.owner], setMove{i, s.Groups, to})
+		}
+	}
+	first := map[NodeID]setMove{} // on the path to each visited member
+	lowest := owned[node] - 1
+	for queue := []NodeID{node}; len(queue) > 0 && best.to == 0; queue = queue[1:] {
+		from := queue[0]
+		for _, m := range possible[from] {
+			if _, visited := first[m.to]; visited || owned[m.to] >= owned[node] {
+				continue
+			}
+			first[m.to] = m
+			if from != node {
+				first[m.to] = first[from]
+			}
+			queue = append(queue, m.to)
+			if owned[m.to] < lowest {
+				lowest = owned[m.to]
+				best = first[m.to]
+			}
+		}
+	}
+	return best
+}
+
+// FirstLeaders returns the member that should win the first election of each group, indexed by
+// group ID - 1. BalanceLeaders finds nothing to improve in the result. It depends only on the
+// initial voters, so all members agree on it.
+func (c *Catalog) FirstLeaders() []NodeID {
+	var initial Catalog
+	for _, g := range c.Groups {
+		var voters []Replica
+		for _, id := range g.Initial {
+			voters = append(voters, Replica{ID: id, Voter: true})
+		}
+		initial.Groups = append(initial.Groups, Group{Replicas: voters})
+	}
+	var sets []ledSet
+	owned := map[NodeID]int{}
+	for _, set := range initial.ReplicaSets() {
+		owner := slices.MinFunc(set.Nodes, func(a, b NodeID) int { return cmp.Compare(owned[a], owned[b]) })
+		owned[owner]++
+		sets = append(sets, ledSet{ReplicaSet: set, eligible: set.Nodes, owner: owner})
+	}
+	for moved := true; moved; {
+		moved = false
+		for i := range sets {
+			// Follow a path to its end, so that each pass of the outer loop improves the balance.
+			for m := surplus(sets[i].owner, sets); m.to != 0; m = surplus(m.to, sets) {
+				sets[m.set].owner = m.to
+				moved = true
+			}
+		}
+	}
+	leaders := make([]NodeID, len(c.Groups))
+	for _, s := range sets {
+		for _, group := range s.Groups {
+			leaders[group-1] = s.owner
+		}
+	}
+	return leaders
+}
