@@ -349,8 +349,8 @@ func WithConfig(change func(node int, cfg *member.Config)) Option {
 // production interval, which few tests reach.
 func WithSnapshotEntries(n uint64) Option { return func(o *options) { o.snapshotEntries = n } }
 
-// WithLeaderBalancing makes the nodes spread the groups' leaders evenly and move
-// leadership away from slow nodes, as in production. By default, leadership changes
+// WithLeaderBalancing makes the nodes give groups with the same replicas one leader, and
+// move leadership away from slow nodes, as in production. By default, leadership changes
 // only on MoveLeader, or when the leader stops, becomes unreachable, runs low on disk
 // space or loses its replica in a membership change.
 func WithLeaderBalancing() Option { return func(o *options) { o.leaderBalancing = true } }

@@ -155,8 +155,9 @@ type ClientLimits struct {
 	MaxSessions int
 
 	// MaxBytes limits the memory for the leases and waiters of all clients, and is
-	// divided equally among the groups. One client can use at most half of the capacity
-	// that other clients are not using. Further requests fail with ErrQueueFull.
+	// divided equally among the groups, so keys with one hash tag can use only their
+	// group's part. One client can use at most half of the capacity that other clients
+	// are not using. Further requests fail with ErrQueueFull.
 	//
 	// A request counts as 256 bytes, plus 128 per key, plus the length of its keys,
 	// ID and metadata. The default is 1 GiB.

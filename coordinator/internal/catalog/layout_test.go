@@ -114,6 +114,41 @@ func TestLayout_MergesSets(t *testing.T) {
 	require.Equal(t, 2, c.copies)
 }
 
+// Another layout is as good as the stored one. Changing to it would not be progress.
+func TestLayout_KeepsTarget(t *testing.T) {
+	c := newCluster(t, 1, 3, 2, 3)
+	for node := NodeID(4); node <= 6; node++ {
+		c.join(node)
+		c.up[node].Draining = true // so that no move starts
+	}
+	c.settle()
+	c.Groups[0].Target = []NodeID{1, 2, 4}
+	c.Groups[1].Target = []NodeID{3, 5, 6}
+	for _, d := range c.up {
+		d.Draining = false
+	}
+	c.settle()
+	require.Equal(t, "[1 2 4]x1 [3 5 6]x1", c.describeSets())
+}
+
+// A move into a zone must take the replica that is already there.
+func TestLayout_MovesKeepSpread(t *testing.T) {
+	c := newCluster(t, 1, 3, 2, 3, "a", "b", "c", "c", "b", "a")
+	for node := NodeID(4); node <= 6; node++ {
+		c.join(node)
+	}
+	for c.round() {
+		for _, g := range c.Groups {
+			zones := map[string]bool{}
+			for _, node := range g.wantedNodes() {
+				zones[c.zoneOf[node]] = true
+			}
+			require.Len(t, zones, 3)
+		}
+	}
+	require.Equal(t, "[1 2 3]x1 [4 5 6]x1", c.describeSets())
+}
+
 // TestLayout_RandomHistories adds, removes, replaces and evacuates members, often before the
 // previous change has finished.
 func TestLayout_RandomHistories(t *testing.T) {

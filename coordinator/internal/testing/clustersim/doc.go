@@ -56,8 +56,9 @@
 // The checks for one fault are skipped if it affects the only member.
 //
 // After some rounds the workers stop. Every scenario must then end, every key must become
-// free, and the replicas of each group must be spread over the zones and reach the same state. The cluster may then stay
-// idle. Its groups must quiesce, unless a dead process or a minimum hold keeps a key in use.
+// free, and the replicas of each group must be spread over the zones and reach the same state. Groups with
+// the same voters must have the same leader. The cluster may then stay idle. Its groups must
+// quiesce, unless a dead process or a minimum hold keeps a key in use.
 // A quiesced leader may then be isolated, which it and the others must notice.
 //
 // The cluster may instead lose acknowledged state: all disks are wiped, or a restored copy and a

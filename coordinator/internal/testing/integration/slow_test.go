@@ -126,9 +126,11 @@ func testSlowLeader(t *testing.T, fault string, groups int) {
 	}
 
 	inject(0)
-	for start = time.Now(); c.node(1).Status().Member.Slow || groups > 1 && !leads(); pairs() {
+	for start = time.Now(); c.node(1).Status().Member.Slow; pairs() {
 		require.Less(t, time.Since(start), 30*time.Second)
 		time.Sleep(time.Second)
 	}
 	t.Logf("recovered after %v", time.Since(start))
+	time.Sleep(15 * time.Second) // for leader balancing
+	require.False(t, elected.Load(), "the groups went back to their former leader")
 }

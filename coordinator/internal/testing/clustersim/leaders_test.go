@@ -1,0 +1,37 @@
+package clustersim
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/palisade-go/palisade/coordinator/topology"
+)
+
+// checkSharedLeaders checks that groups with the same voters come to have the same leader.
+func (r *run) checkSharedLeaders() {
+	split := false
+	r.eventually("give each replica set one leader", func(ctx context.Context) error {
+		info, err := r.admin.process.Coordinator.Cluster(ctx)
+		if err != nil {
+			return err
+		}
+		first := map[string]topology.Group{} // of each replica set
+		for _, g := range info.Groups {
+			if g.Leader == 0 {
+				return fmt.Errorf("group %d has no leader", g.Group)
+			}
+			set := fmt.Sprint(g.Voters)
+			other, ok := first[set]
+			if !ok {
+				first[set] = g
+			} else if other.Leader != g.Leader {
+				split = true
+				return fmt.Errorf("groups %d and %d have the voters %s, but the leaders %d and %d", other.Group, g.Group, set, other.Leader, g.Leader)
+			}
+		}
+		return nil
+	})
+	if split {
+		r.reached.add("replica sets with several leaders", 1)
+	}
+}

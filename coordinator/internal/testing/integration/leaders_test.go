@@ -1,0 +1,131 @@
+package integration
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/coordinator/topology"
+	"github.com/palisade-go/palisade/internal/testutil"
+)
+
+// balancingTime is long enough for three checks of the balance.
+const balancingTime = 15 * locktest.ElectionTimeout
+
+// leadersOf returns the leader and the term of each group, as n knows them.
+func leadersOf(n *harness.Node) (leaders nodeIDs, terms []uint64) {
+	for _, g := range n.Status().Groups {
+		leaders = append(leaders, g.Leader)
+		terms = append(terms, g.Term)
+	}
+	return leaders, terms
+}
+
+// waitSharedLeader waits until n knows one leader for all groups, other than old, and returns it.
+func waitSharedLeader(t *testing.T, n *harness.Node, old coordinator.NodeID) coordinator.NodeID {
+	t.Helper()
+	var leaders nodeIDs
+	poll(t, "one leader", func() bool {
+		leaders, _ = leadersOf(n)
+		return len(slices.Compact(leaders)) == 1 && leaders[0] != 0 && leaders[0] != old
+	})
+	return leaders[0]
+}
+
+// requireNoElection asserts that no group changes its term while the balance is checked.
+func requireNoElection(t *testing.T, n *harness.Node) {
+	t.Helper()
+	_, before := leadersOf(n)
+	time.Sleep(balancingTime)
+	_, after := leadersOf(n)
+	require.Equal(t, before, after)
+}
+
+func TestLeaders_SharedByReplicaSet(t *testing.T) {
+	start := func(t *testing.T) *harness.Cluster {
+		return harness.New(t, 3, harness.Layout(member.DefaultGroups, 0), locktest.WithLeaderBalancing())
+	}
+
+	runInBubble(t, "first election", func(t *testing.T) {
+		c := start(t)
+		leaders, terms := leadersOf(c.Node(3))
+		require.Equal(t, nodeIDs{1, 1, 1, 1}, leaders)
+		require.Equal(t, []uint64{2, 2, 2, 2}, terms)
+	})
+
+	runInBubble(t, "split and quiesced", func(t *testing.T) {
+		c := start(t)
+		for group, to := range map[int]int{1: 2, 2: 3, 3: 3} {
+			require.NoError(t, c.MoveLeader(harness.Context(t), c.KeyIn(group, "key"), to))
+		}
+		require.EqualValues(t, 3, waitSharedLeader(t, c.Node(1), 0))
+		time.Sleep(2 * balancingTime) // until the groups have quiesced
+		require.NoError(t, c.MoveLeader(harness.Context(t), c.KeyIn(1, "key"), 1))
+		require.EqualValues(t, 3, waitSharedLeader(t, c.Node(1), 0))
+		requireNoElection(t, c.Node(1))
+	})
+
+	for name, stop := range map[string]func(*harness.Node){
+		"crash":    func(n *harness.Node) { n.Kill() },
+		"close":    func(n *harness.Node) { n.Close() },
+		"low disk": func(n *harness.Node) { n.SetDiskFree(0) },
+	} {
+		runInBubble(t, name, func(t *testing.T) {
+			c := start(t)
+			time.Sleep(locktest.ElectionTimeout) // until the logs are equal
+			stop(c.Node(1))
+			successor := waitSharedLeader(t, c.Node(3), 1)
+			if name != "crash" {
+				_, terms := leadersOf(c.Node(3))
+				require.Equal(t, []uint64{3, 3, 3, 3}, terms, "a group did not go straight to the successor")
+			}
+			if !c.Node(1).Running() {
+				c.Node(1).Restart()
+			}
+			requireNoElection(t, c.Node(int(successor)))
+		})
+	}
+
+	runInBubble(t, "close, with a low disk elsewhere", func(t *testing.T) {
+		c := start(t)
+		c.Node(2).SetDiskFree(0)
+		poll(t, "the low disk", func() bool { return c.Node(2).Status().Member.DiskErr != nil })
+		time.Sleep(locktest.ElectionTimeout) // until its peers know
+		c.Node(1).Close()
+		require.EqualValues(t, 3, waitSharedLeader(t, c.Node(3), 1))
+		_, terms := leadersOf(c.Node(3))
+		require.Equal(t, []uint64{3, 3, 3, 3}, terms)
+	})
+}
+
+func TestLeaders_GrowToDisjointSets(t *testing.T) {
+	testutil.Integration(t)
+	runInBubble(t, "3 to 9", func(t *testing.T) {
+		c := harness.New(t, 3, harness.Layout(6, 3), locktest.WithLeaderBalancing())
+		client := c.AddClient()
+		lease := client.Acquire(t, c.KeyIn(6, "key"))
+		for _, sets := range []int{2, 3} {
+			for range 3 {
+				c.AddMember(t, client.Coordinator())
+			}
+			require.NoError(t, client.Coordinator().WaitReconciled(harness.Context(t)))
+			waitCluster(t, client.Coordinator(), func(info topology.Cluster) bool {
+				leaders := 0
+				for _, m := range info.Members {
+					if m.Replicas != 6/sets || m.Leaders != 0 && m.Leaders != m.Replicas {
+						return false
+					}
+					leaders += min(m.Leaders, 1)
+				}
+				return len(info.Pending) == 0 && leaders == sets
+			})
+		}
+		harness.Release(t, lease)
+	})
+}
