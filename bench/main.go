@@ -137,7 +137,7 @@ func parse(args []string) (settings, error) {
 	flags.DurationVar(&s.trial.Settle, "settle", 25*time.Second, "delay before measuring the idle and scale workloads")
 	flags.DurationVar(&s.trial.Idle, "idle", 10*time.Second, "measurement time of the idle and scale workloads")
 	flags.DurationVar(&s.trial.Reject, "reject", time.Minute, "duration of the fault in the rejected workload")
-	flags.IntVar(&s.trial.Leases, "leases", 1_000_000, "number of leases in the leases workload, and their upper limit in scale")
+	flags.IntVar(&s.trial.Leases, "leases", 1_000_000, "number of leases in the leases and list workloads, and their upper limit in scale")
 	flags.IntVar(&s.trial.Waiters, "waiters", 100_000, "number of queued requests in the waiters workload")
 	flags.IntVar(&s.trial.Holders, "holders", 500, "number of clients in the idle-holders workload")
 	flags.StringVar(&s.profiles, "cpuprofile", "", "directory for a CPU profile of each Go process")

@@ -95,7 +95,7 @@ func TestBench_Smoke(t *testing.T) {
 	dir := diskDir(t)
 	out := t.TempDir()
 	err := bench(t.Context(), []string{
-		"-peers", "palisade,engine,floor", "-only", "idle,own-1,on-leader,own-16,one-16,many,leases,waiters", "-rounds", "1",
+		"-peers", "palisade,engine,floor", "-only", "idle,own-1,on-leader,own-16,one-16,many,leases,list,waiters", "-rounds", "1",
 		"-for", "100ms", "-warm", "20ms", "-settle", "100ms", "-idle", "100ms", "-leases", "300", "-waiters", "3000",
 		"-dir", dir, "-out", out,
 	})
@@ -122,6 +122,8 @@ func TestBench_Smoke(t *testing.T) {
 		{"one-16", "palisade", workload.MaxWorkerPairs},
 		{"many-16", "palisade", workload.PairsPerSecond},
 		{"leases", "palisade", workload.Startup},
+		{"list", "palisade", workload.FirstPageRestart},
+		{"list", "palisade", workload.PageClientP50},
 		{"leases", "palisade", workload.LeasesRecovered},
 		{"waiters", "palisade", workload.StacksWaiterNode},
 	} {

@@ -207,8 +207,11 @@ func (r *leaseRun) measureMemory(ctx context.Context) error {
 }
 
 func (r *leaseRun) fill(ctx context.Context, i int) error {
-	return r.cluster.Fill(ctx, i, driver.Load{Prefix: fmt.Sprintf("leases/%d", i), Count: r.perMember, TTL: driver.TTL})
+	return r.cluster.Fill(ctx, i, driver.Load{Prefix: leasePrefix(i), Count: r.perMember, TTL: driver.TTL})
 }
+
+// leasePrefix returns the prefix of the keys that fill acquires on a member.
+func leasePrefix(member int) string { return fmt.Sprintf("leases/%d", member) }
 
 func heapGrowth(before, after driver.Stats) float64 {
 	return float64(after.Heap) - float64(before.Heap)

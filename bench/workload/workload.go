@@ -100,7 +100,7 @@ func All() []Workload {
 		queue(10), queue(100_000).comparedWith("queue-10"),
 		zipf("uncached"), zipf("cached"),
 		disk(), idle(0), idle(8), idle(64),
-		renewing(), leases(), waiters(), idleHolders(),
+		renewing(), leases(), listPages(), withGroups(listPages(), 1), withGroups(listPages(), 64), waiters(), idleHolders(),
 	}, Scale()...)
 }
 
@@ -223,6 +223,7 @@ var Metrics = []Metric{
 	FirstLeaseP50, FirstLeaseP99, Holders, Heap, HeapLargest, HeapPerClient, StacksPerClient,
 	CommandsApplied, LeasesStored, LogBytes, Connections, Replicas, Leaders,
 	EnqueueTime, CancelTime, GrantTime,
+	FirstPage, FirstPageClient, FirstPageRestart, PageP50, PageP99, PageMax, PageClientP50, PageClientP99, PageClientMax,
 	SyncP50, SyncP99, RoundTripP50, RoundTripP99,
 }
 

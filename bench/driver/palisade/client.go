@@ -37,7 +37,7 @@ func (ClientDriver) Open(ctx context.Context, s driver.Config) (driver.Cluster, 
 		observers = append(observers, c)
 	}
 	for range cmp.Or(s.Clients, driver.Members) {
-		client, err := connect(ctx, c.seeds(), driver.TTL, observers...)
+		client, err := connect(ctx, c.members.seeds(), driver.TTL, observers...)
 		if err == nil {
 			c.clients = append(c.clients, client)
 			c.pools = append(c.pools, newPool(client))
@@ -68,14 +68,6 @@ func (c *clientCluster) Observe(e coordinator.Event) {
 	}
 }
 
-func (c *clientCluster) seeds() string {
-	var seeds []string
-	for i := range c.members.nodes {
-		seeds = append(seeds, c.members.ports.Address(i))
-	}
-	return strings.Join(seeds, ",")
-}
-
 // Pools implements driver.Cluster.
 func (c *clientCluster) Pools() []driver.Pool { return driver.LocalPools(c.pools) }
 
@@ -93,7 +85,7 @@ func (c *clientCluster) Close() error {
 
 // Connect implements driver.Connector.
 func (c *clientCluster) Connect(ctx context.Context) (loadgen.Locker, error) {
-	return Dial(ctx, c.seeds(), driver.TTL)
+	return Dial(ctx, c.members.seeds(), driver.TTL)
 }
 
 // Stats implements driver.Connector. It fails if a lease from Fill was lost.
@@ -119,7 +111,7 @@ func (c *clientCluster) Fill(ctx context.Context, pool int, l driver.Load) error
 
 // Hold implements driver.HolderStarter.
 func (c *clientCluster) Hold(ctx context.Context, key string, ttl time.Duration) (driver.Holder, error) {
-	lock := holder.Lock{System: ClientDriver{}.Name(), Address: c.seeds(), Key: key, TTL: ttl}
+	lock := holder.Lock{System: ClientDriver{}.Name(), Address: c.members.seeds(), Key: key, TTL: ttl}
 	return holder.Start(ctx, c.members.dir, lock, c.pools[1])
 }
 

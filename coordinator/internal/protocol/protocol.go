@@ -376,6 +376,9 @@ func (r Range) page(m *statemachine.Machine, maxWaiters int) (keys []Key, more b
 		}
 		summary, _ := m.ShortKeySummary(name, MaxPageHolders, maxWaiters)
 		key := Key{KeySummary: summary}
+		if keys == nil {
+			keys = make([]Key, 0, r.Limit)
+		}
 		keys = append(keys, key)
 		items += key.Items()
 	}
