@@ -34,8 +34,9 @@
 //
 // Memory use is bounded regardless of the number of keys and events. While the
 // overview is being viewed, all keys are scanned at most once every two seconds,
-// and viewers share the result. Each search runs its own scan. One search runs at
-// a time and seven may wait; further searches get 503 Service Unavailable.
+// and viewers share the result. During a slow scan they see the previous one. A
+// search reads only the keys that it shows. One search runs at a time and seven may
+// wait; further searches get 503 Service Unavailable.
 package dashboard
 
 import (

@@ -6,20 +6,26 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/statemachine"
 )
 
 // listHeldKeys checks that List yields each key that is held throughout exactly once and in order,
 // and that it skips none before an error. It pauses, so that faults occur between pages.
 func (s *scenario) listHeldKeys() {
-	const keyCount, keysPerPause = 2 * protocol.MaxPageItems, 100
+	const (
+		keyCount     = 2 * protocol.MaxPageItems
+		keysPerSet   = 64 // the default of Limits.MaxKeys
+		keysPerPause = 100
+	)
+	if s.subject.Coordinator.Status().NodeID == 0 {
+		return // so many keys would use most of clientBytes, and other clients would be refused
+	}
 	prefix := fmt.Sprintf("list/%d/", s.rng.Uint32()) // no hash tag, so the keys are in all groups
 	var keys []string
 	for i := range keyCount {
 		keys = append(keys, fmt.Sprintf("%s%03d", prefix, i))
 	}
 	var sets []*coordinator.LeaseSet
-	for chunk := range slices.Chunk(keys, statemachine.MaxClaims) {
+	for chunk := range slices.Chunk(keys, keysPerSet) {
 		set, err := s.subject.Coordinator.AcquireAll(s.r.ctx, chunk)
 		if err != nil {
 			return
