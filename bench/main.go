@@ -137,6 +137,7 @@ func parse(args []string) (settings, error) {
 	flags.DurationVar(&s.trial.Settle, "settle", 25*time.Second, "delay before measuring the idle and scale workloads")
 	flags.DurationVar(&s.trial.Idle, "idle", 10*time.Second, "measurement time of the idle and scale workloads")
 	flags.DurationVar(&s.trial.Reject, "reject", time.Minute, "duration of the fault in the rejected workload")
+	flags.DurationVar(&s.trial.Saturate, "saturate", 10*time.Minute, "duration of the saturated workload")
 	flags.IntVar(&s.trial.Leases, "leases", 1_000_000, "number of leases in the leases workload, and their upper limit in scale")
 	flags.IntVar(&s.trial.Waiters, "waiters", 100_000, "number of queued requests in the waiters workload")
 	flags.IntVar(&s.trial.Holders, "holders", 500, "number of clients in the idle-holders workload")
@@ -150,8 +151,8 @@ func parse(args []string) (settings, error) {
 	if flags.NArg() > 0 {
 		return s, fmt.Errorf("unexpected argument %q", flags.Arg(0))
 	}
-	if min(s.rounds, s.longRounds) < 1 || s.trial.Duration <= 0 || s.trial.Warmup < 0 || s.trial.Settle < 0 || min(s.trial.Idle, s.trial.Reject) <= 0 || min(s.trial.Leases, s.trial.Waiters, s.trial.Holders) < 1 {
-		return s, errors.New("-rounds, -long-rounds, -for, -reject, -idle, -leases, -waiters and -holders must be positive; -warm and -settle must not be negative")
+	if min(s.rounds, s.longRounds) < 1 || s.trial.Duration <= 0 || s.trial.Warmup < 0 || s.trial.Settle < 0 || min(s.trial.Idle, s.trial.Reject, s.trial.Saturate) <= 0 || min(s.trial.Leases, s.trial.Waiters, s.trial.Holders) < 1 {
+		return s, errors.New("-rounds, -long-rounds, -for, -reject, -saturate, -idle, -leases, -waiters and -holders must be positive; -warm and -settle must not be negative")
 	}
 	s.command = command(flags)
 	if s.seed == 0 {

@@ -180,3 +180,21 @@ func TestBench_Scale(t *testing.T) {
 		require.Regexp(t, metric+`,clients,[1-9]`, string(csv))
 	}
 }
+
+// TestBench_Sharding checks that the limits and counters reach real members. It asserts only
+// what a loaded machine cannot change.
+func TestBench_Sharding(t *testing.T) {
+	testutil.Integration(t)
+	out := t.TempDir()
+	require.NoError(t, bench(t.Context(), []string{
+		"-peers", "palisade", "-only", "allocated,bandwidth-3-tags,delay-leader-8", "-rounds", "1", "-dir", diskDir(t), "-out", out,
+	}))
+	var results report.Results
+	text, err := os.ReadFile(filepath.Join(out, "results.json"))
+	require.NoError(t, err)
+	require.NoError(t, json.Unmarshal(text, &results))
+	median := func(name string, m workload.Metric) float64 { return results.Summary(name, "palisade", m.Name).Median }
+	require.Positive(t, median("allocated", workload.AllocatedPerPair))
+	require.Positive(t, median("bandwidth-3-tags", workload.LogUse))
+	require.GreaterOrEqual(t, median("delay-leader-8", workload.AcquireP50), 30.0, "one round trip")
+}

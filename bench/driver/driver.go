@@ -37,6 +37,11 @@ type Config struct {
 	Members, Clients int
 	// Proxied connects the members of a Rejecter through proxies.
 	Proxied bool
+	// Delay is the time for which those proxies hold back data, in each direction.
+	Delay time.Duration
+	// LogBandwidth limits the Raft log of each Palisade member, in bytes per second. Zero means
+	// no limit.
+	LogBandwidth int
 	// TLS enables mutual TLS on all connections. Only the palisade and etcd drivers support it.
 	TLS bool
 }
@@ -106,8 +111,28 @@ type Rejecter interface {
 	Reject(a, b int)
 	// Heal reverses Reject.
 	Heal() error
-	// Stats returns the statistics of each member.
-	Stats(ctx context.Context) ([]Stats, error)
+	Counter
+}
+
+// Tagger is a Cluster whose keys can be assigned to groups.
+type Tagger interface {
+	// Tags returns a key prefix for each group. The prefixes have the same length.
+	Tags(ctx context.Context) ([]string, error)
+}
+
+// Counter is a Cluster whose members have Counters.
+type Counter interface {
+	// Counters returns the counters of each member. Unlike Stats, it does not collect garbage.
+	Counters(ctx context.Context) ([]Counters, error)
+}
+
+// Counters holds a member's totals since it started.
+type Counters struct {
+	Allocated uint64 // bytes of heap
+	// LogBusy is the time that its log writes have needed at Config.LogBandwidth.
+	LogBusy time.Duration
+	// Terms holds the last Raft term that it has seen in each group.
+	Terms []uint64
 }
 
 // HolderStarter is a Cluster that supports the holder crash workload.
@@ -157,7 +182,6 @@ type Stats struct {
 
 	Groups  []int  // groups with a replica on this member
 	Leaders int    // groups that it leads
-	Terms   uint64 // sum of the Raft terms of its replicas
 	Clients int    // connected clients
 	Applied uint64 // log entries applied by its replicas
 	// LogBytes is the payload of the entries that a Connector's pools have committed to Groups.

@@ -37,6 +37,8 @@ const (
 	ReadWrite
 	// Zipf picks from 1,000 common keys, with a Zipf distribution of exponent 1.1.
 	Zipf
+	// Listed makes all workers acquire all keys of Plan.List at once.
+	Listed
 )
 
 const keysPerWorker = 16
@@ -49,10 +51,15 @@ type Plan struct {
 	Keys           Keys
 	// Prefix is the prefix of all keys. With One, it is the whole key.
 	Prefix string
+	// List holds the keys of Listed.
+	List []string
 	// Pairs are counted for Duration, starting after Warmup.
 	Warmup, Duration time.Duration
 	// Iterations limits the attempts per worker. Zero means no limit.
 	Iterations int
+	// Sufficient, if set, ends a worker before Duration is over, with the first successful pair
+	// that started at least this long after the warm-up.
+	Sufficient time.Duration
 	// Hold is the delay between each acquire and its release.
 	Hold time.Duration
 	// Cache enables lock caching. It needs a CachingLocker.
@@ -73,6 +80,9 @@ func (p Plan) keys(worker int) func(iteration int) []string {
 	if p.Keys == One || p.Keys == ReadWrite {
 		one := []string{p.Prefix}
 		return func(int) []string { return one }
+	}
+	if p.Keys == Listed {
+		return func(int) []string { return p.List }
 	}
 	if p.Keys == Zipf {
 		zipf := rand.NewZipf(rand.New(rand.NewPCG(uint64(worker), 0)), 1.1, 1, 999)
@@ -308,6 +318,9 @@ func (w worker) work(ctx context.Context, locker Locker, index int) (Result, err
 			r.WorkerPairs[0]++
 			r.Acquire.Add(late + granted.Sub(start))
 			r.Release.Add(end.Sub(granted) - w.plan.Hold)
+		}
+		if err == nil && w.plan.Sufficient > 0 && start.Sub(w.from) >= w.plan.Sufficient {
+			return r, nil
 		}
 		if w.plan.Pause > 0 {
 			sleep(ctx, w.plan.Pause)

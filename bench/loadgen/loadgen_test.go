@@ -275,3 +275,20 @@ func TestResult_MergeAndAppend(t *testing.T) {
 	empty := Result{}
 	require.Zero(t, empty.PerSecond())
 }
+
+// Pairs start every 3 ms, and the fifth starts at 12 ms.
+func TestPool_Sufficient(t *testing.T) {
+	for lastFailure, want := range map[int]int{0: 5, 7: 8} {
+		b := &fakeLocks{acquireTime: 3 * ms, fail: func(iteration int) error {
+			if iteration <= lastFailure {
+				return errors.New("injected error")
+			}
+			return nil
+		}}
+		plan := Plan{Workers: 1, Keys: Listed, List: []string{"a", "b"}, Duration: time.Second, Sufficient: 10 * ms, IgnoreErrors: true}
+		_, err := b.pool().Run(t.Context(), plan)
+		require.NoError(t, err)
+		require.Equal(t, want, b.iterations)
+		require.Equal(t, plan.List, b.acquired[:2])
+	}
+}

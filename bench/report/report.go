@@ -125,6 +125,7 @@ const palisade, clients = "palisade", "clients"
 
 func serial(system string, m workload.Metric) series { return series{"own-1", system, m} }
 func rate(name, system string) series                { return series{name, system, workload.PairsPerSecond} }
+func latency(name string) series                     { return series{name, palisade, workload.AcquireP50} }
 func failover(name, system string) series            { return series{name, system, workload.ToNextGrant} }
 
 // fullLoad is the number of leases that the capacity targets require.
@@ -153,6 +154,16 @@ var targets = []target{
 	{text: "own-256: throughput, default / 1 group", value: rate("own-256", palisade), by: rate("own-256", "groups-1"), limit: 0.9, atLeast: true},
 	{text: "many-16: throughput, default / 1 group", value: rate("many-16", palisade), by: rate("many-16", "groups-1"), noLimit: true},
 	{text: "on-leader: acquire p50 / floor", value: series{"on-leader", palisade, workload.AcquireP50}, by: series{"on-leader", "floor", workload.AcquireP50}, limit: 2.6},
+	{text: "bandwidth: throughput, 3 groups / 1 group", value: rate("bandwidth-3", palisade), by: rate("bandwidth-1", palisade), limit: 1.7, atLeast: true},
+	{text: "bandwidth: throughput, 3 groups with hash tags / 1 group", value: rate("bandwidth-3-tags", palisade), by: rate("bandwidth-1", palisade), limit: 2, atLeast: true},
+	{text: "delay-leader: acquire p50, 8 groups / 1 key", value: latency("delay-leader-8"), by: latency("delay-leader-1"), limit: 1.2},
+	{text: "delay-follower: acquire p50, 8 groups / 1 key", value: latency("delay-follower-8"), by: latency("delay-follower-1"), limit: 1.2},
+	{text: "delay-contended: acquire p50, 8 groups / 1 key", value: latency("delay-contended-8"), by: latency("delay-contended-1"), noLimit: true},
+	{text: "delay-contended: throughput, 8 groups / 1 key", value: rate("delay-contended-8", palisade), by: rate("delay-contended-1", palisade), noLimit: true},
+	{text: "frozen: member failover / etcd", value: failover("frozen", palisade), by: failover("frozen", "etcd"), limit: 0.3},
+	{text: "frozen: client failover / etcd", value: failover("frozen", clients), by: failover("frozen", "etcd"), limit: 0.3},
+	{text: "saturated: elections", value: series{"saturated", palisade, workload.Elections}, limit: 0},
+	{text: "allocated: kB per pair, whole cluster", value: series{"allocated", palisade, workload.AllocatedPerPair}, limit: 50},
 	{text: "throughput: cached-1 / own-1 of Redis", value: rate("cached-1", palisade), by: rate("own-1", "redis"), limit: 100, atLeast: true},
 	{text: "acquire p50: cached-recall / own-1", value: series{"cached-recall", palisade, workload.AcquireP50}, by: serial(palisade, workload.AcquireP50), limit: 3},
 	{text: "renewal entries: 1,000,000 leases / 3,000 leases", value: series{"leases", palisade, workload.Renewals}, by: series{"renewing", palisade, workload.Renewals}, limit: 1.1, leases: fullLoad},

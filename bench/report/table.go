@@ -119,7 +119,7 @@ func (r *Results) WriteTables(w io.Writer) {
 	r.writeVerdicts(w)
 	r.writeBaseline(w)
 	for _, l := range workload.All() {
-		if systems := r.systems(l.Name); len(systems) > 0 && l.Members == 0 {
+		if systems := r.systems(l.Name); len(systems) > 0 && l.Family() != "scale" {
 			fmt.Fprintf(w, "\n**%s**: %s\n\n", l.Name, l.Description)
 			r.writeWorkload(w, l.Name, systems)
 		}

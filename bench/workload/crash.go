@@ -46,6 +46,7 @@ func leaderFailure(name, event string, freeze bool) Workload {
 			plan := loadgen.Plan{
 				Workers: len(survivors), Keys: loadgen.One, Prefix: key,
 				Duration: t.FailoverDuration, Pause: probeInterval, IgnoreErrors: true, RecordGrants: true,
+				Sufficient: 2 * t.KillAfter,
 			}
 			if freeze {
 				plan.Duration *= 2 // ZooKeeper's followers wait 10 s for a silent leader
@@ -114,7 +115,7 @@ func rollingRestart() Workload {
 }
 
 // rejectedFollower counts elections while one follower sees a healthy leader as dead, and
-// while it reconnects. The group is idle, so the follower's log stays recent enough to win.
+// while it reconnects. The groups are idle, so the follower's logs stay recent enough to win.
 func rejectedFollower() Workload {
 	const name = "rejected"
 	return Workload{
@@ -125,7 +126,7 @@ func rejectedFollower() Workload {
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
 			cluster, ok := t.Cluster.(driver.Rejecter)
 			if !ok {
-				return nil, &UnsupportedError{"measured only for Palisade members"}
+				return nil, errNoMembers
 			}
 			if err := sleep(ctx, t.KillAfter); err != nil {
 				return nil, err
@@ -134,7 +135,7 @@ func rejectedFollower() Workload {
 			if err != nil {
 				return nil, err
 			}
-			before, err := cluster.Stats(ctx)
+			before, err := cluster.Counters(ctx)
 			if err != nil {
 				return nil, err
 			}
@@ -146,11 +147,11 @@ func rejectedFollower() Workload {
 			if err := errors.Join(sleep(ctx, t.Reject), cluster.Heal(), sleep(ctx, t.FailoverDuration/2)); err != nil {
 				return nil, err
 			}
-			after, err := cluster.Stats(ctx)
+			after, err := cluster.Counters(ctx)
 			if err != nil {
 				return nil, err
 			}
-			return Values{Elections.Name: float64(after[leader].Terms - before[leader].Terms)}, nil
+			return Values{Elections.Name: float64(sumOfTerms(after) - sumOfTerms(before))}, nil
 		},
 	}
 }

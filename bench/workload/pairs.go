@@ -70,7 +70,7 @@ func onLeader() Workload {
 				return nil, &UnsupportedError{"not replicated"}
 			}
 			plan := loadgen.Plan{Workers: 1, Keys: loadgen.Own, Prefix: t.key(name), Warmup: t.Warmup, Duration: t.Duration}
-			leader, err := cluster.Leader(ctx, plan.Prefix) // by default, all keys are in one group
+			leader, err := cluster.Leader(ctx, plan.Prefix) // all groups have the same leader
 			if err != nil {
 				return nil, err
 			}

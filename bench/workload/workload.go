@@ -29,8 +29,10 @@ type Workload struct {
 	Groups int
 	// Members and Clients size the cluster; see driver.Config.
 	Members, Clients int
-	// Proxied and TLS set those fields of driver.Config.
+	// Proxied, TLS, Delay and LogBandwidth set those fields of driver.Config.
 	Proxied, TLS bool
+	Delay        time.Duration
+	LogBandwidth int
 	// Long workloads need seconds for a turn, so they run in fewer rounds.
 	Long bool
 	// Exclusive workloads run once, on a new cluster, while no other cluster is open.
@@ -42,7 +44,10 @@ type Workload struct {
 
 // Config returns the configuration of the workload's cluster, without a directory.
 func (w Workload) Config() driver.Config {
-	return driver.Config{Groups: w.Groups, Members: w.Members, Clients: w.Clients, Proxied: w.Proxied, TLS: w.TLS}
+	return driver.Config{
+		Groups: w.Groups, Members: w.Members, Clients: w.Clients,
+		Proxied: w.Proxied, TLS: w.TLS, Delay: w.Delay, LogBandwidth: w.LogBandwidth,
+	}
 }
 
 // ComparisonName is equal for the workloads that take turns in the same rounds.
@@ -65,10 +70,12 @@ type Trial struct {
 	// Acquire-release pairs are counted for Duration, starting after Warmup.
 	Warmup, Duration time.Duration
 	// KillAfter is how long the crash workloads run before killing a process.
-	// FailoverDuration is the total duration of the leader workload.
+	// FailoverDuration is the longest duration of the leader workload.
 	KillAfter, FailoverDuration time.Duration
 	// Reject is the duration of the fault in the rejected workload.
 	Reject time.Duration
+	// Saturate is the duration of the saturated workload.
+	Saturate time.Duration
 	// Settle is the delay before measuring an idle cluster or a fixed load.
 	Settle time.Duration
 	// Idle is the measurement time for an idle cluster or a fixed load.
@@ -94,9 +101,14 @@ func All() []Workload {
 		pairs(oneKey, 16), pairs(oneKey, 256).comparedWith("one-16"),
 		pairs(rwKey, 16), pairs(rwKey, 256),
 		pairs(manyKeys, 16),
-		connect(), cached().comparedWith("own-1"), recall().comparedWith("own-1"),
+		allocated(), connect(), cached().comparedWith("own-1"), recall().comparedWith("own-1"),
 		holderCrash(), leaderCrash(), withGroups(leaderCrash(), 8).comparedWith("leader"), leaderFreeze(),
 		rollingRestart(), withGroups(rollingRestart(), 8), rejectedFollower(),
+		bandwidth(1, false), bandwidth(3, false), bandwidth(3, true),
+		delayed(onLeaderOnly, 1), delayed(onLeaderOnly, delayGroups),
+		delayed(onFollowerOnly, 1), delayed(onFollowerOnly, delayGroups),
+		delayed(onEveryMember, 1), delayed(onEveryMember, delayGroups),
+		saturated(),
 		queue(10), queue(100_000).comparedWith("queue-10"),
 		zipf("uncached"), zipf("cached"),
 		disk(), idle(0), idle(8), idle(64),
@@ -170,8 +182,12 @@ var (
 	ToNextGrantByTTL = Metric{"to next grant / TTL", "", false}
 	LongestPause     = Metric{"longest pause", "ms", false}
 	Elections        = Metric{"elections", "", false}
+	FailedPairs      = Metric{"failed pairs", "", false}
+	LoadTime         = Metric{"time under load", "s", true}
 
-	CPU = Metric{"CPU", "% of a core", false}
+	LogUse           = Metric{"busiest log", "% of its bandwidth", false}
+	AllocatedPerPair = Metric{"allocated/pair", "kB", false}
+	CPU              = Metric{"CPU", "% of a core", false}
 
 	SyncsPerPair = Metric{"syncs/pair", "", false}
 	BytesPerPair = Metric{"bytes/pair", "B", false}
@@ -217,7 +233,7 @@ var (
 // Metrics lists all metrics in table order.
 var Metrics = []Metric{
 	PairsPerSecond, ProposalsPerSecond, AcquireP50, AcquireP99, AcquireP999, ReleaseP50, ReleaseP99, ReleaseP999, MaxWorkerPairs, MinWorkerPairs,
-	ToNextGrant, ToNextGrantByTTL, LongestPause, Elections, CPU, SyncsPerPair, BytesPerPair,
+	ToNextGrant, ToNextGrantByTTL, LongestPause, Elections, FailedPairs, LoadTime, LogUse, AllocatedPerPair, CPU, SyncsPerPair, BytesPerPair,
 	HeapPerLease, HeapReplica, HeapHolder, Renewals, FillPerSecond, Startup, StartupOpen, StartupCPU, LeasesRecovered,
 	HeapPerWaiter, HeapWaiterNode, StacksWaiterNode,
 	FirstLeaseP50, FirstLeaseP99, Holders, Heap, HeapLargest, HeapPerClient, StacksPerClient,

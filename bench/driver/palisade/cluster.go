@@ -30,6 +30,10 @@ type Cluster struct {
 	ports  *process.Ports
 	nodes  []*process.Process
 
+	logBandwidth int
+	tags         []string // result of Tags, once known
+
+	delay   time.Duration
 	proxies map[link]func() // stop functions; nil unless Config.Proxied is set
 }
 
@@ -99,7 +103,7 @@ func spawner(program string) func(dir, name, role string) (*process.Process, err
 	}
 }
 
-// Open starts the nodes and waits until they are ready.
+// Open starts the nodes and waits until they are ready and their leaders have settled.
 func Open(ctx context.Context, s driver.Config) (*Cluster, error) {
 	members := cmp.Or(s.Members, driver.Members)
 	count := members
@@ -111,6 +115,7 @@ func Open(ctx context.Context, s driver.Config) (*Cluster, error) {
 		return nil, err
 	}
 	c := &Cluster{spawn: spawner(s.Program), dir: s.Dir, groups: s.Groups, ports: ports, nodes: make([]*process.Process, members)}
+	c.logBandwidth, c.delay = s.LogBandwidth, s.Delay
 	if s.TLS {
 		c.certs = filepath.Join(s.Dir, "certs")
 		if _, err := certs.Ensure(c.certs, certs.Request{Cluster: clusterName, Members: []uint64{1, 2, 3}}); err != nil {
@@ -133,6 +138,11 @@ func Open(ctx context.Context, s driver.Config) (*Cluster, error) {
 			return nil, errors.Join(err, c.Close())
 		}
 	}
+	if s.Program == "" { // an earlier build may not have the method
+		if err := c.waitSettled(ctx); err != nil {
+			return nil, errors.Join(err, c.Close())
+		}
+	}
 	return c, nil
 }
 
@@ -148,7 +158,7 @@ func (c *Cluster) start(ctx context.Context, i int) error {
 		return err
 	}
 	c.nodes[i] = proc
-	args := OpenArgs{Dir: dir, NodeID: nodeID(i), Peers: map[coordinator.NodeID]string{}, Listen: c.ports.Address(i), Groups: c.groups, Certs: c.certs}
+	args := OpenArgs{Dir: dir, NodeID: nodeID(i), Peers: map[coordinator.NodeID]string{}, Listen: c.ports.Address(i), Groups: c.groups, Certs: c.certs, LogBandwidth: c.logBandwidth}
 	for j := range c.nodes {
 		args.Peers[nodeID(j)] = c.ports.Address(j)
 		if c.proxies != nil {
@@ -187,6 +197,9 @@ func (c *Cluster) Close() error {
 
 // Leader implements driver.LeaderKiller.
 func (c *Cluster) Leader(ctx context.Context, key string) (int, error) {
+	if err := c.waitSettled(ctx); err != nil { // an earlier turn may have killed the leader
+		return 0, err
+	}
 	var leader coordinator.NodeID
 	if err := c.nodes[0].Call(ctx, "Leader", key, &leader); err != nil {
 		return 0, err
@@ -251,13 +264,7 @@ func (c *Cluster) CancelWaiters(ctx context.Context, i int) error {
 
 // Stats implements driver.Loader.
 func (c *Cluster) Stats(ctx context.Context) ([]driver.Stats, error) {
-	stats := make([]driver.Stats, len(c.nodes))
-	for i, p := range c.nodes {
-		if err := p.Call(ctx, "Stats", process.Empty{}, &stats[i]); err != nil {
-			return nil, err
-		}
-	}
-	return stats, nil
+	return callAll[driver.Stats](ctx, c, "Stats")
 }
 
 // Restart implements driver.Loader. It kills the nodes because a clean shutdown

@@ -32,8 +32,9 @@ const (
 // Node is the RPC service of a node process.
 type Node struct {
 	process.PoolService
-	node *coordinator.Coordinator
-	load load
+	node     *coordinator.Coordinator
+	load     load
+	throttle *throttle // nil without OpenArgs.LogBandwidth
 }
 
 // NewNode returns an unopened node.
@@ -41,12 +42,13 @@ func NewNode() process.Service { return &Node{} }
 
 // OpenArgs configures a node.
 type OpenArgs struct {
-	Dir    string
-	NodeID coordinator.NodeID
-	Peers  map[coordinator.NodeID]string
-	Listen string
-	Groups int    // 0 selects the default
-	Certs  string // directory of the certificates, or empty for no TLS
+	Dir          string
+	NodeID       coordinator.NodeID
+	Peers        map[coordinator.NodeID]string
+	Listen       string
+	Groups       int    // 0 selects the default
+	Certs        string // directory of the certificates, or empty for no TLS
+	LogBandwidth int    // see driver.Config
 }
 
 func tlsFiles(dir string, id transport.Identity) transport.TLS {
@@ -58,6 +60,9 @@ func tlsFiles(dir string, id transport.Identity) transport.TLS {
 
 // Open opens the node.
 func (n *Node) Open(s OpenArgs, _ *process.Empty) error {
+	if s.LogBandwidth > 0 {
+		n.throttle = throttleLog(s.LogBandwidth)
+	}
 	node, err := member.Open(context.Background(), member.Config{
 		Dir: s.Dir, Cluster: clusterName, NodeID: s.NodeID, Peers: s.Peers, Groups: s.Groups, Replicas: driver.Replicas, TLS: tlsFiles(s.Certs, transport.Identity{Node: uint64(s.NodeID)}),
 		Listen: s.Listen, Logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
@@ -290,7 +295,6 @@ func (n *Node) Stats(_ process.Empty, w *driver.Stats) error {
 	for _, g := range s.Groups {
 		if g.Hosted {
 			w.Groups = append(w.Groups, g.Group)
-			w.Terms += g.Term
 			w.Applied += g.AppliedIndex
 		}
 		if g.Leader == s.NodeID {

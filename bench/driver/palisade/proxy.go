@@ -1,10 +1,12 @@
 package palisade
 
 import (
+	"bytes"
 	"context"
 	"io"
 	"net"
 	"sync"
+	"time"
 )
 
 // link is the path on which one member dials another.
@@ -33,7 +35,7 @@ func (c *Cluster) startProxy(l link) error {
 			if err != nil {
 				return
 			}
-			wg.Go(func() { forward(ctx, conn, c.ports.Address(l.to)) })
+			wg.Go(func() { forward(ctx, conn, c.ports.Address(l.to), c.delay) })
 		}
 	})
 	c.proxies[l] = func() {
@@ -45,7 +47,7 @@ func (c *Cluster) startProxy(l link) error {
 	return nil
 }
 
-func forward(ctx context.Context, client net.Conn, target string) {
+func forward(ctx context.Context, client net.Conn, target string, delay time.Duration) {
 	defer client.Close()
 	server, err := net.Dial("tcp", target)
 	if err != nil {
@@ -56,10 +58,46 @@ func forward(ctx context.Context, client net.Conn, target string) {
 	for dst, src := range map[net.Conn]net.Conn{client: server, server: client} {
 		wg.Go(func() {
 			defer dst.Close()
-			_, _ = io.Copy(dst, src)
+			copyDelayed(dst, src, delay)
 		})
 	}
 	wg.Wait()
+}
+
+// chunk is the result of one read, and the time at which to pass it on.
+type chunk struct {
+	data []byte
+	due  time.Time
+}
+
+const (
+	maxChunkBytes = 32 << 10
+	maxChunks     = 1024 // in transit in one direction; more would delay reading
+)
+
+// copyDelayed copies from src to dst until src ends, and holds back each byte for delay. It
+// keeps reading meanwhile, so that the delays of successive messages overlap as on a long link.
+func copyDelayed(dst io.Writer, src io.ReadCloser, delay time.Duration) {
+	chunks := make(chan chunk, maxChunks)
+	go func() {
+		defer close(chunks)
+		buf := make([]byte, maxChunkBytes)
+		for {
+			n, err := src.Read(buf)
+			if n > 0 {
+				chunks <- chunk{bytes.Clone(buf[:n]), time.Now().Add(delay)}
+			}
+			if err != nil {
+				return
+			}
+		}
+	}()
+	for c := range chunks {
+		time.Sleep(time.Until(c.due))
+		if _, err := dst.Write(c.data); err != nil {
+			_ = src.Close() // ends the reader, and then this loop
+		}
+	}
 }
 
 // Reject implements driver.Rejecter.

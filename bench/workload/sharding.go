@@ -1,0 +1,297 @@
+package workload
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"runtime"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/palisade-go/palisade/bench/driver"
+	"github.com/palisade-go/palisade/bench/loadgen"
+	"github.com/palisade-go/palisade/bench/process"
+)
+
+// shardedCluster is what the workloads in this file need.
+type shardedCluster interface {
+	driver.LeaderKiller
+	driver.Tagger
+	driver.Counter
+}
+
+var errNoMembers = &UnsupportedError{"measured only for Palisade members"}
+
+// The bandwidth is so low that nine members on two cores wait for their logs and not for the CPU.
+const (
+	bandwidthMembers = 9
+	bandwidthWorkers = 256
+	logBandwidth     = 256 << 10 // bytes per second and member
+)
+
+// bandwidth measures how throughput grows with the groups if the logs are the bottleneck.
+//
+// With one group, three of the nine members store every request. With three groups, each member
+// stores a third of them, so the throughput could triple. But each process also splits its
+// requests over three batches, and every log entry has a fixed size on top of its commands.
+// If tagged is set, the keys of each process have a common hash tag, which keeps its batches whole.
+func bandwidth(groups int, tagged bool) Workload {
+	w := Workload{
+		Name: fmt.Sprint("bandwidth-", groups),
+		Description: fmt.Sprintf("%d workers on %d members whose logs are limited to %d KiB/s, %s",
+			bandwidthWorkers, bandwidthMembers, logBandwidth>>10, plural(groups, "group")),
+		Systems:      membersOnly,
+		Comparison:   "bandwidth-1",
+		Workers:      bandwidthWorkers,
+		Groups:       groups,
+		Members:      bandwidthMembers,
+		LogBandwidth: logBandwidth,
+		Measure:      func(ctx context.Context, t Trial) (Values, error) { return measureBandwidth(ctx, t, tagged) },
+	}
+	if tagged {
+		w.Name += "-tags"
+		w.Description += ", one hash tag per process"
+	}
+	return w
+}
+
+func measureBandwidth(ctx context.Context, t Trial, tagged bool) (Values, error) {
+	c, ok := t.Cluster.(shardedCluster)
+	if !ok {
+		return nil, errNoMembers
+	}
+	tags, err := c.Tags(ctx)
+	if err != nil {
+		return nil, err
+	}
+	pools := t.Cluster.Pools()
+	plans := loadgen.Plan{Workers: bandwidthWorkers, Warmup: t.Warmup, Duration: t.Duration}.Split(len(pools))
+	for i := range plans {
+		prefix := strings.Repeat("k", len(tags[0])) // keys of equal length need equal space in the log
+		if tagged {
+			prefix = tags[i%len(tags)]
+		}
+		plans[i].Prefix = t.key(prefix)
+	}
+
+	before, err1 := c.Counters(ctx)
+	cpuBefore, err2 := process.CPUTime(t.Cluster.PIDs())
+	start := time.Now()
+	result, err3 := runConcurrently(ctx, pools, plans)
+	elapsed := time.Since(start)
+	cpuAfter, err4 := process.CPUTime(t.Cluster.PIDs())
+	after, err5 := c.Counters(ctx)
+	if err := errors.Join(err1, err2, err3, err4, err5); err != nil {
+		return nil, err
+	}
+
+	// The CPU use and the use of the busiest log show which of the two is the bottleneck.
+	var busiest time.Duration
+	for i := range after {
+		busiest = max(busiest, after[i].LogBusy-before[i].LogBusy)
+	}
+	if busiest == 0 {
+		return nil, errors.New("the bandwidth limit saw no write to the log")
+	}
+	v := Values{}
+	v.set(PairsPerSecond, result.PerSecond())
+	v.set(LogUse, 100*busiest.Seconds()/elapsed.Seconds())
+	v.set(CPU, 100*(cpuAfter-cpuBefore).Seconds()/elapsed.Seconds())
+	return v, nil
+}
+
+const (
+	delayGroups = 8
+	memberDelay = 15 * time.Millisecond // in each direction
+	// delayPairs is the length of an uncontended turn. The median ignores the first pair, which
+	// may have to open sessions.
+	delayPairs = 5
+	// contendedTurns is the length of a contended turn, in short turns.
+	contendedTurns = 8
+)
+
+// delayWorkers selects where the workers of a delay workload run.
+type delayWorkers string
+
+const (
+	onLeaderOnly   delayWorkers = "leader"
+	onFollowerOnly delayWorkers = "follower"
+	onEveryMember  delayWorkers = "contended"
+)
+
+// delayed measures one acquire of a key in each of the first groups, between distant members.
+// With one group that is Acquire, and otherwise AcquireAll.
+func delayed(where delayWorkers, groups int) Workload {
+	workers := fmt.Sprint("1 worker on a ", where, " acquires")
+	if where == onEveryMember {
+		workers = "1 worker on each member contends for"
+	}
+	name := fmt.Sprintf("delay-%s-%d", where, groups)
+	return Workload{
+		Name:        name,
+		Description: fmt.Sprintf("%s one key in %d of %d groups, with %v between members", workers, groups, delayGroups, memberDelay),
+		Systems:     membersOnly,
+		Comparison:  fmt.Sprintf("delay-%s-1", where),
+		Groups:      delayGroups,
+		Proxied:     true,
+		Delay:       memberDelay,
+		Long:        where == onEveryMember,
+		Measure: func(ctx context.Context, t Trial) (Values, error) {
+			c, ok := t.Cluster.(shardedCluster)
+			if !ok {
+				return nil, errNoMembers
+			}
+			tags, err := c.Tags(ctx)
+			if err != nil {
+				return nil, err
+			}
+			plan := loadgen.Plan{Keys: loadgen.Listed}
+			for _, tag := range tags[:groups] {
+				plan.List = append(plan.List, tag+t.key(name))
+			}
+			pools := t.Cluster.Pools()
+			if where == onEveryMember {
+				plan.Workers = len(pools)
+				plan.Warmup, plan.Duration = contendedTurns*t.Warmup, contendedTurns*t.Duration
+				return measurePairs(ctx, pools, plan)
+			}
+			member, err := c.Leader(ctx, plan.List[0])
+			if err != nil {
+				return nil, err
+			}
+			if where == onFollowerOnly {
+				member = (member + 1) % len(pools)
+			}
+			plan.Workers, plan.Iterations, plan.Duration = 1, delayPairs, time.Minute
+			result, err := Run(ctx, pools[member:member+1], plan)
+			if err != nil {
+				return nil, err
+			}
+			v := Values{}
+			v.setTime(AcquireP50, result.Acquire.Quantile(0.5))
+			v.setTime(ReleaseP50, result.Release.Quantile(0.5))
+			return v, nil
+		},
+	}
+}
+
+// allocated measures the heap memory that all members together allocate for a pair of a lone worker.
+func allocated() Workload {
+	const name = "allocated"
+	return Workload{
+		Name:        name,
+		Description: "cluster-wide heap allocation per pair, 1 worker",
+		Systems:     membersOnly,
+		Measure: func(ctx context.Context, t Trial) (Values, error) {
+			c, ok := t.Cluster.(driver.Counter)
+			if !ok {
+				return nil, errNoMembers
+			}
+			// To encode its histograms, a pool allocates as much as dozens of pairs do. The
+			// difference between a long and a short run leaves that out.
+			var bytes [2]float64
+			for i, iterations := range []int{1, 1 + allocatedPairs} {
+				plan := loadgen.Plan{Workers: 1, Prefix: t.key(name), Iterations: iterations, Duration: time.Hour}
+				before, err1 := c.Counters(ctx)
+				_, err2 := Run(ctx, t.Cluster.Pools(), plan)
+				after, err3 := c.Counters(ctx)
+				if err := errors.Join(err1, err2, err3); err != nil {
+					return nil, err
+				}
+				for member := range after {
+					bytes[i] += float64(after[member].Allocated - before[member].Allocated)
+				}
+			}
+			pairs := allocatedPairs * len(t.Cluster.Pools())
+			return Values{AllocatedPerPair.Name: (bytes[1] - bytes[0]) / float64(pairs) / 1000}, nil
+		},
+	}
+}
+
+// allocatedPairs is the number of pairs on each member in a turn. The median of the turns must not
+// omit allocations that occur only once in a few hundred log entries.
+const allocatedPairs = 100
+
+const (
+	saturatedWorkers = 256
+	busyLoopsPerCore = 2
+)
+
+// saturated counts the elections in a healthy cluster whose members have to compete for the CPU.
+// Each is a false alarm of the failure detection.
+func saturated() Workload {
+	const name = "saturated"
+	return Workload{
+		Name:        name,
+		Description: fmt.Sprintf("elections without faults, with %d workers and %d busy threads per core", saturatedWorkers, busyLoopsPerCore),
+		Systems:     membersOnly,
+		Exclusive:   true,
+		Measure: func(ctx context.Context, t Trial) (Values, error) {
+			c, ok := t.Cluster.(driver.Counter)
+			if !ok {
+				return nil, errNoMembers
+			}
+			before, err := c.Counters(ctx) // Open has waited for the leaders to settle
+			if err != nil {
+				return nil, err
+			}
+			plan := loadgen.Plan{Workers: saturatedWorkers, Prefix: t.key(name), Duration: t.Saturate, IgnoreErrors: true}
+			stop := startBusyLoops(busyLoopsPerCore * runtime.NumCPU())
+			result, err := Run(ctx, t.Cluster.Pools(), plan)
+			stop()
+			if err != nil {
+				return nil, err
+			}
+			after, err := c.Counters(ctx)
+			if err != nil {
+				return nil, err
+			}
+			v, err := valuesOf(result, plan.Keys)
+			if err != nil {
+				return nil, err
+			}
+			v.set(Elections, float64(sumOfTerms(after)-sumOfTerms(before)))
+			v.set(FailedPairs, float64(result.Failures))
+			v.setTime(LongestPause, result.LongestPause)
+			v.set(LoadTime, t.Saturate.Seconds())
+			return v, nil
+		},
+	}
+}
+
+// sumOfTerms adds up the highest term that any member knows for each group. Every election
+// raises it, including a leadership transfer and one that the same leader wins again.
+func sumOfTerms(members []driver.Counters) uint64 {
+	highest := map[int]uint64{}
+	for _, m := range members {
+		for group, term := range m.Terms {
+			highest[group] = max(highest[group], term)
+		}
+	}
+	var sum uint64
+	for _, term := range highest {
+		sum += term
+	}
+	return sum
+}
+
+// startBusyLoops keeps n threads of this process runnable until stop is called.
+func startBusyLoops(n int) (stop func()) {
+	procs := runtime.GOMAXPROCS(0)
+	runtime.GOMAXPROCS(procs + n)
+	var stopped atomic.Bool
+	var wg sync.WaitGroup
+	for range n {
+		wg.Go(func() {
+			for !stopped.Load() {
+			}
+		})
+	}
+	return func() {
+		stopped.Store(true)
+		wg.Wait()
+		runtime.GOMAXPROCS(procs)
+	}
+}
