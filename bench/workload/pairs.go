@@ -152,7 +152,7 @@ func forEachPool(pools []driver.Pool, do func(int, driver.Pool) error) error {
 // slowFactor times as long.
 const (
 	slowFactor  = 5
-	slowRetries = 2
+	slowRetries = 3
 )
 
 var errNoPair = errors.New("no pair completed during the measurement: increase -for")

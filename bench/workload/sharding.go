@@ -28,7 +28,7 @@ var errNoMembers = &UnsupportedError{"measured only for Palisade members"}
 const (
 	bandwidthMembers = 9
 	bandwidthWorkers = 256
-	logBandwidth     = 256 << 10 // bytes per second and member
+	logBandwidth     = 96 << 10 // bytes per second and member
 )
 
 // bandwidth measures how throughput grows with the groups if the logs are the bottleneck.
