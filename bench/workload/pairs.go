@@ -70,7 +70,7 @@ func onLeader() Workload {
 				return nil, &UnsupportedError{"not replicated"}
 			}
 			plan := loadgen.Plan{Workers: 1, Keys: loadgen.Own, Prefix: t.key(name), Warmup: t.Warmup, Duration: t.Duration}
-			leader, err := cluster.Leader(ctx, plan.Prefix) // all groups have the same leader
+			leader, err := cluster.Leader(ctx, plan.Prefix) // groups with the same replicas have the same leader
 			if err != nil {
 				return nil, err
 			}
