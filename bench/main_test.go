@@ -95,7 +95,7 @@ func TestBench_Smoke(t *testing.T) {
 	dir := diskDir(t)
 	out := t.TempDir()
 	err := bench(t.Context(), []string{
-		"-peers", "palisade,engine,floor", "-only", "idle,own-1,on-leader,own-16,one-16,many,leases,waiters", "-rounds", "1",
+		"-peers", "palisade,engine,floor", "-only", "idle,own-1,on-leader,own-16,one-16,many,leases,list,waiters", "-rounds", "1",
 		"-for", "100ms", "-warm", "20ms", "-settle", "100ms", "-idle", "100ms", "-leases", "300", "-waiters", "3000",
 		"-dir", dir, "-out", out,
 	})
@@ -122,6 +122,8 @@ func TestBench_Smoke(t *testing.T) {
 		{"one-16", "palisade", workload.MaxWorkerPairs},
 		{"many-16", "palisade", workload.PairsPerSecond},
 		{"leases", "palisade", workload.Startup},
+		{"list", "palisade", workload.FirstPageRestart},
+		{"list", "palisade", workload.PageClientP50},
 		{"leases", "palisade", workload.LeasesRecovered},
 		{"waiters", "palisade", workload.StacksWaiterNode},
 	} {
@@ -179,4 +181,22 @@ func TestBench_Scale(t *testing.T) {
 	for _, metric := range []string{"commands applied/s", "log bytes/s", "client connections"} {
 		require.Regexp(t, metric+`,clients,[1-9]`, string(csv))
 	}
+}
+
+// TestBench_Sharding checks that the limits and counters reach real members. It asserts only
+// what a loaded machine cannot change.
+func TestBench_Sharding(t *testing.T) {
+	testutil.Integration(t)
+	out := t.TempDir()
+	require.NoError(t, bench(t.Context(), []string{
+		"-peers", "palisade", "-only", "allocated,bandwidth-3-tags,delay-leader-8", "-rounds", "1", "-dir", diskDir(t), "-out", out,
+	}))
+	var results report.Results
+	text, err := os.ReadFile(filepath.Join(out, "results.json"))
+	require.NoError(t, err)
+	require.NoError(t, json.Unmarshal(text, &results))
+	median := func(name string, m workload.Metric) float64 { return results.Summary(name, "palisade", m.Name).Median }
+	require.Positive(t, median("allocated", workload.AllocatedPerPair))
+	require.Positive(t, median("bandwidth-3-tags", workload.LogUse))
+	require.GreaterOrEqual(t, median("delay-leader-8", workload.AcquireP50), 30.0, "one round trip")
 }
