@@ -216,11 +216,12 @@ func TestRound_TryWaitsForTentativeHolder(t *testing.T) {
 func TestRound_TryGivesUpOnCrashedTentativeHolder(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		owner := statemachine.Owner{1}
+		claims := []statemachine.Claim{{Key: key2, Mode: statemachine.Exclusive}}
 		opened := b.cluster.Apply(2, statemachine.Batch{Commands: []statemachine.Command{
 			statemachine.OpenSession{Owner: owner, Process: statemachine.Process{Node: 2}, MaxSessions: 2},
 		}})
 		b.cluster.Apply(2, statemachine.Batch{Session: statemachine.SessionID(opened), Owner: owner, Number: 1, Commands: []statemachine.Command{
-			statemachine.Acquire{Seq: 1, Claims: []statemachine.Claim{{Key: key2}}, TTL: time.Hour, Options: statemachine.Options{Tentative: true}},
+			statemachine.Acquire{Seq: 1, Claims: claims, TTL: time.Hour, Options: statemachine.Options{Tentative: true}},
 		}})
 		start := time.Now()
 		_, err := c.TryAcquire(t.Context(), key2)
