@@ -87,7 +87,26 @@ func (c *cluster) open(ctx context.Context) error {
 		address := c.ports.Address(i)
 		c.pools[i] = loadgen.NewPool(func(ctx context.Context) (loadgen.Locker, error) { return Dial(ctx, address, driver.TTL) })
 	}
-	return nil
+	return c.warmUp(ctx)
+}
+
+// The load that lets the JVMs compile their hot paths.
+const (
+	warmupWorkers = 16
+	warmupTime    = 8 * time.Second
+)
+
+// warmUp runs pairs on all servers and then closes their sessions. The turns of a lone worker
+// are so few and short that they would otherwise measure interpreted code, and the compiler
+// would run during the turns of other systems.
+func (c *cluster) warmUp(ctx context.Context) error {
+	next := 0
+	pool := loadgen.NewPool(func(ctx context.Context) (loadgen.Locker, error) {
+		next++
+		return Dial(ctx, c.ports.Address(next%driver.Members), driver.TTL)
+	})
+	_, err := pool.Run(ctx, loadgen.Plan{Workers: warmupWorkers, Prefix: "warmup", Duration: warmupTime})
+	return errors.Join(err, pool.Close())
 }
 
 // Pools implements driver.Cluster.
