@@ -45,7 +45,7 @@ var conditionalPaths = []string{
 	"backup: rolled back",
 	"backup: of a former member",
 	"all groups quiesced",
-	"replica sets with several leaders",
+	"shared leaders checked",
 	"data loss: rebuilt cluster",
 	"data loss: split history",
 	"Close gave up on a full disk",

@@ -9,7 +9,6 @@ import (
 
 // checkSharedLeaders checks that groups with the same voters come to have the same leader.
 func (r *run) checkSharedLeaders() {
-	split := false
 	r.eventually("give each replica set one leader", func(ctx context.Context) error {
 		info, err := r.admin.process.Coordinator.Cluster(ctx)
 		if err != nil {
@@ -25,13 +24,12 @@ func (r *run) checkSharedLeaders() {
 			if !ok {
 				first[set] = g
 			} else if other.Leader != g.Leader {
-				split = true
 				return fmt.Errorf("groups %d and %d have the voters %s, but the leaders %d and %d", other.Group, g.Group, set, other.Leader, g.Leader)
 			}
 		}
+		if len(r.members) > 1 && len(first) < len(info.Groups) {
+			r.reached.add("shared leaders checked", 1)
+		}
 		return nil
 	})
-	if split {
-		r.reached.add("replica sets with several leaders", 1)
-	}
 }

@@ -3,6 +3,7 @@ package integration
 import (
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -101,6 +102,48 @@ func TestLeaders_SharedByReplicaSet(t *testing.T) {
 		require.EqualValues(t, 3, waitSharedLeader(t, c.Node(3), 1))
 		_, terms := leadersOf(c.Node(3))
 		require.Equal(t, []uint64{3, 3, 3, 3}, terms)
+	})
+}
+
+// Four members have four replica sets, so the balance would give one to the slow member.
+func TestLeaders_SlowMemberGetsNoSet(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 4, harness.Layout(4, 3), locktest.WithLeaderBalancing())
+		setDelay := func(d time.Duration) {
+			for other := 2; other <= 4; other++ {
+				c.Delay(1, other, d, d)
+				c.Delay(other, 1, d, d)
+			}
+		}
+		key := c.KeyIn(1, "key")
+		leads := func() bool { return c.Leader(key) == 1 }
+		// Only log writes start a measurement of the latencies.
+		work := func() {
+			harness.Release(t, c.Node(2).Acquire(t, key))
+			time.Sleep(locktest.ElectionTimeout / 2)
+		}
+		require.True(t, leads())
+
+		setDelay(locktest.ElectionTimeout / 8)
+		ctx := harness.Context(t)
+		for leads() || !c.Node(1).Status().Member.Slow {
+			require.NoError(t, ctx.Err(), "node 1 did not step down")
+			work()
+		}
+		time.Sleep(balancingTime)
+		requireNoElection(t, c.Node(1))
+		require.True(t, c.Node(1).Status().Member.Slow)
+
+		setDelay(0)
+		for c.Node(1).Status().Member.Slow {
+			require.NoError(t, ctx.Err(), "node 1 did not recover")
+			work()
+		}
+		waitCluster(t, c.Node(2).Coordinator(), func(info topology.Cluster) bool {
+			return !slices.ContainsFunc(info.Members, func(m topology.Member) bool { return m.Leaders != 1 })
+		})
 	})
 }
 
