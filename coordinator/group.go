@@ -288,6 +288,9 @@ func (g *group) step(in input, now clock.Instant) {
 	for _, e := range effects {
 		g.handleEffect(e, now)
 	}
+	if !g.session.Proposing() {
+		g.route.Settled()
+	}
 }
 
 func (g *group) handleEffect(e session.Effect, now clock.Instant) {

@@ -100,6 +100,10 @@ func (s *Stream) Version() uint16 { return s.version }
 // step of the handshake. It is zero on the listener's side.
 func (s *Stream) RoundTrip() time.Duration { return s.roundTrip }
 
+// Reads returns the number of reads from the connection that have ended. It rises while a large
+// frame arrives, and thus shows that the peer is sending before Receive returns.
+func (s *Stream) Reads() uint64 { return s.reading.calls.Load() / 2 }
+
 // Send writes frame and does not retain it. It blocks while the connection's buffers are full. A
 // nil error does not mean that the frame has arrived.
 //

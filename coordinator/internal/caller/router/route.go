@@ -24,6 +24,7 @@ type Route struct {
 	r                 *Router
 	sink              Sink
 	suspected         chan struct{} // the current member must be probed
+	silenced          chan struct{} // the current member has become silent
 	preferenceChanged chan struct{} // the result of preferred may have changed
 	moved             chan struct{} // the placement has changed
 	activated         chan struct{} // closed by activate
@@ -37,6 +38,8 @@ type Route struct {
 	allLowDisk atomic.Bool // no member with free disk space passed the last search
 	switches   atomic.Uint64
 	watches    atomic.Int64 // queries that wait for a change
+	calls      atomic.Int64 // other queries and admin requests in progress
+	proposing  atomic.Bool  // a proposal waits; see Settled
 
 	mu       sync.Mutex
 	index    statemachine.Index  // highest index delivered to the sink
@@ -62,6 +65,7 @@ func newRoute(r *Router, group statemachine.GroupID, first target) *Route {
 		Group:             group,
 		r:                 r,
 		suspected:         make(chan struct{}, 1),
+		silenced:          make(chan struct{}, 1),
 		preferenceChanged: make(chan struct{}, 1),
 		moved:             make(chan struct{}, 1),
 		activated:         make(chan struct{}),
@@ -186,7 +190,10 @@ func (rt *Route) Propose(s session.Send) {
 	if !rt.used.Swap(true) {
 		wait.Notify(rt.preferenceChanged)
 	}
-	rt.current.Load().Propose(rt.Group, s.Data, s.Timeout, func() { rt.sink.Failed(s.Number, s.Attempt) })
+	rt.proposing.Store(true)
+	current := rt.current.Load()
+	current.Propose(rt.Group, s.Data, s.Timeout, func() { rt.sink.Failed(s.Number, s.Attempt) })
+	rt.expectResponse(current.target)
 }
 
 // Query reads the group's state. The result reflects at least the entries already
@@ -232,6 +239,10 @@ func (rt *Route) QueryStale(ctx context.Context, q protocol.Query) (result proto
 // the new member at once.
 func (rt *Route) retry(ctx context.Context, mayBlock bool, fn func(context.Context, target) error) error {
 	rt.activate()
+	if !mayBlock {
+		rt.calls.Add(1)
+		defer rt.calls.Add(-1)
+	}
 	for {
 		current := rt.current.Load()
 		attempt, cancel := context.WithCancel(ctx)
@@ -239,6 +250,8 @@ func (rt *Route) retry(ctx context.Context, mayBlock bool, fn func(context.Conte
 		slow := time.AfterFunc(rt.r.timing.slowCall, func() { wait.Notify(rt.suspected) })
 		if mayBlock {
 			slow.Stop()
+		} else {
+			rt.expectResponse(current.target)
 		}
 		err := fn(attempt, current.target)
 		slow.Stop()
@@ -431,6 +444,9 @@ const (
 // The current member is kept unless it passes more than grace later than another. After an
 // election all members pass at about the same time, which is no reason to switch. A member below
 // rankStable is used only if no better one passes within a further wait.
+//
+// While the current member is silent, the search waits for it neither before it probes the others
+// nor after one of them has passed.
 func (rt *Route) search(grace time.Duration) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -448,6 +464,9 @@ func (rt *Route) search(grace time.Duration) {
 		// a client does not dial all members of the group if that one works.
 		current = rt.preferred()
 		grace = 0
+	}
+	if rt.current.Load().silent() {
+		headStart = 0
 	}
 	if headStart > 0 {
 		// A distant member cannot pass within timing.grace. Without this, each distant client would
@@ -503,6 +522,13 @@ func (rt *Route) search(grace time.Duration) {
 			if bestRank == rankStable {
 				decide = time.After(0)
 			}
+		case <-rt.silenced:
+			if rt.current.Load().silent() {
+				others = time.After(0)
+				if bestRank == rankStable {
+					decide = time.After(0)
+				}
+			}
 		case <-seeds:
 			wait.Notify(rt.r.needSeeds)
 		case <-unready:
@@ -519,7 +545,9 @@ func (rt *Route) search(grace time.Duration) {
 				waitForBetter = timing.changingWait
 			case t.node != current:
 				candidate = rankStable
-				waitForBetter = grace
+				if !rt.current.Load().silent() {
+					waitForBetter = grace
+				}
 			default:
 				rt.use(t)
 				return

@@ -14,6 +14,11 @@
 // quorum and that keeps up with the log. If the current member does not pass promptly, the group's
 // members are probed and the first to pass takes over. This whole procedure is called a search.
 //
+// A member that is frozen or cut off breaks no connection. While a proposal or read waits for a
+// quiet member, the process therefore pings it; see package silence. If it is silent, a search probes
+// all members at once, and takes the first that passes. A member that is only slow answers the
+// ping, so overload causes no search before a request times out.
+//
 // A healthy route is probed only while a key is watched, so idle groups can quiesce.
 // A client does not dial the members of a group until it needs that group; see [Route.Active].
 //
@@ -564,6 +569,7 @@ func (r *Router) dial(ctx context.Context, address string) (statemachine.NodeID,
 func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	r.monitor(conn)
 	c := conn.Cluster
 	_, listed := c.Members[conn.Node]
 	// A removed member may still run at a seed's address, and claim to be in a recovered cluster.

@@ -236,6 +236,9 @@ func (s *Session) Close(now clock.Instant) {
 // Settled reports whether no batch is in flight.
 func (s *Session) Settled() bool { return len(s.batcher.Inflight()) == 0 }
 
+// Proposing reports whether a batch or an OpenSession is in flight.
+func (s *Session) Proposing() bool { return s.open != nil || !s.Settled() }
+
 // HasBatch reports whether Flush would send a new batch.
 func (s *Session) HasBatch(now clock.Instant) bool {
 	return !s.stopped && s.ID() != 0 && s.batcher.HasRoom() && s.needsBatch(now)

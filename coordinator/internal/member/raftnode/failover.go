@@ -30,6 +30,7 @@ type failoverLoop struct {
 	health   *health
 	election time.Duration
 	senders  *senders
+	leaders  *leaderMonitors
 	local    *localDelivery
 	wakeup   chan struct{}
 	closed   sync.Map // statemachine.NodeID to the time.Time given to SetPeerDown
@@ -104,7 +105,10 @@ func (l *failoverLoop) step(r *replica, out outbox[raftwire.Suspicion]) bool {
 func (l *failoverLoop) state(r *replica) (s failover.State, suspects bool) {
 	s, resigned := r.leader.failoverState()
 	closed, _ := l.closed.Load(s.Leader.ID.Node())
-	s.Closed, _ = closed.(time.Time)
+	s.Down, _ = closed.(time.Time)
+	if silent := l.leaders.get(s.Leader.ID.Node()).SilentSince(); silent.After(s.Down) {
+		s.Down = silent
+	}
 	if resigned || !r.detector.suspects(s) {
 		return s, false
 	}

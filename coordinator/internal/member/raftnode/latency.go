@@ -178,7 +178,9 @@ type receivedPing struct {
 
 func (l *latencyMonitor) handlePing(p receivedPing) {
 	if p.Response {
-		l.detector.SetRoundTrip(p.from, time.Since(l.start)-p.Sent)
+		elapsed := time.Since(l.start) - p.Sent
+		l.detector.SetRoundTrip(p.from, elapsed)
+		l.engine.leaders.get(p.from).Answered(elapsed)
 		return
 	}
 	l.detector.Receive(p.from, outlier.Sample{Latency: p.Latency, Slow: p.Slow})

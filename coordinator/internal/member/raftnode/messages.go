@@ -45,9 +45,11 @@ type messageRules struct {
 	rolledBack atomic.Bool
 	// startCatchUp is catchUpSender.start. newRaftTransport sets it.
 	startCatchUp func(*replica, *follower, *catchUp)
+	// leaders is set by newRaftTransport too.
+	leaders *leaderMonitors
 
 	pings     chan receivedPing // read by latencyMonitor
-	suspected chan struct{}     // wakes failoverLoop after a suspicion has arrived
+	suspected chan struct{}     // wakes failoverLoop after a suspicion has arrived, or a leader has become silent
 }
 
 func newMessageRules(cfg Config, groups groupTable, health *health) *messageRules {
@@ -481,8 +483,8 @@ func incomingSide[M raftwire.Routed](mr *messageRules, from transport.Identity, 
 	return nil
 }
 
-// incomingPings queues the pings in a frame for the latencyMonitor. It drops them if the queue is
-// full.
+// incomingPings passes the pings in a frame to the leaderMonitors, or queues them for the
+// latencyMonitor. It drops them if that queue is full.
 func (mr *messageRules) incomingPings(from transport.Identity, payload []byte) error {
 	pings, err := decodeSide[raftwire.Ping](mr, payload)
 	if err != nil {
@@ -494,6 +496,10 @@ func (mr *messageRules) incomingPings(from transport.Identity, payload []byte) e
 		}
 	}
 	for _, p := range pings {
+		if p.Liveness {
+			mr.leaders.receive(statemachine.NodeID(from.Node), p)
+			continue
+		}
 		select {
 		case mr.pings <- receivedPing{Ping: p, from: statemachine.NodeID(from.Node)}:
 		default:

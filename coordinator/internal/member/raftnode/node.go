@@ -95,6 +95,7 @@ func (n *Node) open() error {
 	}
 
 	n.senders = raft.senders
+	engine.leaders = rules.leaders
 	n.engine = engine
 	n.steps = logs.steps
 	n.manager = &replicaManager{cfg: cfg, groups: n.groups, engine: engine, events: events, logStore: logs.store, workers: &n.workers}
@@ -104,6 +105,7 @@ func (n *Node) open() error {
 		health:   n.health,
 		election: cfg.ElectionTimeout,
 		senders:  n.senders,
+		leaders:  rules.leaders,
 		local:    rules.local,
 		wakeup:   rules.suspected,
 	}

@@ -108,6 +108,7 @@ func (n *Node) awaitHeartbeat(ctx context.Context, r *replica) {
 	if leads || !known || n.health.unreachable(id) {
 		return
 	}
+	defer n.engine.leaders.beginRequest(r).endRequest()
 	heartbeat := r.quiescence.heartbeat.Next()
 	out := outbox[raftwire.Discovery]{}
 	out.add(leader.Leader, raftwire.Discovery{Route: r.routeTo(id)})

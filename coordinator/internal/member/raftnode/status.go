@@ -11,7 +11,7 @@ import (
 type Stats struct {
 	LeaderChanges      uint64 // changes of leader or term, including loss of the leader
 	Promotions         uint64 // activations of the leader loop
-	EarlyCampaigns     uint64 // attempts to campaign because the leader's process has exited
+	EarlyCampaigns     uint64 // attempts to campaign because the leader has exited or is silent
 	ExpireProposed     uint64 // Expire and timer commands
 	SnapshotsInstalled uint64 // snapshots received from a peer
 	SnapshotsCreated   uint64 // includes aborted snapshots

@@ -68,6 +68,7 @@ func newRaftTransport(cfg Config, rules *messageRules) *raftTransport {
 		catchUp:   newCatchUpSender(cfg),
 	}
 	rules.startCatchUp = t.catchUp.start
+	rules.leaders = newLeaderMonitors(cfg, rules.groups, t.senders, rules.suspected)
 	return t
 }
 
@@ -187,6 +188,7 @@ func (i *inbound) receive(stream *transport.Stream, service string, frame []byte
 	if service == protocol.ServiceSnapshot {
 		return i.receiveChunk(stream.Peer(), frame, stream.Send)
 	}
+	i.rules.leaders.recordFrame(stream)
 	return i.receiveMessages(stream.Peer(), frame)
 }
 

@@ -205,6 +205,8 @@ func (c *serverConn) handle(r wire.Request) error {
 		return c.startRead(r, c.query)
 	case wire.OpAdmin:
 		return c.startRead(r, c.admin)
+	case wire.OpPing:
+		c.respond(outgoing{Response: wire.Response{ID: r.ID}})
 	case wire.OpCancel:
 		c.mu.Lock()
 		defer c.mu.Unlock()

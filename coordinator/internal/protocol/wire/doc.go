@@ -11,6 +11,7 @@
 //
 // Every query and admin request gets one response, even if it is canceled. A process can thus tell
 // a member that waits for a quorum from one that has stopped serving the connection.
+// A ping is answered without any waiting, and shows only that the member is running.
 //
 // Responses are numbered and never dropped, because a session must see all its
 // events (see package fanout). A member that cannot buffer a response closes the

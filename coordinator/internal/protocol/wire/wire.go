@@ -67,15 +67,16 @@ const (
 	OpQuery   Op = 4
 	OpCancel  Op = 5 // ends a query or admin request
 	OpAdmin   Op = 6
+	OpPing    Op = 7 // answered at once, with only its ID
 
-	lastOp = OpAdmin
+	lastOp = OpPing
 )
 
 // Request is a message from the process after the handshake.
 type Request struct {
 	Op    Op                     `cbor:"1,keyasint,omitzero"`
 	Group statemachine.GroupID   `cbor:"2,keyasint,omitzero"`
-	ID    uint64                 `cbor:"3,keyasint,omitzero"` // identifies a query or admin request
+	ID    uint64                 `cbor:"3,keyasint,omitzero"` // identifies a query, admin request or ping
 	Query protocol.Query         `cbor:"4,keyasint,omitzero"`
 	Batch []byte                 `cbor:"5,keyasint,omitzero"`
 	Admin *protocol.AdminRequest `cbor:"6,keyasint,omitzero"`

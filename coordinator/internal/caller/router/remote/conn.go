@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/liveness"
+	"github.com/palisade-go/palisade/coordinator/internal/liveness/silence"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -49,11 +51,16 @@ type Conn struct {
 	queue       *wait.Queue[wire.Request]
 	queuedBytes atomic.Int64 // of the requests that have not been written; see send
 
+	monitor *liveness.Monitor // set by Monitor
+
 	queries, admins chan struct{} // semaphores
 
 	mu     sync.Mutex
 	lastID uint64
 	reads  map[uint64]chan wire.Response // queries and admin requests in progress, by ID
+	// pingID is the ID of the unanswered ping, or 0.
+	pingID   uint64
+	pingSent time.Time
 	// unanswered ends the connection. It is set from when a read is canceled until any read is
 	// answered.
 	unanswered *time.Timer
@@ -122,6 +129,40 @@ func (c *Conn) fail(cause error) {
 
 // RoundTrip returns an estimate of the round-trip time to the member.
 func (c *Conn) RoundTrip() time.Duration { return c.stream.RoundTrip() }
+
+// Monitor makes the connection ping its member while waiting reports true and nothing arrives, and
+// call onSilent if there is no answer; see package silence. Neither function may block. Monitor must
+// be called once, before Run, Wake and Silent.
+func (c *Conn) Monitor(waiting func() bool, onSilent func()) {
+	c.monitor = liveness.NewMonitor(c.ctx, silence.ForMember(c.Cluster.ElectionTimeout), liveness.Peer{
+		Waiting:   waiting,
+		Received:  c.stream.Reads,
+		RoundTrip: c.RoundTrip,
+		Ping:      func(bool) { c.ping() },
+		OnSilent:  onSilent,
+	})
+}
+
+// Wake must be called after the function that was passed to Monitor has begun to report true.
+func (c *Conn) Wake() { c.monitor.Wake() }
+
+// Silent reports whether a ping is overdue and nothing has arrived since it was sent.
+func (c *Conn) Silent() bool { return !c.monitor.SilentSince().IsZero() }
+
+// ping sends a ping, unless one is unanswered. A connection loses none, so a copy would not help.
+func (c *Conn) ping() {
+	c.mu.Lock()
+	if c.pingID != 0 {
+		c.mu.Unlock()
+		return
+	}
+	c.lastID++
+	id := c.lastID
+	c.pingID = id
+	c.pingSent = time.Now()
+	c.mu.Unlock()
+	c.send(wire.Request{Op: wire.OpPing, Group: catalog.StorageGroup, ID: id})
+}
 
 // Done returns a channel that is closed when the connection ends.
 func (c *Conn) Done() <-chan struct{} { return c.ctx.Done() }
@@ -319,7 +360,7 @@ func (rr *responseReader) handle(r *wire.Response) error {
 		}
 		rr.onCluster(*r.Cluster)
 	case r.Group == 0:
-		// The answer to a query or an admin request.
+		// The answer to a query, an admin request or a ping.
 		c.deliver(r)
 	case r.State != nil:
 		return rr.addPage(r)
@@ -353,10 +394,16 @@ func (rr *responseReader) addPage(r *wire.Response) error {
 	return nil
 }
 
-// deliver passes a response to its query or admin request, unless that has been canceled.
+// deliver passes a response to its query or admin request, unless that has been canceled. It
+// passes the answer to a ping to the monitor.
 func (c *Conn) deliver(r *wire.Response) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if c.pingID != 0 && r.ID == c.pingID {
+		c.pingID = 0
+		c.monitor.Answered(time.Since(c.pingSent))
+		return
+	}
 	c.stopUnansweredLocked()
 	if responses, pending := c.reads[r.ID]; pending {
 		delete(c.reads, r.ID)

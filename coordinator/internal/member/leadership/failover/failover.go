@@ -1,20 +1,22 @@
 // Package failover decides when a follower may campaign before its election timeout
-// because the leader's process has exited. It performs no I/O and reads no clock.
+// because the leader is down. It performs no I/O and reads no clock.
 //
 // The kernel closes the connections of a dead process and refuses new ones. A voter that
-// observes both suspects its leader, and sends a [Suspicion] to the other voters.
+// observes both suspects its leader, and sends a [Suspicion] to the other voters. So does a
+// voter that finds its leader silent, as package silence defines it.
 //
 // An ordinary election starts with PreVote, in which voters that still receive heartbeats
 // refuse the candidate. An early campaign skips PreVote, so it would depose even a healthy
 // leader. These rules replace that protection:
 //
-//  1. A voter suspects its leader only if the connection closed after it learned of that
+//  1. A voter suspects its leader only if it found it down after it learned of that
 //     leader. Otherwise a node that restarts and wins an election would be deposed at once,
 //     because of the connection that its previous process closed. The voter gives up after
 //     one election timeout, or one that a firewall rejects would send suspicions forever.
 //  2. A campaign needs recent suspicions of the same leader and term from a majority of
-//     the voters. A firewall that rejects connections looks like a dead process, and a
-//     minority behind one must not depose a leader that the others can reach.
+//     the voters. A firewall that rejects connections looks like a dead process, and one
+//     that drops packets like a frozen process. A minority behind either must not depose a
+//     leader that the others can reach.
 //  3. The campaign is valid only in that term. Otherwise a delayed campaign would depose
 //     the leader that has been elected in the meantime.
 //  4. Only the voter with the most up-to-date log campaigns, because another could be
@@ -70,9 +72,9 @@ type Leader struct {
 // State is a replica's view of its group.
 type State struct {
 	Leader Leader
-	// Closed is when the connection to the leader closed. It is zero unless the latest
-	// attempt to reconnect was refused.
-	Closed time.Time
+	// Down is when the connection to the leader closed, if the latest attempt to reconnect was
+	// refused, or when the leader was found silent, if it still is. Otherwise it is zero.
+	Down time.Time
 	// Term exceeds Leader.Term during an election.
 	Term uint64
 	Log  Position
@@ -121,7 +123,7 @@ type received struct {
 // round is an attempt to replace the leader in one term.
 type round struct {
 	suspicion Suspicion // this replica's own
-	closed    time.Time // the State.Closed that caused the round
+	down      time.Time // the State.Down that caused the round
 	start     time.Time
 	sent      time.Time // when the suspicion was last sent
 	majority  time.Time // when a majority first agreed
@@ -138,9 +140,9 @@ func (d *Detector) Receive(now time.Time, from catalog.ReplicaID, r Suspicion) {
 }
 
 // Suspects reports whether the replica has evidence that its leader is down, by rule 1 of the
-// package comment. It reads only s.Leader and s.Closed.
+// package comment. It reads only s.Leader and s.Down.
 func (d *Detector) Suspects(now time.Time, s State) bool {
-	return !s.Closed.Before(s.Leader.Since) && now.Sub(s.Closed) < d.election
+	return !s.Down.Before(s.Leader.Since) && now.Sub(s.Down) < d.election
 }
 
 // Step returns the replica's next action. While the replica suspects its leader, that is to
@@ -150,8 +152,8 @@ func (d *Detector) Step(now time.Time, s State) (a Action) {
 		return Action{}
 	}
 	r := &d.round
-	if r.suspicion.Term != s.Term || !r.closed.Equal(s.Closed) {
-		*r = round{suspicion: Suspicion{Leader: s.Leader.ID, Term: s.Term}, closed: s.Closed, start: now}
+	if r.suspicion.Term != s.Term || !r.down.Equal(s.Down) {
+		*r = round{suspicion: Suspicion{Leader: s.Leader.ID, Term: s.Term}, down: s.Down, start: now}
 	}
 	// The term has risen, so an election is in progress. Give it time to finish, because
 	// another campaign would raise the term again and cancel it.

@@ -76,7 +76,7 @@ func (m *model) soon(r *replica, fn func()) {
 
 func (m *model) disconnect(replicas ...*replica) {
 	for _, r := range replicas {
-		m.soon(r, func() { r.Closed = m.time() })
+		m.soon(r, func() { r.Down = m.time() })
 	}
 }
 
@@ -125,7 +125,7 @@ func (m *model) campaign(c *replica) {
 			if votes++; votes == m.quorum {
 				m.elected = true
 				for _, r := range m.followers {
-					m.soon(r, func() { r.Leader, r.Term, r.Closed = Leader{c.self, term, m.time()}, term, time.Time{} })
+					m.soon(r, func() { r.Leader, r.Term, r.Down = Leader{c.self, term, m.time()}, term, time.Time{} })
 				}
 			}
 		})
@@ -182,14 +182,14 @@ func TestModel_HealthyLeaderIsKept(t *testing.T) {
 		"reconnected": func(m *model, other *replica) {
 			m.disconnect(other)
 			m.run(10)
-			other.Closed = time.Time{}
+			other.Down = time.Time{}
 			m.run(electionMillis/10 + 5)
 		},
 		"closed long ago": func(m *model, other *replica) {
-			other.Closed = m.time()
+			other.Down = m.time()
 			m.now += electionMillis
 		},
-		"closed before the election": func(m *model, other *replica) { other.Closed = m.time().Add(-time.Millisecond) },
+		"closed before the election": func(m *model, other *replica) { other.Down = m.time().Add(-time.Millisecond) },
 		"other term": func(m *model, other *replica) {
 			other.Term, other.Leader.Term = firstTerm-1, firstTerm-1
 			m.disconnect(other)

@@ -75,13 +75,17 @@ type Routed interface {
 func (r Route) Routing() Route { return r }
 
 // Ping measures the round-trip time between two nodes. A request also carries the fields of the
-// requester's outlier.Sample.
+// requester's outlier.Sample, unless Liveness is set.
 type Ping struct {
 	To       statemachine.NodeID `cbor:"1,keyasint"`
 	Response bool                `cbor:"2,keyasint,omitempty"`
 	Sent     time.Duration       `cbor:"3,keyasint"` // when the request was sent, since the requester's start
 	Latency  time.Duration       `cbor:"4,keyasint,omitempty"`
 	Slow     bool                `cbor:"5,keyasint,omitempty"`
+	// Liveness marks the messages with which followers find out whether their leader is silent.
+	Liveness bool `cbor:"56,keyasint,omitempty"`
+	// Check, if set with Liveness, asks the recipient to ping that node instead of responding.
+	Check statemachine.NodeID `cbor:"57,keyasint,omitempty"`
 }
 
 // Suspicion states that the sender finds its leader down. It has the fields of a failover.Suspicion.
