@@ -301,7 +301,7 @@ type Stats struct {
 	// including the loss of a leader. One election counts several times per node.
 	LeaderChanges uint64
 	// EarlyCampaigns counts the attempts to start an election before the election timeout,
-	// because the leader's process had exited.
+	// because the leader had exited or was silent.
 	EarlyCampaigns uint64
 	// ExpiriesProposed counts the expiry commands that leaders proposed after a
 	// missed renewal or an exceeded max hold. It includes commands that had no

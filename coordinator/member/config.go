@@ -113,7 +113,9 @@ type Config struct {
 	// ElectionTimeout controls failover: followers start an election after 0.9 to
 	// 1.9 times this duration without contact with the leader. Shorter values use
 	// more CPU and can cause needless elections on slow disks. If the leader's process
-	// exits and its host refuses connections, the election starts at once.
+	// exits and its host refuses connections, the election starts at once. While requests
+	// wait, it also starts if the leader answers no ping for a sixth of this duration, but
+	// at least 167 ms, plus two round trips. Raise it if healthy members pause for longer.
 	//
 	// It must be a multiple of 50 ms from 100 ms to 1 minute, and the same on all
 	// nodes. The default is 1 second, or 100 ms for a node without a network. A member whose

@@ -86,6 +86,7 @@ func (l *failoverLoop) step(r *replica, out outbox[raftwire.Suspicion]) bool {
 			LogTerm:  a.Suspicion.Log.Term,
 			LogIndex: a.Suspicion.Log.Index,
 			Slow:     a.Suspicion.Slow,
+			Silent:   !s.Down.Equal(l.closedAt(s.Leader.ID.Node())),
 		})
 	}
 	// Dragonboat ignores a TimeoutNow while committed entries are left to apply, but it
@@ -104,8 +105,7 @@ func (l *failoverLoop) step(r *replica, out outbox[raftwire.Suspicion]) bool {
 // Node.RefuseLeadership.
 func (l *failoverLoop) state(r *replica) (s failover.State, suspects bool) {
 	s, resigned := r.leader.failoverState()
-	closed, _ := l.closed.Load(s.Leader.ID.Node())
-	s.Down, _ = closed.(time.Time)
+	s.Down = l.closedAt(s.Leader.ID.Node())
 	if silent := l.leaders.get(s.Leader.ID.Node()).SilentSince(); silent.After(s.Down) {
 		s.Down = silent
 	}
@@ -122,6 +122,13 @@ func (l *failoverLoop) state(r *replica) (s failover.State, suspects bool) {
 		}
 	}
 	return s, true
+}
+
+// closedAt returns the time that was last given to SetPeerDown for a member, or the zero time.
+func (l *failoverLoop) closedAt(member statemachine.NodeID) time.Time {
+	value, _ := l.closed.Load(member)
+	closed, _ := value.(time.Time)
+	return closed
 }
 
 // campaign delivers a TimeoutNow to r on behalf of the dead leader.

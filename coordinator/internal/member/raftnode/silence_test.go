@@ -216,3 +216,19 @@ func TestSilentLeader_Pings(t *testing.T) {
 		require.EqualValues(t, 1, pings.Load())
 	})
 }
+
+// Each follower finds the leader silent, but not at the same time.
+func TestSilentLeader_SuspicionEnds(t *testing.T) {
+	simulate(t, "when the leader is heard", func(t *testing.T) {
+		c := startAtDistance(t, 3, 0)
+		before := c.peers[1].node.Leader(1)
+		for _, p := range c.running(c.peers[1]) {
+			c.network.BlackHole(c.address(1), c.address(p.id))
+			p.node.Propose(1, p.encode(1), defaultElection, func(error) {})
+			time.Sleep(silenceLimit)
+			c.network.Heal(c.address(1), c.address(p.id))
+			time.Sleep(silenceLimit)
+		}
+		c.requireSameLeader(before)
+	})
+}

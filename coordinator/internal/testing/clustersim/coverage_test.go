@@ -65,6 +65,8 @@ var conditionalPaths = []string{
 	"needless recoveries refused",
 	"old binaries refused",
 	"quiesced leaders isolated",
+	"silent leaders replaced early",
+	"outages without a silent leader checked",
 	"members added to another cluster",
 	"power losses of a sole voter with learners",
 	"faults during a membership step",

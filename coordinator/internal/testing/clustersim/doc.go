@@ -30,6 +30,8 @@
 //     process with an expired certificate got no key;
 //   - if there was only one fault, a member whose storage failed kept its probe's lease and got a free
 //     key, and the cluster's status named the cause;
+//   - if the only fault was a slow disk or the loss of Raft's messages, no follower found its
+//     leader silent;
 //   - a member refused to start with an old binary or with the wrong settings, one without its log
 //     archived its data or, if it was alone, refused to start, one with a low disk caught up,
 //     and one that was restored from a backup either caught up or was replaced;

@@ -37,7 +37,10 @@ type effect struct {
 	// checkReaction, if not nil, checks how the cluster has reacted. It runs at the end of
 	// the outage, if the fault is alone in its round.
 	checkReaction func()
-	skipped       bool
+	// responsive is set if the fault leaves all members able to answer pings in time. If it is alone
+	// in its round, no follower may find its leader silent.
+	responsive bool
+	skipped    bool
 }
 
 func affects(nodes ...*node) effect { return effect{affected: nodes} }
@@ -104,6 +107,7 @@ var faultKinds = []faultKind{
 	}},
 	{"partition from the members", anyMember, (*run).partitionFromMembers},
 	{"isolation during a burst", exclusive, (*run).isolateDuringBurst},
+	{"briefly silent leaders", exclusive, (*run).silenceLeaders},
 	{"one-way black hole", anyNode, onLink(func(r *run, l link) { r.network.BlackHole(l.from, l.to) })},
 	{"one-way refusal", anyNode, onLink(func(r *run, l link) { r.network.Partition(l.from, l.to) })},
 	{"lossy link", anyNode, onLink(func(r *run, l link) {
@@ -132,7 +136,7 @@ var faultKinds = []faultKind{
 	{"slow disk", anyMember, func(r *run, n *node) effect {
 		delay := r.ElectionTimeout/10 + r.upTo(r.ElectionTimeout)
 		n.set(func(f *machineFaults) { f.writeDelay = delay })
-		return effect{affected: []*node{n}, checkReaction: func() { r.checkSlowMemberFollows(n) }}
+		return effect{affected: []*node{n}, responsive: true, checkReaction: func() { r.checkSlowMemberFollows(n) }}
 	}},
 	{"full disk", anyMember, func(r *run, n *node) effect {
 		n.set(func(f *machineFaults) { f.diskFull = true })
@@ -314,7 +318,7 @@ func (r *run) silenceGroup(*node) effect {
 	group := uint64(1 + r.rng.IntN(r.Groups))
 	r.logf("  group %d", group)
 	r.network.lose(func(m raftpb.Message) bool { return m.ShardID == group })
-	return affects(r.nodes()...)
+	return effect{affected: r.nodes(), responsive: true}
 }
 
 // loseMessageType drops one type of Raft message to or from n. A lossy link would rarely
@@ -327,7 +331,7 @@ func (r *run) loseMessageType(n *node) effect {
 	r.network.lose(func(m raftpb.Message) bool {
 		return m.Type == lost && (nodeOf(m.From) == n.id || nodeOf(m.To) == n.id)
 	})
-	return affects(r.nodes()...)
+	return effect{affected: r.nodes(), responsive: true}
 }
 
 // isolateDuringBurst isolates n only for as long as one group needs to compact its log. The
@@ -591,6 +595,7 @@ func (r *run) outage() time.Duration {
 
 // heal ends all faults and restarts the nodes that are down.
 func (r *run) heal() {
+	r.healedAt = time.Now()
 	r.network.heal()
 	for _, n := range r.allNodes {
 		r.resetLinks(n)

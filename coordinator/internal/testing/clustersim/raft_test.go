@@ -22,14 +22,15 @@ import (
 type raftMonitor struct {
 	report func(violation string)
 
-	mu        sync.Mutex
-	failed    bool // later messages would repeat the first violation
-	split     bool // see setSplit
-	groups    map[raftGroupID]*raftGroup
-	owners    map[string][]coordinator.NodeID  // the nodes that have ever had an address
-	downAt    map[coordinator.NodeID]time.Time // when one of its addresses last refused a connection, or its process exited
-	snapshots map[[2]coordinator.NodeID]bool   // the senders and recipients of snapshots
-	takeovers map[coordinator.NodeID]int       // see takeoverRequests
+	mu             sync.Mutex
+	failed         bool      // later messages would repeat the first violation
+	split          bool      // see setSplit
+	responsiveFrom time.Time // see expectResponses
+	groups         map[raftGroupID]*raftGroup
+	owners         map[string][]coordinator.NodeID  // the nodes that have ever had an address
+	downAt         map[coordinator.NodeID]time.Time // when one of its addresses last refused a connection, or its process exited
+	snapshots      map[[2]coordinator.NodeID]bool   // the senders and recipients of snapshots
+	takeovers      map[coordinator.NodeID]int       // see takeoverRequests
 }
 
 // raftGroupID distinguishes the groups of different clusters, such as those before and after
@@ -96,11 +97,23 @@ func (o *raftMonitor) observeCommit(deployment uint64, m raftwire.Commit) {
 
 func (o *raftMonitor) observeSuspicion(deployment uint64, m raftwire.Suspicion) {
 	o.checkGroup(raftGroupID{deployment, uint64(m.Group)}, func(g *raftGroup) error {
+		mayBeSilent := o.responsiveFrom.IsZero() || time.Now().Before(o.responsiveFrom)
+		if m.Silent && mayBeSilent {
+			return nil
+		}
 		if err := o.checkDown(g, uint64(m.Leader), m.Term); err != nil {
 			return fmt.Errorf("suspicion %+v: %w", m, err)
 		}
 		return nil
 	})
+}
+
+// expectResponses records that every running member can answer pings from the given time on, so
+// that none may be suspected of silence. The zero time ends that.
+func (o *raftMonitor) expectResponses(from time.Time) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.responsiveFrom = from
 }
 
 // observeConflict reports a conflict between logs that no loss of data explains.

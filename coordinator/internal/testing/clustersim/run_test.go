@@ -40,6 +40,7 @@ type run struct {
 
 	steps chan memberStep // unbuffered; a step that nobody waits for is not sent
 
+	healedAt       time.Time         // of the last call of heal
 	bootstrapped   bool              // the cluster has formed, so members start with Config.Join
 	recovery       *recovery.Options // nil unless the cluster must be recovered after the next heal
 	changes        sync.WaitGroup    // the goroutines of run.change
@@ -152,10 +153,14 @@ func (r *run) round() {
 	faults := r.pickFaults()
 	effect := r.injectAll(faults)
 	end := time.Now().Add(r.outage())
+	if len(faults) == 1 && effect.responsive {
+		r.expectResponses(end)
+	}
 	time.Sleep(time.Until(end) / 3)
 	r.changeWatchedKey(watches)
 	r.revokeProbes(probes, end)
 	time.Sleep(time.Until(end))
+	r.network.monitor.expectResponses(time.Time{})
 
 	// One fault must not stop the processes that it does not touch.
 	var unaffected []*node
