@@ -252,6 +252,9 @@ func (s *Session) Unconfirmed() int {
 	return n
 }
 
+// Proposing reports whether a batch or an OpenSession is in flight.
+func (s *Session) Proposing() bool { return s.open != nil || !s.Settled() }
+
 // HasBatch reports whether Flush would send a new batch.
 func (s *Session) HasBatch(now clock.Instant) bool {
 	return !s.stopped && s.ID() != 0 && s.batcher.HasRoom(now) && s.needsBatch(now)
