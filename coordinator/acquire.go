@@ -63,9 +63,9 @@ func (c *Coordinator) TryAcquire(ctx context.Context, key string, opts ...Acquir
 // duplicates and accepts up to Limits.MaxKeys keys.
 //
 // AcquireAll asks all groups at once, so free keys cost about as much time as one Acquire. If
-// a group cannot grant its keys, AcquireAll keeps those of the lower-numbered groups, gives back
+// a group cannot grant its keys, AcquireAll keeps those of the lower-numbered groups, releases
 // those of the higher ones, and queues. It thus waits only in ascending group order, whatever the
-// order of keys, and callers that hold no other locks cannot deadlock. Keys that were given back
+// order of keys, and callers that hold no other locks cannot deadlock. Keys released that way
 // leave no minimum hold or lock-delay, but other callers can see them locked for a moment.
 //
 // Each group grants its keys atomically. While AcquireAll is queued in a group, later requests for
@@ -83,7 +83,7 @@ func (c *Coordinator) AcquireAll(ctx context.Context, keys []string, opts ...Acq
 // a new timeout for each group.
 //
 // If several calls compete for the same free keys, one of them gets them. To that end, a try that
-// finds a key that another TryAcquireAll may be about to give back waits for the outcome. That
+// finds a key that another TryAcquireAll may be about to release waits for the outcome. That
 // takes about one commit, or one election timeout if the other process has crashed.
 func (c *Coordinator) TryAcquireAll(ctx context.Context, keys []string, opts ...AcquireOption) (*LeaseSet, error) {
 	return newLeaseSet(c.acquire(ctx, "TryAcquireAll", keys, true, opts))

@@ -305,7 +305,7 @@ func (s *scenario) competeForSet() {
 	s.checked()
 }
 
-// waitForEarlierKey checks that an AcquireAll that waits for key gives back laterKey, which it has
+// waitForEarlierKey checks that an AcquireAll that waits for key withdraws laterKey, which it has
 // requested at the same time. The admin holds key until the other process has had laterKey, so
 // all three would otherwise wait forever.
 func (s *scenario) waitForEarlierKey() {

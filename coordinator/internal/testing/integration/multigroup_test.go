@@ -59,9 +59,11 @@ func TestAcquireAll_RoundTrips(t *testing.T) {
 		var set *coordinator.LeaseSet
 		firstUse := elapsed(func() { set = acquire(client, keys[:1]) })
 		harness.Release(t, set)
-		requireWithin("first use", 1.2, firstUse, elapsed(func() { set = acquire(newClient, keys) }))
+		// Each client starts at a random member, and a follower adds half of the leader's time.
+		requireWithin("first use", 2, firstUse, elapsed(func() { set = acquire(newClient, keys) }))
 		harness.Release(t, set)
 		harness.Release(t, acquire(client, keys))
+		c.WaitFor(t, func() bool { return servedBy(client, c.Node(1)) == groups })
 
 		for name, n := range map[string]*harness.Node{"leader": c.Node(1), "follower": c.Node(2), "client": client} {
 			one := elapsed(func() { set = acquire(n, keys[:1]) })
