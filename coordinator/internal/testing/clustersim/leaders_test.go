@@ -2,6 +2,7 @@ package clustersim
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/palisade-go/palisade/coordinator/topology"
@@ -9,10 +10,11 @@ import (
 
 // checkSharedLeaders checks that groups with the same voters come to have the same leader.
 func (r *run) checkSharedLeaders() {
+	var split error // the last one found, because the final attempt may only time out
 	r.eventually("give each replica set one leader", func(ctx context.Context) error {
 		info, err := r.admin.process.Coordinator.Cluster(ctx)
 		if err != nil {
-			return err
+			return errors.Join(err, split)
 		}
 		first := map[string]topology.Group{} // of each replica set
 		for _, g := range info.Groups {
@@ -24,7 +26,8 @@ func (r *run) checkSharedLeaders() {
 			if !ok {
 				first[set] = g
 			} else if other.Leader != g.Leader {
-				return fmt.Errorf("groups %d and %d have the voters %s, but the leaders %d and %d", other.Group, g.Group, set, other.Leader, g.Leader)
+				split = fmt.Errorf("groups %d and %d have the voters %s, but the leaders %d and %d", other.Group, g.Group, set, other.Leader, g.Leader)
+				return split
 			}
 		}
 		if len(r.members) > 1 && len(first) < len(info.Groups) {
