@@ -34,6 +34,9 @@ type Timing struct {
 	MinLimit, MaxLimit time.Duration
 	// HalfLife is the time after which the delay of an answer counts half as much.
 	HalfLife time.Duration
+	// Outage, if not 0, is the delay above which an answer shows that the alarm was right. Such an
+	// answer does not raise the limit, and neither do those to later pings of the same outage.
+	Outage time.Duration
 }
 
 // minScale is the election timeout below which the durations do not shrink. The pauses of a healthy
@@ -43,20 +46,35 @@ const minScale = time.Second
 // ForLeader returns the Timing with which a follower watches its leader.
 //
 // A false alarm can cost an election. MinLimit therefore exceeds the 100 ms for which a CPU quota
-// stops a process, and the tenth of an election timeout between a leader's heartbeats.
+// stops a process, and the tenth of an election timeout between a leader's heartbeats. A leader that
+// takes longer than the election timeout would have been replaced anyway, so that is no false alarm.
 func ForLeader(election time.Duration) Timing {
 	scale := max(election, minScale)
-	return Timing{MinPause: scale / 100, MaxPause: scale / 25, MinLimit: scale / 6, MaxLimit: scale, HalfLife: 30 * scale}
+	return Timing{
+		MinPause: scale / 100,
+		MaxPause: scale / 25,
+		MinLimit: scale / 6,
+		MaxLimit: scale,
+		HalfLife: 30 * scale,
+		Outage:   scale,
+	}
 }
 
 // ForMember returns the Timing with which a process watches the member that it uses.
 //
 // A false alarm costs only a read on each of the other members. If all processes use the leader,
 // those reads are the first requests that wait on its followers, so the two limits add up. MinLimit
-// is therefore short. MaxPause is long, because a member can have thousands of clients.
+// is therefore short. MaxPause is long, because a member can have thousands of clients. Every late
+// answer counts, because on a narrow link a ping can wait behind the process's own batches.
 func ForMember(election time.Duration) Timing {
 	scale := max(election, minScale)
-	return Timing{MinPause: scale / 100, MaxPause: scale / 2, MinLimit: scale / 30, MaxLimit: scale, HalfLife: 10 * scale}
+	return Timing{
+		MinPause: scale / 100,
+		MaxPause: scale / 2,
+		MinLimit: scale / 30,
+		MaxLimit: scale,
+		HalfLife: 10 * scale,
+	}
 }
 
 const (
@@ -100,8 +118,9 @@ type Detector struct {
 	lastPing time.Time
 	silent   time.Time // see SilentSince
 
-	delay   time.Duration // of the slowest recent answer, beyond the round-trip time
-	delayAt time.Time
+	delay     time.Duration // of the slowest recent answer, beyond the round-trip time
+	delayAt   time.Time
+	outageEnd time.Time // see Timing.Outage
 }
 
 // New returns a Detector for a peer that is not silent.
@@ -113,6 +132,12 @@ func (d *Detector) SilentSince() time.Time { return d.silent }
 
 // Answered records that the peer has answered a ping after elapsed.
 func (d *Detector) Answered(now time.Time, elapsed, roundTrip time.Duration) {
+	if d.timing.Outage > 0 && elapsed-roundTrip > d.timing.Outage {
+		d.outageEnd = now
+	}
+	if sent := now.Add(-elapsed); sent.Before(d.outageEnd) {
+		return
+	}
 	delay := min(elapsed-roundTrip, d.timing.MaxLimit/delayFactor)
 	if delay > d.recentDelay(now) {
 		d.delay = delay

@@ -149,6 +149,18 @@ func TestDetector_BacksOffAfterFalseAlarm(t *testing.T) {
 	}
 }
 
+func TestDetector_OutageIsNoFalseAlarm(t *testing.T) {
+	p := newPeer()
+	p.timing.Outage = time.Second
+	p.Answered(p.now, 3*time.Second, 0)
+	p.Answered(p.now, 500*ms, 0) // sent during the outage
+	require.Equal(t, 160*ms, p.run(frozen).silentAfter)
+
+	p.now = p.now.Add(time.Second)
+	p.Answered(p.now, 200*ms, 0)
+	require.Equal(t, 610*ms, p.run(frozen).silentAfter)
+}
+
 func TestDetector_PauseFollowsResponseTime(t *testing.T) {
 	const requests = 100
 	p := newPeer()

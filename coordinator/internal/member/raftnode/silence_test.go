@@ -180,15 +180,15 @@ func TestSilentLeader_BacksOffAfterFalseAlarm(t *testing.T) {
 		const pause = 2 * silenceLimit
 		c := startAtDistance(t, 3, 0)
 		c.pauseLeader(pause)
-		require.NotEqual(t, c.peers[1], c.leader(1))
+		require.NotEqual(t, c.peers[1].id, c.leader(1).id)
 
 		c.leadAll(c.peers[1])
 		c.pauseLeader(pause)
-		require.Equal(t, c.peers[1], c.leader(1))
+		require.Equal(t, c.peers[1].id, c.leader(1).id)
 
 		time.Sleep(time.Minute)
 		c.pauseLeader(pause + silenceLimit/2)
-		require.NotEqual(t, c.peers[1], c.leader(1))
+		require.NotEqual(t, c.peers[1].id, c.leader(1).id)
 	})
 }
 
@@ -226,8 +226,11 @@ func TestSilentLeader_SuspicionEnds(t *testing.T) {
 			c.network.BlackHole(c.address(1), c.address(p.id))
 			p.node.Propose(1, p.encode(1), defaultElection, func(error) {})
 			time.Sleep(silenceLimit)
+			monitor := p.node.engine.leaders.get(1)
+			require.NotZero(t, monitor.SilentSince())
 			c.network.Heal(c.address(1), c.address(p.id))
 			time.Sleep(silenceLimit)
+			require.Zero(t, monitor.SilentSince())
 		}
 		c.requireSameLeader(before)
 	})
