@@ -219,7 +219,7 @@ func TestSilentLeader_Pings(t *testing.T) {
 
 // Each follower finds the leader silent, but not at the same time.
 func TestSilentLeader_SuspicionEnds(t *testing.T) {
-	simulate(t, "when the leader is heard", func(t *testing.T) {
+	simulate(t, "when data arrives", func(t *testing.T) {
 		c := startAtDistance(t, 3, 0)
 		before := c.peers[1].node.Leader(1)
 		for _, p := range c.running(c.peers[1]) {
