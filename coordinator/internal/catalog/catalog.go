@@ -174,7 +174,7 @@ type Group struct {
 	Queued bool `cbor:"3,keyasint,omitzero" json:",omitzero"`
 	// Target lists, in ascending order, the members that the group's replicas are to be moved to. It
 	// is nil if the wanted replicas are there already; see updateTargets. Only Plan acts on it.
-	Target []NodeID `cbor:"50,keyasint,omitzero" json:",omitzero"`
+	Target []NodeID `cbor:"4,keyasint,omitzero" json:",omitzero"`
 }
 
 // Replica is a copy of a group in one data directory.

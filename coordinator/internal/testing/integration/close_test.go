@@ -170,7 +170,7 @@ func TestClose_TransfersLeadership(t *testing.T) {
 				require.NotZero(t, g.Leader, "group %d", g.Group)
 				leaders[g.Leader]++
 			}
-			require.Len(t, leaders, 2) // spread over both peers
+			require.Len(t, leaders, 1) // groups with the same replicas share a leader
 			require.GreaterOrEqual(t, c.Stats().LeaderChanges, changes+locktest.Groups)
 			c.Node(1).Close()
 			for group := 1; group <= locktest.Groups; group++ {

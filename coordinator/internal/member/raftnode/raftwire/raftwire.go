@@ -83,9 +83,9 @@ type Ping struct {
 	Latency  time.Duration       `cbor:"4,keyasint,omitempty"`
 	Slow     bool                `cbor:"5,keyasint,omitempty"`
 	// Liveness marks the messages with which followers find out whether their leader is silent.
-	Liveness bool `cbor:"56,keyasint,omitempty"`
+	Liveness bool `cbor:"6,keyasint,omitempty"`
 	// Check, if set with Liveness, asks the recipient to ping that node instead of responding.
-	Check statemachine.NodeID `cbor:"57,keyasint,omitempty"`
+	Check statemachine.NodeID `cbor:"7,keyasint,omitempty"`
 }
 
 // Suspicion states that the sender finds its leader down. It has the fields of a failover.Suspicion.
@@ -98,7 +98,7 @@ type Suspicion struct {
 	Slow     bool              `cbor:"6,keyasint,omitempty"`
 	// Silent is set if the evidence is an unanswered ping, not a refused connection. The recipient
 	// treats both alike. The cluster simulation checks that the evidence can exist.
-	Silent bool `cbor:"58,keyasint,omitempty"`
+	Silent bool `cbor:"7,keyasint,omitempty"`
 }
 
 // Commit announces the saved term and commit index of a replica that has no leader.
