@@ -86,7 +86,6 @@ func (l *failoverLoop) step(r *replica, out outbox[raftwire.Suspicion]) bool {
 			LogTerm:  a.Suspicion.Log.Term,
 			LogIndex: a.Suspicion.Log.Index,
 			Slow:     a.Suspicion.Slow,
-			Silent:   !s.Down.Equal(l.closedAt(s.Leader.ID.Node())),
 		})
 	}
 	// Dragonboat ignores a TimeoutNow while committed entries are left to apply, but it

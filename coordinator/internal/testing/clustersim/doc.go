@@ -93,6 +93,7 @@
 //	go test ./coordinator/internal/testing/clustersim                        # seed 1
 //	go test ./coordinator/internal/testing/clustersim -v -time 10m -timeout 0  # fresh seeds
 //	go test ./coordinator/internal/testing/clustersim -seed 7 -count 10      # one plan, ten times
+//	go test ./coordinator/internal/testing/clustersim -time 1m -fault slow-disk  # one kind of fault
 //
 // A failure prints the seed, the plan, the faults and the end of the logs. The seed does not
 // fix the scheduling of goroutines, so a failure may need several runs to recur.

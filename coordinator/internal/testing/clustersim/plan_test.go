@@ -2,8 +2,10 @@ package clustersim
 
 import (
 	"cmp"
+	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -68,7 +70,20 @@ func newPlan(rng *rand.Rand) plan {
 
 	// A run with few kinds of fault repeats and combines them more often.
 	p.Faults = workload.Shuffled(rng, faultKinds)[:2+rng.IntN(len(faultKinds)-1)]
+	if *onlyFault != "" {
+		p.Faults = []faultKind{faultNamed(*onlyFault)}
+	}
 	return p
+}
+
+// faultNamed returns the kind of fault that the -fault flag names.
+func faultNamed(name string) faultKind {
+	for _, k := range faultKinds {
+		if strings.ReplaceAll(k.name, " ", "-") == name {
+			return k
+		}
+	}
+	panic(fmt.Sprintf("unknown -fault %q: see faultKinds", name))
 }
 
 // maxTTL allows the longest TTL that the workload requests.

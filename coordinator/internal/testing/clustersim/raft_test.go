@@ -95,10 +95,12 @@ func (o *raftMonitor) observeCommit(deployment uint64, m raftwire.Commit) {
 	})
 }
 
+// observeSuspicion checks a suspicion while every running member can answer pings. At other times
+// its leader may really be silent.
 func (o *raftMonitor) observeSuspicion(deployment uint64, m raftwire.Suspicion) {
 	o.checkGroup(raftGroupID{deployment, uint64(m.Group)}, func(g *raftGroup) error {
 		mayBeSilent := o.responsiveFrom.IsZero() || time.Now().Before(o.responsiveFrom)
-		if m.Silent && mayBeSilent {
+		if mayBeSilent {
 			return nil
 		}
 		if err := o.checkDown(g, uint64(m.Leader), m.Term); err != nil {

@@ -18,6 +18,7 @@ import (
 var (
 	firstSeed = flag.Uint64("seed", 0, "the first seed; 0 selects a random one with -time, and otherwise 1")
 	realTime  = flag.Duration("time", 0, "run consecutive seeds for this much real time; 0 runs one seed")
+	onlyFault = flag.String("fault", "", "inject only this kind of fault; write hyphens for the spaces in its name")
 	logBytes  = flag.Int("log", 16<<10, "how many bytes of the logs a failure prints")
 )
 

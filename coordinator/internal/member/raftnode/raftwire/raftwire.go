@@ -96,9 +96,6 @@ type Suspicion struct {
 	LogTerm  uint64            `cbor:"4,keyasint"`
 	LogIndex uint64            `cbor:"5,keyasint"`
 	Slow     bool              `cbor:"6,keyasint,omitempty"`
-	// Silent is set if the evidence is an unanswered ping, not a refused connection. The recipient
-	// treats both alike. The cluster simulation checks that the evidence can exist.
-	Silent bool `cbor:"7,keyasint,omitempty"`
 }
 
 // Commit announces the saved term and commit index of a replica that has no leader.
