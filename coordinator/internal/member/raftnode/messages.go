@@ -539,6 +539,7 @@ func (mr *messageRules) receiveSuspicion(r *replica, m raftwire.Suspicion) {
 		Log:    failover.Position{Term: m.LogTerm, Index: m.LogIndex},
 		Slow:   m.Slow,
 	})
+	mr.leaders.checkLeaderOf(r, m.Leader.Node())
 	wait.Notify(mr.suspected)
 }
 

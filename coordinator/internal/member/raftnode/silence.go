@@ -24,6 +24,11 @@ import (
 //
 // So while its ping is overdue, B asks the other voters to check A. Each of them pings A itself, and
 // relies only on its own result.
+//
+// A suspicion counts as such a request too, because its sender may have made none. Suppose that A
+// also leads a group with the voters C and D. C has found A silent because B asked, and pings no
+// more. Only C's suspicion then tells D to check A. The same holds for C if B's request was
+// canceled before the ping was overdue.
 type leaderMonitors struct {
 	groups  groupTable
 	senders *senders
@@ -125,12 +130,21 @@ func (ms *leaderMonitors) receive(from statemachine.NodeID, p raftwire.Ping) {
 // check pings a peer as soon as it is quiet, if it leads one of this node's groups.
 func (ms *leaderMonitors) check(node statemachine.NodeID) {
 	for r := range ms.groups.replicas {
-		if m := ms.ofLeader(r); m != nil && m.node == node {
-			m.asked.Store(true)
-			m.Wake()
+		if ms.checkLeaderOf(r, node) {
 			return
 		}
 	}
+}
+
+// checkLeaderOf pings a peer as soon as it is quiet, if it is r's leader. It reports whether it is.
+func (ms *leaderMonitors) checkLeaderOf(r *replica, node statemachine.NodeID) bool {
+	m := ms.ofLeader(r)
+	if m == nil || m.node != node {
+		return false
+	}
+	m.asked.Store(true)
+	m.Wake()
+	return true
 }
 
 // received implements liveness.Peer.Received. It also changes while a large frame is arriving.

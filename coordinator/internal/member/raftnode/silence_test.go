@@ -1,6 +1,7 @@
 package raftnode
 
 import (
+	"context"
 	"fmt"
 	"math/rand/v2"
 	"strings"
@@ -81,6 +82,20 @@ func TestSilentLeader_IsReplaced(t *testing.T) {
 			require.Greater(t, follower.node.Leader(2).Leader, statemachine.NodeID(1))
 		})
 	}
+}
+
+// Node 3 finds the leader silent after its request has ended, and so has asked nobody for a check.
+func TestSilentLeader_SuspicionStartsCheck(t *testing.T) {
+	simulate(t, "canceled read", func(t *testing.T) {
+		c := startAtDistance(t, 3, 0)
+		follower := c.peers[3]
+		c.network.Isolate(c.address(1))
+		ctx, cancel := context.WithTimeout(t.Context(), defaultElection/40)
+		defer cancel()
+		require.ErrorIs(t, follower.node.Read(ctx, 1, func(*statemachine.Machine) {}), context.DeadlineExceeded)
+		time.Sleep(2 * silenceLimit)
+		require.Greater(t, follower.node.Leader(1).Leader, statemachine.NodeID(1))
+	})
 }
 
 func TestSilentLeader_MinorityKeepsLeader(t *testing.T) {
