@@ -185,10 +185,10 @@ type Holder struct {
 	Access    `cbor:"10,keyasint,omitzero"`
 	Revoked   bool       `cbor:"11,keyasint,omitzero"`
 	Cache     CacheState `cbor:"12,keyasint,omitzero"`
-	Tentative bool       `cbor:"13,keyasint,omitzero"` // see Options.Tentative
 	// Delay is zero for a lease. After the lease has ended, it is TimerLockDelay until
 	// that timer elapses, and otherwise TimerMinHold.
-	Delay TimerKind `cbor:"13,keyasint,omitzero"`
+	Delay     TimerKind `cbor:"13,keyasint,omitzero"`
+	Tentative bool      `cbor:"14,keyasint,omitzero"` // see Options.Tentative
 }
 
 func (SessionRejected) session() SessionID   { return 0 }
