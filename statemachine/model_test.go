@@ -309,7 +309,7 @@ func (m *model) queue(key string) (holders, waiters []*modelRequest) {
 func (m *model) holders(key string) (list []Holder) {
 	holders, _ := m.queue(key)
 	for _, r := range holders {
-		h := Holder{r.id, r.process, key, r.token, r.since, r.RequestID, r.Metadata, r.Trace, r.TTL, r.access(key), r.revoked != nil, r.cache, r.Tentative && !r.delay, 0}
+		h := Holder{r.id, r.process, key, r.token, r.since, r.RequestID, r.Metadata, r.Trace, r.TTL, r.access(key), r.revoked != nil, r.cache, 0, r.Tentative && !r.delay}
 		if r.delay && r.LockDelay > 0 {
 			h.Delay = TimerLockDelay
 		} else if r.delay {
