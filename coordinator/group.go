@@ -291,7 +291,7 @@ func (g *group) step(in input, now clock.Instant) {
 		g.handleEffect(e, now)
 	}
 	if !g.session.Proposing() {
-		g.route.Settled()
+		g.route.EndProposing()
 	}
 }
 

@@ -164,5 +164,5 @@ func (rd *round) withdrawFrom(i int) {
 
 // confirm tells the group that the request keeps the tentative part that cl obtained.
 func (cl *call) confirm() {
-	cl.group.inputs.put(func(s *session.Session, _ clock.Instant) { s.Confirm(cl.ref) })
+	cl.group.inputs.put(func(s *session.Session, _ clock.Instant) { s.ConfirmUse(cl.ref) })
 }

@@ -33,7 +33,7 @@ type Batch struct {
 const MaxRaiseCounter = token.MaxCounter / 2
 
 // Command is an operation in a [Batch]. Sessions send [Acquire], [Cancel],
-// [Release], [Uncache] and [CloseSession].
+// [Release], [ConfirmUse] and [CloseSession].
 // Control batches contain [OpenSession], [Expire],
 // [ExpireMaxHold], [AdvanceTimer], [Revoke], [Upgrade] and [SetCatalog], which are
 // harmless if repeated or delayed. Any other command decodes as [Unknown].
@@ -116,7 +116,7 @@ type Options struct {
 	// fields; see [Machine.WaitQueues].
 	Holding []LeaseRef
 	Nested  bool
-	// Tentative means that the sender may withdraw the lease without using it. [Uncache] clears
+	// Tentative means that the sender may withdraw the lease without using it. [ConfirmUse] clears
 	// it. The machine only reports it, in [Holder].
 	Tentative bool
 }
@@ -145,10 +145,15 @@ type Release struct {
 	Abandoned bool
 }
 
-// Uncache answers [Recalled] for a lease that is in use. The sender promises to release the
-// lease after this use. Uncache also confirms that a lease with Options.Tentative is in use. It is
-// a no-op for any other lease.
-type Uncache struct{ Seq Seq }
+// ConfirmUse tells the group that a lease is in use. The group cannot know that in two cases:
+//
+//   - A cached lease may be idle. ConfirmUse answers [Recalled], and the sender promises to release
+//     the lease after this use.
+//   - A lease with Options.Tentative may be withdrawn.
+//
+// In both, another process waits for the answer before it reports the key as locked. The command
+// is a no-op for any other lease.
+type ConfirmUse struct{ Seq Seq }
 
 // CacheState is the state of a lease that has Options.Tokens.
 type CacheState uint8
@@ -157,7 +162,7 @@ type CacheState uint8
 const (
 	CacheNone     CacheState = 0 // the lease is in use
 	CacheActive   CacheState = 1 // only the session knows whether the lease is in use
-	CacheRecalled CacheState = 2 // the session must send Release or Uncache
+	CacheRecalled CacheState = 2 // the session must send Release or ConfirmUse
 )
 
 // CloseSession ends the session's requests and deletes the session. If there are
@@ -268,7 +273,7 @@ func (Upgrade) command()       {}
 func (SetCatalog) command()    {}
 func (AdvanceTimer) command()  {}
 func (Revoke) command()        {}
-func (Uncache) command()       {}
+func (ConfirmUse) command()    {}
 func (Unknown) command()       {}
 
 // Limits on a batch. They affect outcomes, so changing one requires a new machine

@@ -39,7 +39,7 @@ const batchFormat = 1
 //	 9 SetCatalog     version, data (bin)
 //	10 AdvanceTimer   session, seq, token, kind, remaining (int)
 //	11 Revoke         key (bin), token, revocation
-//	12 Uncache        seq
+//	12 ConfirmUse     seq
 //
 //	options     permits, capacity, minimum hold (int), lock-delay (int), tokens,
 //	            nested (bool), tentative (bool), count, (group, session, seq)...
@@ -190,7 +190,7 @@ const (
 	codeSetCatalog    = 9
 	codeAdvanceTimer  = 10
 	codeRevoke        = 11
-	codeUncache       = 12
+	codeConfirmUse    = 12
 )
 
 // commandHeader identifies a command's encoding by its code and the machine
@@ -229,15 +229,15 @@ func headerOf(c Command) (commandHeader, bool) {
 		return commandHeader{codeAdvanceTimer, firstVersion}, true
 	case Revoke:
 		return commandHeader{codeRevoke, firstVersion}, true
-	case Uncache:
-		return commandHeader{codeUncache, firstVersion}, true
+	case ConfirmUse:
+		return commandHeader{codeConfirmUse, firstVersion}, true
 	}
 	return commandHeader{}, false
 }
 
 // decodable reports whether this binary can decode a command with header f.
 func decodable(f commandHeader) bool {
-	return f.since == firstVersion && f.code >= codeAcquire && f.code <= codeUncache
+	return f.since == firstVersion && f.code >= codeAcquire && f.code <= codeConfirmUse
 }
 
 // minClaimBytes is the encoded size of a claim with an empty key.
@@ -299,7 +299,7 @@ func (w *writer) body(c Command) {
 		w.bin("key", c.Key, MaxKeyBytes)
 		w.uint(uint64(c.Token))
 		w.revocation(c.Revocation)
-	case Uncache:
+	case ConfirmUse:
 		w.uint(uint64(c.Seq))
 	case OpenSession:
 		w.owner(c.Owner)
@@ -378,8 +378,8 @@ func (r *reader) body(f commandHeader) Command {
 	case codeAdvanceTimer:
 		timer := Timer{r.leaseID(), token.Token(r.uint("token")), TimerKind(r.uintUpTo("kind", math.MaxUint8))}
 		return AdvanceTimer{timer, time.Duration(r.int("remaining"))}
-	case codeUncache:
-		return Uncache{Seq: Seq(r.uint("seq"))}
+	case codeConfirmUse:
+		return ConfirmUse{Seq: Seq(r.uint("seq"))}
 	case codeRevoke:
 		return Revoke{r.bin("key", MaxKeyBytes), token.Token(r.uint("token")), r.revocation()}
 	case codeOpenSession:

@@ -48,7 +48,7 @@ func sampleBatches() map[string]Batch {
 		"session_options": {Session: 7, Owner: sampleOwner, Number: 1, Commands: []Command{
 			Acquire{Seq: 1, Claims: []Claim{{"a", Shared}, {"b", Exclusive}}, TTL: time.Second},
 			inMode(waitFor(2, "s"), Semaphore, sampleOptions), Release{Seq: 1, Abandoned: true},
-			inMode(waitFor(3, "c"), Exclusive, Options{Tokens: 16}), Uncache{Seq: 3},
+			inMode(waitFor(3, "c"), Exclusive, Options{Tokens: 16}), ConfirmUse{Seq: 3},
 		}},
 		"control_timers": {Commands: []Command{
 			AdvanceTimer{Timer{leaseID(300, 70000), 1 << 53, TimerMinHold}, time.Hour},
@@ -226,7 +226,7 @@ func TestBatch_AllCommandsHaveCodes(t *testing.T) {
 	seen := make(map[commandHeader]bool)
 	for _, c := range []Command{
 		Acquire{}, Cancel{}, Release{}, CloseSession{}, Expire{}, ExpireMaxHold{}, OpenSession{}, Upgrade{}, SetCatalog{},
-		AdvanceTimer{}, Revoke{}, Uncache{},
+		AdvanceTimer{}, Revoke{}, ConfirmUse{},
 	} {
 		f, ok := headerOf(c)
 		require.True(t, ok, "%T", c)

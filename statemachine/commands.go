@@ -61,7 +61,7 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 //
 // A cached lease looks held to the machine even if no caller uses it, so a request that does
 // not wait would be rejected for as long as the cache lasts. The session answers Recalled
-// with Release if the lease is idle and with Uncache if it is not, and the rejected process
+// with Release if the lease is idle and with ConfirmUse if it is not, and the rejected process
 // can then try again. A key with waiters is skipped, because it would go to them in either
 // case.
 func (m *Machine) recall(claims []Claim) {
@@ -74,16 +74,16 @@ func (m *Machine) recall(claims []Claim) {
 	}
 }
 
-func (m *Machine) uncache(s *session, c Uncache) {
-	if r, ok := s.requests.get(c.Seq); ok && r.awaitsUncache() {
+func (m *Machine) confirmUse(s *session, c ConfirmUse) {
+	if r, ok := s.requests.get(c.Seq); ok && r.awaitsConfirmUse() {
 		r.mutableExt().cache = CacheNone
 		r.mutableExt().Tentative = false
 		m.changed(r)
 	}
 }
 
-// awaitsUncache reports whether r's session has yet to say that r is in use.
-func (r *request) awaitsUncache() bool { return r.ext().cache == CacheRecalled || r.ext().Tentative }
+// awaitsConfirmUse reports whether r's session has yet to say that r is in use.
+func (r *request) awaitsConfirmUse() bool { return r.ext().cache == CacheRecalled || r.ext().Tentative }
 
 // queuedEvent returns the Queued event for r.
 func (m *Machine) queuedEvent(r *request, holders []Holder) Queued {

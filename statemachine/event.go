@@ -125,7 +125,7 @@ type Contended struct {
 }
 
 // Recalled reports that a request was rejected only because of a cached lease, which may be
-// idle. The lease's session answers with [Release] or [Uncache], and the sender of the
+// idle. The lease's session answers with [Release] or [ConfirmUse], and the sender of the
 // request can retry once the lease has left [CacheRecalled]. A request that waits causes
 // [Contended] instead, because it stays queued whether or not the lease is idle.
 type Recalled struct {

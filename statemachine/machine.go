@@ -163,8 +163,8 @@ func (m *Machine) applySessionCommand(s *session, c Command, info commandInfo) {
 		m.cancel(s, c)
 	case Release:
 		m.release(s, c)
-	case Uncache:
-		m.uncache(s, c)
+	case ConfirmUse:
+		m.confirmUse(s, c)
 	case CloseSession:
 		m.closeSession(s)
 	default:

@@ -102,7 +102,7 @@ func (m *model) sessionCommand(s *Session, c Command, reject rejectFunc) {
 			reason = EndAbandoned
 		}
 		m.end(reason, func(r modelRequest) bool { return r.id == leaseID(s.ID, c.Seq) && r.token != 0 })
-	case Uncache:
+	case ConfirmUse:
 		if r := m.find(func(r modelRequest) bool {
 			return r.id == leaseID(s.ID, c.Seq) && (r.cache == CacheRecalled || r.Tentative)
 		}); r != nil {

@@ -233,8 +233,8 @@ func (g *generator) generate(m *Machine) Batch {
 		b.Number = BatchNumber(g.rng.Intn(int(b.Number) + 1))
 	}
 	for _, r := range m.SessionState(s.owner).Requests {
-		if r.Recalled && g.rng.Intn(2) == 0 {
-			b.Commands = append(b.Commands, Uncache{Seq: r.Seq})
+		if r.AwaitsConfirmUse && g.rng.Intn(2) == 0 {
+			b.Commands = append(b.Commands, ConfirmUse{Seq: r.Seq})
 		}
 	}
 	for range g.rng.Intn(5) {
@@ -270,7 +270,7 @@ func (g *generator) command(s *sender) Command {
 	case n < 96:
 		return Unknown{Code: uint64(g.rng.Intn(3) * 40), Version: 1 + CurrentVersion}
 	case n < 98:
-		return Uncache{Seq: known}
+		return ConfirmUse{Seq: known}
 	}
 	s.seq++
 	return Release{Seq: s.seq}

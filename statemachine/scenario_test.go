@@ -34,7 +34,7 @@ import (
 //	        [request=ID] [metadata=S] [mode=N] [no-claims] [shared=KEY,...]
 //	        [permits=N capacity=N] [min-hold=D] [lock-delay=D] [holding=SESSION.SEQ]
 //	        [tokens=N]
-//	cancel|uncache SEQ
+//	cancel|confirm-use SEQ
 //	release SEQ [abandoned]
 //	close
 //	expire SESSION#BATCH [ttl=10s]
@@ -158,8 +158,8 @@ func (s *scenario) addCommand(b *Batch, c *scenariotest.Command) {
 		add(Cancel{Seq: Seq(c.UintArg(0))})
 	case "release":
 		add(Release{Seq: Seq(c.UintArg(0)), Abandoned: c.Flag("abandoned")})
-	case "uncache":
-		add(Uncache{Seq: Seq(c.UintArg(0))})
+	case "confirm-use":
+		add(ConfirmUse{Seq: Seq(c.UintArg(0))})
 	case "close":
 		add(CloseSession{})
 	case "expire":

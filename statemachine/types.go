@@ -136,7 +136,8 @@ type RequestState struct {
 	LastBatch BatchNumber `cbor:"3,keyasint,omitzero"`
 	Contended bool        `cbor:"4,keyasint,omitzero"`
 	Revoked   *Revocation `cbor:"5,keyasint,omitzero"` // nil unless the request was revoked
-	Recalled  bool        `cbor:"6,keyasint,omitzero"` // the group waits for Uncache or Release
+	// AwaitsConfirmUse is set if the lease was recalled or is tentative; see [ConfirmUse].
+	AwaitsConfirmUse bool `cbor:"6,keyasint,omitzero"`
 }
 
 // Lease is a granted request. Holding and Revoked are shared with the machine and must

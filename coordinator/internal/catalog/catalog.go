@@ -21,8 +21,9 @@
 // directory. A new replica starts as a learner, which receives the log but does not vote, and
 // is then promoted to a voter. A replica that is to be moved is first outgoing, which can be
 // undone, and then leaving, which cannot. A replica that is neither is wanted. A group's
-// replica set is the members that have its replicas. The machine version is the version of the lock
-// table's commands; see [statemachine.Version].
+// replica set is the members that have its replicas, and its target is the replica set that it is
+// being moved to. The machine version is the version of the lock table's commands; see
+// [statemachine.Version].
 //
 // A repair rebuilds or moves the replicas of one member, and needs a quorum. A [Recovery]
 // replaces the whole cluster, and needs an operator. A directory is retired once it has left its

@@ -153,6 +153,8 @@ func (p *layoutPlanner) plan(present layout) layout {
 	// The members of established sets come first, so that new members are the ones that remain.
 	slices.SortStableFunc(order, func(a, b int) int { return shared.strongest[b] - shared.strongest[a] })
 
+	// The first call of divide asks for only as many sets as can be disjoint, and serves to order the
+	// members by set. The second call follows that order, and so prefers the same sets.
 	var bySet []int
 	for _, set := range p.divide(len(p.members)/p.replicas, order, shared) {
 		for member := range set.all {
@@ -230,8 +232,13 @@ func (p *layoutPlanner) newQuotas(groups int, order []int) *quotas {
 
 // divide returns the replica sets of some groups. It repeats each set as often as the quotas allow.
 //
-// A set is valid if it gives each member and each zone its quota divided by the remaining groups,
-// rounded up or down. There always is such a set, and the same then holds for the remaining groups.
+// Suppose that four members must each get three replicas of four groups. If the first three groups
+// had the set {1, 2, 3}, the last would need three replicas on member 4. A set is therefore valid only
+// if it gives each member and each zone its quota divided by the remaining groups, rounded up or
+// down. After one group, member 4 has a quota of three for three groups, and must be in all of them.
+//
+// A valid set always exists, because the quotas add up to the replica count times the remaining
+// groups, and no member's quota exceeds the remaining groups. Taking a valid set keeps both true.
 func (p *layoutPlanner) divide(groups int, order []int, shared *affinity) (sets layout) {
 	q := p.newQuotas(groups, order)
 	var set, used memberSet
@@ -257,9 +264,10 @@ func (p *layoutPlanner) valid(set memberSet, q *quotas) bool {
 		inSet[member] = 1
 		inZone[p.zone[member]]++
 	}
-	rounds := func(quota, n int) bool { return (n-1)*q.groups < quota && quota < (n+1)*q.groups }
+	// isShare reports whether n is quota/q.groups, rounded up or down.
+	isShare := func(quota, n int) bool { return (n-1)*q.groups < quota && quota < (n+1)*q.groups }
 	for i := range p.members {
-		if !rounds(q.member[i], inSet[i]) || !rounds(q.zone[i], inZone[i]) {
+		if !isShare(q.member[i], inSet[i]) || !isShare(q.zone[i], inZone[i]) {
 			return false
 		}
 	}

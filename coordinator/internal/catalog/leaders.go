@@ -44,10 +44,10 @@ type Transfer struct {
 // follows, and their entries reach it at different times. Eight such groups needed more than twice
 // the syncs and frames.
 //
-// A set belongs to the eligible member that leads the most of its groups, or else has the lowest
-// ID. The others pass their groups to it. That only adds to its lead, so members that act at different
-// times agree. A member that restarts or recovers leads nothing, and so takes no set back unless the
-// balance requires it.
+// The owner of a set is the eligible member that leads the most of its groups. The lowest ID breaks a
+// tie. The others pass their groups to the owner. It then still leads the most, so members that act
+// at different times choose the same owner. A member that restarts or recovers leads nothing, and so
+// takes no set back unless the balance requires it.
 //
 // A member that has no such group to pass on may give away a whole set; see surplus.
 func (c *Catalog) BalanceLeaders(node NodeID, reports Reports) (transfers []Transfer) {

@@ -110,7 +110,7 @@ func (c *Catalog) groupStatus(group statemachine.GroupID, reports Reports) Group
 	leader := reports.leader(group, g)
 	s := GroupStatus{Leader: leader.ID.Node()}
 	for _, r := range g.Replicas {
-		// A replica that Raft has removed is silent until the catalog drops it.
+		// A replica that Raft has removed does not respond until the catalog drops it.
 		lag, behind := reports.lag(group, leader, r.ID)
 		if behind && !slices.Contains(leader.Membership.Removed, r.ID) {
 			s.Lags = append(s.Lags, lag)

@@ -8,9 +8,9 @@
 //
 // When the merge has returned the last key that it has read from a group, it cannot continue
 // without that group's next page. The groups are consumed at about the same rate, so others will
-// soon need a page too, and reading them one by one would cost a round trip each. They are read
-// together, and share a fixed number of items. If only one group has the keys, because they have
-// the same hash tag, it is the only one to be read again and gets full pages.
+// soon need a page too, and reading them one by one would cost a round trip each. A refill reads
+// them together, and divides a fixed number of items among them. If only one group has the keys,
+// because they have the same hash tag, it is the only one to be read again and gets full pages.
 //
 // Sizes are in items, as defined by [protocol.Key.Items].
 package keymerge
@@ -26,12 +26,12 @@ import (
 const (
 	// marginDeviations is the margin of a first page, in standard deviations of a group's share.
 	marginDeviations = 4
-	// roundItems is the total size of the later pages that are read together.
-	roundItems = 2 * protocol.MaxPageItems
-	// roundGroups is the largest number of such pages.
-	roundGroups = 16
+	// refillItems is the total size of the pages of one refill.
+	refillItems = 2 * protocol.MaxPageItems
+	// refillGroups is the largest number of groups in one refill.
+	refillGroups = 16
 	// lowItems is the number of buffered items below which a group may be read again.
-	lowItems = roundItems / roundGroups
+	lowItems = refillItems / refillGroups
 )
 
 // A Read asks for the next page of a group.
@@ -84,8 +84,8 @@ func (m *Merger) Reads() []Read {
 	if m.started {
 		// Prefer the groups whose keys will run out first. The first of them has none left.
 		slices.SortFunc(low, func(a, b *cursor) int { return cmp.Compare(a.last, b.last) })
-		low = low[:min(len(low), roundGroups)]
-		limit = roundItems / len(low)
+		low = low[:min(len(low), refillGroups)]
+		limit = refillItems / len(low)
 	}
 	m.started = true
 	m.blocked = false
@@ -101,7 +101,7 @@ func (m *Merger) Reads() []Read {
 // deviation is the square root of its mean. The merge needs one key more, to know that it comes later.
 func firstLimit(groups int) int {
 	mean := protocol.MaxPageItems / float64(groups)
-	return int(math.Ceil(mean + marginDeviations*math.Sqrt(mean))) + 1
+	return int(math.Ceil(mean+marginDeviations*math.Sqrt(mean))) + 1
 }
 
 // Add adds the page for a Read. more reports whether the group has keys after it. An empty page

@@ -109,7 +109,7 @@ func TestMerger_ReadsAllKeysInFewBoundedRounds(t *testing.T) {
 			require.Equal(t, c.all, c.take(t, New(test.groups, ""), keys+1))
 			require.Equal(t, keys*test.holders, c.items, "each key is read once")
 			require.LessOrEqual(t, c.rounds, test.maxRounds)
-			require.LessOrEqual(t, c.largestRound, roundItems+test.groups*(test.holders-1))
+			require.LessOrEqual(t, c.largestRound, refillItems+test.groups*(test.holders-1))
 		})
 	}
 }

@@ -39,7 +39,7 @@ type Route struct {
 	switches   atomic.Uint64
 	watches    atomic.Int64 // queries that wait for a change
 	calls      atomic.Int64 // other queries and admin requests in progress
-	proposing  atomic.Bool  // a proposal waits; see Settled
+	proposing  atomic.Bool  // a proposal waits; see EndProposing
 
 	mu       sync.Mutex
 	index    statemachine.Index  // highest index delivered to the sink

@@ -29,9 +29,9 @@ func (r *Router) monitor(conn *remote.Conn) {
 	})
 }
 
-// Settled records that no proposal waits for its result any longer. It must not be called
+// EndProposing records that no proposal waits for its result any longer. It must not be called
 // concurrently with Propose.
-func (rt *Route) Settled() { rt.proposing.Store(false) }
+func (rt *Route) EndProposing() { rt.proposing.Store(false) }
 
 // waitsFor reports whether a proposal or read waits for conn. A watch does not count, because it
 // expects no response until its key changes.

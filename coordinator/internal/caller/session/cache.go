@@ -126,11 +126,11 @@ func (s *Session) recall(r *request) bool {
 	return false
 }
 
-// onRecalled answers a recall: with Release if the lease is idle, and with Uncache if it is in
+// onRecalled answers a recall: with Release if the lease is idle, and with ConfirmUse if it is in
 // use. The process whose request caused the recall waits for one of the two before it tries again.
 func (s *Session) onRecalled(seq statemachine.Seq) {
 	if s.recall(s.bySeq[seq]) {
-		s.batcher.Add(statemachine.Uncache{Seq: seq})
+		s.batcher.Add(statemachine.ConfirmUse{Seq: seq})
 	}
 }
 

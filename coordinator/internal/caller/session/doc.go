@@ -102,6 +102,6 @@
 //
 // The group does not know whether a cached lease is idle. If it rejects a non-waiting request
 // only because of such a lease, it recalls the lease; see [statemachine.Recalled]. The session
-// then releases the lease if it is idle. Otherwise it answers with Uncache, and releases the
+// then releases the lease if it is idle. Otherwise it answers with ConfirmUse, and releases the
 // lease after the current use.
 package session

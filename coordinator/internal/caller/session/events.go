@@ -182,8 +182,8 @@ func (s *Session) commandDropped(c statemachine.Command) {
 		s.resendRelease(c.Seq)
 	case statemachine.Release:
 		s.resendRelease(c.Seq)
-	case statemachine.Uncache:
-		s.onRecalled(c.Seq) // answer the recall again
+	case statemachine.ConfirmUse:
+		s.onRecalled(c.Seq) // send it again, for a recalled or a tentative lease
 	case statemachine.CloseSession:
 		s.batcher.Add(c)
 	}

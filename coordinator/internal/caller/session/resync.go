@@ -71,7 +71,10 @@ func (s *Session) resync(state statemachine.SessionState, now clock.Instant) {
 		s.reconcileRequest(r, index, now)
 	}
 	for _, r := range state.Requests {
-		if r.Recalled {
+		// The session may have missed a recall, or its ConfirmUse may have been overtaken. It does not
+		// record whether a tentative lease was confirmed, so it confirms every one. If that lease is
+		// withdrawn after all, a competing TryAcquireAll may fail although the key was not in use.
+		if r.AwaitsConfirmUse {
 			s.onRecalled(r.Seq)
 		}
 		if r.Contended {

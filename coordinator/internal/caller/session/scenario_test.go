@@ -518,8 +518,8 @@ func commandsText(commands []statemachine.Command) string {
 			texts = append(texts, fmt.Sprintf("%s %d%s", verb, c.Seq, keys))
 		case statemachine.Cancel:
 			texts = append(texts, fmt.Sprintf("cancel %d", c.Seq))
-		case statemachine.Uncache:
-			texts = append(texts, fmt.Sprintf("uncache %d", c.Seq))
+		case statemachine.ConfirmUse:
+			texts = append(texts, fmt.Sprintf("confirm-use %d", c.Seq))
 		case statemachine.Release:
 			verb := "release"
 			if c.Abandoned {

@@ -165,10 +165,10 @@ func (s *Session) CancelDelay(id statemachine.LeaseID) {
 	s.startRelease(r, cancel)
 }
 
-// Confirm tells the group that a lease that was requested with Options.Tentative is in use.
-func (s *Session) Confirm(ref Ref) {
+// ConfirmUse tells the group that a lease that was requested with Options.Tentative is in use.
+func (s *Session) ConfirmUse(ref Ref) {
 	if r := s.byRef[ref]; r != nil && r.phase == held {
-		s.batcher.Add(statemachine.Uncache{Seq: r.seq})
+		s.batcher.Add(statemachine.ConfirmUse{Seq: r.seq})
 	}
 }
 

@@ -13,8 +13,8 @@
 //  3. The peer is silent if nothing arrives within a limit after the ping. Any byte counts, because
 //     on a narrow link the answer can be behind a large message.
 //  4. The limit grows with the round-trip time, and with the delay of recent answers. An answer
-//     that arrives after the limit, which is a false alarm, thus at least doubles the limit. The
-//     effect of a delay fades with time.
+//     that arrives after the limit, which is a false alarm, thus at least doubles the limit, up
+//     to Timing.MaxLimit. The effect of a delay fades with time.
 //  5. If the Detector itself runs late, the limit starts anew. Suppose that this process is paused
 //     just after it has sent a ping. When it resumes, the limit has passed, and the answer is in a
 //     socket that it has not read yet. A process that is short of CPU time is in the same position.

@@ -10,7 +10,7 @@
 //	Closing    all                        at once           never
 //	LowDisk    all                        at once           2
 //	Slow       those with a faster voter  at once           2
-//	Imbalance  those that both name       after two checks  30
+//	Imbalance  those that should move     after two checks  30
 //
 // A check calls catalog.Catalog.BalanceLeaders, which gives the groups of each replica set one
 // leader, and spreads those leaders over the members. It runs every few election timeouts, and two
@@ -25,7 +25,7 @@
 //
 // Two subpackages detect failures. Package outlier decides whether this member is slow, which
 // includes a stalled log or apply loop. Package failover decides who campaigns when a leader's
-// process has exited.
+// process has exited, or the leader is silent as package silence defines it.
 package leadership
 
 import (

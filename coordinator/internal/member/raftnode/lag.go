@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// A voter is reported once it has been behind or silent for lagElections election timeouts, and
+	// A voter is reported once it has been behind or unresponsive for lagElections election timeouts, and
 	// for at least minLagTime. A working one responds within an election timeout, or it would also
 	// lose its leader.
 	lagElections = 2
@@ -73,9 +73,9 @@ type followerLag struct {
 	responded, advanced bool // since the last check
 
 	// Numbers of checks.
-	behind int // at which it lacked an entry that had been committed at the check before
-	silent int // without a response, although one was due
-	stuck  int // at which it was behind, and neither advanced nor was being sent a snapshot
+	behind     int // at which it lacked an entry that had been committed at the check before
+	unanswered int // without a response, although one was due
+	stuck      int // at which it was behind, and neither advanced nor was being sent a snapshot
 }
 
 func newLagMonitor(election time.Duration) *lagMonitor {
@@ -129,7 +129,7 @@ func (l *lagMonitor) observe(voter catalog.ReplicaID, m *raftpb.Message) (change
 		// It only shows that the recipient is in the Raft membership.
 	case m.Type != raftpb.Heartbeat:
 		f.responded = true
-		f.silent = 0
+		f.unanswered = 0
 		if m.Type == raftpb.ReplicateResp && m.Reject {
 			f.index = min(f.index, m.Hint) // Hint is the voter's last index
 		}
@@ -214,9 +214,9 @@ func (l *lagMonitor) checkFollowers(voters []catalog.ReplicaID, commit uint64) {
 			f.snapshot = false
 		}
 		if awake && !f.responded {
-			f.silent++
-		} else if f.silent < l.patience {
-			f.silent = 0
+			f.unanswered++
+		} else if f.unanswered < l.patience {
+			f.unanswered = 0
 		}
 		if f.behind > 0 && f.responded && !f.advanced && !f.snapshot {
 			f.stuck++
@@ -265,7 +265,7 @@ func (l *lagMonitor) localCauseLocked() catalog.LagCause {
 // causeLocked returns 0 if f keeps up.
 func (l *lagMonitor) causeLocked(f *followerLag) catalog.LagCause {
 	switch {
-	case f.silent >= l.patience:
+	case f.unanswered >= l.patience:
 		return catalog.LagSilent
 	case f.behind < l.patience:
 		return 0
@@ -308,7 +308,7 @@ func (r *replica) checkLag(writingSince time.Time) []catalog.Lag {
 	replicas := r.layout().Replicas
 	for _, peer := range replicas {
 		// A replica that is joining or leaving may not be in the Raft membership. One whose member
-		// has a new directory is silent because it is gone, which says nothing about that member.
+		// has a new directory does not respond because it is gone, which says nothing about that member.
 		replaced := slices.ContainsFunc(replicas, func(other catalog.Replica) bool {
 			return other.ID.Node() == peer.ID.Node() && other.ID > peer.ID
 		})

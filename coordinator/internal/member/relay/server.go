@@ -327,7 +327,7 @@ func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, gr
 					return nil, fmt.Errorf("key does not belong to group %d", group)
 				}
 			}
-		case statemachine.Cancel, statemachine.Release, statemachine.Uncache, statemachine.CloseSession:
+		case statemachine.Cancel, statemachine.Release, statemachine.ConfirmUse, statemachine.CloseSession:
 			// Allowed. These affect only the requests of the batch's own session.
 		default:
 			return nil, fmt.Errorf("command %T is not allowed", c)

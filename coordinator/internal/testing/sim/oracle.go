@@ -92,7 +92,7 @@ func (o *oracle) committed(b statemachine.Batch) {
 		switch c := c.(type) {
 		case statemachine.Revoke:
 			o.checkRevoke(c, events)
-		case statemachine.Uncache:
+		case statemachine.ConfirmUse:
 			o.g.sim.count["recalls in use"]++
 			if s := o.requests[statemachine.LeaseID{Session: b.Session, Seq: c.Seq}]; s != nil && s.idleAtRecall {
 				o.fail("recall", "%v is idle, but was reported as in use", s)

@@ -5,9 +5,9 @@
 // times. Once enough groups have batches in flight, a Pacer therefore holds back new batches
 // until those have committed, and then lets all groups send at once.
 //
-// A group that is allowed to send is admitted. A round begins each time that the waiting groups
-// are admitted together. It ends when every group that started to send in it has settled, which
-// means that it has no batch in flight, or when a group has waited for the longest delay.
+// A group that is allowed to send is admitted. A generation begins each time that the waiting
+// groups are admitted together. It ends when every group that started to send in it has settled,
+// which means that it has no batch in flight, or when a group has waited for the longest delay.
 //
 // That delay depends on the load. Suppose one caller asks eight groups for keys, and a commit takes
 // 30 ms. Holding back five of the batches would save no work, because no other command joins them,
@@ -46,12 +46,12 @@ func longestDelay(load int) time.Duration {
 type Pacer struct {
 	limit int
 
-	mu      sync.Mutex
-	round   uint64 // incremented when the waiting groups are admitted
-	pending int    // groups of this round that have not settled
-	load    int    // the sum of Group.load
-	waiting []*Group
-	timer   *time.Timer // runs while groups are waiting
+	mu         sync.Mutex
+	generation uint64 // incremented when the waiting groups are admitted
+	pending    int    // groups of this generation that have not settled
+	load       int    // the sum of Group.load
+	waiting    []*Group
+	timer      *time.Timer // runs while groups are waiting
 }
 
 // New returns a Pacer that starts pacing when limit groups have batches in flight, unless the load
@@ -64,11 +64,11 @@ type Group struct {
 	wake func()
 
 	// Guarded by p.mu.
-	round    uint64 // the round that counted the group in pending; valid if inflight is set
-	load     int    // the unconfirmed commands other than the first
-	inflight bool   // admitted, and not settled since
-	waiting  bool
-	admitted bool // the next Step may send
+	generation uint64 // the generation that counted the group in pending; valid if inflight is set
+	load       int    // the unconfirmed commands other than the first
+	inflight   bool   // admitted, and not settled since
+	waiting    bool
+	admitted   bool // the next Step may send
 }
 
 // Add adds a group. The Pacer calls wake, which must not block, when the group must call Step.
@@ -86,11 +86,11 @@ func (g *Group) Step(settled, ready bool, commands int) bool {
 	g.load = load
 
 	// Stop counting a group that has settled. The exception is a group that was admitted
-	// while it waited and is about to send: it has no batch in flight yet, but the round
+	// while it waited and is about to send: it has no batch in flight yet, but the generation
 	// must wait for the one that follows.
 	if g.inflight && settled && !(g.admitted && ready) {
 		g.inflight = false
-		if g.round == p.round {
+		if g.generation == p.generation {
 			p.pending--
 		}
 	}
@@ -98,43 +98,43 @@ func (g *Group) Step(settled, ready bool, commands int) bool {
 	case !ready, g.admitted, g.waiting:
 		// There is nothing to send, or an earlier call has decided.
 	case len(p.waiting) == 0 && (p.pending < p.limit || longestDelay(p.load) == 0):
-		// A group never passes waiting ones. If it did, a busy group could keep the round
+		// A group never passes waiting ones. If it did, a busy group could keep the generation
 		// from ending, and the others would always wait for the longest delay.
 		g.admitLocked()
 	default:
 		g.waitLocked()
 	}
 	if p.pending == 0 && len(p.waiting) > 0 {
-		p.nextRoundLocked()
+		p.nextGenerationLocked()
 	}
 	admitted := g.admitted
 	g.admitted = false
 	return admitted
 }
 
-// admitLocked lets g send. The current round waits for g only if g had no batch in flight. A
-// group that has lost its quorum never settles. If every round counted it, it would delay
+// admitLocked lets g send. The current generation waits for g only if g had no batch in flight. A
+// group that has lost its quorum never settles. If every generation counted it, it would delay
 // all other groups by MaxDelay each time, instead of once.
 func (g *Group) admitLocked() {
 	g.admitted = true
 	g.waiting = false
 	if !g.inflight {
 		g.inflight = true
-		g.round = g.p.round
+		g.generation = g.p.generation
 		g.p.pending++
 	}
 }
 
-// waitLocked makes g wait for the next round. The first group to wait starts the timer.
+// waitLocked makes g wait for the next generation. The first group to wait starts the timer.
 func (g *Group) waitLocked() {
 	p := g.p
 	if len(p.waiting) == 0 {
-		round := p.round
+		generation := p.generation
 		p.timer = time.AfterFunc(longestDelay(p.load), func() {
 			p.mu.Lock()
 			defer p.mu.Unlock()
-			if p.round == round { // the round may have ended while this function waited for p.mu
-				p.nextRoundLocked()
+			if p.generation == generation { // the generation may have ended while this function waited for p.mu
+				p.nextGenerationLocked()
 			}
 		})
 	}
@@ -142,10 +142,10 @@ func (g *Group) waitLocked() {
 	p.waiting = append(p.waiting, g)
 }
 
-// nextRoundLocked starts a round, and admits and wakes all waiting groups.
-func (p *Pacer) nextRoundLocked() {
+// nextGenerationLocked starts a generation, and admits and wakes all waiting groups.
+func (p *Pacer) nextGenerationLocked() {
 	p.timer.Stop()
-	p.round++
+	p.generation++
 	p.pending = 0
 	for _, g := range p.waiting {
 		g.admitLocked()

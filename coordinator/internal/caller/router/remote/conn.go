@@ -146,7 +146,7 @@ func (c *Conn) Monitor(waiting func() bool, onSilent func()) {
 // Wake must be called after the function that was passed to Monitor has begun to report true.
 func (c *Conn) Wake() { c.monitor.Wake() }
 
-// Silent reports whether a ping is overdue and nothing has arrived since it was sent.
+// Silent reports whether the member was found silent, and nothing has arrived since.
 func (c *Conn) Silent() bool { return !c.monitor.SilentSince().IsZero() }
 
 // ping sends a ping, unless one is unanswered. A connection loses none, so a copy would not help.

@@ -24,11 +24,13 @@ const (
 const (
 	// BaseInflight is the number of batches that may be in flight under any load.
 	BaseInflight = 4
-	// minSpacing is the shortest time between further batches. It exceeds a quarter of a commit on
-	// a local network, where BaseInflight batches are enough.
+	// minSpacing is the shortest time between further batches. On a local network, one of
+	// BaseInflight batches usually settles sooner than this. Further batches are then not sent, and
+	// the commands that wait share the next one.
 	minSpacing = 2 * time.Millisecond
-	// spacingDivisor spreads further batches over a long round trip, so that they do not reach
-	// MaxInflight in its first part.
+	// spacingDivisor raises that time to a fraction of the span of the batches in flight. Suppose
+	// that a round trip takes 300 ms. Batches that are minSpacing apart would reach MaxInflight in
+	// less than half of it, and the next command would wait for the other half.
 	spacingDivisor = MaxInflight / 2
 	// maxLightBytes is the size of the batches in flight at which the load counts as heavy.
 	maxLightBytes = 64 << 10
@@ -53,7 +55,7 @@ type Batcher struct {
 	next     statemachine.BatchNumber
 	inflight []*Inflight // sorted by number
 	// releases and acquires are FIFO queues of pending commands. releases has those for which
-	// IsRelease is true, and acquires has the rest, including Uncache. wanted has the seq of each
+	// IsRelease is true, and acquires has the rest, including ConfirmUse. wanted has the seq of each
 	// pending Acquire. Withdraw removes a seq from wanted immediately, and its command from
 	// acquires lazily.
 	releases  []statemachine.Command
