@@ -125,7 +125,7 @@ func TestMemory_BytesAllocatedPerPair(t *testing.T) {
 }
 
 // A node must be able to hold a million leases. The limit covers the replica, the
-// session and the Lease, but not the key.
+// ordered index of its keys, the session and the Lease, but not the key.
 func TestMemory_BytesPerLease(t *testing.T) {
 	c := openForMeasurement(t, t.TempDir())
 	const count = 50_000
@@ -138,7 +138,9 @@ func TestMemory_BytesPerLease(t *testing.T) {
 		leases[i], err = c.Acquire(t.Context(), keys[i])
 		return err
 	})
-	require.Less(t, (testutil.HeapBytes()-before)/count, int64(759))
+	perLease := (testutil.HeapBytes() - before) / count
+	t.Logf("%d bytes per lease", perLease)
+	require.Less(t, perLease, int64(820))
 	runtime.KeepAlive(keys)
 	runtime.KeepAlive(leases)
 }

@@ -327,7 +327,7 @@ func TestDashboard_Membership(t *testing.T) {
 		})
 		require.Contains(t, v.Node.Problems[0], "never-started:1")
 		require.Equal(t, &totals{Groups: 2, Leases: 2, Keys: 2}, v.Totals)
-		require.Equal(t, []coordinator.NodeID{4, 5, 6}, v.Groups[1].Voters)
+		require.Equal(t, []coordinator.NodeID{4, 5, 6}, v.Groups[2].Voters)
 		_, _, html := get(s.dashboard, "")
 		require.Contains(t, section(html, "state"), "Leases (hosted)")
 		require.Contains(t, section(html, "groups"), "not hosted")
