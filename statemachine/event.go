@@ -125,7 +125,7 @@ type Contended struct {
 }
 
 // Recalled reports that a request was rejected only because of a cached lease, which may be
-// idle. The lease's session answers with [Release] or [Uncache], and the sender of the
+// idle. The lease's session answers with [Release] or [ConfirmUse], and the sender of the
 // request can retry once the lease has left [CacheRecalled]. A request that waits causes
 // [Contended] instead, because it stays queued whether or not the lease is idle.
 type Recalled struct {
@@ -185,10 +185,10 @@ type Holder struct {
 	Access    `cbor:"10,keyasint,omitzero"`
 	Revoked   bool       `cbor:"11,keyasint,omitzero"`
 	Cache     CacheState `cbor:"12,keyasint,omitzero"`
-	Tentative bool       `cbor:"13,keyasint,omitzero"` // see Options.Tentative
 	// Delay is zero for a lease. After the lease has ended, it is TimerLockDelay until
 	// that timer elapses, and otherwise TimerMinHold.
-	Delay TimerKind `cbor:"13,keyasint,omitzero"`
+	Delay     TimerKind `cbor:"13,keyasint,omitzero"`
+	Tentative bool      `cbor:"14,keyasint,omitzero"` // see Options.Tentative
 }
 
 func (SessionRejected) session() SessionID   { return 0 }
