@@ -47,7 +47,8 @@ type quiescence struct {
 	proposedAt atomic.Pointer[time.Time]
 	// heartbeatAt is the time of the last heartbeat from a leader, or nil.
 	heartbeatAt atomic.Pointer[time.Time]
-	heartbeat   wait.Signal
+	// woken fires at each heartbeat from a leader, and when the leader changes.
+	woken wait.Signal
 	// acceptedAt is the time of the last accepted Quiesce message, or nil.
 	acceptedAt atomic.Pointer[time.Time]
 }
@@ -73,7 +74,7 @@ func (q *quiescence) takeProposed(minAge time.Duration) bool {
 func (q *quiescence) recordHeartbeat() {
 	now := time.Now()
 	q.heartbeatAt.Store(&now)
-	q.heartbeat.Broadcast()
+	q.woken.Broadcast()
 }
 
 // heartbeatWithin reports whether a heartbeat arrived less than d ago.
@@ -93,27 +94,30 @@ func (q *quiescence) acceptedWithin(d time.Duration) bool {
 	return at != nil && time.Since(*at) < d
 }
 
-// wakeRoundTrips is the time that a leader has to wake a follower. It needs one round trip, and the
-// second allows for variation.
-const wakeRoundTrips = 2
+// wakeTime returns the time that a leader has to wake a follower. It needs one round trip, and the
+// second allows for variation. The tick allows for delays that do not grow with the distance. Without
+// it, a leader on a local network would have no time at all, and a short pause could depose it.
+func wakeTime(election, roundTrip time.Duration) time.Duration {
+	return 2*roundTrip + timing{election: election}.tick()
+}
 
 // awaitHeartbeat prepares r for a read. If r is a follower that may be quiesced, it asks the leader
-// for a heartbeat, and waits for it for at most wakeRoundTrips or until ctx ends.
+// for a heartbeat, and waits for it for at most wakeTime, or until the leader changes or ctx ends.
 func (n *Node) awaitHeartbeat(ctx context.Context, r *replica) {
 	if r.quiescence.heartbeatWithin(n.cfg.ElectionTimeout / 2) {
 		return
 	}
+	woken := r.quiescence.woken.Next()
 	leader, leads := r.leader.get()
 	id, known := r.voterOn(leader.Leader)
 	if leads || !known || n.health.unreachable(id) {
 		return
 	}
 	defer n.engine.leaders.beginRequest(r).endRequest()
-	heartbeat := r.quiescence.heartbeat.Next()
 	out := outbox[raftwire.Discovery]{}
 	out.add(leader.Leader, raftwire.Discovery{Route: r.routeTo(id)})
 	out.send(n.senders)
-	wait.For(ctx, heartbeat, wakeRoundTrips*n.senders.roundTrip())
+	wait.For(ctx, woken, wakeTime(n.cfg.ElectionTimeout, n.senders.roundTrip()))
 }
 
 // wakeAfter is the number of consecutive checks without an applied entry after
@@ -195,7 +199,7 @@ func (w *groupWatcher) run(ctx context.Context) {
 			w.confirmConflicts(r)
 			watch := &watches[r.group-1]
 			leader, leads := r.leader.get()
-			proposed := r.quiescence.takeProposed(wakeRoundTrips * roundTrip)
+			proposed := r.quiescence.takeProposed(wakeTime(w.election, roundTrip))
 			lagging := w.checkLag(r, watch)
 			urgent := proposed || r.layout().Changing() || !w.health.leaderAvailable(r) || leads && lagging
 			if watch.shouldWake(r.counters.applied.Load(), urgent, r.machine.inUse()) {

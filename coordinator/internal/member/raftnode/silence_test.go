@@ -181,6 +181,30 @@ func TestSilentLeader_JitterIsNotSilent(t *testing.T) {
 	}
 }
 
+// The delay begins after the streams have measured the round trip. The request is made just before
+// the follower checks its groups, and ticks.
+func TestQuiesced_DelayedLeaderWakesFollower(t *testing.T) {
+	for name, request := range map[string]func(*peer){
+		"proposal": func(p *peer) { p.open(1) },
+		"read":     func(p *peer) { p.read(1) },
+	} {
+		simulate(t, name, func(t *testing.T) {
+			const delay = defaultElection / 25
+			start := time.Now()
+			c := startAtDistance(t, 3, 0)
+			before := c.peers[1].node.Leader(1)
+			for _, id := range c.members[1:] {
+				c.network.Delay(c.address(1), c.address(id), delay, delay)
+				c.network.Delay(c.address(id), c.address(1), delay, delay)
+			}
+			time.Sleep(40*defaultElection - time.Since(start) - time.Millisecond)
+			request(c.peers[2])
+			time.Sleep(defaultElection)
+			c.requireSameLeader(before)
+		})
+	}
+}
+
 // pauseLeader holds the messages from and to node 1 for d, while node 2 has a request.
 func (c *cluster) pauseLeader(d time.Duration) {
 	c.network.Isolate(c.address(1))
