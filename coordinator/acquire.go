@@ -362,7 +362,7 @@ func (g *group) acquire(ctx context.Context, s *leaseState, holding []*leaseStat
 		if locked && req.Wait {
 			continue
 		}
-		if now := g.c.now(); locked && allTentative(cl.conflicts) && now < giveUpAt {
+		if now := g.c.now(); locked && anyTentative(cl.conflicts) && now < giveUpAt {
 			giveUpAt = min(giveUpAt, now.Add(g.c.electionTimeout()))
 			wait.For(ctx, g.view.accepting.Done(), min(backoff, giveUpAt.Sub(now)))
 			if ctx.Err() != nil || g.view.err() != nil {
@@ -391,10 +391,12 @@ func (g *group) acquire(ctx context.Context, s *leaseState, holding []*leaseStat
 	}
 }
 
-// allTentative reports whether there are holders, and each may still be withdrawn.
-func allTentative(holders []statemachine.Holder) bool {
-	confirmed := func(h statemachine.Holder) bool { return !h.Tentative }
-	return len(holders) > 0 && !slices.ContainsFunc(holders, confirmed)
+// anyTentative reports whether one of the holders in a rejection may still be withdrawn.
+//
+// The others do not show that the request would fail anyway. A rejection lists a holder for each key
+// in use, even a reader of a key that the request could share.
+func anyTentative(holders []statemachine.Holder) bool {
+	return slices.ContainsFunc(holders, func(h statemachine.Holder) bool { return h.Tentative })
 }
 
 // waitRecalled waits until h no longer describes the holder of its key.

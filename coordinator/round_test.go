@@ -213,6 +213,26 @@ func TestRound_TryWaitsForTentativeHolder(t *testing.T) {
 	}
 }
 
+// The group also lists the reader of the other key, which is not the reason for the rejection.
+func TestRound_TryWaitsForTentativeHolderBesideReader(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
+		const sharedKey = "{" + key2 + "}shared"
+		mustAcquire(t, c, sharedKey, WithShared())
+		mustAcquire(t, c, key1)
+		resume := b.holdProposals(1)
+		spawn(func() error {
+			_, err := c.TryAcquireAll(t.Context(), bothKeys)
+			return err
+		})
+		result := spawn(func() error {
+			_, err := c.TryAcquireAll(t.Context(), []string{key2, sharedKey}, WithSharedKeys(sharedKey))
+			return err
+		})
+		resume()
+		require.NoError(t, <-result)
+	})
+}
+
 func TestRound_TryGivesUpOnCrashedTentativeHolder(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		owner := statemachine.Owner{1}

@@ -108,7 +108,7 @@ func (m *Machine) SessionState(owner Owner) SessionState {
 		state.Revoked = s.Revoked
 		state.Requests = slices.Grow(state.Requests, s.requests.size())
 		for r := range s.all() {
-			state.Requests = append(state.Requests, RequestState{r.seq, r.token, r.lastBatch, r.contended, r.ext().revoked, r.awaitsUncache()})
+			state.Requests = append(state.Requests, RequestState{r.seq, r.token, r.lastBatch, r.contended, r.ext().revoked, r.ext().cache == CacheRecalled})
 		}
 	}
 	return state

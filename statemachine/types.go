@@ -136,7 +136,7 @@ type RequestState struct {
 	LastBatch BatchNumber `cbor:"3,keyasint,omitzero"`
 	Contended bool        `cbor:"4,keyasint,omitzero"`
 	Revoked   *Revocation `cbor:"5,keyasint,omitzero"` // nil unless the request was revoked
-	Recalled  bool        `cbor:"6,keyasint,omitzero"` // the group waits for Uncache or Release
+	Recalled  bool        `cbor:"6,keyasint,omitzero"`
 }
 
 // Lease is a granted request. Holding and Revoked are shared with the machine and must

@@ -183,7 +183,7 @@ func (s *Session) commandDropped(c statemachine.Command) {
 	case statemachine.Release:
 		s.resendRelease(c.Seq)
 	case statemachine.Uncache:
-		s.onRecalled(c.Seq) // answer the recall again
+		s.onRecalled(c.Seq) // answer the recall, or confirm the tentative lease, again
 	case statemachine.CloseSession:
 		s.batcher.Add(c)
 	}

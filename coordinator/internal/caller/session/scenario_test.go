@@ -27,7 +27,8 @@ import (
 //	    [min-hold=D] [lock-delay=D] [capacity=N] [holding=SEQ] [cache=D]
 //	                              with a capacity, request one permit
 //	try NAME KEY...               like acquire, but without waiting
-//	cancel|abandon|mark-lost NAME
+//	try-tentative NAME KEY...     like try, with Options.Tentative
+//	cancel|abandon|mark-lost|confirm NAME
 //	release NAME...               release all before the next flush
 //	cancel-delay SEQ
 //	barrier|cancel-barrier NAME
@@ -163,6 +164,7 @@ func parseRequest(c *scenariotest.Command) Request {
 		Cache:   c.Duration("cache", 0),
 		Options: statemachine.Options{MinHold: c.Duration("min-hold", 0), LockDelay: c.Duration("lock-delay", 0)},
 	}
+	r.Tentative = c.Verb == "try-tentative"
 	if r.Capacity = uint32(c.Uint("capacity", 0)); r.Capacity > 0 {
 		r.Claims[0].Mode, r.Permits = statemachine.Semaphore, 1
 	}
@@ -180,8 +182,10 @@ func (s *scenario) sessionCommand(c *scenariotest.Command) bool {
 		cfg := testConfig(self)
 		cfg.OpenAtStart = c.Arg(0) == "open-at-start"
 		s.session, s.machine = New(cfg), statemachine.New(statemachine.Bootstrap{Group: 1})
-	case "acquire", "try":
+	case "acquire", "try", "try-tentative":
 		s.session.Acquire(name(), parseRequest(c), s.now)
+	case "confirm":
+		s.session.Confirm(name())
 	case "cancel":
 		s.session.Cancel(name(), s.now)
 	case "cancel-delay":
