@@ -300,7 +300,7 @@ func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState
 		}
 		result := part.group.acquire(ctx, s, holding, req, cl)
 		if r.try && len(r.groups) > 1 {
-			part.recordTry(result.err != nil)
+			part.group.lastTryFailed.Store(result.err != nil)
 		}
 		if result.err != nil {
 			if otherGroups {

@@ -39,8 +39,8 @@ type group struct {
 	renewalFailing atomic.Bool
 	sessionID      atomic.Uint64
 	watchdog       watchdog.Watchdog
-	// lastLocked is the first key of the part at which a TryAcquireAll last failed, or nil.
-	lastLocked atomic.Pointer[string]
+	// lastTryFailed is set if the latest TryAcquireAll to reach this group failed here. See roundSize.
+	lastTryFailed atomic.Bool
 
 	// mu guards the remaining fields. The group goroutine holds it except while it waits.
 	mu     sync.Mutex

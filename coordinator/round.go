@@ -36,21 +36,14 @@ func (r *request) roundSize(parts []groupClaims) int {
 		// Suppose A and B call TryAcquireAll for keys a and b in a loop. A gets a, and B gets b. B
 		// fails and withdraws b, but asks for it again in the same batch, so A never finds it free
 		// and fails too. To end that, B asks for b only once it has a.
-		if key := part.group.lastLocked.Load(); r.try && key != nil && *key == part.claims[0].Key {
+		//
+		// The rule covers all keys in the group of a. B may instead try b with each of many locked
+		// keys in turn, which would also keep b locked although B never gets to use it.
+		if r.try && part.group.lastTryFailed.Load() {
 			return i + 1
 		}
 	}
 	return len(parts)
-}
-
-// recordTry remembers whether a TryAcquireAll was rejected at part. See roundSize.
-func (part groupClaims) recordTry(rejected bool) {
-	key := part.claims[0].Key
-	if rejected {
-		part.group.lastLocked.Store(&key)
-	} else if last := part.group.lastLocked.Load(); last != nil && *last == key {
-		part.group.lastLocked.CompareAndSwap(last, nil)
-	}
 }
 
 // startRound requests all of parts at once, and returns the first call. req is the request for

@@ -250,13 +250,13 @@ func TestRound_TryGivesUpOnCrashedTentativeHolder(t *testing.T) {
 	})
 }
 
-func TestRound_TryStopsAtKeyThatWasLocked(t *testing.T) {
+func TestRound_TryStopsAtGroupOfLastFailure(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		// try reports whether the call had key2 before group 1 answered.
-		try := func(want error) (early bool) {
+		try := func(first string, want error) (early bool) {
 			resume := b.holdProposals(1)
 			result := spawn(func() error {
-				set, err := c.TryAcquireAll(t.Context(), bothKeys)
+				set, err := c.TryAcquireAll(t.Context(), []string{first, key2})
 				if err != nil {
 					return err
 				}
@@ -268,11 +268,14 @@ func TestRound_TryStopsAtKeyThatWasLocked(t *testing.T) {
 			return early
 		}
 		blocker := mustAcquire(t, c, key1)
-		require.True(t, try(ErrLocked))
-		require.False(t, try(ErrLocked))
+		const otherKey = "{" + key1 + "}other"
+		mustAcquire(t, c, otherKey)
+		require.True(t, try(key1, ErrLocked))
+		require.False(t, try(key1, ErrLocked))
+		require.False(t, try(otherKey, ErrLocked))
 		require.NoError(t, blocker.Release(t.Context()))
-		require.False(t, try(nil))
-		require.True(t, try(nil))
+		require.False(t, try(key1, nil))
+		require.True(t, try(key1, nil))
 	})
 }
 
