@@ -86,7 +86,8 @@ type Config struct {
 	// Groups is the number of Raft groups that keys are sharded over, from 1 to
 	// 256. Groups apply their logs in parallel, and can be stored on different members.
 	// For the most capacity, use the largest number of members that you expect,
-	// divided by Replicas. The default is 4.
+	// divided by Replicas. Further groups put fewer requests in each log entry, which
+	// can lower the throughput of a small machine. The default is 4.
 	Groups int
 
 	// Replicas is the number of members that store each group: 3, 5 or 7. A group tolerates
