@@ -78,7 +78,7 @@ func TestFailure_DeletedWAL(t *testing.T) {
 		require.NoError(t, disk.RemoveAll(testDir))
 		require.NoError(t, save(2), "the file must not be checked after every sync")
 
-		time.Sleep(presenceInterval)
+		time.Sleep(fileCheckInterval)
 		require.ErrorIs(t, save(3), os.ErrNotExist)
 		require.ErrorIs(t, s.Close(), os.ErrNotExist)
 	})

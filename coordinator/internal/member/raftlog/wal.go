@@ -94,8 +94,8 @@ func (f *paddedFile) grow() {
 func (f *paddedFile) Sync() error     { return cmp.Or(f.File.Sync(), f.checkPresent()) }
 func (f *paddedFile) SyncData() error { return cmp.Or(f.File.SyncData(), f.checkPresent()) }
 
-// presenceInterval is the shortest time between two checks of a WAL's presence.
-const presenceInterval = 100 * time.Millisecond
+// fileCheckInterval is the shortest time between two checks that a WAL still exists.
+const fileCheckInterval = 100 * time.Millisecond
 
 // checkPresent fails if the file has been deleted or truncated. Writes and syncs through an open
 // descriptor still succeed then. A follower would go on acknowledging entries that no restart can
@@ -105,7 +105,7 @@ const presenceInterval = 100 * time.Millisecond
 // the next write a new timestamp, and the sync that follows may have to write the inode too. The
 // entries that are acknowledged in between are lost as if the file had been deleted that much later.
 func (f *paddedFile) checkPresent() error {
-	if time.Since(f.checked) < presenceInterval {
+	if time.Since(f.checked) < fileCheckInterval {
 		return nil
 	}
 	f.checked = time.Now()

@@ -20,7 +20,7 @@ type engine struct {
 	timing timing
 	host   *dragonboat.NodeHost // used only under guard
 	guard  closeGuard
-	// leaders is told of the proposals and reads that wait. Node.open sets it.
+	// leaders counts the proposals and reads that wait. Node.open sets it.
 	leaders *leaderMonitors
 
 	failure       *failure
