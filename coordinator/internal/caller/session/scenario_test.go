@@ -185,7 +185,7 @@ func (s *scenario) sessionCommand(c *scenariotest.Command) bool {
 	case "acquire", "try", "try-tentative":
 		s.session.Acquire(name(), parseRequest(c), s.now)
 	case "confirm":
-		s.session.Confirm(name())
+		s.session.ConfirmUse(name())
 	case "cancel":
 		s.session.Cancel(name(), s.now)
 	case "cancel-delay":
@@ -522,8 +522,8 @@ func commandsText(commands []statemachine.Command) string {
 			texts = append(texts, fmt.Sprintf("%s %d%s", verb, c.Seq, keys))
 		case statemachine.Cancel:
 			texts = append(texts, fmt.Sprintf("cancel %d", c.Seq))
-		case statemachine.Uncache:
-			texts = append(texts, fmt.Sprintf("uncache %d", c.Seq))
+		case statemachine.ConfirmUse:
+			texts = append(texts, fmt.Sprintf("confirm-use %d", c.Seq))
 		case statemachine.Release:
 			verb := "release"
 			if c.Abandoned {
