@@ -233,7 +233,8 @@ func (g *generator) generate(m *Machine) Batch {
 		b.Number = BatchNumber(g.rng.Intn(int(b.Number) + 1))
 	}
 	for _, r := range m.SessionState(s.owner).Requests {
-		if r.AwaitsConfirmUse && g.rng.Intn(2) == 0 {
+		mayBeTentative := r.Token != 0 && g.rng.Intn(32) == 0
+		if mayBeTentative || r.Recalled && g.rng.Intn(2) == 0 {
 			b.Commands = append(b.Commands, ConfirmUse{Seq: r.Seq})
 		}
 	}
