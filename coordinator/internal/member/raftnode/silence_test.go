@@ -205,6 +205,28 @@ func TestQuiesced_DelayedLeaderWakesFollower(t *testing.T) {
 	}
 }
 
+// The leader answers pings, so only the followers' election timers can replace it.
+func TestQuiesced_ProposalReplacesLeaderThatAnswersPings(t *testing.T) {
+	simulate(t, "Raft messages lost", func(t *testing.T) {
+		var lose atomic.Bool
+		c := startAtDistance(t, 3, 0, withConfig(func(cfg *Config) {
+			first := cfg.Node == 1
+			cfg.Intercept = func(_, _ string, frame []byte, send func([]byte) error) error {
+				if first && lose.Load() && raftwire.Type(frame[0]) != raftwire.TypePing {
+					return nil
+				}
+				return send(frame)
+			}
+		}))
+		time.Sleep(30 * defaultElection)
+		lose.Store(true)
+		follower := c.peers[2]
+		follower.node.Propose(1, follower.encode(1), defaultElection, func(error) {})
+		time.Sleep(15 * defaultElection)
+		require.Greater(t, follower.node.Leader(1).Leader, statemachine.NodeID(1))
+	})
+}
+
 // pauseLeader holds the messages from and to node 1 for d, while node 2 has a request.
 func (c *cluster) pauseLeader(d time.Duration) {
 	c.network.Isolate(c.address(1))
