@@ -138,6 +138,7 @@ func (s *Session) onApplied(e statemachine.Applied, now clock.Instant) *batcher.
 	}
 	s.settledAt = now
 	if batch != nil {
+		s.batcher.RecordRoundTrip(batch, now)
 		s.renewed(batch.FirstSend)
 	}
 	return batch

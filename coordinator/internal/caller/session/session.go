@@ -282,6 +282,7 @@ func (s *Session) Inflight(number statemachine.BatchNumber) (f *batcher.Inflight
 // driver calls it when the leader changes or it switches to another member.
 func (s *Session) Resend(now clock.Instant) {
 	s.expire(now)
+	s.batcher.ForgetRoundTrip()
 	for _, f := range s.inflight() {
 		s.attempt(f, now, false)
 	}
@@ -349,7 +350,7 @@ func (s *Session) Next(now clock.Instant) (clock.Instant, bool) {
 	// Flush cannot send a renewal while the session is stalled or has too many batches in
 	// flight. The renewal then stays due. If Next returned its time, the driver would call Flush
 	// in a busy loop.
-	roomAt, hasRoom := s.batcher.RoomAt()
+	roomAt, hasRoom := s.batcher.RoomAt(now)
 	if due, active := s.keepalive.RenewAt(); active && hasRoom && !s.stalled(now) {
 		next = min(next, max(now, due, roomAt))
 	}

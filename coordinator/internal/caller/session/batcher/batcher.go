@@ -28,10 +28,13 @@ const (
 	// BaseInflight batches usually settles sooner than this. Further batches are then not sent, and
 	// the commands that wait share the next one.
 	minSpacing = 2 * time.Millisecond
-	// spacingDivisor raises that time to a fraction of the span of the batches in flight. Suppose
-	// that a round trip takes 300 ms. Batches that are minSpacing apart would reach MaxInflight in
-	// less than half of it, and the next command would wait for the other half.
+	// spacingDivisor raises that time to a fraction of the round trip. Suppose that a round trip
+	// takes 300 ms. Batches that are minSpacing apart would reach MaxInflight in less than half of
+	// it, and the next command would wait for the other half.
 	spacingDivisor = MaxInflight / 2
+	// idleTime is the pause after which a batch measures the round trip anew. The network may have
+	// become slower since the fastest batch.
+	idleTime = time.Second
 	// maxLightBytes is the size of the batches in flight at which the load counts as heavy.
 	maxLightBytes = 64 << 10
 )
@@ -46,6 +49,8 @@ type Inflight struct {
 	FirstSend clock.Instant
 	Attempt   int           // latest attempt, starting at 1
 	RetryAt   clock.Instant // when the latest attempt times out
+
+	afterIdle bool // no other batch was in flight, and none had been sent for idleTime
 }
 
 // Batcher holds a session's pending commands and inflight batches.
@@ -65,6 +70,9 @@ type Batcher struct {
 	// settled is the last batch number applied, and settledSend is its FirstSend.
 	settled     statemachine.BatchNumber
 	settledSend clock.Instant
+	// roundTrip is the shortest time in which a batch was applied, or 0 if unknown. It estimates
+	// what a batch takes if it does not wait behind other work.
+	roundTrip time.Duration
 }
 
 // New returns a Batcher whose first batch has number 1.
@@ -157,14 +165,35 @@ func (b *Batcher) Next() statemachine.BatchNumber { return b.next }
 // HasSettled reports whether any batch has been seen applied.
 func (b *Batcher) HasSettled() bool { return b.settled != 0 }
 
-// RoomAt returns the time from which another batch may be sent. It returns false if one must
-// settle first.
+// RecordRoundTrip records that f, which Settle has returned, was seen applied at now. A batch that
+// was sent more than once is ignored, because any of its attempts may have been applied.
+func (b *Batcher) RecordRoundTrip(f *Inflight, now clock.Instant) {
+	if f.Attempt > 1 {
+		return
+	}
+	elapsed := now.Sub(f.FirstSend)
+	if b.roundTrip == 0 || f.afterIdle || elapsed < b.roundTrip {
+		b.roundTrip = elapsed
+	}
+}
+
+// ForgetRoundTrip must be called when batches begin to take another path.
+func (b *Batcher) ForgetRoundTrip() { b.roundTrip = 0 }
+
+// RoomAt returns the time from which another batch may be sent, which may be before now. It returns
+// false if one must settle first.
 //
 // Commands that must wait share a batch, which saves work under heavy load. But a fixed limit
 // of n batches also delays a light load by about 1/n of a round trip, however long that is. So
-// there may be more than BaseInflight batches if they are small and some time apart. They are
-// not allowed once the oldest batch has been retried, because they would only add to the retries.
-func (b *Batcher) RoomAt() (clock.Instant, bool) {
+// there may be more than BaseInflight batches if they are small and some time apart.
+//
+// They are allowed only while the oldest batch is at most half a round trip late. Otherwise a busy
+// group would be taken for a distant one:
+//
+//  1. The leader's disk is saturated, so a commit takes 50 ms instead of 2.
+//  2. Each session sends a batch every 2 ms, with one command each.
+//  3. The leader writes more bytes for the same commands, and commits take longer still.
+func (b *Batcher) RoomAt(now clock.Instant) (clock.Instant, bool) {
 	if len(b.inflight) < BaseInflight {
 		return math.MinInt64, true
 	}
@@ -172,18 +201,20 @@ func (b *Batcher) RoomAt() (clock.Instant, bool) {
 	for _, f := range b.inflight {
 		bytes += len(f.Data)
 	}
-	oldest := b.inflight[0]
-	newest := b.inflight[len(b.inflight)-1]
-	if len(b.inflight) >= MaxInflight || bytes >= maxLightBytes || oldest.Attempt > 1 {
+	if len(b.inflight) >= MaxInflight || bytes >= maxLightBytes {
 		return 0, false
 	}
-	spacing := max(minSpacing, newest.FirstSend.Sub(oldest.FirstSend)/spacingDivisor)
-	return newest.FirstSend.Add(spacing), true
+	oldest := b.inflight[0]
+	newest := b.inflight[len(b.inflight)-1]
+	spacing := max(minSpacing, b.roundTrip/spacingDivisor)
+	at := newest.FirstSend.Add(spacing)
+	late := oldest.FirstSend.Add(b.roundTrip + b.roundTrip/2)
+	return at, max(now, at) <= late
 }
 
 // HasRoom reports whether another batch may be sent at now.
 func (b *Batcher) HasRoom(now clock.Instant) bool {
-	at, ok := b.RoomAt()
+	at, ok := b.RoomAt(now)
 	return ok && now >= at
 }
 
@@ -206,6 +237,7 @@ func (b *Batcher) Build(now clock.Instant, wall int64, releasesOnly bool) (*Infl
 		return nil, fmt.Errorf("batch %d: %w", b.next, err)
 	}
 	f := &Inflight{Number: b.next, Commands: commands, Data: data, FirstSend: now}
+	f.afterIdle = len(b.inflight) == 0 && now.Sub(b.settledSend) >= idleTime
 	b.next++
 	b.inflight = append(b.inflight, f)
 	return f, nil

@@ -105,39 +105,64 @@ func TestBuild_ReleasesFirstAcrossBatches(t *testing.T) {
 func TestRoomAt(t *testing.T) {
 	const ms, anyTime, notUntilSettled = time.Millisecond, math.MinInt64, math.MaxInt64
 	tests := []struct {
-		name     string
-		batches  int
-		interval time.Duration
-		metadata int // bytes in each batch
-		retried  bool
-		want     time.Duration
+		name      string
+		roundTrip time.Duration
+		batches   int
+		interval  time.Duration
+		metadata  int // bytes in each batch
+		now       time.Duration
+		want      time.Duration
 	}{
-		{name: "few batches", batches: BaseInflight - 1, metadata: 1000, retried: true, want: anyTime},
-		{name: "burst", batches: BaseInflight, want: minSpacing},
-		{name: "short round trip", batches: 11, interval: 3 * ms, want: 30*ms + minSpacing},
-		{name: "long round trip", batches: 33, interval: 10 * ms, want: 330 * ms},
-		{name: "limit", batches: MaxInflight, interval: 10 * ms, want: notUntilSettled},
-		{name: "heavy load", batches: MaxInflight - 1, interval: 10 * ms, metadata: 1024, want: notUntilSettled},
-		{name: "outage", batches: BaseInflight, interval: 10 * ms, retried: true, want: notUntilSettled},
+		{name: "few batches", batches: BaseInflight - 1, metadata: 1000, now: time.Hour, want: anyTime},
+		{name: "burst", roundTrip: 30 * ms, batches: BaseInflight, want: minSpacing},
+		{name: "short round trip", roundTrip: 30 * ms, batches: 11, interval: 3 * ms, want: 30*ms + minSpacing},
+		{name: "long round trip", roundTrip: 320 * ms, batches: 33, interval: 10 * ms, want: 330 * ms},
+		{name: "unknown round trip", batches: BaseInflight, want: notUntilSettled},
+		{name: "limit", roundTrip: time.Second, batches: MaxInflight, interval: ms, want: notUntilSettled},
+		{name: "large batches", roundTrip: time.Second, batches: MaxInflight - 1, interval: ms, metadata: 1024, want: notUntilSettled},
+		{name: "busy group", roundTrip: 2 * ms, batches: BaseInflight, interval: 3 * ms, want: notUntilSettled},
+		{name: "outage", roundTrip: 30 * ms, batches: BaseInflight, now: 46 * ms, want: notUntilSettled},
 	}
 	for _, tc := range tests {
 		t.Run(tc.name, func(t *testing.T) {
 			b := newBatcher()
+			b.roundTrip = tc.roundTrip
 			for i := range tc.batches {
 				a := acquire(statemachine.Seq(i + 1))
 				a.Metadata = strings.Repeat("m", tc.metadata)
-				f := build(t, b, time.Duration(i)*tc.interval, a)
-				if tc.retried {
-					f.Attempt = 2
-				}
+				build(t, b, time.Duration(i)*tc.interval, a)
 			}
-			at, ok := b.RoomAt()
+			at, ok := b.RoomAt(clock.Instant(tc.now))
 			if !ok {
 				at = notUntilSettled
 			}
 			require.EqualValues(t, tc.want, at)
 		})
 	}
+}
+
+func TestRecordRoundTrip(t *testing.T) {
+	const ms = time.Millisecond
+	b := newBatcher()
+	var now time.Duration
+	// estimateAfter sends a batch that is applied after elapsed, and returns the new estimate.
+	estimateAfter := func(elapsed time.Duration, attempts int) time.Duration {
+		f := build(t, b, now)
+		f.Attempt = attempts
+		now += elapsed
+		_, _, err := b.Settle(f.Number)
+		require.NoError(t, err)
+		b.RecordRoundTrip(f, clock.Instant(now))
+		return b.roundTrip
+	}
+	require.Equal(t, 20*ms, estimateAfter(20*ms, 1), "first")
+	require.Equal(t, 10*ms, estimateAfter(10*ms, 1), "faster")
+	require.Equal(t, 10*ms, estimateAfter(50*ms, 1), "slower")
+	now += idleTime
+	require.Equal(t, 50*ms, estimateAfter(50*ms, 1), "slower after a pause")
+	b.ForgetRoundTrip()
+	require.Zero(t, estimateAfter(900*ms, 2), "resent")
+	require.Equal(t, 80*ms, estimateAfter(80*ms, 1), "new path")
 }
 
 func TestSettle_ReturnsOvertakenBatches(t *testing.T) {
