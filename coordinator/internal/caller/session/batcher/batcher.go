@@ -32,8 +32,8 @@ const (
 	// takes 300 ms. Batches that are minSpacing apart would reach MaxInflight in less than half of
 	// it, and the next command would wait for the other half.
 	spacingDivisor = MaxInflight / 2
-	// idleTime is the pause after which a batch measures the round trip anew. The network may have
-	// become slower since the fastest batch.
+	// idleTime is the pause after which a lone batch measures the round trip anew. The network may
+	// have become slower since the fastest batch.
 	idleTime = time.Second
 	// maxLightBytes is the size of the batches in flight at which the load counts as heavy.
 	maxLightBytes = 64 << 10
@@ -172,7 +172,10 @@ func (b *Batcher) RecordRoundTrip(f *Inflight, now clock.Instant) {
 		return
 	}
 	elapsed := now.Sub(f.FirstSend)
-	if b.roundTrip == 0 || f.afterIdle || elapsed < b.roundTrip {
+	// The first batch of a burst must not raise the estimate, because it may have waited behind
+	// the bursts of other sessions.
+	alone := f.afterIdle && f.Number+1 == b.next
+	if b.roundTrip == 0 || alone || elapsed < b.roundTrip {
 		b.roundTrip = elapsed
 	}
 }

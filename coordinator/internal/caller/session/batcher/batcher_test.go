@@ -163,6 +163,12 @@ func TestRecordRoundTrip(t *testing.T) {
 	b.ForgetRoundTrip()
 	require.Zero(t, estimateAfter(900*ms, 2), "resent")
 	require.Equal(t, 80*ms, estimateAfter(80*ms, 1), "new path")
+
+	now += idleTime
+	first := build(t, b, now)
+	build(t, b, now)
+	b.RecordRoundTrip(first, clock.Instant(now+time.Second))
+	require.Equal(t, 80*ms, b.roundTrip, "start of a burst")
 }
 
 func TestSettle_ReturnsOvertakenBatches(t *testing.T) {
