@@ -290,8 +290,11 @@ func (g *group) step(in input, now clock.Instant) {
 	for _, e := range effects {
 		g.handleEffect(e, now)
 	}
-	if !g.session.Proposing() {
-		g.route.EndProposing()
+	// A queued request counts as waiting, although it has no proposal in flight. Suppose that its
+	// member freezes, and another leader grants it the key. This process would notice only at its
+	// next renewal, and all later waiters for the key would be delayed as long.
+	if !g.session.Proposing() && len(g.calls) == 0 {
+		g.route.EndWaiting()
 	}
 }
 

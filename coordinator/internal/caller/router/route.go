@@ -39,7 +39,7 @@ type Route struct {
 	switches   atomic.Uint64
 	watches    atomic.Int64 // queries that wait for a change
 	calls      atomic.Int64 // other queries and admin requests in progress
-	proposing  atomic.Bool  // a proposal waits; see EndProposing
+	waiting    atomic.Bool  // for the result of a proposal; see EndWaiting
 
 	mu       sync.Mutex
 	index    statemachine.Index  // highest index delivered to the sink
@@ -190,7 +190,7 @@ func (rt *Route) Propose(s session.Send) {
 	if !rt.used.Swap(true) {
 		wait.Notify(rt.preferenceChanged)
 	}
-	rt.proposing.Store(true)
+	rt.waiting.Store(true)
 	current := rt.current.Load()
 	current.Propose(rt.Group, s.Data, s.Timeout, func() { rt.sink.Failed(s.Number, s.Attempt) })
 	rt.expectResponse(current.target)

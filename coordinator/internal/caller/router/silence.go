@@ -29,14 +29,14 @@ func (r *Router) monitor(conn *remote.Conn) {
 	})
 }
 
-// EndProposing records that no proposal waits for its result any longer. It must not be called
-// concurrently with Propose.
-func (rt *Route) EndProposing() { rt.proposing.Store(false) }
+// EndWaiting records that neither a proposal nor a queued request waits for its result any longer.
+// It must not be called concurrently with Propose.
+func (rt *Route) EndWaiting() { rt.waiting.Store(false) }
 
-// waitsFor reports whether a proposal or read waits for conn. A watch does not count, because it
-// expects no response until its key changes.
+// waitsFor reports whether a proposal, queued request or read waits for conn. A watch does not
+// count, because Route.run probes on its behalf.
 func (rt *Route) waitsFor(conn *remote.Conn) bool {
-	return (rt.proposing.Load() || rt.calls.Load() > 0) && rt.current.Load().Member == conn
+	return (rt.waiting.Load() || rt.calls.Load() > 0) && rt.current.Load().Member == conn
 }
 
 // expectResponse must be called when a proposal or read begins to wait for t.

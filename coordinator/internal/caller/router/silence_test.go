@@ -79,7 +79,7 @@ func TestRoute_BacksOffAfterFalseAlarm(t *testing.T) {
 			f.propose()
 			sleep(election / 10)
 			f.network.HealAll()
-			f.route().EndProposing()
+			f.route().EndWaiting()
 			probed := f.otherReads() > reads
 			sleep(election)
 			equal(f, "member", f.route().Status().Via, 1)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -47,6 +48,31 @@ func TestFailover_SilentLeader(t *testing.T) {
 			c.Heal()
 		})
 	}
+}
+
+// A queued request has no proposal in flight. Its grant is committed by the new leader, and the client
+// learns of it only after it has left the old one.
+func TestFailover_QueuedClientLeavesSilentMember(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const e, leader = member.DefaultElectionTimeout, 1
+		defaults := locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.ElectionTimeout = e })
+		c := harness.New(t, 3, defaults, harness.Layout(1, 0))
+		c.MoveAllLeaders(t, leader)
+		lease := c.Node(2).Acquire(t, "key")
+		client := c.AddClient()
+		waiter := client.StartAcquire(t, "key", coordinator.WithTTL(time.Minute))
+		time.Sleep(2 * e)
+		require.Equal(t, 1, servedBy(client, c.Node(leader)))
+
+		c.Isolate(leader)
+		start := time.Now()
+		harness.Release(t, lease)
+		granted := waiter.Lease()
+		require.Less(t, time.Since(start), e*3/4)
+		harness.Release(t, granted)
+		c.Heal()
+	})
 }
 
 func TestClient_IdleSendsNoPings(t *testing.T) {
