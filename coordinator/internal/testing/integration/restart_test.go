@@ -414,10 +414,14 @@ func TestSnapshot_LargeStateKeepsLeadership(t *testing.T) {
 					return
 				}
 				held[i] = set
+				// Virtual time advances only when running snapshots have ended. Without the pause,
+				// their number would depend on how the scheduler ranks them against the requests.
+				time.Sleep(time.Millisecond)
 			}
 		})
 		require.False(t, t.Failed())
 		for _, n := range []*harness.Node{node1, node2} {
+			t.Logf("node %d took %d snapshots", n.ID(), n.Stats().SnapshotsCreated)
 			require.Greater(t, n.Stats().SnapshotsCreated, uint64(3*locktest.Groups), "snapshots on node %d", n.ID())
 		}
 		require.Equal(t, before, leaders(node1))
