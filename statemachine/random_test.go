@@ -44,8 +44,12 @@ func TestMachine_MatchesModel(t *testing.T) {
 		require.NotZero(t, seen[kind], "event %q never occurred", kind)
 	}
 	if testutil.ByTier(false, true, true) {
-		runAgainstModel(t, 32, seen) // see generator.largeBatch
-		require.NotZero(t, seen["closed with requests left"])
+		// Only these seeds can reach this case; see generator.largeClose.
+		const rare = "closed with requests left"
+		for seed := int64(32); seed < 10*64 && seen[rare] == 0; seed += 64 {
+			runAgainstModel(t, seed, seen)
+		}
+		require.NotZero(t, seen[rare], "event %q never occurred", rare)
 	}
 	first := newSeed()
 	t.Logf("first random seed %d", first)
