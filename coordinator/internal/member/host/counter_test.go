@@ -46,7 +46,9 @@ func (cl *cluster) requireRaise(via nodeID) {
 	time.Sleep(election)
 	before := trueReading()
 	counter := cl.proposeBatch(via)
-	require.GreaterOrEqual(cl.t, counter, before)
+	// A peer's reading and its age are each rounded down to a microsecond.
+	const rounding = 1
+	require.GreaterOrEqual(cl.t, counter, before-rounding)
 	require.LessOrEqual(cl.t, counter, trueReading())
 	time.Sleep(election)
 	require.Equal(cl.t, counter, cl.proposeBatch(via), "the counter follows the clock")
