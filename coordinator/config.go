@@ -131,8 +131,8 @@ func validateTTL(p *problems, ttl, electionTimeout, maxTTL time.Duration) {
 }
 
 // validate checks the fields that member.Config lacks, and returns the client's
-// names and whether it is an administrator.
-func (c ClientConfig) validate(ctx context.Context, p *problems) (process statemachine.Process, admin bool) {
+// identity.
+func (c ClientConfig) validate(ctx context.Context, p *problems) statemachine.Process {
 	if len(c.Seeds) == 0 {
 		p.addf("Seeds is empty: list the host:port of at least one member")
 	}
@@ -157,5 +157,6 @@ func (c ClientConfig) validate(ctx context.Context, p *problems) (process statem
 	if host, _ := os.Hostname(); c.Instance == "" && protocol.ValidInstance(host) {
 		c.Instance = host
 	}
-	return statemachine.Process{Client: name, Instance: c.Instance}, certified.Admin || c.TLS == transport.Insecure
+	admin := certified.Admin || c.TLS == transport.Insecure
+	return statemachine.Process{Client: name, Instance: c.Instance, Admin: admin}
 }

@@ -32,14 +32,14 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Coordinator, error) {
 	}
 	cfg = cfg.withDefaults()
 	var p problems
-	process, admin := cfg.validate(ctx, &p)
+	process := cfg.validate(ctx, &p)
 	cfg.validateCommon(&p, protocol.MinElectionTimeout, protocol.MaxTTL)
 	if err := p.err("Connect"); err != nil {
 		return nil, err
 	}
 
 	c := newCoordinator(cfg, process, hooks.From(ctx))
-	self := transport.Identity{Cluster: cfg.Cluster, Client: process.Client, Admin: admin}
+	self := transport.Identity{Cluster: cfg.Cluster, Client: process.Client, Admin: process.Admin}
 	err := c.openEndpoint(ctx, cfg.TLS, self)
 	if err == nil {
 		err = c.start(nil, slices.Clone(cfg.Seeds))

@@ -353,5 +353,8 @@ func wellFormedClaims(claims []Claim, semaphore bool) bool {
 }
 
 func (p Process) wellFormed() bool {
+	if p.Admin && !p.IsClient() {
+		return false
+	}
 	return p.IsClient() == (p.Client != "") && len(p.Client) <= MaxNameBytes && len(p.Instance) <= MaxNameBytes
 }

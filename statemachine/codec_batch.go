@@ -22,7 +22,7 @@ const batchFormat = 1
 //	         wall time (int), count, commands, raise counter (omitted if zero)
 //	command  code, version, body (bin)
 //	claim    mode, key (bin)
-//	process  node, client (bin), instance (bin)
+//	process  node, client (bin), instance (bin), admin (bool)
 //
 // A command's version is the machine version that introduced its encoding. It is
 // checked before the body is read. The bodies, by code:
@@ -171,10 +171,16 @@ func (w *writer) process(p Process) {
 	w.uint(uint64(p.Node))
 	w.bin("client", p.Client, MaxNameBytes)
 	w.bin("instance", p.Instance, MaxNameBytes)
+	w.bool(p.Admin)
 }
 
 func (r *reader) process() Process {
-	return Process{Node: NodeID(r.uint("node")), Client: r.bin("client", MaxNameBytes), Instance: r.bin("instance", MaxNameBytes)}
+	return Process{
+		Node:     NodeID(r.uint("node")),
+		Client:   r.bin("client", MaxNameBytes),
+		Instance: r.bin("instance", MaxNameBytes),
+		Admin:    r.bool("admin"),
+	}
 }
 
 // Command codes are part of the log format. Do not renumber them.

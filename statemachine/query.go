@@ -411,6 +411,7 @@ func (l *line) session(s Session) {
 	l.opt(s.Process.Node != 0, " node=%d", s.Process.Node)
 	l.opt(s.Process.Client != "", " client=%q", s.Process.Client)
 	l.opt(s.Process.Instance != "", " instance=%q", s.Process.Instance)
+	l.opt(s.Process.Admin, " admin=%t", s.Process.Admin)
 	l.opt(s.MaxBytes != 0, " max-bytes=%d", s.MaxBytes)
 	l.opt(s.Closed, " closed")
 	l.opt(s.WallTime != 0, " wall=%d", s.WallTime)

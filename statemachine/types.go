@@ -27,6 +27,9 @@ type Process struct {
 	Node     NodeID `cbor:"1,keyasint,omitzero"` // the member's ID
 	Client   string `cbor:"2,keyasint,omitzero"` // the name in the client's certificate
 	Instance string `cbor:"3,keyasint,omitzero"` // distinguishes clients that share a name; not authenticated
+	// Admin is set for a client with an admin certificate. It shares nothing with an ordinary
+	// client of the same name.
+	Admin bool `cbor:"60,keyasint,omitzero"`
 }
 
 // IsClient reports whether the process is a client rather than a member.

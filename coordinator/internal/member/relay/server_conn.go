@@ -85,7 +85,7 @@ type outgoing struct {
 func newServerConn(s *Server, peer transport.Identity) *serverConn {
 	c := &serverConn{
 		s:           s,
-		process:     statemachine.Process{Node: statemachine.NodeID(peer.Node), Client: peer.Client},
+		process:     statemachine.Process{Node: statemachine.NodeID(peer.Node), Client: peer.Client, Admin: peer.Admin},
 		unsubscribe: map[statemachine.GroupID]func(){},
 		submitted:   map[statemachine.GroupID]chan struct{}{},
 		proposals:   make([]atomic.Int32, s.cluster.Groups),
