@@ -53,8 +53,9 @@ var (
 	// error is also a *RevokedError.
 	ErrRevoked = errors.New("revoked")
 
-	// ErrNotFound is returned by Revoke if no lease or waiter has the given key and token.
-	ErrNotFound = errors.New("not found")
+	// ErrNotFound is returned by Revoke if no lease or waiter has the given key and token, and by
+	// package access if there is nothing to delete.
+	ErrNotFound error = catalog.ErrNotFound
 
 	// ErrTokensExhausted means that the key's group has issued the last fencing
 	// token of its epoch. The condition is permanent; see package recovery.

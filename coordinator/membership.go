@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -56,7 +57,7 @@ var (
 //   - [ErrInvalid]: an argument is malformed, or the cluster already has 64 members.
 //   - [ErrPermissionDenied]: the caller is a client without an admin certificate.
 func (c *Coordinator) AddMember(ctx context.Context, id NodeID, address string) error {
-	return c.changeMembership(ctx, "AddMember", catalog.Change{Op: catalog.OpAdd, Node: catalog.NodeID(id), Address: address})
+	return c.changeCatalog(ctx, "AddMember", catalog.Change{Op: catalog.OpAdd, Node: catalog.NodeID(id), Address: address})
 }
 
 // RemoveMember moves a member's replicas to other members and then removes it. The member
@@ -69,7 +70,7 @@ func (c *Coordinator) AddMember(ctx context.Context, id NodeID, address string) 
 //     would lack a running majority. A member without replicas can always be removed.
 //   - [ErrConflict]: no member can take its replicas until an earlier change has finished.
 func (c *Coordinator) RemoveMember(ctx context.Context, id NodeID) error {
-	return c.changeMembership(ctx, "RemoveMember", catalog.Change{Op: catalog.OpRemove, Node: catalog.NodeID(id)})
+	return c.changeCatalog(ctx, "RemoveMember", catalog.Change{Op: catalog.OpRemove, Node: catalog.NodeID(id)})
 }
 
 // SetAutoRepair turns automatic repair on or off for the whole cluster. It is on in a new cluster.
@@ -88,7 +89,7 @@ func (c *Coordinator) SetAutoRepair(ctx context.Context, enabled bool) error {
 	if enabled {
 		op = catalog.OpEnableRepair
 	}
-	return c.changeMembership(ctx, "SetAutoRepair", catalog.Change{Op: op})
+	return c.changeCatalog(ctx, "SetAutoRepair", catalog.Change{Op: op})
 }
 
 // ReplaceMember rebuilds a member whose data directory is lost or damaged. It is needed only
@@ -101,10 +102,10 @@ func (c *Coordinator) SetAutoRepair(ctx context.Context, enabled bool) error {
 //   - [ErrNotMember]: there is no such member.
 //   - [ErrConflict]: the member is running with a working directory, or is being removed.
 func (c *Coordinator) ReplaceMember(ctx context.Context, id NodeID) error {
-	return c.changeMembership(ctx, "ReplaceMember", catalog.Change{Op: catalog.OpReplace, Node: catalog.NodeID(id)})
+	return c.changeCatalog(ctx, "ReplaceMember", catalog.Change{Op: catalog.OpReplace, Node: catalog.NodeID(id)})
 }
 
-func (c *Coordinator) changeMembership(ctx context.Context, op string, ch catalog.Change) error {
+func (c *Coordinator) changeCatalog(ctx context.Context, op string, ch catalog.Change) error {
 	if err := checkContext(ctx, op); err != nil {
 		return err
 	}
@@ -114,6 +115,38 @@ func (c *Coordinator) changeMembership(ctx context.Context, op string, ch catalo
 	ch.ID = rand.Uint64()
 	ch.By = processOf(c.process).String()
 	return c.view().admin(ctx, op, "", protocol.AdminRequest{Change: ch})
+}
+
+func init() {
+	bridge.ChangeCatalog = func(ctx context.Context, c any, op string, ch catalog.Change) error {
+		return c.(*Coordinator).changeCatalog(ctx, op, ch)
+	}
+	bridge.ReadCatalog = func(ctx context.Context, c any, op string, r protocol.AdminRequest) (protocol.AdminResult, error) {
+		return c.(*Coordinator).readCatalog(ctx, op, r)
+	}
+}
+
+// readCatalog implements bridge.ReadCatalog.
+func (c *Coordinator) readCatalog(ctx context.Context, op string, r protocol.AdminRequest) (result protocol.AdminResult, err error) {
+	if err := checkContext(ctx, op); err != nil {
+		return result, err
+	}
+	err = c.inView(func(v *clusterView) error {
+		if err := v.waitConnected(ctx); err != nil {
+			return err
+		}
+		return v.groups[catalog.StorageGroup-1].read(ctx, func(ctx context.Context) (err error) {
+			result, err = v.router.Admin(ctx, r)
+			return err
+		})
+	})
+	if err == nil && result.Refused != nil {
+		err = result.Refused
+	}
+	if err != nil {
+		return protocol.AdminResult{}, &Error{op, "", OutcomeNotApplied, err}
+	}
+	return result, nil
 }
 
 // admin commits a change. Unlike a read, it does not start again if the cluster is recovered

@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/recoveryrpc"
@@ -68,6 +69,14 @@ type Host interface {
 // RecoveryClientOf returns the means by which a *coordinator.Coordinator reaches the recovery
 // service of the nodes. It fails if the Coordinator is closed.
 var RecoveryClientOf func(coordinator any) (recoveryrpc.Client, error)
+
+// ChangeCatalog commits a change through a *coordinator.Coordinator, and sets its ID and By. It
+// blocks and fails like Coordinator.AddMember. op becomes the Op of the error.
+var ChangeCatalog func(ctx context.Context, coordinator any, op string, ch catalog.Change) error
+
+// ReadCatalog sends a request that changes nothing to a member of catalog.StorageGroup. It blocks
+// and fails like Coordinator.Inspect. A refusal is returned as an error.
+var ReadCatalog func(ctx context.Context, coordinator any, op string, r protocol.AdminRequest) (protocol.AdminResult, error)
 
 // Time limits for the steps of Coordinator.Close, from which member.Config.MaxCloseDuration
 // is derived.

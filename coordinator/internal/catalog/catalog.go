@@ -59,6 +59,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
 )
@@ -138,6 +139,9 @@ type Catalog struct {
 	Removed []NodeID `cbor:"12,keyasint,omitzero" json:",omitzero"`
 
 	AutoRepair AutoRepair `cbor:"13,keyasint,omitzero" json:",omitzero"`
+
+	// Access holds the rights of clients. A recovery keeps it.
+	Access policy.Rules `cbor:"65,keyasint,omitzero" json:",omitzero"`
 }
 
 // Settings are fixed at bootstrap.
@@ -326,7 +330,7 @@ func Decode(data string) (*Catalog, error) {
 
 // Check returns an error if c is malformed.
 func (c *Catalog) Check() error {
-	ok := c.ID != 0 && c.MaxTTL > 0 && c.Epoch <= token.MaxEpoch &&
+	ok := c.ID != 0 && c.MaxTTL > 0 && c.Epoch <= token.MaxEpoch && c.Access.Valid() &&
 		len(c.Members) <= MaxMembers && len(c.Removed) <= MaxRemoved && len(c.Groups) >= 1 && len(c.Groups) <= MaxGroups
 	var last NodeID
 	for _, m := range c.Members {
@@ -387,6 +391,9 @@ type Report struct {
 	Disk DiskLevel `cbor:"17,keyasint,omitzero" json:",omitzero"`
 	// WasCorrupt is set if the node has archived its previous directory because that was corrupt.
 	WasCorrupt bool `cbor:"18,keyasint,omitzero" json:",omitzero"`
+	// Enforced is the version of the catalog whose Access the node applies to its clients. It exceeds
+	// Version while the node waits for its disk.
+	Enforced uint64 `cbor:"65,keyasint,omitzero" json:",omitzero"`
 }
 
 // ReplicaReport describes a running replica.

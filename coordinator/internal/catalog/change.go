@@ -5,13 +5,14 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
 )
 
-// Op is a kind of membership change.
+// Op is a kind of change.
 type Op string
 
-// The kinds of change.
+// The kinds of membership change.
 const (
 	OpAdd     Op = "add"
 	OpRemove  Op = "remove"
@@ -29,7 +30,20 @@ type Change struct {
 	Node    NodeID `cbor:"3,keyasint,omitzero"`
 	Address string `cbor:"4,keyasint,omitzero" json:",omitzero"` // for OpAdd
 	By      string `cbor:"5,keyasint,omitzero"`                  // the authenticated requester
+
+	Client string         `cbor:"65,keyasint,omitzero" json:",omitzero"` // the name, if ChangesAccess is true
+	Policy *policy.Policy `cbor:"66,keyasint,omitzero" json:",omitzero"` // for OpSetPolicy
 }
+
+// recorded returns ch as it appears in Catalog.Changes. The policy is large, and the ID is enough to
+// recognize a retry.
+func (ch Change) recorded() Change {
+	ch.Policy = nil
+	return ch
+}
+
+// Includes reports whether ch is among the latest changes of c.
+func (c *Catalog) Includes(ch Change) bool { return slices.Contains(c.Changes, ch.recorded()) }
 
 // maxChanges is the maximum length of Catalog.Changes.
 const maxChanges = 32
@@ -45,6 +59,7 @@ const (
 	ErrConflict         Reason = "membership conflict"
 	ErrUnsafeChange     Reason = "unsafe membership change"
 	ErrNotMember        Reason = "not a member"
+	ErrNotFound         Reason = "not found"
 	ErrPermissionDenied Reason = "permission denied"
 )
 
@@ -64,6 +79,12 @@ func (r Reason) Errorf(format string, args ...any) error {
 
 // Check returns an *Error if the change is invalid in any cluster.
 func (ch Change) Check() error {
+	if ch.ChangesAccess() {
+		return ch.checkAccess()
+	}
+	if ch.Client != "" || ch.Policy != nil {
+		return ErrInvalid.Errorf("unsupported change %.16q", ch.Op)
+	}
 	if ch.setsRepair() && ch.Node == 0 && ch.Address == "" {
 		return nil
 	}
@@ -87,7 +108,7 @@ func (ch Change) setsRepair() bool { return ch.Op == OpEnableRepair || ch.Op == 
 func (c *Catalog) Apply(ch Change, reports Reports) (*Catalog, error) {
 	// A request whose reply was lost is sent again, perhaps much later. It must not take
 	// effect twice: a repeated add would bring back a member that has since been removed.
-	if slices.Contains(c.Changes, ch) {
+	if c.Includes(ch) {
 		return c, nil
 	}
 	next := c.next()
@@ -96,6 +117,8 @@ func (c *Catalog) Apply(ch Change, reports Reports) (*Catalog, error) {
 	switch {
 	case err != nil:
 		// The change is invalid; err is returned below.
+	case ch.ChangesAccess():
+		err = next.applyAccess(ch)
 	case ch.setsRepair():
 		next.AutoRepair.Disabled = ch.Op == OpDisableRepair
 	case !exists && ch.Op == OpAdd:
@@ -113,11 +136,16 @@ func (c *Catalog) Apply(ch Change, reports Reports) (*Catalog, error) {
 	default:
 		err = c.checkRepeatedAdd(c.Members[i], ch, reports)
 	}
-	if err != nil || slices.Equal(next.Members, c.Members) && next.AutoRepair.Disabled == c.AutoRepair.Disabled {
+	// A change of Access is recorded even if it has no effect. Otherwise a delayed copy of the request
+	// could undo a later change, and give back a right that was withdrawn.
+	hasEffect := !slices.Equal(next.Members, c.Members) || next.AutoRepair.Disabled != c.AutoRepair.Disabled
+	if err != nil || !hasEffect && !ch.ChangesAccess() {
 		return c, err
 	}
-	next.queueChanges(c, reports)
-	next.Changes = append(next.Changes[max(0, len(next.Changes)+1-maxChanges):], ch)
+	if hasEffect {
+		next.queueChanges(c, reports)
+	}
+	next.Changes = append(next.Changes[max(0, len(next.Changes)+1-maxChanges):], ch.recorded())
 	return next, nil
 }
 

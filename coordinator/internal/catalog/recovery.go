@@ -219,6 +219,7 @@ func (r *Recovery) complete(c *Catalog, reports Reports) error {
 	if len(old) == 0 {
 		c.Replaces = append(c.Replaces, unknownCluster)
 	}
+	c.inheritAccess(old)
 	c.Recovery = r.ID()
 	c.Wait = r.Wait
 	if !r.HoldersStopped {

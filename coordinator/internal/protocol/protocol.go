@@ -19,6 +19,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
@@ -416,6 +417,9 @@ type AdminRequest struct {
 	Stale bool `cbor:"3,keyasint,omitzero"`
 	// Node is the authenticated node ID of the requester, or 0. The relay sets it.
 	Node statemachine.NodeID `cbor:"4,keyasint,omitzero"`
+	// ReadAccess asks for AdminResult.Access instead of a description. It needs a replica and a quorum
+	// of catalog.StorageGroup.
+	ReadAccess bool `cbor:"65,keyasint,omitzero"`
 }
 
 // Printable reports whether s is UTF-8 without control characters, as the reason for a
@@ -428,6 +432,7 @@ func Printable(s string) bool {
 type AdminResult struct {
 	Status  catalog.Status `cbor:"1,keyasint,omitzero"` // set unless there was a change
 	Refused *catalog.Error `cbor:"2,keyasint,omitzero"`
+	Access  policy.Rules   `cbor:"65,keyasint,omitzero"` // see AdminRequest.ReadAccess
 }
 
 // Key is the state of a key that has a holder or waiters.

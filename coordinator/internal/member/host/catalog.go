@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 	"sync"
 	"time"
 
@@ -212,7 +211,11 @@ func (cs *catalogStore) logChanges(old, s datadir.State) {
 		return
 	}
 	for _, ch := range s.Catalog.Changes {
-		if !slices.Contains(old.Catalog.Changes, ch) {
+		switch {
+		case old.Catalog.Includes(ch):
+		case ch.ChangesAccess():
+			cs.log.Info("access change committed", "op", ch.Op, "client", ch.Client, "by", ch.By)
+		default:
 			cs.log.Info("membership change committed", "op", ch.Op, "member", ch.Node, "address", ch.Address, "by", ch.By)
 		}
 	}

@@ -105,6 +105,10 @@ func (a *administrator) Admin(ctx context.Context, r protocol.AdminRequest) (res
 			return result, err
 		}
 	}
+	if r.ReadAccess {
+		result.Access = a.catalogs.latest().Access
+		return result, nil
+	}
 	// Also ask the members that have never started. An operator may have just added or started
 	// one, and must not read that it is down because of an earlier attempt to reach it.
 	c := a.catalogs.latest()
@@ -133,16 +137,22 @@ func (a *administrator) change(ctx context.Context, ch catalog.Change, by catalo
 	if err := a.syncCatalog(ctx); err != nil {
 		return err
 	}
-	reports := a.gate.Refresh(ctx, protocol.ResponseTimeout(a.cfg.ElectionTimeout), func(catalog.NodeID) bool { return true })
+	var reports catalog.Reports
+	if !ch.ChangesAccess() {
+		reports = a.gate.Refresh(ctx, protocol.ResponseTimeout(a.cfg.ElectionTimeout), func(catalog.NodeID) bool { return true })
+	}
 	for ctx.Err() == nil {
 		c := a.catalogs.latest()
 		// The relay's catalog may be outdated, so the removal is checked here. A repeated request has
 		// no effect, and may be the one with which the node has removed itself.
-		if c.WasRemoved(by) && !slices.Contains(c.Changes, ch) {
+		if c.WasRemoved(by) && !c.Includes(ch) {
 			return catalog.ErrPermissionDenied.Errorf("node %d was removed from the cluster: use a member or an admin certificate", by)
 		}
 		next, err := c.Apply(ch, reports)
 		if next == c {
+			if err == nil && ch.ChangesAccess() {
+				return a.waitEnforced(ctx, c)
+			}
 			return err
 		}
 		if err := a.commit(ctx, next); err != nil {

@@ -114,8 +114,9 @@ type publisher struct {
 
 	// mu is held from reading the state until it is passed on, so that an older state never
 	// replaces a newer one.
-	mu      sync.Mutex
-	cluster atomic.Pointer[protocol.Cluster] // as last published; nil until the replicas start
+	mu       sync.Mutex
+	cluster  atomic.Pointer[protocol.Cluster] // as last published; nil until the replicas start
+	enforced *catalog.Catalog                 // whose Access the server has
 }
 
 // publish passes on the current state. It does not block.
@@ -124,8 +125,16 @@ func (p *publisher) publish() {
 	defer p.mu.Unlock()
 	report := p.reporter.report()
 	report.Connected = p.gate.Connected()
-	p.gate.Publish(report)
 	server := p.server.Load()
+	// Enforce the rules before the report says so. A server accepts no client until this has run once.
+	if c := p.reporter.inbox.enforced(); c != nil {
+		if server != nil && c != p.enforced {
+			server.SetAccess(c.Access)
+			p.enforced = c
+		}
+		report.Enforced = c.Version
+	}
+	p.gate.Publish(report)
 	if server == nil {
 		return
 	}

@@ -13,7 +13,7 @@ import (
 )
 
 // admin handles an admin request. It describes the cluster to any peer. Only members, which have a
-// nonzero node ID, and clients with an admin certificate may change the membership or revoke
+// nonzero node ID, and clients with an admin certificate may change the catalog or revoke
 // locks. A removed node may do neither, even on a connection from before its removal.
 func (c *serverConn) admin(ctx context.Context, r wire.Request) (err error) {
 	var result protocol.AdminResult
@@ -22,11 +22,18 @@ func (c *serverConn) admin(ctx context.Context, r wire.Request) (err error) {
 	switch {
 	case r.Admin.Revoke != nil:
 		result, err = c.revoke(ctx, *r.Admin.Revoke)
+	case change == catalog.Change{} && r.Admin.ReadAccess:
+		result, err = c.readAccess(ctx)
 	case change == catalog.Change{}:
 		result, err = c.s.describe(ctx, r.Admin.Stale)
 	case peer.Node != 0 || peer.Admin:
 		change.By = peer.String()
 		result, err = c.s.replicas.Admin(ctx, protocol.AdminRequest{Change: change, Node: c.process.Node})
+	case change.ChangesAccess():
+		result.Refused = &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: peer.String() + " cannot change the rights of clients: use an admin certificate"}
+		if c.s.logLimit.Allow() {
+			c.s.logger.Warn("access change denied", "op", change.Op, "by", peer.String())
+		}
 	default:
 		result.Refused = &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: peer.String() + " cannot change the membership: use an admin certificate"}
 		if c.s.logLimit.Allow() {

@@ -20,6 +20,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/budget"
+	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
@@ -81,6 +82,7 @@ type Server struct {
 	windows    []windows       // indexed by group - 1
 
 	mu       sync.Mutex
+	access   policy.Rules
 	conns    map[*serverConn]struct{}
 	attached map[statemachine.Owner]*serverConn // see setAttached
 	byName   map[string]int                     // connections that count against the limit, by client name
@@ -125,6 +127,9 @@ func (s *Server) SetCluster(cluster protocol.Cluster) {
 	s.latest.Store(&cluster)
 	s.mu.Lock()
 	conns := slices.Collect(maps.Keys(s.conns))
+	for _, c := range conns {
+		s.updateAccessLocked(c)
+	}
 	s.mu.Unlock()
 	for _, c := range conns {
 		// Queue at most one description for each connection. It reads the latest one when it is
@@ -234,6 +239,7 @@ func (s *Server) add(c *serverConn) error {
 	c.receiving = s.receiving.Open(name, func() { c.close(errSlowFrame) })
 	c.buffered = s.buffered.Open(name, func() { c.close(errBuffersFull) })
 	s.conns[c] = struct{}{}
+	s.updateAccessLocked(c)
 	return nil
 }
 
@@ -285,7 +291,7 @@ func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, gr
 		open := protocol.MemberSession(owner, p.Node)
 		if s.wasRemoved(p.Node) {
 			// A member's session has no quota.
-			p = statemachine.Process{Client: fmt.Sprint("removed-node-", p.Node), Instance: p.Instance}
+			p = statemachine.Process{Client: removedName(p.Node), Instance: p.Instance}
 		}
 		if p.IsClient() {
 			open.Process = p

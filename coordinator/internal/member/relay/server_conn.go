@@ -11,6 +11,7 @@ import (
 	"github.com/fxamacker/cbor/v2"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/budget"
+	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -48,6 +49,7 @@ type serverConn struct {
 	stream  *transport.Stream // set by serve, and closed when ctx is canceled
 	process statemachine.Process
 	owner   statemachine.Owner
+	policy  atomic.Pointer[policy.Policy] // nil if the peer may do everything; see Server.updateAccessLocked
 
 	// Set by Server.add.
 	reserved  bool            // counts against connsPerMember instead of Limits.MaxConnections

@@ -90,7 +90,10 @@ func (r *Request) Size() int {
 		size += len(list.Prefix) + len(list.After)
 	}
 	if admin := r.Admin; admin != nil {
-		size += ItemBytes + len(admin.Change.Op) + len(admin.Change.Address) + len(admin.Change.By)
+		size += ItemBytes + len(admin.Change.Op) + len(admin.Change.Address) + len(admin.Change.By) + len(admin.Change.Client)
+		if p := admin.Change.Policy; p != nil {
+			size += p.Size()
+		}
 		if revoke := admin.Revoke; revoke != nil {
 			size += len(revoke.Key) + len(revoke.By) + len(revoke.Reason)
 		}

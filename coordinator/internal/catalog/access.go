@@ -1,0 +1,74 @@
+package catalog
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/palisade-go/palisade/coordinator/internal/policy"
+)
+
+// The changes of Catalog.Access. Change.Client is the name that they concern.
+const (
+	OpSetPolicy    Op = "set policy"
+	OpDeletePolicy Op = "delete policy"
+)
+
+// ChangesAccess reports whether ch concerns the rights of a name instead of the membership.
+func (ch Change) ChangesAccess() bool { return ch.Op == OpSetPolicy || ch.Op == OpDeletePolicy }
+
+// checkAccess implements Check for a change of Catalog.Access.
+func (ch Change) checkAccess() error {
+	err := policy.CheckName(ch.Client)
+	switch {
+	case err != nil:
+	case ch.Node != 0 || ch.Address != "" || (ch.Policy != nil) != (ch.Op == OpSetPolicy):
+		return ErrInvalid.Errorf("malformed change %q", ch.Op)
+	case ch.Policy == nil:
+	case ch.Policy.Name != ch.Client:
+		return ErrInvalid.Errorf("malformed change %q", ch.Op)
+	default:
+		err = ch.Policy.Check()
+	}
+	if err != nil {
+		return ErrInvalid.Errorf("%v", err)
+	}
+	return nil
+}
+
+// applyAccess applies a valid change of c.Access.
+func (c *Catalog) applyAccess(ch Change) error {
+	switch ch.Op {
+	case OpSetPolicy:
+		rules, err := c.Access.With(*ch.Policy)
+		if err != nil {
+			return ErrInvalid.Errorf("%v", err)
+		}
+		c.Access = rules
+	case OpDeletePolicy:
+		if !c.Access.Has(ch.Client) {
+			return ErrNotFound.Errorf("there is no policy for %q", ch.Client)
+		}
+		c.Access = c.Access.Without(ch.Client)
+	}
+	return nil
+}
+
+// inheritAccess gives c the rules of the clusters that it replaces. If several have a policy for a
+// name, the cluster with the highest epoch wins.
+func (c *Catalog) inheritAccess(old oldClusters) {
+	newestFirst := func(a, b *Catalog) int { return cmp.Compare(b.Epoch, a.Epoch) }
+	for _, previous := range slices.SortedStableFunc(slices.Values(old), newestFirst) {
+		c.Access = c.Access.Merge(previous.Access)
+	}
+}
+
+// EnforcedBy reports whether every member that has a report, and may serve clients, enforces the
+// Access of c or of a later version.
+func (c *Catalog) EnforcedBy(reports Reports) bool {
+	for node, r := range reports {
+		if c.Admits(node, r.Directory) && r.Cluster == c.ID && r.Enforced < c.Version {
+			return false
+		}
+	}
+	return true
+}
