@@ -248,7 +248,7 @@ func TestCatalog_Limits(t *testing.T) {
 	long, dir := strings.Repeat("x", 260), DirectoryID(strings.Repeat("f", 32))
 	r := Replica{ID: 1<<64 - 1, Directory: dir, Voter: true, Outgoing: true, Leaving: true}
 	c.Members = slices.Repeat([]Member{{MaxNodeID, long, dir, true, true, true, long[:63]}}, MaxMembers)
-	c.Changes = slices.Repeat([]Change{{1<<64 - 1, OpReplace, MaxNodeID, long, long + long}}, maxChanges)
+	c.Changes = slices.Repeat([]Change{{ID: 1<<64 - 1, Op: OpReplace, Node: MaxNodeID, Address: long, By: long + long, Client: long}}, maxChanges)
 	c.Groups = slices.Repeat([]Group{{slices.Repeat([]ReplicaID{MaxNodeID}, MaxReplicas), slices.Repeat([]Replica{r}, 4*MaxReplicas), true, slices.Repeat([]NodeID{MaxNodeID}, MaxReplicas)}}, MaxGroups)
 	c.AutoRepair.Recent = slices.Repeat([]Repair{{1<<64 - 1, 1<<63 - 1, RepairReinstate, MaxNodeID, long}}, maxRepairs)
 	require.Less(t, len(c.Encode()), statemachine.MaxCatalogBytes)
