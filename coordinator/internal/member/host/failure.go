@@ -54,8 +54,13 @@ func (in *incarnation) hasOtherMembers() bool {
 }
 
 // abandonedDirs maps the path of each data directory that stays locked after Close to its
-// *datadir.Identity. It also keeps the garbage collector from closing the lock file.
+// abandonedDir.
 var abandonedDirs sync.Map
+
+type abandonedDir struct {
+	identity *datadir.Identity // keeps the garbage collector from closing the lock file
+	cause    error
+}
 
 func absolutePath(dir string) string {
 	if path, err := filepath.Abs(dir); err == nil {
@@ -66,8 +71,10 @@ func absolutePath(dir string) string {
 
 // checkNotAbandoned returns an error if goroutines of an earlier Host may still use dir.
 func checkNotAbandoned(dir string) error {
-	if _, abandoned := abandonedDirs.Load(absolutePath(dir)); abandoned {
-		return fmt.Errorf("%w: the replicas that used %s in this process could not be stopped after a storage failure: restart the process", datadir.ErrInUse, dir)
+	value, abandoned := abandonedDirs.Load(absolutePath(dir))
+	if !abandoned {
+		return nil
 	}
-	return nil
+	return fmt.Errorf("%w: the replicas that used %s in this process could not be stopped after a storage failure (%s): restart the process",
+		datadir.ErrInUse, dir, value.(abandonedDir).cause.Error())
 }

@@ -174,6 +174,7 @@ func TestStorageFailure_AbandonedDirectoryStaysLocked(t *testing.T) {
 		err = cl.open(1)
 		require.ErrorIs(t, err, datadir.ErrInUse)
 		require.ErrorContains(t, err, "restart the process")
+		require.ErrorContains(t, err, syscall.ENOTDIR.Error())
 		syscall.Exit(0) // the bubble cannot end
 	})
 }

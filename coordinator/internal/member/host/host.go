@@ -363,18 +363,20 @@ func (h *Host) Close() error {
 	h.running.Wait()
 	in := h.current.Load()
 	err := in.close()
-	if errors.Is(err, raftnode.ErrAbandoned) {
-		abandonedDirs.Store(absolutePath(h.cfg.Dir), in.id)
-		if h.cfg.Endpoint != nil {
-			h.cfg.Endpoint.Close()
-		}
-		return nil
+	abandoned := errors.Is(err, raftnode.ErrAbandoned)
+	if abandoned {
+		abandonedDirs.Store(absolutePath(h.cfg.Dir), abandonedDir{identity: in.id, cause: err})
+		err = fmt.Errorf("%w: %s: %w", protocol.ErrStorageFailed, h.cfg.Dir, err)
 	}
+	// A failure during Close has not been reported yet, because stopReplicas ignores it.
 	if h.storage.Err() != nil {
 		err = nil // it repeats the failure, which has been reported
 	}
 	if h.cfg.Endpoint != nil {
 		h.cfg.Endpoint.Close() // waits for the calls of h.serve, which write the identity file
+	}
+	if abandoned {
+		return err
 	}
 	return errors.Join(err, in.id.Close())
 }

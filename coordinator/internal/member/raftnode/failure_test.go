@@ -170,6 +170,7 @@ func TestFailure_AbandonsWorker(t *testing.T) {
 	require.ErrorIs(t, v.await(p), syscall.EIO)
 	<-p.node.cfg.failure.abandoned.Done()
 	require.ErrorIs(t, p.node.Close(), ErrAbandoned)
+	require.ErrorIs(t, p.node.Close(), syscall.EIO)
 	require.ErrorIs(t, p.node.Read(context.Background(), 1, nil), ErrUnknownGroup)
 	require.NoError(t, os.RemoveAll(c.dir))
 	syscall.Exit(0) // TestMain would report the blocked goroutines

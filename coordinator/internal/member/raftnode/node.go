@@ -2,6 +2,7 @@ package raftnode
 
 import (
 	"errors"
+	"fmt"
 	"log/slog"
 	"sync"
 
@@ -180,8 +181,8 @@ func (n *Node) TokenCounter(group statemachine.GroupID) uint64 {
 //
 // Close has no time limit: it waits for snapshots, log writes and Sink calls in
 // progress. It returns ErrEngine if Dragonboat stopped but failed to close a file, unless the Node
-// had already failed. It returns ErrAbandoned, without waiting, if a worker of Dragonboat is blocked
-// forever. The directory must then not be used again in this process.
+// had already failed. It returns ErrAbandoned and the cause of the failure, without waiting, if a
+// worker of Dragonboat is blocked forever. The directory must then not be used again in this process.
 func (n *Node) Close() error {
 	n.closeOnce.Do(func() {
 		failed := n.cfg.failure.err() != nil
@@ -197,7 +198,7 @@ func (n *Node) Close() error {
 				g.notifier.wait()
 			}
 		case <-n.cfg.failure.abandoned.Done():
-			n.closeErr = ErrAbandoned
+			n.closeErr = fmt.Errorf("%w: %w", ErrAbandoned, n.cfg.failure.err())
 			n.stopNotifiers()
 		}
 		n.removeLogger()
