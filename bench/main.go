@@ -30,6 +30,7 @@ import (
 	"github.com/palisade-go/palisade/bench/driver"
 	"github.com/palisade-go/palisade/bench/driver/engine"
 	"github.com/palisade-go/palisade/bench/driver/etcd"
+	"github.com/palisade-go/palisade/bench/driver/flood"
 	"github.com/palisade-go/palisade/bench/driver/floor"
 	"github.com/palisade-go/palisade/bench/driver/holder"
 	"github.com/palisade-go/palisade/bench/driver/palisade"
@@ -55,6 +56,9 @@ func roles() map[string]func() process.Service {
 		engine.Role:   engine.NewNode,
 		floor.Role:    floor.NewNode,
 		etcd.Role:     etcd.NewServer,
+		flood.Role: func() process.Service {
+			return flood.NewService(map[string]flood.Dialer{"clients": palisade.DialFlood, "etcd": etcd.DialFlood})
+		},
 		holder.Role: func() process.Service {
 			return holder.NewClient(map[string]holder.Dialer{
 				"clients": palisade.Dial, "etcd": etcd.Dial, "zookeeper": zookeeper.Dial, "redis": redis.Dial, "postgres": postgres.Dial,
@@ -138,6 +142,7 @@ func parse(args []string) (settings, error) {
 	flags.DurationVar(&s.trial.Idle, "idle", 10*time.Second, "measurement time of the idle and scale workloads")
 	flags.DurationVar(&s.trial.Reject, "reject", time.Minute, "duration of the fault in the rejected workload")
 	flags.DurationVar(&s.trial.Saturate, "saturate", 10*time.Minute, "duration of the saturated workload")
+	flags.DurationVar(&s.trial.Flood, "flood", 6*time.Second, "measurement time of a turn of the noisy workloads")
 	flags.IntVar(&s.trial.Leases, "leases", 1_000_000, "number of leases in the leases and list workloads, and their upper limit in scale")
 	flags.IntVar(&s.trial.Waiters, "waiters", 100_000, "number of queued requests in the waiters workload")
 	flags.IntVar(&s.trial.Holders, "holders", 500, "number of clients in the idle-holders workload")
@@ -151,8 +156,8 @@ func parse(args []string) (settings, error) {
 	if flags.NArg() > 0 {
 		return s, fmt.Errorf("unexpected argument %q", flags.Arg(0))
 	}
-	if min(s.rounds, s.longRounds) < 1 || s.trial.Duration <= 0 || s.trial.Warmup < 0 || s.trial.Settle < 0 || min(s.trial.Idle, s.trial.Reject, s.trial.Saturate) <= 0 || min(s.trial.Leases, s.trial.Waiters, s.trial.Holders) < 1 {
-		return s, errors.New("-rounds, -long-rounds, -for, -reject, -saturate, -idle, -leases, -waiters and -holders must be positive; -warm and -settle must not be negative")
+	if min(s.rounds, s.longRounds) < 1 || s.trial.Duration <= 0 || s.trial.Warmup < 0 || s.trial.Settle < 0 || min(s.trial.Idle, s.trial.Reject, s.trial.Saturate, s.trial.Flood) <= 0 || min(s.trial.Leases, s.trial.Waiters, s.trial.Holders) < 1 {
+		return s, errors.New("-rounds, -long-rounds, -for, -reject, -saturate, -flood, -idle, -leases, -waiters and -holders must be positive; -warm and -settle must not be negative")
 	}
 	s.command = command(flags)
 	if s.seed == 0 {

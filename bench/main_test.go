@@ -200,3 +200,19 @@ func TestBench_Sharding(t *testing.T) {
 	require.Positive(t, median("bandwidth-3-tags", workload.LogUse))
 	require.GreaterOrEqual(t, median("delay-leader-8", workload.AcquireP50), 30.0, "one round trip")
 }
+
+// TestBench_Noisy checks that each flood reaches real members. The shortest TTL depends on real
+// time, so it does not assert that the lease survives.
+func TestBench_Noisy(t *testing.T) {
+	testutil.Integration(t)
+	out := t.TempDir()
+	require.NoError(t, bench(t.Context(), []string{
+		"-peers", "clients", "-only", "noisy", "-long-rounds", "1", "-flood", "1s", "-dir", diskDir(t), "-out", out,
+	}))
+	csv, err := os.ReadFile(filepath.Join(out, "results.csv"))
+	require.NoError(t, err)
+	require.Regexp(t, `noisy-quiet,pairs/s,clients,[1-9]`, string(csv))
+	for _, kind := range []string{"acquires", "reads", "watches", "connections"} {
+		require.Regexp(t, "noisy-"+kind+`,flood: operations/s,clients,[0.]*[1-9]`, string(csv))
+	}
+}

@@ -95,7 +95,7 @@ func (r *run) planMeasurements(w workload.Workload, systems []driver.Driver) []*
 		case variant && !slices.Contains([]string{"own", "one", "many"}, w.Family()):
 			// An earlier build may misread the plans of other workloads.
 		case w.Systems != nil && !slices.Contains(w.Systems, name):
-		case w.TLS && name != "palisade" && name != "etcd":
+		case w.TLS && !slices.Contains([]string{"palisade", "clients", "etcd"}, name):
 			r.skip(report.Skip{System: name, Workload: w.Name, Reason: "the driver has no TLS"})
 		case w.Groups != 0 && !sharded:
 			r.skip(report.Skip{System: name, Workload: w.Name, Reason: "not sharded"})

@@ -42,7 +42,7 @@ type Config struct {
 	// LogBandwidth limits the Raft log of each Palisade member, in bytes per second. Zero means
 	// no limit.
 	LogBandwidth int
-	// TLS enables mutual TLS on all connections. Only the palisade and etcd drivers support it.
+	// TLS enables mutual TLS on all connections. Only the palisade, clients and etcd drivers support it.
 	TLS bool
 }
 

@@ -131,7 +131,7 @@ func failover(name, system string) series            { return series{name, syste
 // fullLoad is the number of leases that the capacity targets require.
 const fullLoad = 1_000_000
 
-var targets = []target{
+var targets = append([]target{
 	{text: "own-1: acquire p50 / Dragonboat", value: serial(palisade, workload.AcquireP50), by: serial("engine", workload.AcquireP50), limit: 1.3},
 	{text: "own-1: acquire p50 / etcd", value: serial(palisade, workload.AcquireP50), by: serial("etcd", workload.AcquireP50), limit: 0.75},
 	{text: "own-16: throughput / etcd", value: rate("own-16", palisade), by: rate("own-16", "etcd"), limit: 2, atLeast: true},
@@ -191,6 +191,25 @@ var targets = []target{
 	{text: "rolling-8: longest member pause, ms", value: series{"rolling-8", palisade, workload.LongestPause}, limit: 250},
 	{text: "rolling-8: longest client pause, ms", value: series{"rolling-8", clients, workload.LongestPause}, limit: 250},
 	{text: "rejected: elections", value: series{"rejected", palisade, workload.Elections}, limit: 0},
+}, noisyTargets()...)
+
+// noisyTargets returns the targets of each flood.
+func noisyTargets() []target {
+	var list []target
+	for _, w := range workload.All() {
+		if w.Family() != "noisy" || w.Name == workload.NoisyQuiet {
+			continue
+		}
+		flooded := func(system string, m workload.Metric) series { return series{w.Name, system, m} }
+		quiet := func(system string) series { return series{workload.NoisyQuiet, system, workload.AcquireP99} }
+		list = append(list,
+			target{text: w.Name + ": leases lost", value: flooded(clients, workload.LeasesLost), limit: 0},
+			target{text: w.Name + ": failed pairs", value: flooded(clients, workload.FailedPairs), limit: 0},
+			target{text: w.Name + ": acquire p99 / quiet", value: flooded(clients, workload.AcquireP99), by: quiet(clients), limit: 5},
+			target{text: w.Name + ": etcd's acquire p99 / quiet", value: flooded("etcd", workload.AcquireP99), by: quiet("etcd"), noLimit: true},
+		)
+	}
+	return list
 }
 
 // The outcomes of a Verdict.

@@ -76,6 +76,8 @@ type Trial struct {
 	Reject time.Duration
 	// Saturate is the duration of the saturated workload.
 	Saturate time.Duration
+	// Flood is the measurement time of a turn of the noisy workloads.
+	Flood time.Duration
 	// Settle is the delay before measuring an idle cluster or a fixed load.
 	Settle time.Duration
 	// Idle is the measurement time for an idle cluster or a fixed load.
@@ -96,7 +98,7 @@ func (e *UnsupportedError) Error() string { return e.Reason }
 
 // All returns the workloads in run order.
 func All() []Workload {
-	return append([]Workload{
+	return slices.Concat([]Workload{
 		pairs(ownKeys, 1), onLeader(), pairs(ownKeys, 16), pairs(ownKeys, 256), pairs(ownKeys, 1024),
 		pairs(oneKey, 16), pairs(oneKey, 256).comparedWith("one-16"),
 		pairs(rwKey, 16), pairs(rwKey, 256),
@@ -113,7 +115,7 @@ func All() []Workload {
 		zipf("uncached"), zipf("cached"),
 		disk(), idle(0), idle(8), idle(64),
 		renewing(), leases(), listPages(), withGroups(listPages(), 1), withGroups(listPages(), 64), waiters(), idleHolders(),
-	}, Scale()...)
+	}, noisyWorkloads(), Scale())
 }
 
 // Select returns the workloads in a comma-separated list, or all workloads if the
@@ -240,6 +242,7 @@ var Metrics = []Metric{
 	CommandsApplied, LeasesStored, LogBytes, Connections, Replicas, Leaders,
 	EnqueueTime, CancelTime, GrantTime,
 	FirstPage, FirstPageClient, FirstPageRestart, PageP50, PageP99, PageMax, PageClientP50, PageClientP99, PageClientMax,
+	LeasesLost, FloodCompleted, FloodFailed,
 	SyncP50, SyncP99, RoundTripP50, RoundTripP99,
 }
 

@@ -37,7 +37,7 @@ func (ClientDriver) Open(ctx context.Context, s driver.Config) (driver.Cluster, 
 		observers = append(observers, c)
 	}
 	for range cmp.Or(s.Clients, driver.Members) {
-		client, err := connect(ctx, c.members.seeds(), driver.TTL, observers...)
+		client, err := connect(ctx, members.seeds(), members.clientTLS(), driver.TTL, observers...)
 		if err == nil {
 			c.clients = append(c.clients, client)
 			c.pools = append(c.pools, newPool(client))
@@ -85,7 +85,7 @@ func (c *clientCluster) Close() error {
 
 // Connect implements driver.Connector.
 func (c *clientCluster) Connect(ctx context.Context) (loadgen.Locker, error) {
-	return Dial(ctx, c.members.seeds(), driver.TTL)
+	return c.Dial(ctx, driver.TTL)
 }
 
 // Stats implements driver.Connector. It fails if a lease from Fill was lost.
@@ -117,16 +117,20 @@ func (c *clientCluster) Hold(ctx context.Context, key string, ttl time.Duration)
 
 // Dial returns a locker with a dedicated client. seeds is a comma-separated list.
 func Dial(ctx context.Context, seeds string, ttl time.Duration) (loadgen.Locker, error) {
-	client, err := connect(ctx, seeds, ttl)
+	return dial(ctx, seeds, transport.Insecure, ttl)
+}
+
+func dial(ctx context.Context, seeds string, tls transport.TLS, ttl time.Duration) (loadgen.Locker, error) {
+	client, err := connect(ctx, seeds, tls, ttl)
 	if err != nil {
 		return nil, err
 	}
 	return &clientLocker{locker{node: client}}, nil
 }
 
-func connect(ctx context.Context, seeds string, ttl time.Duration, observers ...coordinator.Observer) (*coordinator.Coordinator, error) {
+func connect(ctx context.Context, seeds string, tls transport.TLS, ttl time.Duration, observers ...coordinator.Observer) (*coordinator.Coordinator, error) {
 	return coordinator.Connect(ctx, coordinator.ClientConfig{
-		Cluster: clusterName, Seeds: strings.Split(seeds, ","), TLS: transport.Insecure, TTL: ttl, Logger: slog.New(slog.DiscardHandler),
+		Cluster: clusterName, Seeds: strings.Split(seeds, ","), TLS: tls, TTL: ttl, Logger: slog.New(slog.DiscardHandler),
 		Observers: observers,
 	})
 }

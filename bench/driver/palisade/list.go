@@ -19,7 +19,7 @@ func (c *Cluster) List(ctx context.Context, i int, l driver.Listing) (pages []ti
 
 // ListOnClient implements driver.Lister.
 func (c *Cluster) ListOnClient(ctx context.Context, l driver.Listing) (pages []time.Duration, err error) {
-	client, err := connect(ctx, c.seeds(), driver.TTL)
+	client, err := connect(ctx, c.seeds(), c.clientTLS(), driver.TTL)
 	if err != nil {
 		return nil, err
 	}

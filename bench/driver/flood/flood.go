@@ -1,0 +1,189 @@
+// Package flood imitates a faulty service in a child process. The service repeats one kind of
+// operation from many clients and goroutines, as fast as the cluster lets it.
+package flood
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/palisade-go/palisade/bench/driver"
+	"github.com/palisade-go/palisade/bench/process"
+)
+
+// Role is the child process role of a flooder.
+const Role = "flood"
+
+// Client is one connection of the faulty service. It must be safe for concurrent use.
+type Client interface {
+	// Pair acquires and releases key.
+	Pair(ctx context.Context, key string) error
+	// Read reads the holder of key linearizably.
+	Read(ctx context.Context, key string) error
+	// Watch calls changed for each change of key, until ctx is done or the watch fails.
+	Watch(ctx context.Context, key string, changed func()) error
+	Close() error
+}
+
+// Config describes a flood.
+type Config struct {
+	System    string
+	Kind      driver.Flood
+	Addresses []string // of the members
+	Certs     string   // path of the credentials, in the system's own form
+}
+
+// Dialer returns the nth client of a flood. It need not wait for a connection.
+type Dialer func(ctx context.Context, cfg Config, n int) (Client, error)
+
+// shape is the number of clients of a flood, and of goroutines that share each client.
+type shape struct{ clients, goroutines int }
+
+var shapes = map[driver.Flood]shape{
+	driver.FloodAcquires:    {clients: 30, goroutines: 200},
+	driver.FloodReads:       {clients: 100, goroutines: 200},
+	driver.FloodWatches:     {clients: 30, goroutines: 500},
+	driver.FloodConnections: {clients: 200, goroutines: 1},
+}
+
+const (
+	// hotKey is the key that all reads and watches name.
+	hotKey = "flood/hot"
+
+	// errorDelay follows each failed operation. Some errors arise in the client library. Without a
+	// delay, those would use up the processors without ever reaching the cluster.
+	errorDelay = 100 * time.Millisecond
+)
+
+// Service is the RPC service of a flooder process.
+type Service struct {
+	dialers map[string]Dialer
+
+	clients []Client
+	cancel  context.CancelFunc
+	running sync.WaitGroup
+
+	started           time.Time
+	completed, failed atomic.Uint64
+}
+
+// NewService returns a service that uses dialers, keyed by system name.
+func NewService(dialers map[string]Dialer) process.Service { return &Service{dialers: dialers} }
+
+// Start starts the flood.
+func (s *Service) Start(cfg Config, _ *process.Empty) error {
+	dial := s.dialers[cfg.System]
+	shape, known := shapes[cfg.Kind]
+	if dial == nil || !known {
+		return fmt.Errorf("flood: no flood of %s for %q", cfg.Kind, cfg.System)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	s.cancel = cancel
+	s.started = time.Now()
+	for n := range shape.clients {
+		if cfg.Kind == driver.FloodConnections {
+			s.repeat(ctx, func() error { return connectAndRead(ctx, dial, cfg, n) })
+			continue
+		}
+		client, err := dial(context.Background(), cfg, n)
+		if err != nil {
+			return err
+		}
+		s.clients = append(s.clients, client)
+		for i := range shape.goroutines {
+			s.repeat(ctx, s.operation(ctx, cfg.Kind, client, fmt.Sprintf("flood/%d/%d", n, i)))
+		}
+	}
+	if cfg.Kind == driver.FloodWatches {
+		writer := s.clients[0]
+		s.repeat(ctx, func() error { return writer.Pair(ctx, hotKey) })
+	}
+	return nil
+}
+
+// operation returns what one goroutine repeats. No other goroutine uses ownKey.
+func (s *Service) operation(ctx context.Context, kind driver.Flood, c Client, ownKey string) func() error {
+	switch kind {
+	case driver.FloodAcquires:
+		return func() error { return c.Pair(ctx, ownKey) }
+	case driver.FloodReads:
+		return func() error { return c.Read(ctx, hotKey) }
+	default:
+		return func() error { return c.Watch(ctx, hotKey, func() { s.completed.Add(1) }) }
+	}
+}
+
+func connectAndRead(ctx context.Context, dial Dialer, cfg Config, n int) error {
+	client, err := dial(ctx, cfg, n)
+	if err != nil {
+		return err
+	}
+	err = client.Read(ctx, hotKey)
+	return errors.Join(err, client.Close())
+}
+
+// repeat calls operation on a new goroutine until ctx is done.
+func (s *Service) repeat(ctx context.Context, operation func() error) {
+	s.running.Go(func() {
+		for {
+			err := operation()
+			switch {
+			case ctx.Err() != nil:
+				return
+			case err != nil:
+				s.failed.Add(1)
+				time.Sleep(errorDelay)
+			default:
+				s.completed.Add(1)
+			}
+		}
+	})
+}
+
+// Count reports the operations since Start.
+func (s *Service) Count(_ process.Empty, result *driver.FloodResult) error {
+	*result = driver.FloodResult{Completed: s.completed.Load(), Failed: s.failed.Load(), Duration: time.Since(s.started)}
+	return nil
+}
+
+// Close ends the flood. It closes the clients, because their locks would otherwise expire during a
+// later turn.
+func (s *Service) Close() error {
+	if s.cancel != nil {
+		s.cancel()
+	}
+	s.running.Wait()
+	var closing sync.WaitGroup
+	for _, client := range s.clients {
+		closing.Go(func() { _ = client.Close() }) // the cluster may have given up on it
+	}
+	closing.Wait()
+	return nil
+}
+
+// flooder implements driver.Flooder.
+type flooder struct{ process *process.Process }
+
+// Start starts a flooder process in dir.
+func Start(ctx context.Context, dir string, cfg Config) (driver.Flooder, error) {
+	proc, err := process.StartRole(dir, "flood", Role)
+	if err != nil {
+		return nil, err
+	}
+	if err := proc.Call(ctx, "Start", cfg, &process.Empty{}); err != nil {
+		return nil, errors.Join(err, proc.Kill())
+	}
+	return flooder{proc}, nil
+}
+
+func (f flooder) Stop(ctx context.Context) (driver.FloodResult, error) {
+	var result driver.FloodResult
+	if err := f.process.Call(ctx, "Count", process.Empty{}, &result); err != nil {
+		return result, errors.Join(err, f.process.Kill())
+	}
+	return result, f.process.Stop(syscall.SIGTERM)
+}
