@@ -201,7 +201,7 @@ func WithStaleRead() ReadOption {
 }
 
 // WithMaxWaiters limits KeyInfo.Waiters to the first n, which must not be negative. The default
-// is 32 for List, and all of them for Inspect. The replica of another process returns at most 30,000.
+// is 32 for List, and 10,000 for Inspect. A larger n has the same effect as 10,000.
 func WithMaxWaiters(n int) ReadOption {
 	return func(o *readOptions) { o.maxWaiters = n }
 }

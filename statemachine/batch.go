@@ -35,7 +35,7 @@ const MaxRaiseCounter = token.MaxCounter / 2
 // Command is an operation in a [Batch]. Sessions send [Acquire], [Cancel],
 // [Release], [ConfirmUse] and [CloseSession].
 // Control batches contain [OpenSession], [Expire],
-// [ExpireMaxHold], [AdvanceTimer], [Revoke], [Upgrade] and [SetCatalog], which are
+// [ExpireMaxHold], [AdvanceTimer], [Resume], [Revoke], [Upgrade] and [SetCatalog], which are
 // harmless if repeated or delayed. Any other command decodes as [Unknown].
 type Command interface{ command() }
 
@@ -166,7 +166,7 @@ const (
 )
 
 // CloseSession ends the session's requests and deletes the session. If there are
-// more than [MaxExpiriesPerEntry] requests, the session remains until the leader
+// more than one [Expire] could end, the session remains until the leader
 // has expired the rest. It accepts no further commands.
 type CloseSession struct{}
 
@@ -190,8 +190,8 @@ type OpenSession struct {
 // Expire ends a session's leases and waiters whose TTL is at most TTL. It is a
 // no-op if the session has been renewed since LastBatch.
 //
-// It ends at most [MaxExpiriesPerEntry] requests, oldest first, and only then
-// grants the freed keys.
+// It ends at most [MaxExpiriesPerEntry] requests, oldest first, and stops once they have
+// [MaxEntryKeys] keys. Only then does it grant the freed keys.
 type Expire struct {
 	Session   SessionID
 	LastBatch BatchNumber
@@ -210,6 +210,11 @@ type AdvanceTimer struct {
 	Timer
 	Remaining time.Duration
 }
+
+// Resume continues the grants and [Contended] events of a key that an earlier entry deferred
+// because of [MaxEntryKeys]. It results in a [Resumed] event, even if nothing was left to do. The
+// leader proposes it for each of [Machine.DeferredKeys].
+type Resume struct{ Key string }
 
 // Revoke marks the lease or waiter that has the given key and token, and results in a
 // [Revoked] event. It is a no-op if the request does not exist or is already marked. It
@@ -257,6 +262,24 @@ type Unknown struct {
 // It bounds the time needed to apply an entry.
 const MaxExpiriesPerEntry = 1000
 
+// MaxEntryKeys bounds the time needed to apply an entry, which depends on the number of keys in the
+// requests that it handles. A few bytes can name many of them: 4,096 releases can free half a million
+// keys, and one release can unblock every reader of a key. The limit applies separately to:
+//
+//   - the requests that a session's batch submits or ends. Once they have this many keys, its
+//     remaining commands are dropped; see [Applied].
+//   - the requests that one [Expire] or [CloseSession] ends.
+//   - the waiters that an entry grants, and the leases that it marks as contended. The rest is
+//     deferred until a [Resume].
+//
+// A request is never split, so the last one can exceed the limit. The proposer of a control batch
+// must itself limit the requests that its commands name; see [Machine.TimerKeys].
+const MaxEntryKeys = 4096
+
+// MaxKeyRequests is the most leases, delays and waiters that one key can have together. It bounds
+// the commands and queries that search a queue.
+const MaxKeyRequests = 1 << 17
+
 // MaxClientTTLs is the most distinct TTLs among the requests of a client session. Adding or
 // removing a TTL takes time linear in their number. Without a limit, one client could slow
 // the apply loop until other processes fail to renew their leases.
@@ -272,6 +295,7 @@ func (OpenSession) command()   {}
 func (Upgrade) command()       {}
 func (SetCatalog) command()    {}
 func (AdvanceTimer) command()  {}
+func (Resume) command()        {}
 func (Revoke) command()        {}
 func (ConfirmUse) command()    {}
 func (Unknown) command()       {}

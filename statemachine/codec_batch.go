@@ -40,6 +40,7 @@ const batchFormat = 1
 //	10 AdvanceTimer   session, seq, token, kind, remaining (int)
 //	11 Revoke         key (bin), token, revocation
 //	12 ConfirmUse     seq
+//	50 Resume         key (bin)
 //
 //	options     permits, capacity, minimum hold (int), lock-delay (int), tokens,
 //	            nested (bool), tentative (bool), count, (group, session, seq)...
@@ -197,6 +198,7 @@ const (
 	codeAdvanceTimer  = 10
 	codeRevoke        = 11
 	codeConfirmUse    = 12
+	codeResume        = 50
 )
 
 // commandHeader identifies a command's encoding by its code and the machine
@@ -235,6 +237,8 @@ func headerOf(c Command) (commandHeader, bool) {
 		return commandHeader{codeAdvanceTimer, firstVersion}, true
 	case Revoke:
 		return commandHeader{codeRevoke, firstVersion}, true
+	case Resume:
+		return commandHeader{codeResume, firstVersion}, true
 	case ConfirmUse:
 		return commandHeader{codeConfirmUse, firstVersion}, true
 	}
@@ -243,7 +247,7 @@ func headerOf(c Command) (commandHeader, bool) {
 
 // decodable reports whether this binary can decode a command with header f.
 func decodable(f commandHeader) bool {
-	return f.since == firstVersion && f.code >= codeAcquire && f.code <= codeConfirmUse
+	return f.since == firstVersion && (f.code >= codeAcquire && f.code <= codeConfirmUse || f.code == codeResume)
 }
 
 // minClaimBytes is the encoded size of a claim with an empty key.
@@ -305,6 +309,8 @@ func (w *writer) body(c Command) {
 		w.bin("key", c.Key, MaxKeyBytes)
 		w.uint(uint64(c.Token))
 		w.revocation(c.Revocation)
+	case Resume:
+		w.bin("key", c.Key, MaxKeyBytes)
 	case ConfirmUse:
 		w.uint(uint64(c.Seq))
 	case OpenSession:
@@ -384,6 +390,8 @@ func (r *reader) body(f commandHeader) Command {
 	case codeAdvanceTimer:
 		timer := Timer{r.leaseID(), token.Token(r.uint("token")), TimerKind(r.uintUpTo("kind", math.MaxUint8))}
 		return AdvanceTimer{timer, time.Duration(r.int("remaining"))}
+	case codeResume:
+		return Resume{Key: r.bin("key", MaxKeyBytes)}
 	case codeConfirmUse:
 		return ConfirmUse{Seq: Seq(r.uint("seq"))}
 	case codeRevoke:

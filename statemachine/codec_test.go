@@ -226,7 +226,7 @@ func TestBatch_AllCommandsHaveCodes(t *testing.T) {
 	seen := make(map[commandHeader]bool)
 	for _, c := range []Command{
 		Acquire{}, Cancel{}, Release{}, CloseSession{}, Expire{}, ExpireMaxHold{}, OpenSession{}, Upgrade{}, SetCatalog{},
-		AdvanceTimer{}, Revoke{}, ConfirmUse{},
+		AdvanceTimer{}, Revoke{}, ConfirmUse{}, Resume{},
 	} {
 		f, ok := headerOf(c)
 		require.True(t, ok, "%T", c)

@@ -9,6 +9,7 @@ import (
 // acquire grants, queues or rejects a request. The order of the checks determines
 // the rejection reason, so changing it requires a new machine version.
 func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
+	m.work.commands += len(c.Claims)
 	if !c.wellFormed() {
 		m.rejectCommand(info, RejectedInvalid)
 		return
@@ -53,7 +54,7 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 		m.waiters++
 		m.changes.request(r)
 		m.emit(m.queuedEvent(r, m.holders(c.Claims)))
-		m.notifyHolders(r)
+		m.notifyKeys(r)
 	}
 }
 
@@ -67,6 +68,7 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 func (m *Machine) recall(claims []Claim) {
 	for _, claim := range claims {
 		if front, inUse := m.keys.get(claim.Key); inUse && front.waiters == 0 && front.request.ext().cache == CacheActive {
+			front.request.bucket.session.preserve(front.request)
 			front.request.mutableExt().cache = CacheRecalled
 			m.changed(front.request)
 			m.emit(Recalled{front.request.id()})
@@ -76,6 +78,7 @@ func (m *Machine) recall(claims []Claim) {
 
 func (m *Machine) confirmUse(s *session, c ConfirmUse) {
 	if r, ok := s.requests.get(c.Seq); ok && r.awaitsConfirmUse() {
+		s.preserve(r)
 		r.mutableExt().cache = CacheNone
 		r.mutableExt().Tentative = false
 		m.changed(r)
@@ -114,7 +117,7 @@ func (r *request) allowsHandoff() bool {
 }
 
 // availability reports whether c can be granted now, and whether any of its queues has
-// reached c.MaxWaiters.
+// reached c.MaxWaiters or MaxKeyRequests.
 //
 // A request never passes a waiter, even a compatible one. Suppose that a reader with token 5
 // waits for keys a and b, and only b is locked. If a reader with token 6 were granted a,
@@ -134,6 +137,9 @@ func (m *Machine) availability(c Acquire) (free, full bool, mismatch *Mismatch) 
 			free = false
 		}
 		if c.MaxWaiters > 0 && uint64(front.waiters) >= c.MaxWaiters {
+			full = true
+		}
+		if m.holderSet(front).count+int(front.waiters) >= MaxKeyRequests {
 			full = true
 		}
 	}
@@ -205,6 +211,7 @@ func (m *Machine) token(counter uint64) token.Token {
 // grant turns r into a lease. The caller must update the key queues afterwards.
 func (m *Machine) grant(r *request) {
 	s := r.bucket.session
+	s.preserve(r)
 	r.phase = held
 	r.token = m.token(r.ticket)
 	r.lastBatch = s.LastBatch
@@ -218,8 +225,8 @@ func (m *Machine) grant(r *request) {
 
 // grantReady grants, in ticket order, the requests that became eligible for all their
 // keys during the current command. A grant can make the next waiter eligible in turn.
-// No other request can be grantable, because every change of a queue goes through
-// updateEligible.
+// No other request can have become grantable, because every change of a queue goes through
+// updateEligible. Once the entry has reached MaxEntryKeys, the remaining grants are deferred.
 func (m *Machine) grantReady() {
 	granted := make([]*request, 0, 8)
 	for len(m.ready) > 0 {
@@ -228,6 +235,11 @@ func (m *Machine) grantReady() {
 		if r.phase != waiting {
 			continue
 		}
+		if m.work.effects >= m.maxEntryKeys {
+			m.deferGrant(r)
+			continue
+		}
+		m.work.effects += len(r.claims())
 		m.waiters--
 		m.grant(r)
 		claims := r.claims()
@@ -238,13 +250,16 @@ func (m *Machine) grantReady() {
 	}
 	// Readers that are granted together do not contend with each other.
 	for _, r := range granted {
-		m.notifyHolders(r)
+		m.notifyKeys(r)
 	}
 }
 
 // end removes r from its session, and from its queues unless it becomes a delay. The
 // caller must call grantReady after the command has ended all of its requests.
 func (m *Machine) end(r *request, reason EndReason) {
+	m.work.commands += len(r.claims())
+	r.bucket.session.preserve(r)
+	m.unindexUncontended(r)
 	m.emit(Ended{Lease: r.id(), Reason: reason, Waiting: r.phase == waiting})
 	m.stopTimers(r, TimerMaxHold, TimerRevoke)
 	m.unlink(r)
@@ -325,7 +340,7 @@ func (m *Machine) release(s *session, c Release) {
 
 // expire ends the oldest requests of a session that has not been renewed.
 //
-// If the session has more than MaxExpiriesPerEntry requests, one of its remaining
+// If the session has more requests than one entry can end, one of its remaining
 // waiters may be granted a freed key. Other sessions then wait until a later
 // Expire ends that lease. Ending all waiters before any lease would avoid the
 // grant, but would take just as many commits to free the key.
@@ -346,6 +361,7 @@ func (m *Machine) revoke(c Revoke) {
 	if r == nil || r.ext().revoked != nil || max(len(c.By), len(c.Reason)) > MaxReasonBytes {
 		return
 	}
+	r.bucket.session.preserve(r)
 	r.mutableExt().revoked = &c.Revocation
 	m.changed(r)
 	m.emit(Revoked{r.id(), c.Revocation})
@@ -371,7 +387,7 @@ func (m *Machine) endOldest(s *session, buckets []*bucket) {
 	if s.Closed {
 		reason = EndClosed
 	}
-	for _, r := range oldestRequests(buckets) {
+	for _, r := range m.oldestRequests(buckets) {
 		m.end(r, reason)
 	}
 	m.grantReady()

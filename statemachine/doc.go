@@ -50,6 +50,13 @@
 // A request joins all of its queues in one command. Any two requests thus have
 // the same order in every queue they share, and waiters cannot form a cycle.
 //
+// # Work per entry
+//
+// Applying an entry blocks the whole group, so [MaxEntryKeys] limits its work, whatever the
+// state. What does not fit continues in a later entry: a session resends its dropped commands,
+// and the leader repeats [Expire] or proposes [Resume]. A waiter whose grant is deferred stays
+// first in its queues, so the order of grants on each key does not change.
+//
 // # Delays
 //
 // A lease that ends before its minimum hold has elapsed, or that ends uncleanly and
@@ -82,7 +89,8 @@
 //
 //  1. The holders of a key are compatible, and a lease holds all of its keys.
 //  2. Each queue is in ticket order, with the holders first.
-//  3. No grantable request remains queued.
+//  3. No grantable request remains queued, and every lease on a key with waiters is
+//     contended, unless that work is left to Machine.DeferredKeys.
 //  4. A request is in the queue of each of its keys.
 //  5. Free keys, ended requests and closed sessions without requests occupy no
 //     state.

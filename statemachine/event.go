@@ -9,7 +9,7 @@ import (
 
 // Event is a result of applying a batch: [SessionOpened], [SessionRejected],
 // [SessionDeleted], [Applied], [Granted], [Queued], [CommandRejected], [Contended],
-// [Recalled], [Revoked], [Ended], [TimerStarted] or [TimerStopped].
+// [Recalled], [Revoked], [Ended], [TimerStarted], [TimerStopped] or [Resumed].
 //
 // Every replica computes the same events, so a process can learn the outcome of
 // its requests from any of them.
@@ -40,6 +40,9 @@ type SessionDeleted struct {
 type Applied struct {
 	Session SessionID   `cbor:"1,keyasint,omitzero"`
 	Number  BatchNumber `cbor:"2,keyasint,omitzero"`
+	// Dropped is the number of commands at the end of the batch that had no effect, because those
+	// before them reached MaxEntryKeys. The session may send them again in a new batch.
+	Dropped int `cbor:"50,keyasint,omitzero"`
 }
 
 // Granted reports that a request became a lease.
@@ -98,7 +101,8 @@ const (
 	// RejectedLocked means that Acquire.Wait was false and a key was held or
 	// reserved by a waiter.
 	RejectedLocked CommandRejectReason = iota + 1
-	// RejectedQueueFull means that a key's queue had reached Acquire.MaxWaiters.
+	// RejectedQueueFull means that a key's queue had reached Acquire.MaxWaiters or
+	// MaxKeyRequests.
 	RejectedQueueFull
 	// RejectedInvalid means that the command was invalid, for example because of
 	// unsorted claims, a seq in use, or a control command in a session's batch.
@@ -146,6 +150,9 @@ type TimerStarted struct {
 
 // TimerStopped reports that a timer has elapsed or is no longer needed.
 type TimerStopped struct{ Timer }
+
+// Resumed reports that a [Resume] was applied.
+type Resumed struct{}
 
 // Ended reports that a lease or waiter was removed from its session. The claims of a
 // lease may remain as a delay.
@@ -202,6 +209,7 @@ func (e Contended) session() SessionID       { return e.Lease.Session }
 func (e Recalled) session() SessionID        { return e.Lease.Session }
 func (e Revoked) session() SessionID         { return e.Lease.Session }
 func (TimerStarted) session() SessionID      { return 0 }
+func (Resumed) session() SessionID           { return 0 }
 func (TimerStopped) session() SessionID      { return 0 }
 func (e Ended) session() SessionID           { return e.Lease.Session }
 

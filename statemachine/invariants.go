@@ -35,6 +35,7 @@ type checker struct {
 	leases, waiters int
 	delayBytes      uint64
 	holderSets      int
+	uncontended     int // entries that belong in Machine.uncontended
 	leaseClaims     int
 	waiterClaims    int
 	lengths         map[int]int // queue length to number of keys
@@ -63,7 +64,7 @@ func (c *checker) delays() error {
 		if r.phase != delayed || !r.ext().HasDelay() || !s.Process.wellFormed() {
 			return violated(5, "delay %v is invalid", r.id())
 		}
-		if sameID, _ := c.m.delaysByID.get(r.id()); !slices.Contains(sameID, r) {
+		if latest, _ := c.m.delaysByID.get(r.id()); r.next == nil && latest != r || r.next != nil && r.next.prev != r {
 			return violated(8, "delay %v is not indexed", r.id())
 		}
 		if err := c.request(s, r); err != nil {
@@ -214,11 +215,17 @@ func (c *checker) claims(r *request) error {
 		if s.state == entryEligible {
 			eligible++
 		}
+		if s.indexed && !r.isUncontended() || !s.indexed && r.isUncontended() && !s.isFront() {
+			return violated(8, "request %v is indexed incorrectly as uncontended", r.id())
+		}
+		if s.indexed {
+			c.uncontended++
+		}
 	}
 	if eligible != int(r.eligibleKeys) {
 		return violated(8, "request %v is eligible for %d keys, counted %d", r.id(), r.eligibleKeys, eligible)
 	}
-	if r.phase == waiting && eligible == len(claims) {
+	if r.phase == waiting && eligible == len(claims) && !c.m.deferred.tree.Has(claims[0].name) {
 		return violated(3, "request %v is grantable but still queued", r.id())
 	}
 	return nil
@@ -280,6 +287,9 @@ func (c *checker) keys() error {
 		if err := c.holders(front); err != nil {
 			return err
 		}
+		if waiters > 0 && c.m.lastUncontended(front) != nil && !c.m.deferred.tree.Has(front.name) {
+			return violated(3, "key %q has waiters and a lease that is not contended", front.name)
+		}
 		entries += n
 		c.lengths[int(waiters)]++
 	}
@@ -319,6 +329,9 @@ func (c *checker) counts() error {
 	if m.holderSets.size() != c.holderSets {
 		return violated(5, "%d holder sets, counted %d", m.holderSets.size(), c.holderSets)
 	}
+	if n := m.uncontended.Len(); n != c.uncontended {
+		return violated(8, "%d uncontended entries, counted %d", n, c.uncontended)
+	}
 	if m.leases != c.leases || m.waiters != c.waiters {
 		return violated(8, "%d leases and %d waiters, counted %d and %d", m.leases, m.waiters, c.leases, c.waiters)
 	}
@@ -347,10 +360,15 @@ func (c *checker) tracking() error {
 			return violated(11, "request %v has an untracked change", r.id())
 		}
 	}
+	extraKeys := 0
 	for i, r := range c.m.changes.requests {
+		extraKeys += len(r.claims()) - 1
 		if int(r.change) != i+1 || r.phase == ended && r.stored == 0 {
 			return violated(11, "request %v has an invalid change entry", r.id())
 		}
+	}
+	if extraKeys != c.m.changes.extraKeys {
+		return violated(8, "changed requests have %d extra keys, counted %d", c.m.changes.extraKeys, extraKeys)
 	}
 	return nil
 }

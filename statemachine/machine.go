@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 
+	"github.com/google/btree"
+
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -17,7 +19,8 @@ type Machine struct {
 	meta    Meta
 	catalog SetCatalog
 
-	maxVersion Version // see Bootstrap.MaxVersion
+	maxVersion   Version // see Bootstrap.MaxVersion
+	maxEntryKeys int     // see Bootstrap.MaxEntryKeys
 
 	sessions    map[SessionID]*session
 	active      map[SessionID]*session // sessions that have requests
@@ -32,8 +35,12 @@ type Machine struct {
 	leases     int
 	waiters    int
 	delays     table[token.Token, *request]
-	delaysByID table[LeaseID, []*request] // in ticket order; several only if a session reused a seq
-	delayBytes table[SessionID, uint64]   // size of the delays that each client session left
+	delaysByID table[LeaseID, *request] // the latest; see linkDelay
+	delayBytes table[SessionID, uint64] // size of the delays that each client session left
+
+	uncontended *btree.BTreeG[*queueEntry] // see newUncontendedIndex
+	deferred    keyIndex                   // see DeferredKeys
+	totalWork   uint64                     // see Work
 
 	changes  changes
 	onChange func(key string)
@@ -42,20 +49,24 @@ type Machine struct {
 	ready  requestHeap
 	events []Event
 	listed int // holders in events
+	work   entryWork
 }
 
 // New returns the initial state of a group, which has no sessions. The first call
 // to TakeChanges returns all of this state.
 func New(g Bootstrap) *Machine {
 	return &Machine{
-		group:      g.Group,
-		meta:       Meta{Epoch: g.Epoch, Version: cmp.Or(g.Version, CurrentVersion)},
-		maxVersion: g.maxVersion(),
-		sessions:   map[SessionID]*session{},
-		active:     map[SessionID]*session{},
-		owners:     map[Owner]*session{},
-		index:      newKeyIndex(nil),
-		changes:    changes{meta: true, sessions: map[SessionID]*session{}},
+		group:        g.Group,
+		meta:         Meta{Epoch: g.Epoch, Version: cmp.Or(g.Version, CurrentVersion)},
+		maxVersion:   g.maxVersion(),
+		maxEntryKeys: cmp.Or(g.MaxEntryKeys, MaxEntryKeys),
+		sessions:     map[SessionID]*session{},
+		active:       map[SessionID]*session{},
+		owners:       map[Owner]*session{},
+		index:        newKeyIndex(nil),
+		uncontended:  newUncontendedIndex(),
+		deferred:     newKeyIndex(nil),
+		changes:      changes{meta: true, sessions: map[SessionID]*session{}},
 	}
 }
 
@@ -72,7 +83,7 @@ func (g Bootstrap) maxVersion() Version { return cmp.Or(g.MaxVersion, CurrentVer
 // inconsistent, and must not be recovered.
 //
 // The cost of a command depends on the requests it adds, ends, grants and marks as
-// contended, but not on queue length. The exceptions are Revoke, which searches a queue,
+// contended, which [MaxEntryKeys] limits, but not on queue length. The exceptions are Revoke, which searches a queue,
 // and an OpenSession that must evict a session, which visits all sessions.
 func (m *Machine) Apply(index Index, b Batch) []Event {
 	m.advance(index)
@@ -92,6 +103,8 @@ func (m *Machine) Apply(index Index, b Batch) []Event {
 	events := m.events
 	m.events = nil
 	m.listed = 0
+	m.totalWork += uint64(m.work.commands + m.work.effects)
+	m.work = entryWork{}
 	return events
 }
 
@@ -144,6 +157,10 @@ func (m *Machine) applySessionBatch(b *Batch) {
 	m.changes.sessions[s.ID] = s
 	m.emit(Applied{Session: s.ID, Number: b.Number})
 	for i, c := range b.Commands {
+		if m.work.commands >= m.maxEntryKeys {
+			m.events[0] = Applied{Session: s.ID, Number: b.Number, Dropped: len(b.Commands) - i}
+			return
+		}
 		m.applySessionCommand(s, c, commandInfo{session: s.ID, number: b.Number, ordinal: i, seq: seqOf(c)})
 	}
 }
@@ -202,6 +219,8 @@ func (m *Machine) applyControlCommand(c Command, info commandInfo) {
 		m.expireMaxHold(c)
 	case AdvanceTimer:
 		m.advanceTimer(c)
+	case Resume:
+		m.resume(c)
 	case Revoke:
 		m.revoke(c)
 	case OpenSession:

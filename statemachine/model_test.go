@@ -48,7 +48,7 @@ func (m *model) apply(index Index, b Batch) []Event {
 			return nil
 		}
 		s.LastBatch, s.LastUsed, s.WallTime = b.Number, index, b.WallTime
-		m.emit(Applied{b.Session, b.Number})
+		m.emit(Applied{Session: b.Session, Number: b.Number})
 	}
 	version := m.meta.Version
 	for i, c := range b.Commands {

@@ -16,9 +16,17 @@ type changes struct {
 	catalog  bool
 	sessions map[SessionID]*session
 	requests []*request // unordered; request.change is the index plus one
+	// extraKeys counts the keys of those requests that have not ended, except the first of each.
+	extraKeys int
 }
 
 func (c *changes) request(r *request) {
+	switch {
+	case r.change == 0 && r.phase != ended:
+		c.extraKeys += len(r.claims()) - 1
+	case r.change != 0 && r.phase == ended:
+		c.extraKeys -= len(r.claims()) - 1
+	}
 	if r.phase == ended && r.stored == 0 {
 		c.drop(r)
 		return
@@ -41,8 +49,11 @@ func (c *changes) drop(r *request) {
 }
 
 // Changed returns the number of sessions and requests with changes that
-// TakeChanges has not yet returned.
-func (m *Machine) Changed() int { return len(m.changes.sessions) + len(m.changes.requests) }
+// TakeChanges has not yet returned. A request that has not ended counts once for each of its keys,
+// because its record lists them all.
+func (m *Machine) Changed() int {
+	return len(m.changes.sessions) + len(m.changes.requests) + m.changes.extraKeys
+}
 
 // TakeChanges returns the records that changed since the previous call, sorted by
 // key and without duplicates. A nil Value is a deletion. The caller owns the
@@ -78,6 +89,7 @@ func (m *Machine) TakeChanges() []Record {
 		records = r.appendChange(records, rw)
 	}
 	c.requests = c.requests[:0]
+	c.extraKeys = 0
 	if cap(c.requests) > minTableShrink {
 		c.requests = nil
 	}
@@ -132,8 +144,8 @@ func (r *request) kind() recordKind {
 }
 
 // Load restores a machine from key-value records in any order. It does not retain
-// their bytes. With no records it returns New(g). Otherwise it uses only g.MaxVersion
-// and g.Group, which must match the stored group. It takes O(n log n) time for n records.
+// their bytes. With no records it returns New(g). Otherwise it uses only g.MaxVersion,
+// g.MaxEntryKeys and g.Group, which must match the stored group. It takes O(n log n) time for n records.
 //
 // The error wraps [ErrUnsupportedVersion] if the records require a newer binary.
 // Any other error wraps [ErrMalformed] and identifies the invalid record or the
@@ -184,6 +196,7 @@ type loader struct {
 	requests []*request             // not yet linked into their buckets
 	leased   int                    // number of held keys
 	keys     []string               // in use, of the requests linked so far
+	queued   []string               // those of keys that have waiters
 }
 
 // add decodes and collects one record.
@@ -299,6 +312,12 @@ func (l *loader) link() error {
 		}
 	}
 	l.m.index = newKeyIndex(l.keys)
+	l.m.ready = nil // the stored state has ready waiters only if their grants were deferred
+	for _, key := range l.queued {
+		if front, _ := l.m.keys.get(key); l.m.needsResume(front) {
+			l.m.deferred.add(key)
+		}
+	}
 	return nil
 }
 
@@ -319,6 +338,9 @@ func (l *loader) linkClaims(r *request) error {
 		}
 		if !inUse {
 			l.keys = append(l.keys, s.name)
+		}
+		if r.phase == waiting && (!inUse || front.waiters == 0) {
+			l.queued = append(l.queued, s.name)
 		}
 		l.m.enqueue(s)
 	}

@@ -10,6 +10,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"sort"
 	"time"
 
 	"github.com/palisade-go/palisade/token"
@@ -58,11 +59,13 @@ func (m *Machine) Waiter(id LeaseID) (Waiter, bool) {
 	if r == nil || r.phase != waiting {
 		return Waiter{}, false
 	}
-	return m.waiter(r), true
+	w := m.waiter(r)
+	w.Claims = r.appendClaims(nil)
+	return w, true
 }
 
 // FindRequest returns the session's first request for the key that has the given
-// request ID, or false if there is none. It takes O(waiters) time.
+// request ID, or false if there is none. It takes time linear in the length of the queue.
 func (m *Machine) FindRequest(key string, session SessionID, requestID string) (LeaseID, bool) {
 	for e, _ := m.keys.get(key); e != nil; e = e.next {
 		if id := e.request.id(); id.Session == session && e.request.phase != delayed && e.request.options().requestID == requestID {
@@ -78,19 +81,27 @@ func (m *Machine) HasToken(key string, t token.Token) bool { return m.findToken(
 
 // Position returns a waiter's queue position, where 1 is the first waiter, or
 // false if the request is not queued. For a multi-key request it returns the
-// largest position. It takes time linear in the number of requests ahead.
+// largest position.
+//
+// It visits at most MaxKeyRequests requests in all queues together. The result for a request that
+// waits in several very long queues can therefore be too small.
 func (m *Machine) Position(id LeaseID) (int, bool) {
 	r := m.find(id)
 	if r == nil || r.phase != waiting {
 		return 0, false
 	}
 	longest := 0
+	visits := 0
 	claims := r.claims()
 	for i := range claims {
 		s := &claims[i]
+		if front, _ := m.keys.get(s.name); int(front.waiters) <= longest {
+			continue
+		}
 		n := 1
-		for ; !s.isFront() && !s.prev.isHeld(); s = s.prev {
+		for ; !s.isFront() && !s.prev.isHeld() && visits < MaxKeyRequests; s = s.prev {
 			n++
+			visits++
 		}
 		longest = max(longest, n)
 	}
@@ -98,20 +109,25 @@ func (m *Machine) Position(id LeaseID) (int, bool) {
 }
 
 // SessionState returns the state of the owner's session, with the requests
-// ordered by TTL and then ticket. It takes time linear in their number.
+// ordered by TTL and then ticket. It takes time linear in their number; see [SessionCopy].
 func (m *Machine) SessionState(owner Owner) SessionState {
-	state := SessionState{Index: m.meta.Applied}
-	if s := m.owners[owner]; s != nil {
-		state.Session = s.ID
-		state.LastBatch = s.LastBatch
-		state.Closed = s.Closed
-		state.Revoked = s.Revoked
+	s := m.owners[owner]
+	state := m.sessionHeader(s)
+	if s != nil {
 		state.Requests = slices.Grow(state.Requests, s.requests.size())
 		for r := range s.all() {
-			state.Requests = append(state.Requests, RequestState{r.seq, r.token, r.lastBatch, r.contended, r.ext().revoked, r.ext().cache == CacheRecalled})
+			state.Requests = append(state.Requests, r.state())
 		}
 	}
 	return state
+}
+
+// sessionHeader returns the state of s, which may be nil, without its requests.
+func (m *Machine) sessionHeader(s *session) SessionState {
+	if s == nil {
+		return SessionState{Index: m.meta.Applied}
+	}
+	return SessionState{Index: m.meta.Applied, Session: s.ID, LastBatch: s.LastBatch, Closed: s.Closed, Revoked: s.Revoked}
 }
 
 // TTL returns the TTL of a lease or waiter, or 0 if there is none.
@@ -122,18 +138,22 @@ func (m *Machine) TTL(id LeaseID) time.Duration {
 	return 0
 }
 
-// TTLs returns the distinct TTLs of the session's requests, in increasing order.
-// It takes time linear in the size of the result.
-func (m *Machine) TTLs(id SessionID) []time.Duration {
+// SearchTTLs finds the point among the TTLs of a session's requests at which f becomes true. It
+// returns the longest TTL for which f is false and the shortest for which it is true, each 0 if there
+// is none. If f is true for a TTL, it must be true for all longer ones. It takes logarithmic time.
+func (m *Machine) SearchTTLs(id SessionID, f func(time.Duration) bool) (before, after time.Duration) {
 	s := m.active[id]
 	if s == nil {
-		return nil
+		return 0, 0
 	}
-	ttls := make([]time.Duration, 0, len(s.buckets))
-	for _, b := range s.buckets {
-		ttls = append(ttls, b.ttl)
+	i := sort.Search(len(s.buckets), func(i int) bool { return f(s.buckets[i].ttl) })
+	if i > 0 {
+		before = s.buckets[i-1].ttl
 	}
-	return ttls
+	if i < len(s.buckets) {
+		after = s.buckets[i].ttl
+	}
+	return before, after
 }
 
 // Stats summarizes the size of a machine.
@@ -226,8 +246,11 @@ func (m *Machine) sortedKeys() []*queueEntry {
 	return fronts
 }
 
-// MaxListedHolders is the maximum length of KeySummary.Holders.
-const MaxListedHolders = 4096
+// The maximum lengths of KeySummary.Holders and KeySummary.Queue.
+const (
+	MaxListedHolders = 4096
+	MaxListedWaiters = 10_000
+)
 
 // KeySummary describes a key's holders and the start of its queue.
 type KeySummary struct {
@@ -259,6 +282,7 @@ func (m *Machine) ShortKeySummary(name string, holders, queue int) (KeySummary, 
 	count := m.holderSet(front).count
 	hasLease := false
 	next := front
+	k.Holders = slices.Grow(k.Holders, min(count, holders))
 	for range min(count, MaxListedHolders) {
 		full := len(k.Holders) >= holders
 		if full && hasLease {
@@ -272,7 +296,9 @@ func (m *Machine) ShortKeySummary(name string, holders, queue int) (KeySummary, 
 		next = next.next
 	}
 	k.Unlisted = count - len(k.Holders)
-	for e := m.firstWaiter(front); e != nil && len(k.Queue) < queue; e = e.next {
+	queue = max(0, min(queue, k.Waiters, MaxListedWaiters))
+	k.Queue = slices.Grow(k.Queue, queue)
+	for e := m.firstWaiter(front); len(k.Queue) < queue; e = e.next {
 		w := m.waiter(e.request)
 		w.Access = e.access()
 		k.Queue = append(k.Queue, w)
@@ -309,7 +335,8 @@ type Wait struct {
 
 // Limits on the work and on the result of one WaitQueues call.
 const (
-	maxWaitVisits = 1 << 18
+	maxWaitKeys   = 1 << 15
+	maxWaitVisits = MaxKeyRequests
 	maxWaitItems  = 1 << 13
 )
 
@@ -317,12 +344,17 @@ const (
 // requests and keys without waiters, and truncates a very large result.
 func (m *Machine) WaitQueues(ids []LeaseID) (queues []WaitQueue) {
 	index := map[string]int{}
+	keys := 0
 	visits := 0
 	items := 0
 	for _, id := range ids {
 		r := m.find(id)
 		if r == nil {
 			continue
+		}
+		keys += len(r.claims())
+		if keys > maxWaitKeys {
+			return queues
 		}
 		for _, claim := range r.claims() {
 			front, _ := m.keys.get(claim.name)

@@ -53,8 +53,8 @@ func TestQueries(t *testing.T) {
 		require.Zero(t, testing.AllocsPerRun(100, func() { g.m.Holder("b") }))
 	})
 	t.Run("results are copies", func(t *testing.T) {
-		v, _ := g.m.KeySummary("b", 1)
-		v.Queue[0].Claims[0].Key = "changed"
+		w, _ := g.m.Waiter(leaseID(2, 1))
+		w.Claims[0].Key = "changed"
 		require.NoError(t, g.m.Check())
 	})
 	t.Run("Position", func(t *testing.T) {
@@ -84,9 +84,9 @@ func TestQueries(t *testing.T) {
 		require.Equal(t, []SessionID{1, 2, 3}, ids)
 	})
 	t.Run("TTLs", func(t *testing.T) {
-		require.Equal(t, []time.Duration{10 * time.Second}, g.m.TTLs(1))
-		require.Equal(t, []time.Duration{time.Second}, g.m.TTLs(2))
-		require.Empty(t, g.m.TTLs(9))
+		require.Equal(t, []time.Duration{10 * time.Second}, ttlsOf(g.m, 1))
+		require.Equal(t, []time.Duration{time.Second}, ttlsOf(g.m, 2))
+		require.Empty(t, ttlsOf(g.m, 9))
 	})
 	t.Run("Session", func(t *testing.T) {
 		_, ok := g.m.Session(9)
@@ -107,6 +107,18 @@ func TestQueries(t *testing.T) {
 			require.Equal(t, n, seen)
 		}
 	})
+}
+
+// ttlsOf returns the distinct TTLs of a session's requests, in increasing order.
+func ttlsOf(m *Machine, id SessionID) (ttls []time.Duration) {
+	for last := time.Duration(0); ; {
+		_, next := m.SearchTTLs(id, func(ttl time.Duration) bool { return ttl > last })
+		if next == 0 {
+			return ttls
+		}
+		ttls = append(ttls, next)
+		last = next
+	}
 }
 
 func TestTTLs_LimitedForClients(t *testing.T) {
@@ -135,13 +147,13 @@ func TestTTLs_TracksRequests(t *testing.T) {
 		a.TTL = ttl
 		return a
 	}
-	require.Empty(t, g.m.TTLs(1))
+	require.Empty(t, ttlsOf(g.m, 1))
 	g.send(1, with(1, 3), with(2, 1), with(3, 3), with(4, 2))
-	require.Equal(t, []time.Duration{1, 2, 3}, g.m.TTLs(1))
+	require.Equal(t, []time.Duration{1, 2, 3}, ttlsOf(g.m, 1))
 	g.send(1, Release{Seq: 4})
-	require.Equal(t, []time.Duration{1, 3}, g.m.TTLs(1))
+	require.Equal(t, []time.Duration{1, 3}, ttlsOf(g.m, 1))
 	g.send(1, Release{Seq: 1})
-	require.Equal(t, []time.Duration{1, 3}, g.m.TTLs(1))
+	require.Equal(t, []time.Duration{1, 3}, ttlsOf(g.m, 1))
 }
 
 func TestStats_LongestQueue(t *testing.T) {
@@ -175,6 +187,7 @@ func TestKeySummary(t *testing.T) {
 	}
 	first, _ := g.m.Waiter(leaseID(2, 1))
 	second, _ := g.m.Waiter(leaseID(3, 9))
+	first.Claims, second.Claims = nil, nil
 	first.Access.Mode, second.Access.Mode = Exclusive, Exclusive
 	for key, want := range map[string]KeySummary{
 		"a":    {Key: "a", Holders: holders("a")},

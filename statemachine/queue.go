@@ -18,6 +18,7 @@ type queueEntry struct {
 	waiters int32       // valid only at the front
 	mode    Mode
 	state   entryState
+	indexed bool // in Machine.uncontended
 }
 
 // entryState is the progress of a queueEntry. It never decreases.
@@ -27,7 +28,6 @@ const (
 	entryBlocked  entryState = iota
 	entryEligible            // the first waiter, and compatible with the holders
 	entryHeld                // belongs to a lease or delay
-	entryNotified            // held, and visited by notifyHolders
 )
 
 // holderSet summarizes the holders of a key, including delays.
@@ -57,7 +57,7 @@ func (e *queueEntry) weight() uint64 {
 func (e *queueEntry) isFront() bool { return e.prev.next == nil }
 
 // isHeld reports whether e belongs to a lease or delay.
-func (e *queueEntry) isHeld() bool { return e.state >= entryHeld }
+func (e *queueEntry) isHeld() bool { return e.state == entryHeld }
 
 // holderSet returns the holders in the queue that starts at front.
 func (m *Machine) holderSet(front *queueEntry) holderSet {
@@ -135,6 +135,10 @@ func (m *Machine) addHolder(front, e *queueEntry) {
 		panicf("key %q cannot be granted to %v", e.name, e.request.id())
 	}
 	e.state = entryHeld
+	if e != front && e.request.isUncontended() {
+		m.uncontended.ReplaceOrInsert(e)
+		e.indexed = true
+	}
 	if e.mode != Exclusive {
 		m.holderSets.put(e.name, holderSet{e, h.count + 1, h.weight + e.weight()})
 	}
@@ -164,6 +168,7 @@ func (m *Machine) dequeue(e *queueEntry) {
 	case next == nil:
 		m.keys.remove(e.name)
 		m.index.remove(e.name)
+		m.deferred.remove(e.name)
 	default:
 		next.prev = e.prev
 		next.waiters = e.waiters
@@ -173,28 +178,6 @@ func (m *Machine) dequeue(e *queueEntry) {
 	e.prev = nil
 	e.next = nil
 	e.waiters = 0
-}
-
-// notifyHolders emits Contended for the leases on those of r's keys that have waiters.
-// It visits each holder only once, so it takes amortized constant time per key.
-func (m *Machine) notifyHolders(r *request) {
-	for _, claim := range r.claims() {
-		front, _ := m.keys.get(claim.name)
-		if front.waiters == 0 {
-			continue
-		}
-		// Walk backward from the last holder. New holders are appended, so all holders
-		// before a notified one have been notified too. If none has, the walk passes the
-		// front, whose prev is the tail. The tail is a waiter, which also ends the loop.
-		for e := m.holderSet(front).last; e != nil && e.state == entryHeld; e = e.prev {
-			e.state = entryNotified
-			if holder := e.request; holder.phase == held && !holder.contended {
-				holder.contended = true
-				m.changes.request(holder)
-				m.emit(Contended{holder.id()})
-			}
-		}
-	}
 }
 
 // addWaiters adjusts the waiter count of the queue that starts at front.
@@ -232,6 +215,10 @@ func (q *queueLengths) move(from, to int) {
 // minTableShrink is the size up to which a table is never rebuilt.
 const minTableShrink = 1024
 
+// maxTableShrink is the size above which a table is never rebuilt, because the copy would delay
+// the entry that causes it.
+const maxTableShrink = 16384
+
 // table is a map that releases memory as it shrinks, which a Go map does not. It
 // is rebuilt when it falls to an eighth of its peak size, at an amortized cost of
 // one copy per seven deletions.
@@ -258,7 +245,7 @@ func (t *table[K, V]) put(k K, v V) {
 
 func (t *table[K, V]) remove(k K) {
 	delete(t.entries, k)
-	if t.peak <= minTableShrink || len(t.entries) > t.peak/8 {
+	if t.peak <= minTableShrink || len(t.entries) > min(t.peak/8, maxTableShrink) {
 		return
 	}
 	rebuilt := make(map[K]V, len(t.entries))

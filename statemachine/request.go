@@ -23,7 +23,7 @@ const (
 // behind a pointer. A plain single-key request is one 128-byte allocation.
 type request struct {
 	bucket     *bucket
-	prev, next *request      // bucket links, in ticket order
+	prev, next *request      // bucket links, in ticket order; for a delay, see linkDelay
 	extra      *requestExtra // nil for a single-key request without options
 	seq        Seq
 	token      token.Token // zero while waiting
@@ -35,7 +35,7 @@ type request struct {
 	phase  phase
 	stored recordKind // kind of the stored record, or 0 if none
 	// eligibleKeys counts this waiter's eligible entries. Once that is all of them, the
-	// current command grants the request.
+	// current command grants the request or defers the grant.
 	eligibleKeys uint8
 	contended    bool // a Contended event was emitted
 
@@ -174,11 +174,16 @@ func (r *request) leaseWithClaims(claims []Claim) Lease {
 	}
 }
 
-// waiter returns a copy of r as a Waiter.
+// state returns r as part of a SessionState. See session.preserve before changing what it reads.
+func (r *request) state() RequestState {
+	return RequestState{r.seq, r.token, r.lastBatch, r.contended, r.ext().revoked, r.ext().cache == CacheRecalled}
+}
+
+// waiter returns a copy of r as a Waiter, without its claims.
 func (m *Machine) waiter(r *request) Waiter {
 	t := r.options()
 	return Waiter{
-		ID: r.id(), Process: r.bucket.session.Process, Claims: r.appendClaims(nil), TTL: r.ttl(), MaxHold: t.maxHold,
+		ID: r.id(), Process: r.bucket.session.Process, TTL: r.ttl(), MaxHold: t.maxHold,
 		Ticket: r.ticket, Since: r.since, RequestID: t.requestID, Metadata: t.metadata, Token: m.token(r.ticket),
 	}
 }

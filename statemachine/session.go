@@ -11,9 +11,10 @@ import (
 type session struct {
 	Session
 	requests table[Seq, *request]
-	buckets  []*bucket // nonempty buckets, sorted by TTL
-	bytes    uint64    // total size of the requests
-	stored   bool      // TakeChanges has returned the session's record
+	buckets  []*bucket      // nonempty buckets, sorted by TTL
+	bytes    uint64         // total size of the requests
+	copies   []*SessionCopy // in progress
+	stored   bool           // TakeChanges has returned the session's record
 }
 
 func (s *session) empty() bool { return s.requests.size() == 0 }
@@ -204,16 +205,18 @@ func (s *session) upTo(ttl time.Duration) []*bucket {
 }
 
 // oldestRequests returns up to MaxExpiriesPerEntry requests from buckets in
-// ticket order, using a k-way merge.
-func oldestRequests(buckets []*bucket) []*request {
+// ticket order, using a k-way merge. It stops once they have MaxEntryKeys keys.
+func (m *Machine) oldestRequests(buckets []*bucket) []*request {
 	heads := make(requestHeap, 0, len(buckets))
 	for _, b := range buckets {
 		heads = append(heads, b.head)
 	}
 	heap.Init(&heads)
 	var oldest []*request
-	for len(heads) > 0 && len(oldest) < MaxExpiriesPerEntry {
+	keys := 0
+	for len(heads) > 0 && len(oldest) < MaxExpiriesPerEntry && keys < m.maxEntryKeys {
 		r := heads[0]
+		keys += len(r.claims())
 		oldest = append(oldest, r)
 		if r.next == nil {
 			heap.Pop(&heads)

@@ -67,6 +67,22 @@ func (m *Machine) Timers() (timers []TimerStarted) {
 	return timers
 }
 
+// TimerKeys returns the number of keys of the request that t belongs to, or 0 if there is none.
+func (m *Machine) TimerKeys(t Timer) int {
+	if r := m.findTimer(t); r != nil {
+		return len(r.claims())
+	}
+	return 0
+}
+
+// findTimer returns the delay with t's token, or else the request with t's ID, or nil.
+func (m *Machine) findTimer(t Timer) *request {
+	if r, ok := m.delays.get(t.Token); ok {
+		return r
+	}
+	return m.find(t.Lease)
+}
+
 // timer returns the duration of one of r's timers, or 0 if it is not running.
 func (r *request) timer(kind TimerKind) time.Duration {
 	switch {
@@ -107,10 +123,7 @@ func (m *Machine) stopTimers(r *request, kinds ...TimerKind) {
 // sees the result, so a copy can arrive after the timer has ended. The command must
 // therefore match a running timer in lease, token and kind, and can only shorten it.
 func (m *Machine) advanceTimer(c AdvanceTimer) {
-	r, ok := m.delays.get(c.Token)
-	if !ok {
-		r = m.find(c.Lease)
-	}
+	r := m.findTimer(c.Timer)
 	if r == nil || m.timerOf(r, c.Kind) != c.Timer || c.Remaining < 0 || c.Remaining >= r.timer(c.Kind) {
 		return
 	}
@@ -157,11 +170,10 @@ func (m *Machine) endDelay(r *request, kind TimerKind) {
 // cancelDelay removes the latest delay with the given ID, if there is one. Several delays
 // have the same ID only if a faulty session reused a seq.
 func (m *Machine) cancelDelay(id LeaseID) {
-	sameID, ok := m.delaysByID.get(id)
+	r, ok := m.delaysByID.get(id)
 	if !ok {
 		return
 	}
-	r := sameID[len(sameID)-1]
 	m.stopTimers(r, TimerMinHold, TimerLockDelay)
 	m.unlinkDelay(r)
 	m.remove(r)
@@ -179,8 +191,13 @@ func detachedBucket(s Session, ttl time.Duration) *bucket {
 // could exhaust the members' memory by acquiring and releasing keys.
 func (m *Machine) linkDelay(r *request) {
 	m.delays.put(r.token, r)
-	sameID, _ := m.delaysByID.get(r.id())
-	m.delaysByID.put(r.id(), append(sameID, r))
+	// A faulty session can leave any number of delays with the same ID. They form a list in ticket
+	// order, so that each can be removed in constant time.
+	if earlier, ok := m.delaysByID.get(r.id()); ok {
+		earlier.next = r
+		r.prev = earlier
+	}
+	m.delaysByID.put(r.id(), r)
 	if s := r.bucket.session; s.Process.IsClient() {
 		bytes, _ := m.delayBytes.get(s.ID)
 		m.delayBytes.put(s.ID, bytes+r.size())
@@ -190,12 +207,20 @@ func (m *Machine) linkDelay(r *request) {
 
 func (m *Machine) unlinkDelay(r *request) {
 	m.delays.remove(r.token)
-	if sameID, _ := m.delaysByID.get(r.id()); len(sameID) > 1 {
-		i := slices.Index(sameID, r)
-		m.delaysByID.put(r.id(), slices.Delete(sameID, i, i+1))
-	} else {
+	m.work.commands += len(r.claims())
+	if r.prev != nil {
+		r.prev.next = r.next
+	}
+	switch {
+	case r.next != nil:
+		r.next.prev = r.prev
+	case r.prev != nil:
+		m.delaysByID.put(r.id(), r.prev)
+	default:
 		m.delaysByID.remove(r.id())
 	}
+	r.prev = nil
+	r.next = nil
 	if s := r.bucket.session; s.Process.IsClient() {
 		if bytes, _ := m.delayBytes.get(s.ID); bytes > r.size() {
 			m.delayBytes.put(s.ID, bytes-r.size())

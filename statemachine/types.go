@@ -94,6 +94,9 @@ type Bootstrap struct {
 	// MaxVersion is the newest version that this replica accepts. Zero means CurrentVersion.
 	// Tests set a higher one to exercise upgrades. Such a version behaves like CurrentVersion.
 	MaxVersion Version
+	// MaxEntryKeys replaces the constant of that name if it is not zero. Tests set a small value to
+	// reach the limit with few requests.
+	MaxEntryKeys int
 }
 
 // Session is a group's liveness and deduplication record for one process.
@@ -167,7 +170,7 @@ type Lease struct {
 type Waiter struct {
 	ID        LeaseID       `cbor:"1,keyasint,omitzero"`
 	Process   Process       `cbor:"2,keyasint,omitzero"`
-	Claims    []Claim       `cbor:"3,keyasint,omitzero"`
+	Claims    []Claim       `cbor:"3,keyasint,omitzero"` // nil in a KeySummary
 	TTL       time.Duration `cbor:"4,keyasint,omitzero"`
 	MaxHold   time.Duration `cbor:"5,keyasint,omitzero"`
 	Ticket    uint64        `cbor:"6,keyasint,omitzero"`

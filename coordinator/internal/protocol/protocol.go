@@ -307,7 +307,8 @@ type Query struct {
 	MinIndex statemachine.Index `cbor:"2,keyasint,omitzero"`
 	// Key is the key to read.
 	Key string `cbor:"3,keyasint,omitzero"`
-	// MaxWaiters limits the length of each Key.Queue in the result.
+	// MaxWaiters limits the length of each Key.Queue in the result, as does
+	// statemachine.MaxListedWaiters.
 	MaxWaiters int `cbor:"4,keyasint,omitzero"`
 	// RequestID, if set, selects the request for Key that Session made with this request ID,
 	// instead of the key itself.

@@ -16,6 +16,7 @@ func (s *Session) Applied(index statemachine.Index, events []statemachine.Event,
 	s.expire(now)
 	s.lastIndex = index
 	var local *batcher.Inflight // this session's batch, if the entry is one
+	dropped := 0                // commands at the end of that batch
 	for _, e := range events {
 		if s.ID() == 0 {
 			s.onOpenResult(e)
@@ -27,6 +28,7 @@ func (s *Session) Applied(index statemachine.Index, events []statemachine.Event,
 		switch e := e.(type) {
 		case statemachine.Applied:
 			local = s.onApplied(e, now)
+			dropped = e.Dropped
 		case statemachine.Granted:
 			send, known := s.batcher.FirstSend(e.LastBatch)
 			s.onGranted(e.Lease.Seq, grant{e.Token, send, known}, now)
@@ -53,8 +55,12 @@ func (s *Session) Applied(index statemachine.Index, events []statemachine.Event,
 		// One batch can both acquire and cancel a request. Its Cancel finishes the request. If
 		// that were handled first, the Granted or Queued event of the same entry would match no
 		// request, and the session would release it again as an orphan.
-		for _, c := range local.Commands {
-			s.commandApplied(c)
+		for i, c := range local.Commands {
+			if i < len(local.Commands)-dropped {
+				s.commandApplied(c)
+			} else {
+				s.commandDropped(c)
+			}
 		}
 		s.completeBarriers(local.Number)
 	}
@@ -165,7 +171,7 @@ func (s *Session) completeBarriers(number statemachine.BatchNumber) {
 }
 
 // commandDropped handles a command that can no longer take effect because its
-// batch was overtaken.
+// batch was overtaken, or had reached statemachine.MaxEntryKeys before it.
 func (s *Session) commandDropped(c statemachine.Command) {
 	switch c := c.(type) {
 	case statemachine.Acquire:

@@ -19,12 +19,14 @@
 //     of d lasts 1.05d, in case the leader's clock runs fast.
 //  4. The remaining requests of a closed session expire immediately.
 //  5. A command that is still needed is proposed again after the retry interval,
-//     or immediately if it ended [statemachine.MaxExpiriesPerEntry] requests and left some.
+//     or immediately if it reached the limits of one entry and left some requests.
 //  6. Only a promoted Proposer proposes. It demotes itself if Due is not called
 //     for more than a quarter of the smallest TTL, which shows that the process was paused.
 //  7. Reset restarts all deadlines, because a loaded state does not record when
 //     its entries were applied. A minimum hold restarts from its last checkpoint, which
 //     is the remaining time that the leader commits once a minute.
+//  8. While the state machine has deferred keys, one batch of [statemachine.Resume] commands
+//     is in flight. The keys take turns at its start.
 //
 // A proposal can commit late or twice, and the session may renew in between. An Expire
 // therefore names the last batch that the Proposer saw, and the state machine ignores it

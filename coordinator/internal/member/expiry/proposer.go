@@ -1,7 +1,6 @@
 package expiry
 
 import (
-	"slices"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
@@ -15,6 +14,14 @@ const maxPoll = time.Second
 // are longer; the bound keeps a faulty node from making the leader spin.
 const minPollTTL = 16 * time.Millisecond
 
+// timerBatchInterval is the time between two batches of timers that were due together. It is about
+// what a full batch takes to apply, so that other entries do not queue behind all of them.
+const timerBatchInterval = 5 * time.Millisecond
+
+// maxResumes is the most Resume commands in a batch. Each may visit a request with
+// statemachine.MaxClaims keys, even after the entry has reached its limit.
+const maxResumes = 128
+
 // Intervals, as divisors of the group's smallest TTL.
 const (
 	pollDivisor  = 16 // between calls to Due
@@ -26,6 +33,9 @@ type Proposer struct {
 	retry    time.Duration
 	sessions map[statemachine.SessionID]*session
 	timers   timerQueue
+
+	resumeAt   clock.Instant // when the Resume commands in flight are repeated; zero if there are none
+	resumeFrom string        // the next Resume commands start at this key
 
 	leader   bool          // Promote was called, and Demote has not been since
 	promoted clock.Instant // last call to Promote
@@ -99,8 +109,11 @@ func (p *Proposer) Observe(now clock.Instant, m *statemachine.Machine, events []
 			sooner = p.ended(e) || sooner
 		case statemachine.SessionDeleted:
 			delete(p.sessions, e.Session)
+		case statemachine.Resumed:
+			p.resumeAt = 0
 		}
 	}
+	sooner = sooner || p.resumeAt == 0 && m.HasDeferredKeys()
 	return sooner && p.leader
 }
 
@@ -113,7 +126,7 @@ func (p *Proposer) applied(now clock.Instant, m *statemachine.Machine, e statema
 
 // ended reports whether e results from the Expire in flight for its session.
 //
-// One Expire ends at most MaxExpiriesPerEntry requests, so more may be due. ended therefore
+// One Expire ends a limited number of requests, so more may be due. ended therefore
 // forgets the command, which lets Due propose it again without waiting for the retry interval.
 // The repetition terminates because each round ends at least one request.
 func (p *Proposer) ended(e statemachine.Ended) bool {
@@ -141,6 +154,7 @@ func (p *Proposer) Promote(now clock.Instant) {
 	p.promoted = now
 	p.last = now
 	p.wake = now
+	p.resumeAt = 0
 	for _, s := range p.sessions {
 		s.expire = statemachine.Expire{}
 	}
@@ -155,18 +169,17 @@ func (p *Proposer) IsLeader() bool { return p.leader }
 // Due returns the commands to propose now and marks them as pending. It returns
 // the zero Plan unless the Proposer is promoted.
 //
-// It takes O(active sessions × distinct TTLs) time, plus O(log n) per due timer.
+// It takes O(log n) time for each active session and for each timer that it returns.
 func (p *Proposer) Due(now clock.Instant, m *statemachine.Machine) Plan {
 	if !p.leader {
 		return Plan{}
 	}
 	states := m.ActiveSessions()
-	ttls := make([][]time.Duration, len(states))
 	minTTL := time.Duration(0)
-	for i, state := range states {
-		ttls[i] = m.TTLs(state.ID)
-		if len(ttls[i]) > 0 && (minTTL == 0 || ttls[i][0] < minTTL) {
-			minTTL = ttls[i][0]
+	for _, state := range states {
+		_, shortest := m.SearchTTLs(state.ID, func(time.Duration) bool { return true })
+		if minTTL == 0 || shortest < minTTL {
+			minTTL = shortest
 		}
 	}
 	// A long gap since the last call means that this process was paused. Live sessions could
@@ -180,17 +193,17 @@ func (p *Proposer) Due(now clock.Instant, m *statemachine.Machine) Plan {
 	p.last = now
 
 	plan := Plan{Wake: now.Add(pollInterval(minTTL))}
-	for i, state := range states {
-		p.planSession(now, state, ttls[i], &plan)
+	for _, state := range states {
+		p.planSession(now, m, state, &plan)
 	}
-	p.planTimers(now, &plan)
+	p.planTimers(now, m, &plan)
+	p.planResume(now, m, &plan)
 	p.wake = plan.Wake
 	return plan
 }
 
-// planSession adds an Expire for the session if one is due. ttls lists the distinct TTLs of the
-// session's requests.
-func (p *Proposer) planSession(now clock.Instant, state statemachine.Session, ttls []time.Duration, plan *Plan) {
+// planSession adds an Expire for the session if one is due.
+func (p *Proposer) planSession(now clock.Instant, m *statemachine.Machine, state statemachine.Session, plan *Plan) {
 	s := p.sessions[state.ID]
 	if s == nil || s.batch != state.LastBatch {
 		// The Proposer has not observed the session's last batch, so any recorded time
@@ -199,14 +212,12 @@ func (p *Proposer) planSession(now clock.Instant, state statemachine.Session, tt
 		// them expire later.
 		s = p.renew(now, state.ID, state.LastBatch)
 	}
-	due := time.Duration(0)
-	for _, ttl := range ttls { // ascending, as are their deadlines
-		end := deadline(s.renewed, p.promoted, ttl)
-		if end > now && !state.Closed {
-			plan.wakeBy(end)
-			break
-		}
-		due = ttl
+	// A longer TTL never has an earlier deadline.
+	due, next := m.SearchTTLs(state.ID, func(ttl time.Duration) bool {
+		return deadline(s.renewed, p.promoted, ttl) > now && !state.Closed
+	})
+	if next != 0 {
+		plan.wakeBy(deadline(s.renewed, p.promoted, next))
 	}
 	if due == 0 {
 		return
@@ -220,16 +231,22 @@ func (p *Proposer) planSession(now clock.Instant, state statemachine.Session, tt
 	plan.wakeBy(s.retryAt)
 }
 
-// planTimers adds the commands for the timers that are due, at most MaxExpiriesPerEntry
-// per batch.
-func (p *Proposer) planTimers(now clock.Instant, plan *Plan) {
+// planTimers adds one batch of commands for the timers that are due. A million can be due at once,
+// so it leaves those that do not fit to the next call of Due.
+func (p *Proposer) planTimers(now clock.Instant, m *statemachine.Machine, plan *Plan) {
 	var commands []statemachine.Command
+	keys := 0
 	for p.timers.Len() > 0 {
 		e := p.timers.entries[0]
 		if e.due > now {
 			plan.wakeBy(e.due)
 			break
 		}
+		if len(commands) == statemachine.MaxExpiriesPerEntry || keys >= statemachine.MaxEntryKeys {
+			plan.wakeBy(now.Add(timerBatchInterval))
+			break
+		}
+		keys += m.TimerKeys(e.Timer)
 		if left := e.end.Sub(now); left > 0 {
 			// A checkpoint is due. left includes the 5% that timerQueue.start added for
 			// clock drift, and every replica adds 5% to the committed remainder again.
@@ -242,7 +259,42 @@ func (p *Proposer) planTimers(now clock.Instant, plan *Plan) {
 			p.timers.schedule(e, now.Add(p.retry))
 		}
 	}
-	plan.Batches = slices.AppendSeq(plan.Batches, slices.Chunk(commands, statemachine.MaxExpiriesPerEntry))
+	if len(commands) > 0 {
+		plan.Batches = append(plan.Batches, commands)
+	}
+}
+
+// planResume adds one batch of Resume commands for the deferred keys, unless one is in flight.
+//
+// The first key of a batch can use up the work of the whole entry. If each batch began with the
+// least key, a client could keep that one deferred, and the waiters of other keys would never be
+// granted. So each batch begins after the first key of the previous one.
+func (p *Proposer) planResume(now clock.Instant, m *statemachine.Machine, plan *Plan) {
+	if !m.HasDeferredKeys() {
+		p.resumeAt = 0
+		return
+	}
+	if now >= p.resumeAt || p.resumeAt == 0 {
+		commands := resumeCommands(m, p.resumeFrom)
+		if len(commands) == 0 {
+			commands = resumeCommands(m, "")
+		}
+		p.resumeFrom = commands[0].(statemachine.Resume).Key + "\x00"
+		p.resumeAt = now.Add(p.retry)
+		plan.Batches = append(plan.Batches, commands)
+	}
+	plan.wakeBy(p.resumeAt)
+}
+
+// resumeCommands returns a Resume for each of the first deferred keys that are not less than from.
+func resumeCommands(m *statemachine.Machine, from string) (commands []statemachine.Command) {
+	for key := range m.DeferredKeys(from) {
+		commands = append(commands, statemachine.Resume{Key: key})
+		if len(commands) == maxResumes {
+			break
+		}
+	}
+	return commands
 }
 
 // renew records that a session's batch was applied at now.

@@ -580,11 +580,10 @@ func TestProposer_MaxHold(t *testing.T) {
 			g.lease(1, time.Hour, 3*time.Second)
 		}
 		g.run(3 * time.Second)
-		plan := g.due()
-		require.Len(t, plan.Batches, 2)
-		require.Len(t, plan.Batches[0], statemachine.MaxExpiriesPerEntry)
-		require.Len(t, plan.Batches[1], 1)
-		g.commit(plan.Batches)
+		batches := g.run(3*time.Second + timerBatchInterval)
+		require.Len(t, batches, 1)
+		require.Len(t, batches[0], statemachine.MaxExpiriesPerEntry)
+		g.commit(append(batches, []statemachine.Command{g.one(g.due())}))
 		require.Zero(t, g.machine.Stats().Leases)
 	})
 

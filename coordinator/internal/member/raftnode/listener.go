@@ -112,6 +112,10 @@ func (systemEvents) LogDBCompacted(raftio.EntryInfo)             {}
 // installed a snapshot, so a sink that subscribes early can receive the same state twice.
 func (n *Node) Subscribe(group statemachine.GroupID, owner statemachine.Owner, sink protocol.Sink) (cancel func()) {
 	notifier := &n.groups[group-1].notifier
+	cancel = func() { notifier.do(func() { notifier.subscribers.Unsubscribe(owner, sink) }) }
+	if n.subscribeInSteps(group, owner, sink) {
+		return cancel
+	}
 	notifier.do(func() {
 		subscribe := func(m *statemachine.Machine) { notifier.subscribers.Subscribe(m, owner, sink) }
 		if n.View(group, subscribe) != nil {
@@ -121,7 +125,7 @@ func (n *Node) Subscribe(group statemachine.GroupID, owner statemachine.Owner, s
 		}
 		sink.Leader(notifier.leader)
 	})
-	return func() { notifier.do(func() { notifier.subscribers.Unsubscribe(owner, sink) }) }
+	return cancel
 }
 
 // notifier serializes all calls to a group's Sinks. A new subscriber's state is

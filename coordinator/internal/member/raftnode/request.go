@@ -126,14 +126,12 @@ func (n *Node) WaitKey(ctx context.Context, group statemachine.GroupID, key stri
 	defer cancel()
 	// Take the channel before comparing, so that no change can fall between the two.
 	changed := signal.Next()
-	same := true
-	watchers.checkMu.Lock()
-	if ctx.Err() == nil {
-		// After an error, r.ctx is about to end.
-		_ = r.machine.view(func(m *statemachine.Machine) { same = protocol.Query{Key: key}.Eval(m).Key.Digest() == digest })
+	current, ok := r.machine.readHolders(ctx, &watchers.checkMu, key, protocol.MaxPageHolders)
+	if ok && current.Unlisted > 0 {
+		current, ok = r.machine.readHolders(ctx, &watchers.largeCheckMu, key, statemachine.MaxListedHolders)
 	}
-	watchers.checkMu.Unlock()
-	if !same {
+	// If the key could not be read, ctx has ended or r.ctx is about to.
+	if ok && current.Digest() != digest {
 		return nil
 	}
 	select {
@@ -144,6 +142,18 @@ func (n *Node) WaitKey(ctx context.Context, group statemachine.GroupID, key stri
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
+}
+
+// readHolders returns the first holders of key, which it reads while holding turn. It returns
+// false if ctx has ended by then, or the Node has failed.
+func (s *stateMachine) readHolders(ctx context.Context, turn *sync.Mutex, key string, holders int) (k protocol.Key, ok bool) {
+	turn.Lock()
+	defer turn.Unlock()
+	if ctx.Err() != nil {
+		return k, false
+	}
+	err := s.view(func(m *statemachine.Machine) { k.KeySummary, _ = m.ShortKeySummary(key, holders, 0) })
+	return k, err == nil
 }
 
 // firstCommit detects when a leader has committed an entry of its own term. The leader drops

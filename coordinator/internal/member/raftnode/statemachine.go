@@ -24,7 +24,7 @@ import (
 // instead, and from then on the methods do nothing and report success. The machine may be in the
 // middle of an entry then, and must be neither read nor saved.
 //
-// Locks are acquired in this order: notifier.mu, stored.mu or watchers.checkMu first, then
+// Locks are acquired in this order: notifier.mu, stored.mu or a lock of watchers first, then
 // mu, then proposer.mu.
 type stateMachine struct {
 	group    statemachine.GroupID
@@ -40,6 +40,7 @@ type stateMachine struct {
 	onChange       func() // see Config.OnChange
 	onApply        func() // may be nil
 	beforeEntry    func() // may be nil
+	afterCopyStep  func() // set only by tests
 	onClose        func()
 	wakeLeaderLoop func()
 	// checkLogLength is called with the last index of each Update.
@@ -66,9 +67,11 @@ type stateMachine struct {
 // keyWatchers serves the calls of Node.WaitKey on one replica.
 type keyWatchers struct {
 	changed wait.Keyed // notified when the holders of a key change
-	// checkMu serializes the checks of WaitKey. Each can copy thousands of holders, and the
-	// apply loop would otherwise wait for thousands of checks at once.
-	checkMu sync.Mutex
+	// checkMu serializes the checks of WaitKey, or the apply loop would wait for thousands of them
+	// at once. largeCheckMu does the same for keys with many holders. Those checks are slow, and with
+	// a single lock, one client's watches would delay everyone else's.
+	checkMu      sync.Mutex
+	largeCheckMu sync.Mutex
 }
 
 // setMachine installs a loaded state machine and restarts all lease deadlines.
@@ -152,26 +155,30 @@ func (s *stateMachine) update(entries []sm.Entry) error {
 		}
 		batches[i] = &batch
 	}
-	var applied []entry
-	var due, sooner bool
-	if !s.modify(func() { applied, due, sooner = s.apply(entries, batches) }) {
-		return nil
-	}
-	if due {
-		if err := s.save(); err != nil {
-			return err
+	// Dragonboat passes any number of entries at once. They are applied in runs, so that reads, saves
+	// and the events of the first entries do not wait for all of them.
+	for done := 0; done < len(entries); {
+		var run appliedRun
+		if !s.modify(func() { run = s.apply(entries[done:], batches[done:]) }) {
+			return nil
 		}
-	}
-	s.counters.applied.Store(entries[len(entries)-1].Index)
-	for _, e := range applied {
-		s.notifier.applied(e.index, e.events)
+		done += run.count
+		if run.saveDue {
+			if err := s.save(); err != nil {
+				return err
+			}
+		}
+		s.counters.applied.Store(entries[done-1].Index)
+		for _, e := range run.entries {
+			s.notifier.applied(e.index, e.events)
+		}
+		if run.sooner {
+			s.wakeLeaderLoop()
+		}
 	}
 	s.checkLogLength(entries[len(entries)-1].Index)
 	if s.onApply != nil {
 		s.onApply()
-	}
-	if sooner {
-		s.wakeLeaderLoop()
 	}
 	return nil
 }
@@ -195,17 +202,30 @@ func (s *stateMachine) modify(fn func()) (ok bool) {
 	})
 }
 
-// apply applies decoded entries. It returns those that produced events, whether a
-// save is due, and whether the leader loop must run sooner than planned. The caller holds mu.
+// appliedRun is the result of stateMachine.apply.
+type appliedRun struct {
+	count   int     // entries applied; at least one
+	entries []entry // those that produced events
+	saveDue bool
+	sooner  bool // the leader loop must run sooner than planned
+}
+
+// apply applies the first of the decoded entries, until their work reaches that of one full
+// entry. The caller holds mu.
 //
 // All entries share one timestamp. Lease deadlines only require it to be later
 // than the time at which the entries were appended.
-func (s *stateMachine) apply(entries []sm.Entry, batches []*statemachine.Batch) (applied []entry, due, sooner bool) {
+func (s *stateMachine) apply(entries []sm.Entry, batches []*statemachine.Batch) (run appliedRun) {
 	s.proposer.mu.Lock()
 	defer s.proposer.mu.Unlock()
 	now := s.proposer.clock.Now()
 	version := s.machine.Catalog().Version
+	workLimit := s.machine.Work() + statemachine.MaxEntryKeys
 	for i, batch := range batches {
+		if s.machine.Work() >= workLimit {
+			break
+		}
+		run.count++
 		index := statemachine.Index(entries[i].Index)
 		s.unsaved += len(entries[i].Cmd)
 		if batch == nil {
@@ -216,17 +236,17 @@ func (s *stateMachine) apply(entries []sm.Entry, batches []*statemachine.Batch) 
 			s.beforeEntry()
 		}
 		events := s.machine.Apply(index, *batch)
-		sooner = s.proposer.expiry.Observe(now, s.machine, events) || sooner
+		run.sooner = s.proposer.expiry.Observe(now, s.machine, events) || run.sooner
 		if len(events) > 0 {
-			applied = append(applied, entry{index, events})
+			run.entries = append(run.entries, entry{index, events})
 		}
 	}
 	s.tokenCounter.Store(s.machine.Meta().Counter)
 	if s.machine.Catalog().Version != version {
 		s.onChange()
 	}
-	due = s.machine.Changed() >= maxUnsaved || s.unsaved >= maxUnsavedBytes
-	return applied, due, sooner
+	run.saveDue = s.machine.Changed() >= maxUnsaved || s.unsaved >= maxUnsavedBytes
+	return run
 }
 
 // save commits all changes to the store atomically, without syncing. After one

@@ -33,9 +33,6 @@ func TestConn_MatchesLocalReplica(t *testing.T) {
 			f.equal("events", []any{c.commit(command)}, local.take())
 			want, err := f.host.Query(f.Context(), 1, protocol.Query{Key: key(1, 0), MaxWaiters: 10})
 			f.must(err)
-			for i := range want.Key.Queue {
-				want.Key.Queue[i].Claims = nil
-			}
 			f.equal("result", c.query(key(1, 0)), want)
 		}
 		f.cluster.SetLeader(3)

@@ -343,7 +343,6 @@ func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Re
 		c.respond(outgoing{Response: wire.Response{ID: r.ID, Error: "too many concurrent reads"}})
 		return nil
 	}
-	r.Query.MaxWaiters = min(max(0, r.Query.MaxWaiters), wire.MaxWaiters)
 	ctx, cancel := context.WithCancel(c.ctx)
 	c.mu.Lock()
 	c.reads[r.ID] = cancel
@@ -401,23 +400,11 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 		if result.Index < caughtUp.Index {
 			return errBehind
 		}
-		omitClaims(result.Key)
-		for _, k := range result.Page {
-			omitClaims(k)
-		}
 		response.Result = &result
 		return nil
 	}
 	c.respond(outgoing{Response: wire.Response{ID: r.ID}, size: r.Size(), evaluate: evaluate})
 	return nil
-}
-
-// omitClaims removes the other keys of each waiter. No caller reads them, and with them a long
-// queue would not fit in a frame.
-func omitClaims(k protocol.Key) {
-	for i := range k.Queue {
-		k.Queue[i].Claims = nil
-	}
 }
 
 // respond queues a response. It does not block.

@@ -19,6 +19,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/wiretest"
+	"github.com/palisade-go/palisade/statemachine"
 	sm "github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -351,7 +352,7 @@ func TestServer_ConcurrentAttachesOfOneOwner(t *testing.T) {
 }
 
 // firstPage lists the first keys of a group, with as many waiters as possible.
-var firstPage = protocol.Query{List: &protocol.Range{Limit: protocol.MaxPageItems}, MaxWaiters: wire.MaxWaiters}
+var firstPage = protocol.Query{List: &protocol.Range{Limit: protocol.MaxPageItems}, MaxWaiters: statemachine.MaxListedWaiters}
 
 // One request can hold or wait for many keys, so a small state can have a very large description.
 func TestServer_PageIsBounded(t *testing.T) {

@@ -13,8 +13,6 @@ import (
 const (
 	// MaxRequestBytes allows for a full batch, which may end with a large command.
 	MaxRequestBytes = protocol.MaxBatchBytes + 128<<10
-	// MaxWaiters caps Query.MaxWaiters, which keeps the description of one key within a frame.
-	MaxWaiters = 30_000
 
 	// Concurrent requests per connection. Proposals are counted per group, and allow
 	// for retries that overlap.

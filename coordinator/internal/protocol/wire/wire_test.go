@@ -57,7 +57,7 @@ func TestLargestResponseFitsInFrame(t *testing.T) {
 	const text = 2*sm.MaxNameBytes + sm.MaxRequestIDBytes + sm.MaxMetadataBytes + 8
 	waiter := len(marshal(t, wiretest.Filled[sm.Waiter]())) + integers + text
 	holder := len(marshal(t, wiretest.Filled[sm.Holder]())) + integers + text + sm.MaxKeyBytes + sm.MaxTraceBytes
-	waiters := MaxWaiters + protocol.MaxPageItems
+	waiters := sm.MaxListedWaiters + protocol.MaxPageItems
 	// A key without its holders and waiters is smaller than a holder.
 	holders := sm.MaxListedHolders + 3*protocol.MaxPageItems
 	require.LessOrEqual(t, earlierResponses+waiters*waiter+holders*holder, transport.MaxFrameBytes)

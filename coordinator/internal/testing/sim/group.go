@@ -27,7 +27,7 @@ type group struct {
 
 func newGroup(sim *simulation, id statemachine.GroupID) *group {
 	g := &group{
-		sim: sim, id: id, bootstrap: statemachine.Bootstrap{Group: id},
+		sim: sim, id: id, bootstrap: statemachine.Bootstrap{Group: id, MaxEntryKeys: sim.cfg.entryKeys},
 		random: newStream(sim.seed, "group", id),
 	}
 	for i := range sim.cfg.keys {

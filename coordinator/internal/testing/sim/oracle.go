@@ -87,6 +87,11 @@ func (o *oracle) committed(b statemachine.Batch) {
 	if _, exists := o.machine.Session(b.Session); b.Session != 0 && !exists && len(events) == 0 {
 		o.g.sim.count["batches of deleted sessions"]++
 	}
+	if b.Session != 0 && len(events) > 0 {
+		dropped := events[0].(statemachine.Applied).Dropped
+		b.Commands = b.Commands[:len(b.Commands)-dropped]
+		o.g.sim.count["dropped commands"] += dropped
+	}
 	o.recordClaims(b)
 	for _, c := range b.Commands {
 		switch c := c.(type) {
@@ -113,9 +118,14 @@ func (o *oracle) committed(b statemachine.Batch) {
 	}
 }
 
-// checkContended verifies that every holder of a key with waiters has been notified.
+// checkContended verifies that every holder of a key with waiters has been notified, unless
+// the key is deferred.
 func (o *oracle) checkContended() {
+	deferred := slices.Collect(o.machine.DeferredKeys(""))
 	for _, key := range o.g.keys {
+		if slices.Contains(deferred, key) {
+			continue
+		}
 		for _, s := range o.holders[key] {
 			if len(o.queues[key]) > 0 && s.contendedAt == 0 {
 				o.fail("contended", "%v has waiters for %s, but no Contended event", s, key)
@@ -254,6 +264,8 @@ func (o *oracle) event(e statemachine.Event) {
 			s.idleAtRecall = true
 			o.g.sim.count["idle recalls"]++
 		}
+	case statemachine.Resumed:
+		o.g.sim.count["resumed"]++
 	case statemachine.TimerStarted:
 		o.timerStarted(e)
 	case statemachine.CommandRejected:

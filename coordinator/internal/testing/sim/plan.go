@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
+	"github.com/palisade-go/palisade/statemachine"
 )
 
 // Durations shared by all simulations.
@@ -39,6 +40,9 @@ type config struct {
 	// The percentages of random requests that use each lock feature.
 	shared, semaphores, delays, nested, cached int
 
+	// entryKeys replaces statemachine.MaxEntryKeys if it is not zero.
+	entryKeys int
+
 	// deadlockFree makes any reported deadlock a failure.
 	deadlockFree bool
 	// pinned keeps processes from switching members after a failed proposal.
@@ -58,8 +62,10 @@ func randomConfig(seed int64) config {
 	oneOf := func(percents ...int) int { return percents[r.IntN(len(percents))] }
 	cfg.shared, cfg.semaphores, cfg.delays, cfg.nested = oneOf(0, 30, 80), oneOf(0, 0, 0, 30, 100), oneOf(0, 30), oneOf(0, 40)
 	cfg.cached = oneOf(0, 0, 0, 80)
+	cfg.entryKeys = oneOf(0, 0, 1, 3)
 	if cfg.large() {
 		cfg.nested /= 20 // or all callers would be deadlocked most of the time
+		cfg.entryKeys *= 50
 	}
 	return cfg
 }
@@ -116,8 +122,9 @@ func (cfg config) nodes() int { return cfg.members + cfg.clients }
 
 func (cfg config) String() string {
 	return fmt.Sprintf("%d members, %d clients, %d groups, %d callers per node, %d keys per group, %d injections; "+
-		"%d%% shared, %d%% semaphores, %d%% delays, %d%% nested, %d%% cached",
-		cfg.members, cfg.clients, cfg.groups, cfg.callers, cfg.keys, cfg.injections, cfg.shared, cfg.semaphores, cfg.delays, cfg.nested, cfg.cached)
+		"%d%% shared, %d%% semaphores, %d%% delays, %d%% nested, %d%% cached; %d keys per entry",
+		cfg.members, cfg.clients, cfg.groups, cfg.callers, cfg.keys, cfg.injections, cfg.shared, cfg.semaphores, cfg.delays, cfg.nested, cfg.cached,
+		cmp.Or(cfg.entryKeys, statemachine.MaxEntryKeys))
 }
 
 // splitCallers groups the requests of a workload by caller.

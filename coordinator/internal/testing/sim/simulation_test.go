@@ -70,7 +70,7 @@ var outcomes = []string{
 	"barriers reached", "multi-group holds", "early parts withdrawn", "rolled back", "sessions closed", "handoffs", "cached grants",
 	"sessions reopened", "sessions rejected", "stale states", "crashed holders",
 	"concurrent readers", "concurrent permits", "mixed modes", "mismatch", "contended", "revoked", "revoked waiters",
-	"abandoned", "minimum hold timers", "lock-delay timers", "deadlocks", "multi-group deadlocks",
+	"abandoned", "minimum hold timers", "lock-delay timers", "deadlocks", "multi-group deadlocks", "dropped commands", "resumed",
 }
 
 // Random plans must be able to produce every fault and outcome. Fixed seeds keep

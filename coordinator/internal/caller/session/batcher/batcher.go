@@ -250,11 +250,12 @@ func (b *Batcher) Build(now clock.Instant, wall int64, releasesOnly bool) (*Infl
 func (b *Batcher) take(releasesOnly bool) []statemachine.Command {
 	var taken []statemachine.Command
 	size := 0
+	keys := 0 // of the Acquire commands; the group would drop any beyond its limit
 	// from consumes list until the batch is full and returns the remainder.
 	from := func(list []statemachine.Command) []statemachine.Command {
 		consumed := 0
 		for _, c := range list {
-			if len(taken) == MaxCommands || size >= MaxBytes {
+			if len(taken) == MaxCommands || size >= MaxBytes || keys >= statemachine.MaxEntryKeys {
 				break
 			}
 			consumed++
@@ -264,6 +265,7 @@ func (b *Batcher) take(releasesOnly bool) []statemachine.Command {
 			}
 			if a, ok := c.(statemachine.Acquire); ok {
 				delete(b.wanted, a.Seq)
+				keys += len(a.Claims)
 			}
 			taken = append(taken, c)
 			size += sizeOf(c)
