@@ -176,14 +176,12 @@ type CloseSession struct{}
 type OpenSession struct {
 	Owner   Owner
 	Process Process
-	// MaxSessions limits the number of sessions and must be positive. Members and
-	// clients are counted separately, so clients cannot lock members out. At the
-	// limit, the new session replaces the least recently used session that has no
-	// requests.
+	// MaxSessions must be positive. It is the limit from which the quotas of [ResourceSessions]
+	// are derived. It also limits the number of all sessions of the process's role: client, admin
+	// or member. At that limit, the new session replaces one that has no requests.
 	MaxSessions uint64
-	// MaxBytes limits the estimated memory used by the requests of all clients. The session
-	// can use at most half of what the other sessions have left, so that one client cannot
-	// lock out the rest. Zero means no limit. It is ignored for members.
+	// MaxBytes is the limit from which the quotas of [ResourceBytes] are derived. Zero means no
+	// limit.
 	MaxBytes uint64
 }
 

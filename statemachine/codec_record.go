@@ -38,8 +38,8 @@ const recordFormat = 1
 // Values start with the format byte. The other fields are encoded as in a batch:
 //
 //	meta     version, group, applied index, epoch, counter
-//	session  owner (bin 16), process, max bytes, last batch, last used,
-//	         closed (bool), wall time (int), [count, revoked requests]
+//	session  owner (bin 16), process, max sessions, max bytes, last batch,
+//	         last used, closed (bool), wall time (int), [count, revoked requests]
 //	lease    token, last batch, request
 //	waiter   request
 //	catalog  version, data (bin)
@@ -99,6 +99,7 @@ func (rw *recordWriter) session(s Session) Record {
 	w := rw.begin(recordSession, LeaseID{Session: s.ID})
 	w.owner(s.Owner)
 	w.process(s.Process)
+	w.uint(s.MaxSessions)
 	w.uint(s.MaxBytes)
 	w.uint(uint64(s.LastBatch))
 	w.uint(uint64(s.LastUsed))
@@ -116,14 +117,15 @@ func (rw *recordWriter) session(s Session) Record {
 
 func (r *reader) session(id SessionID) Session {
 	s := Session{
-		ID:        id,
-		Owner:     r.owner(),
-		Process:   r.process(),
-		MaxBytes:  r.uint("max bytes"),
-		LastBatch: BatchNumber(r.uint("last batch")),
-		LastUsed:  Index(r.uint("last used")),
-		Closed:    r.bool("closed"),
-		WallTime:  r.int("wall time"),
+		ID:          id,
+		Owner:       r.owner(),
+		Process:     r.process(),
+		MaxSessions: r.uint("max sessions"),
+		MaxBytes:    r.uint("max bytes"),
+		LastBatch:   BatchNumber(r.uint("last batch")),
+		LastUsed:    Index(r.uint("last used")),
+		Closed:      r.bool("closed"),
+		WallTime:    r.int("wall time"),
 	}
 	if r.rest() > 0 {
 		const minBytes = 5 // a seq and two empty strings

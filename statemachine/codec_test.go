@@ -304,7 +304,7 @@ func TestGolden_Records(t *testing.T) {
 func sampleMachine(t testing.TB) *Machine {
 	m := New(Bootstrap{Group: 7, Epoch: 3})
 	open := func(index Index, c OpenSession) {
-		c.MaxSessions = 3
+		c.MaxSessions = 8
 		m.Apply(index, Batch{Commands: []Command{c}})
 	}
 	open(1, OpenSession{Owner: sampleOwner, Process: Process{Node: 1}})

@@ -18,6 +18,7 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 		return
 	}
 	free, full, mismatch := m.availability(c)
+	exceeded := m.checkQuotas(s, c)
 	switch {
 	case mismatch != nil:
 		m.recall(c.Claims)
@@ -31,7 +32,8 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 	case full:
 		info.holders = m.holders(c.Claims)
 		m.rejectCommand(info, RejectedQueueFull)
-	case m.exceedsQuota(s, c):
+	case exceeded != nil:
+		info.quota = exceeded
 		m.rejectCommand(info, RejectedQuota)
 	case s.exceedsTTLs(c.TTL):
 		m.rejectCommand(info, RejectedQuota)
@@ -177,16 +179,6 @@ func (m *Machine) addRequest(s *session, c Acquire) *request {
 	return r
 }
 
-// exceedsQuota reports whether c would leave a client with more than half of the bytes that
-// other clients are not using. One client therefore cannot take the whole quota.
-//
-// The condition is 2*own > MaxBytes - others, where own includes c. m.clientBytes already
-// counts the session's requests and delays once, so they are added only once more.
-func (m *Machine) exceedsQuota(s *session, c Acquire) bool {
-	delays, _ := m.delayBytes.get(s.ID)
-	return s.Process.IsClient() && s.MaxBytes > 0 && m.clientBytes+s.bytes+delays+2*c.size() > s.MaxBytes
-}
-
 // exhausted reports whether the group has fewer than n tokens left. The counter never
 // wraps, so the condition is permanent within an epoch.
 func (m *Machine) exhausted(n uint64) bool {
@@ -206,6 +198,8 @@ func (m *Machine) token(counter uint64) token.Token {
 func (m *Machine) grant(r *request) {
 	s := r.bucket.session
 	r.phase = held
+	s.account.count(waiting, -1)
+	s.account.count(held, 1)
 	r.token = m.token(r.ticket)
 	r.lastBatch = s.LastBatch
 	r.since = s.WallTime

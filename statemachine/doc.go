@@ -57,6 +57,20 @@
 // belongs to no session. It ends when its last [Timer] elapses, or when its former
 // session sends [Cancel] because the application never received the lease.
 //
+// # Quotas
+//
+// The processes that share a certificate name and role are one principal, and so is each member;
+// see [Process.Principal]. A principal may use half of what the others have left of each
+// [Resource]. A request beyond that is rejected with a [QuotaExceeded]. Nothing that was accepted
+// is ever ended to enforce a quota.
+//
+// Clients and admins share one limit, but a sixteenth of it remains for admins even if clients use
+// all of it. Members share a limit of their own. Each session carries the limits that apply to it,
+// because replicas would diverge if each took them from its configuration.
+//
+// A session without requests is idle. If a role has too many sessions, a new one evicts the least
+// recently used idle session of the principal that has the most.
+//
 // # Tickets and fencing tokens
 //
 // Each accepted request receives a ticket, its arrival number in the group. The
@@ -84,8 +98,8 @@
 //  2. Each queue is in ticket order, with the holders first.
 //  3. No grantable request remains queued.
 //  4. A request is in the queue of each of its keys.
-//  5. Free keys, ended requests and closed sessions without requests occupy no
-//     state.
+//  5. Free keys, ended requests, closed sessions without requests and principals
+//     without sessions or delays occupy no state.
 //  6. Every lease and waiter belongs to a session, and an owner has at most one.
 //     No two sessions were last used at the same index.
 //  7. A lease's token consists of the group's epoch and the lease's ticket.

@@ -24,10 +24,11 @@ type SessionOpened struct {
 	Owner   Owner     `cbor:"2,keyasint,omitzero"`
 }
 
-// SessionRejected reports that OpenSession failed because the group has reached
-// OpenSession.MaxSessions and all those sessions have requests.
+// SessionRejected reports that OpenSession failed because the group has
+// OpenSession.MaxSessions sessions, and the principal has reached its quota of them.
 type SessionRejected struct {
-	Owner Owner `cbor:"1,keyasint,omitzero"`
+	Owner Owner          `cbor:"1,keyasint,omitzero"`
+	Quota *QuotaExceeded `cbor:"60,keyasint,omitzero"`
 }
 
 // SessionDeleted reports that a session without requests was closed or evicted.
@@ -81,6 +82,8 @@ type CommandRejected struct {
 	// In a batch with very many conflicts, the list may be cut to one lease.
 	Holders  []Holder  `cbor:"6,keyasint,omitzero"`
 	Mismatch *Mismatch `cbor:"7,keyasint,omitzero"` // set for RejectedMismatch
+	// Quota is set for RejectedQuota, unless the cause is MaxClientTTLs.
+	Quota *QuotaExceeded `cbor:"60,keyasint,omitzero"`
 }
 
 // Mismatch describes a request whose capacity differs from that of a key in use.
@@ -109,7 +112,7 @@ const (
 	// RejectedExhausted means that the group has run out of fencing tokens and
 	// accepts no new requests.
 	RejectedExhausted
-	// RejectedQuota means that the request would exceed OpenSession.MaxBytes or
+	// RejectedQuota means that the request would exceed a quota of its principal, or
 	// MaxClientTTLs.
 	RejectedQuota
 	// RejectedNoSession means that the request could not be sent because of a

@@ -175,7 +175,7 @@ func eventText(events []Event) string {
 		case SessionOpened:
 			fmt.Fprintf(&l, "opened session %d owner=%02x", e.Session, e.Owner[0])
 		case SessionRejected:
-			fmt.Fprintf(&l, "rejected session owner=%02x", e.Owner[0])
+			fmt.Fprintf(&l, "rejected session owner=%02x%s", e.Owner[0], quotaText(e.Quota))
 		case SessionDeleted:
 			fmt.Fprintf(&l, "deleted session %d", e.Session)
 		case Applied:
@@ -192,7 +192,7 @@ func eventText(events []Event) string {
 			if e.Seq != 0 {
 				fmt.Fprintf(&l, " seq=%d", e.Seq)
 			}
-			fmt.Fprintf(&l, " %s", e.Reason)
+			fmt.Fprintf(&l, " %s%s", e.Reason, quotaText(e.Quota))
 			if e.Mismatch != nil {
 				fmt.Fprintf(&l, " %+v", *e.Mismatch)
 			}
@@ -226,3 +226,13 @@ func eventText(events []Event) string {
 	}
 	return l.String()
 }
+
+func quotaText(q *QuotaExceeded) string {
+	if q == nil {
+		return ""
+	}
+	text := fmt.Sprintf(": %s has %d of %d %v", principalText(q.Principal), q.Used, q.Quota, q.Resource)
+	return text + textIf(fmt.Sprintf(", %s has %d", principalText(q.Largest), q.LargestUsed), q.LargestUsed > 0)
+}
+
+func principalText(p Process) string { return p.String() + textIf(" (admin)", p.Admin) }

@@ -2,7 +2,6 @@ package statemachine
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 
 	"github.com/palisade-go/palisade/token"
@@ -17,7 +16,7 @@ func (m *Machine) Check() error { return m.check(false) }
 // expensive and cannot fail for maps that it has just built.
 func (m *Machine) check(fresh bool) error {
 	c := checker{m: m, fresh: fresh, lengths: make(map[int]int)}
-	for _, check := range []func() error{c.delays, c.sessions, c.tickets, c.keys, c.counts, c.tracking} {
+	for _, check := range []func() error{c.delays, c.sessions, c.tickets, c.keys, c.counts, c.accounts, c.tracking} {
 		if err := check(); err != nil {
 			return err
 		}
@@ -33,7 +32,6 @@ type checker struct {
 	fronts          []*queueEntry // queue fronts reachable from requests
 	scratch         Acquire       // scratch space for wellFormed
 	leases, waiters int
-	delayBytes      uint64
 	holderSets      int
 	leaseClaims     int
 	waiterClaims    int
@@ -57,7 +55,6 @@ func violated(invariant int, format string, args ...any) error {
 }
 
 func (c *checker) delays() error {
-	bytes := map[SessionID]uint64{}
 	for _, r := range c.m.sortedDelays() {
 		s := r.bucket.session
 		if r.phase != delayed || !r.ext().HasDelay() || !s.Process.wellFormed() {
@@ -69,13 +66,6 @@ func (c *checker) delays() error {
 		if err := c.request(s, r); err != nil {
 			return err
 		}
-		if s.Process.IsClient() {
-			bytes[s.ID] += r.size()
-			c.delayBytes += r.size()
-		}
-	}
-	if !maps.Equal(bytes, c.m.delayBytes.entries) {
-		return violated(8, "delay totals differ from the delays")
 	}
 	return nil
 }
@@ -83,10 +73,7 @@ func (c *checker) delays() error {
 // sessions checks each session and its requests.
 func (c *checker) sessions() error {
 	m := c.m
-	var (
-		clients, active int
-		clientBytes     uint64
-	)
+	active := 0
 	lastUsed := make(map[Index]bool, len(m.sessions))
 	for _, s := range sortedSessions(m.sessions) {
 		switch {
@@ -110,20 +97,103 @@ func (c *checker) sessions() error {
 		if !s.empty() {
 			active++
 		}
-		if s.Process.IsClient() {
-			clients++
-			clientBytes += s.bytes
-		}
 	}
-	if len(m.owners) != len(m.sessions) || len(m.active) != active || m.clients != clients || m.clientBytes != clientBytes+c.delayBytes {
+	if len(m.owners) != len(m.sessions) || len(m.active) != active {
 		return violated(8, "session totals differ from the sessions")
 	}
 	return nil
 }
 
+// accounts recomputes each account and pool from the sessions and requests.
+func (c *checker) accounts() error {
+	m := c.m
+	want := map[*account]*Usage{}
+	usageOf := func(s *session) *Usage {
+		if want[s.account] == nil {
+			want[s.account] = &Usage{Principal: s.Process.Principal()}
+		}
+		return want[s.account]
+	}
+	for _, s := range sortedSessions(m.sessions) {
+		if indexed, _ := s.account.sessions.get(s.ID); indexed != s || s.account.principal != s.Process.Principal() {
+			return violated(8, "session %d is not in its account", s.ID)
+		}
+		u := usageOf(s)
+		u.Bytes += s.chargedBytes(s.revokedSize())
+		if s.empty() {
+			u.IdleSessions++
+		} else {
+			u.Sessions++
+		}
+	}
+	for _, r := range c.requests {
+		s := r.bucket.session
+		u := usageOf(s)
+		switch r.phase {
+		case delayed:
+			u.Delays++
+			u.Bytes += r.size()
+		case held:
+			u.Leases++
+			u.Bytes += s.chargedBytes(r.size())
+		default:
+			u.Waiters++
+			u.Bytes += s.chargedBytes(r.size())
+		}
+	}
+	if m.accounts.Len() != len(want) {
+		return violated(5, "%d accounts for %d principals", m.accounts.Len(), len(want))
+	}
+	for _, p := range m.pools {
+		if err := c.pool(p, want); err != nil {
+			return err
+		}
+	}
+	if len(want) > 0 {
+		return violated(8, "%d accounts are in no pool", len(want))
+	}
+	return nil
+}
+
+// pool compares the accounts of p with want, and deletes them from it.
+func (c *checker) pool(p *pool, want map[*account]*Usage) error {
+	var (
+		sessions int
+		used     [resources]uint64
+	)
+	for _, a := range p.byIdle.items {
+		got := c.m.usage(a, Limits{})
+		if want[a] == nil || got != *want[a] || a.sessions.size() != got.Sessions+got.IdleSessions || !a.idle.ordered() {
+			return violated(8, "account of %v differs from its sessions and requests", a.principal)
+		}
+		delete(want, a)
+		sessions += a.sessions.size()
+		for r := range resources {
+			used[r] += a.used[r]
+		}
+	}
+	ordered := p.byIdle.ordered()
+	for r := range resources {
+		ordered = ordered && p.byUsed[r].ordered() && p.byUsed[r].Len() == p.byIdle.Len()
+	}
+	if !ordered || sessions != p.sessions || used != p.used {
+		return violated(8, "a pool differs from its accounts")
+	}
+	return nil
+}
+
+// ordered reports whether h is a heap whose items know their positions.
+func (h *ranking[T]) ordered() bool {
+	for i, item := range h.items {
+		if *h.position(item) != i || i > 0 && h.Less(i, (i-1)/2) {
+			return false
+		}
+	}
+	return true
+}
+
 func (c *checker) session(s *session) error {
 	n := 0
-	bytes := uint64(0)
 	for i, b := range s.buckets {
 		if b.session != s || b.head == nil || i > 0 && s.buckets[i-1].ttl >= b.ttl {
 			return violated(9, "session %d: bucket of TTL %v is empty or out of order", s.ID, b.ttl)
@@ -131,7 +201,6 @@ func (c *checker) session(s *session) error {
 		var before *request
 		for r := b.head; r != nil; before, r = r, r.next {
 			n++
-			bytes += r.size()
 			if r.bucket != b || r.prev != before || !c.fresh && !s.indexed(r) {
 				return violated(9, "request %v has inconsistent links", r.id())
 			}
@@ -146,8 +215,8 @@ func (c *checker) session(s *session) error {
 			return violated(9, "session %d: bucket of TTL %v has the wrong tail", s.ID, b.ttl)
 		}
 	}
-	if n != s.requests.size() || bytes != s.bytes {
-		return violated(8, "session %d has %d requests of %d bytes, counted %d of %d", s.ID, s.requests.size(), s.bytes, n, bytes)
+	if n != s.requests.size() {
+		return violated(8, "session %d has %d requests, counted %d", s.ID, s.requests.size(), n)
 	}
 	return nil
 }

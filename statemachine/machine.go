@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 
+	"github.com/google/btree"
+
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -19,11 +21,11 @@ type Machine struct {
 
 	maxVersion Version // see Bootstrap.MaxVersion
 
-	sessions    map[SessionID]*session
-	active      map[SessionID]*session // sessions that have requests
-	owners      map[Owner]*session
-	clients     int    // number of client sessions
-	clientBytes uint64 // total size of their requests and delays
+	sessions map[SessionID]*session
+	active   map[SessionID]*session // sessions that have requests
+	owners   map[Owner]*session
+	accounts *btree.BTreeG[*account] // in the order of ComparePrincipals
+	pools    [roles]*pool
 
 	keys       table[string, *queueEntry] // front of each key's queue
 	holderSets table[string, holderSet]   // of the keys that are held, but not exclusively
@@ -33,7 +35,6 @@ type Machine struct {
 	waiters    int
 	delays     table[token.Token, *request]
 	delaysByID table[LeaseID, []*request] // in ticket order; several only if a session reused a seq
-	delayBytes table[SessionID, uint64]   // size of the delays that each client session left
 
 	changes  changes
 	onChange func(key string)
@@ -54,6 +55,8 @@ func New(g Bootstrap) *Machine {
 		sessions:   map[SessionID]*session{},
 		active:     map[SessionID]*session{},
 		owners:     map[Owner]*session{},
+		accounts:   newAccounts(),
+		pools:      [roles]*pool{newPool(), newPool(), newPool()},
 		index:      newKeyIndex(nil),
 		changes:    changes{meta: true, sessions: map[SessionID]*session{}},
 	}
@@ -72,8 +75,7 @@ func (g Bootstrap) maxVersion() Version { return cmp.Or(g.MaxVersion, CurrentVer
 // inconsistent, and must not be recovered.
 //
 // The cost of a command depends on the requests it adds, ends, grants and marks as
-// contended, but not on queue length. The exceptions are Revoke, which searches a queue,
-// and an OpenSession that must evict a session, which visits all sessions.
+// contended, but not on queue length. The exception is Revoke, which searches a queue.
 func (m *Machine) Apply(index Index, b Batch) []Event {
 	m.advance(index)
 	if b.RaiseCounter <= MaxRaiseCounter {
@@ -141,6 +143,9 @@ func (m *Machine) applySessionBatch(b *Batch) {
 	s.LastBatch = b.Number
 	s.LastUsed = m.meta.Applied
 	s.WallTime = b.WallTime
+	if s.empty() {
+		s.account.updateIdle(s)
+	}
 	m.changes.sessions[s.ID] = s
 	m.emit(Applied{Session: s.ID, Number: b.Number})
 	for i, c := range b.Commands {
@@ -247,6 +252,7 @@ type commandInfo struct {
 	seq      Seq
 	holders  []Holder
 	mismatch *Mismatch
+	quota    *QuotaExceeded
 }
 
 // seqOf returns the seq of an Acquire, or 0 for any other command.
@@ -260,7 +266,7 @@ func seqOf(c Command) Seq {
 func (m *Machine) rejectCommand(info commandInfo, reason CommandRejectReason) {
 	m.emit(CommandRejected{
 		Session: info.session, Number: info.number, Ordinal: info.ordinal,
-		Seq: info.seq, Reason: reason, Holders: info.holders, Mismatch: info.mismatch,
+		Seq: info.seq, Reason: reason, Holders: info.holders, Mismatch: info.mismatch, Quota: info.quota,
 	})
 }
 

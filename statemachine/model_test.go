@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -54,12 +55,14 @@ func (m *model) apply(index Index, b Batch) []Event {
 	for i, c := range b.Commands {
 		reject := func(reason CommandRejectReason, holders []Holder) {
 			a, _ := c.(Acquire)
-			e := CommandRejected{b.Session, b.Number, i, a.Seq, reason, holders, nil}
+			e := CommandRejected{b.Session, b.Number, i, a.Seq, reason, holders, nil, nil}
 			switch reason {
 			case RejectedVersion:
 				e.Seq = 0
 			case RejectedMismatch:
 				e.Mismatch = m.mismatch(a)
+			case RejectedQuota:
+				e.Quota = m.checkQuotas(s, a)
 			}
 			m.emit(e)
 		}
@@ -131,7 +134,7 @@ func (m *model) cancelDelay(id LeaseID) {
 func (m *model) controlCommand(c Command, alone bool, reject rejectFunc) {
 	switch c := c.(type) {
 	case OpenSession:
-		if !alone || (c.Process.Node == 0) == (c.Process.Client == "") {
+		if !alone || (c.Process.Node == 0) == (c.Process.Client == "") || c.Process.Admin && c.Process.Node != 0 {
 			reject(RejectedInvalid, nil)
 			return
 		}
@@ -238,21 +241,27 @@ func (m *model) open(c OpenSession) {
 		if s.Owner == c.Owner {
 			return
 		}
-		if (s.Process.Node == 0) == (c.Process.Node == 0) {
+		if (s.Process.Node == 0) == (c.Process.Node == 0) && s.Process.Admin == c.Process.Admin {
 			sameKind = append(sameKind, s)
 		}
 	}
 	if len(sameKind) >= int(c.MaxSessions) {
-		slices.SortFunc(sameKind, func(a, b *Session) int { return cmp.Compare(a.LastUsed, b.LastUsed) })
-		i := slices.IndexFunc(sameKind, func(s *Session) bool { return m.empty(s) })
-		if i < 0 {
-			m.emit(SessionRejected{c.Owner})
+		if e := m.checkQuota(c.Process, ResourceSessions, 1, c.MaxSessions); e != nil {
+			m.emit(SessionRejected{c.Owner, e})
 			return
 		}
-		m.deleteSessions(func(s *Session) bool { return s == sameKind[i] })
+		idle := slices.DeleteFunc(sameKind, func(s *Session) bool { return !m.empty(s) })
+		counts := map[Process]int{}
+		for _, s := range idle {
+			counts[s.Process.Principal()]++
+		}
+		evicted := slices.MinFunc(idle, func(a, b *Session) int {
+			return cmp.Or(counts[b.Process.Principal()]-counts[a.Process.Principal()], cmp.Compare(a.LastUsed, b.LastUsed))
+		})
+		m.deleteSessions(func(s *Session) bool { return s == evicted })
 	}
 	id := SessionID(m.meta.Applied)
-	m.sessions = append(m.sessions, &Session{ID: id, Owner: c.Owner, Process: c.Process, MaxBytes: c.MaxBytes, LastUsed: m.meta.Applied})
+	m.sessions = append(m.sessions, &Session{ID: id, Owner: c.Owner, Process: c.Process, MaxSessions: c.MaxSessions, MaxBytes: c.MaxBytes, LastUsed: m.meta.Applied})
 	m.emit(SessionOpened{id, c.Owner})
 }
 
@@ -277,18 +286,67 @@ func modelSize(c Acquire) int {
 	return n
 }
 
-// quota returns the bytes that s may add. Its share is half of what the other clients
-// have left.
-func (m *model) quota(s *Session) int {
-	left, used := int(s.MaxBytes), 0
-	for _, r := range m.requests {
-		if r.id.Session == s.ID {
-			used += modelSize(r.Acquire)
-		} else if r.process.Node == 0 {
-			left -= modelSize(r.Acquire)
+// used returns each principal's use of r.
+func (m *model) used(r Resource) map[Process]int {
+	used := map[Process]int{}
+	for _, s := range m.sessions {
+		if r == ResourceSessions && !m.empty(s) {
+			used[s.Process.Principal()]++
+		}
+		for _, revoked := range s.Revoked {
+			if r == ResourceBytes && s.Process.Node == 0 {
+				used[s.Process.Principal()] += 48 + len(revoked.By+revoked.Reason)
+			}
 		}
 	}
-	return left/2 - used
+	for _, request := range m.requests {
+		if r == ResourceBytes && (request.process.Node == 0 || request.delay) {
+			used[request.process.Principal()] += modelSize(request.Acquire)
+		}
+	}
+	return used
+}
+
+func (m *model) checkQuotas(s *Session, c Acquire) *QuotaExceeded {
+	if e := m.checkQuota(s.Process, ResourceSessions, 1, s.MaxSessions); e != nil && m.empty(s) {
+		return e
+	}
+	if s.MaxBytes == 0 || s.Process.Node != 0 && c.MinHold+c.LockDelay == 0 {
+		return nil
+	}
+	return m.checkQuota(s.Process, ResourceBytes, modelSize(c), s.MaxBytes)
+}
+
+func (m *model) checkQuota(p Process, r Resource, n int, limit uint64) *QuotaExceeded {
+	p = p.Principal()
+	used := m.used(r)
+	e := &QuotaExceeded{Resource: r, Principal: p, Used: uint64(used[p]), Limit: limit}
+	// Among equals, the largest is a client rather than an admin, and then the first by name.
+	principals := slices.SortedFunc(maps.Keys(used), func(a, b Process) int {
+		return cmp.Or(cmp.Compare(a.role(), b.role()), ComparePrincipals(a, b))
+	})
+	left, admins := int(limit), 0
+	for _, other := range principals {
+		if other == p || other.IsClient() != p.IsClient() {
+			continue
+		}
+		if other.Admin {
+			admins += used[other]
+		} else {
+			left -= used[other]
+		}
+		if used[other] > used[p]+n && used[other] > int(e.LargestUsed) {
+			e.Largest, e.LargestUsed = other, uint64(used[other])
+		}
+	}
+	if p.Admin {
+		left = max(left, (int(limit)+15)/16)
+	}
+	e.Quota = uint64(max(0, left-admins)+1) / 2
+	if used[p]+n <= int(e.Quota) {
+		return nil
+	}
+	return e
 }
 
 // queue returns the key's holders and waiters, each in ticket order.
@@ -379,7 +437,7 @@ func (m *model) acquire(s *Session, c Acquire, reject rejectFunc) {
 		reject(RejectedLocked, holders)
 	case !free && full:
 		reject(RejectedQueueFull, holders)
-	case s.Process.Node == 0 && s.MaxBytes > 0 && modelSize(c) > m.quota(s):
+	case m.checkQuotas(s, c) != nil:
 		reject(RejectedQuota, nil)
 	case m.meta.Counter+uint64(max(1, c.Tokens)) > token.MaxCounter:
 		reject(RejectedExhausted, nil)
@@ -499,7 +557,7 @@ func (m *model) dump() string {
 	for _, s := range m.sessions {
 		fmt.Fprintf(&out, "session %d owner=%x last=%d used=%d", s.ID, bytes.TrimRight(s.Owner[:], "\x00"), s.LastBatch, s.LastUsed)
 		fmt.Fprint(&out, field(" node=%d", s.Process.Node)+field(" client=%q", s.Process.Client)+field(" instance=%q", s.Process.Instance)+
-			field(" max-bytes=%d", s.MaxBytes)+textIf(" closed", s.Closed)+field(" wall=%d", s.WallTime))
+			field(" admin=%t", s.Process.Admin)+field(" max-bytes=%d", s.MaxBytes)+textIf(" closed", s.Closed)+field(" wall=%d", s.WallTime))
 		for _, r := range s.Revoked {
 			fmt.Fprintf(&out, " revoked=%d:%q", r.Seq, r.Revocation)
 		}

@@ -93,7 +93,7 @@ func TestQueries(t *testing.T) {
 		require.False(t, ok)
 		s, ok := g.m.Session(3)
 		require.True(t, ok)
-		require.Equal(t, Session{ID: 3, Owner: owner(3), Process: Process{Node: 3}, LastBatch: 1, LastUsed: 6}, s)
+		require.Equal(t, Session{ID: 3, Owner: owner(3), Process: Process{Node: 3}, MaxSessions: members, LastBatch: 1, LastUsed: 6}, s)
 	})
 	t.Run("Records stops early", func(t *testing.T) {
 		all := len(recordsOf(g.m))

@@ -40,6 +40,7 @@ func TestMachine_MatchesModel(t *testing.T) {
 		"queued with predecessor", "rejected quota", "rejected mismatch", "contended", "revoked",
 		"ended abandoned", "ended revoked", "ended revoked waiting", "stopped minimum hold", "stopped lock-delay",
 		"several readers", "several permit holders", "upgraded", "recalled", "uncached",
+		"quota of sessions", "quota of bytes", "quota of bytes of a member", "quota of bytes filled by another",
 	} {
 		require.NotZero(t, seen[kind], "event %q never occurred", kind)
 	}
@@ -144,6 +145,9 @@ func (s eventCounts) add(events []Event) {
 			}
 		case CommandRejected:
 			s["rejected "+e.Reason.String()]++
+			if q := e.Quota; q != nil {
+				s[fmt.Sprint("quota of ", q.Resource, textIf(" of a member", !q.Principal.IsClient()), textIf(" filled by another", q.LargestUsed > 0))]++
+			}
 		case Contended:
 			s["contended"]++
 		case Recalled:
@@ -214,7 +218,7 @@ func (g *generator) generate(m *Machine) Batch {
 		if member {
 			return g.open(s.owner, Process{Node: NodeID(i + 1)})
 		}
-		return g.open(s.owner, Process{Client: "app", Instance: fmt.Sprint(i)})
+		return g.open(s.owner, Process{Client: fmt.Sprint("app", g.rng.Intn(2)), Instance: fmt.Sprint(i), Admin: g.rng.Intn(4) == 0})
 	case id != 0 && id != s.session:
 		*s = sender{owner: s.owner, session: id}
 	}
@@ -249,7 +253,10 @@ func (g *generator) generate(m *Machine) Batch {
 }
 
 func (g *generator) open(o Owner, p Process) Batch {
-	c := OpenSession{Owner: o, Process: p, MaxSessions: uint64(2 + g.rng.Intn(2)), MaxBytes: uint64(g.rng.Intn(3) * 8000)}
+	c := OpenSession{Owner: o, Process: p, MaxSessions: uint64(2 + g.rng.Intn(4)), MaxBytes: uint64(g.rng.Intn(3) * 8000)}
+	if !p.IsClient() {
+		c.MaxBytes /= 8 // only delays count
+	}
 	switch g.rng.Intn(30) {
 	case 0:
 		return Batch{Commands: []Command{c, c}}

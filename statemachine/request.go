@@ -128,6 +128,7 @@ const (
 	requestBytes = 256
 	claimBytes   = 128
 	holdingBytes = 24
+	revokedBytes = 48 // an element of Session.Revoked
 )
 
 // size estimates the memory that r occupies.

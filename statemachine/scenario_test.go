@@ -3,6 +3,7 @@ package statemachine
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -23,6 +24,7 @@ import (
 //	control: CMD    apply a control batch
 //	repeat          apply the previous batch again
 //	state           print the state
+//	usage           print the usage of clients, and of members that have delays
 //	timers          print the running timers
 //	restart         reload the machine from its records
 //	counter N       set the token counter
@@ -41,7 +43,7 @@ import (
 //	expire-max-hold SESSION.SEQ
 //	advance max-hold|revoke|min-hold|lock-delay SESSION.SEQ TOKEN [remaining=D]
 //	revoke KEY TOKEN [by=S] [reason=S]
-//	open OWNER [node=N] [client=S] [instance=S] [max-sessions=100] [max-bytes=N]
+//	open OWNER [node=N] [client=S] [instance=S] [admin] [max-sessions=100] [max-bytes=N]
 //	upgrade VERSION
 //	raise COUNTER
 //	set-catalog VERSION DATA
@@ -93,6 +95,15 @@ func (s *scenario) run(line string) string {
 			events = append(events, timer)
 		}
 		return cmp.Or(eventText(events), "(no timers)\n")
+	case "usage":
+		var text strings.Builder
+		for _, u := range s.m.Usage(Process{}, math.MaxInt, Limits{}) {
+			if u.Principal.IsClient() || u.Bytes > 0 {
+				fmt.Fprintf(&text, "%s: sessions=%d idle=%d leases=%d waiters=%d delays=%d bytes=%d\n",
+					principalText(u.Principal), u.Sessions, u.IdleSessions, u.Leases, u.Waiters, u.Delays, u.Bytes)
+			}
+		}
+		return cmp.Or(text.String(), "(no usage)\n")
 	case "restart":
 		s.restart()
 	case "counter":
@@ -178,7 +189,7 @@ func (s *scenario) addCommand(b *Batch, c *scenariotest.Command) {
 	case "open":
 		add(OpenSession{
 			Owner: owner(c.UintArg(0)), MaxSessions: c.Uint("max-sessions", 100), MaxBytes: c.Uint("max-bytes", 0),
-			Process: Process{Node: NodeID(c.Uint("node", 0)), Client: c.Option("client"), Instance: c.Option("instance")},
+			Process: Process{Node: NodeID(c.Uint("node", 0)), Client: c.Option("client"), Instance: c.Option("instance"), Admin: c.Flag("admin")},
 		})
 	case "upgrade":
 		add(Upgrade{Version: Version(c.UintArg(0))})

@@ -12,8 +12,9 @@ type session struct {
 	Session
 	requests table[Seq, *request]
 	buckets  []*bucket // nonempty buckets, sorted by TTL
-	bytes    uint64    // total size of the requests
-	stored   bool      // TakeChanges has returned the session's record
+	account  *account
+	idleRank int  // position in account.idle, while the session has no requests
+	stored   bool // TakeChanges has returned the session's record
 }
 
 func (s *session) empty() bool { return s.requests.size() == 0 }
@@ -23,11 +24,14 @@ func (m *Machine) openSession(c OpenSession, info commandInfo) {
 	case !c.Process.wellFormed():
 		m.rejectCommand(info, RejectedInvalid)
 	case m.owners[c.Owner] != nil: // a duplicate
-	case !m.makeRoom(c):
-		m.emit(SessionRejected{Owner: c.Owner})
 	default:
+		if exceeded := m.makeRoom(c); exceeded != nil {
+			m.emit(SessionRejected{Owner: c.Owner, Quota: exceeded})
+			return
+		}
 		s := &session{Session: Session{
-			ID: SessionID(m.meta.Applied), Owner: c.Owner, Process: c.Process, MaxBytes: c.MaxBytes, LastUsed: m.meta.Applied,
+			ID: SessionID(m.meta.Applied), Owner: c.Owner, Process: c.Process,
+			MaxSessions: c.MaxSessions, MaxBytes: c.MaxBytes, LastUsed: m.meta.Applied,
 		}}
 		m.addSession(s)
 		m.changes.sessions[s.ID] = s
@@ -35,45 +39,45 @@ func (m *Machine) openSession(c OpenSession, info commandInfo) {
 	}
 }
 
-// makeRoom reports whether c may add a session. It evicts one if necessary.
-func (m *Machine) makeRoom(c OpenSession) bool {
-	client := c.Process.IsClient()
-	n := m.clients
-	if !client {
-		n = len(m.sessions) - m.clients
+// makeRoom returns nil if c may add a session. It evicts one of the same role if necessary.
+func (m *Machine) makeRoom(c OpenSession) *QuotaExceeded {
+	pool := m.pools[c.Process.role()]
+	if uint64(pool.sessions) < c.MaxSessions {
+		return nil
 	}
-	if uint64(n) < c.MaxSessions {
-		return true
+	// A principal at its quota could not use the new session, so it may not evict another.
+	var used uint64
+	if a := m.findAccount(c.Process); a != nil {
+		used = a.used[ResourceSessions]
 	}
-	// Only a session without requests can be evicted, because a holder relies on its lease
-	// until the TTL has passed. No two sessions have the same LastUsed, so all replicas
-	// choose the same one despite the random map order.
-	var oldest *session
-	for _, s := range m.sessions {
-		if s.Process.IsClient() == client && s.empty() && (oldest == nil || s.LastUsed < oldest.LastUsed) {
-			oldest = s
-		}
+	if exceeded := m.checkQuota(c.Process, ResourceSessions, used, 1, c.MaxSessions); exceeded != nil {
+		return exceeded
 	}
-	if oldest == nil {
-		return false
-	}
-	m.deleteSession(oldest)
-	return true
+	// Only an idle session can be evicted, because a holder relies on its lease until the TTL has
+	// passed. There is one: if all had requests, no principal would be below its quota.
+	m.deleteSession(pool.byIdle.first().idle.first())
+	return nil
 }
 
+// addSession registers s, which must be empty.
 func (m *Machine) addSession(s *session) {
 	m.sessions[s.ID] = s
 	m.owners[s.Owner] = s
-	if s.Process.IsClient() {
-		m.clients++
-	}
+	a := m.openAccount(s.Process)
+	s.account = a
+	a.sessions.put(s.ID, s)
+	a.pool.sessions++
+	a.addIdle(s)
+	a.charge(ResourceBytes, s.chargedBytes(s.revokedSize()))
 }
 
 // recordRevoked adds r to s.Revoked. It copies the list, which earlier results of
 // SessionState share.
 func (m *Machine) recordRevoked(s *session, r RevokedRequest) {
+	s.account.refund(ResourceBytes, s.chargedBytes(s.revokedSize()))
 	excess := max(0, len(s.Revoked)+1-MaxRevoked)
 	s.Revoked = append(slices.Clone(s.Revoked[excess:]), r)
+	s.account.charge(ResourceBytes, s.chargedBytes(s.revokedSize()))
 	m.changes.sessions[s.ID] = s
 }
 
@@ -93,9 +97,12 @@ func (m *Machine) deleteIfDone(s *session) {
 func (m *Machine) deleteSession(s *session) {
 	delete(m.sessions, s.ID)
 	delete(m.owners, s.Owner)
-	if s.Process.IsClient() {
-		m.clients--
-	}
+	a := s.account
+	a.sessions.remove(s.ID)
+	a.pool.sessions--
+	a.removeIdle(s)
+	a.refund(ResourceBytes, s.chargedBytes(s.revokedSize()))
+	m.closeAccountIfEmpty(a)
 	if s.stored {
 		m.changes.sessions[s.ID] = s
 	} else {
@@ -144,13 +151,12 @@ func (m *Machine) link(r *request) {
 	b.tail = r
 	if s.empty() {
 		m.active[s.ID] = s
+		s.account.removeIdle(s)
+		s.account.charge(ResourceSessions, 1)
 	}
 	s.requests.put(r.seq, r)
-	size := r.size()
-	s.bytes += size
-	if s.Process.IsClient() {
-		m.clientBytes += size
-	}
+	s.account.charge(ResourceBytes, s.chargedBytes(r.size()))
+	s.account.count(r.phase, 1)
 }
 
 // unlink reverses link. It leaves r.bucket set, because deleting the stored
@@ -175,13 +181,12 @@ func (m *Machine) unlink(r *request) {
 		s.buckets = slices.Delete(s.buckets, i, i+1)
 	}
 	s.requests.remove(r.seq)
-	size := r.size()
-	s.bytes -= size
-	if s.Process.IsClient() {
-		m.clientBytes -= size
-	}
+	s.account.refund(ResourceBytes, s.chargedBytes(r.size()))
+	s.account.count(r.phase, -1)
 	if s.empty() {
 		delete(m.active, s.ID)
+		s.account.refund(ResourceSessions, 1)
+		s.account.addIdle(s)
 		// An empty session can remain indefinitely, so free its memory.
 		s.requests = table[Seq, *request]{}
 		s.buckets = nil

@@ -175,17 +175,17 @@ func detachedBucket(s Session, ttl time.Duration) *bucket {
 	return &bucket{session: &session{Session: Session{ID: s.ID, Process: s.Process}}, ttl: ttl}
 }
 
-// linkDelay registers a delay. It still counts toward a client's quota, or the client
-// could exhaust the members' memory by acquiring and releasing keys.
+// linkDelay registers a delay. It counts toward its principal's quota even after its session is
+// gone. Otherwise a process could exhaust the members' memory by acquiring and releasing keys,
+// in one session after another.
 func (m *Machine) linkDelay(r *request) {
 	m.delays.put(r.token, r)
 	sameID, _ := m.delaysByID.get(r.id())
 	m.delaysByID.put(r.id(), append(sameID, r))
-	if s := r.bucket.session; s.Process.IsClient() {
-		bytes, _ := m.delayBytes.get(s.ID)
-		m.delayBytes.put(s.ID, bytes+r.size())
-		m.clientBytes += r.size()
-	}
+	s := r.bucket.session
+	s.account = m.openAccount(s.Process)
+	s.account.delays.ReplaceOrInsert(r)
+	s.account.charge(ResourceBytes, r.size())
 }
 
 func (m *Machine) unlinkDelay(r *request) {
@@ -196,14 +196,10 @@ func (m *Machine) unlinkDelay(r *request) {
 	} else {
 		m.delaysByID.remove(r.id())
 	}
-	if s := r.bucket.session; s.Process.IsClient() {
-		if bytes, _ := m.delayBytes.get(s.ID); bytes > r.size() {
-			m.delayBytes.put(s.ID, bytes-r.size())
-		} else {
-			m.delayBytes.remove(s.ID)
-		}
-		m.clientBytes -= r.size()
-	}
+	a := r.bucket.session.account
+	a.delays.Delete(r)
+	a.refund(ResourceBytes, r.size())
+	m.closeAccountIfEmpty(a)
 }
 
 // sortedDelays returns the delays in the order of their records.

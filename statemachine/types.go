@@ -98,14 +98,15 @@ type Bootstrap struct {
 
 // Session is a group's liveness and deduplication record for one process.
 type Session struct {
-	ID        SessionID
-	Owner     Owner
-	Process   Process
-	MaxBytes  uint64      // see OpenSession
-	LastBatch BatchNumber // last batch applied
-	LastUsed  Index       // index of that batch, or of the OpenSession
-	Closed    bool
-	WallTime  int64 // from the last batch; for display only
+	ID          SessionID
+	Owner       Owner
+	Process     Process
+	MaxSessions uint64      // see OpenSession
+	MaxBytes    uint64      // see OpenSession
+	LastBatch   BatchNumber // last batch applied
+	LastUsed    Index       // index of that batch, or of the OpenSession
+	Closed      bool
+	WallTime    int64 // from the last batch; for display only
 	// Revoked lists the last MaxRevoked requests that ended after a Revoke, oldest first.
 	// It is shared with the machine and must not be modified.
 	//
