@@ -35,7 +35,7 @@ import (
 //     are low on disk space, or they rejected this client.
 //   - [ErrLeaseLost]: the max hold ended before Acquire could return the lease.
 //   - [ErrQueueFull], [ErrWouldDeadlock], [ErrModeMismatch], [ErrRevoked],
-//     [ErrTokensExhausted] or [ErrClosed].
+//     [token.ErrExhausted] or [ErrClosed].
 //
 // If ctx ends while the request is queued, the error text names a holder. It omits
 // the holder if the process switched members before it learned that the request was queued.

@@ -56,10 +56,6 @@ var (
 	// ErrNotFound is returned by Revoke if no lease or waiter has the given key and token.
 	ErrNotFound = errors.New("not found")
 
-	// ErrTokensExhausted means that the key's group has issued the last fencing
-	// token of its epoch. The condition is permanent; see package recovery.
-	ErrTokensExhausted = token.ErrExhausted
-
 	// ErrInvalid means that an argument is invalid. The call had no effect.
 	ErrInvalid error = catalog.ErrInvalid
 
@@ -295,7 +291,7 @@ func rejectionError(e session.Rejected) error {
 				ErrModeMismatch, truncate(m.Key), accessOf(m.InUse), accessOf(m.Requested))
 		}
 	case statemachine.RejectedExhausted:
-		return fmt.Errorf("%w: raise the epoch with `palisadectl recover --epoch`", ErrTokensExhausted)
+		return fmt.Errorf("%w: raise the epoch with `palisadectl recover --epoch`", token.ErrExhausted)
 	}
 	// The request passed local validation, so the group applies different rules.
 	return fmt.Errorf("%w: rejected by the group (code %d): check that all processes run the same version", ErrInvalid, e.Reason)

@@ -40,7 +40,7 @@ func TestRejectionError(t *testing.T) {
 	for reason, want := range map[statemachine.CommandRejectReason]error{
 		statemachine.RejectedLocked:    ErrLocked,
 		statemachine.RejectedQueueFull: ErrQueueFull,
-		statemachine.RejectedExhausted: ErrTokensExhausted,
+		statemachine.RejectedExhausted: token.ErrExhausted,
 		statemachine.RejectedInvalid:   ErrInvalid,
 		statemachine.RejectedVersion:   ErrInvalid,
 	} {

@@ -53,14 +53,13 @@ type Holder struct {
 	Delay Delay
 }
 
-// Delay is the reason that a key stays locked after its lease has ended.
+// Delay is the reason that a key stays locked after its lease has ended. Zero means none.
 type Delay uint8
 
 // The delays.
 const (
-	DelayNone      Delay = iota
-	DelayMinHold         // see WithMinHold
-	DelayLockDelay       // see WithLockDelay
+	DelayMinHold   Delay = iota + 1 // see WithMinHold
+	DelayLockDelay                  // see WithLockDelay
 )
 
 func (d Delay) String() string { return enumName(d, "none", "minimum hold", "lock-delay") }
@@ -71,7 +70,7 @@ func (h Holder) String() string { return fmt.Sprintf("%q is %s", truncate(h.Key)
 
 // describe is like String, but omits the key.
 func (h Holder) describe() string {
-	if h.Delay != DelayNone {
+	if h.Delay != 0 {
 		return fmt.Sprintf("in the %v of an ended lease of %v with token %s", h.Delay, h.Process, h.Token)
 	}
 	mode := ""
@@ -88,7 +87,7 @@ func (h Holder) describe() string {
 }
 
 func holderOf(h statemachine.Holder) Holder {
-	delay := DelayNone
+	var delay Delay
 	switch h.Delay {
 	case statemachine.TimerMinHold:
 		delay = DelayMinHold

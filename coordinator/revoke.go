@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
@@ -16,7 +17,8 @@ import (
 // Revoke returns once the group has recorded the revocation, before the key is free. The holder
 // loses the lease as soon as it learns of the revocation, and its error wraps [ErrLeaseLost] and
 // a [*RevokedError]. The key stays locked until the holder calls Release, or for at most one TTL,
-// so the next holder never overlaps it. Any minimum hold or lock-delay then still applies.
+// so the next holder never overlaps it. Any minimum hold or lock-delay then still applies, unless
+// [WithEndDelay] is given.
 //
 // A revoked waiter's call fails with a [*RevokedError]. If its process is unreachable, the call
 // fails when the process reconnects, and does not join the queue again. For this purpose the
@@ -32,12 +34,13 @@ import (
 //
 // Revoke never affects another lease on the key, so it is safe to repeat. However, consecutive
 // grants from memory count as one lease; see [WithCache]. The error wraps one of the following:
-//   - [ErrNotFound]: the request does not exist, or has already ended.
+//   - [ErrNotFound]: the request does not exist, or has already ended. If it has left a delay,
+//     the error says so; see [WithEndDelay].
 //   - [ErrUnavailable]: ctx was done, or the group did not respond in time, as for Inspect.
 //   - [ErrPermissionDenied], [ErrInvalid] or [ErrClosed].
-func (c *Coordinator) Revoke(ctx context.Context, key string, t token.Token, reason string) error {
+func (c *Coordinator) Revoke(ctx context.Context, key string, t token.Token, reason string, opts ...RevokeOption) error {
 	const op = "Revoke"
-	var p problems
+	o, p := newRevokeOptions(opts)
 	p.checkLen("reason", reason, statemachine.MaxReasonBytes)
 	if !protocol.Printable(reason) {
 		p.addf("reason must be UTF-8 without control characters")
@@ -50,8 +53,13 @@ func (c *Coordinator) Revoke(ctx context.Context, key string, t token.Token, rea
 	}
 	// Check first, because a retried command could not tell whether it had ended the request.
 	g, result, err := c.readKey(ctx, protocol.Query{Linearizable: true, Key: key, Token: t})
-	if err == nil && !result.Found {
+	switch {
+	case err != nil:
+	case !result.Found:
 		err = fmt.Errorf("%w: no lease or waiter has token %v; it may have ended", ErrNotFound, t)
+	case result.Delayed && !o.endDelay:
+		err = fmt.Errorf("%w: the lease with token %v has ended, but its minimum hold or lock-delay keeps the key locked: "+
+			"to end that, use WithEndDelay or `palisadectl lock revoke --end-delay`", ErrNotFound, t)
 	}
 	if err != nil {
 		return &Error{op, truncate(key), OutcomeNotApplied, err}
@@ -59,8 +67,52 @@ func (c *Coordinator) Revoke(ctx context.Context, key string, t token.Token, rea
 	ctx, timer := c.startResponseTimer(ctx, g)
 	defer timer.stop()
 	return g.view.admin(ctx, op, truncate(key), protocol.AdminRequest{Revoke: &statemachine.Revoke{
-		Key: key, Token: t, Revocation: statemachine.Revocation{By: c.process.String(), Reason: reason},
+		Key:        key,
+		Token:      t,
+		Revocation: statemachine.Revocation{By: c.process.String(), Reason: reason},
+		EndDelay:   o.endDelay,
 	}})
+}
+
+// A RevokeOption configures [Coordinator.Revoke].
+type RevokeOption func(*revokeOptions)
+
+type revokeOptions struct {
+	endDelay bool
+}
+
+// WithEndDelay makes Revoke also end the minimum hold and lock-delay of a request. See
+// [WithMinHold] and [WithLockDelay].
+//
+// If the lease has already ended, pass the token that KeyInfo.Delayed lists. The delay has then
+// ended when Revoke returns. A lease or waiter is revoked as usual, and leaves no delay. Its key
+// still stays locked until the holder calls Release or one TTL has passed. The option also applies
+// to a request that an earlier call has revoked.
+//
+// The delay ends for all keys of the request that are in the same group as the given key. What it
+// prevented can then happen: a scheduled job can run twice in one tick, or a write that a crashed
+// holder has sent can arrive after the next grant.
+func WithEndDelay() RevokeOption {
+	return func(o *revokeOptions) { o.endDelay = true }
+}
+
+// newRevokeOptions applies opts, and returns any problems with them.
+func newRevokeOptions(opts []RevokeOption) (o revokeOptions, p problems) {
+	for _, opt := range opts {
+		if opt == nil {
+			p.addf("an option is nil")
+			continue
+		}
+		opt(&o)
+	}
+	return o, p
+}
+
+func init() {
+	bridge.EndsDelay = func(opts []RevokeOption) bool {
+		o, _ := newRevokeOptions(opts)
+		return o.endDelay
+	}
 }
 
 // RevokedError provides the details of [ErrRevoked].

@@ -222,6 +222,10 @@ type Revoke struct {
 	Key        string      `cbor:"1,keyasint,omitzero"`
 	Token      token.Token `cbor:"2,keyasint,omitzero"`
 	Revocation `cbor:"3,keyasint,omitzero"`
+	// EndDelay also removes the request's minimum hold and lock-delay, even if the request is
+	// already marked. If the token is that of a delay, the delay ends. A request does not end any
+	// sooner than without EndDelay, so its holder can rely on it for just as long.
+	EndDelay bool `cbor:"70,keyasint,omitzero"`
 }
 
 // Revocation describes the origin of a Revoke. Each field has at most MaxReasonBytes.

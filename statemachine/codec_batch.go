@@ -38,7 +38,7 @@ const batchFormat = 1
 //	 8 Upgrade        version
 //	 9 SetCatalog     version, data (bin)
 //	10 AdvanceTimer   session, seq, token, kind, remaining (int)
-//	11 Revoke         key (bin), token, revocation
+//	11 Revoke         key (bin), token, revocation, end delay (bool)
 //	12 ConfirmUse     seq
 //
 //	options     permits, capacity, minimum hold (int), lock-delay (int), tokens,
@@ -305,6 +305,7 @@ func (w *writer) body(c Command) {
 		w.bin("key", c.Key, MaxKeyBytes)
 		w.uint(uint64(c.Token))
 		w.revocation(c.Revocation)
+		w.bool(c.EndDelay)
 	case ConfirmUse:
 		w.uint(uint64(c.Seq))
 	case OpenSession:
@@ -387,7 +388,7 @@ func (r *reader) body(f commandHeader) Command {
 	case codeConfirmUse:
 		return ConfirmUse{Seq: Seq(r.uint("seq"))}
 	case codeRevoke:
-		return Revoke{r.bin("key", MaxKeyBytes), token.Token(r.uint("token")), r.revocation()}
+		return Revoke{r.bin("key", MaxKeyBytes), token.Token(r.uint("token")), r.revocation(), r.bool("end delay")}
 	case codeOpenSession:
 		return OpenSession{Owner: r.owner(), Process: r.process(), MaxSessions: r.uint("max sessions"), MaxBytes: r.uint("max bytes")}
 	case codeSetCatalog:

@@ -53,7 +53,7 @@ func sampleBatches() map[string]Batch {
 		"control_timers": {Commands: []Command{
 			AdvanceTimer{Timer{leaseID(300, 70000), 1 << 53, TimerMinHold}, time.Hour},
 			AdvanceTimer{Timer: Timer{Kind: TimerRevoke}}, AdvanceTimer{Timer: Timer{Kind: TimerLockDelay}},
-			Revoke{"a", 1 << 53, Revocation{"node 1", "stuck"}},
+			Revoke{"a", 1 << 53, Revocation{"node 1", "stuck"}, true},
 		}},
 		"borders": {Session: 127, Number: 128, WallTime: math.MinInt64, Commands: []Command{
 			Cancel{Seq: 255}, Cancel{Seq: 65535}, Cancel{Seq: 65536}, Cancel{Seq: math.MaxUint32}, Cancel{Seq: math.MaxUint32 + 1}, Cancel{Seq: math.MaxUint64},
@@ -332,7 +332,7 @@ func sampleMachine(t testing.TB) *Machine {
 	g.send(2, inMode(acquire(3, "s"), Semaphore, sampleOptions), Release{Seq: 3, Abandoned: true})
 	g.send(3, inMode(acquire(1, "s"), Semaphore, sampleOptions),
 		inMode(acquire(2, "r"), Shared, Options{}), inMode(acquire(3, "r"), Shared, Options{}), waitFor(4, "r"))
-	g.control(Revoke{"r", m.token(7), Revocation{"node 1", "stuck"}}, Revoke{Key: "r", Token: m.token(9)})
+	g.control(Revoke{"r", m.token(7), Revocation{"node 1", "stuck"}, false}, Revoke{Key: "r", Token: m.token(9)})
 	require.NoError(t, m.Check())
 	return m
 }

@@ -299,11 +299,7 @@ func (m *Machine) cancel(s *session, c Cancel) {
 	reason := EndCanceled
 	if r.phase == held {
 		reason = EndReleased
-		if r.ext().HasDelay() {
-			m.stopTimers(r, TimerMinHold)
-			r.mutableExt().MinHold = 0
-			r.mutableExt().LockDelay = 0
-		}
+		m.clearDelays(r)
 	}
 	m.end(r, reason)
 	m.grantReady()
@@ -343,7 +339,20 @@ func (m *Machine) expireMaxHold(c ExpireMaxHold) {
 
 func (m *Machine) revoke(c Revoke) {
 	r := m.findToken(c.Key, c.Token)
-	if r == nil || r.ext().revoked != nil || max(len(c.By), len(c.Reason)) > MaxReasonBytes {
+	if r == nil || max(len(c.By), len(c.Reason)) > MaxReasonBytes {
+		return
+	}
+	if r.phase == delayed {
+		if c.EndDelay {
+			m.removeDelay(r)
+			m.grantReady()
+		}
+		return
+	}
+	if c.EndDelay {
+		m.clearDelays(r)
+	}
+	if r.ext().revoked != nil {
 		return
 	}
 	r.mutableExt().revoked = &c.Revocation
@@ -352,12 +361,12 @@ func (m *Machine) revoke(c Revoke) {
 	m.startTimers(r, TimerRevoke)
 }
 
-// findToken returns the key's lease or waiter that has reserved the given token, or nil. A
-// request with Options.Tokens reserves a block that starts at its own token. For a token
+// findToken returns the key's lease, waiter or delay that has reserved the given token, or nil.
+// A request with Options.Tokens reserves a block that starts at its own token. For a token
 // below the block, the unsigned difference wraps around and fails the comparison.
 func (m *Machine) findToken(key string, t token.Token) *request {
 	for e, _ := m.keys.get(key); e != nil; e = e.next {
-		if r := e.request; uint64(t-m.token(r.ticket)) < r.ext().tokens() && r.phase != delayed {
+		if r := e.request; uint64(t-m.token(r.ticket)) < r.ext().tokens() {
 			return r
 		}
 	}

@@ -55,7 +55,8 @@
 // A lease that ends before its minimum hold has elapsed, or that ends uncleanly and
 // has a lock-delay, becomes a delay. A delay keeps the lease's claims and token but
 // belongs to no session. It ends when its last [Timer] elapses, or when its former
-// session sends [Cancel] because the application never received the lease.
+// session sends [Cancel] because the application never received the lease. An
+// administrator can also end it, with Revoke.EndDelay.
 //
 // # Tickets and fencing tokens
 //

@@ -78,8 +78,8 @@ func TestRevoke_ReasonLength(t *testing.T) {
 	g := newGroup(t)
 	g.send(1, acquire(1, "k"))
 	long := strings.Repeat("r", MaxReasonBytes)
-	require.Empty(t, g.control(Revoke{"k", 1, Revocation{By: long + "r"}}, Revoke{"k", 1, Revocation{Reason: long + "r"}}))
-	g.control(Revoke{"k", 1, Revocation{long, long}})
+	require.Empty(t, g.control(Revoke{"k", 1, Revocation{By: long + "r"}, false}, Revoke{"k", 1, Revocation{Reason: long + "r"}, false}))
+	g.control(Revoke{"k", 1, Revocation{long, long}, false})
 	g.restart()
 	require.Equal(t, &Revocation{long, long}, g.m.SessionState(owner(1)).Requests[0].Revoked)
 }

@@ -120,12 +120,17 @@ func (m *model) sessionCommand(s *Session, c Command, reject rejectFunc) {
 func (m *model) cancelDelay(id LeaseID) {
 	for i := range slices.Backward(m.requests) {
 		if r := &m.requests[i]; r.id == id {
-			m.stop(r, TimerMinHold)
-			m.stop(r, TimerLockDelay)
-			r.MinHold, r.LockDelay = 0, 0
+			m.clearDelays(r)
 			return
 		}
 	}
+}
+
+// clearDelays sets the length of r's delays to zero. If r has ended, grantReady removes it.
+func (m *model) clearDelays(r *modelRequest) {
+	m.stop(r, TimerMinHold)
+	m.stop(r, TimerLockDelay)
+	r.MinHold, r.LockDelay = 0, 0
 }
 
 func (m *model) controlCommand(c Command, alone bool, reject rejectFunc) {
@@ -156,11 +161,15 @@ func (m *model) controlCommand(c Command, alone bool, reject rejectFunc) {
 		r := m.find(func(r modelRequest) bool {
 			return m.token(&r) <= c.Token && c.Token < m.token(&r)+token.Token(max(1, r.Tokens)) && r.claims(c.Key)
 		})
+		if r != nil && c.EndDelay {
+			m.clearDelays(r)
+		}
 		if r != nil && !r.delay && r.revoked == nil {
 			r.revoked = &c.Revocation
 			m.emit(Revoked{r.id, c.Revocation})
 			m.start(r, TimerRevoke, r.TTL)
 		}
+		m.grantReady()
 	case Upgrade:
 		m.meta.Version = max(m.meta.Version, c.Version)
 	default:

@@ -72,9 +72,12 @@ func (m *Machine) FindRequest(key string, session SessionID, requestID string) (
 	return LeaseID{}, false
 }
 
-// HasToken reports whether a lease or waiter of the key has the given token. It takes
-// time linear in the length of the queue.
-func (m *Machine) HasToken(key string, t token.Token) bool { return m.findToken(key, t) != nil }
+// HasToken reports whether a lease, waiter or delay of the key has the given token, and
+// whether it is a delay. It takes time linear in the length of the queue.
+func (m *Machine) HasToken(key string, t token.Token) (found, delay bool) {
+	r := m.findToken(key, t)
+	return r != nil, r != nil && r.phase == delayed
+}
 
 // Position returns a waiter's queue position, where 1 is the first waiter, or
 // false if the request is not queued. For a multi-key request it returns the

@@ -376,7 +376,12 @@ func (g *generator) controlBatch(m *Machine) Batch {
 		commands = append(commands, SetCatalog{Version: m.Catalog().Version + uint64(g.rng.Intn(2)), Data: fmt.Sprint(len(g.sent))})
 	case 3, 4:
 		r := m.find(commands[1].(ExpireMaxHold).Lease)
-		commands[1] = Revoke{r.claims()[0].name, m.token(r.ticket) + token.Token(g.rng.Intn(int(r.ext().Tokens)+1)) - token.Token(g.rng.Intn(4)/3), Revocation{"admin", fmt.Sprint(len(g.sent))}}
+		commands[1] = Revoke{r.claims()[0].name, m.token(r.ticket) + token.Token(g.rng.Intn(int(r.ext().Tokens)+1)) - token.Token(g.rng.Intn(4)/3), Revocation{"admin", fmt.Sprint(len(g.sent))}, g.rng.Intn(3) == 0}
+	case 5:
+		if delays := m.sortedDelays(); len(delays) > 0 {
+			r := delays[g.rng.Intn(len(delays))]
+			commands[1] = Revoke{Key: r.claims()[0].name, Token: r.token, EndDelay: g.rng.Intn(4) > 0}
+		}
 	}
 	if g.rng.Intn(4) > 0 {
 		commands = commands[g.rng.Intn(len(commands)):][:1]

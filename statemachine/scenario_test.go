@@ -40,7 +40,7 @@ import (
 //	expire SESSION#BATCH [ttl=10s]
 //	expire-max-hold SESSION.SEQ
 //	advance max-hold|revoke|min-hold|lock-delay SESSION.SEQ TOKEN [remaining=D]
-//	revoke KEY TOKEN [by=S] [reason=S]
+//	revoke KEY TOKEN [by=S] [reason=S] [end-delay]
 //	open OWNER [node=N] [client=S] [instance=S] [max-sessions=100] [max-bytes=N]
 //	upgrade VERSION
 //	raise COUNTER
@@ -174,7 +174,7 @@ func (s *scenario) addCommand(b *Batch, c *scenariotest.Command) {
 		require.NotZero(s.t, kind, "unknown timer kind")
 		add(AdvanceTimer{Timer{s.parseID(c.Arg(1)), token.Token(c.UintArg(2)), TimerKind(kind)}, c.Duration("remaining", 0)})
 	case "revoke":
-		add(Revoke{c.Arg(0), token.Token(c.UintArg(1)), Revocation{c.Option("by"), c.Option("reason")}})
+		add(Revoke{c.Arg(0), token.Token(c.UintArg(1)), Revocation{c.Option("by"), c.Option("reason")}, c.Flag("end-delay")})
 	case "open":
 		add(OpenSession{
 			Owner: owner(c.UintArg(0)), MaxSessions: c.Uint("max-sessions", 100), MaxBytes: c.Uint("max-bytes", 0),

@@ -161,11 +161,27 @@ func (m *Machine) cancelDelay(id LeaseID) {
 	if !ok {
 		return
 	}
-	r := sameID[len(sameID)-1]
+	m.removeDelay(sameID[len(sameID)-1])
+	m.grantReady()
+}
+
+// removeDelay ends the delay r before its timers have elapsed. The caller must call grantReady.
+func (m *Machine) removeDelay(r *request) {
 	m.stopTimers(r, TimerMinHold, TimerLockDelay)
 	m.unlinkDelay(r)
 	m.remove(r)
-	m.grantReady()
+}
+
+// clearDelays removes the minimum hold and lock-delay of a lease or waiter, so that it will leave
+// no delay.
+func (m *Machine) clearDelays(r *request) {
+	if !r.ext().HasDelay() {
+		return
+	}
+	m.stopTimers(r, TimerMinHold)
+	r.mutableExt().MinHold = 0
+	r.mutableExt().LockDelay = 0
+	m.changes.request(r)
 }
 
 // detachedBucket returns the bucket of a delay. A request finds its session ID, process and

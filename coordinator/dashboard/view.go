@@ -493,7 +493,7 @@ func (d *Dashboard) key(k coordinator.KeyInfo, at time.Time) keyRow {
 	}
 	for _, h := range slices.Concat(k.Holders, k.Delayed) {
 		row.PermitsUsed += h.Access.Permits
-		if h.Revoked && h.Delay == coordinator.DelayNone {
+		if h.Revoked && h.Delay == 0 {
 			row.State = "revoked"
 		}
 	}
@@ -526,7 +526,7 @@ func (d *Dashboard) lease(h coordinator.Holder, at time.Time) leaseRow {
 		Age: seconds(max(0, at.Sub(h.Since))), Request: h.RequestID, Meta: d.metadata(h.Metadata),
 	}
 	switch {
-	case h.Delay != coordinator.DelayNone:
+	case h.Delay != 0:
 		row.LeaseState = h.Delay.String()
 	case h.Revoked:
 		row.LeaseState = "revoked"

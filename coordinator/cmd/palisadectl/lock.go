@@ -271,16 +271,21 @@ func (c *cli) printChange(v holderSetView) error {
 func (c *cli) revokeCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "revoke KEY TOKEN --reason TEXT",
-		Short: "End a lease or cancel a waiter",
+		Short: "End a lease, a waiter or a delay",
 		Long: `Revoke the lease or waiter that has TOKEN, which 'lock inspect' shows. Its error
 names this client and the reason. The command needs an admin certificate.
 
 The key stays locked until the holder releases it, or for at most one TTL. Any
-minimum hold or lock-delay then still applies, and cannot be revoked.`,
-		Example: `  palisadectl lock revoke invoice/42 1057 --reason "worker is hung"`,
-		Args:    exactArgs(2),
+minimum hold or lock-delay then still applies, unless --end-delay is given.
+
+With --end-delay, TOKEN may also be that of a lease that has ended, and that
+'lock inspect' shows as min-hold or lock-delay. That delay ends at once.`,
+		Example: `  palisadectl lock revoke invoice/42 1057 --reason "worker is hung"
+  palisadectl lock revoke report 2113 --end-delay --reason "wrong minimum hold"`,
+		Args: exactArgs(2),
 	}
 	reason := cmd.Flags().String("reason", "", "`text` for the holder's error (required)")
+	endDelay := cmd.Flags().Bool("end-delay", false, "also end the minimum hold and lock-delay")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		tok, err := token.Parse(args[1])
 		switch {
@@ -290,16 +295,22 @@ minimum hold or lock-delay then still applies, and cannot be revoked.`,
 			return exitf(exitUsage, "--reason is required")
 		}
 		return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
-			return c.revokeLock(cmd.Context(), client, args[0], tok, *reason)
+			return c.revokeLock(cmd.Context(), client, args[0], tok, *reason, *endDelay)
 		})
 	}
 	return cmd
 }
 
-func (c *cli) revokeLock(ctx context.Context, client *coordinator.Coordinator, key string, tok token.Token, reason string) error {
+func (c *cli) revokeLock(ctx context.Context, client *coordinator.Coordinator, key string, tok token.Token, reason string, endDelay bool) error {
+	var opts []coordinator.RevokeOption
+	result := "It is removed when its process releases it, or within one TTL."
+	if endDelay {
+		opts = append(opts, coordinator.WithEndDelay())
+		result = "It has no delay. If it has not ended yet, it ends when its process releases it, or within one TTL."
+	}
 	proposed := false
 	_, err := retry(ctx, c, func(ctx context.Context) (struct{}, error) {
-		err := client.Revoke(ctx, key, tok, reason)
+		err := client.Revoke(ctx, key, tok, reason, opts...)
 		var failure *coordinator.Error
 		proposed = proposed || errors.As(err, &failure) && failure.Outcome == coordinator.OutcomeUnknown
 		return struct{}{}, err
@@ -309,6 +320,6 @@ func (c *cli) revokeLock(ctx context.Context, client *coordinator.Coordinator, k
 		return err
 	}
 	return c.print(map[string]token.Token{"revoked": tok}, func(t table) {
-		t.row(fmt.Sprintf("Revoked token %v of %q. It is removed when its process releases it, or within one TTL.", tok, key))
+		t.row(fmt.Sprintf("Revoked token %v of %q. %s", tok, key, result))
 	})
 }

@@ -233,6 +233,20 @@ func TestLock_ListAndInspect(t *testing.T) {
 	expect(t, "lock list --after b", 0, `^KEY.*\nz .*\n$`)
 }
 
+func TestLock_RevokeEndsDelay(t *testing.T) {
+	member := newTestCluster(t).first
+	lease, err := member.Acquire(t.Context(), "k", coordinator.WithMinHold(24*time.Hour))
+	require.NoError(t, err)
+	require.NoError(t, lease.Release(t.Context()))
+	expect(t, "lock inspect k", 0, "min-hold .* "+lease.Token().String())
+
+	revoke := "lock revoke --reason mistake k " + lease.Token().String()
+	expect(t, revoke, exitRefused, "--end-delay")
+	expect(t, revoke+" --end-delay", 0, "It has no delay")
+	_, err = member.TryAcquire(t.Context(), "k")
+	require.NoError(t, err)
+}
+
 func TestLock_WatchAndRevoke(t *testing.T) {
 	member := newTestCluster(t).first
 	var lease *coordinator.Lease

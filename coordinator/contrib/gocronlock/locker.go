@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// longestHold limits how long a run blocks Job.RunNow, since a hold cannot be ended early.
+	// longestHold limits how long a run blocks Job.RunNow, since only an administrator can end a hold early.
 	longestHold = 5 * time.Minute
 	retryDelay  = 100 * time.Millisecond
 )

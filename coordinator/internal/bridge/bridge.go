@@ -28,6 +28,11 @@ var OpenMember any
 //	func(c *Coordinator, keys []string, opts []AcquireOption) (access []Access, ttl, minHold, lockDelay time.Duration, cached bool)
 var ResolveOptions any
 
+// EndsDelay reports whether revoke options include WithEndDelay.
+//
+//	func(opts []RevokeOption) bool
+var EndsDelay any
+
 // SingleHolder is an option for packages that forward acquire options from their own callers,
 // but rely on being the only holder. It makes the request invalid if another option allows
 // several holders or hides a change of holder from other processes.

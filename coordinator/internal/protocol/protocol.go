@@ -312,7 +312,7 @@ type Query struct {
 	// instead of the key itself.
 	RequestID string                 `cbor:"5,keyasint,omitzero"`
 	Session   statemachine.SessionID `cbor:"6,keyasint,omitzero"`
-	// Token, if set, selects the request for Key that has this token.
+	// Token, if set, selects the request or delay for Key that has this token.
 	Token token.Token `cbor:"7,keyasint,omitzero"`
 	// Unchanged, if set, makes the read wait for as long as the key has this Key.Digest. The
 	// result may still have that digest, for example if the change was undone meanwhile.
@@ -391,6 +391,8 @@ type Result struct {
 	Index statemachine.Index `cbor:"1,keyasint,omitzero"`
 	// Found reports whether the key is in use, or whether the request exists.
 	Found bool `cbor:"2,keyasint,omitzero"`
+	// Delayed reports that Query.Token is that of a delay.
+	Delayed bool `cbor:"70,keyasint,omitzero"`
 	// Key is set by a key query.
 	Key Key `cbor:"3,keyasint,omitzero"`
 	// Position is the request's queue position, starting at 1, or 0 if the request
@@ -476,7 +478,7 @@ func (q Query) Eval(m *statemachine.Machine) Result {
 	case len(q.WaitQueues) > 0:
 		r.WaitQueues = m.WaitQueues(q.WaitQueues)
 	case q.Token != 0:
-		r.Found = m.HasToken(q.Key, q.Token)
+		r.Found, r.Delayed = m.HasToken(q.Key, q.Token)
 	case q.RequestID != "":
 		var id statemachine.LeaseID
 		id, r.Found = m.FindRequest(q.Key, q.Session, q.RequestID)

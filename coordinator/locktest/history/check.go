@@ -42,7 +42,7 @@ func Check(records []Record, timeout time.Duration) error {
 	}
 	leases := indexLeases(records)
 	errs := append(leases.checkLocked(), leases.checkRevoked()...)
-	resources, keys := split(records)
+	resources, keys := leases.split()
 	for _, p := range resources {
 		if result, _ := p.search(timeout, false); result != porcupine.Ok {
 			errs = append(errs, p.explain(result, timeout))
@@ -81,7 +81,7 @@ func Visualize(w io.Writer, records []Record, name string, timeout time.Duration
 	if err != nil {
 		return err
 	}
-	for _, p := range slices.Concat(split(records)) {
+	for _, p := range slices.Concat(indexLeases(records).split()) {
 		if p.name == name {
 			_, info := p.search(timeout, true)
 			return porcupine.Visualize(p.model, info, w)
@@ -122,9 +122,9 @@ func (p partition) search(timeout time.Duration, verbose bool) (porcupine.CheckR
 //
 // A multi-key request becomes one grant per key, because groups grant their keys at different
 // times. Its Ends follow its Return, so it must still hold all keys at that instant.
-func split(records []Record) (resources, keys []partition) {
-	byResource, byKey, start := map[string][]Record{}, map[string][]Record{}, firstCall(records)
-	for _, r := range records {
+func (x leaseIndex) split() (resources, keys []partition) {
+	byResource, byKey, start := map[string][]Record{}, map[string][]Record{}, x.start
+	for _, r := range x.records {
 		switch {
 		case r.Kind == Write || r.Kind == Read:
 			byResource[r.Resource] = append(byResource[r.Resource], r)
@@ -143,7 +143,7 @@ func split(records []Record) (resources, keys []partition) {
 		resources = append(resources, partition{"resource", name, registerModel.ToModel(), byResource[name], start, nil})
 	}
 	for _, key := range sortedKeys(byKey) {
-		keys = append(keys, partition{"key", key, lockModel(key), byKey[key], start, linearizeKey(byKey[key])})
+		keys = append(keys, partition{"key", key, lockModel(key), byKey[key], start, x.linearizeKey(byKey[key])})
 	}
 	return resources, keys
 }

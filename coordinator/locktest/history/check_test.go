@@ -156,6 +156,11 @@ func TestCheck_LockFeatures(t *testing.T) {
 		revoke := history.Record{Kind: history.Revoke, Outcome: history.OK, Keys: []string{"l"}, Tokens: []token.Token{1}, Call: 2, Return: 3}
 		return with(append(held(1, 13, 1, exclusive, exclusive), revoke), func(h records) { h[0].TTL, h[1].Revoked = 10, true })
 	}
+	// The revocation names the other key of the first lease.
+	delayEnded := func() records {
+		revoke := history.Record{Kind: history.Revoke, Outcome: history.OK, Keys: []string{"l"}, Tokens: []token.Token{1}, Call: 2, Return: 3, EndDelay: true}
+		return with(join(held(1, 13, 1, exclusive, exclusive), held(20, 21, 2, exclusive), records{revoke}), func(h records) { h[0].MinHold = 100 })
+	}
 	fenced := func() records {
 		h := records{wrote(1, 2, history.OK, 5, "x"), read(3, 4, "x"), read(5, 6, "x"), read(7, 8, "x")}
 		h[1].Token, h[2].Token, h[3].Token, h[3].Outcome = 7, 6, 4, history.Stale
@@ -203,9 +208,12 @@ func TestCheck_LockFeatures(t *testing.T) {
 		"reader locked out by a reader": {
 			append(readers(), locked(4, 5, "k")), func(h records) { h[6].Access = h[0].Access }, "ErrLocked",
 		},
-		"renewed after Revoke":     {revoked(), func(h records) { h[0].TTL-- }, "after Revoke"},
-		"wrong lease revoked":      {revoked(), func(h records) { h[3].Tokens[0]++ }, "without a Revoke"},
-		"revoked by a failed call": {revoked(), func(h records) { h[3].Outcome = history.Failed }, "without a Revoke"},
+		"delay ended without the option": {delayEnded(), func(h records) { h[5].EndDelay = false }, "held by 1,"},
+		"delay ended before Revoke":      {delayEnded(), func(h records) { h[5].Call, h[5].Return = 30, 31 }, "held by 1,"},
+		"lease ended with its delay":     {delayEnded(), func(h records) { h[3].Call, h[3].Return = 10, 11 }, "held by 1,"},
+		"renewed after Revoke":           {revoked(), func(h records) { h[0].TTL-- }, "after Revoke"},
+		"wrong lease revoked":            {revoked(), func(h records) { h[3].Tokens[0]++ }, "without a Revoke"},
+		"revoked by a failed call":       {revoked(), func(h records) { h[3].Outcome = history.Failed }, "without a Revoke"},
 		"cached lease revoked by another token": {
 			with(revoked(), func(h records) { h[0].Cached, h[3].Keys[0], h[3].Tokens[0] = true, "k", 2 }), func(h records) { h[3].Keys[0] = "m" }, "without a Revoke",
 		},

@@ -25,7 +25,7 @@
 //     reported, even if its process is killed and restarted (G3).
 //   - The keys of a multi-key request are all held when the call returns (G8).
 //   - A key stays locked for a lease's minimum hold after the grant, and for its
-//     lock-delay after an unclean end.
+//     lock-delay after an unclean end. A Revoke with WithEndDelay may shorten both.
 //   - A revoked lease is valid for at most one more TTL, and the rules above still
 //     apply to it. Only a revoked lease reports ErrRevoked. For a lease that uses
 //     WithCache, any Revoke of its key satisfies this rule.

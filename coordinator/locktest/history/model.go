@@ -72,7 +72,7 @@ func lockModel(key string) porcupine.Model {
 //
 // No search is needed: tokens fix the order of the grants, and placing every operation as
 // early as possible never prevents a later one.
-func linearizeKey(records []Record) (order []int) {
+func (x leaseIndex) linearizeKey(records []Record) (order []int) {
 	var grants, pending []int // pending has the Ends of the holders, sorted by Call
 	ends := map[token.Token]int{}
 	for n, r := range records {
@@ -114,7 +114,7 @@ func linearizeKey(records []Record) (order []int) {
 			return order
 		}
 		if end, ok := ends[g.Tokens[0]]; ok {
-			records[end] = withDelays(records[end], g, now)
+			records[end] = x.withDelays(records[end], g, now)
 			at := sort.Search(len(pending), func(j int) bool { return records[pending[j]].Call > records[end].Call })
 			pending = slices.Insert(pending, at, end)
 		}
@@ -124,14 +124,31 @@ func linearizeKey(records []Record) (order []int) {
 
 // withDelays returns end with the period in which the key becomes available, for a request
 // that was granted no earlier than grantedAt. Outages can prolong a delay without bound.
-func withDelays(end, request Record, grantedAt Instant) Record {
+func (x leaseIndex) withDelays(end, request Record, grantedAt Instant) Record {
+	leaseEnd := end.Call
 	if request.LockDelay > 0 && end.Unclean {
 		end.Call, end.Return, end.LockDelay = end.Call+Instant(request.LockDelay), Never, request.LockDelay
 	}
 	if request.MinHold > 0 {
 		end.Call, end.Return, end.MinHold = max(end.Call, grantedAt+Instant(request.MinHold)), Never, request.MinHold
 	}
+	// An administrator can shorten the delays, but not the lease itself.
+	if at, ended := x.delaysEnded[end.grant(0)]; ended {
+		end.Call = max(leaseEnd, min(end.Call, at))
+	}
 	return end
+}
+
+// delaysEndedAt returns the earliest time at which an administrator may have ended the delays of a
+// granted request, or Never.
+func (x leaseIndex) delaysEndedAt(r Record) Instant {
+	earliest := Never
+	for _, revoke := range x.revokesOf(r) {
+		if revoke.EndDelay {
+			earliest = min(earliest, revoke.Call)
+		}
+	}
+	return earliest
 }
 
 type registerState struct {
@@ -171,16 +188,34 @@ type leaseIndex struct {
 	start   Instant
 	ends    map[grant]*Record
 	revokes map[grant][]Record // excludes those that had no effect
+	// delaysEnded has the result of delaysEndedAt for each key of a request, unless that is Never.
+	delaysEnded map[grant]Instant
 }
 
 func indexLeases(records []Record) leaseIndex {
-	x := leaseIndex{records, firstCall(records), map[grant]*Record{}, map[grant][]Record{}}
+	x := leaseIndex{
+		records:     records,
+		start:       firstCall(records),
+		ends:        map[grant]*Record{},
+		revokes:     map[grant][]Record{},
+		delaysEnded: map[grant]Instant{},
+	}
 	for n, r := range records {
 		switch {
 		case r.Kind == End:
 			x.ends[r.grant(0)] = &records[n]
 		case r.Kind == Revoke && r.Outcome != Failed:
 			x.revokes[r.grant(0)] = append(x.revokes[r.grant(0)], r)
+		}
+	}
+	for _, r := range records {
+		if !r.isRequest() || r.Outcome != OK {
+			continue
+		}
+		if at := x.delaysEndedAt(r); at != Never {
+			for i := range r.Keys {
+				x.delaysEnded[r.grant(i)] = at
+			}
 		}
 	}
 	return x
@@ -240,7 +275,7 @@ func (x leaseIndex) blocksUntil(r Record, i int) Instant {
 	}
 	end := *x.ends[r.grant(i)]
 	end.Unclean = end.Unclean || len(x.revokesOf(r)) > 0 // a Revoke can race with the release
-	return withDelays(end, r, r.Call).Return
+	return x.withDelays(end, r, r.Call).Return
 }
 
 // checkLocked finds TryAcquire calls that returned ErrLocked although no other

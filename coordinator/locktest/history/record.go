@@ -59,6 +59,9 @@ type Record struct {
 	// Cached is set for an Acquire or Try that uses WithCache.
 	Cached bool `json:"cached,omitempty"`
 
+	// EndDelay is set for a Revoke that uses WithEndDelay.
+	EndDelay bool `json:"endDelay,omitempty"`
+
 	// Unclean is set for an End if the lease was lost or never released, so that its
 	// lock-delay applies. Revoked is set if the lease reported ErrRevoked.
 	Unclean bool `json:"unclean,omitempty"`
@@ -173,6 +176,9 @@ func (r Record) describe() string {
 	}
 	if r.LockDelay > 0 {
 		what += fmt.Sprint(", lock-delay ", r.LockDelay)
+	}
+	if r.EndDelay {
+		what += ", end delay"
 	}
 	return fmt.Sprintf("%s: %s: %s", r.Client, what, r.Outcome)
 }

@@ -166,9 +166,9 @@ func (c *Client) FencedRead(resource string, t token.Token, read func() (string,
 
 // Revoke calls and records [coordinator.Coordinator.Revoke]. Every revocation of a recorded
 // lease must be recorded, or Check reports the holder's ErrRevoked as a violation.
-func (c *Client) Revoke(ctx context.Context, key string, t token.Token, reason string) error {
-	call := c.begin(Record{Kind: Revoke, Keys: []string{key}, Tokens: []token.Token{t}})
-	err := c.coordinator.Revoke(ctx, key, t, reason)
+func (c *Client) Revoke(ctx context.Context, key string, t token.Token, reason string, opts ...coordinator.RevokeOption) error {
+	call := c.begin(Record{Kind: Revoke, Keys: []string{key}, Tokens: []token.Token{t}, EndDelay: endsDelay(opts)})
+	err := c.coordinator.Revoke(ctx, key, t, reason, opts...)
 	call.finish(err)
 	return err
 }
@@ -236,6 +236,8 @@ type call struct {
 
 var resolveOptions = bridge.ResolveOptions.(func(*coordinator.Coordinator, []string, []coordinator.AcquireOption) (
 	access []coordinator.Access, ttl, minHold, lockDelay time.Duration, cached bool))
+
+var endsDelay = bridge.EndsDelay.(func([]coordinator.RevokeOption) bool)
 
 // request describes an acquire. The keys must be sorted and distinct.
 func (c *Client) request(kind Kind, keys []string, opts []coordinator.AcquireOption) Record {

@@ -158,7 +158,7 @@ func (a *administrator) revoke(ctx context.Context, c statemachine.Revoke) error
 	if err := a.raft.node().Commit(ctx, group, c); err != nil {
 		return err
 	}
-	a.log.Warn("lock revoked", "key", c.Key, "token", c.Token, "by", c.By, "reason", c.Reason)
+	a.log.Warn("lock revoked", "key", c.Key, "token", c.Token, "by", c.By, "reason", c.Reason, "end_delay", c.EndDelay)
 	return nil
 }
 

@@ -99,7 +99,7 @@ func (c *call) delayed() bool {
 	now, s := c.driver.n.sim.now, c.state
 	minHold := now < s.grantedAt+c.req.MinHold
 	lockDelay := c.req.LockDelay > 0 && !c.clean && now < cmp.Or(s.endedAt, now)+c.req.LockDelay
-	return c.delivered && (minHold || lockDelay)
+	return c.delivered && (minHold || lockDelay) && !c.driver.g.oracle.delayEnded[s.token]
 }
 
 // setPhase changes the phase and keeps the holder checker up to date.

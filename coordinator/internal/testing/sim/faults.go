@@ -6,6 +6,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/token"
 )
 
 // fault is a kind of failure that the simulator can inject.
@@ -241,17 +242,24 @@ func reroute(sim *simulation, inj *injection) {
 	}
 }
 
-// revoke makes a member revoke several requests, each a holder or one of the first
+// revoke makes a member revoke several requests, each a holder, a delay or one of the first
 // waiters of a random key. It is counted when the group marks a request.
 func revoke(sim *simulation, inj *injection) {
 	n, g, r := inj.replica(sim).n, sim.groups[inj.group], newStream(sim.seed, "injection", inj.number)
 	for i := range time.Duration(5) {
 		n.timer(i*inj.duration, func() {
 			key := g.keys[r.IntN(len(g.keys))]
-			targets := g.oracle.queue(key)
-			targets = targets[:min(len(targets), len(g.oracle.holders[key])+2)]
+			summary, _ := g.oracle.machine.KeySummary(key, 2)
+			var targets []token.Token
+			for _, h := range summary.Holders {
+				targets = append(targets, h.Token)
+			}
+			for _, w := range summary.Queue {
+				targets = append(targets, w.Token)
+			}
 			if len(targets) > 0 && !sim.healed {
-				g.propose(n, controlBatch(statemachine.Revoke{Key: key, Token: targets[r.IntN(len(targets))].token}), func() {})
+				c := statemachine.Revoke{Key: key, Token: targets[r.IntN(len(targets))], EndDelay: i%2 == 1}
+				g.propose(n, controlBatch(c), func() {})
 			}
 		})
 	}

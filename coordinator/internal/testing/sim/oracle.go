@@ -31,6 +31,8 @@ type oracle struct {
 	waits    map[statemachine.LeaseID]span // time spent queued; includes ended requests
 	tokens   map[string]token.Token
 
+	delayEnded map[token.Token]bool // an administrator has ended the request's delays
+
 	lastCleanEnd statemachine.LeaseID
 }
 
@@ -67,6 +69,8 @@ func newOracle(g *group) *oracle {
 		calls:    map[statemachine.LeaseID]*call{},
 		waits:    map[statemachine.LeaseID]span{},
 		tokens:   map[string]token.Token{},
+
+		delayEnded: map[token.Token]bool{},
 	}
 	m.TakeChanges()
 	o.digests = append(o.digests, o.digest.sum)
@@ -158,6 +162,12 @@ func (o *oracle) checkRevoke(c statemachine.Revoke, events []statemachine.Event)
 		if e, ok := e.(statemachine.Revoked); ok {
 			got = e.Lease
 		}
+		if _, ok := e.(statemachine.TimerStopped); ok {
+			o.g.sim.count["delays ended"]++
+		}
+	}
+	if c.EndDelay {
+		o.delayEnded[c.Token] = true
 	}
 	for _, s := range o.queue(c.Key) {
 		if c.Token-s.token >= token.Token(max(1, s.options.Tokens)) || s.revoked {
@@ -392,6 +402,9 @@ func (o *oracle) timerStarted(e statemachine.TimerStarted) {
 	o.g.sim.count[e.Kind.String()+" timers"]++
 	if e.Kind == statemachine.TimerLockDelay && e.Lease == o.lastCleanEnd {
 		o.fail("delay", "%v ended cleanly, but has a lock-delay", e.Lease)
+	}
+	if isDelay := e.Kind == statemachine.TimerMinHold || e.Kind == statemachine.TimerLockDelay; isDelay && o.delayEnded[e.Token] {
+		o.fail("delay", "%v has a %v, although an administrator has ended its delays", e.Lease, e.Kind)
 	}
 	if e.Kind == statemachine.TimerMinHold && o.requests[e.Lease] == nil {
 		o.g.sim.count["checkpoints"]++

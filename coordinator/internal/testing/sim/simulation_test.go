@@ -205,6 +205,7 @@ func TestSimulation_Cases(t *testing.T) {
 		{"revoke", callers{a, a, a}, callers{a}, "revoke, delayed proposals", "revoked, revoked waiters, revoked handoff recipients", extremeDrift},
 		{"minimum hold", callers{minHold, a}, callers{a}, "crash, shutdown, election, snapshot install", "minimum hold timers, closed", extremeDrift},
 		{"checkpoint", callers{longHold}, callers{a}, "replica reopened", "checkpoints", longRun},
+		{"end delay", callers{minHold, lockDelay}, callers{lockDelay, a}, "revoke, delayed proposals", "delays ended, revoked", extremeDrift},
 		{"lock-delay", callers{lockDelay, a}, callers{lockDelay}, "crash, shutdown, revoke", "abandoned, expired, closed", extremeDrift},
 		{"lock-delay after loss", callers{with(limited, statemachine.Exclusive, lockDelay.Options)}, callers{lockDelay}, "inbound partition", "losses, abandoned", longHolds},
 		{"deadlock", callers{a, nested(b), ab}, callers{b, nested(a)}, "slow apply", "deadlocks, reserved key deadlocks", noSetup},

@@ -141,11 +141,11 @@ func (w *Worker) ensureRemaining(ctx context.Context, lease *coordinator.Lease) 
 	}
 }
 
-// revoke revokes a random holder or waiter of key.
+// revoke revokes a random holder, delay or waiter of key.
 func (w *Worker) revoke(ctx context.Context, key string) error {
 	info, err := w.Coordinator.Inspect(ctx, key)
 	var tokens []token.Token
-	for _, h := range info.Holders {
+	for _, h := range slices.Concat(info.Holders, info.Delayed) {
 		if h.Metadata == revocable {
 			tokens = append(tokens, h.Token)
 		}
@@ -156,8 +156,9 @@ func (w *Worker) revoke(ctx context.Context, key string) error {
 		}
 	}
 	if len(tokens) > 0 {
+		opts := Pick(w.Rand, nil, []coordinator.RevokeOption{coordinator.WithEndDelay()})
 		// Favor the head of the queue, where a revocation races with releases and grants.
-		err = w.Client.Revoke(ctx, key, Pick(w.Rand, tokens[0], Pick(w.Rand, tokens...)), "workload")
+		err = w.Client.Revoke(ctx, key, Pick(w.Rand, tokens[0], Pick(w.Rand, tokens...)), "workload", opts...)
 	}
 	// A removed member may not revoke, and can be refused before it learns of the removal.
 	if err == nil || errors.Is(err, coordinator.ErrNotFound) || errors.Is(err, coordinator.ErrPermissionDenied) {
@@ -195,7 +196,7 @@ func (o *watchOrder) advance(set coordinator.KeyInfo) bool {
 	ok, next := true, watchOrder{map[token.Token]int{}, o.highest}
 	for _, h := range slices.Concat(set.Holders, set.Delayed) {
 		stage := 0
-		if h.Delay != coordinator.DelayNone {
+		if h.Delay != 0 {
 			stage = 2
 		} else if h.Revoked {
 			stage = 1
