@@ -53,8 +53,9 @@ var (
 	// error is also a *RevokedError.
 	ErrRevoked = errors.New("revoked")
 
-	// ErrNotFound is returned by Revoke if no lease or waiter has the given key and token.
-	ErrNotFound = errors.New("not found")
+	// ErrNotFound is returned by Revoke if no lease or waiter has the given key and token, and by
+	// package access if there is nothing to delete.
+	ErrNotFound error = catalog.ErrNotFound
 
 	// ErrInvalid means that an argument is invalid. The call had no effect.
 	ErrInvalid error = catalog.ErrInvalid
