@@ -19,6 +19,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
@@ -134,6 +135,7 @@ type Local struct {
 	Replicas Replicas
 	Done     <-chan struct{} // closed when Replicas have stopped for good
 	Cluster  Cluster
+	MaxBytes uint64 // for the member's own sessions; see statemachine.OpenSession
 }
 
 // Errors that packages coordinator and member export.
@@ -312,7 +314,7 @@ type Query struct {
 	// instead of the key itself.
 	RequestID string                 `cbor:"5,keyasint,omitzero"`
 	Session   statemachine.SessionID `cbor:"6,keyasint,omitzero"`
-	// Token, if set, selects the request for Key that has this token.
+	// Token, if set, selects the request or delay for Key that has this token.
 	Token token.Token `cbor:"7,keyasint,omitzero"`
 	// Unchanged, if set, makes the read wait for as long as the key has this Key.Digest. The
 	// result may still have that digest, for example if the change was undone meanwhile.
@@ -391,6 +393,8 @@ type Result struct {
 	Index statemachine.Index `cbor:"1,keyasint,omitzero"`
 	// Found reports whether the key is in use, or whether the request exists.
 	Found bool `cbor:"2,keyasint,omitzero"`
+	// Delayed reports that Query.Token is that of a delay.
+	Delayed bool `cbor:"70,keyasint,omitzero"`
 	// Key is set by a key query.
 	Key Key `cbor:"3,keyasint,omitzero"`
 	// Position is the request's queue position, starting at 1, or 0 if the request
@@ -416,6 +420,9 @@ type AdminRequest struct {
 	Stale bool `cbor:"3,keyasint,omitzero"`
 	// Node is the authenticated node ID of the requester, or 0. The relay sets it.
 	Node statemachine.NodeID `cbor:"4,keyasint,omitzero"`
+	// ReadAccess asks for AdminResult.Access instead of a description. It needs a replica and a quorum
+	// of catalog.StorageGroup.
+	ReadAccess bool `cbor:"65,keyasint,omitzero"`
 }
 
 // Printable reports whether s is UTF-8 without control characters, as the reason for a
@@ -428,6 +435,7 @@ func Printable(s string) bool {
 type AdminResult struct {
 	Status  catalog.Status `cbor:"1,keyasint,omitzero"` // set unless there was a change
 	Refused *catalog.Error `cbor:"2,keyasint,omitzero"`
+	Access  policy.Rules   `cbor:"65,keyasint,omitzero"` // see AdminRequest.ReadAccess
 }
 
 // Key is the state of a key that has a holder or waiters.
@@ -476,7 +484,7 @@ func (q Query) Eval(m *statemachine.Machine) Result {
 	case len(q.WaitQueues) > 0:
 		r.WaitQueues = m.WaitQueues(q.WaitQueues)
 	case q.Token != 0:
-		r.Found = m.HasToken(q.Key, q.Token)
+		r.Found, r.Delayed = m.HasToken(q.Key, q.Token)
 	case q.RequestID != "":
 		var id statemachine.LeaseID
 		id, r.Found = m.FindRequest(q.Key, q.Session, q.RequestID)

@@ -20,6 +20,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/budget"
+	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
@@ -33,6 +34,11 @@ type Limits struct {
 	MaxConnections int
 	MaxSessions    int
 	MaxBytes       int
+}
+
+// PerGroup returns the limits that apply in each group of a cluster.
+func (l Limits) PerGroup(groups int) statemachine.Limits {
+	return statemachine.Limits{Sessions: uint64(l.MaxSessions), Bytes: uint64(max(1, l.MaxBytes/groups))}
 }
 
 const (
@@ -81,6 +87,7 @@ type Server struct {
 	windows    []windows       // indexed by group - 1
 
 	mu       sync.Mutex
+	access   policy.Rules
 	conns    map[*serverConn]struct{}
 	attached map[statemachine.Owner]*serverConn // see setAttached
 	byName   map[string]int                     // connections that count against the limit, by client name
@@ -125,6 +132,9 @@ func (s *Server) SetCluster(cluster protocol.Cluster) {
 	s.latest.Store(&cluster)
 	s.mu.Lock()
 	conns := slices.Collect(maps.Keys(s.conns))
+	for _, c := range conns {
+		s.updateAccessLocked(c)
+	}
 	s.mu.Unlock()
 	for _, c := range conns {
 		// Queue at most one description for each connection. It reads the latest one when it is
@@ -234,6 +244,7 @@ func (s *Server) add(c *serverConn) error {
 	c.receiving = s.receiving.Open(name, func() { c.close(errSlowFrame) })
 	c.buffered = s.buffered.Open(name, func() { c.close(errBuffersFull) })
 	s.conns[c] = struct{}{}
+	s.updateAccessLocked(c)
 	return nil
 }
 
@@ -284,13 +295,14 @@ func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, gr
 	if len(data) == 0 {
 		open := protocol.MemberSession(owner, p.Node)
 		if s.wasRemoved(p.Node) {
-			// A member's session has no quota.
-			p = statemachine.Process{Client: fmt.Sprint("removed-node-", p.Node), Instance: p.Instance}
+			// A member's leases and waiters have no quota.
+			p = statemachine.Process{Client: removedName(p.Node), Instance: p.Instance}
 		}
+		limits := s.limits.PerGroup(s.cluster.Groups)
+		open.MaxBytes = limits.Bytes
 		if p.IsClient() {
 			open.Process = p
-			open.MaxSessions = uint64(s.limits.MaxSessions)
-			open.MaxBytes = uint64(max(1, s.limits.MaxBytes/s.cluster.Groups))
+			open.MaxSessions = limits.Sessions
 		}
 		return protocol.OpenBatch(open), nil
 	}

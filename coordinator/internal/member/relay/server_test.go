@@ -202,7 +202,7 @@ func TestServer_OpensSessionWithClientLimits(t *testing.T) {
 		owner, client := victim.Owner(), sm.Process{Client: "app", Instance: "pod"}
 		for _, want := range []sm.OpenSession{
 			{Owner: owner, Process: client, MaxSessions: 4, MaxBytes: 1 << 29},
-			protocol.MemberSession(owner, 2),
+			{Owner: owner, Process: sm.Process{Node: 2}, MaxSessions: 4096, MaxBytes: 1 << 29},
 		} {
 			entry, err := f.server.checkBatch(owner, want.Process, 1, nil)
 			f.must(err)

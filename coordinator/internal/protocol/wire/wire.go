@@ -90,7 +90,10 @@ func (r *Request) Size() int {
 		size += len(list.Prefix) + len(list.After)
 	}
 	if admin := r.Admin; admin != nil {
-		size += ItemBytes + len(admin.Change.Op) + len(admin.Change.Address) + len(admin.Change.By)
+		size += ItemBytes + len(admin.Change.Op) + len(admin.Change.Address) + len(admin.Change.By) + len(admin.Change.Client)
+		if p := admin.Change.Policy; p != nil {
+			size += p.Size()
+		}
 		if revoke := admin.Revoke; revoke != nil {
 			size += len(revoke.Key) + len(revoke.By) + len(revoke.Reason)
 		}
@@ -172,6 +175,9 @@ func WrapEvents(events []statemachine.Event) (wrapped []Event, size int) {
 			measure(e.Holders)
 			if e.Mismatch != nil {
 				size += len(e.Mismatch.Key)
+			}
+			if e.Quota != nil {
+				size += ItemBytes + len(e.Quota.Principal.Client) + len(e.Quota.Largest.Client)
 			}
 			wrapped[i].CommandRejected = &e
 		case statemachine.Contended:
