@@ -117,6 +117,11 @@ func (cl *call) waitNested(ctx context.Context, leases []*leaseState) callResult
 	return cl.wait(ctx, found)
 }
 
+// deadlockReadElections is the number of election timeouts after which deadlock detection
+// continues without a group. A waiter that claims a lease in a group without a quorum would
+// otherwise stop the detection of cycles in the other groups.
+const deadlockReadElections = 4
+
 // detectDeadlock returns an error if the call is a victim, or else the time until the next check.
 func (cl *call) detectDeadlock(ctx context.Context, leases []*leaseState) (time.Duration, error) {
 	// A cycle needs both a wait by the caller and a wait for the caller. This process knows of
@@ -127,17 +132,19 @@ func (cl *call) detectDeadlock(ctx context.Context, leases []*leaseState) (time.
 		return deadlock.Timeout, nil
 	}
 	groups := cl.group.view.groups
-	readQueues := func(id statemachine.GroupID, requests []statemachine.LeaseID) ([]statemachine.WaitQueue, error) {
+	readQueues := func(id statemachine.GroupID, requests []statemachine.OwnedLease) ([]statemachine.WaitQueue, error) {
 		// id comes from the leases that another process claims to hold. A faulty client can
 		// name a group that does not exist.
 		if id < 1 || id > statemachine.GroupID(len(groups)) {
 			return nil, nil
 		}
+		ctx, cancel := context.WithTimeout(ctx, deadlockReadElections*cl.group.c.electionTimeout())
+		defer cancel()
 		result, err := groups[id-1].route.Query(ctx, protocol.Query{Linearizable: true, WaitQueues: requests})
 		return result.WaitQueues, err
 	}
 	self := statemachine.LeaseRef{Group: cl.group.id, Lease: queued.Lease}
-	cycle, next := deadlock.Detect(self, leaseRefs(leases), readQueues)
+	cycle, next := deadlock.Detect(self, cl.group.route.Owner(), leaseRefs(leases), readQueues)
 	if cycle == nil {
 		return next, nil
 	}

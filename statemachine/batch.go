@@ -113,7 +113,7 @@ type Options struct {
 	Tokens uint32
 	// Holding lists leases that the caller will not release while this request waits.
 	// Nested is set if the caller detects deadlocks. The machine only stores these
-	// fields; see [Machine.WaitQueues].
+	// fields. The claim to a lease of another owner has no effect; see [Machine.WaitQueues].
 	Holding []LeaseRef
 	Nested  bool
 	// Tentative means that the sender may withdraw the lease without using it. [ConfirmUse] clears

@@ -280,6 +280,12 @@ func (m *Machine) ShortKeySummary(name string, holders, queue int) (KeySummary, 
 	return k, true
 }
 
+// OwnedLease identifies a request, and the process to which it is said to belong.
+type OwnedLease struct {
+	Lease LeaseID `cbor:"1,keyasint,omitzero"`
+	Owner Owner   `cbor:"2,keyasint,omitzero"`
+}
+
 // WaitQueue is the part of a key's queue that matters for deadlock detection.
 type WaitQueue struct {
 	Key     string       `cbor:"1,keyasint,omitzero"`
@@ -293,6 +299,7 @@ type WaitQueue struct {
 type WaitHolder struct {
 	Lease  LeaseID `cbor:"1,keyasint,omitzero"`
 	Weight uint64  `cbor:"2,keyasint,omitzero"`
+	Owner  Owner   `cbor:"75,keyasint,omitzero"`
 }
 
 // Wait is a waiter in a WaitQueue.
@@ -303,25 +310,51 @@ type Wait struct {
 	// or one ahead of it.
 	Room     uint64     `cbor:"3,keyasint,omitzero"`
 	MultiKey bool       `cbor:"4,keyasint,omitzero"`
-	Holding  []LeaseRef `cbor:"5,keyasint,omitzero"` // must not be modified
+	Holding  []LeaseRef `cbor:"5,keyasint,omitzero"` // as claimed by the waiter; must not be modified
 	Nested   bool       `cbor:"6,keyasint,omitzero"`
+	Owner    Owner      `cbor:"75,keyasint,omitzero"`
 }
 
 // Limits on the work and on the result of one WaitQueues call.
 const (
 	maxWaitVisits = 1 << 18
-	maxWaitItems  = 1 << 13
+	maxWaitItems  = 1 << 14
 )
 
+// waitBudget divides maxWaitItems among the names of the processes.
+//
+// A group cannot check a waiter's claims to leases in other groups, so it must return them. If
+// items went to the first that asked, a faulty client could queue a few waiters that each claim
+// MaxHolding leases. The result would end before the waiters behind them, and their deadlocks would
+// never be found. A name therefore gets more items only if that leaves as many as it has used.
+// One name can use half of the items, a second one half of the rest, and so on.
+type waitBudget struct {
+	left int
+	used map[Process]int // by process without its Instance
+}
+
+// take reports whether the name of p may add n items to the result, and if so counts them.
+func (b *waitBudget) take(p Process, n int) bool {
+	p.Instance = ""
+	used := b.used[p] + n
+	if used > b.left-n {
+		return false
+	}
+	b.used[p] = used
+	b.left -= n
+	return true
+}
+
 // WaitQueues returns the queues of all keys of the given requests. It ignores unknown
-// requests and keys without waiters, and truncates a very large result.
-func (m *Machine) WaitQueues(ids []LeaseID) (queues []WaitQueue) {
+// requests, requests that belong to another owner than the given one, and keys without waiters.
+// If the result would be very large, it omits requests of the names that have the most.
+func (m *Machine) WaitQueues(requests []OwnedLease) (queues []WaitQueue) {
 	index := map[string]int{}
 	visits := 0
-	items := 0
-	for _, id := range ids {
-		r := m.find(id)
-		if r == nil {
+	budget := waitBudget{left: maxWaitItems, used: map[Process]int{}}
+	for _, id := range requests {
+		r := m.find(id.Lease)
+		if r == nil || r.bucket.session.Owner != id.Owner {
 			continue
 		}
 		for _, claim := range r.claims() {
@@ -329,31 +362,40 @@ func (m *Machine) WaitQueues(ids []LeaseID) (queues []WaitQueue) {
 			if front.waiters == 0 {
 				continue
 			}
-			items++
-			if items > maxWaitItems {
-				return queues
+			if !budget.take(r.bucket.session.Process, 1) {
+				break
 			}
 			if _, seen := index[claim.name]; !seen {
 				q := WaitQueue{Key: claim.name}
 				room := uint64(math.MaxUint64)
-				for e := m.firstWaiter(front); e != nil && visits < maxWaitVisits && items < maxWaitItems; e = e.next {
+				for e := m.firstWaiter(front); e != nil && visits < maxWaitVisits; e = e.next {
 					visits++
 					weight, limit := e.access().weight()
 					room = min(room, limit-weight)
-					if w, o := e.request, e.request.ext(); len(w.claims()) > 1 || len(o.Holding) > 0 {
-						q.Waiters = append(q.Waiters, Wait{w.id(), w.bucket.session.Process, room, len(w.claims()) > 1, o.Holding, o.Nested})
-						items += 1 + len(o.Holding)
+					w := e.request.wait(room)
+					if (w.MultiKey || len(w.Holding) > 0) && budget.take(w.Process, 1+len(w.Holding)) {
+						q.Waiters = append(q.Waiters, w)
 					}
 				}
 				index[q.Key] = len(queues)
 				queues = append(queues, q)
 			}
 			if q := &queues[index[claim.name]]; claim.isHeld() {
-				q.Holders = append(q.Holders, WaitHolder{id, claim.weight()})
+				q.Holders = append(q.Holders, WaitHolder{Lease: id.Lease, Weight: claim.weight(), Owner: id.Owner})
 			}
 		}
 	}
 	return queues
+}
+
+// wait describes the waiter r in a WaitQueue.
+func (r *request) wait(room uint64) Wait {
+	session := r.bucket.session
+	options := r.ext()
+	return Wait{
+		ID: r.id(), Process: session.Process, Owner: session.Owner, Room: room,
+		MultiKey: len(r.claims()) > 1, Holding: options.Holding, Nested: options.Nested,
+	}
 }
 
 // Dump writes the entire state to w as sorted text, with one line per session,

@@ -202,7 +202,7 @@ func TestQueries_LimitResults(t *testing.T) {
 	require.Len(t, summary.Holders, MaxListedHolders)
 	require.Equal(t, 2, summary.Unlisted)
 	require.Equal(t, leaseID(2, 1), summary.Queue[0].ID)
-	require.Len(t, g.m.WaitQueues([]LeaseID{{1, 1}})[0].Waiters, maxWaitItems/MaxHolding)
+	require.Len(t, g.m.WaitQueues([]OwnedLease{{leaseID(1, 1), owner(1)}})[0].Waiters, maxWaitItems/2/(1+MaxHolding))
 }
 
 func TestQueries_DelayIsNotARequest(t *testing.T) {
@@ -224,15 +224,21 @@ func TestWaitQueues(t *testing.T) {
 	nested.Holding, nested.Nested = []LeaseRef{{7, leaseID(8, 9)}}, true
 	g.send(1, permits(1, 2, "idle", "s"), permits(2, 2, "s"), permits(3, 1, "s"))
 	g.send(2, permits(1, 2, "s", "t"), permits(2, 4, "s"), nested)
-	multiKey := Wait{ID: leaseID(2, 1), Process: Process{Node: 2}, Room: 3, MultiKey: true}
+	multiKey := Wait{ID: leaseID(2, 1), Process: Process{Node: 2}, Owner: owner(2), Room: 3, MultiKey: true}
 	require.Equal(t, []WaitQueue{
-		{Key: "s", Holders: []WaitHolder{{leaseID(1, 1), 2}, {leaseID(1, 3), 1}}, Waiters: []Wait{
+		{Key: "s", Holders: []WaitHolder{{leaseID(1, 1), 2, owner(1)}, {leaseID(1, 3), 1, owner(1)}}, Waiters: []Wait{
 			multiKey,
 			// The unlisted request for four permits is ahead and limits the room.
-			{ID: leaseID(2, 3), Process: Process{Node: 2}, Room: 1, Holding: nested.Holding, Nested: true},
+			{ID: leaseID(2, 3), Process: Process{Node: 2}, Owner: owner(2), Room: 1, Holding: nested.Holding, Nested: true},
 		}},
 		{Key: "t", Waiters: []Wait{multiKey}},
-	}, g.m.WaitQueues([]LeaseID{{1, 1}, {9, 9}, {1, 3}, {2, 1}}))
+	}, g.m.WaitQueues([]OwnedLease{
+		{leaseID(1, 1), owner(1)},
+		{leaseID(9, 9), owner(1)}, // unknown
+		{leaseID(1, 2), owner(2)}, // of another owner
+		{leaseID(1, 3), owner(1)},
+		{leaseID(2, 1), owner(2)},
+	}))
 }
 
 func TestKeys_FollowsChangesAndLoad(t *testing.T) {

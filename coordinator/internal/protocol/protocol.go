@@ -322,7 +322,7 @@ type Query struct {
 	List *Range `cbor:"9,keyasint,omitzero"`
 	// WaitQueues, if set, selects the queues of these requests instead of Key. Package deadlock
 	// builds the wait-for graph from them.
-	WaitQueues []statemachine.LeaseID `cbor:"10,keyasint,omitzero"`
+	WaitQueues []statemachine.OwnedLease `cbor:"10,keyasint,omitzero"`
 }
 
 // Limits on the batches of one session. A batch may exceed MaxBatchBytes by one command.

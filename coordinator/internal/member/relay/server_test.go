@@ -71,7 +71,7 @@ var badRequests = map[string]struct {
 	"long_prefix":     {queryFrame(protocol.Query{List: &protocol.Range{Prefix: longKey, Limit: 1}}), "too large"},
 	"negative_limit":  {queryFrame(protocol.Query{List: &protocol.Range{Limit: -1}}), "malformed"},
 	"long_list":       {queryFrame(protocol.Query{List: &protocol.Range{Limit: protocol.MaxPageItems + 1}}), "too large"},
-	"many_queues":     {queryFrame(protocol.Query{WaitQueues: make([]sm.LeaseID, protocol.MaxWaitQueues+1)}), "exceeded max number of elements"},
+	"many_queues":     {queryFrame(protocol.Query{WaitQueues: make([]sm.OwnedLease, protocol.MaxWaitQueues+1)}), "exceeded max number of elements"},
 	"long_revoke_key": {revokeFrame(longKey, "r"), "too large"},
 	"long_reason":     {revokeFrame("k", strings.Repeat("r", sm.MaxReasonBytes+1)), "too large"},
 	"control_reason":  {revokeFrame("k", "\x1b[2J"), "malformed"},

@@ -84,8 +84,8 @@ type Request struct {
 
 // Size estimates the memory for r in bytes.
 func (r *Request) Size() int {
-	const leaseIDBytes = 16
-	size := ItemBytes + len(r.Batch) + len(r.Query.Key) + len(r.Query.RequestID) + leaseIDBytes*len(r.Query.WaitQueues)
+	const ownedLeaseBytes = 32
+	size := ItemBytes + len(r.Batch) + len(r.Query.Key) + len(r.Query.RequestID) + ownedLeaseBytes*len(r.Query.WaitQueues)
 	if list := r.Query.List; list != nil {
 		size += len(list.Prefix) + len(list.After)
 	}

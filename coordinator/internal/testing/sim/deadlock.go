@@ -27,10 +27,13 @@ func (c *call) scheduleDeadlockCheck(after time.Duration) {
 // deterministic, so it is restarted after each read with the results so far.
 func (c *call) detectDeadlock(self statemachine.LeaseRef, results [][]statemachine.WaitQueue) {
 	n, sim, reads := c.driver.n, c.driver.n.sim, 0
-	cycle, next := deadlock.Detect(self, c.req.Holding, func(id statemachine.GroupID, requests []statemachine.LeaseID) ([]statemachine.WaitQueue, error) {
+	cycle, next := deadlock.Detect(self, c.driver.owner, c.req.Holding, func(id statemachine.GroupID, requests []statemachine.OwnedLease) ([]statemachine.WaitQueue, error) {
 		reads++
 		if reads <= len(results) {
 			return results[reads-1], nil
+		}
+		if reads > len(results)+1 {
+			return nil, errReadPending // an earlier read is in progress
 		}
 		n.timer(n.random.within(sim.cfg.latency)+n.faults.applyDelay(), func() {
 			if g := sim.groups[id-1]; c.pending() && n.reachable() && g.leader != nil {
@@ -41,10 +44,12 @@ func (c *call) detectDeadlock(self statemachine.LeaseRef, results [][]statemachi
 		})
 		return nil, errReadPending
 	})
-	if cycle != nil {
+	switch {
+	case reads > len(results): // the pending read restarts the detection
+	case cycle != nil:
 		sim.checkCycle(cycle)
 		c.caller.onFailed()
-	} else if reads <= len(results) {
+	default:
 		c.scheduleDeadlockCheck(next)
 	}
 }

@@ -17,6 +17,18 @@
 // All participants find the same cycles, so they agree on one victim. The victim only cancels
 // its own request. A wrong verdict can thus cost a retry, but never mutual exclusion.
 //
+// # False claims
+//
+// A faulty client can list any lease. Suppose P holds a and waits for b, which Q is about to release.
+// X waits for a and claims to hold Q's lease. If P believed that, it would find a cycle and cancel its
+// request. The detector therefore identifies a lease by its ID together with its
+// [statemachine.Owner], which is the same in all groups and cannot be forged. The claim of X thus
+// names a lease of X. No group has that lease, so the claim leads to no queue.
+//
+// Only a read shows that a claim is false, so such claims must not keep the detector from following
+// the true ones. It divides its limit on requests among the names of the processes, and continues
+// without a group that does not answer.
+//
 // The package is deterministic and uses no goroutines, locks or clocks.
 package deadlock
 
@@ -37,13 +49,17 @@ const Timeout = time.Second
 // can need many victims, which would otherwise take one Timeout each.
 const victimInterval = 50 * time.Millisecond
 
-// maxRequests bounds the number of requests whose queues are read. Omitting requests can
-// hide a deadlock, but cannot create one.
-const maxRequests = 4096
+// maxRequests bounds the number of requests whose queues are read. One name can use half of it.
+// Omitting requests can hide a deadlock, but cannot create one.
+const maxRequests = 8192
+
+// maxRead is the maximum number of requests in one call of Read.
+const maxRead = 4096
 
 // Read returns the result of statemachine.Machine.WaitQueues from a linearizable read. It is
-// called with at most 4,096 IDs.
-type Read func(statemachine.GroupID, []statemachine.LeaseID) ([]statemachine.WaitQueue, error)
+// called with at most 4,096 requests. The group comes from another process, so it may not exist.
+// Read must fail if the group does not answer soon.
+type Read func(statemachine.GroupID, []statemachine.OwnedLease) ([]statemachine.WaitQueue, error)
 
 // Step is one request in a cycle. It waits for Key, which the caller of the next request
 // holds or requested earlier.
@@ -55,26 +71,26 @@ type Step struct {
 }
 
 // Detect returns a cycle that starts at self if self must be canceled to end a deadlock.
-// Otherwise, or if a read fails, it returns nil and the time until the next check. holding
-// lists the leases of self's caller.
+// Otherwise it returns nil and the time until the next check. holding lists the leases of self's
+// caller, and owner is its process. Detect finds no cycle through a group whose read fails.
 //
 // The reads do not form a snapshot, so Detect reads a cycle twice. IDs are never reused, and
 // a request that waits during both reads has therefore waited in between.
-func Detect(self statemachine.LeaseRef, holding []statemachine.LeaseRef, read Read) (cycle []Step, next time.Duration) {
-	cycle, next = detectOnce(self, holding, read)
+func Detect(self statemachine.LeaseRef, owner statemachine.Owner, holding []statemachine.LeaseRef, read Read) (cycle []Step, next time.Duration) {
+	cycle, next = detectOnce(self, owner, holding, read)
 	if cycle == nil {
 		return nil, next
 	}
-	if again, next := detectOnce(self, holding, read); !slices.Equal(cycle, again) {
+	if again, next := detectOnce(self, owner, holding, read); !slices.Equal(cycle, again) {
 		return nil, next
 	}
 	return cycle, next
 }
 
 // detectOnce is Detect with a single reading of the graph.
-func detectOnce(self statemachine.LeaseRef, holding []statemachine.LeaseRef, read Read) ([]Step, time.Duration) {
-	g, err := collect(holding, read)
-	if err != nil || g.waiters[self] == nil {
+func detectOnce(self statemachine.LeaseRef, owner statemachine.Owner, holding []statemachine.LeaseRef, read Read) ([]Step, time.Duration) {
+	g := collect(owner, holding, read)
+	if g.waiters[self] == nil {
 		return nil, Timeout
 	}
 	g.reduce()
@@ -113,8 +129,15 @@ func compare(a, b statemachine.LeaseRef) int {
 // graph is a wait-for graph.
 type graph struct {
 	waiters map[statemachine.LeaseRef]*waiter
-	leases  map[statemachine.LeaseRef]*lease
+	leases  map[ownedRef]*lease
 	queues  []*queue
+	byKey   map[string]*queue
+}
+
+// ownedRef identifies a request, and the process to which it is said to belong.
+type ownedRef struct {
+	ref   statemachine.LeaseRef
+	owner statemachine.Owner
 }
 
 // waiter is a queued request.
@@ -129,11 +152,11 @@ type waiter struct {
 }
 
 // lease is a request that a waiter lists as held by its caller, or that holds a key in the graph.
-// Its owners are those waiters; they are unrelated to the owner of a session.
+// Its keepers are those waiters.
 type lease struct {
-	owners        []*waiter // the waiters that prevent its release
-	blockedOwners int       // the number of owners not yet removed
-	claims        []claim
+	keepers        []*waiter // the waiters that prevent its release
+	blockedKeepers int       // the number of keepers not yet removed
+	claims         []claim
 }
 
 // claim is the part of a key's limit that a lease uses.
@@ -146,9 +169,9 @@ type claim struct {
 type queue struct {
 	statemachine.WaitQueue
 	group    statemachine.GroupID
-	weight   uint64    // of the holders that have a blocked owner
+	weight   uint64    // of the holders that have a blocked keeper
 	reserved bool      // the first waiter is blocked only on other keys
-	owners   []*waiter // of the holders
+	keepers  []*waiter // of the holders
 }
 
 func (q *queue) ref(id statemachine.LeaseID) statemachine.LeaseRef {
@@ -161,47 +184,87 @@ type edge struct {
 	ahead *waiter // the blocking waiter, or nil if the holders block it
 }
 
-// collect reads the waiters that depend on the given leases, directly or indirectly.
-func collect(leases []statemachine.LeaseRef, read Read) (*graph, error) {
-	g := &graph{waiters: map[statemachine.LeaseRef]*waiter{}, leases: map[statemachine.LeaseRef]*lease{}}
-	byKey := map[string]*queue{}
-	seen := map[statemachine.LeaseRef]bool{}
-	pending := map[statemachine.GroupID][]statemachine.LeaseID{}
-	visit := func(refs ...statemachine.LeaseRef) {
-		for _, ref := range refs {
-			if !seen[ref] && len(seen) < maxRequests {
-				seen[ref] = true
-				pending[ref.Group] = append(pending[ref.Group], ref.Lease)
-			}
+// worklist holds the requests whose queues have yet to be read.
+type worklist struct {
+	pending map[statemachine.GroupID][]statemachine.OwnedLease
+	seen    map[ownedRef]bool
+	added   map[statemachine.Process]int // by process without its Instance
+}
+
+// add adds requests of the given process, except those that were added before. Like
+// statemachine.Machine.WaitQueues, it lets a name have no more requests than remain for the others.
+func (l *worklist) add(process statemachine.Process, owner statemachine.Owner, refs ...statemachine.LeaseRef) {
+	process.Instance = ""
+	for _, ref := range refs {
+		if l.added[process] >= maxRequests-len(l.seen) {
+			return
+		}
+		if id := (ownedRef{ref, owner}); !l.seen[id] {
+			l.seen[id] = true
+			l.added[process]++
+			l.pending[ref.Group] = append(l.pending[ref.Group], statemachine.OwnedLease{Lease: ref.Lease, Owner: owner})
 		}
 	}
-	for visit(leases...); len(pending) > 0; {
-		group := slices.Min(slices.Collect(maps.Keys(pending)))
-		queues, err := read(group, pending[group])
-		if err != nil {
-			return nil, err
-		}
-		delete(pending, group)
-		for _, wq := range queues {
-			// A read lists only the holders that it names, so a later read can add holders to a
-			// known queue. Its waiters are in the graph already.
-			if q := byKey[wq.Key]; q != nil {
-				q.Holders = append(q.Holders, wq.Holders...)
+}
+
+// take removes and returns the requests for one read of a group.
+func (l *worklist) take(group statemachine.GroupID) []statemachine.OwnedLease {
+	requests := l.pending[group]
+	if len(requests) > maxRead {
+		l.pending[group] = requests[maxRead:]
+		return requests[:maxRead]
+	}
+	delete(l.pending, group)
+	return requests
+}
+
+// collect reads the waiters that depend on the given leases, directly or indirectly.
+func collect(owner statemachine.Owner, leases []statemachine.LeaseRef, read Read) *graph {
+	g := &graph{waiters: map[statemachine.LeaseRef]*waiter{}, leases: map[ownedRef]*lease{}, byKey: map[string]*queue{}}
+	work := &worklist{
+		pending: map[statemachine.GroupID][]statemachine.OwnedLease{},
+		seen:    map[ownedRef]bool{},
+		added:   map[statemachine.Process]int{},
+	}
+	work.add(statemachine.Process{}, owner, leases...)
+	failed := map[statemachine.GroupID]bool{}
+	for len(work.pending) > 0 {
+		for _, group := range slices.Sorted(maps.Keys(work.pending)) {
+			requests := work.take(group)
+			if failed[group] {
 				continue
 			}
-			q := &queue{WaitQueue: wq, group: group}
-			byKey[q.Key] = q
-			g.queues = append(g.queues, q)
-			for _, w := range q.Waiters {
-				g.addWaiter(q.ref(w.ID), w)
-				visit(w.Holding...)
-				if w.MultiKey { // it blocks the waiters behind it on its other keys
-					visit(q.ref(w.ID))
-				}
+			queues, err := read(group, requests)
+			if err != nil {
+				failed[group] = true
+				continue
+			}
+			for _, wq := range queues {
+				g.addQueue(group, wq, work)
 			}
 		}
 	}
-	return g, nil
+	return g
+}
+
+// addQueue records the result of a read for one key, and adds the requests that it leads to to work.
+func (g *graph) addQueue(group statemachine.GroupID, wq statemachine.WaitQueue, work *worklist) {
+	// A read lists only the holders that it names, so a later read can add holders to a
+	// known queue. Its waiters are in the graph already.
+	if q := g.byKey[wq.Key]; q != nil {
+		q.Holders = append(q.Holders, wq.Holders...)
+		return
+	}
+	q := &queue{WaitQueue: wq, group: group}
+	g.byKey[q.Key] = q
+	g.queues = append(g.queues, q)
+	for _, w := range q.Waiters {
+		g.addWaiter(q.ref(w.ID), w)
+		work.add(w.Process, w.Owner, w.Holding...)
+		if w.MultiKey { // it blocks the waiters behind it on its other keys
+			work.add(w.Process, w.Owner, q.ref(w.ID))
+		}
+	}
 }
 
 // addWaiter records that a request waits in one more queue.
@@ -211,20 +274,21 @@ func (g *graph) addWaiter(ref statemachine.LeaseRef, wait statemachine.Wait) {
 		w = &waiter{ref: ref, process: wait.Process, nested: wait.Nested}
 		g.waiters[ref] = w
 		for _, held := range wait.Holding {
-			l := g.lease(held)
-			l.owners = append(l.owners, w)
+			l := g.lease(held, wait.Owner)
+			l.keepers = append(l.keepers, w)
 			w.holding = append(w.holding, l)
-			l.blockedOwners++
+			l.blockedKeepers++
 		}
 	}
 	w.blockedQueues++
 }
 
-func (g *graph) lease(ref statemachine.LeaseRef) *lease {
-	if g.leases[ref] == nil {
-		g.leases[ref] = new(lease)
+func (g *graph) lease(ref statemachine.LeaseRef, owner statemachine.Owner) *lease {
+	id := ownedRef{ref, owner}
+	if g.leases[id] == nil {
+		g.leases[id] = new(lease)
 	}
-	return g.leases[ref]
+	return g.leases[id]
 }
 
 // reduce removes the waiters that can eventually be granted, and the leases that only they
@@ -233,7 +297,7 @@ func (g *graph) reduce() {
 	// Count only the leases whose callers are waiting. Any other lease will be released.
 	for _, q := range g.queues {
 		for _, h := range q.Holders {
-			if l := g.lease(q.ref(h.Lease)); l.blockedOwners > 0 {
+			if l := g.lease(q.ref(h.Lease), h.Owner); l.blockedKeepers > 0 {
 				q.weight = q.weight + h.Weight
 				l.claims = append(l.claims, claim{q, h.Weight})
 			}
@@ -265,8 +329,8 @@ func (w *waiter) remove() (changed []*queue) {
 		changed = append(changed, q)
 	}
 	for _, l := range w.holding {
-		l.blockedOwners--
-		if l.blockedOwners == 0 {
+		l.blockedKeepers--
+		if l.blockedKeepers == 0 {
 			for _, c := range l.claims {
 				c.queue.weight = c.queue.weight - c.weight
 				changed = append(changed, c.queue)
@@ -279,7 +343,7 @@ func (w *waiter) remove() (changed []*queue) {
 // addEdges links the waiters that remain in q after the reduction.
 func (g *graph) addEdges(q *queue) {
 	for _, h := range q.Holders {
-		q.owners = append(q.owners, g.lease(q.ref(h.Lease)).owners...)
+		q.keepers = append(q.keepers, g.lease(q.ref(h.Lease), h.Owner).keepers...)
 	}
 	// A waiter depends on the holders if they leave too little room for it or for a waiter ahead
 	// of it, which is what Wait.Room measures. A waiter ahead that has several keys can also be
@@ -307,14 +371,14 @@ func (w *waiter) findCycle() (cycle []Step, holders []*waiter) {
 		edge
 	}
 	// Search breadth first from w. All waiters that the holders of a queue block lead to the same
-	// owners, so expanded ensures that those are visited once.
+	// keepers, so expanded ensures that those are visited once.
 	parents := map[*waiter]link{}
 	expanded := map[*queue]bool{}
 	for frontier := []*waiter{w}; len(frontier) > 0; frontier = frontier[1:] {
 		for _, e := range frontier[0].edges {
 			var next []*waiter
 			if e.ahead == nil && !expanded[e.queue] {
-				next = e.queue.owners
+				next = e.queue.keepers
 				expanded[e.queue] = true
 				holders = append(holders, next...)
 			} else if e.ahead != nil && e.ahead != w {

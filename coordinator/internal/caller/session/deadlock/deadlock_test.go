@@ -23,6 +23,7 @@ type cluster struct {
 	requests []*request
 	byCaller map[string][]*request
 	reads    int
+	keysRead []string
 }
 
 type request struct {
@@ -31,15 +32,33 @@ type request struct {
 	ref    statemachine.LeaseRef
 }
 
-var owner = statemachine.Owner{1}
+// client is a process with a session in every group.
+type client struct {
+	owner   statemachine.Owner
+	process statemachine.Process
+}
+
+// Callers belong to the first client, unless their name starts with X or Y. X has a name of its
+// own, and Y is another process with the name of the first.
+var clients = []client{
+	{statemachine.Owner{1}, statemachine.Process{Client: "billing"}},
+	{statemachine.Owner{2}, statemachine.Process{Client: "faulty"}},
+	{statemachine.Owner{3}, statemachine.Process{Client: "billing"}},
+}
+
+func clientOf(caller string) client { return clients[1+strings.IndexByte("XY", caller[0])] }
 
 func newCluster(t *testing.T, script ...string) *cluster {
 	c := &cluster{t: t, machines: map[statemachine.GroupID]*statemachine.Machine{}, byCaller: map[string][]*request{}}
 	for g := statemachine.GroupID(1); g <= 3; g++ {
 		c.machines[g] = statemachine.New(statemachine.Bootstrap{Group: g})
-		c.machines[g].Apply(1, statemachine.Batch{Commands: []statemachine.Command{
-			statemachine.OpenSession{Owner: owner, Process: statemachine.Process{Node: 1}, MaxSessions: 1},
-		}})
+		// A session ID belongs to a different client in each group.
+		for i := range clients {
+			cl := clients[(i+int(g))%len(clients)]
+			c.machines[g].Apply(statemachine.Index(i+1), statemachine.Batch{Commands: []statemachine.Command{
+				statemachine.OpenSession{Owner: cl.owner, Process: cl.process, MaxSessions: 100},
+			}})
+		}
 	}
 	c.run(script...)
 	return c
@@ -49,6 +68,8 @@ func newCluster(t *testing.T, script ...string) *cluster {
 //
 //	CALLER CLAIM...    acquire, nested in the caller's leases
 //	CALLER + CLAIM...  acquire the next group of an AcquireAll that is not nested
+//	CALLER =NAME ...   acquire, and falsely claim to hold the leases of the caller NAME
+//	CALLER =* ...      acquire, and claim to hold as many leases as possible, which do not exist
 //	CALLER cancel      end the caller's last request
 //	CALLER exit        end all of the caller's requests
 //
@@ -73,7 +94,14 @@ func (c *cluster) run(script ...string) {
 
 func (c *cluster) acquire(caller string, claims []string, nested bool) {
 	r := &request{caller: caller, Acquire: statemachine.Acquire{Seq: statemachine.Seq(len(c.requests) + 1), Wait: true, TTL: time.Minute}}
-	r.ref = statemachine.LeaseRef{Group: statemachine.GroupID(claims[0][0]-'a') + 1, Lease: statemachine.LeaseID{Session: 1, Seq: r.Seq}}
+	if other, ok := strings.CutPrefix(claims[0], "="); ok {
+		claims = claims[1:]
+		r.Holding = c.falseClaims(other)
+		r.Nested = true
+	}
+	group := statemachine.GroupID(claims[0][0]-'a') + 1
+	session := c.machines[group].SessionState(clientOf(caller).owner).Session
+	r.ref = statemachine.LeaseRef{Group: group, Lease: statemachine.LeaseID{Session: session, Seq: r.Seq}}
 	for _, claim := range claims {
 		key, suffix, _ := strings.Cut(claim, ":")
 		mode := statemachine.Exclusive
@@ -90,20 +118,23 @@ func (c *cluster) acquire(caller string, claims []string, nested bool) {
 		}
 	}
 	c.requests, c.byCaller[caller] = append(c.requests, r), append(c.byCaller[caller], r)
-	c.apply(r.ref.Group, r.Acquire)
+	c.apply(r, r.Acquire)
 	require.True(c.t, c.held(r) || c.waiting(r), "%v was rejected", claims)
 }
 
 func (c *cluster) end(requests ...*request) {
 	for _, r := range requests {
-		c.apply(r.ref.Group, statemachine.Cancel{Seq: r.Seq})
+		c.apply(r, statemachine.Cancel{Seq: r.Seq})
 	}
 }
 
-func (c *cluster) apply(g statemachine.GroupID, command statemachine.Command) {
-	index := c.machines[g].Meta().Applied + 1
-	c.machines[g].Apply(index, statemachine.Batch{
-		Session: 1, Owner: owner, Number: statemachine.BatchNumber(index), Commands: []statemachine.Command{command},
+// apply applies a command in the session of r.
+func (c *cluster) apply(r *request, command statemachine.Command) {
+	m := c.machines[r.ref.Group]
+	index := m.Meta().Applied + 1
+	m.Apply(index, statemachine.Batch{
+		Session: r.ref.Lease.Session, Owner: clientOf(r.caller).owner,
+		Number: statemachine.BatchNumber(index), Commands: []statemachine.Command{command},
 	})
 }
 
@@ -117,18 +148,28 @@ func (c *cluster) waiting(r *request) bool {
 	return ok
 }
 
-func (c *cluster) read(g statemachine.GroupID, ids []statemachine.LeaseID) ([]statemachine.WaitQueue, error) {
+func (c *cluster) read(g statemachine.GroupID, ids []statemachine.OwnedLease) ([]statemachine.WaitQueue, error) {
 	c.reads++
-	require.LessOrEqual(c.t, len(ids), maxRequests)
-	return c.machines[g].WaitQueues(ids), nil
+	if c.machines[g] == nil {
+		return nil, errors.New("unknown group")
+	}
+	require.LessOrEqual(c.t, len(ids), maxRead)
+	queues := c.machines[g].WaitQueues(ids)
+	for _, q := range queues {
+		c.keysRead = append(c.keysRead, q.Key)
+	}
+	return queues, nil
 }
 
 func (c *cluster) request(ref statemachine.LeaseRef) *request { return c.requests[ref.Lease.Seq-1] }
 
 // detect checks the caller's last request.
 func (c *cluster) detect(caller string, read Read) []Step {
-	r := c.byCaller[caller][len(c.byCaller[caller])-1]
-	cycle, _ := Detect(r.ref, r.Holding, read)
+	return c.detectRequest(c.byCaller[caller][len(c.byCaller[caller])-1], read)
+}
+
+func (c *cluster) detectRequest(r *request, read Read) []Step {
+	cycle, _ := Detect(r.ref, clientOf(r.caller).owner, r.Holding, read)
 	return cycle
 }
 
@@ -138,7 +179,7 @@ func (c *cluster) verdicts() (cycles [][]Step) {
 		if !r.Nested {
 			continue
 		}
-		if cycle, _ := Detect(r.ref, r.Holding, c.read); cycle != nil {
+		if cycle := c.detectRequest(r, c.read); cycle != nil {
 			require.Equal(c.t, r.ref, cycle[0].Request)
 			cycles = append(cycles, cycle)
 		}
@@ -223,7 +264,7 @@ func TestDetect(t *testing.T) {
 			for _, cycle := range c.check() {
 				var steps []string
 				for _, step := range cycle {
-					require.Equal(t, statemachine.Process{Node: 1}, step.Process)
+					require.Equal(t, clients[0].process, step.Process)
 					steps = append(steps, c.request(step.Request).caller+" "+step.Key)
 				}
 				got = append(got, strings.Join(steps, ", "))
@@ -287,7 +328,7 @@ func TestDetect_MatchesOracle(t *testing.T) {
 func TestDetect_PhantomCycle(t *testing.T) {
 	start := func() (*cluster, Read) {
 		c := newCluster(t, "P a", "Q b", "R c", "Q a", "P c")
-		return c, func(g statemachine.GroupID, ids []statemachine.LeaseID) ([]statemachine.WaitQueue, error) {
+		return c, func(g statemachine.GroupID, ids []statemachine.OwnedLease) ([]statemachine.WaitQueue, error) {
 			if c.reads == 1 {
 				c.run("Q cancel", "R b")
 			}
@@ -296,7 +337,7 @@ func TestDetect_PhantomCycle(t *testing.T) {
 	}
 	c, read := start()
 	p := c.byCaller["P"][1]
-	cycle, _ := detectOnce(p.ref, p.Holding, read)
+	cycle, _ := detectOnce(p.ref, clients[0].owner, p.Holding, read)
 	require.Len(t, cycle, 3)
 	c, read = start()
 	require.Nil(t, c.detect("P", read))
@@ -305,8 +346,9 @@ func TestDetect_PhantomCycle(t *testing.T) {
 func TestDetect_ReadError(t *testing.T) {
 	for failAt := range 4 {
 		c := newCluster(t, "P a", "Q b", "P b", "Q a")
-		require.Nil(t, c.detect("P", func(g statemachine.GroupID, ids []statemachine.LeaseID) ([]statemachine.WaitQueue, error) {
+		require.Nil(t, c.detect("P", func(g statemachine.GroupID, ids []statemachine.OwnedLease) ([]statemachine.WaitQueue, error) {
 			if c.reads == failAt {
+				c.reads++
 				return nil, errors.New("unavailable")
 			}
 			return c.read(g, ids)
