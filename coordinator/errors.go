@@ -57,10 +57,6 @@ var (
 	// package access if there is nothing to delete.
 	ErrNotFound error = catalog.ErrNotFound
 
-	// ErrTokensExhausted means that the key's group has issued the last fencing
-	// token of its epoch. The condition is permanent; see package recovery.
-	ErrTokensExhausted = token.ErrExhausted
-
 	// ErrInvalid means that an argument is invalid. The call had no effect.
 	ErrInvalid error = catalog.ErrInvalid
 
@@ -285,18 +281,15 @@ func rejectionError(e session.Rejected) error {
 		return &LockedError{holdersOf(e.Holders)}
 	case statemachine.RejectedQueueFull:
 		return ErrQueueFull
-	case statemachine.RejectedQuota:
-		return fmt.Errorf("%w: client has reached its share of the members' ClientLimits.MaxBytes, or uses %d distinct TTLs",
-			ErrQueueFull, statemachine.MaxClientTTLs)
-	case statemachine.RejectedNoSession:
-		return fmt.Errorf("%w: group has reached the members' ClientLimits.MaxSessions", ErrQueueFull)
+	case statemachine.RejectedQuota, statemachine.RejectedNoSession:
+		return quotaError(e.Quota)
 	case statemachine.RejectedMismatch:
 		if m := e.Mismatch; m != nil {
 			return fmt.Errorf("%w: key %q is in use as %v, but was requested as %v: use the same mode and capacity, or another key",
 				ErrModeMismatch, truncate(m.Key), accessOf(m.InUse), accessOf(m.Requested))
 		}
 	case statemachine.RejectedExhausted:
-		return fmt.Errorf("%w: raise the epoch with `palisadectl recover --epoch`", ErrTokensExhausted)
+		return fmt.Errorf("%w: raise the epoch with `palisadectl recover --epoch`", token.ErrExhausted)
 	}
 	// The request passed local validation, so the group applies different rules.
 	return fmt.Errorf("%w: rejected by the group (code %d): check that all processes run the same version", ErrInvalid, e.Reason)

@@ -113,7 +113,7 @@ type Options struct {
 	Tokens uint32
 	// Holding lists leases that the caller will not release while this request waits.
 	// Nested is set if the caller detects deadlocks. The machine only stores these
-	// fields; see [Machine.WaitQueues].
+	// fields. The claim to a lease of another owner has no effect; see [Machine.WaitQueues].
 	Holding []LeaseRef
 	Nested  bool
 	// Tentative means that the sender may withdraw the lease without using it. [ConfirmUse] clears
@@ -176,14 +176,12 @@ type CloseSession struct{}
 type OpenSession struct {
 	Owner   Owner
 	Process Process
-	// MaxSessions limits the number of sessions and must be positive. Members and
-	// clients are counted separately, so clients cannot lock members out. At the
-	// limit, the new session replaces the least recently used session that has no
-	// requests.
+	// MaxSessions must be positive. It is the limit from which the quotas of [ResourceSessions]
+	// are derived. It also limits the number of all sessions of the process's role: client, admin
+	// or member. At that limit, the new session replaces one that has no requests.
 	MaxSessions uint64
-	// MaxBytes limits the estimated memory used by the requests of all clients. The session
-	// can use at most half of what the other sessions have left, so that one client cannot
-	// lock out the rest. Zero means no limit. It is ignored for members.
+	// MaxBytes is the limit from which the quotas of [ResourceBytes] are derived. Zero means no
+	// limit.
 	MaxBytes uint64
 }
 
@@ -227,6 +225,10 @@ type Revoke struct {
 	Key        string      `cbor:"1,keyasint,omitzero"`
 	Token      token.Token `cbor:"2,keyasint,omitzero"`
 	Revocation `cbor:"3,keyasint,omitzero"`
+	// EndDelay also removes the request's minimum hold and lock-delay, even if the request is
+	// already marked. If the token is that of a delay, the delay ends. A request does not end any
+	// sooner than without EndDelay, so its holder can rely on it for just as long.
+	EndDelay bool `cbor:"70,keyasint,omitzero"`
 }
 
 // Revocation describes the origin of a Revoke. Each field has at most MaxReasonBytes.

@@ -19,6 +19,7 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 		return
 	}
 	free, full, mismatch := m.availability(c)
+	exceeded := m.checkQuotas(s, c)
 	switch {
 	case mismatch != nil:
 		m.recall(c.Claims)
@@ -32,7 +33,8 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 	case full:
 		info.holders = m.holders(c.Claims)
 		m.rejectCommand(info, RejectedQueueFull)
-	case m.exceedsQuota(s, c):
+	case exceeded != nil:
+		info.quota = exceeded
 		m.rejectCommand(info, RejectedQuota)
 	case s.exceedsTTLs(c.TTL):
 		m.rejectCommand(info, RejectedQuota)
@@ -183,16 +185,6 @@ func (m *Machine) addRequest(s *session, c Acquire) *request {
 	return r
 }
 
-// exceedsQuota reports whether c would leave a client with more than half of the bytes that
-// other clients are not using. One client therefore cannot take the whole quota.
-//
-// The condition is 2*own > MaxBytes - others, where own includes c. m.clientBytes already
-// counts the session's requests and delays once, so they are added only once more.
-func (m *Machine) exceedsQuota(s *session, c Acquire) bool {
-	delays, _ := m.delayBytes.get(s.ID)
-	return s.Process.IsClient() && s.MaxBytes > 0 && m.clientBytes+s.bytes+delays+2*c.size() > s.MaxBytes
-}
-
 // exhausted reports whether the group has fewer than n tokens left. The counter never
 // wraps, so the condition is permanent within an epoch.
 func (m *Machine) exhausted(n uint64) bool {
@@ -213,6 +205,8 @@ func (m *Machine) grant(r *request) {
 	s := r.bucket.session
 	s.preserve(r)
 	r.phase = held
+	s.account.count(waiting, -1)
+	s.account.count(held, 1)
 	r.token = m.token(r.ticket)
 	r.lastBatch = s.LastBatch
 	r.since = s.WallTime
@@ -314,11 +308,7 @@ func (m *Machine) cancel(s *session, c Cancel) {
 	reason := EndCanceled
 	if r.phase == held {
 		reason = EndReleased
-		if r.ext().HasDelay() {
-			m.stopTimers(r, TimerMinHold)
-			r.mutableExt().MinHold = 0
-			r.mutableExt().LockDelay = 0
-		}
+		m.clearDelays(r)
 	}
 	m.end(r, reason)
 	m.grantReady()
@@ -358,7 +348,20 @@ func (m *Machine) expireMaxHold(c ExpireMaxHold) {
 
 func (m *Machine) revoke(c Revoke) {
 	r := m.findToken(c.Key, c.Token)
-	if r == nil || r.ext().revoked != nil || max(len(c.By), len(c.Reason)) > MaxReasonBytes {
+	if r == nil || max(len(c.By), len(c.Reason)) > MaxReasonBytes {
+		return
+	}
+	if r.phase == delayed {
+		if c.EndDelay {
+			m.removeDelay(r)
+			m.grantReady()
+		}
+		return
+	}
+	if c.EndDelay {
+		m.clearDelays(r)
+	}
+	if r.ext().revoked != nil {
 		return
 	}
 	r.bucket.session.preserve(r)
@@ -368,12 +371,12 @@ func (m *Machine) revoke(c Revoke) {
 	m.startTimers(r, TimerRevoke)
 }
 
-// findToken returns the key's lease or waiter that has reserved the given token, or nil. A
-// request with Options.Tokens reserves a block that starts at its own token. For a token
+// findToken returns the key's lease, waiter or delay that has reserved the given token, or nil.
+// A request with Options.Tokens reserves a block that starts at its own token. For a token
 // below the block, the unsigned difference wraps around and fails the comparison.
 func (m *Machine) findToken(key string, t token.Token) *request {
 	for e, _ := m.keys.get(key); e != nil; e = e.next {
-		if r := e.request; uint64(t-m.token(r.ticket)) < r.ext().tokens() && r.phase != delayed {
+		if r := e.request; uint64(t-m.token(r.ticket)) < r.ext().tokens() {
 			return r
 		}
 	}

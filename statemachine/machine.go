@@ -22,11 +22,11 @@ type Machine struct {
 	maxVersion   Version // see Bootstrap.MaxVersion
 	maxEntryKeys int     // see Bootstrap.MaxEntryKeys
 
-	sessions    map[SessionID]*session
-	active      map[SessionID]*session // sessions that have requests
-	owners      map[Owner]*session
-	clients     int    // number of client sessions
-	clientBytes uint64 // total size of their requests and delays
+	sessions map[SessionID]*session
+	active   map[SessionID]*session // sessions that have requests
+	owners   map[Owner]*session
+	accounts *btree.BTreeG[*account] // in the order of ComparePrincipals
+	pools    [roles]*pool
 
 	keys       table[string, *queueEntry] // front of each key's queue
 	holderSets table[string, holderSet]   // of the keys that are held, but not exclusively
@@ -36,7 +36,6 @@ type Machine struct {
 	waiters    int
 	delays     table[token.Token, *request]
 	delaysByID table[LeaseID, *request] // the latest; see linkDelay
-	delayBytes table[SessionID, uint64] // size of the delays that each client session left
 
 	uncontended *btree.BTreeG[*queueEntry] // see newUncontendedIndex
 	deferred    keyIndex                   // see DeferredKeys
@@ -63,6 +62,8 @@ func New(g Bootstrap) *Machine {
 		sessions:     map[SessionID]*session{},
 		active:       map[SessionID]*session{},
 		owners:       map[Owner]*session{},
+		accounts:     newAccounts(),
+		pools:        [roles]*pool{newPool(), newPool(), newPool()},
 		index:        newKeyIndex(nil),
 		uncontended:  newUncontendedIndex(),
 		deferred:     newKeyIndex(nil),
@@ -83,8 +84,8 @@ func (g Bootstrap) maxVersion() Version { return cmp.Or(g.MaxVersion, CurrentVer
 // inconsistent, and must not be recovered.
 //
 // The cost of a command depends on the requests it adds, ends, grants and marks as
-// contended, which [MaxEntryKeys] limits, but not on queue length. The exceptions are Revoke, which searches a queue,
-// and an OpenSession that must evict a session, which visits all sessions.
+// contended, which [MaxEntryKeys] limits. It does not depend on queue length, except that Revoke
+// searches a queue.
 func (m *Machine) Apply(index Index, b Batch) []Event {
 	m.advance(index)
 	if b.RaiseCounter <= MaxRaiseCounter {
@@ -154,6 +155,9 @@ func (m *Machine) applySessionBatch(b *Batch) {
 	s.LastBatch = b.Number
 	s.LastUsed = m.meta.Applied
 	s.WallTime = b.WallTime
+	if s.empty() {
+		s.account.updateIdle(s)
+	}
 	m.changes.sessions[s.ID] = s
 	m.emit(Applied{Session: s.ID, Number: b.Number})
 	for i, c := range b.Commands {
@@ -266,6 +270,7 @@ type commandInfo struct {
 	seq      Seq
 	holders  []Holder
 	mismatch *Mismatch
+	quota    *QuotaExceeded
 }
 
 // seqOf returns the seq of an Acquire, or 0 for any other command.
@@ -279,7 +284,7 @@ func seqOf(c Command) Seq {
 func (m *Machine) rejectCommand(info commandInfo, reason CommandRejectReason) {
 	m.emit(CommandRejected{
 		Session: info.session, Number: info.number, Ordinal: info.ordinal,
-		Seq: info.seq, Reason: reason, Holders: info.holders, Mismatch: info.mismatch,
+		Seq: info.seq, Reason: reason, Holders: info.holders, Mismatch: info.mismatch, Quota: info.quota,
 	})
 }
 

@@ -93,7 +93,7 @@ func TestQueries(t *testing.T) {
 		require.False(t, ok)
 		s, ok := g.m.Session(3)
 		require.True(t, ok)
-		require.Equal(t, Session{ID: 3, Owner: owner(3), Process: Process{Node: 3}, LastBatch: 1, LastUsed: 6}, s)
+		require.Equal(t, Session{ID: 3, Owner: owner(3), Process: Process{Node: 3}, MaxSessions: members, LastBatch: 1, LastUsed: 6}, s)
 	})
 	t.Run("Records stops early", func(t *testing.T) {
 		all := len(recordsOf(g.m))
@@ -215,7 +215,7 @@ func TestQueries_LimitResults(t *testing.T) {
 	require.Len(t, summary.Holders, MaxListedHolders)
 	require.Equal(t, 2, summary.Unlisted)
 	require.Equal(t, leaseID(2, 1), summary.Queue[0].ID)
-	require.Len(t, g.m.WaitQueues([]LeaseID{{1, 1}})[0].Waiters, maxWaitItems/MaxHolding)
+	require.Len(t, g.m.WaitQueues([]OwnedLease{{leaseID(1, 1), owner(1)}})[0].Waiters, maxWaitItems/2/(1+MaxHolding))
 }
 
 func TestQueries_DelayIsNotARequest(t *testing.T) {
@@ -223,8 +223,10 @@ func TestQueries_DelayIsNotARequest(t *testing.T) {
 	g.send(1, inMode(acquire(1, "k"), Exclusive, Options{MinHold: 1}), Release{Seq: 1}, waitFor(2, "k"))
 	id, _ := g.m.FindRequest("k", 1, "")
 	require.Equal(t, leaseID(1, 2), id)
-	require.False(t, g.m.HasToken("k", 1))
-	require.True(t, g.m.HasToken("k", 2))
+	found, delay := g.m.HasToken("k", 1)
+	require.True(t, found && delay)
+	found, delay = g.m.HasToken("k", 2)
+	require.True(t, found && !delay)
 	require.Equal(t, Stats{Sessions: members, Waiters: 1, Delays: 1, Keys: 1, LongestQueue: 1}, g.m.Stats())
 }
 
@@ -237,15 +239,21 @@ func TestWaitQueues(t *testing.T) {
 	nested.Holding, nested.Nested = []LeaseRef{{7, leaseID(8, 9)}}, true
 	g.send(1, permits(1, 2, "idle", "s"), permits(2, 2, "s"), permits(3, 1, "s"))
 	g.send(2, permits(1, 2, "s", "t"), permits(2, 4, "s"), nested)
-	multiKey := Wait{ID: leaseID(2, 1), Process: Process{Node: 2}, Room: 3, MultiKey: true}
+	multiKey := Wait{ID: leaseID(2, 1), Process: Process{Node: 2}, Owner: owner(2), Room: 3, MultiKey: true}
 	require.Equal(t, []WaitQueue{
-		{Key: "s", Holders: []WaitHolder{{leaseID(1, 1), 2}, {leaseID(1, 3), 1}}, Waiters: []Wait{
+		{Key: "s", Holders: []WaitHolder{{leaseID(1, 1), 2, owner(1)}, {leaseID(1, 3), 1, owner(1)}}, Waiters: []Wait{
 			multiKey,
 			// The unlisted request for four permits is ahead and limits the room.
-			{ID: leaseID(2, 3), Process: Process{Node: 2}, Room: 1, Holding: nested.Holding, Nested: true},
+			{ID: leaseID(2, 3), Process: Process{Node: 2}, Owner: owner(2), Room: 1, Holding: nested.Holding, Nested: true},
 		}},
 		{Key: "t", Waiters: []Wait{multiKey}},
-	}, g.m.WaitQueues([]LeaseID{{1, 1}, {9, 9}, {1, 3}, {2, 1}}))
+	}, g.m.WaitQueues([]OwnedLease{
+		{leaseID(1, 1), owner(1)},
+		{leaseID(9, 9), owner(1)}, // unknown
+		{leaseID(1, 2), owner(2)}, // of another owner
+		{leaseID(1, 3), owner(1)},
+		{leaseID(2, 1), owner(2)},
+	}))
 }
 
 func TestKeys_FollowsChangesAndLoad(t *testing.T) {

@@ -174,10 +174,27 @@ func (m *Machine) cancelDelay(id LeaseID) {
 	if !ok {
 		return
 	}
+	m.removeDelay(r)
+	m.grantReady()
+}
+
+// removeDelay ends the delay r before its timers have elapsed. The caller must call grantReady.
+func (m *Machine) removeDelay(r *request) {
 	m.stopTimers(r, TimerMinHold, TimerLockDelay)
 	m.unlinkDelay(r)
 	m.remove(r)
-	m.grantReady()
+}
+
+// clearDelays removes the minimum hold and lock-delay of a lease or waiter, so that it will leave
+// no delay.
+func (m *Machine) clearDelays(r *request) {
+	if !r.ext().HasDelay() {
+		return
+	}
+	m.stopTimers(r, TimerMinHold)
+	r.mutableExt().MinHold = 0
+	r.mutableExt().LockDelay = 0
+	m.changes.request(r)
 }
 
 // detachedBucket returns the bucket of a delay. A request finds its session ID, process and
@@ -187,8 +204,9 @@ func detachedBucket(s Session, ttl time.Duration) *bucket {
 	return &bucket{session: &session{Session: Session{ID: s.ID, Process: s.Process}}, ttl: ttl}
 }
 
-// linkDelay registers a delay. It still counts toward a client's quota, or the client
-// could exhaust the members' memory by acquiring and releasing keys.
+// linkDelay registers a delay. It counts toward its principal's quota even after its session is
+// gone. Otherwise a process could exhaust the members' memory by acquiring and releasing keys,
+// in one session after another.
 func (m *Machine) linkDelay(r *request) {
 	m.delays.put(r.token, r)
 	// A faulty session can leave any number of delays with the same ID. They form a list in ticket
@@ -198,11 +216,10 @@ func (m *Machine) linkDelay(r *request) {
 		r.prev = earlier
 	}
 	m.delaysByID.put(r.id(), r)
-	if s := r.bucket.session; s.Process.IsClient() {
-		bytes, _ := m.delayBytes.get(s.ID)
-		m.delayBytes.put(s.ID, bytes+r.size())
-		m.clientBytes += r.size()
-	}
+	s := r.bucket.session
+	s.account = m.openAccount(s.Process)
+	s.account.delays.ReplaceOrInsert(r)
+	s.account.charge(ResourceBytes, r.size())
 }
 
 func (m *Machine) unlinkDelay(r *request) {
@@ -221,14 +238,10 @@ func (m *Machine) unlinkDelay(r *request) {
 	}
 	r.prev = nil
 	r.next = nil
-	if s := r.bucket.session; s.Process.IsClient() {
-		if bytes, _ := m.delayBytes.get(s.ID); bytes > r.size() {
-			m.delayBytes.put(s.ID, bytes-r.size())
-		} else {
-			m.delayBytes.remove(s.ID)
-		}
-		m.clientBytes -= r.size()
-	}
+	a := r.bucket.session.account
+	a.delays.Delete(r)
+	a.refund(ResourceBytes, r.size())
+	m.closeAccountIfEmpty(a)
 }
 
 // sortedDelays returns the delays in the order of their records.

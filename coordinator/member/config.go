@@ -26,7 +26,7 @@ const (
 	DefaultSingleNodeElectionTimeout = 100 * time.Millisecond
 
 	DefaultMaxClientConnections = 8192
-	DefaultMaxClientSessions    = 4096
+	DefaultMaxClientSessions    = 8192
 	DefaultMaxClientBytes       = 1 << 30
 )
 
@@ -152,15 +152,22 @@ type ClientLimits struct {
 	// The value is capped at a third of the process's open file limit (RLIMIT_NOFILE).
 	MaxConnections int
 
-	// MaxSessions limits the number of clients that hold or wait for locks in one
-	// group. Requests from further clients fail with ErrQueueFull. The default is
-	// 4,096.
+	// MaxSessions limits the number of clients that hold or wait for locks in one group. Clients
+	// with the same name can together use at most half of the capacity that other names are not
+	// using. Requests from further clients fail with ErrQueueFull. The default is 8,192, which
+	// allows 4,096 clients with one name.
+	//
+	// If ordinary clients use all of MaxSessions or MaxBytes, admins can use another sixteenth.
 	MaxSessions int
 
-	// MaxBytes limits the memory for the leases and waiters of all clients, and is
-	// divided equally among the groups, so keys with one hash tag can use only their
-	// group's part. One client can use at most half of the capacity that other clients
-	// are not using. Further requests fail with ErrQueueFull.
+	// MaxBytes limits the memory for the leases and waiters of all clients, and for the minimum
+	// holds and lock-delays that outlast their leases. It is divided equally among the groups, so
+	// keys with one hash tag can use only their group's part. Clients with the same name can
+	// together use at most half of the capacity that other names are not using. Further requests
+	// fail with ErrQueueFull.
+	//
+	// The minimum holds and lock-delays that members leave have a separate limit of the same
+	// size, which members share by the same rule.
 	//
 	// A request counts as 256 bytes, plus 128 per key, plus the length of its keys,
 	// ID and metadata. The default is 1 GiB.

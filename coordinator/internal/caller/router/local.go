@@ -99,12 +99,14 @@ func (r *Router) runningLocal() *localMember {
 
 func (r *Router) newLocalMember(local protocol.Local) *localMember {
 	owner := r.cfg.Secret.Owner()
+	open := protocol.MemberSession(owner, r.cfg.Process.Node)
+	open.MaxBytes = local.MaxBytes
 	m := &localMember{
 		Reader:   local.Replicas,
 		replicas: local.Replicas,
 		done:     local.Done,
 		owner:    owner,
-		open:     protocol.OpenBatch(protocol.MemberSession(owner, r.cfg.Process.Node)),
+		open:     protocol.OpenBatch(open),
 	}
 	m.sink = func(g statemachine.GroupID) protocol.Sink { return source{r.routes[g-1], m} }
 	return m

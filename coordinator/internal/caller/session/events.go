@@ -75,7 +75,7 @@ func (s *Session) onOpenResult(e statemachine.Event) {
 		}
 	case statemachine.SessionRejected:
 		if e.Owner == s.cfg.Owner {
-			s.onOpenRejected()
+			s.onOpenRejected(e.Quota)
 		}
 	}
 }
@@ -83,7 +83,7 @@ func (s *Session) onOpenResult(e statemachine.Event) {
 // onOpenRejected handles a group that has no room for another session. It rejects all requests.
 // A call of Session.Barrier has no way to fail, and still needs a session. If one is waiting,
 // s.open therefore stays set, so that OpenSession is proposed again when its timeout passes.
-func (s *Session) onOpenRejected() {
+func (s *Session) onOpenRejected(quota *statemachine.QuotaExceeded) {
 	s.cfg.OpenAtStart = false
 	if len(s.barriers) == 0 {
 		s.open = nil
@@ -91,7 +91,7 @@ func (s *Session) onOpenRejected() {
 	s.batcher.DropPending()
 	for _, r := range s.sorted() {
 		s.remove(r)
-		s.emit(Rejected{Ref: r.ref, Reason: statemachine.RejectedNoSession})
+		s.emit(Rejected{Ref: r.ref, Reason: statemachine.RejectedNoSession, Quota: quota})
 	}
 }
 
@@ -341,7 +341,7 @@ func (s *Session) onCommandRejected(e statemachine.CommandRejected) {
 		s.submit(r)
 	case r.phase == requested:
 		s.remove(r)
-		s.emit(Rejected{r.ref, e.Reason, e.Holders, e.Mismatch})
+		s.emit(Rejected{r.ref, e.Reason, e.Holders, e.Mismatch, e.Quota})
 	}
 }
 

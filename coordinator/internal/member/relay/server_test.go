@@ -72,7 +72,7 @@ var badRequests = map[string]struct {
 	"long_prefix":     {queryFrame(protocol.Query{List: &protocol.Range{Prefix: longKey, Limit: 1}}), "too large"},
 	"negative_limit":  {queryFrame(protocol.Query{List: &protocol.Range{Limit: -1}}), "malformed"},
 	"long_list":       {queryFrame(protocol.Query{List: &protocol.Range{Limit: protocol.MaxPageItems + 1}}), "too large"},
-	"many_queues":     {queryFrame(protocol.Query{WaitQueues: make([]sm.LeaseID, protocol.MaxWaitQueues+1)}), "exceeded max number of elements"},
+	"many_queues":     {queryFrame(protocol.Query{WaitQueues: make([]sm.OwnedLease, protocol.MaxWaitQueues+1)}), "exceeded max number of elements"},
 	"long_revoke_key": {revokeFrame(longKey, "r"), "too large"},
 	"long_reason":     {revokeFrame("k", strings.Repeat("r", sm.MaxReasonBytes+1)), "too large"},
 	"control_reason":  {revokeFrame("k", "\x1b[2J"), "malformed"},
@@ -203,7 +203,7 @@ func TestServer_OpensSessionWithClientLimits(t *testing.T) {
 		owner, client := victim.Owner(), sm.Process{Client: "app", Instance: "pod"}
 		for _, want := range []sm.OpenSession{
 			{Owner: owner, Process: client, MaxSessions: 4, MaxBytes: 1 << 29},
-			protocol.MemberSession(owner, 2),
+			{Owner: owner, Process: sm.Process{Node: 2}, MaxSessions: 4096, MaxBytes: 1 << 29},
 		} {
 			entry, err := f.server.checkBatch(owner, want.Process, 1, nil)
 			f.must(err)

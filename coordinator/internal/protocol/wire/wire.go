@@ -82,8 +82,8 @@ type Request struct {
 
 // Size estimates the memory for r in bytes.
 func (r *Request) Size() int {
-	const leaseIDBytes = 16
-	size := ItemBytes + len(r.Batch) + len(r.Query.Key) + len(r.Query.RequestID) + leaseIDBytes*len(r.Query.WaitQueues)
+	const ownedLeaseBytes = 32
+	size := ItemBytes + len(r.Batch) + len(r.Query.Key) + len(r.Query.RequestID) + ownedLeaseBytes*len(r.Query.WaitQueues)
 	if list := r.Query.List; list != nil {
 		size += len(list.Prefix) + len(list.After)
 	}
@@ -173,6 +173,9 @@ func WrapEvents(events []statemachine.Event) (wrapped []Event, size int) {
 			measure(e.Holders)
 			if e.Mismatch != nil {
 				size += len(e.Mismatch.Key)
+			}
+			if e.Quota != nil {
+				size += ItemBytes + len(e.Quota.Principal.Client) + len(e.Quota.Largest.Client)
 			}
 			wrapped[i].CommandRejected = &e
 		case statemachine.Contended:
