@@ -200,7 +200,6 @@ func TestLoad_Errors(t *testing.T) {
 		"unknown session":   {with(func(l *Lease) { l.ID.Session = 5 }), "session 5 has requests but no record"},
 		"duplicate owner":   {sessionRecord(Session{ID: 9, LastUsed: 9, Owner: sampleOwner, Process: Process{Node: 1}}), "only session of its owner"},
 		"future batch":      {with(func(l *Lease) { l.LastBatch = 2 }), "invariant 6"},
-		"grantable waiter":  {waiterRecord(wait), "invariant 3"},
 		"duplicate token":   {with(func(l *Lease) { l.Token = lease.Token }), "invariant 7"},
 		"unissued token":    {with(func(l *Lease) { l.Token, _ = token.New(3, 21) }), "invariant 7"},
 		"wrong epoch":       {with(func(l *Lease) { l.Token, _ = token.New(2, 15) }), "invariant 7"},

@@ -186,9 +186,9 @@ func (s *Session) commandDropped(c statemachine.Command) {
 			s.finish(r)
 		}
 	case statemachine.Cancel:
-		s.resendRelease(c.Seq)
+		s.resendRelease(c.Seq, c)
 	case statemachine.Release:
-		s.resendRelease(c.Seq)
+		s.resendRelease(c.Seq, c)
 	case statemachine.ConfirmUse:
 		s.onRecalled(c.Seq) // send it again, for a recalled or a tentative lease
 	case statemachine.CloseSession:
@@ -196,8 +196,11 @@ func (s *Session) commandDropped(c statemachine.Command) {
 	}
 }
 
-// resendRelease queues a request's Release or Cancel again.
-func (s *Session) resendRelease(seq statemachine.Seq) {
+// resendRelease queues a request's Release or Cancel again, after dropped had no effect.
+func (s *Session) resendRelease(seq statemachine.Seq, dropped statemachine.Command) {
+	if s.closing {
+		s.batcher.Add(dropped) // Close has forgotten the request
+	}
 	if r := s.bySeq[seq]; r != nil && r.phase == releasing {
 		s.batcher.Add(r.endCommand())
 	}

@@ -7,19 +7,25 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/internal/caller/session/batcher"
 	"github.com/palisade-go/palisade/statemachine"
 )
+
+// largeRequest returns a request for as many keys as possible, which only ref uses.
+func largeRequest(ref Ref) Request {
+	var keys []string
+	for i := range statemachine.MaxClaims {
+		keys = append(keys, fmt.Sprintf("%d/%03d", ref, i))
+	}
+	return Request{Claims: claims(keys), TTL: time.Minute}
+}
 
 // The releases of many large leases fit in one batch, but the group applies only the first ones.
 func TestSession_ResendsDroppedCommands(t *testing.T) {
 	const leases = 2*statemachine.MaxEntryKeys/statemachine.MaxClaims + 1
 	fx := newFixture(t)
 	for ref := range Ref(leases) {
-		var keys []string
-		for i := range statemachine.MaxClaims {
-			keys = append(keys, fmt.Sprintf("%d/%03d", ref, i))
-		}
-		fx.session.Acquire(ref+1, Request{Claims: claims(keys), TTL: time.Minute}, 0)
+		fx.session.Acquire(ref+1, largeRequest(ref), 0)
 	}
 	fx.settle(0)
 	require.Len(t, only[Granted](fx.effects), leases)
@@ -35,4 +41,27 @@ func TestSession_ResendsDroppedCommands(t *testing.T) {
 	fx.settle(0)
 	require.Zero(t, fx.machine.Stats().Keys)
 	require.Zero(t, fx.session.Len())
+}
+
+// CloseSession must not pass a release that the group drops, or the lease would get its lock-delay.
+func TestClose_WaitsForDroppedReleases(t *testing.T) {
+	const large = statemachine.MaxEntryKeys / statemachine.MaxClaims
+	const leases = large + batcher.MaxCommands // more than one batch can release
+	fx := newFixture(t)
+	for ref := range Ref(leases) {
+		r := largeRequest(ref)
+		if ref >= large {
+			r.Claims = r.Claims[:1]
+		}
+		r.LockDelay = time.Second
+		fx.session.Acquire(ref+1, r, 0)
+	}
+	fx.settle(0)
+	for ref := range Ref(leases) {
+		fx.session.Cancel(ref+1, 0)
+	}
+	fx.session.Close(0)
+	fx.settle(0)
+	require.Len(t, only[Closed](fx.effects), 1)
+	require.Zero(t, fx.machine.Stats().Delays)
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// acquires returns n commands for the seqs from first on. Each has its own key, or shares the given one.
-func acquires(first statemachine.Seq, n int, sharedKey string) (commands []statemachine.Command) {
+// acquireMany returns n commands for the seqs from first on. Each has its own key, or shares the given one.
+func acquireMany(first statemachine.Seq, n int, sharedKey string) (commands []statemachine.Command) {
 	for seq := first; len(commands) < n; seq++ {
 		claim := statemachine.Claim{Key: fmt.Sprint("key-", seq), Mode: statemachine.Exclusive}
 		if sharedKey != "" {
@@ -38,8 +38,8 @@ func (d *deliveries) Applied(_ statemachine.Index, events []statemachine.Event) 
 func TestSubscribe_AppliesEntriesWhileCopying(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := start(t, 1).leader(1)
-		p.send(1, acquires(1, copyStep, "")...)
-		p.send(1, acquires(copyStep+1, 2, "")...)
+		p.send(1, acquireMany(1, copyStep, "")...)
+		p.send(1, acquireMany(copyStep+1, 2, "")...)
 		state := p.session(1)
 		want := []any{state}
 
@@ -63,7 +63,9 @@ func TestSubscribe_AppliesEntriesWhileCopying(t *testing.T) {
 func TestApply_ReleasesLockBetweenFullEntries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := start(t, 1).leader(1)
+		p.send(1)
 		state := p.session(1)
+		owner := p.owner()
 		machine := p.node.replica(1).machine
 		p.stop()
 
@@ -73,8 +75,8 @@ func TestApply_ReleasesLockBetweenFullEntries(t *testing.T) {
 		for i := range 3 {
 			entries = append(entries, sm.Entry{Index: uint64(state.Index) + uint64(100+i)})
 			batches = append(batches, &statemachine.Batch{
-				Session: state.Session, Owner: p.owner(), Number: state.LastBatch + statemachine.BatchNumber(1+i),
-				Commands: acquires(statemachine.Seq(1+i*perBatch), perBatch, ""),
+				Session: state.Session, Owner: owner, Number: state.LastBatch + statemachine.BatchNumber(1+i),
+				Commands: acquireMany(statemachine.Seq(1+i*perBatch), perBatch, ""),
 			})
 		}
 		require.Equal(t, 2, machine.apply(entries, batches).count)
@@ -85,7 +87,7 @@ func TestWaitKey_ManyHolders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := start(t, 1).leader(1)
 		const holders = protocol.MaxPageHolders + 1
-		p.send(1, acquires(1, holders, "shared")...)
+		p.send(1, acquireMany(1, holders, "shared")...)
 		var digest uint64
 		require.NoError(t, p.node.View(1, func(m *statemachine.Machine) { digest = protocol.Query{Key: "shared"}.Eval(m).Key.Digest() }))
 

@@ -22,7 +22,7 @@ func TestWork_ContinuesInLaterEntries(t *testing.T) {
 		for i := range statemachine.MaxClaims {
 			keys = append(keys, fmt.Sprint("{tag}", i))
 		}
-		client := c.AddClient()
+		client := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Limits.MaxKeys = statemachine.MaxClaims })
 		writer := c.Node(1).Acquire(t, keys[0])
 		leases := make([]*coordinator.LeaseSet, readers)
 		granted := harness.Go(func() error {

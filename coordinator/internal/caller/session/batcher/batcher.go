@@ -73,6 +73,8 @@ type Batcher struct {
 	// roundTrip is the shortest time in which a batch was applied, or 0 if unknown. It estimates
 	// what a batch takes if it does not wait behind other work.
 	roundTrip time.Duration
+	// closeFrom is the number of the first batch after a CloseSession was added, or 0.
+	closeFrom statemachine.BatchNumber
 }
 
 // New returns a Batcher whose first batch has number 1.
@@ -87,9 +89,21 @@ func (b *Batcher) Session() statemachine.SessionID { return b.session }
 func (b *Batcher) SetSession(id statemachine.SessionID) { b.session = id }
 
 // Add queues a command for the next batch.
+//
+// A CloseSession takes effect only after the releases that were queued with it. Suppose that batch 1
+// has releases and batch 2 has the CloseSession, and the group drops the end of batch 1. The
+// CloseSession would abandon the remaining leases, which starts their lock-delays. So from then on
+// batches are sent one at a time, and a release that is added again goes before the CloseSession.
 func (b *Batcher) Add(c statemachine.Command) {
+	if c == (statemachine.CloseSession{}) && b.closeFrom == 0 {
+		b.closeFrom = b.next
+	}
 	if IsRelease(c) {
-		b.releases = append(b.releases, c)
+		end := len(b.releases)
+		if end > 0 && b.releases[end-1] == (statemachine.CloseSession{}) {
+			end--
+		}
+		b.releases = slices.Insert(b.releases, end, c)
 		return
 	}
 	b.acquires = append(b.acquires, c)
@@ -197,6 +211,9 @@ func (b *Batcher) ForgetRoundTrip() { b.roundTrip = 0 }
 //  2. Each session sends a batch every 2 ms, with one command each.
 //  3. The leader writes more bytes for the same commands, and commits take longer still.
 func (b *Batcher) RoomAt(now clock.Instant) (clock.Instant, bool) {
+	if n := len(b.inflight); n > 0 && b.closeFrom != 0 && b.inflight[n-1].Number >= b.closeFrom {
+		return 0, false // see Add
+	}
 	if len(b.inflight) < BaseInflight {
 		return math.MinInt64, true
 	}
