@@ -79,6 +79,10 @@ var RecoveryClientOf func(coordinator any) (recoveryrpc.Client, error)
 // blocks and fails like Coordinator.AddMember. op becomes the Op of the error.
 var ChangeCatalog func(ctx context.Context, coordinator any, op string, ch catalog.Change) error
 
+// ReadUsage reads the usage of all groups and the connections of all members. It blocks and fails like
+// access.Clients.
+var ReadUsage func(ctx context.Context, coordinator any, op string) (protocol.Usage, error)
+
 // ReadCatalog sends a request that changes nothing to a member of catalog.StorageGroup. It blocks
 // and fails like Coordinator.Inspect. A refusal is returned as an error.
 var ReadCatalog func(ctx context.Context, coordinator any, op string, r protocol.AdminRequest) (protocol.AdminResult, error)

@@ -415,6 +415,10 @@ type AdminRequest struct {
 	Change catalog.Change `cbor:"1,keyasint,omitzero"`
 	// Revoke is committed instead of Change. It needs a replica of the key's group.
 	Revoke *statemachine.Revoke `cbor:"2,keyasint,omitzero"`
+	// ReadUsage selects AdminResult.Usage instead of a description. It needs a replica and a quorum
+	// of its group. ReadConnections selects AdminResult.Connections, which any member can answer.
+	ReadUsage       *UsageRange `cbor:"60,keyasint,omitzero"`
+	ReadConnections bool        `cbor:"61,keyasint,omitzero"`
 	// Stale makes the member describe its own copy of the catalog. Otherwise it needs a
 	// replica and a quorum of catalog.StorageGroup.
 	Stale bool `cbor:"3,keyasint,omitzero"`
@@ -433,6 +437,9 @@ func Printable(s string) bool {
 
 // AdminResult is the result of Reader.Admin.
 type AdminResult struct {
+	Usage       []statemachine.Usage `cbor:"60,keyasint,omitzero"` // at most MaxPageUsage
+	Connections []Connections        `cbor:"61,keyasint,omitzero"`
+
 	Status  catalog.Status `cbor:"1,keyasint,omitzero"` // set unless there was a change
 	Refused *catalog.Error `cbor:"2,keyasint,omitzero"`
 	Access  policy.Rules   `cbor:"65,keyasint,omitzero"` // see AdminRequest.ReadAccess

@@ -347,12 +347,14 @@ func (r *Router) WaitConnected(ctx context.Context) error {
 	return nil
 }
 
-// Admin sends a request to a member that has the catalog or the revoked key, and retries
+// Admin sends a request to a member that has the catalog or the group concerned, and retries
 // like Route.Query. A stale request goes to any member. Connected must be true.
 func (r *Router) Admin(ctx context.Context, req protocol.AdminRequest) (result protocol.AdminResult, err error) {
 	group := catalog.StorageGroup
 	if req.Revoke != nil {
 		group = routing.Group(req.Revoke.Key, len(r.routes))
+	} else if req.ReadUsage != nil {
+		group = req.ReadUsage.Group
 	}
 	err = r.routes[group-1].retry(ctx, false, func(ctx context.Context, t target) (err error) {
 		if req.Stale {

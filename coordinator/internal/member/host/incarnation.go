@@ -130,7 +130,7 @@ func (in *incarnation) createParts() {
 		changed: changed, publish: in.publisher.publish, fail: in.fail, discard: in.discard, stopSoleVoter: in.stopSoleVoter,
 	}
 	in.replicas = &replicas{id: in.id, raiser: raiser, raft: in.raft, stopped: in.loops.ctx.Done()}
-	in.administrator = &administrator{cfg: cfg, raiser: raiser, log: in.log, id: in.id, gate: in.gate, raft: in.raft, catalogs: in.catalogs}
+	in.administrator = &administrator{cfg: cfg, raiser: raiser, log: in.log, id: in.id, gate: in.gate, raft: in.raft, catalogs: in.catalogs, server: &in.relay}
 	in.readiness = newReadiness(in.catalogs)
 	in.leaders = &leaderMover{
 		log: in.log, id: in.id, gate: in.gate, raft: in.raft, loops: in.loops,

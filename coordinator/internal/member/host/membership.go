@@ -7,11 +7,13 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/host/admission"
+	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
 	"github.com/palisade-go/palisade/statemachine"
@@ -27,6 +29,7 @@ type administrator struct {
 	raft     *raftHandle
 	raiser   *counterRaiser
 	catalogs *catalogStore
+	server   *atomic.Pointer[relay.Server] // nil until the replicas start
 
 	timers catalog.Timers // used only by plan
 }
@@ -99,6 +102,12 @@ func (a *administrator) Admin(ctx context.Context, r protocol.AdminRequest) (res
 			err = nil
 		}
 		return result, err
+	}
+	if r.ReadUsage != nil {
+		return a.readUsage(ctx, *r.ReadUsage)
+	}
+	if r.ReadConnections {
+		return a.readConnections(), nil
 	}
 	if !r.Stale {
 		if err := a.syncCatalog(ctx); err != nil {

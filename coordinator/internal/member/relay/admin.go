@@ -24,6 +24,8 @@ func (c *serverConn) admin(ctx context.Context, r wire.Request) (err error) {
 		result, err = c.revoke(ctx, *r.Admin.Revoke)
 	case change == catalog.Change{} && r.Admin.ReadAccess:
 		result, err = c.readAccess(ctx)
+	case change == catalog.Change{} && (r.Admin.ReadUsage != nil || r.Admin.ReadConnections):
+		result, err = c.readUsage(ctx, *r.Admin)
 	case change == catalog.Change{}:
 		result, err = c.s.describe(ctx, r.Admin.Stale)
 	case peer.Node != 0 || peer.Admin:

@@ -509,6 +509,9 @@ type subscriber struct {
 
 func (s subscriber) Applied(index statemachine.Index, events []statemachine.Event) {
 	wrapped, size := wire.WrapEvents(events)
+	if s.c.policy.Load() != nil {
+		hideLargest(wrapped)
+	}
 	s.c.respond(outgoing{Response: wire.Response{Group: s.group, Index: index, Events: wrapped}, size: size})
 }
 

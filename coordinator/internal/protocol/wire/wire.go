@@ -94,6 +94,9 @@ func (r *Request) Size() int {
 		if p := admin.Change.Policy; p != nil {
 			size += p.Size()
 		}
+		if usage := admin.ReadUsage; usage != nil {
+			size += len(usage.After.Client) + len(usage.After.Instance)
+		}
 		if revoke := admin.Revoke; revoke != nil {
 			size += len(revoke.Key) + len(revoke.By) + len(revoke.Reason)
 		}
