@@ -315,31 +315,14 @@ func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState
 	return callResult{}
 }
 
-// tentativeBackoff is the first delay before a try that met a tentative lease is repeated. Each
-// further delay is twice as long.
-const tentativeBackoff = time.Millisecond
-
 // acquire obtains one part of s. holding lists the leases of the caller. cl is the call that a round
 // has made for the part, or nil. If that call did not queue and was rejected, acquire sends req.
 //
-// Suppose A and B call TryAcquireAll for keys a and b. A gets a, and B gets b. If each failed
-// because of the other, nobody would get the free keys. B's part is therefore tentative until B has
-// all parts before it, and confirms it. A repeats its request while the holder is tentative, and
-// gets b once B has withdrawn it. B does either within multigroup.EarlyLimit, unless it has crashed.
-//
-// Another process may have a key in its cache, and the group cannot tell whether that lease is
-// in use or idle. It therefore rejects a request that does not queue, and recalls the lease.
-// The other process then releases the lease if it is idle, or reports that it is in use.
-// acquire waits for that answer and tries again, so that an idle key is not reported as locked.
-//
-// acquire waits for only one lease per key. Suppose the other process releases the idle lease,
-// and one of its callers acquires the key with a new cached lease before the retry arrives.
-// That could repeat forever. But the new lease was granted to a caller after this call began,
-// so the key really was locked at some time during the call, and the rejection is correct.
+// A request that does not queue is repeated if the holder may not really be using the key; see
+// tentativeWait and recallWait.
 func (g *group) acquire(ctx context.Context, s *leaseState, holding []*leaseState, req session.Request, cl *call) callResult {
-	firstRecalled := map[string]token.Token{} // by key, the lease that this call has waited for
-	backoff := tentativeBackoff
-	giveUpAt := never // on tentative holders
+	tentative := tentativeWait{giveUpAt: never}
+	recalls := recallWait{}
 	for ; ; cl = nil {
 		if cl == nil {
 			req.Holding = leaseRefs(holding)
@@ -362,33 +345,76 @@ func (g *group) acquire(ctx context.Context, s *leaseState, holding []*leaseStat
 		if locked && req.Wait {
 			continue
 		}
-		if now := g.c.now(); locked && anyTentative(cl.conflicts) && now < giveUpAt {
-			giveUpAt = min(giveUpAt, now.Add(g.c.electionTimeout()))
-			wait.For(ctx, g.view.accepting.Done(), min(backoff, giveUpAt.Sub(now)))
-			if ctx.Err() != nil || g.view.err() != nil {
-				return result
-			}
-			backoff *= 2
+		if locked && anyTentative(cl.conflicts) && tentative.wait(ctx, g) {
 			continue
 		}
-
-		retry := false
-		for _, h := range cl.conflicts {
-			first := firstRecalled[h.Key]
-			isLaterLease := first != 0 && first != h.Token
-			if h.Cache != statemachine.CacheRecalled || isLaterLease {
-				continue
-			}
-			firstRecalled[h.Key] = h.Token
-			if err := g.waitRecalled(ctx, h); err != nil {
-				return callResult{OutcomeNotApplied, err}
-			}
-			retry = true
+		waited, err := recalls.wait(ctx, g, cl.conflicts)
+		if err != nil {
+			return callResult{OutcomeNotApplied, err}
 		}
-		if !retry {
+		if !waited {
 			return result
 		}
 	}
+}
+
+// tentativeBackoff bounds the first delay of a tentativeWait.
+const tentativeBackoff = time.Millisecond
+
+// tentativeWait paces a try that meets tentative holders, for at most one election timeout.
+//
+// Suppose A and B call TryAcquireAll for keys a and b. A gets a, and B gets b. If each failed
+// because of the other, nobody would get the free keys. B's part is therefore tentative until B has
+// all parts before it, and confirms it. A repeats its request while the holder is tentative, and
+// gets b once B has withdrawn it. B does either within multigroup.EarlyLimit, unless it has crashed.
+type tentativeWait struct {
+	backoff  wait.Backoff
+	giveUpAt clock.Instant // never until the first wait
+}
+
+// wait waits before the next attempt, and reports whether there should be one.
+func (t *tentativeWait) wait(ctx context.Context, g *group) bool {
+	now := g.c.now()
+	if t.giveUpAt == never {
+		t.backoff = wait.Backoff{Base: tentativeBackoff, Limit: g.c.electionTimeout()}
+		t.giveUpAt = now.Add(g.c.electionTimeout())
+	}
+	if now >= t.giveUpAt {
+		return false
+	}
+	wait.For(ctx, g.view.accepting.Done(), min(t.backoff.Next(), t.giveUpAt.Sub(now)))
+	return ctx.Err() == nil && g.view.err() == nil
+}
+
+// recallWait holds, by key, the cached lease that a try has waited for.
+//
+// Another process may have a key in its cache, and the group cannot tell whether that lease is
+// in use or idle. It therefore rejects a request that does not queue, and recalls the lease.
+// The other process then releases the lease if it is idle, or reports that it is in use.
+// The try waits for that answer and is repeated, so that an idle key is not reported as locked.
+//
+// It waits for only one lease per key. Suppose the other process releases the idle lease,
+// and one of its callers acquires the key with a new cached lease before the retry arrives.
+// That could repeat forever. But the new lease was granted to a caller after this call began,
+// so the key really was locked at some time during the call, and the rejection is correct.
+type recallWait map[string]token.Token
+
+// wait waits for the answers to the recalls among the holders in a rejection, and reports whether
+// there were any.
+func (r recallWait) wait(ctx context.Context, g *group, holders []statemachine.Holder) (waited bool, err error) {
+	for _, h := range holders {
+		first := r[h.Key]
+		isLaterLease := first != 0 && first != h.Token
+		if h.Cache != statemachine.CacheRecalled || isLaterLease {
+			continue
+		}
+		r[h.Key] = h.Token
+		if err := g.waitRecalled(ctx, h); err != nil {
+			return false, err
+		}
+		waited = true
+	}
+	return waited, nil
 }
 
 // anyTentative reports whether one of the holders in a rejection may still be withdrawn.
