@@ -51,7 +51,7 @@ func (r replica) apply(b statemachine.Batch) entry {
 
 func (r replica) open(owner statemachine.Owner, maxSessions uint64) entry {
 	return r.apply(statemachine.Batch{Commands: []statemachine.Command{
-		statemachine.OpenSession{Owner: owner, Process: statemachine.Process{Client: "c"}, MaxSessions: maxSessions},
+		statemachine.OpenSession{Owner: owner, Process: statemachine.Process{Client: string(owner[:1])}, MaxSessions: maxSessions},
 	}})
 }
 
