@@ -14,7 +14,7 @@ import (
 func TestClient_List(t *testing.T) {
 	c := newTestCluster(t)
 	worker, err := coordinator.Connect(t.Context(), coordinator.ClientConfig{
-		Seeds: c.addrs[:1], TLS: certs.Files("certs", transport.Identity{Client: "worker"}),
+		Cluster: "billing", Seeds: c.addrs[:1], TLS: certs.Files("certs", transport.Identity{Client: "worker"}),
 	})
 	require.NoError(t, err)
 	defer worker.Close()
