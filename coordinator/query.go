@@ -264,7 +264,8 @@ func (c *Coordinator) Inspect(ctx context.Context, key string, opts ...ReadOptio
 // Watch, to decide whether this process may act.
 //
 // Unless the loop breaks, Watch ends by yielding one error. It wraps the context's error,
-// [ErrClosed], [ErrInvalid], or [ErrQueueFull] if the Coordinator already has 4,096 watches.
+// [ErrClosed], [ErrInvalid], or [ErrQueueFull] if the Coordinator already has 4,096 watches, or if a
+// client's name has its share of member.ClientLimits.MaxWatches.
 func (c *Coordinator) Watch(ctx context.Context, key string) iter.Seq2[KeyInfo, error] {
 	return func(yield func(KeyInfo, error) bool) {
 		if err := checkQuery(ctx, "Watch", key, nil); err != nil {

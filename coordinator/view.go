@@ -171,6 +171,8 @@ func (v *clusterView) read(ctx context.Context, fn func(context.Context) error) 
 		return nil
 	case v.err() != nil:
 		return v.err()
+	case errors.Is(err, protocol.ErrOverQuota):
+		return fmt.Errorf("%w: %v", ErrQueueFull, err)
 	case bounded.Err() == nil:
 		return v.c.unavailable(err)
 	case errors.Is(err, bounded.Err()) || errors.Is(err, context.Cause(bounded)):

@@ -165,7 +165,6 @@ func (h *handshake) readRequest(ctx context.Context, steps *scheduled) (hello, e
 	if rejected := h.verify(request); rejected != nil {
 		return hello{}, rejected
 	}
-	steps.refund()
 	return request, nil
 }
 

@@ -84,7 +84,8 @@ func (e *Endpoint) Serve(handler func(*Request)) {
 }
 
 // A Request is an inbound handshake that waits for the service's answer. The handler must call at
-// most one of its methods, once. If it calls none, the dial fails with [ErrUnreachable].
+// most one of its methods, once. If it calls none, the dial fails with [ErrUnreachable], and counts
+// against the processor time that failed handshakes may use.
 type Request struct {
 	Peer    Identity // with TLS, verified against the certificate
 	Service string   // as passed to Dial
@@ -93,12 +94,14 @@ type Request struct {
 	server    *server
 	handshake *handshake
 	pending   *pendingConn
+	steps     *scheduled
 	stream    *Stream // set by Accept
 }
 
 // Accept completes the handshake with reply, which may have about 1 MiB. It fails if the dialer
 // has disconnected, or the handshake has timed out.
 func (r *Request) Accept(reply []byte) (*Stream, error) {
+	r.steps.refund()
 	h := r.handshake
 	err := h.write(nil, frameHello, h.hello("", reply))
 	if err == nil {
@@ -117,6 +120,7 @@ func (r *Request) Accept(reply []byte) (*Stream, error) {
 // Reject makes the dial fail with a [RejectedError]. The reason is truncated to 512 bytes. Reject
 // logs only at debug level, because only the service can tell whether a rejection is routine.
 func (r *Request) Reject(code Code, reason string) {
+	r.steps.refund()
 	r.server.endpoint.logger.Debug("transport: request rejected", "peer", r.Peer.String(), "service", printable(r.Service), "reason", reason)
 	r.handshake.sendRejection(&RejectedError{Code: code, Reason: reason})
 }
@@ -190,7 +194,7 @@ func (s *server) serve(ctx context.Context, pending *pendingConn) {
 		h.lingerClose()
 		return
 	}
-	request := &Request{Peer: h.peer, Service: m.Service, Data: m.Data, server: s, handshake: h, pending: pending}
+	request := &Request{Peer: h.peer, Service: m.Service, Data: m.Data, server: s, handshake: h, pending: pending, steps: steps}
 	s.handle(request)
 	if request.stream != nil {
 		request.stream.Close()

@@ -132,8 +132,8 @@ func (h *scheduled) endWithCharge(extra time.Duration) {
 	s.dispatchLocked()
 }
 
-// refund returns the charges of a handshake whose peer has been accepted. A certificate from a
-// trusted CA is not enough: it may be for another cluster, or on a deny list.
+// refund returns the charges of a handshake that the service has answered. A certificate from a
+// trusted CA is not enough: it may be for another cluster, or its holder may connect in a loop.
 func (h *scheduled) refund() {
 	s := h.scheduler
 	s.mu.Lock()

@@ -28,6 +28,7 @@ const (
 	DefaultMaxClientConnections = 8192
 	DefaultMaxClientSessions    = 4096
 	DefaultMaxClientBytes       = 1 << 30
+	DefaultMaxClientWatches     = 32768
 )
 
 // Config configures a member. A single node needs only Dir. A multi-node cluster
@@ -147,7 +148,7 @@ type Config struct {
 type ClientLimits struct {
 	// MaxConnections limits the client connections of this member. Each client makes
 	// at most one. Clients with the same name can together use at most half of the
-	// capacity that other clients are not using. The default is 8,192.
+	// capacity that other clients are not using, and admins have 64 more. The default is 8,192.
 	//
 	// The value is capped at a third of the process's open file limit (RLIMIT_NOFILE).
 	MaxConnections int
@@ -165,6 +166,11 @@ type ClientLimits struct {
 	// A request counts as 256 bytes, plus 128 per key, plus the length of its keys,
 	// ID and metadata. The default is 1 GiB.
 	MaxBytes int
+
+	// MaxWatches limits the watches of clients on this member. Each takes about 8 KiB. Clients
+	// with the same name can together use at most half of the capacity that other clients are not
+	// using, and admins have 64 more. A further Watch ends with ErrQueueFull. The default is 32,768.
+	MaxWatches int
 }
 
 const (
@@ -194,6 +200,7 @@ func (c Config) withDefaults() Config {
 	c.ClientLimits.MaxConnections = cmp.Or(c.ClientLimits.MaxConnections, DefaultMaxClientConnections)
 	c.ClientLimits.MaxSessions = cmp.Or(c.ClientLimits.MaxSessions, DefaultMaxClientSessions)
 	c.ClientLimits.MaxBytes = cmp.Or(c.ClientLimits.MaxBytes, DefaultMaxClientBytes)
+	c.ClientLimits.MaxWatches = cmp.Or(c.ClientLimits.MaxWatches, DefaultMaxClientWatches)
 	return c
 }
 
@@ -229,7 +236,7 @@ func (c Config) validate() problems {
 	if d := c.ElectionTimeout; d < protocol.MinElectionTimeout || d > protocol.MaxElectionTimeout || d%electionTimeoutStep != 0 {
 		p.addf("ElectionTimeout is %v: must be %v to %v in steps of %v", d, protocol.MinElectionTimeout, protocol.MaxElectionTimeout, electionTimeoutStep)
 	}
-	if l := c.ClientLimits; min(l.MaxConnections, l.MaxSessions, l.MaxBytes) < 1 {
+	if l := c.ClientLimits; min(l.MaxConnections, l.MaxSessions, l.MaxBytes, l.MaxWatches) < 1 {
 		p.addf("ClientLimits is %+v: all limits must be positive", l)
 	}
 	if len(c.Peers) > 1 || c.TLS != (transport.TLS{}) {

@@ -30,7 +30,7 @@ func TestConfig_Defaults(t *testing.T) {
 	require.Equal(t, time.Minute, c.MaxTTL)
 	require.Equal(t, 4, c.Groups)
 	require.Equal(t, ":7400", c.Listen)
-	require.Equal(t, ClientLimits{MaxConnections: 8192, MaxSessions: 4096, MaxBytes: 1 << 30}, c.ClientLimits)
+	require.Equal(t, ClientLimits{MaxConnections: 8192, MaxSessions: 4096, MaxBytes: 1 << 30, MaxWatches: 32768}, c.ClientLimits)
 
 	loopback := Config{NodeID: 1, Peers: map[coordinator.NodeID]string{1: "127.0.0.1:7400", 2: "b:7400", 3: "c:7400"}}.withDefaults()
 	require.Equal(t, "127.0.0.1:7400", loopback.Listen)

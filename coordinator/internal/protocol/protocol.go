@@ -147,6 +147,9 @@ var (
 	ErrDiskSpace      = errors.New("low disk space")
 )
 
+// ErrOverQuota means that a member has refused a query because of a quota. The member is healthy.
+var ErrOverQuota = errors.New("quota exceeded")
+
 // Version is the version of the protocols of all services. A release that changes one of them
 // increments it, and must still speak the version before; see transport.Config.Version.
 const Version = 1

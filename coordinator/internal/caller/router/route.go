@@ -2,6 +2,7 @@ package router
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -198,7 +199,7 @@ func (rt *Route) Propose(s session.Send) {
 
 // Query reads the group's state. The result reflects at least the entries already
 // delivered to the Sink. Query retries until ctx is done or the Router is closed,
-// and then returns the error of the last attempt.
+// and then returns the error of the last attempt. It returns protocol.ErrOverQuota at once.
 func (rt *Route) Query(ctx context.Context, q protocol.Query) (result protocol.Result, err error) {
 	if q.Unchanged != 0 {
 		rt.watches.Add(1)
@@ -255,13 +256,14 @@ func (rt *Route) retry(ctx context.Context, mayBlock bool, fn func(context.Conte
 		}
 		err := fn(attempt, current.target)
 		slow.Stop()
-		if err != nil {
+		answered := err == nil || errors.Is(err, protocol.ErrOverQuota)
+		if !answered {
 			wait.Notify(rt.suspected)
 			wait.Sleep(attempt, rt.r.timing.retryPause)
 		}
 		stop()
 		cancel()
-		if err == nil || ctx.Err() != nil || rt.r.ctx.Err() != nil {
+		if answered || ctx.Err() != nil || rt.r.ctx.Err() != nil {
 			return err
 		}
 	}

@@ -125,7 +125,7 @@ func (f *fixture) lagAll(d time.Duration) {
 func (f *fixture) restart(ids ...sm.NodeID) {
 	f.kill(ids...)
 	for _, id := range ids {
-		server := relay.NewServer(f.Hosts[id], f.Config, relay.Limits{MaxConnections: 100, MaxSessions: 1}, slog.New(slog.DiscardHandler))
+		server := relay.NewServer(f.Hosts[id], f.Config, relay.Limits{MaxConnections: 100, MaxSessions: 1, MaxWatches: 100}, slog.New(slog.DiscardHandler))
 		f.servers[id] = server
 		f.listeners[id] = f.Hosts[id].Listen(f, f.network, func(r *transport.Request) {
 			f.streams.Add(1)

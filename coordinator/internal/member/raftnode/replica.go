@@ -42,6 +42,7 @@ type replica struct {
 	transfer    transferState
 	quiescence  quiescence
 	firstCommit firstCommit
+	barriers    sharedBarriers
 	counters    counters
 	recent      recentEntries
 	conflicts   conflictTable
@@ -92,6 +93,7 @@ func openReplica(ctx context.Context, cfg Config, slot *groupSlot, id catalog.Re
 		notifier:    &slot.notifier,
 		counters:    &r.counters,
 		onChange:    cfg.OnChange,
+		onCommands:  cfg.OnCommands,
 		onApply:     cfg.OnApply,
 		beforeEntry: cfg.BeforeEntry,
 		onClose: func() {

@@ -37,7 +37,7 @@ func (n *Node) Propose(group statemachine.GroupID, data []byte, timeout time.Dur
 
 // Read performs a linearizable read: it calls fn with a state machine that
 // reflects every entry committed before the call. It needs a round trip to a
-// quorum but no log entry, and retries until ctx ends.
+// quorum, which concurrent calls share, but no log entry. It retries until ctx ends.
 //
 // The function runs under the replica's read lock and blocks the apply loop. It
 // must be short, and must not call the Node or retain the state machine. It is
@@ -85,7 +85,8 @@ func (n *Node) Read(ctx context.Context, group statemachine.GroupID, fn func(*st
 			pause.Reset(firstCommitWait - age)
 			continue
 		}
-		err := n.engine.barrier(ctx, r, min(age+2*roundTrip, timing.requestTimeout()))
+		timeout := min(age+2*roundTrip, timing.requestTimeout())
+		err := r.barriers.wait(ctx, func(ctx context.Context) error { return n.engine.barrier(ctx, r, timeout) })
 		if err == nil {
 			return r.machine.view(fn)
 		}

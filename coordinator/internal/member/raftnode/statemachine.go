@@ -37,9 +37,10 @@ type stateMachine struct {
 	// tokenCounter is a copy of Meta.Counter that can be read without mu.
 	tokenCounter atomic.Uint64
 
-	onChange       func() // see Config.OnChange
-	onApply        func() // may be nil
-	beforeEntry    func() // may be nil
+	onChange       func()                          // see Config.OnChange
+	onCommands     func(statemachine.Process, int) // see Config.OnCommands; may be nil
+	onApply        func()                          // may be nil
+	beforeEntry    func()                          // may be nil
 	onClose        func()
 	wakeLeaderLoop func()
 	// checkLogLength is called with the last index of each Update.
@@ -215,6 +216,7 @@ func (s *stateMachine) apply(entries []sm.Entry, batches []*statemachine.Batch) 
 		if s.beforeEntry != nil {
 			s.beforeEntry()
 		}
+		s.reportCommands(batch)
 		events := s.machine.Apply(index, *batch)
 		sooner = s.proposer.expiry.Observe(now, s.machine, events) || sooner
 		if len(events) > 0 {
@@ -227,6 +229,17 @@ func (s *stateMachine) apply(entries []sm.Entry, batches []*statemachine.Batch) 
 	}
 	due = s.machine.Changed() >= maxUnsaved || s.unsaved >= maxUnsavedBytes
 	return applied, due, sooner
+}
+
+// reportCommands calls Config.OnCommands for a batch that is about to be applied. The caller holds mu.
+func (s *stateMachine) reportCommands(batch *statemachine.Batch) {
+	if s.onCommands == nil || len(batch.Commands) == 0 {
+		return
+	}
+	// The owner is checked so that a client cannot have its commands charged to another.
+	if session, ok := s.machine.Session(batch.Session); ok && session.Owner == batch.Owner {
+		s.onCommands(session.Process, len(batch.Commands))
+	}
 }
 
 // save commits all changes to the store atomically, without syncing. After one

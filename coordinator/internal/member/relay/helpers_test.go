@@ -13,6 +13,7 @@ import (
 	"github.com/fxamacker/cbor/v2"
 
 	"github.com/palisade-go/palisade/coordinator/internal/caller/router/remote"
+	"github.com/palisade-go/palisade/coordinator/internal/member/fair"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
@@ -39,14 +40,14 @@ func run(t *testing.T, test func(*fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fixture{T: t, cluster: fakehost.New(1), network: memnet.New(1)}
 		f.host = f.cluster.Hosts[1]
-		s := NewServer(f.host, f.cluster.Config, Limits{MaxConnections: 8, MaxSessions: 4, MaxBytes: 1 << 30}, slog.New(slog.NewTextHandler(&f.log, nil)))
+		s := NewServer(f.host, f.cluster.Config, Limits{MaxConnections: 8, MaxSessions: 4, MaxBytes: 1 << 30, MaxWatches: 1 << 15}, slog.New(slog.NewTextHandler(&f.log, nil)))
 		f.server = s
 		f.host.Listen(t, f.network, s.Serve)
 		test(f)
 		s.Stop()
 		time.Sleep(time.Minute)
 		f.equal("clients", s.Clients(), 0)
-		f.equal("map entries", len(s.conns)+len(s.attached)+len(s.byName)+len(s.byMember), 0)
+		f.equal("map entries", len(s.conns)+len(s.attached)+len(s.byMember), 0)
 		f.equal("subscriptions", f.host.Subscribers(), 0)
 		f.wantIdle()
 	})
@@ -74,9 +75,20 @@ func (f *fixture) contains(got any, want string) {
 	}
 }
 
+// allowConnections replaces the limit on connections. There must be none yet.
+func (f *fixture) allowConnections(n int) { f.server.connections = fair.NewQuota(n, "connections", "") }
+
+// fill takes all free slots of s.
+func fill(s *fair.Semaphore) {
+	for s.TryAcquire() {
+	}
+}
+
 func (f *fixture) wantIdle() {
 	f.Helper()
 	synctest.Wait()
+	_, watches := f.server.watches.Used(fair.Name{})
+	f.equal("watches", watches, 0)
 	f.equal("buffered bytes", f.server.buffered.Used()+f.server.receiving.Used(), 0)
 }
 

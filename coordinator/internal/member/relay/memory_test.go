@@ -88,7 +88,7 @@ func TestServer_EvictsIncompleteFrames(t *testing.T) {
 			run(t, func(f *fixture) {
 				const limit, frameBytes = 2 << 20, 64 << 10
 				f.server.receiving = budget.New(limit, budget.Oldest)
-				f.server.limits.MaxConnections = 1000
+				f.allowConnections(1000)
 				good := f.connect(victim)
 				frame := transportFrame(dataFrame, make([]byte, frameBytes))
 				var attackers []net.Conn
@@ -115,15 +115,17 @@ func TestServer_EvictsIncompleteFrames(t *testing.T) {
 // One name has many connections, and each uses less than the healthy client.
 func TestServer_EvictsFromLargestName(t *testing.T) {
 	run(t, func(f *fixture) {
-		const watches = 20
-		f.server.buffered = budget.New(4*watches*goroutineBytes, budget.Largest)
-		f.server.limits.MaxConnections = 1000
+		const reads = 20
+		blocked := protocol.Query{Linearizable: true}
+		f.server.buffered = budget.New(4*reads*goroutineBytes, budget.Largest)
+		f.allowConnections(1000)
 		good := f.connect(victim)
-		for range watches {
-			go func() { _, _ = good.Query(f.Context(), 1, watchFree) }()
+		f.host.SetLag(time.Hour)
+		for range reads {
+			go func() { _, _ = good.Query(f.Context(), 1, blocked) }()
 		}
-		for range 5 * watches {
-			_, _ = f.hostile(fakehost.Address(1), "attacker", nil).Write(transportFrame(dataFrame, queryFrame(watchFree)))
+		for range 5 * reads {
+			_, _ = f.hostile(fakehost.Address(1), "attacker", nil).Write(transportFrame(dataFrame, queryFrame(blocked)))
 		}
 		f.contains(&f.log, "client buffers are full")
 		f.must(good.Err())
@@ -172,13 +174,11 @@ func TestServer_NodesCountAgainstConnectionLimit(t *testing.T) {
 func TestServer_LargeBatchWaitsForDecoding(t *testing.T) {
 	run(t, func(f *fixture) {
 		good, bulk := f.connect(victim), f.connect(attacker)
-		for range maxDecoding {
-			f.server.decoding <- struct{}{}
-		}
+		fill(f.server.decoding)
 		bulk.Propose(1, encodeBatch(bulk.next(largeBatch()...)), 0, nil)
 		good.commit()
 		f.equal("batches", len(bulk.take()), 0)
-		<-f.server.decoding
+		f.server.decoding.Release()
 		f.equal("batches", len(bulk.take()), 1)
 	})
 }
@@ -238,7 +238,7 @@ func TestServer_MemoryIsWithinDocumentedLimit(t *testing.T) {
 				_, err := member.Listen(f.Context(), address)
 				f.must(err)
 				member.Serve(f.server.Serve)
-				f.server.limits.MaxConnections = 4 * conns
+				f.allowConnections(4 * conns)
 				f.network.SetBuffer(32 << 10) // stands for the kernel's memory, but is on the heap
 
 				healthy, _ := endpoint(transport.Identity{Client: "app"})

@@ -3,6 +3,10 @@
 // The [Server] checks each batch, and then forwards, delays or drops it. It never renews,
 // renumbers or retries one, so to the lock protocol it is just a network. Closing a connection
 // ends no lease.
+//
+// Everything that connections share is divided by the name in their certificates, with packages fair
+// and budget. A request that waits for its name's share never holds up the connection's reader or
+// writer, because the process's renewals and their confirmations pass through those.
 package relay
 
 import (
@@ -12,14 +16,17 @@ import (
 	"log/slog"
 	"maps"
 	"math"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/time/rate"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/budget"
+	"github.com/palisade-go/palisade/coordinator/internal/member/fair"
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
@@ -34,6 +41,7 @@ type Limits struct {
 	MaxConnections int
 	MaxSessions    int
 	MaxBytes       int
+	MaxWatches     int
 }
 
 const (
@@ -72,22 +80,23 @@ type Server struct {
 	cancel     context.CancelFunc
 	describers map[bool]*describer // by AdminRequest.Stale
 
-	receiving *budget.Budget
-	buffered  *budget.Budget
-	decoding  chan struct{} // a semaphore; see serverConn.checkBatch
+	receiving   *budget.Budget
+	buffered    *budget.Budget
+	connections *fair.Quota // except those in byMember
+	watches     *fair.Quota // except those of members
+	throttle    *fair.Throttle
+	decoding    *fair.Semaphore // see serverConn.checkBatch
 	// evaluating limits the number of read results that are being built. Their size
 	// is not known, and so not counted in buffered, until they are encoded.
-	evaluating chan struct{}
-	attaching  []chan struct{} // locks, indexed by group - 1; see serverConn.attach
-	windows    []windows       // indexed by group - 1
+	evaluating *fair.Semaphore
+	attaching  []*fair.Semaphore // locks, indexed by group - 1; see serverConn.attach
+	windows    []windows         // indexed by group - 1
 
 	mu       sync.Mutex
 	access   policy.Rules
 	conns    map[*serverConn]struct{}
 	attached map[statemachine.Owner]*serverConn // see setAttached
-	byName   map[string]int                     // connections that count against the limit, by client name
-	limited  int                                // sum of byName
-	byMember map[statemachine.NodeID]int        // the other connections
+	byMember map[statemachine.NodeID]int        // see connsPerMember
 }
 
 // NewServer returns a Server. The logger must not block.
@@ -98,26 +107,28 @@ func NewServer(replicas protocol.Replicas, cluster protocol.Cluster, limits Limi
 		limits.MaxConnections = min(limits.MaxConnections, int(min(files/3, math.MaxInt32)))
 	}
 	s := &Server{
-		replicas:   replicas,
-		cluster:    cluster,
-		limits:     limits,
-		logger:     logger,
-		logLimit:   rate.NewLimiter(logsPerSecond, logBurst),
-		describers: map[bool]*describer{false: {}, true: {}},
-		receiving:  budget.New(maxReceivingBytes, budget.Oldest),
-		buffered:   budget.New(maxBufferedBytes, budget.Largest),
-		decoding:   make(chan struct{}, maxDecoding),
-		evaluating: make(chan struct{}, maxEvaluating),
-		conns:      map[*serverConn]struct{}{},
-		attached:   map[statemachine.Owner]*serverConn{},
-		byName:     map[string]int{},
-		byMember:   map[statemachine.NodeID]int{},
+		replicas:    replicas,
+		cluster:     cluster,
+		limits:      limits,
+		logger:      logger,
+		logLimit:    rate.NewLimiter(logsPerSecond, logBurst),
+		describers:  map[bool]*describer{false: {}, true: {}},
+		receiving:   budget.New(maxReceivingBytes, budget.Oldest),
+		buffered:    budget.New(maxBufferedBytes, budget.Largest),
+		connections: fair.NewQuota(limits.MaxConnections, "client connections", "raise ClientLimits.MaxConnections and the open file limit"),
+		watches:     fair.NewQuota(limits.MaxWatches, "watches", "stop some, or raise ClientLimits.MaxWatches"),
+		throttle:    fair.NewThrottle(runtime.GOMAXPROCS(0)),
+		decoding:    fair.NewSemaphore(maxDecoding),
+		evaluating:  fair.NewSemaphore(maxEvaluating),
+		conns:       map[*serverConn]struct{}{},
+		attached:    map[statemachine.Owner]*serverConn{},
+		byMember:    map[statemachine.NodeID]int{},
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.latest.Store(&cluster)
 	for range cluster.Groups {
 		s.windows = append(s.windows, newWindows())
-		s.attaching = append(s.attaching, make(chan struct{}, 1))
+		s.attaching = append(s.attaching, fair.NewSemaphore(1))
 	}
 	return s
 }
@@ -135,11 +146,7 @@ func (s *Server) SetCluster(cluster protocol.Cluster) {
 		// Queue at most one description for each connection. It reads the latest one when it is
 		// written, so it also covers the changes that happen until then.
 		if !c.clusterQueued.Swap(true) {
-			c.respond(outgoing{evaluate: func(r *wire.Response) error {
-				c.clusterQueued.Store(false)
-				r.Cluster = s.latest.Load()
-				return nil
-			}})
+			c.respond(outgoing{latestCluster: true})
 		}
 	}
 }
@@ -152,6 +159,20 @@ func (s *Server) wasRemoved(node statemachine.NodeID) bool {
 // Serve handles one connection and returns when it ends.
 func (s *Server) Serve(request *transport.Request) {
 	c := newServerConn(s, request.Peer)
+	defer c.account.Close()
+	mayContinue := c.limitReconnects()
+	start := time.Now()
+	defer func() {
+		if time.Since(start) < shortLived {
+			c.account.AddReconnect()
+		}
+	}()
+	if !mayContinue {
+		// Without an answer, the transport counts the handshake as failed, and it limits those itself.
+		// That also slows down a process that does not wait for answers.
+		s.log(c, errReconnecting)
+		return
+	}
 	err := c.readHello(request.Data)
 	if err == nil {
 		err = s.add(c)
@@ -184,9 +205,8 @@ func (s *Server) Stop() {
 
 // Clients returns the number of connected clients.
 func (s *Server) Clients() int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.limited - s.byName[otherNodes]
+	otherNodes, total := s.connections.Used(fair.Name{})
+	return total - otherNodes
 }
 
 var (
@@ -195,8 +215,9 @@ var (
 	errBehind   = errors.New("replica was replaced and is catching up")
 	errLimit    = errors.New("limit exceeded")
 
-	errSlowFrame   = fmt.Errorf("%w: the buffers for incoming frames are full, and this connection is the slowest to complete one", errLimit)
-	errBuffersFull = fmt.Errorf("%w: client buffers are full, and this connection uses the most", errLimit)
+	errSlowFrame    = fmt.Errorf("%w: the buffers for incoming frames are full, and this connection is the slowest to complete one", errLimit)
+	errReconnecting = fmt.Errorf("%w: clients with this name connect and disconnect too often", errLimit)
+	errBuffersFull  = fmt.Errorf("%w: client buffers are full, and this connection uses the most", errLimit)
 )
 
 // log reports a connection that ended through the peer's fault.
@@ -207,9 +228,21 @@ func (s *Server) log(c *serverConn, cause error) {
 	}
 }
 
-// otherNodes is the name under which the connections of nodes count against the limit. They share
-// one, because a single certificate may be valid for any node ID. No client has an empty name.
-const otherNodes = ""
+// nameOf returns the name under which p shares the member.
+func (s *Server) nameOf(p statemachine.Process) fair.Name {
+	if _, isMember := s.latest.Load().Members[p.Node]; !isMember {
+		p.Node = 0
+	}
+	return fair.NameOf(p)
+}
+
+// quotaName returns the name under which c counts against Limits.MaxConnections. Members share that
+// of the other nodes.
+func (c *serverConn) quotaName() fair.Name {
+	name := c.name
+	name.Member = 0
+	return name
+}
 
 // add registers a connection and opens its accounts, or returns why it must be refused.
 func (s *Server) add(c *serverConn) error {
@@ -218,26 +251,14 @@ func (s *Server) add(c *serverConn) error {
 	if s.ctx.Err() != nil {
 		return errStopped
 	}
-	node := c.process.Node
-	name := c.process.Client
-	_, isMember := s.latest.Load().Members[node]
-	switch {
-	case isMember && s.byMember[node] < connsPerMember:
+	if member := c.name.Member; member != 0 && s.byMember[member] < connsPerMember {
 		c.reserved = true
-		s.byMember[node]++
-		name = fmt.Sprintf("\x00%d", node) // an owner of its own in the budgets
-	case s.limited+s.byName[name] >= s.limits.MaxConnections:
-		// If one application opened every connection, no other client could connect, not even
-		// an operator's. A name's own connections therefore count twice, which limits it to half
-		// of what the other names leave.
-		return fmt.Errorf("%w: member has %d client connections, %d of them from %q: raise ClientLimits.MaxConnections and the open file limit",
-			errLimit, s.limited, s.byName[name], name)
-	default:
-		s.limited++
-		s.byName[name]++
+		s.byMember[member]++
+	} else if err := s.connections.Take(c.quotaName()); err != nil {
+		return fmt.Errorf("%w: %w", errLimit, err)
 	}
-	c.receiving = s.receiving.Open(name, func() { c.close(errSlowFrame) })
-	c.buffered = s.buffered.Open(name, func() { c.close(errBuffersFull) })
+	c.receiving = s.receiving.Open(c.name.String(), func() { c.close(errSlowFrame) })
+	c.buffered = s.buffered.Open(c.name.String(), func() { c.close(errBuffersFull) })
 	s.conns[c] = struct{}{}
 	s.updateAccessLocked(c)
 	return nil
@@ -253,8 +274,7 @@ func (s *Server) remove(c *serverConn) {
 	if c.reserved {
 		decrement(s.byMember, c.process.Node)
 	} else {
-		s.limited--
-		decrement(s.byName, c.process.Client)
+		s.connections.Return(c.quotaName())
 	}
 }
 

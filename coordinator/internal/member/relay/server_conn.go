@@ -7,10 +7,13 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/fxamacker/cbor/v2"
+	"golang.org/x/time/rate"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/budget"
+	"github.com/palisade-go/palisade/coordinator/internal/member/fair"
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
@@ -43,13 +46,17 @@ const (
 
 // serverConn is the server's end of a connection. One goroutine, the reader, runs readLoop, and
 // another, the writer, runs writeLoop. There is one more for each query or admin request in
-// progress, and for each proposal that waits for a slot of its window.
+// progress, and for each group in which proposals wait.
 type serverConn struct {
 	s       *Server
 	stream  *transport.Stream // set by serve, and closed when ctx is canceled
 	process statemachine.Process
 	owner   statemachine.Owner
 	policy  atomic.Pointer[policy.Policy] // nil if the peer may do everything; see Server.updateAccessLocked
+
+	name      fair.Name
+	account   *fair.Account // of name; closed by Server.Serve
+	allowance *rate.Limiter // see newAllowance
 
 	// Set by Server.add.
 	reserved  bool            // counts against connsPerMember instead of Limits.MaxConnections
@@ -60,12 +67,13 @@ type serverConn struct {
 	cancel context.CancelCauseFunc
 	wg     sync.WaitGroup
 
-	unsubscribe     map[statemachine.GroupID]func()        // accessed only by the reader
-	submitted       map[statemachine.GroupID]chan struct{} // see submit; accessed only by the reader
-	proposals       []atomic.Int32                         // in progress, indexed by group - 1
-	unsent          atomic.Int64                           // estimated size of the responses not yet written
-	clusterQueued   atomic.Bool                            // a description of the cluster is in queue
-	queued, written chan struct{}                          // wake the writer after respond, and the reader after a write
+	unsubscribe   map[statemachine.GroupID]func()    // accessed only by the reader
+	proposers     map[statemachine.GroupID]*proposer // accessed only by the reader
+	unsent        atomic.Int64                       // estimated size of the responses not yet written
+	clusterQueued atomic.Bool                        // a description of the cluster is in queue
+	queued        chan struct{}                      // wakes the writer after respond
+	written       wait.Signal                        // broadcast after each write
+	readTurn      chan struct{}                      // a lock; see inTurn
 
 	mu         sync.Mutex
 	queue      []outgoing
@@ -78,10 +86,9 @@ type serverConn struct {
 // outgoing is a queued response.
 type outgoing struct {
 	wire.Response
-	size int
-	// evaluate, if set, fills in the response just before it is written. Read results
-	// can be large, and this way a connection buffers only one at a time.
-	evaluate func(*wire.Response) error
+	size          int
+	result        cbor.RawMessage // if set, the encoding of Response.Result
+	latestCluster bool            // the writer sets Response.Cluster
 }
 
 func newServerConn(s *Server, peer transport.Identity) *serverConn {
@@ -89,12 +96,14 @@ func newServerConn(s *Server, peer transport.Identity) *serverConn {
 		s:           s,
 		process:     statemachine.Process{Node: statemachine.NodeID(peer.Node), Client: peer.Client, Admin: peer.Admin},
 		unsubscribe: map[statemachine.GroupID]func(){},
-		submitted:   map[statemachine.GroupID]chan struct{}{},
-		proposals:   make([]atomic.Int32, s.cluster.Groups),
+		proposers:   map[statemachine.GroupID]*proposer{},
+		allowance:   newAllowance(s.cluster.Groups),
 		queued:      make(chan struct{}, 1),
-		written:     make(chan struct{}, 1),
+		readTurn:    make(chan struct{}, 1),
 		reads:       map[uint64]context.CancelFunc{},
 	}
+	c.name = s.nameOf(c.process)
+	c.account = s.throttle.Open(c.name)
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
 	return c
 }
@@ -152,14 +161,7 @@ func (c *serverConn) readLoop() error {
 		}
 		c.receiving.Set(bytes)
 	}
-	for c.ctx.Err() == nil {
-		if c.unsent.Load() > pauseBytes {
-			select {
-			case <-c.written:
-			case <-c.ctx.Done():
-			}
-			continue
-		}
+	for c.waitForWriter(c.ctx, pauseBytes) == nil {
 		frame, err := c.stream.Receive(wire.MaxRequestBytes, meter)
 		if err != nil {
 			return err
@@ -175,10 +177,26 @@ func (c *serverConn) readLoop() error {
 	return nil
 }
 
+// waitForWriter waits until at most limit bytes of responses are unsent. It fails if ctx has ended.
+func (c *serverConn) waitForWriter(ctx context.Context, limit int64) error {
+	for ctx.Err() == nil && c.unsent.Load() > limit {
+		written := c.written.Next()
+		if c.unsent.Load() <= limit {
+			break
+		}
+		select {
+		case <-written:
+		case <-ctx.Done():
+		}
+	}
+	return ctx.Err()
+}
+
 func (c *serverConn) handleFrame(frame []byte) error {
 	r, err := wire.DecodeRequest(frame)
 	if errors.Is(err, wire.ErrUnsupported) && r.ID != 0 {
 		c.respond(outgoing{Response: wire.Response{ID: r.ID, Error: err.Error()}})
+		c.limitExcess(len(frame))
 		return nil
 	}
 	if err != nil {
@@ -211,13 +229,15 @@ func (c *serverConn) handle(r wire.Request) error {
 		c.respond(outgoing{Response: wire.Response{ID: r.ID}})
 	case wire.OpCancel:
 		c.mu.Lock()
-		defer c.mu.Unlock()
-		if cancel := c.reads[r.ID]; cancel != nil {
+		cancel := c.reads[r.ID]
+		c.mu.Unlock()
+		if cancel != nil {
 			cancel()
 		}
 	default:
 		return fmt.Errorf("unknown request type %d", r.Op)
 	}
+	c.limitExcess(r.Size())
 	return nil
 }
 
@@ -228,34 +248,33 @@ func (c *serverConn) handle(r wire.Request) error {
 // then A subscribes, which replaces B's subscription. B would stay open and never get an event.
 // The lock also keeps the apply loop from waiting for many session states to be copied at once.
 func (c *serverConn) attach(group statemachine.GroupID) {
-	select {
-	case c.s.attaching[group-1] <- struct{}{}:
-		defer func() { <-c.s.attaching[group-1] }()
-		if c.s.setAttached(c) {
-			c.unsubscribe[group] = c.s.replicas.Subscribe(group, c.owner, subscriber{c, group})
+	// The first attach to a group is part of connecting. A correct process rarely repeats it.
+	work := fair.Handshakes
+	if c.unsubscribe[group] != nil {
+		work = fair.Excess
+		if c.spend(c.ctx, work, frameCost) != nil {
+			return
 		}
-	case <-c.ctx.Done():
+	}
+	lock := c.s.attaching[group-1]
+	if lock.Acquire(c.ctx, c.name) != nil {
+		return
+	}
+	defer lock.Release()
+	defer c.chargeSince(work, time.Now())
+	if c.s.setAttached(c) {
+		c.unsubscribe[group] = c.s.replicas.Subscribe(group, c.owner, subscriber{c, group})
 	}
 }
 
-// propose checks a batch and submits it. If the connection has too many proposals in progress in
-// the group, it drops the batch without an answer, and the process resends it after a timeout.
+// propose checks a batch and submits it.
 func (c *serverConn) propose(group statemachine.GroupID, batch []byte) error {
 	entry, err := c.checkBatch(group, batch)
 	if err != nil {
 		return err
 	}
-	size := goroutineBytes + len(entry)
-	inflight := &c.proposals[group-1]
-	done := func() {
-		inflight.Add(-1)
-		c.buffered.Add(-size)
-	}
-	c.buffered.Add(size)
-	if inflight.Add(1) > wire.MaxProposals {
-		done()
-	} else {
-		c.submit(group, entry, done)
+	if !c.proposer(group).submit(entry) {
+		c.limitExcess(len(batch))
 	}
 	return nil
 }
@@ -264,63 +283,16 @@ func (c *serverConn) propose(group statemachine.GroupID, batch []byte) error {
 // large ones are checked at a time.
 func (c *serverConn) checkBatch(group statemachine.GroupID, batch []byte) ([]byte, error) {
 	if len(batch) > smallBytes {
-		select {
-		case c.s.decoding <- struct{}{}:
-			defer func() { <-c.s.decoding }()
-		case <-c.ctx.Done():
-			return nil, c.ctx.Err()
+		if err := c.s.decoding.Acquire(c.ctx, c.name); err != nil {
+			return nil, err
 		}
+		defer c.s.decoding.Release()
 	}
 	return c.s.checkBatch(c.owner, c.process, group, batch)
 }
 
-// submit proposes entry once its window has a slot, and calls done when the proposal has ended or
-// was given up. It does not block.
-//
-// A group ignores a batch that arrives after a later one of the same session. A small entry must
-// therefore not pass a large one that waits for a slot in another window. c.submitted holds a
-// channel that is closed when the group's last waiting entry has been proposed, and the next entry
-// waits for it.
-func (c *serverConn) submit(group statemachine.GroupID, entry []byte, done func()) {
-	w := c.s.windows[group-1].forSize(len(entry))
-	propose := func() {
-		c.s.replicas.Propose(group, entry, c.s.cluster.ElectionTimeout, func(err error) {
-			w.release(err)
-			done()
-		})
-	}
-	select {
-	case <-c.submitted[group]:
-		delete(c.submitted, group)
-	default:
-	}
-	previous := c.submitted[group]
-	if previous == nil && w.tryAcquire() {
-		propose()
-		return
-	}
-	submitted := make(chan struct{})
-	c.submitted[group] = submitted
-	c.wg.Go(func() {
-		defer close(submitted)
-		if previous != nil {
-			<-previous
-		}
-		err := w.acquire(c.ctx, func() error {
-			_, err := c.s.replicas.Query(c.ctx, group, protocol.Query{Linearizable: true})
-			return err
-		})
-		if err != nil {
-			done()
-			return
-		}
-		propose()
-	})
-}
-
 // startRead runs a query or admin request on its own goroutine.
 func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Request) error) error {
-	size := goroutineBytes + r.Size()
 	watch := 0
 	if r.Op == wire.OpQuery && r.Query.Unchanged != 0 {
 		watch = 1
@@ -341,6 +313,18 @@ func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Re
 		return fmt.Errorf("read %d is malformed or too large", r.ID)
 	case busy:
 		c.respond(outgoing{Response: wire.Response{ID: r.ID, Error: "too many concurrent reads"}})
+		c.limitExcess(r.Size())
+		return nil
+	}
+	// The quota bounds the goroutines of watches. If they were also counted in c.buffered, several
+	// names that keep to the quota could fill it, and lose their connections.
+	size := r.Size()
+	inQuota := watch == 1 && c.name.Member == 0
+	if !inQuota {
+		size += goroutineBytes
+	} else if err := c.s.watches.Take(c.name); err != nil {
+		c.respond(outgoing{Response: wire.Response{ID: r.ID, Error: err.Error(), OverQuota: true}, size: len(err.Error())})
+		c.limitExcess(r.Size())
 		return nil
 	}
 	r.Query.MaxWaiters = min(max(0, r.Query.MaxWaiters), wire.MaxWaiters)
@@ -355,6 +339,9 @@ func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Re
 			c.respond(outgoing{Response: wire.Response{ID: r.ID, Error: err.Error()}})
 		}
 		cancel()
+		if inQuota {
+			c.s.watches.Return(c.name)
+		}
 		c.buffered.Add(-size)
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -364,8 +351,7 @@ func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Re
 	return nil
 }
 
-// query does all the waiting that a query needs, and leaves the read itself to the writer.
-// See outgoing.evaluate.
+// query answers a query. It does all the waiting that the query needs before it takes its turn.
 func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 	q := r.Query
 	// This first query reads only the applied index. It returns once the replica is as recent as q
@@ -374,14 +360,17 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 	if err != nil {
 		return err
 	}
-	// The router's probe asks for nothing more, so its result is already known. If it went through
-	// evaluate, it would wait for the large reads of other connections, and a healthy member could
-	// fail it.
-	if q.IndexOnly() {
+	// The router's probe asks for nothing more, so its result is already known. If it took a turn,
+	// it would wait for other reads, and a healthy member could fail it.
+	if q.IndexOnly() && c.allowance.Allow() {
 		c.respond(outgoing{Response: wire.Response{ID: r.ID, Result: &caughtUp}, size: wire.ItemBytes})
 		return nil
 	}
 	if q.Unchanged != 0 {
+		// WaitKey reads the key too, so a watch takes one turn to begin and one to end.
+		if err := c.inTurn(ctx, readCost, func() error { return nil }); err != nil {
+			return err
+		}
 		if err := c.s.replicas.WaitKey(ctx, r.Group, q.Key, q.Unchanged); err != nil {
 			return err
 		}
@@ -390,7 +379,12 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 	q.Linearizable = false
 	q.MinIndex = 0
 	q.Unchanged = 0
-	evaluate := func(response *wire.Response) error {
+	return c.inTurn(ctx, readCost, func() error {
+		if err := c.s.evaluating.Acquire(ctx, c.name); err != nil {
+			return err
+		}
+		defer c.s.evaluating.Release()
+		defer c.chargeSince(fair.Reads, time.Now())
 		result, err := c.s.replicas.Query(c.ctx, r.Group, q)
 		if err != nil {
 			return err
@@ -405,11 +399,35 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 		for _, k := range result.Page {
 			omitClaims(k)
 		}
-		response.Result = &result
+		encoded, err := cbor.Marshal(&result)
+		if err != nil {
+			return err
+		}
+		c.respond(outgoing{Response: wire.Response{ID: r.ID}, result: encoded, size: len(encoded)})
 		return nil
+	})
+}
+
+// inTurn calls read once the connection's earlier reads have had their turns, and the throttle allows
+// work of the given cost.
+//
+// Only one read of each connection thus waits for anything shared, so the processes of one name take
+// turns as well. A read also waits until little is left to write. Results can be large, and this way
+// a connection buffers only one, and at most that one is ahead of the confirmation of a renewal.
+func (c *serverConn) inTurn(ctx context.Context, cost time.Duration, read func() error) error {
+	select {
+	case c.readTurn <- struct{}{}:
+		defer func() { <-c.readTurn }()
+	case <-ctx.Done():
+		return ctx.Err()
 	}
-	c.respond(outgoing{Response: wire.Response{ID: r.ID}, size: r.Size(), evaluate: evaluate})
-	return nil
+	if err := c.waitForWriter(ctx, frameBytes); err != nil {
+		return err
+	}
+	if err := c.spend(ctx, fair.Reads, cost); err != nil {
+		return err
+	}
+	return read()
 }
 
 // omitClaims removes the other keys of each waiter. No caller reads them, and with them a long
@@ -476,27 +494,20 @@ func (c *serverConn) writeLoop() error {
 			}
 			c.buffered.Add(-size - frame.Cap()) // undoes the charges of respond and encode
 			c.unsent.Add(int64(-size))
-			wait.Notify(c.written)
+			c.written.Broadcast()
 		}
 	}
 }
 
 // encode appends a response to frame and charges the connection for it.
 func (c *serverConn) encode(frame *bytes.Buffer, o *outgoing) error {
-	if o.evaluate != nil {
-		select {
-		case c.s.evaluating <- struct{}{}:
-			defer func() { <-c.s.evaluating }()
-		case <-c.ctx.Done():
-			return c.ctx.Err()
-		}
-		if err := o.evaluate(&o.Response); err != nil {
-			o.Error = err.Error()
-		}
+	if o.latestCluster {
+		c.clusterQueued.Store(false)
+		o.Cluster = c.s.latest.Load()
 	}
 	o.LowDisk = c.s.replicas.Accepting() != nil
 	before := frame.Cap()
-	err := cbor.MarshalToBuffer(&o.Response, frame)
+	err := wire.AppendResponse(frame, &o.Response, o.result)
 	c.buffered.Add(frame.Cap() - before)
 	return err
 }

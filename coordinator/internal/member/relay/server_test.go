@@ -312,9 +312,7 @@ func TestServer_DisconnectsClientThatStopsReading(t *testing.T) {
 // Otherwise one client's large reads would make all other clients fail over.
 func TestServer_ProbeDoesNotWaitForOtherReads(t *testing.T) {
 	run(t, func(f *fixture) {
-		for range cap(f.server.evaluating) {
-			f.server.evaluating <- struct{}{}
-		}
+		fill(f.server.evaluating)
 		f.equal("index", f.connect(victim).query("").Index, sm.Index(1))
 	})
 }
@@ -492,17 +490,33 @@ func TestServer_DescriptionsAreBatchedButNotStale(t *testing.T) {
 	})
 }
 
+// stallingHost blocks the writers of all connections, from when stalled is set until resume is closed.
+type stallingHost struct {
+	*fakehost.Host
+	stalled atomic.Bool
+	resume  chan struct{}
+}
+
+func (h *stallingHost) Accepting() error {
+	if h.stalled.Load() {
+		<-h.resume
+	}
+	return nil
+}
+
 func TestServer_PushesLatestCluster(t *testing.T) {
 	run(t, func(f *fixture) {
+		host := &stallingHost{Host: f.host, resume: make(chan struct{})}
+		f.server.replicas = host
 		c, cluster := f.connect(victim), f.cluster.Config
-		for range cap(f.server.evaluating) { // stalls the writer
-			f.server.evaluating <- struct{}{}
-		}
+		host.stalled.Store(true)
+		go func() { _, _ = c.Query(f.Context(), 1, protocol.Query{}) }()
+		synctest.Wait()
 		for range 100 {
 			cluster.Version++
 			f.server.SetCluster(cluster)
 		}
-		<-f.server.evaluating
+		close(host.resume)
 		f.equal("pushes", c.take(), []any{cluster})
 		cluster.Version++
 		f.server.SetCluster(cluster)

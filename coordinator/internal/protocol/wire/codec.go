@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 
@@ -59,6 +60,19 @@ func Send(s *transport.Stream, message any) error {
 		return err
 	}
 	return s.Send(frame)
+}
+
+// AppendResponse appends r to a frame. result, if not nil, is the encoding of a protocol.Result, and
+// takes the place of r.Result.
+func AppendResponse(frame *bytes.Buffer, r *Response, result cbor.RawMessage) error {
+	if result == nil {
+		return cbor.MarshalToBuffer(r, frame)
+	}
+	type withResult struct {
+		*Response
+		Result cbor.RawMessage `cbor:"12,keyasint"` // hides Response.Result
+	}
+	return cbor.MarshalToBuffer(withResult{r, result}, frame)
 }
 
 // Decode decodes data that holds one message, and ignores unknown fields. The error wraps

@@ -131,6 +131,8 @@ type Response struct {
 	Error  string                `cbor:"11,keyasint,omitzero"`
 	Result *protocol.Result      `cbor:"12,keyasint,omitzero"`
 	Admin  *protocol.AdminResult `cbor:"13,keyasint,omitzero"`
+	// OverQuota is set with Error if a quota refuses the request, so that a retry is pointless.
+	OverQuota bool `cbor:"55,keyasint,omitzero"`
 }
 
 // Event encodes a statemachine.Event. Exactly one field is set.

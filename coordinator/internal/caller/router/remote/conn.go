@@ -247,6 +247,9 @@ func (c *Conn) call(ctx context.Context, semaphore chan struct{}, r wire.Request
 	c.send(r)
 	select {
 	case response := <-responses:
+		if response.OverQuota {
+			return wire.Response{}, fmt.Errorf("%w on node %d: %s", protocol.ErrOverQuota, c.Node, response.Error)
+		}
 		if response.Error != "" {
 			return wire.Response{}, fmt.Errorf("node %d: %s", c.Node, response.Error)
 		}

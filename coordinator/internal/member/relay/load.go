@@ -1,0 +1,99 @@
+package relay
+
+import (
+	"context"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/palisade-go/palisade/coordinator/internal/member/fair"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// Estimates of processor time, for the fair.Throttle. They include the system calls and the garbage
+// collection that the work causes, which cannot be measured by request.
+const (
+	entryCost     = 100 * time.Microsecond // to propose a log entry
+	byteCost      = 100 * time.Nanosecond  // for each byte of that entry
+	commandCost   = 15 * time.Microsecond  // to store and apply a command, on each replica
+	readCost      = 100 * time.Microsecond // in addition to the time that its evaluation takes
+	adminCost     = 500 * time.Microsecond
+	frameCost     = 25 * time.Microsecond // to receive a small request and answer it at once
+	handshakeCost = 5 * time.Millisecond  // to open a connection, attach, probe and close
+
+	// maxMeasuredCost limits the charge for work that is timed. The member may have been paused
+	// meanwhile, or the work may have waited for the apply loop.
+	maxMeasuredCost = 20 * time.Millisecond
+)
+
+// Applied records that a local replica has applied commands of process. It does not block.
+//
+// This is how a member learns of the names that use other members, and of the members' own callers.
+// Suppose that name A floods the followers with reads, and B proposes at the leader. The followers
+// have no connection of B, but it needs one of them for each commit.
+func (s *Server) Applied(process statemachine.Process, commands int) {
+	s.throttle.Charge(fair.NameOf(process), fair.Proposals, time.Duration(commands)*commandCost)
+}
+
+// trySpend is like spend, but returns false instead of waiting.
+func (c *serverConn) trySpend(work fair.Work, cost time.Duration) bool {
+	if c.name.Member != 0 {
+		c.account.Charge(work, cost)
+		return true
+	}
+	return c.account.TryCharge(work, cost)
+}
+
+// spend waits until the peer's name may cause more work, and charges it. A member never waits.
+func (c *serverConn) spend(ctx context.Context, work fair.Work, cost time.Duration) error {
+	if c.trySpend(work, cost) {
+		return nil
+	}
+	return c.account.Wait(ctx, work, cost)
+}
+
+// chargeSince charges the peer's name for work that began at start.
+func (c *serverConn) chargeSince(work fair.Work, start time.Time) {
+	c.account.Charge(work, min(time.Since(start), maxMeasuredCost))
+}
+
+// newAllowance returns the limit on a connection's pings, probes and other requests that are handled
+// at once. Those of a correct process are within it, and so do not wait for the other processes of
+// its name.
+func newAllowance(groups int) *rate.Limiter {
+	const perSecond, burst, burstPerGroup = 100, 256, 4
+	return rate.NewLimiter(perSecond, burst+burstPerGroup*groups)
+}
+
+// limitExcess is called by the reader after a request that it has handled or refused at once. Such a
+// request holds nothing, so no other limit keeps a peer from sending them as fast as the reader can
+// run. Beyond the allowance, the reader waits, and the transport makes the peer wait too.
+func (c *serverConn) limitExcess(bytes int) {
+	if !c.allowance.Allow() {
+		// An error means that the connection is closed, which readLoop notices.
+		_ = c.spend(c.ctx, fair.Excess, frameCost+time.Duration(bytes)*byteCost)
+	}
+}
+
+const (
+	// shortLived is the age below which the end of a connection suggests a loop.
+	shortLived = 10 * time.Second
+	// maxHandshakeWait is just below the time for which the transport lets a handshake run.
+	maxHandshakeWait = 4 * time.Second
+)
+
+// limitReconnects delays the answer to the handshake of a name that connects in a loop. It reports
+// whether the handshake may continue.
+//
+// The name is known only after the work of the handshake, but a process that waits for the answer
+// does not start its next one. Most connections must not wait: after a member has failed, thousands
+// of processes of one name connect at once, and their leases depend on it. So each connection that
+// ends early makes one later connection pay.
+func (c *serverConn) limitReconnects() bool {
+	if !c.account.TakeReconnect() {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(c.s.ctx, maxHandshakeWait)
+	defer cancel()
+	return c.spend(ctx, fair.Handshakes, handshakeCost) == nil
+}
