@@ -135,6 +135,7 @@ type Local struct {
 	Replicas Replicas
 	Done     <-chan struct{} // closed when Replicas have stopped for good
 	Cluster  Cluster
+	MaxBytes uint64 // for the member's own sessions; see statemachine.OpenSession
 }
 
 // Errors that packages coordinator and member export.

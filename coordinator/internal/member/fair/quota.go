@@ -5,8 +5,9 @@ import (
 	"sync"
 )
 
-// AdminReserve is the amount by which admins may exceed the limit of a Quota.
-const AdminReserve = 64
+// reserveDivisor sets the amount by which admins may exceed the limit of a Quota, as a divisor of
+// that limit.
+const reserveDivisor = 64
 
 // A Quota limits the number of things that all names hold together. It is safe for concurrent use.
 //
@@ -36,7 +37,7 @@ func (q *Quota) Take(name Name) error {
 	defer q.mu.Unlock()
 	limit := q.limit
 	if name.Admin {
-		limit += AdminReserve
+		limit += (q.limit + reserveDivisor - 1) / reserveDivisor // rounded up
 	}
 	if q.total+q.byName[name] >= limit {
 		return q.errorLocked(name)

@@ -44,6 +44,11 @@ type Limits struct {
 	MaxWatches     int
 }
 
+// PerGroup returns the limits that apply in each group of a cluster.
+func (l Limits) PerGroup(groups int) statemachine.Limits {
+	return statemachine.Limits{Sessions: uint64(l.MaxSessions), Bytes: uint64(max(1, l.MaxBytes/groups))}
+}
+
 const (
 	// The documented limit of 256 MiB for the traffic of all connections has three parts.
 	//
@@ -310,13 +315,14 @@ func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, gr
 	if len(data) == 0 {
 		open := protocol.MemberSession(owner, p.Node)
 		if s.wasRemoved(p.Node) {
-			// A member's session has no quota.
+			// A member's leases and waiters have no quota.
 			p = statemachine.Process{Client: removedName(p.Node), Instance: p.Instance}
 		}
+		limits := s.limits.PerGroup(s.cluster.Groups)
+		open.MaxBytes = limits.Bytes
 		if p.IsClient() {
 			open.Process = p
-			open.MaxSessions = uint64(s.limits.MaxSessions)
-			open.MaxBytes = uint64(max(1, s.limits.MaxBytes/s.cluster.Groups))
+			open.MaxSessions = limits.Sessions
 		}
 		return protocol.OpenBatch(open), nil
 	}

@@ -202,7 +202,7 @@ func TestServer_OpensSessionWithClientLimits(t *testing.T) {
 		owner, client := victim.Owner(), sm.Process{Client: "app", Instance: "pod"}
 		for _, want := range []sm.OpenSession{
 			{Owner: owner, Process: client, MaxSessions: 4, MaxBytes: 1 << 29},
-			protocol.MemberSession(owner, 2),
+			{Owner: owner, Process: sm.Process{Node: 2}, MaxSessions: 4096, MaxBytes: 1 << 29},
 		} {
 			entry, err := f.server.checkBatch(owner, want.Process, 1, nil)
 			f.must(err)
@@ -237,13 +237,12 @@ func TestServer_FloodIsBounded(t *testing.T) {
 				}()
 				synctest.Wait()
 				f.equal("slowed down", done.Load(), false)
-				unanswered := slices.Contains([]wire.Op{wire.OpPropose, wire.OpDetach, wire.OpCancel}, r.Op)
-				if !unanswered {
-					time.Sleep(10 * time.Second) // enough for the throttle to let all requests pass
-					f.equal("paused", done.Load(), false)
-				}
 				if bytes, n := f.server.buffered.Used(), f.host.Proposals.Load()-2; bytes > 4<<20 || n > wire.MaxProposals {
 					f.Fatalf("server has %d bytes and %d proposals in progress", bytes, n)
+				}
+				if answered := !slices.Contains([]wire.Op{wire.OpPropose, wire.OpDetach, wire.OpCancel}, r.Op); answered {
+					time.Sleep(10 * time.Second) // enough for the throttle to let all requests pass
+					f.equal("paused", done.Load(), false)
 				}
 				f.host.SetLag(0)
 				good.commit()
