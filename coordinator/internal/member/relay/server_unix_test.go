@@ -18,7 +18,7 @@ func TestServer_ClientsCannotExhaustFileDescriptors(t *testing.T) {
 		f.must(syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: 300, Max: files.Max}))
 		s := NewServer(f.host, f.cluster.Config, Limits{MaxConnections: 8192}, f.server.logger)
 		f.must(syscall.Setrlimit(syscall.RLIMIT_NOFILE, &files))
-		f.server.limits = s.limits
+		f.server.connections = s.connections
 
 		for range 200 {
 			f.hello(transport.Identity{Client: "app"}, wire.Hello{})
