@@ -33,6 +33,7 @@ import (
 //   - [ErrInvalid]: key is not 1 to 512 bytes long, or an option is invalid.
 //   - [ErrUnavailable]: the group did not respond before ctx was done, the members
 //     are low on disk space, or they rejected this client.
+//   - [ErrPermissionDenied]: the client's policy does not allow the key or an option.
 //   - [ErrLeaseLost]: the max hold ended before Acquire could return the lease.
 //   - [ErrQueueFull], [ErrWouldDeadlock], [ErrModeMismatch], [ErrRevoked],
 //     [token.ErrExhausted] or [ErrClosed].
@@ -217,6 +218,9 @@ func (c *Coordinator) route(ctx context.Context, r *request) error {
 	r.groups = r.claimsByGroup()
 	if r.try {
 		r.timer.waitFor(r.groups[0].group) // also for a caller that joins a request with the same ID
+	}
+	if err := c.applyPolicy(ctx, r); err != nil {
+		return c.newLeaseState(r).abort(r, OutcomeNotApplied, err)
 	}
 	for _, part := range r.groups {
 		if err := part.group.checkAccepting(); err != nil {

@@ -44,7 +44,7 @@ type ClientConfig struct {
 	// one certificate. Use transport.Insecure if the members do.
 	//
 	// Membership changes require an admin certificate. With transport.Insecure, every
-	// client is an administrator.
+	// client is an administrator, and so subject to no policy.
 	TLS transport.TLS
 
 	// Name identifies the application in Holder, Request and the members' logs. With TLS,
@@ -59,7 +59,8 @@ type ClientConfig struct {
 
 	// TTL, Limits, Logger and Observers are the same as in member.Config. TTL must be at
 	// least 4 × the members' ElectionTimeout. Connect does not know that value, so it may
-	// accept a TTL that makes acquires fail with ErrInvalid.
+	// accept a TTL that makes acquires fail with ErrInvalid. If TTL is zero and the client's policy
+	// allows less than DefaultTTL, the default is the policy's limit.
 	TTL       time.Duration
 	Limits    Limits
 	Logger    *slog.Logger

@@ -30,15 +30,19 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Coordinator, error) {
 	if err := checkContext(ctx, "Connect"); err != nil {
 		return nil, err
 	}
+	usesDefaultTTL := cfg.TTL == 0
 	cfg = cfg.withDefaults()
+	env := hooks.From(ctx)
 	var p problems
 	process := cfg.validate(ctx, &p)
+	process.Admin = process.Admin && !env.NotAdmin
 	cfg.validateCommon(&p, protocol.MinElectionTimeout, protocol.MaxTTL)
 	if err := p.err("Connect"); err != nil {
 		return nil, err
 	}
 
-	c := newCoordinator(cfg, process, hooks.From(ctx))
+	c := newCoordinator(cfg, process, env)
+	c.usesDefaultTTL = usesDefaultTTL
 	self := transport.Identity{Cluster: cfg.Cluster, Client: process.Client, Admin: process.Admin}
 	err := c.openEndpoint(ctx, cfg.TLS, self)
 	if err == nil {

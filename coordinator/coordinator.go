@@ -40,6 +40,7 @@ type Coordinator struct {
 	dedup    dedupTable
 
 	configuredElection time.Duration // member.Config.ElectionTimeout, or 0 on a client
+	usesDefaultTTL     bool          // ClientConfig.TTL was zero
 
 	// accepting is canceled when the coordinator stops accepting requests. Held
 	// leases outlive it during Shutdown.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -20,13 +21,28 @@ type DeadlockError struct {
 	Cycle []DeadlockWait
 }
 
-// DeadlockWait is one waiting request in a cycle.
+// DeadlockWait is one waiting request in a cycle. If the client's policy does not allow it to read the
+// key, Key and Process are zero.
 type DeadlockWait struct {
 	Process Process
 	Key     string
 	// Held is true if the next caller holds Key, and false if it has reserved Key with an
 	// earlier multi-key request.
 	Held bool
+}
+
+func (w DeadlockWait) describeProcess() string {
+	if w.Process == (Process{}) {
+		return "another process"
+	}
+	return w.Process.String()
+}
+
+func (w DeadlockWait) describeKey() string {
+	if w.Key == "" {
+		return "a hidden key"
+	}
+	return strconv.Quote(truncate(w.Key))
 }
 
 func (e *DeadlockError) Error() string {
@@ -39,7 +55,8 @@ func (e *DeadlockError) Error() string {
 		if w.Held {
 			verb = "held"
 		}
-		steps[i] = fmt.Sprintf("%v waits for %q, %s by %v", w.Process, truncate(w.Key), verb, e.Cycle[(i+1)%len(e.Cycle)].Process)
+		next := e.Cycle[(i+1)%len(e.Cycle)]
+		steps[i] = fmt.Sprintf("%s waits for %s, %s by %s", w.describeProcess(), w.describeKey(), verb, next.describeProcess())
 	}
 	return fmt.Sprintf("%v: %s: release the outer lease and retry, or use AcquireAll", ErrWouldDeadlock, strings.Join(steps, "; "))
 }
@@ -132,6 +149,7 @@ func (cl *call) detectDeadlock(ctx context.Context, leases []*leaseState) (time.
 		return deadlock.Timeout, nil
 	}
 	groups := cl.group.view.groups
+	hidden := map[string]bool{} // the hashes that stand for keys that this process may not read
 	readQueues := func(id statemachine.GroupID, requests []statemachine.OwnedLease) ([]statemachine.WaitQueue, error) {
 		// id comes from the leases that another process claims to hold. A faulty client can
 		// name a group that does not exist.
@@ -141,6 +159,11 @@ func (cl *call) detectDeadlock(ctx context.Context, leases []*leaseState) (time.
 		ctx, cancel := context.WithTimeout(ctx, deadlockReadElections*cl.group.c.electionTimeout())
 		defer cancel()
 		result, err := groups[id-1].route.Query(ctx, protocol.Query{Linearizable: true, WaitQueues: requests})
+		for _, q := range result.WaitQueues {
+			if q.Hidden {
+				hidden[q.Key] = true
+			}
+		}
 		return result.WaitQueues, err
 	}
 	self := statemachine.LeaseRef{Group: cl.group.id, Lease: queued.Lease}
@@ -150,7 +173,12 @@ func (cl *call) detectDeadlock(ctx context.Context, leases []*leaseState) (time.
 	}
 	err := new(DeadlockError)
 	for _, step := range cycle {
-		err.Cycle = append(err.Cycle, DeadlockWait{processOf(step.Process), step.Key, step.Held})
+		w := DeadlockWait{Held: step.Held}
+		if !hidden[step.Key] {
+			w.Process = processOf(step.Process)
+			w.Key = step.Key
+		}
+		err.Cycle = append(err.Cycle, w)
 	}
 	return 0, err
 }

@@ -322,7 +322,11 @@ func (g *group) handleEffect(e session.Effect, now clock.Instant) {
 			// complete wakes the caller, which may acquire again at once. If this request
 			// were still unfinished, it could push the next one over Limits.MaxRequests.
 			g.finished(e.Ref)
-			cl.complete(callResult{OutcomeNotApplied, rejectionError(e)})
+			err := cl.policyError(e.Reason, e.Denial)
+			if err == nil {
+				err = rejectionError(e)
+			}
+			cl.complete(callResult{OutcomeNotApplied, err})
 		}
 	case session.Contended:
 		if p := g.leases[e.Ref]; p != nil {

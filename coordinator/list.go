@@ -29,6 +29,9 @@ const listedWaiters = 32
 // only the oldest 32 holders of a key, and by default its first 32 waiters. KeyInfo.Unlisted and
 // KeyInfo.QueueLength count the others, and [Coordinator.Inspect] returns them.
 //
+// A client with a policy sees only the keys that it may read. If it may read no key with the prefix,
+// List fails with [ErrPermissionDenied].
+//
 // If List fails, it yields one error and stops. The error wraps [ErrInvalid] for an invalid prefix
 // or option, the context's error if ctx is done, or [ErrUnavailable] if a group does not respond
 // in time, as for [Coordinator.Inspect]. To continue, pass the last key to [WithStartAfter]. A stale

@@ -30,7 +30,7 @@ type acquireOptions struct {
 	permits, capacity  int
 	sharedKeys         []string
 
-	shared, hasPermits, hasMinHold, hasLockDelay           bool
+	shared, hasPermits, hasMinHold, hasLockDelay, hasTTL   bool
 	exclusive, hasWaitTimeout, hasMaxHold, hasID, hasCache bool
 }
 
@@ -154,7 +154,9 @@ func WithCache(d time.Duration) AcquireOption {
 //
 // A client can use 4,096 distinct TTLs at a time in each group. Further ones fail
 // with [ErrQueueFull], so round computed values.
-func WithTTL(d time.Duration) AcquireOption { return func(o *acquireOptions) { o.ttl = d } }
+func WithTTL(d time.Duration) AcquireOption {
+	return func(o *acquireOptions) { o.ttl, o.hasTTL = d, true }
+}
 
 // WithWaitTimeout limits the wait for the lease to d, which must be positive.
 // After d the call fails with [context.DeadlineExceeded]. The timeout does not

@@ -236,7 +236,8 @@ func newReadOptions(maxWaiters int, opts []ReadOption) (o readOptions, p problem
 // the key before the release commits. Until that commit, Inspect still reports
 // the previous holder.
 //
-// Inspect returns [ErrInvalid] for an invalid key or option, and [ErrUnavailable] if the group
+// Inspect returns [ErrInvalid] for an invalid key or option, [ErrPermissionDenied] if the client's
+// policy does not allow it to read the key, and [ErrUnavailable] if the group
 // does not respond within 3 election timeouts (at least 1 second). As for
 // [Coordinator.TryAcquire], that excludes the time to connect.
 func (c *Coordinator) Inspect(ctx context.Context, key string, opts ...ReadOption) (KeyInfo, error) {
@@ -264,7 +265,8 @@ func (c *Coordinator) Inspect(ctx context.Context, key string, opts ...ReadOptio
 // Watch, to decide whether this process may act.
 //
 // Unless the loop breaks, Watch ends by yielding one error. It wraps the context's error,
-// [ErrClosed], [ErrInvalid], or [ErrQueueFull] if the Coordinator already has 4,096 watches.
+// [ErrClosed], [ErrInvalid], or [ErrQueueFull] if the Coordinator already has 4,096 watches. It wraps
+// [ErrPermissionDenied] if the client's policy does not allow it to read the key, or no longer does.
 func (c *Coordinator) Watch(ctx context.Context, key string) iter.Seq2[KeyInfo, error] {
 	return func(yield func(KeyInfo, error) bool) {
 		if err := checkQuery(ctx, "Watch", key, nil); err != nil {

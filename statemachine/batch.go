@@ -33,7 +33,7 @@ type Batch struct {
 const MaxRaiseCounter = token.MaxCounter / 2
 
 // Command is an operation in a [Batch]. Sessions send [Acquire], [Cancel],
-// [Release], [ConfirmUse] and [CloseSession].
+// [Release], [ConfirmUse] and [CloseSession], and a member may replace an Acquire with [Deny].
 // Control batches contain [OpenSession], [Expire],
 // [ExpireMaxHold], [AdvanceTimer], [Revoke], [Upgrade] and [SetCatalog], which are
 // harmless if repeated or delayed. Any other command decodes as [Unknown].

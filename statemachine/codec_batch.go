@@ -40,6 +40,7 @@ const batchFormat = 1
 //	10 AdvanceTimer   session, seq, token, kind, remaining (int)
 //	11 Revoke         key (bin), token, revocation, end delay (bool)
 //	12 ConfirmUse     seq
+//	13 Deny           seq, right, claim, limit (int)
 //
 //	options     permits, capacity, minimum hold (int), lock-delay (int), tokens,
 //	            nested (bool), tentative (bool), count, (group, session, seq)...
@@ -197,6 +198,7 @@ const (
 	codeAdvanceTimer  = 10
 	codeRevoke        = 11
 	codeConfirmUse    = 12
+	codeDeny          = 13
 )
 
 // commandHeader identifies a command's encoding by its code and the machine
@@ -237,13 +239,15 @@ func headerOf(c Command) (commandHeader, bool) {
 		return commandHeader{codeRevoke, firstVersion}, true
 	case ConfirmUse:
 		return commandHeader{codeConfirmUse, firstVersion}, true
+	case Deny:
+		return commandHeader{codeDeny, firstVersion}, true
 	}
 	return commandHeader{}, false
 }
 
 // decodable reports whether this binary can decode a command with header f.
 func decodable(f commandHeader) bool {
-	return f.since == firstVersion && f.code >= codeAcquire && f.code <= codeConfirmUse
+	return f.since == firstVersion && f.code >= codeAcquire && f.code <= codeDeny
 }
 
 // minClaimBytes is the encoded size of a claim with an empty key.
@@ -308,6 +312,11 @@ func (w *writer) body(c Command) {
 		w.bool(c.EndDelay)
 	case ConfirmUse:
 		w.uint(uint64(c.Seq))
+	case Deny:
+		w.uint(uint64(c.Seq))
+		w.uint(uint64(c.Right))
+		w.uint(uint64(c.Claim))
+		w.int(c.Limit)
 	case OpenSession:
 		w.owner(c.Owner)
 		w.process(c.Process)
@@ -387,6 +396,12 @@ func (r *reader) body(f commandHeader) Command {
 		return AdvanceTimer{timer, time.Duration(r.int("remaining"))}
 	case codeConfirmUse:
 		return ConfirmUse{Seq: Seq(r.uint("seq"))}
+	case codeDeny:
+		return Deny{Seq: Seq(r.uint("seq")), Denial: Denial{
+			Right: Right(r.uintUpTo("right", math.MaxUint8)),
+			Claim: uint8(r.uintUpTo("claim", math.MaxUint8)),
+			Limit: r.int("limit"),
+		}}
 	case codeRevoke:
 		return Revoke{r.bin("key", MaxKeyBytes), token.Token(r.uint("token")), r.revocation(), r.bool("end delay")}
 	case codeOpenSession:

@@ -50,6 +50,9 @@ func sampleBatches() map[string]Batch {
 			inMode(waitFor(2, "s"), Semaphore, sampleOptions), Release{Seq: 1, Abandoned: true},
 			inMode(waitFor(3, "c"), Exclusive, Options{Tokens: 16}), ConfirmUse{Seq: 3},
 		}},
+		"session_denied": {Session: 7, Owner: sampleOwner, Number: 1, Commands: []Command{
+			Deny{1, Denial{Right: RightLock, Claim: MaxClaims - 1}}, Deny{2, Denial{Right: RightTTL, Limit: int64(time.Minute)}},
+		}},
 		"control_timers": {Commands: []Command{
 			AdvanceTimer{Timer{leaseID(300, 70000), 1 << 53, TimerMinHold}, time.Hour},
 			AdvanceTimer{Timer: Timer{Kind: TimerRevoke}}, AdvanceTimer{Timer: Timer{Kind: TimerLockDelay}},
@@ -226,7 +229,7 @@ func TestBatch_AllCommandsHaveCodes(t *testing.T) {
 	seen := make(map[commandHeader]bool)
 	for _, c := range []Command{
 		Acquire{}, Cancel{}, Release{}, CloseSession{}, Expire{}, ExpireMaxHold{}, OpenSession{}, Upgrade{}, SetCatalog{},
-		AdvanceTimer{}, Revoke{}, ConfirmUse{},
+		AdvanceTimer{}, Revoke{}, ConfirmUse{}, Deny{},
 	} {
 		f, ok := headerOf(c)
 		require.True(t, ok, "%T", c)

@@ -80,7 +80,8 @@ type CommandRejected struct {
 	// A key that is only reserved by a waiter has no entry.
 	// In a batch with very many conflicts, the list may be cut to one lease.
 	Holders  []Holder  `cbor:"6,keyasint,omitzero"`
-	Mismatch *Mismatch `cbor:"7,keyasint,omitzero"` // set for RejectedMismatch
+	Mismatch *Mismatch `cbor:"7,keyasint,omitzero"`  // set for RejectedMismatch
+	Denial   Denial    `cbor:"65,keyasint,omitzero"` // set for RejectedDenied
 }
 
 // Mismatch describes a request whose capacity differs from that of a key in use.
@@ -117,6 +118,8 @@ const (
 	RejectedNoSession
 	// RejectedMismatch means that a key is in use with another Options.Capacity.
 	RejectedMismatch
+	// RejectedDenied means that a member has replaced the request with [Deny].
+	RejectedDenied CommandRejectReason = 65
 )
 
 // Contended reports, once per lease, that one of its keys has a waiter.
@@ -224,6 +227,8 @@ func (r CommandRejectReason) String() string {
 		return "no session"
 	case RejectedMismatch:
 		return "mismatch"
+	case RejectedDenied:
+		return "denied"
 	}
 	return fmt.Sprintf("CommandRejectReason(%d)", uint8(r))
 }

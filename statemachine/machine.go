@@ -167,6 +167,8 @@ func (m *Machine) applySessionCommand(s *session, c Command, info commandInfo) {
 		m.confirmUse(s, c)
 	case CloseSession:
 		m.closeSession(s)
+	case Deny:
+		m.emit(CommandRejected{Session: s.ID, Number: info.number, Ordinal: info.ordinal, Seq: c.Seq, Reason: RejectedDenied, Denial: c.Denial})
 	default:
 		m.rejectCommand(info, RejectedInvalid)
 	}

@@ -160,6 +160,8 @@ func (s *scenario) addCommand(b *Batch, c *scenariotest.Command) {
 		add(Release{Seq: Seq(c.UintArg(0)), Abandoned: c.Flag("abandoned")})
 	case "confirm-use":
 		add(ConfirmUse{Seq: Seq(c.UintArg(0))})
+	case "deny":
+		add(Deny{Seq: Seq(c.UintArg(0))})
 	case "close":
 		add(CloseSession{})
 	case "expire":

@@ -250,6 +250,17 @@ func (c *Cluster) AddClient(changes ...func(*coordinator.ClientConfig)) *Node {
 	return n
 }
 
+// AddClientAs is like AddClient, but the client acts as if it had a client certificate with the given
+// name. It is thus subject to the policy of that name; see package access. The clients of AddClient
+// are administrators.
+func (c *Cluster) AddClientAs(name string, changes ...func(*coordinator.ClientConfig)) *Node {
+	c.t.Helper()
+	setName := func(cfg *coordinator.ClientConfig) { cfg.Name = name }
+	n := c.add(&Node{client: true, notAdmin: true, clientChanges: append(slices.Clip(changes), setName)})
+	n.Restart()
+	return n
+}
+
 // Clients returns all clients, ordered by ID.
 func (c *Cluster) Clients() []*Node {
 	return slices.DeleteFunc(c.all(), func(n *Node) bool { return !n.client })

@@ -33,6 +33,7 @@ type Node struct {
 	diskFree atomic.Pointer[uint64] // set by SetDiskFree
 
 	client        bool
+	notAdmin      bool // set by AddClientAs
 	clientChanges []func(*coordinator.ClientConfig)
 	// lifecycle has one element while start or stop runs. It is not a sync.Mutex because
 	// stop waits for timers, which in a synctest bubble do not fire while another
@@ -177,6 +178,7 @@ func (n *Node) start() error {
 		TokenClock:             func() time.Time { return time.Time{} }, // so that tokens start at 1
 		SnapshotEntries:        n.cluster.opts.snapshotEntries,
 		DisableLeaderBalancing: !n.cluster.opts.leaderBalancing,
+		NotAdmin:               n.notAdmin,
 		Gauge:                  n.gauge,
 		OnChange:               n.cluster.changed.Broadcast,
 		OnOpen:                 func(c hooks.Controls) { r.controls = c },

@@ -150,7 +150,7 @@ var libraryTerms = strings.NewReplacer(
 )
 
 func (c *cli) rootCommand() *cobra.Command {
-	root := parentCommand("palisadectl", "Administer a Palisade cluster", c.statusCommand(), c.memberCommand(), c.recoverCommand(), c.autoRepairCommand(), c.lockCommand(), c.runCommand(), c.certsCommand())
+	root := parentCommand("palisadectl", "Administer a Palisade cluster", c.statusCommand(), c.memberCommand(), c.recoverCommand(), c.autoRepairCommand(), c.lockCommand(), c.policyCommand(), c.runCommand(), c.certsCommand())
 	root.Long = `Administer a Palisade cluster.
 
 palisadectl connects as a client. Membership changes, recoveries and revocations need an admin

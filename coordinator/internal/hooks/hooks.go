@@ -25,6 +25,8 @@ type Env struct {
 	TokenClock func() time.Time
 	// Network replaces TCP and DNS.
 	Network transport.Network
+	// NotAdmin makes a client with transport.Insecure an ordinary client instead of an administrator.
+	NotAdmin bool
 	// ProtocolVersion is the version that the process announces. The default is protocol.Version.
 	ProtocolVersion uint16
 	// InterceptRaft is called in place of send for each frame of Raft messages or snapshot chunks

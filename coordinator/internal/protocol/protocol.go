@@ -236,6 +236,9 @@ type Cluster struct {
 	Directories map[statemachine.NodeID]string `cbor:"9,keyasint,omitzero"`  // directory IDs; one changes when its member is replaced
 	Placement   []Placement                    `cbor:"10,keyasint,omitzero"` // indexed by group - 1
 	Removed     []statemachine.NodeID          `cbor:"11,keyasint,omitzero"` // see catalog.Catalog.Removed
+
+	// Policy is the one that applies to the receiver, or nil. It can change within a Version.
+	Policy *policy.Policy `cbor:"65,keyasint,omitzero"`
 }
 
 // Placement lists the members that have a replica of a group.
@@ -324,6 +327,9 @@ type Query struct {
 	// WaitQueues, if set, selects the queues of these requests instead of Key. Package deadlock
 	// builds the wait-for graph from them.
 	WaitQueues []statemachine.OwnedLease `cbor:"10,keyasint,omitzero"`
+
+	// Policy asks for Result.Policy. It applies only if IndexOnly is true.
+	Policy bool `cbor:"65,keyasint,omitzero"`
 }
 
 // Limits on the batches of one session. A batch may exceed MaxBatchBytes by one command.
@@ -406,6 +412,12 @@ type Result struct {
 	More bool  `cbor:"6,keyasint,omitzero"`
 
 	WaitQueues []statemachine.WaitQueue `cbor:"7,keyasint,omitzero"`
+
+	// Denied says why the reader's policy does not allow the query. No other field is set then, not
+	// even Index. It is no error, because asking again or asking another member would not help.
+	Denied string `cbor:"65,keyasint,omitzero"`
+	// Policy is the one that the member applies to the reader, or nil; see Query.Policy.
+	Policy *policy.Policy `cbor:"66,keyasint,omitzero"`
 }
 
 // AdminRequest is the argument of Reader.Admin.

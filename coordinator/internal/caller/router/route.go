@@ -1,6 +1,7 @@
 package router
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -198,7 +199,7 @@ func (rt *Route) Propose(s session.Send) {
 
 // Query reads the group's state. The result reflects at least the entries already
 // delivered to the Sink. Query retries until ctx is done or the Router is closed,
-// and then returns the error of the last attempt.
+// and then returns the error of the last attempt. It does not retry after catalog.ErrPermissionDenied.
 func (rt *Route) Query(ctx context.Context, q protocol.Query) (result protocol.Result, err error) {
 	if q.Unchanged != 0 {
 		rt.watches.Add(1)
@@ -209,6 +210,7 @@ func (rt *Route) Query(ctx context.Context, q protocol.Query) (result protocol.R
 		result, err = rt.query(ctx, t, q)
 		return err
 	})
+	err = cmp.Or(err, deniedError(result))
 	if err == nil && q.Linearizable {
 		rt.setReady(true)
 	}
@@ -230,7 +232,15 @@ func (rt *Route) QueryStale(ctx context.Context, q protocol.Query) (result proto
 		})
 		return err
 	})
-	return result, err
+	return result, cmp.Or(err, deniedError(result))
+}
+
+// deniedError returns an error if the member has denied the query.
+func deniedError(result protocol.Result) error {
+	if result.Denied == "" {
+		return nil
+	}
+	return &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: result.Denied}
 }
 
 // retry calls fn with the current member until it succeeds, ctx is done or the Router is closed. A
@@ -271,7 +281,7 @@ func (rt *Route) retry(ctx context.Context, mayBlock bool, fn func(context.Conte
 func (rt *Route) query(ctx context.Context, t target, q protocol.Query) (protocol.Result, error) {
 	q.MinIndex = max(q.MinIndex, rt.Status().Index)
 	result, err := t.Query(ctx, rt.Group, q)
-	if err == nil && result.Index < q.MinIndex {
+	if err == nil && result.Index < q.MinIndex && result.Denied == "" {
 		// A replica that is behind MinIndex makes a linearizable read, so it has applied every
 		// entry that the group considers committed. This process has seen a later entry, which
 		// the group has therefore lost. The sessions of this process cannot continue: they would

@@ -42,6 +42,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/caller/router/remote"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
@@ -310,6 +311,10 @@ func (r *Router) Cluster() (protocol.Cluster, bool) {
 	}
 	return *r.latest.Load(), true
 }
+
+// Policy returns the last known policy of this process, or nil if it has none. The Router must be
+// connected.
+func (r *Router) Policy() *policy.Policy { return r.latest.Load().Policy }
 
 // Connected reports whether the cluster and its routes are known.
 func (r *Router) Connected() bool { return wait.IsClosed(r.connected) }

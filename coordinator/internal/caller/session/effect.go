@@ -50,6 +50,7 @@ type Rejected struct {
 	Reason   statemachine.CommandRejectReason
 	Holders  []statemachine.Holder
 	Mismatch *statemachine.Mismatch
+	Denial   statemachine.Denial
 }
 
 // Contended reports that a key of a held lease has had a waiter. It may be repeated.

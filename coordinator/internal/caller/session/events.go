@@ -335,7 +335,7 @@ func (s *Session) onCommandRejected(e statemachine.CommandRejected) {
 		s.submit(r)
 	case r.phase == requested:
 		s.remove(r)
-		s.emit(Rejected{r.ref, e.Reason, e.Holders, e.Mismatch})
+		s.emit(Rejected{Ref: r.ref, Reason: e.Reason, Holders: e.Holders, Mismatch: e.Mismatch, Denial: e.Denial})
 	}
 }
 

@@ -134,6 +134,9 @@ func (a *administrator) change(ctx context.Context, ch catalog.Change, by catalo
 	if a.cfg.Listen == "" && ch.Op == catalog.OpAdd {
 		return catalog.ErrInvalid.Errorf("this node has no network: restart it with Cluster %q, Peers and TLS", a.cfg.Cluster)
 	}
+	if shortest := protocol.MinTTL(a.cfg.ElectionTimeout); ch.Policy != nil && ch.Policy.MaxTTL > 0 && ch.Policy.MaxTTL < shortest {
+		return catalog.ErrInvalid.Errorf("the longest TTL is %v, but no request can have less than %v (4 election timeouts)", ch.Policy.MaxTTL, shortest)
+	}
 	if err := a.syncCatalog(ctx); err != nil {
 		return err
 	}

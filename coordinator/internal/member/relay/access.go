@@ -2,7 +2,7 @@ package relay
 
 import (
 	"context"
-	"fmt"
+	"reflect"
 
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
@@ -13,15 +13,30 @@ import (
 // returned. It does not block.
 func (s *Server) SetAccess(rules policy.Rules) {
 	s.mu.Lock()
-	defer s.mu.Unlock()
 	s.access = rules
+	s.mu.Unlock()
+	s.applyAccess()
+}
+
+// applyAccess applies s.access to all connections. It must be called whenever the rules or the removed
+// nodes change.
+func (s *Server) applyAccess() {
+	var changed []*serverConn
+	s.mu.Lock()
 	for c := range s.conns {
+		before := c.policy.Load()
 		s.updateAccessLocked(c)
+		if !reflect.DeepEqual(before, c.policy.Load()) {
+			changed = append(changed, c)
+		}
+	}
+	s.mu.Unlock()
+	for _, c := range changed {
+		c.policyChanged()
 	}
 }
 
-// updateAccessLocked applies s.access to c. It must be called whenever the rules or the removed
-// nodes change.
+// updateAccessLocked applies s.access to c. The caller must hold s.mu.
 func (s *Server) updateAccessLocked(c *serverConn) {
 	var p *policy.Policy
 	if name, ok := s.clientName(c.process); ok {
@@ -34,13 +49,10 @@ func (s *Server) updateAccessLocked(c *serverConn) {
 // which are subject to none.
 func (s *Server) clientName(p statemachine.Process) (string, bool) {
 	if s.wasRemoved(p.Node) {
-		return removedName(p.Node), true
+		return policy.RemovedName(p.Node), true
 	}
 	return p.Client, p.IsClient() && !p.Admin
 }
-
-// removedName returns the name under which a former member is a client.
-func removedName(node statemachine.NodeID) string { return fmt.Sprint("removed-node-", node) }
 
 // readAccess returns the rules. A client gets only the policy that applies to it, because the others
 // would tell it the names and prefixes of other services.

@@ -67,6 +67,7 @@ type Server struct {
 	limits   Limits
 	logger   *slog.Logger
 	logLimit *rate.Limiter
+	secret   wire.Secret // see policy.Policy.Redact
 
 	ctx        context.Context // canceled by Stop, under mu
 	cancel     context.CancelFunc
@@ -103,6 +104,7 @@ func NewServer(replicas protocol.Replicas, cluster protocol.Cluster, limits Limi
 		limits:     limits,
 		logger:     logger,
 		logLimit:   rate.NewLimiter(logsPerSecond, logBurst),
+		secret:     wire.NewSecret(),
 		describers: map[bool]*describer{false: {}, true: {}},
 		receiving:  budget.New(maxReceivingBytes, budget.Oldest),
 		buffered:   budget.New(maxBufferedBytes, budget.Largest),
@@ -124,23 +126,27 @@ func NewServer(replicas protocol.Replicas, cluster protocol.Cluster, limits Limi
 
 // SetCluster sends a changed description of the cluster to all peers. It does not block.
 func (s *Server) SetCluster(cluster protocol.Cluster) {
-	s.latest.Store(&cluster)
+	if old := s.latest.Swap(&cluster); !slices.Equal(old.Removed, cluster.Removed) {
+		s.applyAccess() // a removed member becomes subject to a policy
+	}
 	s.mu.Lock()
 	conns := slices.Collect(maps.Keys(s.conns))
-	for _, c := range conns {
-		s.updateAccessLocked(c)
-	}
 	s.mu.Unlock()
 	for _, c := range conns {
-		// Queue at most one description for each connection. It reads the latest one when it is
-		// written, so it also covers the changes that happen until then.
-		if !c.clusterQueued.Swap(true) {
-			c.respond(outgoing{evaluate: func(r *wire.Response) error {
-				c.clusterQueued.Store(false)
-				r.Cluster = s.latest.Load()
-				return nil
-			}})
-		}
+		c.queueCluster()
+	}
+}
+
+// queueCluster sends the description of the cluster to the peer. It does not block.
+func (c *serverConn) queueCluster() {
+	// Queue at most one description for each connection. It reads the latest one when it is
+	// written, so it also covers the changes that happen until then.
+	if !c.clusterQueued.Swap(true) {
+		c.respond(outgoing{evaluate: func(r *wire.Response) error {
+			c.clusterQueued.Store(false)
+			r.Cluster = c.cluster()
+			return nil
+		}})
 	}
 }
 
@@ -285,13 +291,14 @@ func (s *Server) setAttached(c *serverConn) bool {
 
 // checkBatch returns the log entry for a proposal, or an error if the peer may not propose it.
 // Empty data asks to open a session. The server builds that entry itself, so that the peer cannot
-// choose its own identity or limits.
-func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, group statemachine.GroupID, data []byte) ([]byte, error) {
+// choose its own identity or limits. A request that only exceeds the rights of the peer is no error;
+// see policy.Policy.Restrict.
+func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, rights *policy.Policy, group statemachine.GroupID, data []byte) ([]byte, error) {
 	if len(data) == 0 {
 		open := protocol.MemberSession(owner, p.Node)
 		if s.wasRemoved(p.Node) {
 			// A member's session has no quota.
-			p = statemachine.Process{Client: removedName(p.Node), Instance: p.Instance}
+			p = statemachine.Process{Client: policy.RemovedName(p.Node), Instance: p.Instance}
 		}
 		if p.IsClient() {
 			open.Process = p
@@ -338,6 +345,9 @@ func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, gr
 		default:
 			return nil, fmt.Errorf("command %T is not allowed", c)
 		}
+	}
+	if rights.Restrict(batch.Commands) {
+		return statemachine.AppendBatch(nil, batch)
 	}
 	return data, nil
 }

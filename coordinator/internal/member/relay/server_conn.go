@@ -100,7 +100,7 @@ func newServerConn(s *Server, peer transport.Identity) *serverConn {
 }
 
 func (c *serverConn) serve(request *transport.Request) {
-	welcome := wire.Encode(wire.Welcome{Cluster: *c.s.latest.Load()})
+	welcome := wire.Encode(wire.Welcome{Cluster: *c.cluster()})
 	size := 3 * len(welcome) // the transport copies it into its hello, and that into a frame
 	c.buffered.Add(size)
 	var err error
@@ -271,7 +271,7 @@ func (c *serverConn) checkBatch(group statemachine.GroupID, batch []byte) ([]byt
 			return nil, c.ctx.Err()
 		}
 	}
-	return c.s.checkBatch(c.owner, c.process, group, batch)
+	return c.s.checkBatch(c.owner, c.process, c.policy.Load(), group, batch)
 }
 
 // submit proposes entry once its window has a slot, and calls done when the proposal has ended or
@@ -368,6 +368,10 @@ func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Re
 // See outgoing.evaluate.
 func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 	q := r.Query
+	if denied := c.checkRead(c.policy.Load(), q); denied != "" {
+		c.respond(outgoing{Response: wire.Response{ID: r.ID, Result: &protocol.Result{Denied: denied}}, size: len(denied)})
+		return nil
+	}
 	// This first query reads only the applied index. It returns once the replica is as recent as q
 	// requires.
 	caughtUp, err := c.s.replicas.Query(ctx, r.Group, protocol.Query{Linearizable: q.Linearizable, MinIndex: q.MinIndex})
@@ -378,6 +382,9 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 	// evaluate, it would wait for the large reads of other connections, and a healthy member could
 	// fail it.
 	if q.IndexOnly() {
+		if q.Policy {
+			caughtUp.Policy = c.policy.Load() // shared, so it takes no memory until it is written
+		}
 		c.respond(outgoing{Response: wire.Response{ID: r.ID, Result: &caughtUp}, size: wire.ItemBytes})
 		return nil
 	}
@@ -391,14 +398,14 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 	q.MinIndex = 0
 	q.Unchanged = 0
 	evaluate := func(response *wire.Response) error {
-		result, err := c.s.replicas.Query(c.ctx, r.Group, q)
+		result, err := c.read(r.Group, q)
 		if err != nil {
 			return err
 		}
 		// Since the first query, a membership change may have replaced the replica by an empty
 		// one. A process that saw the log index decrease would conclude that committed entries
 		// were lost, and stop.
-		if result.Index < caughtUp.Index {
+		if result.Index < caughtUp.Index && result.Denied == "" {
 			return errBehind
 		}
 		omitClaims(result.Key)

@@ -204,7 +204,7 @@ func TestServer_OpensSessionWithClientLimits(t *testing.T) {
 			{Owner: owner, Process: client, MaxSessions: 4, MaxBytes: 1 << 29},
 			protocol.MemberSession(owner, 2),
 		} {
-			entry, err := f.server.checkBatch(owner, want.Process, 1, nil)
+			entry, err := f.server.checkBatch(owner, want.Process, nil, 1, nil)
 			f.must(err)
 			f.equal("entry", entry, protocol.OpenBatch(want))
 		}

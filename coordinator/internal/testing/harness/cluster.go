@@ -46,6 +46,12 @@ func (c *Cluster) AddClient(changes ...func(*coordinator.ClientConfig)) *Node {
 	return &Node{c.Cluster.AddClient(slices.Insert(changes, 0, withTTL)...), c}
 }
 
+// AddClientAs is like AddClient for a client that has the given name, and is no administrator.
+func (c *Cluster) AddClientAs(name string, changes ...func(*coordinator.ClientConfig)) *Node {
+	withTTL := func(cfg *coordinator.ClientConfig) { cfg.TTL = TTL }
+	return &Node{c.Cluster.AddClientAs(name, slices.Insert(changes, 0, withTTL)...), c}
+}
+
 // AddMember starts a node and adds it through admin. It does not wait for its replicas.
 func (c *Cluster) AddMember(t testing.TB, admin *coordinator.Coordinator) *Node {
 	t.Helper()

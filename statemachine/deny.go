@@ -1,0 +1,37 @@
+package statemachine
+
+// Deny takes the place of an [Acquire] that its sender has no right to make. It changes nothing,
+// and results in a [CommandRejected] event with RejectedDenied.
+//
+// A member puts it into a client's batch. It cannot drop the batch instead, because that also
+// renews and releases the session's other requests. Nor can it answer the Acquire itself. The
+// session may have sent the same batch to another member, whose policy differs, and only the log
+// shows which of the two copies took effect.
+type Deny struct {
+	Seq Seq // of the Acquire
+	Denial
+}
+
+func (Deny) command() {}
+
+// Denial says which right an Acquire lacks. The machine only reports it. It holds no text, so that
+// a batch does not grow when its commands are denied.
+type Denial struct {
+	Right Right `cbor:"1,keyasint,omitzero"`
+	// Claim is an index in Acquire.Claims, for RightLock.
+	Claim uint8 `cbor:"2,keyasint,omitzero"`
+	// Limit is the longest allowed duration in nanoseconds, or the longest allowed queue.
+	Limit int64 `cbor:"3,keyasint,omitzero"`
+}
+
+// Right is something that an Acquire may be denied.
+type Right uint8
+
+// The rights. The values are part of the log format.
+const (
+	RightLock      Right = 1 // to lock a key
+	RightTTL       Right = 2 // to use a TTL of that length
+	RightMinHold   Right = 3
+	RightLockDelay Right = 4
+	RightQueue     Right = 5 // to join a queue of that length
+)
