@@ -208,7 +208,8 @@ func TestPolicy_SurvivesReplacementAndRecovery(t *testing.T) {
 		rejoin := func(cfg *member.Config) { cfg.Join = true }
 		c.Node(3).Wipe()
 		c.Node(3).Restart(rejoin)
-		require.NoError(t, c.Node(3).WaitReady(ctx))
+		c.WaitFor(t, func() bool { return c.Node(3).Status().Member.Err == nil })
+		require.NoError(t, c.Node(1).Coordinator().WaitReconciled(ctx))
 		for _, id := range []int{1, 2} {
 			c.Node(id).Wipe()
 		}

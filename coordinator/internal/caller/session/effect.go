@@ -50,6 +50,7 @@ type Rejected struct {
 	Reason   statemachine.CommandRejectReason
 	Holders  []statemachine.Holder
 	Mismatch *statemachine.Mismatch
+	Quota    *statemachine.QuotaExceeded
 	Denial   statemachine.Denial
 }
 

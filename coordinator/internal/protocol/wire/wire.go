@@ -176,6 +176,9 @@ func WrapEvents(events []statemachine.Event) (wrapped []Event, size int) {
 			if e.Mismatch != nil {
 				size += len(e.Mismatch.Key)
 			}
+			if e.Quota != nil {
+				size += ItemBytes + len(e.Quota.Principal.Client) + len(e.Quota.Largest.Client)
+			}
 			wrapped[i].CommandRejected = &e
 		case statemachine.Contended:
 			wrapped[i].Contended = &e
