@@ -148,6 +148,9 @@ var (
 	ErrDiskSpace      = errors.New("low disk space")
 )
 
+// ErrOverQuota means that a member has refused a query because of a quota. The member is healthy.
+var ErrOverQuota = errors.New("quota exceeded")
+
 // Version is the version of the protocols of all services. A release that changes one of them
 // increments it, and must still speak the version before; see transport.Config.Version.
 const Version = 1
@@ -329,7 +332,7 @@ type Query struct {
 	// builds the wait-for graph from them.
 	WaitQueues []statemachine.OwnedLease `cbor:"10,keyasint,omitzero"`
 
-	// Policy asks for Result.Policy. It applies only if IndexOnly is true.
+	// Policy asks for Result.Policy. It has no effect together with List.
 	Policy bool `cbor:"65,keyasint,omitzero"`
 }
 

@@ -57,6 +57,9 @@ func (c *serverConn) read(group statemachine.GroupID, q protocol.Query) (protoco
 	}
 	result, err := c.s.replicas.Query(c.ctx, group, q)
 	p.Redact(result.WaitQueues, c.s.secret[:])
+	if q.Policy {
+		result.Policy = p
+	}
 	return result, err
 }
 
