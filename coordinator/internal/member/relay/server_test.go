@@ -422,7 +422,7 @@ func TestServer_OnlyNodesAndAdminsRevoke(t *testing.T) {
 				f.equal("reason", result.Refused.Reason, catalog.ErrPermissionDenied)
 				f.contains(&f.log, "revocation denied")
 			} else {
-				f.equal("request", *got, protocol.AdminRequest{Revoke: &sm.Revoke{Key: "s", Token: 1, Revocation: sm.Revocation{By: by, Reason: "s"}}})
+				f.equal("request", *got, protocol.AdminRequest{Revoke: &sm.Revoke{Key: "s", Token: 1, Revocation: sm.Revocation{By: by, Reason: "s"}, EndDelay: true}})
 			}
 		}
 	})
