@@ -44,7 +44,7 @@ type ClientConfig struct {
 	// one certificate. Use transport.Insecure if the members do.
 	//
 	// Membership changes require an admin certificate. With transport.Insecure, every
-	// client is an administrator.
+	// client is an administrator, and so subject to no policy.
 	TLS transport.TLS
 
 	// Name identifies the application in Holder, Request and the members' logs. With TLS,
@@ -59,7 +59,8 @@ type ClientConfig struct {
 
 	// TTL, Limits, Logger and Observers are the same as in member.Config. TTL must be at
 	// least 4 × the members' ElectionTimeout. Connect does not know that value, so it may
-	// accept a TTL that makes acquires fail with ErrInvalid.
+	// accept a TTL that makes acquires fail with ErrInvalid. If TTL is zero and the client's policy
+	// allows less than DefaultTTL, the default is the policy's limit.
 	TTL       time.Duration
 	Limits    Limits
 	Logger    *slog.Logger
@@ -74,6 +75,8 @@ type Limits struct {
 
 	// MaxWaiters is the queue length at which this process's requests for a key fail
 	// with ErrQueueFull. Waiters from all processes count. The default is 10,000.
+	//
+	// Whatever its value, a key has at most 131,072 holders and waiters together.
 	MaxWaiters int
 
 	// MaxRequests is the maximum number of held leases and waiting requests in this

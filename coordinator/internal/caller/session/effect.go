@@ -51,6 +51,7 @@ type Rejected struct {
 	Holders  []statemachine.Holder
 	Mismatch *statemachine.Mismatch
 	Quota    *statemachine.QuotaExceeded
+	Denial   statemachine.Denial
 }
 
 // Contended reports that a key of a held lease has had a waiter. It may be repeated.

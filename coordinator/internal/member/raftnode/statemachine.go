@@ -236,8 +236,7 @@ func (s *stateMachine) apply(entries []sm.Entry, batches []*statemachine.Batch) 
 		if s.beforeEntry != nil {
 			s.beforeEntry()
 		}
-		s.reportCommands(batch)
-		events := s.machine.Apply(index, *batch)
+		events := s.applyBatch(index, batch)
 		run.sooner = s.proposer.expiry.Observe(now, s.machine, events) || run.sooner
 		if len(events) > 0 {
 			run.entries = append(run.entries, entry{index, events})
@@ -251,15 +250,23 @@ func (s *stateMachine) apply(entries []sm.Entry, batches []*statemachine.Batch) 
 	return run
 }
 
-// reportCommands calls Config.OnCommands for a batch that is about to be applied. The caller holds mu.
-func (s *stateMachine) reportCommands(batch *statemachine.Batch) {
+// keysPerCommand is the number of keys whose work is reported to Config.OnCommands as one command.
+const keysPerCommand = 8
+
+// applyBatch applies one batch and calls Config.OnCommands. The caller holds mu.
+func (s *stateMachine) applyBatch(index statemachine.Index, batch *statemachine.Batch) []statemachine.Event {
 	if s.onCommands == nil || len(batch.Commands) == 0 {
-		return
+		return s.machine.Apply(index, *batch)
 	}
+	session, ok := s.machine.Session(batch.Session) // the batch may delete it
+	before := s.machine.Work()
+	events := s.machine.Apply(index, *batch)
 	// The owner is checked so that a client cannot have its commands charged to another.
-	if session, ok := s.machine.Session(batch.Session); ok && session.Owner == batch.Owner {
-		s.onCommands(session.Process, len(batch.Commands))
+	if ok && session.Owner == batch.Owner {
+		keys := int(s.machine.Work() - before)
+		s.onCommands(session.Process, max(len(batch.Commands), keys/keysPerCommand))
 	}
+	return events
 }
 
 // save commits all changes to the store atomically, without syncing. After one

@@ -2,6 +2,7 @@ package raftnode
 
 import (
 	"fmt"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -103,5 +104,21 @@ func TestWaitKey_ManyHolders(t *testing.T) {
 		require.Empty(t, done)
 		p.send(1, statemachine.Release{Seq: holders})
 		require.NoError(t, <-done)
+	})
+}
+
+func TestOnCommands_CountsKeys(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var reported atomic.Int64
+		p := start(t, 1, withConfig(func(cfg *Config) {
+			cfg.OnCommands = func(_ statemachine.Process, commands int) { reported.Store(int64(commands)) }
+		})).leader(1)
+		a := statemachine.Acquire{Seq: 1, TTL: time.Hour}
+		for i := range statemachine.MaxClaims {
+			a.Claims = append(a.Claims, statemachine.Claim{Key: fmt.Sprintf("%03d", i), Mode: statemachine.Exclusive})
+		}
+		p.send(1, a)
+		p.send(1, statemachine.Release{Seq: 1})
+		require.EqualValues(t, statemachine.MaxClaims/keysPerCommand, reported.Load())
 	})
 }
