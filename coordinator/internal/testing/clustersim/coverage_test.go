@@ -33,6 +33,8 @@ var loggedPaths = []string{
 // conditionalPaths are the other paths that a run counts only when it reaches them.
 var conditionalPaths = []string{
 	"proposals during a recovery wait",
+	"quota of sessions reached",
+	"quota of bytes reached",
 	"watches caught up",
 	"requests looked up",
 	"lock-delays checked",

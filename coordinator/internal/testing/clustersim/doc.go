@@ -17,7 +17,7 @@
 //
 //   - a Watch in every process, and in a client that does nothing else;
 //   - a few scenarios, which are short sequences of calls whose results are known exactly;
-//   - a faulty client, which sends invalid requests in the relay protocol.
+//   - a faulty client, which sends invalid requests in the relay protocol, and fills its quotas.
 //
 // Each round injects one or more faults, heals them, and checks that:
 //
@@ -53,6 +53,7 @@
 //   - a probe's call that failed left nothing behind, unless its process restarted;
 //   - LookupRequest finds a probe's requests;
 //   - no member accepted an invalid request, or any proposal during the wait after a recovery;
+//   - the faulty client never had more sessions or bytes than its quota;
 //   - Close on a member returned within Config.MaxCloseDuration.
 //
 // The checks for one fault are skipped if it affects the only member.
@@ -82,7 +83,7 @@
 //   - A pause isolates the node, stops its lease clock, and blocks its log writes and its
 //     workers. Its other goroutines and its Raft timers keep running.
 //   - No clock runs fast, so a delay that lacks its margin for drift (G12) goes unnoticed.
-//   - The faulty client does not exhaust sessions, connections or buffers. That would legally
+//   - The faulty client does not exhaust connections or buffers. That would legally
 //     evict or refuse other clients.
 //   - An old binary only claims an old machine version. No cluster runs with mixed machine versions.
 //   - Work takes no virtual time, so an attacker cannot exhaust a member's CPU.

@@ -20,11 +20,7 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-const (
-	faultyName = "faulty" // the faulty client's name and address
-	// clientBytes is each group's share of ClientLimits.MaxBytes. Correct clients stay far below it.
-	clientBytes = 128 << 10
-)
+const faultyName = "faulty" // the faulty client's name and address
 
 // faultyClient uses the relay protocol directly, and sends requests that package coordinator
 // never would. The member must refuse each of them. The other checks of the run show that no
@@ -130,16 +126,8 @@ var misuses = []misuse{
 	{"revocation", func(c *faultyConn) bool {
 		return c.permitted(protocol.AdminRequest{Revoke: &statemachine.Revoke{Key: c.key(), Token: 1}})
 	}},
-	{"request above the quota", func(c *faultyConn) bool {
-		a := c.acquire()
-		a.Claims = nil
-		for i := range statemachine.MaxClaims {
-			key := fmt.Sprintf("%s%0*d", c.key(), statemachine.MaxKeyBytes-len(c.key()), i)
-			a.Claims = append(a.Claims, statemachine.Claim{Key: key, Mode: statemachine.Exclusive})
-		}
-		_, granted := c.grant(a, statemachine.Release{Seq: a.Seq})
-		return granted
-	}},
+	{"sessions above the quota", (*faultyConn).exceedSessions},
+	{"delays above the quota", (*faultyConn).exceedBytes},
 	{"two attached connections", func(c *faultyConn) bool {
 		second := c.dial(c.ctx, c.address, c.group, false)
 		if second == nil {

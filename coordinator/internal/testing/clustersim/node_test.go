@@ -168,6 +168,7 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 		}
 		cfg.Zone = n.zone
 		cfg.ClientLimits.MaxBytes = r.Groups * clientBytes
+		cfg.ClientLimits.MaxSessions = clientSessions
 		for _, change := range changes {
 			change(&cfg)
 		}
