@@ -83,7 +83,8 @@ type CommandRejected struct {
 	Holders  []Holder  `cbor:"6,keyasint,omitzero"`
 	Mismatch *Mismatch `cbor:"7,keyasint,omitzero"` // set for RejectedMismatch
 	// Quota is set for RejectedQuota, unless the cause is MaxClientTTLs.
-	Quota *QuotaExceeded `cbor:"60,keyasint,omitzero"`
+	Quota  *QuotaExceeded `cbor:"60,keyasint,omitzero"`
+	Denial Denial         `cbor:"65,keyasint,omitzero"` // set for RejectedDenied
 }
 
 // Mismatch describes a request whose capacity differs from that of a key in use.
@@ -120,6 +121,8 @@ const (
 	RejectedNoSession
 	// RejectedMismatch means that a key is in use with another Options.Capacity.
 	RejectedMismatch
+	// RejectedDenied means that a member has replaced the request with [Deny].
+	RejectedDenied CommandRejectReason = 65
 )
 
 // Contended reports, once per lease, that one of its keys has a waiter.
@@ -227,6 +230,8 @@ func (r CommandRejectReason) String() string {
 		return "no session"
 	case RejectedMismatch:
 		return "mismatch"
+	case RejectedDenied:
+		return "denied"
 	}
 	return fmt.Sprintf("CommandRejectReason(%d)", uint8(r))
 }
