@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -53,7 +54,7 @@ var (
 
 // Ready returns nil if this process can take locks in every group, through its own
 // replica or through another member. Otherwise the error wraps [ErrUnavailable] or
-// [ErrClosed]. Ready does not block.
+// [ErrClosed], or [ErrPermissionDenied] on a client that is evicted. Ready does not block.
 //
 // On a member, Ready also tells a rollout when it may stop the next member. After Open,
 // and after the member has discarded its data, Ready fails until the cluster has accepted
@@ -82,8 +83,9 @@ func (c *Coordinator) checkReady() error {
 	if err := c.closedErr(); err != nil {
 		return err
 	}
-	if !c.view().router.Connected() {
-		return c.unavailable(errNotConnected)
+	v := c.view()
+	if !v.router.Connected() {
+		return cmp.Or(v.router.Refusal(), c.unavailable(errNotConnected))
 	}
 	health := c.health()
 	if health.StorageErr != nil {
@@ -95,7 +97,7 @@ func (c *Coordinator) checkReady() error {
 	if c.recovering() {
 		return c.unavailable(errNotGranting)
 	}
-	for _, g := range c.view().groups {
+	for _, g := range v.groups {
 		if !g.route.Active() {
 			continue
 		}

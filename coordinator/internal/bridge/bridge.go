@@ -83,6 +83,10 @@ var ChangeCatalog func(ctx context.Context, coordinator any, op string, ch catal
 // and fails like Coordinator.Inspect. A refusal is returned as an error.
 var ReadCatalog func(ctx context.Context, coordinator any, op string, r protocol.AdminRequest) (protocol.AdminResult, error)
 
+// WaitEvictions blocks until every group has applied the evictions and readmissions that were
+// committed before the call. If ctx is done first, the error has OutcomeApplied.
+var WaitEvictions func(ctx context.Context, coordinator any, op string) error
+
 // Time limits for the steps of Coordinator.Close, from which member.Config.MaxCloseDuration
 // is derived.
 const (

@@ -11,10 +11,14 @@ import (
 const (
 	OpSetPolicy    Op = "set policy"
 	OpDeletePolicy Op = "delete policy"
+	OpEvict        Op = "evict"
+	OpReadmit      Op = "readmit"
 )
 
 // ChangesAccess reports whether ch concerns the rights of a name instead of the membership.
-func (ch Change) ChangesAccess() bool { return ch.Op == OpSetPolicy || ch.Op == OpDeletePolicy }
+func (ch Change) ChangesAccess() bool {
+	return ch.Op == OpSetPolicy || ch.Op == OpDeletePolicy || ch.Op == OpEvict || ch.Op == OpReadmit
+}
 
 // checkAccess implements Check for a change of Catalog.Access.
 func (ch Change) checkAccess() error {
@@ -49,16 +53,33 @@ func (c *Catalog) applyAccess(ch Change) error {
 			return ErrNotFound.Errorf("there is no policy for %q", ch.Client)
 		}
 		c.Access = c.Access.Without(ch.Client)
+	case OpEvict:
+		evictions, err := c.Access.Evictions.With(ch.Client, c.Version)
+		if err != nil {
+			return ErrInvalid.Errorf("%v", err)
+		}
+		c.Access.Evictions = evictions
+	case OpReadmit:
+		if !c.Access.Evictions.Has(ch.Client) {
+			return ErrNotFound.Errorf("%q is not evicted; see `palisadectl client list`", ch.Client)
+		}
+		c.Access.Evictions = c.Access.Evictions.Without(ch.Client, c.Version)
 	}
 	return nil
 }
 
 // inheritAccess gives c the rules of the clusters that it replaces. If several have a policy for a
-// name, the cluster with the highest epoch wins.
+// name, the cluster with the highest epoch wins. Only that cluster's evictions count, because it may
+// have readmitted a name that an earlier one lists.
 func (c *Catalog) inheritAccess(old oldClusters) {
 	newestFirst := func(a, b *Catalog) int { return cmp.Compare(b.Epoch, a.Epoch) }
-	for _, previous := range slices.SortedStableFunc(slices.Values(old), newestFirst) {
+	for i, previous := range slices.SortedStableFunc(slices.Values(old), newestFirst) {
 		c.Access = c.Access.Merge(previous.Access)
+		if names := previous.Access.Evictions.Names; i == 0 && len(names) > 0 {
+			// Catalog versions start again. With the old version, the groups would ignore every
+			// change of the list until the new catalog had passed it.
+			c.Access.Evictions = policy.Evictions{Version: 1, Names: names}
+		}
 	}
 }
 

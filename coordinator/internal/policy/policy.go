@@ -91,7 +91,8 @@ func printable(s string) bool {
 // Rules is all that administrators have decided about the names of a cluster. It is immutable:
 // methods return a new value. The zero value allows everything.
 type Rules struct {
-	Policies []Policy `cbor:"1,keyasint,omitzero" json:",omitzero"` // sorted by name
+	Policies  []Policy  `cbor:"1,keyasint,omitzero" json:",omitzero"` // sorted by name
+	Evictions Evictions `cbor:"70,keyasint,omitzero" json:",omitzero"`
 }
 
 // For returns the policy that applies to a name: its own, or else the default policy, or else nil.
@@ -165,5 +166,5 @@ func (r Rules) Valid() bool {
 		}
 		last = p.Name
 	}
-	return true
+	return r.Evictions.valid()
 }

@@ -319,6 +319,10 @@ type Query struct {
 	// result may still have that digest, for example if the change was undone meanwhile.
 	Unchanged uint64 `cbor:"8,keyasint,omitzero"`
 
+	// Evictions, if set, asks whether the group has finished applying the evictions of this version
+	// or a later one; see policy.Evictions. The answer is Result.Found.
+	Evictions uint64 `cbor:"70,keyasint,omitzero"`
+
 	// List, if set, selects a page of keys instead of Key.
 	List *Range `cbor:"9,keyasint,omitzero"`
 	// WaitQueues, if set, selects the queues of these requests instead of Key. Package deadlock
@@ -341,7 +345,9 @@ const (
 )
 
 // IndexOnly reports whether q reads only the applied index. The router's probes are such queries.
-func (q Query) IndexOnly() bool { return q.Key == "" && q.List == nil && len(q.WaitQueues) == 0 }
+func (q Query) IndexOnly() bool {
+	return q.Key == "" && q.Evictions == 0 && q.List == nil && len(q.WaitQueues) == 0
+}
 
 // Valid reports whether q is within the limits.
 func (q Query) Valid() bool {
@@ -482,6 +488,9 @@ func (q Query) Eval(m *statemachine.Machine) Result {
 		r.Page, r.More = q.List.page(m, q.MaxWaiters)
 	case len(q.WaitQueues) > 0:
 		r.WaitQueues = m.WaitQueues(q.WaitQueues)
+	case q.Evictions != 0:
+		version, delaysLeft := m.EvictionProgress()
+		r.Found = version >= q.Evictions && !delaysLeft
 	case q.Token != 0:
 		r.Found, r.Delayed = m.HasToken(q.Key, q.Token)
 	case q.RequestID != "":

@@ -23,10 +23,11 @@
 // A client does not dial the members of a group until it needs that group; see [Route.Active].
 //
 // A Router serves one cluster. After a recovery, a process continues with its
-// [Router.Successor].
+// [Router.Successor]. So does a client that was evicted.
 package router
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -95,6 +96,9 @@ type Router struct {
 	needSeeds  chan struct{}           // asks discover to dial the seeds; sent by a search that takes long
 	recovered  chan func(next *Router) // tells Successor how to connect to a cluster with a higher epoch
 	rolledBack chan struct{}           // tells Successor that a group has lost entries that this member has seen
+	evicted    chan struct{}           // tells Successor that this process was evicted
+
+	beforeEviction *protocol.Cluster // the predecessor's description, if FollowsEviction is true
 
 	// These fields are set before connected is closed.
 	connected chan struct{}
@@ -106,12 +110,15 @@ type Router struct {
 	connections atomic.Uint64 // see Connections
 	triedSeeds  atomic.Bool   // the first call of dialSeeds has ended
 
-	mu        sync.Mutex
-	members   map[statemachine.NodeID]*member // all but this process
-	seeds     map[string]error                // the addresses that failed in the last dialSeeds
-	rejected  error                           // ErrRejected or nil, according to that call
-	roundTrip time.Duration                   // of the latest connection
-	changed   wait.Signal                     // broadcast when the members change, or a dial or dialSeeds ends
+	mu           sync.Mutex
+	members      map[statemachine.NodeID]*member // all but this process
+	seeds        map[string]error                // the addresses that failed in the last dialSeeds
+	rejected     error                           // ErrRejected or nil, according to that call
+	round        int                             // the number of calls of dialSeeds so far
+	refusal      *protocol.EvictedError          // from the newest catalog; see onRefusal
+	refusedRound int                             // round at the time of the last refusal
+	roundTrip    time.Duration                   // of the latest connection
+	changed      wait.Signal                     // broadcast when the members change, or a dial or dialSeeds ends
 }
 
 // member is the connection state of another process. It is guarded by Router.mu.
@@ -144,6 +151,7 @@ func New(cfg Config) *Router {
 		needSeeds:  make(chan struct{}, 1),
 		recovered:  make(chan func(*Router)),
 		rolledBack: make(chan struct{}, 1),
+		evicted:    make(chan struct{}, 1),
 		connected:  make(chan struct{}),
 		members:    map[statemachine.NodeID]*member{},
 		seeds:      map[string]error{},
@@ -270,6 +278,9 @@ func (r *Router) Start() {
 //
 // On a member, Successor also returns when a group has lost entries that the process has seen. The
 // new Router then serves the same cluster, with new sessions.
+//
+// Successor also returns when the process learns that it was evicted; see FollowsEviction. A client's
+// new Router is not connected until its name has been readmitted.
 func (r *Router) Successor(ctx context.Context, newSink func(protocol.Cluster, *Route) Sink) *Router {
 	select {
 	case connect := <-r.recovered:
@@ -282,6 +293,12 @@ func (r *Router) Successor(ctx context.Context, newSink func(protocol.Cluster, *
 		next := New(r.cfg)
 		next.cfg.NewSink = newSink
 		next.restartSessions(r)
+		next.Start()
+		return next
+	case <-r.evicted:
+		next := New(r.cfg)
+		next.cfg.NewSink = newSink
+		next.continueAfterEviction(r)
 		next.Start()
 		return next
 	case <-ctx.Done():
@@ -327,12 +344,24 @@ func (r *Router) Connections() uint64 { return r.connections.Load() }
 var ErrRejected = errors.New("no seed accepted this client")
 
 // WaitConnected blocks until Connected is true. It returns ErrRejected or ctx.Err()
-// otherwise.
+// otherwise, or a *protocol.EvictedError.
+//
+// An evicted client waits for its next round of dials, so that a call succeeds as soon as the name
+// has been readmitted. Calls never cause a dial.
 func (r *Router) WaitConnected(ctx context.Context) error {
+	if r.Connected() {
+		return nil
+	}
+	r.mu.Lock()
+	earlierRounds := r.round
+	r.mu.Unlock()
 	for !r.Connected() {
 		r.mu.Lock()
 		changed := r.changed.Next()
 		err := r.rejected
+		if r.refusedRound > earlierRounds && !r.Connected() {
+			err = r.refusal
+		}
 		r.mu.Unlock()
 		if err != nil {
 			return err
@@ -341,7 +370,7 @@ func (r *Router) WaitConnected(ctx context.Context) error {
 		case <-r.connected:
 		case <-changed:
 		case <-ctx.Done():
-			return ctx.Err()
+			return cmp.Or(r.Refusal(), ctx.Err())
 		}
 	}
 	return nil
@@ -533,7 +562,8 @@ func (r *Router) redial(id statemachine.NodeID, m *member, address string, delay
 func (r *Router) logFailure(address string, previous, err error) {
 	became := func(target error) bool { return errors.Is(err, target) && !errors.Is(previous, target) }
 	first := previous == nil || became(transport.ErrRejected) || became(protocol.ErrClusterChanged)
-	if first && r.cfg.Local == nil && r.ctx.Err() == nil {
+	// An evicted client dials another member in each round, and has logged its eviction already.
+	if first && r.refusal == nil && r.cfg.Local == nil && r.ctx.Err() == nil {
 		r.cfg.Logger.Warn("cannot reach member", "address", address, "cause", err)
 	}
 }
@@ -543,6 +573,10 @@ func (r *Router) logFailure(address string, previous, err error) {
 func (r *Router) dial(ctx context.Context, address string) (statemachine.NodeID, error) {
 	conn, err := remote.Dial(ctx, r.cfg.Endpoint, address, r.cfg.Secret, r.cfg.Process.Instance)
 	if err != nil {
+		var refusal *protocol.EvictedError
+		if errors.As(err, &refusal) {
+			r.onRefusal(refusal)
+		}
 		return 0, err
 	}
 	used, err := r.register(conn)
@@ -578,6 +612,10 @@ func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 	case !listed || removed:
 		return false, fmt.Errorf("node %d was removed", conn.Node)
 	case !r.Connected():
+		if err := r.checkFirstLocked(conn); err != nil {
+			return false, err
+		}
+		r.refusal = nil
 		r.initLocked(c, target{conn, conn.Node})
 		r.cfg.Logger.Info("connected to cluster", "member", conn.Node, "cluster_id", c.ID.String(), "epoch", c.Epoch)
 	case c.ID != r.cluster.ID || c.Groups != r.cluster.Groups:
@@ -637,7 +675,7 @@ func (r *Router) discover() {
 	}
 	delay := wait.Backoff{Base: minDiscoveryDelay, Limit: maxDiscoveryDelay}
 	for r.ctx.Err() == nil && !r.Connected() {
-		r.dialSeeds(r.Connected)
+		r.dialSeeds(r.answered)
 		r.triedSeeds.Store(true)
 		wait.Sleep(r.ctx, delay.Next())
 	}
@@ -652,6 +690,14 @@ func (r *Router) discover() {
 			wait.Sleep(r.ctx, r.timing.seedPause)
 		}
 	}
+}
+
+// answered reports whether a member has accepted this client, or has told it in the current round
+// that it is evicted. Further dials would then only cost the members handshakes.
+func (r *Router) answered() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.Connected() || r.refusedRound == r.round
 }
 
 // hasEnough reports whether enough members are connected, so that the seeds need not be dialed.
@@ -682,6 +728,9 @@ func (r *Router) hasEnough() bool {
 func (r *Router) dialSeeds(done func() bool) {
 	ctx, cancel := context.WithCancel(r.ctx)
 	defer cancel()
+	r.mu.Lock()
+	r.round++
+	r.mu.Unlock()
 	failed := map[string]error{}
 	record := func(address string, err error) {
 		if done() {
@@ -695,7 +744,7 @@ func (r *Router) dialSeeds(done func() bool) {
 			r.seeds[address] = err
 		}
 	}
-	staggered(ctx, r.cfg.Seeds, func(seed string) {
+	staggered(ctx, r.seedAddresses(), func(seed string) {
 		host, port, _ := net.SplitHostPort(seed) // validated by Connect
 		hosts, err := r.cfg.Endpoint.LookupHost(ctx, host)
 		record(seed, err)

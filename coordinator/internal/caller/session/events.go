@@ -47,6 +47,8 @@ func (s *Session) Applied(index statemachine.Index, events []statemachine.Event,
 			}
 		case statemachine.SessionDeleted:
 			s.onDeleted(now)
+		case statemachine.Evicted:
+			s.stop(Evicted{})
 		}
 	}
 	if local != nil {

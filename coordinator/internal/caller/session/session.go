@@ -50,7 +50,7 @@ type Session struct {
 	lastIndex  statemachine.Index // index of the last entry or snapshot processed
 	settledAt  clock.Instant      // when a local batch was last seen applied
 	closing    bool               // Close was called
-	stopped    bool               // Closed or Fatal was emitted
+	stopped    bool               // Closed, Evicted or Fatal was emitted
 }
 
 // barrier waits until a batch with at least the given number is applied.

@@ -28,6 +28,9 @@ func (s *Server) updateAccessLocked(c *serverConn) {
 		p = s.access.For(name)
 	}
 	c.policy.Store(p)
+	if err := s.checkEvictedLocked(c); err != nil {
+		c.close(err) // the client dials again, and is then told why
+	}
 }
 
 // clientName returns the name whose rules apply to p. It returns false for members and admins,

@@ -169,7 +169,9 @@ func (s *Server) Serve(request *transport.Request) {
 // Refuse tells the peer why it cannot be served at the moment. It does not reject the handshake,
 // because a client gives up when its seeds reject it.
 func Refuse(request *transport.Request, reason error) {
-	_, _ = request.Accept(wire.Encode(wire.Welcome{Error: reason.Error()}))
+	welcome := wire.Welcome{Error: reason.Error()}
+	errors.As(reason, &welcome.Evicted)
+	_, _ = request.Accept(wire.Encode(welcome))
 }
 
 // Stop closes all connections and refuses new ones. It does not block.
@@ -217,6 +219,9 @@ func (s *Server) add(c *serverConn) error {
 	defer s.mu.Unlock()
 	if s.ctx.Err() != nil {
 		return errStopped
+	}
+	if err := s.checkEvictedLocked(c); err != nil {
+		return err
 	}
 	node := c.process.Node
 	name := c.process.Client

@@ -54,6 +54,8 @@ type Hello struct {
 type Welcome struct {
 	Error   string           `cbor:"1,keyasint,omitzero"` // set if the server refuses the connection
 	Cluster protocol.Cluster `cbor:"2,keyasint,omitzero"`
+	// Evicted is set in addition to Error if the reason is an eviction.
+	Evicted *protocol.EvictedError `cbor:"70,keyasint,omitzero"`
 }
 
 // Op is the type of a request. The values are part of the protocol.
@@ -146,6 +148,7 @@ type Event struct {
 	Revoked         *statemachine.Revoked         `cbor:"9,keyasint,omitzero"`
 	Recalled        *statemachine.Recalled        `cbor:"10,keyasint,omitzero"`
 	Ended           *statemachine.Ended           `cbor:"11,keyasint,omitzero"`
+	Evicted         *statemachine.Evicted         `cbor:"70,keyasint,omitzero"`
 }
 
 // WrapEvents converts the events of one entry and estimates their size in bytes.
@@ -186,6 +189,8 @@ func WrapEvents(events []statemachine.Event) (wrapped []Event, size int) {
 			wrapped[i].Recalled = &e
 		case statemachine.Ended:
 			wrapped[i].Ended = &e
+		case statemachine.Evicted:
+			wrapped[i].Evicted = &e
 		}
 	}
 	return wrapped, size + len(events)*ItemBytes
@@ -219,6 +224,8 @@ func UnwrapEvents(wrapped []Event) ([]statemachine.Event, error) {
 			events[i] = *e.Recalled
 		case e.Ended != nil:
 			events[i] = *e.Ended
+		case e.Evicted != nil:
+			events[i] = *e.Evicted
 		default:
 			return nil, fmt.Errorf("%w: unknown event", ErrProtocol)
 		}
