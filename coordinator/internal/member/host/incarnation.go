@@ -296,7 +296,8 @@ func (in *incarnation) local() protocol.Local {
 	if cluster == nil {
 		return protocol.Local{}
 	}
-	return protocol.Local{Replicas: in, Done: in.loops.ctx.Done(), Cluster: *cluster}
+	limits := in.cfg.ClientLimits.PerGroup(cluster.Groups)
+	return protocol.Local{Replicas: in, Done: in.loops.ctx.Done(), Cluster: *cluster, MaxBytes: limits.Bytes}
 }
 
 // health implements Host.Health.
