@@ -348,7 +348,7 @@ func (c *Coordinator) closeSessions(mode stopMode) {
 		inUse = c.groupsInUse()
 	}
 	var open, closing []*group
-	for _, g := range c.view().groups {
+	for _, g := range c.view().knownGroups() {
 		if inUse[g] {
 			open = append(open, g)
 			continue

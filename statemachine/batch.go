@@ -35,7 +35,7 @@ const MaxRaiseCounter = token.MaxCounter / 2
 // Command is an operation in a [Batch]. Sessions send [Acquire], [Cancel],
 // [Release], [ConfirmUse] and [CloseSession].
 // Control batches contain [OpenSession], [Expire],
-// [ExpireMaxHold], [AdvanceTimer], [Revoke], [Upgrade] and [SetCatalog], which are
+// [ExpireMaxHold], [AdvanceTimer], [Revoke], [SetEvicted], [Upgrade] and [SetCatalog], which are
 // harmless if repeated or delayed. Any other command decodes as [Unknown].
 type Command interface{ command() }
 

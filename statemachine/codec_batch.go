@@ -40,6 +40,7 @@ const batchFormat = 1
 //	10 AdvanceTimer   session, seq, token, kind, remaining (int)
 //	11 Revoke         key (bin), token, revocation, end delay (bool)
 //	12 ConfirmUse     seq
+//	70 SetEvicted     version, count, names (bin)
 //
 //	options     permits, capacity, minimum hold (int), lock-delay (int), tokens,
 //	            nested (bool), tentative (bool), count, (group, session, seq)...
@@ -197,6 +198,7 @@ const (
 	codeAdvanceTimer  = 10
 	codeRevoke        = 11
 	codeConfirmUse    = 12
+	codeSetEvicted    = 70
 )
 
 // commandHeader identifies a command's encoding by its code and the machine
@@ -237,13 +239,15 @@ func headerOf(c Command) (commandHeader, bool) {
 		return commandHeader{codeRevoke, firstVersion}, true
 	case ConfirmUse:
 		return commandHeader{codeConfirmUse, firstVersion}, true
+	case SetEvicted:
+		return commandHeader{codeSetEvicted, firstVersion}, true
 	}
 	return commandHeader{}, false
 }
 
 // decodable reports whether this binary can decode a command with header f.
 func decodable(f commandHeader) bool {
-	return f.since == firstVersion && f.code >= codeAcquire && f.code <= codeConfirmUse
+	return f.since == firstVersion && (f.code >= codeAcquire && f.code <= codeConfirmUse || f.code == codeSetEvicted)
 }
 
 // minClaimBytes is the encoded size of a claim with an empty key.
@@ -318,6 +322,12 @@ func (w *writer) body(c Command) {
 	case SetCatalog:
 		w.uint(c.Version)
 		w.bin("catalog", c.Data, MaxCatalogBytes)
+	case SetEvicted:
+		w.uint(c.Version)
+		w.count("evicted names", len(c.Names), MaxEvicted)
+		for _, name := range c.Names {
+			w.bin("evicted name", name, MaxNameBytes)
+		}
 	}
 }
 
@@ -393,6 +403,8 @@ func (r *reader) body(f commandHeader) Command {
 		return OpenSession{Owner: r.owner(), Process: r.process(), MaxSessions: r.uint("max sessions"), MaxBytes: r.uint("max bytes")}
 	case codeSetCatalog:
 		return r.catalog()
+	case codeSetEvicted:
+		return r.evicted()
 	default: // codeUpgrade; decodable rejects other codes
 		return Upgrade{Version: Version(r.uint("version"))}
 	}
@@ -416,6 +428,15 @@ func (r *reader) claims() []Claim {
 
 func (r *reader) catalog() SetCatalog {
 	return SetCatalog{Version: r.uint("version"), Data: r.bin("catalog", MaxCatalogBytes)}
+}
+
+func (r *reader) evicted() SetEvicted {
+	const minNameBytes = 2
+	c := SetEvicted{Version: r.uint("version")}
+	for range r.count("evicted names", MaxEvicted, minNameBytes) {
+		c.Names = append(c.Names, r.bin("evicted name", MaxNameBytes))
+	}
+	return c
 }
 
 func (w *writer) leaseID(id LeaseID) {

@@ -19,6 +19,7 @@ const (
 	recordWaiter  recordKind = 4
 	recordCatalog recordKind = 5
 	recordDelay   recordKind = 6
+	recordEvicted recordKind = 70
 )
 
 // recordFormat is the first byte of a record value.
@@ -34,16 +35,18 @@ const recordFormat = 1
 //	waiter   0x04, session, seq
 //	catalog  0x05
 //	delay    0x06, session, ticket
+//	evicted  0x46
 //
 // Values start with the format byte. The other fields are encoded as in a batch:
 //
 //	meta     version, group, applied index, epoch, counter
 //	session  owner (bin 16), process, max sessions, max bytes, last batch,
-//	         last used, closed (bool), wall time (int), [count, revoked requests]
+//	         last used, closed (bool), evicted (bool), wall time (int), [count, revoked requests]
 //	lease    token, last batch, request
 //	waiter   request
 //	catalog  version, data (bin)
 //	delay    seq, process, lease
+//	evicted  version, count, names (bin)
 //	request  TTL (int), max hold (int), ticket, since (int), request ID (bin),
 //	         metadata (bin), trace (bin), count, claims, [extension]
 //
@@ -95,6 +98,11 @@ func (rw *recordWriter) catalog(c SetCatalog) Record {
 	return rw.end()
 }
 
+func (rw *recordWriter) evicted(c SetEvicted) Record {
+	rw.begin(recordEvicted, LeaseID{}).body(c)
+	return rw.end()
+}
+
 func (rw *recordWriter) session(s Session) Record {
 	w := rw.begin(recordSession, LeaseID{Session: s.ID})
 	w.owner(s.Owner)
@@ -104,6 +112,7 @@ func (rw *recordWriter) session(s Session) Record {
 	w.uint(uint64(s.LastBatch))
 	w.uint(uint64(s.LastUsed))
 	w.bool(s.Closed)
+	w.bool(s.Evicted)
 	w.int(s.WallTime)
 	if len(s.Revoked) > 0 {
 		w.count("revoked requests", len(s.Revoked), MaxRevoked)
@@ -125,6 +134,7 @@ func (r *reader) session(id SessionID) Session {
 		LastBatch:   BatchNumber(r.uint("last batch")),
 		LastUsed:    Index(r.uint("last used")),
 		Closed:      r.bool("closed"),
+		Evicted:     r.bool("evicted"),
 		WallTime:    r.int("wall time"),
 	}
 	if r.rest() > 0 {
@@ -246,6 +256,7 @@ type record struct {
 	kind    recordKind
 	meta    metaValue
 	catalog SetCatalog
+	evicted SetEvicted
 	session Session // for a delay, only ID and Process are set
 	lease   Lease   // also used for a waiter, without Token and LastBatch
 }
@@ -286,6 +297,8 @@ func (d *recordDecoder) decode(key, value []byte) (rec record, err error) {
 			rec.meta = r.meta(d.maxVersion)
 		case recordCatalog:
 			rec.catalog = r.catalog()
+		case recordEvicted:
+			rec.evicted = r.evicted()
 		case recordSession:
 			rec.session = r.session(id.Session)
 		case recordLease:
@@ -329,7 +342,7 @@ func (rw *recordWriter) close() { _, _ = rw.w.finish() }
 func (rw *recordWriter) begin(kind recordKind, id LeaseID) *writer {
 	w := rw.w
 	buf := append(w.buf, byte(kind))
-	if kind != recordMeta && kind != recordCatalog {
+	if kind != recordMeta && kind != recordCatalog && kind != recordEvicted {
 		buf = binary.BigEndian.AppendUint64(buf, uint64(id.Session))
 	}
 	if kind == recordLease || kind == recordWaiter || kind == recordDelay {
@@ -359,7 +372,7 @@ func splitKey(key []byte) (kind recordKind, id LeaseID, err error) {
 	kind = recordKind(key[0])
 	numbers := 0
 	switch kind {
-	case recordMeta, recordCatalog:
+	case recordMeta, recordCatalog, recordEvicted:
 	case recordSession:
 		numbers = 1
 	case recordLease, recordWaiter, recordDelay:

@@ -251,6 +251,9 @@ func (m *Machine) end(r *request, reason EndReason) {
 		return
 	}
 	m.leases--
+	if r.bucket.session.Evicted {
+		m.clearDelays(r)
+	}
 	if reason == EndReleased && r.ext().LockDelay > 0 {
 		r.mutableExt().LockDelay = 0
 	}

@@ -9,7 +9,7 @@ import (
 
 // Event is a result of applying a batch: [SessionOpened], [SessionRejected],
 // [SessionDeleted], [Applied], [Granted], [Queued], [CommandRejected], [Contended],
-// [Recalled], [Revoked], [Ended], [TimerStarted] or [TimerStopped].
+// [Recalled], [Revoked], [Evicted], [Ended], [TimerStarted] or [TimerStopped].
 //
 // Every replica computes the same events, so a process can learn the outcome of
 // its requests from any of them.

@@ -60,6 +60,8 @@ func FuzzDecodeRecord(f *testing.F) {
 		switch rec.kind {
 		case recordMeta:
 			again = metaRecord(rec.meta)
+		case recordEvicted:
+			got = rw.evicted(rec.evicted)
 		case recordCatalog:
 			again = newRecordWriter(0).catalog(rec.catalog)
 		case recordSession:

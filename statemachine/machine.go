@@ -18,6 +18,7 @@ type Machine struct {
 	group   GroupID
 	meta    Meta
 	catalog SetCatalog
+	evicted SetEvicted
 
 	maxVersion Version // see Bootstrap.MaxVersion
 
@@ -66,7 +67,7 @@ func (g Bootstrap) maxVersion() Version { return cmp.Or(g.MaxVersion, CurrentVer
 
 // Apply applies the batch at the given log index and returns the resulting events
 // in order. The caller owns the result. A batch produces no events if it is a
-// duplicate, or if its session is unknown, is closed or has another owner.
+// duplicate, or if its session is unknown, is closed, was evicted or has another owner.
 //
 // Apply panics without changing state if index is not greater than
 // Meta().Applied, or if an Upgrade has raised Meta().Version above
@@ -107,8 +108,11 @@ func (m *Machine) Meta() Meta { return m.meta }
 // Catalog returns the last SetCatalog that took effect, or the zero value.
 func (m *Machine) Catalog() SetCatalog { return m.catalog }
 
+// AllKeys stands for every key in a call of the function that was passed to OnHoldersChange.
+const AllKeys = ""
+
 // OnHoldersChange makes Apply call fn whenever a key's KeySummary.Holders changes, and
-// occasionally when it does not. fn must not use the machine.
+// occasionally when it does not. The key may be [AllKeys]. fn must not use the machine.
 func (m *Machine) OnHoldersChange(fn func(key string)) { m.onChange = fn }
 
 // changed records a change to r, which must still have its claims.
@@ -134,7 +138,7 @@ func (m *Machine) advance(index Index) {
 
 func (m *Machine) applySessionBatch(b *Batch) {
 	s := m.sessions[b.Session]
-	if s == nil || s.Owner != b.Owner || s.Closed {
+	if s == nil || s.Owner != b.Owner || s.Closed || s.Evicted {
 		return
 	}
 	if b.Number <= s.LastBatch {
@@ -209,6 +213,8 @@ func (m *Machine) applyControlCommand(c Command, info commandInfo) {
 		m.advanceTimer(c)
 	case Revoke:
 		m.revoke(c)
+	case SetEvicted:
+		m.setEvicted(c)
 	case OpenSession:
 		m.openSession(c, info)
 	case SetCatalog:

@@ -17,6 +17,7 @@ import (
 type model struct {
 	meta     Meta
 	catalog  SetCatalog
+	evicted  SetEvicted
 	sessions []*Session     // by ID
 	requests []modelRequest // by ticket
 	timers   []TimerStarted
@@ -45,7 +46,7 @@ func (m *model) apply(index Index, b Batch) []Event {
 	}
 	s := m.session(b.Session)
 	if b.Session != 0 {
-		if s == nil || s.Owner != b.Owner || s.Closed || b.Number <= s.LastBatch {
+		if s == nil || s.Owner != b.Owner || s.Closed || s.Evicted || b.Number <= s.LastBatch {
 			return nil
 		}
 		s.LastBatch, s.LastUsed, s.WallTime = b.Number, index, b.WallTime
@@ -79,7 +80,7 @@ func (m *model) apply(index Index, b Batch) []Event {
 		default:
 			m.sessionCommand(s, c, reject)
 		}
-		m.deleteSessions(func(s *Session) bool { return s.Closed && m.empty(s) })
+		m.deleteSessions(func(s *Session) bool { return (s.Closed || s.Evicted) && m.empty(s) })
 	}
 	return m.events
 }
@@ -143,7 +144,11 @@ func (m *model) controlCommand(c Command, alone bool, reject rejectFunc) {
 			reject(RejectedInvalid, nil)
 			return
 		}
-		m.open(c)
+		if !m.hasEvicted(c.Process) {
+			m.open(c)
+		}
+	case SetEvicted:
+		m.setEvicted(c)
 	case Expire:
 		if s := m.session(c.Session); s != nil && s.LastBatch == c.LastBatch {
 			reason := EndExpired
@@ -178,6 +183,38 @@ func (m *model) controlCommand(c Command, alone bool, reject rejectFunc) {
 	default:
 		reject(RejectedInvalid, nil)
 	}
+}
+
+func (m *model) hasEvicted(p Process) bool {
+	return !p.Admin && slices.Contains(m.evicted.Names, p.Client)
+}
+
+func (m *model) setEvicted(c SetEvicted) {
+	if c.Version < m.evicted.Version || !slices.IsSorted(c.Names) || c.Version == 0 {
+		return
+	}
+	if c.Version > m.evicted.Version {
+		m.evicted = c
+	}
+	for _, name := range m.evicted.Names {
+		for _, s := range slices.Clone(m.sessions) {
+			if s.Process.Client == name && m.hasEvicted(s.Process) && !s.Evicted {
+				s.Evicted = true
+				m.emit(Evicted{s.ID})
+				m.deleteSessions(func(s *Session) bool { return s.Evicted && m.empty(s) })
+			}
+		}
+	}
+	keys := 0
+	for _, name := range m.evicted.Names {
+		for i := range m.requests {
+			if r := &m.requests[i]; r.delay && r.process.Client == name && m.hasEvicted(r.process) && keys < MaxExpiriesPerEntry {
+				keys += len(r.Claims)
+				m.clearDelays(r)
+			}
+		}
+	}
+	m.grantReady()
 }
 
 func (m *model) advance(c AdvanceTimer) {
@@ -377,6 +414,9 @@ func (m *model) holders(key string) (list []Holder) {
 	holders, _ := m.queue(key)
 	for _, r := range holders {
 		h := Holder{r.id, r.process, key, r.token, r.since, r.RequestID, r.Metadata, r.Trace, r.TTL, r.access(key), r.revoked != nil, r.cache, 0, r.Tentative && !r.delay}
+		if !r.delay && m.session(r.id.Session).Evicted {
+			h.Revoked = true
+		}
 		if r.delay && r.LockDelay > 0 {
 			h.Delay = TimerLockDelay
 		} else if r.delay {
@@ -517,6 +557,9 @@ func (m *model) end(reason EndReason, match func(modelRequest) bool) {
 		} else if reason == EndReleased {
 			r.LockDelay = 0
 		}
+		if m.session(r.id.Session).Evicted {
+			m.clearDelays(r)
+		}
 		m.start(r, TimerLockDelay, r.LockDelay)
 	}
 	m.grantReady()
@@ -563,10 +606,11 @@ func (m *model) dump() string {
 	var out strings.Builder
 	fmt.Fprintf(&out, "meta group=1 applied=%d epoch=%d counter=%d version=%d\n", m.meta.Applied, m.meta.Epoch, m.meta.Counter, m.meta.Version)
 	out.WriteString(textIf(fmt.Sprintf("catalog version=%d %q\n", m.catalog.Version, m.catalog.Data), m.catalog.Version > 0))
+	out.WriteString(textIf(fmt.Sprintf("evicted version=%d %q\n", m.evicted.Version, m.evicted.Names), m.evicted.Version > 0))
 	for _, s := range m.sessions {
 		fmt.Fprintf(&out, "session %d owner=%x last=%d used=%d", s.ID, bytes.TrimRight(s.Owner[:], "\x00"), s.LastBatch, s.LastUsed)
 		fmt.Fprint(&out, field(" node=%d", s.Process.Node)+field(" client=%q", s.Process.Client)+field(" instance=%q", s.Process.Instance)+
-			field(" admin=%t", s.Process.Admin)+field(" max-bytes=%d", s.MaxBytes)+textIf(" closed", s.Closed)+field(" wall=%d", s.WallTime))
+			field(" admin=%t", s.Process.Admin)+field(" max-bytes=%d", s.MaxBytes)+textIf(" closed", s.Closed)+textIf(" evicted", s.Evicted)+field(" wall=%d", s.WallTime))
 		for _, r := range s.Revoked {
 			fmt.Fprintf(&out, " revoked=%d:%q", r.Seq, r.Revocation)
 		}

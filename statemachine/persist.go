@@ -14,6 +14,7 @@ import (
 type changes struct {
 	meta     bool
 	catalog  bool
+	evicted  bool
 	sessions map[SessionID]*session
 	requests []*request // unordered; request.change is the index plus one
 }
@@ -62,6 +63,10 @@ func (m *Machine) TakeChanges() []Record {
 	if c.catalog {
 		c.catalog = false
 		records = append(records, rw.catalog(m.catalog))
+	}
+	if c.evicted {
+		c.evicted = false
+		records = append(records, rw.evicted(m.evicted))
 	}
 	for id, s := range c.sessions { // records are sorted below
 		if m.sessions[id] == nil {
@@ -195,6 +200,8 @@ func (l *loader) add(d *recordDecoder, key, value []byte) error {
 			err = l.addMeta(rec.meta)
 		case recordCatalog:
 			l.m.catalog = rec.catalog
+		case recordEvicted:
+			l.m.evicted = rec.evicted
 		case recordSession:
 			err = l.addSession(rec.session)
 		case recordLease:

@@ -108,6 +108,7 @@ func (m *Machine) SessionState(owner Owner) SessionState {
 		state.Session = s.ID
 		state.LastBatch = s.LastBatch
 		state.Closed = s.Closed
+		state.Evicted = s.Evicted
 		state.Revoked = s.Revoked
 		state.Requests = slices.Grow(state.Requests, s.requests.size())
 		for r := range s.all() {
@@ -189,6 +190,9 @@ func (m *Machine) Records() iter.Seq2[[]byte, []byte] {
 			if !emit(func(rw *recordWriter) Record { return rw.request(r) }) {
 				return
 			}
+		}
+		if m.evicted.Version > 0 {
+			emit(func(rw *recordWriter) Record { return rw.evicted(m.evicted) })
 		}
 	}
 }
@@ -411,6 +415,9 @@ func (m *Machine) Dump(w io.Writer) error {
 	if c := m.catalog; c.Version > 0 {
 		fmt.Fprintf(out, "catalog version=%d %q\n", c.Version, c.Data)
 	}
+	if c := m.evicted; c.Version > 0 {
+		fmt.Fprintf(out, "evicted version=%d %q\n", c.Version, c.Names)
+	}
 	var l line
 	for _, s := range sortedSessions(m.sessions) {
 		l.session(s.Session)
@@ -459,6 +466,7 @@ func (l *line) session(s Session) {
 	l.opt(s.Process.Admin, " admin=%t", s.Process.Admin)
 	l.opt(s.MaxBytes != 0, " max-bytes=%d", s.MaxBytes)
 	l.opt(s.Closed, " closed")
+	l.opt(s.Evicted, " evicted")
 	l.opt(s.WallTime != 0, " wall=%d", s.WallTime)
 	for _, r := range s.Revoked {
 		l.add(" revoked=%d:%q", r.Seq, r.Revocation)

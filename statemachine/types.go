@@ -106,6 +106,7 @@ type Session struct {
 	LastBatch   BatchNumber // last batch applied
 	LastUsed    Index       // index of that batch, or of the OpenSession
 	Closed      bool
+	Evicted     bool  // see SetEvicted
 	WallTime    int64 // from the last batch; for display only
 	// Revoked lists the last MaxRevoked requests that ended after a Revoke, oldest first.
 	// It is shared with the machine and must not be modified.
@@ -129,7 +130,8 @@ type SessionState struct {
 	LastBatch BatchNumber      `cbor:"3,keyasint,omitzero"`
 	Closed    bool             `cbor:"4,keyasint,omitzero"`
 	Requests  []RequestState   `cbor:"5,keyasint,omitzero"`
-	Revoked   []RevokedRequest `cbor:"6,keyasint,omitzero"` // see Session.Revoked
+	Revoked   []RevokedRequest `cbor:"6,keyasint,omitzero"`  // see Session.Revoked
+	Evicted   bool             `cbor:"70,keyasint,omitzero"` // see SetEvicted
 }
 
 // RequestState is the state of a lease or waiter. Token and LastBatch are as in

@@ -71,6 +71,15 @@ type keyWatchers struct {
 	checkMu sync.Mutex
 }
 
+// notify wakes the watchers of a key, which may be statemachine.AllKeys.
+func (w *keyWatchers) notify(key string) {
+	if key == statemachine.AllKeys {
+		w.changed.BroadcastAll()
+	} else {
+		w.changed.Broadcast(key)
+	}
+}
+
 // setMachine installs a loaded state machine and restarts all lease deadlines.
 func (s *stateMachine) setMachine(machine *statemachine.Machine) {
 	s.mu.Lock()
@@ -78,7 +87,7 @@ func (s *stateMachine) setMachine(machine *statemachine.Machine) {
 	s.proposer.mu.Lock()
 	defer s.proposer.mu.Unlock()
 	s.machine = machine
-	machine.OnHoldersChange(s.watchers.changed.Broadcast)
+	machine.OnHoldersChange(s.watchers.notify)
 	s.watchers.changed.BroadcastAll()
 	s.proposer.expiry.Reset(s.proposer.clock.Now(), machine)
 	s.counters.applied.Store(uint64(machine.Meta().Applied))

@@ -148,6 +148,8 @@ func (d *driver) handle(e session.Effect) {
 		d.setFailing(true)
 	case session.Recovered:
 		d.setFailing(false)
+	case session.Evicted:
+		d.onEvicted()
 	case session.Closed:
 		n.sim.count["sessions closed"]++
 	default:
@@ -245,7 +247,7 @@ func (d *driver) send(sent session.Send) {
 func (d *driver) openSession() []byte {
 	open := statemachine.OpenSession{Owner: d.owner, Process: statemachine.Process{Node: d.n.id}, MaxSessions: 100}
 	if !d.n.member() {
-		open.Process, open.MaxSessions = statemachine.Process{Client: "client"}, uint64(d.n.sim.cfg.maxSessions)
+		open.Process, open.MaxSessions = statemachine.Process{Client: d.n.name()}, uint64(d.n.sim.cfg.maxSessions)
 	}
 	return controlBatch(open)
 }

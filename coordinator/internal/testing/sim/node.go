@@ -52,6 +52,9 @@ func (n *node) member() bool              { return int(n.id) <= n.sim.cfg.member
 func (n *node) driver(g *group) *driver   { return n.drivers[g.id-1] }
 func (n *node) replica(g *group) *replica { return n.replicas[g.id-1] }
 
+// name returns the name of a client. Every second client has the same.
+func (n *node) name() string { return fmt.Sprint("client", n.id%2) }
+
 // now reads the node's monotonic clock.
 func (n *node) now() clock.Instant { return n.clock.at(n.sim.now) }
 
