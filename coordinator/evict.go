@@ -21,6 +21,12 @@ func init() {
 	bridge.WaitEvictions = func(ctx context.Context, c any, op string) error {
 		return c.(*Coordinator).waitEvictions(ctx, op)
 	}
+	bridge.EvictableName = func(c any) string {
+		if p := c.(*Coordinator).process; !p.Admin {
+			return p.Client
+		}
+		return ""
+	}
 }
 
 // waitEvictions implements bridge.WaitEvictions.

@@ -61,7 +61,7 @@ func FuzzDecodeRecord(f *testing.F) {
 		case recordMeta:
 			again = metaRecord(rec.meta)
 		case recordEvicted:
-			got = rw.evicted(rec.evicted)
+			again = newRecordWriter(0).evicted(rec.evicted)
 		case recordCatalog:
 			again = newRecordWriter(0).catalog(rec.catalog)
 		case recordSession:

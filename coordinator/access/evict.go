@@ -11,7 +11,7 @@ import (
 
 // Evict shuts all clients with the given name out of the cluster, until [Readmit] is called. Only
 // members and clients with an admin certificate may call it. Neither can be evicted: an admin with the
-// same name is not affected.
+// same name is not affected. With transport.Insecure, every client is an admin.
 //
 // The members close the name's connections and refuse new ones, also after a restart or a recovery.
 // Its minimum holds and lock-delays end. Its leases and waiters are revoked. A holder may still be

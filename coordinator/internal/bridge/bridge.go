@@ -87,6 +87,9 @@ var ReadCatalog func(ctx context.Context, coordinator any, op string, r protocol
 // committed before the call. If ctx is done first, the error has OutcomeApplied.
 var WaitEvictions func(ctx context.Context, coordinator any, op string) error
 
+// EvictableName returns the name of a *coordinator.Coordinator, or "" if it is a member or an admin.
+var EvictableName func(coordinator any) string
+
 // Time limits for the steps of Coordinator.Close, from which member.Config.MaxCloseDuration
 // is derived.
 const (

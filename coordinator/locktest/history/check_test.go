@@ -161,6 +161,13 @@ func TestCheck_LockFeatures(t *testing.T) {
 		revoke := history.Record{Kind: history.Revoke, Outcome: history.OK, Keys: []string{"l"}, Tokens: []token.Token{1}, Call: 2, Return: 3, EndDelay: true}
 		return with(join(held(1, 13, 1, exclusive, exclusive), held(20, 21, 2, exclusive), records{revoke}), func(h records) { h[0].MinHold = 100 })
 	}
+	evicted := func() records {
+		evict := history.Record{Kind: history.Evict, Outcome: history.OK, Name: "app", Call: 5, Return: 6}
+		readmit := history.Record{Kind: history.Readmit, Outcome: history.OK, Name: "app", Call: 30, Return: 31}
+		return with(join(held(4, 16, 1, exclusive), held(20, 21, 2, exclusive), records{evict, readmit}), func(h records) {
+			h[0].Name, h[0].TTL, h[0].MinHold, h[1].Revoked = "app", 10, 100, true
+		})
+	}
 	fenced := func() records {
 		h := records{wrote(1, 2, history.OK, 5, "x"), read(3, 4, "x"), read(5, 6, "x"), read(7, 8, "x")}
 		h[1].Token, h[2].Token, h[3].Token, h[3].Outcome = 7, 6, 4, history.Stale
@@ -211,6 +218,11 @@ func TestCheck_LockFeatures(t *testing.T) {
 		"delay ended without the option": {delayEnded(), func(h records) { h[5].EndDelay = false }, "held by 1,"},
 		"delay ended before Revoke":      {delayEnded(), func(h records) { h[5].Call, h[5].Return = 30, 31 }, "held by 1,"},
 		"lease ended with its delay":     {delayEnded(), func(h records) { h[3].Call, h[3].Return = 10, 11 }, "held by 1,"},
+		"renewed after Evict":            {evicted(), func(h records) { h[0].TTL-- }, "after Evict"},
+		"revoked with another name":      {evicted(), func(h records) { h[0].Name = "other" }, "without a Revoke"},
+		"delay ended with another name":  {evicted(), func(h records) { h[0].Name = "other" }, "held by 1,"},
+		"lease ended at Evict":           {evicted(), func(h records) { h[2].Call, h[2].Return = 10, 11 }, "held by 1,"},
+		"revoked after Readmit":          {evicted(), func(h records) { h[4].Call, h[4].Return, h[5].Call, h[5].Return = 0, 1, 2, 3 }, "without a Revoke"},
 		"renewed after Revoke":           {revoked(), func(h records) { h[0].TTL-- }, "after Revoke"},
 		"wrong lease revoked":            {revoked(), func(h records) { h[3].Tokens[0]++ }, "without a Revoke"},
 		"revoked by a failed call":       {revoked(), func(h records) { h[3].Outcome = history.Failed }, "without a Revoke"},

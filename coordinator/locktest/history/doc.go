@@ -29,6 +29,7 @@
 //   - A revoked lease is valid for at most one more TTL, and the rules above still
 //     apply to it. Only a revoked lease reports ErrRevoked. For a lease that uses
 //     WithCache, any Revoke of its key satisfies this rule.
+//   - Evict counts as a Revoke with WithEndDelay of every lease of the name.
 //   - TryAcquire returns ErrLocked only if another request may have been holding
 //     or waiting for one of its keys. Single-key shared requests do not block each
 //     other. Permits are not counted for this rule.

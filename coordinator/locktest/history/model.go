@@ -148,6 +148,9 @@ func (x leaseIndex) delaysEndedAt(r Record) Instant {
 			earliest = min(earliest, revoke.Call)
 		}
 	}
+	for _, evict := range x.evictionsOf(r) {
+		earliest = min(earliest, evict.Call)
+	}
 	return earliest
 }
 
@@ -188,6 +191,8 @@ type leaseIndex struct {
 	start   Instant
 	ends    map[grant]*Record
 	revokes map[grant][]Record // excludes those that had no effect
+	// evictions and readmits are indexed by name, and also exclude those that had no effect.
+	evictions, readmits map[string][]Record
 	// delaysEnded has the result of delaysEndedAt for each key of a request, unless that is Never.
 	delaysEnded map[grant]Instant
 }
@@ -198,6 +203,8 @@ func indexLeases(records []Record) leaseIndex {
 		start:       firstCall(records),
 		ends:        map[grant]*Record{},
 		revokes:     map[grant][]Record{},
+		evictions:   map[string][]Record{},
+		readmits:    map[string][]Record{},
 		delaysEnded: map[grant]Instant{},
 	}
 	for n, r := range records {
@@ -206,6 +213,10 @@ func indexLeases(records []Record) leaseIndex {
 			x.ends[r.grant(0)] = &records[n]
 		case r.Kind == Revoke && r.Outcome != Failed:
 			x.revokes[r.grant(0)] = append(x.revokes[r.grant(0)], r)
+		case r.Kind == Evict && r.Outcome != Failed:
+			x.evictions[r.Name] = append(x.evictions[r.Name], r)
+		case r.Kind == Readmit && r.Outcome != Failed:
+			x.readmits[r.Name] = append(x.readmits[r.Name], r)
 		}
 	}
 	for _, r := range records {
@@ -249,7 +260,10 @@ func (x leaseIndex) checkRevoked() (errs []error) {
 			continue
 		}
 		end, revokes := *x.ends[r.grant(0)], x.revokesOf(r)
-		if end.Revoked && len(revokes) == 0 && !(r.Cached && revokedKeys[r.Keys[0]]) {
+		if err := x.checkEvicted(r, end); err != nil {
+			errs = append(errs, err)
+		}
+		if end.Revoked && len(revokes) == 0 && len(x.evictionsOf(r)) == 0 && !(r.Cached && revokedKeys[r.Keys[0]]) {
 			errs = append(errs, x.violation("ErrRevoked without a Revoke of the lease:", r, end))
 		}
 		for _, revoke := range revokes {

@@ -100,7 +100,7 @@ func (r *Recorder) Client(c *coordinator.Coordinator) *Client {
 	return &Client{recorder: r, coordinator: c, name: fmt.Sprint(r.prefix, "client ", r.clients)}
 }
 
-// outcome classifies the error of an acquire or Revoke call.
+// outcome classifies the error of an acquire or of an administrator's call.
 func outcome(err error) Outcome {
 	var e *coordinator.Error
 	switch {
@@ -110,6 +110,8 @@ func outcome(err error) Outcome {
 		return Locked
 	case errors.As(err, &e) && e.Outcome == coordinator.OutcomeUnknown:
 		return Unknown
+	case errors.As(err, &e) && e.Outcome == coordinator.OutcomeApplied && (e.Op == "Evict" || e.Op == "Readmit"):
+		return Unknown // the groups apply it later
 	}
 	return Failed
 }
@@ -227,7 +229,7 @@ func (c *Client) all(kind Kind, keys []string, opts []coordinator.AcquireOption,
 	return call.granted(set, tokens), nil
 }
 
-// call is an acquire or Revoke in progress.
+// call is an acquire or an administrator's call in progress.
 type call struct {
 	Record
 	client *Client
@@ -241,7 +243,7 @@ var endsDelay = bridge.EndsDelay.(func([]coordinator.RevokeOption) bool)
 
 // request describes an acquire. The keys must be sorted and distinct.
 func (c *Client) request(kind Kind, keys []string, opts []coordinator.AcquireOption) Record {
-	r := Record{Kind: kind, Keys: keys}
+	r := Record{Kind: kind, Keys: keys, Name: bridge.EvictableName(c.coordinator)}
 	r.Access, r.TTL, r.MinHold, r.LockDelay, r.Cached = resolveOptions(c.coordinator, keys, opts)
 	if !slices.ContainsFunc(r.Access, func(a coordinator.Access) bool { return a.Mode != coordinator.ModeExclusive }) {
 		r.Access = nil
