@@ -2,7 +2,6 @@ package access
 
 import (
 	"context"
-	"slices"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
@@ -50,11 +49,4 @@ func changeEvictions(ctx context.Context, c *coordinator.Coordinator, op string,
 		return err
 	}
 	return bridge.WaitEvictions(ctx, c, op)
-}
-
-// Evicted returns the evicted names in sorted order. A client without an admin certificate gets none.
-// It blocks and fails like [Policies].
-func Evicted(ctx context.Context, c *coordinator.Coordinator) ([]string, error) {
-	rules, err := readRules(ctx, c, "Evicted")
-	return slices.Clone(rules.Evictions.Names), err
 }

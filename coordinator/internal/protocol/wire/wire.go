@@ -96,6 +96,9 @@ func (r *Request) Size() int {
 		if p := admin.Change.Policy; p != nil {
 			size += p.Size()
 		}
+		if usage := admin.ReadUsage; usage != nil {
+			size += len(usage.After.Client) + len(usage.After.Instance)
+		}
 		if revoke := admin.Revoke; revoke != nil {
 			size += len(revoke.Key) + len(revoke.By) + len(revoke.Reason)
 		}
@@ -133,6 +136,8 @@ type Response struct {
 	Error  string                `cbor:"11,keyasint,omitzero"`
 	Result *protocol.Result      `cbor:"12,keyasint,omitzero"`
 	Admin  *protocol.AdminResult `cbor:"13,keyasint,omitzero"`
+	// OverQuota is set with Error if a quota refuses the request, so that a retry is pointless.
+	OverQuota bool `cbor:"55,keyasint,omitzero"`
 }
 
 // Event encodes a statemachine.Event. Exactly one field is set.

@@ -37,6 +37,7 @@ var conditionalPaths = []string{
 	"requests looked up",
 	"lock-delays checked",
 	"revoked waiters checked",
+	"evictions checked",
 	"waiting calls granted",
 	"corruption: archived",
 	"corruption: harmless",

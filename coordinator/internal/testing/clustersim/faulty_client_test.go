@@ -68,6 +68,7 @@ var misuses = []misuse{
 			statemachine.Revoke{Key: c.key(), Token: 1},
 			statemachine.Upgrade{Version: statemachine.CurrentVersion},
 			statemachine.SetCatalog{Version: 1},
+			statemachine.SetEvicted{Version: math.MaxUint64},
 			protocol.MemberSession(b.Owner, 1),
 		))
 	})},
@@ -126,6 +127,10 @@ var misuses = []misuse{
 	{"membership change", func(c *faultyConn) bool {
 		op := workload.Pick(c.rng, catalog.OpAdd, catalog.OpRemove, catalog.OpReplace)
 		return c.permitted(protocol.AdminRequest{Change: catalog.Change{ID: c.rng.Uint64(), Op: op, Node: c.Node, By: "node 1"}})
+	}},
+	{"eviction", func(c *faultyConn) bool {
+		op := workload.Pick(c.rng, catalog.OpEvict, catalog.OpReadmit)
+		return c.permitted(protocol.AdminRequest{Change: catalog.Change{ID: c.rng.Uint64(), Op: op, Client: "other"}})
 	}},
 	{"revocation", func(c *faultyConn) bool {
 		return c.permitted(protocol.AdminRequest{Revoke: &statemachine.Revoke{Key: c.key(), Token: 1}})

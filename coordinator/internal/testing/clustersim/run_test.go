@@ -58,6 +58,7 @@ type run struct {
 	scenarios sync.Map      // the running *scenario values
 	faulty    *faultyClient // nil until its first use
 	extra     *node         // see startExtraClient
+	evictable *node         // see startEviction
 
 	reached   *coverage
 	authority *authority // nil without TLS
@@ -142,6 +143,7 @@ func (r *run) round() {
 		stopFaultyClient := r.startFaultyClient()
 		defer stopFaultyClient()
 		r.startScenarios()
+		r.startEviction()
 		for _, n := range r.nodes() {
 			r.startWorkers(n.process)
 		}

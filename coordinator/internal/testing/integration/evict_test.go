@@ -123,9 +123,9 @@ func TestEvict(t *testing.T) {
 		require.LessOrEqual(t, dials()-before, 1+uint64(time.Since(start)/time.Second))
 		requireEvicted(t, app.Coordinator().Ready())
 		requireEvicted(t, c.client("app").Coordinator().WaitReady(ctx))
-		names, err := access.Evicted(ctx, c.admin)
+		usage, err := access.Clients(ctx, c.admin)
 		require.NoError(t, err)
-		require.Equal(t, []string{"app"}, names)
+		require.Equal(t, access.Usage{Name: "app", Evicted: true}, usage[0])
 
 		require.NoError(t, access.Readmit(ctx, c.admin, "app"))
 		app.Acquire(t, delayed)
