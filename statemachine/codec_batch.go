@@ -40,7 +40,8 @@ const batchFormat = 1
 //	10 AdvanceTimer   session, seq, token, kind, remaining (int)
 //	11 Revoke         key (bin), token, revocation, end delay (bool)
 //	12 ConfirmUse     seq
-//	70 SetEvicted     version, count, names (bin)
+//	13 Deny           seq, right, claim, limit (int)
+//	14 SetEvicted     version, count, names (bin)
 //
 //	options     permits, capacity, minimum hold (int), lock-delay (int), tokens,
 //	            nested (bool), tentative (bool), count, (group, session, seq)...
@@ -198,7 +199,8 @@ const (
 	codeAdvanceTimer  = 10
 	codeRevoke        = 11
 	codeConfirmUse    = 12
-	codeSetEvicted    = 70
+	codeDeny          = 13
+	codeSetEvicted    = 14
 )
 
 // commandHeader identifies a command's encoding by its code and the machine
@@ -239,6 +241,8 @@ func headerOf(c Command) (commandHeader, bool) {
 		return commandHeader{codeRevoke, firstVersion}, true
 	case ConfirmUse:
 		return commandHeader{codeConfirmUse, firstVersion}, true
+	case Deny:
+		return commandHeader{codeDeny, firstVersion}, true
 	case SetEvicted:
 		return commandHeader{codeSetEvicted, firstVersion}, true
 	}
@@ -247,7 +251,7 @@ func headerOf(c Command) (commandHeader, bool) {
 
 // decodable reports whether this binary can decode a command with header f.
 func decodable(f commandHeader) bool {
-	return f.since == firstVersion && (f.code >= codeAcquire && f.code <= codeConfirmUse || f.code == codeSetEvicted)
+	return f.since == firstVersion && f.code >= codeAcquire && f.code <= codeSetEvicted
 }
 
 // minClaimBytes is the encoded size of a claim with an empty key.
@@ -312,6 +316,11 @@ func (w *writer) body(c Command) {
 		w.bool(c.EndDelay)
 	case ConfirmUse:
 		w.uint(uint64(c.Seq))
+	case Deny:
+		w.uint(uint64(c.Seq))
+		w.uint(uint64(c.Right))
+		w.uint(uint64(c.Claim))
+		w.int(c.Limit)
 	case OpenSession:
 		w.owner(c.Owner)
 		w.process(c.Process)
@@ -397,6 +406,12 @@ func (r *reader) body(f commandHeader) Command {
 		return AdvanceTimer{timer, time.Duration(r.int("remaining"))}
 	case codeConfirmUse:
 		return ConfirmUse{Seq: Seq(r.uint("seq"))}
+	case codeDeny:
+		return Deny{Seq: Seq(r.uint("seq")), Denial: Denial{
+			Right: Right(r.uintUpTo("right", math.MaxUint8)),
+			Claim: uint8(r.uintUpTo("claim", math.MaxUint8)),
+			Limit: r.int("limit"),
+		}}
 	case codeRevoke:
 		return Revoke{r.bin("key", MaxKeyBytes), token.Token(r.uint("token")), r.revocation(), r.bool("end delay")}
 	case codeOpenSession:

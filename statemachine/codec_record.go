@@ -19,7 +19,7 @@ const (
 	recordWaiter  recordKind = 4
 	recordCatalog recordKind = 5
 	recordDelay   recordKind = 6
-	recordEvicted recordKind = 70
+	recordEvicted recordKind = 7
 )
 
 // recordFormat is the first byte of a record value.
@@ -35,7 +35,7 @@ const recordFormat = 1
 //	waiter   0x04, session, seq
 //	catalog  0x05
 //	delay    0x06, session, ticket
-//	evicted  0x46
+//	evicted  0x07
 //
 // Values start with the format byte. The other fields are encoded as in a batch:
 //

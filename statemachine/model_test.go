@@ -56,7 +56,7 @@ func (m *model) apply(index Index, b Batch) []Event {
 	for i, c := range b.Commands {
 		reject := func(reason CommandRejectReason, holders []Holder) {
 			a, _ := c.(Acquire)
-			e := CommandRejected{b.Session, b.Number, i, a.Seq, reason, holders, nil, nil}
+			e := CommandRejected{b.Session, b.Number, i, a.Seq, reason, holders, nil, nil, Denial{}}
 			switch reason {
 			case RejectedVersion:
 				e.Seq = 0

@@ -109,7 +109,7 @@ func newServerConn(s *Server, peer transport.Identity) *serverConn {
 }
 
 func (c *serverConn) serve(request *transport.Request) {
-	welcome := wire.Encode(wire.Welcome{Cluster: *c.s.latest.Load()})
+	welcome := wire.Encode(wire.Welcome{Cluster: *c.cluster()})
 	size := 3 * len(welcome) // the transport copies it into its hello, and that into a frame
 	c.buffered.Add(size)
 	var err error
@@ -288,7 +288,7 @@ func (c *serverConn) checkBatch(group statemachine.GroupID, batch []byte) ([]byt
 		}
 		defer c.s.decoding.Release()
 	}
-	return c.s.checkBatch(c.owner, c.process, group, batch)
+	return c.s.checkBatch(c.owner, c.process, c.policy.Load(), group, batch)
 }
 
 // startRead runs a query or admin request on its own goroutine.
@@ -354,6 +354,12 @@ func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Re
 // query answers a query. It does all the waiting that the query needs before it takes its turn.
 func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 	q := r.Query
+	if denied := c.checkRead(c.policy.Load(), q); denied != "" {
+		return c.inTurn(ctx, readCost, func() error {
+			c.respond(outgoing{Response: wire.Response{ID: r.ID, Result: &protocol.Result{Denied: denied}}, size: len(denied)})
+			return nil
+		})
+	}
 	// This first query reads only the applied index. It returns once the replica is as recent as q
 	// requires.
 	caughtUp, err := c.s.replicas.Query(ctx, r.Group, protocol.Query{Linearizable: q.Linearizable, MinIndex: q.MinIndex})
@@ -362,7 +368,7 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 	}
 	// The router's probe asks for nothing more, so its result is already known. If it took a turn,
 	// it would wait for other reads, and a healthy member could fail it.
-	if q.IndexOnly() && c.allowance.Allow() {
+	if q.IndexOnly() && !q.Policy && c.allowance.Allow() {
 		c.respond(outgoing{Response: wire.Response{ID: r.ID, Result: &caughtUp}, size: wire.ItemBytes})
 		return nil
 	}
@@ -385,14 +391,14 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 		}
 		defer c.s.evaluating.Release()
 		defer c.chargeSince(fair.Reads, time.Now())
-		result, err := c.s.replicas.Query(c.ctx, r.Group, q)
+		result, err := c.read(r.Group, q)
 		if err != nil {
 			return err
 		}
 		// Since the first query, a membership change may have replaced the replica by an empty
 		// one. A process that saw the log index decrease would conclude that committed entries
 		// were lost, and stop.
-		if result.Index < caughtUp.Index {
+		if result.Index < caughtUp.Index && result.Denied == "" {
 			return errBehind
 		}
 		omitClaims(result.Key)
@@ -503,7 +509,7 @@ func (c *serverConn) writeLoop() error {
 func (c *serverConn) encode(frame *bytes.Buffer, o *outgoing) error {
 	if o.latestCluster {
 		c.clusterQueued.Store(false)
-		o.Cluster = c.s.latest.Load()
+		o.Cluster = c.cluster()
 	}
 	o.LowDisk = c.s.replicas.Accepting() != nil
 	before := frame.Cap()
