@@ -180,8 +180,6 @@ func (v *clusterView) read(ctx context.Context, fn func(context.Context) error) 
 	switch {
 	case err == nil:
 		return nil
-	case errors.Is(err, ErrPermissionDenied):
-		return err
 	case v.err() != nil:
 		return v.err()
 	case errors.Is(err, ErrPermissionDenied):
