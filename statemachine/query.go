@@ -130,7 +130,7 @@ func (m *Machine) sessionHeader(s *session) SessionState {
 	if s == nil {
 		return SessionState{Index: m.meta.Applied}
 	}
-	return SessionState{Index: m.meta.Applied, Session: s.ID, LastBatch: s.LastBatch, Closed: s.Closed, Revoked: s.Revoked}
+	return SessionState{Index: m.meta.Applied, Session: s.ID, LastBatch: s.LastBatch, Closed: s.Closed, Evicted: s.Evicted, Revoked: s.Revoked}
 }
 
 // TTL returns the TTL of a lease or waiter, or 0 if there is none.
@@ -209,6 +209,9 @@ func (m *Machine) Records() iter.Seq2[[]byte, []byte] {
 			if !emit(func(rw *recordWriter) Record { return rw.request(r) }) {
 				return
 			}
+		}
+		if m.evicted.Version > 0 {
+			emit(func(rw *recordWriter) Record { return rw.evicted(m.evicted) })
 		}
 	}
 }
@@ -446,6 +449,9 @@ func (m *Machine) Dump(w io.Writer) error {
 	if c := m.catalog; c.Version > 0 {
 		fmt.Fprintf(out, "catalog version=%d %q\n", c.Version, c.Data)
 	}
+	if c := m.evicted; c.Version > 0 {
+		fmt.Fprintf(out, "evicted version=%d %q\n", c.Version, c.Names)
+	}
 	var l line
 	for _, s := range sortedSessions(m.sessions) {
 		l.session(s.Session)
@@ -494,6 +500,7 @@ func (l *line) session(s Session) {
 	l.opt(s.Process.Admin, " admin=%t", s.Process.Admin)
 	l.opt(s.MaxBytes != 0, " max-bytes=%d", s.MaxBytes)
 	l.opt(s.Closed, " closed")
+	l.opt(s.Evicted, " evicted")
 	l.opt(s.WallTime != 0, " wall=%d", s.WallTime)
 	for _, r := range s.Revoked {
 		l.add(" revoked=%d:%q", r.Seq, r.Revocation)

@@ -18,6 +18,8 @@ type Usage struct {
 	Name  string
 	Admin bool
 	Node  coordinator.NodeID
+	// Evicted is set from [Evict] until [Readmit].
+	Evicted bool
 
 	// A process has a session in each group that it uses. Sessions counts those with leases or
 	// waiters. IdleSessions counts the others, including those of processes that have crashed.
@@ -43,7 +45,7 @@ type Usage struct {
 	Watches     int
 }
 
-// Clients returns the usage of each name that has a session, a delay or a connection, sorted by name.
+// Clients returns the usage of each name that has a session, a delay or a connection or is evicted, sorted by name.
 // The members that have leases, waiters or delays follow. Only members and clients with an admin
 // certificate may call it; others get [coordinator.ErrPermissionDenied].
 //
@@ -58,11 +60,15 @@ func Clients(ctx context.Context, c *coordinator.Coordinator) ([]Usage, error) {
 	if err != nil {
 		return nil, err
 	}
-	return sumUsage(usage), nil
+	rules, err := readRules(ctx, c, "Clients")
+	if err != nil {
+		return nil, err
+	}
+	return sumUsage(usage, rules.Evictions.Names), nil
 }
 
 // sumUsage adds up each principal's usage in all groups and on all members.
-func sumUsage(parts protocol.Usage) []Usage {
+func sumUsage(parts protocol.Usage, evicted []string) []Usage {
 	sums := map[statemachine.Process]*Usage{}
 	sumOf := func(p statemachine.Process) *Usage {
 		if sums[p] == nil {
@@ -87,6 +93,9 @@ func sumUsage(parts protocol.Usage) []Usage {
 		sum := sumOf(part.Principal)
 		sum.Connections += part.Connections
 		sum.Watches += part.Watches
+	}
+	for _, name := range evicted {
+		sumOf(statemachine.Process{Client: name}).Evicted = true
 	}
 	var list []Usage
 	for _, p := range slices.SortedFunc(maps.Keys(sums), statemachine.ComparePrincipals) {

@@ -154,7 +154,7 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 	var err error
 	if n.client {
 		cfg := coordinator.ClientConfig{Cluster: clusterName, Name: n.address, Seeds: seeds, TTL: r.TTL, Logger: logger}
-		cfg.TLS = r.tlsFor(transport.Identity{Cluster: clusterName, Client: n.address, Admin: true}, expires)
+		cfg.TLS = r.tlsFor(transport.Identity{Cluster: clusterName, Client: n.address, Admin: n != r.evictable}, expires)
 		p.Coordinator, err = coordinator.Connect(hooks.With(context.Background(), env), cfg)
 	} else {
 		env.FileSystems = host.FileSystems{Log: p.faultyFS(n.stores), Store: p.faultyFS(n.stores)}
