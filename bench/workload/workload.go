@@ -115,7 +115,7 @@ func All() []Workload {
 		zipf("uncached"), zipf("cached"),
 		disk(), idle(0), idle(8), idle(64),
 		renewing(), leases(), listPages(), withGroups(listPages(), 1), withGroups(listPages(), 64), waiters(), idleHolders(),
-	}, noisyWorkloads(), Scale())
+	}, stallWorkloads(), noisyWorkloads(), Scale())
 }
 
 // Select returns the workloads in a comma-separated list, or all workloads if the
@@ -242,6 +242,7 @@ var Metrics = []Metric{
 	CommandsApplied, LeasesStored, LogBytes, Connections, Replicas, Leaders,
 	EnqueueTime, CancelTime, GrantTime,
 	FirstPage, FirstPageClient, FirstPageRestart, PageP50, PageP99, PageMax, PageClientP50, PageClientP99, PageClientMax,
+	StallQuiet, StallList, StallInspect, StallAttach, StallRelease,
 	LeasesLost, FloodCompleted, FloodFailed,
 	SyncP50, SyncP99, RoundTripP50, RoundTripP99,
 }

@@ -35,6 +35,7 @@ var conditionalPaths = []string{
 	"proposals during a recovery wait",
 	"quota of sessions reached",
 	"quota of bytes reached",
+	"commands dropped",
 	"watches caught up",
 	"requests looked up",
 	"lock-delays checked",

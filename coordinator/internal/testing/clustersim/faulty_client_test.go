@@ -133,6 +133,7 @@ var misuses = []misuse{
 	}},
 	{"sessions above the quota", (*faultyConn).exceedSessions},
 	{"delays above the quota", (*faultyConn).exceedBytes},
+	{"batch above the work limit", (*faultyConn).exceedWork},
 	{"two attached connections", func(c *faultyConn) bool {
 		second := c.dial(c.ctx, c.address, c.group, false)
 		if second == nil {

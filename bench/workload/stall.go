@@ -1,0 +1,114 @@
+package workload
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/palisade-go/palisade/bench/driver"
+	"github.com/palisade-go/palisade/bench/loadgen"
+)
+
+// The metrics of the stall workloads. Each is the longest time in which a worker on some member
+// completed no pair. That includes a release and stallPause, so no acquire was delayed for longer.
+var (
+	StallQuiet   = stallMetric("quiet")
+	StallList    = stallMetric("list")
+	StallInspect = stallMetric("inspect")
+	StallAttach  = stallMetric("attach")
+	StallRelease = stallMetric("release")
+)
+
+func stallMetric(operation string) Metric { return Metric{"longest pause: " + operation, "ms", false} }
+
+const (
+	// stallPause is the delay after each pair, which leaves the CPU to the operation.
+	stallPause = 2 * time.Millisecond
+	// stallTurn is how long the workers run before they check whether the operation has ended.
+	stallTurn = time.Second
+
+	// The sizes of stall-queue, for a million Trial.Leases.
+	queuedRequests = 30_000
+	inspectors     = 450
+)
+
+// stallWorkloads measures how long the operations of one client delay unrelated acquires. All
+// keys are in one group.
+func stallWorkloads() []Workload {
+	leases := stall("stall-leases", "a client that has many leases lists them, inspects a long queue, reconnects, and unblocks many readers",
+		func(ctx context.Context, c driver.Staller, t Trial) ([]driver.Operation, func() error, error) {
+			return c.ManyLeases(ctx, t.Leases, t.Waiters)
+		})
+	queue := stall("stall-queue", fmt.Sprintf("%d clients inspect a key on which %d requests of 128 keys wait", inspectors, queuedRequests),
+		func(ctx context.Context, c driver.Staller, t Trial) ([]driver.Operation, func() error, error) {
+			scale := func(n int) int { return max(1, n*t.Leases/1_000_000) }
+			return c.LongQueue(ctx, scale(queuedRequests), scale(inspectors))
+		})
+	queue.TLS = true
+	return []Workload{leases, queue}
+}
+
+func stall(name, situation string, build func(context.Context, driver.Staller, Trial) ([]driver.Operation, func() error, error)) Workload {
+	return Workload{
+		Name:        name,
+		Description: "delay of unrelated pairs while " + situation,
+		Systems:     membersOnly,
+		Groups:      1,
+		Exclusive:   true,
+		Measure: func(ctx context.Context, t Trial) (v Values, err error) {
+			c, ok := t.Cluster.(driver.Staller)
+			if !ok {
+				return nil, &UnsupportedError{"large states not supported"}
+			}
+			operations, stop, err := build(ctx, c, t)
+			if err != nil {
+				return nil, err
+			}
+			defer func() { err = errors.Join(err, stop()) }()
+			quiet := driver.Operation{Name: "quiet", Run: func(ctx context.Context) error { return sleep(ctx, t.Duration) }}
+			v = Values{}
+			for _, op := range append([]driver.Operation{quiet}, operations...) {
+				pause, err := longestPause(ctx, c.Pools(), t.key(name), op)
+				if err != nil {
+					return nil, fmt.Errorf("%s: %w", op.Name, err)
+				}
+				v.setTime(stallMetric(op.Name), pause)
+			}
+			return v, nil
+		},
+	}
+}
+
+// longestPause runs op while one worker in each pool runs pairs on its own key.
+func longestPause(ctx context.Context, pools []driver.Pool, key string, op driver.Operation) (longest time.Duration, err error) {
+	type poolResult struct {
+		longest time.Duration
+		err     error
+	}
+	opDone, finish := context.WithCancel(ctx)
+	defer finish()
+	results := make(chan poolResult, len(pools))
+	for i, pool := range pools {
+		go func() {
+			var r poolResult
+			plan := loadgen.Plan{Workers: 1, First: i, Keys: loadgen.Own, Prefix: key, Duration: stallTurn, Pause: stallPause}
+			for r.err == nil && opDone.Err() == nil {
+				var turn loadgen.Result
+				turn, r.err = pool.Run(ctx, plan)
+				r.longest = max(r.longest, turn.LongestPause)
+			}
+			results <- r
+		}()
+	}
+	if err = sleep(ctx, stallTurn/10); err == nil { // lets the workers start
+		err = op.Run(ctx)
+	}
+	finish()
+	for range pools {
+		r := <-results
+		longest = max(longest, r.longest)
+		err = errors.Join(err, r.err)
+	}
+	return longest, err
+}
