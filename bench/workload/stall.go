@@ -10,8 +10,8 @@ import (
 	"github.com/palisade-go/palisade/bench/loadgen"
 )
 
-// The metrics of the stall workloads. Each is the longest time in which a worker on some member
-// completed no pair. That includes a release and stallPause, so no acquire was delayed for longer.
+// The metrics of the stall workloads. Each is the longest acquire or release of a worker on any
+// member. Releases count because a delay hits whichever call is in progress.
 var (
 	StallQuiet   = stallMetric("quiet")
 	StallList    = stallMetric("list")
@@ -20,13 +20,16 @@ var (
 	StallRelease = stallMetric("release")
 )
 
-func stallMetric(operation string) Metric { return Metric{"longest pause: " + operation, "ms", false} }
+func stallMetric(operation string) Metric { return Metric{"slowest call: " + operation, "ms", false} }
 
 const (
 	// stallPause is the delay after each pair, which leaves the CPU to the operation.
 	stallPause = 2 * time.Millisecond
-	// stallTurn is how long the workers run before they check whether the operation has ended.
-	stallTurn = time.Second
+	// stallPairs is how many pairs a worker runs before it checks whether the operation has ended. A
+	// time limit would leave out a slow pair that crosses it.
+	stallPairs = 200
+	// stallWarmup lets the workers start before the operation.
+	stallWarmup = 100 * time.Millisecond
 
 	// The sizes of stall-queue, for a million Trial.Leases.
 	queuedRequests = 30_000
@@ -66,22 +69,22 @@ func stall(name, situation string, build func(context.Context, driver.Staller, T
 				return nil, err
 			}
 			defer func() { err = errors.Join(err, stop()) }()
-			quiet := driver.Operation{Name: "quiet", Run: func(ctx context.Context) error { return sleep(ctx, t.Duration) }}
+			quiet := driver.Operation{Name: "quiet", Run: func(ctx context.Context) error { return sleep(ctx, t.Idle/5) }}
 			v = Values{}
 			for _, op := range append([]driver.Operation{quiet}, operations...) {
-				pause, err := longestPause(ctx, c.Pools(), t.key(name), op)
+				slowest, err := slowestCall(ctx, c.Pools(), t.key(name), op)
 				if err != nil {
 					return nil, fmt.Errorf("%s: %w", op.Name, err)
 				}
-				v.setTime(stallMetric(op.Name), pause)
+				v.setTime(stallMetric(op.Name), slowest)
 			}
 			return v, nil
 		},
 	}
 }
 
-// longestPause runs op while one worker in each pool runs pairs on its own key.
-func longestPause(ctx context.Context, pools []driver.Pool, key string, op driver.Operation) (longest time.Duration, err error) {
+// slowestCall runs op while one worker in each pool runs pairs on its own key.
+func slowestCall(ctx context.Context, pools []driver.Pool, key string, op driver.Operation) (longest time.Duration, err error) {
 	type poolResult struct {
 		longest time.Duration
 		err     error
@@ -92,16 +95,16 @@ func longestPause(ctx context.Context, pools []driver.Pool, key string, op drive
 	for i, pool := range pools {
 		go func() {
 			var r poolResult
-			plan := loadgen.Plan{Workers: 1, First: i, Keys: loadgen.Own, Prefix: key, Duration: stallTurn, Pause: stallPause}
+			plan := loadgen.Plan{Workers: 1, First: i, Keys: loadgen.Own, Prefix: key, Iterations: stallPairs, Duration: time.Hour, Pause: stallPause}
 			for r.err == nil && opDone.Err() == nil {
 				var turn loadgen.Result
 				turn, r.err = pool.Run(ctx, plan)
-				r.longest = max(r.longest, turn.LongestPause)
+				r.longest = max(r.longest, turn.Acquire.Quantile(1), turn.Release.Quantile(1))
 			}
 			results <- r
 		}()
 	}
-	if err = sleep(ctx, stallTurn/10); err == nil { // lets the workers start
+	if err = sleep(ctx, stallWarmup); err == nil {
 		err = op.Run(ctx)
 	}
 	finish()
