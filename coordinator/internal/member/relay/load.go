@@ -61,7 +61,7 @@ func (c *serverConn) chargeSince(work fair.Work, start time.Time) {
 // at once. Those of a correct process are within it, and so do not wait for the other processes of
 // its name.
 func newAllowance(groups int) *rate.Limiter {
-	const perSecond, burst, burstPerGroup = 100, 256, 4
+	const perSecond, burst, burstPerGroup = 100, 512, 4
 	return rate.NewLimiter(perSecond, burst+burstPerGroup*groups)
 }
 
