@@ -17,7 +17,8 @@ type Work int
 // The kinds of work.
 const (
 	Proposals Work = iota
-	Reads
+	Reads          // starting a read, and waiting for what it needs
+	Results        // evaluating a read, which for a watch can be much later
 	Handshakes
 	// Excess is requests that a correct process does not send at such a rate. They are limited even
 	// if no other name is active, and they do not make their own name active.

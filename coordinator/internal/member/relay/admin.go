@@ -16,9 +16,6 @@ import (
 // nonzero node ID, and clients with an admin certificate may change the catalog or revoke
 // locks. A removed node may do neither, even on a connection from before its removal.
 func (c *serverConn) admin(ctx context.Context, r wire.Request) (err error) {
-	if err := c.inTurn(ctx, adminCost, func() error { return nil }); err != nil {
-		return err
-	}
 	var result protocol.AdminResult
 	peer := c.stream.Peer()
 	change := r.Admin.Change

@@ -16,7 +16,8 @@ const (
 	entryCost     = 100 * time.Microsecond // to propose a log entry
 	byteCost      = 100 * time.Nanosecond  // for each byte of that entry
 	commandCost   = 15 * time.Microsecond  // to store and apply a command, on each replica
-	readCost      = 100 * time.Microsecond // in addition to the time that its evaluation takes
+	readCost      = 250 * time.Microsecond // for a query, from its frame to that of its answer
+	resultCost    = 50 * time.Microsecond  // to send a result, in addition to the time that its evaluation takes
 	adminCost     = 500 * time.Microsecond
 	frameCost     = 25 * time.Microsecond // to receive a small request and answer it at once
 	handshakeCost = 5 * time.Millisecond  // to open a connection, attach, probe and close

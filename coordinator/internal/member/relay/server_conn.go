@@ -2,6 +2,7 @@ package relay
 
 import (
 	"bytes"
+	"container/list"
 	"context"
 	"errors"
 	"fmt"
@@ -75,12 +76,14 @@ type serverConn struct {
 	written       wait.Signal                        // broadcast after each write
 	readTurn      chan struct{}                      // a lock; see inTurn
 
-	mu         sync.Mutex
-	queue      []outgoing
-	seq        uint64                        // of the last response
-	eventBytes int                           // size of the events and leader changes in queue
-	reads      map[uint64]context.CancelFunc // queries and admin requests in progress
-	watches    int                           // reads that wait for a key to change
+	mu           sync.Mutex
+	queue        []outgoing
+	seq          uint64                 // of the last response
+	eventBytes   int                    // size of the events and leader changes in queue
+	reads        map[uint64]*activeRead // queries and admin requests in progress
+	watches      int                    // reads that wait for a key to change
+	waitingReads list.List              // of *activeRead; see admitRead
+	admitting    bool                   // admitWaitingReads is running
 }
 
 // outgoing is a queued response.
@@ -100,7 +103,7 @@ func newServerConn(s *Server, peer transport.Identity) *serverConn {
 		allowance:   newAllowance(s.cluster.Groups),
 		queued:      make(chan struct{}, 1),
 		readTurn:    make(chan struct{}, 1),
-		reads:       map[uint64]context.CancelFunc{},
+		reads:       map[uint64]*activeRead{},
 	}
 	c.name = s.nameOf(c.process)
 	c.account = s.throttle.Open(c.name)
@@ -228,12 +231,7 @@ func (c *serverConn) handle(r wire.Request) error {
 	case wire.OpPing:
 		c.respond(outgoing{Response: wire.Response{ID: r.ID}})
 	case wire.OpCancel:
-		c.mu.Lock()
-		cancel := c.reads[r.ID]
-		c.mu.Unlock()
-		if cancel != nil {
-			cancel()
-		}
+		c.cancelRead(r.ID)
 	default:
 		return fmt.Errorf("unknown request type %d", r.Op)
 	}
@@ -291,7 +289,7 @@ func (c *serverConn) checkBatch(group statemachine.GroupID, batch []byte) ([]byt
 	return c.s.checkBatch(c.owner, c.process, group, batch)
 }
 
-// startRead runs a query or admin request on its own goroutine.
+// startRead checks a query or admin request against the limits, and admits it.
 func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Request) error) error {
 	watch := 0
 	if r.Op == wire.OpQuery && r.Query.Unchanged != 0 {
@@ -328,26 +326,7 @@ func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Re
 		return nil
 	}
 	r.Query.MaxWaiters = min(max(0, r.Query.MaxWaiters), wire.MaxWaiters)
-	ctx, cancel := context.WithCancel(c.ctx)
-	c.mu.Lock()
-	c.reads[r.ID] = cancel
-	c.watches += watch
-	c.mu.Unlock()
-	c.buffered.Add(size)
-	c.wg.Go(func() {
-		if err := run(ctx, r); err != nil { // also if it was canceled; see package wire
-			c.respond(outgoing{Response: wire.Response{ID: r.ID, Error: err.Error()}})
-		}
-		cancel()
-		if inQuota {
-			c.s.watches.Return(c.name)
-		}
-		c.buffered.Add(-size)
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		delete(c.reads, r.ID)
-		c.watches -= watch
-	})
+	c.admitRead(&activeRead{request: r, run: run, size: size, watch: watch, inQuota: inQuota})
 	return nil
 }
 
@@ -362,15 +341,11 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 	}
 	// The router's probe asks for nothing more, so its result is already known. If it took a turn,
 	// it would wait for other reads, and a healthy member could fail it.
-	if q.IndexOnly() && c.allowance.Allow() {
+	if q.IndexOnly() {
 		c.respond(outgoing{Response: wire.Response{ID: r.ID, Result: &caughtUp}, size: wire.ItemBytes})
 		return nil
 	}
 	if q.Unchanged != 0 {
-		// WaitKey reads the key too, so a watch takes one turn to begin and one to end.
-		if err := c.inTurn(ctx, readCost, func() error { return nil }); err != nil {
-			return err
-		}
 		if err := c.s.replicas.WaitKey(ctx, r.Group, q.Key, q.Unchanged); err != nil {
 			return err
 		}
@@ -379,12 +354,12 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 	q.Linearizable = false
 	q.MinIndex = 0
 	q.Unchanged = 0
-	return c.inTurn(ctx, readCost, func() error {
+	return c.inTurn(ctx, func() error {
 		if err := c.s.evaluating.Acquire(ctx, c.name); err != nil {
 			return err
 		}
 		defer c.s.evaluating.Release()
-		defer c.chargeSince(fair.Reads, time.Now())
+		defer c.chargeSince(fair.Results, time.Now())
 		result, err := c.s.replicas.Query(c.ctx, r.Group, q)
 		if err != nil {
 			return err
@@ -409,12 +384,11 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 }
 
 // inTurn calls read once the connection's earlier reads have had their turns, and the throttle allows
-// work of the given cost.
+// another result. One change of a key can end thousands of watches that were admitted long ago.
 //
-// Only one read of each connection thus waits for anything shared, so the processes of one name take
-// turns as well. A read also waits until little is left to write. Results can be large, and this way
-// a connection buffers only one, and at most that one is ahead of the confirmation of a renewal.
-func (c *serverConn) inTurn(ctx context.Context, cost time.Duration, read func() error) error {
+// It also waits until little is left to write. Results can be large, and this way a connection
+// buffers only one, and at most that one is ahead of the confirmation of a renewal.
+func (c *serverConn) inTurn(ctx context.Context, read func() error) error {
 	select {
 	case c.readTurn <- struct{}{}:
 		defer func() { <-c.readTurn }()
@@ -424,7 +398,7 @@ func (c *serverConn) inTurn(ctx context.Context, cost time.Duration, read func()
 	if err := c.waitForWriter(ctx, frameBytes); err != nil {
 		return err
 	}
-	if err := c.spend(ctx, fair.Reads, cost); err != nil {
+	if err := c.spend(ctx, fair.Results, resultCost); err != nil {
 		return err
 	}
 	return read()
