@@ -112,7 +112,7 @@ func newServerConn(s *Server, peer transport.Identity) *serverConn {
 }
 
 func (c *serverConn) serve(request *transport.Request) {
-	welcome := wire.Encode(wire.Welcome{Cluster: *c.s.latest.Load()})
+	welcome := wire.Encode(wire.Welcome{Cluster: *c.cluster()})
 	size := 3 * len(welcome) // the transport copies it into its hello, and that into a frame
 	c.buffered.Add(size)
 	var err error
@@ -286,7 +286,7 @@ func (c *serverConn) checkBatch(group statemachine.GroupID, batch []byte) ([]byt
 		}
 		defer c.s.decoding.Release()
 	}
-	return c.s.checkBatch(c.owner, c.process, group, batch)
+	return c.s.checkBatch(c.owner, c.process, c.policy.Load(), group, batch)
 }
 
 // startRead checks a query or admin request against the limits, and admits it.
@@ -333,6 +333,12 @@ func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Re
 // query answers a query. It does all the waiting that the query needs before it takes its turn.
 func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 	q := r.Query
+	if denied := c.checkRead(c.policy.Load(), q); denied != "" {
+		return c.inTurn(ctx, func() error {
+			c.respond(outgoing{Response: wire.Response{ID: r.ID, Result: &protocol.Result{Denied: denied}}, size: len(denied)})
+			return nil
+		})
+	}
 	// This first query reads only the applied index. It returns once the replica is as recent as q
 	// requires.
 	caughtUp, err := c.s.replicas.Query(ctx, r.Group, protocol.Query{Linearizable: q.Linearizable, MinIndex: q.MinIndex})
@@ -341,7 +347,7 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 	}
 	// The router's probe asks for nothing more, so its result is already known. If it took a turn,
 	// it would wait for other reads, and a healthy member could fail it.
-	if q.IndexOnly() {
+	if q.IndexOnly() && !q.Policy {
 		c.respond(outgoing{Response: wire.Response{ID: r.ID, Result: &caughtUp}, size: wire.ItemBytes})
 		return nil
 	}
@@ -360,14 +366,14 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 		}
 		defer c.s.evaluating.Release()
 		defer c.chargeSince(fair.Results, time.Now())
-		result, err := c.s.replicas.Query(c.ctx, r.Group, q)
+		result, err := c.read(r.Group, q)
 		if err != nil {
 			return err
 		}
 		// Since the first query, a membership change may have replaced the replica by an empty
 		// one. A process that saw the log index decrease would conclude that committed entries
 		// were lost, and stop.
-		if result.Index < caughtUp.Index {
+		if result.Index < caughtUp.Index && result.Denied == "" {
 			return errBehind
 		}
 		omitClaims(result.Key)
@@ -477,7 +483,7 @@ func (c *serverConn) writeLoop() error {
 func (c *serverConn) encode(frame *bytes.Buffer, o *outgoing) error {
 	if o.latestCluster {
 		c.clusterQueued.Store(false)
-		o.Cluster = c.s.latest.Load()
+		o.Cluster = c.cluster()
 	}
 	o.LowDisk = c.s.replicas.Accepting() != nil
 	before := frame.Cap()

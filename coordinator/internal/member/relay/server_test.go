@@ -204,7 +204,7 @@ func TestServer_OpensSessionWithClientLimits(t *testing.T) {
 			{Owner: owner, Process: client, MaxSessions: 4, MaxBytes: 1 << 29},
 			{Owner: owner, Process: sm.Process{Node: 2}, MaxSessions: 4096, MaxBytes: 1 << 29},
 		} {
-			entry, err := f.server.checkBatch(owner, want.Process, 1, nil)
+			entry, err := f.server.checkBatch(owner, want.Process, nil, 1, nil)
 			f.must(err)
 			f.equal("entry", entry, protocol.OpenBatch(want))
 		}
@@ -422,7 +422,7 @@ func TestServer_OnlyNodesAndAdminsRevoke(t *testing.T) {
 				f.equal("reason", result.Refused.Reason, catalog.ErrPermissionDenied)
 				f.contains(&f.log, "revocation denied")
 			} else {
-				f.equal("request", *got, protocol.AdminRequest{Revoke: &sm.Revoke{Key: "s", Token: 1, Revocation: sm.Revocation{By: by, Reason: "s"}}})
+				f.equal("request", *got, protocol.AdminRequest{Revoke: &sm.Revoke{Key: "s", Token: 1, Revocation: sm.Revocation{By: by, Reason: "s"}, EndDelay: true}})
 			}
 		}
 	})

@@ -53,6 +53,8 @@
 //   - a probe's call that failed left nothing behind, unless its process restarted;
 //   - LookupRequest finds a probe's requests;
 //   - no member accepted an invalid request, or any proposal during the wait after a recovery;
+//   - no member kept more watches of the faulty client than its share, or answered one of its many
+//     concurrent linearizable reads with an old state;
 //   - Close on a member returned within Config.MaxCloseDuration.
 //
 // The checks for one fault are skipped if it affects the only member.

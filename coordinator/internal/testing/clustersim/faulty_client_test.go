@@ -37,7 +37,8 @@ type faultyClient struct {
 	secret wire.Secret
 	seq    uint64 // of the last request and batch
 
-	clusters map[catalog.ClusterID]*clusterHistory
+	addresses []string // of the members
+	clusters  map[catalog.ClusterID]*clusterHistory
 }
 
 // clusterHistory is what the faulty client has seen of one cluster.
@@ -112,6 +113,8 @@ var misuses = []misuse{
 		_, _, err := c.endpoint.Dial(c.ctx, c.address, service, nil)
 		return err == nil
 	}},
+	{"flood of watches", (*faultyConn).floodWatches},
+	{"flood of reads", (*faultyConn).floodReads},
 	{"unknown group", func(c *faultyConn) bool {
 		c.Attach(statemachine.GroupID(workload.Pick(c.rng, 0, c.Cluster.Groups+1)))
 		return c.responds()
@@ -180,6 +183,7 @@ func (r *run) startFaultyClient() (stop func()) {
 	for _, n := range r.members {
 		addresses = append(addresses, n.address)
 	}
+	r.faulty.addresses = addresses
 	ctx, cancel := context.WithCancel(r.ctx)
 	done := make(chan struct{})
 	go func() {
