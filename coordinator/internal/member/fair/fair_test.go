@@ -65,7 +65,7 @@ func TestSemaphore_CanceledWaiterKeepsNoSlot(t *testing.T) {
 // takeAll returns how many things name can take, and why it cannot take more.
 func takeAll(q *Quota, name Name) (int, error) {
 	for taken := 0; ; taken++ {
-		if err := q.Take(name); err != nil {
+		if err := q.Take(name, true); err != nil {
 			return taken, err
 		}
 	}
@@ -82,17 +82,18 @@ func TestQuota_NameGetsHalfOfWhatOthersLeave(t *testing.T) {
 	_, err = takeAll(q, bob)
 	require.ErrorContains(t, err, `including 64 for client "a" and 32 for client "b"`)
 	require.ErrorContains(t, err, "raise the limit")
+	require.ErrorContains(t, q.Take(bob, false), `including 64 for another name and 32 for client "b"`)
 
-	for _, admin := range []string{"a", "b"} {
-		taken, _ := takeAll(q, Name{Client: admin, Admin: true})
-		require.Equal(t, 1, taken, "the reserve")
-		defer q.Return(Name{Client: admin, Admin: true})
+	for admin, want := range []int{4, 2} {
+		name := Name{Client: string(rune('a' + admin)), Admin: true}
+		taken, _ := takeAll(q, name)
+		require.Equal(t, want, taken, "the reserve")
 	}
 	for range 64 {
 		q.Return(alice)
 	}
 	require.NotContains(t, q.byName, alice)
-	require.NoError(t, q.Take(carol))
+	require.NoError(t, q.Take(carol, true))
 }
 
 // load is a name that repeats one kind of work.

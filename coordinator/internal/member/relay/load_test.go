@@ -13,6 +13,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/caller/router/remote"
 	"github.com/palisade-go/palisade/coordinator/internal/member/fair"
+	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -116,7 +117,7 @@ func TestServer_EvaluatesOnlyWhatItCanSend(t *testing.T) {
 
 // One name waits for a slot on several connections before another name does.
 func TestServer_NamesTakeTurns(t *testing.T) {
-	large := func(c *client) { c.Propose(1, encodeBatch(c.next(largeBatch()[:2]...)), 0, nil) }
+	large := func(c *client) { c.Propose(1, encodeBatch(c.next(largeBatch()...)), 0, nil) }
 	for name, tc := range map[string]struct {
 		slots   func(*Server) *fair.Semaphore
 		request func(*client)
@@ -129,7 +130,12 @@ func TestServer_NamesTakeTurns(t *testing.T) {
 		},
 		"evaluating": {
 			func(s *Server) *fair.Semaphore { return s.evaluating },
-			func(c *client) { go func() { c.add(c.query(keyQuery.Key)) }() },
+			func(c *client) {
+				go func() {
+					_, err := c.Query(c.f.Context(), 1, keyQuery)
+					c.add(err)
+				}()
+			},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -283,6 +289,20 @@ func TestServer_WatchQuota(t *testing.T) {
 		f.equal("refused from a member", len(watch(transport.Identity{Node: 2})), 0)
 		cancel()
 		wg.Wait()
+	})
+}
+
+func TestServer_QuotaHidesNamesFromClientWithPolicy(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.server.SetAccess(policy.Rules{Policies: []policy.Policy{{Name: quiet.Client}}})
+		var refusal string
+		for _, self := range []transport.Identity{noisy, quiet} {
+			for refusal = ""; refusal == ""; {
+				_, welcome := f.hello(self, wire.Hello{})
+				refusal = welcome.Error
+			}
+		}
+		f.contains(refusal, "4 for another name")
 	})
 }
 

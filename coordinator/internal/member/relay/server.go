@@ -201,7 +201,9 @@ func (s *Server) Serve(request *transport.Request) {
 // Refuse tells the peer why it cannot be served at the moment. It does not reject the handshake,
 // because a client gives up when its seeds reject it.
 func Refuse(request *transport.Request, reason error) {
-	_, _ = request.Accept(wire.Encode(wire.Welcome{Error: reason.Error()}))
+	welcome := wire.Welcome{Error: reason.Error()}
+	errors.As(reason, &welcome.Evicted)
+	_, _ = request.Accept(wire.Encode(welcome))
 }
 
 // Stop closes all connections and refuses new ones. It does not block.
@@ -255,6 +257,10 @@ func (c *serverConn) quotaName() fair.Name {
 	return name
 }
 
+// maySeeOtherNames reports whether an error may tell the peer who has filled a quota. A policy hides
+// the other services.
+func (c *serverConn) maySeeOtherNames() bool { return c.policy.Load() == nil }
+
 // add registers a connection and opens its accounts, or returns why it must be refused.
 func (s *Server) add(c *serverConn) error {
 	s.mu.Lock()
@@ -262,16 +268,19 @@ func (s *Server) add(c *serverConn) error {
 	if s.ctx.Err() != nil {
 		return errStopped
 	}
+	if err := s.checkEvictedLocked(c); err != nil {
+		return err
+	}
+	s.updateAccessLocked(c)
 	if member := c.name.Member; member != 0 && s.byMember[member] < connsPerMember {
 		c.reserved = true
 		s.byMember[member]++
-	} else if err := s.connections.Take(c.quotaName()); err != nil {
+	} else if err := s.connections.Take(c.quotaName(), c.maySeeOtherNames()); err != nil {
 		return fmt.Errorf("%w: %w", errLimit, err)
 	}
 	c.receiving = s.receiving.Open(c.name.String(), func() { c.close(errSlowFrame) })
 	c.buffered = s.buffered.Open(c.name.String(), func() { c.close(errBuffersFull) })
 	s.conns[c] = struct{}{}
-	s.updateAccessLocked(c)
 	return nil
 }
 

@@ -320,7 +320,7 @@ func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Re
 	inQuota := watch == 1 && c.name.Member == 0
 	if !inQuota {
 		size += goroutineBytes
-	} else if err := c.s.watches.Take(c.name); err != nil {
+	} else if err := c.s.watches.Take(c.name, c.maySeeOtherNames()); err != nil {
 		c.respond(outgoing{Response: wire.Response{ID: r.ID, Error: err.Error(), OverQuota: true}, size: len(err.Error())})
 		c.limitExcess(r.Size())
 		return nil

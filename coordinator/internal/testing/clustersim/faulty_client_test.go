@@ -20,11 +20,7 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-const (
-	faultyName = "faulty" // the faulty client's name and address
-	// clientBytes is each group's share of ClientLimits.MaxBytes. Correct clients stay far below it.
-	clientBytes = 128 << 10
-)
+const faultyName = "faulty" // the faulty client's name and address
 
 // faultyClient uses the relay protocol directly, and sends requests that package coordinator
 // never would. The member must refuse each of them. The other checks of the run show that no
@@ -69,6 +65,7 @@ var misuses = []misuse{
 			statemachine.Revoke{Key: c.key(), Token: 1},
 			statemachine.Upgrade{Version: statemachine.CurrentVersion},
 			statemachine.SetCatalog{Version: 1},
+			statemachine.SetEvicted{Version: math.MaxUint64},
 			protocol.MemberSession(b.Owner, 1),
 		))
 	})},
@@ -130,19 +127,15 @@ var misuses = []misuse{
 		op := workload.Pick(c.rng, catalog.OpAdd, catalog.OpRemove, catalog.OpReplace)
 		return c.permitted(protocol.AdminRequest{Change: catalog.Change{ID: c.rng.Uint64(), Op: op, Node: c.Node, By: "node 1"}})
 	}},
+	{"eviction", func(c *faultyConn) bool {
+		op := workload.Pick(c.rng, catalog.OpEvict, catalog.OpReadmit)
+		return c.permitted(protocol.AdminRequest{Change: catalog.Change{ID: c.rng.Uint64(), Op: op, Client: "other"}})
+	}},
 	{"revocation", func(c *faultyConn) bool {
 		return c.permitted(protocol.AdminRequest{Revoke: &statemachine.Revoke{Key: c.key(), Token: 1}})
 	}},
-	{"request above the quota", func(c *faultyConn) bool {
-		a := c.acquire()
-		a.Claims = nil
-		for i := range statemachine.MaxClaims {
-			key := fmt.Sprintf("%s%0*d", c.key(), statemachine.MaxKeyBytes-len(c.key()), i)
-			a.Claims = append(a.Claims, statemachine.Claim{Key: key, Mode: statemachine.Exclusive})
-		}
-		_, granted := c.grant(a, statemachine.Release{Seq: a.Seq})
-		return granted
-	}},
+	{"sessions above the quota", (*faultyConn).exceedSessions},
+	{"delays above the quota", (*faultyConn).exceedBytes},
 	{"two attached connections", func(c *faultyConn) bool {
 		second := c.dial(c.ctx, c.address, c.group, false)
 		if second == nil {
