@@ -42,6 +42,7 @@ const batchFormat = 1
 //	12 ConfirmUse     seq
 //	13 Deny           seq, right, claim, limit (int)
 //	14 SetEvicted     version, count, names (bin)
+//	15 Resume         key (bin)
 //
 //	options     permits, capacity, minimum hold (int), lock-delay (int), tokens,
 //	            nested (bool), tentative (bool), count, (group, session, seq)...
@@ -201,6 +202,7 @@ const (
 	codeConfirmUse    = 12
 	codeDeny          = 13
 	codeSetEvicted    = 14
+	codeResume        = 15
 )
 
 // commandHeader identifies a command's encoding by its code and the machine
@@ -239,6 +241,8 @@ func headerOf(c Command) (commandHeader, bool) {
 		return commandHeader{codeAdvanceTimer, firstVersion}, true
 	case Revoke:
 		return commandHeader{codeRevoke, firstVersion}, true
+	case Resume:
+		return commandHeader{codeResume, firstVersion}, true
 	case ConfirmUse:
 		return commandHeader{codeConfirmUse, firstVersion}, true
 	case Deny:
@@ -251,7 +255,7 @@ func headerOf(c Command) (commandHeader, bool) {
 
 // decodable reports whether this binary can decode a command with header f.
 func decodable(f commandHeader) bool {
-	return f.since == firstVersion && f.code >= codeAcquire && f.code <= codeSetEvicted
+	return f.since == firstVersion && f.code >= codeAcquire && f.code <= codeResume
 }
 
 // minClaimBytes is the encoded size of a claim with an empty key.
@@ -314,6 +318,8 @@ func (w *writer) body(c Command) {
 		w.uint(uint64(c.Token))
 		w.revocation(c.Revocation)
 		w.bool(c.EndDelay)
+	case Resume:
+		w.bin("key", c.Key, MaxKeyBytes)
 	case ConfirmUse:
 		w.uint(uint64(c.Seq))
 	case Deny:
@@ -404,6 +410,8 @@ func (r *reader) body(f commandHeader) Command {
 	case codeAdvanceTimer:
 		timer := Timer{r.leaseID(), token.Token(r.uint("token")), TimerKind(r.uintUpTo("kind", math.MaxUint8))}
 		return AdvanceTimer{timer, time.Duration(r.int("remaining"))}
+	case codeResume:
+		return Resume{Key: r.bin("key", MaxKeyBytes)}
 	case codeConfirmUse:
 		return ConfirmUse{Seq: Seq(r.uint("seq"))}
 	case codeDeny:

@@ -325,7 +325,6 @@ func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Re
 		c.limitExcess(r.Size())
 		return nil
 	}
-	r.Query.MaxWaiters = min(max(0, r.Query.MaxWaiters), wire.MaxWaiters)
 	c.admitRead(&activeRead{request: r, run: run, size: size, watch: watch, inQuota: inQuota})
 	return nil
 }
@@ -376,10 +375,6 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 		if result.Index < caughtUp.Index && result.Denied == "" {
 			return errBehind
 		}
-		omitClaims(result.Key)
-		for _, k := range result.Page {
-			omitClaims(k)
-		}
 		encoded, err := cbor.Marshal(&result)
 		if err != nil {
 			return err
@@ -408,14 +403,6 @@ func (c *serverConn) inTurn(ctx context.Context, read func() error) error {
 		return err
 	}
 	return read()
-}
-
-// omitClaims removes the other keys of each waiter. No caller reads them, and with them a long
-// queue would not fit in a frame.
-func omitClaims(k protocol.Key) {
-	for i := range k.Queue {
-		k.Queue[i].Claims = nil
-	}
 }
 
 // respond queues a response. It does not block.
