@@ -171,7 +171,8 @@ type ClientLimits struct {
 	// size, which members share by the same rule.
 	//
 	// A request counts as 256 bytes, plus 128 per key, plus the length of its keys,
-	// ID and metadata. The default is 1 GiB.
+	// ID and metadata. One that outlasts its lease takes about twice as much memory.
+	// The default is 1 GiB.
 	MaxBytes int
 
 	// MaxWatches limits the watches of clients on this member. Each takes about 8 KiB. Clients
