@@ -11,7 +11,7 @@ import (
 )
 
 func (c *cli) clientCommand() *cobra.Command {
-	return parentCommand("client", "Administer clients by the name in their certificates", c.clientListCommand())
+	return parentCommand("client", "Administer clients by the name in their certificates", c.clientListCommand(), c.evictCommand(), c.readmitCommand())
 }
 
 func (c *cli) clientListCommand() *cobra.Command {
@@ -42,6 +42,7 @@ type usageView struct {
 	Name         string             `json:"name,omitzero"`
 	Admin        bool               `json:"admin"`
 	Node         coordinator.NodeID `json:"node,omitzero"`
+	Evicted      bool               `json:"evicted"`
 	Sessions     int                `json:"sessions"`
 	IdleSessions int                `json:"idle_sessions"`
 	Leases       int                `json:"leases"`
@@ -79,8 +80,11 @@ func (c *cli) listClients(ctx context.Context, client *coordinator.Coordinator) 
 
 // role returns the ROLE column of a client.
 func (v usageView) role() string {
-	if v.Admin {
+	switch {
+	case v.Admin:
 		return "admin"
+	case v.Evicted:
+		return "evicted"
 	}
 	return "client"
 }
