@@ -152,6 +152,9 @@ func (m *Machine) closeAccountIfEmpty(a *account) {
 
 // charge adds n to the account's use of r.
 func (a *account) charge(r Resource, n uint64) {
+	if n == 0 { // as for the requests of members
+		return
+	}
 	a.used[r] += n
 	a.pool.used[r] += n
 	a.pool.byUsed[r].update(a)
@@ -159,6 +162,9 @@ func (a *account) charge(r Resource, n uint64) {
 
 // refund reverses charge.
 func (a *account) refund(r Resource, n uint64) {
+	if n == 0 {
+		return
+	}
 	a.used[r] -= n
 	a.pool.used[r] -= n
 	a.pool.byUsed[r].update(a)
