@@ -257,6 +257,10 @@ func (c *serverConn) quotaName() fair.Name {
 	return name
 }
 
+// maySeeOtherNames reports whether an error may tell the peer who has filled a quota. A policy hides
+// the other services.
+func (c *serverConn) maySeeOtherNames() bool { return c.policy.Load() == nil }
+
 // add registers a connection and opens its accounts, or returns why it must be refused.
 func (s *Server) add(c *serverConn) error {
 	s.mu.Lock()
@@ -267,16 +271,16 @@ func (s *Server) add(c *serverConn) error {
 	if err := s.checkEvictedLocked(c); err != nil {
 		return err
 	}
+	s.updateAccessLocked(c)
 	if member := c.name.Member; member != 0 && s.byMember[member] < connsPerMember {
 		c.reserved = true
 		s.byMember[member]++
-	} else if err := s.connections.Take(c.quotaName()); err != nil {
+	} else if err := s.connections.Take(c.quotaName(), c.maySeeOtherNames()); err != nil {
 		return fmt.Errorf("%w: %w", errLimit, err)
 	}
 	c.receiving = s.receiving.Open(c.name.String(), func() { c.close(errSlowFrame) })
 	c.buffered = s.buffered.Open(c.name.String(), func() { c.close(errBuffersFull) })
 	s.conns[c] = struct{}{}
-	s.updateAccessLocked(c)
 	return nil
 }
 

@@ -18,7 +18,6 @@
 //   - a Watch in every process, and in a client that does nothing else;
 //   - a few scenarios, which are short sequences of calls whose results are known exactly;
 //   - with TLS, a client that is evicted and then readmitted;
-//   - a faulty client, which sends invalid requests in the relay protocol.
 //   - a faulty client, which sends invalid requests in the relay protocol, and fills its quotas.
 //
 // Each round injects one or more faults, heals them, and checks that:
@@ -55,6 +54,8 @@
 //   - a probe's call that failed left nothing behind, unless its process restarted;
 //   - LookupRequest finds a probe's requests;
 //   - no member accepted an invalid request, or any proposal during the wait after a recovery;
+//   - no member kept more watches of the faulty client than its share, or answered one of its many
+//     concurrent linearizable reads with an old state;
 //   - the faulty client never had more sessions or bytes than its quota;
 //   - Close on a member returned within Config.MaxCloseDuration.
 //
