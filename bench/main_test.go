@@ -95,7 +95,7 @@ func TestBench_Smoke(t *testing.T) {
 	dir := diskDir(t)
 	out := t.TempDir()
 	err := bench(t.Context(), []string{
-		"-peers", "palisade,engine,floor", "-only", "idle,own-1,on-leader,own-16,one-16,many,leases,list,waiters", "-rounds", "1",
+		"-peers", "palisade,engine,floor", "-only", "idle,own-1,on-leader,own-16,one-16,many,leases,list,stall-leases,waiters", "-rounds", "1",
 		"-for", "100ms", "-warm", "20ms", "-settle", "100ms", "-idle", "100ms", "-leases", "300", "-waiters", "3000",
 		"-dir", dir, "-out", out,
 	})
@@ -124,6 +124,7 @@ func TestBench_Smoke(t *testing.T) {
 		{"leases", "palisade", workload.Startup},
 		{"list", "palisade", workload.FirstPageRestart},
 		{"list", "palisade", workload.PageClientP50},
+		{"stall-leases", "palisade", workload.StallRelease},
 		{"leases", "palisade", workload.LeasesRecovered},
 		{"waiters", "palisade", workload.StacksWaiterNode},
 	} {

@@ -276,7 +276,7 @@ const MaxExpiriesPerEntry = 1000
 //
 // A request is never split, so the last one can exceed the limit. The proposer of a control batch
 // must itself limit the requests that its commands name; see [Machine.TimerKeys].
-const MaxEntryKeys = 4096
+const MaxEntryKeys = 2048
 
 // MaxKeyRequests is the most leases, delays and waiters that one key can have together. It bounds
 // the commands and queries that search a queue.

@@ -353,7 +353,7 @@ type Wait struct {
 // Limits on the work and on the result of one WaitQueues call.
 const (
 	maxWaitKeys   = 1 << 15
-	maxWaitVisits = MaxKeyRequests
+	maxWaitVisits = 1 << 15
 	maxWaitItems  = 1 << 14
 )
 

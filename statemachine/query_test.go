@@ -133,7 +133,8 @@ func TestTTLs_LimitedForClients(t *testing.T) {
 	for i := 1; i <= MaxClientTTLs; i++ {
 		fill = append(fill, with(Seq(i), time.Duration(i)))
 	}
-	require.Empty(t, only[CommandRejected](g.send(client, fill...)))
+	g.sendAll(client, fill)
+	require.Len(t, ttlsOf(g.m, client), MaxClientTTLs)
 	rejected := only[CommandRejected](g.send(client, with(9001, time.Hour), with(9002, 1), Cancel{Seq: 2}, with(9003, time.Hour)))
 	require.Len(t, rejected, 1)
 	require.Equal(t, Seq(9001), rejected[0].Seq)

@@ -1,6 +1,9 @@
 package driver
 
-import "context"
+import (
+	"context"
+	"time"
+)
 
 // Operation is something that a client does with a large state.
 type Operation struct {
@@ -18,4 +21,8 @@ type Staller interface {
 	// LongQueue makes one client queue requests that all have the same 128 keys, and connects
 	// further clients that inspect one of them.
 	LongQueue(ctx context.Context, requests, inspectors int) (_ []Operation, stop func() error, _ error)
+	// HoldOnMembers makes each member hold one key with the given prefix.
+	HoldOnMembers(ctx context.Context, prefix string, ttl time.Duration) error
+	// CheckHeld returns an error if a member has lost that lease.
+	CheckHeld(ctx context.Context) error
 }

@@ -37,7 +37,7 @@ const (
 )
 
 // stallWorkloads measures how long the operations of one client delay unrelated acquires. All
-// keys are in one group.
+// keys are in one group. A workload fails if a member loses a lease that has the shortest TTL.
 func stallWorkloads() []Workload {
 	leases := stall("stall-leases", "a client that has many leases lists them, inspects a long queue, reconnects, and unblocks many readers",
 		func(ctx context.Context, c driver.Staller, t Trial) ([]driver.Operation, func() error, error) {
@@ -69,6 +69,9 @@ func stall(name, situation string, build func(context.Context, driver.Staller, T
 				return nil, err
 			}
 			defer func() { err = errors.Join(err, stop()) }()
+			if err := c.HoldOnMembers(ctx, t.key(name+"/held"), noisyTTL); err != nil {
+				return nil, err
+			}
 			quiet := driver.Operation{Name: "quiet", Run: func(ctx context.Context) error { return sleep(ctx, t.Idle/5) }}
 			v = Values{}
 			for _, op := range append([]driver.Operation{quiet}, operations...) {
@@ -78,7 +81,7 @@ func stall(name, situation string, build func(context.Context, driver.Staller, T
 				}
 				v.setTime(stallMetric(op.Name), slowest)
 			}
-			return v, nil
+			return v, c.CheckHeld(ctx)
 		},
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/bench/driver"
+	"github.com/palisade-go/palisade/bench/process"
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -187,6 +188,28 @@ func (c *Cluster) LongQueue(ctx context.Context, requests, inspectors int) (_ []
 		return nil
 	}
 	return []driver.Operation{{Name: "inspect", Run: inspect}}, s.close, nil
+}
+
+// HoldOnMembers implements driver.Staller.
+func (c *Cluster) HoldOnMembers(ctx context.Context, prefix string, ttl time.Duration) (err error) {
+	for i := range c.nodes {
+		err = errors.Join(err, c.Fill(ctx, i, driver.Load{Prefix: fmt.Sprint(prefix, i), Count: 1, TTL: ttl}))
+	}
+	return err
+}
+
+// CheckHeld implements driver.Staller.
+func (c *Cluster) CheckHeld(ctx context.Context) error {
+	_, err := callAll[process.Empty](ctx, c, "CheckHeld")
+	return err
+}
+
+// CheckHeld serves Cluster.CheckHeld.
+func (n *Node) CheckHeld(process.Empty, *process.Empty) (err error) {
+	for _, lease := range n.load.leases {
+		err = errors.Join(err, lease.Err())
+	}
+	return err
 }
 
 // breakClientConnections shuts down this process's connections to the members. Its clients then

@@ -25,8 +25,8 @@
 //  7. Reset restarts all deadlines, because a loaded state does not record when
 //     its entries were applied. A minimum hold restarts from its last checkpoint, which
 //     is the remaining time that the leader commits once a minute.
-//  8. While the state machine has deferred keys, one batch of [statemachine.Resume] commands
-//     is in flight. The keys take turns at its start.
+//  8. While the state machine has deferred keys, the leader proposes [statemachine.Resume]
+//     commands, one batch at a time. The keys take turns at its start.
 //
 // A proposal can commit late or twice, and the session may renew in between. An Expire
 // therefore names the last batch that the Proposer saw, and the state machine ignores it

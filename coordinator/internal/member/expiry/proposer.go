@@ -14,9 +14,10 @@ const maxPoll = time.Second
 // are longer; the bound keeps a faulty node from making the leader spin.
 const minPollTTL = 16 * time.Millisecond
 
-// timerBatchInterval is the time between two batches of timers that were due together. It is about
-// what a full batch takes to apply, so that other entries do not queue behind all of them.
-const timerBatchInterval = 5 * time.Millisecond
+// batchInterval is the pause between two batches of timers or Resume commands that were due together.
+// It is about what a full batch takes to apply and save. Without it, the replicas would be busy until
+// the last batch, and every other entry would wait behind one.
+const batchInterval = 10 * time.Millisecond
 
 // maxResumes is the most Resume commands in a batch. Each may visit a request with
 // statemachine.MaxClaims keys, even after the entry has reached its limit.
@@ -34,7 +35,7 @@ type Proposer struct {
 	sessions map[statemachine.SessionID]*session
 	timers   timerQueue
 
-	resumeAt   clock.Instant // when the Resume commands in flight are repeated; zero if there are none
+	resumeAt   clock.Instant // earliest time of the next Resume commands; zero if no key was deferred
 	resumeFrom string        // the next Resume commands start at this key
 
 	leader   bool          // Promote was called, and Demote has not been since
@@ -110,7 +111,8 @@ func (p *Proposer) Observe(now clock.Instant, m *statemachine.Machine, events []
 		case statemachine.SessionDeleted:
 			delete(p.sessions, e.Session)
 		case statemachine.Resumed:
-			p.resumeAt = 0
+			p.resumeAt = now.Add(batchInterval)
+			sooner = true
 		}
 	}
 	sooner = sooner || p.resumeAt == 0 && m.HasDeferredKeys()
@@ -243,7 +245,7 @@ func (p *Proposer) planTimers(now clock.Instant, m *statemachine.Machine, plan *
 			break
 		}
 		if len(commands) == statemachine.MaxExpiriesPerEntry || keys >= statemachine.MaxEntryKeys {
-			plan.wakeBy(now.Add(timerBatchInterval))
+			plan.wakeBy(now.Add(batchInterval))
 			break
 		}
 		keys += m.TimerKeys(e.Timer)
@@ -264,7 +266,8 @@ func (p *Proposer) planTimers(now clock.Instant, m *statemachine.Machine, plan *
 	}
 }
 
-// planResume adds one batch of Resume commands for the deferred keys, unless one is in flight.
+// planResume adds one batch of Resume commands for the deferred keys, unless one is in flight or
+// was just applied.
 //
 // The first key of a batch can use up the work of the whole entry. If each batch began with the
 // least key, a client could keep that one deferred, and the waiters of other keys would never be

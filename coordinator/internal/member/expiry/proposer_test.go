@@ -580,7 +580,7 @@ func TestProposer_MaxHold(t *testing.T) {
 			g.lease(1, time.Hour, 3*time.Second)
 		}
 		g.run(3 * time.Second)
-		batches := g.run(3*time.Second + timerBatchInterval)
+		batches := g.run(3*time.Second + batchInterval)
 		require.Len(t, batches, 1)
 		require.Len(t, batches[0], statemachine.MaxExpiriesPerEntry)
 		g.commit(append(batches, []statemachine.Command{g.one(g.due())}))

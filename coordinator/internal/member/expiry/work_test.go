@@ -20,7 +20,7 @@ func TestProposer_LimitsKeysOfTimers(t *testing.T) {
 		}
 		g.send(1, a)
 	}
-	batches := g.run(time.Second + 2*timerBatchInterval)
+	batches := g.run(time.Second + 2*batchInterval)
 	require.Len(t, batches, 2)
 	require.Len(t, batches[0], perEntry)
 	require.Len(t, batches[1], 1)
@@ -50,10 +50,14 @@ func newDeferringLeader(t *testing.T) *group {
 }
 
 func TestProposer_Resume(t *testing.T) {
-	t.Run("continues without waiting", func(t *testing.T) {
+	t.Run("continues after a short pause", func(t *testing.T) {
 		g := newDeferringLeader(t)
-		for g.sooner {
-			g.commit(g.due().Batches)
+		for g.machine.HasDeferredKeys() {
+			require.True(t, g.sooner)
+			batches := g.due().Batches
+			require.Len(t, batches, 1)
+			g.commit(batches)
+			require.Empty(t, g.run(time.Duration(g.now)+batchInterval))
 		}
 		require.Zero(t, g.machine.Stats().Waiters)
 		require.Empty(t, g.run(time.Minute))
@@ -68,6 +72,7 @@ func TestProposer_Resume(t *testing.T) {
 	t.Run("keys take turns", func(t *testing.T) {
 		g := newDeferringLeader(t)
 		g.commit(g.due().Batches)
+		g.at(batchInterval)
 		g.commit(g.due().Batches)
 		for _, key := range []string{"a", "b"} {
 			summary, _ := g.machine.KeySummary(key, 0)

@@ -2,6 +2,7 @@ package raftnode
 
 import (
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -39,8 +40,9 @@ func (d *deliveries) Applied(_ statemachine.Index, events []statemachine.Event) 
 func TestSubscribe_AppliesEntriesWhileCopying(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := start(t, 1).leader(1)
-		p.send(1, acquireMany(1, copyStep, "")...)
-		p.send(1, acquireMany(copyStep+1, 2, "")...)
+		for commands := range slices.Chunk(acquireMany(1, copyStep+2, ""), statemachine.MaxEntryKeys) {
+			p.send(1, commands...)
+		}
 		state := p.session(1)
 		want := []any{state}
 
