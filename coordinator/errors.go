@@ -49,8 +49,8 @@ var (
 	// different capacities. The message names both uses.
 	ErrModeMismatch = errors.New("mode mismatch")
 
-	// ErrRevoked means that Coordinator.Revoke ended the lease or the waiting request. The
-	// error is also a *RevokedError.
+	// ErrRevoked means that Coordinator.Revoke ended the lease or the waiting request, or that
+	// access.Evict did. The error is also a *RevokedError.
 	ErrRevoked = errors.New("revoked")
 
 	// ErrNotFound is returned by Revoke if no lease or waiter has the given key and token, and by

@@ -30,8 +30,9 @@ var (
 	ErrNotMember error = catalog.ErrNotMember
 
 	// ErrPermissionDenied means that a client without an admin certificate requested a change
-	// or a revocation, or that its policy does not allow a call; see package access. The text names the
-	// missing right. If that is the right to join a longer queue, the error also matches ErrQueueFull.
+	// or a revocation, or that its policy does not allow a call, or that it was evicted; see package access.
+	// The text names the missing right. If that is the right to join a longer queue, the error also
+	// matches ErrQueueFull.
 	ErrPermissionDenied error = catalog.ErrPermissionDenied
 
 	// ErrRemoved means that this member was removed or replaced. The node archives its data, keeps

@@ -106,7 +106,7 @@ func WithPermits(n, capacity int) AcquireOption {
 //
 // The hold does not apply to keys that the acquire call never returned. The group cannot tell
 // the difference, so if such a key expires during an outage, it stays locked until the process
-// reconnects. The whole hold applies if the process stops first, or if the group has evicted
+// reconnects. The whole hold applies if the process stops first, or if the group has replaced
 // its session to stay within ClientLimits.MaxSessions.
 func WithMinHold(d time.Duration) AcquireOption {
 	return func(o *acquireOptions) { o.minHold, o.hasMinHold = d, true }

@@ -23,7 +23,7 @@ import (
 // A revoked waiter's call fails with a [*RevokedError]. If its process is unreachable, the call
 // fails when the process reconnects, and does not join the queue again. For this purpose the
 // group remembers the last 64 revoked requests of each process. It forgets them in a recovery,
-// or if it evicts the process's session to stay within ClientLimits.MaxSessions. A waiter that
+// or if it replaces the process's session to stay within ClientLimits.MaxSessions. A waiter that
 // is granted the key before its process learns of the revocation is treated as a holder.
 //
 // Revoking one key of a [LeaseSet] ends the whole set, but its keys in other groups stay locked
@@ -117,7 +117,7 @@ func init() {
 
 // RevokedError provides the details of [ErrRevoked].
 type RevokedError struct {
-	By     string // the process that called Revoke, formatted by Process.String
+	By     string // the process that called Revoke, formatted by Process.String, or "an administrator" after an eviction
 	Reason string
 }
 

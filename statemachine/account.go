@@ -70,7 +70,7 @@ type pool struct {
 
 func newPool() *pool {
 	p := new(pool)
-	p.byIdle.less = evictBefore
+	p.byIdle.less = replaceBefore
 	p.byIdle.position = func(a *account) *int { return &a.idleRank }
 	for r := range resources {
 		p.byUsed[r].less = func(a, b *account) bool { return usesMore(a, b, r) }
@@ -79,16 +79,16 @@ func newPool() *pool {
 	return p
 }
 
-// evictBefore reports whether a loses an idle session before b does.
+// replaceBefore reports whether a loses an idle session before b does.
 //
-// Suppose that the least recently used idle session of all were evicted. A faulty client that
-// opens sessions in a loop would then evict every other idle session, including new ones whose
+// Suppose that the least recently used idle session of all were replaced. A faulty client that
+// opens sessions in a loop would then replace every other idle session, including new ones whose
 // first request is still in transit, and no other process could start to lock. So the account
 // with the most idle sessions loses one, which soon is the faulty client's own.
 //
 // Sessions with requests do not count. Otherwise a large service whose instances are busy would
 // lose each session that it opens.
-func evictBefore(a, b *account) bool {
+func replaceBefore(a, b *account) bool {
 	switch {
 	case a.idle.Len() != b.idle.Len():
 		return a.idle.Len() > b.idle.Len()
@@ -173,7 +173,7 @@ func (a *account) count(ph phase, n int) {
 	}
 }
 
-// addIdle makes s, which has no requests, a candidate for eviction.
+// addIdle makes s, which has no requests, a candidate for replacement.
 func (a *account) addIdle(s *session) {
 	a.idle.add(s)
 	a.pool.byIdle.update(a)

@@ -72,7 +72,7 @@
 // all of it. Members share a limit of their own. Each session carries the limits that apply to it,
 // because replicas would diverge if each took them from its configuration.
 //
-// A session without requests is idle. If a role has too many sessions, a new one evicts the least
+// A session without requests is idle. If a role has too many sessions, a new one replaces the least
 // recently used idle session of the principal that has the most.
 //
 // # Tickets and fencing tokens

@@ -81,7 +81,7 @@ func (c *checker) sessions() error {
 			return violated(6, "session %d is invalid", s.ID)
 		case m.owners[s.Owner] != s:
 			return violated(6, "session %d is not the only session of its owner", s.ID)
-		case lastUsed[s.LastUsed]: // eviction would depend on map order
+		case lastUsed[s.LastUsed]: // replacement would depend on map order
 			return violated(6, "session %d was last used at the same index as another", s.ID)
 		case (s.Closed || s.Evicted) && s.empty():
 			return violated(5, "closed session %d was not deleted", s.ID)

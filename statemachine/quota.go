@@ -100,7 +100,7 @@ func (m *Machine) checkQuota(p Process, r Resource, used, n, limit uint64) *Quot
 // checkQuotas returns nil if s may add the request c.
 //
 // The quota of sessions applies when a session gets its first request, and not when it opens. A
-// session without requests costs others nothing, because they can evict it. If the quota applied
+// session without requests costs others nothing, because they can replace it. If the quota applied
 // only to opening, a client could open many sessions first and put a lease in each afterwards.
 //
 // A member's process limits its own leases and waiters, but it no longer knows of a delay. So a

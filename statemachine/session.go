@@ -41,13 +41,13 @@ func (m *Machine) openSession(c OpenSession, info commandInfo) {
 	}
 }
 
-// makeRoom returns nil if c may add a session. It evicts one of the same role if necessary.
+// makeRoom returns nil if c may add a session. It replaces one of the same role if necessary.
 func (m *Machine) makeRoom(c OpenSession) *QuotaExceeded {
 	pool := m.pools[c.Process.role()]
 	if uint64(pool.sessions) < c.MaxSessions {
 		return nil
 	}
-	// A principal at its quota could not use the new session, so it may not evict another.
+	// A principal at its quota could not use the new session, so it may not replace another.
 	var used uint64
 	if a := m.findAccount(c.Process); a != nil {
 		used = a.used[ResourceSessions]
@@ -55,7 +55,7 @@ func (m *Machine) makeRoom(c OpenSession) *QuotaExceeded {
 	if exceeded := m.checkQuota(c.Process, ResourceSessions, used, 1, c.MaxSessions); exceeded != nil {
 		return exceeded
 	}
-	// Only an idle session can be evicted, because a holder relies on its lease until the TTL has
+	// Only an idle session can be replaced, because a holder relies on its lease until the TTL has
 	// passed. There is one: if all had requests, no principal would be below its quota.
 	m.deleteSession(pool.byIdle.first().idle.first())
 	return nil

@@ -101,9 +101,9 @@ func (s *Session) onOpened(id statemachine.SessionID) {
 // requests and ignores its batches from now on.
 func (s *Session) onDeleted(now clock.Instant) {
 	if !s.batcher.HasSettled() {
-		// A group with no room for a new session evicts one that has no requests. This session
+		// A group with no room for a new session replaces one that has no requests. This one
 		// was deleted before its first batch, so other processes may be competing for the last
-		// free ones. If each reopened immediately, it would evict another that has not sent its
+		// free ones. If each reopened immediately, it would replace another that has not sent its
 		// first batch either, and none would make progress. So wait for a random time.
 		s.open = new(batcher.Inflight)
 		s.open.RetryAt = now.Add(s.jitter(s.open, s.cfg.Attempt))

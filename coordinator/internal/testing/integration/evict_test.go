@@ -151,7 +151,11 @@ func TestEvict(t *testing.T) {
 	})
 
 	runInBubble(t, "clears a full quota", func(t *testing.T) {
-		c := newEvictionCluster(t, 1, 1, func(cfg *member.Config) { cfg.ClientLimits.MaxBytes = 1 << 20 })
+		const connections = 8
+		c := newEvictionCluster(t, 1, 1, func(cfg *member.Config) {
+			cfg.ClientLimits.MaxBytes = 1 << 20
+			cfg.ClientLimits.MaxConnections = connections
+		})
 		for process := range 3 {
 			app := c.client("app")
 			for request := 0; ; request++ {
@@ -169,8 +173,15 @@ func TestEvict(t *testing.T) {
 			app.Close()
 		}
 		require.Greater(t, c.Node(1).GroupStatus("key").Keys, 2*statemachine.MaxExpiriesPerEntry, "one entry must not suffice")
-		require.NoError(t, access.Evict(harness.Context(t), c.admin, "app"))
+		for range connections {
+			c.client("app")
+		}
+		time.Sleep(time.Second) // they take all the connections that they can
+		admin := addTLSClient(c.Cluster, c.dirs.issue("alice.ops.test", c.ca, time.Time{})).Coordinator()
+
+		require.NoError(t, access.Evict(harness.Context(t), admin, "app"))
 		require.Zero(t, c.Node(1).GroupStatus("key").Keys)
+		c.WaitFor(t, func() bool { return c.Node(1).Status().Member.Clients == 2 }) // the admins
 	})
 
 	runInBubble(t, "group without a quorum", func(t *testing.T) {
