@@ -11,7 +11,8 @@ import (
 type session struct {
 	Session
 	requests table[Seq, *request]
-	buckets  []*bucket // nonempty buckets, sorted by TTL
+	buckets  []*bucket      // nonempty buckets, sorted by TTL
+	copies   []*SessionCopy // in progress
 	account  *account
 	idleRank int  // position in account.idle, while the session has no requests
 	stored   bool // TakeChanges has returned the session's record
@@ -211,16 +212,18 @@ func (s *session) upTo(ttl time.Duration) []*bucket {
 }
 
 // oldestRequests returns up to MaxExpiriesPerEntry requests from buckets in
-// ticket order, using a k-way merge.
-func oldestRequests(buckets []*bucket) []*request {
+// ticket order, using a k-way merge. It stops once they have MaxEntryKeys keys.
+func (m *Machine) oldestRequests(buckets []*bucket) []*request {
 	heads := make(requestHeap, 0, len(buckets))
 	for _, b := range buckets {
 		heads = append(heads, b.head)
 	}
 	heap.Init(&heads)
 	var oldest []*request
-	for len(heads) > 0 && len(oldest) < MaxExpiriesPerEntry {
+	keys := 0
+	for len(heads) > 0 && len(oldest) < MaxExpiriesPerEntry && keys < m.maxEntryKeys {
 		r := heads[0]
+		keys += len(r.claims())
 		oldest = append(oldest, r)
 		if r.next == nil {
 			heap.Pop(&heads)

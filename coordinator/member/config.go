@@ -148,7 +148,7 @@ type Config struct {
 type ClientLimits struct {
 	// MaxConnections limits the client connections of this member. Each client makes
 	// at most one. Clients with the same name can together use at most half of the
-	// capacity that other clients are not using, and admins have 1/64 more. The default is 8,192.
+	// capacity that other clients are not using, and admins have a sixteenth more. The default is 8,192.
 	//
 	// The value is capped at a third of the process's open file limit (RLIMIT_NOFILE).
 	MaxConnections int
@@ -171,12 +171,13 @@ type ClientLimits struct {
 	// size, which members share by the same rule.
 	//
 	// A request counts as 256 bytes, plus 128 per key, plus the length of its keys,
-	// ID and metadata. The default is 1 GiB.
+	// ID and metadata. One that outlasts its lease takes about twice as much memory.
+	// The default is 1 GiB.
 	MaxBytes int
 
 	// MaxWatches limits the watches of clients on this member. Each takes about 8 KiB. Clients
 	// with the same name can together use at most half of the capacity that other clients are not
-	// using, and admins have 1/64 more. A further Watch ends with ErrQueueFull. The default is 32,768.
+	// using, and admins have a sixteenth more. A further Watch ends with ErrQueueFull. The default is 32,768.
 	MaxWatches int
 }
 
