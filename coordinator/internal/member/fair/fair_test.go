@@ -171,6 +171,7 @@ func TestThrottle_DebtIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		throttle := NewThrottle(shareDivisor)
 		a := throttle.Open(alice)
+		a.Charge(Reads, time.Microsecond) // its own activity must not limit it
 		for _, want := range []time.Duration{maxUnlimitedDebt, maxDebt} {
 			a.Charge(Reads, time.Hour) // the first time, no other name is active yet
 			throttle.Charge(bob, Proposals, time.Microsecond)

@@ -82,18 +82,23 @@ func TestSharedBarriers_EndsWithLastCaller(t *testing.T) {
 	})
 }
 
-// Dragonboat would refuse most of these reads, and they would be repeated after a delay.
-func TestRead_ManyAtOnce(t *testing.T) {
+// Each ReadIndex request makes the leader send heartbeats.
+func TestRead_SharesBarrier(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
+		const reads = 1000
 		c := startLedIn(t, "abc")
 		leader := c.peers[1]
 		leader.read(1)
+		sent := func() uint64 { return c.network.Stats(c.address(1), c.address(2)).Bytes }
+		before := sent()
 		start := time.Now()
 		var wg sync.WaitGroup
-		for range 20_000 {
+		for range reads {
 			wg.Go(func() { assert.NoError(t, leader.node.Read(t.Context(), 1, func(*statemachine.Machine) {})) })
+			time.Sleep(barrierSpacing / reads)
 		}
 		wg.Wait()
-		require.LessOrEqual(t, time.Since(start), regionRoundTrip+barrierSpacing)
+		require.LessOrEqual(t, time.Since(start), regionRoundTrip+2*barrierSpacing)
+		require.Less(t, sent()-before, uint64(5*reads), "bytes")
 	})
 }
