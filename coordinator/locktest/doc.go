@@ -33,7 +33,7 @@
 // [coordinator.Connect]. A client is also a [Node]: it has an ID and a clock, and
 // can be stopped, restarted and partitioned. [Cluster.Nodes] and
 // [Cluster.WaitReady] cover only the members. See the example for
-// [Cluster.AddClient].
+// [Cluster.AddClient]. Its clients are administrators. To test a policy, use [Cluster.AddClientAs].
 //
 // # Membership
 //

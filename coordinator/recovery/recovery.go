@@ -92,7 +92,7 @@ type Plan struct {
 	// Resumed reports that this recovery has already begun.
 	Resumed bool
 	// NoSurvivor reports that no node knows the old cluster. Epoch and Wait are then right only if it
-	// was never recovered before; see Options.
+	// was never recovered before; see Options. The new cluster also has no policies; see package access.
 	NoSurvivor bool
 
 	coordinator *coordinator.Coordinator

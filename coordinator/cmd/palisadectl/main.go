@@ -164,7 +164,7 @@ Exit codes (run has its own):
   1      other error
   2      invalid usage
   3      cluster unreachable or without a quorum
-  4      connection rejected, or admin certificate required
+  4      connection rejected, admin certificate required, or denied by a policy
   5      membership change, recovery or revocation refused
   6      cluster degraded (status)
   7      membership change committed, but not finished

@@ -99,6 +99,7 @@ func (c *cli) describePlan(p *recovery.Plan) {
 	}
 	if p.NoSurvivor {
 		c.logf("No node has any data. If the cluster was recovered before, set --epoch above its last epoch, and --wait if it had a longer MaxTTL.")
+		c.logf("The new cluster will have no policies, so every client may use every key until you set them again.")
 	}
 	c.logf("All leases and queue positions will be lost, and no lock will be granted for %v.", p.Wait)
 }

@@ -35,6 +35,8 @@ var conditionalPaths = []string{
 	"proposals during a recovery wait",
 	"watches caught up",
 	"requests looked up",
+	"policies checked",
+	"requests denied by a policy",
 	"lock-delays checked",
 	"revoked waiters checked",
 	"waiting calls granted",

@@ -53,6 +53,7 @@
 //   - a probe's call that failed left nothing behind, unless its process restarted;
 //   - LookupRequest finds a probe's requests;
 //   - no member accepted an invalid request, or any proposal during the wait after a recovery;
+//   - every member enforces the policy that was set before the faults;
 //   - Close on a member returned within Config.MaxCloseDuration.
 //
 // The checks for one fault are skipped if it affects the only member.

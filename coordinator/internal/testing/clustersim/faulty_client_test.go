@@ -1,6 +1,7 @@
 package clustersim
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -34,6 +35,7 @@ const (
 type faultyClient struct {
 	r      *run
 	rng    *rand.Rand
+	name   string // faultyName if empty
 	secret wire.Secret
 	seq    uint64 // of the last request and batch
 
@@ -150,6 +152,11 @@ var misuses = []misuse{
 		return second.responds() && c.responds()
 	}},
 	{"forged revoker", (*faultyConn).forgeRevoker},
+	{"request beyond the policy", asRestricted(acquireBeyondPolicy)},
+	{"read beyond the policy", asRestricted(readBeyondPolicy)},
+	{"policy change", func(c *faultyConn) bool {
+		return c.permitted(protocol.AdminRequest{Change: catalog.Change{ID: c.rng.Uint64(), Op: catalog.OpDeletePolicy, Client: restrictedName}})
+	}},
 }
 
 // inBatch returns a misuse that corrupts a valid batch.
@@ -231,7 +238,7 @@ type faultyConn struct {
 // dial returns nil if the member cannot be reached.
 func (f *faultyClient) dial(ctx context.Context, address string, group statemachine.GroupID, admin bool) *faultyConn {
 	const maxEvents = 16 // a step causes fewer
-	self := transport.Identity{Cluster: clusterName, Client: faultyName, Admin: admin}
+	self := transport.Identity{Cluster: clusterName, Client: cmp.Or(f.name, faultyName), Admin: admin}
 	tls := f.r.tlsFor(self, func() time.Time { return time.Time{} })
 	endpoint, err := transport.New(ctx, transport.Config{Identity: self, TLS: tls, Network: f.r.network.Host(faultyName)})
 	if err != nil {

@@ -55,9 +55,10 @@ type run struct {
 
 	otherClusters sync.Map // the IDs of the clusters that startAsOtherCluster has formed
 
-	scenarios sync.Map      // the running *scenario values
-	faulty    *faultyClient // nil until its first use
-	extra     *node         // see startExtraClient
+	scenarios  sync.Map      // the running *scenario values
+	faulty     *faultyClient // nil until its first use
+	restricted *faultyClient // see changePolicy
+	extra      *node         // see startExtraClient
 
 	reached   *coverage
 	authority *authority // nil without TLS
@@ -135,7 +136,9 @@ func (r *run) round() {
 	quiet := !r.busy() && r.rng.IntN(2) == 0
 	var probes []*probe
 	var watches *watches
+	var policy policyChange
 	if !quiet {
+		policy = r.changePolicy()
 		probes = r.startProbes()
 		watches = r.startWatches()
 		defer watches.stop()
@@ -182,6 +185,9 @@ func (r *run) round() {
 	r.checkProgress()
 	r.checkWatches(watches, r.nodes())
 	r.checkProbes(probes, unaffected)
+	if !quiet {
+		r.checkPolicy(policy)
+	}
 	for _, n := range r.leaving {
 		r.checkRemoved(n)
 		r.close(n)
