@@ -75,6 +75,8 @@ type Limits struct {
 
 	// MaxWaiters is the queue length at which this process's requests for a key fail
 	// with ErrQueueFull. Waiters from all processes count. The default is 10,000.
+	//
+	// Whatever its value, a key has at most 131,072 holders and waiters together.
 	MaxWaiters int
 
 	// MaxRequests is the maximum number of held leases and waiting requests in this

@@ -94,6 +94,9 @@ type Bootstrap struct {
 	// MaxVersion is the newest version that this replica accepts. Zero means CurrentVersion.
 	// Tests set a higher one to exercise upgrades. Such a version behaves like CurrentVersion.
 	MaxVersion Version
+	// MaxEntryKeys replaces the constant of that name if it is not zero. Tests set a small value to
+	// reach the limit with few requests.
+	MaxEntryKeys int
 }
 
 // Session is a group's liveness and deduplication record for one process.
@@ -106,6 +109,7 @@ type Session struct {
 	LastBatch   BatchNumber // last batch applied
 	LastUsed    Index       // index of that batch, or of the OpenSession
 	Closed      bool
+	Evicted     bool  // see SetEvicted
 	WallTime    int64 // from the last batch; for display only
 	// Revoked lists the last MaxRevoked requests that ended after a Revoke, oldest first.
 	// It is shared with the machine and must not be modified.
@@ -129,7 +133,8 @@ type SessionState struct {
 	LastBatch BatchNumber      `cbor:"3,keyasint,omitzero"`
 	Closed    bool             `cbor:"4,keyasint,omitzero"`
 	Requests  []RequestState   `cbor:"5,keyasint,omitzero"`
-	Revoked   []RevokedRequest `cbor:"6,keyasint,omitzero"` // see Session.Revoked
+	Revoked   []RevokedRequest `cbor:"6,keyasint,omitzero"`  // see Session.Revoked
+	Evicted   bool             `cbor:"70,keyasint,omitzero"` // see SetEvicted
 }
 
 // RequestState is the state of a lease or waiter. Token and LastBatch are as in
@@ -168,7 +173,7 @@ type Lease struct {
 type Waiter struct {
 	ID        LeaseID       `cbor:"1,keyasint,omitzero"`
 	Process   Process       `cbor:"2,keyasint,omitzero"`
-	Claims    []Claim       `cbor:"3,keyasint,omitzero"`
+	Claims    []Claim       `cbor:"3,keyasint,omitzero"` // nil in a KeySummary
 	TTL       time.Duration `cbor:"4,keyasint,omitzero"`
 	MaxHold   time.Duration `cbor:"5,keyasint,omitzero"`
 	Ticket    uint64        `cbor:"6,keyasint,omitzero"`

@@ -327,7 +327,6 @@ func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Re
 		c.limitExcess(r.Size())
 		return nil
 	}
-	r.Query.MaxWaiters = min(max(0, r.Query.MaxWaiters), wire.MaxWaiters)
 	ctx, cancel := context.WithCancel(c.ctx)
 	c.mu.Lock()
 	c.reads[r.ID] = cancel
@@ -401,10 +400,6 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 		if result.Index < caughtUp.Index && result.Denied == "" {
 			return errBehind
 		}
-		omitClaims(result.Key)
-		for _, k := range result.Page {
-			omitClaims(k)
-		}
 		encoded, err := cbor.Marshal(&result)
 		if err != nil {
 			return err
@@ -434,14 +429,6 @@ func (c *serverConn) inTurn(ctx context.Context, cost time.Duration, read func()
 		return err
 	}
 	return read()
-}
-
-// omitClaims removes the other keys of each waiter. No caller reads them, and with them a long
-// queue would not fit in a frame.
-func omitClaims(k protocol.Key) {
-	for i := range k.Queue {
-		k.Queue[i].Claims = nil
-	}
 }
 
 // respond queues a response. It does not block.

@@ -13,8 +13,6 @@ import (
 const (
 	// MaxRequestBytes allows for a full batch, which may end with a large command.
 	MaxRequestBytes = protocol.MaxBatchBytes + 128<<10
-	// MaxWaiters caps Query.MaxWaiters, which keeps the description of one key within a frame.
-	MaxWaiters = 30_000
 
 	// Concurrent requests per connection. Proposals are counted per group, and allow
 	// for retries that overlap.
@@ -54,6 +52,8 @@ type Hello struct {
 type Welcome struct {
 	Error   string           `cbor:"1,keyasint,omitzero"` // set if the server refuses the connection
 	Cluster protocol.Cluster `cbor:"2,keyasint,omitzero"`
+	// Evicted is set in addition to Error if the reason is an eviction.
+	Evicted *protocol.EvictedError `cbor:"70,keyasint,omitzero"`
 }
 
 // Op is the type of a request. The values are part of the protocol.
@@ -151,6 +151,7 @@ type Event struct {
 	Revoked         *statemachine.Revoked         `cbor:"9,keyasint,omitzero"`
 	Recalled        *statemachine.Recalled        `cbor:"10,keyasint,omitzero"`
 	Ended           *statemachine.Ended           `cbor:"11,keyasint,omitzero"`
+	Evicted         *statemachine.Evicted         `cbor:"70,keyasint,omitzero"`
 }
 
 // WrapEvents converts the events of one entry and estimates their size in bytes.
@@ -194,6 +195,8 @@ func WrapEvents(events []statemachine.Event) (wrapped []Event, size int) {
 			wrapped[i].Recalled = &e
 		case statemachine.Ended:
 			wrapped[i].Ended = &e
+		case statemachine.Evicted:
+			wrapped[i].Evicted = &e
 		}
 	}
 	return wrapped, size + len(events)*ItemBytes
@@ -227,6 +230,8 @@ func UnwrapEvents(wrapped []Event) ([]statemachine.Event, error) {
 			events[i] = *e.Recalled
 		case e.Ended != nil:
 			events[i] = *e.Ended
+		case e.Evicted != nil:
+			events[i] = *e.Evicted
 		default:
 			return nil, fmt.Errorf("%w: unknown event", ErrProtocol)
 		}

@@ -41,6 +41,7 @@ var conditionalPaths = []string{
 	"requests denied by a policy",
 	"lock-delays checked",
 	"revoked waiters checked",
+	"evictions checked",
 	"waiting calls granted",
 	"corruption: archived",
 	"corruption: harmless",

@@ -59,6 +59,7 @@ type run struct {
 	faulty     *faultyClient // nil until its first use
 	restricted *faultyClient // see changePolicy
 	extra      *node         // see startExtraClient
+	evictable  *node         // see startEviction
 
 	reached   *coverage
 	authority *authority // nil without TLS
@@ -145,6 +146,7 @@ func (r *run) round() {
 		stopFaultyClient := r.startFaultyClient()
 		defer stopFaultyClient()
 		r.startScenarios()
+		r.startEviction()
 		for _, n := range r.nodes() {
 			r.startWorkers(n.process)
 		}

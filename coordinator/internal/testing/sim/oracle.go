@@ -31,7 +31,10 @@ type oracle struct {
 	waits    map[statemachine.LeaseID]span // time spent queued; includes ended requests
 	tokens   map[string]token.Token
 
-	delayEnded map[token.Token]bool // an administrator has ended the request's delays
+	delayEnded      map[token.Token]bool // an administrator has ended the request's delays
+	evicted         statemachine.SetEvicted
+	names           map[statemachine.SessionID]string // of clients; includes deleted sessions
+	evictedSessions map[statemachine.SessionID]bool
 
 	lastCleanEnd statemachine.LeaseID
 }
@@ -70,7 +73,9 @@ func newOracle(g *group) *oracle {
 		waits:    map[statemachine.LeaseID]span{},
 		tokens:   map[string]token.Token{},
 
-		delayEnded: map[token.Token]bool{},
+		delayEnded:      map[token.Token]bool{},
+		names:           map[statemachine.SessionID]string{},
+		evictedSessions: map[statemachine.SessionID]bool{},
 	}
 	m.TakeChanges()
 	o.digests = append(o.digests, o.digest.sum)
@@ -91,11 +96,18 @@ func (o *oracle) committed(b statemachine.Batch) {
 	if _, exists := o.machine.Session(b.Session); b.Session != 0 && !exists && len(events) == 0 {
 		o.g.sim.count["batches of deleted sessions"]++
 	}
+	if b.Session != 0 && len(events) > 0 {
+		dropped := events[0].(statemachine.Applied).Dropped
+		b.Commands = b.Commands[:len(b.Commands)-dropped]
+		o.g.sim.count["dropped commands"] += dropped
+	}
 	o.recordClaims(b)
 	for _, c := range b.Commands {
 		switch c := c.(type) {
 		case statemachine.Revoke:
 			o.checkRevoke(c, events)
+		case statemachine.SetEvicted:
+			o.checkSetEvicted(c, events)
 		case statemachine.ConfirmUse:
 			o.g.sim.count["recalls in use"]++
 			if s := o.requests[statemachine.LeaseID{Session: b.Session, Seq: c.Seq}]; s != nil && s.idleAtRecall {
@@ -117,9 +129,14 @@ func (o *oracle) committed(b statemachine.Batch) {
 	}
 }
 
-// checkContended verifies that every holder of a key with waiters has been notified.
+// checkContended verifies that every holder of a key with waiters has been notified, unless
+// the key is deferred.
 func (o *oracle) checkContended() {
+	deferred := slices.Collect(o.machine.DeferredKeys(""))
 	for _, key := range o.g.keys {
+		if slices.Contains(deferred, key) {
+			continue
+		}
 		for _, s := range o.holders[key] {
 			if len(o.queues[key]) > 0 && s.contendedAt == 0 {
 				o.fail("contended", "%v has waiters for %s, but no Contended event", s, key)
@@ -247,10 +264,14 @@ func (o *oracle) event(e statemachine.Event) {
 			o.g.sim.count["sessions reopened"]++
 		}
 		o.owners[e.Session] = e.Owner
+		opened, _ := o.machine.Session(e.Session)
+		o.names[e.Session] = opened.Process.Client
+		o.checkNotEvicted(e.Session)
 	case statemachine.SessionRejected:
 		o.g.sim.count["sessions rejected"]++
 	case statemachine.Applied:
 		o.applied(e)
+		o.checkNotEvicted(e.Session)
 	case statemachine.Queued:
 		o.queued(e)
 	case statemachine.Granted:
@@ -264,6 +285,8 @@ func (o *oracle) event(e statemachine.Event) {
 			s.idleAtRecall = true
 			o.g.sim.count["idle recalls"]++
 		}
+	case statemachine.Resumed:
+		o.g.sim.count["resumed"]++
 	case statemachine.TimerStarted:
 		o.timerStarted(e)
 	case statemachine.CommandRejected:
@@ -390,6 +413,10 @@ func (o *oracle) onEnded(e statemachine.Ended) {
 		if bySession && c.canceled && !c.lost && (c.clean || !c.delivered) {
 			o.lastCleanEnd = e.Lease
 		}
+	}
+	if o.evictedSessions[e.Lease.Session] {
+		o.g.sim.count["evicted requests ended"]++
+		o.delayEnded[s.token] = true
 	}
 	s.held, s.endedAt = false, o.g.sim.now
 	o.dequeue(e.Lease, s)
