@@ -7,7 +7,7 @@ import (
 
 // reserveDivisor sets the amount by which admins may exceed the limit of a Quota, as a divisor of
 // that limit.
-const reserveDivisor = 64
+const reserveDivisor = 16
 
 // A Quota limits the number of things that all names hold together. It is safe for concurrent use.
 //
@@ -31,8 +31,9 @@ func NewQuota(limit int, things, advice string) *Quota {
 	return &Quota{limit: limit, things: things, advice: advice, byName: map[Name]int{}}
 }
 
-// Take counts one more thing for name, or returns an error that says who has the most.
-func (q *Quota) Take(name Name) error {
+// Take counts one more thing for name, or returns an error that says who has the most. The error
+// identifies another name only if showOthers is set.
+func (q *Quota) Take(name Name, showOthers bool) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	limit := q.limit
@@ -40,14 +41,14 @@ func (q *Quota) Take(name Name) error {
 		limit += (q.limit + reserveDivisor - 1) / reserveDivisor // rounded up
 	}
 	if q.total+q.byName[name] >= limit {
-		return q.errorLocked(name)
+		return q.errorLocked(name, showOthers)
 	}
 	q.total++
 	q.byName[name]++
 	return nil
 }
 
-func (q *Quota) errorLocked(name Name) error {
+func (q *Quota) errorLocked(name Name, showOthers bool) error {
 	largest := name
 	for other, count := range q.byName {
 		if count > q.byName[largest] {
@@ -56,7 +57,11 @@ func (q *Quota) errorLocked(name Name) error {
 	}
 	use := fmt.Sprintf("%d for %v", q.byName[name], name)
 	if largest != name {
-		use = fmt.Sprintf("%d for %v and %s", q.byName[largest], largest, use)
+		other := "another name"
+		if showOthers {
+			other = largest.String()
+		}
+		use = fmt.Sprintf("%d for %s and %s", q.byName[largest], other, use)
 	}
 	return fmt.Errorf("member has %d of %d %s, including %s, and a name may have half of what the others leave: %s",
 		q.total, q.limit, q.things, use, q.advice)
