@@ -60,4 +60,7 @@
 //     the read, and does not raise it. Concurrent readers have different tokens
 //     and would otherwise reject each other. For the same reason, the tokens of
 //     shared leases and semaphores must not be used to write.
+//  12. A guard cannot tell whether a token was issued. One that is too high makes
+//     the tokens of all holders stale. [Token.CheckPlausible] catches most such
+//     tokens, and a [Reset] repairs the fence.
 package token

@@ -1,6 +1,7 @@
 package token
 
 import (
+	"cmp"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -24,8 +25,8 @@ type Guard struct {
 type fence struct {
 	// mu makes the check and the read or write atomic.
 	mu sync.RWMutex
-	// highest never decreases. It is written under mu but read without it, so that
-	// Highest does not wait for a write.
+	// highest is written under mu but read without it, so that Highest does not wait
+	// for a write. Only ResetFence lowers it.
 	highest atomic.Uint64
 }
 
@@ -101,18 +102,44 @@ func (g *Guard) Highest(resource string) Token {
 	return 0
 }
 
+// ResetFence lowers the fence of r.Resource from r.From to r.To. See [Reset] for when and how
+// to do that safely. It blocks while a read or write of the resource is running.
+//
+// It returns [ErrFenceChanged] if the fence is another one, and [ErrInvalid] if r is invalid.
+func (g *Guard) ResetFence(r Reset) error {
+	// Unlike Reset.Validate, a Guard allows any name that is not empty.
+	if err := cmp.Or(checkToken(r.Resource, r.To), r.checkOrder()); err != nil {
+		return err
+	}
+	f := g.fence(r.Resource)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if err := r.CheckFence(Token(f.highest.Load())); err != nil {
+		return err
+	}
+	f.highest.Store(uint64(r.To))
+	return nil
+}
+
 // A rule reports whether a token passes the fence.
 type rule func(given, highest Token) bool
 
 func atLeast(given, highest Token) bool { return given >= highest }
 func greater(given, highest Token) bool { return given > highest }
 
-func checkArgs(resource string, t Token, fn func() error) error {
+func checkToken(resource string, t Token) error {
 	if resource == "" {
 		return fmt.Errorf("%w: empty resource name", ErrInvalid)
 	}
 	if err := t.check(); err != nil {
 		return fmt.Errorf("%w (for resource %s)", err, clip(resource))
+	}
+	return nil
+}
+
+func checkArgs(resource string, t Token, fn func() error) error {
+	if err := checkToken(resource, t); err != nil {
+		return err
 	}
 	if fn == nil {
 		return fmt.Errorf("%w: nil function for resource %s", ErrInvalid, clip(resource))

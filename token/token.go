@@ -121,7 +121,8 @@ func (e *StaleError) Error() string {
 	// A guard cannot tell a lease from before a recovery from one of a cluster that was rebuilt
 	// from empty directories, and so has returned to epoch 0.
 	return fmt.Sprintf("%s (epoch %d is older than %d: the lease predates a recovery; "+
-		"if new leases are rejected too, the cluster was rebuilt and needs `palisadectl recover --epoch %d`)",
+		"if new leases are rejected too, the cluster was rebuilt and needs `palisadectl recover --epoch %d`, "+
+		"or no cluster had that epoch and the fence must be reset)",
 		text, e.Given.Epoch(), e.Highest.Epoch(), e.Highest.Epoch()+1)
 }
 

@@ -1,6 +1,6 @@
 // Command gateway puts a fencing reverse proxy in front of an HTTP service that
 // does not check tokens. It demonstrates a rejected stale write and a deduplicated
-// retry, before and after a restart of the proxy.
+// retry, before and after a restart of the proxy, and a rejected forged token.
 package main
 
 import (
@@ -14,9 +14,11 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 
+	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/httpfence"
@@ -59,24 +61,26 @@ func run(ctx context.Context, out io.Writer) error {
 
 	// Transport adds the token to each request and sends nothing once the lease ends.
 	holder := &http.Client{Transport: &httpfence.Transport{Lease: lease}}
-	delayed := &http.Client{Transport: delayedTransport{previous.Token()}}
+	delayed := &http.Client{Transport: fixedTransport{previous.Token()}}
+	faulty := &http.Client{Transport: fixedTransport{lease.Token() + 1000}}
 	appendCtx := httpfence.WithIdempotencyKey(ctx, "append-1")
 
 	fences := filepath.Join(dir, "fences")
-	err = withGateway(service.URL, fences, func(base string) {
+	err = withGateway(node, service.URL, fences, func(base string) {
 		doc := base + "/documents/report"
 		fmt.Fprintln(out, "gateway started")
 		// Reads carry the token too, so the previous holder cannot write between
 		// this read and the append that follows it.
 		fmt.Fprintln(out, "  read:       ", send(ctx, holder, http.MethodGet, doc, ""))
 		fmt.Fprintln(out, "  stale write:", send(ctx, delayed, http.MethodPost, doc, "outdated"))
+		fmt.Fprintln(out, "  high token: ", send(ctx, faulty, http.MethodPost, doc, "forged"))
 		fmt.Fprintln(out, "  append:     ", send(appendCtx, holder, http.MethodPost, doc, "hello"))
 		fmt.Fprintln(out, "  retry:      ", send(appendCtx, holder, http.MethodPost, doc, "hello"))
 	})
 	if err != nil {
 		return err
 	}
-	return withGateway(service.URL, fences, func(base string) {
+	return withGateway(node, service.URL, fences, func(base string) {
 		doc := base + "/documents/report"
 		fmt.Fprintln(out, "gateway restarted")
 		fmt.Fprintln(out, "  stale write:", send(ctx, delayed, http.MethodPost, doc, "outdated"))
@@ -87,7 +91,7 @@ func run(ctx context.Context, out io.Writer) error {
 
 // withGateway runs a gateway for the service at serviceURL until fn returns. The
 // gateway stores tokens and responses in dir.
-func withGateway(serviceURL, dir string, fn func(gatewayURL string)) error {
+func withGateway(locks *coordinator.Coordinator, serviceURL, dir string, fn func(gatewayURL string)) error {
 	target, err := url.Parse(serviceURL)
 	if err != nil {
 		return err
@@ -101,7 +105,7 @@ func withGateway(serviceURL, dir string, fn func(gatewayURL string)) error {
 	if err != nil {
 		return err
 	}
-	guard, err := httpfence.New(store, httpfence.Config{Resource: resource})
+	guard, err := httpfence.New(store, httpfence.Config{Resource: resource, Verify: verifyWith(locks)})
 	if err != nil {
 		return err
 	}
@@ -111,10 +115,32 @@ func withGateway(serviceURL, dir string, fn func(gatewayURL string)) error {
 	}
 	defer gateway.Close()
 
-	server := httptest.NewServer(gateway) // use an http.Server in production
+	server := httptest.NewServer(gateway) // in production, use an http.Server with a ReadHeaderTimeout
 	defer server.Close()
 	fn(server.URL)
 	return nil
+}
+
+// verifyWith returns a function that accepts only the tokens of current requests for a document's
+// lock key. A token that was never issued then cannot raise the fence above those of the holders.
+// It does not support coordinator.WithCache, with which one lease has many tokens.
+func verifyWith(locks *coordinator.Coordinator) func(context.Context, token.Write) error {
+	return func(ctx context.Context, w token.Write) error {
+		key := strings.TrimPrefix(w.Resource, "/documents/")
+		info, err := locks.Inspect(ctx, key)
+		if err != nil {
+			return err
+		}
+		// A waiter can receive the key from its own process before the cluster knows of that.
+		requests := info.Waiters
+		for _, holder := range info.Holders {
+			requests = append(requests, holder.Request)
+		}
+		if !slices.ContainsFunc(requests, func(r coordinator.Request) bool { return r.Token == w.Token }) {
+			return fmt.Errorf("%w: no lease on %q has token %s", token.ErrInvalid, key, w.Token)
+		}
+		return nil
+	}
 }
 
 // send performs a request and describes the result.
@@ -130,6 +156,8 @@ func send(ctx context.Context, client *http.Client, method, target, body string)
 	defer resp.Body.Close()
 	if err := httpfence.Error(resp); errors.Is(err, token.ErrStale) {
 		return resp.Status + " (stale token)"
+	} else if errors.Is(err, token.ErrInvalid) {
+		return resp.Status + " (invalid token)"
 	} else if err != nil {
 		return err.Error()
 	}
@@ -143,11 +171,11 @@ func send(ctx context.Context, client *http.Client, method, target, body string)
 	return fmt.Sprintf("%s %q", resp.Status, text)
 }
 
-// delayedTransport simulates requests that were sent under an earlier lease and
-// then delayed in the network.
-type delayedTransport struct{ token token.Token }
+// fixedTransport sends a given token. It simulates a faulty client, and requests that
+// were sent under an earlier lease and then delayed in the network.
+type fixedTransport struct{ token token.Token }
 
-func (t delayedTransport) RoundTrip(req *http.Request) (*http.Response, error) {
+func (t fixedTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	req = req.Clone(req.Context())
 	req.Header.Set(httpfence.TokenHeader, t.token.String())
 	return http.DefaultTransport.RoundTrip(req)

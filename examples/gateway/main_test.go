@@ -13,6 +13,7 @@ func TestGateway(t *testing.T) {
 	require.Equal(t, `gateway started
   read:        200 OK ""
   stale write: 412 Precondition Failed (stale token)
+  high token:  400 Bad Request (invalid token)
   append:      200 OK "hello"
   retry:       200 OK "hello" (replayed)
 gateway restarted

@@ -12,6 +12,11 @@
 // unquoted visible ASCII without comma, semicolon, quote or backslash. Neither
 // header may be repeated.
 //
+// The handler gets the headers that the guard has checked. The guard removes other
+// spellings of its headers, such as Fencing_Token, their names from Connection, and
+// all request trailers. It rejects a request whose resource would change if a proxy
+// removed the headers that Connection names, or a server merged similar ones.
+//
 // In a response, Fencing-Token is the token with which the request was applied,
 // and "Idempotent-Replayed: true" marks a replay.
 //
@@ -21,13 +26,14 @@
 // [Problem]:
 //
 //  1. Validate the headers and the resource name (400, 428).
-//  2. Read the whole body (400, 408, 413).
+//  2. Read the whole body (400, 408, 413, 503).
 //  3. Lock the resource (503).
 //  4. Look up the idempotency key. If it was used for a different request, reject
 //     this one (422). If it is known, raise the fence and replay the stored
 //     response, or report that there is none (409).
 //  5. Check the token against the fence (412).
-//  6. Store the new fence and a pending record for the key.
+//  6. If the token is higher, call [Config.Verify] (400, 503). Store the new fence
+//     and a pending record for the key.
 //  7. Run the handler.
 //  8. Store the response.
 //  9. Unlock the resource and send the response.
@@ -62,12 +68,17 @@
 // With an idempotency key, the response is buffered until it is stored, so Flush
 // and 1xx responses are unavailable. Trailers are replayed; cookies are not.
 // Without a key, the response is streamed. Writes can never use Hijack.
+// If the client does not read the response, writes to it fail after
+// [Config.ResponseTimeout]. That needs a ResponseWriter that supports deadlines; see
+// [net/http.ResponseController].
 //
 // # Limitations
 //
-// Tokens are not credentials. Any client can lock out all holders by sending a
-// very high token, or read a stored response by repeating its request.
-// Authenticate requests before they reach the guard.
+// Tokens are not credentials. Any client can read a stored response by repeating
+// its request. Authenticate requests before they reach the guard.
+//
+// By default, [Config.Verify] rejects only implausible tokens. A plausible one that
+// is too high locks out all holders until [Guard.ResetFence] is called.
 //
 // Stale writes can succeed if a resource has two guards or two names (see
 // [ByPath]), if requests can bypass the guard, or if the store is lost. Behind a

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log"
 	"log/slog"
 	"net"
@@ -11,6 +12,7 @@ import (
 	"net/http/httptrace"
 	"net/http/httputil"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 
@@ -80,7 +82,11 @@ func newGateway(guard *Guard, cfg GatewayConfig, wrap func(*Guard, http.Handler)
 		proxy := httputil.ReverseProxy{
 			Rewrite:   func(r *httputil.ProxyRequest) { rewrite(r, &target) },
 			Transport: cfg.Transport,
-			ErrorLog:  errorLog,
+			ModifyResponse: func(resp *http.Response) error {
+				drainAfterWrite(r.Context(), resp)
+				return nil
+			},
+			ErrorLog: errorLog,
 			ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
 				errorLog.Print(err)
 				upstreamError(w, r, err, trace.maybeSent())
@@ -160,22 +166,47 @@ var strippedHeaders = []string{
 	// Some servers let these headers replace the method. The guard would pass a GET
 	// without a token as a read, and the service would run it as a write.
 	"X-Http-Method-Override", "X-Http-Method", "X-Method-Override",
+	// Some servers let these headers replace the path, and thus the resource.
+	"X-Original-Url", "X-Rewrite-Url",
+	// rewrite sets these itself.
+	"X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto",
 }
 
 // rewrite builds the upstream request. It keeps Fencing-Token so that the service
 // can also check it.
 func rewrite(r *httputil.ProxyRequest, target *url.URL) {
 	r.SetURL(target)
-	r.SetXForwarded()
 	for name := range r.Out.Header {
-		for _, stripped := range strippedHeaders {
-			// Some servers read an underscore as a hyphen.
-			if strings.EqualFold(strings.ReplaceAll(name, "_", "-"), stripped) {
-				delete(r.Out.Header, name)
-			}
+		if slices.Contains(strippedHeaders, foldName(name)) {
+			delete(r.Out.Header, name)
 		}
 	}
+	r.SetXForwarded()
 }
+
+// drainAfterWrite makes the proxy read the whole response to a write, even if it cannot forward it.
+//
+// A service may begin its response before it has finished writing. Suppose the client then
+// disconnects, or stops reading. The proxy would return, and the guard would admit the next holder,
+// whose write the old one could still overwrite.
+func drainAfterWrite(ctx context.Context, resp *http.Response) {
+	// The body of a 101 response is the connection itself, which the context does not limit.
+	if isWrite(ctx) && resp.StatusCode != http.StatusSwitchingProtocols {
+		resp.Body = drainingBody{resp.Body}
+	}
+}
+
+// drainingBody is a response body whose Close first reads the rest. The request's context limits
+// the time for that.
+type drainingBody struct{ io.ReadCloser }
+
+func (b drainingBody) Close() error {
+	_, _ = io.Copy(io.Discard, b.ReadCloser)
+	return b.ReadCloser.Close()
+}
+
+// isWrite reports whether ctx is that of a guarded write.
+func isWrite(ctx context.Context) bool { return ctx.Value(outcomeKey{}) != nil }
 
 // errorLogKey is the context key for a request's *strings.Builder of proxy errors.
 type errorLogKey struct{}
@@ -183,13 +214,12 @@ type errorLogKey struct{}
 // upstreamError responds to a failed upstream request. Once a connection has been
 // made, the service may have received the write, so its outcome is unknown.
 func upstreamError(w http.ResponseWriter, r *http.Request, err error, maybeSent bool) {
-	_, isWrite := r.Context().Value(outcomeKey{}).(*outcomeOverride)
 	switch {
 	case !maybeSent:
 		SetOutcome(r.Context(), OutcomeNotApplied)
 		kindUnreachable.problem("connection failed").ServeHTTP(w, r)
 		return
-	case !isWrite:
+	case !isWrite(r.Context()):
 		kindUnreachable.problem("no response from upstream").ServeHTTP(w, r)
 		return
 	}

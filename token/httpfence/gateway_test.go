@@ -78,7 +78,8 @@ func TestGateway_StripsUnsafeHeaders(t *testing.T) {
 	header := http.Header{
 		"X-Idempotency-Key": {"k"}, "Idempotency_key": {"k"}, "X-Http-Method-Override": {"DELETE"}, "X_http_method": {"DELETE"},
 		"X-Method-Override": {"DELETE"}, "Upgrade": {"websocket"}, "Connection": {"Upgrade, X-Hop"}, "X-Hop": {"1"},
-		"X-Forwarded-For": {"6.6.6.6"}, "Keep": {"1"},
+		"X-Original-Url": {"/documents/8"}, "X-Rewrite-Url": {"/documents/8"}, "X.http.method": {"DELETE"},
+		"X_forwarded_host": {"other"}, "X-Forwarded-For": {"6.6.6.6"}, "Keep": {"1"},
 	}
 	for _, c := range []call{{token: 5, key: "a", header: header}, {method: "GET", header: header}} {
 		s.do(c)

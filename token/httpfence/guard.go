@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"net/http"
 	"slices"
 	"time"
@@ -24,6 +25,8 @@ const (
 	DefaultBodyTimeout      = 30 * time.Second
 	DefaultWaitTimeout      = 30 * time.Second
 	DefaultHandlerTimeout   = time.Minute
+	DefaultResponseTimeout  = 10 * time.Second
+	DefaultMaxEpoch         = 15
 )
 
 const (
@@ -38,9 +41,19 @@ const (
 type Config struct {
 	// Resource returns the name of the resource that a request accesses; see
 	// [ByPath]. Requests that can modify the same data must get the same name. It
-	// must not read the body. An error or invalid name rejects the request, so route
-	// unguarded paths around the guard.
+	// must not read the body, and may be called more than once for a request. An
+	// error or invalid name rejects the request, so route unguarded paths around the
+	// guard.
 	Resource func(*http.Request) (string, error)
+	// Verify is called before a token raises a fence, with the resource locked and a
+	// context that ends after WaitTimeout. It keeps a token that the cluster never
+	// issued from making those of all holders stale. An error that wraps
+	// [token.ErrInvalid] rejects the token and is shown to the client. Any other error
+	// means that the token could not be checked, and the client may retry.
+	//
+	// The default is Plausible(DefaultMaxEpoch). For an exact answer, ask the cluster
+	// who holds the resource's lock key, as examples/gateway does.
+	Verify func(context.Context, token.Write) error
 	// Safe reports whether a request is read-only and therefore needs no token. By
 	// default GET, HEAD, OPTIONS and TRACE are safe.
 	Safe func(*http.Request) bool
@@ -58,8 +71,9 @@ type Config struct {
 	// OnStale, if set, is called for each request rejected as stale. It runs after
 	// the resource is unlocked, so blocking delays only that request.
 	OnStale func(*token.StaleError)
-	// Logger receives store errors, which are hidden from clients. Like OnStale, it
-	// can delay only the failed request. If nil, logging is disabled.
+	// Logger receives the failures of the store and of Verify, which are hidden from
+	// clients. Like OnStale, it can delay only the failed request. If nil, logging is
+	// disabled.
 	Logger *slog.Logger
 
 	// MaxRequestBytes limits a request body, which is buffered in memory. The
@@ -69,8 +83,12 @@ type Config struct {
 	// response is still sent, but retries get ErrResponseNotStored. The default is
 	// 64 KiB and the maximum is ResponseBytesLimit.
 	MaxResponseBytes int
-	// MaxRequests limits concurrent guarded requests. Further requests get status
-	// 503. The default is 256.
+	// MaxRequests limits the requests that have locked their resource and have not yet
+	// begun their response. Further requests get status 503. The default is 256.
+	//
+	// Requests that wait for their client or for a resource do not count. They share
+	// the memory for MaxRequests requests and responses of the maximum size. When that
+	// is full, the oldest gets status 503, or its response is aborted.
 	MaxRequests int
 	// MaxWaiters limits the requests waiting for one resource. Further requests get
 	// status 503. The default is 32.
@@ -84,9 +102,26 @@ type Config struct {
 	// read. A handler that ignores it keeps the resource locked. The default is 1
 	// minute.
 	HandlerTimeout time.Duration
+	// ResponseTimeout limits the total time for which the response to a write or a
+	// shared read may wait for its client. The response is then aborted. The default is
+	// 10 seconds, or HandlerTimeout if that is shorter, but at least 1 second.
+	ResponseTimeout time.Duration
 }
 
+// Plausible returns a [Config.Verify] function that needs no access to the cluster. It rejects
+// the tokens that fail [token.Token.CheckPlausible]. A cluster starts in epoch 0, and each recovery
+// normally adds one.
+func Plausible(maxEpoch uint64) func(context.Context, token.Write) error {
+	return func(_ context.Context, w token.Write) error { return w.Token.CheckPlausible(maxEpoch, time.Now()) }
+}
+
+// minResponseTimeout is the lowest default for Config.ResponseTimeout.
+const minResponseTimeout = time.Second
+
 func (c Config) withDefaults() Config {
+	if c.Verify == nil {
+		c.Verify = Plausible(DefaultMaxEpoch)
+	}
 	if c.Safe == nil {
 		c.Safe = safeMethod
 	}
@@ -109,7 +144,14 @@ func (c Config) withDefaults() Config {
 	c.BodyTimeout = cmp.Or(c.BodyTimeout, DefaultBodyTimeout)
 	c.WaitTimeout = cmp.Or(c.WaitTimeout, DefaultWaitTimeout)
 	c.HandlerTimeout = cmp.Or(c.HandlerTimeout, DefaultHandlerTimeout)
+	c.ResponseTimeout = cmp.Or(c.ResponseTimeout, min(DefaultResponseTimeout, max(c.HandlerTimeout, minResponseTimeout)))
 	return c
+}
+
+// budgetBytes returns the memory for requests that do not count against MaxRequests.
+func (c Config) budgetBytes() int64 {
+	requests := int64(min(c.MaxRequests, math.MaxInt32)) // so that the product does not overflow
+	return requests * (requestOverhead + c.MaxRequestBytes + int64(c.MaxResponseBytes))
 }
 
 // safeMethods are defined by RFC 9110, section 9.2.1. Any other method, including
@@ -144,7 +186,10 @@ func (c Config) check() error {
 	for _, f := range []struct {
 		name  string
 		value time.Duration
-	}{{"BodyTimeout", c.BodyTimeout}, {"WaitTimeout", c.WaitTimeout}, {"HandlerTimeout", c.HandlerTimeout}} {
+	}{
+		{"BodyTimeout", c.BodyTimeout}, {"WaitTimeout", c.WaitTimeout},
+		{"HandlerTimeout", c.HandlerTimeout}, {"ResponseTimeout", c.ResponseTimeout},
+	} {
 		if f.value < 0 {
 			report("%s is %v, must not be negative", f.name, f.value)
 		}
@@ -156,10 +201,11 @@ func (c Config) check() error {
 // use. Guards do not coordinate with each other, so all requests for a resource
 // must pass through the same Guard.
 type Guard struct {
-	store    Store
-	cfg      Config
-	locks    keymutex.Map
-	inflight chan struct{} // semaphore for Config.MaxRequests
+	store   Store
+	cfg     Config
+	locks   keymutex.Map
+	running chan struct{} // semaphore for Config.MaxRequests
+	budget  budget
 }
 
 // New returns a guard that uses store exclusively. The caller remains responsible
@@ -174,10 +220,11 @@ func New(store Store, cfg Config) (*Guard, error) {
 	}
 	cfg = cfg.withDefaults()
 	return &Guard{
-		store:    store,
-		cfg:      cfg,
-		locks:    keymutex.Map{MaxWaiters: cfg.MaxWaiters},
-		inflight: make(chan struct{}, cfg.MaxRequests),
+		store:   store,
+		cfg:     cfg,
+		locks:   keymutex.Map{MaxWaiters: cfg.MaxWaiters},
+		running: make(chan struct{}, cfg.MaxRequests),
+		budget:  budget{limit: cfg.budgetBytes()},
 	}, nil
 }
 
@@ -195,32 +242,10 @@ func (g *Guard) WrapStrict(next http.Handler) http.Handler {
 
 func (g *Guard) wrap(next http.Handler, check fenceCheck) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		x := &exchange{Guard: g}
-		defer func() { // deferred first so that it runs last, even after a panic
-			if x.notify != nil {
-				x.notify()
-			}
-		}()
-		serve := x.serveWrite
-		if len(r.Header.Values(SharedHeader)) > 0 {
-			serve = x.serveShared
-		} else if g.cfg.Safe(r) {
-			if len(r.Header.Values(TokenHeader)) == 0 {
-				next.ServeHTTP(w, r)
-				return
-			}
-			serve = x.serveRead
-		}
-		select {
-		case g.inflight <- struct{}{}:
-			defer func() { <-g.inflight }()
-		default:
-			kindBusy.problem("%d requests in flight", g.cfg.MaxRequests).ServeHTTP(w, r)
-			return
-		}
-		resp := serve(w, r, next, check)
-		if resp != nil {
-			resp.ServeHTTP(w, r)
+		r = protectHeaders(r)
+		x := &exchange{Guard: g, next: next, check: check}
+		if x.serve(w, r) {
+			next.ServeHTTP(w, r)
 		}
 	})
 }
@@ -229,8 +254,9 @@ func (g *Guard) wrap(next http.Handler, check fenceCheck) http.Handler {
 // calls it before reading. It blocks until the resource is free or ctx is done.
 //
 // It returns a [*token.StaleError] for a stale token, and [token.ErrInvalid] if w
-// is invalid or has an idempotency key. Other errors wrap [ErrUnavailable] and
-// their cause. After a store error, the fence may have been raised.
+// is invalid, has an idempotency key or is rejected by [Config.Verify]. Other errors
+// wrap [ErrUnavailable] and their cause. After a store error, the fence may have
+// been raised.
 func (g *Guard) Accept(ctx context.Context, w token.Write) error {
 	if err := w.Validate(); err != nil {
 		return err
@@ -258,7 +284,57 @@ func (g *Guard) accept(ctx context.Context, w token.Write) error {
 	if w.Token == state.Highest {
 		return nil
 	}
-	if err := g.store.Save(ctx, w.Resource, Change{Highest: w.Token}); err != nil {
+	return g.save(ctx, w, Change{Highest: w.Token})
+}
+
+// rejectedTokenError is an error with which Config.Verify has rejected a token.
+type rejectedTokenError struct{ error }
+
+func (e rejectedTokenError) Unwrap() error { return e.error }
+
+// save stores a change that w has caused, after verifying the token if it raises the fence. It
+// returns a rejectedTokenError or wraps ErrUnavailable. The resource must be locked.
+func (g *Guard) save(ctx context.Context, w token.Write, change Change) error {
+	if change.Highest != 0 {
+		verifyCtx, cancel := context.WithTimeout(ctx, g.cfg.WaitTimeout)
+		defer cancel()
+		err := g.cfg.Verify(verifyCtx, w)
+		if errors.Is(err, token.ErrInvalid) {
+			return rejectedTokenError{err}
+		}
+		if err != nil {
+			return fmt.Errorf("%w: verify token: %w", ErrUnavailable, err)
+		}
+	}
+	if err := g.store.Save(ctx, w.Resource, change); err != nil {
+		return fmt.Errorf("%w: %w", ErrUnavailable, err)
+	}
+	return nil
+}
+
+// ResetFence lowers the fence of r.Resource from r.From to r.To, and keeps its idempotency
+// keys. See [token.Reset] for when and how to do that safely. It blocks until the resource is
+// free or ctx is done.
+//
+// It returns [token.ErrFenceChanged] if the fence is another one, and [token.ErrInvalid] if r
+// is invalid. Other errors wrap [ErrUnavailable], and the call can then be retried.
+func (g *Guard) ResetFence(ctx context.Context, r token.Reset) error {
+	if err := r.Validate(); err != nil {
+		return err
+	}
+	unlock, err := g.locks.Lock(ctx, r.Resource)
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrUnavailable, err)
+	}
+	defer unlock()
+	highest, err := g.Highest(ctx, r.Resource)
+	if err != nil {
+		return err
+	}
+	if err := r.CheckFence(highest); err != nil {
+		return err
+	}
+	if err := g.store.Save(ctx, r.Resource, Change{Highest: r.To, Reset: true}); err != nil {
 		return fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
 	return nil

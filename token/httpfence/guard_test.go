@@ -36,13 +36,13 @@ func TestGuard_Conformance(t *testing.T) {
 func TestNew_InvalidConfig(t *testing.T) {
 	_, err := httpfence.New(nil, httpfence.Config{
 		MaxRequestBytes: -1, MaxResponseBytes: 16<<20 + 1, MaxRequests: -1, MaxWaiters: -1,
-		BodyTimeout: -1, WaitTimeout: -1, HandlerTimeout: -1,
+		BodyTimeout: -1, WaitTimeout: -1, HandlerTimeout: -1, ResponseTimeout: -1,
 	})
 	require.ErrorIs(t, err, token.ErrInvalid)
 	for _, wantErr := range []string{
 		"store is nil", "Config.Resource is nil", "Config.MaxRequestBytes is -1, want 0 to 67108864",
 		"Config.MaxResponseBytes is 16777217, want 0 to 16777216", "Config.MaxRequests is -1", "Config.MaxWaiters is -1",
-		"Config.BodyTimeout is -1ns", "Config.WaitTimeout is -1ns", "Config.HandlerTimeout is -1ns",
+		"Config.BodyTimeout is -1ns", "Config.WaitTimeout is -1ns", "Config.HandlerTimeout is -1ns", "Config.ResponseTimeout is -1ns",
 	} {
 		require.ErrorContains(t, err, wantErr)
 	}
@@ -64,6 +64,8 @@ func TestConfig_Defaults(t *testing.T) {
 	require.Equal(t, httpfence.DefaultBodyTimeout, cfg.BodyTimeout)
 	require.Equal(t, httpfence.DefaultWaitTimeout, cfg.WaitTimeout)
 	require.Equal(t, httpfence.DefaultHandlerTimeout, cfg.HandlerTimeout)
+	require.Equal(t, httpfence.DefaultResponseTimeout, cfg.ResponseTimeout)
+	require.Equal(t, time.Second, httpfence.WithDefaults(httpfence.Config{HandlerTimeout: 1}).ResponseTimeout)
 	require.Equal(t, httpfence.OutcomeApplied, cfg.Outcome(500, nil))
 	require.False(t, cfg.Idempotent(&http.Request{Method: "PUT"}))
 }
@@ -322,7 +324,7 @@ func TestLock_Limits(t *testing.T) {
 		delay  time.Duration
 	}{
 		"MaxWaiters":  {cfg: httpfence.Config{MaxWaiters: 2}, active: 3},
-		"MaxRequests": {cfg: httpfence.Config{MaxRequests: 2}, active: 2, path: "/documents/8"},
+		"MaxRequests": {cfg: httpfence.Config{MaxRequests: 1}, active: 2, path: "/documents/8"},
 		"WaitTimeout": {cfg: httpfence.Config{WaitTimeout: time.Second}, active: 1, delay: time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -54,6 +54,8 @@ var (
 		"Missing idempotency key", OutcomeNotApplied, token.ErrInvalid, false}
 	kindStale = kind{"stale-token", http.StatusPreconditionFailed,
 		"Stale fencing token", OutcomeNotApplied, token.ErrStale, false}
+	kindRejectedToken = kind{"rejected-token", http.StatusBadRequest,
+		"Fencing token rejected", OutcomeNotApplied, token.ErrInvalid, false}
 	kindReused = kind{"operation-reused", http.StatusUnprocessableEntity,
 		"Idempotency key reused", OutcomeNotApplied, ErrReused, false}
 	kindTooLarge = kind{"body-too-large", http.StatusRequestEntityTooLarge,
@@ -73,8 +75,8 @@ var (
 )
 
 var kinds = []kind{
-	kindInvalid, kindMissingToken, kindMissingKey, kindStale, kindReused, kindTooLarge, kindSlow, kindBusy,
-	kindStore, kindUnreachable, kindUnknown, kindNotStored,
+	kindInvalid, kindMissingToken, kindMissingKey, kindStale, kindRejectedToken, kindReused, kindTooLarge, kindSlow,
+	kindBusy, kindStore, kindUnreachable, kindUnknown, kindNotStored,
 }
 
 // Problem is an RFC 9457 problem document that a guard sends instead of the

@@ -34,6 +34,7 @@ var pinned = []struct {
 	{"missing-token", 428, OutcomeNotApplied, []error{token.ErrInvalid}, false},
 	{"missing-operation", 400, OutcomeNotApplied, []error{token.ErrInvalid}, false},
 	{"stale-token", 412, OutcomeNotApplied, []error{token.ErrStale}, false},
+	{"rejected-token", 400, OutcomeNotApplied, []error{token.ErrInvalid}, false},
 	{"operation-reused", 422, OutcomeNotApplied, []error{ErrReused, token.ErrInvalid}, false},
 	{"body-too-large", 413, OutcomeNotApplied, []error{token.ErrInvalid}, false},
 	{"body-too-slow", 408, OutcomeNotApplied, []error{ErrUnavailable}, false},

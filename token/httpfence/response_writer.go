@@ -2,11 +2,9 @@ package httpfence
 
 import (
 	"net/http"
-	"net/textproto"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/palisade-go/palisade/token"
 )
@@ -18,7 +16,7 @@ import (
 // It has no Flush, Hijack or Unwrap method, since those would expose a response
 // that might never be stored.
 type recorder struct {
-	dst      *deadlineWriter
+	dst      *clientWriter
 	maxBytes int
 	token    token.Token
 
@@ -29,7 +27,7 @@ type recorder struct {
 	streaming bool // the body exceeded maxBytes
 }
 
-func newRecorder(dst *deadlineWriter, maxBytes int, t token.Token) *recorder {
+func newRecorder(dst *clientWriter, maxBytes int, t token.Token) *recorder {
 	return &recorder{dst: dst, maxBytes: maxBytes, token: t, header: make(http.Header)}
 }
 
@@ -109,7 +107,7 @@ func (r *recorder) trailer() http.Header {
 		}
 		trailer[name] = slices.Clone(values)
 	}
-	for _, name := range declaredTrailers(r.snapshot) {
+	for _, name := range listedNames(r.snapshot["Trailer"]) {
 		if values, set := r.header[name]; set {
 			keep(name, values)
 		}
@@ -120,17 +118,6 @@ func (r *recorder) trailer() http.Header {
 		}
 	}
 	return trailer
-}
-
-// declaredTrailers returns the names listed in the Trailer header.
-func declaredTrailers(h http.Header) []string {
-	var names []string
-	for _, value := range h["Trailer"] {
-		for _, name := range strings.Split(value, ",") {
-			names = append(names, http.CanonicalHeaderKey(textproto.TrimString(name)))
-		}
-	}
-	return names
 }
 
 // send writes the response, which was produced with token t.
@@ -173,12 +160,7 @@ var unstoredHeaders = []string{
 // replayHeader returns a copy of the fields of h that may be replayed.
 func replayHeader(h http.Header) http.Header {
 	stored := h.Clone()
-	for _, value := range h["Connection"] {
-		for _, name := range strings.Split(value, ",") {
-			stored.Del(textproto.TrimString(name))
-		}
-	}
-	for _, name := range declaredTrailers(h) {
+	for _, name := range listedNames(slices.Concat(h["Connection"], h["Trailer"])) {
 		stored.Del(name)
 	}
 	for name := range stored {
@@ -206,7 +188,7 @@ func bodyAllowed(status int) bool {
 // has no Unwrap or Hijack method, because a hijacked connection could outlive the
 // resource lock.
 type streamWriter struct {
-	dst   *deadlineWriter
+	dst   *clientWriter
 	token token.Token
 	wrote bool
 }
@@ -239,50 +221,5 @@ func (w *streamWriter) Flush() { _ = w.FlushError() }
 func (w *streamWriter) ensureHeader() {
 	if !w.wrote {
 		w.WriteHeader(http.StatusOK)
-	}
-}
-
-// deadlineWriter applies a timeout to response writes made while a resource is
-// locked, so that a client that stops reading cannot hold the lock forever.
-type deadlineWriter struct {
-	http.ResponseWriter
-	deadline time.Time
-}
-
-// pastDeadline is a deadline that interrupts blocked I/O immediately.
-var pastDeadline = time.Unix(1, 0)
-
-// minWriteTimeout lets a handler send an error even after its deadline.
-const minWriteTimeout = time.Second
-
-// Write implements http.ResponseWriter.
-func (w *deadlineWriter) Write(p []byte) (int, error) {
-	end := w.limit()
-	defer end()
-	return w.ResponseWriter.Write(p)
-}
-
-func (w *deadlineWriter) flush() error {
-	end := w.limit()
-	defer end()
-	return http.NewResponseController(w.ResponseWriter).Flush()
-}
-
-// limit starts the timeout for one write and returns a function that stops it. It
-// has no effect if the ResponseWriter does not support deadlines.
-func (w *deadlineWriter) limit() (end func()) {
-	rc := http.NewResponseController(w.ResponseWriter)
-	fired := make(chan struct{})
-	timeout := max(time.Until(w.deadline), minWriteTimeout)
-	timer := time.AfterFunc(timeout, func() {
-		defer close(fired)
-		_ = rc.SetWriteDeadline(pastDeadline)
-	})
-	return func() {
-		if !timer.Stop() {
-			<-fired
-			// Clear the deadline for the connection's next request.
-			_ = rc.SetWriteDeadline(time.Time{})
-		}
 	}
 }

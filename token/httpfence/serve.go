@@ -2,6 +2,7 @@ package httpfence
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -13,16 +14,81 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// exchange is the state of one guarded request.
+// exchange is the state of one request.
+//
+// A guarded request first has a reservation in the budget, while it receives its body and waits
+// for its resource. It then counts against Config.MaxRequests until it begins its response, for
+// which clientWriter makes another reservation. Only the middle part is independent of all
+// clients, so only that part may keep other requests out.
 type exchange struct {
 	*Guard
+	next  http.Handler
+	check fenceCheck
+
+	client      *clientWriter
+	waiting     context.Context // the request's context, also canceled by an eviction
+	reservation *reservation    // until the resource is locked
+	isRunning   bool            // the request counts against Config.MaxRequests
+	bodyBytes   int
+
 	// notify, if set, calls Config.OnStale or Config.Logger. They may block, so it
-	// runs only after the resource lock and the MaxRequests slot are released.
+	// runs only after the request has released everything.
 	notify func()
 }
 
-// parseRequest extracts and validates the token, idempotency key and resource.
-func (x *exchange) parseRequest(r *http.Request) (token.Write, *Problem) {
+// serve handles a request. It returns true instead if the request is a read that may proceed
+// without the guard.
+func (x *exchange) serve(w http.ResponseWriter, r *http.Request) (proceed bool) {
+	safe := x.cfg.Safe(r)
+	readings := otherReadings(r)
+	if slices.ContainsFunc(readings, func(other *http.Request) bool { return x.cfg.Safe(other) != safe }) {
+		kindInvalid.problem("ambiguous headers make the request both a read and a write").ServeHTTP(w, r)
+		return false
+	}
+	shared := len(r.Header.Values(SharedHeader)) > 0
+	if safe && !shared && len(r.Header.Values(TokenHeader)) == 0 {
+		return true
+	}
+
+	defer func() { // deferred first so that it runs last, even after a panic
+		if x.notify != nil {
+			x.notify()
+		}
+	}()
+	x.client = &clientWriter{ResponseWriter: w, exchange: x, remaining: x.cfg.ResponseTimeout}
+	defer x.client.close()
+	resp := x.process(w, r, readings, safe)
+	if resp != nil {
+		resp.ServeHTTP(x.client, r)
+	}
+	if x.client.truncated {
+		panic(http.ErrAbortHandler) // the client must not see a complete response
+	}
+	return resp == nil && safe && !shared
+}
+
+// process checks a guarded request, and runs its handler if that needs the resource locked. It
+// returns a handler that sends the response, if that remains to be done by the guard. Sending after
+// the resource is unlocked keeps a slow client from blocking others.
+func (x *exchange) process(w http.ResponseWriter, r *http.Request, readings []*http.Request, safe bool) http.Handler {
+	write, problem := x.parseRequest(r, readings)
+	if problem != nil {
+		return problem
+	}
+	x.waiting, x.reservation = x.budget.reserve(r.Context(), 0)
+	defer x.reservation.release()
+	switch {
+	case len(r.Header.Values(SharedHeader)) > 0:
+		return x.serveShared(w, r, write)
+	case safe:
+		return x.serveRead(w, r, write)
+	}
+	return x.serveWrite(w, r, write)
+}
+
+// parseRequest extracts and validates the token, idempotency key and resource. readings are
+// the otherReadings of r.
+func (x *exchange) parseRequest(r *http.Request, readings []*http.Request) (token.Write, *Problem) {
 	var w token.Write
 	var err error
 	w.Token, err = tokenOf(r.Header)
@@ -40,34 +106,55 @@ func (x *exchange) parseRequest(r *http.Request) (token.Write, *Problem) {
 	if err != nil {
 		return w, kindInvalid.problem("invalid resource: %v", err)
 	}
+	for _, other := range readings {
+		if resource, err := x.cfg.Resource(other); err != nil || resource != w.Resource {
+			return w, kindInvalid.problem("a header that names the resource is repeated, spelled differently or listed in Connection")
+		}
+	}
 	if err := w.Validate(); err != nil {
 		return w, kindInvalid.problem("%v", err)
 	}
 	return w, nil
 }
 
-// lock locks resource, waiting at most Config.WaitTimeout.
-func (x *exchange) lock(r *http.Request, resource string) (unlock func(), problem *Problem) {
-	ctx, cancel := context.WithTimeout(r.Context(), x.cfg.WaitTimeout)
+// lock locks resource, waiting at most Config.WaitTimeout, and moves the request from the
+// budget to Config.MaxRequests.
+func (x *exchange) lock(resource string) (unlock func(), problem *Problem) {
+	ctx, cancel := context.WithTimeout(x.waiting, x.cfg.WaitTimeout)
 	defer cancel()
-	unlock, err := x.locks.Lock(ctx, resource)
+	unlockResource, err := x.locks.Lock(ctx, resource)
 	if err != nil {
-		return nil, kindBusy.problem("resource %.64q: %v", resource, err)
+		return nil, kindBusy.problem("resource %.64q: %v", resource, cmp.Or(context.Cause(ctx), err))
 	}
-	return unlock, nil
+	select {
+	case x.running <- struct{}{}:
+	default:
+		unlockResource()
+		return nil, kindBusy.problem("%d requests in flight", x.cfg.MaxRequests)
+	}
+	x.isRunning = true
+	x.reservation.release()
+	return func() {
+		x.stopRunning() // first, so that the resource's next request can take the place
+		unlockResource()
+	}, nil
+}
+
+// stopRunning stops counting the request against Config.MaxRequests.
+func (x *exchange) stopRunning() {
+	if x.isRunning {
+		x.isRunning = false
+		<-x.running
+	}
 }
 
 // serveRead checks and raises the fence for a request with a safe method, such as
-// GET. It returns the handler to run after the resource is unlocked.
-func (x *exchange) serveRead(w http.ResponseWriter, r *http.Request, next http.Handler, _ fenceCheck) http.Handler {
-	write, problem := x.parseRequest(r)
-	if problem != nil {
-		return problem
-	}
+// GET. It returns nil if the request may proceed.
+func (x *exchange) serveRead(w http.ResponseWriter, r *http.Request, write token.Write) http.Handler {
 	if write.IdempotencyKey != "" {
 		return kindInvalid.problem("%s is not allowed with %.16s", IdempotencyKeyHeader, r.Method)
 	}
-	unlock, problem := x.lock(r, write.Resource)
+	unlock, problem := x.lock(write.Resource)
 	if problem != nil {
 		return problem
 	}
@@ -81,16 +168,13 @@ func (x *exchange) serveRead(w http.ResponseWriter, r *http.Request, next http.H
 		return x.storeProblem(write, err)
 	}
 	w.Header().Set(TokenHeader, write.Token.String())
-	return next
+	return nil
 }
 
 // serveShared checks and runs a read under a shared lease. The resource stays
 // locked while the handler runs, so that it cannot see a newer holder's write.
-func (x *exchange) serveShared(w http.ResponseWriter, r *http.Request, next http.Handler, _ fenceCheck) http.Handler {
-	read, problem := x.parseRequest(r)
+func (x *exchange) serveShared(w http.ResponseWriter, r *http.Request, read token.Write) http.Handler {
 	switch {
-	case problem != nil:
-		return problem
 	case !slices.Equal(r.Header.Values(SharedHeader), []string{"true"}):
 		return kindInvalid.problem(`%s must be "true" or absent`, SharedHeader)
 	case !x.cfg.Safe(r):
@@ -98,11 +182,11 @@ func (x *exchange) serveShared(w http.ResponseWriter, r *http.Request, next http
 	case read.IdempotencyKey != "":
 		return kindInvalid.problem("%s is not allowed with %s", IdempotencyKeyHeader, SharedHeader)
 	}
-	body, problem := readBody(w, r, x.cfg.MaxRequestBytes, x.cfg.BodyTimeout)
+	body, problem := x.readBody(w, r)
 	if problem != nil {
 		return problem
 	}
-	unlock, problem := x.lock(r, read.Resource)
+	unlock, problem := x.lock(read.Resource)
 	if problem != nil {
 		return problem
 	}
@@ -115,26 +199,21 @@ func (x *exchange) serveShared(w http.ResponseWriter, r *http.Request, next http
 	if errors.As(read.CheckFence(state.Highest), &stale) {
 		return x.rejectStale(stale)
 	}
-	return x.run(w, r, next, attempt{write: read, readOnly: true}, body)
+	return x.run(r, attempt{write: read, readOnly: true}, body)
 }
 
 // serveWrite checks and runs a write. It returns a handler that sends the
-// response, or nil if it was already sent. Sending after the resource is unlocked
-// keeps a slow client from blocking others.
-func (x *exchange) serveWrite(w http.ResponseWriter, r *http.Request, next http.Handler, check fenceCheck) http.Handler {
-	write, problem := x.parseRequest(r)
-	if problem != nil {
-		return problem
-	}
+// response, or nil if it was already sent.
+func (x *exchange) serveWrite(w http.ResponseWriter, r *http.Request, write token.Write) http.Handler {
 	if write.IdempotencyKey == "" && x.cfg.RequireIdempotencyKey {
 		return kindMissingKey.problem("writes require the %s header", IdempotencyKeyHeader)
 	}
-	body, problem := readBody(w, r, x.cfg.MaxRequestBytes, x.cfg.BodyTimeout)
+	body, problem := x.readBody(w, r)
 	if problem != nil {
 		return problem
 	}
-	a := attempt{write: write, fingerprint: fingerprintOf(r, body), check: check, idempotent: x.cfg.Idempotent(r)}
-	unlock, problem := x.lock(r, write.Resource)
+	a := attempt{write: write, fingerprint: fingerprintOf(r, body), check: x.check, idempotent: x.cfg.Idempotent(r)}
+	unlock, problem := x.lock(write.Resource)
 	if problem != nil {
 		return problem
 	}
@@ -155,13 +234,13 @@ func (x *exchange) serveWrite(w http.ResponseWriter, r *http.Request, next http.
 		// cannot be rolled back. If the process crashed after the handler but before the
 		// save, the restarted guard would accept an older token, and would run a retry of
 		// this request a second time.
-		if err := x.store.Save(r.Context(), write.Resource, change); err != nil {
+		if err := x.save(r.Context(), write, change); err != nil {
 			return x.storeProblem(write, err)
 		}
 	}
 	switch act {
 	case actionRun:
-		return x.run(w, r, next, a, body)
+		return x.run(r, a, body)
 	case actionReplay:
 		return replayResponse(write, state.Record)
 	case actionUnknown:
@@ -194,7 +273,7 @@ func replayResponse(write token.Write, record *Record) http.Handler {
 
 // run calls the handler with the resource locked. If the handler panics, the
 // record stays pending and retries report an unknown outcome.
-func (x *exchange) run(w http.ResponseWriter, r *http.Request, next http.Handler, a attempt, body []byte) http.Handler {
+func (x *exchange) run(r *http.Request, a attempt, body []byte) http.Handler {
 	ctx := r.Context()
 	override := &outcomeOverride{}
 	if !a.readOnly {
@@ -207,8 +286,6 @@ func (x *exchange) run(w http.ResponseWriter, r *http.Request, next http.Handler
 	}
 	ctx, cancel := context.WithTimeout(ctx, x.cfg.HandlerTimeout)
 	defer cancel()
-	deadline, _ := ctx.Deadline()
-	client := &deadlineWriter{ResponseWriter: w, deadline: deadline}
 	r = r.WithContext(ctx)
 	r.ContentLength = int64(len(body))
 	r.TransferEncoding = nil
@@ -217,13 +294,13 @@ func (x *exchange) run(w http.ResponseWriter, r *http.Request, next http.Handler
 		r.Body = io.NopCloser(bytes.NewReader(body))
 	}
 	if a.write.IdempotencyKey == "" {
-		dst := &streamWriter{dst: client, token: a.write.Token}
-		next.ServeHTTP(dst, r)
+		dst := &streamWriter{dst: x.client, token: a.write.Token}
+		x.next.ServeHTTP(dst, r)
 		dst.ensureHeader()
 		return nil
 	}
-	rec := newRecorder(client, x.cfg.MaxResponseBytes, a.write.Token)
-	next.ServeHTTP(rec, r)
+	rec := newRecorder(x.client, x.cfg.MaxResponseBytes, a.write.Token)
+	x.next.ServeHTTP(rec, r)
 	return x.saveOutcome(ctx, a, rec, override)
 }
 
@@ -268,10 +345,16 @@ func (x *exchange) deferStoreLog(w token.Write, err error) {
 	}
 }
 
-// storeProblem logs a store error and returns a problem that hides its details.
+// storeProblem returns the problem for an error of the store or of Guard.save. Except for a
+// rejected token, it logs the error and hides its details.
 func (x *exchange) storeProblem(w token.Write, err error) *Problem {
+	if errors.As(err, new(rejectedTokenError)) {
+		p := kindRejectedToken.problem("%v", err)
+		p.Resource = w.Resource
+		return p
+	}
 	x.deferStoreLog(w, err)
-	p := kindStore.problem("fence store failed")
+	p := kindStore.problem("fence store or token verification failed")
 	p.Resource = w.Resource
 	return p
 }
@@ -330,43 +413,45 @@ func (a attempt) newFence(act action, state ResourceState) token.Token {
 	return a.write.Token
 }
 
+// readBufferBytes is the size of one read of a request body.
+const readBufferBytes = 4 << 10
+
 // readBody reads the whole request body. It runs before the resource is locked,
 // so that a slow client cannot block other requests.
-func readBody(w http.ResponseWriter, r *http.Request, maxBytes int64, timeout time.Duration) ([]byte, *Problem) {
+func (x *exchange) readBody(w http.ResponseWriter, r *http.Request) ([]byte, *Problem) {
+	maxBytes := x.cfg.MaxRequestBytes
 	if r.ContentLength > maxBytes {
 		return nil, tooLarge(w, maxBytes)
 	}
 	if r.Body == nil || r.Body == http.NoBody {
 		return nil, nil
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), timeout)
+	ctx, cancel := context.WithTimeout(x.waiting, x.cfg.BodyTimeout)
 	defer cancel()
 	rc := http.NewResponseController(w)
-	fired := make(chan struct{})
-	stop := context.AfterFunc(ctx, func() {
-		defer close(fired)
-		// If w does not support deadlines, only the client can end the read.
-		_ = rc.SetReadDeadline(pastDeadline)
-	})
-	body, err := io.ReadAll(io.LimitReader(r.Body, maxBytes+1))
-	if !stop() {
-		<-fired
-	}
+	stop := interruptOnDone(ctx, rc.SetReadDeadline)
+	n, err := io.CopyBuffer(x.reservation, io.LimitReader(r.Body, maxBytes+1), make([]byte, readBufferBytes))
+	interrupted := stop()
+	body, evicted := x.reservation.bufferedBody()
 	switch {
-	case int64(len(body)) > maxBytes:
+	case n > maxBytes:
 		return nil, tooLarge(w, maxBytes)
+	case evicted != nil:
+		w.Header().Set("Connection", "close")
+		return nil, kindBusy.problem("read body: %v", evicted)
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		w.Header().Set("Connection", "close")
-		return nil, kindSlow.problem("body incomplete after %v, or request canceled", timeout)
+		return nil, kindSlow.problem("body incomplete after %v, or request canceled", x.cfg.BodyTimeout)
 	case err != nil:
 		w.Header().Set("Connection", "close")
 		return nil, kindInvalid.problem("read body: %v", err)
 	}
-	if ctx.Err() != nil {
+	if interrupted {
 		// The read finished just as the deadline was set. Clear the deadline, or the
 		// server would treat the client as disconnected.
 		_ = rc.SetReadDeadline(time.Time{})
 	}
+	x.bodyBytes = len(body)
 	return body, nil
 }
 

@@ -30,7 +30,7 @@ type Store interface {
 
 // ResourceState is the result of [Store.Load].
 type ResourceState struct {
-	// Highest is the highest token accepted, or zero. It never decreases.
+	// Highest is the highest token accepted, or zero. Only Change.Reset lowers it.
 	Highest token.Token
 	// Record is the record for the requested key, or nil if there is none.
 	Record *Record
@@ -38,8 +38,11 @@ type ResourceState struct {
 
 // Change is an atomic update to one resource.
 type Change struct {
-	// Highest is the new fence. It is ignored if it is below the current fence.
+	// Highest is the new fence. It is ignored if it is below the current fence,
+	// unless Reset is set.
 	Highest token.Token
+	// Reset lowers the fence to Highest. Only [Guard.ResetFence] sets it.
+	Reset bool
 	// IdempotencyKey selects the record to replace. If empty, no record changes.
 	IdempotencyKey token.IdempotencyKey
 	// Record is the new record, or nil to delete it. Adding a record may evict the
@@ -187,7 +190,9 @@ func (m *MemoryStore) Save(_ context.Context, resource string, change Change) er
 		m.resources[resource] = r
 		m.counts.Resources++
 	}
-	r.highest = max(r.highest, change.Highest)
+	if change.Reset || change.Highest > r.highest {
+		r.highest = change.Highest
+	}
 	switch {
 	case change.IdempotencyKey == "":
 	case change.Record == nil:

@@ -93,6 +93,42 @@ func (g *Guard) Accept(ctx context.Context, w token.Write) error {
 	})
 }
 
+// ResetFence lowers the fence of r.Resource from r.From to r.To. See [token.Reset] for when and
+// how to do that safely. It keeps the content and the receipts, but lowers their tokens to at most
+// r.To. A concurrent write may return [token.ErrUnknownOutcome].
+//
+// It returns [token.ErrFenceChanged] if the fence is another one, and [token.ErrInvalid] if r is
+// invalid. Otherwise it blocks and fails like [Guard.Accept], and can be retried.
+func (g *Guard) ResetFence(ctx context.Context, r token.Reset) error {
+	if err := r.Validate(); err != nil {
+		return err
+	}
+	// Suppose a Put has uploaded its version when the fence becomes too high. DeleteUnreferenced
+	// deletes the version, because its token is stale. After the reset the token may pass again, and
+	// Put would commit a missing object. Replacing all swap IDs prevents that; see isPending.
+	swaps := make([]string, maxSwaps)
+	for i := range swaps {
+		id, err := newID()
+		if err != nil {
+			return err
+		}
+		swaps[i] = id
+	}
+	return g.updatePointer(ctx, r.Resource, func(cur state) (*pointer, error) {
+		if err := r.CheckFence(cur.Token); err != nil || cur.Token == r.To {
+			return nil, err
+		}
+		next := cur.pointer
+		next.Token = r.To
+		next.Swaps = swaps
+		next.Operations = slices.Clone(next.Operations)
+		for i, o := range next.Operations {
+			next.Operations[i].Token = min(o.Token, r.To)
+		}
+		return &next, nil
+	})
+}
+
 // Highest returns the highest token accepted for resource, or zero if there is
 // none. It costs one Get. Errors wrap [token.ErrInvalid], [ErrCorrupt],
 // [ErrFormat] or a store error.

@@ -29,7 +29,7 @@ const MaxPointerBytes = 512 << 10
 type pointer struct {
 	Format   int    `json:"format"`
 	Resource string `json:"resource"`
-	// Token is the fence. It never decreases.
+	// Token is the fence. Only ResetFence lowers it.
 	Token token.Token `json:"token"`
 	// Version is nil until the first write.
 	Version *version `json:"version,omitempty"`

@@ -108,8 +108,8 @@ const noBase = "none"
 // that is not committed yet. If it deleted the version and Put then committed it,
 // the pointer would name a missing object. Therefore Put commits only pending
 // versions, and DeleteUnreferenced deletes only others. A version that stops being
-// pending never becomes so again, because the fence only rises and a swap ID that
-// was dropped from the list never returns.
+// pending never becomes so again, because a swap ID that was dropped from the list
+// never returns, and the fence only rises unless ResetFence drops all IDs.
 func (p pointer) isPending(name Name) bool {
 	fields := strings.Split(strings.TrimPrefix(string(name), string(VersionPrefix(p.Resource))), ".")
 	if len(fields) != 3 {

@@ -10,7 +10,7 @@
 //
 // # Guarantees
 //
-//  1. A fence never decreases and is never deleted.
+//  1. A fence is never deleted, and only [Guard.ResetFence] lowers it.
 //  2. The data, fence and receipt of a write are committed atomically and are
 //     durable before Do returns nil.
 //  3. If a write function fails, panics or calls runtime.Goexit, nothing is

@@ -36,15 +36,14 @@ func (k keyspace) overlaps(start, end []byte) bool {
 	return (k.end == nil || bytes.Compare(start, k.end) < 0) && bytes.Compare(end, k.prefix) > 0
 }
 
-// checkRecord returns ErrCorrupt if a guard cannot have written r together with f.
+// checkRecord returns ErrCorrupt if a guard cannot have written r together with f. The token of
+// r may be above the fence, after a ResetFence.
 func checkRecord(r fencetable.Record, f fencetable.Fence) error {
 	switch {
 	case len(r.Value) > MaxValueBytes:
 		return fmt.Errorf("%w: value has %d bytes", ErrCorrupt, len(r.Value))
 	case r.Seq < f.First || r.Seq >= f.Next:
 		return fmt.Errorf("%w: sequence number %d outside [%d, %d)", ErrCorrupt, r.Seq, f.First, f.Next)
-	case r.Token > f.Highest:
-		return fmt.Errorf("%w: token %s is above fence %s", ErrCorrupt, r.Token, f.Highest)
 	}
 	return nil
 }

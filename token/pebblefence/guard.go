@@ -182,6 +182,24 @@ func (g *Guard) Accept(ctx context.Context, w token.Write) error {
 	})
 }
 
+// ResetFence durably lowers the fence of r.Resource from r.From to r.To, and keeps its
+// receipts. See [token.Reset] for when and how to do that safely.
+//
+// It returns token.ErrFenceChanged if the fence is another one, and token.ErrInvalid if r is
+// invalid. Otherwise it blocks and fails like [Guard.Do], and can be retried.
+func (g *Guard) ResetFence(ctx context.Context, r token.Reset) error {
+	if err := r.Validate(); err != nil {
+		return err
+	}
+	return g.withFence(ctx, r.Resource, func(f fencetable.Fence) error {
+		if err := r.CheckFence(f.Highest); err != nil {
+			return err
+		}
+		f.Highest = r.To
+		return g.commitFence(r.Resource, f)
+	})
+}
+
 // Read checks t against the resource's fence and calls read with a snapshot taken
 // atomically with the check. It is for holders of a shared lease and does not
 // raise the fence, so a stale writer can still write between two calls.
@@ -291,8 +309,12 @@ func (g *Guard) raise(w token.Write, f fencetable.Fence) error {
 		return nil
 	}
 	f.Highest = w.Token
+	return g.commitFence(w.Resource, f)
+}
+
+func (g *Guard) commitFence(resource string, f fencetable.Fence) error {
 	batch := g.store.db.NewBatch()
-	if err := g.table.SetFence(batch, w.Resource, f); err != nil {
+	if err := g.table.SetFence(batch, resource, f); err != nil {
 		return err
 	}
 	return g.commit(batch)

@@ -7,7 +7,7 @@
 // # Guarantees
 //
 //  1. Save is atomic, and durable when it returns nil.
-//  2. A fence never decreases.
+//  2. A fence never decreases, except by [httpfence.Guard.ResetFence].
 //  3. At most Config.MaxIdempotencyKeys keys are retained per resource. Activity
 //     on one resource never evicts the keys of another.
 //  4. A corrupt record returns [ErrCorrupt]. The store never guesses a fence,

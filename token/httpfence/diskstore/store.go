@@ -220,26 +220,28 @@ func (s *Store) Save(_ context.Context, resource string, change httpfence.Change
 		encoded := encodeRecord(change.Record)
 		record = &encoded
 	}
-	return s.do(func() error { return s.save(resource, change.Highest, change.IdempotencyKey, record) })
+	return s.do(func() error { return s.save(resource, change, record) })
 }
 
-// save applies a change. A nil record deletes the idempotency key.
-func (s *Store) save(resource string, highest token.Token, id token.IdempotencyKey, record *fencetable.Record) error {
+// save applies a change, with record in place of change.Record. A nil record deletes the
+// idempotency key.
+func (s *Store) save(resource string, change httpfence.Change, record *fencetable.Record) error {
 	f, _, err := s.table.Fence(resource)
 	if err != nil {
 		return err
 	}
 	batch := s.db.NewBatch()
 	defer batch.Close()
-	if id != "" {
+	if id := change.IdempotencyKey; id != "" {
 		if err := s.updateRecord(batch, resource, &f, id, record); err != nil {
 			return err
 		}
 	}
-	if batch.Empty() && highest <= f.Highest {
+	if change.Reset || change.Highest > f.Highest {
+		f.Highest = change.Highest
+	} else if batch.Empty() {
 		return nil // nothing changed, so do not create a fence
 	}
-	f.Highest = max(f.Highest, highest)
 	if err := s.table.SetFence(batch, resource, f); err != nil {
 		return err
 	}

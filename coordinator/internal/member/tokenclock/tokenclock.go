@@ -19,7 +19,8 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Origin is the time whose Reading is zero. It must never change.
+// Origin is the time whose Reading is zero. It must never change. token.Token.CheckPlausible
+// relies on it.
 var Origin = time.Date(2026, time.January, 1, 0, 0, 0, 0, time.UTC)
 
 // Reading is a wall-clock time in microseconds since Origin.

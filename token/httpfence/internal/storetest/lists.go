@@ -79,7 +79,10 @@ type GuardedLists struct {
 // Serve serves service behind a guard until Stop is called or the test ends.
 func Serve(t *testing.T, store httpfence.Store, service *Lists) *GuardedLists {
 	t.Helper()
-	guard, err := httpfence.New(store, httpfence.Config{Resource: resourceOf, MaxWaiters: 1000, MaxRequests: 1000})
+	guard, err := httpfence.New(store, httpfence.Config{
+		Resource: resourceOf, MaxWaiters: 1000, MaxRequests: 1000,
+		Verify: func(context.Context, token.Write) error { return nil }, // the suite uses the highest token
+	})
 	require.NoError(t, err)
 	normal := guard.Wrap(service)
 	strict := guard.WrapStrict(service)

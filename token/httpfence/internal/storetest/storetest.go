@@ -32,6 +32,7 @@ func Run(t *testing.T, open func(t *testing.T) httpfence.Store) {
 	}{
 		{"Empty", testEmpty},
 		{"MonotonicFence", testMonotonicFence},
+		{"Reset", testReset},
 		{"RoundTrip", testRoundTrip},
 		{"Delete", testDelete},
 		{"Names", testNames},
@@ -105,6 +106,12 @@ func testMonotonicFence(s *fixture) {
 	}
 	s.save("a", httpfence.Change{IdempotencyKey: "op", Record: Pending(3, 1)})
 	require.Equal(s.t, token.Token(1<<62+1), s.load("a", "op").Highest)
+}
+
+func testReset(s *fixture) {
+	s.save("a", httpfence.Change{Highest: 9, IdempotencyKey: "op", Record: Pending(9, 1)})
+	s.save("a", httpfence.Change{Highest: 5, Reset: true})
+	require.Equal(s.t, httpfence.ResourceState{Highest: 5, Record: Pending(9, 1)}, s.load("a", "op"))
 }
 
 func testRoundTrip(s *fixture) {

@@ -1,0 +1,106 @@
+package httpfence
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"time"
+)
+
+// pastDeadline is a deadline that interrupts blocked I/O immediately.
+var pastDeadline = time.Unix(1, 0)
+
+// errResponseTimeout is the cause with which a response is aborted after Config.ResponseTimeout.
+var errResponseTimeout = errors.New("client is too slow to read the response")
+
+// interruptOnDone calls setDeadline with a past time when ctx is done. stop waits for that call,
+// because a ResponseWriter must not be used after its handler has returned. It reports whether the
+// call was made.
+//
+// If the ResponseWriter does not support deadlines, only the client can end a blocked call.
+func interruptOnDone(ctx context.Context, setDeadline func(time.Time) error) (stop func() (interrupted bool)) {
+	done := make(chan struct{})
+	stopFunc := context.AfterFunc(ctx, func() {
+		defer close(done)
+		_ = setDeadline(pastDeadline)
+	})
+	return func() bool {
+		if stopFunc() {
+			return false
+		}
+		<-done
+		return true
+	}
+}
+
+// clientWriter sends the response to a guarded request, and limits what a client that does not
+// read it can hold.
+//
+// The limit is on the total time of all writes. With a limit for each write, a client could read
+// just fast enough, and keep the resource locked for as long as the response lasts.
+type clientWriter struct {
+	http.ResponseWriter
+	exchange  *exchange
+	remaining time.Duration // of Config.ResponseTimeout
+	truncated bool          // a write was refused
+
+	// Set by the first write.
+	ctx           context.Context // canceled when the response is aborted
+	reservation   *reservation
+	stopInterrupt func() bool
+}
+
+// WriteHeader implements http.ResponseWriter. It can block for a 1xx status.
+func (w *clientWriter) WriteHeader(status int) {
+	_ = w.send(func() error {
+		w.ResponseWriter.WriteHeader(status)
+		return nil
+	})
+}
+
+// Write implements http.ResponseWriter.
+func (w *clientWriter) Write(p []byte) (n int, err error) {
+	err = w.send(func() (err error) {
+		n, err = w.ResponseWriter.Write(p)
+		return err
+	})
+	return n, err
+}
+
+func (w *clientWriter) flush() error {
+	return w.send(http.NewResponseController(w.ResponseWriter).Flush)
+}
+
+// send calls write, which may wait for the client.
+func (w *clientWriter) send(write func() error) error {
+	if w.ctx == nil {
+		w.start()
+	}
+	if err := context.Cause(w.ctx); err != nil {
+		w.truncated = true
+		return err
+	}
+	start := time.Now()
+	timer := time.AfterFunc(w.remaining, func() { w.reservation.cancel(errResponseTimeout) })
+	defer timer.Stop()
+	err := write()
+	w.remaining -= time.Since(start)
+	return err
+}
+
+// start moves the request from Config.MaxRequests to the budget. From here on the client decides
+// how long the request lasts, so it must not keep others from running.
+func (w *clientWriter) start() {
+	x := w.exchange
+	x.stopRunning()
+	w.ctx, w.reservation = x.budget.reserve(context.Background(), int64(x.bodyBytes+x.cfg.MaxResponseBytes))
+	w.stopInterrupt = interruptOnDone(w.ctx, http.NewResponseController(w.ResponseWriter).SetWriteDeadline)
+}
+
+// close must be called after the last write.
+func (w *clientWriter) close() {
+	if w.ctx != nil {
+		w.stopInterrupt()
+		w.reservation.release()
+	}
+}

@@ -1,0 +1,86 @@
+package httpfence_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"net/http"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/httpfence"
+)
+
+func TestGuard_RejectsImplausibleToken(t *testing.T) {
+	s := serve(t, httpfence.Config{}, func(http.ResponseWriter, *http.Request) {})
+	require.Equal(t, 200, s.do(call{token: 5, key: "done"}).status)
+	for _, high := range []token.Token{math.MaxInt64, 1<<62 + 1, token.Token(token.MaxCounter), token.Token(time.Now().UnixMicro())} {
+		for _, c := range []call{{}, {key: "new"}, {key: "done"}, {method: "GET"}, {path: "/documents/new"}} {
+			c.token = high
+			s.do(c).requireProblem(t, 400, "rejected-token")
+		}
+		require.ErrorIs(t, s.guard.Accept(t.Context(), token.Write{Resource: "/documents/7", Token: high}), token.ErrInvalid)
+	}
+	require.Zero(t, s.highest("/documents/new"))
+	require.Equal(t, 200, s.do(call{token: 5, key: "new"}).status)
+
+	recovered, err := token.New(1, 1)
+	require.NoError(t, err)
+	require.Equal(t, 200, s.do(call{token: recovered}).status)
+}
+
+func TestConfig_Verify(t *testing.T) {
+	var verified []token.Token
+	var result error
+	s := newService(t, httpfence.Config{Verify: func(ctx context.Context, w token.Write) error {
+		_, hasDeadline := ctx.Deadline()
+		require.True(t, hasDeadline)
+		verified = append(verified, w.Token)
+		return result
+	}})
+	runs := 0
+	s.handler = s.guard.Wrap(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { runs++ }))
+	require.Equal(t, 200, s.do(call{token: 5}).status)
+
+	result = fmt.Errorf("%w: not a holder", token.ErrInvalid)
+	require.Contains(t, s.do(call{token: 6, key: "a"}).requireProblem(t, 400, "rejected-token").Detail, "not a holder")
+	result = errors.New("no quorum")
+	require.NotContains(t, s.do(call{token: 7, key: "a"}).requireProblem(t, 503, "store-unavailable").Detail, "quorum")
+	require.Equal(t, 1, runs)
+
+	require.Equal(t, 200, s.do(call{token: 5, key: "a"}).status)
+	s.do(call{token: 4}).requireProblem(t, 412, "stale-token")
+	require.Equal(t, []token.Token{5, 6, 7}, verified, "only a token that raises the fence is verified")
+}
+
+func TestGuard_ResetFence(t *testing.T) {
+	const forged = 1_000_000
+	s := serve(t, httpfence.Config{}, func(http.ResponseWriter, *http.Request) {})
+	s.do(call{token: 5, key: "done"})
+	s.do(call{token: forged})
+	s.do(call{token: 6}).requireProblem(t, 412, "stale-token")
+
+	reset := token.Reset{Resource: "/documents/7", From: forged, To: 7}
+	require.ErrorIs(t, s.guard.ResetFence(t.Context(), token.Reset{Resource: reset.Resource, From: forged}), token.ErrInvalid)
+	require.NoError(t, s.guard.ResetFence(t.Context(), reset))
+	s.do(call{token: 6}).requireProblem(t, 412, "stale-token")
+	require.Equal(t, "true", s.do(call{token: 8, key: "done"}).header.Get(httpfence.ReplayedHeader))
+
+	require.ErrorIs(t, s.guard.ResetFence(t.Context(), reset), token.ErrFenceChanged)
+	require.Equal(t, token.Token(8), s.highest(reset.Resource))
+}
+
+func TestGuard_ResetFenceWaitsForWrite(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, _ := serveBlocking(t, httpfence.Config{})
+		s.enqueue(t.Context(), call{token: 9})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		require.ErrorIs(t, s.guard.ResetFence(ctx, token.Reset{Resource: "/documents/7", From: 9, To: 5}), context.DeadlineExceeded)
+	})
+}
