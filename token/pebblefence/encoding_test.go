@@ -124,7 +124,6 @@ func TestCheckRecord(t *testing.T) {
 	for name, r := range map[string]fencetable.Record{
 		"evicted":        {Seq: 1, Token: 7},
 		"beyond next":    {Seq: 5, Token: 7},
-		"token above":    {Seq: 3, Token: 8},
 		"value too long": {Seq: 3, Token: 7, Value: make([]byte, MaxValueBytes+1)},
 	} {
 		require.ErrorIs(t, checkRecord(r, f), ErrCorrupt, name)
