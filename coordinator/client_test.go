@@ -237,7 +237,7 @@ func TestClientLimits(t *testing.T) {
 	})
 	t.Run("MaxConnections", func(t *testing.T) {
 		inBubble(t, func(t *testing.T) {
-			c, first := start(t, member.ClientLimits{MaxConnections: 2})
+			c, first := start(t, member.ClientLimits{MaxConnections: 1})
 			second := c.AddClient()
 			waiting := second.StartAcquire(t, "a")
 			c.WaitFor(t, func() bool { return len(second.Status().Peers) > 0 })

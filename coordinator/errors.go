@@ -281,11 +281,8 @@ func rejectionError(e session.Rejected) error {
 		return &LockedError{holdersOf(e.Holders)}
 	case statemachine.RejectedQueueFull:
 		return ErrQueueFull
-	case statemachine.RejectedQuota:
-		return fmt.Errorf("%w: client has reached its share of the members' ClientLimits.MaxBytes, or uses %d distinct TTLs",
-			ErrQueueFull, statemachine.MaxClientTTLs)
-	case statemachine.RejectedNoSession:
-		return fmt.Errorf("%w: group has reached the members' ClientLimits.MaxSessions", ErrQueueFull)
+	case statemachine.RejectedQuota, statemachine.RejectedNoSession:
+		return quotaError(e.Quota)
 	case statemachine.RejectedMismatch:
 		if m := e.Mismatch; m != nil {
 			return fmt.Errorf("%w: key %q is in use as %v, but was requested as %v: use the same mode and capacity, or another key",
