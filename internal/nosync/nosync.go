@@ -6,10 +6,12 @@ package nosync
 import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	dragonboatvfs "github.com/lni/vfs"
+
+	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
 
 // PebbleFS is a file system for Pebble that neither syncs nor preallocates.
-var PebbleFS vfs.FS = pebbleFS{vfs.Default}
+var PebbleFS vfs.FS = pebbleFS{pebbleutil.PrivateFS}
 
 type pebbleFS struct{ vfs.FS }
 

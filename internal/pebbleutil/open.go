@@ -179,7 +179,7 @@ func makeDir(dir string, fsys vfs.FS) error {
 	if err := makeDir(parent, fsys); err != nil {
 		return err
 	}
-	if err := fsys.MkdirAll(dir, 0o755); err != nil {
+	if err := fsys.MkdirAll(dir, osutil.PrivateDirMode); err != nil {
 		return err
 	}
 	parentDir, err := fsys.OpenDir(parent)

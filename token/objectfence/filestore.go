@@ -24,7 +24,8 @@ const (
 )
 
 // FileStore is a [Store] that keeps one file per object in a local directory.
-// Multiple processes may share the directory. ETags are content hashes.
+// Multiple processes of one user may share the directory; other users cannot read the
+// files. ETags are content hashes.
 //
 // PutIf takes an flock, writes a temporary file and renames it. Reads and uploads
 // take no lock. Do not use a network file system unless it provides a shared flock
@@ -278,7 +279,7 @@ func (d osDisk) path(name string) string { return filepath.Join(d.dir, name) }
 // lock opens the lock file on every call, so that it also excludes other
 // goroutines in this process.
 func (d osDisk) lock() (unlock func() error, locked bool, err error) {
-	l := flock.New(d.path(lockFile), flock.SetFlag(os.O_CREATE|os.O_RDWR), flock.SetPermissions(0o644))
+	l := flock.New(d.path(lockFile), flock.SetFlag(os.O_CREATE|os.O_RDWR), flock.SetPermissions(osutil.PrivateFileMode))
 	locked, err = l.TryLock()
 	return l.Unlock, locked, err
 }
@@ -305,7 +306,7 @@ func (d osDisk) read(name string) (body []byte, err error) {
 
 // openEmpty creates or truncates a file and opens it for writing.
 func (d osDisk) openEmpty(name string) (*os.File, error) {
-	return os.OpenFile(d.path(name), os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o644)
+	return os.OpenFile(d.path(name), os.O_CREATE|os.O_TRUNC|os.O_WRONLY, osutil.PrivateFileMode)
 }
 
 func (d osDisk) create(name string) error {

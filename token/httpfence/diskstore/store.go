@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/palisade-go/palisade/internal/osutil"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/httpfence"
@@ -84,7 +85,7 @@ var _ httpfence.Store = (*Store)(nil)
 
 // Open opens the store in dir, creating the directory and its parents if
 // necessary. A relative dir is resolved once, so a later change of the working
-// directory has no effect.
+// directory has no effect. Only the owner has access to what the store creates.
 //
 // It returns ErrInUse, ErrFormat, token.ErrInvalid for an invalid Config, or an
 // I/O error. All errors include dir. A failed Open can be retried.
@@ -103,8 +104,8 @@ func open(dir string, cfg Config) (*Store, error) {
 	path := dir
 	fsys := cfg.fs
 	if fsys == nil {
-		fsys = vfs.Default
-		if err := os.MkdirAll(dir, 0o700); err != nil {
+		fsys = pebbleutil.PrivateFS
+		if err := os.MkdirAll(dir, osutil.PrivateDirMode); err != nil {
 			return nil, err
 		}
 		var err error

@@ -85,14 +85,14 @@ func makeDir(dir string) error {
 	_, err := os.Stat(dir)
 	switch {
 	case err == nil:
-		return os.MkdirAll(dir, 0o700) // a no-op unless dir is a file
+		return os.MkdirAll(dir, osutil.PrivateDirMode) // a no-op unless dir is a file
 	case !errors.Is(err, fs.ErrNotExist) || parent == dir:
 		return err
 	}
 	if err := makeDir(parent); err != nil {
 		return err
 	}
-	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+	if err := os.Mkdir(dir, osutil.PrivateDirMode); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
 	return osutil.SyncDir(parent)
@@ -118,7 +118,7 @@ func readBounded(path string) ([]byte, error) {
 // writeSynced replaces a file atomically and durably.
 func writeSynced(dir, name string, data []byte) error {
 	path := filepath.Join(dir, name)
-	if err := osutil.WriteFile(path, data, 0o600); err != nil {
+	if err := osutil.WriteFile(path, data, osutil.PrivateFileMode); err != nil {
 		return fmt.Errorf("writing %s: %w", path, err)
 	}
 	return nil

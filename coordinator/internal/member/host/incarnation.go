@@ -231,7 +231,7 @@ func (in *incarnation) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		OnApply:         cfg.Env.OnApply,
 		OnLogWrite:      cfg.Env.OnLogWrite,
 		LogFS:           in.shortage.PebbleFS(cfg.fileSystems().Log),
-		FS:              raftnode.WaitingFS(cfg.fileSystems().Engine, in.shortage),
+		FS:              raftnode.WaitingFS(raftnode.PrivateFS(cfg.fileSystems().Engine), in.shortage),
 	}
 }
 

@@ -31,7 +31,7 @@ func open(dir string, opts Options, memTable uint64) (s *Store, err error) {
 		}
 	}()
 	path := dir
-	fsys := cmp.Or(opts.FS, vfs.Default)
+	fsys := cmp.Or(opts.FS, pebbleutil.PrivateFS)
 	// Only a path in the operating system's file system can be resolved.
 	if vfs.Root(fsys) == vfs.Default {
 		if path, err = pebbleutil.CanonicalPath(dir); err != nil {

@@ -4,15 +4,13 @@ import (
 	"cmp"
 	"fmt"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
-
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
 
 // Verify reads all of the closed store in dir, if there is one, without changing it. Errors are
 // those of Open.
 func Verify(dir string, opts Options) error {
-	fsys := cmp.Or(opts.FS, vfs.Default)
+	fsys := cmp.Or(opts.FS, pebbleutil.PrivateFS)
 	err := checkPebbleFormat(fsys, dir)
 	if err == nil {
 		_, err = pebbleutil.Verify(fsys, dir, ErrCorrupt)

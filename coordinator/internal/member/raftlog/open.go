@@ -32,7 +32,7 @@ const (
 
 // Options configures a store. The zero value is valid.
 type Options struct {
-	// FS is the file system to use. If nil, vfs.Default is used.
+	// FS is the file system to use. If nil, pebbleutil.PrivateFS is used.
 	FS vfs.FS
 
 	// Logger receives warnings and errors. If nil, logging is disabled.
@@ -84,7 +84,7 @@ func (f *Factory) Create(cfg config.NodeHostConfig, busy config.LogDBCallback,
 func open(dir string, opts Options, memTable uint64) (s *Store, err error) {
 	fsys := opts.FS
 	if fsys == nil {
-		fsys = vfs.Default
+		fsys = pebbleutil.PrivateFS
 	}
 	path := fsys.PathJoin(dir, DirName)
 	defer func() {

@@ -4,15 +4,13 @@ import (
 	"cmp"
 	"fmt"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
-
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
 
 // Verify reads all of the closed store under Dragonboat's directory dir without changing it, and
 // reports whether there is one. Errors are those of Factory.Create.
 func Verify(dir string, opts Options) (exists bool, err error) {
-	fsys := cmp.Or(opts.FS, vfs.Default)
+	fsys := cmp.Or(opts.FS, pebbleutil.PrivateFS)
 	path := fsys.PathJoin(dir, DirName)
 	err = cmp.Or(checkNoBuiltinStore(fsys, dir), checkPebbleFormat(fsys, path))
 	if err == nil {

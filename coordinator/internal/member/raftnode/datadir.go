@@ -37,7 +37,7 @@ var reservedNames = []string{"LOCK", hostIDFile, deploymentFile, replicasDir}
 // prepareDirectory sets up the directory and verifies that it belongs to this
 // node. It is safe to repeat after a crash at any point.
 func prepareDirectory(cfg Config) error {
-	if err := os.MkdirAll(filepath.Join(cfg.Dir, replicasDir), 0o750); err != nil {
+	if err := os.MkdirAll(filepath.Join(cfg.Dir, replicasDir), osutil.PrivateDirMode); err != nil {
 		return fmt.Errorf("raftnode: create directory: %w", err)
 	}
 	// Synced files are still lost in a crash if the directory's own entry is not
@@ -225,7 +225,7 @@ func writeMetadataFile(dir, name string, content []byte) error {
 func replaceMetadataFile(dir, name string, content []byte) error {
 	path := filepath.Join(dir, name)
 	data := append(checksum(content), content...)
-	if err := osutil.WriteFile(path, data, 0o640); err != nil {
+	if err := osutil.WriteFile(path, data, osutil.PrivateFileMode); err != nil {
 		return fmt.Errorf("raftnode: write %s: %w", path, err)
 	}
 	return nil

@@ -8,7 +8,28 @@ import (
 	"github.com/lni/vfs"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/shortage"
+	"github.com/palisade-go/palisade/internal/osutil"
 )
+
+// PrivateFS wraps fs so that only the owner has access to new files and directories, whatever the
+// umask. fs must use the operating system's file system, and nil means just that.
+func PrivateFS(fs FS) FS { return privateFS{cmp.Or(fs, vfs.Default)} }
+
+type privateFS struct{ vfs.FS }
+
+// Create relies on the wrapped Create to truncate an existing file, which keeps its mode.
+func (f privateFS) Create(name string) (vfs.File, error) {
+	if err := osutil.CreatePrivate(name); err != nil {
+		return nil, err
+	}
+	return f.FS.Create(name)
+}
+
+func (f privateFS) MkdirAll(name string, _ os.FileMode) error {
+	return f.FS.MkdirAll(name, osutil.PrivateDirMode)
+}
+
+func (f privateFS) Lock(name string) (io.Closer, error) { return osutil.LockPrivate(name, f.FS.Lock) }
 
 // WaitingFS wraps fs so that an operation that fails for lack of disk space, file
 // descriptors or kernel memory is repeated; see package shortage. A nil fs means the

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/palisade-go/palisade/internal/osutil"
+	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
 
 const (
@@ -80,7 +81,7 @@ func (w *Waiter) Write(to io.Writer, p []byte) (written int, err error) {
 }
 
 // PebbleFS returns fs, made to wait. A nil fs means the operating system's file system.
-func (w *Waiter) PebbleFS(fs vfs.FS) vfs.FS { return pebbleFS{cmp.Or(fs, vfs.Default), w} }
+func (w *Waiter) PebbleFS(fs vfs.FS) vfs.FS { return pebbleFS{cmp.Or(fs, pebbleutil.PrivateFS), w} }
 
 type pebbleFS struct {
 	vfs.FS
