@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"iter"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
@@ -166,6 +167,7 @@ func (g *group) keyInfo(key string, k protocol.Key) KeyInfo {
 			info.Delayed = append(info.Delayed, holderOf(h))
 		}
 	}
+	info.Waiters = slices.Grow(info.Waiters, len(k.Queue))
 	for _, w := range k.Queue {
 		info.Waiters = append(info.Waiters, waiterOf(w))
 	}

@@ -3,6 +3,7 @@ package coordinator
 import (
 	"encoding/json"
 	"errors"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -141,6 +142,7 @@ type counters struct {
 }
 
 func init() {
+	bridge.StatusOf = (*Coordinator).status
 	bridge.CountersOf = func(coordinator any) bridge.Counters {
 		n := &coordinator.(*Coordinator).counters
 		return bridge.Counters{
@@ -158,7 +160,10 @@ func init() {
 
 // Status returns this process's current status. It performs no I/O and may be
 // called after Close.
-func (c *Coordinator) Status() Status {
+func (c *Coordinator) Status() Status { return c.status(func(*GroupStatus) {}) }
+
+// status implements bridge.StatusOf.
+func (c *Coordinator) status(edit func(*GroupStatus)) Status {
 	health := c.health()
 	v := c.view()
 	cluster, _ := v.router.Cluster()
@@ -200,6 +205,7 @@ func (c *Coordinator) Status() Status {
 	}
 	for _, g := range v.knownGroups() {
 		s.Groups = append(s.Groups, g.status())
+		edit(&s.Groups[len(s.Groups)-1])
 	}
 	return s
 }
@@ -252,6 +258,7 @@ func (g *group) status() GroupStatus {
 		Leases: r.Stats.Leases, Waiters: r.Stats.Waiters, Delays: r.Stats.Delays, Keys: r.Stats.Keys, LongestQueue: r.Stats.LongestQueue,
 		OpenSessions: r.Stats.Sessions, ApplyDuration: applying,
 	}
+	status.Sessions = slices.Grow(status.Sessions, len(r.Sessions))
 	for _, s := range r.Sessions {
 		status.Sessions = append(status.Sessions, SessionStatus{uint64(s.Session.ID), processOf(s.Session.Process), s.SinceRenewal})
 	}

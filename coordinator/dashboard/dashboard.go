@@ -32,11 +32,15 @@
 //
 // # Cost
 //
-// Memory use is bounded regardless of the number of keys and events. While the
-// overview is being viewed, all keys are scanned at most once every two seconds,
-// and viewers share the result. During a slow scan they see the previous one. A
-// search reads only the keys that it shows. One search runs at a time and seven may
-// wait; further searches get 503 Service Unavailable.
+// Memory use is bounded regardless of the number of keys, waiters, sessions, events
+// and viewers. Eight pages are built or sent at a time, and 256 requests may wait;
+// further requests get 503 Service Unavailable. A client has ten seconds to receive
+// a page, if the [http.ResponseWriter] supports deadlines.
+//
+// While the overview is being viewed, all keys are scanned at most once every two
+// seconds, and viewers share the result. During a slow scan they see the previous
+// one. A search reads only the keys that it shows. A key's page reads at most the
+// first 10,000 waiters.
 package dashboard
 
 import (
@@ -74,7 +78,7 @@ type Dashboard struct {
 	options   Options
 	attached  atomic.Pointer[attachment]
 	scanCache scanCache
-	searches  searchLimiter
+	limiter   limiter
 
 	mu     sync.Mutex
 	recent recent
@@ -99,7 +103,7 @@ func (a *attachment) done() bool {
 // New returns a Dashboard. Add it to Config.Observers before opening the
 // coordinator, then call [Dashboard.Attach].
 func New(o Options) *Dashboard {
-	return &Dashboard{options: o, searches: newSearchLimiter(), recent: newRecent()}
+	return &Dashboard{options: o, limiter: newLimiter(), recent: newRecent()}
 }
 
 // Attach sets the coordinator to display. Call it once, after Open or Connect. The
@@ -148,6 +152,12 @@ func (d *Dashboard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	h.Set("Cache-Control", "no-store")
+	end, err := d.limiter.begin(r.Context())
+	if err != nil {
+		serveUnavailable(w, err)
+		return
+	}
+	defer end()
 	query := r.URL.Query()
 	switch path {
 	case "/":
@@ -192,7 +202,7 @@ func (d *Dashboard) serveSearch(w http.ResponseWriter, r *http.Request, query ur
 	h := searchResult{Prefix: query.Get("prefix"), Keys: []keyRow{}}
 	if a := d.attached.Load(); a != nil {
 		var err error
-		if h, err = d.search(r.Context(), listKeys(r.Context(), a.node, h.Prefix), h.Prefix); err != nil {
+		if h, err = d.search(listKeys(r.Context(), a.node, h.Prefix), h.Prefix); err != nil {
 			serveUnavailable(w, err)
 			return
 		}
@@ -264,7 +274,13 @@ func writeJSON(w http.ResponseWriter, status int, v any) {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return
 	}
-	w.Header().Set("Content-Type", "application/json")
+	send(w, status, "application/json", b.Bytes())
+}
+
+// send writes a page within writeTimeout.
+func send(w http.ResponseWriter, status int, contentType string, page []byte) {
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(writeTimeout)) // may be unsupported
+	w.Header().Set("Content-Type", contentType)
 	w.WriteHeader(status)
-	_, _ = b.WriteTo(w) // the client may have disconnected
+	_, _ = w.Write(page) // the client may have disconnected
 }

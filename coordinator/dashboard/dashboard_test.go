@@ -497,24 +497,6 @@ func TestDashboard_Search(t *testing.T) {
 	})
 }
 
-func TestDashboard_SearchOverload(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := newSite(t, 1, Options{})
-		free := blockSearches(s.dashboard)
-		for _, path := range []string{"find?prefix=k", "json/find?prefix=k"} {
-			status, header, _ := get(s.dashboard, path)
-			require.Equal(t, http.StatusServiceUnavailable, status)
-			require.Equal(t, "1", header.Get("Retry-After"))
-		}
-		invalidateScan(s.dashboard)
-		status, _, _ := get(s.dashboard, "")
-		require.Equal(t, http.StatusOK, status)
-		free()
-		status, _, _ = get(s.dashboard, "find?prefix=k")
-		require.Equal(t, http.StatusOK, status)
-	})
-}
-
 func TestDashboard_EscapesKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		every := make([]byte, 256)

@@ -65,9 +65,7 @@ func render(w http.ResponseWriter, status int, name string, data any) {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return
 	}
-	w.Header().Set("Content-Type", "text/html; charset=utf-8")
-	w.WriteHeader(status)
-	_, _ = b.WriteTo(w) // the client may have disconnected
+	send(w, status, "text/html; charset=utf-8", b.Bytes())
 }
 
 // quoteIfNeeded returns s as a Go string literal if any of it needs escaping.

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"container/heap"
 	"context"
-	"errors"
 	"iter"
 	"slices"
 	"sync"
@@ -30,24 +29,46 @@ const (
 	queuePreview = 5
 )
 
+// listedKey is what a scan keeps of a key. A KeyInfo has up to 32 holders with their metadata, and
+// can be fifty times as large.
+type listedKey struct {
+	rank
+	row keyRow
+}
+
+// rank holds the properties by which keys are sorted.
+type rank struct {
+	key       string
+	since     time.Time // of the oldest lease or delay
+	held      bool
+	remaining time.Duration
+	waiters   int
+}
+
+func rankOf(k *coordinator.KeyInfo) rank {
+	r := rank{key: k.Key, held: k.Holder != nil, remaining: k.Remaining, waiters: k.QueueLength}
+	if oldest := oldestLease(k); oldest != nil {
+		r.since = oldest.Since
+	}
+	return r
+}
+
 // order is a sort order for the lease list.
 type order struct {
 	name string
-	less func(a, b *coordinator.KeyInfo) bool
+	less func(a, b rank) bool
 }
 
 // orders lists the sort orders. The first is the default.
 var orders = []order{
-	{"age", func(a, b *coordinator.KeyInfo) bool { return oldestLease(a).Since.Before(oldestLease(b).Since) }},
+	{"age", func(a, b rank) bool { return a.since.Before(b.since) }},
 	{"waiters", moreWaiters},
-	{"remaining", func(a, b *coordinator.KeyInfo) bool {
-		return a.Holder != nil && (b.Holder == nil || a.Remaining < b.Remaining)
-	}},
-	{"key", func(a, b *coordinator.KeyInfo) bool { return a.Key < b.Key }},
+	{"remaining", func(a, b rank) bool { return a.held && (!b.held || a.remaining < b.remaining) }},
+	{"key", func(a, b rank) bool { return a.key < b.key }},
 }
 
-func moreWaiters(a, b *coordinator.KeyInfo) bool {
-	return a.QueueLength > b.QueueLength || a.QueueLength == b.QueueLength && a.Key < b.Key
+func moreWaiters(a, b rank) bool {
+	return a.waiters > b.waiters || a.waiters == b.waiters && a.key < b.key
 }
 
 // oldestLease returns the oldest lease on k, or else its oldest delay, or else nil.
@@ -79,10 +100,10 @@ type scanCache struct {
 type scanResult struct {
 	at       time.Time
 	duration time.Duration
-	leases   map[string][]coordinator.KeyInfo // up to maxListed per sort order
-	queues   []coordinator.KeyInfo            // longest first, including keys with no holder
-	held     int                              // number of keys with a lease or delay
-	err      error                            // non-nil if the scan ended early
+	leases   map[string][]*listedKey // up to maxListed per sort order
+	queues   []*listedKey            // longest first, including keys with no holder
+	held     int                     // number of keys with a lease or delay
+	err      error                   // non-nil if the scan ended early
 }
 
 // get returns the cached result, and starts scan if that has expired.
@@ -135,26 +156,37 @@ func (s *scanCache) finish(result *scanResult) {
 	s.running = nil
 }
 
-func scanKeys(keys keySeq) *scanResult {
-	f := &scanResult{at: time.Now(), leases: make(map[string][]coordinator.KeyInfo, len(orders))}
+func (d *Dashboard) scanKeys(keys keySeq) *scanResult {
+	f := &scanResult{at: time.Now(), leases: make(map[string][]*listedKey, len(orders))}
 	heaps := make([]boundedHeap, len(orders))
 	for i, o := range orders {
-		heaps[i].less = o.less
+		heaps[i] = boundedHeap{less: o.less, limit: maxListed}
 	}
-	queues := boundedHeap{less: moreWaiters}
+	queues := boundedHeap{less: moreWaiters, limit: queuesShown}
 	for k, err := range keys {
 		if err != nil {
 			f.err = err
 			break
 		}
+		r := rankOf(&k)
+		var listed *listedKey // built only if a heap keeps it, and shared by the heaps
+		offer := func(h *boundedHeap) {
+			if !h.keeps(r) {
+				return
+			}
+			if listed == nil {
+				listed = &listedKey{rank: r, row: d.key(k, f.at)}
+			}
+			h.add(listed)
+		}
 		if oldestLease(&k) != nil {
 			f.held++
 			for i := range heaps {
-				heaps[i].offer(&k, maxListed)
+				offer(&heaps[i])
 			}
 		}
 		if k.QueueLength > 0 {
-			queues.offer(&k, queuesShown)
+			offer(&queues)
 		}
 	}
 	f.queues = queues.sorted()
@@ -168,86 +200,50 @@ func scanKeys(keys keySeq) *scanResult {
 // boundedHeap retains the keys that sort first. Its root is the next key to
 // evict.
 type boundedHeap struct {
-	keys []coordinator.KeyInfo
-	less func(a, b *coordinator.KeyInfo) bool
+	keys  []*listedKey
+	less  func(a, b rank) bool
+	limit int
 }
 
-// offer adds k if it is among the first limit keys seen so far.
-func (h *boundedHeap) offer(k *coordinator.KeyInfo, limit int) {
-	switch {
-	case len(h.keys) < limit:
-		heap.Push(h, *k)
-	case h.less(k, &h.keys[0]):
-		h.keys[0] = *k
-		heap.Fix(h, 0)
+// keeps reports whether a key is among the first limit keys seen so far.
+func (h *boundedHeap) keeps(r rank) bool { return len(h.keys) < h.limit || h.less(r, h.keys[0].rank) }
+
+// add adds a key that the heap keeps.
+func (h *boundedHeap) add(k *listedKey) {
+	if len(h.keys) < h.limit {
+		heap.Push(h, k)
+		return
 	}
+	h.keys[0] = k
+	heap.Fix(h, 0)
 }
 
 // sorted returns the keys in order. The heap must not be used afterwards.
-func (h *boundedHeap) sorted() []coordinator.KeyInfo {
-	slices.SortStableFunc(h.keys, func(a, b coordinator.KeyInfo) int {
+func (h *boundedHeap) sorted() []*listedKey {
+	slices.SortStableFunc(h.keys, func(a, b *listedKey) int {
 		switch {
-		case h.less(&a, &b):
+		case h.less(a.rank, b.rank):
 			return -1
-		case h.less(&b, &a):
+		case h.less(b.rank, a.rank):
 			return 1
 		}
-		return cmp.Compare(a.Key, b.Key)
+		return cmp.Compare(a.key, b.key)
 	})
 	return h.keys
 }
 
 func (h *boundedHeap) Len() int           { return len(h.keys) }
-func (h *boundedHeap) Less(i, j int) bool { return h.less(&h.keys[j], &h.keys[i]) }
+func (h *boundedHeap) Less(i, j int) bool { return h.less(h.keys[j].rank, h.keys[i].rank) }
 func (h *boundedHeap) Swap(i, j int)      { h.keys[i], h.keys[j] = h.keys[j], h.keys[i] }
-func (h *boundedHeap) Push(k any)         { h.keys = append(h.keys, k.(coordinator.KeyInfo)) }
+func (h *boundedHeap) Push(k any)         { h.keys = append(h.keys, k.(*listedKey)) }
 func (h *boundedHeap) Pop() any           { panic("unreachable") }
 
-const (
-	// maxHits is the maximum number of search results.
-	maxHits = 100
-	// maxSearches is the maximum number of running and waiting searches.
-	maxSearches = 8
-)
-
-// searchLimiter runs one search at a time and bounds the number waiting.
-type searchLimiter struct {
-	slots   chan struct{} // semaphore of size maxSearches
-	running chan struct{} // semaphore of size 1
-}
-
-func newSearchLimiter() searchLimiter {
-	return searchLimiter{make(chan struct{}, maxSearches), make(chan struct{}, 1)}
-}
-
-// begin waits until a search may run and returns a function to call afterwards.
-// It returns nil if too many searches are waiting or ctx is done.
-func (s *searchLimiter) begin(ctx context.Context) (end func()) {
-	select {
-	case s.slots <- struct{}{}:
-	default:
-		return nil
-	}
-	select {
-	case s.running <- struct{}{}:
-		return func() {
-			<-s.running
-			<-s.slots
-		}
-	case <-ctx.Done():
-		<-s.slots
-		return nil
-	}
-}
+// maxHits is the maximum number of search results.
+const maxHits = 100
 
 // search returns the first maxHits keys, which are those that start with prefix.
-func (d *Dashboard) search(ctx context.Context, keys keySeq, prefix string) (searchResult, error) {
+func (d *Dashboard) search(keys keySeq, prefix string) (searchResult, error) {
 	h := searchResult{Prefix: prefix, Keys: []keyRow{}}
-	end := d.searches.begin(ctx)
-	if end == nil {
-		return h, cmp.Or(ctx.Err(), errors.New("too many concurrent searches"))
-	}
-	defer end()
 	now := time.Now()
 	for k, err := range keys {
 		if err != nil {

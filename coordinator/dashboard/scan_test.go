@@ -1,7 +1,6 @@
 package dashboard
 
 import (
-	"context"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -18,55 +17,17 @@ func invalidateScan(d *Dashboard) {
 	d.scanCache.expires = time.Time{}
 }
 
-// blockSearches occupies all search slots until free is called.
-func blockSearches(d *Dashboard) (free func()) {
-	for range maxSearches {
-		d.searches.slots <- struct{}{}
-	}
-	return func() {
-		for range maxSearches {
-			<-d.searches.slots
-		}
-	}
-}
-
-func TestSearchLimiter(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := newSearchLimiter()
-		end := s.begin(context.Background())
-		require.NotNil(t, end)
-		waiting, cancel := context.WithCancel(context.Background())
-		results := make(chan func(), 7)
-		for range 7 {
-			go func() { results <- s.begin(waiting) }()
-		}
-		synctest.Wait()
-		require.Len(t, s.slots, 8)
-		require.Nil(t, s.begin(context.Background()))
-		end()
-		end = <-results
-		require.NotNil(t, end)
-		cancel()
-		for range 6 {
-			require.Nil(t, <-results)
-		}
-		end()
-		require.Empty(t, s.slots)
-		require.Empty(t, s.running)
-	})
-}
-
 func TestScan_ReportsIteratorError(t *testing.T) {
 	keys := func(yield func(coordinator.KeyInfo, error) bool) {
 		if yield(coordinator.KeyInfo{Key: "key", QueueLength: 1}, nil) {
 			yield(coordinator.KeyInfo{}, coordinator.ErrUnavailable)
 		}
 	}
-	result := scanKeys(keys)
+	result := New(Options{}).scanKeys(keys)
 	require.ErrorIs(t, result.err, coordinator.ErrUnavailable)
 	require.Len(t, result.queues, 1)
 
-	_, err := New(Options{}).search(t.Context(), keys, "")
+	_, err := New(Options{}).search(keys, "")
 	require.ErrorIs(t, err, coordinator.ErrUnavailable)
 }
 

@@ -7,12 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/topology"
 )
 
@@ -289,6 +289,8 @@ const (
 	stepsShown   = 20
 	hotShown     = 20
 	waitersShown = 200 // per page of a key's queue
+	// maxQueuePages limits the pages of a queue, because each reads all waiters before it as well.
+	maxQueuePages = 50
 )
 
 // listOptions selects the order and page of the lease list, and the range of the charts.
@@ -319,7 +321,13 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 		v.Node.Problems = append(v.Node.Problems, "node is not open yet")
 		return v
 	}
-	v.setStatus(a.node.Status(), a.done())
+	status, activeSessions := statusWithStalestSessions(a.node)
+	v.setStatus(status, a.done())
+	for i, g := range v.Groups {
+		if g.Replica != nil {
+			g.Replica.ActiveSessions = activeSessions[i]
+		}
+	}
 	v.Node.Uptime = seconds(uptime)
 	if len(v.Groups) == 0 {
 		return v // a scan would wait until the process has reached the cluster
@@ -328,7 +336,7 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 		// Other requests share the scan, so this request must not cancel it.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), scanTimeout)
 		defer cancel()
-		return scanKeys(listKeys(ctx, a.node, ""))
+		return d.scanKeys(listKeys(ctx, a.node, ""))
 	})
 	if scan.err != nil {
 		v.Node.Problems = append(v.Node.Problems, "key list is incomplete: "+scan.err.Error())
@@ -339,12 +347,30 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 	v.Leases.More = scan.held > len(all)
 	v.Leases.Page = min(max(1, c.page), v.Leases.Pages)
 	for _, k := range all[(v.Leases.Page-1)*rowsPerPage : min(v.Leases.Page*rowsPerPage, len(all))] {
-		v.Leases.Rows = append(v.Leases.Rows, d.key(k, scan.at))
+		v.Leases.Rows = append(v.Leases.Rows, k.row)
 	}
 	for _, k := range scan.queues {
-		v.Queues = append(v.Queues, d.key(k, scan.at))
+		v.Queues = append(v.Queues, k.row)
 	}
 	return v
+}
+
+// statusWithStalestSessions returns the node's status with only the least recently renewed session
+// of each group, and the number of each group's active sessions. Coordinator.Status would hold the
+// sessions of all groups in memory at once.
+func statusWithStalestSessions(node *coordinator.Coordinator) (status coordinator.Status, active []int) {
+	statusOf := bridge.StatusOf.(func(*coordinator.Coordinator, func(*coordinator.GroupStatus)) coordinator.Status)
+	status = statusOf(node, func(g *coordinator.GroupStatus) {
+		active = append(active, len(g.Sessions))
+		if len(g.Sessions) > 0 {
+			g.Sessions = []coordinator.SessionStatus{stalest(g.Sessions)}
+		}
+	})
+	return status, active
+}
+
+func stalest(sessions []coordinator.SessionStatus) coordinator.SessionStatus {
+	return slices.MaxFunc(sessions, func(a, b coordinator.SessionStatus) int { return cmp.Compare(a.SinceRenewal, b.SinceRenewal) })
 }
 
 // setStatus fills in the node, peers, members and groups. The done argument reports
@@ -474,7 +500,7 @@ func newReplicaView(g coordinator.GroupStatus) *replicaView {
 		OpenSessions: g.OpenSessions, ActiveSessions: len(g.Sessions),
 	}
 	if len(g.Sessions) > 0 {
-		s := slices.MaxFunc(g.Sessions, func(a, b coordinator.SessionStatus) int { return cmp.Compare(a.SinceRenewal, b.SinceRenewal) })
+		s := stalest(g.Sessions)
 		r.StalestSession, r.SinceRenewal = s.Process.String(), seconds(s.SinceRenewal)
 	}
 	return r
@@ -555,6 +581,11 @@ func (d *Dashboard) metadata(s string) string {
 	return s
 }
 
+// queuePages returns the number of pages for a queue.
+func queuePages(waiters int) int {
+	return min(max(1, (waiters+waitersShown-1)/waitersShown), maxQueuePages)
+}
+
 // readTimeout limits a linearizable read.
 const readTimeout = 5 * time.Second
 
@@ -567,7 +598,7 @@ func (d *Dashboard) inspect(ctx context.Context, key string, page int, lineariza
 	if a == nil {
 		return v, errors.New("node is not open yet")
 	}
-	maxWaiters := coordinator.WithMaxWaiters(min(max(1, page), math.MaxInt/waitersShown) * waitersShown)
+	maxWaiters := coordinator.WithMaxWaiters(min(max(1, page), maxQueuePages) * waitersShown)
 	var info coordinator.KeyInfo
 	var err error
 	if linearizable {
@@ -588,7 +619,7 @@ func (d *Dashboard) inspect(ctx context.Context, key string, page int, lineariza
 			return v, err
 		}
 	}
-	v.Pages = max(1, (info.QueueLength+waitersShown-1)/waitersShown)
+	v.Pages = queuePages(info.QueueLength)
 	v.Page = min(max(1, page), v.Pages)
 	from := min((v.Page-1)*waitersShown, len(info.Waiters))
 	queue := info.Waiters[from:min(from+waitersShown, len(info.Waiters))]
@@ -596,7 +627,7 @@ func (d *Dashboard) inspect(ctx context.Context, key string, page int, lineariza
 	v.InUse = oldestLease(&info) != nil || info.QueueLength > 0
 	v.keyRow = d.key(info, now)
 	v.Queue = d.waiterRows(queue, from+1, now)
-	leases := slices.Concat(info.Holders, info.Delayed)
+	leases := slices.Concat(info.Holders[:min(rowsPerPage, len(info.Holders))], info.Delayed[:min(rowsPerPage, len(info.Delayed))])
 	for _, h := range leases[:min(rowsPerPage, len(leases))] {
 		v.Leases = append(v.Leases, d.lease(h, now))
 	}

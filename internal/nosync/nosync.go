@@ -7,11 +7,11 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	dragonboatvfs "github.com/lni/vfs"
 
-	"github.com/palisade-go/palisade/internal/pebbleutil"
+	"github.com/palisade-go/palisade/internal/privatefs"
 )
 
 // PebbleFS is a file system for Pebble that neither syncs nor preallocates.
-var PebbleFS vfs.FS = pebbleFS{pebbleutil.PrivateFS}
+var PebbleFS vfs.FS = pebbleFS{privatefs.Pebble}
 
 type pebbleFS struct{ vfs.FS }
 

@@ -34,6 +34,11 @@ var ResolveOptions any
 //	func(opts []RevokeOption) bool
 var EndsDelay any
 
+// StatusOf is like Coordinator.Status, but calls edit for each group before it reads the next.
+//
+//	func(c *Coordinator, edit func(*GroupStatus)) Status
+var StatusOf any
+
 // SingleHolder is an option for packages that forward acquire options from their own callers,
 // but rely on being the only holder. It makes the request invalid if another option allows
 // several holders or hides a change of holder from other processes.

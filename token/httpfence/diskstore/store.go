@@ -12,6 +12,7 @@ import (
 
 	"github.com/palisade-go/palisade/internal/osutil"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
+	"github.com/palisade-go/palisade/internal/privatefs"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/httpfence"
 	"github.com/palisade-go/palisade/token/internal/fencetable"
@@ -104,7 +105,7 @@ func open(dir string, cfg Config) (*Store, error) {
 	path := dir
 	fsys := cfg.fs
 	if fsys == nil {
-		fsys = pebbleutil.PrivateFS
+		fsys = privatefs.Pebble
 		if err := os.MkdirAll(dir, osutil.PrivateDirMode); err != nil {
 			return nil, err
 		}

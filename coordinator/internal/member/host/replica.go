@@ -3,6 +3,7 @@ package host
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
@@ -109,6 +110,7 @@ func (r *replicas) Status(group statemachine.GroupID) protocol.GroupStatus {
 	_ = r.raft.node().View(group, func(m *statemachine.Machine) {
 		status.Meta, status.Stats, sessions = m.Meta(), m.Stats(), m.ActiveSessions()
 	})
+	status.Sessions = slices.Grow(status.Sessions, len(sessions))
 	for _, s := range sessions {
 		status.Sessions = append(status.Sessions, protocol.SessionStatus{Session: s, SinceRenewal: r.raft.node().SinceRenewal(group, s.ID)})
 	}

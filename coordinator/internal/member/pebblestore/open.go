@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/palisade-go/palisade/internal/pebbleutil"
+	"github.com/palisade-go/palisade/internal/privatefs"
 )
 
 // Open opens the store in dir, creating the directory and its parents if
@@ -31,7 +32,7 @@ func open(dir string, opts Options, memTable uint64) (s *Store, err error) {
 		}
 	}()
 	path := dir
-	fsys := cmp.Or(opts.FS, pebbleutil.PrivateFS)
+	fsys := cmp.Or(opts.FS, privatefs.Pebble)
 	// Only a path in the operating system's file system can be resolved.
 	if vfs.Root(fsys) == vfs.Default {
 		if path, err = pebbleutil.CanonicalPath(dir); err != nil {

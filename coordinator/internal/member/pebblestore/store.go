@@ -38,7 +38,7 @@ var (
 
 // Options configures a store. The zero value is valid.
 type Options struct {
-	// FS is the file system to use. If nil, pebbleutil.PrivateFS is used.
+	// FS is the file system to use. If nil, privatefs.Pebble is used.
 	FS vfs.FS
 
 	// Logger receives warnings and errors. If nil, logging is disabled.

@@ -5,12 +5,13 @@ import (
 	"fmt"
 
 	"github.com/palisade-go/palisade/internal/pebbleutil"
+	"github.com/palisade-go/palisade/internal/privatefs"
 )
 
 // Verify reads all of the closed store in dir, if there is one, without changing it. Errors are
 // those of Open.
 func Verify(dir string, opts Options) error {
-	fsys := cmp.Or(opts.FS, pebbleutil.PrivateFS)
+	fsys := cmp.Or(opts.FS, privatefs.Pebble)
 	err := checkPebbleFormat(fsys, dir)
 	if err == nil {
 		_, err = pebbleutil.Verify(fsys, dir, ErrCorrupt)

@@ -17,6 +17,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
+	"github.com/palisade-go/palisade/internal/privatefs"
 )
 
 // These values are stored in the data directory and must not change. Dragonboat
@@ -32,7 +33,7 @@ const (
 
 // Options configures a store. The zero value is valid.
 type Options struct {
-	// FS is the file system to use. If nil, pebbleutil.PrivateFS is used.
+	// FS is the file system to use. If nil, privatefs.Pebble is used.
 	FS vfs.FS
 
 	// Logger receives warnings and errors. If nil, logging is disabled.
@@ -84,7 +85,7 @@ func (f *Factory) Create(cfg config.NodeHostConfig, busy config.LogDBCallback,
 func open(dir string, opts Options, memTable uint64) (s *Store, err error) {
 	fsys := opts.FS
 	if fsys == nil {
-		fsys = pebbleutil.PrivateFS
+		fsys = privatefs.Pebble
 	}
 	path := fsys.PathJoin(dir, DirName)
 	defer func() {

@@ -5,12 +5,13 @@ import (
 	"fmt"
 
 	"github.com/palisade-go/palisade/internal/pebbleutil"
+	"github.com/palisade-go/palisade/internal/privatefs"
 )
 
 // Verify reads all of the closed store under Dragonboat's directory dir without changing it, and
 // reports whether there is one. Errors are those of Factory.Create.
 func Verify(dir string, opts Options) (exists bool, err error) {
-	fsys := cmp.Or(opts.FS, pebbleutil.PrivateFS)
+	fsys := cmp.Or(opts.FS, privatefs.Pebble)
 	path := fsys.PathJoin(dir, DirName)
 	err = cmp.Or(checkNoBuiltinStore(fsys, dir), checkPebbleFormat(fsys, path))
 	if err == nil {

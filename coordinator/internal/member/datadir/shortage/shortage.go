@@ -17,7 +17,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/palisade-go/palisade/internal/osutil"
-	"github.com/palisade-go/palisade/internal/pebbleutil"
+	"github.com/palisade-go/palisade/internal/privatefs"
 )
 
 const (
@@ -81,7 +81,7 @@ func (w *Waiter) Write(to io.Writer, p []byte) (written int, err error) {
 }
 
 // PebbleFS returns fs, made to wait. A nil fs means the operating system's file system.
-func (w *Waiter) PebbleFS(fs vfs.FS) vfs.FS { return pebbleFS{cmp.Or(fs, pebbleutil.PrivateFS), w} }
+func (w *Waiter) PebbleFS(fs vfs.FS) vfs.FS { return pebbleFS{cmp.Or(fs, privatefs.Pebble), w} }
 
 type pebbleFS struct {
 	vfs.FS

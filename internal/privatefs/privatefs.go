@@ -1,4 +1,5 @@
-package pebbleutil
+// Package privatefs provides a file system for Pebble that keeps other users out of its files.
+package privatefs
 
 import (
 	"errors"
@@ -11,9 +12,9 @@ import (
 	"github.com/palisade-go/palisade/internal/osutil"
 )
 
-// PrivateFS is the operating system's file system, in which only the owner has access to new files
+// Pebble is the operating system's file system, in which only the owner has access to new files
 // and directories. vfs.Default leaves that to the umask, which belongs to the application.
-var PrivateFS vfs.FS = privateFS{vfs.Default}
+var Pebble vfs.FS = privateFS{vfs.Default}
 
 type privateFS struct{ vfs.FS }
 

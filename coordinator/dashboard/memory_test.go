@@ -1,0 +1,143 @@
+package dashboard
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"runtime"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
+)
+
+// stalledWriter is the ResponseWriter of a client that does not read.
+type stalledWriter struct {
+	*httptest.ResponseRecorder
+	stalled  *atomic.Int32 // counts the writers that hold a page
+	deadline time.Time
+}
+
+func (w *stalledWriter) SetWriteDeadline(t time.Time) error {
+	w.deadline = t
+	return nil
+}
+
+func (w *stalledWriter) Write(p []byte) (int, error) {
+	if w.Code == http.StatusServiceUnavailable {
+		return len(p), nil // fits into the connection's buffer
+	}
+	w.stalled.Add(1)
+	defer w.stalled.Add(-1)
+	if w.deadline.IsZero() {
+		time.Sleep(time.Hour)
+	}
+	time.Sleep(time.Until(w.deadline))
+	return 0, os.ErrDeadlineExceeded
+}
+
+func TestDashboard_LimitsConcurrentPages(t *testing.T) {
+	paths := []string{"/", "/json", "/key?key=k", "/json/key?key=k", "/find?prefix=k", "/json/find?prefix=k"}
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1, Options{})
+		s.hold(1, nil, "k")
+		var stalled atomic.Int32
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		for i := range maxRunning + maxWaiting {
+			w := &stalledWriter{ResponseRecorder: httptest.NewRecorder(), stalled: &stalled}
+			go s.dashboard.ServeHTTP(w, httptest.NewRequestWithContext(ctx, http.MethodGet, paths[i%len(paths)], nil))
+		}
+		synctest.Wait()
+		require.EqualValues(t, maxRunning, stalled.Load())
+		for _, path := range paths {
+			status, header, _ := get(s.dashboard, path[1:])
+			require.Equal(t, http.StatusServiceUnavailable, status, path)
+			require.Equal(t, "1", header.Get("Retry-After"))
+		}
+
+		cancel()
+		synctest.Wait()
+		start := time.Now()
+		status, _, _ := get(s.dashboard, "")
+		require.Equal(t, http.StatusOK, status)
+		require.Equal(t, writeTimeout, time.Since(start))
+	})
+}
+
+func memStats() (stats runtime.MemStats) {
+	runtime.GC()
+	runtime.ReadMemStats(&stats)
+	return stats
+}
+
+// Each key has as many holders as a list reports. Their metadata is not shared, as after a read
+// from another member.
+func TestScan_KeepsOnlyWhatIsShown(t *testing.T) {
+	const keys, holders = 500, 32
+	list := func(yield func(coordinator.KeyInfo, error) bool) {
+		for i := range keys {
+			k := coordinator.KeyInfo{Key: fmt.Sprint(i), Holders: make([]coordinator.Holder, holders)}
+			for j := range k.Holders {
+				k.Holders[j].Metadata = strings.Repeat("m", 1024)
+			}
+			k.Holder = &k.Holders[0]
+			yield(k, nil)
+		}
+	}
+	before := memStats()
+	result := New(Options{}).scanKeys(list)
+	retained := int64(memStats().HeapAlloc - before.HeapAlloc)
+	require.Len(t, result.leases["key"], keys)
+	require.Less(t, retained, int64(keys*2048))
+}
+
+func TestDashboard_KeyPageOfLargeRequests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const waiters, keysEach = 200, 128
+		s := newSite(t, 1, Options{}, locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Limits.MaxKeys = keysEach }))
+		var keys []string
+		for i := range keysEach {
+			keys = append(keys, fmt.Sprint("{tag}", i))
+		}
+		s.hold(1, nil, keys[0])
+		s.enqueue(1, waiters, keys...)
+		before := memStats()
+		v, err := s.dashboard.inspect(t.Context(), keys[0], 100_000, false)
+		allocated := memStats().TotalAlloc - before.TotalAlloc
+		require.NoError(t, err)
+		require.Len(t, v.Queue, waiters)
+		require.Less(t, allocated, uint64(waiters*1536), "the keys of a waiter alone take 3 KiB")
+	})
+}
+
+func TestQueuePages(t *testing.T) {
+	for waiters, want := range map[int]int{0: 1, 200: 1, 201: 2, 10_000: 50, 1_000_000: 50} {
+		require.Equal(t, want, queuePages(waiters), waiters)
+	}
+}
+
+func TestStatus_KeepsOneSessionOfEachGroup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 3, Options{})
+		for node := 1; node <= 3; node++ {
+			s.hold(node, nil, s.KeyIn(1, fmt.Sprint(node)))
+			time.Sleep(time.Millisecond)
+		}
+		status, active := statusWithStalestSessions(s.coordinator(1))
+		require.Equal(t, 3, active[0])
+		require.Equal(t, 1, cap(status.Groups[0].Sessions))
+		replica := s.view("").Groups[0].Replica
+		require.Equal(t, 3, replica.ActiveSessions)
+		require.Equal(t, "node 1", replica.StalestSession)
+	})
+}
