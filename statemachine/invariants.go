@@ -33,6 +33,7 @@ type checker struct {
 	scratch         Acquire       // scratch space for wellFormed
 	leases, waiters int
 	holderSets      int
+	uncontended     int // entries that belong in Machine.uncontended
 	leaseClaims     int
 	waiterClaims    int
 	lengths         map[int]int // queue length to number of keys
@@ -60,7 +61,7 @@ func (c *checker) delays() error {
 		if r.phase != delayed || !r.ext().HasDelay() || !s.Process.wellFormed() {
 			return violated(5, "delay %v is invalid", r.id())
 		}
-		if sameID, _ := c.m.delaysByID.get(r.id()); !slices.Contains(sameID, r) {
+		if latest, _ := c.m.delaysByID.get(r.id()); r.next == nil && latest != r || r.next != nil && r.next.prev != r {
 			return violated(8, "delay %v is not indexed", r.id())
 		}
 		if err := c.request(s, r); err != nil {
@@ -83,8 +84,10 @@ func (c *checker) sessions() error {
 			return violated(6, "session %d is not the only session of its owner", s.ID)
 		case lastUsed[s.LastUsed]: // eviction would depend on map order
 			return violated(6, "session %d was last used at the same index as another", s.ID)
-		case s.Closed && s.empty():
+		case (s.Closed || s.Evicted) && s.empty():
 			return violated(5, "closed session %d was not deleted", s.ID)
+		case m.isEvicted(s.Process) && !s.Evicted:
+			return violated(6, "session %d has an evicted name, but accepts batches", s.ID)
 		case s.empty() == (m.active[s.ID] == s):
 			return violated(8, "session %d is indexed incorrectly", s.ID)
 		case !s.stored && m.changes.sessions[s.ID] != s:
@@ -283,11 +286,17 @@ func (c *checker) claims(r *request) error {
 		if s.state == entryEligible {
 			eligible++
 		}
+		if s.indexed && !r.isUncontended() || !s.indexed && r.isUncontended() && !s.isFront() {
+			return violated(8, "request %v is indexed incorrectly as uncontended", r.id())
+		}
+		if s.indexed {
+			c.uncontended++
+		}
 	}
 	if eligible != int(r.eligibleKeys) {
 		return violated(8, "request %v is eligible for %d keys, counted %d", r.id(), r.eligibleKeys, eligible)
 	}
-	if r.phase == waiting && eligible == len(claims) {
+	if r.phase == waiting && eligible == len(claims) && !c.m.deferred.tree.Has(claims[0].name) {
 		return violated(3, "request %v is grantable but still queued", r.id())
 	}
 	return nil
@@ -349,6 +358,9 @@ func (c *checker) keys() error {
 		if err := c.holders(front); err != nil {
 			return err
 		}
+		if waiters > 0 && c.m.lastUncontended(front) != nil && !c.m.deferred.tree.Has(front.name) {
+			return violated(3, "key %q has waiters and a lease that is not contended", front.name)
+		}
 		entries += n
 		c.lengths[int(waiters)]++
 	}
@@ -388,6 +400,9 @@ func (c *checker) counts() error {
 	if m.holderSets.size() != c.holderSets {
 		return violated(5, "%d holder sets, counted %d", m.holderSets.size(), c.holderSets)
 	}
+	if n := m.uncontended.Len(); n != c.uncontended {
+		return violated(8, "%d uncontended entries, counted %d", n, c.uncontended)
+	}
 	if m.leases != c.leases || m.waiters != c.waiters {
 		return violated(8, "%d leases and %d waiters, counted %d and %d", m.leases, m.waiters, c.leases, c.waiters)
 	}
@@ -416,10 +431,15 @@ func (c *checker) tracking() error {
 			return violated(11, "request %v has an untracked change", r.id())
 		}
 	}
+	extraKeys := 0
 	for i, r := range c.m.changes.requests {
+		extraKeys += len(r.claims()) - 1
 		if int(r.change) != i+1 || r.phase == ended && r.stored == 0 {
 			return violated(11, "request %v has an invalid change entry", r.id())
 		}
+	}
+	if extraKeys != c.m.changes.extraKeys {
+		return violated(8, "changed requests have %d extra keys, counted %d", c.m.changes.extraKeys, extraKeys)
 	}
 	return nil
 }

@@ -314,7 +314,8 @@ type Query struct {
 	MinIndex statemachine.Index `cbor:"2,keyasint,omitzero"`
 	// Key is the key to read.
 	Key string `cbor:"3,keyasint,omitzero"`
-	// MaxWaiters limits the length of each Key.Queue in the result.
+	// MaxWaiters limits the length of each Key.Queue in the result, as does
+	// statemachine.MaxListedWaiters.
 	MaxWaiters int `cbor:"4,keyasint,omitzero"`
 	// RequestID, if set, selects the request for Key that Session made with this request ID,
 	// instead of the key itself.
@@ -325,6 +326,10 @@ type Query struct {
 	// Unchanged, if set, makes the read wait for as long as the key has this Key.Digest. The
 	// result may still have that digest, for example if the change was undone meanwhile.
 	Unchanged uint64 `cbor:"8,keyasint,omitzero"`
+
+	// Evictions, if set, asks whether the group has finished applying the evictions of this version
+	// or a later one; see policy.Evictions. The answer is Result.Found.
+	Evictions uint64 `cbor:"70,keyasint,omitzero"`
 
 	// List, if set, selects a page of keys instead of Key.
 	List *Range `cbor:"9,keyasint,omitzero"`
@@ -351,7 +356,9 @@ const (
 )
 
 // IndexOnly reports whether q reads only the applied index. The router's probes are such queries.
-func (q Query) IndexOnly() bool { return q.Key == "" && q.List == nil && len(q.WaitQueues) == 0 }
+func (q Query) IndexOnly() bool {
+	return q.Key == "" && q.Evictions == 0 && q.List == nil && len(q.WaitQueues) == 0
+}
 
 // Valid reports whether q is within the limits.
 func (q Query) Valid() bool {
@@ -505,6 +512,9 @@ func (q Query) Eval(m *statemachine.Machine) Result {
 		r.Page, r.More = q.List.page(m, q.MaxWaiters)
 	case len(q.WaitQueues) > 0:
 		r.WaitQueues = m.WaitQueues(q.WaitQueues)
+	case q.Evictions != 0:
+		version, delaysLeft := m.EvictionProgress()
+		r.Found = version >= q.Evictions && !delaysLeft
 	case q.Token != 0:
 		r.Found, r.Delayed = m.HasToken(q.Key, q.Token)
 	case q.RequestID != "":

@@ -16,6 +16,7 @@ func (s *Session) Applied(index statemachine.Index, events []statemachine.Event,
 	s.expire(now)
 	s.lastIndex = index
 	var local *batcher.Inflight // this session's batch, if the entry is one
+	dropped := 0                // commands at the end of that batch
 	for _, e := range events {
 		if s.ID() == 0 {
 			s.onOpenResult(e)
@@ -27,6 +28,7 @@ func (s *Session) Applied(index statemachine.Index, events []statemachine.Event,
 		switch e := e.(type) {
 		case statemachine.Applied:
 			local = s.onApplied(e, now)
+			dropped = e.Dropped
 		case statemachine.Granted:
 			send, known := s.batcher.FirstSend(e.LastBatch)
 			s.onGranted(e.Lease.Seq, grant{e.Token, send, known}, now)
@@ -47,14 +49,20 @@ func (s *Session) Applied(index statemachine.Index, events []statemachine.Event,
 			}
 		case statemachine.SessionDeleted:
 			s.onDeleted(now)
+		case statemachine.Evicted:
+			s.stop(Evicted{})
 		}
 	}
 	if local != nil {
 		// One batch can both acquire and cancel a request. Its Cancel finishes the request. If
 		// that were handled first, the Granted or Queued event of the same entry would match no
 		// request, and the session would release it again as an orphan.
-		for _, c := range local.Commands {
-			s.commandApplied(c)
+		for i, c := range local.Commands {
+			if i < len(local.Commands)-dropped {
+				s.commandApplied(c)
+			} else {
+				s.commandDropped(c)
+			}
 		}
 		s.completeBarriers(local.Number)
 	}
@@ -165,7 +173,7 @@ func (s *Session) completeBarriers(number statemachine.BatchNumber) {
 }
 
 // commandDropped handles a command that can no longer take effect because its
-// batch was overtaken.
+// batch was overtaken, or had reached statemachine.MaxEntryKeys before it.
 func (s *Session) commandDropped(c statemachine.Command) {
 	switch c := c.(type) {
 	case statemachine.Acquire:
@@ -180,9 +188,9 @@ func (s *Session) commandDropped(c statemachine.Command) {
 			s.finish(r)
 		}
 	case statemachine.Cancel:
-		s.resendRelease(c.Seq)
+		s.resendRelease(c.Seq, c)
 	case statemachine.Release:
-		s.resendRelease(c.Seq)
+		s.resendRelease(c.Seq, c)
 	case statemachine.ConfirmUse:
 		s.onRecalled(c.Seq) // send it again, for a recalled or a tentative lease
 	case statemachine.CloseSession:
@@ -190,8 +198,11 @@ func (s *Session) commandDropped(c statemachine.Command) {
 	}
 }
 
-// resendRelease queues a request's Release or Cancel again.
-func (s *Session) resendRelease(seq statemachine.Seq) {
+// resendRelease queues a request's Release or Cancel again, after dropped had no effect.
+func (s *Session) resendRelease(seq statemachine.Seq, dropped statemachine.Command) {
+	if s.closing {
+		s.batcher.Add(dropped) // Close has forgotten the request
+	}
 	if r := s.bySeq[seq]; r != nil && r.phase == releasing {
 		s.batcher.Add(r.endCommand())
 	}

@@ -39,6 +39,7 @@ var conditionalPaths = []string{
 	"requests looked up",
 	"lock-delays checked",
 	"revoked waiters checked",
+	"evictions checked",
 	"waiting calls granted",
 	"corruption: archived",
 	"corruption: harmless",
