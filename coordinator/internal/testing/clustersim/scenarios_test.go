@@ -29,6 +29,7 @@ type scenario struct {
 
 	subject, other *process // random, and possibly the same
 	admin          *process
+	memberAddress  string // of a random member
 	key, laterKey  string // the group of laterKey is not lower than that of key
 }
 
@@ -45,6 +46,7 @@ var scenarioKinds = []scenarioKind{
 	{name: "Shutdown", run: func(s *scenario) { s.hold(s.shutDown) }, shutsDown: true},
 	{name: "idle key", run: (*scenario).tryIdleKey},
 	{name: "nested deadlock", run: (*scenario).deadlockThroughSet},
+	{name: "false claim", run: (*scenario).claimOtherLease},
 	{name: "competing sets", run: (*scenario).competeForSet},
 	{name: "withdrawn part", run: (*scenario).waitForEarlierKey},
 	{name: "canceled calls", run: (*scenario).cancelCalls},
@@ -62,6 +64,7 @@ func (r *run) startScenarios() {
 			subject: workload.Pick(r.rng, r.nodes()...).process,
 			other:   workload.Pick(r.rng, r.nodes()...).process,
 		}
+		s.memberAddress = workload.Pick(r.rng, r.members...).address
 		s.key, s.laterKey = r.pickKeyPair(kind.name)
 		if kind.shutsDown {
 			s.subject = r.startExtraClient()
