@@ -350,14 +350,14 @@ type Wait struct {
 	Owner    Owner      `cbor:"75,keyasint,omitzero"`
 }
 
-// Limits on the work and on the result of one WaitQueues call.
+// Limits on the work and on the result of one WaitQueues call. One name can use half of each.
 const (
-	maxWaitKeys   = 1 << 15
-	maxWaitVisits = MaxKeyRequests
+	maxWaitKeys   = 1 << 16
+	maxWaitVisits = 2 * MaxKeyRequests
 	maxWaitItems  = 1 << 14
 )
 
-// waitBudget divides maxWaitItems among the names of the processes.
+// waitBudget divides one of those limits among the names of the processes.
 //
 // A group cannot check a waiter's claims to leases in other groups, so it must return them. If
 // items went to the first that asked, a faulty client could queue a few waiters that each claim
@@ -369,7 +369,9 @@ type waitBudget struct {
 	used map[Process]int // by process without its Instance
 }
 
-// take reports whether the name of p may add n items to the result, and if so counts them.
+func newWaitBudget(limit int) *waitBudget { return &waitBudget{left: limit, used: map[Process]int{}} }
+
+// take reports whether the name of p may have n more items, and if so counts them.
 func (b *waitBudget) take(p Process, n int) bool {
 	p.Instance = ""
 	used := b.used[p] + n
@@ -386,35 +388,38 @@ func (b *waitBudget) take(p Process, n int) bool {
 // If the result would be very large, it omits requests of the names that have the most.
 func (m *Machine) WaitQueues(requests []OwnedLease) (queues []WaitQueue) {
 	index := map[string]int{}
-	keys := 0
-	visits := 0
-	budget := waitBudget{left: maxWaitItems, used: map[Process]int{}}
+	keys := newWaitBudget(maxWaitKeys)
+	visits := newWaitBudget(maxWaitVisits)
+	items := newWaitBudget(maxWaitItems)
 	for _, id := range requests {
 		r := m.find(id.Lease)
 		if r == nil || r.bucket.session.Owner != id.Owner {
 			continue
 		}
-		keys += len(r.claims())
-		if keys > maxWaitKeys {
-			return queues
+		process := r.bucket.session.Process
+		if !keys.take(process, len(r.claims())) {
+			continue
 		}
 		for _, claim := range r.claims() {
 			front, _ := m.keys.get(claim.name)
 			if front.waiters == 0 {
 				continue
 			}
-			if !budget.take(r.bucket.session.Process, 1) {
+			if !items.take(process, 1) {
 				break
 			}
 			if _, seen := index[claim.name]; !seen {
+				// Omit the queue instead of truncating it, so that it can still be read for another name.
+				if !visits.take(process, int(front.waiters)) {
+					continue
+				}
 				q := WaitQueue{Key: claim.name}
 				room := uint64(math.MaxUint64)
-				for e := m.firstWaiter(front); e != nil && visits < maxWaitVisits; e = e.next {
-					visits++
+				for e := m.firstWaiter(front); e != nil; e = e.next {
 					weight, limit := e.access().weight()
 					room = min(room, limit-weight)
 					w := e.request.wait(room)
-					if (w.MultiKey || len(w.Holding) > 0) && budget.take(w.Process, 1+len(w.Holding)) {
+					if (w.MultiKey || len(w.Holding) > 0) && items.take(w.Process, 1+len(w.Holding)) {
 						q.Waiters = append(q.Waiters, w)
 					}
 				}

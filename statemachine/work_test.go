@@ -262,7 +262,7 @@ func TestWaitQueues_LimitsKeys(t *testing.T) {
 	g := newGroup(t)
 	g.send(1, acquire(1, ownKeys(1)...), acquire(2, "k"))
 	g.send(2, waitFor(1, "k"))
-	ids := slices.Repeat([]OwnedLease{{leaseID(1, 1), owner(1)}}, maxWaitKeys/MaxClaims)
+	ids := slices.Repeat([]OwnedLease{{leaseID(1, 1), owner(1)}}, maxWaitKeys/2/MaxClaims)
 	ids = append(ids, OwnedLease{leaseID(1, 2), owner(1)})
 	require.Len(t, g.m.WaitQueues(ids[1:]), 1)
 	require.Empty(t, g.m.WaitQueues(ids))

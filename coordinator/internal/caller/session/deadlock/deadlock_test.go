@@ -48,13 +48,18 @@ var clients = []client{
 
 func clientOf(caller string) client { return clients[1+strings.IndexByte("XY", caller[0])] }
 
+// sessionOrder returns the clients in the order in which they open their sessions in a group. A session
+// ID thus belongs to a different client in each group.
+func sessionOrder(g statemachine.GroupID) []client {
+	first := int(g) % len(clients)
+	return slices.Concat(clients[first:], clients[:first])
+}
+
 func newCluster(t *testing.T, script ...string) *cluster {
 	c := &cluster{t: t, machines: map[statemachine.GroupID]*statemachine.Machine{}, byCaller: map[string][]*request{}}
 	for g := statemachine.GroupID(1); g <= 3; g++ {
 		c.machines[g] = statemachine.New(statemachine.Bootstrap{Group: g})
-		// A session ID belongs to a different client in each group.
-		for i := range clients {
-			cl := clients[(i+int(g))%len(clients)]
+		for i, cl := range sessionOrder(g) {
 			c.machines[g].Apply(statemachine.Index(i+1), statemachine.Batch{Commands: []statemachine.Command{
 				statemachine.OpenSession{Owner: cl.owner, Process: cl.process, MaxSessions: 100},
 			}})
@@ -100,7 +105,7 @@ func (c *cluster) acquire(caller string, claims []string, nested bool) {
 		r.Nested = true
 	}
 	group := statemachine.GroupID(claims[0][0]-'a') + 1
-	session := c.machines[group].SessionState(clientOf(caller).owner).Session
+	session := statemachine.SessionID(1 + slices.Index(sessionOrder(group), clientOf(caller)))
 	r.ref = statemachine.LeaseRef{Group: group, Lease: statemachine.LeaseID{Session: session, Seq: r.Seq}}
 	for _, claim := range claims {
 		key, suffix, _ := strings.Cut(claim, ":")

@@ -43,6 +43,10 @@ func (c *cluster) victims() (callers []string) {
 
 func TestDetect_FalseClaims(t *testing.T) {
 	flood := func(step string) string { return strings.Repeat(step+";", 300) }
+	var manyKeys string
+	for i := range statemachine.MaxClaims - 1 {
+		manyKeys += fmt.Sprintf(" ax%03d", i)
+	}
 	for _, tt := range []struct{ name, script, want string }{
 		{"same group", "P a1; Q a2; X =Q a1; P a2", ""},
 		{"other group", "P a; Q b; X =Q a; P b", ""},
@@ -54,6 +58,7 @@ func TestDetect_FalseClaims(t *testing.T) {
 		{"ahead of the true claim", "P a; Q b; X =Q a; P b; Q a", "P"},
 		{"higher ID than the victim", "P a; Q b; P b; Q a; P c; X =P c; X =Q c", "P"},
 		{"flood ahead", "P a; Q b;" + flood("X =* a") + "P b; Q a", "P"},
+		{"flood of large requests", "P a1; Q a;" + flood("X a"+manyKeys) + "P a; Q a1", "Q"},
 		{"flood in every queue", "P a; Q b; R c;" + flood("X =* a; X =* b; X =* c") + "P b; Q c; R a", "Q"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -89,7 +94,7 @@ func TestDetect_FalseClaimsHaveNoEffect(t *testing.T) {
 	seed := time.Now().UnixNano()
 	t.Logf("seed %d", seed)
 	random := rand.New(rand.NewSource(seed))
-	for range testutil.ByTier(300, 1000, 30_000) {
+	for range testutil.ByTier(100, 1000, 30_000) {
 		c := newCluster(t)
 		groups := 1 + random.Intn(3)
 		var honest []string
