@@ -23,8 +23,10 @@ func (c *serverConn) policyChanged() {
 	c.queueCluster()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, cancel := range c.reads {
-		cancel()
+	for _, r := range c.reads {
+		if r.cancel != nil { // the others have not been checked yet
+			r.cancel()
+		}
 	}
 }
 

@@ -167,6 +167,7 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 			TTL: r.TTL, ElectionTimeout: r.ElectionTimeout, Logger: logger,
 		}
 		cfg.Zone = n.zone
+		cfg.ClientLimits.MaxWatches = clientWatches
 		cfg.ClientLimits.MaxBytes = r.Groups * clientBytes
 		cfg.ClientLimits.MaxSessions = clientSessions
 		for _, change := range changes {
