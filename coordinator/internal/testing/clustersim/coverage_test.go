@@ -37,6 +37,8 @@ var conditionalPaths = []string{
 	"quota of bytes reached",
 	"watches caught up",
 	"requests looked up",
+	"policies checked",
+	"requests denied by a policy",
 	"lock-delays checked",
 	"revoked waiters checked",
 	"evictions checked",
