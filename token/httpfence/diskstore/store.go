@@ -10,7 +10,9 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/palisade-go/palisade/internal/osutil"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
+	"github.com/palisade-go/palisade/internal/privatefs"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/httpfence"
 	"github.com/palisade-go/palisade/token/internal/fencetable"
@@ -84,7 +86,7 @@ var _ httpfence.Store = (*Store)(nil)
 
 // Open opens the store in dir, creating the directory and its parents if
 // necessary. A relative dir is resolved once, so a later change of the working
-// directory has no effect.
+// directory has no effect. Only the owner has access to what the store creates.
 //
 // It returns ErrInUse, ErrFormat, token.ErrInvalid for an invalid Config, or an
 // I/O error. All errors include dir. A failed Open can be retried.
@@ -103,8 +105,8 @@ func open(dir string, cfg Config) (*Store, error) {
 	path := dir
 	fsys := cfg.fs
 	if fsys == nil {
-		fsys = vfs.Default
-		if err := os.MkdirAll(dir, 0o700); err != nil {
+		fsys = privatefs.Pebble
+		if err := os.MkdirAll(dir, osutil.PrivateDirMode); err != nil {
 			return nil, err
 		}
 		var err error
@@ -220,26 +222,28 @@ func (s *Store) Save(_ context.Context, resource string, change httpfence.Change
 		encoded := encodeRecord(change.Record)
 		record = &encoded
 	}
-	return s.do(func() error { return s.save(resource, change.Highest, change.IdempotencyKey, record) })
+	return s.do(func() error { return s.save(resource, change, record) })
 }
 
-// save applies a change. A nil record deletes the idempotency key.
-func (s *Store) save(resource string, highest token.Token, id token.IdempotencyKey, record *fencetable.Record) error {
+// save applies a change, with record in place of change.Record. A nil record deletes the
+// idempotency key.
+func (s *Store) save(resource string, change httpfence.Change, record *fencetable.Record) error {
 	f, _, err := s.table.Fence(resource)
 	if err != nil {
 		return err
 	}
 	batch := s.db.NewBatch()
 	defer batch.Close()
-	if id != "" {
+	if id := change.IdempotencyKey; id != "" {
 		if err := s.updateRecord(batch, resource, &f, id, record); err != nil {
 			return err
 		}
 	}
-	if batch.Empty() && highest <= f.Highest {
+	if change.Reset || change.Highest > f.Highest {
+		f.Highest = change.Highest
+	} else if batch.Empty() {
 		return nil // nothing changed, so do not create a fence
 	}
-	f.Highest = max(f.Highest, highest)
 	if err := s.table.SetFence(batch, resource, f); err != nil {
 		return err
 	}

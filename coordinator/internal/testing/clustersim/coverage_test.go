@@ -38,6 +38,8 @@ var conditionalPaths = []string{
 	"commands dropped",
 	"watches caught up",
 	"requests looked up",
+	"policies checked",
+	"requests denied by a policy",
 	"lock-delays checked",
 	"revoked waiters checked",
 	"evictions checked",
