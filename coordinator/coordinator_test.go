@@ -91,6 +91,11 @@ func TestErrors_ReadTimeoutNamesLastFailure(t *testing.T) {
 			require.ErrorIs(t, err, ErrUnavailable)
 			require.ErrorContains(t, err, errInjected.Error())
 		}
+
+		// The time runs out during an attempt instead of between two.
+		time.AfterFunc(time.Millisecond, func() { b.delayQueries(time.Hour) })
+		_, err := c.Inspect(t.Context(), key1)
+		require.ErrorContains(t, err, errInjected.Error())
 	})
 }
 

@@ -249,12 +249,15 @@ func deniedError(result protocol.Result) error {
 // call that fails makes the member suspect. So does a slow one, unless mayBlock is set, as it is
 // for a watch. If the route switches members, the call in progress is canceled and repeated with
 // the new member at once.
+//
+// If it gives up, retry returns the error of the last call that was not canceled, if there is one.
 func (rt *Route) retry(ctx context.Context, mayBlock bool, fn func(context.Context, target) error) error {
 	rt.activate()
 	if !mayBlock {
 		rt.calls.Add(1)
 		defer rt.calls.Add(-1)
 	}
+	var failure error
 	for {
 		current := rt.current.Load()
 		attempt, cancel := context.WithCancel(ctx)
@@ -269,13 +272,19 @@ func (rt *Route) retry(ctx context.Context, mayBlock bool, fn func(context.Conte
 		slow.Stop()
 		answered := err == nil || errors.Is(err, protocol.ErrOverQuota)
 		if !answered {
+			if attempt.Err() == nil {
+				failure = err
+			}
 			wait.Notify(rt.suspected)
 			wait.Sleep(attempt, rt.r.timing.retryPause)
 		}
 		stop()
 		cancel()
-		if answered || ctx.Err() != nil || rt.r.ctx.Err() != nil {
+		if answered {
 			return err
+		}
+		if ctx.Err() != nil || rt.r.ctx.Err() != nil {
+			return cmp.Or(failure, err)
 		}
 	}
 }
