@@ -46,6 +46,7 @@ func run(t *testing.T, test func(*fixture)) {
 		test(f)
 		s.Stop()
 		time.Sleep(time.Minute)
+		synctest.Wait()
 		f.equal("clients", s.Clients(), 0)
 		f.equal("map entries", len(s.conns)+len(s.attached)+len(s.byMember), 0)
 		f.equal("subscriptions", f.host.Subscribers(), 0)
