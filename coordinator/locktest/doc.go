@@ -33,7 +33,8 @@
 // [coordinator.Connect]. A client is also a [Node]: it has an ID and a clock, and
 // can be stopped, restarted and partitioned. [Cluster.Nodes] and
 // [Cluster.WaitReady] cover only the members. See the example for
-// [Cluster.AddClient].
+// [Cluster.AddClient]. Such a client is an administrator. To test a policy, use
+// [Cluster.AddClientAs].
 //
 // # Membership
 //

@@ -137,7 +137,7 @@ func (c *Catalog) Apply(ch Change, reports Reports) (*Catalog, error) {
 		err = c.checkRepeatedAdd(c.Members[i], ch, reports)
 	}
 	// A change of Access is recorded even if it has no effect. Otherwise a delayed copy of the request
-	// could undo a later change, and give back a right that was withdrawn.
+	// could undo a later change, and restore a right that was withdrawn.
 	hasEffect := !slices.Equal(next.Members, c.Members) || next.AutoRepair.Disabled != c.AutoRepair.Disabled
 	if err != nil || !hasEffect && !ch.ChangesAccess() {
 		return c, err

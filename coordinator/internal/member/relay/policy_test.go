@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -36,7 +37,9 @@ func (f *fixture) connectAs(peer transport.Identity) *client {
 
 func (c *client) ask(q protocol.Query) protocol.Result {
 	c.f.Helper()
-	result, err := c.Query(c.f.Context(), 1, q)
+	ctx, cancel := context.WithTimeout(c.f.Context(), time.Second)
+	defer cancel()
+	result, err := c.Query(ctx, 1, q)
 	c.f.must(err)
 	return result
 }
@@ -49,7 +52,9 @@ func TestPolicy_DeniesOnlyTheRequest(t *testing.T) {
 		c.commit(acquire(1, tagged("old/1")), acquire(2, tagged("old/2")))
 		p := policy.Policy{Name: "app", Lock: []string{"new/"}}
 		f.setPolicy(p)
-		f.equal("policy in the description", *c.take()[0].(protocol.Cluster).Policy, p)
+		calls := c.take()
+		f.equal("descriptions", len(calls), 1)
+		f.equal("policy in the description", *calls[0].(protocol.Cluster).Policy, p)
 
 		events := c.commit(sm.Release{Seq: 1}, acquire(3, tagged("new/1"), tagged("old/3")), acquire(4, tagged("new/2")))
 		f.equal("events", len(events), 4)

@@ -57,6 +57,7 @@
 //   - no member kept more watches of the faulty client than its share, or answered one of its many
 //     concurrent linearizable reads with an old state;
 //   - the faulty client never had more sessions or bytes than its quota;
+//   - every member enforces the policy that was set before the faults;
 //   - Close on a member returned within Config.MaxCloseDuration.
 //
 // The checks for one fault are skipped if it affects the only member.

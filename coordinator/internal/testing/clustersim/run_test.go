@@ -55,10 +55,11 @@ type run struct {
 
 	otherClusters sync.Map // the IDs of the clusters that startAsOtherCluster has formed
 
-	scenarios sync.Map      // the running *scenario values
-	faulty    *faultyClient // nil until its first use
-	extra     *node         // see startExtraClient
-	evictable *node         // see startEviction
+	scenarios  sync.Map      // the running *scenario values
+	faulty     *faultyClient // nil until its first use
+	restricted *faultyClient // see changePolicy
+	extra      *node         // see startExtraClient
+	evictable  *node         // see startEviction
 
 	reached   *coverage
 	authority *authority // nil without TLS
@@ -136,7 +137,9 @@ func (r *run) round() {
 	quiet := !r.busy() && r.rng.IntN(2) == 0
 	var probes []*probe
 	var watches *watches
+	var policy policyChange
 	if !quiet {
+		policy = r.changePolicy()
 		probes = r.startProbes()
 		watches = r.startWatches()
 		defer watches.stop()
@@ -184,6 +187,9 @@ func (r *run) round() {
 	r.checkProgress()
 	r.checkWatches(watches, r.nodes())
 	r.checkProbes(probes, unaffected)
+	if !quiet {
+		r.checkPolicy(policy)
+	}
 	for _, n := range r.leaving {
 		r.checkRemoved(n)
 		r.close(n)
