@@ -201,9 +201,14 @@ func TestGateway_KeepsLockUntilUpstreamEnds(t *testing.T) {
 				if writing.Swap(true) {
 					overlapped.Store(true)
 				}
-				respondAtLength(w, r)
+				// Without a length, the proxy would also flush from a timer. That waits for a mutex
+				// while the client does not read, which stops the bubble's clock.
+				part := make([]byte, 16*socketBytes)
+				w.Header().Set("Content-Length", fmt.Sprint(2*len(part)))
+				_, _ = w.Write(part)
 				time.Sleep(15 * time.Second)
 				writing.Store(false)
+				_, _ = w.Write(part)
 			}))
 			gateway, err := httpfence.NewGateway(newService(t, httpfence.Config{}).guard, httpfence.GatewayConfig{
 				Target:    &url.URL{Scheme: "http", Host: "server"},
