@@ -117,9 +117,10 @@ func TestWork_DefersGrants(t *testing.T) {
 		rejected := g.send(3, inMode(acquire(2, keys[1]), Shared, Options{}))
 		require.Len(t, only[CommandRejected](rejected), 1, "a request passed the deferred readers")
 		require.Len(t, only[Granted](g.send(1, Release{Seq: 2})), 1, "another key waited for the deferred readers")
+		require.Empty(t, only[Contended](g.send(3, waitToRead(3, keys[1]))), "a later reader contended with the granted ones")
 
 		entries := append([][]Event{first}, g.resumeAll()...)
-		require.Equal(t, []int{fullRequests, fullRequests, 1}, countsOf[Granted](entries))
+		require.Equal(t, []int{fullRequests, fullRequests, 2}, countsOf[Granted](entries))
 		require.Empty(t, only[Contended](slices.Concat(entries...)), "readers do not contend with each other")
 		require.NoError(t, g.m.Check())
 	})
