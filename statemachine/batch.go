@@ -228,7 +228,7 @@ type Revoke struct {
 	// EndDelay also removes the request's minimum hold and lock-delay, even if the request is
 	// already marked. If the token is that of a delay, the delay ends. A request does not end any
 	// sooner than without EndDelay, so its holder can rely on it for just as long.
-	EndDelay bool `cbor:"70,keyasint,omitzero"`
+	EndDelay bool `cbor:"4,keyasint,omitzero"`
 }
 
 // Revocation describes the origin of a Revoke. Each field has at most MaxReasonBytes.

@@ -28,7 +28,7 @@ type SessionOpened struct {
 // OpenSession.MaxSessions sessions, and the principal has reached its quota of them.
 type SessionRejected struct {
 	Owner Owner          `cbor:"1,keyasint,omitzero"`
-	Quota *QuotaExceeded `cbor:"60,keyasint,omitzero"`
+	Quota *QuotaExceeded `cbor:"2,keyasint,omitzero"`
 }
 
 // SessionDeleted reports that a session without requests was closed, replaced or evicted.
@@ -43,7 +43,7 @@ type Applied struct {
 	Number  BatchNumber `cbor:"2,keyasint,omitzero"`
 	// Dropped is the number of commands at the end of the batch that had no effect, because those
 	// before them reached MaxEntryKeys. The session may send them again in a new batch.
-	Dropped int `cbor:"50,keyasint,omitzero"`
+	Dropped int `cbor:"3,keyasint,omitzero"`
 }
 
 // Granted reports that a request became a lease.
@@ -86,8 +86,8 @@ type CommandRejected struct {
 	Holders  []Holder  `cbor:"6,keyasint,omitzero"`
 	Mismatch *Mismatch `cbor:"7,keyasint,omitzero"` // set for RejectedMismatch
 	// Quota is set for RejectedQuota, unless the cause is MaxClientTTLs.
-	Quota  *QuotaExceeded `cbor:"60,keyasint,omitzero"`
-	Denial Denial         `cbor:"65,keyasint,omitzero"` // set for RejectedDenied
+	Quota  *QuotaExceeded `cbor:"8,keyasint,omitzero"`
+	Denial Denial         `cbor:"9,keyasint,omitzero"` // set for RejectedDenied
 }
 
 // Mismatch describes a request whose capacity differs from that of a key in use.
@@ -126,7 +126,7 @@ const (
 	// RejectedMismatch means that a key is in use with another Options.Capacity.
 	RejectedMismatch
 	// RejectedDenied means that a member has replaced the request with [Deny].
-	RejectedDenied CommandRejectReason = 65
+	RejectedDenied
 )
 
 // Contended reports, once per lease, that one of its keys has a waiter.

@@ -327,14 +327,14 @@ type WaitQueue struct {
 	Waiters []Wait `cbor:"3,keyasint,omitzero"`
 	// Hidden means that the reader may not see this key. A member has then replaced Key with a hash,
 	// and cleared each Wait.Process. The machine never sets it.
-	Hidden bool `cbor:"65,keyasint,omitzero"`
+	Hidden bool `cbor:"4,keyasint,omitzero"`
 }
 
 // WaitHolder is a lease in a WaitQueue.
 type WaitHolder struct {
 	Lease  LeaseID `cbor:"1,keyasint,omitzero"`
 	Weight uint64  `cbor:"2,keyasint,omitzero"`
-	Owner  Owner   `cbor:"75,keyasint,omitzero"`
+	Owner  Owner   `cbor:"3,keyasint,omitzero"`
 }
 
 // Wait is a waiter in a WaitQueue.
@@ -347,7 +347,7 @@ type Wait struct {
 	MultiKey bool       `cbor:"4,keyasint,omitzero"`
 	Holding  []LeaseRef `cbor:"5,keyasint,omitzero"` // as claimed by the waiter; must not be modified
 	Nested   bool       `cbor:"6,keyasint,omitzero"`
-	Owner    Owner      `cbor:"75,keyasint,omitzero"`
+	Owner    Owner      `cbor:"7,keyasint,omitzero"`
 }
 
 // Limits on the work and on the result of one WaitQueues call. One name can use half of each.

@@ -29,7 +29,7 @@ type Process struct {
 	Instance string `cbor:"3,keyasint,omitzero"` // distinguishes clients that share a name; not authenticated
 	// Admin is set for a client with an admin certificate. It shares nothing with an ordinary
 	// client of the same name.
-	Admin bool `cbor:"60,keyasint,omitzero"`
+	Admin bool `cbor:"4,keyasint,omitzero"`
 }
 
 // IsClient reports whether the process is a client rather than a member.
@@ -133,8 +133,8 @@ type SessionState struct {
 	LastBatch BatchNumber      `cbor:"3,keyasint,omitzero"`
 	Closed    bool             `cbor:"4,keyasint,omitzero"`
 	Requests  []RequestState   `cbor:"5,keyasint,omitzero"`
-	Revoked   []RevokedRequest `cbor:"6,keyasint,omitzero"`  // see Session.Revoked
-	Evicted   bool             `cbor:"70,keyasint,omitzero"` // see SetEvicted
+	Revoked   []RevokedRequest `cbor:"6,keyasint,omitzero"` // see Session.Revoked
+	Evicted   bool             `cbor:"7,keyasint,omitzero"` // see SetEvicted
 }
 
 // RequestState is the state of a lease or waiter. Token and LastBatch are as in

@@ -141,7 +141,7 @@ type Catalog struct {
 	AutoRepair AutoRepair `cbor:"13,keyasint,omitzero" json:",omitzero"`
 
 	// Access holds the rights of clients. A recovery keeps it.
-	Access policy.Rules `cbor:"65,keyasint,omitzero" json:",omitzero"`
+	Access policy.Rules `cbor:"14,keyasint,omitzero" json:",omitzero"`
 }
 
 // Settings are fixed at bootstrap.
@@ -393,7 +393,7 @@ type Report struct {
 	WasCorrupt bool `cbor:"18,keyasint,omitzero" json:",omitzero"`
 	// Enforced is the version of the catalog whose Access the node applies to its clients. It exceeds
 	// Version while the node waits for its disk.
-	Enforced uint64 `cbor:"65,keyasint,omitzero" json:",omitzero"`
+	Enforced uint64 `cbor:"19,keyasint,omitzero" json:",omitzero"`
 }
 
 // ReplicaReport describes a running replica.

@@ -31,8 +31,8 @@ type Change struct {
 	Address string `cbor:"4,keyasint,omitzero" json:",omitzero"` // for OpAdd
 	By      string `cbor:"5,keyasint,omitzero"`                  // the authenticated requester
 
-	Client string         `cbor:"65,keyasint,omitzero" json:",omitzero"` // the name, if ChangesAccess is true
-	Policy *policy.Policy `cbor:"66,keyasint,omitzero" json:",omitzero"` // for OpSetPolicy
+	Client string         `cbor:"6,keyasint,omitzero" json:",omitzero"` // the name, if ChangesAccess is true
+	Policy *policy.Policy `cbor:"7,keyasint,omitzero" json:",omitzero"` // for OpSetPolicy
 }
 
 // recorded returns ch as it appears in Catalog.Changes. The policy is large, and the ID is enough to

@@ -95,7 +95,7 @@ func printable(s string) bool {
 // methods return a new value. The zero value allows everything.
 type Rules struct {
 	Policies  []Policy  `cbor:"1,keyasint,omitzero" json:",omitzero"` // sorted by name
-	Evictions Evictions `cbor:"70,keyasint,omitzero" json:",omitzero"`
+	Evictions Evictions `cbor:"2,keyasint,omitzero" json:",omitzero"`
 }
 
 // For returns the policy that applies to a name: its own, or else the default policy, or else nil.

@@ -242,7 +242,7 @@ type Cluster struct {
 	Removed     []statemachine.NodeID          `cbor:"11,keyasint,omitzero"` // see catalog.Catalog.Removed
 
 	// Policy is the one that applies to the receiver, or nil. It can change within a Version.
-	Policy *policy.Policy `cbor:"65,keyasint,omitzero"`
+	Policy *policy.Policy `cbor:"12,keyasint,omitzero"`
 }
 
 // Placement lists the members that have a replica of a group.
@@ -329,7 +329,7 @@ type Query struct {
 
 	// Evictions, if set, asks whether the group has finished applying the evictions of this version
 	// or a later one; see policy.Evictions. The answer is Result.Found.
-	Evictions uint64 `cbor:"70,keyasint,omitzero"`
+	Evictions uint64 `cbor:"11,keyasint,omitzero"`
 
 	// List, if set, selects a page of keys instead of Key.
 	List *Range `cbor:"9,keyasint,omitzero"`
@@ -338,7 +338,7 @@ type Query struct {
 	WaitQueues []statemachine.OwnedLease `cbor:"10,keyasint,omitzero"`
 
 	// Policy asks for Result.Policy. It has no effect together with List.
-	Policy bool `cbor:"65,keyasint,omitzero"`
+	Policy bool `cbor:"12,keyasint,omitzero"`
 }
 
 // Limits on the batches of one session. A batch may exceed MaxBatchBytes by one command.
@@ -410,7 +410,7 @@ type Result struct {
 	// Found reports whether the key is in use, or whether the request exists.
 	Found bool `cbor:"2,keyasint,omitzero"`
 	// Delayed reports that Query.Token is that of a delay.
-	Delayed bool `cbor:"70,keyasint,omitzero"`
+	Delayed bool `cbor:"8,keyasint,omitzero"`
 	// Key is set by a key query.
 	Key Key `cbor:"3,keyasint,omitzero"`
 	// Position is the request's queue position, starting at 1, or 0 if the request
@@ -426,9 +426,9 @@ type Result struct {
 
 	// Denied says why the reader's policy does not allow the query. No other field is set then, not
 	// even Index. It is no error, because asking again or asking another member would not help.
-	Denied string `cbor:"65,keyasint,omitzero"`
+	Denied string `cbor:"9,keyasint,omitzero"`
 	// Policy is the one that the member applies to the reader, or nil; see Query.Policy.
-	Policy *policy.Policy `cbor:"66,keyasint,omitzero"`
+	Policy *policy.Policy `cbor:"10,keyasint,omitzero"`
 }
 
 // AdminRequest is the argument of Reader.Admin.
@@ -439,8 +439,8 @@ type AdminRequest struct {
 	Revoke *statemachine.Revoke `cbor:"2,keyasint,omitzero"`
 	// ReadUsage selects AdminResult.Usage instead of a description. It needs a replica and a quorum
 	// of its group. ReadConnections selects AdminResult.Connections, which any member can answer.
-	ReadUsage       *UsageRange `cbor:"60,keyasint,omitzero"`
-	ReadConnections bool        `cbor:"61,keyasint,omitzero"`
+	ReadUsage       *UsageRange `cbor:"5,keyasint,omitzero"`
+	ReadConnections bool        `cbor:"6,keyasint,omitzero"`
 	// Stale makes the member describe its own copy of the catalog. Otherwise it needs a
 	// replica and a quorum of catalog.StorageGroup.
 	Stale bool `cbor:"3,keyasint,omitzero"`
@@ -448,7 +448,7 @@ type AdminRequest struct {
 	Node statemachine.NodeID `cbor:"4,keyasint,omitzero"`
 	// ReadAccess asks for AdminResult.Access instead of a description. It needs a replica and a quorum
 	// of catalog.StorageGroup.
-	ReadAccess bool `cbor:"65,keyasint,omitzero"`
+	ReadAccess bool `cbor:"7,keyasint,omitzero"`
 }
 
 // Printable reports whether s is UTF-8 without control characters, as the reason for a
@@ -459,12 +459,12 @@ func Printable(s string) bool {
 
 // AdminResult is the result of Reader.Admin.
 type AdminResult struct {
-	Usage       []statemachine.Usage `cbor:"60,keyasint,omitzero"` // at most MaxPageUsage
-	Connections []Connections        `cbor:"61,keyasint,omitzero"`
+	Usage       []statemachine.Usage `cbor:"3,keyasint,omitzero"` // at most MaxPageUsage
+	Connections []Connections        `cbor:"4,keyasint,omitzero"`
 
 	Status  catalog.Status `cbor:"1,keyasint,omitzero"` // set unless there was a change
 	Refused *catalog.Error `cbor:"2,keyasint,omitzero"`
-	Access  policy.Rules   `cbor:"65,keyasint,omitzero"` // see AdminRequest.ReadAccess
+	Access  policy.Rules   `cbor:"5,keyasint,omitzero"` // see AdminRequest.ReadAccess
 }
 
 // Key is the state of a key that has a holder or waiters.

@@ -53,7 +53,7 @@ type Welcome struct {
 	Error   string           `cbor:"1,keyasint,omitzero"` // set if the server refuses the connection
 	Cluster protocol.Cluster `cbor:"2,keyasint,omitzero"`
 	// Evicted is set in addition to Error if the reason is an eviction.
-	Evicted *protocol.EvictedError `cbor:"70,keyasint,omitzero"`
+	Evicted *protocol.EvictedError `cbor:"3,keyasint,omitzero"`
 }
 
 // Op is the type of a request. The values are part of the protocol.
@@ -135,7 +135,7 @@ type Response struct {
 	Result *protocol.Result      `cbor:"12,keyasint,omitzero"`
 	Admin  *protocol.AdminResult `cbor:"13,keyasint,omitzero"`
 	// OverQuota is set with Error if a quota refuses the request, so that a retry is pointless.
-	OverQuota bool `cbor:"55,keyasint,omitzero"`
+	OverQuota bool `cbor:"14,keyasint,omitzero"`
 }
 
 // Event encodes a statemachine.Event. Exactly one field is set.
@@ -151,7 +151,7 @@ type Event struct {
 	Revoked         *statemachine.Revoked         `cbor:"9,keyasint,omitzero"`
 	Recalled        *statemachine.Recalled        `cbor:"10,keyasint,omitzero"`
 	Ended           *statemachine.Ended           `cbor:"11,keyasint,omitzero"`
-	Evicted         *statemachine.Evicted         `cbor:"70,keyasint,omitzero"`
+	Evicted         *statemachine.Evicted         `cbor:"12,keyasint,omitzero"`
 }
 
 // WrapEvents converts the events of one entry and estimates their size in bytes.
