@@ -842,3 +842,19 @@ func ExampleConfig_spiffe() {
 	fmt.Println(cfg.TLS.Validate())
 	// Output: <nil>
 }
+
+func ExampleWithEndDelay() {
+	var c *coordinator.Coordinator // a member, or a client with an admin certificate
+	ctx := context.Background()
+
+	info, err := c.Inspect(ctx, "report")
+	if err != nil {
+		log.Fatal(err)
+	}
+	if len(info.Delayed) > 0 {
+		err := c.Revoke(ctx, "report", info.Delayed[0].Token, "wrong minimum hold", coordinator.WithEndDelay())
+		if err != nil {
+			log.Fatal(err)
+		}
+	}
+}

@@ -152,6 +152,11 @@ func (d *Dashboard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	h.Set("Cache-Control", "no-store")
+	if r.ContentLength != 0 {
+		// To reuse the connection, net/http would read the body before it sends the page. A client
+		// that withholds the body would then keep its place in the limiter forever.
+		h.Set("Connection", "close")
+	}
 	end, err := d.limiter.begin(r.Context())
 	if err != nil {
 		serveUnavailable(w, err)

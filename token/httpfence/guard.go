@@ -104,7 +104,8 @@ type Config struct {
 	HandlerTimeout time.Duration
 	// ResponseTimeout limits the total time for which the response to a write or a
 	// shared read may wait for its client. The response is then aborted. The default is
-	// 10 seconds, or HandlerTimeout if that is shorter, but at least 1 second.
+	// 10 seconds, or half of HandlerTimeout if that is shorter, but at least 1 second.
+	// Keep it well below HandlerTimeout, or a client that does not read can make a write time out.
 	ResponseTimeout time.Duration
 }
 
@@ -144,7 +145,7 @@ func (c Config) withDefaults() Config {
 	c.BodyTimeout = cmp.Or(c.BodyTimeout, DefaultBodyTimeout)
 	c.WaitTimeout = cmp.Or(c.WaitTimeout, DefaultWaitTimeout)
 	c.HandlerTimeout = cmp.Or(c.HandlerTimeout, DefaultHandlerTimeout)
-	c.ResponseTimeout = cmp.Or(c.ResponseTimeout, min(DefaultResponseTimeout, max(c.HandlerTimeout, minResponseTimeout)))
+	c.ResponseTimeout = cmp.Or(c.ResponseTimeout, min(DefaultResponseTimeout, max(c.HandlerTimeout/2, minResponseTimeout)))
 	return c
 }
 

@@ -83,6 +83,9 @@ func CheckName(name string) error {
 	if name == "" || len(name) > statemachine.MaxNameBytes || !printable(name) {
 		return fmt.Errorf("name %.64q: must be 1 to %d bytes of UTF-8 without control characters", name, statemachine.MaxNameBytes)
 	}
+	if name != "*" && strings.Contains(name, "*") {
+		return fmt.Errorf("name %.64q: patterns are not supported: give one name, or * alone for the default policy", name)
+	}
 	return nil
 }
 

@@ -2,6 +2,7 @@ package relay
 
 import (
 	"bytes"
+	"context"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -29,8 +30,9 @@ type proposer struct {
 
 // waitingEntry is a log entry and what its name is charged for it.
 type waitingEntry struct {
-	entry []byte
-	cost  time.Duration // 0 if it is exempt from the throttle
+	entry   []byte
+	cost    time.Duration // 0 if it is exempt from the throttle
+	arrived time.Time
 }
 
 // proposer returns the connection's proposer for a group. Only the reader may call it.
@@ -69,6 +71,7 @@ func (p *proposer) submit(entry []byte) bool {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	next.arrived = time.Now()
 	p.waiting = append(p.waiting, next)
 	if len(p.waiting) == 1 {
 		p.c.wg.Go(p.drain)
@@ -114,18 +117,31 @@ func (p *proposer) drain() {
 // waitForSlot waits for the throttle, and then takes a slot of the entry's window.
 func (p *proposer) waitForSlot(next waitingEntry) error {
 	c := p.c
+	if next.cost > 0 {
+		p.waitForThrottle(next)
+	}
 	if err := c.ctx.Err(); err != nil {
 		return err
-	}
-	if next.cost > 0 {
-		if err := c.spend(c.ctx, fair.Proposals, next.cost); err != nil {
-			return err
-		}
 	}
 	return p.window(next.entry).acquire(c.ctx, c.name, func() error {
 		_, err := c.s.replicas.Query(c.ctx, p.group, protocol.Query{Linearizable: true})
 		return err
 	})
+}
+
+// waitForThrottle waits until the name's share allows the entry, but only until half an election
+// timeout after the entry arrived.
+//
+// Every batch is also a renewal. Suppose that a correct service starts thousands of large acquires
+// at once, while another name is active. Its share would take longer than a TTL to pay for them,
+// and its later batches wait behind them. Without the limit, it would lose all its leases.
+func (p *proposer) waitForThrottle(next waitingEntry) {
+	c := p.c
+	ctx, cancel := context.WithDeadline(c.ctx, next.arrived.Add(c.s.cluster.ElectionTimeout/2))
+	defer cancel()
+	if err := c.spend(ctx, fair.Proposals, next.cost); err != nil {
+		c.account.Charge(fair.Proposals, next.cost)
+	}
 }
 
 func (p *proposer) window(entry []byte) *window { return p.c.s.windows[p.group-1].forSize(len(entry)) }

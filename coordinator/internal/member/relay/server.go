@@ -271,7 +271,7 @@ func (s *Server) add(c *serverConn) error {
 	if err := s.checkEvictedLocked(c); err != nil {
 		return err
 	}
-	s.updateAccessLocked(c)
+	s.setPolicyLocked(c)
 	if member := c.name.Member; member != 0 && s.byMember[member] < connsPerMember {
 		c.reserved = true
 		s.byMember[member]++

@@ -87,6 +87,58 @@ func TestFlood_Reads(t *testing.T) {
 	})
 }
 
+// The processes of a throttled name have several TTLs' worth of acquires waiting. They keep their
+// leases, and each of them makes progress.
+func TestFlood_ThrottledNameKeepsItsLeases(t *testing.T) {
+	testutil.Integration(t)
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+	synctest.Test(t, func(t *testing.T) {
+		const (
+			processes = 8
+			callers   = 32 // in each process
+			ttl       = 4 * time.Second
+		)
+		c := harness.New(t, 1, locktest.WithConfig(func(_ int, cfg *member.Config) {
+			cfg.ElectionTimeout, cfg.Groups = time.Second, 1
+		}))
+		quiet := c.AddClientAs("quiet")
+		var heavy []*harness.Node
+		var leases []*coordinator.Lease
+		for i := range processes {
+			heavy = append(heavy, c.AddClientAs("heavy"))
+			leases = append(leases, heavy[i].Acquire(t, fmt.Sprint("held", i), coordinator.WithTTL(ttl)))
+		}
+		harness.Release(t, quiet.Acquire(t, "pair"))
+
+		var wg sync.WaitGroup
+		var waiting atomic.Int32
+		for i := range processes * callers {
+			keys := make([]string, 64) // about 25 ms of the name's share
+			for k := range keys {
+				keys[k] = fmt.Sprintf("%d/%0500d", i, k)
+			}
+			waiting.Add(1)
+			wg.Go(func() {
+				defer waiting.Add(-1)
+				if _, err := heavy[i%processes].Coordinator().AcquireAll(t.Context(), keys); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		start := time.Now()
+		for waiting.Load() > 0 {
+			require.Less(t, time.Since(start), time.Minute)
+			harness.Release(t, quiet.Acquire(t, "pair"))
+			time.Sleep(100 * time.Millisecond)
+		}
+		wg.Wait()
+		require.Greater(t, time.Since(start), time.Second/2, "the name was not throttled")
+		for _, lease := range leases {
+			harness.RequireHeld(t, lease)
+		}
+	})
+}
+
 func TestFlood_Watches(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
