@@ -49,7 +49,7 @@ func run(t *testing.T, test func(*fixture)) {
 		synctest.Wait()
 		f.equal("clients", s.Clients(), 0)
 		s.mu.Lock()
-		entries := len(s.conns)+len(s.attached)+len(s.byMember)
+		entries := len(s.conns) + len(s.attached) + len(s.byMember)
 		s.mu.Unlock()
 		f.equal("map entries", entries, 0)
 		f.equal("subscriptions", f.host.Subscribers(), 0)

@@ -19,7 +19,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/wiretest"
-	"github.com/palisade-go/palisade/statemachine"
 	sm "github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -353,7 +352,7 @@ func TestServer_ConcurrentAttachesOfOneOwner(t *testing.T) {
 }
 
 // firstPage lists the first keys of a group, with as many waiters as possible.
-var firstPage = protocol.Query{List: &protocol.Range{Limit: protocol.MaxPageItems}, MaxWaiters: statemachine.MaxListedWaiters}
+var firstPage = protocol.Query{List: &protocol.Range{Limit: protocol.MaxPageItems}, MaxWaiters: sm.MaxListedWaiters}
 
 // One request can hold or wait for many keys, so a small state can have a very large description.
 func TestServer_PageIsBounded(t *testing.T) {

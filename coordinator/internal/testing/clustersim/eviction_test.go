@@ -133,7 +133,7 @@ func (e *eviction) checkNoDelay(key string) {
 	}
 }
 
-// checkRefused checks that the subject gets no lease, and is told why once it reaches a member.
+// checkRefused checks that the subject gets no lease, and learns why once it reaches a member.
 func (e *eviction) checkRefused() {
 	e.repeat(func(ctx context.Context) bool {
 		lease, err := e.subject.Coordinator.Acquire(ctx, e.key+"/refused")
