@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/palisade-go/palisade/internal/privatefs"
 )
 
 // throttle limits the bandwidth of a node's Raft log, as a slow disk would. The writes and
@@ -47,11 +49,11 @@ func (t *throttle) busy() time.Duration {
 	return time.Duration(float64(t.written) / float64(t.bytesPerSecond) * float64(time.Second))
 }
 
-// throttleLog limits the Raft log of the node that this process opens next. It replaces Pebble's
+// throttleLog limits the Raft log of the node that this process opens next. It replaces the stores'
 // default file system, because Palisade has no setting for that.
 func throttleLog(bytesPerSecond int) *throttle {
 	t := &throttle{bytesPerSecond: bytesPerSecond}
-	vfs.Default = throttledFS{vfs.Default, t}
+	privatefs.Pebble = throttledFS{privatefs.Pebble, t}
 	return t
 }
 
