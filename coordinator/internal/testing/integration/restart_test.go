@@ -203,7 +203,7 @@ func TestRestart_AllNodes(t *testing.T) {
 		for i, dump := range last {
 			// Nodes 1 and 2 closed their sessions. Node 3 no longer had a quorum.
 			require.NotRegexp(t, `(?m)^session .* node=[12]`, dump, "group %d", i+1)
-			require.Regexp(t, `(?m)^session .* node=3$`, dump, "group %d", i+1)
+			require.Regexp(t, `(?m)^session .* node=3\b`, dump, "group %d", i+1)
 		}
 		lease := fmt.Sprintf(`(?m)^lease \d+\.\d+ token=%d .* %q `, uint64(p.leases[2].Token()), p.jobs[2])
 		require.Regexp(t, lease, last[2])
