@@ -3,9 +3,11 @@ package host
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"path/filepath"
 	"slices"
 	"sync"
+	"syscall"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
@@ -51,6 +53,21 @@ func (h *Host) stopReplicas(cause error) {
 // cannot before it has learned of the cluster from them, or if no other member votes.
 func (in *incarnation) hasOtherMembers() bool {
 	return in.host.published.Load() && in.id.State().Replaceable()
+}
+
+// ioFailure returns the error of the operating system with which the replicas have failed, or nil.
+// A missing file does not count, because an application may delete the data of a closing member.
+func (in *incarnation) ioFailure() error {
+	node := in.raft.node()
+	if node == nil {
+		return nil
+	}
+	err := node.Failure()
+	var errno syscall.Errno
+	if !errors.As(err, &errno) || errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
 }
 
 // abandonedDirs maps the path of each data directory that stays locked after Close to its

@@ -369,6 +369,9 @@ func (h *Host) Close() error {
 		err = fmt.Errorf("%w: %s: %w", protocol.ErrStorageFailed, h.cfg.Dir, err)
 	}
 	// A failure during Close has not been reported yet, because stopReplicas ignores it.
+	if cause := in.ioFailure(); err == nil && cause != nil {
+		err = fmt.Errorf("%w: %s: %w", protocol.ErrStorageFailed, h.cfg.Dir, cause)
+	}
 	if h.storage.Err() != nil {
 		err = nil // it repeats the failure, which has been reported
 	}
