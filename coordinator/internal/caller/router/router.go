@@ -283,28 +283,21 @@ func (r *Router) Start() {
 // Successor also returns when the process learns that it was evicted; see FollowsEviction. A client's
 // new Router is not connected until its name has been readmitted.
 func (r *Router) Successor(ctx context.Context, newSink func(protocol.Cluster, *Route) Sink) *Router {
+	var prepare func(next *Router)
 	select {
-	case connect := <-r.recovered:
-		next := New(r.cfg)
-		next.cfg.NewSink = newSink
-		connect(next)
-		next.Start()
-		return next
+	case prepare = <-r.recovered:
 	case <-r.rolledBack:
-		next := New(r.cfg)
-		next.cfg.NewSink = newSink
-		next.restartSessions(r)
-		next.Start()
-		return next
+		prepare = func(next *Router) { next.restartSessions(r) }
 	case <-r.evicted:
-		next := New(r.cfg)
-		next.cfg.NewSink = newSink
-		next.continueAfterEviction(r)
-		next.Start()
-		return next
+		prepare = func(next *Router) { next.continueAfterEviction(r) }
 	case <-ctx.Done():
 		return nil
 	}
+	next := New(r.cfg)
+	next.cfg.NewSink = newSink
+	prepare(next)
+	next.Start()
+	return next
 }
 
 // Disconnect permanently stops all traffic with the cluster. It does not block.

@@ -49,6 +49,16 @@ func (h *Host) stopReplicas(cause error) {
 	h.log.Error("storage failed; continuing through the other members until this process is restarted", "cause", cause.Error())
 }
 
+// unreportedFailure returns the error with which Close reports a storage failure. stopReplicas ignores
+// one that occurs after Disconnect or during Close, so the application would otherwise not learn of it.
+// The result is nil if cause is nil, or if stopReplicas has reported a failure, which cause only repeats.
+func (h *Host) unreportedFailure(cause error) error {
+	if cause == nil || h.storage.Err() != nil {
+		return nil
+	}
+	return fmt.Errorf("%w: %s: %w", protocol.ErrStorageFailed, h.cfg.Dir, cause)
+}
+
 // hasOtherMembers reports whether the process can reach the cluster without its own replicas. It
 // cannot before it has learned of the cluster from them, or if no other member votes.
 func (in *incarnation) hasOtherMembers() bool {

@@ -114,6 +114,34 @@ func TestStorageFailure_SoleMemberStops(t *testing.T) {
 	})
 }
 
+func TestStorageFailure_AfterDisconnectIsReportedByClose(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		var failing atomic.Bool
+		cl.peers = []nodeID{1}
+		cl.configure = func(cfg *Config) {
+			fs := pebbletest.FailIf(nosync.PebbleFS, syscall.EIO, func(errorfs.Op) bool { return failing.Load() })
+			cfg.Env.FileSystems = FileSystems{Log: fs, Store: fs}
+		}
+		cl.start(1)
+		cl.waitReady(1)
+		n := cl.nodes[1]
+		delete(cl.nodes, 1)
+		n.Disconnect()
+
+		failing.Store(true)
+		raft := n.in().raft.node()
+		cl.waitFor(func() bool {
+			_ = raft.Commit(t.Context(), catalog.StorageGroup) // causes a log write
+			return raft.Failure() != nil
+		})
+		failing.Store(false)
+		require.NoError(t, n.Health().StorageErr)
+		err := n.Close()
+		require.ErrorIs(t, err, protocol.ErrStorageFailed)
+		require.ErrorIs(t, err, syscall.EIO)
+	})
+}
+
 // The second member of a cluster has no replica, so it cannot serve the first.
 func TestStorageFailure_SoleVoterStops(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {

@@ -366,15 +366,8 @@ func (h *Host) Close() error {
 	abandoned := errors.Is(err, raftnode.ErrAbandoned)
 	if abandoned {
 		abandonedDirs.Store(absolutePath(h.cfg.Dir), abandonedDir{identity: in.id, cause: err})
-		err = fmt.Errorf("%w: %s: %w", protocol.ErrStorageFailed, h.cfg.Dir, err)
 	}
-	// A failure during Close has not been reported yet, because stopReplicas ignores it.
-	if cause := in.ioFailure(); err == nil && cause != nil {
-		err = fmt.Errorf("%w: %s: %w", protocol.ErrStorageFailed, h.cfg.Dir, cause)
-	}
-	if h.storage.Err() != nil {
-		err = nil // it repeats the failure, which has been reported
-	}
+	err = h.unreportedFailure(cmp.Or(err, in.ioFailure()))
 	if h.cfg.Endpoint != nil {
 		h.cfg.Endpoint.Close() // waits for the calls of h.serve, which write the identity file
 	}
