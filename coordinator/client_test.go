@@ -220,7 +220,7 @@ func TestClientLimits(t *testing.T) {
 			requireFull(t, second, "ClientLimits.MaxSessions")
 			c.Node(1).Acquire(t, "member")
 			harness.Release(t, lease)
-			// Each client evicts the other's idle session.
+			// Each client reclaims the other's idle session.
 			harness.Release(t, second.Acquire(t, "b"))
 			first.Acquire(t, "b")
 		})

@@ -31,7 +31,7 @@ type SessionRejected struct {
 	Quota *QuotaExceeded `cbor:"2,keyasint,omitzero"`
 }
 
-// SessionDeleted reports that a session without requests was closed, replaced or evicted.
+// SessionDeleted reports that a session without requests was closed, replaced or reclaimed.
 type SessionDeleted struct {
 	Session SessionID `cbor:"1,keyasint,omitzero"`
 }

@@ -301,10 +301,10 @@ func (m *model) open(c OpenSession) {
 		for _, s := range idle {
 			counts[s.Process.Principal()]++
 		}
-		evicted := slices.MinFunc(idle, func(a, b *Session) int {
+		reclaimed := slices.MinFunc(idle, func(a, b *Session) int {
 			return cmp.Or(counts[b.Process.Principal()]-counts[a.Process.Principal()], cmp.Compare(a.LastUsed, b.LastUsed))
 		})
-		m.deleteSessions(func(s *Session) bool { return s == evicted })
+		m.deleteSessions(func(s *Session) bool { return s == reclaimed })
 	}
 	id := SessionID(m.meta.Applied)
 	m.sessions = append(m.sessions, &Session{ID: id, Owner: c.Owner, Process: c.Process, MaxSessions: c.MaxSessions, MaxBytes: c.MaxBytes, LastUsed: m.meta.Applied})

@@ -91,7 +91,7 @@ func TestQuota_CostIndependentOfSessions(t *testing.T) {
 	testutil.Integration(t)
 	skipIfCheckingInvariants(t)
 	cost := func(names uint64) float64 {
-		// Each lock evicts a session, and is then refused.
+		// Each lock reclaims a session, and is then refused.
 		g := sharedGroup{newGroup(t), Limits{Sessions: names, Bytes: 1}}
 		for i := range names {
 			g.open(g.openCommand(Process{Client: fmt.Sprint("app-", i)}))

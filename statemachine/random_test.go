@@ -33,7 +33,7 @@ func TestMachine_MatchesModel(t *testing.T) {
 	}
 	for _, kind := range []string{
 		"applied", "granted", "granted from queue", "queued",
-		"session opened", "session rejected", "session deleted", "session evicted", "batch of deleted session",
+		"session opened", "session rejected", "session deleted", "session reclaimed", "batch of deleted session",
 		"rejected locked", "rejected queue full", "rejected invalid", "rejected version", "rejected exhausted",
 		"ended released", "ended canceled waiting", "ended expired", "ended expired waiting",
 		"ended max hold", "ended closed", "ended closed waiting",
@@ -131,7 +131,7 @@ func (s eventCounts) add(events []Event) {
 			s["applied"]++
 		case SessionOpened:
 			s["session opened"]++
-			s["session evicted"] += len(only[SessionDeleted](events))
+			s["session reclaimed"] += len(only[SessionDeleted](events))
 		case SessionRejected:
 			s["session rejected"]++
 		case SessionDeleted:

@@ -56,7 +56,7 @@ func (m *Machine) makeRoom(c OpenSession) *QuotaExceeded {
 	if exceeded := m.checkQuota(c.Process, ResourceSessions, used, 1, c.MaxSessions); exceeded != nil {
 		return exceeded
 	}
-	// Only an idle session can be replaced, because a holder relies on its lease until the TTL has
+	// Only an idle session can be reclaimed, because a holder relies on its lease until the TTL has
 	// passed. There is one: if all had requests, no principal would be below its quota.
 	m.deleteSession(pool.byIdle.first().idle.first())
 	return nil

@@ -25,8 +25,8 @@ var backlogLimit = func() int {
 // backlog tracks a listener's pending handshakes, oldest first. It is safe for
 // concurrent use.
 //
-// When the backlog is full, a new connection evicts the oldest one from the
-// source with the most entries. A flood therefore evicts its own connections
+// When the backlog is full, a new connection drops the oldest one from the
+// source with the most entries. A flood therefore displaces its own connections
 // before those of cluster members. If all connections share one source, a
 // handshake survives until limit newer ones arrive. Rejecting new
 // connections instead would let that many idle clients block the listener until
@@ -44,17 +44,17 @@ type pendingConn struct {
 	conn   net.Conn
 	cancel context.CancelFunc // ends the handshake's waits other than those for I/O
 	source string
-	count  *int // backlog.counts[source], to avoid map lookups during eviction
+	count  *int // backlog.counts[source], to avoid map lookups in dropLocked
 	closed bool // closed by the backlog; guarded by backlog.mu
 }
 
-// add inserts conn and returns its entry and the entry evicted for it, if any.
-func (b *backlog) add(conn net.Conn, cancel context.CancelFunc) (added, evicted *pendingConn) {
+// add inserts conn and returns its entry and the entry dropped for it, if any.
+func (b *backlog) add(conn net.Conn, cancel context.CancelFunc) (added, dropped *pendingConn) {
 	v := &pendingConn{conn: conn, cancel: cancel, source: sourceOf(conn.RemoteAddr())}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if len(b.pending) >= b.limit {
-		evicted = b.evictLocked()
+		dropped = b.dropLocked()
 	}
 	if b.counts == nil {
 		b.counts = make(map[string]*int)
@@ -65,11 +65,11 @@ func (b *backlog) add(conn net.Conn, cancel context.CancelFunc) (added, evicted 
 	v.count = b.counts[v.source]
 	*v.count++
 	b.pending = append(b.pending, v)
-	return v, evicted
+	return v, dropped
 }
 
-// evictLocked closes and removes the oldest connection of the busiest source.
-func (b *backlog) evictLocked() *pendingConn {
+// dropLocked closes and removes the oldest connection of the busiest source.
+func (b *backlog) dropLocked() *pendingConn {
 	at := 0
 	for i, v := range b.pending {
 		if *v.count > *b.pending[at].count {

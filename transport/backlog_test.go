@@ -42,14 +42,14 @@ func TestBacklog(t *testing.T) {
 		}
 		return count
 	}
-	t.Run("evicts the oldest", func(t *testing.T) {
+	t.Run("drops the oldest", func(t *testing.T) {
 		b := &backlog{limit: limit}
 		conns := add(b, "10.0.0.1", limit+2)
 		require.Equal(t, 2, countClosed(conns[:2]))
 		require.Zero(t, countClosed(conns[2:]))
 		require.False(t, b.remove(conns[0]))
 	})
-	t.Run("evicts from the busiest source", func(t *testing.T) {
+	t.Run("drops from the busiest source", func(t *testing.T) {
 		b := &backlog{limit: limit}
 		early := add(b, "10.0.0.2", 3)
 		flood := add(b, "10.0.0.1", 10*limit)

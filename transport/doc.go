@@ -45,7 +45,7 @@
 // # Resource limits
 //
 // Unauthenticated peers can consume only bounded resources. A listener allows one pending handshake
-// for every four descriptors in RLIMIT_NOFILE, at least 128 and at most 4096, and evicts the oldest
+// for every four descriptors in RLIMIT_NOFILE, at least 128 and at most 4096, and drops the oldest
 // one from the busiest source when more arrive. Frame buffers grow as data arrives, regardless of the
 // declared length, and [Stream.Receive] lets a service count them.
 //

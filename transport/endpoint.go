@@ -127,7 +127,7 @@ type logLimiter struct {
 }
 
 // warn logs an event that peers can trigger, at most once per logInterval for
-// each category. Categories are never evicted and must come from a small set.
+// each category. Categories are never removed and must come from a small set.
 func (e *Endpoint) warn(category, msg string, args ...any) {
 	v, _ := e.logLimiters.LoadOrStore(category, &logLimiter{Sometimes: rate.Sometimes{Interval: logInterval}})
 	l := v.(*logLimiter)

@@ -195,7 +195,7 @@ func TestFlood_StalledPeersHoldNoSlot(t *testing.T) {
 	})
 }
 
-// A connection that the backlog has evicted also leaves the queue, which would otherwise grow with
+// A connection that the backlog has dropped also leaves the queue, which would otherwise grow with
 // the rate of the flood.
 func TestFlood_QueueIsBoundedByBacklog(t *testing.T) {
 	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
@@ -209,7 +209,7 @@ func TestFlood_QueueIsBoundedByBacklog(t *testing.T) {
 			synctest.Wait()
 		}
 		require.Less(t, runtime.NumGoroutine()-before, 5*backlog+2*runtime.GOMAXPROCS(0))
-		require.LessOrEqual(t, int(key.signatures.Load()), runtime.GOMAXPROCS(0), "an eviction does not end a step")
+		require.LessOrEqual(t, int(key.signatures.Load()), runtime.GOMAXPROCS(0), "a drop does not end a step")
 		require.Equal(t, 1, listener.logged("backlog full"))
 	})
 }

@@ -157,9 +157,9 @@ func (s *server) acceptLoop(ctx context.Context, listener net.Listener) {
 		}
 		delay = 0
 		handshakeCtx, cancel := context.WithTimeout(ctx, handshakeTimeout)
-		pending, evicted := s.backlog.add(conn, cancel)
-		if evicted != nil {
-			s.endpoint.warn("backlog", "handshake backlog full; evicted a connection", "source", evicted.source)
+		pending, dropped := s.backlog.add(conn, cancel)
+		if dropped != nil {
+			s.endpoint.warn("backlog", "handshake backlog full; dropped a connection", "source", dropped.source)
 		}
 		if !s.endpoint.spawn(func(context.Context) { s.serve(handshakeCtx, pending) }) {
 			return
@@ -238,7 +238,7 @@ func (s *server) reportFailure(h *handshake, err error) {
 		s.endpoint.warn(fmt.Sprint("rejected ", rejected.ByPeer, code), "connection rejected", "err", printable(rejected.Error()))
 	case errors.Is(err, errAuthUnavailable):
 		s.endpoint.warn("authentication", "handshake failed", "remote", h.address, "err", err)
-	default: // canceled dials, port probes and evictions are routine
+	default: // canceled dials, port probes and dropped connections are routine
 		s.endpoint.logger.Debug("transport: connection closed during handshake", "remote", h.address, "err", err)
 	}
 }

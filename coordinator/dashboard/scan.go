@@ -198,7 +198,7 @@ func (d *Dashboard) scanKeys(keys keySeq) *scanResult {
 }
 
 // boundedHeap retains the keys that sort first. Its root is the next key to
-// evict.
+// remove.
 type boundedHeap struct {
 	keys  []*listedKey
 	less  func(a, b rank) bool

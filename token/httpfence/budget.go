@@ -10,16 +10,16 @@ import (
 // requestOverhead is the memory in bytes that is charged for a request apart from its bodies.
 const requestOverhead = 8 << 10
 
-// errEvicted is the cause with which a budget cancels a request.
-var errEvicted = errors.New("too many slow requests")
+// errReclaimed is the cause with which a budget cancels a request.
+var errReclaimed = errors.New("too many slow requests")
 
 // budget limits the memory of requests whose progress depends on a client. Those are receiving
 // their body, waiting for a resource or sending their response.
 //
 // Suppose the budget refused new requests when it is full. A client could then open some
 // connections, stop in the middle of each body, and have every other request refused until they time
-// out. The budget therefore evicts its oldest requests instead. It also charges only for bytes that
-// have arrived. To evict a request, a client must thus fill the whole budget while that request lasts.
+// out. The budget therefore reclaims its oldest requests instead. It also charges only for bytes that
+// have arrived. To reclaim a request, a client must thus fill the whole budget while that request lasts.
 type budget struct {
 	limit int64
 
@@ -34,14 +34,14 @@ type reservation struct {
 	cancel context.CancelCauseFunc
 
 	// Guarded by budget.mu.
-	element *list.Element // nil after release or eviction
+	element *list.Element // nil once released or reclaimed
 	bytes   int64
-	// body is kept here, so that an eviction frees it even if the read cannot be interrupted.
+	// body is kept here, so that the budget can free it even if the read cannot be interrupted.
 	body []byte
 }
 
 // reserve charges for a request that holds the given number of bytes. The returned context is
-// canceled when the reservation is evicted or released.
+// canceled when the reservation is reclaimed or released.
 func (b *budget) reserve(ctx context.Context, bytes int64) (context.Context, *reservation) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	r := &reservation{budget: b, cancel: cancel}
@@ -52,13 +52,13 @@ func (b *budget) reserve(ctx context.Context, bytes int64) (context.Context, *re
 	return ctx, r
 }
 
-// chargeLocked adds to the reservation, and evicts the oldest ones until the budget is met.
+// chargeLocked adds to the reservation, and reclaims the oldest ones until the budget is met.
 func (r *reservation) chargeLocked(bytes int64) {
 	b := r.budget
 	r.bytes += bytes
 	b.used += bytes
 	for b.used > b.limit {
-		b.reservations.Front().Value.(*reservation).endLocked(errEvicted)
+		b.reservations.Front().Value.(*reservation).endLocked(errReclaimed)
 	}
 }
 
@@ -73,24 +73,24 @@ func (r *reservation) endLocked(cause error) {
 	r.cancel(cause)
 }
 
-// Write appends to the request's body. It returns errEvicted after an eviction.
+// Write appends to the request's body. It returns errReclaimed if the reservation was reclaimed.
 func (r *reservation) Write(p []byte) (int, error) {
 	r.budget.mu.Lock()
 	defer r.budget.mu.Unlock()
 	if r.element == nil {
-		return 0, errEvicted
+		return 0, errReclaimed
 	}
 	r.body = append(r.body, p...)
 	r.chargeLocked(int64(len(p)))
 	return len(p), nil
 }
 
-// bufferedBody returns what was written, or errEvicted after an eviction.
+// bufferedBody returns what was written, or errReclaimed if the reservation was reclaimed.
 func (r *reservation) bufferedBody() ([]byte, error) {
 	r.budget.mu.Lock()
 	defer r.budget.mu.Unlock()
 	if r.element == nil {
-		return nil, errEvicted
+		return nil, errReclaimed
 	}
 	return r.body, nil
 }

@@ -26,7 +26,7 @@ type exchange struct {
 	check fenceCheck
 
 	client      *clientWriter
-	waiting     context.Context // the request's context, also canceled by an eviction
+	waiting     context.Context // the request's context, also canceled if the budget reclaims it
 	reservation *reservation    // until the resource is locked
 	isRunning   bool            // the request counts against Config.MaxRequests
 	bodyBytes   int
@@ -432,13 +432,13 @@ func (x *exchange) readBody(w http.ResponseWriter, r *http.Request) ([]byte, *Pr
 	stop := interruptOnDone(ctx, rc.SetReadDeadline)
 	n, err := io.CopyBuffer(x.reservation, io.LimitReader(r.Body, maxBytes+1), make([]byte, readBufferBytes))
 	interrupted := stop()
-	body, evicted := x.reservation.bufferedBody()
+	body, reclaimed := x.reservation.bufferedBody()
 	switch {
 	case n > maxBytes:
 		return nil, tooLarge(w, maxBytes)
-	case evicted != nil:
+	case reclaimed != nil:
 		w.Header().Set("Connection", "close")
-		return nil, kindBusy.problem("read body: %v", evicted)
+		return nil, kindBusy.problem("read body: %v", reclaimed)
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		w.Header().Set("Connection", "close")
 		return nil, kindSlow.problem("body incomplete after %v, or request canceled", x.cfg.BodyTimeout)

@@ -106,9 +106,9 @@ func (s *Session) trimCache(now clock.Instant) {
 func (s *Session) freeQuota(r *request) bool {
 	for s.idle.Len() > 0 {
 		s.startRelease(s.idle.heap[0].request, release)
-		s.evictedSeq = s.lastSeq
+		s.releasedSeq = s.lastSeq
 	}
-	return r.seq <= s.evictedSeq
+	return r.seq <= s.releasedSeq
 }
 
 // recall releases r if it is idle, and otherwise prevents it from being cached. It reports

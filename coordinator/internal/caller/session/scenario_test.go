@@ -48,7 +48,7 @@ import (
 //	elapse                        report that all running timers have elapsed
 //	revoke KEY TOKEN
 //	reject                        apply an OpenSession that exceeds the limit
-//	evict                         evict the session, which must be empty
+//	reclaim                       reclaim the session, which must be empty
 //	forge [number=N] [acquire=SEQ]
 //	                              apply a batch that the Session did not send
 //	stall|resume                  withhold or deliver events
@@ -303,7 +303,7 @@ func (s *scenario) groupCommand(c *scenariotest.Command) bool {
 		}))
 	case "reject":
 		s.commit(openClient(self, 0))
-	case "evict":
+	case "reclaim":
 		other := statemachine.Owner{9}
 		s.commit(openClient(other, 1))
 		apply(s.machine, nextBatch(s.machine, other, statemachine.CloseSession{}))

@@ -44,13 +44,13 @@ type Session struct {
 	barriers    []barrier
 	effects     []Effect
 
-	lastSeq    statemachine.Seq   // last seq assigned
-	evictedSeq statemachine.Seq   // lastSeq when freeQuota last released idle leases
-	leases     int                // number of held requests
-	lastIndex  statemachine.Index // index of the last entry or snapshot processed
-	settledAt  clock.Instant      // when a local batch was last seen applied
-	closing    bool               // Close was called
-	stopped    bool               // Closed, Evicted or Fatal was emitted
+	lastSeq     statemachine.Seq   // last seq assigned
+	releasedSeq statemachine.Seq   // lastSeq when freeQuota last released idle leases
+	leases      int                // number of held requests
+	lastIndex   statemachine.Index // index of the last entry or snapshot processed
+	settledAt   clock.Instant      // when a local batch was last seen applied
+	closing     bool               // Close was called
+	stopped     bool               // Closed, Evicted or Fatal was emitted
 }
 
 // barrier waits until a batch with at least the given number is applied.

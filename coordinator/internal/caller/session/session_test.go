@@ -308,8 +308,8 @@ func TestJitter_DeterministicAndSpread(t *testing.T) {
 }
 
 // A new session is empty until its first batch is applied. Clients that compete for
-// the last free session must not evict each other forever.
-func TestOpen_NoEvictionLivelock(t *testing.T) {
+// the last free session must not reclaim it from each other forever.
+func TestOpen_NoReclaimLivelock(t *testing.T) {
 	const clients, roundTrip = 20, 5 * time.Millisecond
 	m := statemachine.New(statemachine.Bootstrap{Group: 1})
 	var sessions []*Session

@@ -1,7 +1,7 @@
 // Package budget limits the memory that a member uses for the connections of other processes.
 //
 // Each connection has an [Account] in a [Budget]. When the accounts together exceed the limit, the
-// budget evicts some, which closes their connections. It does not make them wait instead: the
+// budget reclaims some, which closes their connections. It does not make them wait instead: the
 // connections that hold the memory may never free it, and all others would then wait forever.
 //
 // A peer can open many connections, and keep each smaller than that of a healthy peer. So the
@@ -13,15 +13,15 @@ import (
 	"sync/atomic"
 )
 
-// A Policy selects the account to evict.
+// A Policy selects the account to reclaim.
 type Policy int
 
 const (
-	// Largest evicts the largest account of the owner that has the most bytes.
+	// Largest reclaims the largest account of the owner that has the most bytes.
 	Largest Policy = iota
 
 	// Oldest is for memory that a healthy peer holds only briefly, such as a frame that is still
-	// arriving. It evicts the account that has held memory for longest, of the owner with the
+	// arriving. It reclaims the account that has held memory for longest, of the owner with the
 	// highest sum of bytes times age.
 	//
 	// Suppose that a thousand peers each send most of a frame of 200 KiB, and then one byte a
@@ -50,9 +50,9 @@ func (b *Budget) Used() int { return int(b.used.Load()) }
 
 // An Account is the memory of one connection. It is safe for concurrent use.
 type Account struct {
-	budget *Budget
-	owner  string
-	evict  func()
+	budget  *Budget
+	owner   string
+	reclaim func()
 
 	mu     sync.Mutex // after Budget.mu
 	bytes  int64
@@ -60,17 +60,17 @@ type Account struct {
 	closed bool
 }
 
-// Open returns an empty account, which the caller must close. If the budget evicts the account, it
-// closes it and calls evict, which must free the memory soon and must not block.
-func (b *Budget) Open(owner string, evict func()) *Account {
-	a := &Account{budget: b, owner: owner, evict: evict}
+// Open returns an empty account, which the caller must close. If the budget reclaims the account, it
+// closes it and calls reclaim, which must free the memory soon and must not block.
+func (b *Budget) Open(owner string, reclaim func()) *Account {
+	a := &Account{budget: b, owner: owner, reclaim: reclaim}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.accounts[a] = struct{}{}
 	return a
 }
 
-// Add adds bytes, which is negative when memory is freed. It may call the evict function of any
+// Add adds bytes, which is negative when memory is freed. It may call the reclaim function of any
 // account, including this one, so the caller must not hold a lock that those take.
 func (a *Account) Add(bytes int) {
 	a.mu.Lock()
@@ -113,16 +113,16 @@ func (b *Budget) closeLocked(a *Account) {
 	a.closed = true
 }
 
-// enforce evicts accounts until the sum is within the limit.
+// enforce reclaims accounts until the sum is within the limit.
 func (b *Budget) enforce() {
 	for b.used.Load() > b.limit {
 		if victim := b.closeVictim(); victim != nil {
-			victim.evict()
+			victim.reclaim()
 		}
 	}
 }
 
-// closeVictim closes and returns the account to evict. It returns nil if other goroutines have
+// closeVictim closes and returns the account to reclaim. It returns nil if other goroutines have
 // freed enough meanwhile.
 func (b *Budget) closeVictim() *Account {
 	b.mu.Lock()

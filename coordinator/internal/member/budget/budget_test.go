@@ -32,30 +32,30 @@ func TestBudget_SelectsVictim(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := New(100, tc.policy)
-			var evicted []string
+			var reclaimed []string
 			accounts := map[string]*Account{}
 			for _, s := range tc.sets {
 				if accounts[s.account] == nil {
-					accounts[s.account] = b.Open(s.account[:1], func() { evicted = append(evicted, s.account) })
+					accounts[s.account] = b.Open(s.account[:1], func() { reclaimed = append(reclaimed, s.account) })
 				}
 				accounts[s.account].Set(s.bytes)
 				require.LessOrEqual(t, b.Used(), 100)
 			}
-			require.Equal(t, tc.want, evicted)
+			require.Equal(t, tc.want, reclaimed)
 		})
 	}
 }
 
-// A connection frees its memory only after it has been evicted or closed.
+// A connection frees its memory only after it has been reclaimed or closed.
 func TestAccount_StaysEmptyAfterClose(t *testing.T) {
 	for _, policy := range []Policy{Largest, Oldest} {
 		b := New(100, policy)
-		var evictions atomic.Int32
+		var reclaimed atomic.Int32
 		var wg sync.WaitGroup
 		for range 8 {
 			wg.Go(func() {
 				for range 100 {
-					a := b.Open("a", func() { evictions.Add(1) })
+					a := b.Open("a", func() { reclaimed.Add(1) })
 					a.Add(60)
 					a.Add(60)
 					a.Add(-120)
@@ -65,7 +65,7 @@ func TestAccount_StaysEmptyAfterClose(t *testing.T) {
 			})
 		}
 		wg.Wait()
-		require.EqualValues(t, 800, evictions.Load())
+		require.EqualValues(t, 800, reclaimed.Load())
 		require.Zero(t, b.Used())
 		require.Empty(t, b.accounts)
 	}

@@ -305,7 +305,7 @@ func TestProposer_ForgetsDeletedSessions(t *testing.T) {
 	g.send(1)
 	g.lease(2, time.Hour, time.Hour)
 	g.send(3)
-	g.open(4) // evicts session 1
+	g.open(4) // reclaims session 1
 	g.send(2, statemachine.CloseSession{})
 	require.Len(t, g.proposer.sessions, 1)
 	require.Empty(t, g.proposer.timers.entries)

@@ -79,7 +79,7 @@ func largeBatch() (commands []sm.Command) {
 
 // The attackers send a byte every second, so the transport sees no fault. Each holds less memory
 // than the healthy client needs for one batch.
-func TestServer_EvictsIncompleteFrames(t *testing.T) {
+func TestServer_ReclaimsIncompleteFrames(t *testing.T) {
 	for name, attackerName := range map[string]func(int) string{
 		"same_name":  func(int) string { return "app" },
 		"many_names": func(i int) string { return fmt.Sprint("attacker", i) },
@@ -100,7 +100,7 @@ func TestServer_EvictsIncompleteFrames(t *testing.T) {
 				for range 60 {
 					time.Sleep(time.Second)
 					for _, conn := range attackers {
-						_, _ = conn.Write([]byte{0}) // fails after an eviction
+						_, _ = conn.Write([]byte{0}) // fails once the connection is reclaimed
 					}
 				}
 				f.equal("clients", f.server.Clients(), 1+limit/frameBytes)
@@ -113,7 +113,7 @@ func TestServer_EvictsIncompleteFrames(t *testing.T) {
 }
 
 // One name has many connections, and each uses less than the healthy client.
-func TestServer_EvictsFromLargestName(t *testing.T) {
+func TestServer_ReclaimsFromLargestName(t *testing.T) {
 	run(t, func(f *fixture) {
 		const reads = 20
 		blocked := protocol.Query{Linearizable: true}
@@ -255,7 +255,7 @@ func TestServer_MemoryIsWithinDocumentedLimit(t *testing.T) {
 				config := &tls.Config{Certificates: []tls.Certificate{certificate}, NextProtos: []string{transportProtocol}, InsecureSkipVerify: true}
 				before := liveBytes()
 				for range conns {
-					_, _ = f.hostile(address, adminName, config).Write(tc.input) // fails after an eviction
+					_, _ = f.hostile(address, adminName, config).Write(tc.input) // fails once the connection is reclaimed
 				}
 				used := liveBytes() - before
 				t.Logf("%d connections remain and use %d MiB", f.server.Clients(), used>>20)

@@ -74,7 +74,7 @@ func TestPublish_RoutesByOwner(t *testing.T) {
 	acquire := statemachine.Acquire{Seq: 1, Claims: []statemachine.Claim{{Key: "k", Mode: statemachine.Exclusive}}, Wait: true, TTL: time.Second}
 	log := r.publish(
 		r.open(ownerB, 1),
-		r.open(ownerA, 1), // evicts B
+		r.open(ownerA, 1), // reclaims B
 		r.send(ownerA, acquire),
 		r.open(ownerB, 1), // rejected
 		r.open(ownerB, 2),
@@ -85,7 +85,7 @@ func TestPublish_RoutesByOwner(t *testing.T) {
 	require.Equal(t, []any{empty, log[1].part(1, 2), log[2], log[5].part(2, 3), log[6].part(0, 2)}, a.got)
 	require.Equal(t, []any{empty, log[0], log[1].part(0, 1), log[3], log[4], log[5].part(0, 2), log[6].part(2, 3)}, b.got)
 	require.Equal(t, []*recorder{a, b}, r.Subscribers())
-	require.Len(t, r.bySession, 2, "the evicted session is forgotten")
+	require.Len(t, r.bySession, 2, "the reclaimed session is forgotten")
 }
 
 // Entries that the state already covers are not delivered, even if they open an

@@ -88,7 +88,7 @@
 //     workers. Its other goroutines and its Raft timers keep running.
 //   - No clock runs fast, so a delay that lacks its margin for drift (G12) goes unnoticed.
 //   - The faulty client does not exhaust connections or buffers. That would legally
-//     evict or refuse other clients.
+//     reclaim the sessions of other clients or refuse them.
 //   - An old binary only claims an old machine version. No cluster runs with mixed machine versions.
 //   - Work takes no virtual time, so an attacker cannot exhaust a member's CPU.
 //   - The logs omit Dragonboat's messages, as in any bubble.

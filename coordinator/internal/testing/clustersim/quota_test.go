@@ -17,7 +17,7 @@ const (
 )
 
 // exceedSessions leaves a lease in one session more than its name may have. The sessions remain when
-// the leases have expired, so later ones must evict them.
+// the leases have expired, so later ones must reclaim them.
 func (c *faultyConn) exceedSessions() bool {
 	return c.exceedQuota("sessions", clientSessions/2+1, func(*statemachine.Acquire, string) []statemachine.Command { return nil })
 }

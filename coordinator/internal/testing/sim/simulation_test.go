@@ -221,7 +221,7 @@ func TestSimulation_Cases(t *testing.T) {
 		{"clients", callers{a, a}, callers{a}, "reroute, snapshot install, slow apply, crash", "stale states, handoffs, requeued", noSetup},
 		{"clients stay attached", callers{a, b}, callers{a}, "snapshot install", "resubmitted", pinned},
 		{
-			"clients evict each other", callers{a}, callers{a, try}, "delayed proposals, duplicated proposals, reroute, shutdown",
+			"clients reclaim each other's sessions", callers{a}, callers{a, try}, "delayed proposals, duplicated proposals, reroute, shutdown",
 			"sessions reopened, sessions rejected, batches of deleted sessions", oneSession,
 		},
 	} {

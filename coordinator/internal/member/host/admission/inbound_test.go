@@ -38,7 +38,7 @@ func TestServeReports_UnknownNodesAreBounded(t *testing.T) {
 					stream, _, err := endpoint.Dial(t.Context(), address(1), protocol.ServiceReports, nil)
 					require.NoError(t, err)
 					if len(frame) > 0 {
-						_ = stream.Send(frame) // fails after an eviction
+						_ = stream.Send(frame) // fails once the connection is reclaimed
 					}
 					go func() {
 						_, _ = stream.Receive(0, nil)
