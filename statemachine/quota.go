@@ -1,6 +1,10 @@
 package statemachine
 
-import "fmt"
+import (
+	"fmt"
+
+	"github.com/palisade-go/palisade/internal/quota"
+)
 
 // Resource is something that a principal has a quota of. See "Quotas" in the package
 // documentation.
@@ -43,46 +47,27 @@ type QuotaExceeded struct {
 	LargestUsed uint64  `cbor:"7,keyasint,omitzero"`
 }
 
-// adminReserve is the part of a limit that remains for admins whatever ordinary clients use: one
-// sixteenth. It affects outcomes, so changing it requires a new machine version.
-const adminReserve = 16
-
-// quota returns how much of r the principal p may use, if it uses the given amount now. That is
-// half of what the other principals have left of limit.
-//
-// A fixed quota would have to be small to leave room for an unknown number of principals. With
-// this rule a single one gets half, and a faulty one always leaves as much as it takes.
-//
-// Each further faulty principal halves the rest, though, so enough of them leave nothing. An
-// operator must still be able to lock, so ordinary clients cannot reduce what admins have left
-// below the reserve. The reserve is not set aside in advance, because in a cluster without TLS
-// every client is an admin.
+// quota returns how much of r the principal p may use, if it uses the given amount now.
 func (m *Machine) quota(p Process, r Resource, used, limit uint64) uint64 {
-	clients := m.pools[roleClient].used[r]
-	admins := m.pools[roleAdmin].used[r]
-	var others uint64
+	others := quota.Others{Ordinary: m.pools[roleClient].used[r], Admins: m.pools[roleAdmin].used[r]}
 	switch p.role() {
 	case roleClient:
-		others = clients + admins - used
+		others.Ordinary -= used
 	case roleAdmin:
-		reserve := divideUp(limit, adminReserve)
-		others = min(clients, limit-reserve) + admins - used
-	default:
-		others = m.pools[roleMember].used[r] - used
+		others.Admins -= used
+	default: // members share a limit of their own
+		others = quota.Others{Ordinary: m.pools[roleMember].used[r] - used}
 	}
-	// Round up, so that the last session can be used.
-	return divideUp(limit-min(limit, others), 2)
+	return quota.Of(limit, others, p.role() == roleAdmin)
 }
-
-func divideUp(n, by uint64) uint64 { return n/by + min(1, n%by) }
 
 // checkQuota returns nil if p's principal may add n to the given use of r.
 func (m *Machine) checkQuota(p Process, r Resource, used, n, limit uint64) *QuotaExceeded {
-	quota := m.quota(p, r, used, limit)
-	if used+n <= quota {
+	allowed := m.quota(p, r, used, limit)
+	if used+n <= allowed {
 		return nil
 	}
-	e := &QuotaExceeded{Resource: r, Principal: p.Principal(), Used: used, Quota: quota, Limit: limit}
+	e := &QuotaExceeded{Resource: r, Principal: p.Principal(), Used: used, Quota: allowed, Limit: limit}
 	competitors := []role{roleClient, roleAdmin}
 	if !p.IsClient() {
 		competitors = []role{roleMember}

@@ -82,12 +82,10 @@ func measureNoisy(ctx context.Context, c driver.Sharer, kind driver.Flood, key s
 		}
 	}
 	plan.Interval = time.Second / noisyPairsPerSecond
+	plan.Warmup = noisyWarmup
 	plan.Duration = duration
 	plan.IgnoreErrors = true
-	var result loadgen.Result
-	if err = sleep(ctx, noisyWarmup); err == nil {
-		result, err = pool.Run(ctx, plan)
-	}
+	result, err := pool.Run(ctx, plan)
 	v = noisyValues(result)
 	if holder.Release(ctx) != nil {
 		v.set(LeasesLost, 1)

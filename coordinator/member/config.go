@@ -148,7 +148,8 @@ type Config struct {
 type ClientLimits struct {
 	// MaxConnections limits the client connections of this member. Each client makes
 	// at most one. Clients with the same name can together use at most half of the
-	// capacity that other clients are not using, and admins have a sixteenth more. The default is 8,192.
+	// capacity that other clients are not using, and a sixteenth always remains for admins.
+	// The default is 8,192.
 	//
 	// The value is capped at a third of the process's open file limit (RLIMIT_NOFILE).
 	MaxConnections int
@@ -177,7 +178,8 @@ type ClientLimits struct {
 
 	// MaxWatches limits the watches of clients on this member. Each takes about 8 KiB. Clients
 	// with the same name can together use at most half of the capacity that other clients are not
-	// using, and admins have a sixteenth more. A further Watch ends with ErrQueueFull. The default is 32,768.
+	// using, and a sixteenth always remains for admins. A further Watch ends with ErrQueueFull.
+	// The default is 32,768.
 	MaxWatches int
 }
 

@@ -44,7 +44,7 @@ func submatches(pattern, text string) (found []string) {
 
 // Replicas and the simulator rely on these packages being deterministic.
 func TestProtocolPackages_ArePure(t *testing.T) {
-	pure := []string{"statemachine"}
+	pure := []string{"statemachine", "internal/quota"}
 	for _, dir := range []string{
 		"caller/session", "caller/session/batcher", "caller/session/deadlock", "caller/session/keepalive", "caller/session/multigroup", "catalog",
 		"member/expiry", "member/leadership", "member/leadership", "member/leadership/failover", "member/leadership/outlier", "protocol/fanout",

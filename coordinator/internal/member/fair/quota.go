@@ -3,18 +3,12 @@ package fair
 import (
 	"fmt"
 	"sync"
+
+	"github.com/palisade-go/palisade/internal/quota"
 )
 
-// reserveDivisor sets the amount by which admins may exceed the limit of a Quota, as a divisor of
-// that limit.
-const reserveDivisor = 16
-
-// A Quota limits the number of things that all names hold together. It is safe for concurrent use.
-//
-// If one name could take everything, no other could take anything. A name's own things therefore
-// count twice, which limits it to half of what the other names leave. Several names can still reach
-// the limit together. An operator must then be able to find and evict them, so the limit is higher
-// for admins.
+// A Quota limits the number of things that all names hold together. A name may hold half of what the
+// others leave; see package quota. It is safe for concurrent use.
 type Quota struct {
 	things string
 	advice string
@@ -22,6 +16,7 @@ type Quota struct {
 
 	mu     sync.Mutex
 	total  int
+	admins int // the part of total that admins hold
 	byName map[Name]int
 }
 
@@ -36,16 +31,29 @@ func NewQuota(limit int, things, advice string) *Quota {
 func (q *Quota) Take(name Name, showOthers bool) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	limit := q.limit
+	others := quota.Others{Ordinary: uint64(q.total - q.admins), Admins: uint64(q.admins)}
+	own := uint64(q.byName[name])
 	if name.Admin {
-		limit += (q.limit + reserveDivisor - 1) / reserveDivisor // rounded up
+		others.Admins -= own
+	} else {
+		others.Ordinary -= own
 	}
-	if q.total+q.byName[name] >= limit {
+	if own >= quota.Of(uint64(q.limit), others, name.Admin) {
 		return q.errorLocked(name, showOthers)
 	}
-	q.total++
-	q.byName[name]++
+	q.addLocked(name, 1)
 	return nil
+}
+
+func (q *Quota) addLocked(name Name, n int) {
+	q.total += n
+	if name.Admin {
+		q.admins += n
+	}
+	q.byName[name] += n
+	if q.byName[name] == 0 {
+		delete(q.byName, name)
+	}
 }
 
 func (q *Quota) errorLocked(name Name, showOthers bool) error {
@@ -71,11 +79,7 @@ func (q *Quota) errorLocked(name Name, showOthers bool) error {
 func (q *Quota) Return(name Name) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.total--
-	q.byName[name]--
-	if q.byName[name] == 0 {
-		delete(q.byName, name)
-	}
+	q.addLocked(name, -1)
 }
 
 // Used returns the number of things that name holds, and that all names hold together.

@@ -19,9 +19,11 @@ const (
 	Proposals Work = iota
 	Reads          // starting a read, and waiting for what it needs
 	Results        // evaluating a read, which for a watch can be much later
+	// Handshakes do not make their name active. A process that is refused dials again for as long as
+	// it runs, so an evicted name would otherwise limit all heavy ones.
 	Handshakes
-	// Excess is requests that a correct process does not send at such a rate. They are limited even
-	// if no other name is active, and they do not make their own name active.
+	// Excess is small requests beyond what a connection may send for free. They are limited even if
+	// no other name is active, and they do not make their own name active.
 	Excess
 
 	kindsOfWork
@@ -164,7 +166,7 @@ func (a *Account) charge(now time.Duration, work Work, cost time.Duration) {
 			break
 		}
 	}
-	if work == Excess {
+	if work == Handshakes || work == Excess {
 		return
 	}
 	a.activeUntil.Store(int64(now + activeFor))
@@ -200,9 +202,14 @@ func (a *Account) Wait(ctx context.Context, work Work, cost time.Duration) error
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	// Sleep only once. Calls of Charge could otherwise keep this call waiting forever.
-	if delay := a.delay(a.throttle.now(), work); delay > 0 && !wait.Sleep(ctx, delay) {
-		return ctx.Err()
+	// Read the debt only once. Calls of Charge could otherwise keep this call waiting forever.
+	now := a.throttle.now()
+	end := now + a.delay(now, work)
+	for now < end && a.limited(now, work) {
+		if !wait.Sleep(ctx, min(end-now, activeFor)) {
+			return ctx.Err()
+		}
+		now = a.throttle.now()
 	}
 	a.Charge(work, cost)
 	return nil

@@ -7,6 +7,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/fair"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -18,6 +19,7 @@ const (
 	commandCost   = 15 * time.Microsecond  // to store and apply a command, on each replica
 	readCost      = 250 * time.Microsecond // for a query, from its frame to that of its answer
 	resultCost    = 50 * time.Microsecond  // to send a result, in addition to the time that its evaluation takes
+	probeCost     = 100 * time.Microsecond // for a query that has no result to evaluate
 	adminCost     = 500 * time.Microsecond
 	frameCost     = 25 * time.Microsecond // to receive a small request and answer it at once
 	handshakeCost = 5 * time.Millisecond  // to open a connection, attach, probe and close
@@ -58,23 +60,34 @@ func (c *serverConn) chargeSince(work fair.Work, start time.Time) {
 	c.account.Charge(work, min(time.Since(start), maxMeasuredCost))
 }
 
-// newAllowance returns the limit on a connection's pings, probes and other requests that are handled
-// at once. Those of a correct process are within it, and so do not wait for the other processes of
-// its name.
-func newAllowance(groups int) *rate.Limiter {
-	const perSecond, burst, burstPerGroup = 100, 512, 4
-	return rate.NewLimiter(perSecond, burst+burstPerGroup*groups)
+// allowanceBurst is the part of the burst of an allowance that does not depend on the groups.
+const allowanceBurst = 256
+
+// newAllowance returns the limit on the pings, probes and other small requests of a connection that are
+// not charged to its name.
+//
+// The burst is for connecting and for failovers, when all processes of a name send such requests at
+// once and their leases depend on it. The rate is multiplied by the name's connections, which can be
+// thousands. So it is only that of a process's renewals, which the member must serve in any case.
+func newAllowance(cluster protocol.Cluster) *rate.Limiter {
+	const burstPerGroup = 4 // to probe and attach, twice
+	interval := cluster.ElectionTimeout / time.Duration(cluster.Groups)
+	return rate.NewLimiter(rate.Every(interval), allowanceBurst+burstPerGroup*cluster.Groups)
 }
 
-// limitExcess is called by the reader after a request that it has handled or refused at once. Such a
-// request holds nothing, so no other limit keeps a peer from sending them as fast as the reader can
-// run. Beyond the allowance, the reader waits, and the transport makes the peer wait too.
-func (c *serverConn) limitExcess(bytes int) {
+// limitExcess is called by the reader after a request that did not wait for the throttle, because it
+// is urgent or was refused. No other limit keeps a peer from sending those as fast as the reader can
+// run. Beyond the allowance, the reader waits for the name's share, and the transport makes the peer
+// wait too.
+func (c *serverConn) limitExcess(cost time.Duration) {
 	if !c.allowance.Allow() {
 		// An error means that the connection is closed, which readLoop notices.
-		_ = c.spend(c.ctx, fair.Excess, frameCost+time.Duration(bytes)*byteCost)
+		_ = c.spend(c.ctx, fair.Excess, cost)
 	}
 }
+
+// receiveCost returns the cost of a request of the given size that is answered at once.
+func receiveCost(bytes int) time.Duration { return frameCost + time.Duration(bytes)*byteCost }
 
 const (
 	// shortLived is the age below which the end of a connection suggests a loop.

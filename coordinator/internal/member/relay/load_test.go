@@ -16,6 +16,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	sm "github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -36,7 +37,7 @@ func runThrottled(t *testing.T, test func(*fixture)) {
 		ctx, cancel := context.WithCancel(f.Context())
 		defer cancel()
 		go func() {
-			for ok := true; ok; ok = wait.Sleep(ctx, 100*time.Millisecond) {
+			for ok := true; ok; ok = wait.Sleep(ctx, 50*time.Millisecond) {
 				f.server.Applied(sm.Process{Client: quiet.Client}, 1)
 			}
 		}()
@@ -181,7 +182,7 @@ func TestServer_FloodIsSlowedDown(t *testing.T) {
 		cost    time.Duration
 	}{
 		"reads":       {ask(wire.Request{Op: wire.OpQuery, Query: keyQuery}), readCost},
-		"probes":      {ask(wire.Request{Op: wire.OpQuery}), readCost},
+		"probes":      {ask(wire.Request{Op: wire.OpQuery}), probeCost},
 		"admin":       {ask(wire.Request{Op: wire.OpAdmin, Admin: denied}), adminCost},
 		"pings":       {ask(wire.Request{Op: wire.OpPing}), frameCost},
 		"unsupported": {ask(wire.Request{Op: 99}), frameCost},
@@ -201,6 +202,152 @@ func TestServer_FloodIsSlowedDown(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A connection sends 50 requests in an election timeout. Unless its name paid for those, a few
+// thousand such connections would keep all processors busy.
+func TestServer_SumsSmallRequestsByName(t *testing.T) {
+	for name, request := range map[string]wire.Request{
+		"pings":         {Op: wire.OpPing, Group: 1},
+		"probes":        {Op: wire.OpQuery, Group: 1},
+		"cancellations": {Op: wire.OpCancel, Group: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(f *fixture) {
+				stream, _ := f.hello(noisy, wire.Hello{})
+				go drain(stream)
+				send := func(n int, interval time.Duration) {
+					for range n {
+						request.ID++
+						f.must(wire.Send(stream, request))
+						time.Sleep(interval)
+					}
+				}
+				// A connection that is being charged to its name stops reading while the name is in debt.
+				send(3*allowanceBurst, f.cluster.Config.ElectionTimeout/50)
+				f.exhaust(noisy, fair.Excess)
+				send(2, time.Microsecond)
+				f.host.Proposals.Store(0)
+				f.must(wire.Send(stream, wire.Request{Op: wire.OpPropose, Group: 1}))
+				synctest.Wait()
+				f.equal("requests read", f.host.Proposals.Load(), int64(0))
+			})
+		})
+	}
+}
+
+// The reads of a throttled process time out together, and its renewal follows their cancellations.
+func TestServer_RenewalPassesCancellationsOfOldReads(t *testing.T) {
+	run(t, func(f *fixture) {
+		c := f.connectAs(noisy)
+		ctx, cancel := context.WithCancel(f.Context())
+		c.startQueries(ctx, 2*allowanceBurst, watchFree)
+		time.Sleep(f.cluster.Config.ElectionTimeout)
+		f.exhaust(noisy, fair.Excess)
+		cancel()
+		synctest.Wait()
+		c.commit()
+	})
+}
+
+// wakingHost ends each call of WaitKey when wake is closed, although the key has not changed.
+type wakingHost struct {
+	*fakehost.Host
+	wake chan struct{}
+}
+
+func (h wakingHost) WaitKey(context.Context, sm.GroupID, string, uint64) error {
+	<-h.wake
+	return nil
+}
+
+func TestServer_ThrottlesWatchWithUnchangedResult(t *testing.T) {
+	runThrottled(t, func(f *fixture) {
+		host := wakingHost{f.host, make(chan struct{})}
+		f.server.replicas = host
+		answered := f.connectAs(noisy).startQueries(f.Context(), 1, watchFree)
+		f.exhaust(noisy, fair.Results)
+		close(host.wake)
+		synctest.Wait()
+		f.equal("answers before the name has paid", answered.Load(), int32(0))
+		time.Sleep(time.Second + time.Microsecond)
+		f.equal("answers", answered.Load(), int32(1))
+	})
+}
+
+// A process that is refused dials again for as long as it runs. It has no latency to protect.
+func TestServer_RefusedNameThrottlesNobody(t *testing.T) {
+	for name, refuse := range map[string]func(*fixture){
+		"evicted": func(f *fixture) { f.evict(quiet.Client) },
+		"quota":   func(f *fixture) { f.allowConnections(0) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(f *fixture) {
+				refuse(f)
+				for range 2 {
+					_, welcome := f.hello(quiet, wire.Hello{})
+					f.equal("refused", welcome.Error != "", true)
+					synctest.Wait()
+				}
+				f.exhaust(noisy, fair.Reads)
+				account := f.server.throttle.Open(fair.Name{Client: noisy.Client})
+				defer account.Close()
+				f.equal("heavy name may read", account.TryCharge(fair.Reads, readCost), true)
+			})
+		})
+	}
+}
+
+func (f *fixture) evict(name string) {
+	var rules policy.Rules
+	rules.Evictions.Names = []string{name}
+	f.server.SetAccess(rules)
+}
+
+// SetCluster does not wait for add, so a node can become an evicted client while it is being added.
+// Until add has opened its accounts, the connection must not be closed.
+func TestServer_AddsNodeWhileItIsRemoved(t *testing.T) {
+	run(t, func(f *fixture) {
+		const node = 2
+		s := f.server
+		f.evict(policy.RemovedName(node))
+		before := f.cluster.Config
+		after := before
+		after.Removed = []sm.NodeID{node}
+		var done atomic.Bool
+		defer done.Store(true)
+		go func() {
+			for !done.Load() {
+				s.latest.Store(&after)
+				s.latest.Store(&before)
+			}
+		}()
+		for range 20_000 {
+			c := newServerConn(s, transport.Identity{Node: node})
+			if err := s.add(c); err != nil {
+				f.equal("evicted", errors.As(err, new(*protocol.EvictedError)), true)
+			} else {
+				c.close(nil)
+				s.remove(c)
+			}
+			c.account.Close()
+		}
+	})
+}
+
+func TestServer_ThrottleDelaysBatchOnlyBriefly(t *testing.T) {
+	runThrottled(t, func(f *fixture) {
+		c := f.connectAs(noisy)
+		f.exhaust(noisy, fair.Proposals)
+		const batches = 3
+		for range batches {
+			c.Propose(1, encodeBatch(c.next()), 0, nil)
+		}
+		time.Sleep(f.cluster.Config.ElectionTimeout/2 - time.Microsecond)
+		f.equal("batches before the limit", len(c.take()), 0)
+		time.Sleep(time.Microsecond)
+		f.equal("batches at the limit", len(c.take()), batches)
+	})
 }
 
 func TestServer_ThrottlesProposals(t *testing.T) {

@@ -13,13 +13,20 @@ import (
 type activeRead struct {
 	request wire.Request
 	run     func(context.Context, wire.Request) error // responds, unless it returns an error
-	size    int                                       // as charged to serverConn.buffered
-	watch   int                                       // 1 if it counts in serverConn.watches, or else 0
-	inQuota bool                                      // counts in Server.watches
+	arrived time.Time
+	size    int  // as charged to serverConn.buffered
+	watch   int  // 1 if it counts in serverConn.watches, or else 0
+	inQuota bool // counts in Server.watches
 
 	// Exactly one of these is set, under serverConn.mu.
 	waiting *list.Element      // in serverConn.waitingReads
 	cancel  context.CancelFunc // ends run
+}
+
+// isProbe reports whether r is a router's probe. That must not wait for other reads, or a healthy
+// member could fail it.
+func (r *activeRead) isProbe() bool {
+	return r.request.Op == wire.OpQuery && r.request.Query.IndexOnly() && r.watch == 0
 }
 
 func (r *activeRead) cost() time.Duration {
@@ -40,9 +47,7 @@ func (c *serverConn) admitRead(r *activeRead) {
 	defer c.mu.Unlock()
 	c.reads[r.request.ID] = r
 	c.watches += r.watch
-	// The router's probe must not wait for other reads, or a healthy member could fail it.
-	isProbe := r.request.Op == wire.OpQuery && r.request.Query.IndexOnly() && r.watch == 0
-	if isProbe && c.allowance.Allow() || !c.admitting && c.trySpend(fair.Reads, r.cost()) {
+	if r.isProbe() || !c.admitting && c.trySpend(fair.Reads, r.cost()) {
 		c.runReadLocked(r)
 		return
 	}
@@ -68,7 +73,8 @@ func (c *serverConn) admitWaitingReads() {
 		_ = c.spend(c.ctx, fair.Reads, first.Value.(*activeRead).cost())
 		c.mu.Lock()
 		// The oldest read is the likeliest to have been canceled meanwhile. The next takes its place.
-		if first = c.waitingReads.Front(); first != nil {
+		first = c.waitingReads.Front()
+		if first != nil {
 			r := first.Value.(*activeRead)
 			c.stopWaitingLocked(r)
 			c.runReadLocked(r)
@@ -100,17 +106,21 @@ func (c *serverConn) runReadLocked(r *activeRead) {
 	})
 }
 
-// cancelRead ends the read with the given ID, if there is one.
-func (c *serverConn) cancelRead(id uint64) {
+// cancelRead ends the read with the given ID, and returns its age. It returns 0 if there is none.
+func (c *serverConn) cancelRead(id uint64) time.Duration {
 	c.mu.Lock()
 	r := c.reads[id]
 	wasWaiting := r != nil && c.stopWaitingLocked(r)
 	c.mu.Unlock()
+	if r == nil {
+		return 0
+	}
 	if wasWaiting {
 		c.finishRead(r, context.Canceled)
-	} else if r != nil {
+	} else {
 		r.cancel()
 	}
+	return time.Since(r.arrived)
 }
 
 // finishRead answers r with err, unless that is nil, and releases what r holds.

@@ -100,7 +100,7 @@ func newServerConn(s *Server, peer transport.Identity) *serverConn {
 		process:     statemachine.Process{Node: statemachine.NodeID(peer.Node), Client: peer.Client, Admin: peer.Admin},
 		unsubscribe: map[statemachine.GroupID]func(){},
 		proposers:   map[statemachine.GroupID]*proposer{},
-		allowance:   newAllowance(s.cluster.Groups),
+		allowance:   newAllowance(s.cluster),
 		queued:      make(chan struct{}, 1),
 		readTurn:    make(chan struct{}, 1),
 		reads:       map[uint64]*activeRead{},
@@ -199,7 +199,7 @@ func (c *serverConn) handleFrame(frame []byte) error {
 	r, err := wire.DecodeRequest(frame)
 	if errors.Is(err, wire.ErrUnsupported) && r.ID != 0 {
 		c.respond(outgoing{Response: wire.Response{ID: r.ID, Error: err.Error()}})
-		c.limitExcess(len(frame))
+		c.limitExcess(receiveCost(len(frame)))
 		return nil
 	}
 	if err != nil {
@@ -231,11 +231,16 @@ func (c *serverConn) handle(r wire.Request) error {
 	case wire.OpPing:
 		c.respond(outgoing{Response: wire.Response{ID: r.ID}})
 	case wire.OpCancel:
-		c.cancelRead(r.ID)
+		// The reads of a throttled process time out together, and its renewals must not wait for all
+		// their cancellations. Old reads need no other limit: Server.buffered and Server.watches
+		// bound how many a name can have.
+		if age := c.cancelRead(r.ID); age >= c.s.cluster.ElectionTimeout {
+			return nil
+		}
 	default:
 		return fmt.Errorf("unknown request type %d", r.Op)
 	}
-	c.limitExcess(r.Size())
+	c.limitExcess(receiveCost(r.Size()))
 	return nil
 }
 
@@ -272,7 +277,7 @@ func (c *serverConn) propose(group statemachine.GroupID, batch []byte) error {
 		return err
 	}
 	if !c.proposer(group).submit(entry) {
-		c.limitExcess(len(batch))
+		c.limitExcess(receiveCost(len(batch)))
 	}
 	return nil
 }
@@ -311,7 +316,7 @@ func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Re
 		return fmt.Errorf("read %d is malformed or too large", r.ID)
 	case busy:
 		c.respond(outgoing{Response: wire.Response{ID: r.ID, Error: "too many concurrent reads"}})
-		c.limitExcess(r.Size())
+		c.limitExcess(receiveCost(r.Size()))
 		return nil
 	}
 	// The quota bounds the goroutines of watches. If they were also counted in c.buffered, several
@@ -322,10 +327,14 @@ func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Re
 		size += goroutineBytes
 	} else if err := c.s.watches.Take(c.name, c.maySeeOtherNames()); err != nil {
 		c.respond(outgoing{Response: wire.Response{ID: r.ID, Error: err.Error(), OverQuota: true}, size: len(err.Error())})
-		c.limitExcess(r.Size())
+		c.limitExcess(receiveCost(r.Size()))
 		return nil
 	}
-	c.admitRead(&activeRead{request: r, run: run, size: size, watch: watch, inQuota: inQuota})
+	read := &activeRead{request: r, run: run, arrived: time.Now(), size: size, watch: watch, inQuota: inQuota}
+	c.admitRead(read)
+	if read.isProbe() {
+		c.limitExcess(probeCost)
+	}
 	return nil
 }
 
