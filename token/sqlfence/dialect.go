@@ -82,6 +82,7 @@ type queries struct {
 	saveReceipt    string
 	prune          string
 	highest        string
+	resetFence     string
 }
 
 // database returns the implementation of d, or nil if d is invalid.
@@ -137,7 +138,8 @@ VALUES ($1, $2, $3, $4, clock_timestamp())`,
 	prune: `DELETE FROM palisade_operation WHERE (resource, operation) IN (
 SELECT resource, operation FROM palisade_operation
 WHERE at < clock_timestamp() - $1::bigint * interval '1 millisecond' ORDER BY at LIMIT $2)`,
-	highest: `SELECT token FROM palisade_fence WHERE resource = $1`,
+	highest:    `SELECT token FROM palisade_fence WHERE resource = $1`,
+	resetFence: `UPDATE palisade_fence SET token = $1 WHERE resource = $2`,
 }
 
 func (p postgres) lockFence(ctx context.Context, tx *sql.Tx, w token.Write) (found fence, err error) {
@@ -215,7 +217,8 @@ var sqliteQueries = queries{
 VALUES (?1, ?2, ?3, ?4, ` + sqliteNow + `)`,
 	prune: `DELETE FROM palisade_operation WHERE rowid IN (
 SELECT rowid FROM palisade_operation WHERE at < ` + sqliteNow + ` - ?1 ORDER BY at LIMIT ?2)`,
-	highest: sqliteRead,
+	highest:    sqliteRead,
+	resetFence: `UPDATE palisade_fence SET token = ?1 WHERE resource = ?2`,
 }
 
 // lockFence also sets a savepoint, which lets raise detect that the transaction

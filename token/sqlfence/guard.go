@@ -165,6 +165,31 @@ func (g *Guard) Accept(ctx context.Context, w token.Write) error {
 	})
 }
 
+// ResetFence lowers the fence of r.Resource from r.From to r.To, and keeps its receipts. See
+// [token.Reset] for when and how to do that safely.
+//
+// It returns [token.ErrFenceChanged] if the fence is another one. Otherwise it blocks and fails
+// like [Guard.Do], and can be retried after any error.
+func (g *Guard) ResetFence(ctx context.Context, r token.Reset) error {
+	if err := r.Validate(); err != nil {
+		return err
+	}
+	w := token.Write{Resource: r.Resource, Token: r.To}
+	return g.runTx(ctx, func(tx *sql.Tx) (commit bool, err error) {
+		held, err := g.database.lockFence(ctx, tx, w)
+		if err != nil {
+			return false, err
+		}
+		if err := r.CheckFence(held.highest); err != nil {
+			return false, err
+		}
+		if _, err := tx.ExecContext(ctx, g.queries.resetFence, int64(r.To), r.Resource); err != nil {
+			return false, fmt.Errorf("sqlfence: reset fence: %w", err)
+		}
+		return true, nil
+	})
+}
+
 // Read checks t against the fence of resource and calls fn in the same read-only
 // transaction. It is for holders of a shared lease and does not raise the fence,
 // so a stale writer can still write between two calls.

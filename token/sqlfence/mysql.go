@@ -40,7 +40,8 @@ WHERE table_schema = database() AND table_name = 'palisade_schema'`,
 VALUES (?, ?, ?, ?, utc_timestamp(6))`,
 	prune: `DELETE FROM palisade_operation
 WHERE at < utc_timestamp(6) - INTERVAL (? * 1000) MICROSECOND ORDER BY at LIMIT ?`,
-	highest: `SELECT token FROM palisade_fence WHERE resource = ?`,
+	highest:    `SELECT token FROM palisade_fence WHERE resource = ?`,
+	resetFence: `UPDATE palisade_fence SET token = ? WHERE resource = ?`,
 }
 
 var errOldSnapshot = errors.New("sqlfence: resource was written after the transaction's snapshot")
