@@ -25,11 +25,14 @@ func (t Token) CheckPlausible(maxEpoch uint64, now time.Time) error {
 		return err
 	}
 	if t.Epoch() > maxEpoch {
-		return fmt.Errorf("%w: %s is implausible: its epoch %d is above %d", ErrInvalid, t, t.Epoch(), maxEpoch)
+		return fmt.Errorf("%w: %s is implausible: its epoch %d is above %d: if `palisadectl status` shows that epoch, raise the limit",
+			ErrInvalid, t, t.Epoch(), maxEpoch)
 	}
 	elapsed := max(0, now.Sub(counterOrigin))
 	if limit := uint64(elapsed.Microseconds() + maxCounterLead.Microseconds()); t.Counter() > limit {
-		return fmt.Errorf("%w: %s is implausible: its counter %d is above %d", ErrInvalid, t, t.Counter(), limit)
+		return fmt.Errorf("%w: %s is implausible: its counter %d is above %d: if the cluster has issued it, "+
+			"correct the clocks here and on the members, and then start a new epoch with `palisadectl recover --epoch`",
+			ErrInvalid, t, t.Counter(), limit)
 	}
 	return nil
 }

@@ -113,7 +113,12 @@ type Config struct {
 // the tokens that fail [token.Token.CheckPlausible]. A cluster starts in epoch 0, and each recovery
 // normally adds one.
 func Plausible(maxEpoch uint64) func(context.Context, token.Write) error {
-	return func(_ context.Context, w token.Write) error { return w.Token.CheckPlausible(maxEpoch, time.Now()) }
+	return func(_ context.Context, w token.Write) error {
+		if err := w.Token.CheckPlausible(maxEpoch, time.Now()); err != nil {
+			return fmt.Errorf("%w (the guard's Config.Verify is Plausible(%d))", err, maxEpoch)
+		}
+		return nil
+	}
 }
 
 // minResponseTimeout is the lowest default for Config.ResponseTimeout.

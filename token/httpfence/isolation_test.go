@@ -150,6 +150,23 @@ func TestSlowClients_BlockOwnResourceBriefly(t *testing.T) {
 	}
 }
 
+// A client that does not read must not use up the time that the handler has for its write.
+func TestSlowClients_DoNotTimeOutHandler(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const handlerTimeout = 6 * time.Second
+		handlerErr := make(chan error, 1)
+		guard := newService(t, httpfence.Config{HandlerTimeout: handlerTimeout}).guard
+		s := serveInMemory(t, guard.Wrap(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			respondAtLength(w, r)
+			handlerErr <- r.Context().Err()
+		})))
+		start := time.Now()
+		s.open("POST", 7, "\r\n")
+		require.NoError(t, <-handlerErr)
+		require.Equal(t, handlerTimeout/2, time.Since(start))
+	})
+}
+
 // No single write of the response takes as long as a second.
 func TestSlowClients_TrickledResponseIsAborted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -34,6 +34,17 @@ func TestGuard_RejectsImplausibleToken(t *testing.T) {
 	require.Equal(t, 200, s.do(call{token: recovered}).status)
 }
 
+// A cluster can have any epoch, so the refusal must say how to accept its tokens.
+func TestGuard_ExplainsRejectedEpoch(t *testing.T) {
+	recovered, err := token.New(100, 1)
+	require.NoError(t, err)
+	s := serve(t, httpfence.Config{}, func(http.ResponseWriter, *http.Request) {})
+	require.Contains(t, s.do(call{token: recovered}).requireProblem(t, 400, "rejected-token").Detail, "Config.Verify")
+
+	s = serve(t, httpfence.Config{Verify: httpfence.Plausible(100)}, func(http.ResponseWriter, *http.Request) {})
+	require.Equal(t, 200, s.do(call{token: recovered}).status)
+}
+
 func TestConfig_Verify(t *testing.T) {
 	var verified []token.Token
 	var result error
