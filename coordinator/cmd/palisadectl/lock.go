@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -127,10 +128,14 @@ The list needs a quorum in every group. It is not a consistent snapshot.`,
 	}
 	withKey := func(fn func(context.Context, *coordinator.Coordinator, string) error) func(*cobra.Command, []string) error {
 		return func(cmd *cobra.Command, args []string) error {
-			return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error { return fn(cmd.Context(), client, args[0]) })
+			key, err := parseKey(cmd, args[0])
+			if err != nil {
+				return err
+			}
+			return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error { return fn(cmd.Context(), client, key) })
 		}
 	}
-	return parentCommand("lock", "List, inspect, watch and revoke locks", list, c.revokeCommand(), &cobra.Command{
+	inspect := &cobra.Command{
 		Use:   "inspect KEY",
 		Short: "Show a key's holders and waiters",
 		Long: `Show a key's holders, its minimum holds and lock-delays, and its waiters in queue
@@ -140,7 +145,8 @@ The read is linearizable and needs a quorum. A free key is not an error.`,
 		Example: "  palisadectl lock inspect invoice/42 -o json | jq -r '.holders[].token'",
 		Args:    exactArgs(1),
 		RunE:    withKey(c.inspectLock),
-	}, &cobra.Command{
+	}
+	watch := &cobra.Command{
 		Use:   "watch KEY",
 		Short: "Print a key's holders whenever they change",
 		Long: `Print a key's holders, and print them again whenever they change, until
@@ -151,7 +157,27 @@ through outages.`,
 		Example: "  palisadectl lock watch leader -o json | jq -r .holder.metadata",
 		Args:    exactArgs(1),
 		RunE:    withKey(c.watchLock),
-	})
+	}
+	revoke := c.revokeCommand()
+	for _, cmd := range []*cobra.Command{inspect, watch, revoke} {
+		cmd.Flags().Bool(quotedFlag, false, "KEY is in double quotes and has escapes, as tables print a key that is not plain text")
+	}
+	return parentCommand("lock", "List, inspect, watch and revoke locks", list, revoke, inspect, watch)
+}
+
+// quotedFlag lets an operator name any key. A key can contain a zero byte, but an argument cannot.
+const quotedFlag = "quoted"
+
+// parseKey returns the key that an argument of cmd names.
+func parseKey(cmd *cobra.Command, arg string) (string, error) {
+	if quoted, _ := cmd.Flags().GetBool(quotedFlag); !quoted {
+		return arg, nil
+	}
+	key, err := strconv.Unquote(arg)
+	if err != nil {
+		return "", exitf(exitUsage, `KEY is %q: with --quoted, it must be in double quotes, such as '"a\x00b"'`, arg)
+	}
+	return key, nil
 }
 
 // keyRange selects the keys that lock list prints.
@@ -287,6 +313,10 @@ With --end-delay, TOKEN may also be that of a lease that has ended, and that
 	reason := cmd.Flags().String("reason", "", "`text` for the holder's error (required)")
 	endDelay := cmd.Flags().Bool("end-delay", false, "also end the minimum hold and lock-delay")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		key, err := parseKey(cmd, args[0])
+		if err != nil {
+			return err
+		}
 		tok, err := token.Parse(args[1])
 		switch {
 		case err != nil:
@@ -295,7 +325,7 @@ With --end-delay, TOKEN may also be that of a lease that has ended, and that
 			return exitf(exitUsage, "--reason is required")
 		}
 		return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
-			return c.revokeLock(cmd.Context(), client, args[0], tok, *reason, *endDelay)
+			return c.revokeLock(cmd.Context(), client, key, tok, *reason, *endDelay)
 		})
 	}
 	return cmd

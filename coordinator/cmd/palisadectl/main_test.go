@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"regexp"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -245,6 +246,20 @@ func TestLock_RevokeEndsDelay(t *testing.T) {
 	expect(t, revoke+" --end-delay", 0, "It has no delay")
 	_, err = member.TryAcquire(t.Context(), "k")
 	require.NoError(t, err)
+}
+
+// No argument of a command can contain a zero byte.
+func TestLock_QuotedKey(t *testing.T) {
+	member := newTestCluster(t).first
+	lease, err := member.Acquire(t.Context(), "k\x00\xff")
+	require.NoError(t, err)
+	const quoted = `"k\x00\xff"`
+	expect(t, "lock list", 0, regexp.QuoteMeta(quoted))
+	expect(t, "lock inspect --quoted "+quoted, 0, "held .* "+lease.Token().String())
+	expect(t, "lock inspect --quoted k", exitUsage, "in double quotes")
+	revoke := "lock revoke --reason hung " + quoted + " " + lease.Token().String()
+	expect(t, revoke, exitRefused, "no lease or waiter")
+	expect(t, revoke+" --quoted", 0, "Revoked token")
 }
 
 func TestLock_WatchAndRevoke(t *testing.T) {
