@@ -18,6 +18,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/internal/memnet"
 )
 
 // stalledWriter is the ResponseWriter of a client that does not read.
@@ -72,6 +73,29 @@ func TestDashboard_LimitsConcurrentPages(t *testing.T) {
 		require.Equal(t, http.StatusOK, status)
 		require.Equal(t, writeTimeout, time.Since(start))
 	})
+}
+
+func TestDashboard_WithheldBodiesDoNotBlockPages(t *testing.T) {
+	for _, header := range []string{"Content-Length: 100", "Transfer-Encoding: chunked"} {
+		synctest.Test(t, func(t *testing.T) {
+			s := newSite(t, 1, Options{})
+			network := memnet.New(1)
+			listener, err := network.Host("server:80").Listen(t.Context(), "")
+			require.NoError(t, err)
+			server := &http.Server{Handler: s.dashboard}
+			go func() { _ = server.Serve(listener) }()
+			defer server.Close()
+			for range maxRunning {
+				conn, err := network.Host("client:1").Dial(t.Context(), "server:80")
+				require.NoError(t, err)
+				defer conn.Close()
+				_, err = fmt.Fprintf(conn, "GET / HTTP/1.1\r\nHost: h\r\n%s\r\n\r\n", header)
+				require.NoError(t, err)
+			}
+			time.Sleep(2 * writeTimeout)
+			require.Empty(t, s.dashboard.limiter.admitted, header)
+		})
+	}
 }
 
 func memStats() (stats runtime.MemStats) {

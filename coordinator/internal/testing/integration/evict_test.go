@@ -207,6 +207,34 @@ func TestEvict(t *testing.T) {
 		c.client("other").Acquire(t, key)
 	})
 
+	// The only survivor has joined after the eviction.
+	runInBubble(t, "replacement, and recovery with more groups", func(t *testing.T) {
+		testutil.Integration(t)
+		c := newEvictionCluster(t, 3, 1)
+		app := c.client("app")
+		harness.Release(t, app.Acquire(t, "key", coordinator.WithMinHold(24*time.Hour)))
+		require.NoError(t, access.Evict(harness.Context(t), c.admin, "app"))
+		rejoin := func(cfg *member.Config) { cfg.Join = true }
+		c.Node(3).Wipe()
+		c.Node(3).Restart(rejoin)
+		c.WaitFor(t, func() bool { return c.Node(3).Status().Member.Err == nil })
+		require.NoError(t, c.admin.WaitReconciled(harness.Context(t)))
+		require.NoError(t, c.WaitEqualDumps(harness.Context(t)))
+
+		loseDisks(c.Cluster, 1, 2)
+		requireEvicted(t, c.client("app").Coordinator().WaitReady(harness.Context(t)))
+		startRecovery(t, c.Node(3).Coordinator(), recovery.Options{Lost: []coordinator.NodeID{1, 2}, Groups: 3})
+		require.NoError(t, access.Evict(harness.Context(t), c.admin, "second"), "during the wait")
+		requireEvicted(t, c.client("app").Coordinator().WaitReady(harness.Context(t)))
+		require.ErrorIs(t, c.client("second").Coordinator().WaitReady(harness.Context(t)), coordinator.ErrPermissionDenied)
+
+		require.NoError(t, access.Readmit(harness.Context(t), c.admin, "app"))
+		require.NoError(t, c.WaitReady(harness.Context(t)))
+		for group := 1; group <= 3; group++ {
+			app.Acquire(t, c.KeyIn(group, "key"))
+		}
+	})
+
 	runInBubble(t, "restart and recovery", func(t *testing.T) {
 		testutil.Integration(t)
 		ctx := harness.Context(t)
