@@ -149,7 +149,6 @@ func (cl *call) detectDeadlock(ctx context.Context, leases []*leaseState) (time.
 		return deadlock.Timeout, nil
 	}
 	groups := cl.group.view.groups
-	hidden := map[string]bool{} // the hashes that stand for keys that this process may not read
 	readQueues := func(id statemachine.GroupID, requests []statemachine.OwnedLease) ([]statemachine.WaitQueue, error) {
 		// id comes from the leases that another process claims to hold. A faulty client can
 		// name a group that does not exist.
@@ -159,11 +158,6 @@ func (cl *call) detectDeadlock(ctx context.Context, leases []*leaseState) (time.
 		ctx, cancel := context.WithTimeout(ctx, deadlockReadElections*cl.group.c.electionTimeout())
 		defer cancel()
 		result, err := groups[id-1].route.Query(ctx, protocol.Query{Linearizable: true, WaitQueues: requests})
-		for _, q := range result.WaitQueues {
-			if q.Hidden {
-				hidden[q.Key] = true
-			}
-		}
 		return result.WaitQueues, err
 	}
 	self := statemachine.LeaseRef{Group: cl.group.id, Lease: queued.Lease}
@@ -173,12 +167,7 @@ func (cl *call) detectDeadlock(ctx context.Context, leases []*leaseState) (time.
 	}
 	err := new(DeadlockError)
 	for _, step := range cycle {
-		w := DeadlockWait{Held: step.Held}
-		if !hidden[step.Key] {
-			w.Process = processOf(step.Process)
-			w.Key = step.Key
-		}
-		err.Cycle = append(err.Cycle, w)
+		err.Cycle = append(err.Cycle, DeadlockWait{Process: processOf(step.Process), Key: step.Key, Held: step.Held})
 	}
 	return 0, err
 }

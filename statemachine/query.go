@@ -325,8 +325,8 @@ type WaitQueue struct {
 	// Waiters lists, in queue order, the waiters that hold leases or have several keys.
 	// Other waiters affect only this key, which Wait.Room accounts for.
 	Waiters []Wait `cbor:"3,keyasint,omitzero"`
-	// Hidden means that the reader may not see this key. A member has then replaced Key with a hash,
-	// and cleared each Wait.Process. The machine never sets it.
+	// Hidden means that the reader may not see this key. A member has then replaced Key, and
+	// the name in each Wait.Process, with a hash. The machine never sets it.
 	Hidden bool `cbor:"4,keyasint,omitzero"`
 }
 

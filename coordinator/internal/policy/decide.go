@@ -107,20 +107,32 @@ func (p *Policy) Readable(prefix string) []string {
 // It keeps the queues themselves. Suppose that A waits for a key of B, B for one of C, and C for one of
 // A, and that each may read only the two keys that it uses. Without the third queue, none of them
 // would find the cycle. The detector only compares keys, so a keyed hash serves as well.
+//
+// A waiter's name is also replaced with a hash, because the detector divides its work among names. If
+// all hidden names looked alike, the false claims of one could keep it from following those of the rest.
 func (p *Policy) Redact(queues []statemachine.WaitQueue, secret []byte) {
+	hiddenNames := map[statemachine.Process]string{} // by principal
 	for i := range queues {
 		q := &queues[i]
 		if p.MayRead(q.Key) {
 			continue
 		}
-		mac := hmac.New(sha256.New, secret)
-		mac.Write([]byte(q.Key))
-		q.Key = string(mac.Sum(nil))
+		q.Key = keyedHash(secret, "key "+q.Key)
 		q.Hidden = true
 		for j := range q.Waiters {
-			q.Waiters[j].Process = statemachine.Process{}
+			principal := q.Waiters[j].Process.Principal()
+			if _, ok := hiddenNames[principal]; !ok {
+				hiddenNames[principal] = keyedHash(secret, "name "+principal.String())
+			}
+			q.Waiters[j].Process = statemachine.Process{Client: hiddenNames[principal]}
 		}
 	}
+}
+
+func keyedHash(secret []byte, text string) string {
+	mac := hmac.New(sha256.New, secret)
+	mac.Write([]byte(text))
+	return string(mac.Sum(nil))
 }
 
 // prefixAdvice says what to do about a key that a policy does not cover.

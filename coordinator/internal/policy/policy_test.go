@@ -136,10 +136,16 @@ func TestPolicy_Redact(t *testing.T) {
 	hidden := redact(billing, "payroll/1", "s")
 	require.True(t, hidden.Hidden)
 	require.NotContains(t, fmt.Sprint(hidden), "payroll")
-	require.Equal(t, []sm.Wait{{ID: waiter.ID, Nested: true}}, hidden.Waiters)
+	hiddenName := hidden.Waiters[0].Process
+	require.Equal(t, []sm.Wait{{ID: waiter.ID, Process: hiddenName, Nested: true}}, hidden.Waiters)
 	require.Equal(t, hidden, redact(billing, "payroll/1", "s"))
 	require.NotEqual(t, hidden.Key, redact(billing, "payroll/2", "s").Key)
 	require.NotEqual(t, hidden.Key, redact(billing, "payroll/1", "t").Key, "a client could test its guesses")
+
+	waiter.Process.Instance = "pod-2"
+	require.Equal(t, hiddenName, redact(billing, "payroll/2", "s").Waiters[0].Process)
+	waiter.Process.Client = "audit"
+	require.NotEqual(t, hiddenName, redact(billing, "payroll/2", "s").Waiters[0].Process)
 }
 
 func TestPolicy_Check(t *testing.T) {

@@ -62,7 +62,7 @@ const maxRead = 4096
 type Read func(statemachine.GroupID, []statemachine.OwnedLease) ([]statemachine.WaitQueue, error)
 
 // Step is one request in a cycle. It waits for Key, which the caller of the next request
-// holds or requested earlier.
+// holds or requested earlier. Process and Key are zero if the key is hidden from the reader.
 type Step struct {
 	Request statemachine.LeaseRef
 	Process statemachine.Process
@@ -143,12 +143,12 @@ type ownedRef struct {
 // waiter is a queued request.
 type waiter struct {
 	ref           statemachine.LeaseRef
-	process       statemachine.Process
-	nested        bool     // it runs the detector, so it can be the victim
-	holding       []*lease // the leases of its caller
-	reserved      []*queue // the queues that no longer block it
-	blockedQueues int      // the number of other queues
-	edges         []edge   // empty if the request can eventually be granted
+	process       statemachine.Process // zero if it was found only in hidden queues
+	nested        bool                 // it runs the detector, so it can be the victim
+	holding       []*lease             // the leases of its caller
+	reserved      []*queue             // the queues that no longer block it
+	blockedQueues int                  // the number of other queues
+	edges         []edge               // empty if the request can eventually be granted
 }
 
 // lease is a request that a waiter lists as held by its caller, or that holds a key in the graph.
@@ -259,7 +259,7 @@ func (g *graph) addQueue(group statemachine.GroupID, wq statemachine.WaitQueue, 
 	g.byKey[q.Key] = q
 	g.queues = append(g.queues, q)
 	for _, w := range q.Waiters {
-		g.addWaiter(q.ref(w.ID), w)
+		g.addWaiter(q, w)
 		work.add(w.Process, w.Owner, w.Holding...)
 		if w.MultiKey { // it blocks the waiters behind it on its other keys
 			work.add(w.Process, w.Owner, q.ref(w.ID))
@@ -267,11 +267,12 @@ func (g *graph) addQueue(group statemachine.GroupID, wq statemachine.WaitQueue, 
 	}
 }
 
-// addWaiter records that a request waits in one more queue.
-func (g *graph) addWaiter(ref statemachine.LeaseRef, wait statemachine.Wait) {
+// addWaiter records that a request waits in q.
+func (g *graph) addWaiter(q *queue, wait statemachine.Wait) {
+	ref := q.ref(wait.ID)
 	w := g.waiters[ref]
 	if w == nil {
-		w = &waiter{ref: ref, process: wait.Process, nested: wait.Nested}
+		w = &waiter{ref: ref, nested: wait.Nested}
 		g.waiters[ref] = w
 		for _, held := range wait.Holding {
 			l := g.lease(held, wait.Owner)
@@ -281,6 +282,9 @@ func (g *graph) addWaiter(ref statemachine.LeaseRef, wait statemachine.Wait) {
 		}
 	}
 	w.blockedQueues++
+	if !q.Hidden {
+		w.process = wait.Process
+	}
 }
 
 func (g *graph) lease(ref statemachine.LeaseRef, owner statemachine.Owner) *lease {
@@ -394,7 +398,12 @@ func (w *waiter) findCycle() (cycle []Step, holders []*waiter) {
 	}
 	// If the search came back to w, follow the links backward until they reach w again.
 	for l, ok := parents[w]; ok; l, ok = parents[l.from], l.from != w {
-		cycle = append(cycle, Step{l.from.ref, l.from.process, l.queue.Key, l.ahead == nil})
+		step := Step{Request: l.from.ref, Held: l.ahead == nil}
+		if !l.queue.Hidden {
+			step.Process = l.from.process
+			step.Key = l.queue.Key
+		}
+		cycle = append(cycle, step)
 	}
 	slices.Reverse(cycle)
 	return cycle, holders

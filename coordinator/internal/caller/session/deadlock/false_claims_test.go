@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -66,6 +67,33 @@ func TestDetect_FalseClaims(t *testing.T) {
 			require.Equal(t, tt.want, strings.Join(c.victims(), " "))
 		})
 	}
+}
+
+// readAs returns a Read for a client that may read only the keys with the given prefixes.
+func (c *cluster) readAs(prefixes ...string) Read {
+	return func(g statemachine.GroupID, ids []statemachine.OwnedLease) ([]statemachine.WaitQueue, error) {
+		queues, err := c.read(g, ids)
+		(&policy.Policy{Read: prefixes}).Redact(queues, []byte{byte(g)})
+		return queues, err
+	}
+}
+
+// Q holds b and waits for c. It may not read a, where a flood is ahead of R.
+func TestDetect_FalseClaimsOnHiddenKey(t *testing.T) {
+	script := "P a; Q b; R c;" + strings.Repeat("X =* a;", 300) + "P b; Q c; R a"
+	c := newCluster(t, strings.Split(script, ";")...)
+	cycle := c.detect("Q", c.readAs("b", "c"))
+	require.Len(t, cycle, 3)
+	require.Equal(t, Step{Request: c.byCaller["R"][1].ref, Held: true}, cycle[1])
+}
+
+// P is first found in the hidden queue of a1, and is in the cycle because of a2.
+func TestDetect_ShowsWaiterOfReadableKey(t *testing.T) {
+	c := newCluster(t, "Q a1:1", "Q a2:3", "P b", "P a1:1 a2:1", "Q b")
+	cycle := c.detect("Q", c.readAs("a2", "b"))
+	require.Len(t, cycle, 2)
+	require.Equal(t, "a2", cycle[1].Key)
+	require.Equal(t, clients[0].process, cycle[1].Process)
 }
 
 // A false claim must not make the detector read the queues of unrelated leases.
