@@ -123,6 +123,7 @@ func TestThrottle_Rates(t *testing.T) {
 		"beside_itself":       {[]load{{alice, Reads, heavy}, {alice, Proposals, light}}, []float64{unlimited, lightRate}},
 		"kinds_are_separate":  {[]load{{alice, Reads, heavy}, {alice, Proposals, heavy}, {bob, Reads, light}}, []float64{limited, limited, lightRate}},
 		"connections_share":   {[]load{{alice, Reads, heavy}, {alice, Reads, heavy}, {bob, Reads, light}}, []float64{limited / 2, limited / 2, lightRate}},
+		"beside_handshakes":   {[]load{{alice, Reads, heavy}, {bob, Handshakes, light}}, []float64{unlimited, lightRate}},
 		"excess_alone":        {[]load{{alice, Excess, heavy}}, []float64{limited}},
 		"beside_light_excess": {[]load{{alice, Reads, heavy}, {bob, Excess, light}}, []float64{unlimited, lightRate}},
 	} {
@@ -175,10 +176,20 @@ func TestThrottle_DebtIsBounded(t *testing.T) {
 		for _, want := range []time.Duration{maxUnlimitedDebt, maxDebt} {
 			a.Charge(Reads, time.Hour) // the first time, no other name is active yet
 			throttle.Charge(bob, Proposals, time.Microsecond)
-			start := time.Now()
-			require.NoError(t, a.Wait(t.Context(), Reads, 0))
-			require.Equal(t, want, time.Since(start))
+			require.Equal(t, want, a.delay(throttle.now(), Reads))
 		}
+	})
+}
+
+func TestThrottle_WaitEndsWithLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		throttle := NewThrottle(shareDivisor)
+		a := throttle.Open(alice)
+		throttle.Charge(bob, Proposals, time.Microsecond)
+		a.Charge(Reads, time.Hour)
+		start := time.Now()
+		require.NoError(t, a.Wait(t.Context(), Reads, 0))
+		require.Equal(t, activeFor, time.Since(start))
 	})
 }
 

@@ -34,8 +34,10 @@ const (
 	shareDivisor = 8
 	// burst is the time for which a name can save its share.
 	burst = 100 * time.Millisecond
-	// activeFor is how long a name is active after it has been charged.
-	activeFor = time.Second
+	// activeFor is how long a name is active after it has been charged. A name that pauses for longer
+	// finds the heavy ones at full speed, and its next request is slow. But each such request costs them
+	// this much time at their share: with a second, one acquire a second would limit them for good.
+	activeFor = 100 * time.Millisecond
 
 	// The longest that a name may have to wait for work that it has already caused. The first bound
 	// applies while it is not limited, because that work has delayed nobody.
@@ -202,7 +204,8 @@ func (a *Account) Wait(ctx context.Context, work Work, cost time.Duration) error
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	// Read the debt only once. Calls of Charge could otherwise keep this call waiting forever.
+	// Read the debt only once. Calls of Charge could otherwise keep this call waiting forever. The limit
+	// can end long before the debt is paid, so sleep in steps.
 	now := a.throttle.now()
 	end := now + a.delay(now, work)
 	for now < end && a.limited(now, work) {

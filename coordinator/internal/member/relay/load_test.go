@@ -335,18 +335,31 @@ func TestServer_AddsNodeWhileItIsRemoved(t *testing.T) {
 	})
 }
 
+// A name is a second in debt. Its batches pass within half an election timeout, but not all at once.
 func TestServer_ThrottleDelaysBatchOnlyBriefly(t *testing.T) {
 	runThrottled(t, func(f *fixture) {
-		c := f.connectAs(noisy)
-		f.exhaust(noisy, fair.Proposals)
-		const batches = 3
-		for range batches {
-			c.Propose(1, encodeBatch(c.next()), 0, nil)
+		const processes, batches = 40, 2
+		var clients []*client
+		for range processes {
+			clients = append(clients, f.connectAs(noisy))
 		}
-		time.Sleep(f.cluster.Config.ElectionTimeout/2 - time.Microsecond)
-		f.equal("batches before the limit", len(c.take()), 0)
-		time.Sleep(time.Microsecond)
-		f.equal("batches at the limit", len(c.take()), batches)
+		f.exhaust(noisy, fair.Proposals)
+		f.host.Proposals.Store(0)
+		for _, c := range clients {
+			for range batches {
+				c.Propose(1, encodeBatch(c.next()), 0, nil)
+			}
+		}
+		proposedAfter := func(d time.Duration) int64 {
+			time.Sleep(d)
+			synctest.Wait()
+			return f.host.Proposals.Load()
+		}
+		eighth := f.cluster.Config.ElectionTimeout / 8
+		f.equal("batches before a quarter of an election timeout", proposedAfter(2*eighth-time.Microsecond), int64(0))
+		passed := proposedAfter(eighth)
+		f.equal("some but not all pass next", 0 < passed && passed < processes*batches, true)
+		f.equal("batches after half an election timeout", proposedAfter(eighth+time.Microsecond), int64(processes*batches))
 	})
 }
 

@@ -3,6 +3,7 @@ package relay
 import (
 	"bytes"
 	"context"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -129,15 +130,21 @@ func (p *proposer) waitForSlot(next waitingEntry) error {
 	})
 }
 
-// waitForThrottle waits until the name's share allows the entry, but only until half an election
+// waitForThrottle waits until the name's share allows the entry, but for at most half an election
 // timeout after the entry arrived.
 //
 // Every batch is also a renewal. Suppose that a correct service starts thousands of large acquires
 // at once, while another name is active. Its share would take longer than a TTL to pay for them,
 // and its later batches wait behind them. Without the limit, it would lose all its leases.
+//
+// The limit is random. Each caller sends its next request when it has the answer to the last, so with
+// a fixed limit, the entries of all processes would pass together again and again. Other names would
+// wait for each of those bursts.
 func (p *proposer) waitForThrottle(next waitingEntry) {
 	c := p.c
-	ctx, cancel := context.WithDeadline(c.ctx, next.arrived.Add(c.s.cluster.ElectionTimeout/2))
+	shortest := c.s.cluster.ElectionTimeout / 4
+	limit := shortest + rand.N(shortest)
+	ctx, cancel := context.WithDeadline(c.ctx, next.arrived.Add(limit))
 	defer cancel()
 	if err := c.spend(ctx, fair.Proposals, next.cost); err != nil {
 		c.account.Charge(fair.Proposals, next.cost)

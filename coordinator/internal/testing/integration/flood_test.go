@@ -72,7 +72,7 @@ func TestFlood_Reads(t *testing.T) {
 				})
 			}
 		}
-		for end := time.Now().Add(ttl + time.Second); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
+		for end := time.Now().Add(ttl + time.Second); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
 			start := time.Now()
 			lease := quiet.Acquire(t, "pair")
 			require.NotNil(t, quiet.Inspect(t, "pair").Holder)
@@ -129,10 +129,10 @@ func TestFlood_ThrottledNameKeepsItsLeases(t *testing.T) {
 		for waiting.Load() > 0 {
 			require.Less(t, time.Since(start), time.Minute)
 			harness.Release(t, quiet.Acquire(t, "pair"))
-			time.Sleep(100 * time.Millisecond)
+			time.Sleep(50 * time.Millisecond)
 		}
 		wg.Wait()
-		require.Greater(t, time.Since(start), time.Second/2, "the name was not throttled")
+		require.Greater(t, time.Since(start), time.Second/4, "the name was not throttled")
 		for _, lease := range leases {
 			harness.RequireHeld(t, lease)
 		}
