@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -29,10 +28,9 @@ var (
 	// Status.Member.Err, it means that this node has not been added or must be replaced.
 	ErrNotMember error = catalog.ErrNotMember
 
-	// ErrPermissionDenied means that a client without an admin certificate requested a change
-	// or a revocation, or that its policy does not allow a call, or that it was evicted; see package access.
-	// The text names the missing right. If that is the right to join a longer queue, the error also
-	// matches ErrQueueFull.
+	// ErrPermissionDenied means that the call needs an admin certificate, that the client's policy
+	// does not allow it, or that the client was evicted; see package access. The text says which.
+	// If the policy's MaxWaiters refuses the call, the error also matches ErrQueueFull.
 	ErrPermissionDenied error = catalog.ErrPermissionDenied
 
 	// ErrRemoved means that this member was removed or replaced. The node archives its data, keeps
@@ -117,38 +115,6 @@ func (c *Coordinator) changeCatalog(ctx context.Context, op string, ch catalog.C
 	ch.ID = rand.Uint64()
 	ch.By = processOf(c.process).String()
 	return c.view().admin(ctx, op, "", protocol.AdminRequest{Change: ch})
-}
-
-func init() {
-	bridge.ChangeCatalog = func(ctx context.Context, c any, op string, ch catalog.Change) error {
-		return c.(*Coordinator).changeCatalog(ctx, op, ch)
-	}
-	bridge.ReadCatalog = func(ctx context.Context, c any, op string, r protocol.AdminRequest) (protocol.AdminResult, error) {
-		return c.(*Coordinator).readCatalog(ctx, op, r)
-	}
-}
-
-// readCatalog implements bridge.ReadCatalog.
-func (c *Coordinator) readCatalog(ctx context.Context, op string, r protocol.AdminRequest) (result protocol.AdminResult, err error) {
-	if err := checkContext(ctx, op); err != nil {
-		return result, err
-	}
-	err = c.inView(func(v *clusterView) error {
-		if err := v.waitConnected(ctx); err != nil {
-			return err
-		}
-		return v.groups[catalog.StorageGroup-1].read(ctx, func(ctx context.Context) (err error) {
-			result, err = v.router.Admin(ctx, r)
-			return err
-		})
-	})
-	if err == nil && result.Refused != nil {
-		err = result.Refused
-	}
-	if err != nil {
-		return protocol.AdminResult{}, &Error{op, "", OutcomeNotApplied, err}
-	}
-	return result, nil
 }
 
 // admin commits a change. Unlike a read, it does not start again if the cluster is recovered

@@ -56,7 +56,7 @@ func (c *Coordinator) Revoke(ctx context.Context, key string, t token.Token, rea
 	switch {
 	case err != nil:
 	case !result.Found:
-		err = fmt.Errorf("%w: no lease or waiter has token %v; it may have ended", ErrNotFound, t)
+		err = fmt.Errorf("%w: no lease or waiter has token %v: it may have ended, or belong to another key", ErrNotFound, t)
 	case result.Delayed && !o.endDelay:
 		err = fmt.Errorf("%w: the lease with token %v has ended, but its minimum hold or lock-delay keeps the key locked: "+
 			"to end that, use WithEndDelay or `palisadectl lock revoke --end-delay`", ErrNotFound, t)
@@ -113,6 +113,14 @@ func init() {
 		o, _ := newRevokeOptions(opts)
 		return o.endDelay
 	}
+}
+
+// revokedByEviction is the error of the leases and waiters that a client had when it was evicted.
+// It matches both ErrPermissionDenied and ErrRevoked.
+type revokedByEviction struct{ *protocol.EvictedError }
+
+func (e revokedByEviction) Unwrap() []error {
+	return []error{e.EvictedError, &RevokedError{By: "an administrator", Reason: "the client was evicted"}}
 }
 
 // RevokedError provides the details of [ErrRevoked].

@@ -45,7 +45,7 @@ func Readmit(ctx context.Context, c *coordinator.Coordinator, name string) error
 }
 
 func changeEvictions(ctx context.Context, c *coordinator.Coordinator, op string, ch catalog.Change) error {
-	if err := change(ctx, c, op, ch); err != nil {
+	if err := bridge.ChangeCatalog(ctx, c, op, ch); err != nil {
 		return err
 	}
 	return bridge.WaitEvictions(ctx, c, op)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
 )
@@ -14,10 +15,12 @@ import (
 // own. Without a default policy, such a name may do everything.
 const DefaultName = policy.DefaultName
 
-// Policy lists the rights of one name. A call that exceeds them fails with
+// Policy lists the rights of one name. It allows only the keys that it lists, so a policy that sets
+// only limits allows no key; use Lock: []string{""} for all keys. A call that exceeds them fails with
 // [coordinator.ErrPermissionDenied].
 type Policy struct {
-	// Name is the name in the clients' certificates, or [DefaultName].
+	// Name is the name in the clients' certificates, or [DefaultName]. It is case-sensitive, and
+	// need not be in use yet.
 	Name string
 
 	// Lock lists the prefixes of the keys that the name may lock and read. Read lists those that it
@@ -57,7 +60,7 @@ func SetPolicy(ctx context.Context, c *coordinator.Coordinator, p Policy) error 
 	p.Lock = slices.Clone(p.Lock)
 	p.Read = slices.Clone(p.Read)
 	stored := policy.Policy(p)
-	return change(ctx, c, "SetPolicy", catalog.Change{Op: catalog.OpSetPolicy, Client: p.Name, Policy: &stored})
+	return bridge.ChangeCatalog(ctx, c, "SetPolicy", catalog.Change{Op: catalog.OpSetPolicy, Client: p.Name, Policy: &stored})
 }
 
 // DeletePolicy deletes the policy of a name. The name is then subject to the default policy, or may do
@@ -66,7 +69,7 @@ func SetPolicy(ctx context.Context, c *coordinator.Coordinator, p Policy) error 
 // It blocks and fails like [SetPolicy]. It also returns [coordinator.ErrNotFound] if the name has no
 // policy of its own.
 func DeletePolicy(ctx context.Context, c *coordinator.Coordinator, name string) error {
-	return change(ctx, c, "DeletePolicy", catalog.Change{Op: catalog.OpDeletePolicy, Client: name})
+	return bridge.ChangeCatalog(ctx, c, "DeletePolicy", catalog.Change{Op: catalog.OpDeletePolicy, Client: name})
 }
 
 // Policies returns all policies, sorted by name. A client without an admin certificate gets only the
@@ -75,7 +78,7 @@ func DeletePolicy(ctx context.Context, c *coordinator.Coordinator, name string) 
 // It needs a quorum in group 1, and otherwise returns [coordinator.ErrUnavailable] after the same time
 // as [coordinator.Coordinator.Inspect].
 func Policies(ctx context.Context, c *coordinator.Coordinator) ([]Policy, error) {
-	rules, err := readRules(ctx, c, "Policies")
+	rules, err := bridge.ReadAccess(ctx, c, "Policies")
 	var policies []Policy
 	for _, p := range rules.Policies {
 		// On a member, the slices are those that it enforces.

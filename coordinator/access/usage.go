@@ -60,7 +60,7 @@ func Clients(ctx context.Context, c *coordinator.Coordinator) ([]Usage, error) {
 	if err != nil {
 		return nil, err
 	}
-	rules, err := readRules(ctx, c, "Clients")
+	rules, err := bridge.ReadAccess(ctx, c, "Clients")
 	if err != nil {
 		return nil, err
 	}

@@ -137,3 +137,54 @@ func ExampleSetOutcome() {
 }
 
 var noPaper = true
+
+// A faulty writer has raised a fence too high. An operator lowers it through an endpoint of the
+// process that has the guard.
+func ExampleGuard_ResetFence() {
+	store, err := httpfence.NewMemoryStore(httpfence.MemoryConfig{}) // use diskstore in production
+	if err != nil {
+		log.Fatal(err)
+	}
+	resource, err := httpfence.ByPath("/documents/")
+	if err != nil {
+		log.Fatal(err)
+	}
+	guard, err := httpfence.New(store, httpfence.Config{Resource: resource})
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	admin := http.NewServeMux() // serve it where only operators can reach it
+	admin.HandleFunc("POST /reset-fence", func(w http.ResponseWriter, r *http.Request) {
+		from, fromErr := token.Parse(r.FormValue("from"))
+		to, toErr := token.Parse(r.FormValue("to"))
+		if err := errors.Join(fromErr, toErr); err != nil {
+			http.Error(w, err.Error(), http.StatusBadRequest)
+			return
+		}
+		reset := token.Reset{Resource: r.FormValue("resource"), From: from, To: to}
+		if err := guard.ResetFence(r.Context(), reset); err != nil {
+			http.Error(w, err.Error(), http.StatusConflict)
+		}
+	})
+
+	accept := func(t token.Token) {
+		err := guard.Accept(context.Background(), token.Write{Resource: "/documents/7", Token: t})
+		fmt.Printf("token %s is stale: %v\n", t, errors.Is(err, token.ErrStale))
+	}
+	accept(9000) // the faulty writer
+	accept(33)   // a holder
+
+	// The operator has acquired the document's lock key, and got token 34.
+	response := httptest.NewRecorder()
+	admin.ServeHTTP(response, httptest.NewRequest(http.MethodPost, "/reset-fence?resource=/documents/7&from=9000&to=34", nil))
+	fmt.Println("reset:", response.Code)
+	accept(33) // stays fenced off
+	accept(35) // the next holder
+	// Output:
+	// token 9000 is stale: false
+	// token 33 is stale: true
+	// reset: 200
+	// token 33 is stale: true
+	// token 35 is stale: false
+}

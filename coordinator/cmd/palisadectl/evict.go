@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -92,15 +91,8 @@ The command needs an admin certificate.`,
 }
 
 func (c *cli) readmit(ctx context.Context, client *coordinator.Coordinator, name string) error {
-	proposed := false
-	_, err := retry(ctx, c, func(ctx context.Context) (struct{}, error) {
-		err := access.Readmit(ctx, client, name)
-		var failure *coordinator.Error
-		proposed = proposed || errors.As(err, &failure) && failure.Outcome != coordinator.OutcomeNotApplied
-		return struct{}{}, err
-	})
-	// An attempt that failed may have readmitted the name.
-	if readmitted := proposed && errors.Is(err, coordinator.ErrNotFound); err != nil && !readmitted {
+	err := retryRemoval(ctx, c, func(ctx context.Context) error { return access.Readmit(ctx, client, name) })
+	if err != nil {
 		return err
 	}
 	return c.print(map[string]string{"readmitted": name}, func(t table) { t.row(fmt.Sprintf("Readmitted %q.", name)) })

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -306,17 +305,10 @@ func (c *cli) revokeLock(ctx context.Context, client *coordinator.Coordinator, k
 	result := "It is removed when its process releases it, or within one TTL."
 	if endDelay {
 		opts = append(opts, coordinator.WithEndDelay())
-		result = "It has no delay. If it has not ended yet, it ends when its process releases it, or within one TTL."
+		result = "Its delay has ended. If it is still held or waiting, it is removed when its process releases it, or within one TTL."
 	}
-	proposed := false
-	_, err := retry(ctx, c, func(ctx context.Context) (struct{}, error) {
-		err := client.Revoke(ctx, key, tok, reason, opts...)
-		var failure *coordinator.Error
-		proposed = proposed || errors.As(err, &failure) && failure.Outcome == coordinator.OutcomeUnknown
-		return struct{}{}, err
-	})
-	// An attempt that timed out may have ended the request.
-	if ended := proposed && errors.Is(err, coordinator.ErrNotFound); err != nil && !ended {
+	err := retryRemoval(ctx, c, func(ctx context.Context) error { return client.Revoke(ctx, key, tok, reason, opts...) })
+	if err != nil {
 		return err
 	}
 	return c.print(map[string]token.Token{"revoked": tok}, func(t table) {

@@ -284,6 +284,24 @@ func retry[T any](ctx context.Context, c *cli, fn func(context.Context) (T, erro
 	}
 }
 
+// retryRemoval is like retry for a call that fails with ErrNotFound once it has taken effect. An
+// attempt may take effect and still time out. The next one then finds nothing, which is a success.
+func retryRemoval(ctx context.Context, c *cli, remove func(context.Context) error) error {
+	mayBeApplied := false
+	_, err := retry(ctx, c, func(ctx context.Context) (struct{}, error) {
+		err := remove(ctx)
+		var failure *coordinator.Error
+		if errors.As(err, &failure) && failure.Outcome != coordinator.OutcomeNotApplied {
+			mayBeApplied = true
+		}
+		return struct{}{}, err
+	})
+	if mayBeApplied && errors.Is(err, coordinator.ErrNotFound) {
+		return nil
+	}
+	return err
+}
+
 // withOptionalTimeout is like context.WithTimeout, but zero means no limit.
 func withOptionalTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	if d == 0 {

@@ -242,7 +242,7 @@ func TestLock_RevokeEndsDelay(t *testing.T) {
 
 	revoke := "lock revoke --reason mistake k " + lease.Token().String()
 	expect(t, revoke, exitRefused, "--end-delay")
-	expect(t, revoke+" --end-delay", 0, "It has no delay")
+	expect(t, revoke+" --end-delay", 0, "Its delay has ended")
 	_, err = member.TryAcquire(t.Context(), "k")
 	require.NoError(t, err)
 }

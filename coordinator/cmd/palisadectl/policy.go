@@ -22,7 +22,7 @@ func (c *cli) policyCommand() *cobra.Command {
 		Use:     "list",
 		Short:   "List the policies",
 		Long:    "List the policies. Without an admin certificate, it shows only the one that applies to you.",
-		Example: "  palisadectl policy list -o json | jq -r '.policies[].name'",
+		Example: "  palisadectl policy list -o json | jq -r '.[].name'",
 		Args:    exactArgs(0),
 		RunE:    c.listPolicies,
 	}, &cobra.Command{
@@ -44,13 +44,21 @@ func (c *cli) policySetCommand() *cobra.Command {
 certificates. The name '*' sets the default policy, for all names without their own.
 Members and admins are subject to no policy.
 
-A prefix has no wildcards, and the empty prefix matches every key. A name may read
-the keys that it may lock.
+A policy allows only the keys that it lists: without --lock, the name can lock nothing.
+A name may also read the keys that it may lock. A prefix has no wildcards, and the
+empty prefix matches every key.
 
 The command needs an admin certificate. It returns once every reachable member
 enforces the policy. Leases and waiters that exist already are not affected.`,
 		Example: `  palisadectl policy set billing --lock billing/ --read shared/ --max-ttl 30s
+
+  # Read every key, and lock none.
   palisadectl policy set dashboard --read ''
+
+  # Lock every key, but with a limit.
+  palisadectl policy set cron --lock '' --max-min-hold 1h
+
+  # Allow nothing for the names that have no policy of their own.
   palisadectl policy set '*' --no-keys`,
 		Args: exactArgs(1),
 	}
@@ -58,20 +66,27 @@ enforces the policy. Leases and waiters that exist already are not affected.`,
 	f := cmd.Flags()
 	f.StringArrayVar(&p.Lock, "lock", nil, "`prefix` of keys that the name may lock and read; repeat it for more")
 	f.StringArrayVar(&p.Read, "read", nil, "`prefix` of keys that the name may inspect, list and watch; repeat it for more")
-	noKeys := f.Bool("no-keys", false, "allow no key at all")
+	noKeys := f.Bool("no-keys", false, "let the name lock and read nothing")
 	f.DurationVar(&p.MaxTTL, "max-ttl", 0, "longest TTL, and longest lock-delay (default: the cluster's limit)")
 	f.DurationVar(&p.MaxMinHold, "max-min-hold", 0, "longest minimum hold (default: no limit)")
 	f.IntVar(&p.MaxWaiters, "max-waiters", 0, "refuse to wait for a key that has this many waiters (default: no limit)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		p.Name = args[0]
 		prefixes := slices.Concat(p.Lock, p.Read)
-		// An operator who only wants to add a limit must not take all keys away by accident.
-		if *noKeys == (len(prefixes) > 0) {
-			return exitf(exitUsage, "use either --lock and --read, or --no-keys; --lock '' allows every key")
+		switch {
+		case *noKeys && len(prefixes) > 0:
+			return exitf(exitUsage, "use either --lock and --read, or --no-keys")
+		case !*noKeys && len(prefixes) == 0:
+			// An operator who only wants to add a limit must not take all keys away by accident.
+			return exitf(exitUsage, "the command replaces the whole policy, which must name its keys: "+
+				"use --lock or --read, --lock '' for every key, or --no-keys for none")
 		}
 		for _, prefix := range prefixes {
 			if strings.HasSuffix(prefix, "*") {
-				c.logf("Warning: the * in %q is no wildcard. It matches only itself.", prefix)
+				c.logf("warning: the * in %q is no wildcard, and matches only itself", prefix)
+			}
+			if strings.Contains(prefix, ",") {
+				c.logf("warning: the comma in %q is no separator; repeat the flag for each prefix", prefix)
 			}
 		}
 		return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
@@ -117,11 +132,14 @@ func (c *cli) listPolicies(cmd *cobra.Command, _ []string) error {
 		if err != nil {
 			return err
 		}
+		if len(policies) == 0 {
+			c.logf("%s", noDefaultPolicy)
+		}
 		views := []policyView{}
 		for _, p := range policies {
 			views = append(views, newPolicyView(p))
 		}
-		return c.print(map[string][]policyView{"policies": views}, func(t table) { policyTable(t, policies...) })
+		return c.print(views, func(t table) { policyTable(t, policies...) })
 	})
 }
 
@@ -145,17 +163,23 @@ func newPolicyView(p access.Policy) policyView {
 	}
 }
 
+// policyTable leaves no cell empty. An empty list of prefixes allows nothing, but a limit of zero
+// allows everything, and both would be printed as "-".
 func policyTable(t table, policies ...access.Policy) {
-	t.row("NAME", "LOCK", "READ", "MAX TTL", "MAX MIN HOLD", "MAX WAITERS")
+	t.row("NAME", "LOCK", "READ ONLY", "MAX TTL", "MAX MIN HOLD", "MAX WAITERS")
 	for _, p := range policies {
-		t.row(p.Name, formatPrefixes(p.Lock), formatPrefixes(p.Read), formatLimit(p.MaxTTL), formatLimit(p.MaxMinHold), formatLimit(p.MaxWaiters))
+		t.row(p.Name, formatPrefixes(p.Lock), formatPrefixes(p.Read),
+			formatLimit(p.MaxTTL, "as cluster"), formatLimit(p.MaxMinHold, "unlimited"), formatLimit(p.MaxWaiters, "unlimited"))
 	}
 }
 
-// formatPrefixes quotes each prefix, because one can be empty or contain spaces.
+// formatPrefixes quotes each prefix, because one can contain spaces.
 func formatPrefixes(prefixes []string) string {
-	if len(prefixes) == 0 {
-		return ""
+	switch {
+	case len(prefixes) == 0:
+		return "none"
+	case slices.Contains(prefixes, ""):
+		return "all"
 	}
 	quoted := make([]string, len(prefixes))
 	for i, prefix := range prefixes {
@@ -164,9 +188,9 @@ func formatPrefixes(prefixes []string) string {
 	return "[" + strings.Join(quoted, " ") + "]"
 }
 
-func formatLimit[T int | time.Duration](limit T) string {
+func formatLimit[T int | time.Duration](limit T, ifZero string) string {
 	if limit == 0 {
-		return ""
+		return ifZero
 	}
 	return fmt.Sprint(limit)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/access"
 )
 
 type runOptions struct {
@@ -21,6 +22,7 @@ type runOptions struct {
 	permits, capacity  int
 	try, shared        bool
 	metadata           string
+	defaultTimes       bool // neither --ttl nor --grace-period is set
 }
 
 func (c *cli) runCommand() *cobra.Command {
@@ -80,8 +82,9 @@ The exit code is the command's, or:
 	f.DurationVar(&o.lockDelay, "lock-delay", 0, "keep the key locked for this long if the command is killed")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if !f.Changed("grace-period") {
-			o.grace = o.ttl / 5
+			o.grace = defaultGrace(o.ttl)
 		}
+		o.defaultTimes = !f.Changed("ttl") && !f.Changed("grace-period")
 		switch {
 		case o.ttl <= 0:
 			return exitf(exitUsage, "--ttl must be positive")
@@ -105,6 +108,8 @@ The exit code is the command's, or:
 	return cmd
 }
 
+func defaultGrace(ttl time.Duration) time.Duration { return ttl / 5 }
+
 func startError(err error) error {
 	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist) {
 		return exitf(exitNotFound, "%v", err)
@@ -119,6 +124,15 @@ func (c *cli) run(ctx context.Context, client *coordinator.Coordinator, key stri
 	defer signal.Stop(signals)
 
 	lease, err := c.acquire(ctx, client, key, o)
+	if errors.Is(err, coordinator.ErrPermissionDenied) && o.defaultTimes {
+		// A Go client that sets no TTL gets the longest that its policy allows. This command always
+		// sets one, because it times the signals by it.
+		if limit := c.policyMaxTTL(ctx, client); limit > 0 && limit < o.ttl {
+			o.ttl = limit
+			o.grace = defaultGrace(limit)
+			lease, err = c.acquire(ctx, client, key, o)
+		}
+	}
 	if err != nil {
 		return err
 	}
@@ -158,6 +172,17 @@ func (c *cli) run(ctx context.Context, client *coordinator.Coordinator, key stri
 		return exitf(exitLeaseLost, "lease on %q could not be renewed; the command was stopped", key)
 	}
 	return &exitError{code: group.exitCode}
+}
+
+// policyMaxTTL returns the MaxTTL of the policy that has refused client, or 0 if it cannot be read.
+func (c *cli) policyMaxTTL(ctx context.Context, client *coordinator.Coordinator) time.Duration {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	policies, err := access.Policies(ctx, client)
+	if err != nil || len(policies) != 1 {
+		return 0
+	}
+	return policies[0].MaxTTL
 }
 
 func (o runOptions) acquireOptions() []coordinator.AcquireOption {

@@ -176,3 +176,13 @@ func TestRun(t *testing.T) {
 		p.await("got TERM")
 	})
 }
+
+func TestRun_DefaultTTLFollowsPolicy(t *testing.T) {
+	newTestCluster(t)
+	expect(t, "policy set worker --lock jobs/ --max-ttl 14s", 0)
+	t.Setenv("PALISADECTL_CERT", "certs/client-worker.pem")
+	t.Setenv("PALISADECTL_KEY", "certs/client-worker.key")
+	expect(t, "run jobs/1 -- true", 0)
+	expect(t, "run --ttl 15s jobs/1 -- true", exitRunFailure, "a TTL of at most 14s")
+	expect(t, "run other -- true", exitRunFailure, "does not allow locking")
+}

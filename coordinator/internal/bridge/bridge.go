@@ -12,6 +12,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/recoveryrpc"
 	"github.com/palisade-go/palisade/statemachine"
@@ -88,9 +89,9 @@ var ChangeCatalog func(ctx context.Context, coordinator any, op string, ch catal
 // access.Clients.
 var ReadUsage func(ctx context.Context, coordinator any, op string) (protocol.Usage, error)
 
-// ReadCatalog sends a request that changes nothing to a member of catalog.StorageGroup. It blocks
-// and fails like Coordinator.Inspect. A refusal is returned as an error.
-var ReadCatalog func(ctx context.Context, coordinator any, op string, r protocol.AdminRequest) (protocol.AdminResult, error)
+// ReadAccess returns the part of the cluster's rules that the caller may see. It blocks and fails like
+// access.Policies.
+var ReadAccess func(ctx context.Context, coordinator any, op string) (policy.Rules, error)
 
 // WaitEvictions blocks until every group has applied the evictions and readmissions that were
 // committed before the call. If ctx is done first, the error has OutcomeApplied.

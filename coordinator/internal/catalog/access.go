@@ -22,18 +22,17 @@ func (ch Change) ChangesAccess() bool {
 
 // checkAccess implements Check for a change of Catalog.Access.
 func (ch Change) checkAccess() error {
-	err := policy.CheckName(ch.Client)
-	switch {
-	case err != nil:
-	case ch.Node != 0 || ch.Address != "" || (ch.Policy != nil) != (ch.Op == OpSetPolicy):
-		return ErrInvalid.Errorf("malformed change %q", ch.Op)
-	case ch.Policy == nil:
-	case ch.Policy.Name != ch.Client:
-		return ErrInvalid.Errorf("malformed change %q", ch.Op)
-	default:
-		err = ch.Policy.Check()
+	if err := policy.CheckName(ch.Client); err != nil {
+		return ErrInvalid.Errorf("%v", err)
 	}
-	if err != nil {
+	hasPolicy := ch.Policy != nil
+	if ch.Node != 0 || ch.Address != "" || hasPolicy != (ch.Op == OpSetPolicy) || hasPolicy && ch.Policy.Name != ch.Client {
+		return ErrInvalid.Errorf("malformed change %q", ch.Op)
+	}
+	if !hasPolicy {
+		return nil
+	}
+	if err := ch.Policy.Check(); err != nil {
 		return ErrInvalid.Errorf("%v", err)
 	}
 	return nil
@@ -50,7 +49,7 @@ func (c *Catalog) applyAccess(ch Change) error {
 		c.Access = rules
 	case OpDeletePolicy:
 		if !c.Access.Has(ch.Client) {
-			return ErrNotFound.Errorf("there is no policy for %q", ch.Client)
+			return ErrNotFound.Errorf("there is no policy for %q; see `palisadectl policy list`", ch.Client)
 		}
 		c.Access = c.Access.Without(ch.Client)
 	case OpEvict:

@@ -138,11 +138,11 @@ func (c *Catalog) Apply(ch Change, reports Reports) (*Catalog, error) {
 	}
 	// A change of Access is recorded even if it has no effect. Otherwise a delayed copy of the request
 	// could undo a later change, and restore a right that was withdrawn.
-	hasEffect := !slices.Equal(next.Members, c.Members) || next.AutoRepair.Disabled != c.AutoRepair.Disabled
-	if err != nil || !hasEffect && !ch.ChangesAccess() {
+	changesMembership := !slices.Equal(next.Members, c.Members) || next.AutoRepair.Disabled != c.AutoRepair.Disabled
+	if err != nil || !changesMembership && !ch.ChangesAccess() {
 		return c, err
 	}
-	if hasEffect {
+	if changesMembership {
 		next.queueChanges(c, reports)
 	}
 	next.Changes = append(next.Changes[max(0, len(next.Changes)+1-maxChanges):], ch.recorded())

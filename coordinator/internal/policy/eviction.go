@@ -3,7 +3,6 @@ package policy
 import (
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -29,9 +28,8 @@ func (e Evictions) With(name string, version uint64) (Evictions, error) {
 	switch {
 	case found:
 		return e, nil
-	case strings.ContainsAny(name, "*/ "):
-		// The mistake is to pass a pattern, or a process as errors and tables print it.
-		return e, fmt.Errorf("name %q: must be the exact name in a client's certificate, without an instance", name)
+	case name == DefaultName:
+		return e, fmt.Errorf("name %q: stands only for the default policy: evict each name separately", name)
 	case len(e.Names) >= statemachine.MaxEvicted:
 		return e, fmt.Errorf("%d names are evicted, which is the limit: readmit one whose certificates are no longer valid", len(e.Names))
 	}

@@ -6,9 +6,18 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A policy for a pattern would restrict nobody.
-func TestCheckName_RejectsPatterns(t *testing.T) {
-	require.ErrorContains(t, CheckName("billing-*"), "patterns are not supported")
-	require.NoError(t, CheckName("billing-1"))
-	require.NoError(t, CheckName("*"))
+// A policy for a name that no certificate can have would restrict nobody.
+func TestCheckName(t *testing.T) {
+	for _, name := range []string{"billing-1", "Billing_2.eu", DefaultName, RemovedName(7)} {
+		require.NoError(t, CheckName(name))
+	}
+	for name, want := range map[string]string{
+		"":                "must be 1 to",
+		"billing-*":       "patterns are not supported",
+		"billing/pod-7":   "without an instance",
+		"client billing":  "exact name",
+		"billing,reports": "exact name",
+	} {
+		require.ErrorContains(t, CheckName(name), want)
+	}
 }

@@ -78,16 +78,24 @@ func (p *Policy) Size() int {
 	return size
 }
 
-// CheckName returns an error unless a client can have the name.
+// CheckName returns an error unless name is DefaultName, or has only the characters that package
+// transport allows in a client's name. A policy or an eviction for any other name would affect nobody.
 func CheckName(name string) error {
-	if name == "" || len(name) > statemachine.MaxNameBytes || !printable(name) {
-		return fmt.Errorf("name %.64q: must be 1 to %d bytes of UTF-8 without control characters", name, statemachine.MaxNameBytes)
-	}
-	if name != "*" && strings.Contains(name, "*") {
+	switch {
+	case name == DefaultName:
+		return nil
+	case name == "" || len(name) > statemachine.MaxNameBytes:
+		return fmt.Errorf("name %.64q: must be 1 to %d bytes", name, statemachine.MaxNameBytes)
+	case strings.Contains(name, "*"):
 		return fmt.Errorf("name %.64q: patterns are not supported: give one name, or * alone for the default policy", name)
+	case strings.Trim(name, nameCharacters) != "":
+		// The usual mistake is to pass a list, or a process as errors and tables print it.
+		return fmt.Errorf("name %.64q: must be the exact name in one client's certificate, without an instance", name)
 	}
 	return nil
 }
+
+const nameCharacters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.-_"
 
 // printable reports whether s can be logged, and stored as JSON, which alters invalid UTF-8.
 func printable(s string) bool {

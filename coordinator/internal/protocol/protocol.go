@@ -407,7 +407,7 @@ func (r Range) page(m *statemachine.Machine, maxWaiters int) (keys []Key, more b
 type Result struct {
 	// Index is the applied index of the state that was read.
 	Index statemachine.Index `cbor:"1,keyasint,omitzero"`
-	// Found reports whether the key is in use, or whether the request exists.
+	// Found reports whether the key is in use, or whether the request exists. See also Query.Evictions.
 	Found bool `cbor:"2,keyasint,omitzero"`
 	// Delayed reports that Query.Token is that of a delay.
 	Delayed bool `cbor:"8,keyasint,omitzero"`
@@ -431,24 +431,25 @@ type Result struct {
 	Policy *policy.Policy `cbor:"10,keyasint,omitzero"`
 }
 
-// AdminRequest is the argument of Reader.Admin.
+// AdminRequest is the argument of Reader.Admin. At most one of Change, Revoke and the Read fields is
+// set. If none is, the request asks for a description of the cluster, which is AdminResult.Status.
 type AdminRequest struct {
-	// Change is the change to commit. If it and Revoke are zero, the cluster is only described.
+	// Change is a change to commit to the catalog.
 	Change catalog.Change `cbor:"1,keyasint,omitzero"`
-	// Revoke is committed instead of Change. It needs a replica of the key's group.
+	// Revoke is a revocation to commit. It needs a replica of the key's group.
 	Revoke *statemachine.Revoke `cbor:"2,keyasint,omitzero"`
-	// ReadUsage selects AdminResult.Usage instead of a description. It needs a replica and a quorum
-	// of its group. ReadConnections selects AdminResult.Connections, which any member can answer.
-	ReadUsage       *UsageRange `cbor:"5,keyasint,omitzero"`
-	ReadConnections bool        `cbor:"6,keyasint,omitzero"`
+	// ReadUsage asks for AdminResult.Usage. It needs a replica and a quorum of its group.
+	ReadUsage *UsageRange `cbor:"5,keyasint,omitzero"`
+	// ReadConnections asks for AdminResult.Connections. Any member can answer.
+	ReadConnections bool `cbor:"6,keyasint,omitzero"`
+	// ReadAccess asks for AdminResult.Access. It needs a replica and a quorum of catalog.StorageGroup.
+	ReadAccess bool `cbor:"7,keyasint,omitzero"`
+
 	// Stale makes the member describe its own copy of the catalog. Otherwise it needs a
 	// replica and a quorum of catalog.StorageGroup.
 	Stale bool `cbor:"3,keyasint,omitzero"`
 	// Node is the authenticated node ID of the requester, or 0. The relay sets it.
 	Node statemachine.NodeID `cbor:"4,keyasint,omitzero"`
-	// ReadAccess asks for AdminResult.Access instead of a description. It needs a replica and a quorum
-	// of catalog.StorageGroup.
-	ReadAccess bool `cbor:"7,keyasint,omitzero"`
 }
 
 // Printable reports whether s is UTF-8 without control characters, as the reason for a
@@ -457,14 +458,14 @@ func Printable(s string) bool {
 	return utf8.ValidString(s) && !strings.ContainsFunc(s, unicode.IsControl)
 }
 
-// AdminResult is the result of Reader.Admin.
+// AdminResult is the result of Reader.Admin. It has either Refused, or the field that the request
+// asks for. It is zero after a change or a revocation.
 type AdminResult struct {
+	Status      catalog.Status       `cbor:"1,keyasint,omitzero"`
+	Refused     *catalog.Error       `cbor:"2,keyasint,omitzero"`
 	Usage       []statemachine.Usage `cbor:"3,keyasint,omitzero"` // at most MaxPageUsage
 	Connections []Connections        `cbor:"4,keyasint,omitzero"`
-
-	Status  catalog.Status `cbor:"1,keyasint,omitzero"` // set unless there was a change
-	Refused *catalog.Error `cbor:"2,keyasint,omitzero"`
-	Access  policy.Rules   `cbor:"5,keyasint,omitzero"` // see AdminRequest.ReadAccess
+	Access      policy.Rules         `cbor:"5,keyasint,omitzero"`
 }
 
 // Key is the state of a key that has a holder or waiters.

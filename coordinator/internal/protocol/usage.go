@@ -2,6 +2,9 @@ package protocol
 
 import "github.com/palisade-go/palisade/statemachine"
 
+// A principal is a member, or all clients with the same name and role; see
+// statemachine.Process.Principal.
+
 // MaxPageUsage is the length of a full AdminResult.Usage. It bounds the time for which the read
 // holds the group's apply lock.
 const MaxPageUsage = 256
