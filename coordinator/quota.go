@@ -9,7 +9,7 @@ import (
 // quotaError describes a quota that a request would exceed. It says who has used the capacity,
 // because the refused process is often not the one at fault.
 func quotaError(q *statemachine.QuotaExceeded) error {
-	if q == nil { // the limit on distinct TTLs belongs to a session, so the group reports no quota
+	if q == nil { // see statemachine.CommandRejected.Quota
 		return fmt.Errorf("%w: client uses %d distinct TTLs in this group: round computed TTLs", ErrQueueFull, statemachine.MaxClientTTLs)
 	}
 	setting := "ClientLimits.MaxBytes"
