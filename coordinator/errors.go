@@ -280,7 +280,8 @@ func rejectionError(e session.Rejected) error {
 	case statemachine.RejectedLocked:
 		return &LockedError{holdersOf(e.Holders)}
 	case statemachine.RejectedQueueFull:
-		return ErrQueueFull
+		return fmt.Errorf("%w: the key has Limits.MaxWaiters waiters, or %d holders and waiters: "+
+			"try again later, or see whose they are with `palisadectl lock inspect`", ErrQueueFull, statemachine.MaxKeyRequests)
 	case statemachine.RejectedQuota, statemachine.RejectedNoSession:
 		return quotaError(e.Quota)
 	case statemachine.RejectedMismatch:

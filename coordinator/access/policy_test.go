@@ -226,3 +226,18 @@ func TestPolicy_SurvivesReplacementAndRecovery(t *testing.T) {
 		require.Equal(t, []access.Policy{want}, policies)
 	})
 }
+
+// ErrQueueFull also stands for quotas, so its text must say that a key's queue is meant.
+func TestFullQueue_SaysWhatToDo(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 1, harness.Layout(1, 0))
+		faulty := c.AddClientAs("faulty")
+		faulty.Acquire(t, "key")
+		faulty.StartAcquire(t, "key")
+		faulty.WaitQueueLen(t, "key", 1)
+		other := c.AddClientAs("other", func(cfg *coordinator.ClientConfig) { cfg.Limits.MaxWaiters = 1 })
+		_, err := other.Coordinator().Acquire(harness.Context(t), "key")
+		require.ErrorIs(t, err, coordinator.ErrQueueFull)
+		require.ErrorContains(t, err, "Limits.MaxWaiters")
+	})
+}
