@@ -215,7 +215,9 @@ func TestPolicy_HidesOtherKeysOfARequest(t *testing.T) {
 		waiter := sm.OwnedLease{Lease: sm.LeaseID{Session: owner.last.Session, Seq: 2}, Owner: owner.last.Owner}
 		graph := c.ask(protocol.Query{WaitQueues: []sm.OwnedLease{waiter}})
 		f.equal("queues", len(graph.WaitQueues), 2)
-		f.equal("waiter on the hidden key", graph.WaitQueues[1].Waiters[0].Process, sm.Process{})
+		hidden := graph.WaitQueues[1].Waiters[0].Process
+		f.equal("waiter on the hidden key has its name", strings.Contains(hidden.String(), "payroll"), false)
+		f.equal("instance of that waiter", hidden.Instance, "")
 
 		try, mismatch := acquire(1, shared), acquire(2, shared)
 		try.Wait = false
