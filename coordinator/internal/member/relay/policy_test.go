@@ -216,8 +216,8 @@ func TestPolicy_HidesOtherKeysOfARequest(t *testing.T) {
 		graph := c.ask(protocol.Query{WaitQueues: []sm.OwnedLease{waiter}})
 		f.equal("queues", len(graph.WaitQueues), 2)
 		hidden := graph.WaitQueues[1].Waiters[0].Process
-		f.equal("waiter on the hidden key has its name", strings.Contains(hidden.String(), "payroll"), false)
-		f.equal("instance of that waiter", hidden.Instance, "")
+		f.equal("waiter on the hidden key", hidden, sm.Process{Client: hidden.Client})
+		f.equal("its name is visible", strings.Contains(hidden.Client, "payroll"), false)
 
 		try, mismatch := acquire(1, shared), acquire(2, shared)
 		try.Wait = false
