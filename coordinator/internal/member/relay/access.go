@@ -36,18 +36,13 @@ func (s *Server) applyAccess() {
 	}
 }
 
-// setPolicyLocked gives c the policy of its name. The caller must hold s.mu.
-func (s *Server) setPolicyLocked(c *serverConn) {
+// updateAccessLocked applies s.access to c. The caller must hold s.mu.
+func (s *Server) updateAccessLocked(c *serverConn) {
 	var p *policy.Policy
 	if name, ok := s.clientName(c.process); ok {
 		p = s.access.For(name)
 	}
 	c.policy.Store(p)
-}
-
-// updateAccessLocked applies s.access to c, which must be registered. The caller must hold s.mu.
-func (s *Server) updateAccessLocked(c *serverConn) {
-	s.setPolicyLocked(c)
 	if err := s.checkEvictedLocked(c); err != nil {
 		c.close(err) // the client dials again, and is then told why
 	}

@@ -304,34 +304,23 @@ func (f *fixture) evict(name string) {
 	f.server.SetAccess(rules)
 }
 
-// SetCluster does not wait for add, so a node can become an evicted client while it is being added.
-// Until add has opened its accounts, the connection must not be closed.
-func TestServer_AddsNodeWhileItIsRemoved(t *testing.T) {
+// SetCluster does not wait for add. A node can thus become an evicted client after add has checked for
+// that, and before add applies the rules. This test performs that last step.
+func TestServer_ClosesConnectionThatIsBeingAdded(t *testing.T) {
 	run(t, func(f *fixture) {
 		const node = 2
 		s := f.server
 		f.evict(policy.RemovedName(node))
-		before := f.cluster.Config
-		after := before
-		after.Removed = []sm.NodeID{node}
-		var done atomic.Bool
-		defer done.Store(true)
-		go func() {
-			for !done.Load() {
-				s.latest.Store(&after)
-				s.latest.Store(&before)
-			}
-		}()
-		for range 20_000 {
-			c := newServerConn(s, transport.Identity{Node: node})
-			if err := s.add(c); err != nil {
-				f.equal("evicted", errors.As(err, new(*protocol.EvictedError)), true)
-			} else {
-				c.close(nil)
-				s.remove(c)
-			}
-			c.account.Close()
-		}
+		c := newServerConn(s, transport.Identity{Node: node})
+		defer c.account.Close()
+		cluster := f.cluster.Config
+		cluster.Removed = []sm.NodeID{node}
+		s.SetCluster(cluster)
+
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.updateAccessLocked(c)
+		f.equal("closed as evicted", errors.As(context.Cause(c.ctx), new(*protocol.EvictedError)), true)
 	})
 }
 

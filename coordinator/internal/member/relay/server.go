@@ -171,6 +171,7 @@ func (s *Server) wasRemoved(node statemachine.NodeID) bool {
 func (s *Server) Serve(request *transport.Request) {
 	c := newServerConn(s, request.Peer)
 	defer c.account.Close()
+	defer c.close(nil) // also if it is refused
 	mayContinue := c.limitReconnects()
 	start := time.Now()
 	defer func() {
@@ -261,7 +262,7 @@ func (c *serverConn) quotaName() fair.Name {
 // the other services.
 func (c *serverConn) maySeeOtherNames() bool { return c.policy.Load() == nil }
 
-// add registers a connection and opens its accounts, or returns why it must be refused.
+// add registers a connection, or returns why it must be refused.
 func (s *Server) add(c *serverConn) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -271,15 +272,13 @@ func (s *Server) add(c *serverConn) error {
 	if err := s.checkEvictedLocked(c); err != nil {
 		return err
 	}
-	s.setPolicyLocked(c)
+	s.updateAccessLocked(c)
 	if member := c.name.Member; member != 0 && s.byMember[member] < connsPerMember {
 		c.reserved = true
 		s.byMember[member]++
 	} else if err := s.connections.Take(c.quotaName(), c.maySeeOtherNames()); err != nil {
 		return fmt.Errorf("%w: %w", errLimit, err)
 	}
-	c.receiving = s.receiving.Open(c.name.String(), func() { c.close(errSlowFrame) })
-	c.buffered = s.buffered.Open(c.name.String(), func() { c.close(errBuffersFull) })
 	s.conns[c] = struct{}{}
 	return nil
 }

@@ -59,8 +59,7 @@ type serverConn struct {
 	account   *fair.Account // of name; closed by Server.Serve
 	allowance *rate.Limiter // see newAllowance
 
-	// Set by Server.add.
-	reserved  bool            // counts against connsPerMember instead of Limits.MaxConnections
+	reserved  bool            // counts against connsPerMember instead of Limits.MaxConnections; set by Server.add
 	receiving *budget.Account // the frame that the reader is receiving or handling
 	buffered  *budget.Account // requests in progress and unsent responses
 
@@ -108,6 +107,8 @@ func newServerConn(s *Server, peer transport.Identity) *serverConn {
 	c.name = s.nameOf(c.process)
 	c.account = s.throttle.Open(c.name)
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
+	c.receiving = s.receiving.Open(c.name.String(), func() { c.close(errSlowFrame) })
+	c.buffered = s.buffered.Open(c.name.String(), func() { c.close(errBuffersFull) })
 	return c
 }
 
