@@ -8,17 +8,26 @@ import "slices"
 //
 // A session can have a million requests, and [Machine.SessionState] would keep the machine from
 // applying entries for as long as it takes to read them all.
+//
+// The methods are called in this order, and need this access to the machine:
+//
+//	Machine.CopySession   exclusive
+//	Grow (optional)       none
+//	Step, until done      shared, like a read-only method of the machine
+//	Close                 exclusive
+//	State                 none
 type SessionCopy struct {
-	state      SessionState // without Requests
+	header     SessionState // without Requests
 	session    *session     // nil if the owner has none
+	size       int          // the number of requests in the result
 	lastTicket uint64       // requests with a higher ticket were made after the copy began
 
 	buckets []*bucket // those not yet visited
 	next    *request  // in the current bucket; nil at its end
 
-	steps   [][]RequestState // the result of each Step
-	saved   []RequestState   // of the requests that have changed, in the order of their first change
-	changed map[Seq]bool     // the seqs in saved
+	read    []RequestState // as seen by Step, which may be after a change
+	saved   []RequestState // of the requests that have changed, in the order of their first change
+	changed map[Seq]bool   // the seqs in saved
 }
 
 // RequestCount returns the number of leases and waiters in the owner's session.
@@ -29,12 +38,12 @@ func (m *Machine) RequestCount(owner Owner) int {
 	return 0
 }
 
-// CopySession begins to copy the state of the owner's session. The caller must call Step until it
-// returns true, and then Close and State. CopySession requires exclusive access to the machine.
+// CopySession begins to copy the state of the owner's session.
 func (m *Machine) CopySession(owner Owner) *SessionCopy {
 	s := m.owners[owner]
-	c := &SessionCopy{state: m.sessionHeader(s), session: s, lastTicket: m.meta.Counter, changed: map[Seq]bool{}}
+	c := &SessionCopy{header: m.sessionHeader(s), session: s, lastTicket: m.meta.Counter, changed: map[Seq]bool{}}
 	if s != nil {
+		c.size = s.requests.size()
 		c.buckets = slices.Clone(s.buckets)
 		s.copies = append(s.copies, c)
 	}
@@ -42,41 +51,43 @@ func (m *Machine) CopySession(owner Owner) *SessionCopy {
 }
 
 // Header returns the state without its requests.
-func (c *SessionCopy) Header() SessionState { return c.state }
+func (c *SessionCopy) Header() SessionState { return c.header }
 
-// Step reads up to n requests, and reports whether the copy is complete. It counts as a read-only
-// method of the machine.
+// Grow allocates the memory for the result. Otherwise Step does that, and the machine has to wait
+// for it.
+func (c *SessionCopy) Grow() { c.read = make([]RequestState, 0, c.size) }
+
+// Step reads up to n requests, and reports whether the copy is complete.
 func (c *SessionCopy) Step(n int) (done bool) {
-	states := make([]RequestState, 0, n)
-	for len(states) < n && !done {
+	for end := len(c.read) + n; len(c.read) < end; {
 		switch {
 		case c.next != nil && c.next.ticket <= c.lastTicket:
-			states = append(states, c.next.state())
+			c.read = append(c.read, c.next.state())
 			c.next = c.next.next
 		case len(c.buckets) > 0:
 			c.next = c.buckets[0].head
 			c.buckets = c.buckets[1:]
 		default:
-			done = true
+			return true
 		}
 	}
-	c.steps = append(c.steps, states)
-	return done
+	return false
 }
 
-// Close stops the machine from saving changes in c. It requires exclusive access to the machine.
+// Close stops the machine from saving changes in c.
 func (c *SessionCopy) Close() {
 	if s := c.session; s != nil {
 		s.copies = slices.DeleteFunc(s.copies, func(other *SessionCopy) bool { return other == c })
 	}
 }
 
-// State returns the state after Close. It does not use the machine. The requests are ordered as by
-// Machine.SessionState, except that those which changed during the copy come last.
+// State returns the result. The requests are ordered as by Machine.SessionState, except that those
+// which changed during the copy come last.
 func (c *SessionCopy) State() SessionState {
-	state := c.state
-	state.Requests = slices.DeleteFunc(slices.Concat(c.steps...), func(r RequestState) bool { return c.changed[r.Seq] })
-	state.Requests = append(state.Requests, c.saved...)
+	c.read = slices.DeleteFunc(c.read, func(r RequestState) bool { return c.changed[r.Seq] })
+	c.read = append(c.read, c.saved...)
+	state := c.header
+	state.Requests = c.read
 	return state
 }
 

@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"time"
 
 	"github.com/palisade-go/palisade/bench/driver"
 	"github.com/palisade-go/palisade/bench/loadgen"
+	"github.com/palisade-go/palisade/bench/process"
 )
 
 // The metrics of the stall workloads. Each is the longest acquire or release of a worker on any
@@ -75,6 +77,9 @@ func stall(name, situation string, build func(context.Context, driver.Staller, T
 			quiet := driver.Operation{Name: "quiet", Run: func(ctx context.Context) error { return sleep(ctx, t.Idle/5) }}
 			v = Values{}
 			for _, op := range append([]driver.Operation{quiet}, operations...) {
+				if err := waitIdle(ctx, t.Settle); err != nil {
+					return nil, err
+				}
 				slowest, err := slowestCall(ctx, c.Pools(), t.key(name), op)
 				if err != nil {
 					return nil, fmt.Errorf("%s: %w", op.Name, err)
@@ -84,6 +89,27 @@ func stall(name, situation string, build func(context.Context, driver.Staller, T
 			return v, c.CheckHeld(ctx)
 		},
 	}
+}
+
+// waitIdle waits until the members and this process use little CPU time, but no longer than limit.
+// Building the state leaves garbage and compactions, which must not count against an operation.
+func waitIdle(ctx context.Context, limit time.Duration) error {
+	const interval, maxUse = time.Second, 100 * time.Millisecond
+	pids := []int{os.Getpid()} // the members are its descendants
+	for start := time.Now(); time.Since(start) < limit; {
+		before, err := process.CPUTime(pids)
+		if err != nil {
+			return err
+		}
+		if err := sleep(ctx, interval); err != nil {
+			return err
+		}
+		after, err := process.CPUTime(pids)
+		if err != nil || after-before <= maxUse {
+			return err
+		}
+	}
+	return nil
 }
 
 // slowestCall runs op while one worker in each pool runs pairs on its own key.

@@ -133,9 +133,23 @@ func (c *Cluster) ManyLeases(ctx context.Context, leases, readers int) (_ []driv
 		if err := c.breakClientConnections(); err != nil {
 			return err
 		}
-		// The client receives this grant only after the state of its session.
-		_, err := client.Acquire(ctx, "attached")
-		return errors.Join(err, held.leases[0].Err())
+		// The client attaches to the first member that answers, and then moves to the leader. It receives
+		// each grant only after the state of its session.
+		attached := false
+		for atLeader := false; !atLeader; {
+			group := client.Status().Groups[0]
+			atLeader = group.Via == group.Leader && attached
+			lease, err := client.Acquire(ctx, "attached")
+			if err != nil {
+				return err
+			}
+			if err := lease.Release(ctx); err != nil {
+				return err
+			}
+			attached = true
+			time.Sleep(10 * time.Millisecond)
+		}
+		return held.leases[0].Err()
 	}
 	release := func(ctx context.Context) error {
 		err := writer.Release(ctx)

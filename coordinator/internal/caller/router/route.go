@@ -406,6 +406,8 @@ func (rt *Route) run() {
 			retry = nil
 			if rt.lastResort() {
 				rt.search(timing.grace)
+			} else if current.receivingState() {
+				delay.Reset() // a second state would only delay the first
 			} else if rt.returnToPreferred(current.target) {
 				delay.Reset()
 			}
@@ -469,6 +471,11 @@ const (
 //
 // While the current member is silent, the search waits for it neither before it probes the others
 // nor after one of them has passed.
+//
+// A member that is sending a session's state is kept in any case. Suppose that a process with a million
+// leases attaches to member A. The state takes seconds, and the answer to the probe waits behind it, so
+// B passes first. If the route switched, B would send the state too, and would lose to C for the same
+// reason. Every member would keep copying the session, and no renewal would be confirmed in time.
 func (rt *Route) search(grace time.Duration) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -580,10 +587,20 @@ func (rt *Route) search(grace time.Duration) {
 				decide = time.After(waitForBetter)
 			}
 		case <-decide:
+			if rt.current.Load().receivingState() {
+				decide = time.After(timing.retryPause)
+				continue
+			}
 			rt.use(best)
 			return
 		}
 	}
+}
+
+// receivingState reports whether t is a connection on which a session's state is arriving.
+func (t target) receivingState() bool {
+	conn, ok := t.Member.(*remote.Conn)
+	return ok && conn.ReceivingState()
 }
 
 // use switches to a member that has passed a probe.

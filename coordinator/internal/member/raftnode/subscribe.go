@@ -36,6 +36,7 @@ func (n *Node) subscribeInSteps(group statemachine.GroupID, owner statemachine.O
 		return false
 	}
 
+	sessionCopy.Grow()
 	for done := false; !done; {
 		if machine.view(func(*statemachine.Machine) { done = sessionCopy.Step(copyStep) }) != nil {
 			return false

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -64,6 +65,9 @@ type Conn struct {
 	// unanswered ends the connection. It is set from when a read is canceled until any read is
 	// answered.
 	unanswered *time.Timer
+	// stateProgress holds, for each group, when its state was requested or its latest page arrived. It
+	// is zero after a state that fits in one page. See ReceivingState.
+	stateProgress map[statemachine.GroupID]time.Time
 }
 
 var (
@@ -105,6 +109,8 @@ func Dial(ctx context.Context, endpoint *transport.Endpoint, address string, sec
 		queries: make(chan struct{}, wire.MaxQueries),
 		admins:  make(chan struct{}, wire.MaxAdmins),
 		reads:   map[uint64]chan wire.Response{},
+
+		stateProgress: map[statemachine.GroupID]time.Time{},
 	}
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
 	return c, nil
@@ -175,7 +181,30 @@ func (c *Conn) Err() error { return context.Cause(c.ctx) }
 
 // Attach subscribes to the state and events of this process's session in a group.
 func (c *Conn) Attach(group statemachine.GroupID) {
+	c.setStateProgress(group, time.Now())
 	c.send(wire.Request{Op: wire.OpAttach, Group: group})
+}
+
+// ReceivingState reports whether the member's responses may be late because of a session's state.
+// The member first copies the state and then sends its pages, and answers nothing else meanwhile.
+//
+// The result becomes false if the state makes no progress for an election timeout. It remains true for
+// that long after the last of several pages, so that the responses behind them can arrive.
+func (c *Conn) ReceivingState() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, at := range c.stateProgress {
+		if time.Since(at) < c.Cluster.ElectionTimeout {
+			return c.ctx.Err() == nil
+		}
+	}
+	return false
+}
+
+func (c *Conn) setStateProgress(group statemachine.GroupID, at time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.stateProgress[group] = at
 }
 
 // Detach reverses Attach. Events that are in transit are still delivered.
@@ -327,7 +356,7 @@ func (c *Conn) writeLoop() error {
 
 // readLoop decodes the responses and passes each to its receiver, until the connection fails.
 func (c *Conn) readLoop(sink func(statemachine.GroupID) protocol.Sink, onCluster func(protocol.Cluster)) error {
-	reader := &responseReader{conn: c, sink: sink, onCluster: onCluster, pages: map[statemachine.GroupID][]statemachine.RequestState{}}
+	reader := &responseReader{conn: c, sink: sink, onCluster: onCluster, pages: map[statemachine.GroupID][]page{}}
 	for {
 		frame, err := c.stream.Receive(transport.MaxFrameBytes, nil)
 		if err != nil {
@@ -345,10 +374,13 @@ type responseReader struct {
 	sink      func(statemachine.GroupID) protocol.Sink
 	onCluster func(protocol.Cluster)
 
-	seq   uint64                                               // of the last response
-	pages map[statemachine.GroupID][]statemachine.RequestState // of incomplete states
-	paged int                                                  // total length of pages
+	seq   uint64                          // of the last response
+	pages map[statemachine.GroupID][]page // of incomplete states
+	paged int                             // requests in pages
 }
+
+// page is the part of a session's requests that one response holds.
+type page = []statemachine.RequestState
 
 func (rr *responseReader) handle(r *wire.Response) error {
 	c := rr.conn
@@ -388,14 +420,22 @@ func (rr *responseReader) addPage(r *wire.Response) error {
 	if rr.paged > maxPagedRequests {
 		return fmt.Errorf("%w: session state has more than %d requests", wire.ErrProtocol, maxPagedRequests)
 	}
-	requests := append(rr.pages[r.Group], r.State.Requests...)
+	if r.More && len(r.State.Requests) == 0 {
+		return fmt.Errorf("%w: session state has an empty page", wire.ErrProtocol)
+	}
+	pages := append(rr.pages[r.Group], r.State.Requests)
+	var progress time.Time
+	if r.More || len(pages) > 1 {
+		progress = time.Now()
+	}
+	rr.conn.setStateProgress(r.Group, progress)
 	if r.More {
-		rr.pages[r.Group] = requests
+		rr.pages[r.Group] = pages
 		return nil
 	}
 	delete(rr.pages, r.Group)
-	rr.paged -= len(requests)
-	r.State.Requests = requests
+	r.State.Requests = slices.Concat(pages...)
+	rr.paged -= len(r.State.Requests)
 	rr.sink(r.Group).Installed(*r.State)
 	return nil
 }
