@@ -141,6 +141,17 @@ func (m *Machine) TTL(id LeaseID) time.Duration {
 	return 0
 }
 
+// ExpireKeys returns the number of keys of the requests that c would end if its LastBatch matched.
+// It takes time linear in the number of those requests.
+func (m *Machine) ExpireKeys(c Expire) (keys int) {
+	if s := m.sessions[c.Session]; s != nil {
+		for _, r := range m.oldestRequests(s.upTo(c.TTL)) {
+			keys += len(r.claims())
+		}
+	}
+	return keys
+}
+
 // SearchTTLs finds the point among the TTLs of a session's requests at which f becomes true. It
 // returns the longest TTL for which f is false and the shortest for which it is true, each 0 if there
 // is none. If f is true for a TTL, it must be true for all longer ones. It takes logarithmic time.

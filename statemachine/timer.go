@@ -75,6 +75,15 @@ func (m *Machine) TimerKeys(t Timer) int {
 	return 0
 }
 
+// TimerPrincipal returns the principal of the request that t belongs to, or the zero Process if there
+// is none.
+func (m *Machine) TimerPrincipal(t Timer) Process {
+	if r := m.findTimer(t); r != nil {
+		return r.bucket.session.Process.Principal()
+	}
+	return Process{}
+}
+
 // findTimer returns the delay with t's token, or else the request with t's ID, or nil.
 func (m *Machine) findTimer(t Timer) *request {
 	if r, ok := m.delays.get(t.Token); ok {

@@ -44,12 +44,12 @@ type fixture struct {
 	replaced                atomic.Bool // OnFatal has reported ErrClusterChanged
 }
 
-type sink struct{ applied, failed, resends atomic.Int64 }
+type sink struct{ applied, installed, failed, resends atomic.Int64 }
 
 func (s *sink) Applied(sm.Index, []sm.Event) { s.applied.Add(1) }
 func (s *sink) Failed(sm.BatchNumber, int)   { s.failed.Add(1) }
 func (s *sink) Resend()                      { s.resends.Add(1) }
-func (s *sink) Installed(sm.SessionState)    {}
+func (s *sink) Installed(sm.SessionState)    { s.installed.Add(1) }
 func (s *sink) Leader(protocol.LeaderInfo)   {}
 
 // run runs test in a synctest bubble, which fails if goroutines leak. It then checks
@@ -125,7 +125,7 @@ func (f *fixture) lagAll(d time.Duration) {
 func (f *fixture) restart(ids ...sm.NodeID) {
 	f.kill(ids...)
 	for _, id := range ids {
-		server := relay.NewServer(f.Hosts[id], f.Config, relay.Limits{MaxConnections: 100, MaxSessions: 1, MaxWatches: 100}, slog.New(slog.DiscardHandler))
+		server := relay.NewServer(f.Hosts[id], f.Config, relay.Limits{MaxConnections: 100, MaxSessions: 1, MaxBytes: 1 << 30, MaxWatches: 100}, slog.New(slog.DiscardHandler))
 		f.servers[id] = server
 		f.listeners[id] = f.Hosts[id].Listen(f, f.network, func(r *transport.Request) {
 			f.streams.Add(1)

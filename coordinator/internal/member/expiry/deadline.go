@@ -47,21 +47,49 @@ func deadline(renewed, promoted clock.Instant, ttl time.Duration) clock.Instant 
 // hours from ever ending.
 const checkpointInterval = time.Minute
 
-// timerQueue is a priority queue of the running timers.
-type timerQueue struct {
-	entries []*timerEntry // min-heap, ordered by due
+// timerSet holds the running timers, in one queue for each principal.
+//
+// Suppose that a million timers of one name elapse together. The group needs at least ten seconds to
+// end them. In a single queue, the timers of every other name would wait for that long.
+type timerSet struct {
 	byTimer map[statemachine.Timer]*timerEntry
+	queues  map[statemachine.Process]*timerQueue // none is empty
+}
+
+func newTimerSet() timerSet {
+	return timerSet{map[statemachine.Timer]*timerEntry{}, map[statemachine.Process]*timerQueue{}}
+}
+
+// timerQueue is a priority queue of the timers of one principal.
+type timerQueue struct {
+	principal statemachine.Process
+	entries   []*timerEntry // min-heap, ordered by due
+	pending   pendingTimers
+}
+
+// pendingTimers describes the commands for a queue that were proposed and may not have been applied.
+type pendingTimers struct {
+	commands int
+	keys     int
+	last     statemachine.Timer // that of the latest command
+	until    clock.Instant      // when they cease to count
+}
+
+// full reports whether the commands amount to a full entry.
+func (p pendingTimers) full() bool {
+	return p.commands >= statemachine.MaxExpiriesPerEntry || p.keys >= statemachine.MaxEntryKeys
 }
 
 type timerEntry struct {
 	statemachine.Timer
 	end      clock.Instant
 	due      clock.Instant // end, or the time of the next checkpoint or retry
-	position int           // in entries
+	queue    *timerQueue
+	position int // in queue.entries
 }
 
 // start adds a timer or brings its end forward. It returns when the timer is next due.
-func (q *timerQueue) start(now clock.Instant, t statemachine.TimerStarted) clock.Instant {
+func (s timerSet) start(now clock.Instant, principal statemachine.Process, t statemachine.TimerStarted) clock.Instant {
 	d := min(t.Duration, maxDuration)
 	if t.Kind == statemachine.TimerMinHold || t.Kind == statemachine.TimerLockDelay {
 		// These timers promise that the key stays locked for at least d. This clock may run
@@ -69,17 +97,19 @@ func (q *timerQueue) start(now clock.Instant, t statemachine.TimerStarted) clock
 		// here because the holder gives the lease up early by its own clock.
 		d += d / clock.DriftDivisor
 	}
-	e := q.byTimer[t.Timer]
+	e := s.byTimer[t.Timer]
 	if e == nil {
-		if q.byTimer == nil {
-			q.byTimer = make(map[statemachine.Timer]*timerEntry)
+		q := s.queues[principal]
+		if q == nil {
+			q = &timerQueue{principal: principal}
+			s.queues[principal] = q
 		}
-		e = &timerEntry{Timer: t.Timer, end: math.MaxInt64}
-		q.byTimer[t.Timer] = e
+		e = &timerEntry{Timer: t.Timer, end: math.MaxInt64, queue: q}
+		s.byTimer[t.Timer] = e
 		heap.Push(q, e)
 	}
 	e.end = min(e.end, now.Add(d))
-	q.schedule(e, e.next(now))
+	e.schedule(e.next(now))
 	return e.due
 }
 
@@ -91,17 +121,46 @@ func (e *timerEntry) next(now clock.Instant) clock.Instant {
 	return e.end
 }
 
-func (q *timerQueue) schedule(e *timerEntry, due clock.Instant) {
+func (e *timerEntry) schedule(due clock.Instant) {
 	e.due = due
-	heap.Fix(q, e.position)
+	heap.Fix(e.queue, e.position)
 }
 
 // stop deletes a timer if it is present.
-func (q *timerQueue) stop(t statemachine.Timer) {
-	if e, ok := q.byTimer[t]; ok {
-		heap.Remove(q, e.position)
-		delete(q.byTimer, t)
+func (s timerSet) stop(t statemachine.Timer) {
+	e := s.byTimer[t]
+	if e == nil {
+		return
 	}
+	delete(s.byTimer, t)
+	heap.Remove(e.queue, e.position)
+	if e.queue.Len() == 0 {
+		delete(s.queues, e.queue.principal)
+	}
+}
+
+// applied records that an entry has stopped or shortened t. If that was the last pending command of
+// its queue, the queue may propose more. applied reports whether the queue was waiting for this.
+func (s timerSet) applied(now clock.Instant, t statemachine.Timer) bool {
+	e := s.byTimer[t]
+	if e == nil || e.queue.pending.last != t {
+		return false
+	}
+	pending := &e.queue.pending
+	if !pending.full() {
+		*pending = pendingTimers{}
+		return false
+	}
+	pending.until = now.Add(batchInterval)
+	return true
+}
+
+// due returns when the queue can next propose a command.
+func (q *timerQueue) due() clock.Instant {
+	if q.pending.full() {
+		return max(q.entries[0].due, q.pending.until)
+	}
+	return q.entries[0].due
 }
 
 // Len, Less, Swap, Push and Pop implement heap.Interface.

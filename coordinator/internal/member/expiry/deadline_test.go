@@ -60,24 +60,25 @@ func TestTimerQueue_MatchesModel(t *testing.T) {
 	seed := time.Now().UnixNano()
 	t.Logf("seed %d", seed)
 	random := rand.New(rand.NewSource(seed))
-	var q timerQueue
+	s := newTimerSet()
 	model := make(map[statemachine.Timer]time.Duration)
 	for range 5_000 {
 		timer := statemachine.Timer{Token: token.Token(random.Intn(25)), Kind: statemachine.TimerKind(1 + random.Intn(2))}
 		if d := time.Duration(1 + random.Intn(20)); random.Intn(2) == 0 {
 			model[timer] = min(d, cmp.Or(model[timer], d))
-			q.start(0, statemachine.TimerStarted{Timer: timer, Duration: d})
+			s.start(0, statemachine.Process{}, statemachine.TimerStarted{Timer: timer, Duration: d})
 		} else {
 			delete(model, timer)
-			q.stop(timer)
+			s.stop(timer)
 		}
+		q := cmp.Or(s.queues[statemachine.Process{}], new(timerQueue))
 		require.Len(t, q.entries, len(model))
-		require.Len(t, q.byTimer, len(model))
+		require.Len(t, s.byTimer, len(model))
 		for other, end := range model {
 			first := q.entries[0]
 			order := cmp.Or(cmp.Compare(first.due, clock.Instant(end)), cmp.Compare(first.Token, other.Token), cmp.Compare(first.Kind, other.Kind))
-			if order > 0 || q.byTimer[other].due != clock.Instant(end) {
-				t.Fatalf("first is %+v, but %+v should be due at %v", first, q.byTimer[other], end)
+			if order > 0 || s.byTimer[other].due != clock.Instant(end) {
+				t.Fatalf("first is %+v, but %+v should be due at %v", first, s.byTimer[other], end)
 			}
 		}
 	}

@@ -1,6 +1,8 @@
 package expiry
 
 import (
+	"cmp"
+	"slices"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
@@ -14,10 +16,13 @@ const maxPoll = time.Second
 // are longer; the bound keeps a faulty node from making the leader spin.
 const minPollTTL = 16 * time.Millisecond
 
-// batchInterval is the pause between two batches of timers or Resume commands that were due together.
+// batchInterval is the pause after a full batch of timers, or one of Resume commands, has been applied.
 // It is about what a full batch takes to apply and save. Without it, the replicas would be busy until
 // the last batch, and every other entry would wait behind one.
 const batchInterval = 10 * time.Millisecond
+
+// minExpireKeys is the least that an Expire counts for, because each takes a log entry of its own.
+const minExpireKeys = 8
 
 // maxResumes is the most Resume commands in a batch. Each may visit a request with
 // statemachine.MaxClaims keys, even after the entry has reached its limit.
@@ -33,7 +38,7 @@ const (
 type Proposer struct {
 	retry    time.Duration
 	sessions map[statemachine.SessionID]*session
-	timers   timerQueue
+	timers   timerSet
 
 	resumeAt   clock.Instant // earliest time of the next Resume commands; zero if no key was deferred
 	resumeFrom string        // the next Resume commands start at this key
@@ -52,6 +57,7 @@ type session struct {
 	// expire is the Expire in flight, or zero. It is repeated at retryAt.
 	expire  statemachine.Expire
 	retryAt clock.Instant
+	keys    int // what expire counts toward its principal's limit; see planExpiries
 }
 
 // Plan tells the leader what to do next.
@@ -70,7 +76,7 @@ type Plan struct {
 // New returns a Proposer that repeats a command after retry if it is still
 // needed. Call Reset before any other method.
 func New(retry time.Duration) *Proposer {
-	return &Proposer{retry: retry, sessions: make(map[statemachine.SessionID]*session)}
+	return &Proposer{retry: retry, sessions: make(map[statemachine.SessionID]*session), timers: newTimerSet()}
 }
 
 // Reset rebuilds the Proposer from m after the replica is opened or installs a
@@ -82,9 +88,9 @@ func (p *Proposer) Reset(now clock.Instant, m *statemachine.Machine) {
 	for _, state := range m.ActiveSessions() {
 		p.renew(now, state.ID, state.LastBatch)
 	}
-	p.timers = timerQueue{}
+	p.timers = newTimerSet()
 	for _, t := range m.Timers() {
-		p.timers.start(now, t)
+		p.timers.start(now, m.TimerPrincipal(t.Timer), t)
 	}
 }
 
@@ -103,8 +109,10 @@ func (p *Proposer) Observe(now clock.Instant, m *statemachine.Machine, events []
 		case statemachine.Queued:
 			sooner = p.needsEarlierPoll(now, m, e.Lease) || sooner
 		case statemachine.TimerStarted:
-			sooner = p.timers.start(now, e) < p.wake || sooner
+			sooner = p.timers.applied(now, e.Timer) || sooner
+			sooner = p.timers.start(now, m.TimerPrincipal(e.Timer), e) < p.wake || sooner
 		case statemachine.TimerStopped:
+			sooner = p.timers.applied(now, e.Timer) || sooner
 			p.timers.stop(e.Timer)
 		case statemachine.Ended:
 			sooner = p.ended(e) || sooner
@@ -160,6 +168,9 @@ func (p *Proposer) Promote(now clock.Instant) {
 	for _, s := range p.sessions {
 		s.expire = statemachine.Expire{}
 	}
+	for _, q := range p.timers.queues {
+		q.pending = pendingTimers{}
+	}
 }
 
 // Demote records that this replica may no longer be the leader.
@@ -171,7 +182,8 @@ func (p *Proposer) IsLeader() bool { return p.leader }
 // Due returns the commands to propose now and marks them as pending. It returns
 // the zero Plan unless the Proposer is promoted.
 //
-// It takes O(log n) time for each active session and for each timer that it returns.
+// It takes O(log n) time for each active session, for each principal that has timers, and for each
+// request that its commands end.
 func (p *Proposer) Due(now clock.Instant, m *statemachine.Machine) Plan {
 	if !p.leader {
 		return Plan{}
@@ -195,17 +207,62 @@ func (p *Proposer) Due(now clock.Instant, m *statemachine.Machine) Plan {
 	p.last = now
 
 	plan := Plan{Wake: now.Add(pollInterval(minTTL))}
-	for _, state := range states {
-		p.planSession(now, m, state, &plan)
-	}
+	p.planExpiries(now, m, states, &plan)
 	p.planTimers(now, m, &plan)
 	p.planResume(now, m, &plan)
 	p.wake = plan.Wake
 	return plan
 }
 
-// planSession adds an Expire for the session if one is due.
-func (p *Proposer) planSession(now clock.Instant, m *statemachine.Machine, state statemachine.Session, plan *Plan) {
+// planExpiries adds an Expire for the sessions that are due, until those in flight for a principal
+// amount to a full entry.
+//
+// Suppose that a service with a thousand sessions of a thousand leases dies. If all their commands were
+// proposed at once, every later entry would wait for seconds until they had been applied, including the
+// renewals and expiries of other names.
+//
+// The smallest sessions of a principal go first, so that a few leases do not wait for a million. That
+// matters without TLS, where all clients are one principal.
+func (p *Proposer) planExpiries(now clock.Instant, m *statemachine.Machine, states []statemachine.Session, plan *Plan) {
+	type candidate struct {
+		expire    statemachine.Expire
+		principal statemachine.Process
+		requests  int
+	}
+	var candidates []candidate
+	inFlight := map[statemachine.Process]int{} // keys, by principal
+	for _, state := range states {
+		expire, due := p.dueExpire(now, m, state, plan)
+		if !due {
+			continue
+		}
+		s := p.sessions[state.ID]
+		principal := state.Process.Principal()
+		if s.expire != expire || now >= s.retryAt {
+			candidates = append(candidates, candidate{expire, principal, m.RequestCount(state.Owner)})
+		} else {
+			inFlight[principal] += s.keys
+			plan.wakeBy(s.retryAt)
+		}
+	}
+	slices.SortStableFunc(candidates, func(a, b candidate) int { return cmp.Compare(a.requests, b.requests) })
+	for _, c := range candidates {
+		if inFlight[c.principal] >= statemachine.MaxEntryKeys {
+			continue // Observe asks for another plan when a command in flight has been applied
+		}
+		s := p.sessions[c.expire.Session]
+		s.expire = c.expire
+		s.retryAt = now.Add(p.retry)
+		s.keys = max(minExpireKeys, m.ExpireKeys(c.expire))
+		inFlight[c.principal] += s.keys
+		plan.Batches = append(plan.Batches, []statemachine.Command{c.expire})
+		plan.wakeBy(s.retryAt)
+	}
+}
+
+// dueExpire returns the Expire for a session, or false if none is due. It makes plan wake at the
+// session's next deadline.
+func (p *Proposer) dueExpire(now clock.Instant, m *statemachine.Machine, state statemachine.Session, plan *Plan) (statemachine.Expire, bool) {
 	s := p.sessions[state.ID]
 	if s == nil || s.batch != state.LastBatch {
 		// The Proposer has not observed the session's last batch, so any recorded time
@@ -221,49 +278,52 @@ func (p *Proposer) planSession(now clock.Instant, m *statemachine.Machine, state
 	if next != 0 {
 		plan.wakeBy(deadline(s.renewed, p.promoted, next))
 	}
-	if due == 0 {
-		return
-	}
-	expire := statemachine.Expire{Session: state.ID, LastBatch: s.batch, TTL: due}
-	if s.expire != expire || now >= s.retryAt {
-		s.expire = expire
-		s.retryAt = now.Add(p.retry)
-		plan.Batches = append(plan.Batches, []statemachine.Command{expire})
-	}
-	plan.wakeBy(s.retryAt)
+	return statemachine.Expire{Session: state.ID, LastBatch: s.batch, TTL: due}, due != 0
 }
 
-// planTimers adds one batch of commands for the timers that are due. A million can be due at once,
-// so it leaves those that do not fit to the next call of Due.
+// planTimers adds one batch for each principal that has timers that are due.
 func (p *Proposer) planTimers(now clock.Instant, m *statemachine.Machine, plan *Plan) {
-	var commands []statemachine.Command
-	keys := 0
-	for p.timers.Len() > 0 {
-		e := p.timers.entries[0]
-		if e.due > now {
-			plan.wakeBy(e.due)
-			break
+	var due []*timerQueue
+	for _, q := range p.timers.queues {
+		if q.due() <= now {
+			due = append(due, q)
+		} else {
+			plan.wakeBy(q.due())
 		}
-		if len(commands) == statemachine.MaxExpiriesPerEntry || keys >= statemachine.MaxEntryKeys {
-			plan.wakeBy(now.Add(batchInterval))
-			break
-		}
-		keys += m.TimerKeys(e.Timer)
+	}
+	slices.SortFunc(due, func(a, b *timerQueue) int { return statemachine.ComparePrincipals(a.principal, b.principal) })
+	for _, q := range due {
+		plan.Batches = append(plan.Batches, p.timerCommands(now, m, q))
+		plan.wakeBy(q.due())
+	}
+}
+
+// timerCommands returns the commands for the timers of q that are due, until those in flight amount to
+// a full entry. If it proposed them faster than the replicas apply them, every other entry would wait
+// behind a growing backlog.
+func (p *Proposer) timerCommands(now clock.Instant, m *statemachine.Machine, q *timerQueue) (commands []statemachine.Command) {
+	if now >= q.pending.until {
+		q.pending = pendingTimers{}
+	}
+	q.pending.until = now.Add(p.retry)
+	for q.due() <= now {
+		e := q.entries[0]
+		q.pending.commands++
+		q.pending.keys += m.TimerKeys(e.Timer)
+		q.pending.last = e.Timer
 		if left := e.end.Sub(now); left > 0 {
-			// A checkpoint is due. left includes the 5% that timerQueue.start added for
+			// A checkpoint is due. left includes the 5% that timerSet.start added for
 			// clock drift, and every replica adds 5% to the committed remainder again.
 			// Divide by 1.05, so that the margin is not counted twice.
 			remaining := left - left/(clock.DriftDivisor+1)
 			commands = append(commands, statemachine.AdvanceTimer{Timer: e.Timer, Remaining: remaining})
-			p.timers.schedule(e, e.next(now))
+			e.schedule(e.next(now))
 		} else {
 			commands = append(commands, e.Command())
-			p.timers.schedule(e, now.Add(p.retry))
+			e.schedule(now.Add(p.retry))
 		}
 	}
-	if len(commands) > 0 {
-		plan.Batches = append(plan.Batches, commands)
-	}
+	return commands
 }
 
 // planResume adds one batch of Resume commands for the deferred keys, unless one is in flight or

@@ -269,7 +269,7 @@ func TestProposer_ResetDropsOldState(t *testing.T) {
 	g := newLeader(t)
 	g.lease(1, time.Hour, time.Second)
 	g.proposer.Reset(g.now, newGroup(t).machine)
-	require.Empty(t, g.proposer.timers.entries)
+	require.Empty(t, g.proposer.timers.queues)
 	require.Empty(t, g.proposer.timers.byTimer)
 	require.Empty(t, g.proposer.sessions)
 }
@@ -308,7 +308,7 @@ func TestProposer_ForgetsDeletedSessions(t *testing.T) {
 	g.open(4) // reclaims session 1
 	g.send(2, statemachine.CloseSession{})
 	require.Len(t, g.proposer.sessions, 1)
-	require.Empty(t, g.proposer.timers.entries)
+	require.Empty(t, g.proposer.timers.queues)
 	_, ok := g.proposer.LastRenewal(1)
 	require.False(t, ok)
 	renewed, _ := g.proposer.LastRenewal(3)
@@ -583,7 +583,9 @@ func TestProposer_MaxHold(t *testing.T) {
 		batches := g.run(3*time.Second + batchInterval)
 		require.Len(t, batches, 1)
 		require.Len(t, batches[0], statemachine.MaxExpiriesPerEntry)
-		g.commit(append(batches, []statemachine.Command{g.one(g.due())}))
+		g.commit(batches)
+		g.at(3*time.Second + 2*batchInterval)
+		g.commit([][]statemachine.Command{{g.one(g.due())}})
 		require.Zero(t, g.machine.Stats().Leases)
 	})
 
@@ -593,7 +595,7 @@ func TestProposer_MaxHold(t *testing.T) {
 			id := g.lease(1, time.Hour, time.Hour)
 			g.send(1, statemachine.Release{Seq: id.Seq})
 		}
-		require.Empty(t, g.proposer.timers.entries)
+		require.Empty(t, g.proposer.timers.queues)
 		require.Empty(t, g.proposer.timers.byTimer)
 	})
 
@@ -602,7 +604,7 @@ func TestProposer_MaxHold(t *testing.T) {
 		g.send(1,
 			statemachine.Acquire{Seq: 1, Claims: []statemachine.Claim{{Key: "k", Mode: statemachine.Exclusive}}, TTL: time.Second, MaxHold: time.Second},
 			statemachine.Release{Seq: 1})
-		require.Empty(t, g.proposer.timers.entries)
+		require.Empty(t, g.proposer.timers.queues)
 	})
 }
 

@@ -63,11 +63,11 @@ type Conn struct {
 	pingID   uint64
 	pingSent time.Time
 	// unanswered ends the connection. It is set from when a read is canceled until any read is
-	// answered.
+	// answered, or a large state makes progress.
 	unanswered *time.Timer
-	// stateProgress holds, for each group, when its state was requested or its latest page arrived. It
-	// is zero after a state that fits in one page. See ReceivingState.
-	stateProgress map[statemachine.GroupID]time.Time
+	// nextPageBy holds, for each group whose state is awaited or was large, the time by which its next
+	// page is expected. See ReceivingState.
+	nextPageBy map[statemachine.GroupID]time.Time
 }
 
 var (
@@ -110,7 +110,7 @@ func Dial(ctx context.Context, endpoint *transport.Endpoint, address string, sec
 		admins:  make(chan struct{}, wire.MaxAdmins),
 		reads:   map[uint64]chan wire.Response{},
 
-		stateProgress: map[statemachine.GroupID]time.Time{},
+		nextPageBy: map[statemachine.GroupID]time.Time{},
 	}
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
 	return c, nil
@@ -181,30 +181,39 @@ func (c *Conn) Err() error { return context.Cause(c.ctx) }
 
 // Attach subscribes to the state and events of this process's session in a group.
 func (c *Conn) Attach(group statemachine.GroupID) {
-	c.setStateProgress(group, time.Now())
+	c.mu.Lock()
+	c.nextPageBy[group] = time.Now().Add(c.Cluster.ElectionTimeout / 2)
+	c.mu.Unlock()
 	c.send(wire.Request{Op: wire.OpAttach, Group: group})
 }
 
 // ReceivingState reports whether the member's responses may be late because of a session's state.
 // The member first copies the state and then sends its pages, and answers nothing else meanwhile.
 //
-// The result becomes false if the state makes no progress for an election timeout. It remains true for
-// that long after the last of several pages, so that the responses behind them can arrive.
+// The member has half an election timeout for the first page, and a whole one for each further page.
+// The result also remains true for that long after the last of several pages, so that the responses
+// behind them can arrive.
 func (c *Conn) ReceivingState() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, at := range c.stateProgress {
-		if time.Since(at) < c.Cluster.ElectionTimeout {
+	for _, deadline := range c.nextPageBy {
+		if time.Now().Before(deadline) {
 			return c.ctx.Err() == nil
 		}
 	}
 	return false
 }
 
-func (c *Conn) setStateProgress(group statemachine.GroupID, at time.Time) {
+// pageArrived records a page of a group's state, which is one of several or the only one.
+func (c *Conn) pageArrived(group statemachine.GroupID, several bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.stateProgress[group] = at
+	if !several {
+		delete(c.nextPageBy, group)
+		return
+	}
+	c.nextPageBy[group] = time.Now().Add(c.Cluster.ElectionTimeout)
+	c.stopUnansweredLocked() // the answer is behind the remaining pages
 }
 
 // Detach reverses Attach. Events that are in transit are still delivered.
@@ -424,11 +433,7 @@ func (rr *responseReader) addPage(r *wire.Response) error {
 		return fmt.Errorf("%w: session state has an empty page", wire.ErrProtocol)
 	}
 	pages := append(rr.pages[r.Group], r.State.Requests)
-	var progress time.Time
-	if r.More || len(pages) > 1 {
-		progress = time.Now()
-	}
-	rr.conn.setStateProgress(r.Group, progress)
+	rr.conn.pageArrived(r.Group, r.More || len(pages) > 1)
 	if r.More {
 		rr.pages[r.Group] = pages
 		return nil
