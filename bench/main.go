@@ -138,7 +138,7 @@ func parse(args []string) (settings, error) {
 	flags.Uint64Var(&s.seed, "seed", 0, "seed for the order of the turns (default random)")
 	flags.DurationVar(&s.trial.Duration, "for", 300*time.Millisecond, "measurement time of a short turn")
 	flags.DurationVar(&s.trial.Warmup, "warm", 100*time.Millisecond, "warm-up time of a short turn")
-	flags.DurationVar(&s.trial.Settle, "settle", 25*time.Second, "delay before measuring the idle and scale workloads")
+	flags.DurationVar(&s.trial.Settle, "settle", 25*time.Second, "delay before measuring the idle and scale workloads, and the longest wait for idleness in the stall workloads")
 	flags.DurationVar(&s.trial.Idle, "idle", 10*time.Second, "measurement time of the idle and scale workloads")
 	flags.DurationVar(&s.trial.Reject, "reject", time.Minute, "duration of the fault in the rejected workload")
 	flags.DurationVar(&s.trial.Saturate, "saturate", 10*time.Minute, "duration of the saturated workload")

@@ -152,7 +152,7 @@ func (m *Machine) closeAccountIfEmpty(a *account) {
 
 // charge adds n to the account's use of r.
 func (a *account) charge(r Resource, n uint64) {
-	if n == 0 { // as for the requests of members
+	if n == 0 { // a member's requests are free, and need not update the ranking
 		return
 	}
 	a.used[r] += n
@@ -170,8 +170,8 @@ func (a *account) refund(r Resource, n uint64) {
 	a.pool.byUsed[r].update(a)
 }
 
-// count adds n to the number of waiters or of leases.
-func (a *account) count(ph phase, n int) {
+// countRequests adds n to the number of waiters or of leases.
+func (a *account) countRequests(ph phase, n int) {
 	if ph == waiting {
 		a.waiters += n
 	} else {

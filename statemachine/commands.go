@@ -19,7 +19,7 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 		return
 	}
 	free, full, mismatch := m.availability(c)
-	exceeded := m.checkQuotas(s, c)
+	exceeded := m.checkAcquireQuotas(s, c)
 	switch {
 	case mismatch != nil:
 		m.recall(c.Claims)
@@ -205,8 +205,8 @@ func (m *Machine) grant(r *request) {
 	s := r.bucket.session
 	s.preserve(r)
 	r.phase = held
-	s.account.count(waiting, -1)
-	s.account.count(held, 1)
+	s.account.countRequests(waiting, -1)
+	s.account.countRequests(held, 1)
 	r.token = m.token(r.ticket)
 	r.lastBatch = s.LastBatch
 	r.since = s.WallTime
@@ -229,7 +229,7 @@ func (m *Machine) grantReady() {
 		if r.phase != waiting {
 			continue
 		}
-		if m.work.effects >= m.maxEntryKeys {
+		if m.mustDefer() {
 			m.deferGrant(r)
 			continue
 		}

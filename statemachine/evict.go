@@ -13,8 +13,8 @@ const MaxEvicted = 256
 //     name has left the list. Its requests are thus not renewed. They end by [Expire] like those of a
 //     crashed process, so a holder can rely on its lease for as long as it was promised. They leave
 //     no delay, and the session is deleted with the last of them.
-//   - Delays end, oldest first. One command ends only as many as [MaxExpiriesPerEntry] allows, counting
-//     their keys. The proposer repeats it while [Machine.EvictionProgress] reports more.
+//   - Delays end, oldest first. One command stops once they have [MaxEntryKeys] keys.
+//     The proposer repeats it while [Machine.EvictionProgress] reports more.
 //
 // The command is a no-op if the group has a higher Version. Suppose that a leader proposes an eviction
 // twice, and that one copy is delayed until the name has been readmitted. That copy must not end the
@@ -107,7 +107,7 @@ func (m *Machine) evictSessions() {
 func (m *Machine) endEvictedDelays() {
 	keys := 0
 	for _, a := range m.evictedAccounts() {
-		for a.delays.Len() > 0 && keys < MaxExpiriesPerEntry {
+		for a.delays.Len() > 0 && keys < MaxEntryKeys {
 			oldest, _ := a.delays.Min()
 			keys += len(oldest.claims())
 			m.removeDelay(oldest)

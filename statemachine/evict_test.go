@@ -9,8 +9,8 @@ import (
 )
 
 func TestSetEvicted_BoundsWorkPerEntry(t *testing.T) {
-	const keysPerRequest = 100
-	const delaysPerEntry = MaxExpiriesPerEntry / keysPerRequest
+	const keysPerRequest = MaxClaims
+	const delaysPerEntry = MaxEntryKeys / keysPerRequest
 	const leases, delays = 2 * delaysPerEntry, 2*delaysPerEntry + 1
 	g := newGroup(t)
 	events := g.control(OpenSession{Owner: owner(4), Process: Process{Client: "app"}, MaxSessions: 100})

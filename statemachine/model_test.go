@@ -63,7 +63,7 @@ func (m *model) apply(index Index, b Batch) []Event {
 			case RejectedMismatch:
 				e.Mismatch = m.mismatch(a)
 			case RejectedQuota:
-				e.Quota = m.checkQuotas(s, a)
+				e.Quota = m.checkAcquireQuotas(s, a)
 			}
 			m.emit(e)
 		}
@@ -208,7 +208,7 @@ func (m *model) setEvicted(c SetEvicted) {
 	keys := 0
 	for _, name := range m.evicted.Names {
 		for i := range m.requests {
-			if r := &m.requests[i]; r.delay && r.process.Client == name && m.hasEvicted(r.process) && keys < MaxExpiriesPerEntry {
+			if r := &m.requests[i]; r.delay && r.process.Client == name && m.hasEvicted(r.process) && keys < MaxEntryKeys {
 				keys += len(r.Claims)
 				m.clearDelays(r)
 			}
@@ -353,7 +353,7 @@ func (m *model) used(r Resource) map[Process]int {
 	return used
 }
 
-func (m *model) checkQuotas(s *Session, c Acquire) *QuotaExceeded {
+func (m *model) checkAcquireQuotas(s *Session, c Acquire) *QuotaExceeded {
 	if e := m.checkQuota(s.Process, ResourceSessions, 1, s.MaxSessions); e != nil && m.empty(s) {
 		return e
 	}
@@ -486,7 +486,7 @@ func (m *model) acquire(s *Session, c Acquire, reject rejectFunc) {
 		reject(RejectedLocked, holders)
 	case !free && full:
 		reject(RejectedQueueFull, holders)
-	case m.checkQuotas(s, c) != nil:
+	case m.checkAcquireQuotas(s, c) != nil:
 		reject(RejectedQuota, nil)
 	case m.meta.Counter+uint64(max(1, c.Tokens)) > token.MaxCounter:
 		reject(RejectedExhausted, nil)

@@ -64,7 +64,7 @@ func (m *Machine) Changed() int {
 // nothing. After Apply or Skip it returns at least the meta record.
 func (m *Machine) TakeChanges() []Record {
 	c := &m.changes
-	records := make([]Record, 0, 1+len(c.sessions)+len(c.requests))
+	records := make([]Record, 0, 1+len(c.sessions)+2*len(c.requests)) // a grant also deletes the waiter's record
 	rw := newRecordWriter(c.bytes())
 	defer rw.close()
 	if c.meta {

@@ -87,8 +87,8 @@ func (m *Machine) checkQuota(p Process, r Resource, used, n, limit uint64) *Quot
 	if !p.IsClient() {
 		competitors = []role{roleMember}
 	}
-	for _, role := range competitors {
-		accounts := &m.pools[role].byUsed[r]
+	for _, competitor := range competitors {
+		accounts := &m.pools[competitor].byUsed[r]
 		if accounts.Len() > 0 && accounts.first().used[r] > max(used+n, e.LargestUsed) {
 			e.Largest = accounts.first().principal
 			e.LargestUsed = accounts.first().used[r]
@@ -97,7 +97,7 @@ func (m *Machine) checkQuota(p Process, r Resource, used, n, limit uint64) *Quot
 	return e
 }
 
-// checkQuotas returns nil if s may add the request c.
+// checkAcquireQuotas returns nil if s may add the request c.
 //
 // The quota of sessions applies when a session gets its first request, and not when it opens. A
 // session without requests costs others nothing, because they can replace it. If the quota applied
@@ -105,7 +105,7 @@ func (m *Machine) checkQuota(p Process, r Resource, used, n, limit uint64) *Quot
 //
 // A member's process limits its own leases and waiters, but it no longer knows of a delay. So a
 // member is refused only requests that could add to its delays.
-func (m *Machine) checkQuotas(s *session, c Acquire) *QuotaExceeded {
+func (m *Machine) checkAcquireQuotas(s *session, c Acquire) *QuotaExceeded {
 	used := &s.account.used
 	if s.empty() {
 		if e := m.checkQuota(s.Process, ResourceSessions, used[ResourceSessions], 1, s.MaxSessions); e != nil {

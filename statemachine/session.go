@@ -159,7 +159,7 @@ func (m *Machine) link(r *request) {
 	}
 	s.requests.put(r.seq, r)
 	s.account.charge(ResourceBytes, s.chargedBytes(r.size()))
-	s.account.count(r.phase, 1)
+	s.account.countRequests(r.phase, 1)
 }
 
 // unlink reverses link. It leaves r.bucket set, because deleting the stored
@@ -185,7 +185,7 @@ func (m *Machine) unlink(r *request) {
 	}
 	s.requests.remove(r.seq)
 	s.account.refund(ResourceBytes, s.chargedBytes(r.size()))
-	s.account.count(r.phase, -1)
+	s.account.countRequests(r.phase, -1)
 	if s.empty() {
 		delete(m.active, s.ID)
 		s.account.refund(ResourceSessions, 1)

@@ -11,8 +11,21 @@ import (
 // entryWork counts the keys that the current entry has handled; see MaxEntryKeys. It decides
 // outcomes, so it may depend only on replicated state, and never on whether a replica has restarted.
 type entryWork struct {
-	commands int // keys of the requests that its commands submitted or ended
-	effects  int // keys of the waiters that it granted, and of the leases that it marked as contended
+	commands int  // keys of the requests that its commands submitted or ended
+	effects  int  // keys of the waiters that it granted, and of the leases that it marked as contended
+	resumed  bool // it has a Resume
+}
+
+// resumeDivisor divides MaxEntryKeys for an entry that has a Resume. One release can cause hundreds of
+// those in a row, and every other request of the group waits for one of them meanwhile.
+const resumeDivisor = 4
+
+// mustDefer reports whether the entry must leave further grants and notifications to a Resume.
+func (m *Machine) mustDefer() bool {
+	if m.work.resumed {
+		return m.work.effects*resumeDivisor >= m.maxEntryKeys
+	}
+	return m.work.effects >= m.maxEntryKeys
 }
 
 // Work returns the number of keys that Apply has handled since the machine was created or loaded.
@@ -37,6 +50,7 @@ func (m *Machine) HasDeferredKeys() bool { return m.deferred.tree.Len() > 0 }
 // Resume, and one that has not may list more. The effect must be the same on both.
 func (m *Machine) resume(c Resume) {
 	m.emit(Resumed{})
+	m.work.resumed = true
 	m.deferred.remove(c.Key)
 	front, inUse := m.keys.get(c.Key)
 	if !inUse {
@@ -88,7 +102,7 @@ func (m *Machine) notifyHolders(front *queueEntry) {
 		return
 	}
 	for r := m.lastUncontended(front); r != nil; r = m.lastUncontended(front) {
-		if m.work.effects >= m.maxEntryKeys {
+		if m.mustDefer() {
 			m.deferred.add(front.name)
 			return
 		}

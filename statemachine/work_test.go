@@ -64,6 +64,9 @@ func countsOf[E Event](entries [][]Event) (counts []int) {
 // fullRequests is the number of requests with MaxClaims keys that fit in one entry.
 const fullRequests = MaxEntryKeys / MaxClaims
 
+// resumedRequests is like fullRequests for an entry that has a Resume.
+const resumedRequests = fullRequests / resumeDivisor
+
 func TestWork_DropsCommandsBeyondLimit(t *testing.T) {
 	const requests = fullRequests + 5
 	g := newGroup(t)
@@ -109,7 +112,7 @@ func TestWork_DefersGrants(t *testing.T) {
 	withAndWithoutRestart(t, func(t *testing.T, g *group, maybeRestart func()) {
 		keys := ownKeys(0)
 		g.send(1, acquire(1, keys...), acquire(2, "other"))
-		g.sendAll(2, repeat(2*fullRequests+1, func(seq Seq) Command { return waitToRead(seq, keys...) }))
+		g.sendAll(2, repeat(fullRequests+resumedRequests+1, func(seq Seq) Command { return waitToRead(seq, keys...) }))
 		g.send(3, waitFor(1, "other"))
 		first := g.send(1, Release{Seq: 1})
 		maybeRestart()
@@ -120,7 +123,7 @@ func TestWork_DefersGrants(t *testing.T) {
 		require.Empty(t, only[Contended](g.send(3, waitToRead(3, keys[1]))), "a later reader contended with the granted ones")
 
 		entries := append([][]Event{first}, g.resumeAll()...)
-		require.Equal(t, []int{fullRequests, fullRequests, 2}, countsOf[Granted](entries))
+		require.Equal(t, []int{fullRequests, resumedRequests, 2}, countsOf[Granted](entries))
 		require.Empty(t, only[Contended](slices.Concat(entries...)), "readers do not contend with each other")
 		require.NoError(t, g.m.Check())
 	})
@@ -142,11 +145,11 @@ func TestWork_NotifiesAfterDeferredGrantIsCanceled(t *testing.T) {
 func TestWork_DefersNotifications(t *testing.T) {
 	withAndWithoutRestart(t, func(t *testing.T, g *group, maybeRestart func()) {
 		keys := ownKeys(0)
-		g.sendAll(1, repeat(2*fullRequests+1, func(seq Seq) Command { return waitToRead(seq, keys...) }))
+		g.sendAll(1, repeat(fullRequests+resumedRequests+1, func(seq Seq) Command { return waitToRead(seq, keys...) }))
 		first := g.send(2, waitFor(1, keys...))
 		maybeRestart()
 		entries := append([][]Event{first}, g.resumeAll()...)
-		require.Equal(t, []int{fullRequests, fullRequests, 1}, countsOf[Contended](entries))
+		require.Equal(t, []int{fullRequests, resumedRequests, 1}, countsOf[Contended](entries))
 		require.NoError(t, g.m.Check())
 	})
 }

@@ -22,6 +22,8 @@ import (
 const (
 	// repeatTime is how long a quick driver.Operation repeats.
 	repeatTime = 2 * time.Second
+	// pollInterval separates the checks of a client's progress.
+	pollInterval = 100 * time.Millisecond
 	// stallTTL keeps a large state in place although its client is busy.
 	stallTTL = time.Minute
 )
@@ -79,7 +81,7 @@ func (s *stallClients) queue(ctx context.Context, client *coordinator.Coordinato
 		select {
 		case err := <-results:
 			return nil, nil, errors.Join(errors.New("queued request returned early"), err)
-		case <-time.After(100 * time.Millisecond):
+		case <-time.After(pollInterval):
 		}
 	}
 }
@@ -147,7 +149,7 @@ func (c *Cluster) ManyLeases(ctx context.Context, leases, readers int) (_ []driv
 				return err
 			}
 			attached = true
-			time.Sleep(10 * time.Millisecond)
+			time.Sleep(pollInterval)
 		}
 		return held.leases[0].Err()
 	}

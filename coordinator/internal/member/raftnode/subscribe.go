@@ -10,7 +10,8 @@ const copyStep = 4096
 
 // subscribeInSteps subscribes sink to a session that has more than copyStep requests. Between the
 // steps it holds no lock, so the replica applies entries and notifies the other subscribers. It
-// returns false if the session is smaller, or if the replica cannot be read.
+// returns false if the session is smaller, or if the replica cannot be read. The caller must then
+// subscribe in one step, which replaces anything that this call has begun.
 func (n *Node) subscribeInSteps(group statemachine.GroupID, owner statemachine.Owner, sink protocol.Sink) bool {
 	requests := 0
 	_ = n.View(group, func(m *statemachine.Machine) { requests = m.RequestCount(owner) })

@@ -122,7 +122,8 @@ func TestConn_BadResponseIsNotDelivered(t *testing.T) {
 		"malformed":         {[]byte{0xff}, "protocol violation"},
 		"other_cluster":     {marshal(wire.Response{Seq: 2, Cluster: &fakehost.New(2).Config}), "invalid cluster"},
 		"other_group_count": {marshal(wire.Response{Seq: 2, Cluster: &fakehost.NewSized(1, 3, 3).Config}), "invalid cluster"},
-		"partial_state":     {marshal(wire.Response{Seq: 2, Group: 1, State: &sm.SessionState{}, More: true}), "EOF"},
+		"partial_state":     {marshal(wire.Response{Seq: 2, Group: 1, State: &sm.SessionState{Requests: make([]sm.RequestState, 1)}, More: true}), "EOF"},
+		"empty_page":        {marshal(wire.Response{Seq: 2, Group: 1, State: &sm.SessionState{}, More: true}), "empty page"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(f *fixture) {

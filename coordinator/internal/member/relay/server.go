@@ -64,7 +64,7 @@ const (
 	// Limits.MaxConnections. It needs one, but those that it has abandoned take seconds to end.
 	connsPerMember = 8
 
-	// maxEvaluating is the capacity of Server.evaluating.
+	// maxEvaluating is the highest capacity of Server.evaluating; see evaluationSlots.
 	maxEvaluating = 4
 
 	// The limit on warnings about clients, which could otherwise flood the log.
@@ -126,7 +126,7 @@ func NewServer(replicas protocol.Replicas, cluster protocol.Cluster, limits Limi
 		watches:     fair.NewQuota(limits.MaxWatches, "watches", "stop some, or raise ClientLimits.MaxWatches"),
 		throttle:    fair.NewThrottle(runtime.GOMAXPROCS(0)),
 		decoding:    fair.NewSemaphore(maxDecoding),
-		evaluating:  fair.NewSemaphore(maxEvaluating),
+		evaluating:  fair.NewSemaphore(evaluationSlots(runtime.GOMAXPROCS(0))),
 		conns:       map[*serverConn]struct{}{},
 		attached:    map[statemachine.Owner]*serverConn{},
 		byMember:    map[statemachine.NodeID]int{},
@@ -139,6 +139,11 @@ func NewServer(replicas protocol.Replicas, cluster protocol.Cluster, limits Limi
 	}
 	return s
 }
+
+// evaluationSlots returns the capacity of Server.evaluating, which leaves half of the processors to
+// other work. A large result takes milliseconds to build. If such results occupied every processor,
+// each step of each commit would wait in Go's scheduler until one of them was preempted.
+func evaluationSlots(processors int) int { return min(max(1, processors/2), maxEvaluating) }
 
 // SetCluster sends a changed description of the cluster to all peers. It does not block.
 func (s *Server) SetCluster(cluster protocol.Cluster) {

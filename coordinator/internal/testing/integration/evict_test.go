@@ -172,7 +172,7 @@ func TestEvict(t *testing.T) {
 			}
 			app.Close()
 		}
-		require.Greater(t, c.Node(1).GroupStatus("key").Keys, 2*statemachine.MaxExpiriesPerEntry, "one entry must not suffice")
+		require.Greater(t, c.Node(1).GroupStatus("key").Keys, statemachine.MaxEntryKeys, "one entry must not suffice")
 		for range connections {
 			c.client("app")
 		}
