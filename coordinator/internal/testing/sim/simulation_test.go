@@ -81,7 +81,7 @@ func TestSimulation_Coverage(t *testing.T) {
 		missing = append(missing, f.name)
 	}
 	// Late grants are rare. Starting at a seed that has one keeps the test short.
-	for seed := int64(50); seed <= 150 && len(missing) > 0; seed++ {
+	for seed := int64(156); seed <= 256 && len(missing) > 0; seed++ {
 		if cfg := randomConfig(seed); !cfg.large() {
 			sim := newSimulation(seed, cfg, nil)
 			require.Nil(t, sim.run())
