@@ -22,6 +22,8 @@ import (
 const (
 	// repeatTime is how long a quick driver.Operation repeats.
 	repeatTime = 2 * time.Second
+	// pollInterval separates the checks of a client's progress.
+	pollInterval = 100 * time.Millisecond
 	// stallTTL keeps a large state in place although its client is busy.
 	stallTTL = time.Minute
 )
@@ -79,7 +81,7 @@ func (s *stallClients) queue(ctx context.Context, client *coordinator.Coordinato
 		select {
 		case err := <-results:
 			return nil, nil, errors.Join(errors.New("queued request returned early"), err)
-		case <-time.After(100 * time.Millisecond):
+		case <-time.After(pollInterval):
 		}
 	}
 }
@@ -133,9 +135,23 @@ func (c *Cluster) ManyLeases(ctx context.Context, leases, readers int) (_ []driv
 		if err := c.breakClientConnections(); err != nil {
 			return err
 		}
-		// The client receives this grant only after the state of its session.
-		_, err := client.Acquire(ctx, "attached")
-		return errors.Join(err, held.leases[0].Err())
+		// The client attaches to the first member that answers, and then moves to the leader. It receives
+		// each grant only after the state of its session.
+		attached := false
+		for atLeader := false; !atLeader; {
+			group := client.Status().Groups[0]
+			atLeader = group.Via == group.Leader && attached
+			lease, err := client.Acquire(ctx, "attached")
+			if err != nil {
+				return err
+			}
+			if err := lease.Release(ctx); err != nil {
+				return err
+			}
+			attached = true
+			time.Sleep(pollInterval)
+		}
+		return held.leases[0].Err()
 	}
 	release := func(ctx context.Context) error {
 		err := writer.Release(ctx)
