@@ -341,7 +341,7 @@ func (x *exchange) rejectStale(stale *token.StaleError) *Problem {
 
 func (x *exchange) deferStoreLog(w token.Write, err error) {
 	x.notify = func() {
-		x.cfg.Logger.Error("fence store failed", "resource", w.Resource, "idempotency_key", string(w.IdempotencyKey), "error", err)
+		x.cfg.Logger.Error("fence store or token verification failed", "resource", w.Resource, "idempotency_key", string(w.IdempotencyKey), "error", err)
 	}
 }
 
