@@ -272,7 +272,7 @@ const MaxExpiriesPerEntry = 1000
 //     remaining commands are dropped; see [Applied].
 //   - the requests that one [Expire] or [CloseSession] ends, and the delays that one [SetEvicted] ends.
 //   - the waiters that an entry grants, and the leases that it marks as contended. The rest is
-//     deferred until a [Resume], whose entry handles only a quarter as many.
+//     deferred until a [Resume], whose entry handles only an eighth as many.
 //
 // A request is never split, so the last one can exceed the limit. The proposer of a control batch
 // must itself limit the requests that its commands name; see [Machine.TimerKeys].

@@ -18,7 +18,7 @@ type entryWork struct {
 
 // resumeDivisor divides MaxEntryKeys for an entry that has a Resume. One release can cause hundreds of
 // those in a row, and every other request of the group waits for one of them meanwhile.
-const resumeDivisor = 4
+const resumeDivisor = 8
 
 // mustDefer reports whether the entry must leave further grants and notifications to a Resume.
 func (m *Machine) mustDefer() bool {

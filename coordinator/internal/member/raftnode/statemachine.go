@@ -125,7 +125,7 @@ type entry struct {
 // Update saves once this many records have changed or this many bytes have been
 // applied. The limits bound the size and duration of a write to the store.
 const (
-	maxUnsaved      = 2048
+	maxUnsaved      = 512
 	maxUnsavedBytes = 4 << 20
 )
 
