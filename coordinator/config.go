@@ -10,6 +10,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
+	"github.com/palisade-go/palisade/coordinator/internal/setting"
 	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -101,28 +102,25 @@ func (c ClientConfig) withDefaults() ClientConfig {
 }
 
 // validateCommon checks the fields that member.Config also has.
-func (c ClientConfig) validateCommon(p *problems, electionTimeout, maxTTL time.Duration) {
+func (c ClientConfig) validateCommon(check *setting.Checker, electionTimeout, maxTTL time.Duration) {
 	if c.Cluster == "" {
-		p.addf("Cluster is missing: it is required with Peers or Seeds")
+		check.Addf("%v is missing: it is required with %v or %v", setting.Cluster, setting.Peers, setting.Seeds)
 	} else if _, err := (transport.Identity{Cluster: c.Cluster, Node: 1}).URI(); err != nil {
-		p.addf("Cluster: %w", err)
+		check.Rejectf(setting.Cluster, "%v: %w", setting.Cluster, err)
 	}
-	validateTTL(p, c.TTL, electionTimeout, maxTTL)
+	if shortest := protocol.MinTTL(electionTimeout); c.TTL < shortest || c.TTL > maxTTL {
+		check.Addf("%v is %v: must be %v (4 × the members' %v) to %v (their %v)",
+			setting.TTL, c.TTL, shortest, setting.ElectionTimeout, maxTTL, setting.MaxTTL)
+	}
 	if c.Limits.MaxKeys < 1 || c.Limits.MaxKeys > statemachine.MaxClaims {
-		p.addf("Limits.MaxKeys is %d: must be 1 to %d", c.Limits.MaxKeys, statemachine.MaxClaims)
+		check.Addf("%v is %d: must be 1 to %d", setting.MaxKeys, c.Limits.MaxKeys, statemachine.MaxClaims)
 	}
-	if c.Limits.MaxWaiters < 1 {
-		p.addf("Limits.MaxWaiters is %d: must be positive", c.Limits.MaxWaiters)
-	}
-	if c.Limits.MaxCachedKeys < 1 {
-		p.addf("Limits.MaxCachedKeys is %d: must be positive", c.Limits.MaxCachedKeys)
-	}
-	if c.Limits.MaxRequests < 1 {
-		p.addf("Limits.MaxRequests is %d: must be positive", c.Limits.MaxRequests)
-	}
+	check.Positive(setting.MaxWaiters, c.Limits.MaxWaiters)
+	check.Positive(setting.MaxCachedKeys, c.Limits.MaxCachedKeys)
+	check.Positive(setting.MaxRequests, c.Limits.MaxRequests)
 	for i, o := range c.Observers {
 		if o == nil {
-			p.addf("Observers[%d] is nil", i)
+			check.Addf("Observers[%d] is nil", i)
 		}
 	}
 }
@@ -135,27 +133,29 @@ func validateTTL(p *problems, ttl, electionTimeout, maxTTL time.Duration) {
 
 // validate checks the fields that member.Config lacks, and returns the client's
 // identity.
-func (c ClientConfig) validate(ctx context.Context, p *problems) statemachine.Process {
+func (c ClientConfig) validate(ctx context.Context, check *setting.Checker) statemachine.Process {
 	if len(c.Seeds) == 0 {
-		p.addf("Seeds is empty: list the host:port of at least one member")
+		check.Addf("%v is empty: list the host:port of at least one member", setting.Seeds)
 	}
 	for i, seed := range c.Seeds {
 		if _, err := hostport.ParsePeer(seed); err != nil {
-			p.addf("Seeds[%d]: address %q: %w", i, truncate(seed), err)
+			check.Addf("%v[%d]: address %q: %w", setting.Seeds, i, truncate(seed), err)
 		}
 	}
-	certified, err := c.TLS.ClientIdentity(ctx, c.Cluster)
-	if err != nil {
-		*p = append(*p, err)
+	var certified transport.Identity
+	if check.Known(setting.Cert, setting.Cluster) {
+		var err error
+		certified, err = c.TLS.ClientIdentity(ctx, c.Cluster)
+		check.AddTLS(err)
 	}
 	name := cmp.Or(c.Name, certified.Client, "anonymous")
 	if _, err := (transport.Identity{Cluster: "any", Client: name}).URI(); err != nil {
-		p.addf("Name: %w", err)
+		check.Addf("%v: %w", setting.Name, err)
 	} else if certified.Client != "" && name != certified.Client {
-		p.addf("Name is %q, but the certificate names %q: use Instance to distinguish processes", name, certified.Client)
+		check.Addf("%v is %q, but the certificate names %q: use %v to distinguish processes", setting.Name, name, certified.Client, setting.Instance)
 	}
 	if !protocol.ValidInstance(c.Instance) {
-		p.addf("Instance is %q: must be at most %d printable ASCII characters, without spaces", truncate(c.Instance), statemachine.MaxNameBytes)
+		check.Addf("%v is %q: must be at most %d printable ASCII characters, without spaces", setting.Instance, truncate(c.Instance), statemachine.MaxNameBytes)
 	}
 	if host, _ := os.Hostname(); c.Instance == "" && protocol.ValidInstance(host) {
 		c.Instance = host

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/setting"
 )
 
 func TestConfig_Defaults(t *testing.T) {
@@ -22,9 +23,9 @@ func TestConfig_AcceptsBoundaryValues(t *testing.T) {
 		{Limits: Limits{MaxKeys: 128, MaxWaiters: 1, MaxRequests: 1}},
 	} {
 		c.Cluster = "billing"
-		var p problems
-		c.withDefaults().validateCommon(&p, 100*time.Millisecond, 24*time.Hour)
-		require.Empty(t, p)
+		var check setting.Checker
+		c.withDefaults().validateCommon(&check, 100*time.Millisecond, 24*time.Hour)
+		require.Empty(t, check.Problems)
 	}
 }
 

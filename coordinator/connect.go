@@ -9,6 +9,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/recoveryrpc"
+	"github.com/palisade-go/palisade/coordinator/internal/setting"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -33,11 +34,11 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Coordinator, error) {
 	usesDefaultTTL := cfg.TTL == 0
 	cfg = cfg.withDefaults()
 	env := hooks.From(ctx)
-	var p problems
-	process := cfg.validate(ctx, &p)
+	var check setting.Checker
+	process := cfg.validate(ctx, &check)
 	process.Admin = process.Admin && !env.NotAdmin
-	cfg.validateCommon(&p, protocol.MinElectionTimeout, protocol.MaxTTL)
-	if err := p.err("Connect"); err != nil {
+	cfg.validateCommon(&check, protocol.MinElectionTimeout, protocol.MaxTTL)
+	if err := problems(check.Problems).err("Connect"); err != nil {
 		return nil, err
 	}
 
@@ -84,9 +85,9 @@ func openMember(ctx context.Context, cfg ClientConfig, m bridge.Member) (*Coordi
 		return nil, err
 	}
 	cfg = cfg.withDefaults()
-	p := problems(m.Problems)
-	cfg.validateCommon(&p, m.ElectionTimeout, m.MaxTTL)
-	if err := p.err("Open"); err != nil {
+	check := setting.Checker{Problems: m.Problems}
+	cfg.validateCommon(&check, m.ElectionTimeout, m.MaxTTL)
+	if err := problems(check.Problems).err("Open"); err != nil {
 		return nil, err
 	}
 

@@ -2,7 +2,6 @@ package member
 
 import (
 	"cmp"
-	"fmt"
 	"iter"
 	"log/slog"
 	"maps"
@@ -15,6 +14,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
+	"github.com/palisade-go/palisade/coordinator/internal/setting"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -231,41 +231,59 @@ func (c Config) defaultListen() string {
 	return ":" + port
 }
 
-// validate returns every problem in the fields that coordinator.ClientConfig lacks. Defaults
-// must already be applied.
-func (c Config) validate() problems {
-	var p problems
-	if c.Dir == "" {
-		p.addf("Dir is missing")
+// common returns the fields that coordinator.ClientConfig also has.
+func (c Config) common() coordinator.ClientConfig {
+	return coordinator.ClientConfig{
+		Cluster:   c.Cluster,
+		TLS:       c.TLS,
+		TTL:       c.TTL,
+		Limits:    c.Limits,
+		Logger:    c.Logger,
+		Observers: c.Observers,
 	}
-	c.validatePeers(&p)
-	c.validateBootstrap(&p)
-	if err := catalog.CheckZone(c.Zone); err != nil {
-		p.addf("Zone is %v", err)
-	}
-	if d := c.ElectionTimeout; d < protocol.MinElectionTimeout || d > protocol.MaxElectionTimeout || d%electionTimeoutStep != 0 {
-		p.addf("ElectionTimeout is %v: must be %v to %v in steps of %v", d, protocol.MinElectionTimeout, protocol.MaxElectionTimeout, electionTimeoutStep)
-	}
-	if l := c.ClientLimits; min(l.MaxConnections, l.MaxSessions, l.MaxBytes, l.MaxWatches) < 1 {
-		p.addf("ClientLimits is %+v: all limits must be positive", l)
-	}
-	if len(c.Peers) > 1 || c.TLS != (transport.TLS{}) {
-		if err := c.TLS.Check(c.Cluster, uint64(c.NodeID)); err != nil {
-			p = append(p, err)
-		}
-	}
-	return p
 }
 
-func (c Config) validateBootstrap(p *problems) {
+// validate returns every problem in the fields that coordinator.ClientConfig lacks. Defaults
+// must already be applied.
+func (c Config) validate() []error {
+	var check setting.Checker
+	c.check(&check)
+	return check.Problems
+}
+
+// check is like validate, but adds the problems to a Checker.
+func (c Config) check(check *setting.Checker) {
+	if c.Dir == "" {
+		check.Addf("%v is missing: set it to a directory on a persistent disk", setting.Dir)
+	}
+	c.checkPeers(check)
+	c.checkBootstrap(check)
+	if err := catalog.CheckZone(c.Zone); err != nil {
+		check.Addf("%v is %v", setting.Zone, err)
+	}
+	if d := c.ElectionTimeout; d < protocol.MinElectionTimeout || d > protocol.MaxElectionTimeout || d%electionTimeoutStep != 0 {
+		check.Addf("%v is %v: must be %v to %v in steps of %v",
+			setting.ElectionTimeout, d, protocol.MinElectionTimeout, protocol.MaxElectionTimeout, electionTimeoutStep)
+	}
+	check.Positive(setting.MaxClientConnections, c.ClientLimits.MaxConnections)
+	check.Positive(setting.MaxClientSessions, c.ClientLimits.MaxSessions)
+	check.Positive(setting.MaxClientBytes, c.ClientLimits.MaxBytes)
+	check.Positive(setting.MaxClientWatches, c.ClientLimits.MaxWatches)
+	needsTLS := len(c.Peers) > 1 || c.TLS != (transport.TLS{})
+	if needsTLS && check.Known(setting.Cert, setting.Cluster, setting.NodeID) {
+		check.AddTLS(c.TLS.Check(c.Cluster, uint64(c.NodeID)))
+	}
+}
+
+func (c Config) checkBootstrap(check *setting.Checker) {
 	if c.Groups < 1 || c.Groups > protocol.MaxGroups {
-		p.addf("Groups is %d: must be 1 to %d", c.Groups, protocol.MaxGroups)
+		check.Addf("%v is %d: must be 1 to %d", setting.Groups, c.Groups, protocol.MaxGroups)
 	}
 	if !slices.Contains([]int{0, 3, 5, 7}, c.Replicas) {
-		p.addf("Replicas is %d: must be 3, 5 or 7, or 0 for every member", c.Replicas)
+		check.Addf("%v is %d: must be 3, 5 or 7, or 0 for every member", setting.Replicas, c.Replicas)
 	}
 	if c.MaxTTL < 0 || c.MaxTTL > protocol.MaxTTL {
-		p.addf("MaxTTL is %v: must be positive and at most %v", c.MaxTTL, protocol.MaxTTL)
+		check.Addf("%v is %v: must be positive and at most %v", setting.MaxTTL, c.MaxTTL, protocol.MaxTTL)
 	}
 }
 
@@ -278,38 +296,39 @@ func (c Config) bootstrap() catalog.Bootstrap {
 	}
 }
 
-func (c Config) validatePeers(p *problems) {
+func (c Config) checkPeers(check *setting.Checker) {
 	if len(c.Peers) > catalog.MaxMembers {
-		p.addf("Peers has %d members: must be at most %d", len(c.Peers), catalog.MaxMembers)
+		check.Addf("%v has %d members: must be at most %d", setting.Peers, len(c.Peers), catalog.MaxMembers)
 	}
 	if c.NodeID == 0 {
-		p.addf("NodeID is missing: it is required with Peers")
+		check.Addf("%v is missing: set it to this node's ID in %s", setting.NodeID, check.Name(setting.Peers))
+		check.MarkUnknown(setting.NodeID)
 	} else if _, ok := c.Peers[c.NodeID]; !ok {
-		p.addf("NodeID %d is not in Peers", c.NodeID)
+		check.Addf("%v %d is not in %v: list every member, including this one", setting.NodeID, c.NodeID, setting.Peers)
 	}
 	seen := map[hostport.Address]coordinator.NodeID{}
 	for _, id := range slices.Sorted(maps.Keys(c.Peers)) {
 		if id < 1 || id > catalog.MaxNodeID {
-			p.addf("Peers has a node %d: IDs must be 1 to %d", id, uint64(catalog.MaxNodeID))
+			check.Addf("%v has a node %d: IDs must be 1 to %d", setting.Peers, id, uint64(catalog.MaxNodeID))
 		}
 		addr, err := hostport.ParsePeer(c.Peers[id])
 		if err != nil {
-			p.addf("Peers[%d]: address %.64q: %w", id, c.Peers[id], err)
+			check.Addf("%v[%d]: address %.64q: %w", setting.Peers, id, c.Peers[id], err)
 			continue
 		}
 		if other, ok := seen[addr]; ok {
-			p.addf("Peers[%d] and Peers[%d] have the same address %v", other, id, addr)
+			check.Addf("%v[%d] and %v[%d] have the same address %v: give each member its own", setting.Peers, other, setting.Peers, id, addr)
 		}
 		seen[addr] = id
 	}
 	if c.Listen == "" || c.Listen == c.defaultListen() {
 		return // already validated as part of Peers
 	}
-	if !c.listens() {
-		p.addf("Listen is %s, but a single node has no network unless Peers and TLS are set", c.Listen)
+	if !c.listens() && check.Known(setting.Cert) {
+		check.Addf("%v is %s, but a single node has no network unless %v and TLS are set", setting.Listen, c.Listen, setting.Peers)
 	}
 	if _, err := hostport.Parse(c.Listen); err != nil {
-		p.addf("Listen: address %.64q: %w", c.Listen, err)
+		check.Addf("%v: address %.64q: %w", setting.Listen, c.Listen, err)
 	}
 }
 
@@ -320,11 +339,6 @@ func sortedIDs(ids iter.Seq[coordinator.NodeID]) (sorted []catalog.NodeID) {
 	}
 	return sorted
 }
-
-// problems collects validation errors so that they can be reported together.
-type problems []error
-
-func (p *problems) addf(format string, args ...any) { *p = append(*p, fmt.Errorf(format, args...)) }
 
 // MaxCloseDuration returns an upper bound on the duration of Coordinator.Close:
 // 3 election timeouts plus 30 seconds, plus 1 second if Logger or Observers is set. The bound

@@ -46,15 +46,7 @@ import (
 //   - [transport.ErrAddressInUse]: the listen address is taken.
 func Open(ctx context.Context, cfg Config) (*coordinator.Coordinator, error) {
 	cfg = cfg.withDefaults()
-	common := coordinator.ClientConfig{
-		Cluster:   cfg.Cluster,
-		TLS:       cfg.TLS,
-		TTL:       cfg.TTL,
-		Limits:    cfg.Limits,
-		Logger:    cfg.Logger,
-		Observers: cfg.Observers,
-	}
-	return openMember(ctx, common, bridge.Member{
+	return openMember(ctx, cfg.common(), bridge.Member{
 		Node:            statemachine.NodeID(cfg.NodeID),
 		ElectionTimeout: cfg.ElectionTimeout,
 		MaxTTL:          cfg.MaxTTL,

@@ -5,7 +5,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,7 +12,6 @@ import (
 	"os"
 	"os/signal"
 	"runtime/debug"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -99,13 +97,10 @@ func main() {
 
 // cli holds the global flags and the output streams.
 type cli struct {
-	endpoints []string
-	cluster   string
-	tls       transport.TLS
-	names     transport.NameRules
-	insecure  bool
-	timeout   time.Duration
-	output    string
+	flags   *pflag.FlagSet
+	cluster string
+	timeout time.Duration
+	output  string
 
 	stdout, stderr io.Writer
 	parsed         bool // the command line was accepted
@@ -144,10 +139,7 @@ func execute(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 }
 
 // libraryTerms replaces the Go names in the library's errors with flags.
-var libraryTerms = strings.NewReplacer(
-	"transport: ", "", "TLS.Mapper", "--member-names and --client-names or --admin-names", "ClientConfig.Seeds", "--endpoints", "Seeds[", "--endpoints[",
-	"CAFile:", "--cacert:", "CertFile and KeyFile:", "--cert and --key:", "CertFile:", "--cert:",
-)
+var libraryTerms = strings.NewReplacer("transport: ", "", "ClientConfig.Seeds", "--endpoints")
 
 func (c *cli) rootCommand() *cobra.Command {
 	root := parentCommand("palisadectl", "Administer a Palisade cluster", c.statusCommand(), c.memberCommand(), c.recoverCommand(), c.autoRepairCommand(), c.lockCommand(), c.clientCommand(), c.policyCommand(), c.runCommand(), c.certsCommand())
@@ -156,8 +148,8 @@ func (c *cli) rootCommand() *cobra.Command {
 palisadectl connects as a client. Membership changes, recoveries and revocations need an admin
 certificate.
 
-Each global flag defaults to an environment variable: PALISADECTL_ENDPOINTS for
---endpoints, PALISADECTL_COMMAND_TIMEOUT for --command-timeout, and so on.
+Each global flag defaults to an environment variable: PALISADE_ENDPOINTS for
+--endpoints, PALISADE_COMMAND_TIMEOUT for --command-timeout, and so on.
 
 Exit codes (run has its own):
   0      success
@@ -169,9 +161,9 @@ Exit codes (run has its own):
   6      cluster degraded (status)
   7      membership change committed, but not finished
   128+N  interrupted by signal N`
-	root.Example = `  export PALISADECTL_ENDPOINTS=10.0.0.1:7400,10.0.0.2:7400
-  export PALISADECTL_CACERT=certs/ca.pem
-  export PALISADECTL_CERT=certs/admin-alice.pem PALISADECTL_KEY=certs/admin-alice.key
+	root.Example = `  export PALISADE_ENDPOINTS=10.0.0.1:7400,10.0.0.2:7400
+  export PALISADE_CACERT=certs/ca.pem
+  export PALISADE_CERT=certs/admin-alice.pem PALISADE_KEY=certs/admin-alice.key
   palisadectl status`
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.SetOut(c.stdout)
@@ -180,33 +172,21 @@ Exit codes (run has its own):
 		root.Version = info.Main.Version
 	}
 	f := root.PersistentFlags()
-	f.StringSliceVar(&c.endpoints, "endpoints", nil, "comma-separated `host:port` of one or more members")
-	f.StringVar(&c.cluster, "cluster", "", "cluster `name` (default: the name in the certificate)")
-	f.StringVar(&c.tls.CAFile, "cacert", "", "CA certificate `file`")
-	f.StringVar(&c.tls.CertFile, "cert", "", "client or admin certificate `file`")
-	f.StringVar(&c.tls.KeyFile, "key", "", "private key `file`")
-	f.StringSliceVar(&c.names.Members, "member-names", nil, "`rules` for the DNS names or SPIFFE IDs of members, such as node-{id}.example.com; requires --cluster")
-	f.StringSliceVar(&c.names.Clients, "client-names", nil, "`rules` that identify --cert as a client, such as {name}.apps.example.com")
-	f.StringSliceVar(&c.names.Admins, "admin-names", nil, "`rules` that identify --cert as an administrator, such as {name}.ops.example.com")
-	f.BoolVar(&c.insecure, "insecure", false, "connect without TLS; requires --cluster")
+	c.flags = f
+	f.StringSlice("endpoints", nil, "comma-separated `host:port` of one or more members")
+	f.String("cluster", "", "cluster `name` (default: the name in the certificate)")
+	f.String("cacert", "", "CA certificate `file`")
+	f.String("cert", "", "client or admin certificate `file`")
+	f.String("key", "", "private key `file`")
+	f.StringSlice("member-names", nil, "`rules` for the DNS names or SPIFFE IDs of members, such as node-{id}.example.com; requires --cluster")
+	f.StringSlice("client-names", nil, "`rules` that identify --cert as a client, such as {name}.apps.example.com")
+	f.StringSlice("admin-names", nil, "`rules` that identify --cert as an administrator, such as {name}.ops.example.com")
+	f.Bool("insecure", false, "connect without TLS; requires --cluster")
 	f.DurationVar(&c.timeout, "command-timeout", 15*time.Second, "time limit for connecting and for each request")
 	f.StringVarP(&c.output, "output", "o", "table", "output `format`: table or json")
-	root.PersistentPreRunE = func(*cobra.Command, []string) (err error) {
-		f.VisitAll(func(flag *pflag.Flag) {
-			name := "PALISADECTL_" + strings.ToUpper(strings.ReplaceAll(flag.Name, "-", "_"))
-			if value := os.Getenv(name); value != "" && !flag.Changed {
-				if invalid := flag.Value.Set(value); invalid != nil {
-					err = fmt.Errorf("%s: %w", name, invalid)
-				}
-			}
-		})
-		switch {
-		case err != nil:
+	root.PersistentPreRunE = func(*cobra.Command, []string) error {
+		if err := c.readGlobalFlags(); err != nil {
 			return err
-		case c.output != "table" && c.output != "json":
-			return fmt.Errorf("--output is %q: must be table or json", c.output)
-		case c.timeout <= 0:
-			return errors.New("--command-timeout must be positive")
 		}
 		c.parsed = true
 		return nil
@@ -237,32 +217,10 @@ func exactArgs(n int) cobra.PositionalArgs {
 
 // withClient calls fn with a client that may not have connected yet.
 func (c *cli) withClient(ctx context.Context, fn func(*coordinator.Coordinator) error) error {
-	cfg := coordinator.ClientConfig{Cluster: c.cluster, Seeds: c.endpoints, TLS: c.tls}
-	rules := strings.Join(slices.Concat(c.names.Members, c.names.Clients, c.names.Admins), ",")
-	if strings.Contains(rules, "spiffe://") {
-		cfg.TLS.Mapper = transport.SPIFFEMapper(c.names)
-	} else if rules != "" {
-		cfg.TLS.Mapper = transport.DNSMapper(c.names)
-	}
-	switch {
-	case len(c.endpoints) == 0:
-		return exitf(exitUsage, "set --endpoints or PALISADECTL_ENDPOINTS to the host:port of a member")
-	case c.insecure && cfg.TLS != transport.TLS{}:
-		return exitf(exitUsage, "--insecure cannot be combined with --cacert, --cert, --key, name rules or their environment variables")
-	case c.insecure && c.cluster == "":
-		return exitf(exitUsage, "--insecure requires --cluster")
-	case c.insecure:
-		cfg.TLS, cfg.Name = transport.Insecure, "palisadectl"
-	case c.tls.Validate() != nil:
-		return exitf(exitUsage, "set --cacert, --cert and --key, or --insecure if the members do not use TLS")
-	case rules != "" && (c.cluster == "" || len(c.names.Members) == 0):
-		return exitf(exitUsage, "name rules require --cluster and --member-names")
-	}
-	id, err := cfg.TLS.ClientIdentity(ctx, c.cluster)
+	cfg, err := c.clientConfig(ctx)
 	if err != nil {
 		return err
 	}
-	cfg.Cluster = cmp.Or(c.cluster, id.Cluster)
 	client, err := coordinator.Connect(ctx, cfg)
 	if err != nil {
 		return err

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/setting"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -31,10 +32,8 @@ func TestMain(m *testing.M) {
 	if os.Getenv(mainEnv) != "" {
 		main()
 	}
-	for _, entry := range os.Environ() {
-		if name, _, _ := strings.Cut(entry, "="); strings.HasPrefix(name, "PALISADECTL_") {
-			os.Unsetenv(name)
-		}
+	for _, s := range setting.All {
+		os.Unsetenv(s.Variable)
 	}
 	testutil.PrepareBubbles()
 	m.Run()
@@ -74,11 +73,11 @@ func newTestCluster(t *testing.T) *testCluster {
 	c := &testCluster{addrs: testutil.ReserveAddrs(t, 4)}
 	t.Chdir(t.TempDir())
 	expect(t, "certs --cluster billing --members 1 --clients worker --admins alice", 0, `billing/admin/alice .* issued`)
-	t.Setenv("PALISADECTL_ENDPOINTS", c.addrs[0])
-	t.Setenv("PALISADECTL_CACERT", "certs/ca.pem")
-	t.Setenv("PALISADECTL_CERT", "certs/admin-alice.pem")
-	t.Setenv("PALISADECTL_KEY", "certs/admin-alice.key")
-	t.Setenv("PALISADECTL_COMMAND_TIMEOUT", "1m")
+	t.Setenv("PALISADE_ENDPOINTS", c.addrs[0])
+	t.Setenv("PALISADE_CACERT", "certs/ca.pem")
+	t.Setenv("PALISADE_CERT", "certs/admin-alice.pem")
+	t.Setenv("PALISADE_KEY", "certs/admin-alice.key")
+	t.Setenv("PALISADE_COMMAND_TIMEOUT", "1m")
 	c.first = c.open(t, 1)
 	require.NoError(t, c.first.WaitReady(t.Context()))
 	return c
@@ -301,7 +300,7 @@ func TestExecute_Errors(t *testing.T) {
 		"member add 4":                      "add ID ADDRESS",
 		"auto-repair maybe":                 "must be on or off",
 		"member remove x":                   "must be a number",
-		"status":                            "PALISADECTL_ENDPOINTS",
+		"status":                            "PALISADE_ENDPOINTS",
 		"status -o yaml":                    "table or json",
 		"status --endpoints a:1":            "--cacert",
 		"status --endpoints a:1 --insecure": "requires --cluster",
@@ -321,8 +320,8 @@ func TestExecute_Errors(t *testing.T) {
 	expect(t, down+" status", exitUnavailable, "--endpoints")
 	expect(t, down+" lock watch k", exitUnavailable)
 	expect(t, down+" run k -- true", exitRunFailure, "unavailable")
-	t.Setenv("PALISADECTL_INSECURE", "maybe")
-	expect(t, "status", exitUsage, "PALISADECTL_INSECURE")
+	t.Setenv("PALISADE_INSECURE", "maybe")
+	expect(t, "status", exitUsage, "PALISADE_INSECURE")
 }
 
 func TestFollow_WaitsOnlyForOwnChange(t *testing.T) {

@@ -32,7 +32,7 @@ func (c *cli) runCommand() *cobra.Command {
 		Long: `Acquire the lock on KEY, run COMMAND, and release the lock when every process
 in the command's process group has exited.
 
-The command inherits standard input and output. PALISADE_KEY holds the key, and
+The command inherits standard input and output. PALISADE_LOCK_KEY holds the key, and
 PALISADE_TOKEN the fencing token, which the protected resource should check.
 SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2 are forwarded to the process
 group. Ctrl-Z has no effect, because a suspended process cannot renew its lease.
@@ -156,7 +156,7 @@ func (c *cli) run(ctx context.Context, client *coordinator.Coordinator, key stri
 	}
 	limit := o.timeLimit(lease.Remaining, lease.Err)
 	notify(signals, commandSignals...)
-	group, err := startProcessGroup(argv, "PALISADE_KEY="+key, "PALISADE_TOKEN="+lease.Token().String())
+	group, err := startProcessGroup(argv, "PALISADE_LOCK_KEY="+key, "PALISADE_TOKEN="+lease.Token().String())
 	if err != nil {
 		return startError(err)
 	}

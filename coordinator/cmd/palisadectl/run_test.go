@@ -107,7 +107,7 @@ func TestRun(t *testing.T) {
 	member := newTestCluster(t).first
 
 	t.Run("environment, input and contention", func(t *testing.T) {
-		holder := startRun(t, "", `echo "got $PALISADE_KEY $PALISADE_TOKEN"; read code; exit $code`)
+		holder := startRun(t, "", `echo "got $PALISADE_LOCK_KEY $PALISADE_TOKEN"; read code; exit $code`)
 		holder.await("got")
 		state, err := member.Inspect(t.Context(), t.Name())
 		require.NoError(t, err)
@@ -180,8 +180,8 @@ func TestRun(t *testing.T) {
 func TestRun_DefaultTTLFollowsPolicy(t *testing.T) {
 	newTestCluster(t)
 	expect(t, "policy set worker --lock jobs/ --max-ttl 14s", 0)
-	t.Setenv("PALISADECTL_CERT", "certs/client-worker.pem")
-	t.Setenv("PALISADECTL_KEY", "certs/client-worker.key")
+	t.Setenv("PALISADE_CERT", "certs/client-worker.pem")
+	t.Setenv("PALISADE_KEY", "certs/client-worker.key")
 	expect(t, "run jobs/1 -- true", 0)
 	expect(t, "run --ttl 15s jobs/1 -- true", exitRunFailure, "a TTL of at most 14s")
 	expect(t, "run other -- true", exitRunFailure, "does not allow locking")

@@ -25,6 +25,22 @@ import (
 //	func(context.Context, coordinator.ClientConfig, Member) (*coordinator.Coordinator, error)
 var OpenMember any
 
+// ReadClientConfig parses and validates a client's settings. It adds their problems to the Env.
+//
+//	func(context.Context, *setting.Env) coordinator.ClientConfig
+var ReadClientConfig any
+
+// ReadCommonConfig parses the settings that members and clients share, except for TLS, which a single
+// node does not need.
+//
+//	func(*setting.Env) coordinator.ClientConfig
+var ReadCommonConfig any
+
+// ValidateCommonConfig makes the checks of OpenMember. It uses only the durations of the Member.
+//
+//	func(coordinator.ClientConfig, *setting.Checker, Member)
+var ValidateCommonConfig any
+
 // ResolveOptions reads acquire options, which are opaque.
 //
 //	func(c *Coordinator, keys []string, opts []AcquireOption) (access []Access, ttl, minHold, lockDelay time.Duration, cached bool)

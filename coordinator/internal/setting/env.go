@@ -1,0 +1,135 @@
+package setting
+
+import (
+	"errors"
+	"log/slog"
+	"math"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+)
+
+// Env parses settings from text. Its methods return the zero value for a setting that is not set,
+// and for a malformed one, which they add to the problems.
+type Env struct {
+	Checker
+	lookup func(Setting) string
+}
+
+// NewEnv returns an Env that takes values from lookup, and names settings with name.
+func NewEnv(lookup, name func(Setting) string) *Env {
+	return &Env{Checker: Checker{name: name}, lookup: lookup}
+}
+
+// Environment returns an Env for the environment variables of this process.
+func Environment() *Env {
+	return NewEnv(
+		func(s Setting) string { return os.Getenv(s.Variable) },
+		func(s Setting) string { return s.Variable },
+	)
+}
+
+// String returns the value without surrounding white space, such as the line break at the end of a
+// Kubernetes Secret.
+func (e *Env) String(s Setting) string { return strings.TrimSpace(e.lookup(s)) }
+
+// IsSet reports whether s has a value that is not empty.
+func (e *Env) IsSet(s Setting) bool { return e.String(s) != "" }
+
+// List returns the elements of a list that is separated by commas or line breaks. It omits empty ones.
+func (e *Env) List(s Setting) []string {
+	var list []string
+	for element := range strings.FieldsFuncSeq(e.String(s), func(r rune) bool { return r == ',' || r == '\n' }) {
+		if element = strings.TrimSpace(element); element != "" {
+			list = append(list, element)
+		}
+	}
+	return list
+}
+
+// parse converts the value of s. want completes the phrase "must be".
+func parse[T any](e *Env, s Setting, want string, convert func(string) (T, error)) T {
+	var zero T
+	if !e.IsSet(s) {
+		return zero
+	}
+	value, err := convert(e.String(s))
+	if err != nil {
+		e.Rejectf(s, "%v is %.64q: must be %s", s, e.String(s), want)
+		return zero
+	}
+	return value
+}
+
+// parseNonzero is like parse, but rejects zero. In a field, zero selects the default. Whoever sets
+// a variable to 0 more likely means "none" or "no limit", and would not notice the default.
+func parseNonzero[T comparable](e *Env, s Setting, want string, convert func(string) (T, error)) T {
+	var zero T
+	value := parse(e, s, want, convert)
+	if value == zero && e.IsSet(s) && e.Known(s) {
+		e.Rejectf(s, "%v is %.64q: must be positive; unset it to use the default", s, e.String(s))
+	}
+	return value
+}
+
+// Bool parses true or false, in the forms that strconv.ParseBool accepts.
+func (e *Env) Bool(s Setting) bool { return parse(e, s, "true or false", strconv.ParseBool) }
+
+// Int parses a decimal number.
+func (e *Env) Int(s Setting) int { return parse(e, s, "a whole number", strconv.Atoi) }
+
+// NonzeroInt parses a decimal number other than 0.
+func (e *Env) NonzeroInt(s Setting) int { return parseNonzero(e, s, "a whole number", strconv.Atoi) }
+
+// Duration parses a duration other than 0.
+func (e *Env) Duration(s Setting) time.Duration {
+	return parseNonzero(e, s, "a duration with a unit, such as 500ms, 15s or 1m", time.ParseDuration)
+}
+
+// Bytes parses a size other than 0, such as 1048576, 512Mi or 1GiB.
+func (e *Env) Bytes(s Setting) int {
+	return parseNonzero(e, s, "a number of bytes, optionally with KiB, MiB or GiB", parseBytes)
+}
+
+var byteUnits = map[string]int{
+	"":   1,
+	"Ki": 1 << 10, "KiB": 1 << 10,
+	"Mi": 1 << 20, "MiB": 1 << 20,
+	"Gi": 1 << 30, "GiB": 1 << 30,
+}
+
+func parseBytes(text string) (int, error) {
+	digits := strings.TrimRightFunc(text, unicode.IsLetter)
+	unit, ok := byteUnits[text[len(digits):]]
+	n, err := strconv.Atoi(strings.TrimSpace(digits))
+	if !ok || err != nil || n < 0 || n > math.MaxInt/unit {
+		return 0, errors.New("invalid size")
+	}
+	return n * unit, nil
+}
+
+// serviceLink matches the variables that Kubernetes adds to a container for each Service in its
+// namespace. They have our prefix if the Service is called "palisade" or "palisade-members", for
+// example. The variable of a setting must never match.
+var serviceLink = regexp.MustCompile(`_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT(_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)?)$`)
+
+// WarnOfUnknownVariables logs each environment variable that has the prefix but is not a setting,
+// and so may be misspelled. It does not log the value, which may be a secret.
+func WarnOfUnknownVariables(logger *slog.Logger) {
+	for _, entry := range os.Environ() {
+		name, value, _ := strings.Cut(entry, "=")
+		known := slices.ContainsFunc(All, func(s Setting) bool { return s.Variable == name })
+		if known || !strings.HasPrefix(name, Prefix) {
+			continue
+		}
+		// The link PALISADE_PORT is a URL. With a number, someone has tried to choose the port.
+		injected := serviceLink.MatchString(name) && (name != Prefix+"PORT" || strings.Contains(value, "://"))
+		if !injected {
+			logger.Warn("ignoring an unknown environment variable; check its spelling", "name", name)
+		}
+	}
+}

@@ -1,0 +1,126 @@
+package setting
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/palisade-go/palisade/transport"
+)
+
+// maxFileBytes is the size limit of package transport for each TLS file.
+const maxFileBytes = 1 << 20
+
+var (
+	tlsFiles = []Setting{CACert, Cert, Key}
+	tlsRules = []Setting{MemberNames, ClientNames, AdminNames}
+)
+
+// CertificateSettings returns the names of the TLS files and name rules that are set.
+func (e *Env) CertificateSettings() []string {
+	var names []string
+	for _, s := range slices.Concat(tlsFiles, tlsRules) {
+		if e.IsSet(s) {
+			names = append(names, e.Name(s))
+		}
+	}
+	return names
+}
+
+// TLS returns transport.Insecure, or the three files with any name rules. It reads the files, but
+// does not check whom the certificate names. After any problem, the value of Cert is unknown.
+func (e *Env) TLS() transport.TLS {
+	insecure := e.Bool(Insecure)
+	set := e.CertificateSettings()
+	switch {
+	case insecure && len(set) > 0:
+		e.Rejectf(Cert, "%v cannot be combined with %s: unset one or the other", Insecure, strings.Join(set, ", "))
+		return transport.TLS{}
+	case insecure:
+		return transport.Insecure
+	case len(set) == 0:
+		e.Addf("TLS is not configured: set %v, %v and %v, or set %v to true if the cluster does not use TLS", CACert, Cert, Key, Insecure)
+		e.MarkUnknown(Cert)
+		return transport.TLS{}
+	}
+
+	before := len(e.Problems)
+	ca := e.readFile(CACert)
+	cert := e.readFile(Cert)
+	key := e.readFile(Key)
+	if len(e.Problems) == before {
+		_, err := transport.ParseCredentials(ca, cert, key)
+		e.AddTLS(err)
+	}
+	mapper := e.mapper()
+	if len(e.Problems) > before {
+		e.MarkUnknown(Cert)
+	}
+	return transport.TLS{CAFile: e.String(CACert), CertFile: e.String(Cert), KeyFile: e.String(Key), Mapper: mapper}
+}
+
+// readFile returns the contents of the PEM file that s names.
+func (e *Env) readFile(s Setting) []byte {
+	const pemStart, pemStartInBase64 = "-----BEGIN", "LS0tLS1CRUdJT"
+	path := e.String(s)
+	switch {
+	case path == "":
+		e.Addf("%v is missing: set it to the path of a PEM file; TLS needs a CA, a certificate and a key", s)
+		return nil
+	case strings.Contains(path, pemStart) || strings.HasPrefix(path, pemStartInBase64):
+		// The error of os.Open would quote the value, and so put a private key into a log.
+		e.Addf("%v holds the contents of a PEM file: set it to the file's path", s)
+		return nil
+	}
+	text, err := readLimited(path)
+	if err != nil {
+		e.Addf("%v: %w; set it to the path of a PEM file that this process can read", s, err)
+	}
+	return text
+}
+
+func readLimited(path string) ([]byte, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	text, err := io.ReadAll(io.LimitReader(file, maxFileBytes+1))
+	if len(text) > maxFileBytes {
+		return nil, fmt.Errorf("%s is longer than %d bytes", path, maxFileBytes)
+	}
+	return text, err
+}
+
+// mapper returns the Mapper for the name rules, or nil if there are none.
+func (e *Env) mapper() transport.Mapper {
+	rules := transport.NameRules{Members: e.List(MemberNames), Clients: e.List(ClientNames), Admins: e.List(AdminNames)}
+	all := slices.Concat(rules.Members, rules.Clients, rules.Admins)
+	if len(all) == 0 {
+		return nil
+	}
+	if len(rules.Members) == 0 {
+		e.Addf("%v is missing: with any name rules, it must describe the members' certificates, as in node-{id}.example.com", MemberNames)
+		return nil
+	}
+	newMapper := transport.DNSMapper
+	if slices.ContainsFunc(all, func(rule string) bool { return strings.Contains(rule, "spiffe://") }) {
+		newMapper = transport.SPIFFEMapper
+	}
+	// Validate reports the rules of all roles together. To tell which variable is wrong, check the
+	// members' rules, which are required, and then each other list together with them.
+	check := func(s Setting, rules transport.NameRules) bool {
+		err := transport.TLS{Source: transport.Credentials{}, Mapper: newMapper(rules)}.Validate()
+		if err != nil {
+			e.Addf("%v: %w", s, err)
+		}
+		return err == nil
+	}
+	if check(MemberNames, transport.NameRules{Members: rules.Members}) {
+		check(ClientNames, transport.NameRules{Members: rules.Members, Clients: rules.Clients})
+		check(AdminNames, transport.NameRules{Members: rules.Members, Admins: rules.Admins})
+	}
+	return newMapper(rules)
+}

@@ -1,0 +1,209 @@
+package member
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"strings"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/setting"
+)
+
+const defaultInitialMembers = 3
+
+var (
+	readCommonConfig     = bridge.ReadCommonConfig.(func(*setting.Env) coordinator.ClientConfig)
+	validateCommonConfig = bridge.ValidateCommonConfig.(func(coordinator.ClientConfig, *setting.Checker, bridge.Member))
+
+	// hostname is replaced by tests.
+	hostname = os.Hostname
+)
+
+// ConfigFromEnv returns the configuration for [Open] that the environment describes. A single node
+// needs only PALISADE_DIR. A member of a cluster also needs its name, its peers and TLS:
+//
+//	PALISADE_DIR=/var/lib/palisade
+//	PALISADE_CLUSTER=billing
+//	PALISADE_NODE_ID=1
+//	PALISADE_PEERS=1=10.0.0.1:7400,2=10.0.0.2:7400,3=10.0.0.3:7400
+//	PALISADE_CACERT=certs/ca.pem
+//	PALISADE_CERT=certs/node-1.pem
+//	PALISADE_KEY=certs/node-1.key
+//
+// In a Kubernetes StatefulSet, set PALISADE_SERVICE to its headless Service instead of
+// PALISADE_NODE_ID and PALISADE_PEERS. Pod i is then node i+1, at <set>-<i>.<service>:7400. The
+// first PALISADE_INITIAL_MEMBERS pods, 3 by default, bootstrap the cluster. Later pods have Join
+// set, and become members through [coordinator.Coordinator.AddMember].
+//
+// Every other field that holds data has a variable too, such as PALISADE_ZONE or PALISADE_MAX_TTL;
+// docs/configuration.md lists them. An empty variable counts as unset. Logger is slog.Default(),
+// which also gets a warning for each unknown variable that begins with PALISADE_.
+//
+// ConfigFromEnv reads the certificate files, and checks the configuration as Open does. The error
+// wraps [coordinator.ErrInvalid], and lists every problem with the name of its variable.
+func ConfigFromEnv() (Config, error) {
+	logger := slog.Default()
+	setting.WarnOfUnknownVariables(logger)
+	env := setting.Environment()
+	common := readCommonConfig(env)
+	cfg := Config{
+		Dir:             readDir(env),
+		Cluster:         common.Cluster,
+		Join:            env.Bool(setting.Join),
+		Listen:          env.String(setting.Listen),
+		Groups:          env.NonzeroInt(setting.Groups),
+		Replicas:        env.Int(setting.Replicas),
+		Zone:            env.String(setting.Zone),
+		MaxTTL:          env.Duration(setting.MaxTTL),
+		TTL:             common.TTL,
+		ElectionTimeout: env.Duration(setting.ElectionTimeout),
+		Limits:          common.Limits,
+		ClientLimits: ClientLimits{
+			MaxConnections: env.NonzeroInt(setting.MaxClientConnections),
+			MaxSessions:    env.NonzeroInt(setting.MaxClientSessions),
+			MaxBytes:       env.Bytes(setting.MaxClientBytes),
+			MaxWatches:     env.NonzeroInt(setting.MaxClientWatches),
+		},
+		Logger: logger,
+	}
+	cfg.readNetwork(env)
+
+	complete := cfg.withDefaults()
+	validateCommonConfig(complete.common(), &env.Checker, bridge.Member{ElectionTimeout: complete.ElectionTimeout, MaxTTL: complete.MaxTTL})
+	complete.check(&env.Checker)
+	if len(env.Problems) > 0 {
+		err := fmt.Errorf("%w: %w", coordinator.ErrInvalid, errors.Join(env.Problems...))
+		return Config{}, &coordinator.Error{Op: "ConfigFromEnv", Outcome: coordinator.OutcomeNotApplied, Err: err}
+	}
+	return cfg, nil
+}
+
+func readDir(env *setting.Env) string {
+	dir := env.String(setting.Dir)
+	if info, err := os.Stat(dir); err == nil && !info.IsDir() {
+		env.Addf("%v is %q, which is a file: set it to a directory on a persistent disk", setting.Dir, dir)
+	}
+	return dir
+}
+
+// readNetwork sets NodeID, Peers and TLS, and sets Join for a later pod of a StatefulSet.
+func (c *Config) readNetwork(env *setting.Env) {
+	if !env.IsSet(setting.Service) && env.IsSet(setting.InitialMembers) {
+		env.Addf("%v requires %v: set that too, or unset it", setting.InitialMembers, setting.Service)
+	}
+	switch {
+	case env.IsSet(setting.Service):
+		c.readStatefulSet(env)
+	case env.IsSet(setting.Peers):
+		c.NodeID = env.NodeID()
+		c.Peers = env.Peers()
+	default:
+		c.checkSingleNode(env)
+		return
+	}
+	c.checkJoin(env)
+	c.TLS = env.TLS()
+	if c.Cluster == "" {
+		env.Rejectf(setting.Cluster, "%v is missing: set it to the cluster's name, which is also in the certificates", setting.Cluster)
+	}
+}
+
+// checkJoin reports the sizes of Peers that Open would reject once it had read the data directory.
+func (c *Config) checkJoin(env *setting.Env) {
+	if len(c.Peers) == 2 && !c.Join {
+		env.Addf("%v has 2 members: a new cluster needs 1 or at least 3; to join an existing one, set %v to true", setting.Peers, setting.Join)
+	}
+	if len(c.Peers) != 1 || !c.Join {
+		return
+	}
+	if files, _ := os.ReadDir(c.Dir); len(files) == 0 {
+		env.Addf("%v is set and the data directory is empty, but there is no other member to join: list one in %v, or raise %v",
+			setting.Join, setting.Peers, setting.InitialMembers)
+	}
+}
+
+// checkSingleNode checks an environment that names no peers.
+//
+// Suppose that the three members of a new cluster are deployed with a misspelled or empty
+// PALISADE_PEERS. Each would start as a cluster of its own, and all three would grant the same key.
+// So the variables that only make sense with peers are errors here.
+func (c *Config) checkSingleNode(env *setting.Env) {
+	needPeers := env.CertificateSettings()
+	if env.IsSet(setting.NodeID) {
+		needPeers = append(needPeers, setting.NodeID.Variable)
+	}
+	if c.Join {
+		needPeers = append(needPeers, setting.Join.Variable)
+	}
+	if c.Listen != "" {
+		needPeers = append(needPeers, setting.Listen.Variable)
+	}
+	insecure := env.Bool(setting.Insecure)
+	if len(needPeers) > 0 {
+		env.Rejectf(setting.Peers, "%v or %v is missing: set one of them, or unset %s to run a single node without a network",
+			setting.Peers, setting.Service, strings.Join(needPeers, ", "))
+	} else if insecure || c.Cluster != "" {
+		c.Logger.Warn("running as a single node without a network, because neither PALISADE_PEERS nor PALISADE_SERVICE is set")
+	}
+}
+
+// readStatefulSet derives NodeID and Peers from the pod's name. The peers of a later pod are itself and
+// all pods before it.
+func (c *Config) readStatefulSet(env *setting.Env) {
+	before := len(env.Problems)
+	for _, derived := range []setting.Setting{setting.Peers, setting.NodeID} {
+		if env.IsSet(derived) {
+			env.Addf("%v cannot be combined with %v, from which it is derived: unset one or the other", derived, setting.Service)
+		}
+	}
+	initial := cmp.Or(env.NonzeroInt(setting.InitialMembers), defaultInitialMembers)
+	if initial < 1 || initial == 2 || initial > catalog.MaxMembers {
+		env.Addf("%v is %d: must be 1, or 3 to %d", setting.InitialMembers, initial, catalog.MaxMembers)
+	}
+	set, ordinal := readPodName(env)
+	service := env.Service()
+	if len(env.Problems) > before {
+		env.MarkUnknown(setting.NodeID, setting.Peers)
+		return
+	}
+
+	c.NodeID = coordinator.NodeID(ordinal + 1)
+	c.Peers = map[coordinator.NodeID]string{}
+	for i := range max(initial, ordinal+1) {
+		c.Peers[coordinator.NodeID(i+1)] = fmt.Sprintf("%s-%d.%s", set, i, service)
+	}
+	// All pods share one environment, so PALISADE_JOIN=false must not let a later pod bootstrap.
+	c.Join = c.Join || ordinal >= initial
+
+	if _, present := os.LookupEnv(setting.Zone.Variable); present && c.Zone == "" {
+		c.Logger.Warn("PALISADE_ZONE is empty, so this member counts as a zone of its own; " +
+			"a pod has its node's zone label only if the Kubernetes cluster copies it")
+	}
+}
+
+// readPodName returns the name of this pod's StatefulSet, and its ordinal.
+func readPodName(env *setting.Env) (set string, ordinal int) {
+	source := setting.PodName.Variable
+	name := env.String(setting.PodName)
+	var err error
+	if name == "" {
+		source = "the host name"
+		name, err = hostname()
+	}
+	if err == nil {
+		set, ordinal, err = setting.SplitPodName(name)
+	}
+	if err == nil && ordinal >= catalog.MaxMembers {
+		err = fmt.Errorf("its ordinal must be below %d", catalog.MaxMembers)
+	}
+	if err != nil {
+		env.Rejectf(setting.PodName, "%v needs the name of a StatefulSet's pod, such as locks-0, but %s is %.64q: %w; set %v to the pod's name, or use %v and %v instead",
+			setting.Service, source, name, err, setting.PodName, setting.NodeID, setting.Peers)
+	}
+	return set, ordinal
+}
