@@ -246,14 +246,16 @@ func clusterInfo(name string, s catalog.Status, stale bool) topology.Cluster {
 	}
 	for _, m := range s.Members {
 		info.Members = append(info.Members, topology.Member{
-			ID:             NodeID(m.ID),
-			Address:        m.Address,
-			State:          topology.MemberState(m.State),
-			Zone:           m.Zone,
-			Problem:        m.Problem,
-			Replicas:       m.Replicas,
-			Leaders:        m.Leaders,
-			MachineVersion: uint64(m.MachineVersion),
+			ID:              NodeID(m.ID),
+			Address:         m.Address,
+			State:           topology.MemberState(m.State),
+			Zone:            m.Zone,
+			Problem:         m.Problem,
+			Replicas:        m.Replicas,
+			Leaders:         m.Leaders,
+			BuildVersion:    m.BuildVersion,
+			ProtocolVersion: uint64(m.ProtocolVersion),
+			MachineVersion:  uint64(m.MachineVersion),
 		})
 	}
 	for i, g := range s.Groups {

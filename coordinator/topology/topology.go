@@ -91,10 +91,18 @@ type Member struct {
 	// Problem is empty if the member is reachable, has its data directory and the cluster's
 	// election timeout, and has no stalled replica. Otherwise it describes the most serious
 	// problem and how to fix it.
-	Problem        string
-	Replicas       int    // groups in which the member votes
-	Leaders        int    // groups that it leads
-	MachineVersion uint64 // the newest that it supports, or 0 if it is unreachable
+	Problem  string
+	Replicas int // groups in which the member votes
+	Leaders  int // groups that it leads
+
+	// BuildVersion is the version of Palisade in the member's program, or empty if the member is
+	// unreachable. It is normally a module version, such as "v0.1.0". It can also be "path@version"
+	// for a fork, a VCS revision, "(devel)" for source code in a directory, or "(unknown)".
+	BuildVersion string
+	// ProtocolVersion and MachineVersion are the newest that the member supports, or 0 if it is
+	// unreachable.
+	ProtocolVersion uint64
+	MachineVersion  uint64
 }
 
 // Group describes the replicas of a Raft group.

@@ -12,7 +12,6 @@ import (
 	"io"
 	"os"
 	"os/signal"
-	"runtime/debug"
 	"slices"
 	"strings"
 	"syscall"
@@ -150,7 +149,7 @@ var libraryTerms = strings.NewReplacer(
 )
 
 func (c *cli) rootCommand() *cobra.Command {
-	root := parentCommand("palisadectl", "Administer a Palisade cluster", c.statusCommand(), c.memberCommand(), c.recoverCommand(), c.autoRepairCommand(), c.lockCommand(), c.clientCommand(), c.policyCommand(), c.runCommand(), c.certsCommand())
+	root := parentCommand("palisadectl", "Administer a Palisade cluster", c.statusCommand(), c.memberCommand(), c.recoverCommand(), c.autoRepairCommand(), c.lockCommand(), c.clientCommand(), c.policyCommand(), c.runCommand(), c.certsCommand(), c.versionCommand())
 	root.Long = `Administer a Palisade cluster.
 
 palisadectl connects as a client. Membership changes, recoveries and revocations need an admin
@@ -176,8 +175,12 @@ Exit codes (run has its own):
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.SetOut(c.stdout)
 	root.SetErr(c.stderr)
-	if info, ok := debug.ReadBuildInfo(); ok {
-		root.Version = info.Main.Version
+	version := root.Flags().Bool("version", false, "same as the version command")
+	root.RunE = func(cmd *cobra.Command, _ []string) error {
+		if *version {
+			return c.showVersions(cmd.Context())
+		}
+		return cmd.Help()
 	}
 	f := root.PersistentFlags()
 	f.StringSliceVar(&c.endpoints, "endpoints", nil, "comma-separated `host:port` of one or more members")

@@ -155,6 +155,7 @@ func TestMember_EndToEnd(t *testing.T) {
 		expect(t, add(2)+" --no-wait -o json", 0, `"finished": false`)
 		expect(t, add(3), 0, "Finished: add member 3")
 		expect(t, "member list", 0, `\n3 +\S+ +active +2 `)
+		expect(t, "version", 0, `\n3 +\S+ +`+versionPattern)
 		expect(t, "member remove 4", 0, "Finished")
 
 		require.NoError(t, third.Close())
@@ -176,6 +177,7 @@ func TestMember_EndToEnd(t *testing.T) {
 		require.NoError(t, third.Close())
 		expect(t, "status -o json", exitUnavailable, `"stale": true`, `"cluster_id": "`+info.ID.String())
 		expect(t, "member list", 0, "may be stale", info.ID.String(), fmt.Sprintf("Epoch: +%d\n", info.Epoch))
+		expect(t, "version", 0, "may be stale", `\n1 +\S+ +`+versionPattern)
 		expect(t, add(4)+" --command-timeout 100ms", exitUnavailable)
 	})
 }

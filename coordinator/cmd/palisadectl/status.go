@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -30,14 +31,16 @@ type clusterView struct {
 }
 
 type memberView struct {
-	ID             coordinator.NodeID   `json:"id"`
-	Address        string               `json:"address"`
-	Zone           string               `json:"zone,omitzero"`
-	State          topology.MemberState `json:"state"`
-	Problem        string               `json:"problem,omitzero"`
-	Replicas       int                  `json:"replicas"`
-	Leaders        int                  `json:"leaders"`
-	MachineVersion uint64               `json:"machine_version"`
+	ID              coordinator.NodeID   `json:"id"`
+	Address         string               `json:"address"`
+	Zone            string               `json:"zone,omitzero"`
+	State           topology.MemberState `json:"state"`
+	Problem         string               `json:"problem,omitzero"`
+	Replicas        int                  `json:"replicas"`
+	Leaders         int                  `json:"leaders"`
+	BuildVersion    string               `json:"version,omitzero"`
+	ProtocolVersion uint64               `json:"protocol_version"`
+	MachineVersion  uint64               `json:"machine_version"`
 }
 
 type groupView struct {
@@ -143,14 +146,20 @@ Exit codes:
 	}
 }
 
+// readCluster reads the cluster's description, and warns if it is stale.
+func (c *cli) readCluster(ctx context.Context, client *coordinator.Coordinator) (topology.Cluster, error) {
+	info, err := retry(ctx, c, client.Cluster)
+	if err == nil && info.Stale {
+		c.logf("palisadectl: no quorum confirmed this information; it may be stale")
+	}
+	return info, err
+}
+
 // showCluster reads and prints the cluster's description.
 func (c *cli) showCluster(cmd *cobra.Command, render func(table, topology.Cluster)) (info topology.Cluster, err error) {
 	err = c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
-		if info, err = retry(cmd.Context(), c, client.Cluster); err != nil {
+		if info, err = c.readCluster(cmd.Context(), client); err != nil {
 			return err
-		}
-		if info.Stale {
-			c.logf("palisadectl: no quorum confirmed this information; it may be stale")
 		}
 		return c.print(newClusterView(info), func(t table) {
 			t.row("Cluster:", info.Name)
@@ -214,7 +223,7 @@ func memberTable(t table, info topology.Cluster) {
 	t.row()
 	t.row("MEMBER", "ADDRESS", "STATE", "REPLICAS", "LEADERS", "VERSION", "ZONE", "PROBLEM")
 	for _, m := range info.Members {
-		t.row(m.ID, m.Address, m.State, m.Replicas, m.Leaders, nonzero(m.MachineVersion), m.Zone, m.Problem)
+		t.row(m.ID, m.Address, m.State, m.Replicas, m.Leaders, m.BuildVersion, m.Zone, m.Problem)
 	}
 }
 

@@ -394,6 +394,10 @@ type Report struct {
 	// Enforced is the version of the catalog whose Access the node applies to its clients. It exceeds
 	// Version while the node waits for its disk.
 	Enforced uint64 `cbor:"19,keyasint,omitzero" json:",omitzero"`
+
+	// BuildVersion and ProtocolVersion describe the node's binary. They are only for display.
+	BuildVersion    string `cbor:"20,keyasint,omitzero" json:",omitzero"`
+	ProtocolVersion uint16 `cbor:"21,keyasint,omitzero" json:",omitzero"`
 }
 
 // ReplicaReport describes a running replica.

@@ -51,14 +51,16 @@ type Status struct {
 
 // MemberStatus describes a member.
 type MemberStatus struct {
-	ID             NodeID               `cbor:"1,keyasint,omitzero"`
-	Address        string               `cbor:"2,keyasint,omitzero"`
-	State          State                `cbor:"3,keyasint,omitzero"`
-	Problem        string               `cbor:"4,keyasint,omitzero"`
-	Replicas       int                  `cbor:"5,keyasint,omitzero"`
-	Leaders        int                  `cbor:"6,keyasint,omitzero"`
-	MachineVersion statemachine.Version `cbor:"7,keyasint,omitzero"`
-	Zone           string               `cbor:"8,keyasint,omitzero"`
+	ID              NodeID               `cbor:"1,keyasint,omitzero"`
+	Address         string               `cbor:"2,keyasint,omitzero"`
+	State           State                `cbor:"3,keyasint,omitzero"`
+	Problem         string               `cbor:"4,keyasint,omitzero"`
+	Replicas        int                  `cbor:"5,keyasint,omitzero"`
+	Leaders         int                  `cbor:"6,keyasint,omitzero"`
+	MachineVersion  statemachine.Version `cbor:"7,keyasint,omitzero"`
+	Zone            string               `cbor:"8,keyasint,omitzero"`
+	BuildVersion    string               `cbor:"9,keyasint,omitzero"`
+	ProtocolVersion uint16               `cbor:"10,keyasint,omitzero"`
 }
 
 // GroupStatus describes a group.
@@ -94,7 +96,16 @@ func (c *Catalog) Status(reports Reports, elapsed time.Duration) Status {
 	for _, m := range c.Members {
 		problem := cmp.Or(c.problem(m, reports), stallProblem(m.ID, s.Groups), c.ElectionTimeoutProblem(m.ID, reports))
 		s.Members = append(s.Members, MemberStatus{
-			m.ID, m.Address, c.state(m), problem, hosted[m.ID], led[m.ID], reports[m.ID].MachineVersion, m.Zone,
+			ID:              m.ID,
+			Address:         m.Address,
+			State:           c.state(m),
+			Problem:         problem,
+			Replicas:        hosted[m.ID],
+			Leaders:         led[m.ID],
+			MachineVersion:  reports[m.ID].MachineVersion,
+			Zone:            m.Zone,
+			BuildVersion:    reports[m.ID].BuildVersion,
+			ProtocolVersion: reports[m.ID].ProtocolVersion,
 		})
 	}
 	s.Warnings = c.warnings(reports)

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/palisade-go/palisade/coordinator/internal/buildinfo"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/host/admission"
@@ -61,6 +62,8 @@ func (rp *reporter) report() catalog.Report {
 		Zone:            rp.cfg.Zone,
 		ElectionTimeout: rp.cfg.ElectionTimeout,
 		MachineVersion:  rp.cfg.Env.MachineVersion,
+		ProtocolVersion: rp.cfg.Env.ProtocolVersion,
+		BuildVersion:    buildinfo.Version(),
 		Draining:        rp.closing.Load() || diskErr != nil || slow,
 		Slow:            slow,
 		Disk:            node.DiskLevel(),
