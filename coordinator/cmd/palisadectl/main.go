@@ -11,7 +11,6 @@ import (
 	"io"
 	"os"
 	"os/signal"
-	"runtime/debug"
 	"strings"
 	"syscall"
 	"time"
@@ -142,7 +141,7 @@ func execute(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 var libraryTerms = strings.NewReplacer("transport: ", "", "ClientConfig.Seeds", "--endpoints")
 
 func (c *cli) rootCommand() *cobra.Command {
-	root := parentCommand("palisadectl", "Administer a Palisade cluster", c.statusCommand(), c.memberCommand(), c.recoverCommand(), c.autoRepairCommand(), c.lockCommand(), c.clientCommand(), c.policyCommand(), c.runCommand(), c.certsCommand())
+	root := parentCommand("palisadectl", "Administer a Palisade cluster", c.statusCommand(), c.memberCommand(), c.recoverCommand(), c.autoRepairCommand(), c.lockCommand(), c.clientCommand(), c.policyCommand(), c.runCommand(), c.certsCommand(), c.versionCommand())
 	root.Long = `Administer a Palisade cluster.
 
 palisadectl connects as a client. Membership changes, recoveries and revocations need an admin
@@ -168,8 +167,12 @@ Exit codes (run has its own):
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.SetOut(c.stdout)
 	root.SetErr(c.stderr)
-	if info, ok := debug.ReadBuildInfo(); ok {
-		root.Version = info.Main.Version
+	version := root.Flags().Bool("version", false, "same as the version command")
+	root.RunE = func(cmd *cobra.Command, _ []string) error {
+		if *version {
+			return c.showVersions(cmd.Context())
+		}
+		return cmd.Help()
 	}
 	f := root.PersistentFlags()
 	c.flags = f
