@@ -93,3 +93,6 @@ func (c *cli) clientConfig(ctx context.Context) (coordinator.ClientConfig, error
 	}
 	return cfg, nil
 }
+
+// hasEndpoints reports whether a flag or a variable says where the cluster is.
+func (c *cli) hasEndpoints() bool { return c.settingValue(setting.Seeds) != "" }

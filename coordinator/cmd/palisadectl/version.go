@@ -54,7 +54,7 @@ The exit code is 0 even if some members are unreachable, and 3 if all are.`,
 func (c *cli) showVersions(ctx context.Context) error {
 	var info topology.Cluster
 	var readErr error
-	if len(c.endpoints) > 0 {
+	if c.hasEndpoints() {
 		readErr = c.withClient(ctx, func(client *coordinator.Coordinator) (err error) {
 			info, err = c.readCluster(ctx, client)
 			return err
@@ -64,7 +64,7 @@ func (c *cli) showVersions(ctx context.Context) error {
 	if err := c.print(view, view.table); err != nil {
 		return err
 	}
-	if len(c.endpoints) == 0 && c.output == "table" {
+	if !c.hasEndpoints() && c.output == "table" {
 		c.logf("To see the versions of the members, set --endpoints.")
 	}
 	return readErr
