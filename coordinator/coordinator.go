@@ -128,6 +128,7 @@ func (c *Coordinator) start(host protocol.Host, seeds []string) error {
 	v.router.Start()
 	close(v.started)
 	c.background.Go(c.followRecoveries)
+	c.background.Go(c.logStartup)
 	return nil
 }
 

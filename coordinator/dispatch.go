@@ -3,6 +3,7 @@ package coordinator
 import (
 	"context"
 	"log/slog"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -40,9 +41,14 @@ func newDispatcher(observers []Observer, logger *slog.Logger) *dispatcher {
 			d.propagators = append(d.propagators, p)
 		}
 	}
-	if logger != nil {
+	minLevel := slog.Level(math.MinInt)
+	if logger == nil {
+		logger = slog.Default()
+		minLevel = slog.LevelWarn
+	}
+	if logger.Handler() != slog.DiscardHandler {
 		d.logs = newSubscriber(logWriter{logger}, logBacklog, 0)
-		d.logger = slog.New(&asyncHandler{d.logs, logger.Handler})
+		d.logger = slog.New(&asyncHandler{d.logs, minLevel, logger.Handler})
 	}
 	return d
 }
@@ -189,11 +195,12 @@ func (s *subscriber) waitForBatch() {
 // of the application's handler may block, so even Enabled, WithAttrs and WithGroup
 // are deferred to the logWriter's goroutine.
 type asyncHandler struct {
-	queue  *subscriber
-	target func() slog.Handler
+	queue    *subscriber
+	minLevel slog.Level
+	target   func() slog.Handler
 }
 
-func (h *asyncHandler) Enabled(context.Context, slog.Level) bool { return true }
+func (h *asyncHandler) Enabled(_ context.Context, level slog.Level) bool { return level >= h.minLevel }
 
 func (h *asyncHandler) Handle(_ context.Context, r slog.Record) error {
 	h.queue.put(&logEvent{h.target, r.Clone()})
@@ -201,11 +208,11 @@ func (h *asyncHandler) Handle(_ context.Context, r slog.Record) error {
 }
 
 func (h *asyncHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return &asyncHandler{h.queue, sync.OnceValue(func() slog.Handler { return h.target().WithAttrs(attrs) })}
+	return &asyncHandler{h.queue, h.minLevel, sync.OnceValue(func() slog.Handler { return h.target().WithAttrs(attrs) })}
 }
 
 func (h *asyncHandler) WithGroup(name string) slog.Handler {
-	return &asyncHandler{h.queue, sync.OnceValue(func() slog.Handler { return h.target().WithGroup(name) })}
+	return &asyncHandler{h.queue, h.minLevel, sync.OnceValue(func() slog.Handler { return h.target().WithGroup(name) })}
 }
 
 type logEvent struct {

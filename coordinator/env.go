@@ -39,8 +39,10 @@ func ClientConfigFromEnv() (ClientConfig, error) {
 func init() {
 	bridge.ReadClientConfig = readClientConfig
 	bridge.ReadCommonConfig = readCommonConfig
-	bridge.ValidateCommonConfig = func(cfg ClientConfig, check *setting.Checker, m bridge.Member) {
-		cfg.withDefaults().validateCommon(check, m.ElectionTimeout, m.MaxTTL)
+	bridge.ValidateCommonConfig = func(cfg ClientConfig, check *setting.Checker, m bridge.Member) ClientConfig {
+		cfg = cfg.withDefaults()
+		cfg.validateCommon(check, m.ElectionTimeout, m.MaxTTL)
+		return cfg
 	}
 }
 

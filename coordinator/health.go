@@ -79,13 +79,17 @@ func (c *Coordinator) Ready() error {
 	return nil
 }
 
-func (c *Coordinator) checkReady() error {
+func (c *Coordinator) checkReady() error { return c.readiness(c.unavailable) }
+
+// readiness returns why the process is not ready, or nil. It passes the causes that the state of the
+// peers may account for through explain.
+func (c *Coordinator) readiness(explain func(cause error) error) error {
 	if err := c.closedErr(); err != nil {
 		return err
 	}
 	v := c.view()
 	if !v.router.Connected() {
-		return cmp.Or(v.router.Refusal(), c.unavailable(errNotConnected))
+		return cmp.Or(v.router.Refusal(), explain(errNotConnected))
 	}
 	health := c.health()
 	if health.StorageErr != nil {
@@ -95,7 +99,7 @@ func (c *Coordinator) checkReady() error {
 		return health.MemberErr
 	}
 	if c.recovering() {
-		return c.unavailable(errNotGranting)
+		return explain(errNotGranting)
 	}
 	for _, g := range v.groups {
 		if !g.route.Active() {
@@ -105,11 +109,11 @@ func (c *Coordinator) checkReady() error {
 			return err
 		}
 		if !g.route.Status().Ready {
-			return fmt.Errorf("group %d: %w", g.id, c.unavailable(errNoRoute))
+			return fmt.Errorf("group %d: %w", g.id, explain(errNoRoute))
 		}
 	}
 	if health.CatchUpErr != nil {
-		return c.unavailable(health.CatchUpErr)
+		return explain(health.CatchUpErr)
 	}
 	return nil
 }

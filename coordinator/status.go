@@ -107,9 +107,6 @@ type GroupStatus struct {
 	Term         uint64
 	AppliedIndex uint64
 
-	// MachineVersion is the version of the group's state machine.
-	MachineVersion uint64
-
 	Leases       int // leases held by all processes
 	Waiters      int // queued requests from all processes
 	Delays       int // ended leases whose minimum hold or lock-delay has not elapsed
@@ -254,7 +251,7 @@ func (g *group) status() GroupStatus {
 	}
 	status := GroupStatus{
 		Group: int(g.id), Hosted: hosted, Via: NodeID(route.Via), Leader: NodeID(r.Leader), Term: r.Term,
-		AppliedIndex: uint64(r.Meta.Applied), MachineVersion: uint64(r.Meta.Version),
+		AppliedIndex: uint64(r.Meta.Applied),
 		Leases: r.Stats.Leases, Waiters: r.Stats.Waiters, Delays: r.Stats.Delays, Keys: r.Stats.Keys, LongestQueue: r.Stats.LongestQueue,
 		OpenSessions: r.Stats.Sessions, ApplyDuration: applying,
 	}

@@ -130,8 +130,12 @@ type Config struct {
 	// ClientLimits bounds the resources that clients can use on the members.
 	ClientLimits ClientLimits
 
-	// Logger receives log records from Raft, storage and the transport. If nil,
-	// logging is disabled.
+	// Logger receives log records from Raft, storage and the transport. While the node
+	// is not ready after its start, Logger gets a warning that says what it waits for: first after
+	// 3 seconds, and eventually once a minute.
+	//
+	// If Logger is nil, warnings and errors go to slog.Default(). To disable logging, use
+	// slog.New(slog.DiscardHandler).
 	//
 	// The handler runs on a dedicated goroutine, so it cannot stall the node. If
 	// it falls 1,024 records behind, further records are dropped and counted in
@@ -341,7 +345,7 @@ func sortedIDs(ids iter.Seq[coordinator.NodeID]) (sorted []catalog.NodeID) {
 }
 
 // MaxCloseDuration returns an upper bound on the duration of Coordinator.Close:
-// 3 election timeouts plus 30 seconds, plus 1 second if Logger or Observers is set. The bound
+// 3 election timeouts plus 31 seconds. The bound
 // holds even if the disk is full or stalled. Close normally takes well under a second.
 //
 // Use it to choose a supervisor's kill timeout. In Kubernetes:
@@ -350,9 +354,5 @@ func sortedIDs(ids iter.Seq[coordinator.NodeID]) (sorted []catalog.NodeID) {
 func (c Config) MaxCloseDuration() time.Duration {
 	c = c.withDefaults()
 	const margin = time.Second // for Close to return after its timeout
-	d := bridge.StopTimeout(c.ElectionTimeout) + margin
-	if c.Logger != nil || len(c.Observers) > 0 {
-		d += bridge.FlushTimeout
-	}
-	return d
+	return bridge.StopTimeout(c.ElectionTimeout) + bridge.FlushTimeout + margin
 }

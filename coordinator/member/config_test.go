@@ -2,7 +2,6 @@ package member
 
 import (
 	"errors"
-	"log/slog"
 	"strings"
 	"testing"
 	"time"
@@ -67,9 +66,7 @@ func TestConfig_CopiesPeers(t *testing.T) {
 
 // Deployments derive their grace periods from these values.
 func TestConfig_MaxCloseDuration(t *testing.T) {
-	require.Equal(t, 33*time.Second, Config{Peers: threePeers()}.MaxCloseDuration())
-	require.Equal(t, 30*time.Second+300*time.Millisecond, Config{}.MaxCloseDuration(), "a single node")
-	require.Equal(t, 34*time.Second, Config{Peers: threePeers(), Observers: make([]coordinator.Observer, 1)}.MaxCloseDuration())
-	require.Equal(t, 34*time.Second, Config{Peers: threePeers(), Logger: slog.Default()}.MaxCloseDuration())
-	require.Equal(t, time.Minute, Config{Peers: threePeers(), ElectionTimeout: 10 * time.Second}.MaxCloseDuration())
+	require.Equal(t, 34*time.Second, Config{Peers: threePeers()}.MaxCloseDuration())
+	require.Equal(t, 31*time.Second+300*time.Millisecond, Config{}.MaxCloseDuration(), "a single node")
+	require.Equal(t, 61*time.Second, Config{Peers: threePeers(), ElectionTimeout: 10 * time.Second}.MaxCloseDuration())
 }

@@ -18,7 +18,7 @@ const defaultInitialMembers = 3
 
 var (
 	readCommonConfig     = bridge.ReadCommonConfig.(func(*setting.Env) coordinator.ClientConfig)
-	validateCommonConfig = bridge.ValidateCommonConfig.(func(coordinator.ClientConfig, *setting.Checker, bridge.Member))
+	validateCommonConfig = bridge.ValidateCommonConfig.(func(coordinator.ClientConfig, *setting.Checker, bridge.Member) coordinator.ClientConfig)
 
 	// hostname is replaced by tests.
 	hostname = os.Hostname

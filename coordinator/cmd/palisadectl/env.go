@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"log/slog"
 	"maps"
 	"os"
 	"slices"
@@ -88,6 +89,7 @@ func (c *cli) clientConfig(ctx context.Context) (coordinator.ClientConfig, error
 	if err := errors.Join(env.Problems...); err != nil {
 		return coordinator.ClientConfig{}, exitf(exitUsage, "%v", err)
 	}
+	cfg.Logger = slog.New(slog.DiscardHandler) // the commands report their own errors
 	if cfg.TLS == transport.Insecure {
 		cfg.Name = "palisadectl"
 	}

@@ -36,9 +36,10 @@ var ReadClientConfig any
 //	func(*setting.Env) coordinator.ClientConfig
 var ReadCommonConfig any
 
-// ValidateCommonConfig makes the checks of OpenMember. It uses only the durations of the Member.
+// ValidateCommonConfig applies the defaults, makes the checks of OpenMember and returns the completed
+// ClientConfig. It uses only the durations of the Member.
 //
-//	func(coordinator.ClientConfig, *setting.Checker, Member)
+//	func(coordinator.ClientConfig, *setting.Checker, Member) coordinator.ClientConfig
 var ValidateCommonConfig any
 
 // ResolveOptions reads acquire options, which are opaque.

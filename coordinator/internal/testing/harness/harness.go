@@ -49,6 +49,7 @@ const (
 // would only log fails them.
 func Main(m *testing.M) {
 	hooks.PanicOnBug.Store(true)
+	slog.SetLogLoggerLevel(slog.LevelError + 1) // silences the processes that have no Logger
 	testutil.PrepareBubbles()
 	goleak.VerifyTestMain(m)
 }

@@ -1,0 +1,42 @@
+package main
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/spf13/pflag"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/setting"
+)
+
+func TestGlobalFlags_HaveVariables(t *testing.T) {
+	var c cli
+	c.rootCommand()
+	found := map[*pflag.Flag]bool{}
+	for _, s := range setting.All {
+		found[c.flagOf(s)] = true
+	}
+	c.flags.VisitAll(func(flag *pflag.Flag) { require.True(t, found[flag], flag.Name) })
+}
+
+func TestGlobalFlags_InEnvironmentOfMember(t *testing.T) {
+	c := newTestCluster(t)
+	for name, value := range map[string]string{
+		"ENDPOINTS": "", "PEERS": "1=" + c.addrs[0], "CERT": "certs/node-1.pem", "KEY": "certs/node-1.key\n",
+		"NAME": "application", "TTL": "not for palisadectl",
+	} {
+		t.Setenv(setting.Prefix+name, value)
+	}
+	expect(t, "member list", exitUsage, "PALISADE_CERT: wrong certificate role")
+	expect(t, "member list --key absent", exitUsage, "--key: open absent")
+	code, output := invoke(t, "member list --cert certs/admin-alice.pem --key certs/admin-alice.key")
+	require.Zero(t, code, output)
+	require.Contains(t, output, c.addrs[0])
+
+	t.Setenv("PALISADE_SERVICE", "locks.prod")
+	require.Equal(t, "locks.prod:7400", memberEndpoints())
+	t.Setenv("PALISADE_OUTPUT", "yaml")
+	t.Setenv("PALISADE_COMMAND_TIMEOUT", "5")
+	expect(t, "status", exitUsage, "PALISADE_OUTPUT", "PALISADE_COMMAND_TIMEOUT")
+}

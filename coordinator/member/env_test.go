@@ -1,0 +1,399 @@
+package member
+
+import (
+	"fmt"
+	"log/slog"
+	"os"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
+	"github.com/palisade-go/palisade/coordinator/internal/setting"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/transport/certs"
+)
+
+// These tests also cover coordinator.ClientConfigFromEnv, which shares the variables and the parser.
+
+// Valid environments, in the form that setEnv takes.
+const (
+	memberEnv = "DIR=data|CLUSTER=billing|NODE_ID=1|PEERS=1=a:1,2=b:1,3=c:1|CACERT=ca.pem|CERT=node-1.pem|KEY=node-1.key"
+	podEnv    = "DIR=data|CLUSTER=billing|SERVICE=locks|INSECURE=true"
+	clientEnv = "ENDPOINTS=a:1|CACERT=ca.pem|CERT=client-worker.pem|KEY=client-worker.key"
+	noFiles   = "CACERT=|CERT=|KEY="
+)
+
+// setEnv replaces all variables that have the prefix. Each list has the form "A=1|B=2", without the
+// prefix. It returns the output of the default logger.
+func setEnv(t *testing.T, lists ...string) *testutil.Buffer {
+	for _, entry := range os.Environ() {
+		if name, _, _ := strings.Cut(entry, "="); strings.HasPrefix(name, setting.Prefix) {
+			t.Setenv(name, "") // restores it later
+			require.NoError(t, os.Unsetenv(name))
+		}
+	}
+	for entry := range strings.SplitSeq(strings.Join(lists, "|"), "|") {
+		if name, value, found := strings.Cut(entry, "="); found {
+			t.Setenv(setting.Prefix+name, value)
+		}
+	}
+	var log testutil.Buffer
+	testutil.SetDefaultLogger(t, slog.New(slog.NewTextHandler(&log, nil)))
+	return &log
+}
+
+func setHostname(t *testing.T, name string) {
+	hostname = func() (string, error) { return name, nil }
+	t.Cleanup(func() { hostname = os.Hostname })
+}
+
+// useCertificates changes to a directory with the files that the environments above name.
+func useCertificates(t *testing.T) {
+	t.Chdir(t.TempDir())
+	_, err := certs.Ensure(".", certs.Request{Cluster: "billing", Members: []uint64{1}, Clients: []string{"worker"}})
+	require.NoError(t, err)
+}
+
+// dataFields returns the fields of a configuration by path, except for those that hold code.
+func dataFields(prefix string, v reflect.Value, fields map[string]reflect.Value) map[string]reflect.Value {
+	for i := range v.NumField() {
+		field := v.Type().Field(i)
+		path := prefix + field.Name
+		switch {
+		case !field.IsExported(), slices.Contains([]string{"Logger", "Observers", "TLS.Source"}, path):
+		case field.Type.Kind() == reflect.Struct:
+			dataFields(path+".", v.Field(i), fields)
+		default:
+			fields[path] = v.Field(i)
+		}
+	}
+	return fields
+}
+
+func fieldsOf(cfg any) map[string]reflect.Value {
+	return dataFields("", reflect.ValueOf(cfg), map[string]reflect.Value{})
+}
+
+// A new field fails this test until it has a variable that sets it.
+func TestConfigFromEnv_SetsEveryField(t *testing.T) {
+	useCertificates(t)
+	const all = "TTL=20s|MAX_KEYS=2|MAX_WAITERS=3|MAX_REQUESTS=4|MAX_CACHED_KEYS=5|JOIN=true|LISTEN=:9|ZONE=z|GROUPS=6|REPLICAS=3|" +
+		"MAX_TTL=2m|ELECTION_TIMEOUT=2s|MAX_CLIENT_CONNECTIONS=7|MAX_CLIENT_SESSIONS=8|MAX_CLIENT_BYTES=9Mi|MAX_CLIENT_WATCHES=10|" +
+		"NAME=worker|INSTANCE=i|ENDPOINTS=a:1,b:1|DIR=data|NODE_ID=1|PEERS=1=a:1,2=b:1,3=c:1"
+	limits := coordinator.Limits{MaxKeys: 2, MaxWaiters: 3, MaxRequests: 4, MaxCachedKeys: 5}
+
+	log := setEnv(t, memberEnv, all)
+	member, err := ConfigFromEnv()
+	require.NoError(t, err)
+	require.Equal(t, Config{
+		Dir: "data", Cluster: "billing", NodeID: 1, Peers: map[coordinator.NodeID]string{1: "a:1", 2: "b:1", 3: "c:1"},
+		Join: true, TLS: certs.Files(".", transport.Identity{Node: 1}), Listen: ":9", Groups: 6, Replicas: 3, Zone: "z",
+		MaxTTL: 2 * time.Minute, TTL: 20 * time.Second, ElectionTimeout: 2 * time.Second, Limits: limits,
+		ClientLimits: ClientLimits{MaxConnections: 7, MaxSessions: 8, MaxBytes: 9 << 20, MaxWatches: 10}, Logger: slog.Default(),
+	}, member)
+	require.Empty(t, log.String())
+
+	setEnv(t, clientEnv, all)
+	client, err := coordinator.ClientConfigFromEnv()
+	require.NoError(t, err)
+	require.Equal(t, coordinator.ClientConfig{
+		Cluster: "billing", Seeds: []string{"a:1", "b:1"}, TLS: certs.Files(".", transport.Identity{Client: "worker"}),
+		Name: "worker", Instance: "i", TTL: 20 * time.Second, Limits: limits, Logger: slog.Default(),
+	}, client)
+
+	for _, cfg := range []any{member, client} {
+		for path, value := range fieldsOf(cfg) {
+			require.True(t, slices.ContainsFunc(setting.All, func(s setting.Setting) bool { return s.Field == path }), "%s has no variable", path)
+			if path != "TLS.Mapper" { // see TestConfigFromEnv_NameRules
+				require.False(t, value.IsZero(), "%T.%s is not set", cfg, path)
+			}
+		}
+	}
+}
+
+func TestConfigFromEnv_NameRules(t *testing.T) {
+	t.Chdir(t.TempDir())
+	ca := tlstest.NewCA(t)
+	for name, tt := range map[string]struct {
+		rules          string
+		member, client tlstest.CertSpec
+	}{
+		"DNS": {
+			"MEMBER_NAMES=7=db.test, node-{id}.test|CLIENT_NAMES={name}.apps.test|ADMIN_NAMES={name}.ops.test",
+			tlstest.CertSpec{DNSNames: []string{"node-1.test"}}, tlstest.CertSpec{DNSNames: []string{"alice.ops.test"}},
+		},
+		"SPIFFE": {
+			"MEMBER_NAMES=all=spiffe://test/locks|CLIENT_NAMES=spiffe://test/apps/{name}",
+			tlstest.CertSpec{URIs: []string{"spiffe://test/locks"}}, tlstest.CertSpec{URIs: []string{"spiffe://test/apps/worker"}},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			files := func(spec tlstest.CertSpec) string {
+				tls := ISSUE
+				return fmt.Sprintf("CACERT=%s|CERT=%s|KEY=%s", tls.CAFile, tls.CertFile, tls.KeyFile)
+			}
+			setEnv(t, memberEnv, tt.rules, files(tt.member))
+			member, err := ConfigFromEnv()
+			require.NoError(t, err)
+			require.NotNil(t, member.TLS.Mapper)
+
+			setEnv(t, clientEnv, "CLUSTER=billing", tt.rules, files(tt.client))
+			client, err := coordinator.ClientConfigFromEnv()
+			require.NoError(t, err)
+			require.NotNil(t, client.TLS.Mapper)
+		})
+	}
+}
+
+func TestConfigFromEnv_IgnoresWhiteSpaceAndEmptyValues(t *testing.T) {
+	setEnv(t, "DIR= data\n|CLUSTER=c\r\n|NODE_ID= 2|PEERS= 1 = a:1 ,\n2=[::1]:1\r\n3=c:1,|INSECURE=true\n|CERT= |GROUPS=|SERVICE=|MAX_CLIENT_BYTES=2 GiB|REPLICAS=0")
+	cfg, err := ConfigFromEnv()
+	require.NoError(t, err)
+	require.Equal(t, Config{
+		Dir: "data", Cluster: "c", NodeID: 2, Peers: map[coordinator.NodeID]string{1: "a:1", 2: "[::1]:1", 3: "c:1"},
+		TLS: transport.Insecure, ClientLimits: ClientLimits{MaxBytes: 2 << 30}, Logger: slog.Default(),
+	}, cfg)
+}
+
+func TestConfigFromEnv_StatefulSet(t *testing.T) {
+	for _, tt := range []struct {
+		hostname, env string
+		id            coordinator.NodeID
+		peers         int
+		address       string
+		join          bool
+	}{
+		{"app-0", "", 1, 3, "app-0.locks:7400", false},
+		{"lock-2b-2", "SERVICE=locks.prod.svc:9", 3, 3, "lock-2b-2.locks.prod.svc:9", false},
+		{"app-1.locks.prod.svc.cluster.local", "SERVICE=locks.prod.svc.cluster.local.", 2, 3, "app-1.locks.prod.svc.cluster.local.:7400", false},
+		{"ip-10-0-0-7", "POD_NAME=app-1", 2, 3, "app-1.locks:7400", false},
+		{"app-0", "INITIAL_MEMBERS=1", 1, 1, "app-0.locks:7400", false},
+		{"app-1", "INITIAL_MEMBERS=1", 2, 2, "app-1.locks:7400", true},
+		{"app-3", "INITIAL_MEMBERS=5", 4, 5, "app-3.locks:7400", false},
+		{"app-3", "JOIN=false", 4, 4, "app-3.locks:7400", true},
+		{"app-0", "JOIN=true", 1, 3, "app-0.locks:7400", true},
+		{"app-63", "", 64, 64, "app-63.locks:7400", true},
+	} {
+		t.Run(tt.hostname+" "+tt.env, func(t *testing.T) {
+			setEnv(t, podEnv, tt.env)
+			setHostname(t, tt.hostname)
+			cfg, err := ConfigFromEnv()
+			require.NoError(t, err)
+			require.Equal(t, tt.id, cfg.NodeID)
+			require.Len(t, cfg.Peers, tt.peers)
+			require.Equal(t, tt.address, cfg.Peers[tt.id])
+			require.Equal(t, tt.join, cfg.Join)
+		})
+	}
+}
+
+// requireProblems checks that err has exactly one line for each pattern, in which $ stands for the prefix.
+func requireProblems(t *testing.T, err error, patterns string) {
+	t.Helper()
+	require.ErrorIs(t, err, coordinator.ErrInvalid)
+	t.Log(err)
+	want := strings.Split(patterns, "|")
+	require.Len(t, strings.Split(err.Error(), "\n"), len(want))
+	for _, pattern := range want {
+		require.Regexp(t, strings.ReplaceAll(pattern, "$", setting.Prefix), err.Error())
+	}
+	require.NotContains(t, err.Error(), "secret")
+}
+
+func TestConfigFromEnv_Errors(t *testing.T) {
+	useCertificates(t)
+	setHostname(t, "app-0")
+	for base, cases := range map[string]map[string]string{
+		"": {
+			"":                   "$DIR is missing",
+			"DIR=ca.pem":         "$DIR .* is a file",
+			"DIR=d|NODE_ID=2":    "$PEERS or $SERVICE is missing.* $NODE_ID",
+			"DIR=d|JOIN=true":    "$PEERS or $SERVICE is missing.* $JOIN",
+			"DIR=d|LISTEN=:1":    "$PEERS or $SERVICE is missing.* $LISTEN",
+			"DIR=d|CERT=c":       "$PEERS or $SERVICE is missing.* $CERT",
+			"DIR=d|INSECURE=yes": "$INSECURE .* true or false",
+		},
+		memberEnv: {
+			"CLUSTER=":                       "$CLUSTER is missing",
+			"CLUSTER=a b":                    "$CLUSTER: .* not valid",
+			"CLUSTER=other":                  "$CERT: .* check $CLUSTER",
+			"NODE_ID=":                       "$NODE_ID is missing",
+			"NODE_ID=0":                      "$NODE_ID .* from 1",
+			"NODE_ID=one":                    "$NODE_ID .* from 1",
+			"NODE_ID=2":                      "$CERT: certificate is for",
+			"PEERS=2=a:1,3=b:1,4=c:1":        "$NODE_ID 1 is not in $PEERS",
+			"PEERS=,":                        "$PEERS .* id=host:port",
+			"PEERS=a:1,2=b:1,3=c:1":          `$PEERS has the entry "a:1"`,
+			"PEERS=1=a:1,1=b:1,3=c:1":        "$PEERS lists node 1 twice",
+			"PEERS=1=a,2=b:0,3=c:1":          `$PEERS\[1\].* host:port|$PEERS\[2\].* 65535`,
+			"PEERS=1=a:1,2=A:1,3=c:1":        "$PEERS.* same address",
+			"PEERS=1=a:1,2=b:1":              "$PEERS has 2 members.* $JOIN",
+			"PEERS=1=a:1|JOIN=true":          "$JOIN is set.* $PEERS",
+			"INITIAL_MEMBERS=3":              "$INITIAL_MEMBERS requires $SERVICE",
+			"SERVICE=locks":                  "$PEERS cannot be combined with $SERVICE|$NODE_ID cannot be combined with $SERVICE",
+			"LISTEN=7400":                    "$LISTEN.* host:port",
+			"ZONE=a b":                       "$ZONE is",
+			"GROUPS=257":                     "$GROUPS is 257: must be 1 to 256",
+			"GROUPS=0":                       "$GROUPS .* unset it",
+			"REPLICAS=2":                     "$REPLICAS is 2",
+			"MAX_TTL=60|TTL=2m":              "$MAX_TTL .* with a unit",
+			"MAX_TTL=25h":                    "$MAX_TTL is 25h",
+			"MAX_TTL=10s":                    "$TTL is 15s.* $MAX_TTL",
+			"ELECTION_TIMEOUT=5s":            "$TTL is 15s.* $ELECTION_TIMEOUT",
+			"ELECTION_TIMEOUT=120ms":         "$ELECTION_TIMEOUT is 120ms",
+			"MAX_CLIENT_BYTES=1GB":           "$MAX_CLIENT_BYTES .* GiB",
+			"MAX_CLIENT_BYTES=17179869185Gi": "$MAX_CLIENT_BYTES .* GiB",
+			"MAX_CLIENT_WATCHES=-1":          "$MAX_CLIENT_WATCHES is -1",
+			noFiles:                          "set $CACERT, $CERT and $KEY, or set $INSECURE",
+			noFiles + "|INSECURE=yes":        "$INSECURE .* true or false",
+			"INSECURE=true":                  "$INSECURE cannot be combined with $CACERT, $CERT, $KEY",
+			"KEY=":                           "$KEY is missing",
+			"CACERT=absent|CERT=.":           "$CACERT: open absent|$CERT: read ",
+			"CACERT=node-1.key":              "$CACERT: unexpected PEM block",
+			"KEY=client-worker.key":          "$CERT and $KEY: .* does not match",
+			"KEY=-----BEGIN secret":          "$KEY holds the contents",
+			"KEY=LS0tLS1CRUdJTsecret":        "$KEY holds the contents",
+			"CLIENT_NAMES={name}.test":       "$MEMBER_NAMES is missing",
+			"MEMBER_NAMES=node.test":         `$MEMBER_NAMES: .*"node.test"`,
+			"MEMBER_NAMES={id}.test":         "$CERT does not fit $MEMBER_NAMES",
+			"MEMBER_NAMES={id}.test|CLIENT_NAMES=x|ADMIN_NAMES=y": "$CLIENT_NAMES: |$ADMIN_NAMES: ",
+			"DIR=|JOIN=yes|KEY=absent|MAX_KEYS=129|NODE_ID=4":     "$DIR|$JOIN|$KEY|$MAX_KEYS|$NODE_ID",
+		},
+		podEnv: {
+			"SERVICE=Locks":              "$SERVICE .* lower-case",
+			"SERVICE=locks:0":            "$SERVICE .* 65535",
+			"SERVICE=tcp://10.0.0.1:1":   "$SERVICE .* headless Service",
+			"SERVICE=10.0.0.1":           "$SERVICE .* IP address",
+			"INITIAL_MEMBERS=2":          "$INITIAL_MEMBERS is 2",
+			"INITIAL_MEMBERS=65":         "$INITIAL_MEMBERS is 65",
+			"INITIAL_MEMBERS=three":      "$INITIAL_MEMBERS .* whole number",
+			"POD_NAME=app-5d9c7b-x2x4z":  "$SERVICE needs .* $POD_NAME is",
+			"POD_NAME=7":                 "$POD_NAME .* ordinal",
+			"POD_NAME=app-01":            "$POD_NAME .* ordinal",
+			"POD_NAME=app--1":            "$POD_NAME .* hyphen",
+			"POD_NAME=app-64":            "$POD_NAME .* below 64",
+			"SERVICE=-|LISTEN=:1|TTL=1x": "$SERVICE|$TTL",
+		},
+	} {
+		for env, want := range cases {
+			t.Run(env, func(t *testing.T) {
+				setEnv(t, base, env)
+				cfg, err := ConfigFromEnv()
+				requireProblems(t, err, want)
+				require.Zero(t, cfg)
+			})
+		}
+	}
+
+	setEnv(t, podEnv)
+	setHostname(t, "laptop")
+	_, err := ConfigFromEnv()
+	requireProblems(t, err, `$SERVICE needs .* the host name is "laptop".* $NODE_ID and $PEERS`)
+}
+
+func TestClientConfigFromEnv_Errors(t *testing.T) {
+	useCertificates(t)
+	for env, want := range map[string]string{
+		"ENDPOINTS=":                     "$ENDPOINTS is empty",
+		"ENDPOINTS=a,http://b:1":         `$ENDPOINTS\[0\]|$ENDPOINTS\[1\]`,
+		"CLUSTER=other":                  "$CERT: .* check $CLUSTER",
+		"CERT=node-1.pem|KEY=node-1.key": "$CERT: wrong certificate role",
+		"MEMBER_NAMES={id}.test":         "name rules require $CLUSTER",
+		noFiles + "|INSECURE=true":       "$INSECURE requires $CLUSTER",
+		noFiles + "|ENDPOINTS=":          "$CACERT|$ENDPOINTS",
+		"NAME=other":                     "$NAME .* use $INSTANCE",
+		"INSTANCE=a b":                   "$INSTANCE .* without spaces",
+		"TTL=1ms|MAX_WAITERS=-1":         "$TTL is 1ms|$MAX_WAITERS is -1",
+	} {
+		t.Run(env, func(t *testing.T) {
+			setEnv(t, clientEnv, env)
+			cfg, err := coordinator.ClientConfigFromEnv()
+			requireProblems(t, err, want)
+			require.Zero(t, cfg)
+		})
+	}
+}
+
+func TestConfigFromEnv_Warnings(t *testing.T) {
+	setHostname(t, "app-0")
+	const (
+		serviceLinks = "PORT=tcp://10.0.0.1:7400|SERVICE_HOST=10.0.0.1|SERVICE_PORT=7400|SERVICE_PORT_RAFT=7400|PORT_7400_TCP=x|" +
+			"PORT_7400_TCP_ADDR=x|PORT_7400_TCP_PORT=x|PORT_7400_TCP_PROTO=x|WEB_SERVICE_HOST=x|WEB_PORT=x"
+		palisadectl = "LOCK_KEY=k|TOKEN=1|OUTPUT=json|COMMAND_TIMEOUT=1s|ENDPOINTS=a:1"
+	)
+	for env, want := range map[string]string{
+		serviceLinks:   `^$`,
+		palisadectl:    `^$`,
+		"GRUOPS=value": `^.*unknown environment variable.* name=PALISADE_GRUOPS\n$`,
+		"PORT=7401":    `name=PALISADE_PORT\n`,
+		"ZONE=":        "PALISADE_ZONE is empty",
+		"SERVICE=":     "running as a single node",
+	} {
+		t.Run(env, func(t *testing.T) {
+			log := setEnv(t, podEnv, env)
+			_, err := ConfigFromEnv()
+			require.NoError(t, err)
+			require.Regexp(t, want, log.String())
+		})
+	}
+
+	log := setEnv(t, podEnv, "ENDPOINTS=a:1|SEEDS=a:1")
+	cfg, err := coordinator.ClientConfigFromEnv()
+	require.NoError(t, err)
+	require.Zero(t, cfg.TTL, "a policy may lower the default")
+	require.Regexp(t, `^.*name=PALISADE_SEEDS\n$`, log.String())
+}
+
+func TestConfigFromEnv_OpensMemberAndClient(t *testing.T) {
+	useCertificates(t)
+	address := testutil.ReserveAddrs(t, 1)[0]
+	setEnv(t, memberEnv, "PEERS=1="+address, "GROUPS=1|ELECTION_TIMEOUT=100ms")
+	memberCfg, err := ConfigFromEnv()
+	require.NoError(t, err)
+	member, err := Open(t.Context(), memberCfg)
+	require.NoError(t, err)
+	defer member.Close()
+
+	setEnv(t, clientEnv, "ENDPOINTS="+address)
+	clientCfg, err := coordinator.ClientConfigFromEnv()
+	require.NoError(t, err)
+	client, err := coordinator.Connect(t.Context(), clientCfg)
+	require.NoError(t, err)
+	defer client.Close()
+	require.NoError(t, client.WaitReady(t.Context()))
+}
+
+func TestConfigurationPage_MatchesCode(t *testing.T) {
+	page, err := os.ReadFile("../../docs/configuration.md")
+	require.NoError(t, err)
+	row := regexp.MustCompile("(?m)^\\| `(PALISADE_\\w+)` \\| (?:`(.*?)` )?\\| (?:`(.*?)` \\|)?")
+	var documented []setting.Setting
+	var defaults []string
+	for _, match := range row.FindAllStringSubmatch(string(page), -1) {
+		documented = append(documented, setting.Setting{Variable: match[1], Field: match[2]})
+		defaults = append(defaults, strings.TrimPrefix(match[1], setting.Prefix)+"="+match[3])
+	}
+	require.Equal(t, setting.All, documented)
+
+	// Setting each variable to its documented default must change nothing.
+	setHostname(t, "app-0")
+	load := func(env ...string) Config {
+		setEnv(t, append(env, podEnv)...)
+		cfg, err := ConfigFromEnv()
+		require.NoError(t, err)
+		common := validateCommonConfig(cfg.common(), new(setting.Checker), bridge.Member{})
+		cfg.TTL = common.TTL
+		cfg.Limits = common.Limits
+		cfg.Logger = nil
+		return cfg.withDefaults()
+	}
+	require.Equal(t, load(), load(defaults...))
+}

@@ -1,0 +1,21 @@
+package member_test
+
+import (
+	"context"
+	"log"
+
+	"github.com/palisade-go/palisade/coordinator/member"
+)
+
+func ExampleConfigFromEnv() {
+	ctx := context.Background()
+	cfg, err := member.ConfigFromEnv()
+	if err != nil {
+		log.Fatal(err) // lists every invalid variable
+	}
+	c, err := member.Open(ctx, cfg)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer c.Close()
+}

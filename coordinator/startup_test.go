@@ -1,0 +1,201 @@
+package coordinator_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/internal/memnet"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/transport/certs"
+)
+
+const (
+	waitingMessage = "waiting for the cluster"
+	readyMessage   = "no longer waiting for the cluster; ready"
+
+	firstWarningBy = 3*time.Second + time.Millisecond
+)
+
+// startupLog collects the records of one process.
+type startupLog struct{ testutil.Buffer }
+
+type startupRecord struct{ Level, Msg, Cause, Peers string }
+
+func (l *startupLog) logger() *slog.Logger { return slog.New(slog.NewJSONHandler(l, nil)) }
+
+// records returns the records that have a message.
+func (l *startupLog) records(t *testing.T, message string) (found []startupRecord) {
+	t.Helper()
+	synctest.Wait()
+	for line := range strings.Lines(l.String()) {
+		if strings.Contains(line, fmt.Sprintf(`"msg":%q`, message)) {
+			var r startupRecord
+			require.NoError(t, json.Unmarshal([]byte(line), &r))
+			found = append(found, r)
+		}
+	}
+	return found
+}
+
+// firstWarning waits for the first warning of a process that has just started.
+func (l *startupLog) firstWarning(t *testing.T) startupRecord {
+	t.Helper()
+	time.Sleep(firstWarningBy)
+	found := l.records(t, waitingMessage)
+	require.Len(t, found, 1, l.String())
+	t.Log(found[0])
+	return found[0]
+}
+
+// requireEnd checks that the end of the wait is logged once c is ready, and nothing after it.
+func (l *startupLog) requireEnd(t *testing.T, c *coordinator.Coordinator) {
+	t.Helper()
+	require.Eventually(t, func() bool { return c.Ready() == nil }, time.Minute, 100*time.Millisecond)
+	time.Sleep(time.Second)
+	require.Equal(t, []startupRecord{{Level: "WARN", Msg: readyMessage}}, l.records(t, readyMessage))
+	_, after, _ := strings.Cut(l.String(), readyMessage)
+	require.NotContains(t, after, waitingMessage)
+}
+
+// openNew opens one of the three members of a new cluster.
+func openNew(t *testing.T, network *memnet.Network, id coordinator.NodeID, change func(*member.Config)) *coordinator.Coordinator {
+	t.Helper()
+	cfg := member.Config{
+		Dir: t.TempDir(), Cluster: "c", NodeID: id, Groups: 1, TLS: transport.Insecure, Logger: slog.New(slog.DiscardHandler),
+		Peers: map[coordinator.NodeID]string{1: "a:7400", 2: "b:7400", 3: "c:7400"},
+	}
+	if change != nil {
+		change(&cfg)
+	}
+	c, err := member.Open(hooks.With(t.Context(), hooks.Env{Network: network.Host(cfg.Peers[id])}), cfg)
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, c.Close()) })
+	return c
+}
+
+func TestStartup_NewMemberLogsMissingPeers(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		network := memnet.New(1)
+		var log startupLog
+		c := openNew(t, network, 1, func(cfg *member.Config) { cfg.Logger = log.logger() })
+		first := log.firstWarning(t)
+		require.Contains(t, first.Cause, "no running cluster yet")
+		require.Regexp(t, `^node 2 at b:7400: .*refused.*; node 3 at c:7400: .*refused`, first.Peers)
+
+		openNew(t, network, 2, nil)
+		time.Sleep(191 * time.Second)
+		warnings := log.records(t, waitingMessage)
+		require.Len(t, warnings, 6, "after 3, 13, 33, 73, 133 and 193 seconds")
+		require.Regexp(t, `^node 3 at c:7400: [^;]*$`, warnings[5].Peers)
+
+		openNew(t, network, 3, nil)
+		log.requireEnd(t, c)
+	})
+}
+
+func TestStartup_NewMemberLogsWhyPeersAreRejected(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		ours, foreign := t.TempDir(), t.TempDir()
+		shared := transport.Identity{Node: transport.AnyNode}
+		for _, dir := range []string{ours, foreign} {
+			_, err := certs.Ensure(dir, certs.Request{Cluster: "c", Members: []uint64{shared.Node}})
+			require.NoError(t, err)
+		}
+		network := memnet.New(1)
+		openNew(t, network, 2, func(cfg *member.Config) { cfg.TLS = certs.Files(foreign, shared) })
+		openNew(t, network, 3, func(cfg *member.Config) {
+			cfg.TLS = certs.Files(ours, shared)
+			cfg.Groups = 2
+		})
+		var log startupLog
+		openNew(t, network, 1, func(cfg *member.Config) {
+			cfg.TLS = certs.Files(ours, shared)
+			cfg.Logger = log.logger()
+		})
+		require.Regexp(t, `^node 2 .*unknown authority.*; node 3 .*Groups is \d here and \d there`, log.firstWarning(t).Peers)
+	})
+}
+
+func TestStartup_LogsLaterWaits(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := harness.New(t, 3, oneGroup)
+		step(t, "a prompt start", func() {
+			var log startupLog
+			c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Logger = log.logger() })
+			time.Sleep(firstWarningBy)
+			require.NotContains(t, log.String(), "waiting")
+		})
+		step(t, "a member without a quorum, and a client of that member", func() {
+			for id := 1; id <= 3; id++ {
+				c.Node(id).Kill()
+			}
+			var memberLog, clientLog startupLog
+			c.Node(1).Restart(func(cfg *member.Config) { cfg.Logger = memberLog.logger() })
+			require.Regexp(t, `^node 2 .*refused.*; node 3 .*refused`, memberLog.firstWarning(t).Peers)
+			client := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Logger = clientLog.logger() })
+			require.Contains(t, clientLog.firstWarning(t).Peers, "refused")
+			c.Node(2).Restart()
+			c.Node(3).Restart()
+			memberLog.requireEnd(t, c.Node(1).Coordinator())
+			clientLog.requireEnd(t, client.Coordinator())
+		})
+		step(t, "a member that has not been added", func() {
+			var log startupLog
+			n := c.AddNode(func(cfg *member.Config) { cfg.Logger = log.logger() })
+			require.Contains(t, log.firstWarning(t).Cause, fmt.Sprint("palisadectl member add ", n.ID()))
+			require.NoError(t, c.Node(1).Coordinator().AddMember(harness.Context(t), coordinator.NodeID(n.ID()), n.Address()))
+			log.requireEnd(t, n.Coordinator())
+		})
+	})
+}
+
+func TestStartup_LogsPeersThatDoNotAnswer(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := harness.New(t, 3, oneGroup, locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.ElectionTimeout = time.Second }))
+		var memberLog, clientLog startupLog
+		client := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Logger = clientLog.logger() })
+		for _, n := range []*harness.Node{c.Node(1), client} {
+			n.Kill()
+			for id := 1; id <= 3; id++ {
+				if id != n.ID() {
+					c.BlackHole(n.ID(), id)
+				}
+			}
+		}
+		c.Node(1).Restart(func(cfg *member.Config) { cfg.Logger = memberLog.logger() })
+		require.Regexp(t, `^node 2 at .*; node 3 at `, memberLog.firstWarning(t).Peers)
+		client.Restart()
+		require.Contains(t, clientLog.firstWarning(t).Peers, "seed "+c.Node(2).Address()+": no answer yet")
+	})
+}
+
+// It is not parallel, because it replaces the default logger.
+func TestLogger_NilSendsWarningsToDefault(t *testing.T) {
+	var log startupLog
+	testutil.SetDefaultLogger(t, log.logger())
+	synctest.Test(t, func(t *testing.T) {
+		network := memnet.New(1)
+		openNew(t, network, 2, nil)
+		time.Sleep(firstWarningBy)
+		require.Empty(t, log.String(), "slog.DiscardHandler")
+
+		c := openNew(t, network, 1, func(cfg *member.Config) { cfg.Logger = nil })
+		log.firstWarning(t)
+		openNew(t, network, 3, nil)
+		log.requireEnd(t, c)
+		require.NotContains(t, log.String(), `"level":"INFO"`)
+	})
+}
