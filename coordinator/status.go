@@ -252,7 +252,7 @@ func (g *group) status() GroupStatus {
 	status := GroupStatus{
 		Group: int(g.id), Hosted: hosted, Via: NodeID(route.Via), Leader: NodeID(r.Leader), Term: r.Term,
 		AppliedIndex: uint64(r.Meta.Applied),
-		Leases: r.Stats.Leases, Waiters: r.Stats.Waiters, Delays: r.Stats.Delays, Keys: r.Stats.Keys, LongestQueue: r.Stats.LongestQueue,
+		Leases:       r.Stats.Leases, Waiters: r.Stats.Waiters, Delays: r.Stats.Delays, Keys: r.Stats.Keys, LongestQueue: r.Stats.LongestQueue,
 		OpenSessions: r.Stats.Sessions, ApplyDuration: applying,
 	}
 	status.Sessions = slices.Grow(status.Sessions, len(r.Sessions))

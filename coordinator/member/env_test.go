@@ -17,6 +17,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/setting"
 	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/internal/tlstest"
 	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/certs"
 )
@@ -137,7 +138,7 @@ func TestConfigFromEnv_NameRules(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			files := func(spec tlstest.CertSpec) string {
-				tls := ISSUE
+				tls := ca.Issue(t, t.TempDir(), spec)
 				return fmt.Sprintf("CACERT=%s|CERT=%s|KEY=%s", tls.CAFile, tls.CertFile, tls.KeyFile)
 			}
 			setEnv(t, memberEnv, tt.rules, files(tt.member))

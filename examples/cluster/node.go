@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -43,6 +44,7 @@ func runNode(ctx context.Context, id coordinator.NodeID, dir string, addrs []str
 		// These are shorter than the defaults to speed up the demo.
 		ElectionTimeout: 500 * time.Millisecond,
 		TTL:             4 * time.Second,
+		Logger:          slog.New(slog.DiscardHandler), // keeps the demo's output short; by default, warnings are logged
 	})
 	if err != nil {
 		return err

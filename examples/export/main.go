@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"log/slog"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -113,6 +114,7 @@ func runNode(ctx context.Context, id coordinator.NodeID, dir string, addrs []str
 		// These are shorter than the defaults to speed up the demo.
 		ElectionTimeout: 500 * time.Millisecond,
 		TTL:             6 * time.Second,
+		Logger:          slog.New(slog.DiscardHandler), // keeps the demo's output short; by default, warnings are logged
 	})
 	if err != nil {
 		return err

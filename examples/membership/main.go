@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"log/slog"
 	"os"
 	"os/signal"
 	"time"
@@ -36,7 +37,12 @@ func run(ctx context.Context, out io.Writer) error {
 	}
 
 	// With TLS, a client needs an admin certificate to change the membership.
-	client, err := coordinator.Connect(ctx, coordinator.ClientConfig{Cluster: clusterName, Seeds: nodes.addrs, TLS: transport.Insecure})
+	client, err := coordinator.Connect(ctx, coordinator.ClientConfig{
+		Cluster: clusterName,
+		Seeds:   nodes.addrs,
+		TLS:     transport.Insecure,
+		Logger:  slog.New(slog.DiscardHandler), // keeps the demo's output short; by default, warnings are logged
+	})
 	if err != nil {
 		return err
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 
@@ -41,9 +42,10 @@ func (n *nodes) start(ctx context.Context, id coordinator.NodeID) error {
 		Cluster: clusterName,
 		NodeID:  id,
 		// A joining node needs only its own address and that of one member.
-		Peers: map[coordinator.NodeID]string{id: n.address(id), 1: n.address(1)},
-		Join:  len(n.running) > 0,
-		TLS:   transport.Insecure,
+		Peers:  map[coordinator.NodeID]string{id: n.address(id), 1: n.address(1)},
+		Join:   len(n.running) > 0,
+		TLS:    transport.Insecure,
+		Logger: slog.New(slog.DiscardHandler), // keeps the demo's output short; by default, warnings are logged
 	})
 	if err == nil {
 		n.running[id] = node

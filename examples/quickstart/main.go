@@ -8,6 +8,7 @@ import (
 	"flag"
 	"fmt"
 	"log"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -49,6 +50,7 @@ func run(ctx context.Context, out *log.Logger, addrs []string) error {
 			Peers:           peers,
 			TLS:             transport.Insecure, // see examples/cluster for mutual TLS
 			ElectionTimeout: 300 * time.Millisecond,
+			Logger:          slog.New(slog.DiscardHandler), // keeps the demo's output short; by default, warnings are logged
 		})
 		if err != nil {
 			return err

@@ -10,6 +10,7 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"log/slog"
 	"math/rand/v2"
 	"path/filepath"
 	"strings"
