@@ -135,6 +135,7 @@ func TestLeaseState_UndeliveredSetIsReleasedOnLoss(t *testing.T) {
 // A goroutine woken by one of the lease's channels must see the final state.
 func TestLeaseState_SignalsFireLast(t *testing.T) {
 	c := newCoordinator(ClientConfig{}.withDefaults(), statemachine.Process{Node: 1}, hooks.From(t.Context()))
+	defer c.events.close()
 	r := &request{values: t.Context()}
 	s := c.newLeaseState(r)
 	require.NoError(t, c.register(s))

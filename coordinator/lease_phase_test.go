@@ -28,6 +28,7 @@ func TestLeaseTransitions_KeepProgress(t *testing.T) {
 func TestLeaseState_InvalidTransition(t *testing.T) {
 	var log bytes.Buffer
 	c := newCoordinator(ClientConfig{}.withDefaults(), statemachine.Process{Node: 1}, hooks.From(t.Context()))
+	defer c.events.close()
 	c.logger = slog.New(slog.NewTextHandler(&log, nil))
 	s := c.newLeaseState(&request{values: t.Context()})
 	require.Panics(t, func() { _ = s.deliver() }, "in tests")

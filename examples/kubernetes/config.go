@@ -6,13 +6,13 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
+	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/kube"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -64,8 +64,14 @@ func parseConfig(args []string, hostname string) (config, error) {
 	case *port > math.MaxUint16:
 		err = fmt.Errorf("-port %d is out of range", *port)
 	case *service != "":
-		cfg.node.NodeID, cfg.node.Peers, err = kube.PeersFromStatefulSet(
-			hostname, kube.HeadlessService(*service), *initial, uint16(*port))
+		dash := strings.LastIndexByte(hostname, '-')
+		var ordinal int
+		ordinal, err = strconv.Atoi(hostname[dash+1:])
+		cfg.node.NodeID = coordinator.NodeID(ordinal + 1)
+		cfg.node.Peers = map[coordinator.NodeID]string{}
+		for i := range max(*initial, ordinal+1) {
+			cfg.node.Peers[coordinator.NodeID(i+1)] = fmt.Sprintf("%s%d.%s:%d", hostname[:dash+1], i, *service, *port)
+		}
 		cfg.node.Join = int(cfg.node.NodeID) > *initial // a later pod never bootstraps
 	default:
 		cfg.node.NodeID = coordinator.NodeID(*id)
@@ -88,7 +94,9 @@ func parseConfig(args []string, hostname string) (config, error) {
 	if *insecure {
 		cfg.node.TLS = transport.Insecure
 	}
-	err = kube.ApplyEnv(&cfg.node)
+	if maxTTL := os.Getenv("PALISADE_MAX_TTL"); maxTTL != "" {
+		cfg.node.MaxTTL, err = time.ParseDuration(maxTTL)
+	}
 	return cfg, err
 }
 
