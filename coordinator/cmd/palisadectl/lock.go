@@ -275,7 +275,7 @@ func (c *cli) watchLock(ctx context.Context, client *coordinator.Coordinator, ke
 			return err
 		}
 	}
-	return &exitError{code: exitCode(context.Cause(ctx))} // an interrupt is the normal end, so print nothing
+	return nil // an interrupt is the normal end, so print nothing
 }
 
 func (c *cli) printChange(v holderSetView) error {

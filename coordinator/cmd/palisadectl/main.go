@@ -11,6 +11,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -45,12 +46,21 @@ const (
 type exitError struct {
 	code    int
 	message string
+	// signal, if not zero, is the signal of which the process should die; see dieOf. The exit code
+	// is used where that is not possible.
+	signal     syscall.Signal
+	wholeGroup bool
 }
 
 func (e *exitError) Error() string { return e.message }
 
 func exitf(code int, format string, args ...any) error {
-	return &exitError{code, fmt.Sprintf(format, args...)}
+	return &exitError{code: code, message: fmt.Sprintf(format, args...)}
+}
+
+// interruptedBy returns an error that ends the process with s.
+func interruptedBy(s syscall.Signal) *exitError {
+	return &exitError{code: exitSignalBase + int(s), signal: s}
 }
 
 func exitCode(err error) int {
@@ -71,7 +81,9 @@ func exitCode(err error) int {
 	return exitFailure
 }
 
-var interruptSignals = []os.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP}
+var interruptSignals = []os.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT}
+
+func isInterrupt(s os.Signal) bool { return slices.Contains(interruptSignals, s) }
 
 // notify is like signal.Notify, but leaves ignored signals ignored, as nohup requires.
 func notify(c chan<- os.Signal, signals ...os.Signal) {
@@ -83,15 +95,22 @@ func notify(c chan<- os.Signal, signals ...os.Signal) {
 }
 
 func main() {
+	exitIfReaper()
 	ctx, cancel := context.WithCancelCause(context.Background())
 	signals := make(chan os.Signal, 1)
 	notify(signals, interruptSignals...)
 	go func() {
 		s := <-signals
 		signal.Stop(signals)
-		cancel(exitf(exitSignalBase+int(s.(syscall.Signal)), "interrupted"))
+		cause := interruptedBy(s.(syscall.Signal))
+		cause.message = "interrupted"
+		cancel(cause)
 	}()
-	os.Exit(execute(ctx, os.Args[1:], os.Stdout, os.Stderr))
+	exit := execute(ctx, os.Args[1:], os.Stdout, os.Stderr)
+	if exit.signal != 0 {
+		dieOf(exit.signal, exit.wholeGroup)
+	}
+	os.Exit(exit.code)
 }
 
 // cli holds the global flags and the output streams.
@@ -103,38 +122,42 @@ type cli struct {
 
 	stdout, stderr io.Writer
 	parsed         bool // the command line was accepted
+	commandStarted bool // run has started its command, which decides what a signal means
 }
 
-// execute runs a command line and returns its exit code.
-func execute(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+// execute runs a command line, prints any error, and returns how the process should end.
+func execute(ctx context.Context, args []string, stdout, stderr io.Writer) *exitError {
 	c := &cli{stdout: stdout, stderr: stderr}
 	root := c.rootCommand()
 	root.SetArgs(args)
 	cmd, err := root.ExecuteContextC(ctx)
-	if err == nil {
-		return 0
+	exit := &exitError{}
+	if err != nil && !errors.As(err, &exit) {
+		exit.code = exitCode(err)
 	}
-	code := exitCode(err)
-	if err.Error() == "" {
-		return code
+	if ctx.Err() != nil && !c.commandStarted {
+		if cause := context.Cause(ctx); !errors.As(cause, &exit) {
+			exit = &exitError{code: exitCode(cause)}
+		}
+	}
+	if err == nil || err.Error() == "" {
+		return exit
 	}
 	if !c.parsed {
-		code = exitUsage
-	} else if ctx.Err() != nil && code != exitLeaseLost {
-		code = exitCode(context.Cause(ctx))
+		exit.code = exitUsage
 	}
 	var failure *coordinator.Error
 	if errors.As(err, &failure) {
 		err = failure.Err // omit the name of the Go method
 	}
 	c.logf("palisadectl: %s", libraryTerms.Replace(err.Error()))
-	if code == exitUsage {
+	if exit.code == exitUsage {
 		c.logf("Run '%s --help' for usage.", cmd.CommandPath())
 	}
-	if cmd.Name() == "run" && code < exitLeaseLost {
-		return exitRunFailure
+	if cmd.Name() == "run" && exit.code < exitLeaseLost {
+		exit.code = exitRunFailure
 	}
-	return code
+	return exit
 }
 
 // libraryTerms replaces the Go names in the library's errors with flags.
@@ -159,7 +182,7 @@ Exit codes (run has its own):
   5      membership change, recovery or revocation refused
   6      cluster degraded (status)
   7      membership change committed, but not finished
-  128+N  interrupted by signal N`
+  128+N  killed by signal N, as shells report it`
 	root.Example = `  export PALISADE_ENDPOINTS=10.0.0.1:7400,10.0.0.2:7400
   export PALISADE_CACERT=certs/ca.pem
   export PALISADE_CERT=certs/admin-alice.pem PALISADE_KEY=certs/admin-alice.key

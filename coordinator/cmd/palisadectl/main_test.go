@@ -29,6 +29,7 @@ import (
 const mainEnv = "PALISADE_TEST_MAIN"
 
 func TestMain(m *testing.M) {
+	exitIfReaper()
 	if os.Getenv(mainEnv) != "" {
 		main()
 	}
@@ -41,7 +42,7 @@ func TestMain(m *testing.M) {
 
 func invoke(t *testing.T, line string) (code int, output string) {
 	var out strings.Builder
-	code = execute(t.Context(), strings.Fields(line), &out, &out)
+	code = execute(t.Context(), strings.Fields(line), &out, &out).code
 	t.Logf("palisadectl %q: exit code %d\n%s", line, code, &out)
 	return code, out.String()
 }
@@ -275,8 +276,8 @@ func TestLock_WatchAndRevoke(t *testing.T) {
 	defer cancel(nil)
 	var text, lines testutil.Buffer
 	codes := make(chan int, 2)
-	go func() { codes <- execute(ctx, strings.Fields("lock watch k"), &text, &text) }()
-	go func() { codes <- execute(ctx, strings.Fields("lock watch k -o json"), &lines, &lines) }()
+	go func() { codes <- execute(ctx, strings.Fields("lock watch k"), &text, &text).code }()
+	go func() { codes <- execute(ctx, strings.Fields("lock watch k -o json"), &lines, &lines).code }()
 	await := func(state string) {
 		eventually(t, func() bool { return strings.Contains(text.String(), state) && strings.Contains(lines.String(), state) })
 	}

@@ -3,126 +3,215 @@
 package main
 
 import (
-	"errors"
+	"encoding/gob"
 	"fmt"
-	"io"
-	"io/fs"
 	"os"
 	"os/exec"
 	"os/signal"
-	"runtime"
+	"strconv"
+	"sync/atomic"
 	"syscall"
 
 	"golang.org/x/sys/unix"
 )
 
 // commandSignals are handled in addition to interruptSignals while a command runs.
-var commandSignals = []os.Signal{syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGWINCH, syscall.SIGCHLD}
+var commandSignals = []os.Signal{syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGWINCH, syscall.SIGCHLD}
 
-// processGroup is a command that runs in its own process group. It reaps all children
-// of this process and changes signal dispositions, so a process can have only one.
-type processGroup struct {
-	pid      int // of the command; also the group's ID
-	exited   bool
-	exitCode int
+// stopSignals are the job control signals that stop a process by default.
+var stopSignals = []os.Signal{syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU}
 
-	watchdog      io.WriteCloser
-	needsTerminal bool // the group stopped when it accessed the terminal
+// processTree is a command and all its descendants. They run under a reaper; see runReaper. It
+// reaps all children of this process and changes signal dispositions, so a process can have only one.
+type processTree struct {
+	reaper       int // process ID
+	reaperExited bool
+
+	requestPipe *os.File
+	requests    *gob.Encoder
+	killing     bool // SIGKILL was requested; the reaper repeats it by itself
+
+	latest       atomic.Pointer[reaperReport]
+	reportsEnded chan struct{}
+
+	// orphans finds the processes that the reaper leaves behind if it is killed.
+	orphans *descendants
+	command int // process ID, or 0 until the reaper has reported it
+	last    commandStatus
 }
 
-// watchdogScript reads a process group ID, and kills that group if its input ends
-// without a second line. The parent-death signal alone would miss the command's
-// children, and exists only on Linux.
-const watchdogScript = `trap '' HUP INT TERM; read group || exit; read line || kill -s KILL -- "-$group"`
-
-// startProcessGroup starts argv with additional environment variables. The same
-// goroutine must call close.
-func startProcessGroup(argv []string, env ...string) (*processGroup, error) {
+// startProcessTree starts argv with additional environment variables. It does not wait for the
+// command to start, so status may report that it could not be executed.
+func startProcessTree(argv []string, env ...string) (*processTree, error) {
 	// These signals would stop the renewals. They are caught and dropped, because the
 	// command would inherit ignored signals.
-	signal.Notify(make(chan os.Signal, 1), syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU)
+	notify(make(chan os.Signal, 1), stopSignals...)
 
-	watchdog := exec.Command("/bin/sh", "-c", watchdogScript)
-	watchdog.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	pipe, err := watchdog.StdinPipe()
-	if err == nil {
-		err = watchdog.Start()
+	t := &processTree{orphans: newDescendants(syscall.Getpgrp()), reportsEnded: make(chan struct{})}
+	t.latest.Store(&reaperReport{})
+	t.orphans.excludeChildren()
+	becomeSubreaper()
+	if err := t.startReaper(env); err != nil {
+		return nil, fmt.Errorf("start %s: %w", reaperName, err)
 	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) { // minimal container images have no shell
-		return nil, err
-	}
+	signal.Ignore(syscall.SIGTTOU) // allows using the terminal from the background
+	t.send(reaperConfig{Argv: argv, CallerGroup: syscall.Getpgrp()})
+	return t, nil
+}
 
-	cmd := exec.Command(argv[0], argv[1:]...)
+func (t *processTree) startReaper(env []string) error {
+	requestReader, requestWriter, err := os.Pipe()
+	if err != nil {
+		return err
+	}
+	defer requestReader.Close()
+	reportReader, reportWriter, err := os.Pipe()
+	if err != nil {
+		requestWriter.Close()
+		return err
+	}
+	defer reportWriter.Close()
+	t.reaper, err = execReaper(env, requestReader, reportWriter)
+	if err != nil {
+		requestWriter.Close()
+		reportReader.Close()
+		return err
+	}
+	t.requestPipe = requestWriter
+	t.requests = gob.NewEncoder(requestWriter)
+	go t.readReports(reportReader)
+	return nil
+}
+
+// execReaper starts this program as a reaper that inherits pipes, and returns its process ID.
+func execReaper(env []string, pipes ...*os.File) (int, error) {
+	cmd := exec.Command(executable(), reaperArg)
+	cmd.Args[0] = reaperName
+	// The pipes keep their numbers. Cmd.ExtraFiles would replace descriptors 3 and 4, which the
+	// caller may have opened for the command.
+	for _, pipe := range pipes {
+		if _, err := unix.FcntlInt(pipe.Fd(), unix.F_SETFD, 0); err != nil {
+			return 0, err
+		}
+		cmd.Args = append(cmd.Args, strconv.Itoa(int(pipe.Fd())))
+	}
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
 	cmd.Env = append(os.Environ(), env...)
+	// In its own group, the reaper survives a SIGKILL to the group of this process.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	configureParent(cmd.SysProcAttr)
-	runtime.LockOSThread() // the parent-death signal is sent when this thread exits
-	err = cmd.Start()
-	signal.Ignore(syscall.SIGTTOU) // allows using the terminal from the background
-	if err != nil {
-		runtime.UnlockOSThread()
-		pipe.Close()
-		return nil, err
+	if err := cmd.Start(); err != nil {
+		return 0, err
 	}
-	fmt.Fprintln(pipe, cmd.Process.Pid)
-	return &processGroup{pid: cmd.Process.Pid, watchdog: pipe}, nil
+	return cmd.Process.Pid, nil
 }
 
-// poll handles the children's state changes and reports whether the command or any
-// process in its group still exists. It does not block.
-func (g *processGroup) poll() bool {
+func (t *processTree) readReports(pipe *os.File) {
+	defer close(t.reportsEnded)
+	defer pipe.Close()
+	decoder := gob.NewDecoder(pipe)
+	for {
+		var report reaperReport
+		if decoder.Decode(&report) != nil {
+			return
+		}
+		t.latest.Store(&report)
+	}
+}
+
+// send writes to the reaper. That fails only if the reaper has exited, which poll handles.
+func (t *processTree) send(request any) { _ = t.requests.Encode(request) }
+
+// poll reports whether any process of the tree may still exist.
+func (t *processTree) poll() bool {
+	// As process 1 of a container, this process must also reap the orphans of others.
+	reapChildren(func(pid int, status syscall.WaitStatus) {
+		ended := status.Exited() || status.Signaled()
+		switch {
+		case pid != t.reaper || t.reaperExited:
+			if ended {
+				delete(t.orphans.excluded, pid)
+			}
+		case ended:
+			t.reaperExited = true
+			<-t.reportsEnded
+		default:
+			_ = syscall.Kill(pid, syscall.SIGCONT) // a stopped reaper would not deliver SIGKILL
+		}
+	})
+	report := t.latest.Load()
+	t.last = report.Status
+	if t.command == 0 && report.Command != 0 {
+		t.command = report.Command
+		t.orphans.groups[t.command] = true
+	}
+	t.orphans.forgetEmptyGroups()
+	if !t.reaperExited {
+		return true
+	}
+	if report.Done {
+		return false
+	}
+
+	// The reaper was killed. Nothing would stop the tree if this process were killed too.
+	t.last = killedBy(syscall.SIGKILL)
+	if t.orphans.signal(syscall.SIGKILL) {
+		return true
+	}
+	moveTerminal(t.command, syscall.Getpgrp())
+	return false
+}
+
+// status returns the command's status as of the last poll.
+func (t *processTree) status() commandStatus { return t.last }
+
+// signal sends SIGKILL and interruptSignals to the whole tree, and other signals to the command's
+// process group. If that is not permitted, poll keeps reporting the tree as running.
+func (t *processTree) signal(s syscall.Signal) {
+	if s == syscall.SIGCHLD || t.killing {
+		return // SIGCHLD only triggers a poll
+	}
+	t.killing = s == syscall.SIGKILL
+	t.send(s)
+}
+
+// close releases the tree's resources after its processes have exited.
+func (t *processTree) close() { t.requestPipe.Close() }
+
+// reapChildren calls handle for each child that has ended or stopped, and reports whether any
+// children remain. It does not block.
+func reapChildren(handle func(pid int, status syscall.WaitStatus)) (remain bool) {
 	for {
 		var status syscall.WaitStatus
-		pid, _ := syscall.Wait4(-1, &status, syscall.WNOHANG|syscall.WUNTRACED, nil)
+		pid, err := syscall.Wait4(-1, &status, syscall.WNOHANG|syscall.WUNTRACED, nil)
 		if pid <= 0 {
-			break
+			return err != syscall.ECHILD
 		}
-		switch stop := status.StopSignal(); {
-		case stop == syscall.SIGTTIN, stop == syscall.SIGTTOU:
-			g.needsTerminal = true
-		case stop == syscall.SIGTSTP:
-			g.signal(syscall.SIGCONT)
-		case pid != g.pid:
-		case status.Exited():
-			g.exited, g.exitCode = true, status.ExitStatus()
-		case status.Signaled():
-			g.exited, g.exitCode = true, exitSignalBase+int(status.Signal())
-		}
-	}
-	// Like sudo, pass the terminal on only when it is needed. Until then, the rest of a
-	// pipeline can use it, and a calling script still receives Ctrl-C.
-	if g.needsTerminal && moveTerminal(syscall.Getpgrp(), g.pid) {
-		g.needsTerminal = false
-		g.signal(syscall.SIGCONT)
-	}
-	return !g.exited || !errors.Is(syscall.Kill(-g.pid, 0), syscall.ESRCH)
-}
-
-// signal sends s to the group. If that is not permitted, poll keeps reporting the group
-// as running.
-func (g *processGroup) signal(s syscall.Signal) {
-	if s == syscall.SIGCHLD {
-		return // only triggers a poll
-	}
-	_ = syscall.Kill(-g.pid, s)
-	if s == syscall.SIGTERM || s == syscall.SIGINT || s == syscall.SIGHUP {
-		_ = syscall.Kill(-g.pid, syscall.SIGCONT) // a stopped process cannot handle s
+		handle(pid, status)
 	}
 }
 
-// close stops the watchdog and restores the terminal after the group has exited.
-func (g *processGroup) close() {
-	fmt.Fprintln(g.watchdog)
-	g.watchdog.Close()
-	moveTerminal(g.pid, syscall.Getpgrp())
-	runtime.UnlockOSThread()
+func killedBy(s syscall.Signal) commandStatus {
+	return commandStatus{Exited: true, Code: exitSignalBase + int(s), Signal: s}
+}
+
+// foregroundGroup returns the foreground process group of the controlling terminal, or -1.
+func foregroundGroup() int {
+	tty, err := openTerminal()
+	if err != nil {
+		return -1
+	}
+	defer unix.Close(tty)
+	group, err := unix.IoctlGetInt(tty, unix.TIOCGPGRP)
+	if err != nil {
+		return -1
+	}
+	return group
 }
 
 // moveTerminal changes the foreground process group of the controlling terminal, if it
 // is currently from. It reports whether it did.
 func moveTerminal(from, to int) bool {
-	tty, err := unix.Open("/dev/tty", unix.O_RDWR|unix.O_NONBLOCK, 0)
+	tty, err := openTerminal()
 	if err != nil {
 		return false
 	}
@@ -130,3 +219,5 @@ func moveTerminal(from, to int) bool {
 	current, err := unix.IoctlGetInt(tty, unix.TIOCGPGRP)
 	return err == nil && current == from && unix.IoctlSetPointerInt(tty, unix.TIOCSPGRP, to) == nil
 }
+
+func openTerminal() (int, error) { return unix.Open("/dev/tty", unix.O_RDWR|unix.O_NONBLOCK, 0) }

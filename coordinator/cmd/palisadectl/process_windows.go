@@ -15,9 +15,15 @@ import (
 // commandSignals is empty, because Windows delivers only interruptSignals.
 var commandSignals []os.Signal
 
-// processGroup is a command that runs in a job object, along with all its descendants.
+// exitIfReaper does nothing: the job object takes the place of a reaper process.
+func exitIfReaper() {}
+
+// dieOf does nothing: a Windows process always ends with an exit code.
+func dieOf(syscall.Signal, bool) {}
+
+// processTree is a command that runs in a job object, along with all its descendants.
 // Windows terminates the job if this process dies.
-type processGroup struct {
+type processTree struct {
 	pid      int // of the command; also the ID of its console process group
 	exited   bool
 	exitCode int
@@ -26,13 +32,13 @@ type processGroup struct {
 	exit chan int // receives the command's exit code
 }
 
-// startProcessGroup starts argv with additional environment variables.
-func startProcessGroup(argv []string, env ...string) (*processGroup, error) {
+// startProcessTree starts argv with additional environment variables.
+func startProcessTree(argv []string, env ...string) (*processTree, error) {
 	job, err := windows.CreateJobObject(nil, nil)
 	if err != nil {
 		return nil, fmt.Errorf("create job object: %w", err)
 	}
-	g := &processGroup{job: job, exit: make(chan int, 1)}
+	t := &processTree{job: job, exit: make(chan int, 1)}
 
 	cmd := exec.Command(argv[0], argv[1:]...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
@@ -40,46 +46,46 @@ func startProcessGroup(argv []string, env ...string) (*processGroup, error) {
 	// The command starts suspended, so that it cannot create processes outside the job.
 	cmd.SysProcAttr = &syscall.SysProcAttr{CreationFlags: windows.CREATE_SUSPENDED | windows.CREATE_NEW_PROCESS_GROUP}
 	if err := cmd.Start(); err != nil {
-		g.close()
-		return nil, err
+		t.close()
+		return nil, startError(err)
 	}
-	g.pid = cmd.Process.Pid
-	if err = g.assign(); err == nil {
-		err = g.resume()
+	t.pid = cmd.Process.Pid
+	if err = t.assign(); err == nil {
+		err = t.resume()
 	}
 	if err != nil {
 		err = errors.Join(err, cmd.Process.Kill())
-		g.close()
+		t.close()
 		return nil, fmt.Errorf("start command in job object: %w", err)
 	}
 	go func() {
 		_ = cmd.Wait() // reports a nonzero exit code
-		g.exit <- cmd.ProcessState.ExitCode()
+		t.exit <- cmd.ProcessState.ExitCode()
 	}()
-	return g, nil
+	return t, nil
 }
 
 // assign adds the command to the job, and makes closing the job terminate it.
-func (g *processGroup) assign() error {
+func (t *processTree) assign() error {
 	limits := new(windows.JOBOBJECT_EXTENDED_LIMIT_INFORMATION)
 	limits.BasicLimitInformation.LimitFlags = windows.JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE
 	var pin runtime.Pinner // the call takes a uintptr, so limits must not move
 	pin.Pin(limits)
 	defer pin.Unpin()
-	if _, err := windows.SetInformationJobObject(g.job, windows.JobObjectExtendedLimitInformation,
+	if _, err := windows.SetInformationJobObject(t.job, windows.JobObjectExtendedLimitInformation,
 		uintptr(unsafe.Pointer(limits)), uint32(unsafe.Sizeof(*limits))); err != nil {
 		return err
 	}
-	process, err := windows.OpenProcess(windows.PROCESS_SET_QUOTA|windows.PROCESS_TERMINATE, false, uint32(g.pid))
+	process, err := windows.OpenProcess(windows.PROCESS_SET_QUOTA|windows.PROCESS_TERMINATE, false, uint32(t.pid))
 	if err != nil {
 		return err
 	}
 	defer windows.CloseHandle(process)
-	return windows.AssignProcessToJobObject(g.job, process)
+	return windows.AssignProcessToJobObject(t.job, process)
 }
 
 // resume starts the command's initial thread, whose handle os/exec does not expose.
-func (g *processGroup) resume() error {
+func (t *processTree) resume() error {
 	threads, err := windows.CreateToolhelp32Snapshot(windows.TH32CS_SNAPTHREAD, 0)
 	if err != nil {
 		return err
@@ -87,7 +93,7 @@ func (g *processGroup) resume() error {
 	defer windows.CloseHandle(threads)
 	entry := windows.ThreadEntry32{Size: uint32(unsafe.Sizeof(windows.ThreadEntry32{}))}
 	err = windows.Thread32First(threads, &entry)
-	for err == nil && entry.OwnerProcessID != uint32(g.pid) {
+	for err == nil && entry.OwnerProcessID != uint32(t.pid) {
 		err = windows.Thread32Next(threads, &entry)
 	}
 	if err != nil {
@@ -112,30 +118,35 @@ type jobAccounting struct {
 
 // poll reports whether the command or any process in its job may still exist. It does
 // not block.
-func (g *processGroup) poll() bool {
+func (t *processTree) poll() bool {
 	select {
-	case g.exitCode = <-g.exit:
-		g.exited = true
+	case t.exitCode = <-t.exit:
+		t.exited = true
 	default:
 	}
 	info := new(jobAccounting)
 	var pin runtime.Pinner // the call takes a uintptr, so info must not move
 	pin.Pin(info)
 	defer pin.Unpin()
-	err := windows.QueryInformationJobObject(g.job, windows.JobObjectBasicAccountingInformation,
+	err := windows.QueryInformationJobObject(t.job, windows.JobObjectBasicAccountingInformation,
 		uintptr(unsafe.Pointer(info)), uint32(unsafe.Sizeof(*info)), nil)
-	return !g.exited || err != nil || info.activeProcesses > 0
+	return !t.exited || err != nil || info.activeProcesses > 0
+}
+
+// status returns the command's status as of the last poll.
+func (t *processTree) status() commandStatus {
+	return commandStatus{Exited: t.exited, Code: t.exitCode}
 }
 
 // signal terminates the job for SIGKILL. It sends any other signal as Ctrl-Break, the
 // only console event that can be directed at one process group.
-func (g *processGroup) signal(s syscall.Signal) {
+func (t *processTree) signal(s syscall.Signal) {
 	if s == syscall.SIGKILL {
-		_ = windows.TerminateJobObject(g.job, exitSignalBase+uint32(s))
+		_ = windows.TerminateJobObject(t.job, exitSignalBase+uint32(s))
 		return
 	}
-	_ = windows.GenerateConsoleCtrlEvent(windows.CTRL_BREAK_EVENT, uint32(g.pid))
+	_ = windows.GenerateConsoleCtrlEvent(windows.CTRL_BREAK_EVENT, uint32(t.pid))
 }
 
 // close releases the job after its processes have exited.
-func (g *processGroup) close() { _ = windows.CloseHandle(g.job) }
+func (t *processTree) close() { _ = windows.CloseHandle(t.job) }

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -29,17 +30,20 @@ func (c *cli) runCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "run [flags] KEY -- COMMAND [ARG...]",
 		Short: "Run a command while holding a lock",
-		Long: `Acquire the lock on KEY, run COMMAND, and release the lock when every process
-in the command's process group has exited.
+		Long: `Acquire the lock on KEY, run COMMAND, and release the lock when the command and
+all its descendants have exited.
 
 The command inherits standard input and output. PALISADE_LOCK_KEY holds the key, and
 PALISADE_TOKEN the fencing token, which the protected resource should check.
-SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2 are forwarded to the process
-group. Ctrl-Z has no effect, because a suspended process cannot renew its lease.
+SIGINT, SIGTERM, SIGHUP and SIGQUIT are forwarded to the whole process tree. Once
+the command has then exited, its descendants have --grace-period until SIGKILL. If
+the command dies of one of these signals, so does palisadectl, after the release.
+SIGUSR1 and SIGUSR2 are forwarded to the command's process group. Ctrl-Z has no
+effect, because a suspended process cannot renew its lease.
 
-If the lease cannot be renewed, the process group gets SIGTERM and, after
+If the lease cannot be renewed, the process tree gets SIGTERM and, after
 --grace-period, SIGKILL. Both are sent before the lease ends. A revocation
-stops the command in the same way. If palisadectl is killed, the process group is
+stops the command in the same way. If palisadectl is killed, the process tree is
 killed too, and the lock expires by TTL. --lock-delay applies in all these cases,
 and if the command is killed by a signal or exits with a code above 128.
 
@@ -101,9 +105,21 @@ The exit code is the command's, or:
 		if _, err := exec.LookPath(argv[0]); err != nil {
 			return startError(err)
 		}
-		return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
-			return c.run(cmd.Context(), client, key, argv, o)
+		// Subscribe first, so that a signal either cancels the wait or reaches the command.
+		signals := make(chan os.Signal, 16)
+		notify(signals, interruptSignals...)
+		defer signal.Stop(signals)
+		err := c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
+			return c.run(cmd.Context(), client, key, argv, o, signals)
 		})
+		if s := pendingInterrupt(signals); s != 0 && c.commandStarted { // it came during the release
+			interrupt := interruptedBy(s)
+			if err != nil {
+				interrupt.message = err.Error()
+			}
+			return interrupt
+		}
+		return err
 	}
 	return cmd
 }
@@ -117,12 +133,7 @@ func startError(err error) error {
 	return exitf(exitCannotExec, "%v", err)
 }
 
-func (c *cli) run(ctx context.Context, client *coordinator.Coordinator, key string, argv []string, o runOptions) error {
-	// Subscribe first, so that a signal either cancels the wait or reaches the command.
-	signals := make(chan os.Signal, 16)
-	notify(signals, interruptSignals...)
-	defer signal.Stop(signals)
-
+func (c *cli) run(ctx context.Context, client *coordinator.Coordinator, key string, argv []string, o runOptions, signals chan os.Signal) error {
 	lease, err := c.acquire(ctx, client, key, o)
 	if errors.Is(err, coordinator.ErrPermissionDenied) && o.defaultTimes {
 		// A Go client that sets no TTL gets the longest that its policy allows. This command always
@@ -156,22 +167,24 @@ func (c *cli) run(ctx context.Context, client *coordinator.Coordinator, key stri
 	}
 	limit := o.timeLimit(lease.Remaining, lease.Err)
 	notify(signals, commandSignals...)
-	group, err := startProcessGroup(argv, "PALISADE_LOCK_KEY="+key, "PALISADE_TOKEN="+lease.Token().String())
+	tree, err := startProcessTree(argv, "PALISADE_LOCK_KEY="+key, "PALISADE_TOKEN="+lease.Token().String())
 	if err != nil {
-		return startError(err)
+		return err
 	}
-	defer group.close()
+	defer tree.close()
+	c.commandStarted = true
 
-	lost := o.supervise(group, limit, signals)
-	killed = lost || group.exitCode > exitSignalBase
-	var revoked *coordinator.RevokedError
-	switch {
-	case lost && errors.As(lease.Err(), &revoked):
-		return exitf(exitLeaseLost, "lease on %q was %v; the command was stopped", key, revoked)
-	case lost:
-		return exitf(exitLeaseLost, "lease on %q could not be renewed; the command was stopped", key)
+	result := o.supervise(tree, limit, signals)
+	exit := result.exit()
+	killed = result.lost || result.killed || exit.code > exitSignalBase
+	if result.lost {
+		exit.message = fmt.Sprintf("lease on %q could not be renewed; the command was stopped", key)
+		var revoked *coordinator.RevokedError
+		if errors.As(lease.Err(), &revoked) {
+			exit.message = fmt.Sprintf("lease on %q was %v; the command was stopped", key, revoked)
+		}
 	}
-	return &exitError{code: group.exitCode}
+	return exit
 }
 
 // policyMaxTTL returns the MaxTTL of the policy that has refused client, or 0 if it cannot be read.
@@ -242,37 +255,110 @@ func (o runOptions) timeLimit(remaining func() time.Duration, leaseErr func() er
 	}
 }
 
-// supervised is implemented by processGroup.
+// supervised is implemented by processTree.
 type supervised interface {
 	poll() (running bool)
+	status() commandStatus
 	signal(syscall.Signal)
 }
 
-// supervise forwards signals until the group has exited, and stops the group before the
-// lease's remaining validity reaches zero. It reports whether the lease ended too early.
+// commandStatus describes the command itself, without its descendants.
+type commandStatus struct {
+	Exited      bool
+	Code        int            // 128+N after signal N
+	Signal      syscall.Signal // the signal that ended it, or 0
+	HadTerminal bool           // its process group was in the foreground when it ended
+	StartError  string         // why it could not be executed
+}
+
+// runResult describes how a process tree ended.
+type runResult struct {
+	command commandStatus
+	lost    bool // the lease ended too early
+	killed  bool // the tree got SIGKILL
+
+	interrupted bool // palisadectl received one of interruptSignals
+	// lateInterrupt is such a signal that came after the command had exited, or 0.
+	lateInterrupt syscall.Signal
+}
+
+// exit returns how palisadectl should end: like the command, unless the lease was lost or the
+// command could not see an interrupt.
+func (r runResult) exit() *exitError {
+	exit := &exitError{code: r.command.Code, message: r.command.StartError}
+	switch s := r.command.Signal; {
+	case r.lateInterrupt != 0:
+		exit = interruptedBy(r.lateInterrupt)
+	case isInterrupt(s):
+		exit = interruptedBy(s)
+		fromKeyboard := s == syscall.SIGINT || s == syscall.SIGQUIT
+		exit.wholeGroup = fromKeyboard && r.command.HadTerminal && !r.interrupted
+	}
+	// A script must stop on Ctrl-C even if the lease was lost at the same time.
+	if r.lost && exit.signal != syscall.SIGINT {
+		return &exitError{code: exitLeaseLost}
+	}
+	return exit
+}
+
+// supervise forwards signals until the tree has exited. It stops the tree with SIGTERM and, after
+// the grace period, SIGKILL in two cases:
 //
-// It polls because timers do not advance while the machine is suspended, and a process
-// group cannot be waited for. It prints nothing, because a write could block.
-func (o runOptions) supervise(group supervised, remaining func() time.Duration, signals <-chan os.Signal) (lost bool) {
+//   - The lease's remaining validity is about to reach zero.
+//   - The command has ended, and it was killed or palisadectl was interrupted. Descendants that
+//     ignore the signal would otherwise keep the lock. The command itself has no time limit to
+//     handle a signal, and descendants have none after a normal exit.
+//
+// It polls because timers do not advance while the machine is suspended. It prints nothing, because
+// a write could block.
+func (o runOptions) supervise(tree supervised, remaining func() time.Duration, signals <-chan os.Signal) (result runResult) {
 	margin := o.killMargin()
 	ticker := time.NewTicker(min(margin/4, 100*time.Millisecond))
 	defer ticker.Stop()
-	var killAt time.Time
-	for group.poll() {
+	var killAt time.Time // zero until the tree is being stopped
+	terminated := false  // SIGTERM was forwarded; many programs take a second one as an order to abort
+	for tree.poll() {
+		command := tree.status()
 		left := remaining() - margin
-		if !lost && left <= o.grace {
-			lost, killAt = true, time.Now().Add(left)
-			group.signal(syscall.SIGTERM)
+		expiring := left <= o.grace
+		abandoned := command.Exited && (result.interrupted || command.Signal != 0)
+		result.lost = result.lost || expiring
+		if killAt.IsZero() && (expiring || abandoned) {
+			killAt = time.Now().Add(min(left, o.grace))
+			if expiring || !terminated {
+				tree.signal(syscall.SIGTERM)
+			}
 		}
-		if lost && (left <= 0 || !time.Now().Before(killAt)) {
-			group.signal(syscall.SIGKILL)
+		if !killAt.IsZero() && (left <= 0 || !time.Now().Before(killAt)) {
+			result.killed = true
+			tree.signal(syscall.SIGKILL)
 		}
 		select {
 		case <-ticker.C:
 		case s := <-signals:
-			group.signal(s.(syscall.Signal))
+			if isInterrupt(s) {
+				tree.poll() // the command may have exited since the last poll
+				result.interrupted = true
+				if tree.status().Exited {
+					result.lateInterrupt = s.(syscall.Signal)
+				}
+			}
+			terminated = terminated || s == syscall.SIGTERM
+			tree.signal(s.(syscall.Signal))
 		}
 	}
+	result.command = tree.status()
 	// If this process was paused, the command may have outlived the lease.
-	return lost || remaining() == 0
+	result.lost = result.lost || remaining() == 0
+	return result
+}
+
+// pendingInterrupt returns the first of interruptSignals in the channel's buffer, or 0.
+func pendingInterrupt(signals <-chan os.Signal) syscall.Signal {
+	for len(signals) > 0 {
+		if s := <-signals; isInterrupt(s) {
+			return s.(syscall.Signal)
+		}
+	}
+	return 0
 }

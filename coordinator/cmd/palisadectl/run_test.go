@@ -5,6 +5,8 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"os/signal"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -17,18 +19,19 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// fakeGroup records when it receives each signal, and exits on SIGKILL or after a minute.
-type fakeGroup struct {
+// fakeTree records when it receives each signal, and exits on SIGKILL or after a minute.
+type fakeTree struct {
 	start time.Time
 	got   map[syscall.Signal]time.Duration
 }
 
-func (g fakeGroup) signal(s syscall.Signal) { g.got[s] = time.Since(g.start) }
-func (g fakeGroup) poll() bool {
+func (g fakeTree) signal(s syscall.Signal) { g.got[s] = time.Since(g.start) }
+func (g fakeTree) status() commandStatus   { return commandStatus{} }
+func (g fakeTree) poll() bool {
 	return g.got[syscall.SIGKILL] == 0 && time.Since(g.start) < time.Minute
 }
 
-func TestSupervise_StopsGroupBeforeLeaseEnds(t *testing.T) {
+func TestSupervise_StopsTreeBeforeLeaseEnds(t *testing.T) {
 	const s = time.Second
 	// The lease is valid until 18 s. From the time at, it is valid until end.
 	for name, c := range map[string]struct{ at, end, term, kill time.Duration }{
@@ -41,20 +44,66 @@ func TestSupervise_StopsGroupBeforeLeaseEnds(t *testing.T) {
 		"lost after SIGTERM":    {14 * s, 0, 13 * s, 14 * s},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			g := fakeGroup{time.Now(), map[syscall.Signal]time.Duration{}}
+			g := fakeTree{time.Now(), map[syscall.Signal]time.Duration{}}
 			o, cause := runOptions{ttl: 20 * s, grace: 4 * s}, coordinator.ErrLeaseLost
 			if strings.HasPrefix(name, "revoked") {
 				cause = coordinator.ErrRevoked
 			}
-			lost := o.supervise(g, o.timeLimit(func() time.Duration {
+			result := o.supervise(g, o.timeLimit(func() time.Duration {
 				if now := time.Since(g.start); now < c.at {
 					return 18*s - now
 				}
 				return max(0, c.end-time.Since(g.start))
 			}, func() error { return cause }), nil)
-			require.Equal(t, c.term != 0, lost, name)
+			require.Equal(t, c.term != 0, result.lost, name)
 			require.Equal(t, c.term, g.got[syscall.SIGTERM], name)
 			require.Equal(t, c.kill, g.got[syscall.SIGKILL], name)
+		})
+	}
+}
+
+// exitingTree is a fakeTree whose command exits before its descendants.
+type exitingTree struct {
+	fakeTree
+	exitAt time.Duration
+	exit   commandStatus
+}
+
+func (e exitingTree) status() commandStatus {
+	if time.Since(e.start) < e.exitAt {
+		return commandStatus{}
+	}
+	return e.exit
+}
+
+func TestSupervise_StopsDescendantsAfterInterrupt(t *testing.T) {
+	const s = time.Second
+	normal := commandStatus{Exited: true, Code: 3}
+	crashed := commandStatus{Exited: true, Code: 139, Signal: syscall.SIGSEGV}
+	// The command exits at 20 s. If signal is set, palisadectl receives it at the time at.
+	for name, c := range map[string]struct {
+		exit           commandStatus
+		signal         syscall.Signal
+		at, term, kill time.Duration
+		want           exitError
+	}{
+		"normal exit":       {normal, 0, 0, 0, 0, exitError{code: 3}},
+		"crash":             {crashed, 0, 0, 20 * s, 24 * s, exitError{code: 139}},
+		"handled SIGINT":    {normal, syscall.SIGINT, s, 20 * s, 24 * s, exitError{code: 3}},
+		"handled SIGTERM":   {normal, syscall.SIGTERM, s, s, 24 * s, exitError{code: 3}},
+		"SIGINT after exit": {normal, syscall.SIGINT, 30 * s, 30 * s, 34 * s, *interruptedBy(syscall.SIGINT)},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			tree := exitingTree{fakeTree{time.Now(), map[syscall.Signal]time.Duration{}}, 20 * s, c.exit}
+			signals := make(chan os.Signal, 1)
+			if c.signal != 0 {
+				time.AfterFunc(c.at, func() { signals <- c.signal })
+			}
+			o := runOptions{ttl: 20 * s, grace: 4 * s}
+			result := o.supervise(tree, func() time.Duration { return o.ttl }, signals)
+			require.Equal(t, c.term, tree.got[syscall.SIGTERM], name)
+			require.Equal(t, c.kill, tree.got[syscall.SIGKILL], name)
+			require.Equal(t, c.want, *result.exit(), name)
 		})
 	}
 }
@@ -78,17 +127,32 @@ type runProcess struct {
 	out testutil.Buffer
 }
 
-func startRun(t *testing.T, flags, script string) *runProcess {
+// newProcess prepares palisadectl with args. If wrapper is not nil, it is a command that starts it.
+func newProcess(t *testing.T, wrapper, args []string) *runProcess {
 	self, err := os.Executable()
 	require.NoError(t, err)
-	args := append(strings.Fields("run --ttl 5m "+flags), t.Name(), "--", "sh", "-c", script)
-	p := &runProcess{Cmd: exec.CommandContext(t.Context(), self, args...), t: t}
+	argv := slices.Concat(wrapper, []string{self}, args)
+	p := &runProcess{Cmd: exec.CommandContext(t.Context(), argv[0], argv[1:]...), t: t}
 	p.Env = append(os.Environ(), mainEnv+"=1", "GORACE=atexit_sleep_ms=0")
 	p.Stdout, p.Stderr = &p.out, &p.out
-	p.in, err = p.StdinPipe()
-	require.NoError(t, err)
-	require.NoError(t, p.Start())
 	return p
+}
+
+func newRun(t *testing.T, wrapper []string, flags, script string) *runProcess {
+	return newProcess(t, wrapper, append(strings.Fields("run --ttl 5m "+flags), t.Name(), "--", "sh", "-c", script))
+}
+
+func startRun(t *testing.T, flags, script string) *runProcess {
+	p := newRun(t, nil, flags, script)
+	p.start()
+	return p
+}
+
+func (p *runProcess) start() {
+	var err error
+	p.in, err = p.StdinPipe()
+	require.NoError(p.t, err)
+	require.NoError(p.t, p.Start())
 }
 
 func (p *runProcess) await(text string) {
@@ -101,6 +165,21 @@ func (p *runProcess) exits(code int) {
 	p.t.Helper()
 	eventually(p.t, func() bool { _ = p.Wait(); return true })
 	require.Equal(p.t, code, p.ProcessState.ExitCode(), p.out.String())
+}
+
+// diesOf is like exits for a process that a signal ends.
+func (p *runProcess) diesOf(s syscall.Signal) {
+	p.t.Helper()
+	p.exits(-1)
+	require.Equal(p.t, s, p.ProcessState.Sys().(syscall.WaitStatus).Signal())
+}
+
+// catchIfIgnored keeps child processes from inheriting s as an ignored signal, as they would if the
+// tests ran under nohup or in the background of a script.
+func catchIfIgnored(s syscall.Signal) {
+	if signal.Ignored(s) {
+		signal.Notify(make(chan os.Signal, 1), s)
+	}
 }
 
 func TestRun(t *testing.T) {
@@ -120,7 +199,7 @@ func TestRun(t *testing.T) {
 		interrupted := startRun(t, "", "true")
 		interrupted.await("waiting")
 		require.NoError(t, interrupted.Process.Signal(syscall.SIGTERM))
-		interrupted.exits(143)
+		interrupted.diesOf(syscall.SIGTERM)
 		fmt.Fprintln(holder.in, 42)
 		holder.exits(42)
 		next.exits(137)
@@ -140,8 +219,18 @@ func TestRun(t *testing.T) {
 		startRun(t, "--try", "true").exits(0)
 	})
 	t.Run("palisadectl is killed", func(t *testing.T) {
-		// palisadectl resumes the shell only after it has set up the watchdog.
-		startRun(t, "", `kill -s TSTP $$; sleep 100 & kill -s KILL $PPID; wait`).exits(-1)
+		p := startRun(t, "", `sleep 100 & echo ready; wait`)
+		p.await("ready")
+		require.NoError(t, p.Process.Kill())
+		p.diesOf(syscall.SIGKILL)
+	})
+	t.Run("command cannot be executed", func(t *testing.T) {
+		require.NoError(t, os.WriteFile("script", []byte("#!/missing\n"), 0o755))
+		p := newProcess(t, nil, []string{"run", t.Name(), "--", "./script"})
+		p.start()
+		p.exits(exitNotFound)
+		p.await("./script: no such file")
+		startRun(t, "--try", "true").exits(0)
 	})
 	t.Run("modes and minimum hold", func(t *testing.T) {
 		startRun(t, "--capacity 3 --permits 2 --min-hold 1h", "true").exits(0)
