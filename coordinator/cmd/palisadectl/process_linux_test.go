@@ -93,8 +93,9 @@ func TestRun_ProcessTree(t *testing.T) {
 		p.exits(exitLeaseLost)
 	})
 	t.Run("command exits first", func(t *testing.T) {
-		p := startRun(t, grace, escapes+`echo "command $$ ready"`)
-		jobs := p.pids("job", escapedJobs)
+		// Nothing remains in the command's process group.
+		p := startRun(t, grace, `trap '' TERM; setsid `+job+` & echo "command $$ ready"`)
+		jobs := p.pids("job", 1)
 		command := p.pids("command", 1)[0]
 		eventually(t, func() bool { return !exists(command) })
 		startRun(t, "--wait-timeout 200ms", "true").exits(exitNotAcquired)
