@@ -77,10 +77,14 @@ func ConfigFromEnv() (Config, error) {
 	validateCommonConfig(complete.common(), &env.Checker, bridge.Member{ElectionTimeout: complete.ElectionTimeout, MaxTTL: complete.MaxTTL})
 	complete.check(&env.Checker)
 	if len(env.Problems) > 0 {
-		err := fmt.Errorf("%w: %w", coordinator.ErrInvalid, errors.Join(env.Problems...))
-		return Config{}, &coordinator.Error{Op: "ConfigFromEnv", Outcome: coordinator.OutcomeNotApplied, Err: err}
+		return Config{}, invalidError("ConfigFromEnv", env.Problems)
 	}
 	return cfg, nil
+}
+
+func invalidError(op string, problems []error) error {
+	err := fmt.Errorf("%w: %w", coordinator.ErrInvalid, errors.Join(problems...))
+	return &coordinator.Error{Op: op, Outcome: coordinator.OutcomeNotApplied, Err: err}
 }
 
 func readDir(env *setting.Env) string {
@@ -133,7 +137,7 @@ func (c *Config) checkJoin(env *setting.Env) {
 // PALISADE_PEERS. Each would start as a cluster of its own, and all three would grant the same key.
 // So the variables that only make sense with peers are errors here.
 func (c *Config) checkSingleNode(env *setting.Env) {
-	needPeers := env.CertificateSettings()
+	needPeers := env.NamesOfSet(setting.Certificates...)
 	if env.IsSet(setting.NodeID) {
 		needPeers = append(needPeers, setting.NodeID.Variable)
 	}

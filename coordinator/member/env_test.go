@@ -353,23 +353,57 @@ func TestConfigFromEnv_Warnings(t *testing.T) {
 	require.Regexp(t, `^.*name=PALISADE_SEEDS\n$`, log.String())
 }
 
-func TestConfigFromEnv_OpensMemberAndClient(t *testing.T) {
+// chanObserver signals that it has received an event.
+type chanObserver chan struct{}
+
+func (o chanObserver) Observe(coordinator.Event) {
+	select {
+	case o <- struct{}{}:
+	default:
+	}
+}
+
+func TestOpenOrConnect_StartsEitherRole(t *testing.T) {
 	useCertificates(t)
 	address := testutil.ReserveAddrs(t, 1)[0]
-	setEnv(t, memberEnv, "PEERS=1="+address, "GROUPS=1|ELECTION_TIMEOUT=100ms")
-	memberCfg, err := ConfigFromEnv()
-	require.NoError(t, err)
-	member, err := Open(t.Context(), memberCfg)
-	require.NoError(t, err)
-	defer member.Close()
+	shared := "GROUPS=1|ELECTION_TIMEOUT=100ms|ZONE=z|ENDPOINTS=" + address
+	start := func(env ...string) coordinator.Status {
+		setEnv(t, env...)
+		observer := make(chanObserver, 1)
+		c, err := OpenOrConnect(t.Context(), observer)
+		require.NoError(t, err)
+		t.Cleanup(func() { require.NoError(t, c.Close()) })
+		lease, err := c.Acquire(t.Context(), "key")
+		require.NoError(t, err)
+		require.NoError(t, lease.Release(t.Context()))
+		<-observer
+		return c.Status()
+	}
 
-	setEnv(t, clientEnv, "ENDPOINTS="+address)
-	clientCfg, err := coordinator.ClientConfigFromEnv()
-	require.NoError(t, err)
-	client, err := coordinator.Connect(t.Context(), clientCfg)
-	require.NoError(t, err)
-	defer client.Close()
-	require.NoError(t, client.WaitReady(t.Context()))
+	require.Empty(t, start(memberEnv, shared, "PEERS=1="+address).Client)
+	require.Equal(t, "worker", start(clientEnv, shared).Client)
+}
+
+func TestOpenOrConnect_Errors(t *testing.T) {
+	useCertificates(t)
+	for env, want := range map[string]string{
+		"ENDPOINTS=":                   "neither $DIR nor $ENDPOINTS is set",
+		"PEERS=1=a:1|NODE_ID=1":        "$DIR is missing.* unset $NODE_ID, $PEERS to run a client",
+		"SERVICE=locks|DIR= ":          "$DIR is missing.* unset $SERVICE to",
+		"INITIAL_MEMBERS=3":            "$DIR is missing.* unset $INITIAL_MEMBERS to",
+		"JOIN=true|LISTEN=:1":          "$DIR is missing.* unset $JOIN, $LISTEN to",
+		noFiles + "|DIR=data":          "$DIR and $ENDPOINTS are both set",
+		"TTL=1":                        "ClientConfigFromEnv.* $TTL",
+		memberEnv + "|GROUPS=x":        `\bConfigFromEnv.* $GROUPS`,
+		memberEnv + "|DIR=|ENDPOINTS=": `\bConfigFromEnv.* $DIR is missing`,
+	} {
+		t.Run(env, func(t *testing.T) {
+			setEnv(t, clientEnv, env)
+			c, err := OpenOrConnect(t.Context())
+			requireProblems(t, err, want)
+			require.Nil(t, c)
+		})
+	}
 }
 
 func TestConfigurationPage_MatchesCode(t *testing.T) {

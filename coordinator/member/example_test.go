@@ -19,3 +19,12 @@ func ExampleConfigFromEnv() {
 	}
 	defer c.Close()
 }
+
+func ExampleOpenOrConnect() {
+	ctx := context.Background()
+	c, err := member.OpenOrConnect(ctx)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer c.Close()
+}

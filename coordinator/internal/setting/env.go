@@ -40,6 +40,17 @@ func (e *Env) String(s Setting) string { return strings.TrimSpace(e.lookup(s)) }
 // IsSet reports whether s has a value that is not empty.
 func (e *Env) IsSet(s Setting) bool { return e.String(s) != "" }
 
+// NamesOfSet returns the names of those settings that are set.
+func (e *Env) NamesOfSet(settings ...Setting) []string {
+	var names []string
+	for _, s := range settings {
+		if e.IsSet(s) {
+			names = append(names, e.Name(s))
+		}
+	}
+	return names
+}
+
 // List returns the elements of a list that is separated by commas or line breaks. It omits empty ones.
 func (e *Env) List(s Setting) []string {
 	var list []string

@@ -13,27 +13,14 @@ import (
 // maxFileBytes is the size limit of package transport for each TLS file.
 const maxFileBytes = 1 << 20
 
-var (
-	tlsFiles = []Setting{CACert, Cert, Key}
-	tlsRules = []Setting{MemberNames, ClientNames, AdminNames}
-)
-
-// CertificateSettings returns the names of the TLS files and name rules that are set.
-func (e *Env) CertificateSettings() []string {
-	var names []string
-	for _, s := range slices.Concat(tlsFiles, tlsRules) {
-		if e.IsSet(s) {
-			names = append(names, e.Name(s))
-		}
-	}
-	return names
-}
+// Certificates lists the TLS files and the name rules.
+var Certificates = []Setting{CACert, Cert, Key, MemberNames, ClientNames, AdminNames}
 
 // TLS returns transport.Insecure, or the three files with any name rules. It reads the files, but
 // does not check whom the certificate names. After any problem, the value of Cert is unknown.
 func (e *Env) TLS() transport.TLS {
 	insecure := e.Bool(Insecure)
-	set := e.CertificateSettings()
+	set := e.NamesOfSet(Certificates...)
 	switch {
 	case insecure && len(set) > 0:
 		e.Rejectf(Cert, "%v cannot be combined with %s: unset one or the other", Insecure, strings.Join(set, ", "))
