@@ -6,6 +6,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/internal/charset"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
 )
@@ -42,7 +43,7 @@ func (c *Coordinator) Revoke(ctx context.Context, key string, t token.Token, rea
 	const op = "Revoke"
 	o, p := newRevokeOptions(opts)
 	p.checkLen("reason", reason, statemachine.MaxReasonBytes)
-	if !protocol.Printable(reason) {
+	if !charset.Printable(reason) {
 		p.addf("reason must be UTF-8 without control characters")
 	}
 	if t == 0 {

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/palisade-go/palisade/internal/charset"
 )
 
 // Identity names a process. Exactly one of Node and Client is set.
@@ -126,11 +128,7 @@ func (id Identity) uri() string {
 }
 
 func checkName(field, name string) error {
-	illegal := strings.ContainsFunc(name, func(r rune) bool {
-		letter := 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9'
-		return !letter && !strings.ContainsRune("-_.", r)
-	})
-	if illegal || slices.Contains(strings.Split(name, "."), "") || len(name) > maxNameBytes {
+	if !charset.Name(name) || slices.Contains(strings.Split(name, "."), "") || len(name) > maxNameBytes {
 		return fmt.Errorf("%w: %s name %q is not valid in a certificate: "+
 			"want 1 to %d bytes of dot-separated ASCII letters, digits, '-' and '_'", ErrInvalid, field, name, maxNameBytes)
 	}

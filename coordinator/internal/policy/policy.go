@@ -14,9 +14,8 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode"
-	"unicode/utf8"
 
+	"github.com/palisade-go/palisade/internal/charset"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -61,7 +60,7 @@ func (p *Policy) Check() error {
 		return fmt.Errorf("a list has %d prefixes: the limit is %d", n, MaxPrefixes)
 	}
 	for _, prefix := range slices.Concat(p.Lock, p.Read) {
-		if len(prefix) > statemachine.MaxKeyBytes || !printable(prefix) {
+		if len(prefix) > statemachine.MaxKeyBytes || !charset.Printable(prefix) {
 			return fmt.Errorf("prefix %.64q: must be at most %d bytes of UTF-8 without control characters", prefix, statemachine.MaxKeyBytes)
 		}
 	}
@@ -88,18 +87,11 @@ func CheckName(name string) error {
 		return fmt.Errorf("name %.64q: must be 1 to %d bytes", name, statemachine.MaxNameBytes)
 	case strings.Contains(name, "*"):
 		return fmt.Errorf("name %.64q: patterns are not supported: give one name, or * alone for the default policy", name)
-	case strings.Trim(name, nameCharacters) != "":
+	case !charset.Name(name):
 		// The usual mistake is to pass a list, or a process as errors and tables print it.
 		return fmt.Errorf("name %.64q: must be the exact name in one client's certificate, without an instance", name)
 	}
 	return nil
-}
-
-const nameCharacters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.-_"
-
-// printable reports whether s can be logged, and stored as JSON, which alters invalid UTF-8.
-func printable(s string) bool {
-	return utf8.ValidString(s) && !strings.ContainsFunc(s, unicode.IsControl)
 }
 
 // Rules is all that administrators have decided about the names of a cluster. It is immutable:

@@ -15,8 +15,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-	"unicode"
-	"unicode/utf8"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
@@ -450,12 +448,6 @@ type AdminRequest struct {
 	Stale bool `cbor:"3,keyasint,omitzero"`
 	// Node is the authenticated node ID of the requester, or 0. The relay sets it.
 	Node statemachine.NodeID `cbor:"4,keyasint,omitzero"`
-}
-
-// Printable reports whether s is UTF-8 without control characters, as the reason for a
-// revocation must be. It appears in the logs and errors of other processes.
-func Printable(s string) bool {
-	return utf8.ValidString(s) && !strings.ContainsFunc(s, unicode.IsControl)
 }
 
 // AdminResult is the result of Reader.Admin. It has either Refused, or the field that the request

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/internal/charset"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -107,7 +108,7 @@ func (r *Request) Size() int {
 // ValidRead reports whether a query or admin request is well formed.
 func (r Request) ValidRead() bool {
 	if r.Admin != nil && r.Admin.Revoke != nil {
-		if v := r.Admin.Revoke; len(v.Key) > statemachine.MaxKeyBytes || len(v.Reason) > statemachine.MaxReasonBytes || !protocol.Printable(v.Reason) {
+		if v := r.Admin.Revoke; len(v.Key) > statemachine.MaxKeyBytes || len(v.Reason) > statemachine.MaxReasonBytes || !charset.Printable(v.Reason) {
 			return false
 		}
 	}
