@@ -25,7 +25,9 @@ func (s *Server) applyAccess() {
 	s.mu.Lock()
 	for c := range s.conns {
 		before := c.policy.Load()
-		s.updateAccessLocked(c)
+		if err := s.updateAccessLocked(c); err != nil {
+			c.close(err) // the client dials again, and is then told why
+		}
 		if !reflect.DeepEqual(before, c.policy.Load()) {
 			changed = append(changed, c)
 		}
@@ -36,16 +38,15 @@ func (s *Server) applyAccess() {
 	}
 }
 
-// updateAccessLocked applies s.access to c. The caller must hold s.mu.
-func (s *Server) updateAccessLocked(c *serverConn) {
+// updateAccessLocked sets the policy of c from s.access, and returns a *protocol.EvictedError if its
+// name is evicted. The caller must hold s.mu.
+func (s *Server) updateAccessLocked(c *serverConn) error {
 	var p *policy.Policy
 	if name, ok := s.clientName(c.process); ok {
 		p = s.access.For(name)
 	}
 	c.policy.Store(p)
-	if err := s.checkEvictedLocked(c); err != nil {
-		c.close(err) // the client dials again, and is then told why
-	}
+	return s.checkEvictedLocked(c)
 }
 
 // clientName returns the name whose rules apply to p. It returns false for members and admins,

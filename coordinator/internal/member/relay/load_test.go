@@ -304,9 +304,9 @@ func (f *fixture) evict(name string) {
 	f.server.SetAccess(rules)
 }
 
-// SetCluster does not wait for add. A node can thus become an evicted client after add has checked for
-// that, and before add applies the rules. This test performs that last step.
-func TestServer_ClosesConnectionThatIsBeingAdded(t *testing.T) {
+// A node becomes an evicted client between its handshake and add. Serve then closes a connection that
+// was never registered.
+func TestServer_RefusesNodeThatIsRemovedBeforeAdd(t *testing.T) {
 	run(t, func(f *fixture) {
 		const node = 2
 		s := f.server
@@ -317,10 +317,9 @@ func TestServer_ClosesConnectionThatIsBeingAdded(t *testing.T) {
 		cluster.Removed = []sm.NodeID{node}
 		s.SetCluster(cluster)
 
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.updateAccessLocked(c)
-		f.equal("closed as evicted", errors.As(context.Cause(c.ctx), new(*protocol.EvictedError)), true)
+		err := s.add(c)
+		f.equal("refused as evicted", errors.As(err, new(*protocol.EvictedError)), true)
+		c.close(err)
 	})
 }
 

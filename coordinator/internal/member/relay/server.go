@@ -274,10 +274,9 @@ func (s *Server) add(c *serverConn) error {
 	if s.ctx.Err() != nil {
 		return errStopped
 	}
-	if err := s.checkEvictedLocked(c); err != nil {
+	if err := s.updateAccessLocked(c); err != nil {
 		return err
 	}
-	s.updateAccessLocked(c)
 	if member := c.name.Member; member != 0 && s.byMember[member] < connsPerMember {
 		c.reserved = true
 		s.byMember[member]++
