@@ -131,6 +131,9 @@ type member struct {
 	dialing  bool
 	dialAt   time.Time // earliest time for the next dial
 	backoff  wait.Backoff
+
+	failingSince time.Time // start of the current series of failed dials, or zero
+	warned       bool      // the series has been logged as a warning
 }
 
 const (
@@ -143,6 +146,8 @@ const (
 	// scale with the election timeout, which a client learns from the first member.
 	minDiscoveryDelay = 50 * time.Millisecond
 	maxDiscoveryDelay = 2 * time.Second
+	// unreachableLogDelay keeps a normal restart of a member from causing a warning.
+	unreachableLogDelay = 10 * time.Second
 )
 
 // New returns a Router. It does nothing until Start is called.
@@ -538,6 +543,7 @@ func (r *Router) redial(id statemachine.NodeID, m *member, address string, delay
 	if !wait.Sleep(r.ctx, delay) {
 		return
 	}
+	start := time.Now()
 	reached, err := r.dial(r.ctx, address)
 	if err == nil && reached != id {
 		err = fmt.Errorf("address belongs to node %d", reached)
@@ -547,7 +553,7 @@ func (r *Router) redial(id statemachine.NodeID, m *member, address string, delay
 	if err == nil {
 		m.backoff.Reset()
 	} else if m.conn == nil {
-		r.logFailure(address, m.err, err)
+		r.logFailure(address, m.err, err, m.recordFailedDial(start))
 		m.err = err
 	}
 	m.dialing = false
@@ -555,16 +561,41 @@ func (r *Router) redial(id statemachine.NodeID, m *member, address string, delay
 	r.changed.Broadcast()
 }
 
+// recordFailedDial notes that a dial that began at start has failed. It returns true once for each
+// series of failures, when the series has lasted for unreachableLogDelay.
+func (m *member) recordFailedDial(start time.Time) (lasting bool) {
+	// A member is dialed only while a search needs it. After a pause, it may have been up since the
+	// previous failure, so a new series begins.
+	paused := start.Sub(m.dialAt) > unreachableLogDelay
+	if m.failingSince.IsZero() || paused {
+		m.failingSince = start
+		m.warned = false
+	}
+	if m.warned || time.Since(m.failingSince) < unreachableLogDelay {
+		return false
+	}
+	m.warned = true
+	return true
+}
+
 // logFailure logs that address could not be reached. previous is the error of the attempt before,
-// or nil. It logs only the first failure in a series, and the first that is a rejection or
-// ErrClusterChanged. On a member it logs nothing, because the host already logs the state of its
-// peers.
-func (r *Router) logFailure(address string, previous, err error) {
-	became := func(target error) bool { return errors.Is(err, target) && !errors.Is(previous, target) }
-	first := previous == nil || became(transport.ErrRejected) || became(protocol.ErrClusterChanged)
+// or nil.
+//
+// The first failure in a series is routine, because members restart, and is logged at level Info.
+// A warning follows if lasting is true, and for the first failure that is a rejection or
+// ErrClusterChanged. On a member logFailure logs nothing, because the host already logs the state of
+// its peers.
+func (r *Router) logFailure(address string, previous, err error, lasting bool) {
 	// An evicted client dials another member in each round, and has logged its eviction already.
-	if first && r.refusal == nil && r.cfg.Local == nil && r.ctx.Err() == nil {
+	if r.refusal != nil || r.cfg.Local != nil || r.ctx.Err() != nil {
+		return
+	}
+	became := func(target error) bool { return errors.Is(err, target) && !errors.Is(previous, target) }
+	switch {
+	case lasting || became(transport.ErrRejected) || became(protocol.ErrClusterChanged):
 		r.cfg.Logger.Warn("cannot reach member", "address", address, "cause", err)
+	case previous == nil:
+		r.cfg.Logger.Info("no connection to member", "address", address, "cause", err)
 	}
 }
 
@@ -634,6 +665,7 @@ func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 	r.roundTrip = conn.RoundTrip()
 	r.connections.Add(1)
 	m.err = nil
+	m.failingSince = time.Time{}
 	r.changed.Broadcast()
 	r.wg.Go(func() {
 		defer context.AfterFunc(r.ctx, conn.Close)()
@@ -647,7 +679,7 @@ func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 		m.conn = nil
 		m.err = conn.Err()
 		if r.members[conn.Node] == m {
-			r.logFailure(m.address, nil, m.err)
+			r.logFailure(m.address, nil, m.err, false)
 		}
 		r.changed.Broadcast()
 	})
@@ -739,7 +771,7 @@ func (r *Router) dialSeeds(done func() bool) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		if r.reportsSeed(err) {
-			r.logFailure(address, r.seeds[address], err)
+			r.logFailure(address, r.seeds[address], err, false) // the Coordinator warns of a long wait
 			failed[address] = err
 			r.seeds[address] = err
 		}

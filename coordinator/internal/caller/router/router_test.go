@@ -3,6 +3,7 @@ package router
 import (
 	"context"
 	"errors"
+	"io"
 	"log/slog"
 	"net"
 	"strings"
@@ -39,6 +40,7 @@ type fixture struct {
 	router    *Router
 	sinks     [64]sink
 	batch     sm.BatchNumber
+	log       testutil.Buffer
 
 	dials, streams, changes atomic.Int64
 	replaced                atomic.Bool // OnFatal has reported ErrClusterChanged
@@ -169,7 +171,7 @@ func (f *fixture) start(seeds ...string) {
 	f.Cleanup(endpoint.Close)
 	cfg := Config{
 		Process:  sm.Process{Node: sm.NodeID(f.self.Node), Client: f.self.Client},
-		Endpoint: endpoint, Seeds: seeds, Logger: slog.New(slog.NewTextHandler(f.Output(), nil)),
+		Endpoint: endpoint, Seeds: seeds, Logger: slog.New(slog.NewTextHandler(io.MultiWriter(f.Output(), &f.log), nil)),
 		NewSink:  f.newSink,
 		OnChange: func() { f.changes.Add(1) },
 		OnFatal:  func(err error) { f.replaced.Store(errors.Is(err, protocol.ErrClusterChanged)) },
@@ -257,6 +259,34 @@ func TestRouter_RetriesSeedsWithBackoff(t *testing.T) {
 	})
 }
 
+func TestRouter_WarnsOnlyOfLastingFailures(t *testing.T) {
+	run(t, func(f *fixture) {
+		warnings := func() int { return strings.Count(f.log.String(), `WARN msg="cannot reach member"`) }
+		outage := func(d time.Duration) {
+			f.kill(1, 2, 3)
+			sleep(d)
+			f.restart(1, 2, 3)
+			sleep(time.Minute)
+			f.serving()
+		}
+
+		f.kill(1, 2, 3)
+		f.start("all:1")
+		outage(time.Second)
+		equal(f, "warnings after a start before the members", warnings(), 0)
+
+		// The client does not dial all members again after the first restart.
+		outage(unreachableLogDelay / 2)
+		outage(unreachableLogDelay / 2)
+		equal(f, "warnings after two restarts", warnings(), 0)
+
+		outage(3 * unreachableLogDelay)
+		equal(f, "warnings after a long outage", warnings(), 3)
+		outage(3 * unreachableLogDelay)
+		equal(f, "warnings after another", warnings(), 6)
+	})
+}
+
 func TestRouter_RejectedIfHalfTheSeedsReject(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.self.Cluster = "other"
@@ -267,6 +297,7 @@ func TestRouter_RejectedIfHalfTheSeedsReject(t *testing.T) {
 		f.restart(2)
 		f.is(f.router.WaitConnected(f.within(time.Minute)), ErrRejected)
 		equal(f, "peers", len(f.router.Peers()), 3)
+		equal(f, "warnings", strings.Count(f.log.String(), "WARN"), 2)
 		for _, p := range f.router.Peers()[:2] {
 			equal(f, "error names the cause", strings.Contains(p.Err.Error(), "cluster name mismatch"), true)
 		}

@@ -673,12 +673,15 @@ func (g *Gate) record(p *peer, address string, response *catalog.Report, err err
 	p.rejected = rejected
 	p.exchanged.Broadcast()
 
+	// A node that is stopping rejects requests until it closes its listener. That is part of a normal
+	// restart, so it is logged only if it lasts, like the refused dials that follow it.
+	needsAttention := rejected != nil && rejected.Code != protocol.CodeFailed
 	log := g.cfg.Logger
 	switch {
 	case err == nil && p.logged != "":
 		p.logged = ""
 		log.Info("peer connection restored", "peer", p.node, "address", address)
-	case rejected != nil && p.logged != fmt.Sprint(rejected.Code, rejected.ByPeer):
+	case needsAttention && p.logged != fmt.Sprint(rejected.Code, rejected.ByPeer):
 		p.logged = fmt.Sprint(rejected.Code, rejected.ByPeer)
 		log.Warn("peer handshake rejected", "peer", p.node, "address", address, "err", err)
 	case err != nil && p.logged == "" && time.Since(p.failing) >= unreachableLogDelay:

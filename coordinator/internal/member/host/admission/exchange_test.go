@@ -103,6 +103,22 @@ func TestExchange_TracksPeers(t *testing.T) {
 	})
 }
 
+// Between the stop of its gate and its exit, a node answers with CodeFailed.
+func TestExchange_LogsStoppedPeerLikeUnreachableOne(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		one := cl.start(1)
+		two := cl.start(2)
+		cl.start(3)
+		two.Stop()
+		time.Sleep(unreachableLogDelay / 2)
+		require.Equal(t, protocol.CodeFailed, codeOf(one.Peers()[0].Err))
+		require.Empty(t, one.log.String())
+
+		time.Sleep(unreachableLogDelay)
+		require.Regexp(t, `^.*peer unreachable.*node 2 has stopped.*\n$`, one.log.String())
+	})
+}
+
 // Node 2 moves, and its configured address leads elsewhere.
 func TestExchange_FindsMovedPeer(t *testing.T) {
 	for name, tc := range map[string]struct {
