@@ -125,12 +125,6 @@ func (c ClientConfig) validateCommon(check *setting.Checker, electionTimeout, ma
 	}
 }
 
-func validateTTL(p *problems, ttl, electionTimeout, maxTTL time.Duration) {
-	if shortest := protocol.MinTTL(electionTimeout); ttl < shortest || ttl > maxTTL {
-		p.addf("TTL is %v: must be %v (4 election timeouts) to %v (Config.MaxTTL)", ttl, shortest, maxTTL)
-	}
-}
-
 // validate checks the fields that member.Config lacks, and returns the client's
 // identity.
 func (c ClientConfig) validate(ctx context.Context, check *setting.Checker) statemachine.Process {

@@ -264,7 +264,9 @@ func (c *Coordinator) validate(r *request, p problems) error {
 			p.checkLen("key", key, statemachine.MaxKeyBytes)
 		}
 	}
-	validateTTL(&p, r.ttl, e, maxTTL)
+	if shortest := protocol.MinTTL(e); r.ttl < shortest || r.ttl > maxTTL {
+		p.addf("TTL is %v: must be %v (4 election timeouts) to %v (Config.MaxTTL)", r.ttl, shortest, maxTTL)
+	}
 	if r.hasWaitTimeout && r.waitTimeout <= 0 {
 		p.addf("wait timeout is %v: must be positive", r.waitTimeout)
 	}

@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"os"
+	"regexp"
 	"strings"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -87,9 +89,21 @@ func invalidError(op string, problems []error) error {
 	return &coordinator.Error{Op: op, Outcome: coordinator.OutcomeNotApplied, Err: err}
 }
 
+// shellSyntax matches a path with a quote, a tilde or a variable that nothing has expanded.
+var shellSyntax = regexp.MustCompile(`^["'~]|\$[({]`)
+
 func readDir(env *setting.Env) string {
 	dir := env.String(setting.Dir)
-	if info, err := os.Stat(dir); err == nil && !info.IsDir() {
+	info, err := os.Stat(dir)
+	switch {
+	case shellSyntax.MatchString(dir):
+		// For example, docker run --env-file keeps quotes. Open would create a directory with that
+		// name outside the volume, and the data would be lost with the container.
+		env.Addf("%v is %q, which no shell has expanded: set it to a plain path", setting.Dir, dir)
+	case errors.Is(err, fs.ErrNotExist): // Open creates it
+	case err != nil:
+		env.Addf("%v: %w; set it to a directory that this process can write", setting.Dir, err)
+	case !info.IsDir():
 		env.Addf("%v is %q, which is a file: set it to a directory on a persistent disk", setting.Dir, dir)
 	}
 	return dir
@@ -137,21 +151,18 @@ func (c *Config) checkJoin(env *setting.Env) {
 // PALISADE_PEERS. Each would start as a cluster of its own, and all three would grant the same key.
 // So the variables that only make sense with peers are errors here.
 func (c *Config) checkSingleNode(env *setting.Env) {
-	needPeers := env.NamesOfSet(setting.Certificates...)
-	if env.IsSet(setting.NodeID) {
-		needPeers = append(needPeers, setting.NodeID.Variable)
+	needPeers := env.NamesOfSet(setting.NodeID, setting.Listen)
+	needPeers = append(needPeers, env.NamesOfSet(setting.Certificates...)...)
+	if env.Bool(setting.Insecure) {
+		needPeers = append(needPeers, setting.Insecure.Variable)
 	}
 	if c.Join {
 		needPeers = append(needPeers, setting.Join.Variable)
 	}
-	if c.Listen != "" {
-		needPeers = append(needPeers, setting.Listen.Variable)
-	}
-	insecure := env.Bool(setting.Insecure)
 	if len(needPeers) > 0 {
 		env.Rejectf(setting.Peers, "%v or %v is missing: set one of them, or unset %s to run a single node without a network",
 			setting.Peers, setting.Service, strings.Join(needPeers, ", "))
-	} else if insecure || c.Cluster != "" {
+	} else if c.Cluster != "" {
 		c.Logger.Warn("running as a single node without a network, because neither PALISADE_PEERS nor PALISADE_SERVICE is set")
 	}
 }

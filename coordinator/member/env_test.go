@@ -214,13 +214,18 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 	setHostname(t, "app-0")
 	for base, cases := range map[string]map[string]string{
 		"": {
-			"":                   "$DIR is missing",
-			"DIR=ca.pem":         "$DIR .* is a file",
-			"DIR=d|NODE_ID=2":    "$PEERS or $SERVICE is missing.* $NODE_ID",
-			"DIR=d|JOIN=true":    "$PEERS or $SERVICE is missing.* $JOIN",
-			"DIR=d|LISTEN=:1":    "$PEERS or $SERVICE is missing.* $LISTEN",
-			"DIR=d|CERT=c":       "$PEERS or $SERVICE is missing.* $CERT",
-			"DIR=d|INSECURE=yes": "$INSECURE .* true or false",
+			"":                    "$DIR is missing",
+			"DIR=ca.pem":          "$DIR .* is a file",
+			"DIR=ca.pem/d":        "$DIR: .*ca.pem",
+			`DIR="/data"`:         "$DIR .* no shell",
+			"DIR=~/data":          "$DIR .* no shell",
+			"DIR=/data/$(POD)":    "$DIR .* no shell",
+			"DIR=d|INSECURE=true": "$PEERS or $SERVICE is missing.* $INSECURE",
+			"DIR=d|NODE_ID=2":     "$PEERS or $SERVICE is missing.* $NODE_ID",
+			"DIR=d|JOIN=true":     "$PEERS or $SERVICE is missing.* $JOIN",
+			"DIR=d|LISTEN=:1":     "$PEERS or $SERVICE is missing.* $LISTEN",
+			"DIR=d|CERT=c":        "$PEERS or $SERVICE is missing.* $CERT",
+			"DIR=d|INSECURE=yes":  "$INSECURE .* true or false",
 		},
 		memberEnv: {
 			"CLUSTER=":                       "$CLUSTER is missing",
@@ -236,6 +241,7 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 			"PEERS=1=a:1,1=b:1,3=c:1":        "$PEERS lists node 1 twice",
 			"PEERS=1=a,2=b:0,3=c:1":          `$PEERS\[1\].* host:port|$PEERS\[2\].* 65535`,
 			"PEERS=1=a:1,2=A:1,3=c:1":        "$PEERS.* same address",
+			"PEERS=1=a:1,2=$(B):1,3=::1:1":   `$PEERS\[2\].* neither|$PEERS\[3\].* colons`,
 			"PEERS=1=a:1,2=b:1":              "$PEERS has 2 members.* $JOIN",
 			"PEERS=1=a:1|JOIN=true":          "$JOIN is set.* $PEERS",
 			"INITIAL_MEMBERS=3":              "$INITIAL_MEMBERS requires $SERVICE",
@@ -252,12 +258,14 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 			"ELECTION_TIMEOUT=120ms":         "$ELECTION_TIMEOUT is 120ms",
 			"MAX_CLIENT_BYTES=1GB":           "$MAX_CLIENT_BYTES .* GiB",
 			"MAX_CLIENT_BYTES=17179869185Gi": "$MAX_CLIENT_BYTES .* GiB",
+			"MAX_CLIENT_BYTES=512":           "$MAX_CLIENT_BYTES .* GiB",
 			"MAX_CLIENT_WATCHES=-1":          "$MAX_CLIENT_WATCHES is -1",
 			noFiles:                          "set $CACERT, $CERT and $KEY, or set $INSECURE",
 			noFiles + "|INSECURE=yes":        "$INSECURE .* true or false",
 			"INSECURE=true":                  "$INSECURE cannot be combined with $CACERT, $CERT, $KEY",
+			"KEY=" + os.DevNull:              "$KEY: .* not a regular file",
 			"KEY=":                           "$KEY is missing",
-			"CACERT=absent|CERT=.":           "$CACERT: open absent|$CERT: read ",
+			"CACERT=absent|CERT=.":           "$CACERT: .*absent|$CERT: . is not a regular file",
 			"CACERT=node-1.key":              "$CACERT: unexpected PEM block",
 			"KEY=client-worker.key":          "$CERT and $KEY: .* does not match",
 			"KEY=-----BEGIN secret":          "$KEY holds the contents",
@@ -310,6 +318,8 @@ func TestClientConfigFromEnv_Errors(t *testing.T) {
 		"MEMBER_NAMES={id}.test":         "name rules require $CLUSTER",
 		noFiles + "|INSECURE=true":       "$INSECURE requires $CLUSTER",
 		noFiles + "|ENDPOINTS=":          "$CACERT|$ENDPOINTS",
+		"ENDPOINTS=1=a:1":                `$ENDPOINTS\[0\].* neither`,
+		"CERT=ca.pem":                    "$CERT and $KEY: .* does not match",
 		"NAME=other":                     "$NAME .* use $INSTANCE",
 		"INSTANCE=a b":                   "$INSTANCE .* without spaces",
 		"TTL=1ms|MAX_WAITERS=-1":         "$TTL is 1ms|$MAX_WAITERS is -1",
@@ -331,12 +341,12 @@ func TestConfigFromEnv_Warnings(t *testing.T) {
 		palisadectl = "LOCK_KEY=k|TOKEN=1|OUTPUT=json|COMMAND_TIMEOUT=1s|ENDPOINTS=a:1"
 	)
 	for env, want := range map[string]string{
-		serviceLinks:   `^$`,
-		palisadectl:    `^$`,
-		"GRUOPS=value": `^.*unknown environment variable.* name=PALISADE_GRUOPS\n$`,
-		"PORT=7401":    `name=PALISADE_PORT\n`,
-		"ZONE=":        "PALISADE_ZONE is empty",
-		"SERVICE=":     "running as a single node",
+		serviceLinks:              `^$`,
+		palisadectl:               `^$`,
+		"GRUOPS=value":            `^.*unknown environment variable.* name=PALISADE_GRUOPS\n$`,
+		"PORT=7401":               `name=PALISADE_PORT\n`,
+		"ZONE=":                   "PALISADE_ZONE is empty",
+		"SERVICE=|INSECURE=false": "running as a single node",
 	} {
 		t.Run(env, func(t *testing.T) {
 			log := setEnv(t, podEnv, env)

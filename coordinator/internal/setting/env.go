@@ -103,8 +103,12 @@ func (e *Env) Duration(s Setting) time.Duration {
 
 // Bytes parses a size other than 0, such as 1048576, 512Mi or 1GiB.
 func (e *Env) Bytes(s Setting) int {
-	return parseNonzero(e, s, "a number of bytes, optionally with KiB, MiB or GiB", parseBytes)
+	return parseNonzero(e, s, "a size with KiB, MiB or GiB, or at least 65536 bytes", parseBytes)
 }
+
+// minPlainBytes is the smallest size that needs no unit. Whoever writes 512 means MiB, and a limit of
+// 512 bytes would fail every request.
+const minPlainBytes = 64 << 10
 
 var byteUnits = map[string]int{
 	"":   1,
@@ -119,6 +123,9 @@ func parseBytes(text string) (int, error) {
 	n, err := strconv.Atoi(strings.TrimSpace(digits))
 	if !ok || err != nil || n < 0 || n > math.MaxInt/unit {
 		return 0, errors.New("invalid size")
+	}
+	if unit == 1 && n < minPlainBytes {
+		return 0, errors.New("missing unit")
 	}
 	return n * unit, nil
 }

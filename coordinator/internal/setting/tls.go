@@ -2,7 +2,6 @@ package setting
 
 import (
 	"fmt"
-	"io"
 	"os"
 	"slices"
 	"strings"
@@ -10,14 +9,11 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// maxFileBytes is the size limit of package transport for each TLS file.
-const maxFileBytes = 1 << 20
-
 // Certificates lists the TLS files and the name rules.
 var Certificates = []Setting{CACert, Cert, Key, MemberNames, ClientNames, AdminNames}
 
-// TLS returns transport.Insecure, or the three files with any name rules. It reads the files, but
-// does not check whom the certificate names. After any problem, the value of Cert is unknown.
+// TLS returns transport.Insecure, or the three files with any name rules. It checks that the files
+// can be opened, and leaves their contents to package transport. After any problem, the value of Cert is unknown.
 func (e *Env) TLS() transport.TLS {
 	insecure := e.Bool(Insecure)
 	set := e.NamesOfSet(Certificates...)
@@ -34,13 +30,9 @@ func (e *Env) TLS() transport.TLS {
 	}
 
 	before := len(e.Problems)
-	ca := e.readFile(CACert)
-	cert := e.readFile(Cert)
-	key := e.readFile(Key)
-	if len(e.Problems) == before {
-		_, err := transport.ParseCredentials(ca, cert, key)
-		e.AddTLS(err)
-	}
+	e.checkFile(CACert)
+	e.checkFile(Cert)
+	e.checkFile(Key)
 	mapper := e.mapper()
 	if len(e.Problems) > before {
 		e.MarkUnknown(Cert)
@@ -48,37 +40,37 @@ func (e *Env) TLS() transport.TLS {
 	return transport.TLS{CAFile: e.String(CACert), CertFile: e.String(Cert), KeyFile: e.String(Key), Mapper: mapper}
 }
 
-// readFile returns the contents of the PEM file that s names.
-func (e *Env) readFile(s Setting) []byte {
+// checkFile adds a problem unless s names a file that this process can read.
+func (e *Env) checkFile(s Setting) {
 	const pemStart, pemStartInBase64 = "-----BEGIN", "LS0tLS1CRUdJT"
 	path := e.String(s)
 	switch {
 	case path == "":
 		e.Addf("%v is missing: set it to the path of a PEM file; TLS needs a CA, a certificate and a key", s)
-		return nil
 	case strings.Contains(path, pemStart) || strings.HasPrefix(path, pemStartInBase64):
-		// The error of os.Open would quote the value, and so put a private key into a log.
+		// The error of os.Stat would quote the value, and so put a private key into a log.
 		e.Addf("%v holds the contents of a PEM file: set it to the file's path", s)
-		return nil
+	default:
+		if err := checkReadable(path); err != nil {
+			e.Addf("%v: %w; set it to the path of a PEM file that this process can read", s, err)
+		}
 	}
-	text, err := readLimited(path)
-	if err != nil {
-		e.Addf("%v: %w; set it to the path of a PEM file that this process can read", s, err)
-	}
-	return text
 }
 
-func readLimited(path string) ([]byte, error) {
+func checkReadable(path string) error {
+	info, err := os.Stat(path)
+	if err != nil {
+		return err
+	}
+	// Opening a pipe can block forever, and its contents could not be read again for a reload.
+	if !info.Mode().IsRegular() {
+		return fmt.Errorf("%s is not a regular file", path)
+	}
 	file, err := os.Open(path)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	defer file.Close()
-	text, err := io.ReadAll(io.LimitReader(file, maxFileBytes+1))
-	if len(text) > maxFileBytes {
-		return nil, fmt.Errorf("%s is longer than %d bytes", path, maxFileBytes)
-	}
-	return text, err
+	return file.Close()
 }
 
 // mapper returns the Mapper for the name rules, or nil if there are none.

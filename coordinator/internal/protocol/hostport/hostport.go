@@ -8,6 +8,8 @@ import (
 	"net/netip"
 	"strconv"
 	"strings"
+
+	"github.com/palisade-go/palisade/internal/charset"
 )
 
 const (
@@ -44,6 +46,9 @@ func Parse(s string) (Address, error) {
 	}
 	if ip, err := netip.ParseAddr(host); err == nil {
 		return Address{ip.Unmap().String(), uint16(port)}, nil
+	}
+	if !charset.Name(host) {
+		return Address{}, errors.New("host is neither an IP address nor a DNS name")
 	}
 	return Address{strings.TrimSuffix(strings.ToLower(host), "."), uint16(port)}, nil
 }
