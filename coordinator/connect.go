@@ -53,6 +53,7 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Coordinator, error) {
 		c.events.close()
 		return nil, problems{err}.err("Connect")
 	}
+	c.events.notifyOpen(c)
 	if c.env.OnOpen != nil {
 		c.env.OnOpen(hooks.Controls{Kill: func() error { return c.close(skipGroups) }})
 	}
@@ -109,6 +110,7 @@ func openMember(ctx context.Context, cfg ClientConfig, m bridge.Member) (*Coordi
 		c.events.close()
 		return nil, &Error{"Open", "", OutcomeNotApplied, err}
 	}
+	c.events.notifyOpen(c)
 	if c.env.OnOpen != nil {
 		c.env.OnOpen(host.Controls(func() error { return c.close(skipGroups) }))
 	}

@@ -40,6 +40,7 @@ func newDispatcher(observers []Observer, logger *slog.Logger) *dispatcher {
 		if p, ok := o.(TracePropagator); ok {
 			d.propagators = append(d.propagators, p)
 		}
+		bridge.NotifyLogger(o, logger)
 	}
 	minLevel := slog.Level(math.MinInt)
 	if logger == nil {
@@ -51,6 +52,13 @@ func newDispatcher(observers []Observer, logger *slog.Logger) *dispatcher {
 		d.logger = slog.New(&asyncHandler{d.logs, minLevel, logger.Handler})
 	}
 	return d
+}
+
+// notifyOpen gives c to the observers that report its status as well as its events.
+func (d *dispatcher) notifyOpen(c *Coordinator) {
+	for _, s := range d.observers {
+		bridge.NotifyOpen(s.observer, c)
+	}
 }
 
 // enabled reports whether there are observers. Hot paths check it before they

@@ -471,7 +471,7 @@ func exportEveryMinute(ctx context.Context, c *coordinator.Coordinator) error {
 // passes the lease's token with every write.
 func export(context.Context, *coordinator.Lease) error { return nil }
 
-// This example enables logs, metrics, traces and the dashboard.
+// This example chooses the observers one by one. Package observe installs the first three in one call.
 func ExampleObserver() {
 	ctx, mux := context.Background(), http.NewServeMux()
 	cfg := member.Config{Dir: "locks"}
@@ -485,16 +485,14 @@ func ExampleObserver() {
 		logs.New(slog.Default(), logs.Options{}),
 		tracing.New(otel.GetTracerProvider(), tracing.Options{}),
 	}
-	c, err := member.Open(ctx, cfg)
-	if err != nil {
-		log.Fatal(err)
-	}
-	m.Attach(c)
-	d.Attach(c)
 	prometheus.MustRegister(m)
 	mux.Handle("/metrics", promhttp.Handler())
 	mux.Handle("/palisade/", http.StripPrefix("/palisade", d))
 
+	c, err := member.Open(ctx, cfg)
+	if err != nil {
+		log.Fatal(err)
+	}
 	defer c.Close()
 	log.Print(http.ListenAndServe("localhost:8080", mux))
 }

@@ -3,12 +3,10 @@
 //
 //	d := dashboard.New(dashboard.Options{})
 //	cfg.Observers = append(cfg.Observers, d)
-//	c, err := member.Open(ctx, cfg)
-//	if err != nil {
-//		return err
-//	}
-//	d.Attach(c)
 //	mux.Handle("/palisade/", http.StripPrefix("/palisade", d))
+//	c, err := member.Open(ctx, cfg)
+//
+// Package observe does this together with the logs, probes and metrics.
 //
 // Groups, leases and queues cover the whole cluster. They are read from the local
 // replicas, so they are available without a quorum but may be stale. Latencies,
@@ -59,6 +57,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 )
 
 // Options configures a [Dashboard]. The zero value is ready to use.
@@ -74,7 +73,12 @@ type Options struct {
 
 // Dashboard is a [coordinator.Observer] and an [http.Handler] for one member or
 // client. It is safe for concurrent use.
+//
+// It shows the last Coordinator that was opened with it in its Observers, even after that
+// one is closed. An Observer that wraps a Dashboard must embed it.
 type Dashboard struct {
+	onOpen
+
 	options   Options
 	attached  atomic.Pointer[attachment]
 	scanCache scanCache
@@ -84,7 +88,9 @@ type Dashboard struct {
 	recent recent
 }
 
-// attachment records the argument and time of the Attach call.
+type onOpen = bridge.OnOpen
+
+// attachment records the Coordinator and the time at which it was opened.
 type attachment struct {
 	node  *coordinator.Coordinator
 	since time.Time
@@ -100,15 +106,15 @@ func (a *attachment) done() bool {
 	}
 }
 
-// New returns a Dashboard. Add it to Config.Observers before opening the
-// coordinator, then call [Dashboard.Attach].
+// New returns a Dashboard. Add it to the configuration's Observers before Open or Connect.
 func New(o Options) *Dashboard {
-	return &Dashboard{options: o, limiter: newLimiter(), recent: newRecent()}
+	d := &Dashboard{options: o, limiter: newLimiter(), recent: newRecent()}
+	d.onOpen = func(c any) { d.attach(c.(*coordinator.Coordinator)) }
+	return d
 }
 
-// Attach sets the coordinator to display. Call it once, after Open or Connect. The
-// dashboard keeps serving after c is closed.
-func (d *Dashboard) Attach(c *coordinator.Coordinator) {
+// attach sets the coordinator to display.
+func (d *Dashboard) attach(c *coordinator.Coordinator) {
 	d.attached.Store(&attachment{c, time.Now()})
 }
 

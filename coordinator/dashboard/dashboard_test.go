@@ -49,7 +49,6 @@ func newSite(t testing.TB, nodes int, o Options, opts ...locktest.Option) *site 
 		}
 	}))
 	s.Cluster = locktest.New(t, nodes, opts...)
-	s.dashboard.Attach(s.coordinator(1))
 	return s
 }
 
@@ -296,7 +295,7 @@ func TestDashboard_Client(t *testing.T) {
 		for range 2 {
 			s.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Name = "job" })
 		}
-		s.dashboard.Attach(s.coordinator(2))
+		s.dashboard.attach(s.coordinator(2))
 		require.Equal(t, []string{"client is not connected to any member"}, s.view("").Node.Problems)
 		_, _, html := get(s.dashboard, "")
 		require.Contains(t, section(html, "leases"), "Not available")
@@ -336,7 +335,7 @@ func TestDashboard_Membership(t *testing.T) {
 		}
 
 		// Remote group down.
-		s.dashboard.Attach(s.coordinator(4))
+		s.dashboard.attach(s.coordinator(4))
 		s.awaitView("", func(v overview) bool { return len(v.Leases.Rows) == 3 })
 		for node := 1; node <= 3; node++ {
 			s.Node(node).Kill()
@@ -580,7 +579,7 @@ func TestDashboard_NoQuorum(t *testing.T) {
 	})
 }
 
-func TestDashboard_BeforeAttachAndAfterClose(t *testing.T) {
+func TestDashboard_BeforeOpenAndAfterClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		before := New(Options{})
 		for path, want := range map[string]int{"": 200, "key?key=k": 503, "find?prefix=k": 200, "json": 200, "json/find": 200} {

@@ -143,7 +143,8 @@ type Config struct {
 	Logger *slog.Logger
 
 	// Observers receive events about requests, leases and groups. Packages logs,
-	// metrics, tracing and dashboard provide implementations.
+	// metrics, tracing and dashboard provide implementations, and package observe
+	// installs the usual ones in one call.
 	Observers []coordinator.Observer
 }
 

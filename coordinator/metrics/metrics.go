@@ -2,12 +2,10 @@
 //
 //	m := metrics.New()
 //	cfg.Observers = append(cfg.Observers, m)
-//	c, err := member.Open(ctx, cfg)
-//	if err != nil {
-//		return err
-//	}
-//	m.Attach(c)
 //	prometheus.MustRegister(m)
+//	c, err := member.Open(ctx, cfg)
+//
+// Package observe does this together with the logs, probes and dashboard.
 //
 // All metric names start with palisade_. Labels never contain keys, request IDs or
 // client names, so the number of series depends only on the number of groups and
@@ -31,6 +29,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/token"
@@ -39,8 +38,15 @@ import (
 const namespace = "palisade"
 
 // Metrics is a [coordinator.Observer] and a [prometheus.Collector]. It is safe
-// for concurrent use. If several nodes share it, their events are aggregated.
+// for concurrent use.
+//
+// Besides counting events, it reads the status of the Coordinator that has it in its Observers at each
+// scrape, and measures scheduling delay until that Coordinator stops. An Observer that wraps a Metrics
+// must embed it for this to work. If several Coordinators share a Metrics, their events are
+// aggregated, and the status is that of the last one opened.
 type Metrics struct {
+	onOpen
+
 	acquires, holds, lateReleaseTimes                                     *prometheus.HistogramVec
 	releases, remaining, commits, applies, sizes, delays                  prometheus.Histogram
 	losses                                                                *prometheus.CounterVec
@@ -52,6 +58,8 @@ type Metrics struct {
 	mu    sync.Mutex
 	terms map[int]uint64 // highest term seen, by group
 }
+
+type onOpen = bridge.OnOpen
 
 // New returns a Metrics with all counters at zero.
 func New() *Metrics {
@@ -79,6 +87,7 @@ func New() *Metrics {
 		}, []string{"reason"}),
 		terms: make(map[int]uint64),
 	}
+	m.onOpen = func(c any) { m.attach(c.(*coordinator.Coordinator)) }
 	// Initialize all label values so that increase() detects the first event.
 	for result := coordinator.ResultOther; result <= coordinator.ResultClosed; result++ {
 		m.acquires.WithLabelValues(result.String())
@@ -225,10 +234,9 @@ func (m *Metrics) Collect(ch chan<- prometheus.Metric) {
 // tick is the sampling interval for scheduling delay.
 const tick = time.Second
 
-// Attach adds metrics that are read from c.Status at each scrape. It also starts
-// a goroutine that measures scheduling delay until c.Done is closed. Call Attach
-// once, after Open or Connect.
-func (m *Metrics) Attach(c *coordinator.Coordinator) {
+// attach adds metrics that are read from c.Status at each scrape. It also starts
+// a goroutine that measures scheduling delay until c.Done is closed.
+func (m *Metrics) attach(c *coordinator.Coordinator) {
 	m.attached.Store(&statusCollector{c})
 	go func() {
 		timer := time.NewTimer(tick)

@@ -154,7 +154,7 @@ func TestMetrics_SharedByNodes(t *testing.T) {
 	require.Equal(t, 500.0, scrape(t, m)["elections_total"])
 }
 
-func TestMetrics_Attach(t *testing.T) {
+func TestMetrics_Status(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := metrics.New()
 		c := locktest.New(t, 3, locktest.WithConfig(func(node int, cfg *member.Config) {
@@ -163,7 +163,6 @@ func TestMetrics_Attach(t *testing.T) {
 			}
 		}))
 		node := c.Node(1).Coordinator()
-		m.Attach(node)
 		ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 		defer cancel()
 		lease, err := node.Acquire(ctx, "key", coordinator.WithMinHold(time.Hour))
@@ -203,20 +202,29 @@ func TestMetrics_Attach(t *testing.T) {
 	})
 }
 
+// newCluster starts a cluster in which each member has its own Metrics.
+func newCluster(t *testing.T, size int) (*locktest.Cluster, map[int]*metrics.Metrics) {
+	members := make(map[int]*metrics.Metrics)
+	for node := 1; node <= size; node++ {
+		members[node] = metrics.New()
+	}
+	return locktest.New(t, size, locktest.WithConfig(func(node int, cfg *member.Config) {
+		cfg.Observers = []coordinator.Observer{members[node]}
+	})), members
+}
+
 func TestMetrics_Client(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 		defer cancel()
-		m, member := metrics.New(), metrics.New()
-		c := locktest.New(t, 1)
+		m := metrics.New()
+		c, members := newCluster(t, 1)
 		c.Node(1).Close()
 		client := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Observers = []coordinator.Observer{m} }).Coordinator()
-		m.Attach(client)
 		before := scrape(t, m)
 		require.Subset(t, before, map[string]float64{"is_client": 1, "up": 1, "ready": 0, "requeues_total": 0})
 
 		c.Node(1).Restart()
-		member.Attach(c.Node(1).Coordinator())
 		_, err := client.Acquire(ctx, "key")
 		require.NoError(t, err)
 		require.NoError(t, c.Await(ctx, "the counts", func() bool {
@@ -227,7 +235,7 @@ func TestMetrics_Client(t *testing.T) {
 		for name := range before {
 			require.NotRegexp(t, "^(group|peer|disk|connected|certificate|roots)_", name)
 		}
-		values, group := scrape(t, member), fmt.Sprint(c.Group("key"))
+		values, group := scrape(t, members[1]), fmt.Sprint(c.Group("key"))
 		require.Subset(t, values, map[string]float64{
 			"is_client": 0, "connected_clients": 1, "group_active_sessions " + group: 1, "group_relayed " + group: 0,
 		})
@@ -238,10 +246,11 @@ func TestMetrics_Client(t *testing.T) {
 func TestMetrics_CertificateExpiry(t *testing.T) {
 	m, expires := metrics.New(), time.Now().Add(1000*time.Hour*24)
 	files := tlstest.NewCA(t).Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: "billing", Client: "worker", NotAfter: expires})
-	client, err := coordinator.Connect(t.Context(), coordinator.ClientConfig{Cluster: "billing", Seeds: testutil.ReserveAddrs(t, 1), TLS: files})
+	client, err := coordinator.Connect(t.Context(), coordinator.ClientConfig{
+		Cluster: "billing", Seeds: testutil.ReserveAddrs(t, 1), TLS: files, Observers: []coordinator.Observer{m},
+	})
 	require.NoError(t, err)
 	defer client.Close()
-	m.Attach(client)
 	values := scrape(t, m)
 	require.EqualValues(t, expires.Unix(), values["certificate_expiry_timestamp_seconds"])
 	require.EqualValues(t, expires.Unix()-30*24*3600, values["certificate_renew_by_timestamp_seconds"])
@@ -252,11 +261,10 @@ func TestMetrics_Membership(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 		defer cancel()
-		c := locktest.New(t, 3)
+		c, members := newCluster(t, 3)
 		await := func(node int, want map[string]float64) (values map[string]float64) {
 			t.Helper()
-			m := metrics.New()
-			m.Attach(c.Node(node).Coordinator())
+			m := members[node]
 			err := c.Await(ctx, "the metrics", func() bool {
 				values = scrape(t, m)
 				return assert.Subset(new(assert.CollectT), values, want)
@@ -296,9 +304,8 @@ func TestMetrics_StorageFailureHidesOutdatedView(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		c := locktest.New(t, 3)
-		m := metrics.New()
-		m.Attach(c.Node(3).Coordinator())
+		c, members := newCluster(t, 3)
+		m := members[3]
 		require.Contains(t, scrape(t, m), "group_spare_voters 1")
 		require.Contains(t, scrape(t, m), "peer_reachable 1")
 

@@ -1,0 +1,173 @@
+// Package observe sets up the logs, metrics, health probes and dashboard of a member or client in
+// one call:
+//
+//	handler := observe.Install(&cfg.Observers, observe.Options{})
+//	go http.ListenAndServe(":8080", handler)
+//	c, err := member.Open(ctx, cfg) // or coordinator.Connect
+//
+// It serves /livez, /readyz, /metrics and /dashboard/; see [Handler].
+//
+// To choose among the observers, use packages [logs], [metrics] and [dashboard] directly. Package tracing
+// adds OpenTelemetry spans.
+//
+// # Access
+//
+// The dashboard shows keys, request IDs and the names of their holders. In Kubernetes, a port that
+// serves probes is reachable from the whole pod network, unless a NetworkPolicy restricts it. If keys
+// are sensitive, set Authorize in [Options.Dashboard]. It does not apply to the probes and metrics,
+// which contain no keys.
+package observe
+
+import (
+	"cmp"
+	"io"
+	"log/slog"
+	"net/http"
+	"slices"
+	"strings"
+	"sync/atomic"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/dashboard"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
+	"github.com/palisade-go/palisade/coordinator/logs"
+	"github.com/palisade-go/palisade/coordinator/metrics"
+)
+
+// Options configures [Install]. The zero value is ready to use.
+type Options struct {
+	// Dashboard configures the dashboard. Unless its Authorize is set, anyone who can reach the
+	// handler can see the keys in use.
+	Dashboard dashboard.Options
+
+	// Logs configures the log of lock events.
+	Logs logs.Options
+
+	// Registry is the application's own Prometheus registry, such as
+	// [prometheus.DefaultRegisterer]. Install adds Palisade's metrics to it, and /metrics serves it.
+	// If Registry is nil or is not a [prometheus.Gatherer], /metrics serves Palisade's metrics and those
+	// of the Go runtime and the process.
+	//
+	// A registry accepts Palisade's metrics only once. To share it among several calls of Install,
+	// give each its own label with [prometheus.WrapRegistererWith]. If registration fails, Install logs
+	// the error to [slog.Default] and continues as if Registry were nil.
+	Registry prometheus.Registerer
+}
+
+// A Handler serves the HTTP endpoints of one member or client:
+//
+//	/livez       200 or 503; see [coordinator.Coordinator.Live]
+//	/readyz      200 or 503; see [coordinator.Coordinator.Ready]
+//	/metrics     Prometheus metrics
+//	/dashboard/  the dashboard, to which / redirects
+//
+// Serve it before calling Open, which can take a while to verify a large data directory, and until
+// Shutdown has returned. Before Open or Connect has succeeded, and after the Coordinator has stopped,
+// the process is live but not ready.
+//
+// Use [http.StripPrefix] to mount a Handler under a path. It is safe for concurrent use.
+type Handler struct {
+	metrics     *metrics.Metrics
+	exporter    http.Handler
+	dashboard   http.Handler
+	coordinator atomic.Pointer[coordinator.Coordinator] // nil until Open or Connect succeeds
+}
+
+// Install appends observers for logs, metrics and the dashboard to the Observers of a member.Config
+// or [coordinator.ClientConfig], and returns their handler. Call it before Open or Connect, once for
+// each Coordinator that runs at a time. If the configuration is used again, for example after Close, the
+// handler reports on the new Coordinator.
+//
+// Lock events are logged to the configuration's Logger, or to [slog.Default] if that is nil. Install
+// starts no goroutine, and uses Prometheus's default registry only if that is Options.Registry.
+func Install(observers *[]coordinator.Observer, o Options) *Handler {
+	m := metrics.New()
+	d := dashboard.New(o.Dashboard)
+	h := &Handler{
+		metrics:   m,
+		exporter:  promhttp.HandlerFor(register(m, o.Registry), promhttp.HandlerOpts{}),
+		dashboard: http.StripPrefix(dashboardPath, d),
+	}
+	// Copies of a configuration share the slice's spare capacity.
+	*observers = append(slices.Clip(*observers), m, d, newObserver(h, o.Logs))
+	return h
+}
+
+// register implements Options.Registry. It returns what /metrics serves.
+func register(m *metrics.Metrics, application prometheus.Registerer) prometheus.Gatherer {
+	if application != nil {
+		err := application.Register(m)
+		if err != nil {
+			slog.Error("cannot add Palisade's metrics to Options.Registry; to share a registry, use prometheus.WrapRegistererWith", "err", err)
+		}
+		if gatherer, ok := application.(prometheus.Gatherer); ok && err == nil {
+			return gatherer
+		}
+	}
+	own := prometheus.NewRegistry()
+	own.MustRegister(m, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	return own
+}
+
+// RecordStale counts err in palisade_stale_writes_total if it reports a stale fencing token, and
+// returns it unchanged. See [metrics.Metrics.RecordStale].
+func (h *Handler) RecordStale(err error) error { return h.metrics.RecordStale(err) }
+
+const dashboardPath = "/dashboard"
+
+// ServeHTTP implements [http.Handler].
+func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if !strings.HasPrefix(r.URL.Path, "/") { // the stripped prefix ended with a slash
+		r = r.Clone(r.Context())
+		r.URL.Path = "/" + r.URL.Path
+		r.URL.RawPath = ""
+	}
+	c := h.coordinator.Load()
+	switch path := r.URL.Path; {
+	case path == "/livez" && c == nil:
+		_, _ = io.WriteString(w, "ok\n")
+	case path == "/livez":
+		c.LiveHandler().ServeHTTP(w, r)
+	case path == "/readyz" && c == nil:
+		http.Error(w, "starting: Open or Connect has not returned yet", http.StatusServiceUnavailable)
+	case path == "/readyz":
+		c.ReadyHandler().ServeHTTP(w, r)
+	case path == "/metrics":
+		h.exporter.ServeHTTP(w, r)
+	case strings.HasPrefix(path, dashboardPath+"/"):
+		h.dashboard.ServeHTTP(w, r)
+	case path == "/", path == dashboardPath:
+		// http.Redirect would make the location absolute, without the stripped prefix.
+		w.Header().Set("Location", "dashboard/")
+		w.WriteHeader(http.StatusFound)
+	default:
+		http.Error(w, "not found; try /livez, /readyz, /metrics or /dashboard/", http.StatusNotFound)
+	}
+}
+
+// observer logs lock events, and gives the Coordinator to a Handler.
+type observer struct {
+	bridge.OnLogger
+	bridge.OnOpen
+	logs atomic.Value // coordinator.Observer; set by OnLogger
+}
+
+func newObserver(h *Handler, options logs.Options) *observer {
+	o := &observer{}
+	o.OnLogger = func(logger *slog.Logger) {
+		o.logs.Store(logs.New(cmp.Or(logger, slog.Default()), options))
+	}
+	o.OnOpen = func(c any) { h.coordinator.Store(c.(*coordinator.Coordinator)) }
+	return o
+}
+
+// Observe implements coordinator.Observer.
+func (o *observer) Observe(e coordinator.Event) {
+	if log, ok := o.logs.Load().(coordinator.Observer); ok {
+		log.Observe(e)
+	}
+}

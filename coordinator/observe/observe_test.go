@@ -1,0 +1,229 @@
+package observe_test
+
+import (
+	"errors"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
+	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/coordinator/observe"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/token"
+)
+
+func TestMain(m *testing.M) {
+	testutil.PrepareBubbles()
+	m.Run()
+}
+
+func get(h http.Handler, path string) *httptest.ResponseRecorder {
+	w := httptest.NewRecorder()
+	h.ServeHTTP(w, httptest.NewRequest(http.MethodGet, path, nil))
+	return w
+}
+
+func body(h http.Handler, path string) string { return get(h, path).Body.String() }
+
+// probes holds the status codes of a handler's probes.
+type probes struct{ live, ready int }
+
+var (
+	ready    = probes{http.StatusOK, http.StatusOK}
+	notReady = probes{http.StatusOK, http.StatusServiceUnavailable}
+)
+
+func probe(h http.Handler) probes { return probes{get(h, "/livez").Code, get(h, "/readyz").Code} }
+
+// newMember starts a cluster of one member with the given observers.
+func newMember(t *testing.T, observers []coordinator.Observer) *locktest.Cluster {
+	return locktest.New(t, 1, locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Observers = observers }))
+}
+
+// duringOpen is an observer whose function runs inside Open.
+type duringOpen struct{ bridge.OnLogger }
+
+func (duringOpen) Observe(coordinator.Event) {}
+
+func TestInstall_MemberProbes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var observers []coordinator.Observer
+		h := observe.Install(&observers, observe.Options{})
+		require.Equal(t, notReady, probe(h), "before Open")
+		require.Equal(t, http.StatusOK, get(h, "/metrics").Code)
+		require.Equal(t, http.StatusOK, get(h, "/dashboard/").Code)
+
+		var opening []probes
+		observers = append(observers, duringOpen{func(*slog.Logger) { opening = append(opening, probe(h)) }})
+		cluster := newMember(t, observers)
+		awaitReady := func() {
+			t.Helper()
+			require.NoError(t, cluster.Await(t.Context(), "readiness", func() bool { return probe(h) == ready }))
+		}
+		awaitReady()
+
+		cluster.Node(1).Close()
+		require.Equal(t, notReady, probe(h), "after Close")
+		require.Contains(t, body(h, "/readyz"), coordinator.ErrClosed.Error())
+		require.Contains(t, body(h, "/metrics"), "\npalisade_up 0\n")
+
+		// The handler follows the configuration to its next Coordinator.
+		cluster.Node(1).Restart()
+		awaitReady()
+		require.Contains(t, body(h, "/metrics"), "\npalisade_up 1\n")
+		require.Equal(t, []probes{notReady, notReady}, opening)
+	})
+}
+
+func TestInstall_FailedOpen(t *testing.T) {
+	cfg := member.Config{Dir: "observe_test.go"} // not a directory
+	h := observe.Install(&cfg.Observers, observe.Options{})
+	_, err := member.Open(t.Context(), cfg)
+	require.Error(t, err)
+	require.Equal(t, notReady, probe(h))
+}
+
+func TestInstall_MemberAndClientInOneProcess(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		// Both configurations begin as copies of one, with room for more observers.
+		memberObservers := make([]coordinator.Observer, 0, 10)
+		clientObservers := memberObservers
+		memberHandler := observe.Install(&memberObservers, observe.Options{})
+		clientHandler := observe.Install(&clientObservers, observe.Options{})
+
+		cluster := newMember(t, memberObservers)
+		cluster.Node(1).Close()
+		client := cluster.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Observers = clientObservers }).Coordinator()
+		require.Equal(t, notReady, probe(clientHandler))
+		require.Contains(t, body(clientHandler, "/readyz"), "not connected to any member")
+
+		cluster.Node(1).Restart()
+		lease, err := client.Acquire(t.Context(), "report/42")
+		require.NoError(t, err)
+		defer lease.Release(t.Context())
+		time.Sleep(time.Second) // observers are asynchronous
+		require.Equal(t, ready, probe(clientHandler))
+
+		const acquires = "\npalisade_acquire_duration_seconds_count{result=\"acquired\"} "
+		require.Contains(t, body(clientHandler, "/metrics"), acquires+"1\n")
+		require.Contains(t, body(memberHandler, "/metrics"), acquires+"0\n")
+		require.Contains(t, body(clientHandler, "/metrics"), "\npalisade_is_client 1\n")
+		require.Contains(t, body(memberHandler, "/metrics"), "\npalisade_is_client 0\n")
+		require.Contains(t, body(memberHandler, "/metrics"), "\ngo_goroutines ")
+		require.Contains(t, body(memberHandler, "/dashboard/"), "report/42")
+		require.Contains(t, body(clientHandler, "/dashboard/json/find?prefix=report"), "report/42")
+	})
+}
+
+func TestInstall_Logs(t *testing.T) {
+	for _, name := range []string{"Logger", "default"} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var out strings.Builder
+				logger := slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelDebug}))
+				if name == "default" {
+					testutil.SetDefaultLogger(t, logger)
+					logger = nil
+				}
+				var options observe.Options
+				options.Logs.NormalizeKey = strings.ToUpper
+				cluster := locktest.New(t, 1, locktest.WithConfig(func(_ int, cfg *member.Config) {
+					observe.Install(&cfg.Observers, options)
+					cfg.Logger = logger // may be set after Install
+				}))
+				lease, err := cluster.Node(1).Coordinator().Acquire(t.Context(), "report")
+				require.NoError(t, err)
+				require.NoError(t, lease.Release(t.Context()))
+				cluster.Node(1).Close()
+				require.Contains(t, out.String(), "key=REPORT")
+			})
+		})
+	}
+}
+
+func TestInstall_Registry(t *testing.T) {
+	install := func(registry prometheus.Registerer) *observe.Handler {
+		return observe.Install(new([]coordinator.Observer), observe.Options{Registry: registry})
+	}
+	stale := &token.StaleError{Resource: "report", Given: 1, Highest: 2}
+
+	t.Run("served with the application's metrics", func(t *testing.T) {
+		registry := prometheus.NewRegistry()
+		registry.MustRegister(prometheus.NewCounter(prometheus.CounterOpts{Name: "orders_total"}))
+		h := install(registry)
+		require.Same(t, stale, h.RecordStale(stale))
+		require.Contains(t, body(h, "/metrics"), "\npalisade_stale_writes_total 1\n")
+		require.Contains(t, body(h, "/metrics"), "\norders_total 0\n")
+	})
+
+	t.Run("shared with labels", func(t *testing.T) {
+		registry := prometheus.NewRegistry()
+		a := install(prometheus.WrapRegistererWith(prometheus.Labels{"locks": "a"}, registry))
+		install(prometheus.WrapRegistererWith(prometheus.Labels{"locks": "b"}, registry))
+		_ = a.RecordStale(stale)
+		all := body(promhttp.HandlerFor(registry, promhttp.HandlerOpts{}), "/")
+		require.Contains(t, all, "\npalisade_stale_writes_total{locks=\"a\"} 1\n")
+		require.Contains(t, all, "\npalisade_stale_writes_total{locks=\"b\"} 0\n")
+		require.Contains(t, body(a, "/metrics"), "\npalisade_stale_writes_total 1\n")
+	})
+
+	t.Run("shared without labels", func(t *testing.T) {
+		var out strings.Builder
+		testutil.SetDefaultLogger(t, slog.New(slog.NewTextHandler(&out, nil)))
+		registry := prometheus.NewRegistry()
+		first := install(registry)
+		second := install(registry)
+		require.Contains(t, out.String(), "WrapRegistererWith")
+		_ = second.RecordStale(stale)
+		require.Contains(t, body(first, "/metrics"), "\npalisade_stale_writes_total 0\n")
+		require.Contains(t, body(second, "/metrics"), "\npalisade_stale_writes_total 1\n")
+	})
+}
+
+func TestHandler_Paths(t *testing.T) {
+	h := observe.Install(new([]coordinator.Observer), observe.Options{})
+	for _, mount := range []struct{ pattern, strip string }{{"/", ""}, {"/locks/", "/locks"}, {"/locks/", "/locks/"}} {
+		mux := http.NewServeMux()
+		mux.Handle(mount.pattern, http.StripPrefix(mount.strip, h))
+		for path, want := range map[string]int{
+			"livez":               http.StatusOK,
+			"readyz":              http.StatusServiceUnavailable,
+			"metrics":             http.StatusOK,
+			"dashboard/":          http.StatusOK,
+			"dashboard/style.css": http.StatusOK,
+			"dashboard/json":      http.StatusOK,
+			"dashboards":          http.StatusNotFound,
+		} {
+			assert.Equal(t, want, get(mux, mount.pattern+path).Code, "%s in %v", path, mount)
+		}
+		for _, path := range []string{"", "dashboard"} {
+			from := url.URL{Path: mount.pattern + path}
+			to, err := from.Parse(get(mux, from.Path).Header().Get("Location"))
+			require.NoError(t, err)
+			assert.Equal(t, mount.pattern+"dashboard/", to.Path, "redirect from %q in %v", path, mount)
+		}
+	}
+}
+
+func TestHandler_AuthorizeAppliesOnlyToDashboard(t *testing.T) {
+	var options observe.Options
+	options.Dashboard.Authorize = func(*http.Request) error { return errors.New("denied") }
+	h := observe.Install(new([]coordinator.Observer), options)
+	require.Equal(t, http.StatusForbidden, get(h, "/dashboard/").Code)
+	require.Equal(t, http.StatusForbidden, get(h, "/dashboard/json").Code)
+	require.Equal(t, http.StatusOK, get(h, "/metrics").Code)
+	require.Equal(t, notReady, probe(h))
+}
