@@ -57,6 +57,14 @@
 // The full-disk fault needs permission to mount a tmpfs and is skipped
 // otherwise. Clock faults are covered by package sim.
 //
+// # Soak test
+//
+// TestSoak runs three members and two clients with default storage settings, and injects one fault
+// about every 15 seconds. It fails if the heap, goroutines or descriptors of a process that is never
+// restarted, or the disk use of any member, grow from the second third of the run to the last:
+//
+//	go test ./coordinator/internal/testing/e2e -v -run TestSoak -soak 1h -timeout 0
+//
 // # Replay
 //
 // Random tests log their seed. The -seed flag repeats their random choices, but

@@ -29,6 +29,7 @@ type faultKind struct {
 	inject       func(*nemesis) fault
 	needsHealthy bool // inject works only while no other fault is active
 	restarts     bool // the fault restarts a process
+	killsLeader  bool // the fault picks its target by leadership, even one that is never to be restarted
 	client       bool // the fault targets clients instead of members
 }
 
@@ -46,8 +47,8 @@ var noFault = fault{hadEffect: func() bool { return false }}
 var processFaults = []faultKind{
 	{name: "kill one member", inject: (*nemesis).killOne, restarts: true},
 	{name: "kill all members", inject: (*nemesis).killAll, restarts: true},
-	{name: "kill leader", inject: (*nemesis).killLeader, needsHealthy: true, restarts: true},
-	{name: "kill quiesced leader", inject: (*nemesis).killQuiescedLeader, needsHealthy: true, restarts: true},
+	{name: "kill leader", inject: (*nemesis).killLeader, needsHealthy: true, restarts: true, killsLeader: true},
+	{name: "kill quiesced leader", inject: (*nemesis).killQuiescedLeader, needsHealthy: true, restarts: true, killsLeader: true},
 	{name: "kill during startup", inject: (*nemesis).killDuringStartup, restarts: true},
 	{name: "kill during shutdown", inject: (*nemesis).killDuringShutdown, restarts: true},
 	{name: "pause shorter than TTL", inject: (*nemesis).pauseShort},
@@ -89,9 +90,11 @@ var clientFaults = []faultKind{
 var membershipChanges = []faultKind{
 	{name: "membership: add", inject: (*nemesis).addMember},
 	{name: "membership: remove", inject: (*nemesis).removeMember},
-	{name: "membership: wipe and replace", inject: (*nemesis).replaceMember, restarts: true},
+	wipeAndReplace,
 	{name: "membership: corrupt and replace", inject: (*nemesis).corruptMember, restarts: true},
 }
+
+var wipeAndReplace = faultKind{name: "membership: wipe and replace", inject: (*nemesis).replaceMember, restarts: true}
 
 func (n *nemesis) addMember() fault {
 	const mostMembers = 5 // each costs CPU time

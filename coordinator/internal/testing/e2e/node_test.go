@@ -10,9 +10,12 @@ import (
 	"log/slog"
 	"maps"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"net/rpc"
 	"os"
 	"runtime"
+	"runtime/metrics"
 	"slices"
 	"sync/atomic"
 	"syscall"
@@ -30,6 +33,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/coordinator/observe"
 	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
@@ -54,6 +58,7 @@ type Node struct {
 	config   NodeConfig
 	coord    *coordinator.Coordinator // nil unless open
 	controls hooks.Controls
+	observed http.Handler                  // nil without NodeConfig.Observed
 	pool     *workerPool                   // nil unless workers are running
 	leases   map[string]*coordinator.Lease // from Acquire
 	probes   *probes                       // from StartProbes
@@ -86,6 +91,7 @@ type NodeConfig struct {
 	LongHolds      bool          // workers sometimes hold a lease for up to two TTLs
 	AllFeatures    bool          // workers also use lock modes, delays, Revoke, Watch and nested acquires
 	FixedTTL       bool          // workers never choose another TTL
+	Observed       bool          // the node has logs of lock events, metrics and a dashboard
 	ReportSteps    bool          // the node calls Register.Step around each membership step
 	HostnamePrefix string        // if set, the hostname becomes this prefix plus the node ID
 	DiskFree       uint64        // if set, overrides the free disk space, in bytes
@@ -148,6 +154,9 @@ func (n *Node) Open(cfg NodeConfig, _ *Empty) (err error) {
 	var observers []coordinator.Observer
 	if cfg.ID%2 == 1 { // cover nodes with and without observers
 		observers = append(observers, nopObserver{})
+	}
+	if cfg.Observed {
+		n.observed = observe.Install(&observers, observe.Options{})
 	}
 	n.config = cfg
 	logger := slog.New(slog.NewTextHandler(os.Stderr, nil))
@@ -426,7 +435,6 @@ type Sample struct {
 	Applied    uint64   // sum of the local replicas' applied indexes
 	HeapBytes  uint64   // reserved for the heap, which is at least its peak
 	Requests   int
-	Goroutines int
 	Counters   map[string]uint64
 }
 
@@ -446,7 +454,7 @@ func (n *Node) Sample(_ Empty, s *Sample) error {
 	st := n.coord.Status()
 	counters := bridge.CountersOf(n.coord)
 	*s = Sample{
-		Client: n.config.Client, DiskLow: st.Member != nil && st.Member.DiskErr != nil, Requests: st.Requests, Goroutines: runtime.NumGoroutine(),
+		Client: n.config.Client, DiskLow: st.Member != nil && st.Member.DiskErr != nil, Requests: st.Requests,
 		Counters: map[string]uint64{
 			"batches":                 st.Batches,
 			"batch retries":           counters.Retries,
@@ -489,6 +497,34 @@ func (n *Node) Sample(_ Empty, s *Sample) error {
 		s.Counters["snapshots created"] += stats.SnapshotsCreated
 		s.Counters[snapshotsInstalled] += stats.SnapshotsInstalled
 	}
+	return nil
+}
+
+// ProcessUsage is the reply of Node.Usage.
+type ProcessUsage struct {
+	HeapKiB     int // reachable objects only
+	Goroutines  int
+	Descriptors int
+}
+
+// Usage measures the resources of the process. It first requests the metrics and the dashboard, as
+// a monitoring system would.
+func (n *Node) Usage(_ Empty, u *ProcessUsage) error {
+	for _, path := range []string{"/metrics", "/dashboard/"} {
+		response := httptest.NewRecorder()
+		n.observed.ServeHTTP(response, httptest.NewRequest(http.MethodGet, path, nil))
+		if response.Code != http.StatusOK {
+			return fmt.Errorf("GET %s: status %d", path, response.Code)
+		}
+	}
+	descriptors, err := os.ReadDir("/dev/fd")
+	if err != nil {
+		return err
+	}
+	runtime.GC()
+	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
+	metrics.Read(live)
+	*u = ProcessUsage{HeapKiB: int(live[0].Value.Uint64() >> 10), Goroutines: runtime.NumGoroutine(), Descriptors: len(descriptors)}
 	return nil
 }
 

@@ -37,7 +37,7 @@ var seedFlag = flag.Uint64("seed", 0, "random seed; 0 picks one")
 
 func TestMain(m *testing.M) {
 	if os.Getenv(childEnv) == "" {
-		if flag.Parse(); *tortureTime == 0 {
+		if flag.Parse(); *tortureTime == 0 && *soakTime == 0 {
 			testutil.UseMemoryTempDir()
 		}
 		goleak.VerifyTestMain(m)
@@ -74,7 +74,6 @@ func testContext(t *testing.T) context.Context {
 	return ctx
 }
 
-// sleep blocks for d or until ctx is done.
 // waitFor polls cond until it is true. Unlike require.Eventually, it calls cond
 // on the test goroutine, so cond may fail the test.
 func waitFor(t *testing.T, what string, cond func() bool) {

@@ -6,11 +6,9 @@ import (
 	"context"
 	"flag"
 	"fmt"
-	"io/fs"
 	"maps"
 	"os"
 	"os/signal"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -47,10 +45,7 @@ func TestTorture(t *testing.T) {
 	c.config.Replicas, c.config.Workers = 3, 3
 	c.newMember()
 	c.addProxies()
-	n := &nemesis{
-		cluster: c, ctx: ctx, started: time.Now(), paused: map[nodeID]bool{},
-		faults: map[string]uint64{}, operations: map[string]uint64{}, features: map[string]uint64{},
-	}
+	n := newNemesis(ctx, c)
 	defer n.report()
 	nodeFaults := slices.Concat(processFaults, storageFaults, n.diskFaults())
 
@@ -59,13 +54,11 @@ func TestTorture(t *testing.T) {
 	c.startAdmin()
 	c.checkLiveness()
 	c.resumeWorkers()
-	n.logUsage()
 	if *tortureTime == 0 {
 		n.runEachFault(nodeFaults)
 	} else {
 		n.runRandomFaults(nodeFaults)
 	}
-	n.logUsage()
 	n.count(c.finish())
 	require.NotZero(t, n.operations["client acquire: done"])
 	require.NotZero(t, n.counters()[watchStates])
@@ -89,11 +82,20 @@ type nemesis struct {
 	targets   []nodeID // the members or the clients, depending on the fault being injected
 	restarted []nodeID // running, but without workers yet
 	paused    map[nodeID]bool
+	// neverRestarted are not targets of the faults that restart a process.
+	neverRestarted []nodeID
 
 	faults          map[string]uint64 // faults that had an effect, by name
 	operations      map[string]uint64 // checked operations, by role, kind and outcome
 	features        map[string]uint64 // checked operations, by the lock feature that they use
 	slowestRecovery time.Duration
+}
+
+func newNemesis(ctx context.Context, c *cluster) *nemesis {
+	return &nemesis{
+		cluster: c, ctx: ctx, started: time.Now(), paused: map[nodeID]bool{},
+		faults: map[string]uint64{}, operations: map[string]uint64{}, features: map[string]uint64{},
+	}
 }
 
 // runEachFault injects each fault once in random order, combining node, network
@@ -117,39 +119,28 @@ func (n *nemesis) runEachFault(nodeFaults []faultKind) {
 	}
 }
 
-// runRandomFaults injects overlapping faults until the time is up. Every other
-// phase leaves out faults that restart nodes, so that resource leaks can build up
-// and show in the logged usage.
+// runRandomFaults injects overlapping faults until the time is up.
 func (n *nemesis) runRandomFaults(nodeFaults []faultKind) {
-	const phase, usageInterval = 10 * time.Minute, 5 * time.Minute
-	for logged := time.Now(); n.ctx.Err() == nil && time.Since(n.started) < *tortureTime; {
+	for n.ctx.Err() == nil && time.Since(n.started) < *tortureTime {
 		outage := n.randomTTLs(0.2, 0.7)
 		if n.rng.IntN(10) == 0 {
 			outage = n.randomTTLs(0.7, 4)
 		}
-		allowed := func(kinds []faultKind) []faultKind {
-			restarts := time.Since(n.started)/phase%2 == 0
-			return slices.DeleteFunc(slices.Clone(kinds), func(k faultKind) bool { return k.restarts && !restarts })
-		}
 		var kinds []faultKind
 		if n.rng.IntN(5) > 0 {
-			kinds = n.pickFaults(allowed(nodeFaults))
+			kinds = n.pickFaults(nodeFaults)
 		}
 		if len(kinds) == 0 || n.rng.IntN(3) > 0 {
-			kinds = append(kinds, workload.Pick(n.rng, allowed(clientFaults)...))
+			kinds = append(kinds, workload.Pick(n.rng, clientFaults...))
 		}
 		if n.rng.IntN(2) == 0 {
 			at := n.rng.IntN(len(kinds) + 1)
 			if kinds[0].needsHealthy {
 				at = max(at, 1)
 			}
-			kinds = slices.Insert(kinds, at, workload.Pick(n.rng, allowed(membershipChanges)...))
+			kinds = slices.Insert(kinds, at, workload.Pick(n.rng, membershipChanges...))
 		}
 		n.runRound(outage, kinds...)
-		if time.Since(logged) > usageInterval {
-			logged = time.Now()
-			n.logUsage()
-		}
 	}
 }
 
@@ -179,6 +170,9 @@ func (n *nemesis) runRound(outage time.Duration, kinds ...faultKind) {
 		n.targets = n.ids
 		if k.client {
 			n.targets = n.clients
+		}
+		if k.restarts {
+			n.targets = slices.DeleteFunc(slices.Clone(n.targets), func(id nodeID) bool { return slices.Contains(n.neverRestarted, id) })
 		}
 		if len(n.healthy()) == 0 {
 			active = append(active, noFault)
@@ -249,27 +243,6 @@ func (n *nemesis) termSum() (sum uint64) {
 		sum += highest
 	}
 	return sum
-}
-
-// logUsage logs the resource usage of each node. Memory and open files come from
-// /proc and are zero on systems without it.
-func (n *nemesis) logUsage() {
-	for _, id := range n.all() {
-		proc := fmt.Sprintf("/proc/%d/", n.running[id].cmd.Process.Pid)
-		var totalPages, residentPages int
-		statm, _ := os.ReadFile(proc + "statm")
-		_, _ = fmt.Sscan(string(statm), &totalPages, &residentPages)
-		files, _ := os.ReadDir(proc + "fd")
-		var diskBytes int64
-		_ = filepath.Walk(n.dataDir(id), func(_ string, info fs.FileInfo, err error) error {
-			if err == nil && info.Mode().IsRegular() { // the node deletes files concurrently
-				diskBytes += info.Size()
-			}
-			return nil
-		})
-		n.logf("node %d: %d MiB resident, %d goroutines, %d open files, %d KiB on disk",
-			id, residentPages*os.Getpagesize()>>20, n.sample(id).Goroutines, len(files), diskBytes>>10)
-	}
 }
 
 func (n *nemesis) count(records []history.Record) {
