@@ -30,6 +30,8 @@ const (
 	stopTimeout  = 2 * time.Minute
 )
 
+const readyPollInterval = time.Millisecond
+
 // Cluster is a set of members and clients in the current process. Its methods are
 // safe for concurrent use.
 type Cluster struct {
@@ -46,8 +48,8 @@ type Cluster struct {
 }
 
 // New starts a cluster of 1, or 3 to 64, members in temporary directories. It
-// blocks until every member is ready, and fails the test if that takes more than
-// two minutes. Call it in a [testing/synctest] bubble to run the cluster in virtual time.
+// blocks until [coordinator.Coordinator.Ready] succeeds on every member, and fails the test if that
+// takes more than two minutes. Call it in a [testing/synctest] bubble to run the cluster in virtual time.
 //
 // When the test ends, the cluster kills its remaining nodes. The test fails if a
 // node does not stop or leaks goroutines.
@@ -149,6 +151,15 @@ func (c *Cluster) open() {
 	defer cancel()
 	if err := c.WaitReady(ctx); err != nil {
 		c.t.Fatalf("locktest: cluster not ready: %v", err)
+	}
+	// WaitReady also succeeds for a member that takes locks through the others because its own replicas
+	// are still starting. A test that then checked the member's readiness probe would fail by chance.
+	for _, n := range c.nodes {
+		for err := n.Coordinator().Ready(); err != nil; err = n.Coordinator().Ready() {
+			if !wait.Sleep(ctx, readyPollInterval) {
+				c.t.Fatalf("locktest: node %d not ready: %v", n.id, err)
+			}
+		}
 	}
 }
 

@@ -52,6 +52,7 @@ func TestNew(t *testing.T) {
 				require.Equal(t, i, c.Node(i).ID())
 				require.True(t, c.Node(i).Running())
 				require.DirExists(t, c.Node(i).Dir())
+				require.NoError(t, c.Node(i).Coordinator().Ready())
 			}
 			lease, err := c.Node(nodes).Coordinator().Acquire(testContext(t), "key")
 			require.NoError(t, err)
