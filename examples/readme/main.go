@@ -19,6 +19,23 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
+func transfer(ctx context.Context, c *coordinator.Coordinator, db *sql.DB, node string) {
+	locks, err := c.AcquireAll(ctx, []string{"alice", "bob"}) // all or none, without deadlock
+	check(err)
+	defer locks.Release(ctx)
+
+	tx, err := db.BeginTx(locks.Context(), nil) // canceled if the locks are lost
+	check(err)
+	for _, key := range locks.Keys() {
+		token, _ := locks.Token(key)
+		check(sqlfence.Fence(ctx, tx, sqlfence.SQLite, key, token)) // fails if a later holder has written
+		fmt.Println(node, "writes", key, "with token", token)
+	}
+	_, err = tx.ExecContext(ctx, `INSERT INTO transfers VALUES ('alice', 'bob', ?)`, node)
+	check(err)
+	check(tx.Commit())
+}
+
 func main() {
 	id := flag.Uint64("id", 1, "node ID: 1, 2 or 3")
 	flag.Parse()
@@ -31,6 +48,7 @@ func main() {
 		Cluster: "demo",
 		NodeID:  coordinator.NodeID(*id),
 		Peers:   map[coordinator.NodeID]string{1: "127.0.0.1:7401", 2: "127.0.0.1:7402", 3: "127.0.0.1:7403"},
+		Groups:  4, // alice and bob are in different Raft groups, each with its own tokens
 		TLS:     transport.TLS{CAFile: "certs/ca.pem", CertFile: "certs/" + node + ".pem", KeyFile: "certs/" + node + ".key"},
 	})
 	check(err)
@@ -39,26 +57,10 @@ func main() {
 	db, err := sql.Open("sqlite", "data/app.db?_pragma=busy_timeout(10000)")
 	check(err)
 	check(sqlfence.Migrate(ctx, db, sqlfence.SQLite)) // creates the fence tables
-	_, err = db.ExecContext(ctx, `CREATE TABLE IF NOT EXISTS report (author TEXT)`)
+	_, err = db.ExecContext(ctx, `CREATE TABLE IF NOT EXISTS transfers (payer, payee, node)`)
 	check(err)
 
-	check(c.Do(ctx, "report", func(ctx context.Context, lease *coordinator.Lease) error {
-		tx, err := db.BeginTx(ctx, nil)
-		if err != nil {
-			return err
-		}
-		defer tx.Rollback()
-		// Fence returns token.ErrStale if a later holder has already written.
-		if err := sqlfence.Fence(ctx, tx, sqlfence.SQLite, "report", lease.Token()); err != nil {
-			return err
-		}
-		if _, err := tx.ExecContext(ctx, `INSERT INTO report VALUES (?)`, node); err != nil {
-			return err
-		}
-		fmt.Println(node, "writes with token", lease.Token())
-		return tx.Commit()
-	}))
-
+	transfer(ctx, c, db, node)
 	<-ctx.Done() // keep serving the cluster until Ctrl-C
 }
 

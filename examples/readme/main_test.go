@@ -43,18 +43,26 @@ func TestReadme_ThreeNodesWrite(t *testing.T) {
 	_, err = certs.Ensure(filepath.Join(dir, "certs"), certs.Request{Cluster: "demo", Members: []uint64{1, 2, 3}})
 	require.NoError(t, err)
 	var out testutil.Buffer
-	for _, id := range []string{"1", "2", "3"} {
+	start := func(id string) {
 		cmd := exec.CommandContext(t.Context(), self, "-id", id)
 		cmd.Dir, cmd.Stdout, cmd.Stderr = dir, &out, &out
 		require.NoError(t, cmd.Start())
 		t.Cleanup(func() { _ = cmd.Wait() })
 	}
+
+	start("1")
+	require.EventuallyWithT(t, func(t *assert.CollectT) {
+		assert.Regexp(t, `waiting for the cluster.*127.0.0.1:7402`, out.String())
+	}, time.Minute, 50*time.Millisecond)
+
+	start("2")
+	start("3")
 	db, err := sql.Open("sqlite", filepath.Join(dir, "data", "app.db"))
 	require.NoError(t, err)
 	defer db.Close()
 	require.EventuallyWithT(t, func(t *assert.CollectT) {
-		var authors int
-		require.NoError(t, db.QueryRow(`SELECT count(DISTINCT author) FROM report`).Scan(&authors), out.String())
-		assert.Equal(t, 3, authors, out.String())
+		var nodes int
+		require.NoError(t, db.QueryRow(`SELECT count(DISTINCT node) FROM transfers`).Scan(&nodes), out.String())
+		assert.Equal(t, 3, nodes, out.String())
 	}, time.Minute, 50*time.Millisecond)
 }
