@@ -7,13 +7,16 @@ import (
 	"strings"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 )
 
 const (
-	// startupGrace is how long a process may be unready after its start without a warning. It
-	// covers an election with the default timeout.
+	// startupGrace is how long a process may be unready after its start without a warning.
 	startupGrace = 3 * time.Second
+	// electionGrace replaces startupGrace while nothing is wrong with the process or its peers. The
+	// first election begins only when the last member has started, and may need several rounds.
+	electionGrace = 10 * time.Second
 	// startupPollInterval is how soon the end of the wait is noticed.
 	startupPollInterval = 500 * time.Millisecond
 
@@ -45,21 +48,34 @@ func (c *Coordinator) logStartup() {
 				c.logger.Warn("no longer waiting for the cluster; ready", "waited", waited)
 			}
 			return
-		case !time.Now().Before(nextWarning):
-			c.logWait(err, waited)
-			interval = min(max(2*interval, minStartupLogInterval), maxStartupLogInterval)
-			nextWarning = time.Now().Add(interval)
+		case time.Now().Before(nextWarning):
+			continue
 		}
+
+		health := c.health()
+		peers := c.peerProblems(health.Peers, errors.Is(err, errNotConnected))
+		localErr := cmp.Or(health.StorageErr, health.MemberErr)
+		if localErr == nil && len(peers) == 0 && waited < electionGrace {
+			continue
+		}
+		attrs := []any{"waited", waited, "cause", cmp.Or(localErr, err).Error()}
+		if len(peers) > 0 {
+			listed := peers[:min(len(peers), maxLoggedPeers)]
+			attrs = append(attrs, "peers", strings.Join(listed, "; ")+formatMore(len(peers)-len(listed)))
+		}
+		c.logger.Warn("waiting for the cluster", attrs...)
+		interval = min(max(2*interval, minStartupLogInterval), maxStartupLogInterval)
+		nextWarning = time.Now().Add(interval)
 	}
 }
 
-// logWait logs why the process is not ready, and what is wrong with each peer that it cannot use.
-func (c *Coordinator) logWait(cause error, waited time.Duration) {
+// peerProblems says what is wrong with each peer that the process cannot use. If needsSeeds is true,
+// it includes the seeds whose first dial has not ended.
+func (c *Coordinator) peerProblems(peers []protocol.Peer, needsSeeds bool) []string {
 	const noAnswer = "no answer yet"
-	health := c.health()
-	var peers []string
+	var lines []string
 	failed := map[string]bool{}
-	for _, p := range health.Peers {
+	for _, p := range peers {
 		name := "seed " + p.Address
 		if p.Node != 0 {
 			name = fmt.Sprintf("node %d at %s", p.Node, p.Address)
@@ -67,21 +83,19 @@ func (c *Coordinator) logWait(cause error, waited time.Duration) {
 		switch {
 		case p.Err != nil:
 			failed[p.Address] = true
-			peers = append(peers, fmt.Sprintf("%s: %v", name, p.Err))
+			lines = append(lines, fmt.Sprintf("%s: %v", name, p.Err))
 		case !p.Reachable && c.host != nil: // a client dials only the members that it needs
-			peers = append(peers, name+": "+noAnswer)
+			lines = append(lines, name+": "+noAnswer)
 		}
+	}
+	// A seed may be a DNS name, whose failures are listed under its IP addresses.
+	if !needsSeeds || len(failed) >= len(c.seeds) {
+		return lines
 	}
 	for _, seed := range c.seeds {
-		if !failed[seed] && errors.Is(cause, errNotConnected) {
-			peers = append(peers, "seed "+seed+": "+noAnswer)
+		if !failed[seed] {
+			lines = append(lines, "seed "+seed+": "+noAnswer)
 		}
 	}
-
-	attrs := []any{"waited", waited, "cause", cmp.Or(health.StorageErr, health.MemberErr, cause).Error()}
-	if len(peers) > 0 {
-		listed := peers[:min(len(peers), maxLoggedPeers)]
-		attrs = append(attrs, "peers", strings.Join(listed, "; ")+formatMore(len(peers)-len(listed)))
-	}
-	c.logger.Warn("waiting for the cluster", attrs...)
+	return lines
 }

@@ -1,6 +1,7 @@
 package coordinator_test
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"log/slog"
@@ -103,6 +104,38 @@ func TestStartup_NewMemberLogsMissingPeers(t *testing.T) {
 
 		openNew(t, network, 3, nil)
 		log.requireEnd(t, c)
+	})
+}
+
+func TestStartup_AllowsLongerForElection(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		network := memnet.New(1)
+		var log startupLog
+		for id := range coordinator.NodeID(3) {
+			openNew(t, network, id+1, func(cfg *member.Config) {
+				cfg.ElectionTimeout = time.Minute
+				cfg.TTL = 4 * time.Minute
+				cfg.MaxTTL = cfg.TTL
+				cfg.Logger = log.logger()
+			})
+		}
+		time.Sleep(9 * time.Second)
+		require.Empty(t, log.records(t, waitingMessage))
+		time.Sleep(2 * time.Second)
+		require.Len(t, log.records(t, waitingMessage), 3)
+	})
+}
+
+func TestStartup_ListsFailedSeedOnce(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		network := memnet.New(1)
+		network.SetLookup(func(context.Context, string, string) ([]string, error) { return []string{"10.0.0.1"}, nil })
+		var log startupLog
+		cfg := coordinator.ClientConfig{Cluster: "c", Seeds: []string{"locks:7400"}, TLS: transport.Insecure, Logger: log.logger()}
+		c, err := coordinator.Connect(hooks.With(t.Context(), hooks.Env{Network: network.Host("client")}), cfg)
+		require.NoError(t, err)
+		defer c.Close()
+		require.Regexp(t, `^seed 10.0.0.1:7400: [^;]*refused$`, log.firstWarning(t).Peers)
 	})
 }
 
