@@ -1,0 +1,138 @@
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// The step "consumer" of .ci/run tests the release of the real repository.
+
+const librarySource = `package lib
+
+import "github.com/palisade-go/palisade/internal/hidden"
+
+const Limit = 1
+
+type Config struct {
+	Name    string
+	Options []hidden.Options
+	private int
+}
+
+type Alias = hidden.Aliased
+
+type Store interface{ Get(key string) error }
+
+func (c Config) Check(strict bool) error { return nil }
+`
+
+func nestedGoMod(dir string) string {
+	return "module " + rootModule + "/" + dir + "\n\ngo 1.25.0\n\nrequire " + rootModule + " v0.0.0\n\nreplace " + rootModule + " => ../\n"
+}
+
+// newRepository returns a repository with a published and an unpublished nested module.
+func newRepository(t *testing.T) string {
+	source := t.TempDir()
+	for name, text := range map[string]string{
+		"CHANGELOG.md":              "## Unreleased\n\n## 0.2.0\n\n## 0.1.0\n",
+		"go.mod":                    "module " + rootModule + "\n\ngo 1.25.0\n",
+		"lib/lib.go":                librarySource,
+		"internal/hidden/hidden.go": "package hidden\n\ntype Options struct{ Size int }\n\ntype Aliased struct{ Count int }\n\nfunc Unused() {}\n",
+		"adapter/go.mod":            nestedGoMod("adapter"),
+		"adapter/adapter.go":        "package adapter\n\nimport \"" + rootModule + "/lib\"\n\nvar Default lib.Config\n",
+		"bench/go.mod":              nestedGoMod("bench"),
+	} {
+		require.NoError(t, writeFile(filepath.Join(source, name), text))
+	}
+	git(t, source, "init")
+	repo := filepath.Join(t.TempDir(), "repo")
+	require.NoError(t, copyRepository(source, repo))
+	return repo
+}
+
+func git(t *testing.T, repo string, args ...string) string {
+	out, err := run(repo, "git", args...)
+	require.NoError(t, err)
+	return out
+}
+
+func replaceInFile(t *testing.T, name, before, after string) {
+	data, err := os.ReadFile(name)
+	require.NoError(t, err)
+	require.Contains(t, string(data), before)
+	require.NoError(t, writeFile(name, strings.Replace(string(data), before, after, 1)))
+}
+
+func TestTag_TagsPublishedModulesAndRestoresDirectives(t *testing.T) {
+	repo := newRepository(t)
+	tags, err := tag(repo, "v0.2.0")
+	require.NoError(t, err)
+	assert.Equal(t, []string{"v0.2.0", "adapter/v0.2.0"}, tags)
+	assert.Equal(t, "adapter/v0.2.0\nv0.2.0", git(t, repo, "tag", "--points-at", "HEAD~"))
+
+	released := git(t, repo, "show", "adapter/v0.2.0:adapter/go.mod")
+	assert.Contains(t, released, rootModule+" v0.2.0")
+	assert.NotContains(t, released, "replace")
+	assert.Contains(t, git(t, repo, "show", "adapter/v0.2.0:adapter/go.sum"), rootModule+" v0.2.0 h1:")
+	for _, name := range []string{"adapter/go.mod", "bench/go.mod"} {
+		assert.Contains(t, git(t, repo, "show", "HEAD:"+name), rootModule+" v0.2.0\n\nreplace")
+	}
+	assert.Empty(t, git(t, repo, "status", "--porcelain"))
+}
+
+func TestTag_ChangesNothingAfterAnError(t *testing.T) {
+	for _, test := range []struct {
+		version string
+		prepare func(repo string)
+		want    string
+	}{
+		{version: "0.2.0", want: "invalid version"},
+		{version: "v0.3.0", want: "add an entry for v0.3.0"},
+		{"v0.2.0", func(repo string) { git(t, repo, "tag", "adapter/v0.2.0") }, "tag adapter/v0.2.0 exists"},
+		{"v0.2.0", func(repo string) { git(t, repo, "rm", "--cached", "lib/lib.go") }, "commit or remove"},
+		{"v0.2.0", func(repo string) {
+			replaceInFile(t, filepath.Join(repo, "adapter/go.mod"), "replace", "replace example.com/other => ../bench\nreplace")
+			require.NoError(t, commit(repo, "replace another module"))
+		}, "may replace only the root module"},
+	} {
+		repo := newRepository(t)
+		if test.prepare != nil {
+			test.prepare(repo)
+		}
+		state := func() string { return git(t, repo, "show-ref") + git(t, repo, "status", "--porcelain") }
+		before := state()
+		_, err := tag(repo, test.version)
+		assert.ErrorContains(t, err, test.want)
+		assert.Equal(t, before, state(), test.want)
+	}
+}
+
+func TestCheckAPI_ReportsOnlyVisibleChanges(t *testing.T) {
+	repo := newRepository(t)
+	require.NoError(t, updateAPI(repo))
+	for _, test := range []struct{ file, before, after, want string }{
+		{"lib/lib.go", "strict bool", "renamed bool", ""},
+		{"lib/lib.go", "private int", "other string", ""},
+		{"internal/hidden/hidden.go", "Unused", "Renamed", ""},
+		{"lib/lib.go", "Limit = 1", "Limit = 2", "- lib: const Limit untyped int = 1"},
+		{"lib/lib.go", "private int", "Added int", "+ lib: type Config, field Added int"},
+		{"lib/lib.go", "(c Config)", "(c *Config)", "- lib: type Config, method (Config) Check func(bool) error"},
+		{"lib/lib.go", "error }", "error; Close() }", "- lib: type Store interface { Get }"},
+		{"internal/hidden/hidden.go", "Size int", "Size uint", "- internal/hidden: type Options, field Size int"},
+		{"internal/hidden/hidden.go", "Count int", "Count int; f func()", "- internal/hidden: type Aliased is comparable"},
+		{"adapter/adapter.go", "Default", "Renamed", "- adapter: var Default lib.Config"},
+	} {
+		replaceInFile(t, filepath.Join(repo, test.file), test.before, test.after)
+		if err := checkAPI(repo); test.want == "" {
+			assert.NoError(t, err)
+		} else {
+			assert.ErrorContains(t, err, test.want)
+		}
+		git(t, repo, "checkout", "--", test.file)
+	}
+}
