@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"bytes"
 	"encoding/hex"
-	"flag"
 	"fmt"
 	"math"
 	"os"
@@ -16,6 +15,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 var sampleOwner = Owner{0: 0xab, 15: 0xcd}
@@ -261,20 +262,13 @@ func TestDecodeBatch_BoundsAllocation(t *testing.T) {
 	require.Less(t, (after.TotalAlloc-before.TotalAlloc)/runs, uint64(4096))
 }
 
-var update = flag.Bool("update", false, "rewrite golden files; never use on a released format")
-
 // golden returns the path of a golden file for format 1.
 func golden(name string) string { return filepath.Join("testdata", "golden", "v1", name) }
 
 // requireGolden compares text with the named golden file.
 func requireGolden(t *testing.T, name, text string) {
-	if *update {
-		require.NoError(t, os.MkdirAll(filepath.Dir(golden(name)), 0o755))
-		require.NoError(t, os.WriteFile(golden(name), []byte(text), 0o644))
-	}
-	want, err := os.ReadFile(golden(name))
-	require.NoError(t, err)
-	require.Equal(t, string(want), text)
+	t.Helper()
+	testutil.Golden(t, filepath.Join("v1", name), text)
 }
 
 func TestGolden_Batches(t *testing.T) {

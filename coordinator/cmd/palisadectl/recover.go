@@ -133,12 +133,14 @@ func (c *cli) executePlan(ctx context.Context, p *recovery.Plan) error {
 	if err != nil {
 		return err
 	}
-	result := struct {
-		Epoch   uint64               `json:"epoch"`
-		Members []coordinator.NodeID `json:"members"`
-	}{Epoch: p.Epoch}
+	result := recoveryView{Epoch: p.Epoch}
 	for _, m := range p.Members {
 		result.Members = append(result.Members, m.ID)
 	}
 	return c.print(result, func(t table) { t.row(fmt.Sprintf("Finished: the cluster grants locks with epoch %d.", p.Epoch)) })
+}
+
+type recoveryView struct {
+	Epoch   uint64               `json:"epoch"`
+	Members []coordinator.NodeID `json:"members"`
 }

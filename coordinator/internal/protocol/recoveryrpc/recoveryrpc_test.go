@@ -11,7 +11,7 @@ import (
 )
 
 func TestMessages_Golden(t *testing.T) {
-	wiretest.CheckGolden(t, "testdata/messages.golden", "", wiretest.Filled[Request](), wiretest.Filled[Response]())
+	wiretest.CheckGolden(t, "", wiretest.Filled[Request](), wiretest.Filled[Response]())
 }
 
 // FuzzMessages passes whatever the decoders accept to the functions that act on it, which must not panic.

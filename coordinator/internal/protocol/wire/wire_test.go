@@ -30,7 +30,7 @@ func TestGolden(t *testing.T) {
 		[]Op{OpAttach, OpDetach, OpPropose, OpQuery, OpCancel, OpAdmin, OpPing},
 		[]sm.EndReason{sm.EndReleased, sm.EndCanceled, sm.EndExpired, sm.EndMaxHold, sm.EndClosed, sm.EndAbandoned, sm.EndRevoked},
 		[]sm.CommandRejectReason{sm.RejectedLocked, sm.RejectedQueueFull, sm.RejectedInvalid, sm.RejectedVersion, sm.RejectedExhausted, sm.RejectedQuota, sm.RejectedNoSession, sm.RejectedMismatch})
-	wiretest.CheckGolden(t, "testdata/messages.golden", header,
+	wiretest.CheckGolden(t, header,
 		wiretest.Filled[Hello](), wiretest.Filled[Welcome](), wiretest.Filled[Request](), wiretest.Filled[Response]())
 }
 

@@ -2,9 +2,10 @@
 package wiretest
 
 import (
-	"flag"
+	"encoding/hex"
 	"fmt"
 	"os"
+	"path/filepath"
 	"reflect"
 	"regexp"
 	"strings"
@@ -12,9 +13,10 @@ import (
 
 	"github.com/fxamacker/cbor/v2"
 	"github.com/stretchr/testify/require"
-)
 
-var update = flag.Bool("update-wire", false, "rewrite the golden messages; see the compatibility rules of package wire")
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/internal/testutil"
+)
 
 // Filled returns a T in which every field is set, recursively. Integers are 1, and strings are "s".
 func Filled[T any]() (value T) {
@@ -50,8 +52,10 @@ func fill(v reflect.Value) reflect.Value {
 
 // CheckGolden checks that every field in the messages has a unique integer key, and that the
 // messages decode to themselves. It then compares header, the keys and the encoded messages with
-// the file at path. The messages should come from Filled.
-func CheckGolden(t *testing.T, path, header string, messages ...any) {
+// the golden file of protocol.Version. The messages should come from Filled.
+//
+// The messages in the files of earlier versions must still decode without loss.
+func CheckGolden(t *testing.T, header string, messages ...any) {
 	t.Helper()
 	var got strings.Builder
 	got.WriteString(header)
@@ -65,13 +69,29 @@ func CheckGolden(t *testing.T, path, header string, messages ...any) {
 		require.NoError(t, cbor.Unmarshal(data, decoded.Interface()))
 		require.Equal(t, message, decoded.Elem().Interface())
 	}
-	if *update {
-		require.NoError(t, os.WriteFile(path, []byte(got.String()), 0o644))
+	testutil.Golden(t, GoldenName("messages", protocol.Version), got.String())
+
+	for version := 1; version <= protocol.Version; version++ {
+		text, err := os.ReadFile(filepath.Join("testdata", "golden", GoldenName("messages", version)))
+		require.NoError(t, err)
+		for i, match := range messagePattern.FindAllSubmatch(text, -1) {
+			old, err := hex.DecodeString(string(match[1]))
+			require.NoError(t, err)
+			decoded := reflect.New(reflect.TypeOf(messages[i])).Interface()
+			require.NoError(t, cbor.Unmarshal(old, decoded), "%T of version %d", decoded, version)
+			encoded, err := cbor.Marshal(decoded)
+			require.NoError(t, err)
+			require.Equal(t, old, encoded, "%T of version %d", decoded, version)
+		}
 	}
-	want, err := os.ReadFile(path)
-	require.NoError(t, err)
-	require.Equal(t, string(want), got.String(), "if the change is compatible, run the test with -update-wire")
 }
+
+// GoldenName returns the name of a golden file for a protocol version.
+func GoldenName(subject string, version int) string {
+	return fmt.Sprintf("%s-v%d.txt", subject, version)
+}
+
+var messagePattern = regexp.MustCompile(`(?m)^\S+ = ([0-9a-f]+)$`)
 
 var tagPattern = regexp.MustCompile(`^([1-9][0-9]*),keyasint,omitzero$`)
 

@@ -7,5 +7,5 @@ import (
 )
 
 func TestMessages_Golden(t *testing.T) {
-	wiretest.CheckGolden(t, "testdata/messages.golden", "", wiretest.Filled[message](), wiretest.Filled[introduction]())
+	wiretest.CheckGolden(t, "", wiretest.Filled[message](), wiretest.Filled[introduction]())
 }

@@ -1,0 +1,33 @@
+package datadir
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/wiretest"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// Most JSON names of the catalog are its Go names. After a rename, a stored catalog would still
+// decode, but without that field. The ID of a recovery is a hash of its JSON, on which members of
+// adjacent versions must agree.
+func TestGolden_Catalog(t *testing.T) {
+	filledCatalog := wiretest.Filled[catalog.Catalog]()
+	recovery := wiretest.Filled[catalog.Recovery]()
+	text := fmt.Sprintf("%s\nrecovery ID %d\n", filledCatalog.Encode(), recovery.ID())
+	testutil.Golden(t, fmt.Sprintf("catalog-machine-v%d.txt", statemachine.CurrentVersion), text)
+}
+
+func TestGolden_IdentityFile(t *testing.T) {
+	id := Identity{Dir: t.TempDir()}
+	require.NoError(t, id.store(wiretest.Filled[State]()))
+	data, err := os.ReadFile(filepath.Join(id.Dir, identityFile))
+	require.NoError(t, err)
+	testutil.Golden(t, fmt.Sprintf("identity-v%d-machine-v%d.json", Format, statemachine.CurrentVersion), string(data))
+}
