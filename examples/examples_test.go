@@ -1,7 +1,7 @@
 // Package examples tests the examples that run only in the integration tier.
 //
 // The tests call go run. If each were in its example's package, the default tier would
-// link three test binaries with Dragonboat and Pebble, only to skip their tests. The
+// link two test binaries with Dragonboat and Pebble, only to skip their tests. The
 // test cache does not see the files that go run reads, so pass -count=1.
 package examples
 
@@ -17,7 +17,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/internal/testutil"
-	"github.com/palisade-go/palisade/token"
 )
 
 // buildDir is where go run links a program. TestMain may move TMPDIR to /dev/shm,
@@ -48,23 +47,6 @@ func TestClients(t *testing.T) {
 	require.Contains(t, out, "client 2: acquired")
 	require.Contains(t, out, "19 clients still hold their leases")
 	require.Contains(t, out, "rejected:")
-}
-
-func TestCluster(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
-	out := run(t, "./cluster")
-
-	var tokens []uint64
-	for _, m := range regexp.MustCompile(`acquired with token (\d+)`).FindAllStringSubmatch(out, -1) {
-		tok, err := token.Parse(m[1])
-		require.NoError(t, err)
-		tokens = append(tokens, uint64(tok))
-	}
-	require.Len(t, tokens, 4)
-	require.IsIncreasing(t, tokens)
-	require.Contains(t, out, "node 2: rejected")
-	require.Contains(t, out, `node 1: read "final version"`)
 }
 
 func TestMembership(t *testing.T) {

@@ -13,8 +13,10 @@ import (
 
 func ExampleInstall() {
 	ctx := context.Background()
-	cfg := member.Config{Dir: "locks"}
-
+	cfg, err := member.ConfigFromEnv()
+	if err != nil {
+		log.Fatal(err) // lists every invalid variable
+	}
 	handler := observe.Install(&cfg.Observers, observe.Options{})
 	go func() { log.Fatal(http.ListenAndServe(":8080", handler)) }()
 	c, err := member.Open(ctx, cfg)

@@ -110,7 +110,7 @@ func runNode(ctx context.Context, id coordinator.NodeID, dir string, addrs []str
 		Cluster: "export",
 		NodeID:  id,
 		Peers:   peers,
-		TLS:     transport.Insecure, // see examples/cluster for mutual TLS
+		TLS:     transport.Insecure, // see examples/clients for mutual TLS
 		// These are shorter than the defaults to speed up the demo.
 		ElectionTimeout: 500 * time.Millisecond,
 		TTL:             6 * time.Second,

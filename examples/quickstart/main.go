@@ -48,7 +48,7 @@ func run(ctx context.Context, out *log.Logger, addrs []string) error {
 			Cluster:         "quickstart",
 			NodeID:          id,
 			Peers:           peers,
-			TLS:             transport.Insecure, // see examples/cluster for mutual TLS
+			TLS:             transport.Insecure, // see examples/clients for mutual TLS
 			ElectionTimeout: 300 * time.Millisecond,
 			Logger:          slog.New(slog.DiscardHandler), // keeps the demo's output short; by default, warnings are logged
 		})

@@ -175,12 +175,6 @@ func (c *Cluster) Kill(node int) {
 	})
 }
 
-// Terminate sends SIGTERM to a node and waits for it to exit with status 0.
-func (c *Cluster) Terminate(node int) {
-	c.signal(node, syscall.SIGTERM, "SIGTERM")
-	c.Do(func() error { return c.wait(node) })
-}
-
 func (c *Cluster) signal(node int, sig os.Signal, name string) {
 	c.Do(func() error {
 		fmt.Fprintf(c.out, "sending %s to %s\n", name, label(node))
