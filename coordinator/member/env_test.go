@@ -265,7 +265,7 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 			"INSECURE=true":                  "$INSECURE cannot be combined with $CACERT, $CERT, $KEY",
 			"KEY=" + os.DevNull:              "$KEY: .* not a regular file",
 			"KEY=":                           "$KEY is missing",
-			"CACERT=absent|CERT=.":           "$CACERT: .*absent|$CERT: . is not a regular file",
+			"CACERT=absent|CERT=.":           "$CACERT: open absent|$CERT: . is not a regular file",
 			"CACERT=node-1.key":              "$CACERT: unexpected PEM block",
 			"KEY=client-worker.key":          "$CERT and $KEY: .* does not match",
 			"KEY=-----BEGIN secret":          "$KEY holds the contents",

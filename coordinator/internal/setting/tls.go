@@ -48,7 +48,7 @@ func (e *Env) checkFile(s Setting) {
 	case path == "":
 		e.Addf("%v is missing: set it to the path of a PEM file; TLS needs a CA, a certificate and a key", s)
 	case strings.Contains(path, pemStart) || strings.HasPrefix(path, pemStartInBase64):
-		// The error of os.Stat would quote the value, and so put a private key into a log.
+		// The error of os.Open would quote the value, and so put a private key into a log.
 		e.Addf("%v holds the contents of a PEM file: set it to the file's path", s)
 	default:
 		if err := checkReadable(path); err != nil {
@@ -58,12 +58,8 @@ func (e *Env) checkFile(s Setting) {
 }
 
 func checkReadable(path string) error {
-	info, err := os.Stat(path)
-	if err != nil {
-		return err
-	}
 	// Opening a pipe can block forever, and its contents could not be read again for a reload.
-	if !info.Mode().IsRegular() {
+	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
 		return fmt.Errorf("%s is not a regular file", path)
 	}
 	file, err := os.Open(path)
