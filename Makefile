@@ -1,5 +1,5 @@
 # Every target is a step of .ci/run; see docs/testing.md.
-STEPS := test lint simulation decoders integration modules portable consumer fuzz mutation
+STEPS := test lint simulation decoders integration modules portable consumer deploy fuzz mutation
 
 .PHONY: check nightly $(STEPS)
 

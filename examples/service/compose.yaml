@@ -1,0 +1,147 @@
+# PostgreSQL, three members and a client on one machine, with mutual TLS:
+#
+#     docker compose up --build --wait
+#     docker compose run --rm palisadectl status
+#
+# For development only: the database password is in this file, and every container
+# can read all private keys.
+name: ledger
+
+x-image: &image
+  build:
+    context: ../..
+    dockerfile: examples/service/Dockerfile
+  read_only: true
+  cap_drop: [ALL]
+
+x-environment: &environment
+  PALISADE_CLUSTER: ledger
+  PALISADE_CACERT: /var/lib/ledger/certs/ca.pem
+
+x-service-environment: &service-environment
+  <<: *environment
+  DATABASE_URL: postgres://ledger:ledger@postgres:5432/ledger?sslmode=disable
+
+x-member-environment: &member-environment
+  <<: *service-environment
+  PALISADE_DIR: /var/lib/ledger/data
+  PALISADE_PEERS: 1=member-1:7400,2=member-2:7400,3=member-3:7400
+
+x-endpoints: &endpoints member-1:7400,member-2:7400,member-3:7400
+
+x-certs: &certs certs:/var/lib/ledger/certs:ro
+
+# The members must not depend on each other: none is healthy until all have started.
+x-service: &service
+  <<: *image
+  depends_on:
+    certs:
+      condition: service_completed_successfully
+    postgres:
+      condition: service_healthy
+  healthcheck:
+    test: [CMD, wget, -q, -O, /dev/null, "http://127.0.0.1:8080/readyz"]
+    interval: 2s
+    start_period: 1m
+  stop_grace_period: 1m
+
+services:
+  postgres:
+    image: postgres:17-alpine
+    environment:
+      POSTGRES_USER: ledger
+      POSTGRES_PASSWORD: ledger
+      POSTGRES_DB: ledger
+    healthcheck:
+      # Over TCP, because the temporary server that creates the database listens only on a Unix socket.
+      test: [CMD, pg_isready, -h, 127.0.0.1, -U, ledger]
+      interval: 2s
+      start_period: 1m
+    volumes:
+      - postgres:/var/lib/postgresql/data
+
+  # Creates the CA and the certificates at the first start, and renews the certificates at later ones.
+  certs:
+    <<: *image
+    entrypoint: [palisadectl]
+    command: [certs, --dir=/var/lib/ledger/certs, "--members=1,2,3", --clients=worker, --admins=operator, --renew]
+    environment:
+      PALISADE_CLUSTER: ledger
+    volumes:
+      - certs:/var/lib/ledger/certs
+
+  member-1:
+    <<: *service
+    hostname: member-1
+    environment:
+      <<: *member-environment
+      PALISADE_NODE_ID: 1
+      PALISADE_CERT: /var/lib/ledger/certs/node-1.pem
+      PALISADE_KEY: /var/lib/ledger/certs/node-1.key
+    ports:
+      - 127.0.0.1:8081:8080
+    volumes:
+      - *certs
+      - member-1:/var/lib/ledger/data
+
+  member-2:
+    <<: *service
+    hostname: member-2
+    environment:
+      <<: *member-environment
+      PALISADE_NODE_ID: 2
+      PALISADE_CERT: /var/lib/ledger/certs/node-2.pem
+      PALISADE_KEY: /var/lib/ledger/certs/node-2.key
+    ports:
+      - 127.0.0.1:8082:8080
+    volumes:
+      - *certs
+      - member-2:/var/lib/ledger/data
+
+  member-3:
+    <<: *service
+    hostname: member-3
+    environment:
+      <<: *member-environment
+      PALISADE_NODE_ID: 3
+      PALISADE_CERT: /var/lib/ledger/certs/node-3.pem
+      PALISADE_KEY: /var/lib/ledger/certs/node-3.key
+    ports:
+      - 127.0.0.1:8083:8080
+    volumes:
+      - *certs
+      - member-3:/var/lib/ledger/data
+
+  client:
+    <<: *service
+    hostname: client
+    environment:
+      <<: *service-environment
+      PALISADE_ENDPOINTS: *endpoints
+      PALISADE_CERT: /var/lib/ledger/certs/client-worker.pem
+      PALISADE_KEY: /var/lib/ledger/certs/client-worker.key
+    ports:
+      - 127.0.0.1:8080:8080
+    volumes:
+      - *certs
+
+  # The profile keeps `docker compose up` from starting this service.
+  palisadectl:
+    <<: *image
+    profiles: [tools]
+    entrypoint: [palisadectl]
+    command: [status]
+    environment:
+      <<: *environment
+      PALISADE_ENDPOINTS: *endpoints
+      PALISADE_CERT: /var/lib/ledger/certs/admin-operator.pem
+      PALISADE_KEY: /var/lib/ledger/certs/admin-operator.key
+    volumes:
+      - *certs
+
+volumes:
+  certs:
+  member-1:
+  member-2:
+  member-3:
+  postgres:

@@ -1,0 +1,31 @@
+# See ../README.md. An overlay sets the image and the Secret ledger-database. It may
+# change the namespace, but not add a name prefix or suffix: Kustomize would not update
+# the names in variables and Certificates.
+apiVersion: kustomize.config.k8s.io/v1beta1
+kind: Kustomization
+
+namespace: ledger
+
+labels:
+  - pairs:
+      app.kubernetes.io/name: ledger
+    includeSelectors: true
+
+resources:
+  - namespace.yaml
+  - certificates.yaml
+  - members.yaml
+  - clients.yaml
+  - palisadectl.yaml
+  - networkpolicy.yaml
+  - podmonitor.yaml
+  - prometheusrule.yaml
+
+# The variables of all three roles. Each mounts its own certificate on /tls.
+configMapGenerator:
+  - name: ledger
+    literals:
+      - PALISADE_CLUSTER=ledger
+      - PALISADE_CACERT=/tls/ca.crt
+      - PALISADE_CERT=/tls/tls.crt
+      - PALISADE_KEY=/tls/tls.key

@@ -1,0 +1,213 @@
+//go:build unix
+
+package deploytest
+
+import (
+	"crypto/rand"
+	"encoding/json"
+	"fmt"
+	"net"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/transport/certs"
+)
+
+// crdFiles lists the custom resource definitions, by the Go module that contains them.
+var crdFiles = map[string][]string{
+	"github.com/cert-manager/cert-manager@v1.19.1": {
+		"deploy/crds/cert-manager.io_certificates.yaml",
+		"deploy/crds/cert-manager.io_issuers.yaml",
+	},
+	"github.com/prometheus-operator/prometheus-operator@v0.86.1": {
+		"example/prometheus-operator-crd/monitoring.coreos.com_podmonitors.yaml",
+		"example/prometheus-operator-crd/monitoring.coreos.com_prometheusrules.yaml",
+	},
+}
+
+// A controlPlane is a Kubernetes cluster without kubelets. It creates and schedules pods, but does not run them.
+type controlPlane struct {
+	t   *testing.T
+	dir string
+}
+
+func startControlPlane(t *testing.T) *controlPlane {
+	k := &controlPlane{t: t, dir: t.TempDir()}
+	addrs := testutil.ReserveAddrs(t, 3)
+	etcdURL := "http://" + addrs[0]
+	peerURL := "http://" + addrs[1]
+	host, port, err := net.SplitHostPort(addrs[2])
+	require.NoError(t, err)
+	start(t, exec.Command("etcd", "--data-dir", k.path("etcd"), "--listen-client-urls", etcdURL, "--advertise-client-urls", etcdURL,
+		"--listen-peer-urls", peerURL, "--initial-advertise-peer-urls", peerURL, "--initial-cluster", "default="+peerURL))
+
+	// Any key can sign the tokens of service accounts.
+	keys, err := certs.Ensure(k.path("keys"), certs.Request{Cluster: "test", Clients: []string{"test"}})
+	require.NoError(t, err)
+	signingKey := keys[0].Files.KeyFile
+	token := rand.Text()
+	writeFile(t, k.path("tokens.csv"), token+",admin,admin,system:masters\n")
+	writeFile(t, k.path("kubeconfig"), fmt.Sprintf(`{apiVersion: v1, kind: Config, current-context: test,
+clusters: [{name: test, cluster: {server: "https://%s", insecure-skip-tls-verify: true}}],
+users: [{name: test, user: {token: %s}}],
+contexts: [{name: test, context: {cluster: test, user: test, namespace: ledger}}]}`, addrs[2], token))
+	start(t, exec.Command("kube-apiserver", "--etcd-servers", etcdURL, "--cert-dir", k.dir,
+		"--bind-address", host, "--secure-port", port, "--advertise-address", host, "--endpoint-reconciler-type=none",
+		"--service-cluster-ip-range=10.96.0.0/24", "--token-auth-file", k.path("tokens.csv"), "--authorization-mode=RBAC",
+		"--service-account-issuer=https://test", "--service-account-key-file", signingKey, "--service-account-signing-key-file", signingKey,
+		"--feature-gates=PodTopologyLabelsAdmission=true", // the default from Kubernetes 1.35
+		"--disable-admission-plugins=TaintNodesByCondition"))
+	eventually(t, func(c *assert.CollectT) {
+		_, err := output(k.command("get", "--raw", "/readyz"))
+		require.NoError(c, err)
+	})
+
+	args := []string{"create"}
+	for module, files := range crdFiles {
+		download := exec.Command("go", "mod", "download", "-json", module)
+		download.Dir = k.dir // outside this module, whose go.sum must not change
+		var info struct{ Dir string }
+		require.NoError(t, json.Unmarshal([]byte(run(t, download)), &info))
+		for _, file := range files {
+			args = append(args, "-f", filepath.Join(info.Dir, file))
+		}
+	}
+	k.kubectl(args...)
+	eventually(t, func(c *assert.CollectT) {
+		_, err := output(k.command("get", "certificates,issuers,podmonitors,prometheusrules"))
+		require.NoError(c, err)
+	})
+
+	common := []string{"--kubeconfig", k.path("kubeconfig"), "--leader-elect=false", "--secure-port=0"}
+	start(t, exec.Command("kube-scheduler", common...))
+	start(t, exec.Command("kube-controller-manager", append(common, "--horizontal-pod-autoscaler-sync-period=1s", "--pvclaimbinder-sync-period=1s",
+		"--controllers=statefulset,deployment,replicaset,horizontalpodautoscaling,disruption,serviceaccount,persistentvolume-binder")...))
+	return k
+}
+
+func (k *controlPlane) path(name string) string { return filepath.Join(k.dir, name) }
+
+func (k *controlPlane) command(args ...string) *exec.Cmd {
+	// With --warnings-as-errors, a deprecated field or a violation of the Pod Security level is an error.
+	global := []string{"--kubeconfig", k.path("kubeconfig"), "--cache-dir", k.path("cache"), "--warnings-as-errors"}
+	return exec.Command("kubectl", append(global, args...)...)
+}
+
+func (k *controlPlane) kubectl(args ...string) string {
+	k.t.Helper()
+	return run(k.t, k.command(args...))
+}
+
+// withInput returns a kubectl command that reads objects from input.
+func (k *controlPlane) withInput(input string, args ...string) *exec.Cmd {
+	cmd := k.command(append(args, "-f", "-")...)
+	cmd.Stdin = strings.NewReader(input)
+	return cmd
+}
+
+// addNodes adds two nodes and two volumes for each zone.
+func (k *controlPlane) addNodes(zones ...string) {
+	const objects = `---
+{apiVersion: v1, kind: Node, metadata: {name: NAME, labels: {kubernetes.io/hostname: NAME, topology.kubernetes.io/zone: ZONE}},
+ status: {allocatable: {cpu: "4", memory: 16Gi, pods: "100"}}}
+---
+{apiVersion: v1, kind: PersistentVolume, metadata: {name: NAME},
+ spec: {capacity: {storage: 4Gi}, accessModes: [ReadWriteOncePod], csi: {driver: test, volumeHandle: NAME}}}
+`
+	var input strings.Builder
+	for _, zone := range zones {
+		for _, name := range []string{zone + "-1", zone + "-2"} {
+			input.WriteString(strings.NewReplacer("NAME", name, "ZONE", zone).Replace(objects))
+		}
+	}
+	run(k.t, k.withInput(input.String(), "create"))
+}
+
+// waitForPods waits until the pods of a component are in the given zones. A pod for which the
+// scheduler has found no node is in the zone "Unschedulable".
+func (k *controlPlane) waitForPods(component string, zones ...string) {
+	k.t.Helper()
+	const template = `{range .items[*]}{.metadata.labels.topology\.kubernetes\.io/zone}{.status.conditions[?(@.type=="PodScheduled")].reason} {end}`
+	eventually(k.t, func(c *assert.CollectT) {
+		found, err := output(k.command("get", "pods", "-l", componentLabel+"="+component, "-o", "jsonpath="+template))
+		require.NoError(c, err)
+		require.ElementsMatch(c, zones, strings.Fields(found))
+	})
+}
+
+// waitForField waits until a field of an object has the given value.
+func (k *controlPlane) waitForField(object, field, value string) {
+	k.t.Helper()
+	eventually(k.t, func(c *assert.CollectT) {
+		found, err := output(k.command("get", object, "-o", "jsonpath={"+field+"}"))
+		require.NoError(c, err)
+		require.Equal(c, value, found, "%s of %s", field, object)
+	})
+}
+
+func (k *controlPlane) evict(pod string) error {
+	eviction := fmt.Sprintf(`{"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": %q}}`, pod)
+	_, err := output(k.withInput(eviction, "create", "--raw", "/api/v1/namespaces/ledger/pods/"+pod+"/eviction"))
+	return err
+}
+
+func TestManifests_ControlPlane(t *testing.T) {
+	requireTools(t)
+	t.Parallel()
+	k := startControlPlane(t)
+	overlay := writeOverlay(t, "")
+	apply := []string{"apply", "--validate=strict"}
+
+	t.Log("the first apply creates three members, and puts no two in one zone")
+	k.addNodes("a", "b")
+	k.kubectl(append(apply, "-k", overlay)...)
+	k.waitForPods("member", "a", "b", "Unschedulable")
+	k.addNodes("c")
+	k.waitForPods("member", "a", "b", "c")
+	k.waitForField("deployment/ledger-client", ".status.replicas", "2")
+	k.waitForField("deployment/palisadectl", ".status.replicas", "1")
+
+	t.Log("the components are valid")
+	for _, component := range []string{"single-zone", "single-node"} {
+		// In another namespace, because the claim templates of the existing StatefulSet cannot change.
+		k.kubectl("create", "namespace", component)
+		dir := writeOverlay(t, fmt.Sprintf("components: [../examples/service/kubernetes/%s]\n", component))
+		path := filepath.Join(dir, "kustomization.yaml")
+		writeFile(t, path, strings.Replace(readFile(t, path), "namespace: ledger", "namespace: "+component, 1))
+		rendered := k.kubectl("kustomize", dir)
+		require.NotContains(t, rendered, "DoNotSchedule")
+		run(t, k.withInput(rendered, append(apply, "--dry-run=server", "--server-side", "--namespace", component)...))
+	}
+
+	t.Log("the API server rejects broken manifests")
+	rendered := k.kubectl("kustomize", overlay)
+	for _, tt := range []struct{ old, new, want string }{
+		{"publishNotReadyAddresses:", "publishNotReadyAddress:", "unknown field"},
+		{"renewBefore:", "renewbefore:", "unknown field"},
+		{"podMetricsEndpoints:", "endpoints:", "unknown field"},
+		{"allowPrivilegeEscalation: false", "allowPrivilegeEscalation: true", "would violate PodSecurity"},
+	} {
+		_, err := output(k.withInput(strings.ReplaceAll(rendered, tt.old, tt.new), append(apply, "--dry-run=server")...))
+		require.ErrorContains(t, err, tt.want, tt.new)
+	}
+
+	t.Log("a drain evicts only one member")
+	for _, pod := range []string{"ledger-0", "ledger-1", "ledger-2"} {
+		k.kubectl("patch", "pod", pod, "--subresource=status", "-p", `{"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}}`)
+	}
+	k.waitForField("poddisruptionbudget/ledger", ".status.currentHealthy", "3")
+	require.NoError(t, k.evict("ledger-0"))
+	require.ErrorContains(t, k.evict("ledger-1"), "disruption budget")
+
+	t.Log("another apply does not undo scaling")
+	k.kubectl("scale", "statefulset", "ledger", "--replicas=5")
+	k.kubectl(append(apply, "-k", overlay)...)
+	k.waitForField("horizontalpodautoscaler/ledger", ".status.currentReplicas", "5")
+	require.Equal(t, "5", k.kubectl("get", "statefulset", "ledger", "-o", "jsonpath={.spec.replicas}"))
+}

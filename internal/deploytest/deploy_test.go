@@ -1,0 +1,194 @@
+//go:build unix
+
+// Package deploytest checks the deployment files of examples/service with the real tools, and
+// runs the real programs with the environments that the files describe. It runs no container.
+//
+// Most tests need the flag -deploy and the tools that ".ci/run deploy" installs.
+package deploytest
+
+import (
+	"bytes"
+	"flag"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/testutil"
+)
+
+var (
+	deploy = flag.Bool("deploy", false, "run the tests that need Kubernetes, Compose and promtool")
+	update = flag.Bool("update", false, "regenerate prometheusrule.yaml")
+)
+
+const (
+	repoDir    = "../.."
+	serviceDir = repoDir + "/examples/service"
+	baseDir    = serviceDir + "/kubernetes"
+
+	waitTimeout  = 2 * time.Minute
+	pollInterval = 250 * time.Millisecond
+)
+
+func requireTools(t *testing.T) {
+	if !*deploy {
+		t.Skip("run .ci/run deploy")
+	}
+}
+
+// TestImage builds the programs as the Dockerfile does, and runs them as each deployment would.
+func TestImage(t *testing.T) {
+	requireTools(t)
+	t.Parallel()
+	img := buildImage(t)
+	t.Run("Compose", func(t *testing.T) { testCompose(t, img) })
+	t.Run("Pods", func(t *testing.T) { testPods(t, img) })
+}
+
+func readFile(t *testing.T, path string) string {
+	t.Helper()
+	data, err := os.ReadFile(path)
+	require.NoError(t, err)
+	return string(data)
+}
+
+func writeFile(t *testing.T, path, text string) {
+	t.Helper()
+	require.NoError(t, os.MkdirAll(filepath.Dir(path), 0o755))
+	require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
+}
+
+// output runs cmd and returns its standard output. The error includes both outputs.
+func output(cmd *exec.Cmd) (string, error) {
+	var stderr bytes.Buffer
+	cmd.Stderr = &stderr
+	stdout, err := cmd.Output()
+	if err != nil {
+		err = fmt.Errorf("%v: %w\n%s%s", cmd, err, stdout, &stderr)
+	}
+	return string(stdout), err
+}
+
+func run(t *testing.T, cmd *exec.Cmd) string {
+	t.Helper()
+	stdout, err := output(cmd)
+	require.NoError(t, err)
+	return stdout
+}
+
+func eventually(t *testing.T, condition func(*assert.CollectT)) {
+	t.Helper()
+	require.EventuallyWithT(t, condition, waitTimeout, pollInterval)
+}
+
+// start runs cmd until the test ends, and logs the end of its output if the test has failed.
+func start(t *testing.T, cmd *exec.Cmd) {
+	const maxLogBytes = 4000
+	var log testutil.Buffer
+	cmd.Stdout = &log
+	cmd.Stderr = &log
+	require.NoError(t, cmd.Start())
+	t.Cleanup(func() {
+		// Both calls fail if the test has already stopped the process.
+		_ = cmd.Process.Kill()
+		_ = cmd.Wait()
+		if t.Failed() {
+			text := log.String()
+			t.Logf("%s:\n%s", filepath.Base(cmd.Path), text[max(0, len(text)-maxLogBytes):])
+		}
+	})
+}
+
+// A process is a running member or client.
+type process struct {
+	cmd      *exec.Cmd
+	httpAddr string
+}
+
+// startService starts the image's entry point with env, and serves HTTP on a free port.
+func startService(t *testing.T, img *image, env map[string]string) *process {
+	addrs := testutil.ReserveAddrs(t, 2)
+	require.NotContains(t, env, "HTTP_ADDR", "the ports in the deployment files assume the default")
+	require.NotEmpty(t, env["DATABASE_URL"])
+	env = maps.Clone(env)
+	env["HTTP_ADDR"] = addrs[0]
+	// Nothing listens here. A member must start and become ready while the database is down.
+	env["DATABASE_URL"] = "postgres://" + addrs[1]
+	p := &process{cmd: img.command(t, env, img.entrypoint...), httpAddr: addrs[0]}
+	start(t, p.cmd)
+	return p
+}
+
+// waitFor waits until a request for path succeeds, and returns the response.
+func (p *process) waitFor(t *testing.T, path string) (body string) {
+	t.Helper()
+	eventually(t, func(c *assert.CollectT) {
+		resp, err := http.Get("http://" + p.httpAddr + path)
+		require.NoError(c, err)
+		defer resp.Body.Close()
+		data, err := io.ReadAll(resp.Body)
+		require.NoError(c, err)
+		require.Equal(c, http.StatusOK, resp.StatusCode, "%s: %s", path, data)
+		body = string(data)
+	})
+	return body
+}
+
+// stop sends SIGTERM, and requires a clean exit within the grace period.
+func (p *process) stop(t *testing.T, grace time.Duration) {
+	t.Helper()
+	require.NoError(t, p.cmd.Process.Signal(syscall.SIGTERM))
+	timer := time.AfterFunc(grace, func() { _ = p.cmd.Process.Kill() })
+	defer timer.Stop()
+	require.NoError(t, p.cmd.Wait())
+}
+
+// replaceValues returns a copy of env with r applied to each value.
+func replaceValues(env map[string]string, r *strings.Replacer) map[string]string {
+	replaced := map[string]string{}
+	for name, value := range env {
+		replaced[name] = r.Replace(value)
+	}
+	return replaced
+}
+
+func TestPrometheusRule_MatchesAlertRules(t *testing.T) {
+	const (
+		path   = baseDir + "/prometheusrule.yaml"
+		header = `# Generated from docs/prometheus/palisade.rules.yml. To update it, run:
+#
+#     go test ./internal/deploytest -update
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: ledger
+spec:
+  groups:
+`
+	)
+	_, groups, found := strings.Cut(readFile(t, repoDir+"/docs/prometheus/palisade.rules.yml"), "\ngroups:\n")
+	require.True(t, found)
+	var want strings.Builder
+	want.WriteString(header)
+	for line := range strings.Lines(groups) {
+		if line != "\n" {
+			want.WriteString("  ")
+		}
+		want.WriteString(line)
+	}
+	if *update {
+		writeFile(t, path, want.String())
+	}
+	require.Equal(t, want.String(), readFile(t, path), "run: go test ./internal/deploytest -update")
+}

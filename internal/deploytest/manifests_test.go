@@ -1,0 +1,180 @@
+//go:build unix
+
+package deploytest
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"go.yaml.in/yaml/v3"
+)
+
+const (
+	nameLabel      = "app.kubernetes.io/name"
+	componentLabel = "app.kubernetes.io/component"
+	zoneLabel      = "topology.kubernetes.io/zone"
+)
+
+// A node is part of a YAML document. Its methods take a dotted path of keys and indexes, and return
+// zero values for a path that does not exist.
+type node struct{ value any }
+
+func (n node) get(path string) node {
+	for key := range strings.SplitSeq(path, ".") {
+		switch value := n.value.(type) {
+		case map[string]any:
+			n = node{value[key]}
+		case []any:
+			i, err := strconv.Atoi(key)
+			if err != nil || i >= len(value) {
+				return node{}
+			}
+			n = node{value[i]}
+		default:
+			return node{}
+		}
+	}
+	return n
+}
+
+func (n node) text(path string) string {
+	value := n.get(path).value
+	if value == nil {
+		return ""
+	}
+	return fmt.Sprint(value)
+}
+
+func (n node) list(path string) (items []node) {
+	values, _ := n.get(path).value.([]any)
+	for _, value := range values {
+		items = append(items, node{value})
+	}
+	return items
+}
+
+func (n node) stringMap(path string) map[string]string {
+	texts := map[string]string{}
+	values, _ := n.get(path).value.(map[string]any)
+	for key, value := range values {
+		texts[key] = fmt.Sprint(value)
+	}
+	return texts
+}
+
+// find returns the item that has the given text at path.
+func find(t *testing.T, items []node, path, text string) node {
+	t.Helper()
+	for _, item := range items {
+		if item.text(path) == text {
+			return item
+		}
+	}
+	t.Fatalf("found no item whose %s is %q", path, text)
+	return node{}
+}
+
+// manifests holds Kubernetes objects by kind.
+type manifests map[string][]node
+
+func (m manifests) object(t *testing.T, kind, name string) node {
+	t.Helper()
+	return find(t, m[kind], "metadata.name", name)
+}
+
+func render(t *testing.T, dir string) manifests {
+	m := manifests{}
+	decoder := yaml.NewDecoder(strings.NewReader(run(t, exec.Command("kubectl", "kustomize", dir))))
+	for {
+		var object node
+		err := decoder.Decode(&object.value)
+		if errors.Is(err, io.EOF) {
+			return m
+		}
+		require.NoError(t, err)
+		m[object.text("kind")] = append(m[object.text("kind")], object)
+	}
+}
+
+// writeOverlay writes the README's overlay, followed by extra, and returns its directory.
+func writeOverlay(t *testing.T, extra string) string {
+	match := regexp.MustCompile("(?s)```yaml\n(# production/kustomization.yaml\n.*?)```").FindStringSubmatch(readFile(t, serviceDir+"/README.md"))
+	require.NotNil(t, match, "the README has no overlay")
+	root := t.TempDir()
+	require.NoError(t, os.CopyFS(filepath.Join(root, "examples/service/kubernetes"), os.DirFS(baseDir)))
+	dir := filepath.Join(root, "production")
+	writeFile(t, filepath.Join(dir, "kustomization.yaml"), match[1]+extra)
+	writeFile(t, filepath.Join(dir, "database-url"), "postgres://user:password@host/database")
+	return dir
+}
+
+// The API server accepts a selector or a port name that matches nothing.
+func TestManifests_ReferencesResolve(t *testing.T) {
+	requireTools(t)
+	m := render(t, baseDir)
+	members := m.object(t, "StatefulSet", "ledger")
+	memberPod := members.get("spec.template")
+	memberLabels := memberPod.stringMap("metadata.labels")
+	clientPod := m.object(t, "Deployment", "ledger-client").get("spec.template")
+	adminPod := m.object(t, "Deployment", "palisadectl").get("spec.template")
+	port := func(pod node, name string) string {
+		return find(t, pod.list("spec.containers.0.ports"), "name", name).text("containerPort")
+	}
+
+	service := m.object(t, "Service", members.text("spec.serviceName"))
+	require.Equal(t, memberLabels, service.stringMap("spec.selector"))
+	require.Equal(t, "None", service.text("spec.clusterIP"))
+	require.Equal(t, "true", service.text("spec.publishNotReadyAddresses"))
+	memberPort := port(memberPod, service.text("spec.ports.0.targetPort"))
+	require.Equal(t, memberPort, service.text("spec.ports.0.port"), "a headless Service does not translate ports")
+	require.Equal(t, memberLabels, memberPod.stringMap("spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution.0.labelSelector.matchLabels"))
+	require.Equal(t, clientPod.stringMap("metadata.labels"), m.object(t, "PodDisruptionBudget", "ledger-client").stringMap("spec.selector.matchLabels"))
+
+	allPods := map[string]string{nameLabel: "ledger"}
+	for _, pod := range []node{memberPod, clientPod, adminPod} {
+		require.Subset(t, pod.stringMap("metadata.labels"), allPods)
+	}
+	for _, policy := range m["NetworkPolicy"] {
+		require.Equal(t, allPods, policy.stringMap("spec.podSelector.matchLabels"))
+		require.Equal(t, []node{{"Ingress"}}, policy.list("spec.policyTypes"), "the pods must reach PostgreSQL")
+		require.Len(t, policy.list("spec.ingress"), 1)
+	}
+	peers := m.object(t, "NetworkPolicy", "ledger").get("spec.ingress.0")
+	require.Equal(t, allPods, peers.stringMap("from.0.podSelector.matchLabels"))
+	require.Equal(t, memberPort, peers.text("ports.0.port"))
+	scrapers := m.object(t, "NetworkPolicy", "ledger-metrics").get("spec.ingress.0")
+	require.Equal(t, "prometheus", scrapers.text("from.0.podSelector.matchExpressions.0.values.0"))
+	require.Empty(t, scrapers.stringMap("from.0.podSelector.matchLabels"), "Prometheus does not have this service's labels")
+
+	monitor := m.object(t, "PodMonitor", "ledger").get("spec")
+	require.Equal(t, allPods, monitor.stringMap("selector.matchLabels"))
+	for _, pod := range []node{memberPod, clientPod} {
+		require.Contains(t, monitor.list("selector.matchExpressions.0.values"), node{pod.stringMap("metadata.labels")[componentLabel]})
+		for _, name := range []string{
+			monitor.text("podMetricsEndpoints.0.port"),
+			pod.text("spec.containers.0.livenessProbe.httpGet.port"),
+			pod.text("spec.containers.0.readinessProbe.httpGet.port"),
+		} {
+			require.Equal(t, "8080", port(pod, name))
+		}
+	}
+	require.Equal(t, "8080", scrapers.text("ports.0.port"))
+}
+
+func TestPrometheusRule_Promtool(t *testing.T) {
+	requireTools(t)
+	rules, err := yaml.Marshal(render(t, baseDir).object(t, "PrometheusRule", "ledger").get("spec").value)
+	require.NoError(t, err)
+	path := filepath.Join(t.TempDir(), "rules.yml")
+	writeFile(t, path, string(rules))
+	run(t, exec.Command("promtool", "check", "rules", path))
+}
