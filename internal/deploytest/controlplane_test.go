@@ -50,7 +50,7 @@ func startControlPlane(t *testing.T) *controlPlane {
 	// Any key can sign the tokens of service accounts.
 	keys, err := certs.Ensure(k.path("keys"), certs.Request{Cluster: "test", Clients: []string{"test"}})
 	require.NoError(t, err)
-	signingKey := keys[0].Files.KeyFile
+	signer := keys[0].Files
 	token := rand.Text()
 	writeFile(t, k.path("tokens.csv"), token+",admin,admin,system:masters\n")
 	writeFile(t, k.path("kubeconfig"), fmt.Sprintf(`{apiVersion: v1, kind: Config, current-context: test,
@@ -60,7 +60,7 @@ contexts: [{name: test, context: {cluster: test, user: test, namespace: ledger}}
 	start(t, exec.Command("kube-apiserver", "--etcd-servers", etcdURL, "--cert-dir", k.dir,
 		"--bind-address", host, "--secure-port", port, "--advertise-address", host, "--endpoint-reconciler-type=none",
 		"--service-cluster-ip-range=10.96.0.0/24", "--token-auth-file", k.path("tokens.csv"), "--authorization-mode=RBAC",
-		"--service-account-issuer=https://test", "--service-account-key-file", signingKey, "--service-account-signing-key-file", signingKey,
+		"--service-account-issuer=https://test", "--service-account-key-file", signer.CertFile, "--service-account-signing-key-file", signer.KeyFile,
 		"--feature-gates=PodTopologyLabelsAdmission=true", // the default from Kubernetes 1.35
 		"--disable-admission-plugins=TaintNodesByCondition"))
 	eventually(t, func(c *assert.CollectT) {

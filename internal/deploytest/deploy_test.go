@@ -37,7 +37,7 @@ const (
 	serviceDir = repoDir + "/examples/service"
 	baseDir    = serviceDir + "/kubernetes"
 
-	waitTimeout  = 2 * time.Minute
+	waitTimeout  = time.Minute
 	pollInterval = 250 * time.Millisecond
 )
 

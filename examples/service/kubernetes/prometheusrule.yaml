@@ -1,0 +1,375 @@
+# Generated from docs/prometheus/palisade.rules.yml. To update it, run:
+#
+#     go test ./internal/deploytest -update
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: ledger
+spec:
+  groups:
+    - name: palisade-settings
+      rules:
+        # Set these to the smallest TTL in use (Config.TTL or WithTTL) and to
+        # Config.ElectionTimeout, which defaults to 1 s, or 0.1 s for a single
+        # node. If clusters differ, use the smallest values.
+        - record: palisade:ttl_seconds
+          expr: vector(15)
+        - record: palisade:election_timeout_seconds
+          expr: vector(1)
+        # Timeout of one batch proposal: min(TTL/8, election timeout).
+        - record: palisade:attempt_timeout_seconds
+          expr: clamp_max(palisade:ttl_seconds / 8, scalar(palisade:election_timeout_seconds))
+
+    - name: palisade-records
+      rules:
+        # Clients may exit at any time, and must not hide a missing member.
+        - record: instance:palisade_up:member
+          expr: palisade_up unless palisade_is_client == 1
+        # Quantile 1 is the maximum, rounded up to a bucket boundary.
+        - record: instance:palisade_schedule_delay_seconds:max1h
+          expr: histogram_quantile(1, rate(palisade_schedule_delay_seconds_bucket[1h]))
+        # Excludes max_hold and revoked losses, whose safety margin is not TTL/10.
+        - record: instance:palisade_late_release_seconds:max15m
+          expr: histogram_quantile(1, sum without (reason) (rate(palisade_late_release_seconds_bucket{reason!~"max_hold|revoked"}[15m])))
+        - record: instance:palisade_commit_duration_seconds:p99_10m
+          expr: histogram_quantile(0.99, rate(palisade_commit_duration_seconds_bucket[10m]))
+        - record: instance:palisade_remaining_ratio:p1_1h
+          expr: histogram_quantile(0.01, rate(palisade_remaining_ratio_bucket[1h]))
+        # Every replica reports the whole group, so use max rather than sum.
+        - record: job_group:palisade_group_waiters:max
+          expr: max by (job, group) (palisade_group_waiters)
+        - record: job_group:palisade_group_longest_queue:max
+          expr: max by (job, group) (palisade_group_longest_queue)
+
+    - name: palisade-nodes
+      rules:
+        - alert: PalisadeNodeStopped
+          expr: palisade_stopped == 1
+          labels:
+            severity: critical
+          annotations:
+            summary: Node {{ $labels.instance }} of {{ $labels.job }} stopped after a fatal error.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenodestopped
+
+        - alert: PalisadeStorageFailed
+          expr: palisade_storage_failed == 1
+          labels:
+            severity: critical
+          annotations:
+            summary: The storage of node {{ $labels.instance }} of {{ $labels.job }} has failed.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadestoragefailed
+
+        # The cluster size is a node's number of peers plus one.
+        - alert: PalisadeNodeMissing
+          expr: count by (job) (instance:palisade_up:member) < max by (job) (count by (job, instance) (palisade_peer_reachable)) + 1
+          for: 5m
+          labels:
+            severity: warning
+          annotations:
+            summary: Only {{ $value }} members of {{ $labels.job }} are being scraped.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenodemissing
+
+        # Resolves after a day, so a decommissioned cluster does not alert forever.
+        - alert: PalisadeClusterMissing
+          expr: count by (job) (last_over_time(instance:palisade_up:member[1d])) unless count by (job) (instance:palisade_up:member)
+          for: 5m
+          labels:
+            severity: critical
+          annotations:
+            summary: All {{ $value }} nodes of {{ $labels.job }} have stopped reporting metrics.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeclustermissing
+
+        - alert: PalisadeNoMetrics
+          expr: absent(palisade_up)
+          for: 5m
+          labels:
+            severity: critical
+          annotations:
+            summary: No Palisade metrics are being scraped.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenometrics
+
+        # Blocked acquires keep waiting, so they do not trigger PalisadeUnavailable.
+        # The offset ignores processes that have just started. A member whose storage has failed still takes locks.
+        - alert: PalisadeNotReady
+          expr: count by (job) (palisade_ready == 0 and palisade_up == 1 and palisade_ready offset 2m == 0 unless palisade_storage_failed == 1)
+          for: 3m
+          labels:
+            severity: critical
+          annotations:
+            summary: In {{ $labels.job }}, {{ $value }} processes cannot take locks.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenotready
+
+        # The delay allows a restarted replica to catch up.
+        - alert: PalisadeMemberRelayed
+          expr: sum without (group) (palisade_group_relayed) > 0 and palisade_up == 1
+          for: 5m
+          labels:
+            severity: warning
+          annotations:
+            summary: Node {{ $labels.instance }} of {{ $labels.job }} serves {{ $value }} groups through another member.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadememberrelayed
+
+        # Peers are probed every 10 s.
+        - alert: PalisadePeerUnreachable
+          expr: palisade_peer_reachable == 0
+          for: 2m
+          labels:
+            severity: warning
+          annotations:
+            summary: Node {{ $labels.instance }} of {{ $labels.job }} cannot reach node {{ $labels.peer }}.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadepeerunreachable
+
+        # A replica stops serving new requests below 256 MiB and resumes at 320 MiB.
+        # A value of 0 means unknown.
+        - alert: PalisadeDiskLow
+          expr: palisade_disk_free_bytes < 320 * 2 ^ 20 > 0
+          labels:
+            severity: critical
+          annotations:
+            summary: Node {{ $labels.instance }} of {{ $labels.job }} has {{ $value | humanize1024 }}B of free disk space; its replicas stop serving new requests below 256 MiB.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadedisklow
+
+        - alert: PalisadeDiskFilling
+          expr: predict_linear(palisade_disk_free_bytes[6h], 24 * 3600) < 256 * 2 ^ 20 and palisade_disk_free_bytes > 0
+          for: 1h
+          labels:
+            severity: warning
+          annotations:
+            summary: Node {{ $labels.instance }} of {{ $labels.job }} is predicted to run out of disk space within a day.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadediskfilling
+
+        # The library scales the renewal deadline to the certificate's lifetime.
+        - alert: PalisadeCertificateExpiring
+          expr: time() > palisade_certificate_renew_by_timestamp_seconds
+          labels:
+            severity: warning
+          annotations:
+            summary: A certificate or CA of {{ $labels.instance }} of {{ $labels.job }} is overdue for renewal.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadecertificateexpiring
+
+        - alert: PalisadeCertificateNearlyExpired
+          expr: |
+            palisade_certificate_expiry_timestamp_seconds - time()
+              < (palisade_certificate_expiry_timestamp_seconds - palisade_certificate_renew_by_timestamp_seconds) / 4
+          labels:
+            severity: critical
+          annotations:
+            summary: The certificate chain of {{ $labels.instance }} of {{ $labels.job }} has {{ $value | humanizeDuration }} left.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadecertificatenearlyexpired
+
+        - alert: PalisadeProcessPaused
+          expr: instance:palisade_schedule_delay_seconds:max1h > scalar(palisade:ttl_seconds) / 4
+          labels:
+            severity: warning
+          annotations:
+            summary: Node {{ $labels.instance }} of {{ $labels.job }} paused for up to {{ $value | printf "%.3g" }} s, more than a quarter of the TTL.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeprocesspaused
+
+        - alert: PalisadeReplicaStalled
+          expr: changes(palisade_group_applied_index[5m]) == 0 and on (job, group) max by (job, group) (changes(palisade_group_applied_index[5m])) > 0
+          for: 5m
+          labels:
+            severity: warning
+          annotations:
+            summary: Node {{ $labels.instance }} of {{ $labels.job }} has stopped applying entries in group {{ $labels.group }}.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadereplicastalled
+
+        - alert: PalisadeEventsDropped
+          expr: increase(palisade_dropped_events_total[10m]) > 0
+          labels:
+            severity: warning
+          annotations:
+            summary: Node {{ $labels.instance }} of {{ $labels.job }} dropped events, so its metrics undercount.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeeventsdropped
+
+    - name: palisade-groups
+      rules:
+        # The second term covers a group whose replicas are all down.
+        - alert: PalisadeNoLeader
+          expr: max by (job, group) (palisade_group_has_leader) == 0 or max by (job, group) (palisade_group_spare_voters) < 0
+          for: 1m
+          labels:
+            severity: critical
+          annotations:
+            summary: Group {{ $labels.group }} of {{ $labels.job }} has no leader.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenoleader
+
+        - alert: PalisadeNodeWithoutLeader
+          expr: palisade_group_has_leader == 0 and on (job, group) max by (job, group) (palisade_group_has_leader) == 1
+          for: 2m
+          labels:
+            severity: warning
+          annotations:
+            summary: Node {{ $labels.instance }} of {{ $labels.job }} has lost contact with the leader of group {{ $labels.group }}.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenodewithoutleader
+
+        # The threshold allows for a rolling restart of three nodes.
+        - alert: PalisadeFrequentElections
+          expr: max by (job) (increase(palisade_elections_total[1h]) / on (job, instance) count by (job, instance) (palisade_group_voters)) > 10
+          labels:
+            severity: warning
+          annotations:
+            summary: Cluster {{ $labels.job }} had {{ $value | printf "%.0f" }} elections per group in the last hour.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadefrequentelections
+
+        - alert: PalisadeCommitsSlow
+          expr: instance:palisade_commit_duration_seconds:p99_10m > scalar(palisade:attempt_timeout_seconds) / 2
+          for: 10m
+          labels:
+            severity: warning
+          annotations:
+            summary: Node {{ $labels.instance }} of {{ $labels.job }} has a p99 commit latency of {{ $value | printf "%.3g" }} s, more than half the proposal timeout.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadecommitsslow
+
+        # One election causes a single failure, which does not trigger this alert.
+        - alert: PalisadeRenewalsFailing
+          expr: increase(palisade_renew_failures_total[5m]) > 0
+          for: 15m
+          labels:
+            severity: warning
+          annotations:
+            summary: Renewals keep failing on node {{ $labels.instance }} of {{ $labels.job }}.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisaderenewalsfailing
+
+    - name: palisade-membership
+      rules:
+        - alert: PalisadeMemberNeedsReplacement
+          expr: palisade_needs_replacement == 1
+          for: 2m
+          labels:
+            severity: warning
+          annotations:
+            summary: Node {{ $labels.instance }} of {{ $labels.job }} has lost its data and has not been replaced.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadememberneedsreplacement
+
+        # Uses the view of the best-connected member, and ignores single-member clusters.
+        - alert: PalisadeNoSpareVoters
+          expr: count by (job) (max by (job, group) (palisade_group_spare_voters and palisade_group_voters > 1) == 0)
+          for: 10m
+          labels:
+            severity: warning
+          annotations:
+            summary: In {{ $labels.job }}, {{ $value }} groups will lose their quorum if another voter fails.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenosparevoters
+
+        - alert: PalisadeMembershipChangeBlocked
+          expr: min by (job) (palisade_membership_blocked_steps) > 0
+          for: 15m
+          labels:
+            severity: warning
+          annotations:
+            summary: A membership change in {{ $labels.job }} has {{ $value }} blocked steps.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisademembershipchangeblocked
+
+    - name: palisade-leases
+      rules:
+        - alert: PalisadeLeaseLost
+          expr: increase(palisade_leases_lost_total{reason=~"renewal_timeout|expired"}[10m]) > 0
+          labels:
+            severity: warning
+          annotations:
+            summary: Node {{ $labels.instance }} of {{ $labels.job }} lost leases that were not renewed in time ({{ $labels.reason }}).
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeleaselost
+
+        - alert: PalisadeUnexpectedLeaseLoss
+          expr: increase(palisade_leases_lost_total{reason=~"stopped|unknown"}[10m]) > 0
+          labels:
+            severity: critical
+          annotations:
+            summary: Node {{ $labels.instance }} of {{ $labels.job }} lost leases unexpectedly ({{ $labels.reason }}).
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeunexpectedleaseloss
+
+        - alert: PalisadeMaxHoldReached
+          expr: increase(palisade_leases_lost_total{reason="max_hold"}[10m]) > 0
+          labels:
+            severity: warning
+          annotations:
+            summary: Node {{ $labels.instance }} of {{ $labels.job }} lost leases that reached their max hold.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisademaxholdreached
+
+        # Timely renewals keep more than 0.6 TTL remaining.
+        - alert: PalisadeLeaseNearlyLost
+          expr: instance:palisade_remaining_ratio:p1_1h < 0.5
+          labels:
+            severity: warning
+          annotations:
+            summary: On node {{ $labels.instance }} of {{ $labels.job }}, 1% of leases had at most {{ $value | humanizePercentage }} of their TTL left at release.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeleasenearlylost
+
+        # Validity ends at 0.9 TTL, and the key can be granted again 0.1 TTL later.
+        - alert: PalisadeLateRelease
+          expr: instance:palisade_late_release_seconds:max15m > scalar(palisade:ttl_seconds) / 10
+          labels:
+            severity: warning
+          annotations:
+            summary: Node {{ $labels.instance }} of {{ $labels.job }} released a lease up to {{ $value | printf "%.3g" }} s after losing it.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadelaterelease
+
+        - alert: PalisadeStaleWrites
+          expr: increase(palisade_stale_writes_total[10m]) > 0
+          labels:
+            severity: warning
+          annotations:
+            summary: Node {{ $labels.instance }} of {{ $labels.job }} reported writes with stale fencing tokens.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadestalewrites
+
+        - alert: PalisadePersistentStaleWrites
+          expr: increase(palisade_stale_writes_total[5m]) > 0
+          for: 15m
+          labels:
+            severity: critical
+          annotations:
+            summary: Node {{ $labels.instance }} of {{ $labels.job }} has reported stale writes for 15 minutes.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadepersistentstalewrites
+
+    - name: palisade-acquires
+      rules:
+        # The delay ignores brief failures during an election.
+        - alert: PalisadeUnavailable
+          expr: increase(palisade_acquire_duration_seconds_count{result="unavailable"}[5m]) > 0
+          for: 5m
+          labels:
+            severity: critical
+          annotations:
+            summary: Acquires on node {{ $labels.instance }} of {{ $labels.job }} are failing with ErrUnavailable.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeunavailable
+
+        - alert: PalisadeQueueFull
+          expr: increase(palisade_acquire_duration_seconds_count{result="queue_full"}[10m]) > 0
+          labels:
+            severity: warning
+          annotations:
+            summary: Acquires on node {{ $labels.instance }} of {{ $labels.job }} were rejected because a queue is full or a client limit was reached.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadequeuefull
+
+        - alert: PalisadeAcquireTimeouts
+          expr: |
+            sum by (job) (rate(palisade_acquire_duration_seconds_count{result="timeout"}[15m]))
+              / sum by (job) (rate(palisade_acquire_duration_seconds_count{result=~"acquired|timeout"}[15m])) > 0.1
+          for: 15m
+          labels:
+            severity: warning
+          annotations:
+            summary: In cluster {{ $labels.job }}, {{ $value | humanizePercentage }} of acquires time out.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeacquiretimeouts
+
+        - alert: PalisadeHotKey
+          expr: |
+            job_group:palisade_group_longest_queue:max / (job_group:palisade_group_waiters:max > 20) > 0.8
+          for: 15m
+          labels:
+            severity: warning
+          annotations:
+            summary: In group {{ $labels.group }} of {{ $labels.job }}, {{ $value | humanizePercentage }} of waiters are queued for one key.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadehotkey
+
+        # The recent minimum exceeds the maximum of an earlier period.
+        - alert: PalisadeQueueGrowing
+          expr: |
+            min_over_time(job_group:palisade_group_longest_queue:max[15m])
+              > max_over_time(job_group:palisade_group_longest_queue:max[15m] offset 20m) > 10
+          labels:
+            severity: warning
+          annotations:
+            summary: The longest queue in group {{ $labels.group }} of {{ $labels.job }} has grown to at least {{ $value }} requests.
+            runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadequeuegrowing
