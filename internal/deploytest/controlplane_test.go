@@ -9,6 +9,7 @@ import (
 	"net"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -186,14 +187,16 @@ func TestManifests_ControlPlane(t *testing.T) {
 	}
 
 	t.Log("the API server rejects broken manifests")
-	rendered := k.kubectl("kustomize", overlay)
+	documents := strings.Split(k.kubectl("kustomize", overlay), "\n---\n")
 	for _, tt := range []struct{ old, new, want string }{
 		{"publishNotReadyAddresses:", "publishNotReadyAddress:", "unknown field"},
 		{"renewBefore:", "renewbefore:", "unknown field"},
 		{"podMetricsEndpoints:", "endpoints:", "unknown field"},
 		{"allowPrivilegeEscalation: false", "allowPrivilegeEscalation: true", "would violate PodSecurity"},
 	} {
-		_, err := output(k.withInput(strings.ReplaceAll(rendered, tt.old, tt.new), append(apply, "--dry-run=server")...))
+		i := slices.IndexFunc(documents, func(document string) bool { return strings.Contains(document, tt.old) })
+		require.GreaterOrEqual(t, i, 0, tt.old)
+		_, err := output(k.withInput(strings.ReplaceAll(documents[i], tt.old, tt.new), append(apply, "--dry-run=server")...))
 		require.ErrorContains(t, err, tt.want, tt.new)
 	}
 

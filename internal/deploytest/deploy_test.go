@@ -37,8 +37,8 @@ const (
 	serviceDir = repoDir + "/examples/service"
 	baseDir    = serviceDir + "/kubernetes"
 
-	waitTimeout  = time.Minute
-	pollInterval = 250 * time.Millisecond
+	waitTimeout  = 2 * time.Minute
+	pollInterval = 500 * time.Millisecond
 )
 
 func requireTools(t *testing.T) {

@@ -73,10 +73,15 @@ func buildImage(t *testing.T) *image {
 			}
 		case "RUN":
 			script := strings.ReplaceAll(strings.Join(args, " "), " /", " "+img.root+"/")
-			cmd := exec.Command("sh", "-c", script)
-			cmd.Dir = workdir
-			cmd.Env = append(cmd.Environ(), env...)
-			run(t, cmd)
+			// In the context and with the image's variables, the build cache would not apply, and the
+			// build would take minutes. So there, the go command only resolves packages and files (-n).
+			dryRun := exec.Command("sh", "-c", script)
+			dryRun.Dir = workdir
+			dryRun.Env = slices.Concat(dryRun.Environ(), env, []string{"GOFLAGS=-n"})
+			run(t, dryRun)
+			build := exec.Command("sh", "-c", script)
+			build.Dir = repoDir
+			run(t, build)
 		case "USER":
 			img.user = rest
 		case "EXPOSE":

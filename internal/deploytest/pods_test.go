@@ -211,8 +211,8 @@ func testPods(t *testing.T, img *image) {
 		var cfg memberConfig
 		require.NoError(t, json.Unmarshal([]byte(run(t, cmd)), &cfg))
 		require.Equal(t, "zone-of-"+podName, cfg.Zone)
-		const stepAndShutdown = 10 * time.Second
-		require.Greater(t, grace, stepAndShutdown+cfg.MaxCloseDuration)
+		const lastWrite = 10 * time.Second // writeTimeout in examples/service
+		require.Greater(t, grace, lastWrite+cfg.MaxCloseDuration)
 
 		var peers []string
 		for id, addr := range cfg.Peers {

@@ -20,7 +20,7 @@ spec:
       labels:
         app.kubernetes.io/component: member
     spec:
-      # Must exceed the time for the leader's current step and Shutdown (5 s each) plus
+      # Must exceed the time for the leader to finish its write (10 s) and resign, plus
       # Config.MaxCloseDuration (34 s).
       terminationGracePeriodSeconds: 60
       affinity:
