@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"encoding/json"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -30,4 +31,22 @@ func TestGolden_IdentityFile(t *testing.T) {
 	data, err := os.ReadFile(filepath.Join(id.Dir, identityFile))
 	require.NoError(t, err)
 	testutil.Golden(t, fmt.Sprintf("identity-v%d-machine-v%d.json", Format, statemachine.CurrentVersion), string(data))
+}
+
+// The files of all versions must decode without loss.
+func TestGolden_IdentityFilesOfAllVersions(t *testing.T) {
+	names, err := filepath.Glob("testdata/golden/identity-*.json")
+	require.NoError(t, err)
+	require.NotEmpty(t, names)
+	for _, name := range names {
+		old, err := os.ReadFile(name)
+		require.NoError(t, err)
+		var s State
+		require.NoError(t, json.Unmarshal(old, &s))
+		id := Identity{Dir: t.TempDir()}
+		require.NoError(t, id.store(s))
+		data, err := os.ReadFile(filepath.Join(id.Dir, identityFile))
+		require.NoError(t, err)
+		require.Equal(t, string(old), string(data), name)
+	}
 }
