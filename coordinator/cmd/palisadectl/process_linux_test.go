@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -98,7 +99,7 @@ func TestRun_ProcessTree(t *testing.T) {
 		jobs := p.pids("job", 1)
 		command := p.pids("command", 1)[0]
 		eventually(t, func() bool { return !exists(command) })
-		startRun(t, "--wait-timeout 200ms", "true").exits(exitNotAcquired)
+		startRun(t, "--wait-timeout 200ms", "true").exits(exitNotAcquired) // time for a wrong release
 		require.NoError(t, p.Process.Signal(syscall.SIGTERM))
 		requireGoneAtRelease(t, member, jobs...)
 		p.diesOf(syscall.SIGTERM)
@@ -132,6 +133,7 @@ func TestRun_ProcessTree(t *testing.T) {
 		fmt.Fprintln(p.in)
 		requireGoneAtRelease(t, member, jobs...)
 		p.exits(137)
+		p.await(reaperName + " ended unexpectedly")
 	})
 	t.Run("reaper is stopped", func(t *testing.T) {
 		startRun(t, "", `kill -s STOP $PPID; exit 3`).exits(3)
@@ -170,11 +172,24 @@ func TestRun_ProcessTree(t *testing.T) {
 		p.exits(143)
 		startRun(t, "--try", "true").exits(0)
 	})
-	t.Run("lease is lost", func(t *testing.T) {
+	t.Run("palisadectl ignores Ctrl-Z", func(t *testing.T) {
+		p := newRun(t, nil, "", "exec "+job)
+		p.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // SIGTSTP does not stop an orphaned group
+		p.start()
+		p.pids("job", 1)
+		require.NoError(t, p.Process.Signal(syscall.SIGTSTP))
+		require.NoError(t, p.Process.Signal(syscall.SIGTERM))
+		p.diesOf(syscall.SIGTERM)
+	})
+	t.Run("palisadectl is stopped", func(t *testing.T) {
 		testutil.Integration(t)
-		p := startRun(t, "--ttl 8s "+grace, escapes+"wait")
-		p.pids("job", escapedJobs)
-		require.NoError(t, member.Close())
+		p := startRun(t, "--ttl 8s", escapes+"wait")
+		jobs := p.pids("job", escapedJobs)
+		require.NoError(t, p.Process.Signal(syscall.SIGSTOP))
+		// The reaper acts shortly before the lease ends. How shortly depends on the machine's load.
+		eventually(t, func() bool { return !slices.ContainsFunc(jobs, exists) })
+		requireGoneAtRelease(t, member, jobs...)
+		require.NoError(t, p.Process.Signal(syscall.SIGCONT))
 		p.exits(exitLeaseLost)
 	})
 }
@@ -229,17 +244,15 @@ func TestCtrlC_StopsCallingScript(t *testing.T) {
 
 	// A command that reads from the terminal becomes its foreground process group. Only that group
 	// then receives Ctrl-C.
-	for name, prefix := range map[string]string{"script has the terminal": "", "command has the terminal": "read line; "} {
-		start := func(t *testing.T, script string) *runProcess {
-			p := newRun(t, bash, "--grace-period 50ms", prefix+script)
-			p.startInTerminal()
-			if prefix != "" {
-				fmt.Fprintln(p.in)
-			}
-			return p
-		}
+	for name, c := range map[string]struct{ script, input string }{
+		"script has the terminal":  {},
+		"command has the terminal": {script: "read line; ", input: "\n"},
+		"command handles SIGINT":   {script: "trap 'exit 1' INT; "},
+	} {
 		t.Run(name, func(t *testing.T) {
-			p := start(t, "setsid "+job+" & exec "+job)
+			p := newRun(t, bash, "--grace-period 50ms", c.script+"setsid "+job+" & "+job+" & wait")
+			p.startInTerminal()
+			io.WriteString(p.in, c.input)
 			jobs := p.pids("job", 2)
 			io.WriteString(p.in, ctrlC)
 			requireGoneAtRelease(t, member, jobs...)
@@ -247,16 +260,18 @@ func TestCtrlC_StopsCallingScript(t *testing.T) {
 			p.diesOf(syscall.SIGINT)
 			require.NotContains(t, p.out.String(), "status")
 		})
-		t.Run(name+" and the command handles SIGINT", func(t *testing.T) {
-			p := start(t, "trap 'exit 130' INT; "+job)
-			p.pids("job", 1)
-			io.WriteString(p.in, ctrlC)
-			p.await("status 130")
-			fmt.Fprintln(p.in, "input")
-			p.exits(0)
-			p.await("continued with input")
-		})
 	}
+	t.Run("interactive command uses Ctrl-C itself", func(t *testing.T) {
+		p := newRun(t, bash, "", "read line; trap 'exit 1' INT; "+job)
+		p.startInTerminal()
+		fmt.Fprintln(p.in)
+		p.pids("job", 1)
+		io.WriteString(p.in, ctrlC)
+		p.await("status 1")
+		fmt.Fprintln(p.in, "input")
+		p.exits(0)
+		p.await("continued with input")
+	})
 	t.Run("command had the terminal and left a descendant", func(t *testing.T) {
 		p := newRun(t, bash, "--grace-period 50ms", `read line; setsid `+job+` & echo "command $$ ready"`)
 		p.startInTerminal()

@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"sync/atomic"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -29,7 +30,7 @@ type processTree struct {
 
 	requestPipe *os.File
 	requests    *gob.Encoder
-	killing     bool // SIGKILL was requested; the reaper repeats it by itself
+	killing     bool // SIGKILL was requested; the reaper repeats it, and reads no more requests
 
 	latest       atomic.Pointer[reaperReport]
 	reportsEnded chan struct{}
@@ -41,8 +42,8 @@ type processTree struct {
 }
 
 // startProcessTree starts argv with additional environment variables. It does not wait for the
-// command to start, so status may report that it could not be executed.
-func startProcessTree(argv []string, env ...string) (*processTree, error) {
+// command to start, so status may report that it could not be executed. For limit, see setTimeLimit.
+func startProcessTree(argv, env []string, limit time.Duration) (*processTree, error) {
 	// These signals would stop the renewals. They are caught and dropped, because the
 	// command would inherit ignored signals.
 	notify(make(chan os.Signal, 1), stopSignals...)
@@ -55,7 +56,7 @@ func startProcessTree(argv []string, env ...string) (*processTree, error) {
 		return nil, fmt.Errorf("start %s: %w", reaperName, err)
 	}
 	signal.Ignore(syscall.SIGTTOU) // allows using the terminal from the background
-	t.send(reaperConfig{Argv: argv, CallerGroup: syscall.Getpgrp()})
+	t.send(reaperConfig{Argv: argv, CallerGroup: syscall.Getpgrp(), TimeLimit: limit})
 	return t, nil
 }
 
@@ -154,6 +155,7 @@ func (t *processTree) poll() bool {
 
 	// The reaper was killed. Nothing would stop the tree if this process were killed too.
 	t.last = killedBy(syscall.SIGKILL)
+	t.last.Error = reaperName + " ended unexpectedly; the command was killed"
 	if t.orphans.signal(syscall.SIGKILL) {
 		return true
 	}
@@ -171,7 +173,17 @@ func (t *processTree) signal(s syscall.Signal) {
 		return // SIGCHLD only triggers a poll
 	}
 	t.killing = s == syscall.SIGKILL
-	t.send(s)
+	t.send(reaperRequest{Signal: s})
+}
+
+// setTimeLimit makes the reaper kill the tree after limit, unless a later call replaces the limit.
+//
+// Suppose that this process gets SIGSTOP, or stops in a debugger. It neither renews the lease nor
+// sends SIGKILL. Without the limit, the tree would still run when the next holder gets the lock.
+func (t *processTree) setTimeLimit(limit time.Duration) {
+	if !t.killing {
+		t.send(reaperRequest{TimeLimit: limit})
+	}
 }
 
 // close releases the tree's resources after its processes have exited.
@@ -193,31 +205,3 @@ func reapChildren(handle func(pid int, status syscall.WaitStatus)) (remain bool)
 func killedBy(s syscall.Signal) commandStatus {
 	return commandStatus{Exited: true, Code: exitSignalBase + int(s), Signal: s}
 }
-
-// foregroundGroup returns the foreground process group of the controlling terminal, or -1.
-func foregroundGroup() int {
-	tty, err := openTerminal()
-	if err != nil {
-		return -1
-	}
-	defer unix.Close(tty)
-	group, err := unix.IoctlGetInt(tty, unix.TIOCGPGRP)
-	if err != nil {
-		return -1
-	}
-	return group
-}
-
-// moveTerminal changes the foreground process group of the controlling terminal, if it
-// is currently from. It reports whether it did.
-func moveTerminal(from, to int) bool {
-	tty, err := openTerminal()
-	if err != nil {
-		return false
-	}
-	defer unix.Close(tty)
-	current, err := unix.IoctlGetInt(tty, unix.TIOCGPGRP)
-	return err == nil && current == from && unix.IoctlSetPointerInt(tty, unix.TIOCSPGRP, to) == nil
-}
-
-func openTerminal() (int, error) { return unix.Open("/dev/tty", unix.O_RDWR|unix.O_NONBLOCK, 0) }

@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"runtime"
 	"syscall"
+	"time"
 	"unsafe"
 
 	"golang.org/x/sys/windows"
@@ -24,16 +25,15 @@ func dieOf(syscall.Signal, bool) {}
 // processTree is a command that runs in a job object, along with all its descendants.
 // Windows terminates the job if this process dies.
 type processTree struct {
-	pid      int // of the command; also the ID of its console process group
-	exited   bool
-	exitCode int
+	pid     int // of the command; also the ID of its console process group
+	command commandStatus
 
 	job  windows.Handle
 	exit chan int // receives the command's exit code
 }
 
-// startProcessTree starts argv with additional environment variables.
-func startProcessTree(argv []string, env ...string) (*processTree, error) {
+// startProcessTree starts argv with additional environment variables. It ignores the time limit.
+func startProcessTree(argv, env []string, _ time.Duration) (*processTree, error) {
 	job, err := windows.CreateJobObject(nil, nil)
 	if err != nil {
 		return nil, fmt.Errorf("create job object: %w", err)
@@ -120,8 +120,8 @@ type jobAccounting struct {
 // not block.
 func (t *processTree) poll() bool {
 	select {
-	case t.exitCode = <-t.exit:
-		t.exited = true
+	case t.command.Code = <-t.exit:
+		t.command.Exited = true
 	default:
 	}
 	info := new(jobAccounting)
@@ -130,13 +130,14 @@ func (t *processTree) poll() bool {
 	defer pin.Unpin()
 	err := windows.QueryInformationJobObject(t.job, windows.JobObjectBasicAccountingInformation,
 		uintptr(unsafe.Pointer(info)), uint32(unsafe.Sizeof(*info)), nil)
-	return !t.exited || err != nil || info.activeProcesses > 0
+	return !t.command.Exited || err != nil || info.activeProcesses > 0
 }
 
 // status returns the command's status as of the last poll.
-func (t *processTree) status() commandStatus {
-	return commandStatus{Exited: t.exited, Code: t.exitCode}
-}
+func (t *processTree) status() commandStatus { return t.command }
+
+// setTimeLimit does nothing: no other process could enforce the limit.
+func (t *processTree) setTimeLimit(time.Duration) {}
 
 // signal terminates the job for SIGKILL. It sends any other signal as Ctrl-Break, the
 // only console event that can be directed at one process group.
@@ -144,6 +145,9 @@ func (t *processTree) signal(s syscall.Signal) {
 	if s == syscall.SIGKILL {
 		_ = windows.TerminateJobObject(t.job, exitSignalBase+uint32(s))
 		return
+	}
+	if !t.command.Exited {
+		t.command.Interrupted = true
 	}
 	_ = windows.GenerateConsoleCtrlEvent(windows.CTRL_BREAK_EVENT, uint32(t.pid))
 }

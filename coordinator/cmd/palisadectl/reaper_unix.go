@@ -31,10 +31,17 @@ const (
 	firstKillDelay = time.Millisecond
 )
 
-// reaperConfig is the first request to a reaper. Each later one is a syscall.Signal.
+// reaperConfig is the first message to a reaper. Each later one is a reaperRequest.
 type reaperConfig struct {
 	Argv        []string
-	CallerGroup int // the process group of palisadectl
+	CallerGroup int           // the process group of palisadectl
+	TimeLimit   time.Duration // until the reaper kills the tree
+}
+
+// reaperRequest asks for a signal or, if Signal is 0, replaces the time limit.
+type reaperRequest struct {
+	Signal    syscall.Signal
+	TimeLimit time.Duration
 }
 
 // reaperReport is the state of a tree. The reaper sends it whenever it changes.
@@ -73,12 +80,13 @@ type reaper struct {
 	tree    *descendants
 
 	callerGroup   int
+	interrupted   bool // one of interruptSignals has been forwarded
 	ownsTerminal  bool // the caller's group has been in the foreground
 	needsTerminal bool // the command's group stopped when it accessed the terminal
 }
 
 // runReaper starts the command as a child, delivers the requested signals, and returns once all
-// descendants have exited. If the requests end, palisadectl has died, and it kills them.
+// descendants have exited. It kills them if palisadectl dies or lets the time limit pass.
 //
 // The reaper is a second process for this reason. The command starts a daemon, whose parent exits.
 // Linux makes the daemon a child of the nearest subreaper, and nothing else shows that it belongs
@@ -104,10 +112,10 @@ func runReaper(requestPipe, reportPipe *os.File) error {
 	}
 	isSubreaper := becomeSubreaper()
 	if err := r.start(cfg.Argv); err != nil {
-		r.report.Status = commandStatus{Exited: true, Code: exitCode(startError(err)), StartError: err.Error()}
+		r.report.Status = commandStatus{Exited: true, Code: exitCode(startError(err)), Error: err.Error()}
 	} else {
 		r.sendReport()
-		r.serve(readSignals(requests), childChanged, isSubreaper)
+		r.serve(readSignals(requests, cfg.TimeLimit), childChanged, isSubreaper)
 		r.restoreTerminal()
 	}
 	r.report.Done = true
@@ -136,15 +144,26 @@ func (r *reaper) start(argv []string) error {
 // sendReport fails only if palisadectl has died, which readSignals handles.
 func (r *reaper) sendReport() { _ = r.reports.Encode(r.report) }
 
-// readSignals returns the requested signals, followed by SIGKILL when the requests end.
-func readSignals(requests *gob.Decoder) <-chan syscall.Signal {
+// readSignals returns the requested signals. It adds SIGKILL when the time limit passes, and when
+// the requests end because palisadectl has died.
+func readSignals(requests *gob.Decoder, limit time.Duration) <-chan syscall.Signal {
 	signals := make(chan syscall.Signal)
+	kill := func() { signals <- syscall.SIGKILL }
+	timer := time.AfterFunc(limit, kill)
 	go func() {
-		var s syscall.Signal
-		for requests.Decode(&s) == nil {
-			signals <- s
+		for {
+			var request reaperRequest
+			switch err := requests.Decode(&request); {
+			case err != nil:
+				timer.Stop()
+				kill()
+				return
+			case request.Signal != 0:
+				signals <- request.Signal
+			default:
+				timer.Reset(request.TimeLimit)
+			}
 		}
-		signals <- syscall.SIGKILL
 	}()
 	return signals
 }
@@ -168,6 +187,7 @@ func (r *reaper) serve(signals <-chan syscall.Signal, childChanged <-chan os.Sig
 				r.kill()
 				return
 			case isInterrupt(s):
+				r.interrupted = true
 				r.tree.signal(s)
 				r.tree.signal(syscall.SIGCONT) // a stopped process cannot handle s
 			default:
@@ -224,6 +244,7 @@ func (r *reaper) childChanged(pid int, status syscall.WaitStatus) {
 
 // commandExited also takes the terminal back, so that Ctrl-C can stop the remaining processes.
 func (r *reaper) commandExited(status commandStatus) {
+	status.Interrupted = r.interrupted
 	status.HadTerminal = moveTerminal(r.report.Command, r.callerGroup)
 	r.report.Status = status
 	r.sendReport()

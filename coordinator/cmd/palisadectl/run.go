@@ -38,6 +38,7 @@ PALISADE_TOKEN the fencing token, which the protected resource should check.
 SIGINT, SIGTERM, SIGHUP and SIGQUIT are forwarded to the whole process tree. Once
 the command has then exited, its descendants have --grace-period until SIGKILL. If
 the command dies of one of these signals, so does palisadectl, after the release.
+After SIGINT it does so in any case, so that Ctrl-C stops a calling script.
 SIGUSR1 and SIGUSR2 are forwarded to the command's process group. Ctrl-Z has no
 effect, because a suspended process cannot renew its lease.
 
@@ -109,15 +110,17 @@ The exit code is the command's, or:
 		signals := make(chan os.Signal, 16)
 		notify(signals, interruptSignals...)
 		defer signal.Stop(signals)
+		sigint := make(chan os.Signal, 1)
+		notify(sigint, syscall.SIGINT)
+		defer signal.Stop(sigint)
 		err := c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
 			return c.run(cmd.Context(), client, key, argv, o, signals)
 		})
-		if s := pendingInterrupt(signals); s != 0 && c.commandStarted { // it came during the release
-			interrupt := interruptedBy(s)
-			if err != nil {
-				interrupt.message = err.Error()
-			}
-			return interrupt
+		if c.commandStarted && len(sigint) > 0 {
+			// As with flock(1), Ctrl-C stops a calling script however the command has ended.
+			exit := interruptedBy(syscall.SIGINT)
+			exit.message = err.Error()
+			return exit
 		}
 		return err
 	}
@@ -133,6 +136,8 @@ func startError(err error) error {
 	return exitf(exitCannotExec, "%v", err)
 }
 
+// run runs argv while it holds the lock on key. Once the command has started, the result is an
+// *exitError, even for exit code 0.
 func (c *cli) run(ctx context.Context, client *coordinator.Coordinator, key string, argv []string, o runOptions, signals chan os.Signal) error {
 	lease, err := c.acquire(ctx, client, key, o)
 	if errors.Is(err, coordinator.ErrPermissionDenied) && o.defaultTimes {
@@ -166,8 +171,9 @@ func (c *cli) run(ctx context.Context, client *coordinator.Coordinator, key stri
 		return context.Cause(ctx)
 	}
 	limit := o.timeLimit(lease.Remaining, lease.Err)
+	env := []string{"PALISADE_LOCK_KEY=" + key, "PALISADE_TOKEN=" + lease.Token().String()}
 	notify(signals, commandSignals...)
-	tree, err := startProcessTree(argv, "PALISADE_LOCK_KEY="+key, "PALISADE_TOKEN="+lease.Token().String())
+	tree, err := startProcessTree(argv, env, limit()-o.killMargin())
 	if err != nil {
 		return err
 	}
@@ -234,131 +240,4 @@ func (c *cli) acquire(ctx context.Context, client *coordinator.Coordinator, key 
 		return nil, exitf(exitNotAcquired, "lock on %q was not acquired within %v", key, o.wait)
 	}
 	return lease, err
-}
-
-// killMargin is the time allowed for SIGKILL to take effect.
-func (o runOptions) killMargin() time.Duration { return o.ttl / 20 }
-
-// timeLimit returns a function that reports how much longer the command may run, given a
-// lease's Remaining and Err methods. A revoked lease has no remaining validity, but its key
-// stays locked for the validity that it last reported, which allows a grace period.
-func (o runOptions) timeLimit(remaining func() time.Duration, leaseErr func() error) func() time.Duration {
-	end := time.Now().Add(remaining())
-	return func() time.Duration {
-		now := time.Now()
-		if left := remaining(); left > 0 || !errors.Is(leaseErr(), coordinator.ErrRevoked) {
-			end = now.Add(left)
-			return left
-		}
-		// The wall clock, unlike the monotonic clock, advances while the machine is suspended.
-		return max(0, min(o.grace+o.killMargin(), time.Until(end), time.Until(end.Round(0))))
-	}
-}
-
-// supervised is implemented by processTree.
-type supervised interface {
-	poll() (running bool)
-	status() commandStatus
-	signal(syscall.Signal)
-}
-
-// commandStatus describes the command itself, without its descendants.
-type commandStatus struct {
-	Exited      bool
-	Code        int            // 128+N after signal N
-	Signal      syscall.Signal // the signal that ended it, or 0
-	HadTerminal bool           // its process group was in the foreground when it ended
-	StartError  string         // why it could not be executed
-}
-
-// runResult describes how a process tree ended.
-type runResult struct {
-	command commandStatus
-	lost    bool // the lease ended too early
-	killed  bool // the tree got SIGKILL
-
-	interrupted bool // palisadectl received one of interruptSignals
-	// lateInterrupt is such a signal that came after the command had exited, or 0.
-	lateInterrupt syscall.Signal
-}
-
-// exit returns how palisadectl should end: like the command, unless the lease was lost or the
-// command could not see an interrupt.
-func (r runResult) exit() *exitError {
-	exit := &exitError{code: r.command.Code, message: r.command.StartError}
-	switch s := r.command.Signal; {
-	case r.lateInterrupt != 0:
-		exit = interruptedBy(r.lateInterrupt)
-	case isInterrupt(s):
-		exit = interruptedBy(s)
-		fromKeyboard := s == syscall.SIGINT || s == syscall.SIGQUIT
-		exit.wholeGroup = fromKeyboard && r.command.HadTerminal && !r.interrupted
-	}
-	// A script must stop on Ctrl-C even if the lease was lost at the same time.
-	if r.lost && exit.signal != syscall.SIGINT {
-		return &exitError{code: exitLeaseLost}
-	}
-	return exit
-}
-
-// supervise forwards signals until the tree has exited. It stops the tree with SIGTERM and, after
-// the grace period, SIGKILL in two cases:
-//
-//   - The lease's remaining validity is about to reach zero.
-//   - The command has ended, and it was killed or palisadectl was interrupted. Descendants that
-//     ignore the signal would otherwise keep the lock. The command itself has no time limit to
-//     handle a signal, and descendants have none after a normal exit.
-//
-// It polls because timers do not advance while the machine is suspended. It prints nothing, because
-// a write could block.
-func (o runOptions) supervise(tree supervised, remaining func() time.Duration, signals <-chan os.Signal) (result runResult) {
-	margin := o.killMargin()
-	ticker := time.NewTicker(min(margin/4, 100*time.Millisecond))
-	defer ticker.Stop()
-	var killAt time.Time // zero until the tree is being stopped
-	terminated := false  // SIGTERM was forwarded; many programs take a second one as an order to abort
-	for tree.poll() {
-		command := tree.status()
-		left := remaining() - margin
-		expiring := left <= o.grace
-		abandoned := command.Exited && (result.interrupted || command.Signal != 0)
-		result.lost = result.lost || expiring
-		if killAt.IsZero() && (expiring || abandoned) {
-			killAt = time.Now().Add(min(left, o.grace))
-			if expiring || !terminated {
-				tree.signal(syscall.SIGTERM)
-			}
-		}
-		if !killAt.IsZero() && (left <= 0 || !time.Now().Before(killAt)) {
-			result.killed = true
-			tree.signal(syscall.SIGKILL)
-		}
-		select {
-		case <-ticker.C:
-		case s := <-signals:
-			if isInterrupt(s) {
-				tree.poll() // the command may have exited since the last poll
-				result.interrupted = true
-				if tree.status().Exited {
-					result.lateInterrupt = s.(syscall.Signal)
-				}
-			}
-			terminated = terminated || s == syscall.SIGTERM
-			tree.signal(s.(syscall.Signal))
-		}
-	}
-	result.command = tree.status()
-	// If this process was paused, the command may have outlived the lease.
-	result.lost = result.lost || remaining() == 0
-	return result
-}
-
-// pendingInterrupt returns the first of interruptSignals in the channel's buffer, or 0.
-func pendingInterrupt(signals <-chan os.Signal) syscall.Signal {
-	for len(signals) > 0 {
-		if s := <-signals; isInterrupt(s) {
-			return s.(syscall.Signal)
-		}
-	}
-	return 0
 }

@@ -25,8 +25,9 @@ type fakeTree struct {
 	got   map[syscall.Signal]time.Duration
 }
 
-func (g fakeTree) signal(s syscall.Signal) { g.got[s] = time.Since(g.start) }
-func (g fakeTree) status() commandStatus   { return commandStatus{} }
+func (g fakeTree) signal(s syscall.Signal)    { g.got[s] = time.Since(g.start) }
+func (g fakeTree) setTimeLimit(time.Duration) {}
+func (g fakeTree) status() commandStatus      { return commandStatus{} }
 func (g fakeTree) poll() bool {
 	return g.got[syscall.SIGKILL] == 0 && time.Since(g.start) < time.Minute
 }
@@ -79,6 +80,7 @@ func (e exitingTree) status() commandStatus {
 func TestSupervise_StopsDescendantsAfterInterrupt(t *testing.T) {
 	const s = time.Second
 	normal := commandStatus{Exited: true, Code: 3}
+	handled := commandStatus{Exited: true, Code: 3, Interrupted: true}
 	crashed := commandStatus{Exited: true, Code: 139, Signal: syscall.SIGSEGV}
 	// The command exits at 20 s. If signal is set, palisadectl receives it at the time at.
 	for name, c := range map[string]struct {
@@ -89,8 +91,8 @@ func TestSupervise_StopsDescendantsAfterInterrupt(t *testing.T) {
 	}{
 		"normal exit":       {normal, 0, 0, 0, 0, exitError{code: 3}},
 		"crash":             {crashed, 0, 0, 20 * s, 24 * s, exitError{code: 139}},
-		"handled SIGINT":    {normal, syscall.SIGINT, s, 20 * s, 24 * s, exitError{code: 3}},
-		"handled SIGTERM":   {normal, syscall.SIGTERM, s, s, 24 * s, exitError{code: 3}},
+		"handled SIGHUP":    {handled, syscall.SIGHUP, s, 20 * s, 24 * s, exitError{code: 3}},
+		"handled SIGTERM":   {handled, syscall.SIGTERM, s, s, 24 * s, exitError{code: 3}},
 		"SIGINT after exit": {normal, syscall.SIGINT, 30 * s, 30 * s, 34 * s, *interruptedBy(syscall.SIGINT)},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -106,6 +108,25 @@ func TestSupervise_StopsDescendantsAfterInterrupt(t *testing.T) {
 			require.Equal(t, c.want, *result.exit(), name)
 		})
 	}
+}
+
+// limitedTree is a fakeTree that records when its time limit would pass.
+type limitedTree struct {
+	fakeTree
+	deadline time.Duration
+}
+
+func (l *limitedTree) setTimeLimit(limit time.Duration) { l.deadline = time.Since(l.start) + limit }
+
+func TestSupervise_TimeLimitFollowsLease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tree := &limitedTree{fakeTree: fakeTree{start: time.Now()}}
+		o := runOptions{ttl: 20 * time.Second, grace: 4 * time.Second}
+		const period = 5 * time.Second // between two renewals
+		o.supervise(tree, func() time.Duration { return o.ttl - time.Since(tree.start)%period }, nil)
+		const lastRenewal = time.Minute - period
+		require.Equal(t, lastRenewal+o.ttl-o.killMargin(), tree.deadline)
+	})
 }
 
 func TestTimeLimit_RevokedDuringPause(t *testing.T) {
