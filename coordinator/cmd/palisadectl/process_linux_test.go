@@ -70,6 +70,9 @@ func TestRun_ProcessTree(t *testing.T) {
 
 	for _, s := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP, syscall.SIGQUIT} {
 		t.Run(unix.SignalName(s), func(t *testing.T) {
+			if s != syscall.SIGTERM {
+				testutil.Integration(t)
+			}
 			catchIfIgnored(s)
 			p := startRun(t, grace, escapes+"exec "+job)
 			jobs := p.pids("job", escapedJobs+1)
@@ -105,6 +108,7 @@ func TestRun_ProcessTree(t *testing.T) {
 		p.diesOf(syscall.SIGTERM)
 	})
 	t.Run("command is killed", func(t *testing.T) {
+		testutil.Integration(t)
 		p := startRun(t, grace, escapes+`read line; kill -s KILL $$`)
 		jobs := p.pids("job", escapedJobs)
 		fmt.Fprintln(p.in)
@@ -112,6 +116,7 @@ func TestRun_ProcessTree(t *testing.T) {
 		p.exits(137)
 	})
 	t.Run("descendant forks while it is killed", func(t *testing.T) {
+		testutil.Integration(t)
 		// Each process starts the next one and exits. The chain ends when the test closes the input.
 		const chain = `trap "" TERM; echo "group $$ ready"; next() { read -t 0 <&3 || next & }; next`
 		p := startRun(t, grace, `exec 3<&0; setsid bash -c '`+chain+`'; exec `+job)
@@ -139,6 +144,7 @@ func TestRun_ProcessTree(t *testing.T) {
 		startRun(t, "", `kill -s STOP $PPID; exit 3`).exits(3)
 	})
 	t.Run("inherited children and descriptors", func(t *testing.T) {
+		testutil.Integration(t)
 		for script, code := range map[string]int{"echo 3 >&3 && echo 4 >&4": 0, "kill -s KILL $PPID; sleep 100": 137} {
 			const caller = `sleep 100 >/dev/null 2>&1 & echo "other $! ready"; exec "$@" 3>&1 4>&1`
 			p := newRun(t, []string{"sh", "-c", caller, "sh"}, "", script)
@@ -150,6 +156,7 @@ func TestRun_ProcessTree(t *testing.T) {
 		}
 	})
 	t.Run("descendant cannot be signaled", func(t *testing.T) {
+		testutil.Integration(t)
 		withoutKill := []string{"setpriv", "--bounding-set=-kill"}
 		const asNobody = "setpriv --reuid=65534 "
 		skipUnlessAllowed(t, append(withoutKill, strings.Fields(asNobody)...))
@@ -163,6 +170,7 @@ func TestRun_ProcessTree(t *testing.T) {
 		p.diesOf(syscall.SIGTERM)
 	})
 	t.Run("process 1", func(t *testing.T) {
+		testutil.Integration(t)
 		container := []string{"unshare", "--user", "--map-root-user", "--pid", "--kill-child", "--mount-proc"}
 		skipUnlessAllowed(t, container)
 		p := newRun(t, container, grace, escapes+`read line; kill -s TERM 1; wait`)
@@ -262,6 +270,7 @@ func TestCtrlC_StopsCallingScript(t *testing.T) {
 		})
 	}
 	t.Run("interactive command uses Ctrl-C itself", func(t *testing.T) {
+		testutil.Integration(t)
 		p := newRun(t, bash, "", "read line; trap 'exit 1' INT; "+job)
 		p.startInTerminal()
 		fmt.Fprintln(p.in)
@@ -273,6 +282,7 @@ func TestCtrlC_StopsCallingScript(t *testing.T) {
 		p.await("continued with input")
 	})
 	t.Run("command had the terminal and left a descendant", func(t *testing.T) {
+		testutil.Integration(t)
 		p := newRun(t, bash, "--grace-period 50ms", `read line; setsid `+job+` & echo "command $$ ready"`)
 		p.startInTerminal()
 		fmt.Fprintln(p.in)
