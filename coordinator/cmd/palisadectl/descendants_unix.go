@@ -5,9 +5,9 @@ package main
 import (
 	"context"
 	"fmt"
-	"maps"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"syscall"
 )
@@ -27,8 +27,13 @@ type descendants struct {
 	list        func() ([]process, error)
 	root        int
 	callerGroup int          // never signaled as a whole
-	groups      map[int]bool // the process groups that descendants have created
 	excluded    map[int]bool // children that do not count, nor do their descendants
+
+	// groups are the process groups that descendants have created, with parents before their
+	// children. Signals go out in this order. Suppose that a script runs "timeout 1h job; publish",
+	// and that timeout's group got SIGTERM first. The script could run publish and exit with 0
+	// before its own signal arrived.
+	groups []int
 }
 
 func newDescendants(callerGroup int) *descendants {
@@ -36,7 +41,6 @@ func newDescendants(callerGroup int) *descendants {
 		list:        listProcesses,
 		root:        os.Getpid(),
 		callerGroup: callerGroup,
-		groups:      map[int]bool{},
 		excluded:    map[int]bool{},
 	}
 }
@@ -70,28 +74,32 @@ func (d *descendants) scan() (others []int) {
 		listed[p.pid] = true
 		children[p.parent] = append(children[p.parent], p)
 		// Without a subreaper, only its group identifies a process whose parent has exited.
-		if p.parent == d.root && !d.excluded[p.pid] || d.groups[p.group] {
+		if p.parent == d.root && !d.excluded[p.pid] || d.hasGroup(p.group) {
 			queue = append(queue, p)
 		}
 	}
-	found := map[int]process{}
+	found := map[int]bool{}
+	var parentsFirst []process
 	for len(queue) > 0 {
 		p := queue[0]
 		queue = queue[1:]
-		if _, seen := found[p.pid]; !seen {
-			found[p.pid] = p
+		if !found[p.pid] {
+			found[p.pid] = true
+			parentsFirst = append(parentsFirst, p)
 			queue = append(queue, children[p.pid]...)
 		}
 	}
-	for _, p := range found {
-		_, leaderFound := found[p.group]
-		unrelatedLeader := listed[p.group] && !leaderFound
+	for _, p := range parentsFirst {
+		if d.hasGroup(p.group) {
+			continue
+		}
+		unrelatedLeader := listed[p.group] && !found[p.group]
 		// For kill(2), groups 0 and 1 would mean this group and all processes.
 		shared := p.group <= 1 || p.group == d.callerGroup || unrelatedLeader
-		if !shared {
-			d.groups[p.group] = true
-		} else if !d.groups[p.group] {
+		if shared {
 			others = append(others, p.pid)
+		} else {
+			d.addGroup(p.group)
 		}
 	}
 	return others
@@ -100,7 +108,7 @@ func (d *descendants) scan() (others []int) {
 // signal sends s once to each descendant that permits it, and reports whether it found any.
 func (d *descendants) signal(s syscall.Signal) (found bool) {
 	others := d.scan()
-	for group := range d.groups {
+	for _, group := range d.groups {
 		_ = syscall.Kill(-group, s)
 	}
 	for _, pid := range others {
@@ -109,9 +117,11 @@ func (d *descendants) signal(s syscall.Signal) (found bool) {
 	return len(d.groups) > 0 || len(others) > 0
 }
 
-func (d *descendants) forgetEmptyGroups() {
-	maps.DeleteFunc(d.groups, func(group int, _ bool) bool { return isEmptyGroup(group) })
-}
+func (d *descendants) hasGroup(group int) bool { return slices.Contains(d.groups, group) }
+
+func (d *descendants) addGroup(group int) { d.groups = append(d.groups, group) }
+
+func (d *descendants) forgetEmptyGroups() { d.groups = slices.DeleteFunc(d.groups, isEmptyGroup) }
 
 func isEmptyGroup(group int) bool { return syscall.Kill(-group, 0) == syscall.ESRCH }
 

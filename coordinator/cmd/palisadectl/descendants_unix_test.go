@@ -3,9 +3,7 @@
 package main
 
 import (
-	"maps"
 	"os"
-	"slices"
 	"syscall"
 	"testing"
 
@@ -15,6 +13,7 @@ import (
 func TestDescendants_Scan(t *testing.T) {
 	table := []process{
 		{pid: 1, parent: 0, group: 1},
+		{pid: 2, parent: 12, group: 2},   // its ID is lower than its parent's
 		{pid: 6, parent: 1, group: 5},    // the caller, whose group has lost its leader
 		{pid: 10, parent: 6, group: 10},  // the root
 		{pid: 11, parent: 10, group: 11}, // the command
@@ -32,10 +31,10 @@ func TestDescendants_Scan(t *testing.T) {
 	d := newDescendants(5)
 	d.list = func() ([]process, error) { return table, nil }
 	d.root = 10
-	d.groups[11] = true
+	d.addGroup(11)
 	d.excluded[20] = true
 	require.ElementsMatch(t, []int{17, 18, 19}, d.scan())
-	require.Equal(t, []int{11, 12, 13, 16}, slices.Sorted(maps.Keys(d.groups)))
+	require.Equal(t, []int{11, 13, 12, 16, 2}, d.groups, "parents come before their children")
 }
 
 func TestListWithPS(t *testing.T) {

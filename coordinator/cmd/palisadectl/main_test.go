@@ -98,12 +98,24 @@ func (c *testCluster) open(t *testing.T, id coordinator.NodeID) *coordinator.Coo
 	return member
 }
 
-func awaitStatus(t *testing.T, want int, text string) {
+// awaitOutput repeats a command line until its exit code and output match. On a loaded machine, a
+// healthy cluster can report a member as unreachable for a moment.
+func awaitOutput(t *testing.T, line string, want int, patterns ...string) {
 	t.Helper()
 	eventually(t, func() bool {
-		code, output := invoke(t, "status")
-		return code == want && strings.Contains(output, text)
+		code, output := invoke(t, line)
+		for _, pattern := range patterns {
+			if !regexp.MustCompile(pattern).MatchString(output) {
+				return false
+			}
+		}
+		return code == want
 	})
+}
+
+func awaitStatus(t *testing.T, want int, text string) {
+	t.Helper()
+	awaitOutput(t, "status", want, regexp.QuoteMeta(text))
 }
 
 func TestCerts_SharedCertificate(t *testing.T) {
@@ -155,14 +167,14 @@ func TestMember_EndToEnd(t *testing.T) {
 		expect(t, add(2)+" --no-wait -o json", 0, `"finished": false`)
 		expect(t, add(3), 0, "Finished: add member 3")
 		expect(t, "member list", 0, `\n3 +\S+ +active +2 `)
-		expect(t, "version", 0, `\n3 +\S+ +`+versionPattern)
+		awaitOutput(t, "version", 0, `\n3 +\S+ +`+versionPattern)
 		expect(t, "member remove 4", 0, "Finished")
 
 		require.NoError(t, third.Close())
 		third = c.open(t, 3)
-		awaitStatus(t, 0, "on (replace: 1)")
-		expect(t, "status", 0, `\nreplace +3 +20\S+ +it had an empty data directory`)
-		expect(t, "status -o json", 0, `"replace": 1`, `"action": "replace"`)
+		const replaced = `\n3 +\S+ +active +2 ` // the cluster is already healthy while member 3 joins
+		awaitOutput(t, "status", 0, `on \(replace: 1\)`, replaced, `\nreplace +3 +20\S+ +it had an empty data directory`)
+		awaitOutput(t, "status -o json", 0, `"replace": 1`, `"action": "replace"`)
 
 		expect(t, "auto-repair off", 0, "is off")
 		require.NoError(t, third.Close())

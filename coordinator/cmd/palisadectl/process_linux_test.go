@@ -82,6 +82,15 @@ func TestRun_ProcessTree(t *testing.T) {
 			require.NotContains(t, p.out.String(), "goroutine")
 		})
 	}
+	t.Run("script does not continue after its child", func(t *testing.T) {
+		// The script exits with 0 if any of its children gets the signal before it does.
+		const children = 20
+		p := startRun(t, "", fmt.Sprintf(`for i in $(seq %d); do setsid %s & done; trap 'exit 0' CHLD; echo "command $$ ready"; wait`, children, job))
+		p.pids("job", children)
+		p.pids("command", 1)
+		require.NoError(t, p.Process.Signal(syscall.SIGTERM))
+		p.diesOf(syscall.SIGTERM)
+	})
 	t.Run("stopped descendant handles SIGTERM", func(t *testing.T) {
 		p := startRun(t, "", `setsid sh -c 'trap "echo got TERM; exit" TERM; echo "job $$ ready"; kill -s STOP $$' & wait`)
 		awaitStopped(t, p.pids("job", 1)[0])
@@ -245,7 +254,7 @@ func TestCtrlC_StopsCallingScript(t *testing.T) {
 	member := newTestCluster(t).first
 	const (
 		ctrlC = "\x03"
-		// The script reads from the terminal afterward, so palisadectl must have given it back.
+		// The script reads from the terminal afterward, so palisadectl must have restored it.
 		caller = `"$@"; echo "status $?"; read line && echo "continued with $line"`
 	)
 	bash := []string{"bash", "-c", caller, "bash"}

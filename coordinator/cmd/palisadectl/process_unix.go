@@ -143,7 +143,7 @@ func (t *processTree) poll() bool {
 	t.last = report.Status
 	if t.command == 0 && report.Command != 0 {
 		t.command = report.Command
-		t.orphans.groups[t.command] = true
+		t.orphans.addGroup(t.command)
 	}
 	t.orphans.forgetEmptyGroups()
 	if !t.reaperExited {

@@ -137,7 +137,7 @@ func (r *reaper) start(argv []string) error {
 	}
 	signal.Ignore(syscall.SIGTTOU) // allows using the terminal from the background
 	r.report.Command = cmd.Process.Pid
-	r.tree.groups[cmd.Process.Pid] = true
+	r.tree.addGroup(cmd.Process.Pid)
 	return nil
 }
 
@@ -214,7 +214,7 @@ func (r *reaper) poll() bool {
 	r.tree.forgetEmptyGroups()
 	command := r.report.Command
 	switch {
-	case !r.tree.groups[command]:
+	case !r.tree.hasGroup(command):
 		r.restoreTerminal()
 	case r.needsTerminal && moveTerminal(r.callerGroup, command):
 		// Like sudo, pass the terminal on only when it is needed. Until then, the rest of a
@@ -251,7 +251,7 @@ func (r *reaper) commandExited(status commandStatus) {
 }
 
 func (r *reaper) signalCommandGroup(s syscall.Signal) {
-	if r.tree.groups[r.report.Command] {
+	if r.tree.hasGroup(r.report.Command) {
 		_ = syscall.Kill(-r.report.Command, s)
 	}
 }
