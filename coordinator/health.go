@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
@@ -49,7 +50,7 @@ func (c *Coordinator) Live() error {
 var (
 	errNotConnected = errors.New("not connected to any member")
 	errNotGranting  = errors.New("the cluster is not granting locks yet")
-	errNoRoute      = errors.New("cannot reach a leader with a quorum")
+	errNoRoute      = errors.New("cannot reach a leader with a quorum (`palisadectl status` shows why)")
 )
 
 // Ready returns nil if this process can take locks in every group, through its own
@@ -109,13 +110,31 @@ func (c *Coordinator) readiness(explain func(cause error) error) error {
 			return err
 		}
 		if !g.route.Status().Ready {
-			return fmt.Errorf("group %d: %w", g.id, explain(errNoRoute))
+			return fmt.Errorf("group %d: %w", g.id, explain(c.noRouteError(g, health.Peers)))
 		}
 	}
 	if health.CatchUpErr != nil {
 		return explain(health.CatchUpErr)
 	}
 	return nil
+}
+
+// noRouteError says why no member serves g. Only a member can count the running voters. Its count
+// means nothing while handshakes are rejected: if its own certificate is wrong, the others have a quorum.
+func (c *Coordinator) noRouteError(g *group, peers []protocol.Peer) error {
+	rejected := slices.ContainsFunc(peers, func(p protocol.Peer) bool { return errors.Is(p.Err, ErrPeerRejected) })
+	if c.host == nil || rejected {
+		return errNoRoute
+	}
+	groups := c.host.Membership().Groups
+	if int(g.id) > len(groups) {
+		return errNoRoute
+	}
+	status := groups[g.id-1]
+	if 2*status.Running > len(status.Voters) {
+		return errNoRoute
+	}
+	return fmt.Errorf("no quorum with %d of %d voters: start or reconnect the others", status.Running, len(status.Voters))
 }
 
 // WaitReady blocks until this process can take locks in every group. Unlike Ready,

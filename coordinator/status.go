@@ -140,6 +140,14 @@ type counters struct {
 
 func init() {
 	bridge.StatusOf = (*Coordinator).status
+	bridge.UnavailableGroups = func(coordinator any) (groups []int) {
+		for _, g := range coordinator.(*Coordinator).view().knownGroups() {
+			if g.route.Active() && !g.route.Status().Ready {
+				groups = append(groups, int(g.id))
+			}
+		}
+		return groups
+	}
 	bridge.CountersOf = func(coordinator any) bridge.Counters {
 		n := &coordinator.(*Coordinator).counters
 		return bridge.Counters{

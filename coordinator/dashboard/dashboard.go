@@ -15,15 +15,18 @@
 // deadlocks, losses and charts cover only the local process.
 //
 // The leases and queues of a group without a local replica are read from another
-// member, so they need a connection and each scan transfers every key. Totals and
-// sessions cover only the local replicas. A client does not show the membership.
+// member, so they need a connection and each scan transfers every key. Totals
+// cover only the local replicas. A client does not show the membership.
+//
+// If the process cannot take locks or needs attention, the top of the overview gives
+// the cause and the next step.
 //
 // Anyone who can reach the handler can see keys and request IDs. Use
 // [Options.Authorize] to restrict access.
 //
 // # Endpoints
 //
-//	/      /json       overview; accepts sort (age, waiters, remaining, key), page and range (1m, 10m, 1h)
+//	/      /json       overview; accepts sort (age, waiters, expiry, key), page and range (1m, 10m, 1h)
 //	/key   /json/key   one key, named by ?key= or ?hex=; accepts page and linearizable
 //	/find  /json/find  up to 100 keys that start with prefix
 //
@@ -119,7 +122,7 @@ func (d *Dashboard) Observe(e coordinator.Event) {
 	d.recent.record(e)
 }
 
-//go:embed page.html style.css live.js
+//go:embed page.html help.html style.css live.js
 var files embed.FS
 
 // assets maps the paths of static files to their content types.

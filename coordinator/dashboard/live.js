@@ -12,7 +12,7 @@ let shown = statusText ? statusText.textContent : ""; // time of the last refres
 // Reports whether replacing element would lose the user's focus or selection.
 function inUse(element) {
   const selection = document.getSelection();
-  return element.contains(document.activeElement) && document.activeElement !== document.body ||
+  return element.contains(document.activeElement) && !document.activeElement.matches("body, summary") ||
     selection && !selection.isCollapsed && element.contains(selection.anchorNode);
 }
 
@@ -34,6 +34,8 @@ async function refresh() {
     let held = false;
     for (const old of document.querySelectorAll("[data-live]")) {
       const next = fresh.getElementById(old.id);
+      const help = old.querySelector("details");
+      next?.querySelector("details")?.toggleAttribute("open", Boolean(help?.open));
       if (next && old.innerHTML !== next.innerHTML) {
         if (inUse(old)) {
           old.dataset.held ||= shown; // displayed by style.css
@@ -45,7 +47,11 @@ async function refresh() {
         if (old.matches("#queues, #leases")) {
           old.style.minHeight = old.offsetHeight + "px"; // keeps the sections below from jumping
         }
+        const helpFocused = help?.contains(document.activeElement);
         old.innerHTML = next.innerHTML;
+        if (helpFocused) {
+          old.querySelector("summary")?.focus({ preventScroll: true });
+        }
         old.querySelectorAll(".scroll").forEach((list, i) => {
           [list.scrollLeft, list.scrollTop] = at[i] || [0, 0];
         });

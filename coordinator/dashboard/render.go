@@ -7,6 +7,7 @@ import (
 	"html/template"
 	"net/http"
 	"net/url"
+	"regexp"
 	"slices"
 	"strconv"
 	"time"
@@ -22,8 +23,9 @@ var templates = template.Must(template.New("page.html").Funcs(template.FuncMap{
 		}
 		return names
 	},
+	"code": markCode, "decrement": func(n int) int { return n - 1 },
 	"pages": nearbyPages, "percent": percent, "ranges": func() []timeRange { return ranges },
-}).ParseFS(files, "page.html"))
+}).ParseFS(files, "page.html", "help.html"))
 
 // Leaderless reports whether any of the keys is in a group with no known leader.
 func (v overview) Leaderless(keys keyRows) bool {
@@ -67,6 +69,13 @@ func render(w http.ResponseWriter, status int, name string, data any) {
 	}
 	send(w, status, "text/html; charset=utf-8", b.Bytes())
 }
+
+// markCode escapes s, and turns the text between each pair of backquotes into a code element.
+func markCode(s string) template.HTML {
+	return template.HTML(backquoted.ReplaceAllString(template.HTMLEscapeString(s), "<code>$1</code>"))
+}
+
+var backquoted = regexp.MustCompile("`([^`]+)`")
 
 // quoteIfNeeded returns s as a Go string literal if any of it needs escaping.
 func quoteIfNeeded(s string) string {

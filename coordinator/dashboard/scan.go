@@ -63,7 +63,7 @@ type order struct {
 var orders = []order{
 	{"age", func(a, b rank) bool { return a.since.Before(b.since) }},
 	{"waiters", moreWaiters},
-	{"remaining", func(a, b rank) bool { return a.held && (!b.held || a.remaining < b.remaining) }},
+	{"expiry", func(a, b rank) bool { return a.held && (!b.held || a.remaining < b.remaining) }},
 	{"key", func(a, b rank) bool { return a.key < b.key }},
 }
 

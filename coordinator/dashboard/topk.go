@@ -91,19 +91,19 @@ func (h *hotKeys) add(at time.Time, key string, d time.Duration) {
 	h.current.add(key, d)
 }
 
-// hottest returns the n keys with the most wait time.
+// hottest returns the n keys with the most wait time. It counts only the time that is known to be
+// a key's own. Otherwise, among thousands of rarely used keys, the latest ones would look hot.
 func (h *hotKeys) hottest(at time.Time, n int) []hotKey {
 	h.rotate(at)
-	sums := map[string]counter{}
+	sums := map[string]time.Duration{}
 	for _, s := range []*topK{h.current, h.previous} {
 		for _, c := range s.counters {
-			sum := sums[c.key]
-			sums[c.key] = counter{sum: sum.sum + c.sum, excess: sum.excess + c.excess}
+			sums[c.key] += c.sum - c.excess
 		}
 	}
 	keys := make([]hotKey, 0, len(sums))
-	for key, c := range sums {
-		keys = append(keys, hotKey{Key: key, Waited: seconds(c.sum), Excess: seconds(c.excess)})
+	for key, sum := range sums {
+		keys = append(keys, hotKey{Key: key, Waited: seconds(sum)})
 	}
 	slices.SortFunc(keys, func(a, b hotKey) int {
 		return cmp.Or(cmp.Compare(b.Waited, a.Waited), cmp.Compare(a.Key, b.Key))

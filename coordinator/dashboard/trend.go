@@ -146,7 +146,7 @@ func charts(t trendView) []chart {
 	return []chart{
 		{"Acquires", t.span.unit, x, count.ticks, []series{{"failed", "gray", count.bars(all)}, {"acquired", "blue", count.bars(acquired)}}},
 		{"Acquire latency", "log scale", x, latency.ticks, []series{{"p99", "pale", latency.bars(p99)}, {"p50", "blue", latency.bars(p50)}}},
-		{"Disruptions", t.span.unit, x, events.ticks, []series{
+		{"Lost leases and leader changes", t.span.unit, x, events.ticks, []series{
 			{"leader changes", "gray", events.bars(disruptions)}, {"lost leases", "amber", events.bars(losses)},
 		}},
 	}

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/topology"
 )
 
@@ -48,13 +47,12 @@ type nodeView struct {
 	Cluster     string  `json:"cluster"`
 	Name        string  `json:"name"`         // such as "node 2" or "client billing/pod-7"
 	ID          uint64  `json:"id,omitempty"` // 0 on a client
-	Incarnation uint64  `json:"incarnation,omitempty"`
 	Uptime      float64 `json:"uptime_seconds"`
 	Requests    int     `json:"requests"`
 	Clients     int     `json:"clients"` // connected to this member
 	DiskFree    uint64  `json:"disk_free_bytes,omitempty"`
 	// Problems is empty if the node is healthy.
-	Problems []string `json:"problems"`
+	Problems []problem `json:"problems"`
 }
 
 type peerView struct {
@@ -118,22 +116,15 @@ type groupView struct {
 
 	// From the membership, if it is known.
 	Voters   []coordinator.NodeID `json:"voters,omitempty"`
+	Running int `json:"running_voters,omitempty"`
 	Learners []coordinator.NodeID `json:"learners,omitempty"`
 	Lags     []string             `json:"lags,omitempty"` // the voters that do not keep up
 }
 
 // replicaView describes the local replica of a group.
 type replicaView struct {
-	Applied        uint64  `json:"applied_index"`
-	Applying       float64 `json:"applying_seconds"`
-	Leases         int     `json:"leases"`
-	Waiters        int     `json:"waiters"`
-	LongestQueue   int     `json:"longest_queue"`
-	OpenSessions   int     `json:"open_sessions"`
-	ActiveSessions int     `json:"active_sessions"` // with leases or waiters
-	// The least recently renewed active session, if any.
-	StalestSession string  `json:"stalest_session"`
-	SinceRenewal   float64 `json:"since_renewal_seconds"`
+	Leases int `json:"leases"`
+	Waiters int `json:"waiters"`
 }
 
 // totals holds sums over the hosted groups.
@@ -141,7 +132,6 @@ type totals struct {
 	Groups  int `json:"groups"`
 	Leases  int `json:"leases"`
 	Waiters int `json:"waiters"`
-	Delays  int `json:"delays"`
 	Keys    int `json:"keys"`
 }
 
@@ -151,6 +141,7 @@ type scanInfo struct {
 	Duration float64 `json:"duration_seconds"`
 	Held     int     `json:"held_keys"` // including keys that have only a delay
 	Complete bool    `json:"complete"`
+	Problem string `json:"problem,omitempty"` // why the scan ended early
 }
 
 // leaseList is one page of the lease list.
@@ -231,12 +222,10 @@ type deadlockStep struct {
 	Blocker string `json:"blocker"`
 }
 
-// hotKey is the estimated local wait time for a key over the last 10 to 20
-// minutes. Waited may be too high by up to Excess.
+// hotKey is a lower bound of the local wait time for a key over the last 10 to 20 minutes.
 type hotKey struct {
 	Key    string  `json:"key"`
 	Waited float64 `json:"waited_seconds"`
-	Excess float64 `json:"excess_seconds"`
 }
 
 // lossRow describes a lease lost by the local node.
@@ -303,7 +292,7 @@ type listOptions struct {
 // view builds the main page's data.
 func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) overview {
 	v := overview{
-		At: now.UTC(), Node: nodeView{Problems: []string{}}, Peers: []peerView{}, Groups: []groupView{}, Queues: []keyRow{},
+		At: now.UTC(), Node: nodeView{Problems: []problem{}}, Peers: []peerView{}, Groups: []groupView{}, Queues: []keyRow{},
 		Leases: leaseList{Sort: c.sort, Page: 1, Pages: 1, Rows: []keyRow{}},
 	}
 	a := d.attached.Load()
@@ -318,16 +307,10 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 	v.AcquireResults, v.Dropped = maps.Clone(m.results), m.dropped
 	d.mu.Unlock()
 	if a == nil {
-		v.Node.Problems = append(v.Node.Problems, "node is not open yet")
+		v.Node.Problems = append(v.Node.Problems, problemNotOpen)
 		return v
 	}
-	status, activeSessions := statusWithStalestSessions(a.node)
-	v.setStatus(status, a.done())
-	for i, g := range v.Groups {
-		if g.Replica != nil {
-			g.Replica.ActiveSessions = activeSessions[i]
-		}
-	}
+	v.setHealth(readHealth(ctx, a, now))
 	v.Node.Uptime = seconds(uptime)
 	if len(v.Groups) == 0 {
 		return v // a scan would wait until the process has reached the cluster
@@ -338,10 +321,10 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 		defer cancel()
 		return d.scanKeys(listKeys(ctx, a.node, ""))
 	})
-	if scan.err != nil {
-		v.Node.Problems = append(v.Node.Problems, "key list is incomplete: "+scan.err.Error())
-	}
 	v.Scan = scanInfo{Age: seconds(max(0, now.Sub(scan.at))), Duration: seconds(scan.duration), Held: scan.held, Complete: scan.err == nil}
+	if scan.err != nil {
+		v.Scan.Problem = scan.err.Error()
+	}
 	all := scan.leases[c.sort]
 	v.Leases.Listed, v.Leases.Pages = len(all), max(1, (len(all)+rowsPerPage-1)/rowsPerPage)
 	v.Leases.More = scan.held > len(all)
@@ -355,56 +338,18 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 	return v
 }
 
-// statusWithStalestSessions returns the node's status with only the least recently renewed session
-// of each group, and the number of each group's active sessions. Coordinator.Status would hold the
-// sessions of all groups in memory at once.
-func statusWithStalestSessions(node *coordinator.Coordinator) (status coordinator.Status, active []int) {
-	statusOf := bridge.StatusOf.(func(*coordinator.Coordinator, func(*coordinator.GroupStatus)) coordinator.Status)
-	status = statusOf(node, func(g *coordinator.GroupStatus) {
-		active = append(active, len(g.Sessions))
-		if len(g.Sessions) > 0 {
-			g.Sessions = []coordinator.SessionStatus{stalest(g.Sessions)}
-		}
-	})
-	return status, active
-}
-
-func stalest(sessions []coordinator.SessionStatus) coordinator.SessionStatus {
-	return slices.MaxFunc(sessions, func(a, b coordinator.SessionStatus) int { return cmp.Compare(a.SinceRenewal, b.SinceRenewal) })
-}
-
-// setStatus fills in the node, peers, members and groups. The done argument reports
-// whether the node has closed or stopped.
-func (v *overview) setStatus(s coordinator.Status, done bool) {
+// setHealth fills in the node, peers, members and groups.
+func (v *overview) setHealth(h health) {
+	s := h.status
 	n := &v.Node
-	n.Open = !done
+	n.Open = !h.done
 	n.Cluster = s.Cluster
 	n.ID = uint64(s.NodeID)
 	n.Name = coordinator.Process{Node: s.NodeID, Client: s.Client, Instance: s.Instance}.String()
 	n.Requests = s.Requests
-	member := memberStatus(s)
-	n.Incarnation = member.Incarnation
-	n.Clients = member.Clients
-	n.DiskFree = member.DiskFreeBytes
-	switch {
-	case s.Err != nil:
-		v.problemf("node stopped after a fatal error: %v", s.Err)
-	case done:
-		v.problemf("node is closed; showing its last known state")
-	}
-	if member.StorageErr != nil {
-		v.problemf("%v", member.StorageErr)
-	}
-	if member.DiskErr != nil {
-		v.problemf("%v", member.DiskErr)
-	}
-	connected := slices.ContainsFunc(s.Peers, func(p topology.PeerStatus) bool { return p.Reachable })
-	switch {
-	case member.Err != nil:
-		v.problemf("%v", member.Err)
-	case s.Member == nil && !connected && !done:
-		v.problemf("client is not connected to any member")
-	}
+	n.Clients = h.member.Clients
+	n.DiskFree = h.member.DiskFreeBytes
+	n.Problems = h.problems()
 	for _, p := range s.Peers {
 		peer := peerView{ID: uint64(p.NodeID), Address: p.Address, Reachable: p.Reachable}
 		if p.Err != nil {
@@ -412,24 +357,14 @@ func (v *overview) setStatus(s coordinator.Status, done bool) {
 		}
 		v.Peers = append(v.Peers, peer)
 	}
-	v.setMembership(s, done)
-	v.setGroups(s, done)
-}
-
-// memberStatus returns s.Member, or the zero value on a client.
-func memberStatus(s coordinator.Status) topology.MemberStatus {
-	if s.Member == nil {
-		return topology.MemberStatus{}
+	if s.Member != nil {
+		v.setMembership(h)
 	}
-	return *s.Member
+	v.setGroups(h)
 }
 
-func (v *overview) problemf(format string, args ...any) {
-	v.Node.Problems = append(v.Node.Problems, fmt.Sprintf(format, args...))
-}
-
-func (v *overview) setMembership(s coordinator.Status, done bool) {
-	info := memberStatus(s).Cluster
+func (v *overview) setMembership(h health) {
+	info := h.cluster
 	if len(info.Members) == 0 {
 		return
 	}
@@ -439,21 +374,9 @@ func (v *overview) setMembership(s coordinator.Status, done bool) {
 		view.AutoRepair.Recent = append(view.AutoRepair.Recent, repairView(r))
 	}
 	for _, m := range info.Members {
-		shown := m.ID == s.NodeID && s.Member.Err != nil // by setStatus
-		if m.Problem != "" && !shown && !done {
-			v.problemf("%s", m.Problem)
-		}
-		for _, p := range s.Peers {
-			if p.NodeID == m.ID && p.Err != nil && m.MachineVersion == 0 { // say why it is unreachable
-				m.Problem += fmt.Sprintf(" (%v)", p.Err)
-			}
-		}
-		view.Members = append(view.Members, memberView{uint64(m.ID), m.Address, m.Zone, string(m.State), m.Replicas, m.Leaders, m.Problem})
+		view.Members = append(view.Members, memberView{uint64(m.ID), m.Address, m.Zone, string(m.State), m.Replicas, m.Leaders, h.memberProblem(m)})
 	}
 	for _, p := range info.Pending {
-		if p.Node == 0 && !done {
-			v.problemf("no locks are granted during the recovery wait: %s", p.Blocked)
-		}
 		view.Pending = append(view.Pending, stepView(p))
 	}
 	slices.SortStableFunc(view.Pending, func(a, b stepView) int { return cmp.Compare(b.Blocked, a.Blocked) })
@@ -461,49 +384,30 @@ func (v *overview) setMembership(s coordinator.Status, done bool) {
 	v.Membership = view
 }
 
-func (v *overview) setGroups(s coordinator.Status, done bool) {
-	member := memberStatus(s)
-	for i, g := range s.Groups {
-		var info topology.Group
-		if i < len(member.Cluster.Groups) {
-			info = member.Cluster.Groups[i]
-			if !g.Hosted && member.Admitted && 2*info.Running <= len(info.Voters) {
-				g.Leader = 0 // there may be no replica left to report the loss of the leader
-			}
+func (v *overview) setGroups(h health) {
+	noQuorum := h.groupStates().noQuorum
+	for _, g := range h.status.Groups {
+		if slices.Contains(noQuorum, g.Group) {
+			g.Leader = 0 // there may be no replica left to report the loss of the leader
 		}
-		if g.Leader == 0 && !done {
-			v.problemf("group %d has no leader", g.Group)
+		info := h.group(g.Group)
+		group := groupView{
+			ID: g.Group, Leader: uint64(g.Leader), Term: g.Term, Via: uint64(g.Via),
+			Voters: info.Voters, Running: info.Running, Learners: info.Learners,
 		}
-		group := groupView{ID: g.Group, Leader: uint64(g.Leader), Term: g.Term, Via: uint64(g.Via), Voters: info.Voters, Learners: info.Learners}
 		for _, l := range info.Lags {
 			group.Lags = append(group.Lags, l.String())
 		}
 		if g.Hosted {
-			if g.Via != s.NodeID && !done {
-				v.problemf("the local replica of group %d cannot serve requests; using node %d", g.Group, g.Via)
-			}
-			group.Replica = newReplicaView(g)
+			group.Replica = &replicaView{Leases: g.Leases, Waiters: g.Waiters}
 			v.Totals = cmp.Or(v.Totals, &totals{})
 			v.Totals.Groups++
 			v.Totals.Leases += g.Leases
 			v.Totals.Waiters += g.Waiters
-			v.Totals.Delays += g.Delays
 			v.Totals.Keys += g.Keys
 		}
 		v.Groups = append(v.Groups, group)
 	}
-}
-
-func newReplicaView(g coordinator.GroupStatus) *replicaView {
-	r := &replicaView{
-		Applied: g.AppliedIndex, Applying: seconds(g.ApplyDuration), Leases: g.Leases, Waiters: g.Waiters, LongestQueue: g.LongestQueue,
-		OpenSessions: g.OpenSessions, ActiveSessions: len(g.Sessions),
-	}
-	if len(g.Sessions) > 0 {
-		s := stalest(g.Sessions)
-		r.StalestSession, r.SinceRenewal = s.Process.String(), seconds(s.SinceRenewal)
-	}
-	return r
 }
 
 // key converts k to a table row, with ages relative to at.

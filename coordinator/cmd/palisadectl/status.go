@@ -92,10 +92,8 @@ var healthNames = map[int]string{0: "healthy", exitDegraded: "degraded", exitUna
 
 // health returns the exit code of status and the most serious problem.
 func health(info topology.Cluster) (code int, reason string) {
-	for _, g := range info.Groups {
-		if 2*g.Running <= len(g.Voters) {
-			return exitUnavailable, fmt.Sprintf("group %d has no quorum", g.Group)
-		}
+	if reason := quorumProblem(info); reason != "" {
+		return exitUnavailable, reason
 	}
 	if info.Stale {
 		return exitUnavailable, "group 1 did not respond"
@@ -119,6 +117,39 @@ func health(info topology.Cluster) (code int, reason string) {
 		}
 	}
 	return 0, ""
+}
+
+// quorumProblem names the groups that have no quorum and their voters that have a problem, or returns "".
+func quorumProblem(info topology.Cluster) string {
+	var groups []int
+	var voters []coordinator.NodeID
+	for _, g := range info.Groups {
+		if 2*g.Running <= len(g.Voters) {
+			groups = append(groups, g.Group)
+			voters = append(voters, g.Voters...)
+		}
+	}
+	var reason string
+	switch len(groups) {
+	case 0:
+		return ""
+	case 1:
+		reason = "no quorum in group " + nonzero(groups...)
+	case len(info.Groups):
+		reason = "no quorum in any group"
+	default:
+		reason = "no quorum in groups " + nonzero(groups...)
+	}
+	var missing []coordinator.NodeID
+	for _, m := range info.Members {
+		if m.Problem != "" && slices.Contains(voters, m.ID) {
+			missing = append(missing, m.ID)
+		}
+	}
+	if len(missing) > 0 {
+		reason += " (members with a problem: " + nonzero(missing...) + ")"
+	}
+	return reason
 }
 
 func (c *cli) statusCommand() *cobra.Command {
@@ -182,6 +213,10 @@ func statusTable(t table, info topology.Cluster) {
 	t.row("Auto repair:", autoRepairSummary(info.AutoRepair))
 	code, reason := health(info)
 	t.row("Health:", strings.TrimSuffix(healthNames[code]+": "+reason, ": "))
+	if quorumProblem(info) != "" {
+		t.row("Next step:", "start those members with their data directories; if they are running, repair the network or the problem below")
+		t.row("Last resort:", "only if their data is lost for good, see `palisadectl help recover`; a recovery ends all leases")
+	}
 	for _, warning := range info.Warnings {
 		t.row("Warning:", warning)
 	}

@@ -57,6 +57,10 @@ var EndsDelay any
 //	func(c *Coordinator, edit func(*GroupStatus)) Status
 var StatusOf any
 
+// UnavailableGroups returns all groups that a *coordinator.Coordinator cannot reach. Ready names only
+// the first, and none if it has another reason to fail.
+var UnavailableGroups func(coordinator any) []int
+
 // SingleHolder is an option for packages that forward acquire options from their own callers,
 // but rely on being the only holder. It makes the request invalid if another option allows
 // several holders or hides a change of holder from other processes.

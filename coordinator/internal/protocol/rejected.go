@@ -8,6 +8,9 @@ import (
 // ErrPeerRejected is matched by every [*PeerRejectedError].
 var ErrPeerRejected = errors.New("peer rejected")
 
+// ReasonPeerFailed is the Reason of a peer that has stopped its replicas.
+const ReasonPeerFailed = "peer_failed"
+
 // PeerRejectedError describes a rejected handshake to an operator.
 type PeerRejectedError struct {
 	Peer    uint64 // the node ID that the peer reported, or 0
