@@ -119,10 +119,9 @@ func (c *Coordinator) readiness(explain func(cause error) error) error {
 	return nil
 }
 
-// noRouteError says why no member serves g. Only a member can count the running voters. Its count
-// means nothing while handshakes are rejected: if its own certificate is wrong, the others have a quorum.
+// noRouteError says why no member serves g. Only a member can count the running voters.
 func (c *Coordinator) noRouteError(g *group, peers []protocol.Peer) error {
-	rejected := slices.ContainsFunc(peers, func(p protocol.Peer) bool { return errors.Is(p.Err, ErrPeerRejected) })
+	rejected := slices.ContainsFunc(peers, func(p protocol.Peer) bool { return protocol.RejectsWorkingPeer(p.Err) })
 	if c.host == nil || rejected {
 		return errNoRoute
 	}

@@ -106,6 +106,18 @@ func TestBrowser_PreservesSelection(t *testing.T) {
 	require.Equal(t, 1, strings.Count(dom, "data-held="))
 }
 
+func TestBrowser_KeepsHelpOpen(t *testing.T) {
+	address, _ := changingSite(t, "", `
+		const summary = document.querySelector("#leases summary");
+		summary.focus();
+		summary.click();`)
+	dom, console := browse(t, "--virtual-time-budget=9000", "--dump-dom", address)
+	require.Empty(t, console)
+	require.Contains(t, section(dom, "leases"), "added-key")
+	require.Contains(t, section(dom, "leases"), "<details open")
+	require.Equal(t, 1, strings.Count(dom, "<details open"))
+}
+
 // Long keys and wide tables must scroll inside their sections, not widen the page.
 func TestBrowser_FitsWindow(t *testing.T) {
 	address, _ := changingSite(t, "", `

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -157,8 +158,7 @@ func TestDashboard_Overview(t *testing.T) {
 		group := v.Groups[s.Group("busy")-1]
 		require.NotZero(t, group.Leader)
 		require.Equal(t, 3, group.Replica.Waiters)
-		require.Equal(t, 3, group.Replica.LongestQueue)
-		require.Equal(t, 3, group.Replica.ActiveSessions)
+		require.Equal(t, 3, group.Running)
 		require.Equal(t, &totals{Groups: locktest.Groups, Leases: countGroups(s, "busy", "also busy"), Waiters: 3, Keys: 2}, v.Totals)
 
 		require.Len(t, v.Leases.Rows, 2)
@@ -273,7 +273,7 @@ func TestDashboard_ModesAndStates(t *testing.T) {
 
 		v := s.awaitView("", func(v overview) bool { return len(v.Losses) == 1 })
 		require.Contains(t, v.Losses[0].Detail, "revoked by node 1: hung")
-		require.Equal(t, &totals{Groups: locktest.Groups, Leases: 4, Waiters: 1, Delays: 1, Keys: 4}, v.Totals)
+		require.Equal(t, &totals{Groups: locktest.Groups, Leases: 4, Waiters: 1, Keys: 4}, v.Totals)
 		for path, want := range map[string][]string{
 			"":                             {">shared<", ">revoked<", ">2 of 5<", ">client job/2<", ">minimum hold<", "multi-key request of node 1"},
 			"key?key=read":                 {">held<", ">revoked<"},
@@ -296,7 +296,7 @@ func TestDashboard_Client(t *testing.T) {
 			s.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Name = "job" })
 		}
 		s.dashboard.attach(s.coordinator(2))
-		require.Equal(t, []string{"client is not connected to any member"}, s.view("").Node.Problems)
+		require.Equal(t, []string{"Not connected to any member"}, titles(s.view("").Node.Problems))
 		_, _, html := get(s.dashboard, "")
 		require.Contains(t, section(html, "leases"), "Not available")
 
@@ -309,7 +309,7 @@ func TestDashboard_Client(t *testing.T) {
 		_, _, html = get(s.dashboard, "")
 		require.Contains(t, html, "<title>Palisade locktest, client job/2</title>")
 		require.Contains(t, section(html, "queues"), "client job/3")
-		require.NotContains(t, html, "disk free")
+		require.NotContains(t, html, "Free disk space")
 		_, _, html = get(s.dashboard, "key?key=busy&linearizable")
 		require.Contains(t, section(html, "leases"), "client job/2")
 		require.Contains(t, section(html, "queue"), "client job/3")
@@ -324,12 +324,12 @@ func TestDashboard_Membership(t *testing.T) {
 		v := s.awaitView("", func(v overview) bool {
 			return len(v.Leases.Rows) == 3 && v.Totals.Keys > 1 && v.Membership.Steps == 1 && len(v.Node.Problems) == 1
 		})
-		require.Contains(t, v.Node.Problems[0], "never-started:1")
+		require.Contains(t, v.Node.Problems[0].Details[0], "never-started:1")
 		require.Equal(t, &totals{Groups: 2, Leases: 2, Keys: 2}, v.Totals)
 		require.Equal(t, []coordinator.NodeID{4, 5, 6}, v.Groups[2].Voters)
 		_, _, html := get(s.dashboard, "")
-		require.Contains(t, section(html, "state"), "Leases (hosted)")
-		require.Contains(t, section(html, "groups"), "not hosted")
+		require.Contains(t, section(html, "state"), "Leases <small>in those groups")
+		require.Contains(t, section(html, "groups"), "no replica on this member")
 		for _, shown := range []string{s.coordinator(1).Status().ClusterID.String(), "joining", "add member", "blocked:"} {
 			require.Contains(t, section(html, "members"), shown)
 		}
@@ -346,62 +346,29 @@ func TestDashboard_Membership(t *testing.T) {
 	})
 }
 
-func TestOverview_MembershipProblems(t *testing.T) {
-	var v overview
-	v.setStatus(coordinator.Status{NodeID: 1, Member: &topology.MemberStatus{Err: errors.New("replace node 1"), Cluster: topology.Cluster{
-		Members: []topology.Member{{ID: 1, Problem: "empty directory"}},
-		Pending: []topology.PendingStep{{Action: "finish recovery", Blocked: "1m left"}},
-	}}}, false)
-	require.Equal(t, []string{"replace node 1", "no locks are granted during the recovery wait: 1m left"}, v.Node.Problems)
-}
-
 func TestOverview_RepairsZonesAndWarnings(t *testing.T) {
 	v := New(Options{}).view(t.Context(), time.Now(), listOptions{})
-	v.setStatus(coordinator.Status{NodeID: 1, Member: &topology.MemberStatus{Cluster: topology.Cluster{
+	v.setHealth(health{status: healthyMember().status, cluster: topology.Cluster{
 		Members:  []topology.Member{{ID: 1, Zone: "east"}},
 		Warnings: []string{"too few zones"},
 		AutoRepair: topology.AutoRepair{
 			Recent: []topology.Repair{{Action: topology.RepairReplace, Node: 3, Reason: "it was empty"}},
 			Totals: map[topology.RepairAction]uint64{topology.RepairReplace: 7},
 		},
-	}}}, false)
-	response := httptest.NewRecorder()
-	render(response, http.StatusOK, "main", v)
-	html := response.Body.String()
+	}})
+	html := renderPage(t, "main", v)
 	require.Contains(t, section(html, "state"), "too few zones")
-	for _, shown := range []string{"east", "it was empty", "Automatic repair</dt><dd>on", "replace</dt><dd>7"} {
+	for _, shown := range []string{"east", "it was empty", "Automatic repair</dt><dd>on", "replace</small></dt><dd>7"} {
 		require.Contains(t, section(html, "members"), shown)
 	}
 }
 
-func TestOverview_StalledLocalReplica(t *testing.T) {
+func TestOverview_Lags(t *testing.T) {
+	h := healthyMember()
+	h.cluster.Groups[0].Lags = []topology.Lag{{Node: 1, Entries: 7, Stalled: true}, {Node: 3, Entries: 2}}
 	var v overview
-	v.setStatus(coordinator.Status{NodeID: 1, Groups: []coordinator.GroupStatus{{Group: 1, Leader: 2}}, Member: &topology.MemberStatus{Cluster: topology.Cluster{
-		Members: []topology.Member{{ID: 1, Problem: "node 1 is stalled"}},
-		Groups:  []topology.Group{{Lags: []topology.Lag{{Node: 1, Entries: 7, Stalled: true}, {Node: 3, Entries: 2}}}},
-	}}}, false)
-	require.Equal(t, []string{"node 1 is stalled"}, v.Node.Problems)
+	v.setHealth(h)
 	require.Equal(t, []string{"node 1 is stalled, 7 entries behind", "node 3 is catching up, 2 entries behind"}, v.Groups[0].Lags)
-}
-
-func TestOverview_ManyClients(t *testing.T) {
-	const clients = 4000
-	client := func(i int) coordinator.Process {
-		return coordinator.Process{Client: "job", Instance: fmt.Sprint(i)}
-	}
-	group := coordinator.GroupStatus{Group: 1, Hosted: true, Leader: 2, Via: 3}
-	for i := range clients {
-		group.Sessions = append(group.Sessions, coordinator.SessionStatus{Process: client(i), SinceRenewal: time.Duration(i)})
-	}
-	v := New(Options{}).view(t.Context(), time.Now(), listOptions{})
-	v.setStatus(coordinator.Status{NodeID: 1, Groups: []coordinator.GroupStatus{group}}, false)
-	resp := httptest.NewRecorder()
-	render(resp, http.StatusOK, "main", v)
-	html := resp.Body.String()
-	require.Less(t, len(html), 30_000)
-	for _, shown := range []string{"<td>client job/3999</td>", "using node 3"} {
-		require.Contains(t, html, shown)
-	}
 }
 
 func TestDashboard_KeyPage(t *testing.T) {
@@ -569,11 +536,11 @@ func TestDashboard_NoQuorum(t *testing.T) {
 		require.NotContains(t, html, staleWarning)
 		s.Isolate(1)
 		v := s.awaitView("", func(v overview) bool {
-			return strings.Contains(strings.Join(v.Node.Problems, "; "), fmt.Sprintf("group %d has no leader", s.Group("held")))
+			return slices.Contains(titles(v.Node.Problems), "No quorum") && len(v.Events) > 0
 		})
-		require.NotEmpty(t, v.Events)
+		require.Equal(t, 1, v.Groups[0].Running)
 		_, _, html = get(s.dashboard, "")
-		require.Contains(t, html, "<strong>Problem:</strong>")
+		require.Contains(t, html, "<h2>No quorum</h2>")
 		require.Contains(t, html, ">unknown</strong>")
 		require.Contains(t, section(html, "leases"), staleWarning)
 	})
@@ -586,7 +553,7 @@ func TestDashboard_BeforeOpenAndAfterClose(t *testing.T) {
 			status, _, body := get(before, path)
 			require.Equal(t, want, status, path)
 			if !strings.Contains(path, "find") {
-				require.Contains(t, body, "not open yet")
+				require.Contains(t, strings.ToLower(body), "not open yet")
 			}
 		}
 		s := newSite(t, 1, Options{})
@@ -597,9 +564,9 @@ func TestDashboard_BeforeOpenAndAfterClose(t *testing.T) {
 		v := s.awaitView("", func(v overview) bool { return len(v.Losses) == 1 })
 		require.Equal(t, "closed", v.Losses[0].Reason)
 		require.False(t, v.Node.Open)
-		require.Equal(t, []string{"node is closed; showing its last known state"}, v.Node.Problems)
+		require.Equal(t, []string{"Closed"}, titles(v.Node.Problems))
 		_, _, html := get(s.dashboard, "")
-		require.NotContains(t, html, "All peers are reachable")
+		require.NotContains(t, html, "can take locks")
 		status, _, _ := get(s.dashboard, "key?key=k&linearizable")
 		require.Contains(t, []int{http.StatusOK, http.StatusNotFound}, status)
 	})
@@ -643,13 +610,6 @@ func TestDashboard_AuthorizationAndHeaders(t *testing.T) {
 	require.Equal(t, "text/css; charset=utf-8", first.Header.Get("Content-Type"))
 	require.NotEmpty(t, first.Header.Get("ETag"))
 	require.Equal(t, "no-store", do(http.MethodGet, "json", "right").Header.Get("Cache-Control"))
-}
-
-func TestOverview_FatalError(t *testing.T) {
-	var v overview
-	v.setStatus(coordinator.Status{Err: errors.New("superseded"), Member: &topology.MemberStatus{Admitted: true}, Groups: []coordinator.GroupStatus{{Group: 1}}}, true)
-	require.False(t, v.Node.Open)
-	require.Equal(t, []string{"node stopped after a fatal error: superseded"}, v.Node.Problems)
 }
 
 // fill acquires the given number of keys on node 1.

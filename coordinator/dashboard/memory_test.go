@@ -150,18 +150,11 @@ func TestQueuePages(t *testing.T) {
 	}
 }
 
-func TestStatus_KeepsOneSessionOfEachGroup(t *testing.T) {
+func TestStatus_OmitsSessions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newSite(t, 3, Options{})
-		for node := 1; node <= 3; node++ {
-			s.hold(node, nil, s.KeyIn(1, fmt.Sprint(node)))
-			time.Sleep(time.Millisecond)
-		}
-		status, active := statusWithStalestSessions(s.coordinator(1))
-		require.Equal(t, 3, active[0])
-		require.Equal(t, 1, cap(status.Groups[0].Sessions))
-		replica := s.view("").Groups[0].Replica
-		require.Equal(t, 3, replica.ActiveSessions)
-		require.Equal(t, "node 1", replica.StalestSession)
+		s := newSite(t, 1, Options{})
+		s.hold(1, nil, s.KeyIn(1, "k"))
+		require.NotEmpty(t, s.coordinator(1).Status().Groups[0].Sessions)
+		require.Nil(t, statusWithoutSessions(s.coordinator(1)).Groups[0].Sessions)
 	})
 }

@@ -212,22 +212,17 @@ func (h health) connectionProblems() []problem {
 	}}
 }
 
-// isRejected reports whether a handshake failed although the peer is working. A peer that has
-// stopped its replicas rejects handshakes too, but that is an outage and not a wrong setting.
-func isRejected(p topology.PeerStatus) bool {
-	var rejection *protocol.PeerRejectedError
-	return errors.As(p.Err, &rejection) && rejection.Reason != protocol.ReasonPeerFailed
-}
+func isRejected(p topology.PeerStatus) bool { return protocol.RejectsWorkingPeer(p.Err) }
 
 func (h health) rejected(blocking bool, peers []topology.PeerStatus) problem {
-	effect := "This process still takes locks through other members."
+	effect := "The two processes cannot work together until that is corrected."
 	if blocking {
 		effect = "This process cannot take locks, but the other members may be working normally."
 	}
 	return problem{
 		Title:    "Connection rejected",
 		Blocking: blocking,
-		Summary:  "A handshake failed because of a certificate, a setting, a version or a data directory. " + effect,
+		Summary:  "A handshake failed because of a certificate, a setting or a version. " + effect,
 		Details:  peerErrors(peers),
 		Steps:    []string{"Follow the advice at the end of the error. Both sides keep retrying, and a replaced certificate needs no restart."},
 		Doc:      "docs/operations.md#troubleshooting",
@@ -368,7 +363,7 @@ func (h health) noQuorum(groups []int) problem {
 	p := problem{
 		Title:    "No quorum",
 		Blocking: true,
-		Summary: fmt.Sprintf("Locks in %s cannot be granted or renewed here, and their leases end within their TTL. Group %d needs %d of its %d voters, and has %d.",
+		Summary: fmt.Sprintf("This process cannot take or renew locks in %s, so it loses its leases there within their TTL. Group %d needs %d of its %d voters; known to be running: %d.",
 			h.formatGroups(groups), groups[0], quorum(first), len(first.Voters), first.Running),
 		Details: h.faultyMembers(func(id coordinator.NodeID) bool { return h.votesIn(id, groups) }),
 		Steps: []string{
@@ -382,8 +377,8 @@ func (h health) noQuorum(groups []int) problem {
 		p.Title += " in " + h.formatGroups(groups)
 	}
 	// A member cannot tell whether all the others have failed or its own network has.
-	isolated := !slices.ContainsFunc(h.status.Peers, func(p topology.PeerStatus) bool { return p.Reachable })
-	if isolated && len(h.status.Peers) > 0 {
+	responds := func(p topology.PeerStatus) bool { return p.Reachable || errors.Is(p.Err, coordinator.ErrPeerRejected) }
+	if !slices.ContainsFunc(h.status.Peers, responds) && len(h.status.Peers) > 0 {
 		p.Summary += " This member reaches no other member: either they are all down, or it is cut off from them."
 	}
 	return p
@@ -508,9 +503,9 @@ func peerErrors(peers []topology.PeerStatus) (details []string) {
 		case errors.Is(p.Err, coordinator.ErrPeerRejected): // names the peer
 			details = append(details, p.Err.Error())
 		case p.NodeID == 0:
-			details = append(details, "cannot use a seed ("+withAddress(p)+")")
+			details = append(details, "no connection to a seed ("+withAddress(p)+")")
 		default:
-			details = append(details, fmt.Sprintf("cannot use node %d (%s)", p.NodeID, withAddress(p)))
+			details = append(details, fmt.Sprintf("no connection to node %d (%s)", p.NodeID, withAddress(p)))
 		}
 	}
 	return details
@@ -525,13 +520,13 @@ func withAddress(p topology.PeerStatus) string {
 	return p.Address + ": " + message
 }
 
-// formatGroups returns text such as "group 2", "groups 1, 3" or "all groups".
+// formatGroups returns text such as "group 2", "groups 1, 3" or "any group".
 func (h health) formatGroups(groups []int) string {
 	if len(groups) == 1 {
 		return fmt.Sprintf("group %d", groups[0])
 	}
 	if len(groups) == len(h.status.Groups) {
-		return "all groups"
+		return "any group"
 	}
 	names := make([]string, len(groups))
 	for i, group := range groups {

@@ -101,6 +101,14 @@ func TestHotKeys_Expiry(t *testing.T) {
 	require.Equal(t, []string{"d 1"}, at(0))
 }
 
+func TestHotKeys_NeverOverestimates(t *testing.T) {
+	h := newHotKeys()
+	for i := range 10 * topKCounters {
+		h.add(noon, fmt.Sprint(i), time.Second)
+	}
+	require.EqualValues(t, 1, h.hottest(noon, 1)[0].Waited)
+}
+
 func TestHotKeys_OutOfOrderEvent(t *testing.T) {
 	start := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	for _, older := range []time.Duration{time.Microsecond, hotKeyPeriod - 1} {

@@ -43,14 +43,14 @@ type overview struct {
 
 // nodeView describes the local node.
 type nodeView struct {
-	Open        bool    `json:"open"` // accepting requests
-	Cluster     string  `json:"cluster"`
-	Name        string  `json:"name"`         // such as "node 2" or "client billing/pod-7"
-	ID          uint64  `json:"id,omitempty"` // 0 on a client
-	Uptime      float64 `json:"uptime_seconds"`
-	Requests    int     `json:"requests"`
-	Clients     int     `json:"clients"` // connected to this member
-	DiskFree    uint64  `json:"disk_free_bytes,omitempty"`
+	Open     bool    `json:"open"` // accepting requests
+	Cluster  string  `json:"cluster"`
+	Name     string  `json:"name"`         // such as "node 2" or "client billing/pod-7"
+	ID       uint64  `json:"id,omitempty"` // 0 on a client
+	Uptime   float64 `json:"uptime_seconds"`
+	Requests int     `json:"requests"`
+	Clients  int     `json:"clients"` // connected to this member
+	DiskFree uint64  `json:"disk_free_bytes,omitempty"`
 	// Problems is empty if the node is healthy.
 	Problems []problem `json:"problems"`
 }
@@ -116,14 +116,14 @@ type groupView struct {
 
 	// From the membership, if it is known.
 	Voters   []coordinator.NodeID `json:"voters,omitempty"`
-	Running int `json:"running_voters,omitempty"`
+	Running  int                  `json:"running_voters,omitempty"`
 	Learners []coordinator.NodeID `json:"learners,omitempty"`
 	Lags     []string             `json:"lags,omitempty"` // the voters that do not keep up
 }
 
 // replicaView describes the local replica of a group.
 type replicaView struct {
-	Leases int `json:"leases"`
+	Leases  int `json:"leases"`
 	Waiters int `json:"waiters"`
 }
 
@@ -141,7 +141,7 @@ type scanInfo struct {
 	Duration float64 `json:"duration_seconds"`
 	Held     int     `json:"held_keys"` // including keys that have only a delay
 	Complete bool    `json:"complete"`
-	Problem string `json:"problem,omitempty"` // why the scan ended early
+	Problem  string  `json:"problem,omitempty"` // why the scan ended early
 }
 
 // leaseList is one page of the lease list.

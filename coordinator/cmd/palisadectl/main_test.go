@@ -359,6 +359,21 @@ func TestHealth_GroupsAndRecovery(t *testing.T) {
 	require.Equal(t, exitUnavailable, code)
 }
 
+func TestStatus_ExplainsLostQuorum(t *testing.T) {
+	info := topology.Cluster{
+		Members: []topology.Member{{ID: 1}, {ID: 2, Problem: "down"}, {ID: 3, Problem: "down"}, {ID: 4, Problem: "down"}, {ID: 5}},
+		Groups: []topology.Group{
+			{Group: 1, Voters: []coordinator.NodeID{1, 4, 5}, Running: 2},
+			{Group: 2, Voters: []coordinator.NodeID{1, 2, 3}, Running: 1},
+		},
+	}
+	var out strings.Builder
+	writer := tabwriter.NewWriter(&out, 0, 0, 1, ' ', 0)
+	statusTable(table{writer}, info)
+	require.NoError(t, writer.Flush())
+	require.Regexp(t, `no quorum in group 2 \(members with a problem: 2,3\)\nNext step: +start .*\nLast resort: .*ends all leases`, out.String())
+}
+
 func TestStatus_ShowsLag(t *testing.T) {
 	info := topology.Cluster{Groups: []topology.Group{{
 		Group: 1, Leader: 1, Voters: []coordinator.NodeID{1, 2, 3, 4, 5}, Running: 5,

@@ -8,9 +8,6 @@ import (
 // ErrPeerRejected is matched by every [*PeerRejectedError].
 var ErrPeerRejected = errors.New("peer rejected")
 
-// ReasonPeerFailed is the Reason of a peer that has stopped its replicas.
-const ReasonPeerFailed = "peer_failed"
-
 // PeerRejectedError describes a rejected handshake to an operator.
 type PeerRejectedError struct {
 	Peer    uint64 // the node ID that the peer reported, or 0
@@ -33,6 +30,21 @@ func (e *PeerRejectedError) Error() string {
 		return fmt.Sprintf("%s rejected this process (%s): %s: %s", peer, e.Reason, e.Detail, e.Advice)
 	}
 	return fmt.Sprintf("this process rejected %s (%s): %s: %s", peer, e.Reason, e.Detail, e.Advice)
+}
+
+// RejectsWorkingPeer reports whether err is a rejected handshake with a peer that may well be voting.
+// Such a peer is no evidence of a lost quorum: if this process has the wrong certificate, for example,
+// all the others work without it. That does not hold for a peer whose storage or data is gone.
+func RejectsWorkingPeer(err error) bool {
+	var e *PeerRejectedError
+	if !errors.As(err, &e) {
+		return false
+	}
+	switch e.Reason {
+	case "peer_failed", "directory", "stale_data_dir":
+		return false
+	}
+	return true
 }
 
 // Is reports whether target is [ErrPeerRejected].
