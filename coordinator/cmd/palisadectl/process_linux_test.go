@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -69,6 +70,9 @@ func TestRun_ProcessTree(t *testing.T) {
 
 	for _, s := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP, syscall.SIGQUIT} {
 		t.Run(unix.SignalName(s), func(t *testing.T) {
+			if s != syscall.SIGTERM {
+				testutil.Integration(t)
+			}
 			catchIfIgnored(s)
 			p := startRun(t, grace, escapes+"exec "+job)
 			jobs := p.pids("job", escapedJobs+1)
@@ -78,6 +82,15 @@ func TestRun_ProcessTree(t *testing.T) {
 			require.NotContains(t, p.out.String(), "goroutine")
 		})
 	}
+	t.Run("script does not continue after its child", func(t *testing.T) {
+		// The script exits with 0 if any of its children gets the signal before it does.
+		const children = 20
+		p := startRun(t, "", fmt.Sprintf(`for i in $(seq %d); do setsid %s & done; trap 'exit 0' CHLD; echo "command $$ ready"; wait`, children, job))
+		p.pids("job", children)
+		p.pids("command", 1)
+		require.NoError(t, p.Process.Signal(syscall.SIGTERM))
+		p.diesOf(syscall.SIGTERM)
+	})
 	t.Run("stopped descendant handles SIGTERM", func(t *testing.T) {
 		p := startRun(t, "", `setsid sh -c 'trap "echo got TERM; exit" TERM; echo "job $$ ready"; kill -s STOP $$' & wait`)
 		awaitStopped(t, p.pids("job", 1)[0])
@@ -98,12 +111,13 @@ func TestRun_ProcessTree(t *testing.T) {
 		jobs := p.pids("job", 1)
 		command := p.pids("command", 1)[0]
 		eventually(t, func() bool { return !exists(command) })
-		startRun(t, "--wait-timeout 200ms", "true").exits(exitNotAcquired)
+		startRun(t, "--wait-timeout 200ms", "true").exits(exitNotAcquired) // time for a wrong release
 		require.NoError(t, p.Process.Signal(syscall.SIGTERM))
 		requireGoneAtRelease(t, member, jobs...)
 		p.diesOf(syscall.SIGTERM)
 	})
 	t.Run("command is killed", func(t *testing.T) {
+		testutil.Integration(t)
 		p := startRun(t, grace, escapes+`read line; kill -s KILL $$`)
 		jobs := p.pids("job", escapedJobs)
 		fmt.Fprintln(p.in)
@@ -111,6 +125,7 @@ func TestRun_ProcessTree(t *testing.T) {
 		p.exits(137)
 	})
 	t.Run("descendant forks while it is killed", func(t *testing.T) {
+		testutil.Integration(t)
 		// Each process starts the next one and exits. The chain ends when the test closes the input.
 		const chain = `trap "" TERM; echo "group $$ ready"; next() { read -t 0 <&3 || next & }; next`
 		p := startRun(t, grace, `exec 3<&0; setsid bash -c '`+chain+`'; exec `+job)
@@ -132,11 +147,13 @@ func TestRun_ProcessTree(t *testing.T) {
 		fmt.Fprintln(p.in)
 		requireGoneAtRelease(t, member, jobs...)
 		p.exits(137)
+		p.await(reaperName + " ended unexpectedly")
 	})
 	t.Run("reaper is stopped", func(t *testing.T) {
 		startRun(t, "", `kill -s STOP $PPID; exit 3`).exits(3)
 	})
 	t.Run("inherited children and descriptors", func(t *testing.T) {
+		testutil.Integration(t)
 		for script, code := range map[string]int{"echo 3 >&3 && echo 4 >&4": 0, "kill -s KILL $PPID; sleep 100": 137} {
 			const caller = `sleep 100 >/dev/null 2>&1 & echo "other $! ready"; exec "$@" 3>&1 4>&1`
 			p := newRun(t, []string{"sh", "-c", caller, "sh"}, "", script)
@@ -148,6 +165,7 @@ func TestRun_ProcessTree(t *testing.T) {
 		}
 	})
 	t.Run("descendant cannot be signaled", func(t *testing.T) {
+		testutil.Integration(t)
 		withoutKill := []string{"setpriv", "--bounding-set=-kill"}
 		const asNobody = "setpriv --reuid=65534 "
 		skipUnlessAllowed(t, append(withoutKill, strings.Fields(asNobody)...))
@@ -161,6 +179,7 @@ func TestRun_ProcessTree(t *testing.T) {
 		p.diesOf(syscall.SIGTERM)
 	})
 	t.Run("process 1", func(t *testing.T) {
+		testutil.Integration(t)
 		container := []string{"unshare", "--user", "--map-root-user", "--pid", "--kill-child", "--mount-proc"}
 		skipUnlessAllowed(t, container)
 		p := newRun(t, container, grace, escapes+`read line; kill -s TERM 1; wait`)
@@ -170,11 +189,24 @@ func TestRun_ProcessTree(t *testing.T) {
 		p.exits(143)
 		startRun(t, "--try", "true").exits(0)
 	})
-	t.Run("lease is lost", func(t *testing.T) {
+	t.Run("palisadectl ignores Ctrl-Z", func(t *testing.T) {
+		p := newRun(t, nil, "", "exec "+job)
+		p.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // SIGTSTP does not stop an orphaned group
+		p.start()
+		p.pids("job", 1)
+		require.NoError(t, p.Process.Signal(syscall.SIGTSTP))
+		require.NoError(t, p.Process.Signal(syscall.SIGTERM))
+		p.diesOf(syscall.SIGTERM)
+	})
+	t.Run("palisadectl is stopped", func(t *testing.T) {
 		testutil.Integration(t)
-		p := startRun(t, "--ttl 8s "+grace, escapes+"wait")
-		p.pids("job", escapedJobs)
-		require.NoError(t, member.Close())
+		p := startRun(t, "--ttl 8s", escapes+"wait")
+		jobs := p.pids("job", escapedJobs)
+		require.NoError(t, p.Process.Signal(syscall.SIGSTOP))
+		// The reaper acts shortly before the lease ends. How shortly depends on the machine's load.
+		eventually(t, func() bool { return !slices.ContainsFunc(jobs, exists) })
+		requireGoneAtRelease(t, member, jobs...)
+		require.NoError(t, p.Process.Signal(syscall.SIGCONT))
 		p.exits(exitLeaseLost)
 	})
 }
@@ -222,24 +254,22 @@ func TestCtrlC_StopsCallingScript(t *testing.T) {
 	member := newTestCluster(t).first
 	const (
 		ctrlC = "\x03"
-		// The script reads from the terminal afterward, so palisadectl must have given it back.
+		// The script reads from the terminal afterward, so palisadectl must have restored it.
 		caller = `"$@"; echo "status $?"; read line && echo "continued with $line"`
 	)
 	bash := []string{"bash", "-c", caller, "bash"}
 
 	// A command that reads from the terminal becomes its foreground process group. Only that group
 	// then receives Ctrl-C.
-	for name, prefix := range map[string]string{"script has the terminal": "", "command has the terminal": "read line; "} {
-		start := func(t *testing.T, script string) *runProcess {
-			p := newRun(t, bash, "--grace-period 50ms", prefix+script)
-			p.startInTerminal()
-			if prefix != "" {
-				fmt.Fprintln(p.in)
-			}
-			return p
-		}
+	for name, c := range map[string]struct{ script, input string }{
+		"script has the terminal":  {},
+		"command has the terminal": {script: "read line; ", input: "\n"},
+		"command handles SIGINT":   {script: "trap 'exit 1' INT; "},
+	} {
 		t.Run(name, func(t *testing.T) {
-			p := start(t, "setsid "+job+" & exec "+job)
+			p := newRun(t, bash, "--grace-period 50ms", c.script+"setsid "+job+" & "+job+" & wait")
+			p.startInTerminal()
+			io.WriteString(p.in, c.input)
 			jobs := p.pids("job", 2)
 			io.WriteString(p.in, ctrlC)
 			requireGoneAtRelease(t, member, jobs...)
@@ -247,17 +277,21 @@ func TestCtrlC_StopsCallingScript(t *testing.T) {
 			p.diesOf(syscall.SIGINT)
 			require.NotContains(t, p.out.String(), "status")
 		})
-		t.Run(name+" and the command handles SIGINT", func(t *testing.T) {
-			p := start(t, "trap 'exit 130' INT; "+job)
-			p.pids("job", 1)
-			io.WriteString(p.in, ctrlC)
-			p.await("status 130")
-			fmt.Fprintln(p.in, "input")
-			p.exits(0)
-			p.await("continued with input")
-		})
 	}
+	t.Run("interactive command uses Ctrl-C itself", func(t *testing.T) {
+		testutil.Integration(t)
+		p := newRun(t, bash, "", "read line; trap 'exit 1' INT; "+job)
+		p.startInTerminal()
+		fmt.Fprintln(p.in)
+		p.pids("job", 1)
+		io.WriteString(p.in, ctrlC)
+		p.await("status 1")
+		fmt.Fprintln(p.in, "input")
+		p.exits(0)
+		p.await("continued with input")
+	})
 	t.Run("command had the terminal and left a descendant", func(t *testing.T) {
+		testutil.Integration(t)
 		p := newRun(t, bash, "--grace-period 50ms", `read line; setsid `+job+` & echo "command $$ ready"`)
 		p.startInTerminal()
 		fmt.Fprintln(p.in)
