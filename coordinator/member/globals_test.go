@@ -17,7 +17,7 @@ func TestImport_RegistersOnlyDocumentedGlobals(t *testing.T) {
 	var vars, flags []string
 	expvar.Do(func(v expvar.KeyValue) { vars = append(vars, v.Key) })
 	flag.VisitAll(func(f *flag.Flag) {
-		if !strings.HasPrefix(f.Name, "test.") {
+		if !strings.HasPrefix(f.Name, "test.") && f.Name != "record-datadir" { // golden_test.go defines that one
 			flags = append(flags, f.Name)
 		}
 	})
