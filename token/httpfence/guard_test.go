@@ -205,7 +205,7 @@ func TestGuard_RejectsReusedKey(t *testing.T) {
 		"NoBody": {token: 4, key: "bill", path: "/documents/7/pay?now=1"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			problem := s.do(other).requireProblem(t, 422, "operation-reused")
+			problem := s.do(other).requireProblem(t, 422, "idempotency-key-reused")
 			require.ErrorIs(t, problem, httpfence.ErrReused)
 			require.ErrorIs(t, problem, token.ErrInvalid)
 			require.Equal(t, token.Token(5), s.highest("/documents/7"))
@@ -219,7 +219,7 @@ func TestGuard_RejectsReusedKey(t *testing.T) {
 func TestConfig_RequireIdempotencyKey(t *testing.T) {
 	var handler echoHandler
 	s := serve(t, httpfence.Config{RequireIdempotencyKey: true}, handler.ServeHTTP)
-	s.do(call{token: 5}).requireProblem(t, 400, "missing-operation")
+	s.do(call{token: 5}).requireProblem(t, 400, "missing-idempotency-key")
 	require.Zero(t, s.highest("/documents/7"))
 	require.Equal(t, 200, s.do(call{token: 5, key: "a"}).status)
 	require.Equal(t, 200, s.do(call{token: 5, method: "GET"}).status, "reads need no key")

@@ -50,13 +50,13 @@ var (
 		"Invalid request", OutcomeNotApplied, token.ErrInvalid, false}
 	kindMissingToken = kind{"missing-token", http.StatusPreconditionRequired,
 		"Missing fencing token", OutcomeNotApplied, token.ErrInvalid, false}
-	kindMissingKey = kind{"missing-operation", http.StatusBadRequest,
+	kindMissingKey = kind{"missing-idempotency-key", http.StatusBadRequest,
 		"Missing idempotency key", OutcomeNotApplied, token.ErrInvalid, false}
 	kindStale = kind{"stale-token", http.StatusPreconditionFailed,
 		"Stale fencing token", OutcomeNotApplied, token.ErrStale, false}
 	kindRejectedToken = kind{"rejected-token", http.StatusBadRequest,
 		"Fencing token rejected", OutcomeNotApplied, token.ErrInvalid, false}
-	kindReused = kind{"operation-reused", http.StatusUnprocessableEntity,
+	kindReused = kind{"idempotency-key-reused", http.StatusUnprocessableEntity,
 		"Idempotency key reused", OutcomeNotApplied, ErrReused, false}
 	kindTooLarge = kind{"body-too-large", http.StatusRequestEntityTooLarge,
 		"Request body too large", OutcomeNotApplied, token.ErrInvalid, false}
@@ -70,7 +70,7 @@ var (
 		"Upstream unreachable", OutcomeNotApplied, ErrUnavailable, true}
 	kindUnknown = kind{"outcome-unknown", http.StatusConflict,
 		"Outcome unknown", OutcomeUnknown, token.ErrUnknownOutcome, false}
-	kindNotStored = kind{"answer-not-kept", http.StatusConflict,
+	kindNotStored = kind{"response-not-stored", http.StatusConflict,
 		"Response not stored", OutcomeApplied, ErrResponseNotStored, false}
 )
 

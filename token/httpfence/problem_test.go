@@ -32,17 +32,17 @@ var pinned = []struct {
 }{
 	{"invalid-request", 400, OutcomeNotApplied, []error{token.ErrInvalid}, false},
 	{"missing-token", 428, OutcomeNotApplied, []error{token.ErrInvalid}, false},
-	{"missing-operation", 400, OutcomeNotApplied, []error{token.ErrInvalid}, false},
+	{"missing-idempotency-key", 400, OutcomeNotApplied, []error{token.ErrInvalid}, false},
 	{"stale-token", 412, OutcomeNotApplied, []error{token.ErrStale}, false},
 	{"rejected-token", 400, OutcomeNotApplied, []error{token.ErrInvalid}, false},
-	{"operation-reused", 422, OutcomeNotApplied, []error{ErrReused, token.ErrInvalid}, false},
+	{"idempotency-key-reused", 422, OutcomeNotApplied, []error{ErrReused, token.ErrInvalid}, false},
 	{"body-too-large", 413, OutcomeNotApplied, []error{token.ErrInvalid}, false},
 	{"body-too-slow", 408, OutcomeNotApplied, []error{ErrUnavailable}, false},
 	{"busy", 503, OutcomeNotApplied, []error{ErrUnavailable}, true},
 	{"store-unavailable", 503, OutcomeNotApplied, []error{ErrUnavailable}, true},
 	{"upstream-unreachable", 502, OutcomeNotApplied, []error{ErrUnavailable}, true},
 	{"outcome-unknown", 409, OutcomeUnknown, []error{token.ErrUnknownOutcome}, false},
-	{"answer-not-kept", 409, OutcomeApplied, []error{ErrResponseNotStored}, false},
+	{"response-not-stored", 409, OutcomeApplied, []error{ErrResponseNotStored}, false},
 }
 
 func TestProblem_RoundTrip(t *testing.T) {

@@ -137,7 +137,7 @@ func TestReplay_OversizedResponse(t *testing.T) {
 				require.Equal(t, first.body, again.body)
 				return
 			}
-			problem := again.requireProblem(t, 409, "answer-not-kept")
+			problem := again.requireProblem(t, 409, "response-not-stored")
 			require.Equal(t, 201, problem.Original)
 			require.Equal(t, httpfence.OutcomeApplied, problem.Outcome)
 			require.Equal(t, "/documents/7", problem.Resource)
