@@ -61,7 +61,7 @@
 //
 // TestSoak runs three members and two clients with default storage settings, and injects one fault
 // about every 15 seconds. It fails if the heap, goroutines or descriptors of a process that is never
-// restarted, or the disk use of any member, grow from the second third of the run to the last:
+// restarted, or the members' peak disk use, grow from the second third of the run to the last:
 //
 //	go test ./coordinator/internal/testing/e2e -v -run TestSoak -soak 1h -timeout 0
 //

@@ -64,6 +64,7 @@ type Node struct {
 	probes   *probes                       // from StartProbes
 	diskFree atomic.Uint64
 	counters workload.Counters
+	fresh    atomic.Uint64 // keys locked because of NodeConfig.FreshKeys
 }
 
 // NodeConfig is the argument of Node.Open.
@@ -91,6 +92,7 @@ type NodeConfig struct {
 	LongHolds      bool          // workers sometimes hold a lease for up to two TTLs
 	AllFeatures    bool          // workers also use lock modes, delays, Revoke, Watch and nested acquires
 	FixedTTL       bool          // workers never choose another TTL
+	FreshKeys      bool          // besides its workers, the node keeps locking keys that were never used before
 	Observed       bool          // the node has logs of lock events, metrics and a dashboard
 	ReportSteps    bool          // the node calls Register.Step around each membership step
 	HostnamePrefix string        // if set, the hostname becomes this prefix plus the node ID
@@ -445,6 +447,7 @@ const (
 	snapshotsInstalled = "snapshots installed"
 	watchStates        = "watch states checked"
 	nestedGranted      = "nested acquires granted"
+	freshKeysLocked    = "fresh keys locked"
 	cachedGrants       = "grants from memory"
 	earlyCampaigns     = "fast failover campaigns"
 	deadlocksDetected  = "deadlocks detected"
@@ -466,6 +469,7 @@ func (n *Node) Sample(_ Empty, s *Sample) error {
 			expiredWhileValid:         counters.LostExpired,
 			watchStates:               n.counters.Watched.Load(),
 			nestedGranted:             n.counters.Nested.Load(),
+			freshKeysLocked:           n.fresh.Load(),
 			cachedGrants:              n.counters.Cached.Load(),
 			deadlocksDetected:         counters.Deadlocks,
 		},

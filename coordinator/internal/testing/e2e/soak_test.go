@@ -36,6 +36,7 @@ func TestSoak(t *testing.T) {
 	c.config.ElectionTimeout = c.config.TTL / 4
 	c.config.AllFeatures = true
 	c.config.Observed = true
+	c.config.FreshKeys = true
 	c.addClient()
 	c.addClient()
 	c.addProxies()
@@ -64,14 +65,14 @@ func TestSoak(t *testing.T) {
 	}
 	n.count(c.finish())
 
+	require.NotZero(t, n.counters()[freshKeysLocked])
 	for _, id := range n.neverRestarted {
 		for _, r := range processResources {
-			checkFlat(t, id, r, samples)
+			checkFlat(t, r, samples, id)
 		}
 	}
-	for _, id := range c.ids {
-		checkFlat(t, id, diskResource, samples)
-	}
+	// The members count together, because one that was wiped fills its log anew.
+	checkFlat(t, diskResource, samples, c.ids...)
 }
 
 // usage is what one node used at one time.
@@ -121,12 +122,12 @@ var diskResource = resource{"peak disk use in KiB", func(u usage) int { return u
 
 func median(values []int) int { return slices.Sorted(slices.Values(values))[len(values)/2] }
 
-// checkFlat compares a node's use of r in the last third of the run with that in the second.
-func checkFlat(t *testing.T, id nodeID, r resource, samples []usage) {
+// checkFlat compares the nodes' use of r in the last third of the run with that in the second.
+func checkFlat(t *testing.T, r resource, samples []usage, ids ...nodeID) {
 	t.Helper()
 	var thirds [3][]int
 	for _, u := range samples {
-		if u.node == id {
+		if slices.Contains(ids, u.node) {
 			third := min(3*u.elapsed / *soakTime, 2)
 			thirds[third] = append(thirds[third], r.value(u))
 		}
@@ -136,7 +137,7 @@ func checkFlat(t *testing.T, id nodeID, r resource, samples []usage) {
 		require.NotEmpty(t, values, "the run is too short")
 		summaries[i] = r.summary(values)
 	}
-	result := fmt.Sprintf("node %d: %s in each third of the run: %v", id, r.name, summaries)
+	result := fmt.Sprintf("nodes %v: %s in each third of the run: %v", ids, r.name, summaries)
 	t.Log(result)
 	limit := float64(summaries[1]) * (1 + r.tolerance)
 	assert.LessOrEqual(t, float64(summaries[2]), limit, result)

@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"time"
 
@@ -132,8 +133,32 @@ func (n *Node) StartWorkers(load Workload, _ *Empty) error {
 		p.workers = append(p.workers, w)
 		p.wg.Go(w.loop)
 	}
+	if n.config.FreshKeys {
+		p.wg.Go(p.lockFreshKeys)
+	}
 	n.pool = p
 	return nil
+}
+
+// lockFreshKeys locks and releases new keys until the pool stops. Any state that outlives its key then
+// shows as growth. The requests are large, so that the Raft log reaches its full size within minutes.
+func (p *workerPool) lockFreshKeys() {
+	const (
+		interval       = 50 * time.Millisecond
+		keysPerRequest = 8
+	)
+	padding := strings.Repeat("x", 200)
+	for request := 0; wait.Sleep(p.ctx, interval); request++ {
+		keys := make([]string, keysPerRequest)
+		for i := range keys {
+			keys[i] = fmt.Sprintf("{%s/%d}/%d/%s", p.Name, request, i, padding)
+		}
+		// A fault may fail the call. The workers check which errors are allowed.
+		err := p.Coordinator.DoAll(p.ctx, keys, func(context.Context, *coordinator.LeaseSet) error { return nil })
+		if err == nil {
+			p.node.fresh.Add(keysPerRequest)
+		}
+	}
 }
 
 // SwitchRound returns once no worker uses the previous round's keys or journal.
