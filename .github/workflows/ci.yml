@@ -20,7 +20,7 @@ jobs:
         with:
           go-version: "1.26"
           cache-dependency-path: "**/go.sum"
-      - uses: mamba-org/setup-micromamba@v2 # for SeaweedFS
+      - uses: mamba-org/setup-micromamba@v2 # for SeaweedFS, Kubernetes and Compose
       - run: bash .ci/run ${{ github.event_name == 'schedule' && 'nightly fuzz mutation' || '' }}
 
   minimum-go:
