@@ -8,7 +8,7 @@
 //
 // The systems take short turns in random order, and ratios are computed between
 // the turns of one round, which reduces the effect of changing machine load. See
-// docs/benchmarks.md for the method.
+// README.md for the method.
 package main
 
 import (
