@@ -1,5 +1,5 @@
 # Every target is a step of .ci/run; see docs/testing.md.
-STEPS := test lint simulation decoders integration modules portable api consumer deploy fuzz mutation
+STEPS := test lint simulation decoders integration modules portable api consumer deploy soak fuzz mutation
 
 .PHONY: check nightly $(STEPS)
 
@@ -7,7 +7,7 @@ check:
 	@bash .ci/run
 
 nightly:
-	@bash .ci/run nightly fuzz mutation
+	@bash .ci/run nightly soak fuzz mutation
 
 $(STEPS):
 	@bash .ci/run $@
