@@ -90,7 +90,7 @@ func invalidError(op string, problems []error) error {
 }
 
 // shellSyntax matches a path with a quote, a tilde or a variable that nothing has expanded.
-var shellSyntax = regexp.MustCompile(`^["'~]|\$[({]`)
+var shellSyntax = regexp.MustCompile(`^["'~$]|\$[({]|/\$[A-Z_]+(/|$)`)
 
 func readDir(env *setting.Env) string {
 	dir := env.String(setting.Dir)
@@ -151,13 +151,16 @@ func (c *Config) checkJoin(env *setting.Env) {
 // PALISADE_PEERS. Each would start as a cluster of its own, and all three would grant the same key.
 // So the variables that only make sense with peers are errors here.
 func (c *Config) checkSingleNode(env *setting.Env) {
-	needPeers := env.NamesOfSet(setting.NodeID, setting.Listen)
+	needPeers := env.NamesOfSet(setting.NodeID, setting.PodName, setting.Listen, setting.Seeds)
 	needPeers = append(needPeers, env.NamesOfSet(setting.Certificates...)...)
 	if env.Bool(setting.Insecure) {
 		needPeers = append(needPeers, setting.Insecure.Variable)
 	}
 	if c.Join {
 		needPeers = append(needPeers, setting.Join.Variable)
+	}
+	if c.Replicas != 0 {
+		needPeers = append(needPeers, setting.Replicas.Variable)
 	}
 	if len(needPeers) > 0 {
 		env.Rejectf(setting.Peers, "%v or %v is missing: set one of them, or unset %s to run a single node without a network",

@@ -3,6 +3,7 @@ package member
 import (
 	"fmt"
 	"log/slog"
+	"net"
 	"os"
 	"reflect"
 	"regexp"
@@ -214,18 +215,23 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 	setHostname(t, "app-0")
 	for base, cases := range map[string]map[string]string{
 		"": {
-			"":                    "$DIR is missing",
-			"DIR=ca.pem":          "$DIR .* is a file",
-			"DIR=ca.pem/d":        "$DIR: .*ca.pem",
-			`DIR="/data"`:         "$DIR .* no shell",
-			"DIR=~/data":          "$DIR .* no shell",
-			"DIR=/data/$(POD)":    "$DIR .* no shell",
-			"DIR=d|INSECURE=true": "$PEERS or $SERVICE is missing.* $INSECURE",
-			"DIR=d|NODE_ID=2":     "$PEERS or $SERVICE is missing.* $NODE_ID",
-			"DIR=d|JOIN=true":     "$PEERS or $SERVICE is missing.* $JOIN",
-			"DIR=d|LISTEN=:1":     "$PEERS or $SERVICE is missing.* $LISTEN",
-			"DIR=d|CERT=c":        "$PEERS or $SERVICE is missing.* $CERT",
-			"DIR=d|INSECURE=yes":  "$INSECURE .* true or false",
+			"":                     "$DIR is missing",
+			"DIR=ca.pem":           "$DIR .* is a file",
+			"DIR=ca.pem/d":         "$DIR: .*ca.pem",
+			`DIR="/data"`:          "$DIR .* no shell",
+			"DIR=~/data":           "$DIR .* no shell",
+			"DIR=/data/$(POD)":     "$DIR .* no shell",
+			"DIR=/data/$HOSTNAME":  "$DIR .* no shell",
+			"DIR=$HOME/data":       "$DIR .* no shell",
+			"DIR=d|POD_NAME=app-1": "$PEERS or $SERVICE is missing.* $POD_NAME",
+			"DIR=d|REPLICAS=3":     "$PEERS or $SERVICE is missing.* $REPLICAS",
+			"DIR=d|ENDPOINTS=a:1":  "$PEERS or $SERVICE is missing.* $ENDPOINTS",
+			"DIR=d|INSECURE=true":  "$PEERS or $SERVICE is missing.* $INSECURE",
+			"DIR=d|NODE_ID=2":      "$PEERS or $SERVICE is missing.* $NODE_ID",
+			"DIR=d|JOIN=true":      "$PEERS or $SERVICE is missing.* $JOIN",
+			"DIR=d|LISTEN=:1":      "$PEERS or $SERVICE is missing.* $LISTEN",
+			"DIR=d|CERT=c":         "$PEERS or $SERVICE is missing.* $CERT",
+			"DIR=d|INSECURE=yes":   "$INSECURE .* true or false",
 		},
 		memberEnv: {
 			"CLUSTER=":                       "$CLUSTER is missing",
@@ -302,6 +308,13 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 		}
 	}
 
+	// A key without its PEM header, and an encoded key in quotes.
+	for _, prefix := range []string{"MC4CAQAwBQYDK2VwBCIEI", `"LS0tLS1CRUdJT`} {
+		setEnv(t, memberEnv, "KEY="+prefix+strings.Repeat("secret/", 7))
+		_, err := ConfigFromEnv()
+		requireProblems(t, err, "$KEY names no file")
+	}
+
 	setEnv(t, podEnv)
 	setHostname(t, "laptop")
 	_, err := ConfigFromEnv()
@@ -349,7 +362,7 @@ func TestConfigFromEnv_Warnings(t *testing.T) {
 		"SERVICE=|INSECURE=false": "running as a single node",
 	} {
 		t.Run(env, func(t *testing.T) {
-			log := setEnv(t, podEnv, env)
+			log := setEnv(t, podEnv, "REPLICAS=0", env)
 			_, err := ConfigFromEnv()
 			require.NoError(t, err)
 			require.Regexp(t, want, log.String())
@@ -391,7 +404,26 @@ func TestOpenOrConnect_StartsEitherRole(t *testing.T) {
 	}
 
 	require.Empty(t, start(memberEnv, shared, "PEERS=1="+address).Client)
-	require.Equal(t, "worker", start(clientEnv, shared).Client)
+	require.Equal(t, "worker", start(clientEnv, shared, "JOIN=false").Client)
+}
+
+func TestOpenOrConnect_NamesUnusableDirectoryAndAddress(t *testing.T) {
+	t.Chdir(t.TempDir())
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer listener.Close()
+	setEnv(t, "DIR=data|CLUSTER=c|INSECURE=true|NODE_ID=1|PEERS=1=a:1|LISTEN="+listener.Addr().String())
+	_, err = OpenOrConnect(t.Context())
+	require.ErrorIs(t, err, transport.ErrAddressInUse)
+	require.ErrorContains(t, err, "PALISADE_LISTEN")
+
+	// Unlike a missing permission, a dangling link also stops root from creating the directory.
+	if err := os.Symlink("absent/volume", "link"); err != nil {
+		t.Skip(err)
+	}
+	setEnv(t, "DIR=link/data")
+	_, err = OpenOrConnect(t.Context())
+	require.ErrorContains(t, err, "PALISADE_DIR")
 }
 
 func TestOpenOrConnect_Errors(t *testing.T) {

@@ -50,7 +50,11 @@ func checkRole(env *setting.Env) {
 	hasSeeds := env.IsSet(setting.Seeds)
 	hasPeers := env.IsSet(setting.Peers) || env.IsSet(setting.Service)
 	// Other settings of members, such as the zone, may come from a template that both roles share.
-	memberOnly := env.NamesOfSet(setting.NodeID, setting.Peers, setting.Service, setting.InitialMembers, setting.Join, setting.Listen)
+	memberOnly := env.NamesOfSet(setting.NodeID, setting.Peers, setting.Service, setting.InitialMembers)
+	if !hasDir && env.Bool(setting.Join) {
+		memberOnly = append(memberOnly, setting.Join.Variable)
+	}
+	memberOnly = append(memberOnly, env.NamesOfSet(setting.Listen)...)
 
 	switch {
 	case !hasDir && !hasSeeds && len(memberOnly) == 0:

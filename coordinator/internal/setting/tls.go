@@ -3,6 +3,7 @@ package setting
 import (
 	"fmt"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -40,16 +41,22 @@ func (e *Env) TLS() transport.TLS {
 	return transport.TLS{CAFile: e.String(CACert), CertFile: e.String(Cert), KeyFile: e.String(Key), Mapper: mapper}
 }
 
+// base64Line matches part of any private key in base64. The shortest, for Ed25519, has 64 characters.
+var base64Line = regexp.MustCompile(`[A-Za-z0-9+/]{60}`)
+
 // checkFile adds a problem unless s names a file that this process can read.
 func (e *Env) checkFile(s Setting) {
 	const pemStart, pemStartInBase64 = "-----BEGIN", "LS0tLS1CRUdJT"
 	path := e.String(s)
+	_, statErr := os.Stat(path)
 	switch {
 	case path == "":
 		e.Addf("%v is missing: set it to the path of a PEM file; TLS needs a CA, a certificate and a key", s)
 	case strings.Contains(path, pemStart) || strings.HasPrefix(path, pemStartInBase64):
 		// The error of os.Open would quote the value, and so put a private key into a log.
 		e.Addf("%v holds the contents of a PEM file: set it to the file's path", s)
+	case statErr != nil && base64Line.MatchString(path):
+		e.Addf("%v names no file that this process can find, and is not shown because it may be an encoded key: set it to the path of a PEM file", s)
 	default:
 		if err := checkReadable(path); err != nil {
 			e.Addf("%v: %w; set it to the path of a PEM file that this process can read", s, err)

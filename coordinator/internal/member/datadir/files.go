@@ -54,7 +54,7 @@ func checkAccess(dir string) error {
 		err = cmp.Or(err, filepath.WalkDir(filepath.Join(dir, name), checkEntry))
 	}
 	if err != nil {
-		return fmt.Errorf("data directory: %w", err)
+		return fmt.Errorf("data directory: %w; check Dir (PALISADE_DIR)", err)
 	}
 	return nil
 }

@@ -234,7 +234,7 @@ func Open(dir, cluster string, node catalog.NodeID) (*Identity, error) {
 // is in use or does not match the arguments is left unchanged.
 func (o Options) Open(dir, cluster string, node catalog.NodeID) (*Identity, error) {
 	if err := makeDir(filepath.Clean(dir)); err != nil {
-		return nil, fmt.Errorf("data directory: %w", err)
+		return nil, fmt.Errorf("data directory: %w; check Dir (PALISADE_DIR)", err)
 	}
 	lock, err := lockDir(dir, os.O_RDWR|os.O_CREATE)
 	if err != nil {
