@@ -80,7 +80,8 @@ type Handler struct {
 // Install appends observers for logs, metrics and the dashboard to the Observers of a member.Config
 // or [coordinator.ClientConfig], and returns their handler. Call it before Open or Connect, once for
 // each Coordinator that runs at a time. If the configuration is used again, for example after Close, the
-// handler reports on the new Coordinator.
+// handler reports on the new Coordinator. If observers is nil, Install logs an error to [slog.Default],
+// and the handler never becomes ready.
 //
 // Lock events are logged to the configuration's Logger, or to [slog.Default] if that is nil. Install
 // starts no goroutine, and uses Prometheus's default registry only if that is Options.Registry.
@@ -92,6 +93,10 @@ func Install(observers *[]coordinator.Observer, o Options) *Handler {
 		exporter:  promhttp.HandlerFor(register(m, o.Registry), promhttp.HandlerOpts{}),
 		dashboard: http.StripPrefix(dashboardPath, d),
 	}
+	if observers == nil {
+		slog.Error("observe.Install got a nil pointer, so its handler will never be ready; pass &cfg.Observers")
+		return h
+	}
 	// Copies of a configuration share the slice's spare capacity.
 	*observers = append(slices.Clip(*observers), m, d, newObserver(h, o.Logs))
 	return h
@@ -99,6 +104,9 @@ func Install(observers *[]coordinator.Observer, o Options) *Handler {
 
 // register implements Options.Registry. It returns what /metrics serves.
 func register(m *metrics.Metrics, application prometheus.Registerer) prometheus.Gatherer {
+	if registry, ok := application.(*prometheus.Registry); ok && registry == nil {
+		application = nil // for example, an optional field of the application's own configuration
+	}
 	if application != nil {
 		err := application.Register(m)
 		if err != nil {

@@ -193,6 +193,46 @@ func TestInstall_Registry(t *testing.T) {
 	})
 }
 
+func TestInstall_NilArguments(t *testing.T) {
+	var out strings.Builder
+	testutil.SetDefaultLogger(t, slog.New(slog.NewTextHandler(&out, nil)))
+	var registry *prometheus.Registry
+	h := observe.Install(new([]coordinator.Observer), observe.Options{Registry: registry})
+	require.Contains(t, body(h, "/metrics"), "\ngo_goroutines ")
+	require.Empty(t, out.String())
+
+	h = observe.Install(nil, observe.Options{})
+	require.Equal(t, notReady, probe(h))
+	require.Contains(t, out.String(), "&cfg.Observers")
+}
+
+// blockedWriter blocks until it is closed.
+type blockedWriter chan struct{}
+
+func (w blockedWriter) Write(p []byte) (int, error) {
+	<-w
+	return len(p), nil
+}
+
+// The test uses real time, because the second record waits for the handler's mutex.
+func TestInstall_BlockedLogger(t *testing.T) {
+	testutil.Integration(t)
+	out := make(blockedWriter)
+	defer close(out)
+	cfg := member.Config{Dir: t.TempDir(), Groups: 1}
+	cfg.Logger = slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelDebug}))
+	h := observe.Install(&cfg.Observers, observe.Options{})
+	c, err := member.Open(t.Context(), cfg)
+	require.NoError(t, err)
+	lease, err := c.Acquire(t.Context(), "report")
+	require.NoError(t, err)
+	require.NoError(t, lease.Release(t.Context()))
+	require.Contains(t, body(h, "/metrics"), "\npalisade_up 1\n")
+	require.Equal(t, http.StatusOK, get(h, "/dashboard/").Code)
+	require.NoError(t, c.Close())
+	require.Equal(t, notReady, probe(h))
+}
+
 func TestHandler_Paths(t *testing.T) {
 	h := observe.Install(new([]coordinator.Observer), observe.Options{})
 	for _, mount := range []struct{ pattern, strip string }{{"/", ""}, {"/locks/", "/locks"}, {"/locks/", "/locks/"}} {
