@@ -48,6 +48,7 @@ func run(t *testing.T, test func(*fixture)) {
 		time.Sleep(time.Minute)
 		synctest.Wait()
 		f.equal("clients", s.Clients(), 0)
+		f.equal("connections", f.connections(), 0)
 		s.mu.Lock()
 		entries := len(s.conns) + len(s.attached) + len(s.byMember)
 		s.mu.Unlock()
@@ -81,6 +82,12 @@ func (f *fixture) contains(got any, want string) {
 
 // allowConnections replaces the limit on connections. There must be none yet.
 func (f *fixture) allowConnections(n int) { f.server.connections = fair.NewQuota(n, "connections", "") }
+
+// connections returns the number of connections of clients.
+func (f *fixture) connections() int {
+	otherNodes, total := f.server.connections.Used(fair.Name{})
+	return total - otherNodes
+}
 
 // fill takes all free slots of s.
 func fill(s *fair.Semaphore) {

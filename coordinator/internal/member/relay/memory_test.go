@@ -103,7 +103,7 @@ func TestServer_ReclaimsIncompleteFrames(t *testing.T) {
 						_, _ = conn.Write([]byte{0}) // fails once the connection is reclaimed
 					}
 				}
-				f.equal("clients", f.server.Clients(), 1+limit/frameBytes)
+				f.equal("connections", f.connections(), 1+limit/frameBytes)
 				f.contains(&f.log, "buffers for incoming frames are full")
 				good.commit(largeBatch()...)
 				f.must(good.Err())
@@ -166,7 +166,7 @@ func TestServer_NodesCountAgainstConnectionLimit(t *testing.T) {
 		}
 		f.equal("other member accepted", accepted(3), true)
 		f.connect(victim).commit()
-		f.equal("clients", f.server.Clients(), 1)
+		f.equal("connections", f.connections(), 1)
 	})
 }
 
@@ -258,7 +258,7 @@ func TestServer_MemoryIsWithinDocumentedLimit(t *testing.T) {
 					_, _ = f.hostile(address, adminName, config).Write(tc.input) // fails once the connection is reclaimed
 				}
 				used := liveBytes() - before
-				t.Logf("%d connections remain and use %d MiB", f.server.Clients(), used>>20)
+				t.Logf("%d connections remain and use %d MiB", f.connections(), used>>20)
 				if used > tc.limit {
 					t.Errorf("connections use %d MiB, want at most %d", used>>20, tc.limit>>20)
 				}

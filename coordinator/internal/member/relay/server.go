@@ -103,6 +103,7 @@ type Server struct {
 	conns    map[*serverConn]struct{}
 	attached map[statemachine.Owner]*serverConn // see setAttached
 	byMember map[statemachine.NodeID]int        // see connsPerMember
+	byClient map[statemachine.Owner]int         // the number of connections of each client process
 }
 
 // NewServer returns a Server. The logger must not block.
@@ -130,6 +131,7 @@ func NewServer(replicas protocol.Replicas, cluster protocol.Cluster, limits Limi
 		conns:       map[*serverConn]struct{}{},
 		attached:    map[statemachine.Owner]*serverConn{},
 		byMember:    map[statemachine.NodeID]int{},
+		byClient:    map[statemachine.Owner]int{},
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.latest.Store(&cluster)
@@ -222,10 +224,13 @@ func (s *Server) Stop() {
 	}
 }
 
-// Clients returns the number of connected clients.
+// Clients returns the number of connected client processes. A client can have several connections
+// for a while: it may dial a member both as a seed and by its address, or replace a connection
+// that the member has not yet seen fail.
 func (s *Server) Clients() int {
-	otherNodes, total := s.connections.Used(fair.Name{})
-	return total - otherNodes
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.byClient)
 }
 
 var (
@@ -284,6 +289,9 @@ func (s *Server) add(c *serverConn) error {
 		return fmt.Errorf("%w: %w", errLimit, err)
 	}
 	s.conns[c] = struct{}{}
+	if c.process.IsClient() {
+		s.byClient[c.owner]++
+	}
 	return nil
 }
 
@@ -291,6 +299,9 @@ func (s *Server) remove(c *serverConn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.conns, c)
+	if c.process.IsClient() {
+		decrement(s.byClient, c.owner)
+	}
 	if s.attached[c.owner] == c {
 		delete(s.attached, c.owner)
 	}

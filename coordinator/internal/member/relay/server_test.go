@@ -101,7 +101,7 @@ func TestServer_BadRequestClosesOnlyItsConnection(t *testing.T) {
 				good, bad := f.connect(victim), f.rawSession(attacker)
 				_ = bad.Send(tc.frame) // fails if the server disconnects before it has read all
 				f.contains(&f.log, tc.log)
-				f.equal("clients", f.server.Clients(), 1)
+				f.equal("connections", f.connections(), 1)
 				f.equal("proposals", f.host.Proposals.Load(), int64(2))
 				good.commit()
 			})
@@ -166,7 +166,7 @@ func TestServer_BadHello(t *testing.T) {
 				_, welcome := f.hello(transport.Identity{Client: tc.client}, tc.hello)
 				f.contains(welcome.Error, tc.log)
 				f.contains(&f.log, tc.log)
-				f.equal("clients", f.server.Clients(), 0)
+				f.equal("connections", f.connections(), 0)
 			})
 		})
 	}
@@ -253,7 +253,7 @@ func TestServer_FloodIsBounded(t *testing.T) {
 				time.Sleep(2 * time.Second)
 				f.wantIdle()
 				f.equal("resumed", done.Load(), true)
-				f.equal("clients", f.server.Clients(), 2)
+				f.equal("connections", f.connections(), 2)
 			})
 		})
 	}
@@ -304,7 +304,7 @@ func TestServer_DisconnectsClientThatStopsReading(t *testing.T) {
 					f.cluster.Apply(1, slow.next())
 				}
 				f.contains(&f.log, cause)
-				f.equal("clients", f.server.Clients(), 1)
+				f.equal("connections", f.connections(), 1)
 				f.equal("lease survives", good.query(key(1, 0)).Found, true)
 				f.wantIdle()
 			})
@@ -346,7 +346,7 @@ func TestServer_ConcurrentAttachesOfOneOwner(t *testing.T) {
 			synctest.Wait()
 		}
 		time.Sleep(2 * time.Second)
-		f.equal("clients", f.server.Clients(), 1)
+		f.equal("connections", f.connections(), 1)
 		f.equal("subscriptions", f.host.Subscribers(), 1)
 	})
 }
@@ -558,5 +558,22 @@ func TestServer_RefusesUnsupportedRequestAndKeepsConnection(t *testing.T) {
 		delete(revoke, 99)
 		f.equal("error", ask(revokeRequest).Error, "")
 		f.equal("revoked", f.host.LastChange.Load() != nil, true)
+	})
+}
+
+// A client may dial a member both as a seed and by its address, and a connection that it has
+// abandoned takes seconds to end.
+func TestServer_CountsEachClientOnce(t *testing.T) {
+	run(t, func(f *fixture) {
+		first := f.raw(wire.Secret{1})
+		second := f.raw(wire.Secret{1})
+		f.raw(wire.Secret{2})
+		f.equal("clients", f.server.Clients(), 2)
+		first.Close()
+		synctest.Wait()
+		f.equal("clients", f.server.Clients(), 2)
+		second.Close()
+		synctest.Wait()
+		f.equal("clients", f.server.Clients(), 1)
 	})
 }

@@ -24,6 +24,6 @@ func TestServer_ClientsCannotExhaustFileDescriptors(t *testing.T) {
 			f.hello(transport.Identity{Client: "app"}, wire.Hello{})
 		}
 		synctest.Wait()
-		f.equal("clients", f.server.Clients(), 50)
+		f.equal("connections", f.connections(), 50)
 	})
 }
