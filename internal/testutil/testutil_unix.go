@@ -57,5 +57,5 @@ func writableBytes(dir string) uint64 {
 	if unix.Access(dir, unix.W_OK) != nil || unix.Statfs(dir, &fs) != nil {
 		return 0
 	}
-	return fs.Bavail * uint64(fs.Bsize)
+	return uint64(max(0, fs.Bavail)) * uint64(fs.Bsize) // signed on some systems
 }
