@@ -10,10 +10,10 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-const (
-	writeInterval = time.Second
-	writeTimeout  = 10 * time.Second
-)
+const writeInterval = time.Second
+
+// writeTimeout is replaced by the test.
+var writeTimeout = 10 * time.Second
 
 const (
 	ledgerSchema = `CREATE TABLE IF NOT EXISTS ledger (

@@ -45,6 +45,8 @@ const (
 
 func TestMain(m *testing.M) {
 	if os.Getenv(serviceVariable) != "" {
+		// The test delays a write until the writer has a successor, however long that takes.
+		writeTimeout = memberTTL
 		main()
 		return
 	}
