@@ -86,7 +86,9 @@ contexts: [{name: test, context: {cluster: test, user: test, namespace: ledger}}
 	})
 
 	common := []string{"--kubeconfig", k.path("kubeconfig"), "--leader-elect=false", "--secure-port=0"}
-	start(t, exec.Command("kube-scheduler", common...))
+	// The scheduler may retry a pod before its cache shows that the pod's claim is bound. No further
+	// event follows, and by default the next attempt would be five minutes later.
+	start(t, exec.Command("kube-scheduler", append(common, "--pod-max-in-unschedulable-pods-duration=1s")...))
 	start(t, exec.Command("kube-controller-manager", append(common, "--horizontal-pod-autoscaler-sync-period=1s", "--pvclaimbinder-sync-period=1s",
 		"--controllers=statefulset,deployment,replicaset,horizontalpodautoscaling,disruption,serviceaccount,persistentvolume-binder")...))
 	return k
@@ -132,13 +134,21 @@ func (k *controlPlane) addNodes(zones ...string) {
 
 // waitForPods waits until the pods of a component are in the given zones. A pod for which the
 // scheduler has found no node is in the zone "Unschedulable".
+//
+// It takes the zone from the node's name. The pod's zone label is missing for good if the scheduler
+// chooses a new node before that node is in the cache of the API server's admission plugin.
 func (k *controlPlane) waitForPods(component string, zones ...string) {
 	k.t.Helper()
-	const template = `{range .items[*]}{.metadata.labels.topology\.kubernetes\.io/zone}{.status.conditions[?(@.type=="PodScheduled")].reason} {end}`
+	const template = `{range .items[*]}{.spec.nodeName}{.status.conditions[?(@.type=="PodScheduled")].reason} {end}`
 	eventually(k.t, func(c *assert.CollectT) {
-		found, err := output(k.command("get", "pods", "-l", componentLabel+"="+component, "-o", "jsonpath="+template))
+		nodes, err := output(k.command("get", "pods", "-l", componentLabel+"="+component, "-o", "jsonpath="+template))
 		require.NoError(c, err)
-		require.ElementsMatch(c, zones, strings.Fields(found))
+		var found []string
+		for name := range strings.FieldsSeq(nodes) {
+			zone, _, _ := strings.Cut(name, "-")
+			found = append(found, zone)
+		}
+		require.ElementsMatch(c, zones, found)
 	})
 }
 
@@ -169,6 +179,7 @@ func TestManifests_ControlPlane(t *testing.T) {
 	k.addNodes("a", "b")
 	k.kubectl(append(apply, "-k", overlay)...)
 	k.waitForPods("member", "a", "b", "Unschedulable")
+	require.NotEmpty(t, k.kubectl("get", "pods", "-o", "name", "-l", componentLabel+"=member,"+zoneLabel+"=a"), "PALISADE_ZONE needs this label")
 	k.addNodes("c")
 	k.waitForPods("member", "a", "b", "c")
 	k.waitForField("deployment/ledger-client", ".status.replicas", "2")
@@ -208,9 +219,11 @@ func TestManifests_ControlPlane(t *testing.T) {
 	require.NoError(t, k.evict("ledger-0"))
 	require.ErrorContains(t, k.evict("ledger-1"), "disruption budget")
 
-	t.Log("another apply does not undo scaling")
-	k.kubectl("scale", "statefulset", "ledger", "--replicas=5")
-	k.kubectl(append(apply, "-k", overlay)...)
-	k.waitForField("horizontalpodautoscaler/ledger", ".status.currentReplicas", "5")
-	require.Equal(t, "5", k.kubectl("get", "statefulset", "ledger", "-o", "jsonpath={.spec.replicas}"))
+	t.Log("scaling in the overlay does not restart the members")
+	const replicasAndTemplate = "jsonpath={.spec.replicas} {.spec.template}"
+	before := k.kubectl("get", "statefulset", "ledger", "-o", replicasAndTemplate)
+	k.kubectl(append(apply, "-k", writeOverlay(t, readmeYAML(t, "Add to production/kustomization.yaml")))...)
+	after := k.kubectl("get", "statefulset", "ledger", "-o", replicasAndTemplate)
+	require.Equal(t, "5 "+strings.TrimPrefix(before, "3 "), after)
+	k.waitForField("statefulset/ledger", ".status.replicas", "5")
 }

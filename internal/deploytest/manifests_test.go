@@ -105,14 +105,20 @@ func render(t *testing.T, dir string) manifests {
 	}
 }
 
+// readmeYAML returns the block of YAML in the README that begins with the given comment.
+func readmeYAML(t *testing.T, comment string) string {
+	block := regexp.MustCompile("(?s)```yaml\n(# " + regexp.QuoteMeta(comment) + "\n.*?)```")
+	match := block.FindStringSubmatch(readFile(t, serviceDir+"/README.md"))
+	require.NotNil(t, match, "the README has no block that begins with %q", comment)
+	return match[1]
+}
+
 // writeOverlay writes the README's overlay, followed by extra, and returns its directory.
 func writeOverlay(t *testing.T, extra string) string {
-	match := regexp.MustCompile("(?s)```yaml\n(# production/kustomization.yaml\n.*?)```").FindStringSubmatch(readFile(t, serviceDir+"/README.md"))
-	require.NotNil(t, match, "the README has no overlay")
 	root := t.TempDir()
 	require.NoError(t, os.CopyFS(filepath.Join(root, "examples/service/kubernetes"), os.DirFS(baseDir)))
 	dir := filepath.Join(root, "production")
-	writeFile(t, filepath.Join(dir, "kustomization.yaml"), match[1]+extra)
+	writeFile(t, filepath.Join(dir, "kustomization.yaml"), readmeYAML(t, "production/kustomization.yaml")+extra)
 	writeFile(t, filepath.Join(dir, "database-url"), "postgres://user:password@host/database")
 	return dir
 }

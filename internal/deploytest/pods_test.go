@@ -254,7 +254,11 @@ func testPods(t *testing.T, img *image) {
 	s.issue("ledger-ca")
 	s.issue("ledger-member")
 
-	t.Log("rolling update, in which pod 0 loses its volume")
+	t.Log("rolling update to the component join-only, in which pod 0 loses its volume")
+	s.manifests = render(t, writeOverlay(t, "components: [../examples/service/kubernetes/join-only]\n"))
+	set = s.object(t, "StatefulSet", "ledger")
+	require.Equal(t, "true", s.environment(set, "ledger-0")["PALISADE_JOIN"])
+	require.Equal(t, clients, s.object(t, "Deployment", "ledger-client"), "a client refuses PALISADE_JOIN")
 	for ordinal := initialMembers - 1; ordinal >= 0; ordinal-- {
 		members[ordinal].stop(t, grace)
 		if ordinal == 0 {

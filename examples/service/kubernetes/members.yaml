@@ -4,7 +4,9 @@ kind: StatefulSet
 metadata:
   name: ledger
 spec:
-  # There is no replicas field; see the HorizontalPodAutoscaler below.
+  # Change this number in the overlay, never with `kubectl scale` or an autoscaler. The
+  # next apply would set it back, and stop members that the cluster still counts on.
+  replicas: 3
   serviceName: ledger
   # OrderedReady would deadlock: no pod is ready until the first three run.
   podManagementPolicy: Parallel
@@ -136,29 +138,6 @@ spec:
         resources:
           requests:
             storage: 4Gi
----
-# Starts three members, and otherwise never scales: a change of the membership also
-# needs palisadectl. It works without a metrics server.
-#
-# Suppose that the StatefulSet had "replicas: 3" instead. An operator scales to five
-# members. The next apply, for a new image, stops two of them and restarts a third, so
-# the quorum is lost.
-apiVersion: autoscaling/v2
-kind: HorizontalPodAutoscaler
-metadata:
-  name: ledger
-spec:
-  scaleTargetRef:
-    apiVersion: apps/v1
-    kind: StatefulSet
-    name: ledger
-  minReplicas: 3 # at least PALISADE_INITIAL_MEMBERS, which is 3 by default
-  maxReplicas: 64
-  behavior:
-    scaleUp:
-      selectPolicy: Disabled
-    scaleDown:
-      selectPolicy: Disabled
 ---
 # Gives each member a DNS name, such as ledger-0.ledger. The name "ledger" resolves to
 # all members, and is the clients' endpoint.
