@@ -171,6 +171,9 @@ func (d *describer) typeName(object *types.TypeName) {
 	}
 
 	t := object.Type()
+	if named, ok := t.(*types.Named); ok {
+		d.visitConstraints(named.TypeParams())
+	}
 	name := types.TypeString(t, func(*types.Package) string { return "" }) // with its type parameters
 	switch underlying := t.Underlying().(type) {
 	case *types.Struct:
@@ -236,6 +239,7 @@ func (d *describer) visit(t types.Type) types.Type {
 		}
 	case *types.Signature:
 		if t.TypeParams().Len() > 0 { // Type parameters cannot be bound to a second signature.
+			d.visitConstraints(t.TypeParams())
 			d.visitTuple(t.Params())
 			d.visitTuple(t.Results())
 			return t
@@ -245,6 +249,13 @@ func (d *describer) visit(t types.Type) types.Type {
 		for field := range t.Fields() {
 			d.visit(field.Type())
 		}
+	case *types.Interface:
+		for method := range t.Methods() {
+			d.visit(method.Type())
+		}
+		for embedded := range t.EmbeddedTypes() {
+			d.visit(embedded)
+		}
 	case *types.Map:
 		d.visit(t.Key())
 		d.visit(t.Elem())
@@ -252,6 +263,12 @@ func (d *describer) visit(t types.Type) types.Type {
 		d.visit(t.Elem())
 	}
 	return t
+}
+
+func (d *describer) visitConstraints(params *types.TypeParamList) {
+	for param := range params.TypeParams() {
+		d.visit(param.Constraint())
+	}
 }
 
 func (d *describer) visitTuple(tuple *types.Tuple) *types.Tuple {

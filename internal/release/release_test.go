@@ -29,6 +29,10 @@ type Alias = hidden.Aliased
 type Store interface{ Get(key string) error }
 
 func (c Config) Check(strict bool) error { return nil }
+
+func Sum[T hidden.Number](values ...T) {}
+
+func Watch(interface{ Notify(hidden.Event) }) {}
 `
 
 func nestedGoMod(dir string) string {
@@ -43,6 +47,7 @@ func newRepository(t *testing.T) string {
 		"go.mod":                    "module " + rootModule + "\n\ngo 1.25.0\n",
 		"lib/lib.go":                librarySource,
 		"internal/hidden/hidden.go": "package hidden\n\ntype Options struct{ Size int }\n\ntype Aliased struct{ Count int }\n\nfunc Unused() {}\n",
+		"internal/hidden/more.go":   "package hidden\n\ntype Number interface{ int | uint }\n\ntype Event struct{ Key string }\n",
 		"adapter/go.mod":            nestedGoMod("adapter"),
 		"adapter/adapter.go":        "package adapter\n\nimport \"" + rootModule + "/lib\"\n\nvar Default lib.Config\n",
 		"bench/go.mod":              nestedGoMod("bench"),
@@ -85,6 +90,22 @@ func TestTag_TagsPublishedModulesAndRestoresDirectives(t *testing.T) {
 	assert.Empty(t, git(t, repo, "status", "--porcelain"))
 }
 
+func TestTag_SecondRelease(t *testing.T) {
+	repo := newRepository(t)
+	_, err := tag(repo, "v0.2.0")
+	require.NoError(t, err)
+	replaceInFile(t, filepath.Join(repo, "CHANGELOG.md"), "Unreleased", "0.3.0")
+	require.NoError(t, commit(repo, "describe the next release"))
+	_, err = tag(repo, "v0.3.0")
+	require.NoError(t, err)
+
+	for _, name := range []string{"adapter/go.mod", "adapter/go.sum", "bench/go.mod"} {
+		released := git(t, repo, "show", "v0.3.0:"+name)
+		assert.Contains(t, released, rootModule+" v0.3.0", name)
+		assert.NotContains(t, released, "v0.2.0", name)
+	}
+}
+
 func TestTag_ChangesNothingAfterAnError(t *testing.T) {
 	for _, test := range []struct {
 		version string
@@ -94,6 +115,14 @@ func TestTag_ChangesNothingAfterAnError(t *testing.T) {
 		{version: "0.2.0", want: "invalid version"},
 		{version: "v0.3.0", want: "add an entry for v0.3.0"},
 		{"v0.2.0", func(repo string) { git(t, repo, "tag", "adapter/v0.2.0") }, "tag adapter/v0.2.0 exists"},
+		{"v0.2.0", func(repo string) { git(t, repo, "switch", "--detach") }, "HEAD is detached"},
+		{"v0.2.0", func(repo string) {
+			// The first commit and its tags are made, and the second commit fails.
+			hook := filepath.Join(repo, ".git/hooks/commit-msg")
+			require.NoError(t, writeFile(hook, "#!/bin/sh\n! grep restore \"$1\"\n"))
+			require.NoError(t, os.Chmod(hook, 0o755))
+			git(t, repo, "config", "core.hooksPath", filepath.Dir(hook))
+		}, "restore the replace directives"},
 		{"v0.2.0", func(repo string) { git(t, repo, "rm", "--cached", "lib/lib.go") }, "commit or remove"},
 		{"v0.2.0", func(repo string) {
 			replaceInFile(t, filepath.Join(repo, "adapter/go.mod"), "replace", "replace example.com/other => ../bench\nreplace")
@@ -125,6 +154,10 @@ func TestCheckAPI_ReportsOnlyVisibleChanges(t *testing.T) {
 		{"lib/lib.go", "error }", "error; Close() }", "- lib: type Store interface { Get }"},
 		{"internal/hidden/hidden.go", "Size int", "Size uint", "- internal/hidden: type Options, field Size int"},
 		{"internal/hidden/hidden.go", "Count int", "Count int; f func()", "- internal/hidden: type Aliased is comparable"},
+		{"internal/hidden/more.go", "int | uint", "int", "- internal/hidden: type Number interface{int | uint}"},
+		{"internal/hidden/more.go", "Key string", "Key []byte", "- internal/hidden: type Event, field Key string"},
+		{"lib/lib.go", "Check(", "check(", "- lib: type Config, method (Config) Check"},
+		{"lib/lib.go", "strict bool", "strict int", "+ lib: type Config, method (Config) Check func(int) error"},
 		{"adapter/adapter.go", "Default", "Renamed", "- adapter: var Default lib.Config"},
 	} {
 		replaceInFile(t, filepath.Join(repo, test.file), test.before, test.after)

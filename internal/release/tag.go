@@ -113,6 +113,13 @@ func checkReleasable(repo, version string, modules []moduleDir) error {
 	if newest != version {
 		return fmt.Errorf("the newest version in CHANGELOG.md is %s; add an entry for %s first", newest, version)
 	}
+	branch, err := run(repo, "git", "branch", "--show-current")
+	if err != nil {
+		return err
+	}
+	if branch == "" {
+		return errors.New("HEAD is detached; switch to the branch that is to get the release's commits")
+	}
 	changes, err := run(repo, "git", "status", "--porcelain", "--untracked-files=normal")
 	if err != nil {
 		return err
@@ -126,7 +133,8 @@ func checkReleasable(repo, version string, modules []moduleDir) error {
 			return err
 		}
 		if existing != "" {
-			return fmt.Errorf("tag %s exists; a published version must never change, so choose the next one", existing)
+			return fmt.Errorf("tag %s exists; if it was pushed, choose the next version, because a published one must never change; "+
+				"otherwise delete the earlier run's tags and commits", existing)
 		}
 	}
 	return nil
