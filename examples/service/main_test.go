@@ -322,7 +322,8 @@ func (p *proxy) serve(ctx context.Context, conn net.Conn, server *pgx.ConnConfig
 	case <-ctx.Done():
 		return
 	}
-	upstream, err := net.Dial(pgconn.NetworkAddress(server.Host, server.Port))
+	network, address := pgconn.NetworkAddress(server.Host, server.Port)
+	upstream, err := net.Dial(network, address)
 	if err != nil {
 		return // the service logs the closed connection
 	}
