@@ -166,7 +166,9 @@ func TestMember_EndToEnd(t *testing.T) {
 		second, third := c.open(t, 2), c.open(t, 3)
 		expect(t, add(2)+" --no-wait -o json", 0, `"finished": false`)
 		expect(t, add(3), 0, "Finished: add member 3")
-		expect(t, "member list", 0, `\n3 +\S+ +active +2 `)
+		// If member 2 has not joined yet, or seems unreachable, member 3 finishes without replicas.
+		// It gets them once all three are running.
+		awaitOutput(t, "member list", 0, `\n3 +\S+ +active +2 `)
 		awaitOutput(t, "version", 0, `\n3 +\S+ +`+versionPattern)
 		expect(t, "member remove 4", 0, "Finished")
 
