@@ -310,7 +310,7 @@ func (h health) clusterProblems() (all []problem) {
 		})
 	}
 	for _, step := range h.cluster.Pending {
-		if step.Node == 0 {
+		if step.Node == 0 { // a recovery, not a membership change
 			all = append(all, problem{
 				Title:    "Recovery wait",
 				Blocking: true,
@@ -402,7 +402,8 @@ func (h health) faultyMembers(include func(coordinator.NodeID) bool) (details []
 // memberProblem returns m.Problem. If m is unreachable, it adds the address and this process's
 // last error.
 func (h health) memberProblem(m topology.Member) string {
-	if m.Problem == "" || m.MachineVersion != 0 {
+	reachable := m.MachineVersion != 0
+	if m.Problem == "" || reachable {
 		return m.Problem
 	}
 	for _, p := range h.status.Peers {

@@ -49,7 +49,7 @@ type exitError struct {
 	// signal, if not zero, is the signal of which the process should die; see dieOf. The exit code
 	// is used where that is not possible.
 	signal     syscall.Signal
-	wholeGroup bool
+	wholeGroup bool // the signal goes to the process group
 }
 
 func (e *exitError) Error() string { return e.message }
