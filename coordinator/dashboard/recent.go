@@ -56,10 +56,10 @@ func (r *recent) record(e coordinator.Event) {
 			status = "renewal failing"
 		}
 		if e.Persistent && e.Leases > 0 { // otherwise no lease is at risk
-			r.addEvent(e.At, e.Failing, "group %d: %s, %d leases", e.Group, status, e.Leases)
+			r.addEvent(e.At, e.Failing, "group %d: %s; leases: %d", e.Group, status, e.Leases)
 		}
 	case *coordinator.ExpiryEvent:
-		r.addEvent(e.At, true, "group %d: %d local leases expired", e.Group, e.Leases)
+		r.addEvent(e.At, true, "group %d: local leases expired: %d", e.Group, e.Leases)
 	case *coordinator.LeaderEvent:
 		r.trends.update(e.At, func(s *interval) { s.leaderChanges++ })
 		if e.Leader == 0 {

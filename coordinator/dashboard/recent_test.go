@@ -82,9 +82,9 @@ func TestRecent_Events(t *testing.T) {
 	}
 	v := d.view(t.Context(), noon, listOptions{})
 	require.Equal(t, []eventRow{
-		{noon, true, "group 3: 9 local leases expired"},
-		{noon, false, "group 3: renewal recovered, 9 leases"},
-		{noon, true, "group 3: renewal failing, 9 leases"},
+		{noon, true, "group 3: local leases expired: 9"},
+		{noon, false, "group 3: renewal recovered; leases: 9"},
+		{noon, true, "group 3: renewal failing; leases: 9"},
 		{noon, false, "group 3: node 2 is leader in term 5"},
 		{noon, true, "group 3: no leader in term 5"},
 	}, v.Events)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"maps"
 	"os"
@@ -87,6 +88,9 @@ func (c *cli) clientConfig(ctx context.Context) (coordinator.ClientConfig, error
 	env := setting.NewEnv(c.settingValue, c.settingName)
 	cfg := readClientConfig(ctx, env)
 	if err := errors.Join(env.Problems...); err != nil {
+		if c.usesCertificateOfMember() {
+			err = fmt.Errorf("%w\na member's certificate does not work here; if this is one, pass an administrator's with --cert and --key", err)
+		}
 		return coordinator.ClientConfig{}, exitf(exitUsage, "%v", err)
 	}
 	cfg.Logger = slog.New(slog.DiscardHandler) // the commands report their own errors
@@ -94,6 +98,12 @@ func (c *cli) clientConfig(ctx context.Context) (coordinator.ClientConfig, error
 		cfg.Name = "palisadectl"
 	}
 	return cfg, nil
+}
+
+// usesCertificateOfMember reports whether the certificate comes from the variables of a member.
+func (c *cli) usesCertificateOfMember() bool {
+	fromVariable := !c.flagOf(setting.Cert).Changed && setting.Environment().IsSet(setting.Cert)
+	return fromVariable && memberEndpoints() != ""
 }
 
 // hasEndpoints reports whether a flag or a variable says where the cluster is.

@@ -27,7 +27,7 @@ func TestGlobalFlags_InEnvironmentOfMember(t *testing.T) {
 	} {
 		t.Setenv(setting.Prefix+name, value)
 	}
-	expect(t, "member list", exitUsage, "PALISADE_CERT: wrong certificate role")
+	expect(t, "member list", exitUsage, "PALISADE_CERT: wrong certificate role", "pass an administrator's with --cert and --key")
 	expect(t, "member list --key absent", exitUsage, "--key: open absent")
 	code, output := invoke(t, "member list --cert certs/admin-alice.pem --key certs/admin-alice.key")
 	require.Zero(t, code, output)
