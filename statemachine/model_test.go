@@ -108,7 +108,7 @@ func (m *model) sessionCommand(s *Session, c Command, reject rejectFunc) {
 		m.end(reason, func(r modelRequest) bool { return r.id == leaseID(s.ID, c.Seq) && r.token != 0 })
 	case ConfirmUse:
 		if r := m.find(func(r modelRequest) bool {
-			return r.id == leaseID(s.ID, c.Seq) && (r.cache == CacheRecalled || r.Tentative)
+			return r.id == leaseID(s.ID, c.Seq) && !r.delay && (r.cache == CacheRecalled || r.Tentative)
 		}); r != nil {
 			r.cache = CacheNone
 			r.Tentative = false

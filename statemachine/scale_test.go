@@ -132,7 +132,7 @@ func TestApply_CostIndependentOfQueueLength(t *testing.T) {
 		"writers behind readers": {Shared, Exclusive},
 		"semaphore":              {Semaphore, Semaphore},
 	} {
-		const n = 100_000
+		const n = MaxKeyRequests / 2 // two sets of requests share the key
 		short, long := queueCost(t, c.holders, c.waiters, n/10, 10), queueCost(t, c.holders, c.waiters, 1, n)
 		t.Logf("%s: %v in queues of 10, %v in one queue of %d", name, short, long, n)
 		require.Less(t, long, 10*short+time.Second, name)
