@@ -155,15 +155,15 @@ func (e *LockedError) Is(target error) bool { return target == ErrLocked }
 
 // rejections maps handshake rejection codes to the reason and advice in the error message.
 var rejections = map[transport.Code]struct{ reason, advice string }{
-	protocol.CodeDirectory:     {"directory", "if the original directory still exists, restart the node with it instead"},
-	protocol.CodeStaleDataDir:  {"stale_data_dir", "a backup cannot be used"},
-	protocol.CodeDiverged:      {"stale_data_dir", "a backup cannot be used"},
+	protocol.CodeDirectory:     {protocol.ReasonDirectory, "if the original directory still exists, restart the node with it instead"},
+	protocol.CodeStaleDataDir:  {protocol.ReasonStaleDataDir, "a backup cannot be used"},
+	protocol.CodeDiverged:      {protocol.ReasonStaleDataDir, "a backup cannot be used"},
 	protocol.CodeDuplicateNode: {"duplicate_node", "stop the process that runs from the copy"},
 	protocol.CodeUnconfirmed:   {"unconfirmed", "if the node runs from a copy of a data directory, stop it"},
 	protocol.CodeRemoved:       {"removed", "add the node again from a member, or with an admin certificate"},
 	protocol.CodeAddress:       {"address", "correct Peers, or wait until the name resolves to the right host"},
-	protocol.CodeFailed:        {"peer_failed", "check the peer's log"},
-	protocol.CodeStorageFailed: {"peer_failed", "repair the peer's disk and restart its process"},
+	protocol.CodeFailed:        {protocol.ReasonPeerFailed, "check the peer's log"},
+	protocol.CodeStorageFailed: {protocol.ReasonPeerFailed, "repair the peer's disk and restart its process"},
 	protocol.CodeStorage:       {"storage", "check the rejecting node's log; its disk may be full or faulty"},
 	transport.CodeCluster:      {"cluster", "check Peers, and use the same Cluster and bootstrap settings on all nodes"},
 	transport.CodeCertificate:  {"certificate", "check that both certificates are signed by a trusted CA and have not expired"},

@@ -130,7 +130,7 @@ func (c *Coordinator) noRouteError(g *group, peers []protocol.Peer) error {
 		return errNoRoute
 	}
 	status := groups[g.id-1]
-	if 2*status.Running > len(status.Voters) {
+	if status.HasQuorum() {
 		return errNoRoute
 	}
 	return fmt.Errorf("no quorum with %d of %d voters: start or reconnect the others", status.Running, len(status.Voters))

@@ -247,10 +247,10 @@ func (h health) groupStates() (states groupStates) {
 		// Too few running voters are not enough to report a lost quorum. Suppose that node 1 of 5
 		// reaches only node 2, which reaches all. Node 1 counts two voters, but the group has a
 		// quorum and serves node 1 through node 2.
-		minority := len(info.Voters) > 0 && info.Running < quorum(info)
+		minority := len(info.Voters) > 0 && info.Running < info.Quorum()
 		lost := minority && (unavailable || local && !h.remote)
 		switch {
-		case lost && info.Running+h.rejectedVoters(info) >= quorum(info):
+		case lost && info.Running+h.rejectedVoters(info) >= info.Quorum():
 			states.rejected = append(states.rejected, g.Group)
 		case lost:
 			states.noQuorum = append(states.noQuorum, g.Group)
@@ -273,8 +273,6 @@ func (h health) group(id int) topology.Group {
 	}
 	return h.cluster.Groups[id-1]
 }
-
-func quorum(g topology.Group) int { return len(g.Voters)/2 + 1 }
 
 // rejectedVoters counts the voters that g.Running lacks because of a rejected handshake.
 func (h health) rejectedVoters(g topology.Group) (n int) {
@@ -364,7 +362,7 @@ func (h health) noQuorum(groups []int) problem {
 		Title:    "No quorum",
 		Blocking: true,
 		Summary: fmt.Sprintf("This process cannot take or renew locks in %s, so it loses its leases there within their TTL. Group %d needs %d of its %d voters; known to be running: %d.",
-			h.formatGroups(groups), groups[0], quorum(first), len(first.Voters), first.Running),
+			h.formatGroups(groups), groups[0], first.Quorum(), len(first.Voters), first.Running),
 		Details: h.faultyMembers(func(id coordinator.NodeID) bool { return h.votesIn(id, groups) }),
 		Steps: []string{
 			"If these members are down, start them with their data directories. The cluster then resumes by itself.",

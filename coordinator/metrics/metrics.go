@@ -398,9 +398,9 @@ func collectMembership(info topology.Cluster, gauge func(*prometheus.Desc, float
 	gauge(blockedSteps, blocked)
 	// Report unhosted groups too, so that the loss of all of a group's replicas is visible.
 	for _, g := range info.Groups {
-		group, quorum := strconv.Itoa(g.Group), len(g.Voters)/2+1
+		group := strconv.Itoa(g.Group)
 		gauge(groupVoters, float64(len(g.Voters)), group)
-		gauge(groupSpare, float64(g.Running-quorum), group)
+		gauge(groupSpare, float64(g.Running-g.Quorum()), group)
 		for _, l := range g.Lags {
 			member := strconv.FormatUint(uint64(l.Node), 10)
 			gauge(replicaLag, float64(l.Entries), group, member)

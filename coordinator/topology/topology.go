@@ -111,11 +111,14 @@ type Group struct {
 	Leader   NodeID // 0 if unknown
 	Voters   []NodeID
 	Learners []NodeID // replicas that are catching up
-	// Running is the number of voters that are reachable and acknowledge the leader's entries. A
-	// quorum is more than half of Voters.
+	// Running is the number of voters that are reachable and acknowledge the leader's entries.
 	Running int
 	Lags    []Lag // the replicas that do not keep up, sorted by node
 }
+
+// Quorum returns the number of voters that must be running for the group to grant and renew
+// leases: more than half of Voters.
+func (g Group) Quorum() int { return len(g.Voters)/2 + 1 }
 
 // Lag describes a replica that has been behind its leader, or has not responded to it, for about two
 // election timeouts.

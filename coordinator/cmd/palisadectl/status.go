@@ -124,7 +124,7 @@ func quorumProblem(info topology.Cluster) string {
 	var groups []int
 	var voters []coordinator.NodeID
 	for _, g := range info.Groups {
-		if 2*g.Running <= len(g.Voters) {
+		if g.Running < g.Quorum() {
 			groups = append(groups, g.Group)
 			voters = append(voters, g.Voters...)
 		}

@@ -108,7 +108,7 @@ func (t *Timers) Observe(c *Catalog, reports Reports, now time.Duration) (held m
 	// Measure nothing without a quorum. Suppose that this member is cut off for EvacuateAfter, so
 	// that all others seem to be down. It reconnects and becomes the leader. A member whose report
 	// has not arrived yet, or that has just begun to restart, would be evacuated at once.
-	if s := c.groupStatus(StorageGroup, reports); 2*s.Running <= len(s.Voters) {
+	if !c.groupStatus(StorageGroup, reports).HasQuorum() {
 		t.began = nil
 		return nil, 0
 	}

@@ -72,6 +72,9 @@ type GroupStatus struct {
 	Lags     []Lag    `cbor:"5,keyasint,omitzero"` // sorted by node
 }
 
+// HasQuorum reports whether more than half of the voters are running.
+func (s GroupStatus) HasQuorum() bool { return 2*s.Running > len(s.Voters) }
+
 // Pending is an unfinished step of a change.
 type Pending struct {
 	Node    NodeID               `cbor:"1,keyasint,omitzero"` // 0 for the recovery wait
@@ -263,7 +266,7 @@ func (c *Catalog) pending(reports Reports, elapsed time.Duration) (steps []Pendi
 // problem for each member.
 func (c *Catalog) blocker(group statemachine.GroupID, reports Reports, problems map[NodeID]string) string {
 	g := c.Groups[group-1]
-	if s := c.groupStatus(group, reports); s.Leader == 0 && 2*s.Running <= len(s.Voters) {
+	if s := c.groupStatus(group, reports); s.Leader == 0 && !s.HasQuorum() {
 		return fmt.Sprintf("group %d has no quorum: %d of its voters %v are running", group, s.Running, s.Voters)
 	}
 	problem := func(id ReplicaID) string {

@@ -8,6 +8,13 @@ import (
 // ErrPeerRejected is matched by every [*PeerRejectedError].
 var ErrPeerRejected = errors.New("peer rejected")
 
+// These values of [PeerRejectedError.Reason] mean that the peer's storage or data is gone.
+const (
+	ReasonPeerFailed   = "peer_failed"
+	ReasonDirectory    = "directory"
+	ReasonStaleDataDir = "stale_data_dir"
+)
+
 // PeerRejectedError describes a rejected handshake to an operator.
 type PeerRejectedError struct {
 	Peer    uint64 // the node ID that the peer reported, or 0
@@ -41,7 +48,7 @@ func RejectsWorkingPeer(err error) bool {
 		return false
 	}
 	switch e.Reason {
-	case "peer_failed", "directory", "stale_data_dir":
+	case ReasonPeerFailed, ReasonDirectory, ReasonStaleDataDir:
 		return false
 	}
 	return true

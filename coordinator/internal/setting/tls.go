@@ -1,7 +1,6 @@
 package setting
 
 import (
-	"fmt"
 	"os"
 	"regexp"
 	"slices"
@@ -47,8 +46,9 @@ var base64Line = regexp.MustCompile(`[A-Za-z0-9+/]{60}`)
 // checkFile adds a problem unless s names a file that this process can read.
 func (e *Env) checkFile(s Setting) {
 	const pemStart, pemStartInBase64 = "-----BEGIN", "LS0tLS1CRUdJT"
+	const advice = "set it to the path of a PEM file that this process can read"
 	path := e.String(s)
-	_, statErr := os.Stat(path)
+	info, statErr := os.Stat(path)
 	switch {
 	case path == "":
 		e.Addf("%v is missing: set it to the path of a PEM file; TLS needs a CA, a certificate and a key", s)
@@ -57,18 +57,17 @@ func (e *Env) checkFile(s Setting) {
 		e.Addf("%v holds the contents of a PEM file: set it to the file's path", s)
 	case statErr != nil && base64Line.MatchString(path):
 		e.Addf("%v names no file that this process can find, and is not shown because it may be an encoded key: set it to the path of a PEM file", s)
+	case statErr == nil && !info.Mode().IsRegular():
+		// Opening a pipe can block forever, and its contents could not be read again for a reload.
+		e.Addf("%v: %s is not a regular file; %s", s, path, advice)
 	default:
 		if err := checkReadable(path); err != nil {
-			e.Addf("%v: %w; set it to the path of a PEM file that this process can read", s, err)
+			e.Addf("%v: %w; %s", s, err, advice)
 		}
 	}
 }
 
 func checkReadable(path string) error {
-	// Opening a pipe can block forever, and its contents could not be read again for a reload.
-	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
-		return fmt.Errorf("%s is not a regular file", path)
-	}
 	file, err := os.Open(path)
 	if err != nil {
 		return err
