@@ -13,6 +13,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/caller/router/remote"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftlog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/statemachine"
@@ -262,6 +263,29 @@ func TestStart_DetectsLostLog(t *testing.T) {
 			cl.start(id)
 			require.Equal(t, datadir.Corrupt, cl.nodes[id].in().id.State().Discarded)
 		}
+	})
+}
+
+// The log store is intact here, so only the start marker shows that a replica's log is missing.
+func TestStart_DetectsLogStoreOfOtherNode(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		logStore := func(id nodeID) string {
+			paths, err := filepath.Glob(filepath.Join(cl.dir(id), datadir.RaftDir, "replicas", "*", raftlog.DirName))
+			require.NoError(t, err)
+			require.Len(t, paths, 1)
+			return paths[0]
+		}
+		cl.start(1, 2, 3)
+		cl.waitReady(1, 2, 3)
+		cl.stop(2, 3)
+		replaced := logStore(3)
+		require.NoError(t, os.RemoveAll(replaced))
+		require.NoError(t, os.CopyFS(replaced, os.DirFS(logStore(2))))
+		require.NoError(t, os.RemoveAll(filepath.Join(cl.dir(3), datadir.MachinesDir)))
+
+		cl.start(2, 3)
+		cl.waitReady(3)
+		require.Equal(t, datadir.Corrupt, cl.nodes[3].in().id.State().Discarded)
 	})
 }
 
