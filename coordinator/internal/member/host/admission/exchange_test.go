@@ -338,3 +338,22 @@ func TestExchange_RequestsDuringEveryDial(t *testing.T) {
 		require.Equal(t, protocol.CodeDirectory, one.Rejection(2).Code)
 	})
 }
+
+func TestExchange_RemovedNodeAsksForCatalog(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		one, three := cl.start(1), cl.start(3)
+		cl.changeCatalog(func(c *catalog.Catalog) {
+			c.Version++
+			c.Members = c.Members[:2]
+			c.Groups[0].Replicas = c.Groups[0].Replicas[:2]
+			c.Removed = append(c.Removed, 3)
+		})
+		require.NoError(t, cl.catalog.Check())
+		one.update(func(s *datadir.State) { s.SetCatalog(cl.catalog) })
+		one.Publish(one.Reports()[1])
+		settle()
+		offered := three.offered.Load()
+		require.NotNil(t, offered, "node 3 is waiting for its next periodic exchange")
+		require.True(t, offered.WasRemoved(3))
+	})
+}
