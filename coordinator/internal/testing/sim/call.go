@@ -48,6 +48,8 @@ type call struct {
 	leaked    bool // the application never releases the revoked lease
 	// revokedUntil is the end of the lease's validity when Revoked arrived, or zero.
 	revokedUntil clock.Instant
+	// waiterRevokedAt is the simulated time at which Revoked ended the wait, or zero.
+	waiterRevokedAt time.Duration
 }
 
 func (c *call) String() string { return fmt.Sprintf("call %d of node %d", c.ref, c.driver.n.id) }
@@ -201,7 +203,10 @@ func (c *call) handle(e session.Effect) {
 		oracle.checkFinished(c)
 		c.end(rejected)
 	case session.Requeued:
-		if !c.pending() && !cancelPending && !late {
+		// Suppose that a waiter is revoked while its node is suspended for longer than the TTL. The
+		// next input first expires the waiter and then revokes it, but driver.step delivers Revoked first.
+		reordered := c.phase == lost && c.waiterRevokedAt == sim.now
+		if !c.pending() && !cancelPending && !late && !reordered {
 			c.unexpected(e)
 		}
 		sim.count["requeued"]++
@@ -253,6 +258,7 @@ func (c *call) onRevoked() {
 	if c.phase == held {
 		c.revokedUntil, c.leaked = c.deadline(), c.delivered && c.caller.random.chance(30)
 	} else {
+		c.waiterRevokedAt = c.driver.n.sim.now
 		c.setPhase(lost)
 	}
 	c.caller.onLost()

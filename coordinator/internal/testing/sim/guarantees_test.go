@@ -69,6 +69,28 @@ func TestStalledReplica_LeaseIsFreed(t *testing.T) {
 	}
 }
 
+// The input that resumes the node both expires the waiter and revokes it. The revocation must win.
+func TestSuspension_RevokedWaiterIsNotResubmitted(t *testing.T) {
+	sim := newScripted(1)
+	_, waiter := holderAndWaiter(t, sim)
+	g, n := sim.groups[0], waiter.driver.n
+	g.setLeader(sim.nodes[2])
+	summary, _ := g.oracle.machine.KeySummary(g.keys[0], 1)
+	revocation := statemachine.Revoke{Key: g.keys[0], Token: summary.Queue[0].Token}
+
+	n.suspended++
+	g.propose(sim.nodes[2], controlBatch(revocation), func() {})
+	sim.after(ttlShort, func() {
+		n.suspended--
+		n.resume()
+		n.reconnect()
+	})
+	require.True(t, sim.until(3*ttlShort, waiter.is(finished)), "%v", sim)
+	require.Nil(t, sim.failure)
+	require.Equal(t, 1, sim.count["requeued"])
+	require.Len(t, waiter.ids, 1)
+}
+
 // G3: a partitioned holder's validity ends before the leader expires its lease,
 // even if the holder's clock is 5% slow and the leader's is 5% fast. The same run
 // must fail at 8%, which shows that the test reaches the margin.
