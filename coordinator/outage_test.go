@@ -149,6 +149,22 @@ func TestOutage_RevokedSetDoesNotRestart(t *testing.T) {
 	}
 }
 
+// The first input after a suspension both ends the held key's validity and reports its revocation. The
+// attempt is then already lost, so only the check before the next attempt can fail the call.
+func TestSuspension_RevokedSetDoesNotRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := newOutage(t, true)
+		o.prepare(t, "no", 0, 1)
+		blocker := o.block(t, o.b)
+		result := o.wait(t.Context(), t, []string{o.a, o.b})
+		held := o.inspect(t, o.a).Holder.Token
+		o.subject.Clock().Advance(outageTTL)
+		require.NoError(t, o.peer.Revoke(t.Context(), o.a, held, "stuck"))
+		require.NoError(t, blocker.Release(t.Context()))
+		require.ErrorIs(t, <-result, coordinator.ErrRevoked)
+	})
+}
+
 var delays = []coordinator.AcquireOption{coordinator.WithMinHold(12 * time.Hour), coordinator.WithLockDelay(outageTTL)}
 
 // AcquireAll has a and waits for b when the outage begins. No caller received a.

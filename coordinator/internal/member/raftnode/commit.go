@@ -66,9 +66,9 @@ func (w *groupWatcher) announceCommit(r *replica, out outbox[raftwire.Commit]) {
 	// The saved commit index becomes 9 before r.raftLog learns of the snapshot. The term of
 	// the old entry must not be announced, or a replica that also has that entry would
 	// commit it. That cannot happen: the log store deletes all entries when it saves the
-	// snapshot, so r.raftLog.Term returns an error.
-	entryTerm, err := r.raftLog.Term(state.Commit)
-	if err != nil {
+	// snapshot, so termAt finds no entry.
+	entryTerm, ok := r.termAt(state.Commit)
+	if !ok {
 		return // the log has just changed; the next check tries again
 	}
 	for _, peer := range r.layout().Replicas {

@@ -85,6 +85,15 @@ func (re *recentEntries) get(index uint64) (entryID, bool) {
 	return id, id.index == index
 }
 
+// termAt returns the term of r's durable entry at index, or false if it has none. r must be running.
+func (r *replica) termAt(index uint64) (uint64, bool) {
+	if _, last := r.raftLog.GetRange(); index > last {
+		return 0, false // Dragonboat would log an error
+	}
+	term, err := r.raftLog.Term(index)
+	return term, err == nil && term != 0
+}
+
 // entryAt returns the ID of r's durable entry at index, or false if it has none. An entry above the
 // commit index may since have been replaced. r must be running.
 func (r *replica) entryAt(index uint64) (entryID, bool) {
@@ -96,8 +105,8 @@ func (r *replica) entryAt(index uint64) (entryID, bool) {
 	}
 	first, last := r.raftLog.GetRange()
 	if index+1 == first { // only the term of the last compacted entry is known
-		term, err := r.raftLog.Term(index)
-		return entryID{index: index, term: term}, err == nil && term != 0
+		term, ok := r.termAt(index)
+		return entryID{index: index, term: term}, ok
 	}
 	if index < first || index > last {
 		return entryID{}, false

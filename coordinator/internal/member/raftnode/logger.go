@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/lni/dragonboat/v4/logger"
+	sm "github.com/lni/dragonboat/v4/statemachine"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 )
@@ -79,7 +80,17 @@ func (dragonboatLogger) Debugf(string, ...any)    {}
 func (dragonboatLogger) Infof(string, ...any)     {}
 
 func (l dragonboatLogger) Warningf(format string, args ...any) { l.log(slog.LevelDebug, format, args) }
-func (l dragonboatLogger) Errorf(format string, args ...any)   { l.log(slog.LevelError, format, args) }
+
+// Errorf logs an error, unless it only reports that closing a replica interrupted a snapshot.
+func (l dragonboatLogger) Errorf(format string, args ...any) {
+	level := slog.LevelError
+	for _, arg := range args {
+		if err, ok := arg.(error); ok && errors.Is(err, sm.ErrSnapshotStopped) {
+			level = slog.LevelDebug
+		}
+	}
+	l.log(level, format, args)
+}
 
 // Panicf fails the Node whose worker calls it; see stopWorker. If that returns, Panicf panics with
 // an error, because NewNodeHost swallows other panic values.

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	sm "github.com/lni/dragonboat/v4/statemachine"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -39,6 +40,12 @@ func TestDragonboatLogger(t *testing.T) {
 		require.Contains(t, buffer.String(), "level=DEBUG msg=warning-of-")
 		require.Contains(t, buffer.String(), "level=ERROR msg=error-of-")
 		require.Contains(t, buffer.String(), "engine=raft")
+	})
+
+	t.Run("snapshot stopped by Close", func(t *testing.T) {
+		buffer := captureLog(t)
+		dragonboatLogger("rsm").Errorf("failed to load, %v", sm.ErrSnapshotStopped)
+		require.Contains(t, buffer.String(), `level=DEBUG msg="failed to load`)
 	})
 
 	t.Run("writes once per logger", func(t *testing.T) {

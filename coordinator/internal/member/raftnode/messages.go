@@ -588,8 +588,8 @@ func (mr *messageRules) learnCommit(r *replica, announcement raftwire.Commit) {
 	}
 	// Dragonboat considers an entry that it lacks to have term 0. An EntryTerm of 0 would match
 	// such an entry, and Dragonboat would panic on a commit index past the end of its log.
-	entryTerm, err := r.raftLog.Term(index)
-	if err != nil || entryTerm == 0 || entryTerm != announcement.EntryTerm {
+	entryTerm, ok := r.termAt(index)
+	if !ok || entryTerm != announcement.EntryTerm {
 		return
 	}
 	mr.local.deliver(newCommitMessage(r, announcement))

@@ -228,6 +228,11 @@ func TestReplica_Save(t *testing.T) {
 		require.NoError(t, r.Sync(), "Dragonboat panics on an error")
 		require.ErrorIs(t, r.failure.err(), pebblestore.ErrClosed)
 		r.stored.state = state
+		err = r.stored.commit(func() []statemachine.Record {
+			t.Error("took further changes after a failed commit")
+			return nil
+		})
+		require.ErrorIs(t, err, pebblestore.ErrClosed)
 		update(t, r, acquireEntry(t, 2, "k"))
 		require.NoError(t, r.Sync())
 		require.NoError(t, r.Close())

@@ -103,7 +103,7 @@ func (fakeLog) GetRange() (first, last uint64) { return 1, 10 }
 
 func (fakeLog) Term(index uint64) (uint64, error) {
 	if index > 10 {
-		return 0, nil
+		panic("Dragonboat would log an error for an index past the end of the log")
 	}
 	return 4, nil
 }
