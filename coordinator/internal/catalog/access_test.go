@@ -65,3 +65,21 @@ func TestAccess_SurvivesRecovery(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []policy.Policy{{Name: "a", Lock: []string{"new"}}, {Name: "b", Lock: []string{"other"}}}, c.Access.Policies)
 }
+
+func TestEnforcedBy(t *testing.T) {
+	c := mustApply(t, newCluster(t, 1, 3, 1, 0).Catalog, setPolicy(1, "app", "a"))
+	m := c.Members[0]
+	previous := c.Version - 1
+	for name, tc := range map[string]struct {
+		report Report
+		want   bool
+	}{
+		"earlier version": {Report{Directory: m.Directory, Cluster: c.ID, Enforced: previous}, false},
+		"same version":    {Report{Directory: m.Directory, Cluster: c.ID, Enforced: c.Version}, true},
+		"later version":   {Report{Directory: m.Directory, Cluster: c.ID, Enforced: c.Version + 1}, true},
+		"other directory": {Report{Directory: "other", Cluster: c.ID, Enforced: previous}, true},
+		"other cluster":   {Report{Directory: m.Directory, Cluster: c.ID + 1, Enforced: previous}, true},
+	} {
+		require.Equal(t, tc.want, c.EnforcedBy(Reports{m.ID: tc.report}), name)
+	}
+}
