@@ -4,7 +4,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 )
 
 func TestLagMonitor_Patience(t *testing.T) {
@@ -16,4 +19,32 @@ func TestLagMonitor_Patience(t *testing.T) {
 	} {
 		require.Equal(t, checks, newLagMonitor(election).patience, "election timeout %v", election)
 	}
+}
+
+func TestLagMonitor_IgnoresEntriesInFlight(t *testing.T) {
+	const (
+		term            = 1
+		leader          = catalog.ReplicaID(1)
+		follower        = catalog.ReplicaID(2)
+		entriesPerCheck = 10
+	)
+	l := newLagMonitor(time.Second)
+	commit := uint64(entriesPerCheck)
+	l.reset(term, commit)
+	// check lets the follower acknowledge all but the last missing entries, and then commits more.
+	check := func(missing uint64) []catalog.Lag {
+		l.observe(follower, &raftpb.Message{Type: raftpb.ReplicateResp, Term: term, LogIndex: commit - missing})
+		commit += entriesPerCheck
+		l.checkFollowers([]catalog.ReplicaID{follower}, commit)
+		return l.lags(leader)
+	}
+
+	for range 2 * l.patience {
+		require.Empty(t, check(0))
+	}
+	for range l.patience - 1 {
+		require.Empty(t, check(1))
+	}
+	want := catalog.Lag{Replica: follower, Entries: entriesPerCheck + 1, Cause: catalog.LagCatchingUp}
+	require.Equal(t, []catalog.Lag{want}, check(1))
 }
