@@ -47,6 +47,9 @@ func (s *site) awaitProblems(node int, want ...string) string {
 	d := dashboardOf(s.coordinator(node))
 	var v overview
 	for start := time.Now(); time.Since(start) < time.Minute; time.Sleep(200 * time.Millisecond) {
+		// The view reads the peers and the membership separately. If the node were still noticing a
+		// killed member, one of them could show the failure and the other not.
+		synctest.Wait()
 		v = d.view(s.Context(), time.Now(), listOptions{})
 		if slices.Equal(want, titles(v.Node.Problems)) {
 			break
