@@ -87,8 +87,10 @@ func (re *recentEntries) get(index uint64) (entryID, bool) {
 
 // termAt returns the term of r's durable entry at index, or false if it has none. r must be running.
 func (r *replica) termAt(index uint64) (uint64, bool) {
+	// A replica that is behind routinely gets announcements of entries that it lacks. Dragonboat
+	// would log an error for each lookup past the end of the log.
 	if _, last := r.raftLog.GetRange(); index > last {
-		return 0, false // Dragonboat would log an error
+		return 0, false
 	}
 	term, err := r.raftLog.Term(index)
 	return term, err == nil && term != 0

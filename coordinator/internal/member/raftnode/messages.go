@@ -588,6 +588,7 @@ func (mr *messageRules) learnCommit(r *replica, announcement raftwire.Commit) {
 	}
 	// Dragonboat considers an entry that it lacks to have term 0. An EntryTerm of 0 would match
 	// such an entry, and Dragonboat would panic on a commit index past the end of its log.
+	// termAt never finds an entry with term 0.
 	entryTerm, ok := r.termAt(index)
 	if !ok || entryTerm != announcement.EntryTerm {
 		return
