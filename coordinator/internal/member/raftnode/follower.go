@@ -33,8 +33,9 @@ const (
 	// catchUpBytes is how much Dragonboat reads from the log for one message. A follower catches
 	// up by at most this much per round trip.
 	catchUpBytes = 1 << 20
-	// catchUpIdleElections is how long a follower still counts as catching up after a snapshot or
-	// a catch-up message, in election timeouts. The next message normally follows within a tick.
+	// catchUpIdleElections is how long a follower still counts as catching up after a response, in
+	// election timeouts. It applies to the response to a catch-up message, and to all responses of a
+	// follower that has needed a snapshot. The next response normally follows within a tick.
 	catchUpIdleElections = 10
 )
 
@@ -171,8 +172,9 @@ type follower struct {
 	catchUp       *catchUp  // nil unless one awaits its response
 	lastHeartbeat time.Time // see acceptHeartbeatResp
 
-	snapshot    chan struct{} // closed when the snapshot transfer ends; nil if there is none
-	retainUntil time.Time     // the follower counts as catching up until then, even without a transfer
+	snapshot       chan struct{} // closed when the snapshot transfer ends; nil if there is none
+	neededSnapshot bool          // at any time since this record was added; see extendRetention
+	retainUntil    time.Time     // the follower counts as catching up until then, even without a transfer
 }
 
 // catchUp is a message for the catch-up stream.
@@ -250,7 +252,7 @@ func (f *follower) lastOverdueBytes() int {
 // chooseAction decides how to send a Replicate message, and may remove entries from it. overdue is
 // the result of overdueBytesWith, and fits says whether Raft's stream has room for that many bytes.
 // The second result is set for actionCatchUp.
-func (f *follower) chooseAction(m *raftpb.Message, overdue int, fits bool, t timing) (replicateAction, *catchUp) {
+func (f *follower) chooseAction(m *raftpb.Message, overdue int, fits bool) (replicateAction, *catchUp) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.catchUp != nil {
@@ -278,10 +280,6 @@ func (f *follower) chooseAction(m *raftpb.Message, overdue int, fits bool, t tim
 	// the same response, after which Dragonboat sends the entries again.
 	if m.LogIndex > f.match {
 		m.Entries = nil
-		// A follower ignores these messages while it installs a large snapshot.
-		if remaining := time.Until(f.retainUntil); remaining > 0 {
-			f.retainUntil = time.Now().Add(max(remaining, t.catchUpIdle()))
-		}
 		return actionSend, nil
 	}
 
@@ -306,6 +304,34 @@ func (f *follower) recordSentLocked(entries []raftpb.Entry, overdue int) {
 		return
 	}
 	f.inFlight = append(f.inFlight, sentEntries{last: last, bytes: bytes})
+}
+
+// recordNeededSnapshot records that Dragonboat has decided to send the follower a snapshot.
+func (f *follower) recordNeededSnapshot() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.neededSnapshot = true
+}
+
+// extendRetention is called for each response to a heartbeat, to entries or to a snapshot. A follower
+// that has needed a snapshot counts as catching up for as long as it responds, because the leader
+// cannot tell when the installation ends. Suppose that it counted only until it had acknowledged all
+// entries:
+//
+//  1. Follower C stores a snapshot from leader A, and begins to install it.
+//  2. C acknowledges the snapshot and the entries that follow, so A considers it up to date.
+//  3. C cannot apply those entries yet. When its queue of committed entries is half full, Dragonboat
+//     on C ignores all Replicate messages. It still answers heartbeats.
+//  4. A truncates its log.
+//  5. C completes the installation. The next entry that it needs is gone, so A sends another snapshot.
+//
+// After the installation the rule costs little, because only unacknowledged entries are retained.
+func (f *follower) extendRetention(t timing) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.neededSnapshot {
+		f.retainUntil = time.Now().Add(t.catchUpIdle())
+	}
 }
 
 // recordResponse records a ReplicateResp message.
@@ -370,16 +396,16 @@ func (f *follower) beginSnapshot() (running <-chan struct{}) {
 		return f.snapshot
 	}
 	f.snapshot = make(chan struct{})
+	f.neededSnapshot = true // the table may have been reset since recordNeededSnapshot
 	return nil
 }
 
-// endSnapshot records the end of the transfer. The follower counts as catching up for retain.
-func (f *follower) endSnapshot(retain time.Duration) {
+// endSnapshot records the end of the transfer.
+func (f *follower) endSnapshot() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	close(f.snapshot)
 	f.snapshot = nil
-	f.retainUntil = time.Now().Add(retain)
 }
 
 // transferContext returns a context for a transfer from r to f. It ends when r stops or forgets f.

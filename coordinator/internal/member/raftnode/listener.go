@@ -56,8 +56,23 @@ func (l *listener) SnapshotCreated(info raftio.SnapshotInfo) {
 	}
 }
 
-// SendSnapshotStarted implements raftio.ISystemEventListener.
-func (l *listener) SendSnapshotStarted(info raftio.SnapshotInfo) { l.observeSnapshot(info, true) }
+// SendSnapshotStarted implements raftio.ISystemEventListener. It makes the leader retain its log
+// for the recipient. Suppose that this began only with the first chunk:
+//
+//  1. Leader A captures its state at index 100, and begins to encode it.
+//  2. Before the first chunk is complete, A applies more entries and truncates its log at index 150.
+//  3. Follower C installs the snapshot. Entry 101 is gone, so A sends another snapshot.
+func (l *listener) SendSnapshotStarted(info raftio.SnapshotInfo) {
+	l.observeSnapshot(info, true)
+	r := l.groups.find(info.ShardID, info.From)
+	if r == nil {
+		return
+	}
+	leader, _ := r.leader.get()
+	if f := r.followers.get(catalog.ReplicaID(info.ReplicaID), leader.Term); f != nil {
+		f.recordNeededSnapshot()
+	}
+}
 
 // SendSnapshotCompleted implements raftio.ISystemEventListener.
 func (l *listener) SendSnapshotCompleted(info raftio.SnapshotInfo) { l.observeSnapshot(info, false) }

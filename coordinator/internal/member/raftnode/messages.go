@@ -117,7 +117,7 @@ func (mr *messageRules) limitOverdue(m *raftpb.Message) bool {
 	overdue := f.overdueBytesWith(m)
 	// A few bytes always fit, so that most messages need not consult the other groups.
 	fits := overdue <= limit/len(mr.groups) || overdue+mr.groups.peerOverdueBytes(f.id.Node(), r) <= limit
-	switch action, c := f.chooseAction(m, overdue, fits, t); action {
+	switch action, c := f.chooseAction(m, overdue, fits); action {
 	case actionSend:
 		return true
 	case actionCatchUp:
@@ -380,6 +380,7 @@ func (mr *messageRules) trackFollower(r *replica, m *raftpb.Message) bool {
 		return true
 	}
 	t := timing{election: mr.election}
+	f.extendRetention(t)
 	if m.Type == raftpb.HeartbeatResp {
 		return f.acceptHeartbeatResp(t.tick() / 2)
 	}

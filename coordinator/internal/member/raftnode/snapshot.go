@@ -93,9 +93,7 @@ type outgoingSnapshot struct {
 
 	frames []int // sizes of the encoded chunks in spool
 	buffer []byte
-	err    error         // the first failure
-	stored bool          // the follower has acknowledged the snapshot
-	took   time.Duration // of the transfer
+	err    error // the first failure
 }
 
 // SendChunk implements raftio.ISnapshotConnection. For the last chunk, it blocks until the follower
@@ -182,18 +180,17 @@ func (o *outgoingSnapshot) finish() {
 	if o.err == nil {
 		o.err = o.transfer(ctx)
 	}
-	o.stored = o.err == nil
-	o.took = time.Since(start)
 
 	bytes := 0
 	for _, size := range o.frames {
 		bytes += size
 	}
-	log := o.sender.cfg.Logger.With("group", o.replica.group, "member", o.follower.id.Node(), "bytes", bytes, "duration", o.took)
+	log := o.sender.cfg.Logger.With("group", o.replica.group, "member", o.follower.id.Node(), "bytes", bytes, "duration", time.Since(start))
 	switch {
-	case o.stored:
+	case o.err == nil:
 		log.Info("sent snapshot")
 		o.follower.snapshotBackoff = wait.Backoff{}
+		o.follower.extendRetention(o.sender.cfg.timing())
 	case ctx.Err() == nil:
 		log.Warn("cannot send snapshot", "cause", o.err)
 		o.backOff(ctx)
@@ -272,13 +269,8 @@ func (o *outgoingSnapshot) Close() {
 		_ = o.spool.Close()
 		_ = os.Remove(o.spool.Name()) // otherwise the next Open removes it
 	}
-	switch {
-	case o.stored:
-		// The follower acknowledges nothing until it has installed the snapshot, which takes longer
-		// for a large one. If the log were truncated meanwhile, the whole transfer would be repeated.
-		o.follower.endSnapshot(o.sender.cfg.timing().catchUpIdle() + o.took)
-	case o.follower != nil:
-		o.follower.endSnapshot(0)
+	if o.follower != nil {
+		o.follower.endSnapshot()
 	}
 }
 

@@ -13,11 +13,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/internal/pebbletest"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -25,6 +27,9 @@ import (
 const (
 	mebibyte = 1 << 20
 	megabit  = 1_000_000 / 8 // bytes per second at 1 Mbit/s
+
+	// entriesToTruncate is enough to remove all earlier entries from a log that uses shortLog.
+	entriesToTruncate = 60
 )
 
 func noReply([]byte) error { return nil }
@@ -135,7 +140,7 @@ func (c *slowCluster) needSnapshot(bytes, bytesPerSecond int) {
 	c.slow.stop()
 	for group := range c.eachGroup {
 		c.fill(group, bytes)
-		for range 60 {
+		for range entriesToTruncate {
 			c.leader.send(group)
 		}
 	}
@@ -183,6 +188,14 @@ func (c *slowCluster) awaitTransfer() {
 func (c *slowCluster) firstIndex() uint64 {
 	first, _ := c.leader.node.replica(1).raftLog.GetRange()
 	return first
+}
+
+// delaysReclaim reports whether the leader retains so much for followers that it does not yet reclaim
+// the space of an idle store.
+func (c *slowCluster) delaysReclaim() bool {
+	node := c.leader.node
+	limiter := &logLimiter{groups: node.groups, engine: node.engine, store: node.manager.logStore, cfg: node.cfg}
+	return limiter.truncateLogs(c.t.Context(), idleLogBytes)
 }
 
 func (p *peer) spoolFiles() []string {
@@ -239,23 +252,78 @@ func TestSnapshot_SlowLink(t *testing.T) {
 	}
 }
 
-// The isolation stands for a slow installation, during which the follower acknowledges nothing.
+// The follower's state store stalls for much longer than catchUpIdleElections. Few bytes are written
+// meanwhile, so no catch-up message is outstanding when the follower begins to ignore entries.
 func TestSnapshot_SlowInstallation(t *testing.T) {
-	simulate(t, "one transfer", func(t *testing.T) {
-		const installElections = catchUpIdleElections + 5
+	const writes = 120
+	for _, test := range []struct {
+		name     string
+		pause    time.Duration // between the transfer and the first write
+		interval time.Duration // between writes
+	}{
+		{"steady writes", 0, election / 4},
+		{"burst after a pause", 3 * catchUpIdleElections * election, time.Millisecond},
+	} {
+		simulate(t, test.name, func(t *testing.T) {
+			c := startSlow(t, shortLog())
+			var stalled atomic.Bool
+			c.slow.storeFS = pebbletest.Inject(pebbleFS(), func(op errorfs.Op) error {
+				for pebbletest.CreatesTable(op) && c.transfers.Load() > 0 && stalled.Load() {
+					time.Sleep(election)
+				}
+				return nil
+			})
+			stalled.Store(true)
+			defer stalled.Store(false)
+			c.needSnapshot(0, 0)
+			c.awaitTransfer()
+
+			time.Sleep(test.pause)
+			for range writes {
+				c.leader.send(1)
+				time.Sleep(test.interval)
+			}
+			require.Zero(t, c.slow.node.Stats(1).SnapshotsInstalled)
+			stalled.Store(false)
+			c.catchUp(election/electionTicks, c.write)
+			require.EqualValues(t, 1, c.transfers.Load())
+		})
+	}
+}
+
+func TestSnapshot_Retention(t *testing.T) {
+	afterSnapshot := func(t *testing.T) *slowCluster {
 		c := startSlow(t, shortLog())
-		c.needSnapshot(2*mebibyte, megabit)
-		for c.slow.node.Stats(1).SnapshotsInstalled == 0 {
-			time.Sleep(election / electionTicks)
+		c.needSnapshot(0, 0)
+		c.catchUp(election, c.write)
+		time.Sleep(election)
+		return c
+	}
+
+	simulate(t, "follower has all entries", func(t *testing.T) {
+		require.False(t, afterSnapshot(t).delaysReclaim())
+	})
+
+	simulate(t, "transfer is running", func(t *testing.T) {
+		testutil.Integration(t)
+		c := startSlow(t, shortLog())
+		c.needSnapshot(mebibyte, megabit/10)
+		c.awaitTransfer()
+		c.fill(1, 10*mebibyte) // more than a memtable
+		time.Sleep(election)
+		require.True(t, c.delaysReclaim())
+	})
+
+	simulate(t, "follower is down", func(t *testing.T) {
+		c := afterSnapshot(t)
+		c.slow.stop()
+		acknowledged := uint64(c.leader.node.Stats(1).AppliedIndex)
+		time.Sleep(catchUpIdleElections * election)
+		for range entriesToTruncate {
+			c.leader.send(1)
 		}
-		c.network.Isolate(c.address(3))
-		for end := time.Now().Add(installElections * election); time.Now().Before(end); {
-			c.write()
-			time.Sleep(election / electionTicks)
-		}
-		c.network.HealAll()
-		c.catchUp(election/electionTicks, c.write)
-		require.EqualValues(t, 1, c.transfers.Load())
+		time.Sleep(election)
+		require.Greater(t, c.firstIndex(), acknowledged+1)
 	})
 }
 
@@ -522,7 +590,7 @@ func TestFollower(t *testing.T) {
 	acknowledge := func(f *follower, index uint64) { f.recordResponse(&raftpb.Message{LogIndex: index}, timing{}) }
 	send := func(f *follower, m *raftpb.Message) replicateAction {
 		overdue := f.overdueBytesWith(m)
-		action, _ := f.chooseAction(m, overdue, overdue <= 64<<10, timing{})
+		action, _ := f.chooseAction(m, overdue, overdue <= 64<<10)
 		return action
 	}
 

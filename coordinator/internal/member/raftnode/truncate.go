@@ -23,6 +23,10 @@ const (
 	logIdleTime  = 5 * time.Second
 	// maxRetainedBytes limits the additional entries that followers need to catch up.
 	maxRetainedBytes = 256 << 20
+	// negligibleRetainedBytes is how much may stay retained in an idle store. A healthy follower
+	// can count as catching up for a whole term, and often lacks the last few entries. If those
+	// made logLimiter wait, it would never reclaim any space.
+	negligibleRetainedBytes = idleLogBytes / 4
 )
 
 // keepAllEntries is the CompactionOverhead of a snapshot that removes no entry. Dragonboat keeps
@@ -154,21 +158,23 @@ func (l *logLimiter) retainedLogs(replicas []*replica) map[*replica]uint64 {
 // same fraction of its bytes, so that followers which are slightly behind need no snapshot.
 //
 // The entries that are retained for followers remain, and do not count toward the limit.
-// truncateLogs reports whether there are any.
+// truncateLogs reports whether they exceed negligibleRetainedBytes.
 func (l *logLimiter) truncateLogs(ctx context.Context, limit uint64) (retaining bool) {
 	replicas := slices.Collect(l.groups.replicas)
 	retained := l.retainedLogs(replicas)
 	sizes := make([]uint64, len(replicas)) // without the retained entries
-	var total uint64
+	var total, totalRetained uint64
 	for i, r := range replicas {
 		first, _ := r.raftLog.GetRange()
 		sizes[i] = l.sizeFrom(r, first)
 		if index, ok := retained[r]; ok {
-			sizes[i] -= min(sizes[i], l.sizeFrom(r, max(first, index+1)))
+			size := min(sizes[i], l.sizeFrom(r, max(first, index+1)))
+			sizes[i] -= size
+			totalRetained += size
 		}
 		total += sizes[i]
 	}
-	retaining = len(retained) > 0
+	retaining = totalRetained > negligibleRetainedBytes
 	if total <= limit {
 		return retaining
 	}
