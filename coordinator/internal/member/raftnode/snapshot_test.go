@@ -42,6 +42,7 @@ type slowCluster struct {
 	transfers     atomic.Int64 // snapshot transfers to slow that have begun
 	replicates    atomic.Int64 // Replicate messages
 	failSnapshots atomic.Bool
+	dropResponses atomic.Bool  // drop the Raft messages that slow sends
 	campaigns     atomic.Int64 // PreVote requests since limit was called
 }
 
@@ -56,7 +57,7 @@ func startSlow(t *testing.T, options ...option) *slowCluster {
 			if m.Type == raftpb.Replicate {
 				c.replicates.Add(1)
 			}
-			return false
+			return c.dropResponses.Load() && catalog.ReplicaID(m.From).Node() == 3
 		})
 		cfg.Intercept = func(address, service string, frame []byte, send func([]byte) error) error {
 			if service == protocol.ServiceSnapshot && address == c.address(3) {
@@ -312,6 +313,53 @@ func TestSnapshot_Retention(t *testing.T) {
 		c.fill(1, 10*mebibyte) // more than a memtable
 		time.Sleep(election)
 		require.True(t, c.delaysReclaim())
+	})
+
+	// The leader's state store stalls before the first chunk is complete. The store reads from its
+	// files then, because no earlier read has filled its cache.
+	simulate(t, "snapshot is being encoded", func(t *testing.T) {
+		c := startSlow(t, shortLog())
+		var stalled atomic.Bool
+		c.leader.storeFS = pebbletest.Inject(pebbleFS(), func(op errorfs.Op) error {
+			for op.Kind == errorfs.OpFileReadAt && stalled.Load() {
+				time.Sleep(election)
+			}
+			return nil
+		})
+		c.leader.restart()
+		c.transfer(1, c.leader)
+		c.needSnapshot(mebibyte/8, megabit)
+		stalled.Store(true)
+		defer stalled.Store(false)
+		time.Sleep(3 * election)
+
+		for range entriesToTruncate {
+			c.leader.send(1)
+		}
+		require.Zero(t, c.transfers.Load())
+		stalled.Store(false)
+		c.catchUp(election, func() {})
+		require.EqualValues(t, 1, c.transfers.Load())
+	})
+
+	simulate(t, "follower acknowledges only the snapshot", func(t *testing.T) {
+		c := startSlow(t, shortLog())
+		c.needSnapshot(mebibyte/4, megabit/10)
+		c.awaitTransfer()
+		c.dropResponses.Store(true)
+		start := time.Now()
+		for !strings.Contains(c.leader.log.String(), "sent snapshot") {
+			require.Less(t, time.Since(start), time.Minute, "the transfer did not end")
+			time.Sleep(election)
+		}
+		require.Greater(t, time.Since(start), catchUpIdleElections*election)
+
+		first := c.firstIndex()
+		for range entriesToTruncate {
+			c.leader.send(1)
+		}
+		time.Sleep(election)
+		require.Equal(t, first, c.firstIndex())
 	})
 
 	simulate(t, "follower is down", func(t *testing.T) {
@@ -626,6 +674,16 @@ func TestFollower(t *testing.T) {
 		want := replicate(3, 4, 4)
 		want.LogTerm = 2
 		require.Equal(t, want, &f.catchUp.message)
+	})
+
+	// This happens if the table is reset between Dragonboat's decision and the first chunk.
+	simulate(t, "a transfer to a new record begins the retention", func(t *testing.T) {
+		f := newFollower(2)
+		require.Nil(t, f.beginSnapshot())
+		f.endSnapshot()
+		f.extendRetention(timing{election: election})
+		_, catchingUp := f.progress()
+		require.True(t, catchingUp)
 	})
 
 	simulate(t, "heartbeat responses are limited during a catch-up", func(t *testing.T) {

@@ -44,6 +44,17 @@ const (
 
 	// SnapshotEntries is the snapshot interval that Node.CompactLogs assumes.
 	SnapshotEntries = 64
+
+	// LogRetention is how long a leader may keep log entries for a follower that has stopped. A test
+	// that wants a follower to need a snapshot waits this long after killing it. Otherwise:
+	//
+	//  1. Under earlier load, the follower happens to fall behind and receives a snapshot.
+	//  2. The test kills it, and writes enough entries to compact the log.
+	//  3. The leader still counts the follower as catching up, and keeps those entries.
+	//  4. The follower restarts, and catches up without a snapshot.
+	//
+	// The value is raftnode's catchUpIdleElections, plus one for responses that are on their way.
+	LogRetention = 11 * locktest.ElectionTimeout
 )
 
 // Main runs a package's tests and checks for leaked goroutines. A bug that a coordinator

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -98,6 +99,7 @@ func TestLoad_ReleasedKeysLeaveNoState(t *testing.T) {
 
 		// Node 3 misses more keys and catches up from a snapshot.
 		c.Node(3).Kill()
+		time.Sleep(harness.LogRetention)
 		installed := c.Node(3).Stats().SnapshotsInstalled
 		for range 3 {
 			useNewKeys()

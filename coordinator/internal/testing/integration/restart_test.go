@@ -427,6 +427,7 @@ func TestSnapshot_LargeStateKeepsLeadership(t *testing.T) {
 		require.Equal(t, before, leaders(node1))
 
 		lagging.Kill()
+		time.Sleep(harness.LogRetention)
 		node1.CompactLogs(t)
 		installed := lagging.Stats().SnapshotsInstalled
 		lagging.Restart()
