@@ -57,11 +57,13 @@ func (l *listener) SnapshotCreated(info raftio.SnapshotInfo) {
 }
 
 // SendSnapshotStarted implements raftio.ISystemEventListener. It makes the leader retain its log
-// for the recipient. Suppose that this began only with the first chunk:
+// for the recipient, from that follower's next response on. Suppose that this began only with the
+// first chunk:
 //
 //  1. Leader A captures its state at index 100, and begins to encode it.
-//  2. Before the first chunk is complete, A applies more entries and truncates its log at index 150.
-//  3. Follower C installs the snapshot. Entry 101 is gone, so A sends another snapshot.
+//  2. Before the first chunk is complete, A applies more entries and requests a truncation at index 150.
+//  3. When the encoding ends, Dragonboat truncates the log.
+//  4. Follower C installs the snapshot. Entry 101 is gone, so A sends another snapshot.
 func (l *listener) SendSnapshotStarted(info raftio.SnapshotInfo) {
 	l.observeSnapshot(info, true)
 	r := l.groups.find(info.ShardID, info.From)

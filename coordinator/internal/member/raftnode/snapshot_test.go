@@ -42,7 +42,7 @@ type slowCluster struct {
 	transfers     atomic.Int64 // snapshot transfers to slow that have begun
 	replicates    atomic.Int64 // Replicate messages
 	failSnapshots atomic.Bool
-	dropResponses atomic.Bool  // drop the Raft messages that slow sends
+	dropFromSlow  atomic.Bool  // drop the Raft messages that slow sends
 	campaigns     atomic.Int64 // PreVote requests since limit was called
 }
 
@@ -57,7 +57,7 @@ func startSlow(t *testing.T, options ...option) *slowCluster {
 			if m.Type == raftpb.Replicate {
 				c.replicates.Add(1)
 			}
-			return c.dropResponses.Load() && catalog.ReplicaID(m.From).Node() == 3
+			return c.dropFromSlow.Load() && catalog.ReplicaID(m.From).Node() == 3
 		})
 		cfg.Intercept = func(address, service string, frame []byte, send func([]byte) error) error {
 			if service == protocol.ServiceSnapshot && address == c.address(3) {
@@ -293,16 +293,38 @@ func TestSnapshot_SlowInstallation(t *testing.T) {
 }
 
 func TestSnapshot_Retention(t *testing.T) {
-	afterSnapshot := func(t *testing.T) *slowCluster {
-		c := startSlow(t, shortLog())
+	const flushBytes = 10 * mebibyte // more than a memtable of the log store
+	afterSnapshot := func(t *testing.T, options ...option) *slowCluster {
+		c := startSlow(t, append(options, shortLog())...)
 		c.needSnapshot(0, 0)
 		c.catchUp(election, c.write)
 		time.Sleep(election)
 		return c
 	}
 
+	// The estimated size of each group's log is at least a block, even from its end on.
 	simulate(t, "follower has all entries", func(t *testing.T) {
-		require.False(t, afterSnapshot(t).delaysReclaim())
+		testutil.Integration(t)
+		const groups = 48
+		c := afterSnapshot(t, withGroups(groups))
+		for range 2 { // so that each group has entries in a file
+			for group := range c.eachGroup {
+				c.fill(group, flushBytes/groups)
+			}
+		}
+		time.Sleep(election)
+		require.False(t, c.delaysReclaim())
+	})
+
+	simulate(t, "follower lacks a few entries", func(t *testing.T) {
+		testutil.Integration(t)
+		c := afterSnapshot(t, withGroups(2))
+		c.slow.stop()
+		c.fill(1, mebibyte/8)
+		c.leader.node.replica(2).followers.reset() // so that only group 1 retains entries
+		c.fill(2, flushBytes)
+		time.Sleep(election)
+		require.False(t, c.delaysReclaim())
 	})
 
 	simulate(t, "transfer is running", func(t *testing.T) {
@@ -310,13 +332,13 @@ func TestSnapshot_Retention(t *testing.T) {
 		c := startSlow(t, shortLog())
 		c.needSnapshot(mebibyte, megabit/10)
 		c.awaitTransfer()
-		c.fill(1, 10*mebibyte) // more than a memtable
+		c.fill(1, flushBytes)
 		time.Sleep(election)
 		require.True(t, c.delaysReclaim())
 	})
 
-	// The leader's state store stalls before the first chunk is complete. The store reads from its
-	// files then, because no earlier read has filled its cache.
+	// Reads of the leader's state store stall. Encoding the snapshot is the first read of the newest
+	// files, so the first chunk is delayed.
 	simulate(t, "snapshot is being encoded", func(t *testing.T) {
 		c := startSlow(t, shortLog())
 		var stalled atomic.Bool
@@ -326,27 +348,28 @@ func TestSnapshot_Retention(t *testing.T) {
 			}
 			return nil
 		})
-		c.leader.restart()
+		c.leader.restart() // with the new file system
 		c.transfer(1, c.leader)
-		c.needSnapshot(mebibyte/8, megabit)
+		c.needSnapshot(mebibyte/8, megabit/10)
 		stalled.Store(true)
 		defer stalled.Store(false)
 		time.Sleep(3 * election)
 
+		first := c.firstIndex()
 		for range entriesToTruncate {
 			c.leader.send(1)
 		}
 		require.Zero(t, c.transfers.Load())
 		stalled.Store(false)
-		c.catchUp(election, func() {})
-		require.EqualValues(t, 1, c.transfers.Load())
+		c.awaitTransfer()
+		require.Equal(t, first, c.firstIndex())
 	})
 
 	simulate(t, "follower acknowledges only the snapshot", func(t *testing.T) {
 		c := startSlow(t, shortLog())
 		c.needSnapshot(mebibyte/4, megabit/10)
 		c.awaitTransfer()
-		c.dropResponses.Store(true)
+		c.dropFromSlow.Store(true)
 		start := time.Now()
 		for !strings.Contains(c.leader.log.String(), "sent snapshot") {
 			require.Less(t, time.Since(start), time.Minute, "the transfer did not end")

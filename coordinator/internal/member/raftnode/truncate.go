@@ -23,9 +23,10 @@ const (
 	logIdleTime  = 5 * time.Second
 	// maxRetainedBytes limits the additional entries that followers need to catch up.
 	maxRetainedBytes = 256 << 20
-	// negligibleRetainedBytes is how much may stay retained in an idle store. A healthy follower
-	// can count as catching up for a whole term, and often lacks the last few entries. If those
-	// made logLimiter wait, it would never reclaim any space.
+	// negligibleRetainedBytes is how much may be retained when an idle store's space is reclaimed.
+	// A follower that has needed a snapshot counts as catching up for the rest of the term; see
+	// extendRetention. It often lacks the last few entries. If logLimiter waited until it lacked
+	// none, the space might never be reclaimed.
 	negligibleRetainedBytes = idleLogBytes / 4
 )
 
@@ -55,7 +56,7 @@ type logLimiter struct {
 // A timer starts with run, and again at each flush of the store. If no flush follows:
 //
 //  1. After logIdleTime, run truncates the logs to the idle limit.
-//  2. While entries are retained for a follower, it repeats that once per election timeout.
+//  2. While more than negligibleRetainedBytes are retained, it repeats that once per election timeout.
 //  3. One election timeout after the last truncation, it reclaims the space of the removed entries.
 //     The timer then stays off until the next flush.
 func (l *logLimiter) run(ctx context.Context) {
@@ -123,6 +124,17 @@ func (l *logLimiter) sizeFrom(r *replica, index uint64) uint64 {
 	return l.store.DiskUsage(uint64(r.group), uint64(r.id), index)
 }
 
+// retainedSize estimates the size of r's entries after index. It is exact if there are none, because
+// sizeFrom counts a whole block even then. With many groups, those blocks would add up to more than
+// negligibleRetainedBytes.
+func (l *logLimiter) retainedSize(r *replica, index uint64) uint64 {
+	first, last := r.raftLog.GetRange()
+	if index >= last {
+		return 0
+	}
+	return l.sizeFrom(r, max(first, index+1))
+}
+
 // retainedLogs returns the index after which each log must be retained for followers, if any.
 //
 // A follower never catches up if its link is slower than the writes. When the retained entries
@@ -137,8 +149,7 @@ func (l *logLimiter) retainedLogs(replicas []*replica) map[*replica]uint64 {
 			continue
 		}
 		indexes[r] = index
-		first, _ := r.raftLog.GetRange()
-		size := l.sizeFrom(r, max(first, index+1))
+		size := l.retainedSize(r, index)
 		total += size
 		if size > largestSize {
 			largest = r
@@ -168,7 +179,7 @@ func (l *logLimiter) truncateLogs(ctx context.Context, limit uint64) (retaining 
 		first, _ := r.raftLog.GetRange()
 		sizes[i] = l.sizeFrom(r, first)
 		if index, ok := retained[r]; ok {
-			size := min(sizes[i], l.sizeFrom(r, max(first, index+1)))
+			size := min(sizes[i], l.retainedSize(r, index))
 			sizes[i] -= size
 			totalRetained += size
 		}
