@@ -215,6 +215,14 @@ func TestCheck_LockFeatures(t *testing.T) {
 		"reader locked out by a reader": {
 			append(readers(), locked(4, 5, "k")), func(h records) { h[6].Access = h[0].Access }, "ErrLocked",
 		},
+		"reader locked out by a reader that waits for a cached lease": {
+			with(join(held(1, 2, 1, exclusive), held(9, 10, 2, shared), records{locked(4, 5, "k")}), func(h records) {
+				h[0].Cached = true
+				h[2].Call = 3
+				h[4].Access = h[2].Access
+			}),
+			func(h records) { h[2].Call, h[2].Return = 3, 3 }, "ErrLocked",
+		},
 		"delay ended without the option": {delayEnded(), func(h records) { h[5].EndDelay = false }, "held by 1,"},
 		"delay ended before Revoke":      {delayEnded(), func(h records) { h[5].Call, h[5].Return = 30, 31 }, "held by 1,"},
 		"lease ended with its delay":     {delayEnded(), func(h records) { h[3].Call, h[3].Return = 10, 11 }, "held by 1,"},

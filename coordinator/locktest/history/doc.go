@@ -32,7 +32,8 @@
 //   - Evict counts as a Revoke with WithEndDelay of every lease of the name.
 //   - TryAcquire returns ErrLocked only if another request may have been holding
 //     or waiting for one of its keys. Single-key shared requests do not block each
-//     other. Permits are not counted for this rule.
+//     other, unless one may be waiting for a cached lease. Permits are not counted for
+//     this rule.
 //   - A resource rejects a write or a fenced read as stale exactly when it has accepted
 //     a write with a higher token. A read returns the last accepted write.
 //

@@ -299,6 +299,12 @@ func (x leaseIndex) checkLocked() (errs []error) {
 		key    string
 		shared bool // the mode of the blocked request
 	}
+	cachedKeys := map[string]bool{}
+	for _, r := range x.records {
+		if r.Cached {
+			cachedKeys[r.Keys[0]] = true
+		}
+	}
 	spans := map[target][]span{}
 	for n, r := range x.records {
 		// A single-key Try that returned ErrLocked never held anything. A multi-key Try
@@ -309,10 +315,22 @@ func (x leaseIndex) checkLocked() (errs []error) {
 		for i, key := range r.Keys {
 			s := span{n, r.Call, x.blocksUntil(r, i)}
 			spans[target{key, false}] = append(spans[target{key, false}], s)
-			// A reader blocks other readers only while it waits for another key.
-			if r.access(i).Mode != coordinator.ModeShared || len(r.Keys) > 1 {
-				spans[target{key, true}] = append(spans[target{key, true}], s)
+			// A reader blocks other readers only while it waits. If it waits for a holder, that holder's
+			// own span covers the time. That leaves readers that wait for another key, and this case:
+			//
+			//  1. Process A releases a cached lease, which ends its span, and crashes.
+			//  2. Reader B queues until the cached lease expires.
+			//  3. Reader C tries the key. It cannot pass B, so it gets ErrLocked.
+			switch {
+			case r.access(i).Mode != coordinator.ModeShared || len(r.Keys) > 1:
+			case r.Kind == Acquire && cachedKeys[key]:
+				if r.Outcome == OK {
+					s.to = r.Return
+				}
+			default:
+				continue
 			}
+			spans[target{key, true}] = append(spans[target{key, true}], s)
 		}
 	}
 	for n, r := range x.records {
