@@ -114,6 +114,7 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 	p.Process = &workload.Process{
 		Name: fmt.Sprintf("%v/%d", n, r.starts), Counters: &r.counters, WaitRunning: p.waitRunning, Report: r.report,
 		TTL: r.TTL, MinTTL: protocol.MinTTL(r.ElectionTimeout), MaxTTL: r.maxTTL(), Pace: r.Pace, AllFeatures: true, LongHolds: true, Admin: true,
+		CertificateExpires: !n.get().certificateExpires.IsZero(),
 	}
 	env := hooks.Env{
 		Clock:           n.machine,

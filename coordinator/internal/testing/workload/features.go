@@ -178,7 +178,7 @@ func (p *Process) Watch(ctx context.Context, key string) {
 			p.Counters.Watched.Add(1)
 		case err == nil:
 			p.report("Watch of %q went from %+v to %+v", key, before, set)
-		case ctx.Err() == nil && !p.Stopping.Load():
+		case ctx.Err() == nil && !p.Stopping.Load() && !p.isExpectedRejection(err):
 			p.report("unexpected Watch error: %v", err)
 		}
 	}

@@ -144,6 +144,8 @@ func (w *Worker) expectedError(ctx context.Context, r request, err error) bool {
 		return r.nested
 	case errors.Is(err, coordinator.ErrDiskSpace):
 		return e.Outcome != coordinator.OutcomeApplied
+	case w.isExpectedRejection(err):
+		return e.Outcome != coordinator.OutcomeApplied
 	case errors.Is(err, coordinator.ErrUnavailable): // a blocking call waits through outages
 		return (r.try || r.hasWaitTimeout || ctx.Err() != nil) && e.Outcome != coordinator.OutcomeApplied
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):

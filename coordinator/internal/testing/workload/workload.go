@@ -8,6 +8,7 @@
 package workload
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -37,6 +38,9 @@ type Process struct {
 	LongHolds   bool // hold some leases for up to two TTLs
 	FixedTTL    bool // never use WithTTL
 	Admin       bool // the process may revoke
+	// CertificateExpires is set if the certificate may expire before the first connection. Even
+	// blocking calls then fail with ErrPeerRejected.
+	CertificateExpires bool
 
 	Stopping atomic.Bool // calls may fail with ErrClosed
 	Crashed  atomic.Bool // the process is dead, so its leases must not be released
@@ -46,6 +50,11 @@ type Process struct {
 
 func (p *Process) report(format string, args ...any) {
 	p.Report(p.Name + ": " + fmt.Sprintf(format, args...))
+}
+
+// isExpectedRejection reports whether err may be the result of p's expired certificate.
+func (p *Process) isExpectedRejection(err error) bool {
+	return p.CertificateExpires && errors.Is(err, coordinator.ErrPeerRejected)
 }
 
 // Counters counts events that the history does not show.
