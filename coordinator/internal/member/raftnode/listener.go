@@ -64,6 +64,8 @@ func (l *listener) SnapshotCreated(info raftio.SnapshotInfo) {
 //  2. Before the first chunk is complete, A applies more entries and requests a truncation at index 150.
 //  3. When the encoding ends, Dragonboat truncates the log.
 //  4. Follower C installs the snapshot. Entry 101 is gone, so A sends another snapshot.
+//
+// That can still happen if step 2 precedes C's response to the next heartbeat.
 func (l *listener) SendSnapshotStarted(info raftio.SnapshotInfo) {
 	l.observeSnapshot(info, true)
 	r := l.groups.find(info.ShardID, info.From)

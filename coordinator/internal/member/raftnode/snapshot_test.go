@@ -302,8 +302,8 @@ func TestSnapshot_Retention(t *testing.T) {
 		return c
 	}
 
-	// The estimated size of each group's log is at least a block, even from its end on.
-	simulate(t, "follower has all entries", func(t *testing.T) {
+	// The store's estimate counts at least a block for each group, even for an empty range.
+	simulate(t, "follower lacks one entry in each of many groups", func(t *testing.T) {
 		testutil.Integration(t)
 		const groups = 48
 		c := afterSnapshot(t, withGroups(groups))
@@ -313,6 +313,8 @@ func TestSnapshot_Retention(t *testing.T) {
 			}
 		}
 		time.Sleep(election)
+		c.dropFromSlow.Store(true)
+		c.write()
 		require.False(t, c.delaysReclaim())
 	})
 

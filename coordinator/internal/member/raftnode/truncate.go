@@ -124,15 +124,16 @@ func (l *logLimiter) sizeFrom(r *replica, index uint64) uint64 {
 	return l.store.DiskUsage(uint64(r.group), uint64(r.id), index)
 }
 
-// retainedSize estimates the size of r's entries after index. It is exact if there are none, because
-// sizeFrom counts a whole block even then. With many groups, those blocks would add up to more than
-// negligibleRetainedBytes.
+// retainedSize estimates the size of r's entries after index.
+//
+// sizeFrom counts whole blocks, and at least one even for an empty range. With dozens of groups,
+// those blocks would exceed negligibleRetainedBytes although a follower lacks almost nothing.
+// So retainedSize subtracts the estimate of the empty range after the last entry.
 func (l *logLimiter) retainedSize(r *replica, index uint64) uint64 {
 	first, last := r.raftLog.GetRange()
-	if index >= last {
-		return 0
-	}
-	return l.sizeFrom(r, max(first, index+1))
+	size := l.sizeFrom(r, max(first, index+1))
+	emptySize := l.sizeFrom(r, last+1)
+	return size - min(size, emptySize)
 }
 
 // retainedLogs returns the index after which each log must be retained for followers, if any.
