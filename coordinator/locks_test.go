@@ -446,7 +446,10 @@ func TestCache_UnansweredRecall(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, n := clientRole.setup(t, 1)
 		harness.Release(t, n.Acquire(t, "key", coordinator.WithCache(time.Hour)))
+		harness.Release(t, n.Acquire(t, "queued", coordinator.WithCache(time.Hour)))
 		n.Kill()
+		enqueue(t, c.Node(1), "queued", coordinator.WithShared())
+		requireLocked(t, c.Node(1), "queued", coordinator.WithShared())
 		_, err := c.Node(1).Coordinator().TryAcquire(harness.Context(t), "key")
 		require.ErrorIs(t, err, coordinator.ErrUnavailable)
 	})

@@ -134,7 +134,8 @@ func WithLockDelay(d time.Duration) AcquireOption {
 // one commit to Acquire and two to TryAcquire. Until the recall arrives, this process can
 // still grant the key from memory. TryAcquire waits for the recall's result. If this
 // process crashes or is partitioned, even an idle key stays locked until its TTL passes,
-// and TryAcquire returns [ErrUnavailable], or [ErrLocked] if a request is already waiting.
+// and TryAcquire returns [ErrUnavailable]. If a request is already waiting, it may return
+// [ErrLocked] instead.
 //
 // The group sees consecutive grants from memory as one lease. Inspect and Watch report its first
 // token, with Holder.Cached set, and Revoke ends whichever grant is current.

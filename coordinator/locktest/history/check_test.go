@@ -168,6 +168,17 @@ func TestCheck_LockFeatures(t *testing.T) {
 			h[0].Name, h[0].TTL, h[0].MinHold, h[1].Revoked = "app", 10, 100, true
 		})
 	}
+	// A cached lease is released at 2. A reader waits for it from 5 to 20, so another reader's Try
+	// returns ErrLocked at 10. A writer follows at 40.
+	behindCached := func() records {
+		cached := held(1, 2, 1, exclusive)
+		cached[0].Cached = true
+		waiter := held(20, 30, 3, shared)
+		waiter[0].Call = 5
+		try := locked(10, 11, "k")
+		try.Access = []coordinator.Access{shared}
+		return join(cached, waiter, records{try}, held(40, 41, 4, exclusive))
+	}
 	fenced := func() records {
 		h := records{wrote(1, 2, history.OK, 5, "x"), read(3, 4, "x"), read(5, 6, "x"), read(7, 8, "x")}
 		h[1].Token, h[2].Token, h[3].Token, h[3].Outcome = 7, 6, 4, history.Stale
@@ -215,13 +226,13 @@ func TestCheck_LockFeatures(t *testing.T) {
 		"reader locked out by a reader": {
 			append(readers(), locked(4, 5, "k")), func(h records) { h[6].Access = h[0].Access }, "ErrLocked",
 		},
-		"reader locked out by a reader that waits for a cached lease": {
-			with(join(held(1, 2, 1, exclusive), held(9, 10, 2, shared), records{locked(4, 5, "k")}), func(h records) {
-				h[0].Cached = true
-				h[2].Call = 3
-				h[4].Access = h[2].Access
-			}),
-			func(h records) { h[2].Call, h[2].Return = 3, 3 }, "ErrLocked",
+		"cached lease without a waiting reader": {behindCached(), func(h records) { h[2].Call = h[2].Return }, "ErrLocked"},
+		"waiting reader without a cached lease": {behindCached(), func(h records) { h[0].Cached = false }, "ErrLocked"},
+		"waiting reader that only tries":        {behindCached(), func(h records) { h[2].Kind = history.Try }, "ErrLocked"},
+		"reader granted before the try":         {behindCached(), func(h records) { h[4].Call, h[4].Return = 21, 22 }, "ErrLocked"},
+		"key cached only after the try":         {behindCached(), func(h records) { h[0].Cached, h[5].Cached = false, true }, "ErrLocked"},
+		"cached lease replaced before the try": {
+			append(behindCached(), held(12, 13, 2, shared)...), func(h records) { h[7].Call, h[7].Return = 3, 4 }, "ErrLocked",
 		},
 		"delay ended without the option": {delayEnded(), func(h records) { h[5].EndDelay = false }, "held by 1,"},
 		"delay ended before Revoke":      {delayEnded(), func(h records) { h[5].Call, h[5].Return = 30, 31 }, "held by 1,"},

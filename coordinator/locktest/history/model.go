@@ -3,6 +3,7 @@ package history
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"sort"
 	"strings"
@@ -292,20 +293,25 @@ func (x leaseIndex) blocksUntil(r Record, i int) Instant {
 	return x.withDelays(end, r, r.Call).Return
 }
 
-// checkLocked finds TryAcquire calls that returned ErrLocked although no other
-// request could have blocked any of their keys. The records must be sorted by Call.
-func (x leaseIndex) checkLocked() (errs []error) {
-	type target struct {
-		key    string
-		shared bool // the mode of the blocked request
-	}
-	cachedKeys := map[string]bool{}
-	for _, r := range x.records {
-		if r.Cached {
-			cachedKeys[r.Keys[0]] = true
-		}
-	}
-	spans := map[target][]span{}
+// spanKind is what a request may have done with a key during a span.
+type spanKind int
+
+const (
+	anyUse     spanKind = iota // held it or waited for it
+	excludes                   // did so in a way that excludes readers
+	readerWait                 // waited for it as a reader of that key alone
+	inCache                    // kept it as a cached lease
+)
+
+type spanKey struct {
+	key  string
+	kind spanKind
+}
+
+// spans returns the periods in which each key may have been in use, sorted by their start.
+func (x leaseIndex) spans() map[spanKey][]span {
+	spans := map[spanKey][]span{}
+	nextGrant := x.nextGrantTimes()
 	for n, r := range x.records {
 		// A single-key Try that returned ErrLocked never held anything. A multi-key Try
 		// may have held keys in other groups before it reached the locked one.
@@ -313,39 +319,86 @@ func (x leaseIndex) checkLocked() (errs []error) {
 			continue
 		}
 		for i, key := range r.Keys {
-			s := span{n, r.Call, x.blocksUntil(r, i)}
-			spans[target{key, false}] = append(spans[target{key, false}], s)
-			// A reader blocks other readers only while it waits. If it waits for a holder, that holder's
-			// own span covers the time. That leaves readers that wait for another key, and this case:
-			//
-			//  1. Process A releases a cached lease, which ends its span, and crashes.
-			//  2. Reader B queues until the cached lease expires.
-			//  3. Reader C tries the key. It cannot pass B, so it gets ErrLocked.
-			switch {
-			case r.access(i).Mode != coordinator.ModeShared || len(r.Keys) > 1:
-			case r.Kind == Acquire && cachedKeys[key]:
-				if r.Outcome == OK {
-					s.to = r.Return
-				}
-			default:
-				continue
+			add := func(kind spanKind, to Instant) {
+				k := spanKey{key, kind}
+				spans[k] = append(spans[k], span{n, r.Call, to})
 			}
-			spans[target{key, true}] = append(spans[target{key, true}], s)
+			until := x.blocksUntil(r, i)
+			add(anyUse, until)
+			switch {
+			case r.access(i).Mode != coordinator.ModeShared:
+				add(excludes, until)
+			case len(r.Keys) > 1: // a reader blocks other readers while it waits for another key
+				add(excludes, until)
+			case r.Kind == Acquire && r.Outcome == OK:
+				add(readerWait, r.Return)
+			case r.Kind == Acquire:
+				add(readerWait, until)
+			}
+			if r.Cached && r.Outcome == OK {
+				add(inCache, nextGrant[r.grant(i)])
+			}
 		}
 	}
+	return spans
+}
+
+// nextGrantTimes returns, for each grant, when the next grant of its key returned, or Never.
+func (x leaseIndex) nextGrantTimes() map[grant]Instant {
+	returned := map[grant]Instant{}
+	for _, r := range x.records {
+		if r.isRequest() && r.Outcome == OK {
+			for i := range r.Keys {
+				returned[r.grant(i)] = r.Return
+			}
+		}
+	}
+	grants := slices.SortedFunc(maps.Keys(returned), func(a, b grant) int {
+		return cmp.Or(cmp.Compare(a.key, b.key), cmp.Compare(a.token, b.token))
+	})
+	times := map[grant]Instant{}
+	for n, g := range grants {
+		times[g] = Never
+		if n+1 < len(grants) && grants[n+1].key == g.key {
+			times[g] = returned[grants[n+1]]
+		}
+	}
+	return times
+}
+
+// checkLocked finds TryAcquire calls that returned ErrLocked although no other
+// request could have blocked any of their keys. The records must be sorted by Call.
+//
+// A reader cannot pass a reader that waits. Usually the request that the latter waits for explains
+// the error as well. A cached lease does not, because it outlives its recorded End:
+//
+//  1. Process A releases a cached lease and crashes.
+//  2. Reader B queues until the cached lease expires.
+//  3. Reader C tries the key. It cannot pass B, so it gets ErrLocked.
+//
+// The history does not show when a cached lease ends, only that it has ended by the next grant.
+func (x leaseIndex) checkLocked() (errs []error) {
+	spans := x.spans()
 	for n, r := range x.records {
 		if r.Outcome != Locked {
 			continue
 		}
-		conflicts := func(s span) bool { return s.request != n && s.to >= r.Call }
+		overlaps := func(key string, kind spanKind) bool {
+			k := spanKey{key, kind}
+			for len(spans[k]) > 0 && spans[k][0].to < r.Call { // keeps the check linear
+				spans[k] = spans[k][1:]
+			}
+			first := slices.IndexFunc(spans[k], func(s span) bool { return s.request != n && s.to >= r.Call })
+			return first >= 0 && spans[k][first].from <= r.Return
+		}
 		blocked := false
 		for i, key := range r.Keys {
-			t := target{key, r.access(i).Mode == coordinator.ModeShared}
-			for len(spans[t]) > 0 && spans[t][0].to < r.Call { // keeps the check linear
-				spans[t] = spans[t][1:]
+			if r.access(i).Mode == coordinator.ModeShared {
+				waitsForCache := overlaps(key, readerWait) && overlaps(key, inCache)
+				blocked = blocked || waitsForCache || overlaps(key, excludes)
+			} else {
+				blocked = blocked || overlaps(key, anyUse)
 			}
-			first := slices.IndexFunc(spans[t], conflicts)
-			blocked = blocked || first >= 0 && spans[t][first].from <= r.Return
 		}
 		if !blocked {
 			errs = append(errs, x.violation("ErrLocked without a conflicting request:", r))
