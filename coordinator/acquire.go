@@ -32,7 +32,7 @@ import (
 // cleanup. The error wraps the context's error or one of the following:
 //   - [ErrInvalid]: key is not 1 to 512 bytes long, or an option is invalid.
 //   - [ErrUnavailable]: the group did not respond before ctx was done, the members
-//     are low on disk space, or they rejected this client.
+//     are low on disk space, or they rejected this client's first connection.
 //   - [ErrPermissionDenied]: the client's policy does not allow the key or an option.
 //   - [ErrLeaseLost]: the max hold ended before Acquire could return the lease.
 //   - [ErrQueueFull], [ErrWouldDeadlock], [ErrModeMismatch], [ErrRevoked],

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/router"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
 	"github.com/palisade-go/palisade/token"
 )
@@ -38,9 +39,8 @@ type Process struct {
 	LongHolds   bool // hold some leases for up to two TTLs
 	FixedTTL    bool // never use WithTTL
 	Admin       bool // the process may revoke
-	// CertificateExpires is set if the certificate may expire before the first connection. Even
-	// blocking calls then fail with ErrPeerRejected.
-	CertificateExpires bool
+
+	CertificateExpires bool // the process may start with a certificate that expires during the run
 
 	Stopping atomic.Bool // calls may fail with ErrClosed
 	Crashed  atomic.Bool // the process is dead, so its leases must not be released
@@ -52,9 +52,17 @@ func (p *Process) report(format string, args ...any) {
 	p.Report(p.Name + ": " + fmt.Sprintf(format, args...))
 }
 
-// isExpectedRejection reports whether err may be the result of p's expired certificate.
+// isExpectedRejection reports whether err results from this history, in which even blocking calls
+// fail at once; see coordinator.Connect:
+//
+//  1. A client starts, but a fault delays its first connection.
+//  2. Its certificate expires.
+//  3. The seeds reject it.
+//
+// ErrPeerRejected alone does not show that. A client that has connected must wait for a new
+// certificate, and meanwhile all its ErrUnavailable errors match ErrPeerRejected too.
 func (p *Process) isExpectedRejection(err error) bool {
-	return p.CertificateExpires && errors.Is(err, coordinator.ErrPeerRejected)
+	return p.CertificateExpires && errors.Is(err, router.ErrRejected) && errors.Is(err, coordinator.ErrPeerRejected)
 }
 
 // Counters counts events that the history does not show.
