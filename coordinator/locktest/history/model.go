@@ -297,10 +297,10 @@ func (x leaseIndex) blocksUntil(r Record, i int) Instant {
 type spanKind int
 
 const (
-	anyUse     spanKind = iota // held it or waited for it
-	excludes                   // did so in a way that excludes readers
-	readerWait                 // waited for it as a reader of that key alone
-	inCache                    // kept it as a cached lease
+	anyUse        spanKind = iota // held it or waited for it
+	blocksReaders                 // did so in a way that blocks readers
+	readerWait                    // waited for it as a reader of that key alone
+	inCache                       // kept it as a cached lease
 )
 
 type spanKey struct {
@@ -327,9 +327,9 @@ func (x leaseIndex) spans() map[spanKey][]span {
 			add(anyUse, until)
 			switch {
 			case r.access(i).Mode != coordinator.ModeShared:
-				add(excludes, until)
+				add(blocksReaders, until)
 			case len(r.Keys) > 1: // a reader blocks other readers while it waits for another key
-				add(excludes, until)
+				add(blocksReaders, until)
 			case r.Kind == Acquire && r.Outcome == OK:
 				add(readerWait, r.Return)
 			case r.Kind == Acquire:
@@ -395,7 +395,7 @@ func (x leaseIndex) checkLocked() (errs []error) {
 		for i, key := range r.Keys {
 			if r.access(i).Mode == coordinator.ModeShared {
 				waitsForCache := overlaps(key, readerWait) && overlaps(key, inCache)
-				blocked = blocked || waitsForCache || overlaps(key, excludes)
+				blocked = blocked || waitsForCache || overlaps(key, blocksReaders)
 			} else {
 				blocked = blocked || overlaps(key, anyUse)
 			}

@@ -313,6 +313,8 @@ func TestSnapshot_Retention(t *testing.T) {
 			}
 		}
 		time.Sleep(election)
+		require.False(t, c.delaysReclaim(), "the follower has all entries")
+
 		c.dropFromSlow.Store(true)
 		c.write()
 		require.False(t, c.delaysReclaim())
