@@ -1,7 +1,9 @@
 package admission
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -41,7 +43,8 @@ type candidate struct {
 
 // checkStart durably records a start of an admitted directory, or rejects it. It ignores a
 // directory that the catalog does not admit, because such a node may still exchange reports. For a
-// start that is not on record, it blocks for up to connectedProbeTimeout, or until caller is done.
+// start that is not on record, it blocks for up to connectedProbeTimeout plus probeTimeout, or until
+// caller is done.
 //
 // The record must be durable before the peer is accepted. Suppose that this node accepts start 8
 // of a peer, counts its acknowledgments, and crashes without the record. The peer is then
@@ -127,6 +130,10 @@ func (g *Gate) checkNewStart(ctx context.Context, c candidate, recorded datadir.
 	for _, other := range found {
 		stayed = stayed || other.start() == c.start()
 	}
+	newAddress := cmp.Or(c.address, c.advertised)
+	if !stayed && newAddress != member.Address && g.hasStopped(ctx, c, newAddress) {
+		return reject(protocol.CodeUnconfirmed, "node %d no longer runs at its new address %s", c.node, newAddress)
+	}
 	switch {
 	case recorded == (datadir.Start{}):
 		return nil
@@ -136,6 +143,25 @@ func (g *Gate) checkNewStart(ctx context.Context, c candidate, recorded datadir.
 		return g.checkRestored(ctx, c)
 	}
 	return nil
+}
+
+// hasStopped reports whether a dial shows that c no longer runs at address.
+//
+// Suppose that a copy sends a request to this node, which starts to look for the original. Meanwhile
+// the copy finds the original itself, or another member refuses it, and it stops. The search of this
+// node then fails, because a link is down or because the original restarts. If this node recorded the
+// copy now, the original would discard its data for a process that has never voted.
+//
+// Silence or a failed lookup proves nothing. This node may be unable to dial a member that has really
+// moved until it has accepted a request of that member; see transport.Stream.SetPeerHost.
+func (g *Gate) hasStopped(ctx context.Context, c candidate, address string) bool {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	running, err := g.probe(ctx, c.node, address)
+	if err != nil {
+		return isDown(err)
+	}
+	return running.start() != c.start()
 }
 
 // hasQuorumWithout reports whether a process of node has accepted this one, which now has a quorum
@@ -214,7 +240,7 @@ func (g *Gate) findProcesses(ctx context.Context, c candidate) map[string]introd
 		go func() {
 			r := result{address: address, introduction: c.introduction}
 			if address == "" || address != c.address {
-				r.introduction = g.probe(ctx, c.node, address)
+				r.introduction, _ = g.probe(ctx, c.node, address) // the zero value matches no directory
 			}
 			results <- r
 		}()
@@ -229,21 +255,21 @@ func (g *Gate) findProcesses(ctx context.Context, c candidate) map[string]introd
 }
 
 // probe returns the introduction of the process at address, or the zero value unless that process
-// has the given node ID and has not stopped.
-func (g *Gate) probe(ctx context.Context, node catalog.NodeID, address string) introduction {
+// has the given node ID and has not stopped. It returns an error only if no process accepts the dial.
+func (g *Gate) probe(ctx context.Context, node catalog.NodeID, address string) (introduction, error) {
 	if address == "" {
-		return introduction{}
+		return introduction{}, errors.New("no address")
 	}
 	stream, reply, err := g.cfg.Endpoint.Dial(ctx, address, protocol.ServiceReports, nil)
 	if err != nil {
-		return introduction{}
+		return introduction{}, err
 	}
 	defer stream.Close()
 	var in introduction
 	if stream.Peer().Node != uint64(node) || wire.Decode(reply, &in) != nil {
-		return introduction{}
+		return introduction{}, nil
 	}
-	return in
+	return in, nil
 }
 
 // observeIncumbent notes that c was refused because incumbent runs at address.
@@ -317,8 +343,8 @@ func (g *Gate) checkRecords(c candidate) *transport.RejectedError {
 // could tell them so, and the copy of a sole member has no peer at all.
 func (g *Gate) checkPreviousAddress(address string) {
 	self := g.introduction()
-	other := g.probe(g.ctx, g.node, address)
-	if other.Directory == self.Directory && other.start() != self.start() {
+	other, err := g.probe(g.ctx, g.node, address)
+	if err == nil && other.Directory == self.Directory && other.start() != self.start() {
 		rejected := duplicateError(g.node, address)
 		rejected.ByPeer = true
 		_ = about(uint64(g.node), address, rejected)

@@ -2,6 +2,7 @@ package admission
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"testing"
@@ -150,6 +151,59 @@ func TestIncumbent_RefusedCopyRestarts(t *testing.T) {
 		duplicate = copies.startCopy(2)
 		time.Sleep(absenceRetries * one.cfg.RetryInterval)
 		require.Equal(t, protocol.CodeStaleDataDir, codeOf(duplicate.rejected.Load()), "the original is gone")
+	})
+}
+
+// The copy finds its original and stops, while node 1 is still looking for that original.
+func TestIncumbent_StoppedCopyIsNotRecorded(t *testing.T) {
+	for name, tc := range map[string]struct {
+		copyExits        bool
+		originalRestarts bool
+	}{
+		"copy keeps listening": {},
+		"copy exits":           {copyExits: true},
+		"original restarts":    {originalRestarts: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, func(t *testing.T, cl *cluster) {
+				one, two := cl.start(1), cl.start(2)
+				cl.network.BlackHole(address(1), address(2))
+				// The copy's request must reach node 1 before the copy stops.
+				cl.network.Delay(copyAddress(2), address(2), time.Millisecond, time.Millisecond)
+				duplicate := cl.withCopies(false, 2).startCopy(2)
+				require.Equal(t, protocol.CodeDuplicateNode, codeOf(duplicate.rejected.Load()))
+				if tc.copyExits {
+					duplicate.stop()
+				}
+				if tc.originalRestarts {
+					two.stop()
+				}
+				time.Sleep(connectedProbeTimeout)
+
+				cl.network.HealAll()
+				if tc.originalRestarts {
+					two = cl.start(2)
+				}
+				time.Sleep(2 * exchangeInterval)
+				requireUndisturbed(t, one, two)
+			})
+		})
+	}
+}
+
+// Node 1 cannot dial the new address until it has accepted a request from there.
+func TestIncumbent_MemberMovesDuringDNSOutage(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		one, two := cl.start(1), cl.start(2)
+		two.stop()
+		cl.network.SetLookup(func(_ context.Context, _, host string) ([]string, error) {
+			if host == "moved" {
+				return nil, errors.New("server failure")
+			}
+			return []string{host}, nil
+		})
+		two = cl.startAt(2, cl.dirs[2], "moved:1")
+		requireUndisturbed(t, one, two)
 	})
 }
 
