@@ -54,8 +54,9 @@ func TestSimulation(t *testing.T) {
 		simulated += runSeed(t, seed+uint64(runs), reached)
 	}
 	cpu := testutil.CPUTime() - cpuBefore
-	t.Logf("%d seeds simulated %.2f hours in %v of CPU time, %.0f times real time:\n%v",
-		runs, simulated.Hours(), cpu.Round(time.Second), simulated.Seconds()/cpu.Seconds(), reached)
+	fmt.Printf("%d seeds simulated %.2f hours in %v of CPU time, %.0f times real time\n",
+		runs, simulated.Hours(), cpu.Round(time.Second), simulated.Seconds()/cpu.Seconds())
+	t.Logf("rare paths:\n%v", reached)
 	if simulated < longRun {
 		t.Logf("a run of less than %v does not have to reach every rare path", longRun)
 		return
