@@ -52,8 +52,16 @@ func (r *run) expectSameDirectories() func() {
 func (r *run) runCopies(n *node) effect {
 	others := workload.Shuffled(r.rng, without(r.members, n))
 	originals := append(others[:workload.Pick(r.rng, 0, r.rng.IntN(len(others)+1), len(others))], n)
-	ownPeers := r.rng.IntN(2) == 0
-	r.logf("  copies of %v, with their own Peers: %t", originals, ownPeers)
+	const (
+		ownAddress = "their own address"
+		ownPeers   = "each other's addresses"
+		unchanged  = "the addresses of the originals"
+	)
+	configured := workload.Pick(r.rng, ownAddress, ownPeers, unchanged)
+	if configured == unchanged && len(r.members) == 1 {
+		configured = ownAddress // no process could notice that copy
+	}
+	r.logf("  copies of %v, configured with %s", originals, configured)
 	check := r.expectSameDirectories()
 
 	synctest.Wait() // see copyDisk
@@ -70,8 +78,10 @@ func (r *run) runCopies(n *node) effect {
 	}
 	for _, c := range copies {
 		require.NoError(r.t, r.tryStart(c, func(cfg *member.Config) {
-			cfg.Peers[c.id] = c.address
-			if ownPeers {
+			switch configured {
+			case ownAddress:
+				cfg.Peers[c.id] = c.address
+			case ownPeers:
 				maps.Copy(cfg.Peers, addresses)
 			}
 		}), "start the copy of %v", c)

@@ -20,7 +20,8 @@
 // incarnation, which is the directory's count of its starts, and a random boot ID. Each node
 // records the latest start of every peer. A start that does not descend from the recorded one
 // reveals an old copy of the directory. A start that does may be a restart, or a copy of a member
-// that still runs, so the node first looks for that member; see incumbent.go.
+// that still runs, so the node first looks for that member. If the search finds neither process, the
+// node checks that the new one has not stopped meanwhile; see incumbent.go.
 //
 // # Invariants
 //
@@ -39,6 +40,8 @@
 //
 //   - a copy taken while the node was running, such as a volume snapshot, which
 //     starts while the node is down and then looks like the next start (package raftnode detects most of these);
+//   - that a copy has just stopped, if this node has dialed it, or if its Raft handshake is the
+//     first that this node hears of its member;
 //   - an old copy, if the peer never saw a later start;
 //   - two copies of a directory that run on opposite sides of a partition;
 //   - a virtual machine that is rolled back without restarting the process.

@@ -62,6 +62,9 @@ type message struct {
 	// Ignored is set in a response if the sender did not trust the catalog of the request, but may
 	// do so later. The next request repeats the catalog.
 	Ignored bool `cbor:"9,keyasint,omitzero"`
+	// Ping marks a message that precedes a response. The requester answers it with a message that has
+	// only this field, to show that it still runs; see candidate.isRunning.
+	Ping bool `cbor:"10,keyasint,omitzero"`
 }
 
 // sender describes the process that has sent m. address is empty unless this node has dialed it.
@@ -183,8 +186,10 @@ func (g *Gate) ServeReports(request *transport.Request) {
 		if first {
 			response.Peers = g.recordedStarts()
 		}
+		sender := request.sender(node, "")
+		sender.ping = in.ping
 		// A removed node gets the catalog, which tells it of its removal. Its request has no effect.
-		if r := g.checkStart(g.ctx, request.sender(node, "")); r != nil {
+		if r := g.checkStart(g.ctx, sender); r != nil {
 			response.Code = r.Code
 			response.Reason = r.Reason
 		} else if !g.cfg.Identity.State().Catalog.WasRemoved(node) {
@@ -508,12 +513,23 @@ func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream *transport.Stre
 	return nil
 }
 
-// receiveLoop reads even between exchanges, to notice at once when the peer exits.
+// receiveLoop passes on responses and answers pings. It reads even between exchanges, to notice at
+// once when the peer exits.
 func (g *Gate) receiveLoop(ctx context.Context, stream *transport.Stream, responses chan<- message) error {
 	for {
 		m, err := g.receive(stream)
 		if err != nil {
 			return err
+		}
+		if ctx.Err() != nil {
+			return nil // the stream closes only a moment later, and a stopped node must not answer a ping
+		}
+		if m.Ping {
+			answer, _ := cbor.Marshal(message{Ping: true}) // every field can be encoded
+			if err := stream.Send(answer); err != nil {
+				return err
+			}
+			continue
 		}
 		select {
 		case responses <- m:

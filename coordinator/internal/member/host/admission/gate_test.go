@@ -101,8 +101,13 @@ func (cl *cluster) endpoint(id catalog.NodeID, at string) *transport.Endpoint {
 
 func (cl *cluster) start(id catalog.NodeID) *node { return cl.startAt(id, cl.dirs[id], address(id)) }
 
-// startAt starts a node with cl.catalog and waits for its first exchanges.
 func (cl *cluster) startAt(id catalog.NodeID, dir, at string) *node {
+	return cl.startAdvertising(id, dir, at, at)
+}
+
+// startAdvertising starts a node with cl.catalog and waits for its first exchanges. The node listens
+// at one address, and tells its peers to use the other.
+func (cl *cluster) startAdvertising(id catalog.NodeID, dir, at, advertised string) *node {
 	t, c := cl.t, cl.catalog
 	n := &node{t: t, frames: make(chan string, 10)}
 	var err error
@@ -114,7 +119,7 @@ func (cl *cluster) startAt(id catalog.NodeID, dir, at string) *node {
 	})
 	s := n.id.State()
 	endpoint := cl.endpoint(id, at)
-	report := catalog.Report{Address: at, Directory: s.Directory, Bound: s.Bound, Cluster: c.ID, Version: c.Version}
+	report := catalog.Report{Address: advertised, Directory: s.Directory, Bound: s.Bound, Cluster: c.ID, Version: c.Version}
 	n.Gate = New(Config{
 		Clocks:        tokenclock.New(time.Now),
 		Identity:      n.id,

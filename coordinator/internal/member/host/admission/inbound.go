@@ -79,3 +79,13 @@ func (s inboundStream) send(response message) error {
 	s.hold(len(frame))
 	return s.stream.Send(frame)
 }
+
+// ping sends a message with Ping set, and waits until the requester answers or the stream ends. The
+// request is still in memory, so the account does not change, and the answer must be small.
+func (s inboundStream) ping() error {
+	if err := s.gate.send(s.stream, message{Ping: true}); err != nil {
+		return err
+	}
+	_, err := s.stream.Receive(smallBytes, nil)
+	return err
+}

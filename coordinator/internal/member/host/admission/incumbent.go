@@ -1,9 +1,7 @@
 package admission
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -39,12 +37,15 @@ type candidate struct {
 	advertised string
 	// peers holds the starts that the process has on record. It is nil if they were not sent.
 	peers []recordedStart
+	// ping waits for the process to answer on the stream of its request. It is nil unless the
+	// process has sent a request to the reports service.
+	ping func() error
 }
 
 // checkStart durably records a start of an admitted directory, or rejects it. It ignores a
 // directory that the catalog does not admit, because such a node may still exchange reports. For a
-// start that is not on record, it blocks for up to connectedProbeTimeout plus probeTimeout, or until
-// caller is done.
+// start that is not on record, it blocks for up to connectedProbeTimeout, or until caller is done.
+// It may then call c.ping.
 //
 // The record must be durable before the peer is accepted. Suppose that this node accepts start 8
 // of a peer, counts its acknowledgments, and crashes without the record. The peer is then
@@ -130,9 +131,8 @@ func (g *Gate) checkNewStart(ctx context.Context, c candidate, recorded datadir.
 	for _, other := range found {
 		stayed = stayed || other.start() == c.start()
 	}
-	newAddress := cmp.Or(c.address, c.advertised)
-	if !stayed && newAddress != member.Address && g.hasStopped(ctx, c, newAddress) {
-		return reject(protocol.CodeUnconfirmed, "node %d no longer runs at its new address %s", c.node, newAddress)
+	if !stayed && !c.isRunning() {
+		return reject(protocol.CodeUnconfirmed, "node %d has stopped since its request", c.node)
 	}
 	switch {
 	case recorded == (datadir.Start{}):
@@ -145,23 +145,19 @@ func (g *Gate) checkNewStart(ctx context.Context, c candidate, recorded datadir.
 	return nil
 }
 
-// hasStopped reports whether a dial shows that c no longer runs at address.
+// isRunning reports whether c still answers, or true if it cannot be asked. The search for its
+// member takes time, so its request may be seconds old:
 //
-// Suppose that a copy sends a request to this node, which starts to look for the original. Meanwhile
-// the copy finds the original itself, or another member refuses it, and it stops. The search of this
-// node then fails, because a link is down or because the original restarts. If this node recorded the
-// copy now, the original would discard its data for a process that has never voted.
+//  1. A copy sends a request to this node, which starts to look for the original.
+//  2. The copy finds the original itself, or another member refuses it. It stops.
+//  3. The search of this node fails, because a link is down or the original restarts.
+//  4. This node records the copy, and the original discards its data for a process that never voted.
 //
-// Silence or a failed lookup proves nothing. This node may be unable to dial a member that has really
-// moved until it has accepted a request of that member; see transport.Stream.SetPeerHost.
-func (g *Gate) hasStopped(ctx context.Context, c candidate, address string) bool {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	running, err := g.probe(ctx, c.node, address)
-	if err != nil {
-		return isDown(err)
-	}
-	return running.start() != c.start()
+// A dial could not replace the ping. A copy with an unchanged configuration advertises the address
+// of its original. And during a DNS outage, this node can dial a member that has really moved only
+// after it has accepted a request; see transport.Stream.SetPeerHost.
+func (c candidate) isRunning() bool {
+	return c.ping == nil || c.ping() == nil
 }
 
 // hasQuorumWithout reports whether a process of node has accepted this one, which now has a quorum
@@ -240,7 +236,7 @@ func (g *Gate) findProcesses(ctx context.Context, c candidate) map[string]introd
 		go func() {
 			r := result{address: address, introduction: c.introduction}
 			if address == "" || address != c.address {
-				r.introduction, _ = g.probe(ctx, c.node, address) // the zero value matches no directory
+				r.introduction = g.probe(ctx, c.node, address)
 			}
 			results <- r
 		}()
@@ -255,21 +251,21 @@ func (g *Gate) findProcesses(ctx context.Context, c candidate) map[string]introd
 }
 
 // probe returns the introduction of the process at address, or the zero value unless that process
-// has the given node ID and has not stopped. It returns an error only if no process accepts the dial.
-func (g *Gate) probe(ctx context.Context, node catalog.NodeID, address string) (introduction, error) {
+// has the given node ID and has not stopped.
+func (g *Gate) probe(ctx context.Context, node catalog.NodeID, address string) introduction {
 	if address == "" {
-		return introduction{}, errors.New("no address")
+		return introduction{}
 	}
 	stream, reply, err := g.cfg.Endpoint.Dial(ctx, address, protocol.ServiceReports, nil)
 	if err != nil {
-		return introduction{}, err
+		return introduction{}
 	}
 	defer stream.Close()
 	var in introduction
 	if stream.Peer().Node != uint64(node) || wire.Decode(reply, &in) != nil {
-		return introduction{}, nil
+		return introduction{}
 	}
-	return in, nil
+	return in
 }
 
 // observeIncumbent notes that c was refused because incumbent runs at address.
@@ -343,8 +339,8 @@ func (g *Gate) checkRecords(c candidate) *transport.RejectedError {
 // could tell them so, and the copy of a sole member has no peer at all.
 func (g *Gate) checkPreviousAddress(address string) {
 	self := g.introduction()
-	other, err := g.probe(g.ctx, g.node, address)
-	if err == nil && other.Directory == self.Directory && other.start() != self.start() {
+	other := g.probe(g.ctx, g.node, address)
+	if other.Directory == self.Directory && other.start() != self.start() {
 		rejected := duplicateError(g.node, address)
 		rejected.ByPeer = true
 		_ = about(uint64(g.node), address, rejected)

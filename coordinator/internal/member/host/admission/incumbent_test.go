@@ -154,56 +154,65 @@ func TestIncumbent_RefusedCopyRestarts(t *testing.T) {
 	})
 }
 
-// The copy finds its original and stops, while node 1 is still looking for that original.
+// Node 3 refuses a copy, which stops while node 1 is still looking for the original.
 func TestIncumbent_StoppedCopyIsNotRecorded(t *testing.T) {
 	for name, tc := range map[string]struct {
-		copyExits        bool
+		advertised       string
+		copyVanishes     bool // the closing of its streams does not reach node 1
 		originalRestarts bool
 	}{
-		"copy keeps listening": {},
-		"copy exits":           {copyExits: true},
-		"original restarts":    {originalRestarts: true},
+		"own address":             {advertised: copyAddress(2)},
+		"unchanged configuration": {advertised: address(2)},
+		"host vanishes":           {advertised: copyAddress(2), copyVanishes: true},
+		"original restarts":       {advertised: copyAddress(2), originalRestarts: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, func(t *testing.T, cl *cluster) {
-				one, two := cl.start(1), cl.start(2)
+				one, two, three := cl.start(1), cl.start(2), cl.start(3)
 				cl.network.BlackHole(address(1), address(2))
 				// The copy's request must reach node 1 before the copy stops.
-				cl.network.Delay(copyAddress(2), address(2), time.Millisecond, time.Millisecond)
-				duplicate := cl.withCopies(false, 2).startCopy(2)
+				const delay = 10 * time.Millisecond
+				cl.network.Delay(copyAddress(2), address(2), delay, delay)
+				cl.network.Delay(copyAddress(2), address(3), delay, delay)
+				if tc.copyVanishes {
+					time.AfterFunc(delay/2, func() { cl.network.Stall(copyAddress(2), address(1)) })
+				}
+				duplicate := cl.startAdvertising(2, cl.copyDir(2), copyAddress(2), tc.advertised)
 				require.Equal(t, protocol.CodeDuplicateNode, codeOf(duplicate.rejected.Load()))
-				if tc.copyExits {
-					duplicate.stop()
+				if tc.copyVanishes {
+					cl.network.Isolate(copyAddress(2))
 				}
 				if tc.originalRestarts {
 					two.stop()
 				}
 				time.Sleep(connectedProbeTimeout)
 
-				cl.network.HealAll()
+				cl.network.Heal(address(1), address(2))
 				if tc.originalRestarts {
 					two = cl.start(2)
 				}
 				time.Sleep(2 * exchangeInterval)
-				requireUndisturbed(t, one, two)
+				requireUndisturbed(t, one, two, three)
 			})
 		})
 	}
 }
 
-// Node 1 cannot dial the new address until it has accepted a request from there.
+// Node 1 cannot dial node 2 until it has accepted a request from its current host.
 func TestIncumbent_MemberMovesDuringDNSOutage(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		one, two := cl.start(1), cl.start(2)
-		two.stop()
 		cl.network.SetLookup(func(_ context.Context, _, host string) ([]string, error) {
 			if host == "moved" {
 				return nil, errors.New("server failure")
 			}
 			return []string{host}, nil
 		})
-		two = cl.startAt(2, cl.dirs[2], "moved:1")
-		requireUndisturbed(t, one, two)
+		for _, at := range []string{"first-host:1", "second-host:1"} {
+			two.stop()
+			two = cl.startAdvertising(2, cl.dirs[2], at, "moved:1")
+			requireUndisturbed(t, one, two)
+		}
 	})
 }
 
