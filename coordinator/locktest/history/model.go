@@ -297,10 +297,10 @@ func (x leaseIndex) blocksUntil(r Record, i int) Instant {
 type spanKind int
 
 const (
-	anyUse        spanKind = iota // held it or waited for it
-	blocksReaders                 // did so in a way that blocks readers
-	readerWait                    // waited for it as a reader of that key alone
-	inCache                       // kept it as a cached lease
+	anyUse      spanKind = iota // held it or waited for it
+	blockingUse                 // held it or waited for it in a way that blocks readers
+	readerWait                  // waited for it as a reader of that key alone
+	cachedLease                 // kept it as a cached lease
 )
 
 type spanKey struct {
@@ -327,16 +327,16 @@ func (x leaseIndex) spans() map[spanKey][]span {
 			add(anyUse, until)
 			switch {
 			case r.access(i).Mode != coordinator.ModeShared:
-				add(blocksReaders, until)
+				add(blockingUse, until)
 			case len(r.Keys) > 1: // a reader blocks other readers while it waits for another key
-				add(blocksReaders, until)
+				add(blockingUse, until)
 			case r.Kind == Acquire && r.Outcome == OK:
 				add(readerWait, r.Return)
 			case r.Kind == Acquire:
 				add(readerWait, until)
 			}
 			if r.Cached && r.Outcome == OK {
-				add(inCache, nextGrant[r.grant(i)])
+				add(cachedLease, nextGrant[r.grant(i)])
 			}
 		}
 	}
@@ -369,8 +369,8 @@ func (x leaseIndex) nextGrantTimes() map[grant]Instant {
 // checkLocked finds TryAcquire calls that returned ErrLocked although no other
 // request could have blocked any of their keys. The records must be sorted by Call.
 //
-// A reader cannot pass a reader that waits. Usually the request that the latter waits for explains
-// the error as well. A cached lease does not, because it outlives its recorded End:
+// A reader cannot pass a reader that waits. Usually the history has a writer that blocks them both,
+// and that explains the error. It may not if the writer's lease is cached, and so outlives its recorded End:
 //
 //  1. Process A releases a cached lease and crashes.
 //  2. Reader B queues until the cached lease expires.
@@ -394,8 +394,8 @@ func (x leaseIndex) checkLocked() (errs []error) {
 		blocked := false
 		for i, key := range r.Keys {
 			if r.access(i).Mode == coordinator.ModeShared {
-				waitsForCache := overlaps(key, readerWait) && overlaps(key, inCache)
-				blocked = blocked || waitsForCache || overlaps(key, blocksReaders)
+				waitsForCache := overlaps(key, readerWait) && overlaps(key, cachedLease)
+				blocked = blocked || waitsForCache || overlaps(key, blockingUse)
 			} else {
 				blocked = blocked || overlaps(key, anyUse)
 			}

@@ -65,7 +65,8 @@ func (l *listener) SnapshotCreated(info raftio.SnapshotInfo) {
 //  3. When the encoding ends, Dragonboat truncates the log.
 //  4. Follower C installs the snapshot. Entry 101 is gone, so A sends another snapshot.
 //
-// That can still happen if step 2 precedes C's response to the next heartbeat.
+// A gap of up to one heartbeat remains. A learns which entries to retain from C's next response, so
+// it does not limit a truncation that it requests before then.
 func (l *listener) SendSnapshotStarted(info raftio.SnapshotInfo) {
 	l.observeSnapshot(info, true)
 	r := l.groups.find(info.ShardID, info.From)
