@@ -83,6 +83,7 @@ func (r *run) runCopies(n *node) effect {
 				cfg.Peers[c.id] = c.address
 			case ownPeers:
 				maps.Copy(cfg.Peers, addresses)
+			case unchanged: // Peers already has the addresses of the originals
 			}
 		}), "start the copy of %v", c)
 		defer r.crash(c, afterKill)

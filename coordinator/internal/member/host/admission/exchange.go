@@ -40,8 +40,8 @@ const (
 	maxMessageBytes     = 2 * statemachine.MaxCatalogBytes
 )
 
-// message is a request or a response. It follows the rules of package wire, and unknown fields are
-// ignored.
+// message is a request, a response, or a ping. It follows the rules of package wire, and unknown
+// fields are ignored.
 type message struct {
 	Start   datadir.Start    `cbor:"1,keyasint,omitzero"`
 	Report  catalog.Report   `cbor:"2,keyasint,omitzero"`
@@ -63,7 +63,7 @@ type message struct {
 	// do so later. The next request repeats the catalog.
 	Ignored bool `cbor:"9,keyasint,omitzero"`
 	// Ping marks a message that precedes a response. The requester answers it with a message that has
-	// only this field, to show that it still runs; see candidate.isRunning.
+	// only this field, and that the receiver does not decode. See candidate.checkRunning.
 	Ping bool `cbor:"10,keyasint,omitzero"`
 }
 
@@ -520,9 +520,6 @@ func (g *Gate) receiveLoop(ctx context.Context, stream *transport.Stream, respon
 		m, err := g.receive(stream)
 		if err != nil {
 			return err
-		}
-		if ctx.Err() != nil {
-			return nil // the stream closes only a moment later, and a stopped node must not answer a ping
 		}
 		if m.Ping {
 			answer, _ := cbor.Marshal(message{Ping: true}) // every field can be encoded

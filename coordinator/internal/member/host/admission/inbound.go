@@ -3,6 +3,7 @@ package admission
 import (
 	"fmt"
 	"sync"
+	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/budget"
@@ -18,6 +19,10 @@ const (
 	streamBytes = 128 << 10
 	// smallBytes is the size of the largest request that does not wait for others to be decoded.
 	smallBytes = 4 << 10
+	// pingTimeout and maxPingAnswerBytes limit a ping. Until it ends, the decoded request stays in
+	// memory, and the result of Gate.findProcesses ages.
+	pingTimeout        = 4 * time.Second
+	maxPingAnswerBytes = 1 << 10
 )
 
 // inbound is the state that the inbound streams of the reports service share.
@@ -80,12 +85,14 @@ func (s inboundStream) send(response message) error {
 	return s.stream.Send(frame)
 }
 
-// ping sends a message with Ping set, and waits until the requester answers or the stream ends. The
-// request is still in memory, so the account does not change, and the answer must be small.
+// ping sends a message with Ping set, and waits for any frame in answer. It closes the stream if
+// none arrives within pingTimeout. The account does not change, because the request is still in memory.
 func (s inboundStream) ping() error {
+	timeout := time.AfterFunc(pingTimeout, s.stream.Close)
+	defer timeout.Stop()
 	if err := s.gate.send(s.stream, message{Ping: true}); err != nil {
 		return err
 	}
-	_, err := s.stream.Receive(smallBytes, nil)
+	_, err := s.stream.Receive(maxPingAnswerBytes, nil)
 	return err
 }

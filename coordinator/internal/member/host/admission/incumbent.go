@@ -45,7 +45,7 @@ type candidate struct {
 // checkStart durably records a start of an admitted directory, or rejects it. It ignores a
 // directory that the catalog does not admit, because such a node may still exchange reports. For a
 // start that is not on record, it blocks for up to connectedProbeTimeout, or until caller is done.
-// It may then call c.ping.
+// If c.ping is set, it may then block for up to pingTimeout, regardless of caller.
 //
 // The record must be durable before the peer is accepted. Suppose that this node accepts start 8
 // of a peer, counts its acknowledgments, and crashes without the record. The peer is then
@@ -120,19 +120,23 @@ func (g *Gate) checkNewStart(ctx context.Context, c candidate, recorded datadir.
 			return duplicateError(c.node, address)
 		}
 	}
+	// c has stayed if this node has reached it at an address where its member is expected.
+	stayed := c.address == member.Address || c.address != "" && c.address == g.cfg.Addresses[c.node]
+	for _, other := range found {
+		stayed = stayed || other.start() == c.start()
+	}
+	if !stayed {
+		if rejected := c.checkRunning(); rejected != nil {
+			return rejected
+		}
+	}
+	// This follows the ping, during which this node may have refused c on another stream.
 	if rejected := g.checkRefused(c); rejected != nil {
 		return rejected
 	}
 	if !c.follows(recorded) {
 		return reject(protocol.CodeStaleDataDir, "node %d runs from an old copy of its data directory: it has incarnation %d, and another process has run as incarnation %d",
 			c.node, c.Incarnation, recorded.Incarnation)
-	}
-	stayed := c.address == member.Address || c.address != "" && c.address == g.cfg.Addresses[c.node]
-	for _, other := range found {
-		stayed = stayed || other.start() == c.start()
-	}
-	if !stayed && !c.isRunning() {
-		return reject(protocol.CodeUnconfirmed, "node %d has stopped since its request", c.node)
 	}
 	switch {
 	case recorded == (datadir.Start{}):
@@ -145,19 +149,25 @@ func (g *Gate) checkNewStart(ctx context.Context, c candidate, recorded datadir.
 	return nil
 }
 
-// isRunning reports whether c still answers, or true if it cannot be asked. The search for its
-// member takes time, so its request may be seconds old:
+// checkRunning rejects c unless it answers a ping or cannot be pinged. The search for its member
+// takes time, so its request may be seconds old:
 //
 //  1. A copy sends a request to this node, which starts to look for the original.
 //  2. The copy finds the original itself, or another member refuses it. It stops.
-//  3. The search of this node fails, because a link is down or the original restarts.
+//  3. This node's search fails, because a link is down or the original restarts.
 //  4. This node records the copy, and the original discards its data for a process that never voted.
 //
 // A dial could not replace the ping. A copy with an unchanged configuration advertises the address
 // of its original. And during a DNS outage, this node can dial a member that has really moved only
 // after it has accepted a request; see transport.Stream.SetPeerHost.
-func (c candidate) isRunning() bool {
-	return c.ping == nil || c.ping() == nil
+func (c candidate) checkRunning() *transport.RejectedError {
+	if c.ping == nil {
+		return nil
+	}
+	if err := c.ping(); err != nil {
+		return reject(protocol.CodeUnconfirmed, "node %d did not answer a ping: %w", c.node, err)
+	}
+	return nil
 }
 
 // hasQuorumWithout reports whether a process of node has accepted this one, which now has a quorum

@@ -4,13 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"testing"
 	"time"
 
+	"github.com/fxamacker/cbor/v2"
+	"github.com/google/uuid"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 )
 
@@ -193,6 +197,49 @@ func TestIncumbent_StoppedCopyIsNotRecorded(t *testing.T) {
 				}
 				time.Sleep(2 * exchangeInterval)
 				requireUndisturbed(t, one, two, three)
+			})
+		})
+	}
+}
+
+// Node 1 cannot reach the original, and pings a copy, which this test plays.
+func TestIncumbent_PingDoesNotAdmit(t *testing.T) {
+	for _, name := range []string{"no answer", "large answer", "refused before the answer"} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, func(t *testing.T, cl *cluster) {
+				one, two := cl.start(1), cl.start(2)
+				cl.network.Partition(address(1), address(2))
+				request := message{
+					Start:   datadir.Start{Incarnation: two.id.Incarnation + 1, BootID: uuid.New()},
+					Earlier: []uuid.UUID{two.id.BootID},
+					Report:  catalog.Report{Address: copyAddress(2), Directory: two.id.State().Directory},
+					Peers:   two.recordedStarts(),
+				}
+				frame, err := cbor.Marshal(request)
+				require.NoError(t, err)
+				stream, _, err := cl.endpoint(2, copyAddress(2)).Dial(t.Context(), address(1), protocol.ServiceReports, nil)
+				require.NoError(t, err)
+				defer stream.Close()
+				require.NoError(t, stream.Send(frame))
+				ping, err := two.receive(stream)
+				require.NoError(t, err)
+				require.True(t, ping.Ping)
+
+				switch name {
+				case "no answer":
+					time.AfterFunc(2*pingTimeout, stream.Close)
+					_, err = two.receive(stream)
+					require.ErrorIs(t, err, io.EOF, "node 1 must close the stream")
+				case "large answer":
+					require.NoError(t, stream.Send(make([]byte, maxPingAnswerBytes+1)))
+				case "refused before the answer":
+					cl.network.HealAll()
+					require.Equal(t, protocol.CodeDuplicateNode, one.checkStart(t.Context(), request.sender(2, "")).Code)
+					require.NoError(t, stream.Send([]byte("answer")))
+				}
+				cl.network.HealAll()
+				settle()
+				requireUndisturbed(t, one, two)
 			})
 		})
 	}
