@@ -80,8 +80,8 @@ func (s *Store) init() error {
 	return s.flusher.flush()
 }
 
-// checkFormat verifies the format record, or writes it if the store is empty. The
-// record is the first commit, so a valid store cannot have other keys without it.
+// checkFormat verifies the format record, or writes it if the store is empty. Every
+// version commits the record first, so a store that has other keys without it is corrupt.
 func (s *Store) checkFormat() error {
 	value, ok, err := s.get([]byte{kindFormat})
 	if err != nil {
@@ -95,7 +95,7 @@ func (s *Store) checkFormat() error {
 		return err
 	}
 	if other != nil {
-		return fmt.Errorf("%w: found key %x but no format record, want version %d", ErrFormat, other, storeVersion)
+		return fmt.Errorf("%w: found key %x but no format record", ErrCorrupt, other)
 	}
 	return s.update(func(batch *pebble.Batch) error {
 		return batch.Set([]byte{kindFormat}, pebbleutil.FormatRecord(storeMagic, storeVersion), nil)

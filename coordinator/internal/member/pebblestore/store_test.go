@@ -248,7 +248,7 @@ func TestOpen_RejectsInvalidStore(t *testing.T) {
 		"generation zero":      {put(replicaKey(kindCurrent, replicaID{1, 1}), make([]byte, 8)), ErrCorrupt, []string{"generation 0"}},
 		"no format record": {func(s *Store) {
 			require.NoError(t, s.update(func(b *pebble.Batch) error { return b.Delete(formatKey, nil) }))
-		}, ErrFormat, []string{"no format record"}},
+		}, ErrCorrupt, []string{"no format record"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			mem := prepare(t, c.change)

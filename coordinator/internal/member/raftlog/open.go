@@ -202,8 +202,14 @@ func isEmpty(fsys vfs.FS, path string) bool {
 	return key == nil && err == nil
 }
 
-// checkFormat verifies the format record, or writes it if the store is empty. The
-// record is synced first, so a valid store cannot have other keys without it.
+// checkFormat verifies the format record, or writes it if the store is empty. Every
+// version syncs the record first, so a store that has other keys without it is corrupt:
+//
+//  1. The record is in the first WAL. Pebble starts a second one, but has not flushed the first yet.
+//  2. The power fails, so pebbleutil.SyncedFile does not list the first WAL.
+//  3. That WAL is deleted. Verify finds nothing wrong, and Pebble replays only the second.
+//
+// A FormatError would make the member wait for an operator, whereas a corrupt store is replaced.
 func (s *Store) checkFormat() error {
 	key := []byte{spaceFormat}
 	value, closer, err := s.db.Get(key)
@@ -222,7 +228,7 @@ func (s *Store) checkFormat() error {
 		return err
 	}
 	if other != nil {
-		return &FormatError{Dir: s.dir, Found: fmt.Sprintf("key %x but no format record", other)}
+		return fmt.Errorf("%w: found key %x but no format record", ErrCorrupt, other)
 	}
 	return s.updateEntered(func(tx *txn) error {
 		tx.durable = true

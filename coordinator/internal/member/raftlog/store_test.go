@@ -102,7 +102,6 @@ func TestOpen_RejectsOtherFormats(t *testing.T) {
 		}},
 		{"newer version", "a log store of version 2", func(fs vfs.FS) { database(fs, pebbleutil.DBFormat, "\x00", storeMagic+"\x00\x02") }},
 		{"unknown format record", "format record 6f74686572", func(fs vfs.FS) { database(fs, pebbleutil.DBFormat, "\x00", "other") }},
-		{"unrelated database", "key 6b6579 but no format record", func(fs vfs.FS) { database(fs, pebbleutil.DBFormat, "key", "value") }},
 		{"older Pebble format", `Pebble format "020", want 21`, func(fs vfs.FS) {
 			database(fs, pebbleutil.DBFormat-1, "key", "value")
 		}},

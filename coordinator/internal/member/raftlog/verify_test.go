@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
@@ -60,6 +61,19 @@ func TestVerify_DetectsDamage(t *testing.T) {
 			require.ErrorIs(t, err, ErrCorrupt)
 		})
 	}
+}
+
+// The store has lost the write that created it, but not the later ones.
+func TestOpen_MissingFormatRecordIsCorruption(t *testing.T) {
+	disk := vfs.NewCrashableMem()
+	s := openStore(t, disk)
+	save(t, s, update(raftpb.State{Term: 1}, entries(1, 1, 100)...))
+	require.NoError(t, s.db.Delete([]byte{spaceFormat}, pebble.Sync))
+	require.NoError(t, s.Close())
+
+	_, err := open(testDir, Options{FS: disk}, smallMemTable)
+	require.ErrorIs(t, err, ErrCorrupt)
+	require.ErrorContains(t, err, "no format record")
 }
 
 // Close makes the record of the WAL durable, and the next start deletes that WAL.
