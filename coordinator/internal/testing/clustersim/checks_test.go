@@ -58,7 +58,7 @@ func (r *run) checkProgress() {
 			if err := errors.Join(status.Err, status.Member.Err, status.Member.DiskErr, status.Member.StorageErr); err != nil {
 				return err
 			}
-			return n.process.controls.CatchUp(ctx)
+			return n.process.Controls.CatchUp(ctx)
 		})
 		r.waitUntilReady(n)
 	}
@@ -115,13 +115,13 @@ func (r *run) checkSlowMemberFollows(n *node) {
 	r.eventually(fmt.Sprint("move leadership away from the slow ", n), follows)
 	// If a group were transferred to it, it would step down again at once, and polling Status
 	// would miss that.
-	before := r.network.monitor.takeoverRequests(n.id)
+	before := r.network.Monitor.TakeoverRequests(n.id)
 	for end := time.Now().Add(2 * r.TTL); time.Now().Before(end); {
 		time.Sleep(r.ElectionTimeout / 2)
 		if !status().Member.Slow {
 			return
 		}
-		require.Equal(r.t, before, r.network.monitor.takeoverRequests(n.id), "a group was transferred to the slow %v", n)
+		require.Equal(r.t, before, r.network.Monitor.TakeoverRequests(n.id), "a group was transferred to the slow %v", n)
 	}
 }
 
@@ -175,7 +175,7 @@ func (r *run) checkSettled() {
 			}
 			for _, g := range status.Groups {
 				if g.Hosted && g.Keys > 0 {
-					_, dump, _ := n.process.controls.Dump(g.Group)
+					_, dump, _ := n.process.Controls.Dump(g.Group)
 					return fmt.Errorf("group %d on %v has keys in use:\n%s", g.Group, n, dump)
 				}
 			}
@@ -195,7 +195,7 @@ func (r *run) compareReplicas(group int) error {
 	dumps := map[uint64]string{}
 	replicas := 0
 	for _, n := range r.members {
-		index, dump, err := n.process.controls.Dump(group)
+		index, dump, err := n.process.Controls.Dump(group)
 		if errors.Is(err, raftnode.ErrUnknownGroup) {
 			continue
 		}

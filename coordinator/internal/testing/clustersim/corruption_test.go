@@ -14,6 +14,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/member"
 )
@@ -28,11 +29,11 @@ func (r *run) loseFiles(n *node) effect {
 		lost := workload.Pick(r.rng, []string{"identity.json"}, []string{datadir.RaftDir}, []string{datadir.RaftDir, datadir.MachinesDir}, nil)
 		r.logf("  lost %v", lost)
 		for _, name := range lost {
-			path := filepath.Join(n.dir, name)
-			require.NoError(r.t, errors.Join(vfs.Default.RemoveAll(path), n.stores.RemoveAll(path)))
+			path := filepath.Join(n.Dir, name)
+			require.NoError(r.t, errors.Join(vfs.Default.RemoveAll(path), n.Stores.RemoveAll(path)))
 		}
 		if lost == nil {
-			n.stores = vfs.NewCrashableMem() // both databases are lost, but not the files around them
+			n.Stores = vfs.NewCrashableMem() // both databases are lost, but not the files around them
 		}
 	})
 	require.True(r.t, detected || !voter, "%v has not noticed the loss", n)
@@ -40,14 +41,14 @@ func (r *run) loseFiles(n *node) effect {
 }
 
 // corruptFile deletes, truncates or overwrites one of n's files. If n does not notice, it must have
-// lost nothing, which raftMonitor and the history check.
+// lost nothing, which testcluster.Monitor and the history check.
 func (r *run) corruptFile(n *node) effect {
 	detected := r.startDamaged(n, workload.Pick(r.rng, afterKill, afterPowerLoss), func() {
-		var fsys vfs.FS = n.stores
+		var fsys vfs.FS = n.Stores
 		if r.rng.IntN(3) == 0 {
 			fsys = vfs.Default
 		}
-		if paths := r.listFiles(fsys, n.dir); len(paths) > 0 {
+		if paths := r.listFiles(fsys, n.Dir); len(paths) > 0 {
 			r.damage(fsys, workload.Pick(r.rng, paths...))
 		}
 	})
@@ -131,7 +132,7 @@ func (r *run) damage(fsys vfs.FS, path string) {
 func (r *run) restartOnLowDisk(n *node) effect {
 	r.crash(n, afterKill)
 	r.healMachine(n)
-	n.set(func(f *machineFaults) { f.diskLow = true })
+	n.SetFaults(func(f *testcluster.Faults) { f.FreeBytes = lowDiskBytes })
 	r.start(n)
 	return effect{affected: []*node{n}, checkReaction: func() {
 		r.eventually(fmt.Sprint("run ", n, " in low-disk mode"), func(ctx context.Context) error {
@@ -140,7 +141,7 @@ func (r *run) restartOnLowDisk(n *node) effect {
 			if want := fmt.Sprintf("node %d is in low-disk mode", n.id); !strings.Contains(fmt.Sprint(status.Cluster.Warnings), want) {
 				return fmt.Errorf("the warnings are %q", status.Cluster.Warnings)
 			}
-			return n.process.controls.CatchUp(ctx)
+			return n.process.Controls.CatchUp(ctx)
 		})
 	}}
 }

@@ -115,8 +115,8 @@ func (c *coverage) addProcess(p *process) {
 	c.add("member switches", s.MemberSwitches)
 	c.add("proposals repeated", counters.Retries)
 	c.add("deadlocks detected", counters.Deadlocks)
-	for group := 1; p.controls.Stats != nil && group <= p.controls.Groups(); group++ {
-		stats := p.controls.Stats(group)
+	for group := 1; p.Controls.Stats != nil && group <= p.Controls.Groups(); group++ {
+		stats := p.Controls.Stats(group)
 		c.add("early campaigns", stats.EarlyCampaigns)
 		c.add("expiries proposed", stats.ExpiriesProposed)
 		c.add("snapshots installed", stats.SnapshotsInstalled)

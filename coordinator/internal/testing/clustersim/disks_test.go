@@ -4,18 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
-	"os"
-	"path/filepath"
 	"slices"
 	"testing/synctest"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -23,53 +19,24 @@ import (
 
 // This file has the faults that damage or exchange a member's data directory.
 
-// diskImage is a copy of a member's disk.
-type diskImage struct {
-	dir    string
-	stores *vfs.MemFS
-}
-
 // backup is a copy of a running member's disk.
 type backup struct {
-	diskImage
+	testcluster.Disk
 	process *process // the process that was running
 }
 
-// copyDisk copies the disk of n. The copy keeps unsyncedPercent of the unsynced data in
-// n.stores, and all of n.dir. The caller must make sure that no other goroutine runs.
-func (r *run) copyDisk(n *node, unsyncedPercent int) diskImage {
-	r.images++
-	image := diskImage{
-		dir:    fmt.Sprint(n.dir, ".copy", r.images),
-		stores: n.stores.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: unsyncedPercent, RNG: rand.New(rand.NewPCG(0, 0))}),
-	}
-	require.NoError(r.t, os.CopyFS(image.dir, os.DirFS(n.dir)))
+// copyDisk copies the disk of n. The caller must make sure that no other goroutine runs.
+func (r *run) copyDisk(n *node, unsyncedPercent int) testcluster.Disk {
+	image, err := n.Copy(unsyncedPercent)
+	require.NoError(r.t, err)
 	return image
 }
 
 // mount replaces the disk of a stopped member. The image cannot be used again.
-func (r *run) mount(n *node, image diskImage) {
-	require.NoError(r.t, os.RemoveAll(n.dir))
-	require.NoError(r.t, os.Rename(image.dir, n.dir))
-	n.stores = image.stores
-}
+func (r *run) mount(n *node, image testcluster.Disk) { require.NoError(r.t, n.Restore(image)) }
 
 // wipe erases the disk of a stopped member.
-func (r *run) wipe(n *node) {
-	require.NoError(r.t, os.RemoveAll(n.dir))
-	n.stores = vfs.NewCrashableMem()
-}
-
-// emptyStores implements hooks.Env.OnArchive.
-func (r *run) emptyStores(dir string, stores *vfs.MemFS) {
-	err := errors.Join(stores.RemoveAll(filepath.Join(dir, datadir.RaftDir)), stores.RemoveAll(filepath.Join(dir, datadir.MachinesDir)))
-	if parent, missing := stores.OpenDir(dir); missing == nil {
-		err = errors.Join(err, parent.Sync(), parent.Close())
-	}
-	if err != nil {
-		r.report(fmt.Sprint("empty the stores: ", err))
-	}
-}
+func (r *run) wipe(n *node) { require.NoError(r.t, n.Wipe()) }
 
 // takeBackups gives a backup to each member that has none. A sole member gets none, because
 // nobody could detect that it was restored.
@@ -101,7 +68,7 @@ func (r *run) startMisconfigured(n *node) effect {
 		return affects(n) // the directory does not record its settings yet
 	}
 	r.healMachine(n)
-	n.set(func(f *machineFaults) { f.oldBinary = true })
+	n.SetFaults(func(f *testcluster.Faults) { f.OldBinary = true })
 	require.ErrorIs(r.t, r.tryStart(n), member.ErrDirectoryFormat, "start an old binary on %v", n)
 	r.healMachine(n)
 	mistakes := []func(*member.Config){
@@ -194,7 +161,7 @@ func (r *run) wipeMember(n *node) effect {
 // joinWithOldBinary starts n, whose directory is empty, with a binary that cannot apply the
 // cluster's commands. It must stop as soon as it learns of the cluster.
 func (r *run) joinWithOldBinary(n *node) {
-	n.set(func(f *machineFaults) { f.oldBinary = true })
+	n.SetFaults(func(f *testcluster.Faults) { f.OldBinary = true })
 	r.start(n)
 	wait.For(r.ctx, n.process.Coordinator.Done(), r.progressTimeout())
 	require.ErrorIs(r.t, n.process.Coordinator.Status().Err, member.ErrDirectoryFormat, "the old binary on %v", n)
@@ -221,7 +188,7 @@ func (r *run) restoreBackup(n *node) effect {
 	hosted := hostedGroups(n.process.Coordinator.Status())
 	r.crash(n, afterKill)
 	time.Sleep(settleElections * r.ElectionTimeout)
-	r.mount(n, n.backup.diskImage)
+	r.mount(n, n.backup.Disk)
 	n.backup = nil
 
 	refusal := r.tryStart(n)
@@ -240,7 +207,7 @@ func (r *run) restoreBackup(n *node) effect {
 			}
 			ctx, cancel := context.WithTimeout(ctx, r.ElectionTimeout)
 			defer cancel()
-			return n.process.controls.CatchUp(ctx)
+			return n.process.Controls.CatchUp(ctx)
 		})
 	}
 	if refusal == nil {

@@ -72,7 +72,7 @@
 // stale member form a quorum. Leases from before such a loss may overlap later ones, but tokens must
 // still rise, and a member with a conflicting log must be repaired. See loss_test.go.
 //
-// Throughout, raftMonitor checks the messages between replicas against the safety properties
+// Throughout, testcluster.Monitor checks the messages between replicas against the safety properties
 // of Raft. At the end, the history must pass history.Check. Labels such as G12 refer to the
 // guarantees in docs/guarantees.md.
 //
@@ -109,7 +109,7 @@
 // # Adding a fault
 //
 // Add it to faultKinds, with its target and a function that returns its effect.
-// Keep its state in machineFaults or in network, which run.heal resets. A new kind
+// Keep its state in testcluster.Faults or in network, which run.heal resets. A new kind
 // changes the plan of every seed.
 //
 // A fault must not block a goroutine that holds a sync.Mutex: a bubble's clock advances only

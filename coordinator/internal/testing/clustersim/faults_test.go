@@ -15,6 +15,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
@@ -93,11 +94,11 @@ var faultKinds = []faultKind{
 	}},
 	{"pause", anyNode, func(r *run, n *node) effect {
 		r.network.Isolate(n.address)
-		n.set(func(f *machineFaults) { f.paused = true })
+		n.SetFaults(func(f *testcluster.Faults) { f.Paused = true })
 		return affects(n)
 	}},
 	{"clock drift", anyNode, func(r *run, n *node) effect {
-		n.set(func(f *machineFaults) { f.clockRate = slowestClockRate })
+		n.SetFaults(func(f *testcluster.Faults) { f.ClockRate = slowestClockRate })
 		return affects()
 	}},
 	{"wall clock jump", anyMember, (*run).jumpWallClock},
@@ -111,7 +112,7 @@ var faultKinds = []faultKind{
 	{"one-way black hole", anyNode, onLink(func(r *run, l link) { r.network.BlackHole(l.from, l.to) })},
 	{"one-way refusal", anyNode, onLink(func(r *run, l link) { r.network.Partition(l.from, l.to) })},
 	{"lossy link", anyNode, onLink(func(r *run, l link) {
-		r.network.setLossRates(l, lossRates{drop: 0.3 * r.rng.Float64(), duplicate: 0.3 * r.rng.Float64()})
+		r.network.SetLossRates(l.from, l.to, testcluster.LossRates{Drop: 0.3 * r.rng.Float64(), Duplicate: 0.3 * r.rng.Float64()})
 	})},
 	{"connection resets", anyNode, onLink(func(r *run, l link) {
 		r.network.Drop(l.from, l.to, 0.3*r.rng.Float64())
@@ -135,11 +136,11 @@ var faultKinds = []faultKind{
 	{"expired certificate", anyNode, (*run).expireCertificate},
 	{"slow disk", anyMember, func(r *run, n *node) effect {
 		delay := r.ElectionTimeout/10 + r.upTo(r.ElectionTimeout)
-		n.set(func(f *machineFaults) { f.writeDelay = delay })
+		n.SetFaults(func(f *testcluster.Faults) { f.WriteDelay = delay })
 		return effect{affected: []*node{n}, responsive: true, checkReaction: func() { r.checkSlowMemberFollows(n) }}
 	}},
 	{"full disk", anyMember, func(r *run, n *node) effect {
-		n.set(func(f *machineFaults) { f.diskFull = true })
+		n.SetFaults(func(f *testcluster.Faults) { f.DiskFull = true })
 		if r.rng.IntN(4) == 0 {
 			time.Sleep(r.upTo(r.TTL))
 			r.close(n)
@@ -236,7 +237,7 @@ func (r *run) stallConnections(n *node) effect {
 		// An election may be running, if n was a leader.
 		ctx, cancel := context.WithTimeout(r.ctx, 4*r.ElectionTimeout)
 		defer cancel()
-		require.NoError(r.t, n.process.controls.CatchUp(ctx), "catch up on %v after its connections stalled", n)
+		require.NoError(r.t, n.process.Controls.CatchUp(ctx), "catch up on %v after its connections stalled", n)
 		r.reached.add("stalled members checked", 1)
 	}}
 }
@@ -317,7 +318,7 @@ func (r *run) connectAttackers(n *node) effect {
 func (r *run) silenceGroup(*node) effect {
 	group := uint64(1 + r.rng.IntN(r.Groups))
 	r.logf("  group %d", group)
-	r.network.lose(func(m raftpb.Message) bool { return m.ShardID == group })
+	r.network.Lose(func(m raftpb.Message) bool { return m.ShardID == group })
 	return effect{affected: r.nodes(), responsive: true}
 }
 
@@ -328,8 +329,8 @@ func (r *run) loseMessageType(n *node) effect {
 		raftpb.Replicate, raftpb.ReplicateResp, raftpb.Heartbeat, raftpb.HeartbeatResp, raftpb.Propose, raftpb.ReadIndex,
 		raftpb.RequestPreVoteResp, raftpb.RequestVoteResp, raftpb.TimeoutNow, raftpb.Quiesce)
 	r.logf("  %v", lost)
-	r.network.lose(func(m raftpb.Message) bool {
-		return m.Type == lost && (nodeOf(m.From) == n.id || nodeOf(m.To) == n.id)
+	r.network.Lose(func(m raftpb.Message) bool {
+		return m.Type == lost && (testcluster.NodeOf(m.From) == n.id || testcluster.NodeOf(m.To) == n.id)
 	})
 	return effect{affected: r.nodes(), responsive: true}
 }
@@ -429,9 +430,9 @@ var growth = faultKind{"power loss during growth", exclusive, (*run).growWithPow
 func (r *run) growWithPowerLoss(n *node) effect {
 	const powerLosses = 4
 	delay := r.ElectionTimeout / 4
-	n.set(func(f *machineFaults) {
-		f.writeDelay = delay
-		f.promotionsBlocked = true
+	n.SetFaults(func(f *testcluster.Faults) {
+		f.WriteDelay = delay
+		f.BlockedStep = string(catalog.Promote)
 	})
 	r.addMember(n)
 	for range powerLosses {
@@ -562,7 +563,7 @@ func (r *run) inject(k faultKind, stepping *node) effect {
 	if k.target == anyNode {
 		candidates = append(candidates, r.clients...)
 	}
-	candidates = slices.DeleteFunc(candidates, func(n *node) bool { return n.process == nil || n.get().paused })
+	candidates = slices.DeleteFunc(candidates, func(n *node) bool { return n.process == nil || n.Faults().Paused })
 	if len(candidates) == 0 {
 		return skipped
 	}
@@ -596,7 +597,7 @@ func (r *run) outage() time.Duration {
 // heal ends all faults and restarts the nodes that are down.
 func (r *run) heal() {
 	r.healedAt = time.Now()
-	r.network.heal()
+	r.network.HealAll()
 	for _, n := range r.allNodes {
 		r.resetLinks(n)
 		r.healMachine(n)
@@ -609,7 +610,10 @@ func (r *run) heal() {
 }
 
 func (r *run) healMachine(n *node) {
-	n.set(func(f *machineFaults) { *f = machineFaults{clockRate: 1, writeDelay: r.WriteDelay} })
+	n.SetFaults(func(f *testcluster.Faults) {
+		*f = testcluster.NoFaults()
+		f.WriteDelay = r.WriteDelay
+	})
 }
 
 func (r *run) resetLinks(n *node) {

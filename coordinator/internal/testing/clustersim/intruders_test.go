@@ -26,7 +26,7 @@ import (
 
 // storedState returns the identity that a member has stored.
 func (r *run) storedState(n *node) datadir.State {
-	s, err := forge.ReadState(n.dir)
+	s, err := forge.ReadState(n.Dir)
 	require.NoError(r.t, err)
 	return s
 }
@@ -69,8 +69,8 @@ func (r *run) runCopies(n *node) effect {
 	addresses := map[coordinator.NodeID]string{}
 	for _, original := range originals {
 		image := r.copyDisk(original, afterKill)
-		require.NoError(r.t, image.stores.Rename(original.dir, image.dir))
-		c := &node{machine: newMachine(), id: original.id, address: fmt.Sprintf("copy%d:7400", original.id), dir: image.dir, stores: image.stores}
+		require.NoError(r.t, image.Stores.Rename(original.Dir, image.Dir))
+		c := &node{Node: r.newMachine(image), id: original.id, address: fmt.Sprintf("copy%d:7400", original.id)}
 		r.healMachine(c)
 		r.resetLinks(c)
 		addresses[c.id] = c.address

@@ -12,6 +12,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/member/tokenclock"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
 	"github.com/palisade-go/palisade/token"
@@ -21,24 +22,17 @@ import (
 // afterwards. The faults run between rounds, because probes and scenarios rely on their leases.
 
 const (
-	year = 365 * 24 * time.Hour
-	// wallOffset takes the bubble's clock, which starts in 2000, past tokenclock.Origin.
-	wallOffset  = 30 * year
+	year        = 365 * 24 * time.Hour
 	maxWallSkew = time.Second
 	// conflictElections is how long a replica may still report a conflict that has been resolved.
 	conflictElections = 6
 )
 
-// wall implements hooks.Env.TokenClock.
-func (m *machine) wall() time.Time {
-	return time.Now().Add(wallOffset + m.wallSkew + m.get().wallJump)
-}
-
 // jumpWallClock must have no effect but on the size of tokens.
 func (r *run) jumpWallClock(n *node) effect {
 	jump := workload.Pick(r.rng, -50*year, -year, -time.Hour, time.Minute, year, 200*year)
 	r.logf("  by %v", jump)
-	n.set(func(f *machineFaults) { f.wallJump = jump })
+	n.SetFaults(func(f *testcluster.Faults) { f.WallJump = jump })
 	return affects()
 }
 
@@ -65,7 +59,7 @@ func (r *run) loseData() {
 	}
 	r.checkProgress()
 	time.Sleep(conflictElections * r.ElectionTimeout)
-	r.network.monitor.setSplit(false)
+	r.network.Monitor.SetSplit(false)
 	r.work(r.nodes()...)
 	r.checkSettled()
 }
@@ -78,7 +72,7 @@ func (r *run) clockIsAhead() bool {
 	for _, tag := range r.freeTags {
 		lease := r.acquire(r.admin.process, tag+"counter"+r.admin.process.Name)
 		require.NoError(r.t, lease.Release(r.ctx))
-		if lease.Token().Counter() > uint64(tokenclock.At(time.Now().Add(wallOffset+2*maxWallSkew))) {
+		if lease.Token().Counter() > uint64(tokenclock.At(time.Now().Add(testcluster.TokenClockOffset+2*maxWallSkew))) {
 			return false
 		}
 	}
@@ -137,11 +131,11 @@ func (r *run) splitHistory() {
 	}
 	lostTerms := terms(third)
 	r.network.Isolate(third.address)
-	third.set(func(f *machineFaults) { f.paused = true })
+	third.SetFaults(func(f *testcluster.Faults) { f.Paused = true })
 	r.crash(copied, afterKill)
 	r.recordLoss()
 
-	r.network.monitor.setSplit(true)
+	r.network.Monitor.SetSplit(true)
 	r.mount(copied, image)
 	r.startQuorum(copied, stale)
 	// A snapshot of a later or equal term can replace the new history before anyone sees a conflict.
@@ -171,7 +165,7 @@ func (r *run) splitHistory() {
 		}
 		ctx, cancel := context.WithTimeout(ctx, 4*r.ElectionTimeout)
 		defer cancel()
-		if err := third.process.controls.CatchUp(ctx); err != nil {
+		if err := third.process.Controls.CatchUp(ctx); err != nil {
 			return err
 		}
 		if hosted := hostedGroups(third.process.Coordinator.Status()); len(hosted) < r.Groups {
@@ -191,7 +185,7 @@ func (r *run) startQuorum(members ...*node) {
 		r.start(n)
 	}
 	for _, n := range members {
-		r.eventually(fmt.Sprint("catch up on ", n), n.process.controls.CatchUp)
+		r.eventually(fmt.Sprint("catch up on ", n), n.process.Controls.CatchUp)
 	}
 }
 

@@ -2,14 +2,11 @@ package clustersim
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
 	"path/filepath"
 	"sync"
-	"sync/atomic"
-	"syscall"
 	"testing/synctest"
 	"time"
 
@@ -17,13 +14,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/hooks"
-	"github.com/palisade-go/palisade/coordinator/internal/member/host"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -31,17 +25,15 @@ import (
 const clusterName = "clustersim"
 
 // node is a member or a client. Only the run's main goroutine uses its fields, except for
-// the machine.
+// the clock and the faults.
 type node struct {
-	*machine
+	*testcluster.Node
 	id      coordinator.NodeID
 	client  bool
 	address string
 	zone    string
-	dir     string     // has the identity and Dragonboat's snapshots
-	stores  *vfs.MemFS // has the Raft log and the replicas' states
-	process *process   // nil while the node is down
-	backup  *backup    // nil if the node has none
+	process *process // nil while the node is down
+	backup  *backup  // nil if the node has none
 }
 
 func (n *node) String() string {
@@ -54,46 +46,50 @@ func (n *node) String() string {
 // process is one start of a node.
 type process struct {
 	*workload.Process
-	machine          *machine
-	monitor          *raftMonitor
-	address          string
-	controls         hooks.Controls
+	*instance
+	// Coordinator is that of both embedded types.
+	Coordinator      *coordinator.Coordinator
 	maxCloseDuration time.Duration
-	host             *memnet.Host
 	exiting          chan struct{} // closed when a crash or close begins
 	closeFailed      bool          // Close timed out, and the stop continues in the background
-
-	storageFault atomic.Pointer[storageFault] // nil if there is none
 
 	cancelWorkers context.CancelFunc // nil unless workers are running
 	workers       sync.WaitGroup
 }
 
-// waitRunning implements workload.Process.WaitRunning.
-func (p *process) waitRunning() {
-	p.machine.waitWhile(func(f machineFaults) bool { return f.paused && !p.Crashed.Load() })
-}
+// instance lets process embed two types that are named Process.
+type instance = testcluster.Process
 
-// onLogWrite implements hooks.Env.OnLogWrite. A write to a full disk blocks, as it does in
-// package shortage.
-func (p *process) onLogWrite(entries bool) {
-	if entries {
-		longest := p.machine.get().writeDelay
-		time.Sleep(longest/2 + rand.N(longest/2))
-	}
-	p.machine.waitWhile(func(f machineFaults) bool {
-		return (f.paused || f.diskFull && entries) && !p.Crashed.Load()
-	})
+// slowestClockRate makes two clocks differ as much as rates of 0.95 and 1.05 do.
+//
+// No clock is faster than the bubble's. The history takes Lease.Remaining as a duration on the
+// bubble's clock, so with a faster clock, a correct lease could end before the time that the history
+// has recorded. Slow clocks suffice to test expiry, which depends only on the ratio of the holder's
+// clock to the leader's.
+const slowestClockRate = 0.95 / 1.05
+
+// lowDiskBytes is too little free space for new requests.
+const lowDiskBytes = 200 << 20
+
+// link is one direction between two addresses.
+type link struct{ from, to string }
+
+// newMachine returns a node whose clocks differ from those of the others.
+func (r *run) newMachine(disk testcluster.Disk) *testcluster.Node {
+	n := testcluster.NewNode(r.network, disk)
+	n.WallSkew = rand.N(maxWallSkew)
+	n.AdvanceClock(rand.N(time.Hour))
+	return n
 }
 
 func (r *run) newNode(client bool) *node {
-	n := &node{machine: newMachine(), id: coordinator.NodeID(len(r.allNodes) + 1), client: client}
+	n := &node{Node: r.newMachine(testcluster.Disk{}), id: coordinator.NodeID(len(r.allNodes) + 1), client: client}
 	n.address = fmt.Sprintf("host%d:7400", n.id)
 	if client {
 		n.address = fmt.Sprint("client", n.id)
 	} else {
-		n.dir = filepath.Join(r.dir, fmt.Sprint(n.id))
-		n.stores = vfs.NewCrashableMem()
+		n.Dir = filepath.Join(r.dir, fmt.Sprint(n.id))
+		n.Stores = vfs.NewCrashableMem()
 		n.zone = r.pickZone()
 	}
 	r.allNodes = append(r.allNodes, n)
@@ -109,42 +105,27 @@ func (r *run) start(n *node) { require.NoError(r.t, r.tryStart(n), "start %v", n
 // error of Open or Connect.
 func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 	r.starts++
-	r.network.monitor.observeStart(n.id, n.address)
-	p := &process{machine: n.machine, monitor: r.network.monitor, address: n.address, host: r.network.Host(n.address), exiting: make(chan struct{})}
+	p := &process{instance: n.NewProcess(n.address), exiting: make(chan struct{})}
 	p.Process = &workload.Process{
-		Name: fmt.Sprintf("%v/%d", n, r.starts), Counters: &r.counters, WaitRunning: p.waitRunning, Report: r.report,
+		Name: fmt.Sprintf("%v/%d", n, r.starts), Counters: &r.counters, WaitRunning: p.WaitResumed, Report: r.report,
 		TTL: r.TTL, MinTTL: protocol.MinTTL(r.ElectionTimeout), MaxTTL: r.maxTTL(), Pace: r.Pace, AllFeatures: true, LongHolds: true, Admin: true,
-		CertificateExpires: !n.get().certificateExpires.IsZero(),
+		CertificateExpires: !n.Faults().CertificateExpires.IsZero(),
 	}
-	env := hooks.Env{
-		Clock:           n.machine,
-		TokenClock:      n.wall,
-		Gauge:           n.freeBytes,
-		OnLogWrite:      p.onLogWrite,
-		SnapshotEntries: r.SnapshotEntries,
-		Network:         monitoredHost{p.host, r.network.monitor},
-		InterceptRaft: func(address, service string, frame []byte, send func([]byte) error) error {
-			return r.network.intercept(p, address, service, frame, send)
-		},
-		OnStep: func(step string) {
-			r.announceStep(memberStep{node: n, action: step})
-			n.waitWhile(func(f machineFaults) bool {
-				return f.promotionsBlocked && step == string(catalog.Promote) && !p.Crashed.Load()
-			})
-		},
-		AfterStep: func(step string) {
-			r.reached.add("membership: "+step, 1)
-			r.announceStep(memberStep{node: n, action: step, done: true})
-		},
-		OnOpen: func(c hooks.Controls) { p.controls = c },
+	env := &p.Env
+	env.SnapshotEntries = r.SnapshotEntries
+	waitUnblocked := env.OnStep
+	env.OnStep = func(step string) {
+		r.announceStep(memberStep{node: n, action: step})
+		waitUnblocked(step)
+	}
+	env.AfterStep = func(step string) {
+		r.reached.add("membership: "+step, 1)
+		r.announceStep(memberStep{node: n, action: step, done: true})
 	}
 	// The cluster runs a version that exists only in tests, so that there is an older one.
 	env.MachineVersion = statemachine.CurrentVersion + 1
-	if n.get().oldBinary {
-		env.MachineVersion = statemachine.CurrentVersion
-	}
 	env.ProtocolVersion = protocol.Version + uint16(r.rng.IntN(2)) // the second exists only in tests
-	expires := func() time.Time { return n.get().certificateExpires }
+	expires := func() time.Time { return n.Faults().CertificateExpires }
 	logger := slog.New(slog.NewTextHandler(&r.log, nil))
 	peers := map[coordinator.NodeID]string{}
 	var seeds []string
@@ -156,14 +137,10 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 	if n.client {
 		cfg := coordinator.ClientConfig{Cluster: clusterName, Name: n.address, Seeds: seeds, TTL: r.TTL, Logger: logger}
 		cfg.TLS = r.tlsFor(transport.Identity{Cluster: clusterName, Client: n.address, Admin: n != r.evictable}, expires)
-		p.Coordinator, err = coordinator.Connect(hooks.With(context.Background(), env), cfg)
+		err = p.Connect(cfg)
 	} else {
-		env.FileSystems = host.FileSystems{Log: p.faultyFS(n.stores), Store: p.faultyFS(n.stores)}
-		env.BeforeEntry = p.beforeEntry
-		stores := n.stores
-		env.OnArchive = func() { r.emptyStores(n.dir, stores) }
 		cfg := member.Config{
-			Dir: n.dir, Cluster: clusterName, NodeID: n.id, Peers: peers, Join: r.bootstrapped,
+			Dir: n.Dir, Cluster: clusterName, NodeID: n.id, Peers: peers, Join: r.bootstrapped,
 			Groups: r.Groups, Replicas: r.Replicas, MaxTTL: r.maxTTL(),
 			TTL: r.TTL, ElectionTimeout: r.ElectionTimeout, Logger: logger,
 		}
@@ -176,9 +153,11 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 		}
 		cfg.TLS = r.tlsFor(transport.Identity{Cluster: cfg.Cluster, Node: uint64(cfg.NodeID)}, expires)
 		p.maxCloseDuration = cfg.MaxCloseDuration()
-		p.Coordinator, err = member.Open(hooks.With(context.Background(), env), cfg)
+		err = p.Open(cfg)
 	}
 	if err == nil {
+		p.Coordinator = p.instance.Coordinator
+		p.Process.Coordinator = p.Coordinator
 		n.process = p
 	}
 	return err
@@ -207,7 +186,6 @@ func (r *run) startWorkers(p *process) {
 }
 
 func (r *run) beginExit(p *process) {
-	r.network.monitor.observeDown(p.address)
 	if !p.Stopping.Swap(true) {
 		close(p.exiting)
 	}
@@ -227,30 +205,22 @@ const (
 	afterPowerLoss = 0
 )
 
-// crash ends the process on n at once.
-//
-// Goroutines cannot be killed. Controls.Kill only asks them to stop, and they may write and
-// send more while they do, which a crashed process could not. So crash copies the disk while
-// no goroutine runs, discards what the process sends from then on, and restores the copy
-// afterwards.
+// crash ends the process on n at once. It copies the disk while no goroutine runs, and restores the
+// copy afterwards; see testcluster.Process.Kill.
 func (r *run) crash(n *node, unsyncedPercent int) {
 	p := n.process
 	synctest.Wait()
 	r.beginExit(p)
 	p.Crashed.Store(true)
-	p.host.Mute()
-	var disk diskImage
+	var disk testcluster.Disk
 	if !n.client {
 		disk = r.copyDisk(n, unsyncedPercent)
 	}
-	go func() {
-		<-p.Coordinator.Done()
-		n.changed.Broadcast() // blocked writes may now finish
-	}()
+	err := p.Kill()
 	if p.closeFailed {
 		time.Sleep(r.ElectionTimeout) // the stop continues in the background
 	} else {
-		require.NoError(r.t, p.ignoreStorageFault(p.controls.Kill()), "kill %v", n)
+		require.NoError(r.t, err, "kill %v", n)
 	}
 	r.stopped(n)
 	if !n.client {
@@ -264,8 +234,8 @@ func (r *run) close(n *node) {
 	r.beginExit(p)
 	p.stopWorkers()
 	start := time.Now()
-	err := p.ignoreStorageFault(p.Coordinator.Close())
-	if !n.get().diskFull {
+	err := p.Close()
+	if !n.Faults().DiskFull {
 		require.NoError(r.t, err, "close %v", n)
 	}
 	if !n.client {
@@ -278,14 +248,6 @@ func (r *run) close(n *node) {
 		return
 	}
 	r.stopped(n)
-}
-
-// ignoreStorageFault filters the result of Close, which may be the first to meet a storage fault.
-func (p *process) ignoreStorageFault(err error) error {
-	if p.storageFault.Load() != nil && errors.Is(err, syscall.EIO) {
-		return nil
-	}
-	return err
 }
 
 func (r *run) stopped(n *node) {

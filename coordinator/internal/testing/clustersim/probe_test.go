@@ -99,7 +99,7 @@ func (p *process) relyOn(ctx context.Context, lease *coordinator.Lease) time.Tim
 	recovered := false
 	for ; ctx.Err() == nil; wait.For(ctx, p.exiting, p.TTL/10) {
 		// After a pause, this goroutine continues before any timer of the process has fired.
-		p.waitRunning()
+		p.WaitRunning()
 		if p.Stopping.Load() {
 			break // Close ends the lease at once
 		}
@@ -154,7 +154,7 @@ func (r *run) revokeProbes(probes []*probe, deadline time.Time) {
 		// proofs. A request for freeKey has the same session and TTL as the probe's lease, so it
 		// has not expired if that lease is held. And a revoked request remains until its process
 		// withdraws it, so the token can often be found again if the process is disconnected.
-		renewed := key == p.freeKey && p.lease.Held() && p.blocker.Held() && !p.node.get().paused
+		renewed := key == p.freeKey && p.lease.Held() && p.blocker.Held() && !p.node.Faults().Paused
 		if renewed || requestFor(p, key) == t {
 			r.logf("revoked the request of %s for %q", p.process.Name, key)
 			p.revoked, p.revokedKey = t, key

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/topology"
 )
@@ -205,7 +206,7 @@ func (r *run) unmountVolumes(n *node) effect {
 	}
 	needed := stopsGroup(r.checkPlacement(r.members), victims)
 	r.logf("  volumes of %v, needed for a quorum: %t", victims, needed)
-	volumes := map[*node]diskImage{}
+	volumes := map[*node]testcluster.Disk{}
 	for _, v := range victims {
 		r.crash(v, afterKill)
 		volumes[v] = r.copyDisk(v, afterKill)

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
 	"github.com/palisade-go/palisade/coordinator/recovery"
@@ -28,7 +29,7 @@ type run struct {
 	ctx     context.Context // canceled when the run ends
 	rng     *rand.Rand
 	dir     string
-	network *network
+	network *testcluster.Network
 
 	allNodes []*node // including removed ones
 	members  []*node
@@ -36,7 +37,6 @@ type run struct {
 	clients  []*node
 	admin    *node // a client that has no faults and no workers
 	starts   int   // processes started so far
-	images   int   // disks copied so far
 
 	steps chan memberStep // unbuffered; a step that nobody waits for is not sent
 
@@ -83,7 +83,7 @@ func simulate(t *testing.T, seed uint64, reached *coverage) (simulated time.Dura
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
 		r.t = t
-		r.network = newNetwork(seed, r.report)
+		r.network = testcluster.NewNetwork(seed, r.report)
 		if r.TLS {
 			r.authority = r.newAuthority()
 		}
@@ -165,7 +165,7 @@ func (r *run) round() {
 	r.changeWatchedKey(watches)
 	r.revokeProbes(probes, end)
 	time.Sleep(time.Until(end))
-	r.network.monitor.expectResponses(time.Time{})
+	r.network.Monitor.ExpectResponses(time.Time{})
 
 	// One fault must not stop the processes that it does not touch.
 	var unaffected []*node
@@ -212,9 +212,9 @@ func (r *run) idle() {
 	}
 	activity := r.raftActivity()
 	time.Sleep(quiesceElections * r.ElectionTimeout)
-	frames := r.network.raftFrames.Load()
+	frames := r.network.RaftFrames()
 	time.Sleep(r.ElectionTimeout / 2)
-	quiesced := r.network.raftFrames.Load() == frames
+	quiesced := r.network.RaftFrames() == frames
 	switch {
 	case len(r.members) == 1:
 	case keyInUse:
@@ -315,6 +315,6 @@ func (r *run) stopAll() {
 			r.crash(n, afterKill)
 		}
 	}
-	r.network.heal()
+	r.network.HealAll()
 	time.Sleep(r.TTL) // for writes and frames that are being delayed
 }

@@ -223,7 +223,7 @@ func (s *scenario) checkRevoker(err error) {
 		return
 	}
 	by, _, _ := strings.Cut(revoked.By, "/") // the instance is the host name
-	if by != (coordinator.Process{Client: s.admin.address}).String() || revoked.Reason != s.name {
+	if by != (coordinator.Process{Client: s.admin.Address}).String() || revoked.Reason != s.name {
 		s.reportf("%s revoked the lease, but the error is: %v", s.admin.Name, err)
 	}
 }

@@ -42,7 +42,7 @@ func (r *run) silenceLeaders(*node) effect {
 func (r *run) expectResponses(end time.Time) {
 	const stallReplacedWithin = 10 * time.Second
 	from := r.healedAt.Add(stallReplacedWithin + 3*r.ElectionTimeout)
-	r.network.monitor.expectResponses(from)
+	r.network.Monitor.ExpectResponses(from)
 	if from.Before(end) {
 		r.reached.add("outages without a silent leader checked", 1)
 	}

@@ -9,11 +9,11 @@ import (
 	"syscall"
 	"testing/synctest"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/topology"
@@ -21,46 +21,20 @@ import (
 
 // This file has the faults that make the storage of a running member fail.
 
-// storageFault makes some operations of a process fail with EIO.
-type storageFault struct {
-	name   string
-	fails  func(errorfs.Op) bool // may be nil
-	panics bool                  // the state machines panic
-}
-
-var storageFaults = []*storageFault{
-	{name: "log write", fails: func(op errorfs.Op) bool { return op.Kind == errorfs.OpFileWrite && strings.HasSuffix(op.Path, ".log") }},
-	{name: "log sync", fails: func(op errorfs.Op) bool {
+var storageFaults = []*testcluster.StorageFault{
+	{Name: "log write", Fails: func(op errorfs.Op) bool { return op.Kind == errorfs.OpFileWrite && strings.HasSuffix(op.Path, ".log") }},
+	{Name: "log sync", Fails: func(op errorfs.Op) bool {
 		return op.Kind == errorfs.OpFileSyncData && strings.HasSuffix(op.Path, ".log")
 	}},
-	{name: "store flush", fails: func(op errorfs.Op) bool {
+	{Name: "store flush", Fails: func(op errorfs.Op) bool {
 		return isWrite(op) && strings.Contains(op.Path, datadir.MachinesDir)
 	}},
-	{name: "read", fails: func(op errorfs.Op) bool { return !isWrite(op) }},
-	{name: "every operation", fails: func(errorfs.Op) bool { return true }},
-	{name: "panic in the state machine", panics: true},
+	{Name: "read", Fails: func(op errorfs.Op) bool { return !isWrite(op) }},
+	{Name: "every operation", Fails: func(errorfs.Op) bool { return true }},
+	{Name: "panic in the state machine", Panics: true},
 }
 
 func isWrite(op errorfs.Op) bool { return op.Kind.ReadOrWrite() == errorfs.OpIsWrite }
-
-// faultyFS returns fs with the storage fault of p.
-func (p *process) faultyFS(fs vfs.FS) vfs.FS {
-	return errorfs.Wrap(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if f := p.storageFault.Load(); f != nil && f.fails != nil && f.fails(op) {
-			p.monitor.observeDown(p.address) // its peers may suspect it from now on
-			return syscall.EIO
-		}
-		return nil
-	}))
-}
-
-// beforeEntry implements hooks.Env.BeforeEntry.
-func (p *process) beforeEntry() {
-	if f := p.storageFault.Load(); f != nil && f.panics {
-		p.monitor.observeDown(p.address)
-		panic(syscall.EIO)
-	}
-}
 
 // failStorage injects a storage fault. It affects no process, not even that of n, which must
 // continue through the other members.
@@ -72,8 +46,8 @@ func (r *run) failStorage(n *node) effect {
 		return skipped // n might become the only member, which stops its process
 	}
 	f := workload.Pick(r.rng, storageFaults...)
-	r.logf("  %s", f.name)
-	n.process.storageFault.Store(f)
+	r.logf("  %s", f.Name)
+	n.process.StorageFault.Store(f)
 	return effect{checkReaction: func() { r.checkStorageFailure(n) }}
 }
 
@@ -105,7 +79,7 @@ func (r *run) checkStorageFailure(n *node) {
 // It returns the rest of unaffected.
 func (r *run) stopFailedMembers(probes []*probe, unaffected []*node) []*node {
 	for _, n := range slices.Concat(r.members, r.leaving) {
-		if n.process == nil || n.process.storageFault.Swap(nil) == nil {
+		if n.process == nil || n.process.StorageFault.Swap(nil) == nil {
 			continue
 		}
 		synctest.Wait() // for the report of an operation that has just failed

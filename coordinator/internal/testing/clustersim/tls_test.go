@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/certs"
 )
@@ -81,7 +82,7 @@ func (r *run) expireCertificate(n *node) effect {
 	expires := time.Now().Add(time.Second + r.upTo(r.TTL/2))
 	r.crash(n, afterKill)
 	r.healMachine(n)
-	n.set(func(f *machineFaults) { f.certificateExpires = expires })
+	n.SetFaults(func(f *testcluster.Faults) { f.CertificateExpires = expires })
 	r.start(n)
 	r.startWorkers(n.process)
 	return effect{affected: []*node{n}, checkReaction: func() {

@@ -1,4 +1,4 @@
-package clustersim
+package testcluster
 
 import (
 	"fmt"
@@ -14,23 +14,23 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
 )
 
-// raftMonitor checks the messages between replicas against the safety properties of Raft (figure
+// Monitor checks the messages between replicas against the safety properties of Raft (figure
 // 3 of the Raft paper). Package raftnode edits, drops and creates such messages. If it broke one
 // of the properties, the history would show that only if a lock depended on the affected entry.
 //
 // It is safe for concurrent use.
-type raftMonitor struct {
+type Monitor struct {
 	report func(violation string)
 
 	mu             sync.Mutex
 	failed         bool      // later messages would repeat the first violation
-	split          bool      // see setSplit
-	responsiveFrom time.Time // see expectResponses
+	split          bool      // see SetSplit
+	responsiveFrom time.Time // see ExpectResponses
 	groups         map[raftGroupID]*raftGroup
 	owners         map[string][]coordinator.NodeID  // the nodes that have ever had an address
 	downAt         map[coordinator.NodeID]time.Time // when one of its addresses last refused a connection, or its process exited
 	snapshots      map[[2]coordinator.NodeID]bool   // the senders and recipients of snapshots
-	takeovers      map[coordinator.NodeID]int       // see takeoverRequests
+	takeovers      map[coordinator.NodeID]int       // see TakeoverRequests
 }
 
 // raftGroupID distinguishes the groups of different clusters, such as those before and after
@@ -56,8 +56,8 @@ type ballot struct{ voter, term uint64 }
 
 type entryID struct{ index, term uint64 }
 
-func newRaftMonitor(report func(string)) *raftMonitor {
-	return &raftMonitor{
+func newMonitor(report func(string)) *Monitor {
+	return &Monitor{
 		report:    report,
 		groups:    map[raftGroupID]*raftGroup{},
 		owners:    map[string][]coordinator.NodeID{},
@@ -67,26 +67,27 @@ func newRaftMonitor(report func(string)) *raftMonitor {
 	}
 }
 
-func nodeOf(replica uint64) coordinator.NodeID {
+// NodeOf returns the node of a replica ID in a Raft message.
+func NodeOf(replica uint64) coordinator.NodeID {
 	return coordinator.NodeID(catalog.ReplicaID(replica).Node())
 }
 
 // observe checks a Raft message that a running process has sent.
-func (o *raftMonitor) observe(deployment uint64, m raftpb.Message) {
+func (o *Monitor) observe(deployment uint64, m raftpb.Message) {
 	o.checkGroup(raftGroupID{deployment, m.ShardID}, func(g *raftGroup) error {
 		if err := o.check(g, m); err != nil {
-			return fmt.Errorf("%v from node %d to node %d in term %d: %w", m.Type, nodeOf(m.From), nodeOf(m.To), m.Term, err)
+			return fmt.Errorf("%v from node %d to node %d in term %d: %w", m.Type, NodeOf(m.From), NodeOf(m.To), m.Term, err)
 		}
 		return nil
 	})
 }
 
 // observeHeartbeat checks an extra heartbeat like any other.
-func (o *raftMonitor) observeHeartbeat(deployment uint64, m raftwire.Heartbeat) {
+func (o *Monitor) observeHeartbeat(deployment uint64, m raftwire.Heartbeat) {
 	o.observe(deployment, asRaftMessage(m))
 }
 
-func (o *raftMonitor) observeCommit(deployment uint64, m raftwire.Commit) {
+func (o *Monitor) observeCommit(deployment uint64, m raftwire.Commit) {
 	o.checkGroup(raftGroupID{deployment, uint64(m.Group)}, func(g *raftGroup) error {
 		if err := g.checkCommitted(entryID{m.Index, m.EntryTerm}); err != nil {
 			return fmt.Errorf("commit announcement %+v: %w", m, err)
@@ -97,7 +98,7 @@ func (o *raftMonitor) observeCommit(deployment uint64, m raftwire.Commit) {
 
 // observeSuspicion checks a suspicion while every running member can answer pings. At other times
 // its leader may really be silent.
-func (o *raftMonitor) observeSuspicion(deployment uint64, m raftwire.Suspicion) {
+func (o *Monitor) observeSuspicion(deployment uint64, m raftwire.Suspicion) {
 	o.checkGroup(raftGroupID{deployment, uint64(m.Group)}, func(g *raftGroup) error {
 		mayBeSilent := o.responsiveFrom.IsZero() || time.Now().Before(o.responsiveFrom)
 		if mayBeSilent {
@@ -110,21 +111,21 @@ func (o *raftMonitor) observeSuspicion(deployment uint64, m raftwire.Suspicion) 
 	})
 }
 
-// expectResponses records that every running member can answer pings from the given time on, so
+// ExpectResponses records that every running member can answer pings from the given time on, so
 // that none may be suspected of silence. The zero time ends that.
-func (o *raftMonitor) expectResponses(from time.Time) {
+func (o *Monitor) ExpectResponses(from time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.responsiveFrom = from
 }
 
 // observeConflict reports a conflict between logs that no loss of data explains.
-func (o *raftMonitor) observeConflict(deployment uint64, m raftwire.Conflict) {
+func (o *Monitor) observeConflict(deployment uint64, m raftwire.Conflict) {
 	o.checkGroup(raftGroupID{deployment, uint64(m.Group)}, func(*raftGroup) error { return fmt.Errorf("false conflict %+v", m) })
 }
 
-// setSplit suspends the checks while the groups have two histories. It forgets the earlier messages.
-func (o *raftMonitor) setSplit(split bool) {
+// SetSplit suspends the checks while the groups have two histories. It forgets the earlier messages.
+func (o *Monitor) SetSplit(split bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.split = split
@@ -132,7 +133,7 @@ func (o *raftMonitor) setSplit(split bool) {
 }
 
 // checkGroup calls check with the lock held, and reports the first violation.
-func (o *raftMonitor) checkGroup(id raftGroupID, check func(*raftGroup) error) {
+func (o *Monitor) checkGroup(id raftGroupID, check func(*raftGroup) error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.split {
@@ -153,7 +154,7 @@ func (o *raftMonitor) checkGroup(id raftGroupID, check func(*raftGroup) error) {
 	}
 }
 
-func (o *raftMonitor) check(g *raftGroup, m raftpb.Message) error {
+func (o *Monitor) check(g *raftGroup, m raftpb.Message) error {
 	switch {
 	case m.Type == raftpb.Replicate:
 		if err := o.checkLeader(g, m.From, m.Term); err != nil {
@@ -166,7 +167,7 @@ func (o *raftMonitor) check(g *raftGroup, m raftpb.Message) error {
 		return o.checkAcknowledgment(g, m)
 	case m.Type == raftpb.RequestVote:
 		if m.Hint != 0 { // the sender has received TimeoutNow
-			o.takeovers[nodeOf(m.From)]++
+			o.takeovers[NodeOf(m.From)]++
 		}
 		return g.checkVote(ballot{m.From, m.Term}, m.From)
 	case m.Type == raftpb.RequestVoteResp && !m.Reject:
@@ -176,10 +177,10 @@ func (o *raftMonitor) check(g *raftGroup, m raftpb.Message) error {
 }
 
 // checkLeader checks that a term has one leader.
-func (o *raftMonitor) checkLeader(g *raftGroup, leader, term uint64) error {
+func (o *Monitor) checkLeader(g *raftGroup, leader, term uint64) error {
 	if known, ok := g.leaders[term]; ok {
 		if known != leader {
-			return fmt.Errorf("node %d leads that term, not node %d", nodeOf(known), nodeOf(leader))
+			return fmt.Errorf("node %d leads that term, not node %d", NodeOf(known), NodeOf(leader))
 		}
 		return nil
 	}
@@ -193,15 +194,15 @@ func (o *raftMonitor) checkLeader(g *raftGroup, leader, term uint64) error {
 // Snapshots are an exception, because Dragonboat sends them without a term. If one arrives after
 // its sender was deposed, the recipient installs it and answers in the new term. That is harmless:
 // the snapshot is committed, and the old leader does not count a response from another term.
-func (o *raftMonitor) checkAcknowledgment(g *raftGroup, m raftpb.Message) error {
-	if o.snapshots[[2]coordinator.NodeID{nodeOf(m.To), nodeOf(m.From)}] {
+func (o *Monitor) checkAcknowledgment(g *raftGroup, m raftpb.Message) error {
+	if o.snapshots[[2]coordinator.NodeID{NodeOf(m.To), NodeOf(m.From)}] {
 		return nil
 	}
 	return o.checkLeader(g, m.To, m.Term)
 }
 
 // observeSnapshot records that a member is about to send a snapshot.
-func (o *raftMonitor) observeSnapshot(l link) {
+func (o *Monitor) observeSnapshot(l link) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for _, from := range o.owners[l.from] {
@@ -214,7 +215,7 @@ func (o *raftMonitor) observeSnapshot(l link) {
 // checkVote checks that a replica votes for one candidate in a term.
 func (g *raftGroup) checkVote(b ballot, candidate uint64) error {
 	if known, ok := g.votes[b]; ok && known != candidate {
-		return fmt.Errorf("the sender has already voted for node %d", nodeOf(known))
+		return fmt.Errorf("the sender has already voted for node %d", NodeOf(known))
 	}
 	g.votes[b] = candidate
 	return nil
@@ -259,13 +260,13 @@ func (g *raftGroup) checkCommitted(id entryID) error {
 //
 // A report from a later term does not say in which term its sender knew that leader. It may be
 // the first one that the leader won.
-func (o *raftMonitor) checkDown(g *raftGroup, leader, term uint64) error {
+func (o *Monitor) checkDown(g *raftGroup, leader, term uint64) error {
 	won := g.elections[leader]
 	if len(won) == 0 {
 		return nil
 	}
 	i := max(0, slices.IndexFunc(won, func(e election) bool { return e.term == term }))
-	node := nodeOf(leader)
+	node := NodeOf(leader)
 	if o.downAt[node].Before(won[i].at) {
 		return fmt.Errorf("node %d is reported as down, but has refused no connection", node)
 	}
@@ -273,7 +274,7 @@ func (o *raftMonitor) checkDown(g *raftGroup, leader, term uint64) error {
 }
 
 // observeDown records that an address has refused a connection, or that its process has exited.
-func (o *raftMonitor) observeDown(address string) {
+func (o *Monitor) observeDown(address string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for _, node := range o.owners[address] {
@@ -282,7 +283,7 @@ func (o *raftMonitor) observeDown(address string) {
 }
 
 // observeStart records that a node has an address. Its peers may still dial the earlier ones.
-func (o *raftMonitor) observeStart(node coordinator.NodeID, address string) {
+func (o *Monitor) observeStart(node coordinator.NodeID, address string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if !slices.Contains(o.owners[address], node) {
@@ -290,9 +291,9 @@ func (o *raftMonitor) observeStart(node coordinator.NodeID, address string) {
 	}
 }
 
-// takeoverRequests returns how many votes a node has requested after a leadership transfer or
+// TakeoverRequests returns how many votes a node has requested after a leadership transfer or
 // an early failover, in all groups.
-func (o *raftMonitor) takeoverRequests(node coordinator.NodeID) int {
+func (o *Monitor) TakeoverRequests(node coordinator.NodeID) int {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.takeovers[node]

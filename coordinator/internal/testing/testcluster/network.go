@@ -1,4 +1,4 @@
-package clustersim
+package testcluster
 
 import (
 	"context"
@@ -18,72 +18,79 @@ import (
 	"github.com/palisade-go/palisade/internal/osutil"
 )
 
-// network adds to the faults of package memnet the loss and repetition of single Raft messages,
+// Network adds to the faults of package memnet the loss and repetition of single Raft messages,
 // which a stream cannot cause but Raft must tolerate. It also shows all of them to the monitor.
-type network struct {
-	*memnet.Network
-	raftFrames atomic.Uint64 // sent so far
-	monitor    *raftMonitor
+type Network struct {
+	*memnet.Network // nil if the processes use TCP
+	Monitor         *Monitor
+
+	raftFrames atomic.Uint64
 
 	mu    sync.Mutex
 	rng   *rand.Rand
 	lost  []func(raftpb.Message) bool // each selects messages to drop
-	lossy map[link]lossRates
+	lossy map[link]LossRates
 }
 
 // link is one direction between two addresses.
 type link struct{ from, to string }
 
-// lossRates are the probabilities that a frame of Raft messages is dropped, or else sent twice.
-type lossRates struct{ drop, duplicate float64 }
+// LossRates are the probabilities that a frame of Raft messages is dropped, or else sent twice.
+type LossRates struct{ Drop, Duplicate float64 }
 
-func newNetwork(seed uint64, report func(violation string)) *network {
-	return &network{
+// NewNetwork returns a network without faults. Its monitor may call report on any goroutine.
+func NewNetwork(seed uint64, report func(violation string)) *Network {
+	return &Network{
 		Network: memnet.New(int64(seed)),
-		monitor: newRaftMonitor(report),
+		Monitor: newMonitor(report),
 		rng:     rand.New(rand.NewPCG(seed, 1)),
-		lossy:   map[link]lossRates{},
+		lossy:   map[link]LossRates{},
 	}
 }
 
-// lose drops the Raft messages for which lost returns true.
-func (n *network) lose(lost func(raftpb.Message) bool) {
+// RaftFrames returns the number of frames of Raft messages and snapshots sent so far.
+func (n *Network) RaftFrames() uint64 { return n.raftFrames.Load() }
+
+// Lose drops the Raft messages for which lost returns true.
+func (n *Network) Lose(lost func(raftpb.Message) bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.lost = append(n.lost, lost)
 }
 
-func (n *network) setLossRates(l link, rates lossRates) {
+// SetLossRates sets the rates of one direction between two addresses.
+func (n *Network) SetLossRates(from, to string, rates LossRates) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.lossy[l] = rates
+	n.lossy[link{from, to}] = rates
 }
 
 // copies draws how often a frame is sent.
-func (n *network) copies(l link) int {
+func (n *Network) copies(l link) int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	rates, ok := n.lossy[l]
 	switch {
 	case !ok:
 		return 1
-	case n.rng.Float64() < rates.drop:
+	case n.rng.Float64() < rates.Drop:
 		return 0
-	case n.rng.Float64() < rates.duplicate:
+	case n.rng.Float64() < rates.Duplicate:
 		return 2
 	}
 	return 1
 }
 
-// intercept implements hooks.Env.InterceptRaft for p.
-func (n *network) intercept(p *process, address, service string, frame []byte, send func([]byte) error) error {
+// interceptRaft implements hooks.Env.InterceptRaft.
+func (p *Process) interceptRaft(address, service string, frame []byte, send func([]byte) error) error {
+	n := p.node.network
 	n.raftFrames.Add(1)
-	l := link{from: p.address, to: address}
+	l := link{from: p.Address, to: address}
 	switch {
-	case p.Crashed.Load():
+	case p.killed.Load():
 		return nil
 	case service == protocol.ServiceSnapshot:
-		n.monitor.observeSnapshot(l)
+		n.Monitor.observeSnapshot(l)
 		return send(frame)
 	}
 	frame = n.inspect(frame)
@@ -96,35 +103,35 @@ func (n *network) intercept(p *process, address, service string, frame []byte, s
 }
 
 // inspect shows the messages in a frame to the monitor, and returns it without the lost ones.
-func (n *network) inspect(frame []byte) []byte {
+func (n *Network) inspect(frame []byte) []byte {
 	payload := frame[1:]
 	switch raftwire.Type(frame[0]) {
 	case raftwire.TypeRaft:
 		var batch raftpb.MessageBatch
 		raftpb.MustUnmarshal(&batch, payload)
 		for _, m := range batch.Requests {
-			n.monitor.observe(batch.DeploymentId, m)
+			n.Monitor.observe(batch.DeploymentId, m)
 		}
 		batch.Requests = slices.DeleteFunc(batch.Requests, n.isLost)
 		return append([]byte{frame[0]}, raftpb.MustMarshal(&batch)...)
 	case raftwire.TypePing:
 		return frame
 	case raftwire.TypeSuspicion:
-		return inspectSide(n, payload, n.monitor.observeSuspicion)
+		return inspectSide(n, payload, n.Monitor.observeSuspicion)
 	case raftwire.TypeCommit:
-		return inspectSide(n, payload, n.monitor.observeCommit)
+		return inspectSide(n, payload, n.Monitor.observeCommit)
 	case raftwire.TypeHeartbeat:
-		return inspectSide(n, payload, n.monitor.observeHeartbeat)
+		return inspectSide(n, payload, n.Monitor.observeHeartbeat)
 	case raftwire.TypeDiscovery:
 		return inspectSide(n, payload, func(uint64, raftwire.Discovery) {})
 	case raftwire.TypeConflict:
-		return inspectSide(n, payload, n.monitor.observeConflict)
+		return inspectSide(n, payload, n.Monitor.observeConflict)
 	}
 	panic(fmt.Sprint("unknown frame type ", frame[0]))
 }
 
 // inspectSide is inspect for a frame of side messages.
-func inspectSide[M raftwire.Routed](n *network, payload []byte, observe func(deployment uint64, m M)) []byte {
+func inspectSide[M raftwire.Routed](n *Network, payload []byte, observe func(deployment uint64, m M)) []byte {
 	batch, err := raftwire.Decode[M](payload)
 	if err != nil {
 		panic(err)
@@ -154,15 +161,15 @@ func asRaftMessage(side raftwire.Routed) raftpb.Message {
 	return m
 }
 
-func (n *network) isLost(m raftpb.Message) bool {
+func (n *Network) isLost(m raftpb.Message) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return slices.ContainsFunc(n.lost, func(selected func(raftpb.Message) bool) bool { return selected(m) })
 }
 
-// heal removes all faults. Stalled connections stay so, and the transport must replace them.
-func (n *network) heal() {
-	n.HealAll()
+// HealAll removes all faults. Stalled connections stay so, and the transport must replace them.
+func (n *Network) HealAll() {
+	n.Network.HealAll()
 	n.SetLookup(nil)
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -173,7 +180,7 @@ func (n *network) heal() {
 // monitoredHost is the network as one process sees it. It tells the monitor about refused dials.
 type monitoredHost struct {
 	*memnet.Host
-	monitor *raftMonitor
+	monitor *Monitor
 }
 
 func (h monitoredHost) Dial(ctx context.Context, address string) (net.Conn, error) {

@@ -1,0 +1,191 @@
+package testcluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/member/host"
+	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/internal/memnet"
+	"github.com/palisade-go/palisade/internal/nosync"
+	"github.com/palisade-go/palisade/internal/privatefs"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// A Process is one start of a node.
+type Process struct {
+	// Address is the address of the process on the network.
+	Address string
+	// Env connects the process to its node and to the network. Before Open or Connect, a test
+	// may set further fields, or wrap those that are set.
+	Env hooks.Env
+
+	// Open or Connect sets these fields.
+	Coordinator *coordinator.Coordinator
+	Controls    hooks.Controls
+
+	// StorageFault is nil if there is none. It ends with the process.
+	StorageFault atomic.Pointer[StorageFault]
+
+	node   *Node
+	host   *memnet.Host // nil with TCP
+	killed atomic.Bool
+}
+
+// A StorageFault makes some operations of a member fail with EIO.
+type StorageFault struct {
+	Name   string
+	Fails  func(errorfs.Op) bool // may be nil
+	Panics bool                  // the state machines panic
+}
+
+// NewProcess returns a process with the given network address. Start it with Open or Connect.
+func (n *Node) NewProcess(address string) *Process {
+	p := &Process{node: n, Address: address}
+	p.Env = hooks.Env{
+		Clock:          n,
+		Wall:           n.wall,
+		TokenClock:     n.tokenClock,
+		Gauge:          n.freeBytes,
+		MachineVersion: statemachine.CurrentVersion,
+		FileSystems:    p.fileSystems(),
+		InterceptRaft:  p.interceptRaft,
+		OnLogWrite:     p.onLogWrite,
+		BeforeEntry:    p.beforeEntry,
+		OnStep:         p.onStep,
+		OnOpen:         func(c hooks.Controls) { p.Controls = c },
+	}
+	if n.network.Network != nil {
+		p.host = n.network.Host(address)
+		p.Env.Network = monitoredHost{p.host, n.network.Monitor}
+	}
+	if disk := n.Disk; disk.Stores != nil {
+		p.Env.OnArchive = func() {
+			if err := disk.emptyStores(); err != nil {
+				n.network.Monitor.report(fmt.Sprint("empty the stores: ", err))
+			}
+		}
+	}
+	return p
+}
+
+// Open starts the process as a member.
+func (p *Process) Open(cfg member.Config) (err error) {
+	p.node.network.Monitor.observeStart(cfg.NodeID, p.Address)
+	if p.node.Faults().OldBinary {
+		p.Env.MachineVersion--
+	}
+	p.Coordinator, err = member.Open(hooks.With(context.Background(), p.Env), cfg)
+	return err
+}
+
+// Connect starts the process as a client.
+func (p *Process) Connect(cfg coordinator.ClientConfig) (err error) {
+	p.Coordinator, err = coordinator.Connect(hooks.With(context.Background(), p.Env), cfg)
+	return err
+}
+
+// Close stops the process gracefully.
+func (p *Process) Close() error {
+	p.observeDown()
+	return p.ignoreStorageFault(p.Coordinator.Close())
+}
+
+// Kill ends the process without a message to its peers, and waits until it has stopped.
+//
+// Goroutines cannot be killed. Controls.Kill only asks them to stop, and they may send and write
+// more while they do, which a crashed process could not. Kill discards what they send. To discard
+// what they write, copy the disk first and restore it afterwards.
+func (p *Process) Kill() error {
+	p.observeDown()
+	p.killed.Store(true)
+	if p.host != nil {
+		p.host.Mute()
+	}
+	go func() {
+		<-p.Coordinator.Done()
+		p.node.changed.Broadcast() // blocked writes may now finish
+	}()
+	return p.ignoreStorageFault(p.Controls.Kill())
+}
+
+// observeDown tells the monitor that the peers of the process may suspect it from now on.
+func (p *Process) observeDown() { p.node.network.Monitor.observeDown(p.Address) }
+
+// ignoreStorageFault filters the result of a stop, which may be the first to meet a storage fault.
+func (p *Process) ignoreStorageFault(err error) error {
+	if p.StorageFault.Load() != nil && errors.Is(err, syscall.EIO) {
+		return nil
+	}
+	return err
+}
+
+// waitWhile blocks while blocked reports true, unless the process is killed.
+func (p *Process) waitWhile(blocked func(Faults) bool) {
+	for {
+		changed := p.node.changed.Next()
+		if p.killed.Load() || !blocked(p.node.Faults()) {
+			return
+		}
+		<-changed
+	}
+}
+
+// WaitResumed blocks while the process is paused.
+func (p *Process) WaitResumed() { p.waitWhile(func(f Faults) bool { return f.Paused }) }
+
+// onLogWrite implements hooks.Env.OnLogWrite.
+func (p *Process) onLogWrite(entries bool) {
+	if half := p.node.Faults().WriteDelay / 2; entries && half > 0 {
+		time.Sleep(half + rand.N(half))
+	}
+	p.waitWhile(func(f Faults) bool { return f.Paused || f.DiskFull && entries })
+}
+
+// onStep implements hooks.Env.OnStep.
+func (p *Process) onStep(step string) {
+	p.waitWhile(func(f Faults) bool { return f.BlockedStep == step })
+}
+
+// beforeEntry implements hooks.Env.BeforeEntry.
+func (p *Process) beforeEntry() {
+	if f := p.StorageFault.Load(); f != nil && f.Panics {
+		p.observeDown()
+		panic(syscall.EIO)
+	}
+}
+
+// fileSystems returns the file systems of the node's disk, with the storage fault of p.
+func (p *Process) fileSystems() host.FileSystems {
+	var systems host.FileSystems
+	stores := vfs.FS(privatefs.Pebble)
+	if clock.InBubble() {
+		// A sync takes no virtual time and real files lose no writes, so it would only slow the test down.
+		stores = nosync.PebbleFS
+		systems.Engine = nosync.DragonboatFS
+	}
+	if p.node.Stores != nil {
+		stores = p.node.Stores
+	}
+	inject := errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if f := p.StorageFault.Load(); f != nil && f.Fails != nil && f.Fails(op) {
+			p.observeDown()
+			return syscall.EIO
+		}
+		return nil
+	})
+	systems.Log = errorfs.Wrap(stores, inject)
+	systems.Store = errorfs.Wrap(stores, inject)
+	return systems
+}
