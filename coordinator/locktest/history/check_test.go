@@ -248,6 +248,28 @@ func TestCheck_LockFeatures(t *testing.T) {
 		"cached lease revoked by another token": {
 			with(revoked(), func(h records) { h[0].Cached, h[3].Keys[0], h[3].Tokens[0] = true, "k", 2 }), func(h records) { h[3].Keys[0] = "m" }, "without a Revoke",
 		},
+		"cached lease revoked by the token of the next lease": {
+			with(join(revoked(), held(20, 21, 9, exclusive)), func(h records) { h[0].Cached, h[3].Keys[0], h[3].Tokens[0] = true, "k", 8 }),
+			func(h records) { h[3].Tokens[0]++ }, "without a Revoke",
+		},
+		"revoked before Revoke": {revoked(), func(h records) { h[3].Call, h[3].Return = 14, 15 }, "without a Revoke"},
+		"revoked before Evict":  {evicted(), func(h records) { h[4].Call, h[4].Return = 17, 18 }, "without a Revoke"},
+		"revoked long after an interrupted Evict": {
+			with(evicted(), func(h records) { h[4].Call, h[4].GaveUp, h[4].Return, h[5].Call, h[5].Return = -at(1), 1, never, 2, 3 }),
+			func(h records) { h[4].GaveUp = -at(0) }, "without a Revoke",
+		},
+		"renewed after Evict, long after an interrupted Readmit": {
+			with(evicted(), func(h records) { h[0].TTL, h[5].Call, h[5].GaveUp, h[5].Return = 9, -at(1), 1, never }),
+			func(h records) { h[5].GaveUp = -at(0) }, "after Evict",
+		},
+		"locked with free permits": {
+			with(append(semaphore(), locked(4, 5, "k")), func(h records) { h[8].Access = h[0].Access }),
+			func(h records) { h[8].Call, h[8].Return = 6, 7 }, "ErrLocked",
+		},
+		"lost reader replaced by a writer": {
+			with(append(readers(), locked(5, 6, "k")), func(h records) { h[1].Call, h[1].Return = 1, never }),
+			func(h records) { h[2].Access = nil }, "ErrLocked",
+		},
 		"stale read accepted":   {fenced(), func(h records) { h[3].Outcome = history.OK }, `resource "r"`},
 		"read raises the fence": {fenced(), func(h records) { h[2].Outcome = history.Stale }, `resource "r"`},
 	} {
@@ -256,6 +278,60 @@ func TestCheck_LockFeatures(t *testing.T) {
 			err := history.Check(with(row.valid, row.corrupt), time.Minute)
 			require.ErrorIs(t, err, history.ErrViolation)
 			require.ErrorContains(t, err, row.want)
+		})
+	}
+}
+
+// Each row has a cause of ErrLocked, a time at which it may block the key, and one at which it cannot.
+func TestCheck_EveryCauseOfErrLockedEnds(t *testing.T) {
+	type records = []history.Record
+	const hour = history.Instant(time.Hour)
+	lease := func(change func(request, end *history.Record)) records {
+		h := held(1, 2, 1, exclusive)
+		change(&h[0], &h[1])
+		return h
+	}
+	failed := func(o history.Outcome, ttl time.Duration, keys ...string) history.Record {
+		r := history.Record{Kind: history.Try, Outcome: o, Process: "p", Keys: keys, TTL: ttl, Call: 1, Return: 2}
+		if o == history.Unknown {
+			r.Return, r.GaveUp = never, 2
+		}
+		return r
+	}
+	timedOut := failed(history.Unknown, 0, "k")
+	answered := func(key string) records {
+		answer := granted(30, 31, "p", 25, key)
+		return records{timedOut, answer, ended(32, 33, "p", 25, key)}
+	}
+	fromMemory := held(25, 26, 21, exclusive)
+	fromMemory[0].Process, fromMemory[0].Cached = "p", true
+
+	// Another process holds the key briefly at these times.
+	var others records
+	for _, at := range []history.Instant{20, 40, 60, 80, hour} {
+		others = append(others, held(at, at+1, token.Token(at), exclusive)...)
+	}
+	for name, row := range map[string]struct {
+		cause         records
+		blocked, free history.Instant
+	}{
+		"minimum hold":                  {lease(func(r, _ *history.Record) { r.MinHold = 1 }), 19, 22},
+		"lock-delay":                    {lease(func(r, end *history.Record) { r.LockDelay, end.Unclean = 1, true }), 19, 22},
+		"unconfirmed release":           {lease(func(_, end *history.Record) { end.Return = never }), 19, 22},
+		"refused request":               {records{failed(history.Failed, 30, "k")}, 19, 22},
+		"partial try":                   {records{failed(history.Locked, 25, "k", "l"), granted(0, 0, "c", 1, "l")}, 59, 62},
+		"later grant to the process":    {answered("k"), 29, 34},
+		"later answer from the group":   {answered("{k}2"), 39, 42},
+		"later grant from memory":       {append(answered("k"), fromMemory...), 29, 34},
+		"crashed process":               {records{failed(history.Unknown, 25, "k")}, 59, 62},
+		"late request of a dead caller": {records{failed(history.Unknown, 25, "k")}, 90, hour + 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			lockedAt := func(at history.Instant) error {
+				return history.Check(slices.Concat(row.cause, others, records{locked(at, at, "k")}), time.Minute)
+			}
+			require.NoError(t, lockedAt(row.blocked))
+			require.ErrorContains(t, lockedAt(row.free), "ErrLocked without")
 		})
 	}
 }

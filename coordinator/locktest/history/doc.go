@@ -28,17 +28,26 @@
 //     lock-delay after an unclean end. A Revoke with WithEndDelay may shorten both.
 //   - A revoked lease is valid for at most one more TTL, and the rules above still
 //     apply to it. Only a revoked lease reports ErrRevoked. For a lease that uses
-//     WithCache, any Revoke of its key satisfies this rule.
+//     WithCache, the Revoke may name any grant from the same cached lease.
 //   - Evict counts as a Revoke with WithEndDelay of every lease of the name.
 //   - TryAcquire returns ErrLocked only if another request may have been holding
-//     or waiting for one of its keys. Single-key shared requests do not block each
-//     other, unless one may be waiting for a cached lease. Permits are not counted for
-//     this rule.
+//     or waiting for one of its keys. Single-key requests that can hold the key together
+//     do not block each other, unless one may be waiting for a cached lease.
 //   - A resource rejects a write or a fenced read as stale exactly when it has accepted
 //     a write with a higher token. A read returns the last accepted write.
 //
-// An operation with an unknown outcome may take effect at any time after it
-// started, or never.
+// # Unknown outcomes
+//
+// A write with an unknown outcome may take effect once, at any time after it started. A lost lease,
+// an unconfirmed release or a delay explains ErrLocked until a conflicting request is granted. A failed
+// acquire explains it until a conflicting request that must be behind it in the queue is granted.
+// Time alone ends none of these, because an outage can prolong them.
+//
+// If a process gets no further answer from a group, the history cannot show when its failed acquires
+// arrived. Check assumes that they arrive within 30 minutes of its last acquire, and that one that takes
+// more than two TTLs stays until it expires. An interrupted Evict or Readmit also has 30 minutes.
+//
+// # Unchecked properties
 //
 // Check does not verify FIFO order (G7), which overlapping calls hide. It assumes
 // that a failed acquire holds nothing (G10). A violation of G10 blocks later

@@ -25,12 +25,21 @@ func (c *Client) Readmit(ctx context.Context, name string) error {
 	return err
 }
 
+// appliedBy returns the latest time at which an Evict or Readmit may have changed the list of evicted
+// names. The process stops sending the change when the call returns.
+func (r Record) appliedBy() Instant {
+	if r.GaveUp != 0 {
+		return r.GaveUp + maxTransit
+	}
+	return r.Return
+}
+
 // evictionsOf returns the Evict calls that may have revoked a request. That is every one for its name,
 // except those that a Readmit had certainly undone before the request began.
 func (x leaseIndex) evictionsOf(r Record) []Record {
 	undone := func(evict Record) bool {
 		return slices.ContainsFunc(x.readmits[r.Name], func(readmit Record) bool {
-			return readmit.Outcome == OK && evict.Return < readmit.Call && readmit.Return < r.Call
+			return readmit.Outcome == OK && evict.appliedBy() < readmit.Call && readmit.Return < r.Call
 		})
 	}
 	return slices.DeleteFunc(slices.Clone(x.evictions[r.Name]), undone)
@@ -40,7 +49,7 @@ func (x leaseIndex) evictionsOf(r Record) []Record {
 // An Evict that overlaps a Readmit proves nothing, because a group may have applied only the latter.
 func (x leaseIndex) checkEvicted(r, end Record) error {
 	for _, evict := range x.evictions[r.Name] {
-		overlaps := func(readmit Record) bool { return readmit.Call <= evict.Return && evict.Call <= readmit.Return }
+		overlaps := func(readmit Record) bool { return readmit.Call <= evict.Return && evict.Call <= readmit.appliedBy() }
 		certain := r.Return < evict.Call && !slices.ContainsFunc(x.readmits[r.Name], overlaps)
 		if certain && r.TTL > 0 && end.Call-Instant(r.TTL) > evict.Return {
 			return x.violation(fmt.Sprintf("lease valid for more than its TTL of %v after Evict:", r.TTL), r, evict, end)

@@ -3,7 +3,6 @@ package history
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 	"sort"
 	"strings"
@@ -190,6 +189,7 @@ var registerModel = porcupine.NondeterministicModel{
 type leaseIndex struct {
 	records []Record
 	start   Instant
+	grants  map[string][]claim // by key, in token order
 	ends    map[grant]*Record
 	revokes map[grant][]Record // excludes those that had no effect
 	// evictions and readmits are indexed by name, and also exclude those that had no effect.
@@ -202,6 +202,7 @@ func indexLeases(records []Record) leaseIndex {
 	x := leaseIndex{
 		records:     records,
 		start:       firstCall(records),
+		grants:      map[string][]claim{},
 		ends:        map[grant]*Record{},
 		revokes:     map[grant][]Record{},
 		evictions:   map[string][]Record{},
@@ -210,6 +211,10 @@ func indexLeases(records []Record) leaseIndex {
 	}
 	for n, r := range records {
 		switch {
+		case r.isRequest() && r.Outcome == OK:
+			for i, key := range r.Keys {
+				x.grants[key] = append(x.grants[key], records[n].claim(i))
+			}
 		case r.Kind == End:
 			x.ends[r.grant(0)] = &records[n]
 		case r.Kind == Revoke && r.Outcome != Failed:
@@ -219,6 +224,9 @@ func indexLeases(records []Record) leaseIndex {
 		case r.Kind == Readmit && r.Outcome != Failed:
 			x.readmits[r.Name] = append(x.readmits[r.Name], r)
 		}
+	}
+	for _, grants := range x.grants {
+		slices.SortFunc(grants, func(a, b claim) int { return cmp.Compare(a.token, b.token) })
 	}
 	for _, r := range records {
 		if !r.isRequest() || r.Outcome != OK {
@@ -251,11 +259,6 @@ func (x leaseIndex) violation(text string, records ...Record) error {
 // checkRevoked finds leases that reported a revocation that did not happen, or that stayed
 // valid for more than one TTL after a revocation.
 func (x leaseIndex) checkRevoked() (errs []error) {
-	// The grants from one cached lease share a block of tokens, and a Revoke can name any of them.
-	revokedKeys := map[string]bool{}
-	for g := range x.revokes {
-		revokedKeys[g.key] = true
-	}
 	for _, r := range x.records {
 		if !r.isRequest() || r.Outcome != OK || x.ends[r.grant(0)] == nil {
 			continue
@@ -264,7 +267,7 @@ func (x leaseIndex) checkRevoked() (errs []error) {
 		if err := x.checkEvicted(r, end); err != nil {
 			errs = append(errs, err)
 		}
-		if end.Revoked && len(revokes) == 0 && len(x.evictionsOf(r)) == 0 && !(r.Cached && revokedKeys[r.Keys[0]]) {
+		if end.Revoked && !x.mayBeRevoked(r, end.returned()) {
 			errs = append(errs, x.violation("ErrRevoked without a Revoke of the lease:", r, end))
 		}
 		for _, revoke := range revokes {
@@ -276,133 +279,26 @@ func (x leaseIndex) checkRevoked() (errs []error) {
 	return errs
 }
 
-// span is the period during which a request may have blocked a key.
-type span struct {
-	request  int // index into the records
-	from, to Instant
-}
-
-// blocksUntil returns the latest time at which request r may have blocked Keys[i].
-func (x leaseIndex) blocksUntil(r Record, i int) Instant {
-	// A failed request is canceled in the background, at an unknown time.
-	if r.Outcome != OK || x.ends[r.grant(i)] == nil {
-		return Never
-	}
-	end := *x.ends[r.grant(i)]
-	end.Unclean = end.Unclean || len(x.revokesOf(r)) > 0 // a Revoke can race with the release
-	return x.withDelays(end, r, r.Call).Return
-}
-
-// spanKind is what a request may have done with a key during a span.
-type spanKind int
-
-const (
-	anyUse      spanKind = iota // held it or waited for it
-	blockingUse                 // held it or waited for it in a way that blocks readers
-	readerWait                  // waited for it as a reader of that key alone
-	cachedLease                 // kept it as a cached lease
-)
-
-type spanKey struct {
-	key  string
-	kind spanKind
-}
-
-// spans returns the periods in which each key may have been in use, sorted by their start.
-func (x leaseIndex) spans() map[spanKey][]span {
-	spans := map[spanKey][]span{}
-	nextGrant := x.nextGrantTimes()
-	for n, r := range x.records {
-		// A single-key Try that returned ErrLocked never held anything. A multi-key Try
-		// may have held keys in other groups before it reached the locked one.
-		if !r.isRequest() || r.Outcome == Locked && len(r.Keys) == 1 {
-			continue
-		}
-		for i, key := range r.Keys {
-			add := func(kind spanKind, to Instant) {
-				k := spanKey{key, kind}
-				spans[k] = append(spans[k], span{n, r.Call, to})
-			}
-			until := x.blocksUntil(r, i)
-			add(anyUse, until)
-			switch {
-			case r.access(i).Mode != coordinator.ModeShared:
-				add(blockingUse, until)
-			case len(r.Keys) > 1: // a reader blocks other readers while it waits for another key
-				add(blockingUse, until)
-			case r.Kind == Acquire && r.Outcome == OK:
-				add(readerWait, r.Return)
-			case r.Kind == Acquire:
-				add(readerWait, until)
-			}
-			if r.Cached && r.Outcome == OK {
-				add(cachedLease, nextGrant[r.grant(i)])
+// mayBeRevoked reports whether an administrator may have revoked the granted request r by the given time.
+func (x leaseIndex) mayBeRevoked(r Record, by Instant) bool {
+	calls := slices.Concat(x.revokesOf(r), x.evictionsOf(r))
+	if r.Cached {
+		for named, revokes := range x.revokes {
+			if named.key == r.Keys[0] && x.mayShareLease(named.key, named.token, r.Tokens[0]) {
+				calls = append(calls, revokes...)
 			}
 		}
 	}
-	return spans
+	return slices.ContainsFunc(calls, func(call Record) bool { return call.Call <= by })
 }
 
-// nextGrantTimes returns, for each grant, when the next grant of its key returned, or Never.
-func (x leaseIndex) nextGrantTimes() map[grant]Instant {
-	returned := map[grant]Instant{}
-	for _, r := range x.records {
-		if r.isRequest() && r.Outcome == OK {
-			for i := range r.Keys {
-				returned[r.grant(i)] = r.Return
-			}
+// mayShareLease reports whether two tokens of a key may be in the block of one cached lease, so that
+// a Revoke of either ends both. They are not if a new lease began between them.
+func (x leaseIndex) mayShareLease(key string, a, b token.Token) bool {
+	for _, next := range x.grantsAfter(key, min(a, b)) {
+		if !x.fromMemory(next) {
+			return next.token > max(a, b)
 		}
 	}
-	grants := slices.SortedFunc(maps.Keys(returned), func(a, b grant) int {
-		return cmp.Or(cmp.Compare(a.key, b.key), cmp.Compare(a.token, b.token))
-	})
-	times := map[grant]Instant{}
-	for n, g := range grants {
-		times[g] = Never
-		if n+1 < len(grants) && grants[n+1].key == g.key {
-			times[g] = returned[grants[n+1]]
-		}
-	}
-	return times
-}
-
-// checkLocked finds TryAcquire calls that returned ErrLocked although no other
-// request could have blocked any of their keys. The records must be sorted by Call.
-//
-// A reader cannot pass a reader that waits. Usually the history has a writer that blocks them both,
-// and that explains the error. It may not if the writer's lease is cached, and so outlives its recorded End:
-//
-//  1. Process A releases a cached lease and crashes.
-//  2. Reader B queues until the cached lease expires.
-//  3. Reader C tries the key. It cannot pass B, so it gets ErrLocked.
-//
-// The history does not show when a cached lease ends, only that it has ended by the next grant.
-func (x leaseIndex) checkLocked() (errs []error) {
-	spans := x.spans()
-	for n, r := range x.records {
-		if r.Outcome != Locked {
-			continue
-		}
-		overlaps := func(key string, kind spanKind) bool {
-			k := spanKey{key, kind}
-			for len(spans[k]) > 0 && spans[k][0].to < r.Call { // keeps the check linear
-				spans[k] = spans[k][1:]
-			}
-			first := slices.IndexFunc(spans[k], func(s span) bool { return s.request != n && s.to >= r.Call })
-			return first >= 0 && spans[k][first].from <= r.Return
-		}
-		blocked := false
-		for i, key := range r.Keys {
-			if r.access(i).Mode == coordinator.ModeShared {
-				waitsForCache := overlaps(key, readerWait) && overlaps(key, cachedLease)
-				blocked = blocked || waitsForCache || overlaps(key, blockingUse)
-			} else {
-				blocked = blocked || overlaps(key, anyUse)
-			}
-		}
-		if !blocked {
-			errs = append(errs, x.violation("ErrLocked without a conflicting request:", r))
-		}
-	}
-	return errs
+	return true
 }

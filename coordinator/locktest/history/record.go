@@ -1,6 +1,7 @@
 package history
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -42,8 +43,11 @@ const (
 type Record struct {
 	Kind    Kind    `json:"kind"`
 	Outcome Outcome `json:"outcome"`
-	// Client names the caller. It is used only for display.
+	// Client names the caller.
 	Client string `json:"client"`
+	// Process identifies the Coordinator on which an Acquire or Try was called. If it is empty,
+	// Check takes each Client for a process.
+	Process string `json:"process,omitempty"`
 	// Name is the name that an Evict or Readmit concerns. For an Acquire or Try, it is the name in the
 	// caller's certificate. It is empty for a member or an admin, which cannot be evicted.
 	Name string `json:"name,omitempty"`
@@ -85,7 +89,15 @@ type Record struct {
 	// is Never unless the release was confirmed. Neither includes a minimum hold or lock-delay.
 	Call   Instant `json:"call"`
 	Return Instant `json:"return"`
+	// GaveUp is a time just after a call on a Coordinator or a lease returned with an Unknown outcome.
+	// It is zero if the call never returned.
+	GaveUp Instant `json:"gaveUp,omitempty"`
 }
+
+// returned returns the time at which the caller got its result or error, or Never.
+func (r Record) returned() Instant { return cmp.Or(r.GaveUp, r.Return) }
+
+func (r Record) process() string { return cmp.Or(r.Process, r.Client) }
 
 func (r Record) isRequest() bool { return r.Kind == Acquire || r.Kind == Try }
 

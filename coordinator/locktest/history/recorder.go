@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 	"time"
+	"weak"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
@@ -21,10 +22,15 @@ type Recorder struct {
 	clients int
 	prefix  string   // prepended to client names
 	journal *journal // if set, used instead of records
+
+	// processes has the Record.Process of each Coordinator. It does not keep closed ones in memory.
+	processes map[weak.Pointer[coordinator.Coordinator]]string
 }
 
 // NewRecorder returns a Recorder that keeps its records in memory.
-func NewRecorder() *Recorder { return &Recorder{open: map[*Lease]struct{}{}} }
+func NewRecorder() *Recorder {
+	return &Recorder{open: map[*Lease]struct{}{}, processes: map[weak.Pointer[coordinator.Coordinator]]string{}}
+}
 
 // Add adds records of calls that did not go through a [Client]. Use [Now] for
 // their Call and Return times.
@@ -97,7 +103,11 @@ func (r *Recorder) Client(c *coordinator.Coordinator) *Client {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.clients++
-	return &Client{recorder: r, coordinator: c, name: fmt.Sprint(r.prefix, "client ", r.clients)}
+	id := weak.Make(c)
+	if r.processes[id] == "" {
+		r.processes[id] = fmt.Sprint(r.prefix, "process ", len(r.processes)+1)
+	}
+	return &Client{recorder: r, coordinator: c, name: fmt.Sprint(r.prefix, "client ", r.clients), process: r.processes[id]}
 }
 
 // outcome classifies the error of an acquire or of an administrator's call.
@@ -181,6 +191,7 @@ type Client struct {
 	recorder    *Recorder
 	coordinator *coordinator.Coordinator
 	name        string
+	process     string
 }
 
 // Acquire calls and records [coordinator.Coordinator.Acquire].
@@ -243,7 +254,7 @@ var endsDelay = bridge.EndsDelay.(func([]coordinator.RevokeOption) bool)
 
 // request describes an acquire. The keys must be sorted and distinct.
 func (c *Client) request(kind Kind, keys []string, opts []coordinator.AcquireOption) Record {
-	r := Record{Kind: kind, Keys: keys, Name: bridge.EvictableName(c.coordinator)}
+	r := Record{Kind: kind, Keys: keys, Process: c.process, Name: bridge.EvictableName(c.coordinator)}
 	r.Access, r.TTL, r.MinHold, r.LockDelay, r.Cached = resolveOptions(c.coordinator, keys, opts)
 	if !slices.ContainsFunc(r.Access, func(a coordinator.Access) bool { return a.Mode != coordinator.ModeExclusive }) {
 		r.Access = nil
@@ -263,6 +274,9 @@ func (c *Client) begin(r Record) call {
 func (c call) finish(err error) {
 	c.Outcome = outcome(err)
 	c.Return = returnTime(c.Outcome)
+	if c.Outcome == Unknown {
+		c.GaveUp = Now()
+	}
 	c.client.recorder.finish(c.number, c.Record)
 }
 
@@ -314,6 +328,7 @@ type Lease struct {
 	heldUntil Instant // the keys must stay locked until then
 	released  bool    // Release may have ended the lease cleanly
 	revoked   bool
+	gaveUp    Instant // when Release returned without a confirmation
 }
 
 // Context returns the context of the underlying lease.
@@ -421,6 +436,9 @@ func (l *Lease) Release(ctx context.Context) error {
 	default:
 		l.heldUntil = call
 	}
+	if o == Unknown {
+		l.gaveUp = Now()
+	}
 	if r.journal != nil {
 		r.journal.put(l.entries(o))
 		return err
@@ -437,7 +455,7 @@ func (l *Lease) endRecords(o Outcome) []Record {
 	for i, key := range l.request.Keys {
 		ends = append(ends, Record{
 			Kind: End, Outcome: o, Client: l.client.name, Keys: []string{key}, Tokens: []token.Token{l.request.Tokens[i]},
-			Unclean: !l.released, Revoked: l.revoked, Call: l.heldUntil, Return: until,
+			Unclean: !l.released, Revoked: l.revoked, Call: l.heldUntil, Return: until, GaveUp: l.gaveUp,
 		})
 	}
 	return ends

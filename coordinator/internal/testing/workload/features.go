@@ -48,6 +48,9 @@ func (w *Worker) lockCached(ctx context.Context, key string) error {
 		r, acquire := request{try: w.chance(20), revocable: true}, w.Client.Acquire
 		if r.try {
 			acquire = w.Client.TryAcquire
+			// In virtual time the try would start at the instant of the last release. The history
+			// would show them as concurrent, which explains any ErrLocked.
+			time.Sleep(time.Nanosecond)
 		}
 		lease, err := acquire(ctx, key, coordinator.WithCache(1+w.upTo(time.Second)), coordinator.WithMetadata(revocable))
 		if err != nil {
