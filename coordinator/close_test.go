@@ -58,9 +58,10 @@ func TestClose_UnblocksCallsWithoutQuorum(t *testing.T) {
 	})
 }
 
-func TestClose_ReleasesLeases(t *testing.T) {
+// A holder may still rely on an earlier result of Remaining, so only its keys stay locked.
+func TestClose_KeepsOnlyHeldKeys(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3)
+		c, n := r.setup(t, 3, oneGroup)
 		require.NoError(t, c.MoveLeader(harness.Context(t), "key", 1))
 		co := n.Coordinator()
 		lease := n.Acquire(t, "key")
@@ -68,6 +69,10 @@ func TestClose_ReleasesLeases(t *testing.T) {
 		require.NoError(t, err)
 		next := c.Node(2).StartAcquire(t, "key")
 		c.Node(2).WaitQueueLen(t, "key", 1)
+		require.NoError(t, n.Acquire(t, "cached", coordinator.WithCache(time.Minute)).ReleaseAsync())
+		finishing := n.Acquire(t, "finishing")
+		time.AfterFunc(time.Second/2, func() { _ = finishing.ReleaseAsync() })
+		validUntil := time.Now().Add(lease.Remaining())
 
 		results := make([]error, 8)
 		harness.Parallel(len(results), func(i int) { results[i] = co.Close() })
@@ -83,9 +88,11 @@ func TestClose_ReleasesLeases(t *testing.T) {
 			require.ErrorIs(t, context.Cause(l.Context()), coordinator.ErrClosed)
 			require.ErrorIs(t, l.Release(harness.Context(t)), coordinator.ErrLeaseLost)
 		}
-		// The next waiter is granted the key without an expiry.
+		require.Equal(t, coordinator.StateReleased, finishing.State())
+		require.Nil(t, c.Node(2).Inspect(t, "finishing").Holder)
+		require.Nil(t, c.Node(2).Inspect(t, "cached").Holder)
 		require.Greater(t, next.Lease().Token(), lease.Token())
-		require.Zero(t, c.Node(2).Stats().ExpiriesProposed+c.Node(3).Stats().ExpiriesProposed)
+		require.False(t, time.Now().Before(validUntil), "the key passed on before its TTL")
 		c.WaitOtherLeader(t, "key", n.ID())
 		harness.RequireClosed(t, co)
 		require.NoError(t, co.Shutdown(harness.Context(t)))

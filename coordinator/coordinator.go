@@ -243,23 +243,32 @@ func (c *Coordinator) disconnect() {
 //
 // There is no need to call Close after Shutdown, and doing so has no effect.
 func (c *Coordinator) Shutdown(ctx context.Context) error {
+	if err := c.drain(ctx); err != nil {
+		return errors.Join(err, c.close(leaveGroups))
+	}
+	return c.close(leaveGroups)
+}
+
+// drain stops accepting requests, releases the cached keys, and waits for the holders of the others.
+// If ctx is done first, the error names a lease that was not released.
+func (c *Coordinator) drain(ctx context.Context) error {
 	requests := c.stopAccepting(ErrClosed)
 	for _, g := range c.view().knownGroups() {
 		g.inputs.put((*session.Session).DisableCache)
 	}
 	for _, s := range requests {
 		if err := s.drain(ctx); err != nil {
-			return errors.Join(s.error("Shutdown", OutcomeApplied, err), c.close(keepHeldKeys))
+			return s.error("Shutdown", OutcomeApplied, err)
 		}
 	}
-	return c.close(keepHeldKeys)
+	return nil
 }
 
-// Close stops the coordinator without waiting for lease holders. Held leases are
-// lost immediately, with [ErrClosed] as the cause, and other processes may acquire
-// their keys. Use Shutdown to let holders finish.
+// Close is [Coordinator.Shutdown] with a limit of one second. Leases that are still held after
+// that are lost, with [ErrClosed] as the cause. Their holders may still be working, so their keys
+// stay locked until their TTL passes. Close logs a warning about them, but returns no error.
 //
-// Close waits up to 2 election timeouts for the groups to release this process's
+// Close then waits up to 2 election timeouts for the groups to free this process's other
 // keys; any that remain expire by TTL. A member then spends up to 1 election
 // timeout transferring its leaderships. Both steps are skipped after a fatal
 // error.
@@ -270,15 +279,21 @@ func (c *Coordinator) Shutdown(ctx context.Context) error {
 // until it completes.
 //
 // Repeated calls return the result of the first.
-func (c *Coordinator) Close() error { return c.close(freeAllKeys) }
+func (c *Coordinator) Close() error {
+	ctx, cancel := context.WithTimeout(context.Background(), bridge.DrainTimeout)
+	defer cancel()
+	if err := c.drain(ctx); err != nil {
+		c.logger.Warn("closing with leases that were not released; their keys stay locked until their TTL passes", "cause", err)
+	}
+	return c.close(leaveGroups)
+}
 
 // stopMode says what a coordinator proposes to the groups when it stops.
 type stopMode uint8
 
 const (
-	freeAllKeys  stopMode = iota // Close
-	keepHeldKeys                 // Shutdown: keys that a holder has not released expire by TTL
-	skipGroups                   // a failed start, or a simulated crash: nothing is proposed
+	leaveGroups stopMode = iota // free all keys, except those that a holder has not released
+	skipGroups                  // a failed start, or a simulated crash: nothing is proposed
 )
 
 // close stops the coordinator. Only the first call has an effect.
@@ -318,7 +333,7 @@ func (c *Coordinator) stopWithTimeout(mode stopMode) error {
 func (c *Coordinator) stop(mode stopMode) error {
 	// A process that has failed or has never connected cannot reach the groups.
 	if mode != skipGroups && c.running.Err() == nil && c.view().router.Connected() {
-		c.closeSessions(mode)
+		c.closeSessions()
 		if c.host != nil {
 			ctx, cancel := context.WithTimeout(c.running, bridge.ResignElections*c.electionTimeout())
 			c.host.Resign(ctx)
@@ -340,15 +355,12 @@ func (c *Coordinator) stop(mode stopMode) error {
 //
 // Closing a session frees all of its keys. Suppose that a holder calls EnsureRemaining and starts
 // a step that it cannot interrupt, and that the context of Shutdown then expires. If the session
-// were closed, another process could get the key during that step. With keepHeldKeys, such a
+// were closed, another process could get the key during that step. So such a
 // session stays open, and closeSessions only commits its pending releases and cancellations.
-func (c *Coordinator) closeSessions(mode stopMode) {
+func (c *Coordinator) closeSessions() {
 	ctx, cancel := context.WithTimeout(c.running, bridge.CloseSessionElections*c.electionTimeout())
 	defer cancel()
-	var inUse map[*group]bool
-	if mode == keepHeldKeys {
-		inUse = c.groupsInUse()
-	}
+	inUse := c.groupsInUse()
 	var open, closing []*group
 	for _, g := range c.view().knownGroups() {
 		if inUse[g] {
@@ -358,7 +370,10 @@ func (c *Coordinator) closeSessions(mode stopMode) {
 		closing = append(closing, g)
 		g.inputs.put((*session.Session).Close)
 	}
-	barrier(ctx, nil, open...)
+	// One barrier is not enough if the commands need several batches, or a batch is overtaken.
+	for len(open) > 0 && barrier(ctx, nil, open...) {
+		open = slices.DeleteFunc(open, (*group).allConfirmed)
+	}
 	for _, g := range closing {
 		select {
 		case <-g.sessionClosed:

@@ -275,12 +275,13 @@ func (e blockingError) Is(target error) bool {
 
 func TestDedup_CancellationCauseCannotBlockClose(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
-		mustAcquire(t, c, key1)
+		lease := mustAcquire(t, c, key1)
 		ctx, cancel := context.WithTimeoutCause(t.Context(), time.Second, blockingError{errInjected, t.Context().Done()})
 		defer cancel()
 		spawnAcquire(ctx, c, []string{key1}, WithRequestID("id"))
 		<-ctx.Done()
 		synctest.Wait()
+		require.NoError(t, lease.ReleaseAsync())
 		require.Len(t, spawn(c.Close), 1, "Close is blocked")
 	})
 }

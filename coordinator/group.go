@@ -153,6 +153,13 @@ func barrier(ctx context.Context, abort <-chan struct{}, groups ...*group) bool 
 	return all
 }
 
+// allConfirmed reports whether the session has no command that is pending or in flight.
+func (g *group) allConfirmed() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.session.Unconfirmed() == 0
+}
+
 // run is the group goroutine.
 func (g *group) run() {
 	defer close(g.stopped)

@@ -699,7 +699,7 @@ func (s *leaseState) waitFinished(ctx context.Context, timeout time.Duration) er
 	return s.c.unavailable(fmt.Errorf("release not confirmed within %v, continuing in the background", s.ttl))
 }
 
-// drain waits for an active lease to end, on behalf of Shutdown. If the lease was
+// drain waits for an active lease to end, on behalf of Shutdown or Close. If the lease was
 // released, drain also waits for confirmation, up to one TTL after the release.
 func (s *leaseState) drain(ctx context.Context) error {
 	s.mu.Lock()
@@ -720,8 +720,8 @@ func (s *leaseState) drain(ctx context.Context) error {
 	case end == nil:
 		return fmt.Errorf("still held: %w", contextError(ctx))
 	case errors.Is(end, ErrRevoked):
-		// A revoked key stays locked until its holder has stopped; see loseLocked. Shutdown
-		// calls Close next, which would free the key, so wait for the holder's release.
+		// A revoked key stays locked until its holder has stopped; see loseLocked. Wait
+		// for the holder's release, which frees the key sooner than its TTL would.
 		if s.waitFinished(ctx, deadline.Sub(s.c.now())) != nil && ctx.Err() != nil {
 			return fmt.Errorf("revoked but not released yet: %w", contextError(ctx))
 		}

@@ -326,11 +326,11 @@ func TestLockDelay(t *testing.T) {
 		requireEnd("shutdown", false)
 
 		n.Acquire(t, "close", delay)
-		closed := time.Now()
+		expires := time.Now().Add(harness.TTL)
 		n.Restart()
 		requireEnd("close", true)
 		n.Acquire(t, "close")
-		require.WithinRange(t, time.Now(), closed.Add(time.Minute), closed.Add(65*time.Second))
+		require.WithinRange(t, time.Now(), expires.Add(time.Minute), expires.Add(65*time.Second))
 	})
 }
 

@@ -238,6 +238,7 @@ func (c *Coordinator) newRequest(op string, keys []string, try bool, opts []Acqu
 
 func init() {
 	bridge.SingleHolder = AcquireOption(func(o *acquireOptions) { o.exclusive = true })
+	bridge.MarkInterrupted = func(lease any) { lease.(*Lease).s.markInterrupted() }
 	bridge.ResolveOptions = func(c *Coordinator, keys []string, opts []AcquireOption) (access []Access, ttl, minHold, lockDelay time.Duration, cached bool) {
 		r, _ := c.newRequest("", keys, false, opts) // the acquire call returns the same error
 		for _, key := range keys {

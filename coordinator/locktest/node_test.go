@@ -3,6 +3,7 @@ package locktest_test
 import (
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -45,8 +46,9 @@ func TestNode_Close(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := locktest.New(t, 3)
 		ctx := testContext(t)
-		_, err := c.Node(1).Coordinator().Acquire(ctx, "key")
+		lease, err := c.Node(1).Coordinator().Acquire(ctx, "key", coordinator.WithCache(time.Minute))
 		require.NoError(t, err)
+		require.NoError(t, lease.Release(ctx))
 		c.Node(1).Close()
 		_, err = c.Node(2).Coordinator().Acquire(ctx, "key")
 		require.NoError(t, err)

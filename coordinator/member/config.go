@@ -347,7 +347,7 @@ func sortedIDs(ids iter.Seq[coordinator.NodeID]) (sorted []catalog.NodeID) {
 
 // MaxCloseDuration returns an upper bound on the duration of Coordinator.Close:
 // 3 election timeouts plus 31 seconds. The bound
-// holds even if the disk is full or stalled. Close normally takes well under a second.
+// holds even if the disk is full or stalled. If no lease is held, Close normally takes well under a second.
 //
 // Use it to choose a supervisor's kill timeout. In Kubernetes:
 //
@@ -355,5 +355,5 @@ func sortedIDs(ids iter.Seq[coordinator.NodeID]) (sorted []catalog.NodeID) {
 func (c Config) MaxCloseDuration() time.Duration {
 	c = c.withDefaults()
 	const margin = time.Second // for Close to return after its timeout
-	return bridge.StopTimeout(c.ElectionTimeout) + bridge.FlushTimeout + margin
+	return bridge.DrainTimeout + bridge.StopTimeout(c.ElectionTimeout) + bridge.FlushTimeout + margin
 }

@@ -31,7 +31,7 @@ func coordinate(ctx context.Context, mux *http.ServeMux, l *ledger) error {
 		return err
 	}
 	// Run returns only after it has resigned, so Close interrupts no work. A program that holds
-	// other leases calls Shutdown instead, which waits for them.
+	// other leases calls Shutdown instead, which can wait longer for them.
 	defer c.Close()
 
 	return election.New(c, "service/leader").Run(ctx, l.writer, func(ctx context.Context, lease *coordinator.Lease) error {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/access"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 )
 
 type runOptions struct {
@@ -154,8 +155,8 @@ func (c *cli) run(ctx context.Context, client *coordinator.Coordinator, key stri
 	}
 	killed := false
 	defer func() {
-		if killed && o.lockDelay > 0 {
-			return // Release would skip the lock-delay; closing the client starts it
+		if killed {
+			bridge.MarkInterrupted(lease) // Release would otherwise skip the lock-delay
 		}
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(c.timeout, lease.Remaining()))
 		defer cancel()

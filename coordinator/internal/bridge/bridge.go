@@ -121,9 +121,15 @@ var WaitEvictions func(ctx context.Context, coordinator any, op string) error
 // EvictableName returns the name of a *coordinator.Coordinator, or "" if it is a member or an admin.
 var EvictableName func(coordinator any) string
 
+// MarkInterrupted makes the lock-delay of a *coordinator.Lease apply even after Release, as it does
+// after a panic in Do.
+var MarkInterrupted func(lease any)
+
 // Time limits for the steps of Coordinator.Close, from which member.Config.MaxCloseDuration
 // is derived.
 const (
+	// DrainTimeout is the time for the holders to release their leases.
+	DrainTimeout = time.Second
 	// CloseSessionElections is the time for closing the sessions, and ResignElections the time for
 	// transferring leadership. Both are in election timeouts.
 	CloseSessionElections = 2
@@ -131,11 +137,11 @@ const (
 	// FlushTimeout is the time for the observers and the log handler to empty their queues.
 	FlushTimeout = time.Second
 	// storageStopTimeout is the time for stopping the replicas and closing their storage.
-	storageStopTimeout = 29 * time.Second
+	storageStopTimeout = 28 * time.Second
 )
 
-// StopTimeout returns how long Close waits for all of its steps together, except for the one that
-// FlushTimeout bounds.
+// StopTimeout returns how long Close waits for all of its steps together, except for those that
+// DrainTimeout and FlushTimeout bound.
 func StopTimeout(election time.Duration) time.Duration {
 	return (CloseSessionElections+ResignElections)*election + storageStopTimeout
 }

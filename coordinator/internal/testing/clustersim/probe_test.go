@@ -101,7 +101,7 @@ func (p *process) relyOn(ctx context.Context, lease *coordinator.Lease) time.Tim
 		// After a pause, this goroutine continues before any timer of the process has fired.
 		p.WaitRunning()
 		if p.Stopping.Load() {
-			break // Close ends the lease at once
+			break // Close and Shutdown wait for the release
 		}
 		remaining := lease.Remaining()
 		if remaining == 0 {

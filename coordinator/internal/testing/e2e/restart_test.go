@@ -156,7 +156,6 @@ func TestCrash_EntriesApplyExactlyOnce(t *testing.T) {
 // node gets a new address and hostname when it restarts.
 func newMovingCluster(t *testing.T) *cluster {
 	c := newCluster(t)
-	// Close has two election timeouts to release the leases.
 	c.config.TTL, c.config.ElectionTimeout = time.Minute, time.Second
 	var newPrefix string
 	if err := probeNamespace(t, startInUTSNamespace, "SetHostname", "probe"); err != nil {
@@ -192,6 +191,7 @@ func TestRollingRestart_NewAddresses(t *testing.T) {
 	c := newMovingCluster(t)
 	leases := newCanaries(c, c.ids...)
 	for _, id := range c.ids {
+		c.running[id].call("Drain", nil, nil)
 		c.stop("Close", id)
 		c.start(id)
 		c.waitReady(c.ids...)
@@ -237,19 +237,12 @@ func TestRollingRestart_UnderLoad(t *testing.T) {
 			require.NoError(t, lease.Release(testContext(t)))
 		}
 	}
-	// With keepOne set, one lease stays held, so Shutdown waits until Close ends it.
-	shutdown := func(id int, keepOne bool) {
+	shutdown := func(id int) {
 		node := c.Node(id).Coordinator()
 		done := make(chan error, 1)
 		go func() { done <- node.Shutdown(testContext(t)) }()
 		load[id].Wait()
-		if keepOne {
-			release(held[id][1:])
-			require.True(t, held[id][0].Held())
-			require.NoError(t, node.Close())
-		} else {
-			release(held[id])
-		}
+		release(held[id])
 		require.NoError(t, <-done)
 		delete(held, id)
 	}
@@ -263,7 +256,7 @@ func TestRollingRestart_UnderLoad(t *testing.T) {
 		for id := 1; id <= 3; id++ {
 			peer := c.Node(id%3 + 1).Coordinator()
 			before := peer.Status().Groups
-			shutdown(id, round%2 == 1)
+			shutdown(id)
 			c.Node(id).Restart()
 			require.NoError(t, c.WaitReady(testContext(t)))
 			for i, g := range peer.Status().Groups {

@@ -176,7 +176,7 @@ func (m *stopModel) run(order []string) {
 		steps[step](m)
 		m.check()
 		if wasHeld && !m.held {
-			orphaned = step == "Kill" || step == "Shutdown"
+			orphaned = step != "Release"
 		}
 	}
 	require.True(m.t, m.stopped)

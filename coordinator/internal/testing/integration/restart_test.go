@@ -200,13 +200,10 @@ func TestRestart_AllNodes(t *testing.T) {
 			n.Close()
 		}
 		last := p.storedDumps(3)
-		for i, dump := range last {
-			// Nodes 1 and 2 closed their sessions. Node 3 no longer had a quorum.
-			require.NotRegexp(t, `(?m)^session .* node=[12]`, dump, "group %d", i+1)
-			require.Regexp(t, `(?m)^session .* node=3\b`, dump, "group %d", i+1)
+		for i, job := range p.jobs { // no holder has released its lease
+			lease := fmt.Sprintf(`(?m)^lease \d+\.\d+ token=%d .* %q `, uint64(p.leases[i].Token()), job)
+			require.Regexp(t, lease, last[i])
 		}
-		lease := fmt.Sprintf(`(?m)^lease \d+\.\d+ token=%d .* %q `, uint64(p.leases[2].Token()), p.jobs[2])
-		require.Regexp(t, lease, last[2])
 		p.cluster.Node(3).Restart()
 		require.Equal(t, last, p.dumps(3))
 		p.cluster.Node(1).Restart()
