@@ -103,11 +103,7 @@ func (c *Coordinator) Do(ctx context.Context, key string, fn func(context.Contex
 	if fn == nil {
 		return &Error{"Do", truncate(key), OutcomeNotApplied, errNilFunc}
 	}
-	s, err := c.acquire(ctx, "Do", []string{key}, false, opts)
-	if err != nil {
-		return err
-	}
-	return s.run(ctx, "Do", func(ctx context.Context) error { return fn(ctx, &Lease{s: s}) })
+	return c.do(ctx, "Do", []string{key}, opts, func(ctx context.Context, s *leaseState) error { return fn(ctx, &Lease{s: s}) })
 }
 
 // DoAll is like Do but locks several keys, as [Coordinator.AcquireAll] does.
@@ -115,11 +111,24 @@ func (c *Coordinator) DoAll(ctx context.Context, keys []string, fn func(context.
 	if fn == nil {
 		return &Error{"DoAll", formatKeys(keys), OutcomeNotApplied, errNilFunc}
 	}
-	s, err := c.acquire(ctx, "DoAll", keys, false, opts)
+	return c.do(ctx, "DoAll", keys, opts, func(ctx context.Context, s *leaseState) error { return fn(ctx, &LeaseSet{Lease{s: s}}) })
+}
+
+// do implements Do and DoAll.
+func (c *Coordinator) do(ctx context.Context, op string, keys []string, opts []AcquireOption, fn func(context.Context, *leaseState) error) error {
+	r, err := c.newRequest(op, keys, false, opts)
 	if err != nil {
 		return err
 	}
-	return s.run(ctx, "DoAll", func(ctx context.Context) error { return fn(ctx, &LeaseSet{Lease{s: s}}) })
+	if r.hasID {
+		r.returned = make(chan struct{})
+		defer c.dedup.unreserve(r)
+	}
+	s, err := c.acquireRequest(ctx, r)
+	if err != nil {
+		return err
+	}
+	return s.run(ctx, op, func(ctx context.Context) error { return fn(ctx, s) })
 }
 
 // run calls fn and then releases the lease, even after a panic or Goexit.
@@ -145,12 +154,17 @@ func (s *leaseState) run(ctx context.Context, op string, fn func(context.Context
 }
 
 // acquire implements all the acquire methods.
-func (c *Coordinator) acquire(ctx context.Context, op string, keys []string, try bool, opts []AcquireOption) (s *leaseState, err error) {
+func (c *Coordinator) acquire(ctx context.Context, op string, keys []string, try bool, opts []AcquireOption) (*leaseState, error) {
 	r, err := c.newRequest(op, keys, try, opts)
 	if err != nil {
 		return nil, err
 	}
-	if err := checkContext(ctx, op, keys...); err != nil {
+	return c.acquireRequest(ctx, r)
+}
+
+// acquireRequest blocks until r is granted or fails.
+func (c *Coordinator) acquireRequest(ctx context.Context, r *request) (s *leaseState, err error) {
+	if err := checkContext(ctx, r.op, r.keys...); err != nil {
 		return nil, err
 	}
 	if err := c.closedErr(); err != nil {

@@ -75,7 +75,7 @@ func newCoordinator(cfg ClientConfig, process statemachine.Process, env hooks.En
 	if process.IsClient() {
 		c.logger = c.events.logger.With("client", process.Client, "instance", process.Instance)
 	}
-	c.dedup = dedupTable{c: c, entries: map[string]*dedupEntry{}}
+	c.dedup = dedupTable{c: c, entries: map[string]*dedupEntry{}, reserved: map[string]*request{}}
 	c.accepting, c.cancelAccepting = context.WithCancelCause(context.Background())
 	c.running, c.cancelRunning = context.WithCancel(context.Background())
 	return c

@@ -508,3 +508,61 @@ func TestDeadlock_OverlappingCycles(t *testing.T) {
 		require.Less(t, time.Since(start), 3*time.Second)
 	})
 }
+
+func TestDedup_FunctionsNeverOverlap(t *testing.T) {
+	for _, lose := range []bool{false, true} {
+		runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
+			id := WithRequestID("id")
+			started := make(chan *Lease, 2)
+			finish := make(chan struct{}, 2)
+			work := func(_ context.Context, l *Lease) error {
+				started <- l
+				select {
+				case <-finish:
+				case <-t.Context().Done():
+				}
+				return nil
+			}
+			first := spawn(func() error { return c.Do(t.Context(), key1, work, id) })
+			firstLease := <-started
+			second := spawn(func() error {
+				return c.DoAll(t.Context(), []string{key1}, func(ctx context.Context, s *LeaseSet) error { return work(ctx, &s.l) }, id)
+			})
+			var want error
+			if lose {
+				want = ErrLeaseLost
+				b.setFault(1, dropProposal)
+				<-firstLease.Done()
+				b.setFault(1, nil)
+			}
+			time.Sleep(time.Second)
+			require.Empty(t, started)
+			require.ErrorIs(t, c.Do(t.Context(), key1, work, id, WithWaitTimeout(time.Second)), context.DeadlineExceeded)
+
+			finish <- struct{}{}
+			require.ErrorIs(t, <-first, want)
+			require.Greater(t, (<-started).Token(), firstLease.Token())
+			finish <- struct{}{}
+			require.NoError(t, <-second)
+		})
+	}
+}
+
+func TestDedup_DoSharesNoLease(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
+		opts := []AcquireOption{WithRequestID("id"), WithShared()}
+		nothing := func(context.Context, *Lease) error { return nil }
+		lease := mustAcquire(t, c, key1, opts...)
+		require.ErrorIs(t, c.Do(t.Context(), key1, nothing, opts...), ErrInvalid)
+		require.True(t, lease.Held())
+		require.NoError(t, lease.Release(t.Context()))
+
+		require.NoError(t, c.Do(t.Context(), key1, func(ctx context.Context, _ *Lease) error {
+			_, err := c.Acquire(t.Context(), key1, opts...)
+			require.ErrorIs(t, err, ErrInvalid)
+			require.ErrorIs(t, c.Do(ctx, key2, nothing, opts...), ErrInvalid)
+			require.ErrorIs(t, c.Do(ctx, key1, nothing, opts...), ErrWouldDeadlock)
+			return nil
+		}, opts...))
+	})
+}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -13,8 +14,9 @@ import (
 type dedupTable struct {
 	c *Coordinator
 
-	mu      sync.Mutex
-	entries map[string]*dedupEntry
+	mu       sync.Mutex
+	entries  map[string]*dedupEntry
+	reserved map[string]*request // by ID; see reserve
 }
 
 // dedupEntry is a request with an ID. A background goroutine acquires the lease,
@@ -66,7 +68,10 @@ func (t *dedupTable) acquire(ctx context.Context, r *request) (*leaseState, erro
 		case <-retry:
 		case <-ctx.Done():
 			cause := fmt.Errorf("earlier request %q is still pending: %w", r.id, contextError(ctx))
-			return nil, r.error(OutcomeNotApplied, t.c.unavailable(cause))
+			if !t.reservedByOther(r) { // the wait was for the groups, not for a function
+				cause = t.c.unavailable(cause)
+			}
+			return nil, r.error(OutcomeNotApplied, cause)
 		case <-t.c.Done():
 			return nil, r.error(OutcomeNotApplied, t.c.closedErr())
 		}
@@ -81,6 +86,9 @@ func (t *dedupTable) acquire(ctx context.Context, r *request) (*leaseState, erro
 // just receives the same lease again. So join returns deadlock only if the request has no
 // result yet.
 func (t *dedupTable) join(r *request, deadlock error) (e *dedupEntry, retry <-chan struct{}, err error) {
+	if retry, err := t.reserve(r); retry != nil || err != nil {
+		return nil, retry, err
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	e = t.getLocked(r.id)
@@ -104,7 +112,10 @@ func (t *dedupTable) join(r *request, deadlock error) (e *dedupEntry, retry <-ch
 		}
 		return nil, e.lease.finishedChan(), nil
 	case !e.request.matches(r):
-		return nil, nil, r.error(OutcomeNotApplied, fmt.Errorf("%w: request ID %q is in use with different keys or options", ErrInvalid, r.id))
+		return nil, nil, r.idInUse("with different keys or options")
+	case e.request.returned != r.returned:
+		// One of the two calls is a Do, which would release the lease while the other relies on it.
+		return nil, nil, r.idInUse("by " + e.request.op + ", and Do and DoAll cannot share a lease")
 	case done || r.try == e.request.try:
 		// The caller shares the request.
 	case r.try:
@@ -121,6 +132,58 @@ func (t *dedupTable) join(r *request, deadlock error) (e *dedupEntry, retry <-ch
 	}
 	e.callers++
 	return e, nil, nil
+}
+
+// reserve reserves the ID of a Do or DoAll until that call returns. If another has reserved
+// it, reserve returns a channel that is closed when r should retry.
+//
+// Suppose that two calls of Do shared a request. Both functions would run under one token, and the
+// first to return would free the key while the other still works. Waiting for the first request to
+// finish is not enough: if its lease is lost, it finishes while its function still runs.
+func (t *dedupTable) reserve(r *request) (retry <-chan struct{}, err error) {
+	if r.returned == nil {
+		return nil, nil
+	}
+	enclosing := r.enclosingLeases()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	other := t.reserved[r.id]
+	switch {
+	case other == nil || other.returned == r.returned:
+		t.reserved[r.id] = r
+		return nil, nil
+	case !other.matches(r):
+		return nil, r.idInUse("with different keys or options")
+	}
+	// The other call may be the caller itself, or wait for a key that the caller holds.
+	for _, s := range enclosing {
+		if i := slices.IndexFunc(r.keys, s.hasKey); i >= 0 {
+			return nil, r.error(OutcomeNotApplied, &DeadlockError{Cycle: []DeadlockWait{{Process: processOf(t.c.process), Key: r.keys[i], Held: true}}})
+		}
+	}
+	return other.returned, nil
+}
+
+// reservedByOther reports whether a Do or DoAll other than r has reserved r's ID.
+func (t *dedupTable) reservedByOther(r *request) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	other := t.reserved[r.id]
+	return other != nil && other.returned != r.returned
+}
+
+// unreserve ends the reservation of r, if it has one.
+func (t *dedupTable) unreserve(r *request) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if other := t.reserved[r.id]; other != nil && other.returned == r.returned {
+		delete(t.reserved, r.id)
+	}
+	close(r.returned)
+}
+
+func (r *request) idInUse(how string) error {
+	return r.error(OutcomeNotApplied, fmt.Errorf("%w: request ID %q is in use %s", ErrInvalid, r.id, how))
 }
 
 // getLocked returns the entry for id, or nil. It ignores a finished entry that

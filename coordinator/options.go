@@ -188,6 +188,11 @@ func WithMetadata(s string) AcquireOption { return func(o *acquireOptions) { o.m
 // keys and all options except metadata and the wait timeout must match, or the call
 // fails with [ErrInvalid].
 //
+// Do and DoAll never share a lease, because they release it. Such calls with the same ID run one
+// at a time, in no particular order, and each with a lease of its own. The next starts only once
+// the function has returned, even if its lease was lost. Using one ID for them and for another
+// acquire method at the same time fails with [ErrInvalid].
+//
 // Release a lost [LeaseSet] or a revoked [Lease] before reusing its ID; until then the
 // call may fail with [ErrLeaseLost].
 //
@@ -211,6 +216,8 @@ type request struct {
 	values    context.Context // the caller's context, used only for its values
 	began     clock.Instant
 	timer     *responseTimer // nil unless try is set
+	// returned is nil except for a Do or DoAll with an ID. It is closed when that call returns.
+	returned chan struct{}
 }
 
 // groupClaims is the part of a request that belongs to one group.
