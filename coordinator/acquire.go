@@ -67,7 +67,7 @@ func (c *Coordinator) TryAcquire(ctx context.Context, key string, opts ...Acquir
 // a group cannot grant its keys, AcquireAll keeps those of the lower-numbered groups, releases
 // those of the higher ones, and queues. It thus waits only in ascending group order, whatever the
 // order of keys, and callers that hold no other locks cannot deadlock. Keys released that way
-// leave no minimum hold or lock-delay, but other callers can see them locked for a moment.
+// leave no minimum hold or lock-delay, and fail no TryAcquire, but Inspect can see them for a moment.
 //
 // Each group grants its keys atomically. While AcquireAll is queued in a group, later requests for
 // any of its keys in that group queue behind it, even if the key is free.
@@ -84,7 +84,7 @@ func (c *Coordinator) AcquireAll(ctx context.Context, keys []string, opts ...Acq
 // a new timeout for each group.
 //
 // If several calls compete for the same free keys, one of them gets them. To that end, a try that
-// finds a key that another TryAcquireAll may be about to release waits for the outcome. That
+// finds a key that another request may be about to withdraw waits for the outcome. That
 // takes about one commit, or one election timeout if the other process has crashed.
 func (c *Coordinator) TryAcquireAll(ctx context.Context, keys []string, opts ...AcquireOption) (*LeaseSet, error) {
 	return newLeaseSet(c.acquire(ctx, "TryAcquireAll", keys, true, opts))
@@ -353,7 +353,7 @@ func (g *group) acquire(ctx context.Context, s *leaseState, holding []*leaseStat
 			result = cl.wait(ctx, nil)
 		}
 		if result.err == nil && cl.tentative {
-			cl.confirm()
+			cl.confirm(req.Wait)
 		}
 		if result.outcome != OutcomeNotApplied {
 			return result
@@ -385,6 +385,9 @@ const tentativeBackoff = time.Millisecond
 // because of the other, nobody would get the free keys. B's part is therefore tentative until B has
 // all parts before it, and confirms it. A repeats its request while the holder is tentative, and
 // gets b once B has withdrawn it. B does either within multigroup.EarlyLimit, unless it has crashed.
+//
+// The same applies to AcquireAll. Suppose that it gets b, finds a locked and withdraws b. A scheduled
+// job that tried b in between would skip its tick, although no caller ever received b.
 type tentativeWait struct {
 	backoff  wait.Backoff
 	giveUpAt clock.Instant // never until the first wait

@@ -7,6 +7,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
 	"github.com/palisade-go/palisade/coordinator/internal/caller/session/multigroup"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 )
 
 // round holds the calls that a request has made to several groups at once. Package multigroup
@@ -54,7 +55,7 @@ func (s *leaseState) startRound(parts []groupClaims, req session.Request) *call 
 	later.Wait = false
 	later.Holding = nil
 	later.Nested = false
-	later.Tentative = !req.Wait // see group.acquire
+	later.Tentative = true // see tentativeWait
 
 	// Hold mu until all calls are submitted. Otherwise the answer to the first could withdraw a
 	// later one, whose Cancel would precede its Acquire and have no effect.
@@ -155,7 +156,24 @@ func (rd *round) withdrawFrom(i int) {
 	rd.states = rd.states[:i]
 }
 
+// confirmDelayDivisor sets the delay of a lazy confirmation, as a fraction of the election timeout.
+const confirmDelayDivisor = 20
+
 // confirm tells the group that the request keeps the tentative part that cl obtained.
-func (cl *call) confirm() {
-	cl.group.inputs.put(func(s *session.Session, _ clock.Instant) { s.ConfirmUse(cl.ref) })
+//
+// That takes a log entry, and the release of a short lease would wait behind it. If lazy is set,
+// confirm therefore sends it after a delay, and only if the part is still held. Tries wait meanwhile.
+func (cl *call) confirm(lazy bool) {
+	send := func() {
+		cl.group.inputs.put(func(s *session.Session, _ clock.Instant) { s.ConfirmUse(cl.ref) })
+	}
+	if !lazy {
+		send()
+		return
+	}
+	time.AfterFunc(cl.group.c.electionTimeout()/confirmDelayDivisor, func() {
+		if !wait.IsClosed(cl.owner.finishedChan()) {
+			send()
+		}
+	})
 }

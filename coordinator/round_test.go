@@ -213,6 +213,40 @@ func TestRound_TryWaitsForTentativeHolder(t *testing.T) {
 	}
 }
 
+// A scheduled job tries key2 just when an AcquireAll has been granted it early.
+func TestRound_EarlyPartOfWaitingRequestFailsNoTry(t *testing.T) {
+	for _, opts := range [][]AcquireOption{nil, {WithMinHold(time.Minute)}} {
+		for blocked, want := range map[bool]error{true: nil, false: ErrLocked} {
+			runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
+				if blocked {
+					mustAcquire(t, c, key1)
+				}
+				_, _, resume := startWithEarlyPart(t.Context(), t, c, b, opts...)
+				start := time.Now()
+				job := spawn(func() error {
+					_, err := c.TryAcquire(t.Context(), key2, opts...)
+					return err
+				})
+				resume()
+				require.ErrorIs(t, <-job, want)
+				require.Less(t, time.Since(start), c.electionTimeout()/2)
+			})
+		}
+	}
+}
+
+func TestRound_ShortHoldNeedsNoConfirmation(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
+		before := c.Status().Batches
+		set, err := c.AcquireAll(t.Context(), bothKeys)
+		require.NoError(t, err)
+		synctest.Wait()
+		require.NoError(t, set.Release(t.Context()))
+		time.Sleep(time.Second)
+		require.EqualValues(t, 2*len(bothKeys), c.Status().Batches-before)
+	})
+}
+
 // The group also lists the reader of the other key, which is not the reason for the rejection.
 func TestRound_TryWaitsForTentativeHolderBesideReader(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
