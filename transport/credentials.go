@@ -170,6 +170,50 @@ func (c *credentials) verify(presented []*x509.Certificate, usage x509.ExtKeyUsa
 	return presented[0].Verify(x509.VerifyOptions{Roots: c.roots, Intermediates: newPool(intermediates), KeyUsages: []x509.ExtKeyUsage{usage}})
 }
 
+func notYetValid(cert *x509.Certificate) bool { return time.Now().Before(cert.NotBefore) }
+
+// trusts reports whether chain is valid now under the roots of c.
+func (c *credentials) trusts(chain []*x509.Certificate) bool {
+	_, err := c.verify(chain, x509.ExtKeyUsageAny)
+	return err == nil
+}
+
+// postdated reports whether c's own chain needs a certificate that is not valid yet.
+func (c *credentials) postdated() bool {
+	return slices.ContainsFunc(chainInUse(c.chain, c.rootList), notYetValid) && !c.trusts(c.chain)
+}
+
+// replaceWith returns the credentials to use when c is in use and next has been read. That is next,
+// except that a part which is not valid yet does not replace one that is.
+//
+// Suppose that the clock of a CA is two minutes ahead. If the process used a renewed certificate at
+// once, its peers would reject it for that long. Other changes of the roots take effect regardless, so
+// that a CA can be added or withdrawn meanwhile. A result other than next has no file timestamps, so
+// each later check reads the files and decides again.
+func (c *credentials) replaceWith(next *credentials) (*credentials, error) {
+	use := Credentials{Certificate: next.pair, Roots: slices.Clone(next.rootList)}
+	keepChain := next.postdated() && !c.postdated() && time.Now().Before(c.expiry.Certificate)
+	var needed []*x509.Certificate
+	if keepChain {
+		use.Certificate = c.pair
+		if !next.trusts(c.chain) { // the CA changes too, and the peers also keep their old certificates
+			needed = chainInUse(c.chain, c.rootList)
+		}
+	}
+	for _, root := range c.rootList {
+		awaitsRenewal := slices.ContainsFunc(next.rootList, func(renewed *x509.Certificate) bool {
+			return notYetValid(renewed) && bytes.Equal(renewed.RawSubjectPublicKeyInfo, root.RawSubjectPublicKeyInfo)
+		})
+		if (awaitsRenewal || slices.Contains(needed, root)) && !slices.ContainsFunc(use.Roots, root.Equal) {
+			use.Roots = append(use.Roots, root)
+		}
+	}
+	if !keepChain && len(use.Roots) == len(next.rootList) {
+		return next, nil
+	}
+	return newCredentials(use)
+}
+
 // Expiry says when a process's credentials expire. It is zero without TLS.
 type Expiry struct {
 	// Certificate is the earliest expiry in the chain in use: the certificate, its
@@ -193,16 +237,22 @@ const (
 
 func byExpiry(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }
 
-func newExpiry(chain, roots []*x509.Certificate) Expiry {
+// chainInUse returns chain up to the first certificate that one of roots has issued, followed by that
+// root. It returns all of chain if there is none.
+func chainInUse(chain, roots []*x509.Certificate) []*x509.Certificate {
 	for i, cert := range chain {
 		issuers := slices.DeleteFunc(slices.Clone(roots), func(root *x509.Certificate) bool {
 			return !bytes.Equal(cert.RawIssuer, root.RawSubject) || cert.CheckSignatureFrom(root) != nil
 		})
 		if len(issuers) > 0 { // later certificates, such as a cross-signed root, are not needed
-			chain = append(chain[:i+1:i+1], slices.MaxFunc(issuers, byExpiry))
-			break
+			return append(chain[:i+1:i+1], slices.MaxFunc(issuers, byExpiry))
 		}
 	}
+	return chain
+}
+
+func newExpiry(chain, roots []*x509.Certificate) Expiry {
+	chain = chainInUse(chain, roots)
 	renewBy := func(cert *x509.Certificate, divisor time.Duration) time.Time {
 		return cert.NotAfter.Add(-min(cert.NotAfter.Sub(cert.NotBefore)/divisor, maxNotice))
 	}

@@ -98,7 +98,7 @@ func (e testEndpoint) logged(text string) int { return strings.Count(e.log.Strin
 // configOption changes the default configuration of a test's endpoint.
 type configOption func(*transport.Config)
 
-func usingCredentials(c transport.Credentials) configOption {
+func usingCredentials(c transport.Source) configOption {
 	return func(cfg *transport.Config) { cfg.TLS = transport.TLS{Source: c} }
 }
 

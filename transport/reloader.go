@@ -53,6 +53,8 @@ type reloader struct {
 	// checked is when the last finished check for new credentials began. It is stored after the
 	// result of that check, and is never nil.
 	checked atomic.Pointer[time.Time]
+	// postponed is what was last logged as not valid yet. Only the running check uses it.
+	postponed *credentials
 
 	mu          sync.Mutex
 	fetched     time.Time     // start of the last check for new credentials
@@ -188,7 +190,18 @@ func (r *reloader) readChanged() (*credentials, error) {
 	if err != nil || next.equal(r.current.Load()) {
 		return next, err
 	}
-	return next, r.checkSelf(r.ctx, next)
+	// This calls a method of the private key, which may be the application's.
+	usable, err := call(r.ctx, r.reads, readTimeout, func(context.Context) (*credentials, error) {
+		return r.current.Load().replaceWith(next)
+	})
+	if err != nil {
+		return nil, err
+	}
+	if usable != next && (r.postponed == nil || !r.postponed.equal(next)) {
+		r.postponed = next
+		r.logger.Warn("transport: new certificate or CA is not valid yet; using the previous one until then")
+	}
+	return usable, r.checkSelf(r.ctx, usable)
 }
 
 // updateLocked applies the result of readChanged.

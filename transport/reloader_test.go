@@ -1,6 +1,7 @@
 package transport_test
 
 import (
+	"cmp"
 	"context"
 	"crypto"
 	"crypto/tls"
@@ -46,8 +47,13 @@ func (r testReloader) logged(text string) int { return strings.Count(r.log.Strin
 
 // newChain returns credentials for id from a new root and intermediate. Each lifetime starts now.
 func newChain(t *testing.T, id transport.Identity, root, intermediate, leaf time.Duration) transport.Credentials {
+	return newEditedChain(t, id, [3]time.Duration{root, intermediate, leaf}, func(int, *certs.CA) {})
+}
+
+// newEditedChain is like newChain, but lets edit change each template and key, starting with the root's.
+func newEditedChain(t *testing.T, id transport.Identity, lifetimes [3]time.Duration, edit func(int, *certs.CA)) transport.Credentials {
 	var chain []certs.CA
-	for i, lifetime := range []time.Duration{root, intermediate, leaf} {
+	for i, lifetime := range lifetimes {
 		template, err := certs.Template(id, lifetime)
 		require.NoError(t, err)
 		template.NotBefore = time.Now()
@@ -61,12 +67,14 @@ func newChain(t *testing.T, id transport.Identity, root, intermediate, leaf time
 		key, _, err := certs.NewKey()
 		require.NoError(t, err)
 		issuer := certs.CA{Certificate: template, Key: key}
+		edit(i, &issuer)
+		signer := issuer.Key
 		if i > 0 {
 			issuer = chain[i-1]
 		}
-		cert, err := issuer.Sign(template, key.Public())
+		cert, err := issuer.Sign(template, signer.Public())
 		require.NoError(t, err)
-		chain = append(chain, certs.CA{Certificate: cert, Key: key})
+		chain = append(chain, certs.CA{Certificate: cert, Key: signer})
 	}
 	return transport.Credentials{
 		Certificate: tls.Certificate{Certificate: [][]byte{chain[2].Certificate.Raw, chain[1].Certificate.Raw}, PrivateKey: chain[2].Key},
@@ -185,6 +193,48 @@ func TestTLS_Intermediates(t *testing.T) {
 		n.listener(echoHandler, usingCredentials(server))
 		require.NoError(t, n.dialer(usingCredentials(client)).dialError(t, listenerAddress))
 	})
+}
+
+func TestReloader_KeepsCertificateUntilRenewalIsValid(t *testing.T) {
+	const delay = 2 * time.Minute
+	for late, name := range []string{"root", "intermediate", "leaf"} {
+		for _, sameRootKey := range []bool{true, false} {
+			t.Run(fmt.Sprintf("%s, same root key %v", name, sameRootKey), func(t *testing.T) {
+				withMutualTLS(t, func(t *testing.T, n *testNetwork) {
+					var rootKey crypto.Signer
+					issue := func(id transport.Identity, lifetime, delay time.Duration) transport.Credentials {
+						return newEditedChain(t, id, [3]time.Duration{lifetime, lifetime, lifetime}, func(i int, ca *certs.CA) {
+							if i == 0 {
+								rootKey = cmp.Or(rootKey, ca.Key)
+								ca.Key = rootKey
+							}
+							if i == late {
+								ca.Certificate.NotBefore = time.Now().Add(delay)
+							}
+						})
+					}
+					server := newChangingSource(issue(listenerID, day, 0))
+					client := newChangingSource(issue(dialerID, day, 0))
+					n.listener(echoHandler, usingCredentials(server))
+					dialer := n.dialer(usingCredentials(client))
+					r := newReloader(t, transport.TLS{Source: client})
+
+					if !sameRootKey {
+						rootKey = nil
+					}
+					renewedUntil := time.Now().Add(2 * day)
+					server.set(issue(listenerID, 2*day, delay))
+					client.set(issue(dialerID, 2*day, delay))
+					for range 3 {
+						time.Sleep(delay / 3)
+						require.NoError(t, dialer.dialError(t, listenerAddress))
+						r.Serial()
+					}
+					require.WithinDuration(t, renewedUntil, r.Expiry().Certificate, time.Second)
+				})
+			})
+		}
+	}
 }
 
 // withFailingKey returns c with a key that calls block and then fails.
