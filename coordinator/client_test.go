@@ -261,6 +261,7 @@ func TestClient_ClusterChanged(t *testing.T) {
 			n.WaitQueueLen(t, key, 1)
 		}
 
+		n.AllowEarlyExpiry() // the recovery will not wait for its leases
 		c.Node(1).Wipe()
 		c.Node(1).Restart(func(cfg *member.Config) { cfg.Groups, cfg.MaxTTL = 1, harness.TTL })
 		c.WaitFor(t, func() bool { return errors.Is(co.Ready(), coordinator.ErrClusterChanged) })

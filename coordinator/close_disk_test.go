@@ -16,9 +16,9 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/member/host"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/memnet"
-	"github.com/palisade-go/palisade/transport"
 )
 
 // fillableDisk is a file system on which writes fail with ENOSPC while full is set.
@@ -44,30 +44,27 @@ func TestClose_FullDisk(t *testing.T) {
 }
 
 func testCloseOnFullDisk(t *testing.T, joining bool) {
-	network := memnet.New(1)
-	peers := map[coordinator.NodeID]string{1: "node-1:7400", 2: "node-2:7400", 3: "node-3:7400"}
-	config := func(id coordinator.NodeID) member.Config {
-		return member.Config{Dir: t.TempDir(), Cluster: "test", NodeID: id, Peers: peers, TLS: transport.Insecure, Groups: 1}
-	}
-	open := func(cfg member.Config, env hooks.Env) *coordinator.Coordinator {
-		env.Network = network.Host(peers[cfg.NodeID])
+	// The cluster does not run node 1, because it would fail the test when Close fails.
+	cluster := harness.New(t, 3, oneGroup, harness.DefaultTimeouts, harness.Stopped)
+	var cfg member.Config
+	cluster.Node(1).Start(func(used *member.Config) { cfg = *used })
+	cluster.Node(1).Wipe()
+	open := func(env hooks.Env) *coordinator.Coordinator {
+		env.Network = cluster.Network.Host(cfg.Peers[1])
 		c, err := member.Open(hooks.With(t.Context(), env), cfg)
 		require.NoError(t, err)
 		return c
 	}
 
 	var disk fillableDisk
-	cfg := config(1)
 	env := hooks.Env{FileSystems: host.FileSystems{Store: disk.wrap(vfs.Default)}}
 	if joining {
 		env = hooks.Env{FileSystems: host.FileSystems{Log: disk.wrap(vfs.Default)}}
 	}
-	c := open(cfg, env)
+	c := open(env)
 	disk.full.Store(joining) // the node creates its log only after the others have started
-	for _, id := range []coordinator.NodeID{2, 3} {
-		other := open(config(id), hooks.Env{})
-		defer func() { require.NoError(t, other.Close()) }()
-	}
+	cluster.Node(2).Start()
+	cluster.Node(3).Start()
 	time.Sleep(10 * member.DefaultElectionTimeout)
 	disk.full.Store(true)
 	defer disk.full.Store(false)
@@ -81,12 +78,12 @@ func testCloseOnFullDisk(t *testing.T, joining bool) {
 	case <-time.After(cfg.MaxCloseDuration()):
 		require.FailNow(t, "Close exceeded MaxCloseDuration")
 	}
-	_, err := member.Open(hooks.With(t.Context(), hooks.Env{Network: memnet.New(1).Host(peers[1])}), cfg)
+	_, err := member.Open(hooks.With(t.Context(), hooks.Env{Network: memnet.New(1).Host(cfg.Peers[1])}), cfg)
 	require.ErrorIs(t, err, member.ErrDirectoryInUse)
 
 	disk.full.Store(false)
 	time.Sleep(member.DefaultElectionTimeout)
-	c = open(cfg, env)
+	c = open(env)
 	defer func() { require.NoError(t, c.Close()) }()
 	require.NoError(t, c.WaitReady(t.Context()))
 }

@@ -22,13 +22,11 @@ import (
 // This file checks each guarantee in docs/guarantees.md on a real Raft cluster: in detail
 // in virtual time, and once more in TestGuarantees_RealTime.
 
-// G1: a key has at most one holder, even while leaders crash.
+// G1: a key has at most one holder, even while leaders crash. The check of the history finds a second one.
 func TestGuarantee_MutualExclusion(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
 		c, n := r.setup(t, 3, oneGroup)
 		ctx := harness.Context(t)
-		guard := token.NewGuard()
-		var holder atomic.Pointer[coordinator.Lease]
 		var grants atomic.Int32
 		stop := make(chan struct{})
 		stopped := make(chan struct{})
@@ -47,15 +45,8 @@ func TestGuarantee_MutualExclusion(t *testing.T) {
 						t.Errorf("acquire: %v", err)
 						return
 					}
-					if other := holder.Swap(lease); other != nil && other.Held() && lease.Held() {
-						t.Errorf("tokens %v and %v are both held", other.Token(), lease.Token())
-					}
-					if err := guard.Accept("key", lease.Token()); err != nil {
-						t.Errorf("guard: %v", err)
-					}
 					grants.Add(1)
 					time.Sleep(10 * time.Millisecond)
-					holder.CompareAndSwap(lease, nil)
 					if err := lease.Release(ctx); err != nil {
 						t.Errorf("release: %v", err)
 					}
@@ -147,11 +138,16 @@ func TestGuarantee_LocalLossDetection(t *testing.T) {
 			n.Clock().SetRate(0.95)
 			c.Node(2).Clock().SetRate(1.05)
 			c.Node(3).Clock().SetRate(1.05)
-			lease, next, before := n.PartitionHolder(t, 0, func() { c.Isolate(n.ID()) })
+			require.NoError(t, c.MoveLeader(harness.Context(t), "drift", 2))
+			lease := n.Acquire(t, "drift", coordinator.WithTTL(locktest.MinTTL))
+			next := c.Node(2).StartAcquire(t, "drift")
+			expiries := c.Stats().ExpiriesProposed
+			c.Isolate(n.ID())
+			harness.RequireHeld(t, lease)
 			second := next.Lease()
 			require.False(t, lease.Held())
 			require.Greater(t, second.Token(), lease.Token())
-			require.Greater(t, c.Stats().ExpiriesProposed, before.Expiries)
+			require.Greater(t, c.Stats().ExpiriesProposed, expiries)
 		})
 	})
 }
@@ -280,10 +276,6 @@ func TestGuarantee_DeadlockFreedom(t *testing.T) {
 		c, n := r.setup(t, 3)
 		ctx := harness.Context(t)
 		keys := []string{c.KeyIn(1, "a"), c.KeyIn(1, "b"), c.KeyIn(2, "c"), c.KeyIn(3, "d")}
-		holders := make(map[string]*atomic.Int32)
-		for _, key := range keys {
-			holders[key] = new(atomic.Int32)
-		}
 		nodes := []*harness.Node{n, c.Node(2), c.Node(3)}
 		var acquired, timeouts atomic.Int32
 		seed := harness.Rand(t).Uint64()
@@ -306,15 +298,7 @@ func TestGuarantee_DeadlockFreedom(t *testing.T) {
 					continue
 				}
 				acquired.Add(1)
-				for _, key := range subset {
-					if holders[key].Add(1) != 1 {
-						t.Errorf("%q has two holders", key)
-					}
-				}
 				time.Sleep(2 * time.Millisecond)
-				for _, key := range subset {
-					holders[key].Add(-1)
-				}
 				if err := set.Release(ctx); err != nil {
 					t.Errorf("release: %v", err)
 				}
@@ -330,7 +314,7 @@ func TestGuarantee_DeadlockFreedom(t *testing.T) {
 // G9: a command takes effect at most once, even if messages are lost or duplicated.
 func TestGuarantee_AtMostOnce(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3, oneGroup)
+		c, n := r.setup(t, 3, harness.ConsecutiveTokens, oneGroup)
 		ctx := harness.Context(t)
 		require.NoError(t, c.MoveLeader(ctx, "key", 1))
 		retries := func() (sum uint64) {
@@ -462,7 +446,7 @@ func TestGuarantee_BoundedResources(t *testing.T) {
 // call that must succeed blocks, and no duration has an upper bound.
 func TestGuarantees_RealTime(t *testing.T) {
 	t.Parallel()
-	c := harness.New(t, 3, locktest.WithTCP(), locktest.WithConfig(func(_ int, cfg *member.Config) {
+	c := harness.New(t, 3, harness.ConsecutiveTokens, locktest.WithTCP(), locktest.WithConfig(func(_ int, cfg *member.Config) {
 		cfg.TTL, cfg.Groups, cfg.Limits.MaxKeys = member.DefaultMaxTTL, 2, 2
 	}))
 	ctx, first, second := harness.Context(t), c.Node(1), c.Node(2)

@@ -120,9 +120,13 @@ func (c *Coordinator) changeCatalog(ctx context.Context, op string, ch catalog.C
 // admin commits a change. Unlike a read, it does not start again if the cluster is recovered
 // during the call. The caller chose the change for the old cluster, and the same node ID or token
 // may mean something else in the new one.
-func (v *clusterView) admin(ctx context.Context, op, key string, r protocol.AdminRequest) error {
+func (v *clusterView) admin(ctx context.Context, op, key string, r protocol.AdminRequest) (err error) {
+	if recorder := v.c.env.Recorder; recorder != nil {
+		done := recorder.Admin(r)
+		defer func() { done(err) }()
+	}
 	var result protocol.AdminResult
-	err := v.read(ctx, func(ctx context.Context) (err error) {
+	err = v.read(ctx, func(ctx context.Context) (err error) {
 		result, err = v.router.Admin(ctx, r)
 		return err
 	})

@@ -101,7 +101,7 @@ func TestMemory_BytesAllocatedPerPair(t *testing.T) {
 		t.Skip("the race detector empties sync.Pools at random")
 	}
 	synctest.Test(t, func(t *testing.T) {
-		c := harness.New(t, 3, oneGroup)
+		c := harness.New(t, 3, oneGroup, harness.Unchecked)
 		ctx := harness.Context(t)
 		require.NoError(t, c.MoveLeader(ctx, "key", 1))
 		leader := c.Node(1).Coordinator()

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -66,13 +67,14 @@ func TestLogger_BlockedHandlerDoesNotStallExpiry(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 		defer cancel()
 		handler := &blockingHandler{drained: t.Context().Done()}
-		c := locktest.New(t, 3, locktest.WithLogger(slog.New(handler)))
+		c := harness.New(t, 3, locktest.WithLogger(slog.New(handler)))
 		require.NoError(t, c.MoveLeader(ctx, "key", 1))
-		lease, err := c.Node(2).Coordinator().Acquire(ctx, "key")
+		lease, err := c.Node(2).Coordinator().Acquire(ctx, "key", coordinator.WithTTL(locktest.TTL))
 		require.NoError(t, err)
 
 		time.Sleep(locktest.ElectionTimeout) // the new leader's loop detects a pause only once it is active
 		handler.full.Store(true)
+		c.Node(2).AllowEarlyExpiry()
 		c.Node(1).Clock().Advance(6 * time.Second)
 		require.NoError(t, c.Await(ctx, "a blocked write", handler.blocked.Load))
 		c.Node(2).Kill()

@@ -71,48 +71,32 @@ func (l *startupLog) requireEnd(t *testing.T, c *coordinator.Coordinator) {
 	require.NotContains(t, after, waitingMessage)
 }
 
-// openNew opens one of the three members of a new cluster.
-func openNew(t *testing.T, network *memnet.Network, id coordinator.NodeID, change func(*member.Config)) *coordinator.Coordinator {
-	t.Helper()
-	cfg := member.Config{
-		Dir: t.TempDir(), Cluster: "c", NodeID: id, Groups: 1, TLS: transport.Insecure, Logger: slog.New(slog.DiscardHandler),
-		Peers: map[coordinator.NodeID]string{1: "a:7400", 2: "b:7400", 3: "c:7400"},
-	}
-	if change != nil {
-		change(&cfg)
-	}
-	c, err := member.Open(hooks.With(t.Context(), hooks.Env{Network: network.Host(cfg.Peers[id])}), cfg)
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, c.Close()) })
-	return c
-}
-
 func TestStartup_NewMemberLogsMissingPeers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		network := memnet.New(1)
+		cluster := harness.New(t, 3, oneGroup, harness.DefaultTimeouts, harness.Stopped)
 		var log startupLog
-		c := openNew(t, network, 1, func(cfg *member.Config) { cfg.Logger = log.logger() })
+		c := cluster.Node(1).Start(func(cfg *member.Config) { cfg.Logger = log.logger() })
 		first := log.firstWarning(t)
 		require.Contains(t, first.Cause, "no running cluster yet")
-		require.Regexp(t, `^node 2 at b:7400: .*refused.*; node 3 at c:7400: .*refused`, first.Peers)
+		require.Regexp(t, `^node 2 at node-2:7400: .*refused.*; node 3 at node-3:7400: .*refused`, first.Peers)
 
-		openNew(t, network, 2, nil)
+		cluster.Node(2).Start()
 		time.Sleep(191 * time.Second)
 		warnings := log.records(t, waitingMessage)
 		require.Len(t, warnings, 6, "after 3, 13, 33, 73, 133 and 193 seconds")
-		require.Regexp(t, `^node 3 at c:7400: [^;]*$`, warnings[5].Peers)
+		require.Regexp(t, `^node 3 at node-3:7400: [^;]*$`, warnings[5].Peers)
 
-		openNew(t, network, 3, nil)
+		cluster.Node(3).Start()
 		log.requireEnd(t, c)
 	})
 }
 
 func TestStartup_AllowsLongerForElection(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		network := memnet.New(1)
+		cluster := harness.New(t, 3, oneGroup, harness.DefaultTimeouts, harness.Stopped)
 		var log startupLog
-		for id := range coordinator.NodeID(3) {
-			openNew(t, network, id+1, func(cfg *member.Config) {
+		for id := range 3 {
+			cluster.Node(id + 1).Start(func(cfg *member.Config) {
 				cfg.ElectionTimeout = time.Minute
 				cfg.TTL = 4 * time.Minute
 				cfg.MaxTTL = cfg.TTL
@@ -144,17 +128,17 @@ func TestStartup_NewMemberLogsWhyPeersAreRejected(t *testing.T) {
 		ours, foreign := t.TempDir(), t.TempDir()
 		shared := transport.Identity{Node: transport.AnyNode}
 		for _, dir := range []string{ours, foreign} {
-			_, err := certs.Ensure(dir, certs.Request{Cluster: "c", Members: []uint64{shared.Node}})
+			_, err := certs.Ensure(dir, certs.Request{Cluster: "locktest", Members: []uint64{shared.Node}})
 			require.NoError(t, err)
 		}
-		network := memnet.New(1)
-		openNew(t, network, 2, func(cfg *member.Config) { cfg.TLS = certs.Files(foreign, shared) })
-		openNew(t, network, 3, func(cfg *member.Config) {
+		cluster := harness.New(t, 3, oneGroup, harness.DefaultTimeouts, harness.Stopped)
+		cluster.Node(2).Start(func(cfg *member.Config) { cfg.TLS = certs.Files(foreign, shared) })
+		cluster.Node(3).Start(func(cfg *member.Config) {
 			cfg.TLS = certs.Files(ours, shared)
 			cfg.Groups = 2
 		})
 		var log startupLog
-		openNew(t, network, 1, func(cfg *member.Config) {
+		cluster.Node(1).Start(func(cfg *member.Config) {
 			cfg.TLS = certs.Files(ours, shared)
 			cfg.Logger = log.logger()
 		})
@@ -220,14 +204,14 @@ func TestLogger_NilSendsWarningsToDefault(t *testing.T) {
 	var log startupLog
 	testutil.SetDefaultLogger(t, log.logger())
 	synctest.Test(t, func(t *testing.T) {
-		network := memnet.New(1)
-		openNew(t, network, 2, nil)
+		cluster := harness.New(t, 3, oneGroup, harness.DefaultTimeouts, harness.Stopped)
+		cluster.Node(2).Start(func(cfg *member.Config) { cfg.Logger = slog.New(slog.DiscardHandler) })
 		time.Sleep(firstWarningBy)
 		require.Empty(t, log.String(), "slog.DiscardHandler")
 
-		c := openNew(t, network, 1, func(cfg *member.Config) { cfg.Logger = nil })
+		c := cluster.Node(1).Start(func(cfg *member.Config) { cfg.Logger = nil })
 		log.firstWarning(t)
-		openNew(t, network, 3, nil)
+		cluster.Node(3).Start()
 		log.requireEnd(t, c)
 		require.NotContains(t, log.String(), `"level":"INFO"`)
 	})

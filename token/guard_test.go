@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -111,8 +112,7 @@ func TestGuard_Do(t *testing.T) {
 // The cells have no lock of their own, so a gap between check and write shows up
 // as a data race or a decreasing token.
 func TestGuard_DoIsAtomic(t *testing.T) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := testutil.Seed(t)
 	const writers, writes, resources = 8, 400, 3
 	guard := token.NewGuard()
 	var cells [resources]struct{ written, half token.Token }

@@ -72,8 +72,7 @@ func TestTCP_HostileClients(t *testing.T) {
 	testutil.Integration(t)
 	const backlog, workers = 128, 24
 	attacks := testutil.ByTier[int64](0, 2_000, 10_000)
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := testutil.Seed(t)
 	transport.SetBacklogLimit(t, backlog)
 	n := &testNetwork{Network: memnet.New(1), t: t, ca: tlstest.NewCA(t)}
 	address := testutil.ReserveAddrs(t, 1)[0]

@@ -20,16 +20,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-func TestMain(m *testing.M) {
-	testutil.PrepareBubbles()
-	m.Run()
-}
+func TestMain(m *testing.M) { harness.Main(m) }
 
 // site is a cluster with a dashboard on node 1.
 type site struct {

@@ -13,16 +13,14 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/election"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
 
-func TestMain(m *testing.M) {
-	testutil.PrepareBubbles()
-	m.Run()
-}
+func TestMain(m *testing.M) { harness.Main(m) }
 
 const key = "leader"
 
@@ -44,14 +42,9 @@ func newElection(c *coordinator.Coordinator, opts ...coordinator.AcquireOption) 
 	return election.New(c, key, opts...)
 }
 
-func (f *fixture) await(cond func() bool) {
-	f.Helper()
-	require.NoError(f, f.cluster.Await(f.ctx, "condition", cond))
-}
-
 func (f *fixture) awaitWaiters(n int) (info coordinator.KeyInfo) {
 	f.Helper()
-	f.await(func() bool {
+	testutil.Poll(f, "the waiters", func() bool {
 		var err error
 		info, err = f.admin.Inspect(f.ctx, key)
 		return err == nil && len(info.Waiters) == n
@@ -253,7 +246,7 @@ func TestRun_CampaignsAgain(t *testing.T) {
 		b := f.run(newElection(client.Coordinator()), "b")
 		waiter := f.awaitWaiters(1).Waiters[0].Token
 		f.revoke(waiter)
-		f.await(func() bool { return f.awaitWaiters(1).Waiters[0].Token > waiter })
+		testutil.Poll(f, "the waiters", func() bool { return f.awaitWaiters(1).Waiters[0].Token > waiter })
 
 		f.revoke(first.Token())
 		receive(f, first.ctx.Done())

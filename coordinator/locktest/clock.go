@@ -1,11 +1,10 @@
 package locktest
 
 import (
-	"sync"
 	"testing"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 )
 
 // Clock is the monotonic clock that a node uses for lease validity and expiry. It
@@ -21,40 +20,12 @@ import (
 // Lease methods such as Held see a change immediately. Background work sees it on
 // its next wakeup, within 1/16 of the shortest TTL in use and at most one second.
 type Clock struct {
-	t testing.TB
-
-	mu     sync.Mutex
-	from   clock.Instant // system time when base was set
-	base   time.Duration // this clock's reading at from
-	rate   float64
-	frozen bool
-	shift  time.Duration // wall clock offset
-}
-
-func newClock(t testing.TB) *Clock {
-	return &Clock{t: t, from: clock.System{}.Now(), base: time.Hour, rate: 1}
+	t    testing.TB
+	node *testcluster.Node
 }
 
 // Elapsed returns the clock's reading, measured from an arbitrary origin.
-func (c *Clock) Elapsed() time.Duration {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.nowLocked()
-}
-
-func (c *Clock) nowLocked() time.Duration {
-	if c.frozen {
-		return c.base
-	}
-	return c.base + time.Duration(float64(clock.System{}.Now().Sub(c.from))*c.rate)
-}
-
-// rebaseLocked sets base to the current reading, so that a rate change applies
-// only to future time.
-func (c *Clock) rebaseLocked() {
-	now := c.nowLocked()
-	c.from, c.base = clock.System{}.Now(), max(c.base, now)
-}
+func (c *Clock) Elapsed() time.Duration { return time.Duration(c.node.Now()) }
 
 // Advance moves the clock forward by d, as if the machine had been suspended: the
 // node has renewed nothing in the meantime. To let time pass normally, use time.Sleep.
@@ -64,9 +35,7 @@ func (c *Clock) Advance(d time.Duration) {
 	if d < 0 {
 		c.t.Fatalf("locktest: Advance(%v): duration must not be negative", d)
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.base += d
+	c.node.AdvanceClock(d)
 }
 
 // SetRate makes the clock run at rate times normal speed. The guarantees assume a
@@ -77,10 +46,7 @@ func (c *Clock) SetRate(rate float64) {
 	if !(rate > 0) {
 		c.t.Fatalf("locktest: SetRate(%v): rate must be positive", rate)
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.rebaseLocked()
-	c.rate = rate
+	c.node.SetFaults(func(f *testcluster.Faults) { f.ClockRate = rate })
 }
 
 // Freeze stops the clock, simulating a pause that the node cannot detect. While
@@ -91,37 +57,18 @@ func (c *Clock) SetRate(rate float64) {
 // then report that it is held after the key was granted again, and only fencing
 // protects the resource. See package history for how to check such a test.
 func (c *Clock) Freeze() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.rebaseLocked()
-	c.frozen = true
+	c.node.SetFaults(func(f *testcluster.Faults) { f.ClockFrozen = true })
 }
 
 // Thaw resumes a frozen clock from where it stopped. To include the paused time,
 // also call Advance.
 func (c *Clock) Thaw() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.rebaseLocked()
-	c.frozen = false
+	c.node.SetFaults(func(f *testcluster.Faults) { f.ClockFrozen = false })
 }
 
 // ShiftWall moves the node's wall clock by d, which may be negative. The wall
-// clock affects only informational timestamps such as Holder.Since.
+// clock affects informational timestamps such as Holder.Since, and the value to which
+// members raise tokens. It does not affect leases.
 func (c *Clock) ShiftWall(d time.Duration) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.shift += d
+	c.node.SetFaults(func(f *testcluster.Faults) { f.WallJump += d })
 }
-
-func (c *Clock) wall() time.Time {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return time.Now().Add(c.shift)
-}
-
-// nodeClock adapts Clock to clock.Clock without adding Now to the public API.
-type nodeClock struct{ *Clock }
-
-// Now implements clock.Clock.
-func (c nodeClock) Now() clock.Instant { return clock.Instant(c.Elapsed()) }

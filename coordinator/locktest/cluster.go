@@ -18,9 +18,10 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/osutil"
 )
 
@@ -37,7 +38,7 @@ const readyPollInterval = time.Millisecond
 type Cluster struct {
 	t         testing.TB
 	opts      options
-	network   *memnet.Network // nil with WithTCP
+	network   *testcluster.Network
 	root      string
 	addresses map[coordinator.NodeID]string // of the initial members
 	changed   wait.Signal                   // wakes Await
@@ -58,26 +59,31 @@ func New(t testing.TB, nodes int, opts ...Option) *Cluster {
 	if nodes < 1 || nodes == 2 || nodes > catalog.MaxMembers {
 		t.Fatalf("locktest: cluster must have 1, or 3 to %d, nodes, got %d", catalog.MaxMembers, nodes)
 	}
-	c := &Cluster{t: t, opts: options{seed: rand.Int64()}, leaks: newLeakDetector()}
+	c := &Cluster{t: t, opts: options{Seed: rand.Int64()}, leaks: newLeakDetector()}
+	testcluster.SetDefaults(t, &c.opts)
 	for i, opt := range opts {
 		if opt == nil {
 			t.Fatalf("locktest: option %d is nil", i)
 		}
 		opt(&c.opts)
 	}
-	if c.opts.tcp && clock.InBubble() {
+	if c.opts.TCP && clock.InBubble() {
 		t.Fatalf("locktest: WithTCP cannot be used in a synctest bubble: virtual time does not advance while a goroutine waits for a socket")
 	}
-	if !c.opts.tcp {
-		c.network = memnet.New(c.opts.seed)
+	c.network = testcluster.NewNetwork(uint64(c.opts.Seed), c.opts.Report)
+	if c.opts.TCP {
+		c.network.Network = nil
+	}
+	if c.opts.OnNetwork != nil {
+		c.opts.OnNetwork(c.network)
 	}
 	logs := &logTail{}
-	if c.opts.logger == nil {
-		c.opts.logger = logs.logger()
+	if c.opts.Logger == nil {
+		c.opts.Logger = logs.logger()
 	}
 	c.root = t.TempDir()
 	if clock.InBubble() {
-		t.Cleanup(osutil.DisableSync(c.root)) // Node.start does the same for the stores
+		t.Cleanup(osutil.DisableSync(c.root)) // testcluster.Process does the same for the stores
 	}
 	for range nodes {
 		c.add(&Node{})
@@ -91,10 +97,13 @@ func New(t testing.TB, nodes int, opts ...Option) *Cluster {
 func (c *Cluster) add(n *Node) *Node {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	n.cluster, n.id, n.clock = c, len(c.nodes)+1, newClock(c.t)
+	n.cluster = c
+	n.id = len(c.nodes) + 1
+	n.machine = testcluster.NewNode(c.network, testcluster.Disk{})
+	n.clock = &Clock{t: c.t, node: n.machine}
 	n.lifecycle = make(chan struct{}, 1)
 	if !n.client {
-		n.dir = filepath.Join(c.root, fmt.Sprintf("node-%d", n.id))
+		n.machine.Dir = filepath.Join(c.root, fmt.Sprintf("node-%d", n.id))
 	}
 	c.nodes = append(c.nodes, n)
 	return n
@@ -111,7 +120,7 @@ func (c *Cluster) assignAddresses(nodes ...*Node) map[coordinator.NodeID]string 
 	addresses := map[coordinator.NodeID]string{}
 	for _, n := range nodes {
 		id := coordinator.NodeID(n.id)
-		if c.network != nil {
+		if !c.opts.TCP {
 			addresses[id] = fmt.Sprintf("node-%d:7400", n.id)
 			continue
 		}
@@ -135,11 +144,17 @@ func (c *Cluster) open() {
 	c.t.Helper()
 	for try := 1; ; try++ {
 		c.addresses = c.assignAddresses(c.nodes...)
+		for _, n := range c.nodes {
+			n.address = c.addresses[coordinator.NodeID(n.id)]
+		}
+		if c.opts.Stopped {
+			return
+		}
 		err := c.startAll()
 		if err == nil {
 			break
 		}
-		if c.network != nil || !errors.Is(err, osutil.ErrAddrInUse) || try == maxListenAttempts {
+		if !c.opts.TCP || !errors.Is(err, osutil.ErrAddrInUse) || try == maxListenAttempts {
 			c.t.Fatalf("locktest: %v", err)
 		}
 		// The cluster has not bootstrapped, so the retry can reuse the directories.
@@ -179,7 +194,7 @@ func (c *Cluster) cleanUp(logs *logTail) {
 		c.t.Errorf("locktest: leaked goroutines:\n%s", left)
 	}
 	if c.t.Failed() {
-		c.t.Logf("locktest: replay network faults with WithSeed(%d)", c.opts.seed)
+		c.t.Logf("locktest: replay network faults with WithSeed(%d)", c.opts.Seed)
 		if text := logs.String(); text != "" {
 			c.t.Logf("locktest: node logs:\n%s", text)
 		}
@@ -188,7 +203,7 @@ func (c *Cluster) cleanUp(logs *logTail) {
 
 // stopAll heals the network and stops the nodes.
 func (c *Cluster) stopAll() error {
-	if c.network != nil {
+	if !c.opts.TCP {
 		c.network.HealAll()
 	}
 	return c.stopNodes()
@@ -200,7 +215,7 @@ func (c *Cluster) stopNodes() error {
 	errs := make([]error, len(nodes))
 	var stopping sync.WaitGroup
 	for i, n := range nodes {
-		stopping.Go(func() { errs[i] = n.stop((*instance).kill) })
+		stopping.Go(func() { errs[i] = n.stop((*instance).Kill) })
 	}
 	stopping.Wait()
 	return errors.Join(errs...)
@@ -339,23 +354,16 @@ const Groups = 3
 // Option configures a Cluster.
 type Option func(*options)
 
-type options struct {
-	tcp             bool
-	seed            int64
-	configure       []func(node int, cfg *member.Config)
-	snapshotEntries uint64
-	leaderBalancing bool
-	logger          *slog.Logger
-}
+type options = testcluster.Options
 
 // WithTCP connects the nodes over TCP on 127.0.0.1 instead of in memory. The
 // network fault methods and Traffic then fail the test. Sockets need real time, so
 // New fails the test if it receives this option in a synctest bubble.
-func WithTCP() Option { return func(o *options) { o.tcp = true } }
+func WithTCP() Option { return func(o *options) { o.TCP = true } }
 
 // WithSeed seeds the random choices of Delay and Drop. By default the
 // seed is random. It is logged if the test fails.
-func WithSeed(seed int64) Option { return func(o *options) { o.seed = seed } }
+func WithSeed(seed int64) Option { return func(o *options) { o.Seed = seed } }
 
 // WithConfig calls change before every start of a member. Multiple WithConfig
 // options are applied in order.
@@ -363,23 +371,33 @@ func WithSeed(seed int64) Option { return func(o *options) { o.seed = seed } }
 // change receives a Config with this package's ElectionTimeout, TTL and Groups.
 // Dir, Cluster, NodeID, Peers, TLS and Logger are also set, and MaxTTL is 24 hours.
 func WithConfig(change func(node int, cfg *member.Config)) Option {
-	return func(o *options) { o.configure = append(o.configure, change) }
+	return func(o *options) { o.Configure = append(o.Configure, change) }
 }
 
 // WithSnapshotEntries makes each group take a snapshot every n log entries, so
 // that a lagging node must catch up from a snapshot. The default is the
 // production interval, which few tests reach.
-func WithSnapshotEntries(n uint64) Option { return func(o *options) { o.snapshotEntries = n } }
+func WithSnapshotEntries(n uint64) Option {
+	return withEnv(func(env *hooks.Env) { env.SnapshotEntries = n })
+}
 
 // WithLeaderBalancing makes the nodes give groups with the same replicas one leader, and
 // move leadership away from slow nodes, as in production. By default, leadership changes
 // only on MoveLeader, or when the leader stops, becomes unreachable, runs low on disk
 // space or loses its replica in a membership change.
-func WithLeaderBalancing() Option { return func(o *options) { o.leaderBalancing = true } }
+func WithLeaderBalancing() Option {
+	return withEnv(func(env *hooks.Env) { env.DisableLeaderBalancing = false })
+}
+
+func withEnv(change func(*hooks.Env)) Option {
+	return func(o *options) {
+		o.Prepare = append(o.Prepare, func(_ int, p *testcluster.Process) { change(&p.Env) })
+	}
+}
 
 // WithLogger sets Config.Logger for all nodes. By default, the most recent
 // records at level Info and above are buffered and printed if the test fails.
-func WithLogger(l *slog.Logger) Option { return func(o *options) { o.logger = l } }
+func WithLogger(l *slog.Logger) Option { return func(o *options) { o.Logger = l } }
 
 // pollInterval is how often to recheck a condition that can become true without a
 // notification.

@@ -23,9 +23,14 @@
 // The package example is a complete version of this test. There is no fake
 // Coordinator. For unit tests, use a cluster of one node.
 //
-// Tokens start at 1 in each group, so that a test gets the same ones in every run. In production
-// they are large and have gaps, because members raise them to the wall clock. For the same reason,
-// a cluster whose nodes are all wiped repeats its tokens here, but not in production.
+// # Tokens and loss of data
+//
+// As in production, members raise tokens to the wall clock, so tokens are large and have gaps.
+// Compare them with each other, not with constants. They keep rising even if all members lose
+// their data, provided that time has passed; see the example for [Node.Wipe].
+//
+// The clock of a bubble starts in the year 2000, and tokens count from 2026. In a bubble, the
+// members therefore derive tokens from a time that is 30 years later than time.Now.
 //
 // # Clients
 //

@@ -22,6 +22,7 @@ func TestExamples(outer *testing.T) {
 		"Cluster.AddClient":  ExampleCluster_AddClient,
 		"Cluster.Isolate":    ExampleCluster_Isolate,
 		"Cluster.MoveLeader": ExampleCluster_MoveLeader,
+		"Node.Wipe":          ExampleNode_Wipe,
 		"Clock.Advance":      ExampleClock_Advance,
 		"Clock.Freeze":       ExampleClock_Freeze,
 	} {
@@ -169,6 +170,37 @@ func ExampleCluster_MoveLeader() {
 		}
 		if err := lease.Err(); err != nil {
 			t.Error(err)
+		}
+	})
+}
+
+// A cluster that loses all its data forgets its leases, so a key can have two holders. The new
+// token is still the higher one, and the fencing check at the resource stops the old holder.
+func ExampleNode_Wipe() {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := locktest.New(t, 3)
+		old, err := cluster.AddClient().Coordinator().Acquire(t.Context(), "export")
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, node := range cluster.Nodes() {
+			node.Wipe()
+		}
+		time.Sleep(time.Second) // the clock must pass the lost tokens, and a restart takes no virtual time
+		for _, node := range cluster.Nodes() {
+			node.Restart()
+		}
+		next, err := cluster.Node(1).Coordinator().Acquire(t.Context(), "export")
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		var guard token.Guard
+		if err := guard.Accept("export", next.Token()); err != nil {
+			t.Errorf("the new holder's write: %v", err)
+		}
+		if err := guard.Accept("export", old.Token()); !errors.Is(err, token.ErrStale) {
+			t.Errorf("the old holder's write returned %v, want ErrStale", err)
 		}
 	})
 }

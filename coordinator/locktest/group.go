@@ -20,14 +20,14 @@ func (c *Cluster) Group(key string) int {
 		c.t.Fatalf("locktest: Group(%q): no node is running", key)
 	}
 	// Until a node has joined, it knows only its own Config.Groups.
-	joined := slices.IndexFunc(all, func(r *instance) bool { return r.controls.Groups() > 0 })
-	return all[max(0, joined)].controls.Group(key)
+	joined := slices.IndexFunc(all, func(r *instance) bool { return r.Controls.Groups() > 0 })
+	return all[max(0, joined)].Controls.Group(key)
 }
 
 // groups returns the number of groups, or 0 if no running node has joined the cluster.
 func (c *Cluster) groups() (groups int) {
 	for _, r := range c.running() {
-		groups = max(groups, r.controls.Groups())
+		groups = max(groups, r.Controls.Groups())
 	}
 	return groups
 }
@@ -60,7 +60,7 @@ func (c *Cluster) leaderOf(group int) int {
 	var latest claim
 	for _, r := range c.running() {
 		var at claim
-		at.leader, at.term = r.controls.Leader(group)
+		at.leader, at.term = r.Controls.Leader(group)
 		if at.leader == 0 {
 			continue
 		}
@@ -123,7 +123,7 @@ func (c *Cluster) MoveLeader(ctx context.Context, key string, to int) error {
 		}
 		if r := c.Node(leader).current(); r != nil {
 			// Transfers are best effort. One fails if the target has unapplied entries.
-			_ = r.controls.TransferLeadership(group, uint64(to))
+			_ = r.Controls.TransferLeadership(group, uint64(to))
 		}
 		attempt, cancel := context.WithTimeout(ctx, transferRetry)
 		err = c.Await(attempt, fmt.Sprintf("node %d to lead the group of %q", to, key), func() bool {
@@ -157,7 +157,7 @@ func (c *Cluster) Dumps(group int) []Dump {
 func (c *Cluster) dumps(group int) ([]Dump, error) {
 	var dumps []Dump
 	for _, r := range c.running() {
-		index, text, err := r.controls.Dump(group)
+		index, text, err := r.Controls.Dump(group)
 		if errors.Is(err, raftnode.ErrUnknownGroup) && group >= 1 && group <= c.groups() {
 			continue
 		}

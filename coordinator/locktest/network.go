@@ -3,7 +3,7 @@ package locktest
 import (
 	"time"
 
-	"github.com/palisade-go/palisade/internal/memnet"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 )
 
 // Partition resets the connections that one node has dialed to another and refuses new ones, as a
@@ -72,9 +72,9 @@ func (c *Cluster) Traffic(from, to int) Traffic {
 }
 
 // memory returns the in-memory network. With TCP it fails the test.
-func (c *Cluster) memory(method string) *memnet.Network {
+func (c *Cluster) memory(method string) *testcluster.Network {
 	c.t.Helper()
-	if c.network == nil {
+	if c.opts.TCP {
 		c.t.Fatalf("locktest: %s requires the in-memory network", method)
 	}
 	return c.network

@@ -5,32 +5,25 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"os"
 	"slices"
 	"strconv"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/clock"
-	"github.com/palisade-go/palisade/coordinator/internal/hooks"
-	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
-	"github.com/palisade-go/palisade/coordinator/internal/member/host"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/internal/nosync"
 	"github.com/palisade-go/palisade/transport"
 )
 
 // Node is a running or stopped member or client of a Cluster. Its methods are safe
 // for concurrent use.
 type Node struct {
-	cluster  *Cluster
-	id       int
-	dir      string
-	clock    *Clock
-	diskFree atomic.Pointer[uint64] // set by SetDiskFree
+	cluster *Cluster
+	id      int
+	machine *testcluster.Node
+	clock   *Clock
 
 	client        bool
 	notAdmin      bool // set by AddClientAs
@@ -51,14 +44,9 @@ type Node struct {
 
 // instance is one incarnation of a node.
 type instance struct {
-	id          int
-	coordinator *coordinator.Coordinator
-	controls    hooks.Controls
+	id int
+	*testcluster.Process
 }
-
-func (r *instance) close() error { return r.coordinator.Close() }
-
-func (r *instance) kill() error { return r.controls.Kill() }
 
 // ID returns the node's number in the Cluster. For a member it is Config.NodeID.
 func (n *Node) ID() int { return n.id }
@@ -67,7 +55,7 @@ func (n *Node) ID() int { return n.id }
 func (n *Node) IsClient() bool { return n.client }
 
 // Dir returns a member's data directory, which exists until the test ends.
-func (n *Node) Dir() string { return n.dir }
+func (n *Node) Dir() string { return n.machine.Dir }
 
 // Address returns the address with which the node last started.
 func (n *Node) Address() string {
@@ -76,11 +64,12 @@ func (n *Node) Address() string {
 	return n.address
 }
 
-// Wipe simulates a lost disk: it kills the node and deletes its data directory.
+// Wipe simulates a lost disk: it kills the node and deletes its data directory. To simulate a loss
+// of data, wipe all members before restarting any.
 func (n *Node) Wipe() {
 	n.cluster.t.Helper()
 	n.Kill()
-	if err := os.RemoveAll(n.dir); err != nil {
+	if err := n.machine.Wipe(); err != nil {
 		n.cluster.t.Fatalf("locktest: %v", err)
 	}
 }
@@ -109,11 +98,11 @@ func (n *Node) WaitReady(ctx context.Context) error {
 	if err := n.Coordinator().WaitReady(ctx); err != nil || r == nil || n.IsClient() {
 		return err
 	}
-	if err := r.controls.CatchUp(ctx); err != nil {
+	if err := r.Controls.CatchUp(ctx); err != nil {
 		return err
 	}
 	return n.cluster.Await(ctx, "the member to use its own replicas", func() bool {
-		s := r.coordinator.Status()
+		s := r.Coordinator.Status()
 		return s.Member.DiskErr != nil || !slices.ContainsFunc(s.Groups, func(g coordinator.GroupStatus) bool { return g.Hosted && g.Via != s.NodeID })
 	})
 }
@@ -129,7 +118,7 @@ func (n *Node) current() *instance {
 // nothing.
 func (n *Node) Close() {
 	n.cluster.t.Helper()
-	if err := n.stop((*instance).close); err != nil {
+	if err := n.stop((*instance).Close); err != nil {
 		n.cluster.t.Errorf("locktest: %v", err)
 	}
 }
@@ -140,7 +129,7 @@ func (n *Node) Close() {
 // written survives.
 func (n *Node) Kill() {
 	n.cluster.t.Helper()
-	if err := n.stop((*instance).kill); err != nil {
+	if err := n.stop((*instance).Kill); err != nil {
 		n.cluster.t.Errorf("locktest: %v", err)
 	}
 }
@@ -171,50 +160,44 @@ func (n *Node) start() error {
 		return errors.New("already running")
 	}
 	r := &instance{id: n.id}
-	address := fmt.Sprintf("client-%d", n.id)
-	env := hooks.Env{
-		Clock:                  nodeClock{n.clock},
-		Wall:                   n.clock.wall,
-		TokenClock:             func() time.Time { return time.Time{} }, // so that tokens start at 1
-		SnapshotEntries:        n.cluster.opts.snapshotEntries,
-		DisableLeaderBalancing: !n.cluster.opts.leaderBalancing,
-		NotAdmin:               n.notAdmin,
-		Gauge:                  n.gauge,
-		OnChange:               n.cluster.changed.Broadcast,
-		OnOpen:                 func(c hooks.Controls) { r.controls = c },
-	}
-	if clock.InBubble() {
-		// A sync takes no virtual time and Kill loses no writes, so it would only slow the test down.
-		env.FileSystems = host.FileSystems{Log: nosync.PebbleFS, Store: nosync.PebbleFS, Engine: nosync.DragonboatFS}
-	}
-	ctxAt := func(address string) context.Context {
-		if network := n.cluster.network; network != nil {
-			env.Network = network.Host(address)
-		}
-		return hooks.With(context.Background(), env)
-	}
 	var err error
 	if n.IsClient() {
 		cfg := n.clientConfig()
-		n.cluster.leaks.track(func() { r.coordinator, err = coordinator.Connect(ctxAt(address), cfg) })
+		r.Process = n.newProcess(fmt.Sprintf("client-%d", n.id))
+		n.cluster.leaks.track(func() { err = r.Connect(cfg) })
 	} else {
 		cfg := n.config()
-		address = cfg.Peers[cfg.NodeID]
-		n.cluster.leaks.track(func() { r.coordinator, err = member.Open(ctxAt(address), cfg) })
+		address := cfg.Peers[cfg.NodeID]
+		if resolve := n.cluster.opts.Address; resolve != nil {
+			address = resolve(n.id)
+		}
+		r.Process = n.newProcess(address)
+		n.cluster.leaks.track(func() { err = r.Open(cfg) })
 	}
 	if err != nil {
 		return err
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.instance, n.last, n.address = r, r.coordinator, address
+	n.instance, n.last, n.address = r, r.Coordinator, r.Address
 	return nil
+}
+
+func (n *Node) newProcess(address string) *testcluster.Process {
+	p := n.machine.NewProcess(address)
+	p.Env.DisableLeaderBalancing = true
+	p.Env.NotAdmin = n.notAdmin
+	p.Env.OnChange = n.cluster.changed.Broadcast
+	for _, prepare := range n.cluster.opts.Prepare {
+		prepare(n.id, p)
+	}
+	return p
 }
 
 func (n *Node) clientConfig() coordinator.ClientConfig {
 	c := n.cluster
 	cfg := coordinator.ClientConfig{
-		Cluster: "locktest", Instance: strconv.Itoa(n.id), TTL: TTL, Logger: c.opts.logger, TLS: transport.Insecure,
+		Cluster: "locktest", Instance: strconv.Itoa(n.id), TTL: TTL, Logger: c.opts.Logger, TLS: transport.Insecure,
 	}
 	seeds := c.startedAddresses()
 	for _, id := range slices.Sorted(maps.Keys(seeds)) {
@@ -230,8 +213,8 @@ func (n *Node) clientConfig() coordinator.ClientConfig {
 func (n *Node) config() member.Config {
 	c := n.cluster
 	cfg := member.Config{
-		Dir: n.dir, Cluster: "locktest", NodeID: coordinator.NodeID(n.id), Peers: maps.Clone(c.addresses),
-		ElectionTimeout: ElectionTimeout, TTL: TTL, MaxTTL: protocol.MaxTTL, Groups: Groups, Logger: c.opts.logger, TLS: transport.Insecure,
+		Dir: n.machine.Dir, Cluster: "locktest", NodeID: coordinator.NodeID(n.id), Peers: maps.Clone(c.addresses),
+		ElectionTimeout: ElectionTimeout, TTL: TTL, MaxTTL: protocol.MaxTTL, Groups: Groups, Logger: c.opts.Logger, TLS: transport.Insecure,
 	}
 	n.mu.Lock()
 	if n.joinPeers != nil {
@@ -242,10 +225,10 @@ func (n *Node) config() member.Config {
 	switch {
 	case len(c.addresses) == 1:
 		cfg.ElectionTimeout = member.DefaultSingleNodeElectionTimeout
-	case c.network == nil:
+	case c.opts.TCP:
 		cfg.Listen = cfg.Peers[cfg.NodeID]
 	}
-	for _, change := range c.opts.configure {
+	for _, change := range c.opts.Configure {
 		change(n.id, &cfg)
 	}
 	for _, change := range changes {
@@ -281,20 +264,14 @@ func (n *Node) stop(stopFn func(*instance) error) error {
 	}
 }
 
-// SetDiskFree overrides the free disk space that the node sees. The override
+// SetDiskFree sets the free disk space that the node sees. The default is 1 TiB. The value
 // persists across restarts.
 //
 // The node reports low disk space below [member.MinFreeDiskBytes] and
 // recovers at [member.ResumeFreeDiskBytes]. It polls several times per
 // second, so use [Cluster.Await] to wait for Status().Member.DiskErr to change.
-func (n *Node) SetDiskFree(bytes uint64) { n.diskFree.Store(&bytes) }
-
-// gauge implements diskspace.Gauge.
-func (n *Node) gauge(dir string) (uint64, error) {
-	if free := n.diskFree.Load(); free != nil {
-		return *free, nil
-	}
-	return diskspace.Free(dir)
+func (n *Node) SetDiskFree(bytes uint64) {
+	n.machine.SetFaults(func(f *testcluster.Faults) { f.FreeBytes = bytes })
 }
 
 // Stats counts replica events. Tests use it to check that a fault had an effect.
@@ -337,11 +314,11 @@ func (n *Node) Stats() Stats {
 
 func (r *instance) stats() Stats {
 	var sum Stats
-	if r.controls.Stats == nil {
+	if r.Controls.Stats == nil {
 		return sum // a client
 	}
-	for group := 1; group <= r.controls.Groups(); group++ {
-		sum = sum.plus(Stats(r.controls.Stats(group)))
+	for group := 1; group <= r.Controls.Groups(); group++ {
+		sum = sum.plus(Stats(r.Controls.Stats(group)))
 	}
 	return sum
 }

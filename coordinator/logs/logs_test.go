@@ -15,6 +15,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/logs"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -22,10 +23,7 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-func TestMain(m *testing.M) {
-	testutil.PrepareBubbles()
-	m.Run()
-}
+func TestMain(m *testing.M) { harness.Main(m) }
 
 var request = coordinator.RequestMeta{
 	Request: 7, Keys: []string{"order/4711", "stock/1"}, RequestID: "id", TTL: time.Minute, Group: 3, Token: token.Token(42),

@@ -18,6 +18,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/observe"
@@ -25,10 +26,7 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-func TestMain(m *testing.M) {
-	testutil.PrepareBubbles()
-	m.Run()
-}
+func TestMain(m *testing.M) { harness.Main(m) }
 
 func get(h http.Handler, path string) *httptest.ResponseRecorder {
 	w := httptest.NewRecorder()

@@ -16,17 +16,14 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/tracing"
-	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
 
-func TestMain(m *testing.M) {
-	testutil.PrepareBubbles()
-	m.Run()
-}
+func TestMain(m *testing.M) { harness.Main(m) }
 
 func newTracer(o tracing.Options) (*tracetest.SpanRecorder, *sdktrace.TracerProvider, coordinator.TracePropagator) {
 	spans := tracetest.NewSpanRecorder()

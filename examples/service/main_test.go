@@ -39,8 +39,7 @@ const (
 	memberTTL = 10 * time.Minute
 	clientTTL = 2 * time.Second
 
-	waitTimeout  = time.Minute
-	pollInterval = 20 * time.Millisecond
+	waitTimeout = time.Minute
 )
 
 func TestMain(m *testing.M) {
@@ -88,7 +87,7 @@ func TestService(t *testing.T) {
 	t.Log("All processes become ready, and a member writes.")
 	members[1].start()
 	members[2].start()
-	await(t, "the first row", func() bool { return db.lastRow().token != 0 })
+	testutil.Poll(t, "the first row", func() bool { return db.lastRow().token != 0 })
 	client.start()
 	for _, p := range append(slices.Clone(members), client) {
 		p.awaitPage("/readyz", http.StatusOK, "ok")
@@ -103,7 +102,7 @@ func TestService(t *testing.T) {
 		last = db.lastRow()
 		leader := last.process(t, members)
 		leader.stop()
-		await(t, "a successor", func() bool { return proxy.hasConnection() || db.lastRow().token > last.token })
+		testutil.Poll(t, "a successor", func() bool { return proxy.hasConnection() || db.lastRow().token > last.token })
 		leader.start()
 		if proxy.hasConnection() {
 			break
@@ -114,7 +113,7 @@ func TestService(t *testing.T) {
 	// The client has begun a write, which the proxy delays.
 	t.Log("The client is paused until it has a successor. Its write is then rejected.")
 	client.signal(syscall.SIGSTOP)
-	await(t, "the client's successor", func() bool { return db.lastRow().token > last.token })
+	testutil.Poll(t, "the client's successor", func() bool { return db.lastRow().token > last.token })
 	proxy.forward()
 	client.signal(syscall.SIGCONT)
 	client.awaitPage("/metrics", http.StatusOK, "\npalisade_stale_writes_total 1\n")
@@ -125,11 +124,11 @@ func TestService(t *testing.T) {
 	t.Log("If the fence is ahead of the cluster, the leader reports it and keeps running.")
 	leader := db.lastRow().process(t, members)
 	db.exec(`UPDATE palisade_fence SET token = token + (1::bigint << 60)`)
-	await(t, "the error", func() bool { return strings.Contains(leader.output(), "needs an operator") })
+	testutil.Poll(t, "the error", func() bool { return strings.Contains(leader.output(), "needs an operator") })
 	require.Contains(t, leader.output(), "palisadectl recover --epoch")
 	last = db.lastRow()
 	db.exec(`UPDATE palisade_fence SET token = token - (1::bigint << 60)`)
-	await(t, "the next row", func() bool { return db.lastRow().id > last.id })
+	testutil.Poll(t, "the next row", func() bool { return db.lastRow().id > last.id })
 	require.Equal(t, last.token, db.lastRow().token)
 
 	rows, err := db.Query(t.Context(), `SELECT token FROM ledger ORDER BY id`)
@@ -137,15 +136,6 @@ func TestService(t *testing.T) {
 	tokens, err := pgx.CollectRows(rows, pgx.RowTo[int64])
 	require.NoError(t, err)
 	require.IsNonDecreasing(t, tokens)
-}
-
-func await(t *testing.T, what string, done func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(waitTimeout)
-	for !done() {
-		require.True(t, time.Now().Before(deadline), "timed out waiting for %s", what)
-		time.Sleep(pollInterval)
-	}
 }
 
 // A process is one instance of the service, which can be restarted.
@@ -213,7 +203,7 @@ func (p *process) awaitPage(path string, status int, text string) {
 	p.t.Helper()
 	client := http.Client{Timeout: waitTimeout}
 	url := "http://" + p.httpAddr + path
-	await(p.t, fmt.Sprintf("status %d and %q at %s", status, text, url), func() bool {
+	testutil.Poll(p.t, fmt.Sprintf("status %d and %q at %s", status, text, url), func() bool {
 		response, err := client.Get(url)
 		if err != nil {
 			return false

@@ -12,6 +12,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/contrib/gocronlock"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 var longTTL = coordinator.WithTTL(10 * time.Minute)
@@ -20,11 +21,6 @@ func newLocker(t *testing.T, c *coordinator.Coordinator, interval time.Duration)
 	l, err := gocronlock.NewLocker(c, "cron/", interval, longTTL)
 	require.NoError(t, err)
 	return l
-}
-
-func await(t *testing.T, description string, cond func() bool) {
-	t.Helper()
-	require.Eventually(t, cond, 20*time.Second, 5*time.Millisecond, description)
 }
 
 func TestNew_RejectsInvalidArguments(t *testing.T) {
@@ -54,7 +50,7 @@ func TestLocker_HoldsKeyForPartOfInterval(t *testing.T) {
 		require.NoError(t, err)
 
 		node.Clock().Advance(hold / 2)
-		await(t, "next tick", func() bool { _, err := late.Lock(ctx, "job"); return err == nil })
+		testutil.Poll(t, "next tick", func() bool { _, err := late.Lock(ctx, "job"); return err == nil })
 	}
 }
 
@@ -144,7 +140,7 @@ func TestElector_ShutdownWaitsForTasks(t *testing.T) {
 	require.True(t, lease.Held())
 
 	require.NoError(t, finish())
-	await(t, "standby leads", func() bool { return standby.IsLeader(ctx) == nil })
+	testutil.Poll(t, "standby leads", func() bool { return standby.IsLeader(ctx) == nil })
 }
 
 func TestElector_CampaignsAgainAfterRevokedTaskReturns(t *testing.T) {
@@ -159,7 +155,7 @@ func TestElector_CampaignsAgainAfterRevokedTaskReturns(t *testing.T) {
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 
 	require.ErrorIs(t, finish(), coordinator.ErrLeaseLost)
-	await(t, "second term", func() bool { return e.IsLeader(ctx) == nil })
+	testutil.Poll(t, "second term", func() bool { return e.IsLeader(ctx) == nil })
 }
 
 func TestElector_KeepsLeaseWhileCoordinatorShutsDown(t *testing.T) {
@@ -170,7 +166,7 @@ func TestElector_KeepsLeaseWhileCoordinatorShutsDown(t *testing.T) {
 
 	result := make(chan error, 1)
 	go func() { result <- c.Shutdown(ctx) }()
-	await(t, "no jobs admitted", func() bool { return e.IsLeader(ctx) != nil })
+	testutil.Poll(t, "no jobs admitted", func() bool { return e.IsLeader(ctx) != nil })
 	<-briefly(t).Done()
 	require.True(t, lease.Held())
 

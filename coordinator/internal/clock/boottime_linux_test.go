@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 // kernel simulates the system clocks, which advance slightly on every read.
@@ -77,8 +79,7 @@ func TestBoottime_DetectsHiddenSuspend(t *testing.T) {
 // Under any interleaving of suspends, clock changes and preemption, the result is
 // monotonic and lags CLOCK_BOOTTIME by less than maxSampleAge.
 func TestBoottime_RandomInterleavings(t *testing.T) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := testutil.Seed(t)
 	r := rand.New(rand.NewPCG(seed, 0))
 	k, b := newKernel()
 	var last time.Duration

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/testutil"
 	sm "github.com/palisade-go/palisade/statemachine"
 )
 
@@ -93,8 +94,7 @@ func TestPolicy_Restrict(t *testing.T) {
 }
 
 func TestPolicy_Readable(t *testing.T) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := testutil.Seed(t)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	words := []string{""} // all of up to four letters
 	for i := 0; len(words[i]) < 4; i++ {

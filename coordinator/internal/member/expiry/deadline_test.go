@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
 )
@@ -41,8 +42,7 @@ func TestDeadline(t *testing.T) {
 
 // The closed form must equal applying the grace period at every election.
 func TestDeadline_MatchesIterativeRule(t *testing.T) {
-	seed := time.Now().UnixNano()
-	t.Logf("seed %d", seed)
+	seed := int64(testutil.Seed(t))
 	random := rand.New(rand.NewSource(seed))
 	for range 2_000 {
 		ttl := 2 * time.Duration(1+random.Int63n(int64(time.Minute)))
@@ -57,8 +57,7 @@ func TestDeadline_MatchesIterativeRule(t *testing.T) {
 }
 
 func TestTimerQueue_MatchesModel(t *testing.T) {
-	seed := time.Now().UnixNano()
-	t.Logf("seed %d", seed)
+	seed := int64(testutil.Seed(t))
 	random := rand.New(rand.NewSource(seed))
 	s := newTimerSet()
 	model := make(map[statemachine.Timer]time.Duration)

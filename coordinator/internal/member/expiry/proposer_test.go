@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -377,8 +378,7 @@ func TestProposer_Wake(t *testing.T) {
 
 // Plans must not depend on map iteration order.
 func TestProposer_Deterministic(t *testing.T) {
-	seed := time.Now().UnixNano()
-	t.Logf("seed %d", seed)
+	seed := int64(testutil.Seed(t))
 	history := func() []Plan {
 		random := rand.New(rand.NewSource(seed))
 		g := newLeader(t)

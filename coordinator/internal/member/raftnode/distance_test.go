@@ -157,7 +157,7 @@ func TestElection_RegionFails(t *testing.T) {
 			t.Run(fmt.Sprint(regions, "/", name), func(t *testing.T) {
 				var all []time.Duration
 				allSplits := 0
-				first := rand.Uint64() // Dragonboat's election timers have no seed
+				first := testutil.Seed(t) // Dragonboat's election timers have no seed
 				for i := range seeds {
 					synctest.Test(t, func(t *testing.T) {
 						times, splits := f.run(t, first+i)

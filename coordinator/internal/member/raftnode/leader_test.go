@@ -177,7 +177,7 @@ func TestAlignWait(t *testing.T) {
 	} {
 		require.Equal(t, c.want, alignWait(at(c.now), c.wait), "%v from %v", c.wait, c.now)
 	}
-	seed := rand.Uint64()
+	seed := testutil.Seed(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	for range 10_000 {
 		now, wait := time.Duration(random.Int64N(int64(time.Hour))), time.Duration(random.Int64N(int64(5*time.Second)))

@@ -1,21 +1,29 @@
 package harness
 
 import (
-	"fmt"
 	"slices"
+	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 )
 
 // Cluster is a locktest.Cluster with test helpers.
-type Cluster struct{ *locktest.Cluster }
+type Cluster struct {
+	*locktest.Cluster
+	// Network has the faults that locktest does not offer.
+	Network *testcluster.Network
+
+	processes sync.Map // the latest *testcluster.Process of each node ID
+}
 
 // New starts a cluster whose default lease TTL is TTL.
 //
@@ -29,8 +37,44 @@ func New(t testing.TB, nodes int, opts ...locktest.Option) *Cluster {
 			cfg.ElectionTimeout = locktest.ElectionTimeout
 		}
 	})
-	return &Cluster{locktest.New(t, nodes, append([]locktest.Option{defaults}, opts...)...)}
+	c := &Cluster{}
+	keepNetwork := func(o *testcluster.Options) {
+		o.OnNetwork = func(n *testcluster.Network) { c.Network = n }
+	}
+	keepProcess := Prepare(func(node int, p *testcluster.Process) { c.processes.Store(node, p) })
+	c.Cluster = locktest.New(t, nodes, append([]locktest.Option{defaults, keepNetwork, keepProcess}, opts...)...)
+	return c
 }
+
+// DefaultTimeouts is an option that gives the members the production TTL and election timeout.
+func DefaultTimeouts(o *testcluster.Options) {
+	locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.TTL, cfg.ElectionTimeout = 0, 0 })(o)
+}
+
+// Prepare calls change before every start of a member or client. It may change the process's Env.
+func Prepare(change func(node int, p *testcluster.Process)) locktest.Option {
+	return func(o *testcluster.Options) { o.Prepare = append(o.Prepare, change) }
+}
+
+// Stopped is an option that leaves the members stopped. Start them with Node.Start.
+func Stopped(o *testcluster.Options) { o.Stopped = true }
+
+// ConsecutiveTokens is an option that stops the token clock. The tokens of a group then count its
+// requests, from 1.
+func ConsecutiveTokens(o *testcluster.Options) {
+	Prepare(func(_ int, p *testcluster.Process) { p.Env.TokenClock = func() time.Time { return time.Time{} } })(o)
+}
+
+// Unchecked is an option that disables the history and the Raft monitor. It is only for tests that
+// measure memory, because both checks remember every call.
+func Unchecked(o *testcluster.Options) {
+	o.Report = nil
+	Prepare(func(_ int, p *testcluster.Process) { p.Env.Recorder = nil })(o)
+}
+
+// AllowLowerTokens declares that the cluster has lost its data in a way that lets tokens fall. The
+// calls so far are checked now, apart from the later ones.
+func (c *Cluster) AllowLowerTokens(t testing.TB) { c.Node(1).recorder().check(t) }
 
 // Layout sets Config.Groups and Config.Replicas.
 func Layout(groups, replicas int) locktest.Option {
@@ -68,7 +112,8 @@ func (c *Cluster) Nodes() (nodes []*Node) {
 	return nodes
 }
 
-// WaitFor waits until cond returns true.
+// WaitFor waits until cond returns true. It checks again after every log entry, so a cond that takes
+// locks would keep virtual time from passing. Use testutil.Poll for that.
 func (c *Cluster) WaitFor(t testing.TB, cond func() bool) {
 	t.Helper()
 	require.NoError(t, c.Await(Context(t), "condition", cond))
@@ -135,35 +180,6 @@ func (c *Cluster) Dropped(node int) uint64 {
 func (c *Cluster) WaitDropped(t testing.TB, node int) {
 	t.Helper()
 	c.WaitFor(t, func() bool { return c.Dropped(node) > 0 })
-}
-
-// WaitLinkDropped is like WaitDropped for one direction between two nodes.
-func (c *Cluster) WaitLinkDropped(t testing.TB, from, to int) {
-	t.Helper()
-	c.WaitFor(t, func() bool { return c.Traffic(from, to).Dropped > 0 })
-}
-
-// Counts holds the number of proposed expiries and the number of dropped frames
-// sent to or from the holder.
-type Counts struct{ Expiries, Dropped uint64 }
-
-// PartitionHolder acquires a key on n with the minimum TTL, requests it on
-// node 2, acquires and releases another key rounds times, and calls partition. It
-// returns the lease, node 2's request and the counts before the partition.
-func (n *Node) PartitionHolder(t testing.TB, rounds int, partition func()) (*coordinator.Lease, *Pending, Counts) {
-	t.Helper()
-	c := n.cluster
-	key := fmt.Sprintf("key-%d", n.Status().Batches)
-	require.NoError(t, c.MoveLeader(Context(t), key, 2))
-	lease := n.Acquire(t, key, coordinator.WithTTL(locktest.MinTTL))
-	next := c.Node(2).StartAcquire(t, key)
-	for range rounds {
-		Release(t, n.Acquire(t, key+"-other"))
-	}
-	before := Counts{c.Stats().ExpiriesProposed, c.Dropped(n.ID())}
-	partition()
-	RequireHeld(t, lease)
-	return lease, next, before
 }
 
 // Counters returns the counters of the node's current process.

@@ -4,16 +4,18 @@
 //
 // Tests run their clusters in a testing/synctest bubble, so the load on the machine
 // cannot expire a lease or time out a call.
+//
+// In a package that uses [Main], every cluster is checked, whether New or locktest.New starts it.
+// testcluster.Monitor sees its Raft messages, and all calls of its processes must pass history.Check
+// when the test ends. A test that breaks an assumption of the guarantees must say so, with
+// [Node.AllowEarlyExpiry] or [Cluster.AllowLowerTokens].
 package harness
 
 import (
 	"context"
 	"errors"
-	"iter"
 	"log/slog"
 	"math/rand/v2"
-	"path/filepath"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -23,12 +25,10 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
-	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
-	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/recovery"
 	"github.com/palisade-go/palisade/internal/testutil"
-	"github.com/palisade-go/palisade/statemachine"
 )
 
 const (
@@ -44,26 +44,25 @@ const (
 
 	// SnapshotEntries is the snapshot interval that Node.CompactLogs assumes.
 	SnapshotEntries = 64
-
-	// LogRetention is how long a leader may keep log entries for a follower that has stopped. A test
-	// that wants a follower to need a snapshot waits this long after killing it. Otherwise:
-	//
-	//  1. Under earlier load, the follower happens to fall behind and receives a snapshot.
-	//  2. The test kills it, and writes enough entries to compact the log.
-	//  3. The leader still counts the follower as catching up, and keeps those entries.
-	//  4. The follower restarts, and catches up without a snapshot.
-	//
-	// The value is raftnode's catchUpIdleElections, plus one for responses that are on their way.
-	LogRetention = 11 * locktest.ElectionTimeout
 )
 
 // Main runs a package's tests and checks for leaked goroutines. A bug that a coordinator
 // would only log fails them.
 func Main(m *testing.M) {
 	hooks.PanicOnBug.Store(true)
+	testcluster.SetDefaults = checkCluster
 	slog.SetLogLoggerLevel(slog.LevelError + 1) // silences the processes that have no Logger
 	testutil.PrepareBubbles()
 	goleak.VerifyTestMain(m)
+}
+
+// checkCluster implements testcluster.SetDefaults.
+func checkCluster(t testing.TB, o *testcluster.Options) {
+	calls := &callLog{}
+	o.Seed = int64(testutil.Seed(t))
+	o.Report = func(violation string) { t.Errorf("Raft monitor: %s", violation) }
+	o.Prepare = append(o.Prepare, func(node int, p *testcluster.Process) { p.Env.Recorder = calls.newRecorder(node) })
+	t.Cleanup(func() { calls.check(t) }) // runs after the nodes have stopped
 }
 
 // Context returns a context that is canceled after Timeout or during test cleanup.
@@ -126,12 +125,8 @@ func Parallel(n int, fn func(i int)) {
 	wg.Wait()
 }
 
-// Rand returns a randomly seeded generator and logs the seed.
-func Rand(t testing.TB) *rand.Rand {
-	seed := rand.Uint64() // not the time, which is the same in every bubble
-	t.Logf("seed %d", seed)
-	return rand.New(rand.NewPCG(seed, 0))
-}
+// Rand returns a generator with the seed from testutil.Seed.
+func Rand(t testing.TB) *rand.Rand { return rand.New(rand.NewPCG(testutil.Seed(t), 0)) }
 
 // Handle is the method set shared by Lease and LeaseSet.
 type Handle interface {
@@ -206,42 +201,6 @@ func RequireClosed(t testing.TB, c *coordinator.Coordinator) {
 	}
 }
 
-// StoredDumps returns a dump of each group's state machine, read from the data
-// directory of a stopped node.
-func StoredDumps(t *testing.T, dir string, node, groups int) []string {
-	t.Helper()
-	store, err := pebblestore.Open(filepath.Join(dir, datadir.MachinesDir), pebblestore.Options{})
-	require.NoError(t, err)
-	defer func() { require.NoError(t, store.Close()) }()
-	var dumps []string
-	for group := statemachine.GroupID(1); group <= statemachine.GroupID(groups); group++ {
-		replica, err := store.ReplicaState(uint64(group), uint64(node))
-		require.NoError(t, err)
-		// A test may have raised the machine version; see hooks.Env.MachineVersion.
-		machine, err := statemachine.Load(statemachine.Bootstrap{Group: group, MaxVersion: statemachine.CurrentVersion + 1}, records(t, replica))
-		require.NoError(t, err)
-		var dump strings.Builder
-		require.NoError(t, machine.Dump(&dump))
-		dumps = append(dumps, dump.String())
-	}
-	return dumps
-}
-
-func records(t *testing.T, replica *pebblestore.ReplicaState) iter.Seq2[[]byte, []byte] {
-	errStop := errors.New("stop iteration")
-	return func(yield func(key, value []byte) bool) {
-		err := replica.ForEach(func(key, value []byte) error {
-			if !yield(key, value) {
-				return errStop
-			}
-			return nil
-		})
-		if !errors.Is(err, errStop) {
-			require.NoError(t, err)
-		}
-	}
-}
-
 // A Gate stalls the goroutines that call Pass while it is closed.
 type Gate struct {
 	mu      sync.Mutex
@@ -290,9 +249,6 @@ func (g *Gate) Open() {
 		close(g.open)
 	}
 }
-
-// Blocked reports whether a goroutine has blocked since the last WaitBlocked.
-func (g *Gate) Blocked() bool { return len(g.blocked) > 0 }
 
 // WaitBlocked waits until a goroutine blocks in Pass.
 func (g *Gate) WaitBlocked(t *testing.T) {

@@ -7,7 +7,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 )
 
 // Node is a locktest.Node with test helpers.
@@ -15,6 +17,28 @@ type Node struct {
 	*locktest.Node
 	cluster *Cluster
 }
+
+// Start is like Restart, and returns the new coordinator.
+func (n *Node) Start(changes ...func(*member.Config)) *coordinator.Coordinator {
+	n.Restart(changes...)
+	return n.Coordinator()
+}
+
+// Process returns the latest process of a node that has been started.
+func (n *Node) Process() *testcluster.Process {
+	p, _ := n.cluster.processes.Load(n.ID())
+	return p.(*testcluster.Process)
+}
+
+// SetFaults changes the faults of a node that has been started.
+func (n *Node) SetFaults(change func(*testcluster.Faults)) { n.Process().Node.SetFaults(change) }
+
+// AllowEarlyExpiry declares that the leases that n has received and not released may end before their
+// deadlines, because the test breaks the assumption about clocks or loses data. Their tokens are still
+// checked, and so are all other leases.
+func (n *Node) AllowEarlyExpiry() { n.recorder().allowEarlyExpiry(n.ID()) }
+
+func (n *Node) recorder() *recorder { return n.Process().Env.Recorder.(*recorder) }
 
 // Status returns the status of the node's coordinator.
 func (n *Node) Status() coordinator.Status { return n.Coordinator().Status() }

@@ -1,17 +1,13 @@
 package integration
 
 import (
-	"bytes"
 	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
-	"math/rand/v2"
 	"net"
 	"os"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -24,7 +20,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
@@ -34,16 +29,6 @@ import (
 	"github.com/palisade-go/palisade/internal/tlstest"
 	"github.com/palisade-go/palisade/transport"
 )
-
-// waitRejection waits until c has rejected a peer or been rejected by one.
-func waitRejection(t *testing.T, c *coordinator.Coordinator) {
-	t.Helper()
-	require.Eventually(t, func() bool {
-		return slices.ContainsFunc(c.Status().Peers, func(p topology.PeerStatus) bool {
-			return errors.Is(p.Err, coordinator.ErrPeerRejected)
-		})
-	}, harness.Timeout, 20*time.Millisecond, "node %d reports no rejection", c.Status().NodeID)
-}
 
 // shortContext returns a context that expires after a few election timeouts.
 func shortContext(t *testing.T) context.Context {
@@ -165,27 +150,6 @@ func TestAdmission_RejectedNodeCannotVote(t *testing.T) {
 	})
 }
 
-// Addresses can be swapped by a mistake in Peers or by stale DNS records.
-func TestAdmission_AddressChanges(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		c := harness.New(t, 3)
-		c.Node(3).Kill() // the quorum needs node 1
-		c.Node(1).Restart(func(cfg *member.Config) {
-			cfg.Peers[1], cfg.Peers[2], cfg.Peers[3] = "moved:7400", cfg.Peers[3], cfg.Peers[2]
-		})
-		harness.Release(t, c.Node(1).Acquire(t, "job"))
-		c.WaitFor(t, func() bool { return c.Node(2).Status().Member.Cluster.Members[0].Address == "moved:7400" })
-		var rejected *protocol.PeerRejectedError
-		c.WaitFor(t, func() bool { return errors.As(c.Node(1).Status().Peers[1].Err, &rejected) })
-		require.Equal(t, "address", rejected.Reason)
-		require.EqualValues(t, 2, rejected.Peer) // the node that responded
-		c.Node(3).Restart()
-		require.NoError(t, c.WaitReady(harness.Context(t)))
-	})
-}
-
 func TestTLS_DNSNames(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
@@ -235,181 +199,6 @@ func TestTLS_DNSNames(t *testing.T) {
 		require.True(t, rejected.ByPeer)
 		require.Contains(t, rejected.Detail, "certificate is for "+owner+", want node 3")
 	}
-}
-
-// A node with an untrusted certificate, or without TLS, cannot join and reports
-// the reason.
-func TestTLS_RejectsUntrustedNode(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
-	ca, otherCA := tlstest.NewCA(t), tlstest.NewCA(t)
-	issue := func(issuer *tlstest.CA, node uint64, trusted ...*tlstest.CA) transport.TLS {
-		spec := tlstest.CertSpec{Cluster: "locktest", Node: node}
-		return issuer.Issue(t, t.TempDir(), spec, trusted...)
-	}
-	certs := map[int]transport.TLS{}
-	for node := 1; node <= 3; node++ {
-		certs[node] = issue(ca, uint64(node))
-	}
-	c := newTCPCluster(t, locktest.WithConfig(func(node int, cfg *member.Config) {
-		cfg.TLS = certs[node]
-	}))
-	key := c.KeyIn(1, "job")
-	for _, n := range c.Nodes() {
-		lease, err := n.Coordinator().Acquire(harness.Context(t), key)
-		require.NoError(t, err)
-		require.NoError(t, lease.Release(harness.Context(t)))
-	}
-
-	node3 := c.Node(3)
-	for _, tc := range []struct {
-		name   string
-		tls    transport.TLS
-		reason string
-	}{
-		{"other CA", issue(otherCA, 3), "certificate"},
-		{"other CA, trusts the cluster CA", issue(otherCA, 3, ca), "certificate"},
-		{"no TLS", transport.Insecure, "handshake"},
-	} {
-		t.Run(tc.name, func(t *testing.T) {
-			node3.Kill()
-			node3.Restart(func(cfg *member.Config) { cfg.TLS = tc.tls })
-			lease, err := c.Node(1).Coordinator().Acquire(harness.Context(t), key)
-			require.NoError(t, err)
-			defer func() { require.NoError(t, lease.Release(harness.Context(t))) }()
-
-			waitRejection(t, node3.Coordinator())
-			ctx, cancel := context.WithTimeout(context.Background(), 6*locktest.ElectionTimeout)
-			defer cancel()
-			err = node3.Coordinator().WaitReady(ctx)
-			require.ErrorIs(t, err, coordinator.ErrUnavailable)
-			require.ErrorIs(t, err, coordinator.ErrPeerRejected)
-			var rejected *protocol.PeerRejectedError
-			require.ErrorAs(t, err, &rejected)
-			require.Equal(t, tc.reason, rejected.Reason, "%v", rejected)
-			_, err = node3.Coordinator().Acquire(shortContext(t), c.KeyIn(2, "other"))
-			require.ErrorIs(t, err, coordinator.ErrUnavailable)
-			require.Equal(t, 3, c.Node(1).GroupStatus(key).OpenSessions, "node 3 opened another session")
-		})
-	}
-
-	node3.Kill()
-	node3.Restart(func(cfg *member.Config) { cfg.TLS = certs[3] })
-	lease, err := node3.Coordinator().Acquire(harness.Context(t), key)
-	require.NoError(t, err)
-	require.NoError(t, lease.Release(harness.Context(t)))
-	require.NoError(t, c.WaitEqualDumps(harness.Context(t)))
-}
-
-// attacker opens malformed and unauthenticated connections. It is not safe for
-// concurrent use.
-type attacker struct {
-	*tlstest.HostileClients
-	rng     *rand.Rand
-	foreign *tls.Config
-}
-
-func (a *attacker) attack(address string) {
-	conn := a.Dial(address)
-	if conn == nil {
-		return
-	}
-	switch a.rng.IntN(6) {
-	case 0: // random bytes
-		noise := make([]byte, 1+a.rng.IntN(2000))
-		for at := range noise {
-			noise[at] = byte(a.rng.Uint32())
-		}
-		a.Send(conn, noise)
-	case 1: // oversized plaintext frame
-		a.Send(conn, append([]byte("palisade/1"), bytes.Repeat([]byte{0xff}, 9)...))
-	case 2: // oversized TLS record
-		a.Send(conn, []byte{0x16, 3, 1, 0xff, 0xff})
-	case 3: // stalled handshake
-		_, _ = conn.Write([]byte{0x16, 3, 1, 1, 0, 1, 0, 0, 252, 3, 3})
-		a.Stay(conn)
-	case 4: // idle connection
-		a.Stay(conn)
-	default: // certificate from another CA
-		a.Send(tls.Client(conn, a.foreign), []byte("payload"))
-	}
-}
-
-// A flood of hostile connections must not cost a lease, block progress or leak
-// memory. The test measures the heap, so it does not run in parallel.
-func TestTLS_HostileConnections(t *testing.T) {
-	testutil.Integration(t)
-	connections := testutil.ByTier[int64](0, 1000, 10_000)
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
-	ca := tlstest.NewCA(t)
-	certs := map[int]transport.TLS{}
-	for node := 1; node <= 3; node++ {
-		certs[node] = ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: "locktest", Node: uint64(node)})
-	}
-	var addresses []string
-	c := newTCPCluster(t, locktest.WithConfig(func(node int, cfg *member.Config) {
-		cfg.TLS = certs[node]
-		addresses = []string{cfg.Peers[1], cfg.Peers[2], cfg.Peers[3]}
-	}))
-	var held []*coordinator.Lease
-	for _, n := range c.Nodes() {
-		lease, err := n.Coordinator().Acquire(harness.Context(t), fmt.Sprint("held by ", n.ID()))
-		require.NoError(t, err)
-		held = append(held, lease)
-	}
-	foreign := tlstest.NewCA(t).Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: "locktest", Node: 3})
-	pair, err := tls.LoadX509KeyPair(foreign.CertFile, foreign.KeyFile)
-	require.NoError(t, err)
-	foreignTLS := &tls.Config{Certificates: []tls.Certificate{pair}, InsecureSkipVerify: true, NextProtos: []string{"palisade/1"}}
-
-	heap, goroutines := testutil.HeapBytes(), runtime.NumGoroutine()
-	clients := tlstest.NewHostileClients(t, 300)
-	defer clients.Close()
-	var dialed, peak atomic.Int64
-	var attacking sync.WaitGroup
-	for worker := range uint64(24) {
-		a := &attacker{HostileClients: clients, rng: rand.New(rand.NewPCG(seed, worker)), foreign: foreignTLS}
-		attacking.Go(func() {
-			for n := dialed.Add(1); n <= connections; n = dialed.Add(1) {
-				a.attack(addresses[n%3])
-				if n%1000 == 0 {
-					peak.Store(max(peak.Load(), testutil.HeapBytes()))
-				}
-			}
-		})
-	}
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		attacking.Wait()
-	}()
-	rounds := 0
-	for working := true; working; rounds++ {
-		co := c.Node(1 + rounds%3).Coordinator()
-		require.NoError(t, co.Do(harness.Context(t), fmt.Sprint("work ", rounds%10), func(context.Context, *coordinator.Lease) error { return nil }))
-		select {
-		case <-done:
-			working = false
-		default:
-		}
-	}
-	for _, lease := range held {
-		require.NoError(t, lease.Err())
-		require.NoError(t, lease.Release(harness.Context(t)))
-	}
-	for _, n := range c.Nodes() {
-		s := n.Counters()
-		require.Zero(t, s.LostRenewalTimeout+s.LostExpired+s.Expiries, "node %d", n.ID())
-	}
-	t.Logf("%d connections, %d rounds, heap %d KiB before, %d KiB at peak", connections, rounds, heap>>10, peak.Load()>>10)
-	require.Less(t, peak.Load(), heap+64<<20)
-	clients.Close()
-	c.WaitFor(t, func() bool {
-		runtime.Gosched()
-		return runtime.NumGoroutine() <= goroutines+8 // Raft and the transport start a few on demand
-	})
-	require.Less(t, testutil.HeapBytes(), heap+16<<20)
 }
 
 // replayClientHello sends hello on count connections at once, and waits until the member at address
@@ -477,7 +266,7 @@ func TestTLS_ReplayedClientHellos(t *testing.T) {
 			}
 		})
 	}
-	poll(t, "a warning", func() bool { return strings.Contains(logs.String(), warning) })
+	testutil.Poll(t, "a warning", func() bool { return strings.Contains(logs.String(), warning) })
 	acquire(connect())
 	stop()
 
@@ -498,31 +287,31 @@ func TestTLS_ReplayedClientHellos(t *testing.T) {
 func TestAdmission_ConfigMismatchCannotSplitCluster(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	type ids = []coordinator.NodeID
+	type ids = []int
 	for _, tc := range []struct {
 		field, value, otherValue string
-		change                   func(cfg *member.Config, addrs []string)
+		change                   func(cfg *member.Config)
 		changed                  ids // nodes with the other config
 		startOrders              []ids
 	}{
-		{"Groups", "3", "6", func(cfg *member.Config, _ []string) { cfg.Groups = 6 },
+		{"Groups", "3", "6", func(cfg *member.Config) { cfg.Groups = 6 },
 			ids{3}, []ids{{3, 1, 2}, {1, 2, 3}}},
-		{"cluster", "billing", "reports", func(cfg *member.Config, _ []string) { cfg.Cluster = "reports" },
+		{"cluster", "billing", "reports", func(cfg *member.Config) { cfg.Cluster = "reports" },
 			ids{3}, []ids{{3, 1, 2}}},
-		{"Peers", "[1 2 3]", "[1 2 3 4 5]", func(cfg *member.Config, addrs []string) { cfg.Peers[4], cfg.Peers[5] = addrs[3], addrs[4] },
+		{"Peers", "[1 2 3]", "[1 2 3 4 5]", func(cfg *member.Config) { cfg.Peers[4], cfg.Peers[5] = "node-4:7400", "node-5:7400" },
 			ids{3, 4, 5}, []ids{{4, 5, 1, 2, 3}}},
 	} {
 		for _, order := range tc.startOrders {
 			runInBubble(t, fmt.Sprint(tc.field, order), func(t *testing.T) {
-				m := newManualCluster(t, false)
-				addrs := []string{m.peers[1], m.peers[2], m.peers[3], "node-4:7400", "node-5:7400"}
-				nodes := make(map[coordinator.NodeID]*coordinator.Coordinator)
-				defer func() { stopAll(t, slices.Collect(maps.Values(nodes)), (*coordinator.Coordinator).Close) }()
+				m := harness.New(t, len(order), harness.Stopped)
+				nodes := map[int]*coordinator.Coordinator{}
 				for _, id := range order {
-					nodes[id] = m.open(id, hooks.Env{}, func(cfg *member.Config) {
+					nodes[id] = m.Node(id).Start(func(cfg *member.Config) {
+						delete(cfg.Peers, 4)
+						delete(cfg.Peers, 5)
 						cfg.Cluster = "billing"
 						if slices.Contains(tc.changed, id) {
-							tc.change(cfg, addrs)
+							tc.change(cfg)
 						}
 					})
 				}
@@ -539,7 +328,9 @@ func TestAdmission_ConfigMismatchCannotSplitCluster(t *testing.T) {
 				}
 				var wg sync.WaitGroup
 				for _, c := range nodes {
-					waitRejection(t, c)
+					m.WaitFor(t, func() bool {
+						return slices.ContainsFunc(c.Status().Peers, func(p topology.PeerStatus) bool { return errors.Is(p.Err, coordinator.ErrPeerRejected) })
+					})
 					ctx := shortContext(t)
 					for _, key := range keys {
 						wg.Go(func() { check(c.Acquire(ctx, key)) })

@@ -13,12 +13,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/internal/testutil"
-	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -27,14 +26,14 @@ import (
 func TestClose_BeforeBootstrap(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	runInBubble(t, "memory", func(t *testing.T) { testCloseBeforeBootstrap(t, newManualCluster(t, false)) })
-	t.Run("TCP", func(t *testing.T) { testCloseBeforeBootstrap(t, newManualCluster(t, true)) })
+	runInBubble(t, "memory", func(t *testing.T) { testCloseBeforeBootstrap(t, harness.New(t, 3, harness.Stopped)) })
+	t.Run("TCP", func(t *testing.T) { testCloseBeforeBootstrap(t, newTCPCluster(t, harness.Stopped)) })
 }
 
-func testCloseBeforeBootstrap(t *testing.T, m *manualCluster) {
+func testCloseBeforeBootstrap(t *testing.T, m *harness.Cluster) {
 	const starts = 2
 	for round := range starts {
-		c := m.open(1, hooks.Env{})
+		c := m.Node(1).Start()
 		require.Equal(t, uint64(round+1), c.Status().Member.Incarnation)
 		requireNotReady(t, c)
 		blocked := make(chan error, 2)
@@ -59,8 +58,8 @@ func testCloseBeforeBootstrap(t *testing.T, m *manualCluster) {
 	}
 
 	var nodes []*coordinator.Coordinator
-	for id := range m.peers {
-		nodes = append(nodes, m.open(id, hooks.Env{}))
+	for _, n := range m.Nodes() {
+		nodes = append(nodes, n.Start())
 	}
 	for _, c := range nodes {
 		require.NoError(t, c.WaitReady(harness.Context(t)))
@@ -71,7 +70,6 @@ func testCloseBeforeBootstrap(t *testing.T, m *manualCluster) {
 			require.Equal(t, uint64(starts+1), c.Status().Member.Incarnation)
 		}
 	}
-	stopAll(t, nodes, (*coordinator.Coordinator).Close)
 }
 
 func requireNotReady(t *testing.T, c *coordinator.Coordinator) {
@@ -111,20 +109,21 @@ func TestClose_WithoutQuorum(t *testing.T) {
 	})
 	runInBubble(t, "leases end before Close blocks", func(t *testing.T) {
 		// Block a Raft callback so that Close cannot finish.
-		m := newManualCluster(t, false)
 		var stuck atomic.Bool
 		blocked, unblock := make(chan struct{}), make(chan struct{})
-		node := m.open(1, hooks.Env{OnChange: func() {
-			if stuck.CompareAndSwap(true, false) {
-				close(blocked)
-				<-unblock
+		c := harness.New(t, 3, harness.Prepare(func(node int, p *testcluster.Process) {
+			p.Env.OnChange = func() {
+				if node == 1 && stuck.CompareAndSwap(true, false) {
+					close(blocked)
+					<-unblock
+				}
 			}
-		}})
-		others := []*coordinator.Coordinator{m.open(2, hooks.Env{}), m.open(3, hooks.Env{})}
+		}))
+		node := c.Node(1).Coordinator()
 		lease, err := node.Acquire(harness.Context(t), "key")
 		require.NoError(t, err)
 		stuck.Store(true)
-		m.network.Isolate(m.peers[1])
+		c.Isolate(1)
 		<-blocked // triggered by the loss of the leader
 		closed := make(chan error, 1)
 		go func() { closed <- node.Close() }()
@@ -138,54 +137,7 @@ func TestClose_WithoutQuorum(t *testing.T) {
 		}
 		close(unblock)
 		require.NoError(t, <-closed)
-		m.network.HealAll()
-		stopAll(t, others, (*coordinator.Coordinator).Close)
 	})
-}
-
-func TestClose_TransfersLeadership(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
-	for name, stop := range map[string]func(*coordinator.Coordinator) error{
-		"Shutdown": func(n *coordinator.Coordinator) error { return n.Shutdown(context.Background()) },
-		"Close":    (*coordinator.Coordinator).Close,
-	} {
-		runInBubble(t, name, func(t *testing.T) {
-			c, ctx := harness.New(t, 3), harness.Context(t)
-			c.MoveAllLeaders(t, 1)
-			var others []*coordinator.Lease
-			for group := 1; group <= locktest.Groups; group++ {
-				for _, node := range []int{2, 3} {
-					others = append(others, c.Node(node).Acquire(t, c.KeyIn(group, name)+string(rune('0'+node))))
-				}
-			}
-			node, changes := c.Node(1).Coordinator(), c.Stats().LeaderChanges
-			require.NoError(t, stop(node))
-
-			// The stopped node knows the new leaders only if it transferred leadership before
-			// stopping.
-			leaders := make(map[coordinator.NodeID]int)
-			for _, g := range node.Status().Groups {
-				require.NotEqual(t, coordinator.NodeID(1), g.Leader, "group %d", g.Group)
-				require.NotZero(t, g.Leader, "group %d", g.Group)
-				leaders[g.Leader]++
-			}
-			require.Len(t, leaders, 1) // groups with the same replicas share a leader
-			require.GreaterOrEqual(t, c.Stats().LeaderChanges, changes+locktest.Groups)
-			c.Node(1).Close()
-			for group := 1; group <= locktest.Groups; group++ {
-				c.WaitOtherLeader(t, c.KeyIn(group, "key"), 1)
-			}
-			time.Sleep(harness.TTL / 4) // a renewal is due
-			for _, lease := range others {
-				harness.RequireRenewal(t, lease, harness.TTL)
-				harness.Release(t, lease)
-			}
-			require.Zero(t, c.Stats().ExpiriesProposed)
-			c.Node(1).Restart()
-			require.NoError(t, c.WaitReady(ctx))
-		})
-	}
 }
 
 // The node has released more leases than one batch can hold, and keeps one. The others must not
@@ -217,49 +169,6 @@ func TestClose_ManyLeases(t *testing.T) {
 	})
 }
 
-func TestClose_WhileTakingSnapshot(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		c := harness.New(t, 1, locktest.WithSnapshotEntries(1))
-		n, rng := c.Node(1), harness.Rand(t)
-		last := token.Token(0)
-		const rounds = 8
-		for round := range rounds {
-			closeNow := make(chan struct{})
-			remaining := atomic.Int64{}
-			remaining.Store(1 + rng.Int64N(60))
-			node := n.Coordinator()
-			stopped := make(chan struct{})
-			go func() {
-				defer close(stopped)
-				harness.Parallel(4, func(i int) {
-					for {
-						lease, err := node.Acquire(context.Background(), fmt.Sprint("key ", i))
-						if err != nil {
-							return // node closed
-						}
-						if remaining.Add(-1) == 0 {
-							close(closeNow)
-						}
-						_ = lease.Release(context.Background())
-					}
-				})
-			}()
-			<-closeNow
-			n.Close()
-			<-stopped
-			n.Restart()
-			lease := n.Acquire(t, "key 0")
-			require.Greater(t, lease.Token(), last, "round %d", round)
-			last = lease.Token()
-			harness.Release(t, lease)
-		}
-		require.Greater(t, n.Stats().SnapshotsCreated, uint64(2*rounds))
-		c.WaitIdle(t)
-	})
-}
-
 // stallSnapshots returns a network that blocks outgoing snapshot chunks while gate is closed, like a
 // peer that has stopped reading.
 func stallSnapshots(inner transport.Network, gate *harness.Gate) transport.Network {
@@ -287,46 +196,26 @@ func TestClose_WhileSendingSnapshot(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		m := newManualCluster(t, false)
 		stall := harness.NewGate()
-		t.Cleanup(stall.Open)
-		var controls [4]hooks.Controls // indexed by node ID
-		open := func(id coordinator.NodeID, gate *harness.Gate) *coordinator.Coordinator {
-			return m.open(id, hooks.Env{
-				SnapshotEntries: harness.SnapshotEntries, OnOpen: func(c hooks.Controls) { controls[id] = c },
-				Network: stallSnapshots(m.network.Host(m.peers[id]), gate),
-			})
-		}
-		node1, node2, lagging := open(1, stall), open(2, harness.NewGate()), open(3, harness.NewGate())
-		for _, c := range []*coordinator.Coordinator{node1, node2, lagging} {
-			require.NoError(t, c.WaitReady(harness.Context(t)))
-		}
-		require.NoError(t, lagging.Close())
-		for i := range locktest.Groups * 2 * harness.SnapshotEntries { // compacts all logs
-			lease, err := node2.Acquire(harness.Context(t), fmt.Sprint("key ", i))
-			require.NoError(t, err)
-			harness.Release(t, lease)
-		}
-		stall.Close()
-		lagging = open(3, harness.NewGate())
-		poll(t, "a snapshot from node 1", func() bool {
-			for group := 1; group <= locktest.Groups; group++ {
-				_ = controls[2].TransferLeadership(group, 1) // best effort
+		defer stall.Open()
+		c := harness.New(t, 3, locktest.WithSnapshotEntries(harness.SnapshotEntries), harness.Prepare(func(node int, p *testcluster.Process) {
+			if node == 1 {
+				p.Env.Network = stallSnapshots(p.Env.Network, stall)
 			}
-			return stall.Blocked()
-		})
+		}))
+		sender, lagging := c.Node(1), c.Node(3)
+		c.MoveAllLeaders(t, sender.ID())
+		lagging.Close()
+		sender.CompactLogs(t)
+		stall.Close()
+		lagging.Restart()
+		stall.WaitBlocked(t)
 
-		require.NoError(t, harness.Call(t, node1.Close))
-		require.NoError(t, controls[3].CatchUp(harness.Context(t)))
-		installed := uint64(0)
-		for group := 1; group <= locktest.Groups; group++ {
-			installed += controls[3].Stats(group).SnapshotsInstalled
-		}
-		require.NotZero(t, installed)
+		sender.Close()
+		require.NoError(t, lagging.WaitReady(harness.Context(t)))
+		require.NotZero(t, lagging.Stats().SnapshotsInstalled)
 		stall.Open()
-		node1 = open(1, stall)
-		require.NoError(t, node1.WaitReady(harness.Context(t)))
-		stopAll(t, []*coordinator.Coordinator{node1, node2, lagging}, (*coordinator.Coordinator).Close)
+		require.NoError(t, sender.Start().WaitReady(harness.Context(t)))
 	})
 }
 

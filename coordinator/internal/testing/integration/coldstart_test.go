@@ -13,9 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/topology"
@@ -27,22 +25,11 @@ const farRoundTrip = 280 * time.Millisecond
 
 var defaultResponseTimeout = protocol.ResponseTimeout(protocol.DefaultElectionTimeout)
 
-// keyInGroup returns a key that belongs to the given one of groups.
-func keyInGroup(group, groups int) string {
-	for i := 0; ; i++ {
-		key := fmt.Sprint("key-", i)
-		if int(routing.Group(key, groups)) == group {
-			return key
-		}
-	}
-}
-
 func TestColdStart_DistantClients(t *testing.T) {
 	for _, between := range []time.Duration{0, farRoundTrip} {
 		runInBubble(t, fmt.Sprint("members_", between, "_apart"), func(t *testing.T) {
 			c := newNamedCluster(t, 3)
-			c.separateMembers(between)
-			c.start()
+			c.start(between)
 			clients := make([]*coordinator.Coordinator, 12)
 			for i := range clients {
 				clients[i] = c.connect(farRoundTrip)
@@ -61,7 +48,7 @@ func TestColdStart_DistantClients(t *testing.T) {
 func TestColdStart_FirstGrantTakesFiveRoundTrips(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newNamedCluster(t, 3)
-		c.start()
+		c.start(0)
 		start := time.Now()
 		client := c.connect(farRoundTrip, memberName(1))
 		_, err := client.TryAcquire(harness.Context(t), "key")
@@ -74,8 +61,8 @@ func TestColdStart_FirstGrantTakesFiveRoundTrips(t *testing.T) {
 func TestColdStart_EveryCallWaitsForFirstConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newNamedCluster(t, 3)
-		c.start()
-		c.setLookupTime(2 * defaultResponseTimeout)
+		c.start(0)
+		c.setLookup(2*defaultResponseTimeout, nil)
 		calls := boundedCalls(harness.Context(t))
 		clients := make([]*coordinator.Coordinator, len(calls))
 		for i := range clients {
@@ -133,7 +120,7 @@ func TestColdStart_CallsWithoutDeadlineFailIfClusterIsDown(t *testing.T) {
 		runInBubble(t, name, func(t *testing.T) {
 			c := newNamedCluster(t, 3)
 			if dialTime > 0 {
-				c.network.Isolate(memberAddress(1))
+				c.Network.Isolate(memberAddress(1))
 			}
 			client := c.connect(0, memberName(1))
 			calls := boundedCalls(context.Background())
@@ -155,15 +142,14 @@ func TestColdStart_CallsWithoutDeadlineFailIfClusterIsDown(t *testing.T) {
 // The first member has no replica of the group, and the others' names take long to resolve.
 func TestColdStart_FirstUseOfGroupWaitsForConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newNamedCluster(t, 4)
-		c.groups = 4
-		c.start()
-		cluster, err := c.members[1].Cluster(harness.Context(t))
+		c := newNamedCluster(t, 4, harness.Layout(4, 3))
+		c.start(0)
+		cluster, err := c.Node(1).Coordinator().Cluster(harness.Context(t))
 		require.NoError(t, err)
 		i := slices.IndexFunc(cluster.Groups, func(g topology.Group) bool { return !slices.Contains(g.Voters, 1) })
-		c.setLookupTime(2 * defaultResponseTimeout)
+		c.setLookup(2*defaultResponseTimeout, nil)
 		client := c.connect(farRoundTrip, memberAddress(1))
-		_, err = client.TryAcquire(harness.Context(t), keyInGroup(i+1, c.groups))
+		_, err = client.TryAcquire(harness.Context(t), c.KeyIn(i+1, "key"))
 		require.NoError(t, err)
 	})
 }
@@ -172,17 +158,18 @@ func TestColdStart_DistantClientSwitchesToUndialedMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const roundTrip = 400 * time.Millisecond
 		c := newNamedCluster(t, 3)
-		c.start()
-		leader := c.leader()
+		c.start(0)
+		leader := c.Leader("key")
 		client := c.connect(roundTrip, memberName(leader))
 		require.NoError(t, client.WaitReady(harness.Context(t)))
 		harness.Release(t, mustTryAcquire(t, client, "key"))
-		for id := range c.members {
+		clientID := c.Clients()[0].ID()
+		for id := 1; id <= 3; id++ {
 			if id != leader {
-				require.Zero(t, c.network.Stats(clientAddress(1), memberAddress(id)).Dials, "dials to node %d", id)
+				require.Zero(t, c.Traffic(clientID, id).Dials, "dials to node %d", id)
 			}
 		}
-		c.network.BlackHole(memberAddress(leader), clientAddress(1))
+		c.BlackHole(leader, clientID)
 		mustTryAcquire(t, client, "key")
 	})
 }
@@ -190,28 +177,26 @@ func TestColdStart_DistantClientSwitchesToUndialedMember(t *testing.T) {
 func TestColdStart_DistantClientMovesToLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newNamedCluster(t, 3)
-		c.separateMembers(farRoundTrip)
-		c.start()
-		leader := c.leader()
+		c.start(farRoundTrip)
+		leader := c.Leader("key")
 		client := c.connect(farRoundTrip, memberName(leader%3+1))
 		mustTryAcquire(t, client, "key")
 		time.Sleep(10 * time.Second)
-		require.Equal(t, leader, client.Status().Groups[0].Via)
+		require.EqualValues(t, leader, client.Status().Groups[0].Via)
 	})
 }
 
 func TestColdStart_DistantMemberRestarts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newNamedCluster(t, 3)
-		c.separateMembers(farRoundTrip)
-		c.start()
-		follower := c.leader()%3 + 1
-		c.kill(follower)
+		c.start(farRoundTrip)
+		follower := c.Leader("key")%3 + 1
+		c.Node(follower).Kill()
 		start := time.Now()
-		mustTryAcquire(t, c.open(follower), "key")
+		mustTryAcquire(t, c.Node(follower).Start(), "key")
 		t.Logf("the call took %v", time.Since(start))
 		time.Sleep(10 * time.Second)
-		require.Equal(t, follower, c.members[follower].Status().Groups[0].Via)
+		require.EqualValues(t, follower, c.Node(follower).Coordinator().Status().Groups[0].Via)
 	})
 }
 
@@ -219,9 +204,9 @@ func TestColdStart_DistantMemberRestarts(t *testing.T) {
 func TestCluster_StaleWithinShortDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newNamedCluster(t, 3)
-		c.start()
-		c.kill(2)
-		c.kill(3)
+		c.start(0)
+		c.Node(2).Kill()
+		c.Node(3).Kill()
 		ctx, cancel := context.WithTimeout(t.Context(), defaultResponseTimeout/3)
 		defer cancel()
 		cluster, err := c.connect(0, memberName(1)).Cluster(ctx)
@@ -234,10 +219,10 @@ func TestCluster_StaleWithinShortDeadline(t *testing.T) {
 func TestColdStart_MemberCallFailsIfPeersNeverReport(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		m := newManualCluster(t, false)
-		for _, id := range []coordinator.NodeID{2, 3} {
-			peer := fakehost.NewEndpoint(t, m.network, m.peers[id], transport.Identity{Cluster: "manual", Node: uint64(id)})
-			_, err := peer.Listen(t.Context(), m.peers[id])
+		m := harness.New(t, 3, harness.Stopped)
+		for _, id := range []int{2, 3} {
+			peer := fakehost.NewEndpoint(t, m.Network.Network, m.Node(id).Address(), transport.Identity{Cluster: "locktest", Node: uint64(id)})
+			_, err := peer.Listen(t.Context(), m.Node(id).Address())
 			require.NoError(t, err)
 			peer.Serve(func(request *transport.Request) {
 				stream, err := request.Accept(nil)
@@ -248,7 +233,7 @@ func TestColdStart_MemberCallFailsIfPeersNeverReport(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 		defer cancel()
-		_, err := m.open(1, hooks.Env{}).TryAcquire(ctx, "key")
+		_, err := m.Node(1).Start().TryAcquire(ctx, "key")
 		require.ErrorIs(t, err, coordinator.ErrUnavailable)
 		require.NoError(t, ctx.Err())
 	})

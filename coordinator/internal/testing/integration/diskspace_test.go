@@ -64,7 +64,7 @@ func TestDiskSpace_OneNodeLow(t *testing.T) {
 
 		// It and its client use another member.
 		for _, n := range []*harness.Node{low, client} {
-			poll(t, "a switch of members", func() bool {
+			testutil.Poll(t, "a switch of members", func() bool {
 				for group := 1; group <= locktest.Groups; group++ {
 					harness.Release(t, n.Acquire(t, c.KeyIn(group, "new")))
 				}
@@ -152,7 +152,7 @@ func TestDiskSpace_AllNodesLow(t *testing.T) {
 		for _, n := range []*harness.Node{c.Node(1), client} {
 			node, ctx := n.Coordinator(), harness.Context(t)
 			// Requests succeed until the process has probed all members.
-			poll(t, "a refusal", func() bool {
+			testutil.Poll(t, "a refusal", func() bool {
 				lease, err := node.Acquire(ctx, "new")
 				if err == nil {
 					harness.Release(t, lease)

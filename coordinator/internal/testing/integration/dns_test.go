@@ -3,11 +3,8 @@ package integration
 import (
 	"context"
 	"fmt"
-	"maps"
 	"net"
-	"path/filepath"
-	"slices"
-	"sync"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -16,171 +13,90 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/tlstest"
 )
 
 // namedCluster is a cluster with TLS and the default timeouts, whose processes find each other
 // through a name server that the test controls.
 type namedCluster struct {
-	t       *testing.T
-	dir     string
-	ca      *tlstest.CA
-	network *memnet.Network
-	groups  int // may be changed before start
-	peers   map[coordinator.NodeID]string
-	members map[coordinator.NodeID]*coordinator.Coordinator
-	kills   map[coordinator.NodeID]func() error
-	clients int
-
-	mu         sync.Mutex
-	addresses  map[coordinator.NodeID]string // where each member listens, and what its name resolves to
-	lookupTime time.Duration
-	lookupErr  error
+	*harness.Cluster
+	t         *testing.T
+	ca        *tlstest.CA
+	roundTrip time.Duration // between the next client and the members
 }
 
-func memberName(id coordinator.NodeID) string    { return fmt.Sprintf("node-%d.test:7400", id) }
-func memberAddress(id coordinator.NodeID) string { return fmt.Sprintf("10.0.0.%d:7400", id) }
-func clientAddress(n int) string                 { return fmt.Sprintf("10.1.0.%d:1", n) }
+func memberName(id int) string    { return fmt.Sprintf("node-%d:7400", id) }
+func memberAddress(id int) string { return fmt.Sprintf("10.0.0.%d:7400", id) }
 
-func newNamedCluster(t *testing.T, size coordinator.NodeID) *namedCluster {
-	c := &namedCluster{
-		t:         t,
-		dir:       t.TempDir(),
-		ca:        tlstest.NewCA(t),
-		network:   memnet.New(1),
-		groups:    1,
-		peers:     map[coordinator.NodeID]string{},
-		members:   map[coordinator.NodeID]*coordinator.Coordinator{},
-		kills:     map[coordinator.NodeID]func() error{},
-		addresses: map[coordinator.NodeID]string{},
-	}
-	for id := coordinator.NodeID(1); id <= size; id++ {
-		c.peers[id] = memberName(id)
-		c.addresses[id] = memberAddress(id)
-	}
-	c.network.SetLookup(c.lookup)
+// newNamedCluster returns a cluster whose members are stopped. By default it has one group.
+func newNamedCluster(t *testing.T, size int, opts ...locktest.Option) *namedCluster {
+	c := &namedCluster{t: t, ca: tlstest.NewCA(t)}
+	useNames := func(o *testcluster.Options) { o.Address = memberAddress }
+	useTLS := locktest.WithConfig(func(node int, cfg *member.Config) {
+		cfg.TLS = c.ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: cfg.Cluster, Node: uint64(node)})
+	})
+	placeClient := harness.Prepare(func(node int, p *testcluster.Process) {
+		if node > size {
+			c.separate(p.Address, c.roundTrip)
+		}
+	})
+	defaults := []locktest.Option{harness.Stopped, harness.DefaultTimeouts, harness.Layout(1, 3), useNames, useTLS, placeClient}
+	c.Cluster = harness.New(t, size, append(defaults, opts...)...)
+	c.setLookup(0, nil)
 	return c
 }
 
-func (c *namedCluster) lookup(ctx context.Context, _, host string) ([]string, error) {
-	var id coordinator.NodeID
-	if _, err := fmt.Sscanf(host, "node-%d.test", &id); err != nil {
-		return nil, err
-	}
-	c.mu.Lock()
-	address, delay, err := c.addresses[id], c.lookupTime, c.lookupErr
-	c.mu.Unlock()
-	select {
-	case <-time.After(delay):
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-	if err != nil {
-		return nil, err
-	}
-	ip, _, err := net.SplitHostPort(address)
-	return []string{ip}, err
-}
-
-func (c *namedCluster) setLookupTime(d time.Duration) { c.setLookup(d, nil) }
-
 // setLookup makes later lookups take d, and then fail with err unless that is nil.
 func (c *namedCluster) setLookup(d time.Duration, err error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.lookupTime = d
-	c.lookupErr = err
-}
-
-// move changes the address of a member that is not running.
-func (c *namedCluster) move(id coordinator.NodeID, address string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.addresses[id] = address
-}
-
-func (c *namedCluster) separateMembers(roundTrip time.Duration) {
-	for _, from := range c.addresses {
-		for _, to := range c.addresses {
-			c.network.Delay(from, to, roundTrip/2, roundTrip/2)
+	c.Network.SetLookup(func(ctx context.Context, _, host string) ([]string, error) {
+		if !wait.Sleep(ctx, d) {
+			return nil, ctx.Err()
 		}
-	}
-}
-
-// open starts a member, which is killed when the test ends.
-func (c *namedCluster) open(id coordinator.NodeID) *coordinator.Coordinator {
-	c.t.Helper()
-	env := hooks.Env{
-		Network:                c.network.Host(c.addresses[id]),
-		DisableLeaderBalancing: true,
-		OnOpen:                 func(controls hooks.Controls) { c.kills[id] = controls.Kill },
-	}
-	m, err := member.Open(hooks.With(context.Background(), env), member.Config{
-		Dir:      filepath.Join(c.dir, fmt.Sprint(id)),
-		Cluster:  "named",
-		NodeID:   id,
-		Peers:    c.peers,
-		Groups:   c.groups,
-		Replicas: 3,
-		TLS:      c.ca.Issue(c.t, c.t.TempDir(), tlstest.CertSpec{Cluster: "named", Node: uint64(id)}),
+		if err != nil {
+			return nil, err
+		}
+		return []string{strings.Replace(host, "node-", "10.0.0.", 1)}, nil
 	})
-	require.NoError(c.t, err)
-	c.members[id] = m
-	c.t.Cleanup(func() { c.kill(id) })
-	return m
 }
 
-func (c *namedCluster) kill(id coordinator.NodeID) { require.NoError(c.t, c.kills[id]()) }
+// separate puts an address at the given distance from every member.
+func (c *namedCluster) separate(address string, roundTrip time.Duration) {
+	for _, n := range c.Nodes() {
+		c.Network.Delay(address, memberAddress(n.ID()), roundTrip/2, roundTrip/2)
+		c.Network.Delay(memberAddress(n.ID()), address, roundTrip/2, roundTrip/2)
+	}
+}
 
-// start opens all members and waits until they are ready.
-func (c *namedCluster) start() {
+// start starts the members at the given distance from each other, and waits until they are ready.
+func (c *namedCluster) start(roundTrip time.Duration) {
 	c.t.Helper()
-	for id := range c.peers {
-		c.open(id)
+	for _, n := range c.Nodes() {
+		c.separate(memberAddress(n.ID()), roundTrip)
+		n.Start()
 	}
-	for _, m := range c.members {
-		require.NoError(c.t, m.WaitReady(harness.Context(c.t)))
-	}
+	require.NoError(c.t, c.WaitReady(harness.Context(c.t)))
 }
-
-// leader returns the leader of group 1, according to node 1.
-func (c *namedCluster) leader() coordinator.NodeID { return c.members[1].Status().Groups[0].Leader }
 
 // connect starts a client at the given distance from every member. The default seeds are the
 // members' names.
 func (c *namedCluster) connect(roundTrip time.Duration, seeds ...string) *coordinator.Coordinator {
 	c.t.Helper()
-	c.clients++
-	self := clientAddress(c.clients)
-	for _, address := range c.addresses {
-		c.network.Delay(self, address, roundTrip/2, roundTrip/2)
-		c.network.Delay(address, self, roundTrip/2, roundTrip/2)
-	}
 	if seeds == nil {
-		seeds = slices.Collect(maps.Values(c.peers))
+		for _, n := range c.Nodes() {
+			seeds = append(seeds, memberName(n.ID()))
+		}
 	}
-	var kill func() error
-	env := hooks.Env{Network: c.network.Host(self), OnOpen: func(controls hooks.Controls) { kill = controls.Kill }}
-	client, err := coordinator.Connect(hooks.With(context.Background(), env), coordinator.ClientConfig{
-		Cluster: "named",
-		Seeds:   seeds,
-		TLS:     c.ca.Issue(c.t, c.t.TempDir(), tlstest.CertSpec{Cluster: "named", Client: "app"}),
-	})
-	require.NoError(c.t, err)
-	c.t.Cleanup(func() { require.NoError(c.t, kill()) })
-	return client
-}
-
-// requireUsesOwnReplica asserts that a member's replica takes part in group 1.
-func (c *namedCluster) requireUsesOwnReplica(id coordinator.NodeID) {
-	c.t.Helper()
-	key := fmt.Sprint("key-of-", id)
-	harness.Release(c.t, mustTryAcquire(c.t, c.members[id], key))
-	require.Equal(c.t, id, c.members[id].Status().Groups[0].Via)
+	c.roundTrip = roundTrip
+	return c.AddClient(func(cfg *coordinator.ClientConfig) {
+		cfg.Seeds = seeds
+		cfg.TTL = coordinator.DefaultTTL
+		cfg.TLS = c.ca.Issue(c.t, c.t.TempDir(), tlstest.CertSpec{Cluster: cfg.Cluster, Client: "app"})
+	}).Coordinator()
 }
 
 func mustTryAcquire(t *testing.T, c *coordinator.Coordinator, key string) *coordinator.Lease {
@@ -194,13 +110,13 @@ func TestDNS_SlowLookupsDelayStartOnce(t *testing.T) {
 	for _, lookupTime := range []time.Duration{5 * time.Second, 10 * time.Second, 20 * time.Second} {
 		runInBubble(t, lookupTime.String(), func(t *testing.T) {
 			c := newNamedCluster(t, 3)
-			c.setLookupTime(lookupTime)
+			c.setLookup(lookupTime, nil)
 			start := time.Now()
-			for id := range c.peers {
-				c.open(id)
+			for _, n := range c.Nodes() {
+				n.Start()
 			}
-			harness.Parallel(len(c.members), func(i int) {
-				_, err := c.members[coordinator.NodeID(i+1)].TryAcquire(harness.Context(t), fmt.Sprint("key-", i))
+			harness.Parallel(len(c.Nodes()), func(i int) {
+				_, err := c.Node(i+1).Coordinator().TryAcquire(harness.Context(t), fmt.Sprint("key-", i))
 				assert.NoError(t, err)
 			})
 			t.Logf("the members took %v", time.Since(start))
@@ -227,22 +143,22 @@ func TestDNS_RunningClusterSurvivesFailure(t *testing.T) {
 	for name, failure := range dnsFailures {
 		runInBubble(t, name, func(t *testing.T) {
 			c := newNamedCluster(t, 3)
-			c.start()
-			leader := c.leader()
+			c.start(0)
+			leader := c.Leader("key")
 			client := c.connect(0, memberName(leader))
 			lease := mustTryAcquire(t, client, "held")
 			c.setLookup(failure.after, failure.err)
 
-			for _, to := range c.addresses {
-				for _, from := range append(slices.Collect(maps.Values(c.addresses)), clientAddress(1)) {
-					c.network.Partition(from, to) // resets the connections
+			for _, to := range c.Nodes() {
+				for _, from := range append(c.Cluster.Cluster.Nodes(), c.Clients()...) {
+					c.Partition(from.ID(), to.ID()) // resets the connections
 				}
 			}
-			c.network.HealAll()
+			c.Network.Network.HealAll() // leaves the name server as it is
 			harness.Release(t, mustTryAcquire(t, client, "key"))
 
 			// The client has never dialed the other members.
-			c.kill(leader)
+			c.Node(leader).Kill()
 			mustTryAcquire(t, client, "key")
 			time.Sleep(coordinator.DefaultTTL)
 			harness.RequireHeld(t, lease)
@@ -255,50 +171,15 @@ func TestDNS_MemberRestartsDuringFailure(t *testing.T) {
 	for name, failure := range dnsFailures {
 		runInBubble(t, name, func(t *testing.T) {
 			c := newNamedCluster(t, 3)
-			c.start()
+			c.start(0)
 			c.setLookup(failure.after, failure.err)
-			c.kill(3)
-			c.open(3)
+			c.Node(3).Kill()
+			c.Node(3).Start()
 			time.Sleep(failure.after + defaultResponseTimeout)
-			c.kill(2) // the quorum now needs node 3
-			require.NoError(t, c.members[3].WaitReady(harness.Context(t)))
-			c.requireUsesOwnReplica(3)
-		})
-	}
-}
-
-func TestDNS_MembersMove(t *testing.T) {
-	const lookupTime = 5 * time.Second
-	for name, move := range map[string]func(*namedCluster){
-		"old_address_is_silent": func(c *namedCluster) {
-			c.move(2, "10.0.1.2:7400")
-			c.move(3, "10.0.1.3:7400")
-			c.network.Isolate(memberAddress(2))
-			c.network.Isolate(memberAddress(3))
-		},
-		"old_address_is_another_member": func(c *namedCluster) {
-			c.move(2, memberAddress(3))
-			c.move(3, memberAddress(2))
-		},
-	} {
-		runInBubble(t, name, func(t *testing.T) {
-			c := newNamedCluster(t, 3)
-			c.start()
-			client := c.connect(0, memberName(2))
-			harness.Release(t, mustTryAcquire(t, client, "key"))
-			c.setLookupTime(lookupTime)
-			c.kill(2)
-			c.kill(3)
-			move(c)
-			c.open(2)
-			c.open(3)
-			time.Sleep(3 * lookupTime)
-			for id := range c.members {
-				c.requireUsesOwnReplica(id)
-			}
-			c.kill(1)
-			require.NoError(t, client.WaitReady(harness.Context(t)))
-			mustTryAcquire(t, client, "key")
+			c.Node(2).Kill() // the quorum now needs node 3
+			require.NoError(t, c.Node(3).Coordinator().WaitReady(harness.Context(t)))
+			harness.Release(t, mustTryAcquire(t, c.Node(3).Coordinator(), "key"))
+			require.Equal(t, 1, servedBy(c.Node(3), c.Node(3)))
 		})
 	}
 }
@@ -306,8 +187,8 @@ func TestDNS_MembersMove(t *testing.T) {
 func TestDNS_CloseDoesNotWaitForLookup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newNamedCluster(t, 3)
-		c.setLookupTime(time.Hour)
-		for _, process := range []*coordinator.Coordinator{c.open(1), c.connect(0)} {
+		c.setLookup(time.Hour, nil)
+		for _, process := range []*coordinator.Coordinator{c.Node(1).Start(), c.connect(0)} {
 			result := harness.Go(func() error {
 				_, err := process.TryAcquire(context.Background(), "key")
 				return err

@@ -2,7 +2,6 @@ package integration
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -51,21 +50,4 @@ func TestFailover_DoesNotWaitForTimeouts(t *testing.T) {
 			require.Zero(t, c.Stats().ExpiriesProposed)
 		})
 	}
-}
-
-func TestFailover_RejectedFollowerKeepsLeader(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		c := harness.New(t, 3, harness.Layout(1, 0))
-		c.MoveAllLeaders(t, 3)
-		time.Sleep(time.Second)
-		term := c.Node(3).GroupStatus("key").Term
-		c.Partition(1, 3)
-		c.Partition(3, 1)
-		time.Sleep(30 * locktest.ElectionTimeout)
-		c.Heal()
-		time.Sleep(3 * locktest.ElectionTimeout)
-		require.Equal(t, term, c.Node(3).GroupStatus("key").Term)
-	})
 }

@@ -32,7 +32,7 @@ func leadersOf(n *harness.Node) (leaders nodeIDs, terms []uint64) {
 func waitSharedLeader(t *testing.T, n *harness.Node, old coordinator.NodeID) coordinator.NodeID {
 	t.Helper()
 	var leaders nodeIDs
-	poll(t, "one leader", func() bool {
+	testutil.Poll(t, "one leader", func() bool {
 		leaders, _ = leadersOf(n)
 		return len(slices.Compact(leaders)) == 1 && leaders[0] != 0 && leaders[0] != old
 	})
@@ -96,7 +96,7 @@ func TestLeaders_SharedByReplicaSet(t *testing.T) {
 	runInBubble(t, "close, with a low disk elsewhere", func(t *testing.T) {
 		c := start(t)
 		c.Node(2).SetDiskFree(0)
-		poll(t, "the low disk", func() bool { return c.Node(2).Status().Member.DiskErr != nil })
+		testutil.Poll(t, "the low disk", func() bool { return c.Node(2).Status().Member.DiskErr != nil })
 		time.Sleep(locktest.ElectionTimeout) // until its peers know
 		c.Node(1).Close()
 		require.EqualValues(t, 3, waitSharedLeader(t, c.Node(3), 1))

@@ -15,6 +15,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
@@ -22,7 +23,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
-	"github.com/palisade-go/palisade/transport"
 )
 
 // The tests in this file measure the whole process, so they do not run in parallel.
@@ -31,22 +31,13 @@ import (
 func TestLeak_CloseAndShutdown(t *testing.T) {
 	testutil.Integration(t)
 	rounds := testutil.ByTier(0, 2, 20)
-	dir := t.TempDir()
-	peers := make(map[coordinator.NodeID]string)
-	for i, address := range testutil.ReserveAddrs(t, 3) {
-		peers[coordinator.NodeID(i+1)] = address
-	}
+	cluster := newTCPCluster(t, harness.Stopped)
 	baseline := goleak.IgnoreCurrent()
 	files := openFiles(t)
 	for round := range rounds {
 		var nodes []*coordinator.Coordinator
-		for id, address := range peers {
-			c, err := member.Open(harness.Context(t), member.Config{
-				Dir: filepath.Join(dir, fmt.Sprintf("node-%d", id)), Cluster: "leaving", NodeID: id, Peers: peers, TLS: transport.Insecure,
-				Listen: address, Groups: 2, ElectionTimeout: realTimeElectionTimeout, TTL: realTimeTTL,
-			})
-			require.NoError(t, err, "round %d", round)
-			nodes = append(nodes, c)
+		for _, n := range cluster.Nodes() {
+			nodes = append(nodes, n.Start())
 		}
 		var leases []*coordinator.Lease
 		for _, c := range nodes {
@@ -63,12 +54,12 @@ func TestLeak_CloseAndShutdown(t *testing.T) {
 			}
 			stop = func(c *coordinator.Coordinator) error { return c.Shutdown(harness.Context(t)) }
 		}
-		stopAll(t, nodes, stop)
+		harness.Parallel(len(nodes), func(i int) { assert.NoError(t, stop(nodes[i])) })
 		require.NoError(t, goleak.Find(baseline), "goroutines after round %d", round)
 		requireFiles(t, files, "round %d", round)
-		for id, address := range peers {
-			l, err := net.Listen("tcp", address)
-			require.NoError(t, err, "the port of node %d after round %d", id, round)
+		for _, n := range cluster.Nodes() {
+			l, err := net.Listen("tcp", n.Address())
+			require.NoError(t, err, "the port of node %d after round %d", n.ID(), round)
 			require.NoError(t, l.Close())
 		}
 	}

@@ -3,20 +3,13 @@ package integration
 import (
 	"context"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
-	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/coordinator/recovery"
 	"github.com/palisade-go/palisade/internal/testutil"
-	"github.com/palisade-go/palisade/internal/tlstest"
-	"github.com/palisade-go/palisade/token"
-	"github.com/palisade-go/palisade/transport"
 )
 
 // Node 1 leads while the state is created. Node 3 leads afterwards and must run the timers.
@@ -115,128 +108,6 @@ func TestLockState_SurvivesFaults(t *testing.T) {
 			}
 		})
 	}
-}
-
-func TestWatch_ResumesAndNeverGoesBackwards(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
-	// The watch is served by n, and other stays healthy.
-	for name, fault := range map[string]func(t *testing.T, c *harness.Cluster, n, other *harness.Node){
-		"killed": func(_ *testing.T, _ *harness.Cluster, n, _ *harness.Node) { n.Kill() },
-		"partitioned": func(_ *testing.T, c *harness.Cluster, n, other *harness.Node) { // only from its peers
-			for _, peer := range []int{other.ID(), other.ID()%3 + 1} {
-				c.BlackHole(n.ID(), peer)
-				c.BlackHole(peer, n.ID())
-			}
-		},
-		"removed": func(t *testing.T, c *harness.Cluster, n, other *harness.Node) {
-			c.AddMember(t, other.Coordinator())
-			require.NoError(t, other.Coordinator().WaitReconciled(harness.Context(t)))
-			require.NoError(t, other.Coordinator().RemoveMember(harness.Context(t), coordinator.NodeID(n.ID())))
-			require.NoError(t, other.Coordinator().WaitReconciled(harness.Context(t)))
-		},
-		"recovered": func(t *testing.T, c *harness.Cluster, n, _ *harness.Node) {
-			harness.Recover(t, n.Coordinator(), recovery.Options{Epoch: 1, HoldersStopped: true})
-		},
-	} {
-		runInBubble(t, name, func(t *testing.T) {
-			c := newRecoveryCluster(t)
-			client := c.AddClient()
-			// Readers are only added, so the newest token identifies the state.
-			states, ctx := make(chan token.Token, 16), harness.Context(t)
-			done := harness.Go(func() error {
-				defer close(states)
-				for set, err := range client.Coordinator().Watch(ctx, "key") {
-					if err != nil {
-						return err
-					}
-					if n := len(set.Holders); n > 0 {
-						states <- set.Holders[n-1].Token
-					}
-				}
-				return nil
-			})
-			addReaders := func(n *harness.Node) {
-				for range 3 {
-					require.Equal(t, n.Acquire(t, "key", coordinator.WithShared()).Token(), harness.Receive(t, states))
-				}
-			}
-			addReaders(c.Node(1))
-			n := c.Node(int(client.GroupStatus("key").Via))
-			other := c.Node(n.ID()%3 + 1)
-			fault(t, c, n, other)
-			addReaders(other)
-
-			// Offer the watch only the member that is behind.
-			if name == "partitioned" {
-				c.Partition(client.ID(), other.ID())
-				c.Partition(client.ID(), other.ID()%3+1)
-				c.WaitFor(t, func() bool { return client.Coordinator().Ready() != nil })
-				c.Heal()
-				addReaders(other)
-			}
-			client.Close()
-			require.ErrorIs(t, harness.Receive(t, done), coordinator.ErrClosed)
-			require.Empty(t, states)
-		})
-	}
-}
-
-// Interrupted acquires and dead holders leaked permits in Curator (CURATOR-315, 462 and 595).
-func TestSemaphore_NoPermitLeaks(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		c, rng, permit := newRecoveryCluster(t), harness.Rand(t), coordinator.WithPermits(1, 3)
-		client, dead := c.AddClient(), c.AddClient()
-		dead.Acquire(t, "key", permit, coordinator.WithTTL(locktest.MinTTL))
-		dead.Kill()
-		client.Acquire(t, "renewed")
-		harness.Release(t, client.Acquire(t, "key", permit))
-		delayLinks(c, time.Millisecond)
-		var timeouts [8][25]time.Duration
-		for i := range 200 {
-			timeouts[i%8][i/8] = 10 * time.Microsecond << rng.IntN(13)
-		}
-		harness.Parallel(len(timeouts), func(i int) {
-			for _, timeout := range timeouts[i] {
-				ctx, cancel := context.WithTimeout(t.Context(), timeout)
-				if lease, err := client.Coordinator().Acquire(ctx, "key", permit); err == nil {
-					_ = lease.ReleaseAsync()
-				}
-				cancel()
-			}
-		})
-		crashAndRestart(t, c)
-		// The live client renews its session, so expiry cannot hide a permit that it leaked.
-		client.Acquire(t, "key", coordinator.WithPermits(3, 3))
-	})
-}
-
-func TestRevoke_ClientNeedsAdminCertificate(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		ca := tlstest.NewCA(t)
-		issue := func(spec tlstest.CertSpec) transport.TLS {
-			spec.Cluster = "locktest"
-			return ca.Issue(t, t.TempDir(), spec)
-		}
-		c := harness.New(t, 3, locktest.WithConfig(func(_ int, cfg *member.Config) {
-			cfg.TLS = issue(tlstest.CertSpec{Node: uint64(cfg.NodeID)})
-		}))
-		app := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.TLS = issue(tlstest.CertSpec{Client: "app"}) })
-		admin := c.AddClient(func(cfg *coordinator.ClientConfig) {
-			cfg.TLS = issue(tlstest.CertSpec{Client: "ops", Admin: true})
-			cfg.Instance = "pod"
-		})
-		lease := c.Node(1).Acquire(t, "key")
-		require.ErrorIs(t, revoke(t, app, lease), coordinator.ErrPermissionDenied)
-		require.False(t, app.Inspect(t, "key").Holder.Revoked)
-		require.NoError(t, revoke(t, admin, lease))
-		harness.Receive(t, lease.Done())
-		require.ErrorContains(t, lease.Err(), "by client ops/pod: stuck")
-	})
 }
 
 func revoke(t *testing.T, n *harness.Node, lease *coordinator.Lease) error {

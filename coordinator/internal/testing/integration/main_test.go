@@ -4,9 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"maps"
 	"net"
-	"path/filepath"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -15,12 +13,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/internal/memnet"
-	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -52,17 +47,6 @@ func runInBubble(t *testing.T, name string, f func(*testing.T)) {
 	})
 }
 
-// poll sleeps until cond returns true. Unlike Cluster.WaitFor, it allows cond to take locks.
-// WaitFor checks again after every log entry, so such a cond would keep virtual time
-// from passing.
-func poll(t *testing.T, description string, cond func() bool) {
-	t.Helper()
-	const interval = 20 * time.Millisecond
-	for deadline := time.Now().Add(harness.Timeout); !cond(); time.Sleep(interval) {
-		require.True(t, time.Now().Before(deadline), "timed out waiting for %s", description)
-	}
-}
-
 // requireGrantedByExpiry asserts that the requests are granted between one and two TTLs
 // after start.
 func requireGrantedByExpiry(t *testing.T, start time.Time, requests ...*harness.Pending) {
@@ -88,55 +72,6 @@ func delayLinks(c *harness.Cluster, latency time.Duration) {
 			}
 		}
 	}
-}
-
-// manualCluster is a three-node cluster whose nodes the test opens one at a time,
-// with hooks that locktest does not expose.
-type manualCluster struct {
-	t       *testing.T
-	dir     string
-	network *memnet.Network // nil for TCP
-	peers   map[coordinator.NodeID]string
-}
-
-func newManualCluster(t *testing.T, tcp bool) *manualCluster {
-	m := &manualCluster{t: t, dir: t.TempDir(), peers: make(map[coordinator.NodeID]string)}
-	addresses := []string{"node-1:7400", "node-2:7400", "node-3:7400"}
-	if tcp {
-		addresses = testutil.ReserveAddrs(t, len(addresses))
-	} else {
-		m.network = memnet.New(1)
-	}
-	for i, address := range addresses {
-		m.peers[coordinator.NodeID(i+1)] = address
-	}
-	return m
-}
-
-func (m *manualCluster) nodeDir(id coordinator.NodeID) string {
-	return filepath.Join(m.dir, fmt.Sprintf("node-%d", id))
-}
-
-// open starts a node and closes it during test cleanup.
-func (m *manualCluster) open(id coordinator.NodeID, env hooks.Env, changes ...func(*member.Config)) *coordinator.Coordinator {
-	m.t.Helper()
-	cfg := member.Config{
-		Dir: m.nodeDir(id), Cluster: "manual", NodeID: id, Peers: maps.Clone(m.peers), TLS: transport.Insecure,
-		Groups: locktest.Groups, ElectionTimeout: locktest.ElectionTimeout, TTL: harness.TTL,
-	}
-	if m.network == nil {
-		useRealTime(&cfg)
-	}
-	for _, change := range changes {
-		change(&cfg)
-	}
-	if m.network != nil && env.Network == nil {
-		env.Network = m.network.Host(cfg.Peers[id])
-	}
-	c, err := member.Open(hooks.With(context.Background(), env), cfg)
-	require.NoError(m.t, err)
-	m.t.Cleanup(func() { require.NoError(m.t, c.Close()) })
-	return c
 }
 
 // serviceNetwork calls beforeWrite before each write on the connections that a process dials to one
@@ -183,23 +118,6 @@ func (c *serviceConn) Write(p []byte) (int, error) {
 func (c *serviceConn) Close() error {
 	c.cancel()
 	return c.Conn.Close()
-}
-
-// stopAll stops the nodes concurrently, so that their waits for a quorum overlap.
-func stopAll(t *testing.T, nodes []*coordinator.Coordinator, stop func(*coordinator.Coordinator) error) {
-	harness.Parallel(len(nodes), func(i int) {
-		if err := stop(nodes[i]); err != nil {
-			t.Errorf("stop node %d: %v", nodes[i].Status().NodeID, err)
-		}
-	})
-}
-
-// waitElection waits until node sees a term greater than term in the key's group,
-// and returns the difference.
-func waitElection(t *testing.T, c *harness.Cluster, node int, key string, term uint64) uint64 {
-	t.Helper()
-	c.WaitFor(t, func() bool { return c.Node(node).GroupStatus(key).Term > term })
-	return c.Node(node).GroupStatus(key).Term - term
 }
 
 // framesSent returns the number of frames that three members have sent each other.

@@ -16,8 +16,8 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/topology"
@@ -191,39 +191,29 @@ func TestMembership_ConcurrentAdmins(t *testing.T) {
 
 // learnerCluster has one group, and can stop a new replica before it catches up.
 type learnerCluster struct {
-	*manualCluster
+	*harness.Cluster
 	addLearner *harness.Gate
-	nodes      map[coordinator.NodeID]*coordinator.Coordinator
 }
 
 func newLearnerCluster(t *testing.T) *learnerCluster {
-	c := &learnerCluster{newManualCluster(t, false), harness.NewGate(), map[coordinator.NodeID]*coordinator.Coordinator{}}
-	for id := range c.peers {
-		c.start(id)
-	}
-	for _, n := range c.nodes {
-		nextToken(t, n)
-	}
-	return c
-}
-
-func (c *learnerCluster) start(id coordinator.NodeID) {
-	c.nodes[id] = c.open(id, hooks.Env{OnStep: func(step string) {
-		if step == string(catalog.AddLearner) {
-			c.addLearner.Pass()
+	addLearner := harness.NewGate()
+	c := harness.New(t, 3, harness.Layout(1, 0), locktest.WithLeaderBalancing(), harness.Prepare(func(_ int, p *testcluster.Process) {
+		p.Env.OnStep = func(step string) {
+			if step == string(catalog.AddLearner) {
+				addLearner.Pass()
+			}
 		}
-	}}, func(cfg *member.Config) { cfg.Groups = 1 })
+	}))
+	return &learnerCluster{c, addLearner}
 }
-
-func (c *learnerCluster) stop(id coordinator.NodeID) { require.NoError(c.t, c.nodes[id].Close()) }
 
 // failLearner starts a node and stops it just as the leader adds it as a learner.
-func (c *learnerCluster) failLearner(id coordinator.NodeID) {
+func (c *learnerCluster) failLearner(t *testing.T, id int) {
 	c.addLearner.Close()
 	defer c.addLearner.Open()
-	c.start(id)
-	c.addLearner.WaitBlocked(c.t)
-	c.stop(id)
+	c.Node(id).Restart()
+	c.addLearner.WaitBlocked(t)
+	c.Node(id).Close()
 }
 
 func TestMembership_FailedJoinCostsNoAvailability(t *testing.T) {
@@ -231,18 +221,18 @@ func TestMembership_FailedJoinCostsNoAvailability(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, ctx := newLearnerCluster(t), harness.Context(t)
-		admin := c.nodes[1]
-		c.peers[4] = "node-4:7400"
-		require.NoError(t, admin.AddMember(ctx, 4, c.peers[4]))
+		admin := c.Node(1).Coordinator()
+		c.AddNode().Close()
+		require.NoError(t, admin.AddMember(ctx, 4, c.Node(4).Address()))
 		require.NoError(t, admin.AddMember(ctx, 5, "never-starts:7400"))
-		c.failLearner(4)
+		c.failLearner(t, 4)
 		requireBlocks(t, admin.WaitReconciled)
 		waitCluster(t, admin, func(info topology.Cluster) bool {
 			pending := fmt.Sprint(info.Pending)
 			return strings.Contains(pending, "node 4 is unreachable") && strings.Contains(pending, "node 5 does not respond")
 		})
 
-		c.stop(3)
+		c.Node(3).Close()
 		nextToken(t, admin)
 		info := waitCluster(t, admin, confirmed)
 		require.Equal(t, nodeIDs{4}, info.Groups[0].Learners)
@@ -260,24 +250,24 @@ func TestMembership_OldDiskRestoresQuorum(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newLearnerCluster(t)
-		admin, dir := c.nodes[1], c.nodeDir(3)
-		c.stop(3)
+		admin, dir := c.Node(1).Coordinator(), c.Node(3).Dir()
+		c.Node(3).Close()
 		require.NoError(t, os.Rename(dir, dir+".old"))
 		require.NoError(t, admin.ReplaceMember(harness.Context(t), 3))
-		c.failLearner(3)
+		c.failLearner(t, 3)
 		requireBlocks(t, admin.WaitReconciled)
 		before := nextToken(t, admin)
-		c.stop(2)
+		c.Node(2).Close()
 		requireBlocks(t, admin.WaitReady)
 
 		require.NoError(t, errors.Join(os.Rename(dir, dir+".new"), os.Rename(dir+".old", dir)))
-		c.start(3)
+		c.Node(3).Restart()
 		require.Greater(t, nextToken(t, admin), before)
 
-		c.start(2)
-		c.stop(3)
+		c.Node(2).Restart()
+		c.Node(3).Close()
 		require.NoError(t, errors.Join(os.RemoveAll(dir), os.Rename(dir+".new", dir)))
-		c.start(3)
+		c.Node(3).Restart()
 		requireVoters(t, admin, 1, 2, 3)
 	})
 }
@@ -286,27 +276,33 @@ func TestMembership_DefaultSingleNodeGrows(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		m, ctx := newManualCluster(t, false), harness.Context(t)
-		first := m.open(1, hooks.Env{}, func(cfg *member.Config) { *cfg = member.Config{Dir: cfg.Dir} })
+		m, ctx := harness.New(t, 3, harness.Stopped), harness.Context(t)
+		alone := true
+		first := m.Node(1).Start(func(cfg *member.Config) {
+			if alone {
+				*cfg = member.Config{Dir: cfg.Dir}
+			}
+		})
 		before := nextToken(t, first)
-		err := first.AddMember(ctx, 2, m.peers[2])
+		err := first.AddMember(ctx, 2, m.Node(2).Address())
 		require.ErrorIs(t, err, coordinator.ErrInvalid)
 		require.ErrorContains(t, err, `restart it with Cluster "single", Peers and TLS`)
 		require.NoError(t, first.Close())
 
-		open := func(id coordinator.NodeID) *coordinator.Coordinator {
-			return m.open(id, hooks.Env{}, func(cfg *member.Config) {
+		alone = false
+		open := func(id int) *coordinator.Coordinator {
+			return m.Node(id).Start(func(cfg *member.Config) {
 				cfg.Cluster, cfg.Join = "single", true
-				cfg.Peers = map[coordinator.NodeID]string{1: m.peers[1], id: m.peers[id]}
+				cfg.Peers = map[coordinator.NodeID]string{1: cfg.Peers[1], cfg.NodeID: cfg.Peers[cfg.NodeID]}
 			})
 		}
 		first, second, third := open(1), open(2), open(3)
 		lease, err := second.Acquire(ctx, "held") // before it is a member
 		require.NoError(t, err)
-		require.NoError(t, second.AddMember(ctx, 2, m.peers[2]))
-		require.NoError(t, first.AddMember(ctx, 3, m.peers[3]))
+		require.NoError(t, second.AddMember(ctx, 2, m.Node(2).Address()))
+		require.NoError(t, first.AddMember(ctx, 3, m.Node(3).Address()))
 		requireVoters(t, first, 1, 2, 3)
-		require.Equal(t, m.peers[1], waitCluster(t, third, confirmed).Members[0].Address)
+		require.Equal(t, m.Node(1).Address(), waitCluster(t, third, confirmed).Members[0].Address)
 
 		require.NoError(t, first.Close())
 		require.Greater(t, nextToken(t, third), before)

@@ -12,7 +12,6 @@ import (
 
 	"github.com/fxamacker/cbor/v2"
 
-	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -31,11 +30,6 @@ type nextVersion struct {
 	handshakes, responses, reports atomic.Int64
 	// Additions that were received from processes of the next version.
 	requestFields, ops, events atomic.Int64
-}
-
-// env returns the environment of a process that has the next version.
-func (v *nextVersion) env(network transport.Network) hooks.Env {
-	return hooks.Env{ProtocolVersion: protocol.Version + 1, Network: &nextNetwork{Network: network, next: v}}
 }
 
 // The parts of the wire formats that the translation needs; see packages transport and wire.

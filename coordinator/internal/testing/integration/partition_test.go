@@ -2,7 +2,6 @@ package integration
 
 import (
 	"context"
-	"fmt"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -180,29 +179,6 @@ func TestPartition_LossHandlerDoesNotBlock(t *testing.T) {
 	})
 }
 
-func TestPartition_RenewalIsRetried(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		c := harness.New(t, 3)
-		ctx := harness.Context(t)
-		require.NoError(t, c.MoveLeader(ctx, "key", 2))
-		lease := c.Node(1).Acquire(t, "key")
-		c.BlackHole(1, 2)
-		c.BlackHole(1, 3)
-		harness.Receive(t, lease.AtRisk())
-		require.Equal(t, coordinator.StateAtRisk, lease.State())
-		require.True(t, lease.Held())
-		c.WaitLinkDropped(t, 1, 2)
-		c.Heal()
-		c.WaitFor(t, func() bool { return lease.State() == coordinator.StateActive })
-		harness.RequireHeld(t, lease)
-		counters := c.Node(1).Counters()
-		require.NotZero(t, counters.RenewFailures)
-		require.NotZero(t, counters.Retries)
-	})
-}
-
 // One group of a lease set becomes unreachable while the other keeps renewing.
 // The whole set is lost, but the reachable key stays held until Release.
 func TestPartition_LeaseSetLosesOneGroup(t *testing.T) {
@@ -230,7 +206,7 @@ func TestPartition_LeaseSetLosesOneGroup(t *testing.T) {
 		<-set.AtRisk()
 		require.ErrorIs(t, set.Err(), coordinator.ErrLeaseLost)
 		require.Equal(t, losses+1, bridge.CountersOf(node).LostRenewalTimeout)
-		c.WaitLinkDropped(t, 1, 3)
+		c.WaitDropped(t, 3)
 		for _, key := range []string{kept, lost} {
 			got, ok := set.Token(key)
 			require.True(t, ok)
@@ -277,43 +253,6 @@ func TestPartition_RequestIDIsReusableAfterLoss(t *testing.T) {
 	})
 }
 
-// A release is retried in the background, and the key stays locked until it
-// commits.
-func TestPartition_ReleaseIsLost(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		c := harness.New(t, 3)
-		ctx := harness.Context(t)
-		n := c.Node(1)
-		require.NoError(t, c.MoveLeader(ctx, "key", 2))
-		first := n.Acquire(t, "key")
-		second := c.Node(2).StartAcquire(t, "key")
-		n.WaitQueueLen(t, "key", 1)
-		c.BlackHole(1, 2)
-		c.BlackHole(1, 3)
-		dropped := c.Traffic(1, 2).Dropped
-		releasing, cancel := context.WithCancel(ctx)
-		released := make(chan error, 1)
-		go func() { released <- first.Release(releasing) }()
-		harness.Receive(t, first.Done())
-		c.WaitFor(t, func() bool { return c.Traffic(1, 2).Dropped > dropped })
-		cancel()
-		err := <-released
-		require.ErrorIs(t, err, context.Canceled)
-		require.Equal(t, coordinator.OutcomeUnknown, harness.Outcome(t, err))
-		require.Equal(t, coordinator.StateReleasing, first.State())
-		require.Equal(t, first.Token(), c.Node(2).Inspect(t, "key").Holder.Token)
-		second.RequireBlocked()
-		c.Heal()
-		require.Greater(t, second.Lease().Token(), first.Token())
-		c.WaitFor(t, func() bool { return first.State() == coordinator.StateReleased })
-		require.Zero(t, c.Stats().ExpiriesProposed)
-		harness.Release(t, second.Lease())
-		c.WaitIdle(t)
-	})
-}
-
 func TestPartition_ReleaseWaitsAtMostOneTTL(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
@@ -329,73 +268,5 @@ func TestPartition_ReleaseWaitsAtMostOneTTL(t *testing.T) {
 		require.ErrorContains(t, err, "4.8s")
 		require.Equal(t, coordinator.OutcomeUnknown, harness.Outcome(t, err))
 		require.NoError(t, node.Shutdown(context.Background()))
-	})
-}
-
-// A waiter cancels while its grant is in flight. Its node must release the key so
-// that the next waiter gets it.
-func TestPartition_GrantToCanceledWaiterIsReleased(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		c := harness.New(t, 3)
-		require.NoError(t, c.MoveLeader(harness.Context(t), "key", 1))
-		lease := c.Node(1).Acquire(t, "key")
-		canceled := c.Node(2).StartAcquire(t, "key")
-		c.Node(1).WaitQueueLen(t, "key", 1)
-		next := c.Node(3).StartAcquire(t, "key")
-		c.Node(1).WaitQueueLen(t, "key", 2)
-		c.BlackHole(1, 2) // node 2 misses the grant
-		c.BlackHole(3, 2)
-		harness.Release(t, lease)
-		require.Equal(t, lease.Token()+1, c.Node(1).Inspect(t, "key").Holder.Token)
-		canceled.RequireBlocked()
-		canceled.Cancel()
-		require.ErrorIs(t, canceled.Err(), context.Canceled)
-		c.WaitLinkDropped(t, 1, 2)
-		c.Heal()
-		require.Equal(t, lease.Token()+2, next.Lease().Token())
-		require.Zero(t, c.Stats().ExpiriesProposed)
-	})
-}
-
-// A node hands a key to its own consecutive waiters without waiting for a commit,
-// but never skips a waiter on another node.
-func TestHandoff_PreservesQueueOrder(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		c := harness.New(t, 3)
-		ctx := harness.Context(t)
-		require.NoError(t, c.MoveLeader(ctx, "key", 2))
-		require.NoError(t, c.WaitReady(ctx)) // a switch of members can skip the events that allow a handoff
-		first := c.Node(1).Acquire(t, "key")
-		var waiters []*harness.Pending
-		for i, node := range []int{1, 1, 2, 1} {
-			waiters = append(waiters, c.Node(node).StartAcquire(t, "key", coordinator.WithRequestID(fmt.Sprint(i))))
-			c.Node(1).WaitQueueLen(t, "key", i+1)
-		}
-		c.Isolate(1)
-		require.NoError(t, first.ReleaseAsync())
-		second := waiters[0].Lease()
-		require.Greater(t, second.Token(), first.Token())
-		require.Equal(t, first.Token(), c.Node(2).Inspect(t, "key").Holder.Token) // not committed yet
-		require.NoError(t, second.ReleaseAsync())
-		third := waiters[1].Lease()
-		require.Greater(t, third.Token(), second.Token())
-		require.NoError(t, third.ReleaseAsync())
-		waiters[3].RequireBlocked()
-		waiters[2].RequireBlocked()
-
-		c.Heal()
-		fourth := waiters[2].Lease()
-		require.Greater(t, fourth.Token(), third.Token())
-		waiters[3].RequireBlocked()
-		harness.Release(t, fourth)
-		fifth := waiters[3].Lease()
-		require.Greater(t, fifth.Token(), fourth.Token())
-		harness.Release(t, fifth)
-		require.Zero(t, c.Stats().ExpiriesProposed)
-		c.WaitIdle(t)
 	})
 }

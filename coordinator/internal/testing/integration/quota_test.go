@@ -136,7 +136,7 @@ func TestClients_CountsAllGroupsAndMembers(t *testing.T) {
 
 		admin := c.AddClient().Coordinator()
 		for _, reader := range []*coordinator.Coordinator{admin, c.Node(4).Coordinator()} {
-			poll(t, "the watch", func() bool { return usageOf(t, reader, "app").Watches == 1 })
+			testutil.Poll(t, "the watch", func() bool { return usageOf(t, reader, "app").Watches == 1 })
 			usage := usageOf(t, reader, "app")
 			require.Equal(t, 4, usage.Sessions)
 			require.Equal(t, leases, usage.Leases)

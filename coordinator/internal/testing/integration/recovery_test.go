@@ -184,6 +184,7 @@ func TestRecovery_ChangesSettings(t *testing.T) {
 		for _, groups := range []int{4, 2} {
 			waiter := n.StartAcquire(t, "held")
 			n.WaitQueueLen(t, "held", 1)
+			n.AllowEarlyExpiry() // it has not stopped
 			harness.Recover(t, c.Node(2).Coordinator(), recovery.Options{Groups: groups, Replicas: 3, MaxTTL: 2 * harness.TTL, HoldersStopped: true})
 			next := waiter.Lease()
 			require.Greater(t, next.Token(), lease.Token())
@@ -260,6 +261,7 @@ func TestRecovery_RebuiltClusterNeedsEpoch(t *testing.T) {
 		for _, n := range c.Nodes() {
 			n.Restart()
 		}
+		c.AllowLowerTokens(t)
 		rebuilt := nextToken(t, c.Node(1).Coordinator())
 		require.ErrorContains(t, &token.StaleError{Given: rebuilt, Highest: before}, "palisadectl recover --epoch 6")
 

@@ -18,7 +18,6 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/internal/tlstest"
 	"github.com/palisade-go/palisade/transport"
-	"github.com/palisade-go/palisade/transport/certs"
 )
 
 // certificateDirs holds the TLS files of each process in a test, by DNS name.
@@ -146,7 +145,7 @@ func TestTrust_ExpiredMemberIsDisconnected(t *testing.T) {
 		}
 
 		d.issue(nodeName(1), ca, time.Time{})
-		poll(t, "node 1 to catch up", func() bool { return c.Node(1).GroupStatus("lost").AppliedIndex > applied })
+		testutil.Poll(t, "node 1 to catch up", func() bool { return c.Node(1).GroupStatus("lost").AppliedIndex > applied })
 		harness.Release(t, c.Node(1).Acquire(t, "lost"))
 	})
 }
@@ -208,31 +207,4 @@ func TestTrust_RotationIsHarmless(t *testing.T) {
 			}
 		})
 	}
-}
-
-func TestTrust_SharedCertificate(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		dir := t.TempDir()
-		_, err := certs.Ensure(dir, certs.Request{Cluster: "locktest", Members: []uint64{1, transport.AnyNode}, Admins: []string{"alice"}})
-		require.NoError(t, err)
-		own := certs.Files(dir, transport.Identity{Node: 1})
-		shared := certs.Files(dir, transport.Identity{Node: transport.AnyNode})
-		c := newTrustCluster(t, own, shared)
-		admin := addTLSClient(c, certs.Files(dir, transport.Identity{Client: "alice", Admin: true}))
-		lease := admin.Acquire(t, "key")
-
-		// Node 4 needs no new key. It receives its replicas when node 2 leaves.
-		added := c.AddMember(t, admin.Coordinator())
-		require.NoError(t, admin.Coordinator().WaitReconciled(harness.Context(t)))
-		require.NoError(t, admin.Coordinator().RemoveMember(harness.Context(t), 2))
-		require.NoError(t, admin.Coordinator().WaitReconciled(harness.Context(t)))
-		c.Node(2).Close()
-		c.MoveAllLeaders(t, added.ID())
-
-		harness.RequireRenewal(t, lease, trustTTL)
-		harness.Release(t, lease)
-		for _, node := range []int{1, 3, added.ID()} {
-			harness.Release(t, c.Node(node).Acquire(t, "key"))
-		}
-	})
 }

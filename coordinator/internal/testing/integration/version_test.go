@@ -2,8 +2,6 @@ package integration
 
 import (
 	"context"
-	"maps"
-	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -11,54 +9,41 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
-	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 )
 
 // versionCluster is a cluster whose processes have the current or the next protocol version.
 type versionCluster struct {
-	*manualCluster
-	next    nextVersion
-	members map[coordinator.NodeID]*coordinator.Coordinator
+	*harness.Cluster
+	t     *testing.T
+	next  nextVersion
+	ahead int // how far the version of the next process is ahead of the current one, from 0 to 2
 }
 
-// newVersionCluster starts three members whose versions are ahead of the current one by 0 to 2.
 func newVersionCluster(t *testing.T, ahead int) *versionCluster {
-	c := &versionCluster{manualCluster: newManualCluster(t, false), members: map[coordinator.NodeID]*coordinator.Coordinator{}}
-	for id := range c.peers {
-		c.members[id] = c.open(id, c.env(c.peers[id], ahead))
-	}
-	for _, m := range c.members {
-		require.NoError(t, m.WaitReady(harness.Context(t)))
-	}
+	c := &versionCluster{t: t, ahead: ahead}
+	c.Cluster = harness.New(t, 3, harness.Prepare(func(_ int, p *testcluster.Process) {
+		p.Env.ProtocolVersion = uint16(protocol.Version + c.ahead)
+		if c.ahead == 1 {
+			p.Env.Network = &nextNetwork{Network: p.Env.Network, next: &c.next}
+		}
+	}))
 	return c
 }
 
-func (c *versionCluster) env(address string, ahead int) hooks.Env {
-	if ahead == 1 {
-		return c.next.env(c.network.Host(address))
-	}
-	return hooks.Env{ProtocolVersion: uint16(protocol.Version + ahead), Network: c.network.Host(address)}
-}
-
 // connect starts a client.
-func (c *versionCluster) connect(ahead int) (*coordinator.Coordinator, error) {
-	client, err := coordinator.Connect(hooks.With(harness.Context(c.t), c.env("client", ahead)), coordinator.ClientConfig{
-		Cluster: "manual", Seeds: slices.Collect(maps.Values(c.peers)), TLS: transport.Insecure, TTL: harness.TTL,
-	})
-	if err == nil {
-		c.t.Cleanup(func() { _ = client.Close() })
-	}
-	return client, err
+func (c *versionCluster) connect(ahead int) *coordinator.Coordinator {
+	c.ahead = ahead
+	return c.AddClient().Coordinator()
 }
 
 // exercise makes client send each kind of request, and receive the common events.
 func (c *versionCluster) exercise(client *coordinator.Coordinator) {
 	t := c.t
 	ctx := harness.Context(t)
-	held, err := c.members[1].Acquire(ctx, "contended")
+	held, err := c.Node(1).Coordinator().Acquire(ctx, "contended")
 	require.NoError(t, err)
 	_, err = client.TryAcquire(ctx, "contended")
 	require.ErrorIs(t, err, coordinator.ErrLocked)
@@ -80,7 +65,7 @@ func (c *versionCluster) exercise(client *coordinator.Coordinator) {
 	require.NoError(t, err)
 	require.Len(t, status.Members, 3)
 
-	require.NoError(t, c.members[1].Revoke(ctx, "contended", lease.Token(), "test"))
+	require.NoError(t, c.Node(1).Coordinator().Revoke(ctx, "contended", lease.Token(), "test"))
 	harness.Receive(t, lease.Context().Done())
 	require.ErrorIs(t, context.Cause(lease.Context()), coordinator.ErrRevoked)
 	_ = lease.Release(ctx)
@@ -89,8 +74,7 @@ func (c *versionCluster) exercise(client *coordinator.Coordinator) {
 func TestVersion_NewerClientAndOlderMembers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newVersionCluster(t, 0)
-		client, err := c.connect(1)
-		require.NoError(t, err)
+		client := c.connect(1)
 		c.exercise(client)
 		require.Positive(t, c.next.handshakes.Load())
 	})
@@ -99,8 +83,7 @@ func TestVersion_NewerClientAndOlderMembers(t *testing.T) {
 func TestVersion_OlderClientAndNewerMembers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newVersionCluster(t, 1)
-		client, err := c.connect(0)
-		require.NoError(t, err)
+		client := c.connect(0)
 		c.exercise(client)
 		require.Positive(t, c.next.handshakes.Load())
 		require.Positive(t, c.next.responses.Load())
@@ -112,11 +95,10 @@ func TestVersion_RequestThatIgnoresVersionIsNotExecuted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newVersionCluster(t, 0)
 		c.next.ignoreVersion.Store(true)
-		client, err := c.connect(1)
-		require.NoError(t, err)
+		client := c.connect(1)
 		ctx, cancel := context.WithTimeout(t.Context(), harness.TTL)
 		defer cancel()
-		_, err = client.Acquire(ctx, "key")
+		_, err := client.Acquire(ctx, "key")
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 	})
 }
@@ -127,18 +109,16 @@ func TestVersion_RollingUpgradeAndRollbackKeepLeases(t *testing.T) {
 		var clients []*coordinator.Coordinator
 		var leases []*coordinator.Lease
 		for ahead, key := range []string{"older", "newer"} {
-			client, err := c.connect(ahead)
-			require.NoError(t, err)
+			client := c.connect(ahead)
 			lease, err := client.Acquire(harness.Context(t), key)
 			require.NoError(t, err)
 			clients = append(clients, client)
 			leases = append(leases, lease)
 		}
 		for _, ahead := range []int{1, 0} {
-			for _, id := range slices.Sorted(maps.Keys(c.peers)) {
-				require.NoError(t, c.members[id].Close())
-				c.members[id] = c.open(id, c.env(c.peers[id], ahead))
-				require.NoError(t, c.members[id].WaitReady(harness.Context(t)))
+			c.ahead = ahead
+			for _, n := range c.Nodes() {
+				require.NoError(t, n.Start().WaitReady(harness.Context(t)))
 				time.Sleep(harness.TTL)
 				for i, client := range clients {
 					harness.RequireHeld(t, leases[i])
@@ -157,10 +137,7 @@ func TestVersion_TwoApartIsRejected(t *testing.T) {
 	for name, ahead := range map[string]struct{ members, client int }{"newer_client": {0, 2}, "newer_members": {2, 0}} {
 		runInBubble(t, name, func(t *testing.T) {
 			c := newVersionCluster(t, ahead.members)
-			client, err := c.connect(ahead.client)
-			if err == nil {
-				err = client.WaitReady(harness.Context(t))
-			}
+			err := c.connect(ahead.client).WaitReady(harness.Context(t))
 			require.ErrorIs(t, err, coordinator.ErrPeerRejected)
 			require.ErrorContains(t, err, "may differ by at most 1: upgrade the older process")
 		})

@@ -39,6 +39,7 @@ type link struct{ from, to string }
 type LossRates struct{ Drop, Duplicate float64 }
 
 // NewNetwork returns a network without faults. Its monitor may call report on any goroutine.
+// If report is nil, Raft messages are neither checked nor lost.
 func NewNetwork(seed uint64, report func(violation string)) *Network {
 	return &Network{
 		Network: memnet.New(int64(seed)),
@@ -83,7 +84,7 @@ func (n *Network) copies(l link) int {
 
 // interceptRaft implements hooks.Env.InterceptRaft.
 func (p *Process) interceptRaft(address, service string, frame []byte, send func([]byte) error) error {
-	n := p.node.network
+	n := p.Node.network
 	n.raftFrames.Add(1)
 	l := link{from: p.Address, to: address}
 	switch {

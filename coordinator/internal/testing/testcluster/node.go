@@ -41,6 +41,10 @@ type Faults struct {
 	FreeBytes uint64
 	// DiskFull blocks writes of log entries, as package shortage does, and overrides FreeBytes.
 	DiskFull bool
+	// LogStalled blocks all writes to the log.
+	LogStalled bool
+	// ApplyStalled blocks each replica after it has applied its next entries.
+	ApplyStalled bool
 
 	// BlockedStep is a step of membership changes before which the node blocks; see hooks.Env.OnStep.
 	BlockedStep string

@@ -25,6 +25,7 @@ import (
 
 // A Process is one start of a node.
 type Process struct {
+	Node *Node
 	// Address is the address of the process on the network.
 	Address string
 	// Env connects the process to its node and to the network. Before Open or Connect, a test
@@ -38,7 +39,6 @@ type Process struct {
 	// StorageFault is nil if there is none. It ends with the process.
 	StorageFault atomic.Pointer[StorageFault]
 
-	node   *Node
 	host   *memnet.Host // nil with TCP
 	killed atomic.Bool
 }
@@ -52,7 +52,7 @@ type StorageFault struct {
 
 // NewProcess returns a process with the given network address. Start it with Open or Connect.
 func (n *Node) NewProcess(address string) *Process {
-	p := &Process{node: n, Address: address}
+	p := &Process{Node: n, Address: address}
 	p.Env = hooks.Env{
 		Clock:          n,
 		Wall:           n.wall,
@@ -60,11 +60,14 @@ func (n *Node) NewProcess(address string) *Process {
 		Gauge:          n.freeBytes,
 		MachineVersion: statemachine.CurrentVersion,
 		FileSystems:    p.fileSystems(),
-		InterceptRaft:  p.interceptRaft,
+		OnApply:        p.onApply,
 		OnLogWrite:     p.onLogWrite,
 		BeforeEntry:    p.beforeEntry,
 		OnStep:         p.onStep,
 		OnOpen:         func(c hooks.Controls) { p.Controls = c },
+	}
+	if n.network.Monitor.report != nil {
+		p.Env.InterceptRaft = p.interceptRaft
 	}
 	if n.network.Network != nil {
 		p.host = n.network.Host(address)
@@ -82,8 +85,8 @@ func (n *Node) NewProcess(address string) *Process {
 
 // Open starts the process as a member.
 func (p *Process) Open(cfg member.Config) (err error) {
-	p.node.network.Monitor.observeStart(cfg.NodeID, p.Address)
-	if p.node.Faults().OldBinary {
+	p.Node.network.Monitor.observeStart(cfg.NodeID, p.Address)
+	if p.Node.Faults().OldBinary {
 		p.Env.MachineVersion--
 	}
 	p.Coordinator, err = member.Open(hooks.With(context.Background(), p.Env), cfg)
@@ -115,13 +118,13 @@ func (p *Process) Kill() error {
 	}
 	go func() {
 		<-p.Coordinator.Done()
-		p.node.changed.Broadcast() // blocked writes may now finish
+		p.Node.changed.Broadcast() // blocked writes may now finish
 	}()
 	return p.ignoreStorageFault(p.Controls.Kill())
 }
 
 // observeDown tells the monitor that the peers of the process may suspect it from now on.
-func (p *Process) observeDown() { p.node.network.Monitor.observeDown(p.Address) }
+func (p *Process) observeDown() { p.Node.network.Monitor.observeDown(p.Address) }
 
 // ignoreStorageFault filters the result of a stop, which may be the first to meet a storage fault.
 func (p *Process) ignoreStorageFault(err error) error {
@@ -134,8 +137,8 @@ func (p *Process) ignoreStorageFault(err error) error {
 // waitWhile blocks while blocked reports true, unless the process is killed.
 func (p *Process) waitWhile(blocked func(Faults) bool) {
 	for {
-		changed := p.node.changed.Next()
-		if p.killed.Load() || !blocked(p.node.Faults()) {
+		changed := p.Node.changed.Next()
+		if p.killed.Load() || !blocked(p.Node.Faults()) {
 			return
 		}
 		<-changed
@@ -147,11 +150,14 @@ func (p *Process) WaitResumed() { p.waitWhile(func(f Faults) bool { return f.Pau
 
 // onLogWrite implements hooks.Env.OnLogWrite.
 func (p *Process) onLogWrite(entries bool) {
-	if half := p.node.Faults().WriteDelay / 2; entries && half > 0 {
+	if half := p.Node.Faults().WriteDelay / 2; entries && half > 0 {
 		time.Sleep(half + rand.N(half))
 	}
-	p.waitWhile(func(f Faults) bool { return f.Paused || f.DiskFull && entries })
+	p.waitWhile(func(f Faults) bool { return f.Paused || f.LogStalled || f.DiskFull && entries })
 }
+
+// onApply implements hooks.Env.OnApply.
+func (p *Process) onApply() { p.waitWhile(func(f Faults) bool { return f.ApplyStalled }) }
 
 // onStep implements hooks.Env.OnStep.
 func (p *Process) onStep(step string) {
@@ -175,8 +181,8 @@ func (p *Process) fileSystems() host.FileSystems {
 		stores = nosync.PebbleFS
 		systems.Engine = nosync.DragonboatFS
 	}
-	if p.node.Stores != nil {
-		stores = p.node.Stores
+	if p.Node.Stores != nil {
+		stores = p.Node.Stores
 	}
 	inject := errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if f := p.StorageFault.Load(); f != nil && f.Fails != nil && f.Fails(op) {

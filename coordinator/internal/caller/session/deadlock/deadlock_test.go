@@ -311,8 +311,7 @@ func (c *cluster) randomStep(random *rand.Rand, groups int, ordered bool) {
 }
 
 func TestDetect_MatchesOracle(t *testing.T) {
-	seed := time.Now().UnixNano()
-	t.Logf("seed %d", seed)
+	seed := int64(testutil.Seed(t))
 	random := rand.New(rand.NewSource(seed))
 	victims := 0
 	for i := range testutil.ByTier(500, 1000, 30_000) {

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -119,8 +118,7 @@ func TestDetect_FalseClaimInUnavailableGroup(t *testing.T) {
 
 // The victims are the same whether or not the requests of X claim the leases of others.
 func TestDetect_FalseClaimsHaveNoEffect(t *testing.T) {
-	seed := time.Now().UnixNano()
-	t.Logf("seed %d", seed)
+	seed := int64(testutil.Seed(t))
 	random := rand.New(rand.NewSource(seed))
 	for range testutil.ByTier(100, 1000, 30_000) {
 		c := newCluster(t)

@@ -1,0 +1,33 @@
+package testcluster
+
+import (
+	"log/slog"
+	"testing"
+
+	"github.com/palisade-go/palisade/coordinator/member"
+)
+
+// Options is what a locktest.Option changes. It is declared here so that package harness can offer
+// options that are not public.
+type Options struct {
+	TCP       bool
+	Seed      int64
+	Logger    *slog.Logger
+	Configure []func(node int, cfg *member.Config)
+
+	// Prepare is called before every start of a member or client.
+	Prepare []func(node int, p *Process)
+	// Stopped leaves the start of the members to the test.
+	Stopped bool
+	// Address, if not nil, returns the address to which a member's name in Config.Peers resolves.
+	Address func(node int) string
+	// Report, if not nil, enables the Monitor and receives its violations.
+	Report func(violation string)
+	// OnNetwork, if not nil, receives the network before any node starts.
+	OnNetwork func(*Network)
+}
+
+// SetDefaults is called by locktest.New before it applies its options. harness.Main replaces it, to
+// check every cluster of this repository's tests. An application's clusters are not checked: its tests
+// may break the assumptions of the guarantees on purpose.
+var SetDefaults = func(testing.TB, *Options) {}
