@@ -1,11 +1,12 @@
-// Mutation checks that the tests detect deliberate protocol bugs. It applies one
-// mutant at a time through a build overlay and runs the mutant's tests in the
-// integration tier. It never modifies the source tree.
+// Mutation checks that the tests detect deliberate bugs. For each mutant, it runs the mutant's
+// tests in the integration tier: first without the bug, where they must pass, and then with it.
+// It never modifies the source tree.
 //
 // Run it from the repository root:
 //
-//	go run ./internal/mutation            # all mutants
-//	go run ./internal/mutation quota ttl  # names that contain "quota" or "ttl"
+//	go run ./internal/mutation              # all mutants
+//	go run ./internal/mutation quota ttl    # names that contain "quota" or "ttl"
+//	go run ./internal/mutation -shard 2/3   # the second of three disjoint parts
 //	go run ./internal/mutation -list
 //	go run ./internal/mutation -with './coordinator/internal/testing/clustersim -time 30s' quiesce
 //
@@ -21,40 +22,54 @@
 //	+++
 //	replacement
 //
-// The breaks field names the violated property, usually a guarantee from
-// docs/guarantees.md. A mutant may have several test lines; it is caught if any of
-// them fails. The exit status is 1 if a mutant survives or does not compile.
+// The breaks field names the violated property, usually a guarantee from docs/guarantees.md. A test
+// line has one package, followed by -run, -count or the package's own flags. A mutant may have several.
+//
+// Each mutant gets one of these verdicts. The exit status is 1 unless all are caught.
+//
+//	caught    a test passes without the mutant and fails with it
+//	SURVIVED  all tests pass with the mutant
+//	TIMEOUT   a test does not finish with the mutant, which a slow machine could also cause
+//	INVALID   a test fails without the mutant, or the mutant does not compile
 package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
 	"log"
 	"os"
-	"os/exec"
 	"os/signal"
-	"path/filepath"
-	"regexp"
+	"runtime"
 	"slices"
 	"strings"
+	"sync"
 	"time"
+
+	"golang.org/x/sync/errgroup"
+)
+
+var (
+	list     = flag.Bool("list", false, "list the mutants without running them")
+	with     = flag.String("with", "", "a test line that replaces each mutant's own")
+	shard    = flag.String("shard", "1/1", "run only part `i/n` of the mutants")
+	parallel = flag.Int("parallel", runtime.GOMAXPROCS(0), "how many mutants to test at once")
+	timeout  = flag.Duration("timeout", 2*time.Minute, "the time limit of one test line")
 )
 
 func main() {
-	list := flag.Bool("list", false, "list the mutants without running them")
-	with := flag.String("with", "", "arguments for go test that replace each mutant's own tests")
+	log.SetFlags(0)
 	flag.Parse()
-	if err := run(flag.Args(), *list, *with); err != nil {
+	if err := run(flag.Args()); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func run(filters []string, list bool, with string) error {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
-	defer stop()
+func run(filters []string) error {
+	if *parallel < 1 {
+		return errors.New("-parallel must be at least 1")
+	}
 	mutants, err := load("internal/mutation/mutants")
 	if err != nil {
 		return err
@@ -62,141 +77,86 @@ func run(filters []string, list bool, with string) error {
 	mutants = slices.DeleteFunc(mutants, func(m mutant) bool {
 		return len(filters) > 0 && !slices.ContainsFunc(filters, func(f string) bool { return strings.Contains(m.name, f) })
 	})
+	mutants, err = selectShard(mutants, *shard)
+	if err != nil {
+		return err
+	}
 	if len(mutants) == 0 {
 		return errors.New("no matching mutants; run from the repository root and see -list")
 	}
-	if list {
+	if *list {
 		for _, m := range mutants {
 			fmt.Printf("%-50s %-6s %s\n", m.name, m.breaks, m.why)
 		}
 		return nil
 	}
-	missed := 0
-	for _, m := range mutants {
-		if with != "" {
-			m.tests = []string{with}
-		}
-		start := time.Now()
-		failure, err := m.test(ctx)
-		switch {
-		case ctx.Err() != nil:
-			return ctx.Err()
-		case err != nil:
-			missed++
-			fmt.Printf("MISSED %-50s %v\n", m.name, err)
-		default:
-			fmt.Printf("caught %-50s %3.0fs %s\n", m.name, time.Since(start).Seconds(), failure)
+	if strings.TrimSpace(*with) != "" {
+		for i := range mutants {
+			mutants[i].tests = []string{*with}
 		}
 	}
-	if missed > 0 {
-		return fmt.Errorf("missed %d of %d mutants", missed, len(mutants))
+	return testAll(mutants)
+}
+
+// selectShard returns part "i/n" of the mutants. Mutants with the same first test are in the same
+// part, so that only one part runs that test without a mutant.
+func selectShard(mutants []mutant, shard string) (selected []mutant, err error) {
+	var part, parts int
+	if _, err := fmt.Sscanf(shard+"\n", "%d/%d\n", &part, &parts); err != nil || part < 1 || part > parts {
+		return nil, fmt.Errorf("invalid -shard %q: want i/n, with i from 1 to n", shard)
+	}
+	partOf := map[string]int{}
+	for _, m := range mutants {
+		test := m.tests[0]
+		if partOf[test] == 0 {
+			partOf[test] = 1 + len(partOf)%parts
+		}
+		if partOf[test] == part {
+			selected = append(selected, m)
+		}
+	}
+	return selected, nil
+}
+
+// testAll prints the verdict of each mutant, and returns an error unless all are caught.
+func testAll(mutants []mutant) error {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	defer stop()
+	dir, err := os.MkdirTemp("", "mutation")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	r, err := newRunner(dir, mutants, *timeout)
+	if err != nil {
+		return err
+	}
+
+	var mu sync.Mutex
+	counts := map[verdict]int{}
+	var group errgroup.Group
+	group.SetLimit(*parallel)
+	for _, m := range mutants {
+		group.Go(func() error {
+			start := time.Now()
+			v, detail := r.test(ctx, m)
+			if ctx.Err() != nil {
+				return ctx.Err()
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			counts[v]++
+			fmt.Printf("%-8s %-50s %3.0fs %s\n", v, m.name, time.Since(start).Seconds(), detail)
+			return nil
+		})
+	}
+	if err := group.Wait(); err != nil {
+		return err
+	}
+	if counts[caught] < len(mutants) {
+		return fmt.Errorf("of %d mutants, %d were caught, %d survived, %d timed out and %d are invalid",
+			len(mutants), counts[caught], counts[survived], counts[timedOut], counts[invalid])
 	}
 	fmt.Printf("caught all %d mutants\n", len(mutants))
 	return nil
-}
-
-type mutant struct {
-	name, breaks, why     string
-	file                  string   // relative to the repository root
-	tests                 []string // arguments for go test
-	original, replacement string
-}
-
-// load parses every .txt file in dir. Text before a file's first mutant is a
-// comment.
-func load(dir string) (mutants []mutant, err error) {
-	files, err := filepath.Glob(filepath.Join(dir, "*.txt"))
-	if err != nil {
-		return nil, err
-	}
-	for _, file := range files {
-		text, err := os.ReadFile(file)
-		if err != nil {
-			return nil, err
-		}
-		for _, block := range strings.Split("\n"+string(text), "\n== ")[1:] {
-			m, err := parse(block)
-			if err != nil {
-				return nil, fmt.Errorf("%s: mutant %s: %w", file, m.name, err)
-			}
-			mutants = append(mutants, m)
-		}
-	}
-	return mutants, nil
-}
-
-func parse(block string) (mutant, error) {
-	header, change, _ := strings.Cut(block, "\n---\n")
-	original, replacement, ok := strings.Cut(change, "\n+++\n")
-	lines := strings.Split(header, "\n")
-	m := mutant{name: lines[0], original: original, replacement: strings.TrimRight(replacement, "\n")}
-	for _, line := range lines[1:] {
-		switch field, value, _ := strings.Cut(line, ": "); field {
-		case "breaks":
-			m.breaks = value
-		case "why":
-			m.why = value
-		case "file":
-			m.file = value
-		case "test":
-			m.tests = append(m.tests, value)
-		default:
-			return m, fmt.Errorf("unknown field %q", field)
-		}
-	}
-	if !ok || m.breaks == "" || m.why == "" || m.file == "" || len(m.tests) == 0 {
-		return m, errors.New("breaks, why, file, test, --- and +++ are required")
-	}
-	return m, nil
-}
-
-// apply returns the mutated contents of m.file.
-func (m mutant) apply() ([]byte, error) {
-	source, err := os.ReadFile(m.file)
-	if err != nil {
-		return nil, err
-	}
-	if n := strings.Count(string(source), m.original); n != 1 {
-		return nil, fmt.Errorf("original text occurs %d times in %s, want 1", n, m.file)
-	}
-	return []byte(strings.Replace(string(source), m.original, m.replacement, 1)), nil
-}
-
-var (
-	errSurvived = errors.New("no test failed")
-
-	// testFailure does not match build errors, which prove nothing about the tests.
-	testFailure = regexp.MustCompile(`(?m)^(--- FAIL: \S+|panic: .*|fatal error: .*)`)
-)
-
-// test runs the mutant's tests and returns the first failure that they report. It
-// returns an error if no test catches the mutant.
-func (m mutant) test(ctx context.Context) (failure string, err error) {
-	source, err := m.apply()
-	if err != nil {
-		return "", err
-	}
-	dir, err := os.MkdirTemp("", "mutation")
-	if err != nil {
-		return "", err
-	}
-	defer os.RemoveAll(dir)
-	sourceFile, overlayFile := filepath.Join(dir, "mutant.go"), filepath.Join(dir, "overlay.json")
-	overlay, err := json.Marshal(map[string]any{"Replace": map[string]string{m.file: sourceFile}})
-	if err := errors.Join(err, os.WriteFile(sourceFile, source, 0o600), os.WriteFile(overlayFile, overlay, 0o600)); err != nil {
-		return "", err
-	}
-
-	for _, test := range m.tests {
-		args := []string{"test", "-overlay=" + overlayFile, "-vet=off", "-count=1", "-failfast", "-timeout=2m"}
-		cmd := exec.CommandContext(ctx, "go", append(args, strings.Fields(test)...)...)
-		cmd.Env = append(os.Environ(), "PALISADE_TEST=integration")
-		if output, err := cmd.CombinedOutput(); err != nil {
-			if failure := testFailure.Find(output); failure != nil {
-				return string(failure), nil
-			}
-			return "", fmt.Errorf("go test: %w\n%s", err, output)
-		}
-	}
-	return "", errSurvived
 }

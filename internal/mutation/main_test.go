@@ -1,8 +1,10 @@
 package main
 
 import (
+	"fmt"
 	"os"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -21,28 +23,63 @@ func TestMutants_ApplyToCurrentSource(t *testing.T) {
 	}
 }
 
-func TestMutant_CaughtOnlyByFailingTest(t *testing.T) {
+func TestSelectShard_PartitionsMutants(t *testing.T) {
+	const parts = 3
+	mutants, err := load("mutants")
+	require.NoError(t, err)
+	selected := map[string]int{}
+	for part := 1; part <= parts; part++ {
+		shard, err := selectShard(mutants, fmt.Sprint(part, "/", parts))
+		require.NoError(t, err)
+		require.Less(t, len(shard), len(mutants)/2)
+		for _, m := range shard {
+			selected[m.name]++
+		}
+	}
+	for _, m := range mutants {
+		require.Equal(t, 1, selected[m.name], m.name)
+	}
+	for _, shard := range []string{"0/3", "4/3", "1/0", "1", "1/2/3"} {
+		_, err := selectShard(mutants, shard)
+		require.ErrorContains(t, err, "want i/n")
+	}
+}
+
+func TestRunner_Verdicts(t *testing.T) {
 	testutil.Integration(t)
 	t.Chdir(t.TempDir())
 	for name, text := range map[string]string{
-		"go.mod":      "module add",
-		"add.go":      "package add; func Add(a, b int) int { return a + b }",
-		"add_test.go": `package add; import "testing"; func TestAdd(t *testing.T) { if Add(1, 2) != 3 { t.Fail() } }`,
+		"go.mod": "module add",
+		"add.go": "package add; const zero = 0; func Add(a int, b ...int) int { return a + b[0] + zero }",
+		"add_test.go": `package add; import "testing"
+			func TestAdd(t *testing.T) { if Add(1, 2) != 3 { t.Fail() } }
+			func TestBroken(t *testing.T) { t.Fail() }`,
 	} {
 		require.NoError(t, os.WriteFile(name, []byte(text), 0o600))
 	}
-	test := func(original, replacement string) (string, error) {
-		return mutant{file: "add.go", tests: []string{"."}, original: original, replacement: replacement}.test(t.Context())
+	cases := []struct {
+		original, replacement, test string
+		want                        verdict
+		detail                      string
+	}{
+		{"a + b", "a - b", "TestAdd", caught, "--- FAIL: TestAdd"},
+		{"zero = 0", "zero = 1", "TestAdd", caught, "--- FAIL: TestAdd"},
+		{"+ zero", "- zero", "TestAdd", survived, "TestAdd"},
+		{"return", "select {}; return", "TestAdd", timedOut, "TestAdd"},
+		{"a + b", "a - b", "TestBroken", invalid, "fails without the mutant"},
+		{"zero = 0", "zero = c", "TestAdd", invalid, "undefined: c"},
 	}
-
-	failure, err := test("a + b", "a - b")
+	var mutants []mutant
+	for i, c := range cases {
+		mutants = append(mutants, mutant{
+			name: fmt.Sprint(i), file: "add.go", tests: []string{". -run " + c.test}, original: c.original, replacement: c.replacement,
+		})
+	}
+	r, err := newRunner(t.TempDir(), mutants, 3*time.Second)
 	require.NoError(t, err)
-	require.Equal(t, "--- FAIL: TestAdd", failure)
-
-	_, err = test("a + b", "b + a")
-	require.ErrorIs(t, err, errSurvived)
-	_, err = test("a + b", "a + c")
-	require.ErrorContains(t, err, "undefined: c")
-	_, err = test("a * b", "a - b")
-	require.ErrorContains(t, err, "occurs 0 times")
+	for i, c := range cases {
+		got, detail := r.test(t.Context(), mutants[i])
+		assert.Equal(t, c.want, got, "%+v: %s", c, detail)
+		assert.Contains(t, detail, c.detail)
+	}
 }
