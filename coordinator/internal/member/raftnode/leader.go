@@ -166,8 +166,12 @@ func (p *lockedProposer) sinceRenewal(id statemachine.SessionID) time.Duration {
 // groups should coincide.
 var wakeIntervals = [...]time.Duration{time.Second, 250 * time.Millisecond}
 
-// wakeEpoch is the origin of the intervals, shared by all nodes in the process.
-var wakeEpoch = time.Now()
+// wakeEpoch is the origin of the intervals, shared by all nodes in the process. It is a whole second,
+// so that the real time at which the process started does not shift the timers of a simulation.
+var wakeEpoch = func() time.Time {
+	now := time.Now()
+	return now.Add(-time.Duration(now.Nanosecond())) // unlike Truncate, Add keeps the monotonic reading
+}()
 
 // alignWait shortens wait so that it ends on a multiple of the longest interval
 // that fits into it. A wait shorter than every interval is unchanged.

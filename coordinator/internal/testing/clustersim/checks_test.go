@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -64,6 +65,9 @@ func (r *run) checkProgress() {
 	}
 	r.bootstrapped = true
 	r.recovery = nil
+	r.healthy = true
+	r.established = slices.Clone(r.members)
+	r.damaged = nil
 	r.logf("progress")
 }
 
@@ -219,10 +223,6 @@ func (r *run) compareReplicas(group int) error {
 // timeout would otherwise be in virtual time, which does not advance during the search.
 func (r *run) checkHistory(t *testing.T) {
 	records := r.recorder.Records()
-	// The runtime keeps the state of an unreleased lease until its Lease is unreachable. That
-	// state leads to r through the logger, and r leads to the Lease through the recorder. Unless
-	// the cycle is cut, the run and its disks are never freed.
-	r.recorder = nil
 	r.reached.addHistory(records, &r.counters)
 	for _, at := range r.losses {
 		endLeasesAt(records, at)

@@ -65,6 +65,7 @@ func (r *run) startDamaged(n *node, unsyncedPercent int, damage func()) (detecte
 	r.crash(n, unsyncedPercent)
 	intact := r.copyDisk(n, afterKill)
 	damage()
+	r.healMachine(n)
 	err := r.tryStart(n)
 	if len(r.members) == 1 && err != nil {
 		require.ErrorIs(r.t, err, member.ErrDirectoryCorrupt, "start %v", n)

@@ -77,11 +77,12 @@ var conditionalPaths = []string{
 	"members added to another cluster",
 	"power losses of a sole voter with learners",
 	"faults during a membership step",
+	"membership faults during a repair",
 }
 
 func newCoverage() *coverage {
 	c := &coverage{counts: map[string]uint64{}}
-	for _, k := range append(slices.Clone(faultKinds), growth) {
+	for _, k := range append(slices.Clone(faultKinds), growth, earlyHeal) {
 		c.add("fault: "+k.name, 0)
 	}
 	for _, step := range []catalog.Action{catalog.AddLearner, catalog.Promote, catalog.StepDown} {

@@ -38,12 +38,11 @@ func (r *run) mount(n *node, image testcluster.Disk) { require.NoError(r.t, n.Re
 // wipe erases the disk of a stopped member.
 func (r *run) wipe(n *node) { require.NoError(r.t, n.Wipe()) }
 
-// takeBackups gives a backup to each member that has none. A sole member gets none, because
-// nobody could detect that it was restored.
+// takeBackups gives a backup to each member that has none.
 func (r *run) takeBackups() {
 	synctest.Wait() // see copyDisk
 	for _, n := range r.members {
-		if n.backup == nil && len(r.members) > 1 {
+		if n.backup == nil && (len(r.members) > 1 || !r.avoids(soleMemberRestored)) {
 			n.backup = &backup{r.copyDisk(n, afterKill), n.process}
 		}
 	}
@@ -92,7 +91,9 @@ func (r *run) startAsOtherCluster(n *node) effect {
 	if len(r.members) == 1 {
 		return skipped
 	}
-	time.Sleep(r.ElectionTimeout) // a client that has never connected would accept either cluster
+	if r.avoids(otherClusterFirst) {
+		time.Sleep(r.ElectionTimeout)
+	}
 	r.crash(n, afterKill)
 	volume := r.copyDisk(n, afterKill)
 	r.wipe(n)
@@ -151,7 +152,8 @@ func (r *run) wipeMember(n *node) effect {
 	}
 	r.crash(n, afterPowerLoss)
 	r.wipe(n)
-	if r.rng.IntN(2) == 0 {
+	r.healMachine(n)
+	if r.rng.IntN(2) == 0 && r.healthy {
 		r.joinWithOldBinary(n)
 	}
 	r.start(n)
@@ -173,10 +175,6 @@ func (r *run) joinWithOldBinary(n *node) {
 // restoreBackup starts n from its backup, which may predate a restart, a replacement or a
 // recovery. The node must either catch up or say that it cannot take part. In the second
 // case, restoreBackup follows the advice in the error.
-//
-// A restored member can look like one that has only crashed. If it was the only
-// other holder of a committed entry, that entry can be lost; see docs/guarantees.md. So the
-// other members first get time to elect leaders and to replicate their logs.
 func (r *run) restoreBackup(n *node) effect {
 	const settleElections = 10
 	if n.backup == nil {
@@ -187,7 +185,10 @@ func (r *run) restoreBackup(n *node) effect {
 	mustBeRefused := n.backup.process != n.process
 	hosted := hostedGroups(n.process.Coordinator.Status())
 	r.crash(n, afterKill)
-	time.Sleep(settleElections * r.ElectionTimeout)
+	if r.avoids(promptRestore) {
+		time.Sleep(settleElections * r.ElectionTimeout)
+	}
+	r.damaged = []*node{n}
 	r.mount(n, n.backup.Disk)
 	n.backup = nil
 

@@ -58,12 +58,23 @@ type target int
 const (
 	anyNode target = iota // a member or a client
 	anyMember
-	// A fault of the membership comes first in its round, and there is at most one. Two
-	// could destroy a quorum for good.
-	membership
-	// Such a fault applies to a member or to all of them, and is the only one in its round.
-	exclusive
+	membership // a member; the fault starts a membership change
+	memberData // a member; it may lose its data, and must then be replaced
+	// Such a fault applies to a member or to all of them. It checks the cluster's reaction while it is
+	// being injected, so it comes first in its round. Other faults may follow before it heals.
+	healthyCluster
 )
+
+func (k faultKind) changesMembership() bool { return k.target == membership || k.target == memberData }
+
+// earlyHeal ends the faults so far, without waiting for the cluster. The next fault then meets the
+// elections, catch-ups and repairs that they have caused.
+var earlyHeal = faultKind{"early heal", anyNode, func(r *run, _ *node) effect {
+	time.Sleep(r.outage())
+	r.stopFailedMembers(nil, nil)
+	r.heal()
+	return affects()
+}}
 
 var faultKinds = []faultKind{
 	{"kill", anyNode, func(r *run, n *node) effect {
@@ -86,9 +97,11 @@ var faultKinds = []faultKind{
 		r.crash(n, afterPowerLoss)
 		return affects(n)
 	}},
-	{"power loss everywhere", exclusive, func(r *run, _ *node) effect {
-		for _, n := range r.members {
-			r.crash(n, afterPowerLoss)
+	{"power loss everywhere", anyMember, func(r *run, _ *node) effect {
+		for _, n := range slices.Concat(r.members, r.leaving) {
+			if n.process != nil {
+				r.crash(n, afterPowerLoss)
+			}
 		}
 		return affects(r.nodes()...)
 	}},
@@ -107,8 +120,8 @@ var faultKinds = []faultKind{
 		return effect{affected: []*node{n}, checkReaction: func() { r.checkNotReady(n) }}
 	}},
 	{"partition from the members", anyMember, (*run).partitionFromMembers},
-	{"isolation during a burst", exclusive, (*run).isolateDuringBurst},
-	{"briefly silent leaders", exclusive, (*run).silenceLeaders},
+	{"isolation during a burst", healthyCluster, (*run).isolateDuringBurst},
+	{"briefly silent leaders", healthyCluster, (*run).silenceLeaders},
 	{"one-way black hole", anyNode, onLink(func(r *run, l link) { r.network.BlackHole(l.from, l.to) })},
 	{"one-way refusal", anyNode, onLink(func(r *run, l link) { r.network.Partition(l.from, l.to) })},
 	{"lossy link", anyNode, onLink(func(r *run, l link) {
@@ -131,7 +144,7 @@ var faultKinds = []faultKind{
 		return affects(n)
 	}},
 	{"DNS outage and restart", anyNode, (*run).restartWithoutDNS},
-	{"exchanged addresses", exclusive, (*run).exchangeAddresses},
+	{"exchanged addresses", healthyCluster, (*run).exchangeAddresses},
 	{"attackers", anyMember, (*run).connectAttackers},
 	{"expired certificate", anyNode, (*run).expireCertificate},
 	{"slow disk", anyMember, func(r *run, n *node) effect {
@@ -151,22 +164,22 @@ var faultKinds = []faultKind{
 	{"add member", membership, (*run).addMember},
 	{"remove member", membership, (*run).removeMember},
 	{"misconfigured start", anyMember, (*run).startMisconfigured},
-	{"wiped disk", membership, (*run).wipeMember},
-	{"disk wiped twice", membership, (*run).loseDiskTwice},
-	{"unmounted volumes", exclusive, (*run).unmountVolumes},
-	{"long outage", exclusive, (*run).stayDown},
-	{"failed zone", exclusive, (*run).failZone},
+	{"wiped disk", memberData, (*run).wipeMember},
+	{"disk wiped twice", memberData, (*run).loseDiskTwice},
+	{"unmounted volumes", healthyCluster, (*run).unmountVolumes},
+	{"long outage", healthyCluster, (*run).stayDown},
+	{"failed zone", healthyCluster, (*run).failZone},
 	{"changed zone", membership, (*run).changeZone},
-	{"rollout without disks", exclusive, (*run).rollOutWithoutDisks},
-	{"lost files", membership, (*run).loseFiles},
-	{"corrupt file", membership, (*run).corruptFile},
+	{"rollout without disks", healthyCluster, (*run).rollOutWithoutDisks},
+	{"lost files", memberData, (*run).loseFiles},
+	{"corrupt file", memberData, (*run).corruptFile},
 	{"restart on a low disk", anyMember, (*run).restartOnLowDisk},
-	{"restored backup", exclusive, (*run).restoreBackup},
-	{"running copies", exclusive, (*run).runCopies},
-	{"forged messages", exclusive, (*run).forgeMessages},
-	{"other cluster", exclusive, (*run).startAsOtherCluster},
-	{"all disks wiped", exclusive, (*run).wipeCluster},
-	{"recovery", exclusive, (*run).recoverCluster},
+	{"restored backup", healthyCluster, (*run).restoreBackup},
+	{"running copies", healthyCluster, (*run).runCopies},
+	{"forged messages", healthyCluster, (*run).forgeMessages},
+	{"other cluster", healthyCluster, (*run).startAsOtherCluster},
+	{"all disks wiped", healthyCluster, (*run).wipeCluster},
+	{"recovery", healthyCluster, (*run).recoverCluster},
 }
 
 // partitionFromMembers cuts a member off from the other members, but not from the clients. It
@@ -259,7 +272,9 @@ func (r *run) restartWithoutDNS(n *node) effect {
 	delay := workload.Pick(r.rng, 0, 5*time.Second, 10*time.Second)
 	fails := delay == 0 || r.rng.IntN(2) == 0
 	r.logf("  delay: %v, fails: %t", delay, fails)
-	time.Sleep(r.ElectionTimeout) // a process that has just started needs one successful lookup
+	if r.avoids(noFirstLookup) {
+		time.Sleep(r.ElectionTimeout)
+	}
 	r.network.SetLookup(func(ctx context.Context, _, host string) ([]string, error) {
 		if !wait.Sleep(ctx, delay) || fails {
 			return nil, errors.New("no such host")
@@ -411,7 +426,7 @@ func (r *run) addMember(*node) effect {
 		n := r.newNode(false)
 		r.logf("  adding %v", n)
 		r.members = append(r.members, n)
-		if r.rng.IntN(2) == 0 {
+		if r.rng.IntN(2) == 0 && r.healthy {
 			r.joinWithOldBinary(n)
 		}
 		r.start(n)
@@ -421,7 +436,7 @@ func (r *run) addMember(*node) effect {
 }
 
 // growth is the first fault of a sole member, in a plan that lets it grow.
-var growth = faultKind{"power loss during growth", exclusive, (*run).growWithPowerLoss}
+var growth = faultKind{"power loss during growth", healthyCluster, (*run).growWithPowerLoss}
 
 // growWithPowerLoss adds members to the sole member n, which loses power several times while
 // they are learners. A sole voter commits an entry before it has written it. If it passed that
@@ -496,6 +511,12 @@ func (r *run) waitForStep(matches func(memberStep) bool) *node {
 
 // removeMember removes n. If the cluster has no member to spare, it adds one at the same time.
 func (r *run) removeMember(n *node) effect {
+	if r.pendingChanges.Load() > 0 && !slices.Contains(r.established, n) {
+		return skipped // n may not be a member yet
+	}
+	if r.mayLoseQuorum(len(r.damaged), len(r.leaving)+1) && r.avoids(lostQuorum) {
+		return skipped
+	}
 	fewest := max(3, r.Replicas)
 	if len(r.members) < fewest {
 		r.addMember(n)
@@ -516,55 +537,50 @@ func (r *run) removeMember(n *node) effect {
 	return affects()
 }
 
-// pickFaults returns the faults of a round. At least half of the rounds have only one.
-func (r *run) pickFaults() []faultKind {
-	if r.Grows && len(r.members) == 1 {
-		return []faultKind{growth}
-	}
-	faults := []faultKind{workload.Pick(r.rng, r.Faults...)}
-	if faults[0].target == exclusive || r.rng.IntN(2) == 0 {
-		return faults
-	}
-	for range 1 + r.rng.IntN(3) {
-		if k := workload.Pick(r.rng, r.Faults...); k.target == anyNode || k.target == anyMember {
-			faults = append(faults, k)
-		}
-	}
-	return faults
-}
-
-// injectAll applies the faults of a round, and returns their combined effect.
-func (r *run) injectAll(faults []faultKind) effect {
+// injectAll applies the faults of a round, and returns the effect of the first.
+func (r *run) injectAll(round plannedRound) (first effect) {
 	const maxSkippedSteps = 5
-	total := r.inject(faults[0], nil)
-	for _, k := range faults[1:] {
-		var stepping *node
-		if faults[0].target == membership && r.rng.IntN(4) > 0 {
+	roundRand := r.rng
+	defer func() { r.rng = roundRand }()
+	changing := false
+	for i, f := range round.faults {
+		r.rng = newRand(round.seed, uint64(f.number))
+		switch {
+		case i == 0:
+			first = r.inject(f, nil)
+		case changing && r.rng.IntN(4) > 0:
 			// A step lasts a few round trips, so a fault at a random time would rarely meet one.
 			skip := r.rng.IntN(maxSkippedSteps + 1)
-			stepping = r.waitForStep(func(memberStep) bool {
+			stepping := r.waitForStep(func(memberStep) bool {
 				skip--
 				return skip < 0
 			})
 			time.Sleep(r.upTo(2 * (r.LinkDelay + r.WriteDelay)))
-		} else {
+			r.inject(f, stepping)
+		default:
 			// Short gaps let a fault interrupt what the previous one has started.
 			time.Sleep(r.upTo(workload.Pick(r.rng, 20*r.LinkDelay, 3*r.ElectionTimeout)))
+			r.inject(f, nil)
 		}
-		total.affected = append(total.affected, r.inject(k, stepping).affected...)
+		r.healthy = false
+		changing = changing || f.changesMembership() || len(r.damaged) > 0
 	}
-	return total
+	return first
 }
 
 // inject applies a fault to a running node, if there is one. It chooses the node at random, but
 // favors stepping, which may be nil.
-func (r *run) inject(k faultKind, stepping *node) effect {
+func (r *run) inject(f plannedFault, stepping *node) effect {
+	k := f.faultKind
+	// A member that is ready has been repaired. A rolling update relies on that too.
+	r.damaged = slices.DeleteFunc(r.damaged, func(n *node) bool { return n.process != nil && n.process.Coordinator.Ready() == nil })
 	candidates := slices.Clone(r.members)
 	if k.target == anyNode {
-		candidates = append(candidates, r.clients...)
+		candidates = r.nodes()
 	}
-	candidates = slices.DeleteFunc(candidates, func(n *node) bool { return n.process == nil || n.Faults().Paused })
+	candidates = slices.DeleteFunc(candidates, func(n *node) bool { return n.process == nil || n.Faults().Paused || r.avoidsFault(k, n) })
 	if len(candidates) == 0 {
+		r.logf("fault %d, %v: skipped", f.number, k)
 		return skipped
 	}
 	n := workload.Pick(r.rng, candidates...)
@@ -573,12 +589,18 @@ func (r *run) inject(k faultKind, stepping *node) effect {
 		n = stepping
 		r.reached.add("faults during a membership step", 1)
 	}
-	r.logf("%v: %v", k, n)
+	r.logf("fault %d, %v: %v", f.number, k, n)
 	e := k.inject(r, n)
 	if e.skipped {
 		r.logf("  skipped")
-	} else {
-		r.reached.add("fault: "+k.name, 1)
+		return e
+	}
+	r.reached.add("fault: "+k.name, 1)
+	if k.changesMembership() && len(r.damaged) > 0 {
+		r.reached.add("membership faults during a repair", 1)
+	}
+	if k.target == memberData {
+		r.damaged = append(without(r.damaged, n), n)
 	}
 	return e
 }

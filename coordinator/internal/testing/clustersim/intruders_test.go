@@ -58,8 +58,8 @@ func (r *run) runCopies(n *node) effect {
 		unchanged  = "the addresses of the originals"
 	)
 	configured := workload.Pick(r.rng, ownAddress, ownPeers, unchanged)
-	if configured == unchanged && len(r.members) == 1 {
-		configured = ownAddress // no process could notice that copy
+	if configured == unchanged && len(r.members) == 1 && r.avoids(soleMemberCopied) {
+		configured = ownAddress
 	}
 	r.logf("  copies of %v, configured with %s", originals, configured)
 	check := r.expectSameDirectories()
@@ -158,7 +158,7 @@ func (r *run) forgeMessages(n *node) effect {
 		require.NoError(r.t, forge.SendCatalog(r.ctx, fromRemoved, m.address, forge.Superseding(c)))
 		require.NoError(r.t, forge.SendCatalog(r.ctx, fromRemoved, m.address, forge.Replacing(c)))
 		require.NoError(r.t, forge.SendCatalog(r.ctx, fromUnknown, m.address, forge.Superseding(c)))
-		if len(r.members) > 1 { // a sole member must believe that its cluster has grown
+		if len(r.members) > 1 || !r.avoids(soleMemberForgery) {
 			require.NoError(r.t, forge.SendCatalog(r.ctx, fromUnknown, m.address, forge.Replacing(c)))
 		}
 	}

@@ -38,21 +38,22 @@ func (r *run) jumpWallClock(n *node) effect {
 
 // loseData makes a settled cluster lose acknowledged state, and leaves it settled again.
 func (r *run) loseData() {
-	if !r.clockIsAhead() {
-		return // tokens may repeat; see docs/guarantees.md
+	if r.avoids(lossWithCounterAhead) && !r.clockIsAhead() {
+		return
 	}
 	switch {
 	case len(r.members) == 3 && r.rng.IntN(4) > 0:
 		r.splitHistory()
-	case r.admin.process.Coordinator.Status().Epoch == 0: // otherwise the epoch would fall
+	case r.admin.process.Coordinator.Status().Epoch == 0 || !r.avoids(rebuildAfterRecovery):
 		r.rebuildCluster()
 	default:
 		return
 	}
-	// A client refuses a cluster that was rebuilt or rolled back.
-	for _, n := range append(slices.Clone(r.clients), r.admin) {
-		r.crash(n, afterKill)
-		r.start(n)
+	if r.avoids(clientOutlivesLoss) {
+		for _, n := range append(slices.Clone(r.clients), r.admin) {
+			r.crash(n, afterKill)
+			r.start(n)
+		}
 	}
 	for _, n := range r.members {
 		n.backup = nil
@@ -138,8 +139,7 @@ func (r *run) splitHistory() {
 	r.network.Monitor.SetSplit(true)
 	r.mount(copied, image)
 	r.startQuorum(copied, stale)
-	// A snapshot of a later or equal term can replace the new history before anyone sees a conflict.
-	for r.SnapshotEntries != 0 && !allAbove(terms(stale), lostTerms) {
+	for r.SnapshotEntries != 0 && !allAbove(terms(stale), lostTerms) && r.avoids(splitWithLaterTerm) {
 		r.crash(copied, afterKill)
 		r.crash(stale, afterKill)
 		r.startQuorum(copied, stale)

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"path/filepath"
+	"slices"
 	"sync"
 	"testing/synctest"
 	"time"
@@ -143,6 +144,9 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 			Dir: n.Dir, Cluster: clusterName, NodeID: n.id, Peers: peers, Join: r.bootstrapped,
 			Groups: r.Groups, Replicas: r.Replicas, MaxTTL: r.maxTTL(),
 			TTL: r.TTL, ElectionTimeout: r.ElectionTimeout, Logger: logger,
+		}
+		if slices.Contains(r.leaving, n) {
+			cfg.Peers[n.id] = n.address
 		}
 		cfg.Zone = n.zone
 		cfg.ClientLimits.MaxWatches = clientWatches

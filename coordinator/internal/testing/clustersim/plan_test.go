@@ -15,10 +15,27 @@ import (
 
 // plan is the part of a run that is chosen before it starts.
 type plan struct {
+	settings
+	rounds []plannedRound
+}
+
+// plannedRound has its own seed, and so has each of its faults. Omitting a fault therefore does not
+// change what the others draw.
+type plannedRound struct {
+	seed   uint64
+	faults []plannedFault
+	loss   int // the number of the loss of acknowledged state that follows the round, or 0; see loseData
+}
+
+type plannedFault struct {
+	faultKind
+	number int // counts from 1 throughout the plan
+}
+
+type settings struct {
 	Members, Clients, Groups, Replicas int
-	Zones                              int  // 0 if the members have none
-	Grows                              bool // a sole member gets peers in the first round
-	Workers                            int  // per process
+	Zones                              int // 0 if the members have none
+	Workers                            int // per process
 	ElectionTimeout, TTL               time.Duration
 	Pace                               time.Duration // see workload.Process
 	LinkDelay                          time.Duration // the longest on a healthy link
@@ -26,16 +43,131 @@ type plan struct {
 	SnapshotEntries                    uint64        // 0 selects the production interval
 	TLS                                bool
 	SharedCertificate                  bool // with TLS, all members have the identity transport.AnyNode
-	Rounds                             int
-	Faults                             []faultKind
+	Allowed                            []avoidedHistory
 }
 
 const maxMembers = 7
 
-// newPlan favors small layouts, which reach the same paths in less real time.
-func newPlan(rng *rand.Rand) plan {
+func newRand(seed, stream uint64) *rand.Rand { return rand.New(rand.NewPCG(seed, stream)) }
+
+// newPlan returns an error if in has an unknown name or number.
+func newPlan(in input) (p plan, err error) {
+	rng := newRand(in.seed, 0)
+	p.settings = newSettings(rng)
+	p.Allowed, err = parseNames(in.allow, avoidedHistories)
+	if err != nil {
+		return p, fmt.Errorf("-allow: %w", err)
+	}
+	kinds, err := parseNames(in.faults, faultKinds)
+	if err != nil {
+		return p, fmt.Errorf("-fault: %w", err)
+	}
+	if kinds == nil {
+		// A run with few kinds of fault repeats and combines them more often.
+		kinds = workload.Shuffled(rng, faultKinds)[:2+rng.IntN(len(faultKinds)-1)]
+	}
+
+	grows := p.Members == 1 && rng.IntN(3) > 0
+	number := 0
+	for i := range p.roundCount() {
+		round := plannedRound{seed: rng.Uint64()}
+		faults := pickFaults(rng, kinds)
+		if grows && i == 0 {
+			faults = []faultKind{growth}
+		}
+		for _, k := range faults {
+			number++
+			if !slices.Contains(in.without, number) {
+				round.faults = append(round.faults, plannedFault{k, number})
+			}
+		}
+		if rng.IntN(10) == 0 {
+			number++
+			if !slices.Contains(in.without, number) {
+				round.loss = number
+			}
+		}
+		if round.faults != nil || round.loss != 0 {
+			p.rounds = append(p.rounds, round)
+		}
+	}
+	if len(in.without) > 0 && (slices.Min(in.without) < 1 || slices.Max(in.without) > number) {
+		return p, fmt.Errorf("-without: seed %d has the faults 1 to %d", in.seed, number)
+	}
+	return p, nil
+}
+
+// parseNames returns the values that a comma-separated list names. Hyphens stand for spaces.
+func parseNames[T any](list string, all []T) (values []T, err error) {
+	if list == "" {
+		return nil, nil
+	}
+	var names []string
+	for _, value := range all {
+		names = append(names, strings.ReplaceAll(fmt.Sprint(value), " ", "-"))
+	}
+	for name := range strings.SplitSeq(list, ",") {
+		i := slices.Index(names, name)
+		if i < 0 {
+			return nil, fmt.Errorf("unknown name %q; choose from %s", name, strings.Join(names, ", "))
+		}
+		values = append(values, all[i])
+	}
+	return values, nil
+}
+
+// pickFaults returns the faults of a round. Half of the rounds have only one, because only then is it
+// known which processes must keep working.
+func pickFaults(rng *rand.Rand, kinds []faultKind) []faultKind {
+	const maxFurtherFaults = 4
+	faults := []faultKind{workload.Pick(rng, kinds...)}
+	further := slices.DeleteFunc(slices.Clone(kinds), func(k faultKind) bool { return k.target == healthyCluster })
+	changes := slices.DeleteFunc(slices.Clone(kinds), func(k faultKind) bool { return !k.changesMembership() })
+	if len(further) == 0 || rng.IntN(2) == 0 {
+		return faults
+	}
+	for range 1 + rng.IntN(maxFurtherFaults) {
+		if rng.IntN(6) == 0 {
+			faults = append(faults, earlyHeal)
+		}
+		// Few kinds change the membership, so two of them would otherwise rarely meet.
+		if slices.ContainsFunc(faults, faultKind.changesMembership) && rng.IntN(2) == 0 {
+			faults = append(faults, workload.Pick(rng, changes...))
+		} else {
+			faults = append(faults, workload.Pick(rng, further...))
+		}
+	}
+	return faults
+}
+
+// faultNumbers returns the numbers that the flag -without can still omit.
+func (p plan) faultNumbers() (numbers []int) {
+	for _, round := range p.rounds {
+		for _, f := range round.faults {
+			numbers = append(numbers, f.number)
+		}
+		if round.loss != 0 {
+			numbers = append(numbers, round.loss)
+		}
+	}
+	return numbers
+}
+
+// roundCount gives large clusters fewer rounds, so that all seeds take a similar real time.
+func (p plan) roundCount() int {
+	switch {
+	case p.Groups > member.DefaultGroups:
+		return 3
+	case p.Members > 4:
+		return 6
+	}
+	return 12
+}
+
+// newSettings favors small layouts, which reach the same paths in less real time.
+func newSettings(rng *rand.Rand) settings {
 	const defaultTTLElections = coordinator.DefaultTTL / member.DefaultElectionTimeout
-	p := plan{
+	p := settings{
 		Members:         workload.Pick(rng, 1, 1, 1, 3, 3, 3, 3, 3, 3, 4, 4, 5, 6, maxMembers),
 		Clients:         1 + rng.IntN(3),
 		Groups:          workload.Pick(rng, 1, 1, 2, 2, 3, member.DefaultGroups, member.DefaultGroups, member.DefaultGroups),
@@ -44,17 +176,11 @@ func newPlan(rng *rand.Rand) plan {
 		LinkDelay:       workload.Pick(rng, time.Millisecond, time.Millisecond, 20*time.Millisecond),
 		WriteDelay:      workload.Pick(rng, 100*time.Microsecond, 5*time.Millisecond),
 		SnapshotEntries: workload.Pick[uint64](rng, 30, 200, 0),
-		Rounds:          12,
 	}
 	p.TLS = rng.IntN(3) == 0
 	p.SharedCertificate = p.TLS && rng.IntN(2) == 0
-	p.Grows = p.Members == 1 && rng.IntN(3) > 0
-	if p.Members > 4 {
-		p.Rounds = 6
-	}
 	if rng.IntN(20) == 0 {
 		p.Groups = workload.Pick(rng, 8, 16, 64)
-		p.Rounds = 3
 	}
 	p.Replicas = workload.Pick(rng, 0, 3, 3, 5)
 	if p.Replicas > p.Members {
@@ -67,23 +193,7 @@ func newPlan(rng *rand.Rand) plan {
 	const smallLoad = 15 // five workers and three replicas
 	load := (p.Members + p.Clients) * p.Workers * cmp.Or(p.Replicas, p.Members)
 	p.Pace = min(p.Pace*time.Duration(max(load, smallLoad))/smallLoad, p.TTL/2)
-
-	// A run with few kinds of fault repeats and combines them more often.
-	p.Faults = workload.Shuffled(rng, faultKinds)[:2+rng.IntN(len(faultKinds)-1)]
-	if *onlyFault != "" {
-		p.Faults = []faultKind{faultNamed(*onlyFault)}
-	}
 	return p
-}
-
-// faultNamed returns the kind of fault that the -fault flag names.
-func faultNamed(name string) faultKind {
-	for _, k := range faultKinds {
-		if strings.ReplaceAll(k.name, " ", "-") == name {
-			return k
-		}
-	}
-	panic(fmt.Sprintf("unknown -fault %q: see faultKinds", name))
 }
 
 // maxTTL allows the longest TTL that the workload requests.

@@ -204,6 +204,7 @@ func (r *run) unmountVolumes(n *node) effect {
 	if r.rng.IntN(2) == 0 {
 		victims = append(victims, workload.Pick(r.rng, without(r.members, n)...))
 	}
+	r.damaged = slices.Clone(victims)
 	needed := stopsGroup(r.checkPlacement(r.members), victims)
 	r.logf("  volumes of %v, needed for a quorum: %t", victims, needed)
 	volumes := map[*node]testcluster.Disk{}

@@ -2,6 +2,7 @@ package clustersim
 
 import (
 	"context"
+	"crypto/sha256"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/lni/goutils/random"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -37,6 +39,11 @@ type run struct {
 	clients  []*node
 	admin    *node // a client that has no faults and no workers
 	starts   int   // processes started so far
+
+	// checkProgress resets these fields.
+	healthy     bool    // no fault has been injected since
+	established []*node // the members at that time
+	damaged     []*node // members that may have lost their data, and are not known to be repaired
 
 	steps chan memberStep // unbuffered; a step that nobody waits for is not sent
 
@@ -71,29 +78,35 @@ type run struct {
 // maxWorkloadGroups limits the groups that workers use, so that they contend.
 const maxWorkloadGroups = 4
 
-// simulate runs the plan of a seed in a bubble, and returns the simulated time.
-func simulate(t *testing.T, seed uint64, reached *coverage) (simulated time.Duration) {
-	rng := rand.New(rand.NewPCG(seed, 0))
-	r := &run{plan: newPlan(rng), rng: rng, dir: t.TempDir(), reached: reached}
+// simulate runs a plan in a bubble, with its files in dir. It fills in res even if the run fails.
+func simulate(t *testing.T, in input, dir string, res *result) {
+	p, err := newPlan(in)
+	require.NoError(t, err)
+	rng := newRand(in.seed, 1)
+	r := &run{plan: p, rng: rng, dir: dir, reached: newCoverage()}
 	tags := workload.Shuffled(rng, workload.KeyPerGroup("key", r.Groups))
 	r.keys = workload.NewKeys(tags[:min(len(tags), maxWorkloadGroups)], 0)
 	r.freeTags = workload.KeyPerGroup("free", 2*r.Groups)[:r.Groups] // they keep their groups if a recovery doubles the number
-	defer r.printFailure(t, seed)
+	defer r.finish(t, res)
 
+	seedCrypto(t, in.runtimeSeed())
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
 		r.t = t
-		r.network = testcluster.NewNetwork(seed, r.report)
+		// Dragonboat draws election timeouts from a generator that it has seeded with the real time.
+		// Replace it with one that is seeded with a random virtual time.
+		time.Sleep(rand.N(time.Second))
+		random.LockGuardedRand = random.NewLockedRand()
+		r.network = testcluster.NewNetwork(in.seed, r.report)
 		if r.TLS {
 			r.authority = r.newAuthority()
 		}
 		r.steps = make(chan memberStep)
 		r.recorder = history.NewRecorder()
 		r.runRounds()
-		simulated = time.Since(start)
+		res.Simulated = time.Since(start)
 	})
 	r.checkHistory(t)
-	return simulated
 }
 
 func (r *run) runRounds() {
@@ -103,15 +116,21 @@ func (r *run) runRounds() {
 	defer cancel()
 
 	r.bootstrap()
-	for round := 1; round <= r.Rounds && !r.t.Failed(); round++ {
-		r.round()
-		if round == r.Rounds || r.rng.IntN(4) == 0 {
-			r.checkSettled()
-			if r.rng.IntN(3) == 0 {
-				r.loseData()
-			}
+	for i, planned := range r.rounds {
+		if r.t.Failed() {
+			return
 		}
-		if !r.busy() && round < r.Rounds && r.rng.IntN(2) == 0 {
+		last := i == len(r.rounds)-1
+		r.rng = newRand(planned.seed, 0)
+		r.round(planned)
+		if r.rng.IntN(6) == 0 || planned.loss != 0 || last {
+			r.checkSettled()
+		}
+		if planned.loss != 0 {
+			r.logf("fault %d, loss of acknowledged state", planned.loss)
+			r.loseData()
+		}
+		if !r.busy() && !last && r.rng.IntN(2) == 0 {
 			r.idle()
 		}
 	}
@@ -131,7 +150,7 @@ func (r *run) bootstrap() {
 }
 
 // round injects faults, heals them and checks that the cluster works again.
-func (r *run) round() {
+func (r *run) round(planned plannedRound) {
 	// A quiet round starts no probes or workers. Any lock call wakes its group, so the faults
 	// would otherwise never reach a quiesced group.
 	quiet := !r.busy() && r.rng.IntN(2) == 0
@@ -155,10 +174,10 @@ func (r *run) round() {
 	r.takeBackups()
 
 	soleMember := len(r.members) == 1
-	faults := r.pickFaults()
-	effect := r.injectAll(faults)
+	singleFault := len(planned.faults) == 1
+	effect := r.injectAll(planned)
 	end := time.Now().Add(r.outage())
-	if len(faults) == 1 && effect.responsive {
+	if singleFault && effect.responsive {
 		r.expectResponses(end)
 	}
 	time.Sleep(time.Until(end) / 3)
@@ -169,8 +188,8 @@ func (r *run) round() {
 
 	// One fault must not stop the processes that it does not touch.
 	var unaffected []*node
-	lostQuorum := soleMember && slices.Contains(effect.affected, r.members[0])
-	if len(faults) == 1 && !lostQuorum {
+	noQuorum := soleMember && slices.Contains(effect.affected, r.members[0])
+	if singleFault && !noQuorum {
 		unaffected = slices.DeleteFunc(r.nodes(), func(n *node) bool { return slices.Contains(effect.affected, n) })
 	}
 	if len(unaffected) > 0 {
@@ -299,11 +318,22 @@ func (r *run) report(violation string) {
 	r.t.Error(violation)
 }
 
-func (r *run) printFailure(t *testing.T, seed uint64) {
+// finish completes res, and prints the faults and the logs if the run has failed.
+func (r *run) finish(t *testing.T, res *result) {
 	log := r.log.String()
 	r.reached.addLog(log)
+	res.Reached = r.reached.counts
+	if exact {
+		var records []string
+		for _, record := range r.recorder.Records() {
+			records = append(records, fmt.Sprintf("%#v", record))
+		}
+		slices.Sort(records) // the leases that were never released are in no particular order
+		switches, order := goroutineSwitches()
+		res.Hash = fmt.Sprintf("%.8x after %d switches", sha256.Sum256(fmt.Append(nil, order, log, records)), switches)
+	}
 	if t.Failed() {
-		t.Logf("replay with -seed %d\nplan: %+v\nfaults:\n%s\nend of the logs:\n%s", seed, r.plan, r.faults.String(), log[max(0, len(log)-*logBytes):])
+		t.Logf("end of the logs:\n%s\nsettings: %+v\nfaults:\n%s", log[len(log)-min(len(log), int(*logBytes)):], r.settings, r.faults.String())
 	}
 }
 

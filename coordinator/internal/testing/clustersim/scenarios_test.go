@@ -125,7 +125,7 @@ func (r *run) closeExtraClient(p *process) {
 }
 
 // newRand returns a generator for another goroutine.
-func (r *run) newRand() *rand.Rand { return rand.New(rand.NewPCG(r.rng.Uint64(), 0)) }
+func (r *run) newRand() *rand.Rand { return newRand(r.rng.Uint64(), 0) }
 
 func (s *scenario) String() string {
 	return fmt.Sprintf("scenario %q of %s and %s on %q", s.name, s.subject.Name, s.other.Name, s.key)

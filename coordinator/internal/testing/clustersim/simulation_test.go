@@ -4,76 +4,166 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"runtime"
-	"runtime/debug"
+	"slices"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/sim"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 var (
 	firstSeed = flag.Uint64("seed", 0, "the first seed; 0 selects a random one with -time, and otherwise 1")
-	realTime  = flag.Duration("time", 0, "run consecutive seeds for this much real time; 0 runs one seed")
-	onlyFault = flag.String("fault", "", "inject only this kind of fault; write hyphens for the spaces in its name")
-	logBytes  = flag.Int("log", 16<<10, "how many bytes of the logs a failure prints")
+	seedCount = flag.Uint64("seeds", 1, "run at least this many consecutive seeds")
+	realTime  = flag.Duration("time", 0, "start consecutive seeds for this much real time")
+	processes = flag.Int("processes", runtime.GOMAXPROCS(0), "how many seeds to run at once")
+	keepGoing = flag.Bool("continue", false, "start further seeds after a failure")
+	runs      = flag.Int("runs", 1, "run each seed this many times; an exact replay must give one hash")
+	shrink    = flag.Bool("shrink", false, "after a failure, find the faults that it needs")
+
+	schedule    = flag.Uint64("schedule", 0, "selects another order of goroutines for the same faults")
+	onlyFaults  = flag.String("fault", "", "inject only these kinds of fault, separated by commas, with hyphens for spaces")
+	omitFaults  = flag.String("without", "", "omit the faults with these numbers, as in 1-5,7")
+	allowed     = flag.String("allow", "", "do not avoid these histories, separated by commas; see avoidedHistories")
+	logBytes    = flag.Uint("log", 16<<10, "how many bytes of the logs a failure prints")
+	seedTimeout = flag.Duration("hang", 5*time.Minute, "the real time after which a seed counts as deadlocked or spinning")
 )
 
-const (
-	// longRun is the simulated time after which every rare path must have been reached.
-	// The rarest occur about once in two hours, so a shorter run could miss one by chance.
-	longRun = 40 * time.Hour
-	// runTimeout is the real time after which a run is taken to be deadlocked or spinning.
-	// Virtual time stops in both cases, so no check inside the bubble can fail.
-	runTimeout = 5 * time.Minute
-)
+// longRun is the simulated time after which every rare path must have been reached.
+// The rarest occur about once in two hours, so a shorter run could miss one by chance.
+const longRun = 40 * time.Hour
 
 func TestMain(m *testing.M) {
-	// Few goroutines can run at any instant of virtual time, so waking more threads costs more
-	// than it gains. Run several processes to use more CPUs.
-	runtime.GOMAXPROCS(1)
 	hooks.PanicOnBug.Store(true)
 	testutil.PrepareBubbles()
 	m.Run()
 }
 
 func TestSimulation(t *testing.T) {
-	seed := max(*firstSeed, 1)
-	if *firstSeed == 0 && *realTime > 0 {
-		seed = 1 + rand.Uint64N(1<<40)
-	}
-	reached := newCoverage()
-	start := time.Now()
-	cpuBefore := testutil.CPUTime()
-	var simulated time.Duration
-	runs := 0
-	for ; runs == 0 || time.Since(start) < *realTime && !t.Failed(); runs++ {
-		simulated += runSeed(t, seed+uint64(runs), reached)
-	}
-	cpu := testutil.CPUTime() - cpuBefore
-	fmt.Printf("%d seeds simulated %.2f hours in %v of CPU time, %.0f times real time\n",
-		runs, simulated.Hours(), cpu.Round(time.Second), simulated.Seconds()/cpu.Seconds())
-	t.Logf("rare paths:\n%v", reached)
-	if simulated < longRun {
-		t.Logf("a run of less than %v does not have to reach every rare path", longRun)
+	first := inputFromFlags(t)
+	if dir := os.Getenv(childVariable); dir != "" {
+		runChild(t, first, dir)
 		return
 	}
-	require.Empty(t, reached.missed(), "rare paths that were not reached")
+
+	var (
+		mu             sync.Mutex
+		started        uint64
+		simulated, cpu time.Duration
+	)
+	deadline := time.Now().Add(*realTime)
+	next := func() (input, bool) {
+		mu.Lock()
+		defer mu.Unlock()
+		finished := started >= *seedCount && !time.Now().Before(deadline)
+		if finished || t.Failed() && !*keepGoing {
+			return input{}, false
+		}
+		in := first
+		in.seed += started
+		started++
+		return in, true
+	}
+	reached := newCoverage()
+	var wg sync.WaitGroup
+	for range *processes {
+		wg.Go(func() {
+			for in, ok := next(); ok; in, ok = next() {
+				res := testSeed(t, in)
+				for path, count := range res.Reached {
+					reached.add(path, count)
+				}
+				mu.Lock()
+				simulated += res.Simulated
+				cpu += res.cpu
+				mu.Unlock()
+			}
+		})
+	}
+	wg.Wait()
+
+	fmt.Printf("%d seeds simulated %.2f hours in %v of CPU time, %.0f times real time\n",
+		started, simulated.Hours(), cpu.Round(time.Second), simulated.Seconds()/cpu.Seconds())
+	if testing.Verbose() {
+		t.Logf("rare paths:\n%v", reached)
+	}
+	if simulated >= longRun && first.faults == "" {
+		require.Empty(t, reached.missed(), "rare paths that were not reached")
+	}
 }
 
-// runSeed simulates one seed in a subtest and returns the simulated time.
-func runSeed(t *testing.T, seed uint64, reached *coverage) (simulated time.Duration) {
-	fmt.Println("seed", seed) // not t.Log, whose output a panic on another goroutine would lose
-	timeout := time.AfterFunc(runTimeout, func() {
-		debug.SetTraceback("all")
-		panic(fmt.Sprintf("seed %d did not finish in %v of real time", seed, runTimeout))
+// inputFromFlags checks the flags, and returns the input of the first seed.
+func inputFromFlags(t *testing.T) input {
+	require.Empty(t, flag.Args(), "unexpected arguments; select a seed with -seed")
+	require.True(t, *seedCount > 0 && *processes > 0 && *runs > 0, "-seeds, -processes and -runs must be at least 1")
+	require.True(t, exact || !*shrink && *schedule == 0, "-shrink and -schedule need an exact replay: use %s", replayCommand)
+	omitted, err := sim.ParseRanges(*omitFaults)
+	require.NoError(t, err, "-without")
+	in := input{seed: max(*firstSeed, 1), schedule: *schedule, faults: *onlyFaults, without: omitted, allow: *allowed}
+	if *firstSeed == 0 && *realTime > 0 {
+		in.seed = 1 + rand.Uint64N(1<<40)
+	}
+	_, err = newPlan(in)
+	require.NoError(t, err)
+	return in
+}
+
+// testSeed runs one seed as the flags ask, and returns the result of its first run.
+func testSeed(t *testing.T, in input) result {
+	results := make([]result, *runs)
+	for i := range results {
+		results[i] = runProcess(in)
+		fmt.Printf("seed %d: %v\n", in.seed, results[i])
+		if exact && results[i].String() != results[0].String() {
+			t.Errorf("two runs differ, so something other than the seed affects them: %s -runs %d", in.command(), *runs)
+		}
+	}
+	failed := slices.IndexFunc(results, func(res result) bool { return res.failure != "" })
+	if failed < 0 {
+		return results[0]
+	}
+
+	res := results[failed]
+	if *shrink {
+		in, res = minimize(in, res)
+	}
+	advice := "replay it with"
+	if !exact {
+		advice = "the order of goroutines was not seeded; to find one that fails, add -schedule 1, 2 and so on to"
+	}
+	fmt.Print(res.output)
+	t.Errorf("seed %d: %s\n%s:\n\t%s", in.seed, res.failure, advice, in.command())
+	return results[0]
+}
+
+// minimize omits faults from a failed run for as long as it fails in the same way.
+//
+// Omitting a fault changes all later timing, even if the failure does not need that fault. A failure
+// that depends on the order of goroutines may then disappear, so each attempt tries a few schedules.
+func minimize(in input, failed result) (input, result) {
+	const schedules = 3
+	original := in
+	p, _ := newPlan(in) // inputFromFlags has checked the names
+	always := func() bool { return true }
+	sim.Shrink(p.faultNumbers(), always, func(omitted []int) bool {
+		trial := in
+		trial.without = slices.Sorted(slices.Values(slices.Concat(original.without, omitted)))
+		for range schedules {
+			res := runProcess(trial)
+			if res.failureKind() == failed.failureKind() {
+				fmt.Println("still fails:", trial.command())
+				in, failed = trial, res
+				return true
+			}
+			trial.schedule++
+		}
+		return false
 	})
-	defer timeout.Stop()
-	t.Run(fmt.Sprint(seed), func(t *testing.T) {
-		simulated = simulate(t, seed, reached)
-	})
-	return simulated
+	return in, failed
 }

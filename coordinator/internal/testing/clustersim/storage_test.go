@@ -42,8 +42,9 @@ func (r *run) failStorage(n *node) effect {
 	const minMembers = 3
 	status := n.process.Coordinator.Status().Member
 	active := slices.DeleteFunc(status.Cluster.Members, func(m topology.Member) bool { return m.State != topology.MemberActive })
-	if !status.Admitted || len(active) < minMembers {
-		return skipped // n might become the only member, which stops its process
+	mayBeAlone := !status.Admitted || len(active) < minMembers
+	if mayBeAlone && r.avoids(soleStorageFailure) {
+		return skipped
 	}
 	f := workload.Pick(r.rng, storageFaults...)
 	r.logf("  %s", f.Name)

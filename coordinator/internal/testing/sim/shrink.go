@@ -7,10 +7,10 @@ import (
 	"strings"
 )
 
-// shrink uses delta debugging to find plan items that can be omitted while fails
+// Shrink uses delta debugging to find plan items that can be omitted while fails
 // still returns true. Unless keepGoing stops it early, no remaining item can be
 // omitted on its own.
-func shrink(numbers []int, keepGoing func() bool, fails func(without []int) bool) (without []int) {
+func Shrink(numbers []int, keepGoing func() bool, fails func(without []int) bool) (without []int) {
 	kept := numbers
 	for size := (len(kept) + 1) / 2; len(kept) > 0; {
 		shrunk := false
@@ -40,7 +40,7 @@ func shrink(numbers []int, keepGoing func() bool, fails func(without []int) bool
 func minimize(f *failure, cfg config, keepGoing func() bool, setup func(*simulation)) (*failure, plan) {
 	all := randomPlan(f.seed, cfg)
 	best := f
-	shrink(all.without(f.without).numbers(), keepGoing, func(without []int) bool {
+	Shrink(all.without(f.without).numbers(), keepGoing, func(without []int) bool {
 		sim := newSimulation(f.seed, cfg, slices.Sorted(slices.Values(append(slices.Clone(f.without), without...))))
 		setup(sim)
 		again := sim.run()
@@ -53,8 +53,8 @@ func minimize(f *failure, cfg config, keepGoing func() bool, setup func(*simulat
 	return best, all.without(best.without)
 }
 
-// formatRanges formats sorted numbers as in "1-5,7".
-func formatRanges(numbers []int) string {
+// FormatRanges formats sorted numbers as in "1-5,7".
+func FormatRanges(numbers []int) string {
 	var parts []string
 	for i := 0; i < len(numbers); {
 		first := i
@@ -69,8 +69,8 @@ func formatRanges(numbers []int) string {
 	return strings.Join(parts, ",")
 }
 
-// parseRanges is the inverse of formatRanges.
-func parseRanges(text string) ([]int, error) {
+// ParseRanges is the inverse of FormatRanges.
+func ParseRanges(text string) ([]int, error) {
 	var numbers []int
 	if text == "" {
 		return nil, nil

@@ -17,7 +17,7 @@ func TestShrink(t *testing.T) {
 	}
 	t.Run("keeps only required items", func(t *testing.T) {
 		for _, needed := range [][]int{{}, {1}, {200}, {17, 18}, {3, 99, 180}, {5, 6, 7, 8, 9, 100}} {
-			without := shrink(all, always, func(without []int) bool {
+			without := Shrink(all, always, func(without []int) bool {
 				require.True(t, slices.IsSorted(without))
 				return !slices.ContainsFunc(needed, func(n int) bool { return slices.Contains(without, n) })
 			})
@@ -26,12 +26,12 @@ func TestShrink(t *testing.T) {
 	})
 	t.Run("stops early", func(t *testing.T) {
 		tries := 0
-		without := shrink(all, func() bool { return tries < 10 }, func([]int) bool { tries++; return tries == 1 })
+		without := Shrink(all, func() bool { return tries < 10 }, func([]int) bool { tries++; return tries == 1 })
 		require.Equal(t, 10, tries)
 		require.Equal(t, all[:100], without)
 	})
 	t.Run("all items required", func(t *testing.T) {
-		require.Empty(t, shrink(all, always, func([]int) bool { return false }))
+		require.Empty(t, Shrink(all, always, func([]int) bool { return false }))
 	})
 }
 
@@ -73,13 +73,13 @@ func TestSimulation_FindsAndShrinksViolation(t *testing.T) {
 
 func TestRanges_RoundTrip(t *testing.T) {
 	for _, numbers := range [][]int{nil, {1}, {1, 2, 3}, {1, 3, 4, 5, 9}} {
-		again, err := parseRanges(formatRanges(numbers))
+		again, err := ParseRanges(FormatRanges(numbers))
 		require.NoError(t, err)
 		require.Equal(t, numbers, again)
 	}
-	require.Equal(t, "1,3-5,9", formatRanges([]int{1, 3, 4, 5, 9}))
+	require.Equal(t, "1,3-5,9", FormatRanges([]int{1, 3, 4, 5, 9}))
 	for _, text := range []string{"x", "1-", "1,,2"} {
-		_, err := parseRanges(text)
+		_, err := ParseRanges(text)
 		require.Error(t, err, text)
 	}
 }

@@ -96,7 +96,7 @@ func noSetup(*simulation) {}
 // runSeed runs one simulation. On failure it shrinks the plan and reports a replay
 // command. With -seed and -v it logs a trace.
 func runSeed(t *testing.T, seed int64, cfg config, setup func(*simulation)) *simulation {
-	skipped, err := parseRanges(*withoutFlag)
+	skipped, err := ParseRanges(*withoutFlag)
 	if err != nil {
 		t.Errorf("-without: %v", err)
 	}
@@ -114,7 +114,7 @@ func runSeed(t *testing.T, seed int64, cfg config, setup func(*simulation)) *sim
 		keepGoing := func() bool { return *withoutFlag == "" && time.Since(start) < shrinkTime }
 		shrunk, rest := minimize(f, cfg, keepGoing, setup)
 		t.Logf("shrunk to: %v\n%s\nreplay with: go test ./coordinator/internal/testing/sim -run '%s$' -v -seed=%d -without=%s",
-			shrunk, planText(rest), t.Name(), seed, formatRanges(shrunk.without))
+			shrunk, planText(rest), t.Name(), seed, FormatRanges(shrunk.without))
 	}
 	return sim
 }

@@ -1,0 +1,89 @@
+package clustersim
+
+import (
+	"cmp"
+	"slices"
+)
+
+// This file lists the histories that the simulation avoids. A passing run says nothing about them.
+//
+// No fault produces these:
+//
+//   - A recovery while a fault lasts, such as behind a partition, and two recoveries at once.
+//   - A fault of the kind healthyCluster that begins while another lasts.
+//   - Any fault during a loss of acknowledged state, and a split history on more than three members.
+//   - In a split history, the third member returns before every group has elected a leader without it.
+//   - A member whose storage has failed, and that nobody restarts.
+//   - Stores that are unreadable at one start and intact at the next.
+//   - A member that never catches up: every fault ends with its round.
+//
+// The faults could produce the histories below, but ask run.avoids first. The flag -allow lets them.
+
+// An avoidedHistory names a history that can fail a check.
+type avoidedHistory string
+
+const (
+	// Half of a group's voters may have lost their data. Repair needs a quorum, so the cluster waits
+	// for a recovery. The faults that run one do lose a quorum.
+	lostQuorum avoidedHistory = "lost-quorum"
+	// The membership changes, or another disk is lost, after the operator has chosen the options of a recovery.
+	changeBeforeRecovery avoidedHistory = "change-before-recovery"
+	// A member is restored from a backup before the others have replicated the entries that it had
+	// acknowledged. It can look as if it had only crashed, and a committed entry can be lost.
+	promptRestore avoidedHistory = "prompt-restore"
+	// A backup from when the cluster had one member is restored. It grants locks by itself.
+	soleMemberRestored avoidedHistory = "sole-member-restored"
+	// A copy of a sole member runs with the original's configuration. No process can notice it.
+	soleMemberCopied avoidedHistory = "sole-member-copied"
+	// An unknown node sends a sole member a catalog. The member must believe that its cluster has grown.
+	soleMemberForgery avoidedHistory = "sole-member-forgery"
+	// The storage fails on a member that may have no other to continue through. Its coordinator stops.
+	soleStorageFailure avoidedHistory = "sole-storage-failure"
+	// Another cluster takes a member's address before a client has ever connected. The client accepts either.
+	otherClusterFirst avoidedHistory = "other-cluster-first"
+	// DNS fails before a process has resolved its peers once. It has no addresses to fall back on.
+	noFirstLookup avoidedHistory = "no-first-lookup"
+	// Acknowledged state is lost while a counter is ahead of a member's wall clock. Tokens can repeat.
+	lossWithCounterAhead avoidedHistory = "loss-with-counter-ahead"
+	// All disks are lost after a recovery. The new cluster returns to epoch 0, so its tokens fall.
+	rebuildAfterRecovery avoidedHistory = "rebuild-after-recovery"
+	// A client outlives a loss of acknowledged state. It refuses the cluster until it restarts.
+	clientOutlivesLoss avoidedHistory = "client-outlives-loss"
+	// In a split history, the lost log has a term that is not below the new one. Its snapshot can
+	// replace the new history before any replica sees a conflict.
+	splitWithLaterTerm avoidedHistory = "split-with-later-term"
+)
+
+var avoidedHistories = []avoidedHistory{
+	lostQuorum, changeBeforeRecovery, promptRestore,
+	soleMemberRestored, soleMemberCopied, soleMemberForgery, soleStorageFailure,
+	otherClusterFirst, noFirstLookup,
+	lossWithCounterAhead, rebuildAfterRecovery, clientOutlivesLoss, splitWithLaterTerm,
+}
+
+// avoids reports whether the run must avoid h.
+func (r *run) avoids(h avoidedHistory) bool { return !slices.Contains(r.Allowed, h) }
+
+// avoidsFault reports whether a fault of kind k on n would lead to an avoided history.
+func (r *run) avoidsFault(k faultKind, n *node) bool {
+	if !k.changesMembership() {
+		return false
+	}
+	if r.recovery != nil && r.avoids(changeBeforeRecovery) {
+		return true
+	}
+	if k.target == memberData && len(r.members) > 1 { // a sole member gets its disk back
+		damaged := len(without(r.damaged, n)) + 1
+		return r.mayLoseQuorum(damaged, len(r.leaving)) && r.avoids(lostQuorum)
+	}
+	return false
+}
+
+// mayLoseQuorum reports whether a group may lack a quorum if that many members have lost their data,
+// and that many are being removed. The members that were added in this round may not vote yet.
+func (r *run) mayLoseQuorum(damaged, leaving int) bool {
+	const minVoters = 3 // no removal leaves fewer
+	remaining := max(len(r.established)-leaving, minVoters)
+	voters := min(len(r.established), remaining, cmp.Or(r.Replicas, maxMembers))
+	return 2*damaged >= voters
+}

@@ -1,0 +1,190 @@
+package clustersim
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/testing/sim"
+)
+
+// This file runs one seed in a child process. An earlier seed in the same process would have filled
+// caches and advanced global generators, so the seed alone could not repeat the run. The parent also
+// survives a panic or a hang of the child, and can print the command that replays it.
+
+const (
+	replayCommand = "go run ./internal/replay"
+	// childVariable is set in the environment of a child, to the directory that it may use.
+	childVariable = "PALISADE_SIMULATION_DIR"
+	resultFile    = "result.json"
+)
+
+// input is everything that determines a run. Each field has a flag.
+type input struct {
+	seed, schedule uint64
+	faults, allow  string
+	without        []int
+}
+
+func (in input) flags() []string {
+	flags := []string{"-seed", fmt.Sprint(in.seed)}
+	if in.schedule != 0 {
+		flags = append(flags, "-schedule", fmt.Sprint(in.schedule))
+	}
+	if in.faults != "" {
+		flags = append(flags, "-fault", in.faults)
+	}
+	if in.allow != "" {
+		flags = append(flags, "-allow", in.allow)
+	}
+	if len(in.without) > 0 {
+		flags = append(flags, "-without", sim.FormatRanges(in.without))
+	}
+	return flags
+}
+
+func (in input) command() string { return replayCommand + " " + strings.Join(in.flags(), " ") }
+
+// runtimeSeed seeds everything that the plan does not decide.
+func (in input) runtimeSeed() uint64 { return newRand(in.seed, in.schedule).Uint64() }
+
+// result describes a finished run. The child reports the exported fields, unless it panics or hangs.
+type result struct {
+	Simulated time.Duration
+	Reached   map[string]uint64 // see coverage
+	Hash      string            // of the goroutine switches, the logs and the history; only in an exact replay
+
+	cpu     time.Duration
+	output  string
+	failure string // the first line of the first error; empty if the run passed
+}
+
+func (res result) String() string {
+	if res.failure != "" {
+		return fmt.Sprint("FAILED ", res.Hash, " ", res.failureKind())
+	}
+	return strings.TrimSpace("ok " + res.Hash)
+}
+
+var (
+	// firstError matches a panic, or a message of the testing package with its indented continuation.
+	firstError = regexp.MustCompile(`(?m)^(?:((?:panic|fatal error): .*)|    \S+\.go:\d+: (.*(?:\n        .*)*))`)
+	// These match two fields of a message from package require.
+	requireMessage = regexp.MustCompile(`Messages:\s+(.*)`)
+	requireError   = regexp.MustCompile(`Error:\s+(?:Received unexpected error:\s+)?(.*)`)
+	// details matches the parts of an error that differ between runs that fail for the same reason.
+	details = regexp.MustCompile(`"[^"]*"|\S*\d\S*`)
+)
+
+// describeFailure returns one line about the first error in a test's output, or "" if it has none.
+func describeFailure(output string) string {
+	match := firstError.FindStringSubmatch(output)
+	if match == nil {
+		return ""
+	}
+	text := match[1] + match[2]
+	for _, field := range []*regexp.Regexp{requireMessage, requireError} {
+		if value := field.FindStringSubmatch(text); value != nil {
+			return value[1]
+		}
+	}
+	line, _, _ := strings.Cut(strings.TrimSpace(text), "\n")
+	return line
+}
+
+// failureKind returns the first words of the failure, without keys, nodes and numbers.
+func (res result) failureKind() string {
+	const maxWords = 10
+	words := strings.Fields(details.ReplaceAllString(res.failure, "_"))
+	return strings.Join(words[:min(len(words), maxWords)], " ")
+}
+
+// runProcess runs a child and waits for its result.
+func runProcess(in input) (res result) {
+	binary, err := os.Executable()
+	if err != nil {
+		return result{failure: err.Error()}
+	}
+	dir, err := os.MkdirTemp("", "clustersim")
+	if err != nil {
+		return result{failure: err.Error()}
+	}
+	defer os.RemoveAll(dir)
+
+	// Virtual time stops if a run deadlocks or spins, so no check inside the bubble can fail.
+	ctx, cancel := context.WithTimeout(context.Background(), *seedTimeout)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, binary, append(in.flags(), "-test.run=^TestSimulation$", fmt.Sprint("-log=", *logBytes))...)
+	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGQUIT) } // prints all stacks
+	cmd.WaitDelay = 10 * time.Second
+	// Few goroutines can run at any instant of virtual time, so a second thread costs more than it gains.
+	cmd.Env = append(os.Environ(), "GOMAXPROCS=1")
+	if exact {
+		// Paths occur in messages, whose sizes affect their timing. This one is the same in every run.
+		cmd.Dir = dir
+		cmd.Env = append(cmd.Env, childVariable+"=/proc/self/cwd")
+		cmd.Env = append(cmd.Env, fmt.Sprint("GOREPLAY=", in.runtimeSeed()), "GOGC=off", "GOMEMLIMIT=off", "GODEBUG=", "TZ=UTC")
+	} else {
+		cmd.Env = append(cmd.Env, childVariable+"="+dir)
+	}
+	output, runErr := cmd.CombinedOutput()
+	res.output = string(output)
+	if state := cmd.ProcessState; state != nil {
+		res.cpu = state.UserTime() + state.SystemTime()
+	}
+	encoded, err := os.ReadFile(filepath.Join(dir, resultFile))
+	if err == nil {
+		err = json.Unmarshal(encoded, &res)
+	}
+
+	switch {
+	case runErr == nil && err == nil:
+	case ctx.Err() != nil:
+		res.failure = fmt.Sprintf("the run did not finish in %v of real time", *seedTimeout)
+	case describeFailure(res.output) != "":
+		res.failure = describeFailure(res.output)
+	default:
+		res.failure = errors.Join(runErr, err).Error()
+	}
+	return res
+}
+
+// runChild is the test in a child process.
+func runChild(t *testing.T, in input, dir string) {
+	var res result
+	defer func() {
+		encoded, err := json.Marshal(res)
+		require.NoError(t, err)
+		require.NoError(t, os.WriteFile(filepath.Join(dir, resultFile), encoded, 0o600))
+	}()
+	simulate(t, in, dir, &res)
+}
+
+func TestDescribeFailure(t *testing.T) {
+	const (
+		header = "--- FAIL: TestSimulation (1.00s)\n"
+		trace  = "    checks_test.go:30: \n        \tError Trace:\tchecks_test.go:30\n"
+		cause  = "        \tError:      \tReceived unexpected error:\n        \t            \tkey \"a b\" has 2 holders\n"
+		later  = "    run_test.go:9: \n        \tMessages:   \ta later error\n"
+	)
+	for output, want := range map[string]string{
+		"PASS\n":                       "",
+		header + trace + cause + later: "key _ has _ holders",
+		header + trace + cause + "        \tMessages:   \tstart member3\n": "start _",
+		header + "    run_test.go:7: term 4 has two leaders\n" + later:     "term _ has two leaders",
+		"panic: index out of range [5]\n\ngoroutine 1":                     "panic: index out of range _",
+	} {
+		require.Equal(t, want, result{failure: describeFailure(output)}.failureKind(), output)
+	}
+}
