@@ -1,13 +1,11 @@
 # Every target is a step of .ci/run; see docs/testing.md.
-STEPS := test lint simulation decoders integration modules portable api consumer deploy soak fuzz mutation
+STEPS := test lint simulation decoders integration modules portable api consumer deploy \
+	nightly nightly_tests sweeps long_simulation replay torture soak fuzz lint_modules mutation
 
-.PHONY: check nightly $(STEPS)
+.PHONY: check $(STEPS)
 
 check:
 	@bash .ci/run
-
-nightly:
-	@bash .ci/run nightly soak fuzz mutation
 
 $(STEPS):
 	@bash .ci/run $@

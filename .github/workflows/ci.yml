@@ -13,7 +13,7 @@ permissions:
 jobs:
   check:
     runs-on: ubuntu-latest
-    timeout-minutes: ${{ github.event_name == 'schedule' && 300 || 45 }}
+    timeout-minutes: 45
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-go@v6
@@ -21,7 +21,24 @@ jobs:
           go-version: "1.26"
           cache-dependency-path: "**/go.sum"
       - uses: mamba-org/setup-micromamba@v2 # for SeaweedFS, Kubernetes and Compose
-      - run: bash .ci/run ${{ github.event_name == 'schedule' && 'nightly fuzz mutation' || '' }}
+      - run: bash .ci/run
+
+  nightly:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-latest
+    timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        # The same list as nightly_steps in .ci/run.
+        step: [nightly_tests, sweeps, long_simulation, replay, torture, soak, fuzz, lint_modules, "mutation:1/2", "mutation:2/2"]
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache-dependency-path: "**/go.sum"
+      - run: bash .ci/run ${{ matrix.step }}
 
   minimum-go:
     runs-on: ubuntu-latest

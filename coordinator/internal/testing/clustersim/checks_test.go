@@ -133,10 +133,11 @@ func (r *run) checkSlowMemberFollows(n *node) {
 func (r *run) checkRemoved(n *node) {
 	r.reached.add("removed members checked", 1)
 	r.eventually(fmt.Sprint("notice the removal of ", n), func(context.Context) error {
-		if err := n.process.Coordinator.Status().Member.Err; !errors.Is(err, coordinator.ErrRemoved) {
-			return fmt.Errorf("its MemberErr is %v", err)
+		err := n.process.Coordinator.Status().Member.Err
+		if errors.Is(err, coordinator.ErrRemoved) || n.removedEarly && errors.Is(err, coordinator.ErrNotMember) {
+			return nil
 		}
-		return nil
+		return fmt.Errorf("its MemberErr is %v", err)
 	})
 }
 

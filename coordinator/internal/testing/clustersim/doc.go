@@ -3,12 +3,12 @@
 //
 // Members and clients are the production code, with real Raft, inside a testing/synctest
 // bubble. Only the network, the clocks and the storage under Pebble are replaced. Package
-// sim, in contrast, runs the pure packages over an ideal log, and replays exactly.
+// sim, in contrast, runs the pure packages over an ideal log.
 //
 // # A run
 //
 // A seed chooses a plan: the layout, the timeouts, the pace of the workload, whether to use TLS,
-// and the kinds of fault. Each process also gets one of two adjacent protocol versions.
+// and the faults of each round. Each process also gets one of two adjacent protocol versions.
 //
 // The run is a series of rounds. In a round, every process runs the workers of
 // package workload and a probe, which is one lease and one waiting call. A round that finds
@@ -20,7 +20,8 @@
 //   - with TLS, a client that is evicted and then readmitted;
 //   - a faulty client, which sends invalid requests in the relay protocol, and fills its quotas.
 //
-// Each round injects one or more faults, heals them, and checks that:
+// Each round injects one or more faults. They overlap each other, and the repairs and membership
+// changes that earlier ones have started. The round then heals them, and checks that:
 //
 //   - every membership change finishes, every member catches up and becomes ready, and every
 //     process gets a free key, each within eight TTLs;
@@ -80,6 +81,8 @@
 //
 // # Limits
 //
+//   - Some histories are avoided; avoided_test.go lists them.
+//   - In an exact replay, a goroutine runs until it blocks. The race detector covers other interleavings.
 //   - A power loss discards unsynced data only in the Raft log and the replicas' states. The
 //     identity and Dragonboat's snapshots are real files, and survive intact.
 //   - Storage errors reach only the Raft log and the replicas' states. An error in a snapshot file
@@ -95,15 +98,18 @@
 //
 // # Commands
 //
-//	go test ./coordinator/internal/testing/clustersim                        # seed 1
-//	go test ./coordinator/internal/testing/clustersim -v -time 10m -timeout 0  # fresh seeds
-//	go test ./coordinator/internal/testing/clustersim -seed 7 -count 10      # one plan, ten times
-//	go test ./coordinator/internal/testing/clustersim -time 1m -fault slow-disk  # one kind of fault
+//	go test ./coordinator/internal/testing/clustersim        # seed 1, in any order of goroutines
+//	go run ./internal/replay -time 10m                       # fresh seeds, each of which replays exactly
+//	go run ./internal/replay -seed 7 -log 1000000            # one seed; a failure prints more of its logs
+//	go run ./internal/replay -seed 7 -shrink                 # find the faults that its failure needs
+//	go run ./internal/replay -seed 7 -schedule 1             # the same faults, in another order of goroutines
+//	go run ./internal/replay -time 1m -fault slow-disk,kill  # only these kinds of fault
+//	go run ./internal/replay -time 1m -allow lost-quorum     # a history that is usually avoided
 //
-// A failure prints the seed, the plan, the faults and the end of the logs. The seed does not
-// fix the scheduling of goroutines, so a failure may need several runs to recur.
+// A failure prints the end of the logs, the settings, the numbered faults, and the command that
+// replays it. The flag -help lists the other flags.
 //
-// With -v, the test prints how often it reached each rare path. If the seeds of one test
+// With -test.v, the test prints how often it reached each rare path. If the seeds of one test
 // simulate forty hours or more in total, the test fails if it missed one.
 //
 // # Adding a fault

@@ -527,6 +527,7 @@ func (r *run) removeMember(n *node) effect {
 	}
 	r.members = without(r.members, n)
 	r.leaving = append(r.leaving, n)
+	n.removedEarly = slices.Contains(r.damaged, n) || !slices.Contains(r.established, n)
 	r.change(func(ctx context.Context, c *coordinator.Coordinator) error {
 		err := c.RemoveMember(ctx, n.id)
 		if errors.Is(err, coordinator.ErrNotMember) {

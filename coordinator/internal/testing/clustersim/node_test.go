@@ -35,6 +35,9 @@ type node struct {
 	zone    string
 	process *process // nil while the node is down
 	backup  *backup  // nil if the node has none
+	// removedEarly is set if the node's removal began while it was being added or replaced. Its data
+	// directory may then never have belonged to a member.
+	removedEarly bool
 }
 
 func (n *node) String() string {
