@@ -101,10 +101,15 @@ func PrepareBubbles() {
 // It does nothing in the nightly tier, when benchmarks run, or unless /dev/shm is
 // writable and has 1 GiB free.
 func UseMemoryTempDir() {
-	const dir = "/dev/shm"
-	if benchmarking() || ByTier(false, false, true) {
-		return
+	if !benchmarking() && !ByTier(false, false, true) {
+		AlwaysUseMemoryTempDir()
 	}
+}
+
+// AlwaysUseMemoryTempDir is like [UseMemoryTempDir], for tests that learn nothing from a real disk
+// even in the nightly tier.
+func AlwaysUseMemoryTempDir() {
+	const dir = "/dev/shm"
 	if writableBytes(dir) < 1<<30 {
 		return
 	}

@@ -23,6 +23,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/internal/tlstest"
@@ -472,5 +473,34 @@ func (cs *canaries) requireRenewable(ids ...nodeID) {
 	for _, id := range ids {
 		cs.c.running[id].call("Renew", canaryKey(id), nil)
 		cs.requireHeld(id, slices.Sorted(maps.Keys(cs.c.running))...)
+	}
+}
+
+// newDefaultCluster returns a cluster with one group and the default timeouts.
+func newDefaultCluster(t *testing.T) *cluster {
+	c := newCluster(t)
+	c.config.Groups = 1
+	c.config.ElectionTimeout = member.DefaultElectionTimeout
+	c.config.TTL = coordinator.DefaultTTL
+	return c
+}
+
+// leadAll moves the leadership of all groups to a member.
+func (c *cluster) leadAll(leader nodeID) {
+	c.t.Helper()
+	waitFor(c.t, fmt.Sprintf("node %d to lead all groups", leader), func() bool {
+		for _, id := range c.except(leader) {
+			c.running[id].call("TransferLeadership", leader, nil)
+		}
+		return c.sample(leader).GroupsLed == c.config.Groups
+	})
+}
+
+// abandonProxied calls proxy.abandon for the connections to and from a node.
+func (c *cluster) abandonProxied(id nodeID) {
+	for l, p := range c.proxies {
+		if l.from == id || l.to == id {
+			p.abandon()
+		}
 	}
 }

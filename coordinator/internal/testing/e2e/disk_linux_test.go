@@ -24,13 +24,6 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// SetDiskFree changes the simulated free disk space, in bytes. The node must have
-// been opened with NodeConfig.DiskFree set.
-func (n *Node) SetDiskFree(free uint64, _ *Empty) error {
-	n.diskFree.Store(free)
-	return nil
-}
-
 // FailWrites makes disk writes fail until the process exits.
 func (n *Node) FailWrites(errno syscall.Errno, _ *Empty) error {
 	return syscallfault.FailWrites(n.config.Dir, errno)
@@ -55,25 +48,12 @@ func newDiskFixture(t *testing.T) diskFixture {
 	return diskFixture{c, leases}
 }
 
-// lowerDiskSpace makes node 1 see low disk space and waits until it has
-// transferred its leaderships.
-func (f diskFixture) lowerDiskSpace() {
-	f.running[1].call("SetDiskFree", uint64(member.MinFreeDiskBytes-1), nil)
-	waitFor(f.t, "node 1 to lead no group", func() bool {
-		s := f.sample(1)
-		return s.DiskLow && s.GroupsLed == 0
-	})
-}
-
 // fillDisk makes the writes of node 1 fail for lack of space, and later kills it. The node must wait.
 // The other nodes must continue without losing a lease.
 func (f diskFixture) fillDisk() {
 	p := f.remove(1)
 	p.call("FailWrites", syscall.ENOSPC, nil)
-	defer func() {
-		require.NoError(f.t, p.try("SetDiskFree", ampleDiskSpace, nil), "the process must still be running")
-		p.kill()
-	}()
+	defer p.kill() // fails if the process has exited
 	f.waitReady(2, 3)
 	f.leases.requireRenewable(2, 3)
 	f.waitForWrites(2, 3)
@@ -87,33 +67,6 @@ func (f diskFixture) rejoin() {
 	f.leases.requireRenewable(2, 3)
 	f.leases.acquire(1)
 	f.waitForWrites(1)
-}
-
-// A node that is low on disk space transfers leadership and takes locks
-// through another member. It returns to its own replicas when space is freed.
-func TestDisk_LowSpace(t *testing.T) {
-	integration(t)
-	f := newDiskFixture(t)
-	f.leases.acquire(1)
-	f.lowerDiskSpace()
-	f.token(1, "Acquire", "new")
-	f.leases.requireRenewable(f.ids...)
-	f.waitForWrites(f.ids...)
-
-	f.running[1].call("SetDiskFree", ampleDiskSpace, nil)
-	f.waitReady(1)
-	f.waitForWrites(1)
-	f.leases.requireHeld(1)
-	f.finish()
-}
-
-func TestDisk_FullFollowerWaitsAndRejoins(t *testing.T) {
-	integration(t)
-	f := newDiskFixture(t)
-	f.lowerDiskSpace()
-	f.fillDisk()
-	f.rejoin()
-	f.finish()
 }
 
 // A leader that cannot write must stop sending heartbeats. They would keep it

@@ -1,5 +1,6 @@
 // Package e2e tests clusters whose nodes are separate processes. It contains
-// only tests, and they run only in the integration and nightly tiers.
+// only tests, and they run only in the integration and nightly tiers. A test belongs here
+// only if it needs the kernel; most faults are faster to test in package integration.
 //
 // # Harness
 //

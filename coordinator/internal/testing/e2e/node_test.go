@@ -27,8 +27,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
-	"github.com/palisade-go/palisade/coordinator/internal/member/host"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/crashfs"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
@@ -62,7 +60,6 @@ type Node struct {
 	pool     *workerPool                   // nil unless workers are running
 	leases   map[string]*coordinator.Lease // from Acquire
 	probes   *probes                       // from StartProbes
-	diskFree atomic.Uint64
 	counters workload.Counters
 	fresh    atomic.Uint64 // keys locked because of NodeConfig.FreshKeys
 }
@@ -88,16 +85,15 @@ type NodeConfig struct {
 	NameServers []string
 
 	JournalDir     string
-	Workers        int           // goroutines that take locks
-	LongHolds      bool          // workers sometimes hold a lease for up to two TTLs
-	AllFeatures    bool          // workers also use lock modes, delays, Revoke, Watch and nested acquires
-	FixedTTL       bool          // workers never choose another TTL
-	FreshKeys      bool          // besides its workers, the node keeps locking keys that were never used before
-	Observed       bool          // the node has logs of lock events, metrics and a dashboard
-	ReportSteps    bool          // the node calls Register.Step around each membership step
-	HostnamePrefix string        // if set, the hostname becomes this prefix plus the node ID
-	DiskFree       uint64        // if set, overrides the free disk space, in bytes
-	Crash          crashfs.Crash // if set, the process crashes at this disk operation
+	Workers        int    // goroutines that take locks
+	LongHolds      bool   // workers sometimes hold a lease for up to two TTLs
+	AllFeatures    bool   // workers also use lock modes, delays, Revoke, Watch and nested acquires
+	FixedTTL       bool   // workers never choose another TTL
+	FreshKeys      bool   // besides its workers, the node keeps locking keys that were never used before
+	Observed       bool   // the node has logs of lock events, metrics and a dashboard
+	ReportSteps    bool   // the node calls Register.Step around each membership step
+	HostnamePrefix string // if set, the hostname becomes this prefix plus the node ID
+	DiskFree       uint64 // if set, overrides the free disk space, in bytes
 }
 
 // runNode serves RPCs until the parent disconnects. It returns an error if the
@@ -145,13 +141,7 @@ func (n *Node) Open(cfg NodeConfig, _ *Empty) (err error) {
 	}
 	env := hooks.Env{SnapshotEntries: cfg.SnapshotEntries, OnOpen: func(c hooks.Controls) { n.controls = c }}
 	if cfg.DiskFree > 0 {
-		n.diskFree.Store(cfg.DiskFree)
-		env.Gauge = func(string) (uint64, error) { return n.diskFree.Load(), nil }
-	}
-	if cfg.Crash.At > 0 {
-		var disk crashfs.Disk
-		disk.Arm(cfg.Crash)
-		env.FileSystems = host.FileSystems{Log: disk.PebbleFS(), Store: disk.PebbleFS(), Engine: disk.DragonboatFS()}
+		env.Gauge = func(string) (uint64, error) { return cfg.DiskFree, nil }
 	}
 	var observers []coordinator.Observer
 	if cfg.ID%2 == 1 { // cover nodes with and without observers
@@ -434,8 +424,6 @@ type Sample struct {
 	DiskLow    bool
 	GroupsLed  int
 	Terms      []uint64 // by group; nil on a client, and until a member has reached the cluster
-	Applied    uint64   // sum of the local replicas' applied indexes
-	HeapBytes  uint64   // reserved for the heap, which is at least its peak
 	Requests   int
 	Counters   map[string]uint64
 }
@@ -474,9 +462,6 @@ func (n *Node) Sample(_ Empty, s *Sample) error {
 			deadlocksDetected:         counters.Deadlocks,
 		},
 	}
-	var memory runtime.MemStats
-	runtime.ReadMemStats(&memory)
-	s.HeapBytes = memory.HeapSys
 	if st.Err != nil {
 		s.Err = st.Err.Error()
 	}
@@ -491,7 +476,6 @@ func (n *Node) Sample(_ Empty, s *Sample) error {
 	}
 	for _, g := range st.Groups {
 		s.Terms = append(s.Terms, g.Term)
-		s.Applied += g.AppliedIndex
 		if g.Hosted && g.Leader == st.NodeID {
 			s.GroupsLed++
 		}

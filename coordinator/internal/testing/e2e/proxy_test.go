@@ -19,8 +19,6 @@ import (
 type mode struct {
 	action action
 	delay  time.Duration // applied to each chunk that is forwarded
-	// bytesPerSecond, unless zero, limits the bandwidth. All connections share it.
-	bytesPerSecond int
 }
 
 type action int
@@ -51,11 +49,10 @@ type proxy struct {
 	messages  atomic.Int64 // forwarded chunks that are larger than a heartbeat
 	affected  atomic.Int64 // chunks and connections that a fault has hit
 
-	mu        sync.Mutex
-	modes     [2]mode       // by direction
-	changed   chan struct{} // closed and replaced when modes change
-	conns     map[*proxyConn]struct{}
-	busyUntil [2]time.Time // by direction; see throttle
+	mu      sync.Mutex
+	modes   [2]mode       // by direction
+	changed chan struct{} // closed and replaced when modes change
+	conns   map[*proxyConn]struct{}
 }
 
 // proxyConn is one proxied connection. It is guarded by proxy.mu.
@@ -133,23 +130,6 @@ func (p *proxy) abandon() {
 	}
 }
 
-// throttle waits until the bandwidth in one direction allows n more bytes.
-func (p *proxy) throttle(direction, n int) {
-	// Unused time is kept for this long, which makes up for sleeps that end late.
-	const burst = 50 * time.Millisecond
-	p.mu.Lock()
-	until := p.busyUntil[direction]
-	if rate := p.modes[direction].bytesPerSecond; rate > 0 {
-		if earliest := time.Now().Add(-burst); until.Before(earliest) {
-			until = earliest
-		}
-		until = until.Add(time.Duration(n) * time.Second / time.Duration(rate))
-		p.busyUntil[direction] = until
-	}
-	p.mu.Unlock()
-	time.Sleep(time.Until(until))
-}
-
 func (p *proxy) serve(c *proxyConn) {
 	p.mu.Lock()
 	p.conns[c] = struct{}{}
@@ -193,7 +173,6 @@ func (p *proxy) pipe(c *proxyConn, direction int, dst, src net.Conn) {
 			return
 		}
 		if act == forward && !c.abandoned.Load() {
-			p.throttle(direction, n)
 			p.forwarded.Add(int64(n))
 			if n > heartbeatBytes {
 				p.messages.Add(1)

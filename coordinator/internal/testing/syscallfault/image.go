@@ -279,24 +279,36 @@ func (i *inode) content(survival Survival, random *rand.Rand) []byte {
 		kept := i.pending[:random.IntN(len(i.pending)+1)]
 		for n, c := range kept {
 			if n == len(kept)-1 {
-				c = c.torn(random)
+				c = c.torn(len(content), random)
 			}
 			content = c.apply(content)
 		}
 	case Scattered:
 		for _, c := range i.pending {
 			if random.IntN(2) == 0 {
-				content = c.torn(random).apply(content)
+				content = c.torn(len(content), random).apply(content)
 			}
 		}
 	}
 	return content
 }
 
-// torn truncates a write at a random byte, with probability 1/2.
-func (c change) torn(random *rand.Rand) change {
-	if len(c.data) > 0 && random.IntN(2) == 0 {
-		c.data = c.data[:random.IntN(len(c.data)+1)]
+// garbage is what a disk held before a write that did not complete.
+const garbage = 0xa5
+
+// torn interrupts a write at a random byte, with probability 1/2. The rest is then missing. If the
+// write extends a file of the given size, the new size may also have reached the disk before the
+// data, which leaves zeros or garbage.
+func (c change) torn(size int, random *rand.Rand) change {
+	if len(c.data) == 0 || random.IntN(2) == 0 {
+		return c
 	}
+	kept := random.IntN(len(c.data) + 1)
+	var tail []byte
+	if int(c.offset)+kept >= size {
+		fillers := [][]byte{nil, {0}, {garbage}}
+		tail = bytes.Repeat(fillers[random.IntN(len(fillers))], len(c.data)-kept)
+	}
+	c.data = append(c.data[:kept:kept], tail...)
 	return c
 }

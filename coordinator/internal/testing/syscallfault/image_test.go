@@ -25,13 +25,25 @@ func TestImage_UnsyncedChangesSurviveInPart(t *testing.T) {
 	apply(Operation{Kind: Rename, Path: "first", To: "second"})
 
 	const seed = 1
-	for survival, want := range map[Survival]struct{ contents, names []string }{
-		Prefix:    {[]string{"", "a", "ab", "abc"}, []string{"", "first", "second"}},
-		Scattered: {[]string{"", "a", "ab", "abc", "a\x00c", "\x00\x00c", "a\x00", "\x00\x00"}, []string{"", "first", "second"}},
-	} {
+	// What each of the two writes can leave.
+	first := []string{"ab", "a\x00", "a\xa5", "\x00\x00", "\xa5\xa5"}
+	second := []string{"c", "\x00", "\xa5"}
+	after := func(starts ...string) []string {
+		contents := append([]string{"", "a"}, first...)
+		for _, start := range starts {
+			for _, end := range second {
+				contents = append(contents, start+end)
+			}
+		}
+		return contents
+	}
+	for survival, want := range map[Survival][]string{Prefix: after("ab"), Scattered: after(first...)} {
 		random := rand.New(rand.NewPCG(seed, 0))
 		contents, names := map[string]bool{}, map[string]bool{}
-		for range 250 {
+		for range 20_000 { // some contents are too rare to look for on disk
+			contents[string(m.open[7].content(survival, random))] = true
+		}
+		for range 25 {
 			dir := filepath.Join(t.TempDir(), "image")
 			require.NoError(t, m.Materialize(dir, survival, random))
 			content, err := os.ReadFile(filepath.Join(dir, "log"))
@@ -46,8 +58,8 @@ func TestImage_UnsyncedChangesSurviveInPart(t *testing.T) {
 			}
 			names[name] = true
 		}
-		require.ElementsMatch(t, want.contents, slices.Collect(maps.Keys(contents)), "%v", survival)
-		require.ElementsMatch(t, want.names, slices.Collect(maps.Keys(names)), "%v", survival)
+		require.ElementsMatch(t, want, slices.Collect(maps.Keys(contents)), "%v", survival)
+		require.ElementsMatch(t, []string{"", "first", "second"}, slices.Collect(maps.Keys(names)), "%v", survival)
 	}
 }
 

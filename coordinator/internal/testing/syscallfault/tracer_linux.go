@@ -150,6 +150,11 @@ func (t *Tracer) handle(c call) (uintptr, syscall.Errno, error) {
 		t.write(o)
 		return 0, t.fault.Errno, nil
 	}
+	if o.Kind == Allocate {
+		// It changes no content, and a file system in memory would spend long on reserving the pages.
+		t.write(o)
+		return 0, 0, nil
+	}
 	value, errno := perform(c)
 	switch {
 	case errno != 0 && o.Kind != Sync, o.Kind == Read, o.Kind == List:

@@ -1,11 +1,14 @@
-package e2e
+package durability
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
+	"flag"
 	"fmt"
-	"io"
+	"log/slog"
 	"math/rand/v2"
 	"os"
 	"os/exec"
@@ -15,26 +18,52 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/syscallfault"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
 )
 
-// The tests in this file run a short workload in a child process under
-// syscallfault. They rebuild the data directory from the journal, as a power
-// loss would have left it, and check that no acknowledged state is missing. The
-// nightly tier tests every point in the journal; the integration tier samples.
+// childEnv makes the test binary run the traced workload. Its value is a traceConfig in JSON.
+const childEnv = "PALISADE_DURABILITY_CHILD"
+
+const (
+	groups = 2
+	// waitTimeout bounds the workload and each recovery. It is generous, for busy machines.
+	waitTimeout = 2 * time.Minute
+)
+
+var seedFlag = flag.Uint64("seed", 0, "random seed; 0 picks one")
+
+func TestMain(m *testing.M) {
+	config := os.Getenv(childEnv)
+	if config == "" {
+		testutil.PrepareBubbles()
+		testutil.AlwaysUseMemoryTempDir() // the journal decides what is durable, not the disk
+		m.Run()
+	} else if err := runChild(config); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+}
+
+func newRand(t *testing.T) *rand.Rand {
+	seed := cmp.Or(*seedFlag, rand.Uint64())
+	t.Logf("replay with -run '^%s$' -seed %d", t.Name(), seed)
+	return rand.New(rand.NewPCG(seed, 0))
+}
 
 // The traced workload opens and closes its nodes tracedStarts times, and
 // acquires tracedGrants leases each time.
@@ -50,16 +79,19 @@ const (
 	noteClosed  = "closed"
 )
 
-// TraceConfig is the argument of Node.RunTraced.
-type TraceConfig struct {
+type traceConfig struct {
 	Nodes         int
 	Root, Journal string
 	Fault         syscallfault.Fault
 }
 
-// RunTraced runs the traced workload until it completes or a call fails. It then
-// exits the process, because tracing cannot be stopped.
-func (*Node) RunTraced(cfg TraceConfig, _ *Empty) error {
+// runChild runs the traced workload until it completes or a call fails. It needs its own process,
+// because tracing cannot be stopped.
+func runChild(config string) error {
+	var cfg traceConfig
+	if err := json.Unmarshal([]byte(config), &cfg); err != nil {
+		return err
+	}
 	journal, err := os.Create(cfg.Journal)
 	if err != nil {
 		return err
@@ -69,7 +101,7 @@ func (*Node) RunTraced(cfg TraceConfig, _ *Empty) error {
 		return err
 	}
 	for range tracedStarts {
-		err := withNodes(slices.Repeat([]string{cfg.Root}, cfg.Nodes), func(nodes []*coordinator.Coordinator) error {
+		err := withNodes(slices.Repeat([]string{cfg.Root}, cfg.Nodes), func(nodes []*testcluster.Process) error {
 			return tracedWorkload(tracer, nodes)
 		})
 		if err != nil {
@@ -78,18 +110,17 @@ func (*Node) RunTraced(cfg TraceConfig, _ *Empty) error {
 		}
 		tracer.Note(noteClosed)
 	}
-	os.Exit(0)
 	return nil
 }
 
-func tracedWorkload(tracer *syscallfault.Tracer, nodes []*coordinator.Coordinator) error {
-	ctx, cancel := waitContext()
+func tracedWorkload(tracer *syscallfault.Tracer, nodes []*testcluster.Process) error {
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	for i, node := range nodes {
-		tracer.Note("%s %d %d", noteOpened, i+1, node.Status().Member.Incarnation)
+		tracer.Note("%s %d %d", noteOpened, i+1, node.Coordinator.Status().Member.Incarnation)
 	}
 	for i := range tracedGrants {
-		node, key := nodes[i%len(nodes)], tracedKeys[i%len(tracedKeys)]
+		node, key := nodes[i%len(nodes)].Coordinator, tracedKeys[i%len(tracedKeys)]
 		lease, err := node.Acquire(ctx, key)
 		if err != nil {
 			return err
@@ -110,32 +141,35 @@ func tracedWorkload(tracer *syscallfault.Tracer, nodes []*coordinator.Coordinato
 
 // withNodes opens an in-process cluster with one node under each root, calls fn
 // and closes the cluster.
-func withNodes(roots []string, fn func([]*coordinator.Coordinator) error) (err error) {
-	network := memnet.New(1)
-	peers := map[nodeID]string{}
+func withNodes(roots []string, fn func([]*testcluster.Process) error) (err error) {
+	network := testcluster.NewNetwork(1, func(violation string) { panic(violation) })
+	peers := map[coordinator.NodeID]string{}
 	for i := range roots {
-		peers[nodeID(i+1)] = fmt.Sprintf("node-%d:7400", i+1)
+		peers[coordinator.NodeID(i+1)] = fmt.Sprintf("node-%d:7400", i+1)
 	}
-	var nodes []*coordinator.Coordinator
+	var nodes []*testcluster.Process
 	defer func() {
 		// The last node may hold a lease, and needs a quorum to release it.
 		for _, node := range slices.Backward(nodes) {
-			err = errors.Join(err, node.Close(), node.Status().Member.StorageErr)
+			err = errors.Join(err, node.Close(), node.Coordinator.Status().Member.StorageErr)
 		}
 	}()
 	for i, root := range roots {
 		// Open must create and sync the parent directory as well.
-		cfg := member.Config{Dir: filepath.Join(root, "parent", fmt.Sprintf("node-%d", i+1)), Groups: 2}
+		cfg := member.Config{Dir: filepath.Join(root, "parent", fmt.Sprintf("node-%d", i+1)), Groups: groups}
+		cfg.Logger = slog.New(slog.DiscardHandler)
 		if len(roots) > 1 {
-			cfg.Cluster, cfg.NodeID, cfg.Peers = clusterName, nodeID(i+1), peers
+			cfg.Cluster, cfg.NodeID, cfg.Peers = "durability", coordinator.NodeID(i+1), peers
 			cfg.ElectionTimeout, cfg.TLS = 500*time.Millisecond, transport.Insecure
 		}
-		env := hooks.Env{
-			SnapshotEntries: 8, // exercise log compaction too
-			Network:         network.Host(peers[nodeID(i+1)]),
+		node := testcluster.NewNode(network, testcluster.Disk{Dir: cfg.Dir}).NewProcess(peers[coordinator.NodeID(i+1)])
+		node.Env.SnapshotEntries = 8 // exercise log compaction too
+		// With a token clock, tokens would rise even if the log had lost its grants.
+		node.Env.TokenClock = func() time.Time { return time.Time{} }
+		if !clock.InBubble() {
+			node.Env.FileSystems = nil // trace those of production
 		}
-		node, err := member.Open(hooks.With(context.Background(), env), cfg)
-		if err != nil {
+		if err := node.Open(cfg); err != nil {
 			return err
 		}
 		nodes = append(nodes, node)
@@ -149,21 +183,27 @@ type trace struct {
 	journal []syscallfault.Operation
 	failed  []int // journal indexes of the calls that failed
 	final   *replay
-	crashed bool
-	output  string
 }
 
-// runTraced runs the traced workload in a child. Unless the fault was injected,
+// runTraced runs the traced workload in a child, which must not crash. Unless the fault was injected,
 // it requires the workload to complete.
 func runTraced(t *testing.T, nodes int, fault syscallfault.Fault) trace {
 	t.Helper()
 	dir := t.TempDir()
 	defer os.RemoveAll(dir) // a sweep runs many times within one test
-	cfg := TraceConfig{nodes, filepath.Join(dir, "root"), filepath.Join(dir, "journal"), fault}
+	cfg := traceConfig{nodes, filepath.Join(dir, "root"), filepath.Join(dir, "journal"), fault}
 	require.NoError(t, os.Mkdir(cfg.Root, 0o700))
-	p := startStandalone(t, (*exec.Cmd).Start)
-	require.ErrorIs(t, p.try("RunTraced", cfg, nil), io.ErrUnexpectedEOF, "%+v", fault)
-	tr := trace{root: cfg.Root, final: newReplay(t), crashed: !p.wait().Success(), output: p.output()}
+	config, err := json.Marshal(cfg)
+	require.NoError(t, err)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*waitTimeout)
+	defer cancel()
+	child := exec.CommandContext(ctx, os.Args[0])
+	// By default the race detector delays every exit by a second.
+	child.Env = append(os.Environ(), childEnv+"="+string(config), "GORACE=atexit_sleep_ms=0")
+	output, err := child.CombinedOutput()
+	require.NoError(t, err, "%+v: %s", fault, output)
+
+	tr := trace{root: cfg.Root, final: newReplay(t)}
 	data, err := os.ReadFile(cfg.Journal)
 	require.NoError(t, err)
 	tr.journal, err = syscallfault.ReadJournal(bytes.NewReader(data))
@@ -176,7 +216,6 @@ func runTraced(t *testing.T, nodes int, fault syscallfault.Fault) trace {
 		}
 	}
 	if len(tr.failed) == 0 {
-		require.False(t, tr.crashed, tr.output)
 		require.Equal(t, tracedStarts, tr.final.closes, tr.final.err)
 		require.EqualValues(t, tracedStarts, tr.final.incarnations[1])
 		require.Len(t, tr.final.tokens, len(tracedKeys))
@@ -238,25 +277,67 @@ func (r *replay) requireRecovery(rng *rand.Rand, desc string, byNode ...syscallf
 		roots = append(roots, filepath.Join(dir, strconv.Itoa(i+1)))
 		require.NoError(t, r.image.Materialize(roots[i], survival, rng))
 	}
-	require.NoError(t, withNodes(roots, func(nodes []*coordinator.Coordinator) error {
-		for i, node := range nodes {
-			require.Greater(t, node.Status().Member.Incarnation, r.incarnations[i+1], desc)
+	synctest.Test(t, func(t *testing.T) {
+		require.NoError(t, withNodes(roots, r.checkRecovered), desc)
+	})
+	// The cluster would also work if a member had taken its data for corrupt and been replaced.
+	archives, err := filepath.Glob(filepath.Join(dir, "*", "parent", "*", "archive-*"))
+	require.NoError(t, err)
+	require.Empty(t, archives, desc)
+}
+
+func (r *replay) checkRecovered(nodes []*testcluster.Process) error {
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
+	defer cancel()
+	for i, node := range nodes {
+		if got, last := node.Coordinator.Status().Member.Incarnation, r.incarnations[i+1]; got <= last {
+			return fmt.Errorf("node %d has incarnation %d after %d", i+1, got, last)
 		}
-		ctx := testContext(t)
-		for i, key := range tracedKeys {
-			// The key itself may be locked until its TTL expires. Keys with the same hash
-			// tag share a token counter.
-			lease, err := nodes[i%len(nodes)].Acquire(ctx, key+"recovered")
-			require.NoError(t, err, desc)
-			require.Greater(t, lease.Token(), r.tokens[key], desc)
-			require.NoError(t, lease.Release(ctx), desc)
+	}
+	for i, key := range tracedKeys {
+		// The key itself may be locked until its TTL expires. Keys with the same hash
+		// tag share a token counter.
+		lease, err := nodes[i%len(nodes)].Coordinator.Acquire(ctx, key+"recovered")
+		if err != nil {
+			return err
 		}
-		return nil
-	}), desc)
+		if lease.Token() <= r.tokens[key] {
+			return fmt.Errorf("%s has token %v after %v", key, lease.Token(), r.tokens[key])
+		}
+		if err := lease.Release(ctx); err != nil {
+			return err
+		}
+	}
+	for {
+		synctest.Wait()
+		err := compareReplicas(nodes)
+		if err == nil || !wait.Sleep(ctx, 100*time.Millisecond) {
+			return err
+		}
+	}
+}
+
+// compareReplicas fails while a replica is behind, and for good if it has skipped an entry or applied one twice.
+func compareReplicas(nodes []*testcluster.Process) error {
+	for group := 1; group <= groups; group++ {
+		var dumps []string
+		for _, node := range nodes {
+			_, dump, err := node.Controls.Dump(group)
+			if err != nil {
+				return err
+			}
+			dumps = append(dumps, dump)
+		}
+		if distinct := slices.Compact(dumps); len(distinct) > 1 {
+			return fmt.Errorf("the replicas of group %d differ:\n%s", group, strings.Join(distinct, "\n"))
+		}
+	}
+	return nil
 }
 
 func TestPowerLoss_KeepsAcknowledgedState(t *testing.T) {
-	integration(t)
+	testutil.Integration(t)
+	t.Parallel()
 	for _, tc := range []struct {
 		name           string
 		nodes, samples int
@@ -298,7 +379,8 @@ func TestPowerLoss_KeepsAcknowledgedState(t *testing.T) {
 // When a file operation fails, the node must report the error or
 // complete the workload. A power loss after that must lose no acknowledged state.
 func TestSyscallFault_ReportedAndRecoverable(t *testing.T) {
-	integration(t)
+	testutil.Integration(t)
+	t.Parallel()
 	for name, persistent := range map[string]bool{"once": false, "persistent": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -311,7 +393,8 @@ func TestSyscallFault_ReportedAndRecoverable(t *testing.T) {
 // A failed sync loses data even if the next sync succeeds. The node must
 // therefore stop at the first failed sync or write instead of retrying it.
 func TestSyscallFault_FailedSyncOrWriteIsFatal(t *testing.T) {
-	integration(t)
+	testutil.Integration(t)
+	t.Parallel()
 	for _, kind := range []syscallfault.Kind{syscallfault.Sync, syscallfault.Write} {
 		t.Run(kind.String(), func(t *testing.T) {
 			t.Parallel()
@@ -350,7 +433,6 @@ func sweepFaults(t *testing.T, samples int, fault syscallfault.Fault) (result sw
 		op := tr.journal[tr.failed[0]]
 		desc := fmt.Sprintf("%+v at %v", fault, op)
 		require.True(t, fault.Persistent || len(tr.failed) == 1, desc)
-		require.False(t, tr.crashed, "%s: %s", desc, tr.output)
 		switch {
 		case tr.final.err != "":
 			result.errors++
