@@ -101,21 +101,30 @@ func PrepareBubbles() {
 // It does nothing in the nightly tier, when benchmarks run, or unless /dev/shm is
 // writable and has 1 GiB free.
 func UseMemoryTempDir() {
-	if !benchmarking() && !ByTier(false, false, true) {
-		AlwaysUseMemoryTempDir()
+	if benchmarking() || ByTier(false, false, true) || !memoryDirHasRoom() {
+		return
+	}
+	if err := os.Setenv("TMPDIR", memoryDir); err != nil {
+		panic(err)
 	}
 }
 
-// AlwaysUseMemoryTempDir is like [UseMemoryTempDir], for tests that learn nothing from a real disk
-// even in the nightly tier.
-func AlwaysUseMemoryTempDir() {
-	const dir = "/dev/shm"
-	if writableBytes(dir) < 1<<30 {
-		return
+const memoryDir = "/dev/shm"
+
+func memoryDirHasRoom() bool { return writableBytes(memoryDir) >= 1<<30 }
+
+// MemoryTempDir is like t.TempDir, but prefers /dev/shm even in the nightly tier. It is for
+// tests that simulate the loss of unsynced data, and so learn nothing from a real disk.
+func MemoryTempDir(t testing.TB) string {
+	if !memoryDirHasRoom() {
+		return t.TempDir()
 	}
-	if err := os.Setenv("TMPDIR", dir); err != nil {
-		panic(err)
+	dir, err := os.MkdirTemp(memoryDir, "palisade-")
+	if err != nil {
+		t.Fatal(err)
 	}
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	return dir
 }
 
 // Buffer collects output and is safe for concurrent use. The zero value is ready

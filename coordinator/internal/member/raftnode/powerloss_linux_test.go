@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/lni/dragonboat/v4/raftpb"
@@ -60,7 +61,7 @@ func record(t *testing.T) *recording {
 	t.Logf("%d operations; replay with: go test ./coordinator/internal/member/raftnode -run '^%s$' -power.seed=%d", len(journal), t.Name(), seed)
 	return &recording{
 		t: t, random: rand.New(rand.NewPCG(seed, 0)), journal: journal,
-		image: syscallfault.NewImage(), dir: t.TempDir(),
+		image: syscallfault.NewImage(), dir: testutil.MemoryTempDir(t),
 	}
 }
 
@@ -88,10 +89,10 @@ func endRecording(t *testing.T) {
 	}
 }
 
-// crashPoints replays the journal and calls fn at a sample of the points that
-// follow a note or change the durable state. The nightly tier uses all such
+// crashPoints replays the journal and calls fn, in virtual time, at a sample of the points that
+// follow a note or precede a change of the durable state. The nightly tier uses all such
 // points. It returns the number of calls.
-func (r *recording) crashPoints(samples int, fn func()) (seen int) {
+func (r *recording) crashPoints(samples int, fn func(*recording)) (seen int) {
 	r.t.Helper()
 	all := 0
 	for _, o := range r.journal {
@@ -100,19 +101,22 @@ func (r *recording) crashPoints(samples int, fn func()) (seen int) {
 		}
 	}
 	every := testutil.ByTier(1+all/samples, 1+all/samples, 1)
-	syncs, n := -1, r.random.IntN(every)
+	n := r.random.IntN(every)
 	for i, o := range r.journal {
 		require.NoError(r.t, r.image.Apply(o), "operation %d", i)
 		if o.Kind == syscallfault.Note {
 			r.notes = append(r.notes, o.To)
 		}
-		if o.Kind != syscallfault.Note && r.image.Syncs() == syncs {
+		if o.Kind != syscallfault.Note && i+1 < len(r.journal) && !r.image.Persists(r.journal[i+1]) {
 			continue
 		}
-		syncs = r.image.Syncs()
 		if n++; n%every == 0 {
 			seen++
-			fn()
+			synctest.Test(r.t, func(t *testing.T) {
+				inBubble := *r
+				inBubble.t = t
+				fn(&inBubble)
+			})
 		}
 	}
 	return seen
@@ -276,7 +280,7 @@ func TestPowerLoss_SingleNode(t *testing.T) {
 	t.Parallel()
 	r := record(t)
 	modes := []syscallfault.Survival{syscallfault.Synced, syscallfault.Prefix, syscallfault.Scattered}
-	seen := r.crashPoints(36, func() {
+	seen := r.crashPoints(36, func(r *recording) {
 		for _, mode := range modes {
 			if mode == syscallfault.Synced || testutil.ByTier(false, false, true) || r.random.IntN(len(modes)) == 0 {
 				r.checkRecovery(r.crashImage(mode), 1, fmt.Sprintf("%d notes, %v", len(r.notes), mode))
@@ -417,7 +421,7 @@ func TestPowerLoss_KeepsRaftState(t *testing.T) {
 	t.Parallel()
 	r := record(t)
 	all, votes := 0, 0
-	seen := r.crashPoints(36, func() {
+	seen := r.crashPoints(36, func(r *recording) {
 		node := statemachine.NodeID(1 + r.random.IntN(threeNodes))
 		if len(r.promises(node)) == 0 {
 			return
@@ -439,7 +443,7 @@ func TestPowerLoss_AllNodes(t *testing.T) {
 	}
 	t.Parallel()
 	r := record(t)
-	seen := r.crashPoints(6, func() {
+	seen := r.crashPoints(6, func(r *recording) {
 		mode := syscallfault.Survival(r.random.IntN(int(syscallfault.All)))
 		r.checkRecovery(r.crashImage(mode), threeNodes, fmt.Sprintf("after %d notes, %v", len(r.notes), mode))
 	})

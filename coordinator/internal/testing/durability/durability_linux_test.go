@@ -51,7 +51,6 @@ func TestMain(m *testing.M) {
 	config := os.Getenv(childEnv)
 	if config == "" {
 		testutil.PrepareBubbles()
-		testutil.AlwaysUseMemoryTempDir() // the journal decides what is durable, not the disk
 		m.Run()
 	} else if err := runChild(config); err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -189,7 +188,7 @@ type trace struct {
 // it requires the workload to complete.
 func runTraced(t *testing.T, nodes int, fault syscallfault.Fault) trace {
 	t.Helper()
-	dir := t.TempDir()
+	dir := testutil.MemoryTempDir(t)
 	defer os.RemoveAll(dir) // a sweep runs many times within one test
 	cfg := traceConfig{nodes, filepath.Join(dir, "root"), filepath.Join(dir, "journal"), fault}
 	require.NoError(t, os.Mkdir(cfg.Root, 0o700))
@@ -270,7 +269,7 @@ func (r *replay) apply(op syscallfault.Operation) {
 func (r *replay) requireRecovery(rng *rand.Rand, desc string, byNode ...syscallfault.Survival) {
 	t := r.t
 	desc = fmt.Sprintf("%s, surviving data %v", desc, byNode)
-	dir := t.TempDir()
+	dir := testutil.MemoryTempDir(t)
 	defer os.RemoveAll(dir)
 	var roots []string
 	for i, survival := range byNode {
@@ -352,14 +351,14 @@ func TestPowerLoss_KeepsAcknowledgedState(t *testing.T) {
 			rng := newRand(t)
 			journal := runTraced(t, tc.nodes, syscallfault.Fault{}).journal
 			stride := testutil.ByTier(0, 1+len(journal)/tc.samples, 1)
-			r, next, syncs, losses := newReplay(t), rng.IntN(stride), -1, 0
+			r, next, losses := newReplay(t), rng.IntN(stride), 0
 			for i, op := range journal {
 				r.apply(op)
-				// Skip points where nothing new was synced or acknowledged.
-				if i < next || op.Kind != syscallfault.Note && r.image.Syncs() == syncs {
+				// Skip points where nothing was acknowledged or is about to be synced.
+				if i < next || op.Kind != syscallfault.Note && i+1 < len(journal) && !r.image.Persists(journal[i+1]) {
 					continue
 				}
-				next, syncs = i+stride, r.image.Syncs()
+				next = i + stride
 				survivals := []syscallfault.Survival{syscallfault.Synced, syscallfault.Prefix, syscallfault.Scattered}
 				for _, survival := range workload.Shuffled(rng, survivals)[:testutil.ByTier(0, 1, len(survivals))] {
 					byNode := slices.Repeat([]syscallfault.Survival{syscallfault.All}, tc.nodes)
@@ -374,6 +373,26 @@ func TestPowerLoss_KeepsAcknowledgedState(t *testing.T) {
 			require.Greater(t, losses, tc.samples/4)
 		})
 	}
+}
+
+// A sample of all points may have no torn record, so this test loses power before each sync of a
+// write-ahead log or a manifest.
+func TestPowerLoss_TornRecord(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	rng := newRand(t)
+	r := newReplay(t)
+	losses := 0
+	for i, op := range runTraced(t, 1, syscallfault.Fault{}).journal {
+		hasRecords := filepath.Ext(op.Path) == ".log" || strings.HasPrefix(filepath.Base(op.Path), "MANIFEST-")
+		if hasRecords && r.image.Persists(op) {
+			r.requireRecovery(rng, fmt.Sprintf("before operation %d (%v)", i, op), syscallfault.Torn)
+			losses++
+		}
+		r.apply(op)
+	}
+	t.Logf("%d power losses", losses)
+	require.Greater(t, losses, tracedStarts*tracedGrants)
 }
 
 // When a file operation fails, the node must report the error or

@@ -15,9 +15,8 @@ import (
 
 // Image models a directory tree, both in the page cache and on disk.
 type Image struct {
-	root  *inode
-	open  map[int]*inode
-	syncs int
+	root *inode
+	open map[int]*inode
 }
 
 // NewImage returns the image of an empty, durable directory.
@@ -82,9 +81,17 @@ func (n dirChange) apply(names map[string]*inode) {
 	}
 }
 
-// Syncs returns the number of syncs that made a change durable. The durable state
-// changes only when this number increases.
-func (img *Image) Syncs() int { return img.syncs }
+// Persists reports whether o, the next operation of the journal, makes a change durable.
+//
+// A test should simulate a power loss just before each such operation. Just after it, the file
+// has no unsynced write, so a log that syncs every record would never be left with a torn one.
+func (img *Image) Persists(o Operation) bool {
+	if o.Kind != Sync || o.Errno != 0 {
+		return false
+	}
+	file := img.open[o.FD]
+	return len(file.pending)+len(file.pendingNames) > 0
+}
 
 // Apply applies the next operation of a journal.
 func (img *Image) Apply(o Operation) error {
@@ -109,9 +116,7 @@ func (img *Image) apply(o Operation) error {
 	case Truncate:
 		img.open[o.FD].write(change{o.Size, nil})
 	case Sync:
-		if img.open[o.FD].sync() {
-			img.syncs++
-		}
+		img.open[o.FD].sync()
 	case Mkdir:
 		return img.addEntry(o.Path, newDir())
 	case Symlink:
@@ -192,11 +197,8 @@ func (i *inode) write(c change) {
 	i.pending = append(i.pending, c)
 }
 
-// sync makes the pending changes durable and reports whether there were any.
-func (i *inode) sync() bool {
-	if len(i.pending)+len(i.pendingNames) == 0 {
-		return false
-	}
+// sync makes the pending changes durable.
+func (i *inode) sync() {
 	for _, c := range i.pending {
 		i.durable = c.apply(i.durable)
 	}
@@ -204,7 +206,6 @@ func (i *inode) sync() bool {
 		n.apply(i.durableNames)
 	}
 	i.dropPending()
-	return true
 }
 
 func (i *inode) dropPending() { i.pending, i.pendingNames = nil, nil }
@@ -222,11 +223,13 @@ const (
 	// zero-filled gaps. Directories keep a prefix, because journaling file systems
 	// preserve the order of their changes.
 	Scattered
+	// Torn is like Prefix, but keeps all changes to a file before the last one.
+	Torn
 	// All keeps every change, as when only the process crashes.
 	All
 )
 
-var survivalNames = [...]string{Synced: "synced", Prefix: "prefix", Scattered: "scattered", All: "all"}
+var survivalNames = [...]string{Synced: "synced", Prefix: "prefix", Scattered: "scattered", Torn: "torn", All: "all"}
 
 // String returns the lowercase name of the constant.
 func (s Survival) String() string { return survivalNames[s] }
@@ -275,8 +278,11 @@ func (i *inode) content(survival Survival, random *rand.Rand) []byte {
 	switch survival {
 	case All:
 		return i.cached
-	case Prefix:
-		kept := i.pending[:random.IntN(len(i.pending)+1)]
+	case Prefix, Torn:
+		kept := i.pending
+		if survival == Prefix {
+			kept = kept[:random.IntN(len(kept)+1)]
+		}
 		for n, c := range kept {
 			if n == len(kept)-1 {
 				c = c.torn(len(content), random)

@@ -21,6 +21,8 @@ func TestImage_UnsyncedChangesSurviveInPart(t *testing.T) {
 	apply(Operation{Kind: Sync, FD: 8})
 	apply(Operation{Kind: Write, FD: 7, Data: []byte("ab")})
 	apply(Operation{Kind: Write, FD: 7, Offset: 2, Data: []byte("c")})
+	require.True(t, m.Persists(Operation{Kind: Sync, FD: 7}))
+	require.False(t, m.Persists(Operation{Kind: Sync, FD: 8}))
 	apply(Operation{Kind: Symlink, Path: "first", To: "log"})
 	apply(Operation{Kind: Rename, Path: "first", To: "second"})
 

@@ -209,9 +209,6 @@ func TestTracer_DurableOnlyAfterSync(t *testing.T) {
 	require.Empty(t, materialize(t, after(t, journal, "sync the log"), Synced), "directory is not synced yet")
 	require.Equal(t, "abCDef", materialize(t, after(t, journal, "sync the directories"), Synced)["store/1.log"])
 	require.Equal(t, "abCDef", materialize(t, after(t, journal, "rename"), Synced)["store/1.log"], "rename is not synced yet")
-	require.Zero(t, after(t, journal, "overwrite").Syncs())
-	require.Equal(t, 3, after(t, journal, "sync the directories").Syncs())
-	require.Equal(t, 3, after(t, journal, "write file").Syncs())
 }
 
 func TestTracer_InjectsFault(t *testing.T) {
