@@ -126,10 +126,8 @@ func tracedWorkload(tracer *syscallfault.Tracer, nodes []*testcluster.Process) e
 		}
 		tracer.Note("%s %s %d", noteGranted, key, lease.Token())
 		if _, err := node.Acquire(ctx, key, coordinator.WithWaitTimeout(time.Millisecond)); !errors.Is(err, context.DeadlineExceeded) {
+			_ = lease.ReleaseAsync() // or Close would wait for it
 			return fmt.Errorf("acquire a held key: %w", err)
-		}
-		if i == tracedGrants-1 {
-			break // close the node while it holds a lease
 		}
 		if err := lease.Release(ctx); err != nil {
 			return err
@@ -148,8 +146,7 @@ func withNodes(roots []string, fn func([]*testcluster.Process) error) (err error
 	}
 	var nodes []*testcluster.Process
 	defer func() {
-		// The last node may hold a lease, and needs a quorum to release it.
-		for _, node := range slices.Backward(nodes) {
+		for _, node := range nodes {
 			err = errors.Join(err, node.Close(), node.Coordinator.Status().Member.StorageErr)
 		}
 	}()

@@ -49,7 +49,6 @@ func TestRestart_KeepsConfirmedValidity(t *testing.T) {
 // node gets a new address and hostname when it restarts.
 func newMovingCluster(t *testing.T) *cluster {
 	c := newCluster(t)
-	// Close has two election timeouts to release the leases.
 	c.config.TTL, c.config.ElectionTimeout = time.Minute, time.Second
 	var newPrefix string
 	if err := probeNamespace(t, startInUTSNamespace, "SetHostname", "probe"); err != nil {
@@ -85,6 +84,7 @@ func TestRollingRestart_NewAddresses(t *testing.T) {
 	c := newMovingCluster(t)
 	leases := newCanaries(c, c.ids...)
 	for _, id := range c.ids {
+		c.running[id].call("Drain", nil, nil)
 		c.stop("Close", id)
 		c.start(id)
 		c.waitReady(c.ids...)
