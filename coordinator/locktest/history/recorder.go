@@ -352,8 +352,7 @@ func (l *Lease) Err() error {
 // the keys must stay locked for that long, even if the process crashes, unless
 // Release is called first.
 //
-// Do not call it in a test that advances clocks, or that closes the coordinator while
-// the lease is held. Both end a lease early, which Check would report.
+// Do not call it in a test that advances clocks. That ends a lease early, which Check would report.
 func (l *Lease) Remaining() time.Duration {
 	checkedAt := Now()
 	remaining := l.held.Remaining()
