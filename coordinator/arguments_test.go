@@ -89,6 +89,7 @@ func TestArguments_Invalid(t *testing.T) {
 		var err error
 		b.set, err = b.co.AcquireAll(b.ctx, []string{c.KeyIn(1, "set"), c.KeyIn(2, "set"), c.KeyIn(3, "set")})
 		require.NoError(t, err)
+		time.Sleep(locktest.ElectionTimeout) // until the parts of the set are confirmed
 		before := dumpGroups(t, c, n)
 		status := b.co.Status()
 
@@ -320,7 +321,7 @@ func requireRejected(t *testing.T, cases []invalidCall, times int) {
 }
 
 // batchFields matches the fields of a dump that change with every batch.
-var batchFields = regexp.MustCompile(` (applied|last|used|wall)=\d+`)
+var batchFields = regexp.MustCompile(` (applied|last|used|nonce|wall)=\d+`)
 
 // dumpGroups returns the state of every replica without batchFields. It first
 // commits one batch per group to flush anything n has proposed.

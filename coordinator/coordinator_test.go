@@ -566,3 +566,7 @@ func TestDedup_DoSharesNoLease(t *testing.T) {
 		}, opts...))
 	})
 }
+
+func TestNewNonce_DiffersAtOneInstant(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) { require.NotEqual(t, newNonce(), newNonce()) })
+}

@@ -2,6 +2,8 @@ package coordinator
 
 import (
 	"context"
+	"crypto/rand"
+	"encoding/binary"
 	"fmt"
 	"math"
 	"runtime"
@@ -91,6 +93,7 @@ func newGroup(v *clusterView, cluster protocol.Cluster, route *router.Route) *gr
 			Owner:       route.Owner(),
 			OpenAtStart: c.host != nil && route.Active(),
 			Wall:        func() int64 { return c.env.Wall().UnixNano() },
+			Nonce:       newNonce,
 			Attempt:     cluster.ElectionTimeout,
 			Backoff:     cluster.ElectionTimeout / retriesPerElection,
 			MaxCached:   c.cfg.Limits.MaxCachedKeys,
@@ -104,6 +107,16 @@ func newGroup(v *clusterView, cluster protocol.Cluster, route *router.Route) *gr
 	g.pacer = v.pacer.Add(g.inputs.Wake)
 	g.lastRenewal.Store(neverRenewed)
 	return g
+}
+
+// newNonce implements session.Config.Nonce.
+//
+// A generator in the process's memory would be cloned with it, so newNonce asks the kernel, which
+// reseeds when the hypervisor reports a clone. Not all hypervisors do, so it adds the time.
+func newNonce() statemachine.Nonce {
+	var random [4]byte
+	_, _ = rand.Read(random[:]) // never fails
+	return statemachine.Nonce(binary.BigEndian.Uint32(random[:]) + uint32(time.Now().UnixNano()))
 }
 
 // hosted reports whether this process has a voting replica of the group.

@@ -18,6 +18,15 @@ type Batch struct {
 	// applied batch. Both are zero in a control batch.
 	Owner  Owner
 	Number BatchNumber
+	// Nonces[i] is the nonce of the sender's batch Number-i. The list reaches back to the last batch
+	// that the sender has seen applied. The batch is ignored if the session's last batch has another
+	// nonce than the list says.
+	//
+	// Suppose that clones A and B both request a key in batch 5, under the same seq, and A's batch is
+	// applied. Before B learns of that, it cancels its request in batch 6. If that were applied, it
+	// would end A's lease. So once the group has applied a batch that only one clone has built, it
+	// ignores all batches of the others.
+	Nonces []Nonce
 	// WallTime is the sender's clock in Unix nanoseconds, for display only.
 	WallTime int64
 	// Commands may be empty. An empty batch only renews the session.
@@ -26,6 +35,14 @@ type Batch struct {
 	// even if the batch is then ignored. It has no effect if the counter is already as high, or if
 	// it exceeds MaxRaiseCounter. Only members set it; see [WithRaiseCounter].
 	RaiseCounter uint64
+}
+
+// nonceOf returns the nonce that b lists for the batch with the given number, if any.
+func (b *Batch) nonceOf(number BatchNumber) (Nonce, bool) {
+	if i := b.Number - number; i < BatchNumber(len(b.Nonces)) {
+		return b.Nonces[i], true
+	}
+	return 0, false
 }
 
 // MaxRaiseCounter is the highest Batch.RaiseCounter that takes effect. It is half of the range, so
@@ -331,6 +348,8 @@ const (
 	MaxLockDelay = time.Minute
 	// MaxCommands is the maximum number of commands in a batch.
 	MaxCommands = 4096
+	// MaxNonces is the maximum length of Batch.Nonces.
+	MaxNonces = 128
 	// MaxCatalogBytes is the maximum length of SetCatalog.Data.
 	MaxCatalogBytes = 2 << 20
 	// MaxBatchBytes is the maximum size of an encoded batch.

@@ -1,10 +1,13 @@
 package statemachine
 
 import (
+	"encoding/binary"
 	"fmt"
 	"math"
 	"slices"
 	"time"
+
+	"github.com/vmihailenco/msgpack/v5/msgpcode"
 
 	"github.com/palisade-go/palisade/token"
 )
@@ -19,7 +22,8 @@ const batchFormat = 1
 // marked otherwise, and durations are in nanoseconds.
 //
 //	batch    format (raw byte), session, owner (bin 16), number,
-//	         wall time (int), count, commands, raise counter (omitted if zero)
+//	         wall time (int), count, commands, nonces, raise counter (omitted if zero)
+//	nonces   a bin with 4 big-endian bytes for each; omitted if there are none
 //	command  code, version, body (bin)
 //	claim    mode, key (bin)
 //	process  node, client (bin), instance (bin), admin (bool)
@@ -70,6 +74,7 @@ func AppendBatch(dst []byte, b Batch) ([]byte, error) {
 			w.err = fmt.Errorf("command %d: %w", i, w.err)
 		}
 	}
+	w.nonces(b.Nonces...)
 	if b.RaiseCounter != 0 {
 		w.uint(b.RaiseCounter)
 	}
@@ -137,6 +142,7 @@ func (r *reader) batch() Batch {
 		}
 		b.Commands = append(b.Commands, c)
 	}
+	b.Nonces = r.nonces(MaxNonces)
 	if r.err == nil && r.at() < r.limit {
 		b.RaiseCounter = r.uint("raise counter")
 		if r.err == nil && b.RaiseCounter == 0 {
@@ -168,6 +174,37 @@ func (r *reader) owner() (o Owner) {
 	}
 	copy(o[:], s)
 	return o
+}
+
+// nonceBytes is the encoded size of a Nonce.
+const nonceBytes = 4
+
+func (w *writer) nonces(nonces ...Nonce) {
+	if len(nonces) == 0 {
+		return
+	}
+	data := make([]byte, 0, MaxNonces*nonceBytes)
+	for _, n := range nonces {
+		data = binary.BigEndian.AppendUint32(data, uint32(n))
+	}
+	w.bin("nonces", string(data), MaxNonces*nonceBytes)
+}
+
+// nonces reads up to limit nonces, or none if the next value is not a bin.
+func (r *reader) nonces(limit int) []Nonce {
+	if r.err != nil || r.rest() <= 0 || !msgpcode.IsBin(r.data[r.at()]) {
+		return nil
+	}
+	data := r.take(r.binLen("nonces", limit*nonceBytes))
+	if len(data) == 0 || len(data)%nonceBytes != 0 {
+		r.fail("nonces: %d bytes, expected a positive multiple of %d", len(data), nonceBytes)
+		return nil
+	}
+	nonces := make([]Nonce, len(data)/nonceBytes)
+	for i := range nonces {
+		nonces[i] = Nonce(binary.BigEndian.Uint32(data[i*nonceBytes:]))
+	}
+	return nonces
 }
 
 func (w *writer) process(p Process) {

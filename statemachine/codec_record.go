@@ -41,7 +41,8 @@ const recordFormat = 1
 //
 //	meta     version, group, applied index, epoch, counter
 //	session  owner (bin 16), process, max sessions, max bytes, last batch,
-//	         last used, closed (bool), evicted (bool), wall time (int), [count, revoked requests]
+//	         last used, closed (bool), evicted (bool), wall time (int),
+//	         last nonce (as in a batch; omitted if zero), [count, revoked requests]
 //	lease    token, last batch, request
 //	waiter   request
 //	catalog  version, data (bin)
@@ -114,6 +115,9 @@ func (rw *recordWriter) session(s Session) Record {
 	w.bool(s.Closed)
 	w.bool(s.Evicted)
 	w.int(s.WallTime)
+	if s.LastNonce != 0 {
+		w.nonces(s.LastNonce)
+	}
 	if len(s.Revoked) > 0 {
 		w.count("revoked requests", len(s.Revoked), MaxRevoked)
 		for _, r := range s.Revoked {
@@ -136,6 +140,12 @@ func (r *reader) session(id SessionID) Session {
 		Closed:      r.bool("closed"),
 		Evicted:     r.bool("evicted"),
 		WallTime:    r.int("wall time"),
+	}
+	if nonces := r.nonces(1); nonces != nil {
+		s.LastNonce = nonces[0]
+		if s.LastNonce == 0 {
+			r.fail("last nonce: zero must be omitted")
+		}
 	}
 	if r.rest() > 0 {
 		const minBytes = 5 // a seq and two empty strings

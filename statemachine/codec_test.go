@@ -30,9 +30,10 @@ var sampleOptions = Options{
 // The map keys are part of the golden file names.
 func sampleBatches() map[string]Batch {
 	return map[string]Batch{
-		"empty": {Session: 1, Owner: sampleOwner, Number: 1, WallTime: 1700000000000000000},
-		"zero":  {},
-		"raise": {Session: 1, Owner: sampleOwner, Number: 1, Commands: []Command{Cancel{Seq: 1}}, RaiseCounter: 31e12},
+		"empty":  {Session: 1, Owner: sampleOwner, Number: 1, WallTime: 1700000000000000000},
+		"zero":   {},
+		"nonces": {Session: 1, Owner: sampleOwner, Number: 2, Nonces: []Nonce{math.MaxUint32, 1, 0}, RaiseCounter: 1},
+		"raise":  {Session: 1, Owner: sampleOwner, Number: 1, Commands: []Command{Cancel{Seq: 1}}, RaiseCounter: 31e12},
 		"control": {Commands: []Command{
 			Expire{Session: 300, LastBatch: 9, TTL: 15 * time.Second}, ExpireMaxHold{Lease: leaseID(300, 70000)}, Upgrade{Version: 2},
 			OpenSession{Owner: sampleOwner, Process: Process{Node: 2}, MaxSessions: 64},

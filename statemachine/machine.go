@@ -76,7 +76,8 @@ func (g Bootstrap) maxVersion() Version { return cmp.Or(g.MaxVersion, CurrentVer
 
 // Apply applies the batch at the given log index and returns the resulting events
 // in order. The caller owns the result. A batch produces no events if it is a
-// duplicate, or if its session is unknown, is closed, was evicted or has another owner.
+// duplicate, or if its session is unknown, is closed, was evicted, has another owner or was
+// continued by a clone.
 //
 // Apply panics without changing state if index is not greater than
 // Meta().Applied, or if an Upgrade has raised Meta().Version above
@@ -156,6 +157,11 @@ func (m *Machine) applySessionBatch(b *Batch) {
 	if b.Number <= s.LastBatch {
 		return // a duplicate, or overtaken by a later batch
 	}
+	// The list reaches back to LastBatch, unless the group has lost entries that the sender has seen.
+	if nonce, ok := b.nonceOf(s.LastBatch); ok && nonce != s.LastNonce {
+		return // a clone of the sender has continued the session
+	}
+	s.LastNonce, _ = b.nonceOf(b.Number)
 	s.LastBatch = b.Number
 	s.LastUsed = m.meta.Applied
 	s.WallTime = b.WallTime
@@ -163,10 +169,10 @@ func (m *Machine) applySessionBatch(b *Batch) {
 		s.account.updateIdle(s)
 	}
 	m.changes.sessions[s.ID] = s
-	m.emit(Applied{Session: s.ID, Number: b.Number})
+	m.emit(Applied{Session: s.ID, Number: b.Number, Nonce: s.LastNonce})
 	for i, c := range b.Commands {
 		if m.work.commands >= m.maxEntryKeys {
-			m.events[0] = Applied{Session: s.ID, Number: b.Number, Dropped: len(b.Commands) - i}
+			m.events[0] = Applied{Session: s.ID, Number: b.Number, Nonce: s.LastNonce, Dropped: len(b.Commands) - i}
 			return
 		}
 		m.applySessionCommand(s, c, commandInfo{session: s.ID, number: b.Number, ordinal: i, seq: seqOf(c)})

@@ -49,8 +49,16 @@ func (m *model) apply(index Index, b Batch) []Event {
 		if s == nil || s.Owner != b.Owner || s.Closed || s.Evicted || b.Number <= s.LastBatch {
 			return nil
 		}
+		nonces := map[BatchNumber]Nonce{s.LastBatch: s.LastNonce}
+		for i, nonce := range b.Nonces {
+			nonces[b.Number-BatchNumber(i)] = nonce
+		}
+		if nonces[s.LastBatch] != s.LastNonce {
+			return nil
+		}
+		s.LastNonce = nonces[b.Number]
 		s.LastBatch, s.LastUsed, s.WallTime = b.Number, index, b.WallTime
-		m.emit(Applied{Session: b.Session, Number: b.Number})
+		m.emit(Applied{Session: b.Session, Number: b.Number, Nonce: s.LastNonce})
 	}
 	version := m.meta.Version
 	for i, c := range b.Commands {
@@ -610,7 +618,8 @@ func (m *model) dump() string {
 	for _, s := range m.sessions {
 		fmt.Fprintf(&out, "session %d owner=%x last=%d used=%d", s.ID, bytes.TrimRight(s.Owner[:], "\x00"), s.LastBatch, s.LastUsed)
 		fmt.Fprint(&out, field(" node=%d", s.Process.Node)+field(" client=%q", s.Process.Client)+field(" instance=%q", s.Process.Instance)+
-			field(" admin=%t", s.Process.Admin)+field(" max-bytes=%d", s.MaxBytes)+textIf(" closed", s.Closed)+textIf(" evicted", s.Evicted)+field(" wall=%d", s.WallTime))
+			field(" admin=%t", s.Process.Admin)+field(" max-bytes=%d", s.MaxBytes)+textIf(" closed", s.Closed)+textIf(" evicted", s.Evicted)+
+			field(" nonce=%d", s.LastNonce)+field(" wall=%d", s.WallTime))
 		for _, r := range s.Revoked {
 			fmt.Fprintf(&out, " revoked=%d:%q", r.Seq, r.Revocation)
 		}

@@ -130,7 +130,7 @@ func (m *Machine) sessionHeader(s *session) SessionState {
 	if s == nil {
 		return SessionState{Index: m.meta.Applied}
 	}
-	return SessionState{Index: m.meta.Applied, Session: s.ID, LastBatch: s.LastBatch, Closed: s.Closed, Evicted: s.Evicted, Revoked: s.Revoked}
+	return SessionState{Index: m.meta.Applied, Session: s.ID, LastBatch: s.LastBatch, LastNonce: s.LastNonce, Closed: s.Closed, Evicted: s.Evicted, Revoked: s.Revoked}
 }
 
 // TTL returns the TTL of a lease or waiter, or 0 if there is none.
@@ -517,6 +517,7 @@ func (l *line) session(s Session) {
 	l.opt(s.MaxBytes != 0, " max-bytes=%d", s.MaxBytes)
 	l.opt(s.Closed, " closed")
 	l.opt(s.Evicted, " evicted")
+	l.opt(s.LastNonce != 0, " nonce=%d", s.LastNonce)
 	l.opt(s.WallTime != 0, " wall=%d", s.WallTime)
 	for _, r := range s.Revoked {
 		l.add(" revoked=%d:%q", r.Seq, r.Revocation)

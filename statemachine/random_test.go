@@ -231,6 +231,10 @@ func (g *generator) generate(m *Machine) Batch {
 	}
 	s.number += BatchNumber(1 + g.rng.Intn(8)/7)
 	b := Batch{Session: s.session, Owner: s.owner, Number: s.number, WallTime: int64(g.rng.Intn(3))}
+	b.Nonces = []Nonce{Nonce(b.Number), Nonce(b.Number - 1)}
+	if b.Number%16 == 0 {
+		b.Nonces[1] = 0 // from a clone
+	}
 	if g.largeBatch && member && len(g.sent) > 50 {
 		g.largeBatch = false
 		for range MaxExpiriesPerEntry + 300 {

@@ -49,6 +49,10 @@ func (p Process) String() string {
 // BatchNumber numbers the batches of a session, starting at 1.
 type BatchNumber uint64
 
+// Nonce is a random number that tells a batch from others with the same session and number. Those
+// exist if a process was cloned, as from the snapshot of a virtual machine. See Batch.Nonces.
+type Nonce uint32
+
 // Seq is a request's sequence number. It is unique within a session.
 type Seq uint64
 
@@ -107,6 +111,7 @@ type Session struct {
 	MaxSessions uint64      // see OpenSession
 	MaxBytes    uint64      // see OpenSession
 	LastBatch   BatchNumber // last batch applied
+	LastNonce   Nonce       // of that batch
 	LastUsed    Index       // index of that batch, or of the OpenSession
 	Closed      bool
 	Evicted     bool  // see SetEvicted
@@ -135,6 +140,7 @@ type SessionState struct {
 	Requests  []RequestState   `cbor:"5,keyasint,omitzero"`
 	Revoked   []RevokedRequest `cbor:"6,keyasint,omitzero"` // see Session.Revoked
 	Evicted   bool             `cbor:"7,keyasint,omitzero"` // see SetEvicted
+	LastNonce Nonce            `cbor:"8,keyasint,omitzero"` // of LastBatch
 }
 
 // RequestState is the state of a lease or waiter. Token and LastBatch are as in

@@ -18,6 +18,9 @@ func (s *Session) Applied(index statemachine.Index, events []statemachine.Event,
 	var local *batcher.Inflight // this session's batch, if the entry is one
 	dropped := 0                // commands at the end of that batch
 	for _, e := range events {
+		if s.cloned {
+			return
+		}
 		if s.ID() == 0 {
 			s.onOpenResult(e)
 			continue
@@ -134,11 +137,10 @@ func (s *Session) onDeleted(now clock.Instant) {
 // onApplied settles an applied batch and the batches that it overtook. It returns
 // the batch, or nil if it was already settled.
 func (s *Session) onApplied(e statemachine.Applied, now clock.Instant) *batcher.Inflight {
-	batch, overtaken, err := s.batcher.Settle(e.Number)
-	if err != nil {
-		s.stop(Fatal{err})
+	if !s.checkSent(e.Number, e.Nonce) {
 		return nil
 	}
+	batch, overtaken := s.batcher.Settle(e.Number)
 	for _, f := range overtaken {
 		for _, c := range f.Commands {
 			s.commandDropped(c)
@@ -150,6 +152,16 @@ func (s *Session) onApplied(e statemachine.Applied, now clock.Instant) *batcher.
 		s.renewed(batch.FirstSend)
 	}
 	return batch
+}
+
+// checkSent reports whether the applied batches up to the given one are this Session's own. If not, it
+// stops the Session.
+func (s *Session) checkSent(number statemachine.BatchNumber, nonce statemachine.Nonce) bool {
+	if err := s.batcher.CheckSent(number, nonce); err != nil {
+		s.cloned = true
+		s.stop(Fatal{err})
+	}
+	return !s.cloned
 }
 
 // renewed extends the validity of all leases and waiters.

@@ -42,12 +42,11 @@ func (s *Session) resync(state statemachine.SessionState, now clock.Instant) {
 			s.onOpened(state.Session)
 		}
 	}
-	index := s.indexState(state)
-	covered, err := s.batcher.SettleThrough(state.LastBatch)
-	if err != nil {
-		s.stop(Fatal{err})
+	if !s.checkSent(state.LastBatch, state.LastNonce) {
 		return
 	}
+	index := s.indexState(state)
+	covered := s.batcher.SettleThrough(state.LastBatch)
 	// Handle revocations before the renewal and the grants below. Suppose a lease is revoked
 	// while this process receives no events, and the group then applies a batch of this session.
 	// The group ends the lease one TTL after the revocation, whatever is renewed later. The

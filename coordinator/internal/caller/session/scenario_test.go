@@ -66,7 +66,10 @@ var self = statemachine.Owner{1}
 
 // testConfig returns the Config for an election timeout of one second.
 func testConfig(owner statemachine.Owner) Config {
-	return Config{Owner: owner, Wall: func() int64 { return 0 }, Attempt: time.Second, Backoff: 50 * time.Millisecond, MaxCached: 2}
+	return Config{
+		Owner: owner, Wall: func() int64 { return 0 }, Nonce: func() statemachine.Nonce { return 0 },
+		Attempt: time.Second, Backoff: 50 * time.Millisecond, MaxCached: 2,
+	}
 }
 
 func control(c statemachine.Command) statemachine.Batch {

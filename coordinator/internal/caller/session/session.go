@@ -20,6 +20,8 @@ type Config struct {
 	OpenAtStart bool
 	// Wall returns Unix nanoseconds, for display only. It must not block.
 	Wall func() int64
+	// Nonce returns a random number for a new batch. Clones of the process must get different ones.
+	Nonce func() statemachine.Nonce
 	// Attempt is the timeout of one proposal. It is capped at an eighth of the
 	// shortest TTL or max hold in use. TTLs must be at least 4*Attempt.
 	Attempt time.Duration
@@ -50,6 +52,7 @@ type Session struct {
 	lastIndex   statemachine.Index // index of the last entry or snapshot processed
 	settledAt   clock.Instant      // when a local batch was last seen applied
 	closing     bool               // Close was called
+	cloned      bool               // the group has applied a batch of another process, so its events are not meant for this one
 	stopped     bool               // Closed, Evicted or Fatal was emitted
 }
 
@@ -327,7 +330,7 @@ func (s *Session) flush(now clock.Instant, urgentOnly bool) {
 		}
 	}
 	for s.HasBatch(now) && (!urgentOnly || s.renewalDue(now)) {
-		f, err := s.batcher.Build(now, s.cfg.Wall(), s.stalled(now))
+		f, err := s.batcher.Build(now, s.cfg.Wall(), s.cfg.Nonce(), s.stalled(now))
 		if err != nil {
 			s.stop(Fatal{fmt.Errorf("encode batch: %w", err)})
 			return

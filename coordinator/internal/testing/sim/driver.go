@@ -37,10 +37,16 @@ func newDriver(n *node, g *group) *driver {
 		g: g, n: n, owner: statemachine.Owner{byte(n.id), byte(n.incarnation)},
 		calls: map[session.Ref]*call{}, bySeq: map[statemachine.Seq]*call{}, barriers: map[session.Ref]*barrier{},
 	}
+	var nonce statemachine.Nonce
+	nextNonce := func() statemachine.Nonce {
+		nonce++
+		return nonce
+	}
 	d.session = session.New(session.Config{
 		Owner:       d.owner,
 		OpenAtStart: n.member(),
 		Wall:        n.wall,
+		Nonce:       nextNonce,
 		Attempt:     electionTimeout,
 		Backoff:     electionTimeout / 20,
 		MaxCached:   2,

@@ -50,6 +50,7 @@ type Inflight struct {
 	Attempt   int           // latest attempt, starting at 1
 	RetryAt   clock.Instant // when the latest attempt times out
 
+	nonce     statemachine.Nonce
 	afterIdle bool // no other batch was in flight, and none had been sent for idleTime
 }
 
@@ -67,9 +68,10 @@ type Batcher struct {
 	acquires  []statemachine.Command
 	wanted    map[statemachine.Seq]struct{}
 	withdrawn int // withdrawn commands still in acquires
-	// settled is the last batch number applied, and settledSend is its FirstSend.
-	settled     statemachine.BatchNumber
-	settledSend clock.Instant
+	// settled is the last batch number applied. The next two fields describe that batch.
+	settled      statemachine.BatchNumber
+	settledSend  clock.Instant
+	settledNonce statemachine.Nonce
 	// roundTrip is the shortest time in which a batch was applied, or 0 if unknown. It estimates
 	// what a batch takes if it does not wait behind other work.
 	roundTrip time.Duration
@@ -244,19 +246,26 @@ func (b *Batcher) HasRoom(now clock.Instant) bool {
 // releasesOnly is set, Acquire commands stay pending.
 //
 // If the batch cannot be encoded, Build drops its commands and returns an error.
-func (b *Batcher) Build(now clock.Instant, wall int64, releasesOnly bool) (*Inflight, error) {
+func (b *Batcher) Build(now clock.Instant, wall int64, nonce statemachine.Nonce, releasesOnly bool) (*Inflight, error) {
 	commands := b.take(releasesOnly)
+	nonces := make([]statemachine.Nonce, 0, len(b.inflight)+2)
+	nonces = append(nonces, nonce)
+	for _, f := range slices.Backward(b.inflight) {
+		nonces = append(nonces, f.nonce)
+	}
+	nonces = append(nonces, b.settledNonce)
 	data, err := statemachine.AppendBatch(nil, statemachine.Batch{
 		Session:  b.session,
 		Owner:    b.owner,
 		Number:   b.next,
+		Nonces:   nonces,
 		WallTime: wall,
 		Commands: commands,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("batch %d: %w", b.next, err)
 	}
-	f := &Inflight{Number: b.next, Commands: commands, Data: data, FirstSend: now}
+	f := &Inflight{Number: b.next, Commands: commands, Data: data, FirstSend: now, nonce: nonce}
 	f.afterIdle = len(b.inflight) == 0 && now.Sub(b.settledSend) >= idleTime
 	b.next++
 	b.inflight = append(b.inflight, f)
@@ -314,40 +323,56 @@ func sizeOf(c statemachine.Command) int {
 	return size
 }
 
-// ErrNotSent means that the group applied a batch number that this Batcher never
-// used, so another process must be using the session, for example a clone of this
+// ErrNotSent means that the group applied a batch that this Batcher never
+// built, so another process must be using the session, for example a clone of this
 // virtual machine.
-var ErrNotSent = errors.New("applied batch was never sent by this process")
+var ErrNotSent = errors.New("applied batch was never sent by this process, which may be a clone and must be restarted")
+
+// CheckSent returns ErrNotSent if an applied batch has an unused number, or another nonce than was sent. It
+// must precede Settle and SettleThrough.
+//
+// Suppose that clones A and B both send batch 5, each with a request under seq 9. The group grants A's
+// and ignores B's as a duplicate. If B went by the number alone, it would take the grant for its own.
+// One matching nonce suffices for all earlier batches; see statemachine.Batch.Nonces.
+func (b *Batcher) CheckSent(number statemachine.BatchNumber, nonce statemachine.Nonce) error {
+	if number >= b.next {
+		return fmt.Errorf("%w: batch %d, last sent %d", ErrNotSent, number, b.next-1)
+	}
+	for _, f := range b.inflight {
+		if f.Number == number && f.nonce != nonce {
+			return fmt.Errorf("%w: batch %d has another nonce", ErrNotSent, number)
+		}
+	}
+	return nil
+}
 
 // Settle records that a batch was applied. It removes and returns that batch and,
 // in order, the earlier ones that it overtook. applied is nil if the batch was
-// already settled. An unused number yields ErrNotSent.
-func (b *Batcher) Settle(number statemachine.BatchNumber) (applied *Inflight, overtaken []*Inflight, err error) {
-	covered, err := b.SettleThrough(number)
+// already settled.
+func (b *Batcher) Settle(number statemachine.BatchNumber) (applied *Inflight, overtaken []*Inflight) {
+	covered := b.SettleThrough(number)
 	if n := len(covered); n > 0 && covered[n-1].Number == number {
-		return covered[n-1], covered[:n-1], nil
+		return covered[n-1], covered[:n-1]
 	}
-	return nil, covered, err
+	return nil, covered
 }
 
 // SettleThrough removes and returns, in order, the inflight batches up to and
 // including number. It is used after a snapshot, from which the caller must
-// determine the commands that took effect. An unused number yields ErrNotSent.
-func (b *Batcher) SettleThrough(number statemachine.BatchNumber) ([]*Inflight, error) {
-	if number >= b.next {
-		return nil, fmt.Errorf("%w: batch %d, last sent %d", ErrNotSent, number, b.next-1)
-	}
+// determine the commands that took effect.
+func (b *Batcher) SettleThrough(number statemachine.BatchNumber) []*Inflight {
 	n := 0
 	for n < len(b.inflight) && b.inflight[n].Number <= number {
 		if f := b.inflight[n]; f.Number == number {
 			b.settled = f.Number
 			b.settledSend = f.FirstSend
+			b.settledNonce = f.nonce
 		}
 		n++
 	}
 	covered := slices.Clone(b.inflight[:n])
 	b.inflight = slices.Delete(b.inflight, 0, n)
-	return covered, nil
+	return covered
 }
 
 // FirstSend returns the first send time of an inflight batch or of the last

@@ -44,7 +44,7 @@ func build(t *testing.T, b *Batcher, now time.Duration, commands ...statemachine
 	for _, c := range commands {
 		b.Add(c)
 	}
-	f, err := b.Build(clock.Instant(now), 1, false)
+	f, err := b.Build(clock.Instant(now), 1, 0, false)
 	require.NoError(t, err)
 	return f
 }
@@ -67,11 +67,10 @@ func TestBuild_Header(t *testing.T) {
 		sent, err := statemachine.DecodeBatch(f.Data)
 		require.NoError(t, err)
 		require.Equal(t, statemachine.Batch{
-			Session: 3, Owner: self, Number: f.Number, WallTime: 1, Commands: f.Commands,
+			Session: 3, Owner: self, Number: f.Number, Nonces: make([]statemachine.Nonce, len(b.Inflight())+1), WallTime: 1, Commands: f.Commands,
 		}, sent)
 		if i > 2 {
-			_, _, err := b.Settle(f.Number)
-			require.NoError(t, err)
+			b.Settle(f.Number)
 		}
 	}
 }
@@ -150,8 +149,7 @@ func TestRecordRoundTrip(t *testing.T) {
 		f := build(t, b, now)
 		f.Attempt = attempts
 		now += elapsed
-		_, _, err := b.Settle(f.Number)
-		require.NoError(t, err)
+		b.Settle(f.Number)
 		b.RecordRoundTrip(f, clock.Instant(now))
 		return b.roundTrip
 	}
@@ -176,24 +174,21 @@ func TestSettle_ReturnsOvertakenBatches(t *testing.T) {
 	for i := range 4 {
 		build(t, b, time.Duration(i)*time.Second, acquire(statemachine.Seq(i+1)))
 	}
-	applied, overtaken, err := b.Settle(3)
-	require.NoError(t, err)
+	applied, overtaken := b.Settle(3)
 	require.EqualValues(t, 3, applied.Number)
 	require.Equal(t, []statemachine.BatchNumber{1, 2}, numbers(overtaken))
 	require.Equal(t, []statemachine.BatchNumber{4}, numbers(b.Inflight()))
 
 	t.Run("already settled", func(t *testing.T) {
 		for _, n := range []statemachine.BatchNumber{1, 2, 3} {
-			applied, overtaken, err := b.Settle(n)
-			require.NoError(t, err)
+			applied, overtaken := b.Settle(n)
 			require.Nil(t, applied)
 			require.Empty(t, overtaken)
 		}
 		require.Equal(t, []statemachine.BatchNumber{4}, numbers(b.Inflight()))
 	})
 	t.Run("none overtaken", func(t *testing.T) {
-		applied, overtaken, err := b.Settle(4)
-		require.NoError(t, err)
+		applied, overtaken := b.Settle(4)
 		require.EqualValues(t, 4, applied.Number)
 		require.Empty(t, overtaken)
 		require.Empty(t, b.Inflight())
@@ -205,30 +200,22 @@ func TestSettleThrough(t *testing.T) {
 	for range 4 {
 		build(t, b, 0)
 	}
-	covered, err := b.SettleThrough(0)
-	require.NoError(t, err)
+	covered := b.SettleThrough(0)
 	require.Empty(t, covered)
-	covered, err = b.SettleThrough(2)
-	require.NoError(t, err)
+	covered = b.SettleThrough(2)
 	require.Equal(t, []statemachine.BatchNumber{1, 2}, numbers(covered))
-	covered, err = b.SettleThrough(2)
-	require.NoError(t, err)
+	covered = b.SettleThrough(2)
 	require.Empty(t, covered)
-	covered, err = b.SettleThrough(4)
-	require.NoError(t, err)
+	covered = b.SettleThrough(4)
 	require.Equal(t, []statemachine.BatchNumber{3, 4}, numbers(covered))
 }
 
 func TestSettle_UnsentNumber(t *testing.T) {
 	b := newBatcher()
-	_, err := b.SettleThrough(1)
-	require.ErrorIs(t, err, ErrNotSent)
+	require.ErrorIs(t, b.CheckSent(1, 0), ErrNotSent)
 	build(t, b, 0)
-	applied, overtaken, err := b.Settle(2)
-	require.ErrorIs(t, err, ErrNotSent)
-	require.ErrorContains(t, err, "batch 2, last sent 1")
-	require.Nil(t, applied)
-	require.Empty(t, overtaken)
+	require.ErrorContains(t, b.CheckSent(2, 0), "batch 2, last sent 1")
+	require.ErrorIs(t, b.CheckSent(1, 1), ErrNotSent)
 	require.Len(t, b.Inflight(), 1)
 }
 
@@ -247,12 +234,10 @@ func TestFirstSend(t *testing.T) {
 		build(t, b, time.Duration(i)*time.Second).Attempt = 9 // retries must not affect FirstSend
 	}
 	require.True(t, known(1) && known(4))
-	_, _, err := b.Settle(2)
-	require.NoError(t, err)
+	b.Settle(2)
 	require.False(t, known(1), "overtaken")
 	require.True(t, known(2) && known(3))
-	_, err = b.SettleThrough(3)
-	require.NoError(t, err)
+	b.SettleThrough(3)
 	require.False(t, known(2))
 	require.True(t, known(3) && known(4))
 	require.False(t, known(5))
@@ -269,7 +254,7 @@ func TestBuild_ReleasesOnly(t *testing.T) {
 		b.Add(c)
 	}
 	require.True(t, b.HasRelease())
-	f, err := b.Build(0, 1, true)
+	f, err := b.Build(0, 1, 0, true)
 	require.NoError(t, err)
 	require.Equal(t, []statemachine.Command{statemachine.Release{Seq: 7}, statemachine.Cancel{Seq: 8}, statemachine.CloseSession{}}, f.Commands)
 	require.False(t, b.HasRelease())
@@ -319,7 +304,7 @@ func TestBatcher_MatchesModel(t *testing.T) {
 				}
 			case 7:
 				releasesOnly := random.Intn(2) == 0
-				f, err := b.Build(0, 1, releasesOnly)
+				f, err := b.Build(0, 1, 0, releasesOnly)
 				require.NoError(t, err)
 				var want, rest []statemachine.Command
 				for _, c := range model {
@@ -405,8 +390,7 @@ func TestBuild_MaxBytes(t *testing.T) {
 		require.NotEmpty(t, f.Commands)
 		require.LessOrEqual(t, len(f.Data), MaxBytes+len(one))
 		taken += len(f.Commands)
-		_, _, err := b.Settle(f.Number)
-		require.NoError(t, err)
+		b.Settle(f.Number)
 	}
 	require.Equal(t, total, taken)
 	require.Less(t, MaxBytes+len(one), statemachine.MaxBatchBytes)
@@ -430,7 +414,7 @@ func TestSizeOf_UpperBound(t *testing.T) {
 func TestBuild_EncodingError(t *testing.T) {
 	b := newBatcher()
 	b.Add(acquire(1, strings.Repeat("k", statemachine.MaxKeyBytes+1)))
-	_, err := b.Build(0, 1, false)
+	_, err := b.Build(0, 1, 0, false)
 	require.ErrorContains(t, err, "batch 1")
 	require.Zero(t, b.Pending())
 	require.Empty(t, b.Inflight())
@@ -455,10 +439,8 @@ func TestBatcher_FreesMemory(t *testing.T) {
 		for seq := range statemachine.Seq(BaseInflight) {
 			build(t, b, 0, large(2*seq+1), large(2*seq+2))
 		}
-		_, err := b.SettleThrough(BaseInflight - 1)
-		require.NoError(t, err)
-		_, _, err = b.Settle(BaseInflight)
-		require.NoError(t, err)
+		b.SettleThrough(BaseInflight - 1)
+		b.Settle(BaseInflight)
 		require.Less(t, testutil.HeapBytes()-before, int64(maxRetained))
 		runtime.KeepAlive(b)
 	})
@@ -482,8 +464,7 @@ func TestBatcher_FreesMemory(t *testing.T) {
 			b.Add(statemachine.Release{Seq: seq})
 		}
 		for b.Pending() > 0 {
-			_, _, err := b.Settle(build(t, b, 0).Number)
-			require.NoError(t, err)
+			b.Settle(build(t, b, 0).Number)
 		}
 		require.Less(t, testutil.HeapBytes()-before, int64(maxRetained))
 		runtime.KeepAlive(b)
