@@ -41,7 +41,8 @@
 //
 // # Retries
 //
-// An unconfirmed batch is resent unchanged. In these cases, a request whose
+// An unconfirmed batch is resent unchanged. A large one is resent only after a change of leader or
+// member; after a timeout, a small batch behind it finds out whether it was lost. In these cases, a request whose
 // caller is still waiting is instead resubmitted under a new seq:
 //
 //   - Its batch was overtaken by a later one and can no longer be applied.
@@ -78,7 +79,8 @@
 // or max hold. It then creates new batches only for Release, Cancel and CloseSession. Suppose that
 // a process's replica still forwards proposals, but has stopped applying entries. The process sees
 // no renewal confirmed, and considers its leases lost. The group still applies its batches,
-// however, so each new one would keep those keys locked.
+// however, so each new one would keep those keys locked. The one empty batch that follows a large one is
+// also allowed.
 //
 // # Local handoff
 //

@@ -326,7 +326,7 @@ func (s *Session) flush(now clock.Instant, urgentOnly bool) {
 	for _, f := range s.inflight() {
 		if now >= f.RetryAt {
 			s.recordFailure()
-			s.attempt(f, now, f.Attempt > 0) // an OpenSession that onDeleted scheduled has had no attempt
+			s.retry(f, now)
 		}
 	}
 	for s.HasBatch(now) && (!urgentOnly || s.renewalDue(now)) {
@@ -337,6 +337,30 @@ func (s *Session) flush(now clock.Instant, urgentOnly bool) {
 		}
 		s.keepalive.Sent(now)
 		s.attempt(f, now, false)
+	}
+}
+
+// retry handles a proposal whose attempt has failed or timed out.
+//
+// The session cannot tell a lost batch from a slow commit. Suppose that a sync takes longer than an
+// attempt. If every batch were sent again, the leader would write the copies too, the next commit
+// would take longer still, and more copies would follow. So a large batch is not sent again. The
+// newest batch is instead, and if that is large too, a new empty one. It takes the same path, and so
+// is applied after f if f was only slow. If f was lost, it overtakes f, whose commands are then
+// resubmitted. In both cases it renews the session as soon as a copy of f would have.
+func (s *Session) retry(f *batcher.Inflight, now clock.Instant) {
+	if !f.Large() {
+		s.attempt(f, now, f.Attempt > 0) // an OpenSession that onDeleted scheduled has had no attempt
+		return
+	}
+	f.RetryAt = math.MaxInt64
+	inflight := s.batcher.Inflight()
+	switch newest := inflight[len(inflight)-1]; {
+	case newest.Large():
+		s.keepalive.Sent(now)
+		s.attempt(s.batcher.BuildEmpty(now, s.cfg.Wall(), s.cfg.Nonce()), now, true)
+	case newest.FirstSend < now:
+		s.attempt(newest, now, true)
 	}
 }
 

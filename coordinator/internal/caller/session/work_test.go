@@ -65,3 +65,33 @@ func TestClose_WaitsForDroppedReleases(t *testing.T) {
 	require.Len(t, only[Closed](fx.effects), 1)
 	require.Zero(t, fx.machine.Stats().Delays)
 }
+
+// A large batch that times out is sent again only if it turns out to be lost.
+func TestSession_SlowCommitIsNotLost(t *testing.T) {
+	for _, lost := range []bool{false, true} {
+		fx := newFixture(t)
+		var large, retries []Send
+		for ref := range Ref(batcher.BaseInflight) {
+			fx.session.Acquire(ref+1, largeRequest(ref), 0)
+			large = append(large, only[Send](fx.flush(0))...)
+		}
+		now := at(0)
+		for range 10 {
+			now += at(2 * time.Second)
+			sends := only[Send](fx.flush(now))
+			require.Len(t, sends, 1, "G5 needs an attempt after each timeout")
+			require.True(t, sends[0].Retry)
+			require.Empty(t, decode(t, self, sends[0].Data).Commands)
+			retries = append(retries, sends...)
+		}
+		if !lost {
+			for _, send := range large {
+				fx.deliver(send, now)
+			}
+		}
+		fx.deliver(retries[len(retries)-1], now)
+		fx.settle(now)
+		require.Len(t, only[Granted](fx.effects), len(large))
+		require.Equal(t, len(large), fx.machine.Stats().Leases)
+	}
+}

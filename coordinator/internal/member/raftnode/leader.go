@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
@@ -26,7 +27,13 @@ type leaderLoop struct {
 	replica *replica
 	term    uint64 // term in which promote last succeeded
 	timer   *time.Timer
+	// watched is when the proposal was planned whose result the loop waits for, or nil. See proposeDue.
+	watched atomic.Pointer[time.Time]
 }
+
+// leaderProposalElections is the timeout of the loop's proposals, in election timeouts. It can be
+// long, because a leader learns at once of a proposal that it drops, and of its successor.
+const leaderProposalElections = 20
 
 func (l *leaderLoop) run(ctx context.Context) {
 	proposer := l.replica.machine.proposer
@@ -81,6 +88,7 @@ func (l *leaderLoop) promote(ctx context.Context, term uint64) bool {
 // proposeDue proposes the commands that are due and schedules the next check.
 func (l *leaderLoop) proposeDue() {
 	r := l.replica
+	began := time.Now()
 	plan, wait := l.due()
 	// The proposer has noticed a pause and deactivated itself. Run again at once, so that
 	// promote passes a new barrier.
@@ -89,6 +97,12 @@ func (l *leaderLoop) proposeDue() {
 		l.timer.Reset(0)
 		return
 	}
+	// The proposer repeats each command that has not been applied after requestTimeout. If a proposal of
+	// that age still has no result, commits are slow, and copies would make them slower. Discard the
+	// plan then. Its commands become due again, like any that are lost.
+	if since := l.watched.Load(); since != nil && time.Since(*since) >= l.timing.requestTimeout() {
+		plan.Batches = nil
+	}
 	for _, commands := range plan.Batches {
 		data, err := statemachine.AppendBatch(nil, statemachine.Batch{Commands: commands})
 		if err != nil {
@@ -96,8 +110,10 @@ func (l *leaderLoop) proposeDue() {
 			continue
 		}
 		r.counters.expireProposed.Add(uint64(len(commands)))
-		// The result is not needed: a lost command becomes due again.
-		l.engine.propose(r.group, data, l.timing.requestTimeout(), func(error) {})
+		l.watched.CompareAndSwap(nil, &began)
+		l.engine.propose(r.group, data, leaderProposalElections*l.timing.election, func(error) {
+			l.watched.CompareAndSwap(&began, nil)
+		})
 	}
 	l.timer.Reset(wait)
 }

@@ -41,6 +41,21 @@ func TestLeaderLoop(t *testing.T) {
 		require.NotZero(t, leader.node.Stats(1).ExpireProposed)
 	})
 
+	simulate(t, "does not repeat a command during a slow commit", func(t *testing.T) {
+		var slow atomic.Bool
+		p := start(t, 1, withConfig(func(cfg *Config) {
+			cfg.OnLogWrite = func(entries bool) {
+				if entries && slow.Swap(false) {
+					time.Sleep(15 * cfg.ElectionTimeout)
+				}
+			}
+		})).peers[1]
+		id := p.acquire(1, "k", ttl)
+		slow.Store(true)
+		p.awaitEnd(id, statemachine.EndExpired)
+		require.EqualValues(t, 1, p.node.Stats(1).ExpireProposed)
+	})
+
 	simulate(t, "expires the leases of a dead leader", func(t *testing.T) {
 		c := start(t, 3)
 		dead := c.leader(1)

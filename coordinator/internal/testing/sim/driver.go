@@ -355,13 +355,14 @@ func (d *driver) hasTimer() bool {
 
 // batchChecker verifies that a session numbers its batches consecutively. Once no
 // inflight batch has been applied for the longest TTL, it also requires every new
-// batch to contain a release.
+// batch to contain a release, except for the empty batch that stands in for the retry of a large one.
 type batchChecker struct {
 	session   statemachine.SessionID
 	highest   statemachine.BatchNumber // last sent
 	settled   statemachine.BatchNumber // last seen applied
 	settledAt clock.Instant
 	sends     map[statemachine.BatchNumber]clock.Instant // first sends of inflight batches
+	large     bool                                       // the last batch sent
 }
 
 func newBatchChecker(id statemachine.SessionID, now clock.Instant) batchChecker {
@@ -383,6 +384,11 @@ func (bc *batchChecker) checkNew(b statemachine.Batch, now clock.Instant) (viola
 	}
 	bc.highest = b.Number
 	bc.sends[b.Number] = now
+	followsLarge := bc.large
+	bc.large = (&batcher.Inflight{Commands: b.Commands}).Large()
+	if followsLarge && len(b.Commands) == 0 {
+		return ""
+	}
 	for _, c := range b.Commands {
 		if batcher.IsRelease(c) {
 			return ""

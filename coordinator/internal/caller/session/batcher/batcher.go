@@ -54,6 +54,19 @@ type Inflight struct {
 	afterIdle bool // no other batch was in flight, and none had been sent for idleTime
 }
 
+// maxSmallBytes is the estimated size of commands up to which a copy of their batch costs the group
+// little more than an empty one.
+const maxSmallBytes = 256
+
+// Large reports whether sending f again would cost much more than sending an empty batch.
+func (f *Inflight) Large() bool {
+	size := 0
+	for _, c := range f.Commands {
+		size += sizeOf(c)
+	}
+	return size > maxSmallBytes
+}
+
 // Batcher holds a session's pending commands and inflight batches.
 type Batcher struct {
 	owner    statemachine.Owner
@@ -247,7 +260,17 @@ func (b *Batcher) HasRoom(now clock.Instant) bool {
 //
 // If the batch cannot be encoded, Build drops its commands and returns an error.
 func (b *Batcher) Build(now clock.Instant, wall int64, nonce statemachine.Nonce, releasesOnly bool) (*Inflight, error) {
-	commands := b.take(releasesOnly)
+	return b.build(now, wall, nonce, b.take(releasesOnly))
+}
+
+// BuildEmpty is like Build, but leaves all commands pending. It needs no room, but must follow a
+// large batch, so that at most MaxInflight+1 are in flight.
+func (b *Batcher) BuildEmpty(now clock.Instant, wall int64, nonce statemachine.Nonce) *Inflight {
+	f, _ := b.build(now, wall, nonce, nil) // only commands can fail to be encoded
+	return f
+}
+
+func (b *Batcher) build(now clock.Instant, wall int64, nonce statemachine.Nonce, commands []statemachine.Command) (*Inflight, error) {
 	nonces := make([]statemachine.Nonce, 0, len(b.inflight)+2)
 	nonces = append(nonces, nonce)
 	for _, f := range slices.Backward(b.inflight) {
