@@ -48,7 +48,13 @@ func (r *run) corruptFile(n *node) effect {
 		if r.rng.IntN(3) == 0 {
 			fsys = vfs.Default
 		}
-		if paths := r.listFiles(fsys, n.Dir); len(paths) > 0 {
+		paths := r.listFiles(fsys, n.Dir)
+		// Few of the files are write-ahead logs, but they have all recent writes.
+		logs := slices.DeleteFunc(slices.Clone(paths), func(path string) bool { return filepath.Ext(path) != ".log" })
+		if len(logs) > 0 && r.rng.IntN(2) == 0 {
+			paths = logs
+		}
+		if len(paths) > 0 {
 			r.damage(fsys, workload.Pick(r.rng, paths...))
 		}
 	})
