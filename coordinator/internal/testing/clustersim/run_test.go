@@ -92,6 +92,7 @@ func simulate(t *testing.T, in input, dir string, res *result) {
 	seedCrypto(t, in.runtimeSeed())
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
+		defer func() { res.Simulated = time.Since(start) }()
 		r.t = t
 		// Dragonboat draws election timeouts from a generator that it has seeded with the real time.
 		// Replace it with one that is seeded with a random virtual time.
@@ -104,7 +105,6 @@ func simulate(t *testing.T, in input, dir string, res *result) {
 		r.steps = make(chan memberStep)
 		r.recorder = history.NewRecorder()
 		r.runRounds()
-		res.Simulated = time.Since(start)
 	})
 	r.checkHistory(t)
 }

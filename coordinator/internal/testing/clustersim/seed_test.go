@@ -94,10 +94,14 @@ func describeFailure(output string) string {
 		return ""
 	}
 	text := match[1] + match[2]
+	var values []string
 	for _, field := range []*regexp.Regexp{requireMessage, requireError} {
 		if value := field.FindStringSubmatch(text); value != nil {
-			return value[1]
+			values = append(values, value[1])
 		}
+	}
+	if values != nil {
+		return strings.Join(values, ": ")
 	}
 	line, _, _ := strings.Cut(strings.TrimSpace(text), "\n")
 	return line
@@ -181,7 +185,7 @@ func TestDescribeFailure(t *testing.T) {
 	for output, want := range map[string]string{
 		"PASS\n":                       "",
 		header + trace + cause + later: "key _ has _ holders",
-		header + trace + cause + "        \tMessages:   \tstart member3\n": "start _",
+		header + trace + cause + "        \tMessages:   \tstart member3\n": "start _ key _ has _ holders",
 		header + "    run_test.go:7: term 4 has two leaders\n" + later:     "term _ has two leaders",
 		"panic: index out of range [5]\n\ngoroutine 1":                     "panic: index out of range _",
 	} {
