@@ -37,7 +37,7 @@ const readyPollInterval = time.Millisecond
 // safe for concurrent use.
 type Cluster struct {
 	t         testing.TB
-	opts      options
+	opts      testcluster.Options
 	network   *testcluster.Network
 	root      string
 	addresses map[coordinator.NodeID]string // of the initial members
@@ -59,13 +59,13 @@ func New(t testing.TB, nodes int, opts ...Option) *Cluster {
 	if nodes < 1 || nodes == 2 || nodes > catalog.MaxMembers {
 		t.Fatalf("locktest: cluster must have 1, or 3 to %d, nodes, got %d", catalog.MaxMembers, nodes)
 	}
-	c := &Cluster{t: t, opts: options{Seed: rand.Int64()}, leaks: newLeakDetector()}
+	c := &Cluster{t: t, opts: testcluster.Options{Seed: rand.Int64()}, leaks: newLeakDetector()}
 	testcluster.SetDefaults(t, &c.opts)
 	for i, opt := range opts {
 		if opt == nil {
 			t.Fatalf("locktest: option %d is nil", i)
 		}
-		opt(&c.opts)
+		opt(&options{&c.opts})
 	}
 	if c.opts.TCP && clock.InBubble() {
 		t.Fatalf("locktest: WithTCP cannot be used in a synctest bubble: virtual time does not advance while a goroutine waits for a socket")
@@ -354,16 +354,23 @@ const Groups = 3
 // Option configures a Cluster.
 type Option func(*options)
 
-type options = testcluster.Options
+// options keeps an internal type out of the public API.
+type options struct{ cluster *testcluster.Options }
+
+func init() {
+	testcluster.NewOption = func(change func(*testcluster.Options)) any {
+		return Option(func(o *options) { change(o.cluster) })
+	}
+}
 
 // WithTCP connects the nodes over TCP on 127.0.0.1 instead of in memory. The
 // network fault methods and Traffic then fail the test. Sockets need real time, so
 // New fails the test if it receives this option in a synctest bubble.
-func WithTCP() Option { return func(o *options) { o.TCP = true } }
+func WithTCP() Option { return func(o *options) { o.cluster.TCP = true } }
 
 // WithSeed seeds the random choices of Delay and Drop. By default the
 // seed is random. It is logged if the test fails.
-func WithSeed(seed int64) Option { return func(o *options) { o.Seed = seed } }
+func WithSeed(seed int64) Option { return func(o *options) { o.cluster.Seed = seed } }
 
 // WithConfig calls change before every start of a member. Multiple WithConfig
 // options are applied in order.
@@ -371,7 +378,7 @@ func WithSeed(seed int64) Option { return func(o *options) { o.Seed = seed } }
 // change receives a Config with this package's ElectionTimeout, TTL and Groups.
 // Dir, Cluster, NodeID, Peers, TLS and Logger are also set, and MaxTTL is 24 hours.
 func WithConfig(change func(node int, cfg *member.Config)) Option {
-	return func(o *options) { o.Configure = append(o.Configure, change) }
+	return func(o *options) { o.cluster.Configure = append(o.cluster.Configure, change) }
 }
 
 // WithSnapshotEntries makes each group take a snapshot every n log entries, so
@@ -391,13 +398,13 @@ func WithLeaderBalancing() Option {
 
 func withEnv(change func(*hooks.Env)) Option {
 	return func(o *options) {
-		o.Prepare = append(o.Prepare, func(_ int, p *testcluster.Process) { change(&p.Env) })
+		o.cluster.Prepare = append(o.cluster.Prepare, func(_ int, p *testcluster.Process) { change(&p.Env) })
 	}
 }
 
 // WithLogger sets Config.Logger for all nodes. By default, the most recent
 // records at level Info and above are buffered and printed if the test fails.
-func WithLogger(l *slog.Logger) Option { return func(o *options) { o.Logger = l } }
+func WithLogger(l *slog.Logger) Option { return func(o *options) { o.cluster.Logger = l } }
 
 // pollInterval is how often to recheck a condition that can become true without a
 // notification.

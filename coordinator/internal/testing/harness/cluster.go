@@ -38,39 +38,40 @@ func New(t testing.TB, nodes int, opts ...locktest.Option) *Cluster {
 		}
 	})
 	c := &Cluster{}
-	keepNetwork := func(o *testcluster.Options) {
+	keepNetwork := Option(func(o *testcluster.Options) {
 		o.OnNetwork = func(n *testcluster.Network) { c.Network = n }
-	}
+	})
 	keepProcess := Prepare(func(node int, p *testcluster.Process) { c.processes.Store(node, p) })
 	c.Cluster = locktest.New(t, nodes, append([]locktest.Option{defaults, keepNetwork, keepProcess}, opts...)...)
 	return c
 }
 
-// DefaultTimeouts is an option that gives the members the production TTL and election timeout.
-func DefaultTimeouts(o *testcluster.Options) {
-	locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.TTL, cfg.ElectionTimeout = 0, 0 })(o)
+// Option returns an option that can change what locktest does not offer.
+func Option(change func(*testcluster.Options)) locktest.Option {
+	return testcluster.NewOption(change).(locktest.Option)
 }
+
+// DefaultTimeouts is an option that gives the members the production TTL and election timeout.
+var DefaultTimeouts = locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.TTL, cfg.ElectionTimeout = 0, 0 })
 
 // Prepare calls change before every start of a member or client. It may change the process's Env.
 func Prepare(change func(node int, p *testcluster.Process)) locktest.Option {
-	return func(o *testcluster.Options) { o.Prepare = append(o.Prepare, change) }
+	return Option(func(o *testcluster.Options) { o.Prepare = append(o.Prepare, change) })
 }
 
 // Stopped is an option that leaves the members stopped. Start them with Node.Start.
-func Stopped(o *testcluster.Options) { o.Stopped = true }
+var Stopped = Option(func(o *testcluster.Options) { o.Stopped = true })
 
 // ConsecutiveTokens is an option that stops the token clock. The tokens of a group then count its
 // requests, from 1.
-func ConsecutiveTokens(o *testcluster.Options) {
-	Prepare(func(_ int, p *testcluster.Process) { p.Env.TokenClock = func() time.Time { return time.Time{} } })(o)
-}
+var ConsecutiveTokens = Prepare(func(_ int, p *testcluster.Process) { p.Env.TokenClock = func() time.Time { return time.Time{} } })
 
 // Unchecked is an option that disables the history and the Raft monitor. It is only for tests that
 // measure memory, because both checks remember every call.
-func Unchecked(o *testcluster.Options) {
+var Unchecked = Option(func(o *testcluster.Options) {
 	o.Report = nil
-	Prepare(func(_ int, p *testcluster.Process) { p.Env.Recorder = nil })(o)
-}
+	o.Prepare = append(o.Prepare, func(_ int, p *testcluster.Process) { p.Env.Recorder = nil })
+})
 
 // AllowLowerTokens declares that the cluster has lost its data in a way that lets tokens fall. The
 // calls so far are checked now, apart from the later ones.

@@ -36,7 +36,7 @@ func memberAddress(id int) string { return fmt.Sprintf("10.0.0.%d:7400", id) }
 // newNamedCluster returns a cluster whose members are stopped. By default it has one group.
 func newNamedCluster(t *testing.T, size int, opts ...locktest.Option) *namedCluster {
 	c := &namedCluster{t: t, ca: tlstest.NewCA(t)}
-	useNames := func(o *testcluster.Options) { o.Address = memberAddress }
+	useNames := harness.Option(func(o *testcluster.Options) { o.Address = memberAddress })
 	useTLS := locktest.WithConfig(func(node int, cfg *member.Config) {
 		cfg.TLS = c.ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: cfg.Cluster, Node: uint64(node)})
 	})

@@ -27,6 +27,9 @@ type Options struct {
 	OnNetwork func(*Network)
 }
 
+// NewOption returns a locktest.Option. Package locktest, which imports this one, sets it.
+var NewOption func(change func(*Options)) any
+
 // SetDefaults is called by locktest.New before it applies its options. harness.Main replaces it, to
 // check every cluster of this repository's tests. An application's clusters are not checked: its tests
 // may break the assumptions of the guarantees on purpose.
