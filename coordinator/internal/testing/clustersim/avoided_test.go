@@ -3,6 +3,7 @@ package clustersim
 import (
 	"cmp"
 	"slices"
+	"time"
 )
 
 // This file lists the histories that the simulation avoids. A passing run says nothing about them.
@@ -31,6 +32,9 @@ const (
 	// A member is restored from a backup before the others have replicated the entries that it had
 	// acknowledged. It can look as if it had only crashed, and a committed entry can be lost.
 	promptRestore avoidedHistory = "prompt-restore"
+	// The same with a write-ahead log that is damaged after a power loss. pebbleutil.SyncedFile is then
+	// behind, so the damage can look like a write that never finished.
+	promptLogDamage avoidedHistory = "prompt-log-damage"
 	// A backup from when the cluster had one member is restored. It grants locks by itself.
 	soleMemberRestored avoidedHistory = "sole-member-restored"
 	// A copy of a sole member runs with the original's configuration. No process can notice it.
@@ -55,7 +59,7 @@ const (
 )
 
 var avoidedHistories = []avoidedHistory{
-	lostQuorum, changeBeforeRecovery, promptRestore,
+	lostQuorum, changeBeforeRecovery, promptRestore, promptLogDamage,
 	soleMemberRestored, soleMemberCopied, soleMemberForgery, soleStorageFailure,
 	otherClusterFirst, noFirstLookup,
 	lossWithCounterAhead, rebuildAfterRecovery, clientOutlivesLoss, splitWithLaterTerm,
@@ -63,6 +67,13 @@ var avoidedHistories = []avoidedHistory{
 
 // avoids reports whether the run must avoid h.
 func (r *run) avoids(h avoidedHistory) bool { return !slices.Contains(r.Allowed, h) }
+
+// awaitReplication follows the crash of one member of a healthy cluster. It gives the others time to
+// elect leaders, and to replicate every entry that the member had acknowledged.
+func (r *run) awaitReplication() {
+	const elections = 10
+	time.Sleep(elections * r.ElectionTimeout)
+}
 
 // avoidsFault reports whether a fault of kind k on n would lead to an avoided history.
 func (r *run) avoidsFault(k faultKind, n *node) bool {

@@ -43,26 +43,38 @@ func (r *run) loseFiles(n *node) effect {
 // corruptFile deletes, truncates or overwrites one of n's files. If n does not notice, it must have
 // lost nothing, which testcluster.Monitor and the history check.
 func (r *run) corruptFile(n *node) effect {
-	detected := r.startDamaged(n, workload.Pick(r.rng, afterKill, afterPowerLoss), func() {
+	unsyncedPercent := workload.Pick(r.rng, afterKill, afterPowerLoss)
+	r.logf("  after a power loss: %t", unsyncedPercent == afterPowerLoss)
+	detected := r.startDamaged(n, unsyncedPercent, func() {
 		var fsys vfs.FS = n.Stores
 		if r.rng.IntN(3) == 0 {
 			fsys = vfs.Default
 		}
 		paths := r.listFiles(fsys, n.Dir)
 		// Few of the files are write-ahead logs, but they have all recent writes.
-		logs := slices.DeleteFunc(slices.Clone(paths), func(path string) bool { return filepath.Ext(path) != ".log" })
+		logs := slices.DeleteFunc(slices.Clone(paths), func(path string) bool { return !isWAL(path) })
 		if len(logs) > 0 && r.rng.IntN(2) == 0 {
 			paths = logs
 		}
-		if len(paths) > 0 {
-			r.damage(fsys, workload.Pick(r.rng, paths...))
+		if len(paths) == 0 {
+			return
 		}
+		path := workload.Pick(r.rng, paths...)
+		if isWAL(path) && unsyncedPercent == afterPowerLoss && r.avoids(promptLogDamage) {
+			if !r.healthy || len(r.members) == 1 {
+				return
+			}
+			r.awaitReplication()
+		}
+		r.damage(fsys, path)
 	})
 	if !detected {
 		r.reached.add("corruption: harmless", 1)
 	}
 	return affects(n)
 }
+
+func isWAL(path string) bool { return filepath.Ext(path) == ".log" }
 
 // startDamaged crashes n, calls damage and starts n again. It reports whether n found its directory
 // corrupt. A sole member must then refuse to start, and gets its intact disk back. Any other must

@@ -176,7 +176,6 @@ func (r *run) joinWithOldBinary(n *node) {
 // recovery. The node must either catch up or say that it cannot take part. In the second
 // case, restoreBackup follows the advice in the error.
 func (r *run) restoreBackup(n *node) effect {
-	const settleElections = 10
 	if n.backup == nil {
 		return skipped
 	}
@@ -186,7 +185,7 @@ func (r *run) restoreBackup(n *node) effect {
 	hosted := hostedGroups(n.process.Coordinator.Status())
 	r.crash(n, afterKill)
 	if r.avoids(promptRestore) {
-		time.Sleep(settleElections * r.ElectionTimeout)
+		r.awaitReplication()
 	}
 	r.damaged = []*node{n}
 	r.mount(n, n.backup.Disk)
