@@ -17,7 +17,8 @@ func TestImport_RegistersOnlyDocumentedGlobals(t *testing.T) {
 	var vars, flags []string
 	expvar.Do(func(v expvar.KeyValue) { vars = append(vars, v.Key) })
 	flag.VisitAll(func(f *flag.Flag) {
-		if !strings.HasPrefix(f.Name, "test.") && f.Name != "record-datadir" { // golden_test.go defines that one
+		// golden_test.go and package testutil define the last two.
+		if !strings.HasPrefix(f.Name, "test.") && f.Name != "record-datadir" && f.Name != "rand.seed" {
 			flags = append(flags, f.Name)
 		}
 	})

@@ -110,6 +110,8 @@ type Config struct {
 
 	// maxRetainedBytes replaces the constant of that name in tests.
 	maxRetainedBytes uint64
+	// neverQuiesce is set only in tests.
+	neverQuiesce bool
 	// failure is shared by the parts of a Node. Open sets it.
 	failure *failure
 }
@@ -249,7 +251,7 @@ func (c Config) replicaConfig(group statemachine.GroupID, id catalog.ReplicaID) 
 		CheckQuorum:         true,
 		PreVote:             true,
 		OrderedConfigChange: true,
-		Quiesce:             true, // see quiesce.go
+		Quiesce:             !c.neverQuiesce, // see quiesce.go
 		WaitReady:           false,
 		ElectionRTT:         electionTicks,
 		HeartbeatRTT:        heartbeatTicks,
