@@ -50,9 +50,10 @@ func (c *Coordinator) Acquire(ctx context.Context, key string, opts ...AcquireOp
 // or an earlier waiter, it returns [ErrLocked].
 //
 // TryAcquire blocks until the group responds. It returns [ErrUnavailable] if
-// there is no response within 3 election timeouts (at least 1 second).
+// there is no response within 3 election timeouts (at least 1 second). If an AcquireAll or
+// TryAcquireAll has just taken the key, it waits up to one election timeout to see if that keeps it.
 //
-// That timeout does not include the setup that a first call needs: resolving names, connecting, and
+// The response timeout does not include the setup that a first call needs: resolving names, connecting, and
 // opening a session. If the cluster is down, a new process therefore waits until its first attempt
 // to connect has failed, which takes one DNS lookup and up to about 5 seconds, and then for the
 // timeout. Use ctx to limit the whole call.
@@ -67,7 +68,7 @@ func (c *Coordinator) TryAcquire(ctx context.Context, key string, opts ...Acquir
 // a group cannot grant its keys, AcquireAll keeps those of the lower-numbered groups, releases
 // those of the higher ones, and queues. It thus waits only in ascending group order, whatever the
 // order of keys, and callers that hold no other locks cannot deadlock. Keys released that way
-// leave no minimum hold or lock-delay, and fail no TryAcquire, but Inspect can see them for a moment.
+// leave no minimum hold or lock-delay. Inspect can see them for a moment, and TryAcquire waits for them.
 //
 // Each group grants its keys atomically. While AcquireAll is queued in a group, later requests for
 // any of its keys in that group queue behind it, even if the key is free.
@@ -310,15 +311,15 @@ func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState
 			cl = s.nextCall()
 		}
 		if cl == nil {
-			if size := r.roundSize(r.groups[i:]); size > 1 {
+			if size := roundSize(r.groups[i:]); size > 1 {
 				otherGroups = true
 				req.Holding = leaseRefs(holding)
 				cl = s.startRound(r.groups[i:i+size], req)
 			}
 		}
 		result := part.group.acquire(ctx, s, holding, req, cl)
-		if r.try && len(r.groups) > 1 {
-			part.group.lastTryFailed.Store(result.err != nil)
+		if len(r.groups) > 1 {
+			part.group.lastSetFailed.Store(result.err != nil)
 		}
 		if result.err != nil {
 			if otherGroups {

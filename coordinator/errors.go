@@ -142,7 +142,8 @@ func (e *Error) Unwrap() error { return e.Err }
 // LockedError provides the details of [ErrLocked].
 type LockedError struct {
 	// Holders lists the oldest lease on each key, which may have ended; see Holder.Delay. It
-	// is empty if the keys are free but reserved by an earlier waiter.
+	// is empty if the keys are free but reserved by an earlier waiter. For a semaphore, it lists the
+	// newest lease instead if a call for several keys may still withdraw that.
 	Holders []Holder
 }
 

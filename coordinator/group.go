@@ -41,8 +41,8 @@ type group struct {
 	renewalFailing atomic.Bool
 	sessionID      atomic.Uint64
 	watchdog       watchdog.Watchdog
-	// lastTryFailed is set if the latest TryAcquireAll to reach this group failed here. See roundSize.
-	lastTryFailed atomic.Bool
+	// lastSetFailed is set if the latest request for several groups to reach this one failed here. See roundSize.
+	lastSetFailed atomic.Bool
 
 	// mu guards the remaining fields. The group goroutine holds it except while it waits.
 	mu     sync.Mutex

@@ -191,7 +191,8 @@ func WithMetadata(s string) AcquireOption { return func(o *acquireOptions) { o.m
 // Do and DoAll never share a lease, because they release it. Such calls with the same ID run one
 // at a time, in no particular order, and each with a lease of its own. The next starts only once
 // the function has returned, even if its lease was lost. Using one ID for them and for another
-// acquire method at the same time fails with [ErrInvalid].
+// acquire method at the same time fails with [ErrInvalid]. Deadlock detection does not see a call
+// that waits for another with its ID, so give nested calls a timeout.
 //
 // Release a lost [LeaseSet] or a revoked [Lease] before reusing its ID; until then the
 // call may fail with [ErrLeaseLost].

@@ -27,8 +27,8 @@ type round struct {
 	overdue bool
 }
 
-// roundSize returns how many of the remaining parts of r to request at once.
-func (r *request) roundSize(parts []groupClaims) int {
+// roundSize returns how many of the remaining parts of a request to ask for at once.
+func roundSize(parts []groupClaims) int {
 	for i, part := range parts {
 		// The group is unlikely to answer, so later parts would only be withdrawn again.
 		if part.group.renewalFailing.Load() {
@@ -39,8 +39,9 @@ func (r *request) roundSize(parts []groupClaims) int {
 		// and fails too. To end that, B asks for b only once it has a.
 		//
 		// The rule covers all keys in the group of a. B may instead try b with each of many locked
-		// keys in turn, which would also keep b locked although B never gets to use it.
-		if r.try && part.group.lastTryFailed.Load() {
+		// keys in turn, which would also keep b locked although B never gets to use it. So would
+		// callers that repeat AcquireAll with a short timeout.
+		if part.group.lastSetFailed.Load() {
 			return i + 1
 		}
 	}

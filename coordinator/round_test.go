@@ -235,6 +235,34 @@ func TestRound_EarlyPartOfWaitingRequestFailsNoTry(t *testing.T) {
 	}
 }
 
+func TestRound_EarlyPartWithLastPermitFailsNoTry(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
+		onePermit := WithPermits(1, 2)
+		mustAcquire(t, c, key1, WithPermits(2, 2))
+		mustAcquire(t, c, key2, onePermit)
+		resume := b.holdProposals(1)
+		spawnAcquire(t.Context(), c, bothKeys, onePermit)
+		job := spawn(func() error {
+			_, err := c.TryAcquire(t.Context(), key2, onePermit)
+			return err
+		})
+		resume()
+		require.NoError(t, <-job)
+	})
+}
+
+func TestRound_RepeatedWaitTakesNoEarlyPart(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
+		mustAcquire(t, c, key1)
+		_, err := c.AcquireAll(t.Context(), bothKeys, WithWaitTimeout(time.Millisecond))
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		resume := b.holdProposals(1)
+		defer resume()
+		spawnAcquire(t.Context(), c, bothKeys)
+		require.Empty(t, b.holdersOfKey2())
+	})
+}
+
 func TestRound_ShortHoldNeedsNoConfirmation(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
 		before := c.Status().Batches

@@ -29,6 +29,7 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 	case !free && !c.Wait:
 		m.recall(c.Claims)
 		info.holders = m.holders(c.Claims)
+		m.preferTentative(info.holders)
 		m.rejectCommand(info, RejectedLocked)
 	case full:
 		info.holders = m.holders(c.Claims)
@@ -167,6 +168,23 @@ func (m *Machine) holders(claims []Claim) []Holder {
 		}
 	}
 	return holders
+}
+
+// preferTentative replaces the first holder of a semaphore with the newest, if that is tentative.
+//
+// Suppose that A holds one of two permits, and B takes the other with a lease that it is about to
+// withdraw. If the rejection of a try listed A, its sender would not know that it should try again.
+// The holders in between are not visited, because the work of a command must be bounded.
+func (m *Machine) preferTentative(holders []Holder) {
+	for i, h := range holders {
+		if h.Access.Mode != Semaphore {
+			continue
+		}
+		front, _ := m.keys.get(h.Key)
+		if newest := m.holderSet(front).last.holder(); newest.Tentative {
+			holders[i] = newest
+		}
+	}
 }
 
 // addRequest creates a request with the next ticket and registers it with its

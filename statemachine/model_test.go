@@ -491,6 +491,11 @@ func (m *model) acquire(s *Session, c Acquire, reject rejectFunc) {
 	case m.mismatch(c) != nil:
 		reject(RejectedMismatch, holders)
 	case !free && !c.Wait:
+		for i, h := range holders {
+			if all := m.holders(h.Key); c.Capacity > 0 && all[len(all)-1].Tentative {
+				holders[i] = all[len(all)-1]
+			}
+		}
 		reject(RejectedLocked, holders)
 	case !free && full:
 		reject(RejectedQueueFull, holders)
