@@ -154,7 +154,7 @@ func (s *leaseState) run(ctx context.Context, op string, fn func(context.Context
 	return err
 }
 
-// acquire implements all the acquire methods.
+// acquire implements the methods that return a lease.
 func (c *Coordinator) acquire(ctx context.Context, op string, keys []string, try bool, opts []AcquireOption) (*leaseState, error) {
 	r, err := c.newRequest(op, keys, try, opts)
 	if err != nil {

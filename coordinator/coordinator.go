@@ -241,7 +241,8 @@ func (c *Coordinator) disconnect() {
 // error. Leases that are still held are lost, with [ErrClosed] as the cause. Their holders may
 // still be working, so their keys stay locked until their TTL passes, as after a crash.
 //
-// There is no need to call Close after Shutdown, and doing so has no effect.
+// There is no need to call Close after Shutdown has returned, and doing so has no effect. A Close
+// during Shutdown applies its own, shorter limit, and Shutdown does not report the leases that it ends.
 func (c *Coordinator) Shutdown(ctx context.Context) error {
 	if err := c.drain(ctx); err != nil {
 		return errors.Join(err, c.close(leaveGroups))

@@ -113,7 +113,7 @@ func (t *dedupTable) join(r *request, deadlock error) (e *dedupEntry, retry <-ch
 		return nil, e.lease.finishedChan(), nil
 	case !e.request.matches(r):
 		return nil, nil, r.idInUse("with different keys or options")
-	case e.request.returned != r.returned:
+	case !e.request.mayShareLease(r):
 		// One of the two calls is a Do, which would release the lease while the other relies on it.
 		return nil, nil, r.idInUse("by " + e.request.op + ", and Do and DoAll cannot share a lease")
 	case done || r.try == e.request.try:
@@ -149,7 +149,7 @@ func (t *dedupTable) reserve(r *request) (retry <-chan struct{}, err error) {
 	defer t.mu.Unlock()
 	other := t.reserved[r.id]
 	switch {
-	case other == nil || other.returned == r.returned:
+	case other == nil || other.mayShareLease(r):
 		t.reserved[r.id] = r
 		return nil, nil
 	case !other.matches(r):
@@ -169,18 +169,22 @@ func (t *dedupTable) reservedByOther(r *request) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	other := t.reserved[r.id]
-	return other != nil && other.returned != r.returned
+	return other != nil && !other.mayShareLease(r)
 }
 
 // unreserve ends the reservation of r, if it has one.
 func (t *dedupTable) unreserve(r *request) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if other := t.reserved[r.id]; other != nil && other.returned == r.returned {
+	if other := t.reserved[r.id]; other != nil && other.mayShareLease(r) {
 		delete(t.reserved, r.id)
 	}
 	close(r.returned)
 }
+
+// mayShareLease reports whether two requests with one ID belong to the same call of Do or DoAll, or
+// to none. Each such call has its own returned channel.
+func (r *request) mayShareLease(other *request) bool { return r.returned == other.returned }
 
 func (r *request) idInUse(how string) error {
 	return r.error(OutcomeNotApplied, fmt.Errorf("%w: request ID %q is in use %s", ErrInvalid, r.id, how))

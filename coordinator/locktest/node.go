@@ -65,7 +65,7 @@ func (n *Node) Address() string {
 }
 
 // Wipe simulates a lost disk: it kills the node and deletes its data directory. To simulate a loss
-// of data, wipe all members before restarting any.
+// of data, wipe all members before restarting any. Then restart the clients, which refuse a rebuilt cluster.
 func (n *Node) Wipe() {
 	n.cluster.t.Helper()
 	n.Kill()

@@ -33,7 +33,7 @@ func runClient(ctx context.Context, dir string, seeds []string) error {
 	if err != nil {
 		return err
 	}
-	defer client.Close() // releases the leases
+	defer client.Close()
 	if err := client.WaitReady(ctx); err != nil {
 		return err
 	}
@@ -51,6 +51,7 @@ func runClient(ctx context.Context, dir string, seeds []string) error {
 				if err != nil {
 					return err
 				}
+				defer lease.ReleaseAsync() // Close waits for the release, but would not start it
 				leases = append(leases, lease)
 				fmt.Println("acquired with token", lease.Token())
 			case "write":

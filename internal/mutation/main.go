@@ -30,7 +30,7 @@
 //	caught    a test passes without the mutant and fails with it
 //	SURVIVED  all tests pass with the mutant
 //	TIMEOUT   a test does not finish with the mutant, which a slow machine could also cause
-//	INVALID   a test fails without the mutant, or the mutant does not compile
+//	INVALID   a test is missing or fails without the mutant, or the mutant does not compile
 package main
 
 import (
@@ -55,7 +55,7 @@ var (
 	with     = flag.String("with", "", "a test line that replaces each mutant's own")
 	shard    = flag.String("shard", "1/1", "run only part `i/n` of the mutants")
 	parallel = flag.Int("parallel", runtime.GOMAXPROCS(0), "how many mutants to test at once")
-	timeout  = flag.Duration("timeout", 2*time.Minute, "the time limit of one test line")
+	timeout  = flag.Duration("timeout", 5*time.Minute, "the time limit of one test line; it must exceed the tests' own limits")
 )
 
 func main() {
@@ -73,6 +73,14 @@ func run(filters []string) error {
 	mutants, err := load("internal/mutation/mutants")
 	if err != nil {
 		return err
+	}
+	for _, f := range filters {
+		if strings.HasPrefix(f, "-") {
+			return fmt.Errorf("the flag %s must precede the names", f)
+		}
+		if !slices.ContainsFunc(mutants, func(m mutant) bool { return strings.Contains(m.name, f) }) {
+			return fmt.Errorf("no mutant matches %q; run from the repository root and see -list", f)
+		}
 	}
 	mutants = slices.DeleteFunc(mutants, func(m mutant) bool {
 		return len(filters) > 0 && !slices.ContainsFunc(filters, func(f string) bool { return strings.Contains(m.name, f) })

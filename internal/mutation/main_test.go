@@ -67,6 +67,7 @@ func TestRunner_Verdicts(t *testing.T) {
 		{"+ zero", "- zero", "TestAdd", survived, "TestAdd"},
 		{"return", "select {}; return", "TestAdd", timedOut, "TestAdd"},
 		{"a + b", "a - b", "TestBroken", invalid, "fails without the mutant"},
+		{"a + b", "a - b", "TestMissing", invalid, "matches no test"},
 		{"zero = 0", "zero = c", "TestAdd", invalid, "undefined: c"},
 	}
 	var mutants []mutant

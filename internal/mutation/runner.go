@@ -26,7 +26,8 @@ const (
 )
 
 var (
-	testTimeout = regexp.MustCompile(`panic: test timed out.*`)
+	goTestFlag  = regexp.MustCompile(` -(run|count)\b`)
+	testTimeout = regexp.MustCompile(`test timed out after \d`) // from package testing or clustersim
 	testFailure = regexp.MustCompile(`(?m)^(--- FAIL: \S+|panic: .*|fatal error: .*)`)
 )
 
@@ -65,6 +66,9 @@ func (r *runner) testLine(ctx context.Context, m mutant, line string) (v verdict
 	output, err := r.baselines.get(line, func() (string, error) { return r.run(ctx, binary, line, "") })
 	if err != nil {
 		return invalid, fmt.Sprintf("%s fails without the mutant: %v\n%s", line, err, output)
+	}
+	if strings.Contains(output, "no tests to run") {
+		return invalid, line + " matches no test"
 	}
 
 	if !r.schema.contains[m.name] {
@@ -127,7 +131,7 @@ func (r *runner) build(ctx context.Context, pkg string, files map[string]string)
 
 // run runs a test line as go test would. active names the mutant of the schema to enable, if any.
 func (r *runner) run(ctx context.Context, binary, line, active string) (output string, err error) {
-	fields := strings.Fields(strings.NewReplacer(" -run", " -test.run", " -count", " -test.count").Replace(line))
+	fields := strings.Fields(goTestFlag.ReplaceAllString(line, " -test.$1"))
 	args := append([]string{"-test.failfast", "-test.timeout=" + r.timeout.String()}, fields[1:]...)
 	cmd := exec.CommandContext(ctx, binary, args...)
 	cmd.Dir = fields[0]

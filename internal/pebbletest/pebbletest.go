@@ -2,14 +2,13 @@
 // disk errors ([Faults], [Sweep]).
 //
 // Below the nightly tier, tests check a random sample of the possible failure points.
-// The -seed flag repeats a sample, but not the scheduling of Pebble's goroutines.
+// The -rand.seed flag repeats a sample, but not the scheduling of Pebble's goroutines.
 package pebbletest
 
 import (
 	"archive/tar"
 	"bytes"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -32,8 +31,6 @@ import (
 // child process.
 const childEnv = "PEBBLETEST_CHILD"
 
-var seed = flag.Uint64("seed", rand.Uint64(), "seed for randomized store tests")
-
 // Main runs the tests and checks for leaked goroutines, except in child processes.
 // Call it from TestMain.
 func Main(m *testing.M) {
@@ -48,8 +45,7 @@ func Main(m *testing.M) {
 // Rand returns a seeded generator and logs the seed.
 func Rand(t *testing.T) *rand.Rand {
 	t.Helper()
-	t.Logf("replay with -seed=%d", *seed)
-	return rand.New(rand.NewPCG(*seed, 0))
+	return rand.New(rand.NewPCG(testutil.Seed(t), 0))
 }
 
 // Stride returns the distance between the sampled points of a sweep: about n in the
@@ -67,7 +63,7 @@ func Stride(n int) int {
 // that process, [ChildArg] returns arg, which must not be empty.
 func ChildCommand(t *testing.T, arg string) *exec.Cmd {
 	pattern := "^" + strings.ReplaceAll(regexp.QuoteMeta(t.Name()), "/", "$/^") + "$"
-	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run="+pattern, "-test.timeout=2m", fmt.Sprint("-seed=", *seed))
+	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run="+pattern, "-test.timeout=2m", fmt.Sprint("-rand.seed=", testutil.Seed(t)))
 	cmd.Env = append(os.Environ(),
 		childEnv+"="+arg,
 		"TMPDIR="+t.TempDir(), // a crashed child cannot clean up

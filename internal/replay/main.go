@@ -51,6 +51,7 @@ func run(args []string) error {
 	}
 	defer os.RemoveAll(dir)
 
+	log.Print("building the simulation; the first build takes a few minutes")
 	binary, err := build(ctx, dir)
 	if err != nil {
 		return err

@@ -42,8 +42,9 @@
 // # Retries
 //
 // An unconfirmed batch is resent unchanged. A large one is resent only after a change of leader or
-// member; after a timeout, a small batch behind it finds out whether it was lost. In these cases, a request whose
-// caller is still waiting is instead resubmitted under a new seq:
+// member; after a timeout, a small batch behind it finds out whether it was lost.
+//
+// In the following cases, a request whose caller is still waiting is resubmitted under a new seq:
 //
 //   - Its batch was overtaken by a later one and can no longer be applied.
 //   - It was granted or queued, but its validity had ended by the time the event

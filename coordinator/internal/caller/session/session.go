@@ -345,7 +345,7 @@ func (s *Session) flush(now clock.Instant, urgentOnly bool) {
 // The session cannot tell a lost batch from a slow commit. Suppose that a sync takes longer than an
 // attempt. If every batch were sent again, the leader would write the copies too, the next commit
 // would take longer still, and more copies would follow. So a large batch is not sent again. The
-// newest batch is instead, and if that is large too, a new empty one. It takes the same path, and so
+// session resends its newest batch, or a new empty one if that is large too. That takes the same path, and so
 // is applied after f if f was only slow. If f was lost, it overtakes f, whose commands are then
 // resubmitted. In both cases it renews the session as soon as a copy of f would have.
 func (s *Session) retry(f *batcher.Inflight, now clock.Instant) {

@@ -17,6 +17,11 @@ import (
 //   - A member whose storage has failed, and that nobody restarts.
 //   - Stores that are unreadable at one start and intact at the next.
 //   - A member that never catches up: every fault ends with its round.
+//   - A disk fault on a member that is being removed, and a removal while the member's addition is unconfirmed.
+//   - A backup from before a loss of acknowledged state is restored after it.
+//   - A misconfigured start before a member is admitted, and an old binary that joins during another fault.
+//   - A fault of the admin client, which runs the membership changes and the recoveries.
+//   - A clone of a running process, and concurrent workers with one request ID.
 //
 // The faults could produce the histories below, but ask run.avoids first. The flag -allow lets them.
 
@@ -25,7 +30,7 @@ type avoidedHistory string
 
 const (
 	// Half of a group's voters may have lost their data. Repair needs a quorum, so the cluster waits
-	// for a recovery. The faults that run one do lose a quorum.
+	// for a recovery. Only the faults "recovery" and "all disks wiped" run one.
 	lostQuorum avoidedHistory = "lost-quorum"
 	// The membership changes, or another disk is lost, after the operator has chosen the options of a recovery.
 	changeBeforeRecovery avoidedHistory = "change-before-recovery"
@@ -33,7 +38,8 @@ const (
 	// acknowledged. It can look as if it had only crashed, and a committed entry can be lost.
 	promptRestore avoidedHistory = "prompt-restore"
 	// The same with a write-ahead log that is damaged after a power loss. pebbleutil.SyncedFile is then
-	// behind, so the damage can look like a write that never finished.
+	// behind, so the damage can look like a write that never finished. The damage is omitted if no
+	// healthy members remain to replicate the entries.
 	promptLogDamage avoidedHistory = "prompt-log-damage"
 	// A backup from when the cluster had one member is restored. It grants locks by itself.
 	soleMemberRestored avoidedHistory = "sole-member-restored"

@@ -26,7 +26,7 @@ import (
 type faultKind struct {
 	name   string
 	target target
-	// inject applies the fault to a running node.
+	// inject applies the fault to a node that its target allows.
 	inject func(r *run, n *node) effect
 }
 
@@ -58,7 +58,7 @@ type target int
 const (
 	anyNode target = iota // a member or a client
 	anyMember
-	membership // a member; the fault starts a membership change
+	membership // a member, which may be down; the fault starts a membership change
 	memberData // a member; it may lose its data, and must then be replaced
 	// Such a fault applies to a member or to all of them. It checks the cluster's reaction while it is
 	// being injected, so it comes first in its round. Other faults may follow before it heals.
@@ -519,6 +519,7 @@ func (r *run) removeMember(n *node) effect {
 	}
 	fewest := max(3, r.Replicas)
 	if len(r.members) < fewest {
+		r.logf("  too few members to remove one")
 		r.addMember(n)
 		return skipped
 	}
@@ -569,7 +570,7 @@ func (r *run) injectAll(round plannedRound) (first effect) {
 	return first
 }
 
-// inject applies a fault to a running node, if there is one. It chooses the node at random, but
+// inject applies a fault to a node, if its target allows one. It chooses the node at random, but
 // favors stepping, which may be nil.
 func (r *run) inject(f plannedFault, stepping *node) effect {
 	k := f.faultKind
@@ -579,7 +580,10 @@ func (r *run) inject(f plannedFault, stepping *node) effect {
 	if k.target == anyNode {
 		candidates = r.nodes()
 	}
-	candidates = slices.DeleteFunc(candidates, func(n *node) bool { return n.process == nil || n.Faults().Paused || r.avoidsFault(k, n) })
+	candidates = slices.DeleteFunc(candidates, func(n *node) bool {
+		down := n.process == nil || n.Faults().Paused
+		return down && k.target != membership || r.avoidsFault(k, n)
+	})
 	if len(candidates) == 0 {
 		r.logf("fault %d, %v: skipped", f.number, k)
 		return skipped

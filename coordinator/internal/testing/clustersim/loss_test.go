@@ -92,7 +92,9 @@ func (r *run) work(nodes ...*node) {
 // the slowest healthy clock has passed the tokens from the fastest one.
 func (r *run) recordLoss() {
 	r.losses = append(r.losses, history.Now())
-	time.Sleep(3 * maxWallSkew)
+	if r.avoids(lossWithCounterAhead) {
+		time.Sleep(3 * maxWallSkew)
+	}
 }
 
 // rebuildCluster wipes all members under load. They bootstrap again, in the same epoch.
@@ -100,7 +102,9 @@ func (r *run) rebuildCluster() {
 	r.logf("rebuild the cluster")
 	r.work(r.nodes()...)
 	for _, n := range r.nodes() {
-		r.crash(n, afterPowerLoss)
+		if !n.client || r.avoids(clientOutlivesLoss) {
+			r.crash(n, afterPowerLoss)
+		}
 	}
 	for _, n := range r.members {
 		r.wipe(n)

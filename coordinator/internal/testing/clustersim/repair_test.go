@@ -100,7 +100,9 @@ func (r *run) changeZone(n *node) effect {
 	if r.Zones == 0 {
 		return skipped
 	}
-	r.crash(n, afterKill)
+	if n.process != nil {
+		r.crash(n, afterKill)
+	}
 	n.zone = r.pickZone()
 	return affects(n)
 }

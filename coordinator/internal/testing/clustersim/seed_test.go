@@ -129,7 +129,9 @@ func runProcess(in input) (res result) {
 	// Virtual time stops if a run deadlocks or spins, so no check inside the bubble can fail.
 	ctx, cancel := context.WithTimeout(context.Background(), *seedTimeout)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, binary, append(in.flags(), "-test.run=^TestSimulation$", fmt.Sprint("-log=", *logBytes))...)
+	args := append(in.flags(), "-test.run=^TestSimulation$", fmt.Sprint("-log=", *logBytes))
+	args = append(args, fmt.Sprint("-test.timeout=", 2**seedTimeout)) // in case this process is killed
+	cmd := exec.CommandContext(ctx, binary, args...)
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGQUIT) } // prints all stacks
 	cmd.WaitDelay = 10 * time.Second
 	// Few goroutines can run at any instant of virtual time, so a second thread costs more than it gains.
@@ -155,7 +157,7 @@ func runProcess(in input) (res result) {
 	switch {
 	case runErr == nil && err == nil:
 	case ctx.Err() != nil:
-		res.failure = fmt.Sprintf("the run did not finish in %v of real time", *seedTimeout)
+		res.failure = fmt.Sprintf("test timed out after %v of real time", *seedTimeout)
 	case describeFailure(res.output) != "":
 		res.failure = describeFailure(res.output)
 	default:

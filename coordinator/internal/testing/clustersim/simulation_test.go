@@ -28,7 +28,7 @@ var (
 	shrink    = flag.Bool("shrink", false, "after a failure, find the faults that it needs")
 
 	schedule    = flag.Uint64("schedule", 0, "selects another order of goroutines for the same faults")
-	onlyFaults  = flag.String("fault", "", "inject only these kinds of fault, separated by commas, with hyphens for spaces")
+	onlyFaults  = flag.String("fault", "", "use only these of faultKinds, separated by commas, with hyphens for spaces; growth and data loss remain")
 	omitFaults  = flag.String("without", "", "omit the faults with these numbers, as in 1-5,7")
 	allowed     = flag.String("allow", "", "do not avoid these histories, separated by commas; see avoidedHistories")
 	logBytes    = flag.Uint("log", 16<<10, "how many bytes of the logs a failure prints")
@@ -101,7 +101,7 @@ func TestSimulation(t *testing.T) {
 // inputFromFlags checks the flags, and returns the input of the first seed.
 func inputFromFlags(t *testing.T) input {
 	require.Empty(t, flag.Args(), "unexpected arguments; select a seed with -seed")
-	require.True(t, *seedCount > 0 && *processes > 0 && *runs > 0, "-seeds, -processes and -runs must be at least 1")
+	require.True(t, *seedCount > 0 && *processes > 0 && *runs > 0 && *seedTimeout > 0, "-seeds, -processes, -runs and -hang must be positive")
 	require.True(t, exact || !*shrink && *schedule == 0, "-shrink and -schedule need an exact replay: use %s", replayCommand)
 	omitted, err := sim.ParseRanges(*omitFaults)
 	require.NoError(t, err, "-without")

@@ -1,6 +1,7 @@
 package integration
 
 import (
+	"runtime"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -74,6 +75,8 @@ func TestFailover_ManyLeases(t *testing.T) {
 		}
 		start, applied := time.Now(), c.Node(1).GroupStatus("key").AppliedIndex
 		cpu := testutil.CPUTime()
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
 		c.Node(3).Kill()
 		harness.Release(t, c.Node(1).Acquire(t, "{key}after"))
 		entries := c.Node(1).GroupStatus("key").AppliedIndex - applied
@@ -93,9 +96,13 @@ func TestFailover_ManyLeases(t *testing.T) {
 		next := c.Node(2).StartAcquire(t, "{key}limited")
 		c.Node(2).WaitQueueLen(t, "{key}limited", 1)
 		require.Greater(t, next.Lease().Token(), limited.Token())
-		// This loose bound catches a leader that does quadratic work before it starts
+		// These loose bounds catch a leader that does quadratic work before it starts
 		// expiring leases.
 		require.Less(t, testutil.CPUTime()-cpu, 15*time.Second)
+		runtime.ReadMemStats(&after)
+		allocated := after.TotalAlloc - before.TotalAlloc
+		t.Logf("%d bytes allocated for each lease", allocated/uint64(count))
+		require.Less(t, allocated/uint64(count), uint64(16<<10))
 		require.Equal(t, elections, c.Node(1).GroupStatus("key").Term-term)
 	})
 }

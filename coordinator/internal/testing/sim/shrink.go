@@ -87,6 +87,9 @@ func ParseRanges(text string) ([]int, error) {
 				return nil, fmt.Errorf("invalid range %q: %w", item, err)
 			}
 		}
+		if last < first {
+			return nil, fmt.Errorf("invalid range %q: the smaller number comes first", item)
+		}
 		for n := first; n <= last; n++ {
 			numbers = append(numbers, n)
 		}

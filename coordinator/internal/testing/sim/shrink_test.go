@@ -78,7 +78,7 @@ func TestRanges_RoundTrip(t *testing.T) {
 		require.Equal(t, numbers, again)
 	}
 	require.Equal(t, "1,3-5,9", FormatRanges([]int{1, 3, 4, 5, 9}))
-	for _, text := range []string{"x", "1-", "1,,2"} {
+	for _, text := range []string{"x", "1-", "1,,2", "5-2"} {
 		_, err := ParseRanges(text)
 		require.Error(t, err, text)
 	}

@@ -29,7 +29,7 @@ type Monitor struct {
 	groups         map[raftGroupID]*raftGroup
 	owners         map[string][]coordinator.NodeID  // the nodes that have ever had an address
 	downAt         map[coordinator.NodeID]time.Time // when one of its addresses last refused a connection, or its process exited
-	snapshots      map[[2]coordinator.NodeID]bool   // the senders and recipients of snapshots
+	snapshots      map[[2]coordinator.NodeID]int    // by sender and recipient; see checkAcknowledgment
 	takeovers      map[coordinator.NodeID]int       // see TakeoverRequests
 }
 
@@ -62,7 +62,7 @@ func newMonitor(report func(string)) *Monitor {
 		groups:    map[raftGroupID]*raftGroup{},
 		owners:    map[string][]coordinator.NodeID{},
 		downAt:    map[coordinator.NodeID]time.Time{},
-		snapshots: map[[2]coordinator.NodeID]bool{},
+		snapshots: map[[2]coordinator.NodeID]int{},
 		takeovers: map[coordinator.NodeID]int{},
 	}
 }
@@ -193,9 +193,12 @@ func (o *Monitor) checkLeader(g *raftGroup, leader, term uint64) error {
 //
 // Snapshots are an exception, because Dragonboat sends them without a term. If one arrives after
 // its sender was deposed, the recipient installs it and answers in the new term. That is harmless:
-// the snapshot is committed, and the old leader does not count a response from another term.
+// the snapshot is committed, and the old leader does not count a response from another term. Each
+// frame of a snapshot excuses at most one such answer.
 func (o *Monitor) checkAcknowledgment(g *raftGroup, m raftpb.Message) error {
-	if o.snapshots[[2]coordinator.NodeID{NodeOf(m.To), NodeOf(m.From)}] {
+	transfer := [2]coordinator.NodeID{NodeOf(m.To), NodeOf(m.From)}
+	if g.leaders[m.Term] != m.To && o.snapshots[transfer] > 0 {
+		o.snapshots[transfer]--
 		return nil
 	}
 	return o.checkLeader(g, m.To, m.Term)
@@ -207,7 +210,7 @@ func (o *Monitor) observeSnapshot(l link) {
 	defer o.mu.Unlock()
 	for _, from := range o.owners[l.from] {
 		for _, to := range o.owners[l.to] {
-			o.snapshots[[2]coordinator.NodeID{from, to}] = true
+			o.snapshots[[2]coordinator.NodeID{from, to}]++
 		}
 	}
 }
