@@ -78,7 +78,7 @@ func TestCopiesOfAllVolumes(t *testing.T) {
 		}
 		for p, cfg := range configs {
 			var s Sample
-			waitFor(t, "the refusal of a copy", func() bool {
+			testutil.Poll(t, "the refusal of a copy", func() bool {
 				p.call("Sample", nil, &s)
 				return s.Err != ""
 			})
@@ -104,7 +104,7 @@ func TestRemovedMemberIsRefused(t *testing.T) {
 	require.NoError(t, awaitCall(c.change(catalog.OpRemove, removed), waitTimeout))
 	c.ids = c.except(removed)
 	for _, id := range c.ids {
-		waitFor(t, "the removal to be stored", func() bool { return storedState(t, c.dataDir(id)).Catalog.WasRemoved(removed) })
+		testutil.Poll(t, "the removal to be stored", func() bool { return storedState(t, c.dataDir(id)).Catalog.WasRemoved(removed) })
 	}
 
 	ctx := testContext(t)
@@ -117,7 +117,7 @@ func TestRemovedMemberIsRefused(t *testing.T) {
 	for _, id := range c.ids {
 		require.NoError(t, forge.SendCatalog(ctx, endpoint, c.addrs[id], forge.Superseding(stored)))
 		require.NoError(t, forge.SendCatalog(ctx, endpoint, c.addrs[id], forge.Replacing(stored)))
-		waitFor(t, "a refused revocation", func() bool {
+		testutil.Poll(t, "a refused revocation", func() bool {
 			return errors.Is(forge.Admin(ctx, endpoint, c.addrs[id], revoke), catalog.ErrPermissionDenied)
 		})
 	}

@@ -133,7 +133,7 @@ func (c *cluster) waitQuiesced(ignored ...nodeID) {
 		}
 		return total
 	}
-	waitFor(c.t, "all groups to quiesce", func() bool {
+	testutil.Poll(c.t, "all groups to quiesce", func() bool {
 		before := traffic()
 		time.Sleep(c.config.ElectionTimeout)
 		return traffic() == before
@@ -280,7 +280,7 @@ func (c *cluster) finishChange() {
 // info waits until all members are running and no change is pending.
 func (c *cluster) info() (info topology.Cluster) {
 	c.t.Helper()
-	waitFor(c.t, "healthy members", func() bool {
+	testutil.Poll(c.t, "healthy members", func() bool {
 		info = topology.Cluster{}
 		return c.admin.try("Cluster", nil, &info) == nil && !info.Stale && len(info.Pending) == 0 &&
 			!slices.ContainsFunc(info.Members, func(m topology.Member) bool { return m.Problem != "" })
@@ -315,7 +315,7 @@ func (c *cluster) waitForWrites(ids ...nodeID) {
 	c.t.Helper()
 	for _, id := range ids {
 		before := c.register.acceptedFrom(id)
-		waitFor(c.t, fmt.Sprintf("a write from node %d", id), func() bool {
+		testutil.Poll(c.t, fmt.Sprintf("a write from node %d", id), func() bool {
 			require.Empty(c.t, c.register.reported())
 			return c.register.acceptedFrom(id) > before
 		})
@@ -326,7 +326,7 @@ func (c *cluster) waitForWrites(ids ...nodeID) {
 // of the held keys.
 func (c *cluster) waitForTakeover(held []HeldKey) {
 	c.t.Helper()
-	waitFor(c.t, fmt.Sprintf("a new holder after %v", held), func() bool {
+	testutil.Poll(c.t, fmt.Sprintf("a new holder after %v", held), func() bool {
 		return slices.ContainsFunc(held, func(h HeldKey) bool { return c.register.highest(c.round, h.Key) > h.Token })
 	})
 }
@@ -393,7 +393,7 @@ func (c *cluster) finish() []history.Record {
 	}
 	// The requests of killed processes expire. The running processes keep renewing
 	// their sessions, so that a request that they leaked cannot expire too.
-	waitFor(c.t, "all requests to end", func() bool {
+	testutil.Poll(c.t, "all requests to end", func() bool {
 		requests := 0
 		for id, p := range c.running {
 			p.call("RenewSessions", nil, nil)
@@ -402,7 +402,7 @@ func (c *cluster) finish() []history.Record {
 		return requests == 0 && !slices.ContainsFunc(slices.Concat(c.dumps()...), hasRequests)
 	})
 	// A retransmitted batch may still be in flight.
-	waitFor(c.t, "equal and empty replicas", func() bool {
+	testutil.Poll(c.t, "equal and empty replicas", func() bool {
 		return !slices.ContainsFunc(c.dumps(), func(group []string) bool {
 			return len(group) != c.replicas() || len(slices.Compact(group)) != 1 || hasRequests(group[0])
 		})
@@ -488,7 +488,7 @@ func newDefaultCluster(t *testing.T) *cluster {
 // leadAll moves the leadership of all groups to a member.
 func (c *cluster) leadAll(leader nodeID) {
 	c.t.Helper()
-	waitFor(c.t, fmt.Sprintf("node %d to lead all groups", leader), func() bool {
+	testutil.Poll(c.t, fmt.Sprintf("node %d to lead all groups", leader), func() bool {
 		for _, id := range c.except(leader) {
 			c.running[id].call("TransferLeadership", leader, nil)
 		}

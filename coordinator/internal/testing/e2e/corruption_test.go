@@ -12,6 +12,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 // logFiles returns the files of the Raft log store in dir that match a pattern.
@@ -55,7 +57,7 @@ func TestDisk_RestartOnFullDisk(t *testing.T) {
 			c.start(3)
 			leases := newCanaries(c, 3)
 			require.NoError(t, os.Remove(ballast))
-			waitFor(t, "node 3 to start its replicas", func() bool { return c.sample(3).MemberErr == "" })
+			testutil.Poll(t, "node 3 to start its replicas", func() bool { return c.sample(3).MemberErr == "" })
 			c.waitReady(3)
 			c.kill(1) // the quorum needs node 3
 			leases.requireRenewable(3)

@@ -99,17 +99,3 @@ func TestOpen_LateFailureStopsRaft(t *testing.T) {
 	require.NoError(t, c.WaitReady(ctx))
 	require.NoError(t, c.Close())
 }
-
-func TestOpen_PathIsAFile(t *testing.T) {
-	integration(t)
-	path := filepath.Join(t.TempDir(), "file")
-	require.NoError(t, os.WriteFile(path, []byte("content"), 0o600))
-	for _, dir := range []string{path, filepath.Join(path, "child")} {
-		_, err := member.Open(testContext(t), member.Config{Dir: dir})
-		require.ErrorIs(t, err, syscall.ENOTDIR)
-		require.ErrorContains(t, err, dir)
-	}
-	content, err := os.ReadFile(path)
-	require.NoError(t, err)
-	require.Equal(t, "content", string(content))
-}

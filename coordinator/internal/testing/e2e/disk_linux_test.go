@@ -57,7 +57,7 @@ func (f diskFixture) fillDisk() {
 	f.waitReady(2, 3)
 	f.leases.requireRenewable(2, 3)
 	f.waitForWrites(2, 3)
-	waitFor(f.t, "new leaders", func() bool { return f.sample(2).GroupsLed+f.sample(3).GroupsLed == f.config.Groups })
+	testutil.Poll(f.t, "new leaders", func() bool { return f.sample(2).GroupsLed+f.sample(3).GroupsLed == f.config.Groups })
 }
 
 // rejoin restarts node 1 on a working disk.
@@ -145,7 +145,7 @@ func TestDisk_DescriptorShortageDuringBootstrap(t *testing.T) {
 	c.running[3].call("LimitDescriptors", uint64(0), nil)
 	c.start(1, 2)
 	ready, files := c.running[3].send("WaitReady", nil, nil), uint64(0)
-	waitFor(t, "node 3 to be ready", func() bool {
+	testutil.Poll(t, "node 3 to be ready", func() bool {
 		files++
 		c.running[3].call("LimitDescriptors", files, nil)
 		time.Sleep(c.config.ElectionTimeout / 4)
@@ -177,7 +177,7 @@ func TestDisk_LogIsBounded(t *testing.T) {
 		peak = max(peak, mebibytes(""))
 	}
 	require.Less(t, peak, int64(256))
-	waitFor(t, "the space to be reclaimed", func() bool { return mebibytes(".sst") < 32 })
+	testutil.Poll(t, "the space to be reclaimed", func() bool { return mebibytes(".sst") < 32 })
 	t.Logf("peak %d MiB, idle %d MiB", peak, mebibytes(""))
 }
 

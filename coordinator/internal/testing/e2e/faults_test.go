@@ -21,6 +21,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 // faultKind is a fault that the torture test can inject.
@@ -174,7 +175,7 @@ func (n *nemesis) killLeader() fault {
 	want := n.termSum() + uint64(led)
 	f := n.killNodes(victim)
 	f.verify = func() {
-		waitFor(n.t, fmt.Sprintf("elections in the %d groups that node %d led", led, victim), func() bool {
+		testutil.Poll(n.t, fmt.Sprintf("elections in the %d groups that node %d led", led, victim), func() bool {
 			for id := range n.running {
 				n.sample(id)
 			}
@@ -411,7 +412,7 @@ func (n *nemesis) diskFaults() []faultKind {
 func (n *nemesis) fillDisk() fault {
 	p := n.running[tmpfsNode]
 	n.growBallast(member.MinFreeDiskBytes / 2)
-	waitFor(n.t, "low disk space", func() bool { return n.sample(tmpfsNode).DiskLow })
+	testutil.Poll(n.t, "low disk space", func() bool { return n.sample(tmpfsNode).DiskLow })
 	wait.Sleep(n.ctx, n.randomTTLs(0.2, 0.5))
 	n.growBallast(0)
 	require.False(n.t, p.exitsWithin(n.randomTTLs(0.5, 1.5)), "node %d exited on a full disk", tmpfsNode)
@@ -423,7 +424,7 @@ func (n *nemesis) fillDisk() fault {
 	}
 	return fault{heal: func() {
 		require.NoError(n.t, os.Remove(n.ballastPath()))
-		waitFor(n.t, "the node to recover", func() bool { return !n.sample(tmpfsNode).DiskLow })
+		testutil.Poll(n.t, "the node to recover", func() bool { return !n.sample(tmpfsNode).DiskLow })
 	}}
 }
 

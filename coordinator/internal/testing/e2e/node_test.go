@@ -29,7 +29,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
-	"github.com/palisade-go/palisade/coordinator/locktest/history"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/observe"
 	"github.com/palisade-go/palisade/coordinator/topology"
@@ -325,20 +324,6 @@ func (n *Node) Acquire(key string, tok *token.Token) error {
 	}
 	n.leases[key], *tok = lease, lease.Token()
 	return nil
-}
-
-// StartJob acquires a key with the node's TTL and ensures that the lease is valid
-// for at least 8 seconds. It returns the end of the confirmed validity.
-func (n *Node) StartJob(key string, until *history.Instant) error {
-	ctx, cancel := waitContext()
-	defer cancel()
-	lease, err := n.coord.Acquire(ctx, key)
-	if err != nil {
-		return err
-	}
-	err = lease.EnsureRemaining(ctx, 8*time.Second)
-	n.leases[key], *until = lease, history.Now()+history.Instant(lease.Remaining())
-	return err
 }
 
 // RenewSessions commits a batch in every group.

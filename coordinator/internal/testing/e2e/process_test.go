@@ -74,17 +74,6 @@ func testContext(t *testing.T) context.Context {
 	return ctx
 }
 
-// waitFor polls cond until it is true. Unlike require.Eventually, it calls cond
-// on the test goroutine, so cond may fail the test.
-func waitFor(t *testing.T, what string, cond func() bool) {
-	t.Helper()
-	for start := time.Now(); !cond(); time.Sleep(20 * time.Millisecond) {
-		if time.Since(start) > waitTimeout {
-			t.Fatalf("timed out waiting for %s", what)
-		}
-	}
-}
-
 // process is the parent's handle to a child process that runs runNode.
 type process struct {
 	t         *testing.T
@@ -170,7 +159,7 @@ func (p *process) call(method string, args, reply any) {
 // waitMemberErr waits until the node's Status.Member.Err contains text.
 func (p *process) waitMemberErr(text string) {
 	p.t.Helper()
-	waitFor(p.t, fmt.Sprintf("the error %q; see %s", text, p.logPath), func() bool {
+	testutil.Poll(p.t, fmt.Sprintf("the error %q; see %s", text, p.logPath), func() bool {
 		var s Sample
 		p.call("Sample", nil, &s)
 		require.Empty(p.t, s.Err)
@@ -188,7 +177,7 @@ func (p *process) pause() {
 	p.t.Helper()
 	p.signal(syscall.SIGSTOP)
 	var status syscall.WaitStatus
-	waitFor(p.t, "the process to stop", func() bool {
+	testutil.Poll(p.t, "the process to stop", func() bool {
 		pid, err := syscall.Wait4(p.cmd.Process.Pid, &status, syscall.WNOHANG|syscall.WUNTRACED, nil)
 		require.NoError(p.t, err)
 		return pid != 0

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 // mode is how a proxy treats the data that flows in one direction.
@@ -240,7 +242,7 @@ func TestProxy_Modes(t *testing.T) {
 	run("stall", func(t *testing.T, p *proxy, client, server net.Conn) {
 		p.set(mode{action: stall}, mode{})
 		send(t, client)
-		waitFor(t, "the stall", func() bool { return p.affected.Load() > 0 })
+		testutil.Poll(t, "the stall", func() bool { return p.affected.Load() > 0 })
 		send(t, server)
 		require.NoError(t, receive(client))
 		require.EqualValues(t, 2, p.forwarded.Load())
@@ -253,7 +255,7 @@ func TestProxy_Modes(t *testing.T) {
 		p.set(mode{action: discard}, mode{action: discard})
 		send(t, client)
 		late := open(net.Dial("tcp", p.addr()))
-		waitFor(t, "both discards", func() bool { return p.affected.Load() == 2 })
+		testutil.Poll(t, "both discards", func() bool { return p.affected.Load() == 2 })
 		p.heal()
 		for _, conn := range []net.Conn{client, server, late} {
 			require.ErrorIs(t, receive(conn), syscall.ECONNRESET)

@@ -39,7 +39,7 @@ func TestRepair_EmptyVolume(t *testing.T) {
 	require.Contains(t, c.running[1].output(), `msg="automatic repair committed" node=1 action=replace member=3`)
 
 	c.kill(2) // the quorum needs the new replicas
-	waitFor(t, "a read through node 3", func() bool { return c.running[3].try("Inspect", "held", nil) == nil })
+	testutil.Poll(t, "a read through node 3", func() bool { return c.running[3].try("Inspect", "held", nil) == nil })
 	require.Equal(t, held, c.token(3, "Inspect", "held"))
 }
 
@@ -58,7 +58,7 @@ func TestZones_SurviveLossOfOne(t *testing.T) {
 	c.start(added...)
 	require.NoError(t, awaitCall(c.change(catalog.OpAdd, added...), waitTimeout))
 	var info topology.Cluster
-	waitFor(t, "balanced members", func() bool {
+	testutil.Poll(t, "balanced members", func() bool {
 		info = c.info()
 		return !slices.ContainsFunc(info.Members, func(m topology.Member) bool { return m.Replicas != c.config.Groups/2 })
 	})

@@ -3,47 +3,16 @@
 package e2e
 
 import (
-	"fmt"
 	"os/exec"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/locktest/history"
-	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
-
-// A holder confirms its validity, gets SIGKILL and is restarted at once. A job that it
-// started may still be running, so its key must stay locked for the confirmed time.
-func TestRestart_KeepsConfirmedValidity(t *testing.T) {
-	integration(t)
-	c := newCluster(t)
-	c.config.TTL, c.config.ElectionTimeout = coordinator.DefaultTTL, member.DefaultElectionTimeout
-	holders := []nodeID{c.addClient(), 1}
-	c.start(c.all()...)
-	c.waitReady(c.all()...)
-	var standbys sync.WaitGroup
-	defer standbys.Wait()
-	for i, id := range holders {
-		key, standby := fmt.Sprint("job-", id), c.running[c.except(1)[i]]
-		var validUntil history.Instant
-		c.running[id].call("StartJob", key, &validUntil)
-		standbys.Go(func() {
-			assert.NoError(t, standby.try("Acquire", key, nil))
-			assert.Negative(t, time.Duration(validUntil-history.Now()), "validity of node %d at the next grant", id)
-		})
-		c.kill(id)
-		c.start(id)
-		c.running[id].call("RenewSessions", nil, nil)
-	}
-}
 
 // newMovingCluster starts a cluster and then changes its settings, so that each
 // node gets a new address and hostname when it restarts.

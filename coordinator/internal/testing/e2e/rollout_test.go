@@ -41,7 +41,7 @@ func TestRollout_EphemeralDisks(t *testing.T) {
 				c.stop("Shutdown", id)
 				require.NoError(t, os.RemoveAll(c.dataDir(id)))
 				c.start(id)
-				waitFor(t, "the readiness probe", func() bool { return c.running[id].try("Ready", nil, nil) == nil })
+				testutil.Poll(t, "the readiness probe", func() bool { return c.running[id].try("Ready", nil, nil) == nil })
 				c.logf("node %d was ready after %v", id, time.Since(start).Round(time.Millisecond))
 
 				next := c.token(id, "Cycle", "rollout")

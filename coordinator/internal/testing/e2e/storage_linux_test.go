@@ -22,7 +22,7 @@ import (
 // waitStorageErr waits until the storage of a member has failed, and returns the error.
 func (c *cluster) waitStorageErr(id nodeID) string {
 	c.t.Helper()
-	waitFor(c.t, "the storage to fail", func() bool { return c.sample(id).StorageErr != "" })
+	testutil.Poll(c.t, "the storage to fail", func() bool { return c.sample(id).StorageErr != "" })
 	return c.sample(id).StorageErr
 }
 
@@ -32,11 +32,11 @@ func (f diskFixture) requireContinues(cause string) {
 	start := time.Now()
 	require.Contains(f.t, f.waitStorageErr(1), cause)
 	noticed := time.Since(start)
-	waitFor(f.t, "new leaders", func() bool { return f.sample(2).GroupsLed+f.sample(3).GroupsLed == f.config.Groups })
+	testutil.Poll(f.t, "new leaders", func() bool { return f.sample(2).GroupsLed+f.sample(3).GroupsLed == f.config.Groups })
 	f.logf("noticed after %v, new leaders after %v", noticed, time.Since(start))
 	f.leases.requireRenewable(f.ids...)
 	f.waitForWrites(f.ids...)
-	waitFor(f.t, "node 2 to name the cause", func() bool {
+	testutil.Poll(f.t, "node 2 to name the cause", func() bool {
 		var cluster topology.Cluster
 		return f.running[2].try("Cluster", nil, &cluster) == nil && strings.Contains(cluster.Members[0].Problem, cause)
 	})
@@ -117,7 +117,7 @@ func TestStorageFailure_DamagedFiles(t *testing.T) {
 		c.startWorkers(c.ids...)
 		f := diskFixture{c, newCanaries(c, c.ids...)}
 		snapshots := func() uint64 { return c.sample(1).Counters["snapshots created"] }
-		waitFor(t, "snapshots", func() bool { return snapshots() >= 3 })
+		testutil.Poll(t, "snapshots", func() bool { return snapshots() >= 3 })
 		files := fileKinds(c.dataDir(1))
 		for _, path := range files[tr.kind] {
 			if err := damages[tr.damage](path); !os.IsNotExist(err) {
@@ -126,7 +126,7 @@ func TestStorageFailure_DamagedFiles(t *testing.T) {
 		}
 		const enoughForCompaction = 20
 		before := snapshots()
-		waitFor(t, "more snapshots or a failure", func() bool {
+		testutil.Poll(t, "more snapshots or a failure", func() bool {
 			return snapshots() >= before+enoughForCompaction || c.sample(1).StorageErr != ""
 		})
 		t.Logf("storage error: %q", c.sample(1).StorageErr)

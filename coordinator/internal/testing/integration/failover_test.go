@@ -102,7 +102,7 @@ func TestFailover_ManyLeases(t *testing.T) {
 		runtime.ReadMemStats(&after)
 		allocated := after.TotalAlloc - before.TotalAlloc
 		t.Logf("%d bytes allocated for each lease", allocated/uint64(count))
-		require.Less(t, allocated/uint64(count), uint64(16<<10))
+		require.Less(t, allocated/uint64(count), uint64(4<<10))
 		require.Equal(t, elections, c.Node(1).GroupStatus("key").Term-term)
 	})
 }
