@@ -588,3 +588,19 @@ func TestAcquire_TimeoutNamesConflictingHolder(t *testing.T) {
 		require.NotContains(t, err.Error(), "shared")
 	})
 }
+
+// The release has committed, but the caller's own replica still lists the holder.
+func TestTryAcquire_IgnoresStaleReplica(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, n := memberRole.setup(t, 3, oneGroup)
+		require.NoError(t, c.MoveLeader(harness.Context(t), "key", 2))
+		lease := c.Node(2).Acquire(t, "key")
+		waitPreferredMember(t, c, n, "key")
+		require.NotNil(t, n.Inspect(t, "key").Holder)
+		c.Delay(2, n.ID(), 10*time.Millisecond, 10*time.Millisecond)
+		harness.Release(t, lease)
+		require.Equal(t, 1, n.GroupStatus("key").Leases)
+		_, err := n.TryAcquire(t, "key")
+		require.NoError(t, err)
+	})
+}

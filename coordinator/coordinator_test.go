@@ -286,6 +286,43 @@ func TestDedup_CancellationCauseCannotBlockClose(t *testing.T) {
 	})
 }
 
+// The last caller leaves after the grant, but before the entry has recorded it.
+func TestDedup_GrantRacesWithCancellation(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
+		resume := b.holdProposals(2)
+		ctx, cancel := context.WithCancel(t.Context())
+		result := spawnAcquire(ctx, c, []string{key2}, WithRequestID("id"))
+		c.dedup.entries["id"].cancel = func(error) {} // comes too late to stop the request
+		cancel()
+		require.ErrorIs(t, <-result, context.Canceled)
+		resume()
+		require.Empty(t, b.holdersOfKey2())
+	})
+}
+
+func TestFailedCalls_LeaveNoState(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
+		lease := mustAcquire(t, c, key1, WithRequestID("granted"))
+		_, err := c.TryAcquire(t.Context(), key1, WithRequestID("rejected"))
+		require.ErrorIs(t, err, ErrLocked)
+		resume := b.holdProposals(1)
+		nothing := func(context.Context, *LeaseSet) error { return nil }
+		err = c.DoAll(t.Context(), bothKeys, nothing, WithRequestID("timed out"), WithWaitTimeout(time.Second))
+		require.ErrorIs(t, err, ErrUnavailable)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		require.ErrorIs(t, lease.EnsureRemaining(ctx, lease.Remaining()+1), ErrUnavailable)
+		resume()
+		require.NoError(t, lease.Release(t.Context()))
+
+		synctest.Wait()
+		require.Zero(t, len(c.requests)+len(c.dedup.entries)+len(c.dedup.reserved))
+		for _, g := range c.view().groups {
+			require.Zero(t, len(g.calls)+len(g.leases)+len(g.barriers)+g.session.Len(), "group %d", g.id)
+		}
+	})
+}
+
 func TestDedup_TryBehindQueuedRequestNamesHolder(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
 		mustAcquire(t, c, key1)

@@ -47,11 +47,11 @@ func rejectProposal(_ func(), done func(error)) { done(errInjected) }
 // openFake opens a coordinator with two groups on a fakeMember. It must be called
 // inside a synctest bubble.
 func openFake(t *testing.T, cfg ClientConfig) (*Coordinator, *fakeMember) {
-	return openFakeWithElection(t, cfg, protocol.MinElectionTimeout)
+	return openFakeCluster(t, cfg, 2, protocol.MinElectionTimeout)
 }
 
-func openFakeWithElection(t *testing.T, cfg ClientConfig, election time.Duration) (*Coordinator, *fakeMember) {
-	const members, groups = 1, 2
+func openFakeCluster(t *testing.T, cfg ClientConfig, groups int, election time.Duration) (*Coordinator, *fakeMember) {
+	const members = 1
 	cluster := fakehost.NewSized(0, members, groups)
 	cluster.Config.ElectionTimeout = election
 	cluster.Config.MaxTTL = fakeMaxTTL

@@ -168,7 +168,7 @@ func TestAcquire_WaitsThroughOutage(t *testing.T) {
 		for variant, opts := range map[string][]AcquireOption{"no ID": nil, "ID": {WithRequestID("id")}} {
 			t.Run(name+"/"+variant, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					c, b := openFakeWithElection(t, ClientConfig{}, time.Second)
+					c, b := openFakeCluster(t, ClientConfig{}, 2, time.Second)
 					holder := mustAcquire(t, c, key2, WithTTL(time.Hour))
 					var set *LeaseSet
 					result := spawn(func() (err error) {

@@ -3,6 +3,7 @@ package host
 import (
 	"context"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -28,14 +29,17 @@ func (cl *cluster) setClocks(skew map[nodeID]time.Duration) {
 	}
 }
 
+// proposeOnce makes one attempt to commit a batch through a node.
+func (cl *cluster) proposeOnce(via nodeID, group statemachine.GroupID) error {
+	batch := protocol.OpenBatch(protocol.MemberSession(statemachine.Owner{1}, via))
+	done := make(chan error, 1)
+	cl.nodes[via].in().Propose(group, batch, election, func(err error) { done <- err })
+	return <-done
+}
+
 // proposeBatch commits a batch through a node, and returns the counter of the group afterwards.
 func (cl *cluster) proposeBatch(via nodeID) uint64 {
-	batch := protocol.OpenBatch(protocol.MemberSession(statemachine.Owner{1}, via))
-	cl.waitFor(func() bool {
-		done := make(chan error, 1)
-		cl.nodes[via].in().Propose(1, batch, election, func(err error) { done <- err })
-		return <-done == nil
-	})
+	cl.waitFor(func() bool { return cl.proposeOnce(via, 1) == nil })
 	return cl.nodes[via].Status(1).Meta.Counter
 }
 
@@ -82,6 +86,41 @@ func TestCounter_Raised(t *testing.T) {
 		cl.start(follower)
 		cl.waitReady(follower)
 		cl.requireRaise(1)
+	})
+}
+
+// A raise is due until the group itself has applied one.
+func TestCounter_RaiseStaysDue(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		var offset atomic.Int64
+		cl.peers = []nodeID{1}
+		cl.configure = func(cfg *Config) {
+			cfg.Bootstrap.Groups = 2
+			cfg.Env.TokenClock = func() time.Time { return time.Now().Add(time.Duration(offset.Load())) }
+		}
+		cl.start(1)
+		time.Sleep(3 * election)
+		require.Zero(t, cl.proposeBatch(1), "the clock is not set")
+		offset.Store(int64(clockOffset))
+		require.NoError(t, cl.proposeOnce(1, 2))
+		cl.requireRaise(1)
+	})
+}
+
+func TestCounter_RaisedAfterFailedProposal(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.setClocks(nil)
+		cl.start(1, 2, 3)
+		cl.waitReady(1, 2, 3)
+		time.Sleep(election)
+		before := cl.nodes[1].Status(1).LeaderInfo
+		follower := before.Leader%3 + 1
+		cl.network.Partition(address(follower), address(before.Leader))
+		require.Error(t, cl.proposeOnce(follower, 1))
+		cl.network.HealAll()
+		cl.waitReady(follower)
+		cl.requireRaise(follower)
+		require.Equal(t, before, cl.nodes[1].Status(1).LeaderInfo, "an election would cause a raise anyway")
 	})
 }
 

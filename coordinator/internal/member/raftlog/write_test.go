@@ -62,6 +62,8 @@ func TestWrite_SyncsOnlyWhenRequired(t *testing.T) {
 		{"new term", []raftpb.Update{update(raftpb.State{Term: 2, Vote: 1, Commit: 3})}, 1},
 		{"new vote", []raftpb.Update{update(raftpb.State{Term: 2, Vote: 2, Commit: 3})}, 1},
 		{"two replicas", []raftpb.Update{update(raftpb.State{}, entries(2, 10, 12)...), other}, 1},
+		{"replaced tail", []raftpb.Update{update(raftpb.State{}, entries(2, 9, 12)...)}, 1},
+		{"shorter tail", []raftpb.Update{update(raftpb.State{}, entries(2, 8, 9)...)}, 1},
 		{"snapshot", []raftpb.Update{{ShardID: 1, ReplicaID: 1, Snapshot: snapshotAt(40, 2)}}, 1},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
@@ -54,6 +55,53 @@ func TestLeaderLoop(t *testing.T) {
 		slow.Store(true)
 		p.awaitEnd(id, statemachine.EndExpired)
 		require.EqualValues(t, 1, p.node.Stats(1).ExpireProposed)
+	})
+
+	simulate(t, "repeats a command whose proposal failed", func(t *testing.T) {
+		p := start(t, 1).peers[1]
+		id := p.acquire(1, "k", ttl)
+		paused := &p.node.replica(1).transfer.proposalsPaused
+		paused.Store(true)
+		time.Sleep(ttl + election)
+		require.True(t, p.holds(id))
+		paused.Store(false)
+		p.awaitEnd(id, statemachine.EndExpired)
+	})
+
+	simulate(t, "repeats a barrier that failed", func(t *testing.T) {
+		var dropReads atomic.Bool
+		c := start(t, 3, withTap(func(m raftpb.Message, _ func()) bool {
+			return dropReads.Load() && m.Type == raftpb.HeartbeatResp && m.Hint != 0
+		}))
+		next := c.other(c.leader(1))
+		id := next.acquire(1, "k", ttl)
+		dropReads.Store(true)
+		c.transfer(1, next)
+		for range 12 {
+			next.send(1) // the responses keep the leader from stepping down
+			time.Sleep(election / 4)
+		}
+		require.Zero(t, next.node.Stats(1).Promotions)
+		dropReads.Store(false)
+		next.awaitEnd(id, statemachine.EndExpired)
+	})
+
+	simulate(t, "enforces a max hold that it received in a snapshot", func(t *testing.T) {
+		c := start(t, 3, shortLog())
+		leader := c.leader(1)
+		lagging := c.other(leader)
+		c.partition(lagging)
+		leader.seq++
+		leader.send(1, statemachine.Acquire{
+			Seq: 1, Claims: []statemachine.Claim{{Key: "k", Mode: statemachine.Exclusive}}, TTL: time.Hour, MaxHold: 3 * ttl,
+		})
+		id := statemachine.LeaseID{Session: leader.sessions[0], Seq: 1}
+		leader.compactLog()
+		c.network.HealAll()
+		lagging.sinks[0].awaitSnapshot(t)
+		c.transfer(1, lagging)
+		require.True(t, lagging.holds(id))
+		lagging.awaitEnd(id, statemachine.EndMaxHold)
 	})
 
 	simulate(t, "expires the leases of a dead leader", func(t *testing.T) {

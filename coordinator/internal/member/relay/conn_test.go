@@ -3,6 +3,7 @@ package relay
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -55,8 +56,10 @@ func TestConn_PagedState(t *testing.T) {
 		for i := range statePageSize + 1 {
 			commands = append(commands, acquire(i+1, key(1, i)))
 		}
-		c.commit(commands[:1000]...)
-		c.commit(commands[1000:]...)
+		for batch := range slices.Chunk(commands, sm.MaxEntryKeys) {
+			c.commit(batch...)
+		}
+		f.equal("requests", f.cluster.Machine(1).RequestCount(victim.Owner()), statePageSize+1)
 		for range 2 {
 			var local recorder
 			f.cluster.Hosts[2].Subscribe(1, victim.Owner(), &local)
