@@ -24,6 +24,7 @@
 //
 // The breaks field names the violated property, usually a guarantee from docs/guarantees.md. A test
 // line has one package, followed by -run, -count or the package's own flags. A mutant may have several.
+// Use -count if the bug shows only in some orders of goroutines.
 //
 // Each mutant gets one of these verdicts. The exit status is 1 unless all are caught.
 //
