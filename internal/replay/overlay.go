@@ -36,8 +36,10 @@ var edits = []edit{
 	insertAfter("runtime/rand.go", "func rand() uint64 {", "if replaying() { return splitMix64(&replay.programRand) }"),
 	{"runtime/select.go", "cheaprandn(", "randn("},
 
-	// Timers that are due together fire in the order of a random rank. A select starts its timers in
-	// the order of their addresses, so a timer must draw its rank earlier, when it is created.
+	// Timers that are due together fire in the order of a random rank, which each now draws when it is
+	// created. A select starts its timers in the order of that rank, and not of their addresses. The
+	// order shapes the heap of timers, which decides whether the clock halts at one that was stopped.
+	insertAfter("runtime/select.go", "func (c *hchan) sortkey() uintptr {", "if c.timer != nil && c.timer.isFake { return uintptr(c.timer.rand) }"),
 	insertAfter("runtime/time.go", "t.isFake = true", "t.rand = uint32(rand())"),
 	{"runtime/time.go", "t.rand = cheaprand()", ""},
 
