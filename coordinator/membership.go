@@ -101,6 +101,7 @@ func (c *Coordinator) SetAutoRepair(ctx context.Context, enabled bool) error {
 // ReplaceMember blocks and fails like [Coordinator.AddMember]. It also returns:
 //   - [ErrNotMember]: there is no such member.
 //   - [ErrConflict]: the member is running with a working directory, or is being removed.
+//   - [ErrUnsafeChange]: the member is the only voter of a group.
 func (c *Coordinator) ReplaceMember(ctx context.Context, id NodeID) error {
 	return c.changeCatalog(ctx, "ReplaceMember", catalog.Change{Op: catalog.OpReplace, Node: catalog.NodeID(id)})
 }

@@ -229,7 +229,11 @@ func (c *Catalog) remove(m *Member, reports Reports) error {
 			continue
 		}
 		stalled := func(id ReplicaID) bool { return reports.stalled(groupID(i), *g, id) }
-		if count(g.Replicas, func(r Replica) bool { return !r.Leaving }) < target {
+		// Only one voter may wait for a replacement. Suppose that two of five voters are down and
+		// being removed, and that the only member that can replace them must first give up a leaving
+		// voter. That one is needed for the quorum until they are gone, so none of the three could go.
+		unreplaced := count(g.Replicas, func(r Replica) bool { return c.leaving(r.ID.Node()) && !r.Leaving })
+		if unreplaced > 1 || count(g.Replicas, func(r Replica) bool { return !r.Leaving }) < target {
 			return ErrConflict.Errorf("no member can take the replicas of node %d until an earlier change has finished or an evacuated member has returned: "+
 				"try again later, or add and start another member first", m.ID)
 		}
@@ -255,8 +259,18 @@ func (c *Catalog) remove(m *Member, reports Reports) error {
 // replace makes m wait for a new directory. It has no effect on a member that has never had
 // one. If m runs from its bound directory, replace fails, unless an earlier replacement bound
 // that directory and is still in progress: the request then repeats that one, and has no effect.
+//
+// A sole voter cannot be replaced. Its group would commit nothing until the old directory returned.
+// That replica would then be leaving, and would wait forever in a cluster of fewer than three members.
 func (c *Catalog) replace(m *Member, reports Reports) error {
+	soleVoter := slices.ContainsFunc(c.Groups, func(g Group) bool {
+		voters := g.voters()
+		return len(voters) == 1 && voters[0].ID.Node() == m.ID
+	})
 	switch {
+	case soleVoter:
+		return ErrUnsafeChange.Errorf("node %d is the only voter of a group, so no member can restore its data: "+
+			"start it with its data directory, or if that is lost, see `palisadectl help recover`", m.ID)
 	case !reports.Running(*m):
 		m.Replacing = m.Directory != ""
 	case c.state(*m) != StateReplacing:

@@ -276,8 +276,11 @@ func (c *Catalog) blocker(group statemachine.GroupID, reports Reports, problems 
 		return fmt.Sprintf("node %d is stalled in group %d", id.Node(), group)
 	}
 	// A learner whose member has a problem always blocks the change. A voter does so only if
-	// the wanted replicas without a problem are not a majority.
-	quorum := majority(g.wanted(), func(id ReplicaID) bool { return problem(id) == "" })
+	// the replicas without a problem are not a majority, either of the wanted ones or of those that
+	// remain after the leaving ones have gone.
+	remaining := slices.DeleteFunc(slices.Clone(g.Replicas), func(r Replica) bool { return r.Leaving })
+	quorum := majority(g.wanted(), func(id ReplicaID) bool { return problem(id) == "" }) &&
+		majority(remaining, func(r Replica) bool { return problem(r.ID) == "" })
 	for _, r := range g.Replicas {
 		if p := problem(r.ID); p != "" && !r.Leaving && (!r.Voter || !quorum) {
 			return p
