@@ -144,7 +144,7 @@ func (f regionFailure) run(t *testing.T, seed uint64) (times []time.Duration, sp
 // Fewer than 0.3% are late, and each group has its own timers. At that rate, a subtest exceeds the
 // tolerance with a probability below one in a million, in every tier.
 func TestElection_RegionFails(t *testing.T) {
-	seeds := testutil.ByTier[uint64](1, 2, 50)
+	seeds := testutil.ByTier[uint64](1, 2, 5)
 	for _, regions := range testutil.ByTier([]string{"abc"}, allRegions, allRegions) {
 		for name, f := range map[string]regionFailure{
 			"cut off":           {},

@@ -2,7 +2,6 @@ package raftnode
 
 import (
 	"encoding/json"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -23,8 +22,6 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
-
-var powerSeed = flag.Uint64("power.seed", 0, "seed for the power loss tests (default: current time)")
 
 // recordEnv tells a child process in which directory to record its workload.
 const recordEnv = "RAFTNODE_TEST_RECORD"
@@ -54,13 +51,9 @@ func record(t *testing.T) *recording {
 	journal, err := syscallfault.ReadJournal(f)
 	require.NoError(t, err)
 
-	seed := *powerSeed
-	if seed == 0 {
-		seed = uint64(time.Now().UnixNano())
-	}
-	t.Logf("%d operations; replay with: go test ./coordinator/internal/member/raftnode -run '^%s$' -power.seed=%d", len(journal), t.Name(), seed)
+	t.Logf("%d operations", len(journal))
 	return &recording{
-		t: t, random: rand.New(rand.NewPCG(seed, 0)), journal: journal,
+		t: t, random: rand.New(rand.NewPCG(testutil.Seed(t), 0)), journal: journal,
 		image: syscallfault.NewImage(), dir: testutil.MemoryTempDir(t),
 	}
 }
