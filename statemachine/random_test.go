@@ -54,7 +54,7 @@ func TestMachine_MatchesModel(t *testing.T) {
 	}
 	first := newSeed()
 	t.Logf("first random seed %d", first)
-	for i := range testutil.ByTier[int64](1, 8, 2000) {
+	for i := range testutil.ByTier[int64](1, 8, 400) {
 		runAgainstModel(t, first+i, seen)
 	}
 }

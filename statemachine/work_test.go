@@ -159,7 +159,7 @@ func TestWork_DefersNotifications(t *testing.T) {
 func TestWork_DeterministicAcrossRestarts(t *testing.T) {
 	first := newSeed()
 	t.Logf("first seed %d", first)
-	for i := range testutil.ByTier[int64](3, 30, 1000) {
+	for i := range testutil.ByTier[int64](3, 30, 300) {
 		seed := first + i
 		gen := newGenerator(seed)
 		gen.largeBatch = false

@@ -31,7 +31,7 @@ jobs:
       fail-fast: false
       matrix:
         # The same list as nightly_steps in .ci/run.
-        step: [nightly_tests, sweeps, long_simulation, replay, torture, soak, fuzz, lint_modules, "mutation:1/2", "mutation:2/2"]
+        step: [nightly_tests, nightly_e2e, sweeps, long_simulation, replay, torture, soak, fuzz, lint_modules, "mutation:1/2", "mutation:2/2"]
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-go@v6

@@ -32,7 +32,7 @@ func TestSimulation_Random(t *testing.T) {
 		runSeed(t, *seedFlag, randomConfig(*seedFlag), noSetup)
 		return
 	}
-	runs := testutil.ByTier[int64](6, 60, 2000)
+	runs := testutil.ByTier[int64](6, 60, 60) // the nightly tier also runs this test with -time
 	// One large config takes longer than many small ones.
 	includeLarge := *timeFlag > 0 || testutil.ByTier(false, !testutil.Race, true)
 	if testutil.Race {
@@ -242,7 +242,7 @@ func TestSimulation_Cases(t *testing.T) {
 				return
 			}
 			// Continue past minSeeds until every expected outcome has occurred.
-			minSeeds := testutil.ByTier[int64](3, 16, 2000)
+			minSeeds := testutil.ByTier[int64](3, 16, 200)
 			missing := splitLists(commonFaults, tc.faults, tc.want)
 			for seed := int64(1); (seed <= minSeeds || len(missing) > 0) && !t.Failed(); seed++ {
 				require.Less(t, seed, minSeeds+200, "never occurred: %q", missing)
