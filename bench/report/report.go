@@ -178,7 +178,7 @@ var targets = append([]target{
 	{text: "stall-leases: slowest call during attach, ms", value: series{"stall-leases", palisade, workload.StallAttach}, limit: 50, leases: fullLoad},
 	{text: "stall-leases: slowest call during release, ms", value: series{"stall-leases", palisade, workload.StallRelease}, limit: 50, leases: fullLoad},
 	{text: "idle-8: % of a core", value: series{"idle-8", palisade, workload.CPU}, limit: 3},
-	{text: "idle-64: % of a core", value: series{"idle-64", palisade, workload.CPU}, limit: 12},
+	{text: "idle-32: % of a core", value: series{"idle-32", palisade, workload.CPU}, limit: 12},
 	{text: "startup with 1,000,000 leases, ms", value: series{"leases", palisade, workload.Startup}, limit: 10_000, leases: fullLoad},
 	{text: "own-1: client acquire p50 / member", value: serial(clients, workload.AcquireP50), by: serial(palisade, workload.AcquireP50), limit: 1.4},
 	{text: "on-leader: client acquire p50 / member", value: series{"on-leader", clients, workload.AcquireP50}, by: series{"on-leader", palisade, workload.AcquireP50}, limit: 1.4},

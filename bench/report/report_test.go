@@ -64,7 +64,7 @@ func sampleResults() *Results {
 	r.Skips = []Skip{
 		{System: "zookeeper", Reason: "not installed (apt-get install zookeeper)"},
 		{System: "etcd", Workload: "leader-8", Reason: "not sharded"},
-		{System: "etcd", Workload: "idle-64", Reason: "not sharded"},
+		{System: "etcd", Workload: "idle-32", Reason: "not sharded"},
 		{System: "palisade", Workload: "own-1024", Reason: "open: no port", Failed: true},
 	}
 	r.CheckTargets(1_000_000)

@@ -113,8 +113,8 @@ func All() []Workload {
 		saturated(),
 		queue(10), queue(100_000).comparedWith("queue-10"),
 		zipf("uncached"), zipf("cached"),
-		disk(), idle(0), idle(8), idle(64),
-		renewing(), leases(), listPages(), withGroups(listPages(), 1), withGroups(listPages(), 64), waiters(), idleHolders(),
+		disk(), idle(0), idle(8), idle(32),
+		renewing(), leases(), listPages(), withGroups(listPages(), 1), withGroups(listPages(), 32), waiters(), idleHolders(),
 	}, stallWorkloads(), noisyWorkloads(), Scale())
 }
 

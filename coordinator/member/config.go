@@ -85,7 +85,7 @@ type Config struct {
 	Listen string
 
 	// Groups is the number of Raft groups that keys are sharded over, from 1 to
-	// 256. Groups apply their logs in parallel, and can be stored on different members.
+	// 32. Groups apply their logs in parallel, and can be stored on different members.
 	// For the most capacity, use the largest number of members that you expect,
 	// divided by Replicas. Further groups put fewer requests in each log entry, which
 	// can lower the throughput of a small machine. The default is 4.

@@ -254,7 +254,7 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 			"SERVICE=locks":                  "$PEERS cannot be combined with $SERVICE|$NODE_ID cannot be combined with $SERVICE",
 			"LISTEN=7400":                    "$LISTEN.* host:port",
 			"ZONE=a b":                       "$ZONE is",
-			"GROUPS=257":                     "$GROUPS is 257: must be 1 to 256",
+			"GROUPS=33":                      "$GROUPS is 33: must be 1 to 32",
 			"GROUPS=0":                       "$GROUPS .* unset it",
 			"REPLICAS=2":                     "$REPLICAS is 2",
 			"MAX_TTL=60|TTL=2m":              "$MAX_TTL .* with a unit",

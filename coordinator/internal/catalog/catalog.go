@@ -67,9 +67,13 @@ import (
 // Limits on the size of a cluster.
 const (
 	MaxMembers  = 64
-	MaxGroups   = 256
 	MaxReplicas = 7 // per group
 	MaxNodeID   = math.MaxUint32
+
+	// MaxGroups bounds the CPU time of heartbeats and membership changes. Suppose that a member with
+	// hundreds of groups is replaced, and that the processes have a small CPU quota. Renewals would
+	// queue behind that work until the leases were lost.
+	MaxGroups = 32
 
 	// minReplicas is the smallest replica count above one. Two voters would tolerate no
 	// failure and be twice as likely to have one.
@@ -174,12 +178,9 @@ type Group struct {
 	// same indexes.
 	Initial  []ReplicaID `cbor:"1,keyasint,omitzero"`
 	Replicas []Replica   `cbor:"2,keyasint,omitzero"`
-	// Queued is set while the group's change waits for those of other groups; see
-	// maxChangingGroups. Safety does not depend on it.
-	Queued bool `cbor:"3,keyasint,omitzero" json:",omitzero"`
 	// Target lists, in ascending order, the members that the group's replicas are to be moved to. It
 	// is nil if the wanted replicas are there already; see updateTargets. Only Plan acts on it.
-	Target []NodeID `cbor:"4,keyasint,omitzero" json:",omitzero"`
+	Target []NodeID `cbor:"3,keyasint,omitzero" json:",omitzero"`
 }
 
 // Replica is a copy of a group in one data directory.

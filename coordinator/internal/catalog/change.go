@@ -142,9 +142,6 @@ func (c *Catalog) Apply(ch Change, reports Reports) (*Catalog, error) {
 	if err != nil || !changesMembership && !ch.ChangesAccess() {
 		return c, err
 	}
-	if changesMembership {
-		next.queueChanges(c, reports)
-	}
 	next.Changes = append(next.Changes[max(0, len(next.Changes)+1-maxChanges):], ch.recorded())
 	return next, nil
 }

@@ -282,7 +282,7 @@ func (c *cluster) round() (progress bool) {
 	c.sync()
 	reports := c.reports()
 	for i, g := range c.rafts {
-		if c.Groups[i].Changing() && c.prepare(i, c.Catalog, g.leader, g.Membership, reports)() {
+		if !c.Groups[i].Stable() && c.prepare(i, c.Catalog, g.leader, g.Membership, reports)() {
 			progress = true
 		}
 	}

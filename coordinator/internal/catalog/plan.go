@@ -32,7 +32,6 @@ func (c *Catalog) Plan(reports Reports, times Times) *Catalog {
 	next.fillGroups(reports)
 	next.rebalance(reports)
 	next.upgrade(reports)
-	next.queueChanges(c, reports)
 
 	// Commit no version that differs from c only in its number.
 	same := *c

@@ -250,7 +250,7 @@ func TestCatalog_Limits(t *testing.T) {
 	r := Replica{ID: 1<<64 - 1, Directory: dir, Voter: true, Outgoing: true, Leaving: true}
 	c.Members = slices.Repeat([]Member{{MaxNodeID, long, dir, true, true, true, long[:63]}}, MaxMembers)
 	c.Changes = slices.Repeat([]Change{{ID: 1<<64 - 1, Op: OpReplace, Node: MaxNodeID, Address: long, By: long + long, Client: long}}, maxChanges)
-	c.Groups = slices.Repeat([]Group{{slices.Repeat([]ReplicaID{MaxNodeID}, MaxReplicas), slices.Repeat([]Replica{r}, 4*MaxReplicas), true, slices.Repeat([]NodeID{MaxNodeID}, MaxReplicas)}}, MaxGroups)
+	c.Groups = slices.Repeat([]Group{{slices.Repeat([]ReplicaID{MaxNodeID}, MaxReplicas), slices.Repeat([]Replica{r}, 4*MaxReplicas), slices.Repeat([]NodeID{MaxNodeID}, MaxReplicas)}}, MaxGroups)
 	c.AutoRepair.Recent = slices.Repeat([]Repair{{1<<64 - 1, 1<<63 - 1, RepairReinstate, MaxNodeID, long}}, maxRepairs)
 	require.Less(t, len(c.Encode())+policy.MaxBytes, statemachine.MaxCatalogBytes)
 }

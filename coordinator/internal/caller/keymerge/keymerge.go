@@ -2,8 +2,8 @@
 // It does no I/O.
 //
 // The least key can be in any group, so the merge needs a page from every group before it can
-// return one key. If those were full pages, a caller that wants a hundred keys from 64 groups would
-// wait for 16,384. Keys are spread over the groups by a hash, so each group is asked only for its
+// return one key. If those were full pages, a caller that wants a hundred keys from 32 groups would
+// wait for 8,192. Keys are spread over the groups by a hash, so each group is asked only for its
 // share of one page, with a margin for chance.
 //
 // When the merge has returned the last key that it has read from a group, it cannot continue

@@ -39,14 +39,14 @@ func (r *reconciler) step(ctx context.Context) (retry bool) {
 	switch {
 	case !running || local.ID != assigned.ID:
 		// incarnation.replicaLoop has not started the assigned replica yet, or there is none.
-	case leads && g.Changing():
+	case leads && !g.Stable():
 		r.evict(ctx) // the change may last for as long as a member is down
 		r.reconfigure(ctx, g, local.ID)
 		return true
 	case leads:
 		retry = r.evict(ctx)
 		retry = r.upgrade(ctx, s.Catalog.MachineVersion) || retry
-	case !assigned.Voter && !assigned.Leaving && g.Changing():
+	case !assigned.Voter && !assigned.Leaving:
 		r.reporter.setProgress(r.group, catalog.ReplicaReport{ID: local.ID, CaughtUp: r.caughtUp(ctx)})
 		r.throttle(ctx)
 		return true
@@ -64,7 +64,7 @@ const maxPolls = 200
 func (r *reconciler) throttle(ctx context.Context) {
 	var delay time.Duration
 	for _, g := range r.id.State().Catalog.Groups {
-		if g.Changing() {
+		if !g.Stable() {
 			delay += r.cfg.ElectionTimeout / maxPolls
 		}
 	}

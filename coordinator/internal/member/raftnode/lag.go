@@ -110,7 +110,7 @@ func (l *lagMonitor) followerLocked(id catalog.ReplicaID) *followerLag {
 // A heartbeat response does not prove that its sender is in the Raft membership, so it counts only
 // for a replica that the leader already follows:
 //
-//  1. The catalog assigns replica D, but the change is queued, so the leader does not add D yet.
+//  1. The catalog assigns replica D, but an earlier step is slow, so the leader does not add D yet.
 //  2. The group serves reads, so sendLearnerHeartbeats sends heartbeats to D, and D responds.
 //  3. Dragonboat sends D no entries. D would be reported as stalled, although nothing is wrong.
 func (l *lagMonitor) observe(voter catalog.ReplicaID, m *raftpb.Message) (changed bool) {

@@ -201,7 +201,7 @@ func (w *groupWatcher) run(ctx context.Context) {
 			leader, leads := r.leader.get()
 			proposed := r.quiescence.takeProposed(wakeTime(w.election, roundTrip))
 			lagging := w.checkLag(r, watch)
-			urgent := proposed || r.layout().Changing() || !w.health.leaderAvailable(r) || leads && lagging
+			urgent := proposed || !r.layout().Stable() || !w.health.leaderAvailable(r) || leads && lagging
 			if watch.shouldWake(r.counters.applied.Load(), urgent, r.machine.inUse()) {
 				w.engine.wake(r)
 			}

@@ -180,7 +180,7 @@ func newSettings(rng *rand.Rand) settings {
 	p.TLS = rng.IntN(3) == 0
 	p.SharedCertificate = p.TLS && rng.IntN(2) == 0
 	if rng.IntN(20) == 0 {
-		p.Groups = workload.Pick(rng, 8, 16, 64)
+		p.Groups = workload.Pick(rng, 8, 16, 32)
 	}
 	p.Replicas = workload.Pick(rng, 0, 3, 3, 5)
 	if p.Replicas > p.Members {

@@ -27,8 +27,9 @@ import (
 func TestClients_Churn(t *testing.T) {
 	testutil.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
-		const workers = 50
-		rounds, perRound := testutil.ByTier(0, 4, 10), testutil.ByTier(0, 200, 5000)
+		// A round must end before its first lease expires, although Close waits a second for a holder.
+		const workers, perRound = 50, 200
+		rounds := testutil.ByTier(0, 4, 100)
 		maxSessions := testutil.ByTier(0, 150, 4096)
 		m := harness.New(t, 3, harness.Unchecked, locktest.WithConfig(func(_ int, cfg *member.Config) {
 			cfg.Groups, cfg.ClientLimits.MaxSessions = 1, maxSessions

@@ -11,21 +11,17 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// The new replica of a queued group runs long before its leader adds it to the Raft membership. If
+// A new replica may run long before its leader adds it to the Raft membership. If
 // the group serves reads, the replica responds to heartbeats during that time, but gets no entries.
-func TestReplace_QueuedGroupServesReads(t *testing.T) {
-	testutil.Integration(t)
-	const lastGroup = 33 // one more than may change at once
+func TestReplace_WaitingReplicaDoesNotLag(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		var blocked atomic.Bool
 		defer blocked.Store(false)
 		cl.configure = func(cfg *Config) {
-			cfg.Bootstrap.Groups = lastGroup
 			cfg.Env.OnStep = func(step string) {
-				if step == string(catalog.Promote) {
+				if step == string(catalog.AddLearner) {
 					blockWhile(&blocked)()
 				}
 			}
@@ -34,13 +30,13 @@ func TestReplace_QueuedGroupServesReads(t *testing.T) {
 		blocked.Store(true)
 		cl.wipe(3)
 		cl.start(3)
-		group := func() catalog.Group { return cl.nodes[1].in().id.State().Catalog.Groups[lastGroup-1] }
-		cl.waitFor(func() bool { return group().Queued })
+		group := func() catalog.Group { return cl.nodes[1].in().id.State().Catalog.Groups[0] }
+		cl.waitFor(func() bool { return !group().Stable() })
 
 		read := func() bool {
 			ctx, cancel := context.WithTimeout(t.Context(), election)
 			defer cancel()
-			_, err := cl.nodes[1].Query(ctx, lastGroup, protocol.Query{Linearizable: true})
+			_, err := cl.nodes[1].Query(ctx, 1, protocol.Query{Linearizable: true})
 			return err == nil
 		}
 		// A stall would be reported after about 12 election timeouts.
@@ -48,10 +44,10 @@ func TestReplace_QueuedGroupServesReads(t *testing.T) {
 			cl.waitFor(read)
 			time.Sleep(election)
 		}
-		require.True(t, group().Queued)
+		require.False(t, group().Stable())
 		learner, _ := group().In(cl.nodes[3].in().id.State().Directory)
 		for _, id := range cl.peers {
-			report, _ := cl.nodes[id].in().raft.node().Report(lastGroup)
+			report, _ := cl.nodes[id].in().raft.node().Report(1)
 			for _, lag := range report.Lags {
 				assert.NotEqual(t, learner.ID, lag.Replica, "lag of a replica that Raft does not have: %+v", lag)
 			}
