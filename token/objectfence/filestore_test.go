@@ -258,8 +258,9 @@ func TestFileStore_SizeLimit(t *testing.T) {
 const childEnv = "OBJECTFENCE_TEST_CHILD"
 
 const (
-	children      = 4
-	additions     = 25
+	children = 4
+	// A child that pauses before its swap gets an unknown outcome if the others swap maxSwaps times.
+	additions     = (maxSwaps - 1) / (children - 1)
 	crashExitCode = 77
 )
 
