@@ -218,16 +218,16 @@ func TestRouter_IdleClientOutlivesItsSeeds(t *testing.T) {
 
 func TestRouter_DialsOnlyNeededMembers(t *testing.T) {
 	run(t, func(f *fixture) {
-		f.rebuild(fakehost.NewSized(1, 64, 64))
+		f.rebuild(fakehost.NewSized(1, 64, protocol.MaxGroups))
 		f.start("n20:1")
 		sleep(time.Minute)
 		equal(f, "dials for the seed and group 1", f.dials.Load(), 2)
 
-		rt := f.router.routes[40-1]
+		rt := f.router.routes[30-1]
 		rt.Propose(session.Send{})
 		sleep(0)
 		equal(f, "ready on a replica", rt.Status().Ready && rt.stable(rt.Status().Via), true)
-		equal(f, "resends", f.sinks[40-1].resends.Load(), 1)
+		equal(f, "resends", f.sinks[30-1].resends.Load(), 1)
 		sleep(time.Minute)
 		equal(f, "dials", f.dials.Load(), 3)
 	})
