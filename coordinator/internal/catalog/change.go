@@ -226,13 +226,17 @@ func (c *Catalog) remove(m *Member, reports Reports) error {
 			continue
 		}
 		stalled := func(id ReplicaID) bool { return reports.stalled(groupID(i), *g, id) }
-		// Only one voter may wait for a replacement. Suppose that two of five voters are down and
-		// being removed, and that the only member that can replace them must first give up a leaving
-		// voter. That one is needed for the quorum until they are gone, so none of the three could go.
+		// Only one voter may wait for a replacement. Without this rule:
+		//
+		//  1. A group has five voters. A's voter is leaving, but A remains a member.
+		//  2. B and C are down, and both are removed. Only A can take a replacement, and only once
+		//     its old voter is gone.
+		//  3. The group needs that voter for its quorum until B or C is gone, and they wait for a
+		//     replacement. None of the three voters can ever be removed.
 		unreplaced := count(g.Replicas, func(r Replica) bool { return c.leaving(r.ID.Node()) && !r.Leaving })
 		if unreplaced > 1 || count(g.Replicas, func(r Replica) bool { return !r.Leaving }) < target {
 			return ErrConflict.Errorf("no member can take the replicas of node %d until an earlier change has finished or an evacuated member has returned: "+
-				"try again later, or add and start another member first", m.ID)
+				"start or replace the members that are down and try again later, or add and start another member first", m.ID)
 		}
 		var down []NodeID
 		for _, id := range g.wanted() {
@@ -257,15 +261,19 @@ func (c *Catalog) remove(m *Member, reports Reports) error {
 // one. If m runs from its bound directory, replace fails, unless an earlier replacement bound
 // that directory and is still in progress: the request then repeats that one, and has no effect.
 //
-// A sole voter cannot be replaced. Its group would commit nothing until the old directory returned.
-// That replica would then be leaving, and would wait forever in a cluster of fewer than three members.
+// A sole voter cannot be replaced. Otherwise:
+//
+//  1. An empty directory is bound to the member, and the old voter is marked as leaving.
+//  2. The group commits nothing until the old directory returns.
+//  3. The old voter must then be removed, but no other is promoted while the cluster has fewer than
+//     three members. The change never ends.
 func (c *Catalog) replace(m *Member, reports Reports) error {
 	soleVoter := slices.ContainsFunc(c.Groups, func(g Group) bool {
 		voters := g.voters()
 		return len(voters) == 1 && voters[0].ID.Node() == m.ID
 	})
 	switch {
-	case soleVoter:
+	case soleVoter && !reports.Running(*m):
 		return ErrUnsafeChange.Errorf("node %d is the only voter of a group, so no member can restore its data: "+
 			"start it with its data directory, or if that is lost, see `palisadectl help recover`", m.ID)
 	case !reports.Running(*m):

@@ -275,16 +275,19 @@ func (c *Catalog) blocker(group statemachine.GroupID, reports Reports, problems 
 		}
 		return fmt.Sprintf("node %d is stalled in group %d", id.Node(), group)
 	}
-	// A learner whose member has a problem always blocks the change. A voter does so only if
-	// the replicas without a problem are not a majority, either of the wanted ones or of those that
-	// remain after the leaving ones have gone.
+	// A learner whose member has a problem always blocks the change. A voter does so only if a
+	// majority is missing. The change needs two: one of the wanted replicas, and one of those that are
+	// not leaving. The latter include a voter that is being removed but has no replacement yet.
 	remaining := slices.DeleteFunc(slices.Clone(g.Replicas), func(r Replica) bool { return r.Leaving })
 	quorum := majority(g.wanted(), func(id ReplicaID) bool { return problem(id) == "" }) &&
 		majority(remaining, func(r Replica) bool { return problem(r.ID) == "" })
-	for _, r := range g.Replicas {
-		if p := problem(r.ID); p != "" && !r.Leaving && (!r.Voter || !quorum) {
-			return p
-		}
+	blocking := slices.DeleteFunc(remaining, func(r Replica) bool { return problem(r.ID) == "" || r.Voter && quorum })
+	// Prefer a member that stays, because the operator can start or replace it.
+	if r, ok := find(blocking, func(r Replica) bool { return !c.leaving(r.ID.Node()) }); ok {
+		return problem(r.ID)
+	}
+	if len(blocking) > 0 {
+		return problem(blocking[0].ID)
 	}
 	// The only member that could take a missing replica may be evacuated.
 	if len(g.wanted()) < c.replicaCount() {

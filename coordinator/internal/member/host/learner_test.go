@@ -19,13 +19,7 @@ func TestReplace_WaitingReplicaDoesNotLag(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		var blocked atomic.Bool
 		defer blocked.Store(false)
-		cl.configure = func(cfg *Config) {
-			cfg.Env.OnStep = func(step string) {
-				if step == string(catalog.AddLearner) {
-					blockWhile(&blocked)()
-				}
-			}
-		}
+		cl.configure = blockStep(catalog.AddLearner, &blocked)
 		cl.startGroup()
 		blocked.Store(true)
 		cl.wipe(3)
@@ -46,6 +40,8 @@ func TestReplace_WaitingReplicaDoesNotLag(t *testing.T) {
 		}
 		require.False(t, group().Stable())
 		learner, _ := group().In(cl.nodes[3].in().id.State().Directory)
+		running, _ := cl.nodes[3].in().raft.node().Report(1)
+		require.Equal(t, learner.ID, running.ID, "the new replica must be running")
 		for _, id := range cl.peers {
 			report, _ := cl.nodes[id].in().raft.node().Report(1)
 			for _, lag := range report.Lags {

@@ -24,17 +24,22 @@ func blockWhile(blocked *atomic.Bool) func() {
 	}
 }
 
+// blockStep configures a member to wait before a membership step for as long as blocked is set.
+func blockStep(action catalog.Action, blocked *atomic.Bool) func(*Config) {
+	return func(cfg *Config) {
+		cfg.Env.OnStep = func(step string) {
+			if step == string(action) {
+				blockWhile(blocked)()
+			}
+		}
+	}
+}
+
 func TestReadiness_WaitsForPromotion(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		var blocked atomic.Bool
 		defer blocked.Store(false)
-		cl.configure = func(cfg *Config) {
-			cfg.Env.OnStep = func(step string) {
-				if step == string(catalog.Promote) {
-					blockWhile(&blocked)()
-				}
-			}
-		}
+		cl.configure = blockStep(catalog.Promote, &blocked)
 		cl.startGroup()
 		blocked.Store(true)
 		cl.wipe(3)

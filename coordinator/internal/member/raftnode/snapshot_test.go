@@ -307,11 +307,11 @@ func TestSnapshot_Retention(t *testing.T) {
 	// The store's estimate counts at least a block for each group, even for an empty range.
 	simulate(t, "follower lacks one entry in each of many groups", func(t *testing.T) {
 		testutil.Integration(t)
-		const groups = 48
+		const groups = catalog.MaxGroups
 		c := afterSnapshot(t, withGroups(groups))
 		for range 2 { // so that each group has entries in a file
 			for group := range c.eachGroup {
-				c.fill(group, flushBytes/groups)
+				c.grow(group, flushBytes/groups/statemachine.MaxMetadataBytes) // a large entry makes a large block
 			}
 		}
 		time.Sleep(election)

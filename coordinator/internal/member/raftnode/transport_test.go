@@ -15,6 +15,7 @@ import (
 	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/leadership/failover"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
@@ -396,7 +397,7 @@ func TestBatchEncoder(t *testing.T) {
 func TestTransport_BatchesHeartbeats(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		testutil.Nightly(t)
-		const nodes, groups = 3, 48
+		const nodes, groups = 3, catalog.MaxGroups
 		var frames atomic.Int64
 		c := start(t, nodes, withGroups(groups), withConfig(func(cfg *Config) {
 			cfg.Intercept = func(_, _ string, frame []byte, send func([]byte) error) error {

@@ -32,7 +32,7 @@ const (
 	// firstRedialDelay follows the loss of a stream. It doubles up to Config.RetryInterval.
 	firstRedialDelay = 500 * time.Microsecond
 	// exchangeSpacing combines the changes that occur in a burst. It grows with the size of
-	// the reports, which would otherwise saturate a CPU while hundreds of groups change.
+	// the reports, which would otherwise saturate a CPU while all groups change.
 	exchangeSpacing   = 5 * time.Millisecond
 	spacingPerReplica = 500 * time.Microsecond
 	// unreachableLogDelay keeps a normal restart of a peer from being logged.
