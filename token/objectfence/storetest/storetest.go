@@ -386,7 +386,14 @@ func testNoTornReads(ctx context.Context, t reporter, store objectfence.Store) {
 			}
 			return nil
 		}
-		for {
+		// The last read must begin after the writes. Otherwise a reader could get the first version,
+		// be delayed until the writer has finished, and return without reading any other.
+		for last := false; !last; {
+			select {
+			case <-written:
+				last = true
+			default:
+			}
 			object, err := store.Get(ctx, "a")
 			if err != nil {
 				return err
@@ -394,12 +401,8 @@ func testNoTornReads(ctx context.Context, t reporter, store objectfence.Store) {
 			if n := len(object.Body) - size; n < 0 || n > puts || string(object.Body) != body(n) {
 				return fmt.Errorf("torn read of %d bytes", len(object.Body))
 			}
-			select {
-			case <-written:
-				return nil
-			default:
-			}
 		}
+		return nil
 	})
 	if err != nil {
 		t.Fatalf("%v", err)
