@@ -276,8 +276,8 @@ func (c *Catalog) blocker(group statemachine.GroupID, reports Reports, problems 
 		return fmt.Sprintf("node %d is stalled in group %d", id.Node(), group)
 	}
 	// A learner whose member has a problem always blocks the change. A voter does so only if a
-	// majority is missing. The change needs two: one of the wanted replicas, and one of those that are
-	// not leaving. The latter include a voter that is being removed but has no replacement yet.
+	// majority is missing. Both a majority of the wanted replicas and a majority of those that are not
+	// leaving must work. The latter include a voter that is being removed but has no replacement yet.
 	remaining := slices.DeleteFunc(slices.Clone(g.Replicas), func(r Replica) bool { return r.Leaving })
 	quorum := majority(g.wanted(), func(id ReplicaID) bool { return problem(id) == "" }) &&
 		majority(remaining, func(r Replica) bool { return problem(r.ID) == "" })
