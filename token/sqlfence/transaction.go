@@ -57,16 +57,17 @@ func backoffLimit(n int) time.Duration {
 	return min(maxBackoff, minBackoff<<min(n-1, maxDoublings))
 }
 
-// backoff sleeps with exponential backoff and full jitter, or until ctx is done.
+// backoff sleeps with exponential backoff and full jitter, or until ctx is done. It returns the
+// error of ctx, even if the delay has elapsed too. Another attempt would fail at once, and its
+// error would replace the one that caused the retry.
 func backoff(ctx context.Context, n int) error {
 	timer := time.NewTimer(1 + rand.N(backoffLimit(n)))
 	defer timer.Stop()
 	select {
 	case <-timer.C:
-		return nil
 	case <-ctx.Done():
-		return ctx.Err()
 	}
+	return ctx.Err()
 }
 
 // retry calls attempt until it succeeds, fails with an error that is not

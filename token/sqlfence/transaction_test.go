@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -318,4 +319,22 @@ func TestBackoff(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	require.ErrorIs(t, backoff(ctx, 100), context.Canceled)
+}
+
+// slowContext delays a select on Done until the longest backoff has elapsed.
+type slowContext struct{ context.Context }
+
+func (c slowContext) Done() <-chan struct{} {
+	time.Sleep(maxBackoff)
+	return c.Context.Done()
+}
+
+func TestBackoff_CancellationTakesPrecedence(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		for range 100 { // select chooses at random among the cases that are ready
+			require.ErrorIs(t, backoff(slowContext{ctx}, 1), context.Canceled)
+		}
+	})
 }
