@@ -1,5 +1,5 @@
 // Package fencetable stores fences and idempotency records in a Pebble database.
-// It is the storage layer of pebblefence and httpfence/diskstore.
+// It is the storage layer of httpfence/diskstore.
 //
 // For each resource, a table holds a [Fence] and one [Record] per retained
 // idempotency key. Records are numbered from 1 in creation order, and an index
