@@ -15,7 +15,6 @@ import (
 	"github.com/palisade-go/palisade/bench/process"
 	"github.com/palisade-go/palisade/bench/report"
 	"github.com/palisade-go/palisade/bench/workload"
-	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -36,7 +35,6 @@ func TestParse_Defaults(t *testing.T) {
 	require.Equal(t, 20, s.rounds)
 	require.Equal(t, 300*time.Millisecond, s.trial.Duration)
 	require.NotZero(t, s.seed)
-	require.Greater(t, s.trial.Settle, 20*member.DefaultElectionTimeout, "groups need time to quiesce")
 	require.Equal(t, 10*time.Second, s.trial.Idle)
 	require.Equal(t, 1_000_000, s.trial.Leases)
 	require.Equal(t, 100_000, s.trial.Waiters)

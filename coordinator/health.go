@@ -68,7 +68,7 @@ var (
 //
 // Ready fails until a client first connects. It tolerates a normal failover, and
 // fails once a group has been unreachable for 3 election timeouts (at least 1
-// second). An idle process can take about 20 seconds longer to notice. A client skips
+// second). An idle client can take about 20 seconds longer to notice. A client skips
 // groups that it has never needed and that would require more connections.
 //
 // Without a quorum, Ready fails in every process. Use it as a readiness probe only

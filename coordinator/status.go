@@ -101,8 +101,7 @@ type GroupStatus struct {
 	// differs from Status.NodeID only while the local replica cannot serve requests.
 	// It is 0 if a client has not needed the group yet.
 	Via NodeID
-	// Leader is the last known leader, or 0. An idle group sends no heartbeats and
-	// may take about 10 seconds to detect that its leader has failed.
+	// Leader is the last known leader, or 0.
 	Leader       NodeID
 	Term         uint64
 	AppliedIndex uint64

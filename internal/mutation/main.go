@@ -8,7 +8,7 @@
 //	go run ./internal/mutation quota ttl    # names that contain "quota" or "ttl"
 //	go run ./internal/mutation -shard 2/3   # the second of three disjoint parts
 //	go run ./internal/mutation -list
-//	go run ./internal/mutation -with './coordinator/internal/testing/clustersim -time 30s' quiesce
+//	go run ./internal/mutation -with './coordinator/internal/testing/clustersim -time 30s' silence
 //
 // Mutants are defined in mutants/*.txt:
 //

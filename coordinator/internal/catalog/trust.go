@@ -41,8 +41,8 @@ func (c *Catalog) inheritRemovals(previous *Catalog) {
 
 // HasQuorum reports whether a majority of the voters of StorageGroup run from their directories.
 // A node that has their reports learns of every later version of c from one of them. The result
-// does not depend on Raft traffic, so it also holds for a quiesced group, and for a node that has
-// no replica. It is false unless c is bootstrapped.
+// does not depend on Raft traffic, so it also holds for a node that has no replica.
+// It is false unless c is bootstrapped.
 //
 // It is weaker than canCommit, which also requires a leader and voters that are not stalled.
 func (c *Catalog) HasQuorum(reports Reports) bool {

@@ -19,7 +19,7 @@
 // all members at once, and takes the first that passes. A member that is only slow answers the
 // ping, so overload causes no search before a request times out.
 //
-// A healthy route is probed only while a key is watched, so idle groups can quiesce.
+// A healthy route is probed only while a key is watched, so an idle client causes no reads.
 // A client does not dial the members of a group until it needs that group; see [Route.Active].
 //
 // A Router serves one cluster. After a recovery, a process continues with its

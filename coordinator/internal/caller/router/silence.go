@@ -7,7 +7,7 @@ import (
 
 // monitor makes conn ping its member on behalf of all routes that wait for it, and starts their
 // searches if the member is silent. The other routes search when they are next used, so a false
-// alarm wakes no idle group.
+// alarm causes no reads in their groups.
 func (r *Router) monitor(conn *remote.Conn) {
 	waitingRoutes := func(yield func(*Route) bool) {
 		for _, rt := range r.routes {

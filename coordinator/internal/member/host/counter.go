@@ -37,7 +37,7 @@ var errNoLeader = fmt.Errorf("%w: %w: no leader is known", raftnode.ErrNotApplie
 //
 // After such an event, the member sets RaiseCounter in every batch that it proposes, until one of
 // them has been applied. The raise shares a log entry with the batch, so no grant can precede it,
-// no request waits for it, and an idle group is not woken. A separate entry could be dropped on its
+// and no request waits for it. A separate entry could be dropped on its
 // way to the leader while the batch after it arrives.
 type counterRaiser struct {
 	log      *slog.Logger

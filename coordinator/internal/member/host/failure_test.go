@@ -65,7 +65,7 @@ func TestStorageFailure_DeletedDirectory(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		cl.start(1, 2, 3)
 		cl.waitReady(1, 2, 3)
-		time.Sleep(30 * election) // the group quiesces, and writes nothing
+		time.Sleep(30 * election) // until the group writes nothing
 		require.NoError(t, os.RemoveAll(cl.dir(1)))
 		require.ErrorIs(t, cl.waitStorageErr(1), os.ErrNotExist)
 		cl.waitReady(2, 3)

@@ -159,20 +159,17 @@ func TestLag_StalledProxy(t *testing.T) {
 	all := stall{inbound: true, outbound: true}
 	raft := stall{raftOnly: true, inbound: true, outbound: true}
 	for name, tc := range map[string]struct {
-		stall                     stall
-		quiesced, leader, restart bool
+		stall           stall
+		leader, restart bool
 	}{
-		"all streams":           {stall: all},
-		"all streams, quiesced": {stall: all, quiesced: true},
-		"all streams, restart":  {stall: all, restart: true},
-		"all streams, leader":   {stall: all, leader: true},
-		"Raft":                  {stall: raft},
-		"Raft, quiesced":        {stall: raft, quiesced: true},
-		"Raft, restart":         {stall: raft, restart: true},
-		"Raft, leader":          {stall: raft, leader: true},
-		"Raft, quiesced leader": {stall: raft, quiesced: true, leader: true},
-		"Raft to the follower":  {stall: stall{raftOnly: true, inbound: true}},
-		"Raft to the leader":    {stall: stall{raftOnly: true, outbound: true}},
+		"all streams":          {stall: all},
+		"all streams, restart": {stall: all, restart: true},
+		"all streams, leader":  {stall: all, leader: true},
+		"Raft":                 {stall: raft},
+		"Raft, restart":        {stall: raft, restart: true},
+		"Raft, leader":         {stall: raft, leader: true},
+		"Raft to the follower": {stall: stall{raftOnly: true, inbound: true}},
+		"Raft to the leader":   {stall: stall{raftOnly: true, outbound: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, func(t *testing.T, cl *cluster) {
@@ -183,19 +180,12 @@ func TestLag_StalledProxy(t *testing.T) {
 				if tc.leader {
 					victim = leader
 				}
-				if tc.quiesced {
-					time.Sleep(25 * election)
-				}
 				require.True(t, cl.healthy())
 
 				start := time.Now()
 				proxy.stall(victim, tc.stall)
 				stopWriting := cl.write(other, election/10)
 				defer stopWriting()
-				if tc.quiesced && !tc.leader { // the first entries must be enough
-					cl.waitFor(func() bool { return cl.applied(other) > 0 })
-					stopWriting()
-				}
 				if tc.restart {
 					cl.stop(victim)
 					cl.start(victim)
@@ -239,13 +229,11 @@ func TestLag_NoneOnDistantBusyMembers(t *testing.T) {
 				require.True(t, cl.healthy())
 			}
 		}
-		for range 2 { // the second round wakes a quiesced group
-			stop := cl.write(leader, 10*time.Millisecond)
-			defer stop()
-			requireHealthy(4 * election)
-			stop()
-			requireHealthy(25 * election)
-		}
+		stop := cl.write(leader, 10*time.Millisecond)
+		defer stop()
+		requireHealthy(4 * election)
+		stop()
+		requireHealthy(4 * election)
 	})
 }
 

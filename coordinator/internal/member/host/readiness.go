@@ -24,8 +24,7 @@ type readiness struct {
 	catalogs *catalogStore
 
 	waiting atomic.Pointer[error] // nil once the member is ready
-	// caughtUp holds, for each group, the local voter that has completed a linearizable read. A read
-	// wakes a quiesced group, so none is repeated after it has succeeded.
+	// caughtUp holds, for each group, the local voter that has completed a linearizable read.
 	caughtUp [catalog.MaxGroups]catalog.ReplicaID
 }
 

@@ -55,14 +55,11 @@ func TestLag_WaitsForBlockedApplyWorker(t *testing.T) {
 
 		batch, err := statemachine.AppendBatch(nil, statemachine.Batch{})
 		require.NoError(t, err)
-		// A group that quiesces during the block would wait for a mutex, which stops virtual time.
-		require.NoError(t, cl.nodes[1].Controls(nil).CatchUp(t.Context()))
 		blocked.Store(true)
 		for _, group := range []statemachine.GroupID{2, 1} {
 			cl.nodes[1].in().raft.node().Propose(group, batch, election, func(error) {})
 			time.Sleep(election)
 		}
-		// waitFor would not fail before the groups quiesce, which takes 20 election timeouts.
 		time.Sleep(14 * election)
 		require.Equal(t, catalog.LagNotApplying, lagOf(cl.nodes[1].Membership(), 1).Cause)
 		blocked.Store(false)

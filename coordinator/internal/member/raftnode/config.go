@@ -48,8 +48,7 @@ type Config struct {
 	Network Network
 	// Intercept, if set, is called in place of sending a frame; see hooks.Env.InterceptRaft.
 	Intercept func(address, service string, frame []byte, send func([]byte) error) error
-	// Unreachable reports whether the last attempt to dial a member failed. It is
-	// used to detect a dead leader in a quiesced group. If nil, all members are
+	// Unreachable reports whether the last attempt to dial a member failed. If nil, all members are
 	// assumed to be reachable.
 	Unreachable func(statemachine.NodeID) bool
 	// DetectSlow makes the node compare its latency with that of its peers; see Node.Slow.
@@ -110,8 +109,6 @@ type Config struct {
 
 	// maxRetainedBytes replaces the constant of that name in tests.
 	maxRetainedBytes uint64
-	// neverQuiesce is set only in tests.
-	neverQuiesce bool
 	// failure is shared by the parts of a Node. Open sets it.
 	failure *failure
 }
@@ -251,7 +248,6 @@ func (c Config) replicaConfig(group statemachine.GroupID, id catalog.ReplicaID) 
 		CheckQuorum:         true,
 		PreVote:             true,
 		OrderedConfigChange: true,
-		Quiesce:             !c.neverQuiesce, // see quiesce.go
 		WaitReady:           false,
 		ElectionRTT:         electionTicks,
 		HeartbeatRTT:        heartbeatTicks,

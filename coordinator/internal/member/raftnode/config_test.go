@@ -46,7 +46,6 @@ func TestConfig_ReplicaSettings(t *testing.T) {
 		CheckQuorum:            true,
 		PreVote:                true,
 		OrderedConfigChange:    true,
-		Quiesce:                true,
 		ElectionRTT:            10,
 		HeartbeatRTT:           1,
 		CompactionOverhead:     cfg.snapshotEntries(3) / 4,

@@ -65,7 +65,6 @@ type regionFailure struct {
 	regions   string
 	roundTrip time.Duration
 	exits     bool // the processes exit; otherwise the region is cut off
-	quiesced  bool // the groups are quiesced, and a read arrives at the moment of the failure
 }
 
 // run returns, for each group, the time until all remaining nodes know a new leader. It also
@@ -85,9 +84,6 @@ func (f regionFailure) run(t *testing.T, seed uint64) (times []time.Duration, sp
 	}
 	leader := failed[0]
 	c.leadAll(leader)
-	if f.quiesced {
-		time.Sleep(25 * defaultElection)
-	}
 	time.Sleep(time.Duration(random.Int64N(int64(defaultElection))))
 	terms := map[statemachine.GroupID]uint64{}
 	for r := range leader.node.groups.replicas {
@@ -110,12 +106,6 @@ func (f regionFailure) run(t *testing.T, seed uint64) (times []time.Duration, sp
 				survivor.node.SetPeerDown(p.id, closed)
 			}
 		})
-	}
-	if f.quiesced && !f.exits {
-		reader := survivors[random.IntN(len(survivors))].node
-		for r := range reader.groups.replicas {
-			reader.engine.wake(r)
-		}
 	}
 	eventually(t, "new leaders", func() bool {
 		for group, term := range terms {
@@ -147,10 +137,8 @@ func TestElection_RegionFails(t *testing.T) {
 	seeds := testutil.ByTier[uint64](1, 2, 5)
 	for _, regions := range testutil.ByTier([]string{"abc"}, allRegions, allRegions) {
 		for name, f := range map[string]regionFailure{
-			"cut off":           {},
-			"exits":             {exits: true},
-			"quiesced, cut off": {quiesced: true},
-			"quiesced, exits":   {quiesced: true, exits: true},
+			"cut off": {},
+			"exits":   {exits: true},
 		} {
 			f.regions = regions
 			f.roundTrip = regionRoundTrip
@@ -273,37 +261,4 @@ func TestElection_DistantFollowerHasRestarted(t *testing.T) {
 		c.leader(1, c.peers[1])
 		require.Equal(t, before, dials())
 	})
-}
-
-// A quiesced follower campaigns at its first tick after waking. Nodes 2 and 3 are close enough to
-// elect one of them before the leader's heartbeat arrives.
-func TestQuiesce_KeepsDistantLeader(t *testing.T) {
-	for name, wake := range map[string]func(*cluster){
-		"read": func(c *cluster) {
-			start := time.Now()
-			c.peers[2].read(1)
-			require.LessOrEqual(c.t, time.Since(start), 3*regionRoundTrip)
-		},
-		"proposal": func(c *cluster) {
-			p := c.peers[2]
-			require.NoError(c.t, p.propose(1, p.encode(1), 2*defaultElection))
-		},
-		"restart": func(c *cluster) {
-			c.peers[3].stop()
-			require.NoError(c.t, c.peers[3].start())
-		},
-	} {
-		simulate(t, name, func(t *testing.T) {
-			c := startLedIn(t, "baa")
-			before := c.peers[1].node.Leader(1)
-			// The events fall on different phases of the groupWatcher's checks.
-			const phases = 5
-			for range phases {
-				next := time.After(30*defaultElection + defaultElection/phases)
-				wake(c)
-				<-next
-				require.Equal(t, before, c.peers[1].node.Leader(1))
-			}
-		})
-	}
 }

@@ -11,9 +11,9 @@
 //	              ^              |
 //	              +-------- leader loop <- leader change -> Sink.Leader
 //
-// The Node also wakes quiesced groups that need to make progress. It starts an
-// election early if package failover finds the leader dead or silent. It reports whether it is
-// slow or low on disk space, and leaves the decision to step down to package leadership.
+// The Node starts an election early if package failover finds the leader dead or silent.
+// It reports whether it is slow or low on disk space, and leaves the decision to step down
+// to package leadership.
 //
 // The transport inspects, edits, drops and forges some Raft messages. All of those rules
 // are in messages.go. docs/dragonboat.md explains them and the other workarounds.

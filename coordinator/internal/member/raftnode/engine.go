@@ -119,10 +119,9 @@ func (e *engine) poll(ctx context.Context, done func() bool) {
 	}
 }
 
-// wake unquiesces the group with a ReadIndex request, which makes the leader send
-// heartbeats. The result is ignored: a replica that is too busy to accept the
-// request is already awake.
-func (e *engine) wake(r *replica) {
+// sendHeartbeats makes a leader send heartbeats before its next tick, by starting a ReadIndex request.
+// If Dragonboat refuses the request, other reads are pending and have the same effect.
+func (e *engine) sendHeartbeats(r *replica) {
 	if !e.guard.enter() {
 		return
 	}
@@ -140,9 +139,6 @@ func (e *engine) requestTransfer(group statemachine.GroupID, to statemachine.Nod
 	if !ok {
 		return fmt.Errorf("%w: node %d is not a voter of group %d", ErrNotReady, to, group)
 	}
-	// Dragonboat drops proposals until the transfer times out, and a quiesced replica never
-	// checks that timeout.
-	e.wake(r)
 	if !e.guard.enter() {
 		return ErrClosed
 	}
@@ -168,7 +164,6 @@ func (e *engine) propose(group statemachine.GroupID, data []byte, timeout time.D
 		done(fmt.Errorf("%w: %w", ErrNotApplied, ErrClosed))
 		return
 	}
-	r.quiescence.recordProposal()
 	timeout = max(timeout, e.timing.minTimeout())
 	elected := r.leader.next()
 	request, err := e.host.Propose(r.session, data, timeout)

@@ -54,12 +54,6 @@ func TestFailover(t *testing.T) {
 			}
 		})
 	}
-	simulate(t, "quiesced", func(t *testing.T) {
-		c, s := startTracked(t)
-		c.awaitQuiesced(s, 1)
-		time.Sleep(3*election + election/20) // between ticks
-		c.requireFastFailover(c.leader(1))
-	})
 	simulate(t, "learner and promoted voter", func(t *testing.T) {
 		c := start(t, 5, withVoters(3))
 		leader := c.leader(1, c.peers[4], c.peers[5])

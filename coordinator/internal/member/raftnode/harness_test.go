@@ -578,3 +578,13 @@ func (r *recorder) awaitSnapshot(t testing.TB) {
 	t.Helper()
 	r.await(t, "snapshot install", func() bool { return r.installed[len(r.installed)-1].Index > 0 })
 }
+
+// awaitLeader waits until the Sink of group 1 reports the given leader.
+func (p *peer) awaitLeader(want statemachine.NodeID) {
+	p.cluster.t.Helper()
+	sink := p.sinks[0]
+	sink.await(p.cluster.t, fmt.Sprint("leader ", want), func() bool {
+		n := len(sink.leaders)
+		return n > 0 && sink.leaders[n-1].Leader == want
+	})
+}

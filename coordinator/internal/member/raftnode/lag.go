@@ -26,9 +26,8 @@ const (
 //
 // A member's reports travel on another stream than its Raft messages. They can arrive while a
 // proxy discards those messages or the member's disk is stalled, and the group would then look
-// healthy although it cannot survive another failure. The voter itself may not know: if it was
-// quiesced, it expects no messages. So the leader follows the responses of the voters
-// and learners.
+// healthy although it cannot survive another failure. So the leader follows the responses of the
+// voters and learners.
 //
 // Each replica also checks itself. Its leader cannot see whether it applies what it has
 // acknowledged, and nobody follows the responses of a leader or a sole voter.
@@ -201,8 +200,9 @@ func (l *lagMonitor) checkFollowers(voters []catalog.ReplicaID, commit uint64) {
 		return
 	}
 	l.followers = slices.DeleteFunc(l.followers, func(f followerLag) bool { return !slices.Contains(voters, f.id) })
-	// A quiesced leader sends no heartbeats, and then no voter responds.
-	awake := slices.ContainsFunc(l.followers, func(f followerLag) bool { return f.responded })
+	// A leader whose own log write is blocked sends no heartbeats. No voter responds then, but none
+	// is at fault.
+	anyResponded := slices.ContainsFunc(l.followers, func(f followerLag) bool { return f.responded })
 	for _, id := range voters {
 		f := l.followerLocked(id)
 		// The newest entries are always in flight under load, so compare with the previous check.
@@ -213,7 +213,7 @@ func (l *lagMonitor) checkFollowers(voters []catalog.ReplicaID, commit uint64) {
 			f.stuck = 0
 			f.snapshot = false
 		}
-		if awake && !f.responded {
+		if anyResponded && !f.responded {
 			f.unanswered++
 		} else if f.unanswered < l.patience {
 			f.unanswered = 0

@@ -49,3 +49,12 @@ func TestLagMonitor_IgnoresEntriesInFlight(t *testing.T) {
 	want := catalog.Lag{Replica: follower, Entries: entriesPerCheck + 1, Cause: catalog.LagCatchingUp}
 	require.Equal(t, []catalog.Lag{want}, check(1))
 }
+
+func TestLagMonitor_BlockedLeaderReportsNoFollower(t *testing.T) {
+	l := newLagMonitor(time.Second)
+	l.reset(1, 0)
+	for range l.patience {
+		l.checkFollowers([]catalog.ReplicaID{2, 3}, 0)
+	}
+	require.Empty(t, l.lags(1))
+}

@@ -44,8 +44,7 @@ const (
 	// pingQueue has room for a request and a response from every member.
 	pingQueue = 2 * catalog.MaxMembers
 	// idleProbeElections is the time between the empty batches that a slow, idle node
-	// proposes to measure itself, in election timeouts. It lets the group quiesce in
-	// between.
+	// proposes to measure itself, in election timeouts.
 	idleProbeElections = 60
 )
 

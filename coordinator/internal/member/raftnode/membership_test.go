@@ -250,12 +250,12 @@ func TestMembership_LateLearner(t *testing.T) {
 			c.network.Partition(c.address(1), c.address(3))
 			c.network.Partition(c.address(2), c.address(3))
 			require.NoError(t, learner.start())
-			time.Sleep(50 * election) // a stable group would quiesce
+			time.Sleep(3 * election)
 			c.network.HealAll()
 			c.delay(election / 20)
 			eventually(t, "catch-up", func() bool {
 				if reading {
-					leader.node.engine.wake(leader.node.replica(1))
+					leader.node.engine.sendHeartbeats(leader.node.replica(1))
 				}
 				return learner.node.Stats(1).AppliedIndex > 0
 			})

@@ -3,7 +3,6 @@ package raftnode
 import (
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"sort"
 	"sync/atomic"
@@ -355,14 +354,9 @@ func (mr *messageRules) withhold(m raftpb.Message) bool {
 	case m.Type == raftpb.ReplicateResp, m.Type == raftpb.HeartbeatResp:
 		return !mr.trackFollower(r, &m)
 	case m.Type == raftpb.Heartbeat:
-		r.quiescence.recordHeartbeat()
 		return mr.detectRollback(r, m) // SAFETY
 	case m.Type == raftpb.TimeoutNow:
 		return !r.leader.acceptTimeoutNow(m.Term)
-	case m.Type == raftpb.Quiesce:
-		return !acceptQuiesce(r)
-	case m.Type == raftpb.RateLimit:
-		return mr.justQuiesced(r)
 	case m.Type == raftpb.RequestPreVote:
 		r.tieBreaker.receive(preVoteOf(&m))
 		return false
@@ -405,7 +399,7 @@ func (mr *messageRules) incomingChunk(from transport.Identity, chunk *raftpb.Chu
 }
 
 // peerMessageTypes are the message types that a peer may send. The other types
-// are local to Dragonboat, and InstallSnapshot even names a local file.
+// are unused or local to Dragonboat, and InstallSnapshot even names a local file.
 var peerMessageTypes = map[raftpb.MessageType]bool{
 	raftpb.NoOP:               true,
 	raftpb.Propose:            true,
@@ -418,7 +412,6 @@ var peerMessageTypes = map[raftpb.MessageType]bool{
 	raftpb.Heartbeat:          true,
 	raftpb.HeartbeatResp:      true,
 	raftpb.ReadIndex:          true,
-	raftpb.Quiesce:            true,
 	raftpb.ReadIndexResp:      true,
 	raftpb.SnapshotReceived:   true,
 	raftpb.LeaderTransfer:     true,
@@ -555,14 +548,6 @@ func (mr *messageRules) receiveExtraHeartbeat(r *replica, m raftwire.Heartbeat) 
 	mr.local.deliver(message)
 }
 
-// receiveDiscovery makes r send heartbeats if it leads; see groupWatcher.discoverLeaders. A
-// follower must not be woken by it; see quiesce.go.
-func (mr *messageRules) receiveDiscovery(r *replica, m raftwire.Discovery) {
-	if _, leads := r.leader.get(); leads {
-		mr.local.deliver(newReadIndexMessage(m.Route))
-	}
-}
-
 // learnCommit makes r adopt the commit index that another replica has announced, unless r
 // would learn nothing. See commit.go for why replicas announce it.
 //
@@ -626,34 +611,6 @@ func (mr *messageRules) detectRollback(r *replica, heartbeat raftpb.Message) boo
 	return true
 }
 
-// acceptQuiesce reports whether r may obey a Quiesce message, and records the time if so.
-//
-// A follower that is receiving a snapshot, or was paused, sees no activity and tells the
-// group to quiesce. Dragonboat would obey even while keys are in use. If the leader then
-// died, no follower would campaign, and no lease would expire.
-func acceptQuiesce(r *replica) bool {
-	if r.machine.inUse() || !r.layout().Stable() {
-		return false
-	}
-	r.quiescence.recordAccepted()
-	return true
-}
-
-// justQuiesced reports whether r accepted a Quiesce message within half an election
-// timeout. A RateLimit message must not reach it during that time:
-//
-//  1. Follower B quiesces, and sends Quiesce to leader A and follower C.
-//  2. Before that message arrives, C sends its periodic RateLimit message.
-//  3. A quiesces, and then the RateLimit message wakes it. For twenty election
-//     timeouts it now ignores Quiesce messages, and its heartbeats wake B and C.
-//
-// The group needs another attempt, which can fail in the same way. A later RateLimit
-// message does wake the leader, because its sender is still awake and needs heartbeats.
-func (mr *messageRules) justQuiesced(r *replica) bool {
-	maxTimeInFlight := mr.election / 2
-	return r.quiescence.acceptedWithin(maxTimeInFlight)
-}
-
 // Forged messages that Dragonboat receives as if a peer had sent them.
 
 // localDelivery passes messages to this node's Dragonboat. No rule applies to them.
@@ -696,7 +653,7 @@ func newUnreachableMessage(r *replica, peer uint64) raftpb.Message {
 }
 
 // newTimeoutNowMessage returns the message with which the leader of term makes a replica
-// campaign at once. It also wakes a quiesced replica. A leader sends it to repeat a transfer,
+// campaign at once. A leader sends it to repeat a transfer,
 // and a follower delivers it to itself on behalf of a dead leader.
 //
 // Dragonboat ignores the message once the recipient has a higher term. It would obey a
@@ -729,17 +686,4 @@ func newProbeMessage(m *raftpb.Message) raftpb.Message {
 	probe.LogTerm = lastEntry(m).Term
 	probe.Entries = nil
 	return probe
-}
-
-// newReadIndexMessage returns a ReadIndex request with a random ID. A leader reacts to it with
-// heartbeats. The response matches no pending read, so Dragonboat drops it.
-func newReadIndexMessage(route raftwire.Route) raftpb.Message {
-	return raftpb.Message{
-		Type:     raftpb.ReadIndex,
-		ShardID:  uint64(route.Group),
-		From:     uint64(route.From),
-		To:       uint64(route.To),
-		Hint:     1 + rand.Uint64N(1<<63),
-		HintHigh: 1 + rand.Uint64N(1<<63),
-	}
 }

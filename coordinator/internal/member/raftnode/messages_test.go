@@ -48,9 +48,6 @@ func TestInbound_SideMessages(t *testing.T) {
 		"heartbeat": func(r raftwire.Route) []byte {
 			return sideFrameOf(raftwire.Heartbeat{Route: routeFrom2}, raftwire.Heartbeat{Route: r})
 		},
-		"discovery": func(r raftwire.Route) []byte {
-			return sideFrameOf(raftwire.Discovery{Route: routeFrom2}, raftwire.Discovery{Route: r})
-		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			// check receives a frame after prepare, and compares its effect and its error.

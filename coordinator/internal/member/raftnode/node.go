@@ -141,7 +141,6 @@ func (n *Node) open() error {
 	if cfg.DetectSlow {
 		n.workers.Go(func() { latency.run(ctx) })
 	}
-	watcher.discoverLeaders()
 	return nil
 }
 

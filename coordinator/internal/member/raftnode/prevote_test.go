@@ -1,10 +1,12 @@
 package raftnode
 
 import (
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/leadership/failover"
@@ -45,21 +47,32 @@ func TestTieBreaker(t *testing.T) {
 	}
 }
 
-// After a long quiescence, both followers campaign at their next tick.
+// The PreVote request of the first follower is held until the second campaigns, so that they cross.
 func TestTieBreaker_PreventsSplitVote(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, s := startTracked(t)
-		c.delay(election / 200) // makes the requests cross
-		c.awaitQuiesced(s, 1)
-		time.Sleep(2 * election)
-		dead := c.leader(1)
-		term := dead.node.Leader(1).Term
-		dead.stop()
-		before := s.preVotes.Load()
-		for _, p := range c.running() {
-			p.node.engine.wake(p.node.replica(1))
-		}
+		var dead, requests atomic.Uint64
+		held := make(chan func(), 1)
+		c := start(t, 3, withTap(func(m raftpb.Message, send func()) bool {
+			if m.Type != raftpb.RequestPreVote || dead.Load() == 0 || m.To == dead.Load() {
+				return false
+			}
+			switch requests.Add(1) {
+			case 1:
+				held <- send
+				return true
+			case 2:
+				sendFirst := <-held
+				sendFirst()
+			}
+			return false
+		}))
+		c.delay(election / 200)
+		time.Sleep(5 * election)
+		leader := c.leader(1)
+		term := leader.node.Leader(1).Term
+		dead.Store(uint64(leader.id))
+		leader.stop()
 		require.Equal(t, term+1, c.leader(1).node.Leader(1).Term)
-		require.EqualValues(t, 2, s.preVotes.Load()-before, "both followers must have campaigned")
+		require.GreaterOrEqual(t, requests.Load(), uint64(2), "both followers must have campaigned")
 	})
 }

@@ -40,7 +40,6 @@ type replica struct {
 	tieBreaker  tieBreaker
 	lag         *lagMonitor
 	transfer    transferState
-	quiescence  quiescence
 	firstCommit firstCommit
 	barriers    sharedBarriers
 	counters    counters
@@ -117,7 +116,6 @@ func openReplica(ctx context.Context, cfg Config, slot *groupSlot, id catalog.Re
 func (r *replica) setLeader(leader catalog.ReplicaID, term uint64) {
 	r.transfer.proposalsPaused.Store(false)
 	r.leader.set(leader, term)
-	r.quiescence.woken.Broadcast()
 	r.followers.setTerm(term)
 	if leader == r.id {
 		r.lag.reset(term, r.commitIndex())

@@ -50,7 +50,6 @@ func (n *Node) Read(ctx context.Context, group statemachine.GroupID, fn func(*st
 	if r == nil {
 		return unknownGroupError(group)
 	}
-	n.awaitHeartbeat(ctx, r)
 	timing := n.cfg.timing()
 	pause := time.NewTimer(0)
 	defer pause.Stop()

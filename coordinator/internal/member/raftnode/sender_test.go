@@ -195,36 +195,17 @@ func TestSender(t *testing.T) {
 
 // A proxy keeps the streams between the leader and a follower open, but forwards nothing.
 func TestSender_FollowerCatchesUpAfterStall(t *testing.T) {
-	// With the short timeout, the group quiesces again before the transport notices the stall.
-	const short = defaultElection / 20
-	for name, test := range map[string]struct {
-		election time.Duration
-		// How long the follower cannot dial the leader. Zero leaves its stream alone.
-		followerCutOff time.Duration
-	}{
-		"awake":                               {defaultElection, 0},
-		"quiesced":                            {short, 0},
-		"quiesced, follower reconnects later": {short, 9500 * time.Millisecond},
-	} {
-		simulate(t, name, func(t *testing.T) {
-			c, s := startTracked(t, withConfig(func(cfg *Config) { cfg.ElectionTimeout = test.election }))
-			leader := c.leader(1)
-			follower := c.other(leader)
-			leader.open(1)
-			time.Sleep(test.election)
-			c.awaitQuiesced(s, 1)
-			from := c.address(leader.id)
-			to := c.address(follower.id)
-			c.network.Stall(from, to)
-			if test.followerCutOff > 0 {
-				c.network.Partition(to, from)
-				time.AfterFunc(test.followerCutOff, c.network.HealAll)
-			}
-			stalled := time.Now()
-			leader.send(1)
-			require.Less(t, follower.lastIndex(), leader.lastIndex())
-			time.Sleep(10*time.Second - time.Since(stalled))
-			require.Equal(t, leader.lastIndex(), follower.lastIndex())
-		})
-	}
+	synctest.Test(t, func(t *testing.T) {
+		c := start(t, 3)
+		leader := c.leader(1)
+		follower := c.other(leader)
+		leader.open(1)
+		time.Sleep(election)
+		c.network.Stall(c.address(leader.id), c.address(follower.id))
+		stalled := time.Now()
+		leader.send(1)
+		require.Less(t, follower.lastIndex(), leader.lastIndex())
+		time.Sleep(10*time.Second - time.Since(stalled))
+		require.Equal(t, leader.lastIndex(), follower.lastIndex())
+	})
 }

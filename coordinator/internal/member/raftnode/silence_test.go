@@ -57,21 +57,15 @@ func TestSilentLeader_IsReplaced(t *testing.T) {
 	for name, test := range map[string]struct {
 		nodes     int
 		roundTrip time.Duration
-		quiesced  bool
 		request   func(*peer)
 	}{
-		"proposal":           {nodes: 3, request: propose},
-		"read":               {nodes: 3, request: read},
-		"quiesced, proposal": {nodes: 3, quiesced: true, request: propose},
-		"quiesced, read":     {nodes: 3, quiesced: true, request: read},
-		"five voters":        {nodes: 5, request: propose},
-		"30 ms":              {nodes: 3, roundTrip: 30 * time.Millisecond, request: propose},
+		"proposal":    {nodes: 3, request: propose},
+		"read":        {nodes: 3, request: read},
+		"five voters": {nodes: 5, request: propose},
+		"30 ms":       {nodes: 3, roundTrip: 30 * time.Millisecond, request: propose},
 	} {
 		simulate(t, name, func(t *testing.T) {
 			c := startAtDistance(t, test.nodes, test.roundTrip, withGroups(2))
-			if test.quiesced {
-				time.Sleep(25 * defaultElection)
-			}
 			follower := c.peers[3]
 			c.network.Isolate(c.address(1))
 			start := time.Now()
@@ -174,57 +168,9 @@ func TestSilentLeader_JitterIsNotSilent(t *testing.T) {
 				c.peers[2].send(1)
 				c.peers[3].read(1)
 			}
-			time.Sleep(25 * defaultElection) // a quiesced leader sends no heartbeats
-			c.peers[2].send(1)
 			c.requireSameLeader(before)
 		})
 	}
-}
-
-// The delay begins after the streams have measured the round trip. The request is made just before
-// the follower checks its groups, and ticks.
-func TestQuiesced_DelayedLeaderWakesFollower(t *testing.T) {
-	for name, request := range map[string]func(*peer){
-		"proposal": func(p *peer) { p.open(1) },
-		"read":     func(p *peer) { p.read(1) },
-	} {
-		simulate(t, name, func(t *testing.T) {
-			const delay = defaultElection / 25
-			start := time.Now()
-			c := startAtDistance(t, 3, 0)
-			before := c.peers[1].node.Leader(1)
-			for _, id := range c.members[1:] {
-				c.network.Delay(c.address(1), c.address(id), delay, delay)
-				c.network.Delay(c.address(id), c.address(1), delay, delay)
-			}
-			time.Sleep(40*defaultElection - time.Since(start) - time.Millisecond)
-			request(c.peers[2])
-			time.Sleep(defaultElection)
-			c.requireSameLeader(before)
-		})
-	}
-}
-
-// The leader answers pings, so only the followers' election timers can replace it.
-func TestQuiesced_ProposalReplacesLeaderThatAnswersPings(t *testing.T) {
-	simulate(t, "Raft messages lost", func(t *testing.T) {
-		var lose atomic.Bool
-		c := startAtDistance(t, 3, 0, withConfig(func(cfg *Config) {
-			first := cfg.Node == 1
-			cfg.Intercept = func(_, _ string, frame []byte, send func([]byte) error) error {
-				if first && lose.Load() && raftwire.Type(frame[0]) != raftwire.TypePing {
-					return nil
-				}
-				return send(frame)
-			}
-		}))
-		time.Sleep(30 * defaultElection)
-		lose.Store(true)
-		follower := c.peers[2]
-		follower.node.Propose(1, follower.encode(1), defaultElection, func(error) {})
-		time.Sleep(15 * defaultElection)
-		require.Greater(t, follower.node.Leader(1).Leader, statemachine.NodeID(1))
-	})
 }
 
 // pauseLeader holds the messages from and to node 1 for d, while node 2 has a request.

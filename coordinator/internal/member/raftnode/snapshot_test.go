@@ -266,9 +266,7 @@ func TestSnapshot_SlowInstallation(t *testing.T) {
 		{"burst after a pause", 3 * catchUpIdleElections * election, time.Millisecond},
 	} {
 		simulate(t, test.name, func(t *testing.T) {
-			// Dragonboat holds a mutex during the installation, and needs it to quiesce. A follower that
-			// gets only heartbeats for that long would wait for the mutex, which stops the bubble's clock.
-			c := startSlow(t, shortLog(), withConfig(func(cfg *Config) { cfg.neverQuiesce = true }))
+			c := startSlow(t, shortLog())
 			var stalled atomic.Bool
 			c.slow.storeFS = pebbletest.Inject(pebbleFS(), func(op errorfs.Op) error {
 				for pebbletest.CreatesTable(op) && c.transfers.Load() > 0 && stalled.Load() {

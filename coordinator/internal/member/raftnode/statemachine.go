@@ -399,16 +399,6 @@ func (s *stateMachine) view(fn func(*statemachine.Machine)) error {
 	return nil
 }
 
-// inUse reports whether the group has keys in use, or is applying entries. It does not wait
-// for mu, because a stalled group must not block the transport or groupWatcher.
-func (s *stateMachine) inUse() bool {
-	if !s.mu.TryRLock() {
-		return true
-	}
-	defer s.mu.RUnlock()
-	return s.failure.err() != nil || s.machine.Stats().Keys > 0
-}
-
 // storedState is the copy of one state machine in the store.
 type storedState struct {
 	bootstrap statemachine.Bootstrap

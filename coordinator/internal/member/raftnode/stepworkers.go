@@ -12,7 +12,7 @@ const maxSilentChecks = 60
 
 // stepWorkerMonitor notices that a step worker has ended with a bare panic. Dragonboat recovers
 // from one and tells nobody; see newEngineFS. A worker that has a replica calls SaveRaftState five
-// times a second, even while its groups are quiesced.
+// times a second, even while its groups are idle.
 type stepWorkerMonitor struct {
 	workers []stepWorker // indexed by Dragonboat's worker ID - 1
 	// otherCalls counts the other running calls of the log store. A worker may be waiting for one of

@@ -168,7 +168,7 @@ func (tr *transferrer) transferLeadership(ctx context.Context, r *replica, rotat
 			t.setTarget(target)
 			chosen = time.Now()
 		default:
-			tr.engine.wake(r) // sends the heartbeat that carries TimeoutNow
+			tr.engine.sendHeartbeats(r) // they carry TimeoutNow
 		}
 		return time.Since(start) >= tr.timing.election+t.roundTrip+t.slack
 	})
@@ -234,7 +234,7 @@ func (tr *transferrer) findCandidates(ctx context.Context, r *replica, t *transf
 			candidates = ready
 			return true
 		}
-		tr.engine.wake(r) // sends heartbeats now, even if the group is quiesced
+		tr.engine.sendHeartbeats(r)
 		return responded+len(pending) < needed || elapsed >= quorumTicks*tick+t.roundTrip+t.slack
 	})
 	return candidates, quorumTime

@@ -42,10 +42,6 @@ func TestStepDown_AvoidsUnsuitablePeer(t *testing.T) {
 		"stopped":     func(_ *cluster, p *peer) { p.stop() },
 		"black-holed": func(c *cluster, p *peer) { c.network.Isolate(c.address(p.id)) },
 		"resigned":    func(_ *cluster, p *peer) { p.resign() },
-		"black-holed while quiesced": func(c *cluster, p *peer) {
-			time.Sleep(25 * election)
-			c.network.Isolate(c.address(p.id))
-		},
 	} {
 		simulate(t, name, func(t *testing.T) {
 			c := startLedBy1(t, 5, withGroups(4))

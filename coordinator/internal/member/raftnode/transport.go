@@ -136,7 +136,7 @@ func (c *connection) SendMessageBatch(batch raftpb.MessageBatch) error {
 }
 
 // Close implements raftio.IConnection. Dragonboat calls it after a minute without traffic. The
-// stream stays open, so that the message that wakes a quiesced group needs no dial.
+// stream stays open, so that an election needs no dial; see senders.maintain.
 func (c *connection) Close() { c.stop() }
 
 // maxBuffer is the size of the largest buffer that is kept for reuse.
@@ -221,8 +221,6 @@ func (i *inbound) dispatch(from transport.Identity, frame []byte) error {
 		return incomingSide(mr, from, payload, mr.learnCommit) // SAFETY
 	case raftwire.TypeHeartbeat:
 		return incomingSide(mr, from, payload, mr.receiveExtraHeartbeat)
-	case raftwire.TypeDiscovery:
-		return incomingSide(mr, from, payload, mr.receiveDiscovery)
 	case raftwire.TypeConflict:
 		return incomingSide(mr, from, payload, mr.receiveConflict)
 	}

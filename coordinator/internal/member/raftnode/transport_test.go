@@ -18,7 +18,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/leadership/failover"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
@@ -178,22 +177,6 @@ func TestInbound_Messages(t *testing.T) {
 		require.Equal(t, []raftpb.Message{heartbeat(), heartbeat()}, c.batches[0].Requests)
 	})
 
-	t.Run("drops Quiesce while the group is in use", func(t *testing.T) {
-		c := newTestInbound()
-		quiesce := heartbeat()
-		quiesce.Type = raftpb.Quiesce
-		receive := func() []raftpb.Message {
-			require.NoError(t, c.receiveMessages(node2, frameOf(t, heartbeat(), quiesce, heartbeat())))
-			return c.batches[len(c.batches)-1].Requests
-		}
-		require.Equal(t, []raftpb.Message{heartbeat(), quiesce, heartbeat()}, receive())
-		m := c.rules.groups.get(2).machine.machine
-		m.Apply(1, statemachine.Batch{Commands: []statemachine.Command{protocol.MemberSession(testOwner, 3)}})
-		require.Len(t, receive(), 3, "an idle session does not count")
-		m.Apply(2, statemachine.Batch{Session: 1, Owner: testOwner, Number: 1, Commands: acquires(1, 1)})
-		require.Equal(t, []raftpb.Message{heartbeat(), heartbeat()}, receive())
-	})
-
 	t.Run("rejects local message types", func(t *testing.T) {
 		for kind := raftpb.LocalTick; kind <= raftpb.LogQuery+2; kind++ {
 			c := newTestInbound()
@@ -279,7 +262,6 @@ func FuzzInbound(f *testing.F) {
 	f.Add(sideFrameOf(raftwire.Suspicion{Route: routeFrom2, Leader: 3, Term: 5}))
 	f.Add(sideFrameOf(raftwire.Commit{Route: routeFrom2, Term: 5, Index: 9, EntryTerm: 4}))
 	f.Add(sideFrameOf(raftwire.Heartbeat{Route: routeFrom2, Term: 5}))
-	f.Add(sideFrameOf(raftwire.Discovery{Route: routeFrom2}))
 	f.Add(sideFrameOf(raftwire.Conflict{Route: routeFrom2, Confirmed: true}))
 	chunk, err := (&raftpb.Chunk{ShardID: 1, ReplicaID: 1, From: 2, Index: 7, Data: []byte("data")}).Marshal()
 	require.NoError(f, err)

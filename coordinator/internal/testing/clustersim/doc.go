@@ -11,9 +11,7 @@
 // and the faults of each round. Each process also gets one of two adjacent protocol versions.
 //
 // The run is a series of rounds. In a round, every process runs the workers of
-// package workload and a probe, which is one lease and one waiting call. A round that finds
-// the workers stopped may start nothing, so that its faults reach quiesced groups. Any other
-// round also starts:
+// package workload and a probe, which is one lease and one waiting call. A round also starts:
 //
 //   - a Watch in every process, and in a client that does nothing else;
 //   - a few scenarios, which are short sequences of calls whose results are known exactly;
@@ -65,11 +63,9 @@
 //
 // After some rounds the workers stop. Every scenario must then end, every key must become
 // free, and the replicas of each group must be spread over the zones and reach the same state. Groups with
-// the same voters must have the same leader. The cluster may then stay idle. Its groups must
-// quiesce, unless a dead process or a minimum hold keeps a key in use.
-// A quiesced leader may then be isolated, which it and the others must notice.
+// the same voters must have the same leader.
 //
-// The cluster may instead lose acknowledged state: all disks are wiped, or a restored copy and a
+// The cluster may then lose acknowledged state: all disks are wiped, or a restored copy and a
 // stale member form a quorum. Leases from before such a loss may overlap later ones, but tokens must
 // still rise, and a member with a conflicting log must be repaired. See loss_test.go.
 //

@@ -342,7 +342,7 @@ func (r *run) silenceGroup(*node) effect {
 func (r *run) loseMessageType(n *node) effect {
 	lost := workload.Pick(r.rng,
 		raftpb.Replicate, raftpb.ReplicateResp, raftpb.Heartbeat, raftpb.HeartbeatResp, raftpb.Propose, raftpb.ReadIndex,
-		raftpb.RequestPreVoteResp, raftpb.RequestVoteResp, raftpb.TimeoutNow, raftpb.Quiesce)
+		raftpb.RequestPreVoteResp, raftpb.RequestVoteResp, raftpb.TimeoutNow)
 	r.logf("  %v", lost)
 	r.network.Lose(func(m raftpb.Message) bool {
 		return m.Type == lost && (testcluster.NodeOf(m.From) == n.id || testcluster.NodeOf(m.To) == n.id)

@@ -15,7 +15,6 @@ import (
 	"github.com/lni/goutils/random"
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
@@ -130,9 +129,6 @@ func (r *run) runRounds() {
 			r.logf("fault %d, loss of acknowledged state", planned.loss)
 			r.loseData()
 		}
-		if !r.busy() && !last && r.rng.IntN(2) == 0 {
-			r.idle()
-		}
 	}
 }
 
@@ -151,26 +147,18 @@ func (r *run) bootstrap() {
 
 // round injects faults, heals them and checks that the cluster works again.
 func (r *run) round(planned plannedRound) {
-	// A quiet round starts no probes or workers. Any lock call wakes its group, so the faults
-	// would otherwise never reach a quiesced group.
-	quiet := !r.busy() && r.rng.IntN(2) == 0
-	var probes []*probe
-	var watches *watches
-	var policy policyChange
-	if !quiet {
-		policy = r.changePolicy()
-		probes = r.startProbes()
-		watches = r.startWatches()
-		defer watches.stop()
-		stopFaultyClient := r.startFaultyClient()
-		defer stopFaultyClient()
-		r.startScenarios()
-		r.startEviction()
-		for _, n := range r.nodes() {
-			r.startWorkers(n.process)
-		}
-		time.Sleep(r.upTo(r.TTL))
+	policy := r.changePolicy()
+	probes := r.startProbes()
+	watches := r.startWatches()
+	defer watches.stop()
+	stopFaultyClient := r.startFaultyClient()
+	defer stopFaultyClient()
+	r.startScenarios()
+	r.startEviction()
+	for _, n := range r.nodes() {
+		r.startWorkers(n.process)
 	}
+	time.Sleep(r.upTo(r.TTL))
 	r.takeBackups()
 
 	soleMember := len(r.members) == 1
@@ -206,93 +194,12 @@ func (r *run) round(planned plannedRound) {
 	r.checkProgress()
 	r.checkWatches(watches, r.nodes())
 	r.checkProbes(probes, unaffected)
-	if !quiet {
-		r.checkPolicy(policy)
-	}
+	r.checkPolicy(policy)
 	for _, n := range r.leaving {
 		r.checkRemoved(n)
 		r.close(n)
 	}
 	r.leaving = nil
-}
-
-// idle makes no calls for long enough that the groups can quiesce. They must then be silent,
-// unless a key is still in use. That key needs a live leader to end its lease or its delay,
-// and a quiesced group would not notice the death of its leader.
-func (r *run) idle() {
-	const quiesceElections = 25 // Dragonboat needs 20
-	keyInUse := r.rng.IntN(2) == 0
-	if keyInUse {
-		r.abandonKey()
-	}
-	r.logf("idle")
-	if !keyInUse {
-		time.Sleep(r.upTo(10 * r.TTL))
-	}
-	activity := r.raftActivity()
-	time.Sleep(quiesceElections * r.ElectionTimeout)
-	frames := r.network.RaftFrames()
-	time.Sleep(r.ElectionTimeout / 2)
-	quiesced := r.network.RaftFrames() == frames
-	switch {
-	case len(r.members) == 1:
-	case keyInUse:
-		require.False(r.t, quiesced, "all groups have quiesced although a key is in use")
-	case r.raftActivity() == activity: // leader balancing and a slow member's probes wake a group
-		require.True(r.t, quiesced, "a group without keys or new entries has not quiesced")
-		r.reached.add("all groups quiesced", 1)
-		if r.rng.IntN(2) == 0 {
-			r.isolateQuiescedLeader()
-		}
-	}
-}
-
-// isolateQuiescedLeader checks that both sides notice the isolation of a leader, although its
-// group sends no heartbeats. The faults of a quiet round would rarely choose this case.
-func (r *run) isolateQuiescedLeader() {
-	leads := func(n *node) bool {
-		return slices.ContainsFunc(n.process.Coordinator.Status().Groups, func(g coordinator.GroupStatus) bool {
-			return g.Hosted && g.Leader == n.id
-		})
-	}
-	i := slices.IndexFunc(r.members, leads)
-	require.NotEqual(r.t, -1, i, "the quiesced groups have no leader")
-	leader := r.members[i]
-	r.logf("isolate the quiesced leader %v", leader)
-	r.network.Isolate(leader.address)
-	r.checkNotReady(leader)
-	r.checkAcquires(workload.Pick(r.rng, without(r.nodes(), leader)...))
-	r.heal()
-	r.checkProgress()
-	r.reached.add("quiesced leaders isolated", 1)
-}
-
-// raftActivity returns a number that grows whenever a replica applies an entry or enters a
-// new term.
-func (r *run) raftActivity() (sum uint64) {
-	for _, n := range r.members {
-		for _, g := range n.process.Coordinator.Status().Groups {
-			sum += g.AppliedIndex + g.Term
-		}
-	}
-	return sum
-}
-
-// abandonKey leaves a key in use for the longest TTL, with no process that renews it. The key
-// has either the lease of a dead process or a minimum hold.
-func (r *run) abandonKey() {
-	n := workload.Pick(r.rng, r.clients...)
-	key := r.pickFreeKeys(n)[0] + "/abandoned"
-	if r.rng.IntN(2) == 0 {
-		r.logf("leave a minimum hold")
-		lease := r.acquire(n.process, key, coordinator.WithMinHold(r.maxTTL()))
-		require.NoError(r.t, lease.Release(r.ctx))
-		return
-	}
-	r.logf("leave the lease of a dead process")
-	r.acquire(n.process, key, coordinator.WithTTL(r.maxTTL()))
-	r.crash(n, afterKill)
-	r.start(n)
 }
 
 // busy reports whether workers are running.

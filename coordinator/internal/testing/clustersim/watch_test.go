@@ -70,11 +70,7 @@ func holderToken(set coordinator.KeyInfo) token.Token {
 }
 
 // changeWatchedKey makes the admin acquire the key as soon as it can, and hold it until w.stop.
-// w is nil in a quiet round.
 func (r *run) changeWatchedKey(w *watches) {
-	if w == nil {
-		return
-	}
 	admin := r.admin.process.Coordinator
 	w.wg.Go(func() {
 		lease, err := admin.Acquire(w.ctx, w.key) // if it fails, the watches must see a free key
@@ -87,11 +83,8 @@ func (r *run) changeWatchedKey(w *watches) {
 }
 
 // checkWatches checks that the watches of the extra client and of some nodes catch up with
-// Inspect. It skips nodes that have restarted. w is nil in a quiet round.
+// Inspect. It skips nodes that have restarted.
 func (r *run) checkWatches(w *watches, nodes []*node) {
-	if w == nil {
-		return
-	}
 	processes := []*process{w.extra}
 	for _, n := range nodes {
 		if w.seen[n.process] != nil {

@@ -121,25 +121,6 @@ func (c *cluster) addProxies() {
 	}
 }
 
-// waitQuiesced waits until the proxies forward only the transport's heartbeats for an election
-// timeout. It does not count the traffic of the ignored nodes.
-func (c *cluster) waitQuiesced(ignored ...nodeID) {
-	c.t.Helper()
-	traffic := func() (total int64) {
-		for l, p := range c.proxies {
-			if !slices.Contains(ignored, l.from) && !slices.Contains(ignored, l.to) {
-				total += p.messages.Load()
-			}
-		}
-		return total
-	}
-	testutil.Poll(c.t, "all groups to quiesce", func() bool {
-		before := traffic()
-		time.Sleep(c.config.ElectionTimeout)
-		return traffic() == before
-	})
-}
-
 // all returns the IDs of the members and clients.
 func (c *cluster) all() []nodeID { return slices.Concat(c.ids, c.clients) }
 

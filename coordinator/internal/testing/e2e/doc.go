@@ -31,7 +31,7 @@
 //
 // TestMembership grows a cluster, replaces its members and shrinks it, and logs the
 // longest pause in grants during each change. The nightly tier repeats this with
-// crashes, quiesced groups, snapshots and old disks:
+// crashes, snapshots and old disks:
 //
 //	PALISADE_TEST=nightly go test ./coordinator/internal/testing/e2e -v -run TestMembership
 //

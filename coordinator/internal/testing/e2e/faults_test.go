@@ -49,7 +49,6 @@ var processFaults = []faultKind{
 	{name: "kill one member", inject: (*nemesis).killOne, restarts: true},
 	{name: "kill all members", inject: (*nemesis).killAll, restarts: true},
 	{name: "kill leader", inject: (*nemesis).killLeader, needsHealthy: true, restarts: true, killsLeader: true},
-	{name: "kill quiesced leader", inject: (*nemesis).killQuiescedLeader, needsHealthy: true, restarts: true, killsLeader: true},
 	{name: "kill during startup", inject: (*nemesis).killDuringStartup, restarts: true},
 	{name: "kill during shutdown", inject: (*nemesis).killDuringShutdown, restarts: true},
 	{name: "pause shorter than TTL", inject: (*nemesis).pauseShort},
@@ -182,17 +181,6 @@ func (n *nemesis) killLeader() fault {
 			return n.termSum() >= want
 		})
 	}
-	return f
-}
-
-// killQuiescedLeader kills a leader while all groups are quiesced. The groups
-// must hold elections even though no request wakes them.
-func (n *nemesis) killQuiescedLeader() fault {
-	n.checkLiveness() // leaves the workers idle
-	n.waitQuiesced()
-	f := n.killLeader()
-	f.verify()
-	n.resumeWorkers()
 	return f
 }
 

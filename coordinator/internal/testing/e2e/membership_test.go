@@ -29,7 +29,7 @@ import (
 )
 
 // A long election timeout separates the pauses that timeouts cause from those of a busy machine.
-var electionFlag = flag.Duration("election", member.DefaultElectionTimeout, "election timeout in TestMembership, except with kills or quiesced groups")
+var electionFlag = flag.Duration("election", member.DefaultElectionTimeout, "election timeout in TestMembership, except with kills")
 
 // A cluster grows from 1 to 3 members, replaces each of them, grows to 5 and shrinks to 3.
 // Every process runs workers and holds a lease in every group for as long as it lives,
@@ -38,7 +38,6 @@ func TestMembership(t *testing.T) {
 	integration(t)
 	for i, v := range []variant{
 		{name: "planned"},
-		{name: "quiesced", quiesced: true},
 		{name: "snapshot", snapshot: true},
 		{name: "old disk", oldDisk: true},
 		{name: "kill leader before", crash: true},
@@ -61,7 +60,6 @@ func TestMembership(t *testing.T) {
 // variant selects the conditions of TestMembership.
 type variant struct {
 	name     string
-	quiesced bool // changes start in quiesced groups, so locks are taken only between them
 	snapshot bool // new replicas need a snapshot
 	oldDisk  bool // a second process starts with each replaced directory
 
@@ -92,9 +90,6 @@ func newScenario(t *testing.T, v variant, replicas int) *scenario {
 	switch {
 	case v.oldDisk:
 		s.onStep = func(Step, func()) {} // see replace
-	case v.quiesced:
-		c.config.ElectionTimeout = 400 * time.Millisecond
-		c.addProxies()
 	case v.snapshot:
 		c.config.SnapshotEntries = 32
 	case v.crash:
@@ -139,9 +134,8 @@ func (s *scenario) launch(ids ...nodeID) {
 		if s.start(id); s.running[id] == nil {
 			continue
 		}
-		if s.startWorkers(id); !s.quiesced {
-			s.running[id].call("HoldInEveryGroup", nil, nil)
-		}
+		s.startWorkers(id)
+		s.running[id].call("HoldInEveryGroup", nil, nil)
 	}
 }
 
@@ -199,10 +193,7 @@ func (s *scenario) replace(id nodeID, returnAt catalog.Action) {
 
 // phase changes the members that prepare returns, and then checks the leases and the history.
 func (s *scenario) phase(name string, op catalog.Op, prepare func() []nodeID) {
-	probing, single := maps.Clone(s.running), len(s.ids) == 1
-	if s.quiesced {
-		clear(probing)
-	}
+	probing := maps.Clone(s.running)
 	if testutil.Race { // limits the load
 		maps.DeleteFunc(probing, func(id nodeID, _ *process) bool { return id != s.clients[0] })
 	}
@@ -213,16 +204,10 @@ func (s *scenario) phase(name string, op catalog.Op, prepare func() []nodeID) {
 		s.launch(s.subjects...)
 	}
 	s.waitForWrites(s.subjects...)
-	if s.quiesced {
-		s.quiesce(op, single)
-	}
 
 	start := time.Now()
 	s.reconcile(op)
 	took := time.Since(start).Round(time.Millisecond)
-	if s.quiesced {
-		s.resumeWorkers()
-	}
 	s.waitForWrites(slices.Collect(maps.Keys(s.running))...)
 	s.checkLeases()
 	for _, id := range s.subjects {
@@ -240,25 +225,11 @@ func (s *scenario) phase(name string, op catalog.Op, prepare func() []nodeID) {
 			longest[i] = max(longest[i], d.Round(time.Millisecond))
 		}
 	}
-	if s.logf("%s took %v", name, took); !s.quiesced {
-		s.logf("%s: longest pause in grants by group %v, election timeout %v", name, longest, s.config.ElectionTimeout)
-	}
+	s.logf("%s took %v", name, took)
+	s.logf("%s: longest pause in grants by group %v, election timeout %v", name, longest, s.config.ElectionTimeout)
 	s.finishChange()
 	s.nextRound()
 	s.checkRound(s.round - 1)
-}
-
-// quiesce pauses the workers and waits until the groups have quiesced.
-func (s *scenario) quiesce(op catalog.Op, single bool) {
-	s.checkLiveness()
-	if single { // sends no heartbeats in either state
-		time.Sleep(25 * s.config.ElectionTimeout)
-	}
-	if op == catalog.OpRemove {
-		s.waitQuiesced()
-	} else {
-		s.waitQuiesced(s.subjects...) // they poll the members until they are admitted
-	}
 }
 
 func (s *scenario) checkLeases() {

@@ -38,9 +38,6 @@ const (
 	downstream
 )
 
-// heartbeatBytes is the size of a TLS record that holds an empty frame.
-const heartbeatBytes = 22 + 9
-
 // proxy is a TCP proxy that injects faults.
 type proxy struct {
 	listener net.Listener
@@ -48,7 +45,6 @@ type proxy struct {
 	wg       sync.WaitGroup
 
 	forwarded atomic.Int64 // bytes
-	messages  atomic.Int64 // forwarded chunks that are larger than a heartbeat
 	affected  atomic.Int64 // chunks and connections that a fault has hit
 
 	mu      sync.Mutex
@@ -176,9 +172,6 @@ func (p *proxy) pipe(c *proxyConn, direction int, dst, src net.Conn) {
 		}
 		if act == forward && !c.abandoned.Load() {
 			p.forwarded.Add(int64(n))
-			if n > heartbeatBytes {
-				p.messages.Add(1)
-			}
 			if _, err := dst.Write(buf[:n]); err != nil {
 				return
 			}

@@ -23,7 +23,6 @@ func TestReplace_ManyGroups(t *testing.T) {
 	testutil.Nightly(t)
 	const (
 		leasesPerHolder = 20
-		quiesceTime     = 30 * member.DefaultElectionTimeout
 		replaceTimeout  = 10 * time.Minute
 	)
 	for _, percent := range []int{100, 13} {
@@ -43,7 +42,6 @@ func TestReplace_ManyGroups(t *testing.T) {
 			for _, id := range holders {
 				c.running[id].call("HoldMany", leasesPerHolder, nil)
 			}
-			time.Sleep(quiesceTime)
 			for _, p := range c.running {
 				limit(p.cmd)
 			}

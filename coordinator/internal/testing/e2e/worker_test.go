@@ -177,7 +177,6 @@ func (n *Node) SwitchRound(round int, _ *Empty) error {
 // AcquireInEveryGroup makes each worker acquire and release a key in every
 // group. Workers then wait for ResumeWorkers, so as not to delay slower ones.
 func (n *Node) AcquireInEveryGroup(Empty, *Empty) error {
-	defer n.pool.journal.stopWatches() // a watched group does not quiesce
 	pause := n.pool.newPause()
 	return n.pool.run(n.pool.workers, func(w *worker, reply func(error)) {
 		for _, key := range workload.Shuffled(w.Rand, w.journal.keys) {

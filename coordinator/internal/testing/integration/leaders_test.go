@@ -60,14 +60,11 @@ func TestLeaders_SharedByReplicaSet(t *testing.T) {
 		require.Equal(t, []uint64{2, 2, 2, 2}, terms)
 	})
 
-	runInBubble(t, "split and quiesced", func(t *testing.T) {
+	runInBubble(t, "split", func(t *testing.T) {
 		c := start(t)
 		for group, to := range map[int]int{1: 2, 2: 3, 3: 3} {
 			require.NoError(t, c.MoveLeader(harness.Context(t), c.KeyIn(group, "key"), to))
 		}
-		require.EqualValues(t, 3, waitSharedLeader(t, c.Node(1), 0))
-		time.Sleep(2 * balancingTime) // until the groups have quiesced
-		require.NoError(t, c.MoveLeader(harness.Context(t), c.KeyIn(1, "key"), 1))
 		require.EqualValues(t, 3, waitSharedLeader(t, c.Node(1), 0))
 		requireNoElection(t, c.Node(1))
 	})

@@ -22,7 +22,7 @@
 //
 // Raft is not simulated. Each group has a single log, and proposals can be
 // dropped, duplicated, delayed or reordered on their way to it. ReadIndex
-// succeeds only on the current leader. Groups never quiesce.
+// succeeds only on the current leader.
 //
 // A process that gets no response switches to a random member, whether or not that
 // member is healthy. Safety must not depend on the choices of package router.

@@ -8,7 +8,6 @@ import (
 	"net"
 	"slices"
 	"sync"
-	"sync/atomic"
 
 	"github.com/lni/dragonboat/v4/raftpb"
 
@@ -23,8 +22,6 @@ import (
 type Network struct {
 	*memnet.Network // nil if the processes use TCP
 	Monitor         *Monitor
-
-	raftFrames atomic.Uint64
 
 	mu    sync.Mutex
 	rng   *rand.Rand
@@ -48,9 +45,6 @@ func NewNetwork(seed uint64, report func(violation string)) *Network {
 		lossy:   map[link]LossRates{},
 	}
 }
-
-// RaftFrames returns the number of frames of Raft messages and snapshots sent so far.
-func (n *Network) RaftFrames() uint64 { return n.raftFrames.Load() }
 
 // Lose drops the Raft messages for which lost returns true.
 func (n *Network) Lose(lost func(raftpb.Message) bool) {
@@ -85,7 +79,6 @@ func (n *Network) copies(l link) int {
 // interceptRaft implements hooks.Env.InterceptRaft.
 func (p *Process) interceptRaft(address, service string, frame []byte, send func([]byte) error) error {
 	n := p.Node.network
-	n.raftFrames.Add(1)
 	l := link{from: p.Address, to: address}
 	switch {
 	case p.killed.Load():
@@ -123,8 +116,6 @@ func (n *Network) inspect(frame []byte) []byte {
 		return inspectSide(n, payload, n.Monitor.observeCommit)
 	case raftwire.TypeHeartbeat:
 		return inspectSide(n, payload, n.Monitor.observeHeartbeat)
-	case raftwire.TypeDiscovery:
-		return inspectSide(n, payload, func(uint64, raftwire.Discovery) {})
 	case raftwire.TypeConflict:
 		return inspectSide(n, payload, n.Monitor.observeConflict)
 	}
@@ -145,14 +136,11 @@ func inspectSide[M raftwire.Routed](n *Network, payload []byte, observe func(dep
 }
 
 // asRaftMessage returns a message with the route of a side message. Its type is the one that the
-// recipient passes to Dragonboat, for heartbeats and leader discovery, and otherwise NoOP.
+// recipient passes to Dragonboat, for heartbeats, and otherwise NoOP.
 func asRaftMessage(side raftwire.Routed) raftpb.Message {
 	route := side.Routing()
 	m := raftpb.Message{Type: raftpb.NoOP, ShardID: uint64(route.Group), From: uint64(route.From), To: uint64(route.To)}
-	switch side := side.(type) {
-	case raftwire.Discovery:
-		m.Type = raftpb.ReadIndex
-	case raftwire.Heartbeat:
+	if side, ok := side.(raftwire.Heartbeat); ok {
 		m.Type = raftpb.Heartbeat
 		m.Term = side.Term
 		if side.Response {

@@ -28,7 +28,6 @@ const (
 	TypeSuspicion
 	TypeCommit
 	TypeHeartbeat
-	TypeDiscovery
 	TypeConflict
 )
 
@@ -114,11 +113,6 @@ type Heartbeat struct {
 	Response bool   `cbor:"3,keyasint,omitempty"`
 }
 
-// Discovery asks for heartbeats from the group's leader, even if the group is quiesced.
-type Discovery struct {
-	Route `cbor:"1,keyasint"`
-}
-
 // Conflict reports that the recipient's log contradicts entries that the sender has committed. If
 // Confirmed is set, it answers such a report: the sender's group has committed another entry since.
 type Conflict struct {
@@ -137,9 +131,6 @@ func (Commit) Type() Type { return TypeCommit }
 
 // Type implements Message.
 func (Heartbeat) Type() Type { return TypeHeartbeat }
-
-// Type implements Message.
-func (Discovery) Type() Type { return TypeDiscovery }
 
 // Type implements Message.
 func (Conflict) Type() Type { return TypeConflict }

@@ -1,0 +1,102 @@
+package raftnode
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
+)
+
+// groupWatch is what groupWatcher remembers about one group.
+type groupWatch struct {
+	leaderless int           // consecutive checks without a known leader
+	lags       []catalog.Lag // at the last check
+}
+
+// shouldAnnounceCommit reports whether to announce the commit index; see commit.go.
+func (w *groupWatch) shouldAnnounceCommit(hasLeader bool) bool {
+	if hasLeader {
+		w.leaderless = 0
+		return false
+	}
+	w.leaderless++
+	return w.leaderless >= announceCommitAfter
+}
+
+// groupWatcher prompts the groups that would otherwise make no progress. It finds lagging
+// replicas, sends heartbeats to learners, announces commit indexes, resolves conflicts and keeps the
+// streams to peers open.
+type groupWatcher struct {
+	groups   groupTable
+	engine   *engine
+	health   *health
+	writes   *writeMonitor
+	election time.Duration
+	senders  *senders
+	// catchUpSenders have streams only while a follower catches up.
+	catchUpSenders *senders
+}
+
+// run checks all groups once per election timeout until ctx ends. It never blocks on a
+// group, so a stuck group delays no other.
+func (w *groupWatcher) run(ctx context.Context) {
+	ticker := time.NewTicker(w.election)
+	defer ticker.Stop()
+	watches := make([]groupWatch, len(w.groups))
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		}
+		w.senders.maintain(w.groups.peers())
+		w.catchUpSenders.stopUnused()
+		w.sendLearnerHeartbeats()
+		announcements := outbox[raftwire.Commit]{}
+		conflicts := outbox[raftwire.Conflict]{}
+		for r := range w.groups.replicas {
+			w.reportConflicts(r, conflicts)
+			w.confirmConflicts(r)
+			watch := &watches[r.group-1]
+			w.checkLag(r, watch)
+			leader, _ := r.leader.get()
+			if watch.shouldAnnounceCommit(leader.Leader != 0) {
+				w.announceCommit(r, announcements)
+			}
+		}
+		announcements.send(w.senders)
+		conflicts.send(w.senders)
+	}
+}
+
+// checkLag announces a change in r's lags.
+func (w *groupWatcher) checkLag(r *replica, watch *groupWatch) {
+	lags := r.checkLag(w.writes.oldestRunning())
+	if !slices.Equal(lags, watch.lags) {
+		watch.lags = lags
+		r.machine.onChange()
+	}
+}
+
+// sendLearnerHeartbeats sends the heartbeats that Dragonboat omits. It does not block.
+//
+// While a read is pending, a leader sends heartbeats only to voters. It resends lost entries
+// to a replica only after a response from it. Under continuous reads, a learner that has
+// missed an entry would therefore never catch up.
+func (w *groupWatcher) sendLearnerHeartbeats() {
+	out := outbox[raftwire.Heartbeat]{}
+	for r := range w.groups.replicas {
+		term := r.readHeartbeatTerm.Swap(0)
+		if term == 0 {
+			continue
+		}
+		for _, peer := range r.layout().Replicas {
+			if peer.ID.Node() != r.id.Node() && !peer.Voter && !peer.Leaving && !w.health.unreachable(peer.ID) {
+				out.add(peer.ID.Node(), raftwire.Heartbeat{Route: r.routeTo(peer.ID), Term: term})
+			}
+		}
+	}
+	out.send(w.senders)
+}
