@@ -10,6 +10,8 @@ import (
 	"net/http"
 	"os"
 	"os/signal"
+	"slices"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -25,6 +27,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/metrics"
 	"github.com/palisade-go/palisade/coordinator/tracing"
 	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/httpfence"
 	"github.com/palisade-go/palisade/token/sqlfence"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -854,5 +857,28 @@ func ExampleWithEndDelay() {
 		if err != nil {
 			log.Fatal(err)
 		}
+	}
+}
+
+// An HTTP guard can ask the cluster whether a token is real, before it lets the token raise a fence.
+func ExampleCoordinator_Inspect_verifyToken() {
+	var locks *coordinator.Coordinator // from member.Open or Connect
+
+	var cfg httpfence.Config
+	cfg.Verify = func(ctx context.Context, w token.Write) error {
+		key := strings.TrimPrefix(w.Resource, "/documents/")
+		info, err := locks.Inspect(ctx, key)
+		if err != nil {
+			return err
+		}
+		// A waiter can receive the key from its own process before the cluster knows of that.
+		requests := info.Waiters
+		for _, holder := range info.Holders {
+			requests = append(requests, holder.Request)
+		}
+		if !slices.ContainsFunc(requests, func(r coordinator.Request) bool { return r.Token == w.Token }) {
+			return fmt.Errorf("%w: no lease on %q has token %s", token.ErrInvalid, key, w.Token)
+		}
+		return nil
 	}
 }

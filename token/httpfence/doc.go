@@ -1,9 +1,8 @@
 // Package httpfence checks fencing tokens on HTTP requests.
 //
-// [Guard] is middleware for your own service. [Gateway] is a reverse proxy for a
-// service that you cannot modify. [Transport] adds a lease's token to a client's
-// requests. A Guard keeps its state in a [Store], usually the durable one in
-// package diskstore.
+// [Guard] is middleware for your service. [Transport] adds a lease's token to a
+// client's requests. A Guard keeps its state in a [Store], usually the durable one
+// in package diskstore.
 //
 // # Headers
 //
@@ -81,6 +80,7 @@
 // is too high locks out all holders until [Guard.ResetFence] is called.
 //
 // Stale writes can succeed if a resource has two guards or two names (see
-// [ByPath]), if requests can bypass the guard, or if the store is lost. Behind a
-// Gateway, a request that timed out may still complete after the next holder's.
+// [ByPath]), if requests can bypass the guard, or if the store is lost. If a
+// handler calls another service, a call that timed out may still complete after
+// the next holder's.
 package httpfence

@@ -8,7 +8,6 @@ import (
 	"log"
 	"net/http"
 	"net/http/httptest"
-	"net/url"
 	"strings"
 
 	"github.com/palisade-go/palisade/token"
@@ -80,49 +79,6 @@ func Example() {
 	// token 34, replayed false: one;two;
 	// stale: 33 after 34
 	// token 34, replayed true: one;two;
-}
-
-// A gateway protects a service that does not check tokens.
-func ExampleNewGateway() {
-	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		fmt.Fprint(w, r.Method, " ", r.URL.Path)
-	}))
-	defer service.Close()
-	target, err := url.Parse(service.URL)
-	if err != nil {
-		log.Fatal(err)
-	}
-	store, err := httpfence.NewMemoryStore(httpfence.MemoryConfig{}) // use diskstore in production
-	if err != nil {
-		log.Fatal(err)
-	}
-	resource, err := httpfence.ByPath("/documents/")
-	if err != nil {
-		log.Fatal(err)
-	}
-	guard, err := httpfence.New(store, httpfence.Config{Resource: resource})
-	if err != nil {
-		log.Fatal(err)
-	}
-	gateway, err := httpfence.NewGateway(guard, httpfence.GatewayConfig{Target: target})
-	if err != nil {
-		log.Fatal(err)
-	}
-	defer gateway.Close()
-
-	for _, fencing := range []string{"34", "33", ""} {
-		w := httptest.NewRecorder()
-		r := httptest.NewRequest(http.MethodDelete, "/documents/7", nil)
-		if fencing != "" {
-			r.Header.Set(httpfence.TokenHeader, fencing)
-		}
-		gateway.ServeHTTP(w, r)
-		fmt.Println(w.Code, strings.TrimSpace(w.Header().Get("Content-Type")))
-	}
-	// Output:
-	// 200 text/plain; charset=utf-8
-	// 412 application/problem+json
-	// 428 application/problem+json
 }
 
 // A handler reports that it had no effect, so that a retry runs it again.

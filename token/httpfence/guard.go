@@ -52,7 +52,7 @@ type Config struct {
 	// means that the token could not be checked, and the client may retry.
 	//
 	// The default is Plausible(DefaultMaxEpoch). For an exact answer, ask the cluster
-	// who holds the resource's lock key, as examples/gateway does.
+	// who holds the resource's lock key; see the example of Coordinator.Inspect.
 	Verify func(context.Context, token.Write) error
 	// Safe reports whether a request is read-only and therefore needs no token. By
 	// default GET, HEAD, OPTIONS and TRACE are safe.

@@ -7,12 +7,10 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
-	"net/url"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/iotest"
 	"testing/synctest"
 	"time"
 
@@ -372,23 +370,9 @@ type writerFunc func([]byte) (int, error)
 
 func (f writerFunc) Write(p []byte) (int, error) { return f(p) }
 
-type transportFunc func(*http.Request) (*http.Response, error)
-
-func (f transportFunc) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
-
 // A blocked logger or OnStale callback must hold neither the resource lock nor a
 // MaxRequests slot.
 func TestGuard_BlockedCallbackDoesNotStallOthers(t *testing.T) {
-	upstream := transportFunc(func(r *http.Request) (*http.Response, error) {
-		resp := &http.Response{StatusCode: 200, Body: http.NoBody}
-		switch r.URL.RawQuery {
-		case "fail":
-			return nil, io.ErrUnexpectedEOF
-		case "truncate":
-			resp.Body = io.NopCloser(iotest.ErrReader(io.ErrUnexpectedEOF))
-		}
-		return resp, nil
-	})
 	for name, tc := range map[string]struct {
 		call     call
 		failCall int // the store call to fail, or zero
@@ -399,8 +383,6 @@ func TestGuard_BlockedCallbackDoesNotStallOthers(t *testing.T) {
 		"load error on read":  {call: call{token: 5, method: "GET"}, failCall: 1},
 		"error saving fence":  {call: call{token: 6}, failCall: 2},
 		"error saving result": {call: call{token: 5, key: "a"}, failCall: 3},
-		"upstream error":      {call: call{token: 5, path: "/documents/7?fail"}},
-		"upstream body error": {call: call{token: 5, path: "/documents/7?truncate"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -412,11 +394,7 @@ func TestGuard_BlockedCallbackDoesNotStallOthers(t *testing.T) {
 				s := newService(t, httpfence.Config{
 					MaxRequests: 1, Logger: logger, OnStale: func(*token.StaleError) { block() },
 				})
-				var err error
-				s.handler, err = httpfence.NewGateway(s.guard, httpfence.GatewayConfig{
-					Target: &url.URL{Scheme: "http", Host: "upstream"}, Transport: upstream, Logger: logger,
-				})
-				require.NoError(t, err)
+				s.handler = s.guard.Wrap(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 				require.Equal(t, 200, s.do(call{token: 5}).status)
 
 				s.store.failNth(tc.failCall, false)

@@ -25,9 +25,9 @@ var headerConfig = httpfence.Config{
 	Safe: func(r *http.Request) bool { return r.Method == http.MethodGet && r.Header.Get("X-Action") == "" },
 }
 
-// forEachProxy runs a test against the Gateway, and against a proxy that is wrapped by a Guard. The
-// upstream service uses HTTP/2, which can carry trailers in any request.
-func forEachProxy(t *testing.T, test func(t *testing.T, s *service, received <-chan *http.Request)) {
+// newGuardedProxy returns a guarded handler that forwards requests, and a channel of what the upstream
+// service receives. That service uses HTTP/2, which can carry trailers in any request.
+func newGuardedProxy(t *testing.T) (*service, <-chan *http.Request) {
 	received := make(chan *http.Request, 100)
 	upstream := httptest.NewUnstartedServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		_ = r.ParseForm() // reads the body and the trailers
@@ -35,23 +35,14 @@ func forEachProxy(t *testing.T, test func(t *testing.T, s *service, received <-c
 	}))
 	upstream.EnableHTTP2 = true
 	upstream.StartTLS()
-	defer upstream.Close()
+	t.Cleanup(upstream.Close)
 	target, err := url.Parse(upstream.URL)
 	require.NoError(t, err)
-	t.Run("gateway", func(t *testing.T) {
-		s := newService(t, headerConfig)
-		gateway, err := httpfence.NewGateway(s.guard, httpfence.GatewayConfig{Target: target, Transport: upstream.Client().Transport})
-		require.NoError(t, err)
-		s.listen(gateway)
-		test(t, s, received)
-	})
-	t.Run("middleware", func(t *testing.T) {
-		s := newService(t, headerConfig)
-		proxy := httputil.NewSingleHostReverseProxy(target)
-		proxy.Transport = upstream.Client().Transport
-		s.listen(s.guard.Wrap(proxy))
-		test(t, s, received)
-	})
+	s := newService(t, headerConfig)
+	proxy := httputil.NewSingleHostReverseProxy(target)
+	proxy.Transport = upstream.Client().Transport
+	s.listen(s.guard.Wrap(proxy))
+	return s, received
 }
 
 // rawRequest returns a request for document 7. lines are headers, separated by "|".
@@ -75,47 +66,45 @@ func TestHeaders_UpstreamSeesCheckedToken(t *testing.T) {
 	shared := http.Header{"Fencing-Token": {"5"}, "Fencing-Shared": {"true"}}
 	const withTrailer = "Fencing-Token: 5|Content-Type: application/x-www-form-urlencoded|Transfer-Encoding: chunked|" +
 		"Trailer: Fencing-Token, Fencing_Token||1|x|0|Fencing-Token: 9|Fencing_Token: 9"
-	forEachProxy(t, func(t *testing.T, s *service, received <-chan *http.Request) {
-		for _, tt := range []struct {
-			method, lines string
-			want          http.Header
-		}{
-			{"POST", "Fencing-Token: 5|Connection: Fencing-Token", exclusive},
-			{"POST", "Fencing-Token: 5|Connection: keep-alive|Connection: a,\tfencing-TOKEN ,b", exclusive},
-			{"GET", "Fencing-Token: 5|Connection: Fencing-Token", exclusive},
-			{"GET", "Fencing-Token: 5|Fencing-Shared: true|Connection: Fencing-Shared", shared},
-			{"POST", "Fencing-Token: 5|Fencing_Token: 9|FENCING.TOKEN: 9|fencing~token: 9|Fencing_Shared: true", exclusive},
-			{"GET", "Fencing_Token: 9", http.Header{}},
-			{"POST", withTrailer, exclusive},
-			{"GET", withTrailer, exclusive},
-			{"POST", "Fencing-Token: 5|Accept: a|Accept: b|Api_Key: k|Connection: X-Hop|X-Hop: 1", exclusive},
-		} {
-			require.Equal(t, http.StatusOK, s.raw(rawRequest(tt.method, tt.lines), false).status, tt.lines)
-			r := await(t, received)
-			require.Equal(t, tt.want, fencingFields(r.Header), tt.lines)
-			require.Empty(t, fencingFields(r.Trailer), tt.lines)
-			require.Equal(t, "7", r.Header.Get("X-Document"))
-			require.Equal(t, strings.Contains(tt.lines, "Api_Key"), r.Header.Get("Api_Key") == "k")
-		}
-	})
+	s, received := newGuardedProxy(t)
+	for _, tt := range []struct {
+		method, lines string
+		want          http.Header
+	}{
+		{"POST", "Fencing-Token: 5|Connection: Fencing-Token", exclusive},
+		{"POST", "Fencing-Token: 5|Connection: keep-alive|Connection: a,\tfencing-TOKEN ,b", exclusive},
+		{"GET", "Fencing-Token: 5|Connection: Fencing-Token", exclusive},
+		{"GET", "Fencing-Token: 5|Fencing-Shared: true|Connection: Fencing-Shared", shared},
+		{"POST", "Fencing-Token: 5|Fencing_Token: 9|FENCING.TOKEN: 9|fencing~token: 9|Fencing_Shared: true", exclusive},
+		{"GET", "Fencing_Token: 9", http.Header{}},
+		{"POST", withTrailer, exclusive},
+		{"GET", withTrailer, exclusive},
+		{"POST", "Fencing-Token: 5|Accept: a|Accept: b|Api_Key: k|Connection: X-Hop|X-Hop: 1", exclusive},
+	} {
+		require.Equal(t, http.StatusOK, s.raw(rawRequest(tt.method, tt.lines), false).status, tt.lines)
+		r := await(t, received)
+		require.Equal(t, tt.want, fencingFields(r.Header), tt.lines)
+		require.Empty(t, fencingFields(r.Trailer), tt.lines)
+		require.Equal(t, "7", r.Header.Get("X-Document"))
+		require.Equal(t, strings.Contains(tt.lines, "Api_Key"), r.Header.Get("Api_Key") == "k")
+	}
 }
 
 func TestHeaders_AmbiguousRequestIsRejected(t *testing.T) {
-	forEachProxy(t, func(t *testing.T, s *service, received <-chan *http.Request) {
-		for _, lines := range []string{
-			"Fencing-Token: 5|Connection: x-document",
-			"Fencing-Token: 5|X-Tenant: a|Connection: close, X-Tenant",
-			"Fencing-Token: 5|X-Document: 8",
-			"Fencing-Token: 5|X_Document: 8",
-			"Fencing-Token: 5|X.Tenant: b",
-			"Fencing-Token: 5|X_Tenant: b|Connection: X-Tenant",
-			"Fencing-Token: 5|Fencing-Token: 9",
-		} {
-			for _, method := range []string{"POST", "GET"} {
-				s.raw(rawRequest(method, lines), false).requireProblem(t, 400, "invalid-request")
-			}
+	s, received := newGuardedProxy(t)
+	for _, lines := range []string{
+		"Fencing-Token: 5|Connection: x-document",
+		"Fencing-Token: 5|X-Tenant: a|Connection: close, X-Tenant",
+		"Fencing-Token: 5|X-Document: 8",
+		"Fencing-Token: 5|X_Document: 8",
+		"Fencing-Token: 5|X.Tenant: b",
+		"Fencing-Token: 5|X_Tenant: b|Connection: X-Tenant",
+		"Fencing-Token: 5|Fencing-Token: 9",
+	} {
+		for _, method := range []string{"POST", "GET"} {
+			s.raw(rawRequest(method, lines), false).requireProblem(t, 400, "invalid-request")
 		}
-		s.raw(rawRequest("GET", "X_Action: delete"), false).requireProblem(t, 400, "invalid-request")
-		require.Empty(t, received)
-	})
+	}
+	s.raw(rawRequest("GET", "X_Action: delete"), false).requireProblem(t, 400, "invalid-request")
+	require.Empty(t, received)
 }

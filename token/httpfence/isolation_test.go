@@ -7,9 +7,7 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"net/url"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -206,40 +204,4 @@ func TestSlowClients_OldestBodyIsDropped(t *testing.T) {
 			require.Equal(t, http.StatusNotFound, statusOf(t, conn))
 		}
 	})
-}
-
-// The service starts its response before it writes. The next holder must not get in between,
-// whatever the first client does with that response.
-func TestGateway_KeepsLockUntilUpstreamEnds(t *testing.T) {
-	for _, disconnects := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
-			var writing, overlapped atomic.Bool
-			upstream := serveInMemory(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-				if writing.Swap(true) {
-					overlapped.Store(true)
-				}
-				// Without a length, the proxy would also flush from a timer. That waits for a mutex
-				// while the client does not read, which stops the bubble's clock.
-				part := make([]byte, 16*socketBytes)
-				w.Header().Set("Content-Length", fmt.Sprint(2*len(part)))
-				_, _ = w.Write(part)
-				time.Sleep(15 * time.Second)
-				writing.Store(false)
-				_, _ = w.Write(part)
-			}))
-			gateway, err := httpfence.NewGateway(newService(t, httpfence.Config{}).guard, httpfence.GatewayConfig{
-				Target:    &url.URL{Scheme: "http", Host: "server"},
-				Transport: &http.Transport{DialContext: upstream.dial, DisableKeepAlives: true},
-			})
-			require.NoError(t, err)
-			s := serveInMemory(t, gateway)
-			conn := s.open("POST", 7, "\r\n")
-			if disconnects {
-				require.NoError(t, conn.Close())
-			}
-			status, _ := s.write(7)
-			require.Equal(t, http.StatusOK, status)
-			require.False(t, overlapped.Load())
-		})
-	}
 }

@@ -17,9 +17,8 @@ import (
 )
 
 var (
-	// ErrUnavailable reports that the guard is overloaded, its store failed, or the
-	// upstream service is unreachable. The request was not applied and may be
-	// retried.
+	// ErrUnavailable reports that the guard is overloaded or that its store failed.
+	// The request was not applied and may be retried.
 	ErrUnavailable = errors.New("httpfence: unavailable")
 	// ErrReused reports that an idempotency key was already used with a different
 	// method, path, query or body. It wraps [token.ErrInvalid].
@@ -66,8 +65,6 @@ var (
 		"Resource busy", OutcomeNotApplied, ErrUnavailable, true}
 	kindStore = kind{"store-unavailable", http.StatusServiceUnavailable,
 		"Fence store unavailable", OutcomeNotApplied, ErrUnavailable, true}
-	kindUnreachable = kind{"upstream-unreachable", http.StatusBadGateway,
-		"Upstream unreachable", OutcomeNotApplied, ErrUnavailable, true}
 	kindUnknown = kind{"outcome-unknown", http.StatusConflict,
 		"Outcome unknown", OutcomeUnknown, token.ErrUnknownOutcome, false}
 	kindNotStored = kind{"response-not-stored", http.StatusConflict,
@@ -76,7 +73,7 @@ var (
 
 var kinds = []kind{
 	kindInvalid, kindMissingToken, kindMissingKey, kindStale, kindRejectedToken, kindReused, kindTooLarge, kindSlow,
-	kindBusy, kindStore, kindUnreachable, kindUnknown, kindNotStored,
+	kindBusy, kindStore, kindUnknown, kindNotStored,
 }
 
 // Problem is an RFC 9457 problem document that a guard sends instead of the

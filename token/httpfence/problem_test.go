@@ -40,7 +40,6 @@ var pinned = []struct {
 	{"body-too-slow", 408, OutcomeNotApplied, []error{ErrUnavailable}, false},
 	{"busy", 503, OutcomeNotApplied, []error{ErrUnavailable}, true},
 	{"store-unavailable", 503, OutcomeNotApplied, []error{ErrUnavailable}, true},
-	{"upstream-unreachable", 502, OutcomeNotApplied, []error{ErrUnavailable}, true},
 	{"outcome-unknown", 409, OutcomeUnknown, []error{token.ErrUnknownOutcome}, false},
 	{"response-not-stored", 409, OutcomeApplied, []error{ErrResponseNotStored}, false},
 }

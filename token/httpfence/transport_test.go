@@ -183,7 +183,7 @@ func TestTransport_CancelsWhenLeaseEnds(t *testing.T) {
 }
 
 func TestTransport_UnknownOutcome(t *testing.T) {
-	server := newUpstream(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
+	server := newServer(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
 	transport := &httpfence.Transport{Base: server.Client().Transport, Lease: newLease(t, 5)}
 	for method, unknown := range map[string]bool{"POST": true, "DELETE": true, "GET": false} {
 		_, err := transport.RoundTrip(call{method: method}.request(context.Background(), server.URL))
@@ -208,7 +208,7 @@ func (failingTransport) RoundTrip(*http.Request) (*http.Response, error) {
 
 func TestTransport_RejectsCrossHostRedirect(t *testing.T) {
 	reached := make(chan string, 10)
-	other := newUpstream(t, func(_ http.ResponseWriter, r *http.Request) { reached <- r.Header.Get(httpfence.TokenHeader) })
+	other := newServer(t, func(_ http.ResponseWriter, r *http.Request) { reached <- r.Header.Get(httpfence.TokenHeader) })
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case "/away":
@@ -257,4 +257,14 @@ func TestTransport_RejectsNilPointerAsLease(t *testing.T) {
 	transport := &httpfence.Transport{Lease: (*lease)(nil)}
 	_, err := transport.RoundTrip(httptest.NewRequest(http.MethodPut, "http://resource/", nil))
 	require.ErrorIs(t, err, token.ErrInvalid)
+}
+
+// newServer starts an unguarded service.
+func newServer(t *testing.T, handler http.HandlerFunc) *httptest.Server {
+	t.Helper()
+	server := httptest.NewUnstartedServer(handler)
+	server.Config.ErrorLog = discardLog
+	server.Start()
+	t.Cleanup(server.Close)
+	return server
 }

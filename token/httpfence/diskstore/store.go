@@ -130,7 +130,7 @@ func open(dir string, cfg Config) (*Store, error) {
 // init verifies the format record, or writes it if the store is empty. The record
 // is the first commit, so a valid store cannot have other keys without it.
 func (s *Store) init() error {
-	formatKey := s.table.Key(fencetable.KindFormat)
+	formatKey := []byte{fencetable.KindFormat}
 	value, found, err := s.get(formatKey)
 	if err != nil {
 		return err
@@ -198,7 +198,7 @@ func (s *Store) Load(_ context.Context, resource string, id token.IdempotencyKey
 }
 
 func (s *Store) load(resource string, id token.IdempotencyKey) (httpfence.ResourceState, error) {
-	f, _, err := s.table.Fence(resource)
+	f, err := s.table.Fence(resource)
 	if err != nil {
 		return httpfence.ResourceState{}, err
 	}
@@ -228,7 +228,7 @@ func (s *Store) Save(_ context.Context, resource string, change httpfence.Change
 // save applies a change, with record in place of change.Record. A nil record deletes the
 // idempotency key.
 func (s *Store) save(resource string, change httpfence.Change, record *fencetable.Record) error {
-	f, _, err := s.table.Fence(resource)
+	f, err := s.table.Fence(resource)
 	if err != nil {
 		return err
 	}

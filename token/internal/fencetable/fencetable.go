@@ -11,29 +11,26 @@
 //
 // # Format
 //
-// Every key starts with the table's prefix, which is omitted here. Numbers in
-// parentheses are lengths in bytes, and integers are big-endian.
+// Numbers in parentheses are lengths in bytes, and integers are big-endian.
 //
 //	key                                       value
 //	00                                        the caller's format record
-//	01                                        reserved for the caller
 //	02 length (2) resource                    highest (8)  first (8)  next (8)  checksum (4)
 //	03 length (2) resource idempotency-key    seq (8)  token (8)  value  checksum (4)
 //	04 length (2) resource seq (8)            idempotency-key  checksum (4)
 //
-// A checksum is the CRC-32C of the key, without the prefix, and the value.
+// A checksum is the CRC-32C of the key and the value.
 //
 // Every sequence number in [first, next) has an index entry (04). If its record
 // was deleted, the entry's idempotency key is empty.
 //
-// The golden files of both callers pin this format. A change needs a new format
-// version in each.
+// The golden file of diskstore pins this format. A change needs a new format
+// version.
 package fencetable
 
 import (
 	"encoding/binary"
 	"fmt"
-	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -41,37 +38,29 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// Kinds of key, encoded as the first byte after the prefix. These values are
+// Kinds of key, encoded as the first byte. These values are
 // stored and must not change.
 const (
 	KindFormat byte = 0x00
-	KindCaller byte = 0x01
 	KindFence  byte = 0x02
 	KindRecord byte = 0x03
 	KindIndex  byte = 0x04
 )
 
-// Table reads and writes the keys under one prefix. It has no state of its own,
+// Table reads and writes the keys of one database. It has no state of its own,
 // and is safe for concurrent use if Get is.
 type Table struct {
-	// Prefix starts every key. It may be empty.
-	Prefix []byte
 	// Get returns a copy of key's committed value and whether the key exists.
 	Get func(key []byte) (value []byte, found bool, err error)
 	// ErrCorrupt is wrapped by the errors that report invalid stored data.
 	ErrCorrupt error
 }
 
-// Key returns the prefix followed by kind.
-func (t Table) Key(kind byte) []byte {
-	return slices.Concat(t.Prefix, []byte{kind})
-}
-
 // resourceKey puts the name's length before the name. Otherwise resource "a" with
 // idempotency key "bc" would have the same key as resource "ab" with "c".
 // token.MaxResourceBytes ensures that the length fits.
 func (t Table) resourceKey(kind byte, resource string) []byte {
-	key := binary.BigEndian.AppendUint16(t.Key(kind), uint16(len(resource)))
+	key := binary.BigEndian.AppendUint16([]byte{kind}, uint16(len(resource)))
 	return append(key, resource...)
 }
 
@@ -90,21 +79,21 @@ func (t Table) IndexKey(resource string, seq uint64) []byte {
 	return binary.BigEndian.AppendUint64(t.resourceKey(KindIndex, resource), seq)
 }
 
-// Fence returns a resource's fence and whether it is stored. An unknown resource
+// Fence returns a resource's fence. An unknown resource
 // has a fence with no token and no records.
-func (t Table) Fence(resource string) (f Fence, found bool, err error) {
+func (t Table) Fence(resource string) (Fence, error) {
 	value, found, err := t.get(t.FenceKey(resource))
 	if err != nil {
-		return Fence{}, false, fmt.Errorf("fence of %.64q: %w", resource, err)
+		return Fence{}, fmt.Errorf("fence of %.64q: %w", resource, err)
 	}
 	if !found {
-		return Fence{First: firstSeq, Next: firstSeq}, false, nil
+		return Fence{First: firstSeq, Next: firstSeq}, nil
 	}
-	f, err = decodeFence(value)
+	f, err := decodeFence(value)
 	if err != nil {
-		return Fence{}, false, fmt.Errorf("fence of %.64q: %w: %w", resource, t.ErrCorrupt, err)
+		return Fence{}, fmt.Errorf("fence of %.64q: %w: %w", resource, t.ErrCorrupt, err)
 	}
-	return f, true, nil
+	return f, nil
 }
 
 // SetFence adds a resource's fence to batch.
@@ -200,7 +189,7 @@ func (t Table) get(key []byte) (value []byte, found bool, err error) {
 	if err != nil || !found {
 		return nil, false, err
 	}
-	value, err = pebbleutil.VerifyChecksum(key[len(t.Prefix):], stored, t.ErrCorrupt)
+	value, err = pebbleutil.VerifyChecksum(key, stored, t.ErrCorrupt)
 	if err != nil {
 		return nil, false, err
 	}
@@ -209,5 +198,5 @@ func (t Table) get(key []byte) (value []byte, found bool, err error) {
 
 // set adds a value and its checksum to batch.
 func (t Table) set(batch *pebble.Batch, key, value []byte) error {
-	return batch.Set(key, pebbleutil.AppendChecksum(key[len(t.Prefix):], value), nil)
+	return batch.Set(key, pebbleutil.AppendChecksum(key, value), nil)
 }

@@ -31,12 +31,12 @@ func newTable(t *testing.T) (Table, *pebble.Batch) {
 		defer closer.Close()
 		return append([]byte(nil), value...), true, nil
 	}
-	return Table{Prefix: []byte("p/"), Get: get, ErrCorrupt: errCorrupt}, batch
+	return Table{Get: get, ErrCorrupt: errCorrupt}, batch
 }
 
 func TestEvict_KeepsRecordAddedAgainAfterDelete(t *testing.T) {
 	table, batch := newTable(t)
-	f, _, err := table.Fence("r")
+	f, err := table.Fence("r")
 	require.NoError(t, err)
 	require.NoError(t, table.SetRecord(batch, "r", &f, "a", Record{Token: 5}))
 	require.NoError(t, table.SetRecord(batch, "r", &f, "b", Record{Token: 5}))
@@ -63,7 +63,7 @@ func TestFence_RejectsInvalidValues(t *testing.T) {
 		"next wrapped":     Fence{5, math.MaxUint64, 0}.encode(),
 	} {
 		require.NoError(t, table.set(batch, table.FenceKey("r"), value))
-		_, _, err := table.Fence("r")
+		_, err := table.Fence("r")
 		require.ErrorIs(t, err, errCorrupt, name)
 	}
 }
