@@ -12,12 +12,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/coordinator/recovery"
 	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/internal/tlstest"
@@ -272,7 +272,7 @@ func TestClient_ClusterChanged(t *testing.T) {
 		ready := harness.Go(func() error { return co.WaitReady(ctx) })
 		harness.Receive(t, released.Done())
 
-		harness.Recover(t, co, recovery.Options{Groups: 3, HoldersStopped: true})
+		harness.Recover(t, co, admin.RecoveryOptions{Groups: 3, HoldersStopped: true})
 		for _, w := range waiting {
 			require.EqualValues(t, 1, w.Lease().Token().Epoch())
 			require.ErrorIs(t, set.Err(), coordinator.ErrClusterChanged)

@@ -11,13 +11,12 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
 	"github.com/palisade-go/palisade/coordinator/internal/setting"
-	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
 
 // NodeID identifies a member of the cluster. IDs range from 1 to 2³²−1.
-type NodeID = topology.NodeID
+type NodeID uint64
 
 // DefaultTTL is the default for ClientConfig.TTL and member.Config.TTL.
 const DefaultTTL = 15 * time.Second
@@ -33,6 +32,8 @@ const (
 // ClientConfig configures a client. Cluster, Seeds and TLS are required. For other
 // fields, the zero value selects the default.
 type ClientConfig struct {
+	configSeam
+
 	// Cluster is the cluster's name. It must match member.Config.Cluster on the members.
 	Cluster string
 

@@ -2,13 +2,11 @@ package coordinator
 
 import (
 	"context"
-	"maps"
 	"slices"
 
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol/recoveryrpc"
 	"github.com/palisade-go/palisade/coordinator/internal/setting"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -61,28 +59,9 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Coordinator, error) {
 	return c, nil
 }
 
-func init() {
-	bridge.OpenMember = openMember
-	bridge.RecoveryClientOf = func(c any) (recoveryrpc.Client, error) { return c.(*Coordinator).recoveryClient() }
-}
-
-// recoveryClient implements bridge.RecoveryClientOf.
-func (c *Coordinator) recoveryClient() (recoveryrpc.Client, error) {
-	if err := c.closedErr(); err != nil {
-		return recoveryrpc.Client{}, err
-	}
-	client := recoveryrpc.Client{Endpoint: c.endpoint, Seeds: c.seeds}
-	if host, ok := c.host.(bridge.Host); ok {
-		client = host.RecoveryClient()
-	}
-	cluster, _ := c.view().router.Cluster()
-	client.Addresses = slices.AppendSeq(client.Addresses, maps.Values(cluster.Members))
-	return client, nil
-}
-
-// openMember implements member.Open. It differs from Connect in that the process has a host,
-// from which it learns the cluster.
-func openMember(ctx context.Context, cfg ClientConfig, m bridge.Member) (*Coordinator, error) {
+// OpenMember implements member.Open. It differs from Connect in that the process has a host,
+// from which it learns the cluster. It uses the fields of cfg that member.Config also has.
+func (configInternals) OpenMember(ctx context.Context, cfg ClientConfig, m bridge.Member) (*Coordinator, error) {
 	if err := checkContext(ctx, "Open"); err != nil {
 		return nil, err
 	}

@@ -27,6 +27,8 @@ import (
 // cluster, started by member.Open, or a client, started by [Connect]. It is safe for
 // concurrent use.
 type Coordinator struct {
+	coordinatorSeam
+
 	cfg      ClientConfig // a member sets only the fields that member.Config also has
 	env      hooks.Env
 	process  statemachine.Process
@@ -71,6 +73,7 @@ func newCoordinator(cfg ClientConfig, process statemachine.Process, env hooks.En
 		events:   newDispatcher(cfg.Observers, cfg.Logger),
 		requests: map[*leaseState]struct{}{},
 	}
+	c.coordinatorSeam = bridge.NewSeam(internals{c})
 	c.logger = c.events.logger.With("node", NodeID(process.Node))
 	if process.IsClient() {
 		c.logger = c.events.logger.With("client", process.Client, "instance", process.Instance)

@@ -59,12 +59,10 @@
 //
 // # Membership
 //
-// [Coordinator.AddMember], [Coordinator.ReplaceMember] and [Coordinator.RemoveMember]
-// change the cluster while it serves locks. A member that loses its disk or stays down is repaired
-// automatically; see [Coordinator.SetAutoRepair]. With member.Config.Replicas, each group is stored
-// on only some members, so more members add capacity. Package recovery replaces a cluster
-// that has permanently lost a quorum. [Coordinator.Cluster] describes the members and groups,
-// with the types of package [github.com/palisade-go/palisade/coordinator/topology].
+// Package [github.com/palisade-go/palisade/coordinator/admin] changes the members while the
+// cluster serves locks, sets policies for clients, and recovers a cluster that has permanently lost
+// a quorum. With member.Config.Replicas, each group is stored on only some members, so more members
+// add capacity.
 //
 // # Errors
 //

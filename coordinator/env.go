@@ -4,7 +4,8 @@ import (
 	"context"
 	"log/slog"
 
-	"github.com/palisade-go/palisade/coordinator/internal/bridge"
+	"time"
+
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/setting"
 	"github.com/palisade-go/palisade/transport"
@@ -28,7 +29,7 @@ import (
 func ClientConfigFromEnv() (ClientConfig, error) {
 	setting.WarnOfUnknownVariables(slog.Default())
 	env := setting.Environment()
-	cfg := readClientConfig(context.Background(), env)
+	cfg := configInternals{}.ReadClient(context.Background(), env)
 	if err := problems(env.Problems).err("ClientConfigFromEnv"); err != nil {
 		return ClientConfig{}, err
 	}
@@ -36,19 +37,9 @@ func ClientConfigFromEnv() (ClientConfig, error) {
 	return cfg, nil
 }
 
-func init() {
-	bridge.ReadClientConfig = readClientConfig
-	bridge.ReadCommonConfig = readCommonConfig
-	bridge.ValidateCommonConfig = func(cfg ClientConfig, check *setting.Checker, m bridge.Member) ClientConfig {
-		cfg = cfg.withDefaults()
-		cfg.validateCommon(check, m.ElectionTimeout, m.MaxTTL)
-		return cfg
-	}
-}
-
-// readClientConfig implements bridge.ReadClientConfig.
-func readClientConfig(ctx context.Context, env *setting.Env) ClientConfig {
-	cfg := readCommonConfig(env)
+// ReadClient parses and validates a client's settings. It adds their problems to env.
+func (in configInternals) ReadClient(ctx context.Context, env *setting.Env) ClientConfig {
+	cfg := in.ReadCommon(env)
 	cfg.Seeds = env.List(setting.Seeds)
 	cfg.Name = env.String(setting.Name)
 	cfg.Instance = env.String(setting.Instance)
@@ -56,8 +47,7 @@ func readClientConfig(ctx context.Context, env *setting.Env) ClientConfig {
 	if cfg.Cluster == "" {
 		cfg.Cluster = certifiedCluster(ctx, env, cfg.TLS)
 	}
-	complete := cfg.withDefaults()
-	complete.validateCommon(&env.Checker, protocol.MinElectionTimeout, protocol.MaxTTL)
+	complete := in.ValidateCommon(cfg, &env.Checker, protocol.MinElectionTimeout, protocol.MaxTTL)
 	complete.validate(ctx, &env.Checker)
 	return cfg
 }
@@ -81,8 +71,16 @@ func certifiedCluster(ctx context.Context, env *setting.Env, tls transport.TLS) 
 	return ""
 }
 
-// readCommonConfig implements bridge.ReadCommonConfig.
-func readCommonConfig(env *setting.Env) ClientConfig {
+// ValidateCommon applies the defaults to cfg, makes the checks of OpenMember, and returns the result.
+func (configInternals) ValidateCommon(cfg ClientConfig, check *setting.Checker, electionTimeout, maxTTL time.Duration) ClientConfig {
+	cfg = cfg.withDefaults()
+	cfg.validateCommon(check, electionTimeout, maxTTL)
+	return cfg
+}
+
+// ReadCommon parses the settings that members and clients share, except for TLS, which a single node
+// does not need.
+func (configInternals) ReadCommon(env *setting.Env) ClientConfig {
 	return ClientConfig{
 		Cluster: env.String(setting.Cluster),
 		TTL:     env.Duration(setting.TTL),

@@ -50,11 +50,11 @@ var (
 	ErrModeMismatch = errors.New("mode mismatch")
 
 	// ErrRevoked means that Coordinator.Revoke ended the lease or the waiting request, or that
-	// access.Evict did. The error is also a *RevokedError.
+	// admin.Evict did. The error is also a *RevokedError.
 	ErrRevoked = errors.New("revoked")
 
 	// ErrNotFound is returned by Revoke if no lease or waiter has the given key and token, and by
-	// package access if there is nothing to delete.
+	// package admin if there is nothing to delete.
 	ErrNotFound error = catalog.ErrNotFound
 
 	// ErrInvalid means that an argument is invalid. The call had no effect.
@@ -88,6 +88,20 @@ var (
 	// that finds committed log entries missing. A member that finds them missing loses its
 	// leases with this cause, and continues.
 	ErrClusterChanged = protocol.ErrClusterChanged
+
+	// ErrNotMember means that the cluster has no member with the given ID. In
+	// Status.Member.Err, it means that this node has not been added or must be replaced.
+	ErrNotMember error = catalog.ErrNotMember
+
+	// ErrPermissionDenied means that the call needs an admin certificate, that the client's policy
+	// does not allow it, or that the client was evicted; see package admin. The text says which.
+	// If the policy's MaxWaiters refuses the call, the error also matches ErrQueueFull.
+	ErrPermissionDenied error = catalog.ErrPermissionDenied
+
+	// ErrRemoved means that this member was removed or replaced. The node archives its data, keeps
+	// its leases and takes locks like a client, also after a restart. Ready and Status.Member.Err
+	// report this error until the node is added again.
+	ErrRemoved = protocol.ErrRemoved
 )
 
 var (

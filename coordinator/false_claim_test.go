@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/caller/session/deadlock"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 )
@@ -55,7 +56,7 @@ func TestDeadlock_FalseClaimHasNoEffect(t *testing.T) {
 func TestDeadlock_FalseClaimInUnavailableGroup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := harness.New(t, 6, harness.Layout(2, 3))
-		groups := c.Node(1).Status().Member.Cluster.Groups
+		groups := admin.DescribeLocal(c.Node(1).Coordinator()).Groups
 		unavailable := groups[1].Voters
 		require.False(t, slices.ContainsFunc(groups[0].Voters, func(id coordinator.NodeID) bool { return slices.Contains(unavailable, id) }))
 		p, q := c.AddClient(), c.AddClient() // q opens its session later, so its request is the victim

@@ -204,3 +204,15 @@ func healthHandler(check func() error) http.Handler {
 		_, _ = io.WriteString(w, "ok\n")
 	})
 }
+
+// pollsPerElection is how often WaitReady and WaitReconciled check for progress, per election
+// timeout.
+const pollsPerElection = 10
+
+func (c *Coordinator) pollInterval() time.Duration { return c.electionTimeout() / pollsPerElection }
+
+// recovering reports whether the cluster is in its recovery wait.
+func (c *Coordinator) recovering() bool {
+	cluster, _ := c.view().router.Cluster()
+	return cluster.Recovering
+}

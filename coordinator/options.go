@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
@@ -242,18 +241,6 @@ func (c *Coordinator) newRequest(op string, keys []string, try bool, opts []Acqu
 		opt(&r.acquireOptions)
 	}
 	return r, c.validate(r, p)
-}
-
-func init() {
-	bridge.SingleHolder = AcquireOption(func(o *acquireOptions) { o.exclusive = true })
-	bridge.MarkInterrupted = func(lease any) { lease.(*Lease).s.markInterrupted() }
-	bridge.ResolveOptions = func(c *Coordinator, keys []string, opts []AcquireOption) (access []Access, ttl, minHold, lockDelay time.Duration, cached bool) {
-		r, _ := c.newRequest("", keys, false, opts) // the acquire call returns the same error
-		for _, key := range keys {
-			access = append(access, r.access(key))
-		}
-		return access, r.ttl, r.minHold, r.lockDelay, r.hasCache
-	}
 }
 
 // validate checks r. p holds any problems found earlier.

@@ -18,7 +18,7 @@ func (s *leaseState) recordRequest(r *request) {
 		access = append(access, r.access(key))
 	}
 	recorder.Requested(s, hooks.Request{
-		Name: bridge.EvictableName(s.c), Keys: r.keys, Access: access, Try: r.try, Cached: r.hasCache,
+		Name: bridge.Of(s.c).EvictableName(), Keys: r.keys, Access: access, Try: r.try, Cached: r.hasCache,
 		TTL: r.ttl, MinHold: r.minHold, LockDelay: r.lockDelay,
 	})
 }

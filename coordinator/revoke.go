@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/charset"
 	"github.com/palisade-go/palisade/statemachine"
@@ -107,13 +106,6 @@ func newRevokeOptions(opts []RevokeOption) (o revokeOptions, p problems) {
 		opt(&o)
 	}
 	return o, p
-}
-
-func init() {
-	bridge.EndsDelay = func(opts []RevokeOption) bool {
-		o, _ := newRevokeOptions(opts)
-		return o.endDelay
-	}
 }
 
 // revokedByEviction is the error of the leases and waiters that a client had when it was evicted.

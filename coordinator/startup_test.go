@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
@@ -173,7 +174,7 @@ func TestStartup_LogsLaterWaits(t *testing.T) {
 			var log startupLog
 			n := c.AddNode(func(cfg *member.Config) { cfg.Logger = log.logger() })
 			require.Contains(t, log.firstWarning(t).Cause, fmt.Sprint("palisadectl member add ", n.ID()))
-			require.NoError(t, c.Node(1).Coordinator().AddMember(harness.Context(t), coordinator.NodeID(n.ID()), n.Address()))
+			require.NoError(t, admin.AddMember(harness.Context(t), c.Node(1).Coordinator(), coordinator.NodeID(n.ID()), n.Address()))
 			log.requireEnd(t, n.Coordinator())
 		})
 	})

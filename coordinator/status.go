@@ -1,15 +1,16 @@
 package coordinator
 
 import (
-	"encoding/json"
 	"errors"
 	"slices"
 	"sync/atomic"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/bridge"
+	"fmt"
+	"strconv"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -18,8 +19,8 @@ import (
 // is encoded as its message. To count acquires and losses, use an [Observer].
 type Status struct {
 	Cluster   string
-	ClusterID topology.ClusterID // 0 until this process has reached the cluster
-	Epoch     uint64             // of the cluster's fencing tokens
+	ClusterID ClusterID // 0 until this process has reached the cluster
+	Epoch     uint64    // of the cluster's fencing tokens
 
 	NodeID NodeID // 0 on a client
 
@@ -33,9 +34,9 @@ type Status struct {
 	// renewal within a minute, and is zero without TLS.
 	TLSExpiry transport.Expiry
 
-	Member *topology.MemberStatus // nil on a client
-	Peers  []topology.PeerStatus  // the other members, sorted by ID
-	Groups []GroupStatus          // sorted by group; empty until this process has reached the cluster
+	Member *MemberStatus // nil on a client
+	Peers  []PeerStatus  // the other members, sorted by ID
+	Groups []GroupStatus // sorted by group; empty until this process has reached the cluster
 
 	// Requests is the number of this process's requests that are waiting, held or
 	// being released.
@@ -48,47 +49,72 @@ type Status struct {
 	DroppedLogRecords uint64 // records of any level dropped because Logger was slow
 }
 
-// UnmarshalJSON implements [json.Unmarshaler]. A decoded error has only its message, so it matches
-// no other error.
-func (s *Status) UnmarshalJSON(data []byte) error {
-	// In each of these types, the strings hide the errors of the same name in the embedded struct.
-	type withoutMethods Status
-	var decoded struct {
-		withoutMethods
-		Err    string
-		Member *struct {
-			topology.MemberStatus
-			Err, DiskErr, StorageErr string
-		}
-		Peers []struct {
-			topology.PeerStatus
-			Err string
-		}
+// ClusterID identifies a cluster. Each bootstrap or recovery generates a new ID. Its text
+// form is 16 hexadecimal digits.
+type ClusterID uint64
+
+func (id ClusterID) String() string { return catalog.ClusterID(id).String() }
+
+// MarshalText implements [encoding.TextMarshaler].
+func (id ClusterID) MarshalText() ([]byte, error) { return []byte(id.String()), nil }
+
+// UnmarshalText implements [encoding.TextUnmarshaler]. The error wraps [ErrInvalid].
+func (id *ClusterID) UnmarshalText(text []byte) error {
+	n, err := strconv.ParseUint(string(text), 16, 64)
+	if err != nil || len(text) != 16 {
+		return fmt.Errorf("%w: cluster ID %.64q: want 16 hexadecimal digits", ErrInvalid, text)
 	}
-	if err := json.Unmarshal(data, &decoded); err != nil {
-		return err
-	}
-	*s = Status(decoded.withoutMethods)
-	s.Err = errorWithMessage(decoded.Err)
-	if m := decoded.Member; m != nil {
-		s.Member = &m.MemberStatus
-		s.Member.Err = errorWithMessage(m.Err)
-		s.Member.DiskErr = errorWithMessage(m.DiskErr)
-		s.Member.StorageErr = errorWithMessage(m.StorageErr)
-	}
-	for _, p := range decoded.Peers {
-		p.PeerStatus.Err = errorWithMessage(p.Err)
-		s.Peers = append(s.Peers, p.PeerStatus)
-	}
+	*id = ClusterID(n)
 	return nil
 }
 
-// errorWithMessage returns nil if message is empty.
-func errorWithMessage(message string) error {
-	if message == "" {
-		return nil
-	}
-	return marshalable(errors.New(message))
+// MemberStatus is the part of Status that only a member has. For its view of the other members,
+// see admin.DescribeLocal.
+type MemberStatus struct {
+	Incarnation uint64 // increases each time the member starts
+	// Archives is how often this process has archived the data directory and continued with an
+	// empty one, because it was corrupt, rolled back, removed or left behind by a recovery. The
+	// log has the cause.
+	Archives uint64
+
+	// Admitted reports whether this node's data directory belongs to a member of a running
+	// cluster.
+	Admitted bool
+	// Err says why the node is not admitted, and what to do about it. It wraps
+	// ErrNotMember or ErrRemoved, or ErrDiskSpace if the node has
+	// started on a full disk. The node can still take locks through other members.
+	Err error
+
+	// StorageErr wraps member.ErrStorageFailed and the cause once this member has stopped its
+	// replicas. The process keeps its leases and takes locks through the other members. Restart
+	// it when convenient, after the disk has been repaired.
+	StorageErr error
+
+	// DiskErr wraps ErrDiskSpace while this member is low on disk space.
+	DiskErr error
+	// DiskFreeBytes is the free space for the data directory, sampled at least once
+	// a second. It is 0 if unknown.
+	DiskFreeBytes uint64
+
+	// Slow reports whether this member avoids leadership because its disk, CPU or network has
+	// been much slower than its peers' for about five election timeouts. It still votes and
+	// serves requests.
+	Slow bool
+
+	Clients int // clients connected to this member
+}
+
+// PeerStatus is the result of the last attempt to connect to a peer. Peers are
+// probed every 10 seconds, and more often while they are unreachable.
+//
+// A client dials only the members that it needs; for the others, Reachable is
+// false and Err is nil. It also lists seeds, with NodeID 0: those that failed before its
+// first connection, and those that belong to another cluster.
+type PeerStatus struct {
+	NodeID    NodeID
+	Address   string
+	Reachable bool
+	Err       error // why the attempt failed; may match ErrPeerRejected
 }
 
 // GroupStatus describes a Raft group as seen by the local replica. Unless Hosted is
@@ -137,43 +163,18 @@ type counters struct {
 	deadlocks, retries, renewFailures, expiries, leaderChanges atomic.Uint64
 }
 
-func init() {
-	bridge.StatusOf = (*Coordinator).status
-	bridge.UnavailableGroups = func(coordinator any) (groups []int) {
-		for _, g := range coordinator.(*Coordinator).view().knownGroups() {
-			if g.route.Active() && !g.route.Status().Ready {
-				groups = append(groups, int(g.id))
-			}
-		}
-		return groups
-	}
-	bridge.CountersOf = func(coordinator any) bridge.Counters {
-		n := &coordinator.(*Coordinator).counters
-		return bridge.Counters{
-			LostRenewalTimeout: n.losses[LossRenewalTimeout].Load(),
-			LostMaxHold:        n.losses[LossMaxHold].Load(),
-			LostExpired:        n.losses[LossExpired].Load() + n.losses[LossUnknown].Load(),
-			Deadlocks:          n.deadlocks.Load(),
-			Retries:            n.retries.Load(),
-			RenewFailures:      n.renewFailures.Load(),
-			Expiries:           n.expiries.Load(),
-			LeaderChanges:      n.leaderChanges.Load(),
-		}
-	}
-}
-
 // Status returns this process's current status. It performs no I/O and may be
 // called after Close.
 func (c *Coordinator) Status() Status { return c.status(func(*GroupStatus) {}) }
 
-// status implements bridge.StatusOf.
+// status implements internals.Status.
 func (c *Coordinator) status(edit func(*GroupStatus)) Status {
 	health := c.health()
 	v := c.view()
 	cluster, _ := v.router.Cluster()
 	s := Status{
 		Cluster:           c.cfg.Cluster,
-		ClusterID:         topology.ClusterID(cluster.ID),
+		ClusterID:         ClusterID(cluster.ID),
 		Epoch:             cluster.Epoch,
 		NodeID:            NodeID(c.process.Node),
 		Client:            c.process.Client,
@@ -191,7 +192,7 @@ func (c *Coordinator) status(edit func(*GroupStatus)) Status {
 		s.TLSExpiry = c.endpoint.Expiry()
 	}
 	if c.host != nil {
-		s.Member = &topology.MemberStatus{
+		s.Member = &MemberStatus{
 			Incarnation:   health.Incarnation,
 			Archives:      health.Archives,
 			Admitted:      health.Admitted,
@@ -201,11 +202,10 @@ func (c *Coordinator) status(edit func(*GroupStatus)) Status {
 			DiskFreeBytes: health.DiskFreeBytes,
 			Slow:          health.Slow,
 			Clients:       health.Clients,
-			Cluster:       clusterInfo(c.cfg.Cluster, c.host.Membership(), true),
 		}
 	}
 	for _, p := range health.Peers {
-		s.Peers = append(s.Peers, topology.PeerStatus{NodeID: NodeID(p.Node), Address: p.Address, Reachable: p.Reachable, Err: marshalable(p.Err)})
+		s.Peers = append(s.Peers, PeerStatus{NodeID: NodeID(p.Node), Address: p.Address, Reachable: p.Reachable, Err: marshalable(p.Err)})
 	}
 	for _, g := range v.knownGroups() {
 		s.Groups = append(s.Groups, g.status())

@@ -14,7 +14,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
-	"github.com/palisade-go/palisade/coordinator/topology"
 )
 
 func TestStatus(t *testing.T) {
@@ -179,17 +178,6 @@ func TestStatus_JSONHasErrorMessages(t *testing.T) {
 			require.Contains(t, string(encoded), string(message))
 		}
 		require.ErrorIs(t, s.Member.DiskErr, coordinator.ErrDiskSpace)
-
-		s.Err, s.Member.Err = s.Peers[0].Err, s.Member.DiskErr
-		encoded, err = json.Marshal(s)
-		require.NoError(t, err)
-		var decoded coordinator.Status
-		require.NoError(t, json.Unmarshal(encoded, &decoded))
-		require.EqualError(t, decoded.Peers[0].Err, s.Peers[0].Err.Error())
-		require.NoError(t, decoded.Peers[1].Err)
-		again, err := json.Marshal(decoded)
-		require.NoError(t, err)
-		require.JSONEq(t, string(encoded), string(again))
 	})
 }
 
@@ -222,7 +210,7 @@ func TestHealth_ReadySummarizesUnreachablePeers(t *testing.T) {
 		c.Isolate(4)
 		co := c.Node(4).Coordinator()
 		c.WaitFor(t, func() bool {
-			return co.Ready() != nil && !slices.ContainsFunc(co.Status().Peers, func(p topology.PeerStatus) bool { return p.Err == nil })
+			return co.Ready() != nil && !slices.ContainsFunc(co.Status().Peers, func(p coordinator.PeerStatus) bool { return p.Err == nil })
 		})
 		require.ErrorContains(t, co.Ready(), "cannot reach nodes 1, 2, 3: ")
 		require.Less(t, len(co.Ready().Error()), 250, co.Ready())

@@ -91,7 +91,7 @@ type Dashboard struct {
 	recent recent
 }
 
-type onOpen = bridge.OnOpen
+type onOpen = bridge.Seam[bridge.ObserverHooks[*coordinator.Coordinator]]
 
 // attachment records the Coordinator and the time at which it was opened.
 type attachment struct {
@@ -112,7 +112,7 @@ func (a *attachment) done() bool {
 // New returns a Dashboard. Add it to the configuration's Observers before Open or Connect.
 func New(o Options) *Dashboard {
 	d := &Dashboard{options: o, limiter: newLimiter(), recent: newRecent()}
-	d.onOpen = func(c any) { d.attach(c.(*coordinator.Coordinator)) }
+	d.onOpen = bridge.NewSeam(bridge.ObserverHooks[*coordinator.Coordinator]{OnOpen: d.attach})
 	return d
 }
 

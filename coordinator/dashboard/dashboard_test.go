@@ -20,10 +20,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -318,7 +318,7 @@ func TestDashboard_Membership(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 6, Options{}, locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Replicas = 3 }))
 		s.hold(1, nil, s.KeyIn(1, "k"), s.KeyIn(2, "k"), s.KeyIn(3, "k"))
-		require.NoError(t, s.coordinator(1).AddMember(testContext(t), 7, "never-started:1"))
+		require.NoError(t, admin.AddMember(testContext(t), s.coordinator(1), 7, "never-started:1"))
 		v := s.awaitView("", func(v overview) bool {
 			return len(v.Leases.Rows) == 3 && v.Totals.Keys > 1 && v.Membership.Steps == 1 && len(v.Node.Problems) == 1
 		})
@@ -346,12 +346,12 @@ func TestDashboard_Membership(t *testing.T) {
 
 func TestOverview_RepairsZonesAndWarnings(t *testing.T) {
 	v := New(Options{}).view(t.Context(), time.Now(), listOptions{})
-	v.setHealth(health{status: healthyMember().status, cluster: topology.Cluster{
-		Members:  []topology.Member{{ID: 1, Zone: "east"}},
+	v.setHealth(health{status: healthyMember().status, cluster: admin.Cluster{
+		Members:  []admin.Member{{ID: 1, Zone: "east"}},
 		Warnings: []string{"too few zones"},
-		AutoRepair: topology.AutoRepair{
-			Recent: []topology.Repair{{Action: topology.RepairReplace, Node: 3, Reason: "it was empty"}},
-			Totals: map[topology.RepairAction]uint64{topology.RepairReplace: 7},
+		AutoRepair: admin.AutoRepair{
+			Recent: []admin.Repair{{Action: admin.RepairReplace, Node: 3, Reason: "it was empty"}},
+			Totals: map[admin.RepairAction]uint64{admin.RepairReplace: 7},
 		},
 	}})
 	html := renderPage(t, "main", v)
@@ -363,7 +363,7 @@ func TestOverview_RepairsZonesAndWarnings(t *testing.T) {
 
 func TestOverview_Lags(t *testing.T) {
 	h := healthyMember()
-	h.cluster.Groups[0].Lags = []topology.Lag{{Node: 1, Entries: 7, Stalled: true}, {Node: 3, Entries: 2}}
+	h.cluster.Groups[0].Lags = []admin.Lag{{Node: 1, Entries: 7, Stalled: true}, {Node: 3, Entries: 2}}
 	var v overview
 	v.setHealth(h)
 	require.Equal(t, []string{"node 1 is stalled, 7 entries behind", "node 3 is catching up, 2 entries behind"}, v.Groups[0].Lags)

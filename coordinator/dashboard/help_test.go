@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/topology"
+	"github.com/palisade-go/palisade/coordinator/admin"
 )
 
 func renderPage(t testing.TB, name string, data any) string {
@@ -50,7 +50,7 @@ func fullPages(t *testing.T) map[string]string {
 	member.Totals = &totals{}
 	member.Membership = &membershipView{
 		Pending:    []stepView{{}},
-		AutoRepair: autoRepairView{Recent: []repairView{{}}, Totals: map[topology.RepairAction]uint64{topology.RepairReplace: 1}},
+		AutoRepair: autoRepairView{Recent: []repairView{{}}, Totals: map[admin.RepairAction]uint64{admin.RepairReplace: 1}},
 	}
 	return map[string]string{
 		"client": renderPage(t, "main", client),
@@ -88,7 +88,7 @@ func TestHelp_ExplainsEveryResultAndRepair(t *testing.T) {
 			require.Contains(t, section(page, "trend"), "<b>"+result+"</b>")
 		}
 	}
-	for _, action := range []topology.RepairAction{topology.RepairReplace, topology.RepairRebind, topology.RepairEvacuate, topology.RepairReinstate} {
+	for _, action := range []admin.RepairAction{admin.RepairReplace, admin.RepairRebind, admin.RepairEvacuate, admin.RepairReinstate} {
 		require.Contains(t, section(page, "members"), "<b>"+action+"</b>")
 	}
 }

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/topology"
 )
 
 // problem is a condition that an operator should know about. In its texts, backquotes mark commands
@@ -39,8 +39,8 @@ var problemNotOpen = problem{
 type health struct {
 	at     time.Time
 	status coordinator.Status
-	member topology.MemberStatus // zero on a client
-	done   bool                  // the Coordinator has closed or stopped
+	member coordinator.MemberStatus // zero on a client
+	done   bool                     // the Coordinator has closed or stopped
 
 	readyErr, liveErr error
 	// unavailable lists the groups in which no member has served this process for about three
@@ -49,7 +49,7 @@ type health struct {
 
 	// cluster is the membership as this member sees it or, if remote is set, as another one does.
 	// It is zero if unknown.
-	cluster topology.Cluster
+	cluster admin.Cluster
 	remote  bool
 }
 
@@ -62,7 +62,7 @@ func readHealth(ctx context.Context, a *attachment, now time.Time) health {
 		at:          now,
 		readyErr:    a.node.Ready(),
 		liveErr:     a.node.Live(),
-		unavailable: bridge.UnavailableGroups(a.node),
+		unavailable: bridge.Of(a.node).UnavailableGroups(),
 		status:      statusWithoutSessions(a.node),
 		done:        a.done(),
 	}
@@ -70,7 +70,7 @@ func readHealth(ctx context.Context, a *attachment, now time.Time) health {
 		h.member = *h.status.Member
 	}
 	if h.member.StorageErr == nil { // otherwise the member no longer probes its peers
-		h.cluster = h.member.Cluster
+		h.cluster = admin.DescribeLocal(a.node)
 	}
 
 	// A process without running replicas cannot tell a lost quorum from a recovery wait or a
@@ -81,7 +81,7 @@ func readHealth(ctx context.Context, a *attachment, now time.Time) health {
 	}
 	ctx, cancel := context.WithTimeout(ctx, clusterTimeout)
 	defer cancel()
-	if cluster, err := a.node.Cluster(ctx); err == nil {
+	if cluster, err := admin.Describe(ctx, a.node); err == nil {
 		h.cluster = cluster
 		h.remote = true
 	}
@@ -91,8 +91,7 @@ func readHealth(ctx context.Context, a *attachment, now time.Time) health {
 // statusWithoutSessions is like Coordinator.Status, which would hold the sessions of all groups in
 // memory at once.
 func statusWithoutSessions(node *coordinator.Coordinator) coordinator.Status {
-	statusOf := bridge.StatusOf.(func(*coordinator.Coordinator, func(*coordinator.GroupStatus)) coordinator.Status)
-	return statusOf(node, func(g *coordinator.GroupStatus) { g.Sessions = nil })
+	return bridge.Of(node).Status(func(g *coordinator.GroupStatus) { g.Sessions = nil })
 }
 
 // problems returns the blocking problems and then the others. Each cause appears once: the members
@@ -154,7 +153,7 @@ func (h health) stopped() problem {
 
 // disconnected reports whether the process is a client without a connection.
 func (h health) disconnected() bool {
-	return h.status.Member == nil && !slices.ContainsFunc(h.status.Peers, func(p topology.PeerStatus) bool { return p.Reachable })
+	return h.status.Member == nil && !slices.ContainsFunc(h.status.Peers, func(p coordinator.PeerStatus) bool { return p.Reachable })
 }
 
 // firstStart reports whether the process is a member that has not found or formed a cluster yet.
@@ -166,7 +165,7 @@ func (h health) firstStart() bool {
 // then knows nothing about the quorum.
 func (h health) connectionProblems() []problem {
 	var evicted *protocol.EvictedError
-	replaced := func(p topology.PeerStatus) bool { return errors.Is(p.Err, coordinator.ErrClusterChanged) }
+	replaced := func(p coordinator.PeerStatus) bool { return errors.Is(p.Err, coordinator.ErrClusterChanged) }
 	switch {
 	case errors.As(h.readyErr, &evicted):
 		return []problem{{
@@ -212,9 +211,9 @@ func (h health) connectionProblems() []problem {
 	}}
 }
 
-func isRejected(p topology.PeerStatus) bool { return protocol.RejectsWorkingPeer(p.Err) }
+func isRejected(p coordinator.PeerStatus) bool { return protocol.RejectsWorkingPeer(p.Err) }
 
-func (h health) rejected(blocking bool, peers []topology.PeerStatus) problem {
+func (h health) rejected(blocking bool, peers []coordinator.PeerStatus) problem {
 	effect := "The two processes cannot work together until that is corrected."
 	if blocking {
 		effect = "This process cannot take locks, but the other members may be working normally."
@@ -267,15 +266,15 @@ func (h health) groupStates() (states groupStates) {
 }
 
 // group returns the replicas of a group, or the zero value if they are unknown.
-func (h health) group(id int) topology.Group {
+func (h health) group(id int) admin.Group {
 	if id > len(h.cluster.Groups) {
-		return topology.Group{}
+		return admin.Group{}
 	}
 	return h.cluster.Groups[id-1]
 }
 
 // rejectedVoters counts the voters that g.Running lacks because of a rejected handshake.
-func (h health) rejectedVoters(g topology.Group) (n int) {
+func (h health) rejectedVoters(g admin.Group) (n int) {
 	for _, p := range h.status.Peers {
 		if !h.remote && isRejected(p) && slices.Contains(g.Voters, p.NodeID) {
 			n++
@@ -287,7 +286,7 @@ func (h health) rejectedVoters(g topology.Group) (n int) {
 // clusterProblems returns the problems of the groups and of the members.
 func (h health) clusterProblems() (all []problem) {
 	states := h.groupStates()
-	rejected := slices.DeleteFunc(slices.Clone(h.status.Peers), func(p topology.PeerStatus) bool { return !isRejected(p) })
+	rejected := slices.DeleteFunc(slices.Clone(h.status.Peers), func(p coordinator.PeerStatus) bool { return !isRejected(p) })
 	if len(states.noQuorum) > 0 {
 		all = append(all, h.noQuorum(states.noQuorum))
 	}
@@ -336,7 +335,7 @@ func (h health) clusterProblems() (all []problem) {
 		})
 	}
 	faulty := h.faultyMembers(func(id coordinator.NodeID) bool {
-		isRejectedPeer := slices.ContainsFunc(rejected, func(p topology.PeerStatus) bool { return p.NodeID == id })
+		isRejectedPeer := slices.ContainsFunc(rejected, func(p coordinator.PeerStatus) bool { return p.NodeID == id })
 		shownAsLocal := id == h.status.NodeID && (h.member.Err != nil || h.member.StorageErr != nil)
 		return !isRejectedPeer && !shownAsLocal && !h.votesIn(id, states.noQuorum)
 	})
@@ -375,7 +374,9 @@ func (h health) noQuorum(groups []int) problem {
 		p.Title += " in " + h.formatGroups(groups)
 	}
 	// A member cannot tell whether all the others have failed or its own network has.
-	responds := func(p topology.PeerStatus) bool { return p.Reachable || errors.Is(p.Err, coordinator.ErrPeerRejected) }
+	responds := func(p coordinator.PeerStatus) bool {
+		return p.Reachable || errors.Is(p.Err, coordinator.ErrPeerRejected)
+	}
 	if !slices.ContainsFunc(h.status.Peers, responds) && len(h.status.Peers) > 0 {
 		p.Summary += " This member reaches no other member: either they are all down, or it is cut off from them."
 	}
@@ -399,7 +400,7 @@ func (h health) faultyMembers(include func(coordinator.NodeID) bool) (details []
 
 // memberProblem returns m.Problem. If m is unreachable, it adds the address and this process's
 // last error.
-func (h health) memberProblem(m topology.Member) string {
+func (h health) memberProblem(m admin.Member) string {
 	reachable := m.MachineVersion != 0
 	if m.Problem == "" || reachable {
 		return m.Problem
@@ -495,7 +496,7 @@ func (h health) localProblems() (all []problem) {
 }
 
 // peerErrors describes each peer that has an error.
-func peerErrors(peers []topology.PeerStatus) (details []string) {
+func peerErrors(peers []coordinator.PeerStatus) (details []string) {
 	for _, p := range peers {
 		switch {
 		case p.Err == nil:
@@ -511,7 +512,7 @@ func peerErrors(peers []topology.PeerStatus) (details []string) {
 }
 
 // withAddress returns the error of a peer, preceded by its address unless the error has that.
-func withAddress(p topology.PeerStatus) string {
+func withAddress(p coordinator.PeerStatus) string {
 	message := p.Err.Error()
 	if strings.Contains(message, p.Address) {
 		return message

@@ -17,12 +17,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	clientaccess "github.com/palisade-go/palisade/coordinator/access"
+	"github.com/palisade-go/palisade/coordinator/admin"
+	clientaccess "github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/coordinator/recovery"
-	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -173,9 +172,9 @@ func TestProblems_Cluster(t *testing.T) {
 	run("added and removed", 3, func(t *testing.T, s *site) {
 		node := s.AddNode()
 		require.Contains(t, s.awaitProblems(4, "Not a voting member yet"), "palisadectl member add 4")
-		require.NoError(t, s.coordinator(1).AddMember(testContext(t), 4, node.Address()))
+		require.NoError(t, admin.AddMember(testContext(t), s.coordinator(1), 4, node.Address()))
 		s.awaitProblems(4)
-		require.NoError(t, s.coordinator(1).RemoveMember(testContext(t), 4))
+		require.NoError(t, admin.RemoveMember(testContext(t), s.coordinator(1), 4))
 		s.awaitProblems(4, "Removed from the cluster")
 	})
 	run("lost data and recovery", 3, func(t *testing.T, s *site) {
@@ -191,7 +190,7 @@ func TestProblems_Cluster(t *testing.T) {
 		require.NotContains(t, top, "cut off")
 		s.awaitProblems(2, "No quorum", "Not a voting member yet")
 
-		plan, err := recovery.NewPlan(testContext(t), s.coordinator(1), recovery.Options{Lost: []coordinator.NodeID{2, 3}})
+		plan, err := admin.PlanRecovery(testContext(t), s.coordinator(1), admin.RecoveryOptions{Lost: []coordinator.NodeID{2, 3}})
 		require.NoError(t, err)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
@@ -206,16 +205,16 @@ func TestProblems_Cluster(t *testing.T) {
 
 // healthyMember returns the health of node 1 in a cluster of three members and one group.
 func healthyMember() health {
-	h := health{at: noon, member: topology.MemberStatus{Admitted: true}}
+	h := health{at: noon, member: coordinator.MemberStatus{Admitted: true}}
 	h.status = coordinator.Status{
 		NodeID: 1,
-		Member: &topology.MemberStatus{},
-		Peers:  []topology.PeerStatus{{NodeID: 2, Address: "b:1", Reachable: true}, {NodeID: 3, Address: "c:1", Reachable: true}},
+		Member: &coordinator.MemberStatus{},
+		Peers:  []coordinator.PeerStatus{{NodeID: 2, Address: "b:1", Reachable: true}, {NodeID: 3, Address: "c:1", Reachable: true}},
 		Groups: []coordinator.GroupStatus{{Group: 1, Hosted: true, Via: 1, Leader: 2}},
 	}
-	h.cluster = topology.Cluster{
-		Members: []topology.Member{{ID: 1}, {ID: 2}, {ID: 3}},
-		Groups:  []topology.Group{{Group: 1, Voters: []coordinator.NodeID{1, 2, 3}, Running: 3}},
+	h.cluster = admin.Cluster{
+		Members: []admin.Member{{ID: 1}, {ID: 2}, {ID: 3}},
+		Groups:  []admin.Group{{Group: 1, Voters: []coordinator.NodeID{1, 2, 3}, Running: 3}},
 	}
 	return h
 }
@@ -234,8 +233,8 @@ func TestProblems_Causes(t *testing.T) {
 		h.status.NodeID = 0
 		h.status.Member = nil
 		h.status.Groups = []coordinator.GroupStatus{{Group: 1}}
-		h.member = topology.MemberStatus{}
-		h.cluster = topology.Cluster{}
+		h.member = coordinator.MemberStatus{}
+		h.cluster = admin.Cluster{}
 	}
 	for name, tt := range map[string]struct {
 		change   func(*health)

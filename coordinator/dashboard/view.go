@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/topology"
+	"github.com/palisade-go/palisade/coordinator/admin"
 )
 
 // overview is the data of the main page, for both HTML and JSON. Durations are in
@@ -64,28 +64,28 @@ type peerView struct {
 
 // membershipView is the local member's view of the cluster.
 type membershipView struct {
-	ClusterID  topology.ClusterID `json:"cluster_id"`
-	Epoch      uint64             `json:"epoch"`
-	Members    []memberView       `json:"members"`
-	Steps      int                `json:"pending_steps"` // including those not listed
-	Pending    []stepView         `json:"pending"`       // blocked steps first
-	Warnings   []string           `json:"warnings,omitempty"`
-	AutoRepair autoRepairView     `json:"auto_repair"`
+	ClusterID  coordinator.ClusterID `json:"cluster_id"`
+	Epoch      uint64                `json:"epoch"`
+	Members    []memberView          `json:"members"`
+	Steps      int                   `json:"pending_steps"` // including those not listed
+	Pending    []stepView            `json:"pending"`       // blocked steps first
+	Warnings   []string              `json:"warnings,omitempty"`
+	AutoRepair autoRepairView        `json:"auto_repair"`
 }
 
-// autoRepairView mirrors topology.AutoRepair.
+// autoRepairView mirrors admin.AutoRepair.
 type autoRepairView struct {
-	Enabled bool                             `json:"enabled"`
-	Totals  map[topology.RepairAction]uint64 `json:"totals"`
-	Recent  []repairView                     `json:"recent,omitempty"` // newest first
+	Enabled bool                          `json:"enabled"`
+	Totals  map[admin.RepairAction]uint64 `json:"totals"`
+	Recent  []repairView                  `json:"recent,omitempty"` // newest first
 }
 
-// repairView mirrors topology.Repair.
+// repairView mirrors admin.Repair.
 type repairView struct {
-	Time   time.Time             `json:"time"`
-	Action topology.RepairAction `json:"action"`
-	Node   coordinator.NodeID    `json:"node"`
-	Reason string                `json:"reason"`
+	Time   time.Time          `json:"time"`
+	Action admin.RepairAction `json:"action"`
+	Node   coordinator.NodeID `json:"node"`
+	Reason string             `json:"reason"`
 }
 
 type memberView struct {
@@ -98,7 +98,7 @@ type memberView struct {
 	Problem  string `json:"problem"`
 }
 
-// stepView mirrors topology.PendingStep.
+// stepView mirrors admin.PendingStep.
 type stepView struct {
 	Node    coordinator.NodeID `json:"node,omitempty"`
 	Group   int                `json:"group,omitempty"`

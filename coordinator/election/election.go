@@ -175,7 +175,7 @@ func isTemporary(err error) bool {
 }
 
 func (e *Election) options(value string) []coordinator.AcquireOption {
-	return append(slices.Clip(e.opts), bridge.SingleHolder.(coordinator.AcquireOption), coordinator.WithMetadata(value))
+	return append(slices.Clip(e.opts), bridge.Of(e.c).SingleHolder(), coordinator.WithMetadata(value))
 }
 
 // begin reserves the Election for Campaign or Run.

@@ -237,7 +237,7 @@ func (c *Cluster) Node(i int) *Node {
 func (c *Cluster) Nodes() []*Node { return slices.DeleteFunc(c.all(), (*Node).IsClient) }
 
 // AddNode starts a node with the next unused ID, an empty data directory and Config.Join.
-// To make it a member, pass its ID and address to [coordinator.Coordinator.AddMember].
+// To make it a member, pass its ID and address to admin.AddMember.
 // Like [Node.Restart], it applies the changes and does not wait until the node is ready.
 func (c *Cluster) AddNode(changes ...func(*member.Config)) *Node {
 	c.t.Helper()
@@ -277,7 +277,7 @@ func (c *Cluster) AddClient(changes ...func(*coordinator.ClientConfig)) *Node {
 }
 
 // AddClientAs is like AddClient, but the client acts as if it had a client certificate with the given
-// name. It is thus subject to the policy of that name; see package access. The clients of AddClient
+// name. It is thus subject to the policy of that name; see package admin. The clients of AddClient
 // are administrators.
 func (c *Cluster) AddClientAs(name string, changes ...func(*coordinator.ClientConfig)) *Node {
 	c.t.Helper()

@@ -17,6 +17,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -102,17 +103,17 @@ func TestCluster_NodeAndString(t *testing.T) {
 func TestCluster_AddNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, ctx := locktest.New(t, 3), testContext(t)
-		admin, key := c.Node(2).Coordinator(), c.KeyIn(locktest.Groups, "key")
+		operator, key := c.Node(2).Coordinator(), c.KeyIn(locktest.Groups, "key")
 		// The cluster's group count applies, whatever a joining node is configured with.
 		for _, groups := range []int{1, 2 * locktest.Groups} {
 			n := c.AddNode(func(cfg *member.Config) { cfg.Groups = groups })
 			require.NoError(t, c.WaitEqualDumps(ctx))
-			require.NoError(t, admin.AddMember(ctx, coordinator.NodeID(n.ID()), n.Address()))
+			require.NoError(t, admin.AddMember(ctx, operator, coordinator.NodeID(n.ID()), n.Address()))
 		}
-		require.NoError(t, admin.RemoveMember(ctx, 5))
+		require.NoError(t, admin.RemoveMember(ctx, operator, 5))
 		require.NoError(t, c.WaitReady(ctx))
-		require.NoError(t, admin.WaitReconciled(ctx))
-		require.NoError(t, admin.RemoveMember(ctx, 1))
+		require.NoError(t, admin.WaitReconciled(ctx, operator))
+		require.NoError(t, admin.RemoveMember(ctx, operator, 1))
 		require.NoError(t, c.Await(ctx, "the removal", func() bool {
 			require.NoError(t, c.WaitReady(ctx))
 			return !c.Node(1).Coordinator().Status().Member.Admitted && len(c.Dumps(locktest.Groups)) == 3

@@ -46,13 +46,13 @@
 // [Cluster.AddNode] starts a node that can join, and [Node.Wipe] simulates a lost
 // disk. Change the membership through any coordinator, as in production:
 //
-//	admin, n := cluster.Node(1).Coordinator(), cluster.AddNode()
-//	err := admin.AddMember(ctx, coordinator.NodeID(n.ID()), n.Address())
+//	operator, n := cluster.Node(1).Coordinator(), cluster.AddNode()
+//	err := admin.AddMember(ctx, operator, coordinator.NodeID(n.ID()), n.Address())
 //	...
-//	err = admin.WaitReconciled(ctx)
+//	err = admin.WaitReconciled(ctx, operator)
 //
 // A removed member keeps running until the test stops it, and can restart only
-// after Wipe. To test a recovery, pass a node's coordinator to package recovery.
+// after Wipe. To test a recovery, pass a node's coordinator to package admin.
 //
 // # Faults
 //

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
 )
 
@@ -72,7 +73,7 @@ func (c *Cluster) leaderOf(group int) int {
 	if latest.leader == 0 || votes[coordinator.NodeID(latest.leader)] != latest {
 		return 0
 	}
-	groups := c.Node(int(latest.leader)).Coordinator().Status().Member.Cluster.Groups
+	groups := admin.DescribeLocal(c.Node(int(latest.leader)).Coordinator()).Groups
 	if group > len(groups) {
 		return 0
 	}

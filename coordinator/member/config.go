@@ -38,7 +38,7 @@ const (
 // Groups, Replicas, MaxTTL and the IDs in Peers form the bootstrap
 // config, which must be the same on all members of a new cluster. Afterwards, members
 // use the values that the cluster has stored. Only a recovery changes the first three;
-// see package recovery.
+// see package admin.
 type Config struct {
 	// Dir is the data directory, which should be on a persistent local disk. Open
 	// creates it if necessary and locks it. Open resolves a relative path once, so
@@ -70,7 +70,7 @@ type Config struct {
 	// running cluster that it reaches, and bootstraps only if every node in Peers is empty.
 	// Set Join once a majority of some group is outside this node's Peers. Otherwise, if the
 	// nodes in Peers lose their disks, they could start a second cluster beside the first.
-	// Coordinator.Cluster and palisadectl status warn of this. A node whose Peers has two
+	// admin.Describe and palisadectl status warn of this. A node whose Peers has two
 	// entries can only join, and must set Join.
 	Join bool
 
@@ -98,7 +98,7 @@ type Config struct {
 
 	// Zone names the failure domain of this member, such as an availability zone or a rack: up to 63
 	// letters, digits, '.', '_' or '-'. The cluster spreads the replicas of each group over as many
-	// zones as it can, and Coordinator.Cluster warns of the groups that the loss of one zone would
+	// zones as it can, and admin.Describe warns of the groups that the loss of one zone would
 	// stop. Zone may change at a restart. A member without one, the default, counts as a zone of its own.
 	Zone string
 
@@ -121,7 +121,7 @@ type Config struct {
 	//
 	// It must be a multiple of 50 ms from 100 ms to 1 minute, and the same on all
 	// nodes. The default is 1 second, or 100 ms for a node without a network. A member whose
-	// value differs from most others logs a warning, and Coordinator.Cluster reports it.
+	// value differs from most others logs a warning, and admin.Describe reports it.
 	ElectionTimeout time.Duration
 
 	// Limits bounds the size and number of requests.

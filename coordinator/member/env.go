@@ -18,13 +18,8 @@ import (
 
 const defaultInitialMembers = 3
 
-var (
-	readCommonConfig     = bridge.ReadCommonConfig.(func(*setting.Env) coordinator.ClientConfig)
-	validateCommonConfig = bridge.ValidateCommonConfig.(func(coordinator.ClientConfig, *setting.Checker, bridge.Member) coordinator.ClientConfig)
-
-	// hostname is replaced by tests.
-	hostname = os.Hostname
-)
+// hostname is replaced by tests.
+var hostname = os.Hostname
 
 // ConfigFromEnv returns the configuration for [Open] that the environment describes. A single node
 // needs only PALISADE_DIR. A member of a cluster also needs its name, its peers and TLS:
@@ -40,7 +35,7 @@ var (
 // In a Kubernetes StatefulSet, set PALISADE_SERVICE to its headless Service instead of
 // PALISADE_NODE_ID and PALISADE_PEERS. Pod i is then node i+1, at <set>-<i>.<service>:7400. The
 // first PALISADE_INITIAL_MEMBERS pods, 3 by default, bootstrap the cluster. Later pods have Join
-// set, and become members through [coordinator.Coordinator.AddMember].
+// set, and become members through admin.AddMember.
 //
 // Every other field that holds data has a variable too, such as PALISADE_ZONE or PALISADE_MAX_TTL;
 // docs/configuration.md lists them. An empty variable counts as unset. Logger is slog.Default(),
@@ -52,7 +47,8 @@ func ConfigFromEnv() (Config, error) {
 	logger := slog.Default()
 	setting.WarnOfUnknownVariables(logger)
 	env := setting.Environment()
-	common := readCommonConfig(env)
+	shared := bridge.Of(coordinator.ClientConfig{})
+	common := shared.ReadCommon(env)
 	cfg := Config{
 		Dir:             readDir(env),
 		Cluster:         common.Cluster,
@@ -76,7 +72,7 @@ func ConfigFromEnv() (Config, error) {
 	cfg.readNetwork(env)
 
 	complete := cfg.withDefaults()
-	validateCommonConfig(complete.common(), &env.Checker, bridge.Member{ElectionTimeout: complete.ElectionTimeout, MaxTTL: complete.MaxTTL})
+	shared.ValidateCommon(complete.common(), &env.Checker, complete.ElectionTimeout, complete.MaxTTL)
 	complete.check(&env.Checker)
 	if len(env.Problems) > 0 {
 		return Config{}, invalidError("ConfigFromEnv", env.Problems)
@@ -118,8 +114,11 @@ func (c *Config) readNetwork(env *setting.Env) {
 	case env.IsSet(setting.Service):
 		c.readStatefulSet(env)
 	case env.IsSet(setting.Peers):
-		c.NodeID = env.NodeID()
-		c.Peers = env.Peers()
+		c.NodeID = coordinator.NodeID(env.NodeID())
+		c.Peers = map[coordinator.NodeID]string{}
+		for id, address := range env.Peers() {
+			c.Peers[coordinator.NodeID(id)] = address
+		}
 	default:
 		c.checkSingleNode(env)
 		return

@@ -466,7 +466,7 @@ func TestConfigurationPage_MatchesCode(t *testing.T) {
 		setEnv(t, append(env, podEnv)...)
 		cfg, err := ConfigFromEnv()
 		require.NoError(t, err)
-		common := validateCommonConfig(cfg.common(), new(setting.Checker), bridge.Member{})
+		common := bridge.Of(cfg.common()).ValidateCommon(cfg.common(), new(setting.Checker), 0, 0)
 		cfg.TTL = common.TTL
 		cfg.Limits = common.Limits
 		cfg.Logger = nil

@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/access"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -97,7 +97,7 @@ func describeState(t *testing.T, c *coordinator.Coordinator) (string, map[string
 			describe("waiter", waiter)
 		}
 	}
-	policies, err := access.Policies(t.Context(), c)
+	policies, err := admin.Policies(t.Context(), c)
 	require.NoError(t, err)
 	for _, p := range policies {
 		fmt.Fprintf(&text, "policy %q lock=%q read=%q max_ttl=%v\n", p.Name, p.Lock, p.Read, p.MaxTTL)
@@ -117,7 +117,7 @@ func recordDirectory(t *testing.T, name string) {
 		return lease
 	}
 
-	require.NoError(t, access.SetPolicy(t.Context(), c, access.Policy{Name: "worker", Lock: []string{"jobs/"}, Read: []string{""}, MaxTTL: goldenTTL}))
+	require.NoError(t, admin.SetPolicy(t.Context(), c, admin.Policy{Name: "worker", Lock: []string{"jobs/"}, Read: []string{""}, MaxTTL: goldenTTL}))
 	acquire("exclusive", coordinator.WithMetadata("report"), coordinator.WithRequestID("request-1"))
 	acquire("shared", coordinator.WithShared())
 	acquire("shared", coordinator.WithShared())

@@ -46,7 +46,8 @@ import (
 //   - [transport.ErrAddressInUse]: the listen address is taken.
 func Open(ctx context.Context, cfg Config) (*coordinator.Coordinator, error) {
 	cfg = cfg.withDefaults()
-	return openMember(ctx, cfg.common(), bridge.Member{
+	common := cfg.common()
+	return bridge.Of(common).OpenMember(ctx, common, bridge.Member{
 		Node:            statemachine.NodeID(cfg.NodeID),
 		ElectionTimeout: cfg.ElectionTimeout,
 		MaxTTL:          cfg.MaxTTL,
@@ -54,8 +55,6 @@ func Open(ctx context.Context, cfg Config) (*coordinator.Coordinator, error) {
 		OpenHost:        cfg.openHost,
 	})
 }
-
-var openMember = bridge.OpenMember.(func(context.Context, coordinator.ClientConfig, bridge.Member) (*coordinator.Coordinator, error))
 
 // openHost implements bridge.Member.OpenHost.
 func (c Config) openHost(ctx context.Context, p bridge.Process) (bridge.Host, error) {
@@ -127,7 +126,7 @@ var (
 
 	// ErrRolledBack means that the directory is an old copy, such as a restored backup or
 	// volume snapshot. The member archives the data, and the cluster replaces it; see
-	// [coordinator.Coordinator.SetAutoRepair].
+	// admin.SetAutoRepair.
 	ErrRolledBack = protocol.ErrRolledBack
 
 	// ErrDuplicate means that the directory is a copy, such as a volume snapshot, of one that

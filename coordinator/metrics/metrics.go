@@ -29,9 +29,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -59,7 +59,7 @@ type Metrics struct {
 	terms map[int]uint64 // highest term seen, by group
 }
 
-type onOpen = bridge.OnOpen
+type onOpen = bridge.Seam[bridge.ObserverHooks[*coordinator.Coordinator]]
 
 // New returns a Metrics with all counters at zero.
 func New() *Metrics {
@@ -87,7 +87,7 @@ func New() *Metrics {
 		}, []string{"reason"}),
 		terms: make(map[int]uint64),
 	}
-	m.onOpen = func(c any) { m.attach(c.(*coordinator.Coordinator)) }
+	m.onOpen = bridge.NewSeam(bridge.ObserverHooks[*coordinator.Coordinator]{OnOpen: m.attach})
 	// Initialize all label values so that increase() detects the first event.
 	for result := coordinator.ResultOther; result <= coordinator.ResultClosed; result++ {
 		m.acquires.WithLabelValues(result.String())
@@ -341,18 +341,19 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 		return
 	}
 
+	cluster := admin.DescribeLocal(s.node)
 	gauge(clients, float64(status.Member.Clients))
 	gauge(diskFree, float64(status.Member.DiskFreeBytes))
 	gauge(storageFailed, boolToFloat(status.Member.StorageErr != nil))
 	total(archives, status.Member.Archives)
 	gauge(slow, boolToFloat(status.Member.Slow))
 	gauge(admitted, boolToFloat(status.Member.Admitted))
-	gauge(replaceNeeded, boolToFloat(needsReplacement(status)))
+	gauge(replaceNeeded, boolToFloat(needsReplacement(status, cluster)))
 	// A member that has stopped its replicas hears nothing more from its peers. Its outdated view
 	// would suppress alerts.
 	if status.Member.Admitted && status.Member.StorageErr == nil && !isDone(s.node) {
-		collectMembership(status.Member.Cluster, gauge)
-		for action, n := range status.Member.Cluster.AutoRepair.Totals {
+		collectMembership(cluster, gauge)
+		for action, n := range cluster.AutoRepair.Totals {
 			total(repairs, n, string(action))
 		}
 	}
@@ -377,12 +378,12 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 	}
 }
 
-func collectMembership(info topology.Cluster, gauge func(*prometheus.Desc, float64, ...string)) {
+func collectMembership(info admin.Cluster, gauge func(*prometheus.Desc, float64, ...string)) {
 	gauge(clusterInfo, 1, info.ID.String(), strconv.FormatUint(info.Epoch, 10))
 	gauge(repairEnabled, boolToFloat(!info.AutoRepair.Disabled))
 	gauge(warnings, float64(len(info.Warnings)))
-	states := map[topology.MemberState]float64{
-		topology.MemberJoining: 0, topology.MemberActive: 0, topology.MemberReplacing: 0, topology.MemberLeaving: 0, topology.MemberEvacuated: 0,
+	states := map[admin.MemberState]float64{
+		admin.MemberJoining: 0, admin.MemberActive: 0, admin.MemberReplacing: 0, admin.MemberLeaving: 0, admin.MemberEvacuated: 0,
 	}
 	for _, m := range info.Members {
 		states[m.State]++
@@ -410,9 +411,9 @@ func collectMembership(info topology.Cluster, gauge func(*prometheus.Desc, float
 }
 
 // needsReplacement reports whether the cluster expects this node to have data that it lacks.
-func needsReplacement(s coordinator.Status) bool {
-	active := s.Member.Cluster.Version > 0 && slices.ContainsFunc(s.Member.Cluster.Members, func(m topology.Member) bool {
-		return m.ID == s.NodeID && m.State == topology.MemberActive
+func needsReplacement(s coordinator.Status, cluster admin.Cluster) bool {
+	active := cluster.Version > 0 && slices.ContainsFunc(cluster.Members, func(m admin.Member) bool {
+		return m.ID == s.NodeID && m.State == admin.MemberActive
 	})
 	return active && errors.Is(s.Member.Err, coordinator.ErrNotMember) || errors.Is(s.Err, protocol.ErrRolledBack)
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -270,8 +271,8 @@ func TestMetrics_Membership(t *testing.T) {
 			require.NoError(t, err, "got %v, want %v", values, want)
 			return values
 		}
-		admin := c.Node(1).Coordinator()
-		require.NoError(t, admin.SetAutoRepair(ctx, false))
+		operator := c.Node(1).Coordinator()
+		require.NoError(t, admin.SetAutoRepair(ctx, operator, false))
 		c.Node(3).Close()
 		c.Node(3).Wipe()
 		c.Node(3).Restart()
@@ -286,14 +287,14 @@ func TestMetrics_Membership(t *testing.T) {
 		values := await(1, map[string]float64{fmt.Sprintf("replica_stalled %d 3", group): 1})
 		require.Positive(t, values[fmt.Sprintf("replica_lag_entries %d 3", group)])
 
-		require.NoError(t, admin.SetAutoRepair(ctx, true))
-		require.NoError(t, admin.WaitReconciled(ctx))
-		require.NoError(t, admin.AddMember(ctx, 4, "never-started:1"))
+		require.NoError(t, admin.SetAutoRepair(ctx, operator, true))
+		require.NoError(t, admin.WaitReconciled(ctx, operator))
+		require.NoError(t, admin.AddMember(ctx, operator, 4, "never-started:1"))
 		await(3, map[string]float64{
 			"auto_repair_enabled": 1, "auto_repairs_total replace": 1, "cluster_warnings": 0,
 			"admitted": 1, "needs_replacement": 0, "group_spare_voters 1": 1, "group_has_leader 1": 1,
 			"members active": 3, "members joining": 1, "members leaving": 0, "membership_pending_steps": 1, "membership_blocked_steps": 1,
-			fmt.Sprintf("cluster_info %v 0", admin.Status().ClusterID): 1,
+			fmt.Sprintf("cluster_info %v 0", operator.Status().ClusterID): 1,
 		})
 	})
 }

@@ -159,17 +159,16 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // observer logs lock events, and gives the Coordinator to a Handler.
 type observer struct {
-	bridge.OnLogger
-	bridge.OnOpen
+	bridge.Seam[bridge.ObserverHooks[*coordinator.Coordinator]]
 	logs atomic.Value // coordinator.Observer; set by OnLogger
 }
 
 func newObserver(h *Handler, options logs.Options) *observer {
 	o := &observer{}
-	o.OnLogger = func(logger *slog.Logger) {
+	onLogger := func(logger *slog.Logger) {
 		o.logs.Store(logs.New(cmp.Or(logger, slog.Default()), options))
 	}
-	o.OnOpen = func(c any) { h.coordinator.Store(c.(*coordinator.Coordinator)) }
+	o.Seam = bridge.NewSeam(bridge.ObserverHooks[*coordinator.Coordinator]{OnLogger: onLogger, OnOpen: h.coordinator.Store})
 	return o
 }
 

@@ -52,7 +52,9 @@ func newMember(t *testing.T, observers []coordinator.Observer) *locktest.Cluster
 }
 
 // duringOpen is an observer whose function runs inside Open.
-type duringOpen struct{ bridge.OnLogger }
+type duringOpen struct {
+	bridge.Seam[bridge.ObserverHooks[*coordinator.Coordinator]]
+}
 
 func (duringOpen) Observe(coordinator.Event) {}
 
@@ -65,7 +67,8 @@ func TestInstall_MemberProbes(t *testing.T) {
 		require.Equal(t, http.StatusOK, get(h, "/dashboard/").Code)
 
 		var opening []probes
-		observers = append(observers, duringOpen{func(*slog.Logger) { opening = append(opening, probe(h)) }})
+		hooks := bridge.ObserverHooks[*coordinator.Coordinator]{OnLogger: func(*slog.Logger) { opening = append(opening, probe(h)) }}
+		observers = append(observers, duringOpen{bridge.NewSeam(hooks)})
 		cluster := newMember(t, observers)
 		awaitReady := func() {
 			t.Helper()

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -70,7 +71,7 @@ func run(ctx context.Context, out io.Writer) error {
 				return err
 			}
 		}
-		info, err := client.Cluster(ctx)
+		info, err := admin.Describe(ctx, client)
 		if err != nil {
 			return err
 		}
@@ -90,10 +91,10 @@ func (o operator) add(ctx context.Context, id coordinator.NodeID) error {
 		return err
 	}
 	// AddMember only records the request. The cluster carries it out in the background.
-	if err := o.client.AddMember(ctx, id, o.nodes.address(id)); err != nil {
+	if err := admin.AddMember(ctx, o.client, id, o.nodes.address(id)); err != nil {
 		return err
 	}
-	return o.client.WaitReconciled(ctx)
+	return admin.WaitReconciled(ctx, o.client)
 }
 
 func (o operator) replace(ctx context.Context, id coordinator.NodeID) error {
@@ -105,18 +106,18 @@ func (o operator) replace(ctx context.Context, id coordinator.NodeID) error {
 	if err := o.nodes.start(ctx, id); err != nil {
 		return err
 	}
-	if err := o.client.ReplaceMember(ctx, id); err != nil {
+	if err := admin.ReplaceMember(ctx, o.client, id); err != nil {
 		return err
 	}
-	return o.client.WaitReconciled(ctx)
+	return admin.WaitReconciled(ctx, o.client)
 }
 
 func (o operator) remove(ctx context.Context, id coordinator.NodeID) error {
-	if err := o.client.RemoveMember(ctx, id); err != nil {
+	if err := admin.RemoveMember(ctx, o.client, id); err != nil {
 		return err
 	}
 	// Keep the node running until it no longer counts toward a quorum.
-	if err := o.client.WaitReconciled(ctx); err != nil {
+	if err := admin.WaitReconciled(ctx, o.client); err != nil {
 		return err
 	}
 	return o.nodes.wipe(id)

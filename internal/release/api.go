@@ -78,7 +78,15 @@ func publicAPI(repo string) ([]string, error) {
 	return slices.Compact(features), nil
 }
 
-func isInternal(importPath string) bool { return strings.Contains(importPath+"/", "/internal/") }
+// isInternal reports whether a package is outside the compatibility promise.
+func isInternal(importPath string) bool {
+	return strings.Contains(importPath+"/", "/internal/") || importPath == rootModule+"/statemachine"
+}
+
+// isSeam reports whether t is a bridge.Seam. Users cannot reach the value that it holds.
+func isSeam(t types.Type) bool {
+	return strings.HasPrefix(types.Unalias(t).String(), rootModule+"/coordinator/internal/bridge.Seam[")
+}
 
 // loadPublicPackages compiles the importable packages of the module in dir and reads their types.
 func loadPublicPackages(dir string) ([]*types.Package, error) {
@@ -218,6 +226,7 @@ func (d *describer) fields(object *types.TypeName, name string, s *types.Struct)
 			tag = " `" + s.Tag(i) + "`"
 		}
 		switch {
+		case isSeam(field.Type()):
 		case field.Embedded(): // Even an unexported one can promote exported fields.
 			d.add(object, "type %s, embedded %s%s", name, field.Type(), tag)
 		case field.Exported():

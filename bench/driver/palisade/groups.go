@@ -10,6 +10,7 @@ import (
 	"github.com/palisade-go/palisade/bench/driver"
 	"github.com/palisade-go/palisade/bench/process"
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 )
 
 // Counters reports the node's counters.
@@ -70,12 +71,13 @@ func (c *Cluster) Tags(ctx context.Context) ([]string, error) {
 // have the same one.
 func (n *Node) Settled(_ process.Empty, settled *bool) error {
 	s := n.node.Status()
+	cluster := admin.DescribeLocal(n.node)
 	leaders := map[string]coordinator.NodeID{} // by replica set
 	for _, g := range s.Groups {
 		if !g.Hosted {
 			continue
 		}
-		voters := fmt.Sprint(slices.Sorted(slices.Values(s.Member.Cluster.Groups[g.Group-1].Voters)))
+		voters := fmt.Sprint(slices.Sorted(slices.Values(cluster.Groups[g.Group-1].Voters)))
 		if other, seen := leaders[voters]; g.Leader == 0 || seen && other != g.Leader {
 			return nil
 		}

@@ -16,6 +16,7 @@ import (
 	"github.com/palisade-go/palisade/bench/loadgen"
 	"github.com/palisade-go/palisade/bench/process"
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/certs"
@@ -95,8 +96,9 @@ func (n *Node) WaitReady(_ process.Empty, reply *ReadyReply) error {
 			return err
 		}
 		s := n.node.Status()
+		cluster := admin.DescribeLocal(n.node)
 		starting := func(g coordinator.GroupStatus) bool {
-			return slices.Contains(s.Member.Cluster.Groups[g.Group-1].Voters, s.NodeID) && g.Via != s.NodeID
+			return slices.Contains(cluster.Groups[g.Group-1].Voters, s.NodeID) && g.Via != s.NodeID
 		}
 		if s.Member.Admitted && !slices.ContainsFunc(s.Groups, starting) {
 			reply.Leases, _ = n.counts()

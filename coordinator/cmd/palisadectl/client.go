@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/access"
+	"github.com/palisade-go/palisade/coordinator/admin"
 )
 
 func (c *cli) clientCommand() *cobra.Command {
@@ -37,7 +37,7 @@ The command needs an admin certificate, and a quorum in every group.`,
 	}
 }
 
-// usageView is access.Usage with the names of the JSON output.
+// usageView is admin.Usage with the names of the JSON output.
 type usageView struct {
 	Name         string             `json:"name,omitzero"`
 	Admin        bool               `json:"admin"`
@@ -56,7 +56,7 @@ type usageView struct {
 }
 
 func (c *cli) listClients(ctx context.Context, client *coordinator.Coordinator) error {
-	usage, err := retry(ctx, c, func(ctx context.Context) ([]access.Usage, error) { return access.Clients(ctx, client) })
+	usage, err := retry(ctx, c, func(ctx context.Context) ([]admin.Usage, error) { return admin.Clients(ctx, client) })
 	if err != nil {
 		return err
 	}

@@ -19,8 +19,6 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-var readClientConfig = bridge.ReadClientConfig.(func(context.Context, *setting.Env) coordinator.ClientConfig)
-
 // flagOf returns the global flag for s, such as --member-names for PALISADE_MEMBER_NAMES, or nil.
 func (c *cli) flagOf(s setting.Setting) *pflag.Flag {
 	name := strings.TrimPrefix(s.Variable, setting.Prefix)
@@ -86,7 +84,7 @@ func (c *cli) readGlobalFlags() error {
 // clientConfig returns the configuration that the global flags and their variables describe.
 func (c *cli) clientConfig(ctx context.Context) (coordinator.ClientConfig, error) {
 	env := setting.NewEnv(c.settingValue, c.settingName)
-	cfg := readClientConfig(ctx, env)
+	cfg := bridge.Of(coordinator.ClientConfig{}).ReadClient(ctx, env)
 	if err := errors.Join(env.Problems...); err != nil {
 		if c.usesCertificateOfMember() {
 			err = fmt.Errorf("%w\na member's certificate does not work here; if this is one, pass an administrator's with --cert and --key", err)

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/access"
+	"github.com/palisade-go/palisade/coordinator/admin"
 )
 
 func (c *cli) evictCommand() *cobra.Command {
@@ -38,7 +38,7 @@ The command needs an admin certificate. Members and admins cannot be evicted.`,
 
 func (c *cli) evict(ctx context.Context, client *coordinator.Coordinator, name string) error {
 	warning := c.checkName(ctx, client, name)
-	_, err := retry(ctx, c, func(ctx context.Context) (struct{}, error) { return struct{}{}, access.Evict(ctx, client, name) })
+	_, err := retry(ctx, c, func(ctx context.Context) (struct{}, error) { return struct{}{}, admin.Evict(ctx, client, name) })
 	if err != nil {
 		return err
 	}
@@ -59,9 +59,9 @@ const nameCheckTimeout = 2 * time.Second
 func (c *cli) checkName(ctx context.Context, client *coordinator.Coordinator, name string) string {
 	ctx, cancel := context.WithTimeout(ctx, min(nameCheckTimeout, c.timeout))
 	defer cancel()
-	usage, err := access.Clients(ctx, client)
-	exists := func(admin bool) bool {
-		return slices.ContainsFunc(usage, func(u access.Usage) bool { return u.Name == name && u.Admin == admin })
+	usage, err := admin.Clients(ctx, client)
+	exists := func(operator bool) bool {
+		return slices.ContainsFunc(usage, func(u admin.Usage) bool { return u.Name == name && u.Admin == operator })
 	}
 	switch {
 	case err != nil || exists(false):
@@ -91,7 +91,7 @@ The command needs an admin certificate.`,
 }
 
 func (c *cli) readmit(ctx context.Context, client *coordinator.Coordinator, name string) error {
-	err := retryRemoval(ctx, c, func(ctx context.Context) error { return access.Readmit(ctx, client, name) })
+	err := retryRemoval(ctx, c, func(ctx context.Context) error { return admin.Readmit(ctx, client, name) })
 	if err != nil {
 		return err
 	}

@@ -16,9 +16,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/setting"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/internal/tlstest"
 	"github.com/palisade-go/palisade/transport"
@@ -185,7 +185,7 @@ func TestMember_EndToEnd(t *testing.T) {
 		expect(t, "member replace 3", 0, "Finished")
 		awaitStatus(t, 0, "off (replace: 1)")
 
-		info, err := c.first.Cluster(t.Context())
+		info, err := admin.Describe(t.Context(), c.first)
 		require.NoError(t, err)
 		require.NoError(t, second.Close())
 		require.NoError(t, third.Close())
@@ -343,16 +343,16 @@ func TestExecute_Errors(t *testing.T) {
 
 func TestFollow_WaitsOnlyForOwnChange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		pending := func(steps ...topology.PendingStep) topology.Cluster {
-			unrelated := topology.PendingStep{Node: 9, Action: "add member", Blocked: "node 9 is down"}
-			return topology.Cluster{Members: []topology.Member{{ID: 4, Replicas: 1}}, Pending: append(steps, unrelated)}
+		pending := func(steps ...admin.PendingStep) admin.Cluster {
+			unrelated := admin.PendingStep{Node: 9, Action: "add member", Blocked: "node 9 is down"}
+			return admin.Cluster{Members: []admin.Member{{ID: 4, Replicas: 1}}, Pending: append(steps, unrelated)}
 		}
-		blocked := topology.PendingStep{Node: 4, Blocked: "node 4 is down"}
-		infos := []topology.Cluster{
+		blocked := admin.PendingStep{Node: 4, Blocked: "node 4 is down"}
+		infos := []admin.Cluster{
 			{Stale: true}, pending(blocked, blocked), pending(blocked),
-			pending(topology.PendingStep{Node: 1, Group: 2, Action: "remove replica"}), pending(), {},
+			pending(admin.PendingStep{Node: 1, Group: 2, Action: "remove replica"}), pending(), {},
 		}
-		next := func(context.Context) (info topology.Cluster, _ error) {
+		next := func(context.Context) (info admin.Cluster, _ error) {
 			info, infos = infos[0], infos[1:]
 			return info, nil
 		}
@@ -366,17 +366,17 @@ func TestFollow_WaitsOnlyForOwnChange(t *testing.T) {
 
 func TestHealth_GroupsAndRecovery(t *testing.T) {
 	for running, want := range []int{exitUnavailable, exitUnavailable, exitUnavailable, exitDegraded, 0} {
-		code, _ := health(topology.Cluster{Groups: []topology.Group{{Leader: 1, Voters: []coordinator.NodeID{1, 2, 3, 4}, Running: running}}})
+		code, _ := health(admin.Cluster{Groups: []admin.Group{{Leader: 1, Voters: []coordinator.NodeID{1, 2, 3, 4}, Running: running}}})
 		require.Equal(t, want, code, "%d running", running)
 	}
-	code, _ := health(topology.Cluster{Pending: []topology.PendingStep{{Action: "finish recovery"}}})
+	code, _ := health(admin.Cluster{Pending: []admin.PendingStep{{Action: "finish recovery"}}})
 	require.Equal(t, exitUnavailable, code)
 }
 
 func TestStatus_ExplainsLostQuorum(t *testing.T) {
-	info := topology.Cluster{
-		Members: []topology.Member{{ID: 1}, {ID: 2, Problem: "down"}, {ID: 3, Problem: "down"}, {ID: 4, Problem: "down"}, {ID: 5}},
-		Groups: []topology.Group{
+	info := admin.Cluster{
+		Members: []admin.Member{{ID: 1}, {ID: 2, Problem: "down"}, {ID: 3, Problem: "down"}, {ID: 4, Problem: "down"}, {ID: 5}},
+		Groups: []admin.Group{
 			{Group: 1, Voters: []coordinator.NodeID{1, 4, 5}, Running: 2},
 			{Group: 2, Voters: []coordinator.NodeID{1, 2, 3}, Running: 1},
 		},
@@ -389,14 +389,14 @@ func TestStatus_ExplainsLostQuorum(t *testing.T) {
 }
 
 func TestStatus_ShowsLag(t *testing.T) {
-	info := topology.Cluster{Groups: []topology.Group{{
+	info := admin.Cluster{Groups: []admin.Group{{
 		Group: 1, Leader: 1, Voters: []coordinator.NodeID{1, 2, 3, 4, 5}, Running: 5,
-		Lags: []topology.Lag{{Node: 2, Entries: 70}},
+		Lags: []admin.Lag{{Node: 2, Entries: 70}},
 	}}}
 	code, _ := health(info)
 	require.Zero(t, code, "catching up is not a problem")
 
-	info.Groups[0].Lags = append(info.Groups[0].Lags, topology.Lag{Node: 3, Entries: 9, Stalled: true})
+	info.Groups[0].Lags = append(info.Groups[0].Lags, admin.Lag{Node: 3, Entries: 9, Stalled: true})
 	var out strings.Builder
 	writer := tabwriter.NewWriter(&out, 0, 0, 1, ' ', 0)
 	statusTable(table{writer}, info)
@@ -406,7 +406,7 @@ func TestStatus_ShowsLag(t *testing.T) {
 }
 
 func TestStatus_ShowsWarnings(t *testing.T) {
-	info := topology.Cluster{Warnings: []string{"first", "second"}}
+	info := admin.Cluster{Warnings: []string{"first", "second"}}
 	var out strings.Builder
 	writer := tabwriter.NewWriter(&out, 0, 0, 1, ' ', 0)
 	statusTable(table{writer}, info)

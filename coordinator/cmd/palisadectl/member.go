@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/topology"
+	"github.com/palisade-go/palisade/coordinator/admin"
 )
 
 func parseID(text string) (coordinator.NodeID, error) {
@@ -103,7 +103,7 @@ the change has finished. Interrupting it does not undo the change.`
 			c.logf("Committed: %v. Interrupting this command does not undo the change.", ch)
 			ctx, cancel := withOptionalTimeout(ctx, *timeout)
 			defer cancel()
-			if err := c.follow(ctx, client.Cluster, ch); err != nil {
+			if err := c.follow(ctx, describer(client), ch); err != nil {
 				return err
 			}
 			ch.Finished = true
@@ -118,11 +118,11 @@ func (c *cli) commit(ctx context.Context, client *coordinator.Coordinator, ch ch
 	defer cancel()
 	switch ch.Op {
 	case "add":
-		err = client.AddMember(ctx, ch.Member, ch.Address)
+		err = admin.AddMember(ctx, client, ch.Member, ch.Address)
 	case "remove":
-		err = client.RemoveMember(ctx, ch.Member)
+		err = admin.RemoveMember(ctx, client, ch.Member)
 	case "replace":
-		err = client.ReplaceMember(ctx, ch.Member)
+		err = admin.ReplaceMember(ctx, client, ch.Member)
 	}
 	var failure *coordinator.Error
 	if errors.As(err, &failure) && failure.Outcome == coordinator.OutcomeUnknown && client.Status().ClusterID != 0 {
@@ -132,11 +132,11 @@ func (c *cli) commit(ctx context.Context, client *coordinator.Coordinator, ch ch
 }
 
 // follow prints the progress of a committed change until it has finished.
-func (c *cli) follow(ctx context.Context, cluster func(context.Context) (topology.Cluster, error), ch change) error {
+func (c *cli) follow(ctx context.Context, cluster func(context.Context) (admin.Cluster, error), ch change) error {
 	var previous []string
 	for {
 		info, err := cluster(ctx)
-		i := slices.IndexFunc(info.Members, func(m topology.Member) bool { return m.ID == ch.Member })
+		i := slices.IndexFunc(info.Members, func(m admin.Member) bool { return m.ID == ch.Member })
 		var lines []string
 		switch {
 		case ctx.Err() != nil:
@@ -170,7 +170,7 @@ func (c *cli) follow(ctx context.Context, cluster func(context.Context) (topolog
 
 // progress describes the steps that a change to a member waits for. A step on another
 // member may be half of a replica move, so it counts too, unless it is blocked.
-func progress(steps []topology.PendingStep, id coordinator.NodeID) (lines []string) {
+func progress(steps []admin.PendingStep, id coordinator.NodeID) (lines []string) {
 	for _, p := range steps {
 		switch {
 		case p.Node == id && p.Blocked != "":

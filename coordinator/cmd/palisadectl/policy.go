@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/access"
+	"github.com/palisade-go/palisade/coordinator/admin"
 )
 
 const noDefaultPolicy = "There is no default policy, so a name without a policy may lock and read every key.\n" +
@@ -62,7 +62,7 @@ enforces the policy. Leases and waiters that exist already are not affected.`,
   palisadectl policy set '*' --no-keys`,
 		Args: exactArgs(1),
 	}
-	var p access.Policy
+	var p admin.Policy
 	f := cmd.Flags()
 	f.StringArrayVar(&p.Lock, "lock", nil, "`prefix` of keys that the name may lock and read; repeat it for more")
 	f.StringArrayVar(&p.Read, "read", nil, "`prefix` of keys that the name may inspect, list and watch; repeat it for more")
@@ -92,7 +92,7 @@ enforces the policy. Leases and waiters that exist already are not affected.`,
 		return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
 			ctx, cancel := context.WithTimeout(cmd.Context(), c.timeout)
 			defer cancel()
-			if err := access.SetPolicy(ctx, client, p); err != nil {
+			if err := admin.SetPolicy(ctx, client, p); err != nil {
 				return err
 			}
 			c.noteMissingDefault(ctx, client)
@@ -107,7 +107,7 @@ func (c *cli) deletePolicy(cmd *cobra.Command, args []string) error {
 	return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
 		ctx, cancel := context.WithTimeout(cmd.Context(), c.timeout)
 		defer cancel()
-		if err := access.DeletePolicy(ctx, client, name); err != nil {
+		if err := admin.DeletePolicy(ctx, client, name); err != nil {
 			return err
 		}
 		c.noteMissingDefault(ctx, client)
@@ -117,8 +117,8 @@ func (c *cli) deletePolicy(cmd *cobra.Command, args []string) error {
 
 // noteMissingDefault follows a change. That has succeeded, so a failed read is no error.
 func (c *cli) noteMissingDefault(ctx context.Context, client *coordinator.Coordinator) {
-	policies, err := access.Policies(ctx, client)
-	isDefault := func(p access.Policy) bool { return p.Name == access.DefaultName }
+	policies, err := admin.Policies(ctx, client)
+	isDefault := func(p admin.Policy) bool { return p.Name == admin.DefaultName }
 	if err == nil && !slices.ContainsFunc(policies, isDefault) {
 		c.logf("%s", noDefaultPolicy)
 	}
@@ -126,8 +126,8 @@ func (c *cli) noteMissingDefault(ctx context.Context, client *coordinator.Coordi
 
 func (c *cli) listPolicies(cmd *cobra.Command, _ []string) error {
 	return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
-		policies, err := retry(cmd.Context(), c, func(ctx context.Context) ([]access.Policy, error) {
-			return access.Policies(ctx, client)
+		policies, err := retry(cmd.Context(), c, func(ctx context.Context) ([]admin.Policy, error) {
+			return admin.Policies(ctx, client)
 		})
 		if err != nil {
 			return err
@@ -152,7 +152,7 @@ type policyView struct {
 	MaxWaiters        int      `json:"max_waiters,omitzero"`
 }
 
-func newPolicyView(p access.Policy) policyView {
+func newPolicyView(p admin.Policy) policyView {
 	return policyView{
 		Name:              p.Name,
 		Lock:              append([]string{}, p.Lock...),
@@ -165,7 +165,7 @@ func newPolicyView(p access.Policy) policyView {
 
 // policyTable leaves no cell empty. An empty list of prefixes allows nothing, but a limit of zero
 // allows everything, and both would be printed as "-".
-func policyTable(t table, policies ...access.Policy) {
+func policyTable(t table, policies ...admin.Policy) {
 	t.row("NAME", "LOCK", "READ ONLY", "MAX TTL", "MAX MIN HOLD", "MAX WAITERS")
 	for _, p := range policies {
 		t.row(p.Name, formatPrefixes(p.Lock), formatPrefixes(p.Read),

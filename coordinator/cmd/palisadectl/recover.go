@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/recovery"
+	"github.com/palisade-go/palisade/coordinator/admin"
 )
 
 func (c *cli) recoverCommand() *cobra.Command {
@@ -30,7 +30,7 @@ and follows the recovery until locks are granted. If it is interrupted, repeat i
 		Example: "  palisadectl recover --lost 2,3\n  palisadectl recover --groups 8",
 		Args:    exactArgs(0),
 	}
-	var opts recovery.Options
+	var opts admin.RecoveryOptions
 	f := cmd.Flags()
 	lost := f.StringSlice("lost", nil, "`IDs` of the members whose data directories are lost, even if they run with empty ones")
 	f.IntVar(&opts.Groups, "groups", 0, "new number of groups")
@@ -50,7 +50,7 @@ and follows the recovery until locks are granted. If it is interrupted, repeat i
 			return exitf(exitUsage, "--replicas must be 3, 5 or 7, or 0 for every member")
 		}
 		if f.Changed("replicas") && opts.Replicas == 0 {
-			opts.Replicas = recovery.EveryMember
+			opts.Replicas = admin.EveryMember
 		}
 		for _, text := range *lost {
 			id, err := parseID(strings.TrimSpace(text))
@@ -61,7 +61,7 @@ and follows the recovery until locks are granted. If it is interrupted, repeat i
 		}
 		ctx := cmd.Context()
 		return c.withClient(ctx, func(client *coordinator.Coordinator) error {
-			plan, err := retry(ctx, c, func(ctx context.Context) (*recovery.Plan, error) { return recovery.NewPlan(ctx, client, opts) })
+			plan, err := retry(ctx, c, func(ctx context.Context) (*admin.RecoveryPlan, error) { return admin.PlanRecovery(ctx, client, opts) })
 			if err != nil {
 				return err
 			}
@@ -78,12 +78,12 @@ and follows the recovery until locks are granted. If it is interrupted, repeat i
 }
 
 // describePlan prints a plan to standard error.
-func (c *cli) describePlan(p *recovery.Plan) {
+func (c *cli) describePlan(p *admin.RecoveryPlan) {
 	if p.Resumed {
 		c.logf("This recovery has already begun, and will be resumed.")
 	}
 	replicas := fmt.Sprint(p.Replicas)
-	if p.Replicas == recovery.EveryMember {
+	if p.Replicas == admin.EveryMember {
 		replicas = "every member"
 	}
 	c.logf("New cluster: epoch %d, groups: %d, replicas: %s, MaxTTL: %v", p.Epoch, p.Groups, replicas, p.MaxTTL)
@@ -124,7 +124,7 @@ func (c *cli) confirm(ctx context.Context, stdin io.Reader) error {
 	}
 }
 
-func (c *cli) executePlan(ctx context.Context, p *recovery.Plan) error {
+func (c *cli) executePlan(ctx context.Context, p *admin.RecoveryPlan) error {
 	err := p.Execute(ctx, func(state string) { c.logf("In progress: %s", state) })
 	if err != nil && ctx.Err() != nil {
 		c.logf("Stopped before the recovery had finished. Repeat the command to resume it.")

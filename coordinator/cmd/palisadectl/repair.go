@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/topology"
+	"github.com/palisade-go/palisade/coordinator/admin"
 )
 
 func (c *cli) autoRepairCommand() *cobra.Command {
@@ -35,7 +35,7 @@ The command needs an admin certificate. Replica moves that have begun continue.`
 			return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
 				ctx, cancel := context.WithTimeout(cmd.Context(), c.timeout)
 				defer cancel()
-				if err := client.SetAutoRepair(ctx, enabled); err != nil {
+				if err := admin.SetAutoRepair(ctx, client, enabled); err != nil {
 					return err
 				}
 				return c.print(map[string]bool{"enabled": enabled}, func(t table) { t.row("Automatic repair is " + setting + ".") })
@@ -45,19 +45,19 @@ The command needs an admin certificate. Replica moves that have begun continue.`
 }
 
 type autoRepairView struct {
-	Enabled bool                             `json:"enabled"`
-	Totals  map[topology.RepairAction]uint64 `json:"totals"`
-	Recent  []repairView                     `json:"recent"`
+	Enabled bool                          `json:"enabled"`
+	Totals  map[admin.RepairAction]uint64 `json:"totals"`
+	Recent  []repairView                  `json:"recent"`
 }
 
 type repairView struct {
-	Time   time.Time             `json:"time"`
-	Action topology.RepairAction `json:"action"`
-	Node   coordinator.NodeID    `json:"node"`
-	Reason string                `json:"reason"`
+	Time   time.Time          `json:"time"`
+	Action admin.RepairAction `json:"action"`
+	Node   coordinator.NodeID `json:"node"`
+	Reason string             `json:"reason"`
 }
 
-func newAutoRepairView(a topology.AutoRepair) autoRepairView {
+func newAutoRepairView(a admin.AutoRepair) autoRepairView {
 	v := autoRepairView{Enabled: !a.Disabled, Totals: a.Totals, Recent: []repairView{}}
 	for _, r := range a.Recent {
 		v.Recent = append(v.Recent, repairView(r))
@@ -66,7 +66,7 @@ func newAutoRepairView(a topology.AutoRepair) autoRepairView {
 }
 
 // autoRepairSummary returns the setting and the nonzero totals, as in "on (evacuate: 1, replace: 2)".
-func autoRepairSummary(a topology.AutoRepair) string {
+func autoRepairSummary(a admin.AutoRepair) string {
 	setting := "on"
 	if a.Disabled {
 		setting = "off"
@@ -84,7 +84,7 @@ func autoRepairSummary(a topology.AutoRepair) string {
 }
 
 // repairTable lists the latest automatic repairs, if there are any.
-func repairTable(t table, a topology.AutoRepair) {
+func repairTable(t table, a admin.AutoRepair) {
 	if len(a.Recent) > 0 {
 		t.row()
 		t.row("REPAIR", "MEMBER", "TIME", "REASON")

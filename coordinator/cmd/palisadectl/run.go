@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/access"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 )
 
@@ -156,7 +156,7 @@ func (c *cli) run(ctx context.Context, client *coordinator.Coordinator, key stri
 	killed := false
 	defer func() {
 		if killed {
-			bridge.MarkInterrupted(lease) // Release would otherwise skip the lock-delay
+			bridge.Of(client).MarkInterrupted(lease) // Release would otherwise skip the lock-delay
 		}
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(c.timeout, lease.Remaining()))
 		defer cancel()
@@ -198,7 +198,7 @@ func (c *cli) run(ctx context.Context, client *coordinator.Coordinator, key stri
 func (c *cli) policyMaxTTL(ctx context.Context, client *coordinator.Coordinator) time.Duration {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	policies, err := access.Policies(ctx, client)
+	policies, err := admin.Policies(ctx, client)
 	if err != nil || len(policies) != 1 {
 		return 0
 	}

@@ -9,38 +9,38 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/topology"
+	"github.com/palisade-go/palisade/coordinator/admin"
 )
 
 type clusterView struct {
-	Name           string             `json:"cluster"`
-	ID             topology.ClusterID `json:"cluster_id"`
-	Epoch          uint64             `json:"epoch"`
-	Health         string             `json:"health"`
-	Reason         string             `json:"reason,omitzero"`
-	Stale          bool               `json:"stale"`
-	Version        uint64             `json:"version"`
-	Replicas       int                `json:"replicas"`
-	MaxTTL         float64            `json:"max_ttl_seconds"`
-	MachineVersion uint64             `json:"machine_version"`
-	Members        []memberView       `json:"members"`
-	Groups         []groupView        `json:"groups"`
-	Pending        []stepView         `json:"pending"`
-	Warnings       []string           `json:"warnings"`
-	AutoRepair     autoRepairView     `json:"auto_repair"`
+	Name           string                `json:"cluster"`
+	ID             coordinator.ClusterID `json:"cluster_id"`
+	Epoch          uint64                `json:"epoch"`
+	Health         string                `json:"health"`
+	Reason         string                `json:"reason,omitzero"`
+	Stale          bool                  `json:"stale"`
+	Version        uint64                `json:"version"`
+	Replicas       int                   `json:"replicas"`
+	MaxTTL         float64               `json:"max_ttl_seconds"`
+	MachineVersion uint64                `json:"machine_version"`
+	Members        []memberView          `json:"members"`
+	Groups         []groupView           `json:"groups"`
+	Pending        []stepView            `json:"pending"`
+	Warnings       []string              `json:"warnings"`
+	AutoRepair     autoRepairView        `json:"auto_repair"`
 }
 
 type memberView struct {
-	ID              coordinator.NodeID   `json:"id"`
-	Address         string               `json:"address"`
-	Zone            string               `json:"zone,omitzero"`
-	State           topology.MemberState `json:"state"`
-	Problem         string               `json:"problem,omitzero"`
-	Replicas        int                  `json:"replicas"`
-	Leaders         int                  `json:"leaders"`
-	BuildVersion    string               `json:"version,omitzero"`
-	ProtocolVersion uint64               `json:"protocol_version"`
-	MachineVersion  uint64               `json:"machine_version"`
+	ID              coordinator.NodeID `json:"id"`
+	Address         string             `json:"address"`
+	Zone            string             `json:"zone,omitzero"`
+	State           admin.MemberState  `json:"state"`
+	Problem         string             `json:"problem,omitzero"`
+	Replicas        int                `json:"replicas"`
+	Leaders         int                `json:"leaders"`
+	BuildVersion    string             `json:"version,omitzero"`
+	ProtocolVersion uint64             `json:"protocol_version"`
+	MachineVersion  uint64             `json:"machine_version"`
 }
 
 type groupView struct {
@@ -65,7 +65,7 @@ type stepView struct {
 	Blocked string             `json:"blocked,omitzero"`
 }
 
-func newClusterView(info topology.Cluster) clusterView {
+func newClusterView(info admin.Cluster) clusterView {
 	code, reason := health(info)
 	v := clusterView{
 		Name: info.Name, ID: info.ID, Epoch: info.Epoch, Health: healthNames[code], Reason: reason, Stale: info.Stale,
@@ -91,7 +91,7 @@ func newClusterView(info topology.Cluster) clusterView {
 var healthNames = map[int]string{0: "healthy", exitDegraded: "degraded", exitUnavailable: "unavailable"}
 
 // health returns the exit code of status and the most serious problem.
-func health(info topology.Cluster) (code int, reason string) {
+func health(info admin.Cluster) (code int, reason string) {
 	if reason := quorumProblem(info); reason != "" {
 		return exitUnavailable, reason
 	}
@@ -120,7 +120,7 @@ func health(info topology.Cluster) (code int, reason string) {
 }
 
 // quorumProblem names the groups that have no quorum and their voters that have a problem, or returns "".
-func quorumProblem(info topology.Cluster) string {
+func quorumProblem(info admin.Cluster) string {
 	var groups []int
 	var voters []coordinator.NodeID
 	for _, g := range info.Groups {
@@ -178,8 +178,8 @@ Exit codes:
 }
 
 // readCluster reads the cluster's description, and warns if it is stale.
-func (c *cli) readCluster(ctx context.Context, client *coordinator.Coordinator) (topology.Cluster, error) {
-	info, err := retry(ctx, c, client.Cluster)
+func (c *cli) readCluster(ctx context.Context, client *coordinator.Coordinator) (admin.Cluster, error) {
+	info, err := retry(ctx, c, describer(client))
 	if err == nil && info.Stale {
 		c.logf("palisadectl: no quorum confirmed this information; it may be stale")
 	}
@@ -187,7 +187,7 @@ func (c *cli) readCluster(ctx context.Context, client *coordinator.Coordinator) 
 }
 
 // showCluster reads and prints the cluster's description.
-func (c *cli) showCluster(cmd *cobra.Command, render func(table, topology.Cluster)) (info topology.Cluster, err error) {
+func (c *cli) showCluster(cmd *cobra.Command, render func(table, admin.Cluster)) (info admin.Cluster, err error) {
 	err = c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
 		if info, err = c.readCluster(cmd.Context(), client); err != nil {
 			return err
@@ -202,7 +202,7 @@ func (c *cli) showCluster(cmd *cobra.Command, render func(table, topology.Cluste
 	return info, err
 }
 
-func statusTable(t table, info topology.Cluster) {
+func statusTable(t table, info admin.Cluster) {
 	if info.Replicas == 0 {
 		t.row("Replicas:", "every member, up to 7")
 	} else {
@@ -238,8 +238,8 @@ func statusTable(t table, info topology.Cluster) {
 }
 
 // lagTable lists the voters that do not keep up, if there are any.
-func lagTable(t table, info topology.Cluster) {
-	if slices.ContainsFunc(info.Groups, func(g topology.Group) bool { return len(g.Lags) > 0 }) {
+func lagTable(t table, info admin.Cluster) {
+	if slices.ContainsFunc(info.Groups, func(g admin.Group) bool { return len(g.Lags) > 0 }) {
 		t.row()
 		t.row("LAG", "MEMBER", "GROUP", "ENTRIES BEHIND")
 	}
@@ -254,7 +254,7 @@ func lagTable(t table, info topology.Cluster) {
 	}
 }
 
-func memberTable(t table, info topology.Cluster) {
+func memberTable(t table, info admin.Cluster) {
 	t.row()
 	t.row("MEMBER", "ADDRESS", "STATE", "REPLICAS", "LEADERS", "VERSION", "ZONE", "PROBLEM")
 	for _, m := range info.Members {
@@ -271,4 +271,9 @@ func nonzero[T ~int | ~uint64](values ...T) string {
 		}
 	}
 	return strings.Join(texts, ",")
+}
+
+// describer returns a function that calls admin.Describe through client.
+func describer(client *coordinator.Coordinator) func(context.Context) (admin.Cluster, error) {
+	return func(ctx context.Context) (admin.Cluster, error) { return admin.Describe(ctx, client) }
 }

@@ -6,9 +6,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/buildinfo"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/topology"
 )
 
 type versionView struct {
@@ -52,7 +52,7 @@ The exit code is 0 even if some members are unreachable, and 3 if all are.`,
 
 // showVersions prints the version of palisadectl even if it cannot read those of the members.
 func (c *cli) showVersions(ctx context.Context) error {
-	var info topology.Cluster
+	var info admin.Cluster
 	var readErr error
 	if c.hasEndpoints() {
 		readErr = c.withClient(ctx, func(client *coordinator.Coordinator) (err error) {
@@ -70,7 +70,7 @@ func (c *cli) showVersions(ctx context.Context) error {
 	return readErr
 }
 
-func newVersionView(info topology.Cluster) versionView {
+func newVersionView(info admin.Cluster) versionView {
 	v := versionView{
 		Own:            ownVersionView{BuildVersion: buildinfo.Version(), ProtocolVersion: protocol.Version},
 		MachineVersion: info.MachineVersion,

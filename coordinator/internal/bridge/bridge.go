@@ -1,8 +1,13 @@
-// Package bridge gives the other packages of this repository access to unexported parts of package
-// coordinator, which sets the variables below when it is initialized.
+// Package bridge lets package coordinator and the other packages of this repository call each other
+// without adding to their public APIs.
 //
-// Their signatures mention types of package coordinator, which imports this package. To avoid
-// an import cycle, they are declared as any.
+// An exported type embeds a [Seam] under an unexported alias. The Seam's only method is unexported, so
+// its value can be read only with [Of], which other repositories cannot import. The compiler infers
+// the type of the value, and so checks every use:
+//
+//	bridge.Of(c).Counters() // c is a *coordinator.Coordinator
+//
+// coordinator/internals.go lists what that package offers in this way.
 package bridge
 
 import (
@@ -10,63 +15,35 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
-	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/recoveryrpc"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
 
-// OpenMember starts a Coordinator that has replicas. It uses the fields of the ClientConfig
-// that member.Config also has.
-//
-//	func(context.Context, coordinator.ClientConfig, Member) (*coordinator.Coordinator, error)
-var OpenMember any
+// A Seam holds a value that only this repository can read.
+type Seam[T any] struct{ value T }
 
-// ReadClientConfig parses and validates a client's settings. It adds their problems to the Env.
-//
-//	func(context.Context, *setting.Env) coordinator.ClientConfig
-var ReadClientConfig any
+// NewSeam returns a Seam that holds value.
+func NewSeam[T any](value T) Seam[T] { return Seam[T]{value} }
 
-// ReadCommonConfig parses the settings that members and clients share, except for TLS, which a single
-// node does not need.
-//
-//	func(*setting.Env) coordinator.ClientConfig
-var ReadCommonConfig any
+func (s Seam[T]) get() T { return s.value }
 
-// ValidateCommonConfig applies the defaults, makes the checks of OpenMember and returns the completed
-// ClientConfig. It uses only the durations of the Member.
-//
-//	func(coordinator.ClientConfig, *setting.Checker, Member) coordinator.ClientConfig
-var ValidateCommonConfig any
+// Embedder is implemented by the types that embed a Seam[T], directly or through another type.
+type Embedder[T any] interface{ get() T }
 
-// ResolveOptions reads acquire options, which are opaque.
-//
-//	func(c *Coordinator, keys []string, opts []AcquireOption) (access []Access, ttl, minHold, lockDelay time.Duration, cached bool)
-var ResolveOptions any
+// Of returns the value of the Seam that e embeds.
+func Of[T any](e Embedder[T]) T { return e.get() }
 
-// EndsDelay reports whether revoke options include WithEndDelay.
-//
-//	func(opts []RevokeOption) bool
-var EndsDelay any
-
-// StatusOf is like Coordinator.Status, but calls edit for each group before it reads the next.
-//
-//	func(c *Coordinator, edit func(*GroupStatus)) Status
-var StatusOf any
-
-// UnavailableGroups returns all groups that a *coordinator.Coordinator cannot reach. Ready names only
-// the first, and none if it has another reason to fail.
-var UnavailableGroups func(coordinator any) []int
-
-// SingleHolder is an option for packages that forward acquire options from their own callers,
-// but rely on being the only holder. It makes the request invalid if another option allows
-// several holders or hides a change of holder from other processes.
-//
-//	coordinator.AcquireOption
-var SingleHolder any
+// ObserverHooks lets an observer take part in Open and Connect, by embedding a Seam that holds them.
+// C is *coordinator.Coordinator, which this package cannot import. A hook may be nil, and must not block.
+type ObserverHooks[C any] struct {
+	// OnLogger receives the configuration's Logger, which may be nil, before the first event.
+	OnLogger func(*slog.Logger)
+	// OnOpen receives the Coordinator just before Open or Connect returns it.
+	OnOpen func(C)
+}
 
 // Member is what OpenMember needs to know about a member.
 type Member struct {
@@ -98,33 +75,6 @@ type Host interface {
 	RecoveryClient() recoveryrpc.Client
 }
 
-// RecoveryClientOf returns the means by which a *coordinator.Coordinator reaches the recovery
-// service of the nodes. It fails if the Coordinator is closed.
-var RecoveryClientOf func(coordinator any) (recoveryrpc.Client, error)
-
-// ChangeCatalog commits a change through a *coordinator.Coordinator, and sets its ID and By. It
-// blocks and fails like Coordinator.AddMember. op becomes the Op of the error.
-var ChangeCatalog func(ctx context.Context, coordinator any, op string, ch catalog.Change) error
-
-// ReadUsage reads the usage of all groups and the connections of all members. It blocks and fails like
-// access.Clients.
-var ReadUsage func(ctx context.Context, coordinator any, op string) (protocol.Usage, error)
-
-// ReadAccess returns the part of the cluster's rules that the caller may see. It blocks and fails like
-// access.Policies.
-var ReadAccess func(ctx context.Context, coordinator any, op string) (policy.Rules, error)
-
-// WaitEvictions blocks until every group has applied the evictions and readmissions that were
-// committed before the call. If ctx is done first, the error has OutcomeApplied.
-var WaitEvictions func(ctx context.Context, coordinator any, op string) error
-
-// EvictableName returns the name of a *coordinator.Coordinator, or "" if it is a member or an admin.
-var EvictableName func(coordinator any) string
-
-// MarkInterrupted makes the lock-delay of a *coordinator.Lease apply even after Release, as it does
-// after a panic in Do.
-var MarkInterrupted func(lease any)
-
 // Time limits for the steps of Coordinator.Close, from which member.Config.MaxCloseDuration
 // is derived.
 const (
@@ -145,9 +95,6 @@ const (
 func StopTimeout(election time.Duration) time.Duration {
 	return (CloseSessionElections+ResignElections)*election + storageStopTimeout
 }
-
-// CountersOf returns the Counters of a *coordinator.Coordinator.
-var CountersOf func(coordinator any) Counters
 
 // Counters lets a test verify that an injected fault had the intended effect on a process. All
 // values are totals since Open or Connect.

@@ -22,7 +22,7 @@ const (
 // RepairKind is a kind of automatic repair. The values are part of the wire format.
 type RepairKind string
 
-// The kinds of repair. Package topology documents them.
+// The kinds of repair. Package admin documents them.
 const (
 	RepairReplace   RepairKind = "replace"
 	RepairRebind    RepairKind = "rebind"

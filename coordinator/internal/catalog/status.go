@@ -12,7 +12,7 @@ import (
 // State summarizes a member's part in the current changes.
 type State string
 
-// The states. Package topology documents them.
+// The states. Package admin documents them.
 const (
 	StateJoining   State = "joining"
 	StateActive    State = "active"
@@ -36,7 +36,7 @@ func (c *Catalog) state(m Member) State {
 	return StateActive
 }
 
-// Status describes a cluster to an operator. It mirrors topology.Cluster.
+// Status describes a cluster to an operator. It mirrors admin.Cluster.
 type Status struct {
 	ID             ClusterID `cbor:"1,keyasint,omitzero"`
 	Version        uint64    `cbor:"2,keyasint,omitzero"`

@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
-	"github.com/palisade-go/palisade/coordinator/topology"
 )
 
 const (
@@ -20,23 +19,23 @@ const (
 )
 
 // NodeID parses a node ID other than 0.
-func (e *Env) NodeID() topology.NodeID { return parse(e, NodeID, "a number from 1", parseNodeID) }
+func (e *Env) NodeID() uint64 { return parse(e, NodeID, "a number from 1", parseNodeID) }
 
-func parseNodeID(text string) (topology.NodeID, error) {
+func parseNodeID(text string) (uint64, error) {
 	id, err := strconv.ParseUint(strings.TrimSpace(text), 10, 64)
 	if err != nil || id == 0 {
 		return 0, errors.New("invalid node ID")
 	}
-	return topology.NodeID(id), nil
+	return id, nil
 }
 
 // Peers parses a list of id=host:port. It does not check the addresses.
-func (e *Env) Peers() map[topology.NodeID]string {
+func (e *Env) Peers() map[uint64]string {
 	entries := e.List(Peers)
 	if len(entries) == 0 && e.IsSet(Peers) {
 		e.Rejectf(Peers, "%v is %.64q: must be a list of id=host:port", Peers, e.String(Peers))
 	}
-	peers := map[topology.NodeID]string{}
+	peers := map[uint64]string{}
 	for _, entry := range entries {
 		idText, address, found := strings.Cut(entry, "=")
 		id, err := parseNodeID(idText)

@@ -5,22 +5,22 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/palisade-go/palisade/coordinator/access"
+	"github.com/palisade-go/palisade/coordinator/admin"
 )
 
-// Evict calls and records [access.Evict]. Every eviction of a recorded client must be recorded, or
+// Evict calls and records [admin.Evict]. Every eviction of a recorded client must be recorded, or
 // Check reports its ErrRevoked and its shortened delays as violations.
 func (c *Client) Evict(ctx context.Context, name string) error {
 	call := c.begin(Record{Kind: Evict, Name: name})
-	err := access.Evict(ctx, c.coordinator, name)
+	err := admin.Evict(ctx, c.coordinator, name)
 	call.finish(err)
 	return err
 }
 
-// Readmit calls and records [access.Readmit].
+// Readmit calls and records [admin.Readmit].
 func (c *Client) Readmit(ctx context.Context, name string) error {
 	call := c.begin(Record{Kind: Readmit, Name: name})
-	err := access.Readmit(ctx, c.coordinator, name)
+	err := admin.Readmit(ctx, c.coordinator, name)
 	call.finish(err)
 	return err
 }

@@ -23,8 +23,8 @@ const (
 	Write   Kind = "write"   // fenced write; the outcome is OK, Stale or Unknown
 	Read    Kind = "read"    // read of a resource; the outcome is OK, or Stale if it is fenced
 	Revoke  Kind = "revoke"  // Coordinator.Revoke
-	Evict   Kind = "evict"   // access.Evict
-	Readmit Kind = "readmit" // access.Readmit
+	Evict   Kind = "evict"   // admin.Evict
+	Readmit Kind = "readmit" // admin.Readmit
 )
 
 // Outcome is the result of an operation.

@@ -179,7 +179,7 @@ func (c *Client) FencedRead(resource string, t token.Token, read func() (string,
 // Revoke calls and records [coordinator.Coordinator.Revoke]. Every revocation of a recorded
 // lease must be recorded, or Check reports the holder's ErrRevoked as a violation.
 func (c *Client) Revoke(ctx context.Context, key string, t token.Token, reason string, opts ...coordinator.RevokeOption) error {
-	call := c.begin(Record{Kind: Revoke, Keys: []string{key}, Tokens: []token.Token{t}, EndDelay: endsDelay(opts)})
+	call := c.begin(Record{Kind: Revoke, Keys: []string{key}, Tokens: []token.Token{t}, EndDelay: bridge.Of(c.coordinator).EndsDelay(opts)})
 	err := c.coordinator.Revoke(ctx, key, t, reason, opts...)
 	call.finish(err)
 	return err
@@ -247,15 +247,10 @@ type call struct {
 	number uint64
 }
 
-var resolveOptions = bridge.ResolveOptions.(func(*coordinator.Coordinator, []string, []coordinator.AcquireOption) (
-	access []coordinator.Access, ttl, minHold, lockDelay time.Duration, cached bool))
-
-var endsDelay = bridge.EndsDelay.(func([]coordinator.RevokeOption) bool)
-
 // request describes an acquire. The keys must be sorted and distinct.
 func (c *Client) request(kind Kind, keys []string, opts []coordinator.AcquireOption) Record {
-	r := Record{Kind: kind, Keys: keys, Process: c.process, Name: bridge.EvictableName(c.coordinator)}
-	r.Access, r.TTL, r.MinHold, r.LockDelay, r.Cached = resolveOptions(c.coordinator, keys, opts)
+	r := Record{Kind: kind, Keys: keys, Process: c.process, Name: bridge.Of(c.coordinator).EvictableName()}
+	r.Access, r.TTL, r.MinHold, r.LockDelay, r.Cached = bridge.Of(c.coordinator).ResolveOptions(keys, opts)
 	if !slices.ContainsFunc(r.Access, func(a coordinator.Access) bool { return a.Mode != coordinator.ModeExclusive }) {
 		r.Access = nil
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
@@ -48,7 +49,7 @@ func (r *run) checkProgress() {
 				return fmt.Errorf("%v: %w", n, err)
 			}
 		}
-		return r.admin.process.Coordinator.WaitReconciled(ctx)
+		return admin.WaitReconciled(ctx, r.admin.process.Coordinator)
 	})
 	for _, n := range r.nodes() {
 		r.checkAcquires(n)

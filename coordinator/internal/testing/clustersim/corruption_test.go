@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
@@ -157,8 +158,9 @@ func (r *run) restartOnLowDisk(n *node) effect {
 		r.eventually(fmt.Sprint("run ", n, " in low-disk mode"), func(ctx context.Context) error {
 			status := n.process.Coordinator.Status().Member
 			require.ErrorIs(r.t, status.DiskErr, coordinator.ErrDiskSpace)
-			if want := fmt.Sprintf("node %d is in low-disk mode", n.id); !strings.Contains(fmt.Sprint(status.Cluster.Warnings), want) {
-				return fmt.Errorf("the warnings are %q", status.Cluster.Warnings)
+			warnings := admin.DescribeLocal(n.process.Coordinator).Warnings
+			if want := fmt.Sprintf("node %d is in low-disk mode", n.id); !strings.Contains(fmt.Sprint(warnings), want) {
+				return fmt.Errorf("the warnings are %q", warnings)
 			}
 			return n.process.Controls.CatchUp(ctx)
 		})

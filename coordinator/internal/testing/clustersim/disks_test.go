@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -127,7 +128,7 @@ func (r *run) addToOtherCluster(n *node) {
 	peers := without(r.members, n)
 	for _, peer := range peers {
 		r.eventually(fmt.Sprint("add ", peer, " to the other cluster"), func(ctx context.Context) error {
-			return c.AddMember(ctx, peer.id, peer.address)
+			return admin.AddMember(ctx, c, peer.id, peer.address)
 		})
 	}
 	id := c.Status().ClusterID

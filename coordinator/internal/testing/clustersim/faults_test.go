@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
@@ -360,7 +361,7 @@ func (r *run) isolateDuringBurst(n *node) effect {
 	burstTimeout := time.Duration(r.SnapshotEntries) * r.ElectionTimeout
 	ctx, cancel := context.WithTimeout(r.ctx, burstTimeout+r.progressTimeout())
 	defer cancel()
-	admin := r.admin.process.Coordinator
+	operator := r.admin.process.Coordinator
 	key := r.pickFreeKeys(n)[0] + "/burst"
 	_ = r.acquire(n.process, key).ReleaseAsync() // n now has a session, and accepts calls
 	blocker := r.acquire(r.admin.process, key)
@@ -377,7 +378,7 @@ func (r *run) isolateDuringBurst(n *node) effect {
 	r.network.Isolate(n.address)
 	_ = blocker.ReleaseAsync()
 	for range r.SnapshotEntries { // each iteration commits two entries
-		if lease, err := admin.Acquire(ctx, key+"/other"); err == nil {
+		if lease, err := operator.Acquire(ctx, key+"/other"); err == nil {
 			_ = lease.Release(ctx)
 		}
 	}
@@ -404,9 +405,9 @@ func onLink(apply func(*run, link)) func(*run, *node) effect {
 // change requests a membership change in the background, and repeats the request until the
 // cluster has recorded it. Other faults may make the cluster refuse it meanwhile.
 func (r *run) change(request func(context.Context, *coordinator.Coordinator) error) {
-	admin := r.admin.process.Coordinator
+	operator := r.admin.process.Coordinator
 	r.changes.Go(func() {
-		for request(r.ctx, admin) != nil && wait.Sleep(r.ctx, r.ElectionTimeout) {
+		for request(r.ctx, operator) != nil && wait.Sleep(r.ctx, r.ElectionTimeout) {
 			r.reached.add("membership: request repeated", 1)
 		}
 		r.pendingChanges.Add(-1)
@@ -430,7 +431,9 @@ func (r *run) addMember(*node) effect {
 			r.joinWithOldBinary(n)
 		}
 		r.start(n)
-		r.change(func(ctx context.Context, c *coordinator.Coordinator) error { return c.AddMember(ctx, n.id, n.address) })
+		r.change(func(ctx context.Context, c *coordinator.Coordinator) error {
+			return admin.AddMember(ctx, c, n.id, n.address)
+		})
 	}
 	return affects()
 }
@@ -530,7 +533,7 @@ func (r *run) removeMember(n *node) effect {
 	r.leaving = append(r.leaving, n)
 	n.removedEarly = slices.Contains(r.damaged, n) || !slices.Contains(r.established, n)
 	r.change(func(ctx context.Context, c *coordinator.Coordinator) error {
-		err := c.RemoveMember(ctx, n.id)
+		err := admin.RemoveMember(ctx, c, n.id)
 		if errors.Is(err, coordinator.ErrNotMember) {
 			return nil // an earlier attempt succeeded
 		}

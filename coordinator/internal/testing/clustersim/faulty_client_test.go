@@ -10,13 +10,13 @@ import (
 	"strings"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/caller/router/remote"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
-	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -334,7 +334,7 @@ func (c *faultyConn) checkReads() {
 func (c *faultyConn) checkRecoveryWait() {
 	longest := c.Cluster.MaxTTL + catalog.MaxLockDelay(c.Cluster.MaxTTL)
 	for id, old := range c.clusters {
-		if _, unrelated := c.r.otherClusters.Load(topology.ClusterID(id)); unrelated {
+		if _, unrelated := c.r.otherClusters.Load(coordinator.ClusterID(id)); unrelated {
 			continue
 		}
 		if elapsed := time.Since(old.quorumAt); old.epoch < c.Cluster.Epoch && elapsed < longest {

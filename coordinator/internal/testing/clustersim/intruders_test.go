@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
@@ -120,13 +121,13 @@ func (r *run) runCopies(n *node) effect {
 func (r *run) removedNode() coordinator.NodeID {
 	const unused coordinator.NodeID = 1000
 	id := unused
-	admin := r.admin.process.Coordinator
+	operator := r.admin.process.Coordinator
 	if removed := r.storedState(r.members[0]).Catalog.Removed; len(removed) > 0 {
 		id = coordinator.NodeID(workload.Pick(r.rng, removed...))
 	} else {
-		r.eventually("add a node", func(ctx context.Context) error { return admin.AddMember(ctx, id, "unused:7400") })
+		r.eventually("add a node", func(ctx context.Context) error { return admin.AddMember(ctx, operator, id, "unused:7400") })
 		r.eventually("remove that node", func(ctx context.Context) error {
-			if err := admin.RemoveMember(ctx, id); !errors.Is(err, coordinator.ErrNotMember) {
+			if err := admin.RemoveMember(ctx, operator, id); !errors.Is(err, coordinator.ErrNotMember) {
 				return err
 			}
 			return nil // an earlier attempt succeeded

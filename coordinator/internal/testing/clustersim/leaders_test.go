@@ -5,18 +5,18 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/palisade-go/palisade/coordinator/topology"
+	"github.com/palisade-go/palisade/coordinator/admin"
 )
 
 // checkSharedLeaders checks that groups with the same voters come to have the same leader.
 func (r *run) checkSharedLeaders() {
 	var split error // the last one found, because the final attempt may only time out
 	r.eventually("give each replica set one leader", func(ctx context.Context) error {
-		info, err := r.admin.process.Coordinator.Cluster(ctx)
+		info, err := admin.Describe(ctx, r.admin.process.Coordinator)
 		if err != nil {
 			return errors.Join(err, split)
 		}
-		first := map[string]topology.Group{} // of each replica set
+		first := map[string]admin.Group{} // of each replica set
 		for _, g := range info.Groups {
 			if g.Leader == 0 {
 				return fmt.Errorf("group %d has no leader", g.Group)

@@ -8,11 +8,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/access"
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
-	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -27,7 +27,7 @@ const (
 
 // policyChange is a policy that a cluster has acknowledged.
 type policyChange struct {
-	cluster topology.ClusterID
+	cluster coordinator.ClusterID
 	marker  string // the only element of Policy.Read, which differs between versions
 }
 
@@ -37,16 +37,16 @@ func (r *run) changePolicy() policyChange {
 		r.restricted = &faultyClient{r: r, rng: r.newRand(), name: restrictedName, secret: wire.NewSecret()}
 	}
 	change := policyChange{marker: fmt.Sprint("set at ", time.Now().UnixNano())}
-	p := access.Policy{
+	p := admin.Policy{
 		Name: restrictedName, Read: []string{change.marker},
 		MaxTTL: protocol.MinTTL(r.ElectionTimeout), MaxMinHold: restrictedMinHold,
 	}
 	for _, tag := range r.freeTags[:min(r.Groups, maxWorkloadGroups, len(r.freeTags))] {
 		p.Lock = append(p.Lock, tag+restrictedName)
 	}
-	admin := r.admin.process.Coordinator
-	r.eventually("set a policy", func(ctx context.Context) error { return access.SetPolicy(ctx, admin, p) })
-	change.cluster = admin.Status().ClusterID
+	operator := r.admin.process.Coordinator
+	r.eventually("set a policy", func(ctx context.Context) error { return admin.SetPolicy(ctx, operator, p) })
+	change.cluster = operator.Status().ClusterID
 	return change
 }
 

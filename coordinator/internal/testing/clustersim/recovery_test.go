@@ -10,9 +10,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
-	"github.com/palisade-go/palisade/coordinator/recovery"
 )
 
 // This file has the recoveries, which the admin client runs against the running members.
@@ -31,8 +31,8 @@ func (r *run) recoverCluster(survivor *node) effect {
 
 // checkRecoveryRefused checks that a healthy cluster is not recovered.
 func (r *run) checkRecoveryRefused(lost []*node) {
-	_, err := recovery.NewPlan(r.ctx, r.admin.process.Coordinator, recovery.Options{Lost: nodeIDs(lost)})
-	require.ErrorIs(r.t, err, coordinator.ErrUnsafeChange, "recover a healthy cluster")
+	_, err := admin.PlanRecovery(r.ctx, r.admin.process.Coordinator, admin.RecoveryOptions{Lost: nodeIDs(lost)})
+	require.ErrorIs(r.t, err, admin.ErrUnsafeChange, "recover a healthy cluster")
 	r.reached.add("needless recoveries refused", 1)
 }
 
@@ -48,14 +48,14 @@ func nodeIDs(nodes []*node) (ids []coordinator.NodeID) {
 // The number of groups is always r.Groups or a multiple, so that keys that the plan puts in different
 // groups stay apart. The members keep r.Groups in their configuration.
 func (r *run) scheduleRecovery(lost []*node) effect {
-	r.recovery = &recovery.Options{Lost: nodeIDs(lost), Groups: r.Groups}
+	r.recovery = &admin.RecoveryOptions{Lost: nodeIDs(lost), Groups: r.Groups}
 	if r.Groups <= maxWorkloadGroups && r.rng.IntN(2) == 0 {
 		r.recovery.Groups *= 2
 	}
 	if len(r.members) > 1 && r.rng.IntN(2) == 0 {
 		r.Replicas = workload.Pick(r.rng, 0, 3)
 	}
-	r.recovery.Replicas = cmp.Or(r.Replicas, recovery.EveryMember)
+	r.recovery.Replicas = cmp.Or(r.Replicas, admin.EveryMember)
 	r.logf("  recovery %+v", *r.recovery)
 	return affects(r.nodes()...)
 }
@@ -63,7 +63,7 @@ func (r *run) scheduleRecovery(lost []*node) effect {
 // recover runs a recovery. Before it lets that finish, it may crash the command and a member at
 // random points. It checks that no key is granted while a lease or a lock-delay of the old cluster
 // may remain. The members' clocks may run 5% fast.
-func (r *run) recover(opts recovery.Options) {
+func (r *run) recover(opts admin.RecoveryOptions) {
 	const maxInterruptions = 3
 	start := time.Now()
 	for range r.rng.IntN(maxInterruptions + 1) {
@@ -80,13 +80,13 @@ func (r *run) recover(opts recovery.Options) {
 
 // planRecovery returns a plan. If that is refused, it corrects opts as the error advises: the wiped
 // members may have left a quorum, and some may have been replaced since.
-func (r *run) planRecovery(opts *recovery.Options) (plan *recovery.Plan) {
-	admin := r.admin.process.Coordinator
+func (r *run) planRecovery(opts *admin.RecoveryOptions) (plan *admin.RecoveryPlan) {
+	operator := r.admin.process.Coordinator
 	r.eventually("plan a recovery", func(ctx context.Context) (err error) {
-		plan, err = recovery.NewPlan(ctx, admin, *opts)
-		if errors.Is(err, coordinator.ErrUnsafeChange) || errors.Is(err, coordinator.ErrConflict) {
+		plan, err = admin.PlanRecovery(ctx, operator, *opts)
+		if errors.Is(err, admin.ErrUnsafeChange) || errors.Is(err, admin.ErrConflict) {
 			r.logf("  refused: %v", err)
-			opts.Epoch = max(opts.Epoch, admin.Status().Epoch) + 1
+			opts.Epoch = max(opts.Epoch, operator.Status().Epoch) + 1
 			opts.Lost = slices.DeleteFunc(opts.Lost, func(id coordinator.NodeID) bool {
 				return r.allNodes[id-1].process.Coordinator.Status().Member.Admitted
 			})
@@ -101,7 +101,7 @@ func (r *run) planRecovery(opts *recovery.Options) (plan *recovery.Plan) {
 }
 
 // interruptRecovery executes plan until a member loses power, and then restarts that member.
-func (r *run) interruptRecovery(plan *recovery.Plan) {
+func (r *run) interruptRecovery(plan *admin.RecoveryPlan) {
 	const delaysUntilBootstrap = 100
 	ctx, cancel := context.WithCancel(r.ctx)
 	done := make(chan error, 1)

@@ -11,10 +11,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
-	"github.com/palisade-go/palisade/coordinator/topology"
 )
 
 // This file has the faults that automatic repair and zones must handle, and the checks of the
@@ -35,9 +35,9 @@ func (r *run) replicaCount() int { return min(len(r.members), cmp.Or(r.Replicas,
 
 // checkPlacement waits until all replicas are on the given members, and are spread and balanced
 // among them. It returns the state of the cluster at that time.
-func (r *run) checkPlacement(members []*node) (info topology.Cluster) {
+func (r *run) checkPlacement(members []*node) (info admin.Cluster) {
 	r.eventually("place the replicas", func(ctx context.Context) (err error) {
-		info, err = r.admin.process.Coordinator.Cluster(ctx)
+		info, err = admin.Describe(ctx, r.admin.process.Coordinator)
 		switch {
 		case err != nil:
 			return err
@@ -49,10 +49,10 @@ func (r *run) checkPlacement(members []*node) (info topology.Cluster) {
 	return info
 }
 
-func (r *run) placementError(info topology.Cluster, members []*node) error {
+func (r *run) placementError(info admin.Cluster, members []*node) error {
 	for _, n := range members {
-		current := func(m topology.Member) bool {
-			return m.ID == n.id && m.Zone == n.zone && m.State == topology.MemberActive
+		current := func(m admin.Member) bool {
+			return m.ID == n.id && m.Zone == n.zone && m.State == admin.MemberActive
 		}
 		if !slices.ContainsFunc(info.Members, current) {
 			return fmt.Errorf("%v is not active in zone %q: %+v", n, n.zone, info.Members)
@@ -86,13 +86,13 @@ func (r *run) placementError(info topology.Cluster, members []*node) error {
 	return nil
 }
 
-func votersAmong(g topology.Group, nodes []*node) []*node {
+func votersAmong(g admin.Group, nodes []*node) []*node {
 	return slices.DeleteFunc(slices.Clone(nodes), func(n *node) bool { return !slices.Contains(g.Voters, n.id) })
 }
 
 // stopsGroup reports whether the loss of the nodes would leave some group without a quorum.
-func stopsGroup(info topology.Cluster, lost []*node) bool {
-	return slices.ContainsFunc(info.Groups, func(g topology.Group) bool { return 2*len(votersAmong(g, lost)) >= len(g.Voters) })
+func stopsGroup(info admin.Cluster, lost []*node) bool {
+	return slices.ContainsFunc(info.Groups, func(g admin.Group) bool { return 2*len(votersAmong(g, lost)) >= len(g.Voters) })
 }
 
 // changeZone restarts n in another zone.
@@ -117,7 +117,7 @@ func (r *run) failZone(n *node) effect {
 	info := r.checkPlacement(r.members)
 	stops := stopsGroup(info, lost)
 	r.eventually(fmt.Sprintf("report whether the loss of %s stops a group (%t)", n.zone, stops), func(ctx context.Context) (err error) {
-		info, err = r.admin.process.Coordinator.Cluster(ctx)
+		info, err = admin.Describe(ctx, r.admin.process.Coordinator)
 		warned := slices.ContainsFunc(info.Warnings, func(w string) bool { return strings.Contains(w, "loss of zone "+n.zone) })
 		if err == nil && warned != stops {
 			return fmt.Errorf("the warnings are %q", info.Warnings)
@@ -168,8 +168,8 @@ func (r *run) awaitEvacuation(lost []*node) {
 		n.process.stopWorkers()
 	}
 	time.Sleep(time.Until(due) - r.ElectionTimeout)
-	for _, m := range survivors[0].process.Coordinator.Status().Member.Cluster.Members {
-		require.NotEqual(r.t, topology.MemberEvacuated, m.State, "the state of node %d before the delay has passed", m.ID)
+	for _, m := range admin.DescribeLocal(survivors[0].process.Coordinator).Members {
+		require.NotEqual(r.t, admin.MemberEvacuated, m.State, "the state of node %d before the delay has passed", m.ID)
 	}
 	for _, n := range running {
 		if busy {
@@ -184,7 +184,7 @@ func (r *run) awaitEvacuation(lost []*node) {
 	}
 	time.Sleep(2 * r.TTL)
 	r.eventually("keep the number of voters", func(ctx context.Context) error {
-		info, err := r.admin.process.Coordinator.Cluster(ctx)
+		info, err := admin.Describe(ctx, r.admin.process.Coordinator)
 		for _, g := range info.Groups {
 			if len(g.Voters) != r.replicaCount() {
 				return fmt.Errorf("group %d has the voters %v", g.Group, g.Voters)
@@ -256,7 +256,7 @@ func (r *run) loseDiskTwice(n *node) effect {
 }
 
 // countRepairs records the kinds of automatic repair that the cluster has made.
-func (r *run) countRepairs(info topology.Cluster) {
+func (r *run) countRepairs(info admin.Cluster) {
 	for action, n := range info.AutoRepair.Totals {
 		r.reached.add("settled after a repair: "+string(action), min(n, 1))
 	}

@@ -15,10 +15,10 @@ import (
 	"github.com/lni/goutils/random"
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
-	"github.com/palisade-go/palisade/coordinator/recovery"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -46,11 +46,11 @@ type run struct {
 
 	steps chan memberStep // unbuffered; a step that nobody waits for is not sent
 
-	healedAt       time.Time         // of the last call of heal
-	bootstrapped   bool              // the cluster has formed, so members start with Config.Join
-	recovery       *recovery.Options // nil unless the cluster must be recovered after the next heal
-	changes        sync.WaitGroup    // the goroutines of run.change
-	pendingChanges atomic.Int64      // membership requests that the cluster has not recorded
+	healedAt       time.Time              // of the last call of heal
+	bootstrapped   bool                   // the cluster has formed, so members start with Config.Join
+	recovery       *admin.RecoveryOptions // nil unless the cluster must be recovered after the next heal
+	changes        sync.WaitGroup         // the goroutines of run.change
+	pendingChanges atomic.Int64           // membership requests that the cluster has not recorded
 
 	keys     workload.Keys
 	freeTags []string // hash tags that no worker uses, one in each group

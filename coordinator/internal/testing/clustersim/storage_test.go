@@ -12,11 +12,11 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/coordinator/topology"
 )
 
 // This file has the faults that make the storage of a running member fail.
@@ -41,7 +41,7 @@ func isWrite(op errorfs.Op) bool { return op.Kind.ReadOrWrite() == errorfs.OpIsW
 func (r *run) failStorage(n *node) effect {
 	const minMembers = 3
 	status := n.process.Coordinator.Status().Member
-	active := slices.DeleteFunc(status.Cluster.Members, func(m topology.Member) bool { return m.State != topology.MemberActive })
+	active := slices.DeleteFunc(admin.DescribeLocal(n.process.Coordinator).Members, func(m admin.Member) bool { return m.State != admin.MemberActive })
 	mayBeAlone := !status.Admitted || len(active) < minMembers
 	if mayBeAlone && r.avoids(soleStorageFailure) {
 		return skipped
@@ -63,8 +63,8 @@ func (r *run) checkStorageFailure(n *node) {
 	require.NoError(r.t, errors.Join(c.Live(), c.Status().Err), "%v after its storage failed", n)
 	r.checkAcquires(n)
 	r.eventually(fmt.Sprint("report the storage failure of ", n), func(ctx context.Context) error {
-		cluster, err := r.admin.process.Coordinator.Cluster(ctx)
-		named := slices.ContainsFunc(cluster.Members, func(m topology.Member) bool {
+		cluster, err := admin.Describe(ctx, r.admin.process.Coordinator)
+		named := slices.ContainsFunc(cluster.Members, func(m admin.Member) bool {
 			return m.ID == n.id && strings.Contains(m.Problem, syscall.EIO.Error())
 		})
 		if !named {

@@ -21,10 +21,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/internal/tlstest"
 	"github.com/palisade-go/palisade/token"
@@ -259,12 +259,12 @@ func (c *cluster) finishChange() {
 }
 
 // info waits until all members are running and no change is pending.
-func (c *cluster) info() (info topology.Cluster) {
+func (c *cluster) info() (info admin.Cluster) {
 	c.t.Helper()
 	testutil.Poll(c.t, "healthy members", func() bool {
-		info = topology.Cluster{}
+		info = admin.Cluster{}
 		return c.admin.try("Cluster", nil, &info) == nil && !info.Stale && len(info.Pending) == 0 &&
-			!slices.ContainsFunc(info.Members, func(m topology.Member) bool { return m.Problem != "" })
+			!slices.ContainsFunc(info.Members, func(m admin.Member) bool { return m.Problem != "" })
 	})
 	return info
 }

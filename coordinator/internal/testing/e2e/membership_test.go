@@ -20,10 +20,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
@@ -151,7 +151,7 @@ func (s *scenario) grow(count int) {
 
 // shrink removes the member that leads the most groups.
 func (s *scenario) shrink() {
-	busiest := slices.MaxFunc(s.info().Members, func(a, b topology.Member) int { return a.Leaders - b.Leaders })
+	busiest := slices.MaxFunc(s.info().Members, func(a, b admin.Member) int { return a.Leaders - b.Leaders })
 	s.phase(fmt.Sprintf("%d -> %d", len(s.ids), len(s.ids)-1), catalog.OpRemove, func() []nodeID { return []nodeID{busiest.ID} })
 }
 

@@ -24,6 +24,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
@@ -31,7 +32,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/observe"
-	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
@@ -272,28 +272,28 @@ func (n *Node) Change(ch Change, _ *Empty) (err error) {
 	for _, id := range ch.IDs {
 		switch ch.Op {
 		case catalog.OpAdd:
-			err = n.coord.AddMember(ctx, id, n.config.Peers[id])
+			err = admin.AddMember(ctx, n.coord, id, n.config.Peers[id])
 		case catalog.OpReplace:
-			err = n.coord.ReplaceMember(ctx, id)
+			err = admin.ReplaceMember(ctx, n.coord, id)
 		case opAwaitRepair:
 			err = n.awaitRepair(ctx, id)
 		case catalog.OpRemove:
 			// A fault can make the removal unsafe until it is healed.
-			for err = coordinator.ErrUnsafeChange; errors.Is(err, coordinator.ErrUnsafeChange); wait.Sleep(ctx, 100*time.Millisecond) {
-				err = n.coord.RemoveMember(ctx, id)
+			for err = admin.ErrUnsafeChange; errors.Is(err, admin.ErrUnsafeChange); wait.Sleep(ctx, 100*time.Millisecond) {
+				err = admin.RemoveMember(ctx, n.coord, id)
 			}
 		}
 		if err != nil {
 			return err
 		}
 	}
-	return n.coord.WaitReconciled(ctx)
+	return admin.WaitReconciled(ctx, n.coord)
 }
 
 func (n *Node) awaitRepair(ctx context.Context, id nodeID) error {
-	healthy := func(m topology.Member) bool { return m.ID == id && m.Problem == "" }
+	healthy := func(m admin.Member) bool { return m.ID == id && m.Problem == "" }
 	for {
-		info, err := n.coord.Cluster(ctx)
+		info, err := admin.Describe(ctx, n.coord)
 		if err == nil && !info.Stale && slices.ContainsFunc(info.Members, healthy) {
 			return nil
 		}
@@ -306,11 +306,11 @@ func (n *Node) awaitRepair(ctx context.Context, id nodeID) error {
 func (n *Node) SetAutoRepair(enabled bool, _ *Empty) error {
 	ctx, cancel := waitContext()
 	defer cancel()
-	return n.coord.SetAutoRepair(ctx, enabled)
+	return admin.SetAutoRepair(ctx, n.coord, enabled)
 }
 
-func (n *Node) Cluster(_ Empty, info *topology.Cluster) (err error) {
-	*info, err = n.coord.Cluster(context.Background())
+func (n *Node) Cluster(_ Empty, info *admin.Cluster) (err error) {
+	*info, err = admin.Describe(context.Background(), n.coord)
 	return err
 }
 
@@ -428,7 +428,7 @@ const (
 
 func (n *Node) Sample(_ Empty, s *Sample) error {
 	st := n.coord.Status()
-	counters := bridge.CountersOf(n.coord)
+	counters := bridge.Of(n.coord).Counters()
 	*s = Sample{
 		Client: n.config.Client, DiskLow: st.Member != nil && st.Member.DiskErr != nil, Requests: st.Requests,
 		Counters: map[string]uint64{

@@ -14,8 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/coordinator/recovery"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
@@ -61,17 +61,17 @@ func TestRecovery_WithoutRestart(t *testing.T) {
 	c.start(c.all()...)
 	c.waitReady(c.all()...)
 	last := c.requireHigherTokens(0)
-	admin, err := coordinator.Connect(t.Context(), coordinator.ClientConfig{Cluster: clusterName, Seeds: []string{c.addrs[1]}, TLS: c.adminTLS})
+	operator, err := coordinator.Connect(t.Context(), coordinator.ClientConfig{Cluster: clusterName, Seeds: []string{c.addrs[1]}, TLS: c.adminTLS})
 	require.NoError(t, err)
-	defer func() { require.NoError(t, admin.Close()) }()
+	defer func() { require.NoError(t, operator.Close()) }()
 
-	opts := recovery.Options{Lost: []nodeID{2, 3}, Groups: 2, Replicas: 3, MaxTTL: time.Minute}
-	_, err = recovery.NewPlan(testContext(t), admin, opts)
-	require.ErrorIs(t, err, coordinator.ErrUnsafeChange, "the members are healthy")
+	opts := admin.RecoveryOptions{Lost: []nodeID{2, 3}, Groups: 2, Replicas: 3, MaxTTL: time.Minute}
+	_, err = admin.PlanRecovery(testContext(t), operator, opts)
+	require.ErrorIs(t, err, admin.ErrUnsafeChange, "the members are healthy")
 
 	c.loseDisks(2, 3)
 	start := time.Now()
-	plan, err := recovery.NewPlan(testContext(t), admin, opts)
+	plan, err := admin.PlanRecovery(testContext(t), operator, opts)
 	require.NoError(t, err)
 	require.Len(t, plan.Members, 3)
 	require.NoError(t, plan.Execute(testContext(t), func(state string) { c.logf("%s", state) }))
@@ -83,7 +83,7 @@ func TestRecovery_WithoutRestart(t *testing.T) {
 	c.start(1) // with the old settings
 	c.waitReady(1)
 	c.requireHigherTokens(last)
-	info, err := admin.Cluster(testContext(t))
+	info, err := admin.Describe(testContext(t), operator)
 	require.NoError(t, err)
 	require.Len(t, info.Groups, 2)
 	require.Equal(t, time.Minute, info.MaxTTL)

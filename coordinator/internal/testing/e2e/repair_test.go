@@ -12,9 +12,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -35,7 +35,7 @@ func TestRepair_EmptyVolume(t *testing.T) {
 	c.start(3)
 	info := c.info()
 	c.logf("replaced after %v, with an election timeout of %v", time.Since(start).Round(time.Millisecond), c.config.ElectionTimeout)
-	require.EqualValues(t, 1, info.AutoRepair.Totals[topology.RepairReplace])
+	require.EqualValues(t, 1, info.AutoRepair.Totals[admin.RepairReplace])
 	require.Contains(t, c.running[1].output(), `msg="automatic repair committed" node=1 action=replace member=3`)
 
 	c.kill(2) // the quorum needs the new replicas
@@ -57,10 +57,10 @@ func TestZones_SurviveLossOfOne(t *testing.T) {
 	added := []nodeID{c.newMember(), c.newMember(), c.newMember()}
 	c.start(added...)
 	require.NoError(t, awaitCall(c.change(catalog.OpAdd, added...), waitTimeout))
-	var info topology.Cluster
+	var info admin.Cluster
 	testutil.Poll(t, "balanced members", func() bool {
 		info = c.info()
-		return !slices.ContainsFunc(info.Members, func(m topology.Member) bool { return m.Replicas != c.config.Groups/2 })
+		return !slices.ContainsFunc(info.Members, func(m admin.Member) bool { return m.Replicas != c.config.Groups/2 })
 	})
 	require.NotContains(t, fmt.Sprint(info.Warnings), "zone")
 

@@ -14,8 +14,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
-	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -37,7 +37,7 @@ func (f diskFixture) requireContinues(cause string) {
 	f.leases.requireRenewable(f.ids...)
 	f.waitForWrites(f.ids...)
 	testutil.Poll(f.t, "node 2 to name the cause", func() bool {
-		var cluster topology.Cluster
+		var cluster admin.Cluster
 		return f.running[2].try("Cluster", nil, &cluster) == nil && strings.Contains(cluster.Members[0].Problem, cause)
 	})
 }

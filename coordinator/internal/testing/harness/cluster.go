@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
@@ -98,10 +99,10 @@ func (c *Cluster) AddClientAs(name string, changes ...func(*coordinator.ClientCo
 }
 
 // AddMember starts a node and adds it through admin. It does not wait for its replicas.
-func (c *Cluster) AddMember(t testing.TB, admin *coordinator.Coordinator) *Node {
+func (c *Cluster) AddMember(t testing.TB, operator *coordinator.Coordinator) *Node {
 	t.Helper()
 	n := c.AddNode()
-	require.NoError(t, admin.AddMember(Context(t), coordinator.NodeID(n.ID()), n.Address()))
+	require.NoError(t, admin.AddMember(Context(t), operator, coordinator.NodeID(n.ID()), n.Address()))
 	return &Node{n, c}
 }
 
@@ -184,4 +185,4 @@ func (c *Cluster) WaitDropped(t testing.TB, node int) {
 }
 
 // Counters returns the counters of the node's current process.
-func (n *Node) Counters() bridge.Counters { return bridge.CountersOf(n.Coordinator()) }
+func (n *Node) Counters() bridge.Counters { return bridge.Of(n.Coordinator()).Counters() }

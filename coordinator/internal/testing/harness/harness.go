@@ -24,10 +24,10 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/locktest"
-	"github.com/palisade-go/palisade/coordinator/recovery"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -108,9 +108,9 @@ func Retry[T any](t testing.TB, fn func(context.Context) (T, error)) (T, error) 
 }
 
 // Recover plans and executes a recovery through c, and waits until the new cluster grants locks.
-func Recover(t testing.TB, c *coordinator.Coordinator, opts recovery.Options) *recovery.Plan {
+func Recover(t testing.TB, c *coordinator.Coordinator, opts admin.RecoveryOptions) *admin.RecoveryPlan {
 	t.Helper()
-	plan, err := recovery.NewPlan(Context(t), c, opts)
+	plan, err := admin.PlanRecovery(Context(t), c, opts)
 	require.NoError(t, err)
 	require.NoError(t, plan.Execute(Context(t), nil))
 	return plan

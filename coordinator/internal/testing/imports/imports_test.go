@@ -44,7 +44,7 @@ func requireNoMember(t *testing.T, dir string, packages ...string) {
 
 func TestCallers_LinkNoMember(t *testing.T) {
 	packages := []string{clientProgram}
-	for _, name := range []string{"cmd/palisadectl", "election", "dashboard", "logs", "metrics", "observe", "recovery", "tracing"} {
+	for _, name := range []string{"cmd/palisadectl", "election", "dashboard", "logs", "metrics", "observe", "admin", "tracing"} {
 		packages = append(packages, root+"coordinator/"+name)
 	}
 	requireNoMember(t, ".", packages...)

@@ -20,11 +20,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/internal/tlstest"
 	"github.com/palisade-go/palisade/transport"
@@ -100,14 +100,14 @@ func TestAdmission_RoutineChangesLogNoWarnings(t *testing.T) {
 	testutil.Integration(t) // not parallel, because Dragonboat's logger is global; a bubble would not receive its output
 	var logs testutil.Buffer
 	c := newTCPCluster(t, locktest.WithLogger(slog.New(slog.NewTextHandler(&logs, nil))))
-	ctx, admin := harness.Context(t), c.Node(2).Coordinator()
+	ctx, operator := harness.Context(t), c.Node(2).Coordinator()
 	waitLogged := func(text string) { c.WaitFor(t, func() bool { return strings.Contains(logs.String(), text) }) }
 	n := c.AddNode()
 	waitLogged("palisadectl member add 4")
-	require.NoError(t, admin.AddMember(ctx, 4, n.Address()))
-	require.NoError(t, admin.WaitReconciled(ctx))
-	require.NoError(t, admin.RemoveMember(ctx, 1))
-	require.NoError(t, admin.WaitReconciled(ctx))
+	require.NoError(t, admin.AddMember(ctx, operator, 4, n.Address()))
+	require.NoError(t, admin.WaitReconciled(ctx, operator))
+	require.NoError(t, admin.RemoveMember(ctx, operator, 1))
+	require.NoError(t, admin.WaitReconciled(ctx, operator))
 	waitLogged("archived the previous data")
 	c.Node(1).Close()
 	for line := range strings.Lines(logs.String()) {
@@ -170,7 +170,7 @@ func TestTLS_DNSNames(t *testing.T) {
 	connect := func(name string, extra transport.NameRules) *coordinator.Coordinator {
 		return c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Name, cfg.TLS, cfg.TTL = "", issue(name, extra), realTimeTTL }).Coordinator()
 	}
-	worker, admin := connect("worker.apps.test", transport.NameRules{}), connect("alice.ops.test", transport.NameRules{})
+	worker, operator := connect("worker.apps.test", transport.NameRules{}), connect("alice.ops.test", transport.NameRules{})
 	for _, co := range []*coordinator.Coordinator{c.Node(1).Coordinator(), c.Node(2).Coordinator(), c.Node(3).Coordinator(), worker} {
 		lease, err := co.Acquire(ctx, "key")
 		require.NoError(t, err)
@@ -179,7 +179,7 @@ func TestTLS_DNSNames(t *testing.T) {
 	}
 	lease, err := worker.Acquire(ctx, "key")
 	require.NoError(t, err)
-	for co, want := range map[*coordinator.Coordinator]error{worker: coordinator.ErrPermissionDenied, admin: nil} {
+	for co, want := range map[*coordinator.Coordinator]error{worker: coordinator.ErrPermissionDenied, operator: nil} {
 		require.ErrorIs(t, co.Revoke(ctx, "key", lease.Token(), "test"), want)
 	}
 
@@ -329,7 +329,7 @@ func TestAdmission_ConfigMismatchCannotSplitCluster(t *testing.T) {
 				var wg sync.WaitGroup
 				for _, c := range nodes {
 					m.WaitFor(t, func() bool {
-						return slices.ContainsFunc(c.Status().Peers, func(p topology.PeerStatus) bool { return errors.Is(p.Err, coordinator.ErrPeerRejected) })
+						return slices.ContainsFunc(c.Status().Peers, func(p coordinator.PeerStatus) bool { return errors.Is(p.Err, coordinator.ErrPeerRejected) })
 					})
 					ctx := shortContext(t)
 					for _, key := range keys {

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -23,7 +24,7 @@ func TestMembership_AddMemberOverSlowLink(t *testing.T) {
 		const leases = 1000
 		const bytesPerSecond = 125_000 // 1 Mbit/s
 		c := harness.New(t, 3, harness.Layout(1, 5), locktest.WithSnapshotEntries(harness.SnapshotEntries))
-		admin := c.Node(1).Coordinator()
+		operator := c.Node(1).Coordinator()
 		metadata := strings.Repeat("m", 1000)
 		for i := range leases {
 			c.Node(1).Acquire(t, fmt.Sprint("held ", i), coordinator.WithMetadata(metadata))
@@ -33,14 +34,14 @@ func TestMembership_AddMemberOverSlowLink(t *testing.T) {
 		for from := 1; from <= 3; from++ {
 			c.Limit(from, added.ID(), bytesPerSecond)
 		}
-		require.NoError(t, admin.AddMember(harness.Context(t), coordinator.NodeID(added.ID()), added.Address()))
+		require.NoError(t, admin.AddMember(harness.Context(t), operator, coordinator.NodeID(added.ID()), added.Address()))
 		start := time.Now()
 		for added.Stats().SnapshotsInstalled == 0 {
 			require.Less(t, time.Since(start), time.Minute)
-			nextToken(t, admin)
+			nextToken(t, operator)
 			time.Sleep(50 * time.Millisecond)
 		}
-		requireVoters(t, admin, 1, 2, 3, 4)
+		requireVoters(t, operator, 1, 2, 3, 4)
 		took := time.Since(start)
 		t.Logf("the new member votes after %v", took)
 		require.Greater(t, took, leases*time.Duration(len(metadata))*time.Second/bytesPerSecond)

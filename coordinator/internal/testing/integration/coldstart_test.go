@@ -13,10 +13,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
-	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -105,7 +105,7 @@ func boundedCalls(ctx context.Context) []func(*coordinator.Coordinator) error {
 			return err
 		},
 		func(c *coordinator.Coordinator) error {
-			cluster, err := c.Cluster(ctx)
+			cluster, err := admin.Describe(ctx, c)
 			if cluster.Stale {
 				return errors.New("the description is stale")
 			}
@@ -144,9 +144,9 @@ func TestColdStart_FirstUseOfGroupWaitsForConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newNamedCluster(t, 4, harness.Layout(4, 3))
 		c.start(0)
-		cluster, err := c.Node(1).Coordinator().Cluster(harness.Context(t))
+		cluster, err := admin.Describe(harness.Context(t), c.Node(1).Coordinator())
 		require.NoError(t, err)
-		i := slices.IndexFunc(cluster.Groups, func(g topology.Group) bool { return !slices.Contains(g.Voters, 1) })
+		i := slices.IndexFunc(cluster.Groups, func(g admin.Group) bool { return !slices.Contains(g.Voters, 1) })
 		c.setLookup(2*defaultResponseTimeout, nil)
 		client := c.connect(farRoundTrip, memberAddress(1))
 		_, err = client.TryAcquire(harness.Context(t), c.KeyIn(i+1, "key"))
@@ -209,7 +209,7 @@ func TestCluster_StaleWithinShortDeadline(t *testing.T) {
 		c.Node(3).Kill()
 		ctx, cancel := context.WithTimeout(t.Context(), defaultResponseTimeout/3)
 		defer cancel()
-		cluster, err := c.connect(0, memberName(1)).Cluster(ctx)
+		cluster, err := admin.Describe(ctx, c.connect(0, memberName(1)))
 		require.NoError(t, err)
 		require.True(t, cluster.Stale)
 	})

@@ -9,11 +9,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/access"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/coordinator/recovery"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/internal/tlstest"
 	"github.com/palisade-go/palisade/statemachine"
@@ -85,9 +84,9 @@ func TestEvict(t *testing.T) {
 		ownWatch := watch(app, func(coordinator.KeyInfo) bool { return false })
 		otherWatch := watch(other, func(info coordinator.KeyInfo) bool { return info.Holder != nil && info.Holder.Revoked })
 
-		require.ErrorIs(t, access.Evict(ctx, other.Coordinator(), "app"), coordinator.ErrPermissionDenied)
+		require.ErrorIs(t, admin.Evict(ctx, other.Coordinator(), "app"), coordinator.ErrPermissionDenied)
 		promised := time.Now().Add(lease.Remaining())
-		require.NoError(t, access.Evict(ctx, c.admin, "app"))
+		require.NoError(t, admin.Evict(ctx, c.admin, "app"))
 		require.Empty(t, other.Inspect(t, delayed).Delayed)
 		require.NoError(t, harness.Receive(t, otherWatch))
 
@@ -123,13 +122,13 @@ func TestEvict(t *testing.T) {
 		require.LessOrEqual(t, dials()-before, 1+uint64(time.Since(start)/time.Second))
 		requireEvicted(t, app.Coordinator().Ready())
 		requireEvicted(t, c.client("app").Coordinator().WaitReady(ctx))
-		usage, err := access.Clients(ctx, c.admin)
+		usage, err := admin.Clients(ctx, c.admin)
 		require.NoError(t, err)
-		require.Equal(t, access.Usage{Name: "app", Evicted: true}, usage[0])
+		require.Equal(t, admin.Usage{Name: "app", Evicted: true}, usage[0])
 
-		require.NoError(t, access.Readmit(ctx, c.admin, "app"))
+		require.NoError(t, admin.Readmit(ctx, c.admin, "app"))
 		app.Acquire(t, delayed)
-		require.ErrorIs(t, access.Readmit(ctx, c.admin, "app"), coordinator.ErrNotFound)
+		require.ErrorIs(t, admin.Readmit(ctx, c.admin, "app"), coordinator.ErrNotFound)
 		harness.RequireHeld(t, kept)
 		harness.RequireHeld(t, adminLease)
 	})
@@ -141,8 +140,8 @@ func TestEvict(t *testing.T) {
 		app := c.client("app")
 		lease := app.Acquire(t, "key", coordinator.WithTTL(2*trustTTL))
 		c.Partition(app.ID(), 1)
-		require.NoError(t, access.Evict(ctx, c.admin, "app"))
-		require.NoError(t, access.Readmit(ctx, c.admin, "app"))
+		require.NoError(t, admin.Evict(ctx, c.admin, "app"))
+		require.NoError(t, admin.Readmit(ctx, c.admin, "app"))
 		c.Heal()
 		harness.Receive(t, lease.Done())
 		requireEvicted(t, lease.Err())
@@ -177,9 +176,9 @@ func TestEvict(t *testing.T) {
 			c.client("app")
 		}
 		time.Sleep(time.Second) // they take all the connections that they can
-		admin := addTLSClient(c.Cluster, c.dirs.issue("alice.ops.test", c.ca, time.Time{})).Coordinator()
+		operator := addTLSClient(c.Cluster, c.dirs.issue("alice.ops.test", c.ca, time.Time{})).Coordinator()
 
-		require.NoError(t, access.Evict(harness.Context(t), admin, "app"))
+		require.NoError(t, admin.Evict(harness.Context(t), operator, "app"))
 		require.Zero(t, c.Node(1).GroupStatus("key").Keys)
 		c.WaitFor(t, func() bool { return c.Node(1).Status().Member.Clients == 2 }) // the admins
 	})
@@ -195,7 +194,7 @@ func TestEvict(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), trustTTL)
 		defer cancel()
-		err := access.Evict(ctx, c.admin, "app")
+		err := admin.Evict(ctx, c.admin, "app")
 		require.ErrorIs(t, err, coordinator.ErrUnavailable)
 		require.ErrorContains(t, err, "group 2")
 		require.Equal(t, coordinator.OutcomeApplied, harness.Outcome(t, err))
@@ -213,22 +212,22 @@ func TestEvict(t *testing.T) {
 		c := newEvictionCluster(t, 3, 1)
 		app := c.client("app")
 		harness.Release(t, app.Acquire(t, "key", coordinator.WithMinHold(24*time.Hour)))
-		require.NoError(t, access.Evict(harness.Context(t), c.admin, "app"))
+		require.NoError(t, admin.Evict(harness.Context(t), c.admin, "app"))
 		rejoin := func(cfg *member.Config) { cfg.Join = true }
 		c.Node(3).Wipe()
 		c.Node(3).Restart(rejoin)
 		c.WaitFor(t, func() bool { return c.Node(3).Status().Member.Err == nil })
-		require.NoError(t, c.admin.WaitReconciled(harness.Context(t)))
+		require.NoError(t, admin.WaitReconciled(harness.Context(t), c.admin))
 		require.NoError(t, c.WaitEqualDumps(harness.Context(t)))
 
 		loseDisks(c.Cluster, 1, 2)
 		requireEvicted(t, c.client("app").Coordinator().WaitReady(harness.Context(t)))
-		startRecovery(t, c.Node(3).Coordinator(), recovery.Options{Lost: []coordinator.NodeID{1, 2}, Groups: 3})
-		require.NoError(t, access.Evict(harness.Context(t), c.admin, "second"), "during the wait")
+		startRecovery(t, c.Node(3).Coordinator(), admin.RecoveryOptions{Lost: []coordinator.NodeID{1, 2}, Groups: 3})
+		require.NoError(t, admin.Evict(harness.Context(t), c.admin, "second"), "during the wait")
 		requireEvicted(t, c.client("app").Coordinator().WaitReady(harness.Context(t)))
 		require.ErrorIs(t, c.client("second").Coordinator().WaitReady(harness.Context(t)), coordinator.ErrPermissionDenied)
 
-		require.NoError(t, access.Readmit(harness.Context(t), c.admin, "app"))
+		require.NoError(t, admin.Readmit(harness.Context(t), c.admin, "app"))
 		require.NoError(t, c.WaitReady(harness.Context(t)))
 		for group := 1; group <= 3; group++ {
 			app.Acquire(t, c.KeyIn(group, "key"))
@@ -241,7 +240,7 @@ func TestEvict(t *testing.T) {
 		c := newEvictionCluster(t, 3, 1)
 		app := c.client("app")
 		app.Acquire(t, "key")
-		require.NoError(t, access.Evict(ctx, c.admin, "app"))
+		require.NoError(t, admin.Evict(ctx, c.admin, "app"))
 		for _, n := range c.Nodes() {
 			n.Kill()
 		}
@@ -252,10 +251,10 @@ func TestEvict(t *testing.T) {
 			c.Node(id).Wipe()
 			c.Node(id).Restart()
 		}
-		harness.Recover(t, c.Node(1).Coordinator(), recovery.Options{Lost: []coordinator.NodeID{2, 3}})
+		harness.Recover(t, c.Node(1).Coordinator(), admin.RecoveryOptions{Lost: []coordinator.NodeID{2, 3}})
 		require.NoError(t, c.WaitReady(harness.Context(t)))
 		requireEvicted(t, app.Coordinator().WaitReady(harness.Context(t)))
-		require.NoError(t, access.Readmit(harness.Context(t), c.Node(1).Coordinator(), "app"))
+		require.NoError(t, admin.Readmit(harness.Context(t), c.Node(1).Coordinator(), "app"))
 		require.EqualValues(t, 1, app.Acquire(t, "key").Token().Epoch())
 	})
 }

@@ -9,10 +9,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -138,8 +138,8 @@ func TestLeaders_SlowMemberGetsNoSet(t *testing.T) {
 			require.NoError(t, ctx.Err(), "node 1 did not recover")
 			work()
 		}
-		waitCluster(t, c.Node(2).Coordinator(), func(info topology.Cluster) bool {
-			return !slices.ContainsFunc(info.Members, func(m topology.Member) bool { return m.Leaders != 1 })
+		waitCluster(t, c.Node(2).Coordinator(), func(info admin.Cluster) bool {
+			return !slices.ContainsFunc(info.Members, func(m admin.Member) bool { return m.Leaders != 1 })
 		})
 	})
 }
@@ -154,8 +154,8 @@ func TestLeaders_GrowToDisjointSets(t *testing.T) {
 			for range 3 {
 				c.AddMember(t, client.Coordinator())
 			}
-			require.NoError(t, client.Coordinator().WaitReconciled(harness.Context(t)))
-			waitCluster(t, client.Coordinator(), func(info topology.Cluster) bool {
+			require.NoError(t, admin.WaitReconciled(harness.Context(t), client.Coordinator()))
+			waitCluster(t, client.Coordinator(), func(info admin.Cluster) bool {
 				leaders := 0
 				for _, m := range info.Members {
 					if m.Replicas != 6/sets || m.Leaders != 0 && m.Leaders != m.Replicas {

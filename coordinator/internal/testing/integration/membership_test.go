@@ -15,23 +15,23 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/coordinator/topology"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
 
 type nodeIDs = []coordinator.NodeID
 
-// waitCluster calls Coordinator.Cluster until the result satisfies cond.
-func waitCluster(t *testing.T, c *coordinator.Coordinator, cond func(topology.Cluster) bool) topology.Cluster {
+// waitCluster calls admin.Describe until the result satisfies cond.
+func waitCluster(t *testing.T, c *coordinator.Coordinator, cond func(admin.Cluster) bool) admin.Cluster {
 	t.Helper()
 	for ctx := harness.Context(t); ; time.Sleep(locktest.ElectionTimeout / 10) {
-		info, err := c.Cluster(ctx)
+		info, err := admin.Describe(ctx, c)
 		if err == nil && cond(info) {
 			return info
 		}
@@ -42,13 +42,13 @@ func waitCluster(t *testing.T, c *coordinator.Coordinator, cond func(topology.Cl
 	}
 }
 
-func confirmed(info topology.Cluster) bool { return !info.Stale }
+func confirmed(info admin.Cluster) bool { return !info.Stale }
 
 // requireVoters waits until no change is pending, and asserts that the given nodes are
 // the only members and vote in every group.
 func requireVoters(t *testing.T, c *coordinator.Coordinator, want ...coordinator.NodeID) {
 	t.Helper()
-	require.NoError(t, c.WaitReconciled(harness.Context(t)))
+	require.NoError(t, admin.WaitReconciled(harness.Context(t), c))
 	info := waitCluster(t, c, confirmed)
 	require.Len(t, info.Members, len(want))
 	for _, g := range info.Groups {
@@ -79,16 +79,16 @@ func requireBlocks(t *testing.T, call func(context.Context) error) error {
 // replaceNode3 asserts that the cluster replaces node 3, and then tolerates a failure.
 func replaceNode3(t *testing.T, c *harness.Cluster) {
 	t.Helper()
-	admin, n := c.Node(1).Coordinator(), c.Node(3)
+	operator, n := c.Node(1).Coordinator(), c.Node(3)
 	before := nextToken(t, n.Coordinator())
 	require.False(t, n.Status().Member.Admitted)
 	require.ErrorIs(t, n.Status().Member.Err, coordinator.ErrNotMember)
 	require.Len(t, c.Dumps(1), 2, "node 3 must not run a replica")
-	waitCluster(t, admin, func(info topology.Cluster) bool {
+	waitCluster(t, operator, func(info admin.Cluster) bool {
 		return strings.Contains(info.Members[2].Problem, "replace it automatically")
 	})
 
-	requireVoters(t, admin, 1, 2, 3)
+	requireVoters(t, operator, 1, 2, 3)
 	require.NoError(t, n.Status().Member.Err)
 	c.Node(2).Kill()
 	require.Greater(t, nextToken(t, n.Coordinator()), before)
@@ -138,23 +138,23 @@ func TestMembership_RefusalsChangeNothing(t *testing.T) {
 		c, ctx := harness.New(t, 5, harness.Layout(1, 0)), harness.Context(t)
 		c.Node(4).Kill()
 		c.Node(5).Kill()
-		for _, admin := range []*coordinator.Coordinator{c.Node(1).Coordinator(), c.AddClient().Coordinator()} {
-			before := waitCluster(t, admin, confirmed)
+		for _, operator := range []*coordinator.Coordinator{c.Node(1).Coordinator(), c.AddClient().Coordinator()} {
+			before := waitCluster(t, operator, confirmed)
 			for name, tc := range map[string]struct{ got, want error }{
-				"duplicate ID":      {admin.AddMember(ctx, 2, "other:7400"), coordinator.ErrConflict},
-				"duplicate address": {admin.AddMember(ctx, 9, c.Node(2).Address()), coordinator.ErrConflict},
-				"invalid ID":        {admin.AddMember(ctx, 0, "other:7400"), coordinator.ErrInvalid},
-				"invalid address":   {admin.AddMember(ctx, 9, "other"), coordinator.ErrInvalid},
-				"remove unknown":    {admin.RemoveMember(ctx, 9), coordinator.ErrNotMember},
-				"replace unknown":   {admin.ReplaceMember(ctx, 9), coordinator.ErrNotMember},
-				"replace healthy":   {admin.ReplaceMember(ctx, coordinator.NodeID(admin.Status().Groups[0].Via)), coordinator.ErrConflict},
-				"quorum loss":       {admin.RemoveMember(ctx, 3), coordinator.ErrUnsafeChange},
+				"duplicate ID":      {admin.AddMember(ctx, operator, 2, "other:7400"), admin.ErrConflict},
+				"duplicate address": {admin.AddMember(ctx, operator, 9, c.Node(2).Address()), admin.ErrConflict},
+				"invalid ID":        {admin.AddMember(ctx, operator, 0, "other:7400"), coordinator.ErrInvalid},
+				"invalid address":   {admin.AddMember(ctx, operator, 9, "other"), coordinator.ErrInvalid},
+				"remove unknown":    {admin.RemoveMember(ctx, operator, 9), coordinator.ErrNotMember},
+				"replace unknown":   {admin.ReplaceMember(ctx, operator, 9), coordinator.ErrNotMember},
+				"replace healthy":   {admin.ReplaceMember(ctx, operator, coordinator.NodeID(operator.Status().Groups[0].Via)), admin.ErrConflict},
+				"quorum loss":       {admin.RemoveMember(ctx, operator, 3), admin.ErrUnsafeChange},
 			} {
 				require.ErrorIs(t, tc.got, tc.want, name)
 				require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, tc.got), name)
 			}
-			require.NoError(t, admin.AddMember(ctx, 2, c.Node(2).Address()), "a repeated call is harmless")
-			require.Equal(t, before.Version, waitCluster(t, admin, confirmed).Version)
+			require.NoError(t, admin.AddMember(ctx, operator, 2, c.Node(2).Address()), "a repeated call is harmless")
+			require.Equal(t, before.Version, waitCluster(t, operator, confirmed).Version)
 		}
 	})
 }
@@ -165,7 +165,7 @@ func TestMembership_ConcurrentAdmins(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, ctx := harness.New(t, 4, harness.Layout(1, 0)), harness.Context(t)
 		// race calls change on nodes 1 and 2, and returns the index of the one that succeeds.
-		race := func(want error, change func(i int, admin *coordinator.Coordinator) error) int {
+		race := func(want error, change func(i int, operator *coordinator.Coordinator) error) int {
 			errs := make([]error, 2)
 			harness.Parallel(2, func(i int) { errs[i] = change(i, c.Node(i+1).Coordinator()) })
 			winner := slices.Index(errs, nil)
@@ -173,17 +173,19 @@ func TestMembership_ConcurrentAdmins(t *testing.T) {
 			require.ErrorIs(t, errs[1-winner], want)
 			return winner
 		}
-		admin := c.Node(1).Coordinator()
-		winner := race(coordinator.ErrUnsafeChange, func(i int, admin *coordinator.Coordinator) error {
-			return admin.RemoveMember(ctx, coordinator.NodeID(3+i))
+		operator := c.Node(1).Coordinator()
+		winner := race(admin.ErrUnsafeChange, func(i int, operator *coordinator.Coordinator) error {
+			return admin.RemoveMember(ctx, operator, coordinator.NodeID(3+i))
 		})
-		requireVoters(t, admin, 1, 2, coordinator.NodeID(4-winner))
+		requireVoters(t, operator, 1, 2, coordinator.NodeID(4-winner))
 
 		for id := coordinator.NodeID(10); id < 20; id++ {
 			address := fmt.Sprintf("added:%d", id)
 			ids := nodeIDs{2 * id, 2*id + 1}
-			winner := race(coordinator.ErrConflict, func(i int, admin *coordinator.Coordinator) error { return admin.AddMember(ctx, ids[i], address) })
-			members := waitCluster(t, admin, confirmed).Members
+			winner := race(admin.ErrConflict, func(i int, operator *coordinator.Coordinator) error {
+				return admin.AddMember(ctx, operator, ids[i], address)
+			})
+			members := waitCluster(t, operator, confirmed).Members
 			require.Equal(t, ids[winner], members[len(members)-1].ID)
 		}
 	})
@@ -221,26 +223,26 @@ func TestMembership_FailedJoinCostsNoAvailability(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, ctx := newLearnerCluster(t), harness.Context(t)
-		admin := c.Node(1).Coordinator()
+		operator := c.Node(1).Coordinator()
 		c.AddNode().Close()
-		require.NoError(t, admin.AddMember(ctx, 4, c.Node(4).Address()))
-		require.NoError(t, admin.AddMember(ctx, 5, "never-starts:7400"))
+		require.NoError(t, admin.AddMember(ctx, operator, 4, c.Node(4).Address()))
+		require.NoError(t, admin.AddMember(ctx, operator, 5, "never-starts:7400"))
 		c.failLearner(t, 4)
-		requireBlocks(t, admin.WaitReconciled)
-		waitCluster(t, admin, func(info topology.Cluster) bool {
+		requireBlocks(t, func(ctx context.Context) error { return admin.WaitReconciled(ctx, operator) })
+		waitCluster(t, operator, func(info admin.Cluster) bool {
 			pending := fmt.Sprint(info.Pending)
 			return strings.Contains(pending, "node 4 is unreachable") && strings.Contains(pending, "node 5 does not respond")
 		})
 
 		c.Node(3).Close()
-		nextToken(t, admin)
-		info := waitCluster(t, admin, confirmed)
+		nextToken(t, operator)
+		info := waitCluster(t, operator, confirmed)
 		require.Equal(t, nodeIDs{4}, info.Groups[0].Learners)
 		for _, m := range info.Members[3:] {
-			require.Equal(t, topology.MemberJoining, m.State)
-			require.NoError(t, admin.RemoveMember(ctx, m.ID))
+			require.Equal(t, admin.MemberJoining, m.State)
+			require.NoError(t, admin.RemoveMember(ctx, operator, m.ID))
 		}
-		requireVoters(t, admin, 1, 2, 3)
+		requireVoters(t, operator, 1, 2, 3)
 	})
 }
 
@@ -250,25 +252,25 @@ func TestMembership_OldDiskRestoresQuorum(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newLearnerCluster(t)
-		admin, dir := c.Node(1).Coordinator(), c.Node(3).Dir()
+		operator, dir := c.Node(1).Coordinator(), c.Node(3).Dir()
 		c.Node(3).Close()
 		require.NoError(t, os.Rename(dir, dir+".old"))
-		require.NoError(t, admin.ReplaceMember(harness.Context(t), 3))
+		require.NoError(t, admin.ReplaceMember(harness.Context(t), operator, 3))
 		c.failLearner(t, 3)
-		requireBlocks(t, admin.WaitReconciled)
-		before := nextToken(t, admin)
+		requireBlocks(t, func(ctx context.Context) error { return admin.WaitReconciled(ctx, operator) })
+		before := nextToken(t, operator)
 		c.Node(2).Close()
-		requireBlocks(t, admin.WaitReady)
+		requireBlocks(t, operator.WaitReady)
 
 		require.NoError(t, errors.Join(os.Rename(dir, dir+".new"), os.Rename(dir+".old", dir)))
 		c.Node(3).Restart()
-		require.Greater(t, nextToken(t, admin), before)
+		require.Greater(t, nextToken(t, operator), before)
 
 		c.Node(2).Restart()
 		c.Node(3).Close()
 		require.NoError(t, errors.Join(os.RemoveAll(dir), os.Rename(dir+".new", dir)))
 		c.Node(3).Restart()
-		requireVoters(t, admin, 1, 2, 3)
+		requireVoters(t, operator, 1, 2, 3)
 	})
 }
 
@@ -284,7 +286,7 @@ func TestMembership_DefaultSingleNodeGrows(t *testing.T) {
 			}
 		})
 		before := nextToken(t, first)
-		err := first.AddMember(ctx, 2, m.Node(2).Address())
+		err := admin.AddMember(ctx, first, 2, m.Node(2).Address())
 		require.ErrorIs(t, err, coordinator.ErrInvalid)
 		require.ErrorContains(t, err, `restart it with Cluster "single", Peers and TLS`)
 		require.NoError(t, first.Close())
@@ -299,8 +301,8 @@ func TestMembership_DefaultSingleNodeGrows(t *testing.T) {
 		first, second, third := open(1), open(2), open(3)
 		lease, err := second.Acquire(ctx, "held") // before it is a member
 		require.NoError(t, err)
-		require.NoError(t, second.AddMember(ctx, 2, m.Node(2).Address()))
-		require.NoError(t, first.AddMember(ctx, 3, m.Node(3).Address()))
+		require.NoError(t, admin.AddMember(ctx, second, 2, m.Node(2).Address()))
+		require.NoError(t, admin.AddMember(ctx, first, 3, m.Node(3).Address()))
 		requireVoters(t, first, 1, 2, 3)
 		require.Equal(t, m.Node(1).Address(), waitCluster(t, third, confirmed).Members[0].Address)
 
@@ -315,11 +317,11 @@ func TestMembership_RemovedProcessKeepsLease(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, ctx := harness.New(t, 4), harness.Context(t)
-		admin, n := c.Node(1).Coordinator(), c.Node(4)
+		operator, n := c.Node(1).Coordinator(), c.Node(4)
 		c.MoveAllLeaders(t, 4)
 		lease := n.Acquire(t, "key")
 		next := c.Node(2).StartAcquire(t, "key")
-		require.NoError(t, n.Coordinator().RemoveMember(ctx, 4))
+		require.NoError(t, admin.RemoveMember(ctx, n.Coordinator(), 4))
 		requireVoters(t, n.Coordinator(), 1, 2, 3)
 		c.WaitFor(t, func() bool { return errors.Is(n.Coordinator().Ready(), coordinator.ErrRemoved) })
 		require.NoError(t, n.WaitReady(ctx))
@@ -333,8 +335,8 @@ func TestMembership_RemovedProcessKeepsLease(t *testing.T) {
 		n.Restart()
 		require.ErrorIs(t, n.Status().Member.Err, coordinator.ErrRemoved)
 		require.Greater(t, nextToken(t, n.Coordinator()), next.Lease().Token())
-		require.NoError(t, admin.AddMember(ctx, 4, n.Address()))
-		requireVoters(t, admin, 1, 2, 3, 4)
+		require.NoError(t, admin.AddMember(ctx, operator, 4, n.Address()))
+		requireVoters(t, operator, 1, 2, 3, 4)
 		c.MoveAllLeaders(t, 4)
 		require.Greater(t, nextToken(t, n.Coordinator()), next.Lease().Token())
 		c.WaitIdle(t)
@@ -347,21 +349,21 @@ func TestReplicas_SpreadAsMembersChange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := harness.New(t, 3, harness.Layout(4, 3), locktest.WithLeaderBalancing())
 		client := c.AddClient()
-		admin := client.Coordinator()
+		operator := client.Coordinator()
 		var leases []*coordinator.Lease
 		for group := 1; group <= 4; group++ {
 			leases = append(leases, client.Acquire(t, c.KeyIn(group, "key")))
 		}
 		waitBalanced := func() {
-			waitCluster(t, admin, func(info topology.Cluster) bool {
+			waitCluster(t, operator, func(info admin.Cluster) bool {
 				return len(info.Pending) == 0 && len(info.Members) == 4 &&
-					!slices.ContainsFunc(info.Members, func(m topology.Member) bool { return m.Replicas != 3 || m.Leaders != 1 })
+					!slices.ContainsFunc(info.Members, func(m admin.Member) bool { return m.Replicas != 3 || m.Leaders != 1 })
 			})
 		}
-		c.AddMember(t, admin)
+		c.AddMember(t, operator)
 		waitBalanced()
-		c.AddMember(t, admin)
-		require.NoError(t, admin.RemoveMember(harness.Context(t), 1))
+		c.AddMember(t, operator)
+		require.NoError(t, admin.RemoveMember(harness.Context(t), operator, 1))
 		waitBalanced()
 		for i, lease := range leases {
 			c.WaitFor(t, func() bool { return len(c.Dumps(i+1)) == 3 }) // the moved replicas are deleted
@@ -377,7 +379,7 @@ func TestReplicas_MemberWithoutGroup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, ctx := harness.New(t, 6, harness.Layout(2, 3)), harness.Context(t)
 		n, keys := c.Node(1), []string{c.KeyIn(1, "key"), c.KeyIn(2, "key")}
-		require.Equal(t, nodeIDs{4, 5, 6}, n.Status().Member.Cluster.Groups[1].Voters)
+		require.Equal(t, nodeIDs{4, 5, 6}, admin.DescribeLocal(n.Coordinator()).Groups[1].Voters)
 		require.False(t, n.GroupStatus(keys[1]).Hosted)
 		n.Acquire(t, keys[0])
 		lease := n.Acquire(t, keys[1])
@@ -402,9 +404,9 @@ func TestReplicas_MemberWithoutGroup(t *testing.T) {
 		for _, n := range []*harness.Node{n, c.Node(4), client} {
 			harness.Release(t, n.Acquire(t, keys[1]))
 		}
-		info := waitCluster(t, client.Coordinator(), func(info topology.Cluster) bool { return info.Groups[0].Running == 1 })
+		info := waitCluster(t, client.Coordinator(), func(info admin.Cluster) bool { return info.Groups[0].Running == 1 })
 		require.True(t, info.Stale)
-		err := requireBlocks(t, func(ctx context.Context) error { return n.Coordinator().RemoveMember(ctx, 5) })
+		err := requireBlocks(t, func(ctx context.Context) error { return admin.RemoveMember(ctx, n.Coordinator(), 5) })
 		require.Equal(t, coordinator.OutcomeUnknown, harness.Outcome(t, err))
 	})
 }

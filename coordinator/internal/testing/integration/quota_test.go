@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/access"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
@@ -28,10 +28,10 @@ func newClusterWithLimits(t *testing.T, limits member.ClientLimits) *harness.Clu
 }
 
 // usageOf returns the usage of an ordinary client's name.
-func usageOf(t *testing.T, admin *coordinator.Coordinator, name string) access.Usage {
-	list, err := access.Clients(harness.Context(t), admin)
+func usageOf(t *testing.T, operator *coordinator.Coordinator, name string) admin.Usage {
+	list, err := admin.Clients(harness.Context(t), operator)
 	require.NoError(t, err)
-	i := slices.IndexFunc(list, func(u access.Usage) bool { return u.Name == name && !u.Admin })
+	i := slices.IndexFunc(list, func(u admin.Usage) bool { return u.Name == name && !u.Admin })
 	require.NotEqual(t, -1, i, "%q is not in %+v", name, list)
 	return list[i]
 }
@@ -67,14 +67,14 @@ func TestQuota_OnlyTheFaultyNameIsRefused(t *testing.T) {
 			_, err = lockInTurn(c, name, leaveLease)
 		}
 		require.ErrorContains(t, err, "client faulty uses 4 of the group's 8 sessions, which leaves a quota of 0 for client fourth")
-		admin := c.AddClient()
-		admin.Acquire(t, "admin")
-		usage := usageOf(t, admin.Coordinator(), "faulty")
+		operator := c.AddClient()
+		operator.Acquire(t, "admin")
+		usage := usageOf(t, operator.Coordinator(), "faulty")
 		require.Equal(t, 4, usage.Leases)
 		require.InDelta(t, 1, usage.SessionShare, 0)
 
 		// A client with a policy does not learn the names of others.
-		require.NoError(t, access.SetPolicy(harness.Context(t), admin.Coordinator(), access.Policy{Name: "fourth", Lock: []string{"fourth/"}}))
+		require.NoError(t, admin.SetPolicy(harness.Context(t), operator.Coordinator(), admin.Policy{Name: "fourth", Lock: []string{"fourth/"}}))
 		_, err = lockInTurn(c, "fourth", leaveLease)
 		require.ErrorContains(t, err, "another client uses 4 of the group's 8 sessions")
 	})
@@ -131,11 +131,11 @@ func TestClients_CountsAllGroupsAndMembers(t *testing.T) {
 			}
 		}()
 
-		_, err := access.Clients(harness.Context(t), app)
+		_, err := admin.Clients(harness.Context(t), app)
 		require.ErrorIs(t, err, coordinator.ErrPermissionDenied)
 
-		admin := c.AddClient().Coordinator()
-		for _, reader := range []*coordinator.Coordinator{admin, c.Node(4).Coordinator()} {
+		operator := c.AddClient().Coordinator()
+		for _, reader := range []*coordinator.Coordinator{operator, c.Node(4).Coordinator()} {
 			testutil.Poll(t, "the watch", func() bool { return usageOf(t, reader, "app").Watches == 1 })
 			usage := usageOf(t, reader, "app")
 			require.Equal(t, 4, usage.Sessions)
@@ -144,7 +144,7 @@ func TestClients_CountsAllGroupsAndMembers(t *testing.T) {
 		}
 
 		c.Node(4).Kill()
-		list, err := harness.Retry(t, func(ctx context.Context) ([]access.Usage, error) { return access.Clients(ctx, admin) })
+		list, err := harness.Retry(t, func(ctx context.Context) ([]admin.Usage, error) { return admin.Clients(ctx, operator) })
 		require.NoError(t, err, "a member that is down is left out")
 		require.NotEmpty(t, list)
 	})
@@ -159,7 +159,7 @@ func TestClients_CountsAllGroupsAndMembers(t *testing.T) {
 			require.NoError(t, err)
 			client.Kill()
 		}
-		list, err := access.Clients(harness.Context(t), c.Node(1).Coordinator())
+		list, err := admin.Clients(harness.Context(t), c.Node(1).Coordinator())
 		require.NoError(t, err)
 		require.Len(t, list, names)
 	})

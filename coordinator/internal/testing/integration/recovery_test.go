@@ -12,10 +12,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/coordinator/recovery"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
@@ -56,9 +56,9 @@ func loseDisks(c *harness.Cluster, lost ...coordinator.NodeID) {
 }
 
 // startRecovery runs a recovery until the new cluster begins its wait.
-func startRecovery(t *testing.T, via *coordinator.Coordinator, opts recovery.Options) *recovery.Plan {
+func startRecovery(t *testing.T, via *coordinator.Coordinator, opts admin.RecoveryOptions) *admin.RecoveryPlan {
 	t.Helper()
-	plan, err := recovery.NewPlan(harness.Context(t), via, opts)
+	plan, err := admin.PlanRecovery(harness.Context(t), via, opts)
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(harness.Context(t))
 	defer cancel()
@@ -109,7 +109,7 @@ func TestRecovery_OutlastsPartitionedHolder(t *testing.T) {
 				n.Restart()
 				start := time.Now()
 				next := n.StartAcquire(t, "key")
-				plan := startRecovery(t, c.AddClient().Coordinator(), recovery.Options{Lost: lost})
+				plan := startRecovery(t, c.AddClient().Coordinator(), admin.RecoveryOptions{Lost: lost})
 				require.Equal(t, recoveryWait, plan.Wait)
 				require.Equal(t, len(lost) == 3, plan.NoSurvivor)
 				requireRecovering(t, n.Coordinator())
@@ -134,7 +134,7 @@ func TestRecovery_WaitStartsAfterLastSurvivorRetires(t *testing.T) {
 		n := c.Node(1)
 		time.Sleep(recoveryWait)
 		lease := n.Acquire(t, "key")
-		startRecovery(t, n.Coordinator(), recovery.Options{Epoch: 1})
+		startRecovery(t, n.Coordinator(), admin.RecoveryOptions{Epoch: 1})
 		requireRecovering(t, n.Coordinator())
 		require.Greater(t, nextToken(t, n.Coordinator()), lease.Token())
 	})
@@ -149,8 +149,8 @@ func TestRecovery_InterruptedWait(t *testing.T) {
 		n := c.Node(1)
 		lease := n.Acquire(t, "key")
 		const pastShortWait = 2*shortTTL*105/100 + time.Second
-		shorten := recovery.Options{MaxTTL: shortTTL}
-		_, err := recovery.NewPlan(harness.Context(t), n.Coordinator(), shorten)
+		shorten := admin.RecoveryOptions{MaxTTL: shortTTL}
+		_, err := admin.PlanRecovery(harness.Context(t), n.Coordinator(), shorten)
 		require.ErrorIs(t, err, coordinator.ErrInvalid, "MaxTTL is below the members' TTL")
 		crashAndRestart(t, c, func(cfg *member.Config) { cfg.TTL = shortTTL })
 		startRecovery(t, n.Coordinator(), shorten)
@@ -163,7 +163,7 @@ func TestRecovery_InterruptedWait(t *testing.T) {
 		require.EqualValues(t, 1, repeated.Epoch)
 
 		loseDisks(c, 2, 3)
-		startRecovery(t, n.Coordinator(), recovery.Options{Lost: nodeIDs{2, 3}})
+		startRecovery(t, n.Coordinator(), admin.RecoveryOptions{Lost: nodeIDs{2, 3}})
 		time.Sleep(pastShortWait)
 		requireRecovering(t, n.Coordinator())
 
@@ -185,7 +185,7 @@ func TestRecovery_ChangesSettings(t *testing.T) {
 			waiter := n.StartAcquire(t, "held")
 			n.WaitQueueLen(t, "held", 1)
 			n.AllowEarlyExpiry() // it has not stopped
-			harness.Recover(t, c.Node(2).Coordinator(), recovery.Options{Groups: groups, Replicas: 3, MaxTTL: 2 * harness.TTL, HoldersStopped: true})
+			harness.Recover(t, c.Node(2).Coordinator(), admin.RecoveryOptions{Groups: groups, Replicas: 3, MaxTTL: 2 * harness.TTL, HoldersStopped: true})
 			next := waiter.Lease()
 			require.Greater(t, next.Token(), lease.Token())
 			require.ErrorIs(t, lease.Err(), coordinator.ErrClusterChanged)
@@ -211,9 +211,9 @@ func TestRecovery_SoleMemberWithoutNetwork(t *testing.T) {
 		require.NoError(t, err)
 		defer func() { require.NoError(t, c.Close()) }()
 		before := nextToken(t, c)
-		_, err = recovery.NewPlan(harness.Context(t), c, recovery.Options{})
-		require.ErrorIs(t, err, coordinator.ErrUnsafeChange)
-		harness.Recover(t, c, recovery.Options{Groups: 2, HoldersStopped: true})
+		_, err = admin.PlanRecovery(harness.Context(t), c, admin.RecoveryOptions{})
+		require.ErrorIs(t, err, admin.ErrUnsafeChange)
+		harness.Recover(t, c, admin.RecoveryOptions{Groups: 2, HoldersStopped: true})
 		require.Greater(t, nextToken(t, c), before)
 		require.Len(t, c.Status().Groups, 2)
 	})
@@ -232,7 +232,7 @@ func TestRecovery_AbsentMembersJoin(t *testing.T) {
 			if running == 2 {
 				c.Node(2).Restart()
 			}
-			plan := harness.Recover(t, n.Coordinator(), recovery.Options{Lost: nodeIDs{2, 3}, HoldersStopped: true})
+			plan := harness.Recover(t, n.Coordinator(), admin.RecoveryOptions{Lost: nodeIDs{2, 3}, HoldersStopped: true})
 			require.Len(t, plan.Members, running)
 			require.Len(t, plan.Absent, 3-running)
 			lease := n.Acquire(t, "held")
@@ -253,7 +253,7 @@ func TestRecovery_RebuiltClusterNeedsEpoch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newRecoveryCluster(t)
 		client := c.AddClient()
-		harness.Recover(t, c.Node(1).Coordinator(), recovery.Options{Epoch: 5, HoldersStopped: true})
+		harness.Recover(t, c.Node(1).Coordinator(), admin.RecoveryOptions{Epoch: 5, HoldersStopped: true})
 		before := nextToken(t, client.Coordinator())
 		for _, n := range c.Nodes() {
 			n.Wipe()
@@ -265,7 +265,7 @@ func TestRecovery_RebuiltClusterNeedsEpoch(t *testing.T) {
 		rebuilt := nextToken(t, c.Node(1).Coordinator())
 		require.ErrorContains(t, &token.StaleError{Given: rebuilt, Highest: before}, "palisadectl recover --epoch 6")
 
-		harness.Recover(t, c.Node(1).Coordinator(), recovery.Options{Epoch: 6, HoldersStopped: true})
+		harness.Recover(t, c.Node(1).Coordinator(), admin.RecoveryOptions{Epoch: 6, HoldersStopped: true})
 		require.Greater(t, nextToken(t, client.Coordinator()), before)
 	})
 }
@@ -275,16 +275,16 @@ func TestRecovery_TwoOperators(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newRecoveryCluster(t)
-		var plans [2]*recovery.Plan
+		var plans [2]*admin.RecoveryPlan
 		var errs [2]error
 		for i := range plans {
-			plans[i], errs[i] = recovery.NewPlan(harness.Context(t), c.AddClient().Coordinator(), recovery.Options{Groups: i + 2, HoldersStopped: true})
+			plans[i], errs[i] = admin.PlanRecovery(harness.Context(t), c.AddClient().Coordinator(), admin.RecoveryOptions{Groups: i + 2, HoldersStopped: true})
 			require.NoError(t, errs[i])
 		}
 		harness.Parallel(len(plans), func(i int) { errs[i] = plans[i].Execute(harness.Context(t), nil) })
 		winner := slices.Index(errs[:], nil)
 		require.NotEqual(t, -1, winner, "%v", errs)
-		require.ErrorIs(t, errs[1-winner], coordinator.ErrConflict)
+		require.ErrorIs(t, errs[1-winner], admin.ErrConflict)
 		nextToken(t, c.Node(1).Coordinator())
 		require.Len(t, c.Node(1).Status().Groups, plans[winner].Groups)
 	})

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
@@ -61,7 +62,7 @@ func (c *versionCluster) exercise(client *coordinator.Coordinator) {
 		listed++
 	}
 	require.Equal(t, 1, listed)
-	status, err := client.Cluster(ctx)
+	status, err := admin.Describe(ctx, client)
 	require.NoError(t, err)
 	require.Len(t, status.Members, 3)
 

@@ -1,9 +1,13 @@
-package topology
+package admin
 
-import "time"
+import (
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator"
+)
 
 // AutoRepair describes the repairs that the cluster has made by itself; see
-// Coordinator.SetAutoRepair. The cluster stores this history, so all members report the same.
+// [SetAutoRepair]. The cluster stores this history, so all members report the same.
 type AutoRepair struct {
 	Disabled bool
 	Recent   []Repair // the latest 16, newest first
@@ -15,7 +19,7 @@ type AutoRepair struct {
 type Repair struct {
 	Time   time.Time // when it began, by the clock of the member that decided it
 	Action RepairAction
-	Node   NodeID
+	Node   coordinator.NodeID
 	Reason string // the wording may change
 }
 

@@ -1,48 +1,47 @@
-// Package topology describes the members and groups of a cluster, for programs that operate or
-// monitor it. Coordinator.Cluster and Coordinator.Status return these types. A program that only
-// takes locks does not need them.
-package topology
+package admin
 
 import (
 	"fmt"
-	"strconv"
 	"time"
 
+	"context"
+	"slices"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 )
 
-// NodeID identifies a member of the cluster. IDs range from 1 to 2³²−1.
-type NodeID uint64
-
-// ClusterID identifies a cluster. Each bootstrap or recovery generates a new ID. Its text
-// form is 16 hexadecimal digits.
-type ClusterID uint64
-
-// ParseClusterID parses the text form of a cluster ID. The error wraps coordinator.ErrInvalid.
-func ParseClusterID(s string) (ClusterID, error) {
-	id, err := strconv.ParseUint(s, 16, 64)
-	if err != nil || len(s) != 16 {
-		return 0, fmt.Errorf("%w: cluster ID %.64q: want 16 hexadecimal digits", catalog.ErrInvalid, s)
+// Describe returns the members, the groups and the changes in progress. Any member or
+// client may call it. The result reflects every change that was recorded before the call.
+//
+// If group 1 does not respond within 3 election timeouts (at least 1 second), or within half
+// of the time until ctx's deadline, Describe returns one member's view and sets Stale. If no member
+// responds within another 3 election timeouts, it returns [coordinator.ErrUnavailable]. As for
+// [coordinator.Coordinator.TryAcquire], these timeouts exclude the time to connect.
+func Describe(ctx context.Context, c *coordinator.Coordinator) (Cluster, error) {
+	status, stale, err := bridge.Of(c).Describe(ctx, "Describe")
+	if err != nil {
+		return Cluster{}, err
 	}
-	return ClusterID(id), nil
+	return clusterInfo(bridge.Of(c).ClusterName(), status, stale), nil
 }
 
-func (id ClusterID) String() string { return catalog.ClusterID(id).String() }
-
-// MarshalText implements [encoding.TextMarshaler].
-func (id ClusterID) MarshalText() ([]byte, error) { return []byte(id.String()), nil }
-
-// UnmarshalText implements [encoding.TextUnmarshaler].
-func (id *ClusterID) UnmarshalText(text []byte) (err error) {
-	*id, err = ParseClusterID(string(text))
-	return err
+// DescribeLocal returns a member's last known state of the cluster, which is always marked Stale. It
+// performs no I/O and may be called after Close. On a client, it returns the zero value.
+func DescribeLocal(c *coordinator.Coordinator) Cluster {
+	status, ok := bridge.Of(c).DescribeLocal()
+	if !ok {
+		return Cluster{}
+	}
+	return clusterInfo(bridge.Of(c).ClusterName(), status, true)
 }
 
 // Cluster describes the members, the groups and the changes in progress. It is the result of
-// Coordinator.Cluster.
+// [Describe].
 type Cluster struct {
 	Name    string
-	ID      ClusterID
+	ID      coordinator.ClusterID
 	Version uint64 // increases with every change to the members or replicas
 	// Stale reports that a quorum has not confirmed this information.
 	Stale bool
@@ -84,7 +83,7 @@ const (
 
 // Member describes a member.
 type Member struct {
-	ID      NodeID
+	ID      coordinator.NodeID
 	Address string
 	Zone    string // member.Config.Zone, as last reported
 	State   MemberState
@@ -108,9 +107,9 @@ type Member struct {
 // Group describes the replicas of a Raft group.
 type Group struct {
 	Group    int
-	Leader   NodeID // 0 if unknown
-	Voters   []NodeID
-	Learners []NodeID // replicas that are catching up
+	Leader   coordinator.NodeID // 0 if unknown
+	Voters   []coordinator.NodeID
+	Learners []coordinator.NodeID // replicas that are catching up
 	// Running is the number of voters that are reachable and acknowledge the leader's entries.
 	Running int
 	Lags    []Lag // the replicas that do not keep up, sorted by node
@@ -123,7 +122,7 @@ func (g Group) Quorum() int { return len(g.Voters)/2 + 1 }
 // Lag describes a replica that has been behind its leader, or has not responded to it, for about two
 // election timeouts.
 type Lag struct {
-	Node NodeID
+	Node coordinator.NodeID
 	// Entries is the number of committed log entries that the voter lacks. If it has never
 	// responded to the current leader, only the entries since the election count.
 	Entries uint64
@@ -142,8 +141,8 @@ func (l Lag) String() string {
 
 // PendingStep is an unfinished part of a membership change or a recovery.
 type PendingStep struct {
-	Node  NodeID // 0 for a recovery
-	Group int    // 0 unless the step concerns one replica
+	Node  coordinator.NodeID // 0 for a recovery
+	Group int                // 0 unless the step concerns one replica
 	// Action is "add member", "replace member", "remove member", "add replica",
 	// "remove replica" or "finish recovery".
 	Action string
@@ -165,53 +164,78 @@ func (p PendingStep) String() string {
 	return s
 }
 
-// MemberStatus is the part of coordinator.Status that only a member has.
-type MemberStatus struct {
-	Incarnation uint64 // increases each time the member starts
-	// Archives is how often this process has archived the data directory and continued with an
-	// empty one, because it was corrupt, rolled back, removed or left behind by a recovery. The
-	// log has the cause.
-	Archives uint64
-
-	// Admitted reports whether this node's data directory belongs to a member of a running
-	// cluster.
-	Admitted bool
-	// Err says why the node is not admitted, and what to do about it. It wraps
-	// coordinator.ErrNotMember or coordinator.ErrRemoved, or coordinator.ErrDiskSpace if the node has
-	// started on a full disk. The node can still take locks through other members.
-	Err error
-
-	// StorageErr wraps member.ErrStorageFailed and the cause once this member has stopped its
-	// replicas. The process keeps its leases and takes locks through the other members. Restart
-	// it when convenient, after the disk has been repaired.
-	StorageErr error
-
-	// DiskErr wraps coordinator.ErrDiskSpace while this member is low on disk space.
-	DiskErr error
-	// DiskFreeBytes is the free space for the data directory, sampled at least once
-	// a second. It is 0 if unknown.
-	DiskFreeBytes uint64
-
-	// Slow reports whether this member avoids leadership because its disk, CPU or network has
-	// been much slower than its peers' for about five election timeouts. It still votes and
-	// serves requests.
-	Slow bool
-
-	Clients int // clients connected to this member
-
-	// Cluster is this member's last known state of the cluster, and is always marked Stale.
-	Cluster Cluster
+func clusterInfo(name string, s catalog.Status, stale bool) Cluster {
+	info := Cluster{
+		Name:           name,
+		ID:             coordinator.ClusterID(s.ID),
+		Version:        s.Version,
+		Stale:          stale,
+		Epoch:          s.Epoch,
+		Replicas:       s.Replicas,
+		MaxTTL:         s.MaxTTL,
+		MachineVersion: uint64(s.MachineVersion),
+		Warnings:       s.Warnings,
+		AutoRepair:     autoRepairInfo(s.AutoRepair),
+	}
+	for _, m := range s.Members {
+		info.Members = append(info.Members, Member{
+			ID:              coordinator.NodeID(m.ID),
+			Address:         m.Address,
+			State:           MemberState(m.State),
+			Zone:            m.Zone,
+			Problem:         m.Problem,
+			Replicas:        m.Replicas,
+			Leaders:         m.Leaders,
+			BuildVersion:    m.BuildVersion,
+			ProtocolVersion: uint64(m.ProtocolVersion),
+			MachineVersion:  uint64(m.MachineVersion),
+		})
+	}
+	for i, g := range s.Groups {
+		var lags []Lag
+		for _, l := range g.Lags {
+			lags = append(lags, Lag{Node: coordinator.NodeID(l.Replica.Node()), Entries: l.Entries, Stalled: l.Stalled()})
+		}
+		info.Groups = append(info.Groups, Group{
+			Group:    i + 1,
+			Leader:   coordinator.NodeID(g.Leader),
+			Voters:   nodeIDs(g.Voters),
+			Learners: nodeIDs(g.Learners),
+			Running:  g.Running,
+			Lags:     lags,
+		})
+	}
+	for _, p := range s.Pending {
+		info.Pending = append(info.Pending, pendingStep(p))
+	}
+	return info
 }
 
-// PeerStatus is the result of the last attempt to connect to a peer. Peers are
-// probed every 10 seconds, and more often while they are unreachable.
-//
-// A client dials only the members that it needs; for the others, Reachable is
-// false and Err is nil. It also lists seeds, with NodeID 0: those that failed before its
-// first connection, and those that belong to another cluster.
-type PeerStatus struct {
-	NodeID    NodeID
-	Address   string
-	Reachable bool
-	Err       error // why the attempt failed; may match coordinator.ErrPeerRejected
+func autoRepairInfo(a catalog.AutoRepair) AutoRepair {
+	info := AutoRepair{Disabled: a.Disabled, Totals: map[RepairAction]uint64{
+		RepairReplace: 0, RepairRebind: 0, RepairEvacuate: 0, RepairReinstate: 0,
+	}}
+	for kind, n := range a.Totals {
+		info.Totals[RepairAction(kind)] = n
+	}
+	for _, r := range slices.Backward(a.Recent) {
+		info.Recent = append(info.Recent, Repair{
+			Time:   time.Unix(r.Time, 0).UTC(),
+			Action: RepairAction(r.Kind),
+			Node:   coordinator.NodeID(r.Node),
+			Reason: r.Reason,
+		})
+	}
+	return info
+}
+
+func nodeIDs(ids []catalog.NodeID) (converted []coordinator.NodeID) {
+	for _, id := range ids {
+		converted = append(converted, coordinator.NodeID(id))
+	}
+	return converted
+}
+
+func pendingStep(p catalog.Pending) PendingStep {
+	return PendingStep{Node: coordinator.NodeID(p.Node), Group: int(p.Group), Action: p.Action, Blocked: p.Blocked}
 }

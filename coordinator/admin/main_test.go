@@ -1,4 +1,4 @@
-package access_test
+package admin_test
 
 import (
 	"testing"

@@ -1,4 +1,4 @@
-package access
+package admin
 
 import (
 	"context"
@@ -60,7 +60,7 @@ func SetPolicy(ctx context.Context, c *coordinator.Coordinator, p Policy) error 
 	p.Lock = slices.Clone(p.Lock)
 	p.Read = slices.Clone(p.Read)
 	stored := policy.Policy(p)
-	return bridge.ChangeCatalog(ctx, c, "SetPolicy", catalog.Change{Op: catalog.OpSetPolicy, Client: p.Name, Policy: &stored})
+	return bridge.Of(c).ChangeCatalog(ctx, "SetPolicy", catalog.Change{Op: catalog.OpSetPolicy, Client: p.Name, Policy: &stored})
 }
 
 // DeletePolicy deletes the policy of a name. The name is then subject to the default policy, or may do
@@ -69,7 +69,7 @@ func SetPolicy(ctx context.Context, c *coordinator.Coordinator, p Policy) error 
 // It blocks and fails like [SetPolicy]. It also returns [coordinator.ErrNotFound] if the name has no
 // policy of its own.
 func DeletePolicy(ctx context.Context, c *coordinator.Coordinator, name string) error {
-	return bridge.ChangeCatalog(ctx, c, "DeletePolicy", catalog.Change{Op: catalog.OpDeletePolicy, Client: name})
+	return bridge.Of(c).ChangeCatalog(ctx, "DeletePolicy", catalog.Change{Op: catalog.OpDeletePolicy, Client: name})
 }
 
 // Policies returns all policies, sorted by name. A client without an admin certificate gets only the
@@ -78,7 +78,7 @@ func DeletePolicy(ctx context.Context, c *coordinator.Coordinator, name string) 
 // It needs a quorum in group 1, and otherwise returns [coordinator.ErrUnavailable] after the same time
 // as [coordinator.Coordinator.Inspect].
 func Policies(ctx context.Context, c *coordinator.Coordinator) ([]Policy, error) {
-	rules, err := bridge.ReadAccess(ctx, c, "Policies")
+	rules, err := bridge.Of(c).ReadAccess(ctx, "Policies")
 	var policies []Policy
 	for _, p := range rules.Policies {
 		// On a member, the slices are those that it enforces.

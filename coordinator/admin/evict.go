@@ -1,4 +1,4 @@
-package access
+package admin
 
 import (
 	"context"
@@ -45,8 +45,8 @@ func Readmit(ctx context.Context, c *coordinator.Coordinator, name string) error
 }
 
 func changeEvictions(ctx context.Context, c *coordinator.Coordinator, op string, ch catalog.Change) error {
-	if err := bridge.ChangeCatalog(ctx, c, op, ch); err != nil {
+	if err := bridge.Of(c).ChangeCatalog(ctx, op, ch); err != nil {
 		return err
 	}
-	return bridge.WaitEvictions(ctx, c, op)
+	return bridge.Of(c).WaitEvictions(ctx, op)
 }

@@ -1,4 +1,4 @@
-package access
+package admin
 
 import (
 	"context"
@@ -56,11 +56,11 @@ type Usage struct {
 // The result is not a snapshot: groups and members are read at different times. The cost depends on
 // the number of names and connections, and not on that of leases.
 func Clients(ctx context.Context, c *coordinator.Coordinator) ([]Usage, error) {
-	usage, err := bridge.ReadUsage(ctx, c, "Clients")
+	usage, err := bridge.Of(c).ReadUsage(ctx, "Clients")
 	if err != nil {
 		return nil, err
 	}
-	rules, err := bridge.ReadAccess(ctx, c, "Clients")
+	rules, err := bridge.Of(c).ReadAccess(ctx, "Clients")
 	if err != nil {
 		return nil, err
 	}

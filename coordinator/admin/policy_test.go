@@ -1,4 +1,4 @@
-package access_test
+package admin_test
 
 import (
 	"context"
@@ -9,17 +9,16 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/access"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/election"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/coordinator/recovery"
 )
 
-func setPolicy(t *testing.T, c *harness.Cluster, p access.Policy) {
+func setPolicy(t *testing.T, c *harness.Cluster, p admin.Policy) {
 	t.Helper()
-	require.NoError(t, access.SetPolicy(harness.Context(t), c.Node(1).Coordinator(), p))
+	require.NoError(t, admin.SetPolicy(harness.Context(t), c.Node(1).Coordinator(), p))
 }
 
 // firstError returns the error with which a List or Watch begins.
@@ -46,7 +45,7 @@ func TestPolicy_DeniesAtOnce(t *testing.T) {
 		ctx := harness.Context(t)
 		client := c.AddClientAs("app")
 		app := client.Coordinator()
-		setPolicy(t, c, access.Policy{Name: "app", Lock: []string{"app/"}, Read: []string{"shared/"}, MaxTTL: harness.TTL, MaxMinHold: time.Second})
+		setPolicy(t, c, admin.Policy{Name: "app", Lock: []string{"app/"}, Read: []string{"shared/"}, MaxTTL: harness.TTL, MaxMinHold: time.Second})
 		held := client.Acquire(t, "app/held")
 		busy, secret := c.KeyIn(1, "app/busy"), c.KeyIn(2, "secret/")
 		c.Node(1).Acquire(t, busy)
@@ -78,7 +77,7 @@ func TestPolicy_DeniesAtOnce(t *testing.T) {
 		requireDenied(t, firstError(app.Watch(ctx, secret)), reading)
 		requireDenied(t, firstError(election.New(app, secret).Observe(ctx)), reading)
 		requireDenied(t, app.Revoke(ctx, secret, token, "stuck"), reading)
-		requireDenied(t, access.DeletePolicy(ctx, app, "app"), "use an admin certificate")
+		requireDenied(t, admin.DeletePolicy(ctx, app, "app"), "use an admin certificate")
 		require.Less(t, time.Since(start), locktest.ElectionTimeout/2)
 
 		harness.RequireRenewal(t, held, harness.TTL)
@@ -111,7 +110,7 @@ func TestPolicy_ChangesOnline(t *testing.T) {
 		oldWatch, newWatch := watch("old/free"), watch("new/free")
 		time.Sleep(locktest.ElectionTimeout)
 
-		setPolicy(t, c, access.Policy{Name: access.DefaultName, Lock: []string{"new/"}})
+		setPolicy(t, c, admin.Policy{Name: admin.DefaultName, Lock: []string{"new/"}})
 		requireDenied(t, harness.Receive(t, oldWatch), "reading")
 		requireDenied(t, errorOf(app.Acquire(ctx, "old/cached", cache)), "locking")
 		client.Acquire(t, "new/free")
@@ -126,9 +125,9 @@ func TestPolicy_ChangesOnline(t *testing.T) {
 
 		// In the next two calls, the client has not heard of the change yet.
 		c.Delay(1, client.ID(), locktest.ElectionTimeout/10, locktest.ElectionTimeout/10)
-		require.NoError(t, access.DeletePolicy(ctx, c.Node(1).Coordinator(), access.DefaultName))
+		require.NoError(t, admin.DeletePolicy(ctx, c.Node(1).Coordinator(), admin.DefaultName))
 		held = client.Acquire(t, "old/held")
-		setPolicy(t, c, access.Policy{Name: "app"})
+		setPolicy(t, c, admin.Policy{Name: "app"})
 		requireDenied(t, errorOf(app.Acquire(ctx, "old/other")), `locking "old/other"`)
 		harness.RequireRenewal(t, held, harness.TTL)
 	})
@@ -139,9 +138,9 @@ func TestPolicy_Limits(t *testing.T) {
 		const maxTTL = harness.TTL / 2
 		c := harness.New(t, 1)
 		ctx := harness.Context(t)
-		err := access.SetPolicy(ctx, c.Node(1).Coordinator(), access.Policy{Name: "app", MaxTTL: locktest.ElectionTimeout})
+		err := admin.SetPolicy(ctx, c.Node(1).Coordinator(), admin.Policy{Name: "app", MaxTTL: locktest.ElectionTimeout})
 		require.ErrorIs(t, err, coordinator.ErrInvalid)
-		setPolicy(t, c, access.Policy{Name: "app", Lock: []string{""}, MaxTTL: maxTTL, MaxWaiters: 1})
+		setPolicy(t, c, admin.Policy{Name: "app", Lock: []string{""}, MaxTTL: maxTTL, MaxWaiters: 1})
 
 		// Only a TTL that nobody has chosen is shortened.
 		requireDenied(t, errorOf(c.AddClientAs("app").Coordinator().Acquire(ctx, "a")), "a TTL of at most")
@@ -169,7 +168,7 @@ func TestPolicy_DeadlockThroughHiddenKey(t *testing.T) {
 		var clients []*harness.Node
 		var leases []*coordinator.Lease
 		for i, name := range names {
-			setPolicy(t, c, access.Policy{Name: name, Lock: []string{keys[i], keys[(i+1)%3]}})
+			setPolicy(t, c, admin.Policy{Name: name, Lock: []string{keys[i], keys[(i+1)%3]}})
 			clients = append(clients, c.AddClientAs(name))
 			leases = append(leases, clients[i].Acquire(t, keys[i]))
 		}
@@ -201,7 +200,7 @@ func TestPolicy_SurvivesReplacementAndRecovery(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := harness.New(t, 3, locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Groups, cfg.MaxTTL = 1, harness.TTL }))
 		ctx := harness.Context(t)
-		want := access.Policy{Name: "app", Lock: []string{"app/"}, MaxWaiters: 7}
+		want := admin.Policy{Name: "app", Lock: []string{"app/"}, MaxWaiters: 7}
 		setPolicy(t, c, want)
 
 		// Node 3 is replaced, and is then the only survivor.
@@ -209,21 +208,21 @@ func TestPolicy_SurvivesReplacementAndRecovery(t *testing.T) {
 		c.Node(3).Wipe()
 		c.Node(3).Restart(rejoin)
 		c.WaitFor(t, func() bool { return c.Node(3).Status().Member.Err == nil })
-		require.NoError(t, c.Node(1).Coordinator().WaitReconciled(ctx))
+		require.NoError(t, admin.WaitReconciled(ctx, c.Node(1).Coordinator()))
 		for _, id := range []int{1, 2} {
 			c.Node(id).Wipe()
 		}
 		for _, id := range []int{1, 2} {
 			c.Node(id).Restart(rejoin)
 		}
-		harness.Recover(t, c.Node(3).Coordinator(), recovery.Options{Lost: []coordinator.NodeID{1, 2}, HoldersStopped: true})
+		harness.Recover(t, c.Node(3).Coordinator(), admin.RecoveryOptions{Lost: []coordinator.NodeID{1, 2}, HoldersStopped: true})
 
 		client := c.AddClientAs("app")
 		client.Acquire(t, "app/1")
 		requireDenied(t, errorOf(client.Coordinator().Acquire(ctx, "other")), "locking")
-		policies, err := access.Policies(ctx, c.Node(1).Coordinator())
+		policies, err := admin.Policies(ctx, c.Node(1).Coordinator())
 		require.NoError(t, err)
-		require.Equal(t, []access.Policy{want}, policies)
+		require.Equal(t, []admin.Policy{want}, policies)
 	})
 }
 

@@ -1,19 +1,4 @@
-// Package recovery replaces a cluster with a new one whose fencing tokens are higher. Use it after
-// a permanent loss of quorum, or to change Groups, Replicas or MaxTTL. It is the library form of
-// `palisadectl recover`.
-//
-// A recovery has two steps. [NewPlan] asks the nodes for their states and changes nothing.
-// [Plan.Execute] makes them archive their data and form the new cluster. No process restarts.
-//
-// All leases and queue positions are lost. Holders get [coordinator.ErrClusterChanged], and calls
-// that wait for a lock continue in the new cluster. That cluster grants nothing until the old leases
-// have expired, which takes about two minutes with the default MaxTTL.
-//
-// Between the two steps, a person must confirm that no process with a member certificate runs
-// outside [Plan.Members]. Palisade refuses the plan if it finds one, but cannot see behind a
-// partition. If a majority of the old cluster keeps running there, a key can have two holders, and
-// only fencing protects the resource. So never start a recovery automatically.
-package recovery
+package admin
 
 import (
 	"cmp"
@@ -32,14 +17,14 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// EveryMember is the value of Options.Replicas that stores each group on every member, up to 7.
+// EveryMember is the value of RecoveryOptions.Replicas that stores each group on every member, up to 7.
 const EveryMember = -1
 
 // pollInterval is the time between the rounds of Execute.
 const pollInterval = 500 * time.Millisecond
 
-// Options says what to recover from and what to change. Zero fields keep the current values.
-type Options struct {
+// RecoveryOptions says what to recover from and what to change. Zero fields keep the current values.
+type RecoveryOptions struct {
 	// Lost lists the members whose data directories are lost, including those that run again with an
 	// empty one. The old directories must never run again.
 	Lost []coordinator.NodeID
@@ -66,20 +51,20 @@ type Options struct {
 	HoldersStopped bool
 }
 
-// Member is a member of the new cluster.
-type Member struct {
+// RecoveryMember is a member of the new cluster.
+type RecoveryMember struct {
 	ID      coordinator.NodeID
 	Address string
 }
 
-// Plan describes a recovery. Changing its fields has no effect.
-type Plan struct {
+// RecoveryPlan describes a recovery. Changing its fields has no effect.
+type RecoveryPlan struct {
 	// Members are the running nodes that form the new cluster. With fewer than three, the first
 	// stores all groups, and the cluster tolerates no failure until a third member runs.
-	Members []Member
+	Members []RecoveryMember
 	// Absent are the old members that do not answer. They stay listed without replicas, and each joins
 	// when it starts, with any data directory. Remove those that will not return.
-	Absent []Member
+	Absent []RecoveryMember
 
 	// The settings of the new cluster. Replicas is 3, 5, 7 or EveryMember.
 	Epoch    uint64
@@ -92,7 +77,7 @@ type Plan struct {
 	// Resumed reports that this recovery has already begun.
 	Resumed bool
 	// NoSurvivor reports that no node knows the old cluster. Epoch and Wait are then right only if it
-	// was never recovered before; see Options. The new cluster also has no policies; see package access.
+	// was never recovered before; see RecoveryOptions. The new cluster also has no policies.
 	NoSurvivor bool
 
 	coordinator *coordinator.Coordinator
@@ -101,23 +86,23 @@ type Plan struct {
 	addresses   []string          // at which Members have answered
 }
 
-// NewPlan finds the nodes and returns a plan for them. It changes nothing. c is a member, or a client
-// with an admin certificate, and need not be ready. NewPlan asks at c's seeds, and at every address
+// PlanRecovery finds the nodes and returns a plan for them. It changes nothing. c is a member, or a client
+// with an admin certificate, and need not be ready. PlanRecovery asks at c's seeds, and at every address
 // in the nodes' catalogs and Peers. It waits about 5 seconds for those that do not respond.
 //
 // If an unfinished recovery satisfies opts, the plan resumes it. Otherwise the plan replaces it.
 //
 // Errors:
-//   - [coordinator.ErrUnsafeChange]: a member has neither its data directory nor an entry in
+//   - [ErrUnsafeChange]: a member has neither its data directory nor an entry in
 //     opts.Lost, a member in opts.Lost runs with its directory, every group has a quorum and no
 //     setting changes, or all epochs are used.
-//   - [coordinator.ErrConflict]: opts.Epoch is too low, a member's storage has failed, or two
+//   - [ErrConflict]: opts.Epoch is too low, a member's storage has failed, or two
 //     processes have the same node ID.
 //   - [coordinator.ErrInvalid] or [coordinator.ErrNotMember]: opts is invalid.
 //   - [coordinator.ErrPermissionDenied]: the nodes reject c's certificate.
 //   - [coordinator.ErrUnavailable]: no node answers.
-func NewPlan(ctx context.Context, c *coordinator.Coordinator, opts Options) (*Plan, error) {
-	client, err := bridge.RecoveryClientOf(c)
+func PlanRecovery(ctx context.Context, c *coordinator.Coordinator, opts RecoveryOptions) (*RecoveryPlan, error) {
+	client, err := bridge.Of(c).RecoveryClient()
 	if err != nil {
 		return nil, err
 	}
@@ -134,7 +119,7 @@ func NewPlan(ctx context.Context, c *coordinator.Coordinator, opts Options) (*Pl
 
 	request := opts.request()
 	request.UsedEpoch = c.Status().Epoch
-	p := &Plan{coordinator: c, NoSurvivor: !survey.HasCatalog()}
+	p := &RecoveryPlan{coordinator: c, NoSurvivor: !survey.HasCatalog()}
 	if waiting := survey.Waiting(request); waiting != nil {
 		p.id = waiting.Recovery
 		p.Resumed = true
@@ -158,7 +143,7 @@ func NewPlan(ctx context.Context, c *coordinator.Coordinator, opts Options) (*Pl
 	return p, nil
 }
 
-func (o Options) request() catalog.RecoveryRequest {
+func (o RecoveryOptions) request() catalog.RecoveryRequest {
 	r := catalog.RecoveryRequest{Groups: o.Groups, MaxTTL: o.MaxTTL, Epoch: o.Epoch, Wait: o.Wait, HoldersStopped: o.HoldersStopped}
 	for _, id := range o.Lost {
 		r.Lost = append(r.Lost, catalog.NodeID(id))
@@ -173,7 +158,7 @@ func (o Options) request() catalog.RecoveryRequest {
 	return r
 }
 
-func (p *Plan) setSettings(s catalog.Settings, groups int, wait time.Duration) {
+func (p *RecoveryPlan) setSettings(s catalog.Settings, groups int, wait time.Duration) {
 	p.Epoch = s.Epoch
 	p.Groups = groups
 	p.Replicas = cmp.Or(s.Replicas, EveryMember)
@@ -181,8 +166,8 @@ func (p *Plan) setSettings(s catalog.Settings, groups int, wait time.Duration) {
 	p.Wait = wait
 }
 
-func (p *Plan) addMember(m catalog.Member, result recoveryrpc.Result) {
-	member := Member{ID: coordinator.NodeID(m.ID), Address: m.Address}
+func (p *RecoveryPlan) addMember(m catalog.Member, result recoveryrpc.Result) {
+	member := RecoveryMember{ID: coordinator.NodeID(m.ID), Address: m.Address}
 	i := slices.IndexFunc(result.Survey, func(n catalog.NodeState) bool { return n.Node == m.ID })
 	if i < 0 || m.Directory == "" {
 		p.Absent = append(p.Absent, member)
@@ -198,17 +183,17 @@ func (p *Plan) addMember(m catalog.Member, result recoveryrpc.Result) {
 //
 // Every node checks the plan for itself, and none leaves the old cluster before all have stored it.
 // Once all have left, the recovery finishes without this call. If Execute returns earlier, because
-// ctx is done or the process exits, call NewPlan and Execute again.
+// ctx is done or the process exits, call PlanRecovery and Execute again.
 //
-// A refusal has the errors of NewPlan. [coordinator.ErrConflict] also means that another recovery has
-// overtaken this one, or that a node has lost its data directory since NewPlan.
-func (p *Plan) Execute(ctx context.Context, progress func(string)) error {
+// A refusal has the errors of PlanRecovery. [ErrConflict] also means that another recovery has
+// overtaken this one, or that a node has lost its data directory since PlanRecovery.
+func (p *RecoveryPlan) Execute(ctx context.Context, progress func(string)) error {
 	if p == nil || p.coordinator == nil {
-		return fmt.Errorf("%w: the plan is not a result of NewPlan", coordinator.ErrInvalid)
+		return fmt.Errorf("%w: the plan is not a result of PlanRecovery", coordinator.ErrInvalid)
 	}
 	var last string
 	for {
-		client, err := bridge.RecoveryClientOf(p.coordinator)
+		client, err := bridge.Of(p.coordinator).RecoveryClient()
 		if err != nil {
 			return err
 		}
@@ -231,7 +216,7 @@ func (p *Plan) Execute(ctx context.Context, progress func(string)) error {
 
 // step advances the recovery. It returns nil once that has finished, a *catalog.Error if it cannot,
 // and otherwise an error that says what it waits for.
-func (p *Plan) step(ctx context.Context, client recoveryrpc.Client) error {
+func (p *RecoveryPlan) step(ctx context.Context, client recoveryrpc.Client) error {
 	result := client.Inspect(ctx, p.addresses)
 	started, err := result.Survey.Progress(p.id)
 	switch {
@@ -265,7 +250,7 @@ func (p *Plan) step(ctx context.Context, client recoveryrpc.Client) error {
 }
 
 // send sends the plan to p.addresses[from:to] at once.
-func (p *Plan) send(ctx context.Context, client recoveryrpc.Client, op recoveryrpc.Op, from, to int) error {
+func (p *RecoveryPlan) send(ctx context.Context, client recoveryrpc.Client, op recoveryrpc.Op, from, to int) error {
 	errs := make([]error, to-from)
 	var wg sync.WaitGroup
 	for i, address := range p.addresses[from:to] {

@@ -1,0 +1,275 @@
+package coordinator
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"cmp"
+	"maps"
+	"math/rand/v2"
+
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/policy"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/recoveryrpc"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// This file implements the calls of package admin, which reaches it through package bridge. A
+// parameter op becomes the Op of the error.
+
+// ChangeCatalog commits a change, and sets its ID and By. It blocks and fails like admin.AddMember.
+func (in internals) ChangeCatalog(ctx context.Context, op string, ch catalog.Change) error {
+	if err := checkContext(ctx, op); err != nil {
+		return err
+	}
+	if err := cmp.Or(ch.Check(), in.c.closedErr()); err != nil {
+		return &Error{op, "", OutcomeNotApplied, err}
+	}
+	ch.ID = rand.Uint64()
+	ch.By = processOf(in.c.process).String()
+	return in.c.view().admin(ctx, op, "", protocol.AdminRequest{Change: ch})
+}
+
+// admin commits a change. Unlike a read, it does not start again if the cluster is recovered
+// during the call. The caller chose the change for the old cluster, and the same node ID or token
+// may mean something else in the new one.
+func (v *clusterView) admin(ctx context.Context, op, key string, r protocol.AdminRequest) (err error) {
+	if recorder := v.c.env.Recorder; recorder != nil {
+		done := recorder.Admin(r)
+		defer func() { done(err) }()
+	}
+	var result protocol.AdminResult
+	err = v.read(ctx, func(ctx context.Context) (err error) {
+		result, err = v.router.Admin(ctx, r)
+		return err
+	})
+	switch {
+	case err != nil:
+		return &Error{op, key, OutcomeUnknown, fmt.Errorf("outcome unknown: %w", err)}
+	case result.Refused != nil:
+		return &Error{op, key, OutcomeNotApplied, result.Refused}
+	}
+	return nil
+}
+
+// describe asks group 1 for the state of the cluster, and then any member. It reports whether the
+// result is from the second request.
+func (v *clusterView) describe(ctx context.Context) (result protocol.AdminResult, stale bool, err error) {
+	if err := v.waitConnected(ctx); err != nil {
+		return result, false, err
+	}
+	// Suppose that the caller allows 15 seconds, as palisadectl does, and that the election timeout
+	// is 5. Without a quorum, the first request would use up all the time.
+	first := ctx
+	if deadline, ok := ctx.Deadline(); ok {
+		var cancel context.CancelFunc
+		first, cancel = context.WithTimeout(ctx, time.Until(deadline)/2)
+		defer cancel()
+	}
+	g := v.groups[catalog.StorageGroup-1]
+	result, err = g.readAdmin(first, protocol.AdminRequest{})
+	if err != nil {
+		stale = true
+		result, err = g.readAdmin(ctx, protocol.AdminRequest{Stale: true})
+	}
+	return result, stale, err
+}
+
+// Describe implements admin.Describe.
+func (in internals) Describe(ctx context.Context, op string) (status catalog.Status, stale bool, err error) {
+	var result protocol.AdminResult
+	err = in.c.readOp(ctx, op, func(v *clusterView) (err error) {
+		result, stale, err = v.describe(ctx)
+		return err
+	})
+	return result.Status, stale, err
+}
+
+// DescribeLocal implements admin.DescribeLocal. It returns false on a client.
+func (in internals) DescribeLocal() (catalog.Status, bool) {
+	if in.c.host == nil {
+		return catalog.Status{}, false
+	}
+	return in.c.host.Membership(), true
+}
+
+// ClusterName returns the configured name of the cluster.
+func (in internals) ClusterName() string { return in.c.cfg.Cluster }
+
+// WaitReconciled implements admin.WaitReconciled. describe formats the pending steps for the error.
+func (in internals) WaitReconciled(ctx context.Context, op string, describe func([]catalog.Pending) string) error {
+	var pending []catalog.Pending
+	return in.c.readOp(ctx, op, func(v *clusterView) error {
+		err := v.read(ctx, func(ctx context.Context) error {
+			for {
+				result, err := v.router.Admin(ctx, protocol.AdminRequest{})
+				if err != nil || len(result.Status.Pending) == 0 {
+					return err
+				}
+				pending = result.Status.Pending
+				if !wait.Sleep(ctx, in.c.pollInterval()) {
+					return ctx.Err()
+				}
+			}
+		})
+		if err != nil && len(pending) > 0 {
+			return fmt.Errorf("%w; pending: %s", err, describe(pending))
+		}
+		return err
+	})
+}
+
+// readOp runs the read-only operation op with inView, and wraps any failure in an *Error.
+func (c *Coordinator) readOp(ctx context.Context, op string, fn func(*clusterView) error) error {
+	if err := checkContext(ctx, op); err != nil {
+		return err
+	}
+	if err := c.inView(fn); err != nil {
+		return &Error{op, "", OutcomeNotApplied, err}
+	}
+	return nil
+}
+
+// readAdmin sends a request that reads from g. It returns a refusal as an error.
+func (g *group) readAdmin(ctx context.Context, r protocol.AdminRequest) (result protocol.AdminResult, err error) {
+	err = g.read(ctx, func(ctx context.Context) (err error) {
+		result, err = g.view.router.Admin(ctx, r)
+		return err
+	})
+	if err == nil && result.Refused != nil {
+		err = result.Refused
+	}
+	return result, err
+}
+
+// ReadAccess returns the part of the cluster's rules that the caller may see. It blocks and fails like
+// admin.Policies.
+func (in internals) ReadAccess(ctx context.Context, op string) (policy.Rules, error) {
+	var result protocol.AdminResult
+	err := in.c.readOp(ctx, op, func(v *clusterView) (err error) {
+		if err := v.waitConnected(ctx); err != nil {
+			return err
+		}
+		result, err = v.groups[catalog.StorageGroup-1].readAdmin(ctx, protocol.AdminRequest{ReadAccess: true})
+		return err
+	})
+	return result.Access, err
+}
+
+// ReadUsage reads the usage of all groups and the connections of all members. It blocks and fails like
+// admin.Clients.
+func (in internals) ReadUsage(ctx context.Context, op string) (usage protocol.Usage, err error) {
+	err = in.c.readOp(ctx, op, func(v *clusterView) (err error) {
+		usage, err = v.readUsage(ctx)
+		return err
+	})
+	return usage, err
+}
+
+func (v *clusterView) readUsage(ctx context.Context) (usage protocol.Usage, err error) {
+	if err := v.waitConnected(ctx); err != nil {
+		return usage, err
+	}
+	byGroup := make([][]statemachine.Usage, len(v.groups))
+	running, groupCtx := errgroup.WithContext(ctx)
+	for i, g := range v.groups {
+		running.Go(func() (err error) {
+			byGroup[i], err = g.readUsage(groupCtx)
+			return err
+		})
+	}
+	if err := running.Wait(); err != nil {
+		return usage, err
+	}
+	usage.Groups = slices.Concat(byGroup...)
+
+	// A member that is down must not make the call fail, so it gets only a part of the caller's time.
+	timeout := protocol.ResponseTimeout(v.c.electionTimeout())
+	if deadline, ok := ctx.Deadline(); ok {
+		timeout = min(timeout, time.Until(deadline)/2)
+	}
+	err = v.read(ctx, func(ctx context.Context) error {
+		bounded, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		usage.Connections = v.router.ClientConnections(bounded)
+		return ctx.Err()
+	})
+	return usage, err
+}
+
+// readUsage reads all pages of the group's usage.
+func (g *group) readUsage(ctx context.Context) (usage []statemachine.Usage, err error) {
+	page := protocol.UsageRange{Group: g.id}
+	for {
+		result, err := g.readAdmin(ctx, protocol.AdminRequest{ReadUsage: &page})
+		if err != nil {
+			return nil, err
+		}
+		usage = append(usage, result.Usage...)
+		if len(result.Usage) < protocol.MaxPageUsage {
+			return usage, nil
+		}
+		page.After = usage[len(usage)-1].Principal
+	}
+}
+
+// WaitEvictions blocks until every group has applied the evictions and readmissions that were
+// committed before the call. If ctx is done first, the error has OutcomeApplied.
+func (in internals) WaitEvictions(ctx context.Context, op string) error {
+	var waitingFor *group
+	err := in.c.read(ctx, func(ctx context.Context, v *clusterView) error {
+		result, err := v.router.Admin(ctx, protocol.AdminRequest{ReadAccess: true})
+		if err != nil {
+			return err
+		}
+		for _, waitingFor = range v.groups {
+			if err := waitingFor.waitEvictions(ctx, result.Access.Evictions.Version); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err == nil {
+		return nil
+	}
+	if waitingFor != nil {
+		err = fmt.Errorf("group %d: %w", waitingFor.id, err)
+	}
+	return &Error{op, "", OutcomeApplied, fmt.Errorf("the change is stored, and each group applies it once it has a quorum: %w", err)}
+}
+
+// waitEvictions waits until the group has applied the evictions of the given version.
+func (g *group) waitEvictions(ctx context.Context, version uint64) error {
+	for version > 0 {
+		result, err := g.route.Query(ctx, protocol.Query{Linearizable: true, Evictions: version})
+		if err != nil || result.Found {
+			return err
+		}
+		if !wait.Sleep(ctx, g.c.pollInterval()) {
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+// RecoveryClient returns the means by which the process reaches the recovery service of the nodes. It
+// fails if the Coordinator is closed.
+func (in internals) RecoveryClient() (recoveryrpc.Client, error) {
+	if err := in.c.closedErr(); err != nil {
+		return recoveryrpc.Client{}, err
+	}
+	client := recoveryrpc.Client{Endpoint: in.c.endpoint, Seeds: in.c.seeds}
+	if host, ok := in.c.host.(bridge.Host); ok {
+		client = host.RecoveryClient()
+	}
+	cluster, _ := in.c.view().router.Cluster()
+	client.Addresses = slices.AppendSeq(client.Addresses, maps.Values(cluster.Members))
+	return client, nil
+}

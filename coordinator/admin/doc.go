@@ -1,0 +1,35 @@
+// Package admin operates a cluster: it changes the members, controls the clients that share it, and
+// recovers it. It is the library form of palisadectl. A program that only takes locks does not need it.
+//
+// Each function takes the [coordinator.Coordinator] through which it reaches the cluster. A change
+// needs a member, or a client with an admin certificate.
+//
+// # Membership
+//
+// [AddMember], [ReplaceMember] and [RemoveMember] change the cluster while it serves locks. A member
+// that loses its disk or stays down is repaired automatically; see [SetAutoRepair]. [Describe] reports
+// the members, the groups and the changes in progress.
+//
+// # Tenants
+//
+// A tenant is the name in a client's certificate. All of its processes have the same rights, which
+// [SetPolicy] limits and [Evict] withdraws. [Clients] reports what each tenant uses. Members, and
+// clients with an admin certificate, may always do everything.
+//
+// # Recovery
+//
+// A recovery replaces a cluster with a new one whose fencing tokens are higher. Use it after
+// a permanent loss of quorum, or to change Groups, Replicas or MaxTTL.
+//
+// A recovery has two steps. [PlanRecovery] asks the nodes for their states and changes nothing.
+// [RecoveryPlan.Execute] makes them archive their data and form the new cluster. No process restarts.
+//
+// All leases and queue positions are lost. Holders get [coordinator.ErrClusterChanged], and calls
+// that wait for a lock continue in the new cluster. That cluster grants nothing until the old leases
+// have expired, which takes about two minutes with the default MaxTTL.
+//
+// Between the two steps, a person must confirm that no process with a member certificate runs
+// outside [RecoveryPlan.Members]. Palisade refuses the plan if it finds one, but cannot see behind a
+// partition. If a majority of the old cluster keeps running there, a key can have two holders, and
+// only fencing protects the resource. So never start a recovery automatically.
+package admin
