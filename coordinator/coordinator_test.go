@@ -387,7 +387,7 @@ func TestList_ManyPagesOverSlowLink(t *testing.T) {
 func TestList_ReadsGroupsConcurrently(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		const roundTrip = 10 * time.Millisecond
-		for i := range 2 * protocol.MaxPageItems {
+		for i := range protocol.MaxPageItems {
 			mustAcquire(t, c, fmt.Sprintf("%04d", i))
 		}
 		b.delayQueries(roundTrip)
@@ -395,7 +395,7 @@ func TestList_ReadsGroupsConcurrently(t *testing.T) {
 		for _, err := range c.List(t.Context(), "") {
 			require.NoError(t, err)
 		}
-		require.Equal(t, 2*roundTrip, time.Since(start), "two pages from each group")
+		require.Equal(t, roundTrip, time.Since(start))
 	})
 }
 

@@ -4,10 +4,10 @@ import (
 	"cmp"
 	"context"
 	"iter"
+	"slices"
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/palisade-go/palisade/coordinator/internal/caller/keymerge"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
 	"github.com/palisade-go/palisade/statemachine"
@@ -20,7 +20,7 @@ const listedWaiters = 32
 // empty. A key is in use if it has a lease, a waiter, or an unfinished minimum hold or lock-delay.
 //
 // Without [WithStaleRead], List needs a quorum in every group, and reflects everything committed
-// before the loop began. It is not a snapshot: it reads a few hundred keys at a time,
+// before the loop began. It is not a snapshot: it reads a few hundred keys of a group at a time,
 // as the loop needs them, and holds no lock in between. A key that stays in use throughout
 // appears exactly once, and any other key at most once. If prefix contains a whole hash tag, as
 // "{tenant}/" does, List reads only the group of that tag.
@@ -67,82 +67,87 @@ func (v *clusterView) list(ctx context.Context, prefix string, o readOptions, yi
 	if id, ok := routing.GroupOfPrefix(prefix, len(groups)); ok {
 		groups = groups[id-1 : id]
 	}
-	l := lister{
-		groups:  groups,
-		prefix:  prefix,
-		options: o,
-		merger:  keymerge.New(len(groups), o.startAfter),
-		indexes: make([]statemachine.Index, len(groups)),
+	l := lister{prefix: prefix, options: o}
+	cursors := make([]*listCursor, len(groups))
+	for i, g := range groups {
+		cursors[i] = &listCursor{group: g, after: o.startAfter}
 	}
-	var failure error
-	for {
-		if reads := l.merger.Reads(); len(reads) > 0 {
-			failure = cmp.Or(failure, l.readPages(ctx, reads))
-		}
-		// A stale list continues without a group that has failed. It serves to diagnose outages, so
-		// one unreachable group must not hide the keys of the others.
-		if failure != nil && !o.stale {
-			return failure
-		}
-		key, group, ok := l.merger.Next()
-		if !ok {
-			return failure
+	failure := l.readFirstPages(ctx, cursors)
+	// A stale list continues without a group that has failed. It serves to diagnose outages, so
+	// one unreachable group must not hide the keys of the others.
+	for failure == nil || o.stale {
+		cursors = slices.DeleteFunc(cursors, func(c *listCursor) bool { return len(c.keys) == 0 })
+		if len(cursors) == 0 {
+			break
 		}
 		if ctx.Err() != nil {
 			return contextError(ctx)
 		}
-		if !yield(groups[group].keyInfo(key.Key, key)) {
+		c := slices.MinFunc(cursors, func(a, b *listCursor) int { return cmp.Compare(a.keys[0].Key, b.keys[0].Key) })
+		key := c.keys[0]
+		c.keys = c.keys[1:]
+		c.after = key.Key
+		if !yield(c.group.keyInfo(key.Key, key)) {
 			return nil
 		}
+		if len(c.keys) == 0 && c.more {
+			failure = cmp.Or(failure, l.readPage(ctx, c, protocol.MaxPageItems))
+		}
 	}
+	return failure
+}
+
+// A listCursor is a position in the keys of one group. It holds at most one page.
+type listCursor struct {
+	group *group
+	keys  []protocol.Key     // read, but not yet yielded
+	more  bool               // the group has keys after those
+	after string             // the next page starts after this key
+	index statemachine.Index // log index of the last page, or 0
 }
 
 // A lister reads the pages for one call to List.
 type lister struct {
-	groups  []*group
 	prefix  string
 	options readOptions
-	merger  *keymerge.Merger
-	indexes []statemachine.Index // log index of each group's last page, or 0
 }
 
-// readPages reads pages concurrently, adds them to the merger, and returns the first error. Each
-// page has its own response timeout.
-func (l *lister) readPages(ctx context.Context, reads []keymerge.Read) error {
+// readFirstPages reads a page of every group concurrently, and returns the first error.
+//
+// With full pages, a caller that wants a hundred keys from 32 groups would wait for 8,192. Keys are
+// spread by a hash, so each group is asked for its share of one page, with a margin for chance.
+func (l lister) readFirstPages(ctx context.Context, cursors []*listCursor) error {
+	const marginItems = 32
+	limit := min(protocol.MaxPageItems/len(cursors)+marginItems, protocol.MaxPageItems)
 	running := new(errgroup.Group)
 	if !l.options.stale { // the list ends at the first error, so the other pages are not needed
 		running, ctx = errgroup.WithContext(ctx)
 	}
-	results := make([]protocol.Result, len(reads))
-	for i, read := range reads {
-		running.Go(func() error {
-			result, err := l.groups[read.Group].query(ctx, l.query(read))
-			if err == nil {
-				results[i] = result
-			}
-			return err
-		})
+	for _, c := range cursors {
+		running.Go(func() error { return l.readPage(ctx, c, limit) })
 	}
-	err := running.Wait()
-	for i, read := range reads {
-		l.merger.Add(read.Group, results[i].Page, results[i].More)
-		l.indexes[read.Group] = results[i].Index
-	}
-	return err
+	return running.Wait()
 }
 
-// query returns the query for a page.
-func (l *lister) query(read keymerge.Read) protocol.Query {
+// readPage reads the next page into c, which must be empty. Each page has its own response timeout.
+func (l lister) readPage(ctx context.Context, c *listCursor, limit int) error {
 	q := protocol.Query{
 		MaxWaiters: l.options.maxWaiters,
-		List:       &protocol.Range{Prefix: l.prefix, After: read.After, Limit: read.Limit},
+		List:       &protocol.Range{Prefix: l.prefix, After: c.after, Limit: limit},
 	}
 	// Only a group's first page needs a quorum: any later state also reflects what was committed
 	// before the loop began. But the route may fail over to a replica that is behind, where a key
 	// that has long been in use does not exist yet. MinIndex makes that replica catch up first.
 	if !l.options.stale {
-		q.MinIndex = l.indexes[read.Group]
+		q.MinIndex = c.index
 		q.Linearizable = q.MinIndex == 0
 	}
-	return q
+	result, err := c.group.query(ctx, q)
+	if err != nil {
+		return err
+	}
+	c.keys = result.Page
+	c.more = result.More
+	c.index = result.Index
+	return nil
 }
