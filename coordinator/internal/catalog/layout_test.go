@@ -58,15 +58,13 @@ func TestLayout_Bootstrap(t *testing.T) {
 	}
 }
 
-// A new cluster needs no move and no transfer.
+// A new cluster needs no move.
 func TestLayout_BootstrapIsFinal(t *testing.T) {
 	for _, members := range []int{1, 3, 4, 5, 6, 7, 9, MaxMembers} {
 		for _, groups := range []int{1, 4, 12, MaxGroups} {
 			for _, replicas := range []int{3, 5} {
 				c := newCluster(t, 1, members, groups, replicas)
 				require.False(t, c.plan(), "%d members: %s", members, c.describeSets())
-				c.lead(c.FirstLeaders()...)
-				require.Zero(t, c.balanceLeaders(), "%d members: %s", members, c.describeSets())
 				c.checkConverged()
 			}
 		}

@@ -1,7 +1,6 @@
 package catalog
 
 import (
-	"cmp"
 	"slices"
 
 	"github.com/palisade-go/palisade/statemachine"
@@ -163,42 +162,4 @@ func surplus(node NodeID, sets []ledSet) (best setMove) {
 		}
 	}
 	return best
-}
-
-// FirstLeaders returns the member that should win the first election of each group, indexed by
-// group ID - 1. BalanceLeaders finds nothing to improve in the result. It depends only on the
-// initial voters, so all members agree on it.
-func (c *Catalog) FirstLeaders() []NodeID {
-	var initial Catalog
-	for _, g := range c.Groups {
-		var voters []Replica
-		for _, id := range g.Initial {
-			voters = append(voters, Replica{ID: id, Voter: true})
-		}
-		initial.Groups = append(initial.Groups, Group{Replicas: voters})
-	}
-	var sets []ledSet
-	owned := map[NodeID]int{}
-	for _, set := range initial.ReplicaSets() {
-		owner := slices.MinFunc(set.Nodes, func(a, b NodeID) int { return cmp.Compare(owned[a], owned[b]) })
-		owned[owner]++
-		sets = append(sets, ledSet{ReplicaSet: set, eligible: set.Nodes, owner: owner})
-	}
-	for moved := true; moved; {
-		moved = false
-		for i := range sets {
-			// Follow a path to its end, so that each pass of the outer loop improves the balance.
-			for m := surplus(sets[i].owner, sets); m.to != 0; m = surplus(m.to, sets) {
-				sets[m.set].owner = m.to
-				moved = true
-			}
-		}
-	}
-	leaders := make([]NodeID, len(c.Groups))
-	for _, s := range sets {
-		for _, group := range s.Groups {
-			leaders[group-1] = s.owner
-		}
-	}
-	return leaders
 }

@@ -196,10 +196,6 @@ func (in *incarnation) startRaft(c *catalog.Catalog) error {
 func (in *incarnation) nodeConfig(c *catalog.Catalog) raftnode.Config {
 	cfg := in.cfg
 	s := in.id.State()
-	var firstLeaders []catalog.NodeID
-	if len(c.Groups) > 1 && !cfg.Env.DisableLeaderBalancing {
-		firstLeaders = c.FirstLeaders()
-	}
 	return raftnode.Config{
 		Node:            cfg.Node,
 		Catalog:         c,
@@ -213,7 +209,6 @@ func (in *incarnation) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		DetectSlow:      !cfg.Env.DisableLeaderBalancing,
 		PeerSlow:        in.gate.Slow,
 		PeerDraining:    in.gate.Draining,
-		FirstLeaders:    firstLeaders,
 		Network:         in.gate,
 		Intercept:       cfg.Env.InterceptRaft,
 		Store:           in.store,

@@ -57,9 +57,6 @@ type Config struct {
 	PeerSlow func(statemachine.NodeID) bool
 	// PeerDraining returns a member's last known catalog.Report.Draining. If nil, no peer is draining.
 	PeerDraining func(statemachine.NodeID) bool
-	// FirstLeaders holds the member that should win the first election of each group, indexed by group
-	// ID - 1. If nil, the election timers decide.
-	FirstLeaders []statemachine.NodeID
 	// Store persists the state machines of all groups. Close does not close it.
 	Store *pebblestore.Store
 	// ElectionTimeout is the Raft election timeout. A follower campaigns after about

@@ -35,14 +35,13 @@ import (
 
 // messageRules applies the rules to the messages of one node. It is safe for concurrent use.
 type messageRules struct {
-	node         statemachine.NodeID
-	groups       groupTable
-	health       *health
-	election     time.Duration
-	local        *localDelivery
-	onRollback   func(error)
-	rolledBack   atomic.Bool
-	firstLeaders []statemachine.NodeID // see Config.FirstLeaders
+	node       statemachine.NodeID
+	groups     groupTable
+	health     *health
+	election   time.Duration
+	local      *localDelivery
+	onRollback func(error)
+	rolledBack atomic.Bool
 	// startCatchUp is catchUpSender.start. newRaftTransport sets it.
 	startCatchUp func(*replica, *follower, *catchUp)
 	// leaders is set by newRaftTransport too.
@@ -54,15 +53,14 @@ type messageRules struct {
 
 func newMessageRules(cfg Config, groups groupTable, health *health) *messageRules {
 	return &messageRules{
-		node:         cfg.Node,
-		groups:       groups,
-		health:       health,
-		election:     cfg.ElectionTimeout,
-		local:        &localDelivery{},
-		onRollback:   cfg.OnRollback,
-		firstLeaders: cfg.FirstLeaders,
-		pings:        make(chan receivedPing, pingQueue),
-		suspected:    make(chan struct{}, 1),
+		node:       cfg.Node,
+		groups:     groups,
+		health:     health,
+		election:   cfg.ElectionTimeout,
+		local:      &localDelivery{},
+		onRollback: cfg.OnRollback,
+		pings:      make(chan receivedPing, pingQueue),
+		suspected:  make(chan struct{}, 1),
 	}
 }
 
@@ -133,37 +131,17 @@ func (mr *messageRules) limitOverdue(m *raftpb.Message) bool {
 const maxPreVoteDelayElections = 2
 
 // withholdPreVote reports whether to drop m because it is a PreVote request and another voter
-// should campaign first: this node is slow, or the group's first election is meant for another. The
-// delay is limited: if only this replica has the whole log, no other voter can win.
+// should campaign first, since this node is slow. The delay is limited: if only this replica has
+// the whole log, no other voter can win.
 func (mr *messageRules) withholdPreVote(m raftpb.Message) bool {
 	if m.Type != raftpb.RequestPreVote {
 		return false
 	}
 	r := mr.groups.find(m.ShardID, m.From)
-	if r == nil || !mr.defersCampaign(r, m.Term) {
+	if r == nil || !mr.health.defersLeadership(r) {
 		return false
 	}
 	return r.leader.sinceFirstPreVote() < maxPreVoteDelayElections*mr.election
-}
-
-// firstElectionTerm is the term of a group's first election. Dragonboat writes the initial
-// membership in term 1.
-const firstElectionTerm = 2
-
-// defersCampaign reports whether r should let another voter campaign first in the given term.
-//
-// Random timers would give the groups of a new cluster different leaders, which would then have to
-// be transferred. After a restart, the logs may differ and leases are waiting for a leader, so no
-// later election is delayed for that reason.
-func (mr *messageRules) defersCampaign(r *replica, term uint64) bool {
-	if mr.health.defersLeadership(r) {
-		return true
-	}
-	if term != firstElectionTerm || mr.firstLeaders == nil {
-		return false
-	}
-	first := mr.firstLeaders[r.group-1]
-	return first != mr.node && !mr.health.peerUnreachable(first)
 }
 
 // recordPreVote records r's own PreVote request or grant; see tieBreaker.

@@ -50,15 +50,21 @@ func requireNoElection(t *testing.T, n *harness.Node) {
 
 func TestLeaders_SharedByReplicaSet(t *testing.T) {
 	start := func(t *testing.T) *harness.Cluster {
-		return harness.New(t, 3, harness.Layout(member.DefaultGroups, 0), locktest.WithLeaderBalancing())
+		c := harness.New(t, 3, harness.Layout(member.DefaultGroups, 0), locktest.WithLeaderBalancing())
+		for group := 1; group <= member.DefaultGroups; group++ {
+			require.NoError(t, c.MoveLeader(harness.Context(t), c.KeyIn(group, "key"), 1))
+		}
+		time.Sleep(locktest.ElectionTimeout) // until the logs are equal
+		return c
 	}
-
-	runInBubble(t, "first election", func(t *testing.T) {
-		c := start(t)
-		leaders, terms := leadersOf(c.Node(3))
-		require.Equal(t, nodeIDs{1, 1, 1, 1}, leaders)
-		require.Equal(t, []uint64{2, 2, 2, 2}, terms)
-	})
+	// nextTerms returns the terms that the groups will have after one election each.
+	nextTerms := func(c *harness.Cluster) []uint64 {
+		_, terms := leadersOf(c.Node(3))
+		for i := range terms {
+			terms[i]++
+		}
+		return terms
+	}
 
 	runInBubble(t, "split", func(t *testing.T) {
 		c := start(t)
@@ -76,12 +82,12 @@ func TestLeaders_SharedByReplicaSet(t *testing.T) {
 	} {
 		runInBubble(t, name, func(t *testing.T) {
 			c := start(t)
-			time.Sleep(locktest.ElectionTimeout) // until the logs are equal
+			want := nextTerms(c)
 			stop(c.Node(1))
 			successor := waitSharedLeader(t, c.Node(3), 1)
 			if name != "crash" {
 				_, terms := leadersOf(c.Node(3))
-				require.Equal(t, []uint64{3, 3, 3, 3}, terms, "a group did not go straight to the successor")
+				require.Equal(t, want, terms, "a group did not go straight to the successor")
 			}
 			if !c.Node(1).Running() {
 				c.Node(1).Restart()
@@ -92,13 +98,14 @@ func TestLeaders_SharedByReplicaSet(t *testing.T) {
 
 	runInBubble(t, "close, with a low disk elsewhere", func(t *testing.T) {
 		c := start(t)
+		want := nextTerms(c)
 		c.Node(2).SetDiskFree(0)
 		testutil.Poll(t, "the low disk", func() bool { return c.Node(2).Status().Member.DiskErr != nil })
 		time.Sleep(locktest.ElectionTimeout) // until its peers know
 		c.Node(1).Close()
 		require.EqualValues(t, 3, waitSharedLeader(t, c.Node(3), 1))
 		_, terms := leadersOf(c.Node(3))
-		require.Equal(t, []uint64{3, 3, 3, 3}, terms)
+		require.Equal(t, want, terms)
 	})
 }
 
@@ -121,7 +128,7 @@ func TestLeaders_SlowMemberGetsNoSet(t *testing.T) {
 			harness.Release(t, c.Node(2).Acquire(t, key))
 			time.Sleep(locktest.ElectionTimeout / 2)
 		}
-		require.True(t, leads())
+		require.NoError(t, c.MoveLeader(harness.Context(t), key, 1))
 
 		setDelay(locktest.ElectionTimeout / 8)
 		ctx := harness.Context(t)
