@@ -115,9 +115,9 @@ type Config struct {
 	// ElectionTimeout controls failover: followers start an election after 0.9 to
 	// 1.9 times this duration without contact with the leader. Shorter values use
 	// more CPU and can cause needless elections on slow disks. If the leader's process
-	// exits and its host refuses connections, the election starts at once. While requests
-	// wait, it also starts if the leader answers no ping for a sixth of this duration, but
-	// at least 167 ms, plus two round trips. Raise it if healthy members pause for longer.
+	// exits and its host refuses connections, the election starts at once. It also starts if
+	// nothing arrives from the leader for 0.18 times this duration, but at least 180 ms, plus two
+	// round trips. Raise it if healthy members pause for more than 0.11 times this duration.
 	//
 	// It must be a multiple of 50 ms from 100 ms to 1 minute, and the same on all
 	// nodes. The default is 1 second, or 100 ms for a node without a network. A member whose

@@ -48,7 +48,7 @@ func TestProtocolPackages_ArePure(t *testing.T) {
 	for _, dir := range []string{
 		"caller/session", "caller/session/batcher", "caller/session/deadlock", "caller/session/keepalive", "caller/session/multigroup", "catalog",
 		"member/expiry", "member/leadership", "member/leadership/failover", "member/leadership/outlier", "protocol/fanout",
-		"liveness/silence", "policy", "protocol/routing",
+		"silence", "policy", "protocol/routing",
 	} {
 		pure = append(pure, "coordinator/internal/"+dir)
 	}

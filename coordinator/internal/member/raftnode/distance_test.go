@@ -236,7 +236,7 @@ func TestLatencyMonitor_Distant(t *testing.T) {
 				c.peers[1].send(1)
 				time.Sleep(defaultElection)
 			}
-			time.Sleep(2 * idleProbeElections * defaultElection)
+			time.Sleep(2 * idleWriteElections * defaultElection)
 			for _, p := range c.running() {
 				require.Equal(t, p.id == slow, p.node.Slow(), "node %d", p.id)
 				require.NotContains(t, p.log.String(), "no longer slower")
@@ -245,7 +245,7 @@ func TestLatencyMonitor_Distant(t *testing.T) {
 	}
 }
 
-// Followers replace the streams between them although they send each other nothing.
+// Followers replace the streams between them although they send each other no Raft messages.
 func TestElection_DistantFollowerHasRestarted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startLedIn(t, "abc")

@@ -20,8 +20,6 @@ type engine struct {
 	timing timing
 	host   *dragonboat.NodeHost // used only under guard
 	guard  closeGuard
-	// leaders counts the proposals and reads that wait. Node.open sets it.
-	leaders *leaderMonitors
 
 	failure       *failure
 	forgetWorkers func() // see failure.adoptWorkers
@@ -175,11 +173,9 @@ func (e *engine) propose(group statemachine.GroupID, data []byte, timeout time.D
 		done(submitError(err))
 		return
 	}
-	monitor := e.leaders.beginRequest(r)
 	go func() {
 		defer e.waiters.Done()
 		err := e.outcome(request, timeout, elected)
-		monitor.endRequest()
 		if e.failure.err() != nil { // Dragonboat completes proposals that the state machine has ignored
 			err = fmt.Errorf("%w: %w", ErrUnknownOutcome, e.failure.err())
 		}
@@ -281,7 +277,6 @@ func (e *engine) barrier(ctx context.Context, r *replica, timeout time.Duration)
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrNotReady, err)
 	}
-	defer e.leaders.beginRequest(r).endRequest()
 	timer := time.NewTimer(timeout + e.timing.outcomeGrace())
 	defer timer.Stop()
 	select {

@@ -30,7 +30,7 @@ type failoverLoop struct {
 	health   *health
 	election time.Duration
 	senders  *senders
-	leaders  *leaderMonitors
+	pinger   *pinger
 	local    *localDelivery
 	wakeup   chan struct{}
 	closed   sync.Map // statemachine.NodeID to the time.Time given to SetPeerDown
@@ -105,7 +105,7 @@ func (l *failoverLoop) step(r *replica, out outbox[raftwire.Suspicion]) bool {
 func (l *failoverLoop) state(r *replica) (s failover.State, suspects bool) {
 	s, resigned := r.leader.failoverState()
 	s.Down = l.closedAt(s.Leader.ID.Node())
-	if silent := l.leaders.get(s.Leader.ID.Node()).SilentSince(); silent.After(s.Down) {
+	if silent := l.pinger.silentSince(s.Leader.ID.Node()); silent.After(s.Down) {
 		s.Down = silent
 	}
 	if resigned || !r.detector.suspects(s) {

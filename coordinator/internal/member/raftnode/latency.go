@@ -1,13 +1,9 @@
 package raftnode
 
 import (
-	"context"
-	"log/slog"
-	"math/rand/v2"
 	"slices"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/leadership/outlier"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
 	"github.com/palisade-go/palisade/statemachine"
@@ -18,211 +14,126 @@ import (
 func (n *Node) Slow() bool { return n != nil && n.health.isSlow() }
 
 // latencyMonitor drives the node's outlier.Detector. It measures in rounds of one election
-// timeout. In each round it pings the peers and finds the longest log write, apply and timer
-// delay. A write to the log starts a round, so a healthy, idle node uses no timer and sends
-// nothing.
+// timeout, in which it finds the longest log write, apply and timer delay. Only a write to the log
+// starts a round, because a slow disk looks healthy while it is idle.
+//
+// It is used only by pinger.run.
 type latencyMonitor struct {
-	groups   groupTable
-	engine   *engine
-	health   *health
-	timing   timing
-	log      *slog.Logger
-	onChange func()
-	writes   *writeMonitor
-	pings    <-chan receivedPing
-	senders  *senders
+	cfg    Config
+	groups groupTable
+	engine *engine
+	health *health
+	writes *writeMonitor
 
-	detector *outlier.Detector
-	start    time.Time // origin of the timestamps in pings
-	// overrun is the time by which the last round ended late. The next round is shorter by
-	// that much. Otherwise a process that is often paused would complete fewer rounds, and
-	// the pauses would delay their own detection.
-	overrun time.Duration
+	detector   *outlier.Detector
+	measuring  bool          // a round is in progress
+	roundEnd   time.Time     // of the current or last round
+	scheduling time.Duration // the longest timer delay of the round
+	nextWrite  time.Time     // the earliest time for causeWrite
 }
 
-const (
-	// pingQueue has room for a request and a response from every member.
-	pingQueue = 2 * catalog.MaxMembers
-	// idleProbeElections is the time between the empty batches that a slow, idle node
-	// proposes to measure itself, in election timeouts.
-	idleProbeElections = 60
-)
+// idleWriteElections is the time between the empty batches that a slow, idle node proposes to
+// measure itself, in election timeouts.
+const idleWriteElections = 60
 
-func newLatencyMonitor(n *Node, writes *writeMonitor, pings <-chan receivedPing) *latencyMonitor {
+func newLatencyMonitor(n *Node, writes *writeMonitor) *latencyMonitor {
 	return &latencyMonitor{
+		cfg:      n.cfg,
 		groups:   n.groups,
 		engine:   n.engine,
 		health:   n.health,
-		timing:   n.cfg.timing(),
-		log:      n.cfg.Logger,
-		onChange: n.cfg.OnChange,
 		writes:   writes,
-		pings:    pings,
-		senders:  n.senders,
 		detector: outlier.New(n.cfg.ElectionTimeout),
-		start:    time.Now(),
 	}
 }
 
-func (l *latencyMonitor) run(ctx context.Context) {
-	busy := false
-	for ctx.Err() == nil {
-		if !busy {
-			l.awaitWrite(ctx)
-		}
-		busy = l.round(ctx)
+// addSample adds this node's sample to a ping, during a round. At other times it may be outdated.
+func (l *latencyMonitor) addSample(ping *raftwire.Ping) {
+	if l.measuring {
+		sample := l.detector.Sample()
+		ping.HasSample = true
+		ping.Latency = sample.Latency
+		ping.Slow = sample.Slow
 	}
 }
 
-// awaitWrite blocks until a write to the log begins.
-//
-// A node that is slow, or whose detector is undecided, needs further rounds even if the
-// cluster is idle. If no write begins in time, such a node causes one: it proposes an empty
-// batch, which every replica of the group must write and apply. If it has no peers, it
-// returns instead, and round resets the detector.
-func (l *latencyMonitor) awaitWrite(ctx context.Context) {
-	if !l.health.isSlow() && !l.detector.Undecided() {
-		l.serve(ctx, nil, l.writes.begun)
+// receive passes a peer's ping to the detector. arrived is on the clock of ping.Echo.
+func (l *latencyMonitor) receive(from statemachine.NodeID, ping raftwire.Ping, arrived time.Duration) {
+	if ping.HasSample {
+		l.detector.Receive(from, outlier.Sample{Latency: ping.Latency, Slow: ping.Slow})
+	}
+	if ping.Echo != 0 {
+		l.detector.SetRoundTrip(from, arrived-ping.Echo)
+	}
+}
+
+// step ends and starts rounds. late is the time since it was due.
+func (l *latencyMonitor) step(now time.Time, late time.Duration) {
+	if !l.cfg.DetectSlow {
 		return
 	}
-	idle := idleProbeElections * l.timing.election
-	delay := idle
-	if l.detector.Undecided() {
-		delay = l.timing.tick()
-	}
-	for {
-		timedOut := l.serve(ctx, time.After(delay), l.writes.begun)
-		if !timedOut || len(l.groups.peers()) == 0 {
-			return
-		}
-		replicas := slices.Collect(l.groups.replicas)
-		if i := slices.IndexFunc(replicas, l.health.leaderAvailable); i >= 0 {
-			probe, _ := statemachine.AppendBatch(nil, statemachine.Batch{}) // an empty batch is valid
-			l.engine.propose(replicas[i].group, probe, l.timing.requestTimeout(), func(error) {})
-		}
-		delay = idle
-	}
-}
-
-// serve handles pings and sends extra heartbeats until timeout or stop is ready, or ctx
-// ends. Either channel may be nil. It reports whether timeout was the cause.
-func (l *latencyMonitor) serve(ctx context.Context, timeout <-chan time.Time, stop <-chan struct{}) bool {
-	for {
-		select {
-		case p := <-l.pings:
-			l.handlePing(p)
-		case <-l.writes.delayed:
-			l.sendExtraHeartbeats()
-		case <-timeout:
-			return true
-		case <-stop:
-			return false
-		case <-ctx.Done():
-			return false
-		}
+	l.scheduling = max(l.scheduling, late)
+	written := l.writes.begun.Swap(false)
+	election := l.cfg.ElectionTimeout
+	switch {
+	case l.measuring && now.Before(l.roundEnd):
+		// The round continues.
+	case l.measuring:
+		busy := l.endRound(now)
+		l.measuring = busy || written
+		// The next round is shorter by the overrun of this one. Otherwise a process that is often
+		// paused would complete fewer rounds, and the pauses would delay their own detection.
+		overrun := min(now.Sub(l.roundEnd), election/2)
+		l.roundEnd = now.Add(election - overrun)
+		l.scheduling = 0
+	case written, l.health.isSlow() && len(l.groups.peers()) == 0: // without peers, endRound resets the detector
+		l.measuring = true
+		l.roundEnd = now.Add(election)
+		l.scheduling = late
+	case (l.health.isSlow() || l.detector.Undecided()) && now.After(l.nextWrite):
+		l.nextWrite = now.Add(idleWriteElections * election)
+		l.causeWrite()
 	}
 }
 
-// round measures for one election timeout, passes the result to the detector and updates
-// health.slow. It reports whether a log write or an apply is still running, in which case
-// the next round starts at once.
-func (l *latencyMonitor) round(ctx context.Context) (busy bool) {
-	l.pingPeers()
-	var scheduling, apply time.Duration
-	end := time.Now().Add(l.timing.election - l.overrun)
-	for time.Now().Before(end) {
-		// A fixed interval could stay in phase with the period of a CPU quota.
-		interval := rand.N(2 * l.timing.tick())
-		due := time.Now().Add(min(interval, time.Until(end)))
-		if !l.serve(ctx, time.After(time.Until(due)), nil) {
-			return false
-		}
-		scheduling = max(scheduling, time.Since(due))
+// causeWrite proposes an empty batch, which every replica of the group must write and apply. A node
+// that is slow, or whose detector is undecided, needs further rounds even if the cluster is idle.
+func (l *latencyMonitor) causeWrite() {
+	replicas := slices.Collect(l.groups.replicas)
+	if i := slices.IndexFunc(replicas, l.health.leaderAvailable); i >= 0 {
+		empty, _ := statemachine.AppendBatch(nil, statemachine.Batch{}) // an empty batch is valid
+		l.engine.propose(replicas[i].group, empty, l.cfg.timing().requestTimeout(), func(error) {})
 	}
-	maxOverrun := l.timing.election / 2
-	l.overrun = min(time.Since(end), maxOverrun)
-	select {
-	case <-l.writes.begun: // a write that began in this round must not start another
-	default:
-	}
+}
+
+// endRound passes the measurements to the detector and updates health.slow. It reports whether a
+// log write or an apply is still running.
+func (l *latencyMonitor) endRound(now time.Time) (busy bool) {
+	var apply time.Duration
 	write, busy := l.writes.takeLongest()
 	for r := range l.groups.replicas {
 		longest, running := r.machine.applying.TakeLongest()
 		apply = max(apply, longest)
 		busy = busy || running
 	}
-	network := l.detector.EndRound(max(scheduling, write, apply))
+	network := l.detector.EndRound(max(l.scheduling, write, apply))
 	if len(l.groups.peers()) == 0 {
-		l.detector = outlier.New(l.timing.election)
+		l.detector = outlier.New(l.cfg.ElectionTimeout)
+	}
+	l.nextWrite = now
+	if !l.detector.Undecided() {
+		l.nextWrite = now.Add(idleWriteElections * l.cfg.ElectionTimeout)
 	}
 
 	if sample := l.detector.Sample(); sample.Slow {
 		if l.health.slow.Swap(&sample) == nil {
-			l.log.Warn("node is much slower than its peers; avoiding leadership",
-				"log_write", write, "apply", apply, "scheduling", scheduling, "round_trip", network)
-			l.onChange()
+			l.cfg.Logger.Warn("node is much slower than its peers; avoiding leadership",
+				"log_write", write, "apply", apply, "scheduling", l.scheduling, "round_trip", network)
+			l.cfg.OnChange()
 		}
 	} else if l.health.slow.Swap(nil) != nil {
-		l.log.Info("node is no longer slower than its peers")
-		l.onChange()
+		l.cfg.Logger.Info("node is no longer slower than its peers")
+		l.cfg.OnChange()
 	}
 	return busy
-}
-
-// receivedPing is a ping and its authenticated sender.
-type receivedPing struct {
-	raftwire.Ping
-	from statemachine.NodeID
-}
-
-func (l *latencyMonitor) handlePing(p receivedPing) {
-	if p.Response {
-		elapsed := time.Since(l.start) - p.Sent
-		l.detector.SetRoundTrip(p.from, elapsed)
-		l.engine.leaders.get(p.from).Answered(elapsed)
-		return
-	}
-	l.detector.Receive(p.from, outlier.Sample{Latency: p.Latency, Slow: p.Slow})
-	out := outbox[raftwire.Ping]{}
-	if !l.health.peerUnreachable(p.from) {
-		out.add(p.from, raftwire.Ping{To: p.from, Response: true, Sent: p.Sent})
-	}
-	out.send(l.senders)
-}
-
-// pingPeers sends a request to every reachable peer.
-func (l *latencyMonitor) pingPeers() {
-	sample := l.detector.Sample()
-	out := outbox[raftwire.Ping]{}
-	for member := range l.groups.peers() {
-		if !l.health.peerUnreachable(member) {
-			out.add(member, raftwire.Ping{To: member, Sent: time.Since(l.start), Latency: sample.Latency, Slow: sample.Slow})
-		}
-	}
-	out.send(l.senders)
-}
-
-// sendExtraHeartbeats sends a heartbeat or a heartbeat response for every replica. It is
-// called after a slow log write.
-//
-// Dragonboat sends those messages from the step worker, which also writes the log. A
-// heartbeat that becomes due waits for the write in progress, and is sent after the next
-// one. If most members are slow, followers would therefore campaign against a live leader.
-// Their votes would be delayed in the same way, so the elections would fail too.
-//
-// Extra heartbeats confirm neither an entry nor a read. A node with a stalled disk completes
-// no write, so it sends none and is replaced as the leader.
-func (l *latencyMonitor) sendExtraHeartbeats() {
-	out := outbox[raftwire.Heartbeat]{}
-	for r := range l.groups.replicas {
-		leader, leads := r.leader.get()
-		electing := leader.Leader == 0 && leader.Term > 0 // any voter may have just won
-		for _, id := range r.otherVoters() {
-			expected := leads || electing || id.Node() == leader.Leader
-			if expected && !l.health.unreachable(id) {
-				out.add(id.Node(), raftwire.Heartbeat{Route: r.routeTo(id), Term: leader.Term, Response: !leads})
-			}
-		}
-	}
-	out.send(l.senders)
 }

@@ -7,10 +7,10 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/leadership/outlier"
-	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -19,21 +19,13 @@ func detectSlow() option { return withConfig(func(cfg *Config) { cfg.DetectSlow 
 
 func TestLatencyMonitor(t *testing.T) {
 	simulate(t, "idle cluster", func(t *testing.T) {
-		var pings atomic.Int64
-		c := start(t, 3, detectSlow(), withConfig(func(cfg *Config) {
-			cfg.Intercept = func(_, _ string, frame []byte, send func([]byte) error) error {
-				if raftwire.Type(frame[0]) == raftwire.TypePing {
-					pings.Add(1)
-				}
-				return send(frame)
-			}
-		}))
+		c := start(t, 3, detectSlow())
 		slow := c.leader(1)
 		time.Sleep(3 * election)
 		for _, p := range c.running(slow) {
-			c.network.Delay(c.address(slow.id), c.address(p.id), election/3, election/3)
+			c.network.Delay(c.address(slow.id), c.address(p.id), election/4, election/4)
 		}
-		slow.open(1) // probes cause all further rounds
+		slow.open(1) // empty batches cause all further rounds
 		time.Sleep(10 * election)
 		require.True(t, slow.node.Slow())
 		slow.node.StepDown(t.Context(), 1, 0, 0)
@@ -43,9 +35,9 @@ func TestLatencyMonitor(t *testing.T) {
 		c.delay(0)
 		eventually(t, "recovery", func() bool { return !slow.node.Slow() })
 		time.Sleep(3 * election)
-		require.NotZero(t, pings.Swap(0))
-		time.Sleep((idleProbeElections + 1) * election)
-		require.Zero(t, pings.Load())
+		last := slow.lastIndex()
+		time.Sleep((idleWriteElections + 1) * election)
+		require.Equal(t, last, slow.lastIndex(), "a healthy, idle cluster writes nothing")
 		require.Zero(t, slow.node.Stats(1).EntriesSkipped)
 	})
 	simulate(t, "all disks slow", func(t *testing.T) {
@@ -82,9 +74,12 @@ func TestLatencyMonitor(t *testing.T) {
 
 func TestSlowNode_LeadsOnlyAsLastResort(t *testing.T) {
 	// Node 1 is slow, and node 3 leads. Ties would otherwise go to node 1.
+	var muted atomic.Bool // node 3 sends only pings, so the election timers must replace it
+	mute := withTap(func(m raftpb.Message, _ func()) bool { return m.From == 3 && muted.Load() })
 	test := func(name string, groups int, want statemachine.NodeID, depose func(*cluster, *peer)) {
 		simulate(t, name, func(t *testing.T) {
-			c := start(t, 3, withGroups(groups), withConfig(func(cfg *Config) {
+			muted.Store(false)
+			c := start(t, 3, withGroups(groups), mute, withConfig(func(cfg *Config) {
 				cfg.PeerSlow = func(node statemachine.NodeID) bool { return node == 1 }
 			}))
 			for i := range groups {
@@ -100,10 +95,10 @@ func TestSlowNode_LeadsOnlyAsLastResort(t *testing.T) {
 	}
 	test("resign", 2, 2, func(c *cluster, leader *peer) { leader.resign() })
 	test("fast failover", 1, 2, (*cluster).requireFastFailover)
-	test("election", 8, 2, func(_ *cluster, leader *peer) { leader.stop() })
+	test("election", 8, 2, func(*cluster, *peer) { muted.Store(true) })
 	test("longest log", 1, 1, func(c *cluster, leader *peer) {
 		c.network.BlackHole(c.address(3), c.address(2))
 		leader.send(1)
-		leader.stop()
+		muted.Store(true)
 	})
 }

@@ -44,11 +44,10 @@ type messageRules struct {
 	rolledBack atomic.Bool
 	// startCatchUp is catchUpSender.start. newRaftTransport sets it.
 	startCatchUp func(*replica, *follower, *catchUp)
-	// leaders is set by newRaftTransport too.
-	leaders *leaderMonitors
+	// pinger is set by newRaftTransport too.
+	pinger *pinger
 
-	pings     chan receivedPing // read by latencyMonitor
-	suspected chan struct{}     // wakes failoverLoop after a suspicion has arrived, or a leader has become silent
+	suspected chan struct{} // wakes failoverLoop after a suspicion has arrived, or a peer has become silent
 }
 
 func newMessageRules(cfg Config, groups groupTable, health *health) *messageRules {
@@ -59,7 +58,6 @@ func newMessageRules(cfg Config, groups groupTable, health *health) *messageRule
 		election:   cfg.ElectionTimeout,
 		local:      &localDelivery{},
 		onRollback: cfg.OnRollback,
-		pings:      make(chan receivedPing, pingQueue),
 		suspected:  make(chan struct{}, 1),
 	}
 }
@@ -475,27 +473,19 @@ func incomingSide[M raftwire.Routed](mr *messageRules, from transport.Identity, 
 	return nil
 }
 
-// incomingPings passes the pings in a frame to the leaderMonitors, or queues them for the
-// latencyMonitor. It drops them if that queue is full.
+// incomingPings passes the pings in a frame to the pinger.
 func (mr *messageRules) incomingPings(from transport.Identity, payload []byte) error {
 	pings, err := decodeSide[raftwire.Ping](mr, payload)
 	if err != nil {
 		return err
 	}
 	for _, p := range pings {
-		if p.To != mr.node || p.Sent < 0 || p.Latency < 0 {
+		if p.To != mr.node || p.Sent < 0 || p.Echo < 0 || p.Latency < 0 {
 			return fmt.Errorf("invalid ping %+v for node %d", p, mr.node)
 		}
 	}
 	for _, p := range pings {
-		if p.Liveness {
-			mr.leaders.receive(statemachine.NodeID(from.Node), p)
-			continue
-		}
-		select {
-		case mr.pings <- receivedPing{Ping: p, from: statemachine.NodeID(from.Node)}:
-		default:
-		}
+		mr.pinger.receive(statemachine.NodeID(from.Node), p)
 	}
 	return nil
 }
@@ -511,7 +501,6 @@ func (mr *messageRules) receiveSuspicion(r *replica, m raftwire.Suspicion) {
 		Log:    failover.Position{Term: m.LogTerm, Index: m.LogIndex},
 		Slow:   m.Slow,
 	})
-	mr.leaders.checkLeaderOf(r, m.Leader.Node())
 	wait.Notify(mr.suspected)
 }
 

@@ -80,14 +80,12 @@ func TestInbound_SideMessages(t *testing.T) {
 	t.Run("ping", func(t *testing.T) {
 		c := newTestInbound()
 		valid := raftwire.Ping{To: 1, Sent: 5, Latency: 6, Slow: true}
-		for _, invalid := range []raftwire.Ping{{To: 3}, {To: 1, Sent: -1}, {To: 1, Latency: -1}} {
+		for _, invalid := range []raftwire.Ping{{To: 3}, {To: 1, Sent: -1}, {To: 1, Echo: -1}, {To: 1, Latency: -1}} {
 			require.ErrorIs(t, c.receiveMessages(node2, sideFrameOf(valid, invalid)), errInvalidMessage)
 		}
-		require.Empty(t, c.rules.pings)
-		for range pingQueue + 1 {
-			require.NoError(t, c.receiveMessages(node2, sideFrameOf(valid)))
-		}
-		require.Equal(t, receivedPing{Ping: valid, from: 2}, <-c.rules.pings)
+		require.Empty(t, c.rules.pinger.peers)
+		require.NoError(t, c.receiveMessages(node2, sideFrameOf(valid)))
+		require.Equal(t, valid, c.rules.pinger.peers[2].ping)
 	})
 
 	t.Run("unknown frame type", func(t *testing.T) {

@@ -99,7 +99,6 @@ func (n *Node) open() error {
 	}
 
 	n.senders = raft.senders
-	engine.leaders = rules.leaders
 	n.engine = engine
 	n.steps = logs.steps
 	n.manager = &replicaManager{cfg: cfg, groups: n.groups, engine: engine, events: events, logStore: logs.store, workers: &n.workers}
@@ -109,7 +108,7 @@ func (n *Node) open() error {
 		health:   n.health,
 		election: cfg.ElectionTimeout,
 		senders:  n.senders,
-		leaders:  rules.leaders,
+		pinger:   rules.pinger,
 		local:    rules.local,
 		wakeup:   rules.suspected,
 	}
@@ -124,7 +123,7 @@ func (n *Node) open() error {
 		catchUpSenders: raft.catchUp.senders,
 	}
 	limiter := &logLimiter{groups: n.groups, engine: engine, store: logs.store, cfg: cfg}
-	latency := newLatencyMonitor(n, logs.writes, rules.pings)
+	latency := newLatencyMonitor(n, logs.writes)
 	// The first replicas replay their logs while the others start. A panic during that replay is
 	// left to watchFailure, so that the result of Open does not depend on its timing.
 	if err := n.Update(cfg.Catalog); err != nil && !errors.Is(err, errApply) {
@@ -138,9 +137,7 @@ func (n *Node) open() error {
 	n.workers.Go(func() { watcher.run(ctx) })
 	n.workers.Go(func() { n.failover.run(ctx) })
 	n.workers.Go(func() { limiter.run(ctx) })
-	if cfg.DetectSlow {
-		n.workers.Go(func() { latency.run(ctx) })
-	}
+	n.workers.Go(func() { rules.pinger.run(ctx, latency) })
 	return nil
 }
 

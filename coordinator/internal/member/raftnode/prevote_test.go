@@ -50,10 +50,13 @@ func TestTieBreaker(t *testing.T) {
 // The PreVote request of the first follower is held until the second campaigns, so that they cross.
 func TestTieBreaker_PreventsSplitVote(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var dead, requests atomic.Uint64
+		var muted, requests atomic.Uint64
 		held := make(chan func(), 1)
 		c := start(t, 3, withTap(func(m raftpb.Message, send func()) bool {
-			if m.Type != raftpb.RequestPreVote || dead.Load() == 0 || m.To == dead.Load() {
+			if m.From == muted.Load() {
+				return true // its pings continue, so nobody campaigns early
+			}
+			if m.Type != raftpb.RequestPreVote || muted.Load() == 0 || m.To == muted.Load() {
 				return false
 			}
 			switch requests.Add(1) {
@@ -70,9 +73,8 @@ func TestTieBreaker_PreventsSplitVote(t *testing.T) {
 		time.Sleep(5 * election)
 		leader := c.leader(1)
 		term := leader.node.Leader(1).Term
-		dead.Store(uint64(leader.id))
-		leader.stop()
-		require.Equal(t, term+1, c.leader(1).node.Leader(1).Term)
+		muted.Store(uint64(leader.id))
+		require.Equal(t, term+1, c.leader(1, leader).node.Leader(1).Term)
 		require.GreaterOrEqual(t, requests.Load(), uint64(2), "both followers must have campaigned")
 	})
 }

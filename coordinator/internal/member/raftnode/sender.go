@@ -91,27 +91,6 @@ func (ss *senders) getLocked(address string) *sender {
 	return s
 }
 
-// maintain dials the reachable peers that have no stream. It stops the senders for other
-// addresses, unless they have been used since the last call. It does not block.
-//
-// Followers send each other nothing while they have a leader, but must not wait for a dial when it
-// fails. A dial takes three round trips, and an election only two. Suppose that B campaigns and
-// dials C, and that C then dials B to answer. With 280 ms between them, the answer arrives after
-// two seconds, by which time both have campaigned again.
-func (ss *senders) maintain(peers map[statemachine.NodeID]bool) {
-	for node := range peers {
-		address, err := ss.cfg.Resolve(node)
-		if err != nil {
-			continue
-		}
-		s := ss.get(address)
-		if !ss.cfg.Unreachable(node) {
-			s.connect()
-		}
-	}
-	ss.stopUnused()
-}
-
 // stopUnused stops the senders that are not held and have not been used since the last call. It
 // does not block.
 func (ss *senders) stopUnused() {

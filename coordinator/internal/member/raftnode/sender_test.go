@@ -64,7 +64,6 @@ func (s *senderTest) ping() {
 
 func TestSender(t *testing.T) {
 	const tick = defaultElection / electionTicks
-	peers := map[statemachine.NodeID]bool{2: true}
 
 	simulate(t, "frames wait for a slow dial", func(t *testing.T) {
 		s := newSenderTest(t)
@@ -112,7 +111,7 @@ func TestSender(t *testing.T) {
 	simulate(t, "replaces an idle stream that has stalled", func(t *testing.T) {
 		s := newSenderTest(t)
 		s.startPeer()
-		s.maintain(peers)
+		s.get(s.peerAddress).connect()
 		time.Sleep(time.Minute)
 		require.Equal(t, 1, s.dials())
 		s.network.Stall("a:1", "b:1")
@@ -122,32 +121,19 @@ func TestSender(t *testing.T) {
 		require.EqualValues(t, 1, s.losses.Load())
 	})
 
-	simulate(t, "does not dial an unreachable peer without a frame", func(t *testing.T) {
+	simulate(t, "closes an unused stream", func(t *testing.T) {
 		s := newSenderTest(t)
 		s.startPeer()
-		s.cfg.Unreachable = func(statemachine.NodeID) bool { return true }
-		s.maintain(peers)
-		synctest.Wait()
-		require.Zero(t, s.dials())
-	})
-
-	simulate(t, "closes the stream to an old address", func(t *testing.T) {
-		s := newSenderTest(t)
-		s.startPeer()
-		old := s.get("b:1")
-		s.maintain(peers)
-		s.peerAddress = "b:2"
-		s.startPeer()
+		old := s.get(s.peerAddress)
 		for range 3 {
-			s.get("b:1").send(nil)
-			s.maintain(peers)
+			s.get(s.peerAddress).send(nil)
+			s.stopUnused()
 		}
-		require.NoError(t, old.ctx.Err(), "Raft may know a member that the catalog does not list")
-		s.maintain(peers)
+		require.NoError(t, old.ctx.Err())
+		s.stopUnused()
 		synctest.Wait()
 		require.False(t, old.send(nil))
-		require.Len(t, s.byAddress, 1)
-		require.Equal(t, 1, s.dials())
+		require.Empty(t, s.byAddress)
 	})
 
 	simulate(t, "keeps a held sender", func(t *testing.T) {

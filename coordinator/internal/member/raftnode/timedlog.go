@@ -4,6 +4,7 @@ import (
 	"math"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/lni/dragonboat/v4/config"
@@ -30,7 +31,6 @@ type timedLogFactory struct {
 func newTimedLogFactory(cfg Config, factory config.LogDBFactory, groups groupTable) *timedLogFactory {
 	writes := &writeMonitor{
 		slowWrite: slowWriteTicks * cfg.timing().tick(),
-		begun:     make(chan struct{}, 1),
 		delayed:   make(chan struct{}, 1),
 	}
 	return &timedLogFactory{LogDBFactory: factory, writes: writes, groups: groups, failure: cfg.failure, onWrite: cfg.OnLogWrite}
@@ -143,14 +143,14 @@ func (t timedLog) IterateEntries(entries []raftpb.Entry, size, group, replica, l
 }
 
 // slowWriteTicks is the duration above which a log write is followed by extra heartbeats;
-// see latencyMonitor.sendExtraHeartbeats.
+// see groupWatcher.sendExtraHeartbeats.
 const slowWriteTicks = electionTicks / 3
 
-// writeMonitor passes the timing of log writes to the latencyMonitor. It is safe for
+// writeMonitor passes the timing of log writes to latencyMonitor and groupWatcher. It is safe for
 // concurrent use.
 type writeMonitor struct {
 	slowWrite time.Duration
-	begun     chan struct{} // a write of entries has begun
+	begun     atomic.Bool   // a write of entries has begun
 	delayed   chan struct{} // a slow write has ended
 	writers   sync.Map      // Dragonboat's worker ID to *watchdog.Watchdog
 }
@@ -163,7 +163,7 @@ func (m *writeMonitor) begin(worker uint64) *watchdog.Watchdog {
 	}
 	w := stored.(*watchdog.Watchdog)
 	w.Begin()
-	wait.Notify(m.begun)
+	m.begun.Store(true)
 	return w
 }
 

@@ -68,7 +68,7 @@ func newRaftTransport(cfg Config, rules *messageRules) *raftTransport {
 		catchUp:   newCatchUpSender(cfg),
 	}
 	rules.startCatchUp = t.catchUp.start
-	rules.leaders = newLeaderMonitors(cfg, rules.groups, t.senders, rules.suspected)
+	rules.pinger = newPinger(cfg, rules.groups, t.senders, rules.suspected)
 	return t
 }
 
@@ -136,7 +136,7 @@ func (c *connection) SendMessageBatch(batch raftpb.MessageBatch) error {
 }
 
 // Close implements raftio.IConnection. Dragonboat calls it after a minute without traffic. The
-// stream stays open, so that an election needs no dial; see senders.maintain.
+// stream stays open, because it also carries pings.
 func (c *connection) Close() { c.stop() }
 
 // maxBuffer is the size of the largest buffer that is kept for reuse.
@@ -188,7 +188,7 @@ func (i *inbound) receive(stream *transport.Stream, service string, frame []byte
 	if service == protocol.ServiceSnapshot {
 		return i.receiveChunk(stream.Peer(), frame, stream.Send)
 	}
-	i.rules.leaders.recordFrame(stream)
+	i.rules.pinger.recordFrame(stream)
 	return i.receiveMessages(stream.Peer(), frame)
 }
 

@@ -26,8 +26,7 @@ func (w *groupWatch) shouldAnnounceCommit(hasLeader bool) bool {
 }
 
 // groupWatcher prompts the groups that would otherwise make no progress. It finds lagging
-// replicas, sends heartbeats to learners, announces commit indexes, resolves conflicts and keeps the
-// streams to peers open.
+// replicas, sends the heartbeats that Dragonboat omits, announces commit indexes and resolves conflicts.
 type groupWatcher struct {
 	groups   groupTable
 	engine   *engine
@@ -49,9 +48,11 @@ func (w *groupWatcher) run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
+		case <-w.writes.delayed:
+			w.sendExtraHeartbeats()
+			continue
 		case <-ticker.C:
 		}
-		w.senders.maintain(w.groups.peers())
 		w.catchUpSenders.stopUnused()
 		w.sendLearnerHeartbeats()
 		announcements := outbox[raftwire.Commit]{}
@@ -95,6 +96,31 @@ func (w *groupWatcher) sendLearnerHeartbeats() {
 		for _, peer := range r.layout().Replicas {
 			if peer.ID.Node() != r.id.Node() && !peer.Voter && !peer.Leaving && !w.health.unreachable(peer.ID) {
 				out.add(peer.ID.Node(), raftwire.Heartbeat{Route: r.routeTo(peer.ID), Term: term})
+			}
+		}
+	}
+	out.send(w.senders)
+}
+
+// sendExtraHeartbeats sends a heartbeat or a heartbeat response for every replica. It is
+// called after a slow log write.
+//
+// Dragonboat sends those messages from the step worker, which also writes the log. A
+// heartbeat that becomes due waits for the write in progress, and is sent after the next
+// one. If most members are slow, followers would therefore campaign against a live leader.
+// Their votes would be delayed in the same way, so the elections would fail too.
+//
+// Extra heartbeats confirm neither an entry nor a read. A node with a stalled disk completes
+// no write, so it sends none and is replaced as the leader.
+func (w *groupWatcher) sendExtraHeartbeats() {
+	out := outbox[raftwire.Heartbeat]{}
+	for r := range w.groups.replicas {
+		leader, leads := r.leader.get()
+		electing := leader.Leader == 0 && leader.Term > 0 // any voter may have just won
+		for _, id := range r.otherVoters() {
+			expected := leads || electing || id.Node() == leader.Leader
+			if expected && !w.health.unreachable(id) {
+				out.add(id.Node(), raftwire.Heartbeat{Route: r.routeTo(id), Term: leader.Term, Response: !leads})
 			}
 		}
 	}

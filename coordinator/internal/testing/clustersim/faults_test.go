@@ -39,7 +39,7 @@ type effect struct {
 	// checkReaction, if not nil, checks how the cluster has reacted. It runs at the end of
 	// the outage, if the fault is alone in its round.
 	checkReaction func()
-	// responsive is set if the fault leaves all members able to answer pings in time. If it is alone
+	// responsive is set if the fault leaves all members able to send pings in time. If it is alone
 	// in its round, no follower may find its leader silent.
 	responsive bool
 	skipped    bool

@@ -96,7 +96,7 @@ func (o *Monitor) observeCommit(deployment uint64, m raftwire.Commit) {
 	})
 }
 
-// observeSuspicion checks a suspicion while every running member can answer pings. At other times
+// observeSuspicion checks a suspicion while every running member can send pings. At other times
 // its leader may really be silent.
 func (o *Monitor) observeSuspicion(deployment uint64, m raftwire.Suspicion) {
 	o.checkGroup(raftGroupID{deployment, uint64(m.Group)}, func(g *raftGroup) error {
@@ -111,7 +111,7 @@ func (o *Monitor) observeSuspicion(deployment uint64, m raftwire.Suspicion) {
 	})
 }
 
-// ExpectResponses records that every running member can answer pings from the given time on, so
+// ExpectResponses records that every running member can send pings from the given time on, so
 // that none may be suspected of silence. The zero time ends that.
 func (o *Monitor) ExpectResponses(from time.Time) {
 	o.mu.Lock()

@@ -13,8 +13,6 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/liveness"
-	"github.com/palisade-go/palisade/coordinator/internal/liveness/silence"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -52,7 +50,7 @@ type Conn struct {
 	queue       *wait.Queue[wire.Request]
 	queuedBytes atomic.Int64 // of the requests that have not been written; see send
 
-	monitor *liveness.Monitor // set by Monitor
+	monitor *monitor // set by Monitor
 
 	queries, admins chan struct{} // semaphores
 
@@ -138,40 +136,6 @@ func (c *Conn) fail(cause error) {
 
 // RoundTrip returns an estimate of the round-trip time to the member.
 func (c *Conn) RoundTrip() time.Duration { return c.stream.RoundTrip() }
-
-// Monitor makes the connection ping its member while waiting reports true and nothing arrives, and
-// call onSilent if there is no answer; see package silence. Neither function may block. Monitor must
-// be called once, before Run, Wake and Silent.
-func (c *Conn) Monitor(waiting func() bool, onSilent func()) {
-	c.monitor = liveness.NewMonitor(c.ctx, silence.ForMember(c.Cluster.ElectionTimeout), liveness.Peer{
-		Waiting:   waiting,
-		Received:  c.stream.Reads,
-		RoundTrip: c.RoundTrip,
-		Ping:      func(bool) { c.ping() },
-		OnSilent:  onSilent,
-	})
-}
-
-// Wake must be called after the function that was passed to Monitor has begun to report true.
-func (c *Conn) Wake() { c.monitor.Wake() }
-
-// Silent reports whether the member was found silent, and nothing has arrived since.
-func (c *Conn) Silent() bool { return !c.monitor.SilentSince().IsZero() }
-
-// ping sends a ping, unless one is unanswered. A connection loses none, so a copy would not help.
-func (c *Conn) ping() {
-	c.mu.Lock()
-	if c.pingID != 0 {
-		c.mu.Unlock()
-		return
-	}
-	c.lastID++
-	id := c.lastID
-	c.pingID = id
-	c.pingSent = time.Now()
-	c.mu.Unlock()
-	c.send(wire.Request{Op: wire.OpPing, Group: catalog.StorageGroup, ID: id})
-}
 
 // Done returns a channel that is closed when the connection ends.
 func (c *Conn) Done() <-chan struct{} { return c.ctx.Done() }
@@ -452,7 +416,7 @@ func (c *Conn) deliver(r *wire.Response) {
 	defer c.mu.Unlock()
 	if c.pingID != 0 && r.ID == c.pingID {
 		c.pingID = 0
-		c.monitor.Answered(time.Since(c.pingSent))
+		c.monitor.answered(time.Since(c.pingSent), c.RoundTrip())
 		return
 	}
 	c.stopUnansweredLocked()

@@ -73,18 +73,18 @@ type Routed interface {
 // Routing returns r. It lets the messages that embed a Route implement Routed.
 func (r Route) Routing() Route { return r }
 
-// Ping measures the round-trip time between two nodes. A request also carries the fields of the
-// requester's outlier.Sample, unless Liveness is set.
+// Ping shows that its sender is running. It has no response, because both sides send pings.
 type Ping struct {
-	To       statemachine.NodeID `cbor:"1,keyasint"`
-	Response bool                `cbor:"2,keyasint,omitempty"`
-	Sent     time.Duration       `cbor:"3,keyasint"` // when the request was sent, since the requester's start
-	Latency  time.Duration       `cbor:"4,keyasint,omitempty"`
-	Slow     bool                `cbor:"5,keyasint,omitempty"`
-	// Liveness marks the messages with which followers find out whether their leader is silent.
-	Liveness bool `cbor:"6,keyasint,omitempty"`
-	// Check, if set with Liveness, asks the recipient to ping that node instead of responding.
-	Check statemachine.NodeID `cbor:"7,keyasint,omitempty"`
+	To   statemachine.NodeID `cbor:"1,keyasint"`
+	Sent time.Duration       `cbor:"2,keyasint"` // since the sender's start
+	// Echo is the Sent of the recipient's last ping, plus the time since that ping arrived. The recipient
+	// subtracts it from its own time to get the round-trip time, as in RFC 3550, section 6.4.1. It is 0
+	// if no new ping has arrived.
+	Echo time.Duration `cbor:"3,keyasint,omitempty"`
+	// HasSample is set if Latency and Slow hold the sender's outlier.Sample.
+	HasSample bool          `cbor:"4,keyasint,omitempty"`
+	Latency   time.Duration `cbor:"5,keyasint,omitempty"`
+	Slow      bool          `cbor:"6,keyasint,omitempty"`
 }
 
 // Suspicion states that the sender finds its leader down. It has the fields of a failover.Suspicion.

@@ -30,9 +30,8 @@ func frameLine[M Message](t *testing.T, name string, message M) string {
 func TestGolden_SideMessages(t *testing.T) {
 	route := Route{11, 12, 13}
 	lines := []string{
-		frameLine(t, "ping", Ping{21, true, 22, 23, false, false, 24}),
+		frameLine(t, "ping", Ping{21, 22, 23, true, 24, false}),
 		frameLine(t, "slow ping", Ping{Slow: true}),
-		frameLine(t, "liveness ping", Ping{Liveness: true}),
 		frameLine(t, "suspicion", Suspicion{route, 21, 22, 23, 24, true}),
 		frameLine(t, "commit", Commit{route, 21, 22, 23}),
 		frameLine(t, "heartbeat", Heartbeat{route, 21, true}),

@@ -1,12 +1,12 @@
 package raftnode
 
 import (
-	"context"
 	"fmt"
 	"math/rand/v2"
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -14,11 +14,12 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/silence"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// silenceLimit is the time within which a leader at no distance is replaced after a request.
-const silenceLimit = defaultElection / 4
+// silenceLimit is the time within which a leader at no distance is replaced.
+const silenceLimit = defaultElection / 5
 
 // startAtDistance starts nodes that are roundTrip apart, with node 1 as the leader of every group.
 // Their files are in memory, except for Dragonboat's.
@@ -50,46 +51,17 @@ func (c *cluster) requireSameLeader(before protocol.LeaderInfo) {
 	}
 }
 
-// Only one follower has a request, and only in one of the groups.
 func TestSilentLeader_IsReplaced(t *testing.T) {
-	read := func(p *peer) { p.read(1) }
-	propose := func(p *peer) { p.open(1) }
-	for name, test := range map[string]struct {
-		nodes     int
-		roundTrip time.Duration
-		request   func(*peer)
-	}{
-		"proposal":    {nodes: 3, request: propose},
-		"read":        {nodes: 3, request: read},
-		"five voters": {nodes: 5, request: propose},
-		"30 ms":       {nodes: 3, roundTrip: 30 * time.Millisecond, request: propose},
-	} {
-		simulate(t, name, func(t *testing.T) {
-			c := startAtDistance(t, test.nodes, test.roundTrip, withGroups(2))
-			follower := c.peers[3]
+	for nodes, roundTrip := range map[int]time.Duration{3: 0, 5: 30 * time.Millisecond} {
+		simulate(t, fmt.Sprint(nodes, " voters"), func(t *testing.T) {
+			c := startAtDistance(t, nodes, roundTrip, withGroups(2))
 			c.network.Isolate(c.address(1))
 			start := time.Now()
-			test.request(follower)
-			limit := silenceLimit + 10*test.roundTrip
-			require.Less(t, time.Since(start), limit)
-			time.Sleep(limit - time.Since(start))
-			require.Greater(t, follower.node.Leader(2).Leader, statemachine.NodeID(1))
+			c.leader(1, c.peers[1])
+			c.leader(2, c.peers[1])
+			require.Less(t, time.Since(start), silenceLimit+5*roundTrip)
 		})
 	}
-}
-
-// Node 3 finds the leader silent after its request has ended, and so has asked nobody for a check.
-func TestSilentLeader_SuspicionStartsCheck(t *testing.T) {
-	simulate(t, "canceled read", func(t *testing.T) {
-		c := startAtDistance(t, 3, 0)
-		follower := c.peers[3]
-		c.network.Isolate(c.address(1))
-		ctx, cancel := context.WithTimeout(t.Context(), defaultElection/40)
-		defer cancel()
-		require.ErrorIs(t, follower.node.Read(ctx, 1, func(*statemachine.Machine) {}), context.DeadlineExceeded)
-		time.Sleep(2 * silenceLimit)
-		require.Greater(t, follower.node.Leader(1).Leader, statemachine.NodeID(1))
-	})
 }
 
 func TestSilentLeader_MinorityKeepsLeader(t *testing.T) {
@@ -99,10 +71,9 @@ func TestSilentLeader_MinorityKeepsLeader(t *testing.T) {
 			before := c.peers[1].node.Leader(1)
 			for _, p := range c.running(c.peers[1])[:nodes/2] {
 				c.network.BlackHole(c.address(1), c.address(p.id))
-				p.node.Propose(1, p.encode(1), defaultElection, func(error) {})
 			}
 			time.Sleep(defaultElection * 7 / 10)
-			require.NotZero(t, c.peers[2].node.engine.leaders.get(1).SilentSince())
+			require.NotZero(t, c.peers[2].node.failover.pinger.silentSince(1))
 			c.requireSameLeader(before)
 		})
 	}
@@ -129,7 +100,7 @@ func TestSilentLeader_SlowDiskIsNotSilent(t *testing.T) {
 	})
 }
 
-// The bytes of one entry take longer than the limit, and the answers to pings are behind them.
+// The bytes of one entry take longer than the limit, and the pings are behind them.
 func TestSilentLeader_NarrowLinkIsNotSilent(t *testing.T) {
 	simulate(t, "large entry", func(t *testing.T) {
 		const bytesPerSecond = 32 << 10
@@ -173,10 +144,9 @@ func TestSilentLeader_JitterIsNotSilent(t *testing.T) {
 	}
 }
 
-// pauseLeader holds the messages from and to node 1 for d, while node 2 has a request.
+// pauseLeader holds the messages from and to node 1 for d.
 func (c *cluster) pauseLeader(d time.Duration) {
 	c.network.Isolate(c.address(1))
-	c.peers[2].node.Propose(1, c.peers[2].encode(1), defaultElection, func(error) {})
 	time.Sleep(d)
 	c.network.Rejoin(c.address(1))
 	time.Sleep(defaultElection)
@@ -199,28 +169,16 @@ func TestSilentLeader_BacksOffAfterFalseAlarm(t *testing.T) {
 	})
 }
 
-func TestSilentLeader_Pings(t *testing.T) {
-	simulate(t, "none without delays", func(t *testing.T) {
+func TestPinger_OnePingForAllGroups(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const nodes, intervals = 3, 20
 		var pings atomic.Int64
-		c := startAtDistance(t, 3, time.Millisecond, countPings(&pings))
+		startAtDistance(t, nodes, 0, withGroups(4), countPings(&pings))
+		synctest.Wait()
 		pings.Store(0)
-		for range 20 {
-			c.peers[2].send(1)
-		}
-		time.Sleep(3 * defaultElection)
-		require.Zero(t, pings.Load())
-	})
-	simulate(t, "one for all groups", func(t *testing.T) {
-		const groups = 4
-		var pings atomic.Int64
-		c := startAtDistance(t, 3, 0, withGroups(groups), countPings(&pings))
-		pings.Store(0)
-		c.network.Isolate(c.address(1))
-		for group := statemachine.GroupID(1); group <= groups; group++ {
-			c.peers[2].node.Propose(group, c.peers[2].encode(group), defaultElection, func(error) {})
-		}
-		time.Sleep(defaultElection / 30)
-		require.EqualValues(t, 1, pings.Load())
+		time.Sleep(intervals * silence.PingInterval(defaultElection))
+		synctest.Wait()
+		require.EqualValues(t, nodes*(nodes-1)*intervals, pings.Load())
 	})
 }
 
@@ -231,13 +189,11 @@ func TestSilentLeader_SuspicionEnds(t *testing.T) {
 		before := c.peers[1].node.Leader(1)
 		for _, p := range c.running(c.peers[1]) {
 			c.network.BlackHole(c.address(1), c.address(p.id))
-			p.node.Propose(1, p.encode(1), defaultElection, func(error) {})
 			time.Sleep(silenceLimit)
-			monitor := p.node.engine.leaders.get(1)
-			require.NotZero(t, monitor.SilentSince())
+			require.NotZero(t, p.node.failover.pinger.silentSince(1))
 			c.network.Heal(c.address(1), c.address(p.id))
 			time.Sleep(silenceLimit)
-			require.Zero(t, monitor.SilentSince())
+			require.Zero(t, p.node.failover.pinger.silentSince(1))
 		}
 		c.requireSameLeader(before)
 	})

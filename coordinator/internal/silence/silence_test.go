@@ -12,8 +12,6 @@ const (
 	never = time.Duration(1<<63 - 1)
 )
 
-var testTiming = Timing{MinPause: 10 * ms, MaxPause: 400 * ms, MinLimit: 150 * ms, MaxLimit: time.Second, HalfLife: time.Minute}
-
 // request describes a request and the behavior of the peer. Times count from the request's start.
 type request struct {
 	roundTrip time.Duration
@@ -26,8 +24,8 @@ type request struct {
 }
 
 type outcome struct {
-	pings, overdue int
-	silentAfter    time.Duration // 0 if the peer was not found silent
+	pings       int
+	silentAfter time.Duration // 0 if the peer was not found silent
 }
 
 // peer runs a Detector on a clock of its own.
@@ -36,7 +34,12 @@ type peer struct {
 	now time.Time
 }
 
-func newPeer() *peer { return &peer{Detector: New(testTiming), now: time.Unix(1, 0)} }
+func newPeer() *peer {
+	d := New(time.Second)
+	d.limit.min = 150 * ms
+	d.limit.halfLife = time.Minute
+	return &peer{Detector: d, now: time.Unix(1, 0)}
+}
 
 // run steps the Detector until no step is due.
 func (p *peer) run(r request) (o outcome) {
@@ -61,8 +64,6 @@ func (p *peer) run(r request) (o outcome) {
 		a := p.Step(p.now, Input{Waiting: !responded && !canceled, Heard: heard || r.trickle, RoundTrip: r.roundTrip})
 		heard = false
 		switch {
-		case a.Overdue:
-			o.overdue++
 		case a.Ping:
 			o.pings++
 			if r.answer != never {
@@ -92,31 +93,31 @@ func TestDetector(t *testing.T) {
 	}{
 		"prompt response":         {request{response: 5 * ms}, outcome{}},
 		"prompt distant response": {request{roundTrip: 300 * ms, response: 305 * ms}, outcome{}},
-		"frozen":                  {frozen, outcome{pings: 1, overdue: 4, silentAfter: 160 * ms}},
+		"frozen":                  {frozen, outcome{pings: 1, silentAfter: 160 * ms}},
 		"frozen and distant": {
 			request{roundTrip: 100 * ms, response: never, answer: never},
-			outcome{pings: 1, overdue: 2, silentAfter: 460 * ms},
+			outcome{pings: 1, silentAfter: 460 * ms},
 		},
 		"caller gives up": {
 			request{response: never, answer: never, cancel: 50 * ms},
-			outcome{pings: 1, overdue: 4, silentAfter: 160 * ms},
+			outcome{pings: 1, silentAfter: 160 * ms},
 		},
 		"slow disk":     {request{response: time.Second, answer: ms}, outcome{pings: 6}},
-		"CPU quota":     {request{response: 110 * ms, answer: 100 * ms}, outcome{pings: 1, overdue: 3}},
+		"CPU quota":     {request{response: 110 * ms, answer: 100 * ms}, outcome{pings: 1}},
 		"large message": {request{response: time.Second, answer: never, trickle: true}, outcome{}},
 		"own pause": {
 			request{response: 20 * ms, answer: 10 * ms, pauseAt: 10 * ms, pauseFor: time.Second},
-			outcome{pings: 1, overdue: 1},
+			outcome{pings: 1},
 		},
 		"own pause, and frozen": {
 			request{response: never, answer: never, pauseAt: 100 * ms, pauseFor: 50 * ms},
-			outcome{pings: 1, overdue: 8, silentAfter: 310 * ms},
+			outcome{pings: 1, silentAfter: 310 * ms},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := newPeer()
 			require.Equal(t, test.want, p.run(test.request))
-			require.Equal(t, test.want.silentAfter > 0, !p.SilentSince().IsZero())
+			require.Equal(t, test.want.silentAfter > 0, p.Silent())
 		})
 	}
 }
@@ -125,9 +126,9 @@ func TestDetector_SilentUntilHeard(t *testing.T) {
 	p := newPeer()
 	p.run(frozen)
 	require.Zero(t, p.Step(p.now.Add(time.Hour), Input{Waiting: true}))
-	require.Equal(t, p.now, p.SilentSince())
+	require.True(t, p.Silent())
 	p.Step(p.now.Add(time.Hour), Input{Heard: true})
-	require.Zero(t, p.SilentSince())
+	require.False(t, p.Silent())
 }
 
 func TestDetector_BacksOffAfterFalseAlarm(t *testing.T) {
@@ -144,21 +145,9 @@ func TestDetector_BacksOffAfterFalseAlarm(t *testing.T) {
 			p.Answered(p.now, test.answer, 0)
 			p.Answered(p.now, ms, 0) // one prompt answer does not end the backoff
 			p.now = p.now.Add(test.age)
-			require.InDelta(t, testTiming.MinPause+test.limit, p.run(frozen).silentAfter, float64(ms))
+			require.InDelta(t, p.minPause+test.limit, p.run(frozen).silentAfter, float64(ms))
 		})
 	}
-}
-
-func TestDetector_OutageIsNoFalseAlarm(t *testing.T) {
-	p := newPeer()
-	p.timing.Outage = time.Second
-	p.Answered(p.now, 3*time.Second, 0)
-	p.Answered(p.now, 500*ms, 0) // sent during the outage
-	require.Equal(t, 160*ms, p.run(frozen).silentAfter)
-
-	p.now = p.now.Add(time.Second)
-	p.Answered(p.now, 200*ms, 0)
-	require.Equal(t, 610*ms, p.run(frozen).silentAfter)
 }
 
 func TestDetector_PauseFollowsResponseTime(t *testing.T) {
@@ -176,9 +165,33 @@ func TestDetector_PauseFollowsResponseTime(t *testing.T) {
 	require.Equal(t, 160*ms, p.run(frozen).silentAfter)
 }
 
-func TestTiming_DoesNotShrinkWithElectionTimeout(t *testing.T) {
-	for _, timing := range []func(time.Duration) Timing{ForLeader, ForMember} {
-		require.Equal(t, timing(time.Second), timing(100*ms))
-		require.InEpsilon(t, 5*timing(time.Second).MinLimit, timing(5*time.Second).MinLimit, 0.001)
+func TestLimit_DoesNotShrinkWithElectionTimeout(t *testing.T) {
+	require.Equal(t, New(time.Second), New(100*ms))
+	require.Equal(t, NewPeer(time.Second).limit, NewPeer(100*ms).limit)
+	require.Equal(t, 900*ms, NewPeer(5*time.Second).limit.min)
+}
+
+// The peer is heard twice, gap apart. The first check is 50 ms after that.
+func TestPeer(t *testing.T) {
+	for name, test := range map[string]struct{ gap, late, roundTrip, silentAfter time.Duration }{
+		"prompt":      {gap: 70 * ms, silentAfter: 180 * ms},
+		"distant":     {gap: 70 * ms, roundTrip: 100 * ms, silentAfter: 380 * ms},
+		"false alarm": {gap: 200 * ms, silentAfter: 390 * ms},
+		"outage":      {gap: 2 * time.Second, silentAfter: 180 * ms},
+		"own pause":   {gap: 70 * ms, late: 30 * ms, silentAfter: 230 * ms},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := NewPeer(time.Second)
+			heard := time.Unix(10, 0)
+			p.Heard(heard.Add(-test.gap))
+			p.Heard(heard)
+			deadline, becameSilent := p.Check(heard.Add(50*ms), test.late, test.roundTrip)
+			require.False(t, becameSilent)
+			require.Equal(t, test.silentAfter, deadline.Sub(heard))
+			_, becameSilent = p.Check(deadline, 0, test.roundTrip)
+			require.True(t, becameSilent)
+			p.Check(deadline.Add(ms), 0, test.roundTrip)
+			require.Equal(t, deadline, p.SilentSince())
+		})
 	}
 }
