@@ -60,6 +60,7 @@ func TestLeaderLoop(t *testing.T) {
 	simulate(t, "repeats a command whose proposal failed", func(t *testing.T) {
 		p := start(t, 1).peers[1]
 		id := p.acquire(1, "k", ttl)
+		synctest.Wait() // Dragonboat reports the election on another goroutine, and that would end the pause
 		paused := &p.node.replica(1).transfer.proposalsPaused
 		paused.Store(true)
 		time.Sleep(ttl + election)
