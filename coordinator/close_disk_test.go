@@ -36,14 +36,10 @@ func (d *fillableDisk) wrap(fs vfs.FS) vfs.FS {
 // Close keeps its bound on a full disk, and the stop completes when space returns. The
 // bubble fails the test if any goroutine remains.
 func TestClose_FullDisk(t *testing.T) {
-	for name, joining := range map[string]bool{"idle member": false, "joining member": true} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { testCloseOnFullDisk(t, joining) })
-		})
-	}
+	synctest.Test(t, testCloseOnFullDisk)
 }
 
-func testCloseOnFullDisk(t *testing.T, joining bool) {
+func testCloseOnFullDisk(t *testing.T) {
 	// The cluster does not run node 1, because it would fail the test when Close fails.
 	cluster := harness.New(t, 3, oneGroup, harness.DefaultTimeouts, harness.Stopped)
 	var cfg member.Config
@@ -57,16 +53,12 @@ func testCloseOnFullDisk(t *testing.T, joining bool) {
 	}
 
 	var disk fillableDisk
-	env := hooks.Env{FileSystems: host.FileSystems{Store: disk.wrap(vfs.Default)}}
-	if joining {
-		env = hooks.Env{FileSystems: host.FileSystems{Log: disk.wrap(vfs.Default)}}
-	}
+	env := hooks.Env{FileSystems: host.FileSystems{Log: disk.wrap(vfs.Default)}}
 	c := open(env)
-	disk.full.Store(joining) // the node creates its log only after the others have started
+	disk.full.Store(true) // the node creates its log only after the others have started
 	cluster.Node(2).Start()
 	cluster.Node(3).Start()
 	time.Sleep(10 * member.DefaultElectionTimeout)
-	disk.full.Store(true)
 	defer disk.full.Store(false)
 
 	closed := make(chan error, 1)

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"runtime"
 	"sync"
 	"testing"
@@ -14,8 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
-	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -86,12 +83,6 @@ func TestMemory_FinishedRequestsAreFreed(t *testing.T) {
 	group := c.Status().Groups[0]
 	require.Equal(t, 1, group.Keys)
 	require.Zero(t, group.Waiters)
-
-	require.NoError(t, c.Close())
-	store, err := pebblestore.Open(filepath.Join(dir, datadir.MachinesDir), pebblestore.Options{})
-	require.NoError(t, err)
-	defer store.Close()
-	require.Less(t, store.DiskBytes(), uint64(64<<20))
 }
 
 // The garbage collector of the host program pays for what a member allocates. A caller that makes

@@ -8,15 +8,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/hooks"
-	"github.com/palisade-go/palisade/coordinator/internal/member/host"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/logs"
@@ -489,9 +486,8 @@ func TestObserver_LogReplayDuringOpen(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		const groups = 32 // the first groups replay while the last ones open
 		cfg := member.Config{Dir: t.TempDir(), Groups: groups, Observers: []coordinator.Observer{propagator{}}}
-		store := vfs.NewCrashableMem()
 		open := func() *coordinator.Coordinator {
-			c, err := member.Open(hooks.With(harness.Context(t), hooks.Env{FileSystems: host.FileSystems{Store: store}}), cfg)
+			c, err := member.Open(harness.Context(t), cfg)
 			require.NoError(t, err)
 			require.NoError(t, c.WaitReady(harness.Context(t)))
 			return c
@@ -503,10 +499,8 @@ func TestObserver_LogReplayDuringOpen(t *testing.T) {
 			harness.Release(t, lease)
 		}
 		applied := c.Status().Groups[0].AppliedIndex
-		crashed := store.CrashClone(vfs.CrashCloneCfg{})
 		require.NoError(t, c.Close())
 
-		store = crashed
 		c = open()
 		defer func() { require.NoError(t, c.Close()) }()
 		require.Greater(t, c.Status().Groups[0].AppliedIndex, applied)

@@ -1,7 +1,6 @@
 package coordinator_test
 
 import (
-	"bytes"
 	"net"
 	"os"
 	"path/filepath"
@@ -12,10 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
-	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftdir"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -161,83 +158,13 @@ var corruptFiles = []openCase{
 	replaceFile("corrupt Dragonboat marker", "raft/dragonboat.ds", "0123456789", member.ErrDirectoryCorrupt, false, "dragonboat.ds: checksum"),
 	wrongFileType("LOCK is a directory", "LOCK", syscall.EISDIR, false, makeDir),
 	wrongFileType("identity is a directory", "identity.json", syscall.EISDIR, false, makeDir),
-	wrongFileType("machines is a file", "machines", syscall.ENOTDIR, false, makeFile),
 	wrongFileType("raft is a file", "raft", syscall.ENOTDIR, false, makeFile),
 	corruptManifest("corrupt log store", logStoreDir, "DIR/raft", "raftlog"),
-	{name: "Dragonboat log store", wantErr: member.ErrDirectoryFormat, wantText: []string{"DIR/raft", "sharded"}, prepare: func(t *testing.T, args *openArgs) func() {
-		logDB := filepath.Join(filepath.Dir(logStoreDir(t, args.cfg.Dir)), "logdb-0")
-		require.NoError(t, os.Mkdir(logDB, 0o700))
-		return func() { require.NoError(t, os.Remove(logDB)) }
-	}},
 	{name: "missing log", wantErr: member.ErrDirectoryCorrupt, wantText: []string{"DIR", "has no log"}, prepare: func(t *testing.T, args *openArgs) func() {
 		path, backup := filepath.Join(args.cfg.Dir, "raft"), filepath.Join(t.TempDir(), "raft")
 		require.NoError(t, os.Rename(path, backup))
 		return func() { require.NoError(t, os.Rename(backup, path)) }
 	}},
-}
-
-// changeRecords writes the records returned by change to the stored state of
-// group 1. change receives the current records of groups 1 and 2.
-func changeRecords(name string, wantErr error, change func(t *testing.T, groups [2][]statemachine.Record) []statemachine.Record, wantText ...string) openCase {
-	return openCase{name: name, wantErr: wantErr, wantText: append(wantText, "DIR"), opensStores: true, prepare: func(t *testing.T, args *openArgs) func() {
-		withReplicas := func(do func([2]*pebblestore.ReplicaState)) {
-			store, err := pebblestore.Open(filepath.Join(args.cfg.Dir, "machines"), pebblestore.Options{})
-			require.NoError(t, err)
-			defer func() { require.NoError(t, store.Close()) }()
-			one, err := store.ReplicaState(1, 1)
-			require.NoError(t, err)
-			two, err := store.ReplicaState(2, 1)
-			require.NoError(t, err)
-			do([2]*pebblestore.ReplicaState{one, two})
-		}
-		var undo []statemachine.Record
-		withReplicas(func(groups [2]*pebblestore.ReplicaState) {
-			var original [2][]statemachine.Record
-			for i, replica := range groups {
-				require.NoError(t, replica.ForEach(func(key, value []byte) error {
-					original[i] = append(original[i], statemachine.Record{Key: bytes.Clone(key), Value: bytes.Clone(value)})
-					return nil
-				}))
-			}
-			changes := change(t, original)
-			// To undo, delete the changed keys and restore the original records.
-			for _, record := range changes {
-				undo = append(undo, statemachine.Record{Key: record.Key})
-			}
-			undo = append(undo, original[0]...)
-			require.NoError(t, groups[0].Commit(changes))
-		})
-		return func() {
-			withReplicas(func(groups [2]*pebblestore.ReplicaState) { require.NoError(t, groups[0].Commit(undo)) })
-		}
-	}}
-}
-
-// A group's first record is its metadata and the second is node 1's session.
-var corruptRecords = []openCase{
-	changeRecords("unknown record kind", member.ErrDirectoryCorrupt, func(*testing.T, [2][]statemachine.Record) []statemachine.Record {
-		return []statemachine.Record{{Key: []byte("?"), Value: []byte("?")}}
-	}, "group 1", "record 3f", "kind 63"),
-	changeRecords("flipped bit", member.ErrDirectoryCorrupt, func(_ *testing.T, groups [2][]statemachine.Record) []statemachine.Record {
-		value := append([]byte(nil), groups[0][1].Value...)
-		value[1] ^= 0x80
-		return []statemachine.Record{{Key: groups[0][1].Key, Value: value}}
-	}, "group 1", "record 02"),
-	changeRecords("truncated record", member.ErrDirectoryCorrupt, func(_ *testing.T, groups [2][]statemachine.Record) []statemachine.Record {
-		return []statemachine.Record{{Key: groups[0][1].Key, Value: groups[0][1].Value[:3]}}
-	}, "group 1", "record 02"),
-	changeRecords("wrong group", member.ErrDirectoryCorrupt, func(_ *testing.T, groups [2][]statemachine.Record) []statemachine.Record {
-		return groups[1]
-	}, "group 2", "group 1"),
-	changeRecords("missing metadata", member.ErrDirectoryCorrupt, func(_ *testing.T, groups [2][]statemachine.Record) []statemachine.Record {
-		return []statemachine.Record{{Key: groups[0][0].Key}}
-	}, "meta"),
-	changeRecords("newer format", member.ErrDirectoryFormat, func(_ *testing.T, groups [2][]statemachine.Record) []statemachine.Record {
-		value := append([]byte(nil), groups[0][1].Value...)
-		value[0]++
-		return []statemachine.Record{{Key: groups[0][1].Key, Value: value}}
-	}, "group 1", "format 2"),
-	corruptManifest("corrupt store", func(_ *testing.T, dir string) string { return filepath.Join(dir, "machines") }, "DIR/machines"),
 }
 
 var environmentConflicts = []openCase{
@@ -252,10 +179,10 @@ var environmentConflicts = []openCase{
 	{name: "non-local address", wantErr: syscall.EADDRNOTAVAIL, wantText: []string{`"192.0.2.1:7400"`}, prepare: withConfig(func(c *member.Config) {
 		c.Listen = "192.0.2.1:7400"
 	})},
-	{name: "Dragonboat soft settings file", wantErr: raftnode.ErrStraySettings, wantText: []string{"/dragonboat-soft-settings.json: remove it"}, prepare: func(t *testing.T, _ *openArgs) func() {
+	{name: "Dragonboat soft settings file", wantErr: raftdir.ErrStraySettings, wantText: []string{"/dragonboat-soft-settings.json: remove it"}, prepare: func(t *testing.T, _ *openArgs) func() {
 		return inWorkingDirectory(t, "dragonboat-soft-settings.json")
 	}},
-	{name: "Dragonboat hard settings file", wantErr: raftnode.ErrStraySettings, wantText: []string{"/dragonboat-hard-settings.json: remove it"}, prepare: func(t *testing.T, _ *openArgs) func() {
+	{name: "Dragonboat hard settings file", wantErr: raftdir.ErrStraySettings, wantText: []string{"/dragonboat-hard-settings.json: remove it"}, prepare: func(t *testing.T, _ *openArgs) func() {
 		return inWorkingDirectory(t, "dragonboat-hard-settings.json")
 	}},
 }

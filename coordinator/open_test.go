@@ -175,7 +175,7 @@ func readTree(t *testing.T, root string, opensStores bool) map[string]string {
 		}
 		name, _ := filepath.Rel(root, path)
 		switch base := filepath.Base(path); {
-		case opensStores && (base == "machines" || base == "raftlog") && info.IsDir():
+		case opensStores && base == "raftlog" && info.IsDir():
 			return filepath.SkipDir
 		case opensStores && base == "identity.json":
 		case info.Mode().IsRegular():
@@ -205,7 +205,6 @@ func TestOpen_FailsWithoutSideEffects(t *testing.T) {
 		{"path", singleNodeArgs, invalidPaths},
 		{"mismatch", bootstrappedArgs, mismatchedConfigs},
 		{"files", singleNodeArgs, corruptFiles},
-		{"state machine", crashedNodeArgs, corruptRecords},
 		{"environment", memberArgs, environmentConflicts},
 	} {
 		t.Run(suite.name, func(t *testing.T) {
@@ -247,9 +246,7 @@ func TestOpen_SingleNodeWithMissingStores(t *testing.T) {
 	c, err := member.Open(context.Background(), cfg)
 	require.NoError(t, err)
 	require.NoError(t, c.Close())
-	for _, name := range []string{"raft", "machines"} {
-		require.NoError(t, os.RemoveAll(filepath.Join(dir, name)))
-	}
+	require.NoError(t, os.RemoveAll(filepath.Join(dir, "raft")))
 	_, err = member.Open(context.Background(), cfg)
 	require.ErrorIs(t, err, member.ErrDirectoryCorrupt)
 	require.ErrorContains(t, err, dir)

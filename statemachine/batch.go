@@ -357,7 +357,7 @@ const (
 )
 
 var (
-	// ErrMalformed indicates an invalid batch or record.
+	// ErrMalformed indicates an invalid batch or snapshot.
 	ErrMalformed = errors.New("statemachine: malformed")
 	// ErrUnsupportedVersion indicates data or a group that requires a newer binary.
 	ErrUnsupportedVersion = errors.New("statemachine: unsupported version")

@@ -10,7 +10,7 @@ import (
 )
 
 // fill returns a machine in which session 1 holds the given number of single-key
-// leases, with no pending changes.
+// leases.
 func fill(t testing.TB, leases int) *Machine {
 	const each = 1000
 	g := newGroup(t)
@@ -20,7 +20,6 @@ func fill(t testing.TB, leases int) *Machine {
 			commands = append(commands, acquire(Seq(i), fmt.Sprintf("customer/%08d/billing", i)))
 		}
 		g.send(1, commands...)
-		g.m.TakeChanges()
 	}
 	return g.m
 }
@@ -63,7 +62,6 @@ func BenchmarkHeap(b *testing.B) {
 			before := int(testutil.HeapBytes())
 			for seq := Seq(2); seq < waiters+2; seq++ {
 				g.send(2, waitFor(seq, "key"))
-				g.m.TakeChanges()
 			}
 			b.ReportMetric(float64(int(testutil.HeapBytes())-before)/waiters, "B/waiter")
 			runtime.KeepAlive(g)
@@ -111,9 +109,7 @@ func benchmarkApply(b *testing.B, g *group) {
 			acquires[i], releases[i] = acquire(seq, names[i]), Release{Seq: seq}
 		}
 		g.send(1, acquires...)
-		g.m.TakeChanges()
 		g.send(1, releases...)
-		g.m.TakeChanges()
 	}
 	cpu.stop()
 	cpu.report(b, leases)
@@ -156,17 +152,28 @@ func BenchmarkBatch(b *testing.B) {
 	})
 }
 
+// BenchmarkSnapshot measures how long a snapshot keeps a replica from applying entries.
+func BenchmarkSnapshot(b *testing.B) {
+	forEachSize(b, func(b *testing.B, leases int) {
+		m := fill(b, leases)
+		b.ReportAllocs()
+		for b.Loop() {
+			m.Snapshot()
+		}
+	})
+}
+
 // BenchmarkLoad measures the restore of a machine at startup.
 func BenchmarkLoad(b *testing.B) {
 	forEachSize(b, func(b *testing.B, leases int) {
-		records := sequence(recordsOf(fill(b, leases)))
+		snapshot := fill(b, leases).Snapshot()
 		var cpu cpuTimer
 		b.ReportAllocs()
 		b.ResetTimer()
 		for range b.N {
 			runtime.GC() // collect the previous machine
 			cpu.start()
-			m, err := Load(testBootstrap, records)
+			m, err := Load(testBootstrap, snapshot)
 			cpu.stop()
 			if err != nil {
 				b.Fatal(err)
@@ -190,8 +197,8 @@ func BenchmarkExpire(b *testing.B) {
 			runtime.GC()
 			b.StartTimer()
 			cpu.start()
-			for len(g.control(g.expire(1, time.Hour))) > 0 {
-				g.m.TakeChanges()
+			for more := true; more; {
+				more = len(g.control(g.expire(1, time.Hour))) > 0
 			}
 			cpu.stop()
 			if n := g.m.Stats().Leases; n != 0 {

@@ -8,7 +8,7 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// recordKind is the first byte of a record key. The values are stored on disk. Do
+// recordKind is the first byte of a record. The values are stored on disk. Do
 // not renumber them.
 type recordKind uint8
 
@@ -22,40 +22,31 @@ const (
 	recordEvicted recordKind = 7
 )
 
-// recordFormat is the first byte of a record value.
-const recordFormat = 1
+// recordLengthBytes is the size of the length that precedes each record.
+const recordLengthBytes = 4
 
-// Record encoding. Each session and request has its own record, so the cost of a
-// write does not depend on queue length. Keys consist of the kind and big-endian
-// 8-byte numbers:
+// Snapshot encoding. A snapshot is a sequence of records, each preceded by its big-endian length. A
+// length of zero ends it. The meta record comes first, and a session precedes its requests.
 //
-//	meta     0x01
-//	session  0x02, session
-//	lease    0x03, session, seq
-//	waiter   0x04, session, seq
-//	catalog  0x05
-//	delay    0x06, session, ticket
-//	evicted  0x07
-//
-// Values start with the format byte. The other fields are encoded as in a batch:
+// A record starts with its kind. The other fields are encoded as in a batch:
 //
 //	meta     version, group, applied index, epoch, counter
-//	session  owner (bin 16), process, max sessions, max bytes, last batch,
+//	session  ID, owner (bin 16), process, max sessions, max bytes, last batch,
 //	         last used, closed (bool), evicted (bool), wall time (int),
 //	         last nonce (as in a batch; omitted if zero), [count, revoked requests]
 //	lease    token, last batch, request
 //	waiter   request
 //	catalog  version, data (bin)
-//	delay    seq, process, lease
+//	delay    process, lease
 //	evicted  version, count, names (bin)
-//	request  TTL (int), max hold (int), ticket, since (int), request ID (bin),
+//	request  session, seq, TTL (int), max hold (int), ticket, since (int), request ID (bin),
 //	         metadata (bin), trace (bin), count, claims, [extension]
 //
 // The extension is omitted if it is zero. It consists of options, contended (bool),
 // cache state, revoked (bool) and, if revoked, a revocation. A session's revoked requests
 // are omitted if there are none. Each consists of a seq and a revocation.
 //
-// The format and version must stay first in the meta record, so that any binary
+// The version must stay first in the meta record, so that any binary
 // can detect state written by a newer one.
 
 // metaValue is the content of the meta record.
@@ -64,14 +55,14 @@ type metaValue struct {
 	group GroupID
 }
 
-func (rw *recordWriter) meta(m metaValue) Record {
-	w := rw.begin(recordMeta, LeaseID{})
+func (rw *recordWriter) meta(m metaValue) {
+	w := rw.begin(recordMeta)
 	w.uint(uint64(m.Version))
 	w.uint(uint64(m.group))
 	w.uint(uint64(m.Applied))
 	w.uint(m.Epoch)
 	w.uint(m.Counter)
-	return rw.end()
+	rw.end()
 }
 
 // meta reads the meta record. It fails if the machine version exceeds maxVersion.
@@ -94,18 +85,19 @@ func (r *reader) meta(maxVersion Version) metaValue {
 	}
 }
 
-func (rw *recordWriter) catalog(c SetCatalog) Record {
-	rw.begin(recordCatalog, LeaseID{}).body(c)
-	return rw.end()
+func (rw *recordWriter) catalog(c SetCatalog) {
+	rw.begin(recordCatalog).body(c)
+	rw.end()
 }
 
-func (rw *recordWriter) evicted(c SetEvicted) Record {
-	rw.begin(recordEvicted, LeaseID{}).body(c)
-	return rw.end()
+func (rw *recordWriter) evicted(c SetEvicted) {
+	rw.begin(recordEvicted).body(c)
+	rw.end()
 }
 
-func (rw *recordWriter) session(s Session) Record {
-	w := rw.begin(recordSession, LeaseID{Session: s.ID})
+func (rw *recordWriter) session(s Session) {
+	w := rw.begin(recordSession)
+	w.uint(uint64(s.ID))
 	w.owner(s.Owner)
 	w.process(s.Process)
 	w.uint(s.MaxSessions)
@@ -125,12 +117,12 @@ func (rw *recordWriter) session(s Session) Record {
 			w.revocation(r.Revocation)
 		}
 	}
-	return rw.end()
+	rw.end()
 }
 
-func (r *reader) session(id SessionID) Session {
+func (r *reader) session() Session {
 	s := Session{
-		ID:          id,
+		ID:          SessionID(r.uint("session")),
 		Owner:       r.owner(),
 		Process:     r.process(),
 		MaxSessions: r.uint("max sessions"),
@@ -165,50 +157,35 @@ func (w *writer) lease(l Lease) {
 	w.request(l)
 }
 
-func (r *reader) lease(id LeaseID) Lease {
+func (r *reader) lease() Lease {
 	tok := token.Token(r.uint("token"))
 	last := BatchNumber(r.uint("last batch"))
-	l := r.request(id)
+	l := r.request()
 	l.Token = tok
 	l.LastBatch = last
 	return l
 }
 
-// deletion returns a record that deletes a session or request.
-func (rw *recordWriter) deletion(kind recordKind, id LeaseID) Record {
-	rw.begin(kind, id)
-	return Record{Key: rw.end().Key}
-}
-
-// request returns the record of a lease, waiter or delay.
-func (rw *recordWriter) request(r *request) Record {
+// request writes the record of a lease, waiter or delay.
+func (rw *recordWriter) request(r *request) {
 	rw.claims = r.appendClaims(rw.claims[:0])
-	w := rw.begin(r.kind(), r.recordID(r.kind()))
 	l := r.leaseWithClaims(rw.claims)
 	switch r.phase {
 	case waiting:
-		w.request(l)
+		rw.begin(recordWaiter).request(l)
 	case held:
-		w.lease(l)
+		rw.begin(recordLease).lease(l)
 	default:
-		w.uint(uint64(r.seq))
+		w := rw.begin(recordDelay)
 		w.process(r.bucket.session.Process)
 		w.lease(l)
 	}
-	return rw.end()
-}
-
-// recordID returns the numbers in the key of r's record. A delay uses its ticket instead of
-// its seq. It no longer belongs to its session, so a faulty session can use the seq again,
-// and a second delay would then overwrite the record of the first.
-func (r *request) recordID(kind recordKind) LeaseID {
-	if kind == recordDelay {
-		return LeaseID{r.bucket.session.ID, Seq(r.ticket)}
-	}
-	return r.id()
+	rw.end()
 }
 
 func (w *writer) request(r Lease) {
+	w.uint(uint64(r.ID.Session))
+	w.uint(uint64(r.ID.Seq))
 	w.int(int64(r.TTL))
 	w.int(int64(r.MaxHold))
 	w.uint(r.Ticket)
@@ -231,9 +208,9 @@ func (w *writer) request(r Lease) {
 func (l Lease) extended() bool { return !l.isZero() || l.Contended || l.Revoked != nil }
 
 // request reads the fields common to leases and waiters.
-func (r *reader) request(id LeaseID) Lease {
+func (r *reader) request() Lease {
 	l := Lease{
-		ID:        id,
+		ID:        LeaseID{Session: SessionID(r.uint("session")), Seq: Seq(r.uint("seq"))},
 		TTL:       time.Duration(r.int("TTL")),
 		MaxHold:   time.Duration(r.int("max hold")),
 		Ticket:    r.uint("ticket"),
@@ -288,55 +265,68 @@ func (d *recordDecoder) close() { d.r.close() }
 
 // decode decodes one record with the same strictness as DecodeBatch. The claims
 // in the result are valid until the next call.
-func (d *recordDecoder) decode(key, value []byte) (rec record, err error) {
+func (d *recordDecoder) decode(encoded []byte) (rec record, err error) {
 	defer func() {
 		if cause := recover(); cause != nil {
 			rec, err = record{}, fmt.Errorf("%w: decoder panicked: %v", ErrMalformed, cause)
 		}
 	}()
-	kind, id, err := splitKey(key)
-	if err != nil {
-		return record{}, err
-	}
-	rec.kind = kind
 	r := d.r
-	r.reset(value)
-	if r.format("record format", recordFormat) {
-		switch kind {
-		case recordMeta:
-			rec.meta = r.meta(d.maxVersion)
-		case recordCatalog:
-			rec.catalog = r.catalog()
-		case recordEvicted:
-			rec.evicted = r.evicted()
-		case recordSession:
-			rec.session = r.session(id.Session)
-		case recordLease:
-			rec.lease = r.lease(id)
-		case recordDelay:
-			seq := Seq(r.uint("seq"))
-			rec.session = Session{ID: id.Session, Process: r.process()}
-			rec.lease = r.lease(LeaseID{id.Session, seq})
-			if rec.lease.Ticket != uint64(id.Seq) {
-				r.fail("ticket %d does not match the key", rec.lease.Ticket)
-			}
-		default: // recordWaiter; splitKey rejects other kinds
-			rec.lease = r.request(id)
-		}
+	r.reset(encoded)
+	rec.kind = recordKind(r.byte("kind"))
+	switch rec.kind {
+	case recordMeta:
+		rec.meta = r.meta(d.maxVersion)
+	case recordCatalog:
+		rec.catalog = r.catalog()
+	case recordEvicted:
+		rec.evicted = r.evicted()
+	case recordSession:
+		rec.session = r.session()
+	case recordLease:
+		rec.lease = r.lease()
+	case recordDelay:
+		rec.session.Process = r.process()
+		rec.lease = r.lease()
+		rec.session.ID = rec.lease.ID.Session
+	case recordWaiter:
+		rec.lease = r.request()
+	default:
+		r.fail("unknown kind %d", rec.kind)
 	}
-	r.end("value")
+	r.end("record")
 	if r.err != nil {
 		return record{}, r.err
 	}
 	return rec, nil
 }
 
-// recordWriter encodes records into a shared buffer to save allocations. Encoding
-// cannot fail, because the machine holds only validated data.
+// forEachRecord calls fn for each encoded record of a snapshot, until it returns an error.
+func forEachRecord(snapshot []byte, fn func(encoded []byte) error) error {
+	rest := snapshot
+	for i := 0; len(rest) >= recordLengthBytes; i++ {
+		length := uint64(binary.BigEndian.Uint32(rest))
+		rest = rest[recordLengthBytes:]
+		if length == 0 && len(rest) == 0 {
+			return nil
+		}
+		if length > uint64(len(rest)) {
+			break
+		}
+		if err := fn(rest[:length]); err != nil {
+			return fmt.Errorf("record %d: %w", i, err)
+		}
+		rest = rest[length:]
+	}
+	return fmt.Errorf("%w: snapshot is truncated", ErrMalformed)
+}
+
+// recordWriter encodes a snapshot. Encoding cannot fail, because the machine holds only validated
+// data.
 type recordWriter struct {
-	w           *writer
-	start, body int     // buffer offsets of the current key and value
-	claims      []Claim // scratch space
+	w      *writer
+	start  int     // buffer offset of the current record's length
+	claims []Claim // scratch space
 }
 
 // newRecordWriter returns a writer with the given initial capacity.
@@ -344,60 +334,26 @@ func newRecordWriter(bytes int) *recordWriter {
 	return &recordWriter{w: newWriter(make([]byte, 0, bytes))}
 }
 
-// close returns the msgpack encoder to its pool. The records remain valid.
-func (rw *recordWriter) close() { _, _ = rw.w.finish() }
-
-// begin writes a record's key and format byte, and returns the writer for the
-// rest of the value.
-func (rw *recordWriter) begin(kind recordKind, id LeaseID) *writer {
+// begin starts a record, and returns the writer for its fields.
+func (rw *recordWriter) begin(kind recordKind) *writer {
 	w := rw.w
-	buf := append(w.buf, byte(kind))
-	if kind != recordMeta && kind != recordCatalog && kind != recordEvicted {
-		buf = binary.BigEndian.AppendUint64(buf, uint64(id.Session))
-	}
-	if kind == recordLease || kind == recordWaiter || kind == recordDelay {
-		buf = binary.BigEndian.AppendUint64(buf, uint64(id.Seq))
-	}
 	rw.start = len(w.buf)
-	rw.body = len(buf)
-	w.buf = append(buf, recordFormat)
+	w.buf = binary.BigEndian.AppendUint32(w.buf, 0) // set by end
+	w.buf = append(w.buf, byte(kind))
 	return w
 }
 
-// end returns the record started by begin.
-func (rw *recordWriter) end() Record {
-	buf := rw.w.buf
-	r := Record{Key: buf[rw.start:rw.body:rw.body], Value: buf[rw.body:len(buf):len(buf)]}
-	if rw.w.err != nil {
-		panicf("record %x: %w", r.Key, rw.w.err)
-	}
-	return r
+// end completes the record that begin has started.
+func (rw *recordWriter) end() {
+	written := rw.w.buf[rw.start:]
+	binary.BigEndian.PutUint32(written, uint32(len(written)-recordLengthBytes))
 }
 
-// splitKey parses a record key.
-func splitKey(key []byte) (kind recordKind, id LeaseID, err error) {
-	if len(key) == 0 {
-		return 0, LeaseID{}, fmt.Errorf("%w: empty key", ErrMalformed)
+// finish returns the snapshot. The writer must not be used afterwards.
+func (rw *recordWriter) finish() []byte {
+	records, err := rw.w.finish()
+	if err != nil {
+		panicf("encode snapshot: %w", err)
 	}
-	kind = recordKind(key[0])
-	numbers := 0
-	switch kind {
-	case recordMeta, recordCatalog, recordEvicted:
-	case recordSession:
-		numbers = 1
-	case recordLease, recordWaiter, recordDelay:
-		numbers = 2
-	default:
-		return 0, LeaseID{}, fmt.Errorf("%w: unknown kind %d", ErrMalformed, kind)
-	}
-	if rest := len(key) - 1; rest != numbers*8 {
-		return 0, LeaseID{}, fmt.Errorf("%w: %d bytes after the kind, expected %d", ErrMalformed, rest, numbers*8)
-	}
-	if numbers > 0 {
-		id.Session = SessionID(binary.BigEndian.Uint64(key[1:]))
-	}
-	if numbers > 1 {
-		id.Seq = Seq(binary.BigEndian.Uint64(key[9:]))
-	}
-	return kind, id, nil
+	return binary.BigEndian.AppendUint32(records, 0)
 }

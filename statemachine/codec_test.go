@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"bytes"
 	"encoding/hex"
-	"fmt"
 	"math"
 	"os"
 	"path/filepath"
@@ -283,19 +282,15 @@ func TestGolden_Batches(t *testing.T) {
 	}
 }
 
-func TestGolden_Records(t *testing.T) {
+func TestGolden_Snapshot(t *testing.T) {
 	m := sampleMachine(t)
-	var records strings.Builder
-	for key, value := range m.Records() {
-		fmt.Fprintf(&records, "%x %x\n", key, value)
-	}
-	requireGolden(t, "image.hex", records.String())
-	requireGolden(t, "image.txt", dump(t, m))
+	requireGolden(t, "snapshot.hex", hex.Dump(m.Snapshot()))
+	requireGolden(t, "snapshot.txt", dump(t, m))
 
-	loaded, err := Load(Bootstrap{Group: 7}, readRecords(t, golden("image.hex")))
+	loaded, err := Load(Bootstrap{Group: 7}, m.Snapshot())
 	require.NoError(t, err)
 	require.Equal(t, dump(t, m), dump(t, loaded))
-	require.Equal(t, recordMap(m), recordMap(loaded))
+	require.Equal(t, m.Snapshot(), loaded.Snapshot())
 }
 
 // sampleMachine returns a machine that uses every record kind and field.
@@ -347,22 +342,6 @@ func readDump(t *testing.T, path string) []byte {
 		data = append(data, b...)
 	}
 	return data
-}
-
-// readRecords reads a file with one hexadecimal "key value" record per line.
-func readRecords(t *testing.T, path string) func(func(key, value []byte) bool) {
-	return func(yield func(key, value []byte) bool) {
-		for _, line := range lines(t, path) {
-			key, value, _ := strings.Cut(line, " ")
-			k, err := hex.DecodeString(key)
-			require.NoError(t, err)
-			v, err := hex.DecodeString(value)
-			require.NoError(t, err)
-			if !yield(k, v) {
-				return
-			}
-		}
-	}
 }
 
 func lines(t *testing.T, path string) []string {

@@ -55,7 +55,6 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 			return
 		}
 		m.waiters++
-		m.changes.request(r)
 		m.emit(m.queuedEvent(r, m.holders(c.Claims)))
 		m.notifyKeys(r)
 	}
@@ -309,9 +308,6 @@ func (m *Machine) remove(r *request) {
 	}
 	r.phase = ended
 	m.changed(r)
-	// Deleting the stored record needs only the ID, so free the rest.
-	r.extra = nil
-	r.inline[0] = queueEntry{}
 }
 
 // cancel ends a request whose caller has given up and never received the lease.

@@ -4,8 +4,7 @@
 //
 // Each log entry is a [Batch] of commands from a session or from a member.
 // [Machine.Apply] applies a batch and returns events that describe the result.
-// [Machine.TakeChanges] returns the records to persist, and [Load] restores a
-// machine from them.
+// [Machine.Snapshot] encodes the state, and [Load] restores a machine from it.
 //
 // The package has no clock, I/O, goroutines or randomness. The leader measures
 // TTLs and proposes an [Expire] command when one elapses. Routing keys to groups
@@ -13,7 +12,7 @@
 //
 // The Go API of this package has no compatibility promise and can change in any release.
 // It is exported for tools and for study; applications should use package coordinator.
-// The encodings of batches and records change only with the machine [Version].
+// The encodings of batches and snapshots change only with the machine [Version].
 //
 // # Sessions
 //
@@ -102,8 +101,8 @@
 //
 // # Invariants
 //
-// The following hold between batches. [Machine.Check] verifies 1 to 11, and the
-// "invariants" build tag runs it after every batch. Tests verify 12 and 13.
+// The following hold between batches. [Machine.Check] verifies 1 to 10, and the
+// "invariants" build tag runs it after every batch. Tests verify 11 and 12.
 //
 //  1. The holders of a key are compatible, and a lease holds all of its keys.
 //  2. Each queue is in ticket order, with the holders first.
@@ -119,9 +118,7 @@
 //  9. Tickets are unique and do not exceed the last one issued. Requests with the
 //     same session and TTL are linked in ticket order.
 //  10. Every request is within the limits of an Acquire command.
-//  11. Every difference from the stored records is tracked as a change.
-//  12. Equal logs produce equal events, dumps and records.
-//  13. Loading the records at any index and applying the rest of the log gives
-//     the same state as applying the whole log. The accumulated output of
-//     TakeChanges equals Records.
+//  11. Equal logs produce equal events, dumps and snapshots.
+//  12. Loading the snapshot of any index and applying the rest of the log gives
+//     the same state as applying the whole log.
 package statemachine

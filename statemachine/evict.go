@@ -75,7 +75,6 @@ func (m *Machine) setEvicted(c SetEvicted) {
 	}
 	if c.Version > m.evicted.Version {
 		m.evicted = SetEvicted{c.Version, slices.Clone(c.Names)}
-		m.changes.evicted = true
 		m.evictSessions()
 	}
 	m.endEvictedDelays()
@@ -93,7 +92,6 @@ func (m *Machine) evictSessions() {
 			}
 			hadRequests = hadRequests || !s.empty()
 			s.Evicted = true
-			m.changes.sessions[s.ID] = s
 			m.emit(Evicted{s.ID})
 			m.deleteIfDone(s)
 		}

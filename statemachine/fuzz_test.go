@@ -45,25 +45,25 @@ func FuzzDecodeBatch(f *testing.F) {
 // FuzzDecodeRecord checks that the decoder never panics and that an accepted
 // record re-encodes to the same bytes.
 func FuzzDecodeRecord(f *testing.F) {
-	for key, value := range sampleMachine(f).Records() {
-		f.Add(key, value)
+	for _, encoded := range recordsOf(sampleMachine(f).Snapshot()) {
+		f.Add(encoded)
 	}
-	f.Fuzz(func(t *testing.T, key, value []byte) {
+	f.Fuzz(func(t *testing.T, encoded []byte) {
 		d := newRecordDecoder(CurrentVersion)
 		defer d.close()
-		rec, err := d.decode(key, value)
+		rec, err := d.decode(encoded)
 		if err != nil {
 			require.NotContains(t, err.Error(), "panicked")
 			return
 		}
-		var again Record
+		var again []byte
 		switch rec.kind {
 		case recordMeta:
 			again = metaRecord(rec.meta)
 		case recordEvicted:
-			again = newRecordWriter(0).evicted(rec.evicted)
+			again = encodeRecord((*recordWriter).evicted, rec.evicted)
 		case recordCatalog:
-			again = newRecordWriter(0).catalog(rec.catalog)
+			again = encodeRecord((*recordWriter).catalog, rec.catalog)
 		case recordSession:
 			again = sessionRecord(rec.session)
 		case recordLease:
@@ -73,7 +73,7 @@ func FuzzDecodeRecord(f *testing.F) {
 		case recordDelay:
 			again = requestRecord(delayed, rec.lease, rec.session.Process)
 		}
-		require.Equal(t, Record{Key: key, Value: value}, again)
+		require.Equal(t, encoded, again)
 	})
 }
 
@@ -93,19 +93,15 @@ func FuzzCommands(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		m := New(testBootstrap)
 		ref := newModel()
-		stored := make(map[string]string)
-		applyChanges(stored, m.TakeChanges())
 		var log []Batch
 		for index := Index(1); len(data) >= 4 && index < 300; index++ {
 			b := fuzzBatch(data[:4], m, log)
 			data, log = data[4:], append(log, b)
 			require.Equal(t, ref.apply(index, b), m.Apply(index, b))
 			require.NoError(t, m.Check())
-			applyChanges(stored, m.TakeChanges())
 		}
 		require.Equal(t, ref.dump(), dump(t, m))
-		require.Equal(t, recordMap(m), stored)
-		loaded, err := Load(testBootstrap, m.Records())
+		loaded, err := Load(testBootstrap, m.Snapshot())
 		require.NoError(t, err)
 		require.Equal(t, dump(t, m), dump(t, loaded))
 	})

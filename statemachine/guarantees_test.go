@@ -321,13 +321,12 @@ func TestMachine_AtMostOnce(t *testing.T) {
 }
 
 // withoutIndex returns the records of m with the applied index zeroed.
-func withoutIndex(m *Machine) map[string]string {
-	stored := recordMap(m)
+func withoutIndex(m *Machine) [][]byte {
+	records := recordsOf(m.Snapshot())
 	meta := m.Meta()
 	meta.Applied = 0
-	rec := metaRecord(metaValue{meta, m.group})
-	stored[string(rec.Key)] = string(rec.Value)
-	return stored
+	records[0] = metaRecord(metaValue{meta, m.group})
+	return records
 }
 
 // G11: queue length is bounded.
@@ -358,7 +357,7 @@ func TestMachine_MaxExpiriesPerEntry(t *testing.T) {
 	g.send(1, commands...)
 	g.send(2, waitFor(1, manyKeys(1)...))
 	t.Run("expire", func(t *testing.T) {
-		m, err := Load(testBootstrap, g.m.Records())
+		m, err := Load(testBootstrap, g.m.Snapshot())
 		require.NoError(t, err)
 		expire := g.expire(1, time.Hour)
 		next := Seq(1)

@@ -75,9 +75,9 @@ func (g *group) expire(id SessionID, ttl time.Duration) Expire {
 	return Expire{Session: id, LastBatch: s.LastBatch, TTL: ttl}
 }
 
-// restart reloads the machine from its records.
+// restart reloads the machine from its snapshot.
 func (g *group) restart() {
-	m, err := Load(testBootstrap, g.m.Records())
+	m, err := Load(testBootstrap, g.m.Snapshot())
 	require.NoError(g.t, err)
 	g.m = m
 }
@@ -122,49 +122,35 @@ func only[E Event](events []Event) []E {
 	return picked
 }
 
-// applyChanges writes changed records to a map that acts as the store.
-func applyChanges(stored map[string]string, changes []Record) {
-	for _, rec := range changes {
-		if rec.Value == nil {
-			delete(stored, string(rec.Key))
-		} else {
-			stored[string(rec.Key)] = string(rec.Value)
-		}
-	}
-}
-
-// recordMap returns all records of m, indexed by key.
-func recordMap(m *Machine) map[string]string {
-	stored := make(map[string]string)
-	applyChanges(stored, recordsOf(m))
-	return stored
-}
-
 func dump(t testing.TB, m *Machine) string {
 	var text strings.Builder
 	require.NoError(t, m.Dump(&text))
 	return text.String()
 }
 
-func metaRecord(v metaValue) Record  { return newRecordWriter(0).meta(v) }
-func sessionRecord(s Session) Record { return newRecordWriter(0).session(s) }
-func leaseRecord(l Lease) Record     { return requestRecord(held, l, Process{}) }
-func waiterRecord(l Lease) Record    { return requestRecord(waiting, l, Process{}) }
+// encodeRecord returns the record that a method of recordWriter writes for v.
+func encodeRecord[T any](write func(*recordWriter, T), v T) []byte {
+	rw := newRecordWriter(0)
+	write(rw, v)
+	return recordsOf(rw.finish())[0]
+}
+
+func metaRecord(v metaValue) []byte  { return encodeRecord((*recordWriter).meta, v) }
+func sessionRecord(s Session) []byte { return encodeRecord((*recordWriter).session, s) }
+func leaseRecord(l Lease) []byte     { return requestRecord(held, l, Process{}) }
+func waiterRecord(l Lease) []byte    { return requestRecord(waiting, l, Process{}) }
 
 // requestRecord encodes l, which need not be valid. Only a delay stores p.
-func requestRecord(ph phase, l Lease, p Process) Record {
+func requestRecord(ph phase, l Lease, p Process) []byte {
 	r := newRequest(l.Claims, requestOptions{l.MaxHold, l.RequestID, l.Metadata, l.Trace}, l.Options)
 	r.bucket = detachedBucket(Session{ID: l.ID.Session, Process: p}, l.TTL)
 	r.phase, r.seq, r.token, r.lastBatch, r.ticket, r.since = ph, l.ID.Seq, l.Token, l.LastBatch, l.Ticket, l.Since
 	r.contended, r.mutableExt().revoked = l.Contended, l.Revoked
+	r.mutableExt().cache = l.Cache
 	if len(l.Claims) == 0 {
 		r.extra.claims = []queueEntry{}
 	}
-	return newRecordWriter(0).request(r)
-}
-
-func requestKey(kind recordKind, id LeaseID) []byte {
-	return newRecordWriter(0).deletion(kind, id).Key
+	return encodeRecord((*recordWriter).request, r)
 }
 
 // eventText returns the events as text, one line each.

@@ -7,7 +7,7 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// Check verifies invariants 1 to 11 of the package documentation and returns an
+// Check verifies invariants 1 to 10 of the package documentation and returns an
 // error for the first violation. It takes O(n log n) time in the size of the
 // state.
 func (m *Machine) Check() error { return m.check(false) }
@@ -16,7 +16,7 @@ func (m *Machine) Check() error { return m.check(false) }
 // expensive and cannot fail for maps that it has just built.
 func (m *Machine) check(fresh bool) error {
 	c := checker{m: m, fresh: fresh, lengths: make(map[int]int)}
-	for _, check := range []func() error{c.delays, c.sessions, c.tickets, c.keys, c.counts, c.accounts, c.tracking} {
+	for _, check := range []func() error{c.delays, c.sessions, c.tickets, c.keys, c.counts, c.accounts} {
 		if err := check(); err != nil {
 			return err
 		}
@@ -90,8 +90,6 @@ func (c *checker) sessions() error {
 			return violated(6, "session %d has an evicted name, but accepts batches", s.ID)
 		case s.empty() == (m.active[s.ID] == s):
 			return violated(8, "session %d is indexed incorrectly", s.ID)
-		case !s.stored && m.changes.sessions[s.ID] != s:
-			return violated(11, "session %d has an untracked change", s.ID)
 		}
 		lastUsed[s.LastUsed] = true
 		if err := c.session(s); err != nil {
@@ -420,26 +418,6 @@ func (c *checker) counts() error {
 	}
 	if len(m.ready) != 0 {
 		return violated(3, "%d ready requests were not granted", len(m.ready))
-	}
-	return nil
-}
-
-// tracking checks that every unsaved change is tracked.
-func (c *checker) tracking() error {
-	for _, r := range c.requests {
-		if r.stored != r.kind() && r.change == 0 {
-			return violated(11, "request %v has an untracked change", r.id())
-		}
-	}
-	extraKeys := 0
-	for i, r := range c.m.changes.requests {
-		extraKeys += len(r.claims()) - 1
-		if int(r.change) != i+1 || r.phase == ended && r.stored == 0 {
-			return violated(11, "request %v has an invalid change entry", r.id())
-		}
-	}
-	if extraKeys != c.m.changes.extraKeys {
-		return violated(8, "changed requests have %d extra keys, counted %d", c.m.changes.extraKeys, extraKeys)
 	}
 	return nil
 }

@@ -41,7 +41,6 @@ func TestCheck_DetectsCorruption(t *testing.T) {
 		"account retained":        {"invariant 5", func(m *Machine, _, _, _ *request) { m.openAccount(Process{Client: "gone"}) }},
 		"account leases":          {"invariant 8", func(m *Machine, _, _, _ *request) { m.sessions[1].account.leases++ }},
 		"account order":           {"invariant 8", func(m *Machine, _, _, _ *request) { m.pools[roleMember].byUsed[ResourceBytes].Swap(0, 1) }},
-		"untracked session":       {"invariant 11", func(m *Machine, _, _, _ *request) { delete(m.changes.sessions, 7) }},
 		"future batch":            {"invariant 6", func(m *Machine, lease, _, _ *request) { lease.lastBatch += 9 }},
 		"unissued token":          {"invariant 7", func(m *Machine, lease, _, _ *request) { lease.token += 9 }},
 		"waiter with token":       {"invariant 7", func(m *Machine, lease, first, _ *request) { first.token = lease.token }},
@@ -59,8 +58,6 @@ func TestCheck_DetectsCorruption(t *testing.T) {
 		"duplicate ticket":        {"invariant 9", func(m *Machine, lease, first, _ *request) { first.ticket = lease.ticket }},
 		"negative TTL":            {"invariant 10", func(m *Machine, lease, _, _ *request) { lease.bucket.ttl = -1 * time.Second }},
 		"unknown mode":            {"invariant 10", func(m *Machine, lease, _, _ *request) { lease.claims()[0].mode = 7 }},
-		"untracked change":        {"invariant 11", func(m *Machine, _, first, _ *request) { m.changes.drop(first) }},
-		"wrong change index":      {"invariant 11", func(m *Machine, lease, first, _ *request) { lease.change, first.change = first.change, lease.change }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			g := newGroup(t)
@@ -93,5 +90,4 @@ func queueOnFreeKey(m *Machine, like *request) {
 	m.enqueue(&r.claims()[0])
 	m.ready = nil
 	m.waiters++
-	m.changes.request(r)
 }

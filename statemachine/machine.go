@@ -12,7 +12,7 @@ import (
 // Machine holds the sessions, leases and waiters of one group in memory. Its
 // methods never block.
 //
-// Apply, Skip and TakeChanges require exclusive access. The other methods are
+// Apply and Skip require exclusive access. The other methods are
 // read-only and may run concurrently with each other.
 type Machine struct {
 	group   GroupID
@@ -42,7 +42,6 @@ type Machine struct {
 	deferred    keyIndex                   // see DeferredKeys
 	totalWork   uint64                     // see Work
 
-	changes  changes
 	onChange func(key string)
 
 	// ready is empty between commands, and events is empty between batches.
@@ -52,8 +51,7 @@ type Machine struct {
 	work   entryWork
 }
 
-// New returns the initial state of a group, which has no sessions. The first call
-// to TakeChanges returns all of this state.
+// New returns the initial state of a group, which has no sessions.
 func New(g Bootstrap) *Machine {
 	return &Machine{
 		group:        g.Group,
@@ -68,7 +66,6 @@ func New(g Bootstrap) *Machine {
 		index:        newKeyIndex(nil),
 		uncontended:  newUncontendedIndex(),
 		deferred:     newKeyIndex(nil),
-		changes:      changes{meta: true, sessions: map[SessionID]*session{}},
 	}
 }
 
@@ -128,9 +125,8 @@ const AllKeys = ""
 // occasionally when it does not. The key may be [AllKeys]. fn must not use the machine.
 func (m *Machine) OnHoldersChange(fn func(key string)) { m.onChange = fn }
 
-// changed records a change to r, which must still have its claims.
+// changed reports a change to r to the function of OnHoldersChange.
 func (m *Machine) changed(r *request) {
-	m.changes.request(r)
 	if m.onChange != nil && r.token != 0 {
 		for _, e := range r.claims() {
 			m.onChange(e.name)
@@ -146,7 +142,6 @@ func (m *Machine) advance(index Index) {
 		panic(fmt.Errorf("%w: the group has machine version %d, this binary supports %d", ErrUnsupportedVersion, m.meta.Version, m.maxVersion))
 	}
 	m.meta.Applied = index
-	m.changes.meta = true
 }
 
 func (m *Machine) applySessionBatch(b *Batch) {
@@ -168,7 +163,6 @@ func (m *Machine) applySessionBatch(b *Batch) {
 	if s.empty() {
 		s.account.updateIdle(s)
 	}
-	m.changes.sessions[s.ID] = s
 	m.emit(Applied{Session: s.ID, Number: b.Number, Nonce: s.LastNonce})
 	for i, c := range b.Commands {
 		if m.work.commands >= m.maxEntryKeys {
@@ -246,7 +240,6 @@ func (m *Machine) applyControlCommand(c Command, info commandInfo) {
 	case SetCatalog:
 		if c.Version > m.catalog.Version && len(c.Data) <= MaxCatalogBytes {
 			m.catalog = c
-			m.changes.catalog = true
 		}
 	case Upgrade:
 		m.meta.Version = max(m.meta.Version, c.Version)

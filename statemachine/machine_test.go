@@ -32,7 +32,7 @@ func TestApply_PanicsWithoutChangingState(t *testing.T) {
 			require.True(t, ok)
 			require.ErrorIs(t, err, ErrUnsupportedVersion)
 			require.Equal(t, before, dump(t, g.m))
-			_, err = Load(testBootstrap, g.m.Records())
+			_, err = Load(testBootstrap, g.m.Snapshot())
 			require.ErrorIs(t, err, ErrUnsupportedVersion)
 		}()
 		g.control()

@@ -184,49 +184,6 @@ func (m *Machine) Stats() Stats {
 	return Stats{Sessions: len(m.sessions), Leases: m.leases, Waiters: m.waiters, Delays: m.delays.size(), Keys: m.keys.size(), LongestQueue: m.lengths.longest}
 }
 
-// Records iterates over the entire state as records, in key order. The caller
-// owns each key and value. The machine must not change during the iteration. It
-// takes O(n log n) time for n requests.
-func (m *Machine) Records() iter.Seq2[[]byte, []byte] {
-	return func(yield func(key, value []byte) bool) {
-		// Use a writer per record to avoid buffering the entire state.
-		emit := func(write func(*recordWriter) Record) bool {
-			rw := newRecordWriter(128)
-			defer rw.close()
-			r := write(rw)
-			return yield(r.Key, r.Value)
-		}
-		if !emit(func(rw *recordWriter) Record { return rw.meta(metaValue{m.meta, m.group}) }) {
-			return
-		}
-		for _, s := range sortedSessions(m.sessions) {
-			if !emit(func(rw *recordWriter) Record { return rw.session(s.Session) }) {
-				return
-			}
-		}
-		for _, ph := range []phase{held, waiting} { // lease keys sort before waiter keys
-			for _, s := range sortedSessions(m.active) {
-				for _, r := range s.bySeq() {
-					if r.phase == ph && !emit(func(rw *recordWriter) Record { return rw.request(r) }) {
-						return
-					}
-				}
-			}
-		}
-		if m.catalog.Version > 0 && !emit(func(rw *recordWriter) Record { return rw.catalog(m.catalog) }) {
-			return
-		}
-		for _, r := range m.sortedDelays() {
-			if !emit(func(rw *recordWriter) Record { return rw.request(r) }) {
-				return
-			}
-		}
-		if m.evicted.Version > 0 {
-			emit(func(rw *recordWriter) Record { return rw.evicted(m.evicted) })
-		}
-	}
-}
-
 // sortedSessions returns the sessions sorted by ID.
 func sortedSessions(sessions map[SessionID]*session) []*session {
 	return slices.SortedFunc(maps.Values(sessions), func(a, b *session) int { return cmp.Compare(a.ID, b.ID) })

@@ -95,18 +95,6 @@ func TestQueries(t *testing.T) {
 		require.True(t, ok)
 		require.Equal(t, Session{ID: 3, Owner: owner(3), Process: Process{Node: 3}, MaxSessions: members, LastBatch: 1, LastUsed: 6}, s)
 	})
-	t.Run("Records stops early", func(t *testing.T) {
-		all := len(recordsOf(g.m))
-		for n := 1; n <= all; n++ {
-			seen := 0
-			for range g.m.Records() {
-				if seen++; seen == n {
-					break
-				}
-			}
-			require.Equal(t, n, seen)
-		}
-	})
 }
 
 // ttlsOf returns the distinct TTLs of a session's requests, in increasing order.
@@ -266,7 +254,7 @@ func TestKeys_FollowsChangesAndLoad(t *testing.T) {
 	require.Equal(t, want, slices.Collect(g.m.Keys("")))
 	require.Equal(t, want[1:], slices.Collect(g.m.Keys("b")))
 
-	loaded, err := Load(testBootstrap, sequence(recordsOf(g.m)))
+	loaded, err := Load(testBootstrap, g.m.Snapshot())
 	require.NoError(t, err)
 	g.m = loaded
 	require.Equal(t, want, slices.Collect(g.m.Keys("")))

@@ -69,7 +69,6 @@ func runAgainstModel(t *testing.T, seed int64, seen eventCounts) {
 		m.meta.Counter = token.MaxCounter - 10
 		ref.meta.Counter = m.meta.Counter
 	}
-	stored := make(map[string]string)
 	index := Index(0)
 	for range 300 {
 		index += Index(1 + c.rng.Intn(2))
@@ -107,14 +106,10 @@ func runAgainstModel(t *testing.T, seed int64, seen eventCounts) {
 		for key := range strings.SplitSeq(lockKeys+semaphoreKeys, "") {
 			require.Equal(t, ref.holders(key), holders[key], "%s %d: holders of %q at index %d", replay, seed, key, index)
 		}
-		if c.rng.Intn(4) == 0 {
-			applyChanges(stored, m.TakeChanges())
-			require.Equal(t, recordMap(m), stored, "%s %d: records at index %d", replay, seed, index)
-			if c.rng.Intn(4) == 0 {
-				var err error
-				m, err = Load(testBootstrap, m.Records())
-				require.NoError(t, err, "%s %d: load at index %d", replay, seed, index)
-			}
+		if c.rng.Intn(16) == 0 {
+			var err error
+			m, err = Load(testBootstrap, m.Snapshot())
+			require.NoError(t, err, "%s %d: load at index %d", replay, seed, index)
 		}
 	}
 	seen["upgraded"] += int(m.Meta().Version - CurrentVersion)

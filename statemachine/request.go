@@ -15,7 +15,7 @@ const (
 	waiting phase = iota // queued
 	held                 // granted
 	delayed              // ended, but its claims remain for a minimum hold or lock-delay
-	ended                // retained only until its record is deleted
+	ended                // in no queue
 )
 
 // request is a lease, waiter or delay. There can be millions, so the layout is
@@ -31,9 +31,7 @@ type request struct {
 	ticket     uint64
 	since      int64
 
-	change int32 // index in changes.requests plus one, or 0 if unchanged
-	phase  phase
-	stored recordKind // kind of the stored record, or 0 if none
+	phase phase
 	// eligibleKeys counts this waiter's eligible entries. Once that is all of them, the
 	// current command grants the request or defers the grant.
 	eligibleKeys uint8

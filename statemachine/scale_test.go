@@ -30,8 +30,6 @@ func TestMachine_FreesReleasedKeys(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			g := newGroup(t)
 			g.send(1)
-			stored := make(map[string]string)
-			applyChanges(stored, g.m.TakeChanges())
 			before := int(testutil.HeapBytes())
 			acquired, released := 0, 0
 			commands := make([]Command, 0, 2*batch)
@@ -53,12 +51,10 @@ func TestMachine_FreesReleasedKeys(t *testing.T) {
 					}
 				}
 				g.send(1, commands...)
-				applyChanges(stored, g.m.TakeChanges())
 			}
 			require.Equal(t, Stats{Sessions: members}, g.m.Stats())
 			require.Equal(t, uint64(keys), g.m.Meta().Counter)
-			require.Len(t, stored, 1+members)
-			require.Equal(t, recordMap(g.m), stored)
+			require.Len(t, recordsOf(g.m.Snapshot()), 1+members)
 			require.Less(t, int(testutil.HeapBytes())-before, 1<<20, "retained heap bytes")
 			runtime.KeepAlive(g)
 		})
@@ -71,7 +67,6 @@ func TestMachine_BoundedUnderSessionChurn(t *testing.T) {
 	skipIfCheckingInvariants(t)
 	const maxSessions, warmup = 64, 1000
 	g := newGroup(t)
-	stored := make(map[string]string)
 	before := 0
 	for n := range testutil.ByTier[uint64](20_000, 50_000, 1_000_000) {
 		if n == warmup {
@@ -82,19 +77,14 @@ func TestMachine_BoundedUnderSessionChurn(t *testing.T) {
 			Owner: owner(members + 1 + n), Process: Process{Client: "app", Instance: name}, MaxSessions: maxSessions, MaxBytes: 1000,
 		})
 		require.IsType(t, Granted{}, g.send(id, acquire(1, name))[0])
-		if n%3 == 0 { // other sessions are deleted before they are stored
-			applyChanges(stored, g.m.TakeChanges())
-		}
 		if n%2 == 0 {
 			g.send(id, CloseSession{})
 		} else {
 			g.control(g.expire(id, time.Hour))
 		}
 	}
-	applyChanges(stored, g.m.TakeChanges())
 	require.Less(t, int(testutil.HeapBytes())-before, 128<<10, "retained heap bytes")
 	require.Equal(t, Stats{Sessions: members + maxSessions}, g.m.Stats())
-	require.Equal(t, recordMap(g.m), stored)
 	require.NoError(t, g.m.Check())
 }
 
@@ -114,7 +104,6 @@ func TestMachine_MemoryPerLease(t *testing.T) {
 			commands = append(commands, acquire(Seq(i), fmt.Sprintf("invoice:%08d", i)))
 		}
 		g.send(1, commands...)
-		g.m.TakeChanges()
 	}
 	each := (int(testutil.HeapBytes()) - before) / leases
 	t.Logf("%d bytes per lease", each)
@@ -206,8 +195,7 @@ func TestLoad_SizesKeyTableByHeldKeys(t *testing.T) {
 	for seq := range Seq(waiters) {
 		g.send(1, waitFor(seq+1, "key"))
 	}
-	g.m.TakeChanges()
-	m, err := Load(testBootstrap, sequence(recordsOf(g.m)))
+	m, err := Load(testBootstrap, g.m.Snapshot())
 	require.NoError(t, err)
 	require.Equal(t, waiters-1, m.Stats().Waiters)
 	require.Equal(t, 1, m.keys.peak)

@@ -55,7 +55,7 @@ import (
 func TestScenarios(t *testing.T) {
 	scenariotest.Run(t, func(t *testing.T) scenariotest.Handler {
 		s := &scenario{
-			group: newGroup(t), stored: make(map[string]string), number: make(map[SessionID]BatchNumber),
+			group: newGroup(t), number: make(map[SessionID]BatchNumber),
 			owners: map[SessionID]Owner{1: owner(1), 2: owner(2), 3: owner(3)},
 		}
 		return func(line string) string {
@@ -69,7 +69,6 @@ func TestScenarios(t *testing.T) {
 // scenario holds the state of one scenario file.
 type scenario struct {
 	*group
-	stored map[string]string   // accumulated output of TakeChanges
 	owners map[SessionID]Owner // includes deleted sessions
 	number map[SessionID]BatchNumber
 	last   Batch
@@ -216,8 +215,6 @@ func (s *scenario) apply(b Batch) string {
 	for _, e := range only[SessionOpened](events) {
 		s.owners[e.Session] = e.Owner
 	}
-	applyChanges(s.stored, s.m.TakeChanges())
-	require.Equal(s.t, recordMap(s.m), s.stored, "records at index %d", index)
 	return cmp.Or(eventText(events), "(no events)\n")
 }
 

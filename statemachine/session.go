@@ -14,8 +14,7 @@ type session struct {
 	buckets  []*bucket      // nonempty buckets, sorted by TTL
 	copies   []*SessionCopy // in progress
 	account  *account
-	idleRank int  // position in account.idle, while the session has no requests
-	stored   bool // TakeChanges has returned the session's record
+	idleRank int // position in account.idle, while the session has no requests
 }
 
 func (s *session) empty() bool { return s.requests.size() == 0 }
@@ -37,7 +36,6 @@ func (m *Machine) openSession(c OpenSession, info commandInfo) {
 			MaxSessions: c.MaxSessions, MaxBytes: c.MaxBytes, LastUsed: m.meta.Applied,
 		}}
 		m.addSession(s)
-		m.changes.sessions[s.ID] = s
 		m.emit(SessionOpened{Session: s.ID, Owner: s.Owner})
 	}
 }
@@ -81,7 +79,6 @@ func (m *Machine) recordRevoked(s *session, r RevokedRequest) {
 	excess := max(0, len(s.Revoked)+1-MaxRevoked)
 	s.Revoked = append(slices.Clone(s.Revoked[excess:]), r)
 	s.account.charge(ResourceBytes, s.chargedBytes(s.revokedSize()))
-	m.changes.sessions[s.ID] = s
 }
 
 func (m *Machine) closeSession(s *session) {
@@ -106,11 +103,6 @@ func (m *Machine) deleteSession(s *session) {
 	a.removeIdle(s)
 	a.refund(ResourceBytes, s.chargedBytes(s.revokedSize()))
 	m.closeAccountIfEmpty(a)
-	if s.stored {
-		m.changes.sessions[s.ID] = s
-	} else {
-		delete(m.changes.sessions, s.ID)
-	}
 	m.emit(SessionDeleted{Session: s.ID})
 }
 
@@ -162,8 +154,7 @@ func (m *Machine) link(r *request) {
 	s.account.countRequests(r.phase, 1)
 }
 
-// unlink reverses link. It leaves r.bucket set, because deleting the stored
-// record still needs r.id.
+// unlink reverses link. It leaves r.bucket set, because r.id needs it.
 func (m *Machine) unlink(r *request) {
 	b := r.bucket
 	s := r.bucket.session

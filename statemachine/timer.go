@@ -140,7 +140,6 @@ func (m *Machine) advanceTimer(c AdvanceTimer) {
 	case c.Remaining > 0:
 		if c.Kind == TimerMinHold {
 			r.mutableExt().MinHold = c.Remaining
-			m.changes.request(r)
 			m.startTimers(r, TimerMinHold)
 		}
 	case c.Kind == TimerMaxHold:
@@ -203,7 +202,6 @@ func (m *Machine) clearDelays(r *request) {
 	m.stopTimers(r, TimerMinHold)
 	r.mutableExt().MinHold = 0
 	r.mutableExt().LockDelay = 0
-	m.changes.request(r)
 }
 
 // detachedBucket returns the bucket of a delay. A request finds its session ID, process and
@@ -253,7 +251,7 @@ func (m *Machine) unlinkDelay(r *request) {
 	m.closeAccountIfEmpty(a)
 }
 
-// sortedDelays returns the delays in the order of their records.
+// sortedDelays returns the delays sorted by session and ticket.
 func (m *Machine) sortedDelays() []*request {
 	return slices.SortedFunc(maps.Values(m.delays.entries), func(a, b *request) int {
 		return cmp.Or(cmp.Compare(a.id().Session, b.id().Session), byTicket(a, b))

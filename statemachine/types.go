@@ -197,6 +197,3 @@ type Meta struct {
 	Counter uint64 // last ticket issued
 	Version Version
 }
-
-// Record is one key-value pair of the persisted state. A nil Value is a deletion.
-type Record struct{ Key, Value []byte }

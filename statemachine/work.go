@@ -110,7 +110,6 @@ func (m *Machine) notifyHolders(front *queueEntry) {
 		m.unindexUncontended(r)
 		r.bucket.session.preserve(r)
 		r.contended = true
-		m.changes.request(r)
 		m.emit(Contended{r.id()})
 	}
 }

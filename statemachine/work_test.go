@@ -175,7 +175,7 @@ func TestWork_DeterministicAcrossRestarts(t *testing.T) {
 			require.Equal(t, running.apply(b), restarted.apply(b), "seed %d", seed)
 			require.NoError(t, running.m.Check(), "seed %d", seed)
 			var err error
-			restarted.m, err = Load(bootstrap, restarted.m.Records())
+			restarted.m, err = Load(bootstrap, restarted.m.Snapshot())
 			require.NoError(t, err, "seed %d", seed)
 		}
 		running.resumeAll()
@@ -192,15 +192,6 @@ func TestWork_LimitsRequestsOfKey(t *testing.T) {
 	for _, e := range rejected {
 		require.Equal(t, RejectedQueueFull, e.Reason)
 	}
-}
-
-func TestChanged_CountsKeys(t *testing.T) {
-	g := newGroup(t)
-	g.m.TakeChanges()
-	g.send(1, acquire(1, ownKeys(1)...))
-	require.Equal(t, 1+MaxClaims, g.m.Changed())
-	g.send(1, Release{Seq: 1})
-	require.Equal(t, 1, g.m.Changed())
 }
 
 func TestTable_DoesNotRebuildWhileLarge(t *testing.T) {

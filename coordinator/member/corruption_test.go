@@ -65,7 +65,7 @@ func readFiles(t *testing.T, dir string) map[string][]byte {
 }
 
 func openSoleMember(dir string) (*coordinator.Coordinator, error) {
-	env := hooks.Env{SnapshotEntries: 16, FileSystems: host.FileSystems{Log: nosync.PebbleFS, Store: nosync.PebbleFS}}
+	env := hooks.Env{SnapshotEntries: 16, FileSystems: host.FileSystems{Log: nosync.PebbleFS}}
 	return member.Open(hooks.With(context.Background(), env), member.Config{Dir: dir, Groups: 2})
 }
 

@@ -51,45 +51,46 @@ func (l *Latch) Done() <-chan struct{} { return l.done }
 // panics because of its disk: it fails, and closes itself.
 type Health struct {
 	*Latch
-	name, dir string
-	log       *slog.Logger
+	name, dir  string
+	errCorrupt error
+	log        *slog.Logger
 
+	fatal      *Latch       // set by Logger.Fatalf
 	running    atomic.Bool  // set by Start
 	closeStore func() error // valid once running is set
 	stalled    atomic.Bool  // Pebble is stalling a writer
 }
 
-// NewHealth returns the Health of the store in dir. The name, such as "log store",
-// prefixes errors and log messages. If log is nil, logging is disabled.
-func NewHealth(name, dir string, log *slog.Logger) *Health {
+// NewHealth returns the Health of the store in dir. The name, such as "log store", prefixes errors
+// and log messages. Corruption is reported as errCorrupt. If log is nil, logging is disabled.
+func NewHealth(name, dir string, errCorrupt error, log *slog.Logger) *Health {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	return &Health{Latch: NewLatch(), name: name, dir: dir, log: log}
+	return &Health{Latch: NewLatch(), fatal: NewLatch(), name: name, dir: dir, errCorrupt: errCorrupt, log: log}
 }
 
-// Configure makes a database report its failures to h. It replaces the logger and the event listener
-// in opts, and wraps the file system; see failStopFS. Corruption is reported as errCorrupt.
-func (h *Health) Configure(opts *pebble.Options, errCorrupt error) {
-	opts.FS = failStopFS{FS: opts.FS, health: h}
+// configure makes a database report its failures to h.
+func (h *Health) configure(opts *pebble.Options) {
+	opts.FS = failStopFS{FS: opts.FS, health: h, dirSync: new(sync.Mutex)}
 	opts.Logger = Logger{health: h}
 	// Pebble calls the listener with its mutex held, so it must not call back into Pebble.
-	opts.EventListener = &pebble.EventListener{
-		BackgroundError: func(cause error) { h.backgroundError(WrapCorruption(cause, errCorrupt)) },
-		DataCorruption: func(info pebble.DataCorruptionInfo) {
-			// Pebble's default handler is fatal. The reader also gets an error.
-			_ = h.Fail(fmt.Errorf("%w: %s: %w", errCorrupt, info.Path, info.Details))
-		},
-		WriteStallBegin: func(info pebble.WriteStallBeginInfo) {
-			h.stalled.Store(true)
-			h.log.Warn(h.name+" writes stalled", "dir", h.dir, "reason", info.Reason)
-		},
-		WriteStallEnd: func() { h.stalled.Store(false) },
+	events := opts.EventListener
+	events.BackgroundError = h.backgroundError
+	events.WriteStallBegin = func(info pebble.WriteStallBeginInfo) {
+		h.stalled.Store(true)
+		h.log.Warn(h.name+" writes stalled", "dir", h.dir, "reason", info.Reason)
+	}
+	events.WriteStallEnd = func() { h.stalled.Store(false) }
+	if events.DataCorruption == nil {
+		// Pebble's default handler is fatal. The reader also gets an error.
+		events.DataCorruption = func(info pebble.DataCorruptionInfo) {
+			_ = h.Fail(fmt.Errorf("%w: %s: %w", h.errCorrupt, info.Path, info.Details))
+		}
 	}
 }
 
-// Start is called once the store is open. Until then, Pebble sees the errors of the disk, and
-// [Open] returns them.
+// Start is called once the store is open.
 //
 // When the store fails, closeStore is called on a new goroutine, possibly more than once. Only
 // closing the database keeps Pebble from retrying, without a pause, a compaction that cannot read
@@ -126,7 +127,7 @@ const stalledRetryDelay = 100 * time.Millisecond
 // If a writer is stalled until that compaction succeeds, the store cannot be closed, because
 // Pebble cannot wake the writer with an error. The pause keeps the retries from using a whole CPU.
 func (h *Health) backgroundError(cause error) {
-	_ = h.Fail(cause)
+	_ = h.Fail(WrapCorruption(cause, h.errCorrupt))
 	if h.stalled.Load() {
 		time.Sleep(stalledRetryDelay)
 	}
@@ -151,32 +152,13 @@ func (l Logger) Errorf(format string, args ...any) {
 // Fatalf does not return. Pebble calls it when the state on disk is unknown, or one of its
 // invariants is violated. With a Health, Fatalf fails the store and blocks forever.
 func (l Logger) Fatalf(format string, args ...any) {
-	err := newFatalError(format, args...)
+	err := fmt.Errorf(format, args...)
 	if l.health != nil {
-		_ = l.health.Fail(err)
+		l.health.fatal.Set(l.health.Fail(err))
 		select {}
 	}
 	panic(err)
 }
-
-// fatalError is a Fatalf message. It wraps the last error among the arguments.
-type fatalError struct {
-	message string
-	cause   error
-}
-
-func newFatalError(format string, args ...any) error {
-	err := &fatalError{message: fmt.Sprintf(format, args...)}
-	for _, arg := range args {
-		if cause, ok := arg.(error); ok {
-			err.cause = cause
-		}
-	}
-	return err
-}
-
-func (e *fatalError) Error() string { return e.message }
-func (e *fatalError) Unwrap() error { return e.cause }
 
 // WrapCorruption wraps err in sentinel if it is a Pebble corruption error, and
 // otherwise returns it unchanged.

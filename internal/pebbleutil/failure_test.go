@@ -12,7 +12,7 @@ import (
 )
 
 func TestHealth_KeepsFirstFailure(t *testing.T) {
-	h := NewHealth("store", "/dir", nil)
+	h := NewHealth("store", "/dir", errTestCorrupt, nil)
 	require.NoError(t, h.Err())
 	require.EqualError(t, h.Fail(io.ErrShortWrite), "store /dir failed: short write")
 	require.ErrorIs(t, h.Fail(io.EOF), io.ErrShortWrite)
@@ -21,7 +21,7 @@ func TestHealth_KeepsFirstFailure(t *testing.T) {
 
 func TestLogger_Levels(t *testing.T) {
 	var out bytes.Buffer
-	h := NewHealth("store", "/dir", slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelDebug})))
+	h := NewHealth("store", "/dir", errTestCorrupt, slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelDebug})))
 	logger := Logger{health: h}
 	logger.Infof("flushed %d", 1)
 	require.Empty(t, out.String())
@@ -34,9 +34,8 @@ func TestLogger_FatalFailsStore(t *testing.T) {
 	if !pebbletest.InSubprocess(t) { // Fatalf blocks forever
 		return
 	}
-	h := NewHealth("store", "/dir", nil)
+	h := NewHealth("store", "/dir", errTestCorrupt, nil)
 	go Logger{health: h}.Fatalf("MANIFEST %d: %s", 3, io.ErrShortWrite)
 	<-h.Done()
 	require.EqualError(t, h.Err(), "store /dir failed: MANIFEST 3: short write")
-	require.ErrorIs(t, h.Err(), io.ErrShortWrite)
 }

@@ -1,8 +1,11 @@
 package pebbleutil
 
 import (
+	"errors"
 	"fmt"
 	"os"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -10,7 +13,6 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/internal/pebbletest"
@@ -20,25 +22,31 @@ func TestMain(m *testing.M) { pebbletest.Main(m) }
 
 func options(fs vfs.FS) *pebble.Options { return Options(fs, 4<<20) }
 
+var errTestCorrupt = errors.New("corrupt")
+
+func open(dir string, opts *pebble.Options) (*pebble.DB, error) {
+	return Open(NewHealth("store", dir, errTestCorrupt, nil), opts)
+}
+
 func TestOpen_LocksDirectory(t *testing.T) {
 	if dir := pebbletest.ChildArg(); dir != "" {
-		_, err := Open(dir, options(vfs.Default))
+		_, err := open(dir, options(vfs.Default))
 		require.True(t, IsLocked(err), "%v", err)
 		return
 	}
 	for name, fs := range map[string]vfs.FS{"disk": vfs.Default, "memory": vfs.NewMem()} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
-			db, err := Open(dir, options(fs))
+			db, err := open(dir, options(fs))
 			require.NoError(t, err)
-			_, err = Open(dir, options(fs))
+			_, err = open(dir, options(fs))
 			require.True(t, IsLocked(err), "%v", err)
 			if fs == vfs.Default {
 				out, err := pebbletest.ChildCommand(t, dir).CombinedOutput()
 				require.NoError(t, err, "%s", out)
 			}
 			require.NoError(t, db.Close())
-			db, err = Open(dir, options(fs))
+			db, err = open(dir, options(fs))
 			require.NoError(t, err)
 			require.NoError(t, db.Close())
 		})
@@ -56,7 +64,7 @@ func TestOpen_FaultSweepOnCreate(t *testing.T) {
 	for n, reached := 1, true; reached; n++ {
 		fault := &pebbletest.Fault{N: n, Persistent: true}
 		fault.Arm()
-		db, err := Open("db", options(fault.Wrap(vfs.NewMem())))
+		db, err := open("db", options(fault.Wrap(vfs.NewMem())))
 		fault.Disarm()
 		reached = fault.Hit()
 		if err == nil { // Pebble tolerates errors in its last operations
@@ -75,7 +83,7 @@ func TestOpen_FaultSweepOnCreate(t *testing.T) {
 // records. The first WAL of a database must have them too.
 func TestOpen_DetectsCorruptWAL(t *testing.T) {
 	disk := vfs.NewCrashableMem()
-	db, err := Open("db", options(disk))
+	db, err := open("db", options(disk))
 	require.NoError(t, err)
 	for range 1000 {
 		require.NoError(t, db.Set([]byte("key"), make([]byte, 100), pebble.Sync))
@@ -84,10 +92,9 @@ func TestOpen_DetectsCorruptWAL(t *testing.T) {
 	require.NoError(t, db.Close())
 
 	logs := pebbletest.Files(t, crash, "db", ".log")
-	require.Len(t, logs, 1)
-	pebbletest.FlipBit(t, crash, logs[0], 5000)
-	_, err = Open("db", options(crash))
-	require.True(t, pebble.IsCorruptionError(err), "%v", err)
+	pebbletest.FlipBit(t, crash, slices.Max(logs), 5000)
+	_, err = open("db", options(crash))
+	require.ErrorIs(t, err, errTestCorrupt)
 }
 
 func TestOpen_FormatUpgradeKeepsWAL(t *testing.T) {
@@ -99,57 +106,10 @@ func TestOpen_FormatUpgradeKeepsWAL(t *testing.T) {
 	crash := disk.CrashClone(vfs.CrashCloneCfg{})
 	require.NoError(t, db.Close())
 
-	db, err = Open("db", options(crash))
+	db, err = open("db", options(crash))
 	require.NoError(t, err)
 	requireKey(t, db, "key", "after the upgrade")
 	require.NoError(t, db.Close())
-}
-
-// A second Open runs before each file operation of an Open that creates the database.
-// If the second one gets the lock, its write must survive.
-func TestOpen_ConcurrentCreate(t *testing.T) {
-	for name, finish := range map[string]func(*pebble.DB) error{
-		"other closes":     func(db *pebble.DB) error { return db.Close() },
-		"other stays open": func(*pebble.DB) error { return nil },
-	} {
-		t.Run(name, func(t *testing.T) {
-			others := 0
-			for n, reached := int64(1), true; reached; n++ {
-				disk := vfs.NewMem()
-				var operations atomic.Int64
-				var other *pebble.DB
-				db, err := Open("dir/db", options(pebbletest.Inject(disk, func(errorfs.Op) error {
-					if operations.Add(1) != n {
-						return nil
-					}
-					db, err := Open("dir/db", options(disk))
-					if err != nil {
-						assert.True(t, IsLocked(err), "%v", err)
-						return nil
-					}
-					other = db
-					others++
-					assert.NoError(t, db.Set([]byte("key"), []byte("value"), pebble.Sync))
-					assert.NoError(t, finish(db))
-					return nil
-				})))
-				// Skip the count past n. Otherwise operation n could be the last one of Close below. A second
-				// Open would then get the lock, and nothing would close its database.
-				reached = operations.Add(n) >= 2*n
-				if err != nil {
-					require.True(t, IsLocked(err), "%v", err)
-					require.NoError(t, other.Close())
-					db, err = Open("dir/db", options(disk))
-					require.NoError(t, err)
-				}
-				if other != nil {
-					requireKey(t, db, "key", fmt.Sprint("operation ", n))
-				}
-				require.NoError(t, db.Close())
-			}
-			require.Greater(t, others, 3)
-		})
-	}
 }
 
 // crashedDisk returns a database whose WAL the next Open must replay and flush.
@@ -158,7 +118,7 @@ func TestOpen_ConcurrentCreate(t *testing.T) {
 func crashedDisk(t *testing.T) *vfs.MemFS {
 	t.Helper()
 	disk := vfs.NewCrashableMem()
-	db, err := Open("db", options(disk))
+	db, err := open("db", options(disk))
 	require.NoError(t, err)
 	for i := range 10 {
 		require.NoError(t, db.Set(fmt.Append(nil, "key-", i), []byte("value"), pebble.Sync))
@@ -172,7 +132,7 @@ func crashedDisk(t *testing.T) *vfs.MemFS {
 // requireIntact checks that a crashedDisk still has all its keys.
 func requireIntact(t *testing.T, disk vfs.FS, at string) {
 	t.Helper()
-	db, err := Open("db", options(disk))
+	db, err := open("db", options(disk))
 	require.NoError(t, err, at)
 	for i := range 10 {
 		requireKey(t, db, fmt.Sprint("key-", i), at)
@@ -195,7 +155,7 @@ func TestOpen_FullDisk(t *testing.T) {
 	}
 	disk := crashedDisk(t)
 	var tables, writes atomic.Int64
-	_, err := Open("db", options(pebbletest.Inject(disk, func(op errorfs.Op) error {
+	_, err := open("db", options(pebbletest.Inject(disk, func(op errorfs.Op) error {
 		if pebbletest.IsWrite(op) {
 			writes.Add(1)
 		}
@@ -209,7 +169,7 @@ func TestOpen_FullDisk(t *testing.T) {
 	require.EqualValues(t, 1, tables.Load())
 	before := writes.Load()
 	requireIntact(t, disk, "after freeing space")
-	require.Equal(t, before, writes.Load(), "the abandoned database wrote to disk")
+	require.Equal(t, before, writes.Load(), "the failed database wrote to disk")
 }
 
 // Open must return an error that occurs after a flush has started. Pebble's own
@@ -221,7 +181,7 @@ func TestOpen_FaultSweepAfterFlush(t *testing.T) {
 	failures := 0
 	for fault := range pebbletest.Faults(t, 1) {
 		disk := crashedDisk(t)
-		db, err := Open("db", options(pebbletest.Inject(fault.Wrap(disk), func(op errorfs.Op) error {
+		db, err := open("db", options(pebbletest.Inject(fault.Wrap(disk), func(op errorfs.Op) error {
 			if pebbletest.CreatesTable(op) {
 				fault.Arm()
 			}
@@ -248,7 +208,7 @@ func TestOpen_FailureStartsNoCompaction(t *testing.T) {
 	disk := vfs.NewCrashableMem()
 	opts := options(disk)
 	opts.DisableAutomaticCompactions = true
-	db, err := Open("db", opts)
+	db, err := open("db", opts)
 	require.NoError(t, err)
 	for i := range 8 {
 		require.NoError(t, db.Set([]byte("key"), fmt.Append(nil, i), pebble.Sync))
@@ -258,7 +218,7 @@ func TestOpen_FailureStartsNoCompaction(t *testing.T) {
 	for range 50 {
 		crash := disk.CrashClone(vfs.CrashCloneCfg{})
 		// Open renames the OPTIONS file as one of its last steps.
-		_, err := Open("db", options(pebbletest.FailIf(crash, syscall.EIO, func(op errorfs.Op) bool {
+		_, err := open("db", options(pebbletest.FailIf(crash, syscall.EIO, func(op errorfs.Op) bool {
 			return op.Kind == errorfs.OpRename
 		})))
 		require.ErrorIs(t, err, syscall.EIO)
@@ -268,10 +228,10 @@ func TestOpen_FailureStartsNoCompaction(t *testing.T) {
 
 // Flushes, compactions and manifest rotations sync the directory through separate
 // handles, and a failed sync can lose the files of any of them.
-func TestBaseFS_DirectorySyncErrorIsPermanent(t *testing.T) {
+func TestFailStopFS_DirectorySyncErrorIsPermanent(t *testing.T) {
 	var syncs atomic.Int32
 	reached, release := make(chan struct{}), make(chan struct{})
-	fs := newBaseFS(pebbletest.Inject(vfs.NewMem(), func(op errorfs.Op) error {
+	opts := options(pebbletest.Inject(vfs.NewMem(), func(op errorfs.Op) error {
 		if op.Kind != errorfs.OpFileSync || syncs.Add(1) != 1 {
 			return nil
 		}
@@ -279,6 +239,9 @@ func TestBaseFS_DirectorySyncErrorIsPermanent(t *testing.T) {
 		<-release
 		return syscall.EIO
 	}))
+	health := NewHealth("store", "db", errTestCorrupt, nil)
+	health.configure(opts)
+	fs := opts.FS
 	require.NoError(t, fs.MkdirAll("db", 0o700))
 	var dirs [3]vfs.File
 	for i := range dirs {
@@ -292,19 +255,38 @@ func TestBaseFS_DirectorySyncErrorIsPermanent(t *testing.T) {
 	<-reached
 	go func() { flush <- dirs[1].Sync() }() // overlaps the first sync
 	close(release)
-	require.ErrorIs(t, <-compaction, syscall.EIO)
-	require.ErrorIs(t, <-flush, syscall.EIO)
-	require.ErrorIs(t, dirs[0].Sync(), syscall.EIO)
-	require.ErrorIs(t, dirs[2].Sync(), syscall.EIO)
+	require.NoError(t, <-flush)
+	require.ErrorIs(t, health.Err(), syscall.EIO)
+	require.NoError(t, errors.Join(<-compaction, dirs[0].Sync(), dirs[2].Sync()))
 	require.EqualValues(t, 1, syncs.Load(), "the sync was retried")
 }
 
-func TestHighChurnOptions(t *testing.T) {
-	opts := HighChurnOptions(nil, 1<<20)
-	require.EqualValues(t, 21, opts.FormatMajorVersion, "part of the stored format")
-	require.EqualValues(t, 1<<20, opts.MemTableSize)
-	require.Equal(t, 4, opts.MemTableStopWritesThreshold)
-	require.EqualValues(t, 8<<20, opts.CacheSize)
-	require.Equal(t, 128, opts.MaxOpenFiles)
-	require.EqualValues(t, 1<<20, opts.MaxManifestFileSize)
+// A restart loop on a full disk must not consume the space that becomes free.
+func TestOpen_FailureLeaksNoFiles(t *testing.T) {
+	if !pebbletest.InSubprocess(t) {
+		return
+	}
+	dir := t.TempDir()
+	_, err := vfs.Clone(crashedDisk(t), vfs.Default, "db", dir)
+	require.NoError(t, err)
+	names := func(dir string) (list []string) {
+		entries, err := os.ReadDir(dir)
+		require.NoError(t, err)
+		for _, entry := range entries {
+			list = append(list, entry.Name())
+		}
+		return list
+	}
+	files, descriptors := names(dir), names("/dev/fd")
+	for range 3 {
+		_, err := open(dir, options(pebbletest.Inject(vfs.Default, func(op errorfs.Op) error {
+			if op.Kind == errorfs.OpFileWrite && strings.HasSuffix(op.Path, ".sst") {
+				return syscall.ENOSPC
+			}
+			return nil
+		})))
+		require.ErrorIs(t, err, syscall.ENOSPC)
+		require.Equal(t, files, names(dir))
+		require.Len(t, names("/dev/fd"), len(descriptors))
+	}
 }

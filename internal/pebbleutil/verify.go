@@ -12,20 +12,25 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/palisade-go/palisade/internal/panics"
 )
 
 // Verify reads all of the closed database in dir without changing it, and reports whether there is
 // one. Pebble checks a block of a table only when it needs the block, which may be in a compaction
-// long after Open.
+// long after Open. If the files are intact, Verify calls read with the read-only database.
 //
 // If the file system returns an error, so does Verify; see also [IsLocked]. If the file system
 // works but a file is missing or damaged, the error wraps corrupt. The caller must have checked
 // the format version. Nothing is left running.
-func Verify(fsys vfs.FS, dir string, corrupt error) (exists bool, err error) {
+func Verify(fsys vfs.FS, dir string, corrupt error, read func(*pebble.DB) error) (exists bool, err error) {
 	// Pebble reports many kinds of damage with plain errors, and flattens some I/O errors to text.
 	// So only a failure of the file system distinguishes the two.
 	observed := observedFS{fsys, NewLatch()}
-	exists, err = verify(observed, dir)
+	err = panics.Catch(func() (err error) {
+		exists, err = verify(observed, dir, read)
+		return err
+	})
 	if err == nil {
 		return exists, nil
 	}
@@ -35,12 +40,7 @@ func Verify(fsys vfs.FS, dir string, corrupt error) (exists bool, err error) {
 	return false, fmt.Errorf("%w: %w", corrupt, err)
 }
 
-func verify(fsys vfs.FS, dir string) (exists bool, err error) {
-	defer func() {
-		if r := recover(); r != nil {
-			err = fmt.Errorf("%v", r)
-		}
-	}()
+func verify(fsys vfs.FS, dir string, read func(*pebble.DB) error) (exists bool, err error) {
 	names, err := fsys.List(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
@@ -85,7 +85,7 @@ func verify(fsys vfs.FS, dir string) (exists bool, err error) {
 			return false, fmt.Errorf("%s: %w", name, err)
 		}
 	}
-	return true, nil
+	return true, read(db)
 }
 
 const tableSuffix = ".sst"

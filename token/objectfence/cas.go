@@ -181,10 +181,12 @@ func backoff(ctx context.Context, try int) error {
 	defer timer.Stop()
 	select {
 	case <-timer.C:
-		return nil
 	case <-ctx.Done():
+	}
+	if ctx.Err() != nil { // even if the delay has elapsed too
 		return contextError(ctx)
 	}
+	return nil
 }
 
 // contextError wraps both ctx.Err() and its cause.

@@ -20,8 +20,7 @@
 // and all calls return [ErrFailed].
 //
 // After fixing the cause, close and reopen the store or restart the program.
-// Every successful Save is preserved. A failed store or a failed Open can leak
-// Pebble's memory until the process exits, so back off between attempts.
+// Every successful Save is preserved.
 //
 // # Format
 //

@@ -30,7 +30,7 @@ func TestGolden_Version2(t *testing.T) {
 		want[change.IdempotencyKey] = change.Record
 	}
 	want["evicted"] = nil
-	require.Equal(t, string(pebbletest.Golden(t, "records-v2.txt")), pebbletest.Dump(t, s.db.DB, nil))
+	require.Equal(t, string(pebbletest.Golden(t, "records-v2.txt")), pebbletest.Dump(t, s.db, nil))
 	for id, record := range want {
 		loaded, err := s.Load(t.Context(), resource, id)
 		require.NoError(t, err)

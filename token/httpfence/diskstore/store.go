@@ -1,11 +1,14 @@
 package diskstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"sync"
+	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -72,14 +75,17 @@ func (c Config) maxKeys() uint64 {
 // Store is a durable httpfence.Store. It is safe for concurrent use if Save calls
 // for the same resource are serialized, which httpfence.Guard ensures.
 type Store struct {
-	dir   string
-	max   uint64 // idempotency keys per resource
-	db    *pebbleutil.MonitoredDB
-	table fencetable.Table
+	dir    string
+	max    uint64 // idempotency keys per resource
+	db     *pebble.DB
+	health *pebbleutil.Health
+	table  fencetable.Table
 
-	// mu is read-locked by calls that use the database and locked by Close.
-	mu     sync.RWMutex
-	closed bool
+	// mu is read-locked by calls that use the database and locked by closeDB.
+	mu sync.RWMutex
+	// closeDB closes the database once, in Close or when the store fails.
+	closeDB func() error
+	closed  atomic.Bool // Close was called
 }
 
 var _ httpfence.Store = (*Store)(nil)
@@ -110,21 +116,38 @@ func open(dir string, cfg Config) (*Store, error) {
 			return nil, err
 		}
 		var err error
-		path, err = pebbleutil.CanonicalPath(dir)
+		path, err = canonicalPath(dir)
 		if err != nil {
 			return nil, err
 		}
 	}
-	db, err := openPebble(path, fsys)
+	health := pebbleutil.NewHealth("fence store", path, ErrCorrupt, nil)
+	db, err := openPebble(health, fsys)
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{dir: dir, max: cfg.maxKeys(), db: db}
+	s := &Store{dir: dir, max: cfg.maxKeys(), db: db, health: health}
+	s.closeDB = sync.OnceValue(func() error {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return db.Close()
+	})
+	health.Start(s.closeDB)
 	s.table = fencetable.Table{Get: s.get, ErrCorrupt: ErrCorrupt}
 	if err := s.do(s.init); err != nil {
-		return nil, errors.Join(err, db.Close())
+		return nil, errors.Join(err, s.closeDB())
 	}
 	return s, nil
+}
+
+// canonicalPath returns the absolute path of dir with symbolic links resolved. Within a process
+// Pebble's directory lock compares paths, so two names for one directory would bypass it.
+func canonicalPath(dir string) (string, error) {
+	path, err := filepath.Abs(dir)
+	if err != nil {
+		return "", err
+	}
+	return filepath.EvalSymlinks(path)
 }
 
 // init verifies the format record, or writes it if the store is empty. The record
@@ -138,7 +161,7 @@ func (s *Store) init() error {
 	if found {
 		return checkFormat(value)
 	}
-	key, err := pebbleutil.FirstKey(s.db.DB, nil, nil)
+	key, err := pebbleutil.FirstKey(s.db, nil, nil)
 	if err != nil {
 		return err
 	}
@@ -149,16 +172,12 @@ func (s *Store) init() error {
 }
 
 // Close waits for running calls and unlocks the directory, even if it returns an
-// error. Later calls return nil. If a failed disk also hangs, Close gives up
-// after 10 seconds, and the directory stays locked until the disk responds.
+// error. It returns the store's failure, if there is one. Later calls return nil. Like Save, it
+// blocks while the disk hangs.
 func (s *Store) Close() error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.closed {
-		return nil
-	}
-	s.closed = true
-	if err := s.db.Close(); err != nil {
+	wasClosed := s.closed.Swap(true)
+	closeErr := s.closeDB()
+	if err := cmp.Or(s.health.Err(), closeErr); err != nil && !wasClosed {
 		return fmt.Errorf("close fence store %s: %w", s.dir, err)
 	}
 	return nil
@@ -172,12 +191,15 @@ func (s *Store) Close() error {
 func (s *Store) do(fn func() error) error {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	if s.closed {
+	if s.closed.Load() {
 		return ErrClosed
 	}
-	err := s.db.Do(fn)
-	cause := s.db.Failure()
-	if err != nil && cause != nil {
+	var err error
+	if s.health.Err() == nil {
+		err = fn()
+	}
+	// Pebble reports success for a write that has failed.
+	if cause := s.health.Err(); cause != nil {
 		return fmt.Errorf("%w: %w", ErrFailed, cause)
 	}
 	return err
@@ -214,9 +236,6 @@ func (s *Store) load(resource string, id token.IdempotencyKey) (httpfence.Resour
 // ErrFailed the change may have been applied. After ErrClosed, ErrCorrupt or a
 // read error it was not.
 func (s *Store) Save(_ context.Context, resource string, change httpfence.Change) error {
-	// Copy the record before calling do. If the disk fails, do returns without
-	// waiting for save. The caller may then reuse change.Record while save is still
-	// running.
 	var record *fencetable.Record
 	if change.Record != nil {
 		encoded := encodeRecord(change.Record)
@@ -287,17 +306,17 @@ func (s *Store) record(resource string, id token.IdempotencyKey) (r *httpfence.R
 }
 
 func (s *Store) get(key []byte) (value []byte, found bool, err error) {
-	value, found, err = pebbleutil.Get(s.db.DB, key)
+	value, found, err = pebbleutil.Get(s.db, key)
 	return value, found, pebbleutil.WrapCorruption(err, ErrCorrupt)
 }
 
 const memTableBytes = 4 << 20
 
-func openPebble(dir string, fsys vfs.FS) (*pebbleutil.MonitoredDB, error) {
+func openPebble(health *pebbleutil.Health, fsys vfs.FS) (*pebble.DB, error) {
 	opts := pebbleutil.Options(fsys, memTableBytes)
 	// Corruption fails only the affected read. The default handler would fail the store.
-	opts.EventListener = &pebble.EventListener{DataCorruption: func(pebble.DataCorruptionInfo) {}}
-	db, err := pebbleutil.OpenMonitored(dir, opts)
+	opts.EventListener.DataCorruption = func(pebble.DataCorruptionInfo) {}
+	db, err := pebbleutil.Open(health, opts)
 	if pebbleutil.IsLocked(err) {
 		return nil, fmt.Errorf("%w: %w", ErrInUse, err)
 	}

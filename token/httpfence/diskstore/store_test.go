@@ -92,7 +92,7 @@ func TestStore_Reopen(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, httpfence.ResourceState{Highest: 7}, loaded)
 		}
-		require.Len(t, pebbletest.Keys(t, s.db.DB, nil), 4, "want format, fence, record and index keys")
+		require.Len(t, pebbletest.Keys(t, s.db, nil), 4, "want format, fence, record and index keys")
 	})
 }
 
@@ -105,10 +105,10 @@ func TestSave_BoundsKeyCount(t *testing.T) {
 		if i%7 == 0 {
 			require.NoError(t, s.Save(ctx, "a", httpfence.Change{IdempotencyKey: id}))
 		}
-		require.LessOrEqual(t, len(pebbletest.Keys(t, s.db.DB, nil)), 2+2*5)
+		require.LessOrEqual(t, len(pebbletest.Keys(t, s.db, nil)), 2+2*5)
 	}
 	require.NoError(t, s.Save(ctx, "unknown", httpfence.Change{IdempotencyKey: "x"}))
-	require.LessOrEqual(t, len(pebbletest.Keys(t, s.db.DB, nil)), 2+2*5, "deleting an unknown key must not create a fence")
+	require.LessOrEqual(t, len(pebbletest.Keys(t, s.db, nil)), 2+2*5, "deleting an unknown key must not create a fence")
 }
 
 func TestOpen_Errors(t *testing.T) {

@@ -28,9 +28,6 @@ const (
 	Removed     Cause = "removed"      // the catalog no longer admitted the directory
 )
 
-// dataFiles are moved to an archive.
-var dataFiles = []string{MachinesDir, RaftDir}
-
 // successor returns the state with which the node starts: s itself, or that of an
 // empty directory if the data must be archived.
 //
@@ -191,13 +188,11 @@ func (id *Identity) finishArchiving() error {
 func moveData(dir string, id catalog.DirectoryID) error {
 	archive := archivePath(dir, id)
 	err := makeDir(archive)
-	for _, name := range dataFiles {
-		from := filepath.Join(dir, name)
-		to := filepath.Join(archive, name)
-		if exists(from) {
-			// The target exists if the same backup was restored and archived before.
-			err = errors.Join(err, os.RemoveAll(to), osutil.Rename(from, to))
-		}
+	from := filepath.Join(dir, RaftDir)
+	to := filepath.Join(archive, RaftDir)
+	if exists(from) {
+		// The target exists if the same backup was restored and archived before.
+		err = errors.Join(err, os.RemoveAll(to), osutil.Rename(from, to))
 	}
 	if err = errors.Join(err, osutil.SyncDir(archive), osutil.SyncDir(dir)); err != nil {
 		return err
@@ -208,9 +203,7 @@ func moveData(dir string, id catalog.DirectoryID) error {
 	return errors.Join(err, osutil.SyncDir(dir))
 }
 
-func deleteData(dir string) (err error) {
-	for _, name := range dataFiles {
-		err = errors.Join(err, os.RemoveAll(filepath.Join(dir, name)))
-	}
+func deleteData(dir string) error {
+	err := os.RemoveAll(filepath.Join(dir, RaftDir))
 	return errors.Join(err, osutil.SyncDir(dir))
 }

@@ -23,8 +23,7 @@ func recovered(s *State) { s.Recovery = testRecovery }
 
 func TestArchive_ResumesAfterCrash(t *testing.T) {
 	for cause, change := range map[string]func(*State){"rollback": rolledBack, "recovery": recovered} {
-		// A crash can keep any subset of the renames.
-		for moved := 0; moved < 1<<len(dataFiles); moved++ {
+		for _, moved := range []bool{false, true} {
 			t.Run(fmt.Sprint(cause, moved), func(t *testing.T) {
 				dir, old := memberDir(t, change)
 				data, archive := list(t, dir), archivePath(dir, old.Directory)
@@ -37,10 +36,8 @@ func TestArchive_ResumesAfterCrash(t *testing.T) {
 				s.Incarnation++
 				require.NoError(t, archiveIdentity(dir, s))
 				require.NoError(t, (&Identity{Dir: dir}).store(s))
-				for i, name := range dataFiles {
-					if moved>>i&1 == 1 {
-						require.NoError(t, os.Rename(filepath.Join(dir, name), filepath.Join(archive, name)))
-					}
+				if moved {
+					require.NoError(t, os.Rename(filepath.Join(dir, RaftDir), filepath.Join(archive, RaftDir)))
 				}
 
 				want := State{Format: Format, Cluster: "billing", Node: 1, Directory: s.Directory, Incarnation: 1}

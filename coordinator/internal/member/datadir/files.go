@@ -42,17 +42,14 @@ func lockDir(dir string, flag int) (*flock.Flock, error) {
 	return lock, nil
 }
 
-// checkAccess verifies the permissions that the stores of the Raft log and of the lock tables
-// need in their subdirectories of dir: all files readable, and directories and lock files
-// writable. The stores would hit a permission error only later, in the background, and then
-// panic or misreport it.
+// checkAccess verifies the permissions that Pebble and Dragonboat need in RaftDir: all files
+// readable, and directories and lock files writable. They would hit a permission error only later,
+// in the background, and then panic or misreport it.
 //
 // Other entries of dir are ignored. The root of a volume often has some that belong to root.
 func checkAccess(dir string) error {
 	err := osutil.CheckAccess(dir, true, true)
-	for _, name := range dataFiles {
-		err = cmp.Or(err, filepath.WalkDir(filepath.Join(dir, name), checkEntry))
-	}
+	err = cmp.Or(err, filepath.WalkDir(filepath.Join(dir, RaftDir), checkEntry))
 	if err != nil {
 		return fmt.Errorf("data directory: %w; check Dir (PALISADE_DIR)", err)
 	}
@@ -65,9 +62,9 @@ func checkEntry(path string, entry fs.DirEntry, err error) error {
 		return nil
 	case err != nil:
 		return err
-	case entry.IsDir() && entry.Name() == "lost+found": // a store can be on its own volume
+	case entry.IsDir() && entry.Name() == "lost+found": // RaftDir can be on its own volume
 		return fs.SkipDir
-	case entry.IsDir(), entry.Name() == lockFile: // each store has its own lock file
+	case entry.IsDir(), entry.Name() == lockFile: // Pebble and Dragonboat have their own
 		return osutil.CheckAccess(path, entry.IsDir(), true)
 	case entry.Type().IsRegular():
 		return osutil.CheckAccess(path, false, false)

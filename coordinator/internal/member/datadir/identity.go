@@ -12,7 +12,6 @@ import (
 	"math"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -46,11 +45,8 @@ const (
 	lockFile     = "LOCK"
 )
 
-// Subdirectories for the state machines and the Raft log.
-const (
-	MachinesDir = "machines"
-	RaftDir     = "raft"
-)
+// RaftDir is the subdirectory for the Raft log and the snapshots.
+const RaftDir = "raft"
 
 // MismatchError reports that a data directory was created with a different value
 // for an immutable setting.
@@ -414,7 +410,7 @@ func isDevelopmentFormat(data []byte) bool {
 func checkEmpty(dir string) error {
 	entries, err := os.ReadDir(dir)
 	for _, e := range entries {
-		if slices.Contains(dataFiles, e.Name()) || strings.HasPrefix(e.Name(), archivePrefix) {
+		if e.Name() == RaftDir || strings.HasPrefix(e.Name(), archivePrefix) {
 			return fmt.Errorf("%w: %s has %s but no %s", ErrCorrupt, dir, e.Name(), identityFile)
 		}
 	}

@@ -52,10 +52,8 @@ func memberDir(t *testing.T, change func(*State)) (string, State) {
 func unchanged(*State) {}
 
 func writeData(t *testing.T, dir string) {
-	for _, name := range []string{MachinesDir, RaftDir} {
-		require.NoError(t, os.Mkdir(filepath.Join(dir, name), 0o700))
-		write(filepath.Join(name, "data"), name)(t, dir)
-	}
+	require.NoError(t, os.Mkdir(filepath.Join(dir, RaftDir), 0o700))
+	write(filepath.Join(RaftDir, "data"), RaftDir)(t, dir)
 }
 
 // openErr returns the error of an Open that must not change the directory.

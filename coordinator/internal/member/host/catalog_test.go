@@ -257,9 +257,7 @@ func TestStart_DetectsLostLog(t *testing.T) {
 
 		for _, id := range []nodeID{3, 4} {
 			cl.stop(id)
-			for _, name := range []string{datadir.RaftDir, datadir.MachinesDir} {
-				require.NoError(t, os.RemoveAll(filepath.Join(cl.dir(id), name)))
-			}
+			require.NoError(t, os.RemoveAll(filepath.Join(cl.dir(id), datadir.RaftDir)))
 			cl.start(id)
 			require.Equal(t, datadir.Corrupt, cl.nodes[id].in().id.State().Discarded)
 		}
@@ -281,7 +279,6 @@ func TestStart_DetectsLogStoreOfOtherNode(t *testing.T) {
 		replaced := logStore(3)
 		require.NoError(t, os.RemoveAll(replaced))
 		require.NoError(t, os.CopyFS(replaced, os.DirFS(logStore(2))))
-		require.NoError(t, os.RemoveAll(filepath.Join(cl.dir(3), datadir.MachinesDir)))
 
 		cl.start(2, 3)
 		cl.waitReady(3)

@@ -8,14 +8,14 @@ import (
 	"syscall"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
-	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftdir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 )
 
 // This file handles a data directory that is corrupt when it starts.
 //
-// Host.verify finds damaged files before anything is written. Opening the store and starting the
+// Host.verify finds damaged files before anything is written. Starting the
 // replicas can still find that intact files do not fit together. Either way the data is archived
 // if the cluster has other copies. Nothing but corruption has that effect. In particular, an I/O
 // error may strike several members at once and then pass, and archiving would cost the quorum.
@@ -27,34 +27,15 @@ func (h *Host) verify(s datadir.State) error {
 	if err := cfg.checkState(s); err != nil {
 		return err
 	}
-	fileSystems := cfg.fileSystems()
-	errs := []error{
-		pebblestore.Verify(filepath.Join(cfg.Dir, datadir.MachinesDir), pebblestore.Options{FS: h.shortage.PebbleFS(fileSystems.Store)}),
+	if s.Catalog == nil {
+		return nil
 	}
-	if s.Catalog != nil {
-		errs = append(errs, raftnode.Verify(raftnode.Config{
-			Node:    s.Node,
-			Catalog: s.Catalog,
-			Started: s.Started,
-			Dir:     filepath.Join(cfg.Dir, datadir.RaftDir),
-			LogFS:   h.shortage.PebbleFS(fileSystems.Log),
-		}))
-	}
-	// Any other error takes precedence over corruption, so that the data stays.
-	var corruption error
-	for _, err := range errs {
-		err = startError(cfg.Dir, err)
-		if errors.Is(err, datadir.ErrCorrupt) {
-			corruption = err
-		} else if err != nil {
-			return err
-		}
-	}
-	return corruption
+	dir := raftdir.Dir{Path: filepath.Join(cfg.Dir, datadir.RaftDir), Node: s.Node, Deployment: uint64(s.Catalog.ID), HasRun: s.Started > 0}
+	return startError(cfg.Dir, dir.Verify(h.shortage.PebbleFS(cfg.fileSystems().Log)))
 }
 
-// startError is like directoryError for an error of the stores at a start. A directory in place of
-// one of their files, or the reverse, is corruption too. Unlike an I/O error, it does not pass.
+// startError is like directoryError for an error at a start. A directory in place of
+// a file, or the reverse, is corruption too. Unlike an I/O error, it does not pass.
 func startError(dir string, err error) error {
 	if errors.Is(err, syscall.EISDIR) || errors.Is(err, syscall.ENOTDIR) {
 		return fmt.Errorf("%w: %w", datadir.ErrCorrupt, err)
@@ -72,7 +53,7 @@ func (h *Host) discardCause(id *datadir.Identity, err error) datadir.Cause {
 		return "" // the disk has failed, or goroutines may still use the paths
 	case id.Archived && !id.State().Bound:
 		return "" // the directory is new, so another would fail in the same way
-	case errors.Is(err, raftnode.ErrHostName):
+	case errors.Is(err, raftdir.ErrHostName):
 		return "" // a tool that copied the volumes has replaced a symlink, and the data is intact
 	case errors.Is(err, protocol.ErrRolledBack):
 		return datadir.RolledBack
@@ -80,32 +61,6 @@ func (h *Host) discardCause(id *datadir.Identity, err error) datadir.Cause {
 		return datadir.Corrupt
 	}
 	return ""
-}
-
-// openIncarnation is like newIncarnation, but continues with an empty directory if the store is
-// corrupt. If it fails, it closes id.
-func (h *Host) openIncarnation(id *datadir.Identity) (*incarnation, error) {
-	in, err := h.newIncarnation(id)
-	if err == nil {
-		return in, nil
-	}
-	cause := h.discardCause(id, err)
-	if cause == "" {
-		return nil, errors.Join(err, id.Close())
-	}
-	h.log.Warn("discarding the data directory", "cause", err)
-	err = id.Update(func(s *datadir.State) bool {
-		s.Discard = cause
-		return true
-	})
-	if err != nil {
-		return nil, errors.Join(err, id.Close())
-	}
-	next, err := id.Reopen()
-	if err != nil {
-		return nil, errors.Join(err, id.Close())
-	}
-	return h.openIncarnation(next)
 }
 
 // startFailed handles the result of a start. It returns nil if it has discarded the data or

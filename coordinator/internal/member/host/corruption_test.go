@@ -31,13 +31,13 @@ func (cl *cluster) remove(id nodeID, pattern string) {
 
 func TestOpen_ArchivesCorruptDirectory(t *testing.T) {
 	for name, pattern := range map[string]string{
-		"found by Verify":    "raft/replicas/*/raftlog/*.log",
-		"found by startRaft": datadir.MachinesDir,
-		"identity":           "identity.json",
+		"log":      "raft/replicas/*/raftlog/*.log",
+		"snapshot": "raft/replicas/*/snapshot-part-*/*/*/*.gbsnap",
+		"identity": "identity.json",
 	} {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, func(t *testing.T, cl *cluster) {
-				cl.configure = func(cfg *Config) { cfg.Env.SnapshotEntries = 2 } // so that the log cannot rebuild the store
+				cl.configure = func(cfg *Config) { cfg.Env.SnapshotEntries = 2 }
 				cl.start(1, 2, 3)
 				cl.waitReady(1, 2, 3)
 				for range 5 {
@@ -92,7 +92,7 @@ func TestOpen_ReadErrorKeepsData(t *testing.T) {
 				}
 				return nil
 			}))
-			cl.configure = func(cfg *Config) { cfg.Env.FileSystems = FileSystems{Log: failing, Store: failing} }
+			cl.configure = func(cfg *Config) { cfg.Env.FileSystems = FileSystems{Log: failing} }
 			if err := cl.open(3); err != nil {
 				require.ErrorIs(t, err, syscall.EIO)
 				require.NotErrorIs(t, err, datadir.ErrCorrupt)
@@ -175,7 +175,7 @@ func TestOpen_LowDiskKeepsQuorum(t *testing.T) {
 func TestOpen_ArchivesEntryOfWrongType(t *testing.T) {
 	for name, pattern := range map[string]string{
 		"file":               "raft/replicas/*/raftlog/*.log",
-		"directory":          datadir.MachinesDir,
+		"directory":          datadir.RaftDir,
 		"found by startRaft": "raft/replicas/*/snapshot-part-*",
 	} {
 		t.Run(name, func(t *testing.T) {

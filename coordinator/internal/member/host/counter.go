@@ -22,7 +22,7 @@ const (
 	counterLogInterval = time.Hour
 )
 
-var errNoLeader = fmt.Errorf("%w: %w: no leader is known", raftnode.ErrNotApplied, raftnode.ErrNotReady)
+var errNoLeader = fmt.Errorf("%w: no leader is known", raftnode.ErrNotReady)
 
 // counterRaiser keeps a group from repeating tokens after it has lost acknowledged state; see
 // package tokenclock. It is safe for concurrent use.
@@ -106,7 +106,7 @@ func (cr *counterRaiser) now(c *catalog.Catalog) tokenclock.Reading {
 // lead returns how long the clock needs to reach the counter of the group's local replica. It is
 // negative if the clock has passed the counter.
 func (cr *counterRaiser) lead(group statemachine.GroupID, now tokenclock.Reading) time.Duration {
-	counter := cr.raft.node().TokenCounter(group)
+	counter := cr.raft.node().Stats(group).TokenCounter
 	return (time.Duration(counter) - time.Duration(now)) * time.Microsecond
 }
 

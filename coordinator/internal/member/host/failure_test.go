@@ -31,7 +31,7 @@ func TestStorageFailure_KeepsData(t *testing.T) {
 		var failing atomic.Bool
 		cl.configure = func(cfg *Config) {
 			fs := pebbletest.FailIf(nosync.PebbleFS, syscall.EIO, func(errorfs.Op) bool { return cfg.Node != 3 && failing.Load() })
-			cfg.Env.FileSystems = FileSystems{Log: fs, Store: fs}
+			cfg.Env.FileSystems = FileSystems{Log: fs}
 		}
 		cl.start(1, 2, 3)
 		cl.waitReady(1, 2, 3)
@@ -92,7 +92,7 @@ func TestStorageFailure_AfterArchiving(t *testing.T) {
 		var archived atomic.Bool
 		cl.configure = func(cfg *Config) {
 			fs := pebbletest.FailIf(nosync.PebbleFS, syscall.EIO, func(errorfs.Op) bool { return cfg.Node == 1 && archived.Load() })
-			cfg.Env.FileSystems = FileSystems{Log: fs, Store: fs}
+			cfg.Env.FileSystems = FileSystems{Log: fs}
 			cfg.Env.OnArchive = func() { archived.Store(true) }
 		}
 		cl.start(1, 2, 3)
@@ -120,7 +120,7 @@ func TestStorageFailure_AfterDisconnectIsReportedByClose(t *testing.T) {
 		cl.peers = []nodeID{1}
 		cl.configure = func(cfg *Config) {
 			fs := pebbletest.FailIf(nosync.PebbleFS, syscall.EIO, func(errorfs.Op) bool { return failing.Load() })
-			cfg.Env.FileSystems = FileSystems{Log: fs, Store: fs}
+			cfg.Env.FileSystems = FileSystems{Log: fs}
 		}
 		cl.start(1)
 		cl.waitReady(1)

@@ -18,7 +18,7 @@ import (
 )
 
 func TestOpen_FullDiskPostponesStart(t *testing.T) {
-	for _, failing := range []string{"identity", "store", "log"} {
+	for _, failing := range []string{"identity", "log"} {
 		t.Run(failing, func(t *testing.T) {
 			if _, err := os.Stat("/dev/full"); err != nil {
 				t.Skip(err)
@@ -29,19 +29,16 @@ func TestOpen_FullDiskPostponesStart(t *testing.T) {
 				cl.stop(3)
 
 				var free atomic.Uint64
-				// A later failure would leak goroutines of Pebble, which a bubble does not allow.
 				full := errorfs.Wrap(nosync.PebbleFS, errorfs.InjectorFunc(func(op errorfs.Op) error {
-					if op.Kind == errorfs.OpMkdirAll && free.Load() == 0 {
+					if op.Kind == errorfs.OpCreate && free.Load() == 0 {
 						return syscall.ENOSPC
 					}
 					return nil
 				}))
-				fileSystems := FileSystems{Log: nosync.PebbleFS, Store: nosync.PebbleFS}
+				fileSystems := FileSystems{Log: nosync.PebbleFS}
 				switch failing {
 				case "identity":
 					require.NoError(t, os.Symlink("/dev/full", filepath.Join(cl.dir(3), "identity.json.new")))
-				case "store":
-					fileSystems.Store = full
 				case "log":
 					fileSystems.Log = full
 				}

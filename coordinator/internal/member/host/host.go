@@ -55,7 +55,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/shortage"
-	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftdir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
@@ -93,8 +93,7 @@ type Config struct {
 // descriptors is repeated; see package shortage.
 type FileSystems struct {
 	Log    vfs.FS      // holds the Raft log
-	Store  vfs.FS      // holds the replicas' states
-	Engine raftnode.FS // holds Dragonboat's other files
+	Engine raftnode.FS // holds the snapshots and Dragonboat's other files
 }
 
 func (cfg *Config) fileSystems() FileSystems {
@@ -125,7 +124,7 @@ type Host struct {
 	storage   *pebbleutil.Latch // holds the storage failure; set by stopReplicas
 }
 
-// Open locks the data directory and opens the state store, creating both if
+// Open locks the data directory, creating it if
 // necessary. It binds cfg.Listen, but does not contact other nodes. If it fails, the caller must
 // close cfg.Endpoint to release the address.
 func Open(ctx context.Context, cfg Config) (*Host, error) {
@@ -150,7 +149,7 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	if err := checkNotAbandoned(cfg.Dir); err != nil {
 		return nil, err
 	}
-	if err := raftnode.Preflight(); err != nil {
+	if err := raftdir.Preflight(); err != nil {
 		return nil, err
 	}
 	if err := cfg.listen(ctx); err != nil {
@@ -162,7 +161,7 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	if err != nil {
 		return nil, directoryError(cfg.Dir, err)
 	}
-	in, err := h.openIncarnation(id)
+	in, err := h.newIncarnation(id)
 	if err != nil {
 		return nil, directoryError(cfg.Dir, err)
 	}
@@ -276,7 +275,7 @@ func (h *Host) restart() error {
 	if err != nil {
 		return err
 	}
-	in, err := h.openIncarnation(id)
+	in, err := h.newIncarnation(id)
 	if err != nil {
 		return err
 	}
@@ -380,21 +379,11 @@ func (h *Host) Close() error {
 // directoryErrors classifies storage errors. The first match wins, because data
 // in a newer format may also look corrupt.
 var directoryErrors = []struct{ cause, class error }{
-	{raftnode.ErrLocked, datadir.ErrInUse},
-	{pebblestore.ErrInUse, datadir.ErrInUse},
+	{raftdir.ErrLocked, datadir.ErrInUse},
 	{statemachine.ErrUnsupportedVersion, datadir.ErrFormat},
-	{pebblestore.ErrFormat, datadir.ErrFormat},
-	{raftnode.ErrLogStore, datadir.ErrFormat},
-	{raftnode.ErrEngineSettings, datadir.ErrFormat},
+	{raftdir.ErrFormat, datadir.ErrFormat},
 	{statemachine.ErrMalformed, datadir.ErrCorrupt},
-	{pebblestore.ErrCorrupt, datadir.ErrCorrupt},
-	{raftnode.ErrCorrupt, datadir.ErrCorrupt},
-	{pebblestore.ErrRemoved, datadir.ErrCorrupt},
-	{raftnode.ErrTorn, datadir.ErrCorrupt},
-	// These two mean that the Raft files belong to another cluster or node. datadir.Open has
-	// accepted the identity file, so the directory mixes files of different nodes.
-	{raftnode.ErrDeployment, datadir.ErrCorrupt},
-	{raftnode.ErrIdentity, datadir.ErrCorrupt},
+	{raftdir.ErrCorrupt, datadir.ErrCorrupt},
 }
 
 // directoryError wraps a storage error in its class, if it has one.

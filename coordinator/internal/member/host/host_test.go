@@ -21,7 +21,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
-	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftdir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/memnet"
@@ -91,7 +91,7 @@ func (cl *cluster) open(id nodeID) error {
 		peers[peer] = address(peer)
 	}
 	env := hooks.From(cl.t.Context())
-	env.FileSystems = FileSystems{Log: nosync.PebbleFS, Store: nosync.PebbleFS} // preallocation costs CPU time
+	env.FileSystems = FileSystems{Log: nosync.PebbleFS} // preallocation costs CPU time
 	env.OnStep = func(string) { time.Sleep(cl.delay) }
 	cfg := Config{
 		Dir: cl.dir(id), Cluster: "test", Node: id, Peers: peers, Listen: address(id), Join: cl.join || len(peers) > len(cl.peers),
@@ -161,7 +161,7 @@ func (cl *cluster) commitChange(via nodeID, ch catalog.Change) {
 	ch.ID = rand.Uint64()
 	cl.waitFor(func() bool {
 		err := cl.nodes[via].in().change(cl.t.Context(), ch, 0)
-		if errors.Is(err, raftnode.ErrUnknownOutcome) || errors.Is(err, raftnode.ErrNotApplied) {
+		if errors.Is(err, raftnode.ErrNotReady) || errors.Is(err, raftnode.ErrUnknownGroup) {
 			return false
 		}
 		require.NoError(cl.t, err)
@@ -206,11 +206,11 @@ func (cl *cluster) requireIdle(n *testNode) {
 func TestDirectoryError_Classifies(t *testing.T) {
 	newerFormat := fmt.Errorf("%w: %w", statemachine.ErrMalformed, statemachine.ErrUnsupportedVersion)
 	for cause, want := range map[error]error{
-		pebblestore.ErrInUse:      datadir.ErrInUse,
+		raftdir.ErrLocked:         datadir.ErrInUse,
 		newerFormat:               datadir.ErrFormat,
 		statemachine.ErrMalformed: datadir.ErrCorrupt,
-		raftnode.ErrIdentity:      datadir.ErrCorrupt,
-		raftnode.ErrHostName:      nil,
+		raftdir.ErrCorrupt:        datadir.ErrCorrupt,
+		raftdir.ErrHostName:       nil,
 	} {
 		err := directoryError("dir", fmt.Errorf("group 7: %w", cause))
 		require.ErrorIs(t, err, cause)

@@ -16,7 +16,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/shortage"
 	"github.com/palisade-go/palisade/coordinator/internal/member/host/admission"
 	"github.com/palisade-go/palisade/coordinator/internal/member/leadership"
-	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftdir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/member/tokenclock"
@@ -36,7 +36,6 @@ type incarnation struct {
 	cfg      *Config
 	log      *slog.Logger
 	id       *datadir.Identity
-	store    *pebblestore.Store
 	shortage *shortage.Waiter
 
 	loops     *loops
@@ -58,7 +57,7 @@ type incarnation struct {
 	unstoredMark atomic.Pointer[func(*datadir.State)] // set by discard if Host.restart must store the mark
 }
 
-// newIncarnation opens the state store of id. It starts nothing.
+// newIncarnation prepares a start of id. It starts nothing. If it fails, it closes id.
 func (h *Host) newIncarnation(id *datadir.Identity) (*incarnation, error) {
 	cfg := h.cfg
 	if id.Archived {
@@ -67,27 +66,14 @@ func (h *Host) newIncarnation(id *datadir.Identity) (*incarnation, error) {
 		cfg.Env.OnArchive()
 	}
 	if err := cfg.checkState(id.State()); err != nil {
-		return nil, err
+		return nil, errors.Join(err, id.Close())
 	}
-	var store *pebblestore.Store
-	err := id.Postponed
-	if err == nil {
-		options := pebblestore.Options{FS: h.shortage.PebbleFS(cfg.fileSystems().Store), Logger: cfg.Logger}
-		// h.shortage does not wrap all the operations of Open. Repeat the whole call if one fails.
-		err = h.shortage.DoContext(h.ctx, func() (err error) {
-			store, err = pebblestore.Open(filepath.Join(cfg.Dir, datadir.MachinesDir), options)
-			return err
-		})
-	}
-	if err != nil && !canPostpone(id.State(), err) {
-		return nil, err
-	}
-	in := &incarnation{host: h, cfg: cfg, log: h.log, id: id, store: store, shortage: h.shortage, needsRestart: make(chan struct{}, 1)}
+	in := &incarnation{host: h, cfg: cfg, log: h.log, id: id, shortage: h.shortage, needsRestart: make(chan struct{}, 1)}
 	in.close = sync.OnceValue(in.release)
 	in.createParts()
 	id.OnFailure = in.fail
-	if err != nil {
-		in.postpone(err)
+	if id.Postponed != nil {
+		in.postpone(id.Postponed)
 	}
 	return in, nil
 }
@@ -211,13 +197,12 @@ func (in *incarnation) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		PeerDraining:    in.gate.Draining,
 		Network:         in.gate,
 		Intercept:       cfg.Env.InterceptRaft,
-		Store:           in.store,
 		ElectionTimeout: cfg.ElectionTimeout,
 		Logger:          cfg.Logger,
 		OnChange:        in.loops.changed.Broadcast,
 		OnRollback:      in.fail,
 		OnFailure:       in.fail,
-		CheckDir:        in.checkDir,
+		CheckDir:        func() error { return in.id.CheckPresent(datadir.RaftDir) },
 		BeforeEntry:     cfg.Env.BeforeEntry,
 		Clock:           cfg.Env.Clock,
 		SnapshotEntries: cfg.Env.SnapshotEntries,
@@ -226,16 +211,8 @@ func (in *incarnation) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		OnApply:         cfg.Env.OnApply,
 		OnLogWrite:      cfg.Env.OnLogWrite,
 		LogFS:           in.shortage.PebbleFS(cfg.fileSystems().Log),
-		FS:              raftnode.WaitingFS(raftnode.PrivateFS(cfg.fileSystems().Engine), in.shortage),
+		FS:              raftdir.NewFS(cfg.fileSystems().Engine, in.shortage),
 	}
-}
-
-// checkDir implements raftnode.Config.CheckDir. A test may keep the stores outside the directory.
-func (in *incarnation) checkDir() error {
-	if in.cfg.Env.FileSystems != nil {
-		return in.id.CheckPresent()
-	}
-	return in.id.CheckPresent(datadir.MachinesDir, datadir.RaftDir)
 }
 
 // replicaLoop returns a step that starts and deletes replicas as the catalog changes.
@@ -387,7 +364,7 @@ func (in *incarnation) disconnect() {
 	in.gate.Stop()
 }
 
-// release stops the replicas and closes their stores. It leaves the identity open.
+// release stops the replicas and closes their log. It leaves the identity open.
 func (in *incarnation) release() (err error) {
 	in.loops.cancel()
 	if in.raft.node() == nil {
@@ -401,12 +378,9 @@ func (in *incarnation) release() (err error) {
 	}
 	if errors.Is(err, raftnode.ErrAbandoned) {
 		in.gate.Stop()
-		return err // the loops and the store may be waiting for Dragonboat
+		return err // the loops may be waiting for Dragonboat
 	}
 	in.loops.running.Wait()
 	in.gate.Close()
-	if in.store == nil {
-		return err // the start was postponed
-	}
-	return errors.Join(err, in.store.Close())
+	return err
 }

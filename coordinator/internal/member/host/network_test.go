@@ -35,7 +35,7 @@ func TestServe_ClientsReachOnlyRelay(t *testing.T) {
 
 // Open binds the address before it opens the directory. The bubble detects a leaked goroutine.
 func TestOpen_FailureReleasesAddress(t *testing.T) {
-	for _, name := range []string{"identity.json", datadir.MachinesDir, datadir.RaftDir} {
+	for _, name := range []string{"identity.json", datadir.RaftDir} {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, func(t *testing.T, cl *cluster) {
 				cl.peers = []nodeID{1}

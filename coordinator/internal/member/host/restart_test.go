@@ -97,7 +97,7 @@ func TestDiscard_WaitsForFileDescriptors(t *testing.T) {
 			}
 			return nil
 		}))
-		cl.configure = func(cfg *Config) { cfg.Env.FileSystems = FileSystems{Log: fs, Store: fs} }
+		cl.configure = func(cfg *Config) { cfg.Env.FileSystems = FileSystems{Log: fs} }
 		cl.start(1, 2, 3)
 		cl.waitReady(1, 2, 3)
 		exhausted.Store(true)

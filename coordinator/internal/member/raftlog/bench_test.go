@@ -143,7 +143,7 @@ func BenchmarkVerify(b *testing.B) {
 	}
 	require.NoError(b, s.Close())
 	for b.Loop() {
-		_, err := Verify(dir, Options{})
+		_, _, err := Verify(dir, Options{})
 		require.NoError(b, err)
 	}
 }

@@ -43,7 +43,7 @@ func TestStore_MatchesModel(t *testing.T) {
 }
 
 // operationKinds lists the prefixes of operation names, in matching order.
-var operationKinds = []string{"step", "snapshot", "remove entries", "bootstrap", "import", "remove", "compact"}
+var operationKinds = []string{"step", "snapshot", "remove entries", "bootstrap", "remove", "compact"}
 
 // Running Dragonboat's own stores against the model validates the model.
 func TestModel_MatchesDragonboatStores(t *testing.T) {

@@ -74,7 +74,7 @@ func TestCrash_KeepsSyncedPrefix(t *testing.T) {
 // requireIntact checks that Verify does not take the effects of a crash for corruption.
 func requireIntact(t *testing.T, crash pebbletest.Crash) {
 	t.Helper()
-	_, err := Verify(testDir, Options{FS: crash.FS})
+	_, _, err := Verify(testDir, Options{FS: crash.FS})
 	require.NoError(t, err, crash.At)
 }
 

@@ -19,7 +19,7 @@
 //     deletes all later entries in the same batch.
 //  3. snapshot <= commit <= last. Saving a snapshot raises the commit index to
 //     the snapshot's index in the same batch.
-//  4. A replica's term never decreases, except through ImportSnapshot.
+//  4. A replica's term never decreases.
 //
 // An update that would violate an invariant writes nothing and returns
 // ErrInvalidUpdate. Any log store error stops the node.
@@ -32,10 +32,10 @@
 // covers, and a crash loses only the last batches. At startup
 // Dragonboat requires only invariant 3 and a log that continues from the snapshot.
 //
-// After a crash, the state machine may have applied entries beyond the stored
+// Before a crash, the state machine may have applied entries beyond the stored
 // commit index. The same is true with Dragonboat's own store, because Dragonboat
 // applies entries before it saves the commit index. It never applies an unsaved
-// entry, and it skips applied entries when they commit again. No Raft message
+// entry, so it applies the same entries when they commit again. No Raft message
 // promises a durable commit index, and votes and append responses are sent only
 // after their batch is synced.
 //

@@ -16,9 +16,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	dragonboat "github.com/lni/dragonboat/v4"
 	"github.com/lni/dragonboat/v4/config"
-	"github.com/lni/dragonboat/v4/raftio"
 	"github.com/lni/dragonboat/v4/statemachine"
-	"github.com/lni/dragonboat/v4/tools"
 	dragonboatvfs "github.com/lni/vfs"
 	"github.com/stretchr/testify/require"
 
@@ -228,41 +226,6 @@ func nodeDir(t testing.TB, h *host) string {
 	name, err := os.Hostname()
 	require.NoError(t, err)
 	return filepath.Join(h.dir, name, fmt.Sprintf("%020d", 1))
-}
-
-func TestDragonboat_RemoveAndImport(t *testing.T) {
-	testutil.Integration(t)
-	h := newHosts(t, 1, 2, newTestFactory)[0]
-	h.start()
-	for number := uint64(1); number <= 50; number++ {
-		h.propose(1, number)
-		h.propose(2, number)
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
-	defer cancel()
-	export := t.TempDir()
-	index, err := h.nh.SyncRequestSnapshot(ctx, 1, dragonboat.SnapshotOption{Exported: true, ExportPath: export})
-	require.NoError(t, err)
-	for number := uint64(51); number <= 60; number++ {
-		h.propose(1, number)
-	}
-	require.NoError(t, h.nh.StopShard(2))
-	require.NoError(t, h.nh.SyncRemoveData(ctx, 2, 1))
-	require.False(t, h.nh.HasNodeInfo(2, 1))
-	require.Equal(t, []raftio.NodeInfo{{ShardID: 1, ReplicaID: 1}}, h.nh.GetNodeHostInfo(dragonboat.DefaultNodeHostInfoOption).LogInfo)
-	reclaimed, err := h.nh.RequestCompaction(2, 1)
-	require.NoError(t, err)
-	<-reclaimed.ResultC()
-	h.stop()
-
-	require.NoError(t, tools.ImportSnapshot(h.config(), filepath.Join(export, fmt.Sprintf("snapshot-%016X", index)), h.members, 1))
-	h.groups = 1
-	h.start()
-	require.Equal(t, counter{count: 50, last: 50}, h.counter(1))
-	h.propose(1, 99)
-	h.stop()
-	h.start()
-	require.Equal(t, counter{count: 51, last: 99}, h.counter(1))
 }
 
 // Every acknowledged proposal survives repeated SIGKILLs.

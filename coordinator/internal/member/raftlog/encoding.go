@@ -1,6 +1,7 @@
 package raftlog
 
 import (
+	"bytes"
 	"encoding/binary"
 	"fmt"
 
@@ -154,19 +155,10 @@ func formatValue() []byte {
 	return pebbleutil.FormatRecord(storeMagic, storeVersion)
 }
 
-// lockStoreMagic identifies pebblestore's format record, which uses the same key.
-const lockStoreMagic = "PALISADE"
-
 // describeFormat describes an unexpected format record for FormatError.
 func describeFormat(value []byte) string {
-	if len(value) == formatValueBytes {
-		version := binary.BigEndian.Uint16(value[len(storeMagic):])
-		switch string(value[:len(storeMagic)]) {
-		case storeMagic:
-			return fmt.Sprintf("a log store of version %d", version)
-		case lockStoreMagic:
-			return fmt.Sprintf("a lock store of version %d", version)
-		}
+	if version, ok := bytes.CutPrefix(value, []byte(storeMagic)); ok && len(value) == formatValueBytes {
+		return fmt.Sprintf("a log store of version %d", binary.BigEndian.Uint16(version))
 	}
 	return fmt.Sprintf("format record %.64x", value)
 }

@@ -23,9 +23,11 @@ func fillGolden(t *testing.T, s *Store) {
 	save(t, s, update(raftpb.State{Term: 3, Vote: 2, Commit: 4}, list...))
 	saveSnapshot(t, s, snapshotAt(2, 3))
 	require.NoError(t, s.RemoveEntriesTo(1, 1, 1))
-	imported := snapshotAt(9, 4)
-	imported.ShardID = 0x0102030405060708
-	require.NoError(t, s.ImportSnapshot(imported, 0xfffefdfcfbfaf9f8))
+	const group, replica = 0x0102030405060708, 0xfffefdfcfbfaf9f8
+	received := snapshotAt(9, 4)
+	received.ShardID = group
+	require.NoError(t, s.SaveBootstrapInfo(group, replica, raftpb.Bootstrap{Join: true, Type: received.Type}))
+	save(t, s, raftpb.Update{ShardID: group, ReplicaID: replica, State: raftpb.State{Term: 4, Commit: 9}, Snapshot: received})
 }
 
 func requireGolden(t *testing.T, s *Store) {

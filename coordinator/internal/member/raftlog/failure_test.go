@@ -1,12 +1,10 @@
 package raftlog
 
 import (
-	"bytes"
 	"errors"
 	"math"
 	"os"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -15,13 +13,11 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
-	"github.com/lni/dragonboat/v4/config"
 	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/internal/nosync"
 	"github.com/palisade-go/palisade/internal/pebbletest"
-	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
 
 func TestFailure_IsPermanent(t *testing.T) {
@@ -148,63 +144,4 @@ func requirePermanent(t *testing.T, s *Store) {
 	require.Equal(t, failure, s.SaveRaftState([]raftpb.Update{u}, 1))
 	require.Equal(t, failure, s.SaveBootstrapInfo(78, 1, raftpb.Bootstrap{}))
 	require.Equal(t, failure, s.RemoveEntriesTo(78, 1, 1))
-}
-
-// The busy callback reports the start and end of a write stall. It must not deadlock
-// when it needs a mutex that a stalled writer holds, as in NodeHost.RemoveData.
-func TestStall_NotifiesDragonboat(t *testing.T) {
-	var stalled atomic.Bool
-	release := make(chan struct{})
-	fs := pebbletest.Inject(nosync.PebbleFS, func(op errorfs.Op) error {
-		if pebbletest.CreatesTable(op) && stalled.Load() {
-			<-release
-		}
-		return nil
-	})
-	var nodeHost sync.Mutex // stands in for the NodeHost mutex
-	reported := make(chan config.LogDBInfo, 100)
-	called := make(chan struct{}, 100)
-	cfg := config.NodeHostConfig{Expert: config.ExpertConfig{LogDB: config.LogDBConfig{Shards: 2}}}
-	db, err := NewFactory(Options{FS: fs}).Create(cfg, func(info config.LogDBInfo) {
-		called <- struct{}{}
-		nodeHost.Lock()
-		defer nodeHost.Unlock()
-		reported <- info
-	}, []string{t.TempDir()}, nil)
-	require.NoError(t, err)
-	s := db.(*Store)
-
-	stalled.Store(true)
-	nodeHost.Lock()
-	wrote := make(chan error, 1)
-	go func() { // write enough to stall
-		for index := uint64(1); ; index++ {
-			list := entries(1, index, index)
-			list[0].Cmd = bytes.Repeat([]byte{1}, memTableBytes/4)
-			err := s.SaveRaftState([]raftpb.Update{update(raftpb.State{Term: 1}, list...)}, 1)
-			if err != nil || index == pebbleutil.MaxMemTables*5 {
-				wrote <- err
-				return
-			}
-		}
-	}()
-	<-called
-	require.True(t, s.stall.stalled.Load())
-	// Write while holding the mutex that the callback is waiting for.
-	removed := make(chan error, 1)
-	go func() {
-		defer nodeHost.Unlock()
-		removed <- s.RemoveNodeData(7, 7)
-	}()
-	stalled.Store(false)
-	close(release)
-	require.NoError(t, <-wrote)
-	require.NoError(t, <-removed)
-	for _, busy := range []bool{true, false} {
-		for shard := range uint64(2) {
-			require.Equal(t, config.LogDBInfo{Shard: shard, Busy: busy}, <-reported)
-		}
-	}
-	require.NoError(t, s.Close())
-	require.Empty(t, reported)
 }

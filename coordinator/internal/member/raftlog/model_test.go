@@ -68,13 +68,6 @@ func (m model) removeEntries(id replicaID, index uint64) {
 	}
 }
 
-func (m model) importSnapshot(id replicaID, ss raftpb.Snapshot) {
-	m[id] = &modelReplica{
-		bootstrap: &raftpb.Bootstrap{Join: true, Type: ss.Type}, exists: true,
-		state: raftpb.State{Term: ss.Term, Commit: ss.Index}, snapshot: ss, removed: ss.Index,
-	}
-}
-
 // iterate models IterateEntries.
 func (r *modelReplica) iterate(low, high, maxSize uint64) (list []raftpb.Entry, size uint64) {
 	if low <= r.removed {
@@ -212,8 +205,6 @@ func (gen *generator) pick() operation {
 		return gen.removeEntries(id, gen.rng.Uint64N(r.snapshot.Index+1))
 	case n < 92:
 		return gen.bootstrap(id)
-	case n < 95:
-		return gen.importSnapshot(id)
 	case n < 97:
 		return gen.removeReplica(id)
 	default:
@@ -331,20 +322,6 @@ func (gen *generator) bootstrap(id replicaID) operation {
 		name: fmt.Sprintf("bootstrap %s", id), synced: true,
 		call:  func(s raftio.ILogDB) error { return s.SaveBootstrapInfo(id.group, id.replica, b) },
 		apply: func(m model) { m.replica(id).bootstrap = &b },
-	}
-}
-
-func (gen *generator) importSnapshot(id replicaID) operation {
-	ss := gen.metadata(id, 1+gen.rng.Uint64N(40), 1+gen.rng.Uint64N(5))
-	if gen.portable {
-		// Dragonboat's stores serve stale cached state after an import until they are
-		// reopened.
-		return gen.step()
-	}
-	return operation{
-		name: fmt.Sprintf("import %s %d", id, ss.Index), synced: true,
-		call:  func(s raftio.ILogDB) error { return s.ImportSnapshot(ss, id.replica) },
-		apply: func(m model) { m.importSnapshot(id, ss) },
 	}
 }
 

@@ -4,11 +4,8 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
-	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -53,29 +50,16 @@ func NewFactory(opts Options) *Factory { return &Factory{opts} }
 func (*Factory) Name() string { return Name }
 
 // Create opens or creates the store in the DirName subdirectory of dirs[0]. A
-// separate WAL directory is not supported. If busy is non-nil, it is called when
-// a write stall begins or ends.
+// separate WAL directory is not supported.
 //
 // Errors include *FormatError, ErrInUse and ErrCorrupt.
-func (f *Factory) Create(cfg config.NodeHostConfig, busy config.LogDBCallback,
-	dirs []string, walDirs []string) (raftio.ILogDB, error) {
+func (f *Factory) Create(_ config.NodeHostConfig, _ config.LogDBCallback, dirs, walDirs []string) (raftio.ILogDB, error) {
 	if len(dirs) != 1 || len(walDirs) > 1 || len(walDirs) == 1 && walDirs[0] != "" && walDirs[0] != dirs[0] {
 		return nil, fmt.Errorf("log store requires one directory for data and WAL: got %q and %q", dirs, walDirs)
 	}
 	s, err := open(dirs[0], f.options, memTableBytes)
 	if err != nil {
 		return nil, err
-	}
-	if busy != nil && s.enter() == nil { // a store that has failed is closing itself
-		defer s.leave()
-		// Dragonboat tracks the busy state per LogDB shard, and this store serves all
-		// shards.
-		shards := max(cfg.Expert.LogDB.Shards, 1)
-		s.stall.start(func(stalled bool) {
-			for shard := range shards {
-				busy(config.LogDBInfo{Shard: shard, Busy: stalled})
-			}
-		})
 	}
 	return s, nil
 }
@@ -93,32 +77,18 @@ func open(dir string, opts Options, memTable uint64) (s *Store, err error) {
 			s, err = nil, fmt.Errorf("open log store %s: %w", path, err)
 		}
 	}()
-	if err := checkNoBuiltinStore(fsys, dir); err != nil {
-		return nil, err
-	}
 	if err := checkPebbleFormat(fsys, path); err != nil {
 		return nil, err
 	}
-	failure := pebbleutil.NewHealth("log store", path, opts.Logger)
-	stall := newStallNotifier()
+	failure := pebbleutil.NewHealth("log store", path, ErrCorrupt, opts.Logger)
 	flushed := make(chan struct{}, 1)
-	options := pebbleOptions(fsys, failure, memTable)
-	options.AddEventListener(pebble.EventListener{
-		BackgroundError: func(error) {},                     // the default would log it
-		DataCorruption:  func(pebble.DataCorruptionInfo) {}, // the default is fatal
-		FlushEnd:        func(pebble.FlushInfo) { wait.Notify(flushed) },
-		WriteStallBegin: func(pebble.WriteStallBeginInfo) { stall.set(true) },
-		WriteStallEnd:   func() { stall.set(false) },
-	})
-	db, err := openPebble(path, options)
+	options := pebbleOptions(fsys, memTable)
+	options.EventListener.FlushEnd = func(pebble.FlushInfo) { wait.Notify(flushed) }
+	db, err := pebbleutil.Open(failure, options)
 	if err != nil {
-		return nil, err
+		return nil, wrapLocked(err)
 	}
-	s = newStore(path, db, failure, stall)
-	s.flushed = flushed
-	// The process that last had the store open may have removed entries and stopped before
-	// it called Reclaim.
-	s.removed.Store(true)
+	s = &Store{dir: path, db: db, failure: failure, flushed: flushed, replicas: map[replicaID]*replica{}}
 	failure.Start(s.Close)
 	if err := s.enter(); err != nil {
 		return nil, errors.Join(err, s.Close())
@@ -131,75 +101,18 @@ func open(dir string, opts Options, memTable uint64) (s *Store, err error) {
 	return s, nil
 }
 
-// builtinStores lists the directory name prefixes of Dragonboat's own log stores.
-var builtinStores = []struct{ prefix, name string }{
-	{"logdb-", "sharded Pebble"},
-	{"tandb", "Tan"},
-}
-
-// checkNoBuiltinStore rejects a directory that holds another log store. Opening
-// it would silently start from an empty log.
-func checkNoBuiltinStore(fsys vfs.FS, dir string) error {
-	names, err := fsys.List(dir)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	slices.Sort(names)
-	for _, name := range names {
-		for _, builtin := range builtinStores {
-			if strings.HasPrefix(name, builtin.prefix) {
-				return &FormatError{Dir: dir, Found: fmt.Sprintf("Dragonboat's %s log store in %s", builtin.name, name)}
-			}
-		}
-	}
-	return nil
-}
-
-// legacyMarker is a file that only old Pebble versions write. Current versions do
-// not recognize such a database and would create a new one among its files.
-const legacyMarker = "CURRENT"
-
-// checkPebbleFormat rejects any Pebble format other than pebbleutil.DBFormat.
-// Pebble itself would accept a newer format and upgrade an older one, even in
-// another program's database.
+// checkPebbleFormat rejects a Pebble format that is newer than pebbleutil.DBFormat, which Pebble
+// itself may accept. An older format remains if a crash has interrupted the creation of the store.
 func checkPebbleFormat(fsys vfs.FS, path string) error {
-	if _, err := fsys.Stat(path); errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if _, err := fsys.Stat(fsys.PathJoin(path, legacyMarker)); err == nil {
-		return &FormatError{Dir: path, Found: "a legacy Pebble database"}
-	}
 	text, err := pebbleutil.ReadFormatMarker(fsys, path)
 	if err != nil || text == "" {
 		return err
 	}
 	format, err := strconv.ParseUint(text, 10, 32)
-	found := fmt.Sprintf("Pebble format %q, want %d", text, pebbleutil.DBFormat)
-	switch {
-	case err == nil && format == uint64(pebbleutil.DBFormat):
-		return nil
-	case err == nil && format < uint64(pebbleutil.DBFormat) && isEmpty(fsys, path):
-		return nil // creation was interrupted before the format upgrade
-	default:
-		return &FormatError{Dir: path, Found: found}
+	if err != nil || format > uint64(pebbleutil.DBFormat) {
+		return &FormatError{Dir: path, Found: fmt.Sprintf("Pebble format %q, want %d", text, pebbleutil.DBFormat)}
 	}
-}
-
-// isEmpty reports whether path holds a database with no keys. It opens it
-// read-only.
-func isEmpty(fsys vfs.FS, path string) bool {
-	options := &pebble.Options{FS: fsys, ReadOnly: true}
-	pebbleutil.NewHealth("log store", path, nil).Configure(options, ErrCorrupt)
-	db, err := openPebble(path, options)
-	if err != nil {
-		return false
-	}
-	defer db.Close()
-	key, err := pebbleutil.FirstKey(db, nil, nil)
-	return key == nil && err == nil
+	return nil
 }
 
 // checkFormat verifies the format record, or writes it if the store is empty. Every
@@ -236,21 +149,34 @@ func (s *Store) checkFormat() error {
 	})
 }
 
-// memTableBytes is the size of a memtable and of a WAL file. There are at most
-// pebbleutil.MaxMemTables+2 WAL files, including those kept for recycling.
-const memTableBytes = 8 << 20
-
-func openPebble(dir string, opts *pebble.Options) (*pebble.DB, error) {
-	db, err := pebbleutil.Open(dir, opts)
+// wrapLocked wraps err in ErrInUse if it means that the directory is locked.
+func wrapLocked(err error) error {
 	if pebbleutil.IsLocked(err) {
-		return nil, fmt.Errorf("%w: %w", ErrInUse, err)
+		return fmt.Errorf("%w: %w", ErrInUse, err)
 	}
-	return db, pebbleutil.WrapCorruption(err, ErrCorrupt)
+	return err
 }
 
-func pebbleOptions(fsys vfs.FS, failure *pebbleutil.Health, memTable uint64) *pebble.Options {
-	opts := pebbleutil.HighChurnOptions(pebbleutil.RecordSyncs(walFS{fsys}), memTable)
-	failure.Configure(opts, ErrCorrupt)
+const (
+	// memTableBytes is the size of a memtable and of a WAL file. There are at most
+	// maxMemTables+2 WAL files, including those kept for recycling.
+	memTableBytes = 8 << 20
+	// maxMemTables is the number of unflushed memtables at which writes stall.
+	maxMemTables = 4
+)
+
+// pebbleOptions returns options for a small database whose records are deleted soon after they are
+// written. Memory use is maxMemTables memtables plus the block cache. A batch larger than half a
+// memtable adds its own size until it is flushed.
+func pebbleOptions(fsys vfs.FS, memTable uint64) *pebble.Options {
+	opts := pebbleutil.Options(pebbleutil.RecordSyncs(walFS{fsys}), memTable)
+	opts.MemTableStopWritesThreshold = maxMemTables
+	opts.CacheSize = 8 << 20
+	opts.MaxManifestFileSize = 1 << 20
+	// Tombstones free space only after they leave L0, so L0 is compacted early.
+	opts.L0CompactionFileThreshold = 8
+	opts.L0CompactionThreshold = 4
+	opts.L0StopWritesThreshold = 24
 	// Never split a flush into several tables. Removing a replica writes one range
 	// tombstone, and a split could leave it alone in a small level 0 table. No compaction
 	// would pick that table, so the replica's entries would stay on disk.

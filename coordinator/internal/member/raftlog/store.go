@@ -2,12 +2,10 @@ package raftlog
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"math"
 	"sync"
-	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/lni/dragonboat/v4/raftio"
@@ -48,9 +46,7 @@ type Store struct {
 	dir     string
 	db      *pebble.DB
 	failure *pebbleutil.Health
-	stall   *stallNotifier
 	flushed chan struct{}
-	removed atomic.Bool // entries were removed since the last Reclaim
 
 	// order makes batches reach the WAL in the order in which they were validated. It is
 	// held from reading a replica's metadata until its batch is queued in the WAL. Each
@@ -72,13 +68,6 @@ type Store struct {
 
 var _ raftio.ILogDB = (*Store)(nil)
 
-func newStore(dir string, db *pebble.DB, failure *pebbleutil.Health, stall *stallNotifier) *Store {
-	return &Store{
-		dir: dir, db: db, failure: failure, stall: stall,
-		replicas: make(map[replicaID]*replica),
-	}
-}
-
 // Name implements raftio.ILogDB.
 func (*Store) Name() string { return Name }
 
@@ -98,7 +87,6 @@ func (s *Store) Close() error {
 	if err := s.db.Close(); err != nil {
 		s.closeErr = fmt.Errorf("close log store %s: %w", s.dir, err)
 	}
-	s.stall.close()
 	s.closeErr = errors.Join(s.closeErr, s.failure.Err())
 	return s.closeErr
 }
@@ -117,22 +105,6 @@ func (s *Store) DiskUsage(group, replica, index uint64) uint64 {
 	id := replicaID{group, replica}
 	bytes, _ := s.db.EstimateDiskUsage(entryKey(id, index), entryKey(id, math.MaxUint64))
 	return bytes
-}
-
-// Reclaim frees the space of removed entries. Pebble frees it in compactions, which only
-// further writes trigger, so an idle store would keep it indefinitely. Reclaim does nothing
-// if the store is smaller than a memtable, or if no entry was removed since it last
-// compacted. Otherwise it blocks until the whole store is compacted.
-func (s *Store) Reclaim() error {
-	if err := s.enter(); err != nil {
-		return err
-	}
-	defer s.leave()
-	if s.db.Metrics().Total().TablesSize < memTableBytes || !s.removed.Swap(false) {
-		return nil
-	}
-	// Pebble v2.1.7 panics if the context of a queued compaction is canceled.
-	return s.db.Compact(context.Background(), []byte{0}, []byte{0xff}, false)
 }
 
 // Failure returns the latch that holds the store's first disk error.

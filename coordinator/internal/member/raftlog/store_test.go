@@ -11,7 +11,6 @@ import (
 	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
 
@@ -26,7 +25,6 @@ func TestStore_Close(t *testing.T) {
 		"SaveBootstrap":   s.SaveBootstrapInfo(1, 1, raftpb.Bootstrap{}),
 		"RemoveEntriesTo": s.RemoveEntriesTo(1, 1, 1),
 		"RemoveNodeData":  s.RemoveNodeData(1, 1),
-		"ImportSnapshot":  s.ImportSnapshot(snapshotAt(1, 1), 1),
 	}
 	_, _, errs["IterateEntries"] = s.IterateEntries(nil, 0, 1, 1, 1, 2, 0)
 	_, errs["ReadRaftState"] = s.ReadRaftState(1, 1, 0)
@@ -76,35 +74,12 @@ func TestOpen_RejectsOtherFormats(t *testing.T) {
 		}
 		require.NoError(t, db.Close())
 	}
-	file := func(fs vfs.FS, name string) {
-		f, err := fs.Create(name, vfs.WriteCategoryUnspecified)
-		require.NoError(t, err)
-		require.NoError(t, f.Close())
-	}
 	for _, c := range []struct {
 		name, found string
 		prepare     func(fs vfs.FS)
 	}{
-		{"sharded Pebble", "Dragonboat's sharded Pebble log store in logdb-0", func(fs vfs.FS) {
-			require.NoError(t, fs.MkdirAll(testDir+"/logdb-0", 0o755))
-		}},
-		{"Tan", "Dragonboat's Tan log store in tandb", func(fs vfs.FS) {
-			require.NoError(t, fs.MkdirAll(testDir+"/tandb", 0o755))
-		}},
-		{"legacy Pebble", "a legacy Pebble database", func(fs vfs.FS) {
-			require.NoError(t, fs.MkdirAll(testDir+"/raftlog", 0o755))
-			file(fs, testDir+"/raftlog/CURRENT")
-		}},
-		{"lock store", "a lock store of version 1", func(fs vfs.FS) {
-			s, err := pebblestore.Open(testDir+"/raftlog", pebblestore.Options{FS: fs})
-			require.NoError(t, err)
-			require.NoError(t, s.Close())
-		}},
 		{"newer version", "a log store of version 2", func(fs vfs.FS) { database(fs, pebbleutil.DBFormat, "\x00", storeMagic+"\x00\x02") }},
 		{"unknown format record", "format record 6f74686572", func(fs vfs.FS) { database(fs, pebbleutil.DBFormat, "\x00", "other") }},
-		{"older Pebble format", `Pebble format "020", want 21`, func(fs vfs.FS) {
-			database(fs, pebbleutil.DBFormat-1, "key", "value")
-		}},
 		{"newer Pebble format", `Pebble format "22", want 21`, func(fs vfs.FS) { setPebbleFormat(t, fs, "22") }},
 		{"invalid Pebble format", `Pebble format "zz", want 21`, func(fs vfs.FS) { setPebbleFormat(t, fs, "zz") }},
 	} {

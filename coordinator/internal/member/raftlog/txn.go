@@ -154,6 +154,5 @@ func (tx *txn) put(id replicaID, kind byte, record interface{ Marshal() ([]byte,
 
 // deleteEntries deletes the entries in [first, last].
 func (tx *txn) deleteEntries(id replicaID, first, last uint64) error {
-	tx.store.removed.Store(true)
 	return tx.batch.DeleteRange(entryKey(id, first), entryKey(id, last+1), nil)
 }

@@ -57,7 +57,7 @@ func TestVerify_DetectsDamage(t *testing.T) {
 				require.NoError(t, err)
 				require.NoError(t, file.Close())
 			}
-			_, err = Verify(testDir, Options{FS: fsys})
+			_, _, err = Verify(testDir, Options{FS: fsys})
 			require.ErrorIs(t, err, ErrCorrupt)
 		})
 	}
@@ -88,7 +88,7 @@ func TestVerify_AcceptsPowerLossAfterRestart(t *testing.T) {
 	require.NoError(t, dir.Sync())
 	require.NoError(t, dir.Close())
 
-	exists, err := Verify(testDir, Options{FS: disk.CrashClone(vfs.CrashCloneCfg{})})
+	exists, _, err := Verify(testDir, Options{FS: disk.CrashClone(vfs.CrashCloneCfg{})})
 	require.NoError(t, err)
 	require.True(t, exists)
 }

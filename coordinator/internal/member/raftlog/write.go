@@ -1,6 +1,7 @@
 package raftlog
 
 import (
+	"errors"
 	"fmt"
 
 	"github.com/lni/dragonboat/v4/raftpb"
@@ -206,7 +207,7 @@ func (s *Store) RemoveEntriesTo(group, replica, index uint64) error {
 
 // CompactEntriesTo does nothing and returns a closed channel. Removed entries
 // occupy only a few memtables' worth of space until Pebble compacts them, so a
-// manual compaction per snapshot is not worthwhile. See Reclaim for an idle store.
+// manual compaction per snapshot is not worthwhile.
 func (s *Store) CompactEntriesTo(uint64, uint64, uint64) (<-chan struct{}, error) {
 	if err := s.enter(); err != nil {
 		return nil, err
@@ -222,26 +223,6 @@ func (s *Store) RemoveNodeData(group, replica uint64) error {
 	return s.updateExclusive(func(tx *txn) error { return tx.erase(replicaID{group, replica}) })
 }
 
-// ImportSnapshot replaces all records of the replica with ss and an empty log,
-// and syncs. The replica then starts as a joining member. It returns
-// ErrInvalidUpdate if ss has no index, term or state machine type.
-func (s *Store) ImportSnapshot(ss raftpb.Snapshot, replica uint64) error {
-	if raftpb.IsEmptySnapshot(ss) || ss.Term == 0 || ss.Type == raftpb.UnknownStateMachine {
-		return fmt.Errorf("%w: group %d: cannot import snapshot with index %d, term %d, type %s",
-			ErrInvalidUpdate, ss.ShardID, ss.Index, ss.Term, ss.Type)
-	}
-	return s.updateExclusive(func(tx *txn) error {
-		id := replicaID{ss.ShardID, replica}
-		if err := tx.erase(id); err != nil {
-			return err
-		}
-		if err := tx.put(id, kindBootstrap, &raftpb.Bootstrap{Join: true, Type: ss.Type}); err != nil {
-			return err
-		}
-		state := raftpb.State{Term: ss.Term, Commit: ss.Index}
-		if err := tx.putStatus(id, status{State: state, removed: ss.Index, last: ss.Index}); err != nil {
-			return err
-		}
-		return tx.put(id, kindSnapshot, &ss)
-	})
-}
+// ImportSnapshot returns errors.ErrUnsupported. Only Dragonboat's repair tool calls it, and a
+// recovery starts from empty logs instead.
+func (*Store) ImportSnapshot(raftpb.Snapshot, uint64) error { return errors.ErrUnsupported }

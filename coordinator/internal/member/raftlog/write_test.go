@@ -14,7 +14,6 @@ import (
 
 	"github.com/palisade-go/palisade/internal/nosync"
 	"github.com/palisade-go/palisade/internal/pebbletest"
-	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -79,7 +78,6 @@ func TestWrite_SyncsOnlyWhenRequired(t *testing.T) {
 	}{
 		{"remove entries", 0, func() error { return s.RemoveEntriesTo(2, 1, 2) }},
 		{"bootstrap", 1, func() error { return s.SaveBootstrapInfo(2, 1, raftpb.Bootstrap{Join: true}) }},
-		{"import", 1, func() error { return s.ImportSnapshot(snapshotAt(9, 2), 7) }},
 		{"remove replica", 1, func() error { return s.RemoveNodeData(1, 7) }},
 		{"old snapshot", 0, func() error {
 			return s.SaveSnapshots([]raftpb.Update{{ShardID: 1, ReplicaID: 1, Snapshot: snapshotAt(40, 2)}})
@@ -113,7 +111,6 @@ func TestWrite_SyncErrorIsPermanent(t *testing.T) {
 	require.Equal(t, failed, s.SaveBootstrapInfo(1, 1, raftpb.Bootstrap{}))
 	require.Equal(t, failed, s.RemoveEntriesTo(1, 1, 1))
 	require.Equal(t, failed, s.RemoveNodeData(1, 1))
-	require.Equal(t, failed, s.ImportSnapshot(snapshotAt(1, 1), 1))
 	require.ErrorIs(t, s.Close(), syscall.EIO)
 
 	s = openStore(t, mem.CrashClone(vfs.CrashCloneCfg{}))
@@ -145,8 +142,6 @@ func TestWrite_RejectsInvalidUpdates(t *testing.T) {
 		{"truncates committed entry", trySave(update(raftpb.State{}, entries(4, 5, 5)...))},
 		{"snapshot beyond log", s.SaveSnapshots([]raftpb.Update{{ShardID: 1, ReplicaID: 1, Snapshot: snapshotAt(11, 3)}})},
 		{"gap after snapshot", trySave(raftpb.Update{ShardID: 1, ReplicaID: 1, Snapshot: snapshotAt(20, 3), EntriesToSave: entries(3, 22, 22)})},
-		{"empty import", s.ImportSnapshot(raftpb.Snapshot{ShardID: 1}, 1)},
-		{"import without type", s.ImportSnapshot(raftpb.Snapshot{ShardID: 1, Index: 1, Term: 1}, 1)},
 	} {
 		t.Run(c.name, func(t *testing.T) { require.ErrorIs(t, c.err, ErrInvalidUpdate) })
 	}
@@ -174,7 +169,7 @@ func TestSaveSnapshots_RaisesCommitIndex(t *testing.T) {
 }
 
 // maxWALBytes bounds the WAL files, including those kept for recycling.
-const maxWALBytes = (pebbleutil.MaxMemTables + 2) * memTableBytes
+const maxWALBytes = (maxMemTables + 2) * memTableBytes
 
 func openForSpace(t *testing.T) *Store {
 	t.Helper()

@@ -71,11 +71,7 @@ func TestClose(t *testing.T) {
 		for range 4 {
 			closers.Go(func() {
 				require.NoError(t, p.node.Close())
-				select {
-				case <-p.node.engine.stopped:
-				default:
-					require.Fail(t, "Close returned before Dragonboat stopped")
-				}
+				require.False(t, p.node.replica(1).running.Load(), "Close returned before Dragonboat stopped")
 			})
 		}
 		closers.Wait()
@@ -170,7 +166,7 @@ func TestClose_DuringSnapshot(t *testing.T) {
 		require.Empty(t, closed, "Close returned during the snapshot")
 		disk.unblock()
 		require.NoError(t, <-closed)
-		p.stop() // also closes the store
+		p.stop()
 		require.NoError(t, p.start())
 		require.Equal(t, held, strings.Count(p.read(1), "\nlease "))
 	}

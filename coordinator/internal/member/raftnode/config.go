@@ -1,20 +1,17 @@
 package raftnode
 
 import (
-	"fmt"
 	"log/slog"
-	"runtime"
 	"strings"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/google/uuid"
 	"github.com/lni/dragonboat/v4/config"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
-	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftdir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftlog"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -57,8 +54,6 @@ type Config struct {
 	PeerSlow func(statemachine.NodeID) bool
 	// PeerDraining returns a member's last known catalog.Report.Draining. If nil, no peer is draining.
 	PeerDraining func(statemachine.NodeID) bool
-	// Store persists the state machines of all groups. Close does not close it.
-	Store *pebblestore.Store
 	// ElectionTimeout is the Raft election timeout. A follower campaigns after about
 	// one to two timeouts without a heartbeat. It is rounded down to a multiple of
 	// 10 ms, with a minimum of 10 ms.
@@ -87,7 +82,7 @@ type Config struct {
 	// CheckDir, if set, is called about once a second. An error fails the node.
 	CheckDir func() error
 
-	// SnapshotEntries is the number of entries between log compactions. Each replica
+	// SnapshotEntries is the number of entries between snapshots. Each replica
 	// adjusts it by up to 25%, and retains a quarter as many entries for lagging
 	// followers. The default is 20,000.
 	SnapshotEntries uint64
@@ -100,20 +95,20 @@ type Config struct {
 	BeforeEntry func()
 	// LogFS holds the Raft log. The default is the operating system's file system.
 	LogFS vfs.FS
-	// FS holds Dragonboat's snapshots and metadata files. Package host passes a WaitingFS.
+	// FS holds Dragonboat's snapshots and metadata files. Package host passes a raftdir.NewFS.
 	// The default is the operating system's file system.
 	FS FS
 
 	// maxRetainedBytes replaces the constant of that name in tests.
 	maxRetainedBytes uint64
+	// workers is the result of engineWorkers. Open sets it.
+	workers uint64
 	// failure is shared by the parts of a Node. Open sets it.
 	failure *failure
 }
 
-// hostID returns a Dragonboat NodeHostID for a node or replica ID. Messages are routed
-// by replica ID, so it only has to be unique within a group.
-func hostID(id uint64) uuid.UUID {
-	return uuid.NewSHA1(uuid.NameSpaceURL, fmt.Appendf(nil, "palisade:%d", id))
+func (c Config) dir() raftdir.Dir {
+	return raftdir.Dir{Path: c.Dir, Node: c.Node, Deployment: c.deploymentID(), HasRun: c.Started > 0}
 }
 
 func (c Config) deploymentID() uint64 { return uint64(c.Catalog.ID) }
@@ -133,17 +128,8 @@ func validAddress(text string) bool {
 	return !strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r == 0x7f })
 }
 
-// Dragonboat settings. The first four are stored in the directory when it is created, and
-// Dragonboat refuses to start if its own values differ. Only the number of step workers can
-// be changed later; see setStepWorkers.
+// Dragonboat settings. Package raftdir has those that are stored.
 const (
-	// storedStepWorkers is the step worker count in a new directory, until setStepWorkers changes it.
-	storedStepWorkers = 2
-	logStores         = 1
-	// maxSessions and entryBatch mirror constants compiled into Dragonboat.
-	maxSessions = 4096
-	entryBatch  = 48
-
 	// A tick is a tenth of the election timeout. Every tick wakes every replica, so
 	// shorter ticks would dominate the CPU use of an idle cluster. With a heartbeat
 	// on every tick, the heartbeats of all groups share frames.
@@ -190,8 +176,8 @@ func (t timing) tick() time.Duration {
 // minTimeout returns the shortest timeout of a request to Dragonboat.
 func (t timing) minTimeout() time.Duration { return 2 * t.tick() }
 
-// requestTimeout returns the timeout of this package's own proposals and reads, which is
-// also the leader loop's retry interval. It is longer than an election.
+// requestTimeout returns the timeout of this package's own proposals and reads. It is longer
+// than an election.
 func (t timing) requestTimeout() time.Duration { return 2 * t.election }
 
 // readRetryDelay returns the time between the attempts of a failed read barrier.
@@ -205,10 +191,9 @@ func (t timing) catchUpIdle() time.Duration { return catchUpIdleElections * t.el
 func (t timing) outcomeGrace() time.Duration { return max(time.Second, 4*t.tick()) }
 
 func (c Config) hostConfig(events *listener, raft *raftTransport) config.NodeHostConfig {
-	workers := engineWorkers(runtime.GOMAXPROCS(0), len(c.Catalog.Groups))
 	return config.NodeHostConfig{
 		DeploymentID:        c.deploymentID(),
-		NodeHostID:          hostID(uint64(c.Node)).String(),
+		NodeHostID:          raftdir.HostID(uint64(c.Node)).String(),
 		NodeHostDir:         c.Dir,
 		RTTMillisecond:      uint64(c.timing().tick().Milliseconds()),
 		RaftAddress:         c.Address, // peers know this node by its NodeHostID
@@ -220,11 +205,11 @@ func (c Config) hostConfig(events *listener, raft *raftTransport) config.NodeHos
 		EnableMetrics:       false,
 		Expert: config.ExpertConfig{
 			LogDBFactory: raftlog.NewFactory(raftlog.Options{FS: c.LogFS, Logger: c.Logger}),
-			LogDB:        config.LogDBConfig{Shards: logStores},
+			LogDB:        config.LogDBConfig{Shards: raftdir.LogStores},
 			Engine: config.EngineConfig{
-				ExecShards:     workers,
+				ExecShards:     c.workers,
 				CommitShards:   commitShards,
-				ApplyShards:    workers,
+				ApplyShards:    c.workers,
 				SnapshotShards: snapshotShards,
 				CloseShards:    closeShards,
 			},
@@ -260,7 +245,7 @@ func (c Config) replicaConfig(group statemachine.GroupID, id catalog.ReplicaID) 
 }
 
 // snapshotEntries varies the snapshot interval deterministically by up to 25%, so
-// that groups and nodes do not all sync at the same time.
+// that groups and nodes do not all take snapshots at the same time.
 func (c Config) snapshotEntries(group statemachine.GroupID) uint64 {
 	entries := c.SnapshotEntries
 	if entries == 0 {

@@ -8,7 +8,6 @@ import (
 	"github.com/lni/dragonboat/v4/config"
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/member/raftlog"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -23,17 +22,6 @@ func TestValidAddress(t *testing.T) {
 	} {
 		require.Equal(t, valid, validAddress(address), "%q", address)
 	}
-}
-
-// These values are stored in data directories. A node with other values rejects
-// its directory or panics under load.
-func TestConfig_FrozenSettings(t *testing.T) {
-	require.EqualValues(t, 2, storedStepWorkers)
-	require.EqualValues(t, 1, logStores)
-	require.EqualValues(t, "palisade-raftlog", raftlog.Name)
-	require.EqualValues(t, 0x50520001, raftlog.BinaryFormat)
-	require.EqualValues(t, 4096, maxSessions)
-	require.EqualValues(t, 48, entryBatch)
 }
 
 func TestConfig_ReplicaSettings(t *testing.T) {

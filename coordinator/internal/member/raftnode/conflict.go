@@ -255,7 +255,7 @@ func (mr *messageRules) checkEntry(r *replica, from uint64, theirs entryID, comm
 	}
 	peer := catalog.ReplicaID(from)
 	if r.conflicts.ignore(peer, conflictElections*mr.election) {
-		r.machine.log.Warn("a peer's log conflicts with committed entries; a member has lost data or runs from a copy",
+		r.log.Warn("a peer's log conflicts with committed entries; a member has lost data or runs from a copy",
 			"group", r.group, "peer", peer.Node(), "index", theirs.index, "commit_index", commit)
 	}
 	return true

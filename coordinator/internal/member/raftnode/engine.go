@@ -10,6 +10,7 @@ import (
 	"github.com/lni/dragonboat/v4"
 	"github.com/lni/dragonboat/v4/config"
 
+	"github.com/palisade-go/palisade/internal/panics"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -26,20 +27,16 @@ type engine struct {
 
 	ctx     context.Context // ends when the Node fails or begins to close
 	cancel  context.CancelFunc
-	stopped chan struct{}  // closed when Dragonboat has stopped
 	waiters sync.WaitGroup // goroutines that wait for proposal results
 }
 
 // startEngine creates the NodeHost. It starts no replica.
 func startEngine(cfg config.NodeHostConfig, groups groupTable, timing timing, failure *failure) (*engine, error) {
 	dir := cfg.NodeHostDir
-	if err := setStepWorkers(dir, cfg.Expert.Engine.ExecShards); err != nil {
-		return nil, err
-	}
 	var host *dragonboat.NodeHost
 	var err error
 	forgetWorkers := failure.adoptWorkers(func() {
-		err = catchPanic(func() (err error) {
+		err = panics.Catch(func() (err error) {
 			host, err = dragonboat.NewNodeHost(cfg)
 			return err
 		})
@@ -52,7 +49,7 @@ func startEngine(cfg config.NodeHostConfig, groups groupTable, timing timing, fa
 		forgetWorkers()
 		return nil, startError(dir, err)
 	}
-	e := &engine{groups: groups, timing: timing, host: host, failure: failure, forgetWorkers: forgetWorkers, stopped: make(chan struct{})}
+	e := &engine{groups: groups, timing: timing, host: host, failure: failure, forgetWorkers: forgetWorkers}
 	e.ctx, e.cancel = context.WithCancel(context.Background())
 	return e, nil
 }
@@ -67,14 +64,13 @@ func (e *engine) drain() {
 func (e *engine) stop(dir string) error {
 	err := closeHost(e.host, dir)
 	e.forgetWorkers()
-	close(e.stopped)
 	e.waiters.Wait()
 	return err
 }
 
 // closeHost must be the last call into Dragonboat.
 func closeHost(host *dragonboat.NodeHost, dir string) error {
-	err := catchPanic(func() error {
+	err := panics.Catch(func() error {
 		host.Close()
 		return nil
 	})
@@ -90,7 +86,7 @@ func (e *engine) call(fn func(*dragonboat.NodeHost) error) error {
 		return ErrClosed
 	}
 	defer e.guard.leave()
-	return catchPanic(func() error { return fn(e.host) })
+	return panics.Catch(func() error { return fn(e.host) })
 }
 
 // callSync runs a blocking Dragonboat request for at most two election timeouts.
@@ -151,15 +147,15 @@ func (e *engine) requestTransfer(group statemachine.GroupID, to statemachine.Nod
 func (e *engine) propose(group statemachine.GroupID, data []byte, timeout time.Duration, done func(error)) {
 	r := e.groups.get(uint64(group))
 	if r == nil {
-		done(fmt.Errorf("%w: %w", ErrNotApplied, unknownGroupError(group)))
+		done(unknownGroupError(group))
 		return
 	}
 	if r.transfer.proposalsPaused.Load() {
-		done(fmt.Errorf("%w: %w: transferring leadership", ErrNotApplied, ErrNotReady))
+		done(fmt.Errorf("%w: transferring leadership", ErrNotReady))
 		return
 	}
 	if !e.guard.enter() {
-		done(fmt.Errorf("%w: %w", ErrNotApplied, ErrClosed))
+		done(ErrClosed)
 		return
 	}
 	timeout = max(timeout, e.timing.minTimeout())
@@ -170,98 +166,47 @@ func (e *engine) propose(group statemachine.GroupID, data []byte, timeout time.D
 	}
 	e.guard.leave()
 	if err != nil {
-		done(submitError(err))
+		done(fmt.Errorf("%w: %w", ErrNotReady, err))
 		return
 	}
 	go func() {
 		defer e.waiters.Done()
-		err := e.outcome(request, timeout, elected)
+		err := e.await(context.Background(), request, timeout, elected)
 		if e.failure.err() != nil { // Dragonboat completes proposals that the state machine has ignored
-			err = fmt.Errorf("%w: %w", ErrUnknownOutcome, e.failure.err())
+			err = fmt.Errorf("%w: %w", ErrClosed, e.failure.err())
 		}
 		done(err)
 	}()
 }
 
-// outcome waits for the result of a proposal. The elected channel is closed when the replica
-// learns of a new leader.
+// await waits for the result of a proposal or barrier. The elected channel is closed when the replica
+// learns of a new leader. The error is ErrClosed, ErrNotReady or the cause of ctx.
 //
-// A proposal that was forwarded to the previous leader may be lost, and Dragonboat would
+// A request that was forwarded to the previous leader may be lost, and Dragonboat would
 // report that only at the timeout. Package relay limits the proposals in flight, so lost
-// ones would hold back new ones until then. outcome therefore gives up when the leader
+// ones would hold back new ones until then. await therefore gives up when the leader
 // changes.
-func (e *engine) outcome(request *dragonboat.RequestState, timeout time.Duration, elected <-chan struct{}) error {
-	timer := time.NewTimer(timeout + e.timing.outcomeGrace())
+func (e *engine) await(ctx context.Context, request *dragonboat.RequestState, timeout time.Duration, elected <-chan struct{}) error {
+	limit := timeout + e.timing.outcomeGrace()
+	timer := time.NewTimer(limit)
 	defer timer.Stop()
 	select {
 	case result := <-request.ResultC():
 		request.Release()
-		return proposalError(result)
-	case <-timer.C:
-		return fmt.Errorf("%w: no result after %v", ErrUnknownOutcome, timeout+e.timing.outcomeGrace())
+		return resultError(result)
 	case <-elected:
-		return fmt.Errorf("%w: leader changed", ErrUnknownOutcome)
-	case <-e.failure.cause.Done():
-		return ErrUnknownOutcome
-	case <-e.stopped: // handled below
-	}
-	// Dragonboat completes pending requests on shutdown. Prefer that result.
-	select {
-	case result := <-request.ResultC():
-		request.Release()
-		return proposalError(result)
-	default:
-		return fmt.Errorf("%w: node closed", ErrUnknownOutcome)
+		return fmt.Errorf("%w: leader changed", ErrNotReady)
+	case <-timer.C:
+		return fmt.Errorf("%w: no result after %v", ErrNotReady, limit)
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	case <-e.ctx.Done():
+		return ErrClosed
 	}
 }
 
-// submitError translates an error from NodeHost.Propose.
-func submitError(err error) error {
-	switch {
-	case errors.Is(err, dragonboat.ErrShardClosed):
-		// Dragonboat also uses this error for requests that were pending at shutdown.
-		return fmt.Errorf("%w: %w", ErrUnknownOutcome, err)
-	case errors.Is(err, dragonboat.ErrShardNotReady), errors.Is(err, dragonboat.ErrSystemBusy):
-		return fmt.Errorf("%w: %w: %w", ErrNotApplied, ErrNotReady, err)
-	case errors.Is(err, dragonboat.ErrClosed):
-		return fmt.Errorf("%w: %w: %w", ErrNotApplied, ErrClosed, err)
-	case errors.Is(err, dragonboat.ErrShardNotFound),
-		errors.Is(err, dragonboat.ErrTimeoutTooSmall),
-		errors.Is(err, dragonboat.ErrPayloadTooBig),
-		errors.Is(err, dragonboat.ErrInvalidSession),
-		errors.Is(err, dragonboat.ErrInvalidOperation),
-		errors.Is(err, dragonboat.ErrInvalidDeadline),
-		errors.Is(err, dragonboat.ErrDeadlineNotSet):
-		return fmt.Errorf("%w: %w", ErrNotApplied, err)
-	}
-	return fmt.Errorf("%w: %w", ErrUnknownOutcome, err)
-}
-
-// A group without a leader drops every retry, so these errors are formatted only once.
-var (
-	errProposalDropped = fmt.Errorf("%w: %w: %w", ErrNotApplied, ErrNotReady, dragonboat.ErrShardNotReady)
-	errBarrierDropped  = fmt.Errorf("%w: %w", ErrNotReady, dragonboat.ErrShardNotReady)
-)
-
-// proposalError translates the result of a submitted proposal. Only a dropped
-// proposal is certain not to be applied.
-func proposalError(result dragonboat.RequestResult) error {
-	switch {
-	case result.Completed():
-		return nil
-	case result.Dropped():
-		return errProposalDropped
-	case result.Timeout():
-		return fmt.Errorf("%w: %w", ErrUnknownOutcome, dragonboat.ErrTimeout)
-	case result.Terminated():
-		return fmt.Errorf("%w: %w", ErrUnknownOutcome, dragonboat.ErrShardClosed)
-	case result.Rejected():
-		return fmt.Errorf("%w: %w", ErrUnknownOutcome, dragonboat.ErrRejected)
-	case result.Aborted():
-		return fmt.Errorf("%w: %w", ErrUnknownOutcome, dragonboat.ErrAborted)
-	}
-	return fmt.Errorf("%w: unrecognized result", ErrUnknownOutcome)
-}
+// errDropped is formatted only once, because a group without a leader drops every retry.
+var errDropped = fmt.Errorf("%w: %w", ErrNotReady, dragonboat.ErrShardNotReady)
 
 // barrier waits until this replica has applied every entry committed before the
 // call. It makes one attempt and fails with ErrClosed, ErrNotReady or the cause
@@ -277,28 +222,15 @@ func (e *engine) barrier(ctx context.Context, r *replica, timeout time.Duration)
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrNotReady, err)
 	}
-	timer := time.NewTimer(timeout + e.timing.outcomeGrace())
-	defer timer.Stop()
-	select {
-	case result := <-request.ResultC():
-		request.Release()
-		if r.ctx.Err() != nil {
-			return ErrClosed // a newer replica of the group may have served the request
-		}
-		return barrierError(result)
-	case <-elected: // the request may have gone to the previous leader
-		return fmt.Errorf("%w: leader changed", ErrNotReady)
-	case <-timer.C:
-		return fmt.Errorf("%w: no result after %v", ErrNotReady, timeout+e.timing.outcomeGrace())
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	case <-e.ctx.Done():
-		return ErrClosed
+	err = e.await(ctx, request, timeout, elected)
+	if r.ctx.Err() != nil {
+		return ErrClosed // a newer replica of the group may have served the request
 	}
+	return err
 }
 
-// barrierError translates the result of a ReadIndex request.
-func barrierError(result dragonboat.RequestResult) error {
+// resultError translates the result of a request.
+func resultError(result dragonboat.RequestResult) error {
 	switch {
 	case result.Completed():
 		return nil
@@ -307,17 +239,7 @@ func barrierError(result dragonboat.RequestResult) error {
 	case result.Timeout():
 		return fmt.Errorf("%w: %w", ErrNotReady, dragonboat.ErrTimeout)
 	}
-	return errBarrierDropped
-}
-
-// catchPanic runs call and converts a panic into an error.
-func catchPanic(call func() error) (err error) {
-	defer func() {
-		if value := recover(); value != nil {
-			err = panicError(value)
-		}
-	}()
-	return call()
+	return errDropped
 }
 
 // closeGuard keeps calls into Dragonboat from racing with NodeHost.Close, which frees

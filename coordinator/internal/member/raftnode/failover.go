@@ -92,7 +92,7 @@ func (l *failoverLoop) step(r *replica, out outbox[raftwire.Suspicion]) bool {
 	// still restarts the election timer. A replica rejects PreVote requests until that timer
 	// has run for an election timeout. One with a stalled apply loop that kept trying to
 	// campaign would therefore keep the others from winning.
-	_, applying := r.machine.applying.Since()
+	_, applying := r.applying.Since()
 	if a.Campaign && !applying {
 		l.campaign(r, a.Suspicion)
 	}

@@ -4,11 +4,8 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"path"
 	"regexp"
-	"runtime"
 	"runtime/debug"
-	"strings"
 	"sync"
 
 	"github.com/palisade-go/palisade/internal/pebbleutil"
@@ -24,8 +21,9 @@ import (
 //     acknowledgments that follow a write.
 //   - An apply worker or snapshot worker never sees the error. The state machine and the log
 //     report success and do nothing; see stateMachine and timedLog.
-//   - If such a worker reaches Panicf anyway, it is blocked there forever; see stopWorker. The Node
-//     cannot be closed completely then, and Close returns ErrAbandoned.
+//   - A goroutine that sends a snapshot never sees an error either; see snapshotFile.
+//   - If an apply or snapshot worker reaches Panicf anyway, it is blocked there forever; see
+//     stopWorker. The Node cannot be closed completely then, and Close returns ErrAbandoned.
 
 // failure holds the first error that a Node cannot continue from. It is safe for concurrent use.
 // A nil failure never has an error.
@@ -58,19 +56,16 @@ func (f *failure) err() error {
 func (n *Node) Failure() error { return n.cfg.failure.err() }
 
 // watchFailure waits until ctx ends or the Node fails, which includes a failure in the background
-// work of a store. It then ends the pending requests and calls Config.OnFailure.
+// work of the log store. It then ends the pending requests and calls Config.OnFailure.
 func (n *Node) watchFailure(ctx context.Context) {
 	failure := n.cfg.failure
 	logs := n.manager.logStore.Failure()
-	states := n.cfg.Store.Failure()
 	select {
 	case <-ctx.Done():
 		return
 	case <-failure.cause.Done():
 	case <-logs.Done():
 		failure.set(logs.Err())
-	case <-states.Done():
-		failure.set(states.Err())
 	}
 	n.cfg.OnFailure(failure.err())
 	n.engine.cancel()
@@ -122,7 +117,7 @@ func (f *failure) adoptWorkers(create func()) (forget func()) {
 // that is a worker of a Node, stopWorker fails the Node. It returns only if the panic will be
 // recovered or is not this package's concern:
 //
-//   - This package calls Dragonboat through catchPanic.
+//   - This package calls Dragonboat through panics.Catch.
 //   - Dragonboat recovers on a step worker.
 //   - The program may have NodeHosts of its own.
 //
@@ -140,30 +135,4 @@ func stopWorker(err error) {
 	}
 	f.abandoned.Set(err)
 	select {}
-}
-
-// panicError is the result of catchPanic for a panic that does not carry an ordinary error. Such a
-// panic indicates a bug, so the error says where it occurred.
-func panicError(value any) error {
-	err, isError := value.(error)
-	if _, isRuntime := value.(runtime.Error); isError && !isRuntime {
-		return err
-	}
-	return fmt.Errorf("panic in %s: %v", panicOrigin(), value)
-}
-
-// panicOrigin returns the function and line that began the panic that the caller is recovering from.
-func panicOrigin() string {
-	const maxFrames = 16
-	pcs := make([]uintptr, maxFrames)
-	frames := runtime.CallersFrames(pcs[:runtime.Callers(1, pcs)])
-	panicking := false
-	for {
-		frame, more := frames.Next()
-		inRuntime := strings.HasPrefix(frame.Function, "runtime.")
-		if panicking && !inRuntime || !more {
-			return fmt.Sprintf("%s:%d", path.Base(frame.Function), frame.Line)
-		}
-		panicking = panicking || inRuntime
-	}
 }

@@ -3,8 +3,6 @@ package raftnode
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
-	"hash/crc32"
 	"os"
 	"path/filepath"
 	"strings"
@@ -18,6 +16,7 @@ import (
 	"github.com/lni/vfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftdir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/pebbletest"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
@@ -125,26 +124,48 @@ func TestFailure_FailedSyncIsNotAcknowledged(t *testing.T) {
 			leader := c.peers[statemachine.NodeID(voters)]
 			c.transfer(1, leader)
 			leader.open(1)
-			applied := leader.node.groups.get(1).counters.applied.Load()
+			applied := leader.node.groups.get(1).applied()
 			v.armed.Store(true)
-			require.ErrorIs(t, leader.propose(1, leader.encode(1), election), ErrUnknownOutcome)
+			require.Error(t, leader.propose(1, leader.encode(1), election))
 			time.Sleep(election)
 			require.ErrorIs(t, v.failed.Err(), syscall.EIO)
-			require.Equal(t, applied, leader.node.groups.get(1).counters.applied.Load())
+			require.Equal(t, applied, leader.node.groups.get(1).applied())
 		})
 	}
 }
 
-// Dragonboat does not learn that Sync has failed, and goes on to truncate the log.
-func TestFailure_FailedFlushKeepsLog(t *testing.T) {
+// hookedFS calls before ahead of each Open and OpenDir, which then return its error, if any.
+type hookedFS struct {
+	vfs.FS
+	before func(name string) error
+}
+
+func (f hookedFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
+	if err := f.before(name); err != nil {
+		return nil, err
+	}
+	return f.FS.Open(name, opts...)
+}
+
+func (f hookedFS) OpenDir(name string) (vfs.File, error) {
+	if err := f.before(name); err != nil {
+		return nil, err
+	}
+	return f.FS.OpenDir(name)
+}
+
+// Dragonboat does not learn that the sync of a snapshot's directory has failed. It goes on to remove
+// the previous snapshot and to truncate the log.
+func TestFailure_FailedSnapshotKeepsLog(t *testing.T) {
 	simulate(t, "sole voter", func(t *testing.T) {
 		v := newVictim()
-		c := newCluster(t, 1, shortLog(), v.option(func(*Config) {}))
-		p := c.peers[1]
-		p.storeFS = pebbletest.FailIf(pebbleFS(), syscall.EIO, func(op errorfs.Op) bool {
-			return v.armed.Load() && pebbletest.CreatesTable(op)
-		})
-		require.NoError(t, p.start())
+		disk := hookedFS{FS: vfs.Default, before: func(name string) error {
+			if strings.HasSuffix(name, ".generating") {
+				return v.MaybeError(vfs.OpSync)
+			}
+			return nil
+		}}
+		p := start(t, 1, shortLog(), v.option(func(cfg *Config) { cfg.FS = disk })).first()
 		p.compactLog()
 		lease := p.acquire(1, "last", time.Hour)
 		v.armed.Store(true)
@@ -197,11 +218,8 @@ func TestFailure_ReceivingSnapshot(t *testing.T) {
 	for name, damage := range map[string]func(data []byte) []byte{
 		"short chunk": func(data []byte) []byte { return data[:10] },
 		// Dragonboat's own checksum is correct here.
-		"invalid image": func(data []byte) []byte {
-			block := data[snapshotHeaderBytes : len(data)-crc32.Size]
-			block[len(block)/2] ^= 1
-			binary.BigEndian.PutUint32(data[len(data)-crc32.Size:], crc32.ChecksumIEEE(block))
-			return data
+		"invalid session table": func(data []byte) []byte {
+			return editBlock(data, func(payload []byte) { clear(payload) })
 		},
 	} {
 		simulate(t, name+" fails only the transfer", func(t *testing.T) {
@@ -234,36 +252,77 @@ func (f failingReceiveFS) Create(name string) (vfs.File, error) {
 	return f.FS.Create(name)
 }
 
-// Dragonboat reads a damaged snapshot file with a bare panic.
-func TestEngineFS_VerifiesSnapshotFile(t *testing.T) {
-	var intact []byte
-	simulate(t, "create", func(t *testing.T) {
+// Dragonboat reads and removes the file on a goroutine of its transport, and panics after any error.
+func TestFailure_SendingSnapshot(t *testing.T) {
+	// lagging returns a cluster in which node 3 is stopped and needs a snapshot from node 1.
+	lagging := func(t *testing.T, options ...option) *slowCluster {
+		c := startSlow(t, append(options, shortLog())...)
+		c.slow.stop()
+		c.leader.compactLog()
+		time.Sleep(election)
+		return c
+	}
+
+	for name, damage := range map[string]func(path string) error{
+		"deleted":   os.Remove,
+		"truncated": func(path string) error { return os.Truncate(path, snapshotHeaderBytes+1) },
+	} {
+		simulate(t, name+" file fails the sender", func(t *testing.T) {
+			v := newVictim()
+			c := lagging(t, v.option(func(*Config) {}))
+			require.NoError(t, damage(c.leader.snapshotPath()))
+			require.NoError(t, c.slow.start())
+			eventually(t, "the failure", func() bool { return v.failed.Err() != nil })
+			require.ErrorIs(t, v.failed.Err(), raftdir.ErrCorrupt)
+			require.Equal(t, c.peers[2].read(1), c.slow.read(1))
+		})
+	}
+
+	simulate(t, "one read error fails only the transfer", func(t *testing.T) {
+		var failed atomic.Bool
+		disk := hookedFS{FS: vfs.Default, before: func(name string) error {
+			if strings.HasSuffix(name, snapshotSuffix) && !failed.Swap(true) {
+				return syscall.EIO
+			}
+			return nil
+		}}
+		c := lagging(t, withConfig(func(cfg *Config) { cfg.FS = disk }))
+		require.NoError(t, c.slow.start())
+		require.Equal(t, c.leader.read(1), c.slow.read(1))
+		require.EqualValues(t, 2, c.transfers.Load())
+	})
+
+	simulate(t, "directory has moved", func(t *testing.T) {
+		c := lagging(t)
+		c.leader.stop()
+		c.peers[2].stop()
+		moved := filepath.Join(t.TempDir(), "moved")
+		require.NoError(t, os.Rename(c.dir, moved))
+		c.dir = moved
+		require.NoError(t, c.leader.start())
+		require.NoError(t, c.slow.start())
+		require.Equal(t, c.leader.read(1), c.slow.read(1))
+	})
+
+	// The tests below hold a snapshot as a sending goroutine does, until a newer one exists.
+	simulate(t, "replica is deleted", func(t *testing.T) {
 		p := start(t, 1, shortLog()).first()
 		p.compactLog()
-		p.stop()
-		files, err := filepath.Glob(filepath.Join(p.raftDir(), replicasDir, "*/*/*/*/*"+snapshotSuffix))
-		require.NoError(t, err)
-		intact, err = os.ReadFile(files[0])
-		require.NoError(t, err)
+		snapshot := p.node.replica(1).raftLog.Snapshot()
+		p.compactLog()
+		require.NoError(t, p.node.manager.deleteReplica(p.node.groups[0], 1))
+		require.NoError(t, snapshot.Unref())
+		require.NoError(t, p.node.Failure())
 	})
-	open := func(data []byte) error {
-		name := filepath.Join(t.TempDir(), "1"+snapshotSuffix)
-		require.NoError(t, os.WriteFile(name, data, 0o600))
-		f := newFailure()
-		file, err := newEngineFS(nil, f).Open(name)
-		require.Equal(t, err, f.err())
-		if err == nil {
-			err = file.Close()
-		}
-		return err
-	}
-	require.NoError(t, open(intact))
-	for _, size := range []int{0, snapshotHeaderBytes, len(intact) - 1} {
-		require.ErrorIs(t, open(intact[:size]), ErrCorrupt, "%d bytes", size)
-	}
-	for _, offset := range []int{1, snapshotHeaderBytes, len(intact) - snapshotTrailerBytes} {
-		data := bytes.Clone(intact)
-		data[offset] ^= 0xff
-		require.ErrorIs(t, open(data), ErrCorrupt, "offset %d", offset)
-	}
+
+	simulate(t, "directory is deleted", func(t *testing.T) {
+		p := start(t, 1, shortLog(), newVictim().option(func(*Config) {})).first()
+		p.compactLog()
+		snapshot := p.node.replica(1).raftLog.Snapshot()
+		p.compactLog()
+		time.Sleep(election)
+		require.NoError(t, os.RemoveAll(filepath.Dir(filepath.Dir(snapshot.Filepath))))
+		require.NoError(t, snapshot.Unref())
+		require.ErrorIs(t, p.node.Failure(), os.ErrNotExist)
+	})
 }

@@ -133,15 +133,7 @@ func (t *followerTable) find(id catalog.ReplicaID, term uint64) *follower {
 // returns false if there are none.
 //
 // The index is the last one that the follower has acknowledged. A follower that needs a snapshot is
-// behind the start of the log, so the whole log is retained. Suppose that only the entries after
-// the snapshot were:
-//
-//  1. Leader A took its last snapshot at index 100, and has since applied the entries up to 150.
-//  2. Follower C needs a snapshot. Dragonboat records that it is sending index 100, but sends the
-//     current state, at index 150.
-//  3. A truncates its log at index 150.
-//  4. C installs the snapshot. Its response, which names index 150, is lost.
-//  5. A continues with entry 101. That entry is gone, so A sends another snapshot.
+// behind the start of the log, so the whole log is retained.
 func (t *followerTable) retainAfter() (index uint64, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -304,13 +296,6 @@ func (f *follower) recordSentLocked(entries []raftpb.Entry, overdue int) {
 		return
 	}
 	f.inFlight = append(f.inFlight, sentEntries{last: last, bytes: bytes})
-}
-
-// recordNeededSnapshot records that Dragonboat has decided to send the follower a snapshot.
-func (f *follower) recordNeededSnapshot() {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.neededSnapshot = true
 }
 
 // extendRetention is called for each response to a heartbeat, to entries or to a snapshot. A follower

@@ -2,9 +2,7 @@ package raftnode
 
 import (
 	"bytes"
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"path/filepath"
@@ -21,7 +19,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
-	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/nosync"
@@ -61,12 +58,10 @@ type peer struct {
 	cluster *cluster
 	id      statemachine.NodeID
 	log     *testutil.Buffer
-	storeFS vfs.FS // the default is pebbleFS()
 
 	// Reset at each start.
 	node        *Node
 	network     *testNetwork
-	store       *pebblestore.Store
 	sinks       []*recorder // indexed by group - 1
 	incarnation uint64
 	sessions    []statemachine.SessionID   // indexed by group - 1; 0 until opened
@@ -180,7 +175,7 @@ func newCatalog(voters, groups int) *catalog.Catalog {
 	return &catalog.Catalog{ID: deployment, Version: 1, Settings: catalog.Settings{Epoch: 1}, Groups: slices.Repeat([]catalog.Group{g}, groups)}
 }
 
-// config returns the node's configuration. The store and the network must be open.
+// config returns the node's configuration. The network must be open.
 func (p *peer) config() Config {
 	c := p.cluster
 	cfg := Config{
@@ -197,7 +192,6 @@ func (p *peer) config() Config {
 		Address:         c.address(p.id),
 		Network:         p.network,
 		LogFS:           pebbleFS(),
-		Store:           p.store,
 		ElectionTimeout: c.electionTimeout(),
 		Clock:           runtimeClock{},
 		Logger:          slog.New(slog.NewTextHandler(p.log, nil)),
@@ -206,7 +200,7 @@ func (p *peer) config() Config {
 	return cfg
 }
 
-// pebbleFS returns the file system for a node's stores. In a bubble it neither syncs nor
+// pebbleFS returns the file system for a node's log. In a bubble it neither syncs nor
 // preallocates, as in package locktest: preallocating the WALs costs more CPU time than
 // most tests do.
 func pebbleFS() vfs.FS {
@@ -230,17 +224,12 @@ func simulate(t *testing.T, name string, test func(*testing.T)) {
 	t.Run(name, func(t *testing.T) { synctest.Test(t, test) })
 }
 
-// start opens the store and the node with the next incarnation.
-func (p *peer) start() error {
-	store, err := pebblestore.Open(filepath.Join(p.dir(), "store"), pebblestore.Options{FS: cmp.Or(p.storeFS, pebbleFS())})
+// start opens the node with the next incarnation.
+func (p *peer) start() (err error) {
+	p.network, err = listen(p.cluster.network, p.id, p.cluster.address(p.id))
 	if err != nil {
 		return err
 	}
-	p.network, err = listen(p.cluster.network, p.id, p.cluster.address(p.id))
-	if err != nil {
-		return errors.Join(err, store.Close())
-	}
-	p.store = store
 	p.incarnation++
 	p.seq = 0
 	p.batches = make([]statemachine.BatchNumber, p.cluster.groups)
@@ -252,7 +241,7 @@ func (p *peer) start() error {
 	node, err := Open(p.config())
 	if err != nil {
 		p.network.Close()
-		return errors.Join(err, store.Close())
+		return err
 	}
 	p.node = node
 	p.subscribe()
@@ -295,7 +284,6 @@ func (p *peer) stop() {
 		sink.closed = true
 		sink.mu.Unlock()
 	}
-	require.Equal(p.cluster.t, p.store.Failure().Err(), p.store.Close())
 	for _, sink := range p.sinks {
 		sink.mu.Lock()
 		require.Zero(p.cluster.t, sink.late, "Sink called after Close")
@@ -510,6 +498,12 @@ func (n *monitor) await(t testing.TB, what string, cond func() bool) {
 			require.FailNow(t, "timed out waiting for "+what)
 		}
 	}
+}
+
+// entry is one log entry with its events.
+type entry struct {
+	index  statemachine.Index
+	events []statemachine.Event
 }
 
 // recorder is a Sink that records all calls.

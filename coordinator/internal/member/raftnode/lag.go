@@ -294,13 +294,13 @@ func (l *lagMonitor) lags(self catalog.ReplicaID) (lags []catalog.Lag) {
 // checkLag updates r's lagMonitor, and returns its lags. writingSince is as in localProgress.
 func (r *replica) checkLag(writingSince time.Time) []catalog.Lag {
 	commit := r.commitIndex()
-	applied := r.counters.applied.Load()
-	applyingSince, _ := r.machine.applying.Since()
+	applied := r.applied()
+	applyingSince, _ := r.applying.Since()
 	r.lag.checkLocal(localProgress{
 		applied:       applied,
 		unapplied:     commit - min(applied, commit),
 		waiting:       r.lastCommand.Load() > applied,
-		installing:    r.machine.installing.Load(),
+		installing:    r.installing.Load(),
 		applyingSince: applyingSince,
 		writingSince:  writingSince,
 	})

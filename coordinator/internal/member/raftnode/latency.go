@@ -112,7 +112,7 @@ func (l *latencyMonitor) endRound(now time.Time) (busy bool) {
 	var apply time.Duration
 	write, busy := l.writes.takeLongest()
 	for r := range l.groups.replicas {
-		longest, running := r.machine.applying.TakeLongest()
+		longest, running := r.applying.TakeLongest()
 		apply = max(apply, longest)
 		busy = busy || running
 	}

@@ -1,7 +1,6 @@
 package raftnode
 
 import (
-	"context"
 	"math/rand/v2"
 	"sync/atomic"
 	"testing"
@@ -136,7 +135,8 @@ func TestLeaderLoop(t *testing.T) {
 		restarted := time.Now()
 		require.NoError(t, p.start())
 		p.awaitEnd(id, statemachine.EndMaxHold)
-		require.Equal(t, ttl, time.Since(restarted))
+		// The timer starts when the grant is replayed, at the first tick or earlier.
+		require.WithinRange(t, time.Now(), restarted.Add(ttl), restarted.Add(ttl+p.node.cfg.timing().tick()))
 	})
 
 	simulate(t, "grants a grace period after a suspend", func(t *testing.T) {
@@ -172,34 +172,6 @@ type jumpingClock struct{ offset atomic.Int64 }
 
 func (c *jumpingClock) Now() clock.Instant {
 	return runtimeClock{}.Now().Add(time.Duration(c.offset.Load()))
-}
-
-func TestLeaderLoop_RequiresBarrier(t *testing.T) {
-	simulate(t, "no quorum", func(t *testing.T) {
-		p := newCluster(t, 3).peers[1]
-		require.NoError(t, p.start())
-		time.Sleep(election / 2)
-		p.node.replica(1).setLeader(1, 99)
-		time.Sleep(4 * election)
-		require.Zero(t, p.node.Stats(1).Promotions)
-	})
-	simulate(t, "other term", func(t *testing.T) {
-		p := start(t, 1).peers[1]
-		p.send(1)
-		synctest.Wait()
-		leader, leads := p.node.replica(1).leader.get()
-		require.True(t, leads)
-		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
-		defer cancel()
-		promote := func(term uint64) bool {
-			o := &leaderLoop{engine: p.node.engine, timing: p.node.cfg.timing(), replica: p.node.replica(1), timer: time.NewTimer(time.Hour)}
-			defer o.timer.Stop()
-			return o.promote(ctx, term)
-		}
-		require.False(t, promote(leader.Term-1))
-		require.False(t, promote(leader.Term+1))
-		require.True(t, promote(leader.Term))
-	})
 }
 
 // Replication does not need the leader's apply loop, so a stall causes no

@@ -1,14 +1,10 @@
 package raftnode
 
 import (
-	"sync"
-	"sync/atomic"
-
 	"github.com/lni/dragonboat/v4/raftio"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol/fanout"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -56,28 +52,8 @@ func (l *listener) SnapshotCreated(info raftio.SnapshotInfo) {
 	}
 }
 
-// SendSnapshotStarted implements raftio.ISystemEventListener. It makes the leader retain its log
-// for the recipient, from that follower's next response on. Suppose that this began only with the
-// first chunk:
-//
-//  1. Leader A captures its state at index 100, and begins to encode it.
-//  2. Before the first chunk is complete, A applies more entries and requests a truncation at index 150.
-//  3. When the encoding ends, Dragonboat truncates the log.
-//  4. Follower C installs the snapshot. Entry 101 is gone, so A sends another snapshot.
-//
-// A gap of up to one heartbeat remains. A learns which entries to retain from C's next response, so
-// it does not limit a truncation that it requests before then.
-func (l *listener) SendSnapshotStarted(info raftio.SnapshotInfo) {
-	l.observeSnapshot(info, true)
-	r := l.groups.find(info.ShardID, info.From)
-	if r == nil {
-		return
-	}
-	leader, _ := r.leader.get()
-	if f := r.followers.get(catalog.ReplicaID(info.ReplicaID), leader.Term); f != nil {
-		f.recordNeededSnapshot()
-	}
-}
+// SendSnapshotStarted implements raftio.ISystemEventListener.
+func (l *listener) SendSnapshotStarted(info raftio.SnapshotInfo) { l.observeSnapshot(info, true) }
 
 // SendSnapshotCompleted implements raftio.ISystemEventListener.
 func (l *listener) SendSnapshotCompleted(info raftio.SnapshotInfo) { l.observeSnapshot(info, false) }
@@ -102,7 +78,7 @@ func (l *listener) notifyLoop(stop <-chan struct{}) {
 		}
 		for _, info := range l.pending.Take() {
 			leader := protocol.LeaderInfo{Leader: catalog.ReplicaID(info.LeaderID).Node(), Term: info.Term}
-			l.groups[info.ShardID-1].notifier.setLeader(leader)
+			l.groups[info.ShardID-1].subscribers.SetLeader(leader)
 		}
 	}
 }
@@ -122,70 +98,8 @@ func (systemEvents) SnapshotCompacted(raftio.SnapshotInfo)       {}
 func (systemEvents) LogCompacted(raftio.EntryInfo)               {}
 func (systemEvents) LogDBCompacted(raftio.EntryInfo)             {}
 
-// Subscribe delivers the state and events of the owner's session, and the group's
-// leader, to sink until cancel is called. It replaces the owner's previous
-// subscription. The group must exist. A subscription covers any replica of the group
-// that this node runs now or later.
-//
-// Subscribe may be called as soon as Open has returned. It delivers the current state and
-// leader before it returns. The state is delivered again when a replica has started or has
-// installed a snapshot, so a sink that subscribes early can receive the same state twice.
+// Subscribe calls locktable.Subscribers.Subscribe for a group, which must exist. The subscription
+// covers any replica of the group that this node runs now or later.
 func (n *Node) Subscribe(group statemachine.GroupID, owner statemachine.Owner, sink protocol.Sink) (cancel func()) {
-	notifier := &n.groups[group-1].notifier
-	cancel = func() { notifier.do(func() { notifier.subscribers.Unsubscribe(owner, sink) }) }
-	if n.subscribeInSteps(group, owner, sink) {
-		return cancel
-	}
-	notifier.do(func() {
-		subscribe := func(m *statemachine.Machine) { notifier.subscribers.Subscribe(m, owner, sink) }
-		if n.View(group, subscribe) != nil {
-			// The node has no replica of the group, so deliver the state of an empty
-			// machine.
-			subscribe(statemachine.New(n.cfg.bootstrap(group)))
-		}
-		sink.Leader(notifier.leader)
-	})
-	return cancel
-}
-
-// notifier serializes all calls to a group's Sinks. A new subscriber's state is
-// read under the same lock, so no event can fall between the state and the
-// subscription.
-type notifier struct {
-	stopped atomic.Bool
-
-	mu          sync.Mutex // held during a call; acquired before stateMachine.mu
-	subscribers *fanout.Table[protocol.Sink]
-	leader      protocol.LeaderInfo // as last delivered
-}
-
-// do runs call under n.mu, unless the notifier has stopped.
-func (n *notifier) do(call func()) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if !n.stopped.Load() {
-		call()
-	}
-}
-
-func (n *notifier) applied(index statemachine.Index, events []statemachine.Event) {
-	n.do(func() { n.subscribers.Publish(index, events) })
-}
-
-func (n *notifier) setLeader(leader protocol.LeaderInfo) {
-	n.do(func() {
-		n.leader = leader
-		for _, s := range n.subscribers.Subscribers() {
-			s.Leader(leader)
-		}
-	})
-}
-
-// stop prevents further calls. It does not wait for a call in progress.
-func (n *notifier) stop() { n.stopped.Store(true) }
-
-// wait blocks until the call in progress returns.
-func (n *notifier) wait() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
+	return n.groups[group-1].subscribers.Subscribe(owner, sink)
 }

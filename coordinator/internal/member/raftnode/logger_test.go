@@ -13,6 +13,7 @@ import (
 	sm "github.com/lni/dragonboat/v4/statemachine"
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/panics"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -89,7 +90,7 @@ func TestDragonboatLogger(t *testing.T) {
 
 	t.Run("panic value holds the cause", func(t *testing.T) {
 		buffer := captureLog(t)
-		err := catchPanic(func() error {
+		err := panics.Catch(func() error {
 			dragonboatLogger("rsm").Panicf("broken %d", 7)
 			return nil
 		})

@@ -14,7 +14,7 @@ import (
 	sm "github.com/lni/dragonboat/v4/statemachine"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftdir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftlog"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -86,67 +86,87 @@ func (rm *replicaManager) updateGroup(g *groupSlot, version uint64, logs []rafti
 	if !assigned || g.replica.Load() != nil {
 		return nil
 	}
-	r, err := openReplica(rm.engine.ctx, rm.cfg, g, wanted.ID)
 	switch {
-	case err != nil:
-		return err
 	case hasLog: // an ordinary restart; the remaining cases check a replica without a log
 	// A replica that has run before may have voted and acknowledged entries. If it started
 	// again with an empty log, it could vote a second time in the same term, or help to
 	// elect a leader that lacks a committed entry.
-	case r.id.Version() < rm.cfg.Started || r.counters.applied.Load() > 0:
-		return missingLogError(rm.cfg.Dir, r)
+	case wanted.ID.Version() < rm.cfg.Started:
+		return fmt.Errorf("group %d: %w", g.group, rm.cfg.dir().NoLogError())
 	// A replica that was added after the bootstrap becomes a voter only after it has run as
 	// a learner, so it must have had a log.
-	case r.id.Version() > 0 && wanted.Voter:
+	case wanted.ID.Version() > 0 && wanted.Voter:
 		return fmt.Errorf("%w: this node is a voter of group %d but has no log", ErrRolledBack, g.group)
 	}
-	return rm.startReplica(r)
+	err := rm.engine.call(func(host *dragonboat.NodeHost) error { return rm.startReplica(host, g, wanted.ID) })
+	if err != nil {
+		return startError(rm.cfg.Dir, fmt.Errorf("group %d: %w", g.group, err))
+	}
+	return nil
 }
 
-// startReplica starts a replica, and lets Dragonboat open its state machine once
-// the log and the store are known to be consistent.
-func (rm *replicaManager) startReplica(r *replica) error {
+// restore loads r's latest snapshot into its table, and reports whether there is one.
+func (rm *replicaManager) restore(r *replica) (restored bool, err error) {
+	snapshot, err := rm.logStore.GetSnapshot(uint64(r.group), uint64(r.id))
+	if err != nil || snapshot.Index == 0 {
+		return false, err
+	}
+	file, err := raftdir.ReadSnapshot(rm.cfg.FS, rm.cfg.dir().SnapshotPath(snapshot))
+	if err != nil {
+		return false, err
+	}
+	return true, r.table.Restore(file.State())
+}
+
+// startReplica starts a replica of g and its leader loop.
+func (rm *replicaManager) startReplica(host *dragonboat.NodeHost, g *groupSlot, id catalog.ReplicaID) (err error) {
+	ctx, cancel := context.WithCancel(rm.engine.ctx)
+	r := newReplica(ctx, rm.cfg, g, id)
+	machine := &stateMachine{replica: r, cfg: &rm.cfg, cancel: cancel}
+	machine.restored, err = rm.restore(r)
+	if err != nil {
+		return err
+	}
 	settings := rm.cfg.replicaConfig(r.group, r.id)
 	initial := map[uint64]string{}
 	if !settings.IsNonVoting {
 		for _, id := range r.layout().Initial {
-			initial[uint64(id)] = hostID(uint64(id)).String()
+			initial[uint64(id)] = raftdir.HostID(uint64(id)).String()
 		}
 	}
-	err := rm.engine.call(func(host *dragonboat.NodeHost) (err error) {
-		r.session = host.GetNoOPSession(uint64(r.group))
-		// observeSaved sees the term and commit index only when they change, so read their
-		// initial values here. The snapshot index MaxUint64 makes ReadRaftState skip the
-		// entries. An error can be ignored: either the replica is new, or StartOnDiskReplica
-		// fails on the same record.
-		if stored, err := rm.logStore.ReadRaftState(uint64(r.group), uint64(r.id), math.MaxUint64); err == nil {
-			r.saved.Store(&stored.State)
-			r.startTerm = stored.State.Term
-		}
-		r.replica.Store(r)
-		create := func(uint64, uint64) sm.IOnDiskStateMachine { return r.machine }
-		if err := host.StartOnDiskReplica(initial, settings.IsNonVoting, create, settings); err != nil {
-			return err
-		}
-		r.raftLog, err = host.GetLogReader(uint64(r.group))
-		loop := &leaderLoop{engine: rm.engine, timing: rm.cfg.timing(), log: rm.cfg.Logger, replica: r}
-		rm.workers.Go(func() { loop.run(r.ctx) })
+	r.session = host.GetNoOPSession(uint64(r.group))
+	// observeSaved sees the term and commit index only when they change, so read their
+	// initial values here. The snapshot index MaxUint64 makes ReadRaftState skip the
+	// entries. An error can be ignored: either the replica is new, or Dragonboat
+	// fails on the same record.
+	if stored, err := rm.logStore.ReadRaftState(uint64(r.group), uint64(r.id), math.MaxUint64); err == nil {
+		r.saved.Store(&stored.State)
+		r.startTerm = stored.State.Term
+	}
+	r.replica.Store(r)
+	g.subscribers.SetTable(r.table)
+	create := func(uint64, uint64) sm.IConcurrentStateMachine { return machine }
+	if err := host.StartConcurrentReplica(initial, settings.IsNonVoting, create, settings); err != nil {
 		return err
-	})
-	if err != nil {
-		return startError(rm.cfg.Dir, fmt.Errorf("group %d: %w", r.group, err))
 	}
-	if err := checkStore(rm.cfg.Dir, r); err != nil {
+	// The replica now replays its log. If that contains its own removal, it stops at any moment.
+	r.raftLog, err = host.GetLogReader(uint64(r.group))
+	if errors.Is(err, dragonboat.ErrShardNotFound) {
+		return nil
+	}
+	if err != nil {
 		return err
 	}
 	r.running.Store(true)
-	close(r.machine.verified)
+	if ctx.Err() != nil { // stateMachine.Close may have cleared the flag too early
+		r.running.Store(false)
+	}
+	rm.workers.Go(func() { r.table.RunLeaderLoop(ctx, replicaRaft{engine: rm.engine, replica: r}) })
 	return nil
 }
 
-// deleteReplica stops a replica, and deletes its state and then its log.
-func (rm *replicaManager) deleteReplica(g *groupSlot, id catalog.ReplicaID) error {
+// deleteReplica stops a replica, and deletes its log and then its snapshots.
+func (rm *replicaManager) deleteReplica(g *groupSlot, id catalog.ReplicaID) (err error) {
 	group := uint64(g.group)
 	if r := rm.groups.find(group, uint64(id)); r != nil {
 		r.receiving.close()
@@ -158,19 +178,8 @@ func (rm *replicaManager) deleteReplica(g *groupSlot, id catalog.ReplicaID) erro
 			return ErrClosed
 		}
 		g.replica.Store(nil)
+		g.subscribers.SetTable(nil)
 		rm.events.enqueue(raftio.LeaderInfo{ShardID: group}) // no leader; see listener.NodeDeleted
-	}
-	// This does not use Dragonboat. engine.call makes Node.Close wait for the removal, so
-	// that the store is not closed meanwhile.
-	err := rm.engine.call(func(*dragonboat.NodeHost) error {
-		state, err := rm.cfg.Store.ReplicaState(group, uint64(id))
-		if err != nil {
-			return err
-		}
-		return state.Remove()
-	})
-	if err != nil && !errors.Is(err, pebblestore.ErrRemoved) {
-		return err
 	}
 	// RemoveData fails until all of Dragonboat's workers have released the replica.
 	rm.engine.poll(rm.engine.ctx, func() bool {
@@ -242,9 +251,9 @@ func (n *Node) Reconfigure(ctx context.Context, group statemachine.GroupID, step
 		id := uint64(step.Replica)
 		switch step.Action {
 		case catalog.AddLearner:
-			return host.SyncRequestAddNonVoting(ctx, shard, id, hostID(id).String(), index)
+			return host.SyncRequestAddNonVoting(ctx, shard, id, raftdir.HostID(id).String(), index)
 		case catalog.Promote:
-			return host.SyncRequestAddReplica(ctx, shard, id, hostID(id).String(), index)
+			return host.SyncRequestAddReplica(ctx, shard, id, raftdir.HostID(id).String(), index)
 		default:
 			return host.SyncRequestDeleteReplica(ctx, shard, id, index)
 		}

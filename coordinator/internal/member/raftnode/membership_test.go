@@ -3,6 +3,7 @@ package raftnode
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -20,7 +21,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftdir"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -88,11 +89,12 @@ func (p *peer) restart() {
 	require.NoError(p.cluster.t, p.start())
 }
 
-// requireDeleted checks that neither the log nor the state of a replica remains.
+// requireDeleted checks that neither the log nor a snapshot of a replica remains.
 func (p *peer) requireDeleted(id catalog.ReplicaID) {
 	require.False(p.cluster.t, p.node.engine.host.HasNodeInfo(1, uint64(id)))
-	_, err := p.store.ReplicaState(1, uint64(id))
-	require.ErrorIs(p.cluster.t, err, pebblestore.ErrRemoved)
+	snapshots, err := filepath.Glob(filepath.Join(p.logDir(), fmt.Sprintf("*/snapshot-1-%d/snapshot-*", uint64(id))))
+	require.NoError(p.cluster.t, err)
+	require.Empty(p.cluster.t, snapshots)
 }
 
 func TestMembership_Grow(t *testing.T) {
@@ -278,8 +280,6 @@ func TestUpdate_DeletesReplica(t *testing.T) {
 			})
 		},
 		"crashed before deleting the log": func(t *testing.T, _, p *peer, id catalog.ReplicaID) {
-			require.NoError(t, p.node.Close())
-			require.NoError(t, p.node.replica(1).machine.stored.state.Remove())
 			p.stop()
 			p.cluster.setReplicas(p.cluster.replicasExcept(p))
 			require.NoError(t, p.start())
@@ -342,9 +342,9 @@ func TestOpen_ReplicaStartsEmptyOnce(t *testing.T) {
 		require.ErrorIs(t, p.start(), ErrRolledBack, "an old catalog must not delete a newer replica")
 
 		c.change = func(cfg *Config) { cfg.Started = 1 }
-		for p, want := range map[*peer]error{voter: ErrTorn, p: ErrRolledBack} {
+		for p, want := range map[*peer]error{voter: raftdir.ErrCorrupt, p: ErrRolledBack} {
 			p.stop()
-			require.NoError(t, errors.Join(os.RemoveAll(p.storeDir()), os.RemoveAll(filepath.Join(p.raftDir(), replicasDir))))
+			require.NoError(t, os.RemoveAll(filepath.Join(p.raftDir(), "replicas")))
 			require.ErrorIs(t, p.start(), want)
 		}
 	})

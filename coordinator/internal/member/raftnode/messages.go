@@ -205,7 +205,7 @@ func recordRequest(r *replica, m *raftpb.Message) {
 		return
 	}
 	if r.lag.observe(catalog.ReplicaID(m.To), m) {
-		r.machine.onChange()
+		r.onChange()
 	}
 }
 
@@ -431,7 +431,7 @@ func (mr *messageRules) recordResponse(m *raftpb.Message) {
 		return
 	}
 	if r := mr.groups.find(m.ShardID, m.To); r != nil && r.lag.observe(catalog.ReplicaID(m.From), m) {
-		r.machine.onChange()
+		r.onChange()
 	}
 }
 

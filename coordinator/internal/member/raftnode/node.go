@@ -4,9 +4,12 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"runtime"
 	"sync"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
+	"github.com/palisade-go/palisade/coordinator/internal/member/locktable"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftdir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -35,10 +38,10 @@ type Node struct {
 	closeErr     error
 }
 
-// Open loads the state machines from the store and starts this node's
-// replicas. It does not wait for other nodes. If it fails, nothing is left running.
+// Open starts this node's replicas from their latest snapshots. It waits neither for them to apply
+// the rest of their logs nor for other nodes. If it fails, nothing is left running.
 //
-// The error wraps one of this package's errors, or an error from pebblestore or
+// The error wraps one of this package's errors, or an error from raftdir or
 // statemachine if a state machine cannot be loaded.
 func Open(cfg Config) (*Node, error) {
 	if cfg.Logger == nil {
@@ -56,9 +59,10 @@ func Open(cfg Config) (*Node, error) {
 	if cfg.PeerDraining == nil {
 		cfg.PeerDraining = func(statemachine.NodeID) bool { return false }
 	}
-	if err := Preflight(); err != nil {
+	if err := raftdir.Preflight(); err != nil {
 		return nil, err
 	}
+	cfg.workers = engineWorkers(runtime.GOMAXPROCS(0), len(cfg.Catalog.Groups))
 	cfg.failure = newFailure()
 	n := &Node{
 		cfg:          cfg,
@@ -67,7 +71,7 @@ func Open(cfg Config) (*Node, error) {
 		removeLogger: addLogger(cfg.Logger),
 	}
 	if err := n.open(); err != nil {
-		n.stopNotifiers()
+		n.stopSubscribers()
 		n.removeLogger()
 		return nil, err
 	}
@@ -77,13 +81,7 @@ func Open(cfg Config) (*Node, error) {
 // open starts Dragonboat, connects the parts of the Node and starts their goroutines.
 func (n *Node) open() error {
 	cfg := n.cfg
-	if err := checkLog(cfg); err != nil {
-		return err
-	}
-	if err := prepareDirectory(cfg); err != nil {
-		return err
-	}
-	if err := removeSpoolFiles(cfg.Dir); err != nil {
+	if err := cfg.dir().Prepare(cfg.workers); err != nil {
 		return err
 	}
 
@@ -126,7 +124,7 @@ func (n *Node) open() error {
 	latency := newLatencyMonitor(n, logs.writes)
 	// The first replicas replay their logs while the others start. A panic during that replay is
 	// left to watchFailure, so that the result of Open does not depend on its timing.
-	if err := n.Update(cfg.Catalog); err != nil && !errors.Is(err, errApply) {
+	if err := n.Update(cfg.Catalog); err != nil && !errors.Is(err, locktable.ErrApply) {
 		return errors.Join(err, n.Close())
 	}
 
@@ -160,18 +158,8 @@ func (n *Node) Leader(group statemachine.GroupID) protocol.LeaderInfo {
 	return leader
 }
 
-// TokenCounter returns the token counter of the group's local replica, or 0 if there is none. It
-// never blocks.
-func (n *Node) TokenCounter(group statemachine.GroupID) uint64 {
-	r := n.replica(group)
-	if r == nil {
-		return 0
-	}
-	return r.machine.tokenCounter.Load()
-}
-
 // Close stops the Node without transferring leadership; see StepDown. Pending calls
-// fail with ErrClosed or ErrUnknownOutcome. When Close returns, every Propose
+// fail with ErrClosed. When Close returns, every Propose
 // callback has run and no further Sink call starts. Later calls to Close wait for
 // the first and return its result.
 //
@@ -189,22 +177,22 @@ func (n *Node) Close() error {
 			if !failed {
 				n.closeErr = err
 			}
-			n.stopNotifiers()
+			n.stopSubscribers()
 			for _, g := range n.groups {
-				g.notifier.wait()
+				g.subscribers.Wait()
 			}
 		case <-n.cfg.failure.abandoned.Done():
 			n.closeErr = fmt.Errorf("%w: %w", ErrAbandoned, n.cfg.failure.err())
-			n.stopNotifiers()
+			n.stopSubscribers()
 		}
 		n.removeLogger()
 	})
 	return n.closeErr
 }
 
-func (n *Node) stopNotifiers() {
+func (n *Node) stopSubscribers() {
 	for _, g := range n.groups {
-		g.notifier.stop()
+		g.subscribers.Stop()
 	}
 }
 

@@ -12,11 +12,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
-	sm "github.com/lni/dragonboat/v4/statemachine"
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
@@ -121,7 +118,6 @@ func TestNode_UnknownGroup(t *testing.T) {
 		require.ErrorIs(t, p.node.Transfer(group, 1), ErrUnknownGroup)
 		err := p.propose(group, nil, time.Second)
 		require.ErrorIs(t, err, ErrUnknownGroup)
-		require.ErrorIs(t, err, ErrNotApplied)
 		require.Zero(t, p.node.Leader(group))
 		require.Zero(t, p.node.Stats(group))
 		require.Zero(t, p.node.SinceRenewal(group, 1))
@@ -137,7 +133,7 @@ func TestOpen_CleansUpAfterFailure(t *testing.T) {
 		p.send(1)
 		p.stop()
 		// Replace group 2's snapshot directory with a file, so that it cannot start.
-		blocked, err := filepath.Glob(filepath.Join(p.dir(), "raft", replicasDir, "*", "snapshot-part-*", "snapshot-2-1"))
+		blocked, err := filepath.Glob(filepath.Join(p.dir(), "raft", "replicas", "*", "snapshot-part-*", "snapshot-2-1"))
 		require.NoError(t, err)
 		require.Len(t, blocked, 1)
 		require.NoError(t, os.RemoveAll(blocked[0]))
@@ -297,11 +293,13 @@ func TestSubscribe(t *testing.T) {
 // A subscriber needs neither a leader nor a replica that Dragonboat has opened.
 func TestSubscribe_RightAfterOpen(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := start(t, 3)
+		c := start(t, 3, shortLog())
 		p := c.first()
 		p.acquire(1, "held", time.Hour)
 		owner := p.owner()
-		want := p.session(1)
+		want := p.session(1).Requests
+		c.other(p).compactLog()
+		time.Sleep(election) // for the snapshot of p
 		for _, running := range c.running() {
 			running.stop()
 		}
@@ -311,7 +309,7 @@ func TestSubscribe_RightAfterOpen(t *testing.T) {
 		p.node.Subscribe(1, owner, sink)
 		sink.mu.Lock()
 		defer sink.mu.Unlock()
-		require.Equal(t, want, sink.installed[0])
+		require.Equal(t, want, sink.installed[0].Requests)
 		require.Zero(t, sink.leaders[0].Leader)
 	})
 }
@@ -376,28 +374,10 @@ func TestNode_LogSizeIsBounded(t *testing.T) {
 	require.Less(t, peak, int64(bound))
 }
 
-// slowDisk blocks file creation until hold is closed.
-type slowDisk struct {
-	vfs.FS
-	hold    chan struct{} // nil disables blocking
-	entered chan struct{} // signaled when Create blocks
-}
-
-func (d *slowDisk) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	if d.hold != nil {
-		select {
-		case d.entered <- struct{}{}:
-		default:
-		}
-		<-d.hold
-	}
-	return d.FS.Create(name, category)
-}
-
 // awaitIdle waits until the apply loop is idle.
 func awaitIdle(t *testing.T, r *replica) {
 	require.Eventually(t, func() bool {
-		_, busy := r.machine.applying.Since()
+		_, busy := r.applying.Since()
 		return !busy
 	}, testTimeout, time.Millisecond)
 }
@@ -422,32 +402,6 @@ func TestApplyingSince(t *testing.T) {
 		unblock()
 		<-done
 		awaitIdle(t, p.node.replica(1))
-	})
-
-	t.Run("blocked store sync", func(t *testing.T) {
-		disk := &slowDisk{FS: vfs.NewMem(), entered: make(chan struct{}, 1)}
-		store, err := pebblestore.Open("store", pebblestore.Options{FS: disk})
-		require.NoError(t, err)
-		defer func() { require.NoError(t, store.Close()) }()
-		r, err := openTestReplica(store, newRecorder())
-		require.NoError(t, err)
-		_, err = r.Update([]sm.Entry{openEntry()})
-		require.NoError(t, err)
-		_, busy := r.applying.Since()
-		require.False(t, busy)
-
-		disk.hold = make(chan struct{})
-		unblock := sync.OnceFunc(func() { close(disk.hold) })
-		defer unblock()
-		synced := make(chan error, 1)
-		go func() { synced <- r.Sync() }()
-		<-disk.entered
-		_, busy = r.applying.Since()
-		require.True(t, busy)
-		unblock()
-		require.NoError(t, <-synced)
-		_, busy = r.applying.Since()
-		require.False(t, busy)
 	})
 }
 

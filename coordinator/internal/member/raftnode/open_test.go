@@ -2,22 +2,24 @@ package raftnode
 
 import (
 	"bufio"
+	"bytes"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
-	"github.com/lni/dragonboat/v4"
 	"github.com/lni/dragonboat/v4/config"
-	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/lni/vfs"
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftdir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftlog"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -31,86 +33,20 @@ func stoppedNode(t *testing.T, options ...option) *peer {
 	return p
 }
 
-func (p *peer) raftDir() string  { return filepath.Join(p.dir(), "raft") }
-func (p *peer) storeDir() string { return filepath.Join(p.dir(), "store") }
+func (p *peer) raftDir() string { return filepath.Join(p.dir(), "raft") }
 
 // logDir returns the directory that Dragonboat passes to the log store.
 func (p *peer) logDir() string {
-	host, err := hostName()
+	host, err := os.Hostname()
 	require.NoError(p.cluster.t, err)
 	return filepath.Join(p.raftDir(), host, fmt.Sprintf("%020d", deployment))
 }
 
-// rewrite modifies the node's deployment metadata file.
-func (p *peer) rewrite(change func(*raftpb.RaftDataStatus)) {
-	status := readStatus(p.cluster.t, p.raftDir())
-	change(&status)
-	content, err := status.Marshal()
-	require.NoError(p.cluster.t, err)
-	require.NoError(p.cluster.t, os.Remove(filepath.Join(p.raftDir(), deploymentFile)))
-	require.NoError(p.cluster.t, writeMetadataFile(p.raftDir(), deploymentFile, content))
-}
-
 func TestOpen_Errors(t *testing.T) {
-	for _, test := range []struct {
-		name   string
-		change func(*raftpb.RaftDataStatus)
-		want   error
-	}{
-		{"host name", func(s *raftpb.RaftDataStatus) { s.Hostname = "some-other-host" }, ErrHostChanged},
-		{"deployment ID", func(s *raftpb.RaftDataStatus) { s.DeploymentId++ }, ErrDeployment},
-		{"log store type", func(s *raftpb.RaftDataStatus) { s.LogdbType = "sharded-pebble" }, ErrLogStore},
-		{"log format", func(s *raftpb.RaftDataStatus) { s.BinVer = 99 }, ErrLogStore},
-		{"log store count", func(s *raftpb.RaftDataStatus) { s.LogdbShardCount = 16 }, ErrEngineSettings},
-		{"settings hash", func(s *raftpb.RaftDataStatus) { s.HardHash = 1 }, ErrEngineSettings},
-		{"registry", func(s *raftpb.RaftDataStatus) { s.AddressByNodeHostId = true }, ErrEngineSettings},
-	} {
-		simulate(t, test.name, func(t *testing.T) {
-			p := stoppedNode(t)
-			original := readStatus(t, p.raftDir())
-			p.rewrite(test.change)
-			err := p.start()
-			require.ErrorIs(t, err, test.want)
-			require.ErrorContains(t, err, p.raftDir())
-			// Nothing is left running or locked.
-			p.rewrite(func(s *raftpb.RaftDataStatus) { *s = original })
-			require.NoError(t, p.start())
-			p.send(1)
-		})
-	}
-
 	simulate(t, "other node", func(t *testing.T) {
 		p := stoppedNode(t)
 		p.cluster.change = func(cfg *Config) { cfg.Node = 2 }
-		require.ErrorIs(t, p.start(), ErrIdentity)
-	})
-
-	t.Run("directory of Dragonboat's default log store", func(t *testing.T) {
-		p := start(t, 1).peers[1]
-		hostConfig := bareHostConfig(p.node.cfg)
-		hostConfig.Expert.LogDBFactory, hostConfig.Expert.LogDB = nil, config.GetTinyMemLogDBConfig()
-		hostConfig.Expert.LogDB.Shards = logStores
-		p.stop()
-		require.NoError(t, errors.Join(os.RemoveAll(p.raftDir()), os.RemoveAll(p.storeDir())))
-		require.NoError(t, os.MkdirAll(filepath.Join(p.raftDir(), replicasDir), 0o700))
-		host, err := hostName()
-		require.NoError(t, err)
-		require.NoError(t, linkHost(p.raftDir(), host))
-		started, err := dragonboat.NewNodeHost(hostConfig)
-		require.NoError(t, err)
-		started.Close()
-
-		p.rewrite(func(s *raftpb.RaftDataStatus) { s.Hostname = "" })
-		err = p.start()
-		require.ErrorIs(t, err, ErrLogStore)
-		require.ErrorContains(t, err, p.raftDir()+` was written by log store "sharded-pebble" of format 100, this version writes "palisade-raftlog"`)
-
-		p.rewrite(func(s *raftpb.RaftDataStatus) { s.LogdbType, s.BinVer = raftlog.Name, raftlog.BinaryFormat })
-		err = p.start()
-		require.ErrorIs(t, err, ErrLogStore, "the log's files must be checked as well")
-		var format *raftlog.FormatError
-		require.ErrorAs(t, err, &format)
-		require.Contains(t, format.Found, "sharded")
+		require.ErrorIs(t, p.start(), raftdir.ErrCorrupt)
 	})
 
 	simulate(t, "log in use", func(t *testing.T) {
@@ -118,7 +54,7 @@ func TestOpen_Errors(t *testing.T) {
 		other, err := raftlog.NewFactory(raftlog.Options{}).Create(config.NodeHostConfig{}, nil, []string{p.logDir()}, nil)
 		require.NoError(t, err)
 		err = p.start()
-		require.ErrorIs(t, err, ErrLocked)
+		require.ErrorIs(t, err, raftdir.ErrLocked)
 		require.ErrorContains(t, err, p.logDir())
 		require.NoError(t, other.Close())
 		require.NoError(t, p.start())
@@ -137,7 +73,7 @@ func TestOpen_Errors(t *testing.T) {
 			require.NoError(t, os.WriteFile(path, bad, 0o600))
 		}
 		err = p.start()
-		require.ErrorIs(t, err, ErrCorrupt)
+		require.ErrorIs(t, err, raftdir.ErrCorrupt)
 		require.ErrorContains(t, err, p.logDir())
 	})
 
@@ -150,23 +86,6 @@ func TestOpen_Errors(t *testing.T) {
 		p.cluster.change = func(*Config) {}
 		require.NoError(t, p.start(), "nothing is left running or locked")
 		p.send(1)
-	})
-
-	simulate(t, "malformed state", func(t *testing.T) {
-		p := stoppedNode(t)
-		store, err := pebblestore.Open(p.storeDir(), pebblestore.Options{})
-		require.NoError(t, err)
-		state, err := store.ReplicaState(1, 1)
-		require.NoError(t, err)
-		require.NoError(t, state.Commit([]statemachine.Record{{Key: []byte("?"), Value: []byte("?")}}))
-		require.NoError(t, store.Close())
-		require.ErrorIs(t, p.start(), statemachine.ErrMalformed)
-	})
-
-	simulate(t, "closed store", func(t *testing.T) {
-		p := stoppedNode(t)
-		p.cluster.change = func(cfg *Config) { _ = cfg.Store.Close() }
-		require.ErrorIs(t, p.start(), pebblestore.ErrClosed)
 	})
 }
 
@@ -185,98 +104,31 @@ func TestOpen_RejectsSettingsFile(t *testing.T) {
 	for _, name := range []string{"dragonboat-soft-settings.json", "dragonboat-hard-settings.json"} {
 		require.NoError(t, os.WriteFile(name, []byte("{}"), 0o600))
 		_, err := Open(validConfig())
-		require.ErrorIs(t, err, ErrStraySettings)
+		require.ErrorIs(t, err, raftdir.ErrStraySettings)
 		require.ErrorContains(t, err, filepath.Join(dir, name))
 		require.NoError(t, os.Remove(name))
 	}
-	require.NoError(t, checkWorkingDirectory())
+	require.NoError(t, raftdir.Preflight())
 }
 
-func TestOpen_LogAndStoreConsistency(t *testing.T) {
+func TestOpen_MissingLog(t *testing.T) {
 	simulate(t, "Raft directory lost", func(t *testing.T) {
 		p := stoppedNode(t)
 		require.NoError(t, os.RemoveAll(p.raftDir()))
 		p.cluster.change = func(cfg *Config) { cfg.Started = 1 }
 		err := p.start()
-		require.ErrorIs(t, err, ErrTorn)
+		require.ErrorIs(t, err, raftdir.ErrCorrupt)
 		require.ErrorContains(t, err, "has no log")
 		require.NoDirExists(t, p.raftDir())
 	})
 
 	simulate(t, "log lost", func(t *testing.T) {
 		p := stoppedNode(t)
-		require.NoError(t, os.RemoveAll(filepath.Join(p.raftDir(), replicasDir)))
+		require.NoError(t, os.RemoveAll(filepath.Join(p.raftDir(), "replicas")))
+		p.cluster.change = func(cfg *Config) { cfg.Started = 1 }
 		err := p.start()
-		require.ErrorIs(t, err, ErrTorn)
+		require.ErrorIs(t, err, raftdir.ErrCorrupt)
 		require.ErrorContains(t, err, "has no log")
-	})
-
-	simulate(t, "store lost after compaction", func(t *testing.T) {
-		c := start(t, 1, shortLog())
-		p := c.peers[1]
-		p.compactLog()
-		p.stop()
-		require.NoError(t, os.RemoveAll(p.storeDir()))
-		err := p.start()
-		require.ErrorIs(t, err, ErrTorn)
-		require.ErrorContains(t, err, "applied up to index 0")
-	})
-
-	simulate(t, "store lost after snapshot install", func(t *testing.T) {
-		c := start(t, 3, shortLog())
-		leader := c.leader(1)
-		p := c.other(leader)
-		p.stop()
-		leader.compactLog()
-		require.NoError(t, p.start())
-		p.send(1)
-		require.NotZero(t, p.node.Stats(1).SnapshotsInstalled)
-		p.stop()
-		require.NoError(t, os.RemoveAll(p.storeDir()))
-		require.ErrorIs(t, p.start(), ErrTorn)
-	})
-
-	simulate(t, "store rebuilt from a complete log", func(t *testing.T) {
-		c := start(t, 1)
-		p := c.peers[1]
-		for i := range 20 {
-			p.acquire(1, fmt.Sprintf("key-%d", i), time.Hour)
-		}
-		dump := p.read(1)
-		p.stop()
-		require.NoError(t, os.RemoveAll(p.storeDir()))
-		require.NoError(t, p.start())
-		require.Equal(t, dump, p.read(1))
-	})
-
-	t.Run("snapshot received but not installed", func(t *testing.T) {
-		dir := t.TempDir()
-		tail := filepath.Join("00000000000000000077", "snapshot-part-1", "snapshot-1-1", "snapshot-0000000000000010", "s.gbsnap")
-		path := filepath.Join(dir, replicasDir, tail)
-		require.NoError(t, os.MkdirAll(filepath.Dir(path), 0o700))
-		require.NoError(t, os.WriteFile(path, make([]byte, 2000), 0o600))
-		received := raftpb.Snapshot{
-			Index: 16, OnDiskIndex: 16, FileSize: 0,
-			Filepath: filepath.Join("/elsewhere/former-host", tail),
-		}
-		hasState, err := snapshotHasState(dir, received)
-		require.NoError(t, err)
-		require.True(t, hasState)
-
-		require.NoError(t, os.WriteFile(path, make([]byte, stubBytes), 0o600))
-		hasState, err = snapshotHasState(dir, received)
-		require.NoError(t, err)
-		require.False(t, hasState)
-
-		received.Dummy = true // a local snapshot
-		hasState, err = snapshotHasState(dir, received)
-		require.NoError(t, err)
-		require.False(t, hasState)
-
-		require.NoError(t, os.Remove(path))
-		received.Dummy = false
-		_, err = snapshotHasState(dir, received)
-		require.ErrorIs(t, err, os.ErrNotExist)
 	})
 }
 
@@ -304,7 +156,7 @@ func TestOpen_DirectoryLocked(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "locked\n", line)
 
-	require.ErrorIs(t, p.start(), ErrLocked)
+	require.ErrorIs(t, p.start(), raftdir.ErrLocked)
 
 	require.NoError(t, stdin.Close())
 	require.NoError(t, other.Wait())
@@ -315,7 +167,7 @@ func TestOpen_DirectoryLocked(t *testing.T) {
 func TestStartError_WrapsCause(t *testing.T) {
 	cause := errors.New("not the owner of the data directory")
 	err := startError("d", cause)
-	require.ErrorIs(t, err, ErrIdentity)
+	require.ErrorIs(t, err, raftdir.ErrCorrupt)
 	require.ErrorIs(t, err, cause)
 	cause = errors.New("something new")
 	err = startError("d", cause)
@@ -324,7 +176,78 @@ func TestStartError_WrapsCause(t *testing.T) {
 	require.ErrorContains(t, err, "d: something new")
 }
 
-// bareHostConfig returns the configuration of a NodeHost that runs no replica.
-func bareHostConfig(cfg Config) config.NodeHostConfig {
-	return cfg.hostConfig(newListener(nil), newTestTransport(cfg, nil))
+// The sizes of the parts of a snapshot file that surround its blocks.
+const (
+	snapshotHeaderBytes  = 1024
+	snapshotTrailerBytes = 16
+)
+
+// snapshotPath returns the file of the only snapshot of an idle or stopped node.
+func (p *peer) snapshotPath() string {
+	paths, err := filepath.Glob(filepath.Join(p.logDir(), "*/*/*/*"+snapshotSuffix))
+	require.NoError(p.cluster.t, err)
+	require.Len(p.cluster.t, paths, 1)
+	return paths[0]
+}
+
+// editBlock changes the payload of a snapshot file that has one block, and corrects its checksum.
+func editBlock(file []byte, edit func(payload []byte)) []byte {
+	end := len(file) - snapshotTrailerBytes - crc32.Size
+	payload := file[snapshotHeaderBytes:end]
+	edit(payload)
+	binary.BigEndian.PutUint32(file[end:], crc32.ChecksumIEEE(payload))
+	return file
+}
+
+func TestOpen_DamagedSnapshot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := start(t, 1, shortLog()).first()
+		p.compactLog()
+		want := p.read(1)
+		time.Sleep(election)
+		dir := p.node.cfg.dir()
+		p.stop()
+		path := p.snapshotPath()
+		intact, err := os.ReadFile(path)
+		require.NoError(t, err)
+		requireCorrupt := func() {
+			require.ErrorIs(t, dir.Verify(nil), raftdir.ErrCorrupt)
+			require.ErrorIs(t, p.start(), raftdir.ErrCorrupt)
+			// Dragonboat would read the file with a bare panic, if the damage occurred later.
+			failure := newFailure()
+			file, err := newEngineFS(nil, failure).Open(path)
+			require.NoError(t, err)
+			_, err = io.ReadAll(file)
+			require.ErrorIs(t, err, raftdir.ErrCorrupt)
+			require.Equal(t, err, failure.err())
+		}
+
+		for _, size := range []int{0, snapshotHeaderBytes, len(intact) - 1} {
+			require.NoError(t, os.WriteFile(path, intact[:size], 0o600))
+			requireCorrupt()
+		}
+		for _, offset := range []int{1, snapshotHeaderBytes, len(intact) - snapshotTrailerBytes, len(intact) - 1} {
+			data := bytes.Clone(intact)
+			data[offset] ^= 0xff
+			require.NoError(t, os.WriteFile(path, data, 0o600))
+			requireCorrupt()
+		}
+		require.NoError(t, os.Remove(path))
+		requireCorrupt()
+
+		malformed := editBlock(bytes.Clone(intact), func(payload []byte) { payload[len(payload)-1] ^= 1 })
+		require.NoError(t, os.WriteFile(path, malformed, 0o600))
+		require.ErrorIs(t, p.start(), statemachine.ErrMalformed)
+
+		require.NoError(t, os.WriteFile(path, intact, 0o600))
+		require.NoError(t, dir.Verify(nil))
+		require.NoError(t, p.start())
+		require.Equal(t, want, p.read(1))
+		require.Zero(t, p.node.Stats(1).SnapshotsInstalled, "the snapshot was loaded twice")
+		p.stop()
+
+		flag := filepath.Join(filepath.Dir(p.snapshotPath()), "dragonboat.snapshot.message")
+		require.NoError(t, os.WriteFile(flag, []byte("damaged content"), 0o600))
+		require.ErrorIs(t, dir.Verify(nil), raftdir.ErrCorrupt)
+	})
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/testing/syscallfault"
+	"github.com/palisade-go/palisade/internal/osutil"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -261,7 +262,7 @@ func TestPowerLoss_SingleNode(t *testing.T) {
 		c.dir = root
 		p, e := c.peers[1], workload{c, watch}
 		require.NoError(t, os.Mkdir(p.dir(), 0o700))
-		require.NoError(t, syncDir(root))
+		require.NoError(t, osutil.SyncDir(root))
 		require.NoError(t, p.start())
 		e.run(p, 8)
 		p.stop()
@@ -389,7 +390,7 @@ func recordThree(t *testing.T, root string, watch *syscallfault.Tracer) {
 	for _, p := range c.peers {
 		require.NoError(t, os.Mkdir(p.dir(), 0o700))
 	}
-	require.NoError(t, syncDir(root))
+	require.NoError(t, osutil.SyncDir(root))
 	for _, p := range c.peers {
 		require.NoError(t, p.start())
 	}

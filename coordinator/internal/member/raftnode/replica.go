@@ -2,7 +2,7 @@ package raftnode
 
 import (
 	"context"
-	"fmt"
+	"log/slog"
 	"sync/atomic"
 
 	"github.com/lni/dragonboat/v4"
@@ -10,11 +10,9 @@ import (
 	"github.com/lni/dragonboat/v4/raftpb"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/member/expiry"
 	"github.com/palisade-go/palisade/coordinator/internal/member/leadership/failover"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol/fanout"
-	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/coordinator/internal/member/locktable"
+	"github.com/palisade-go/palisade/coordinator/internal/wait/watchdog"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -29,11 +27,17 @@ type replica struct {
 	running   atomic.Bool // set from the end of startReplica until Dragonboat closes the replica
 	receiving closeGuard  // held while a snapshot chunk is being stored
 	// ctx ends when Dragonboat has closed the replica or the Node closes.
-	ctx context.Context
-	// wakeup signals the leader loop.
-	wakeup chan struct{}
+	ctx      context.Context
+	log      *slog.Logger
+	onChange func() // see Config.OnChange
 
-	machine     *stateMachine
+	// applying times stateMachine.Update and PrepareSnapshot, to detect a slow or stalled apply loop.
+	// They can share it because Dragonboat serializes them.
+	applying watchdog.Watchdog
+	// installing is set during stateMachine.RecoverFromSnapshot.
+	installing atomic.Bool
+
+	table       *locktable.Table
 	leader      *leaderView
 	detector    *lockedDetector
 	followers   followerTable
@@ -62,54 +66,28 @@ type replica struct {
 	lastCommand atomic.Uint64
 }
 
-// openReplica loads a group's state machine from the store.
-func openReplica(ctx context.Context, cfg Config, slot *groupSlot, id catalog.ReplicaID) (*replica, error) {
-	group := slot.group
-	state, err := cfg.Store.ReplicaState(uint64(group), uint64(id))
-	if err != nil {
-		return nil, fmt.Errorf("raftnode: open state of group %d: %w", group, err)
-	}
-	stored := &storedState{bootstrap: cfg.bootstrap(group), store: cfg.Store, state: state}
-	machine, err := stored.load()
-	if err != nil {
-		return nil, err
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	r := &replica{
+// newReplica returns a replica with an empty table.
+func newReplica(ctx context.Context, cfg Config, slot *groupSlot, id catalog.ReplicaID) *replica {
+	return &replica{
 		groupSlot: slot,
 		id:        id,
 		ctx:       ctx,
-		wakeup:    make(chan struct{}, 1),
+		log:       cfg.Logger,
+		onChange:  cfg.OnChange,
 		leader:    newLeaderView(id),
 		lag:       newLagMonitor(cfg.ElectionTimeout),
 		detector:  &lockedDetector{detector: failover.New(id, cfg.ElectionTimeout)},
+		table: locktable.New(locktable.Config{
+			Bootstrap:       cfg.bootstrap(slot.group),
+			ElectionTimeout: cfg.ElectionTimeout,
+			Clock:           cfg.Clock,
+			Logger:          cfg.Logger,
+			Subscribers:     slot.subscribers,
+			Failure:         cfg.failure.cause,
+			OnCatalog:       cfg.OnChange,
+			BeforeEntry:     cfg.BeforeEntry,
+		}),
 	}
-	r.machine = &stateMachine{
-		group:       group,
-		log:         cfg.Logger,
-		stored:      stored,
-		failure:     cfg.failure,
-		notifier:    &slot.notifier,
-		counters:    &r.counters,
-		onChange:    cfg.OnChange,
-		onCommands:  cfg.OnCommands,
-		onApply:     cfg.OnApply,
-		beforeEntry: cfg.BeforeEntry,
-		onClose: func() {
-			r.running.Store(false)
-			cancel()
-		},
-		wakeLeaderLoop: r.wakeLeaderLoop,
-		checkLogLength: func(index uint64) {
-			if index > r.snapshotAfter.Load() {
-				wait.Notify(slot.snapshotDue)
-			}
-		},
-		verified: make(chan struct{}),
-		proposer: &lockedProposer{clock: cfg.Clock, expiry: expiry.New(cfg.timing().requestTimeout())},
-	}
-	r.machine.setMachine(machine)
-	return r, nil
 }
 
 // setLeader records a change of leader or term. The leader is 0 if none is known.
@@ -123,11 +101,21 @@ func (r *replica) setLeader(leader catalog.ReplicaID, term uint64) {
 		r.lag.reset(0, 0)
 	}
 	r.counters.leaderChanges.Add(1)
-	r.machine.onChange()
-	r.wakeLeaderLoop()
+	r.onChange()
+	r.table.WakeLeaderLoop()
 }
 
-func (r *replica) wakeLeaderLoop() { wait.Notify(r.wakeup) }
+// applied returns the index of the last entry that the table has applied.
+func (r *replica) applied() uint64 { return uint64(r.table.Stats().AppliedIndex) }
+
+// view calls fn with the state machine. If the Node has failed, it returns ErrClosed instead.
+// Dragonboat then still completes barriers, but the machine is stale.
+func (r *replica) view(fn func(*statemachine.Machine)) error {
+	if r.table.View(fn) != nil {
+		return ErrClosed
+	}
+	return nil
+}
 
 func (r *replica) otherVoters() (ids []catalog.ReplicaID) {
 	for _, peer := range r.layout().Replicas {
@@ -140,10 +128,10 @@ func (r *replica) otherVoters() (ids []catalog.ReplicaID) {
 
 // groupSlot is the state of a group that outlives its local replicas.
 type groupSlot struct {
-	group    statemachine.GroupID
-	notifier notifier
-	assigned atomic.Pointer[catalog.Group]
-	replica  atomic.Pointer[replica] // nil if this node has none
+	group       statemachine.GroupID
+	subscribers *locktable.Subscribers
+	assigned    atomic.Pointer[catalog.Group]
+	replica     atomic.Pointer[replica] // nil if this node has none
 	// snapshotDue wakes logLimiter. All groups share it.
 	snapshotDue chan struct{}
 }
@@ -171,7 +159,7 @@ func newGroupTable(cfg Config) (gs groupTable) {
 	for i := range cfg.Catalog.Groups {
 		group := statemachine.GroupID(i + 1)
 		slot := &groupSlot{group: group, snapshotDue: snapshotDue}
-		slot.notifier.subscribers = fanout.New[protocol.Sink]()
+		slot.subscribers = locktable.NewSubscribers(cfg.bootstrap(group))
 		slot.assigned.Store(&cfg.Catalog.Groups[i])
 		gs = append(gs, slot)
 	}

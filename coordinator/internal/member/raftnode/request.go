@@ -9,7 +9,6 @@ import (
 
 	"github.com/lni/dragonboat/v4/raftpb"
 
-	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -19,17 +18,13 @@ import (
 //
 // The done callback runs exactly once, on any goroutine, before Close returns. It
 // must not block or call Close. It receives nil if the entry was applied locally,
-// or an error that wraps one of:
-//
-//   - ErrNotApplied, if the entry will never be applied. The error also wraps the
-//     cause, such as ErrClosed, ErrUnknownGroup or ErrNotReady.
-//   - ErrUnknownOutcome, if the timeout passed, the leader changed or the Node was
-//     closed meanwhile.
+// or an error that wraps ErrClosed, ErrUnknownGroup or ErrNotReady. After an error, the entry may have
+// been applied, may be applied later, or may be lost.
 //
 // The result is only a hint. The events delivered to subscribers are authoritative.
 func (n *Node) Propose(group statemachine.GroupID, data []byte, timeout time.Duration, done func(error)) {
 	if n == nil {
-		done(fmt.Errorf("%w: %w", ErrNotApplied, unknownGroupError(group)))
+		done(unknownGroupError(group))
 		return
 	}
 	n.engine.propose(group, data, timeout, done)
@@ -87,7 +82,7 @@ func (n *Node) Read(ctx context.Context, group statemachine.GroupID, fn func(*st
 		timeout := min(age+2*roundTrip, timing.requestTimeout())
 		err := r.barriers.wait(ctx, func(ctx context.Context) error { return n.engine.barrier(ctx, r, timeout) })
 		if err == nil {
-			return r.machine.view(fn)
+			return r.view(fn)
 		}
 		if errors.Is(err, ErrClosed) {
 			return err
@@ -111,7 +106,7 @@ func (n *Node) View(group statemachine.GroupID, fn func(*statemachine.Machine)) 
 	if r == nil {
 		return unknownGroupError(group)
 	}
-	return r.machine.view(fn)
+	return r.view(fn)
 }
 
 // WaitKey blocks until the holders of key may differ from those with the given
@@ -121,39 +116,11 @@ func (n *Node) WaitKey(ctx context.Context, group statemachine.GroupID, key stri
 	if r == nil {
 		return unknownGroupError(group)
 	}
-	watchers := &r.machine.watchers
-	signal, cancel := watchers.changed.Subscribe(key)
-	defer cancel()
-	// Take the channel before comparing, so that no change can fall between the two.
-	changed := signal.Next()
-	current, ok := r.machine.readHolders(ctx, &watchers.checkMu, key, protocol.MaxPageHolders)
-	if ok && current.Unlisted > 0 {
-		current, ok = r.machine.readHolders(ctx, &watchers.largeCheckMu, key, statemachine.MaxListedHolders)
-	}
-	// If the key could not be read, ctx has ended or r.ctx is about to.
-	if ok && current.Digest() != digest {
-		return nil
-	}
-	select {
-	case <-changed:
-		return nil
-	case <-r.ctx.Done():
-		return ErrClosed
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
-}
-
-// readHolders returns the first holders of key, which it reads while holding turn. It returns
-// false if ctx has ended by then, or the Node has failed.
-func (s *stateMachine) readHolders(ctx context.Context, turn *sync.Mutex, key string, holders int) (k protocol.Key, ok bool) {
-	turn.Lock()
-	defer turn.Unlock()
-	if ctx.Err() != nil {
-		return k, false
-	}
-	err := s.view(func(m *statemachine.Machine) { k.KeySummary, _ = m.ShortKeySummary(key, holders, 0) })
-	return k, err == nil
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	stop := context.AfterFunc(r.ctx, func() { cancel(ErrClosed) })
+	defer stop()
+	return r.table.WaitKey(ctx, key, digest)
 }
 
 // firstCommit detects when a leader has committed an entry of its own term. The leader drops

@@ -15,7 +15,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -25,9 +24,7 @@ func TestPropose_Outcome(t *testing.T) {
 		p := c.peers[1]
 		require.NoError(t, p.start())
 		err := p.propose(1, p.encode(1), 10*election)
-		require.ErrorIs(t, err, ErrNotApplied)
 		require.ErrorIs(t, err, ErrNotReady)
-		require.NotErrorIs(t, err, ErrUnknownOutcome)
 	})
 
 	simulate(t, "too large", func(t *testing.T) {
@@ -35,7 +32,6 @@ func TestPropose_Outcome(t *testing.T) {
 		p := c.peers[1]
 		p.send(1)
 		err := p.propose(1, make([]byte, logBytes), election)
-		require.ErrorIs(t, err, ErrNotApplied)
 		require.ErrorIs(t, err, dragonboat.ErrPayloadTooBig)
 	})
 
@@ -44,40 +40,7 @@ func TestPropose_Outcome(t *testing.T) {
 		p := c.peers[1]
 		p.send(1)
 		err := p.propose(1, p.encode(1), -time.Second)
-		require.NotErrorIs(t, err, ErrNotApplied)
-	})
-
-	t.Run("overloaded", func(t *testing.T) {
-		testutil.Integration(t)
-		c := start(t, 1)
-		p := c.peers[1]
-		p.send(1)
-		busy := make(chan error, 1)
-		data := p.encode(1)
-		flooded := func() bool {
-			var flood sync.WaitGroup
-			for range 4 {
-				flood.Go(func() {
-					for range 1000 {
-						p.node.Propose(1, data, 10*election, func(err error) {
-							if errors.Is(err, dragonboat.ErrSystemBusy) {
-								select {
-								case busy <- err:
-								default:
-								}
-							}
-						})
-					}
-				})
-			}
-			flood.Wait()
-			return len(busy) > 0
-		}
-		eventually(t, "ErrSystemBusy", flooded)
-		err := <-busy
-		require.ErrorIs(t, err, ErrNotApplied)
-		require.ErrorIs(t, err, ErrNotReady)
-		require.NotErrorIs(t, err, ErrUnknownOutcome)
+		require.NoError(t, err)
 	})
 
 	simulate(t, "isolated leader", func(t *testing.T) {
@@ -87,8 +50,7 @@ func TestPropose_Outcome(t *testing.T) {
 		c.network.Isolate(c.address(isolated.id))
 		data := isolated.encode(1)
 		err := isolated.propose(1, data, 3*election)
-		require.ErrorIs(t, err, ErrUnknownOutcome)
-		require.NotErrorIs(t, err, ErrNotApplied)
+		require.ErrorIs(t, err, ErrNotReady)
 		// Proposing the same batch again resolves the outcome.
 		c.network.HealAll()
 		isolated.mustPropose(1, data)
@@ -112,7 +74,7 @@ func TestPropose_Outcome(t *testing.T) {
 		leader.sinks[0].awaitEvent(t, applied)
 		require.EqualValues(t, 1, follower.session(1).LastBatch)
 		leader.compactLog()
-		require.ErrorIs(t, <-outcome, ErrUnknownOutcome)
+		require.ErrorIs(t, <-outcome, ErrNotReady)
 		c.network.HealAll()
 		sink := follower.sinks[0]
 		sink.awaitSnapshot(t)
@@ -132,7 +94,7 @@ func TestPropose_Outcome(t *testing.T) {
 		isolated.node.Propose(1, isolated.encode(1), time.Minute, func(err error) { outcome <- err })
 		require.NoError(t, isolated.node.Close())
 		require.Len(t, outcome, 1)
-		require.ErrorIs(t, <-outcome, ErrUnknownOutcome)
+		require.ErrorIs(t, <-outcome, ErrClosed)
 	})
 
 	simulate(t, "after Close", func(t *testing.T) {
@@ -140,47 +102,7 @@ func TestPropose_Outcome(t *testing.T) {
 		p := c.peers[1]
 		require.NoError(t, p.node.Close())
 		err := p.propose(1, p.encode(1), time.Second)
-		require.ErrorIs(t, err, ErrNotApplied)
 		require.ErrorIs(t, err, ErrClosed)
-	})
-}
-
-func TestSubmitError(t *testing.T) {
-	for _, test := range []struct {
-		err  error
-		want []error
-		not  error
-	}{
-		{dragonboat.ErrInvalidDeadline, []error{ErrNotApplied}, ErrUnknownOutcome},
-		{dragonboat.ErrDeadlineNotSet, []error{ErrNotApplied}, ErrUnknownOutcome},
-		{dragonboat.ErrTimeoutTooSmall, []error{ErrNotApplied}, ErrUnknownOutcome},
-		{dragonboat.ErrPayloadTooBig, []error{ErrNotApplied}, ErrUnknownOutcome},
-		{dragonboat.ErrInvalidSession, []error{ErrNotApplied}, ErrUnknownOutcome},
-		{dragonboat.ErrInvalidOperation, []error{ErrNotApplied}, ErrUnknownOutcome},
-		{dragonboat.ErrShardNotFound, []error{ErrNotApplied}, ErrUnknownOutcome},
-		{dragonboat.ErrClosed, []error{ErrNotApplied, ErrClosed}, ErrUnknownOutcome},
-		{dragonboat.ErrSystemBusy, []error{ErrNotApplied, ErrNotReady}, ErrUnknownOutcome},
-		{dragonboat.ErrShardNotReady, []error{ErrNotApplied, ErrNotReady}, ErrUnknownOutcome},
-		{dragonboat.ErrShardClosed, []error{ErrUnknownOutcome}, ErrNotApplied},
-		{dragonboat.ErrTimeout, []error{ErrUnknownOutcome}, ErrNotApplied},
-		{dragonboat.ErrCanceled, []error{ErrUnknownOutcome}, ErrNotApplied},
-		{dragonboat.ErrRejected, []error{ErrUnknownOutcome}, ErrNotApplied},
-		{dragonboat.ErrAborted, []error{ErrUnknownOutcome}, ErrNotApplied},
-		{fmt.Errorf("something new"), []error{ErrUnknownOutcome}, ErrNotApplied},
-	} {
-		t.Run(test.err.Error(), func(t *testing.T) {
-			err := submitError(test.err)
-			require.ErrorIs(t, err, test.err)
-			for _, want := range test.want {
-				require.ErrorIs(t, err, want)
-			}
-			require.NotErrorIs(t, err, test.not)
-		})
-	}
-	t.Run("timeout result", func(t *testing.T) {
-		// The zero RequestResult is a timeout.
-		require.ErrorIs(t, proposalError(dragonboat.RequestResult{}), ErrUnknownOutcome)
-		require.ErrorIs(t, barrierError(dragonboat.RequestResult{}), ErrNotReady)
 	})
 }
 

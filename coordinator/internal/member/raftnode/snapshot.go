@@ -6,9 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
-	"path/filepath"
-	"strings"
 	"sync"
 	"time"
 
@@ -16,8 +13,10 @@ import (
 	"github.com/lni/dragonboat/v4/raftpb"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftdir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/internal/panics"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -29,40 +28,14 @@ import (
 //  3. A sends another snapshot.
 //
 // So the last SendChunk returns only when C has acknowledged that it has stored the snapshot.
-//
-// The earlier calls write their chunks to a spool file instead of the network. Dragonboat produces
-// chunks on one of a few workers, which also truncate logs and install snapshots for all groups, and
-// a group produces one snapshot at a time. A slow link would hold up all of that, and keep 14 MiB
-// of chunks in memory for each worker.
 
 const (
-	// spoolPrefix begins the names of the spool files in Config.Dir. That directory also holds a
-	// symlink that is named after the host; see datadir.go. No host name contains a "+", so
-	// removeSpoolFiles cannot take the symlink for a spool file.
-	spoolPrefix = "snapshot+"
 	// maxSnapshotsPerPeer is the number of snapshots that a node sends to one peer at a time. Each
-	// holds a chunk of 2 MiB in memory, and takes a share of the link from Raft's stream.
+	// takes a share of the link from Raft's stream.
 	maxSnapshotsPerPeer = 2
 	// maxSnapshotBackoffElections limits the pause after a failed attempt, in election timeouts.
 	maxSnapshotBackoffElections = 10
 )
-
-// removeSpoolFiles removes the files that a crash has left in dir.
-func removeSpoolFiles(dir string) error {
-	entries, err := os.ReadDir(dir)
-	if err != nil {
-		return fmt.Errorf("raftnode: read directory: %w", err)
-	}
-	for _, entry := range entries {
-		if !strings.HasPrefix(entry.Name(), spoolPrefix) {
-			continue
-		}
-		if err := os.Remove(filepath.Join(dir, entry.Name())); err != nil {
-			return fmt.Errorf("raftnode: remove unsent snapshot: %w", err)
-		}
-	}
-	return nil
-}
 
 // snapshotSender holds what the outgoing snapshots of a node share.
 type snapshotSender struct {
@@ -75,7 +48,7 @@ func newSnapshotSender(cfg Config, groups groupTable) *snapshotSender {
 	return &snapshotSender{cfg: cfg, groups: groups}
 }
 
-// GetSnapshotConnection implements raftio.ITransport. The connection dials after the last chunk.
+// GetSnapshotConnection implements raftio.ITransport. The connection dials for the first chunk.
 func (t *raftTransport) GetSnapshotConnection(context.Context, string) (raftio.ISnapshotConnection, error) {
 	return &outgoingSnapshot{sender: t.snapshots}, nil
 }
@@ -87,13 +60,19 @@ type outgoingSnapshot struct {
 	// The first chunk sets either these fields, or running, or none if the replica does not lead.
 	replica  *replica
 	follower *follower
-	spool    *os.File
+	start    time.Time
+	ctx      context.Context // ends the transfer
+	cancel   context.CancelFunc
 	// running is closed at the end of an earlier attempt for the same follower.
 	running <-chan struct{}
 
-	frames []int // sizes of the encoded chunks in spool
-	buffer []byte
-	err    error // the first failure
+	// These are set by connect.
+	slots        chan struct{} // the semaphore that the attempt holds
+	address      string
+	stream       *transport.Stream
+	acknowledged chan error
+
+	err error // the first failure
 }
 
 // SendChunk implements raftio.ISnapshotConnection. For the last chunk, it blocks until the follower
@@ -107,14 +86,14 @@ func (o *outgoingSnapshot) SendChunk(chunk raftpb.Chunk) error {
 		o.begin(&chunk)
 	}
 	if o.follower != nil && o.err == nil {
-		o.err = o.write(&chunk)
+		o.err = o.sender.cfg.sendFrame(o.stream, o.address, protocol.ServiceSnapshot, raftpb.MustMarshal(&chunk))
 	}
 	switch {
 	case !chunk.IsLastChunk():
 	case o.running != nil:
 		<-o.running
 	case o.follower != nil:
-		o.finish()
+		o.finish(&chunk)
 	}
 	return nil
 }
@@ -148,128 +127,96 @@ func (o *outgoingSnapshot) begin(first *raftpb.Chunk) {
 	}
 	o.replica = r
 	o.follower = f
-	o.spool, o.err = os.CreateTemp(o.sender.cfg.Dir, spoolPrefix)
+	o.start = time.Now()
+	o.ctx, o.cancel = transferContext(r, f)
+	o.err = o.connect()
 }
 
-// write appends a chunk to the spool file.
-func (o *outgoingSnapshot) write(chunk *raftpb.Chunk) error {
-	frame := o.frame(chunk.Size())
-	size, err := chunk.MarshalTo(frame)
-	if err != nil {
-		return fmt.Errorf("encode chunk: %w", err)
-	}
-	o.frames = append(o.frames, size)
-	_, err = o.spool.Write(frame[:size])
-	return err
-}
-
-// frame returns a buffer of the given size, which is valid until the next call.
-func (o *outgoingSnapshot) frame(size int) []byte {
-	if cap(o.buffer) < size {
-		o.buffer = make([]byte, size)
-	}
-	return o.buffer[:size]
-}
-
-// finish sends the spool file and logs the result.
-func (o *outgoingSnapshot) finish() {
-	ctx, cancel := transferContext(o.replica, o.follower)
-	defer cancel()
-	o.buffer = nil // the transfer may have to wait for others
-	start := time.Now()
+// finish waits for the acknowledgment of the last chunk, and logs the result. It has no time limit,
+// because the stream breaks if the follower stops responding.
+func (o *outgoingSnapshot) finish(last *raftpb.Chunk) {
 	if o.err == nil {
-		o.err = o.transfer(ctx)
+		o.err = <-o.acknowledged
 	}
-
-	bytes := 0
-	for _, size := range o.frames {
-		bytes += size
-	}
-	log := o.sender.cfg.Logger.With("group", o.replica.group, "member", o.follower.id.Node(), "bytes", bytes, "duration", time.Since(start))
-	switch {
-	case o.err == nil:
+	o.disconnect()
+	cfg := &o.sender.cfg
+	log := cfg.Logger.With("group", o.replica.group, "member", o.follower.id.Node(), "bytes", last.FileSize, "duration", time.Since(o.start))
+	if o.err == nil {
 		log.Info("sent snapshot")
 		o.follower.snapshotBackoff = wait.Backoff{}
-		o.follower.extendRetention(o.sender.cfg.timing())
-	case ctx.Err() == nil:
-		log.Warn("cannot send snapshot", "cause", o.err)
-		o.backOff(ctx)
+		o.follower.extendRetention(cfg.timing())
+		return
 	}
+	// The follower rejects a file that is damaged or unreadable here, and would reject every further
+	// attempt. This replica could not restart from that file either, so the Node fails.
+	_, damage := raftdir.ReadSnapshot(cfg.FS, last.Filepath)
+	if o.ctx.Err() != nil {
+		return // the file may have been deleted with its replica
+	}
+	cfg.failure.set(damage)
+	log.Warn("cannot send snapshot", "cause", o.err)
+	o.backOff()
 }
 
 // backOff delays the end of a failed attempt. Dragonboat would otherwise start the next one within
-// a heartbeat, and each writes the group's whole state to the disk.
-func (o *outgoingSnapshot) backOff(ctx context.Context) {
+// a heartbeat, and each reads the group's whole state from the disk.
+func (o *outgoingSnapshot) backOff() {
 	t := o.sender.cfg.timing()
 	backoff := &o.follower.snapshotBackoff
 	backoff.Base = t.tick()
 	backoff.Limit = maxSnapshotBackoffElections * t.election
-	wait.Sleep(ctx, backoff.Next())
+	wait.Sleep(o.ctx, backoff.Next())
 }
 
-// transfer sends the spool file and waits for the acknowledgment. It has no time limit, because
-// the stream breaks if the follower stops responding.
-func (o *outgoingSnapshot) transfer(ctx context.Context) error {
+// connect waits for one of the peer's slots, and opens the stream.
+func (o *outgoingSnapshot) connect() (err error) {
 	node := o.follower.id.Node()
 	semaphore, _ := o.sender.slots.LoadOrStore(node, make(chan struct{}, maxSnapshotsPerPeer))
 	slots := semaphore.(chan struct{})
 	select {
 	case slots <- struct{}{}:
-		defer func() { <-slots }()
-	case <-ctx.Done():
-		return ctx.Err()
+		o.slots = slots
+	case <-o.ctx.Done():
+		return o.ctx.Err()
 	}
 
-	address, err := o.sender.cfg.Resolve(node)
+	o.address, err = o.sender.cfg.Resolve(node)
 	if err != nil {
 		return err
 	}
-	stream, err := o.sender.cfg.Network.DialRaft(ctx, address, protocol.ServiceSnapshot)
+	o.stream, err = o.sender.cfg.Network.DialRaft(o.ctx, o.address, protocol.ServiceSnapshot)
 	if err != nil {
 		return err
 	}
-	stream.CloseOnDone(ctx)
-	defer stream.Close()
+	o.stream.CloseOnDone(o.ctx)
 	// Only Receive notices a silent peer, so it must run while the chunks are being sent.
-	acknowledged := make(chan error, 1)
+	o.acknowledged = make(chan error, 1)
 	go func() {
-		_, err := stream.Receive(0, nil)
-		acknowledged <- err
+		_, err := o.stream.Receive(0, nil)
+		if errors.Is(err, io.EOF) {
+			err = fmt.Errorf("the member closed the stream without storing the snapshot; see its log: %w", err)
+		}
+		o.acknowledged <- err
 	}()
-	if err := o.sendFrames(stream, address); err != nil {
-		stream.Close()
-		<-acknowledged
-		return err
-	}
-	err = <-acknowledged
-	if errors.Is(err, io.EOF) {
-		return fmt.Errorf("the member closed the stream without storing the snapshot; see its log: %w", err)
-	}
-	return err
+	return nil
 }
 
-func (o *outgoingSnapshot) sendFrames(stream *transport.Stream, address string) error {
-	var offset int64
-	for _, size := range o.frames {
-		frame := o.frame(size)
-		if _, err := o.spool.ReadAt(frame, offset); err != nil {
-			return err
-		}
-		offset += int64(size)
-		if err := o.sender.cfg.sendFrame(stream, address, protocol.ServiceSnapshot, frame); err != nil {
-			return err
-		}
+// disconnect releases what connect has acquired. It may be called more than once.
+func (o *outgoingSnapshot) disconnect() {
+	if o.stream != nil {
+		o.stream.Close()
 	}
-	return nil
+	if o.slots != nil {
+		<-o.slots
+		o.slots = nil
+	}
 }
 
 // Close implements raftio.ISnapshotConnection.
 func (o *outgoingSnapshot) Close() {
-	if o.spool != nil {
-		_ = o.spool.Close()
-		_ = os.Remove(o.spool.Name()) // otherwise the next Open removes it
-	}
 	if o.follower != nil {
+		o.disconnect()
+		o.cancel()
 		o.follower.endSnapshot()
 	}
 }
@@ -279,7 +226,7 @@ func (o *outgoingSnapshot) Close() {
 // acknowledgment, which is an empty frame.
 func (i *inbound) receiveChunk(from transport.Identity, frame []byte, reply func([]byte) error) error {
 	var chunk raftpb.Chunk
-	if err := catchPanic(func() error { return chunk.Unmarshal(frame) }); err != nil {
+	if err := panics.Catch(func() error { return chunk.Unmarshal(frame) }); err != nil {
 		return fmt.Errorf("%w: from %s: %w", errInvalidMessage, from, err)
 	}
 	r, err := i.rules.incomingChunk(from, &chunk)
@@ -302,7 +249,7 @@ func (i *inbound) receiveChunk(from transport.Identity, frame []byte, reply func
 // storeChunk passes a chunk to Dragonboat, which panics if the chunk is malformed or cannot be
 // written. Only the second case, in which it calls Panicf, fails the Node.
 func (i *inbound) storeChunk(chunk raftpb.Chunk) error {
-	err := catchPanic(func() error {
+	err := panics.Catch(func() error {
 		if !i.chunks(chunk) {
 			return errors.New("snapshot chunk rejected")
 		}

@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"fmt"
 	"os"
-	"path/filepath"
 	"runtime"
 	"strings"
 	"sync"
@@ -13,13 +12,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/lni/dragonboat/v4/raftpb"
+	"github.com/lni/vfs"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/internal/pebbletest"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -191,20 +189,6 @@ func (c *slowCluster) firstIndex() uint64 {
 	return first
 }
 
-// delaysReclaim reports whether the leader retains so much for followers that it does not yet reclaim
-// the space of an idle store.
-func (c *slowCluster) delaysReclaim() bool {
-	node := c.leader.node
-	limiter := &logLimiter{groups: node.groups, engine: node.engine, store: node.manager.logStore, cfg: node.cfg}
-	return limiter.truncateLogs(c.t.Context(), idleLogBytes)
-}
-
-func (p *peer) spoolFiles() []string {
-	files, err := filepath.Glob(filepath.Join(p.raftDir(), spoolPrefix+"*"))
-	require.NoError(p.cluster.t, err)
-	return files
-}
-
 // transferTime returns how long a link needs for a number of bytes.
 func transferTime(bytes, bytesPerSecond int) time.Duration {
 	return time.Duration(bytes) * time.Second / time.Duration(bytesPerSecond)
@@ -242,7 +226,6 @@ func TestSnapshot_SlowLink(t *testing.T) {
 			require.Less(t, took, 2*transferTime(test.groups*test.bytes, test.bytesPerSecond))
 			require.Zero(t, c.campaigns.Load())
 			require.Equal(t, c.leader.read(1), c.slow.read(1))
-			require.Empty(t, c.leader.spoolFiles())
 
 			retained := c.firstIndex()
 			eventually(t, "truncation", func() bool {
@@ -253,7 +236,7 @@ func TestSnapshot_SlowLink(t *testing.T) {
 	}
 }
 
-// The follower's state store stalls for much longer than catchUpIdleElections. Few bytes are written
+// The follower's disk stalls for much longer than catchUpIdleElections. Few bytes are written
 // meanwhile, so no catch-up message is outstanding when the follower begins to ignore entries.
 func TestSnapshot_SlowInstallation(t *testing.T) {
 	const writes = 120
@@ -268,12 +251,14 @@ func TestSnapshot_SlowInstallation(t *testing.T) {
 		simulate(t, test.name, func(t *testing.T) {
 			c := startSlow(t, shortLog())
 			var stalled atomic.Bool
-			c.slow.storeFS = pebbletest.Inject(pebbleFS(), func(op errorfs.Op) error {
-				for pebbletest.CreatesTable(op) && c.transfers.Load() > 0 && stalled.Load() {
+			disk := hookedFS{FS: vfs.Default, before: func(name string) error {
+				installing := strings.HasSuffix(name, snapshotSuffix) && !strings.Contains(name, receivingSuffix)
+				for installing && c.transfers.Load() > 0 && stalled.Load() {
 					time.Sleep(election)
 				}
 				return nil
-			})
+			}}
+			withConfig(func(cfg *Config) { cfg.FS = disk })(c.cluster) // only the slow node restarts
 			stalled.Store(true)
 			defer stalled.Store(false)
 			c.needSnapshot(0, 0)
@@ -292,8 +277,17 @@ func TestSnapshot_SlowInstallation(t *testing.T) {
 	}
 }
 
+func TestSnapshot_AfterRestartFromSnapshot(t *testing.T) {
+	simulate(t, "follower", func(t *testing.T) {
+		c := startSlow(t, shortLog())
+		c.slow.compactLog()
+		c.needSnapshot(mebibyte/8, 0)
+		require.Equal(t, c.leader.read(1), c.slow.read(1))
+		require.EqualValues(t, 1, c.slow.node.Stats(1).SnapshotsInstalled)
+	})
+}
+
 func TestSnapshot_Retention(t *testing.T) {
-	const flushBytes = 10 * mebibyte // more than a memtable of the log store
 	afterSnapshot := func(t *testing.T, options ...option) *slowCluster {
 		c := startSlow(t, append(options, shortLog())...)
 		c.needSnapshot(0, 0)
@@ -301,73 +295,6 @@ func TestSnapshot_Retention(t *testing.T) {
 		time.Sleep(election)
 		return c
 	}
-
-	// The store's estimate counts at least a block for each group, even for an empty range.
-	simulate(t, "follower lacks one entry in each of many groups", func(t *testing.T) {
-		testutil.Integration(t)
-		const groups = catalog.MaxGroups
-		c := afterSnapshot(t, withGroups(groups))
-		for range 2 { // so that each group has entries in a file
-			for group := range c.eachGroup {
-				c.grow(group, flushBytes/groups/statemachine.MaxMetadataBytes) // a large entry makes a large block
-			}
-		}
-		time.Sleep(election)
-		require.False(t, c.delaysReclaim(), "the follower has all entries")
-
-		c.dropFromSlow.Store(true)
-		c.write()
-		require.False(t, c.delaysReclaim())
-	})
-
-	simulate(t, "follower lacks a few entries", func(t *testing.T) {
-		testutil.Integration(t)
-		c := afterSnapshot(t, withGroups(2))
-		c.slow.stop()
-		c.fill(1, mebibyte/8)
-		c.leader.node.replica(2).followers.reset() // so that only group 1 retains entries
-		c.fill(2, flushBytes)
-		time.Sleep(election)
-		require.False(t, c.delaysReclaim())
-	})
-
-	simulate(t, "transfer is running", func(t *testing.T) {
-		testutil.Integration(t)
-		c := startSlow(t, shortLog())
-		c.needSnapshot(mebibyte, megabit/10)
-		c.awaitTransfer()
-		c.fill(1, flushBytes)
-		time.Sleep(election)
-		require.True(t, c.delaysReclaim())
-	})
-
-	// Reads of the leader's state store stall. Encoding the snapshot is the first read of the newest
-	// files, so the first chunk is delayed.
-	simulate(t, "snapshot is being encoded", func(t *testing.T) {
-		c := startSlow(t, shortLog())
-		var stalled atomic.Bool
-		c.leader.storeFS = pebbletest.Inject(pebbleFS(), func(op errorfs.Op) error {
-			for op.Kind == errorfs.OpFileReadAt && stalled.Load() {
-				time.Sleep(election)
-			}
-			return nil
-		})
-		c.leader.restart() // with the new file system
-		c.transfer(1, c.leader)
-		c.needSnapshot(mebibyte/8, megabit/10)
-		stalled.Store(true)
-		defer stalled.Store(false)
-		time.Sleep(3 * election)
-
-		first := c.firstIndex()
-		for range entriesToTruncate {
-			c.leader.send(1)
-		}
-		require.Zero(t, c.transfers.Load())
-		stalled.Store(false)
-		c.awaitTransfer()
-		require.Equal(t, first, c.firstIndex())
-	})
 
 	simulate(t, "follower acknowledges only the snapshot", func(t *testing.T) {
 		c := startSlow(t, shortLog())
@@ -459,7 +386,8 @@ func TestSnapshot_Interrupted(t *testing.T) {
 		c := begin(t)
 		c.transfer(1, c.peers[2])
 		time.Sleep(election)
-		require.Empty(t, c.leader.spoolFiles(), "the old leader must end its transfer")
+		slots, _ := c.leader.transport().snapshots.slots.Load(c.slow.id)
+		require.Empty(t, slots, "the old leader must end its transfer")
 		c.catchUp(election, idle)
 		require.EqualValues(t, 2, c.transfers.Load())
 	})
@@ -469,14 +397,6 @@ func TestSnapshot_Interrupted(t *testing.T) {
 		start := time.Now()
 		c.leader.stop()
 		require.Less(t, time.Since(start), election)
-		require.Empty(t, c.leader.spoolFiles())
-	})
-
-	simulate(t, "sender crashes", func(t *testing.T) {
-		p := start(t, 1).first()
-		require.NoError(t, os.WriteFile(filepath.Join(p.raftDir(), spoolPrefix+"1"), nil, 0o600))
-		p.restart()
-		require.Empty(t, p.spoolFiles())
 	})
 
 	simulate(t, "report of an earlier transfer", func(t *testing.T) {
@@ -703,7 +623,6 @@ func TestFollower(t *testing.T) {
 		require.Equal(t, want, &f.catchUp.message)
 	})
 
-	// This happens if the table is reset between Dragonboat's decision and the first chunk.
 	simulate(t, "a transfer to a new record begins the retention", func(t *testing.T) {
 		f := newFollower(2)
 		require.Nil(t, f.beginSnapshot())

@@ -11,9 +11,11 @@ import (
 	"github.com/lni/dragonboat/v4/raftio"
 	"github.com/lni/dragonboat/v4/raftpb"
 
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftdir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftlog"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/internal/wait/watchdog"
+	"github.com/palisade-go/palisade/internal/panics"
 )
 
 // timedLogFactory creates the node's log store, wrapped in a timedLog.
@@ -21,6 +23,7 @@ type timedLogFactory struct {
 	config.LogDBFactory
 	writes  *writeMonitor
 	groups  groupTable
+	dir     raftdir.Dir
 	failure *failure
 	steps   *stepWorkerMonitor
 	onWrite func(entries bool) // see Config.OnLogWrite
@@ -33,7 +36,7 @@ func newTimedLogFactory(cfg Config, factory config.LogDBFactory, groups groupTab
 		slowWrite: slowWriteTicks * cfg.timing().tick(),
 		delayed:   make(chan struct{}, 1),
 	}
-	return &timedLogFactory{LogDBFactory: factory, writes: writes, groups: groups, failure: cfg.failure, onWrite: cfg.OnLogWrite}
+	return &timedLogFactory{LogDBFactory: factory, writes: writes, groups: groups, dir: cfg.dir(), failure: cfg.failure, onWrite: cfg.OnLogWrite}
 }
 
 // Create implements config.LogDBFactory.
@@ -44,7 +47,7 @@ func (f *timedLogFactory) Create(cfg config.NodeHostConfig, busy config.LogDBCal
 	}
 	f.steps = &stepWorkerMonitor{workers: make([]stepWorker, cfg.Expert.Engine.ExecShards)}
 	f.store = log.(*raftlog.Store)
-	return timedLog{ILogDB: log, writes: f.writes, groups: f.groups, failure: f.failure, steps: f.steps, onWrite: f.onWrite}, nil
+	return timedLog{ILogDB: log, writes: f.writes, groups: f.groups, dir: f.dir, failure: f.failure, steps: f.steps, onWrite: f.onWrite}, nil
 }
 
 // timedLog measures the writes to the log store, and tells the replicas what it has saved.
@@ -53,6 +56,7 @@ type timedLog struct {
 	raftio.ILogDB
 	writes  *writeMonitor
 	groups  groupTable
+	dir     raftdir.Dir
 	failure *failure
 	steps   *stepWorkerMonitor
 	onWrite func(entries bool)
@@ -82,13 +86,13 @@ func (t timedLog) SaveRaftState(updates []raftpb.Update, worker uint64) error {
 // write calls the store unless the Node has failed, and returns the Node's failure.
 func (t timedLog) write(call func() error) error {
 	if t.failure.err() == nil {
-		t.failure.set(catchPanic(call))
+		t.failure.set(panics.Catch(call))
 	}
 	return t.failure.err()
 }
 
-// RemoveEntriesTo implements raftio.ILogDB. After a failure, Dragonboat may believe that a state
-// machine has synced entries which it has not, and must not remove them.
+// RemoveEntriesTo implements raftio.ILogDB. After a failure, Dragonboat may believe that the log
+// records a snapshot which it does not, and must not remove the entries.
 func (t timedLog) RemoveEntriesTo(group, replica, index uint64) error {
 	t.steps.otherCalls.Add(1)
 	defer t.steps.otherCalls.Add(-1)
@@ -101,16 +105,23 @@ func (t timedLog) SaveSnapshots(updates []raftpb.Update) error {
 	return nil
 }
 
-// GetSnapshot implements raftio.ILogDB. It can run on a snapshot worker, which must get no error.
+// GetSnapshot implements raftio.ILogDB. It corrects the path of the file, which Dragonboat uses to
+// send the snapshot.
 //
-// Such a worker reads the record for two purposes. It asserts that a snapshot that it removes is older
-// than the recorded one. And once a received snapshot is installed, it erases the state in that file,
-// unless the record says that there is none. After a failure the file may be the only copy of the
-// state. So GetSnapshot then describes a snapshot that is newer than any other and has no state.
+// Before Dragonboat removes a snapshot, it asserts that the recorded one is newer. It does so on a
+// snapshot worker or a sending goroutine, which must not panic. So GetSnapshot describes a snapshot
+// that is newer than any other if the Node has failed, and also if the replica is gone:
+//
+//  1. Leader A begins to send snapshot 100, and then takes snapshot 200.
+//  2. A's replica is removed from the group and deleted, with its record.
+//  3. The sending goroutine ends. It is the last user of snapshot 100, and removes it.
 func (t timedLog) GetSnapshot(group, replica uint64) (raftpb.Snapshot, error) {
 	snapshot, err := t.ILogDB.GetSnapshot(group, replica)
-	if t.failure.set(err) {
-		return raftpb.Snapshot{Index: math.MaxUint64, Dummy: true}, nil
+	if t.failure.set(err) || t.groups.find(group, replica) == nil {
+		return raftpb.Snapshot{Index: math.MaxUint64}, nil
+	}
+	if snapshot.Index > 0 {
+		snapshot.Filepath = t.dir.SnapshotPath(snapshot)
 	}
 	return snapshot, nil
 }

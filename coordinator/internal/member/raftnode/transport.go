@@ -12,6 +12,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/internal/panics"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -209,7 +210,7 @@ func (i *inbound) dispatch(from transport.Identity, frame []byte) error {
 	switch raftwire.Type(frame[0]) {
 	case raftwire.TypeRaft:
 		var batch raftpb.MessageBatch
-		if err := catchPanic(func() error { return batch.Unmarshal(payload) }); err != nil {
+		if err := panics.Catch(func() error { return batch.Unmarshal(payload) }); err != nil {
 			return err
 		}
 		return mr.incoming(from, batch)

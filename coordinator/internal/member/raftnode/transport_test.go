@@ -118,7 +118,7 @@ func idleGroups(n int) groupTable {
 	groups := newGroupTable(cfg)
 	for _, g := range groups {
 		r := &replica{groupSlot: g, id: 1, raftLog: fakeLog{}, leader: newLeaderView(1), lag: newLagMonitor(election)}
-		r.machine = &stateMachine{log: slog.New(slog.DiscardHandler), machine: statemachine.New(cfg.bootstrap(g.group))}
+		r.log = slog.New(slog.DiscardHandler)
 		r.running.Store(true)
 		r.detector = &lockedDetector{detector: failover.New(r.id, election)}
 		g.replica.Store(r)

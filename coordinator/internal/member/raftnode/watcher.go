@@ -77,7 +77,7 @@ func (w *groupWatcher) checkLag(r *replica, watch *groupWatch) {
 	lags := r.checkLag(w.writes.oldestRunning())
 	if !slices.Equal(lags, watch.lags) {
 		watch.lags = lags
-		r.machine.onChange()
+		r.onChange()
 	}
 }
 

@@ -27,14 +27,14 @@ import (
 func (r *run) loseFiles(n *node) effect {
 	voter := len(hostedGroups(n.process.Coordinator.Status())) > 0
 	detected := r.startDamaged(n, afterKill, func() {
-		lost := workload.Pick(r.rng, []string{"identity.json"}, []string{datadir.RaftDir}, []string{datadir.RaftDir, datadir.MachinesDir}, nil)
+		lost := workload.Pick(r.rng, []string{"identity.json"}, []string{datadir.RaftDir}, nil)
 		r.logf("  lost %v", lost)
 		for _, name := range lost {
 			path := filepath.Join(n.Dir, name)
 			require.NoError(r.t, errors.Join(vfs.Default.RemoveAll(path), n.Stores.RemoveAll(path)))
 		}
 		if lost == nil {
-			n.Stores = vfs.NewCrashableMem() // both databases are lost, but not the files around them
+			n.Stores = vfs.NewCrashableMem() // the log is lost, but not the files around it
 		}
 	})
 	require.True(r.t, detected || !voter, "%v has not noticed the loss", n)

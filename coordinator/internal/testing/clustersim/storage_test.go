@@ -13,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/admin"
-	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -26,9 +25,7 @@ var storageFaults = []*testcluster.StorageFault{
 	{Name: "log sync", Fails: func(op errorfs.Op) bool {
 		return op.Kind == errorfs.OpFileSyncData && strings.HasSuffix(op.Path, ".log")
 	}},
-	{Name: "store flush", Fails: func(op errorfs.Op) bool {
-		return isWrite(op) && strings.Contains(op.Path, datadir.MachinesDir)
-	}},
+	{Name: "snapshot", Fails: func(op errorfs.Op) bool { return strings.Contains(op.Path, "snapshot-") }},
 	{Name: "read", Fails: func(op errorfs.Op) bool { return !isWrite(op) }},
 	{Name: "every operation", Fails: func(errorfs.Op) bool { return true }},
 	{Name: "panic in the state machine", Panics: true},

@@ -489,34 +489,5 @@ func safeToIgnore(journal []syscallfault.Operation, failed int) bool {
 	case ".log":
 		return len(data) > 0 && len(bytes.Trim(data, "\x00")) == 0
 	}
-	if journal[failed].Kind != syscallfault.Sync || filepath.Base(path) != "machines" {
-		return false
-	}
-	// A directory sync covers all entries created since the previous one. It
-	// belongs to a failed compaction if they are all tables that were deleted
-	// before the node closed. The table of a completed flush would remain.
-	deleted := map[string]bool{}
-	for _, op := range journal[failed:] {
-		if op.Kind == syscallfault.Note && op.To == noteClosed {
-			break
-		}
-		if op.Kind == syscallfault.Unlink && op.Errno == 0 {
-			deleted[op.Path] = true
-		}
-	}
-	tables := 0
-	for _, op := range slices.Backward(journal[:failed]) {
-		switch {
-		case op.Kind == syscallfault.Sync && op.Path == path:
-			return tables > 0
-		case op.Kind == syscallfault.Open && op.Flags&syscall.O_CREAT != 0 && filepath.Dir(op.Path) == path:
-			if filepath.Ext(op.Path) != ".sst" || !deleted[op.Path] {
-				return false
-			}
-			tables++
-		case (op.Kind == syscallfault.Rename || op.Kind == syscallfault.Link) && filepath.Dir(op.To) == path:
-			return false
-		}
-	}
 	return false
 }

@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -161,10 +160,10 @@ func TestDisk_LogIsBounded(t *testing.T) {
 	c, err := member.Open(hooks.With(t.Context(), hooks.Env{SnapshotEntries: 1 << 30}), member.Config{Dir: dir, Groups: 2, TTL: time.Minute})
 	require.NoError(t, err)
 	defer c.Close()
-	mebibytes := func(suffix string) (total int64) {
+	mebibytes := func() (total int64) {
 		// Files can disappear during the walk.
-		_ = filepath.Walk(dir, func(path string, info fs.FileInfo, err error) error {
-			if err == nil && strings.HasSuffix(path, suffix) {
+		_ = filepath.Walk(dir, func(_ string, info fs.FileInfo, err error) error {
+			if err == nil {
 				total += info.Size()
 			}
 			return nil
@@ -174,11 +173,14 @@ func TestDisk_LogIsBounded(t *testing.T) {
 	var peak int64
 	for range testutil.ByTier(0, 8, 256) {
 		require.NoError(t, churn(c, 8<<20))
-		peak = max(peak, mebibytes(""))
+		peak = max(peak, mebibytes())
 	}
 	require.Less(t, peak, int64(256))
-	testutil.Poll(t, "the space to be reclaimed", func() bool { return mebibytes(".sst") < 32 })
-	t.Logf("peak %d MiB, idle %d MiB", peak, mebibytes(""))
+	testutil.Poll(t, "a snapshot", func() bool {
+		snapshots, _ := filepath.Glob(filepath.Join(dir, "raft/replicas/*/*/*/*/*.gbsnap"))
+		return len(snapshots) > 0
+	})
+	t.Logf("peak %d MiB", peak)
 }
 
 // OpenAndClose opens and closes a single node. It stores the text of a

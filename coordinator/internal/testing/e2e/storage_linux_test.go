@@ -112,7 +112,7 @@ func TestStorageFailure_DamagedFiles(t *testing.T) {
 	// run damages all files of a kind, and returns the kinds that exist.
 	run := func(t *testing.T, tr trial) (kinds []string) {
 		c := newCluster(t)
-		c.config.SnapshotEntries = 20 // causes flushes, compactions and snapshots
+		c.config.SnapshotEntries = 20
 		c.start(c.ids...)
 		c.startWorkers(c.ids...)
 		f := diskFixture{c, newCanaries(c, c.ids...)}
@@ -124,10 +124,10 @@ func TestStorageFailure_DamagedFiles(t *testing.T) {
 				require.NoError(t, err)
 			}
 		}
-		const enoughForCompaction = 20
+		const moreSnapshots = 20
 		before := snapshots()
 		testutil.Poll(t, "more snapshots or a failure", func() bool {
-			return snapshots() >= before+enoughForCompaction || c.sample(1).StorageErr != ""
+			return snapshots() >= before+moreSnapshots || c.sample(1).StorageErr != ""
 		})
 		t.Logf("storage error: %q", c.sample(1).StorageErr)
 		f.leases.requireRenewable(c.ids...)
@@ -136,9 +136,10 @@ func TestStorageFailure_DamagedFiles(t *testing.T) {
 		return slices.Sorted(maps.Keys(files))
 	}
 
+	const snapshotKind = "/raft/replicas/N/snapshot-part-N/snapshot-N-N/snapshot-N/snapshot-N.gbsnap"
 	var kinds []string
-	t.Run("corrupt table", func(t *testing.T) { kinds = run(t, trial{"/machines/N.sst", "overwrite"}) })
-	require.Contains(t, kinds, "/machines/N.sst")
+	t.Run("corrupt snapshot", func(t *testing.T) { kinds = run(t, trial{snapshotKind, "overwrite"}) })
+	require.Contains(t, kinds, snapshotKind)
 	var trials []trial
 	for _, kind := range kinds {
 		for damage := range damages {

@@ -29,7 +29,7 @@ func TestDataDirectory_IsPrivate(t *testing.T) {
 		lagging.Restart()
 		require.NoError(t, c.WaitEqualDumps(harness.Context(t)))
 		lagging.Close()
-		require.NoError(t, filepath.WalkDir(filepath.Join(lagging.Dir(), "machines"), func(path string, entry fs.DirEntry, err error) error {
+		require.NoError(t, filepath.WalkDir(filepath.Join(lagging.Dir(), "raft"), func(path string, entry fs.DirEntry, err error) error {
 			if err == nil && strings.HasPrefix(entry.Name(), "MANIFEST") {
 				return os.Remove(path)
 			}

@@ -285,32 +285,31 @@ func installSnapshot(sim *simulation, inj *injection) {
 	})
 }
 
-// crash kills a node, which later restarts from its synced state and replays the
-// log. It is counted only if unsynced records were lost.
+// crash kills a node, which later restarts from its snapshot and replays the
+// log. It is counted only if entries must be applied again.
 func crash(sim *simulation, inj *injection) {
 	n := sim.nodes[inj.node]
 	if !n.running {
 		return
 	}
 	for _, r := range n.replicas {
-		if len(r.disk.unsynced) > 0 {
+		if r.aheadOfSnapshot() {
 			sim.count["crash"]++
 		}
 	}
 	n.stop(inj.duration)
 }
 
-// reopenReplica reloads a replica from its synced state without restarting the
-// node. It is counted only if unsynced records were lost.
+// reopenReplica reloads a replica from its snapshot without restarting the
+// node. It is counted only if entries must be applied again.
 func reopenReplica(sim *simulation, inj *injection) {
 	r := inj.replica(sim)
 	if !r.n.running || r.n.frozen() {
 		return
 	}
-	if len(r.disk.unsynced) > 0 {
+	if r.aheadOfSnapshot() {
 		sim.count["replica reopened"]++
 	}
-	r.disk.crash()
 	r.replace(r.load())
 }
 

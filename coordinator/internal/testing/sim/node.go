@@ -173,7 +173,6 @@ func (n *node) stop(duration time.Duration) {
 		c.close()
 	}
 	for _, r := range n.replicas {
-		r.disk.crash()
 		for _, a := range r.subscribers.Subscribers() {
 			a.disconnect()
 		}

@@ -17,8 +17,7 @@ import (
 type oracle struct {
 	g       *group
 	machine *statemachine.Machine
-	digest  *digest
-	digests []uint64                      // record digest at each index
+	digests []uint32                      // digestOf at each index
 	dumps   map[statemachine.Index]uint64 // hash of Dump at sampled indexes
 
 	owners   map[statemachine.SessionID]statemachine.Owner // includes deleted sessions
@@ -61,7 +60,7 @@ func (s *requestState) access(key string) statemachine.Access {
 func newOracle(g *group) *oracle {
 	m := statemachine.New(g.bootstrap)
 	o := &oracle{
-		g: g, machine: m, digest: digestOf(m),
+		g: g, machine: m,
 		dumps:    map[statemachine.Index]uint64{0: hashState(m)},
 		owners:   map[statemachine.SessionID]statemachine.Owner{},
 		batches:  map[statemachine.Owner]statemachine.Applied{},
@@ -77,8 +76,7 @@ func newOracle(g *group) *oracle {
 		names:           map[statemachine.SessionID]string{},
 		evictedSessions: map[statemachine.SessionID]bool{},
 	}
-	m.TakeChanges()
-	o.digests = append(o.digests, o.digest.sum)
+	o.digests = append(o.digests, digestOf(o.machine))
 	return o
 }
 
@@ -118,10 +116,7 @@ func (o *oracle) committed(b statemachine.Batch) {
 	for _, e := range events {
 		o.event(e)
 	}
-	for _, changed := range o.machine.TakeChanges() {
-		o.digest.update(changed)
-	}
-	o.digests = append(o.digests, o.digest.sum)
+	o.digests = append(o.digests, digestOf(o.machine))
 	if o.sampled(index) {
 		o.dumps[index] = hashState(o.machine)
 		o.checkInvariants(o.machine)
@@ -476,12 +471,12 @@ func (o *oracle) sampled(index statemachine.Index) bool {
 	return int(index)%o.g.sim.cfg.dumpEvery == 0
 }
 
-// checkReplica compares a replica with the oracle's machine. It compares record
+// checkReplica compares a replica with the oracle's machine. It compares snapshot
 // digests at every index, and the entire state at sampled indexes.
 func (o *oracle) checkReplica(r *replica) {
 	index := r.machine.Meta().Applied
-	if r.digest.sum != o.digests[index] {
-		o.fail("determinism", "records of node %d differ at index %d", r.n.id, index)
+	if digestOf(r.machine) != o.digests[index] {
+		o.fail("determinism", "snapshot of node %d differs at index %d", r.n.id, index)
 	}
 	if !o.sampled(index) {
 		return

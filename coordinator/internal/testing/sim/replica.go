@@ -2,9 +2,7 @@ package sim
 
 import (
 	"fmt"
-	"hash/fnv"
-	"maps"
-	"slices"
+	"hash/crc32"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/expiry"
@@ -19,10 +17,9 @@ type replica struct {
 	random stream
 
 	machine  *statemachine.Machine
-	disk     disk
-	digest   *digest
-	applying bool // an apply is scheduled
-	stalled  int  // active faults that block applying
+	snapshot snapshot // the latest, which survives a crash
+	applying bool     // an apply is scheduled
+	stalled  int      // active faults that block applying
 	proposer *expiry.Proposer
 	leader   leaderState
 
@@ -30,12 +27,11 @@ type replica struct {
 	subscribers *fanout.Table[*attachment]
 }
 
-// open starts the replica from the state on disk.
+// open starts the replica from its snapshot.
 func (r *replica) open() {
 	n := r.n
 	r.applying, r.leader = false, leaderState{}
 	r.machine = r.load()
-	r.digest = digestOf(r.machine)
 	r.proposer = expiry.New(electionTimeout)
 	r.proposer.Reset(n.now(), r.machine)
 	r.driver, r.subscribers = n.driver(r.g), fanout.New[*attachment]()
@@ -49,11 +45,10 @@ func (r *replica) open() {
 }
 
 func (r *replica) load() *statemachine.Machine {
-	if r.disk.synced == nil {
-		m := statemachine.New(r.g.bootstrap)
-		r.disk.replace(m)
+	if r.snapshot.data == nil {
+		return statemachine.New(r.g.bootstrap)
 	}
-	m, err := r.disk.load(r.g.bootstrap)
+	m, err := statemachine.Load(r.g.bootstrap, r.snapshot.data)
 	if err != nil {
 		panic(fmt.Errorf("node %d, group %d: %w", r.n.id, r.g.id, err))
 	}
@@ -102,11 +97,6 @@ func (r *replica) apply() {
 	index := r.machine.Meta().Applied + 1
 	now, batch := n.now(), r.g.log[index-1]
 	events := r.machine.Apply(index, batch)
-	changed := r.machine.TakeChanges()
-	r.disk.commit(changed)
-	for _, c := range changed {
-		r.digest.update(c)
-	}
 	r.g.oracle.checkReplica(r)
 	if batch.Session == 0 || len(events) > 0 {
 		sim.commands += len(batch.Commands)
@@ -119,13 +109,13 @@ func (r *replica) apply() {
 		r.subscribers.Publish(index, events)
 	}
 	if r.random.chance(5) {
-		r.disk.sync()
+		r.snapshot = snapshotOf(r.machine)
 	}
 }
 
 // replace switches the replica to a reloaded machine.
 func (r *replica) replace(m *statemachine.Machine) {
-	r.machine, r.digest = m, digestOf(m)
+	r.machine = m
 	r.g.oracle.checkReplica(r)
 	r.proposer.Reset(r.n.now(), m)
 	r.sendState()
@@ -152,7 +142,7 @@ func (r *replica) install() bool {
 		return false
 	}
 	r.n.sim.trace("node %d, group %d: installing snapshot at index %d over index %d", r.n.id, r.g.id, from.machine.Meta().Applied, r.machine.Meta().Applied)
-	r.disk.replace(from.machine)
+	r.snapshot = snapshotOf(from.machine)
 	r.replace(r.load())
 	return true
 }
@@ -250,76 +240,18 @@ func (r *replica) scheduleLeaderLoop(in time.Duration) {
 	})
 }
 
-// disk simulates the store of one replica.
-type disk struct {
-	synced   map[string][]byte
-	unsynced []statemachine.Record
+// snapshot is the encoded state of a replica at an index.
+type snapshot struct {
+	index statemachine.Index
+	data  []byte
 }
 
-// commit writes records without syncing them.
-func (d *disk) commit(changed []statemachine.Record) { d.unsynced = append(d.unsynced, changed...) }
-
-// sync makes the committed records durable.
-func (d *disk) sync() {
-	for _, r := range d.unsynced {
-		if r.Value == nil {
-			delete(d.synced, string(r.Key))
-		} else {
-			d.synced[string(r.Key)] = r.Value
-		}
-	}
-	d.unsynced = nil
+func snapshotOf(m *statemachine.Machine) snapshot {
+	return snapshot{index: m.Meta().Applied, data: m.Snapshot()}
 }
 
-// crash discards the unsynced records.
-func (d *disk) crash() { d.unsynced = nil }
+// aheadOfSnapshot reports whether a restart would make the replica apply entries again.
+func (r *replica) aheadOfSnapshot() bool { return r.machine.Meta().Applied > r.snapshot.index }
 
-// replace overwrites the store with the state of m.
-func (d *disk) replace(m *statemachine.Machine) {
-	d.synced, d.unsynced = map[string][]byte{}, nil
-	for key, value := range m.Records() {
-		d.synced[string(key)] = value
-	}
-}
-
-// load restores a machine from the synced records.
-func (d *disk) load(g statemachine.Bootstrap) (*statemachine.Machine, error) {
-	return statemachine.Load(g, func(yield func(key, value []byte) bool) {
-		for _, key := range slices.Sorted(maps.Keys(d.synced)) {
-			if !yield([]byte(key), d.synced[key]) {
-				return
-			}
-		}
-	})
-}
-
-// digest is the sum of the hashes of a replica's records. It is updated
-// incrementally, which makes it cheap enough to compare at every index.
-type digest struct {
-	records map[string]uint64
-	sum     uint64
-}
-
-// digestOf computes a digest from scratch.
-func digestOf(m *statemachine.Machine) *digest {
-	d := &digest{records: map[string]uint64{}}
-	for key, value := range m.Records() {
-		d.update(statemachine.Record{Key: key, Value: value})
-	}
-	return d
-}
-
-// update applies one changed record.
-func (d *digest) update(r statemachine.Record) {
-	d.sum -= d.records[string(r.Key)]
-	if r.Value == nil {
-		delete(d.records, string(r.Key))
-		return
-	}
-	h := fnv.New64a()
-	_, _ = h.Write(r.Key) // a hash never fails
-	_, _ = h.Write([]byte{0})
-	_, _ = h.Write(r.Value)
-	d.records[string(r.Key)] = h.Sum64()
-	d.sum += h.Sum64()
-}
+// digestOf returns the checksum of m's snapshot, which is cheap enough to compare at every index.
+func digestOf(m *statemachine.Machine) uint32 { return crc32.ChecksumIEEE(m.Snapshot()) }

@@ -16,7 +16,7 @@ import (
 type Disk struct {
 	// Dir is the data directory.
 	Dir string
-	// Stores, if not nil, has the Raft log and the replicas' states, which can then lose unsynced
+	// Stores, if not nil, has the Raft log, which can then lose unsynced
 	// writes. Dir keeps the identity and Dragonboat's snapshots.
 	Stores *vfs.MemFS
 
@@ -53,9 +53,7 @@ func (d *Disk) Wipe() error {
 
 // emptyStores does to Stores what the archiving of a member's data does to Dir.
 func (d *Disk) emptyStores() error {
-	err := errors.Join(
-		d.Stores.RemoveAll(filepath.Join(d.Dir, datadir.RaftDir)),
-		d.Stores.RemoveAll(filepath.Join(d.Dir, datadir.MachinesDir)))
+	err := d.Stores.RemoveAll(filepath.Join(d.Dir, datadir.RaftDir))
 	if parent, missing := d.Stores.OpenDir(d.Dir); missing == nil {
 		err = errors.Join(err, parent.Sync(), parent.Close())
 	}

@@ -1,6 +1,7 @@
 package testcluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	enginevfs "github.com/lni/vfs"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
@@ -192,6 +194,21 @@ func (p *Process) fileSystems() host.FileSystems {
 		return nil
 	})
 	systems.Log = errorfs.Wrap(stores, inject)
-	systems.Store = errorfs.Wrap(stores, inject)
+	systems.Engine = faultyDirFS{FS: cmp.Or(systems.Engine, enginevfs.Default), injector: inject}
 	return systems
+}
+
+// faultyDirFS injects errors where Dragonboat opens a directory, as it does for each snapshot. An
+// error in one of its files can block a worker forever, which a bubble does not allow. Package
+// durability injects those.
+type faultyDirFS struct {
+	enginevfs.FS
+	injector errorfs.Injector
+}
+
+func (f faultyDirFS) OpenDir(name string) (enginevfs.File, error) {
+	if err := f.injector.MaybeError(errorfs.Op{Kind: errorfs.OpOpenDir, Path: name}); err != nil {
+		return nil, err
+	}
+	return f.FS.OpenDir(name)
 }

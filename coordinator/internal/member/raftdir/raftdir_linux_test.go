@@ -1,4 +1,4 @@
-package raftnode
+package raftdir
 
 import (
 	"errors"

@@ -1,16 +1,44 @@
-package raftnode
+package locktable
 
 import (
 	"context"
-	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/member/expiry"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
+
+// Raft is what the leader loop needs from its replica.
+type Raft interface {
+	// Leader returns the known leader and reports whether it is this replica. It does not block.
+	Leader() (leader protocol.LeaderInfo, leads bool)
+	// Barrier makes one attempt to wait until the Table has applied every entry that was committed
+	// before the call.
+	Barrier(ctx context.Context, timeout time.Duration) error
+	// Propose submits a log entry without blocking, and calls done once it has been applied or given up.
+	Propose(data []byte, timeout time.Duration, done func(error))
+}
+
+// RunLeaderLoop proposes the commands that are due whenever the replica leads, until ctx ends.
+func (t *Table) RunLeaderLoop(ctx context.Context, raft Raft) {
+	loop := &leaderLoop{Table: t, raft: raft}
+	loop.run(ctx)
+}
+
+// WakeLeaderLoop must be called when the result of Raft.Leader has changed. It does not block.
+func (t *Table) WakeLeaderLoop() { wait.Notify(t.wakeup) }
+
+// repeatInterval returns the time after which a command that has not been applied is proposed
+// again. It is longer than an election.
+func (c Config) repeatInterval() time.Duration { return 2 * c.ElectionTimeout }
+
+// barrierRetryDelay returns the pause after a failed barrier.
+func (c Config) barrierRetryDelay() time.Duration { return c.ElectionTimeout / 10 }
 
 // leaderLoop proposes the commands that package expiry schedules while this
 // replica leads. Each group has its own goroutine, so a stuck group delays no
@@ -21,12 +49,10 @@ import (
 //	  |                |   +------ new term, or paused -----+  |
 //	  +----------------+------------ lost leadership ----------+
 type leaderLoop struct {
-	engine  *engine
-	timing  timing
-	log     *slog.Logger
-	replica *replica
-	term    uint64 // term in which promote last succeeded
-	timer   *time.Timer
+	*Table
+	raft  Raft
+	term  uint64 // term in which promote last succeeded
+	timer *time.Timer
 	// watched is when the proposal was planned whose result the loop waits for, or nil. See proposeDue.
 	watched atomic.Pointer[time.Time]
 }
@@ -36,18 +62,18 @@ type leaderLoop struct {
 const leaderProposalElections = 20
 
 func (l *leaderLoop) run(ctx context.Context) {
-	proposer := l.replica.machine.proposer
+	proposer := &l.proposer
 	l.timer = time.NewTimer(0)
 	defer l.timer.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-l.replica.wakeup:
+		case <-l.wakeup:
 		case <-l.timer.C:
 		}
 		l.timer.Stop()
-		leader, leads := l.replica.leader.get()
+		leader, leads := l.raft.Leader()
 		if !leads {
 			proposer.demote()
 			continue // the next leader change wakes the loop
@@ -62,7 +88,7 @@ func (l *leaderLoop) run(ctx context.Context) {
 	}
 }
 
-// promote activates the proposer after a ReadIndex barrier, provided that this
+// promote activates the proposer after a barrier, provided that this
 // node still leads in term. The barrier proves that everything earlier leaders
 // committed has been applied here. On failure, promote schedules a retry.
 //
@@ -70,67 +96,63 @@ func (l *leaderLoop) run(ctx context.Context) {
 // resulting proposals are either dropped or conditional on the state that this
 // replica saw.
 func (l *leaderLoop) promote(ctx context.Context, term uint64) bool {
-	if err := l.engine.barrier(ctx, l.replica, l.timing.election); err != nil {
-		l.timer.Reset(l.timing.readRetryDelay())
+	if err := l.raft.Barrier(ctx, l.cfg.ElectionTimeout); err != nil {
+		l.timer.Reset(l.cfg.barrierRetryDelay())
 		return false
 	}
-	leader, leads := l.replica.leader.get()
+	leader, leads := l.raft.Leader()
 	if !leads || leader.Term != term {
 		l.timer.Reset(0)
 		return false
 	}
-	l.replica.machine.proposer.promote()
+	l.proposer.promote()
 	l.term = term
-	l.replica.counters.promotions.Add(1)
+	l.promotions.Add(1)
 	return true
 }
 
 // proposeDue proposes the commands that are due and schedules the next check.
 func (l *leaderLoop) proposeDue() {
-	r := l.replica
+	group := l.cfg.Bootstrap.Group
 	began := time.Now()
-	plan, wait := l.due()
+	plan, delay := l.due()
 	// The proposer has noticed a pause and deactivated itself. Run again at once, so that
 	// promote passes a new barrier.
 	if plan.Barrier {
-		l.log.Info("leader loop was paused; extending lease deadlines", "group", r.group)
+		l.cfg.Logger.Info("leader loop was paused; extending lease deadlines", "group", group)
 		l.timer.Reset(0)
 		return
 	}
-	// The proposer repeats each command that has not been applied after requestTimeout. If a proposal of
+	// The proposer repeats each command that has not been applied after repeatInterval. If a proposal of
 	// that age still has no result, commits are slow, and copies would make them slower. Discard the
 	// plan then. Its commands become due again, like any that are lost.
-	if since := l.watched.Load(); since != nil && time.Since(*since) >= l.timing.requestTimeout() {
+	if since := l.watched.Load(); since != nil && time.Since(*since) >= l.cfg.repeatInterval() {
 		plan.Batches = nil
 	}
 	for _, commands := range plan.Batches {
 		data, err := statemachine.AppendBatch(nil, statemachine.Batch{Commands: commands})
 		if err != nil {
-			l.log.Error("cannot encode leader commands", "group", r.group, "cause", err)
+			l.cfg.Logger.Error("cannot encode leader commands", "group", group, "cause", err)
 			continue
 		}
-		r.counters.expireProposed.Add(uint64(len(commands)))
+		l.expireProposed.Add(uint64(len(commands)))
 		l.watched.CompareAndSwap(nil, &began)
-		l.engine.propose(r.group, data, leaderProposalElections*l.timing.election, func(error) {
+		l.raft.Propose(data, leaderProposalElections*l.cfg.ElectionTimeout, func(error) {
 			l.watched.CompareAndSwap(&began, nil)
 		})
 	}
-	l.timer.Reset(wait)
+	l.timer.Reset(delay)
 }
 
 // due returns the proposer's plan and the time until the next check.
-func (l *leaderLoop) due() (plan expiry.Plan, wait time.Duration) {
-	machine := l.replica.machine
-	wait = l.timing.election // if the Node has failed
-	_ = machine.view(func(m *statemachine.Machine) {
-		plan, wait = machine.proposer.due(m)
-		wait = alignWait(time.Now(), wait)
-	})
-	return plan, wait
+func (l *leaderLoop) due() (plan expiry.Plan, delay time.Duration) {
+	delay = l.cfg.ElectionTimeout // if the node has failed
+	_ = l.View(func(m *statemachine.Machine) { plan, delay = l.proposer.due(m) })
+	return plan, delay
 }
 
 // lockedProposer is an expiry.Proposer that the apply loop and the leader loop share. It
-// needs its own lock, because the leader loop modifies it while holding stateMachine.mu
+// needs its own lock, because the leader loop modifies it while holding Table.mu
 // only for reading.
 type lockedProposer struct {
 	clock clock.Clock
@@ -166,8 +188,10 @@ func (p *lockedProposer) due(m *statemachine.Machine) (expiry.Plan, time.Duratio
 	return plan, max(plan.Wake.Sub(now), 0)
 }
 
-// sinceRenewal implements Node.SinceRenewal.
-func (p *lockedProposer) sinceRenewal(id statemachine.SessionID) time.Duration {
+// SinceRenewal returns the time since the Table applied a session's last batch, or 0 if it has none.
+// Restore resets the time.
+func (t *Table) SinceRenewal(id statemachine.SessionID) time.Duration {
+	p := &t.proposer
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	at, ok := p.expiry.LastRenewal(id)
@@ -175,29 +199,4 @@ func (p *lockedProposer) sinceRenewal(id statemachine.SessionID) time.Duration {
 		return 0
 	}
 	return p.clock.Now().Sub(at)
-}
-
-// wakeIntervals are the intervals to which periodic checks are aligned, longest
-// first. Waking an idle process costs far more than a check, so the checks of all
-// groups should coincide.
-var wakeIntervals = [...]time.Duration{time.Second, 250 * time.Millisecond}
-
-// wakeEpoch is the origin of the intervals, shared by all nodes in the process. It is a whole second,
-// so that the real time at which the process started does not shift the timers of a simulation.
-var wakeEpoch = func() time.Time {
-	now := time.Now()
-	return now.Add(-time.Duration(now.Nanosecond())) // unlike Truncate, Add keeps the monotonic reading
-}()
-
-// alignWait shortens wait so that it ends on a multiple of the longest interval
-// that fits into it. A wait shorter than every interval is unchanged.
-func alignWait(now time.Time, wait time.Duration) time.Duration {
-	for _, interval := range wakeIntervals {
-		if wait >= interval {
-			// The remainder is negative on a fake clock that precedes wakeEpoch.
-			excess := (now.Sub(wakeEpoch) + wait) % interval
-			return wait - (excess+interval)%interval
-		}
-	}
-	return wait
 }

@@ -1,4 +1,17 @@
-package raftnode
+// Package raftdir prepares and verifies Dragonboat's directory. Dragonboat panics on most damage to
+// its files, so this package knows their formats and reads them first.
+//
+// The directory contains:
+//
+//	LOCK           locked while Dragonboat runs
+//	NODEHOST.ID    the node's identity
+//	dragonboat.ds  the deployment ID and fixed settings
+//	replicas/      logs and snapshots
+//	<host name>    a symlink to replicas
+//
+// Dragonboat always stores logs and snapshots under the host name. The symlink
+// keeps them accessible after the host is renamed or the volume moves.
+package raftdir
 
 import (
 	"bytes"
@@ -11,6 +24,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/google/uuid"
 	"github.com/lni/dragonboat/v4/raftpb"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftlog"
@@ -18,41 +32,60 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Config.Dir contains:
-//
-//	LOCK           locked while Dragonboat runs
-//	NODEHOST.ID    the node's identity
-//	dragonboat.ds  the deployment ID and fixed settings
-//	replicas/      logs and snapshots
-//	<host name>    a symlink to replicas
-//
-// Dragonboat always stores logs and snapshots under the host name. The symlink
-// keeps them accessible after the host is renamed or the volume moves.
+// Dir describes the directory of one node.
+type Dir struct {
+	Path       string
+	Node       statemachine.NodeID
+	Deployment uint64 // Dragonboat's deployment ID
+	HasRun     bool   // a replica has run in the directory, so there must be a log
+}
+
+// HostID returns a Dragonboat NodeHostID for a node or replica ID. Messages are routed
+// by replica ID, so it only has to be unique within a group.
+func HostID(id uint64) uuid.UUID {
+	return uuid.NewSHA1(uuid.NameSpaceURL, fmt.Appendf(nil, "palisade:%d", id))
+}
+
+// These settings are stored in the directory, and Dragonboat refuses to start if its own differ.
+const (
+	// LogStores is the value for config.LogDBConfig.Shards.
+	LogStores = 1
+	// maxSessions and entryBatch mirror constants compiled into Dragonboat.
+	maxSessions = 4096
+	entryBatch  = 48
+)
+
 const replicasDir = "replicas"
 
 // reservedNames cannot be used for the symlink. They are compared without regard
 // to case, as some file systems do.
 var reservedNames = []string{"LOCK", hostIDFile, deploymentFile, replicasDir}
 
-// prepareDirectory sets up the directory and verifies that it belongs to this
-// node. It is safe to repeat after a crash at any point.
-func prepareDirectory(cfg Config) error {
-	if err := os.MkdirAll(filepath.Join(cfg.Dir, replicasDir), osutil.PrivateDirMode); err != nil {
-		return fmt.Errorf("raftnode: create directory: %w", err)
+// Prepare verifies that the directory belongs to this node, and sets it up for the given number of
+// step workers. It is safe to repeat after a crash at any point.
+func (d Dir) Prepare(stepWorkers uint64) error {
+	if err := d.checkMetadata(); err != nil {
+		return err
+	}
+	if err := os.MkdirAll(filepath.Join(d.Path, replicasDir), osutil.PrivateDirMode); err != nil {
+		return fmt.Errorf("raftdir: create directory: %w", err)
 	}
 	// Synced files are still lost in a crash if the directory's own entry is not
 	// durable.
-	if err := syncDir(filepath.Dir(cfg.Dir)); err != nil {
+	if err := syncDir(filepath.Dir(d.Path)); err != nil {
 		return err
 	}
 	host, err := hostName()
 	if err != nil {
 		return err
 	}
-	if err := linkHost(cfg.Dir, host); err != nil {
+	if err := linkHost(d.Path, host); err != nil {
 		return err
 	}
-	return writeMetadata(cfg)
+	if err := d.writeMetadata(stepWorkers); err != nil {
+		return err
+	}
+	return setStepWorkers(d.Path, stepWorkers)
 }
 
 // checkHostName rejects a host name that cannot be used for the symlink.
@@ -72,7 +105,7 @@ func checkHostName(host string) error {
 func linkHost(dir, host string) error {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
-		return fmt.Errorf("raftnode: read directory: %w", err)
+		return fmt.Errorf("raftdir: read directory: %w", err)
 	}
 	linked := false
 	for _, entry := range entries {
@@ -85,19 +118,19 @@ func linkHost(dir, host string) error {
 		}
 		target, err := os.Readlink(path)
 		if err != nil {
-			return fmt.Errorf("raftnode: read host name symlink: %w", err)
+			return fmt.Errorf("raftdir: read host name symlink: %w", err)
 		}
 		if entry.Name() == host && target == replicasDir {
 			linked = true
 			continue
 		}
 		if err := os.Remove(path); err != nil {
-			return fmt.Errorf("raftnode: remove old host name symlink: %w", err)
+			return fmt.Errorf("raftdir: remove old host name symlink: %w", err)
 		}
 	}
 	if !linked {
 		if err := os.Symlink(replicasDir, filepath.Join(dir, host)); err != nil {
-			return fmt.Errorf("raftnode: create host name symlink: %w", err)
+			return fmt.Errorf("raftdir: create host name symlink: %w", err)
 		}
 	}
 	return syncDir(dir)
@@ -106,7 +139,7 @@ func linkHost(dir, host string) error {
 // syncDir makes the entries of a directory durable.
 func syncDir(dir string) error {
 	if err := osutil.SyncDir(dir); err != nil {
-		return fmt.Errorf("raftnode: sync directory: %w", err)
+		return fmt.Errorf("raftdir: sync directory: %w", err)
 	}
 	return nil
 }
@@ -123,35 +156,32 @@ const (
 	checksumBytes  = 8
 )
 
-// writeMetadata creates missing metadata files. It rejects those of another
-// cluster or node before Dragonboat modifies the directory. Dragonboat checks the
-// remaining fields.
-func writeMetadata(cfg Config) error {
-	id := hostID(uint64(cfg.Node))
-	identity := id[:]
+// writeMetadata creates missing metadata files.
+func (d Dir) writeMetadata(stepWorkers uint64) error {
+	id := HostID(uint64(d.Node))
 	status := raftpb.RaftDataStatus{
 		BinVer:          raftlog.BinaryFormat,
 		LogdbType:       raftlog.Name,
-		DeploymentId:    cfg.deploymentID(),
-		StepWorkerCount: storedStepWorkers,
-		LogdbShardCount: logStores,
+		DeploymentId:    d.Deployment,
+		StepWorkerCount: stepWorkers,
+		LogdbShardCount: LogStores,
 		MaxSessionCount: maxSessions,
 		EntryBatchSize:  entryBatch,
 	}
-	deployment, err := status.Marshal()
-	if err != nil {
-		return fmt.Errorf("raftnode: encode %s: %w", deploymentFile, err)
-	}
-	if err := errors.Join(checkDeployment(cfg), checkIdentity(cfg, identity)); err != nil {
-		return err
-	}
 	return errors.Join(
-		writeMetadataFile(cfg.Dir, hostIDFile, identity),
-		writeMetadataFile(cfg.Dir, deploymentFile, deployment))
+		writeMetadataFile(d.Path, hostIDFile, id[:]),
+		writeMetadataFile(d.Path, deploymentFile, raftpb.MustMarshal(&status)))
 }
 
-func checkDeployment(cfg Config) error {
-	content, err := readMetadataFile(cfg.Dir, deploymentFile)
+// checkMetadata rejects the metadata files of another cluster or node, and their absence if replicas
+// have run. Dragonboat checks the remaining fields.
+func (d Dir) checkMetadata() error { return cmp.Or(d.checkDeployment(), d.checkIdentity()) }
+
+func (d Dir) checkDeployment() error {
+	content, err := readMetadataFile(d.Path, deploymentFile)
+	if errors.Is(err, fs.ErrNotExist) && d.HasRun {
+		return d.NoLogError()
+	}
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -160,15 +190,15 @@ func checkDeployment(cfg Config) error {
 	}
 	var status raftpb.RaftDataStatus
 	if err := status.Unmarshal(content); err != nil {
-		return fmt.Errorf("%w: %s: %w", ErrCorrupt, filepath.Join(cfg.Dir, deploymentFile), err)
+		return fmt.Errorf("%w: %s: %w", ErrCorrupt, filepath.Join(d.Path, deploymentFile), err)
 	}
-	if status.DeploymentId != cfg.deploymentID() {
+	if status.DeploymentId != d.Deployment {
 		return fmt.Errorf("%w: %s belongs to deployment %d, but %d is configured",
-			ErrDeployment, cfg.Dir, status.DeploymentId, cfg.deploymentID())
+			ErrCorrupt, d.Path, status.DeploymentId, d.Deployment)
 	}
 	if status.LogdbType != raftlog.Name || status.BinVer != raftlog.BinaryFormat {
 		return fmt.Errorf("%w: %s was written by log store %q of format %d, this version writes %q of format %d",
-			ErrLogStore, cfg.Dir, status.LogdbType, status.BinVer, raftlog.Name, raftlog.BinaryFormat)
+			ErrFormat, d.Path, status.LogdbType, status.BinVer, raftlog.Name, raftlog.BinaryFormat)
 	}
 	return nil
 }
@@ -185,8 +215,10 @@ func setStepWorkers(dir string, workers uint64) error {
 	return replaceMetadataFile(dir, deploymentFile, raftpb.MustMarshal(&status))
 }
 
-func checkIdentity(cfg Config, identity []byte) error {
-	content, err := readMetadataFile(cfg.Dir, hostIDFile)
+func (d Dir) checkIdentity() error {
+	id := HostID(uint64(d.Node))
+	identity := id[:]
+	content, err := readMetadataFile(d.Path, hostIDFile)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -195,7 +227,7 @@ func checkIdentity(cfg Config, identity []byte) error {
 	}
 	if !bytes.Equal(content, identity) {
 		return fmt.Errorf("%w: %s belongs to host ID %x, but node %d has %x",
-			ErrIdentity, cfg.Dir, content, cfg.Node, identity)
+			ErrCorrupt, d.Path, content, d.Node, identity)
 	}
 	return nil
 }
@@ -206,7 +238,7 @@ func readMetadataFile(dir, name string) ([]byte, error) {
 	path := filepath.Join(dir, name)
 	data, err := os.ReadFile(path)
 	if err != nil {
-		return nil, fmt.Errorf("raftnode: %w", err)
+		return nil, fmt.Errorf("raftdir: %w", err)
 	}
 	if len(data) < checksumBytes || !bytes.Equal(data[:checksumBytes], checksum(data[checksumBytes:])) {
 		return nil, fmt.Errorf("%w: %s: checksum mismatch", ErrCorrupt, path)
@@ -226,7 +258,7 @@ func replaceMetadataFile(dir, name string, content []byte) error {
 	path := filepath.Join(dir, name)
 	data := append(checksum(content), content...)
 	if err := osutil.WriteFile(path, data, osutil.PrivateFileMode); err != nil {
-		return fmt.Errorf("raftnode: write %s: %w", path, err)
+		return fmt.Errorf("raftdir: write %s: %w", path, err)
 	}
 	return nil
 }
@@ -236,89 +268,16 @@ func checksum(content []byte) []byte {
 	return sum[md5.Size-checksumBytes:]
 }
 
-// checkLog rejects an empty Raft directory if replicas have run in it. It must run
-// before prepareDirectory creates the metadata files.
-func checkLog(cfg Config) error {
-	_, err := os.Lstat(filepath.Join(cfg.Dir, deploymentFile))
-	if errors.Is(err, fs.ErrNotExist) && cfg.Started > 0 {
-		return noLogError(cfg.Dir)
-	}
-	return nil // other errors surface when the file is read
-}
-
-func noLogError(dir string) error {
-	return fmt.Errorf("%w: %s has no log, but the node has run before", ErrTorn, dir)
-}
-
-func missingLogError(dir string, r *replica) error {
-	return fmt.Errorf("%w: group %d: %s has no log, but the node has run before (store applied up to index %d)",
-		ErrTorn, r.group, dir, r.counters.applied.Load())
-}
-
-// checkStore rejects a damaged snapshot, and a store that is missing entries already compacted
-// from the log. Dragonboat would panic in those cases.
-//
-// startReplica calls it after Dragonboat has read the log, while stateMachine.Open waits for
-// stateMachine.verified.
-func checkStore(dir string, r *replica) error {
-	snapshot := r.raftLog.Snapshot()
-	applied := r.counters.applied.Load()
-	if err := verifySnapshot(dir, snapshot); err != nil {
-		return fmt.Errorf("group %d: %w", r.group, err)
-	}
-	hasState, err := snapshotHasState(dir, snapshot)
-	if err != nil {
-		return fmt.Errorf("group %d: %w", r.group, err)
-	}
-	// A snapshot with state came from a peer, and Dragonboat installs it again if necessary.
-	if snapshot.OnDiskIndex <= applied || hasState {
-		return nil
-	}
-	return fmt.Errorf("%w: group %d: the store has applied up to index %d, but the log in %s begins after %d",
-		ErrTorn, r.group, statemachine.Index(applied), dir, snapshot.OnDiskIndex)
-}
-
-// stubBytes is the size of a snapshot file without state: header, empty session
-// table, checksum and trailer.
-const stubBytes = 1024 + 16 + 4 + 16
-
-// snapshotHasState reports whether the snapshot file contains the state machine.
-// Local snapshots of an on-disk state machine never do. Dragonboat shrinks a
-// received snapshot to a stub once it is installed and synced.
-func snapshotHasState(dir string, snapshot raftpb.Snapshot) (bool, error) {
-	if !readsFile(snapshot) {
-		return false, nil
-	}
-	info, err := os.Stat(snapshotPath(dir, snapshot))
-	if err != nil {
-		return false, fmt.Errorf("inspect snapshot: %w", err)
-	}
-	// Dragonboat records no size for a streamed snapshot, but stubs have a fixed
-	// size.
-	return info.Size() > stubBytes, nil
-}
-
-// readsFile reports whether Dragonboat reads the file of a replica's snapshot when it starts.
-func readsFile(snapshot raftpb.Snapshot) bool { return snapshot.Index != 0 && !snapshot.Dummy }
-
-// snapshotPath returns the path of a snapshot's file. The recorded path may contain an old host
-// name or directory. Only the file name and the four directories above it are reliable: those of
-// the deployment ID, the partition, the replica and the snapshot.
-func snapshotPath(dir string, snapshot raftpb.Snapshot) string {
-	path := snapshot.Filepath
-	tail := filepath.Base(path)
-	for range 4 {
-		path = filepath.Dir(path)
-		tail = filepath.Join(filepath.Base(path), tail)
-	}
-	return filepath.Join(dir, replicasDir, tail)
+// NoLogError returns the error for a log that is missing although its replica has run.
+func (d Dir) NoLogError() error {
+	return fmt.Errorf("%w: %s has no log, but the node has run before", ErrCorrupt, d.Path)
 }
 
 // Preflight checks that Dragonboat can run in this process. It returns
 // ErrStraySettings if the working directory contains a Dragonboat settings file,
 // and ErrHostName if the host name is unusable.
 //
-// Open performs the same checks. Preflight has no side effects, so callers can
+// raftnode.Open performs the same checks. Preflight has no side effects, so callers can
 // run it before they create a data directory.
 func Preflight() error {
 	if err := checkWorkingDirectory(); err != nil {
@@ -333,7 +292,7 @@ func Preflight() error {
 func checkWorkingDirectory() error {
 	found, err := filepath.Glob("dragonboat-*-settings.json")
 	if err != nil {
-		return fmt.Errorf("raftnode: scan working directory: %w", err)
+		return fmt.Errorf("raftdir: scan working directory: %w", err)
 	}
 	if len(found) == 0 {
 		return nil

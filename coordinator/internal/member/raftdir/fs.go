@@ -1,4 +1,4 @@
-package raftnode
+package raftdir
 
 import (
 	"cmp"
@@ -11,30 +11,11 @@ import (
 	"github.com/palisade-go/palisade/internal/osutil"
 )
 
-// PrivateFS wraps fs so that only the owner has access to new files and directories, whatever the
-// umask. fs must use the operating system's file system, and nil means just that.
-func PrivateFS(fs FS) FS { return privateFS{cmp.Or(fs, vfs.Default)} }
-
-type privateFS struct{ vfs.FS }
-
-// Create relies on the wrapped Create to truncate an existing file, which keeps its mode.
-func (f privateFS) Create(name string) (vfs.File, error) {
-	if err := osutil.CreatePrivate(name); err != nil {
-		return nil, err
-	}
-	return f.FS.Create(name)
-}
-
-func (f privateFS) MkdirAll(name string, _ os.FileMode) error {
-	return f.FS.MkdirAll(name, osutil.PrivateDirMode)
-}
-
-func (f privateFS) Lock(name string) (io.Closer, error) { return osutil.LockPrivate(name, f.FS.Lock) }
-
-// WaitingFS wraps fs so that an operation that fails for lack of disk space, file
-// descriptors or kernel memory is repeated; see package shortage. A nil fs means the
-// operating system's file system.
-func WaitingFS(fs FS, w *shortage.Waiter) FS { return waitingFS{cmp.Or(fs, vfs.Default), w} }
+// NewFS returns the file system for Dragonboat's own files. Only the owner has access to what it
+// creates, whatever the umask. An operation that fails for lack of disk space, file descriptors or
+// kernel memory is repeated; see package shortage. fs must use the operating system's file system, and
+// nil means just that.
+func NewFS(fs vfs.FS, w *shortage.Waiter) vfs.FS { return waitingFS{cmp.Or(fs, vfs.Default), w} }
 
 type waitingFS struct {
 	vfs.FS
@@ -49,7 +30,12 @@ type waitingFile struct {
 func (f waitingFile) Write(p []byte) (int, error) { return f.w.Write(f.File, p) }
 
 func (f waitingFS) Create(name string) (vfs.File, error) {
-	file, err := shortage.Retry(f.w, func() (vfs.File, error) { return f.FS.Create(name) })
+	file, err := shortage.Retry(f.w, func() (vfs.File, error) {
+		if err := osutil.CreatePrivate(name); err != nil {
+			return nil, err
+		}
+		return f.FS.Create(name) // truncates the file, which keeps its mode
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -70,15 +56,15 @@ func (f waitingFS) List(name string) ([]string, error) {
 
 // Lock must wait here, because Dragonboat reports any failure as a locked directory.
 func (f waitingFS) Lock(name string) (io.Closer, error) {
-	return shortage.Retry(f.w, func() (io.Closer, error) { return f.FS.Lock(name) })
+	return shortage.Retry(f.w, func() (io.Closer, error) { return osutil.LockPrivate(name, f.FS.Lock) })
 }
 
 func (f waitingFS) Rename(from, to string) error {
 	return f.w.Do(func() error { return f.FS.Rename(from, to) })
 }
 
-func (f waitingFS) MkdirAll(name string, mode os.FileMode) error {
-	return f.w.Do(func() error { return f.FS.MkdirAll(name, mode) })
+func (f waitingFS) MkdirAll(name string, _ os.FileMode) error {
+	return f.w.Do(func() error { return f.FS.MkdirAll(name, osutil.PrivateDirMode) })
 }
 
 func (f waitingFS) RemoveAll(name string) error {
