@@ -158,7 +158,11 @@ func (in *incarnation) startRaft(c *catalog.Catalog) error {
 	in.host.published.Store(true)
 	// raftnode.Open also uses files outside the file systems that in.shortage wraps, so a
 	// shortage can still make it fail. Repeat the whole call in that case.
-	node, err := shortage.Retry(in.shortage, func() (*raftnode.Node, error) { return raftnode.Open(in.nodeConfig(c)) })
+	var node *raftnode.Node
+	err := in.shortage.DoContext(in.host.ctx, func() (err error) {
+		node, err = raftnode.Open(in.nodeConfig(c))
+		return err
+	})
 	if err != nil {
 		return err
 	}
