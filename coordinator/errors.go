@@ -20,8 +20,8 @@ var (
 	// holder or an earlier waiter. The error is also a *LockedError.
 	ErrLocked = errors.New("key is locked")
 
-	// ErrQueueFull means that Limits.MaxWaiters, Limits.MaxRequests or one of the
-	// members' ClientLimits was reached.
+	// ErrQueueFull means that Limits.MaxWaiters, Limits.MaxRequests, one of the
+	// members' ClientLimits or the rate of the client's policy was reached.
 	ErrQueueFull = errors.New("queue full")
 
 	// ErrLeaseLost means that the lease ended before it was released. Another

@@ -69,6 +69,9 @@ func (cl *call) policyError(reason statemachine.CommandRejectReason, d statemach
 	c := cl.group.c
 	switch reason {
 	case statemachine.RejectedDenied:
+		if d.Right == statemachine.RightRate { // not ErrPermissionDenied, which callers take as final
+			return fmt.Errorf("%w: %s", ErrQueueFull, policy.Explain(c.policyName(), d, cl.claims))
+		}
 		return c.deniedError(d, cl.claims)
 	case statemachine.RejectedQueueFull:
 		if p := cl.group.view.router.Policy(); p.LimitsQueue(uint64(c.cfg.Limits.MaxWaiters)) {

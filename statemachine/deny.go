@@ -20,7 +20,8 @@ type Denial struct {
 	Right Right `cbor:"1,keyasint,omitzero"`
 	// Claim is an index in Acquire.Claims, for RightLock.
 	Claim uint8 `cbor:"2,keyasint,omitzero"`
-	// Limit is the longest allowed duration in nanoseconds, or the longest allowed queue.
+	// Limit is the longest allowed duration in nanoseconds, the longest allowed queue, or the
+	// allowed requests per second.
 	Limit int64 `cbor:"3,keyasint,omitzero"`
 }
 
@@ -34,4 +35,5 @@ const (
 	RightMinHold   Right = 3
 	RightLockDelay Right = 4
 	RightQueue     Right = 5 // to join a queue of that length
+	RightRate      Right = 6 // to make another request so soon
 )

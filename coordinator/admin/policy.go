@@ -41,6 +41,11 @@ type Policy struct {
 	// MaxWaiters is the longest queue that a request may make: it cannot wait for a key that already
 	// has this many waiters, of any name. Zero means no limit.
 	MaxWaiters int
+	// MaxRate is the number of acquires, and separately of reads, that each member serves per second
+	// for all processes of the tenant together. A second's worth may come at once. A further acquire
+	// fails with [coordinator.ErrQueueFull], and a further read waits. Renewals and releases are never
+	// limited. Zero means no limit, and the maximum is 10,000,000.
+	MaxRate int
 }
 
 // SetPolicy creates or replaces the policy of p.Name. Only members and clients with an admin

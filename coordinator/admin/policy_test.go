@@ -240,3 +240,24 @@ func TestFullQueue_SaysWhatToDo(t *testing.T) {
 		require.ErrorContains(t, err, "Limits.MaxWaiters")
 	})
 }
+
+func TestPolicy_RateCostsNoLease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 1)
+		setPolicy(t, c, admin.Policy{Name: "app", Lock: []string{""}, MaxRate: 2})
+		client := c.AddClientAs("app")
+		held := client.Acquire(t, "held")
+		released := client.Acquire(t, "released")
+
+		_, err := client.Coordinator().Acquire(t.Context(), "third")
+		require.ErrorIs(t, err, coordinator.ErrQueueFull)
+		require.NotErrorIs(t, err, coordinator.ErrPermissionDenied)
+		require.ErrorContains(t, err, "at most 2 acquires a second")
+		harness.Release(t, released)
+		for end := time.Now().Add(2 * harness.TTL); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+			_, err := client.Coordinator().TryAcquire(t.Context(), "held")
+			require.Error(t, err)
+		}
+		harness.RequireHeld(t, held)
+	})
+}

@@ -70,6 +70,7 @@ enforces the policy. Leases and waiters that exist already are not affected.`,
 	f.DurationVar(&p.MaxTTL, "max-ttl", 0, "longest TTL, and longest lock-delay (default: the cluster's limit)")
 	f.DurationVar(&p.MaxMinHold, "max-min-hold", 0, "longest minimum hold (default: no limit)")
 	f.IntVar(&p.MaxWaiters, "max-waiters", 0, "refuse to wait for a key that has this many waiters (default: no limit)")
+	f.IntVar(&p.MaxRate, "max-rate", 0, "acquires, and reads, per second on each member (default: no limit)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		p.Name = args[0]
 		prefixes := slices.Concat(p.Lock, p.Read)
@@ -150,6 +151,7 @@ type policyView struct {
 	MaxTTLSeconds     float64  `json:"max_ttl_seconds,omitzero"`
 	MaxMinHoldSeconds float64  `json:"max_min_hold_seconds,omitzero"`
 	MaxWaiters        int      `json:"max_waiters,omitzero"`
+	MaxRate           int      `json:"max_rate,omitzero"`
 }
 
 func newPolicyView(p admin.Policy) policyView {
@@ -160,16 +162,18 @@ func newPolicyView(p admin.Policy) policyView {
 		MaxTTLSeconds:     p.MaxTTL.Seconds(),
 		MaxMinHoldSeconds: p.MaxMinHold.Seconds(),
 		MaxWaiters:        p.MaxWaiters,
+		MaxRate:           p.MaxRate,
 	}
 }
 
 // policyTable leaves no cell empty. An empty list of prefixes allows nothing, but a limit of zero
 // allows everything, and both would be printed as "-".
 func policyTable(t table, policies ...admin.Policy) {
-	t.row("NAME", "LOCK", "READ ONLY", "MAX TTL", "MAX MIN HOLD", "MAX WAITERS")
+	t.row("NAME", "LOCK", "READ ONLY", "MAX TTL", "MAX MIN HOLD", "MAX WAITERS", "MAX RATE")
 	for _, p := range policies {
 		t.row(p.Name, formatPrefixes(p.Lock), formatPrefixes(p.Read),
-			formatLimit(p.MaxTTL, "as cluster"), formatLimit(p.MaxMinHold, "unlimited"), formatLimit(p.MaxWaiters, "unlimited"))
+			formatLimit(p.MaxTTL, "as cluster"), formatLimit(p.MaxMinHold, "unlimited"),
+			formatLimit(p.MaxWaiters, "unlimited"), formatLimit(p.MaxRate, "unlimited"))
 	}
 }
 

@@ -20,8 +20,8 @@ func TestPolicy(t *testing.T) {
 	expect(t, "policy set worker --lock a --no-keys", exitUsage)
 	expect(t, "policy set worker --lock a --max-ttl 1ms", exitUsage, "4 election timeouts")
 	expect(t, "policy set worker --lock jobs/*", 0, "is no wildcard", "There is no default policy")
-	expect(t, "policy set worker --lock jobs/ --lock a,b --max-ttl 30s --max-waiters 5", 0,
-		"is no separator", `worker +\["jobs/" "a,b"\] +none +30s +unlimited +5\n`)
+	expect(t, "policy set worker --lock jobs/ --lock a,b --max-ttl 30s --max-waiters 5 --max-rate 70", 0,
+		"is no separator", `worker +\["jobs/" "a,b"\] +none +30s +unlimited +5 +70\n`)
 	require.NotContains(t, expect(t, "policy set * --no-keys", 0, `\* +none +none +as cluster +unlimited`), "no default policy")
 	expect(t, "policy set viewer --read=", 0, `viewer +none +all `)
 	expect(t, "policy list", 0, `(?s)\* .*viewer .*worker `)

@@ -162,6 +162,8 @@ func Explain(name string, d statemachine.Denial, claims []statemachine.Claim) st
 		problem = fmt.Sprintf("allows a minimum hold of at most %v: use a shorter one%s", limit, orRaise)
 	case d.Right == statemachine.RightLockDelay:
 		problem = fmt.Sprintf("allows a lock-delay of at most %v, as for the TTL: use a shorter one%s", limit, orRaise)
+	case d.Right == statemachine.RightRate:
+		problem = fmt.Sprintf("allows at most %d acquires a second: try again later%s", d.Limit, orRaise)
 	case d.Right == statemachine.RightQueue:
 		problem = fmt.Sprintf("allows a queue length of at most %d: try again later%s", d.Limit, orRaise)
 	}

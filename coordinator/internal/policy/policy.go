@@ -46,15 +46,22 @@ type Policy struct {
 	MaxTTL     time.Duration `cbor:"4,keyasint,omitzero" json:",omitzero"` // also limits the lock-delay
 	MaxMinHold time.Duration `cbor:"5,keyasint,omitzero" json:",omitzero"`
 	MaxWaiters int           `cbor:"6,keyasint,omitzero" json:",omitzero"` // see statemachine.Acquire.MaxWaiters
+	MaxRate    int           `cbor:"7,keyasint,omitzero" json:",omitzero"` // of acquires, and of reads, per second and member
 }
+
+// HighestRate is the maximum of Policy.MaxRate. It is more than any member can serve.
+const HighestRate = 10_000_000
 
 // Check returns an error if p is invalid in any cluster.
 func (p *Policy) Check() error {
 	if err := CheckName(p.Name); err != nil {
 		return err
 	}
-	if p.MaxTTL < 0 || p.MaxMinHold < 0 || p.MaxWaiters < 0 {
+	if p.MaxTTL < 0 || p.MaxMinHold < 0 || p.MaxWaiters < 0 || p.MaxRate < 0 {
 		return errors.New("a limit is negative: use 0 for no limit")
+	}
+	if p.MaxRate > HighestRate {
+		return fmt.Errorf("the rate %d is above %d: use 0 for no limit", p.MaxRate, HighestRate)
 	}
 	if n := max(len(p.Lock), len(p.Read)); n > MaxPrefixes {
 		return fmt.Errorf("a list has %d prefixes: the limit is %d", n, MaxPrefixes)

@@ -158,6 +158,8 @@ func TestPolicy_Check(t *testing.T) {
 		"long prefix":        {Name: "a", Lock: []string{strings.Repeat("k", sm.MaxKeyBytes+1)}},
 		"many prefixes":      {Name: "a", Read: make([]string, MaxPrefixes+1)},
 		"negative TTL":       {Name: "a", MaxTTL: -1},
+		"negative rate":      {Name: "a", MaxRate: -1},
+		"huge rate":          {Name: "a", MaxRate: HighestRate + 1},
 		"negative hold":      {Name: "a", MaxMinHold: -1},
 		"negative MaxWaiter": {Name: "a", MaxWaiters: -1},
 	} {

@@ -7,7 +7,6 @@
 //   - A [Semaphore] is for slots that are held briefly. Names take turns.
 //   - A [Quota] is for things that are held for as long as a client likes, such as connections.
 //     Waiting would not help, so a name that has its share is refused.
-//   - A [Throttle] is for processor time, which has no slots at which names could take turns.
 //
 // Package budget does the same for memory.
 package fair

@@ -211,7 +211,6 @@ func (in *incarnation) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		Clock:           cfg.Env.Clock,
 		SnapshotEntries: cfg.Env.SnapshotEntries,
 		Gauge:           cfg.Env.Gauge,
-		OnCommands:      in.relay.Load().Applied,
 		OnApply:         cfg.Env.OnApply,
 		OnLogWrite:      cfg.Env.OnLogWrite,
 		LogFS:           in.shortage.PebbleFS(cfg.fileSystems().Log),

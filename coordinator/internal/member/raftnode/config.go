@@ -75,10 +75,6 @@ type Config struct {
 	// state machine panics, or Dragonboat reports a fatal error. The node has then stopped all
 	// traffic, and must be closed. OnFailure must not block or call Close.
 	OnFailure func(error)
-	// OnCommands, if set, is called for each log entry that has commands of a session, with the
-	// session's process and their number. A command that handles many keys counts as several.
-	// It runs in the apply loop, and must not block or call the Node.
-	OnCommands func(process statemachine.Process, commands int)
 	// CheckDir, if set, is called about once a second. An error fails the node.
 	CheckDir func() error
 

@@ -50,7 +50,7 @@ func run(t *testing.T, test func(*fixture)) {
 		f.equal("clients", s.Clients(), 0)
 		f.equal("connections", f.connections(), 0)
 		s.mu.Lock()
-		entries := len(s.conns) + len(s.attached) + len(s.byMember)
+		entries := len(s.conns) + len(s.attached) + len(s.byMember) + len(s.rates)
 		s.mu.Unlock()
 		f.equal("map entries", entries, 0)
 		f.equal("subscriptions", f.host.Subscribers(), 0)

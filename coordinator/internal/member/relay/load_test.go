@@ -11,13 +11,10 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/caller/router/remote"
 	"github.com/palisade-go/palisade/coordinator/internal/member/fair"
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
-	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	sm "github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -29,26 +26,18 @@ var (
 	keyQuery = protocol.Query{Key: key(1, 0)}
 )
 
-// runThrottled is like run, on a member that has one processor and applies the entries of a light name.
-func runThrottled(t *testing.T, test func(*fixture)) {
-	run(t, func(f *fixture) {
-		f.server.throttle = fair.NewThrottle(1)
-		f.allowConnections(1000)
-		ctx, cancel := context.WithCancel(f.Context())
-		defer cancel()
-		go func() {
-			for ok := true; ok; ok = wait.Sleep(ctx, 50*time.Millisecond) {
-				f.server.Applied(sm.Process{Client: quiet.Client}, 1)
-			}
-		}()
-		test(f)
-	})
+// setRate gives every tenant a policy with the given rate.
+func (f *fixture) setRate(perSecond int) {
+	f.server.SetAccess(policy.Rules{Policies: []policy.Policy{{Name: policy.DefaultName, Lock: []string{""}, MaxRate: perSecond}}})
 }
 
-// exhaust makes the next work of a name wait for a second.
-func (f *fixture) exhaust(self transport.Identity, work fair.Work) {
-	name := fair.Name{Client: self.Client, Member: sm.NodeID(self.Node)}
-	f.server.throttle.Charge(name, work, time.Hour)
+// exhaustExcess makes a tenant's next small request wait, unless its connection's allowance covers it.
+func (f *fixture) exhaustExcess(self transport.Identity) {
+	r, release := f.server.holdRates(fair.Name{Client: self.Client})
+	defer release()
+	for range 2 {
+		r.excess.ReserveN(time.Now(), excessBurst)
+	}
 }
 
 // startQueries starts n queries, and returns the number that have succeeded.
@@ -65,37 +54,57 @@ func (c *client) startQueries(ctx context.Context, n int, q protocol.Query) *ato
 	return answered
 }
 
-// Neither a renewal nor a probe waits for the reads of its own connection, wherever those wait.
+// Neither a renewal nor a probe waits for the reads of its own connection.
 func TestServer_RenewalPassesOwnReads(t *testing.T) {
-	for name, block := range map[string]func(*fixture){
-		"admission":  func(f *fixture) { f.exhaust(noisy, fair.Reads) },
-		"results":    func(f *fixture) { f.exhaust(noisy, fair.Results) },
-		"evaluation": func(f *fixture) { fill(f.server.evaluating) },
-	} {
-		t.Run(name, func(t *testing.T) {
-			runThrottled(t, func(f *fixture) {
-				c := f.connectAs(noisy)
-				block(f)
-				answered := c.startQueries(f.Context(), wire.MaxQueries, keyQuery)
-				c.commit()
-				f.equal("probes", c.startQueries(f.Context(), 1, protocol.Query{Linearizable: true}).Load(), int32(1))
-				f.equal("reads", answered.Load(), int32(0))
-			})
-		})
-	}
+	run(t, func(f *fixture) {
+		c := f.connectAs(noisy)
+		fill(f.server.evaluating)
+		answered := c.startQueries(f.Context(), wire.MaxQueries, keyQuery)
+		c.commit()
+		f.equal("probes", c.startQueries(f.Context(), 1, protocol.Query{Linearizable: true}).Load(), int32(1))
+		f.equal("reads", answered.Load(), int32(0))
+	})
 }
 
-func TestServer_CancelsWaitingReads(t *testing.T) {
-	runThrottled(t, func(f *fixture) {
+func TestServer_RateDelaysReads(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.setRate(10)
 		c := f.connectAs(noisy)
-		f.exhaust(noisy, fair.Reads)
-		ctx, cancel := context.WithCancel(f.Context())
-		c.startQueries(ctx, 10, watchFree)
-		cancel()
-		f.wantIdle()
-		answered := c.startQueries(f.Context(), 1, keyQuery)
-		time.Sleep(time.Second + time.Microsecond)
-		f.equal("reads", answered.Load(), int32(1))
+		answered := c.startQueries(f.Context(), 100, keyQuery)
+		time.Sleep(time.Second + time.Millisecond)
+		f.equal("reads", answered.Load(), int32(20))
+		f.equal("grants meanwhile", c.countGrants(1), 1)
+
+		f.setRate(0)
+		synctest.Wait()
+		f.equal("reads without a rate", c.startQueries(f.Context(), 100, keyQuery).Load(), int32(100))
+	})
+}
+
+// countGrants requests n free keys in one batch, and returns how many are granted.
+func (c *client) countGrants(n int) (granted int) {
+	var commands []sm.Command
+	for i := range n {
+		seq := int(c.last.Number)*100 + i + 1
+		commands = append(commands, acquire(seq, key(1, int(c.last.Session)*1000+seq)))
+	}
+	for _, e := range c.commit(commands...) {
+		if _, ok := e.(sm.Granted); ok {
+			granted++
+		}
+	}
+	return granted
+}
+
+func TestServer_RateDeniesAcquires(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.setRate(10)
+		first := f.connectAs(noisy)
+		f.equal("burst", first.countGrants(20), 10)
+		first.Close()
+		time.Sleep(time.Second / 2)
+		f.equal("after reconnecting", f.connectAs(noisy).countGrants(20), 5)
+		f.equal("another tenant", f.connectAs(quiet).countGrants(20), 10)
 	})
 }
 
@@ -164,39 +173,25 @@ func TestServer_NamesTakeTurns(t *testing.T) {
 
 // Each flood repeats its request as soon as it has the answer.
 func TestServer_FloodIsSlowedDown(t *testing.T) {
-	ask := func(r wire.Request) func(*transport.Stream, uint64) error {
-		return func(stream *transport.Stream, n uint64) error {
-			r := r
-			r.Group = 1
-			r.ID = n
-			if err := wire.Send(stream, r); err != nil {
-				return err
-			}
-			_, err := stream.Receive(transport.MaxFrameBytes, nil)
-			return err
-		}
-	}
-	denied := &protocol.AdminRequest{Revoke: &sm.Revoke{Key: "k", Token: 1}}
-	for name, tc := range map[string]struct {
-		request func(*transport.Stream, uint64) error
-		cost    time.Duration
-	}{
-		"reads":       {ask(wire.Request{Op: wire.OpQuery, Query: keyQuery}), readCost},
-		"probes":      {ask(wire.Request{Op: wire.OpQuery}), probeCost},
-		"admin":       {ask(wire.Request{Op: wire.OpAdmin, Admin: denied}), adminCost},
-		"pings":       {ask(wire.Request{Op: wire.OpPing}), frameCost},
-		"unsupported": {ask(wire.Request{Op: 99}), frameCost},
+	for name, request := range map[string]wire.Request{
+		"probes":      {Op: wire.OpQuery},
+		"admin":       {Op: wire.OpAdmin, Admin: &protocol.AdminRequest{Revoke: &sm.Revoke{Key: "k", Token: 1}}},
+		"pings":       {Op: wire.OpPing},
+		"unsupported": {Op: 99},
 	} {
 		t.Run(name, func(t *testing.T) {
-			runThrottled(t, func(f *fixture) {
+			run(t, func(f *fixture) {
 				stream, _ := f.hello(noisy, wire.Hello{})
-				const requests = 2000
+				const requests = 2 * (2*allowanceBurst + excessBurst)
 				start := time.Now()
-				for n := range uint64(requests) {
-					f.must(tc.request(stream, n+1))
+				request.Group = 1
+				for range requests {
+					request.ID++
+					f.must(wire.Send(stream, request))
+					_, err := stream.Receive(transport.MaxFrameBytes, nil)
+					f.must(err)
 				}
-				// A processor would take longer than this. The name's share is much less.
-				if elapsed := time.Since(start); elapsed < requests*tc.cost {
+				if elapsed := time.Since(start); elapsed < requests/2*time.Second/excessPerSecond {
 					f.Fatalf("%d requests took %v", requests, elapsed)
 				}
 			})
@@ -225,7 +220,7 @@ func TestServer_SumsSmallRequestsByName(t *testing.T) {
 				}
 				// A connection that is being charged to its name stops reading while the name is in debt.
 				send(3*allowanceBurst, f.cluster.Config.ElectionTimeout/50)
-				f.exhaust(noisy, fair.Excess)
+				f.exhaustExcess(noisy)
 				send(2, time.Microsecond)
 				f.host.Proposals.Store(0)
 				f.must(wire.Send(stream, wire.Request{Op: wire.OpPropose, Group: 1}))
@@ -236,66 +231,17 @@ func TestServer_SumsSmallRequestsByName(t *testing.T) {
 	}
 }
 
-// The reads of a throttled process time out together, and its renewal follows their cancellations.
-func TestServer_RenewalPassesCancellationsOfOldReads(t *testing.T) {
+// The reads of a process time out together, and its renewal follows their cancellations.
+func TestServer_RenewalPassesCancellations(t *testing.T) {
 	run(t, func(f *fixture) {
 		c := f.connectAs(noisy)
 		ctx, cancel := context.WithCancel(f.Context())
 		c.startQueries(ctx, 2*allowanceBurst, watchFree)
-		time.Sleep(f.cluster.Config.ElectionTimeout)
-		f.exhaust(noisy, fair.Excess)
+		f.exhaustExcess(noisy)
 		cancel()
 		synctest.Wait()
 		c.commit()
 	})
-}
-
-// wakingHost ends each call of WaitKey when wake is closed, although the key has not changed.
-type wakingHost struct {
-	*fakehost.Host
-	wake chan struct{}
-}
-
-func (h wakingHost) WaitKey(context.Context, sm.GroupID, string, uint64) error {
-	<-h.wake
-	return nil
-}
-
-func TestServer_ThrottlesWatchWithUnchangedResult(t *testing.T) {
-	runThrottled(t, func(f *fixture) {
-		host := wakingHost{f.host, make(chan struct{})}
-		f.server.replicas = host
-		answered := f.connectAs(noisy).startQueries(f.Context(), 1, watchFree)
-		f.exhaust(noisy, fair.Results)
-		close(host.wake)
-		synctest.Wait()
-		f.equal("answers before the name has paid", answered.Load(), int32(0))
-		time.Sleep(time.Second + time.Microsecond)
-		f.equal("answers", answered.Load(), int32(1))
-	})
-}
-
-// A process that is refused dials again for as long as it runs. It has no latency to protect.
-func TestServer_RefusedNameThrottlesNobody(t *testing.T) {
-	for name, refuse := range map[string]func(*fixture){
-		"evicted": func(f *fixture) { f.evict(quiet.Client) },
-		"quota":   func(f *fixture) { f.allowConnections(0) },
-	} {
-		t.Run(name, func(t *testing.T) {
-			run(t, func(f *fixture) {
-				refuse(f)
-				for range 2 {
-					_, welcome := f.hello(quiet, wire.Hello{})
-					f.equal("refused", welcome.Error != "", true)
-					synctest.Wait()
-				}
-				f.exhaust(noisy, fair.Reads)
-				account := f.server.throttle.Open(fair.Name{Client: noisy.Client})
-				defer account.Close()
-				f.equal("heavy name may read", account.TryCharge(fair.Reads, readCost), true)
-			})
-		})
-	}
 }
 
 func (f *fixture) evict(name string) {
@@ -312,7 +258,6 @@ func TestServer_RefusesNodeThatIsRemovedBeforeAdd(t *testing.T) {
 		s := f.server
 		f.evict(policy.RemovedName(node))
 		c := newServerConn(s, transport.Identity{Node: node})
-		defer c.account.Close()
 		cluster := f.cluster.Config
 		cluster.Removed = []sm.NodeID{node}
 		s.SetCluster(cluster)
@@ -323,85 +268,35 @@ func TestServer_RefusesNodeThatIsRemovedBeforeAdd(t *testing.T) {
 	})
 }
 
-// A name is a second in debt. Its batches pass within half an election timeout, but not all at once.
-func TestServer_ThrottleDelaysBatchOnlyBriefly(t *testing.T) {
-	runThrottled(t, func(f *fixture) {
-		const processes, batches = 40, 2
-		var clients []*client
-		for range processes {
-			clients = append(clients, f.connectAs(noisy))
-		}
-		f.exhaust(noisy, fair.Proposals)
+func TestServer_DropsCopiesOfWaitingProposals(t *testing.T) {
+	run(t, func(f *fixture) {
+		c := f.connectAs(noisy)
+		slots := f.server.windows[0][0].slots
+		fill(slots)
 		f.host.Proposals.Store(0)
-		for _, c := range clients {
-			for range batches {
-				c.Propose(1, encodeBatch(c.next()), 0, nil)
-			}
-		}
-		proposedAfter := func(d time.Duration) int64 {
-			time.Sleep(d)
-			synctest.Wait()
-			return f.host.Proposals.Load()
-		}
-		eighth := f.cluster.Config.ElectionTimeout / 8
-		f.equal("batches before a quarter of an election timeout", proposedAfter(2*eighth-time.Microsecond), int64(0))
-		passed := proposedAfter(eighth)
-		f.equal("some but not all pass next", 0 < passed && passed < processes*batches, true)
-		f.equal("batches after half an election timeout", proposedAfter(eighth+time.Microsecond), int64(processes*batches))
-	})
-}
-
-func TestServer_ThrottlesProposals(t *testing.T) {
-	runThrottled(t, func(f *fixture) {
-		member := transport.Identity{Node: 2}
-		busy, idle, other, node := f.connectAs(noisy), f.connectAs(noisy), f.connectAs(quiet), f.connectAs(member)
-		time.Sleep(time.Second)
-		busy.commit()
-		f.exhaust(noisy, fair.Proposals)
-		f.exhaust(member, fair.Proposals)
-		f.host.Proposals.Store(0)
-		first, second := encodeBatch(busy.next(acquire(1, key(1, 0)))), encodeBatch(busy.next())
+		first, second := encodeBatch(c.next()), encodeBatch(c.next())
 		for _, batch := range [][]byte{first, second, first, second} {
-			busy.Propose(1, batch, 0, nil)
+			c.Propose(1, batch, 0, nil)
 		}
-		f.equal("batches", len(busy.take()), 0)
-
-		idle.commit() // a renewal after a pause
-		for range 2 {
-			other.commit()
-			node.commit()
-		}
-		f.equal("proposals of the others", f.host.Proposals.Swap(0), int64(5))
-
-		time.Sleep(2 * time.Second)
-		f.equal("batches applied in order", len(busy.take()), 2)
+		f.equal("batches", len(c.take()), 0)
+		slots.Release()
+		f.equal("batches applied in order", len(c.take()), 2)
 		f.equal("proposals without the copies", f.host.Proposals.Load(), int64(2))
 	})
 }
 
-func TestServer_ThrottlesOnlyReconnects(t *testing.T) {
-	runThrottled(t, func(f *fixture) {
-		const conns = 100
-		// connectAll returns how long the connections took to open. It closes them after lifetime.
-		connectAll := func(lifetime time.Duration) time.Duration {
-			start := time.Now()
-			var opened []*remote.Conn
-			for range conns {
-				conn, err := f.dial(noisy.Client, 1, wire.Secret{})
-				f.must(err)
-				opened = append(opened, conn)
-			}
-			elapsed := time.Since(start)
-			time.Sleep(lifetime)
-			for _, conn := range opened {
-				conn.Close()
-			}
+func TestServer_ShortLivedClientsDoNotWait(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.setRate(1)
+		f.exhaustExcess(noisy)
+		start := time.Now()
+		for range 200 {
+			c := f.connectAs(noisy)
+			c.commit(sm.CloseSession{})
+			c.Close()
 			synctest.Wait()
-			return elapsed
 		}
-		f.equal("first connections", connectAll(shortLived), time.Duration(0))
-		f.equal("after long-lived connections", connectAll(0), time.Duration(0))
-		f.equal("slowed down after short-lived connections", connectAll(0) > conns*handshakeCost, true)
+		f.equal("delay", time.Since(start), time.Duration(0))
 	})
 }
 

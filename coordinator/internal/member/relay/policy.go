@@ -23,10 +23,8 @@ func (c *serverConn) policyChanged() {
 	c.queueCluster()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, r := range c.reads {
-		if r.cancel != nil { // the others have not been checked yet
-			r.cancel()
-		}
+	for _, cancel := range c.reads {
+		cancel()
 	}
 }
 

@@ -5,7 +5,7 @@
 // ends no lease.
 //
 // Everything that connections share is divided by the name in their certificates, with packages fair
-// and budget. A request that waits for its name's share never holds up the connection's reader or
+// and budget. A read or proposal that waits for its turn never holds up the connection's reader or
 // writer, because the process's renewals and their confirmations pass through those.
 package relay
 
@@ -20,7 +20,6 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"golang.org/x/time/rate"
 
@@ -88,9 +87,8 @@ type Server struct {
 
 	receiving   *budget.Budget
 	buffered    *budget.Budget
-	connections *fair.Quota // except those in byMember
-	watches     *fair.Quota // except those of members
-	throttle    *fair.Throttle
+	connections *fair.Quota     // except those in byMember
+	watches     *fair.Quota     // except those of members
 	decoding    *fair.Semaphore // see serverConn.checkBatch
 	// evaluating limits the number of read results that are being built. Their size
 	// is not known, and so not counted in buffered, until they are encoded.
@@ -100,6 +98,7 @@ type Server struct {
 
 	mu       sync.Mutex
 	access   policy.Rules
+	rates    map[fair.Name]*rates
 	conns    map[*serverConn]struct{}
 	attached map[statemachine.Owner]*serverConn // see setAttached
 	byMember map[statemachine.NodeID]int        // see connsPerMember
@@ -125,9 +124,9 @@ func NewServer(replicas protocol.Replicas, cluster protocol.Cluster, limits Limi
 		buffered:    budget.New(maxBufferedBytes, budget.Largest),
 		connections: fair.NewQuota(limits.MaxConnections, "client connections", "raise ClientLimits.MaxConnections and the open file limit"),
 		watches:     fair.NewQuota(limits.MaxWatches, "watches", "stop some, or raise ClientLimits.MaxWatches"),
-		throttle:    fair.NewThrottle(runtime.GOMAXPROCS(0)),
 		decoding:    fair.NewSemaphore(maxDecoding),
 		evaluating:  fair.NewSemaphore(evaluationSlots(runtime.GOMAXPROCS(0))),
+		rates:       map[fair.Name]*rates{},
 		conns:       map[*serverConn]struct{}{},
 		attached:    map[statemachine.Owner]*serverConn{},
 		byMember:    map[statemachine.NodeID]int{},
@@ -177,21 +176,10 @@ func (s *Server) wasRemoved(node statemachine.NodeID) bool {
 // Serve handles one connection and returns when it ends.
 func (s *Server) Serve(request *transport.Request) {
 	c := newServerConn(s, request.Peer)
-	defer c.account.Close()
 	defer c.close(nil) // also if it is refused
-	mayContinue := c.limitReconnects()
-	start := time.Now()
-	defer func() {
-		if time.Since(start) < shortLived {
-			c.account.AddReconnect()
-		}
-	}()
-	if !mayContinue {
-		// Without an answer, the transport counts the handshake as failed, and it limits those itself.
-		// That also slows down a process that does not wait for answers.
-		s.log(c, errReconnecting)
-		return
-	}
+	var release func()
+	c.rates, release = s.holdRates(c.name)
+	defer release()
 	err := c.readHello(request.Data)
 	if err == nil {
 		err = s.add(c)
@@ -239,9 +227,8 @@ var (
 	errBehind   = errors.New("replica was replaced and is catching up")
 	errLimit    = errors.New("limit exceeded")
 
-	errSlowFrame    = fmt.Errorf("%w: the buffers for incoming frames are full, and this connection is the slowest to complete one", errLimit)
-	errReconnecting = fmt.Errorf("%w: clients with this name connect and disconnect too often", errLimit)
-	errBuffersFull  = fmt.Errorf("%w: client buffers are full, and this connection uses the most", errLimit)
+	errSlowFrame   = fmt.Errorf("%w: the buffers for incoming frames are full, and this connection is the slowest to complete one", errLimit)
+	errBuffersFull = fmt.Errorf("%w: client buffers are full, and this connection uses the most", errLimit)
 )
 
 // log reports a connection that ended through the peer's fault.
@@ -341,7 +328,7 @@ func (s *Server) setAttached(c *serverConn) bool {
 // Empty data asks to open a session. The server builds that entry itself, so that the peer cannot
 // choose its own identity or limits. A request that only exceeds the rights of the peer is no error;
 // see policy.Policy.Restrict.
-func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, rights *policy.Policy, group statemachine.GroupID, data []byte) ([]byte, error) {
+func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, rights *policy.Policy, r *rates, group statemachine.GroupID, data []byte) ([]byte, error) {
 	if len(data) == 0 {
 		open := protocol.MemberSession(owner, p.Node)
 		if s.wasRemoved(p.Node) {
@@ -395,7 +382,9 @@ func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, ri
 			return nil, fmt.Errorf("command %T is not allowed", c)
 		}
 	}
-	if rights.Restrict(batch.Commands) {
+	restricted := rights.Restrict(batch.Commands)
+	limited := r.limitAcquires(rights, batch.Commands)
+	if restricted || limited {
 		return statemachine.AppendBatch(nil, batch)
 	}
 	return data, nil

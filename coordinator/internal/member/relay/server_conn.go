@@ -2,13 +2,11 @@ package relay
 
 import (
 	"bytes"
-	"container/list"
 	"context"
 	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/fxamacker/cbor/v2"
 	"golang.org/x/time/rate"
@@ -56,7 +54,7 @@ type serverConn struct {
 	policy  atomic.Pointer[policy.Policy] // nil if the peer may do everything; see Server.updateAccessLocked
 
 	name      fair.Name
-	account   *fair.Account // of name; closed by Server.Serve
+	rates     *rates        // of name; set by Server.Serve
 	allowance *rate.Limiter // see newAllowance
 
 	reserved  bool            // counts against connsPerMember instead of Limits.MaxConnections; set by Server.add
@@ -75,14 +73,12 @@ type serverConn struct {
 	written       wait.Signal                        // broadcast after each write
 	readTurn      chan struct{}                      // a lock; see inTurn
 
-	mu           sync.Mutex
-	queue        []outgoing
-	seq          uint64                 // of the last response
-	eventBytes   int                    // size of the events and leader changes in queue
-	reads        map[uint64]*activeRead // queries and admin requests in progress
-	watches      int                    // reads that wait for a key to change
-	waitingReads list.List              // of *activeRead; see admitRead
-	admitting    bool                   // admitWaitingReads is running
+	mu         sync.Mutex
+	queue      []outgoing
+	seq        uint64                        // of the last response
+	eventBytes int                           // size of the events and leader changes in queue
+	reads      map[uint64]context.CancelFunc // queries and admin requests in progress
+	watches    int                           // reads that wait for a key to change
 }
 
 // outgoing is a queued response.
@@ -102,10 +98,9 @@ func newServerConn(s *Server, peer transport.Identity) *serverConn {
 		allowance:   newAllowance(s.cluster),
 		queued:      make(chan struct{}, 1),
 		readTurn:    make(chan struct{}, 1),
-		reads:       map[uint64]*activeRead{},
+		reads:       map[uint64]context.CancelFunc{},
 	}
 	c.name = s.nameOf(c.process)
-	c.account = s.throttle.Open(c.name)
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
 	c.receiving = s.receiving.Open(c.name.String(), func() { c.close(errSlowFrame) })
 	c.buffered = s.buffered.Open(c.name.String(), func() { c.close(errBuffersFull) })
@@ -200,7 +195,7 @@ func (c *serverConn) handleFrame(frame []byte) error {
 	r, err := wire.DecodeRequest(frame)
 	if errors.Is(err, wire.ErrUnsupported) && r.ID != 0 {
 		c.respond(outgoing{Response: wire.Response{ID: r.ID, Error: err.Error()}})
-		c.limitExcess(receiveCost(len(frame)))
+		c.limitExcess()
 		return nil
 	}
 	if err != nil {
@@ -232,16 +227,15 @@ func (c *serverConn) handle(r wire.Request) error {
 	case wire.OpPing:
 		c.respond(outgoing{Response: wire.Response{ID: r.ID}})
 	case wire.OpCancel:
-		// The reads of a throttled process time out together, and its renewals must not wait for all
-		// their cancellations. Old reads need no other limit: Server.buffered and Server.watches
-		// bound how many a name can have.
-		if age := c.cancelRead(r.ID); age >= c.s.cluster.ElectionTimeout {
+		// The reads of a process time out together, and its renewals must not wait for all their
+		// cancellations.
+		if c.cancelRead(r.ID) {
 			return nil
 		}
 	default:
 		return fmt.Errorf("unknown request type %d", r.Op)
 	}
-	c.limitExcess(receiveCost(r.Size()))
+	c.limitExcess()
 	return nil
 }
 
@@ -252,20 +246,11 @@ func (c *serverConn) handle(r wire.Request) error {
 // then A subscribes, which replaces B's subscription. B would stay open and never get an event.
 // The lock also keeps the apply loop from waiting for many session states to be copied at once.
 func (c *serverConn) attach(group statemachine.GroupID) {
-	// The first attach to a group is part of connecting. A correct process rarely repeats it.
-	work := fair.Handshakes
-	if c.unsubscribe[group] != nil {
-		work = fair.Excess
-		if c.spend(c.ctx, work, frameCost) != nil {
-			return
-		}
-	}
 	lock := c.s.attaching[group-1]
 	if lock.Acquire(c.ctx, c.name) != nil {
 		return
 	}
 	defer lock.Release()
-	defer c.chargeSince(work, time.Now())
 	if c.s.setAttached(c) {
 		c.unsubscribe[group] = c.s.replicas.Subscribe(group, c.owner, subscriber{c, group})
 	}
@@ -278,7 +263,7 @@ func (c *serverConn) propose(group statemachine.GroupID, batch []byte) error {
 		return err
 	}
 	if !c.proposer(group).submit(entry) {
-		c.limitExcess(receiveCost(len(batch)))
+		c.limitExcess()
 	}
 	return nil
 }
@@ -292,10 +277,11 @@ func (c *serverConn) checkBatch(group statemachine.GroupID, batch []byte) ([]byt
 		}
 		defer c.s.decoding.Release()
 	}
-	return c.s.checkBatch(c.owner, c.process, c.policy.Load(), group, batch)
+	return c.s.checkBatch(c.owner, c.process, c.policy.Load(), c.rates, group, batch)
 }
 
-// startRead checks a query or admin request against the limits, and admits it.
+// startRead checks a query or admin request against the limits, and runs it on a new goroutine. run
+// responds, unless it returns an error.
 func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Request) error) error {
 	watch := 0
 	if r.Op == wire.OpQuery && r.Query.Unchanged != 0 {
@@ -317,7 +303,7 @@ func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Re
 		return fmt.Errorf("read %d is malformed or too large", r.ID)
 	case busy:
 		c.respond(outgoing{Response: wire.Response{ID: r.ID, Error: "too many concurrent reads"}})
-		c.limitExcess(receiveCost(r.Size()))
+		c.limitExcess()
 		return nil
 	}
 	// The quota bounds the goroutines of watches. If they were also counted in c.buffered, several
@@ -328,15 +314,44 @@ func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Re
 		size += goroutineBytes
 	} else if err := c.s.watches.Take(c.name, c.maySeeOtherNames()); err != nil {
 		c.respond(outgoing{Response: wire.Response{ID: r.ID, Error: err.Error(), OverQuota: true}, size: len(err.Error())})
-		c.limitExcess(receiveCost(r.Size()))
+		c.limitExcess()
 		return nil
 	}
-	read := &activeRead{request: r, run: run, arrived: time.Now(), size: size, watch: watch, inQuota: inQuota}
-	c.admitRead(read)
-	if read.isProbe() {
-		c.limitExcess(probeCost)
+	c.buffered.Add(size)
+	ctx, cancel := context.WithCancel(c.ctx)
+	c.mu.Lock()
+	c.reads[r.ID] = cancel
+	c.watches += watch
+	c.mu.Unlock()
+	c.wg.Go(func() {
+		defer cancel()
+		if err := run(ctx, r); err != nil { // also if it was canceled; see package wire
+			c.respond(outgoing{Response: wire.Response{ID: r.ID, Error: err.Error()}})
+		}
+		if inQuota {
+			c.s.watches.Return(c.name)
+		}
+		c.buffered.Add(-size)
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		delete(c.reads, r.ID)
+		c.watches -= watch
+	})
+	if r.Op == wire.OpAdmin || r.Query.IndexOnly() { // these take no turn
+		c.limitExcess()
 	}
 	return nil
+}
+
+// cancelRead ends the read with the given ID. It returns false if there is none.
+func (c *serverConn) cancelRead(id uint64) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	cancel, ok := c.reads[id]
+	if ok {
+		cancel()
+	}
+	return ok
 }
 
 // query answers a query. It does all the waiting that the query needs before it takes its turn.
@@ -374,7 +389,6 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 			return err
 		}
 		defer c.s.evaluating.Release()
-		defer c.chargeSince(fair.Results, time.Now())
 		result, err := c.read(r.Group, q)
 		if err != nil {
 			return err
@@ -394,8 +408,8 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 	})
 }
 
-// inTurn calls read once the connection's earlier reads have had their turns, and the throttle allows
-// another result. One change of a key can end thousands of watches that were admitted long ago.
+// inTurn calls read once the connection's earlier reads have had their turns, and the rate of its
+// policy allows another.
 //
 // It also waits until little is left to write. Results can be large, and this way a connection
 // buffers only one, and at most that one is ahead of the confirmation of a renewal.
@@ -409,8 +423,10 @@ func (c *serverConn) inTurn(ctx context.Context, read func() error) error {
 	if err := c.waitForWriter(ctx, frameBytes); err != nil {
 		return err
 	}
-	if err := c.spend(ctx, fair.Results, resultCost); err != nil {
-		return err
+	if applyRate(c.rates.reads, c.policy.Load()) {
+		if err := c.rates.reads.Wait(ctx); err != nil {
+			return err
+		}
 	}
 	return read()
 }

@@ -204,7 +204,7 @@ func TestServer_OpensSessionWithClientLimits(t *testing.T) {
 			{Owner: owner, Process: client, MaxSessions: 4, MaxBytes: 1 << 29},
 			{Owner: owner, Process: sm.Process{Node: 2}, MaxSessions: 4096, MaxBytes: 1 << 29},
 		} {
-			entry, err := f.server.checkBatch(owner, want.Process, nil, 1, nil)
+			entry, err := f.server.checkBatch(owner, want.Process, nil, nil, 1, nil)
 			f.must(err)
 			f.equal("entry", entry, protocol.OpenBatch(want))
 		}
@@ -241,7 +241,7 @@ func TestServer_FloodIsBounded(t *testing.T) {
 					f.Fatalf("server has %d bytes and %d proposals in progress", bytes, n)
 				}
 				if answered := !slices.Contains([]wire.Op{wire.OpPropose, wire.OpDetach, wire.OpCancel}, r.Op); answered {
-					time.Sleep(10 * time.Second) // enough for the throttle to let all requests pass
+					time.Sleep(10 * time.Second) // enough for limitExcess to let all requests pass
 					f.equal("paused", done.Load(), false)
 				}
 				f.host.SetLag(0)

@@ -1,0 +1,108 @@
+package relay
+
+import (
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/palisade-go/palisade/coordinator/internal/member/fair"
+	"github.com/palisade-go/palisade/coordinator/internal/policy"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+const (
+	// allowanceBurst is the part of the burst of an allowance that does not depend on the groups.
+	allowanceBurst = 256
+
+	// The limit on a tenant's small requests beyond the allowances of its connections.
+	excessPerSecond = 5000
+	excessBurst     = 500
+)
+
+// rates holds the rate limiters that the connections of one tenant share. Each is full after a second.
+type rates struct {
+	users  int           // guarded by Server.mu
+	excess *rate.Limiter // see limitExcess
+
+	// Each of these allows policy.Policy.MaxRate. They are separate because reads wait and acquires do
+	// not. With one limiter, waiting reads would reserve all of it, and every acquire would be denied.
+	acquires *rate.Limiter
+	reads    *rate.Limiter
+}
+
+// holdRates returns the limiters of a tenant. The caller must call release when its connection ends.
+func (s *Server) holdRates(name fair.Name) (_ *rates, release func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	r := s.rates[name]
+	if r == nil {
+		r = &rates{
+			excess:   rate.NewLimiter(excessPerSecond, excessBurst),
+			acquires: rate.NewLimiter(policy.HighestRate, policy.HighestRate),
+			reads:    rate.NewLimiter(policy.HighestRate, policy.HighestRate),
+		}
+		s.rates[name] = r
+	}
+	r.users++
+	leave := func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		r.users--
+		if r.users == 0 {
+			delete(s.rates, name)
+		}
+	}
+	// Keep the limiters until they are full again, or a tenant could refill them by reconnecting.
+	return r, func() { time.AfterFunc(time.Second, leave) }
+}
+
+// applyRate sets l to the rate of p. It returns false if p has none.
+func applyRate(l *rate.Limiter, p *policy.Policy) bool {
+	if p == nil || p.MaxRate == 0 {
+		return false
+	}
+	l.SetLimit(rate.Limit(p.MaxRate))
+	l.SetBurst(p.MaxRate)
+	return true
+}
+
+// limitAcquires replaces each Acquire beyond the rate of p with a Deny, and reports whether there was one.
+//
+// The batch cannot wait instead. It also renews the session, and later batches cannot pass it. A
+// process that started a TTL's worth of acquires at once would lose all its leases.
+func (r *rates) limitAcquires(p *policy.Policy, commands []statemachine.Command) (changed bool) {
+	if !applyRate(r.acquires, p) {
+		return false
+	}
+	denial := statemachine.Denial{Right: statemachine.RightRate, Limit: int64(p.MaxRate)}
+	for i, c := range commands {
+		if a, ok := c.(statemachine.Acquire); ok && !r.acquires.Allow() {
+			commands[i] = statemachine.Deny{Seq: a.Seq, Denial: denial}
+			changed = true
+		}
+	}
+	return changed
+}
+
+// newAllowance returns the limit on the pings, probes and other small requests of a connection that are
+// not charged to its tenant.
+//
+// The burst is for connecting and for failovers, when all processes of a tenant send such requests at
+// once and their leases depend on it. The rate is multiplied by the tenant's connections, which can be
+// thousands. So it is only that of a process's renewals, which the member must serve in any case.
+func newAllowance(cluster protocol.Cluster) *rate.Limiter {
+	const burstPerGroup = 4 // to probe and attach, twice
+	interval := cluster.ElectionTimeout / time.Duration(cluster.Groups)
+	return rate.NewLimiter(rate.Every(interval), allowanceBurst+burstPerGroup*cluster.Groups)
+}
+
+// limitExcess is called by the reader after a small request, or one that was refused. No other limit
+// keeps a peer from sending those as fast as the reader can run. Beyond the allowance, the reader
+// waits for the tenant's limiter, and the transport makes the peer wait too. A member never waits.
+func (c *serverConn) limitExcess() {
+	if c.name.Member == 0 && !c.allowance.Allow() {
+		// An error means that the connection is closed, which readLoop notices.
+		_ = c.rates.excess.Wait(c.ctx)
+	}
+}
