@@ -270,15 +270,6 @@ func newExpiry(chain, roots []*x509.Certificate) Expiry {
 // A guard runs code that may block forever. Its capacity limits the goroutines that blocked calls can hold.
 type guard chan struct{}
 
-// callGuards keeps the calls of a private key apart from those of a Mapper. With one guard, a key
-// store that hangs would fill it. The Mapper could then not be asked, so a denied peer would keep its
-// stream, and a new certificate could not be loaded.
-type callGuards struct{ mapper, signer guard }
-
-func newCallGuards() callGuards {
-	return callGuards{mapper: make(guard, maxGuardedCalls), signer: make(guard, maxGuardedCalls)}
-}
-
 // call runs fn in a new goroutine and converts a panic to an error. It returns when fn
 // does, ctx is done or timeout has passed.
 func call[T any](ctx context.Context, g guard, timeout time.Duration, fn func(context.Context) (T, error)) (zero T, _ error) {

@@ -155,11 +155,6 @@ func (d *dial) start(ctx context.Context, target string) bool {
 
 // attempt connects to one address and runs the handshake.
 func (d *dial) attempt(ctx context.Context, target string) (*Stream, []byte, error) {
-	release, err := acquireDialSlot(ctx, d.endpoint.network, target)
-	if err != nil {
-		return nil, nil, fmt.Errorf("%s: %w", target, err)
-	}
-	defer release()
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
 	raw, err := d.endpoint.network.Dial(ctx, target)

@@ -178,28 +178,6 @@ func TestDial_StreamOutlivesContext(t *testing.T) {
 	})
 }
 
-func TestDial_LimitsConcurrentDialsPerAddress(t *testing.T) {
-	withPlaintext(t, func(t *testing.T, n *testNetwork) {
-		const unroutable = "10.0.1.1:7400"
-		n.Isolate(unroutable)
-		n.listener(echoHandler)
-		dialer := n.dialer()
-		for range transport.MaxDials {
-			goError(func() error { return dialer.dialError(t, unroutable) })
-		}
-		synctest.Wait()
-		start := time.Now()
-		require.NoError(t, dialer.dialError(t, listenerAddress))
-		err := dialer.dialError(t, unroutable)
-		require.ErrorIs(t, err, transport.ErrUnreachable)
-		require.ErrorContains(t, err, "too many concurrent handshakes")
-		require.Equal(t, transport.HandshakeTimeout/2, time.Since(start))
-
-		n.Rejoin(unroutable)
-		require.ErrorIs(t, dialer.dialError(t, unroutable), transport.ErrRefused)
-	})
-}
-
 func TestResolver_SlowLookupIsNotPartOfHandshake(t *testing.T) {
 	withPlaintext(t, func(t *testing.T, n *testNetwork) {
 		n.listener(echoHandler)

@@ -39,8 +39,8 @@
 //
 // A stream stays open only while the peer has a certificate that a handshake would accept. It breaks
 // about 2 seconds after a certificate in the chain expires, and within a minute after the CA leaves
-// the roots or the [Mapper] changes its answer. A process that loads a new certificate presents it
-// on its open streams, so a rotation breaks none. Only Receive reads such a renewal.
+// the roots or the [Mapper] changes its answer. A stream keeps the certificates of its handshake, so
+// the dialer of a long-lived one must replace it in time; see [Stream.WaitExpiring].
 //
 // # Resource limits
 //
@@ -55,9 +55,8 @@
 // signature on it has been verified.
 //
 // A listener computes at most GOMAXPROCS/2 (at least one) TLS handshakes at once. Those that do not
-// succeed get a quarter of one processor in total, and source addresses take turns. A process runs at
-// most 32 dials to one address at once. A dial that waits in either queue for half of its remaining
-// time fails with [ErrUnreachable], and should be retried with backoff.
+// succeed get a quarter of one processor in total, and source addresses take turns. A dial that waits
+// for half of its remaining time fails with [ErrUnreachable], and should be retried with backoff.
 //
 // A private key that is not of a type of the standard library may be remote. The wait for it does not
 // count as computing, but handshakes that do not succeed get at most 125 of its signatures per second.
@@ -80,7 +79,6 @@
 //	2     rejection  a CBOR map: 1 is the [Code], and 2 the reason
 //	3     data       the argument of [Stream.Send]
 //	4     heartbeat  empty
-//	5     renewal    a CBOR map: 1 is an array of DER certificates, and 2 a signature; see renewal.go
 //
 // A hello has these keys. Unknown keys are ignored:
 //

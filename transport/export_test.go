@@ -19,7 +19,6 @@ const (
 	ReceiveTimeout    = receiveTimeout
 	SendTimeout       = sendTimeout
 	LogInterval       = logInterval
-	MaxDials          = maxDials
 	MaxStreamsPerNode = maxStreamsPerNode
 
 	FrameHello     = frameHello
@@ -48,17 +47,7 @@ func ReadFrame(in io.Reader) (frameType, []byte, error) {
 // Reloader keeps credentials current.
 type Reloader = reloader
 
-const (
-	FrameRenewal    = frameRenewal
-	MaxRenewalBytes = maxRenewalBytes
-)
-
-type WireRenewal = renewal
-
-var (
-	LoadCredentials = loadCredentials
-	SignRenewal     = signRenewal
-)
+var LoadCredentials = loadCredentials
 
 func (r *reloader) Run(ctx context.Context) { r.run(ctx) }
 func (r *reloader) Expiry() Expiry          { return r.expiry() }
@@ -76,10 +65,6 @@ func SetBacklogLimit(t *testing.T, limit int) {
 }
 
 const MaxGuardedCalls = maxGuardedCalls
-
-// PeerCertificates returns the number of the peer's certificates that s retains. Its endpoint must
-// be closed.
-func (s *Stream) PeerCertificates() int { return len(s.trust.peer.presented) }
 
 // blockedFiles maps a path to a channel that is closed when the file can be opened again.
 var blockedFiles sync.Map

@@ -19,7 +19,6 @@ const (
 	frameRejection frameType = 2
 	frameData      frameType = 3
 	frameHeartbeat frameType = 4
-	frameRenewal   frameType = 5
 )
 
 // The layout of a frame's header; see the package documentation.
@@ -59,9 +58,6 @@ type frameReader struct {
 	in     io.Reader
 	header [headerBytes]byte // a field, so that it is not allocated for each frame
 	meter  func(bytes int)   // may be nil; see Stream.Receive
-
-	// renewals says that renewal frames are expected, and are exempt from the limit of next.
-	renewals bool
 }
 
 // next reads a frame whose payload has at most limit bytes, into a new buffer. It returns io.EOF
@@ -72,9 +68,6 @@ func (r *frameReader) next(limit int) (frameType, []byte, error) {
 		return 0, nil, err
 	}
 	length := binary.BigEndian.Uint32(r.header[lengthOffset:])
-	if r.renewals && frameType(r.header[0]) == frameRenewal {
-		limit = maxRenewalBytes
-	}
 	if int64(length) > int64(limit) {
 		return 0, nil, fmt.Errorf("%w: size %d exceeds limit %d", errFrame, length, limit)
 	}

@@ -21,7 +21,6 @@ func TestGolden_Connection(t *testing.T) {
 	}{
 		{"hello", frameHello, hello{"cluster", 2, "client", true, 5, "service", []byte("data")}},
 		{"rejection", frameRejection, rejection{CodeProtocol, "reason"}},
-		{"renewal", frameRenewal, renewal{[][]byte{[]byte("leaf"), []byte("intermediate")}, []byte("signature")}},
 	} {
 		payload, err := cbor.Marshal(frame.message)
 		require.NoError(t, err)
@@ -29,7 +28,6 @@ func TestGolden_Connection(t *testing.T) {
 	}
 	fmt.Fprintf(&text, "data: %x\n", appendFrame(nil, frameData, []byte("data")))
 	fmt.Fprintf(&text, "heartbeat: %x\n", appendFrame(nil, frameHeartbeat, nil))
-	fmt.Fprintf(&text, "renewal secrets: %q %q %d\n", dialerRenewalLabel, listenerRenewalLabel, renewalSecretBytes)
 	testutil.Golden(t, "connection-v1.txt", text.String())
 }
 

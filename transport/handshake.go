@@ -243,7 +243,7 @@ func (h *handshake) finishTLS(ctx context.Context, conn *tls.Conn) error {
 	}
 	credentials := h.endpoint.credentials
 	var err error
-	h.certificate.certifies, err = credentials.identify(ctx, credentials.handshakeCalls.mapper, h.certificate.chains)
+	h.certificate.certifies, err = credentials.identify(ctx, credentials.mapperCalls, h.certificate.chains)
 	if err != nil {
 		err = fmt.Errorf("%w: %s", errAuthUnavailable, err.Error())
 	}

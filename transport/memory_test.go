@@ -16,7 +16,6 @@ import (
 	"slices"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -110,22 +109,4 @@ func TestChain_LimitsMemoryOfUnusedCertificates(t *testing.T) {
 		_, err := transport.TrustedIntermediates(presented, []*x509.Certificate{root.Certificate}, (*x509.Certificate).CheckSignatureFrom)
 		require.ErrorContains(t, err, "do not lead to a trusted CA", name)
 	}
-}
-
-func TestTrust_RenewalKeepsOnlyUsedCertificates(t *testing.T) {
-	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
-		listener := n.credentials(listenerID)
-		renewed := newChain(t, dialerID, day, day, day)
-		listener.Roots = append(listener.Roots, renewed.Roots...)
-		renewed.Roots = listener.Roots
-		unused := signCert(t, nil, issuerTemplate("unused"), nil)
-		renewed.Certificate.Certificate = append(renewed.Certificate.Certificate, unused.Raw)
-		source := newChangingSource(n.credentials(dialerID))
-		c := &trustTest{testNetwork: n, verifierID: listenerID, peerID: dialerID}
-		c.connect(transport.TLS{Source: listener}, transport.TLS{Source: source})
-		source.set(renewed)
-		c.requireOpenFor(time.Minute)
-		c.verifier.Close()
-		require.Equal(t, 2, c.verifier.stream.PeerCertificates(), "the certificate and its intermediate")
-	})
 }

@@ -9,8 +9,7 @@ import (
 )
 
 // Network provides the connections and the name lookups below an [Endpoint]. Tests replace it to
-// inject faults. Its methods must be safe for concurrent use, and return when ctx is done. A
-// Network must be comparable, as a pointer is.
+// inject faults. Its methods must be safe for concurrent use, and return when ctx is done.
 type Network interface {
 	// Listen listens on a host:port.
 	Listen(ctx context.Context, address string) (net.Listener, error)

@@ -45,9 +45,12 @@ type reloader struct {
 	ctx    context.Context // for reloads
 	cancel context.CancelFunc
 
-	reads          guard
-	handshakeCalls callGuards
-	streamCalls    callGuards // separate, so that blocked calls for open streams do not prevent new ones
+	// With one guard, a key store that hangs would fill it. The Mapper could then not be asked, so a
+	// denied peer would keep its stream, and a new certificate could not be loaded.
+	reads        guard
+	signerCalls  guard
+	mapperCalls  guard
+	recheckCalls guard // of the Mapper for open streams, which must not prevent new ones
 
 	current atomic.Pointer[credentials]
 	// checked is when the last finished check for new credentials began. It is stored after the
@@ -91,12 +94,13 @@ func loadCredentials(ctx context.Context, cfg TLS, self Identity, logger *slog.L
 
 func newReloader(cfg TLS, self Identity, logger *slog.Logger) *reloader {
 	return &reloader{
-		cfg:            cfg,
-		self:           self,
-		logger:         cmp.Or(logger, slog.New(slog.DiscardHandler)),
-		reads:          make(guard, 1),
-		handshakeCalls: newCallGuards(),
-		streamCalls:    newCallGuards(),
+		cfg:          cfg,
+		self:         self,
+		logger:       cmp.Or(logger, slog.New(slog.DiscardHandler)),
+		reads:        make(guard, 1),
+		signerCalls:  make(guard, maxGuardedCalls),
+		mapperCalls:  make(guard, maxGuardedCalls),
+		recheckCalls: make(guard, maxGuardedCalls),
 	}
 }
 
@@ -345,7 +349,7 @@ func (r *reloader) checkSelf(ctx context.Context, c *credentials) error {
 	if err != nil {
 		return r.cfg.certificateError(err)
 	}
-	certifies, err := r.identify(ctx, r.handshakeCalls.mapper, chains)
+	certifies, err := r.identify(ctx, r.mapperCalls, chains)
 	if err != nil {
 		return r.cfg.certificateError(err)
 	}

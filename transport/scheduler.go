@@ -3,6 +3,7 @@ package transport
 import (
 	"context"
 	"errors"
+	"fmt"
 	"runtime"
 	"slices"
 	"sync"
@@ -94,7 +95,7 @@ func (h *scheduled) begin(ctx context.Context) error {
 	defer s.mu.Unlock()
 	h.throttled = h.throttled || s.delays != delays || errors.Is(ctx.Err(), context.DeadlineExceeded)
 	if s.removeLocked(h) {
-		return errQueued(ctx)
+		return fmt.Errorf("too many concurrent handshakes: %w", ctx.Err())
 	}
 	h.running = true
 	h.started = time.Now()
@@ -204,4 +205,14 @@ func (s *scheduler) removeLocked(h *scheduled) bool {
 		s.turns = slices.DeleteFunc(s.turns, func(q *sourceQueue) bool { return q == queue })
 	}
 	return true
+}
+
+// withQueueTimeout limits a wait in a queue to half of the handshake's remaining time, so that an
+// overloaded queue does not admit only handshakes that are about to time out.
+func withQueueTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	available := handshakeTimeout
+	if deadline, ok := ctx.Deadline(); ok {
+		available = min(available, time.Until(deadline))
+	}
+	return context.WithTimeout(ctx, available/2)
 }

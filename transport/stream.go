@@ -43,7 +43,8 @@ type Stream struct {
 	peer      Identity
 	version   uint16
 	roundTrip time.Duration
-	trust     *streamTrust // nil without TLS
+	trust     *streamTrust  // nil without TLS
+	expiring  chan struct{} // wakes WaitExpiring
 
 	ctx    context.Context // ends when the stream does, and says why
 	cancel context.CancelCauseFunc
@@ -74,13 +75,13 @@ func newStream(h *handshake) *Stream {
 		peer:      h.peer,
 		version:   h.version,
 		roundTrip: h.roundTrip,
+		expiring:  make(chan struct{}, 1),
 		sending:   make(chan struct{}, 1),
 	}
 	s.ctx, s.cancel = context.WithCancelCause(context.Background())
 	s.frames.in = bufio.NewReaderSize(progressReader{s.conn, &s.reading}, readBufferBytes)
 	if h.certificate != nil {
 		s.trust = newStreamTrust(s, h.certificate)
-		s.frames.renewals = true
 	}
 	s.mu.Lock()
 	s.timer = time.AfterFunc(checkInterval, s.check)
@@ -103,6 +104,20 @@ func (s *Stream) RoundTrip() time.Duration { return s.roundTrip }
 // Reads returns the number of reads from the connection that have ended. It rises while a large
 // frame arrives, and thus shows that the peer is sending before Receive returns.
 func (s *Stream) Reads() uint64 { return s.reading.calls.Load() / 2 }
+
+// WaitExpiring blocks until a dialed stream should be replaced, and then returns true. It returns
+// false once the stream has ended. The caller should dial first, and close this stream only if that
+// succeeds. Otherwise it should call WaitExpiring again, which then waits for up to about 10 seconds.
+//
+// A stream should be replaced at a random time before either side's certificate expires, soon after
+// the local certificate has changed, and when the peer's CA has left the roots.
+func (s *Stream) WaitExpiring() bool {
+	select {
+	case <-s.expiring:
+	case <-s.ctx.Done():
+	}
+	return s.ctx.Err() == nil
+}
 
 // Send writes frame and does not retain it. It blocks while the connection's buffers are full. A
 // nil error does not mean that the frame has arrived.
@@ -176,9 +191,6 @@ func (s *Stream) Receive(limit int, meter func(bytes int)) ([]byte, error) {
 			s.fail(s.broken(err))
 		case t == frameData:
 			return payload, nil
-		case t == frameRenewal && s.trust != nil:
-			s.trust.received.Store(&payload)
-			s.frames.hold(0)
 		case t != frameHeartbeat || len(payload) > 0:
 			s.fail(s.broken(fmt.Errorf("%w: unexpected type %d", errFrame, t)))
 		}
@@ -219,7 +231,7 @@ func (s *Stream) check() {
 		return
 	}
 	if s.trust != nil {
-		s.trust.startChecks()
+		s.trust.startCheck()
 	}
 	select {
 	case s.sending <- struct{}{}:

@@ -21,7 +21,7 @@ import (
 // expires or its CA is removed from the roots.
 //
 // Changed files are reloaded at the next handshake, and at least every 15 seconds. Open streams
-// switch to a renewed certificate without interruption. A stream closes within a minute after the
+// are replaced before their certificates expire. A stream closes within a minute after the
 // peer's certificate has expired, has lost its CA or is no longer accepted by Mapper. Relative paths
 // are resolved at the first load, so a later change of the working directory has no effect. If the
 // file system blocks, handshakes wait for at most a second and then use the previous credentials.
@@ -164,7 +164,7 @@ func (r *reloader) clientIdentity(ctx context.Context, c *credentials, cluster s
 	if err != nil {
 		return id, err
 	}
-	mapped, err := r.callMapper(ctx, r.handshakeCalls.mapper, chains)
+	mapped, err := r.callMapper(ctx, r.mapperCalls, chains)
 	if err != nil {
 		return id, err
 	}

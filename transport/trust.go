@@ -44,19 +44,13 @@ func (p *peerCertificate) verify(c *credentials) error {
 	return nil
 }
 
-// dropUnused forgets the certificates that are in no verified chain. If a later change of the roots
-// needs one of them, the stream closes and the peer presents it in a new handshake.
-func (p *peerCertificate) dropUnused() {
-	used := slices.Concat(p.chains...)
-	p.presented = slices.DeleteFunc(p.presented, func(cert *x509.Certificate) bool {
-		return !slices.Contains(used, cert)
-	})
-}
-
 // config returns the settings that listeners and dialers share, for one handshake.
 func (r *reloader) config(ctx context.Context, c *credentials) *tls.Config {
 	pair := c.pair
-	pair.PrivateKey = r.signer(ctx, r.handshakeCalls.signer, c)
+	if !isInMemory(pair.PrivateKey) {
+		key := pair.PrivateKey.(crypto.Signer) // checked by newCredentials
+		pair.PrivateKey = guardedSigner{ctx: ctx, guard: r.signerCalls, key: key, public: pair.Leaf.PublicKey}
+	}
 	return &tls.Config{
 		Certificates:           []tls.Certificate{pair},
 		MinVersion:             tls.VersionTLS13,
@@ -74,16 +68,6 @@ var isInMemory = func(key crypto.PrivateKey) bool {
 		return true
 	}
 	return false
-}
-
-// signer returns the private key of c. Unless it is in memory, its calls go
-// through g and end when ctx is done.
-func (r *reloader) signer(ctx context.Context, g guard, c *credentials) crypto.Signer {
-	key := c.pair.PrivateKey.(crypto.Signer) // checked by newCredentials
-	if isInMemory(key) {
-		return key
-	}
-	return guardedSigner{ctx: ctx, guard: g, key: key, public: c.pair.Leaf.PublicKey}
 }
 
 // serverConfig returns the listener's configuration for one handshake, which stores the dialer's

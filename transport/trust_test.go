@@ -2,12 +2,6 @@ package transport_test
 
 import (
 	"context"
-	"crypto"
-	"crypto/ecdsa"
-	"crypto/ed25519"
-	"crypto/elliptic"
-	"crypto/rand"
-	"crypto/rsa"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
@@ -39,7 +33,7 @@ type streamEnd struct {
 	ended  chan error // the error of Receive
 }
 
-// read receives the stream's frames until it ends. Its limit is less than the size of a renewal.
+// read receives the stream's frames until it ends.
 func (e *streamEnd) read() {
 	for {
 		if _, err := e.stream.Receive(1, nil); err != nil {
@@ -220,181 +214,54 @@ func TestTrust_IncompleteCAFile(t *testing.T) {
 	}
 }
 
-func TestTrust_Renewal(t *testing.T) {
-	withBothStores(t, func(t *testing.T, c *trustTest, verifier, peer store) {
-		c.connect(verifier(c.ca, expiring(c.verifierID)), peer(c.ca, expiring(c.peerID)))
-		for _, id := range []transport.Identity{c.peerID, sharedID, c.peerID} {
-			c.requireOpenFor(lifetime * 2 / 3)
-			verifier(c.ca, certSpecOf(c.verifierID))
-			peer(c.ca, expiring(id))
-		}
-		// The last certificate is checked like the first.
-		c.requireOpenFor(lifetime)
-		c.requireClosedWithin(transport.CheckInterval+time.Second, "expired")
-	})
-}
-
-func TestTrust_RotateCA(t *testing.T) {
-	withBothStores(t, func(t *testing.T, c *trustTest, verifier, peer store) {
-		first, second := c.ca, tlstest.NewCA(t)
-		c.connect(verifier(first, certSpecOf(c.verifierID)), peer(first, certSpecOf(c.peerID)))
-
-		// The peer is too early: the verifier cannot accept its renewal yet, and must keep it.
-		peer(second, certSpecOf(c.peerID), first, second)
-		c.requireOpenFor(time.Minute)
-		require.Positive(t, c.verifier.logged("cannot accept a peer's new certificate"))
-		verifier(second, certSpecOf(c.verifierID))
-		c.requireOpenFor(time.Minute)
-		peer(second, certSpecOf(c.peerID))
-		c.requireOpenFor(time.Minute)
-	})
-}
-
-func TestTrust_RenewalKeyTypes(t *testing.T) {
-	for name, generate := range map[string]func() (crypto.Signer, error){
-		"P-384": func() (crypto.Signer, error) { return ecdsa.GenerateKey(elliptic.P384(), rand.Reader) },
-		"P-521": func() (crypto.Signer, error) { return ecdsa.GenerateKey(elliptic.P521(), rand.Reader) },
-		"RSA":   func() (crypto.Signer, error) { return rsa.GenerateKey(rand.Reader, 2048) },
-		"Ed25519": func() (crypto.Signer, error) {
-			_, key, err := ed25519.GenerateKey(rand.Reader)
-			return key, err
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			key, err := generate()
-			require.NoError(t, err)
-			withBothDirections(t, func(t *testing.T, c *trustTest) {
-				peer := newChangingSource(issueCredentials(t, c.ca, expiring(c.peerID)))
-				c.connect(transport.TLS{Source: c.credentials(c.verifierID)}, transport.TLS{Source: peer})
-				spec := certSpecOf(c.peerID)
-				spec.Key = key
-				peer.set(issueCredentials(t, c.ca, spec))
-				c.requireOpenFor(lifetime + time.Minute)
-			})
-		})
-	}
-}
-
-func TestTrust_RenewalIsSignedAgain(t *testing.T) {
+// One side never rotates its certificate. The dialer tries until the last minute, but not in a loop.
+func TestWaitExpiring_SameCertificate(t *testing.T) {
 	withBothDirections(t, func(t *testing.T, c *trustTest) {
-		peer := newChangingSource(issueCredentials(t, c.ca, expiring(c.peerID)))
-		c.connect(transport.TLS{Source: c.credentials(c.verifierID)}, transport.TLS{Source: peer})
-		renewed := c.credentials(c.peerID)
-		peer.set(withFailingKey(renewed, func() { <-t.Context().Done() }))
-		c.requireOpenFor(time.Minute)
-		require.Positive(t, c.peer.logged("cannot present the new certificate"))
-		peer.set(renewed)
-		c.requireOpenFor(lifetime)
+		spec := expiring(c.peerID)
+		credentials := map[transport.Identity]transport.Credentials{
+			c.verifierID: c.credentials(c.verifierID),
+			c.peerID:     issueCredentials(t, c.ca, spec),
+		}
+		c.listener(echoHandler, usingCredentials(credentials[listenerID]))
+		dialer := c.dialer(usingCredentials(credentials[dialerID]))
+		var left []time.Duration
+		for replace := true; replace; {
+			left = append(left, time.Until(spec.NotAfter))
+			end := streamEnd{stream: dialer.mustDial(t, listenerAddress), ended: make(chan error, 1)}
+			go end.read()
+			replace = end.stream.WaitExpiring()
+			end.stream.Close()
+		}
+		require.LessOrEqual(t, len(left), 5)
+		require.Less(t, left[len(left)-1], 10*time.Second)
+		require.WithinRange(t, time.Now(), spec.NotAfter, spec.NotAfter.Add(transport.CheckInterval))
 	})
 }
 
-// rawStream completes a handshake with the listener, as dialerID.
-func (n *testNetwork) rawStream(certificate tls.Certificate) *tls.Conn {
-	conn := tls.Client(n.rawDial(attackerAddress), rawTLS(certificate))
-	mustWrite(n.t, conn, encodedHello(dialerID))
-	frameType, _, err := transport.ReadFrame(conn)
-	require.NoError(n.t, err)
-	require.Equal(n.t, transport.FrameHello, frameType)
-	return conn
-}
-
-// A thief has the key of a shared certificate that is about to expire, and tries to keep its stream.
-func TestTrust_ForgedRenewal(t *testing.T) {
-	type thief struct {
-		*testNetwork
-		conn    *tls.Conn
-		stolen  tls.Certificate
-		renewed tls.Certificate // only the valid renewal may use its key
-	}
-	sign := func(t *testing.T, conn *tls.Conn, certificate, key tls.Certificate) []byte {
-		payload, err := transport.SignRenewal(conn, true, certificate.Certificate, key.PrivateKey.(crypto.Signer))
-		require.NoError(t, err)
-		return payload
-	}
-	own := func(spec tlstest.CertSpec) func(*testing.T, thief) []byte {
-		return func(t *testing.T, th thief) []byte {
-			certificate := issueCredentials(t, th.ca, spec).Certificate
-			return sign(t, th.conn, certificate, certificate)
-		}
-	}
-	serverOnly := certSpecOf(sharedID)
-	serverOnly.Usages = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}
-	for _, c := range []struct {
-		name    string
-		renewal func(*testing.T, thief) []byte
-		reason  string // empty if the renewal is valid
-	}{
-		{"valid", func(t *testing.T, th thief) []byte { return sign(t, th.conn, th.renewed, th.renewed) }, ""},
-		{"old key", func(t *testing.T, th thief) []byte { return sign(t, th.conn, th.renewed, th.stolen) }, "invalid signature"},
-		{"other stream", func(t *testing.T, th thief) []byte {
-			return sign(t, th.rawStream(th.stolen), th.renewed, th.renewed)
-		}, "invalid signature"},
-		{"reflected", func(t *testing.T, th thief) []byte {
-			for {
-				frameType, payload, err := transport.ReadFrame(th.conn)
-				require.NoError(t, err)
-				if frameType == transport.FrameRenewal {
-					return payload
-				}
-				mustWrite(t, th.conn, transport.AppendFrame(nil, transport.FrameHeartbeat, nil))
-			}
-		}, "invalid signature"},
-		{"other CA", func(t *testing.T, th thief) []byte {
-			certificate := issueCredentials(t, tlstest.NewCA(t), certSpecOf(sharedID)).Certificate
-			return sign(t, th.conn, certificate, certificate)
-		}, "unknown authority"},
-		{"other node", own(certSpecOf(listenerID)), "want palisade://billing/2"},
-		{"other role", own(certSpecOf(clientID)), "wrong certificate role"},
-		{"other usage", own(serverOnly), "key usage"},
-		{"not CBOR", func(*testing.T, thief) []byte { return []byte("garbage") }, "malformed renewal"},
-		{"no certificate", func(*testing.T, thief) []byte { return mustMarshal(transport.WireRenewal{}) }, "malformed renewal"},
-		{"not DER", func(*testing.T, thief) []byte {
-			return mustMarshal(transport.WireRenewal{Certificates: [][]byte{{1}}})
-		}, "malformed renewal"},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			withMutualTLS(t, func(t *testing.T, n *testNetwork) {
-				stolen := issueCredentials(t, n.ca, expiring(sharedID))
-				source := newChangingSource(stolen)
-				listener := n.listener(echoHandler, usingTLS(transport.TLS{Source: source}))
-				conn := n.rawStream(stolen.Certificate)
-				renewed := n.credentials(sharedID)
-				source.set(renewed)
-
-				payload := c.renewal(t, thief{n, conn, stolen.Certificate, renewed.Certificate})
-				mustWrite(t, conn, transport.AppendFrame(nil, transport.FrameRenewal, payload))
-				for range (lifetime + time.Minute) / transport.CheckInterval {
-					_, _ = conn.Write(transport.AppendFrame(nil, transport.FrameHeartbeat, nil))
-					time.Sleep(transport.CheckInterval)
-				}
-				_, err := conn.Write(transport.AppendFrame(nil, transport.FrameHeartbeat, nil))
-				if c.reason == "" {
-					require.NoError(t, err)
-					return
-				}
-				require.Error(t, err)
-				require.Positive(t, listener.logged(c.reason), listener.log)
-				require.Equal(t, 1, listener.logged(untrustedMessage))
-			})
-		})
-	}
-}
-
-func TestTrust_OversizedRenewal(t *testing.T) {
+// The dialer does not replace the stream, as if its dials failed.
+func TestWaitExpiring_RepeatsAfterRotation(t *testing.T) {
 	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
-		listener := n.listener(echoHandler)
-		conn := n.rawStream(n.credentials(dialerID).Certificate)
-		_, _ = conn.Write(transport.AppendFrame(nil, transport.FrameRenewal, make([]byte, transport.MaxRenewalBytes+1)))
-		synctest.Wait()
-		require.Equal(t, 1, listener.logged("exceeds limit"))
+		c := &trustTest{testNetwork: n, verifierID: listenerID, peerID: dialerID}
+		source := newChangingSource(n.credentials(dialerID))
+		c.connect(transport.TLS{Source: n.credentials(listenerID)}, transport.TLS{Source: source})
+		var attempts atomic.Int32
+		go func() {
+			for c.peer.stream.WaitExpiring() {
+				attempts.Add(1)
+			}
+		}()
+		c.requireOpenFor(time.Minute)
+		require.Zero(t, attempts.Load())
+		source.set(n.credentials(dialerID))
+		c.requireOpenFor(time.Minute)
+		require.Greater(t, attempts.Load(), int32(1))
 	})
 }
 
 // The peer has sent a request before its certificate expired, and does not read. Neither the
-// request nor a blocked renewal may outlive the certificate.
+// request nor a blocked response may outlive the certificate.
 func TestTrust_EndsCallsInProgress(t *testing.T) {
 	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
-		source := newChangingSource(n.credentials(listenerID))
 		results := make(chan error, 2)
 		n.listener(func(r *transport.Request) {
 			stream, err := r.Accept(nil)
@@ -404,13 +271,12 @@ func TestTrust_EndsCallsInProgress(t *testing.T) {
 			results <- stream.Send(make([]byte, 1<<20))
 			_, err = stream.Receive(transport.MaxFrameBytes, nil)
 			results <- err
-		}, usingTLS(transport.TLS{Source: source}))
-		const shortLifetime = 20 * time.Second // more than a reload, and less than the send timeout
+		})
+		const shortLifetime = 20 * time.Second // less than the send timeout
 		spec := certSpecOf(dialerID)
 		spec.NotAfter = time.Now().Add(shortLifetime)
 		stream := n.dialer(usingCredentials(issueCredentials(t, n.ca, spec))).mustDial(t, listenerAddress)
 		require.NoError(t, stream.Send([]byte("request")))
-		source.set(n.credentials(listenerID))
 
 		require.ErrorContains(t, <-results, "expired", "Send")
 		require.ErrorContains(t, <-results, "expired", "Receive")
@@ -486,48 +352,6 @@ func TestTrust_MapperTimesOut(t *testing.T) {
 			c.requireClosedWithin(time.Minute, "on the deny list")
 		})
 	}
-}
-
-// An identity that could not be checked does not extend a stream.
-func TestTrust_RenewalWaitsForMapper(t *testing.T) {
-	withBothDirections(t, func(t *testing.T, c *trustTest) {
-		peer := newChangingSource(issueCredentials(t, c.ca, expiring(c.peerID)))
-		m := c.connectWithMapper(peer)
-		m.set(func(*x509.Certificate) (transport.Identity, error) { return c.peerID, context.DeadlineExceeded })
-		peer.set(c.credentials(c.peerID))
-		c.requireOpenFor(lifetime)
-		c.requireClosedWithin(transport.CheckInterval+time.Second, "expired")
-	})
-}
-
-// After a leak, the owner gets a new certificate and the old one is denied.
-func TestTrust_DenyingOldCertificateKeepsRenewedStream(t *testing.T) {
-	withBothDirections(t, func(t *testing.T, c *trustTest) {
-		leaked := c.credentials(c.peerID)
-		peer := newChangingSource(leaked)
-		m := c.connectWithMapper(peer)
-		peer.set(c.credentials(c.peerID))
-		m.set(func(leaf *x509.Certificate) (transport.Identity, error) {
-			if leaf.Equal(leaked.Certificate.Leaf) {
-				return deny(leaf)
-			}
-			return c.peerID, nil
-		})
-		c.requireOpenFor(2 * time.Minute)
-	})
-}
-
-// The calls of a key that never returns must not use up those of the Mapper.
-func TestTrust_BlockedKeyDoesNotDisableMapper(t *testing.T) {
-	withBothDirections(t, func(t *testing.T, c *trustTest) {
-		m := &peerMapper{c: c}
-		source := newChangingSource(c.credentials(c.verifierID))
-		c.connect(transport.TLS{Source: source, Mapper: m}, transport.TLS{Source: c.credentials(c.peerID)})
-		source.set(withFailingKey(c.credentials(c.verifierID), func() { <-t.Context().Done() }))
-		c.requireOpenFor(transport.MaxGuardedCalls * 35 * time.Second) // each attempt to renew blocks
-		m.set(deny)
-		c.requireClosedWithin(time.Minute, "on the deny list")
-	})
 }
 
 func TestSource_BlockedKeyDoesNotPreventReload(t *testing.T) {

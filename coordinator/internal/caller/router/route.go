@@ -483,6 +483,9 @@ func (rt *Route) search(grace time.Duration) {
 	defer cancel()
 
 	timing := rt.r.timing
+	if rt.useReplacement() {
+		grace = timing.grace
+	}
 	timeout := protocol.ResponseTimeout(rt.r.cluster.ElectionTimeout)
 	current := rt.current.Load().node
 	rt.searching.Store(true)
@@ -595,6 +598,22 @@ func (rt *Route) search(grace time.Duration) {
 			return
 		}
 	}
+}
+
+// useReplacement switches a ready route from an expiring connection to the one that has replaced it,
+// and reports whether it did. Otherwise a search would take the member for failed. At each rotation,
+// every client would dial all members, and its renewals would wait for a probe.
+func (rt *Route) useReplacement() bool {
+	old, ok := rt.current.Load().Member.(*remote.Conn)
+	if !ok || !old.Expiring() || !rt.ready.Load() {
+		return false
+	}
+	conns := rt.r.conns([]statemachine.NodeID{old.Node})
+	if len(conns) == 0 || conns[0] == old {
+		return false
+	}
+	rt.use(target{conns[0], old.Node})
+	return true
 }
 
 // receivingState reports whether t is a connection on which a session's state is arriving.

@@ -628,8 +628,10 @@ func (r *Router) dial(ctx context.Context, address string) (statemachine.NodeID,
 	return conn.Node, err
 }
 
-// register starts using conn, unless its member is already connected. A client's first connection
-// also creates the routes. If used is false, the caller must close conn or pass it on. The error
+// register starts using conn, unless its member has a connection that is not expiring.
+// A client's first connection also creates the routes.
+//
+// If used is false, the caller must close conn or pass it on. The error
 // says why the member must not be used: it was removed or replaced, or belongs to another cluster.
 func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 	r.mu.Lock()
@@ -658,6 +660,8 @@ func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 	switch {
 	case m == nil || c.Directories[conn.Node] != r.latest.Load().Directories[conn.Node]:
 		return false, fmt.Errorf("node %d was removed or replaced", conn.Node)
+	case m.conn != nil && m.conn.Expiring():
+		m.conn.Close() // its routes continue on conn; see Route.useReplacement
 	case m.conn != nil:
 		return false, nil
 	}
@@ -668,6 +672,11 @@ func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 	m.failingSince = time.Time{}
 	r.changed.Broadcast()
 	r.wg.Go(func() {
+		for conn.WaitExpiring() {
+			_, _ = r.dial(r.ctx, conn.Address) // closes conn if it reaches the same member
+		}
+	})
+	r.wg.Go(func() {
 		defer context.AfterFunc(r.ctx, conn.Close)()
 		conn.Run(func(g statemachine.GroupID) protocol.Sink { return source{r.routes[g-1], conn} }, func(c protocol.Cluster) {
 			r.mu.Lock()
@@ -676,6 +685,9 @@ func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 		})
 		r.mu.Lock()
 		defer r.mu.Unlock()
+		if m.conn != conn { // replaced
+			return
+		}
 		m.conn = nil
 		m.err = conn.Err()
 		if r.members[conn.Node] == m {

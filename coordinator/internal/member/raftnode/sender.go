@@ -247,23 +247,52 @@ func (s *sender) connect() *attempt {
 func (s *sender) runAttempt(a *attempt) {
 	stream, err := s.owner.cfg.Network.DialRaft(s.ctx, s.address, protocol.ServiceRaft)
 	if err != nil {
-		s.endAttempt(0)
+		s.endAttempt(a, 0)
 		close(a.dialed)
 		return
 	}
+	s.serve(a, stream)
+}
+
+// serve completes an attempt whose dial has succeeded, and waits until its stream ends.
+func (s *sender) serve(a *attempt, stream *transport.Stream) {
 	stream.CloseOnDone(s.ctx)
 	s.roundTrip.Store(int64(stream.RoundTrip()))
 	a.stream = stream
 	close(a.dialed)
+	s.attempts.Go(func() { s.replace(a) })
 
 	// The peer sends only the transport's heartbeats. Receive returns when they stop, even if
 	// every Send still succeeds.
 	opened := time.Now()
 	_, _ = stream.Receive(0, nil)
 	stream.Close()
-	s.roundTrip.Store(0)
-	s.endAttempt(time.Since(opened))
+	s.endAttempt(a, time.Since(opened))
 	s.connect()
+}
+
+// replace switches to a new stream before the certificates of old expire. Frames do not wait for
+// that dial.
+func (s *sender) replace(old *attempt) {
+	for old.stream.WaitExpiring() {
+		stream, err := s.owner.cfg.Network.DialRaft(s.ctx, s.address, protocol.ServiceRaft)
+		if err != nil {
+			continue
+		}
+		next := &attempt{dialed: make(chan struct{})}
+		s.mu.Lock()
+		if s.current != old { // it has ended during the dial
+			s.mu.Unlock()
+			stream.Close()
+			return
+		}
+		s.current = next
+		s.mu.Unlock()
+		// Closing the old stream at once could discard the frames that are in transit.
+		time.AfterFunc(s.owner.cfg.ElectionTimeout, old.stream.Close)
+		s.serve(next, stream)
+		return
+	}
 }
 
 // endAttempt reports that frames may have been lost, and decides when to dial again. lifetime is
@@ -271,13 +300,17 @@ func (s *sender) runAttempt(a *attempt) {
 //
 // A stream that has worked is replaced at once. One that ended within a tick counts as a failed
 // dial, or a peer that closes every stream would cause a busy loop.
-func (s *sender) endAttempt(lifetime time.Duration) {
+func (s *sender) endAttempt(a *attempt, lifetime time.Duration) {
 	if s.ctx.Err() == nil {
 		s.owner.onLoss(s.address)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.current != a { // replaced or stopped
+		return
+	}
 	s.current = nil
+	s.roundTrip.Store(0)
 	if lifetime < s.owner.cfg.timing().tick() {
 		s.nextDial = time.Now().Add(s.backoff.Next())
 	} else {

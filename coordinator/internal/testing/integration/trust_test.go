@@ -4,6 +4,8 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"io"
+	"log/slog"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -51,9 +53,10 @@ func nodeName(node int) string { return fmt.Sprintf("node-%d.test", node) }
 
 // newTrustCluster starts three members with the default election timeout and the given files. Node
 // 1 uses files[0], and so on. The remaining nodes use the last one.
-func newTrustCluster(t *testing.T, files ...transport.TLS) *harness.Cluster {
+func newTrustCluster(t *testing.T, log io.Writer, files ...transport.TLS) *harness.Cluster {
 	return harness.New(t, 3, harness.Layout(2, 3), locktest.WithConfig(func(node int, cfg *member.Config) {
 		cfg.TLS = files[min(node, len(files))-1]
+		cfg.Logger = slog.New(slog.NewTextHandler(log, nil))
 		cfg.ElectionTimeout = member.DefaultElectionTimeout
 		cfg.TTL = trustTTL
 	}))
@@ -92,7 +95,7 @@ func TestTrust_AdminLosesItsRights(t *testing.T) {
 				}
 				return trustRules.Identify(chains)
 			})
-			c := newTrustCluster(t, d.issue("*.members.test", ca, time.Time{}, ca, adminCA))
+			c := newTrustCluster(t, io.Discard, d.issue("*.members.test", ca, time.Time{}, ca, adminCA))
 			admin := addTLSClient(c, adminFiles)
 
 			revoked := c.Node(1).Acquire(t, "revoked")
@@ -126,7 +129,7 @@ func TestTrust_ExpiredMemberIsDisconnected(t *testing.T) {
 		ca := tlstest.NewCA(t)
 		d := newCertificateDirs(t)
 		expires := time.Now().Add(20 * time.Second)
-		c := newTrustCluster(t, d.issue(nodeName(1), ca, expires), d.issue("*.members.test", ca, time.Time{}))
+		c := newTrustCluster(t, io.Discard, d.issue(nodeName(1), ca, expires), d.issue("*.members.test", ca, time.Time{}))
 		c.MoveAllLeaders(t, 1)
 		lost := c.Node(1).Acquire(t, "lost")
 		client := addTLSClient(c, d.issue("worker.apps.test", ca, time.Time{}))
@@ -153,9 +156,9 @@ func TestTrust_ExpiredMemberIsDisconnected(t *testing.T) {
 // The round trip is 280 ms, so a new stream would take most of an election timeout.
 func TestTrust_RotationIsHarmless(t *testing.T) {
 	const latency = 140 * time.Millisecond
-	for _, rotation := range []string{"renewal", "new CA"} {
+	for _, rotation := range []string{"same CA", "new CA"} {
 		runInBubble(t, rotation, func(t *testing.T) {
-			if rotation != "renewal" {
+			if rotation != "same CA" {
 				testutil.Integration(t)
 			}
 			first, second := tlstest.NewCA(t), tlstest.NewCA(t)
@@ -168,11 +171,12 @@ func TestTrust_RotationIsHarmless(t *testing.T) {
 				return files
 			}
 			var expires time.Time
-			if rotation == "renewal" {
+			if rotation == "same CA" {
 				expires = time.Now().Add(time.Minute)
 			}
 			files := issueAll(first, expires)
-			c := newTrustCluster(t, files[:3]...)
+			var log testutil.Buffer
+			c := newTrustCluster(t, &log, files[:3]...)
 			holders := append(c.Nodes(), addTLSClient(c, files[3]))
 			var leases []*coordinator.Lease
 			for _, n := range holders {
@@ -190,18 +194,22 @@ func TestTrust_RotationIsHarmless(t *testing.T) {
 			}
 			before := terms()
 
-			if rotation == "renewal" {
+			if rotation == "same CA" {
 				issueAll(first, time.Time{})
 			} else {
 				issueAll(first, time.Time{}, first, second)
 				time.Sleep(20 * time.Second)
-				issueAll(second, time.Time{}, first, second)
-				time.Sleep(20 * time.Second)
+				// Each process rotates after the previous one has replaced its streams.
+				for _, name := range names {
+					d.issue(name, second, time.Time{}, first, second)
+					time.Sleep(30 * time.Second)
+				}
 				issueAll(second, time.Time{})
 			}
 			time.Sleep(time.Minute + trustTTL)
 
 			require.Equal(t, before, terms())
+			require.NotContains(t, log.String(), "no longer trusted", "every stream is replaced in time")
 			for _, lease := range leases {
 				harness.RequireRenewal(t, lease, trustTTL)
 			}

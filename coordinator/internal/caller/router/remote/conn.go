@@ -37,15 +37,17 @@ const (
 )
 
 // Conn is a connection to a member. It implements protocol.Member and is
-// safe for concurrent use. Only Run, Query and Admin block.
+// safe for concurrent use. Only Run, Query, Admin and WaitExpiring block.
 type Conn struct {
 	Node    statemachine.NodeID // the member's authenticated ID
 	Cluster protocol.Cluster    // as of the handshake
+	Address string              // as dialed
 
-	stream  *transport.Stream
-	ctx     context.Context // canceled by Close
-	cancel  context.CancelCauseFunc
-	lowDisk atomic.Bool
+	stream   *transport.Stream
+	ctx      context.Context // canceled by Close
+	cancel   context.CancelCauseFunc
+	lowDisk  atomic.Bool
+	expiring atomic.Bool
 
 	queue       *wait.Queue[wire.Request]
 	queuedBytes atomic.Int64 // of the requests that have not been written; see send
@@ -102,6 +104,7 @@ func Dial(ctx context.Context, endpoint *transport.Endpoint, address string, sec
 	c := &Conn{
 		Node:    statemachine.NodeID(stream.Peer().Node),
 		Cluster: w.Cluster,
+		Address: address,
 		stream:  stream,
 		queue:   wait.NewQueue[wire.Request](),
 		queries: make(chan struct{}, wire.MaxQueries),
@@ -133,6 +136,18 @@ func (c *Conn) fail(cause error) {
 	defer c.mu.Unlock()
 	c.stopUnansweredLocked()
 }
+
+// WaitExpiring is like transport.Stream.WaitExpiring.
+func (c *Conn) WaitExpiring() bool {
+	if !c.stream.WaitExpiring() {
+		return false
+	}
+	c.expiring.Store(true)
+	return true
+}
+
+// Expiring reports whether WaitExpiring has returned true.
+func (c *Conn) Expiring() bool { return c.expiring.Load() }
 
 // RoundTrip returns an estimate of the round-trip time to the member.
 func (c *Conn) RoundTrip() time.Duration { return c.stream.RoundTrip() }

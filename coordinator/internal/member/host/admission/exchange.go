@@ -368,8 +368,8 @@ func (g *Gate) run(ctx context.Context, p *peer) {
 	delay := g.cfg.RetryInterval
 	for {
 		stream, address, err := g.dial(ctx, p)
-		if err == nil {
-			err = g.exchangeLoop(ctx, p, stream, address)
+		for stream != nil {
+			stream, err = g.exchangeLoop(ctx, p, stream, address)
 		}
 		if ctx.Err() != nil {
 			return
@@ -459,17 +459,19 @@ func about(node uint64, address string, r *transport.RejectedError) error {
 	return r
 }
 
-// exchangeLoop exchanges reports until the stream fails. It returns nil if p.redial asks for a
-// new stream.
+// exchangeLoop exchanges reports until the stream fails. If the stream is expiring, it returns the
+// replacement. It returns neither that nor an error if p.redial asks for a new stream.
 //
 // An exchange has no time limit, because a large catalog on a slow link can take any time. The
 // transport ends the stream if the peer becomes silent.
-func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream *transport.Stream, address string) error {
+func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream *transport.Stream, address string) (*transport.Stream, error) {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	stream.CloseOnDone(ctx)
 	responses := make(chan message)
 	g.wg.Go(func() { fail(g.receiveLoop(ctx, stream, responses)) })
+	replacement := make(chan *transport.Stream)
+	g.wg.Go(func() { g.dialReplacement(ctx, stream, address, replacement) })
 
 	request := message{Peers: g.recordedStarts()}
 	var sent *catalog.Catalog
@@ -486,12 +488,12 @@ func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream *transport.Stre
 		case <-ctx.Done():
 		}
 		if ctx.Err() != nil {
-			return context.Cause(ctx)
+			return nil, context.Cause(ctx)
 		}
 		request.Peers = nil
 		ignored, err := g.handleResponse(p, address, response)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		// If the response shows that the peer lacks this node's catalog, send it at once, but only
 		// once per stream. A peer in another cluster never adopts it, and the two nodes would
@@ -506,11 +508,38 @@ func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream *transport.Stre
 		}
 		interval := g.interval(ignored || response.Ignored)
 		spacing := exchangeSpacing + time.Duration(len(response.Report.Replicas))*spacingPerReplica
-		if !wait.Sleep(ctx, spacing) || !wait.For(ctx, p.wakeup, interval) {
-			return context.Cause(ctx)
+		wait.Sleep(ctx, spacing)
+		select {
+		case next := <-replacement:
+			return next, nil
+		case <-p.wakeup:
+		case <-time.After(interval):
+		case <-ctx.Done():
+		}
+		if ctx.Err() != nil {
+			return nil, context.Cause(ctx)
 		}
 	}
-	return nil
+	return nil, nil
+}
+
+// dialReplacement sends a new stream to the same node before the certificates of old expire. The peer
+// would otherwise count as unreachable from the expiry until the next exchange.
+func (g *Gate) dialReplacement(ctx context.Context, old *transport.Stream, address string, replacement chan<- *transport.Stream) {
+	for old.WaitExpiring() {
+		next, _, err := g.cfg.Endpoint.Dial(ctx, address, protocol.ServiceReports, nil)
+		if err != nil {
+			continue
+		}
+		if next.Peer() == old.Peer() {
+			select {
+			case replacement <- next:
+				return
+			case <-ctx.Done():
+			}
+		}
+		next.Close()
+	}
 }
 
 // receiveLoop passes on responses and answers pings. It reads even between exchanges, to notice at
