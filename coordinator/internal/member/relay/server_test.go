@@ -214,6 +214,7 @@ func TestServer_OpensSessionWithClientLimits(t *testing.T) {
 // The attacker sends requests without reading, to a member that completes no
 // proposal or linearizable read.
 func TestServer_FloodIsBounded(t *testing.T) {
+	const requests = 40_000
 	for name, r := range map[string]wire.Request{
 		"attach":        {Op: wire.OpAttach},
 		"propose":       {Op: wire.OpPropose},
@@ -231,7 +232,7 @@ func TestServer_FloodIsBounded(t *testing.T) {
 				f.host.SetLag(time.Second)
 				var stop, done atomic.Bool
 				go func() {
-					for r.Group, r.ID = 1, 1; r.ID < 40_000 && !stop.Load() && wire.Send(bad, r) == nil; r.ID++ {
+					for r.Group, r.ID = 1, 1; r.ID < requests && !stop.Load() && wire.Send(bad, r) == nil; r.ID++ {
 					}
 					done.Store(true)
 				}()
@@ -250,7 +251,7 @@ func TestServer_FloodIsBounded(t *testing.T) {
 
 				stop.Store(true)
 				go drain(bad)
-				time.Sleep(2 * time.Second)
+				time.Sleep(requests * time.Second / excessPerSecond) // for those in the socket
 				f.wantIdle()
 				f.equal("resumed", done.Load(), true)
 				f.equal("connections", f.connections(), 2)
