@@ -132,19 +132,18 @@ func parse(args []string) (settings, error) {
 	flags.StringVar(&systems, "peers", "all", "comma-separated systems and baselines to compare: "+strings.Join(systemNames(), ", ")+
 		"; groups-N is Palisade with any number of groups")
 	flags.StringVar(&only, "only", "", "comma-separated workloads or families, such as own-256 or own (default all)")
-	flags.StringVar(&previous, "previous", "", "an earlier build of this program, to compare with on the own, one and many workloads")
+	flags.StringVar(&previous, "previous", "", "an earlier build of this program, to compare with on the own, one, many, leader and frozen workloads")
 	flags.IntVar(&s.rounds, "rounds", 20, "number of rounds of the workloads that take short turns")
 	flags.IntVar(&s.longRounds, "long-rounds", 3, "number of rounds of the failure workloads")
 	flags.Uint64Var(&s.seed, "seed", 0, "seed for the order of the turns (default random)")
 	flags.DurationVar(&s.trial.Duration, "for", 300*time.Millisecond, "measurement time of a short turn")
 	flags.DurationVar(&s.trial.Warmup, "warm", 100*time.Millisecond, "warm-up time of a short turn")
-	flags.DurationVar(&s.trial.Settle, "settle", 25*time.Second, "delay before measuring the idle and scale workloads, and the longest wait for idleness in the stall workloads")
+	flags.DurationVar(&s.trial.Settle, "settle", 25*time.Second, "delay before measuring the idle and scale workloads")
 	flags.DurationVar(&s.trial.Idle, "idle", 10*time.Second, "measurement time of the idle and scale workloads")
 	flags.DurationVar(&s.trial.Reject, "reject", time.Minute, "duration of the fault in the rejected workload")
 	flags.DurationVar(&s.trial.Saturate, "saturate", 10*time.Minute, "duration of the saturated workload")
 	flags.DurationVar(&s.trial.Flood, "flood", 6*time.Second, "measurement time of a turn of the noisy workloads")
-	flags.IntVar(&s.trial.Leases, "leases", 1_000_000, "number of leases in the leases, list and stall workloads, and their upper limit in scale")
-	flags.IntVar(&s.trial.Waiters, "waiters", 100_000, "number of queued requests in the waiters and stall-leases workloads")
+	flags.IntVar(&s.trial.Leases, "leases", 1_000_000, "number of leases in the leases and list workloads, and their upper limit in scale")
 	flags.IntVar(&s.trial.Holders, "holders", 500, "number of clients in the idle-holders workload")
 	flags.StringVar(&s.profiles, "cpuprofile", "", "directory for a CPU profile of each Go process")
 	flags.StringVar(&s.dir, "dir", ".", "parent directory for cluster data; must be on disk")
@@ -156,8 +155,8 @@ func parse(args []string) (settings, error) {
 	if flags.NArg() > 0 {
 		return s, fmt.Errorf("unexpected argument %q", flags.Arg(0))
 	}
-	if min(s.rounds, s.longRounds) < 1 || s.trial.Duration <= 0 || s.trial.Warmup < 0 || s.trial.Settle < 0 || min(s.trial.Idle, s.trial.Reject, s.trial.Saturate, s.trial.Flood) <= 0 || min(s.trial.Leases, s.trial.Waiters, s.trial.Holders) < 1 {
-		return s, errors.New("-rounds, -long-rounds, -for, -reject, -saturate, -flood, -idle, -leases, -waiters and -holders must be positive; -warm and -settle must not be negative")
+	if min(s.rounds, s.longRounds) < 1 || s.trial.Duration <= 0 || s.trial.Warmup < 0 || s.trial.Settle < 0 || min(s.trial.Idle, s.trial.Reject, s.trial.Saturate, s.trial.Flood) <= 0 || min(s.trial.Leases, s.trial.Holders) < 1 {
+		return s, errors.New("-rounds, -long-rounds, -for, -reject, -saturate, -flood, -idle, -leases and -holders must be positive; -warm and -settle must not be negative")
 	}
 	s.command = command(flags)
 	if s.seed == 0 {

@@ -37,7 +37,6 @@ func TestParse_Defaults(t *testing.T) {
 	require.NotZero(t, s.seed)
 	require.Equal(t, 10*time.Second, s.trial.Idle)
 	require.Equal(t, 1_000_000, s.trial.Leases)
-	require.Equal(t, 100_000, s.trial.Waiters)
 	require.Equal(t, "go run .", s.command)
 }
 
@@ -93,8 +92,8 @@ func TestBench_Smoke(t *testing.T) {
 	dir := diskDir(t)
 	out := t.TempDir()
 	err := bench(t.Context(), []string{
-		"-peers", "palisade,engine,floor", "-only", "idle,own-1,on-leader,own-16,one-16,many,leases,list,stall-leases,waiters", "-rounds", "1",
-		"-for", "100ms", "-warm", "20ms", "-settle", "100ms", "-idle", "100ms", "-leases", "300", "-waiters", "3000",
+		"-peers", "palisade,engine,floor", "-only", "idle,own-1,on-leader,own-16,one-16,many,leases,list", "-rounds", "1",
+		"-for", "100ms", "-warm", "20ms", "-settle", "100ms", "-idle", "100ms", "-leases", "300",
 		"-dir", dir, "-out", out,
 	})
 	require.NoError(t, err)
@@ -122,9 +121,7 @@ func TestBench_Smoke(t *testing.T) {
 		{"leases", "palisade", workload.Startup},
 		{"list", "palisade", workload.FirstPageRestart},
 		{"list", "palisade", workload.PageClientP50},
-		{"stall-leases", "palisade", workload.StallRelease},
-		{"leases", "palisade", workload.LeasesRecovered},
-		{"waiters", "palisade", workload.StacksWaiterNode},
+		{"leases", "palisade", workload.LeasesKept},
 	} {
 		s := results.Summary(c.workload, c.system, c.metric.Name)
 		require.Equal(t, 1, s.Rounds, "%s of %s, %s", c.metric.Name, c.system, c.workload)
@@ -152,13 +149,13 @@ func TestBench_Smoke(t *testing.T) {
 func TestBench_Clients(t *testing.T) {
 	out := t.TempDir()
 	require.NoError(t, bench(t.Context(), []string{
-		"-peers", "clients", "-only", "on-leader,own-16,connect,idle-holders", "-rounds", "1",
+		"-peers", "clients", "-only", "on-leader,own-16,idle-holders", "-rounds", "1",
 		"-for", "100ms", "-warm", "20ms", "-settle", "100ms", "-idle", "100ms", "-holders", "10",
 		"-dir", diskDir(t), "-out", out, "-cpuprofile", out,
 	}))
 	csv, err := os.ReadFile(filepath.Join(out, "results.csv"))
 	require.NoError(t, err)
-	for _, row := range []string{`on-leader,acquire p50 \(ms\)`, `own-16,pairs/s`, `connect,to first lease p50 \(ms\)`, `idle-holders,heap \(MiB\)`} {
+	for _, row := range []string{`on-leader,acquire p50 \(ms\)`, `own-16,pairs/s`, `idle-holders,heap \(MiB\)`} {
 		require.Regexp(t, row+`,clients,[0.]*[1-9]`, string(csv))
 	}
 	profiles, err := filepath.Glob(filepath.Join(out, "palisade-*.pprof"))
@@ -206,12 +203,13 @@ func TestBench_Noisy(t *testing.T) {
 	testutil.Integration(t)
 	out := t.TempDir()
 	require.NoError(t, bench(t.Context(), []string{
-		"-peers", "clients", "-only", "noisy", "-long-rounds", "1", "-flood", "1s", "-dir", diskDir(t), "-out", out,
+		"-peers", "clients", "-only", "noisy,busy", "-rounds", "1", "-long-rounds", "1", "-flood", "1s", "-dir", diskDir(t), "-out", out,
 	}))
 	csv, err := os.ReadFile(filepath.Join(out, "results.csv"))
 	require.NoError(t, err)
 	require.Regexp(t, `noisy-quiet,pairs/s,clients,[1-9]`, string(csv))
-	for _, kind := range []string{"acquires", "reads", "watches", "connections"} {
+	require.Regexp(t, `busy-shared,pairs/s,clients,[1-9]`, string(csv))
+	for _, kind := range []string{"acquires", "reads", "watches", "connections", "lists", "attaches"} {
 		require.Regexp(t, "noisy-"+kind+`,flood: operations/s,clients,[0.]*[1-9]`, string(csv))
 	}
 }

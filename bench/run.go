@@ -14,7 +14,6 @@ import (
 
 	"github.com/palisade-go/palisade/bench/baseline"
 	"github.com/palisade-go/palisade/bench/driver"
-	"github.com/palisade-go/palisade/bench/process"
 	"github.com/palisade-go/palisade/bench/report"
 	"github.com/palisade-go/palisade/bench/workload"
 )
@@ -88,12 +87,6 @@ func (r *run) installed() []driver.Driver {
 		}
 		r.results.Systems[p.Name()] = p.Version()
 		installed = append(installed, p)
-	}
-	if _, err := driver.BytesWritten(r.base); err != nil {
-		r.skip(report.Skip{System: "all", Workload: "disk, " + workload.BytesPerPair.Name, Reason: err.Error()})
-	}
-	if reason := process.StraceMissing(); reason != "" {
-		r.skip(report.Skip{System: "all", Workload: "disk, " + workload.SyncsPerPair.Name, Reason: reason})
 	}
 	return installed
 }

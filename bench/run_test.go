@@ -76,7 +76,7 @@ func newTestRun(t *testing.T, only string, systems ...driver.Driver) (*run, *byt
 	var stdout bytes.Buffer
 	r := newRun(settings{
 		systems: systems, workloads: selected, rounds: 1, longRounds: 1, dir: t.TempDir(), out: t.TempDir(),
-		trial: workload.Trial{Duration: 20 * time.Millisecond, Idle: time.Millisecond, Leases: 3, Waiters: 3},
+		trial: workload.Trial{Duration: 20 * time.Millisecond, Idle: time.Millisecond, Leases: 3},
 	}, &stdout)
 	r.base = t.TempDir()
 	return r, &stdout

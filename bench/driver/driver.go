@@ -35,6 +35,9 @@ type Config struct {
 	// Members is the cluster size of a Sharded driver, and Clients is the number of
 	// pools of a Connector. Zero selects three.
 	Members, Clients int
+	// ClientProcesses is the number of Palisade clients that each have a process of their own. They are
+	// one tenant, and with TLS not that of Sharer.Dial. If there are any, they run the pools.
+	ClientProcesses int
 	// Proxied connects the members of a Rejecter through proxies.
 	Proxied bool
 	// Delay is the time for which those proxies hold back data, in each direction.
@@ -53,7 +56,7 @@ type Sharded interface {
 }
 
 // Variant is a Driver for another build or configuration of Palisade. It runs only the own,
-// one and many workloads.
+// one and many workloads. Another build also runs leader and frozen.
 type Variant interface {
 	// Variant does nothing.
 	Variant()
@@ -176,7 +179,6 @@ func LocalPools(list []*loadgen.Pool) []Pool {
 type Stats struct {
 	Heap, Stacks uint64 // bytes in use after a garbage collection
 	Leases       int    // in this member's replicas
-	Waiters      int
 	// Batches counts the log entries this member has proposed since it started.
 	Batches uint64
 
@@ -189,36 +191,23 @@ type Stats struct {
 	LogBytes uint64
 }
 
-// Load describes the leases for Loader.Fill to hold, or the requests for
-// Loader.Queue to queue.
+// Load describes the leases for a Fill to hold.
 type Load struct {
 	Prefix string
 	Count  int
-	// Queues is the number of keys that queued requests are spread over.
-	Queues int
 	TTL    time.Duration
 }
 
-// Startup describes the restart of one member.
-type Startup struct {
-	// Duration is the time from process start until the member was ready.
-	Duration time.Duration
-	// Opened is the time from process start until its state was loaded.
-	Opened time.Duration
-	// Leases is the number of leases recovered from its store and log.
-	Leases int
-}
-
-// Loader is a Cluster that supports the capacity workloads.
+// Loader is a Cluster that supports the capacity workloads, given Config.ClientProcesses.
 type Loader interface {
-	// Fill acquires and holds keys on a member.
-	Fill(ctx context.Context, member int, l Load) error
-	// Queue queues requests on a member for keys that are already held.
-	Queue(ctx context.Context, member int, l Load) error
-	// CancelWaiters cancels a member's queued requests.
-	CancelWaiters(ctx context.Context, member int) error
+	// Fill acquires and holds keys in a client process.
+	Fill(ctx context.Context, client int, l Load) error
 	// Stats returns the statistics of each member.
 	Stats(ctx context.Context) ([]Stats, error)
+	// ClientStats returns those of each client process. It fails if a lease from Fill was lost.
+	ClientStats(ctx context.Context) ([]Stats, error)
 	// Restart kills and restarts all members, and waits until they are ready.
-	Restart(ctx context.Context) ([]Startup, error)
+	Restart(ctx context.Context) error
+	// Rebuild restarts a member with an empty directory, and waits until it has that many leases.
+	Rebuild(ctx context.Context, member, leases int) error
 }

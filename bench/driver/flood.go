@@ -16,6 +16,8 @@ const (
 	FloodReads       Flood = "reads"
 	FloodWatches     Flood = "watches"
 	FloodConnections Flood = "connections"
+	FloodLists       Flood = "lists"
+	FloodAttaches    Flood = "attaches"
 )
 
 // Sharer is a Cluster that supports the noisy workloads, in which two services share it.

@@ -35,8 +35,6 @@ const (
 	Unique
 	// ReadWrite is like One, but a random 90% of the acquires are shared. It needs an RWLocker.
 	ReadWrite
-	// Zipf picks from 1,000 common keys, with a Zipf distribution of exponent 1.1.
-	Zipf
 	// Listed makes all workers acquire all keys of Plan.List at once.
 	Listed
 )
@@ -83,10 +81,6 @@ func (p Plan) keys(worker int) func(iteration int) []string {
 	}
 	if p.Keys == Listed {
 		return func(int) []string { return p.List }
-	}
-	if p.Keys == Zipf {
-		zipf := rand.NewZipf(rand.New(rand.NewPCG(uint64(worker), 0)), 1.1, 1, 999)
-		return func(int) []string { return []string{fmt.Sprintf("%s/%d", p.Prefix, zipf.Uint64())} }
 	}
 	if p.Keys == Unique {
 		return func(iteration int) []string { return []string{fmt.Sprintf("%s/%d/%d", p.Prefix, worker, iteration)} }

@@ -33,7 +33,7 @@ type panel struct {
 var Charts = []Chart{
 	{"own.svg", "Uncontended throughput (acquire/release pairs per second)", []panel{
 		{"own-1", workload.PairsPerSecond, "1 worker"}, {"own-16", workload.PairsPerSecond, "16 workers"},
-		{"own-256", workload.PairsPerSecond, "256 workers"}, {"own-1024", workload.PairsPerSecond, "1,024 workers"},
+		{"own-256", workload.PairsPerSecond, "256 workers"},
 	}},
 	{"latency.svg", "Uncontended acquire latency (ms)", []panel{
 		{"own-1", workload.AcquireP50, "1 worker, p50"}, {"own-1", workload.AcquireP99, "1 worker, p99"},
@@ -47,10 +47,6 @@ var Charts = []Chart{
 	}},
 	{"recovery.svg", "Time from a crash to the next grant (ms)", []panel{
 		{"leader", workload.ToNextGrant, "leader crash"}, {"holder", workload.ToNextGrant, "holder crash, TTL 5 s"},
-	}},
-	{"cost.svg", "Cluster-wide resource use", []panel{
-		{"disk", workload.SyncsPerPair, "syncs per pair"}, {"disk", workload.BytesPerPair, "bytes written per pair"},
-		{"idle", workload.CPU, "idle CPU (% of a core)"},
 	}},
 }
 

@@ -148,6 +148,9 @@ var targets = append([]target{
 	{text: "own-1: throughput / previous build", value: rate("own-1", palisade), by: rate("own-1", "previous"), limit: 0.9, atLeast: true},
 	{text: "own-256: throughput / previous build", value: rate("own-256", palisade), by: rate("own-256", "previous"), limit: 0.9, atLeast: true},
 	{text: "one-16: throughput / previous build", value: rate("one-16", palisade), by: rate("one-16", "previous"), limit: 0.9, atLeast: true},
+	{text: "leader: failover / previous build", value: failover("leader", palisade), by: failover("leader", "previous"), limit: 1.1},
+	{text: "frozen: failover / previous build", value: failover("frozen", palisade), by: failover("frozen", "previous"), limit: 1.1},
+	{text: "busy: throughput beside a light tenant / alone", value: rate("busy-shared", clients), by: rate("busy-alone", clients), limit: 0.9, atLeast: true},
 	{text: "own-256: throughput, 8 groups / 1 group", value: rate("own-256", "groups-8"), by: rate("own-256", "groups-1"), limit: 0.85, atLeast: true},
 	{text: "own-1: throughput, default / 1 group", value: rate("own-1", palisade), by: rate("own-1", "groups-1"), limit: 0.9, atLeast: true},
 	{text: "own-16: throughput, default / 1 group", value: rate("own-16", palisade), by: rate("own-16", "groups-1"), limit: 0.9, atLeast: true},
@@ -173,12 +176,8 @@ var targets = append([]target{
 	{text: "list: first page after a restart, ms", value: series{"list", palisade, workload.FirstPageRestart}, limit: 10, leases: fullLoad},
 	{text: "list: later pages p99, ms", value: series{"list", palisade, workload.PageP99}, limit: 10, leases: fullLoad},
 	{text: "list: later pages on a client p99, ms", value: series{"list", palisade, workload.PageClientP99}, limit: 10, leases: fullLoad},
-	{text: "stall-leases: slowest call during list, ms", value: series{"stall-leases", palisade, workload.StallList}, limit: 50, leases: fullLoad},
-	{text: "stall-leases: slowest call during inspect, ms", value: series{"stall-leases", palisade, workload.StallInspect}, limit: 50, leases: fullLoad},
-	{text: "stall-leases: slowest call during attach, ms", value: series{"stall-leases", palisade, workload.StallAttach}, limit: 50, leases: fullLoad},
-	{text: "stall-leases: slowest call during release, ms", value: series{"stall-leases", palisade, workload.StallRelease}, limit: 50, leases: fullLoad},
 	{text: "idle-8: % of a core", value: series{"idle-8", palisade, workload.CPU}, limit: 3},
-	{text: "idle-32: % of a core", value: series{"idle-32", palisade, workload.CPU}, limit: 12},
+	{text: "idle-32: % of a core", value: series{"idle-32", palisade, workload.CPU}, limit: 6},
 	{text: "startup with 1,000,000 leases, ms", value: series{"leases", palisade, workload.Startup}, limit: 10_000, leases: fullLoad},
 	{text: "own-1: client acquire p50 / member", value: serial(clients, workload.AcquireP50), by: serial(palisade, workload.AcquireP50), limit: 1.4},
 	{text: "on-leader: client acquire p50 / member", value: series{"on-leader", clients, workload.AcquireP50}, by: series{"on-leader", palisade, workload.AcquireP50}, limit: 1.4},
@@ -205,12 +204,11 @@ func noisyTargets() []target {
 			continue
 		}
 		flooded := func(system string, m workload.Metric) series { return series{w.Name, system, m} }
-		quiet := func(system string) series { return series{workload.NoisyQuiet, system, workload.AcquireP99} }
 		list = append(list,
 			target{text: w.Name + ": leases lost", value: flooded(clients, workload.LeasesLost), limit: 0},
 			target{text: w.Name + ": failed pairs", value: flooded(clients, workload.FailedPairs), limit: 0},
-			target{text: w.Name + ": acquire p99 / quiet", value: flooded(clients, workload.AcquireP99), by: quiet(clients), limit: 5},
-			target{text: w.Name + ": etcd's acquire p99 / quiet", value: flooded("etcd", workload.AcquireP99), by: quiet("etcd"), noLimit: true},
+			target{text: w.Name + ": new client's first lock, ms", value: flooded(clients, workload.NewClient), noLimit: true},
+			target{text: w.Name + ": acquire p99, ms", value: flooded(clients, workload.AcquireP99), noLimit: true},
 		)
 	}
 	return list

@@ -65,7 +65,7 @@ func sampleResults() *Results {
 		{System: "zookeeper", Reason: "not installed (apt-get install zookeeper)"},
 		{System: "etcd", Workload: "leader-8", Reason: "not sharded"},
 		{System: "etcd", Workload: "idle-32", Reason: "not sharded"},
-		{System: "palisade", Workload: "own-1024", Reason: "open: no port", Failed: true},
+		{System: "palisade", Workload: "own-256", Reason: "open: no port", Failed: true},
 	}
 	r.CheckTargets(1_000_000)
 	return r

@@ -51,21 +51,3 @@ func recall() Workload {
 		},
 	}
 }
-
-// zipf measures latency at a fixed arrival rate. variant is "cached" or "uncached".
-func zipf(variant string) Workload {
-	const workers, perSecond = 48, 200
-	const turns = 40 // length of the measurement, in short turns
-	return Workload{
-		Name:        "zipf-" + variant,
-		Description: fmt.Sprintf("%d pairs/s on Zipf-distributed keys, 1 ms hold, mutual TLS, %s", perSecond, variant),
-		Exclusive:   true,
-		TLS:         true,
-		Measure: func(ctx context.Context, t Trial) (Values, error) {
-			return measurePairs(ctx, t.Cluster.Pools(), loadgen.Plan{
-				Workers: workers, Keys: loadgen.Zipf, Prefix: "zipf", Interval: workers * time.Second / perSecond, Hold: time.Millisecond,
-				Warmup: turns / 2 * t.Warmup, Duration: turns * t.Duration, Cache: variant == "cached",
-			})
-		},
-	}
-}

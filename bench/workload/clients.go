@@ -8,41 +8,9 @@ import (
 
 	"github.com/palisade-go/palisade/bench/driver"
 	"github.com/palisade-go/palisade/bench/loadgen"
-	"github.com/palisade-go/palisade/bench/measure"
 )
 
 var errNoConnector = &UnsupportedError{"measured only for Palisade clients"}
-
-// connect measures the time from creating a client to its first lease.
-func connect() Workload {
-	const name = "connect"
-	return Workload{
-		Name:        name,
-		Description: "time from Connect to the first lease, one new client at a time",
-		Measure: func(ctx context.Context, t Trial) (Values, error) {
-			c, ok := t.Cluster.(driver.Connector)
-			if !ok {
-				return nil, errNoConnector
-			}
-			var times measure.Histogram
-			for end := time.Now().Add(t.Duration); time.Now().Before(end); {
-				start := time.Now()
-				client, err := connectAndHold(ctx, c, t.key(name))
-				if err != nil {
-					return nil, err
-				}
-				times.Add(time.Since(start))
-				if err := errors.Join(client.Release(ctx), client.Close()); err != nil {
-					return nil, err
-				}
-			}
-			v := Values{}
-			v.setTime(FirstLeaseP50, times.Quantile(0.5))
-			v.setTime(FirstLeaseP99, times.Quantile(0.99))
-			return v, nil
-		},
-	}
-}
 
 func connectAndHold(ctx context.Context, c driver.Connector, key string) (loadgen.Locker, error) {
 	client, err := c.Connect(ctx)

@@ -2,10 +2,8 @@ package workload
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/palisade-go/palisade/bench/driver"
@@ -30,29 +28,24 @@ var (
 // listPages measures the time for a page of keys while many leases are held.
 func listPages() Workload {
 	return Workload{
-		Name:        "list",
-		Description: fmt.Sprintf("time to list %d keys among many leases", listPageSize),
-		Systems:     membersOnly,
-		Exclusive:   true,
+		Name:            "list",
+		Description:     fmt.Sprintf("time to list %d keys among many leases", listPageSize),
+		Systems:         membersOnly,
+		ClientProcesses: leaseHolders,
+		Exclusive:       true,
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
 			c, ok := t.Cluster.(driver.Lister)
 			if !ok {
 				return nil, &UnsupportedError{"listing not supported"}
 			}
-			return measureList(ctx, c, max(t.Leases/driver.Members, 1))
+			return measureList(ctx, c, t.Leases)
 		},
 	}
 }
 
-func measureList(ctx context.Context, c driver.Lister, perMember int) (Values, error) {
-	leases := leaseRun{cluster: c, perMember: perMember}
-	errs := make([]error, driver.Members)
-	var fills sync.WaitGroup
-	for i := range errs {
-		fills.Go(func() { errs[i] = leases.fill(ctx, i) })
-	}
-	fills.Wait()
-	if err := errors.Join(errs...); err != nil {
+func measureList(ctx context.Context, c driver.Lister, n int) (Values, error) {
+	leases := leaseRun{cluster: c}
+	if err := leases.fill(ctx, n); err != nil {
 		return nil, err
 	}
 	// Stats collects the garbage of the fill, which would otherwise compete with the first page.
@@ -61,14 +54,14 @@ func measureList(ctx context.Context, c driver.Lister, perMember int) (Values, e
 	}
 
 	v := Values{}
-	pageSize := min(listPageSize, perMember)
+	pageSize := min(listPageSize, leases.held/leaseHolders)
 	first, err := slowestFirstPage(ctx, c, pageSize)
 	if err != nil {
 		return nil, err
 	}
 	v.setTime(FirstPage, first)
 
-	all := driver.Listing{PageSize: pageSize, Pages: perMember * driver.Members / pageSize}
+	all := driver.Listing{PageSize: pageSize, Pages: leases.held / pageSize}
 	pages, err := c.List(ctx, 0, all)
 	if err != nil {
 		return nil, err
@@ -82,7 +75,7 @@ func measureList(ctx context.Context, c driver.Lister, perMember int) (Values, e
 	v.setTime(FirstPageClient, pages[0])
 	v.setPageTimes(pages[1:], PageClientP50, PageClientP99, PageClientMax)
 
-	if _, err := c.Restart(ctx); err != nil {
+	if err := c.Restart(ctx); err != nil {
 		return nil, err
 	}
 	first, err = slowestFirstPage(ctx, c, pageSize)
@@ -93,7 +86,7 @@ func measureList(ctx context.Context, c driver.Lister, perMember int) (Values, e
 	return v, nil
 }
 
-// slowestFirstPage reads one page on each member, starting at the keys that the member acquired,
+// slowestFirstPage reads one page on each member, starting at the keys of a different holder,
 // and returns the longest time.
 func slowestFirstPage(ctx context.Context, c driver.Lister, pageSize int) (time.Duration, error) {
 	var slowest time.Duration

@@ -13,6 +13,7 @@ import (
 // The metrics of the noisy workloads.
 var (
 	LeasesLost     = Metric{"leases lost", "", false}
+	NewClient      = Metric{"new client's first lock", "ms", false}
 	FloodCompleted = Metric{"flood: operations/s", "1/s", true}
 	FloodFailed    = Metric{"flood: errors/s", "1/s", false}
 )
@@ -34,8 +35,14 @@ const (
 // noisyWorkloads returns the quiet case and one workload for each flood.
 func noisyWorkloads() []Workload {
 	list := []Workload{noisy(NoisyQuiet, "alone", "")}
-	for _, kind := range []driver.Flood{driver.FloodAcquires, driver.FloodReads, driver.FloodWatches, driver.FloodConnections} {
-		list = append(list, noisy("noisy-"+string(kind), "while another service floods the cluster with "+string(kind), kind))
+	for _, kind := range []driver.Flood{
+		driver.FloodAcquires, driver.FloodReads, driver.FloodWatches, driver.FloodConnections, driver.FloodLists, driver.FloodAttaches,
+	} {
+		w := noisy("noisy-"+string(kind), "while another service floods the cluster with "+string(kind), kind)
+		if kind == driver.FloodLists || kind == driver.FloodAttaches {
+			w.Systems = []string{"clients"}
+		}
+		list = append(list, w)
 	}
 	return list
 }
@@ -87,6 +94,9 @@ func measureNoisy(ctx context.Context, c driver.Sharer, kind driver.Flood, key s
 	plan.IgnoreErrors = true
 	result, err := pool.Run(ctx, plan)
 	v = noisyValues(result)
+	elapsed, lockErr := timeFirstLock(ctx, c, key+"/new")
+	err = errors.Join(err, lockErr)
+	v.setTime(NewClient, elapsed)
 	if holder.Release(ctx) != nil {
 		v.set(LeasesLost, 1)
 	}
@@ -114,4 +124,57 @@ func noisyValues(r loadgen.Result) Values {
 	v.setTime(AcquireP50, r.Acquire.Quantile(0.5))
 	v.setTime(AcquireP99, r.Acquire.Quantile(0.99))
 	return v
+}
+
+// timeFirstLock returns how long a new client takes to connect and get a lock. It fails after a minute.
+func timeFirstLock(ctx context.Context, c driver.Sharer, key string) (time.Duration, error) {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	start := time.Now()
+	client, err := c.Dial(ctx, driver.TTL)
+	if err != nil {
+		return 0, err
+	}
+	err = client.Acquire(ctx, []string{key})
+	elapsed := time.Since(start)
+	return elapsed, errors.Join(err, client.Close())
+}
+
+const (
+	busyProcesses = 16
+	busyTurns     = 4 // length of a turn, in short turns
+	// lightInterval is the time between the calls of the light tenant, which acquires and releases in turn.
+	lightInterval = time.Second / 20
+)
+
+// busy measures the throughput of one tenant, beside a light one that has the given number of workers.
+func busy(name string, lightWorkers int) Workload {
+	return Workload{
+		Name:            name,
+		Description:     fmt.Sprintf("%d client processes of one tenant, beside %s of another that makes 20 calls/s", busyProcesses, plural(lightWorkers, "worker")),
+		Systems:         []string{"clients"},
+		Comparison:      "busy-alone",
+		ClientProcesses: busyProcesses,
+		TLS:             true,
+		Measure: func(ctx context.Context, t Trial) (Values, error) {
+			c, ok := t.Cluster.(driver.Sharer)
+			if !ok {
+				return nil, &UnsupportedError{"tenants not supported"}
+			}
+			plan := loadgen.Plan{Workers: busyProcesses, Prefix: t.key(name), Warmup: busyTurns * t.Warmup, Duration: busyTurns * t.Duration}
+			lightPlan := plan
+			lightPlan.First = plan.Workers
+			lightPlan.Workers = lightWorkers
+			lightPlan.Interval = 2 * lightInterval
+			lightPlan.Hold = lightInterval
+			light := loadgen.NewPool(func(ctx context.Context) (loadgen.Locker, error) { return c.Dial(ctx, driver.TTL) })
+			lightErr := make(chan error, 1)
+			go func() {
+				_, err := light.Run(ctx, lightPlan)
+				lightErr <- err
+			}()
+			v, err := measurePairs(ctx, t.Cluster.Pools(), plan)
+			return v, errors.Join(err, <-lightErr, light.Close())
+		},
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/palisade-go/palisade/bench/driver"
@@ -58,15 +59,14 @@ func idle(groups int) Workload {
 	return w
 }
 
-// disk measures cluster-wide bytes written and syncs per pair with one worker. It
-// counts syncs in a separate pass, because tracing slows the members down.
+// disk measures cluster-wide syncs per pair with one worker.
 func disk() Workload {
 	const name = "disk"
-	const turns = 10 // length of each pass, in short turns
+	const turns = 10 // length of the measurement, in short turns
 	return Workload{
 		Name:        name,
-		Description: "cluster-wide disk I/O per pair, 1 worker",
-		Exclusive:   true, // the device counts the writes of all clusters
+		Description: "cluster-wide syncs per pair, 1 worker",
+		Exclusive:   true,
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
 			plan := loadgen.Plan{Workers: 1, Prefix: t.key(name), Duration: turns * t.Duration}
 			for _, pool := range t.Cluster.Pools() {
@@ -74,30 +74,14 @@ func disk() Workload {
 					return nil, err
 				}
 			}
-			v := Values{}
-			before, statErr := driver.BytesWritten(t.Dir)
-			result, err := Run(ctx, t.Cluster.Pools(), plan)
-			if err != nil {
-				return nil, err
-			}
-			if result.Pairs == 0 {
-				return nil, errNoPair
-			}
-			if statErr == nil { // the caller reports missing device statistics
-				after, err := driver.BytesWritten(t.Dir)
-				if err != nil {
-					return nil, err
-				}
-				v.set(BytesPerPair, float64(after-before)/float64(result.Pairs))
-			}
-			if process.StraceMissing() != "" {
-				return v, nil // the caller reports that strace is missing
+			if reason := process.StraceMissing(); reason != "" {
+				return nil, &UnsupportedError{reason}
 			}
 			syncs, err := process.CountSyncs(t.Cluster.PIDs())
 			if err != nil {
 				return nil, err
 			}
-			result, err = Run(ctx, t.Cluster.Pools(), plan)
+			result, err := Run(ctx, t.Cluster.Pools(), plan)
 			counted, stopErr := syncs.Stop()
 			if err != nil {
 				return nil, err
@@ -108,252 +92,159 @@ func disk() Workload {
 			if result.Pairs == 0 {
 				return nil, errNoPair
 			}
-			v.set(SyncsPerPair, float64(counted)/float64(result.Pairs))
-			return v, nil
+			return Values{SyncsPerPair.Name: float64(counted) / float64(result.Pairs)}, nil
 		},
 	}
 }
 
-// fewLeases is the number of leases per member in the renewing workload.
-const fewLeases = 1000
+const (
+	// leaseHolders is the number of client processes that hold the leases of the capacity workloads. One
+	// process may have only 65,536 requests in each group.
+	leaseHolders = 6
+	// leaseTTL lets them keep their leases while all members restart.
+	leaseTTL = time.Minute
+	// fewLeases is the number of leases in the renewing workload.
+	fewLeases = 3000
+)
 
-// leases measures memory use, renewal traffic and restart time with many leases.
-func leases() Workload {
-	const name = "leases"
+// capacity returns a workload on a cluster with leaseHolders client processes.
+func capacity(name, description string, measure func(*leaseRun, context.Context, Trial) error) Workload {
 	return Workload{
-		Name:        name,
-		Description: "many leases held by three members",
-		Exclusive:   true,
+		Name:            name,
+		Description:     description,
+		ClientProcesses: leaseHolders,
+		Exclusive:       true,
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
 			c, ok := t.Cluster.(driver.Loader)
 			if !ok {
 				return nil, &UnsupportedError{"capacity statistics not supported"}
 			}
-			f := leaseRun{cluster: c, perMember: max(t.Leases/driver.Members, 1), values: Values{}}
-			if err := f.measureMemory(ctx); err != nil {
-				return nil, err
-			}
-			if err := f.renewals(ctx, t.Idle); err != nil {
-				return nil, err
-			}
-			if err := f.restart(ctx); err != nil {
-				return nil, err
-			}
-			used, err := process.CPUTime(t.Cluster.PIDs())
-			if err != nil {
-				return nil, err
-			}
-			f.values.setTime(StartupCPU, used)
-			return f.values, nil
+			r := &leaseRun{cluster: c, values: Values{}}
+			return r.values, measure(r, ctx, t)
 		},
 	}
 }
 
-// leaseRun holds the state of the leases and renewing workloads.
-type leaseRun struct {
-	cluster   driver.Loader
-	perMember int
-	values    Values
+// leases measures memory use, restart time and renewal traffic with many leases. It fails if one is lost.
+func leases() Workload {
+	return capacity("leases", "many leases held by six client processes", (*leaseRun).measureMany)
 }
 
-// measureMemory acquires the leases and records heap growth. It fills member 0
-// first, to separate the cost on a replica from the extra cost on the holder.
-func (r *leaseRun) measureMemory(ctx context.Context) error {
-	empty, err := r.cluster.Stats(ctx)
-	if err != nil {
+// renewing measures renewal traffic with few leases, for comparison with the leases workload.
+func renewing() Workload {
+	return capacity("renewing", "3,000 leases held by six client processes", (*leaseRun).measureFew)
+}
+
+// leaseRun holds the state of a capacity workload.
+type leaseRun struct {
+	cluster driver.Loader
+	held    int
+	values  Values
+}
+
+func (r *leaseRun) measureFew(ctx context.Context, t Trial) error {
+	if err := r.fill(ctx, fewLeases); err != nil {
 		return err
 	}
-	start := loadgen.Now()
-	if err := r.fill(ctx, 0); err != nil {
+	return r.measureRenewals(ctx, t.Idle)
+}
+
+func (r *leaseRun) measureMany(ctx context.Context, t Trial) error {
+	if err := r.measureMemory(ctx, t.Leases); err != nil {
 		return err
 	}
-	elapsed := loadgen.Now().Sub(start)
-	first, err := r.cluster.Stats(ctx)
-	if err != nil {
+	start := time.Now()
+	if err := r.cluster.Restart(ctx); err != nil {
 		return err
 	}
-	start = loadgen.Now()
-	errs := make(chan error, driver.Members)
-	for i := 1; i < driver.Members; i++ {
-		go func() { errs <- r.fill(ctx, i) }()
-	}
-	for i := 1; i < driver.Members; i++ {
-		err = errors.Join(err, <-errs)
-	}
-	if err != nil {
+	r.values.setTime(Startup, time.Since(start))
+	start = time.Now()
+	if err := r.cluster.Rebuild(ctx, driver.Members-1, r.held); err != nil {
 		return err
 	}
-	elapsed += loadgen.Now().Sub(start)
-	full, err := r.cluster.Stats(ctx)
-	if err != nil {
+	r.values.setTime(Rebuild, time.Since(start))
+	// By default this takes a TTL, so it also shows that the holders can still renew.
+	if err := r.measureRenewals(ctx, t.Idle); err != nil {
 		return err
 	}
-	all := r.perMember * driver.Members
-	for i, w := range full {
-		if w.Leases != all {
-			return fmt.Errorf("member %d has %d leases, want %d", i+1, w.Leases, all)
-		}
-	}
-	replica := (heapGrowth(empty[1], first[1]) + heapGrowth(empty[2], first[2])) / 2
-	r.values.set(HeapReplica, replica/float64(r.perMember))
-	r.values.set(HeapHolder, (heapGrowth(empty[0], first[0])-replica)/float64(r.perMember))
-	total := 0.0
-	for i := range full {
-		total += heapGrowth(empty[i], full[i])
-	}
-	r.values.set(HeapPerLease, total/float64(all*driver.Members))
-	r.values.set(FillPerSecond, float64(all)/elapsed.Seconds())
+	r.values.set(LeasesKept, float64(r.held))
 	return nil
 }
 
-func (r *leaseRun) fill(ctx context.Context, i int) error {
-	return r.cluster.Fill(ctx, i, driver.Load{Prefix: leasePrefix(i), Count: r.perMember, TTL: driver.TTL})
+// fill makes the holders acquire at least n leases in all.
+func (r *leaseRun) fill(ctx context.Context, n int) error {
+	each := (n + leaseHolders - 1) / leaseHolders
+	r.held = each * leaseHolders
+	errs := make([]error, leaseHolders)
+	var wg sync.WaitGroup
+	for i := range errs {
+		wg.Go(func() {
+			errs[i] = r.cluster.Fill(ctx, i, driver.Load{Prefix: leasePrefix(i), Count: each, TTL: leaseTTL})
+		})
+	}
+	wg.Wait()
+	return errors.Join(errs...)
 }
 
-// leasePrefix returns the prefix of the keys that fill acquires on a member.
-func leasePrefix(member int) string { return fmt.Sprintf("leases/%d", member) }
+// leasePrefix returns the prefix of the keys that a holder acquires.
+func leasePrefix(holder int) string { return fmt.Sprintf("leases/%d", holder) }
+
+// totals returns the total heap of the members, and the total heap and batches of the holders. It fails if
+// any of them lacks a lease.
+func (r *leaseRun) totals(ctx context.Context) (members, holders driver.Stats, _ error) {
+	ofHolders, err1 := r.cluster.ClientStats(ctx)
+	ofMembers, err2 := r.cluster.Stats(ctx)
+	for _, s := range ofHolders {
+		holders.Heap += s.Heap
+		holders.Batches += s.Batches
+	}
+	err := errors.Join(err1, err2)
+	for i, s := range ofMembers {
+		members.Heap += s.Heap
+		if s.Leases != r.held {
+			err = errors.Join(err, fmt.Errorf("member %d has %d leases, want %d", i+1, s.Leases, r.held))
+		}
+	}
+	return members, holders, err
+}
+
+// measureMemory acquires n leases and records the growth of the heaps.
+func (r *leaseRun) measureMemory(ctx context.Context, n int) error {
+	emptyMembers, emptyHolders, err := r.totals(ctx)
+	if err != nil {
+		return err
+	}
+	start := time.Now()
+	if err := r.fill(ctx, n); err != nil {
+		return err
+	}
+	r.values.set(FillPerSecond, float64(r.held)/time.Since(start).Seconds())
+	members, holders, err := r.totals(ctx)
+	if err != nil {
+		return err
+	}
+	onReplica := heapGrowth(emptyMembers, members) / float64(r.held*driver.Members)
+	onHolder := heapGrowth(emptyHolders, holders) / float64(r.held)
+	r.values.set(HeapReplica, onReplica)
+	r.values.set(HeapHolder, onHolder)
+	r.values.set(HeapPerLease, onReplica+onHolder/driver.Members)
+	return nil
+}
 
 func heapGrowth(before, after driver.Stats) float64 {
 	return float64(after.Heap) - float64(before.Heap)
 }
 
-func (r *leaseRun) renewals(ctx context.Context, idle time.Duration) error {
-	rate, err := entriesPerSecond(ctx, r.cluster, idle)
-	r.values.set(Renewals, rate)
-	return err
-}
-
-// restart kills all members and records the slowest startup.
-func (r *leaseRun) restart(ctx context.Context) error {
-	started, err := r.cluster.Restart(ctx)
-	if err != nil {
-		return err
-	}
-	slowest, opened, found := time.Duration(0), time.Duration(0), 0
-	for _, s := range started {
-		opened = max(opened, s.Opened)
-		slowest = max(slowest, s.Duration)
-		found = max(found, s.Leases)
-	}
-	if found == 0 {
-		return errors.New("no leases recovered after restart")
-	}
-	r.values.setTime(Startup, slowest)
-	r.values.setTime(StartupOpen, opened)
-	r.values.set(LeasesRecovered, float64(found))
-	return nil
-}
-
-// renewalsFactor extends the measurement time for renewals. A member renews only
+// renewalsFactor extends the measurement time for renewals. A process renews only
 // once per quarter TTL, so a short interval would have too few samples.
 const renewalsFactor = 6
 
-// entriesPerSecond measures the cluster's proposal rate without client requests.
-func entriesPerSecond(ctx context.Context, c driver.Loader, idle time.Duration) (float64, error) {
-	before, err := c.Stats(ctx)
-	if err != nil {
-		return 0, err
-	}
-	start := loadgen.Now()
-	if err := sleep(ctx, renewalsFactor*idle); err != nil {
-		return 0, err
-	}
-	after, err := c.Stats(ctx)
-	if err != nil {
-		return 0, err
-	}
-	entries := uint64(0)
-	for i := range after {
-		entries += after[i].Batches - before[i].Batches
-	}
-	return float64(entries) / loadgen.Now().Sub(start).Seconds(), nil
-}
-
-// renewing measures renewal traffic with few leases, for comparison with the
-// leases workload.
-func renewing() Workload {
-	const name = "renewing"
-	return Workload{
-		Name:        name,
-		Description: "1,000 leases held by each of three members",
-		Exclusive:   true,
-		Measure: func(ctx context.Context, t Trial) (Values, error) {
-			c, ok := t.Cluster.(driver.Loader)
-			if !ok {
-				return nil, &UnsupportedError{"capacity statistics not supported"}
-			}
-			f := leaseRun{cluster: c, perMember: fewLeases}
-			for i := range driver.Members {
-				if err := f.fill(ctx, i); err != nil {
-					return nil, err
-				}
-			}
-			rate, err := entriesPerSecond(ctx, c, t.Idle)
-			if err != nil {
-				return nil, err
-			}
-			return Values{Renewals.Name: rate}, nil
-		},
-	}
-}
-
-// waiterKeys is the number of keys that the waiters are spread over.
-const waiterKeys = 100
-
-// waiters measures the memory use of queued requests.
-func waiters() Workload {
-	const name = "waiters"
-	return Workload{
-		Name:        name,
-		Description: fmt.Sprintf("many requests from three members queued on %d keys", waiterKeys),
-		Exclusive:   true,
-		Measure: func(ctx context.Context, t Trial) (Values, error) {
-			c, ok := t.Cluster.(driver.Loader)
-			if !ok {
-				return nil, &UnsupportedError{"capacity statistics not supported"}
-			}
-			return measureWaiters(ctx, c, max(t.Waiters/driver.Members, 1))
-		},
-	}
-}
-
-func measureWaiters(ctx context.Context, c driver.Loader, perMember int) (v Values, err error) {
-	load := driver.Load{Prefix: "waiters", Count: waiterKeys, TTL: driver.TTL}
-	if err := c.Fill(ctx, 0, load); err != nil {
-		return nil, err
-	}
-	empty, err := c.Stats(ctx)
-	if err != nil {
-		return nil, err
-	}
-	load.Count, load.Queues = perMember, waiterKeys
-	stats := make([][]driver.Stats, driver.Members) // stats[i] is taken after member i queues its requests
-	defer func() {
-		for i := range stats {
-			err = errors.Join(err, c.CancelWaiters(ctx, i))
-		}
-	}()
-	for i := range stats {
-		if err := c.Queue(ctx, i, load); err != nil {
-			return nil, err
-		}
-		if stats[i], err = c.Stats(ctx); err != nil {
-			return nil, err
-		}
-	}
-	first, full := stats[0], stats[driver.Members-1]
-	all := perMember * driver.Members
-	total := 0.0
-	for i, w := range full {
-		if w.Waiters != all {
-			return nil, fmt.Errorf("member %d has %d waiters, want %d", i+1, w.Waiters, all)
-		}
-		total += heapGrowth(empty[i], w)
-	}
-	replica := (heapGrowth(empty[1], first[1]) + heapGrowth(empty[2], first[2])) / 2
-	v = Values{}
-	v.set(HeapPerWaiter, total/float64(all*driver.Members))
-	v.set(HeapWaiterNode, (heapGrowth(empty[0], first[0])-replica)/float64(perMember))
-	v.set(StacksWaiterNode, (float64(first[0].Stacks)-float64(empty[0].Stacks))/float64(perMember))
-	return v, nil
+// measureRenewals measures the holders' rate of proposals while they make no requests.
+func (r *leaseRun) measureRenewals(ctx context.Context, idle time.Duration) error {
+	_, before, err1 := r.totals(ctx)
+	start := time.Now()
+	err2 := sleep(ctx, renewalsFactor*idle)
+	_, after, err3 := r.totals(ctx)
+	r.values.set(Renewals, float64(after.Batches-before.Batches)/time.Since(start).Seconds())
+	return errors.Join(err1, err2, err3)
 }

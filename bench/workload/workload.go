@@ -27,8 +27,8 @@ type Workload struct {
 	Workers int
 	// Groups is the number of Raft groups. Zero selects the system's default.
 	Groups int
-	// Members and Clients size the cluster; see driver.Config.
-	Members, Clients int
+	// Members, Clients and ClientProcesses size the cluster; see driver.Config.
+	Members, Clients, ClientProcesses int
 	// Proxied, TLS, Delay and LogBandwidth set those fields of driver.Config.
 	Proxied, TLS bool
 	Delay        time.Duration
@@ -45,7 +45,7 @@ type Workload struct {
 // Config returns the configuration of the workload's cluster, without a directory.
 func (w Workload) Config() driver.Config {
 	return driver.Config{
-		Groups: w.Groups, Members: w.Members, Clients: w.Clients,
+		Groups: w.Groups, Members: w.Members, Clients: w.Clients, ClientProcesses: w.ClientProcesses,
 		Proxied: w.Proxied, TLS: w.TLS, Delay: w.Delay, LogBandwidth: w.LogBandwidth,
 	}
 }
@@ -82,8 +82,8 @@ type Trial struct {
 	Settle time.Duration
 	// Idle is the measurement time for an idle cluster or a fixed load.
 	Idle time.Duration
-	// Leases, Waiters and Holders are the sizes of the capacity workloads.
-	Leases, Waiters, Holders int
+	// Leases and Holders are the sizes of the capacity workloads.
+	Leases, Holders int
 	// Round is the round number. Lock keys include it so that each round uses
 	// different keys.
 	Round int
@@ -99,11 +99,11 @@ func (e *UnsupportedError) Error() string { return e.Reason }
 // All returns the workloads in run order.
 func All() []Workload {
 	return slices.Concat([]Workload{
-		pairs(ownKeys, 1), onLeader(), pairs(ownKeys, 16), pairs(ownKeys, 256), pairs(ownKeys, 1024),
+		pairs(ownKeys, 1), onLeader(), pairs(ownKeys, 16), pairs(ownKeys, 256),
 		pairs(oneKey, 16), pairs(oneKey, 256).comparedWith("one-16"),
 		pairs(rwKey, 16), pairs(rwKey, 256),
 		pairs(manyKeys, 16),
-		allocated(), connect(), cached().comparedWith("own-1"), recall().comparedWith("own-1"),
+		allocated(), cached().comparedWith("own-1"), recall().comparedWith("own-1"),
 		holderCrash(), leaderCrash(), withGroups(leaderCrash(), 8).comparedWith("leader"), leaderFreeze(),
 		rollingRestart(), withGroups(rollingRestart(), 8), rejectedFollower(),
 		bandwidth(1, false), bandwidth(3, false), bandwidth(3, true),
@@ -112,10 +112,10 @@ func All() []Workload {
 		delayed(onEveryMember, 1), delayed(onEveryMember, delayGroups),
 		saturated(),
 		queue(10), queue(100_000).comparedWith("queue-10"),
-		zipf("uncached"), zipf("cached"),
+		busy("busy-alone", 0), busy("busy-shared", 1),
 		disk(), idle(0), idle(8), idle(32),
-		renewing(), leases(), listPages(), withGroups(listPages(), 1), withGroups(listPages(), 32), waiters(), idleHolders(),
-	}, stallWorkloads(), noisyWorkloads(), Scale())
+		renewing(), leases(), listPages(), idleHolders(),
+	}, noisyWorkloads(), Scale())
 }
 
 // Select returns the workloads in a comma-separated list, or all workloads if the
@@ -192,23 +192,16 @@ var (
 	CPU              = Metric{"CPU", "% of a core", false}
 
 	SyncsPerPair = Metric{"syncs/pair", "", false}
-	BytesPerPair = Metric{"bytes/pair", "B", false}
 
-	HeapPerLease     = Metric{"heap/lease and replica", "B", false}
-	HeapReplica      = Metric{"heap/lease in replica state", "B", false}
-	HeapHolder       = Metric{"extra heap/lease on holder", "B", false}
-	Renewals         = Metric{"renewal entries/s", "1/s", false}
-	FillPerSecond    = Metric{"leases acquired/s", "1/s", true}
-	Startup          = Metric{"startup", "ms", false}
-	StartupOpen      = Metric{"startup: Open", "ms", false}
-	StartupCPU       = Metric{"startup: total CPU", "ms", false}
-	LeasesRecovered  = Metric{"leases recovered", "", true}
-	HeapPerWaiter    = Metric{"heap/waiter and replica", "B", false}
-	HeapWaiterNode   = Metric{"extra heap/waiter on requester", "B", false}
-	StacksWaiterNode = Metric{"stack/waiter on requester", "B", false}
+	HeapPerLease  = Metric{"heap/lease and replica", "B", false}
+	HeapReplica   = Metric{"heap/lease in replica state", "B", false}
+	HeapHolder    = Metric{"extra heap/lease on holder", "B", false}
+	Renewals      = Metric{"renewal entries/s", "1/s", false}
+	FillPerSecond = Metric{"leases acquired/s", "1/s", true}
+	Startup       = Metric{"startup", "ms", false}
+	Rebuild       = Metric{"rebuild of an empty member", "ms", false}
+	LeasesKept    = Metric{"leases kept", "", true}
 
-	FirstLeaseP50   = Metric{"to first lease p50", "ms", false}
-	FirstLeaseP99   = Metric{"to first lease p99", "ms", false}
 	Holders         = Metric{"holders", "", true}
 	Heap            = Metric{"heap", "MiB", false}
 	HeapLargest     = Metric{"largest member heap", "MiB", false}
@@ -235,15 +228,13 @@ var (
 // Metrics lists all metrics in table order.
 var Metrics = []Metric{
 	PairsPerSecond, ProposalsPerSecond, AcquireP50, AcquireP99, AcquireP999, ReleaseP50, ReleaseP99, ReleaseP999, MaxWorkerPairs, MinWorkerPairs,
-	ToNextGrant, ToNextGrantByTTL, LongestPause, Elections, FailedPairs, LoadTime, LogUse, AllocatedPerPair, CPU, SyncsPerPair, BytesPerPair,
-	HeapPerLease, HeapReplica, HeapHolder, Renewals, FillPerSecond, Startup, StartupOpen, StartupCPU, LeasesRecovered,
-	HeapPerWaiter, HeapWaiterNode, StacksWaiterNode,
-	FirstLeaseP50, FirstLeaseP99, Holders, Heap, HeapLargest, HeapPerClient, StacksPerClient,
+	ToNextGrant, ToNextGrantByTTL, LongestPause, Elections, FailedPairs, LoadTime, LogUse, AllocatedPerPair, CPU, SyncsPerPair,
+	HeapPerLease, HeapReplica, HeapHolder, Renewals, FillPerSecond, Startup, Rebuild, LeasesKept,
+	Holders, Heap, HeapLargest, HeapPerClient, StacksPerClient,
 	CommandsApplied, LeasesStored, LogBytes, Connections, Replicas, Leaders,
 	EnqueueTime, CancelTime, GrantTime,
 	FirstPage, FirstPageClient, FirstPageRestart, PageP50, PageP99, PageMax, PageClientP50, PageClientP99, PageClientMax,
-	StallQuiet, StallList, StallInspect, StallAttach, StallRelease,
-	LeasesLost, FloodCompleted, FloodFailed,
+	LeasesLost, NewClient, FloodCompleted, FloodFailed,
 	SyncP50, SyncP99, RoundTripP50, RoundTripP99,
 }
 

@@ -146,68 +146,6 @@ func (h *fakeHolder) Restore(context.Context) error {
 	return nil
 }
 
-// fakeLoader reports synthetic memory use. A lease takes 100 bytes per replica
-// and 40 more on its holder. A waiter takes 70 bytes per replica, and 30 bytes of
-// heap and 5 of stack on its own node.
-type fakeLoader struct {
-	*fakeCluster
-	mu              sync.Mutex
-	leases, waiters [driver.Members]int
-	batches         uint64 // incremented by each Stats call
-	lagging         bool   // the last member lacks one lease and one waiter
-	found           int    // leases recovered by Restart
-	canceled        [driver.Members]bool
-	startupTimes    [driver.Members]time.Duration
-	queues          int
-}
-
-func (l *fakeLoader) Fill(_ context.Context, member int, load driver.Load) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.leases[member] += load.Count
-	return nil
-}
-
-func (l *fakeLoader) Queue(_ context.Context, member int, load driver.Load) error {
-	l.waiters[member] += load.Count
-	l.queues = load.Queues
-	return nil
-}
-
-func (l *fakeLoader) CancelWaiters(_ context.Context, member int) error {
-	l.canceled[member] = true
-	return nil
-}
-
-func (l *fakeLoader) Stats(context.Context) ([]driver.Stats, error) {
-	l.batches++
-	all, waiters := 0, 0
-	for i := range l.leases {
-		all += l.leases[i]
-		waiters += l.waiters[i]
-	}
-	var stats []driver.Stats
-	for i := range l.leases {
-		stats = append(stats, driver.Stats{
-			Heap:   uint64(1_000_000 + 100*all + 40*l.leases[i] + 70*waiters + 30*l.waiters[i]),
-			Stacks: uint64(5 * l.waiters[i]), Leases: all, Waiters: waiters, Batches: l.batches,
-		})
-	}
-	if l.lagging {
-		stats[2].Leases--
-		stats[2].Waiters--
-	}
-	return stats, nil
-}
-
-func (l *fakeLoader) Restart(context.Context) ([]driver.Startup, error) {
-	var started []driver.Startup
-	for _, elapsed := range l.startupTimes {
-		started = append(started, driver.Startup{Duration: elapsed, Opened: elapsed / 2, Leases: l.found})
-	}
-	return started, nil
-}
-
 func find(t *testing.T, name string) Workload {
 	t.Helper()
 	selected, err := Select(name)

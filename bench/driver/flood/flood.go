@@ -6,6 +6,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -29,6 +31,15 @@ type Client interface {
 	Close() error
 }
 
+// Holder is a Client that supports the floods of lists and attaches.
+type Holder interface {
+	Client
+	// Hold acquires keys and keeps them until Close.
+	Hold(ctx context.Context, l driver.Load) error
+	// List reads all keys that have the prefix.
+	List(ctx context.Context, prefix string) error
+}
+
 // Config describes a flood.
 type Config struct {
 	System    string
@@ -40,19 +51,23 @@ type Config struct {
 // Dialer returns the nth client of a flood. It need not wait for a connection.
 type Dialer func(ctx context.Context, cfg Config, n int) (Client, error)
 
-// shape is the number of clients of a flood, and of goroutines that share each client.
-type shape struct{ clients, goroutines int }
+// shape is the number of clients of a flood, and of the goroutines and the leases of each.
+type shape struct{ clients, goroutines, leases int }
 
 var shapes = map[driver.Flood]shape{
 	driver.FloodAcquires:    {clients: 30, goroutines: 200},
 	driver.FloodReads:       {clients: 100, goroutines: 200},
 	driver.FloodWatches:     {clients: 30, goroutines: 500},
 	driver.FloodConnections: {clients: 200, goroutines: 1},
+	driver.FloodLists:       {clients: 30, goroutines: 20, leases: 300},
+	driver.FloodAttaches:    {clients: 20, leases: 2500},
 }
 
 const (
 	// hotKey is the key that all reads and watches name.
 	hotKey = "flood/hot"
+	// heldPrefix is the prefix of the leases that the clients keep.
+	heldPrefix = "flood/held/"
 
 	// errorDelay follows each failed operation. Some errors arise in the client library. Without a
 	// delay, those would use up the processors without ever reaching the cluster.
@@ -83,7 +98,6 @@ func (s *Service) Start(cfg Config, _ *process.Empty) error {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	s.cancel = cancel
-	s.started = time.Now()
 	for n := range shape.clients {
 		if cfg.Kind == driver.FloodConnections {
 			s.repeat(ctx, func() error { return connectAndRead(ctx, dial, cfg, n) })
@@ -94,9 +108,21 @@ func (s *Service) Start(cfg Config, _ *process.Empty) error {
 			return err
 		}
 		s.clients = append(s.clients, client)
+		if shape.leases > 0 {
+			load := driver.Load{Prefix: fmt.Sprintf("%s%d/%d", heldPrefix, n, os.Getpid()), Count: shape.leases, TTL: driver.TTL}
+			if err := client.(Holder).Hold(ctx, load); err != nil {
+				return err
+			}
+		}
+	}
+	s.started = time.Now()
+	for n, client := range s.clients {
 		for i := range shape.goroutines {
 			s.repeat(ctx, s.operation(ctx, cfg.Kind, client, fmt.Sprintf("flood/%d/%d", n, i)))
 		}
+	}
+	if cfg.Kind == driver.FloodAttaches {
+		s.repeat(ctx, func() error { return s.reattach(ctx) })
 	}
 	if cfg.Kind == driver.FloodWatches {
 		writer := s.clients[0]
@@ -112,9 +138,31 @@ func (s *Service) operation(ctx context.Context, kind driver.Flood, c Client, ow
 		return func() error { return c.Pair(ctx, ownKey) }
 	case driver.FloodReads:
 		return func() error { return c.Read(ctx, hotKey) }
+	case driver.FloodLists:
+		return func() error { return c.(Holder).List(ctx, heldPrefix+"0/") }
 	default:
 		return func() error { return c.Watch(ctx, hotKey, func() { s.completed.Add(1) }) }
 	}
+}
+
+// reattach shuts down all TCP connections of this process. Each client then dials and attaches again,
+// and its member copies and sends all its leases. reattach returns when they all work again.
+func (s *Service) reattach(ctx context.Context) error {
+	files, err := os.ReadDir("/dev/fd")
+	for _, file := range files {
+		fd, _ := strconv.Atoi(file.Name())
+		peer, _ := syscall.Getpeername(fd) // nil unless fd is a connection
+		if _, isTCP := peer.(*syscall.SockaddrInet4); isTCP {
+			_ = syscall.Shutdown(fd, syscall.SHUT_RDWR) // it may have closed meanwhile
+		}
+	}
+	// The caller counts one operation, which is that of the remaining client.
+	for _, client := range s.clients[1:] {
+		if client.Read(ctx, hotKey) == nil {
+			s.completed.Add(1)
+		}
+	}
+	return errors.Join(err, s.clients[0].Read(ctx, hotKey))
 }
 
 func connectAndRead(ctx context.Context, dial Dialer, cfg Config, n int) error {

@@ -69,7 +69,12 @@ func (c *clientCluster) Observe(e coordinator.Event) {
 }
 
 // Pools implements driver.Cluster.
-func (c *clientCluster) Pools() []driver.Pool { return driver.LocalPools(c.pools) }
+func (c *clientCluster) Pools() []driver.Pool {
+	if len(c.members.clients) > 0 {
+		return c.members.Pools()
+	}
+	return driver.LocalPools(c.pools)
+}
 
 // PIDs implements driver.Cluster.
 func (c *clientCluster) PIDs() []int { return c.members.PIDs() }
@@ -90,10 +95,8 @@ func (c *clientCluster) Connect(ctx context.Context) (loadgen.Locker, error) {
 
 // Stats implements driver.Connector. It fails if a lease from Fill was lost.
 func (c *clientCluster) Stats(ctx context.Context) ([]driver.Stats, error) {
-	for _, lease := range c.load.leases {
-		if err := lease.Err(); err != nil {
-			return nil, err
-		}
+	if err := c.load.err(); err != nil {
+		return nil, err
 	}
 	stats, err := c.members.Stats(ctx)
 	for i, s := range stats {

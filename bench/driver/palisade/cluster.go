@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"sync"
 	"syscall"
 	"time"
 
@@ -23,12 +24,13 @@ import (
 
 // Cluster is a running cluster.
 type Cluster struct {
-	spawn  func(dir, name, role string) (*process.Process, error)
-	dir    string
-	groups int
-	certs  string
-	ports  *process.Ports
-	nodes  []*process.Process
+	spawn   func(dir, name, role string) (*process.Process, error)
+	dir     string
+	groups  int
+	certs   string
+	ports   *process.Ports
+	nodes   []*process.Process
+	clients []*process.Process // see driver.Config.ClientProcesses
 
 	logBandwidth int
 	tags         []string // result of Tags, once known
@@ -139,17 +141,32 @@ func Open(ctx context.Context, s driver.Config) (*Cluster, error) {
 			return nil, errors.Join(err, c.Close())
 		}
 	}
-	if s.Program == "" { // an earlier build may not have the method
-		if err := c.waitSettled(ctx); err != nil {
+	if err := c.waitSettled(ctx); err != nil {
+		return nil, errors.Join(err, c.Close())
+	}
+	for range s.ClientProcesses {
+		if err := c.startClient(ctx); err != nil {
 			return nil, errors.Join(err, c.Close())
 		}
 	}
 	return c, nil
 }
 
+// startClient adds a client process.
+func (c *Cluster) startClient(ctx context.Context) error {
+	proc, err := c.spawn(c.dir, fmt.Sprint("client", len(c.clients)+1), Role)
+	if err != nil {
+		return err
+	}
+	c.clients = append(c.clients, proc)
+	return proc.Call(ctx, "Connect", ConnectArgs{Seeds: c.seeds(), Certs: c.certs}, &process.Empty{})
+}
+
+func nodeName(i int) string { return fmt.Sprint("node", i+1) }
+
 // start starts a node's process and opens the node.
 func (c *Cluster) start(ctx context.Context, i int) error {
-	name := fmt.Sprintf("node%d", i+1)
+	name := nodeName(i)
 	dir := filepath.Join(c.dir, name)
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
@@ -177,8 +194,12 @@ func nodeID(i int) coordinator.NodeID { return coordinator.NodeID(i + 1) }
 
 // Pools implements driver.Cluster.
 func (c *Cluster) Pools() []driver.Pool {
+	processes := c.nodes
+	if len(c.clients) > 0 {
+		processes = c.clients
+	}
 	var pools []driver.Pool
-	for _, p := range c.nodes {
+	for _, p := range processes {
 		pools = append(pools, p.Pool())
 	}
 	return pools
@@ -193,7 +214,11 @@ func (c *Cluster) Close() error {
 	for _, stop := range c.proxies {
 		defer stop()
 	}
-	return process.StopAll(c.nodes, syscall.SIGTERM)
+	var err error
+	for _, p := range c.clients {
+		err = errors.Join(err, p.Kill()) // a clean shutdown would wait for the release of every lease
+	}
+	return errors.Join(err, process.StopAll(c.nodes, syscall.SIGTERM))
 }
 
 // Leader implements driver.LeaderKiller.
@@ -250,50 +275,47 @@ func (h *memberHolder) Restore(ctx context.Context) error {
 
 // Fill implements driver.Loader.
 func (c *Cluster) Fill(ctx context.Context, i int, l driver.Load) error {
-	return c.nodes[i].Call(ctx, "Fill", l, &process.Empty{})
-}
-
-// Queue implements driver.Loader.
-func (c *Cluster) Queue(ctx context.Context, i int, l driver.Load) error {
-	return c.nodes[i].Call(ctx, "Queue", l, &process.Empty{})
-}
-
-// CancelWaiters implements driver.Loader.
-func (c *Cluster) CancelWaiters(ctx context.Context, i int) error {
-	return c.nodes[i].Call(ctx, "CancelWaiters", process.Empty{}, &process.Empty{})
+	return c.clients[i].Call(ctx, "Fill", l, &process.Empty{})
 }
 
 // Stats implements driver.Loader.
 func (c *Cluster) Stats(ctx context.Context) ([]driver.Stats, error) {
-	return callAll[driver.Stats](ctx, c, "Stats")
+	return callAll[driver.Stats](ctx, c.nodes, "Stats")
 }
 
-// Restart implements driver.Loader. It kills the nodes because a clean shutdown
-// would release their leases.
-func (c *Cluster) Restart(ctx context.Context) ([]driver.Startup, error) {
+// ClientStats implements driver.Loader.
+func (c *Cluster) ClientStats(ctx context.Context) ([]driver.Stats, error) {
+	return callAll[driver.Stats](ctx, c.clients, "Stats")
+}
+
+// Restart implements driver.Loader.
+func (c *Cluster) Restart(ctx context.Context) error {
 	for _, p := range c.nodes {
 		if err := p.Kill(); err != nil {
-			return nil, err
+			return err
 		}
 	}
-	startups := make([]driver.Startup, len(c.nodes))
-	errs := make(chan error, len(c.nodes))
-	start := time.Now()
+	errs := make([]error, len(c.nodes))
+	var wg sync.WaitGroup
 	for i := range c.nodes {
-		go func() {
-			var reply ReadyReply
-			err := c.start(ctx, i)
-			startups[i].Opened = time.Since(start)
-			if err == nil {
-				err = c.waitReady(ctx, i, &reply)
-			}
-			startups[i].Duration, startups[i].Leases = time.Since(start), reply.Leases
-			errs <- err
-		}()
+		wg.Go(func() { errs[i] = c.RestartMember(ctx, i) })
 	}
-	var all []error
-	for range c.nodes {
-		all = append(all, <-errs)
+	wg.Wait()
+	return errors.Join(errs...)
+}
+
+// Rebuild implements driver.Loader.
+func (c *Cluster) Rebuild(ctx context.Context, i, leases int) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	if err := errors.Join(c.Kill(i), os.RemoveAll(filepath.Join(c.dir, nodeName(i))), c.start(ctx, i)); err != nil {
+		return err
 	}
-	return startups, errors.Join(all...)
+	for {
+		var reply ReadyReply
+		if err := c.waitReady(ctx, i, &reply); err != nil || reply.Leases == leases {
+			return err
+		}
+		time.Sleep(settleInterval)
+	}
 }

@@ -48,7 +48,7 @@ func DialFlood(ctx context.Context, cfg flood.Config, _ int) (flood.Client, erro
 	return floodClient{client}, nil
 }
 
-// floodClient implements flood.Client.
+// floodClient implements flood.Holder.
 type floodClient struct{ node *coordinator.Coordinator }
 
 func (c floodClient) Pair(ctx context.Context, key string) error {
@@ -70,6 +70,19 @@ func (c floodClient) Watch(ctx context.Context, key string, changed func()) erro
 			return err
 		}
 		changed()
+	}
+	return nil
+}
+
+func (c floodClient) Hold(ctx context.Context, l driver.Load) error {
+	return new(load).fill(ctx, c.node, l)
+}
+
+func (c floodClient) List(ctx context.Context, prefix string) error {
+	for _, err := range c.node.List(ctx, prefix) {
+		if err != nil {
+			return err
+		}
 	}
 	return nil
 }

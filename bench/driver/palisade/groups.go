@@ -27,13 +27,13 @@ func (n *Node) Counters(_ process.Empty, c *driver.Counters) error {
 
 // Counters implements driver.Counter.
 func (c *Cluster) Counters(ctx context.Context) ([]driver.Counters, error) {
-	return callAll[driver.Counters](ctx, c, "Counters")
+	return callAll[driver.Counters](ctx, c.nodes, "Counters")
 }
 
 // callAll calls a method without arguments on each node, and returns the replies.
-func callAll[Reply any](ctx context.Context, c *Cluster, method string) ([]Reply, error) {
-	replies := make([]Reply, len(c.nodes))
-	for i, p := range c.nodes {
+func callAll[Reply any](ctx context.Context, nodes []*process.Process, method string) ([]Reply, error) {
+	replies := make([]Reply, len(nodes))
+	for i, p := range nodes {
 		if err := p.Call(ctx, method, process.Empty{}, &replies[i]); err != nil {
 			return nil, err
 		}
@@ -98,7 +98,7 @@ func (c *Cluster) waitSettled(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, settleTimeout)
 	defer cancel()
 	for {
-		settled, err := callAll[bool](ctx, c, "Settled")
+		settled, err := callAll[bool](ctx, c.nodes, "Settled")
 		if err != nil {
 			return fmt.Errorf("wait for groups with the same replicas to share a leader: %w", err)
 		}

@@ -76,6 +76,21 @@ func (n *Node) Open(s OpenArgs, _ *process.Empty) error {
 	return nil
 }
 
+// ConnectArgs configures a client.
+type ConnectArgs struct{ Seeds, Certs string }
+
+// Connect takes the place of Open in a client process.
+func (n *Node) Connect(s ConnectArgs, _ *process.Empty) (err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
+	defer cancel()
+	n.node, err = connect(ctx, s.Seeds, tlsFiles(s.Certs, transport.Identity{Client: floodName}), driver.TTL)
+	if err != nil {
+		return err
+	}
+	n.Workers = newPool(n.node)
+	return n.node.WaitReady(ctx)
+}
+
 func newPool(node *coordinator.Coordinator) *loadgen.Pool {
 	return loadgen.NewPool(func(context.Context) (loadgen.Locker, error) { return &locker{node: node}, nil })
 }
@@ -101,7 +116,7 @@ func (n *Node) WaitReady(_ process.Empty, reply *ReadyReply) error {
 			return slices.Contains(cluster.Groups[g.Group-1].Voters, s.NodeID) && g.Via != s.NodeID
 		}
 		if s.Member.Admitted && !slices.ContainsFunc(s.Groups, starting) {
-			reply.Leases, _ = n.counts()
+			reply.Leases = n.countLeases()
 			return nil
 		}
 		time.Sleep(10 * time.Millisecond)
@@ -143,7 +158,6 @@ func (n *Node) Close() error {
 	if n.node == nil {
 		return nil
 	}
-	n.load.cancelWaiters()
 	return errors.Join(n.Workers.Close(), n.node.Close())
 }
 
@@ -198,20 +212,19 @@ func (l *locker) Close() error { return nil }
 // fillers is the number of goroutines that Fill uses.
 const fillers = 1024
 
-// load holds the leases and queued requests of the capacity workloads.
+// load holds the leases of the capacity workloads.
 type load struct {
-	leases  []*coordinator.Lease // retained so that they count toward the heap
-	waiting sync.WaitGroup
-	cancel  context.CancelFunc // nil if no requests are queued
+	leases []*coordinator.Lease // retained so that they count toward the heap
 }
 
-func (l *load) cancelWaiters() {
-	if l.cancel == nil {
-		return
+// err returns an error if a lease was lost.
+func (l *load) err() error {
+	for _, lease := range l.leases {
+		if err := lease.Err(); err != nil {
+			return err
+		}
 	}
-	l.cancel()
-	l.waiting.Wait()
-	l.cancel = nil
+	return nil
 }
 
 // Fill acquires and holds l.Count keys.
@@ -245,45 +258,6 @@ func (l *load) fill(ctx context.Context, node *coordinator.Coordinator, spec dri
 	return context.Cause(ctx)
 }
 
-// Queue requests keys that are already held, and returns once the local replicas
-// show all l.Count requests as queued.
-func (n *Node) Queue(l driver.Load, _ *process.Empty) error {
-	_, before := n.counts()
-	ctx, cancel := context.WithCancel(context.Background())
-	n.load.cancel = cancel
-	failed := make(chan error, 1)
-	for i := range l.Count {
-		n.load.waiting.Go(func() {
-			_, err := n.node.Acquire(ctx, fmt.Sprintf("%s/%d", l.Prefix, i%l.Queues), coordinator.WithTTL(l.TTL))
-			if ctx.Err() != nil {
-				return
-			}
-			select {
-			case failed <- errors.Join(errors.New("queued request returned early"), err):
-			default:
-			}
-		})
-	}
-	ticker := time.NewTicker(10 * time.Millisecond)
-	defer ticker.Stop()
-	for {
-		if _, waiters := n.counts(); waiters >= before+l.Count {
-			return nil
-		}
-		select {
-		case err := <-failed:
-			return err
-		case <-ticker.C:
-		}
-	}
-}
-
-// CancelWaiters cancels the requests made by Queue.
-func (n *Node) CancelWaiters(process.Empty, *process.Empty) error {
-	n.load.cancelWaiters()
-	return nil
-}
-
 // Stats collects garbage and reports the node's statistics.
 func (n *Node) Stats(_ process.Empty, w *driver.Stats) error {
 	runtime.GC()
@@ -291,9 +265,13 @@ func (n *Node) Stats(_ process.Empty, w *driver.Stats) error {
 	var stats runtime.MemStats
 	runtime.ReadMemStats(&stats)
 	w.Heap, w.Stacks = stats.HeapAlloc, stats.StackInuse
-	w.Leases, w.Waiters = n.counts()
+	w.Leases = n.countLeases()
 	s := n.node.Status()
-	w.Batches, w.Clients = s.Batches, s.Member.Clients
+	w.Batches = s.Batches
+	if s.NodeID == 0 {
+		return n.load.err()
+	}
+	w.Clients = s.Member.Clients
 	for _, g := range s.Groups {
 		if g.Hosted {
 			w.Groups = append(w.Groups, g.Group)
@@ -306,11 +284,10 @@ func (n *Node) Stats(_ process.Empty, w *driver.Stats) error {
 	return nil
 }
 
-// counts returns the number of leases and waiters in the local replicas.
-func (n *Node) counts() (leases, waiters int) {
+// countLeases returns the number of leases in the local replicas.
+func (n *Node) countLeases() (leases int) {
 	for _, g := range n.node.Status().Groups {
 		leases += g.Leases
-		waiters += g.Waiters
 	}
-	return leases, waiters
+	return leases
 }
