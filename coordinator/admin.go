@@ -216,7 +216,7 @@ func (g *group) readUsage(ctx context.Context) (usage []statemachine.Usage, err 
 		if len(result.Usage) < protocol.MaxPageUsage {
 			return usage, nil
 		}
-		page.After = usage[len(usage)-1].Principal
+		page.After = usage[len(usage)-1].Tenant
 	}
 }
 

@@ -87,7 +87,7 @@ type Limits struct {
 
 	// MaxCachedKeys is the maximum number of idle leases that WithCache keeps in each group. At
 	// the limit, the lease closest to its timeout is released. A client also releases a group's
-	// idle leases when its name reaches its quota of ClientLimits.MaxBytes. The default is 4,096.
+	// idle leases when its tenant reaches its quota of ClientLimits.MaxBytes. The default is 4,096.
 	MaxCachedKeys int
 }
 

@@ -268,7 +268,7 @@ func (c *Coordinator) Inspect(ctx context.Context, key string, opts ...ReadOptio
 //
 // Unless the loop breaks, Watch ends by yielding one error. It wraps the context's error,
 // [ErrClosed], [ErrInvalid], or [ErrQueueFull] if the Coordinator already has 4,096 watches, or if a
-// client's name has its share of member.ClientLimits.MaxWatches. It wraps [ErrPermissionDenied] if
+// client's tenant has its share of member.ClientLimits.MaxWatches. It wraps [ErrPermissionDenied] if
 // the client's policy does not allow it to read the key, or no longer does. It wraps
 // [ErrPeerRejected] if the seeds reject a client's first connection; see [Connect].
 func (c *Coordinator) Watch(ctx context.Context, key string) iter.Seq2[KeyInfo, error] {

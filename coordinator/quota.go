@@ -21,12 +21,12 @@ func quotaError(q *statemachine.QuotaExceeded) error {
 		setting = "ClientLimits.MaxSessions"
 		unit = "sessions"
 		remedy = "lock from fewer processes at a time"
-	case !q.Principal.IsClient():
+	case !q.Tenant.IsClient():
 		unit = "bytes of minimum holds and lock-delays"
 		remedy = "use shorter minimum holds"
 		others = "members"
 	}
-	use := fmt.Sprintf("%v uses %d of its quota of %d %s in this group", q.Principal, q.Used, q.Quota, unit)
+	use := fmt.Sprintf("%v uses %d of its quota of %d %s in this group", q.Tenant, q.Used, q.Quota, unit)
 
 	// A quota is half of what the others have left. Below a quarter of the limit, they use more
 	// than half of it.
@@ -43,5 +43,5 @@ func quotaError(q *statemachine.QuotaExceeded) error {
 		return fmt.Errorf("%w: %s: %s, or raise the members' %s", ErrQueueFull, use, remedy, setting)
 	}
 	return fmt.Errorf("%w: %s, which leaves a quota of %d for %v: ask an administrator to check `palisadectl client list`, or to raise the members' %s",
-		ErrQueueFull, cause, q.Quota, q.Principal, setting)
+		ErrQueueFull, cause, q.Quota, q.Tenant, setting)
 }

@@ -31,7 +31,7 @@ type Status struct {
 	Err error
 
 	// TLSExpiry says when this process's certificate and trusted CAs expire. It reflects a
-	// renewal within a minute, and is zero without TLS.
+	// rotation within a minute, and is zero without TLS.
 	TLSExpiry transport.Expiry
 
 	Member *MemberStatus // nil on a client

@@ -8,20 +8,20 @@ import (
 	"github.com/google/btree"
 )
 
-// Principal returns p without its instance name. It identifies the member, or the clients that
-// share a certificate name and role. All processes of a principal share its quotas.
-func (p Process) Principal() Process {
+// Tenant returns p without its instance name. It identifies the member, or the clients that
+// share a certificate name and role. All processes of a tenant share its quotas.
+func (p Process) Tenant() Process {
 	p.Instance = ""
 	return p
 }
 
-// ComparePrincipals orders the principals of two processes: clients by name, an admin after the
+// CompareTenants orders the tenants of two processes: clients by name, an admin after the
 // client of the same name, and then members by ID. The zero Process precedes all others.
-func ComparePrincipals(a, b Process) int {
+func CompareTenants(a, b Process) int {
 	return cmp.Or(cmp.Compare(a.Node, b.Node), strings.Compare(a.Client, b.Client), cmp.Compare(a.role(), b.role()))
 }
 
-// role is the kind of a principal.
+// role is the kind of a tenant.
 type role uint8
 
 const (
@@ -41,11 +41,11 @@ func (p Process) role() role {
 	return roleClient
 }
 
-// account is what one principal has in the group. It exists while the principal has a session or
+// account is what one tenant has in the group. It exists while the tenant has a session or
 // a delay. It is derived from them, and is not stored.
 type account struct {
-	principal Process
-	pool      *pool
+	tenant Process
+	pool   *pool
 
 	sessions table[SessionID, *session]
 	idle     ranking[*session]       // the sessions without requests, least recently used first
@@ -95,7 +95,7 @@ func replaceBefore(a, b *account) bool {
 	case a.idle.Len() > 0:
 		return usedBefore(a.idle.first(), b.idle.first())
 	}
-	return ComparePrincipals(a.principal, b.principal) < 0
+	return CompareTenants(a.tenant, b.tenant) < 0
 }
 
 // usedBefore orders sessions totally, because no two have the same LastUsed.
@@ -105,30 +105,30 @@ func usesMore(a, b *account, r Resource) bool {
 	if a.used[r] != b.used[r] {
 		return a.used[r] > b.used[r]
 	}
-	return ComparePrincipals(a.principal, b.principal) < 0
+	return CompareTenants(a.tenant, b.tenant) < 0
 }
 
 func newAccounts() *btree.BTreeG[*account] {
-	return btree.NewG(indexDegree, func(a, b *account) bool { return ComparePrincipals(a.principal, b.principal) < 0 })
+	return btree.NewG(indexDegree, func(a, b *account) bool { return CompareTenants(a.tenant, b.tenant) < 0 })
 }
 
-// findAccount returns the account of p's principal, or nil.
+// findAccount returns the account of p's tenant, or nil.
 func (m *Machine) findAccount(p Process) *account {
-	a, _ := m.accounts.Get(&account{principal: p})
+	a, _ := m.accounts.Get(&account{tenant: p})
 	return a
 }
 
-// openAccount returns the account of p's principal, creating it if needed. The caller must add a
+// openAccount returns the account of p's tenant, creating it if needed. The caller must add a
 // session or a delay to it.
 func (m *Machine) openAccount(p Process) *account {
 	if a := m.findAccount(p); a != nil {
 		return a
 	}
 	a := &account{
-		principal: p.Principal(),
-		pool:      m.pools[p.role()],
-		idle:      ranking[*session]{less: usedBefore, position: func(s *session) *int { return &s.idleRank }},
-		delays:    btree.NewG(indexDegree, func(a, b *request) bool { return a.ticket < b.ticket }),
+		tenant: p.Tenant(),
+		pool:   m.pools[p.role()],
+		idle:   ranking[*session]{less: usedBefore, position: func(s *session) *int { return &s.idleRank }},
+		delays: btree.NewG(indexDegree, func(a, b *request) bool { return a.ticket < b.ticket }),
 	}
 	m.accounts.ReplaceOrInsert(a)
 	a.pool.byIdle.add(a)

@@ -69,8 +69,8 @@
 //
 // # Quotas
 //
-// The processes that share a certificate name and role are one principal, and so is each member;
-// see [Process.Principal]. A principal may use half of what the others have left of each
+// The processes that share a certificate name and role are one tenant, and so is each member;
+// see [Process.Tenant]. A tenant may use half of what the others have left of each
 // [Resource]. A request beyond that is rejected with a [QuotaExceeded]. Nothing that was accepted
 // is ever ended to enforce a quota.
 //
@@ -79,7 +79,7 @@
 // because replicas would diverge if each took them from its configuration.
 //
 // A session without requests is idle. If a role has too many sessions, a new one replaces the least
-// recently used idle session of the principal that has the most.
+// recently used idle session of the tenant that has the most.
 //
 // # Tickets and fencing tokens
 //
@@ -109,7 +109,7 @@
 //  3. No grantable request remains queued, and every lease on a key with waiters is
 //     contended, unless that work is left to Machine.DeferredKeys.
 //  4. A request is in the queue of each of its keys.
-//  5. Free keys, ended requests, closed sessions without requests and principals
+//  5. Free keys, ended requests, closed sessions without requests and tenants
 //     without sessions or delays occupy no state.
 //  6. Every lease and waiter belongs to a session, and an owner has at most one.
 //     No two sessions were last used at the same index.

@@ -25,7 +25,7 @@ type SessionOpened struct {
 }
 
 // SessionRejected reports that OpenSession failed because the group has
-// OpenSession.MaxSessions sessions, and the principal has reached its quota of them.
+// OpenSession.MaxSessions sessions, and the tenant has reached its quota of them.
 type SessionRejected struct {
 	Owner Owner          `cbor:"1,keyasint,omitzero"`
 	Quota *QuotaExceeded `cbor:"2,keyasint,omitzero"`
@@ -119,7 +119,7 @@ const (
 	// RejectedExhausted means that the group has run out of fencing tokens and
 	// accepts no new requests.
 	RejectedExhausted
-	// RejectedQuota means that the request would exceed a quota of its principal, or
+	// RejectedQuota means that the request would exceed a quota of its tenant, or
 	// MaxClientTTLs.
 	RejectedQuota
 	// RejectedNoSession means that the request could not be sent because of a

@@ -219,8 +219,8 @@ func quotaText(q *QuotaExceeded) string {
 	if q == nil {
 		return ""
 	}
-	text := fmt.Sprintf(": %s has %d of %d %v", principalText(q.Principal), q.Used, q.Quota, q.Resource)
-	return text + textIf(fmt.Sprintf(", %s has %d", principalText(q.Largest), q.LargestUsed), q.LargestUsed > 0)
+	text := fmt.Sprintf(": %s has %d of %d %v", tenantText(q.Tenant), q.Used, q.Quota, q.Resource)
+	return text + textIf(fmt.Sprintf(", %s has %d", tenantText(q.Largest), q.LargestUsed), q.LargestUsed > 0)
 }
 
-func principalText(p Process) string { return p.String() + textIf(" (admin)", p.Admin) }
+func tenantText(p Process) string { return p.String() + textIf(" (admin)", p.Admin) }

@@ -111,12 +111,12 @@ func (c *checker) accounts() error {
 	want := map[*account]*Usage{}
 	usageOf := func(s *session) *Usage {
 		if want[s.account] == nil {
-			want[s.account] = &Usage{Principal: s.Process.Principal()}
+			want[s.account] = &Usage{Tenant: s.Process.Tenant()}
 		}
 		return want[s.account]
 	}
 	for _, s := range sortedSessions(m.sessions) {
-		if indexed, _ := s.account.sessions.get(s.ID); indexed != s || s.account.principal != s.Process.Principal() {
+		if indexed, _ := s.account.sessions.get(s.ID); indexed != s || s.account.tenant != s.Process.Tenant() {
 			return violated(8, "session %d is not in its account", s.ID)
 		}
 		u := usageOf(s)
@@ -143,7 +143,7 @@ func (c *checker) accounts() error {
 		}
 	}
 	if m.accounts.Len() != len(want) {
-		return violated(5, "%d accounts for %d principals", m.accounts.Len(), len(want))
+		return violated(5, "%d accounts for %d tenants", m.accounts.Len(), len(want))
 	}
 	for _, p := range m.pools {
 		if err := c.pool(p, want); err != nil {
@@ -165,7 +165,7 @@ func (c *checker) pool(p *pool, want map[*account]*Usage) error {
 	for _, a := range p.byIdle.items {
 		got := c.m.usage(a, Limits{})
 		if want[a] == nil || got != *want[a] || a.sessions.size() != got.Sessions+got.IdleSessions || !a.idle.ordered() {
-			return violated(8, "account of %v differs from its sessions and requests", a.principal)
+			return violated(8, "account of %v differs from its sessions and requests", a.tenant)
 		}
 		delete(want, a)
 		sessions += a.sessions.size()

@@ -26,7 +26,7 @@ type Machine struct {
 	sessions map[SessionID]*session
 	active   map[SessionID]*session // sessions that have requests
 	owners   map[Owner]*session
-	accounts *btree.BTreeG[*account] // in the order of ComparePrincipals
+	accounts *btree.BTreeG[*account] // in the order of CompareTenants
 	pools    [roles]*pool
 
 	keys       table[string, *queueEntry] // front of each key's queue

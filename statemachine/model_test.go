@@ -307,10 +307,10 @@ func (m *model) open(c OpenSession) {
 		idle := slices.DeleteFunc(sameKind, func(s *Session) bool { return !m.empty(s) })
 		counts := map[Process]int{}
 		for _, s := range idle {
-			counts[s.Process.Principal()]++
+			counts[s.Process.Tenant()]++
 		}
 		reclaimed := slices.MinFunc(idle, func(a, b *Session) int {
-			return cmp.Or(counts[b.Process.Principal()]-counts[a.Process.Principal()], cmp.Compare(a.LastUsed, b.LastUsed))
+			return cmp.Or(counts[b.Process.Tenant()]-counts[a.Process.Tenant()], cmp.Compare(a.LastUsed, b.LastUsed))
 		})
 		m.deleteSessions(func(s *Session) bool { return s == reclaimed })
 	}
@@ -340,22 +340,22 @@ func modelSize(c Acquire) int {
 	return n
 }
 
-// used returns each principal's use of r.
+// used returns each tenant's use of r.
 func (m *model) used(r Resource) map[Process]int {
 	used := map[Process]int{}
 	for _, s := range m.sessions {
 		if r == ResourceSessions && !m.empty(s) {
-			used[s.Process.Principal()]++
+			used[s.Process.Tenant()]++
 		}
 		for _, revoked := range s.Revoked {
 			if r == ResourceBytes && s.Process.Node == 0 {
-				used[s.Process.Principal()] += 48 + len(revoked.By+revoked.Reason)
+				used[s.Process.Tenant()] += 48 + len(revoked.By+revoked.Reason)
 			}
 		}
 	}
 	for _, request := range m.requests {
 		if r == ResourceBytes && (request.process.Node == 0 || request.delay) {
-			used[request.process.Principal()] += modelSize(request.Acquire)
+			used[request.process.Tenant()] += modelSize(request.Acquire)
 		}
 	}
 	return used
@@ -372,15 +372,15 @@ func (m *model) checkAcquireQuotas(s *Session, c Acquire) *QuotaExceeded {
 }
 
 func (m *model) checkQuota(p Process, r Resource, n int, limit uint64) *QuotaExceeded {
-	p = p.Principal()
+	p = p.Tenant()
 	used := m.used(r)
-	e := &QuotaExceeded{Resource: r, Principal: p, Used: uint64(used[p]), Limit: limit}
+	e := &QuotaExceeded{Resource: r, Tenant: p, Used: uint64(used[p]), Limit: limit}
 	// Among equals, the largest is a client rather than an admin, and then the first by name.
-	principals := slices.SortedFunc(maps.Keys(used), func(a, b Process) int {
-		return cmp.Or(cmp.Compare(a.role(), b.role()), ComparePrincipals(a, b))
+	tenants := slices.SortedFunc(maps.Keys(used), func(a, b Process) int {
+		return cmp.Or(cmp.Compare(a.role(), b.role()), CompareTenants(a, b))
 	})
 	left, admins := int(limit), 0
-	for _, other := range principals {
+	for _, other := range tenants {
 		if other == p || other.IsClient() != p.IsClient() {
 			continue
 		}

@@ -341,7 +341,7 @@ func newWaitBudget(limit int) *waitBudget { return &waitBudget{left: limit, used
 
 // take reports whether the name of p may have n more items, and if so counts them.
 func (b *waitBudget) take(p Process, n int) bool {
-	p = p.Principal()
+	p = p.Tenant()
 	used := b.used[p] + n
 	if used > b.left-n {
 		return false

@@ -6,7 +6,7 @@ import (
 	"github.com/palisade-go/palisade/internal/quota"
 )
 
-// Resource is something that a principal has a quota of. See "Quotas" in the package
+// Resource is something that a tenant has a quota of. See "Quotas" in the package
 // documentation.
 type Resource uint8
 
@@ -31,23 +31,23 @@ func (r Resource) String() string {
 	return fmt.Sprintf("Resource(%d)", uint8(r))
 }
 
-// QuotaExceeded explains why a principal cannot use more of a resource.
+// QuotaExceeded explains why a tenant cannot use more of a resource.
 type QuotaExceeded struct {
 	Resource Resource `cbor:"1,keyasint,omitzero"`
-	// Principal is the one that was refused.
-	Principal Process `cbor:"2,keyasint,omitzero"`
-	Used      uint64  `cbor:"3,keyasint,omitzero"`
-	Quota     uint64  `cbor:"4,keyasint,omitzero"`
+	// Tenant is the one that was refused.
+	Tenant Process `cbor:"2,keyasint,omitzero"`
+	Used   uint64  `cbor:"3,keyasint,omitzero"`
+	Quota  uint64  `cbor:"4,keyasint,omitzero"`
 	// Limit is OpenSession.MaxSessions or OpenSession.MaxBytes.
 	Limit uint64 `cbor:"5,keyasint,omitzero"`
-	// Largest is the principal that uses the most, and LargestUsed is its use. Both are zero
-	// unless that is more than Principal would have had with the refused request. A member may
+	// Largest is the tenant that uses the most, and LargestUsed is its use. Both are zero
+	// unless that is more than Tenant would have had with the refused request. A member may
 	// clear Largest before it passes the event to a client.
 	Largest     Process `cbor:"6,keyasint,omitzero"`
 	LargestUsed uint64  `cbor:"7,keyasint,omitzero"`
 }
 
-// quota returns how much of r the principal p may use, if it uses the given amount now.
+// quota returns how much of r the tenant p may use, if it uses the given amount now.
 func (m *Machine) quota(p Process, r Resource, used, limit uint64) uint64 {
 	others := quota.Others{Ordinary: m.pools[roleClient].used[r], Admins: m.pools[roleAdmin].used[r]}
 	switch p.role() {
@@ -61,13 +61,13 @@ func (m *Machine) quota(p Process, r Resource, used, limit uint64) uint64 {
 	return quota.Of(limit, others, p.role() == roleAdmin)
 }
 
-// checkQuota returns nil if p's principal may add n to the given use of r.
+// checkQuota returns nil if p's tenant may add n to the given use of r.
 func (m *Machine) checkQuota(p Process, r Resource, used, n, limit uint64) *QuotaExceeded {
 	allowed := m.quota(p, r, used, limit)
 	if used+n <= allowed {
 		return nil
 	}
-	e := &QuotaExceeded{Resource: r, Principal: p.Principal(), Used: used, Quota: allowed, Limit: limit}
+	e := &QuotaExceeded{Resource: r, Tenant: p.Tenant(), Used: used, Quota: allowed, Limit: limit}
 	competitors := []role{roleClient, roleAdmin}
 	if !p.IsClient() {
 		competitors = []role{roleMember}
@@ -75,7 +75,7 @@ func (m *Machine) checkQuota(p Process, r Resource, used, n, limit uint64) *Quot
 	for _, competitor := range competitors {
 		accounts := &m.pools[competitor].byUsed[r]
 		if accounts.Len() > 0 && accounts.first().used[r] > max(used+n, e.LargestUsed) {
-			e.Largest = accounts.first().principal
+			e.Largest = accounts.first().tenant
 			e.LargestUsed = accounts.first().used[r]
 		}
 	}
@@ -126,9 +126,9 @@ type Limits struct {
 	Bytes    uint64 `cbor:"2,keyasint,omitzero"`
 }
 
-// Usage describes what one principal has in a group.
+// Usage describes what one tenant has in a group.
 type Usage struct {
-	Principal    Process `cbor:"1,keyasint,omitzero"`
+	Tenant       Process `cbor:"1,keyasint,omitzero"`
 	Sessions     int     `cbor:"2,keyasint,omitzero"` // those that have requests
 	IdleSessions int     `cbor:"3,keyasint,omitzero"`
 	Leases       int     `cbor:"4,keyasint,omitzero"`
@@ -138,11 +138,11 @@ type Usage struct {
 	Quota        Limits  `cbor:"8,keyasint,omitzero"` // the present quotas of Sessions and Bytes
 }
 
-// Usage returns the usage of the first n principals that follow after, in the order of
-// [ComparePrincipals]. It computes their quotas from limits. It takes time linear in n.
+// Usage returns the usage of the first n tenants that follow after, in the order of
+// [CompareTenants]. It computes their quotas from limits. It takes time linear in n.
 func (m *Machine) Usage(after Process, n int, limits Limits) (page []Usage) {
-	m.accounts.AscendGreaterOrEqual(&account{principal: after}, func(a *account) bool {
-		if len(page) < n && a.principal != after.Principal() {
+	m.accounts.AscendGreaterOrEqual(&account{tenant: after}, func(a *account) bool {
+		if len(page) < n && a.tenant != after.Tenant() {
 			page = append(page, m.usage(a, limits))
 		}
 		return len(page) < n
@@ -152,7 +152,7 @@ func (m *Machine) Usage(after Process, n int, limits Limits) (page []Usage) {
 
 func (m *Machine) usage(a *account, limits Limits) Usage {
 	return Usage{
-		Principal:    a.principal,
+		Tenant:       a.tenant,
 		Sessions:     int(a.used[ResourceSessions]),
 		IdleSessions: a.idle.Len(),
 		Leases:       a.leases,
@@ -160,8 +160,8 @@ func (m *Machine) usage(a *account, limits Limits) Usage {
 		Delays:       a.delays.Len(),
 		Bytes:        a.used[ResourceBytes],
 		Quota: Limits{
-			Sessions: m.quota(a.principal, ResourceSessions, a.used[ResourceSessions], limits.Sessions),
-			Bytes:    m.quota(a.principal, ResourceBytes, a.used[ResourceBytes], limits.Bytes),
+			Sessions: m.quota(a.tenant, ResourceSessions, a.used[ResourceSessions], limits.Sessions),
+			Bytes:    m.quota(a.tenant, ResourceBytes, a.used[ResourceBytes], limits.Bytes),
 		},
 	}
 }

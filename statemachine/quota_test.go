@@ -116,11 +116,11 @@ func TestUsage_Pages(t *testing.T) {
 	}
 	first := g.m.Usage(Process{}, 2, g.limits)
 	require.Len(t, first, 2)
-	require.Equal(t, Usage{Principal: clients[0], Sessions: 1, Leases: 1, Bytes: 392, Quota: Limits{Sessions: 49, Bytes: 5000 - 392}}, first[0])
+	require.Equal(t, Usage{Tenant: clients[0], Sessions: 1, Leases: 1, Bytes: 392, Quota: Limits{Sessions: 49, Bytes: 5000 - 392}}, first[0])
 
 	var listed []Process
-	for _, u := range append(first, g.m.Usage(first[1].Principal, 100, g.limits)...) {
-		listed = append(listed, u.Principal)
+	for _, u := range append(first, g.m.Usage(first[1].Tenant, 100, g.limits)...) {
+		listed = append(listed, u.Tenant)
 	}
 	require.Equal(t, append(clients, Process{Node: 1}, Process{Node: 2}, Process{Node: 3}), listed)
 }

@@ -144,7 +144,7 @@ func (s eventCounts) add(events []Event) {
 		case CommandRejected:
 			s["rejected "+e.Reason.String()]++
 			if q := e.Quota; q != nil {
-				s[fmt.Sprint("quota of ", q.Resource, textIf(" of a member", !q.Principal.IsClient()), textIf(" filled by another", q.LargestUsed > 0))]++
+				s[fmt.Sprint("quota of ", q.Resource, textIf(" of a member", !q.Tenant.IsClient()), textIf(" filled by another", q.LargestUsed > 0))]++
 			}
 		case Contended:
 			s["contended"]++

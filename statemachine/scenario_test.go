@@ -98,9 +98,9 @@ func (s *scenario) run(line string) string {
 	case "usage":
 		var text strings.Builder
 		for _, u := range s.m.Usage(Process{}, math.MaxInt, Limits{}) {
-			if u.Principal.IsClient() || u.Bytes > 0 {
+			if u.Tenant.IsClient() || u.Bytes > 0 {
 				fmt.Fprintf(&text, "%s: sessions=%d idle=%d leases=%d waiters=%d delays=%d bytes=%d\n",
-					principalText(u.Principal), u.Sessions, u.IdleSessions, u.Leases, u.Waiters, u.Delays, u.Bytes)
+					tenantText(u.Tenant), u.Sessions, u.IdleSessions, u.Leases, u.Waiters, u.Delays, u.Bytes)
 			}
 		}
 		return cmp.Or(text.String(), "(no usage)\n")

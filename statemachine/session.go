@@ -46,7 +46,7 @@ func (m *Machine) makeRoom(c OpenSession) *QuotaExceeded {
 	if uint64(pool.sessions) < c.MaxSessions {
 		return nil
 	}
-	// A principal at its quota could not use the new session, so it may not replace another.
+	// A tenant at its quota could not use the new session, so it may not replace another.
 	var used uint64
 	if a := m.findAccount(c.Process); a != nil {
 		used = a.used[ResourceSessions]
@@ -55,7 +55,7 @@ func (m *Machine) makeRoom(c OpenSession) *QuotaExceeded {
 		return exceeded
 	}
 	// Only an idle session can be reclaimed, because a holder relies on its lease until the TTL has
-	// passed. There is one: if all had requests, no principal would be below its quota.
+	// passed. There is one: if all had requests, no tenant would be below its quota.
 	m.deleteSession(pool.byIdle.first().idle.first())
 	return nil
 }

@@ -75,11 +75,11 @@ func (m *Machine) TimerKeys(t Timer) int {
 	return 0
 }
 
-// TimerPrincipal returns the principal of the request that t belongs to, or the zero Process if there
+// TimerTenant returns the tenant of the request that t belongs to, or the zero Process if there
 // is none.
-func (m *Machine) TimerPrincipal(t Timer) Process {
+func (m *Machine) TimerTenant(t Timer) Process {
 	if r := m.findTimer(t); r != nil {
-		return r.bucket.session.Process.Principal()
+		return r.bucket.session.Process.Tenant()
 	}
 	return Process{}
 }
@@ -211,7 +211,7 @@ func detachedBucket(s Session, ttl time.Duration) *bucket {
 	return &bucket{session: &session{Session: Session{ID: s.ID, Process: s.Process}}, ttl: ttl}
 }
 
-// linkDelay registers a delay. It counts toward its principal's quota even after its session is
+// linkDelay registers a delay. It counts toward its tenant's quota even after its session is
 // gone. Otherwise a process could exhaust the members' memory by acquiring and releasing keys,
 // in one session after another.
 func (m *Machine) linkDelay(r *request) {

@@ -186,7 +186,7 @@ func (c *credentials) postdated() bool {
 // replaceWith returns the credentials to use when c is in use and next has been read. That is next,
 // except that a part which is not valid yet does not replace one that is.
 //
-// Suppose that the clock of a CA is two minutes ahead. If the process used a renewed certificate at
+// Suppose that the clock of a CA is two minutes ahead. If the process used a rotated certificate at
 // once, its peers would reject it for that long. Other changes of the roots take effect regardless, so
 // that a CA can be added or withdrawn meanwhile. A result other than next has no file timestamps, so
 // each later check reads the files and decides again.
@@ -201,10 +201,10 @@ func (c *credentials) replaceWith(next *credentials) (*credentials, error) {
 		}
 	}
 	for _, root := range c.rootList {
-		awaitsRenewal := slices.ContainsFunc(next.rootList, func(renewed *x509.Certificate) bool {
-			return notYetValid(renewed) && bytes.Equal(renewed.RawSubjectPublicKeyInfo, root.RawSubjectPublicKeyInfo)
+		awaitsRotation := slices.ContainsFunc(next.rootList, func(rotated *x509.Certificate) bool {
+			return notYetValid(rotated) && bytes.Equal(rotated.RawSubjectPublicKeyInfo, root.RawSubjectPublicKeyInfo)
 		})
-		if (awaitsRenewal || slices.Contains(needed, root)) && !slices.ContainsFunc(use.Roots, root.Equal) {
+		if (awaitsRotation || slices.Contains(needed, root)) && !slices.ContainsFunc(use.Roots, root.Equal) {
 			use.Roots = append(use.Roots, root)
 		}
 	}
@@ -221,14 +221,14 @@ type Expiry struct {
 	Certificate time.Time
 	// Roots is the earliest expiry of a trusted CA, which may be one that is no longer used.
 	Roots time.Time
-	// RenewBy is when warnings start: the time at which the certificate has a quarter of its
+	// RotateBy is when warnings start: the time at which the certificate has a quarter of its
 	// lifetime left, or a CA in its chain or the last root to expire has a tenth. The
 	// notice is at most 30 days.
-	RenewBy time.Time
+	RotateBy time.Time
 }
 
 // The notice periods begin after cert-manager (at 2/3 of the lifetime) and SPIRE (at 1/2, and
-// at 5/6 for a CA) would have renewed a certificate.
+// at 5/6 for a CA) would have rotated a certificate.
 const (
 	leafNoticeDivisor = 4
 	caNoticeDivisor   = 10
@@ -253,17 +253,17 @@ func chainInUse(chain, roots []*x509.Certificate) []*x509.Certificate {
 
 func newExpiry(chain, roots []*x509.Certificate) Expiry {
 	chain = chainInUse(chain, roots)
-	renewBy := func(cert *x509.Certificate, divisor time.Duration) time.Time {
+	rotateBy := func(cert *x509.Certificate, divisor time.Duration) time.Time {
 		return cert.NotAfter.Add(-min(cert.NotAfter.Sub(cert.NotBefore)/divisor, maxNotice))
 	}
-	due := []time.Time{renewBy(chain[0], leafNoticeDivisor), renewBy(slices.MaxFunc(roots, byExpiry), caNoticeDivisor)}
+	due := []time.Time{rotateBy(chain[0], leafNoticeDivisor), rotateBy(slices.MaxFunc(roots, byExpiry), caNoticeDivisor)}
 	for _, ca := range chain[1:] {
-		due = append(due, renewBy(ca, caNoticeDivisor))
+		due = append(due, rotateBy(ca, caNoticeDivisor))
 	}
 	return Expiry{
 		Certificate: slices.MinFunc(chain, byExpiry).NotAfter,
 		Roots:       slices.MinFunc(roots, byExpiry).NotAfter,
-		RenewBy:     slices.MinFunc(due, time.Time.Compare),
+		RotateBy:    slices.MinFunc(due, time.Time.Compare),
 	}
 }
 

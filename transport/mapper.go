@@ -39,7 +39,7 @@ type MapperFunc func(chains [][]*x509.Certificate) (Identity, error)
 func (f MapperFunc) Identify(chains [][]*x509.Certificate) (Identity, error) { return f(chains) }
 
 // NameRules lists the certificate names of each role, for [DNSMapper] and [SPIFFEMapper].
-// A rule is a name with one placeholder, or an exact name in the form "owner=name", where the owner is a node
+// A rule is a name with one placeholder, or an exact name in the form "identity=name", where the identity is a node
 // ID, "all" or a client name:
 //
 //	node-{id}.locks.example.com     {id} is the node ID, without leading zeros
@@ -141,14 +141,14 @@ func newNameMapper(rules NameRules, spiffe bool) *nameMapper {
 
 // add parses a rule.
 func (m *nameMapper) add(text string, role ruleRole) error {
-	owner, name, exact := strings.Cut(text, "=")
+	identity, name, exact := strings.Cut(text, "=")
 	if !exact {
 		name = text
 	}
 	name = m.normalize(name)
 
 	sample := placeholder.ReplaceAllString(name, "1")
-	if !m.spiffe && role == memberRule && owner == allMembers {
+	if !m.spiffe && role == memberRule && identity == allMembers {
 		sample = strings.TrimPrefix(sample, "*.")
 	}
 	switch {
@@ -161,7 +161,7 @@ func (m *nameMapper) add(text string, role ruleRole) error {
 	variables := placeholder.FindAllString(name, -1)
 	switch {
 	case exact && len(variables) == 0:
-		return m.addExact(owner, name, role)
+		return m.addExact(identity, name, role)
 	case !exact && len(variables) == 1 && (variables[0] == "{name}") == (role != memberRule):
 		m.addPattern(name, variables[0], role)
 		return nil
@@ -171,19 +171,19 @@ func (m *nameMapper) add(text string, role ruleRole) error {
 	return errors.New(`want either one {name}, or the prefix "<client name>="`)
 }
 
-// addExact adds the rule "owner=name".
-func (m *nameMapper) addExact(owner, name string, role ruleRole) error {
+// addExact adds the rule "identity=name".
+func (m *nameMapper) addExact(identity, name string, role ruleRole) error {
 	var id Identity
 	switch {
 	case role != memberRule:
-		if checkName("client", owner) != nil {
+		if checkName("client", identity) != nil {
 			return errors.New(`want a client name before "="`)
 		}
-		id = Identity{Client: owner, Admin: role == adminRule}
-	case owner == allMembers:
+		id = Identity{Client: identity, Admin: role == adminRule}
+	case identity == allMembers:
 		id.Node = AnyNode
 	default:
-		node, ok := parseNodeID(owner, 0)
+		node, ok := parseNodeID(identity, 0)
 		if !ok {
 			return errors.New(`want a positive node ID or "all" before "="`)
 		}

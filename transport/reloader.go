@@ -125,7 +125,7 @@ func (r *reloader) run(ctx context.Context) {
 	}
 }
 
-func (e Expiry) notice() time.Duration { return e.Certificate.Sub(e.RenewBy) }
+func (e Expiry) notice() time.Duration { return e.Certificate.Sub(e.RotateBy) }
 
 // get checks for new credentials and returns the most recent valid ones. The check runs in the
 // background, because both a Source and a file system can block forever, and get waits only briefly.
@@ -241,17 +241,17 @@ func (r *reloader) useLocked(c *credentials) {
 	}
 }
 
-// warnLocked logs a warning if renewal is overdue, and repeats it at least daily.
+// warnLocked logs a warning if rotation is overdue, and repeats it at least daily.
 func (r *reloader) warnLocked() {
 	now := time.Now()
 	c := r.current.Load()
-	message := "transport: certificate or CA expires soon; renew it"
+	message := "transport: certificate or CA expires soon; rotate it"
 	switch {
 	case now.Before(r.nextWarning):
 		return
 	case now.Before(c.pair.Leaf.NotBefore) || now.After(c.expiry.Certificate):
 		message = "transport: certificate is expired or not yet valid; peers will reject it"
-	case now.Before(c.expiry.RenewBy):
+	case now.Before(c.expiry.RotateBy):
 		return
 	}
 	r.nextWarning = now.Add(min(max(c.expiry.notice()/4, time.Minute), 24*time.Hour))

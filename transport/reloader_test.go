@@ -26,7 +26,7 @@ import (
 
 const (
 	day             = 24 * time.Hour
-	expiringMessage = "transport: certificate or CA expires soon; renew it"
+	expiringMessage = "transport: certificate or CA expires soon; rotate it"
 )
 
 // testReloader is the reloader of dialerID, and its log.
@@ -138,7 +138,7 @@ func (k blockedKey) Sign(io.Reader, []byte, crypto.SignerOpts) ([]byte, error) {
 }
 
 func TestReloader_Expiry(t *testing.T) {
-	for name, c := range map[string]struct{ root, intermediate, leaf, certificate, roots, renewBy time.Duration }{
+	for name, c := range map[string]struct{ root, intermediate, leaf, certificate, roots, rotateBy time.Duration }{
 		"one year":           {3650 * day, 1000 * day, 365 * day, 365 * day, 2 * day, 335 * day},
 		"one hour":           {day, day, time.Hour, time.Hour, day, 45 * time.Minute},
 		"intermediate first": {3650 * day, 10 * day, 365 * day, 10 * day, 2 * day, 9 * day},
@@ -147,13 +147,13 @@ func TestReloader_Expiry(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			creds, now := newChain(t, dialerID, c.root, c.intermediate, c.leaf), time.Now().UTC()
 			creds.Roots = append(creds.Roots, newChain(t, dialerID, 2*day, day, day).Roots...) // unused
-			want := transport.Expiry{Certificate: now.Add(c.certificate), Roots: now.Add(c.roots), RenewBy: now.Add(c.renewBy)}
+			want := transport.Expiry{Certificate: now.Add(c.certificate), Roots: now.Add(c.roots), RotateBy: now.Add(c.rotateBy)}
 			require.Equal(t, want, newReloader(t, transport.TLS{Source: creds}).Expiry(), name)
 		})
 	}
 }
 
-func TestReloader_WarnsUntilRenewed(t *testing.T) {
+func TestReloader_WarnsUntilRotated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		source := newChangingSource(newChain(t, dialerID, day, day, time.Hour))
 		r := newReloader(t, transport.TLS{Source: source})
@@ -168,11 +168,11 @@ func TestReloader_WarnsUntilRenewed(t *testing.T) {
 		require.Equal(t, 2, after(4*time.Minute))
 
 		source.set(newChain(t, dialerID, day, day, time.Hour))
-		renewed := time.Now().Add(time.Hour)
+		rotated := time.Now().Add(time.Hour)
 		require.Equal(t, 2, after(time.Minute))
-		require.WithinDuration(t, renewed, r.Expiry().Certificate, 0)
+		require.WithinDuration(t, rotated, r.Expiry().Certificate, 0)
 		require.Equal(t, 2, after(40*time.Minute))
-		after(time.Until(renewed) + 20*time.Second)
+		after(time.Until(rotated) + 20*time.Second)
 		require.Positive(t, r.logged(expiredMessage))
 	})
 }
@@ -195,7 +195,7 @@ func TestTLS_Intermediates(t *testing.T) {
 	})
 }
 
-func TestReloader_KeepsCertificateUntilRenewalIsValid(t *testing.T) {
+func TestReloader_KeepsCertificateUntilNewOneIsValid(t *testing.T) {
 	const delay = 2 * time.Minute
 	for late, name := range []string{"root", "intermediate", "leaf"} {
 		for _, sameRootKey := range []bool{true, false} {
@@ -222,7 +222,7 @@ func TestReloader_KeepsCertificateUntilRenewalIsValid(t *testing.T) {
 					if !sameRootKey {
 						rootKey = nil
 					}
-					renewedUntil := time.Now().Add(2 * day)
+					rotatedUntil := time.Now().Add(2 * day)
 					server.set(issue(listenerID, 2*day, delay))
 					client.set(issue(dialerID, 2*day, delay))
 					for range 3 {
@@ -230,7 +230,7 @@ func TestReloader_KeepsCertificateUntilRenewalIsValid(t *testing.T) {
 						require.NoError(t, dialer.dialError(t, listenerAddress))
 						r.Serial()
 					}
-					require.WithinDuration(t, renewedUntil, r.Expiry().Certificate, time.Second)
+					require.WithinDuration(t, rotatedUntil, r.Expiry().Certificate, time.Second)
 				})
 			})
 		}

@@ -11,11 +11,11 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
 )
 
-// DefaultName is the name of the default policy, which applies to every name that has none of its
-// own. Without a default policy, such a name may do everything.
+// DefaultName is the name of the default policy, which applies to every tenant that has none of its
+// own. Without a default policy, such a tenant may do everything.
 const DefaultName = policy.DefaultName
 
-// Policy lists the rights of one name. It allows only the keys that it lists, so a policy that sets
+// Policy lists the rights of one tenant. It allows only the keys that it lists, so a policy that sets
 // only limits allows no key; use Lock: []string{""} for all keys. A call that exceeds them fails with
 // [coordinator.ErrPermissionDenied].
 type Policy struct {
@@ -23,7 +23,7 @@ type Policy struct {
 	// need not be in use yet.
 	Name string
 
-	// Lock lists the prefixes of the keys that the name may lock and read. Read lists those that it
+	// Lock lists the prefixes of the keys that the tenant may lock and read. Read lists those that it
 	// may only read, which means to inspect, list and watch them.
 	//
 	// A prefix is compared with the first bytes of the key, and has no wildcards: "billing" also
@@ -39,7 +39,7 @@ type Policy struct {
 	// MaxMinHold is the longest minimum hold of a request. Zero means no limit.
 	MaxMinHold time.Duration
 	// MaxWaiters is the longest queue that a request may make: it cannot wait for a key that already
-	// has this many waiters, of any name. Zero means no limit.
+	// has this many waiters, of any tenant. Zero means no limit.
 	MaxWaiters int
 	// MaxRate is the number of acquires, and separately of reads, that each member serves per second
 	// for all processes of the tenant together. A second's worth may come at once. A further acquire
@@ -55,7 +55,7 @@ type Policy struct {
 // reachable member enforces it. A member that is down or cut off does so once it reaches the others.
 //
 // The policy applies to later requests, also on open connections. It ends no lease and removes no
-// waiter. A watch of a key that the name may no longer read fails.
+// waiter. A watch of a key that the tenant may no longer read fails.
 //
 // If ctx is done first, the error wraps [coordinator.ErrUnavailable] and the policy may still take
 // effect. After the following errors, nothing has changed:
@@ -68,10 +68,10 @@ func SetPolicy(ctx context.Context, c *coordinator.Coordinator, p Policy) error 
 	return bridge.Of(c).ChangeCatalog(ctx, "SetPolicy", catalog.Change{Op: catalog.OpSetPolicy, Client: p.Name, Policy: &stored})
 }
 
-// DeletePolicy deletes the policy of a name. The name is then subject to the default policy, or may do
+// DeletePolicy deletes the policy of a tenant. The tenant is then subject to the default policy, or may do
 // everything if there is none.
 //
-// It blocks and fails like [SetPolicy]. It also returns [coordinator.ErrNotFound] if the name has no
+// It blocks and fails like [SetPolicy]. It also returns [coordinator.ErrNotFound] if the tenant has no
 // policy of its own.
 func DeletePolicy(ctx context.Context, c *coordinator.Coordinator, name string) error {
 	return bridge.Of(c).ChangeCatalog(ctx, "DeletePolicy", catalog.Change{Op: catalog.OpDeletePolicy, Client: name})

@@ -11,10 +11,10 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Usage describes what the clients with one name, or one member, use in the whole cluster.
+// Usage describes what the clients of one tenant, or one member, use in the whole cluster.
 type Usage struct {
 	// Name is the name in the clients' certificates. It is empty for a member, which has a Node
-	// instead. Admins are listed apart from ordinary clients with the same name.
+	// instead. Admins are listed apart from ordinary clients of one tenant.
 	Name  string
 	Admin bool
 	Node  coordinator.NodeID
@@ -45,7 +45,7 @@ type Usage struct {
 	Watches     int
 }
 
-// Clients returns the usage of each name that has a session, a delay or a connection or is evicted, sorted by name.
+// Clients returns the usage of each tenant that has a session, a delay or a connection or is evicted, sorted by name.
 // The members that have leases, waiters or delays follow. Only members and clients with an admin
 // certificate may call it; others get [coordinator.ErrPermissionDenied].
 //
@@ -67,7 +67,7 @@ func Clients(ctx context.Context, c *coordinator.Coordinator) ([]Usage, error) {
 	return sumUsage(usage, rules.Evictions.Names), nil
 }
 
-// sumUsage adds up each principal's usage in all groups and on all members.
+// sumUsage adds up each tenant's usage in all groups and on all members.
 func sumUsage(parts protocol.Usage, evicted []string) []Usage {
 	sums := map[statemachine.Process]*Usage{}
 	sumOf := func(p statemachine.Process) *Usage {
@@ -77,7 +77,7 @@ func sumUsage(parts protocol.Usage, evicted []string) []Usage {
 		return sums[p]
 	}
 	for _, part := range parts.Groups {
-		sum := sumOf(part.Principal)
+		sum := sumOf(part.Tenant)
 		sum.Sessions += part.Sessions
 		sum.IdleSessions += part.IdleSessions
 		sum.Leases += part.Leases
@@ -85,12 +85,12 @@ func sumUsage(parts protocol.Usage, evicted []string) []Usage {
 		sum.Delays += part.Delays
 		sum.Bytes += int64(part.Bytes)
 		sum.ByteShare = max(sum.ByteShare, share(part.Bytes, part.Quota.Bytes))
-		if part.Principal.IsClient() {
+		if part.Tenant.IsClient() {
 			sum.SessionShare = max(sum.SessionShare, share(uint64(part.Sessions), part.Quota.Sessions))
 		}
 	}
 	for _, part := range parts.Connections {
-		sum := sumOf(part.Principal)
+		sum := sumOf(part.Tenant)
 		sum.Connections += part.Connections
 		sum.Watches += part.Watches
 	}
@@ -98,7 +98,7 @@ func sumUsage(parts protocol.Usage, evicted []string) []Usage {
 		sumOf(statemachine.Process{Client: name}).Evicted = true
 	}
 	var list []Usage
-	for _, p := range slices.SortedFunc(maps.Keys(sums), statemachine.ComparePrincipals) {
+	for _, p := range slices.SortedFunc(maps.Keys(sums), statemachine.CompareTenants) {
 		if sum := sums[p]; p.IsClient() || sum.Sessions+sum.Delays > 0 {
 			list = append(list, *sum)
 		}
@@ -106,7 +106,7 @@ func sumUsage(parts protocol.Usage, evicted []string) []Usage {
 	return list
 }
 
-// share returns the used part of a quota. A quota shrinks as other names use more, so it can be
+// share returns the used part of a quota. A quota shrinks as other tenants use more, so it can be
 // below the use, or zero.
 func share(used, quota uint64) float64 {
 	if used >= quota {

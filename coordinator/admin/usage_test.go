@@ -15,16 +15,16 @@ func TestSumUsage(t *testing.T) {
 	quota := statemachine.Limits{Sessions: 4, Bytes: 1000}
 	got := sumUsage(protocol.Usage{
 		Groups: []statemachine.Usage{
-			{Principal: statemachine.Process{Node: 1}, IdleSessions: 1, Quota: quota},
-			{Principal: statemachine.Process{Node: 2}, Sessions: 1, Delays: 1, Bytes: 100, Quota: quota},
-			{Principal: app, Sessions: 2, IdleSessions: 1, Leases: 3, Waiters: 4, Delays: 5, Bytes: 250, Quota: quota},
-			{Principal: app, Sessions: 1, IdleSessions: 1, Leases: 1, Waiters: 1, Delays: 1, Bytes: 750, Quota: quota},
-			{Principal: statemachine.Process{Client: "late"}, IdleSessions: 1}, // others have left it no quota
+			{Tenant: statemachine.Process{Node: 1}, IdleSessions: 1, Quota: quota},
+			{Tenant: statemachine.Process{Node: 2}, Sessions: 1, Delays: 1, Bytes: 100, Quota: quota},
+			{Tenant: app, Sessions: 2, IdleSessions: 1, Leases: 3, Waiters: 4, Delays: 5, Bytes: 250, Quota: quota},
+			{Tenant: app, Sessions: 1, IdleSessions: 1, Leases: 1, Waiters: 1, Delays: 1, Bytes: 750, Quota: quota},
+			{Tenant: statemachine.Process{Client: "late"}, IdleSessions: 1}, // others have left it no quota
 		},
 		Connections: []protocol.Connections{
-			{Principal: admin, Connections: 1},
-			{Principal: app, Connections: 2, Watches: 3},
-			{Principal: app, Connections: 1, Watches: 1},
+			{Tenant: admin, Connections: 1},
+			{Tenant: app, Connections: 2, Watches: 3},
+			{Tenant: app, Connections: 1, Watches: 1},
 		},
 	}, nil)
 	require.Equal(t, []Usage{

@@ -480,16 +480,16 @@ func (h health) localProblems() (all []problem) {
 			Doc:     "docs/operations.md#slow-members",
 		})
 	}
-	if expiry := h.status.TLSExpiry; !expiry.RenewBy.IsZero() && h.at.After(expiry.RenewBy) {
+	if expiry := h.status.TLSExpiry; !expiry.RotateBy.IsZero() && h.at.After(expiry.RotateBy) {
 		all = append(all, problem{
-			Title:   "Certificate needs renewal",
+			Title:   "Certificate needs rotation",
 			Summary: "From the time that this process's certificate or its CA expires, its connections are closed and rejected.",
 			Details: []string{
 				"expiry of the certificate chain: " + expiry.Certificate.UTC().Format(time.DateTime),
 				"earliest expiry of a trusted CA: " + expiry.Roots.UTC().Format(time.DateTime),
 			},
-			Steps: []string{"Replace the files, for example with `palisadectl certs --renew`. No restart is needed."},
-			Doc:   "docs/security.md#renewal-and-expiry",
+			Steps: []string{"Replace the files, for example with `palisadectl certs --reissue`. No restart is needed."},
+			Doc:   "docs/security.md#rotation-and-expiry",
 		})
 	}
 	return all

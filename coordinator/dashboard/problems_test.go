@@ -269,8 +269,8 @@ func TestProblems_Causes(t *testing.T) {
 		"catching up":     {func(h *health) { h.readyErr = cause }, "Not ready yet", false},
 		"stalled loop":    {func(h *health) { h.liveErr = cause }, "Stalled", true},
 		"slow":            {func(h *health) { h.member.Slow = true }, "Slow member", false},
-		"certificate":     {func(h *health) { h.status.TLSExpiry.RenewBy = noon.Add(-time.Second) }, "Certificate needs renewal", false},
-		"new certificate": {func(h *health) { h.status.TLSExpiry.RenewBy = noon.Add(time.Second) }, "", false},
+		"certificate":     {func(h *health) { h.status.TLSExpiry.RotateBy = noon.Add(-time.Second) }, "Certificate needs rotation", false},
+		"new certificate": {func(h *health) { h.status.TLSExpiry.RotateBy = noon.Add(time.Second) }, "", false},
 		"fatal error": {func(h *health) {
 			losePeers(h, cause)
 			h.done = true

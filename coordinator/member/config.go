@@ -152,7 +152,7 @@ type Config struct {
 // members. Zero fields select the defaults.
 type ClientLimits struct {
 	// MaxConnections limits the client connections of this member. Each client makes
-	// at most one. Clients with the same name can together use at most half of the
+	// at most one. Clients of one tenant can together use at most half of the
 	// capacity that other clients are not using, and a sixteenth always remains for admins.
 	// The default is 8,192.
 	//
@@ -160,7 +160,7 @@ type ClientLimits struct {
 	MaxConnections int
 
 	// MaxSessions limits the number of clients that hold or wait for locks in one group. Clients
-	// with the same name can together use at most half of the capacity that other names are not
+	// with the same name can together use at most half of the capacity that other tenants are not
 	// using. Requests from further clients fail with ErrQueueFull. The default is 8,192, which
 	// allows 4,096 clients with one name.
 	//
@@ -169,8 +169,8 @@ type ClientLimits struct {
 
 	// MaxBytes limits the memory for the leases and waiters of all clients, and for the minimum
 	// holds and lock-delays that outlast their leases. It is divided equally among the groups, so
-	// keys with one hash tag can use only their group's part. Clients with the same name can
-	// together use at most half of the capacity that other names are not using. Further requests
+	// keys with one hash tag can use only their group's part. Clients of one tenant can
+	// together use at most half of the capacity that other tenants are not using. Further requests
 	// fail with ErrQueueFull.
 	//
 	// The minimum holds and lock-delays that members leave have a separate limit of the same

@@ -296,9 +296,9 @@ var (
 	replicaLag     = desc("replica_lag_entries", "Committed entries that a voter lacks; absent while it keeps up.", "group", "member")
 	replicaStalled = desc("replica_stalled", "Whether a voter that does not keep up is stalled (1) or catching up (0).", "group", "member")
 
-	certExpiry  = desc("certificate_expiry_timestamp_seconds", "Earliest expiry in this process's certificate chain, in Unix time.")
-	certRenewBy = desc("certificate_renew_by_timestamp_seconds", "Unix time after which renewal of the certificate or a CA is overdue.")
-	rootsExpiry = desc("roots_expiry_timestamp_seconds", "Earliest expiry of a trusted CA, in Unix time.")
+	certExpiry   = desc("certificate_expiry_timestamp_seconds", "Earliest expiry in this process's certificate chain, in Unix time.")
+	certRotateBy = desc("certificate_rotate_by_timestamp_seconds", "Unix time after which rotation of the certificate or a CA is overdue.")
+	rootsExpiry  = desc("roots_expiry_timestamp_seconds", "Earliest expiry of a trusted CA, in Unix time.")
 
 	statusDescs = []*prometheus.Desc{
 		requests, groupIsLeader, groupHasLeader, groupApplied, groupLeases, groupWaiters, groupDelays, groupQueue,
@@ -306,7 +306,7 @@ var (
 		isClient, ready, clients, groupOpen, groupActive, groupRelayed, requeues, switches,
 		admitted, replaceNeeded, clusterInfo, members, pendingSteps, blockedSteps, groupVoters, groupSpare, replicaLag, replicaStalled,
 		repairEnabled, repairs, warnings,
-		certExpiry, certRenewBy, rootsExpiry,
+		certExpiry, certRotateBy, rootsExpiry,
 	}
 )
 
@@ -332,7 +332,7 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 	total(droppedLogs, status.DroppedLogRecords)
 	if e := status.TLSExpiry; !e.Certificate.IsZero() {
 		gauge(certExpiry, float64(e.Certificate.Unix()))
-		gauge(certRenewBy, float64(e.RenewBy.Unix()))
+		gauge(certRotateBy, float64(e.RotateBy.Unix()))
 		gauge(rootsExpiry, float64(e.Roots.Unix()))
 	}
 	if status.Member == nil {

@@ -252,7 +252,7 @@ func TestMetrics_CertificateExpiry(t *testing.T) {
 	defer client.Close()
 	values := scrape(t, m)
 	require.EqualValues(t, expires.Unix(), values["certificate_expiry_timestamp_seconds"])
-	require.EqualValues(t, expires.Unix()-30*24*3600, values["certificate_renew_by_timestamp_seconds"])
+	require.EqualValues(t, expires.Unix()-30*24*3600, values["certificate_rotate_by_timestamp_seconds"])
 	require.Greater(t, values["roots_expiry_timestamp_seconds"], values["certificate_expiry_timestamp_seconds"])
 }
 

@@ -239,11 +239,11 @@ tests:
     input_series: # one-hour certificates; b is renewed after 30 minutes
       - series: palisade_certificate_expiry_timestamp_seconds{job="w", instance="a"}
         values: 3600x60
-      - series: palisade_certificate_renew_by_timestamp_seconds{job="w", instance="a"}
+      - series: palisade_certificate_rotate_by_timestamp_seconds{job="w", instance="a"}
         values: 2700x60
       - series: palisade_certificate_expiry_timestamp_seconds{job="w", instance="b"}
         values: 3600x29 5400x30
-      - series: palisade_certificate_renew_by_timestamp_seconds{job="w", instance="b"}
+      - series: palisade_certificate_rotate_by_timestamp_seconds{job="w", instance="b"}
         values: 2700x29 4500x30
     alert_rule_test:
       - alertname: PalisadeCertificateExpiring
@@ -253,7 +253,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: w, instance: a, severity: warning}
             exp_annotations:
-              summary: A certificate or CA of a of w is overdue for renewal.
+              summary: A certificate or CA of a of w is overdue for rotation.
               runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadecertificateexpiring
       - alertname: PalisadeCertificateNearlyExpired
         eval_time: 56m

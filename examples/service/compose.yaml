@@ -60,11 +60,11 @@ services:
     volumes:
       - postgres:/var/lib/postgresql/data
 
-  # Creates the CA and the certificates at the first start, and renews the certificates at later ones.
+  # Creates the CA and the certificates at the first start, and rotates the certificates at later ones.
   certs:
     <<: *image
     entrypoint: [palisadectl]
-    command: [certs, --dir=/var/lib/ledger/certs, "--members=1,2,3", --clients=worker, --admins=operator, --renew]
+    command: [certs, --dir=/var/lib/ledger/certs, "--members=1,2,3", --clients=worker, --admins=operator, --reissue]
     environment:
       PALISADE_CLUSTER: ledger
     volumes:

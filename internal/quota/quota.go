@@ -7,18 +7,18 @@ package quota
 // reserveDivisor sets the part of a limit that remains for admins whatever ordinary clients use.
 const reserveDivisor = 16
 
-// Others is how much of a limit all names but one use.
+// Others is how much of a limit all tenants but one use.
 type Others struct {
-	Ordinary uint64 // the names that are not admins
+	Ordinary uint64 // the tenants that are not admins
 	Admins   uint64
 }
 
-// Of returns how much of limit a name may use. That is half of what the others have left.
+// Of returns how much of limit a tenant may use. That is half of what the others have left.
 //
 // A fixed quota would have to be small to leave room for an unknown number of names. With this
 // rule a single one gets half, and a faulty one always leaves as much as it takes.
 //
-// Each further faulty name halves the rest, though, so enough of them leave nothing. An operator
+// Each further faulty tenant halves the rest, though, so enough of them leave nothing. An operator
 // must still be able to connect and lock, so ordinary clients cannot reduce what admins have left
 // below a reserve. The reserve is not set aside in advance, because in a cluster without TLS every
 // client is an admin.

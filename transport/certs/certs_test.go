@@ -55,7 +55,7 @@ func TestEnsure_ReusesCAAndKeys(t *testing.T) {
 		ensure(certs.Request{Members: one}, false, true)
 		time.Sleep(certs.DefaultValidity + time.Hour)
 		fails(certs.Request{Members: one}, "expired")
-		ensure(certs.Request{Members: one, Renew: true}, false, true)
+		ensure(certs.Request{Members: one, Reissue: true}, false, true)
 		require.NoError(t, node.Check("billing", 1))
 		after, err := os.ReadFile(node.KeyFile)
 		require.NoError(t, err)

@@ -54,8 +54,8 @@ type Request struct {
 	// DefaultValidity.
 	Validity time.Duration
 
-	// Renew reissues the listed certificates if they exist. Their keys do not change.
-	Renew bool
+	// Reissue replaces the listed certificates if they exist. Their keys do not change.
+	Reissue bool
 }
 
 func (r Request) identities() (ids []transport.Identity) {
@@ -87,7 +87,7 @@ type Result struct {
 // can be repeated after a failure.
 //
 // If r is invalid, the error wraps [transport.ErrInvalid] and nothing is written. Unless
-// r.Renew is set, Ensure also fails if a requested certificate exists but has expired
+// r.Reissue is set, Ensure also fails if a requested certificate exists but has expired
 // or has a different identity or issuer.
 func Ensure(dir string, r Request) ([]Result, error) {
 	caFiles := files(dir, "ca")
@@ -141,7 +141,7 @@ func Ensure(dir string, r Request) ([]Result, error) {
 	for i, id := range ids {
 		result := Result{URI: templates[i].URIs[0].String(), Files: Files(dir, id)}
 		cert, err := readCertificate(result.Files.CertFile)
-		result.Issued = r.Renew || errors.Is(err, fs.ErrNotExist)
+		result.Issued = r.Reissue || errors.Is(err, fs.ErrNotExist)
 		if result.Issued {
 			cert, err = issue(caFiles, result.Files, templates[i], cert)
 		} else if err == nil {
@@ -161,9 +161,9 @@ func verify(cert, ca *x509.Certificate, uri string) error {
 	case !slices.ContainsFunc(cert.URIs, func(u *url.URL) bool { return u.String() == uri }):
 		return fmt.Errorf("existing certificate is for %v, not %s", cert.URIs, uri)
 	case cert.CheckSignatureFrom(ca) != nil:
-		return errors.New("existing certificate is from another CA: restore that CA or renew the certificate")
+		return errors.New("existing certificate is from another CA: restore that CA or reissue the certificate")
 	case time.Now().After(cert.NotAfter):
-		return errors.New("existing certificate has expired: renew it")
+		return errors.New("existing certificate has expired: reissue it")
 	}
 	return nil
 }

@@ -42,8 +42,8 @@ that key can act as any member, so it cannot be withdrawn from a single one.`,
   # Add a certificate. The cluster name is read from the CA.
   palisadectl certs --members 4
 
-  # Renew certificates, keeping their keys.
-  palisadectl certs --members 1,2,3,4 --renew`,
+  # Reissue certificates, keeping their keys.
+  palisadectl certs --members 1,2,3,4 --reissue`,
 		Args: exactArgs(0),
 	}
 	var r certs.Request
@@ -53,7 +53,7 @@ that key can act as any member, so it cannot be withdrawn from a single one.`,
 	f.StringSliceVar(&r.Clients, "clients", nil, "comma-separated client `names`")
 	f.StringSliceVar(&r.Admins, "admins", nil, "comma-separated administrator `names`")
 	days := f.Int("days", 365, "validity of new certificates in days")
-	f.BoolVar(&r.Renew, "renew", false, "reissue the listed certificates if they exist")
+	f.BoolVar(&r.Reissue, "reissue", false, "reissue the listed certificates if they exist")
 	cmd.RunE = func(*cobra.Command, []string) error {
 		if *days < 1 || *days > 3650 {
 			return exitf(exitUsage, "--days must be from 1 to 3650")

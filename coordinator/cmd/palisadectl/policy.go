@@ -45,7 +45,7 @@ certificates. The name '*' sets the default policy, for all names without their 
 Members and admins are subject to no policy.
 
 A policy allows only the keys that it lists: without --lock, the name can lock nothing.
-A name may also read the keys that it may lock. A prefix has no wildcards, and the
+A tenant may also read the keys that it may lock. A prefix has no wildcards, and the
 empty prefix matches every key.
 
 The command needs an admin certificate. It returns once every reachable member
@@ -58,15 +58,15 @@ enforces the policy. Leases and waiters that exist already are not affected.`,
   # Lock every key, but with a limit.
   palisadectl policy set cron --lock '' --max-min-hold 1h
 
-  # Allow nothing for the names that have no policy of their own.
+  # Allow nothing for the tenants that have no policy of their own.
   palisadectl policy set '*' --no-keys`,
 		Args: exactArgs(1),
 	}
 	var p admin.Policy
 	f := cmd.Flags()
-	f.StringArrayVar(&p.Lock, "lock", nil, "`prefix` of keys that the name may lock and read; repeat it for more")
-	f.StringArrayVar(&p.Read, "read", nil, "`prefix` of keys that the name may inspect, list and watch; repeat it for more")
-	noKeys := f.Bool("no-keys", false, "let the name lock and read nothing")
+	f.StringArrayVar(&p.Lock, "lock", nil, "`prefix` of keys that the tenant may lock and read; repeat it for more")
+	f.StringArrayVar(&p.Read, "read", nil, "`prefix` of keys that the tenant may inspect, list and watch; repeat it for more")
+	noKeys := f.Bool("no-keys", false, "let the tenant lock and read nothing")
 	f.DurationVar(&p.MaxTTL, "max-ttl", 0, "longest TTL, and longest lock-delay (default: the cluster's limit)")
 	f.DurationVar(&p.MaxMinHold, "max-min-hold", 0, "longest minimum hold (default: no limit)")
 	f.IntVar(&p.MaxWaiters, "max-waiters", 0, "refuse to wait for a key that has this many waiters (default: no limit)")

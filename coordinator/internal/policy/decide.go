@@ -14,7 +14,7 @@ import (
 // MayLock reports whether p allows a lock on the key.
 func (p *Policy) MayLock(key string) bool { return p == nil || hasAnyPrefix(key, p.Lock) }
 
-// MayRead reports whether p allows its name to see the key, its holders and its waiters.
+// MayRead reports whether p allows its tenant to see the key, its holders and its waiters.
 //
 // The right to lock a key includes this one. A request that is queued or rejected learns who holds
 // its keys, so the events of a session never need to be filtered.
@@ -54,7 +54,7 @@ func exceeds(d, limit time.Duration) bool { return limit != 0 && d > limit }
 // It replaces each Acquire that lacks a right with a Deny, and lowers the MaxWaiters of the others.
 //
 // It never shortens a duration. The holder would not know, and would rely on its lease for longer
-// than the group keeps it. It allows all other commands, so a name can always give up what it has.
+// than the group keeps it. It allows all other commands, so a tenant can always give up what it has.
 func (p *Policy) Restrict(commands []statemachine.Command) (changed bool) {
 	if p == nil {
 		return false
@@ -81,7 +81,7 @@ func (p *Policy) LimitsQueue(own uint64) bool {
 	return p != nil && p.MaxWaiters != 0 && (own == 0 || own > uint64(p.MaxWaiters))
 }
 
-// Readable returns the prefixes of the keys that start with prefix and that p allows its name to read.
+// Readable returns the prefixes of the keys that start with prefix and that p allows its tenant to read.
 // They are sorted, and no key has two of them.
 //
 // A list reads these ranges one after the other. If it read all keys and dropped the hidden ones, its
@@ -101,17 +101,17 @@ func (p *Policy) Readable(prefix string) []string {
 	return readable
 }
 
-// Redact hides the keys that p does not allow its name to read, and the processes that wait for them.
+// Redact hides the keys that p does not allow its tenant to read, and the processes that wait for them.
 // It modifies queues. secret must be random and unknown to clients.
 //
 // It keeps the queues themselves. Suppose that A waits for a key of B, B for one of C, and C for one of
 // A, and that each may read only the two keys that it uses. Without the third queue, none of them
 // would find the cycle. The detector only compares keys, so a keyed hash serves as well.
 //
-// A waiter's name is also replaced with a hash, because the detector divides its work among names. If
+// A waiter's name is also replaced with a hash, because the detector divides its work among tenants. If
 // all hidden names looked alike, the false claims of one could keep it from following those of the rest.
 func (p *Policy) Redact(queues []statemachine.WaitQueue, secret []byte) {
-	hiddenNames := map[statemachine.Process]string{} // by principal
+	hiddenNames := map[statemachine.Process]string{} // by tenant
 	for i := range queues {
 		q := &queues[i]
 		if p.MayRead(q.Key) {
@@ -120,11 +120,11 @@ func (p *Policy) Redact(queues []statemachine.WaitQueue, secret []byte) {
 		q.Key = keyedHash(secret, "key "+q.Key)
 		q.Hidden = true
 		for j := range q.Waiters {
-			principal := q.Waiters[j].Process.Principal()
-			if _, ok := hiddenNames[principal]; !ok {
-				hiddenNames[principal] = keyedHash(secret, "name "+principal.String())
+			tenant := q.Waiters[j].Process.Tenant()
+			if _, ok := hiddenNames[tenant]; !ok {
+				hiddenNames[tenant] = keyedHash(secret, "name "+tenant.String())
 			}
-			q.Waiters[j].Process = statemachine.Process{Client: hiddenNames[principal]}
+			q.Waiters[j].Process = statemachine.Process{Client: hiddenNames[tenant]}
 		}
 	}
 }
@@ -138,17 +138,17 @@ func keyedHash(secret []byte, text string) string {
 // prefixAdvice says what to do about a key that a policy does not cover.
 const prefixAdvice = "use a prefix that `palisadectl policy list` shows, or ask an administrator to add one"
 
-// ExplainRead says that a name may not read the key.
+// ExplainRead says that a tenant may not read the key.
 func ExplainRead(name, key string) string {
 	return fmt.Sprintf("the policy for %q does not allow reading %.64q: %s", name, key, prefixAdvice)
 }
 
-// ExplainList says that a name may read no key with the prefix.
+// ExplainList says that a tenant may read no key with the prefix.
 func ExplainList(name, prefix string) string {
 	return fmt.Sprintf("the policy for %q does not allow reading any key with the prefix %.64q: %s", name, prefix, prefixAdvice)
 }
 
-// Explain says which right a name's request for claims lacks, and what to do about it.
+// Explain says which right a tenant's request for claims lacks, and what to do about it.
 func Explain(name string, d statemachine.Denial, claims []statemachine.Claim) string {
 	const orRaise = ", or ask an administrator to raise the limit"
 	limit := time.Duration(d.Limit)

@@ -1,5 +1,5 @@
 # A private CA, and one certificate for each role. The URI gives the role, and the
-# cluster in it must equal PALISADE_CLUSTER. The processes reload renewed certificates.
+# cluster in it must equal PALISADE_CLUSTER. The processes reload rotated certificates.
 apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata:
@@ -18,12 +18,12 @@ spec:
   isCA: true
   commonName: ledger
   duration: 87600h # 10 years
-  # A role's Secret gets the renewed CA only when its own certificate is renewed, so
+  # A role's Secret gets the rotated CA only when its own certificate is rotated, so
   # this must be longer than their duration.
   renewBefore: 8760h
   privateKey:
     algorithm: ECDSA
-    # Suppose that a renewal changed the CA's key. The members' certificate is renewed
+    # Suppose that a rotation changed the CA's key. The members' certificate is rotated
     # next, and is signed with the new key. The clients still trust only the old CA,
     # and reject every member. With the same key, either CA verifies all certificates.
     rotationPolicy: Never

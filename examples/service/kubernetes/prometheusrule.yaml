@@ -138,19 +138,19 @@ spec:
             summary: Node {{ $labels.instance }} of {{ $labels.job }} is predicted to run out of disk space within a day.
             runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadediskfilling
 
-        # The library scales the renewal deadline to the certificate's lifetime.
+        # The library scales the rotation deadline to the certificate's lifetime.
         - alert: PalisadeCertificateExpiring
-          expr: time() > palisade_certificate_renew_by_timestamp_seconds
+          expr: time() > palisade_certificate_rotate_by_timestamp_seconds
           labels:
             severity: warning
           annotations:
-            summary: A certificate or CA of {{ $labels.instance }} of {{ $labels.job }} is overdue for renewal.
+            summary: A certificate or CA of {{ $labels.instance }} of {{ $labels.job }} is overdue for rotation.
             runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadecertificateexpiring
 
         - alert: PalisadeCertificateNearlyExpired
           expr: |
             palisade_certificate_expiry_timestamp_seconds - time()
-              < (palisade_certificate_expiry_timestamp_seconds - palisade_certificate_renew_by_timestamp_seconds) / 4
+              < (palisade_certificate_expiry_timestamp_seconds - palisade_certificate_rotate_by_timestamp_seconds) / 4
           labels:
             severity: critical
           annotations:

@@ -1,11 +1,11 @@
 // Package budget limits the memory that a member uses for the connections of other processes.
 //
-// Each connection has an [Account] in a [Budget]. When the accounts together exceed the limit, the
+// Each connection has a [Buffer] in a [Budget]. When the buffers together exceed the limit, the
 // budget reclaims some, which closes their connections. It does not make them wait instead: the
 // connections that hold the memory may never free it, and all others would then wait forever.
 //
 // A peer can open many connections, and keep each smaller than that of a healthy peer. So the
-// budget first selects an owner, such as the name in a certificate, and then one of its accounts.
+// budget first selects a tenant, such as the name in a certificate, and then one of its buffers.
 package budget
 
 import (
@@ -13,15 +13,15 @@ import (
 	"sync/atomic"
 )
 
-// A Policy selects the account to reclaim.
+// A Policy selects the buffer to reclaim.
 type Policy int
 
 const (
-	// Largest reclaims the largest account of the owner that has the most bytes.
+	// Largest reclaims the largest buffer of the tenant that has the most bytes.
 	Largest Policy = iota
 
 	// Oldest is for memory that a healthy peer holds only briefly, such as a frame that is still
-	// arriving. It reclaims the account that has held memory for longest, of the owner with the
+	// arriving. It reclaims the buffer that has held memory for longest, of the tenant with the
 	// highest sum of bytes times age.
 	//
 	// Suppose that a thousand peers each send most of a frame of 200 KiB, and then one byte a
@@ -29,29 +29,29 @@ const (
 	Oldest
 )
 
-// A Budget is a limit on the sum of its accounts. It is safe for concurrent use.
+// A Budget is a limit on the sum of its buffers. It is safe for concurrent use.
 type Budget struct {
 	limit  int64
 	policy Policy
 	used   atomic.Int64
-	clock  atomic.Int64 // for Oldest: the number of times that an empty account has been charged
+	clock  atomic.Int64 // for Oldest: the number of times that an empty buffer has been charged
 
-	mu       sync.Mutex
-	accounts map[*Account]struct{}
+	mu      sync.Mutex
+	buffers map[*Buffer]struct{}
 }
 
 // New returns a Budget of limit bytes.
 func New(limit int, policy Policy) *Budget {
-	return &Budget{limit: int64(limit), policy: policy, accounts: map[*Account]struct{}{}}
+	return &Budget{limit: int64(limit), policy: policy, buffers: map[*Buffer]struct{}{}}
 }
 
-// Used returns the sum of all accounts in bytes.
+// Used returns the sum of all buffers in bytes.
 func (b *Budget) Used() int { return int(b.used.Load()) }
 
-// An Account is the memory of one connection. It is safe for concurrent use.
-type Account struct {
+// A Buffer is the memory of one connection. It is safe for concurrent use.
+type Buffer struct {
 	budget  *Budget
-	owner   string
+	tenant  string
 	reclaim func()
 
 	mu     sync.Mutex // after Budget.mu
@@ -60,34 +60,34 @@ type Account struct {
 	closed bool
 }
 
-// Open returns an empty account, which the caller must close. If the budget reclaims the account, it
+// Open returns an empty buffer, which the caller must close. If the budget reclaims the buffer, it
 // closes it and calls reclaim, which must free the memory soon and must not block.
-func (b *Budget) Open(owner string, reclaim func()) *Account {
-	a := &Account{budget: b, owner: owner, reclaim: reclaim}
+func (b *Budget) Open(tenant string, reclaim func()) *Buffer {
+	a := &Buffer{budget: b, tenant: tenant, reclaim: reclaim}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.accounts[a] = struct{}{}
+	b.buffers[a] = struct{}{}
 	return a
 }
 
 // Add adds bytes, which is negative when memory is freed. It may call the reclaim function of any
-// account, including this one, so the caller must not hold a lock that those take.
-func (a *Account) Add(bytes int) {
+// buffer, including this one, so the caller must not hold a lock that those take.
+func (a *Buffer) Add(bytes int) {
 	a.mu.Lock()
 	a.setLocked(a.bytes + int64(bytes))
 	a.mu.Unlock()
 	a.budget.enforce()
 }
 
-// Set is like Add, but replaces the account's size.
-func (a *Account) Set(bytes int) {
+// Set is like Add, but replaces the buffer's size.
+func (a *Buffer) Set(bytes int) {
 	a.mu.Lock()
 	a.setLocked(int64(bytes))
 	a.mu.Unlock()
 	a.budget.enforce()
 }
 
-func (a *Account) setLocked(bytes int64) {
+func (a *Buffer) setLocked(bytes int64) {
 	if a.closed || bytes == a.bytes {
 		return
 	}
@@ -98,22 +98,22 @@ func (a *Account) setLocked(bytes int64) {
 	a.bytes = bytes
 }
 
-// Close empties the account. Later calls of its methods leave it empty.
-func (a *Account) Close() {
+// Close empties the buffer. Later calls of its methods leave it empty.
+func (a *Buffer) Close() {
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
 	a.budget.closeLocked(a)
 }
 
-func (b *Budget) closeLocked(a *Account) {
-	delete(b.accounts, a)
+func (b *Budget) closeLocked(a *Buffer) {
+	delete(b.buffers, a)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.setLocked(0)
 	a.closed = true
 }
 
-// enforce reclaims accounts until the sum is within the limit.
+// enforce reclaims buffers until the sum is within the limit.
 func (b *Budget) enforce() {
 	for b.used.Load() > b.limit {
 		if victim := b.closeVictim(); victim != nil {
@@ -122,33 +122,33 @@ func (b *Budget) enforce() {
 	}
 }
 
-// closeVictim closes and returns the account to reclaim. It returns nil if other goroutines have
+// closeVictim closes and returns the buffer to reclaim. It returns nil if other goroutines have
 // freed enough meanwhile.
-func (b *Budget) closeVictim() *Account {
+func (b *Budget) closeVictim() *Buffer {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.used.Load() <= b.limit {
 		return nil
 	}
-	type owner struct {
-		weight     float64 // of all its accounts
-		victim     *Account
+	type tenant struct {
+		weight     float64 // of all its buffers
+		victim     *Buffer
 		victimRank int64
 	}
-	owners := map[string]owner{}
-	var heaviest owner
-	for a := range b.accounts {
+	tenants := map[string]tenant{}
+	var heaviest tenant
+	for a := range b.buffers {
 		weight, rank := a.measure()
 		if weight == 0 {
 			continue
 		}
-		o := owners[a.owner]
+		o := tenants[a.tenant]
 		o.weight += weight
 		if rank > o.victimRank {
 			o.victim = a
 			o.victimRank = rank
 		}
-		owners[a.owner] = o
+		tenants[a.tenant] = o
 		if o.weight > heaviest.weight {
 			heaviest = o
 		}
@@ -160,9 +160,9 @@ func (b *Budget) closeVictim() *Account {
 	return heaviest.victim
 }
 
-// measure returns what the account adds to the weight of its owner, and its rank among the owner's
-// accounts. Both are positive unless the account is empty.
-func (a *Account) measure() (weight float64, rank int64) {
+// measure returns what the buffer adds to the weight of its tenant, and its rank among the tenant's
+// buffers. Both are positive unless the buffer is empty.
+func (a *Buffer) measure() (weight float64, rank int64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.budget.policy == Largest {

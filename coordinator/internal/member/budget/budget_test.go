@@ -9,10 +9,10 @@ import (
 )
 
 func TestBudget_SelectsVictim(t *testing.T) {
-	// An account is named by its owner's letter and a digit.
+	// A buffer is named by its tenant's letter and a digit.
 	type set struct {
-		account string
-		bytes   int
+		buffer string
+		bytes  int
 	}
 	for name, tc := range map[string]struct {
 		policy Policy
@@ -27,18 +27,18 @@ func TestBudget_SelectsVictim(t *testing.T) {
 		"several":            {Oldest, []set{{"a1", 20}, {"a2", 30}, {"a3", 90}}, []string{"a1", "a2"}},
 		"growth_keeps_age":   {Oldest, []set{{"a1", 20}, {"a2", 30}, {"a1", 21}, {"a3", 60}}, []string{"a1"}},
 		"zero_resets_age":    {Oldest, []set{{"a1", 20}, {"a2", 30}, {"a1", 0}, {"a1", 20}, {"a3", 60}}, []string{"a2"}},
-		"many_owners":        {Oldest, []set{{"a1", 20}, {"b1", 20}, {"c1", 20}, {"d1", 45}}, []string{"a1"}},
+		"many_tenants":       {Oldest, []set{{"a1", 20}, {"b1", 20}, {"c1", 20}, {"d1", 45}}, []string{"a1"}},
 		"slow_but_small_one": {Oldest, []set{{"a1", 10}, {"b1", 40}, {"b2", 40}, {"b3", 40}}, []string{"b1"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := New(100, tc.policy)
 			var reclaimed []string
-			accounts := map[string]*Account{}
+			buffers := map[string]*Buffer{}
 			for _, s := range tc.sets {
-				if accounts[s.account] == nil {
-					accounts[s.account] = b.Open(s.account[:1], func() { reclaimed = append(reclaimed, s.account) })
+				if buffers[s.buffer] == nil {
+					buffers[s.buffer] = b.Open(s.buffer[:1], func() { reclaimed = append(reclaimed, s.buffer) })
 				}
-				accounts[s.account].Set(s.bytes)
+				buffers[s.buffer].Set(s.bytes)
 				require.LessOrEqual(t, b.Used(), 100)
 			}
 			require.Equal(t, tc.want, reclaimed)
@@ -47,7 +47,7 @@ func TestBudget_SelectsVictim(t *testing.T) {
 }
 
 // A connection frees its memory only after it has been reclaimed or closed.
-func TestAccount_StaysEmptyAfterClose(t *testing.T) {
+func TestBuffer_StaysEmptyAfterClose(t *testing.T) {
 	for _, policy := range []Policy{Largest, Oldest} {
 		b := New(100, policy)
 		var reclaimed atomic.Int32
@@ -67,6 +67,6 @@ func TestAccount_StaysEmptyAfterClose(t *testing.T) {
 		wg.Wait()
 		require.EqualValues(t, 800, reclaimed.Load())
 		require.Zero(t, b.Used())
-		require.Empty(t, b.accounts)
+		require.Empty(t, b.buffers)
 	}
 }

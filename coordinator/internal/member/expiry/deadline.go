@@ -47,7 +47,7 @@ func deadline(renewed, promoted clock.Instant, ttl time.Duration) clock.Instant 
 // hours from ever ending.
 const checkpointInterval = time.Minute
 
-// timerSet holds the running timers, in one queue for each principal.
+// timerSet holds the running timers, in one queue for each tenant.
 //
 // Suppose that a million timers of one name elapse together. The group needs at least ten seconds to
 // end them. In a single queue, the timers of every other name would wait for that long.
@@ -60,11 +60,11 @@ func newTimerSet() timerSet {
 	return timerSet{map[statemachine.Timer]*timerEntry{}, map[statemachine.Process]*timerQueue{}}
 }
 
-// timerQueue is a priority queue of the timers of one principal.
+// timerQueue is a priority queue of the timers of one tenant.
 type timerQueue struct {
-	principal statemachine.Process
-	entries   []*timerEntry // min-heap, ordered by due
-	pending   pendingTimers
+	tenant  statemachine.Process
+	entries []*timerEntry // min-heap, ordered by due
+	pending pendingTimers
 }
 
 // pendingTimers describes the commands for a queue that were proposed and may not have been applied.
@@ -89,7 +89,7 @@ type timerEntry struct {
 }
 
 // start adds a timer or brings its end forward. It returns when the timer is next due.
-func (s timerSet) start(now clock.Instant, principal statemachine.Process, t statemachine.TimerStarted) clock.Instant {
+func (s timerSet) start(now clock.Instant, tenant statemachine.Process, t statemachine.TimerStarted) clock.Instant {
 	d := min(t.Duration, maxDuration)
 	if t.Kind == statemachine.TimerMinHold || t.Kind == statemachine.TimerLockDelay {
 		// These timers promise that the key stays locked for at least d. This clock may run
@@ -99,10 +99,10 @@ func (s timerSet) start(now clock.Instant, principal statemachine.Process, t sta
 	}
 	e := s.byTimer[t.Timer]
 	if e == nil {
-		q := s.queues[principal]
+		q := s.queues[tenant]
 		if q == nil {
-			q = &timerQueue{principal: principal}
-			s.queues[principal] = q
+			q = &timerQueue{tenant: tenant}
+			s.queues[tenant] = q
 		}
 		e = &timerEntry{Timer: t.Timer, end: math.MaxInt64, queue: q}
 		s.byTimer[t.Timer] = e
@@ -135,7 +135,7 @@ func (s timerSet) stop(t statemachine.Timer) {
 	delete(s.byTimer, t)
 	heap.Remove(e.queue, e.position)
 	if e.queue.Len() == 0 {
-		delete(s.queues, e.queue.principal)
+		delete(s.queues, e.queue.tenant)
 	}
 }
 

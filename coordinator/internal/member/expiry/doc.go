@@ -27,8 +27,8 @@
 //     is the remaining time that the leader commits once a minute.
 //  8. While the state machine has deferred keys, the leader proposes [statemachine.Resume]
 //     commands, one batch at a time. The keys take turns at its start.
-//  9. Each principal has about one full entry of Expire commands in flight, and one of timers.
-//     The rest wait until those have been applied. They delay no other principal.
+//  9. Each tenant has about one full entry of Expire commands in flight, and one of timers.
+//     The rest wait until those have been applied. They delay no other tenant.
 //
 // A proposal can commit late or twice, and the session may renew in between. An Expire
 // therefore names the last batch that the Proposer saw, and the state machine ignores it

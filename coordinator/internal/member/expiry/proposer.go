@@ -57,7 +57,7 @@ type session struct {
 	// expire is the Expire in flight, or zero. It is repeated at retryAt.
 	expire  statemachine.Expire
 	retryAt clock.Instant
-	keys    int // what expire counts toward its principal's limit; see planExpiries
+	keys    int // what expire counts toward its tenant's limit; see planExpiries
 }
 
 // Plan tells the leader what to do next.
@@ -90,7 +90,7 @@ func (p *Proposer) Reset(now clock.Instant, m *statemachine.Machine) {
 	}
 	p.timers = newTimerSet()
 	for _, t := range m.Timers() {
-		p.timers.start(now, m.TimerPrincipal(t.Timer), t)
+		p.timers.start(now, m.TimerTenant(t.Timer), t)
 	}
 }
 
@@ -110,7 +110,7 @@ func (p *Proposer) Observe(now clock.Instant, m *statemachine.Machine, events []
 			sooner = p.needsEarlierPoll(now, m, e.Lease) || sooner
 		case statemachine.TimerStarted:
 			sooner = p.timers.applied(now, e.Timer) || sooner
-			sooner = p.timers.start(now, m.TimerPrincipal(e.Timer), e) < p.wake || sooner
+			sooner = p.timers.start(now, m.TimerTenant(e.Timer), e) < p.wake || sooner
 		case statemachine.TimerStopped:
 			sooner = p.timers.applied(now, e.Timer) || sooner
 			p.timers.stop(e.Timer)
@@ -182,7 +182,7 @@ func (p *Proposer) IsLeader() bool { return p.leader }
 // Due returns the commands to propose now and marks them as pending. It returns
 // the zero Plan unless the Proposer is promoted.
 //
-// It takes O(log n) time for each active session, for each principal that has timers, and for each
+// It takes O(log n) time for each active session, for each tenant that has timers, and for each
 // request that its commands end.
 func (p *Proposer) Due(now clock.Instant, m *statemachine.Machine) Plan {
 	if !p.leader {
@@ -214,47 +214,47 @@ func (p *Proposer) Due(now clock.Instant, m *statemachine.Machine) Plan {
 	return plan
 }
 
-// planExpiries adds an Expire for the sessions that are due, until those in flight for a principal
+// planExpiries adds an Expire for the sessions that are due, until those in flight for a tenant
 // amount to a full entry.
 //
 // Suppose that a service with a thousand sessions of a thousand leases dies. If all their commands were
 // proposed at once, every later entry would wait for seconds until they had been applied, including the
 // renewals and expiries of other names.
 //
-// The smallest sessions of a principal go first, so that a few leases do not wait for a million. That
-// matters without TLS, where all clients are one principal.
+// The smallest sessions of a tenant go first, so that a few leases do not wait for a million. That
+// matters without TLS, where all clients are one tenant.
 func (p *Proposer) planExpiries(now clock.Instant, m *statemachine.Machine, states []statemachine.Session, plan *Plan) {
 	type candidate struct {
-		expire    statemachine.Expire
-		principal statemachine.Process
-		requests  int
+		expire   statemachine.Expire
+		tenant   statemachine.Process
+		requests int
 	}
 	var candidates []candidate
-	inFlight := map[statemachine.Process]int{} // keys, by principal
+	inFlight := map[statemachine.Process]int{} // keys, by tenant
 	for _, state := range states {
 		expire, due := p.dueExpire(now, m, state, plan)
 		if !due {
 			continue
 		}
 		s := p.sessions[state.ID]
-		principal := state.Process.Principal()
+		tenant := state.Process.Tenant()
 		if s.expire != expire || now >= s.retryAt {
-			candidates = append(candidates, candidate{expire, principal, m.RequestCount(state.Owner)})
+			candidates = append(candidates, candidate{expire, tenant, m.RequestCount(state.Owner)})
 		} else {
-			inFlight[principal] += s.keys
+			inFlight[tenant] += s.keys
 			plan.wakeBy(s.retryAt)
 		}
 	}
 	slices.SortStableFunc(candidates, func(a, b candidate) int { return cmp.Compare(a.requests, b.requests) })
 	for _, c := range candidates {
-		if inFlight[c.principal] >= statemachine.MaxEntryKeys {
+		if inFlight[c.tenant] >= statemachine.MaxEntryKeys {
 			continue // Observe asks for another plan when a command in flight has been applied
 		}
 		s := p.sessions[c.expire.Session]
 		s.expire = c.expire
 		s.retryAt = now.Add(p.retry)
 		s.keys = max(minExpireKeys, m.ExpireKeys(c.expire))
-		inFlight[c.principal] += s.keys
+		inFlight[c.tenant] += s.keys
 		plan.Batches = append(plan.Batches, []statemachine.Command{c.expire})
 		plan.wakeBy(s.retryAt)
 	}
@@ -281,7 +281,7 @@ func (p *Proposer) dueExpire(now clock.Instant, m *statemachine.Machine, state s
 	return statemachine.Expire{Session: state.ID, LastBatch: s.batch, TTL: due}, due != 0
 }
 
-// planTimers adds one batch for each principal that has timers that are due.
+// planTimers adds one batch for each tenant that has timers that are due.
 func (p *Proposer) planTimers(now clock.Instant, m *statemachine.Machine, plan *Plan) {
 	var due []*timerQueue
 	for _, q := range p.timers.queues {
@@ -291,7 +291,7 @@ func (p *Proposer) planTimers(now clock.Instant, m *statemachine.Machine, plan *
 			plan.wakeBy(q.due())
 		}
 	}
-	slices.SortFunc(due, func(a, b *timerQueue) int { return statemachine.ComparePrincipals(a.principal, b.principal) })
+	slices.SortFunc(due, func(a, b *timerQueue) int { return statemachine.CompareTenants(a.tenant, b.tenant) })
 	for _, q := range due {
 		plan.Batches = append(plan.Batches, p.timerCommands(now, m, q))
 		plan.wakeBy(q.due())

@@ -1,12 +1,12 @@
-// Package fair divides the capacity of a member among the names of its clients. A name can open any
+// Package fair divides the capacity of a member among tenants. A tenant can open any
 // number of connections and send any number of requests on each, so nothing here counts by
 // connection or by request.
 //
 // There is one type for each kind of resource:
 //
-//   - A [Semaphore] is for slots that are held briefly. Names take turns.
+//   - A [Semaphore] is for slots that are held briefly. Tenants take turns.
 //   - A [Quota] is for things that are held for as long as a client likes, such as connections.
-//     Waiting would not help, so a name that has its share is refused.
+//     Waiting would not help, so a tenant that has its share is refused.
 //
 // Package budget does the same for memory.
 package fair
@@ -17,21 +17,21 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Name identifies the processes that share one part of the capacity. The zero Name stands for all
+// Tenant identifies the processes that share one part of the capacity. The zero Tenant stands for all
 // nodes that are not members, because a single certificate may be valid for any node ID.
-type Name struct {
+type Tenant struct {
 	Client string              // the name in the certificate of a client or an admin
 	Admin  bool                // an admin does not share with a client of the same name
 	Member statemachine.NodeID // set instead of Client for a member
 }
 
-// NameOf returns the name of a client, an admin or a member.
-func NameOf(p statemachine.Process) Name {
-	return Name{Client: p.Client, Admin: p.Admin, Member: p.Node}
+// TenantOf returns the tenant of a client, an admin or a member.
+func TenantOf(p statemachine.Process) Tenant {
+	return Tenant{Client: p.Client, Admin: p.Admin, Member: p.Node}
 }
 
-// String returns a description such as `client "billing"`. Different names have different ones.
-func (n Name) String() string {
+// String returns a description such as `client "billing"`. Different tenants have different ones.
+func (n Tenant) String() string {
 	switch {
 	case n.Member != 0:
 		return fmt.Sprint("node ", n.Member)

@@ -10,12 +10,12 @@ import (
 )
 
 var (
-	alice = Name{Client: "a"}
-	bob   = Name{Client: "b"}
-	carol = Name{Client: "c"}
+	alice = Tenant{Client: "a"}
+	bob   = Tenant{Client: "b"}
+	carol = Tenant{Client: "c"}
 )
 
-func TestSemaphore_NamesTakeTurns(t *testing.T) {
+func TestSemaphore_TenantsTakeTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := NewSemaphore(1)
 		require.True(t, s.TryAcquire())
@@ -23,7 +23,7 @@ func TestSemaphore_NamesTakeTurns(t *testing.T) {
 		// A waiter is named by its client's letter and a digit.
 		for _, waiter := range strings.Fields("a1 a2 a3 b1 b2 c1") {
 			go func() {
-				if s.Acquire(t.Context(), Name{Client: waiter[:1]}) == nil {
+				if s.Acquire(t.Context(), Tenant{Client: waiter[:1]}) == nil {
 					served = append(served, waiter)
 					s.Release()
 				}
@@ -60,36 +60,36 @@ func TestSemaphore_CanceledWaiterKeepsNoSlot(t *testing.T) {
 	})
 }
 
-// takeAll returns how many things name can take, and why it cannot take more.
-func takeAll(q *Quota, name Name) (int, error) {
+// takeAll returns how many things tenant can take, and why it cannot take more.
+func takeAll(q *Quota, tenant Tenant) (int, error) {
 	for taken := 0; ; taken++ {
-		if err := q.Take(name, true); err != nil {
+		if err := q.Take(tenant, true); err != nil {
 			return taken, err
 		}
 	}
 }
 
-func TestQuota_NameGetsHalfOfWhatOthersLeave(t *testing.T) {
+func TestQuota_TenantGetsHalfOfWhatOthersLeave(t *testing.T) {
 	q := NewQuota(128, "watches", "raise the limit")
 	for i, want := range []int{64, 32, 16, 8, 4, 2, 1, 1, 0} {
-		taken, _ := takeAll(q, Name{Client: string(rune('a' + i))})
+		taken, _ := takeAll(q, Tenant{Client: string(rune('a' + i))})
 		require.Equal(t, want, taken)
 	}
 	_, err := takeAll(q, alice)
-	require.ErrorContains(t, err, `128 of 128 watches, including 64 for client "a", and a name`)
+	require.ErrorContains(t, err, `128 of 128 watches, including 64 for client "a", and a tenant`)
 	_, err = takeAll(q, bob)
 	require.ErrorContains(t, err, `including 64 for client "a" and 32 for client "b"`)
 	require.ErrorContains(t, err, "raise the limit")
-	require.ErrorContains(t, q.Take(bob, false), `including 64 for another name and 32 for client "b"`)
+	require.ErrorContains(t, q.Take(bob, false), `including 64 for another tenant and 32 for client "b"`)
 
 	for admin, want := range []int{4, 2} {
-		name := Name{Client: string(rune('a' + admin)), Admin: true}
-		taken, _ := takeAll(q, name)
+		tenant := Tenant{Client: string(rune('a' + admin)), Admin: true}
+		taken, _ := takeAll(q, tenant)
 		require.Equal(t, want, taken, "the reserve")
 	}
 	for range 64 {
 		q.Return(alice)
 	}
-	require.NotContains(t, q.byName, alice)
+	require.NotContains(t, q.byTenant, alice)
 	require.NoError(t, q.Take(carol, true))
 }

@@ -6,19 +6,19 @@ import (
 	"sync"
 )
 
-// A Semaphore has a fixed number of slots. The names that wait for one take turns, and the waiters
-// of one name are served in order. However many waiters another name has, at most one of them is
-// thus ahead of a name's first. A Semaphore is safe for concurrent use.
+// A Semaphore has a fixed number of slots. The tenants that wait for one take turns, and the waiters
+// of one tenant are served in order. However many waiters another tenant has, at most one of them is
+// thus ahead of a tenant's first. A Semaphore is safe for concurrent use.
 type Semaphore struct {
 	mu     sync.Mutex
-	free   int             // positive only if nobody waits
-	turns  list.List       // of *queue, in the order of service
-	queues map[Name]*queue // the same queues
+	free   int               // positive only if nobody waits
+	turns  list.List         // of *queue, in the order of service
+	queues map[Tenant]*queue // the same queues
 }
 
-// queue holds the waiters of one name. It exists only while it has some.
+// queue holds the waiters of one tenant. It exists only while it has some.
 type queue struct {
-	name    Name
+	tenant  Tenant
 	turn    *list.Element // in Semaphore.turns
 	waiters list.List     // of chan struct{}, which is closed when the waiter has a slot
 }
@@ -38,7 +38,7 @@ func (s *Semaphore) TryAcquire() bool {
 }
 
 // Acquire waits for a slot. If ctx ends first, it takes none and returns the error of ctx.
-func (s *Semaphore) Acquire(ctx context.Context, name Name) error {
+func (s *Semaphore) Acquire(ctx context.Context, tenant Tenant) error {
 	s.mu.Lock()
 	if s.free > 0 {
 		s.free--
@@ -46,7 +46,7 @@ func (s *Semaphore) Acquire(ctx context.Context, name Name) error {
 		return nil
 	}
 	granted := make(chan struct{})
-	q := s.queueLocked(name)
+	q := s.queueLocked(tenant)
 	waiter := q.waiters.PushBack(granted)
 	s.mu.Unlock()
 
@@ -86,17 +86,17 @@ func (s *Semaphore) releaseLocked() {
 	s.removeLocked(q, waiter)
 }
 
-// queueLocked returns the queue of name. A new one gets the last turn.
-func (s *Semaphore) queueLocked(name Name) *queue {
-	if q := s.queues[name]; q != nil {
+// queueLocked returns the queue of tenant. A new one gets the last turn.
+func (s *Semaphore) queueLocked(tenant Tenant) *queue {
+	if q := s.queues[tenant]; q != nil {
 		return q
 	}
 	if s.queues == nil {
-		s.queues = map[Name]*queue{}
+		s.queues = map[Tenant]*queue{}
 	}
-	q := &queue{name: name}
+	q := &queue{tenant: tenant}
 	q.turn = s.turns.PushBack(q)
-	s.queues[name] = q
+	s.queues[tenant] = q
 	return q
 }
 
@@ -104,6 +104,6 @@ func (s *Semaphore) removeLocked(q *queue, waiter *list.Element) {
 	q.waiters.Remove(waiter)
 	if q.waiters.Len() == 0 {
 		s.turns.Remove(q.turn)
-		delete(s.queues, q.name)
+		delete(s.queues, q.tenant)
 	}
 }

@@ -85,7 +85,7 @@ func (f *fixture) allowConnections(n int) { f.server.connections = fair.NewQuota
 
 // connections returns the number of connections of clients.
 func (f *fixture) connections() int {
-	otherNodes, total := f.server.connections.Used(fair.Name{})
+	otherNodes, total := f.server.connections.Used(fair.Tenant{})
 	return total - otherNodes
 }
 
@@ -98,7 +98,7 @@ func fill(s *fair.Semaphore) {
 func (f *fixture) wantIdle() {
 	f.Helper()
 	synctest.Wait()
-	_, watches := f.server.watches.Used(fair.Name{})
+	_, watches := f.server.watches.Used(fair.Tenant{})
 	f.equal("watches", watches, 0)
 	f.equal("buffered bytes", f.server.buffered.Used()+f.server.receiving.Used(), 0)
 }

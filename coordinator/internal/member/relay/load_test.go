@@ -33,7 +33,7 @@ func (f *fixture) setRate(perSecond int) {
 
 // exhaustExcess makes a tenant's next small request wait, unless its connection's allowance covers it.
 func (f *fixture) exhaustExcess(self transport.Identity) {
-	r, release := f.server.holdRates(fair.Name{Client: self.Client})
+	r, release := f.server.holdRates(fair.Tenant{Client: self.Client})
 	defer release()
 	for range 2 {
 		r.excess.ReserveN(time.Now(), excessBurst)
@@ -125,8 +125,8 @@ func TestServer_EvaluatesOnlyWhatItCanSend(t *testing.T) {
 	})
 }
 
-// One name waits for a slot on several connections before another name does.
-func TestServer_NamesTakeTurns(t *testing.T) {
+// One tenant waits for a slot on several connections before another tenant does.
+func TestServer_TenantsTakeTurns(t *testing.T) {
 	large := func(c *client) { c.Propose(1, encodeBatch(c.next(largeBatch()...)), 0, nil) }
 	for name, tc := range map[string]struct {
 		slots   func(*Server) *fair.Semaphore
@@ -158,7 +158,7 @@ func TestServer_NamesTakeTurns(t *testing.T) {
 					synctest.Wait()
 				}
 				// The test has the last turn of the first round, and keeps the slot.
-				go func() { _ = slots.Acquire(f.Context(), fair.Name{Client: "test"}) }()
+				go func() { _ = slots.Acquire(f.Context(), fair.Tenant{Client: "test"}) }()
 				synctest.Wait()
 				slots.Release()
 				var served []bool
@@ -199,7 +199,7 @@ func TestServer_FloodIsSlowedDown(t *testing.T) {
 	}
 }
 
-// A connection sends 50 requests in an election timeout. Unless its name paid for those, a few
+// A connection sends 50 requests in an election timeout. Unless its tenant paid for those, a few
 // thousand such connections would keep all processors busy.
 func TestServer_SumsSmallRequestsByName(t *testing.T) {
 	for name, request := range map[string]wire.Request{
@@ -218,7 +218,7 @@ func TestServer_SumsSmallRequestsByName(t *testing.T) {
 						time.Sleep(interval)
 					}
 				}
-				// A connection that is being charged to its name stops reading while the name is in debt.
+				// A connection that is being charged to its tenant stops reading while the tenant is in debt.
 				send(3*allowanceBurst, f.cluster.Config.ElectionTimeout/50)
 				f.exhaustExcess(noisy)
 				send(2, time.Microsecond)
@@ -345,7 +345,7 @@ func TestServer_QuotaHidesNamesFromClientWithPolicy(t *testing.T) {
 				refusal = welcome.Error
 			}
 		}
-		f.contains(refusal, "4 for another name")
+		f.contains(refusal, "4 for another tenant")
 	})
 }
 

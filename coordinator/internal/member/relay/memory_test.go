@@ -112,7 +112,7 @@ func TestServer_ReclaimsIncompleteFrames(t *testing.T) {
 	}
 }
 
-// One name has many connections, and each uses less than the healthy client.
+// One tenant has many connections, and each uses less than the healthy client.
 func TestServer_ReclaimsFromLargestName(t *testing.T) {
 	run(t, func(f *fixture) {
 		const reads = 20

@@ -203,7 +203,7 @@ func TestPolicy_ListsOnlyReadableKeys(t *testing.T) {
 	})
 }
 
-// A request of another name has both a key that the client may read and one that it may not.
+// A request of another tenant has both a key that the client may read and one that it may not.
 func TestPolicy_HidesOtherKeysOfARequest(t *testing.T) {
 	run(t, func(f *fixture) {
 		shared, secret := tagged("shared/1"), tagged("top-secret/1")

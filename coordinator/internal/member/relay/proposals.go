@@ -89,7 +89,7 @@ func (p *proposer) waitForSlot(entry []byte) error {
 	if err := c.ctx.Err(); err != nil {
 		return err
 	}
-	return p.window(entry).acquire(c.ctx, c.name, func() error {
+	return p.window(entry).acquire(c.ctx, c.tenant, func() error {
 		_, err := c.s.replicas.Query(c.ctx, p.group, protocol.Query{Linearizable: true})
 		return err
 	})

@@ -32,17 +32,17 @@ type rates struct {
 }
 
 // holdRates returns the limiters of a tenant. The caller must call release when its connection ends.
-func (s *Server) holdRates(name fair.Name) (_ *rates, release func()) {
+func (s *Server) holdRates(tenant fair.Tenant) (_ *rates, release func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	r := s.rates[name]
+	r := s.rates[tenant]
 	if r == nil {
 		r = &rates{
 			excess:   rate.NewLimiter(excessPerSecond, excessBurst),
 			acquires: rate.NewLimiter(policy.HighestRate, policy.HighestRate),
 			reads:    rate.NewLimiter(policy.HighestRate, policy.HighestRate),
 		}
-		s.rates[name] = r
+		s.rates[tenant] = r
 	}
 	r.users++
 	leave := func() {
@@ -50,7 +50,7 @@ func (s *Server) holdRates(name fair.Name) (_ *rates, release func()) {
 		defer s.mu.Unlock()
 		r.users--
 		if r.users == 0 {
-			delete(s.rates, name)
+			delete(s.rates, tenant)
 		}
 	}
 	// Keep the limiters until they are full again, or a tenant could refill them by reconnecting.
@@ -101,7 +101,7 @@ func newAllowance(cluster protocol.Cluster) *rate.Limiter {
 // keeps a peer from sending those as fast as the reader can run. Beyond the allowance, the reader
 // waits for the tenant's limiter, and the transport makes the peer wait too. A member never waits.
 func (c *serverConn) limitExcess() {
-	if c.name.Member == 0 && !c.allowance.Allow() {
+	if c.tenant.Member == 0 && !c.allowance.Allow() {
 		// An error means that the connection is closed, which readLoop notices.
 		_ = c.rates.excess.Wait(c.ctx)
 	}

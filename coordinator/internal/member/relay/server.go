@@ -98,7 +98,7 @@ type Server struct {
 
 	mu       sync.Mutex
 	access   policy.Rules
-	rates    map[fair.Name]*rates
+	rates    map[fair.Tenant]*rates
 	conns    map[*serverConn]struct{}
 	attached map[statemachine.Owner]*serverConn // see setAttached
 	byMember map[statemachine.NodeID]int        // see connsPerMember
@@ -126,7 +126,7 @@ func NewServer(replicas protocol.Replicas, cluster protocol.Cluster, limits Limi
 		watches:     fair.NewQuota(limits.MaxWatches, "watches", "stop some, or raise ClientLimits.MaxWatches"),
 		decoding:    fair.NewSemaphore(maxDecoding),
 		evaluating:  fair.NewSemaphore(evaluationSlots(runtime.GOMAXPROCS(0))),
-		rates:       map[fair.Name]*rates{},
+		rates:       map[fair.Tenant]*rates{},
 		conns:       map[*serverConn]struct{}{},
 		attached:    map[statemachine.Owner]*serverConn{},
 		byMember:    map[statemachine.NodeID]int{},
@@ -178,7 +178,7 @@ func (s *Server) Serve(request *transport.Request) {
 	c := newServerConn(s, request.Peer)
 	defer c.close(nil) // also if it is refused
 	var release func()
-	c.rates, release = s.holdRates(c.name)
+	c.rates, release = s.holdRates(c.tenant)
 	defer release()
 	err := c.readHello(request.Data)
 	if err == nil {
@@ -239,25 +239,25 @@ func (s *Server) log(c *serverConn, cause error) {
 	}
 }
 
-// nameOf returns the name under which p shares the member.
-func (s *Server) nameOf(p statemachine.Process) fair.Name {
+// tenantOf returns the tenant as which p shares the member.
+func (s *Server) tenantOf(p statemachine.Process) fair.Tenant {
 	if _, isMember := s.latest.Load().Members[p.Node]; !isMember {
 		p.Node = 0
 	}
-	return fair.NameOf(p)
+	return fair.TenantOf(p)
 }
 
-// quotaName returns the name under which c counts against Limits.MaxConnections. Members share that
+// quotaTenant returns the tenant as which c counts against Limits.MaxConnections. Members share that
 // of the other nodes.
-func (c *serverConn) quotaName() fair.Name {
-	name := c.name
-	name.Member = 0
-	return name
+func (c *serverConn) quotaTenant() fair.Tenant {
+	tenant := c.tenant
+	tenant.Member = 0
+	return tenant
 }
 
-// maySeeOtherNames reports whether an error may tell the peer who has filled a quota. A policy hides
+// maySeeOtherTenants reports whether an error may tell the peer who has filled a quota. A policy hides
 // the other services.
-func (c *serverConn) maySeeOtherNames() bool { return c.policy.Load() == nil }
+func (c *serverConn) maySeeOtherTenants() bool { return c.policy.Load() == nil }
 
 // add registers a connection, or returns why it must be refused.
 func (s *Server) add(c *serverConn) error {
@@ -269,10 +269,10 @@ func (s *Server) add(c *serverConn) error {
 	if err := s.updateAccessLocked(c); err != nil {
 		return err
 	}
-	if member := c.name.Member; member != 0 && s.byMember[member] < connsPerMember {
+	if member := c.tenant.Member; member != 0 && s.byMember[member] < connsPerMember {
 		c.reserved = true
 		s.byMember[member]++
-	} else if err := s.connections.Take(c.quotaName(), c.maySeeOtherNames()); err != nil {
+	} else if err := s.connections.Take(c.quotaTenant(), c.maySeeOtherTenants()); err != nil {
 		return fmt.Errorf("%w: %w", errLimit, err)
 	}
 	s.conns[c] = struct{}{}
@@ -295,7 +295,7 @@ func (s *Server) remove(c *serverConn) {
 	if c.reserved {
 		decrement(s.byMember, c.process.Node)
 	} else {
-		s.connections.Return(c.quotaName())
+		s.connections.Return(c.quotaTenant())
 	}
 }
 

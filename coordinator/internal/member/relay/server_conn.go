@@ -53,13 +53,13 @@ type serverConn struct {
 	owner   statemachine.Owner
 	policy  atomic.Pointer[policy.Policy] // nil if the peer may do everything; see Server.updateAccessLocked
 
-	name      fair.Name
-	rates     *rates        // of name; set by Server.Serve
+	tenant    fair.Tenant
+	rates     *rates        // of tenant; set by Server.Serve
 	allowance *rate.Limiter // see newAllowance
 
-	reserved  bool            // counts against connsPerMember instead of Limits.MaxConnections; set by Server.add
-	receiving *budget.Account // the frame that the reader is receiving or handling
-	buffered  *budget.Account // requests in progress and unsent responses
+	reserved  bool           // counts against connsPerMember instead of Limits.MaxConnections; set by Server.add
+	receiving *budget.Buffer // the frame that the reader is receiving or handling
+	buffered  *budget.Buffer // requests in progress and unsent responses
 
 	ctx    context.Context // canceled by close, under mu
 	cancel context.CancelCauseFunc
@@ -100,10 +100,10 @@ func newServerConn(s *Server, peer transport.Identity) *serverConn {
 		readTurn:    make(chan struct{}, 1),
 		reads:       map[uint64]context.CancelFunc{},
 	}
-	c.name = s.nameOf(c.process)
+	c.tenant = s.tenantOf(c.process)
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
-	c.receiving = s.receiving.Open(c.name.String(), func() { c.close(errSlowFrame) })
-	c.buffered = s.buffered.Open(c.name.String(), func() { c.close(errBuffersFull) })
+	c.receiving = s.receiving.Open(c.tenant.String(), func() { c.close(errSlowFrame) })
+	c.buffered = s.buffered.Open(c.tenant.String(), func() { c.close(errBuffersFull) })
 	return c
 }
 
@@ -247,7 +247,7 @@ func (c *serverConn) handle(r wire.Request) error {
 // The lock also keeps the apply loop from waiting for many session states to be copied at once.
 func (c *serverConn) attach(group statemachine.GroupID) {
 	lock := c.s.attaching[group-1]
-	if lock.Acquire(c.ctx, c.name) != nil {
+	if lock.Acquire(c.ctx, c.tenant) != nil {
 		return
 	}
 	defer lock.Release()
@@ -272,7 +272,7 @@ func (c *serverConn) propose(group statemachine.GroupID, batch []byte) error {
 // large ones are checked at a time.
 func (c *serverConn) checkBatch(group statemachine.GroupID, batch []byte) ([]byte, error) {
 	if len(batch) > smallBytes {
-		if err := c.s.decoding.Acquire(c.ctx, c.name); err != nil {
+		if err := c.s.decoding.Acquire(c.ctx, c.tenant); err != nil {
 			return nil, err
 		}
 		defer c.s.decoding.Release()
@@ -309,10 +309,10 @@ func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Re
 	// The quota bounds the goroutines of watches. If they were also counted in c.buffered, several
 	// names that keep to the quota could fill it, and lose their connections.
 	size := r.Size()
-	inQuota := watch == 1 && c.name.Member == 0
+	inQuota := watch == 1 && c.tenant.Member == 0
 	if !inQuota {
 		size += goroutineBytes
-	} else if err := c.s.watches.Take(c.name, c.maySeeOtherNames()); err != nil {
+	} else if err := c.s.watches.Take(c.tenant, c.maySeeOtherTenants()); err != nil {
 		c.respond(outgoing{Response: wire.Response{ID: r.ID, Error: err.Error(), OverQuota: true}, size: len(err.Error())})
 		c.limitExcess()
 		return nil
@@ -329,7 +329,7 @@ func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Re
 			c.respond(outgoing{Response: wire.Response{ID: r.ID, Error: err.Error()}})
 		}
 		if inQuota {
-			c.s.watches.Return(c.name)
+			c.s.watches.Return(c.tenant)
 		}
 		c.buffered.Add(-size)
 		c.mu.Lock()
@@ -385,7 +385,7 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 	q.MinIndex = 0
 	q.Unchanged = 0
 	return c.inTurn(ctx, func() error {
-		if err := c.s.evaluating.Acquire(ctx, c.name); err != nil {
+		if err := c.s.evaluating.Acquire(ctx, c.tenant); err != nil {
 			return err
 		}
 		defer c.s.evaluating.Release()

@@ -11,7 +11,7 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Connections returns the connections and watches of each client principal, in no particular order.
+// Connections returns the connections and watches of each client tenant, in no particular order.
 func (s *Server) Connections() []protocol.Connections {
 	s.mu.Lock()
 	conns := slices.Collect(maps.Keys(s.conns))
@@ -21,14 +21,14 @@ func (s *Server) Connections() []protocol.Connections {
 		if !c.process.IsClient() {
 			continue
 		}
-		principal := c.process.Principal()
-		count := counts[principal]
-		count.Principal = principal
+		tenant := c.process.Tenant()
+		count := counts[tenant]
+		count.Tenant = tenant
 		count.Connections++
 		c.mu.Lock()
 		count.Watches += c.watches
 		c.mu.Unlock()
-		counts[principal] = count
+		counts[tenant] = count
 	}
 	return slices.Collect(maps.Values(counts))
 }
@@ -43,7 +43,7 @@ func (c *serverConn) readUsage(ctx context.Context, r protocol.AdminRequest) (pr
 	return c.s.replicas.Admin(ctx, protocol.AdminRequest{ReadUsage: r.ReadUsage, ReadConnections: r.ReadConnections})
 }
 
-// hideLargest removes the names of other principals from the rejections in events. It is for a client
+// hideLargest removes the names of other tenants from the rejections in events. It is for a client
 // that has a policy, which may not learn of services whose keys it cannot read.
 func hideLargest(events []wire.Event) {
 	// All subscribers and the member itself share a QuotaExceeded, so it must not be modified.

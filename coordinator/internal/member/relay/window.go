@@ -60,10 +60,10 @@ func (w *window) tryAcquire() bool {
 	return true
 }
 
-// acquire waits for a slot, in turn with other names. Before it reuses the slot of a failed proposal,
+// acquire waits for a slot, in turn with other tenants. Before it reuses the slot of a failed proposal,
 // it calls catchUp, which must block until the replica has applied all committed entries.
-func (w *window) acquire(ctx context.Context, name fair.Name, catchUp func() error) error {
-	if err := w.slots.Acquire(ctx, name); err != nil {
+func (w *window) acquire(ctx context.Context, tenant fair.Tenant, catchUp func() error) error {
+	if err := w.slots.Acquire(ctx, tenant); err != nil {
 		return err
 	}
 	if w.takeUsable() {

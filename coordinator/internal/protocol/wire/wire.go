@@ -184,7 +184,7 @@ func WrapEvents(events []statemachine.Event) (wrapped []Event, size int) {
 				size += len(e.Mismatch.Key)
 			}
 			if e.Quota != nil {
-				size += ItemBytes + len(e.Quota.Principal.Client) + len(e.Quota.Largest.Client)
+				size += ItemBytes + len(e.Quota.Tenant.Client) + len(e.Quota.Largest.Client)
 			}
 			wrapped[i].CommandRejected = &e
 		case statemachine.Contended:

@@ -176,7 +176,7 @@ func (g *Gate) ServeReports(request *transport.Request) {
 		stream.CloseOnDone(g.ctx)
 	}
 	in := g.newInboundStream(stream)
-	defer in.account.Close()
+	defer in.buffer.Close()
 	for first := true; ; first = false {
 		request, err := in.receive()
 		if err != nil {

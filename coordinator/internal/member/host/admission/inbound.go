@@ -42,21 +42,21 @@ func (in *inbound) decode(frame []byte) (message, error) {
 
 // inboundStream is a stream of the reports service whose frames count against the budget.
 type inboundStream struct {
-	gate    *Gate
-	stream  *transport.Stream
-	account *budget.Account
+	gate   *Gate
+	stream *transport.Stream
+	buffer *budget.Buffer
 }
 
-// newInboundStream opens an account for stream. The caller must close the account.
+// newInboundStream opens a buffer for stream. The caller must close the buffer.
 func (g *Gate) newInboundStream(stream *transport.Stream) inboundStream {
 	node := catalog.NodeID(stream.Peer().Node)
-	// All unknown nodes count as one owner, so that together they cannot displace a peer.
-	owner := "unknown"
+	// All unknown nodes count as one tenant, so that together they cannot displace a peer.
+	tenant := "unknown"
 	if _, member := g.cfg.Identity.State().Catalog.Member(node); member || g.cfg.Addresses[node] != "" {
-		owner = fmt.Sprint(node)
+		tenant = fmt.Sprint(node)
 	}
 	s := inboundStream{gate: g, stream: stream}
-	s.account = g.inbound.budget.Open(owner, func() {
+	s.buffer = g.inbound.budget.Open(tenant, func() {
 		stream.Close()
 		if g.logLimit.Allow() {
 			g.cfg.Logger.Warn("closed a node's stream: the buffers for reports are full", "peer", node)
@@ -66,7 +66,7 @@ func (g *Gate) newInboundStream(stream *transport.Stream) inboundStream {
 }
 
 // hold records that the stream holds a frame of the given size.
-func (s inboundStream) hold(frameBytes int) { s.account.Set(streamBytes + frameBytes) }
+func (s inboundStream) hold(frameBytes int) { s.buffer.Set(streamBytes + frameBytes) }
 
 // receive reads a request.
 func (s inboundStream) receive() (message, error) {
@@ -86,7 +86,7 @@ func (s inboundStream) send(response message) error {
 }
 
 // ping sends a message with Ping set, and waits for any frame in answer. It closes the stream if
-// none arrives within pingTimeout. The account does not change, because the request is still in memory.
+// none arrives within pingTimeout. The buffer does not change, because the request is still in memory.
 func (s inboundStream) ping() error {
 	timeout := time.AfterFunc(pingTimeout, s.stream.Close)
 	defer timeout.Stop()
