@@ -89,13 +89,6 @@ func InSubprocess(t *testing.T) bool {
 	return false
 }
 
-// requirePanic checks the panic value itself, because a log record may be lost in a crash.
-func requirePanic(t *testing.T, output, prefix string, cause error) {
-	t.Helper()
-	require.Regexp(t, "panic: "+regexp.QuoteMeta(prefix)+".*"+regexp.QuoteMeta(cause.Error()), output)
-	require.NotContains(t, output, "fatal error")
-}
-
 // Dump returns the records with the given prefix as hexadecimal "key -> value" lines,
 // omitting the prefix.
 func Dump(t testing.TB, db *pebble.DB, prefix []byte) string {

@@ -57,9 +57,6 @@ func TestOpen_LocksDirectory(t *testing.T) {
 
 // Some of these faults make pebble.Open panic.
 func TestOpen_FaultSweepOnCreate(t *testing.T) {
-	if !pebbletest.InSubprocess(t) { // a failed Open may leak goroutines
-		return
-	}
 	failures := 0
 	for n, reached := 1, true; reached; n++ {
 		fault := &pebbletest.Fault{N: n, Persistent: true}
@@ -150,9 +147,6 @@ func requireKey(t *testing.T, db *pebble.DB, key, at string) {
 // Open must return the error from a failed flush, which Pebble would retry
 // forever.
 func TestOpen_FullDisk(t *testing.T) {
-	if !pebbletest.InSubprocess(t) {
-		return
-	}
 	disk := crashedDisk(t)
 	var tables, writes atomic.Int64
 	_, err := open("db", options(pebbletest.Inject(disk, func(op errorfs.Op) error {
@@ -175,9 +169,6 @@ func TestOpen_FullDisk(t *testing.T) {
 // Open must return an error that occurs after a flush has started. Pebble's own
 // error handling would close resources that the flush goroutines still use.
 func TestOpen_FaultSweepAfterFlush(t *testing.T) {
-	if !pebbletest.InSubprocess(t) {
-		return
-	}
 	failures := 0
 	for fault := range pebbletest.Faults(t, 1) {
 		disk := crashedDisk(t)
@@ -202,9 +193,6 @@ func TestOpen_FaultSweepAfterFlush(t *testing.T) {
 // Flushing the WAL during Open can make a compaction due. It must not start, because
 // Open may still fail and close the resources it uses.
 func TestOpen_FailureStartsNoCompaction(t *testing.T) {
-	if !pebbletest.InSubprocess(t) {
-		return
-	}
 	disk := vfs.NewCrashableMem()
 	opts := options(disk)
 	opts.DisableAutomaticCompactions = true
@@ -263,9 +251,6 @@ func TestFailStopFS_DirectorySyncErrorIsPermanent(t *testing.T) {
 
 // A restart loop on a full disk must not consume the space that becomes free.
 func TestOpen_FailureLeaksNoFiles(t *testing.T) {
-	if !pebbletest.InSubprocess(t) {
-		return
-	}
 	dir := t.TempDir()
 	_, err := vfs.Clone(crashedDisk(t), vfs.Default, "db", dir)
 	require.NoError(t, err)

@@ -116,9 +116,6 @@ func TestCrash_SaveIsAtomic(t *testing.T) {
 }
 
 func TestSave_FaultSweep(t *testing.T) {
-	if !pebbletest.InSubprocess(t) {
-		return
-	}
 	failures := 0
 	for fault := range pebbletest.Faults(t, pebbletest.Stride(5)) {
 		// Pebble removes obsolete files in the background and tolerates errors there.
@@ -161,9 +158,6 @@ func TestSave_FaultSweep(t *testing.T) {
 
 // After a failed first Open, the next one finds an empty store.
 func TestOpen_FaultSweep(t *testing.T) {
-	if !pebbletest.InSubprocess(t) {
-		return
-	}
 	failures := 0
 	for fault := range pebbletest.Faults(t, pebbletest.Stride(5)) {
 		mem := vfs.NewMem()
@@ -195,9 +189,6 @@ func large(n int) httpfence.Change {
 
 // On these errors Pebble would retry forever, stall Save forever or crash the process.
 func TestSave_MemtableRotationFailure(t *testing.T) {
-	if !pebbletest.InSubprocess(t) {
-		return
-	}
 	for name, fails := range map[string]func(errorfs.Op) bool{
 		"table": pebbletest.CreatesTable,
 		"WAL":   func(op errorfs.Op) bool { return op.Kind == errorfs.OpCreate && strings.HasSuffix(op.Path, ".log") },
@@ -243,9 +234,6 @@ func TestSave_MemtableRotationFailure(t *testing.T) {
 // All concurrent saves must return, including one that is rotating the WAL when another
 // hits the error.
 func TestSave_ConcurrentFailure(t *testing.T) {
-	if !pebbletest.InSubprocess(t) {
-		return
-	}
 	const savers = 8
 	rng := pebbletest.Rand(t)
 	for range testutil.ByTier(3, 5, 40) {

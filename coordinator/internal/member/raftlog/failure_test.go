@@ -89,48 +89,53 @@ func TestStore_FaultSweep(t *testing.T) {
 		require.NoError(t, err)
 		return s
 	}
-	pebbletest.Sweep{
-		Stride: pebbletest.Stride(31),
-		MinOps: 150,
-		Prepare: func(t *testing.T, dir string) {
-			// With a large memtable, the next Open has to replay and flush everything.
-			s := mustOpen(t, dir, memTableBytes)
-			for _, op := range h.ops[:prepared] {
-				require.NoError(t, op.call(s), op.name)
+	// With a large memtable, the next Open has to replay and flush everything.
+	base := t.TempDir()
+	s := mustOpen(t, base, memTableBytes)
+	for _, op := range h.ops[:prepared] {
+		require.NoError(t, op.call(s), op.name)
+	}
+	require.NoError(t, s.Close())
+
+	// workload returns how many operations are durable, and how many have started.
+	workload := func(dir string, fault *pebbletest.Fault) (durable, started int, err error) {
+		fault.Arm()
+		s, err := open(dir, Options{FS: fault.Wrap(nosync.PebbleFS)}, smallMemTable)
+		if err != nil {
+			require.ErrorContains(t, err, dir)
+			return 0, 0, err
+		}
+		for _, op := range h.ops[prepared:] {
+			started++
+			if err := op.call(s); err != nil {
+				requirePermanent(t, s)
+				return durable, started, errors.Join(err, s.Close())
 			}
-			require.NoError(t, s.Close())
-		},
-		Workload: func(t *testing.T, trial *pebbletest.Trial) error {
-			trial.Arm()
-			s, err := open(trial.Dir, Options{FS: trial.FS}, smallMemTable)
-			if err != nil {
-				require.ErrorContains(t, err, trial.Dir)
-				return err
+			if op.synced {
+				durable = started
 			}
-			durable := 0
-			for n, op := range h.ops[prepared:] {
-				trial.Progress(durable, n+1)
-				if err := op.call(s); err != nil {
-					requirePermanent(t, s)
-					return errors.Join(err, s.Close())
-				}
-				if op.synced {
-					durable = n + 1
-					trial.Progress(durable, n+1)
-				}
-			}
-			return s.Close()
-		},
-		Check: func(t *testing.T, dir string, durable, started int) {
-			s := mustOpen(t, dir, smallMemTable)
-			h.requirePrefix(t, s, prepared+durable, prepared+started, "first open")
-			requireUsable(t, s)
-			require.NoError(t, s.Close())
-			s = mustOpen(t, dir, smallMemTable)
-			h.requirePrefix(t, s, prepared+durable, prepared+started, "second open")
-			require.NoError(t, s.Close())
-		},
-	}.Run(t)
+		}
+		return durable, started, s.Close()
+	}
+	dir := t.TempDir()
+	for fault := range pebbletest.Faults(t, pebbletest.Stride(31)) {
+		require.NoError(t, os.RemoveAll(dir))
+		require.NoError(t, os.CopyFS(dir, os.DirFS(base)))
+		durable, started, err := workload(dir, fault)
+		if err != nil {
+			require.ErrorIs(t, err, syscall.EIO, fault)
+		}
+		if !fault.Hit() {
+			require.Greater(t, fault.N, 150, "the workload has too few file operations")
+		}
+		s := mustOpen(t, dir, smallMemTable)
+		h.requirePrefix(t, s, prepared+durable, prepared+started, "first open after "+fault.String())
+		requireUsable(t, s)
+		require.NoError(t, s.Close())
+		s = mustOpen(t, dir, smallMemTable)
+		h.requirePrefix(t, s, prepared+durable, prepared+started, "second open after "+fault.String())
+		require.NoError(t, s.Close())
+	}
 }
 
 // requirePermanent checks that a failed store rejects further writes.
