@@ -83,6 +83,9 @@ type Limits struct {
 
 	// MaxRequests is the maximum number of held leases and waiting requests in this
 	// process. Further requests fail with ErrQueueFull. The default is 1,000,000.
+	//
+	// Whatever its value, a process has at most 65,536 in each group. The idle leases of WithCache
+	// count toward that, but are released to make room.
 	MaxRequests int
 
 	// MaxCachedKeys is the maximum number of idle leases that WithCache keeps in each group. At

@@ -22,6 +22,7 @@ var (
 
 	// ErrQueueFull means that Limits.MaxWaiters, Limits.MaxRequests, one of the
 	// members' ClientLimits or the rate of the client's policy was reached.
+	// It also means that the process already has 65,536 requests in the key's group.
 	ErrQueueFull = errors.New("queue full")
 
 	// ErrLeaseLost means that the lease ended before it was released. Another
@@ -297,6 +298,9 @@ func rejectionError(e session.Rejected) error {
 	case statemachine.RejectedQueueFull:
 		return fmt.Errorf("%w: the key has Limits.MaxWaiters waiters, or %d holders and waiters: "+
 			"try again later, or see whose they are with `palisadectl lock inspect`", ErrQueueFull, statemachine.MaxKeyRequests)
+	case statemachine.RejectedSessionFull:
+		return fmt.Errorf("%w: this process has %d leases and waiting requests in the key's group: "+
+			"release some, or spread the keys over more processes or groups", ErrQueueFull, statemachine.MaxSessionRequests)
 	case statemachine.RejectedQuota, statemachine.RejectedNoSession:
 		return quotaError(e.Quota)
 	case statemachine.RejectedMismatch:

@@ -38,11 +38,12 @@ func TestError_Format(t *testing.T) {
 
 func TestRejectionError(t *testing.T) {
 	for reason, want := range map[statemachine.CommandRejectReason]error{
-		statemachine.RejectedLocked:    ErrLocked,
-		statemachine.RejectedQueueFull: ErrQueueFull,
-		statemachine.RejectedExhausted: token.ErrExhausted,
-		statemachine.RejectedInvalid:   ErrInvalid,
-		statemachine.RejectedVersion:   ErrInvalid,
+		statemachine.RejectedLocked:      ErrLocked,
+		statemachine.RejectedSessionFull: ErrQueueFull,
+		statemachine.RejectedQueueFull:   ErrQueueFull,
+		statemachine.RejectedExhausted:   token.ErrExhausted,
+		statemachine.RejectedInvalid:     ErrInvalid,
+		statemachine.RejectedVersion:     ErrInvalid,
 	} {
 		err := rejectionError(session.Rejected{Reason: reason})
 		require.ErrorIs(t, err, want)

@@ -115,7 +115,7 @@ func TestMemory_BytesAllocatedPerPair(t *testing.T) {
 	})
 }
 
-// A node must be able to hold a million leases. The limit covers the replica, the
+// A cluster must be able to hold a million leases. The limit covers the replica, the
 // ordered index of its keys, the session and the Lease, but not the key.
 func TestMemory_BytesPerLease(t *testing.T) {
 	c := openForMeasurement(t, t.TempDir())

@@ -299,6 +299,11 @@ const MaxEntryKeys = 2048
 // the commands and queries that search a queue.
 const MaxKeyRequests = 1 << 17
 
+// MaxSessionRequests is the most leases and waiters of one session. A replica copies all of them
+// whenever the session's process attaches to it, and applies no entry meanwhile. Without a limit, a
+// process that reconnects could delay the renewals of all others.
+const MaxSessionRequests = 1 << 16
+
 // MaxClientTTLs is the most distinct TTLs among the requests of a client session. Adding or
 // removing a TTL takes time linear in their number. Without a limit, one client could slow
 // the apply loop until other processes fail to renew their leases.

@@ -2,6 +2,7 @@ package statemachine
 
 import (
 	"fmt"
+	"math"
 	"runtime"
 	"testing"
 	"time"
@@ -14,12 +15,17 @@ import (
 func fill(t testing.TB, leases int) *Machine {
 	const each = 1000
 	g := newGroup(t)
+	const perSession = 50 * each // below MaxSessionRequests
+	var session SessionID
 	for first := 1; first <= leases; first += each {
+		if first%perSession == 1 {
+			session = g.open(OpenSession{Owner: owner(members + uint64(first)), Process: Process{Node: 1}, MaxSessions: math.MaxInt32})
+		}
 		var commands []Command
 		for i := first; i < min(first+each, leases+1); i++ {
 			commands = append(commands, acquire(Seq(i), fmt.Sprintf("customer/%08d/billing", i)))
 		}
-		g.send(1, commands...)
+		g.send(session, commands...)
 	}
 	return g.m
 }
@@ -55,7 +61,7 @@ func BenchmarkHeap(b *testing.B) {
 		}
 	})
 	b.Run("waiter", func(b *testing.B) {
-		const waiters = 100_000
+		const waiters = 50_000
 		for range b.N {
 			g := newGroup(b)
 			g.send(1, acquire(1, "key"))

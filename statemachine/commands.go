@@ -37,6 +37,8 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 	case exceeded != nil:
 		info.quota = exceeded
 		m.rejectCommand(info, RejectedQuota)
+	case s.requests.size() >= MaxSessionRequests:
+		m.rejectCommand(info, RejectedSessionFull)
 	case s.exceedsTTLs(c.TTL):
 		m.rejectCommand(info, RejectedQuota)
 	case m.exhausted(c.tokens()):
@@ -70,7 +72,6 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 func (m *Machine) recall(claims []Claim) {
 	for _, claim := range claims {
 		if front, inUse := m.keys.get(claim.Key); inUse && front.waiters == 0 && front.request.ext().cache == CacheActive {
-			front.request.bucket.session.preserve(front.request)
 			front.request.mutableExt().cache = CacheRecalled
 			m.changed(front.request)
 			m.emit(Recalled{front.request.id()})
@@ -80,7 +81,6 @@ func (m *Machine) recall(claims []Claim) {
 
 func (m *Machine) confirmUse(s *session, c ConfirmUse) {
 	if r, ok := s.requests.get(c.Seq); ok && r.awaitsConfirmUse() {
-		s.preserve(r)
 		r.mutableExt().cache = CacheNone
 		r.mutableExt().Tentative = false
 		m.changed(r)
@@ -220,7 +220,6 @@ func (m *Machine) token(counter uint64) token.Token {
 // grant turns r into a lease. The caller must update the key queues afterwards.
 func (m *Machine) grant(r *request) {
 	s := r.bucket.session
-	s.preserve(r)
 	r.phase = held
 	s.account.countRequests(waiting, -1)
 	s.account.countRequests(held, 1)
@@ -269,7 +268,6 @@ func (m *Machine) grantReady() {
 // caller must call grantReady after the command has ended all of its requests.
 func (m *Machine) end(r *request, reason EndReason) {
 	m.work.commands += len(r.claims())
-	r.bucket.session.preserve(r)
 	m.unindexUncontended(r)
 	m.emit(Ended{Lease: r.id(), Reason: reason, Waiting: r.phase == waiting})
 	m.stopTimers(r, TimerMaxHold, TimerRevoke)
@@ -381,7 +379,6 @@ func (m *Machine) revoke(c Revoke) {
 	if r.ext().revoked != nil {
 		return
 	}
-	r.bucket.session.preserve(r)
 	r.mutableExt().revoked = &c.Revocation
 	m.changed(r)
 	m.emit(Revoked{r.id(), c.Revocation})

@@ -129,6 +129,8 @@ const (
 	RejectedMismatch
 	// RejectedDenied means that a member has replaced the request with [Deny].
 	RejectedDenied
+	// RejectedSessionFull means that the session already has MaxSessionRequests requests.
+	RejectedSessionFull
 )
 
 // Contended reports, once per lease, that one of its keys has a waiter.
@@ -242,6 +244,8 @@ func (r CommandRejectReason) String() string {
 		return "mismatch"
 	case RejectedDenied:
 		return "denied"
+	case RejectedSessionFull:
+		return "session full"
 	}
 	return fmt.Sprintf("CommandRejectReason(%d)", uint8(r))
 }

@@ -111,26 +111,27 @@ func (m *Machine) Position(id LeaseID) (int, bool) {
 	return longest, true
 }
 
-// SessionState returns the state of the owner's session, with the requests
-// ordered by TTL and then ticket. It takes time linear in their number; see [SessionCopy].
+// SessionState returns a copy of the state of the owner's session, with the requests ordered by TTL
+// and then ticket. It takes time linear in their number, which MaxSessionRequests bounds.
 func (m *Machine) SessionState(owner Owner) SessionState {
 	s := m.owners[owner]
-	state := m.sessionHeader(s)
-	if s != nil {
-		state.Requests = slices.Grow(state.Requests, s.requests.size())
-		for r := range s.all() {
-			state.Requests = append(state.Requests, r.state())
-		}
+	if s == nil {
+		return SessionState{Index: m.meta.Applied}
+	}
+	state := SessionState{Index: m.meta.Applied, Session: s.ID, LastBatch: s.LastBatch, LastNonce: s.LastNonce, Closed: s.Closed, Evicted: s.Evicted, Revoked: s.Revoked}
+	state.Requests = slices.Grow(state.Requests, s.requests.size())
+	for r := range s.all() {
+		state.Requests = append(state.Requests, r.state())
 	}
 	return state
 }
 
-// sessionHeader returns the state of s, which may be nil, without its requests.
-func (m *Machine) sessionHeader(s *session) SessionState {
-	if s == nil {
-		return SessionState{Index: m.meta.Applied}
+// RequestCount returns the number of leases and waiters in the owner's session.
+func (m *Machine) RequestCount(owner Owner) int {
+	if s := m.owners[owner]; s != nil {
+		return s.requests.size()
 	}
-	return SessionState{Index: m.meta.Applied, Session: s.ID, LastBatch: s.LastBatch, LastNonce: s.LastNonce, Closed: s.Closed, Evicted: s.Evicted, Revoked: s.Revoked}
+	return 0
 }
 
 // TTL returns the TTL of a lease or waiter, or 0 if there is none.

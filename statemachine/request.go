@@ -173,7 +173,7 @@ func (r *request) leaseWithClaims(claims []Claim) Lease {
 	}
 }
 
-// state returns r as part of a SessionState. See session.preserve before changing what it reads.
+// state returns r as part of a SessionState.
 func (r *request) state() RequestState {
 	return RequestState{r.seq, r.token, r.lastBatch, r.contended, r.ext().revoked, r.ext().cache == CacheRecalled}
 }

@@ -26,7 +26,7 @@ func TestMachine_FreesReleasedKeys(t *testing.T) {
 	skipIfCheckingInvariants(t)
 	const batch = 1000
 	keys := testutil.ByTier(50_000, 100_000, 1_000_000)
-	for name, atOnce := range map[string]int{"sequential": 1, "burst": 100_000} {
+	for name, atOnce := range map[string]int{"sequential": 1, "burst": MaxSessionRequests} {
 		t.Run(name, func(t *testing.T) {
 			g := newGroup(t)
 			g.send(1)
@@ -95,7 +95,7 @@ const leaseBytes = 240
 func TestMachine_MemoryPerLease(t *testing.T) {
 	skipIfCheckingInvariants(t)
 	require.LessOrEqual(t, reflect.TypeFor[request]().Size(), uintptr(128))
-	const leases, batch = 200_000, 1000
+	const leases, batch = 50_000, 1000
 	g := newGroup(t)
 	before := int(testutil.HeapBytes())
 	for first := 1; first <= leases; first += batch {

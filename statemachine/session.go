@@ -11,8 +11,7 @@ import (
 type session struct {
 	Session
 	requests table[Seq, *request]
-	buckets  []*bucket      // nonempty buckets, sorted by TTL
-	copies   []*SessionCopy // in progress
+	buckets  []*bucket // nonempty buckets, sorted by TTL
 	account  *account
 	idleRank int // position in account.idle, while the session has no requests
 }

@@ -131,7 +131,7 @@ type RevokedRequest struct {
 	Revocation `cbor:"2,keyasint,omitzero"`
 }
 
-// SessionState is the state of one owner's session at a log index.
+// SessionState is a state copy: the state of one owner's session at a log index.
 type SessionState struct {
 	Index     Index            `cbor:"1,keyasint,omitzero"`
 	Session   SessionID        `cbor:"2,keyasint,omitzero"` // 0 if the owner has no session

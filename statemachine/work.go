@@ -108,7 +108,6 @@ func (m *Machine) notifyHolders(front *queueEntry) {
 		}
 		m.work.effects += len(r.claims())
 		m.unindexUncontended(r)
-		r.bucket.session.preserve(r)
 		r.contended = true
 		m.emit(Contended{r.id()})
 	}

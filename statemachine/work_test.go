@@ -183,11 +183,28 @@ func TestWork_DeterministicAcrossRestarts(t *testing.T) {
 	}
 }
 
+func TestWork_LimitsRequestsOfSession(t *testing.T) {
+	skipIfCheckingInvariants(t)
+	const limit = MaxSessionRequests
+	g := newGroup(t)
+	g.sendAll(1, repeat(limit, func(seq Seq) Command { return waitFor(seq, "k") }))
+	g.restart()
+	events := g.send(1, acquire(limit+1, "a"), Cancel{Seq: limit}, acquire(limit+2, "a"))
+	rejected := only[CommandRejected](events)
+	require.Len(t, rejected, 1)
+	require.Equal(t, Seq(limit+1), rejected[0].Seq)
+	require.Equal(t, RejectedSessionFull, rejected[0].Reason)
+	require.Equal(t, limit, g.m.RequestCount(owner(1)))
+	require.IsType(t, Granted{}, g.send(2, acquire(1, "b"))[0], "another session")
+}
+
 func TestWork_LimitsRequestsOfKey(t *testing.T) {
 	skipIfCheckingInvariants(t)
 	g := newGroup(t)
-	g.sendAll(1, repeat(MaxKeyRequests-1, func(seq Seq) Command { return waitToRead(seq, "k") }))
-	rejected := only[CommandRejected](g.send(2, waitToRead(1, "k"), waitToRead(2, "k"), waitFor(3, "k")))
+	read := func(seq Seq) Command { return waitToRead(seq, "k") }
+	g.sendAll(1, repeat(MaxKeyRequests/2, read))
+	g.sendAll(2, repeat(MaxKeyRequests/2-1, read))
+	rejected := only[CommandRejected](g.send(3, waitToRead(1, "k"), waitToRead(2, "k"), waitFor(3, "k")))
 	require.Len(t, rejected, 2)
 	for _, e := range rejected {
 		require.Equal(t, RejectedQueueFull, e.Reason)

@@ -472,8 +472,8 @@ const (
 // While the current member is silent, the search waits for it neither before it probes the others
 // nor after one of them has passed.
 //
-// A member that is sending a session's state is kept in any case. Suppose that a process with a million
-// leases attaches to member A. The state takes seconds, and the answer to the probe waits behind it, so
+// A member that is sending a session's state is kept in any case. Suppose that a process with 60,000
+// leases attaches to member A over a slow link. The state takes seconds, and the answer to the probe waits behind it, so
 // B passes first. If the route switched, B would send the state too, and would lose to C for the same
 // reason. Every member would keep copying the session, and no renewal would be confirmed in time.
 func (rt *Route) search(grace time.Duration) {

@@ -97,8 +97,9 @@ func (s *Session) trimCache(now clock.Instant) {
 	}
 }
 
-// freeQuota releases the idle leases, which count against a client's quota. It reports whether
-// r, which the group rejected for exceeding that quota, is worth resubmitting.
+// freeQuota releases the idle leases, which count against a client's quota and against
+// statemachine.MaxSessionRequests. It reports whether r, which the group rejected for exceeding
+// either, is worth resubmitting.
 //
 // That is so if any were released since r was submitted, not just by this call. When two
 // requests of one batch are rejected, the call for the first releases all idle leases. The call

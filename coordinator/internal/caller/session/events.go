@@ -345,6 +345,7 @@ func (s *Session) onRevoked(seq statemachine.Seq, v statemachine.Revocation) {
 // onCommandRejected handles the rejection of one of the session's commands.
 func (s *Session) onCommandRejected(e statemachine.CommandRejected) {
 	conflict := e.Reason == statemachine.RejectedLocked || e.Reason == statemachine.RejectedMismatch
+	full := e.Reason == statemachine.RejectedQuota || e.Reason == statemachine.RejectedSessionFull
 	r := s.bySeq[e.Seq]
 	switch {
 	case e.Seq == 0 || r == nil:
@@ -353,7 +354,7 @@ func (s *Session) onCommandRejected(e statemachine.CommandRejected) {
 		s.finish(r)
 	case r.phase == requested && conflict && s.releasedBefore(e.Holders, r):
 		s.submit(r)
-	case r.phase == requested && e.Reason == statemachine.RejectedQuota && !r.quotaRetried && s.freeQuota(r):
+	case r.phase == requested && full && !r.quotaRetried && s.freeQuota(r):
 		r.quotaRetried = true
 		s.submit(r)
 	case r.phase == requested:

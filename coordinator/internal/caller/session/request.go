@@ -28,7 +28,7 @@ const (
 )
 
 // request tracks one Acquire call until the group has removed its lease. There
-// can be millions, so the struct is kept small.
+// can be tens of thousands in each group, so the struct is kept small.
 type request struct {
 	ref Ref // zero if there is no caller: an orphan, an idle lease, or see CancelDelay
 	seq statemachine.Seq
@@ -47,7 +47,7 @@ type request struct {
 	retry bool
 	// revokeSeen is set once the session has handled the request's revocation.
 	revokeSeen bool
-	// quotaRetried is set if the request was resubmitted after RejectedQuota.
+	// quotaRetried is set if the request was resubmitted after RejectedQuota or RejectedSessionFull.
 	quotaRetried bool
 	// handoff is set if the request was granted by local handoff, so the group may
 	// still have it queued.

@@ -479,3 +479,29 @@ func TestCache_IdleLeasesYieldToQuota(t *testing.T) {
 	require.Equal(t, []Ref{3, 4}, granted)
 	require.Equal(t, []Ref{5}, rejected)
 }
+
+func TestSession_RequestLimit(t *testing.T) {
+	const limit = statemachine.MaxSessionRequests
+	fx := newFixture(t)
+	fx.session.cfg.MaxCached = 1
+	acquire := func(first, last Ref, cache time.Duration) {
+		fx.effects = nil
+		for ref := first; ref <= last; ref++ {
+			r := waitFor(fmt.Sprint("key-", ref), time.Minute)
+			r.Cache = cache
+			fx.session.Acquire(ref, r, 0)
+		}
+		fx.settle(0)
+		require.Empty(t, only[Lost](fx.effects))
+	}
+	acquire(1, 1, time.Hour)
+	fx.session.Release(1, 0)
+	acquire(2, limit, 0)
+	require.Equal(t, limit, fx.machine.Stats().Leases, "the idle lease counts")
+
+	acquire(limit+1, limit+2, 0)
+	require.Len(t, only[Granted](fx.effects), 1, "the idle lease makes room for one")
+	require.Equal(t, []Rejected{{Ref: limit + 2, Reason: statemachine.RejectedSessionFull}}, only[Rejected](fx.effects))
+	require.Equal(t, limit, fx.session.Leases())
+	require.Equal(t, limit, fx.machine.Stats().Leases)
+}

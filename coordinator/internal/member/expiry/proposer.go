@@ -221,7 +221,7 @@ func (p *Proposer) Due(now clock.Instant, m *statemachine.Machine) Plan {
 // proposed at once, every later entry would wait for seconds until they had been applied, including the
 // renewals and expiries of other names.
 //
-// The smallest sessions of a tenant go first, so that a few leases do not wait for a million. That
+// The smallest sessions of a tenant go first, so that a few leases do not wait for 65,536. That
 // matters without TLS, where all clients are one tenant.
 func (p *Proposer) planExpiries(now clock.Instant, m *statemachine.Machine, states []statemachine.Session, plan *Plan) {
 	type candidate struct {

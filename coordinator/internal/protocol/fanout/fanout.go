@@ -42,16 +42,6 @@ type subscription[S Subscriber] struct {
 	session    statemachine.SessionID // 0 if the owner has none
 	index      statemachine.Index     // of the last state delivered
 	events     []statemachine.Event   // collected during Publish
-
-	// copying is set between Begin and Finish, and held has the entries published meanwhile.
-	copying *statemachine.SessionCopy
-	held    []heldEntry
-}
-
-// heldEntry is a session's events from one log entry.
-type heldEntry struct {
-	index  statemachine.Index
-	events []statemachine.Event
 }
 
 // New returns an empty Table.
@@ -64,41 +54,13 @@ func New[S Subscriber]() *Table[S] {
 // be ahead of them. A replaced subscriber is not notified.
 func (t *Table[S]) Subscribe(m *statemachine.Machine, owner statemachine.Owner, s S) {
 	state := m.SessionState(owner)
-	t.add(owner, s, state)
-	s.Installed(state)
-}
-
-// Begin is like Subscribe for a state that c has only begun to copy. The Table holds back the
-// session's events until Finish.
-func (t *Table[S]) Begin(c *statemachine.SessionCopy, owner statemachine.Owner, s S) {
-	t.add(owner, s, c.Header()).copying = c
-}
-
-// Finish delivers state, which is the result of c, and the events that were held back. It does
-// nothing if the subscription has been replaced since Begin. After a Reset, for example, the
-// subscriber already has a newer state.
-func (t *Table[S]) Finish(c *statemachine.SessionCopy, owner statemachine.Owner, state statemachine.SessionState) {
-	sub := t.byOwner[owner]
-	if sub == nil || sub.copying != c {
-		return
-	}
-	sub.subscriber.Installed(state)
-	for _, e := range sub.held {
-		sub.subscriber.Applied(e.index, e.events)
-	}
-	sub.copying = nil
-	sub.held = nil
-}
-
-// add replaces the owner's subscription by one that starts at state.
-func (t *Table[S]) add(owner statemachine.Owner, s S, state statemachine.SessionState) *subscription[S] {
 	if old := t.byOwner[owner]; old != nil {
 		t.setSession(old, 0)
 	}
 	sub := &subscription[S]{subscriber: s, index: state.Index}
 	t.byOwner[owner] = sub
 	t.setSession(sub, state.Session)
-	return sub
+	s.Installed(state)
 }
 
 // Unsubscribe removes s if it is still the owner's subscriber.
@@ -145,11 +107,7 @@ func (t *Table[S]) Publish(index statemachine.Index, events []statemachine.Event
 		sub.events = append(sub.events, e)
 	}
 	for _, sub := range affected {
-		if sub.copying != nil {
-			sub.held = append(sub.held, heldEntry{index, sub.events})
-		} else {
-			sub.subscriber.Applied(index, sub.events)
-		}
+		sub.subscriber.Applied(index, sub.events)
 		sub.events = nil
 	}
 }

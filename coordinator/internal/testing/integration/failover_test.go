@@ -56,7 +56,7 @@ func TestFailover_ManyLeases(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := harness.New(t, 3)
 		ctx := harness.Context(t)
-		count := testutil.ByTier(0, 40_000, 200_000)
+		count := testutil.ByTier(0, 40_000, 130_000)
 		if testutil.Race {
 			count /= 4
 		}
