@@ -53,9 +53,6 @@ func (in internals) EvictableName() string {
 	return in.c.process.Client
 }
 
-// Status is like Coordinator.Status, but calls edit for each group before it reads the next.
-func (in internals) Status(edit func(*GroupStatus)) Status { return in.c.status(edit) }
-
 // UnavailableGroups returns all groups that the process cannot reach. Ready names only the first, and
 // none if it has another reason to fail.
 func (in internals) UnavailableGroups() (groups []int) {

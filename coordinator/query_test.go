@@ -180,11 +180,6 @@ func TestKeyInfo_Remaining(t *testing.T) {
 		laterOwn, laterOther = remaining()
 		require.Zero(t, laterOwn)
 		require.Zero(t, laterOther)
-		sessions := n.GroupStatus("own").Sessions
-		require.NotEmpty(t, sessions)
-		for _, s := range sessions {
-			require.GreaterOrEqual(t, s.SinceRenewal, harness.TTL)
-		}
 	})
 }
 

@@ -2,7 +2,6 @@ package coordinator
 
 import (
 	"errors"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -132,27 +131,16 @@ type GroupStatus struct {
 	Term         uint64
 	AppliedIndex uint64
 
-	Leases       int // leases held by all processes
-	Waiters      int // queued requests from all processes
-	Delays       int // ended leases whose minimum hold or lock-delay has not elapsed
-	Keys         int // keys that have a lease, waiter or delay
-	LongestQueue int
-	OpenSessions int // includes idle sessions, which remain until their slot is needed
+	Leases         int // leases held by all processes
+	Waiters        int // queued requests from all processes
+	Delays         int // ended leases whose minimum hold or lock-delay has not elapsed
+	Keys           int // keys that have a lease, waiter or delay
+	LongestQueue   int
+	ActiveSessions int // processes that have leases or waiters
+	OpenSessions   int // includes idle sessions, which remain until their slot is needed
 	// ApplyDuration is how long the replica has been applying its current entries,
 	// or 0 if it is idle.
 	ApplyDuration time.Duration
-
-	// Sessions lists the sessions that have leases or waiters, sorted by ID.
-	Sessions []SessionStatus
-}
-
-// SessionStatus describes a session as seen by the local replica. A session tracks
-// the liveness of one run of a process within one group.
-type SessionStatus struct {
-	ID      uint64
-	Process Process
-	// SinceRenewal is the time since the replica applied an entry from the session.
-	SinceRenewal time.Duration
 }
 
 // counters holds the totals for Status and bridge.Counters.
@@ -165,10 +153,7 @@ type counters struct {
 
 // Status returns this process's current status. It performs no I/O and may be
 // called after Close.
-func (c *Coordinator) Status() Status { return c.status(func(*GroupStatus) {}) }
-
-// status implements internals.Status.
-func (c *Coordinator) status(edit func(*GroupStatus)) Status {
+func (c *Coordinator) Status() Status {
 	health := c.health()
 	v := c.view()
 	cluster, _ := v.router.Cluster()
@@ -209,7 +194,6 @@ func (c *Coordinator) status(edit func(*GroupStatus)) Status {
 	}
 	for _, g := range v.knownGroups() {
 		s.Groups = append(s.Groups, g.status())
-		edit(&s.Groups[len(s.Groups)-1])
 	}
 	return s
 }
@@ -256,15 +240,10 @@ func (g *group) status() GroupStatus {
 			applying = max(0, time.Since(since))
 		}
 	}
-	status := GroupStatus{
+	return GroupStatus{
 		Group: int(g.id), Hosted: hosted, Via: NodeID(route.Via), Leader: NodeID(r.Leader), Term: r.Term,
 		AppliedIndex: uint64(r.Meta.Applied),
 		Leases:       r.Stats.Leases, Waiters: r.Stats.Waiters, Delays: r.Stats.Delays, Keys: r.Stats.Keys, LongestQueue: r.Stats.LongestQueue,
-		OpenSessions: r.Stats.Sessions, ApplyDuration: applying,
+		ActiveSessions: r.ActiveSessions, OpenSessions: r.Stats.Sessions, ApplyDuration: applying,
 	}
-	status.Sessions = slices.Grow(status.Sessions, len(r.Sessions))
-	for _, s := range r.Sessions {
-		status.Sessions = append(status.Sessions, SessionStatus{uint64(s.Session.ID), processOf(s.Session.Process), s.SinceRenewal})
-	}
-	return status
 }

@@ -57,9 +57,8 @@ func TestStatus(t *testing.T) {
 			require.NotZero(t, g.AppliedIndex)
 			g = c.Node(1).GroupStatus("key") // only members have totals
 			require.Equal(t, []int{1, 1, 1, 1}, []int{g.Leases, g.Waiters, g.Keys, g.LongestQueue})
-			require.Len(t, g.Sessions, 1)
-			require.Equal(t, processOf(n), g.Sessions[0].Process)
 			harness.Release(t, lease)
+			require.Equal(t, 1, g.ActiveSessions)
 			harness.Release(t, waiter.Lease())
 			c.WaitIdle(t)
 		})

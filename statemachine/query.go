@@ -34,6 +34,9 @@ func (m *Machine) ActiveSessions() []Session {
 	return sessions
 }
 
+// ActiveSessionCount returns the number of sessions that have requests.
+func (m *Machine) ActiveSessionCount() int { return len(m.active) }
+
 // Holder returns the key's first lease or delay, or false if it has none. It takes
 // constant time.
 func (m *Machine) Holder(name string) (Holder, bool) {

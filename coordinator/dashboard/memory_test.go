@@ -149,12 +149,3 @@ func TestQueuePages(t *testing.T) {
 		require.Equal(t, want, queuePages(waiters), waiters)
 	}
 }
-
-func TestStatus_OmitsSessions(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := newSite(t, 1, Options{})
-		s.hold(1, nil, s.KeyIn(1, "k"))
-		require.NotEmpty(t, s.coordinator(1).Status().Groups[0].Sessions)
-		require.Nil(t, statusWithoutSessions(s.coordinator(1)).Groups[0].Sessions)
-	})
-}

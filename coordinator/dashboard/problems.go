@@ -63,7 +63,7 @@ func readHealth(ctx context.Context, a *attachment, now time.Time) health {
 		readyErr:    a.node.Ready(),
 		liveErr:     a.node.Live(),
 		unavailable: bridge.Of(a.node).UnavailableGroups(),
-		status:      statusWithoutSessions(a.node),
+		status:      a.node.Status(),
 		done:        a.done(),
 	}
 	if h.status.Member != nil {
@@ -86,12 +86,6 @@ func readHealth(ctx context.Context, a *attachment, now time.Time) health {
 		h.remote = true
 	}
 	return h
-}
-
-// statusWithoutSessions is like Coordinator.Status, which would hold the sessions of all groups in
-// memory at once.
-func statusWithoutSessions(node *coordinator.Coordinator) coordinator.Status {
-	return bridge.Of(node).Status(func(g *coordinator.GroupStatus) { g.Sessions = nil })
 }
 
 // problems returns the blocking problems and then the others. Each cause appears once: the members

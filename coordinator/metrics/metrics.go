@@ -370,7 +370,7 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 		gauge(groupDelays, float64(g.Delays), group)
 		gauge(groupQueue, float64(g.LongestQueue), group)
 		gauge(groupOpen, float64(g.OpenSessions), group)
-		gauge(groupActive, float64(len(g.Sessions)), group)
+		gauge(groupActive, float64(g.ActiveSessions), group)
 		gauge(groupRelayed, boolToFloat(g.Via != status.NodeID), group)
 	}
 	for _, p := range status.Peers {

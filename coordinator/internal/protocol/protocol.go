@@ -545,13 +545,7 @@ type Peer struct {
 // GroupStatus is the state of a local replica.
 type GroupStatus struct {
 	LeaderInfo
-	Meta     statemachine.Meta
-	Stats    statemachine.Stats
-	Sessions []SessionStatus // those that have requests
-}
-
-// SessionStatus describes a session as seen by a local replica.
-type SessionStatus struct {
-	Session      statemachine.Session
-	SinceRenewal time.Duration
+	Meta           statemachine.Meta
+	Stats          statemachine.Stats
+	ActiveSessions int // those that have requests
 }

@@ -3,7 +3,6 @@ package host
 import (
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
@@ -105,15 +104,12 @@ func (r *replicas) HasReplica(group statemachine.GroupID) bool {
 // Status implements protocol.Host.
 func (r *replicas) Status(group statemachine.GroupID) protocol.GroupStatus {
 	status := protocol.GroupStatus{LeaderInfo: r.raft.node().Leader(group)}
-	var sessions []statemachine.Session
 	// View fails only for an unknown group.
 	_ = r.raft.node().View(group, func(m *statemachine.Machine) {
-		status.Meta, status.Stats, sessions = m.Meta(), m.Stats(), m.ActiveSessions()
+		status.Meta = m.Meta()
+		status.Stats = m.Stats()
+		status.ActiveSessions = m.ActiveSessionCount()
 	})
-	status.Sessions = slices.Grow(status.Sessions, len(sessions))
-	for _, s := range sessions {
-		status.Sessions = append(status.Sessions, protocol.SessionStatus{Session: s, SinceRenewal: r.raft.node().SinceRenewal(group, s.ID)})
-	}
 	return status
 }
 

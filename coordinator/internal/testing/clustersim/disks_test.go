@@ -108,12 +108,7 @@ func (r *run) startAsOtherCluster(n *node) effect {
 		r.addToOtherCluster(n)
 	}
 	time.Sleep(r.outage())
-	other := n.process.Coordinator.Status()
-	for _, g := range other.Groups {
-		for _, s := range g.Sessions {
-			require.Contains(r.t, []string{"", faultyName}, s.Process.Client, "a client has requests in the other cluster")
-		}
-	}
+	r.requireNoClientRequests(n)
 	r.crash(n, afterKill)
 	r.mount(n, volume)
 	return affects(n)
@@ -262,4 +257,21 @@ func (r *run) wipeCluster(*node) effect {
 		require.Zero(r.t, n.process.Coordinator.Status().ClusterID, "%v has formed a cluster despite Join", n)
 	}
 	return r.scheduleRecovery(r.members)
+}
+
+// requireNoClientRequests checks the replicas of n, which is alone in another cluster.
+func (r *run) requireNoClientRequests(n *node) {
+	if status := n.process.Coordinator.Status(); len(hostedGroups(status)) == 0 {
+		return // its replicas have not started
+	}
+	for key, err := range n.process.Coordinator.List(context.Background(), "", coordinator.WithStaleRead()) {
+		require.NoError(r.t, err)
+		requests := key.Waiters
+		for _, holder := range key.Holders {
+			requests = append(requests, holder.Request)
+		}
+		for _, request := range requests {
+			require.Contains(r.t, []string{"", faultyName}, request.Client, "a client has requests in the other cluster")
+		}
+	}
 }
