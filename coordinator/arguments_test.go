@@ -328,7 +328,7 @@ var batchFields = regexp.MustCompile(` (applied|last|used|nonce|wall)=\d+`)
 func dumpGroups(t *testing.T, c *harness.Cluster, n *harness.Node) (dumps []string) {
 	t.Helper()
 	for group := 1; group <= locktest.Groups; group++ {
-		n.LookupRequest(t, c.KeyIn(group, "barrier"), "unused")
+		n.LookupRequest(t, c.KeyIn(group, "round trip"), "unused")
 	}
 	require.NoError(t, c.WaitEqualDumps(harness.Context(t)))
 	for group := 1; group <= locktest.Groups; group++ {

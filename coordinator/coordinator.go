@@ -374,8 +374,8 @@ func (c *Coordinator) closeSessions() {
 		closing = append(closing, g)
 		g.inputs.put((*session.Session).Close)
 	}
-	// One barrier is not enough if the commands need several batches, or a batch is overtaken.
-	for len(open) > 0 && barrier(ctx, nil, open...) {
+	// One round trip is not enough if the commands need several batches, or a batch is overtaken.
+	for len(open) > 0 && roundTrip(ctx, nil, open...) {
 		open = slices.DeleteFunc(open, (*group).allConfirmed)
 	}
 	for _, g := range closing {

@@ -153,7 +153,7 @@ func TestLookupRequest_TracksRequest(t *testing.T) {
 	})
 }
 
-// The barrier can commit before the release that handed the key over, so the group
+// The round trip can commit before the release that handed the key over, so the group
 // may still list the new holder as a waiter.
 func TestLookupRequest_HeldAfterLocalHandoff(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
@@ -170,9 +170,9 @@ func TestLookupRequest_HeldAfterLocalHandoff(t *testing.T) {
 		})
 		g := c.view().groupOf(key1)
 		g.inputs.put(func(s *session.Session, now clock.Instant) {
-			for ref := range g.barriers {
-				s.CancelBarrier(ref)
-				g.handleEffect(session.BarrierReached{Ref: ref}, now)
+			for ref := range g.roundTrips {
+				s.CancelRoundTrip(ref)
+				g.handleEffect(session.RoundTripDone{Ref: ref}, now)
 			}
 		})
 		require.NoError(t, <-done)
@@ -318,7 +318,7 @@ func TestFailedCalls_LeaveNoState(t *testing.T) {
 		synctest.Wait()
 		require.Zero(t, len(c.requests)+len(c.dedup.entries)+len(c.dedup.reserved))
 		for _, g := range c.view().groups {
-			require.Zero(t, len(g.calls)+len(g.leases)+len(g.barriers)+g.session.Len(), "group %d", g.id)
+			require.Zero(t, len(g.calls)+len(g.leases)+len(g.roundTrips)+g.session.Len(), "group %d", g.id)
 		}
 	})
 }

@@ -48,11 +48,11 @@ type group struct {
 	mu     sync.Mutex
 	wakeAt clock.Instant // when that wait ends at the latest; 0 before the first one
 
-	session  *session.Session
-	pacer    *pacer.Group
-	calls    map[session.Ref]*call
-	leases   map[session.Ref]*groupLease
-	barriers map[session.Ref]chan struct{}
+	session    *session.Session
+	pacer      *pacer.Group
+	calls      map[session.Ref]*call
+	leases     map[session.Ref]*groupLease
+	roundTrips map[session.Ref]chan struct{}
 
 	persistentAt clock.Instant // when to report a renewal failure as persistent
 	persistent   bool          // the current failure has been reported as persistent
@@ -100,7 +100,7 @@ func newGroup(v *clusterView, cluster protocol.Cluster, route *router.Route) *gr
 		}),
 		calls:        map[session.Ref]*call{},
 		leases:       map[session.Ref]*groupLease{},
-		barriers:     map[session.Ref]chan struct{}{},
+		roundTrips:   map[session.Ref]chan struct{}{},
 		persistentAt: never,
 		yield:        yieldPolicy{gosched: runtime.Gosched},
 	}
@@ -136,17 +136,17 @@ func (g *group) validUntil(ttl time.Duration) clock.Instant {
 	return clock.Instant(g.lastRenewal.Load()).Add(keepalive.Validity(ttl))
 }
 
-// barrier waits until each group has applied a batch sent after the call, which also
+// roundTrip waits until each group has applied a batch sent after the call, which also
 // renews its session. It returns false if ctx is done or abort is closed first.
-func barrier(ctx context.Context, abort <-chan struct{}, groups ...*group) bool {
+func roundTrip(ctx context.Context, abort <-chan struct{}, groups ...*group) bool {
 	refs := make([]session.Ref, len(groups))
 	reached := make([]chan struct{}, len(groups))
 	for i, g := range groups {
 		refs[i] = g.c.newRef()
 		reached[i] = make(chan struct{})
 		g.inputs.put(func(s *session.Session, now clock.Instant) {
-			g.barriers[refs[i]] = reached[i]
-			s.Barrier(refs[i], now)
+			g.roundTrips[refs[i]] = reached[i]
+			s.RoundTrip(refs[i], now)
 		})
 	}
 	all := true
@@ -159,8 +159,8 @@ func barrier(ctx context.Context, abort <-chan struct{}, groups ...*group) bool 
 		}
 		all = false
 		g.inputs.put(func(s *session.Session, _ clock.Instant) {
-			s.CancelBarrier(refs[i])
-			delete(g.barriers, refs[i])
+			s.CancelRoundTrip(refs[i])
+			delete(g.roundTrips, refs[i])
 		})
 	}
 	return all
@@ -276,7 +276,7 @@ func (g *group) drain() clock.Instant {
 // step handles one input and its effects.
 //
 // It records losses and revocations before it advances lastRenewal. One input, such as a
-// snapshot after a reconnect, can both end a lease and confirm a later batch. Holders read
+// state copy after a reconnect, can both end a lease and confirm a later batch. Holders read
 // lastRenewal without waiting for this goroutine. If it advanced first, a holder that called
 // Remaining in between would be promised almost a full TTL on a lease that the group has
 // ended or is about to end.
@@ -377,9 +377,9 @@ func (g *group) handleEffect(e session.Effect, now clock.Instant) {
 		g.emitRenewal()
 		g.persistentAt = never
 		g.persistent = false
-	case session.BarrierReached:
-		close(g.barriers[e.Ref])
-		delete(g.barriers, e.Ref)
+	case session.RoundTripDone:
+		close(g.roundTrips[e.Ref])
+		delete(g.roundTrips, e.Ref)
 	case session.Closed:
 		// Closing the session removes all its requests, which confirms any pending
 		// releases.

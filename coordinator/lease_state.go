@@ -439,7 +439,7 @@ func (s *leaseState) ensureRemaining(ctx context.Context, d time.Duration) error
 			cause := fmt.Errorf("renewal took too long: lease is valid for %v, less than %v", remaining, d)
 			return s.error(op, OutcomeApplied, s.c.unavailable(cause))
 		}
-		renewed = barrier(ctx, s.doneChan(), groups...)
+		renewed = roundTrip(ctx, s.doneChan(), groups...)
 	}
 }
 

@@ -20,7 +20,7 @@ const listedWaiters = 32
 // empty. A key is in use if it has a lease, a waiter, or an unfinished minimum hold or lock-delay.
 //
 // Without [WithStaleRead], List needs a quorum in every group, and reflects everything committed
-// before the loop began. It is not a snapshot: it reads a few hundred keys of a group at a time,
+// before the loop began. It is not atomic: it reads a few hundred keys of a group at a time,
 // as the loop needs them, and holds no lock in between. A key that stays in use throughout
 // appears exactly once, and any other key at most once. If prefix contains a whole hash tag, as
 // "{tenant}/" does, List reads only the group of that tag.

@@ -227,7 +227,7 @@ func TestRevoke_PartialAcquireAll(t *testing.T) {
 		result := harness.Go(func() error { _, err := n.Coordinator().AcquireAll(t.Context(), keys); return err })
 		n.WaitQueueLen(t, keys[1], 1)
 		require.NoError(t, revoke(t, n, keys[0], n.Inspect(t, keys[0]).Holder.Token))
-		n.LookupRequest(t, keys[0], "barrier")
+		n.LookupRequest(t, keys[0], "round trip")
 		harness.Release(t, blocker)
 		require.ErrorIs(t, harness.Receive(t, result), coordinator.ErrRevoked)
 		c.WaitIdle(t)

@@ -58,7 +58,7 @@ func (o *outage) prepare(t *testing.T, name string, length time.Duration, rate f
 // forEachOutage runs test in virtual time, for a member and a client, and for two
 // outages. The short one ends after the process has given up its requests, but before
 // the groups expire them. The long one ends after both, and after a client has dropped its
-// connection, so that the client learns the outcome from a snapshot.
+// connection, so that the client learns the outcome from a state copy.
 //
 // With equal clocks, only a tenth of the TTL separates those two events, and the process
 // must reconnect in that time. That would take a TTL of many election timeouts, which is

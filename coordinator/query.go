@@ -406,7 +406,7 @@ func (c *Coordinator) LookupRequest(ctx context.Context, key, requestID string) 
 func (c *Coordinator) lookupRequest(ctx context.Context, v *clusterView, key, id string) (RequestInfo, error) {
 	local, waiting := c.dedup.lookup(key, id)
 	if local.State != RequestPending {
-		if !barrier(ctx, nil, v.groupOf(key)) {
+		if !roundTrip(ctx, nil, v.groupOf(key)) {
 			return RequestInfo{}, context.Cause(ctx)
 		}
 		local, waiting = c.dedup.lookup(key, id)

@@ -23,7 +23,7 @@ func TestLookupRequest(t *testing.T) {
 		lookup := func(id string) coordinator.RequestInfo { return n.LookupRequest(t, "key", id) }
 		before := n.Status().Batches
 		require.Equal(t, coordinator.RequestInfo{State: coordinator.RequestAbsent}, lookup("id"))
-		// The lookup commits a barrier, so no earlier request can be applied later.
+		// The lookup commits a round trip, so no earlier request can be applied later.
 		require.Greater(t, n.Status().Batches, before)
 
 		lease := n.Acquire(t, "key", coordinator.WithRequestID("id"))

@@ -53,7 +53,7 @@ type Usage struct {
 // time as [coordinator.Coordinator.Inspect]. It also asks every member for its connections, and leaves
 // out one that has not responded within 3 election timeouts, or half of the time until ctx's deadline.
 //
-// The result is not a snapshot: groups and members are read at different times. The cost depends on
+// The read is not atomic: groups and members are read at different times. The cost depends on
 // the number of names and connections, and not on that of leases.
 func Clients(ctx context.Context, c *coordinator.Coordinator) ([]Usage, error) {
 	usage, err := bridge.Of(c).ReadUsage(ctx, "Clients")

@@ -22,7 +22,7 @@ type recorder struct {
 
 	header    http.Header // the handler's mutable header
 	status    int         // zero until the header is written
-	snapshot  http.Header // copy of header taken by WriteHeader
+	written   http.Header // copy of header taken by WriteHeader
 	body      []byte
 	streaming bool // the body exceeded maxBytes
 }
@@ -40,7 +40,7 @@ func (r *recorder) WriteHeader(status int) {
 		return
 	}
 	r.status = status
-	r.snapshot = r.header.Clone()
+	r.written = r.header.Clone()
 }
 
 // Write implements http.ResponseWriter.
@@ -57,8 +57,8 @@ func (r *recorder) Write(p []byte) (int, error) {
 	}
 	if !r.streaming {
 		r.streaming = true
-		r.snapshot.Set(TokenHeader, r.token.String())
-		copyHeader(r.dst.Header(), r.snapshot)
+		r.written.Set(TokenHeader, r.token.String())
+		copyHeader(r.dst.Header(), r.written)
 		r.dst.WriteHeader(r.status)
 		if _, err := r.dst.Write(r.body); err != nil {
 			return 0, err
@@ -73,7 +73,7 @@ func (r *recorder) finish() *Response {
 	if r.status == 0 {
 		r.WriteHeader(http.StatusOK)
 	}
-	return &Response{Status: r.status, Header: r.snapshot, Trailer: r.trailer(), Body: r.body}
+	return &Response{Status: r.status, Header: r.written, Trailer: r.trailer(), Body: r.body}
 }
 
 // storable returns the replayable part of resp, or only its status if it is too
@@ -107,7 +107,7 @@ func (r *recorder) trailer() http.Header {
 		}
 		trailer[name] = slices.Clone(values)
 	}
-	for _, name := range listedNames(r.snapshot["Trailer"]) {
+	for _, name := range listedNames(r.written["Trailer"]) {
 		if values, set := r.header[name]; set {
 			keep(name, values)
 		}

@@ -310,7 +310,7 @@ func (x *exchange) saveOutcome(ctx context.Context, a attempt, rec *recorder, ov
 	resp := rec.finish()
 	outcome, ok := override.get()
 	if !ok {
-		outcome = x.cfg.Outcome(resp.Status, rec.snapshot)
+		outcome = x.cfg.Outcome(resp.Status, rec.written)
 	}
 	change := Change{IdempotencyKey: a.write.IdempotencyKey}
 	switch outcome {

@@ -60,7 +60,7 @@ type Env struct {
 	// BeforeEntry is called before a state machine applies an entry. It must not block, but may panic
 	// as a faulty state machine would.
 	BeforeEntry func()
-	// OnChange is called after the process sees an entry of its session, a snapshot or a
+	// OnChange is called after the process sees an entry of its session, a state copy or a
 	// leader change, and when a route changes. It must not block.
 	OnChange func()
 	// OnStep is called before each step of a membership change, with a catalog.Action or

@@ -18,7 +18,7 @@ func TestClone_OnlyOneContinuesSession(t *testing.T) {
 				a, b := newFixture(t), newFixture(t)
 				for i, fx := range []*fixture{a, b} {
 					if used {
-						fx.session.Barrier(9, 0)
+						fx.session.RoundTrip(9, 0)
 						fx.settle(0)
 					}
 					fx.session.cfg.Nonce = func() statemachine.Nonce { return statemachine.Nonce(i + 1) }

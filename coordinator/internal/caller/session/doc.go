@@ -30,13 +30,13 @@
 // until its holder has stopped.
 //
 // The outcome of a request comes from the log, either as an event
-// ([Session.Applied]) or as a snapshot ([Session.Installed]). The result of a
+// ([Session.Applied]) or as a state copy ([Session.Installed]). The result of a
 // proposal only affects retry timing. Any lease or waiter that the group has for
 // this session but that matches no local request is an orphan, and is released.
 //
 // Events may come from any replica, or from several at once. Each replica must
-// send a snapshot followed by all later events of the session, without gaps.
-// Events and snapshots older than the last one processed are ignored, so a
+// send a state copy followed by all later events of the session, without gaps.
+// Events and state copies older than the last one processed are ignored, so a
 // lagging replica does no harm.
 //
 // # Retries
@@ -58,7 +58,7 @@
 //     resubmits the request once.
 //
 // A revoked request is never resubmitted. The session resubmits a request only once
-// it has seen the request end, and both events and snapshots report a revocation no
+// it has seen the request end, and both events and state copies report a revocation no
 // later than that; see [statemachine.Session.Revoked].
 //
 // # Delays

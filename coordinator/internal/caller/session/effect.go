@@ -8,7 +8,7 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// Ref is the driver's nonzero ID for a request or barrier. It does not change
+// Ref is the driver's nonzero ID for a request or round trip. It does not change
 // when a request is resubmitted under a new seq.
 type Ref uint64
 
@@ -41,7 +41,7 @@ type Granted struct {
 type Queued struct {
 	Ref     Ref
 	Lease   statemachine.LeaseID
-	Holders []statemachine.Holder // nil if the outcome came from a snapshot
+	Holders []statemachine.Holder // nil if the outcome came from a state copy
 }
 
 // Rejected reports that the group rejected the request. No Finished follows.
@@ -106,11 +106,11 @@ type Failing struct{}
 // Recovered reports that the group has responded again after Failing.
 type Recovered struct{}
 
-// BarrierReached reports that a batch first sent after the Barrier call has been
+// RoundTripDone reports that a batch first sent after the RoundTrip call has been
 // applied. The session was therefore renewed after the call, and has seen the
 // outcome of all earlier batches. Commands that did not fit into those batches
 // may still be pending.
-type BarrierReached struct{ Ref Ref }
+type RoundTripDone struct{ Ref Ref }
 
 // Closed reports that the session is closed. It sends nothing afterwards.
 type Closed struct{}
@@ -124,18 +124,18 @@ type Evicted struct{}
 // session. The session sends nothing afterwards.
 type Fatal struct{ Err error }
 
-func (Send) effect()           {}
-func (Granted) effect()        {}
-func (Queued) effect()         {}
-func (Rejected) effect()       {}
-func (Requeued) effect()       {}
-func (Contended) effect()      {}
-func (Revoked) effect()        {}
-func (Lost) effect()           {}
-func (Finished) effect()       {}
-func (Failing) effect()        {}
-func (Recovered) effect()      {}
-func (BarrierReached) effect() {}
-func (Closed) effect()         {}
-func (Evicted) effect()        {}
-func (Fatal) effect()          {}
+func (Send) effect()          {}
+func (Granted) effect()       {}
+func (Queued) effect()        {}
+func (Rejected) effect()      {}
+func (Requeued) effect()      {}
+func (Contended) effect()     {}
+func (Revoked) effect()       {}
+func (Lost) effect()          {}
+func (Finished) effect()      {}
+func (Failing) effect()       {}
+func (Recovered) effect()     {}
+func (RoundTripDone) effect() {}
+func (Closed) effect()        {}
+func (Evicted) effect()       {}
+func (Fatal) effect()         {}

@@ -8,7 +8,7 @@ import (
 )
 
 // Applied processes the events of the log entry at index. It ignores an entry
-// that is covered by an earlier call or snapshot.
+// that is covered by an earlier call or state copy.
 func (s *Session) Applied(index statemachine.Index, events []statemachine.Event, now clock.Instant) {
 	if index <= s.lastIndex {
 		return
@@ -67,7 +67,7 @@ func (s *Session) Applied(index statemachine.Index, events []statemachine.Event,
 				s.commandDropped(c)
 			}
 		}
-		s.completeBarriers(local.Number)
+		s.completeRoundTrips(local.Number)
 	}
 }
 
@@ -86,11 +86,11 @@ func (s *Session) onOpenResult(e statemachine.Event) {
 }
 
 // onOpenRejected handles a group that has no room for another session. It rejects all requests.
-// A call of Session.Barrier has no way to fail, and still needs a session. If one is waiting,
+// A call of Session.RoundTrip has no way to fail, and still needs a session. If one is waiting,
 // s.open therefore stays set, so that OpenSession is proposed again when its timeout passes.
 func (s *Session) onOpenRejected(quota *statemachine.QuotaExceeded) {
 	s.cfg.OpenAtStart = false
-	if len(s.barriers) == 0 {
+	if len(s.roundTrips) == 0 {
 		s.open = nil
 	}
 	s.batcher.DropPending()
@@ -118,8 +118,8 @@ func (s *Session) onDeleted(now clock.Instant) {
 		s.open.RetryAt = now.Add(s.jitter(s.open, s.cfg.Attempt))
 	}
 	s.batcher = batcher.New(s.cfg.Owner)
-	for i := range s.barriers {
-		s.barriers[i].number = s.batcher.Next()
+	for i := range s.roundTrips {
+		s.roundTrips[i].number = s.batcher.Next()
 	}
 	for _, r := range s.sorted() {
 		if s.bySeq[r.seq] == r { // r may have finished along with its predecessor
@@ -171,17 +171,17 @@ func (s *Session) renewed(send clock.Instant) {
 	}
 }
 
-// completeBarriers completes the barriers that wait for batches up to number.
-func (s *Session) completeBarriers(number statemachine.BatchNumber) {
-	rest := s.barriers[:0]
-	for _, b := range s.barriers {
+// completeRoundTrips completes the round trips that wait for batches up to number.
+func (s *Session) completeRoundTrips(number statemachine.BatchNumber) {
+	rest := s.roundTrips[:0]
+	for _, b := range s.roundTrips {
 		if b.number <= number {
-			s.emit(BarrierReached{b.ref})
+			s.emit(RoundTripDone{b.ref})
 			continue
 		}
 		rest = append(rest, b)
 	}
-	s.barriers = rest
+	s.roundTrips = rest
 }
 
 // commandDropped handles a command that can no longer take effect because its

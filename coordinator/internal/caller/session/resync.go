@@ -8,7 +8,7 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Installed reconciles the session with a snapshot of the group's state. It is
+// Installed reconciles the session with a state copy from the group. It is
 // called when the process attaches to a replica or the replica installs a
 // snapshot, because the entries covered produce no events.
 //
@@ -50,7 +50,7 @@ func (s *Session) resync(state statemachine.SessionState, now clock.Instant) {
 	// Handle revocations before the renewal and the grants below. Suppose a lease is revoked
 	// while this process receives no events, and the group then applies a batch of this session.
 	// The group ends the lease one TTL after the revocation, whatever is renewed later. The
-	// snapshot shows both. If the session took the batch as a renewal of that lease, the holder
+	// state copy shows both. If the session took the batch as a renewal of that lease, the holder
 	// would consider it valid after the group had given the key to someone else. Likewise, a
 	// waiter that was revoked and then granted must not be delivered to its caller.
 	for _, r := range state.Requests {
@@ -82,10 +82,10 @@ func (s *Session) resync(state statemachine.SessionState, now clock.Instant) {
 		}
 	}
 	s.releaseOrphans(state)
-	s.completeBarriers(state.LastBatch)
+	s.completeRoundTrips(state.LastBatch)
 }
 
-// stateIndex holds a snapshot's leases and waiters by seq. A waiter's token is zero.
+// stateIndex holds a state copy's leases and waiters by seq. A waiter's token is zero.
 type stateIndex map[statemachine.Seq]grant
 
 // indexState indexes the leases and waiters in state. It must run before
@@ -105,15 +105,15 @@ func (p stateIndex) contains(seq statemachine.Seq) bool {
 	return ok
 }
 
-// reconcileCommand infers the outcome of a command in a batch that the snapshot
+// reconcileCommand infers the outcome of a command in a batch that the state copy
 // covers. A command without a visible effect was either overtaken or later
 // undone, and both cases are handled alike.
 //
-// A request with a minimum hold or lock-delay needs more care, because a snapshot does not
+// A request with a minimum hold or lock-delay needs more care, because a state copy does not
 // list delays. Suppose the group grants such a request and then expires it, all within the
-// entries that the snapshot covers. The request is missing, just as if its Acquire had been
+// entries that the state copy covers. The request is missing, just as if its Acquire had been
 // overtaken, but it has left a delay that blocks the key although no caller ever held it.
-// The session therefore sends Cancel, which removes the delay. The snapshot cannot show
+// The session therefore sends Cancel, which removes the delay. The state copy cannot show
 // whether an earlier Cancel took effect either, so that is treated as overtaken and sent again.
 func (s *Session) reconcileCommand(c statemachine.Command, index stateIndex, closed bool, now clock.Instant) {
 	applied := false
@@ -148,7 +148,7 @@ func (s *Session) reconcileCommand(c statemachine.Command, index stateIndex, clo
 	}
 }
 
-// reconcileRequest detects grants and expiries in the entries that the snapshot
+// reconcileRequest detects grants and expiries in the entries that the state copy
 // covers.
 func (s *Session) reconcileRequest(r *request, index stateIndex, now clock.Instant) {
 	g, ok := index[r.seq]
@@ -164,7 +164,7 @@ func (s *Session) reconcileRequest(r *request, index stateIndex, now clock.Insta
 		s.onEnded(r, LostUnknown)
 	case r.phase != requested && r.phase != releasing && !ok:
 		// Only a request that is missing has ended. One that is held here may be a waiter in
-		// the snapshot: it received the key by local handoff, and the group has not applied
+		// the state copy: it received the key by local handoff, and the group has not applied
 		// its predecessor's release yet.
 		s.onEnded(r, LostUnknown)
 	}

@@ -31,7 +31,7 @@ import (
 //	cancel|abandon|mark-lost|confirm NAME
 //	release NAME...               release all before the next flush
 //	cancel-delay SEQ
-//	barrier|cancel-barrier NAME
+//	round-trip|cancel-round-trip NAME
 //	close
 //	resend
 //	fail N [attempt=N]            AttemptFailed for batch N
@@ -53,9 +53,9 @@ import (
 //	                              apply a batch that the Session did not send
 //	stall|resume                  withhold or deliver events
 //	replay                        deliver all events again, like a lagging replica
-//	save NAME                     save a snapshot
-//	install [NAME]                install the current or a saved snapshot
-//	install NAME rolled-back      install a saved snapshot as if it had the current index
+//	save NAME                     save a state copy
+//	install [NAME]                install the current or a saved state copy
+//	install NAME rolled-back      install a saved state copy as if it had the current index
 //	state                         print the session and the state machine
 func TestScenarios(t *testing.T) {
 	scenariotest.Run(t, func(t *testing.T) scenariotest.Handler { return newScenario(t).run })
@@ -201,10 +201,10 @@ func (s *scenario) sessionCommand(c *scenariotest.Command) bool {
 		s.session.Abandon(name(), s.now)
 	case "mark-lost":
 		s.session.MarkLost(name(), s.now)
-	case "barrier":
-		s.session.Barrier(name(), s.now)
-	case "cancel-barrier":
-		s.session.CancelBarrier(name())
+	case "round-trip":
+		s.session.RoundTrip(name(), s.now)
+	case "cancel-round-trip":
+		s.session.CancelRoundTrip(name())
 		return true
 	case "close":
 		s.session.Close(s.now)
@@ -488,8 +488,8 @@ func (tr *transcript) effectText(e Effect) string {
 		return "failing"
 	case Recovered:
 		return "recovered"
-	case BarrierReached:
-		return "reached barrier " + tr.names[e.Ref]
+	case RoundTripDone:
+		return "completed round trip " + tr.names[e.Ref]
 	case Closed:
 		return "closed"
 	case Fatal:

@@ -43,21 +43,21 @@ type Session struct {
 	nextWaiters map[statemachine.Seq]*nextWaiter // handoff candidates, by predecessor
 	handoffs    map[statemachine.Seq][]*request  // handoff recipients, by predecessor
 	idle        idleLeases
-	barriers    []barrier
+	roundTrips  []roundTrip
 	effects     []Effect
 
 	lastSeq     statemachine.Seq   // last seq assigned
 	releasedSeq statemachine.Seq   // lastSeq when freeQuota last released idle leases
 	leases      int                // number of held requests
-	lastIndex   statemachine.Index // index of the last entry or snapshot processed
+	lastIndex   statemachine.Index // index of the last entry or state copy processed
 	settledAt   clock.Instant      // when a local batch was last seen applied
 	closing     bool               // Close was called
 	cloned      bool               // the group has applied a batch of another process, so its events are not meant for this one
 	stopped     bool               // Closed, Evicted or Fatal was emitted
 }
 
-// barrier waits until a batch with at least the given number is applied.
-type barrier struct {
+// roundTrip waits until a batch with at least the given number is applied.
+type roundTrip struct {
 	ref    Ref
 	number statemachine.BatchNumber
 }
@@ -86,7 +86,7 @@ func (s *Session) Effects() []Effect {
 // ID returns the session's ID in the group, or 0 if it is not open.
 func (s *Session) ID() statemachine.SessionID { return s.batcher.Session() }
 
-// Index returns the index of the last entry or snapshot processed.
+// Index returns the index of the last entry or state copy processed.
 func (s *Session) Index() statemachine.Index { return s.lastIndex }
 
 // LastRenewal returns the first send time of the last applied batch, from which
@@ -185,22 +185,22 @@ func (s *Session) MarkLost(ref Ref, now clock.Instant) {
 	}
 }
 
-// Barrier emits BarrierReached once a batch first sent after this call is
-// applied. The session sends an empty batch if necessary. The barrier stays
-// pending while the group rejects OpenSession. Barrier is a no-op after Close.
-func (s *Session) Barrier(ref Ref, now clock.Instant) {
+// RoundTrip emits RoundTripDone once a batch first sent after this call is
+// applied. The session sends an empty batch if necessary. The round trip stays
+// pending while the group rejects OpenSession. RoundTrip is a no-op after Close.
+func (s *Session) RoundTrip(ref Ref, now clock.Instant) {
 	s.expire(now)
 	if s.closing {
 		return
 	}
-	s.barriers = append(s.barriers, barrier{ref, s.batcher.Next()})
+	s.roundTrips = append(s.roundTrips, roundTrip{ref, s.batcher.Next()})
 }
 
-// CancelBarrier removes a pending barrier.
-func (s *Session) CancelBarrier(ref Ref) {
-	for i, b := range s.barriers {
+// CancelRoundTrip removes a pending round trip.
+func (s *Session) CancelRoundTrip(ref Ref) {
+	for i, b := range s.roundTrips {
 		if b.ref == ref {
-			s.barriers = append(s.barriers[:i], s.barriers[i+1:]...)
+			s.roundTrips = append(s.roundTrips[:i], s.roundTrips[i+1:]...)
 			return
 		}
 	}
@@ -235,7 +235,7 @@ func (s *Session) Close(now clock.Instant) {
 		clear(s.handoffs)
 		s.leases = 0
 		s.idle = idleLeases{}
-		s.barriers = nil
+		s.roundTrips = nil
 		s.keepalive = keepalive.New()
 	}
 	if s.ID() == 0 {
@@ -317,7 +317,7 @@ func (s *Session) flush(now clock.Instant, urgentOnly bool) {
 	if s.stopped {
 		return
 	}
-	if needed := s.cfg.OpenAtStart || len(s.bySeq) > 0 || len(s.barriers) > 0; !needed {
+	if needed := s.cfg.OpenAtStart || len(s.bySeq) > 0 || len(s.roundTrips) > 0; !needed {
 		s.open = nil
 	} else if s.ID() == 0 && s.open == nil {
 		s.open = new(batcher.Inflight)
@@ -416,7 +416,7 @@ func (s *Session) expire(now clock.Instant) {
 }
 
 // needsBatch reports whether a new batch should be sent now: a renewal is due, a command is
-// pending, or a barrier waits for a batch that has not been built. A stalled session sends one
+// pending, or a round trip waits for a batch that has not been built. A stalled session sends one
 // only to end requests.
 func (s *Session) needsBatch(now clock.Instant) bool {
 	if s.stalled(now) {
@@ -426,7 +426,7 @@ func (s *Session) needsBatch(now clock.Instant) bool {
 		return true
 	}
 	return s.batcher.Pending() > 0 ||
-		len(s.barriers) > 0 && s.barriers[len(s.barriers)-1].number == s.batcher.Next()
+		len(s.roundTrips) > 0 && s.roundTrips[len(s.roundTrips)-1].number == s.batcher.Next()
 }
 
 func (s *Session) renewalDue(now clock.Instant) bool {

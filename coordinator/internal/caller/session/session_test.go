@@ -82,7 +82,7 @@ func TestSession_ReportsLossFirst(t *testing.T) {
 		"Flush":         func(s *Session, now clock.Instant) { s.Flush(now) },
 		"Acquire":       func(s *Session, now clock.Instant) { s.Acquire(9, waitFor("l", time.Minute), now) },
 		"Cancel":        func(s *Session, now clock.Instant) { s.Cancel(8, now) },
-		"Barrier":       func(s *Session, now clock.Instant) { s.Barrier(7, now) },
+		"RoundTrip":     func(s *Session, now clock.Instant) { s.RoundTrip(7, now) },
 		"Resend":        func(s *Session, now clock.Instant) { s.Resend(now) },
 		"AttemptFailed": func(s *Session, now clock.Instant) { s.AttemptFailed(1, 1, now) },
 		"Applied": func(s *Session, now clock.Instant) {
@@ -232,7 +232,7 @@ func TestSession_RenewalInterval(t *testing.T) {
 // A session with too many requests for one entry is not deleted immediately, but
 // Close still completes.
 func TestClose_ManyRequests(t *testing.T) {
-	for _, snapshot := range []bool{false, true} {
+	for _, stateCopy := range []bool{false, true} {
 		fx := newFixture(t)
 		for ref := range Ref(statemachine.MaxExpiriesPerEntry + 2) {
 			fx.session.Acquire(ref+1, waitFor("k", time.Minute), 0)
@@ -244,12 +244,12 @@ func TestClose_ManyRequests(t *testing.T) {
 		e := apply(fx.machine, decode(t, self, sends[0].Data))
 		state := fx.machine.SessionState(self)
 		require.Len(t, state.Requests, 2, "the leader expires the rest")
-		if snapshot {
+		if stateCopy {
 			fx.session.Installed(state, 0)
 		} else {
 			fx.session.Applied(e.index, e.events, 0)
 		}
-		require.Equal(t, []Effect{Closed{}}, fx.flush(0), "snapshot=%v", snapshot)
+		require.Equal(t, []Effect{Closed{}}, fx.flush(0), "stateCopy=%v", stateCopy)
 		require.Zero(t, fx.session.Len())
 	}
 }

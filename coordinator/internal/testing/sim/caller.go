@@ -47,7 +47,7 @@ func (c *caller) think() {
 		switch {
 		case c.n.sim.healed || c.closed:
 		case c.random.chance(7):
-			c.barrier()
+			c.roundTrip()
 		default:
 			c.begin()
 		}
@@ -340,30 +340,30 @@ func (c *caller) releaseSoon() {
 	}
 }
 
-// barrier is a pending Session.Barrier call.
-type barrier struct {
+// roundTrip is a pending Session.RoundTrip call.
+type roundTrip struct {
 	caller *caller
 	after  statemachine.BatchNumber // last batch sent before the call
 }
 
-// barrier starts a barrier on a random group, and sometimes cancels it.
-func (c *caller) barrier() {
+// roundTrip starts a round trip on a random group, and sometimes cancels it.
+func (c *caller) roundTrip() {
 	c.round++
 	d := c.n.drivers[c.random.IntN(len(c.n.drivers))]
 	c.n.refs++
 	ref := c.n.refs
-	b := &barrier{caller: c}
+	b := &roundTrip{caller: c}
 	d.input(func(s *session.Session, now clock.Instant) {
 		b.after = d.batches.highest
-		d.barriers[ref] = b
-		s.Barrier(ref, now)
+		d.roundTrips[ref] = b
+		s.RoundTrip(ref, now)
 	})
 	if c.random.chance(20) {
 		c.after(c.random.between(0, time.Second), func() {
 			d.input(func(s *session.Session, _ clock.Instant) {
-				if d.barriers[ref] == b {
-					delete(d.barriers, ref)
-					s.CancelBarrier(ref)
+				if d.roundTrips[ref] == b {
+					delete(d.roundTrips, ref)
+					s.CancelRoundTrip(ref)
 					c.think()
 				}
 			})
@@ -371,16 +371,16 @@ func (c *caller) barrier() {
 	}
 }
 
-// onBarrierReached checks that a batch sent after the barrier has been applied.
-func (d *driver) onBarrierReached(ref session.Ref) {
-	b := d.barriers[ref]
+// onRoundTripDone checks that a batch sent after the round trip has been applied.
+func (d *driver) onRoundTripDone(ref session.Ref) {
+	b := d.roundTrips[ref]
 	last := d.g.oracle.batches[d.owner]
 	if b == nil || last.Session < d.batches.session || last.Session == d.batches.session && last.Number <= b.after {
-		d.n.sim.fail("barrier", "node %d, group %d: barrier %d reached early, last batch is %+v", d.n.id, d.g.id, ref, last)
+		d.n.sim.fail("round trip", "node %d, group %d: round trip %d reached early, last batch is %+v", d.n.id, d.g.id, ref, last)
 		return
 	}
-	delete(d.barriers, ref)
-	d.n.sim.count["barriers reached"]++
+	delete(d.roundTrips, ref)
+	d.n.sim.count["round trips completed"]++
 	b.caller.round++
 	b.caller.think()
 }

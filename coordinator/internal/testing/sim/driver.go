@@ -18,12 +18,12 @@ type driver struct {
 	owner   statemachine.Owner
 	session *session.Session
 	// via is the connection that proposals use. If nil, a member uses its own replica.
-	via      *attachment
-	mailbox  []func(*session.Session, clock.Instant)
-	timerID  int // invalidates earlier timers
-	calls    map[session.Ref]*call
-	bySeq    map[statemachine.Seq]*call
-	barriers map[session.Ref]*barrier
+	via        *attachment
+	mailbox    []func(*session.Session, clock.Instant)
+	timerID    int // invalidates earlier timers
+	calls      map[session.Ref]*call
+	bySeq      map[statemachine.Seq]*call
+	roundTrips map[session.Ref]*roundTrip
 	// failing is set between the Failing and Recovered effects.
 	failing bool
 
@@ -35,7 +35,7 @@ type driver struct {
 func newDriver(n *node, g *group) *driver {
 	d := &driver{
 		g: g, n: n, owner: statemachine.Owner{byte(n.id), byte(n.incarnation)},
-		calls: map[session.Ref]*call{}, bySeq: map[statemachine.Seq]*call{}, barriers: map[session.Ref]*barrier{},
+		calls: map[session.Ref]*call{}, bySeq: map[statemachine.Seq]*call{}, roundTrips: map[session.Ref]*roundTrip{},
 	}
 	var nonce statemachine.Nonce
 	nextNonce := func() statemachine.Nonce {
@@ -88,7 +88,7 @@ func (d *driver) step(in func(*session.Session, clock.Instant)) {
 	d.renewedAt, d.hasRenewed = d.session.LastRenewal()
 	if id := d.session.ID(); id != d.batches.session {
 		d.batches = newBatchChecker(id, d.n.now())
-		for _, b := range d.barriers {
+		for _, b := range d.roundTrips {
 			b.after = 0
 		}
 	}
@@ -148,8 +148,8 @@ func (d *driver) handle(e session.Effect) {
 		n.sim.record("%d/%d revoked %d\n", n.id, d.g.id, e.Ref)
 	case session.Contended:
 		d.calls[e.Ref].handle(e)
-	case session.BarrierReached:
-		d.onBarrierReached(e.Ref)
+	case session.RoundTripDone:
+		d.onRoundTripDone(e.Ref)
 	case session.Failing:
 		d.setFailing(true)
 	case session.Recovered:

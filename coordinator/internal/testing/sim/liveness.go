@@ -134,9 +134,9 @@ func (sim *simulation) checkNoLeaks() {
 			}
 		}
 		for _, n := range sim.nodes {
-			// A closing node abandons its calls and barriers when it stops.
-			if d := n.driver(g); !n.closing && len(d.barriers)+len(d.calls) > 0 {
-				o.fail("leak", "node %d has %d barriers and %d calls pending", n.id, len(d.barriers), len(d.calls))
+			// A closing node abandons its calls and round trips when it stops.
+			if d := n.driver(g); !n.closing && len(d.roundTrips)+len(d.calls) > 0 {
+				o.fail("leak", "node %d has %d round trips and %d calls pending", n.id, len(d.roundTrips), len(d.calls))
 			}
 		}
 	}

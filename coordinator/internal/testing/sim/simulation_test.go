@@ -67,7 +67,7 @@ func TestSimulation_Random(t *testing.T) {
 var outcomes = []string{
 	"elections", "promotions", "repeated promotions", "grants", "grants from queue", "held", "queued", "rejected", "withdrawn", "losses",
 	"requeued", "released", "canceled", "expired", "max hold", "closed", "resubmitted", "late grants", "retries",
-	"barriers reached", "multi-group holds", "early parts withdrawn", "rolled back", "sessions closed", "handoffs", "cached grants",
+	"round trips completed", "multi-group holds", "early parts withdrawn", "rolled back", "sessions closed", "handoffs", "cached grants",
 	"sessions reopened", "sessions rejected", "stale states", "crashed holders",
 	"concurrent readers", "concurrent permits", "mixed modes", "mismatch", "contended", "revoked", "revoked waiters",
 	"abandoned", "minimum hold timers", "lock-delay timers", "deadlocks", "multi-group deadlocks", "dropped commands", "resumed",

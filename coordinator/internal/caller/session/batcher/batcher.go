@@ -381,7 +381,7 @@ func (b *Batcher) Settle(number statemachine.BatchNumber) (applied *Inflight, ov
 }
 
 // SettleThrough removes and returns, in order, the inflight batches up to and
-// including number. It is used after a snapshot, from which the caller must
+// including number. It is used after a state copy, from which the caller must
 // determine the commands that took effect.
 func (b *Batcher) SettleThrough(number statemachine.BatchNumber) []*Inflight {
 	n := 0

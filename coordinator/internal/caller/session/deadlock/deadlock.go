@@ -74,7 +74,7 @@ type Step struct {
 // Otherwise it returns nil and the time until the next check. holding lists the leases of self's
 // caller, and owner is its process. Detect finds no cycle through a group whose read fails.
 //
-// The reads do not form a snapshot, so Detect reads a cycle twice. IDs are never reused, and
+// The reads are not atomic, so Detect reads a cycle twice. IDs are never reused, and
 // a request that waits during both reads has therefore waited in between.
 func Detect(self statemachine.LeaseRef, owner statemachine.Owner, holding []statemachine.LeaseRef, read Read) (cycle []Step, next time.Duration) {
 	cycle, next = detectOnce(self, owner, holding, read)
