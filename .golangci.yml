@@ -29,8 +29,6 @@ linters:
     forbidigo:
       analyze-types: true
       forbid:
-        - pattern: ^msgpack\.(Marshal|Unmarshal)$
-          msg: encode field by field (decision 2)
         - pattern: ^runtime\.SetFinalizer$
           msg: garbage collection must not change lock state (decision 9)
 

@@ -7,8 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/vmihailenco/msgpack/v5/msgpcode"
-
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -17,13 +15,13 @@ import (
 // may therefore be used only after an Upgrade, which all members support.
 const batchFormat = 1
 
-// Batch encoding. Numbers are shortest-form msgpack integers and strings are
-// msgpack bins, so equal batches have equal encodings. Fields are unsigned unless
+// Batch encoding. Each value has one form, which codec.go describes, so equal
+// batches have equal encodings. Fields are unsigned unless
 // marked otherwise, and durations are in nanoseconds.
 //
 //	batch    format (raw byte), session, owner (bin 16), number,
 //	         wall time (int), count, commands, nonces, raise counter (omitted if zero)
-//	nonces   a bin with 4 big-endian bytes for each; omitted if there are none
+//	nonces   count, and 4 big-endian bytes for each
 //	command  code, version, body (bin)
 //	claim    mode, key (bin)
 //	process  node, client (bin), instance (bin), admin (bool)
@@ -53,13 +51,13 @@ const batchFormat = 1
 //	revocation  by (bin), reason (bin)
 
 // minCommandBytes is the encoded size of a command with an empty body.
-const minCommandBytes = 4
+const minCommandBytes = 3
 
 // AppendBatch appends the encoding of b to dst. It returns dst and an error if b
 // exceeds a size limit or contains a command that cannot be encoded. All other
 // validation is left to [Machine.Apply].
 func AppendBatch(dst []byte, b Batch) ([]byte, error) {
-	w := newWriter(append(dst, batchFormat))
+	w := writer{buf: append(dst, batchFormat)}
 	w.uint(uint64(b.Session))
 	w.owner(b.Owner)
 	w.uint(uint64(b.Number))
@@ -74,27 +72,23 @@ func AppendBatch(dst []byte, b Batch) ([]byte, error) {
 			w.err = fmt.Errorf("command %d: %w", i, w.err)
 		}
 	}
-	w.nonces(b.Nonces...)
+	w.nonces(b.Nonces)
 	if b.RaiseCounter != 0 {
 		w.uint(b.RaiseCounter)
 	}
-	data, err := w.finish()
-	if err == nil && len(data)-len(dst) > MaxBatchBytes {
-		err = fmt.Errorf("batch has %d bytes, limit is %d", len(data)-len(dst), MaxBatchBytes)
+	if size := len(w.buf) - len(dst); size > MaxBatchBytes {
+		w.setErr(fmt.Errorf("batch has %d bytes, limit is %d", size, MaxBatchBytes))
 	}
-	if err != nil {
-		return dst, fmt.Errorf("statemachine: encode batch: %w", err)
+	if w.err != nil {
+		return dst, fmt.Errorf("statemachine: encode batch: %w", w.err)
 	}
-	return data, nil
+	return w.buf, nil
 }
 
 // WithRaiseCounter returns a copy of an encoded batch with its RaiseCounter set to counter. The
 // batch must not have one yet, and counter must not be zero. It does not decode the batch.
 func WithRaiseCounter(batch []byte, counter uint64) []byte {
-	w := newWriter(slices.Clip(batch))
-	w.uint(counter)
-	data, _ := w.finish() // writing a number cannot fail
-	return data
+	return binary.AppendUvarint(slices.Clip(batch), counter)
 }
 
 // DecodeBatch decodes a batch encoded by [AppendBatch]. Unrecognized commands
@@ -114,12 +108,13 @@ func DecodeBatch(data []byte) (b Batch, err error) {
 	if len(data) > MaxBatchBytes {
 		return Batch{}, fmt.Errorf("%w: batch of %d bytes, limit is %d", ErrMalformed, len(data), MaxBatchBytes)
 	}
-	r := newReader(data)
+	r := reader{data: data}
 	if r.format("batch format", batchFormat) {
 		b = r.batch()
 	}
-	if err := r.finish("batch"); err != nil {
-		return Batch{}, err
+	r.end("batch")
+	if r.err != nil {
+		return Batch{}, r.err
 	}
 	return b, nil
 }
@@ -142,8 +137,8 @@ func (r *reader) batch() Batch {
 		}
 		b.Commands = append(b.Commands, c)
 	}
-	b.Nonces = r.nonces(MaxNonces)
-	if r.err == nil && r.at() < r.limit {
+	b.Nonces = r.nonces()
+	if r.err == nil && r.rest() > 0 {
 		b.RaiseCounter = r.uint("raise counter")
 		if r.err == nil && b.RaiseCounter == 0 {
 			r.fail("raise counter: zero must be omitted")
@@ -179,30 +174,18 @@ func (r *reader) owner() (o Owner) {
 // nonceBytes is the encoded size of a Nonce.
 const nonceBytes = 4
 
-func (w *writer) nonces(nonces ...Nonce) {
-	if len(nonces) == 0 {
-		return
-	}
-	data := make([]byte, 0, MaxNonces*nonceBytes)
+func (w *writer) nonces(nonces []Nonce) {
+	w.count("nonces", len(nonces), MaxNonces)
 	for _, n := range nonces {
-		data = binary.BigEndian.AppendUint32(data, uint32(n))
+		w.buf = binary.BigEndian.AppendUint32(w.buf, uint32(n))
 	}
-	w.bin("nonces", string(data), MaxNonces*nonceBytes)
 }
 
-// nonces reads up to limit nonces, or none if the next value is not a bin.
-func (r *reader) nonces(limit int) []Nonce {
-	if r.err != nil || r.rest() <= 0 || !msgpcode.IsBin(r.data[r.at()]) {
-		return nil
-	}
-	data := r.take(r.binLen("nonces", limit*nonceBytes))
-	if len(data) == 0 || len(data)%nonceBytes != 0 {
-		r.fail("nonces: %d bytes, expected a positive multiple of %d", len(data), nonceBytes)
-		return nil
-	}
-	nonces := make([]Nonce, len(data)/nonceBytes)
-	for i := range nonces {
-		nonces[i] = Nonce(binary.BigEndian.Uint32(data[i*nonceBytes:]))
+func (r *reader) nonces() (nonces []Nonce) {
+	n := r.count("nonces", MaxNonces, nonceBytes)
+	nonces = slices.Grow(nonces, n)
+	for range n {
+		nonces = append(nonces, Nonce(binary.BigEndian.Uint32(r.take(nonceBytes))))
 	}
 	return nonces
 }
@@ -296,7 +279,7 @@ func decodable(f commandHeader) bool {
 }
 
 // minClaimBytes is the encoded size of a claim with an empty key.
-const minClaimBytes = 3
+const minClaimBytes = 2
 
 // command writes c. Unknown has an empty body because decoding discards it.
 func (w *writer) command(c Command) {
@@ -313,11 +296,10 @@ func (w *writer) command(c Command) {
 	}
 	w.uint(f.code)
 	w.uint(uint64(f.since))
-	body := newWriter(nil)
+	var body writer
 	body.body(c)
-	data, err := body.finish()
-	w.setErr(err)
-	w.bin("body", string(data), MaxBatchBytes)
+	w.setErr(body.err)
+	w.bin("body", string(body.buf), MaxBatchBytes)
 }
 
 // body writes the fields of c.
@@ -394,7 +376,7 @@ func (w *writer) claims(claims []Claim) {
 // command reads one command, skipping the body if the header is unrecognized.
 func (r *reader) command() Command {
 	f := commandHeader{code: r.uint("command code"), since: Version(r.uint("command version"))}
-	n := r.binLen("command body", MaxBatchBytes)
+	body := reader{data: r.bytes("command body", MaxBatchBytes)}
 	if r.err != nil {
 		return nil
 	}
@@ -403,14 +385,11 @@ func (r *reader) command() Command {
 		return nil
 	}
 	if !decodable(f) {
-		r.take(n)
 		return Unknown{Code: f.code, Version: f.since}
 	}
-	limit := r.limit
-	r.limit = r.at() + n
-	c := r.body(f)
-	r.end("command body")
-	r.limit = limit
+	c := body.body(f)
+	body.end("command body")
+	r.err = body.err
 	return c
 }
 
@@ -491,7 +470,7 @@ func (r *reader) catalog() SetCatalog {
 }
 
 func (r *reader) evicted() SetEvicted {
-	const minNameBytes = 2
+	const minNameBytes = 1
 	c := SetEvicted{Version: r.uint("version")}
 	for range r.count("evicted names", MaxEvicted, minNameBytes) {
 		c.Names = append(c.Names, r.bin("evicted name", MaxNameBytes))

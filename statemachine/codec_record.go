@@ -33,7 +33,7 @@ const recordLengthBytes = 4
 //	meta     version, group, applied index, epoch, counter
 //	session  ID, owner (bin 16), process, max sessions, max bytes, last batch,
 //	         last used, closed (bool), evicted (bool), wall time (int),
-//	         last nonce (as in a batch; omitted if zero), [count, revoked requests]
+//	         nonces (only the last), count, revoked requests
 //	lease    token, last batch, request
 //	waiter   request
 //	catalog  version, data (bin)
@@ -43,8 +43,8 @@ const recordLengthBytes = 4
 //	         metadata (bin), trace (bin), count, claims, [extension]
 //
 // The extension is omitted if it is zero. It consists of options, contended (bool),
-// cache state, revoked (bool) and, if revoked, a revocation. A session's revoked requests
-// are omitted if there are none. Each consists of a seq and a revocation.
+// cache state, revoked (bool) and, if revoked, a revocation. Each of a session's revoked
+// requests consists of a seq and a revocation.
 //
 // The version must stay first in the meta record, so that any binary
 // can detect state written by a newer one.
@@ -107,15 +107,11 @@ func (rw *recordWriter) session(s Session) {
 	w.bool(s.Closed)
 	w.bool(s.Evicted)
 	w.int(s.WallTime)
-	if s.LastNonce != 0 {
-		w.nonces(s.LastNonce)
-	}
-	if len(s.Revoked) > 0 {
-		w.count("revoked requests", len(s.Revoked), MaxRevoked)
-		for _, r := range s.Revoked {
-			w.uint(uint64(r.Seq))
-			w.revocation(r.Revocation)
-		}
+	w.nonces([]Nonce{s.LastNonce})
+	w.count("revoked requests", len(s.Revoked), MaxRevoked)
+	for _, r := range s.Revoked {
+		w.uint(uint64(r.Seq))
+		w.revocation(r.Revocation)
 	}
 	rw.end()
 }
@@ -133,20 +129,14 @@ func (r *reader) session() Session {
 		Evicted:     r.bool("evicted"),
 		WallTime:    r.int("wall time"),
 	}
-	if nonces := r.nonces(1); nonces != nil {
+	if nonces := r.nonces(); len(nonces) == 1 {
 		s.LastNonce = nonces[0]
-		if s.LastNonce == 0 {
-			r.fail("last nonce: zero must be omitted")
-		}
+	} else {
+		r.fail("session has %d nonces, expected 1", len(nonces))
 	}
-	if r.rest() > 0 {
-		const minBytes = 5 // a seq and two empty strings
-		for range r.count("revoked requests", MaxRevoked, minBytes) {
-			s.Revoked = append(s.Revoked, RevokedRequest{Seq(r.uint("seq")), r.revocation()})
-		}
-		if len(s.Revoked) == 0 {
-			r.fail("empty list of revoked requests")
-		}
+	const minBytes = 3 // a seq and two empty strings
+	for range r.count("revoked requests", MaxRevoked, minBytes) {
+		s.Revoked = append(s.Revoked, RevokedRequest{Seq(r.uint("seq")), r.revocation()})
 	}
 	return s
 }
@@ -250,18 +240,13 @@ type record struct {
 
 // recordDecoder decodes records, reusing its buffers between calls.
 type recordDecoder struct {
-	r          *reader
+	claimBuf   []Claim
 	maxVersion Version
 }
 
 func newRecordDecoder(maxVersion Version) *recordDecoder {
-	r := newReader(nil)
-	r.claimBuf = make([]Claim, 0, 1)
-	return &recordDecoder{r, maxVersion}
+	return &recordDecoder{make([]Claim, 0, 1), maxVersion}
 }
-
-// close returns the msgpack decoder to its pool.
-func (d *recordDecoder) close() { d.r.close() }
 
 // decode decodes one record with the same strictness as DecodeBatch. The claims
 // in the result are valid until the next call.
@@ -271,8 +256,7 @@ func (d *recordDecoder) decode(encoded []byte) (rec record, err error) {
 			rec, err = record{}, fmt.Errorf("%w: decoder panicked: %v", ErrMalformed, cause)
 		}
 	}()
-	r := d.r
-	r.reset(encoded)
+	r := reader{data: encoded, claimBuf: d.claimBuf}
 	rec.kind = recordKind(r.byte("kind"))
 	switch rec.kind {
 	case recordMeta:
@@ -331,7 +315,7 @@ type recordWriter struct {
 
 // newRecordWriter returns a writer with the given initial capacity.
 func newRecordWriter(bytes int) *recordWriter {
-	return &recordWriter{w: newWriter(make([]byte, 0, bytes))}
+	return &recordWriter{w: &writer{buf: make([]byte, 0, bytes)}}
 }
 
 // begin starts a record, and returns the writer for its fields.
@@ -351,9 +335,8 @@ func (rw *recordWriter) end() {
 
 // finish returns the snapshot. The writer must not be used afterwards.
 func (rw *recordWriter) finish() []byte {
-	records, err := rw.w.finish()
-	if err != nil {
+	if err := rw.w.err; err != nil {
 		panicf("encode snapshot: %w", err)
 	}
-	return binary.BigEndian.AppendUint32(records, 0)
+	return binary.BigEndian.AppendUint32(rw.w.buf, 0)
 }

@@ -3,6 +3,7 @@ package statemachine
 import (
 	"bufio"
 	"bytes"
+	"encoding/binary"
 	"encoding/hex"
 	"math"
 	"os"
@@ -175,42 +176,38 @@ func TestDecodeBatch_Errors(t *testing.T) {
 	})
 
 	head := encoded(t, Batch{Session: 1, Number: 1})
-	head = head[:len(head)-1] // strip the command count
+	head = head[:len(head)-2] // strip the counts of commands and nonces
 	with := func(tail ...byte) []byte { return append(bytes.Clone(head), tail...) }
 	command := func(code, version byte, body ...byte) []byte {
-		return with(append([]byte{1, code, version, 0xc4, byte(len(body))}, body...)...)
+		return slices.Concat(head, []byte{1, code, version, byte(len(body))}, body, []byte{0})
 	}
 	for name, c := range map[string]struct {
 		data []byte
 		text string
 	}{
-		"count exceeds input":   {with(0xcd, 0x10, 0x00), "commands: 4096 in 0 bytes"},
-		"too many commands":     {with(0xcd, 0x10, 0x01), "commands: 4097, limit is 4096"},
-		"64-bit count":          {with(0xcf, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff), "limit is 4096"},
-		"string count":          {with(0xa1, 'x'), "commands"},
-		"negative count":        {with(0xff), "expected 0xcf"},
-		"overlong integer":      {with(0xcc, 0x00), "begins with 0xcc, expected 0x0"},
-		"signed integer":        {with(0xd1, 0x01, 0x00), "begins with 0xd1, expected 0xcd"},
-		"nil integer":           {with(0xc0), "begins with 0xc0"},
-		"body exceeds input":    {with(1, codeRelease, 1, 0xc6, 0x7f, 0xff, 0xff, 0xff), "command body"},
-		"string body":           {with(1, codeRelease, 1, 0xa1, 0x05), "command body: begins with 0xa1, expected 0xc4"},
-		"nil body":              {with(1, codeCloseSession, 1, 0xc0, 0xc0), "command body: begins with 0xc0"},
+		"count exceeds input":   {binary.AppendUvarint(with(), 4096), "commands: 4096 in 0 bytes"},
+		"too many commands":     {binary.AppendUvarint(with(), 4097), "commands: 4097, limit is 4096"},
+		"64-bit count":          {binary.AppendUvarint(with(), math.MaxUint64), "limit is 4096"},
+		"integer overflow":      {with(bytes.Repeat([]byte{0xff}, 11)...), "commands: exceeds 64 bits"},
+		"overlong integer":      {with(0x80, 0, 0), "commands: not in its shortest form"},
+		"overlong signed":       {command(codeExpire, 1, 1, 1, 0x81, 0), "TTL: not in its shortest form"},
+		"body exceeds input":    {with(1, codeRelease, 1, 100), "command body: 100 in 0 bytes"},
 		"long body":             {command(codeCancel, 1, 5, 6), "command body: 1 trailing bytes"},
 		"short body":            {command(codeCancel, 1), "seq: unexpected end of input"},
-		"integer overruns body": {with(1, codeCancel, 1, 0xc4, 1, 0xcd, 0x01, 0x00), "command body: 2 missing bytes"},
-		"string overruns body":  {with(append([]byte{1, codeAcquire, 1, 0xc4, 6, 1, 0xc2, 1, 0, 0xc4, 3}, "abc"...)...), "request id: 3 bytes, only 0 remain"},
+		"integer overruns body": {with(1, codeCancel, 1, 1, 0x80, 1), "seq: unexpected end of input"},
+		"string overruns body":  {with(1, codeResume, 1, 1, 3, 'a', 'b', 'c'), "key: 3 in 0 bytes"},
 		"unexpected body":       {command(codeCloseSession, 1, 0), "command body: 1 trailing bytes"},
 		"version zero":          {command(codeCloseSession, 0), "command version 0"},
-		"client name too long":  {command(codeOpenSession, 1, slices.Concat([]byte{0xc4, 16}, sampleOwner[:], []byte{0, 0xc4, 129})...), "client: 129 bytes, limit is 128"},
-		"integer bool":          {command(codeAcquire, 1, 1, 1, 1, 0, 0xc4, 0, 0xc4, 0, 0, 0), "wait"},
-		"nil bool":              {command(codeAcquire, 1, 1, 0xc0, 1, 0, 0xc4, 0, 0xc4, 0, 0, 0), "wait: begins with 0xc0"},
-		"request ID too long":   {command(codeAcquire, 1, append([]byte{1, 0xc2, 1, 0, 0xc4, 129}, make([]byte, 129)...)...), "request id: 129 bytes, limit is 128"},
-		"claims exceed input":   {command(codeAcquire, 1, 1, 0xc2, 1, 0, 0xc4, 0, 0xc4, 0, 0xc4, 0, 0, 2, 1, 0xc4, 0), "claims: 2 in 3 bytes"},
-		"too many claims":       {command(codeAcquire, 1, 1, 0xc2, 1, 0, 0xc4, 0, 0xc4, 0, 0xc4, 0, 0, 0xcc, 129), "claims: 129, limit is 128"},
-		"mode overflow":         {command(codeAcquire, 1, 1, 0xc2, 1, 0, 0xc4, 0, 0xc4, 0, 0xc4, 0, 0, 1, 0xcd, 1, 0, 0xc4, 0), "mode: 256"},
-		"short owner":           {[]byte{batchFormat, 1, 0xc4, 1, 0, 1, 0, 0}, "owner: 1 bytes, expected 16"},
-		"extra command":         {append(command(codeCloseSession, 1), codeCloseSession, 1, 0xc4, 0), "batch: 3 trailing bytes"},
-		"truncated unknown":     {with(1, 99, 1, 0xc4, 200, 0), "command body: 200 bytes, only 1 remain"},
+		"client name too long":  {command(codeOpenSession, 1, slices.Concat([]byte{16}, sampleOwner[:], []byte{0, 0x81, 1})...), "client: 129, limit is 128"},
+		"invalid bool":          {command(codeAcquire, 1, 1, 2), "wait: 2, limit is 1"},
+		"request ID too long":   {command(codeAcquire, 1, 1, 0, 1, 0, 0x81, 1), "request id: 129, limit is 128"},
+		"claims exceed input":   {command(codeAcquire, 1, 1, 0, 1, 0, 0, 0, 0, 0, 2, 1, 0), "claims: 2 in 2 bytes"},
+		"too many claims":       {command(codeAcquire, 1, 1, 0, 1, 0, 0, 0, 0, 0, 0x81, 1), "claims: 129, limit is 128"},
+		"mode overflow":         {command(codeAcquire, 1, 1, 0, 1, 0, 0, 0, 0, 0, 1, 0x80, 2, 0), "mode: 256"},
+		"nonces exceed input":   {with(0, 1, 0, 0, 0), "nonces: 1 in 3 bytes"},
+		"short owner":           {[]byte{batchFormat, 1, 1, 0, 1, 0, 0, 0}, "owner: 1 bytes, expected 16"},
+		"extra command":         {append(command(codeCloseSession, 1), codeCloseSession, 1, 0), "batch: 2 trailing bytes"},
+		"truncated unknown":     {with(1, 99, 1, 100, 0), "command body: 100 in 1 bytes"},
 	} {
 		t.Run(name, func(t *testing.T) { requireMalformed(t, c.data, c.text) })
 	}
@@ -251,7 +248,7 @@ func TestBatch_AllCommandsHaveCodes(t *testing.T) {
 
 func TestDecodeBatch_BoundsAllocation(t *testing.T) {
 	data := encoded(t, Batch{})
-	data = append(data[:len(data)-1], 0xcd, 0x10, 0x00) // declares 4096 commands but contains none
+	data = binary.AppendUvarint(data[:len(data)-2], MaxCommands) // declares 4096 commands but contains none
 	const runs = 1000
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)

@@ -50,7 +50,6 @@ func FuzzDecodeRecord(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, encoded []byte) {
 		d := newRecordDecoder(CurrentVersion)
-		defer d.close()
 		rec, err := d.decode(encoded)
 		if err != nil {
 			require.NotContains(t, err.Error(), "panicked")

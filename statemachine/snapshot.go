@@ -42,7 +42,6 @@ func (m *Machine) Snapshot() []byte {
 func Load(g Bootstrap, snapshot []byte) (*Machine, error) {
 	l := loader{m: New(g), counts: map[*session]int{}}
 	d := newRecordDecoder(g.maxVersion())
-	defer d.close()
 	err := forEachRecord(snapshot, func(encoded []byte) error {
 		rec, err := d.decode(encoded)
 		if err != nil {

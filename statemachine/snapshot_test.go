@@ -93,9 +93,9 @@ func TestLoad_Errors(t *testing.T) {
 		"excess permits":    {with(func(l *Lease) { l.Claims[0].Mode, l.Permits, l.Capacity = Semaphore, 2, 1 }), "invariant 10"},
 		"reader and writer": {with(func(l *Lease) { l.Claims = []Claim{{"{c}", Shared}} }), "held by both 2.2 and 1.77"},
 		"endless delay":     {requestRecord(delayed, wait, Process{Node: 1}), "invariant 5"},
-		"empty extension":   {append(waiterRecord(wait), 0, 0, 0, 0, 0, 0xc2, 0xc2, 0, 0xc2, 0, 0xc2), "empty extension"},
+		"empty extension":   {append(waiterRecord(wait), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0), "empty extension"},
 		"zero seq":          {with(func(l *Lease) { l.ID.Seq = 0 }), "invariant 10"},
-		"truncated record":  {with(func(*Lease) {})[:9], "token"},
+		"truncated record":  {with(func(*Lease) {})[:9], "unexpected end of input"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			records := append(recordsOf(sample.Snapshot()), c.add)
