@@ -2,10 +2,11 @@ package keepalive
 
 import (
 	"cmp"
-	"container/heap"
 	"math"
 	"slices"
 	"time"
+
+	"github.com/google/btree"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/statemachine"
@@ -47,9 +48,8 @@ type maxHoldEntry struct {
 	seq          statemachine.Seq
 	ttl, maxHold time.Duration
 	// The remaining fields are set when the request is granted.
-	held  bool
-	end   clock.Instant
-	index int // in Tracker.deadlines
+	held bool
+	end  clock.Instant
 }
 
 // Tracker tracks the validity of one session's leases and waiters. To save
@@ -60,7 +60,7 @@ type Tracker struct {
 	maxHolds  map[statemachine.Seq]*maxHoldEntry
 	ttls      durations // keys of byTTL
 	timeouts  durations // all TTLs and max holds
-	deadlines deadlineHeap
+	deadlines *btree.BTreeG[*maxHoldEntry]
 
 	renewedAt  clock.Instant // first send of the last batch seen applied
 	hasRenewed bool
@@ -73,8 +73,9 @@ type Tracker struct {
 // New returns an empty Tracker.
 func New() *Tracker {
 	return &Tracker{
-		byTTL:    map[time.Duration]map[statemachine.Seq]struct{}{},
-		maxHolds: map[statemachine.Seq]*maxHoldEntry{},
+		byTTL:     map[time.Duration]map[statemachine.Seq]struct{}{},
+		maxHolds:  map[statemachine.Seq]*maxHoldEntry{},
+		deadlines: newDeadlines(),
 	}
 }
 
@@ -138,7 +139,7 @@ func (t *Tracker) Hold(seq statemachine.Seq, ttl, maxHold time.Duration, grantSe
 	l := t.maxHolds[seq]
 	l.held = true
 	l.end = grantSend.Add(Validity(maxHold))
-	t.deadlines.insert(l)
+	t.deadlines.ReplaceOrInsert(l)
 	return l.end
 }
 
@@ -182,13 +183,12 @@ func (t *Tracker) Drop(seq statemachine.Seq, ttl time.Duration) {
 func (t *Tracker) dropMaxHold(l *maxHoldEntry) {
 	t.timeouts.add(l.maxHold, -1)
 	if l.held {
-		t.deadlines.remove(l)
+		t.deadlines.Delete(l)
 	}
 	delete(t.maxHolds, l.seq)
 	if len(t.maxHolds) == 0 {
-		// Go maps and slices do not shrink, so replace them.
+		// A Go map does not shrink, so replace it.
 		t.maxHolds = map[statemachine.Seq]*maxHoldEntry{}
-		t.deadlines = nil
 	}
 }
 
@@ -207,8 +207,7 @@ func (t *Tracker) PopExpired(now clock.Instant) []Expired {
 			t.Drop(seq, ttl)
 		}
 	}
-	for len(t.deadlines) > 0 && now >= t.deadlines[0].end {
-		l := t.deadlines[0]
+	for l, ok := t.deadlines.Min(); ok && now >= l.end; l, ok = t.deadlines.Min() {
 		t.Drop(l.seq, l.ttl)
 		expired = append(expired, Expired{l.seq, MaxHoldPassed})
 	}
@@ -243,8 +242,8 @@ func (t *Tracker) Next(now clock.Instant) (clock.Instant, bool) {
 	if t.hasRenewed {
 		next = min(next, t.renewedAt.Add(Validity(t.ttls.shortest())))
 	}
-	if len(t.deadlines) > 0 {
-		next = min(next, t.deadlines[0].end)
+	if l, ok := t.deadlines.Min(); ok {
+		next = min(next, l.end)
 	}
 	return next, true
 }
@@ -277,31 +276,10 @@ func (ds durations) shortest() time.Duration {
 	return ds[0].d
 }
 
-// deadlineHeap is a min-heap of leases ordered by max hold deadline.
-type deadlineHeap []*maxHoldEntry
-
-func (h deadlineHeap) Len() int           { return len(h) }
-func (h deadlineHeap) Less(i, j int) bool { return h[i].end < h[j].end }
-func (h deadlineHeap) Swap(i, j int) {
-	h[i], h[j] = h[j], h[i]
-	h[i].index, h[j].index = i, j
+// newDeadlines returns an empty set of leases that is ordered by the end of their max holds.
+func newDeadlines() *btree.BTreeG[*maxHoldEntry] {
+	const degree = 32
+	return btree.NewG(degree, func(a, b *maxHoldEntry) bool {
+		return cmp.Or(cmp.Compare(a.end, b.end), cmp.Compare(a.seq, b.seq)) < 0
+	})
 }
-
-// Push implements heap.Interface.
-func (h *deadlineHeap) Push(x any) {
-	held := x.(*maxHoldEntry)
-	held.index = len(*h)
-	*h = append(*h, held)
-}
-
-// Pop implements heap.Interface.
-func (h *deadlineHeap) Pop() any {
-	last := len(*h) - 1
-	held := (*h)[last]
-	(*h)[last] = nil
-	*h = (*h)[:last]
-	return held
-}
-
-func (h *deadlineHeap) insert(held *maxHoldEntry) { heap.Push(h, held) }
-func (h *deadlineHeap) remove(held *maxHoldEntry) { heap.Remove(h, held.index) }

@@ -77,7 +77,9 @@ func TestTracker_RenewalCostIsConstant(t *testing.T) {
 	require.Len(t, k.ttls, 1, "one entry for each distinct TTL")
 	require.Len(t, k.timeouts, 2)
 	bare := *k
-	bare.byTTL, bare.maxHolds, bare.deadlines = nil, nil, k.deadlines[:1]
+	bare.byTTL, bare.maxHolds, bare.deadlines = nil, nil, newDeadlines()
+	first, _ := k.deadlines.Min()
+	bare.deadlines.ReplaceOrInsert(first)
 
 	now := clock.Instant(0)
 	renew := func(k *Tracker) (renewAt, next clock.Instant) {
