@@ -1,7 +1,6 @@
 package raftnode
 
 import (
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -32,26 +31,6 @@ func (h *health) unreachable(id catalog.ReplicaID) bool { return h.peerUnreachab
 // unfit reports whether a peer would give away any leadership that it received.
 func (h *health) unfit(id catalog.ReplicaID) bool {
 	return h.peerSlow(id.Node()) || h.peerDraining(id.Node())
-}
-
-// defersLeadership reports whether this node is slow and r's group has another voter that is
-// reachable and not slow.
-func (h *health) defersLeadership(r *replica) bool {
-	return h.isSlow() && slices.ContainsFunc(r.otherVoters(), func(id catalog.ReplicaID) bool {
-		return !h.unreachable(id) && !h.peerSlow(id.Node())
-	})
-}
-
-// leaderAvailable reports whether r's leader is a reachable peer, or is r itself
-// and can reach a quorum.
-func (h *health) leaderAvailable(r *replica) bool {
-	leader, leads := r.leader.get()
-	if !leads {
-		return leader.Leader != 0 && !h.peerUnreachable(leader.Leader)
-	}
-	others := r.otherVoters()
-	needed := (len(others) + 1) / 2
-	return len(slices.DeleteFunc(others, h.unreachable)) >= needed
 }
 
 // slackLatencies is the result of transferSlack on a slow node, in multiples of the node's

@@ -1,7 +1,6 @@
 package raftnode
 
 import (
-	"slices"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/leadership/outlier"
@@ -10,7 +9,7 @@ import (
 )
 
 // Slow reports whether this node is persistently much slower than its peers; see package
-// outlier. A slow node lets others campaign first. Slow never blocks.
+// outlier. Slow never blocks.
 func (n *Node) Slow() bool { return n != nil && n.health.isSlow() }
 
 // latencyMonitor drives the node's outlier.Detector. It measures in rounds of one election
@@ -99,10 +98,12 @@ func (l *latencyMonitor) step(now time.Time, late time.Duration) {
 // causeWrite proposes an empty batch, which every replica of the group must write and apply. A node
 // that is slow, or whose detector is undecided, needs further rounds even if the cluster is idle.
 func (l *latencyMonitor) causeWrite() {
-	replicas := slices.Collect(l.groups.replicas)
-	if i := slices.IndexFunc(replicas, l.health.leaderAvailable); i >= 0 {
-		empty, _ := statemachine.AppendBatch(nil, statemachine.Batch{}) // an empty batch is valid
-		l.engine.propose(replicas[i].group, empty, l.cfg.timing().requestTimeout(), func(error) {})
+	for r := range l.groups.replicas {
+		if leader, _ := r.leader.get(); leader.Leader != 0 {
+			empty, _ := statemachine.AppendBatch(nil, statemachine.Batch{}) // an empty batch is valid
+			l.engine.propose(r.group, empty, l.cfg.timing().requestTimeout(), func(error) {})
+			return
+		}
 	}
 }
 

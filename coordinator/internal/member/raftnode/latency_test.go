@@ -7,7 +7,6 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
-	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/leadership/outlier"
@@ -74,12 +73,9 @@ func TestLatencyMonitor(t *testing.T) {
 
 func TestSlowNode_LeadsOnlyAsLastResort(t *testing.T) {
 	// Node 1 is slow, and node 3 leads. Ties would otherwise go to node 1.
-	var muted atomic.Bool // node 3 sends only pings, so the election timers must replace it
-	mute := withTap(func(m raftpb.Message, _ func()) bool { return m.From == 3 && muted.Load() })
 	test := func(name string, groups int, want statemachine.NodeID, depose func(*cluster, *peer)) {
 		simulate(t, name, func(t *testing.T) {
-			muted.Store(false)
-			c := start(t, 3, withGroups(groups), mute, withConfig(func(cfg *Config) {
+			c := start(t, 3, withGroups(groups), withConfig(func(cfg *Config) {
 				cfg.PeerSlow = func(node statemachine.NodeID) bool { return node == 1 }
 			}))
 			for i := range groups {
@@ -95,10 +91,9 @@ func TestSlowNode_LeadsOnlyAsLastResort(t *testing.T) {
 	}
 	test("resign", 2, 2, func(c *cluster, leader *peer) { leader.resign() })
 	test("fast failover", 1, 2, (*cluster).requireFastFailover)
-	test("election", 8, 2, func(*cluster, *peer) { muted.Store(true) })
 	test("longest log", 1, 1, func(c *cluster, leader *peer) {
 		c.network.BlackHole(c.address(3), c.address(2))
 		leader.send(1)
-		muted.Store(true)
+		leader.stop()
 	})
 }

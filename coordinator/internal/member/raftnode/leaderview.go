@@ -23,7 +23,6 @@ type leaderView struct {
 	resigned       bool   // set by Node.RefuseLeadership
 	timeoutNowTerm uint64 // term of the last accepted TimeoutNow
 	timeoutNowAt   time.Time
-	firstPreVote   time.Time // see sinceFirstPreVote
 }
 
 func newLeaderView(self catalog.ReplicaID) *leaderView {
@@ -70,18 +69,6 @@ func (v *leaderView) failoverState() (s failover.State, resigned bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return failover.State{Leader: v.last, Term: v.current.Term}, v.resigned
-}
-
-// sinceFirstPreVote returns how long this replica has been trying to campaign.
-// withholdPreVote calls it for each PreVote request that it may drop. The time counts from
-// the first such call since a leader last became known.
-func (v *leaderView) sinceFirstPreVote() time.Duration {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if !v.firstPreVote.After(v.last.Since) {
-		v.firstPreVote = time.Now()
-	}
-	return time.Since(v.firstPreVote)
 }
 
 // resign makes the replica ignore future TimeoutNow messages.

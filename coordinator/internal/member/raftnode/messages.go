@@ -37,7 +37,6 @@ import (
 type messageRules struct {
 	node       statemachine.NodeID
 	groups     groupTable
-	health     *health
 	election   time.Duration
 	local      *localDelivery
 	onRollback func(error)
@@ -50,11 +49,10 @@ type messageRules struct {
 	suspected chan struct{} // wakes failoverLoop after a suspicion has arrived, or a peer has become silent
 }
 
-func newMessageRules(cfg Config, groups groupTable, health *health) *messageRules {
+func newMessageRules(cfg Config, groups groupTable) *messageRules {
 	return &messageRules{
 		node:       cfg.Node,
 		groups:     groups,
-		health:     health,
 		election:   cfg.ElectionTimeout,
 		local:      &localDelivery{},
 		onRollback: cfg.OnRollback,
@@ -67,7 +65,6 @@ func newMessageRules(cfg Config, groups groupTable, health *health) *messageRule
 // outgoing applies the rules to a batch that is about to be sent to a peer,
 // and returns the messages to send. It modifies messages in place.
 func (mr *messageRules) outgoing(messages []raftpb.Message) []raftpb.Message {
-	messages = slices.DeleteFunc(messages, mr.withholdPreVote)
 	for i := range len(messages) { // the rules do not apply to appended messages
 		m := &messages[i]
 		mr.clampCommit(m) // SAFETY
@@ -122,24 +119,6 @@ func (mr *messageRules) limitOverdue(m *raftpb.Message) bool {
 		mr.local.deliver(newUnreachableMessage(r, m.To))
 	}
 	return false
-}
-
-// maxPreVoteDelayElections is how long a replica withholds its PreVote requests, in
-// election timeouts. Every other voter's election timer expires within that time.
-const maxPreVoteDelayElections = 2
-
-// withholdPreVote reports whether to drop m because it is a PreVote request and another voter
-// should campaign first, since this node is slow. The delay is limited: if only this replica has
-// the whole log, no other voter can win.
-func (mr *messageRules) withholdPreVote(m raftpb.Message) bool {
-	if m.Type != raftpb.RequestPreVote {
-		return false
-	}
-	r := mr.groups.find(m.ShardID, m.From)
-	if r == nil || !mr.health.defersLeadership(r) {
-		return false
-	}
-	return r.leader.sinceFirstPreVote() < maxPreVoteDelayElections*mr.election
 }
 
 // recordPreVote records r's own PreVote request or grant; see tieBreaker.

@@ -86,7 +86,7 @@ func (n *Node) open() error {
 	}
 
 	events := newListener(n.groups)
-	rules := newMessageRules(cfg, n.groups, n.health)
+	rules := newMessageRules(cfg, n.groups)
 	raft := newRaftTransport(cfg, rules)
 	hostConfig := cfg.hostConfig(events, raft)
 	logs := newTimedLogFactory(cfg, hostConfig.Expert.LogDBFactory, n.groups)

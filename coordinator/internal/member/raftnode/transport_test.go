@@ -127,7 +127,7 @@ func idleGroups(n int) groupTable {
 }
 
 func newTestRules(cfg Config, groups groupTable) *messageRules {
-	return newMessageRules(cfg, groups, newHealth(cfg))
+	return newMessageRules(cfg, groups)
 }
 
 func newTestTransport(cfg Config, groups groupTable) *raftTransport {
