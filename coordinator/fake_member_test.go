@@ -108,14 +108,14 @@ func (b *fakeMember) Query(ctx context.Context, group statemachine.GroupID, q pr
 	return result, cmp.Or(err, injected)
 }
 
-// delayQueries delays all later queries, including the router's probes.
+// delayQueries delays all later queries, including the router's checks.
 func (b *fakeMember) delayQueries(d time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.queryDelay = d
 }
 
-// failQueries makes all later queries return err, including the router's probes.
+// failQueries makes all later queries return err, including the router's checks.
 func (b *fakeMember) failQueries(err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -275,7 +275,7 @@ func TestLease_RenewalStopsAfterRelease(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
 		c, n := r.setup(t, 1)
 		ctx := harness.Context(t)
-		probe := n.Acquire(t, c.KeyIn(2, "probe"))
+		unrelated := n.Acquire(t, c.KeyIn(2, "unrelated"))
 		harness.Parallel(16, func(i int) {
 			for j := range 20 {
 				lease, err := n.Coordinator().Acquire(ctx, fmt.Sprintf("{%s}%d-%d", c.KeyIn(1, "tag"), i, j))
@@ -294,7 +294,7 @@ func TestLease_RenewalStopsAfterRelease(t *testing.T) {
 		require.Equal(t, 1, n.Status().Requests)
 		idle, renewing := group(1).AppliedIndex, group(2).AppliedIndex
 		time.Sleep(2*harness.TTL + harness.TTL/8) // eight renewals
-		require.True(t, probe.Held())
+		require.True(t, unrelated.Held())
 		require.GreaterOrEqual(t, group(2).AppliedIndex, renewing+8)
 		require.Equal(t, idle, group(1).AppliedIndex)
 	})

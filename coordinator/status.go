@@ -104,7 +104,7 @@ type MemberStatus struct {
 }
 
 // PeerStatus is the result of the last attempt to connect to a peer. Peers are
-// probed every 10 seconds, and more often while they are unreachable.
+// checked every 10 seconds, and more often while they are unreachable.
 //
 // A client dials only the members that it needs; for the others, Reachable is
 // false and Err is nil. It also lists seeds, with NodeID 0: those that failed before its

@@ -30,7 +30,7 @@
 // # Liveness
 //
 // A proxy can keep a connection open, and acknowledge its packets, without forwarding them. So
-// TCP cannot tell whether the peer is there. Each side of a stream sends a heartbeat every 2
+// TCP cannot tell whether the peer is there. Each side of a stream sends an empty frame every 2
 // seconds, and breaks the stream when Receive has waited 6 to 8 seconds for a byte. A Send that
 // makes no progress for 30 seconds also breaks it. Progress is seen in units of a TLS record or a
 // write, so a stream that carries large frames needs about 3 KiB per second.
@@ -78,7 +78,7 @@
 //	1     hello      a CBOR map; see below
 //	2     rejection  a CBOR map: 1 is the [Code], and 2 the reason
 //	3     data       the argument of [Stream.Send]
-//	4     heartbeat  empty
+//	4     empty      none
 //
 // A hello has these keys. Unknown keys are ignored:
 //

@@ -24,7 +24,7 @@ const (
 	FrameHello     = frameHello
 	FrameRejection = frameRejection
 	FrameData      = frameData
-	FrameHeartbeat = frameHeartbeat
+	FrameEmpty     = frameEmpty
 )
 
 type (

@@ -18,7 +18,7 @@ const (
 	frameHello     frameType = 1
 	frameRejection frameType = 2
 	frameData      frameType = 3
-	frameHeartbeat frameType = 4
+	frameEmpty     frameType = 4
 )
 
 // The layout of a frame's header; see the package documentation.

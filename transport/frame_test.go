@@ -15,7 +15,7 @@ import (
 
 // These bytes define the wire format and must not change.
 func TestFrame_Golden(t *testing.T) {
-	require.Equal(t, "04"+"00000000"+"a537c885", hex.EncodeToString(appendFrame(nil, frameHeartbeat, nil)))
+	require.Equal(t, "04"+"00000000"+"a537c885", hex.EncodeToString(appendFrame(nil, frameEmpty, nil)))
 	require.Equal(t, "03"+"00000005"+"390d9b62"+"68656c6c6f", hex.EncodeToString(appendFrame(nil, frameData, []byte("hello"))))
 	require.Equal(t, []frameType{1, 2}, []frameType{frameHello, frameRejection})
 	require.Equal(t, []Code{1, 2, 3, 4, 5}, []Code{CodeHandshake, CodeCertificate, CodeIdentity, CodeCluster, CodeProtocol})
@@ -94,7 +94,7 @@ func allocatedBy(f func()) int {
 }
 
 func FuzzFrame(f *testing.F) {
-	f.Add(appendFrame(appendFrame(nil, frameData, []byte("hello")), frameHeartbeat, nil))
+	f.Add(appendFrame(appendFrame(nil, frameData, []byte("hello")), frameEmpty, nil))
 	f.Add([]byte{3, 4, 0, 0, 0, 1, 2, 3, 4, 5})
 	f.Add(bytes.Repeat([]byte{0xff}, 10))
 	f.Fuzz(func(t *testing.T, wire []byte) {

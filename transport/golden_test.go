@@ -27,7 +27,7 @@ func TestGolden_Connection(t *testing.T) {
 		fmt.Fprintf(&text, "%s: %x\n", frame.name, appendFrame(nil, frame.typ, payload))
 	}
 	fmt.Fprintf(&text, "data: %x\n", appendFrame(nil, frameData, []byte("data")))
-	fmt.Fprintf(&text, "heartbeat: %x\n", appendFrame(nil, frameHeartbeat, nil))
+	fmt.Fprintf(&text, "empty: %x\n", appendFrame(nil, frameEmpty, nil))
 	testutil.Golden(t, "connection-v1.txt", text.String())
 }
 

@@ -310,7 +310,7 @@ func TestHandshake_MalformedReply(t *testing.T) {
 		{encodedHello(listenerID)[:12], transport.ErrUnreachable, "unexpected EOF"},
 		{[]byte("HTTP/1.1 400 Bad Request\r\n\r\n"), transport.ErrRejected, "malformed frame"},
 		{transport.AppendFrame(nil, transport.FrameHello, []byte("hello")), transport.ErrRejected, "malformed hello"},
-		{transport.AppendFrame(nil, transport.FrameHeartbeat, nil), transport.ErrRejected, "want a hello"},
+		{transport.AppendFrame(nil, transport.FrameEmpty, nil), transport.ErrRejected, "want a hello"},
 		{transport.AppendFrame(nil, transport.FrameRejection, rejection), transport.ErrRejected, "a bxxx"},
 		{encodedHello(clientID), transport.ErrRejected, "want a node"},
 		{encodedHello(transport.Identity{Cluster: "search", Node: 1}), transport.ErrRejected, "cluster name mismatch"},

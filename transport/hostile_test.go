@@ -61,7 +61,7 @@ func (a *attacker) attack(random *rand.Rand) {
 		a.Send(tls.Client(conn, a.trusted), encodedHello(adminID))
 	case 9:
 		a.Send(tls.Client(conn, a.trusted), encodedHello(clientID), hugeLength)
-	default: // a port probe
+	default: // a port scan
 		conn.Close()
 	}
 }

@@ -238,7 +238,7 @@ func (s *server) reportFailure(h *handshake, err error) {
 		s.endpoint.warn(fmt.Sprint("rejected ", rejected.ByPeer, code), "connection rejected", "err", printable(rejected.Error()))
 	case errors.Is(err, errAuthUnavailable):
 		s.endpoint.warn("authentication", "handshake failed", "remote", h.address, "err", err)
-	default: // canceled dials, port probes and dropped connections are routine
+	default: // canceled dials, port scans and dropped connections are routine
 		s.endpoint.logger.Debug("transport: connection closed during handshake", "remote", h.address, "err", err)
 	}
 }

@@ -38,11 +38,11 @@ func TestTCP_AddressForms(t *testing.T) {
 	} {
 		t.Run(c.listen+" via "+c.dial, func(t *testing.T) {
 			if c.dial == "::1" {
-				probe, err := net.Listen("tcp", "[::1]:0")
+				ipv6, err := net.Listen("tcp", "[::1]:0")
 				if err != nil {
 					t.Skipf("IPv6 is unavailable: %v", err)
 				}
-				require.NoError(t, probe.Close())
+				require.NoError(t, ipv6.Close())
 			}
 			n := &testNetwork{Network: memnet.New(1), t: t, ca: tlstest.NewCA(t)}
 			listener := n.endpoint("", listenerID, usingTCP)

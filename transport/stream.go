@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	// checkInterval is the time between the calls of Stream.check, each of which sends a heartbeat.
+	// checkInterval is the time between the calls of Stream.check, each of which sends an empty frame.
 	checkInterval = 2 * time.Second
-	// receiveTimeout is how long a read may wait for a byte. Two heartbeats in a row can be late.
+	// receiveTimeout is how long a read may wait for a byte. Two empty frames in a row can be late.
 	receiveTimeout = 3 * checkInterval
 	// sendTimeout is how long a write of writeBytes may block. It is long because the kernel wakes
 	// a writer only after a third of the socket's buffer, which may be megabytes, has drained.
@@ -191,7 +191,7 @@ func (s *Stream) Receive(limit int, meter func(bytes int)) ([]byte, error) {
 			s.fail(s.broken(err))
 		case t == frameData:
 			return payload, nil
-		case t != frameHeartbeat || len(payload) > 0:
+		case t != frameEmpty || len(payload) > 0:
 			s.fail(s.broken(fmt.Errorf("%w: unexpected type %d", errFrame, t)))
 		}
 	}
@@ -224,7 +224,7 @@ func (s *Stream) broken(cause error) error {
 }
 
 // check runs every checkInterval. It ends a stream that has stalled. On any other, it sends a
-// heartbeat and starts the checks of the certificates.
+// empty frame and starts the checks of the certificates.
 func (s *Stream) check() {
 	if err := s.checkAndReschedule(); err != nil {
 		s.fail(s.broken(err))
@@ -236,13 +236,13 @@ func (s *Stream) check() {
 	select {
 	case s.sending <- struct{}{}:
 		defer func() { <-s.sending }()
-		_ = s.sendLocked(frameHeartbeat, nil) // Send and Receive report a failure
+		_ = s.sendLocked(frameEmpty, nil) // Send and Receive report a failure
 	default: // a frame is being written, and its bytes serve as well
 	}
 }
 
 // checkAndReschedule returns why the stream must end, or else schedules the next check. That
-// check can thus end a heartbeat that blocks.
+// check can thus end an empty frame that blocks.
 func (s *Stream) checkAndReschedule() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -261,7 +261,7 @@ func (s *Stream) checkAndReschedule() error {
 // progress detects a read or write that blocks for long, without reading a clock for each one.
 //
 // It counts checks instead of time. Suppose that this process is paused for a minute, while the
-// peer's heartbeats arrive in the socket. When it resumes, a deadline would have expired before
+// peer's empty frames arrive in the socket. When it resumes, a deadline would have expired before
 // they are read, but only one check has been added.
 type progress struct {
 	calls atomic.Uint64 // counts both the begin and the end of a call, so it is odd during one

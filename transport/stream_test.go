@@ -74,7 +74,7 @@ func TestStream_ConcurrentSenders(t *testing.T) {
 	withPlaintext(t, func(t *testing.T, n *testNetwork) {
 		const senders, frames = 4, 10
 		dialed, accepted := n.streamPair()
-		n.Limit(dialerAddress, listenerAddress, 200<<10) // heartbeats fall due during the frames
+		n.Limit(dialerAddress, listenerAddress, 200<<10) // empty frames fall due during the frames
 		var sending sync.WaitGroup
 		defer sending.Wait()
 		for sender := range byte(senders) {
@@ -223,7 +223,7 @@ func TestLiveness_SlowLinkIsNotAStall(t *testing.T) {
 	})
 }
 
-// The peer's heartbeats continue, so only Send can notice.
+// The peer's empty frames continue, so only Send can notice.
 func TestLiveness_PeerNeverReads(t *testing.T) {
 	withBothModes(t, func(t *testing.T, n *testNetwork) {
 		dialed, _ := n.streamPair()

@@ -12,9 +12,9 @@ import (
 	"github.com/palisade-go/palisade/bench/loadgen"
 )
 
-// probeInterval is the delay between attempts during a failover. It limits the
+// attemptInterval is the delay between attempts during a failover. It limits the
 // resolution of the measurement.
-const probeInterval = 2 * time.Millisecond
+const attemptInterval = 2 * time.Millisecond
 
 func withGroups(w Workload, groups int) Workload {
 	w.Name, w.Description, w.Groups = fmt.Sprint(w.Name, "-", groups), fmt.Sprintf("%s, %d groups", w.Description, groups), groups
@@ -45,7 +45,7 @@ func leaderFailure(name, event string, freeze bool) Workload {
 			survivors := poolsExcept(t.Cluster, leader)
 			plan := loadgen.Plan{
 				Workers: len(survivors), Keys: loadgen.One, Prefix: key,
-				Duration: t.FailoverDuration, Pause: probeInterval, IgnoreErrors: true, RecordGrants: true,
+				Duration: t.FailoverDuration, Pause: attemptInterval, IgnoreErrors: true, RecordGrants: true,
 				Sufficient: 2 * t.KillAfter,
 			}
 			if freeze {

@@ -69,7 +69,7 @@ func readHealth(ctx context.Context, a *attachment, now time.Time) health {
 	if h.status.Member != nil {
 		h.member = *h.status.Member
 	}
-	if h.member.StorageErr == nil { // otherwise the member no longer probes its peers
+	if h.member.StorageErr == nil { // otherwise the member no longer checks its peers
 		h.cluster = admin.DescribeLocal(a.node)
 	}
 

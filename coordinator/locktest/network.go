@@ -54,7 +54,7 @@ func (c *Cluster) Heal() {
 	c.memory("Heal").HealAll()
 }
 
-// Traffic counts the messages in one direction, including the heartbeat that each connection
+// Traffic counts the messages in one direction, including the empty frame that each connection
 // carries every 2 seconds.
 type Traffic struct {
 	Sent    uint64 // messages

@@ -265,7 +265,7 @@ var (
 	groupWaiters   = desc("group_waiters", "Requests queued in the group by all processes.", "group")
 	groupDelays    = desc("group_delays", "Ended leases whose minimum hold or lock-delay still keeps keys locked.", "group")
 	groupQueue     = desc("group_longest_queue", "Length of the group's longest queue.", "group")
-	peerReachable  = desc("peer_reachable", "Whether the last probe of the peer succeeded (1 or 0).", "peer")
+	peerReachable  = desc("peer_reachable", "Whether the last check of the peer succeeded (1 or 0).", "peer")
 	diskFree       = desc("disk_free_bytes", "Free space on the data directory's file system.")
 	storageFailed  = desc("storage_failed", "Whether this member has stopped its replicas after a storage failure (1 or 0).")
 	archives       = desc("member_archives_total", "Times that this process archived its data directory and continued with an empty one.")

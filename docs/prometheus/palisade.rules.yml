@@ -114,7 +114,7 @@ groups:
           summary: Node {{ $labels.instance }} of {{ $labels.job }} serves {{ $value }} groups through another member.
           runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadememberrelayed
 
-      # Peers are probed every 10 s.
+      # Peers are checked every 10 s.
       - alert: PalisadePeerUnreachable
         expr: palisade_peer_reachable == 0
         for: 2m

@@ -55,7 +55,7 @@ type faults struct {
 }
 
 // Stats counts the writes on a link. A transport makes one write for each small frame, and for each
-// heartbeat.
+// empty frame.
 type Stats struct {
 	Sent    uint64 // writes
 	Bytes   uint64 // in those writes

@@ -23,7 +23,7 @@
 // Old versions accumulate until [Guard.DeleteUnreferenced] is called.
 //
 // A server or proxy that ignores If-Match or If-None-Match defeats the guard, so
-// call [Probe] at startup. Reads must not be served from a stale cache.
+// call [Check] at startup. Reads must not be served from a stale cache.
 //
 // Deleting a pointer or restoring it from a backup lowers its fence. Stop all
 // writers during a restore, and have each holder call [Guard.Accept] afterward.
@@ -37,7 +37,7 @@
 //	H.version.TOKEN.ID       a version; TOKEN is 16 hex digits, ID is 32 random hex digits
 //	H.version.TOKEN.ID.BASE  a version written by Put; ID is also the ID of its swap, and
 //	                         BASE is the last swap before the upload, or "none"
-//	probe                    written by Probe
+//	check                    written by Check
 //
 // The pointer is JSON as written by encoding/json with two-space indentation, no
 // HTML escaping and a final newline. The guard rejects any other encoding.

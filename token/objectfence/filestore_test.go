@@ -57,7 +57,7 @@ func TestFileStore_RemovedDirectoryIsAnError(t *testing.T) {
 	_, currentErr := g.Current(t.Context(), "r")
 	_, openErr := g.store.Open(t.Context(), "a")
 	_, deleteErr := g.DeleteUnreferenced(t.Context(), "r")
-	for _, err := range []error{currentErr, openErr, deleteErr, Probe(t.Context(), g.store)} {
+	for _, err := range []error{currentErr, openErr, deleteErr, Check(t.Context(), g.store)} {
 		require.ErrorIs(t, err, os.ErrNotExist)
 		require.NotErrorIs(t, err, ErrNotFound)
 	}

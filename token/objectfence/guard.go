@@ -53,7 +53,7 @@ type Content struct {
 }
 
 // New returns a guard, or [token.ErrInvalid] if config is invalid. It does not
-// contact the store; see [Probe].
+// contact the store; see [Check].
 func New(config Config) (*Guard, error) {
 	var errs []error
 	if config.Store == nil {

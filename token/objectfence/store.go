@@ -108,7 +108,7 @@ var (
 )
 
 var (
-	// ErrNoConditionalWrites is returned by [Probe] if the store ignores
+	// ErrNoConditionalWrites is returned by [Check] if the store ignores
 	// preconditions, which makes it unsafe for fencing.
 	ErrNoConditionalWrites = errors.New("objectfence: store ignores preconditions")
 	// ErrUploadDeleted is returned by [Guard.Put] if [Guard.DeleteUnreferenced]
@@ -122,22 +122,22 @@ var (
 	ErrCorrupt = errors.New("objectfence: corrupt object")
 )
 
-// ProbeName is the object that [Probe] writes and leaves in the store.
-const ProbeName Name = "probe"
+// CheckName is the object that [Check] writes and leaves in the store.
+const CheckName Name = "check"
 
-// Probe verifies that store enforces preconditions, and returns
+// Check verifies that store enforces preconditions, and returns
 // [ErrNoConditionalWrites] if it does not. Call it at startup: a server or proxy
 // that ignores If-Match reports success while accepting stale writes.
 //
 // It costs one Get and five PutIf calls, and one more of each on first use. If it
-// conflicts with a concurrent Probe, it retries until ctx is done.
-func Probe(ctx context.Context, store Store) error {
+// conflicts with a concurrent Check, it retries until ctx is done.
+func Check(ctx context.Context, store Store) error {
 	if store == nil {
 		return fmt.Errorf("%w: store is nil", token.ErrInvalid)
 	}
 	for try := 0; ; try++ {
-		err := probe(ctx, store)
-		if !errors.Is(err, errConcurrentProbe) {
+		err := check(ctx, store)
+		if !errors.Is(err, errConcurrentCheck) {
 			return err
 		}
 		if err := backoff(ctx, try); err != nil {
@@ -146,9 +146,9 @@ func Probe(ctx context.Context, store Store) error {
 	}
 }
 
-var errConcurrentProbe = errors.New("concurrent probe")
+var errConcurrentCheck = errors.New("concurrent check")
 
-func probe(ctx context.Context, store Store) error {
+func check(ctx context.Context, store Store) error {
 	put := func(name Name, match ETag) (ETag, error) {
 		id, err := newID() // a unique body yields a new ETag
 		if err != nil {
@@ -157,19 +157,19 @@ func probe(ctx context.Context, store Store) error {
 		return store.PutIf(ctx, name, []byte(id+"\n"), match)
 	}
 	// Read first, because some servers create a mistyped bucket on the first write.
-	first, err := store.Get(ctx, ProbeName)
+	first, err := store.Get(ctx, CheckName)
 	if errors.Is(err, ErrNotFound) {
-		_, err = put(ProbeName, Absent)
+		_, err = put(CheckName, Absent)
 		switch {
 		case errors.Is(err, ErrPreconditionFailed):
-			return errConcurrentProbe
+			return errConcurrentCheck
 		case err != nil:
-			return fmt.Errorf("probe: create: %w", err)
+			return fmt.Errorf("check: create: %w", err)
 		}
-		first, err = store.Get(ctx, ProbeName)
+		first, err = store.Get(ctx, CheckName)
 	}
 	if err != nil {
-		return fmt.Errorf("probe: %w", err)
+		return fmt.Errorf("check: %w", err)
 	}
 	mustFail := func(desc string, name Name, match ETag) error {
 		_, err := put(name, match)
@@ -177,33 +177,33 @@ func probe(ctx context.Context, store Store) error {
 		case err == nil:
 			return fmt.Errorf("%w: %s succeeded", ErrNoConditionalWrites, desc)
 		case !errors.Is(err, ErrPreconditionFailed):
-			return fmt.Errorf("probe: %s: %w", desc, err)
+			return fmt.Errorf("check: %s: %w", desc, err)
 		}
 		return nil
 	}
-	if err := mustFail("duplicate create", ProbeName, Absent); err != nil {
+	if err := mustFail("duplicate create", CheckName, Absent); err != nil {
 		return err
 	}
 	id, err := newID()
 	if err != nil {
 		return err
 	}
-	if err := mustFail("replace with wrong ETag", ProbeName, ETag(`"`+id+`"`)); err != nil {
+	if err := mustFail("replace with wrong ETag", CheckName, ETag(`"`+id+`"`)); err != nil {
 		return err
 	}
-	missing := ProbeName + Name("."+id)
+	missing := CheckName + Name("."+id)
 	if err := mustFail("replace of a missing object", missing, first.ETag); err != nil {
 		if errors.Is(err, ErrNoConditionalWrites) {
 			err = errors.Join(err, store.Remove(ctx, missing))
 		}
 		return err
 	}
-	_, err = put(ProbeName, first.ETag)
+	_, err = put(CheckName, first.ETag)
 	switch {
 	case errors.Is(err, ErrPreconditionFailed):
-		return errConcurrentProbe
+		return errConcurrentCheck
 	case err != nil:
-		return fmt.Errorf("probe: replace: %w", err)
+		return fmt.Errorf("check: replace: %w", err)
 	}
-	return mustFail("replace with outdated ETag", ProbeName, first.ETag)
+	return mustFail("replace with outdated ETag", CheckName, first.ETag)
 }

@@ -353,7 +353,7 @@ const (
 	MaxWaitQueues  = 4096 // length of Query.WaitQueues
 )
 
-// IndexOnly reports whether q reads only the applied index. The router's probes are such queries.
+// IndexOnly reports whether q reads only the applied index. The router's checks are such queries.
 func (q Query) IndexOnly() bool {
 	return q.Key == "" && q.Evictions == 0 && q.List == nil && len(q.WaitQueues) == 0
 }

@@ -1,5 +1,5 @@
 // Package s3store implements [objectfence.Store] for Amazon S3 and compatible
-// servers that support conditional writes. Call [objectfence.Probe] at startup to
+// servers that support conditional writes. Call [objectfence.Check] at startup to
 // check the server.
 //
 // The client needs s3:GetObject, s3:PutObject and s3:ListBucket. Without

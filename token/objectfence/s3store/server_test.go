@@ -148,12 +148,12 @@ func TestServer_MisconfigurationIsAnError(t *testing.T) {
 	} {
 		t.Run(code, func(t *testing.T) {
 			g := newGuard(t, store)
-			probeErr := objectfence.Probe(ctx, store)
+			checkErr := objectfence.Check(ctx, store)
 			_, putErr := g.Put(ctx, token.Write{Resource: "r", Token: 5}, strings.NewReader("x"))
 			_, currentErr := g.Current(ctx, "r")
 			_, openErr := g.Open(ctx, "r")
 			_, deleteErr := g.DeleteUnreferenced(ctx, "r")
-			for _, err := range []error{probeErr, putErr, currentErr, openErr, deleteErr} {
+			for _, err := range []error{checkErr, putErr, currentErr, openErr, deleteErr} {
 				require.Equal(t, code, errorCode(err), "%v", err)
 				require.NotErrorIs(t, err, objectfence.ErrNotFound)
 			}

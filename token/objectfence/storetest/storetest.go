@@ -59,7 +59,7 @@ var testCases = []testCase{
 	{"Stream", testStream},
 	{"FailedUpload", testFailedUpload},
 	{"ListAndRemove", testListAndRemove},
-	{"Probe", testProbe},
+	{"Check", testCheck},
 }
 
 const unknownETag objectfence.ETag = `"storetest-was-never-issued"`
@@ -270,9 +270,9 @@ func testListAndRemove(ctx context.Context, t reporter, store objectfence.Store)
 	}
 }
 
-func testProbe(ctx context.Context, t reporter, store objectfence.Store) {
-	if err := concurrently(4, func(int) error { return objectfence.Probe(ctx, store) }); err != nil {
-		t.Fatalf("Probe: %v", err)
+func testCheck(ctx context.Context, t reporter, store objectfence.Store) {
+	if err := concurrently(4, func(int) error { return objectfence.Check(ctx, store) }); err != nil {
+		t.Fatalf("Check: %v", err)
 	}
 }
 

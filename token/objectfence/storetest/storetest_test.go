@@ -93,14 +93,14 @@ type panicReporter struct{}
 func (panicReporter) Helper()               {}
 func (panicReporter) Fatalf(string, ...any) { panic("test failed") }
 
-func TestProbe_DetectsBrokenStores(t *testing.T) {
-	require.ErrorIs(t, objectfence.Probe(t.Context(), nil), token.ErrInvalid)
+func TestCheck_DetectsBrokenStores(t *testing.T) {
+	require.ErrorIs(t, objectfence.Check(t.Context(), nil), token.ErrInvalid)
 	for _, bug := range []string{"ignores If-None-Match", "ignores If-Match", "ignores If-Match if missing", "constant ETag"} {
 		store := newFakeStore(bug)
 		for range 2 {
-			require.ErrorIs(t, objectfence.Probe(t.Context(), store), objectfence.ErrNoConditionalWrites, bug)
+			require.ErrorIs(t, objectfence.Check(t.Context(), store), objectfence.ErrNoConditionalWrites, bug)
 		}
-		require.Len(t, store.objects, 1, "only the probe object remains")
+		require.Len(t, store.objects, 1, "only the check object remains")
 	}
 }
 

@@ -68,7 +68,7 @@ func (r *Router) setLocal(local protocol.Local) (ok bool) {
 // has lost.
 //
 // The process becomes a new owner, because the group may still have its old sessions. The routes
-// attach to no member until one has passed a probe. The local replica may be the one that has the
+// attach to no member until one has passed a check. The local replica may be the one that has the
 // lost entries, and a route that received its index would again refuse all other members.
 func (r *Router) restartSessions(old *Router) {
 	r.cfg.Secret = wire.NewSecret()
@@ -115,7 +115,7 @@ func (r *Router) newLocalMember(local protocol.Local) *localMember {
 // Attach implements protocol.Member.
 //
 // Subscribe reads the replica's state, so it waits for the apply loop. If the disk stalled just
-// after a probe, the route would wait here instead of switching to another member, and the process
+// after a check, the route would wait here instead of switching to another member, and the process
 // would lose its leases. Attach therefore subscribes on another goroutine, which ends when the
 // replica responds or the host is closed. It discards the cancel function; see Detach.
 func (m *localMember) Attach(group statemachine.GroupID) {

@@ -25,7 +25,7 @@ type Route struct {
 
 	r                 *Router
 	sink              Sink
-	suspected         chan struct{} // the current member must be probed
+	suspected         chan struct{} // the current member must be checked
 	silenced          chan struct{} // the current member has become silent
 	preferenceChanged chan struct{} // the result of preferred may have changed
 	moved             chan struct{} // the placement has changed
@@ -83,7 +83,7 @@ func newRoute(r *Router, group statemachine.GroupID, first target) *Route {
 
 // keptByMember reports whether this process is a member that keeps the route active while unused.
 //
-// It does so unless its replica of the group is being replaced. An active route probes its group,
+// It does so unless its replica of the group is being replaced. An active route checks its group,
 // which wakes it. A member that starts with an empty disk would otherwise wake all its groups at
 // once, although the cluster repairs only a few at a time in order to leave CPU time for renewals.
 func (rt *Route) keptByMember() bool {
@@ -119,7 +119,7 @@ type Status struct {
 	Via      statemachine.NodeID // the member in use
 	Index    statemachine.Index  // highest index seen
 	Switches uint64              // changes of member or connection
-	// Ready is false until a member has passed a probe, and while none has passed for
+	// Ready is false until a member has passed a check, and while none has passed for
 	// protocol.ResponseTimeout.
 	Ready bool
 }
@@ -168,7 +168,7 @@ func (rt *Route) Accepting() error {
 		return err
 	}
 	// Start a search, which sets allLowDisk if it finds no member with free space. The route then
-	// probes until one has some. Even a sole member needs that: a client learns that space was freed
+	// checks until one has some. Even a sole member needs that: a client learns that space was freed
 	// only from a response, and it sends no request while it rejects them all.
 	wait.Notify(rt.suspected)
 	if len(rt.placement().All()) > 1 {
@@ -221,7 +221,7 @@ func (rt *Route) Query(ctx context.Context, q protocol.Query) (result protocol.R
 
 // QueryStale is like Query for a read that may return any state, however old.
 //
-// Without a quorum no member passes a probe, so the route keeps its member even if that has
+// Without a quorum no member passes a check, so the route keeps its member even if that has
 // exited. While the route is searching, QueryStale therefore asks any connected replica.
 func (rt *Route) QueryStale(ctx context.Context, q protocol.Query) (result protocol.Result, err error) {
 	err = rt.retry(ctx, false, func(ctx context.Context, t target) (err error) {
@@ -308,8 +308,8 @@ func (rt *Route) query(ctx context.Context, t target, q protocol.Query) (protoco
 	return result, err
 }
 
-// probe checks that a member can serve the group.
-func (rt *Route) probe(ctx context.Context, id statemachine.NodeID, timeout time.Duration) (target, error) {
+// check verifies that a member can serve the group.
+func (rt *Route) check(ctx context.Context, id statemachine.NodeID, timeout time.Duration) (target, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	m, err := rt.r.reach(ctx, id)
@@ -321,13 +321,13 @@ func (rt *Route) probe(ctx context.Context, id statemachine.NodeID, timeout time
 	return t, err
 }
 
-// probePreferred probes the member id while the route still uses current. It gives up if id takes
+// checkPreferred checks the member id while the route still uses current. It gives up if id takes
 // returnTimeout longer than current does. A fixed limit would not do: on a wide network, every
-// probe takes longer than returnTimeout, and the route would never return.
+// check takes longer than returnTimeout, and the route would never return.
 //
 // It also gives up if current breaks or becomes suspect. The route's goroutine must then search for
-// another member, and would otherwise first wait for this probe to time out.
-func (rt *Route) probePreferred(current target, id statemachine.NodeID) (target, error) {
+// another member, and would otherwise first wait for this check to time out.
+func (rt *Route) checkPreferred(current target, id statemachine.NodeID) (target, error) {
 	timeout := protocol.ResponseTimeout(rt.r.cluster.ElectionTimeout)
 	ctx, cancel := context.WithCancel(rt.r.ctx)
 	defer cancel()
@@ -343,10 +343,10 @@ func (rt *Route) probePreferred(current target, id statemachine.NodeID) (target,
 	rt.r.wg.Go(func() {
 		defer cancel()
 		if wait.Sleep(ctx, rt.r.timing.returnTimeout) {
-			_, _ = rt.probe(ctx, current.node, timeout) // only its duration matters
+			_, _ = rt.check(ctx, current.node, timeout) // only its duration matters
 		}
 	})
-	return rt.probe(ctx, id, timeout)
+	return rt.check(ctx, id, timeout)
 }
 
 // run is the route's goroutine. Once the route is active, it makes a first search, and another
@@ -368,7 +368,7 @@ func (rt *Route) run() {
 	}
 	delay := wait.Backoff{Base: timing.minReturnDelay, Limit: timing.maxReturnDelay}
 	var retry <-chan time.Time // when to try to return to a better member
-	var check <-chan time.Time // when to probe on behalf of the watches
+	var check <-chan time.Time // when to check on behalf of the watches
 	for ctx.Err() == nil {
 		current := rt.current.Load()
 		if rt.preferred() == current.node && !rt.lastResort() {
@@ -378,9 +378,9 @@ func (rt *Route) run() {
 		}
 		// A watch gets no response until its key changes. If its member is cut off from the
 		// leader, the replica sees no more changes, and the watch would wait forever without any
-		// timeout to make the member suspect. So the member is probed while there are watches.
+		// timeout to make the member suspect. So the member is checked while there are watches.
 		if check == nil && rt.watches.Load() > 0 {
-			check = time.After(timing.watchProbeInterval)
+			check = time.After(timing.watchCheckInterval)
 		}
 		select {
 		case <-ctx.Done():
@@ -415,14 +415,14 @@ func (rt *Route) run() {
 	}
 }
 
-// returnToPreferred switches from current to the preferred member if that passes a probe and has
+// returnToPreferred switches from current to the preferred member if that passes a check and has
 // free disk space. It reports whether it did.
 func (rt *Route) returnToPreferred(current target) bool {
 	preferred := rt.preferred()
 	if preferred == current.node {
 		return false
 	}
-	t, err := rt.probePreferred(current, preferred)
+	t, err := rt.checkPreferred(current, preferred)
 	if err != nil || t.Accepting() != nil {
 		return false
 	}
@@ -451,7 +451,7 @@ func (rt *Route) preferred() statemachine.NodeID {
 	return s.Via
 }
 
-// rank orders the members that have passed a probe. Higher is better.
+// rank orders the members that have passed a check. Higher is better.
 type rank int
 
 const (
@@ -461,19 +461,19 @@ const (
 	rankStable
 )
 
-// search probes members until it finds one that can serve the group, and switches to it. It starts
+// search checks members until it finds one that can serve the group, and switches to it. It starts
 // with the current member, and adds the group's other members after at most timing.grace
-// and the round trips to the current one. It probes each of them repeatedly until one passes.
+// and the round trips to the current one. It checks each of them repeatedly until one passes.
 //
 // The current member is kept unless it passes more than grace later than another. After an
 // election all members pass at about the same time, which is no reason to switch. A member below
 // rankStable is used only if no better one passes within a further wait.
 //
-// While the current member is silent, the search waits for it neither before it probes the others
+// While the current member is silent, the search waits for it neither before it checks the others
 // nor after one of them has passed.
 //
 // A member that is sending a session's state is kept in any case. Suppose that a process with 60,000
-// leases attaches to member A over a slow link. The state takes seconds, and the answer to the probe waits behind it, so
+// leases attaches to member A over a slow link. The state takes seconds, and the answer to the check waits behind it, so
 // B passes first. If the route switched, B would send the state too, and would lose to C for the same
 // reason. Every member would keep copying the session, and no renewal would be confirmed in time.
 func (rt *Route) search(grace time.Duration) {
@@ -492,7 +492,7 @@ func (rt *Route) search(grace time.Duration) {
 	defer rt.searching.Store(false)
 	headStart := min(grace, timing.grace)
 	if !rt.stable(current) {
-		// The current member is not worth keeping. Probe the preferred one in its place, so that
+		// The current member is not worth keeping. Check the preferred one in its place, so that
 		// a client does not dial all members of the group if that one works.
 		current = rt.preferred()
 		grace = 0
@@ -503,19 +503,19 @@ func (rt *Route) search(grace time.Duration) {
 	if headStart > 0 {
 		// A distant member cannot pass within timing.grace. Without this, each distant client would
 		// dial all members of a healthy group.
-		headStart += rt.r.probeTime(current)
+		headStart += rt.r.checkTime(current)
 	}
-	others := time.After(headStart) // when to probe the other members
+	others := time.After(headStart) // when to check the other members
 	passed := make(chan target)
-	probing := map[statemachine.NodeID]bool{}
+	checking := map[statemachine.NodeID]bool{}
 	start := func(id statemachine.NodeID) {
-		if probing[id] {
+		if checking[id] {
 			return
 		}
-		probing[id] = true
+		checking[id] = true
 		wg.Go(func() {
 			for ctx.Err() == nil {
-				if t, err := rt.probe(ctx, id, timeout); err == nil {
+				if t, err := rt.check(ctx, id, timeout); err == nil {
 					select {
 					case passed <- t:
 					case <-ctx.Done():
@@ -602,7 +602,7 @@ func (rt *Route) search(grace time.Duration) {
 
 // useReplacement switches a ready route from an expiring connection to the one that has replaced it,
 // and reports whether it did. Otherwise a search would take the member for failed. At each rotation,
-// every client would dial all members, and its renewals would wait for a probe.
+// every client would dial all members, and its renewals would wait for a check.
 func (rt *Route) useReplacement() bool {
 	old, ok := rt.current.Load().Member.(*remote.Conn)
 	if !ok || !old.Expiring() || !rt.ready.Load() {
@@ -622,7 +622,7 @@ func (t target) receivingState() bool {
 	return ok && conn.ReceivingState()
 }
 
-// use switches to a member that has passed a probe.
+// use switches to a member that has passed a check.
 func (rt *Route) use(t target) {
 	if old := rt.current.Load(); old.Member != t.Member {
 		wasLocal := rt.Local()

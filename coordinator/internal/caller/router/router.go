@@ -10,16 +10,16 @@
 //
 // A route is checked when its connection breaks, a proposal or read times out, or its member loses
 // the leader or runs low on disk space. That member is then called suspect. The check is a
-// linearizable read, called a probe. It succeeds only on a member that reaches a leader with a
+// linearizable read. It succeeds only on a member that reaches a leader with a
 // quorum and that keeps up with the log. If the current member does not pass promptly, the group's
-// members are probed and the first to pass takes over. This whole procedure is called a search.
+// members are checked and the first to pass takes over. This whole procedure is called a search.
 //
 // A member that is frozen or cut off breaks no connection. While a proposal or read waits for a
-// quiet member, the process therefore pings it; see package silence. If it is silent, a search probes
+// quiet member, the process therefore pings it; see package silence. If it is silent, a search checks
 // all members at once, and takes the first that passes. A member that is only slow answers the
 // ping, so overload causes no search before a request times out.
 //
-// A healthy route is probed only while a key is watched, so an idle client causes no reads.
+// A healthy route is checked only while a key is watched, so an idle client causes no reads.
 // A client does not dial the members of a group until it needs that group; see [Route.Active].
 //
 // A Router serves one cluster. After a recovery, a process continues with its
@@ -198,7 +198,7 @@ func (r *Router) updateLocked(cluster protocol.Cluster) {
 	old := r.latest.Swap(&cluster) // nil in the first call, when there are no members or routes yet
 	for id, m := range r.members {
 		// When a member is replaced, its old process may keep running without learning of it. It
-		// sends heartbeats, so its connection would stay open, and the new process, which has the
+		// sends empty frames, so its connection would stay open, and the new process, which has the
 		// same ID, would never be dialed.
 		_, listed := cluster.Members[id]
 		replaced := cluster.Directories[id] != old.Directories[id]
@@ -423,7 +423,7 @@ func (r *Router) conns(ids []statemachine.NodeID) (conns []*remote.Conn) {
 }
 
 // askAny returns the first response that ask gets from one of conns. It is for requests that
-// need no quorum: without one, probes cannot tell which members work.
+// need no quorum: without one, checks cannot tell which members work.
 func askAny[T any](ctx context.Context, conns []*remote.Conn, ask func(context.Context, *remote.Conn) (T, error)) (result T, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -479,9 +479,9 @@ func (r *Router) reportsSeed(err error) bool {
 	return err != nil && !r.Connected() || errors.Is(err, protocol.ErrClusterChanged)
 }
 
-// probeTime estimates how much of a probe of a member is spent between this process and that
-// member: one round trip, and three more if the probe needs a dial.
-func (r *Router) probeTime(id statemachine.NodeID) time.Duration {
+// checkTime estimates how much of a check of a member is spent between this process and that
+// member: one round trip, and three more if the check needs a dial.
+func (r *Router) checkTime(id statemachine.NodeID) time.Duration {
 	const dialRoundTrips = 3
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -494,7 +494,7 @@ func (r *Router) probeTime(id statemachine.NodeID) time.Duration {
 	return (dialRoundTrips + 1) * min(r.roundTrip, r.timing.maxRoundTrip)
 }
 
-// reach returns the means of reaching a member, for a probe.
+// reach returns the means of reaching a member, for a check.
 func (r *Router) reach(ctx context.Context, id statemachine.NodeID) (protocol.Member, error) {
 	if id == r.cfg.Process.Node {
 		if local := r.runningLocal(); local != nil {

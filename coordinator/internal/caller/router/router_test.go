@@ -220,7 +220,7 @@ func (f *fixture) serving() sm.NodeID {
 	return s.Via
 }
 
-// wantQuiet checks that the Router neither probes nor dials.
+// wantQuiet checks that the Router neither checks nor dials.
 func (f *fixture) wantQuiet() {
 	f.Helper()
 	count := func() int64 {
@@ -229,7 +229,7 @@ func (f *fixture) wantQuiet() {
 	before := count()
 	sleep(time.Minute)
 	f.serving()
-	equal(f, "probes and dials", count()-before, 0)
+	equal(f, "checks and dials", count()-before, 0)
 }
 
 func TestRouter_SkipsBadSeeds(t *testing.T) {
@@ -394,7 +394,7 @@ func TestRouter_IgnoresMemberOfOlderCluster(t *testing.T) {
 	})
 }
 
-func TestRoute_HealthyRouteIsNotProbed(t *testing.T) {
+func TestRoute_HealthyRouteIsNotChecked(t *testing.T) {
 	runBoth(t, (*fixture).wantQuiet)
 }
 
@@ -556,7 +556,7 @@ func TestRoute_Readiness(t *testing.T) {
 		f.is(err, nil)
 		equal(f, "ready after a slow read", f.route().Status().Ready, true)
 		sleep(timeout)
-		equal(f, "ready while probes still fail", f.route().Status().Ready, false)
+		equal(f, "ready while checks still fail", f.route().Status().Ready, false)
 
 		f.lagAll(0)
 		f.SetLeader(1)
@@ -578,7 +578,7 @@ func TestRoute_CloseEndsQuery(t *testing.T) {
 	})
 }
 
-func TestRoute_ProbesOnlyWhileWatching(t *testing.T) {
+func TestRoute_ChecksOnlyWhileWatching(t *testing.T) {
 	runBoth(t, func(f *fixture) {
 		ctx := f.within(20 * election)
 		go func() { _, _ = f.route().Query(ctx, protocol.Query{Key: "key", Unchanged: protocol.Key{}.Digest()}) }()
@@ -592,7 +592,7 @@ func TestRoute_ProbesOnlyWhileWatching(t *testing.T) {
 		sleep(30 * election)
 		reads := f.Hosts[1].Reads.Load()
 		sleep(30 * election)
-		equal(f, "probes after the watch", f.Hosts[1].Reads.Load(), reads)
+		equal(f, "checks after the watch", f.Hosts[1].Reads.Load(), reads)
 	})
 }
 

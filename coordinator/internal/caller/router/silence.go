@@ -34,7 +34,7 @@ func (r *Router) monitor(conn *remote.Conn) {
 func (rt *Route) EndWaiting() { rt.waiting.Store(false) }
 
 // waitsFor reports whether a proposal, queued request or read waits for conn. A watch does not
-// count, because Route.run probes on its behalf.
+// count, because Route.run checks on its behalf.
 func (rt *Route) waitsFor(conn *remote.Conn) bool {
 	return (rt.waiting.Load() || rt.calls.Load() > 0) && rt.current.Load().Member == conn
 }

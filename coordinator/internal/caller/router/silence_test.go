@@ -14,7 +14,7 @@ const switchLimit = election / 20
 
 func (f *fixture) propose() { f.route().Propose(session.Send{Timeout: election}) }
 
-// otherReads returns the number of probes that nodes 2 and 3 have received.
+// otherReads returns the number of checks that nodes 2 and 3 have received.
 func (f *fixture) otherReads() int64 { return f.Hosts[2].Reads.Load() + f.Hosts[3].Reads.Load() }
 
 func TestRoute_LeavesSilentMember(t *testing.T) {
@@ -60,7 +60,7 @@ func TestRoute_OverloadedMemberIsNotSilent(t *testing.T) {
 					_, err := f.route().Query(f.Context(), protocol.Query{Linearizable: true})
 					f.is(err, nil)
 				}
-				equal(f, "probes of other members", f.otherReads(), reads)
+				equal(f, "checks of other members", f.otherReads(), reads)
 				sent = f.network.Stats("self", fakehost.Address(1)).Sent - sent
 				equal(f, "at most three frames for each request", sent <= 3*requests, true)
 				f.network.HealAll() // run expects the member to see the disconnection at once
@@ -73,21 +73,21 @@ func TestRoute_OverloadedMemberIsNotSilent(t *testing.T) {
 func TestRoute_BacksOffAfterFalseAlarm(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.start("n1:1")
-		causesProbes := func() bool {
+		causesChecks := func() bool {
 			reads := f.otherReads()
 			f.freeze(1)
 			f.propose()
 			sleep(election / 10)
 			f.network.HealAll()
 			f.route().EndWaiting()
-			probed := f.otherReads() > reads
+			checked := f.otherReads() > reads
 			sleep(election)
 			equal(f, "member", f.route().Status().Via, 1)
-			return probed
+			return checked
 		}
-		equal(f, "first pause", causesProbes(), true)
-		equal(f, "second pause", causesProbes(), false)
+		equal(f, "first pause", causesChecks(), true)
+		equal(f, "second pause", causesChecks(), false)
 		sleep(time.Minute)
-		equal(f, "later pause", causesProbes(), true)
+		equal(f, "later pause", causesChecks(), true)
 	})
 }

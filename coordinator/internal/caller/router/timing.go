@@ -5,13 +5,13 @@ import "time"
 // timing holds the durations of failover. They scale with the election timeout, which is the
 // operator's statement of how long a healthy member can take to respond.
 type timing struct {
-	// slowCall is how long a read may take before its member is probed.
+	// slowCall is how long a read may take before its member is checked.
 	slowCall time.Duration
-	// retryPause separates the attempts of a read, and the probes of one member.
+	// retryPause separates the attempts of a read, and the checks of one member.
 	retryPause time.Duration
 
-	// grace is how much later than another member the current one may pass a probe and
-	// still be kept. It is also the longest that a search probes only the current member,
+	// grace is how much later than another member the current one may pass a check and
+	// still be kept. It is also the longest that a search checks only the current member,
 	// not counting the round trips to that member.
 	grace time.Duration
 	// maxRoundTrip limits the estimate of those round trips. It comes from one handshake, and a
@@ -20,11 +20,11 @@ type timing struct {
 	// startupGrace replaces grace when a member starts. Its own replica has to catch up
 	// first, and would otherwise always lose to the others.
 	startupGrace time.Duration
-	// watchGrace replaces grace for the probes that are made only because a key is watched.
+	// watchGrace replaces grace for the checks that are made only because a key is watched.
 	// Nothing suggests a fault then, so a short delay is no reason to switch.
 	watchGrace time.Duration
-	// watchProbeInterval separates the probes that are made because a key is watched.
-	watchProbeInterval time.Duration
+	// watchCheckInterval separates the checks that are made because a key is watched.
+	watchCheckInterval time.Duration
 
 	// changingWait and lowDiskWait are how long a search waits for a better member after one
 	// of rankChanging or rankLowDisk has passed.
@@ -55,7 +55,7 @@ func newTiming(electionTimeout time.Duration) timing {
 		maxRoundTrip:       electionTimeout / 2,
 		startupGrace:       2 * electionTimeout,
 		watchGrace:         electionTimeout,
-		watchProbeInterval: 2 * electionTimeout,
+		watchCheckInterval: 2 * electionTimeout,
 		changingWait:       electionTimeout / 10,
 		lowDiskWait:        electionTimeout,
 		seedInterval:       electionTimeout / 2,

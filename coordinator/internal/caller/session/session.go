@@ -450,7 +450,7 @@ func (s *Session) stalled(now clock.Instant) bool {
 }
 
 // attempt sends or resends a batch, and sets the time of its next attempt. retry becomes
-// Send.Retry, which makes the router probe its member.
+// Send.Retry, which makes the router check its member.
 func (s *Session) attempt(f *batcher.Inflight, now clock.Instant, retry bool) {
 	if s.stopped {
 		return

@@ -23,7 +23,7 @@ type catchUpSender struct {
 }
 
 func newCatchUpSender(cfg Config) *catchUpSender {
-	ignoreLoss := func(string) {} // a probe detects it
+	ignoreLoss := func(string) {} // a follow-up detects it
 	return &catchUpSender{cfg: cfg, senders: newSenders(cfg, ignoreLoss)}
 }
 
@@ -40,7 +40,7 @@ func (s *catchUpSender) start(r *replica, f *follower, c *catchUp) {
 // run sends the message and waits for the response.
 //
 // No time limit suits every link, so a message is never repeated because it is late. But Dragonboat
-// drops messages when it is busy, and a stream can break. A probe therefore follows the message once
+// drops messages when it is busy, and a stream can break. A follow-up without entries is therefore sent once
 // per election timeout. It arrives after the message, so its response shows whether the follower
 // has the entries.
 func (s *catchUpSender) run(ctx context.Context, r *replica, f *follower, c *catchUp) {
@@ -61,7 +61,7 @@ func (s *catchUpSender) run(ctx context.Context, r *replica, f *follower, c *cat
 	}
 	c.connected.Store(true)
 
-	for next := c.message; send(next); next = newProbeMessage(&c.message) {
+	for next := c.message; send(next); next = newFollowUpMessage(&c.message) {
 		select {
 		case <-c.answered:
 			return
@@ -69,21 +69,21 @@ func (s *catchUpSender) run(ctx context.Context, r *replica, f *follower, c *cat
 			return
 		case <-time.After(s.cfg.ElectionTimeout):
 		}
-		if !s.mayProbe(r, f, address) {
+		if !s.mayFollowUp(r, f, address) {
 			return
 		}
-		c.probed.Store(true)
+		c.followedUp.Store(true)
 	}
 }
 
-// mayProbe reports whether r should keep waiting for f's response from address. Without the
+// mayFollowUp reports whether r should keep waiting for f's response from address. Without the
 // response, r sends f no other entries in this term. It stops waiting in three cases:
 //
 //   - f was removed, and will never respond.
 //   - r no longer leads. A leader that hears from nobody steps down but keeps its term. Each of its
-//     probes would restart f's election timer, and f would refuse to elect another leader.
+//     follow-ups would restart f's election timer, and f would refuse to elect another leader.
 //   - f has moved. Another member may now have the address, and accepts the stream.
-func (s *catchUpSender) mayProbe(r *replica, f *follower, address string) bool {
+func (s *catchUpSender) mayFollowUp(r *replica, f *follower, address string) bool {
 	assigned := slices.ContainsFunc(r.layout().Replicas, func(peer catalog.Replica) bool { return peer.ID == f.id })
 	_, leads := r.leader.get()
 	current, err := s.cfg.Resolve(f.id.Node())

@@ -171,10 +171,10 @@ type follower struct {
 
 // catchUp is a message for the catch-up stream.
 type catchUp struct {
-	message   raftpb.Message // has entries, and is not modified
-	answered  chan struct{}  // closed when the follower has acknowledged it, or has rejected a probe
-	connected atomic.Bool    // the stream was open; the log is not retained for a follower that is down
-	probed    atomic.Bool    // a probe has followed the message
+	message    raftpb.Message // has entries, and is not modified
+	answered   chan struct{}  // closed when the follower has acknowledged it, or has rejected a follow-up
+	connected  atomic.Bool    // the stream was open; the log is not retained for a follower that is down
+	followedUp atomic.Bool    // a follow-up has been sent
 }
 
 // sentEntries describes the entries of a message.
@@ -336,8 +336,8 @@ func (f *follower) recordResponse(m *raftpb.Message, t timing) {
 	}
 	last := lastEntry(&f.catchUp.message).Index
 	// A rejection names the index that precedes the entries of the rejected message. Before the
-	// probe, the same index can come from an earlier message on Raft's stream.
-	lost := m.Reject && m.LogIndex == last && f.catchUp.probed.Load()
+	// follow-up, the same index can come from an earlier message on Raft's stream.
+	lost := m.Reject && m.LogIndex == last && f.catchUp.followedUp.Load()
 	if last <= f.match || lost {
 		close(f.catchUp.answered)
 		f.catchUp = nil

@@ -624,12 +624,12 @@ func newHeartbeatMessage(extra raftwire.Heartbeat) raftpb.Message {
 	return m
 }
 
-// newProbeMessage returns a Replicate message without entries that follows those of m. The recipient
+// newFollowUpMessage returns a Replicate message without entries that follows those of m. The recipient
 // acknowledges it if it has m's entries, and rejects it otherwise.
-func newProbeMessage(m *raftpb.Message) raftpb.Message {
-	probe := *m
-	probe.LogIndex = lastEntry(m).Index
-	probe.LogTerm = lastEntry(m).Term
-	probe.Entries = nil
-	return probe
+func newFollowUpMessage(m *raftpb.Message) raftpb.Message {
+	followUp := *m
+	followUp.LogIndex = lastEntry(m).Index
+	followUp.LogTerm = lastEntry(m).Term
+	followUp.Entries = nil
+	return followUp
 }

@@ -262,7 +262,7 @@ func (s *sender) serve(a *attempt, stream *transport.Stream) {
 	close(a.dialed)
 	s.attempts.Go(func() { s.replace(a) })
 
-	// The peer sends only the transport's heartbeats. Receive returns when they stop, even if
+	// The peer sends only the transport's empty frames. Receive returns when they stop, even if
 	// every Send still succeeds.
 	opened := time.Now()
 	_, _ = stream.Receive(0, nil)

@@ -83,7 +83,7 @@ func TestConn_ExcessQueriesWaitAndCanBeCanceled(t *testing.T) {
 			})
 		}
 		time.Sleep(time.Second)
-		c.query("") // probes bypass the queue
+		c.query("") // checks bypass the queue
 		cancel()
 		wg.Wait()
 		f.wantIdle()
@@ -168,7 +168,7 @@ func FuzzConn(f *testing.F) {
 	})
 }
 
-// mute dials a member that accepts the stream and sends heartbeats, but no responses.
+// mute dials a member that accepts the stream and sends empty frames, but no responses.
 func (f *fixture) mute(serve func(*transport.Stream)) *remote.Conn {
 	f.cluster.Hosts[2].Listen(f, f.network, func(request *transport.Request) {
 		if stream, err := request.Accept(validWelcome); err == nil {
@@ -181,8 +181,8 @@ func (f *fixture) mute(serve func(*transport.Stream)) *remote.Conn {
 	return conn
 }
 
-// probe sends a linearizable read, and cancels it after a second.
-func (f *fixture) probe(conn *remote.Conn) error {
+// check sends a linearizable read, and cancels it after a second.
+func (f *fixture) check(conn *remote.Conn) error {
 	ctx, cancel := context.WithTimeout(f.Context(), time.Second)
 	defer cancel()
 	_, err := conn.Query(ctx, 1, protocol.Query{Linearizable: true})
@@ -195,7 +195,7 @@ func TestConn_EndsIfCanceledReadIsNotAnswered(t *testing.T) {
 		time.Sleep(time.Minute)
 		f.must(conn.Err())
 		for range 30 {
-			_ = f.probe(conn)
+			_ = f.check(conn)
 		}
 		f.contains(conn.Err(), "not answering")
 	})
@@ -206,7 +206,7 @@ func TestConn_StaysOpenWithoutQuorum(t *testing.T) {
 		c := f.connect(victim)
 		f.host.SetLag(time.Hour)
 		for range 100 {
-			f.equal("error", f.probe(c.Conn), context.DeadlineExceeded)
+			f.equal("error", f.check(c.Conn), context.DeadlineExceeded)
 		}
 		time.Sleep(time.Minute)
 		f.must(c.Err())

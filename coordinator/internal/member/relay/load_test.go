@@ -54,14 +54,14 @@ func (c *client) startQueries(ctx context.Context, n int, q protocol.Query) *ato
 	return answered
 }
 
-// Neither a renewal nor a probe waits for the reads of its own connection.
+// Neither a renewal nor a check waits for the reads of its own connection.
 func TestServer_RenewalPassesOwnReads(t *testing.T) {
 	run(t, func(f *fixture) {
 		c := f.connectAs(noisy)
 		fill(f.server.evaluating)
 		answered := c.startQueries(f.Context(), wire.MaxQueries, keyQuery)
 		c.commit()
-		f.equal("probes", c.startQueries(f.Context(), 1, protocol.Query{Linearizable: true}).Load(), int32(1))
+		f.equal("checks", c.startQueries(f.Context(), 1, protocol.Query{Linearizable: true}).Load(), int32(1))
 		f.equal("reads", answered.Load(), int32(0))
 	})
 }
@@ -174,7 +174,7 @@ func TestServer_TenantsTakeTurns(t *testing.T) {
 // Each flood repeats its request as soon as it has the answer.
 func TestServer_FloodIsSlowedDown(t *testing.T) {
 	for name, request := range map[string]wire.Request{
-		"probes":      {Op: wire.OpQuery},
+		"checks":      {Op: wire.OpQuery},
 		"admin":       {Op: wire.OpAdmin, Admin: &protocol.AdminRequest{Revoke: &sm.Revoke{Key: "k", Token: 1}}},
 		"pings":       {Op: wire.OpPing},
 		"unsupported": {Op: 99},
@@ -204,7 +204,7 @@ func TestServer_FloodIsSlowedDown(t *testing.T) {
 func TestServer_SumsSmallRequestsByName(t *testing.T) {
 	for name, request := range map[string]wire.Request{
 		"pings":         {Op: wire.OpPing, Group: 1},
-		"probes":        {Op: wire.OpQuery, Group: 1},
+		"checks":        {Op: wire.OpQuery, Group: 1},
 		"cancellations": {Op: wire.OpCancel, Group: 1},
 	} {
 		t.Run(name, func(t *testing.T) {

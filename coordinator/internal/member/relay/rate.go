@@ -85,14 +85,14 @@ func (r *rates) limitAcquires(p *policy.Policy, commands []statemachine.Command)
 	return changed
 }
 
-// newAllowance returns the limit on the pings, probes and other small requests of a connection that are
+// newAllowance returns the limit on the pings, checks and other small requests of a connection that are
 // not charged to its tenant.
 //
 // The burst is for connecting and for failovers, when all processes of a tenant send such requests at
 // once and their leases depend on it. The rate is multiplied by the tenant's connections, which can be
 // thousands. So it is only that of a process's renewals, which the member must serve in any case.
 func newAllowance(cluster protocol.Cluster) *rate.Limiter {
-	const burstPerGroup = 4 // to probe and attach, twice
+	const burstPerGroup = 4 // to check and attach, twice
 	interval := cluster.ElectionTimeout / time.Duration(cluster.Groups)
 	return rate.NewLimiter(rate.Every(interval), allowanceBurst+burstPerGroup*cluster.Groups)
 }

@@ -287,14 +287,14 @@ func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Re
 	if r.Op == wire.OpQuery && r.Query.Unchanged != 0 {
 		watch = 1
 	}
-	// A process can probe each group in addition to its other reads, and a canceled probe may
+	// A process can check each group in addition to its other reads, and a canceled check may
 	// still be running here when the next one arrives.
-	maxProbes := 2 * c.s.cluster.Groups
+	maxChecks := 2 * c.s.cluster.Groups
 	c.mu.Lock()
 	_, duplicate := c.reads[r.ID]
 	// Watches have their own allowance. Only those beyond it count like other reads.
 	others := len(c.reads) - min(c.watches+watch, protocol.MaxWatches)
-	busy := others >= wire.MaxQueries+wire.MaxAdmins+maxProbes
+	busy := others >= wire.MaxQueries+wire.MaxAdmins+maxChecks
 	c.mu.Unlock()
 	switch {
 	case r.ID == 0 || duplicate:
@@ -369,7 +369,7 @@ func (c *serverConn) query(ctx context.Context, r wire.Request) error {
 	if err != nil {
 		return err
 	}
-	// The router's probe asks for nothing more, so its result is already known. If it took a turn,
+	// The router's check asks for nothing more, so its result is already known. If it took a turn,
 	// it would wait for other reads, and a healthy member could fail it.
 	if q.IndexOnly() && !q.Policy {
 		c.respond(outgoing{Response: wire.Response{ID: r.ID, Result: &caughtUp}, size: wire.ItemBytes})

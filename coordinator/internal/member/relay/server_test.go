@@ -314,7 +314,7 @@ func TestServer_DisconnectsClientThatStopsReading(t *testing.T) {
 }
 
 // Otherwise one client's large reads would make all other clients fail over.
-func TestServer_ProbeDoesNotWaitForOtherReads(t *testing.T) {
+func TestServer_CheckDoesNotWaitForOtherReads(t *testing.T) {
 	run(t, func(f *fixture) {
 		fill(f.server.evaluating)
 		f.equal("index", f.connect(victim).query("").Index, sm.Index(1))

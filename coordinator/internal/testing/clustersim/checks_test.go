@@ -143,7 +143,7 @@ func (r *run) checkRemoved(n *node) {
 }
 
 // acquire acquires a free key in a healthy cluster. A process that has seen a full disk
-// fails calls until its next probe of that member, so acquire repeats such a call.
+// fails calls until its next check of that member, so acquire repeats such a call.
 func (r *run) acquire(p *process, key string, opts ...coordinator.AcquireOption) (lease *coordinator.Lease) {
 	what := fmt.Sprintf("acquire %q on %s in a healthy cluster", key, p.Name)
 	r.eventually(what, func(ctx context.Context) (err error) {

@@ -11,7 +11,7 @@
 // and the faults of each round. Each process also gets one of two adjacent protocol versions.
 //
 // The run is a series of rounds. In a round, every process runs the workers of
-// package workload and a probe, which is one lease and one waiting call. A round also starts:
+// package workload and a canary, which is one lease and one waiting call. A round also starts:
 //
 //   - a Watch in every process, and in a client that does nothing else;
 //   - a few scenarios, which are short sequences of calls whose results are known exactly;
@@ -23,12 +23,12 @@
 //
 //   - every membership change finishes, every member catches up and becomes ready, and every
 //     process gets a free key, each within eight TTLs;
-//   - if there was only one fault, every process that it did not affect kept its probe's
+//   - if there was only one fault, every process that it did not affect kept its canary's
 //     lease, and one of them, chosen at random, got a free key before the fault healed;
 //   - if there was only one fault, an isolated member stopped reporting that it is ready, and a
 //     member that found itself slow led no group, a member with stalled connections caught up, and a
 //     process with an expired certificate got no key;
-//   - if there was only one fault, a member whose storage failed kept its probe's lease and got a free
+//   - if there was only one fault, a member whose storage failed kept its canary's lease and got a free
 //     key, and the cluster's status named the cause;
 //   - if the only fault was a slow disk or the loss of Raft's messages, no follower found its
 //     leader silent;
@@ -46,12 +46,12 @@
 //   - the replicas of a member that stayed down moved after five minutes, if others could take them;
 //   - the loss of a zone stopped a group only if the status had warned of it;
 //   - every Watch catches up, and does so before the fault heals if that did not affect it;
-//   - a probe's lease was not held past its deadline or past a recovery, and if it was lost,
+//   - a canary's lease was not held past its deadline or past a recovery, and if it was lost,
 //     its key is locked for its lock-delay;
-//   - a probe's call that was revoked during the faults did not join the queue again;
-//   - a probe's call returns once its keys are free;
-//   - a probe's call that failed left nothing behind, unless its process restarted;
-//   - LookupRequest finds a probe's requests;
+//   - a canary's call that was revoked during the faults did not join the queue again;
+//   - a canary's call returns once its keys are free;
+//   - a canary's call that failed left nothing behind, unless its process restarted;
+//   - LookupRequest finds a canary's requests;
 //   - no member accepted an invalid request, or any proposal during the wait after a recovery;
 //   - no member kept more watches of the faulty client than its share, or answered one of its many
 //     concurrent linearizable reads with an old state;
@@ -122,7 +122,7 @@
 //
 //   - To check that members refuse a request, add it to misuses.
 //   - To check a sequence of API calls, add it to scenarioKinds, and call scenario.checked.
-//   - If the caller itself must suffer the fault, extend the probe.
+//   - If the caller itself must suffer the fault, extend the canary.
 //   - To check how the cluster reacts to one fault, set checkReaction in its effect.
 //   - To check the whole cluster, extend checkProgress or checkSettled.
 //

@@ -19,7 +19,7 @@ import (
 )
 
 // This file has the faults that lose acknowledged state, and the wall clocks that keep tokens rising
-// afterwards. The faults run between rounds, because probes and scenarios rely on their leases.
+// afterwards. The faults run between rounds, because canaries and scenarios rely on their leases.
 
 const (
 	year        = 365 * 24 * time.Hour

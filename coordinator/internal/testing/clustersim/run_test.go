@@ -148,7 +148,7 @@ func (r *run) bootstrap() {
 // round injects faults, heals them and checks that the cluster works again.
 func (r *run) round(planned plannedRound) {
 	policy := r.changePolicy()
-	probes := r.startProbes()
+	canaries := r.startCanaries()
 	watches := r.startWatches()
 	defer watches.stop()
 	stopFaultyClient := r.startFaultyClient()
@@ -170,7 +170,7 @@ func (r *run) round(planned plannedRound) {
 	}
 	time.Sleep(time.Until(end) / 3)
 	r.changeWatchedKey(watches)
-	r.revokeProbes(probes, end)
+	r.revokeCanaries(canaries, end)
 	time.Sleep(time.Until(end))
 	r.network.Monitor.ExpectResponses(time.Time{})
 
@@ -188,12 +188,12 @@ func (r *run) round(planned plannedRound) {
 		r.checkWatches(watches, unaffected)
 	}
 
-	unaffected = r.stopFailedMembers(probes, unaffected)
+	unaffected = r.stopFailedMembers(canaries, unaffected)
 	r.logf("heal")
 	r.heal()
 	r.checkProgress()
 	r.checkWatches(watches, r.nodes())
-	r.checkProbes(probes, unaffected)
+	r.checkCanaries(canaries, unaffected)
 	r.checkPolicy(policy)
 	for _, n := range r.leaving {
 		r.checkRemoved(n)

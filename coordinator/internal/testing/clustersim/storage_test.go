@@ -73,9 +73,9 @@ func (r *run) checkStorageFailure(n *node) {
 }
 
 // stopFailedMembers ends the storage faults, and stops the processes whose storage has failed, so
-// that run.heal restarts them. Those among unaffected must have kept their probe's lease until now.
+// that run.heal restarts them. Those among unaffected must have kept their canary's lease until now.
 // It returns the rest of unaffected.
-func (r *run) stopFailedMembers(probes []*probe, unaffected []*node) []*node {
+func (r *run) stopFailedMembers(canaries []*canary, unaffected []*node) []*node {
 	for _, n := range slices.Concat(r.members, r.leaving) {
 		if n.process == nil || n.process.StorageFault.Swap(nil) == nil {
 			continue
@@ -88,7 +88,7 @@ func (r *run) stopFailedMembers(probes []*probe, unaffected []*node) []*node {
 			r.crash(n, afterPowerLoss)
 			continue
 		}
-		for _, p := range probes {
+		for _, p := range canaries {
 			if p.node == n {
 				require.NoError(r.t, p.lease.Err(), "the lease of %v after its storage failed", n)
 				r.reached.add("leases kept after a storage failure", 1)

@@ -46,8 +46,8 @@ func useNameServers(dir string, servers []string) error {
 	return nil
 }
 
-// ProbeNameServers reports whether useNameServers works in this environment.
-func (*Node) ProbeNameServers(dir string, _ *Empty) error { return useNameServers(dir, nil) }
+// CheckNameServers reports whether useNameServers works in this environment.
+func (*Node) CheckNameServers(dir string, _ *Empty) error { return useNameServers(dir, nil) }
 
 func startInMountNamespace(cmd *exec.Cmd) error { return startInNamespace(cmd, syscall.CLONE_NEWNS) }
 
@@ -103,7 +103,7 @@ func TestNetwork_SilentNameServer(t *testing.T) {
 	integration(t)
 	c := newDefaultCluster(t)
 	c.startCmd = startInMountNamespace
-	if err := probeNamespace(t, c.startCmd, "ProbeNameServers", t.TempDir()); err != nil {
+	if err := checkNamespace(t, c.startCmd, "CheckNameServers", t.TempDir()); err != nil {
 		t.Skipf("a child cannot replace its name servers: %v", err)
 	}
 	first := newNameServer(t)

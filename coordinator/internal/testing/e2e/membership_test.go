@@ -193,12 +193,12 @@ func (s *scenario) replace(id nodeID, returnAt catalog.Action) {
 
 // phase changes the members that prepare returns, and then checks the leases and the history.
 func (s *scenario) phase(name string, op catalog.Op, prepare func() []nodeID) {
-	probing := maps.Clone(s.running)
+	sampling := maps.Clone(s.running)
 	if testutil.Race { // limits the load
-		maps.DeleteFunc(probing, func(id nodeID, _ *process) bool { return id != s.clients[0] })
+		maps.DeleteFunc(sampling, func(id nodeID, _ *process) bool { return id != s.clients[0] })
 	}
-	for _, p := range probing {
-		p.call("StartProbes", nil, nil)
+	for _, p := range sampling {
+		p.call("StartSamplers", nil, nil)
 	}
 	if s.subjects = prepare(); op != catalog.OpRemove {
 		s.launch(s.subjects...)
@@ -216,10 +216,10 @@ func (s *scenario) phase(name string, op catalog.Op, prepare func() []nodeID) {
 		}
 	}
 	longest := make([]time.Duration, s.config.Groups)
-	for id, p := range probing {
+	for id, p := range sampling {
 		var pauses []time.Duration
 		if s.running[id] == p {
-			p.call("StopProbes", nil, &pauses)
+			p.call("StopSamplers", nil, &pauses)
 		}
 		for i, d := range pauses {
 			longest[i] = max(longest[i], d.Round(time.Millisecond))
@@ -321,20 +321,20 @@ func (n *Node) CheckLeases(Empty, *Empty) error {
 	return nil
 }
 
-// probeInterval is the delay between a probe's grants. It is part of each measured pause.
-const probeInterval = 50 * time.Millisecond
+// samplerInterval is the delay between a sampler's grants. It is part of each measured pause.
+const samplerInterval = 50 * time.Millisecond
 
-// probes acquire and release an uncontended key in each group, to measure pauses in grants.
-type probes struct {
+// samplers acquire and release an uncontended key in each group, to measure pauses in grants.
+type samplers struct {
 	stopping atomic.Bool
 	wg       sync.WaitGroup
 	longest  []time.Duration
 	errs     []error
 }
 
-func (p *probes) run(coord *coordinator.Coordinator, i int, key string) error {
+func (p *samplers) run(coord *coordinator.Coordinator, i int, key string) error {
 	var previous token.Token
-	for last := time.Now(); !p.stopping.Load(); time.Sleep(probeInterval) {
+	for last := time.Now(); !p.stopping.Load(); time.Sleep(samplerInterval) {
 		lease, err := coord.Acquire(context.Background(), key)
 		if err != nil {
 			return err
@@ -352,20 +352,20 @@ func (p *probes) run(coord *coordinator.Coordinator, i int, key string) error {
 	return nil
 }
 
-// StartProbes runs probes until StopProbes or Shutdown.
-func (n *Node) StartProbes(Empty, *Empty) error {
-	p, coord := &probes{longest: make([]time.Duration, n.config.Groups), errs: make([]error, n.config.Groups)}, n.coord
-	for i, key := range workload.KeyPerGroup(fmt.Sprint("probe", os.Getpid()), n.config.Groups) {
+// StartSamplers runs samplers until StopSamplers or Shutdown.
+func (n *Node) StartSamplers(Empty, *Empty) error {
+	p, coord := &samplers{longest: make([]time.Duration, n.config.Groups), errs: make([]error, n.config.Groups)}, n.coord
+	for i, key := range workload.KeyPerGroup(fmt.Sprint("sampler", os.Getpid()), n.config.Groups) {
 		p.wg.Go(func() { p.errs[i] = p.run(coord, i, key) })
 	}
-	n.probes = p
+	n.samplers = p
 	return nil
 }
 
-// StopProbes returns the longest time between two grants in each group.
-func (n *Node) StopProbes(_ Empty, longest *[]time.Duration) error {
-	n.probes.stopping.Store(true)
-	n.probes.wg.Wait()
-	*longest = n.probes.longest
-	return errors.Join(n.probes.errs...)
+// StopSamplers returns the longest time between two grants in each group.
+func (n *Node) StopSamplers(_ Empty, longest *[]time.Duration) error {
+	n.samplers.stopping.Store(true)
+	n.samplers.wg.Wait()
+	*longest = n.samplers.longest
+	return errors.Join(n.samplers.errs...)
 }

@@ -58,7 +58,7 @@ type Node struct {
 	observed http.Handler                  // nil without NodeConfig.Observed
 	pool     *workerPool                   // nil unless workers are running
 	leases   map[string]*coordinator.Lease // from Acquire
-	probes   *probes                       // from StartProbes
+	samplers *samplers                     // from StartSamplers
 	counters workload.Counters
 	fresh    atomic.Uint64 // keys locked because of NodeConfig.FreshKeys
 }

@@ -20,7 +20,7 @@ func newMovingCluster(t *testing.T) *cluster {
 	c := newCluster(t)
 	c.config.TTL, c.config.ElectionTimeout = time.Minute, time.Second
 	var newPrefix string
-	if err := probeNamespace(t, startInUTSNamespace, "SetHostname", "probe"); err != nil {
+	if err := checkNamespace(t, startInUTSNamespace, "SetHostname", "check"); err != nil {
 		t.Logf("changing only addresses, because a child cannot set its hostname: %v", err)
 	} else {
 		c.startCmd, c.config.HostnamePrefix, newPrefix = startInUTSNamespace, "old-host-", "new-host-"
@@ -35,8 +35,8 @@ func newMovingCluster(t *testing.T) *cluster {
 	return c
 }
 
-// probeNamespace returns why start cannot start a process, or else the result of a method in it.
-func probeNamespace(t *testing.T, start func(*exec.Cmd) error, method string, args any) error {
+// checkNamespace returns why start cannot start a process, or else the result of a method in it.
+func checkNamespace(t *testing.T, start func(*exec.Cmd) error, method string, args any) error {
 	cmd := exec.Command("true")
 	cmd.SysProcAttr = &syscall.SysProcAttr{}
 	if err := start(cmd); err != nil {

@@ -215,7 +215,7 @@ func TestCluster_StaleWithinShortDeadline(t *testing.T) {
 	})
 }
 
-// A peer that is blocked on its disk sends the transport's heartbeats, but no report.
+// A peer that is blocked on its disk sends the transport's empty frames, but no report.
 func TestColdStart_MemberCallFailsIfPeersNeverReport(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

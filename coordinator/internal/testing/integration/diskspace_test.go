@@ -151,7 +151,7 @@ func TestDiskSpace_AllNodesLow(t *testing.T) {
 		}
 		for _, n := range []*harness.Node{c.Node(1), client} {
 			node, ctx := n.Coordinator(), harness.Context(t)
-			// Requests succeed until the process has probed all members.
+			// Requests succeed until the process has checked all members.
 			testutil.Poll(t, "a refusal", func() bool {
 				lease, err := node.Acquire(ctx, "new")
 				if err == nil {

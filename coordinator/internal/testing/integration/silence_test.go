@@ -79,12 +79,12 @@ func TestClient_IdleSendsNoPings(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const idle = 10 * time.Second
-		const heartbeats = 5 // of the transport, in that time
+		const emptyFrames = 5 // of the transport, in that time
 		c := harness.New(t, 1, harness.Layout(1, 0))
 		client := c.AddClient()
 		harness.Release(t, client.Acquire(t, "key"))
 		before := c.Traffic(client.ID(), 1).Sent
 		time.Sleep(idle)
-		require.LessOrEqual(t, c.Traffic(client.ID(), 1).Sent-before, uint64(heartbeats))
+		require.LessOrEqual(t, c.Traffic(client.ID(), 1).Sent-before, uint64(emptyFrames))
 	})
 }

@@ -37,7 +37,7 @@ func run(ctx context.Context, bucket string, fence token.Token) error {
 	if err != nil {
 		return err
 	}
-	if err := objectfence.Probe(ctx, store); err != nil {
+	if err := objectfence.Check(ctx, store); err != nil {
 		return err
 	}
 	guard, err := objectfence.New(objectfence.Config{Store: store})

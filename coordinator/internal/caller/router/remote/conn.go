@@ -216,7 +216,7 @@ func (c *Conn) Accepting() error {
 
 // Query implements protocol.Member.
 func (c *Conn) Query(ctx context.Context, group statemachine.GroupID, q protocol.Query) (protocol.Result, error) {
-	// Two kinds of query take no slot of the semaphore. The router's probe reads only the applied
+	// Two kinds of query take no slot of the semaphore. The router's check reads only the applied
 	// index: if it waited behind slow reads, a healthy member would fail it. A watch lasts until
 	// its key changes: if it held a slot, a few hundred watches would block all other reads.
 	semaphore := c.queries
@@ -284,8 +284,8 @@ func (c *Conn) call(ctx context.Context, semaphore chan struct{}, r wire.Request
 
 // cancelRead asks the member to end a read, and ends the connection unless an answer follows.
 //
-// The transport's heartbeats show only that the member's process is running. Suppose that it has
-// stopped serving this connection. The router's probes time out, and it switches to another member.
+// The transport's empty frames show only that the member's process is running. Suppose that it has
+// stopped serving this connection. The router's checks time out, and it switches to another member.
 // But it would never replace a connection that stays open, so it could not use this member again,
 // even if it were the only one left. A slow read proves nothing, because it may be waiting for a
 // quorum. A canceled one has nothing to wait for.

@@ -158,7 +158,7 @@ func (g *Gate) catalogFor(theirs catalog.Report) *catalog.Catalog {
 func (g *Gate) ServeReports(request *transport.Request) {
 	var reply []byte
 	if g.ctx.Err() == nil {
-		reply = g.introduce() // see probe
+		reply = g.introduce() // see identify
 	}
 	stream, err := request.Accept(reply)
 	if err != nil {

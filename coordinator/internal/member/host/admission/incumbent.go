@@ -16,12 +16,12 @@ import (
 // This file decides whether a start that is not on record is a restart or a copy.
 
 const (
-	// probeTimeout is how long a new start waits for an address of its member that does not answer.
-	probeTimeout = time.Second
-	// connectedProbeTimeout replaces probeTimeout while this node has a working stream to the member,
+	// identifyTimeout is how long a new start waits for an address of its member that does not answer.
+	identifyTimeout = time.Second
+	// connectedIdentifyTimeout replaces identifyTimeout while this node has a working stream to the member,
 	// which is then more likely to be slow than gone. If it has lost power, the stream takes longer
 	// than this to fail, and this node sends nothing to a new address until then.
-	connectedProbeTimeout = 4 * time.Second
+	connectedIdentifyTimeout = 4 * time.Second
 	// absenceRetries is how long a member must be absent, in multiples of Config.RetryInterval, before
 	// a copy that was refused for its sake must discard its data.
 	absenceRetries = 80
@@ -44,7 +44,7 @@ type candidate struct {
 
 // checkStart durably records a start of an admitted directory, or rejects it. It ignores a
 // directory that the catalog does not admit, because such a node may still exchange reports. For a
-// start that is not on record, it blocks for up to connectedProbeTimeout, or until caller is done.
+// start that is not on record, it blocks for up to connectedIdentifyTimeout, or until caller is done.
 // If c.ping is set, it may then block for up to pingTimeout, regardless of caller.
 //
 // The record must be durable before the peer is accepted. Suppose that this node accepts start 8
@@ -63,7 +63,7 @@ func (g *Gate) checkStart(caller context.Context, c candidate) *transport.Reject
 		}
 		rejected := g.checkNewStart(ctx, c, recorded)
 		if ctx.Err() != nil {
-			break // the probes were canceled, and prove nothing
+			break // the dials were canceled, and prove nothing
 		}
 		if rejected != nil && g.cfg.Identity.State().Peers[c.Directory] == recorded {
 			return rejected
@@ -195,7 +195,7 @@ func (g *Gate) checkRestored(ctx context.Context, c candidate) *transport.Reject
 	if c.advertised == "" {
 		// The handshake of a Raft stream has no records, and a refusal would delay an ordinary
 		// restart. An exchange records the start, and checkStart then ignores the result below.
-		g.Refresh(ctx, probeTimeout, func(node catalog.NodeID) bool { return node == c.node })
+		g.Refresh(ctx, identifyTimeout, func(node catalog.NodeID) bool { return node == c.node })
 	}
 	if c.contradicts(g.introduction()) {
 		return reject(protocol.CodeDiverged, "the data directory of node %d has run together with a copy of node %d", c.node, g.node)
@@ -219,13 +219,13 @@ func duplicateError(node catalog.NodeID, address string) *transport.RejectedErro
 func (g *Gate) findProcesses(ctx context.Context, c candidate) map[string]introduction {
 	member, _ := g.cfg.Identity.State().Catalog.Member(c.node)
 	addresses := []string{member.Address, g.cfg.Addresses[c.node]}
-	timeout := probeTimeout
+	timeout := identifyTimeout
 	g.mu.RLock()
 	if p := g.peers[c.node]; p != nil {
 		if p.admitted.Directory == c.Directory {
 			addresses = []string{p.admittedAt}
 			if p.report != nil {
-				timeout = connectedProbeTimeout
+				timeout = connectedIdentifyTimeout
 			}
 		}
 		if p.expectedAt != "" && !slices.Contains(addresses, p.expectedAt) {
@@ -246,7 +246,7 @@ func (g *Gate) findProcesses(ctx context.Context, c candidate) map[string]introd
 		go func() {
 			r := result{address: address, introduction: c.introduction}
 			if address == "" || address != c.address {
-				r.introduction = g.probe(ctx, c.node, address)
+				r.introduction = g.identify(ctx, c.node, address)
 			}
 			results <- r
 		}()
@@ -260,9 +260,9 @@ func (g *Gate) findProcesses(ctx context.Context, c candidate) map[string]introd
 	return found
 }
 
-// probe returns the introduction of the process at address, or the zero value unless that process
+// identify returns the introduction of the process at address, or the zero value unless that process
 // has the given node ID and has not stopped.
-func (g *Gate) probe(ctx context.Context, node catalog.NodeID, address string) introduction {
+func (g *Gate) identify(ctx context.Context, node catalog.NodeID, address string) introduction {
 	if address == "" {
 		return introduction{}
 	}
@@ -349,7 +349,7 @@ func (g *Gate) checkRecords(c candidate) *transport.RejectedError {
 // could tell them so, and the copy of a sole member has no peer at all.
 func (g *Gate) checkPreviousAddress(address string) {
 	self := g.introduction()
-	other := g.probe(g.ctx, g.node, address)
+	other := g.identify(g.ctx, g.node, address)
 	if other.Directory == self.Directory && other.start() != self.start() {
 		rejected := duplicateError(g.node, address)
 		rejected.ByPeer = true

@@ -83,7 +83,7 @@ func TestIncumbent_CheckCanBeCanceled(t *testing.T) {
 		restarted := two.introduction()
 		restarted.Incarnation++
 		cl.network.BlackHole(address(1), address(2))
-		const patience = probeTimeout / 10
+		const patience = identifyTimeout / 10
 		ctx, cancel := context.WithTimeout(t.Context(), patience)
 		defer cancel()
 		start := time.Now()
@@ -189,7 +189,7 @@ func TestIncumbent_StoppedCopyIsNotRecorded(t *testing.T) {
 				if tc.originalRestarts {
 					two.stop()
 				}
-				time.Sleep(connectedProbeTimeout)
+				time.Sleep(connectedIdentifyTimeout)
 
 				cl.network.Heal(address(1), address(2))
 				if tc.originalRestarts {
@@ -287,7 +287,7 @@ func TestIncumbent_RestartIsNotDelayed(t *testing.T) {
 	}{
 		"same address":                 {address(2), false, 0},
 		"new address":                  {"moved:1", false, 0},
-		"new address, old one is gone": {"moved:1", true, connectedProbeTimeout},
+		"new address, old one is gone": {"moved:1", true, connectedIdentifyTimeout},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, func(t *testing.T, cl *cluster) {

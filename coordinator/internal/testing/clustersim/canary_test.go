@@ -16,9 +16,9 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// probe is a lease and a waiting call that one process keeps throughout a round. The workers'
+// canary is a lease and a waiting call that one process keeps throughout a round. The workers'
 // requests are too short to be sure of meeting a fault.
-type probe struct {
+type canary struct {
 	node    *node
 	process *process
 	hasIDs  bool // the lease and the call have request IDs
@@ -44,13 +44,13 @@ type probe struct {
 	revokedKey string
 }
 
-func (p *probe) leaseID() string { return p.freeKey + "/lease" }
-func (p *probe) callID() string  { return p.freeKey + "/call" }
+func (p *canary) leaseID() string { return p.freeKey + "/lease" }
+func (p *canary) callID() string  { return p.freeKey + "/call" }
 
-// running reports whether the probe's process has not stopped.
-func (p *probe) running() bool { return p.process == p.node.process }
+// running reports whether the canary's process has not stopped.
+func (p *canary) running() bool { return p.process == p.node.process }
 
-func (p *probe) returned() bool {
+func (p *canary) returned() bool {
 	select {
 	case <-p.done:
 		return true
@@ -59,12 +59,12 @@ func (p *probe) returned() bool {
 	}
 }
 
-// startProbes starts a probe in every process.
-func (r *run) startProbes() (probes []*probe) {
+// startCanaries starts a canary in every process.
+func (r *run) startCanaries() (canaries []*canary) {
 	for _, n := range r.nodes() {
-		p := &probe{node: n, process: n.process, done: make(chan struct{}), hasIDs: r.rng.IntN(3) == 0}
+		p := &canary{node: n, process: n.process, done: make(chan struct{}), hasIDs: r.rng.IntN(3) == 0}
 		p.freeKey, p.blockedKey = r.pickKeyPair(n.process.Name)
-		leaseOptions := []coordinator.AcquireOption{coordinator.WithLockDelay(r.probeLockDelay())}
+		leaseOptions := []coordinator.AcquireOption{coordinator.WithLockDelay(r.canaryLockDelay())}
 		callOptions := []coordinator.AcquireOption{coordinator.WithMinHold(3 * r.TTL)}
 		if p.hasIDs {
 			leaseOptions = append(leaseOptions, coordinator.WithRequestID(p.leaseID()))
@@ -81,13 +81,13 @@ func (r *run) startProbes() (probes []*probe) {
 		}()
 		p.reliedUntil = make(chan time.Time, 1)
 		go func() { p.reliedUntil <- p.process.relyOn(callCtx, p.lease) }()
-		probes = append(probes, p)
+		canaries = append(canaries, p)
 	}
-	return probes
+	return canaries
 }
 
-// probeLockDelay often outlasts the outage in which a probe loses its lease.
-func (r *run) probeLockDelay() time.Duration { return min(r.TTL, catalog.MaxLockDelay(r.maxTTL())) }
+// canaryLockDelay often outlasts the outage in which a canary loses its lease.
+func (r *run) canaryLockDelay() time.Duration { return min(r.TTL, catalog.MaxLockDelay(r.maxTTL())) }
 
 // relyOn uses a lease until ctx is done or p begins to exit. Like an application that cannot
 // interrupt a step, it continues after a loss until the last result of Remaining has run out.
@@ -124,13 +124,13 @@ func (p *process) relyOn(ctx context.Context, lease *coordinator.Lease) time.Tim
 	return validUntil
 }
 
-// revokeProbes revokes a request of about half of the waiting calls, as far as it can before
+// revokeCanaries revokes a request of about half of the waiting calls, as far as it can before
 // the deadline.
-func (r *run) revokeProbes(probes []*probe, deadline time.Time) {
+func (r *run) revokeCanaries(canaries []*canary, deadline time.Time) {
 	ctx, cancel := context.WithDeadline(r.ctx, deadline)
 	defer cancel()
 	admin := r.admin.process.Coordinator
-	requestFor := func(p *probe, key string) token.Token {
+	requestFor := func(p *canary, key string) token.Token {
 		info, _ := admin.Inspect(ctx, key)
 		if len(info.Waiters) > 0 {
 			return info.Waiters[0].Token
@@ -140,18 +140,18 @@ func (r *run) revokeProbes(probes []*probe, deadline time.Time) {
 		}
 		return 0
 	}
-	for _, p := range probes {
+	for _, p := range canaries {
 		if r.rng.IntN(2) == 0 {
 			continue
 		}
 		key := workload.Pick(r.rng, p.freeKey, p.blockedKey)
 		t := requestFor(p, key)
-		if t == 0 || admin.Revoke(ctx, key, t, "probe") != nil {
+		if t == 0 || admin.Revoke(ctx, key, t, "canary") != nil {
 			continue
 		}
 		// A nil error does not prove a revocation. If the request expires just before Revoke
 		// commits, Revoke has no effect and the call may join the queue again. There are two
-		// proofs. A request for freeKey has the same session and TTL as the probe's lease, so it
+		// proofs. A request for freeKey has the same session and TTL as the canary's lease, so it
 		// has not expired if that lease is held. And a revoked request remains until its process
 		// withdraws it, so the token can often be found again if the process is disconnected.
 		renewed := key == p.freeKey && p.lease.Held() && p.blocker.Held() && !p.node.Faults().Paused
@@ -162,9 +162,9 @@ func (r *run) revokeProbes(probes []*probe, deadline time.Time) {
 	}
 }
 
-// checkProbes ends the probes after the faults have healed.
-func (r *run) checkProbes(probes []*probe, unaffected []*node) {
-	for _, p := range probes {
+// checkCanaries ends the canaries after the faults have healed.
+func (r *run) checkCanaries(canaries []*canary, unaffected []*node) {
+	for _, p := range canaries {
 		if p.running() {
 			r.checkRevoked(p)
 			r.checkLookup(p)
@@ -178,7 +178,7 @@ func (r *run) checkProbes(probes []*probe, unaffected []*node) {
 			require.NoError(r.t, p.lease.Err(), "the fault did not touch %v", p.node)
 		}
 	}
-	for _, p := range probes {
+	for _, p := range canaries {
 		if p.running() {
 			r.checkWithdrawn(p)
 		}
@@ -194,7 +194,7 @@ func (r *run) checkProbes(probes []*probe, unaffected []*node) {
 
 // checkRevoked checks that a revoked call does not join the queue again. The call must fail
 // with ErrRevoked once its process has reconnected, or be granted the revoked request itself.
-func (r *run) checkRevoked(p *probe) {
+func (r *run) checkRevoked(p *canary) {
 	if p.revoked == 0 {
 		return
 	}
@@ -211,7 +211,7 @@ func (r *run) checkRevoked(p *probe) {
 
 // checkGranted releases the blocker, and checks that the call stops waiting. During the faults,
 // the call may have lost its first key or its place in the queue, and started again.
-func (r *run) checkGranted(p *probe) {
+func (r *run) checkGranted(p *canary) {
 	if p.returned() {
 		return
 	}
@@ -223,8 +223,8 @@ func (r *run) checkGranted(p *probe) {
 
 // checkLockDelay checks that the key of a lost lease is still locked, unless its lock-delay may
 // have elapsed (G12). The process may have crashed, closed or reconnected.
-func (r *run) checkLockDelay(p *probe) {
-	lockedUntil := (<-p.reliedUntil).Add(r.probeLockDelay())
+func (r *run) checkLockDelay(p *canary) {
+	lockedUntil := (<-p.reliedUntil).Add(r.canaryLockDelay())
 	if p.lease.Held() {
 		return
 	}
@@ -236,7 +236,7 @@ func (r *run) checkLockDelay(p *probe) {
 }
 
 // checkLookup checks that LookupRequest finds the requests that have survived the faults.
-func (r *run) checkLookup(p *probe) {
+func (r *run) checkLookup(p *canary) {
 	if !p.hasIDs {
 		return
 	}
@@ -252,7 +252,7 @@ func (r *run) checkLookup(p *probe) {
 	}
 }
 
-func (r *run) lookUp(p *probe, key, id string) (info coordinator.RequestInfo) {
+func (r *run) lookUp(p *canary, key, id string) (info coordinator.RequestInfo) {
 	r.eventually("look up "+id, func(ctx context.Context) (err error) {
 		info, err = p.process.Coordinator.LookupRequest(ctx, key, id)
 		return err
@@ -271,7 +271,7 @@ func (r *run) lookUp(p *probe, key, id string) (info coordinator.RequestInfo) {
 // makes the process commit two batches, by looking up an absent request twice. After the first,
 // the process has withdrawn the call and knows how its requests ended. After the second, the
 // group has applied whatever the process sent in response.
-func (r *run) checkWithdrawn(p *probe) {
+func (r *run) checkWithdrawn(p *canary) {
 	if p.err == nil {
 		return
 	}
@@ -286,8 +286,8 @@ func (r *run) checkWithdrawn(p *probe) {
 	}
 }
 
-// remnants describes the leases, delays and waiters of a key, except for the probe's blocker.
-func (r *run) remnants(p *probe, key string) (found []string) {
+// remnants describes the leases, delays and waiters of a key, except for the canary's blocker.
+func (r *run) remnants(p *canary, key string) (found []string) {
 	var info coordinator.KeyInfo
 	r.eventually("inspect "+key, func(ctx context.Context) (err error) {
 		info, err = r.admin.process.Coordinator.Inspect(ctx, key)
