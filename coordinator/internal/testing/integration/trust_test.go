@@ -2,10 +2,12 @@ package integration
 
 import (
 	"crypto/x509"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
+	"os"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -204,7 +206,13 @@ func TestTrust_RotationIsHarmless(t *testing.T) {
 					d.issue(name, second, time.Time{}, first, second)
 					time.Sleep(30 * time.Second)
 				}
-				issueAll(second, time.Time{})
+				// Only the roots change, because a new certificate would also cause new streams.
+				for _, f := range files {
+					roots, err := os.ReadFile(f.CAFile)
+					require.NoError(t, err)
+					_, withoutFirst := pem.Decode(roots)
+					require.NoError(t, os.WriteFile(f.CAFile, withoutFirst, 0o600))
+				}
 			}
 			time.Sleep(time.Minute + trustTTL)
 
