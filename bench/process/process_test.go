@@ -38,30 +38,7 @@ func newTestService() *testService {
 	return &testService{PoolService: process.PoolService{Workers: loadgen.NewPool(func(context.Context) (loadgen.Locker, error) { return nopLocker{}, nil })}}
 }
 
-// WriteArgs requests Times writes of 1 MiB, each followed by a sync.
-type WriteArgs struct {
-	File  string
-	Times int
-}
-
 const megabyte = 1 << 20
-
-func (s *testService) Write(w WriteArgs, _ *process.Empty) error {
-	f, err := os.Create(w.File)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	for range w.Times {
-		if _, err := f.Write(make([]byte, megabyte)); err != nil {
-			return err
-		}
-		if err := f.Sync(); err != nil {
-			return err
-		}
-	}
-	return nil
-}
 
 // Work consumes d of CPU time.
 func (s *testService) Work(d time.Duration, _ *process.Empty) error {
@@ -202,36 +179,6 @@ func TestCPUTime(t *testing.T) {
 	}
 	_, err := process.CPUTime([]int{1 << 30})
 	require.Error(t, err)
-}
-
-func TestCountSyncs(t *testing.T) {
-	if reason := process.StraceMissing(); reason != "" {
-		t.Skip(reason)
-	}
-	p := start(t)
-	syncs, err := process.CountSyncs([]int{p.PID()})
-	require.NoError(t, err)
-	err = p.Call(testContext(t), "Write", WriteArgs{filepath.Join(t.TempDir(), "file"), 7}, &process.Empty{})
-	counted, stopErr := syncs.Stop()
-	require.NoError(t, err)
-	require.NoError(t, stopErr)
-	require.Equal(t, uint64(7), counted)
-	var pid int
-	require.NoError(t, p.Call(testContext(t), "PID", process.Empty{}, &pid), "the process must survive tracing")
-}
-
-func TestCountSyncs_MissingProcess(t *testing.T) {
-	if reason := process.StraceMissing(); reason != "" {
-		t.Skip(reason)
-	}
-	const missingPID = 1 << 30
-	p := start(t)
-	for _, pids := range [][]int{{missingPID}, {p.PID(), missingPID}, {missingPID, p.PID()}} {
-		_, err := process.CountSyncs(pids)
-		require.ErrorContains(t, err, "No such process")
-	}
-	var pid int
-	require.NoError(t, p.Call(testContext(t), "PID", process.Empty{}, &pid), "the process must survive tracing")
 }
 
 func TestReservePorts(t *testing.T) {

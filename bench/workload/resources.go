@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/bench/driver"
-	"github.com/palisade-go/palisade/bench/loadgen"
 	"github.com/palisade-go/palisade/bench/process"
 )
 
@@ -57,44 +56,6 @@ func idle(groups int) Workload {
 		w.Description += fmt.Sprintf(", with %s", plural(groups, "group"))
 	}
 	return w
-}
-
-// disk measures cluster-wide syncs per pair with one worker.
-func disk() Workload {
-	const name = "disk"
-	const turns = 10 // length of the measurement, in short turns
-	return Workload{
-		Name:        name,
-		Description: "cluster-wide syncs per pair, 1 worker",
-		Exclusive:   true,
-		Measure: func(ctx context.Context, t Trial) (Values, error) {
-			plan := loadgen.Plan{Workers: 1, Prefix: t.key(name), Duration: turns * t.Duration}
-			for _, pool := range t.Cluster.Pools() {
-				if err := pool.Prepare(ctx, plan.Workers); err != nil {
-					return nil, err
-				}
-			}
-			if reason := process.StraceMissing(); reason != "" {
-				return nil, &UnsupportedError{reason}
-			}
-			syncs, err := process.CountSyncs(t.Cluster.PIDs())
-			if err != nil {
-				return nil, err
-			}
-			result, err := Run(ctx, t.Cluster.Pools(), plan)
-			counted, stopErr := syncs.Stop()
-			if err != nil {
-				return nil, err
-			}
-			if stopErr != nil {
-				return nil, stopErr
-			}
-			if result.Pairs == 0 {
-				return nil, errNoPair
-			}
-			return Values{SyncsPerPair.Name: float64(counted) / float64(result.Pairs)}, nil
-		},
-	}
 }
 
 const (

@@ -113,7 +113,7 @@ func All() []Workload {
 		saturated(),
 		queue(10), queue(100_000).comparedWith("queue-10"),
 		busy("busy-alone", 0), busy("busy-shared", 1),
-		disk(), idle(0), idle(8), idle(32),
+		idle(0), idle(8), idle(32),
 		renewing(), leases(), listPages(), idleHolders(),
 	}, noisyWorkloads(), Scale())
 }
@@ -191,8 +191,6 @@ var (
 	AllocatedPerPair = Metric{"allocated/pair", "kB", false}
 	CPU              = Metric{"CPU", "% of a core", false}
 
-	SyncsPerPair = Metric{"syncs/pair", "", false}
-
 	HeapPerLease  = Metric{"heap/lease and replica", "B", false}
 	HeapReplica   = Metric{"heap/lease in replica state", "B", false}
 	HeapHolder    = Metric{"extra heap/lease on holder", "B", false}
@@ -228,7 +226,7 @@ var (
 // Metrics lists all metrics in table order.
 var Metrics = []Metric{
 	PairsPerSecond, ProposalsPerSecond, AcquireP50, AcquireP99, AcquireP999, ReleaseP50, ReleaseP99, ReleaseP999, MaxWorkerPairs, MinWorkerPairs,
-	ToNextGrant, ToNextGrantByTTL, LongestPause, Elections, FailedPairs, LoadTime, LogUse, AllocatedPerPair, CPU, SyncsPerPair,
+	ToNextGrant, ToNextGrantByTTL, LongestPause, Elections, FailedPairs, LoadTime, LogUse, AllocatedPerPair, CPU,
 	HeapPerLease, HeapReplica, HeapHolder, Renewals, FillPerSecond, Startup, Rebuild, LeasesKept,
 	Holders, Heap, HeapLargest, HeapPerClient, StacksPerClient,
 	CommandsApplied, LeasesStored, LogBytes, Connections, Replicas, Leaders,

@@ -49,7 +49,7 @@ func (d *diskMonitor) run(ctx context.Context) {
 	timer := time.NewTimer(minDiskCheckInterval)
 	defer timer.Stop()
 	for {
-		timer.Reset(alignWait(time.Now(), diskCheckInterval(d.free.Load())))
+		timer.Reset(diskCheckInterval(d.free.Load()))
 		select {
 		case <-ctx.Done():
 			return
@@ -108,29 +108,4 @@ func (n *Node) DiskLevel() catalog.DiskLevel {
 		return catalog.DiskAmple
 	}
 	return catalog.DiskLevel(n.disk.class.Load())
-}
-
-// wakeIntervals are the intervals to which periodic checks are aligned, longest
-// first. Waking an idle process costs far more than a check, so the checks of all
-// groups should coincide.
-var wakeIntervals = [...]time.Duration{time.Second, 250 * time.Millisecond}
-
-// wakeEpoch is the origin of the intervals, shared by all nodes in the process. It is a whole second,
-// so that the real time at which the process started does not shift the timers of a simulation.
-var wakeEpoch = func() time.Time {
-	now := time.Now()
-	return now.Add(-time.Duration(now.Nanosecond())) // unlike Truncate, Add keeps the monotonic reading
-}()
-
-// alignWait shortens wait so that it ends on a multiple of the longest interval
-// that fits into it. A wait shorter than every interval is unchanged.
-func alignWait(now time.Time, wait time.Duration) time.Duration {
-	for _, interval := range wakeIntervals {
-		if wait >= interval {
-			// The remainder is negative on a fake clock that precedes wakeEpoch.
-			excess := (now.Sub(wakeEpoch) + wait) % interval
-			return wait - (excess+interval)%interval
-		}
-	}
-	return wait
 }

@@ -1,7 +1,6 @@
 package raftnode
 
 import (
-	"math/rand/v2"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -193,32 +192,4 @@ func TestStepDown_WithStalledApplyLoop(t *testing.T) {
 	leader.node.StepDown(t.Context(), 1, 0, 0)
 	third.awaitEnd(id, statemachine.EndExpired)
 	require.Equal(t, third.id, third.node.Leader(1).Leader)
-}
-
-func TestAlignWait(t *testing.T) {
-	at := func(d time.Duration) time.Time { return wakeEpoch.Add(d) }
-	const ms = time.Millisecond
-	for _, c := range []struct{ now, wait, want time.Duration }{
-		{0, time.Second, time.Second},
-		{1 * ms, time.Second, 999 * ms},
-		{999 * ms, time.Second, 1 * ms},
-		{300 * ms, 2700 * ms, 2700 * ms},
-		{300 * ms, 2699 * ms, 1700 * ms},
-		{0, 937 * ms, 750 * ms},
-		{749 * ms, 250 * ms, 1 * ms},
-		{751 * ms, 250 * ms, 249 * ms},
-		{751 * ms, 249 * ms, 249 * ms},
-		{751 * ms, 0, 0},
-		{-1700 * ms, time.Second, 700 * ms},
-	} {
-		require.Equal(t, c.want, alignWait(at(c.now), c.wait), "%v from %v", c.wait, c.now)
-	}
-	seed := testutil.Seed(t)
-	random := rand.New(rand.NewPCG(seed, 0))
-	for range 10_000 {
-		now, wait := time.Duration(random.Int64N(int64(time.Hour))), time.Duration(random.Int64N(int64(5*time.Second)))
-		got := alignWait(at(now), wait)
-		require.LessOrEqual(t, got, wait, "seed %d", seed)
-		require.Zero(t, wait > 0 && got <= 0, "seed %d: wait of %v at %v became zero", seed, wait, now)
-	}
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -199,45 +198,6 @@ func TestRead(t *testing.T) {
 		require.ErrorIs(t, p.node.Read(context.Background(), 1, nil), ErrClosed)
 		require.ErrorIs(t, p.node.Transfer(1, 2), ErrClosed)
 	})
-}
-
-// BenchmarkPropose measures concurrent proposals of empty batches on the leader.
-func BenchmarkPropose(b *testing.B) {
-	for _, nodes := range []int{1, 3} {
-		for _, callers := range []int{1, 64, 256} {
-			b.Run(fmt.Sprintf("%dNodes%dCallers", nodes, callers), func(b *testing.B) {
-				b.StopTimer()
-				benchmarkPropose(b, nodes, callers)
-			})
-		}
-	}
-}
-
-func benchmarkPropose(b *testing.B, nodes, callers int) {
-	c := start(b, nodes)
-	leader := c.leader(1)
-	leader.send(1)
-	data := leader.encode(1)
-	var left, failed atomic.Int64
-	left.Store(int64(b.N))
-	var group sync.WaitGroup
-	b.StartTimer()
-	for range callers {
-		group.Go(func() {
-			applied := make(chan error, 1)
-			for left.Add(-1) >= 0 {
-				leader.node.Propose(1, data, testTimeout, func(err error) { applied <- err })
-				if <-applied != nil {
-					failed.Add(1)
-				}
-			}
-		})
-	}
-	group.Wait()
-	b.StopTimer()
-	if failed.Load() > 0 {
-		b.Fatalf("%d proposals failed", failed.Load())
-	}
 }
 
 func TestWaitKey(t *testing.T) {
