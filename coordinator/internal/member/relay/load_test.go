@@ -81,6 +81,21 @@ func TestServer_RateDelaysReads(t *testing.T) {
 	})
 }
 
+func TestServer_RateIgnoresCanceledReads(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.setRate(1)
+		clients := []*client{f.connectAs(noisy), f.connectAs(noisy), f.connectAs(noisy)}
+		for i := range 60 {
+			ctx, cancel := context.WithTimeout(f.Context(), 250*time.Millisecond)
+			defer cancel()
+			clients[i%len(clients)].startQueries(ctx, 1, keyQuery)
+			time.Sleep(100 * time.Millisecond)
+		}
+		time.Sleep(2 * time.Second)
+		f.equal("reads after a pause", clients[0].startQueries(f.Context(), 1, keyQuery).Load(), int32(1))
+	})
+}
+
 // countGrants requests n free keys in one batch, and returns how many are granted.
 func (c *client) countGrants(n int) (granted int) {
 	var commands []sm.Command

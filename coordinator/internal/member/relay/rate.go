@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"context"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -29,6 +30,7 @@ type rates struct {
 	// not. With one limiter, waiting reads would reserve all of it, and every acquire would be denied.
 	acquires *rate.Limiter
 	reads    *rate.Limiter
+	nextRead *fair.Semaphore // held by the read that waits for the limiter; see limitRead
 }
 
 // holdRates returns the limiters of a tenant. The caller must call release when its connection ends.
@@ -41,6 +43,7 @@ func (s *Server) holdRates(tenant fair.Tenant) (_ *rates, release func()) {
 			excess:   rate.NewLimiter(excessPerSecond, excessBurst),
 			acquires: rate.NewLimiter(policy.HighestRate, policy.HighestRate),
 			reads:    rate.NewLimiter(policy.HighestRate, policy.HighestRate),
+			nextRead: fair.NewSemaphore(1),
 		}
 		s.rates[tenant] = r
 	}
@@ -83,6 +86,23 @@ func (r *rates) limitAcquires(p *policy.Policy, commands []statemachine.Command)
 		}
 	}
 	return changed
+}
+
+// limitRead waits until the rate of the connection's policy allows another read, or ctx ends.
+//
+// Only one read of a tenant waits for the limiter at a time, because that refunds a canceled
+// reservation only if no later one exists. Suppose that the rate is 1, and that 20 processes each
+// repeat a read that times out after 3 seconds. They would reserve 20 seconds in every 3. No read would
+// succeed any more, even long after they had stopped.
+func (c *serverConn) limitRead(ctx context.Context) error {
+	if !applyRate(c.rates.reads, c.policy.Load()) {
+		return nil
+	}
+	if err := c.rates.nextRead.Acquire(ctx, c.tenant); err != nil {
+		return err
+	}
+	defer c.rates.nextRead.Release()
+	return c.rates.reads.Wait(ctx)
 }
 
 // newAllowance returns the limit on the pings, checks and other small requests of a connection that are

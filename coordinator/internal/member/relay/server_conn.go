@@ -423,10 +423,8 @@ func (c *serverConn) inTurn(ctx context.Context, read func() error) error {
 	if err := c.waitForWriter(ctx, frameBytes); err != nil {
 		return err
 	}
-	if applyRate(c.rates.reads, c.policy.Load()) {
-		if err := c.rates.reads.Wait(ctx); err != nil {
-			return err
-		}
+	if err := c.limitRead(ctx); err != nil {
+		return err
 	}
 	return read()
 }
