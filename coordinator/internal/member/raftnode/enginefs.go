@@ -26,7 +26,7 @@ type noInjection struct{}
 func (noInjection) MaybeError(vfs.Op) error { return nil }
 
 // engineFS covers the places where Dragonboat reacts to a file with a bare panic, which no logger
-// sees: the removal of a directory, and the reading of a snapshot.
+// sees: the creation and removal of a directory, and the reading of a snapshot.
 type engineFS struct {
 	vfs.FS
 	failure *failure
@@ -39,18 +39,19 @@ type engineFS struct {
 func (e engineFS) RemoveAll(name string) error {
 	if e.failure.err() == nil {
 		e.failure.set(e.FS.RemoveAll(name))
-		// Dragonboat syncs the parent next, and panics if another program has deleted that.
-		_, err := e.Stat(e.PathDir(name))
-		e.failure.set(err)
 	}
 	return nil
 }
 
 // OpenDir and the methods of its result fail the Node instead of returning an error. Dragonboat
 // opens a directory to sync it, or to learn whether it exists.
+//
+// It opens a directory of snapshots only after it has created it. If another program has deleted
+// that since, Dragonboat must not learn it: it would panic when it saves or removes a snapshot.
 func (e engineFS) OpenDir(name string) (vfs.File, error) {
 	dir, err := e.FS.OpenDir(name)
-	if errors.Is(err, os.ErrNotExist) && e.failure.err() == nil {
+	mustExist := strings.HasPrefix(e.PathBase(name), snapshotDirPrefix)
+	if errors.Is(err, os.ErrNotExist) && !mustExist && e.failure.err() == nil {
 		return nil, err
 	}
 	if err != nil {
@@ -87,10 +88,11 @@ func (d engineDir) Stat() (os.FileInfo, error) {
 	return info, nil
 }
 
-// The suffixes of a snapshot file, and of the directory in which Dragonboat receives one.
+// Parts of Dragonboat's file names.
 const (
-	snapshotSuffix  = ".gbsnap"
-	receivingSuffix = ".receiving"
+	snapshotDirPrefix = "snapshot-"  // of a directory that holds snapshots
+	snapshotSuffix    = ".gbsnap"    // of a snapshot file
+	receivingSuffix   = ".receiving" // of the directory in which a snapshot is received
 )
 
 // Open returns a snapshotFile for a snapshot.

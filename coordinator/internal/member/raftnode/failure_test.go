@@ -178,6 +178,17 @@ func TestFailure_FailedSnapshotKeepsLog(t *testing.T) {
 	})
 }
 
+func TestFailure_SnapshotDirectoryIsDeleted(t *testing.T) {
+	simulate(t, "before a snapshot is saved", func(t *testing.T) {
+		v := newVictim()
+		p := start(t, 1, shortLog(), v.option(func(*Config) {})).first()
+		p.compactLog()
+		time.Sleep(election)
+		require.NoError(t, os.RemoveAll(filepath.Dir(filepath.Dir(p.snapshotPath()))))
+		require.ErrorIs(t, v.await(p), os.ErrNotExist)
+	})
+}
+
 // A snapshot worker that cannot write its file reaches Panicf.
 func TestFailure_AbandonsWorker(t *testing.T) {
 	if !pebbletest.InSubprocess(t) {
