@@ -322,20 +322,20 @@ type Wait struct {
 	Owner    Owner      `cbor:"7,keyasint,omitzero"`
 }
 
-// Limits on the work and on the result of one WaitQueues call. One name can use half of each.
+// Limits on the work and on the result of one WaitQueues call. One tenant can use half of each.
 const (
 	maxWaitKeys   = 1 << 16
 	maxWaitVisits = 2 * MaxKeyRequests
 	maxWaitItems  = 1 << 14
 )
 
-// waitBudget divides one of those limits among the names of the processes.
+// waitBudget divides one of those limits among the tenants of the processes.
 //
 // A group cannot check a waiter's claims to leases in other groups, so it must return them. If
 // items went to the first that asked, a faulty client could queue a few waiters that each claim
 // MaxHolding leases. The result would end before the waiters behind them, and their deadlocks would
-// never be found. A name therefore gets more items only if that leaves as many as it has used.
-// One name can use half of the items, a second one half of the rest, and so on.
+// never be found. A tenant therefore gets more items only if that leaves as many as it has used.
+// One tenant can use half of the items, a second one half of the rest, and so on.
 type waitBudget struct {
 	left int
 	used map[Process]int // by process without its Instance
@@ -343,7 +343,7 @@ type waitBudget struct {
 
 func newWaitBudget(limit int) *waitBudget { return &waitBudget{left: limit, used: map[Process]int{}} }
 
-// take reports whether the name of p may have n more items, and if so counts them.
+// take reports whether the tenant of p may have n more items, and if so counts them.
 func (b *waitBudget) take(p Process, n int) bool {
 	p = p.Tenant()
 	used := b.used[p] + n
@@ -357,7 +357,7 @@ func (b *waitBudget) take(p Process, n int) bool {
 
 // WaitQueues returns the queues of all keys of the given requests. It ignores unknown
 // requests, requests that belong to another owner than the given one, and keys without waiters.
-// If the result would be very large, it omits requests of the names that have the most.
+// If the result would be very large, it omits requests of the tenants that have the most.
 func (m *Machine) WaitQueues(requests []OwnedLease) (queues []WaitQueue) {
 	index := map[string]int{}
 	keys := newWaitBudget(maxWaitKeys)
@@ -381,7 +381,7 @@ func (m *Machine) WaitQueues(requests []OwnedLease) (queues []WaitQueue) {
 				break
 			}
 			if _, seen := index[claim.name]; !seen {
-				// Omit the queue instead of truncating it, so that it can still be read for another name.
+				// Omit the queue instead of truncating it, so that it can still be read for another tenant.
 				if !visits.take(process, int(front.waiters)) {
 					continue
 				}

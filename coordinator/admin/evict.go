@@ -20,7 +20,7 @@ import (
 // [coordinator.ErrRevoked] and [coordinator.ErrPermissionDenied]. Later calls fail with
 // ErrPermissionDenied within about 2 seconds, which is how often the process asks a member again.
 //
-// The tenant need not be in use, so Evict cannot detect a mistyped one. Look it up with [Clients].
+// The tenant need not be in use, so Evict cannot detect a mistyped name. Look it up with [Clients].
 //
 // Evict blocks until every reachable member refuses the tenant, and every group has revoked its requests
 // and ended its delays. It does not wait for the TTLs. If ctx is done first, the error wraps

@@ -14,7 +14,7 @@ import (
 // Usage describes what the clients of one tenant, or one member, use in the whole cluster.
 type Usage struct {
 	// Name is the name in the clients' certificates. It is empty for a member, which has a Node
-	// instead. Admins are listed apart from ordinary clients of one tenant.
+	// instead. Admins are listed apart from ordinary clients with the same name.
 	Name  string
 	Admin bool
 	Node  coordinator.NodeID
@@ -54,7 +54,7 @@ type Usage struct {
 // out one that has not responded within 3 election timeouts, or half of the time until ctx's deadline.
 //
 // The read is not atomic: groups and members are read at different times. The cost depends on
-// the number of names and connections, and not on that of leases.
+// the number of tenants and connections, and not on that of leases.
 func Clients(ctx context.Context, c *coordinator.Coordinator) ([]Usage, error) {
 	usage, err := bridge.Of(c).ReadUsage(ctx, "Clients")
 	if err != nil {

@@ -153,16 +153,16 @@ type Config struct {
 type ClientLimits struct {
 	// MaxConnections limits the client connections of this member. Each client makes
 	// at most one. Clients of one tenant can together use at most half of the
-	// capacity that other clients are not using, and a sixteenth always remains for admins.
+	// capacity that other tenants are not using, and a sixteenth always remains for admins.
 	// The default is 8,192.
 	//
 	// The value is capped at a third of the process's open file limit (RLIMIT_NOFILE).
 	MaxConnections int
 
 	// MaxSessions limits the number of clients that hold or wait for locks in one group. Clients
-	// with the same name can together use at most half of the capacity that other tenants are not
+	// of one tenant can together use at most half of the capacity that other tenants are not
 	// using. Requests from further clients fail with ErrQueueFull. The default is 8,192, which
-	// allows 4,096 clients with one name.
+	// allows 4,096 clients of one tenant.
 	//
 	// If ordinary clients use all of MaxSessions or MaxBytes, admins can use another sixteenth.
 	MaxSessions int
@@ -182,7 +182,7 @@ type ClientLimits struct {
 	MaxBytes int
 
 	// MaxWatches limits the watches of clients on this member. Each takes about 8 KiB. Clients
-	// with the same name can together use at most half of the capacity that other clients are not
+	// of one tenant can together use at most half of the capacity that other tenants are not
 	// using, and a sixteenth always remains for admins. A further Watch ends with ErrQueueFull.
 	// The default is 32,768.
 	MaxWatches int

@@ -1,4 +1,4 @@
-// Package quota states how the names of clients divide a limit. The state machine applies the rule to
+// Package quota states how tenants divide a limit. The state machine applies the rule to
 // sessions and bytes, and each member to its connections and watches.
 //
 // The rule affects the outcomes of log entries, so changing it requires a new machine version.
@@ -15,7 +15,7 @@ type Others struct {
 
 // Of returns how much of limit a tenant may use. That is half of what the others have left.
 //
-// A fixed quota would have to be small to leave room for an unknown number of names. With this
+// A fixed quota would have to be small to leave room for an unknown number of tenants. With this
 // rule a single one gets half, and a faulty one always leaves as much as it takes.
 //
 // Each further faulty tenant halves the rest, though, so enough of them leave nothing. An operator

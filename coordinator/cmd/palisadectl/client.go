@@ -17,8 +17,8 @@ func (c *cli) clientCommand() *cobra.Command {
 func (c *cli) clientListCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "list",
-		Short: "Show what each client name uses",
-		Long: `Show what each client name uses in all groups and on all reachable members. Members
+		Short: "Show what each tenant uses",
+		Long: `Show what each tenant uses in all groups and on all reachable members. Members
 that have locks of their own are listed last.
 
 A process has a session in each group that it uses. SESSIONS counts those with leases

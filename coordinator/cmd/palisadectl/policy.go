@@ -14,7 +14,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/admin"
 )
 
-const noDefaultPolicy = "There is no default policy, so a name without a policy may lock and read every key.\n" +
+const noDefaultPolicy = "There is no default policy, so a tenant without a policy may lock and read every key.\n" +
 	"To change that, run: palisadectl policy set '*' --no-keys"
 
 func (c *cli) policyCommand() *cobra.Command {
@@ -27,7 +27,7 @@ func (c *cli) policyCommand() *cobra.Command {
 		RunE:    c.listPolicies,
 	}, &cobra.Command{
 		Use:   "delete NAME",
-		Short: "Delete the policy of a name",
+		Short: "Delete the policy of a tenant",
 		Long: `Delete the policy of a name. The name is then subject to the default policy '*', or
 may do everything if there is none. The command needs an admin certificate.`,
 		Example: "  palisadectl policy delete billing",
@@ -39,7 +39,7 @@ may do everything if there is none. The command needs an admin certificate.`,
 func (c *cli) policySetCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "set NAME",
-		Short: "Create or replace the policy of a name",
+		Short: "Create or replace the policy of a tenant",
 		Long: `Create or replace the whole policy of NAME, which is the name in the clients'
 certificates. The name '*' sets the default policy, for all names without their own.
 Members and admins are subject to no policy.

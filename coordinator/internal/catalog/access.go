@@ -7,7 +7,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
 )
 
-// The changes of Catalog.Access. Change.Client is the name that they concern.
+// The changes of Catalog.Access. Change.Client is the tenant that they concern.
 const (
 	OpSetPolicy    Op = "set policy"
 	OpDeletePolicy Op = "delete policy"
@@ -15,7 +15,7 @@ const (
 	OpReadmit      Op = "readmit"
 )
 
-// ChangesAccess reports whether ch concerns the rights of a name instead of the membership.
+// ChangesAccess reports whether ch concerns the rights of a tenant instead of the membership.
 func (ch Change) ChangesAccess() bool {
 	return ch.Op == OpSetPolicy || ch.Op == OpDeletePolicy || ch.Op == OpEvict || ch.Op == OpReadmit
 }
@@ -68,8 +68,8 @@ func (c *Catalog) applyAccess(ch Change) error {
 }
 
 // inheritAccess gives c the rules of the clusters that it replaces. If several have a policy for a
-// name, the cluster with the highest epoch wins. Only that cluster's evictions count, because it may
-// have readmitted a name that an earlier one lists.
+// tenant, the cluster with the highest epoch wins. Only that cluster's evictions count, because it may
+// have readmitted a tenant that an earlier one lists.
 func (c *Catalog) inheritAccess(old oldClusters) {
 	newestFirst := func(a, b *Catalog) int { return cmp.Compare(b.Epoch, a.Epoch) }
 	for i, previous := range slices.SortedStableFunc(slices.Values(old), newestFirst) {

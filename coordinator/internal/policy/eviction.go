@@ -7,8 +7,8 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Evictions lists the names that may not use the cluster at all. It is immutable: methods return a
-// new value. Members refuse the connections of these names, and each group applies the list as a
+// Evictions lists the tenants that may not use the cluster at all. It is immutable: methods return a
+// new value. Members refuse the connections of these tenants, and each group applies the list as a
 // [statemachine.SetEvicted].
 type Evictions struct {
 	// Version orders the lists of one cluster. It is the version of the catalog that last changed Names.
@@ -29,9 +29,9 @@ func (e Evictions) With(name string, version uint64) (Evictions, error) {
 	case found:
 		return e, nil
 	case name == DefaultName:
-		return e, fmt.Errorf("name %q: stands only for the default policy: evict each name separately", name)
+		return e, fmt.Errorf("name %q: stands only for the default policy: evict each tenant separately", name)
 	case len(e.Names) >= statemachine.MaxEvicted:
-		return e, fmt.Errorf("%d names are evicted, which is the limit: readmit one whose certificates are no longer valid", len(e.Names))
+		return e, fmt.Errorf("%d tenants are evicted, which is the limit: readmit one whose certificates are no longer valid", len(e.Names))
 	}
 	return Evictions{version, slices.Concat(e.Names[:i], []string{name}, e.Names[i:])}, nil
 }

@@ -1,6 +1,6 @@
 // Package policy decides what a client may lock and read.
 //
-// A [Policy] belongs to a name, which is the name in a client's certificate. The catalog stores all
+// A [Policy] belongs to a tenant, which is the name in a client's certificate. The catalog stores all
 // of them as [Rules], and package relay enforces them. Members and admins are subject to none.
 //
 // The package is deterministic and uses no goroutines or clocks.
@@ -19,7 +19,7 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// DefaultName is the name of the policy for all names that have none of their own.
+// DefaultName is the name of the policy for all tenants that have none of their own.
 const DefaultName = "*"
 
 // RemovedName returns the name under which a former member is a client.
@@ -33,11 +33,11 @@ const (
 	MaxBytes = 256 << 10
 )
 
-// Policy lists the rights of one name. It is immutable once it is part of Rules. A nil *Policy
+// Policy lists the rights of one tenant. It is immutable once it is part of Rules. A nil *Policy
 // allows everything.
 type Policy struct {
 	Name string `cbor:"1,keyasint,omitzero"`
-	// Lock lists the prefixes of the keys that the name may lock and read. Read lists those that it
+	// Lock lists the prefixes of the keys that the tenant may lock and read. Read lists those that it
 	// may only read.
 	Lock []string `cbor:"2,keyasint,omitzero" json:",omitzero"`
 	Read []string `cbor:"3,keyasint,omitzero" json:",omitzero"`
@@ -101,14 +101,14 @@ func CheckName(name string) error {
 	return nil
 }
 
-// Rules is all that administrators have decided about the names of a cluster. It is immutable:
+// Rules is all that administrators have decided about the tenants of a cluster. It is immutable:
 // methods return a new value. The zero value allows everything.
 type Rules struct {
 	Policies  []Policy  `cbor:"1,keyasint,omitzero" json:",omitzero"` // sorted by name
 	Evictions Evictions `cbor:"2,keyasint,omitzero" json:",omitzero"`
 }
 
-// For returns the policy that applies to a name: its own, or else the default policy, or else nil.
+// For returns the policy that applies to a tenant: its own, or else the default policy, or else nil.
 func (r Rules) For(name string) *Policy {
 	if i, found := r.search(name); found {
 		return &r.Policies[i]

@@ -49,8 +49,8 @@ const checkpointInterval = time.Minute
 
 // timerSet holds the running timers, in one queue for each tenant.
 //
-// Suppose that a million timers of one name elapse together. The group needs at least ten seconds to
-// end them. In a single queue, the timers of every other name would wait for that long.
+// Suppose that a million timers of one tenant elapse together. The group needs at least ten seconds to
+// end them. In a single queue, the timers of every other tenant would wait for that long.
 type timerSet struct {
 	byTimer map[statemachine.Timer]*timerEntry
 	queues  map[statemachine.Process]*timerQueue // none is empty

@@ -219,7 +219,7 @@ func (p *Proposer) Due(now clock.Instant, m *statemachine.Machine) Plan {
 //
 // Suppose that a service with a thousand sessions of a thousand leases dies. If all their commands were
 // proposed at once, every later entry would wait for seconds until they had been applied, including the
-// renewals and expiries of other names.
+// renewals and expiries of other tenants.
 //
 // The smallest sessions of a tenant go first, so that a few leases do not wait for 65,536. That
 // matters without TLS, where all clients are one tenant.

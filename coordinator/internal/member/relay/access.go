@@ -39,7 +39,7 @@ func (s *Server) applyAccess() {
 }
 
 // updateAccessLocked sets the policy of c from s.access, and returns a *protocol.EvictedError if its
-// name is evicted. The caller must hold s.mu.
+// tenant is evicted. The caller must hold s.mu.
 func (s *Server) updateAccessLocked(c *serverConn) error {
 	var p *policy.Policy
 	if name, ok := s.clientName(c.process); ok {

@@ -2,7 +2,7 @@ package relay
 
 import "github.com/palisade-go/palisade/coordinator/internal/protocol"
 
-// checkEvictedLocked returns a *protocol.EvictedError if the name of c's peer is evicted.
+// checkEvictedLocked returns a *protocol.EvictedError if the tenant of c's peer is evicted.
 func (s *Server) checkEvictedLocked(c *serverConn) error {
 	name, isClient := s.clientName(c.process)
 	if !isClient || !s.access.Evictions.Has(name) {

@@ -4,7 +4,7 @@
 // renumbers or retries one, so to the lock protocol it is just a network. Closing a connection
 // ends no lease.
 //
-// Everything that connections share is divided by the name in their certificates, with packages fair
+// Everything that connections share is divided among their tenants, with packages fair
 // and budget. A read or proposal that waits for its turn never holds up the connection's reader or
 // writer, because the process's renewals and their confirmations pass through those.
 package relay

@@ -307,7 +307,7 @@ func (c *serverConn) startRead(r wire.Request, run func(context.Context, wire.Re
 		return nil
 	}
 	// The quota bounds the goroutines of watches. If they were also counted in c.buffered, several
-	// names that keep to the quota could fill it, and lose their connections.
+	// tenants that keep to the quota could fill it, and lose their connections.
 	size := r.Size()
 	inQuota := watch == 1 && c.tenant.Member == 0
 	if !inQuota {

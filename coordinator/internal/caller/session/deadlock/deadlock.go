@@ -26,7 +26,7 @@
 // names a lease of X. No group has that lease, so the claim leads to no queue.
 //
 // Only a read shows that a claim is false, so such claims must not keep the detector from following
-// the true ones. It divides its limit on requests among the names of the processes, and continues
+// the true ones. It divides its limit on requests among the tenants of the processes, and continues
 // without a group that does not answer.
 //
 // The package is deterministic and uses no goroutines, locks or clocks.
@@ -49,7 +49,7 @@ const Timeout = time.Second
 // can need many victims, which would otherwise take one Timeout each.
 const victimInterval = 50 * time.Millisecond
 
-// maxRequests bounds the number of requests whose queues are read. One name can use half of it.
+// maxRequests bounds the number of requests whose queues are read. One tenant can use half of it.
 // Omitting requests can hide a deadlock, but cannot create one.
 const maxRequests = 8192
 
@@ -192,7 +192,7 @@ type worklist struct {
 }
 
 // add adds requests of the given process, except those that were added before. Like
-// statemachine.Machine.WaitQueues, it lets a name have no more requests than remain for the others.
+// statemachine.Machine.WaitQueues, it lets a tenant have no more requests than remain for the others.
 func (l *worklist) add(process statemachine.Process, owner statemachine.Owner, refs ...statemachine.LeaseRef) {
 	process.Instance = ""
 	for _, ref := range refs {
