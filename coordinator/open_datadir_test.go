@@ -52,8 +52,8 @@ var invalidPaths = []openCase{
 	{name: "NUL in name", wantErr: syscall.EINVAL, wantText: []string{"invalid argument"}, prepare: withDir(func(_ *testing.T, dir string) string {
 		return filepath.Join(dir, "no\x00de")
 	})},
-	{name: "in use", wantErr: member.ErrDirectoryInUse, wantText: []string{"DIR"}, prepare: inUse(func(*openArgs) {}), opensStores: true},
-	{name: "in use through a symlink", wantErr: member.ErrDirectoryInUse, wantText: []string{"/link"}, opensStores: true, prepare: func(t *testing.T, args *openArgs) func() {
+	{name: "in use", wantErr: member.ErrDirectoryInUse, wantText: []string{"DIR"}, prepare: inUse(func(*openArgs) {}), opensLog: true},
+	{name: "in use through a symlink", wantErr: member.ErrDirectoryInUse, wantText: []string{"/link"}, opensLog: true, prepare: func(t *testing.T, args *openArgs) func() {
 		link := filepath.Join(t.TempDir(), "link")
 		require.NoError(t, os.Symlink(args.cfg.Dir, link))
 		return inUse(func(args *openArgs) { args.cfg.Dir = link })(t, args)
@@ -100,8 +100,8 @@ var mismatchedConfigs = []openCase{
 }
 
 // replaceFile overwrites a file in the data directory.
-func replaceFile(name, file, content string, wantErr error, opensStores bool, wantText ...string) openCase {
-	return openCase{name: name, wantErr: wantErr, wantText: append(wantText, "DIR"), opensStores: opensStores, prepare: func(t *testing.T, args *openArgs) func() {
+func replaceFile(name, file, content string, wantErr error, opensLog bool, wantText ...string) openCase {
+	return openCase{name: name, wantErr: wantErr, wantText: append(wantText, "DIR"), opensLog: opensLog, prepare: func(t *testing.T, args *openArgs) func() {
 		path := filepath.Join(args.cfg.Dir, filepath.FromSlash(file))
 		original, err := os.ReadFile(path)
 		require.NoError(t, err)
@@ -135,8 +135,8 @@ func corruptManifest(name string, locate func(t *testing.T, dir string) string, 
 }
 
 // wrongFileType replaces a file with a directory or vice versa.
-func wrongFileType(name, file string, wantErr error, opensStores bool, create func(path string) error) openCase {
-	return openCase{name: name, wantErr: wantErr, wantText: []string{"DIR/" + file}, opensStores: opensStores, prepare: func(t *testing.T, args *openArgs) func() {
+func wrongFileType(name, file string, wantErr error, opensLog bool, create func(path string) error) openCase {
+	return openCase{name: name, wantErr: wantErr, wantText: []string{"DIR/" + file}, opensLog: opensLog, prepare: func(t *testing.T, args *openArgs) func() {
 		path := filepath.Join(args.cfg.Dir, file)
 		backup := filepath.Join(t.TempDir(), file)
 		require.NoError(t, os.Rename(path, backup))
@@ -175,7 +175,7 @@ var environmentConflicts = []openCase{
 		args.cfg.Listen = ""
 		return occupyPort(t, args.cfg.Peers[1])
 	}},
-	{name: "port and directory in use", wantErr: transport.ErrAddressInUse, wantText: []string{"directory in use", "DIR"}, opensStores: true, prepare: inUse(func(*openArgs) {})},
+	{name: "port and directory in use", wantErr: transport.ErrAddressInUse, wantText: []string{"directory in use", "DIR"}, opensLog: true, prepare: inUse(func(*openArgs) {})},
 	{name: "non-local address", wantErr: syscall.EADDRNOTAVAIL, wantText: []string{`"192.0.2.1:7400"`}, prepare: withConfig(func(c *member.Config) {
 		c.Listen = "192.0.2.1:7400"
 	})},

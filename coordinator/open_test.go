@@ -36,9 +36,9 @@ type openCase struct {
 	prepare  func(t *testing.T, args *openArgs) (undo func())
 	wantErr  error
 	wantText []string // substrings of the error; DIR is replaced by the data directory
-	// opensStores is set if the stores are opened, which increments the incarnation
+	// opensLog is set if the log is opened, which increments the incarnation
 	// and may rewrite their files.
-	opensStores bool
+	opensLog bool
 	// mismatch is set if the error is a *MismatchError instead of wantErr.
 	mismatch bool
 }
@@ -134,7 +134,7 @@ func (tc openCase) run(t *testing.T, good openArgs, last uint64) uint64 {
 		undo = sync.OnceFunc(undo)
 		defer undo() // a failure must not affect later cases
 	}
-	before := readTree(t, good.root, tc.opensStores)
+	before := readTree(t, good.root, tc.opensLog)
 	c, err := member.Open(bad.ctx, bad.cfg)
 	if err == nil {
 		require.NoError(t, c.Close())
@@ -151,22 +151,22 @@ func (tc openCase) run(t *testing.T, good openArgs, last uint64) uint64 {
 	for _, text := range tc.wantText {
 		assert.ErrorContains(t, err, strings.ReplaceAll(text, "DIR", good.cfg.Dir))
 	}
-	require.Equal(t, before, readTree(t, good.root, tc.opensStores))
+	require.Equal(t, before, readTree(t, good.root, tc.opensLog))
 	if undo == nil {
 		return last
 	}
 	undo()
 	last++
-	if tc.opensStores {
+	if tc.opensLog {
 		last++
 	}
 	require.Equal(t, last, good.openAndClose(t))
 	return last
 }
 
-// readTree returns the mode and content of every file under root. If opensStores
-// is set, it skips the stores and the identity file.
-func readTree(t *testing.T, root string, opensStores bool) map[string]string {
+// readTree returns the mode and content of every file under root. If opensLog
+// is set, it skips the log and the identity file.
+func readTree(t *testing.T, root string, opensLog bool) map[string]string {
 	t.Helper()
 	all := make(map[string]string)
 	require.NoError(t, filepath.Walk(root, func(path string, info os.FileInfo, err error) error {
@@ -175,9 +175,9 @@ func readTree(t *testing.T, root string, opensStores bool) map[string]string {
 		}
 		name, _ := filepath.Rel(root, path)
 		switch base := filepath.Base(path); {
-		case opensStores && base == "raftlog" && info.IsDir():
+		case opensLog && base == "raftlog" && info.IsDir():
 			return filepath.SkipDir
-		case opensStores && base == "identity.json":
+		case opensLog && base == "identity.json":
 		case info.Mode().IsRegular():
 			content, err := os.ReadFile(path)
 			all[name] = fmt.Sprint(info.Mode(), " ", string(content))

@@ -45,8 +45,9 @@ type reloader struct {
 	ctx    context.Context // for reloads
 	cancel context.CancelFunc
 
-	// With one guard, a key store that hangs would fill it. The Mapper could then not be asked, so a
-	// denied peer would keep its stream, and a new certificate could not be loaded.
+	// Each kind of call has its own guard. If they shared one, a key store that hangs would fill it. The
+	// Mapper could then not be asked, so a denied peer would keep its stream, and a new certificate could
+	// not be loaded.
 	reads        guard
 	signerCalls  guard
 	mapperCalls  guard

@@ -223,7 +223,7 @@ func (s *Stream) broken(cause error) error {
 	return fmt.Errorf("transport: stream with %s broken: %w", s.peer, cause)
 }
 
-// check runs every checkInterval. It ends a stream that has stalled. On any other, it sends a
+// check runs every checkInterval. It ends a stream that has stalled. On any other, it sends an
 // empty frame and starts the checks of the certificates.
 func (s *Stream) check() {
 	if err := s.checkAndReschedule(); err != nil {

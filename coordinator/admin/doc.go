@@ -16,6 +16,8 @@
 // [SetPolicy] limits and [Evict] withdraws. [Clients] reports what each tenant uses. Members, and
 // clients with an admin certificate, may always do everything.
 //
+// To end a single lease, call [coordinator.Coordinator.Revoke].
+//
 // # Recovery
 //
 // A recovery replaces a cluster with a new one whose fencing tokens are higher. Use it after

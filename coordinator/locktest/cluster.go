@@ -83,7 +83,7 @@ func New(t testing.TB, nodes int, opts ...Option) *Cluster {
 	}
 	c.root = t.TempDir()
 	if clock.InBubble() {
-		t.Cleanup(osutil.DisableSync(c.root)) // testcluster.Process does the same for the stores
+		t.Cleanup(osutil.DisableSync(c.root)) // testcluster.Process does the same for the log store
 	}
 	for range nodes {
 		c.add(&Node{})

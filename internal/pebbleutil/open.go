@@ -1,5 +1,5 @@
 // Package pebbleutil provides the options, failure handling and record helpers
-// shared by the Pebble-backed stores.
+// shared by the Pebble-backed stores, raftlog and diskstore.
 //
 // Pebble reacts to a disk error by panicking, calling Logger.Fatalf or retrying
 // forever. A database from [Open] never sees a write error, and its store fails instead; see

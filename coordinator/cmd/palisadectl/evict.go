@@ -15,7 +15,7 @@ import (
 func (c *cli) evictCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "evict NAME",
-		Short: "Shut a client name out and revoke its locks",
+		Short: "Shut a tenant out and revoke its locks",
 		Long: `Evict all clients whose certificates have NAME, which 'client list' shows. The
 members close their connections and refuse new ones until 'client readmit'.
 
@@ -75,7 +75,7 @@ func (c *cli) checkName(ctx context.Context, client *coordinator.Coordinator, na
 func (c *cli) readmitCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "readmit NAME",
-		Short: "Let an evicted client name use the cluster again",
+		Short: "Let an evicted tenant use the cluster again",
 		Long: `Undo 'client evict'. Running clients with NAME reconnect by themselves. The leases
 that the eviction has revoked stay revoked.
 

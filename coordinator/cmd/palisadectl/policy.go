@@ -28,7 +28,7 @@ func (c *cli) policyCommand() *cobra.Command {
 	}, &cobra.Command{
 		Use:   "delete NAME",
 		Short: "Delete the policy of a tenant",
-		Long: `Delete the policy of a name. The name is then subject to the default policy '*', or
+		Long: `Delete the policy of a tenant. It is then subject to the default policy '*', or
 may do everything if there is none. The command needs an admin certificate.`,
 		Example: "  palisadectl policy delete billing",
 		Args:    exactArgs(1),
@@ -41,10 +41,10 @@ func (c *cli) policySetCommand() *cobra.Command {
 		Use:   "set NAME",
 		Short: "Create or replace the policy of a tenant",
 		Long: `Create or replace the whole policy of NAME, which is the name in the clients'
-certificates. The name '*' sets the default policy, for all names without their own.
+certificates. The name '*' sets the default policy, for all tenants without their own.
 Members and admins are subject to no policy.
 
-A policy allows only the keys that it lists: without --lock, the name can lock nothing.
+A policy allows only the keys that it lists: without --lock, the tenant can lock nothing.
 A tenant may also read the keys that it may lock. A prefix has no wildcards, and the
 empty prefix matches every key.
 

@@ -28,7 +28,7 @@ func isFatal(err error) bool {
 // continued with empty directories, the cluster would lose its quorum for good, although the data of
 // both is intact.
 //
-// The stores are not reopened either. The disk may fail again at once, and each cycle would cost
+// The log is not reopened either. The disk may fail again at once, and each cycle would cost
 // the groups an election. The application decides when to restart; see protocol.Health.StorageErr.
 func (h *Host) stopReplicas(cause error) {
 	if h.ctx.Err() != nil {

@@ -1,5 +1,5 @@
 // Package host implements protocol.Host with local replicas. It owns the data
-// directory, the stores, the network, the Raft node and the server for clients. It
+// directory, the network, the Raft node and the server for clients. It
 // also carries out the membership changes that package catalog computes, and the transfers
 // that package leadership plans.
 //
@@ -33,7 +33,7 @@
 // Those with background work have a method, usually named step, that type loops calls after
 // every change in the state of this node or a peer.
 //
-// An incarnation starts in three stages. Host.newIncarnation opens the state store. start begins to
+// An incarnation starts in three stages. Host.newIncarnation creates its parts. start begins to
 // exchange reports with the peers through an admission.Gate. Once the node has stored the
 // catalog of a running cluster, startRaft starts the replicas.
 package host

@@ -75,7 +75,7 @@ type Config struct {
 	// state machine panics, or Dragonboat reports a fatal error. The node has then stopped all
 	// traffic, and must be closed. OnFailure must not block or call Close.
 	OnFailure func(error)
-	// CheckDir, if set, is called about once a second. An error fails the node.
+	// CheckDir, if set, is called one to four times a second. An error fails the node.
 	CheckDir func() error
 
 	// SnapshotEntries is the number of entries between snapshots. Each replica

@@ -381,7 +381,7 @@ func (f *follower) beginSnapshot() (running <-chan struct{}) {
 		return f.snapshot
 	}
 	f.snapshot = make(chan struct{})
-	f.neededSnapshot = true // the table may have been reset since recordNeededSnapshot
+	f.neededSnapshot = true
 	return nil
 }
 

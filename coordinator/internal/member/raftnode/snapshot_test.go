@@ -115,7 +115,7 @@ func (c *slowCluster) grow(group statemachine.GroupID, leases int) {
 	var commands []statemachine.Command
 	for range leases {
 		metadata := make([]byte, statemachine.MaxMetadataBytes)
-		_, _ = rand.Read(metadata) // the stores would compress zeros
+		_, _ = rand.Read(metadata) // the log store would compress zeros
 		p.seq++
 		commands = append(commands, statemachine.Acquire{
 			Seq: p.seq, Claims: []statemachine.Claim{{Key: fmt.Sprint(p.seq), Mode: statemachine.Exclusive}},

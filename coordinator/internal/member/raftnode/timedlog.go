@@ -52,6 +52,7 @@ func (f *timedLogFactory) Create(cfg config.NodeHostConfig, busy config.LogDBCal
 
 // timedLog measures the writes to the log store, and tells the replicas what it has saved.
 // An error from the store fails the Node, and nothing is written after the Node has failed.
+// It also edits what Dragonboat reads; see GetSnapshot and IterateEntries.
 type timedLog struct {
 	raftio.ILogDB
 	writes  *writeMonitor

@@ -13,7 +13,8 @@ import (
 )
 
 const (
-	// allowanceBurst is the part of the burst of an allowance that does not depend on the groups.
+	// allowanceBurst is the number of small requests that a connection may send at once, in addition to
+	// those for each group; see newAllowance.
 	allowanceBurst = 256
 
 	// The limit on a tenant's small requests beyond the allowances of its connections.
@@ -61,6 +62,9 @@ func (s *Server) holdRates(tenant fair.Tenant) (_ *rates, release func()) {
 }
 
 // applyRate sets l to the rate of p. It returns false if p has none.
+//
+// Lowering a limiter's burst leaves it full, but raising it adds no tokens. holdRates therefore starts
+// with the highest rate, so that a new tenant may send a second's worth at once.
 func applyRate(l *rate.Limiter, p *policy.Policy) bool {
 	if p == nil || p.MaxRate == 0 {
 		return false

@@ -35,7 +35,7 @@ func invertByte(t *testing.T, path string) {
 
 func TestDisk_RestartOnFullDisk(t *testing.T) {
 	integration(t)
-	// With 8 KiB, the identity file can be replaced, but the stores cannot open.
+	// With 8 KiB, the identity file can be replaced, but the log store cannot open.
 	for _, free := range []int64{0, 8 << 10} {
 		t.Run(fmt.Sprint(free), func(t *testing.T) {
 			c := newCluster(t)
