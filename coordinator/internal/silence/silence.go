@@ -65,6 +65,14 @@ const (
 	peerLimitPercent    = 18
 )
 
+// maxRoundTripPercent is the round-trip time above which a Peer is never silent, in percent of the
+// election timeout. Its limit would end about when Raft's own election begins:
+//
+//  1. Leader A is cut off. C's election timer expires, and B grants C's PreVote request.
+//  2. B and C find A silent. B campaigns early, before it has received C's request for a vote.
+//  3. Each has voted for itself, and the group waits for another election timeout.
+const maxRoundTripPercent = 30
+
 // PingInterval returns the time between the pings that a member sends to each peer.
 func PingInterval(election time.Duration) time.Duration {
 	return max(election*pingIntervalPercent/100, time.Millisecond)
@@ -103,14 +111,17 @@ func (p *Peer) Heard(now time.Time) {
 // Restart starts the limit anew. The time since the peer was last heard does not count as a delay.
 func (p *Peer) Restart(now time.Time) { p.since = now }
 
-// Check reports whether the peer has just become silent. Unless the peer is silent, it also returns
-// when to check again. late is the time since this check was due.
+// Check reports whether the peer has just become silent. Unless the peer is silent or too distant, it
+// also returns when to check again. late is the time since this check was due.
 func (p *Peer) Check(now time.Time, late, roundTrip time.Duration) (deadline time.Time, becameSilent bool) {
 	if !p.silent.IsZero() {
 		return time.Time{}, false
 	}
 	if late > p.maxLate || p.since.IsZero() {
 		p.Restart(now)
+	}
+	if roundTrip > p.limit.max*maxRoundTripPercent/100 {
+		return time.Time{}, false
 	}
 	deadline = p.since.Add(p.limit.get(now, roundTrip))
 	if now.Before(deadline) {

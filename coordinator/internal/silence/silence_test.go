@@ -195,3 +195,11 @@ func TestPeer(t *testing.T) {
 		})
 	}
 }
+
+func TestPeer_DistantIsNeverSilent(t *testing.T) {
+	p := NewPeer(time.Second)
+	heard := time.Unix(10, 0)
+	p.Heard(heard)
+	_, becameSilent := p.Check(heard.Add(time.Minute), 0, 330*ms)
+	require.False(t, becameSilent)
+}
