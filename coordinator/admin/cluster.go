@@ -48,7 +48,7 @@ type Cluster struct {
 
 	// The settings from the bootstrap config.
 	Epoch    uint64
-	Replicas int
+	Replicas int // 0 means every member, up to 7
 	MaxTTL   time.Duration
 
 	// MachineVersion is the state machine version that members must support. It rises
