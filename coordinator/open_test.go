@@ -62,17 +62,6 @@ func singleNodeArgs(t *testing.T) openArgs {
 	return openArgs{context.Background(), root, member.Config{Dir: filepath.Join(root, "parent", "node"), Groups: 2}}
 }
 
-// crashedNodeArgs configures a single node that has left a session in every group.
-func crashedNodeArgs(t *testing.T) openArgs {
-	args := singleNodeArgs(t)
-	var kill func() error
-	c, err := member.Open(hooks.With(args.ctx, hooks.Env{OnOpen: func(c hooks.Controls) { kill = c.Kill }}), args.cfg)
-	require.NoError(t, err)
-	settle(t, c)
-	require.NoError(t, kill())
-	return args
-}
-
 // memberArgs configures one of three members. Its peers never run.
 func memberArgs(t *testing.T) openArgs {
 	args := singleNodeArgs(t)

@@ -18,7 +18,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
-	clientaccess "github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -142,7 +141,7 @@ func TestProblems_Cluster(t *testing.T) {
 	run("evicted", 1, func(t *testing.T, s *site) {
 		client := s.AddClientAs("job").ID()
 		s.hold(client, nil, "k")
-		require.NoError(t, clientaccess.Evict(testContext(t), s.coordinator(1), "job"))
+		require.NoError(t, admin.Evict(testContext(t), s.coordinator(1), "job"))
 		require.Contains(t, s.awaitProblems(client, "Evicted"), "<code>palisadectl client readmit job</code>")
 	})
 	run("low disk", 3, func(t *testing.T, s *site) {
