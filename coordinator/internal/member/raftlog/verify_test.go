@@ -15,7 +15,7 @@ import (
 func TestVerify_DetectsDamage(t *testing.T) {
 	disk := vfs.NewCrashableMem()
 	s := openStore(t, disk)
-	save(t, s, update(raftpb.State{Term: 1}, entries(1, 1, 100)...))
+	save(t, s, update(raftpb.State{Term: 1}, entries(1, 1, 2000)...)) // several blocks, of which a lookup reads one
 	require.NoError(t, s.db.Flush())
 	save(t, s, update(raftpb.State{Term: 2, Vote: 3}))
 	require.NoError(t, s.Close())
