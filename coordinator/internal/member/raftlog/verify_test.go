@@ -14,8 +14,10 @@ import (
 
 func TestVerify_DetectsDamage(t *testing.T) {
 	disk := vfs.NewCrashableMem()
-	s := openStore(t, disk)
-	save(t, s, update(raftpb.State{Term: 1}, entries(1, 1, 2000)...)) // several blocks, of which a lookup reads one
+	// A small memtable would make Pebble recycle a WAL, which then ends with bytes that it does not need.
+	s, err := open(testDir, Options{FS: disk}, memTableBytes)
+	require.NoError(t, err)
+	save(t, s, update(raftpb.State{Term: 1}, entries(1, 1, 500)...)) // several blocks, of which a lookup reads one
 	require.NoError(t, s.db.Flush())
 	save(t, s, update(raftpb.State{Term: 2, Vote: 3}))
 	require.NoError(t, s.Close())
