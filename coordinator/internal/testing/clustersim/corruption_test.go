@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -104,6 +105,9 @@ func (r *run) startDamaged(n *node, unsyncedPercent int, damage func()) (detecte
 // listFiles returns the paths of the regular files under dir, except for archives.
 func (r *run) listFiles(fsys vfs.FS, dir string) (paths []string) {
 	names, err := fsys.List(dir)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil // a member has no log until it has a catalog
+	}
 	require.NoError(r.t, err)
 	slices.Sort(names)
 	for _, name := range names {
