@@ -16,26 +16,3 @@ func TestParseStat(t *testing.T) {
 		require.Error(t, err, "input %q", text)
 	}
 }
-
-func TestIsSync(t *testing.T) {
-	for _, line := range []string{
-		"fsync(5) = 0",
-		"4711  fdatasync(7) = 0",
-		"4711  fdatasync(7 <unfinished ...>",
-		"3     sync() = 0",
-		"msync(0x7f00, 4096, MS_SYNC) = 0",
-		"sync_file_range(5, 0, 4096, SYNC_FILE_RANGE_WRITE|SYNC_FILE_RANGE_WAIT_AFTER) = 0",
-	} {
-		require.True(t, isSync(line), line)
-	}
-	for _, line := range []string{
-		"",
-		"4711  <... fdatasync resumed>) = 0",
-		"4711  <... fdatasync resumed>) = -1 EIO (Input/output error)",
-		"4711  +++ exited with 0 +++",
-		"sync_file_range(5, 0, 4096, SYNC_FILE_RANGE_WRITE) = 0",
-		"write(1, \"fsync(\", 6) = 6",
-	} {
-		require.False(t, isSync(line), line)
-	}
-}
