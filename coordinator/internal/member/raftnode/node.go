@@ -92,6 +92,11 @@ func (n *Node) open() error {
 	logs := newTimedLogFactory(cfg, hostConfig.Expert.LogDBFactory, n.groups)
 	hostConfig.Expert.LogDBFactory = logs
 	engine, err := startEngine(hostConfig, n.groups, cfg.timing(), cfg.failure)
+	if err != nil && logs.store != nil {
+		// Dragonboat has closed the log. If the disk fails there too, it panics, closes itself again and
+		// panics about that instead, so err does not name the cause. Close repeats its first result.
+		return errors.Join(err, logs.store.Close())
+	}
 	if err != nil {
 		return err
 	}
