@@ -1,6 +1,7 @@
 package raftnode
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -47,7 +48,7 @@ func startEngine(cfg config.NodeHostConfig, groups groupTable, timing timing, fa
 	}
 	if err != nil {
 		forgetWorkers()
-		return nil, startError(dir, err)
+		return nil, startError(dir, cmp.Or(failure.err(), err)) // err may be only a consequence
 	}
 	e := &engine{groups: groups, timing: timing, host: host, failure: failure, forgetWorkers: forgetWorkers}
 	e.ctx, e.cancel = context.WithCancel(context.Background())
