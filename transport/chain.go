@@ -73,7 +73,7 @@ func trustedIntermediates(presented, roots []*x509.Certificate, checkSignature f
 		unusedBytes += referencedBytes(reflect.ValueOf(cert))
 	}
 	if unusedBytes > maxUnusedBytes {
-		return nil, fmt.Errorf("certificates that do not lead to a trusted CA need %d bytes of memory, limit is %d", unusedBytes, maxUnusedBytes)
+		return nil, fmt.Errorf("certificates that do not lead to a trusted CA need more than %d bytes of memory", maxUnusedBytes)
 	}
 	return intermediates, nil
 }
@@ -81,6 +81,9 @@ func trustedIntermediates(presented, roots []*x509.Certificate, checkSignature f
 // referencedBytes estimates the memory that v refers to through exported fields, which must not form
 // a cycle. Shared memory is counted once for each reference. It uses reflection because
 // [x509.Certificate] has some twenty lists, and gains more with new versions of Go.
+//
+// It stops counting a list above maxUnusedBytes. Visiting thousands of names would take several times
+// as long as the rest of the handshake.
 func referencedBytes(v reflect.Value) int {
 	total := 0
 	switch v.Kind() {
@@ -102,7 +105,7 @@ func referencedBytes(v reflect.Value) int {
 			return v.Len() // a part of the encoding, whose capacity extends to the end of that
 		}
 		total = v.Cap() * int(element.Size())
-		for i := range v.Len() {
+		for i := 0; i < v.Len() && total <= maxUnusedBytes; i++ {
 			total += referencedBytes(v.Index(i))
 		}
 	}
