@@ -73,9 +73,10 @@ const (
 //  3. Each has voted for itself, and the group waits for another election timeout.
 const maxRoundTripPercent = 30
 
-// PingInterval returns the time between the pings that a member sends to each peer.
+// PingInterval returns the time between the pings that a member sends to each peer. Like the
+// limit, it does not shrink below minScale: more pings would cost CPU time and find no peer sooner.
 func PingInterval(election time.Duration) time.Duration {
-	return max(election*pingIntervalPercent/100, time.Millisecond)
+	return max(election, minScale) * pingIntervalPercent / 100
 }
 
 // Peer watches a member that sends a ping every PingInterval. It is not safe for concurrent use.

@@ -203,3 +203,8 @@ func TestPeer_DistantIsNeverSilent(t *testing.T) {
 	_, becameSilent := p.Check(heard.Add(time.Minute), 0, 330*ms)
 	require.False(t, becameSilent)
 }
+
+func TestPingInterval(t *testing.T) {
+	require.Equal(t, 70*ms, PingInterval(100*ms))
+	require.Equal(t, 140*ms, PingInterval(2*time.Second))
+}
