@@ -36,6 +36,30 @@ func (in internals) ChangeCatalog(ctx context.Context, op string, ch catalog.Cha
 	return in.c.view().admin(ctx, op, "", protocol.AdminRequest{Change: ch})
 }
 
+// RaiseTokens sends r to every group, and sets its Group and By. It blocks and fails like admin.RaiseTokens.
+func (in internals) RaiseTokens(ctx context.Context, op string, r protocol.TokenRaise) error {
+	if err := checkContext(ctx, op); err != nil {
+		return err
+	}
+	if err := cmp.Or(r.Check(), in.c.closedErr()); err != nil {
+		return &Error{op, "", OutcomeNotApplied, err}
+	}
+	r.By = processOf(in.c.process).String()
+	return in.c.inView(func(v *clusterView) error {
+		if err := v.waitConnected(ctx); err != nil {
+			return &Error{op, "", OutcomeNotApplied, err}
+		}
+		// A group without a quorum must not keep the others from being raised.
+		var running errgroup.Group
+		for _, g := range v.groups {
+			raise := r
+			raise.Group = g.id
+			running.Go(func() error { return v.admin(ctx, op, "", protocol.AdminRequest{Raise: &raise}) })
+		}
+		return running.Wait()
+	})
+}
+
 // admin commits a change. Unlike a read, it does not start again if the cluster is recovered
 // during the call. The caller chose the change for the old cluster, and the same node ID or token
 // may mean something else in the new one.

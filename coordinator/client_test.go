@@ -266,7 +266,7 @@ func TestClient_ClusterChanged(t *testing.T) {
 		c.Node(1).Restart(func(cfg *member.Config) { cfg.Groups, cfg.MaxTTL = 1, harness.TTL })
 		c.WaitFor(t, func() bool { return errors.Is(co.Ready(), coordinator.ErrClusterChanged) })
 		require.ErrorIs(t, co.Ready(), coordinator.ErrUnavailable)
-		require.ErrorContains(t, co.Ready(), "fencing tokens could repeat")
+		require.ErrorContains(t, co.Ready(), "but this process uses cluster")
 		waiting[0].RequireBlocked()
 		release := harness.Go(func() error { return released.Release(ctx) })
 		ready := harness.Go(func() error { return co.WaitReady(ctx) })
@@ -274,7 +274,7 @@ func TestClient_ClusterChanged(t *testing.T) {
 
 		harness.Recover(t, co, admin.RecoveryOptions{Groups: 3, HoldersStopped: true})
 		for _, w := range waiting {
-			require.EqualValues(t, 1, w.Lease().Token().Epoch())
+			require.Greater(t, w.Lease().Token(), released.Token())
 			require.ErrorIs(t, set.Err(), coordinator.ErrClusterChanged)
 			harness.Release(t, w.Lease())
 		}

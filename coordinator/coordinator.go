@@ -37,6 +37,7 @@ type Coordinator struct {
 	endpoint *transport.Endpoint // nil on a member without a network
 	seeds    []string            // nil on a member
 	current  atomic.Pointer[clusterView]
+	opened   time.Time
 	counters counters
 	events   *dispatcher
 	dedup    dedupTable
@@ -69,6 +70,7 @@ func newCoordinator(cfg ClientConfig, process statemachine.Process, env hooks.En
 	c := &Coordinator{
 		cfg:      cfg,
 		env:      env,
+		opened:   time.Now(),
 		process:  process,
 		events:   newDispatcher(cfg.Observers, cfg.Logger),
 		requests: map[*leaseState]struct{}{},
@@ -112,15 +114,17 @@ func (c *Coordinator) start(host protocol.Host, seeds []string) error {
 	c.seeds = seeds
 	v := c.newView()
 	v.router = router.New(router.Config{
-		Process:  c.process,
-		Secret:   wire.NewSecret(),
-		Endpoint: c.endpoint,
-		Logger:   c.logger,
-		Local:    host,
-		Seeds:    seeds,
-		NewSink:  v.addGroup,
-		OnChange: c.env.OnChange,
-		OnFatal:  c.fail,
+		Process:    c.process,
+		Secret:     wire.NewSecret(),
+		Endpoint:   c.endpoint,
+		Logger:     c.logger,
+		Local:      host,
+		Seeds:      seeds,
+		TTL:        c.cfg.TTL,
+		HoldsLease: c.holdsLease,
+		NewSink:    v.addGroup,
+		OnChange:   c.env.OnChange,
+		OnFatal:    c.fail,
 	})
 	c.current.Store(v)
 	if host != nil {
@@ -183,6 +187,14 @@ func (c *Coordinator) unregister(s *leaseState) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.requests, s)
+}
+
+// holdsLease reports whether the application may rely on any lease. Waiting requests do not count.
+func (c *Coordinator) holdsLease() bool {
+	c.mu.Lock()
+	requests := slices.Collect(maps.Keys(c.requests))
+	c.mu.Unlock()
+	return slices.ContainsFunc(requests, (*leaseState).inUse)
 }
 
 // goBackground runs fn in a goroutine that Close waits for, so fn must not call

@@ -80,14 +80,13 @@ var (
 
 	// ErrClusterChanged means that the cluster was recovered or bootstrapped again.
 	//
-	// A client moves to a new cluster that has a higher epoch. Its leases are lost with
-	// this cause, and waiting acquires start again there. It never moves to the same or a
-	// lower epoch, where fencing tokens could repeat; calls then time out with this error
-	// and ErrUnavailable.
+	// A process moves to a cluster of a later generation as soon as it finds that one has a quorum.
+	// Its leases are lost with this cause, and waiting acquires start again there. A client moves to
+	// any other cluster of its name once its leases have ended, and only that cluster has had a
+	// quorum for one TTL. Until then, calls time out with this error and ErrUnavailable.
 	//
-	// The error is fatal to a member that was left out of a recovery, and to a client
-	// that finds committed log entries missing. A member that finds them missing loses its
-	// leases with this cause, and continues.
+	// The error is fatal to a client that finds committed log entries missing. A member that
+	// finds them missing loses its leases with this cause, and continues.
 	ErrClusterChanged = protocol.ErrClusterChanged
 
 	// ErrNotMember means that the cluster has no member with the given ID. In
@@ -99,7 +98,7 @@ var (
 	// If the policy's MaxWaiters refuses the call, the error also matches ErrQueueFull.
 	ErrPermissionDenied error = catalog.ErrPermissionDenied
 
-	// ErrRemoved means that this member was removed or replaced. The node archives its data, keeps
+	// ErrRemoved means that this member was removed or replaced. The node stops its replicas, keeps
 	// its leases and takes locks like a client, also after a restart. Ready and Status.Member.Err
 	// report this error until the node is added again.
 	ErrRemoved = protocol.ErrRemoved
@@ -309,7 +308,7 @@ func rejectionError(e session.Rejected) error {
 				ErrModeMismatch, truncate(m.Key), accessOf(m.InUse), accessOf(m.Requested))
 		}
 	case statemachine.RejectedExhausted:
-		return fmt.Errorf("%w: raise the epoch with `palisadectl recover --epoch`", token.ErrExhausted)
+		return fmt.Errorf("%w: start a cluster with another name, and reset the fences of the resources", token.ErrExhausted)
 	}
 	// The request passed local validation, so the group applies different rules.
 	return fmt.Errorf("%w: rejected by the group (code %d): check that all processes run the same version", ErrInvalid, e.Reason)

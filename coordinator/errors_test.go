@@ -26,8 +26,7 @@ func TestError_Format(t *testing.T) {
 	require.Equal(t, OutcomeUnknown, (&Error{}).Outcome)
 
 	since := time.Date(2026, 11, 29, 12, 0, 0, 0, time.UTC)
-	one, err := token.New(0, 7)
-	require.NoError(t, err)
+	one := token.Token(7)
 	locked := &LockedError{[]Holder{{Key: "a", Request: Request{Process: Process{Node: 2}, Token: one, Since: since, Metadata: "a secret"}}, {Key: "b", Request: Request{Process: Process{Client: "worker", Instance: "pod-7"}, Token: one, Since: since}}}}
 	require.EqualError(t, locked, `key is locked: "a" is held by node 2 with token 7 since about 2026-11-29T12:00:00Z; "b" is held by client worker/pod-7 with token 7 since about 2026-11-29T12:00:00Z`)
 	require.ErrorIs(t, locked, ErrLocked)

@@ -19,13 +19,21 @@ import (
 // are already lost by the time a liveness probe restarts the process.
 const stallThreshold = 2 * DefaultTTL
 
-// Live returns an error if a group's apply loop or renewal loop has been stalled
-// for 30 seconds. The process should then be restarted. Live does not block.
+// minUptime is how long a process with failed storage runs before Live asks for a restart that the
+// cluster does not need yet. It keeps a broken disk from causing a crash loop.
+const minUptime = 10 * time.Minute
+
+// Live returns an error if the process should be restarted. It does not block. It fails in two cases:
+//   - A group's apply loop or renewal loop has been stalled for 30 seconds.
+//   - The member's storage has failed, and either some group has no quorum, or the process has run for
+//     10 minutes and holds no lease. The error then wraps Status.Member.StorageErr.
 //
-// Live does not fail because the process lacks a quorum, is installing a snapshot,
-// is closed or has stopped after a fatal error. Nor does it fail after a storage failure, because
-// the process keeps its leases then; see Status.Member.StorageErr.
+// Live does not fail only because the process lacks a quorum, is installing a snapshot,
+// is closed or has stopped after a fatal error.
 func (c *Coordinator) Live() error {
+	if err := c.checkStorage(); err != nil {
+		return &Error{"Live", "", OutcomeNotApplied, err}
+	}
 	var stalls []error
 	check := func(loop string, g *group, since time.Time, busy bool) {
 		d := time.Since(since)
@@ -43,6 +51,28 @@ func (c *Coordinator) Live() error {
 	}
 	if len(stalls) > 0 {
 		return &Error{"Live", "", OutcomeNotApplied, errors.Join(stalls...)}
+	}
+	return nil
+}
+
+// checkStorage returns an error if the member's storage has failed, and it is time for the restart that
+// makes the replicas run again. Without that restart:
+//
+//  1. Member A gets an I/O error for a second. It stops its replicas, and continues through B and C.
+//  2. Days later, B does the same.
+//  3. All three disks work, but the cluster has no quorum until a person acts.
+func (c *Coordinator) checkStorage() error {
+	err := c.health().StorageErr
+	if failed := err != nil && c.closedErr() == nil; !failed {
+		return nil
+	}
+	for _, g := range c.view().knownGroups() {
+		if g.route.Active() && !g.route.Status().Ready {
+			return fmt.Errorf("%w; restart this process, because group %d has no quorum without it", err, g.id)
+		}
+	}
+	if time.Since(c.opened) >= minUptime && !c.holdsLease() {
+		return fmt.Errorf("%w; restart this process, which holds no lease", err)
 	}
 	return nil
 }

@@ -756,6 +756,13 @@ func (s *leaseState) drain(ctx context.Context) error {
 	return nil
 }
 
+// inUse reports whether a caller has the lease, and it has not ended.
+func (s *leaseState) inUse() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.phase == phaseHeld
+}
+
 // needsRelease reports whether keys stay locked until the holder calls Release.
 func (s *leaseState) needsRelease() bool {
 	s.mu.Lock()

@@ -12,6 +12,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftdir"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -102,7 +103,7 @@ var mismatchedConfigs = []openCase{
 // replaceFile overwrites a file in the data directory.
 func replaceFile(name, file, content string, wantErr error, opensLog bool, wantText ...string) openCase {
 	return openCase{name: name, wantErr: wantErr, wantText: append(wantText, "DIR"), opensLog: opensLog, prepare: func(t *testing.T, args *openArgs) func() {
-		path := filepath.Join(args.cfg.Dir, filepath.FromSlash(file))
+		path := filepath.Join(forge.Store(args.cfg.Dir), filepath.FromSlash(file))
 		original, err := os.ReadFile(path)
 		require.NoError(t, err)
 		require.NoError(t, os.WriteFile(path, []byte(content), 0o600))
@@ -112,7 +113,7 @@ func replaceFile(name, file, content string, wantErr error, opensLog bool, wantT
 
 func logStoreDir(t *testing.T, dir string) string {
 	t.Helper()
-	found, err := filepath.Glob(filepath.Join(dir, "raft", "replicas", "*", "raftlog"))
+	found, err := filepath.Glob(filepath.Join(forge.Store(dir), "raft", "replicas", "*", "raftlog"))
 	require.NoError(t, err)
 	require.Len(t, found, 1)
 	return found[0]
@@ -136,9 +137,9 @@ func corruptManifest(name string, locate func(t *testing.T, dir string) string, 
 
 // wrongFileType replaces a file with a directory or vice versa.
 func wrongFileType(name, file string, wantErr error, opensLog bool, create func(path string) error) openCase {
-	return openCase{name: name, wantErr: wantErr, wantText: []string{"DIR/" + file}, opensLog: opensLog, prepare: func(t *testing.T, args *openArgs) func() {
-		path := filepath.Join(args.cfg.Dir, file)
-		backup := filepath.Join(t.TempDir(), file)
+	return openCase{name: name, wantErr: wantErr, wantText: []string{"DIR/", filepath.Base(file)}, opensLog: opensLog, prepare: func(t *testing.T, args *openArgs) func() {
+		path := filepath.Join(forge.Store(args.cfg.Dir), file)
+		backup := filepath.Join(t.TempDir(), "backup")
 		require.NoError(t, os.Rename(path, backup))
 		require.NoError(t, create(path))
 		return func() {
@@ -153,15 +154,14 @@ func makeFile(path string) error { return os.WriteFile(path, []byte("content"), 
 
 var corruptFiles = []openCase{
 	replaceFile("newer format", "identity.json", `{"format_version":2}`, member.ErrDirectoryFormat, false, "format 2"),
-	replaceFile("development format", "identity.json", `{"format":3}`, member.ErrDirectoryFormat, false, "development version"),
 	replaceFile("empty identity", "identity.json", "", member.ErrDirectoryCorrupt, false, "identity.json"),
 	replaceFile("corrupt Dragonboat marker", "raft/dragonboat.ds", "0123456789", member.ErrDirectoryCorrupt, false, "dragonboat.ds: checksum"),
-	wrongFileType("LOCK is a directory", "LOCK", syscall.EISDIR, false, makeDir),
+	wrongFileType("lock file is a directory", "../palisade.lock", syscall.EISDIR, false, makeDir),
 	wrongFileType("identity is a directory", "identity.json", syscall.EISDIR, false, makeDir),
 	wrongFileType("raft is a file", "raft", syscall.ENOTDIR, false, makeFile),
-	corruptManifest("corrupt log store", logStoreDir, "DIR/raft", "raftlog"),
+	corruptManifest("corrupt log store", logStoreDir, "DIR/", "raftlog"),
 	{name: "missing log", wantErr: member.ErrDirectoryCorrupt, wantText: []string{"DIR", "has no log"}, prepare: func(t *testing.T, args *openArgs) func() {
-		path, backup := filepath.Join(args.cfg.Dir, "raft"), filepath.Join(t.TempDir(), "raft")
+		path, backup := filepath.Join(forge.Store(args.cfg.Dir), "raft"), filepath.Join(t.TempDir(), "raft")
 		require.NoError(t, os.Rename(path, backup))
 		return func() { require.NoError(t, os.Rename(backup, path)) }
 	}},

@@ -17,9 +17,9 @@ import (
 // Status is a process's local view of itself, the members and the groups. In JSON, each error
 // is encoded as its message. To count acquires and losses, use an [Observer].
 type Status struct {
-	Cluster   string
-	ClusterID ClusterID // 0 until this process has reached the cluster
-	Epoch     uint64    // of the cluster's fencing tokens
+	Cluster    string
+	ClusterID  ClusterID // 0 until this process has reached the cluster
+	Generation uint64    // of the cluster; rises with each recovery
 
 	NodeID NodeID // 0 on a client
 
@@ -71,10 +71,10 @@ func (id *ClusterID) UnmarshalText(text []byte) error {
 // see admin.DescribeLocal.
 type MemberStatus struct {
 	Incarnation uint64 // increases each time the member starts
-	// Archives is how often this process has archived the data directory and continued with an
-	// empty one, because it was corrupt, rolled back, removed or left behind by a recovery. The
+	// StoresReplaced is how often this process has continued with an empty store, because the
+	// previous one was corrupt, rolled back, removed or superseded. The
 	// log has the cause.
-	Archives uint64
+	StoresReplaced uint64
 
 	// Admitted reports whether this node's data directory belongs to a member of a running
 	// cluster.
@@ -85,8 +85,8 @@ type MemberStatus struct {
 	Err error
 
 	// StorageErr wraps member.ErrStorageFailed and the cause once this member has stopped its
-	// replicas. The process keeps its leases and takes locks through the other members. Restart
-	// it when convenient, after the disk has been repaired.
+	// replicas. The process keeps its leases and takes locks through the other members. Live
+	// fails when it is time to restart the process.
 	StorageErr error
 
 	// DiskErr wraps ErrDiskSpace while this member is low on disk space.
@@ -160,7 +160,7 @@ func (c *Coordinator) Status() Status {
 	s := Status{
 		Cluster:           c.cfg.Cluster,
 		ClusterID:         ClusterID(cluster.ID),
-		Epoch:             cluster.Epoch,
+		Generation:        cluster.Generation,
 		NodeID:            NodeID(c.process.Node),
 		Client:            c.process.Client,
 		Instance:          c.process.Instance,
@@ -178,15 +178,15 @@ func (c *Coordinator) Status() Status {
 	}
 	if c.host != nil {
 		s.Member = &MemberStatus{
-			Incarnation:   health.Incarnation,
-			Archives:      health.Archives,
-			Admitted:      health.Admitted,
-			Err:           marshalable(health.MemberErr),
-			DiskErr:       marshalable(c.host.Accepting()),
-			StorageErr:    marshalable(health.StorageErr),
-			DiskFreeBytes: health.DiskFreeBytes,
-			Slow:          health.Slow,
-			Clients:       health.Clients,
+			Incarnation:    health.Incarnation,
+			StoresReplaced: health.StoresReplaced,
+			Admitted:       health.Admitted,
+			Err:            marshalable(health.MemberErr),
+			DiskErr:        marshalable(c.host.Accepting()),
+			StorageErr:     marshalable(health.StorageErr),
+			DiskFreeBytes:  health.DiskFreeBytes,
+			Slow:           health.Slow,
+			Clients:        health.Clients,
 		}
 	}
 	for _, p := range health.Peers {

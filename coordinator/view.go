@@ -41,7 +41,7 @@ func (c *Coordinator) newView() *clusterView {
 	return v
 }
 
-// followRecoveries moves the process to each cluster that has a higher epoch. A member also starts
+// followRecoveries moves the process to each cluster that replaces its own. A member also starts
 // again in the same cluster if that has lost entries that the process has seen, and so does a client
 // that was evicted.
 func (c *Coordinator) followRecoveries() {
@@ -54,7 +54,7 @@ func (c *Coordinator) followRecoveries() {
 		}
 		from, _ := old.router.Cluster()
 		to, _ := next.router.Cluster()
-		cause := fmt.Errorf("%w: epoch rose from %d to %d", ErrClusterChanged, from.Epoch, to.Epoch)
+		cause := fmt.Errorf("%w: cluster %v has replaced %v", ErrClusterChanged, to.ID, from.ID)
 		reason := LossClusterChanged
 		switch {
 		case next.router.FollowsEviction():
@@ -65,7 +65,7 @@ func (c *Coordinator) followRecoveries() {
 			cause = fmt.Errorf("%w: a group has lost committed entries", ErrClusterChanged)
 			c.logger.Warn("a group has lost committed entries; all leases and queue positions are lost")
 		default:
-			c.logger.Warn("cluster was recovered; all leases and queue positions are lost", "cluster_id", to.ID.String(), "epoch", to.Epoch)
+			c.logger.Warn("cluster was replaced; all leases and queue positions are lost", "cluster_id", to.ID.String(), "generation", to.Generation)
 		}
 
 		next.earlierSwitches = old.switches()

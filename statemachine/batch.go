@@ -47,7 +47,7 @@ func (b *Batch) nonceOf(number BatchNumber) (Nonce, bool) {
 
 // MaxRaiseCounter is the highest Batch.RaiseCounter that takes effect. It is half of the range, so
 // that no value can leave a group without tokens.
-const MaxRaiseCounter = token.MaxCounter / 2
+const MaxRaiseCounter = uint64(token.Max+1) / 2
 
 // Command is an operation in a [Batch]. Sessions send [Acquire], [Cancel],
 // [Release], [ConfirmUse] and [CloseSession], and a member may replace an Acquire with [Deny].

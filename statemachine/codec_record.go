@@ -30,7 +30,7 @@ const recordLengthBytes = 4
 //
 // A record starts with its kind. The other fields are encoded as in a batch:
 //
-//	meta     version, group, applied index, epoch, counter
+//	meta     version, group, applied index, counter
 //	session  ID, owner (bin 16), process, max sessions, max bytes, last batch,
 //	         last used, closed (bool), evicted (bool), wall time (int),
 //	         nonces (only the last), count, revoked requests
@@ -60,7 +60,6 @@ func (rw *recordWriter) meta(m metaValue) {
 	w.uint(uint64(m.Version))
 	w.uint(uint64(m.group))
 	w.uint(uint64(m.Applied))
-	w.uint(m.Epoch)
 	w.uint(m.Counter)
 	rw.end()
 }
@@ -79,7 +78,6 @@ func (r *reader) meta(maxVersion Version) metaValue {
 		Meta: Meta{
 			Version: version,
 			Applied: Index(r.uint("applied")),
-			Epoch:   r.uint("epoch"),
 			Counter: r.uint("counter"),
 		},
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/token"
 )
 
 var sampleOwner = Owner{0: 0xab, 15: 0xcd}
@@ -292,7 +293,7 @@ func TestGolden_Snapshot(t *testing.T) {
 
 // sampleMachine returns a machine that uses every record kind and field.
 func sampleMachine(t testing.TB) *Machine {
-	m := New(Bootstrap{Group: 7, Epoch: 3})
+	m := New(Bootstrap{Group: 7})
 	open := func(index Index, c OpenSession) {
 		c.MaxSessions = 8
 		m.Apply(index, Batch{Commands: []Command{c}})
@@ -322,7 +323,7 @@ func sampleMachine(t testing.TB) *Machine {
 	g.send(2, inMode(acquire(3, "s"), Semaphore, sampleOptions), Release{Seq: 3, Abandoned: true})
 	g.send(3, inMode(acquire(1, "s"), Semaphore, sampleOptions),
 		inMode(acquire(2, "r"), Shared, Options{}), inMode(acquire(3, "r"), Shared, Options{}), waitFor(4, "r"))
-	g.control(Revoke{"r", m.token(7), Revocation{"node 1", "stuck"}, false}, Revoke{Key: "r", Token: m.token(9)})
+	g.control(Revoke{"r", token.Token(7), Revocation{"node 1", "stuck"}, false}, Revoke{Key: "r", Token: token.Token(9)})
 	g.control(SetEvicted{Version: 300, Names: []string{"other"}})
 	m.sessions[2].Evicted = true // as if its name had been readmitted
 	require.NoError(t, m.Check())

@@ -92,7 +92,7 @@ func (r *request) awaitsConfirmUse() bool { return r.ext().cache == CacheRecalle
 
 // queuedEvent returns the Queued event for r.
 func (m *Machine) queuedEvent(r *request, holders []Holder) Queued {
-	e := Queued{Lease: r.id(), Token: m.token(r.ticket), Holders: holders}
+	e := Queued{Lease: r.id(), Token: token.Token(r.ticket), Holders: holders}
 	if !r.allowsHandoff() {
 		return e
 	}
@@ -203,18 +203,9 @@ func (m *Machine) addRequest(s *session, c Acquire) *request {
 }
 
 // exhausted reports whether the group has fewer than n tokens left. The counter never
-// wraps, so the condition is permanent within an epoch.
+// wraps, so the condition is permanent.
 func (m *Machine) exhausted(n uint64) bool {
-	return m.meta.Counter > token.MaxCounter-n || m.meta.Epoch > token.MaxEpoch
-}
-
-// token returns the token for an already allocated counter in the group's epoch.
-func (m *Machine) token(counter uint64) token.Token {
-	t, err := token.New(m.meta.Epoch, counter)
-	if err != nil {
-		panicf("token with counter %d: %w", counter, err)
-	}
-	return t
+	return m.meta.Counter > uint64(token.Max)-n
 }
 
 // grant turns r into a lease. The caller must update the key queues afterwards.
@@ -223,7 +214,7 @@ func (m *Machine) grant(r *request) {
 	r.phase = held
 	s.account.countRequests(waiting, -1)
 	s.account.countRequests(held, 1)
-	r.token = m.token(r.ticket)
+	r.token = token.Token(r.ticket)
 	r.lastBatch = s.LastBatch
 	r.since = s.WallTime
 	r.eligibleKeys = 0
@@ -390,7 +381,7 @@ func (m *Machine) revoke(c Revoke) {
 // below the block, the unsigned difference wraps around and fails the comparison.
 func (m *Machine) findToken(key string, t token.Token) *request {
 	for e, _ := m.keys.get(key); e != nil; e = e.next {
-		if r := e.request; uint64(t-m.token(r.ticket)) < r.ext().tokens() {
+		if r := e.request; uint64(t-token.Token(r.ticket)) < r.ext().tokens() {
 			return r
 		}
 	}

@@ -84,7 +84,7 @@
 // # Tickets and fencing tokens
 //
 // Each accepted request receives a ticket, its arrival number in the group. The
-// ticket is also the counter of its fencing token. A key is granted in ticket
+// ticket is also its fencing token. A key is granted in ticket
 // order, so its tokens increase.
 //
 // Because a waiter's token is known in advance, a process can hand a key to its
@@ -113,7 +113,7 @@
 //     without sessions or delays occupy no state.
 //  6. Every lease and waiter belongs to a session, and an owner has at most one.
 //     No two sessions were last used at the same index.
-//  7. A lease's token consists of the group's epoch and the lease's ticket.
+//  7. A lease's token is its ticket.
 //  8. Every cached count is accurate.
 //  9. Tickets are unique and do not exceed the last one issued. Requests with the
 //     same session and TTL are linked in ticket order.

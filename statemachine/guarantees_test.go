@@ -143,10 +143,8 @@ func TestMachine_MonotonicTokens(t *testing.T) {
 		require.Equal(t, Stats{Sessions: members}, g.m.Stats())
 		require.Greater(t, g.send(1, acquire(2, "k"))[0].(Granted).Token, first)
 	})
-	t.Run("across epochs", func(t *testing.T) {
-		low, high := newGroupInEpoch(t, 4), newGroupInEpoch(t, 5)
-		low.m.meta.Counter = token.MaxCounter - 1
-		require.Less(t, low.send(1, acquire(1, "k"))[0].(Granted).Token, high.send(1, acquire(1, "k"))[0].(Granted).Token)
+	t.Run("above the bootstrap counter", func(t *testing.T) {
+		require.EqualValues(t, 42, newGroupWithCounter(t, 41).send(1, acquire(1, "k"))[0].(Granted).Token)
 	})
 }
 

@@ -27,10 +27,10 @@ type group struct {
 
 // newGroup returns a group in which sessions 1 to 3 belong to the owner and the
 // member with the same number.
-func newGroup(t testing.TB) *group { return newGroupInEpoch(t, 0) }
+func newGroup(t testing.TB) *group { return newGroupWithCounter(t, 0) }
 
-func newGroupInEpoch(t testing.TB, epoch uint64) *group {
-	g := &group{t: t, m: New(Bootstrap{Group: testBootstrap.Group, Epoch: epoch, MaxVersion: testVersion})}
+func newGroupWithCounter(t testing.TB, counter uint64) *group {
+	g := &group{t: t, m: New(Bootstrap{Group: testBootstrap.Group, Counter: counter, MaxVersion: testVersion})}
 	for n := range uint64(members) {
 		g.open(OpenSession{Owner: owner(n + 1), Process: Process{Node: NodeID(n + 1)}, MaxSessions: members})
 	}

@@ -233,7 +233,7 @@ func (c *checker) request(s *session, r *request) error {
 			c.leases++
 		}
 		c.leaseClaims += len(r.claims())
-		if want, err := token.New(c.m.meta.Epoch, r.ticket); err != nil || r.token != want {
+		if want := token.Token(r.ticket); !want.Valid() || r.token != want {
 			return violated(7, "lease %v has token %d, which does not match its ticket", r.id(), uint64(r.token))
 		}
 		if r.phase == held && r.lastBatch > s.LastBatch {

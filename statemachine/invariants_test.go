@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/token"
 )
 
 // Other tests rely on Check, so verify that it detects each kind of corruption.
@@ -13,7 +15,7 @@ func TestCheck_DetectsCorruption(t *testing.T) {
 		invariant string
 		fault     func(m *Machine, lease, first, second *request)
 	}{
-		"two holders":             {"invariant 1", func(m *Machine, lease, first, _ *request) { first.phase, first.token = held, m.token(first.ticket) }},
+		"two holders":             {"invariant 1", func(m *Machine, lease, first, _ *request) { first.phase, first.token = held, token.Token(first.ticket) }},
 		"holder not indexed":      {"invariant 1", func(m *Machine, lease, first, _ *request) { m.keys.put("a", &first.claims()[0]) }},
 		"holder behind waiter":    {"invariant 1", func(m *Machine, lease, _, _ *request) { moveToTail(m, &lease.claims()[0]) }},
 		"incompatible holders":    {"invariant 1", func(m *Machine, _, _, _ *request) { m.keys.entries["r"].next.mode = Exclusive }},

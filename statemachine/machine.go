@@ -55,7 +55,7 @@ type Machine struct {
 func New(g Bootstrap) *Machine {
 	return &Machine{
 		group:        g.Group,
-		meta:         Meta{Epoch: g.Epoch, Version: cmp.Or(g.Version, CurrentVersion)},
+		meta:         Meta{Counter: g.Counter, Version: cmp.Or(g.Version, CurrentVersion)},
 		maxVersion:   g.maxVersion(),
 		maxEntryKeys: cmp.Or(g.MaxEntryKeys, MaxEntryKeys),
 		sessions:     map[SessionID]*session{},

@@ -7,8 +7,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/palisade-go/palisade/token"
 )
 
 func TestApply_PanicsWithoutChangingState(t *testing.T) {
@@ -55,11 +53,6 @@ func TestApply_DoesNotReuseEvents(t *testing.T) {
 	kept := eventText(first)
 	g.send(2, acquire(1, "b"), acquire(2, "c"))
 	require.Equal(t, kept, eventText(first))
-}
-
-func TestAcquire_EpochOverflow(t *testing.T) {
-	events := newGroupInEpoch(t, token.MaxEpoch+1).send(1, acquire(1, "a"))
-	require.Equal(t, RejectedExhausted, events[0].(CommandRejected).Reason)
 }
 
 // The decoder enforces the same limit, so scenarios cannot cover this.

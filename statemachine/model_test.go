@@ -268,8 +268,7 @@ func (m *model) stop(r *modelRequest, kind TimerKind) {
 }
 
 func (m *model) token(r *modelRequest) token.Token {
-	t, _ := token.New(m.meta.Epoch, r.ticket)
-	return t
+	return token.Token(r.ticket)
 }
 
 func (m *model) find(match func(modelRequest) bool) *modelRequest {
@@ -501,7 +500,7 @@ func (m *model) acquire(s *Session, c Acquire, reject rejectFunc) {
 		reject(RejectedQueueFull, holders)
 	case m.checkAcquireQuotas(s, c) != nil:
 		reject(RejectedQuota, nil)
-	case m.meta.Counter+uint64(max(1, c.Tokens)) > token.MaxCounter:
+	case m.meta.Counter+uint64(max(1, c.Tokens)) > uint64(token.Max):
 		reject(RejectedExhausted, nil)
 	default:
 		m.meta.Counter += uint64(max(1, c.Tokens))
@@ -617,7 +616,7 @@ func (m *model) notify(r *modelRequest) {
 // dump writes the state as Machine.Dump does.
 func (m *model) dump() string {
 	var out strings.Builder
-	fmt.Fprintf(&out, "meta group=1 applied=%d epoch=%d counter=%d version=%d\n", m.meta.Applied, m.meta.Epoch, m.meta.Counter, m.meta.Version)
+	fmt.Fprintf(&out, "meta group=1 applied=%d counter=%d version=%d\n", m.meta.Applied, m.meta.Counter, m.meta.Version)
 	out.WriteString(textIf(fmt.Sprintf("catalog version=%d %q\n", m.catalog.Version, m.catalog.Data), m.catalog.Version > 0))
 	out.WriteString(textIf(fmt.Sprintf("evicted version=%d %q\n", m.evicted.Version, m.evicted.Names), m.evicted.Version > 0))
 	for _, s := range m.sessions {

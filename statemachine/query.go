@@ -421,8 +421,8 @@ func (r *request) wait(room uint64) Wait {
 // error, and takes O(n log n) time in the size of the state.
 func (m *Machine) Dump(w io.Writer) error {
 	out := bufio.NewWriter(w)
-	fmt.Fprintf(out, "meta group=%d applied=%d epoch=%d counter=%d version=%d\n",
-		m.group, m.meta.Applied, m.meta.Epoch, m.meta.Counter, m.meta.Version)
+	fmt.Fprintf(out, "meta group=%d applied=%d counter=%d version=%d\n",
+		m.group, m.meta.Applied, m.meta.Counter, m.meta.Version)
 	if c := m.catalog; c.Version > 0 {
 		fmt.Fprintf(out, "catalog version=%d %q\n", c.Version, c.Data)
 	}

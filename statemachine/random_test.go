@@ -66,7 +66,7 @@ func runAgainstModel(t *testing.T, seed int64, seen eventCounts) {
 	ref := newModel()
 	holders := make(map[string][]Holder) // as a watcher sees them
 	if seed%8 == 1 {                     // run out of tokens partway through
-		m.meta.Counter = token.MaxCounter - 10
+		m.meta.Counter = uint64(token.Max) - 10
 		ref.meta.Counter = m.meta.Counter
 	}
 	index := Index(0)
@@ -406,7 +406,7 @@ func (g *generator) controlBatch(m *Machine) Batch {
 		commands = append(commands, SetCatalog{Version: m.Catalog().Version + uint64(g.rng.Intn(2)), Data: fmt.Sprint(len(g.sent))})
 	case 3, 4:
 		r := m.find(commands[1].(ExpireMaxHold).Lease)
-		commands[1] = Revoke{r.claims()[0].name, m.token(r.ticket) + token.Token(g.rng.Intn(int(r.ext().Tokens)+1)) - token.Token(g.rng.Intn(4)/3), Revocation{"admin", fmt.Sprint(len(g.sent))}, g.rng.Intn(3) == 0}
+		commands[1] = Revoke{r.claims()[0].name, token.Token(r.ticket) + token.Token(g.rng.Intn(int(r.ext().Tokens)+1)) - token.Token(g.rng.Intn(4)/3), Revocation{"admin", fmt.Sprint(len(g.sent))}, g.rng.Intn(3) == 0}
 	case 5:
 		if delays := m.sortedDelays(); len(delays) > 0 {
 			r := delays[g.rng.Intn(len(delays))]

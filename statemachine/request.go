@@ -183,7 +183,7 @@ func (m *Machine) waiter(r *request) Waiter {
 	t := r.options()
 	return Waiter{
 		ID: r.id(), Process: r.bucket.session.Process, TTL: r.ttl(), MaxHold: t.maxHold,
-		Ticket: r.ticket, Since: r.since, RequestID: t.requestID, Metadata: t.metadata, Token: m.token(r.ticket),
+		Ticket: r.ticket, Since: r.since, RequestID: t.requestID, Metadata: t.metadata, Token: token.Token(r.ticket),
 	}
 }
 

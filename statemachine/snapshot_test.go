@@ -8,7 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/internal/testutil"
-	"github.com/palisade-go/palisade/token"
 )
 
 // recordsOf returns the encoded records of a snapshot.
@@ -41,8 +40,8 @@ func TestLoad(t *testing.T) {
 		clear(snapshot)
 		require.Equal(t, dump(t, sample), dump(t, m))
 	})
-	t.Run("ignores bootstrap epoch", func(t *testing.T) {
-		m, err := Load(Bootstrap{Group: 7, Epoch: 9}, sample.Snapshot())
+	t.Run("ignores bootstrap counter", func(t *testing.T) {
+		m, err := Load(Bootstrap{Group: 7, Counter: 99}, sample.Snapshot())
 		require.NoError(t, err)
 		require.Equal(t, dump(t, sample), dump(t, m))
 	})
@@ -58,7 +57,7 @@ func TestLoad_Errors(t *testing.T) {
 	with := func(change func(*Lease)) []byte {
 		l := lease
 		l.ID.Seq, l.Claims, l.Ticket = 77, claims("other"), 15
-		l.Token, _ = token.New(3, 15)
+		l.Token = 15
 		change(&l)
 		return leaseRecord(l)
 	}
@@ -82,8 +81,7 @@ func TestLoad_Errors(t *testing.T) {
 		"duplicate owner":   {sessionRecord(Session{ID: 9, LastUsed: 9, Owner: sampleOwner, Process: Process{Node: 1}}), "only session of its owner"},
 		"future batch":      {with(func(l *Lease) { l.LastBatch = 2 }), "invariant 6"},
 		"duplicate token":   {with(func(l *Lease) { l.Token = lease.Token }), "invariant 7"},
-		"unissued token":    {with(func(l *Lease) { l.Token, _ = token.New(3, 21) }), "invariant 7"},
-		"wrong epoch":       {with(func(l *Lease) { l.Token, _ = token.New(2, 15) }), "invariant 7"},
+		"unissued token":    {with(func(l *Lease) { l.Token = 21 }), "invariant 7"},
 		"zero token":        {with(func(l *Lease) { l.Token = 0 }), "invariant 7"},
 		"duplicate ticket":  {with(func(l *Lease) { l.Ticket, l.Token, l.TTL = 1, lease.Token, 3 }), "invariant 9"},
 		"unissued ticket":   {with(func(l *Lease) { l.Ticket, l.Token = 21, lease.Token+20 }), "invariant 9"},

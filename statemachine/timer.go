@@ -109,7 +109,7 @@ func (r *request) timer(kind TimerKind) time.Duration {
 }
 
 func (m *Machine) timerOf(r *request, kind TimerKind) Timer {
-	return Timer{r.id(), m.token(r.ticket), kind}
+	return Timer{r.id(), token.Token(r.ticket), kind}
 }
 
 func (m *Machine) startTimers(r *request, kinds ...TimerKind) {

@@ -93,7 +93,7 @@ type LeaseRef struct {
 // be identical on all replicas.
 type Bootstrap struct {
 	Group   GroupID
-	Epoch   uint64  // high bits of every fencing token; see token.New
+	Counter uint64  // the first token exceeds it
 	Version Version // 0 means CurrentVersion
 	// MaxVersion is the newest version that this replica accepts. Zero means CurrentVersion.
 	// Tests set a higher one to exercise upgrades. Such a version behaves like CurrentVersion.
@@ -193,7 +193,6 @@ type Waiter struct {
 // Meta holds a group's version and counters.
 type Meta struct {
 	Applied Index
-	Epoch   uint64
 	Counter uint64 // last ticket issued
 	Version Version
 }

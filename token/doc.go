@@ -10,21 +10,14 @@
 // httpfence and objectfence protect durable state, and also
 // deduplicate retries by [IdempotencyKey].
 //
-// # Layout
+// # Values
 //
-// A token is a 63-bit unsigned integer, so it fits a signed BIGINT column.
+// A token is an integer from 1 to 2^53-1, so it fits a signed BIGINT column and a float64.
 //
-//	bit   63  62        53 52                                    0
-//	    +----+------------+---------------------------------------+
-//	    |  0 |   epoch    |                counter                |
-//	    +----+------------+---------------------------------------+
-//	       1    10 bits                   53 bits
-//
-// The counter increases with every request that a Raft group accepts. After a start or an
-// election it also skips ahead to the number of microseconds since 2026, so that a cluster that
-// has lost its data does not repeat tokens. Even a first token thus has 14 or more digits, and
-// needs a 64-bit integer. A recovery raises the epoch, so that the new cluster's tokens exceed
-// every fence left by the old one, whatever the clocks say.
+// It is the value of a counter that increases with every request that a Raft group accepts. After
+// a start or an election the counter also skips ahead to the number of microseconds since 2026, so
+// that a cluster that has lost its data does not repeat tokens. Even a first token thus has 14 or
+// more digits, and does not fit in 32 bits.
 //
 // # Encodings
 //
@@ -55,12 +48,11 @@
 //  8. A replayed operation raises the fence like any other write.
 //  9. A holder that reads before it writes must raise the fence before reading.
 //     Otherwise the previous holder can still write after the read.
-//  10. Counters and epochs never wrap. Overflow returns [ErrExhausted].
+//  10. Counters never wrap. Overflow returns [ErrExhausted].
 //  11. A read under a shared lease is checked against the fence, atomically with
 //     the read, and does not raise it. Concurrent readers have different tokens
 //     and would otherwise reject each other. For the same reason, the tokens of
 //     shared leases and semaphores must not be used to write.
 //  12. A guard cannot tell whether a token was issued. One that is too high makes
-//     the tokens of all holders stale. [Token.CheckPlausible] catches most such
-//     tokens, and a [Reset] repairs the fence.
+//     the tokens of all holders stale, until a [Reset] repairs the fence.
 package token

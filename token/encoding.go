@@ -8,7 +8,7 @@ import (
 )
 
 // maxTextBytes is the decimal length of the highest token.
-const maxTextBytes = 19
+const maxTextBytes = 16
 
 // String returns t in decimal, even if t is invalid.
 func (t Token) String() string { return strconv.FormatUint(uint64(t), 10) }
@@ -55,7 +55,7 @@ func parseOrZero(s string) (Token, error) {
 	case len(s) > maxTextBytes:
 		return 0, fmt.Errorf("%w: text %s is longer than %d digits", ErrInvalid, clip(s), maxTextBytes)
 	}
-	var value uint64 // 19 digits stay below 2^64
+	var value uint64 // 16 digits stay below 2^64
 	for i := range len(s) {
 		if s[i] < '0' || s[i] > '9' {
 			return 0, fmt.Errorf("%w: text %s contains a non-digit", ErrInvalid, clip(s))
@@ -72,8 +72,8 @@ func parseOrZero(s string) (Token, error) {
 	return t, nil
 }
 
-// MarshalJSON encodes t as a decimal string, because decoders that use floating
-// point would round a number above 2^53. It returns [ErrInvalid] if t is neither
+// MarshalJSON encodes t as a decimal string, because some tools print a long number
+// with an exponent and fewer digits. It returns [ErrInvalid] if t is neither
 // valid nor zero.
 func (t Token) MarshalJSON() ([]byte, error) {
 	text, err := t.MarshalText()

@@ -55,10 +55,9 @@ func TestMarshal_RejectsInvalidTokens(t *testing.T) {
 
 // vector is one line of testdata/golden/tokens.txt.
 type vector struct {
-	epoch, counter uint64
-	text, json     string
-	binary         []byte
-	bigint         int64
+	text, json string
+	binary     []byte
+	bigint     int64
 }
 
 func goldenVectors(t testing.TB) []vector {
@@ -74,36 +73,24 @@ func goldenVectors(t testing.TB) []vector {
 			continue
 		}
 		columns := strings.Fields(line)
-		require.Len(t, columns, 6, line)
+		require.Len(t, columns, 4, line)
 		var v vector
-		v.epoch, err = strconv.ParseUint(columns[0], 10, 64)
+		v.text, v.json = columns[0], columns[1]
+		v.binary, err = hex.DecodeString(columns[2])
 		require.NoError(t, err)
-		v.counter, err = strconv.ParseUint(columns[1], 10, 64)
-		require.NoError(t, err)
-		v.text, v.json = columns[2], columns[3]
-		v.binary, err = hex.DecodeString(columns[4])
-		require.NoError(t, err)
-		v.bigint, err = strconv.ParseInt(columns[5], 10, 64)
+		v.bigint, err = strconv.ParseInt(columns[3], 10, 64)
 		require.NoError(t, err)
 		vectors = append(vectors, v)
 	}
 	require.NoError(t, lines.Err())
-	require.GreaterOrEqual(t, len(vectors), 16)
+	require.GreaterOrEqual(t, len(vectors), 9)
 	return vectors
 }
 
 func TestEncoding_Golden(t *testing.T) {
 	for _, v := range goldenVectors(t) {
-		t.Run("epoch "+strconv.FormatUint(v.epoch, 10)+" counter "+strconv.FormatUint(v.counter, 10), func(t *testing.T) {
-			var want token.Token
-			if v.counter != 0 {
-				var err error
-				want, err = token.New(v.epoch, v.counter)
-				require.NoError(t, err)
-			}
-			require.Equal(t, v.epoch, want.Epoch())
-			require.Equal(t, v.counter, want.Counter())
-
+		t.Run(v.text, func(t *testing.T) {
+			want := token.Token(v.bigint)
 			require.Equal(t, v.text, want.String())
 			text, err := want.MarshalText()
 			require.NoError(t, err)
@@ -159,14 +146,13 @@ var invalidTexts = []struct{ text, wantErr string }{
 	{":", "non-digit"},
 	{"01", "leading zero"},
 	{"00", "leading zero"},
-	{"0000000000000000001", "leading zero"},
-	{"00000000000000000001", "longer than 19 digits"},
-	{"9223372036854775808", "63 bits"}, // 2^63
-	{"9999999999999999999", "63 bits"},
-	{"18446744073709551615", "longer than 19 digits"}, // 2^64-1
-	{"18446744073709551617", "longer than 19 digits"}, // 1 if it wrapped
-	{"9007199254740992", "counter 0"},                 // epoch 1 without a counter
-	{strings.Repeat("1", 1<<20), "longer than 19 digits"},
+	{"0000000000000001", "leading zero"},
+	{"00000000000000001", "longer than 16 digits"},
+	{"9007199254740992", "53 bits"}, // 2^53
+	{"9999999999999999", "53 bits"},
+	{"18446744073709551615", "longer than 16 digits"}, // 2^64-1
+	{"18446744073709551617", "longer than 16 digits"}, // 1 if it wrapped
+	{strings.Repeat("1", 1<<20), "longer than 16 digits"},
 }
 
 func TestUnmarshal_RejectsInvalidText(t *testing.T) {
@@ -199,7 +185,7 @@ func TestParse_Golden(t *testing.T) {
 	for _, v := range goldenVectors(t)[1:] { // skip the zero token
 		parsed, err := token.Parse(v.text)
 		require.NoError(t, err)
-		require.Equal(t, mustNew(t, v.epoch, v.counter), parsed)
+		require.Equal(t, token.Token(v.bigint), parsed)
 	}
 }
 
@@ -263,7 +249,7 @@ func TestBinary(t *testing.T) {
 		}
 	})
 	t.Run("append", func(t *testing.T) {
-		after, err := mustNew(t, 0, 258).AppendBinary([]byte("key/"))
+		after, err := token.Token(258).AppendBinary([]byte("key/"))
 		require.NoError(t, err)
 		require.Equal(t, "key/\x00\x00\x00\x00\x00\x00\x01\x02", string(after))
 	})
@@ -280,9 +266,9 @@ func TestScan(t *testing.T) {
 		"a float64":                  {float64(7), "is a float"},
 		"a float32":                  {float32(7), "is a float"},
 		"NaN":                        {math.NaN(), "is a float"},
-		"bit 63":                     {uint64(1 << 63), "63 bits"},
-		"int64 without counter":      {int64(1 << 53), "counter 0"},
-		"uint64 without counter":     {uint64(1 << 53), "counter 0"},
+		"bit 63":                     {uint64(1 << 63), "53 bits"},
+		"int64 above Max":            {int64(1 << 53), "53 bits"},
+		"uint64 above Max":           {uint64(1 << 53), "53 bits"},
 		"a bool":                     {true, "type bool"},
 		"a time":                     {time.Unix(1, 0), "type time.Time"},
 		"an int":                     {7, "type int"},
@@ -391,8 +377,7 @@ func FuzzRoundTrip(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, value uint64) {
 		given := token.Token(value)
-		tok, err := token.New(given.Epoch(), given.Counter())
-		require.Equal(t, given.Valid(), err == nil && tok == given)
+		require.Equal(t, value > 0 && value < 1<<53, given.Valid())
 		if !given.Valid() {
 			return
 		}
@@ -417,12 +402,11 @@ func FuzzRoundTrip(f *testing.F) {
 		require.Equal(t, given, viaSQL)
 
 		next, err := given.Next()
-		if given.Counter() == token.MaxCounter {
+		if given == token.Max {
 			require.ErrorIs(t, err, token.ErrExhausted)
 			return
 		}
 		require.NoError(t, err)
 		require.Greater(t, next, given)
-		require.Equal(t, given.Epoch(), next.Epoch())
 	})
 }

@@ -57,11 +57,11 @@ func ExampleGuard_Read() {
 }
 
 func ExampleParse() {
-	fence, err := token.Parse("9007199254740993")
-	fmt.Println(fence.Epoch(), fence.Counter(), err)
+	fence, err := token.Parse("31276800000001")
+	fmt.Println(fence, err)
 	_, err = token.Parse("0")
 	fmt.Println(errors.Is(err, token.ErrInvalid), err)
 	// Output:
-	// 1 1 <nil>
+	// 31276800000001 <nil>
 	// true token: invalid: zero token
 }

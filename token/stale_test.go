@@ -8,12 +8,9 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-func TestStaleError_ExplainsEpochs(t *testing.T) {
-	highest, err := token.New(2, 5)
-	require.NoError(t, err)
-	sameEpoch := &token.StaleError{Resource: "r", Given: highest - 1, Highest: highest}
-	require.NotContains(t, sameEpoch.Error(), "epoch")
-	olderEpoch := &token.StaleError{Resource: "r", Given: 9, Highest: highest}
-	require.ErrorContains(t, olderEpoch, "epoch 0 is older than 2: the lease predates a recovery; if new leases are rejected too")
-	require.ErrorContains(t, olderEpoch, "palisadectl recover --epoch 3")
+func TestStaleError_Advice(t *testing.T) {
+	near := &token.StaleError{Resource: "r", Given: 4999, Highest: 5000}
+	require.NotContains(t, near.Error(), "palisadectl")
+	far := &token.StaleError{Resource: "r", Given: 9, Highest: 5000}
+	require.Regexp(t, "reset the fence.*`palisadectl tokens raise 5000`", far.Error())
 }

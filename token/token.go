@@ -9,60 +9,23 @@ import (
 // are ordered by <; tokens of different keys are not comparable.
 type Token uint64
 
-// The bit layout is part of every stored format and must not change.
-const (
-	counterBits = 53
-	epochBits   = 10
-)
-
-const (
-	// MaxEpoch is the highest epoch, 1023.
-	MaxEpoch uint64 = 1<<epochBits - 1
-	// MaxCounter is the highest counter, 2^53-1. A counter that grows by a million per
-	// second reaches it after 285 years.
-	MaxCounter uint64 = 1<<counterBits - 1
-)
-
-// maxValue is the highest valid token.
-const maxValue = MaxEpoch<<counterBits | MaxCounter
-
-// New returns the token with the given epoch and counter. It returns [ErrInvalid]
-// if counter is zero. If epoch exceeds [MaxEpoch] or counter exceeds
-// [MaxCounter], the error matches both ErrInvalid and [ErrExhausted].
-func New(epoch, counter uint64) (Token, error) {
-	switch {
-	case epoch > MaxEpoch:
-		return 0, fmt.Errorf("%w: epoch %d is above %d: %w", ErrInvalid, epoch, MaxEpoch, ErrExhausted)
-	case counter > MaxCounter:
-		return 0, fmt.Errorf("%w: counter %d is above %d: %w", ErrInvalid, counter, MaxCounter, ErrExhausted)
-	case counter == 0:
-		return 0, fmt.Errorf("%w: counter is zero", ErrInvalid)
-	}
-	return Token(epoch<<counterBits | counter), nil
-}
-
-// Epoch returns the epoch of t, from 0 to [MaxEpoch].
-func (t Token) Epoch() uint64 { return uint64(t) >> counterBits & MaxEpoch }
-
-// Counter returns the counter of t, from 0 to [MaxCounter].
-func (t Token) Counter() uint64 { return uint64(t) & MaxCounter }
+// Max is the highest token, 2^53-1. A float64 holds every token exactly, so JavaScript and Lua
+// compare them correctly. A counter that grows by a million per second reaches Max after 285 years.
+const Max Token = 1<<53 - 1
 
 // IsZero reports whether t is the zero token.
 func (t Token) IsZero() bool { return t == 0 }
 
-// Valid reports whether t could have been issued: bit 63 is clear and the counter
-// is nonzero.
+// Valid reports whether t could have been issued: it is from 1 to [Max].
 func (t Token) Valid() bool { return t.check() == nil }
 
-// Next returns the next token in the same epoch, or [ErrInvalid] if t is invalid.
-// At [MaxCounter] it returns [ErrExhausted] instead of carrying into the epoch,
-// which only a recovery raises.
+// Next returns t+1. It returns [ErrInvalid] if t is invalid, and [ErrExhausted] if t is [Max].
 func (t Token) Next() (Token, error) {
 	if err := t.check(); err != nil {
 		return 0, err
 	}
-	if t.Counter() == MaxCounter {
-		return 0, fmt.Errorf("%w: token %s has the last counter of epoch %d", ErrExhausted, t, t.Epoch())
+	if t == Max {
+		return 0, fmt.Errorf("%w: %s is the highest token", ErrExhausted, t)
 	}
 	return t + 1, nil
 }
@@ -76,11 +39,8 @@ func (t Token) check() error {
 
 // checkOrZero is like check but allows zero, which is a legal stored value.
 func (t Token) checkOrZero() error {
-	switch {
-	case uint64(t) > maxValue:
-		return fmt.Errorf("%w: %s needs more than 63 bits", ErrInvalid, t)
-	case t != 0 && t.Counter() == 0:
-		return fmt.Errorf("%w: %s has counter 0", ErrInvalid, t)
+	if t > Max {
+		return fmt.Errorf("%w: %s needs more than 53 bits", ErrInvalid, t)
 	}
 	return nil
 }
@@ -95,7 +55,7 @@ var (
 	// Retrying with the same idempotency key is safe. Without a key, inspect the
 	// resource before retrying.
 	ErrUnknownOutcome = errors.New("token: outcome unknown")
-	// ErrExhausted reports that a counter or epoch would overflow.
+	// ErrExhausted reports that a counter would overflow.
 	ErrExhausted = errors.New("token: exhausted")
 )
 
@@ -115,15 +75,15 @@ func (e *StaleError) Error() string {
 	}
 	text := fmt.Sprintf("%v: resource %s rejected token %s: highest accepted is %s",
 		ErrStale, clip(e.Resource), e.Given, e.Highest)
-	if e.Given.Epoch() == e.Highest.Epoch() {
+	// A guard cannot tell an old lease from a fence that is ahead of the cluster, so the advice is
+	// conditional. The cluster passes a fence that is only a few requests ahead by itself.
+	const smallGap = 1000
+	if e.Highest-e.Given <= smallGap {
 		return text
 	}
-	// A guard cannot tell a lease from before a recovery from one of a cluster that was rebuilt
-	// from empty directories, and so has returned to epoch 0.
-	return fmt.Sprintf("%s (epoch %d is older than %d: the lease predates a recovery; "+
-		"if new leases are rejected too, the cluster was rebuilt and needs `palisadectl recover --epoch %d`, "+
-		"or no cluster had that epoch and the fence must be reset)",
-		text, e.Given.Epoch(), e.Highest.Epoch(), e.Highest.Epoch()+1)
+	// The reset comes first, because the fence may be forged and a raise cannot be undone.
+	return fmt.Sprintf("%s (if new leases are rejected too, reset the fence; "+
+		"or if another cluster issued that token, run `palisadectl tokens raise %s`)", text, e.Highest)
 }
 
 // Unwrap returns [ErrStale].

@@ -32,8 +32,8 @@ func TestWrite_Validate(t *testing.T) {
 		"resource not UTF-8": {func(w *token.Write) { w.Resource = "a\xff" }, `resource name "a\xff" is not UTF-8`},
 		"resource with 0":    {func(w *token.Write) { w.Resource = "a\x00b" }, `resource name "a\x00b" has a zero byte`},
 		"zero token":         {func(w *token.Write) { w.Token = 0 }, `zero token (for resource "invoices")`},
-		"64 bits":            {func(w *token.Write) { w.Token = 1<<63 | 5 }, "needs more than 63 bits"},
-		"counter 0":          {func(w *token.Write) { w.Token = 1 << 53 }, "has counter 0"},
+		"64 bits":            {func(w *token.Write) { w.Token = 1<<63 | 5 }, "needs more than 53 bits"},
+		"54 bits":            {func(w *token.Write) { w.Token = 1 << 53 }, "needs more than 53 bits"},
 		"long key": {
 			func(w *token.Write) { w.IdempotencyKey = token.IdempotencyKey(strings.Repeat("o", 256)) },
 			"(256 bytes) is longer than 255 bytes",

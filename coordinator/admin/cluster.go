@@ -47,9 +47,9 @@ type Cluster struct {
 	Stale bool
 
 	// The settings from the bootstrap config.
-	Epoch    uint64
-	Replicas int // 0 means every member, up to 7
-	MaxTTL   time.Duration
+	Generation uint64
+	Replicas   int // 0 means every member, up to 7
+	MaxTTL     time.Duration
 
 	// MachineVersion is the state machine version that members must support. It rises
 	// automatically once all of them support a newer one.
@@ -170,7 +170,7 @@ func clusterInfo(name string, s catalog.Status, stale bool) Cluster {
 		ID:             coordinator.ClusterID(s.ID),
 		Version:        s.Version,
 		Stale:          stale,
-		Epoch:          s.Epoch,
+		Generation:     s.Generation,
 		Replicas:       s.Replicas,
 		MaxTTL:         s.MaxTTL,
 		MachineVersion: uint64(s.MachineVersion),

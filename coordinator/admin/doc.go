@@ -20,11 +20,11 @@
 //
 // # Recovery
 //
-// A recovery replaces a cluster with a new one whose fencing tokens are higher. Use it after
+// A recovery replaces a cluster with a new one of the next generation. Use it after
 // a permanent loss of quorum, or to change Groups, Replicas or MaxTTL.
 //
 // A recovery has two steps. [PlanRecovery] asks the nodes for their states and changes nothing.
-// [RecoveryPlan.Execute] makes them archive their data and form the new cluster. No process restarts.
+// [RecoveryPlan.Execute] makes them form the new cluster from empty stores. No process restarts.
 //
 // All leases and queue positions are lost. Holders get [coordinator.ErrClusterChanged], and calls
 // that wait for a lock continue in the new cluster. That cluster grants nothing until the old leases
@@ -32,6 +32,9 @@
 //
 // Between the two steps, a person must confirm that no process with a member certificate runs
 // outside [RecoveryPlan.Members]. Palisade refuses the plan if it finds one, but cannot see behind a
-// partition. If a majority of the old cluster keeps running there, a key can have two holders, and
-// only fencing protects the resource. So never start a recovery automatically.
+// partition. If a majority of the old cluster keeps running there, a key can have two holders until
+// the clusters meet. So never start a recovery automatically.
+//
+// The new tokens start above the clock, and above every counter that a node knows. If a guard rejects
+// them nevertheless, see [RaiseTokens].
 package admin

@@ -49,7 +49,6 @@ func AddMember(ctx context.Context, c *coordinator.Coordinator, id coordinator.N
 //   - [coordinator.ErrNotMember]: there is no such member, perhaps because of an earlier call.
 //   - [ErrUnsafeChange]: fewer than max(3, member.Config.Replicas) members would remain, or a group
 //     would lack a running majority. A member without replicas can always be removed.
-//   - [ErrConflict]: no member can take its replicas until an earlier change has finished.
 func RemoveMember(ctx context.Context, c *coordinator.Coordinator, id coordinator.NodeID) error {
 	return bridge.Of(c).ChangeCatalog(ctx, "RemoveMember", catalog.Change{Op: catalog.OpRemove, Node: catalog.NodeID(id)})
 }

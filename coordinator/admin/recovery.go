@@ -35,10 +35,8 @@ type RecoveryOptions struct {
 	Replicas int
 	MaxTTL   time.Duration
 
-	// Epoch sets the high bits of the new fencing tokens, up to 1023. The default is one more than the
-	// highest that any node or the Coordinator knows of. Set it if all members have lost their data
-	// since an earlier recovery, or to recover a cluster that has a quorum and keeps its settings.
-	Epoch uint64
+	// Force recovers a cluster although every group has a quorum and no setting changes.
+	Force bool
 
 	// Wait is how long the new cluster grants no locks. The default and minimum is
 	// 1.05 × (MaxTTL + min(MaxTTL, 1 minute)) of the old cluster, which allows for lock-delays and
@@ -67,17 +65,17 @@ type RecoveryPlan struct {
 	Absent []RecoveryMember
 
 	// The settings of the new cluster. Replicas is 3, 5, 7 or EveryMember.
-	Epoch    uint64
-	Groups   int
-	Replicas int
-	MaxTTL   time.Duration
+	Generation uint64
+	Groups     int
+	Replicas   int
+	MaxTTL     time.Duration
 	// Wait is how long the new cluster will grant no locks.
 	Wait time.Duration
 
 	// Resumed reports that this recovery has already begun.
 	Resumed bool
-	// NoSurvivor reports that no node knows the old cluster. Epoch and Wait are then right only if it
-	// was never recovered before; see RecoveryOptions. The new cluster also has no policies.
+	// NoSurvivor reports that no node knows the old cluster. Wait is then a guess; see
+	// RecoveryOptions. The new cluster has no policies, and only the clock keeps its tokens rising.
 	NoSurvivor bool
 
 	coordinator *coordinator.Coordinator
@@ -94,9 +92,9 @@ type RecoveryPlan struct {
 //
 // Errors:
 //   - [ErrUnsafeChange]: a member has neither its data directory nor an entry in
-//     opts.Lost, a member in opts.Lost runs with its directory, every group has a quorum and no
-//     setting changes, or all epochs are used.
-//   - [ErrConflict]: opts.Epoch is too low, a member's storage has failed, or two
+//     opts.Lost, a member in opts.Lost runs with its directory, or every group has a quorum, no
+//     setting changes and opts.Force is not set.
+//   - [ErrConflict]: a member's storage has failed, or two
 //     processes have the same node ID.
 //   - [coordinator.ErrInvalid] or [coordinator.ErrNotMember]: opts is invalid.
 //   - [coordinator.ErrPermissionDenied]: the nodes reject c's certificate.
@@ -118,7 +116,7 @@ func PlanRecovery(ctx context.Context, c *coordinator.Coordinator, opts Recovery
 	}
 
 	request := opts.request()
-	request.UsedEpoch = c.Status().Epoch
+	request.UsedGeneration = c.Status().Generation
 	p := &RecoveryPlan{coordinator: c, NoSurvivor: !survey.HasCatalog()}
 	if waiting := survey.Waiting(request); waiting != nil {
 		p.id = waiting.Recovery
@@ -144,7 +142,7 @@ func PlanRecovery(ctx context.Context, c *coordinator.Coordinator, opts Recovery
 }
 
 func (o RecoveryOptions) request() catalog.RecoveryRequest {
-	r := catalog.RecoveryRequest{Groups: o.Groups, MaxTTL: o.MaxTTL, Epoch: o.Epoch, Wait: o.Wait, HoldersStopped: o.HoldersStopped}
+	r := catalog.RecoveryRequest{Groups: o.Groups, MaxTTL: o.MaxTTL, Force: o.Force, Wait: o.Wait, HoldersStopped: o.HoldersStopped}
 	for _, id := range o.Lost {
 		r.Lost = append(r.Lost, catalog.NodeID(id))
 	}
@@ -159,7 +157,7 @@ func (o RecoveryOptions) request() catalog.RecoveryRequest {
 }
 
 func (p *RecoveryPlan) setSettings(s catalog.Settings, groups int, wait time.Duration) {
-	p.Epoch = s.Epoch
+	p.Generation = s.Generation
 	p.Groups = groups
 	p.Replicas = cmp.Or(s.Replicas, EveryMember)
 	p.MaxTTL = s.MaxTTL

@@ -31,7 +31,7 @@ const (
 	// RepairReplace rebuilds a member that runs with an empty data directory.
 	RepairReplace RepairAction = "replace"
 	// RepairRebind reverses an unfinished replacement, because the member has returned with its
-	// previous data directory. Its replicas are rebuilt there.
+	// previous data directory. Replicas that had already been given up are rebuilt there.
 	RepairRebind RepairAction = "rebind"
 	// RepairEvacuate moves the replicas of a member that has been out of service for 5 minutes.
 	RepairEvacuate RepairAction = "evacuate"

@@ -115,7 +115,7 @@ func describeLoss(e *coordinator.StateEvent) string {
 	case coordinator.LossExpired:
 		return "the leader saw no renewal within the TTL"
 	case coordinator.LossClusterChanged:
-		return "the cluster was recovered with a higher epoch"
+		return "the cluster was recovered or rebuilt"
 	case coordinator.LossStopped:
 		return "the node stopped after a fatal error"
 	case coordinator.LossClosed:

@@ -65,7 +65,7 @@ type peerView struct {
 // membershipView is the local member's view of the cluster.
 type membershipView struct {
 	ClusterID  coordinator.ClusterID `json:"cluster_id"`
-	Epoch      uint64                `json:"epoch"`
+	Generation uint64                `json:"generation"`
 	Members    []memberView          `json:"members"`
 	Steps      int                   `json:"pending_steps"` // including those not listed
 	Pending    []stepView            `json:"pending"`       // blocked steps first
@@ -368,7 +368,7 @@ func (v *overview) setMembership(h health) {
 	if len(info.Members) == 0 {
 		return
 	}
-	view := &membershipView{ClusterID: info.ID, Epoch: info.Epoch, Steps: len(info.Pending), Pending: []stepView{}, Warnings: info.Warnings}
+	view := &membershipView{ClusterID: info.ID, Generation: info.Generation, Steps: len(info.Pending), Pending: []stepView{}, Warnings: info.Warnings}
 	view.AutoRepair = autoRepairView{Enabled: !info.AutoRepair.Disabled, Totals: info.AutoRepair.Totals}
 	for _, r := range info.AutoRepair.Recent {
 		view.AutoRepair.Recent = append(view.AutoRepair.Recent, repairView(r))

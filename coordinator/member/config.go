@@ -41,7 +41,8 @@ const (
 // see package admin.
 type Config struct {
 	// Dir is the data directory, which should be on a persistent local disk. Open
-	// creates it if necessary and locks it. Open resolves a relative path once, so
+	// creates it if necessary and locks it. The application may keep its own files there: Palisade
+	// changes only entries whose names begin with "palisade." or "palisade-". Open resolves a relative path once, so
 	// a later change of the working directory has no effect. Never start a node from
 	// a copy or a backup of a data directory.
 	Dir string

@@ -56,7 +56,7 @@ func overwrite(data []byte, offset int) []byte {
 func readFiles(t *testing.T, dir string) map[string][]byte {
 	files := map[string][]byte{}
 	require.NoError(t, fs.WalkDir(os.DirFS(dir), ".", func(path string, entry fs.DirEntry, err error) error {
-		if err == nil && entry.Type().IsRegular() && entry.Name() != "LOCK" {
+		if err == nil && entry.Type().IsRegular() && entry.Name() != "LOCK" && entry.Name() != "palisade.lock" {
 			files[path], err = os.ReadFile(filepath.Join(dir, path))
 		}
 		return err

@@ -30,9 +30,10 @@ import (
 // other nodes; use [coordinator.Coordinator.WaitReady] for that. ctx applies only to startup. The
 // caller must eventually call Shutdown or Close.
 //
-// Open reads and verifies the whole data directory. If it is corrupt, or no longer belongs to the
-// cluster, Open archives the data and continues with an empty directory. The process then takes
-// locks through the other members, and the cluster replaces a corrupt member by itself. A member
+// Open reads and verifies the member's store, which is a subdirectory of Config.Dir. If that is
+// corrupt, or no longer belongs to the cluster, Open continues with an empty one. The process then
+// takes locks through the other members, and the cluster replaces a corrupt member by itself. Until
+// it begins to, a later Open returns to the old store if that is intact again. A member
 // with a full disk also takes locks through the others, and starts its replicas once there is space.
 // The only member of a cluster returns an error in these cases.
 //
@@ -120,12 +121,12 @@ var (
 	ErrDirectoryFormat = datadir.ErrFormat
 
 	// ErrDirectoryCorrupt means that a file is missing or damaged. Open returns it if the
-	// cluster has no other copy of the data. Any other member archives the data, and reports
+	// cluster has no other copy of the data. Any other member continues with an empty store, and reports
 	// this error in Status.Member.Err until it is replaced.
 	ErrDirectoryCorrupt = datadir.ErrCorrupt
 
 	// ErrRolledBack means that the directory is an old copy, such as a restored backup or
-	// volume snapshot. The member archives the data, and the cluster replaces it; see
+	// volume snapshot. The member continues with an empty store, and the cluster replaces it; see
 	// admin.SetAutoRepair.
 	ErrRolledBack = protocol.ErrRolledBack
 
@@ -139,7 +140,8 @@ var (
 	// appears in Status.Member.StorageErr and in the result of Ready, together with the cause.
 	//
 	// The process keeps its leases and continues through the other members, and its data is kept.
-	// The replicas run again after the process is restarted. The only member of a cluster cannot
+	// The replicas run again after the process is restarted, for which Coordinator.Live asks.
+	// The only member of a cluster cannot
 	// continue, so it closes Done.
 	ErrStorageFailed = protocol.ErrStorageFailed
 )

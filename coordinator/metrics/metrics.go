@@ -268,7 +268,7 @@ var (
 	peerReachable  = desc("peer_reachable", "Whether the last check of the peer succeeded (1 or 0).", "peer")
 	diskFree       = desc("disk_free_bytes", "Free space on the data directory's file system.")
 	storageFailed  = desc("storage_failed", "Whether this member has stopped its replicas after a storage failure (1 or 0).")
-	archives       = desc("member_archives_total", "Times that this process archived its data directory and continued with an empty one.")
+	storesReplaced = desc("member_stores_replaced_total", "Times that this process stopped using its store and continued with an empty one.")
 	slow           = desc("member_slow", "Whether this member avoids leadership because it is much slower than its peers (1 or 0).")
 	up             = desc("up", "Whether the node is running (1) or has closed or stopped (0).")
 	stopped        = desc("stopped", "Whether the node stopped after a fatal error (1 or 0).")
@@ -287,7 +287,7 @@ var (
 	repairEnabled  = desc("auto_repair_enabled", "Whether the cluster repairs its members automatically (1 or 0).")
 	repairs        = desc("auto_repairs_total", "Automatic repairs in the whole cluster, by action.", "action")
 	warnings       = desc("cluster_warnings", "Warnings that palisadectl status shows.")
-	clusterInfo    = desc("cluster_info", "Always 1. A recovery needs the values of the labels.", "cluster_id", "epoch")
+	clusterInfo    = desc("cluster_info", "Always 1. The labels identify the cluster.", "cluster_id", "generation")
 	members        = desc("members", "Members of the cluster, by state.", "state")
 	pendingSteps   = desc("membership_pending_steps", "Unfinished steps of membership changes and recovery.")
 	blockedSteps   = desc("membership_blocked_steps", "Pending steps that are waiting for a member or a quorum.")
@@ -302,7 +302,7 @@ var (
 
 	statusDescs = []*prometheus.Desc{
 		requests, groupIsLeader, groupHasLeader, groupApplied, groupLeases, groupWaiters, groupDelays, groupQueue,
-		peerReachable, diskFree, storageFailed, archives, slow, up, stopped, droppedLogs,
+		peerReachable, diskFree, storageFailed, storesReplaced, slow, up, stopped, droppedLogs,
 		isClient, ready, clients, groupOpen, groupActive, groupRelayed, requeues, switches,
 		admitted, replaceNeeded, clusterInfo, members, pendingSteps, blockedSteps, groupVoters, groupSpare, replicaLag, replicaStalled,
 		repairEnabled, repairs, warnings,
@@ -345,7 +345,7 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 	gauge(clients, float64(status.Member.Clients))
 	gauge(diskFree, float64(status.Member.DiskFreeBytes))
 	gauge(storageFailed, boolToFloat(status.Member.StorageErr != nil))
-	total(archives, status.Member.Archives)
+	total(storesReplaced, status.Member.StoresReplaced)
 	gauge(slow, boolToFloat(status.Member.Slow))
 	gauge(admitted, boolToFloat(status.Member.Admitted))
 	gauge(replaceNeeded, boolToFloat(needsReplacement(status, cluster)))
@@ -379,7 +379,7 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 }
 
 func collectMembership(info admin.Cluster, gauge func(*prometheus.Desc, float64, ...string)) {
-	gauge(clusterInfo, 1, info.ID.String(), strconv.FormatUint(info.Epoch, 10))
+	gauge(clusterInfo, 1, info.ID.String(), strconv.FormatUint(info.Generation, 10))
 	gauge(repairEnabled, boolToFloat(!info.AutoRepair.Disabled))
 	gauge(warnings, float64(len(info.Warnings)))
 	states := map[admin.MemberState]float64{

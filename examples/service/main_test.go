@@ -123,11 +123,11 @@ func TestService(t *testing.T) {
 
 	t.Log("If the fence is ahead of the cluster, the leader reports it and keeps running.")
 	leader := db.lastRow().process(t, members)
-	db.exec(`UPDATE palisade_fence SET token = token + (1::bigint << 60)`)
+	db.exec(`UPDATE palisade_fence SET token = token + (1::bigint << 50)`)
 	testutil.Poll(t, "the error", func() bool { return strings.Contains(leader.output(), "needs an operator") })
-	require.Contains(t, leader.output(), "palisadectl recover --epoch")
+	require.Contains(t, leader.output(), "palisadectl tokens raise")
 	last = db.lastRow()
-	db.exec(`UPDATE palisade_fence SET token = token - (1::bigint << 60)`)
+	db.exec(`UPDATE palisade_fence SET token = token - (1::bigint << 50)`)
 	testutil.Poll(t, "the next row", func() bool { return db.lastRow().id > last.id })
 	require.Equal(t, last.token, db.lastRow().token)
 

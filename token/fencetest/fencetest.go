@@ -105,7 +105,7 @@ func testCases(opts Options) []testCase {
 		{"LowerToken", testLowerToken, true},
 		{"EqualToken", testEqualToken, true},
 		{"Strict", testStrict, true},
-		{"Epochs", testEpochs, true},
+		{"LargeTokens", testLargeTokens, true},
 		{"IndependentResources", testIndependentResources, true},
 		{"Accept", testAccept, true},
 		{"AcceptProtectsReads", testAcceptProtectsReads, true},

@@ -30,7 +30,7 @@ var errWrite = errors.New("injected failure")
 type bug string
 
 const (
-	comparesCounters  bug = "ignores the epoch"
+	compares32Bits    bug = "compares 32 bits"
 	strictAllowsEqual bug = "strict write accepts an equal token"
 	ignoresContext    bug = "ignores the context"
 	joinsNames        bug = "joins resource and key"
@@ -164,7 +164,7 @@ func (g *fakeGuard) do(ctx context.Context, m method, w token.Write, entry strin
 func (g *fakeGuard) check(m method, w token.Write) error {
 	fence := g.fences[w.Resource]
 	switch {
-	case g.bug == comparesCounters && w.Token.Counter() > fence.Counter():
+	case g.bug == compares32Bits && uint32(w.Token) > uint32(fence):
 		return nil
 	case m == appendStrict && g.bug != strictAllowsEqual:
 		return w.CheckFenceStrict(fence)
@@ -205,7 +205,7 @@ func TestRun_DetectsBrokenGuards(t *testing.T) {
 		cases[tc.name] = tc
 	}
 	for b, detectedBy := range map[bug][]string{
-		comparesCounters:  {"Epochs"},
+		compares32Bits:    {"LargeTokens"},
 		strictAllowsEqual: {"Strict", "ConcurrentStrict"},
 		ignoresContext:    {"CanceledContext", "RandomCalls"},
 		joinsNames:        {"NameSeparators"},

@@ -51,17 +51,14 @@ func testStrict(t *fixture) {
 	t.appendStrict(on("list", 9, ""), written)
 }
 
-func testEpochs(t *fixture) {
-	last := mustToken(0, token.MaxCounter)
-	first := mustToken(1, 1)
-	t.append(on("list", last, ""), written)
-	t.append(on("list", first, ""), written)
-	t.append(on("list", last, ""), stale)
-	greatest := mustToken(token.MaxEpoch, token.MaxCounter)
-	t.append(on("list", greatest-1, ""), written)
-	t.appendStrict(on("list", greatest, ""), written)
-	t.append(on("list", greatest-1, ""), stale)
-	t.append(on("list", greatest, ""), written)
+func testLargeTokens(t *fixture) {
+	t.append(on("list", 1<<32-1, ""), written)
+	t.append(on("list", 1<<32+1, ""), written)
+	t.append(on("list", 1<<32-1, ""), stale)
+	t.append(on("list", token.Max-1, ""), written)
+	t.appendStrict(on("list", token.Max, ""), written)
+	t.append(on("list", token.Max-1, ""), stale)
+	t.append(on("list", token.Max, ""), written)
 }
 
 func testIndependentResources(t *fixture) {
@@ -134,14 +131,6 @@ func testRejectedWrite(t *fixture) {
 	}
 }
 
-func mustToken(epoch, counter uint64) token.Token {
-	tok, err := token.New(epoch, counter)
-	if err != nil {
-		panic(err)
-	}
-	return tok
-}
-
 // badWrites lists writes that each have exactly one invalid field.
 var badWrites = []token.Write{
 	on("", 7, ""),
@@ -152,7 +141,7 @@ var badWrites = []token.Write{
 	on("list", 0, ""),
 	on("list", 1<<63|7, ""),
 	on("list", 1<<64-1, ""), // -1 as an int64
-	on("list", 1<<53, ""),   // counter 0
+	on("list", 1<<53, ""),   // above token.Max
 }
 
 var badKeys = []token.IdempotencyKey{

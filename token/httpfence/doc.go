@@ -76,7 +76,7 @@
 // Tokens are not credentials. Any client can read a stored response by repeating
 // its request. Authenticate requests before they reach the guard.
 //
-// By default, [Config.Verify] rejects only implausible tokens. A plausible one that
+// Unless [Config.Verify] rejects it, a token that
 // is too high locks out all holders until [Guard.ResetFence] is called.
 //
 // Stale writes can succeed if a resource has two guards or two names (see

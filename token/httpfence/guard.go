@@ -26,7 +26,6 @@ const (
 	DefaultWaitTimeout      = 30 * time.Second
 	DefaultHandlerTimeout   = time.Minute
 	DefaultResponseTimeout  = 10 * time.Second
-	DefaultMaxEpoch         = 15
 )
 
 const (
@@ -51,7 +50,7 @@ type Config struct {
 	// [token.ErrInvalid] rejects the token and is shown to the client. Any other error
 	// means that the token could not be checked, and the client may retry.
 	//
-	// The default is Plausible(DefaultMaxEpoch). For an exact answer, ask the cluster
+	// By default every valid token passes. To check one, ask the cluster
 	// who holds the resource's lock key; see the example of Coordinator.Inspect.
 	Verify func(context.Context, token.Write) error
 	// Safe reports whether a request is read-only and therefore needs no token. By
@@ -109,24 +108,12 @@ type Config struct {
 	ResponseTimeout time.Duration
 }
 
-// Plausible returns a [Config.Verify] function that needs no access to the cluster. It rejects
-// the tokens that fail [token.Token.CheckPlausible]. A cluster starts in epoch 0, and each recovery
-// normally adds one.
-func Plausible(maxEpoch uint64) func(context.Context, token.Write) error {
-	return func(_ context.Context, w token.Write) error {
-		if err := w.Token.CheckPlausible(maxEpoch, time.Now()); err != nil {
-			return fmt.Errorf("%w (the guard's Config.Verify is Plausible(%d))", err, maxEpoch)
-		}
-		return nil
-	}
-}
-
 // minResponseTimeout is the lowest default for Config.ResponseTimeout.
 const minResponseTimeout = time.Second
 
 func (c Config) withDefaults() Config {
 	if c.Verify == nil {
-		c.Verify = Plausible(DefaultMaxEpoch)
+		c.Verify = func(context.Context, token.Write) error { return nil }
 	}
 	if c.Safe == nil {
 		c.Safe = safeMethod

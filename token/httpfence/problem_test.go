@@ -56,7 +56,7 @@ func TestProblem_RoundTrip(t *testing.T) {
 		t.Run(want.name, func(t *testing.T) {
 			sent := kinds[i].problem("because of %d", 7)
 			if want.name == "stale-token" {
-				sent = staleProblem(&token.StaleError{Resource: "r", Given: 33, Highest: 1<<62 + 1})
+				sent = staleProblem(&token.StaleError{Resource: "r", Given: 33, Highest: 1<<52 + 1})
 			}
 			sent.Resource, sent.Original = "r", 201
 			resp := responseOf(sent)
@@ -83,13 +83,13 @@ func TestProblem_RoundTrip(t *testing.T) {
 }
 
 func TestProblem_StaleJSON(t *testing.T) {
-	p := staleProblem(&token.StaleError{Resource: "r", Given: 1<<62 + 1, Highest: 1<<62 + 3})
+	p := staleProblem(&token.StaleError{Resource: "r", Given: 1<<52 + 1, Highest: 1<<52 + 3})
 	var fields map[string]any
 	require.NoError(t, json.NewDecoder(responseOf(p).Body).Decode(&fields))
 	require.Equal(t, map[string]any{
 		"type": ProblemBase + "stale-token", "title": "Stale fencing token", "status": 412.0, "outcome": "not applied",
-		"detail":   `token: stale: resource "r" rejected token 4611686018427387905: highest accepted is 4611686018427387907`,
-		"resource": "r", "given": "4611686018427387905", "highest": "4611686018427387907",
+		"detail":   `token: stale: resource "r" rejected token 4503599627370497: highest accepted is 4503599627370499`,
+		"resource": "r", "given": "4503599627370497", "highest": "4503599627370499",
 	}, fields)
 }
 

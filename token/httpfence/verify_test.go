@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"net/http"
 	"testing"
 	"testing/synctest"
@@ -16,33 +15,22 @@ import (
 	"github.com/palisade-go/palisade/token/httpfence"
 )
 
-func TestGuard_RejectsImplausibleToken(t *testing.T) {
-	s := serve(t, httpfence.Config{}, func(http.ResponseWriter, *http.Request) {})
-	require.Equal(t, 200, s.do(call{token: 5, key: "done"}).status)
-	for _, high := range []token.Token{math.MaxInt64, 1<<62 + 1, token.Token(token.MaxCounter), token.Token(time.Now().UnixMicro())} {
-		for _, c := range []call{{}, {key: "new"}, {key: "done"}, {method: "GET"}, {path: "/documents/new"}} {
-			c.token = high
-			s.do(c).requireProblem(t, 400, "rejected-token")
+func TestGuard_RejectedTokenChangesNothing(t *testing.T) {
+	verify := func(_ context.Context, w token.Write) error {
+		if w.Token == token.Max {
+			return token.ErrInvalid
 		}
-		require.ErrorIs(t, s.guard.Accept(t.Context(), token.Write{Resource: "/documents/7", Token: high}), token.ErrInvalid)
+		return nil
 	}
+	s := serve(t, httpfence.Config{Verify: verify}, func(http.ResponseWriter, *http.Request) {})
+	require.Equal(t, 200, s.do(call{token: 5, key: "done"}).status)
+	for _, c := range []call{{}, {key: "new"}, {key: "done"}, {method: "GET"}, {path: "/documents/new"}} {
+		c.token = token.Max
+		s.do(c).requireProblem(t, 400, "rejected-token")
+	}
+	require.ErrorIs(t, s.guard.Accept(t.Context(), token.Write{Resource: "/documents/7", Token: token.Max}), token.ErrInvalid)
 	require.Zero(t, s.highest("/documents/new"))
 	require.Equal(t, 200, s.do(call{token: 5, key: "new"}).status)
-
-	recovered, err := token.New(1, 1)
-	require.NoError(t, err)
-	require.Equal(t, 200, s.do(call{token: recovered}).status)
-}
-
-// A cluster can have any epoch, so the refusal must say how to accept its tokens.
-func TestGuard_ExplainsRejectedEpoch(t *testing.T) {
-	recovered, err := token.New(100, 1)
-	require.NoError(t, err)
-	s := serve(t, httpfence.Config{}, func(http.ResponseWriter, *http.Request) {})
-	require.Contains(t, s.do(call{token: recovered}).requireProblem(t, 400, "rejected-token").Detail, "Config.Verify")
-
-	s = serve(t, httpfence.Config{Verify: httpfence.Plausible(100)}, func(http.ResponseWriter, *http.Request) {})
-	require.Equal(t, 200, s.do(call{token: recovered}).status)
 }
 
 func TestConfig_Verify(t *testing.T) {

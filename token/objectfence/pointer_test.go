@@ -21,14 +21,14 @@ func goldenPointers() map[string]pointer {
 	return map[string]pointer{
 		"accepted": {Format: 1, Resource: "invoices", Token: 33, Swaps: []string{hexID(1)}},
 		"written": {
-			Format: 1, Resource: "Rechnungen <für> \"März\"\n", Token: 1<<53 | 7,
+			Format: 1, Resource: "Rechnungen <für> \"März\"\n", Token: 1<<52 | 7,
 			Version: &version{
-				Name:  versionName(token.Write{Resource: "Rechnungen <für> \"März\"\n", Token: 1<<53 | 7}, hexID(9)),
+				Name:  versionName(token.Write{Resource: "Rechnungen <für> \"März\"\n", Token: 1<<52 | 7}, hexID(9)),
 				Bytes: 5, SHA256: sumOf([]byte("hello")),
 			},
 			Operations: []operation{
 				{ID: "invoices of 2026-11", Token: 33, Value: []byte{0, 1, 0xff}},
-				{ID: "without a value", Token: 1<<53 | 7},
+				{ID: "without a value", Token: 1<<52 | 7},
 			},
 			Swaps: []string{hexID(1), hexID(2), hexID(3)},
 		},
@@ -49,7 +49,7 @@ func TestPointer_Golden(t *testing.T) {
 	}
 	require.Equal(t, Name("4b227777d4dd1fc61c6f884f48641d02b4d121d3fd328cb08b5531fcacdabf8a.pointer"), PointerName("4"))
 	require.Equal(t, Name("4b227777d4dd1fc61c6f884f48641d02b4d121d3fd328cb08b5531fcacdabf8a.version."), VersionPrefix("4"))
-	require.NoError(t, versionName(token.Write{Resource: "4", Token: 1<<63 - 1}, hexID(1)).Validate())
+	require.NoError(t, versionName(token.Write{Resource: "4", Token: token.Max}, hexID(1)).Validate())
 }
 
 func TestPointer_FormatLimits(t *testing.T) {
@@ -64,11 +64,11 @@ func TestPointer_FormatLimits(t *testing.T) {
 
 // Control characters are the worst case, at six bytes each in JSON.
 func TestPointer_LargestFits(t *testing.T) {
-	p := pointer{Format: 1, Resource: strings.Repeat("\x01", token.MaxResourceBytes), Token: 1<<63 - 1}
+	p := pointer{Format: 1, Resource: strings.Repeat("\x01", token.MaxResourceBytes), Token: token.Max}
 	p.Version = &version{Name: Name(strings.Repeat("v", MaxNameBytes)), Bytes: MaxObjectBytes, SHA256: sumOf(nil)}
 	for n := range IdempotencyKeysLimit {
 		id := fmt.Sprintf("%03d", n) + strings.Repeat("\x01", token.MaxIdempotencyKeyBytes-3)
-		p.Operations = append(p.Operations, operation{token.IdempotencyKey(id), 1<<63 - 1, make([]byte, MaxValueBytes)})
+		p.Operations = append(p.Operations, operation{token.IdempotencyKey(id), token.Max, make([]byte, MaxValueBytes)})
 	}
 	for n := range maxSwaps {
 		p = p.withSwap(hexID(n))
@@ -97,8 +97,8 @@ func TestPointer_RejectsInvalid(t *testing.T) {
 		"an unknown field":     strings.Replace(text, "{\n", "{\n  \"x\": 1,\n", 1),
 		"duplicate field":      strings.Replace(text, `  "format": 1,`, "  \"format\": 1,\n  \"format\": 1,", 1),
 		"a token as a number":  strings.Replace(text, `"token": "33"`, `"token": 33`, 1),
-		"no token":             strings.Replace(text, `"token": "9007199254740999",`+"\n  \"version", `"token": "0",`+"\n  \"version", 1),
-		"a lower token":        strings.Replace(text, `"token": "9007199254740999",`+"\n  \"version", `"token": "33",`+"\n  \"version", 1),
+		"no token":             strings.Replace(text, `"token": "4503599627370503",`+"\n  \"version", `"token": "0",`+"\n  \"version", 1),
+		"a lower token":        strings.Replace(text, `"token": "4503599627370503",`+"\n  \"version", `"token": "33",`+"\n  \"version", 1),
 		"a negative size":      strings.Replace(text, `"bytes": 5`, `"bytes": -5`, 1),
 		"a bad hash":           strings.Replace(text, good.Version.SHA256, strings.ToUpper(good.Version.SHA256), 1),
 		"invalid version name": strings.Replace(text, string(good.Version.Name), "../x", 1),

@@ -244,7 +244,7 @@ func TestGuard_NoOpDoesNotCommit(t *testing.T) {
 func TestGuard_CorruptRows(t *testing.T) {
 	for name, column := range map[string]any{
 		"negative": int64(-1), "zero": int64(0), "above 63 bits": "9223372036854775808", "NULL": nil,
-		"no number": "ten", "a float": 1.5, "no counter": int64(1 << 53),
+		"no number": "ten", "a float": 1.5, "above 53 bits": int64(1 << 53),
 	} {
 		f, g := fakeGuard(t, Config{})
 		ctx := context.Background()

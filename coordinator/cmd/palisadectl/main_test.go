@@ -190,7 +190,7 @@ func TestMember_EndToEnd(t *testing.T) {
 		require.NoError(t, second.Close())
 		require.NoError(t, third.Close())
 		expect(t, "status -o json", exitUnavailable, `"stale": true`, `"cluster_id": "`+info.ID.String())
-		expect(t, "member list", 0, "may be stale", info.ID.String(), fmt.Sprintf("Epoch: +%d\n", info.Epoch))
+		expect(t, "member list", 0, "may be stale", info.ID.String(), fmt.Sprintf("Generation: +%d\n", info.Generation))
 		expect(t, "version", 0, "may be stale", `\n1 +\S+ +`+versionPattern)
 		expect(t, add(4)+" --command-timeout 100ms", exitUnavailable)
 	})

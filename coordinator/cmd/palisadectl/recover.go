@@ -18,7 +18,7 @@ func (c *cli) recoverCommand() *cobra.Command {
 		Use:   "recover",
 		Short: "Replace a cluster that has lost a quorum, or change its fixed settings",
 		Long: `Replace a cluster that has permanently lost a quorum, or change Groups, Replicas or
-MaxTTL. The running nodes archive their data and form a new cluster with higher
+MaxTTL. The running nodes form a new, empty cluster with higher
 fencing tokens. No process restarts. All leases and queue positions are lost, and
 nothing is granted until the old leases have expired.
 
@@ -36,12 +36,12 @@ and follows the recovery until locks are granted. If it is interrupted, repeat i
 	f.IntVar(&opts.Groups, "groups", 0, "new number of groups")
 	f.IntVar(&opts.Replicas, "replicas", 0, "new number of replicas per group: 3, 5, 7, or 0 for every member")
 	f.DurationVar(&opts.MaxTTL, "max-ttl", 0, "new longest TTL")
-	f.Uint64Var(&opts.Epoch, "epoch", 0, "epoch of the new tokens (default: one more than the highest that a node knows)")
+	f.BoolVar(&opts.Force, "force", false, "recover although every group has a quorum and no setting changes")
 	f.DurationVar(&opts.Wait, "wait", 0, "time without grants (default: as long as an old lease can last)")
 	f.BoolVar(&opts.HoldersStopped, "holders-stopped", false, "declare that no process relies on an old lease, and skip the wait")
 	yes := f.Bool("yes", false, "do not ask for confirmation")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		for _, name := range []string{"groups", "max-ttl", "epoch"} {
+		for _, name := range []string{"groups", "max-ttl"} {
 			if flag := f.Lookup(name); flag.Changed && flag.Value.String() == flag.DefValue {
 				return exitf(exitUsage, "--%s must be positive", name)
 			}
@@ -86,7 +86,7 @@ func (c *cli) describePlan(p *admin.RecoveryPlan) {
 	if p.Replicas == admin.EveryMember {
 		replicas = "every member"
 	}
-	c.logf("New cluster: epoch %d, groups: %d, replicas: %s, MaxTTL: %v", p.Epoch, p.Groups, replicas, p.MaxTTL)
+	c.logf("New cluster: generation %d, groups: %d, replicas: %s, MaxTTL: %v", p.Generation, p.Groups, replicas, p.MaxTTL)
 	for _, m := range p.Members {
 		c.logf("  node %d at %s takes part", m.ID, m.Address)
 	}
@@ -98,7 +98,7 @@ func (c *cli) describePlan(p *admin.RecoveryPlan) {
 		c.logf("Until three members run, node %d stores the only replica of each group.", p.Members[0].ID)
 	}
 	if p.NoSurvivor {
-		c.logf("No node has any data. If the cluster was recovered before, set --epoch above its last epoch, and --wait if it had a longer MaxTTL.")
+		c.logf("No node has any data. Check the nodes' clocks, from which the new tokens start, and set --wait if the cluster had a longer MaxTTL.")
 		c.logf("The new cluster will have no policies, so every client may use every key until you set them again.")
 	}
 	c.logf("All leases and queue positions will be lost, and no lock will be granted for %v.", p.Wait)
@@ -133,14 +133,16 @@ func (c *cli) executePlan(ctx context.Context, p *admin.RecoveryPlan) error {
 	if err != nil {
 		return err
 	}
-	result := recoveryView{Epoch: p.Epoch}
+	result := recoveryView{Generation: p.Generation}
 	for _, m := range p.Members {
 		result.Members = append(result.Members, m.ID)
 	}
-	return c.print(result, func(t table) { t.row(fmt.Sprintf("Finished: the cluster grants locks with epoch %d.", p.Epoch)) })
+	return c.print(result, func(t table) {
+		t.row(fmt.Sprintf("Finished: the cluster grants locks in generation %d.", p.Generation))
+	})
 }
 
 type recoveryView struct {
-	Epoch   uint64               `json:"epoch"`
-	Members []coordinator.NodeID `json:"members"`
+	Generation uint64               `json:"generation"`
+	Members    []coordinator.NodeID `json:"members"`
 }

@@ -15,11 +15,19 @@ func TestRecover(t *testing.T) {
 	expect(t, "recover --yes --replicas 4", exitUsage, "Replicas is 4")
 	expect(t, "recover --yes --groups 3 --cert certs/client-worker.pem --key certs/client-worker.key", exitDenied, "admin certificate")
 	expect(t, "recover --groups 3", exitFailure, "no lock will be granted for 1h4m3s", "member certificate", "not confirmed")
-	require.Zero(t, c.first.Status().Epoch)
+	require.Zero(t, c.first.Status().Generation)
 
 	expect(t, "recover --yes --groups 3 --replicas 3 --max-ttl 2m --holders-stopped", 0,
-		"epoch 1, groups: 3, replicas: 3, MaxTTL: 2m0s", "node 1 at .* takes part", "Finished")
+		"generation 1, groups: 3, replicas: 3, MaxTTL: 2m0s", "node 1 at .* takes part", "Finished")
 	eventually(t, func() bool { return len(c.first.Status().Groups) == 3 })
+}
+
+func TestTokensRaise(t *testing.T) {
+	newTestCluster(t)
+	expect(t, "tokens raise 1e15", exitUsage, "non-digit")
+	expect(t, "tokens raise 4000000000000000", exitUsage, "reset the fence", "--force")
+	expect(t, "tokens raise 5 --cert certs/client-worker.pem --key certs/client-worker.key", exitDenied, "admin certificate")
+	expect(t, "tokens raise 4000000000000000 --force", 0, "exceed 4000000000000000")
 }
 
 func TestRecover_Confirm(t *testing.T) {

@@ -15,7 +15,7 @@ import (
 type clusterView struct {
 	Name           string                `json:"cluster"`
 	ID             coordinator.ClusterID `json:"cluster_id"`
-	Epoch          uint64                `json:"epoch"`
+	Generation     uint64                `json:"generation"`
 	Health         string                `json:"health"`
 	Reason         string                `json:"reason,omitzero"`
 	Stale          bool                  `json:"stale"`
@@ -68,7 +68,7 @@ type stepView struct {
 func newClusterView(info admin.Cluster) clusterView {
 	code, reason := health(info)
 	v := clusterView{
-		Name: info.Name, ID: info.ID, Epoch: info.Epoch, Health: healthNames[code], Reason: reason, Stale: info.Stale,
+		Name: info.Name, ID: info.ID, Generation: info.Generation, Health: healthNames[code], Reason: reason, Stale: info.Stale,
 		Version: info.Version, Replicas: info.Replicas, MaxTTL: info.MaxTTL.Seconds(), MachineVersion: info.MachineVersion,
 		Pending: []stepView{}, Warnings: append([]string{}, info.Warnings...), AutoRepair: newAutoRepairView(info.AutoRepair),
 	}
@@ -156,7 +156,7 @@ func (c *cli) statusCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "status",
 		Short: "Show the cluster's health, members, groups and pending changes",
-		Long: `Show the cluster's ID, epoch, health, members, groups and pending changes.
+		Long: `Show the cluster's ID, generation, health, members, groups and pending changes.
 Without a quorum, it shows one member's view, which may be stale. Warnings do not
 change the exit code.
 
@@ -195,7 +195,7 @@ func (c *cli) showCluster(cmd *cobra.Command, render func(table, admin.Cluster))
 		return c.print(newClusterView(info), func(t table) {
 			t.row("Cluster:", info.Name)
 			t.row("Cluster ID:", info.ID)
-			t.row("Epoch:", info.Epoch)
+			t.row("Generation:", info.Generation)
 			render(t, info)
 		})
 	})

@@ -68,10 +68,10 @@ func (c *Catalog) applyAccess(ch Change) error {
 }
 
 // inheritAccess gives c the rules of the clusters that it replaces. If several have a policy for a
-// tenant, the cluster with the highest epoch wins. Only that cluster's evictions count, because it may
+// tenant, the cluster with the highest generation wins. Only that cluster's evictions count, because it may
 // have readmitted a tenant that an earlier one lists.
 func (c *Catalog) inheritAccess(old oldClusters) {
-	newestFirst := func(a, b *Catalog) int { return cmp.Compare(b.Epoch, a.Epoch) }
+	newestFirst := func(a, b *Catalog) int { return cmp.Compare(b.Generation, a.Generation) }
 	for i, previous := range slices.SortedStableFunc(slices.Values(old), newestFirst) {
 		c.Access = c.Access.Merge(previous.Access)
 		if names := previous.Access.Evictions.Names; i == 0 && len(names) > 0 {

@@ -53,13 +53,13 @@ func TestAccess_Changes(t *testing.T) {
 }
 
 func TestAccess_SurvivesRecovery(t *testing.T) {
-	// Node 1 is behind node 2. Node 3 belongs to another cluster, which has a higher epoch.
+	// Node 1 is behind node 2. Node 3 belongs to another cluster, which has a higher generation.
 	s := healthySurvey(t, 3, 0)
 	s[0].Catalog = mustApply(t, s[0].Catalog, setPolicy(1, "a", "old"), setPolicy(2, "b", "old"))
 	s[1].Catalog = mustApply(t, s[0].Catalog, setPolicy(3, "a", "new"))
 	s[2].Catalog = mustApply(t, s[2].Catalog, setPolicy(1, "b", "other"))
 	s[2].Catalog.ID++
-	s[2].Catalog.Epoch++
+	s[2].Catalog.Generation++
 	r := mustPlan(t, s, RecoveryRequest{})
 	c, err := propose(r, s.commit(r, 1, 2, 3))
 	require.NoError(t, err)

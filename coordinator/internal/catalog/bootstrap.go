@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
@@ -17,7 +18,7 @@ import (
 // The member with the lowest ID calls [Bootstrap.Propose]. The cluster starts once
 // [Catalog.Confirm] finds that every member has stored the proposal.
 //
-// A second bootstrap would start the token counters again, and so repeat fencing tokens.
+// A second bootstrap would grant the keys that are held in the first cluster.
 // Propose needs a report from every member that it has no catalog, and every member has
 // stored one or lost its directory before the first lock is granted. A single member that keeps
 // its directory therefore prevents a second bootstrap.
@@ -40,7 +41,7 @@ func (b Bootstrap) Diff(other Bootstrap) string {
 	compare("Peers", b.Members, other.Members)
 	compare("Groups", b.Groups, other.Groups)
 	compare("Replicas", b.Replicas, other.Replicas)
-	compare("Epoch", b.Epoch, other.Epoch)
+	compare("Generation", b.Generation, other.Generation)
 	compare("MaxTTL", b.MaxTTL, other.MaxTTL)
 	compare("the recovery plan", b.Recovery.ID(), other.Recovery.ID())
 	return strings.Join(diffs, ", ")
@@ -67,8 +68,8 @@ func (c *Catalog) safeWait() time.Duration {
 
 // Propose returns version 0 of a new cluster's catalog. The error says why the
 // cluster cannot be bootstrapped yet.
-func (b Bootstrap) Propose(reports Reports) (*Catalog, error) {
-	c := &Catalog{Settings: b.Settings, Groups: make([]Group, b.Groups)}
+func (b Bootstrap) Propose(reports Reports, now time.Time) (*Catalog, error) {
+	c := &Catalog{Settings: b.Settings, Created: now.UnixMicro(), Groups: make([]Group, b.Groups)}
 	var versions []statemachine.Version
 	for _, id := range b.Members {
 		r := reports[id]
@@ -81,12 +82,14 @@ func (b Bootstrap) Propose(reports Reports) (*Catalog, error) {
 	c.MachineVersion = slices.Min(versions)
 	c.BootstrapVersion = c.MachineVersion
 	if b.Recovery == nil {
-		c.fillGroups(reports)
+		c.place(reports)
 	} else if err := b.Recovery.complete(c, reports); err != nil {
 		return nil, err
 	}
 	for i, g := range c.Groups {
-		c.Groups[i].Initial = g.wanted()
+		for _, r := range g.Replicas {
+			c.Groups[i].Initial = append(c.Groups[i].Initial, r.ID)
+		}
 	}
 	sum := sha256.Sum256([]byte(c.Encode()))
 	c.ID = ClusterID(max(1, binary.BigEndian.Uint64(sum[:])))
@@ -101,7 +104,7 @@ func (b Bootstrap) Propose(reports Reports) (*Catalog, error) {
 // granted a lock, and that C is then wiped. B still has version 0, and sees just what it would
 // see if nobody had confirmed. So the cluster starts with the lost directory as one of its
 // voters, and replaces it like any other. There is never a second proposal, so a recovery keeps
-// its epoch and its wait.
+// its generation and its wait.
 func (c *Catalog) Confirm(reports Reports) (*Catalog, error) {
 	for _, m := range c.candidates() { // the others are Recovery.Absent
 		if _, ok := reports[m.ID]; ok && !reports.Running(m) {
@@ -114,14 +117,21 @@ func (c *Catalog) Confirm(reports Reports) (*Catalog, error) {
 	return c.next(), nil
 }
 
-// Supersedes reports whether c belongs to a running cluster that was recovered from old. A
-// member of old archives its data when it sees such a catalog.
+// Supersedes reports whether c belongs to another cluster than old, and is the one of the two that
+// continues if they meet; see Yields. That is the one with the higher generation, and otherwise
+// the one that was bootstrapped first. Both sides compare the same stored values, so they agree
+// even if a clock was wrong.
 //
 // Version 0 does not count, because it is only a proposal that the other members have not
-// confirmed. The recovery may never finish, and the old data would then be lost for nothing.
+// confirmed. Its bootstrap may never finish, and the old cluster would then have stopped for nothing.
 func (c *Catalog) Supersedes(old *Catalog) bool {
-	if old == nil || !c.Bootstrapped() || c.Epoch <= old.Epoch {
+	if old == nil || !c.Bootstrapped() || c.ID == old.ID {
 		return false
 	}
-	return slices.Contains(c.Replaces, old.ID) || slices.Contains(c.Replaces, unknownCluster)
+	order := cmp.Or(
+		cmp.Compare(c.Generation, old.Generation),
+		cmp.Compare(old.Created, c.Created),
+		cmp.Compare(old.ID, c.ID),
+	)
+	return order > 0
 }

@@ -18,22 +18,22 @@ func emptyNodes(b *Bootstrap) Reports {
 func TestBootstrap(t *testing.T) {
 	b := Bootstrap{Settings: Settings{MaxTTL: time.Minute}}
 	reports := emptyNodes(&b)
-	c, err := b.Propose(reports)
+	c, err := b.Propose(reports, time.Unix(0, 0))
 	require.NoError(t, err)
 	require.False(t, c.Bootstrapped())
 	require.Zero(t, c.Wait)
 
 	reports[3] = Report{Directory: "wiped", Bootstrap: &b}
-	again, err := b.Propose(reports)
+	again, err := b.Propose(reports, time.Unix(0, 0))
 	require.NoError(t, err)
 	require.NotEqual(t, c.ID, again.ID)
 
 	other := b
-	other.Groups, other.Epoch = 3, 1
-	require.Equal(t, "Groups is 2 here and 3 there, Epoch is 0 here and 1 there", b.Diff(other))
+	other.Groups, other.Generation = 3, 1
+	require.Equal(t, "Groups is 2 here and 3 there, Generation is 0 here and 1 there", b.Diff(other))
 	for _, config := range []*Bootstrap{nil, &other} {
 		reports[3] = Report{Directory: "z", Bootstrap: config}
-		_, err = b.Propose(reports)
+		_, err = b.Propose(reports, time.Unix(0, 0))
 		require.ErrorContains(t, err, "waiting for node 3")
 	}
 
@@ -58,7 +58,7 @@ func TestBootstrap_StartsAtOldestMachineVersion(t *testing.T) {
 			r.MachineVersion = oldest + statemachine.Version(id%2)
 			reports[id] = r
 		}
-		c, err := b.Propose(reports)
+		c, err := b.Propose(reports, time.Unix(0, 0))
 		require.NoError(t, err)
 		require.Equal(t, oldest, c.MachineVersion)
 		require.Equal(t, oldest, c.BootstrapVersion)

@@ -19,8 +19,8 @@
 //
 // A data directory is bound to a member when the catalog records it as that member's
 // directory. A new replica starts as a learner, which receives the log but does not vote, and
-// is then promoted to a voter. A replica that is to be moved is first outgoing, which can be
-// undone, and then leaving, which cannot. A replica that is neither is wanted. A group's
+// is then promoted to a voter. An exchange replaces a voter with a learner; see exchange.go. A replica
+// is wanted unless it is being replaced, or is leaving its group. A group's
 // replica set is the members that have its replicas, and its target is the replica set that it is
 // being moved to. The machine version is the version of the lock table's commands; see
 // [statemachine.Version].
@@ -37,9 +37,8 @@
 //  3. Only a leaving replica is removed from Raft. It stays in the catalog until
 //     Raft has barred its ID. (Dragonboat remembers every ID that it was asked to remove,
 //     and never adds it again.)
-//  4. A replica is marked as leaving only if the others, learners included, make up the
-//     group's replica count. A leaving replica in a directory that was bound again stands for
-//     its successor, which that directory can hold only afterwards.
+//  4. A voter is marked as leaving only if its replacement has caught up, or if the other voters
+//     make up the group's replica count.
 //
 // A group's leader acts on the catalog that it has stored, which may be outdated. The
 // invariants make that safe. If its catalog marks a replica as leaving, no later version
@@ -128,6 +127,11 @@ type Catalog struct {
 	// Wait is how long a recovered cluster must grant no locks, so that the leases of the
 	// old cluster can end. Plan resets it to zero when that time has passed.
 	Wait time.Duration `cbor:"6,keyasint,omitzero"`
+	// InitialCounter is the value at which the token counter of each group starts. In a recovered
+	// cluster, it is the highest counter that a participant knew.
+	InitialCounter uint64 `cbor:"15,keyasint,omitzero" json:",omitzero"`
+	// Created is the time of the bootstrap in Unix microseconds, on the proposer's clock; see Supersedes.
+	Created int64 `cbor:"16,keyasint,omitzero" json:",omitzero"`
 	// Replaces lists the clusters that this one was recovered from.
 	Replaces []ClusterID `cbor:"7,keyasint,omitzero"`
 	// Recovery identifies the plan that created this cluster. It is zero after a first bootstrap.
@@ -150,9 +154,9 @@ type Catalog struct {
 
 // Settings are fixed at bootstrap.
 type Settings struct {
-	Epoch    uint64        `cbor:"1,keyasint,omitzero"`
-	Replicas int           `cbor:"2,keyasint,omitzero"` // per group; 0 means MaxReplicas
-	MaxTTL   time.Duration `cbor:"3,keyasint,omitzero"`
+	Generation uint64        `cbor:"1,keyasint,omitzero"` // 0 in a first bootstrap; rises with each recovery
+	Replicas   int           `cbor:"2,keyasint,omitzero"` // per group; 0 means MaxReplicas
+	MaxTTL     time.Duration `cbor:"3,keyasint,omitzero"`
 }
 
 // Member is a node that may host replicas.
@@ -179,7 +183,7 @@ type Group struct {
 	Initial  []ReplicaID `cbor:"1,keyasint,omitzero"`
 	Replicas []Replica   `cbor:"2,keyasint,omitzero"`
 	// Target lists, in ascending order, the members that the group's replicas are to be moved to. It
-	// is nil if the wanted replicas are there already; see updateTargets. Only Plan acts on it.
+	// is nil if they are there already; see updateTargets. Only Plan acts on it.
 	Target []NodeID `cbor:"3,keyasint,omitzero" json:",omitzero"`
 }
 
@@ -188,15 +192,13 @@ type Replica struct {
 	ID        ReplicaID   `cbor:"1,keyasint,omitzero"`
 	Directory DirectoryID `cbor:"2,keyasint,omitzero"`
 	Voter     bool        `cbor:"3,keyasint,omitzero" json:",omitzero"` // known to have been promoted
-	// Outgoing marks a replica that Plan intends to move. It does not allow a removal from
-	// Raft, so Plan can clear it if the move is canceled.
-	Outgoing bool `cbor:"4,keyasint,omitzero" json:",omitzero"`
+	// Replaces is the voter whose place this replica takes, for as long as the group lists that
+	// voter. Otherwise it is 0.
+	Replaces ReplicaID `cbor:"4,keyasint,omitzero" json:",omitzero"`
 	// Leaving allows the group's leader to remove the replica from Raft. It is never
 	// cleared, because a leader that still has this catalog may do so at any later time.
 	Leaving bool `cbor:"5,keyasint,omitzero" json:",omitzero"`
 }
-
-func (r Replica) wanted() bool { return !r.Outgoing && !r.Leaving }
 
 // Stable reports whether the replica is neither joining nor leaving.
 func (r Replica) Stable() bool { return r.Voter && !r.Leaving }
@@ -209,25 +211,37 @@ func (g Group) In(dir DirectoryID) (Replica, bool) {
 	return find(g.Replicas, func(r Replica) bool { return r.Directory == dir })
 }
 
+func (g Group) hasReplicaOn(node NodeID) bool {
+	return slices.ContainsFunc(g.Replicas, func(r Replica) bool { return r.ID.Node() == node })
+}
+
 // voters returns the replicas that are known to have been promoted, including leaving ones.
 func (g Group) voters() []Replica {
 	return slices.DeleteFunc(slices.Clone(g.Replicas), func(r Replica) bool { return !r.Voter })
 }
 
-// wanted returns the IDs of the replicas that are neither outgoing nor leaving.
-func (g Group) wanted() (ids []ReplicaID) {
-	for _, r := range g.Replicas {
-		if r.wanted() {
-			ids = append(ids, r.ID)
-		}
-	}
-	return ids
+// replica returns the replica with the given ID.
+func (g Group) replica(id ReplicaID) (Replica, bool) {
+	return find(g.Replicas, func(r Replica) bool { return r.ID == id })
+}
+
+// replacement returns the replica that takes the place of the given one. There is at most one.
+func (g Group) replacement(id ReplicaID) (Replica, bool) {
+	return find(g.Replicas, func(r Replica) bool { return r.Replaces == id && !r.Leaving })
+}
+
+// wanted returns the replicas that are neither leaving nor being replaced.
+func (g Group) wanted() []Replica {
+	return slices.DeleteFunc(slices.Clone(g.Replicas), func(r Replica) bool {
+		_, replaced := g.replacement(r.ID)
+		return r.Leaving || replaced
+	})
 }
 
 // wantedNodes returns the members that have a wanted replica, in ascending order.
 func (g Group) wantedNodes() (nodes []NodeID) {
-	for _, id := range g.wanted() {
-		nodes = append(nodes, id.Node())
+	for _, r := range g.wanted() {
+		nodes = append(nodes, r.ID.Node())
 	}
 	slices.Sort(nodes)
 	return nodes
@@ -331,7 +345,7 @@ func Decode(data string) (*Catalog, error) {
 
 // Check returns an error if c is malformed.
 func (c *Catalog) Check() error {
-	ok := c.ID != 0 && c.MaxTTL > 0 && c.Epoch <= token.MaxEpoch && c.Access.Valid() &&
+	ok := c.ID != 0 && c.MaxTTL > 0 && c.InitialCounter <= uint64(token.Max) && c.Access.Valid() &&
 		len(c.Members) <= MaxMembers && len(c.Removed) <= MaxRemoved && len(c.Groups) >= 1 && len(c.Groups) <= MaxGroups
 	var last NodeID
 	for _, m := range c.Members {
@@ -359,11 +373,11 @@ type Report struct {
 	// Bound is set if a catalog has ever admitted the directory. Such a directory may hold
 	// Raft state, so Plan does not accept it as an empty one.
 	Bound bool `cbor:"3,keyasint,omitzero"`
-	// Cluster, Version and Epoch are those of the stored catalog. Without one, Epoch is the
+	// Cluster, Version and Generation are those of the stored catalog. Without one, Generation is the
 	// lowest that the node accepts, and the others are zero.
-	Cluster ClusterID `cbor:"4,keyasint,omitzero"`
-	Version uint64    `cbor:"5,keyasint,omitzero"`
-	Epoch   uint64    `cbor:"6,keyasint,omitzero"`
+	Cluster    ClusterID `cbor:"4,keyasint,omitzero"`
+	Version    uint64    `cbor:"5,keyasint,omitzero"`
+	Generation uint64    `cbor:"6,keyasint,omitzero"`
 	// MachineVersion is the newest that the node supports.
 	MachineVersion statemachine.Version `cbor:"7,keyasint,omitzero"`
 	// ElectionTimeout is the node's own setting.
@@ -390,7 +404,7 @@ type Report struct {
 
 	// Disk classifies the free disk space. The number of bytes would change the report all the time.
 	Disk DiskLevel `cbor:"17,keyasint,omitzero" json:",omitzero"`
-	// WasCorrupt is set if the node has archived its previous directory because that was corrupt.
+	// WasCorrupt is set if the node has replaced its previous store because that was corrupt.
 	WasCorrupt bool `cbor:"18,keyasint,omitzero" json:",omitzero"`
 	// Enforced is the version of the catalog whose Access the node applies to its clients. It exceeds
 	// Version while the node waits for its disk.
@@ -413,6 +427,8 @@ type ReplicaReport struct {
 	// Lags lists the replicas that this replica knows not to keep up. It is normally empty, so
 	// that the report does not change with each entry.
 	Lags []Lag `cbor:"5,keyasint,omitzero"`
+	// Conflicts lists the replicas that this one ignores, because their logs contradict its own.
+	Conflicts []ReplicaID `cbor:"6,keyasint,omitzero" json:",omitzero"`
 }
 
 // Reports holds the reports of the reachable nodes.

@@ -10,9 +10,9 @@ import (
 )
 
 func TestDecode(t *testing.T) {
-	const stored = `{"ID":9,"Version":2,"Epoch":1,"Replicas":3,"MaxTTL":60,"MachineVersion":2,"BootstrapVersion":1,"Wait":63,"Replaces":[8],` +
+	const stored = `{"ID":9,"Version":2,"Generation":1,"Replicas":3,"MaxTTL":60,"MachineVersion":2,"BootstrapVersion":1,"Wait":63,"Replaces":[8],` +
 		`"Members":[{"ID":1,"Address":"n1:1","Directory":"a","Leaving":true},{"ID":2,"Address":"n2:1","Directory":"b","Replacing":true}],` +
-		`"Groups":[{"Initial":[1],"Replicas":[{"ID":1,"Directory":"a","Voter":true,"Outgoing":true,"Leaving":true},{"ID":8589934594,"Directory":"b"}]}],` +
+		`"Groups":[{"Initial":[1],"Replicas":[{"ID":1,"Directory":"a","Voter":true,"Leaving":true},{"ID":8589934594,"Replaces":1,"Directory":"b"}]}],` +
 		`"Changes":[{"ID":7,"Op":"add","Node":2,"Address":"n2:1","By":"admin"}]}`
 	c, err := Decode(stored)
 	require.NoError(t, err)
@@ -36,7 +36,8 @@ func TestDecode(t *testing.T) {
 
 func TestNext(t *testing.T) {
 	// A replica is a node ID with flags. In Raft it is a Voter, a Learner, Removed or absent. It
-	// may be leaving (-), down (!), stalled (?) or caught up (+). Replica 1 is the leader.
+	// may be leaving (-), down (!), stalled (?) or caught up (+). It may replace the
+	// replica before it (<). Replica 1 is the leader.
 	for name, tc := range map[string]struct {
 		replicas string
 		want     Step
@@ -46,12 +47,15 @@ func TestNext(t *testing.T) {
 		"add waits for start":            {"1V 2V 3V 4!", Step{}},
 		"add ignores a stall":            {"1V 2V 3V 4?", Step{AddLearner, 4}},
 		"canceled add is barred":         {"1V 2V 3V 4-", Step{Remove, 4}},
-		"running voter waits":            {"1V 2V 3V- 4L", Step{}},
-		"running voter goes last":        {"1V 2V 3V- 4L+", Step{Promote, 4}},
-		"failed voter waits":             {"1V 2V 3V-! 4L", Step{}},
-		"failed voter goes first":        {"1V 2V 3V-! 4L+", Step{Remove, 3}},
-		"failed voter waits for its own": {"1V 2V- 3V-! 3L 4V", Step{}},
-		"failed voters are independent":  {"1V 2V 3V 4V-! 4! 5V-! 5L+", Step{Remove, 5}},
+		"running voter waits":            {"1V 2V 3V- 4L<", Step{}},
+		"running voter goes last":        {"1V 2V 3V- 4L+<", Step{Promote, 4}},
+		"failed voter waits":             {"1V 2V 3V-! 4L<", Step{}},
+		"failed voter goes first":        {"1V 2V 3V-! 4L+<", Step{Remove, 3}},
+		"failed voter waits for its own": {"1V 2V 3V-! 3L< 4V", Step{}},
+		"failed voters are independent":  {"1V 2V 3V 4V-! 4!< 5V-! 5L+<", Step{Remove, 5}},
+		"exchange waits for the mark":    {"1V 2V 3V! 4L+<", Step{}},
+		"other learner is behind":        {"1V 2V 3V- 4V< 5L", Step{Remove, 3}},
+		"unreplaced voter waits":         {"1V 2V 3V- 4L", Step{}},
 		"sole voter waits":               {"1V 2L+ 3L", Step{}},
 		"second promotion":               {"1V 2V 3L+", Step{Promote, 3}},
 		"promotion needs a majority":     {"1V 2V! 3V! 4L+", Step{}},
@@ -59,7 +63,7 @@ func TestNext(t *testing.T) {
 		"removal leaves two voters":      {"1V 2V-", Step{}},
 		"leader steps down":              {"1V- 2V 3V 4V", Step{StepDown, 1}},
 		"stalled voter is no quorum":     {"1V 2V? 3V- 4V?", Step{}},
-		"stalled voter goes first":       {"1V 2V 3V-? 4L+", Step{Remove, 3}},
+		"stalled voter goes first":       {"1V 2V 3V-? 4L+<", Step{Remove, 3}},
 		"outdated catalog":               {"1V 2V 3V- 4R", Step{}},
 	} {
 		var g Group
@@ -67,10 +71,14 @@ func TestNext(t *testing.T) {
 		reports := Reports{}
 		for text := range strings.FieldsSeq(tc.replicas) {
 			id := ReplicaID(text[0] - '0')
-			if _, taken := lookup(g, id); taken {
+			if _, taken := g.replica(id); taken {
 				id += 1 << 32
 			}
-			g.Replicas = append(g.Replicas, Replica{ID: id, Leaving: strings.Contains(text, "-")})
+			r := Replica{ID: id, Leaving: strings.Contains(text, "-")}
+			if strings.Contains(text, "<") {
+				r.Replaces = g.Replicas[len(g.Replicas)-1].ID
+			}
+			g.Replicas = append(g.Replicas, r)
 			if ids := map[byte]*[]ReplicaID{'V': &m.Voters, 'L': &m.Learners, 'R': &m.Removed}[text[1]]; ids != nil {
 				*ids = append(*ids, id)
 			}

@@ -195,7 +195,7 @@ func ReplaceAdvice(node NodeID) string {
 }
 
 // remove marks m as leaving and assigns its replicas to other members. It refuses if the
-// cluster would become too small, if no member can take a replica yet, or if a group would lose
+// cluster would become too small, or if a group would lose
 // its quorum. c is then partly modified, and Apply discards it.
 func (c *Catalog) remove(m *Member, reports Reports) error {
 	if m.Leaving {
@@ -204,52 +204,33 @@ func (c *Catalog) remove(m *Member, reports Reports) error {
 	m.Leaving = true
 	m.Replacing = false
 	var affected []*Group
-	for g, r := range c.replicasOn(m.ID) {
-		// A voter is only marked as outgoing, and fillGroups marks it as leaving once it has
-		// assigned a replacement. A learner must leave at once. The only member that can
-		// take its replica may first have to give up a leaving voter of the same group, and
-		// Group.Next removes no running voter while it waits for a learner. If the learner
-		// is down, each would wait for the other forever.
-		r.Outgoing = true
-		r.Leaving = r.Leaving || !r.Voter
+	for g := range c.replicasOn(m.ID) {
 		affected = append(affected, g)
 	}
 	if n, needed := len(c.candidates()), max(minReplicas, c.Replicas); n < needed && len(affected) > 0 {
 		return ErrUnsafeChange.Errorf("removing node %d would leave %d of the %d members that the cluster needs: "+
 			"add and start another member first, or replace node %[1]d if it has lost its disk", m.ID, n, needed)
 	}
-	c.fillGroups(reports)
-	target := c.replicaCount()
+	c.place(reports)
 	for i := range c.Groups {
 		g := &c.Groups[i]
 		if !slices.Contains(affected, g) {
 			continue
 		}
-		stalled := func(id ReplicaID) bool { return reports.stalled(groupID(i), *g, id) }
-		// Only one voter may wait for a replacement. Without this rule:
-		//
-		//  1. A group has five voters. A's voter is leaving, but A remains a member.
-		//  2. B and C are down, and both are removed. Only A can take a replacement, and only once
-		//     its old voter is gone.
-		//  3. The group needs that voter for its quorum until B or C is gone, and they wait for a
-		//     replacement. None of the three voters can ever be removed.
-		unreplaced := count(g.Replicas, func(r Replica) bool { return c.leaving(r.ID.Node()) && !r.Leaving })
-		if unreplaced > 1 || count(g.Replicas, func(r Replica) bool { return !r.Leaving }) < target {
-			return ErrConflict.Errorf("no member can take the replicas of node %d until an earlier change has finished or an evacuated member has returned: "+
-				"start or replace the members that are down and try again later, or add and start another member first", m.ID)
+		works := func(member Member) bool {
+			r, _ := g.In(member.Directory)
+			return reports.Running(member) && !reports.stalled(groupID(i), *g, r.ID)
 		}
-		var down []NodeID
-		for _, id := range g.wanted() {
-			if other, _ := c.Member(id.Node()); !reports.Running(other) || stalled(id) {
-				down = append(down, other.ID)
-			}
-		}
+		remaining := slices.DeleteFunc(g.wantedNodes(), c.leaving)
+		down := slices.DeleteFunc(slices.Clone(remaining), func(node NodeID) bool {
+			other, _ := c.Member(node)
+			return works(other)
+		})
 		// Refuse to remove a running member if half of the group's remaining replicas are
 		// down or stalled. Skip the check if m is so itself, because it then adds nothing to the
 		// quorum. Otherwise, with several members down, the removal of each could be refused
 		// because of the others.
-		own, _ := g.In(m.Directory)
-		if reports.Running(*m) && !stalled(own.ID) && 2*len(down) >= len(g.wanted()) {
+		if works(*m) && 2*len(down) >= c.replicaCount() {
 			return ErrUnsafeChange.Errorf("removing node %d would leave a group without a quorum, because nodes %v are down or stalled: "+
 				"start, replace or remove them first", m.ID, down)
 		}
@@ -263,7 +244,7 @@ func (c *Catalog) remove(m *Member, reports Reports) error {
 //
 // A sole voter cannot be replaced. Otherwise:
 //
-//  1. An empty directory is bound to the member, and the old voter is marked as leaving.
+//  1. An empty directory is bound to the member, and gets a learner in place of the voter.
 //  2. The group commits nothing until the old directory returns.
 //  3. The old voter must then be removed, but no other is promoted while the cluster has fewer than
 //     three members. The change never ends.

@@ -53,8 +53,8 @@ func TestApply_EvictionsAreBounded(t *testing.T) {
 }
 
 func TestInheritAccess_KeepsNewestEvictions(t *testing.T) {
-	cluster := func(epoch uint64, names ...string) *Catalog {
-		return &Catalog{Settings: Settings{Epoch: epoch}, Access: policy.Rules{Evictions: policy.Evictions{Version: 50, Names: names}}}
+	cluster := func(generation uint64, names ...string) *Catalog {
+		return &Catalog{Settings: Settings{Generation: generation}, Access: policy.Rules{Evictions: policy.Evictions{Version: 50, Names: names}}}
 	}
 	var recovered Catalog
 	recovered.inheritAccess(oldClusters{cluster(1, "a", "readmitted"), cluster(2, "a", "b")})

@@ -66,6 +66,12 @@ func (rs Reports) working(group statemachine.GroupID, g Group, id ReplicaID) boo
 	return running && !rs.stalled(group, g, id)
 }
 
+// caughtUp reports whether a learner of g is ready to vote.
+func (rs Reports) caughtUp(group statemachine.GroupID, g Group, id ReplicaID) bool {
+	report, _ := rs.replica(group, id)
+	return report.CaughtUp && !rs.stalled(group, g, id)
+}
+
 // stallProblem describes the stalled replica of a node that is furthest behind, or returns "".
 func stallProblem(node NodeID, groups []GroupStatus) string {
 	type stall struct {

@@ -48,3 +48,18 @@ func TestStatus_StalledLearner(t *testing.T) {
 	require.Contains(t, s.Members[3].Problem, "applies no entries")
 	require.Equal(t, []Pending{{4, 1, "add replica", "node 4 is stalled in group 1"}}, s.Pending)
 }
+
+// Nodes 1 and 3 ignore each other, and the copy on node 2 was found out.
+func TestStatus_Conflict(t *testing.T) {
+	c := newCluster(t, 1, 3, 1, 0)
+	c.startEmpty(2)
+	c.sync()
+	reports := c.reports()
+	replica := reports[1].Replicas[1]
+	replica.Conflicts = []ReplicaID{3}
+	reports[1].Replicas[1] = replica
+	for _, m := range c.Status(reports, 0).Members {
+		require.Regexp(t, "nodes 1,3 conflict in group 1.*`palisadectl recover --lost 2`", m.Problem)
+	}
+	require.False(t, c.canCommit(1, reports), "a repair would make the command outdated")
+}

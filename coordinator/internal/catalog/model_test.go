@@ -38,6 +38,7 @@ type cluster struct {
 type disk struct {
 	Report
 	catalog *Catalog
+	behind  bool // its learners never catch up
 }
 
 // raftGroup models Dragonboat's ordered config changes.
@@ -66,7 +67,7 @@ func newCluster(t testing.TB, seed uint64, members, groups, replicas int, zones 
 		c.startEmpty(i + 1).Bootstrap = b
 	}
 	var err error
-	c.Catalog, err = b.Propose(c.reports())
+	c.Catalog, err = b.Propose(c.reports(), time.Unix(0, 0))
 	require.NoError(t, err)
 	c.sync()
 	c.Catalog, err = c.Confirm(c.reports())
@@ -129,7 +130,7 @@ func (c *cluster) elect(group int) bool {
 func (c *cluster) replicate(group int) {
 	if g := c.rafts[group]; c.elect(group) {
 		for _, id := range g.Learners {
-			g.caughtUp[id] = g.caughtUp[id] || c.running(group, id)
+			g.caughtUp[id] = g.caughtUp[id] || c.running(group, id) && !c.up[id.Node()].behind
 		}
 	}
 }
@@ -186,27 +187,29 @@ func (c *cluster) commit(base, next *Catalog) bool {
 	c.check(c.MachineVersion >= base.MachineVersion, "the machine version decreased")
 	for node, disks := range c.disks {
 		for _, d := range disks {
-			exempt := c.evacuated(node) && !c.hasAnyReplica(node)
+			m, _ := c.Member(node)
+			exempt := m.Evacuated && !c.hasAnyReplica(node)
 			c.check(d.MachineVersion >= c.MachineVersion || !c.Admits(node, d.Directory) || exempt, "an admitted node lacks the machine version")
 		}
 	}
 	target := c.targetReplicas()
-	// A directory that is bound again gets its new replica only after it has deleted the old one.
-	rebound := int(c.AutoRepair.Totals[RepairRebind] - base.AutoRepair.Totals[RepairRebind])
 	for i, g := range c.Groups {
-		c.check(count(g.Replicas, staying) >= min(target, count(base.Groups[i].Replicas, staying))-rebound, "a replica is leaving without a replacement")
 		c.checkTransition(base.Groups[i], g, c.rafts[i])
 	}
-	c.check(target >= min(3, count(base.Groups[0].Replicas, staying)), "too few members remain")
+	c.check(target >= min(3, len(base.Groups[0].wanted())), "too few members remain")
 	return true
 }
 
 func (c *cluster) checkTransition(before, after Group, raft *raftGroup) {
 	c.check(slices.Equal(before.Initial, after.Initial), "the initial voters changed")
 	for _, old := range before.Replicas {
-		if r, ok := lookup(after, old.ID); ok {
+		if r, ok := after.replica(old.ID); ok {
 			c.check(r.Directory == old.Directory, "a replica ID moved to another directory")
 			c.check((r.Voter || !old.Voter) && (r.Leaving || !old.Leaving), "Voter or Leaving was cleared")
+			if old.Stable() && r.Leaving {
+				learner, _ := after.replacement(r.ID)
+				c.check(raft.caughtUp[learner.ID] || count(after.Replicas, Replica.Stable) >= c.targetReplicas(), "a voter is leaving before its replacement caught up")
+			}
 		} else {
 			c.check(slices.Contains(raft.Removed, old.ID), "a replica was dropped before Raft barred it")
 		}
@@ -237,7 +240,7 @@ func (c *cluster) prepare(group int, cached *Catalog, leader ReplicaID, m Member
 		if step.Action == "" || !c.elect(group) || g.Index != m.Index {
 			return false
 		}
-		r, listed := lookup(c.Groups[group], id)
+		r, listed := c.Groups[group].replica(id)
 		c.trace = append(c.trace, fmt.Sprintf("group %d: %s %s", group+1, step.Action, r.Directory))
 		c.check(listed && !slices.Contains(g.Removed, id), "a step names a removed replica")
 		switch step.Action {
@@ -256,7 +259,9 @@ func (c *cluster) prepare(group int, cached *Catalog, leader ReplicaID, m Member
 		g.Index++
 		if len(g.Voters) < len(m.Voters) {
 			complete := len(g.Voters) + count(g.Learners, func(id ReplicaID) bool { return g.caughtUp[id] })
-			c.check(len(g.Voters) >= 2 && complete >= count(cached.Groups[group].Replicas, staying), "removed a voter before its replacement caught up")
+			learner, replaced := cached.Groups[group].replacement(id)
+			c.check(!replaced || g.caughtUp[learner.ID], "removed a voter before its replacement caught up")
+			c.check(len(g.Voters) >= 2 && (replaced || complete >= min(3, len(cached.Groups[group].wanted()))), "too few voters remain")
 		}
 		reported := count(g.Voters, func(id ReplicaID) bool { return reports[id.Node()].Replicas[groupID(group)].ID == id })
 		c.check(len(g.Voters) == len(m.Voters) || 2*reported > len(g.Voters), "a step left no reachable majority")
@@ -342,12 +347,6 @@ func (c *cluster) balanceLeaders() (n int) {
 		}
 	}
 	return n
-}
-
-func staying(r Replica) bool { return !r.Leaving }
-
-func lookup(g Group, id ReplicaID) (Replica, bool) {
-	return find(g.Replicas, func(r Replica) bool { return r.ID == id })
 }
 
 func with(ids []ReplicaID, id ReplicaID) []ReplicaID { return append(slices.Clip(ids), id) }

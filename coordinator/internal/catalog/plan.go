@@ -14,7 +14,7 @@ import (
 //
 // In order, Plan ends the recovery wait, records the progress that the groups' leaders report,
 // binds the directories that an administrator has asked for, makes the automatic repairs that are
-// due, gives each group its replica count, rebalances the replicas if every member that can receive
+// due, advances the exchanges, rebalances the replicas if every member that can receive
 // one is running, and raises the machine version.
 //
 // Plan never adds or removes a member by itself. Suppose that every new process became a voter, and
@@ -29,7 +29,7 @@ func (c *Catalog) Plan(reports Reports, times Times) *Catalog {
 		next.updateMember(&next.Members[i], reports)
 	}
 	next.repairMembers(reports, times)
-	next.fillGroups(reports)
+	next.place(reports)
 	next.rebalance(reports)
 	next.upgrade(reports)
 
@@ -50,6 +50,9 @@ func (c *Catalog) recordProgress(reports Reports) {
 		m := reports.leader(groupID(i), g).Membership
 		for j, r := range g.Replicas {
 			g.Replicas[j].Voter = r.Voter || slices.Contains(m.Voters, r.ID)
+			if slices.Contains(m.Removed, r.Replaces) {
+				g.Replicas[j].Replaces = 0
+			}
 		}
 		c.Groups[i].Replicas = slices.DeleteFunc(g.Replicas, func(r Replica) bool { return slices.Contains(m.Removed, r.ID) })
 	}
@@ -66,7 +69,7 @@ func (c *Catalog) recordProgress(reports Reports) {
 func (c *Catalog) updateMember(m *Member, reports Reports) {
 	report := reports[m.ID]
 	if m.awaitsDirectory() && !reports.Running(*m) && c.bindProblem(*m, reports) == "" {
-		c.bind(m, report.Directory)
+		m.Directory = report.Directory
 	}
 	if !reports.Running(*m) {
 		return
@@ -86,20 +89,6 @@ func (c *Catalog) updateMember(m *Member, reports Reports) {
 	})
 	if !taken {
 		m.Address = report.Address
-	}
-}
-
-// bind makes dir the directory of m. All replicas that m has become leaving, and each that was
-// wanted gets a successor in dir. If dir still holds a replica of that group, fillGroups assigns the
-// successor instead.
-func (c *Catalog) bind(m *Member, dir DirectoryID) {
-	m.Directory = dir
-	for g, r := range c.replicasOn(m.ID) {
-		wanted := r.wanted()
-		r.Leaving = true
-		if _, occupied := g.In(dir); wanted && !occupied {
-			c.assign(g, *m)
-		}
 	}
 }
 
@@ -133,34 +122,11 @@ func (c *Catalog) bindProblem(m Member, reports Reports) string {
 	return ""
 }
 
-// assign gives m a new replica of g. The replicas of version 0 start as voters, and all
-// later ones as learners.
-func (c *Catalog) assign(g *Group, m Member) {
-	g.Replicas = append(g.Replicas, Replica{ID: ReplicaID(c.Version<<nodeIDBits | uint64(m.ID)), Directory: m.Directory, Voter: c.Version == 0})
-}
+// isCandidate reports whether m may keep and receive replicas.
+func (m Member) isCandidate() bool { return m.Directory != "" && !m.Leaving && !m.Evacuated }
 
-// candidates returns the members that count towards the replica count. An evacuated member
-// counts until each of its replicas has a successor, so that an outage never costs a group a voter.
 func (c *Catalog) candidates() []Member {
-	return slices.DeleteFunc(slices.Clone(c.Members), func(m Member) bool {
-		return m.Leaving || m.Directory == "" || m.Evacuated && !c.hasReplica(m.ID, Replica.wanted)
-	})
-}
-
-// receivers returns the members that can receive replicas.
-func (c *Catalog) receivers() []Member {
-	return slices.DeleteFunc(c.candidates(), func(m Member) bool { return m.Evacuated })
-}
-
-// load returns the number of wanted replicas of each member.
-func (c *Catalog) load() map[NodeID]int {
-	load := map[NodeID]int{}
-	for _, g := range c.Groups {
-		for _, id := range g.wanted() {
-			load[id.Node()]++
-		}
-	}
-	return load
+	return slices.DeleteFunc(slices.Clone(c.Members), func(m Member) bool { return !m.isCandidate() })
 }
 
 // replicaCount returns the number of replicas that each group should have.
@@ -171,54 +137,9 @@ func (c *Catalog) replicaCount() int {
 	return 1
 }
 
-// fillGroups updates the targets, and brings each group up to its replica count, first by canceling
-// moves and then by assigning new replicas. Once a group has enough replicas without its outgoing
-// ones, fillGroups lets those leave.
-func (c *Catalog) fillGroups(reports Reports) {
-	c.updateTargets()
-	p := c.newPlacer(reports)
-	candidates := c.candidates()
-	receivers := c.receivers()
-	target := c.replicaCount()
-	for i := range c.Groups {
-		g := &c.Groups[i]
-		missing := target - count(g.Replicas, Replica.wanted)
-		for missing > 0 && (p.cancelMove(g, candidates) || p.add(g, receivers)) {
-			missing--
-		}
-		// A directory holds at most one replica of a group. If replicas are still missing,
-		// each remaining candidate is evacuated, or has a leaving one that it must delete first.
-		// Until then the outgoing replicas have no replacement, and must stay.
-		if missing == 0 {
-			c.markLeaving(g)
-		}
-		g.dropReachedTarget()
-	}
-}
-
-// markLeaving marks g's outgoing replicas as leaving.
-//
-// That mark cannot be undone. If rebalancing moves a replica and the destination fails, the
-// best outcome is to keep the replica where it is. So a replica whose member stays in the
-// cluster is marked only when all new replicas vote. A replica whose member is being removed
-// must go in any case, and is marked at once.
-func (c *Catalog) markLeaving(g *Group) {
-	promoted := !slices.ContainsFunc(g.Replicas, func(r Replica) bool { return r.wanted() && !r.Voter })
-	for i, r := range g.Replicas {
-		if r.Outgoing && (promoted || c.leaving(r.ID.Node())) {
-			g.Replicas[i].Leaving = true
-		}
-	}
-}
-
 func (c *Catalog) leaving(node NodeID) bool {
 	m, _ := c.Member(node)
 	return m.Leaving
-}
-
-func (c *Catalog) evacuated(node NodeID) bool {
-	m, _ := c.Member(node)
-	return m.Evacuated
 }
 
 // upgrade raises the machine version once every admitted directory is known to support it. A

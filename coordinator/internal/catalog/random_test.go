@@ -78,7 +78,7 @@ func (c *cluster) runFaults(nodes int) {
 		case n < 35:
 			c.elapsed += pick(c.rng, []time.Duration{0, time.Second, 5 * time.Second, EvacuateAfter})
 			next = cached.Plan(reports, c.times(cached, reports))
-			c.checkIrrevocable(cached, next, reports)
+			c.checkRepairsHaveQuorum(cached, next, reports)
 		case n < 55:
 			c.deliver(node, cached)
 			c.replicate(group)
@@ -101,14 +101,14 @@ func (c *cluster) runFaults(nodes int) {
 	}
 }
 
-// checkIrrevocable checks that an automatic repair has not touched a group without a quorum.
-func (c *cluster) checkIrrevocable(before, after *Catalog, reports Reports) {
+// checkRepairsHaveQuorum checks that an automatic repair has not touched a group without a quorum.
+func (c *cluster) checkRepairsHaveQuorum(before, after *Catalog, reports Reports) {
 	for i, g := range before.Groups {
 		for _, old := range g.Replicas {
-			m, _ := before.Member(old.ID.Node())
-			if r, _ := lookup(after.Groups[i], old.ID); old.wanted() && r.Leaving && !m.Replacing {
-				c.check(reports.leader(groupID(i), g).Term != 0, "a replica became leaving in a group without a leader")
-			}
+			repaired := slices.ContainsFunc(after.AutoRepair.Recent, func(r Repair) bool {
+				return r.Version > before.Version && r.Node == old.ID.Node() && r.Kind != RepairReinstate
+			})
+			c.check(!repaired || reports.leader(groupID(i), g).Term != 0, "a member was repaired in a group without a leader")
 		}
 	}
 }
@@ -247,7 +247,7 @@ func TestCatalog_Limits(t *testing.T) {
 
 	// Every field has its longest value, and every replica is being replaced three times over.
 	long, dir := strings.Repeat("x", 260), DirectoryID(strings.Repeat("f", 32))
-	r := Replica{ID: 1<<64 - 1, Directory: dir, Voter: true, Outgoing: true, Leaving: true}
+	r := Replica{ID: 1<<64 - 1, Directory: dir, Voter: true, Replaces: 1<<64 - 1, Leaving: true}
 	c.Members = slices.Repeat([]Member{{MaxNodeID, long, dir, true, true, true, long[:63]}}, MaxMembers)
 	c.Changes = slices.Repeat([]Change{{ID: 1<<64 - 1, Op: OpReplace, Node: MaxNodeID, Address: long, By: long + long, Client: long}}, maxChanges)
 	c.Groups = slices.Repeat([]Group{{slices.Repeat([]ReplicaID{MaxNodeID}, MaxReplicas), slices.Repeat([]Replica{r}, 4*MaxReplicas), slices.Repeat([]NodeID{MaxNodeID}, MaxReplicas)}}, MaxGroups)

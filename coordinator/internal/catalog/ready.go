@@ -14,8 +14,8 @@ import (
 // too, the quorum never returns. The same is true after the promotion, for as long as C's old
 // replica is a fourth voter.
 //
-// A directory that was bound again still has its old replicas, which vote. But each is about to be
-// removed, and only then gets a successor, so its group will have one voter less for a while.
+// A directory that was bound again may have voters that are already leaving. Each is about to be
+// removed, and only then added again, so its group will have one voter less for a while.
 func (c *Catalog) ReadyProblem(node NodeID, dir DirectoryID) string {
 	if m, _ := c.Member(node); m.Directory != dir {
 		return "waiting for the cluster to accept this data directory"
@@ -29,7 +29,7 @@ func (c *Catalog) ReadyProblem(node NodeID, dir DirectoryID) string {
 		case !r.Voter && !r.Leaving:
 			learners++
 		case r.Leaving && len(g.wanted()) < target:
-			learners++ // its successor
+			learners++ // it will be added again
 		}
 	}
 	switch {
@@ -67,7 +67,7 @@ func (c *Catalog) peersWarnings(reports Reports) (warnings []string) {
 		if len(peers) == 0 || m.Leaving {
 			continue
 		}
-		unlisted := func(id ReplicaID) bool { return !slices.Contains(peers, id.Node()) }
+		unlisted := func(r Replica) bool { return !slices.Contains(peers, r.ID.Node()) }
 		i := slices.IndexFunc(c.Groups, func(g Group) bool { return majority(g.wanted(), unlisted) })
 		if i >= 0 {
 			warnings = append(warnings, fmt.Sprintf("node %d could start a second cluster if its Peers %v lose their disks, "+

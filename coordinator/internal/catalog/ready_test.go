@@ -31,6 +31,7 @@ func TestReadyProblem_BoundAgain(t *testing.T) {
 	c := newCluster(t, 1, 3, 1, 0)
 	c.startEmpty(3)
 	c.wait(5 * time.Second)
+	c.round() // marks the exchange
 	c.up[3] = c.disk(3, "3a")
 	c.wait(5 * time.Second)
 	require.EqualValues(t, 1, c.AutoRepair.Totals[RepairRebind])

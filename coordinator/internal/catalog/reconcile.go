@@ -47,11 +47,10 @@ type Step struct {
 // as one that is down.
 func (g Group) Next(group statemachine.GroupID, leader ReplicaID, m Membership, reports Reports) Step {
 	running := func(id ReplicaID) bool { return reports.working(group, g, id) }
-	// leaving collects the voters that must go. ready and behind collect the replicas that
-	// must become voters, according to whether they have caught up with the log.
-	var leaving, ready, behind []ReplicaID
+	// leaving collects the voters that must go. ready collects the learners that may be promoted.
+	var leaving, ready []ReplicaID
 	for _, r := range g.Replicas {
-		report, started := reports.replica(group, r.ID)
+		_, started := reports.replica(group, r.ID)
 		voter := slices.Contains(m.Voters, r.ID)
 		learner := slices.Contains(m.Learners, r.ID)
 		removed := slices.Contains(m.Removed, r.ID)
@@ -73,10 +72,10 @@ func (g Group) Next(group statemachine.GroupID, leader ReplicaID, m Membership, 
 			// A stall is no reason to wait. A learner is part of no quorum, and a replica can
 			// make no progress until it is added.
 			return Step{AddLearner, r.ID}
-		case learner && report.CaughtUp:
-			ready = append(ready, r.ID)
-		default:
-			behind = append(behind, r.ID)
+		case learner && reports.caughtUp(group, g, r.ID):
+			if old, replaces := g.replica(r.Replaces); !replaces || old.Leaving {
+				ready = append(ready, r.ID)
+			}
 		}
 	}
 	removable := func(id ReplicaID) bool {
@@ -88,14 +87,11 @@ func (g Group) Next(group statemachine.GroupID, leader ReplicaID, m Membership, 
 	// voters of which one is down, promoting first would give four voters and a quorum of
 	// three, so the group would depend on the new replica as well as on both others.
 	//
-	// But keep the voter until its replacement has caught up. If a second voter is lost before
-	// then, only the return of the first can restore the quorum. The catalog does not pair old
-	// and new replicas, so a leaving voter counts as replaced under two conditions: more voters
-	// are leaving than new replicas are behind, and the voter's own member has no new replica
-	// that is behind, as it would during ReplaceMember.
+	// But keep the voter if its replacement has failed since the mark. If a second voter is lost
+	// then, only the return of the first can restore the quorum.
 	for _, id := range leaving {
-		replaced := len(leaving) > len(behind) && !slices.ContainsFunc(behind, func(b ReplicaID) bool { return b.Node() == id.Node() })
-		if !running(id) && id != leader && replaced && removable(id) {
+		replacement, _ := g.replacement(id)
+		if !running(id) && id != leader && slices.Contains(ready, replacement.ID) && removable(id) {
 			return Step{Remove, id}
 		}
 	}
@@ -105,13 +101,22 @@ func (g Group) Next(group statemachine.GroupID, leader ReplicaID, m Membership, 
 	if len(ready) > 0 && len(m.Voters)+len(ready) >= minReplicas && majority(slices.Concat(m.Voters, ready[:1]), running) {
 		return Step{Promote, ready[0]}
 	}
-	// Any other leaving voter goes last, when all new replicas vote. If it is the leader, it
-	// steps down, and its successor removes it.
-	id, ok := find(leaving, removable)
+	// Any other leaving voter goes once its own replacement votes. It must not wait for other learners.
+	// Suppose that D is being added and never catches up. Each time that C loses its disk, the group
+	// would gain a voter and keep the lost one, until it had no quorum.
+	//
+	// A voter without a replacement goes if minReplicas voters remain. It also goes if the catalog
+	// wants fewer replicas, because its directory must then be emptied before it can take a new one.
+	id, ok := find(leaving, func(id ReplicaID) bool {
+		if replacement, replaced := g.replacement(id); replaced {
+			return slices.Contains(m.Voters, replacement.ID) && removable(id)
+		}
+		return len(m.Voters) > min(len(g.wanted()), minReplicas) && removable(id)
+	})
 	switch {
-	case !ok || len(ready)+len(behind) > 0:
+	case !ok:
 		return Step{}
-	case id == leader:
+	case id == leader: // the next leader removes it
 		return Step{StepDown, id}
 	}
 	return Step{Remove, id}

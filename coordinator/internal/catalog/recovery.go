@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
-	"github.com/palisade-go/palisade/token"
 )
 
 // MaxTTL is the highest value of Settings.MaxTTL.
@@ -20,11 +19,7 @@ const MaxTTL = 24 * time.Hour
 // maxWait is the highest value of Recovery.Wait. It exceeds the safe wait for any MaxTTL.
 const maxWait = 2 * MaxTTL
 
-// unknownCluster stands in Catalog.Replaces for a cluster of which no node had a catalog. It matches
-// any cluster with a lower epoch, so that a directory that was declared lost is archived if it returns.
-const unknownCluster ClusterID = 0
-
-// Recovery is a plan to replace a cluster with a new, empty one that has a higher epoch.
+// Recovery is a plan to replace a cluster with a new, empty one that has a higher generation.
 //
 // [Survey.Plan] computes it from the states of the nodes. Each of its Members then prepares it,
 // which changes nothing, and commits it, which makes the node leave the old cluster for good.
@@ -50,8 +45,8 @@ type Recovery struct {
 	Wait time.Duration `cbor:"6,keyasint,omitzero"`
 	// HoldersStopped declares that nobody relies on an old lease, so that Wait may be zero.
 	HoldersStopped bool `cbor:"7,keyasint,omitzero"`
-	// SetsEpoch is true if the operator has chosen the epoch, which counts as a change of settings.
-	SetsEpoch bool `cbor:"8,keyasint,omitzero"`
+	// Force allows the recovery although every group has a quorum and no setting changes.
+	Force bool `cbor:"8,keyasint,omitzero"`
 }
 
 // RecoveryID identifies a Recovery by its content.
@@ -88,8 +83,8 @@ func (r *Recovery) Bootstrap() Bootstrap {
 func (r *Recovery) Validate() error {
 	all := slices.Concat(r.Members, r.Absent)
 	switch {
-	case r.Epoch < 1 || r.Epoch > token.MaxEpoch:
-		return ErrInvalid.Errorf("the epoch is %d: must be 1 to %d", r.Epoch, token.MaxEpoch)
+	case r.Generation < 1:
+		return ErrInvalid.Errorf("the generation must be positive")
 	case r.Groups < 1 || r.Groups > MaxGroups:
 		return ErrInvalid.Errorf("Groups is %d: must be 1 to %d", r.Groups, MaxGroups)
 	case !slices.Contains([]int{0, 3, 5, 7}, r.Replicas):
@@ -121,11 +116,13 @@ func (r *Recovery) Validate() error {
 type Retired struct {
 	Directory DirectoryID `cbor:"1,keyasint,omitzero"`
 	Catalog   Catalog     `cbor:"2,keyasint,omitzero"` // the last one stored, without groups
+	Counter   uint64      `cbor:"3,keyasint,omitzero"` // the highest token counter that the node knew
 }
 
-// Retire returns the proof that dir has left the cluster of c.
-func (c *Catalog) Retire(dir DirectoryID) *Retired {
-	retired := &Retired{Directory: dir, Catalog: *c}
+// Retire returns the proof that dir has left the cluster of c. counter is the highest token counter
+// of its replicas.
+func (c *Catalog) Retire(dir DirectoryID, counter uint64) *Retired {
+	retired := &Retired{Directory: dir, Catalog: *c, Counter: max(counter, c.InitialCounter)}
 	retired.Catalog.Groups = nil
 	retired.Catalog.Changes = nil
 	retired.Catalog.AutoRepair = AutoRepair{Disabled: c.AutoRepair.Disabled}
@@ -145,7 +142,7 @@ func newOldClusters(catalogs []*Catalog) (old oldClusters) {
 			if other.ID == c.ID {
 				return other.Version > c.Version
 			}
-			return other.Epoch > c.Epoch && slices.Contains(other.Replaces, c.ID)
+			return other.Generation > c.Generation && slices.Contains(other.Replaces, c.ID)
 		})
 		if !outdated && !slices.ContainsFunc(old, func(other *Catalog) bool { return other.ID == c.ID }) {
 			old = append(old, c)
@@ -191,12 +188,13 @@ func (r *Recovery) checkLost(missing []NodeID) error {
 }
 
 // complete finishes the proposal c, whose members have all committed r. It checks that the old
-// clusters have stopped, sets the wait and places the replicas.
+// clusters have stopped, sets the wait and the counters, and places the replicas.
 func (r *Recovery) complete(c *Catalog, reports Reports) error {
 	var catalogs []*Catalog
 	for _, m := range r.Members {
 		if retired := reports[m.ID].Retired; retired != nil {
 			catalogs = append(catalogs, &retired.Catalog)
+			c.InitialCounter = max(c.InitialCounter, retired.Counter)
 		}
 	}
 	old := newOldClusters(catalogs)
@@ -209,15 +207,12 @@ func (r *Recovery) complete(c *Catalog, reports Reports) error {
 		return err
 	}
 	for _, previous := range old {
-		if previous.Epoch >= r.Epoch {
-			return fmt.Errorf("cluster %v already has epoch %d", previous.ID, previous.Epoch)
+		if previous.Generation >= r.Generation {
+			return fmt.Errorf("cluster %v already has generation %d", previous.ID, previous.Generation)
 		}
 		c.Replaces = append(c.Replaces, previous.Replaces...)
 		c.Replaces = append(c.Replaces, previous.ID)
 		c.AutoRepair.Disabled = c.AutoRepair.Disabled || previous.AutoRepair.Disabled
-	}
-	if len(old) == 0 {
-		c.Replaces = append(c.Replaces, unknownCluster)
 	}
 	c.inheritAccess(old)
 	c.Recovery = r.ID()
@@ -226,14 +221,7 @@ func (r *Recovery) complete(c *Catalog, reports Reports) error {
 		c.Wait = max(c.Wait, old.safeWait())
 	}
 
-	// Two members give each group a single voter. Put them all on the first, as in a sole member
-	// to which a second was added. Otherwise the loss of either would stop some groups.
-	members := c.Members
-	if len(members) < minReplicas {
-		c.Members = members[:1]
-	}
-	c.fillGroups(reports)
-	c.Members = members
+	c.place(reports)
 	for _, m := range r.Absent {
 		c.Members = append(c.Members, Member{ID: m.ID, Address: m.Address})
 	}

@@ -7,8 +7,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/palisade-go/palisade/token"
 )
 
 // healthySurvey returns the survey of a cluster with a MaxTTL of one minute and two groups.
@@ -37,7 +35,7 @@ func (s Survey) commit(r *Recovery, ids ...NodeID) Survey {
 		n := &s[id-1]
 		n.Committed = r
 		if n.Catalog != nil {
-			n.Retired = n.Catalog.Retire(n.Directory)
+			n.Retired = n.Catalog.Retire(n.Directory, 0)
 			s.wipe(id)
 		}
 	}
@@ -68,41 +66,43 @@ func TestSurvey_Plan(t *testing.T) {
 		request request
 		want    string // part of the error, or of the plan's summary
 	}{
-		"two disks lost":         {twoWiped, lost23, "epoch 1, 2 groups, wait 2m6s, 3+0 members"},
-		"lost members are down":  {func(s Survey) Survey { return s[:1] }, lost23, "1+2 members"},
-		"loss not declared":      {twoWiped, request{Lost: []NodeID{2}}, "--lost 2,3"},
-		"unknown member":         {twoWiped, request{Lost: []NodeID{2, 3, 4}}, "the members are 1,2,3"},
-		"lost but running":       {healthy, request{Lost: []NodeID{2, 3}, Groups: 3}, "node 2 is named as lost, but it is running"},
-		"quorum":                 {func(s Survey) Survey { return s.wipe(3) }, request{Lost: []NodeID{3}}, "every group has a quorum"},
-		"same settings":          {healthy, request{Groups: 2, MaxTTL: time.Minute}, "every group has a quorum"},
-		"new replicas":           {healthy, request{Replicas: &three}, "epoch 1"},
-		"new MaxTTL":             {healthy, request{MaxTTL: 20 * time.Second}, "wait 2m6s"},
-		"MaxTTL below TTL":       {healthy, request{MaxTTL: time.Second}, "TTL of 15s"},
-		"chosen epoch":           {healthy, request{Epoch: 7}, "epoch 7"},
-		"epoch too high":         {healthy, request{Epoch: token.MaxEpoch + 1}, "must be 1 to 1023"},
-		"epochs exhausted":       {twoWiped, request{Lost: lost23.Lost, UsedEpoch: token.MaxEpoch}, "is the last one"},
-		"short wait":             {healthy, request{Epoch: 1, Wait: time.Minute}, "can last 2m6s"},
-		"holders stopped":        {healthy, request{Epoch: 1, HoldersStopped: true}, "wait 0s"},
-		"no survivor":            {allWiped, request{Lost: []NodeID{1, 2, 3}}, "epoch 1, 4 groups, wait 42s, 3+0 members"},
+		"two disks lost":        {twoWiped, lost23, "generation 1, 2 groups, wait 2m6s, 3+0 members"},
+		"lost members are down": {func(s Survey) Survey { return s[:1] }, lost23, "1+2 members"},
+		"loss not declared":     {twoWiped, request{Lost: []NodeID{2}}, "--lost 2,3"},
+		"unknown member":        {twoWiped, request{Lost: []NodeID{2, 3, 4}}, "the members are 1,2,3"},
+		"lost but running":      {healthy, request{Lost: []NodeID{2, 3}, Groups: 3}, "node 2 is named as lost, but it is running"},
+		"quorum":                {func(s Survey) Survey { return s.wipe(3) }, request{Lost: []NodeID{3}}, "every group has a quorum"},
+		"same settings":         {healthy, request{Groups: 2, MaxTTL: time.Minute}, "every group has a quorum"},
+		"new replicas":          {healthy, request{Replicas: &three}, "generation 1"},
+		"new MaxTTL":            {healthy, request{MaxTTL: 20 * time.Second}, "wait 2m6s"},
+		"MaxTTL below TTL":      {healthy, request{MaxTTL: time.Second}, "TTL of 15s"},
+		"forced":                {healthy, request{Force: true}, "generation 1"},
+		"forgotten generation":  {twoWiped, request{Lost: lost23.Lost, UsedGeneration: 6}, "generation 7"},
+		"conflict": {func(s Survey) Survey {
+			s[1].Conflict = true
+			return s
+		}, request{}, "generation 1"},
+		"short wait":             {healthy, request{Force: true, Wait: time.Minute}, "can last 2m6s"},
+		"holders stopped":        {healthy, request{Force: true, HoldersStopped: true}, "wait 0s"},
+		"no survivor":            {allWiped, request{Lost: []NodeID{1, 2, 3}}, "generation 1, 4 groups, wait 42s, 3+0 members"},
 		"survivors not found":    {allWiped, request{}, "--lost 1,2,3"},
 		"failed storage":         {failed, request{Lost: []NodeID{3}}, "restart its process"},
 		"failed and lost":        {failed, lost23, "2+1 members"},
-		"resumed":                {begun, request{}, "epoch 1, 5 groups"},
-		"replaced":               {begun, request{MaxTTL: time.Hour}, "epoch 2, 5 groups"},
-		"epoch already used":     {begun, request{Epoch: 1, Groups: 6}, "already has epoch 1"},
-		"wiped while unfinished": {func(s Survey) Survey { return begun(s).wipe(2) }, request{Lost: []NodeID{2}}, "epoch 2"},
+		"resumed":                {begun, request{}, "generation 1, 5 groups"},
+		"replaced":               {begun, request{MaxTTL: time.Hour}, "generation 2, 5 groups"},
+		"wiped while unfinished": {func(s Survey) Survey { return begun(s).wipe(2) }, request{Lost: []NodeID{2}}, "generation 2"},
 		"prepared by another": {func(s Survey) Survey {
 			s[0].Prepared = mustPlan(t, s, request{Groups: 5})
 			return s
-		}, request{Groups: 6}, "epoch 2"},
+		}, request{Groups: 6}, "generation 2"},
 		"two processes": {func(s Survey) Survey {
 			return slices.Insert(s, 1, NodeState{Node: 1, Directory: "other"})
-		}, request{Epoch: 1}, "two processes run as node 1"},
+		}, request{Force: true}, "two processes run as node 1"},
 	} {
 		r, err := tc.state(healthySurvey(t, 3, 0)).Plan(tc.request)
 		got := fmt.Sprint(err)
 		if err == nil {
-			got = fmt.Sprintf("epoch %d, %d groups, wait %v, %d+%d members", r.Epoch, r.Groups, r.Wait, len(r.Members), len(r.Absent))
+			got = fmt.Sprintf("generation %d, %d groups, wait %v, %d+%d members", r.Generation, r.Groups, r.Wait, len(r.Members), len(r.Absent))
 		}
 		require.Contains(t, got, tc.want, name)
 	}
@@ -133,7 +133,7 @@ func TestRecovery_Bootstrap(t *testing.T) {
 		"default wait":         {func() {}, "2m6s"},
 		"longer MaxTTL":        {func() { newer().MaxTTL = 3 * time.Minute }, "4m12s"},
 		"unfinished wait":      {func() { newer().Wait = 190 * time.Second }, "3m10s"},
-		"same epoch":           {func() { newer().Epoch = 1 }, "already has epoch 1"},
+		"same generation":      {func() { newer().Generation = 1 }, "already has generation 1"},
 		"empty directory":      {func() { s[0].Retired = nil }, "node 1 does not answer with its data directory"},
 		"replaced directory":   {func() { s[0].Retired.Directory = "old" }, "node 1 does not answer with its data directory"},
 		"member added":         {func() { addMember(Member{ID: 4, Directory: "4a"}) }, "node 4 does not answer"},
@@ -152,7 +152,6 @@ func TestRecovery_Bootstrap(t *testing.T) {
 		require.Equal(t, tc.want, c.Wait.String(), name)
 		require.False(t, c.Supersedes(old), "before the bootstrap completes")
 		require.True(t, c.next().Supersedes(old))
-		require.False(t, c.next().Supersedes(&Catalog{ID: old.ID + 1}))
 	}
 }
 
@@ -162,7 +161,7 @@ func propose(r *Recovery, s Survey) (*Catalog, error) {
 	for _, n := range s {
 		reports[n.Node] = Report{Address: n.Address(), Directory: n.Directory, Bootstrap: &b, Retired: n.Retired}
 	}
-	return b.Propose(reports)
+	return b.Propose(reports, time.Unix(0, 0))
 }
 
 func TestRecovery_TwoEmptyNodes(t *testing.T) {

@@ -151,33 +151,25 @@ func (c *Catalog) repairMembers(reports Reports, times Times) {
 	// The members that were bound or reinstated above can take replicas now.
 	for i := range c.Members {
 		m := &c.Members[i]
-		switch {
-		case m.Evacuated && !m.Leaving && !c.AutoRepair.Disabled:
-			c.moveReplicas(*m, reports) // those that could not be moved before
-		case due(Outage{Node: m.ID, Bound: m.Directory}):
-			// A member that has to keep all of its replicas is not marked. Nothing would change.
-			if c.moveReplicas(*m, reports) || c.spare(*m) {
-				m.Evacuated = true
-				c.recordRepair(RepairEvacuate, m.ID, times, fmt.Sprintf("it has been out of service for %v", EvacuateAfter))
-			}
+		if !due(Outage{Node: m.ID, Bound: m.Directory}) {
+			continue
+		}
+		// The replica count follows the number of candidates, and an outage must not lower it.
+		enoughOthers := count(c.candidates(), reports.Running) >= c.replicaCount()
+		if enoughOthers && c.quorumProblem(m.ID, reports) == "" {
+			m.Evacuated = true
+			c.recordRepair(RepairEvacuate, m.ID, times, fmt.Sprintf("it has been out of service for %v", EvacuateAfter))
 		}
 	}
-}
-
-// spare reports whether m has no replica, and no group lacks one.
-func (c *Catalog) spare(m Member) bool {
-	target := c.replicaCount()
-	incomplete := slices.ContainsFunc(c.Groups, func(g Group) bool { return count(g.Replicas, Replica.wanted) < target })
-	return !incomplete && !c.hasAnyReplica(m.ID)
 }
 
 // bindSuccessor binds the directory that m reports, in place of one that has vanished.
 //
 // The successor is usually empty. It can also be a replaced directory that is still admitted.
 // Suppose that a volume fails to mount, the member is replaced, and it then restarts with the volume
-// before the new replicas vote. The old replicas run again, but they are leaving, and wait for
-// successors in a directory that no longer exists. Once the old directory is bound again, each is
-// removed from its group and then added again.
+// before the new replicas vote. The old replicas run again, but wait for replacements in a directory
+// that no longer exists. Binding the old directory again cancels those exchanges. A replica that is
+// already leaving is removed from its group, and then added again.
 func (c *Catalog) bindSuccessor(m *Member, reports Reports, times Times) {
 	dir := reports[m.ID].Directory
 	switch {
@@ -188,7 +180,7 @@ func (c *Catalog) bindSuccessor(m *Member, reports Reports, times Times) {
 	default:
 		c.recordRepair(RepairReplace, m.ID, times, "it had an empty data directory, and no member could reach the previous one")
 	}
-	c.bind(m, dir)
+	m.Directory = dir
 	c.updateMember(m, reports)
 }
 
@@ -217,53 +209,18 @@ func (c *Catalog) connectedTo(m Member, reports Reports) NodeID {
 
 // quorumProblem names a group that has a replica on node and has no quorum, or returns "".
 //
-// A replacement cannot be undone, so it waits for a quorum in each of the member's groups. Suppose
-// that the volumes of two of a group's three voters fail to mount, while group 1 keeps its quorum.
-// The group cannot add a replica until one of those volumes returns. Replacing the two members
-// would repair nothing, and would mark as leaving the only replicas that can restore the quorum.
+// A repair waits for a quorum in each of the member's groups. Suppose that the stores of two of a
+// group's three voters are unreadable at one start, while group 1 keeps its quorum. The group cannot
+// add a replica until one of those stores returns. Binding the members' new stores would repair
+// nothing, and they would no longer return to the only ones that can restore the quorum.
 func (c *Catalog) quorumProblem(node NodeID, reports Reports) string {
 	for i, g := range c.Groups {
-		hosted := slices.ContainsFunc(g.Replicas, func(r Replica) bool { return r.ID.Node() == node })
-		if hosted && !c.canCommit(groupID(i), reports) {
+		if g.hasReplicaOn(node) && !c.canCommit(groupID(i), reports) {
 			return fmt.Sprintf("group %d has no quorum without node %d: start its other voters with their data directories, "+
 				"or if those are lost, see `palisadectl help recover`", groupID(i), node)
 		}
 	}
 	return ""
-}
-
-// moveReplicas gives the wanted replicas of m, which is out of service, successors on other
-// members. It reports whether it has moved any.
-//
-// A replica stays if no running member can take it, because the group would lose a voter for good.
-// It also stays while its group has no quorum, because the group may need m to return.
-//
-// The replica is marked as leaving at once, so that Group.Next removes it before it promotes the
-// successor. If it were only outgoing, a group of three would first grow to four voters, of which
-// one is down, and would then depend on each of the other three.
-func (c *Catalog) moveReplicas(m Member, reports Reports) (moved bool) {
-	c.updateTargets()
-	p := c.newPlacer(reports)
-	target := c.replicaCount()
-	ready := slices.DeleteFunc(c.receivers(), func(other Member) bool { return !p.ready(other) })
-	for i := range c.Groups {
-		g := &c.Groups[i]
-		j := slices.IndexFunc(g.Replicas, func(r Replica) bool { return r.Directory == m.Directory && r.wanted() })
-		if j < 0 || !c.canCommit(groupID(i), reports) {
-			continue
-		}
-		// If the group already lacks a replica, the member that could take this one is needed for that.
-		voters := count(g.Replicas, func(r Replica) bool { return r.Voter })
-		if count(g.Replicas, Replica.wanted) < min(voters, target) {
-			continue
-		}
-		g.Replicas[j].Outgoing = true // so that its zone counts as vacant
-		replaced := p.cancelMove(g, ready) || p.add(g, ready)
-		g.Replicas[j].Outgoing = replaced
-		g.Replicas[j].Leaving = replaced
-		moved = moved || replaced
-	}
-	return moved
 }
 
 // awaitsSuccessor reports whether m runs from a directory that Plan may bind without a request.

@@ -56,13 +56,13 @@ func TestFormatGroups(t *testing.T) {
 func TestAutoRepair_StaysOffAfterRecovery(t *testing.T) {
 	c := newCluster(t, 1, 3, 1, 0)
 	require.NoError(t, c.change(Change{Op: OpDisableRepair}))
-	recovery := &Recovery{Settings: Settings{Epoch: 1, MaxTTL: time.Minute}, Groups: 1, Members: c.Members}
+	recovery := &Recovery{Settings: Settings{Generation: 1, MaxTTL: time.Minute}, Groups: 1, Members: c.Members}
 	b := recovery.Bootstrap()
 	reports := Reports{}
 	for _, m := range c.Members {
-		reports[m.ID] = Report{Directory: "new" + m.Directory, Bootstrap: &b, Retired: c.Retire(m.Directory)}
+		reports[m.ID] = Report{Directory: "new" + m.Directory, Bootstrap: &b, Retired: c.Retire(m.Directory, 0)}
 	}
-	next, err := b.Propose(reports)
+	next, err := b.Propose(reports, time.Unix(0, 0))
 	require.NoError(t, err)
 	require.True(t, next.AutoRepair.Disabled)
 }

@@ -15,7 +15,7 @@ import (
 // TestScenarios runs each file in testdata against the cluster model. The commands are:
 //
 //	bootstrap MEMBERS [groups=1] [replicas=0] [wait=D] [zones=a,b,c]          zones also of later nodes
-//	start NODE [dir=2a] [version=3] [address=A] [zone=Z] [draining]    default: an empty directory
+//	start NODE [dir=2a] [version=3] [address=A] [zone=Z] [draining] [behind] default: an empty directory
 //	stop NODE...
 //	join NODE...                                              start and add
 //	add|remove|replace NODE [address=A] [id=N]                print any error
@@ -54,6 +54,7 @@ func (c *cluster) run(cmd *scenariotest.Command) string {
 		if a := cmd.Option("address"); a != "" {
 			d.Address = a
 		}
+		d.behind = cmd.Flag("behind")
 		d.Zone = cmp.Or(cmd.Option("zone"), d.Zone)
 		c.up[node(0)], d.Draining, d.MachineVersion = d, cmd.Flag("draining"), statemachine.Version(cmd.Uint("version", 1))
 	case "stop":

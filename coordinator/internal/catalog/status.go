@@ -97,7 +97,7 @@ func (c *Catalog) Status(reports Reports, elapsed time.Duration) Status {
 		s.Groups = append(s.Groups, g)
 	}
 	for _, m := range c.Members {
-		problem := cmp.Or(c.problem(m, reports), stallProblem(m.ID, s.Groups), c.ElectionTimeoutProblem(m.ID, reports))
+		problem := cmp.Or(c.conflictProblem(m.ID, reports), c.problem(m, reports), stallProblem(m.ID, s.Groups), c.ElectionTimeoutProblem(m.ID, reports))
 		s.Members = append(s.Members, MemberStatus{
 			ID:              m.ID,
 			Address:         m.Address,
@@ -144,11 +144,11 @@ func (c *Catalog) groupStatus(group statemachine.GroupID, reports Reports) Group
 	return s
 }
 
-// canCommit reports whether a group has a leader, and a majority of its voters are working.
+// canCommit reports whether a group has a leader, a majority of working voters and no conflict.
 func (c *Catalog) canCommit(group statemachine.GroupID, reports Reports) bool {
 	g := c.Groups[group-1]
 	working := func(r Replica) bool { return reports.working(group, g, r.ID) }
-	return reports.leader(group, g).ID != 0 && majority(g.voters(), working)
+	return reports.leader(group, g).ID != 0 && majority(g.voters(), working) && len(c.conflicting(group, reports)) == 0
 }
 
 // problem explains why m cannot run its replicas, or returns "".
@@ -174,7 +174,7 @@ func (c *Catalog) problem(m Member, reports Reports) string {
 	case r.Bound:
 		return fmt.Sprintf("node %d has a data directory that was replaced: restart it with the new one, or empty it; %s", m.ID, c.replaceAdvice(m.ID, reports))
 	case r.WasCorrupt:
-		return fmt.Sprintf("node %d has archived a corrupt data directory, so check its disk: %s", m.ID, c.RepairAdvice(m.ID, reports))
+		return fmt.Sprintf("node %d found its store corrupt, so check its disk, and restart it if the fault has passed: %s", m.ID, c.RepairAdvice(m.ID, reports))
 	}
 	return fmt.Sprintf("node %d has an empty data directory: %s", m.ID, c.RepairAdvice(m.ID, reports))
 }
@@ -251,8 +251,9 @@ func (c *Catalog) pending(reports Reports, elapsed time.Duration) (steps []Pendi
 		}
 	}
 	for i, g := range c.Groups {
+		wanted := g.wanted()
 		for _, r := range g.Replicas {
-			if !r.wanted() {
+			if !slices.Contains(wanted, r) || !c.usable(r) {
 				steps = append(steps, Pending{r.ID.Node(), groupID(i), "remove replica", c.blocker(groupID(i), reports, problems)})
 			} else if !r.Voter {
 				steps = append(steps, Pending{r.ID.Node(), groupID(i), "add replica", c.blocker(groupID(i), reports, problems)})
@@ -279,7 +280,7 @@ func (c *Catalog) blocker(group statemachine.GroupID, reports Reports, problems 
 	// majority is missing. Both a majority of the wanted replicas and a majority of those that are not
 	// leaving must work. The latter include a voter that is being removed but has no replacement yet.
 	remaining := slices.DeleteFunc(slices.Clone(g.Replicas), func(r Replica) bool { return r.Leaving })
-	quorum := majority(g.wanted(), func(id ReplicaID) bool { return problem(id) == "" }) &&
+	quorum := majority(g.wanted(), func(r Replica) bool { return problem(r.ID) == "" }) &&
 		majority(remaining, func(r Replica) bool { return problem(r.ID) == "" })
 	blocking := slices.DeleteFunc(remaining, func(r Replica) bool { return problem(r.ID) == "" || r.Voter && quorum })
 	// Prefer a member that stays, because the operator can start or replace it.
@@ -288,12 +289,6 @@ func (c *Catalog) blocker(group statemachine.GroupID, reports Reports, problems 
 	}
 	if len(blocking) > 0 {
 		return problem(blocking[0].ID)
-	}
-	// The only member that could take a missing replica may be evacuated.
-	if len(g.wanted()) < c.replicaCount() {
-		if m, ok := find(c.candidates(), func(m Member) bool { return m.Evacuated }); ok {
-			return problems[m.ID]
-		}
 	}
 	return ""
 }

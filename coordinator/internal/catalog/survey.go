@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
-	"github.com/palisade-go/palisade/token"
 )
 
 // NodeState is what a recovery needs to know about a process with a member certificate.
@@ -28,6 +27,8 @@ type NodeState struct {
 	Committed *Recovery `cbor:"9,keyasint,omitzero"`
 	// Failure says why the replicas have stopped until the process restarts, or is empty.
 	Failure string `cbor:"10,keyasint,omitzero"`
+	// Conflict is set if a replica of the node ignores another; see ReplicaReport.Conflicts.
+	Conflict bool `cbor:"11,keyasint,omitzero"`
 }
 
 // Address returns the address at which the node expects its peers.
@@ -65,15 +66,15 @@ func (n NodeState) running() bool {
 	return n.Failure == "" && n.Committed == nil && n.Catalog.Bootstrapped() && n.Catalog.Admits(n.Node, n.Directory)
 }
 
-// epoch returns the highest epoch that the node has used or has committed to.
-func (n NodeState) epoch() (epoch uint64) {
+// generation returns the highest generation that the node has used or has committed to.
+func (n NodeState) generation() (generation uint64) {
 	if n.Catalog != nil {
-		epoch = n.Catalog.Epoch
+		generation = n.Catalog.Generation
 	}
 	if n.Committed != nil {
-		epoch = max(epoch, n.Committed.Epoch)
+		generation = max(generation, n.Committed.Generation)
 	}
-	return epoch
+	return generation
 }
 
 // Survey holds the states of the processes that answer at any known address, sorted by node ID. An
@@ -93,22 +94,22 @@ func (s Survey) old() oldClusters {
 	return newOldClusters(append(current, retired...)) // of two equal versions, prefer the one with groups
 }
 
-// unfinished returns the committed plan with the highest epoch, or nil if there is none or it has
+// unfinished returns the committed plan with the highest generation, or nil if there is none or it has
 // been overtaken.
 func (s Survey) unfinished() (r *Recovery) {
 	for _, n := range s {
-		if n.Committed != nil && n.Committed.Epoch == s.epoch() {
+		if n.Committed != nil && n.Committed.Generation == s.generation() {
 			r = n.Committed
 		}
 	}
 	return r
 }
 
-func (s Survey) epoch() (epoch uint64) {
+func (s Survey) generation() (generation uint64) {
 	for _, n := range s {
-		epoch = max(epoch, n.epoch())
+		generation = max(generation, n.generation())
 	}
-	return epoch
+	return generation
 }
 
 // current returns the settings that a recovery keeps by default. They are those of an unfinished
@@ -118,7 +119,7 @@ func (s Survey) current() (Settings, int) {
 		return r.Settings, r.Groups
 	}
 	if old := s.old(); len(old) > 0 {
-		c := slices.MaxFunc(old, func(a, b *Catalog) int { return cmp.Compare(a.Epoch, b.Epoch) })
+		c := slices.MaxFunc(old, func(a, b *Catalog) int { return cmp.Compare(a.Generation, b.Generation) })
 		return c.Settings, len(c.Groups)
 	}
 	return s[0].Configured.Settings, s[0].Configured.Groups
@@ -161,13 +162,17 @@ func (s Survey) safeWait() time.Duration {
 // HasCatalog reports whether any node knows of an earlier cluster.
 func (s Survey) HasCatalog() bool { return len(s.old()) > 0 }
 
-// hasQuorums reports whether there is one cluster, and most voters of each of its groups run.
+// hasQuorums reports whether there is one cluster, most voters of each of its groups run, and no logs
+// conflict.
 //
 // It does not ask whether the groups have leaders, because an election would then make a healthy
 // cluster look lost for a moment.
 func (s Survey) hasQuorums() bool {
 	old := s.old()
 	if len(old) != 1 || !old[0].Bootstrapped() || s.unfinished() != nil {
+		return false
+	}
+	if slices.ContainsFunc(s, func(n NodeState) bool { return n.Conflict }) {
 		return false
 	}
 	runs := func(r Replica) bool {
@@ -187,20 +192,19 @@ type RecoveryRequest struct {
 	Groups         int
 	Replicas       *int
 	MaxTTL         time.Duration
-	Epoch          uint64
+	Force          bool
 	Wait           time.Duration
 	HoldersStopped bool
 
-	// UsedEpoch is an epoch that the requester has seen, and that the nodes may have forgotten.
-	UsedEpoch uint64
+	// UsedGeneration is a generation that the requester has seen, and that the nodes may have forgotten.
+	UsedGeneration uint64
 }
 
 // keeps reports whether the request asks for no other settings than the given ones.
 func (req RecoveryRequest) keeps(settings Settings, groups int) bool {
 	return (req.Groups == 0 || req.Groups == groups) &&
 		(req.Replicas == nil || *req.Replicas == settings.Replicas) &&
-		(req.MaxTTL == 0 || req.MaxTTL == settings.MaxTTL) &&
-		(req.Epoch == 0 || req.Epoch == settings.Epoch)
+		(req.MaxTTL == 0 || req.MaxTTL == settings.MaxTTL)
 }
 
 // Waiting returns the catalog of a recovered cluster that already satisfies the request and only
@@ -217,30 +221,26 @@ func (s Survey) Waiting(req RecoveryRequest) *Catalog {
 }
 
 // Plan returns a recovery that satisfies the request. That is the unfinished one, if it does and
-// can still finish, and otherwise a new one with a higher epoch. s must not be empty.
+// can still finish, and otherwise a new one with a higher generation. s must not be empty.
 func (s Survey) Plan(req RecoveryRequest) (*Recovery, error) {
 	if r := s.unfinished(); r != nil && req.keeps(r.Settings, r.Groups) && req.Wait <= r.Wait &&
 		(r.HoldersStopped || !req.HoldersStopped) && r.CheckPrepare(s) == nil {
 		return r, nil
 	}
-	used := max(s.epoch(), req.UsedEpoch)
+	used := max(s.generation(), req.UsedGeneration)
 	for _, n := range s {
 		if n.Prepared != nil {
-			used = max(used, n.Prepared.Epoch)
+			used = max(used, n.Prepared.Generation)
 		}
-	}
-	if used >= token.MaxEpoch {
-		return nil, ErrUnsafeChange.Errorf("epoch %d is the last one, so no recovery can issue higher tokens: "+
-			"start a cluster with another name, and reset the fences of the resources", used)
 	}
 	r := &Recovery{
 		Lost:           slices.Compact(slices.Sorted(slices.Values(req.Lost))),
 		Wait:           req.Wait,
 		HoldersStopped: req.HoldersStopped,
-		SetsEpoch:      req.Epoch != 0,
+		Force:          req.Force,
 	}
 	r.Settings, r.Groups = s.current()
-	r.Epoch = cmp.Or(req.Epoch, used+1)
+	r.Generation = used + 1
 	r.Groups = cmp.Or(req.Groups, r.Groups)
 	r.MaxTTL = cmp.Or(req.MaxTTL, r.MaxTTL)
 	if req.Replicas != nil {
@@ -332,10 +332,10 @@ func (r *Recovery) CheckPrepare(s Survey) error {
 		}
 	}
 	settings, groups := s.current()
-	unchanged := !r.SetsEpoch && r.Groups == groups && r.Replicas == settings.Replicas && r.MaxTTL == settings.MaxTTL
-	if unchanged && s.hasQuorums() {
-		return ErrUnsafeChange.Errorf("every group has a quorum and no setting changes, so a recovery would only end all leases: "+
-			"see `palisadectl status`, or use `--epoch %d` to recover anyway", r.Epoch)
+	unchanged := r.Groups == groups && r.Replicas == settings.Replicas && r.MaxTTL == settings.MaxTTL
+	if unchanged && !r.Force && s.hasQuorums() {
+		return ErrUnsafeChange.Errorf("every group has a quorum and no setting changes, so a recovery would only end all leases: " +
+			"see `palisadectl status`, or use --force to recover anyway")
 	}
 	return nil
 }
@@ -355,10 +355,10 @@ func (r *Recovery) checkNodes(s Survey) error {
 		case !r.Includes(n):
 		case n.Failure != "":
 			return ErrConflict.Errorf("the storage of node %d has failed (%s): restart its process, or name it as lost", n.Node, n.Failure)
-		case n.epoch() >= r.Epoch:
-			return ErrConflict.Errorf("node %d already has epoch %d: a recovery needs a higher one", n.Node, n.epoch())
-		case n.Prepared != nil && n.Prepared.Epoch >= r.Epoch && n.Prepared.ID() != r.ID():
-			return ErrConflict.Errorf("node %d has prepared another recovery with epoch %d: if nobody else is recovering the cluster, repeat the command", n.Node, n.Prepared.Epoch)
+		case n.generation() >= r.Generation:
+			return ErrConflict.Errorf("node %d already has generation %d: repeat the command", n.Node, n.generation())
+		case n.Prepared != nil && n.Prepared.Generation >= r.Generation && n.Prepared.ID() != r.ID():
+			return ErrConflict.Errorf("node %d has prepared another recovery with generation %d: if nobody else is recovering the cluster, repeat the command", n.Node, n.Prepared.Generation)
 		case r.MaxTTL < n.TTL && r.MaxTTL != settings.MaxTTL:
 			return ErrInvalid.Errorf("MaxTTL is %v, but node %d takes its locks with a TTL of %v", r.MaxTTL, n.Node, n.TTL)
 		}
@@ -406,8 +406,8 @@ func (s Survey) Progress(id RecoveryID) (started bool, _ error) {
 	switch {
 	case c == nil:
 		return false, nil
-	case s.epoch() > c.Epoch:
-		return true, ErrConflict.Errorf("a recovery with epoch %d has replaced this one", s.epoch())
+	case s.generation() > c.Generation:
+		return true, ErrConflict.Errorf("a recovery with generation %d has replaced this one", s.generation())
 	case c.Wait > 0:
 		return true, fmt.Errorf("cluster %v is running, and grants locks %v after its start", c.ID, c.Wait)
 	case len(behind) > 0:

@@ -65,25 +65,22 @@ type Sender struct {
 // c may be nil. quorumLost is set if the node has tried to reach its peers, and has been without a
 // quorum for some time; see HasQuorum.
 //
-// A catalog can remove the node or supersede its cluster, and is not signed. Suppose that copies of
-// all directories have run as a cluster of their own, or that one node has been recovered by
-// mistake. Their catalogs are newer than c, and would stop a cluster that works. A node that has a
-// quorum needs no such source.
+// A catalog can remove the node, and is not signed. Suppose that copies of all directories have run
+// as a cluster of their own. Their catalogs are newer than c, and would stop a cluster that works. A
+// node that has a quorum needs no such source.
 //
-// Without a quorum it does. Suppose that the node was down while all other members were replaced,
-// or while the cluster was recovered. Only processes that c does not admit can tell it so.
+// Without a quorum it does. Suppose that the node was down while all other members were replaced.
+// Only processes that c does not admit can tell it so.
 func (c *Catalog) Trusts(from Sender, offered *Catalog, quorumLost bool) bool {
 	switch {
 	case !c.Bootstrapped():
 		return true
 	case c.WasRemoved(from.Node):
 		return false
+	case offered.ID != c.ID:
+		return false // see Yields
 	case quorumLost:
 		return true
-	case offered.ID != c.ID:
-		// The members of a recovered cluster have new directories, so an admitted process has no
-		// such catalog. It may have been removed while this node was down, and have forged one.
-		return false
 	}
 	// A sole voter is always a quorum, even if it is a backup from before the cluster grew. Only the
 	// later members can expose it; see ProvesRollback.
@@ -91,25 +88,23 @@ func (c *Catalog) Trusts(from Sender, offered *Catalog, quorumLost bool) bool {
 	return from.Admitted || soleVoter
 }
 
-// MissedRecovery reports whether a node whose catalog is c must act on offered although it has a
-// quorum. offered comes from the address of the member from, which has not been part of c's cluster
-// since the node started.
+// Yields reports whether a node whose catalog is c must leave its cluster for that of offered. The
+// node has dialed an address from its configuration or from c, and the process there has answered with
+// offered and theirs. A process that has dialed in does not count: anyone with a member's certificate
+// could do that.
 //
-// Suppose that two of three members are down, and the third is recovered without them. If they return
-// together, they have a quorum. By Trusts alone they would never stop, and two clusters would
-// grant the same keys for good.
+// It does not matter whether the node's own cluster has a quorum. Suppose that A is recovered while
+// B and C run behind a partition, which then heals. Both clusters have a quorum, and would grant
+// the same keys for good.
 //
-// The sender's old directory must be gone, or else the sender is a copy. And no peer may have a later
-// version of c, which could show that the sender was removed.
-func (c *Catalog) MissedRecovery(from NodeID, offered *Catalog, reports Reports) bool {
-	if !offered.Supersedes(c) || !c.HasQuorum(reports) {
+// But the other cluster must have one. Suppose that a cluster has lost its quorum, and its members
+// are started empty. One old directory then returns. It must not stop the cluster that works.
+func (c *Catalog) Yields(offered *Catalog, theirs Report) bool {
+	if !offered.Supersedes(c) {
 		return false
 	}
-	for _, r := range reports {
-		if r.Version > c.Version {
-			return false
-		}
+	runs := func(r Replica) bool {
+		return r.Directory == theirs.Directory || slices.Contains(theirs.Connected, r.Directory)
 	}
-	m, _ := c.Member(from)
-	return m.Directory != "" && c.connectedTo(m, reports) == 0
+	return majority(offered.Groups[StorageGroup-1].voters(), runs)
 }

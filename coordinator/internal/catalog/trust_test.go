@@ -52,7 +52,7 @@ func TestTrusts(t *testing.T) {
 		"member, other cluster":     {three, member, recovered, false, false},
 		"unknown node":              {three, unknown, later, false, false},
 		"missed turnover":           {three, unknown, later, true, true},
-		"missed recovery":           {three, unknown, recovered, true, true},
+		"no quorum, other cluster":  {three, unknown, recovered, true, false},
 		"removed":                   {three, Sender{Node: 4}, later, true, false},
 		"sole voter":                {sole, unknown, later, false, true},
 		"sole voter, other cluster": {sole, unknown, recovered, false, false},
@@ -84,4 +84,31 @@ func TestRemoved_BoundedAndClearedByAdd(t *testing.T) {
 	require.True(t, listed)
 	require.False(t, c.WasRemoved(first+1))
 	require.True(t, before.WasRemoved(first+1), "a catalog is immutable")
+}
+
+func TestYields(t *testing.T) {
+	own := voterCatalog("a", "b", "c")
+	own.Generation = 1
+	own.Created = 10
+	quorum := Report{Directory: "x", Connected: []DirectoryID{"y"}}
+	for name, tc := range map[string]struct {
+		generation uint64
+		created    int64
+		theirs     Report
+		want       bool
+	}{
+		"later generation":   {2, 11, quorum, true},
+		"earlier generation": {0, 9, quorum, false},
+		"earlier bootstrap":  {1, 9, quorum, true},
+		"later bootstrap":    {1, 11, quorum, false},
+		"higher ID":          {1, 10, quorum, false},
+		"no quorum":          {2, 9, Report{Directory: "x", Connected: []DirectoryID{"a"}}, false},
+	} {
+		other := voterCatalog("x", "y", "z")
+		other.ID = 2
+		other.Generation = tc.generation
+		other.Created = tc.created
+		require.Equal(t, tc.want, own.Yields(other, tc.theirs), name)
+		require.NotEqual(t, own.Supersedes(other), other.Supersedes(own), name)
+	}
 }

@@ -46,9 +46,6 @@ type Env struct {
 	// FileSystems replaces a member's file systems. It must be nil or a host.FileSystems. That
 	// type is not named here, because clients would then link Pebble and Dragonboat.
 	FileSystems any
-	// OnArchive is called after a member has archived its data, and before it opens its stores. The
-	// archiving does not reach FileSystems, so a test that has replaced them must empty them.
-	OnArchive func()
 	// OnLogWrite is called each time that Raft is about to write to the log store. entries reports
 	// whether the write includes new entries. It may block, which stalls the replicas as a slow
 	// disk does. Unlike the methods of FileSystems, it is called with no mutex held, so blocking
@@ -126,9 +123,6 @@ func From(ctx context.Context) Env {
 	}
 	if env.MachineVersion == 0 {
 		env.MachineVersion = statemachine.CurrentVersion
-	}
-	if env.OnArchive == nil {
-		env.OnArchive = func() {}
 	}
 	if env.OnStep == nil {
 		env.OnStep = func(string) {}

@@ -13,10 +13,10 @@ type EvictedError struct {
 
 	// If a member has refused a connection, these identify that member and its catalog. Members
 	// learn of evictions and readmissions at different times, so the client must compare their answers.
-	Cluster catalog.ClusterID   `cbor:"2,keyasint,omitzero"`
-	Epoch   uint64              `cbor:"3,keyasint,omitzero"`
-	Version uint64              `cbor:"4,keyasint,omitzero"`
-	Node    statemachine.NodeID `cbor:"5,keyasint,omitzero"` // set by the client, from the certificate
+	Cluster    catalog.ClusterID   `cbor:"2,keyasint,omitzero"`
+	Generation uint64              `cbor:"3,keyasint,omitzero"`
+	Version    uint64              `cbor:"4,keyasint,omitzero"`
+	Node       statemachine.NodeID `cbor:"5,keyasint,omitzero"` // set by the client, from the certificate
 }
 
 func (e *EvictedError) Error() string {
@@ -32,5 +32,5 @@ func (e *EvictedError) OutdatedBy(c Cluster) bool {
 	if c.ID == e.Cluster {
 		return c.Version > e.Version
 	}
-	return c.Epoch >= e.Epoch
+	return c.Generation >= e.Generation
 }

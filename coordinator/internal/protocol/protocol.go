@@ -128,7 +128,7 @@ type Host interface {
 // has no catalog of a running cluster.
 //
 // A process can outlive its replicas. They stop when their storage fails, and the node continues
-// with new ones after it has archived its data.
+// with new ones after it has replaced its store.
 type Local struct {
 	Replicas Replicas
 	Done     <-chan struct{} // closed when Replicas have stopped for good
@@ -226,7 +226,7 @@ type Sink interface {
 // Cluster is the part of the catalog that a process needs in order to take locks.
 type Cluster struct {
 	ID              catalog.ClusterID `cbor:"1,keyasint,omitzero"`
-	Epoch           uint64            `cbor:"2,keyasint,omitzero"`
+	Generation      uint64            `cbor:"2,keyasint,omitzero"`
 	Groups          int               `cbor:"3,keyasint,omitzero"`
 	ElectionTimeout time.Duration     `cbor:"4,keyasint,omitzero"`
 	MaxTTL          time.Duration     `cbor:"5,keyasint,omitzero"`
@@ -429,13 +429,15 @@ type Result struct {
 	Policy *policy.Policy `cbor:"10,keyasint,omitzero"`
 }
 
-// AdminRequest is the argument of Reader.Admin. At most one of Change, Revoke and the Read fields is
+// AdminRequest is the argument of Reader.Admin. At most one of Change, Revoke, Raise and the Read fields is
 // set. If none is, the request asks for a description of the cluster, which is AdminResult.Status.
 type AdminRequest struct {
 	// Change is a change to commit to the catalog.
 	Change catalog.Change `cbor:"1,keyasint,omitzero"`
 	// Revoke is a revocation to commit. It needs a replica of the key's group.
 	Revoke *statemachine.Revoke `cbor:"2,keyasint,omitzero"`
+	// Raise raises the token counter of a group. It needs a replica of that group.
+	Raise *TokenRaise `cbor:"8,keyasint,omitzero"`
 	// ReadUsage asks for AdminResult.Usage. It needs a replica and a quorum of its group.
 	ReadUsage *UsageRange `cbor:"5,keyasint,omitzero"`
 	// ReadConnections asks for AdminResult.Connections. Any member can answer.
@@ -448,6 +450,22 @@ type AdminRequest struct {
 	Stale bool `cbor:"3,keyasint,omitzero"`
 	// Node is the authenticated node ID of the requester, or 0. The relay sets it.
 	Node statemachine.NodeID `cbor:"4,keyasint,omitzero"`
+}
+
+// TokenRaise asks a group to give all later requests tokens above Counter; see admin.RaiseTokens.
+type TokenRaise struct {
+	Group   statemachine.GroupID `cbor:"1,keyasint,omitzero"`
+	Counter uint64               `cbor:"2,keyasint,omitzero"`
+	Force   bool                 `cbor:"3,keyasint,omitzero"`
+	By      string               `cbor:"4,keyasint,omitzero"` // the authenticated requester
+}
+
+// Check returns a *catalog.Error if no group would accept r.
+func (r TokenRaise) Check() error {
+	if r.Counter < 1 || r.Counter > statemachine.MaxRaiseCounter {
+		return catalog.ErrInvalid.Errorf("the token is %d: must be 1 to %d; a higher fence must be reset", r.Counter, statemachine.MaxRaiseCounter)
+	}
+	return nil
 }
 
 // AdminResult is the result of Reader.Admin. It has either Refused, or the field that the request
@@ -522,16 +540,16 @@ func (q Query) Eval(m *statemachine.Machine) Result {
 
 // Health describes the node's disk and its connections to other members.
 type Health struct {
-	Incarnation   uint64 // the start counter of the data directory
-	Archives      uint64 // how often this process has archived the data directory
-	Clients       int    // connected clients
-	DiskFreeBytes uint64 // 0 if unknown
-	Slow          bool   // the node is much slower than its peers
-	Admitted      bool   // the node may exchange Raft messages
-	MemberErr     error  // why Admitted is false
-	StorageErr    error  // why the replicas have stopped; wraps ErrStorageFailed
-	CatchUpErr    error  // what the node's replicas have waited for since they started, or nil
-	Peers         []Peer // sorted by ID
+	Incarnation    uint64 // the start counter of the data directory
+	StoresReplaced uint64 // how often this process has continued with an empty store
+	Clients        int    // connected clients
+	DiskFreeBytes  uint64 // 0 if unknown
+	Slow           bool   // the node is much slower than its peers
+	Admitted       bool   // the node may exchange Raft messages
+	MemberErr      error  // why Admitted is false
+	StorageErr     error  // why the replicas have stopped; wraps ErrStorageFailed
+	CatchUpErr     error  // what the node's replicas have waited for since they started, or nil
+	Peers          []Peer // sorted by ID
 }
 
 // Peer is the result of the last attempt to connect to a member.

@@ -22,7 +22,7 @@ func TestGolden_Version2(t *testing.T) {
 		{IdempotencyKey: "evicted", Record: storetest.Pending(33, 5)},
 		{IdempotencyKey: "deleted", Record: storetest.Pending(33, 6)},
 		{IdempotencyKey: "pending", Record: storetest.Pending(33, 7), Highest: 34},
-		{IdempotencyKey: "bill of ü", Record: storetest.Completed(1<<62+1, 8)},
+		{IdempotencyKey: "bill of ü", Record: storetest.Completed(1<<52+1, 8)},
 		{IdempotencyKey: "omitted", Record: storetest.Omitted(34, 9)},
 		{IdempotencyKey: "deleted"},
 	} {

@@ -57,7 +57,7 @@ func TestFence_RejectsInvalidValues(t *testing.T) {
 	for name, value := range map[string][]byte{
 		"short":            make([]byte, fenceBytes-1),
 		"64-bit token":     Fence{1<<63 | 1, 1, 1}.encode(),
-		"zero counter":     Fence{1 << 53, 1, 1}.encode(),
+		"54-bit token":     Fence{1 << 53, 1, 1}.encode(),
 		"zero first":       Fence{5, 0, 1}.encode(),
 		"next below first": Fence{5, 3, 2}.encode(),
 		"next wrapped":     Fence{5, math.MaxUint64, 0}.encode(),

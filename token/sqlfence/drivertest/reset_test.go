@@ -1,7 +1,6 @@
 package drivertest
 
 import (
-	"math"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -10,7 +9,7 @@ import (
 	"github.com/palisade-go/palisade/token/sqlfence"
 )
 
-const forgedToken token.Token = math.MaxInt64
+const forgedToken = token.Max
 
 func TestGuard_ResetFence(t *testing.T) {
 	onEach(t, func(t *testing.T, tgt target) {

@@ -47,7 +47,7 @@ func (r *Router) onRefusal(e *protocol.EvictedError) {
 	if r.refusal == nil {
 		r.cfg.Logger.Warn("members refuse this client", "cause", e)
 	}
-	if r.refusal == nil || !e.OutdatedBy(protocol.Cluster{ID: r.refusal.Cluster, Epoch: r.refusal.Epoch, Version: r.refusal.Version}) {
+	if r.refusal == nil || !e.OutdatedBy(protocol.Cluster{ID: r.refusal.Cluster, Generation: r.refusal.Generation, Version: r.refusal.Version}) {
 		r.refusal = e
 	}
 	r.refusedRound = r.round
@@ -82,8 +82,8 @@ func (r *Router) checkFirstLocked(conn *remote.Conn) error {
 	switch {
 	case before != nil && slices.Contains(before.Removed, conn.Node):
 		return fmt.Errorf("node %d was removed", conn.Node)
-	case before != nil && c.ID != before.ID && c.Epoch <= before.Epoch:
-		return fmt.Errorf("node %d is in cluster %v with epoch %d, where fencing tokens could repeat", conn.Node, c.ID, c.Epoch)
+	case before != nil && c.ID != before.ID && c.Generation <= before.Generation:
+		return fmt.Errorf("node %d is in cluster %v and not in the one that evicted this client: restart the client to use it", conn.Node, c.ID)
 	case r.refusal != nil && !r.refusal.OutdatedBy(c):
 		// The groups would ignore this client, and its calls would wait without an error.
 		return fmt.Errorf("node %d has not learned of the eviction yet", conn.Node)

@@ -37,7 +37,7 @@ func (r *Router) followHost() {
 }
 
 // setLocal makes the routes use the host's current replicas. It returns false if those belong to
-// a recovered cluster, which needs the Successor.
+// a cluster that has replaced this one, which needs the Successor.
 func (r *Router) setLocal(local protocol.Local) (ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -45,8 +45,8 @@ func (r *Router) setLocal(local protocol.Local) (ok bool) {
 	case local.Replicas == nil:
 		return true
 	case r.Connected() && local.Cluster.ID != r.cluster.ID:
-		// The epoch is lower if this process has followed a recovery that its replicas missed.
-		return local.Cluster.Epoch <= r.cluster.Epoch
+		// The generation is lower if this process has followed a recovery that its replicas missed.
+		return local.Cluster.Generation < r.cluster.Generation
 	}
 	m := r.local.Load()
 	if m == nil || m.replicas != local.Replicas {

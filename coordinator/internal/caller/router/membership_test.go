@@ -4,7 +4,6 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -45,23 +44,23 @@ func (f *fixture) place(stable nodes, changing ...sm.NodeID) {
 	})
 }
 
-func TestRouter_FollowsOnlyHigherEpoch(t *testing.T) {
+func TestRouter_FollowsHigherGenerationAtOnce(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.start("all:1")
 		f.serving()
-		for epoch := range uint64(2) {
-			other := fakehost.New(epoch)
+		f.holdsLease.Store(true)
+		for generation := range uint64(2) {
+			other := fakehost.New(generation)
 			other.Config.ID = 99
 			f.rebuild(other)
 			if next := f.router.Successor(f.within(time.Minute), f.newSink); next != nil {
 				next.Close()
-				f.Fatalf("moved from epoch 1 to epoch %d", epoch)
+				f.Fatalf("moved from generation 1 to generation %d", generation)
 			}
 			equal(f, "ready", f.route().Status().Ready, false)
 			equal(f, "members and seeds", len(f.router.Peers()), 6)
 			for _, p := range f.router.Peers() {
 				f.is(p.Err, protocol.ErrClusterChanged)
-				equal(f, "error has advice", strings.Contains(p.Err.Error(), "palisadectl recover --epoch"), true)
 			}
 		}
 		f.rebuild(fakehost.NewSized(2, 3, 5))
@@ -70,6 +69,22 @@ func TestRouter_FollowsOnlyHigherEpoch(t *testing.T) {
 		f.router = next
 		f.serving()
 		equal(f, "groups", len(next.routes), 5)
+	})
+}
+
+func TestRouter_FollowsRebuiltClusterAfterTTL(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.start("all:1")
+		f.serving()
+		f.rebuild(fakehost.New(0))
+		f.lagAll(time.Hour)
+		equal(f, "successor without a quorum", f.router.Successor(f.within(time.Minute), f.newSink), nil)
+		f.lagAll(0)
+		equal(f, "successor within the TTL", f.router.Successor(f.within(ttl-election), f.newSink), nil)
+		next := f.router.Successor(f.within(ttl), f.newSink)
+		f.router.Close()
+		f.router = next
+		f.serving()
 	})
 }
 
@@ -82,7 +97,7 @@ func TestRouter_DoesNotFollowRemovedMembers(t *testing.T) {
 		f.rebuild(fakehost.NewSized(2, 3, 5))
 		if next := f.router.Successor(f.within(time.Minute), f.newSink); next != nil {
 			next.Close()
-			f.Fatal("followed a removed member to a higher epoch")
+			f.Fatal("followed a removed member to a higher generation")
 		}
 	})
 }

@@ -653,6 +653,9 @@ func (rt *Route) selectTarget(t target) {
 }
 
 func (rt *Route) setReady(ready bool) {
+	if ready {
+		rt.r.other.Store(nil)
+	}
 	if rt.ready.Swap(ready) != ready {
 		rt.r.cfg.OnChange()
 	}

@@ -63,6 +63,10 @@ type Config struct {
 	Local protocol.Host
 	// Seeds are the addresses through which a client finds the cluster.
 	Seeds []string
+	// TTL is the default of the process's leases, and HoldsLease reports whether it has any. They
+	// decide when a client may follow another cluster; see Router.shouldFollow.
+	TTL        time.Duration
+	HoldsLease func() bool
 
 	// NewSink is called once for each group, in order, before Connected becomes true.
 	NewSink func(protocol.Cluster, *Route) Sink
@@ -95,7 +99,7 @@ type Router struct {
 	cancel     context.CancelFunc
 	wg         sync.WaitGroup
 	needSeeds  chan struct{}           // asks discover to dial the seeds; sent by a search that takes long
-	recovered  chan func(next *Router) // tells Successor how to connect to a cluster with a higher epoch
+	recovered  chan func(next *Router) // tells Successor how to connect to the cluster that replaces this one
 	rolledBack chan struct{}           // tells Successor that a group has lost entries that this member has seen
 	evicted    chan struct{}           // tells Successor that this process was evicted
 
@@ -108,8 +112,9 @@ type Router struct {
 	latest    atomic.Pointer[protocol.Cluster]
 	routes    []*Route // indexed by group - 1
 
-	connections atomic.Uint64 // see Connections
-	triedSeeds  atomic.Bool   // the first call of dialSeeds has ended
+	connections atomic.Uint64                // see Connections
+	other       atomic.Pointer[otherCluster] // cleared whenever this cluster answers with a quorum
+	triedSeeds  atomic.Bool                  // the first call of dialSeeds has ended
 
 	mu           sync.Mutex
 	members      map[statemachine.NodeID]*member // all but this process
@@ -278,7 +283,7 @@ func (r *Router) Start() {
 	r.wg.Go(r.followHost)
 }
 
-// Successor blocks until the process reaches a cluster with a higher epoch. It returns a
+// Successor blocks until the process reaches a cluster that replaces its own; see shouldFollow. It returns a
 // started Router that is connected to that cluster, or nil if ctx is done first. The two
 // Routers share only the local host, and the caller must close both.
 //
@@ -385,6 +390,8 @@ func (r *Router) Admin(ctx context.Context, req protocol.AdminRequest) (result p
 	group := catalog.StorageGroup
 	if req.Revoke != nil {
 		group = routing.Group(req.Revoke.Key, len(r.routes))
+	} else if req.Raise != nil {
+		group = req.Raise.Group
 	} else if req.ReadUsage != nil {
 		group = req.ReadUsage.Group
 	}
@@ -611,16 +618,8 @@ func (r *Router) dial(ctx context.Context, address string) (statemachine.NodeID,
 		return 0, err
 	}
 	used, err := r.register(conn)
-	// A process follows only a cluster with a higher epoch. The epoch is the most significant part
-	// of a fencing token, so another cluster with the same or a lower one would grant tokens
-	// that this process has already used, or that its resources would reject as stale.
-	if errors.Is(err, protocol.ErrClusterChanged) && conn.Cluster.Epoch > r.cluster.Epoch {
-		select {
-		case r.recovered <- func(next *Router) { _, _ = next.register(conn) }: // the first connection is always used
-			used, err = true, nil
-		case <-time.After(successorTimeout):
-		case <-ctx.Done():
-		}
+	if errors.Is(err, protocol.ErrClusterChanged) && r.shouldFollow(ctx, conn) && r.follow(ctx, address, conn.Cluster.ID) {
+		err = nil
 	}
 	if !used {
 		conn.Close()
@@ -631,7 +630,7 @@ func (r *Router) dial(ctx context.Context, address string) (statemachine.NodeID,
 // register starts using conn, unless its member has a connection that is not expiring.
 // A client's first connection also creates the routes.
 //
-// If used is false, the caller must close conn or pass it on. The error
+// If used is false, the caller must close conn. The error
 // says why the member must not be used: it was removed or replaced, or belongs to another cluster.
 func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 	r.mu.Lock()
@@ -650,7 +649,7 @@ func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 		}
 		r.refusal = nil
 		r.initLocked(c, target{conn, conn.Node})
-		r.cfg.Logger.Info("connected to cluster", "member", conn.Node, "cluster_id", c.ID.String(), "epoch", c.Epoch)
+		r.cfg.Logger.Info("connected to cluster", "member", conn.Node, "cluster_id", c.ID.String(), "generation", c.Generation)
 	case c.ID != r.cluster.ID || c.Groups != r.cluster.Groups:
 		return false, r.otherClusterError(conn)
 	case c.Version > r.latest.Load().Version:
@@ -696,15 +695,6 @@ func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 		r.changed.Broadcast()
 	})
 	return true, nil
-}
-
-func (r *Router) otherClusterError(conn *remote.Conn) error {
-	err := fmt.Errorf("%w: node %d is in cluster %v with epoch %d, but this process uses cluster %v with epoch %d",
-		protocol.ErrClusterChanged, conn.Node, conn.Cluster.ID, conn.Cluster.Epoch, r.cluster.ID, r.cluster.Epoch)
-	if conn.Cluster.Epoch > r.cluster.Epoch {
-		return err
-	}
-	return fmt.Errorf("%w; fencing tokens could repeat there: stop that node, or run `palisadectl recover --epoch %d`", err, r.cluster.Epoch+1)
 }
 
 // discover runs on a client. It dials the seeds until one responds, and again whenever a route

@@ -29,6 +29,8 @@ func TestMain(m *testing.M) {
 
 const election = time.Second // of a fakehost.Cluster
 
+const ttl = 15 * time.Second
+
 // fixture is a Router with three members. It checks the route of group 1.
 type fixture struct {
 	*testing.T
@@ -43,6 +45,7 @@ type fixture struct {
 	log       testutil.Buffer
 
 	dials, streams, changes atomic.Int64
+	holdsLease              atomic.Bool
 	replaced                atomic.Bool // OnFatal has reported ErrClusterChanged
 }
 
@@ -174,7 +177,8 @@ func (f *fixture) start(seeds ...string) {
 		Endpoint: endpoint, Seeds: seeds, Logger: slog.New(slog.NewTextHandler(io.MultiWriter(f.Output(), &f.log), nil)),
 		NewSink:  f.newSink,
 		OnChange: func() { f.changes.Add(1) },
-		OnFatal:  func(err error) { f.replaced.Store(errors.Is(err, protocol.ErrClusterChanged)) },
+		TTL:      ttl, HoldsLease: f.holdsLease.Load,
+		OnFatal: func(err error) { f.replaced.Store(errors.Is(err, protocol.ErrClusterChanged)) },
 	}
 	if h := f.Hosts[cfg.Process.Node]; h != nil {
 		cfg.Local = h
@@ -390,7 +394,7 @@ func TestRouter_IgnoresMemberOfOlderCluster(t *testing.T) {
 		f.serving()
 		sleep(time.Minute)
 		equal(f, "member", f.serving(), 2)
-		equal(f, "error names the cause", strings.Contains(f.router.Peers()[0].Err.Error(), "with epoch 1, but"), true)
+		equal(f, "error names the cause", strings.Contains(f.router.Peers()[0].Err.Error(), "of generation 1, but"), true)
 	})
 }
 

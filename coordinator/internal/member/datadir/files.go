@@ -42,13 +42,11 @@ func lockDir(dir string, flag int) (*flock.Flock, error) {
 	return lock, nil
 }
 
-// checkAccess verifies the permissions that Pebble and Dragonboat need in RaftDir: all files
+// checkAccess verifies the permissions that Pebble and Dragonboat need in a store: all files
 // readable, and directories and lock files writable. They would hit a permission error only later,
 // in the background, and then panic or misreport it.
-//
-// Other entries of dir are ignored. The root of a volume often has some that belong to root.
 func checkAccess(dir string) error {
-	err := osutil.CheckAccess(dir, true, true)
+	err := cmp.Or(osutil.CheckAccess(filepath.Dir(dir), true, true), osutil.CheckAccess(dir, true, true))
 	err = cmp.Or(err, filepath.WalkDir(filepath.Join(dir, RaftDir), checkEntry))
 	if err != nil {
 		return fmt.Errorf("data directory: %w; check Dir (PALISADE_DIR)", err)
@@ -64,7 +62,7 @@ func checkEntry(path string, entry fs.DirEntry, err error) error {
 		return err
 	case entry.IsDir() && entry.Name() == "lost+found": // RaftDir can be on its own volume
 		return fs.SkipDir
-	case entry.IsDir(), entry.Name() == lockFile: // Pebble and Dragonboat have their own
+	case entry.IsDir(), entry.Name() == "LOCK": // Pebble and Dragonboat have their own
 		return osutil.CheckAccess(path, entry.IsDir(), true)
 	case entry.Type().IsRegular():
 		return osutil.CheckAccess(path, false, false)
@@ -110,13 +108,4 @@ func readBounded(path string) ([]byte, error) {
 		return nil, fmt.Errorf("%w: %s has more than %d bytes", ErrCorrupt, path, maxFileBytes)
 	}
 	return data, nil
-}
-
-// writeSynced replaces a file atomically and durably.
-func writeSynced(dir, name string, data []byte) error {
-	path := filepath.Join(dir, name)
-	if err := osutil.WriteFile(path, data, osutil.PrivateFileMode); err != nil {
-		return fmt.Errorf("writing %s: %w", path, err)
-	}
-	return nil
 }

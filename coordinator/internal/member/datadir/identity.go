@@ -42,10 +42,10 @@ var ErrClosed = errors.New("data directory closed")
 
 const (
 	identityFile = "identity.json"
-	lockFile     = "LOCK"
+	lockFile     = "palisade.lock"
 )
 
-// RaftDir is the subdirectory for the Raft log and the snapshots.
+// RaftDir is the subdirectory of a store for the Raft log and the snapshots.
 const RaftDir = "raft"
 
 // MismatchError reports that a data directory was created with a different value
@@ -89,30 +89,26 @@ type State struct {
 	Peers map[catalog.DirectoryID]Start `json:"peers,omitzero"`
 
 	// Discard says why the data must no longer be used. Package host sets it, and the next
-	// Open or Reopen archives the data.
+	// Open or Reopen creates another store.
 	Discard Cause `json:"discard,omitzero"`
-	// Discarded is the value that Discard had under the previous directory ID.
+	// Discarded is the value that Discard had in the previous store.
 	Discarded Cause `json:"discarded,omitzero"`
-	// SupersededBy is the catalog of a cluster that has replaced that of Catalog in a recovery
-	// without this directory. The next Open or Reopen archives the data and continues with it.
+	// SupersededBy is the catalog of a cluster to which that of Catalog has yielded. The next Open or
+	// Reopen creates a store in that cluster.
 	SupersededBy *catalog.Catalog `json:"superseded_by,omitzero"`
 	// Prepared is the recovery plan that the node has last validated. It has no effect unless it is
 	// committed.
 	Prepared *catalog.Recovery `json:"prepared,omitzero"`
 	// Recovery is the plan that the node has committed, until the new cluster runs; see Retiring.
 	Recovery *catalog.Recovery `json:"recovery,omitzero"`
-	// MinEpoch exceeds the epochs of the clusters that the directory has left. The node
-	// accepts no cluster with a lower epoch, whose tokens would not exceed the old ones.
-	MinEpoch uint64 `json:"min_epoch,omitzero"`
+	// Counter is the highest token counter of the replicas when the node committed Recovery.
+	Counter uint64 `json:"counter,omitzero"`
+	// MinGeneration exceeds the generations of the clusters that the directory has left. The node
+	// accepts no cluster with a lower generation.
+	MinGeneration uint64 `json:"min_generation,omitzero"`
 	// Retired is set from the start of a recovery until the new cluster runs.
 	Retired *catalog.Retired `json:"retired,omitzero"`
-	// Archiving is the previous directory ID until its data has been moved. If it is set at
-	// Open, a crash interrupted the move.
-	Archiving catalog.DirectoryID `json:"archiving,omitzero"`
-	// KeepArchive is set along with Archiving if the previous data is worth less than the existing
-	// archive. It is then deleted instead of moved.
-	KeepArchive bool `json:"keep_archive,omitzero"`
-	// Rejoin is set if the directory has lost its identity file, and so the catalog that would have
+	// Rejoin is set if the previous store has lost its identity file, and so the catalog that would have
 	// kept it from bootstrapping a second cluster. The node then acts as if Config.Join were set.
 	Rejoin bool `json:"rejoin,omitzero"`
 }
@@ -123,7 +119,7 @@ func (s State) Admitted() bool { return s.Catalog.Admits(s.Node, s.Directory) }
 // Retiring reports whether the node has committed a recovery that replaces the cluster of its
 // catalog. The next Open or Reopen then leaves that cluster.
 func (s State) Retiring() bool {
-	return s.Recovery != nil && s.Catalog != nil && s.Catalog.Epoch < s.Recovery.Epoch
+	return s.Recovery != nil && s.Catalog != nil && s.Catalog.Generation < s.Recovery.Generation
 }
 
 // Removed reports whether the catalog once admitted this directory and no longer does.
@@ -174,13 +170,15 @@ const MaxEarlierStarts = 8
 // concurrent use.
 type Identity struct {
 	Dir string
+	// Store is the path of the store from which the node runs.
+	Store string
 	Start
 	// Earlier holds the boot IDs of up to MaxEarlierStarts previous starts, latest first. A copy that
 	// has been restarted can have a higher incarnation than the original, but lacks its boot IDs.
 	Earlier []uuid.UUID
-	// Archived reports whether this Open archived the previous data.
-	Archived bool
-	// Damage is the corruption that made this Open archive the data, or nil.
+	// Replaced is the path of the previous store if this Open has created Store in its place.
+	Replaced string
+	// Damage is the corruption that this Open has found in that store, or nil.
 	Damage error
 	// Postponed is the error that kept this Open from storing the start, or nil. If it is set, Start
 	// is zero and State is that of the previous start. The caller must not use the data or show the
@@ -202,16 +200,16 @@ type Identity struct {
 
 // Exists reports whether dir may have been used before.
 func Exists(dir string) bool {
-	_, err := os.Lstat(filepath.Join(dir, identityFile))
-	return !errors.Is(err, fs.ErrNotExist) || errors.Is(checkEmpty(dir), ErrCorrupt)
+	stores, err := Stores(dir)
+	return len(stores) > 0 || err != nil && !errors.Is(err, fs.ErrNotExist)
 }
 
 // Options tell Open how to detect and handle corruption. The zero value is valid.
 type Options struct {
-	// Verify, if not nil, checks the data of the locked directory before anything is written. Open
-	// archives the data if the error wraps ErrCorrupt and State.Replaceable is true. Otherwise it
+	// Verify, if not nil, checks the store at path before anything is written. Open
+	// creates another if the error wraps ErrCorrupt and State.Replaceable is true. Otherwise it
 	// returns the error.
-	Verify func(State) error
+	Verify func(path string, s State) error
 	// HasPeers reports whether the node is configured with other members. If the identity file is
 	// lost, nothing else tells whether the directory holds the only copy of the data.
 	HasPeers bool
@@ -225,8 +223,8 @@ func Open(dir, cluster string, node catalog.NodeID) (*Identity, error) {
 	return Options{}.Open(dir, cluster, node)
 }
 
-// Open locks the data directory, initializes it if it is missing or empty, archives
-// data that must no longer be used, and increments the incarnation. A directory that
+// Open locks the data directory, creates a store if there is none or the
+// newest must no longer be used, and increments the incarnation. A directory that
 // is in use or does not match the arguments is left unchanged.
 func (o Options) Open(dir, cluster string, node catalog.NodeID) (*Identity, error) {
 	if err := makeDir(filepath.Clean(dir)); err != nil {
@@ -237,14 +235,20 @@ func (o Options) Open(dir, cluster string, node catalog.NodeID) (*Identity, erro
 		return nil, err
 	}
 	id := &Identity{Dir: dir, options: o, lock: lock}
-	if err := id.open(cluster, node); err != nil {
+	err = id.resumeIntactStore(cluster, node)
+	if err == nil {
+		err = id.open(cluster, node)
+	}
+	if err != nil {
 		return nil, errors.Join(err, lock.Unlock())
 	}
 	return id, nil
 }
 
-// Reopen is like Close followed by Open, but keeps the directory locked meanwhile. Nothing may
-// use the data. If Reopen succeeds, id is closed. Otherwise id keeps the lock until Close, and Reopen
+// Reopen is like Close followed by Open, but keeps the directory locked meanwhile, and never
+// returns to an older store. Nothing may use the data.
+//
+// If Reopen succeeds, id is closed. Otherwise id keeps the lock until Close, and Reopen
 // may be called again.
 func (id *Identity) Reopen() (*Identity, error) {
 	id.mu.Lock()
@@ -263,41 +267,52 @@ func (id *Identity) Reopen() (*Identity, error) {
 }
 
 func (id *Identity) open(cluster string, node catalog.NodeID) error {
-	if err := checkAccess(id.Dir); err != nil {
+	stores, err := Stores(id.Dir)
+	if err != nil {
 		return err
 	}
-	s, err := read(id.Dir)
-	if errors.Is(err, fs.ErrNotExist) {
-		s = newState(cluster, node)
-		err = checkEmpty(id.Dir)
+	if len(stores) == 0 {
+		return id.createStore(id.nextStart(newState(cluster, node)))
 	}
+	id.Store = stores[0]
+	if len(stores) > 1 && storeNumber(stores[1]) == storeNumber(id.Store) {
+		return fmt.Errorf("%w: %s and %s come from different data directories: remove the one that was copied here", ErrCorrupt, stores[0], stores[1])
+	}
+	if err := checkAccess(id.Store); err != nil {
+		return err
+	}
+	s, err := read(id.Store)
 	if errors.Is(err, ErrCorrupt) && id.options.HasPeers {
 		id.Damage = err
-		return id.start(stateAfterLoss(id.Dir, cluster, node))
+		return id.createStore(id.nextStart(stateAfterLoss(cluster, node)))
 	}
 	if err != nil {
 		return err
 	}
-	if s.Catalog == nil && s.MinEpoch == 0 && !s.Rejoin && (s.Cluster != cluster || s.Node != node) {
-		// The directory has never belonged to a cluster, so it has nothing to protect. Let
-		// the operator correct a wrong name or node ID without having to empty it.
-		s = newState(cluster, node)
+	if s.Catalog == nil && s.MinGeneration == 0 && !s.Rejoin && (s.Cluster != cluster || s.Node != node) {
+		// The store has never belonged to a cluster, so it has nothing to protect. Let
+		// the operator correct a wrong name or node ID without having to delete it.
+		return id.createStore(id.nextStart(newState(cluster, node)))
 	}
 	if err := errors.Join(mismatch(id.Dir, "cluster", s.Cluster, cluster), mismatch(id.Dir, "node", s.Node, node)); err != nil {
 		return err
 	}
-	next := s.successor(id.Dir)
-	if next.Archiving == "" && id.options.Verify != nil {
-		err := id.options.Verify(s)
+	next := s.next()
+	if next.Directory == s.Directory {
+		err := id.verify(id.Store, s)
 		if errors.Is(err, ErrCorrupt) && s.Replaceable() {
 			id.Damage = err
 			s.Discard = Corrupt
-			next = s.successor(id.Dir)
+			next = s.next()
 		} else if err != nil {
 			return err
 		}
 	}
-	err = id.start(next)
+	if next.Directory == s.Directory {
+		err = id.resume(id.nextStart(next))
+	} else {
+		err = id.createStore(id.nextStart(next))
+	}
 	if err != nil && id.options.CanPostpone != nil && id.options.CanPostpone(s, err) {
 		id.Postponed = err
 		id.Start = Start{}
@@ -307,19 +322,30 @@ func (id *Identity) open(cluster string, node catalog.NodeID) error {
 	return err
 }
 
-// start stores s as the next incarnation, and archives the previous data if s says so.
-func (id *Identity) start(s State) error {
+// verify calls Options.Verify, if that is set.
+func (id *Identity) verify(path string, s State) error {
+	if id.options.Verify == nil {
+		return nil
+	}
+	return id.options.Verify(path, s)
+}
+
+// nextStart returns s with the next incarnation, and sets id.Start and id.Earlier to match.
+func (id *Identity) nextStart(s State) State {
 	s.Incarnation++
 	id.Start = Start{s.Incarnation, uuid.New()}
 	id.Earlier = s.BootIDs[:min(len(s.BootIDs), MaxEarlierStarts)]
 	s.BootIDs = append([]uuid.UUID{id.BootID}, id.Earlier...)
-	if err := archiveIdentity(id.Dir, s); err != nil {
+	return s
+}
+
+// resume records another start of the current store. It first syncs the store's name, because the
+// process that created the store may have been killed before it did.
+func (id *Identity) resume(s State) error {
+	if err := osutil.SyncDir(id.Dir); err != nil {
 		return err
 	}
-	if err := id.store(s); err != nil {
-		return err
-	}
-	return id.finishArchiving()
+	return id.save(s)
 }
 
 func mismatch(dir, field string, stored, configured any) error {
@@ -340,16 +366,15 @@ func ValidDirectory(id catalog.DirectoryID) bool {
 	return len(id) == digits && strings.Trim(string(id), "0123456789abcdef") == ""
 }
 
+// read returns the state of the store in dir.
 func read(dir string) (s State, err error) {
 	path := filepath.Join(dir, identityFile)
 	data, err := readBounded(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return s, fmt.Errorf("%w: %s is missing", ErrCorrupt, path)
+	}
 	if err != nil {
 		return s, err
-	}
-	if isDevelopmentFormat(data) {
-		return s, fmt.Errorf("%w: %s was written by a development version and cannot be upgraded: "+
-			"stop all members and clients, empty the data directory of every member, "+
-			"start them, and run `palisadectl recover --epoch N` with an N above the old cluster's epoch, so that tokens keep rising", ErrFormat, dir)
 	}
 	err = json.Unmarshal(data, &s)
 	switch {
@@ -363,8 +388,6 @@ func read(dir string) (s State, err error) {
 		err = fmt.Errorf("invalid format %d", s.Format)
 	case !ValidDirectory(s.Directory):
 		err = fmt.Errorf("invalid directory ID %.64q", s.Directory)
-	case s.Archiving != "" && !ValidDirectory(s.Archiving):
-		err = fmt.Errorf("invalid directory ID %.64q", s.Archiving)
 	case s.Incarnation == 0 || s.Incarnation > math.MaxInt64:
 		err = fmt.Errorf("invalid incarnation %d", s.Incarnation)
 	case s.Recovery != nil && s.Recovery.Validate() != nil:
@@ -393,30 +416,6 @@ func hasValidChecksum(data []byte) bool {
 	return bytes.Equal(data, addChecksum(append([]byte("{"), rest...)))
 }
 
-// isDevelopmentFormat reports whether an identity file predates the first release. Those
-// versions numbered their formats from 1 to 3, in the field "format". The released formats
-// also start at 1, so they use the field "format_version".
-func isDevelopmentFormat(data []byte) bool {
-	var header struct {
-		Format int `json:"format"`
-	}
-	err := json.Unmarshal(data, &header)
-	return err == nil && header.Format != 0
-}
-
-// checkEmpty rejects a directory that has data but has lost its identity file. Open would
-// otherwise draw a new ID, and the node would join as an empty directory while it runs on
-// its old logs.
-func checkEmpty(dir string) error {
-	entries, err := os.ReadDir(dir)
-	for _, e := range entries {
-		if e.Name() == RaftDir || strings.HasPrefix(e.Name(), archivePrefix) {
-			return fmt.Errorf("%w: %s has %s but no %s", ErrCorrupt, dir, e.Name(), identityFile)
-		}
-	}
-	return err
-}
-
 // State returns the durable state. It never blocks.
 func (id *Identity) State() State { return *id.state.Load() }
 
@@ -432,30 +431,40 @@ func (id *Identity) Update(change func(*State) bool) error {
 	if !change(&s) {
 		return nil
 	}
-	err := id.store(s)
+	err := id.save(s)
 	if err != nil && !osutil.IsShortage(err) && id.OnFailure != nil {
 		id.OnFailure(err)
 	}
 	return err
 }
 
-// CheckPresent returns an error if the identity file, the lock file or one of the named entries has
+// CheckPresent returns an error if the lock file, or the store's identity file or RaftDir, has
 // been deleted. Files that are open keep working then, so an idle node would not notice.
-func (id *Identity) CheckPresent(names ...string) error {
-	for _, name := range append([]string{identityFile, lockFile}, names...) {
-		if _, err := os.Lstat(filepath.Join(id.Dir, name)); err != nil && !osutil.IsShortage(err) {
+func (id *Identity) CheckPresent() error {
+	for _, path := range []string{filepath.Join(id.Dir, lockFile), filepath.Join(id.Store, identityFile), filepath.Join(id.Store, RaftDir)} {
+		if _, err := os.Lstat(path); err != nil && !osutil.IsShortage(err) {
 			return err
 		}
 	}
 	return nil
 }
 
-func (id *Identity) store(s State) error {
-	data, _ := json.MarshalIndent(s, "", " ") // every field can be encoded
-	if err := writeSynced(id.Dir, identityFile, addChecksum(append(data, '\n'))); err != nil {
+// save replaces the state of the current store.
+func (id *Identity) save(s State) error {
+	if err := writeState(id.Store, s); err != nil {
 		return err
 	}
 	id.state.Store(&s)
+	return nil
+}
+
+// writeState replaces the identity file in dir atomically and durably.
+func writeState(dir string, s State) error {
+	data, _ := json.MarshalIndent(s, "", " ") // every field can be encoded
+	path := filepath.Join(dir, identityFile)
+	if err := osutil.WriteFile(path, addChecksum(append(data, '\n')), osutil.PrivateFileMode); err != nil {
+		return fmt.Errorf("writing %s: %w", path, err)
+	}
 	return nil
 }
 

@@ -23,7 +23,7 @@ func TestMain(m *testing.M) {
 }
 
 func testBootstrap() catalog.Bootstrap {
-	return catalog.Bootstrap{Members: []catalog.NodeID{1, 2, 3}, Groups: 1, Settings: catalog.Settings{Epoch: 3, MaxTTL: time.Minute}}
+	return catalog.Bootstrap{Members: []catalog.NodeID{1, 2, 3}, Groups: 1, Settings: catalog.Settings{Generation: 3, MaxTTL: time.Minute}}
 }
 
 // memberDir creates the directory of node 1 in a running cluster.
@@ -34,7 +34,7 @@ func memberDir(t *testing.T, change func(*State)) (string, State) {
 		1: {Address: "a:1", Directory: id.State().Directory, Bootstrap: &b},
 		2: {Address: "b:1", Directory: catalog.DirectoryID(fmt.Sprintf("%032d", 2)), Bootstrap: &b},
 		3: {Address: "c:1", Directory: catalog.DirectoryID(fmt.Sprintf("%032d", 3)), Bootstrap: &b},
-	})
+	}, time.Now())
 	require.NoError(t, err)
 	c.Version = 1
 	require.NoError(t, id.Update(func(s *State) bool {
@@ -45,7 +45,7 @@ func memberDir(t *testing.T, change func(*State)) (string, State) {
 		return true
 	}))
 	require.NoError(t, id.Close())
-	writeData(t, id.Dir)
+	writeData(t, id.Store)
 	return id.Dir, id.State()
 }
 
@@ -137,7 +137,7 @@ func TestOpen_UnusedDirectoryAcceptsNewSettings(t *testing.T) {
 
 func TestOpen_KeepsState(t *testing.T) {
 	dir, want := memberDir(t, unchanged)
-	write(identityFile+".new", "left by a crash")(t, dir)
+	write(identityFile+".new", "left by a crash")(t, newest(t, dir))
 	id, err := Open(dir, "billing", 1)
 	require.NoError(t, err)
 	defer id.Close()
@@ -153,7 +153,7 @@ func TestOpen_CorruptDirectory(t *testing.T) {
 			s, err := read(dir)
 			require.NoError(t, err)
 			change(&s)
-			require.NoError(t, (&Identity{Dir: dir}).store(s))
+			require.NoError(t, writeState(dir, s))
 		}
 	}
 	for name, corrupt := range map[string]func(*testing.T, string){
@@ -165,14 +165,13 @@ func TestOpen_CorruptDirectory(t *testing.T) {
 		"missing":              remove(identityFile),
 		"negative format":      edit(func(s *State) { s.Format = -1 }),
 		"short directory ID":   edit(func(s *State) { s.Directory = s.Directory[:30] }),
-		"path as archive ID":   edit(func(s *State) { s.Archiving = "/../x" }),
 		"no incarnation":       edit(func(s *State) { s.Incarnation = 0 }),
 		"incarnation overflow": edit(func(s *State) { s.Incarnation = math.MaxUint64 }),
 		"malformed catalog":    edit(func(s *State) { s.Catalog.Groups = nil }),
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir, _ := memberDir(t, unchanged)
-			corrupt(t, dir)
+			corrupt(t, newest(t, dir))
 			err := openErr(t, dir, "billing", 1)
 			require.ErrorIs(t, err, ErrCorrupt)
 			require.ErrorContains(t, err, dir)
@@ -181,26 +180,11 @@ func TestOpen_CorruptDirectory(t *testing.T) {
 }
 
 func TestOpen_UnsupportedFormat(t *testing.T) {
-	const (
-		common      = `"node":1,"directory":"00000000000000000000000000000001"`
-		certificate = `"certificate":{"cluster":"billing","members":[1,2,3],"epoch":3}`
-		advice      = "empty the data directory of every member"
-	)
-	for name, test := range map[string]struct{ identity, want string }{
-		"development format 1": {`{"format":1,` + common + `,` + certificate + `}`, advice},
-		"development format 2": {`{"format":2,` + common + `,` + certificate + `}`, advice},
-		"development format 3": {`{"format":3,` + common + `,"cluster":"billing","incarnation":7}`, advice},
-		"newer format":         {`{"format_version":2,"node":"a new type"}`, "is of format 2, this version reads up to 1"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			dir, _ := memberDir(t, unchanged)
-			write(identityFile, test.identity)(t, dir)
-			err := openErr(t, dir, "billing", 1)
-			require.ErrorIs(t, err, ErrFormat)
-			require.ErrorContains(t, err, dir)
-			require.ErrorContains(t, err, test.want)
-		})
-	}
+	dir, _ := memberDir(t, unchanged)
+	write(identityFile, `{"format_version":2,"node":"a new type"}`)(t, newest(t, dir))
+	err := openErr(t, dir, "billing", 1)
+	require.ErrorIs(t, err, ErrFormat)
+	require.ErrorContains(t, err, newest(t, dir)+" is of format 2, this version reads up to 1")
 }
 
 func TestUpdate_FailureChangesNothing(t *testing.T) {
@@ -211,10 +195,10 @@ func TestUpdate_FailureChangesNothing(t *testing.T) {
 		s.SetPeer("other", Start{})
 		return true
 	}
-	require.NoError(t, os.Mkdir(filepath.Join(dir, identityFile+".new"), 0o700)) // every write fails
+	require.NoError(t, os.Mkdir(filepath.Join(id.Store, identityFile+".new"), 0o700)) // every write fails
 	require.ErrorContains(t, id.Update(change), identityFile)
 	require.NoError(t, id.Update(func(s *State) bool { return !change(s) }))
-	remove(identityFile+".new")(t, dir)
+	remove(identityFile+".new")(t, id.Store)
 	require.NoError(t, id.Close())
 	require.ErrorIs(t, id.Update(change), ErrClosed)
 	require.Equal(t, s.Peers, id.State().Peers)

@@ -4,6 +4,7 @@ package datadir
 
 import (
 	"os"
+	"path/filepath"
 	"syscall"
 	"testing"
 
@@ -46,7 +47,7 @@ func TestOpen_IgnoresInaccessibleUnrelatedEntries(t *testing.T) {
 		defer func() { require.NoError(t, syscall.Seteuid(0)) }()
 	}
 	require.NoError(t, mustOpen(t, ".").Close())
-	require.NoError(t, os.Mkdir(RaftDir, 0))
+	require.NoError(t, os.Mkdir(filepath.Join(newest(t, "."), RaftDir), 0))
 	_, err := Open(".", "billing", 1)
 	require.ErrorIs(t, err, os.ErrPermission)
 }

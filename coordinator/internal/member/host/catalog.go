@@ -24,7 +24,7 @@ func (cfg *Config) bootstrap(s datadir.State) catalog.Bootstrap {
 		return s.Recovery.Bootstrap()
 	}
 	b := cfg.Bootstrap
-	b.Epoch = max(b.Epoch, s.MinEpoch)
+	b.Generation = max(b.Generation, s.MinGeneration)
 	return b
 }
 
@@ -37,12 +37,12 @@ func (cfg *Config) joins(s datadir.State) bool {
 // accepts reports whether the node should act on c, a catalog from a peer.
 //
 // A node that has a catalog accepts a later version of it. It also accepts the catalog of a
-// cluster that was recovered from its own, on which catalogStore.update discards the data.
+// cluster that supersedes its own, on which catalogStore.update discards the data.
 //
 // A directory that has never been admitted also accepts an earlier version that admits it. Its own
 // catalog may come from a discarded copy, which has committed versions together with other copies.
 //
-// A node without a catalog accepts one whose epoch is high enough, which excludes the cluster
+// A node without a catalog accepts one whose generation is high enough, which excludes the cluster
 // that it is recovering from. If c is only the proposal of a bootstrap, it must also list this
 // node's directory.
 func (cfg *Config) accepts(s datadir.State, c *catalog.Catalog) bool {
@@ -52,7 +52,7 @@ func (cfg *Config) accepts(s datadir.State, c *catalog.Catalog) bool {
 		return sameCluster && (c.Version > s.Catalog.Version || binds) || c.Supersedes(s.Catalog)
 	}
 	b := cfg.bootstrap(s)
-	return c.Epoch >= b.Epoch && (c.Bootstrapped() || c.Admits(s.Node, s.Directory))
+	return c.Generation >= b.Generation && (c.Bootstrapped() || c.Admits(s.Node, s.Directory))
 }
 
 // catalogInbox holds the best catalog that peers have sent, for the catalogStore to store. One
@@ -124,7 +124,7 @@ func (cs *catalogStore) advanceBootstrap(s datadir.State) (*catalog.Catalog, err
 		return nil, errors.New("waiting to reach a member of a running cluster")
 	}
 	b := cs.cfg.bootstrap(s)
-	c, err := b.Propose(cs.gate.Reports())
+	c, err := b.Propose(cs.gate.Reports(), time.Now())
 	if first := b.Members[0]; err == nil && first != s.Node {
 		return nil, fmt.Errorf("waiting for node %d to bootstrap the cluster", first)
 	}
@@ -189,7 +189,7 @@ func (cs *catalogStore) update(ctx context.Context) error {
 			return nil
 		}
 		if c.Supersedes(old.Catalog) {
-			cs.log.Warn("the cluster was recovered without this node; discarding the data directory", "cluster_id", c.ID.String(), "epoch", c.Epoch)
+			cs.log.Warn("another cluster of this name supersedes this one; joining it", "cluster_id", c.ID.String(), "generation", c.Generation)
 			cs.discard(func(s *datadir.State) { s.SupersededBy = c })
 			return nil
 		}
@@ -288,8 +288,8 @@ func (cs *catalogStore) memberErr(s datadir.State) error {
 	switch {
 	case s.Recovery != nil:
 		_, err := cs.advanceBootstrap(s)
-		return notMember.Errorf("the recovery to epoch %d has not finished: %v; if this lasts, repeat `palisadectl recover`",
-			s.Recovery.Epoch, cmp.Or(err, errors.New("bootstrapping")))
+		return notMember.Errorf("the recovery to generation %d has not finished: %v; if this lasts, repeat `palisadectl recover`",
+			s.Recovery.Generation, cmp.Or(err, errors.New("bootstrapping")))
 	case !s.Catalog.Bootstrapped():
 		_, err := cs.advanceBootstrap(s)
 		return notMember.Errorf("no running cluster yet: %v", cmp.Or(err, errors.New("bootstrapping")))
@@ -304,7 +304,7 @@ func (cs *catalogStore) memberErr(s datadir.State) error {
 	case s.Bound || s.Discarded == datadir.Removed:
 		return fmt.Errorf("%w: another data directory has replaced that of node %d", protocol.ErrRemoved, s.Node)
 	case s.Discarded == datadir.Superseded:
-		return fmt.Errorf("%w: %w: the previous data directory predates a recovery: %s",
+		return fmt.Errorf("%w: %w: the previous store belongs to a superseded cluster: %s",
 			notMember, protocol.ErrClusterChanged, s.Catalog.RepairAdvice(s.Node, cs.gate.Reports()))
 	case s.Discarded == datadir.Corrupt:
 		return fmt.Errorf("%w: %w: %s", notMember, datadir.ErrCorrupt, s.Catalog.RepairAdvice(s.Node, cs.gate.Reports()))

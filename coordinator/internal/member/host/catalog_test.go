@@ -21,9 +21,9 @@ import (
 
 func TestAccepts(t *testing.T) {
 	type cat = catalog.Catalog
-	epoch := func(e uint64) catalog.Settings { return catalog.Settings{Epoch: e} }
+	generation := func(e uint64) catalog.Settings { return catalog.Settings{Generation: e} }
 	var cfg Config
-	recovering := datadir.State{Recovery: &catalog.Recovery{Settings: epoch(1)}}
+	recovering := datadir.State{Recovery: &catalog.Recovery{Settings: generation(1)}}
 	member, empty := datadir.State{Catalog: &cat{ID: 1, Version: 5}}, datadir.State{Node: 1, Directory: "a"}
 	for name, tc := range map[string]struct {
 		state   datadir.State
@@ -33,11 +33,11 @@ func TestAccepts(t *testing.T) {
 		"newer version":             {member, cat{ID: 1, Version: 6}, true},
 		"same version":              {member, cat{ID: 1, Version: 5}, false},
 		"other group count":         {member, cat{ID: 1, Version: 6, Groups: make([]catalog.Group, 1)}, false},
-		"other cluster":             {member, cat{ID: 2, Version: 6, Settings: epoch(1)}, false},
-		"recovered cluster":         {member, cat{ID: 2, Version: 1, Settings: epoch(1), Replaces: []catalog.ClusterID{1}}, true},
+		"later bootstrap":           {member, cat{ID: 2, Version: 6, Created: 1}, false},
+		"recovered cluster":         {member, cat{ID: 2, Version: 1, Settings: generation(1)}, true},
 		"running cluster":           {empty, cat{ID: 1, Version: 1}, true},
 		"cluster being recovered":   {recovering, cat{ID: 9, Version: 1}, false},
-		"lower epoch":               {datadir.State{MinEpoch: 1}, cat{ID: 1, Version: 1}, false},
+		"lower generation":          {datadir.State{MinGeneration: 1}, cat{ID: 1, Version: 1}, false},
 		"proposal":                  {empty, cat{ID: 1, Members: []catalog.Member{{ID: 1, Directory: "a"}}}, true},
 		"proposal with an old disk": {empty, cat{ID: 1, Members: []catalog.Member{{ID: 1, Directory: "b"}}}, false},
 	} {
@@ -257,7 +257,7 @@ func TestStart_DetectsLostLog(t *testing.T) {
 
 		for _, id := range []nodeID{3, 4} {
 			cl.stop(id)
-			require.NoError(t, os.RemoveAll(filepath.Join(cl.dir(id), datadir.RaftDir)))
+			require.NoError(t, os.RemoveAll(filepath.Join(cl.store(id), datadir.RaftDir)))
 			cl.start(id)
 			require.Equal(t, datadir.Corrupt, cl.nodes[id].in().id.State().Discarded)
 		}
@@ -268,7 +268,7 @@ func TestStart_DetectsLostLog(t *testing.T) {
 func TestStart_DetectsLogStoreOfOtherNode(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		logStore := func(id nodeID) string {
-			paths, err := filepath.Glob(filepath.Join(cl.dir(id), datadir.RaftDir, "replicas", "*", raftlog.DirName))
+			paths, err := filepath.Glob(filepath.Join(cl.store(id), datadir.RaftDir, "replicas", "*", raftlog.DirName))
 			require.NoError(t, err)
 			require.Len(t, paths, 1)
 			return paths[0]

@@ -63,7 +63,7 @@ func TestCopy_RestoredAfterRunningElsewhere(t *testing.T) {
 		cl.start(3)
 		time.Sleep(election)
 		for id, want := range map[nodeID]uint64{1: 0, 2: 0, 3: 1} {
-			require.Equal(t, want, cl.nodes[id].Health().Archives, "node %d", id)
+			require.Equal(t, want, cl.nodes[id].Health().StoresReplaced, "node %d", id)
 		}
 		cl.waitReplaced(3)
 		cl.waitReady(1, 2, 3)

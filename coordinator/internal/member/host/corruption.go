@@ -16,12 +16,11 @@ import (
 // This file handles a data directory that is corrupt when it starts.
 //
 // Host.verify finds damaged files before anything is written. Starting the
-// replicas can still find that intact files do not fit together. Either way the data is archived
-// if the cluster has other copies. Nothing but corruption has that effect. In particular, an I/O
-// error may strike several members at once and then pass, and archiving would cost the quorum.
+// replicas can still find that intact files do not fit together. Either way the node continues with
+// a new store if the cluster has other copies. An I/O error makes Open fail instead.
 
 // verify implements datadir.Options.Verify.
-func (h *Host) verify(s datadir.State) error {
+func (h *Host) verify(store string, s datadir.State) error {
 	cfg := h.cfg
 	// A directory that this binary or configuration cannot use may only look corrupt.
 	if err := cfg.checkState(s); err != nil {
@@ -30,7 +29,7 @@ func (h *Host) verify(s datadir.State) error {
 	if s.Catalog == nil {
 		return nil
 	}
-	dir := raftdir.Dir{Path: filepath.Join(cfg.Dir, datadir.RaftDir), Node: s.Node, Deployment: uint64(s.Catalog.ID), HasRun: s.Started > 0}
+	dir := raftdir.Dir{Path: filepath.Join(store, datadir.RaftDir), Node: s.Node, Deployment: uint64(s.Catalog.ID), HasRun: s.Started > 0}
 	return startError(cfg.Dir, dir.Verify(h.shortage.PebbleFS(cfg.fileSystems().Log)))
 }
 
@@ -43,7 +42,7 @@ func startError(dir string, err error) error {
 	return directoryError(dir, err)
 }
 
-// discardCause returns why the data must be archived after a start has failed with err, or "" if it
+// discardCause returns why the data must be discarded after a start has failed with err, or "" if it
 // must be kept.
 func (h *Host) discardCause(id *datadir.Identity, err error) datadir.Cause {
 	switch {
@@ -51,7 +50,7 @@ func (h *Host) discardCause(id *datadir.Identity, err error) datadir.Cause {
 		return ""
 	case h.storage.Err() != nil, errors.Is(err, raftnode.ErrAbandoned):
 		return "" // the disk has failed, or goroutines may still use the paths
-	case id.Archived && !id.State().Bound:
+	case id.Replaced != "" && !id.State().Bound:
 		return "" // the directory is new, so another would fail in the same way
 	case errors.Is(err, raftdir.ErrHostName):
 		return "" // a tool that copied the volumes has replaced a symlink, and the data is intact
@@ -74,13 +73,13 @@ func (in *incarnation) startFailed(err error) error {
 	if cause == "" {
 		return err
 	}
-	in.log.Warn("discarding the data directory", "cause", err)
+	in.log.Warn("cannot use the store", "cause", err)
 	in.discard(func(s *datadir.State) { s.Discard = cause })
 	return nil
 }
 
-func (h *Host) logArchive(id *datadir.Identity) {
-	args := []any{"dir", id.Dir, "cause", id.State().Discarded}
+func (h *Host) logNewStore(id *datadir.Identity) {
+	args := []any{"store", id.Store, "previous", id.Replaced, "cause", id.State().Discarded}
 	if id.Damage != nil {
 		args = append(args, "err", id.Damage)
 	}
@@ -88,5 +87,5 @@ func (h *Host) logArchive(id *datadir.Identity) {
 	if id.State().Discarded == datadir.Removed {
 		level = slog.LevelInfo // the routine result of a removal
 	}
-	h.log.Log(h.ctx, level, "archived the previous data; continuing with an empty data directory", args...)
+	h.log.Log(h.ctx, level, "continuing with an empty store; the previous one stays until the cluster does without it", args...)
 }

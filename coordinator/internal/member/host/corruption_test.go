@@ -21,7 +21,7 @@ import (
 
 // remove deletes the files of a stopped node that match a pattern.
 func (cl *cluster) remove(id nodeID, pattern string) {
-	paths, err := filepath.Glob(filepath.Join(cl.dir(id), pattern))
+	paths, err := filepath.Glob(filepath.Join(cl.store(id), pattern))
 	require.NoError(cl.t, err)
 	require.NotEmpty(cl.t, paths)
 	for _, path := range paths {
@@ -29,7 +29,7 @@ func (cl *cluster) remove(id nodeID, pattern string) {
 	}
 }
 
-func TestOpen_ArchivesCorruptDirectory(t *testing.T) {
+func TestOpen_ReplacesCorruptStore(t *testing.T) {
 	for name, pattern := range map[string]string{
 		"log":      "raft/replicas/*/raftlog/*.log",
 		"snapshot": "raft/replicas/*/snapshot-part-*/*/*/*.gbsnap",
@@ -48,7 +48,7 @@ func TestOpen_ArchivesCorruptDirectory(t *testing.T) {
 				cl.remove(3, pattern)
 
 				cl.start(3)
-				require.EqualValues(t, 1, cl.nodes[3].Health().Archives)
+				require.EqualValues(t, 1, cl.nodes[3].Health().StoresReplaced)
 				require.Equal(t, datadir.Corrupt, cl.nodes[3].in().id.State().Discarded)
 				cl.waitReady(3)
 				require.Contains(t, cl.nodes[3].Membership().AutoRepair.Recent[0].Reason, "corrupt")
@@ -98,7 +98,7 @@ func TestOpen_ReadErrorKeepsData(t *testing.T) {
 				require.NotErrorIs(t, err, datadir.ErrCorrupt)
 				continue
 			}
-			require.Zero(t, cl.nodes[3].Health().Archives, "read %d", failAt)
+			require.Zero(t, cl.nodes[3].Health().StoresReplaced, "read %d", failAt)
 			if reads.Load() < failAt {
 				return
 			}
@@ -113,7 +113,7 @@ func TestStart_SoleMemberReturnsRollback(t *testing.T) {
 		cl.peers = []nodeID{1}
 		cl.start(1, 2, 3, 4)
 		cl.waitReady(1)
-		path := filepath.Join(cl.dir(1), "identity.json")
+		path := filepath.Join(cl.store(1), "identity.json")
 		old, err := os.ReadFile(path)
 		require.NoError(t, err)
 		cl.change(1, catalog.OpAdd, 2, 3, 4)
@@ -122,9 +122,9 @@ func TestStart_SoleMemberReturnsRollback(t *testing.T) {
 		cl.waitReady(1)
 		cl.stop(1, 2, 3, 4)
 
-		require.NoError(t, os.WriteFile(path, old, 0o600))
+		require.NoError(t, os.WriteFile(filepath.Join(cl.store(1), "identity.json"), old, 0o600))
 		require.ErrorIs(t, cl.open(1), protocol.ErrRolledBack)
-		require.ErrorIs(t, cl.open(1), protocol.ErrRolledBack, "the data was archived")
+		require.ErrorIs(t, cl.open(1), protocol.ErrRolledBack, "the store was replaced")
 	})
 }
 
@@ -134,7 +134,7 @@ func TestRemove_NodeCanBeAddedAgain(t *testing.T) {
 		cl.start(cl.peers...)
 		cl.change(1, catalog.OpRemove, 4)
 		n := cl.nodes[4]
-		cl.waitFor(func() bool { return n.Health().Archives == 1 })
+		cl.waitFor(func() bool { return n.Health().StoresReplaced == 1 })
 		time.Sleep(election)
 		require.ErrorIs(t, n.Health().MemberErr, protocol.ErrRemoved)
 		cl.change(1, catalog.OpAdd, 4)
@@ -172,7 +172,7 @@ func TestOpen_LowDiskKeepsQuorum(t *testing.T) {
 	})
 }
 
-func TestOpen_ArchivesEntryOfWrongType(t *testing.T) {
+func TestOpen_EntryOfWrongType(t *testing.T) {
 	for name, pattern := range map[string]string{
 		"file":               "raft/replicas/*/raftlog/*.log",
 		"directory":          datadir.RaftDir,
@@ -181,7 +181,7 @@ func TestOpen_ArchivesEntryOfWrongType(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withRunningCluster(t, func(t *testing.T, cl *cluster) {
 				cl.stop(3)
-				paths, err := filepath.Glob(filepath.Join(cl.dir(3), pattern))
+				paths, err := filepath.Glob(filepath.Join(cl.store(3), pattern))
 				require.NoError(t, err)
 				cl.remove(3, pattern)
 				if name == "file" {
@@ -190,7 +190,7 @@ func TestOpen_ArchivesEntryOfWrongType(t *testing.T) {
 					require.NoError(t, os.WriteFile(paths[0], nil, 0o600))
 				}
 				cl.start(3)
-				require.EqualValues(t, 1, cl.nodes[3].Health().Archives)
+				require.EqualValues(t, 1, cl.nodes[3].Health().StoresReplaced)
 				cl.waitReady(3)
 			})
 		})

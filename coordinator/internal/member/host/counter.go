@@ -1,6 +1,7 @@
 package host
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 	"sync/atomic"
@@ -12,12 +13,15 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/member/tokenclock"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
 const (
 	// maxCounterLead is how far a token counter may be ahead of the clock without a warning.
 	maxCounterLead = time.Minute
+	// maxUnforcedLead is how far an administrator may raise it ahead of the clock without force.
+	maxUnforcedLead = 24 * time.Hour
 	// counterLogInterval is the shortest time between two such warnings in the log.
 	counterLogInterval = time.Hour
 )
@@ -34,6 +38,7 @@ var errNoLeader = fmt.Errorf("%w: no leader is known", raftnode.ErrNotReady)
 //   - The group has a new term. The leader may have been elected by such members.
 //   - A peer has started. Suppose that leader A is paused, and B and C grant a key. B then restarts
 //     from a copy, and A resumes. A commits entries with B in its old term, without an election.
+//     A peer also starts when it has left a second cluster for this one, whose tokens may be lower.
 //
 // After such an event, the member sets RaiseCounter in every batch that it proposes, until one of
 // them has been applied. The raise shares a log entry with the batch, so no grant can precede it,
@@ -95,6 +100,40 @@ func (cr *counterRaiser) propose(group statemachine.GroupID, batch []byte, timeo
 	})
 }
 
+// raise makes one attempt to commit an administrator's request. A refusal is a *catalog.Error.
+func (cr *counterRaiser) raise(ctx context.Context, r protocol.TokenRaise) error {
+	if err := r.Check(); err != nil {
+		return err
+	}
+	node := cr.raft.node()
+	// The read needs a quorum, so afterwards this node knows more clocks than its own.
+	var counter uint64
+	if err := node.Read(ctx, r.Group, func(m *statemachine.Machine) { counter = m.Meta().Counter }); err != nil {
+		return err
+	}
+	if counter >= r.Counter {
+		return nil
+	}
+	lead := cr.now(cr.id.State().Catalog).Until(r.Counter)
+	if lead > maxUnforcedLead && !r.Force {
+		return catalog.ErrInvalid.Errorf("%d is %v ahead of the members' clocks, and until they reach it, tokens could repeat after a loss of data: "+
+			"if no cluster issued it, reset the fence instead; otherwise use --force", r.Counter, lead.Round(time.Minute))
+	}
+	if err := node.CommitBatch(ctx, r.Group, statemachine.Batch{RaiseCounter: r.Counter}); err != nil {
+		return err
+	}
+	cr.log.Warn("token counter raised", "group", r.Group, "from", counter, "to", r.Counter, "by", r.By)
+	return nil
+}
+
+// highest returns the highest counter of the local replicas.
+func (cr *counterRaiser) highest() (counter uint64) {
+	for group := statemachine.GroupID(1); group <= catalog.MaxGroups; group++ {
+		counter = max(counter, cr.raft.node().Stats(group).TokenCounter)
+	}
+	return counter
+}
+
 // now returns the median clock of the members of c.
 func (cr *counterRaiser) now(c *catalog.Catalog) tokenclock.Reading {
 	return cr.clocks.Now(func(node statemachine.NodeID) bool {
@@ -106,8 +145,7 @@ func (cr *counterRaiser) now(c *catalog.Catalog) tokenclock.Reading {
 // lead returns how long the clock needs to reach the counter of the group's local replica. It is
 // negative if the clock has passed the counter.
 func (cr *counterRaiser) lead(group statemachine.GroupID, now tokenclock.Reading) time.Duration {
-	counter := cr.raft.node().Stats(group).TokenCounter
-	return (time.Duration(counter) - time.Duration(now)) * time.Microsecond
+	return now.Until(cr.raft.node().Stats(group).TokenCounter)
 }
 
 // warnings returns a warning for catalog.Status if the counter of a local replica is ahead of the

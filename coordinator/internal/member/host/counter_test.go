@@ -89,6 +89,17 @@ func TestCounter_Raised(t *testing.T) {
 	})
 }
 
+func TestCounter_WrongClockRestartsWhilePeerIsDown(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.setClocks(map[nodeID]time.Duration{1: 5 * 365 * 24 * time.Hour})
+		cl.start(1, 2, 3)
+		cl.waitReady(1, 2, 3)
+		cl.stop(1, 3)
+		cl.start(1)
+		cl.requireRaise(1)
+	})
+}
+
 // A raise is due until the group itself has applied one.
 func TestCounter_RaiseStaysDue(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {

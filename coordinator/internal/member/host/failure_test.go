@@ -3,6 +3,7 @@ package host
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -77,7 +78,7 @@ func TestStorageFailure_IdentityFile(t *testing.T) {
 		cl.start(1, 2, 3)
 		cl.waitReady(1, 2, 3)
 		// A file cannot be renamed over a directory.
-		path := filepath.Join(cl.dir(1), "identity.json")
+		path := filepath.Join(cl.store(1), "identity.json")
 		require.NoError(t, os.Remove(path))
 		require.NoError(t, os.Mkdir(path, 0o700))
 		cl.stop(2)
@@ -87,13 +88,11 @@ func TestStorageFailure_IdentityFile(t *testing.T) {
 	})
 }
 
-func TestStorageFailure_AfterArchiving(t *testing.T) {
+func TestStorageFailure_InNewStore(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
-		var archived atomic.Bool
 		cl.configure = func(cfg *Config) {
-			fs := pebbletest.FailIf(nosync.PebbleFS, syscall.EIO, func(errorfs.Op) bool { return cfg.Node == 1 && archived.Load() })
+			fs := pebbletest.FailIf(nosync.PebbleFS, syscall.EIO, func(op errorfs.Op) bool { return strings.Contains(op.Path, "palisade-2-") })
 			cfg.Env.FileSystems = FileSystems{Log: fs}
-			cfg.Env.OnArchive = func() { archived.Store(true) }
 		}
 		cl.start(1, 2, 3)
 		cl.waitReady(1, 2, 3)
@@ -188,7 +187,7 @@ func TestStorageFailure_AbandonedDirectoryStaysLocked(t *testing.T) {
 		cl.configure = func(cfg *Config) { cfg.Env.SnapshotEntries = 10 }
 		cl.start(1, 2, 3)
 		cl.waitReady(1, 2, 3)
-		snapshots, err := filepath.Glob(filepath.Join(cl.dir(1), datadir.RaftDir, "replicas/*/snapshot-part-*/*"))
+		snapshots, err := filepath.Glob(filepath.Join(cl.store(1), datadir.RaftDir, "replicas/*/snapshot-part-*/*"))
 		require.NoError(t, err)
 		require.NoError(t, os.RemoveAll(snapshots[0]))
 		require.NoError(t, os.WriteFile(snapshots[0], nil, 0o600))

@@ -38,7 +38,7 @@ func TestOpen_FullDiskPostponesStart(t *testing.T) {
 				fileSystems := FileSystems{Log: nosync.PebbleFS}
 				switch failing {
 				case "identity":
-					require.NoError(t, os.Symlink("/dev/full", filepath.Join(cl.dir(3), "identity.json.new")))
+					require.NoError(t, os.Symlink("/dev/full", filepath.Join(cl.store(3), "identity.json.new")))
 				case "log":
 					fileSystems.Log = full
 				}
@@ -49,7 +49,7 @@ func TestOpen_FullDiskPostponesStart(t *testing.T) {
 				cl.start(3)
 				cl.stop(3) // Close does not wait for space
 				if failing == "identity" {
-					require.NoError(t, os.Symlink("/dev/full", filepath.Join(cl.dir(3), "identity.json.new")))
+					require.NoError(t, os.Symlink("/dev/full", filepath.Join(cl.store(3), "identity.json.new")))
 				}
 				cl.start(3)
 
@@ -64,7 +64,7 @@ func TestOpen_FullDiskPostponesStart(t *testing.T) {
 
 				free.Store(diskspace.ResumeFreeBytes)
 				cl.waitReady(3)
-				require.Zero(t, n.Health().Archives)
+				require.Zero(t, n.Health().StoresReplaced)
 			})
 		})
 	}

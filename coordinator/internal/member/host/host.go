@@ -5,13 +5,13 @@
 //
 // A Host lasts as long as its process. It holds the address and the lock on the data directory.
 // Everything else belongs to an incarnation, which is one start of the directory. When the data
-// must be discarded, the Host closes the incarnation, archives the data and starts another, just
+// must be discarded, the Host closes the incarnation, and starts another from a new store, just
 // as a restart of the process would.
 //
 // An error that the replicas cannot continue from has one of four results, which incarnation.fail
 // and incarnation.startFailed choose:
 //
-//	incarnation.discard   the data is unusable: archive it, and start with an empty directory
+//	incarnation.discard   the data is unusable: keep its files, and start with a new store
 //	incarnation.postpone  the disk is full at a start: start again when there is space
 //	Host.stopReplicas     the storage has failed: keep the data, and use the other members
 //	Host.fail             the process must take no more locks: stop the Coordinator
@@ -117,8 +117,8 @@ type Host struct {
 	current atomic.Pointer[incarnation]
 	changed wait.Signal // broadcast when the result of Local changes
 
-	recovery *recoveryServer
-	archives atomic.Uint64 // see protocol.Health.Archives
+	recovery       *recoveryServer
+	storesReplaced atomic.Uint64 // see protocol.Health.StoresReplaced
 
 	published atomic.Bool       // set once Local has described a cluster to the router
 	storage   *pebbleutil.Latch // holds the storage failure; set by stopReplicas
@@ -255,8 +255,8 @@ func (h *Host) restartIfDiscarded() error {
 	}
 }
 
-// restart closes the current incarnation and starts another. Identity.Reopen archives the data in
-// between if it was discarded.
+// restart closes the current incarnation and starts another. Identity.Reopen creates a store in
+// between if the data was discarded.
 func (h *Host) restart() error {
 	old := h.current.Load()
 	if err := old.close(); err != nil {

@@ -24,6 +24,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftdir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
 	"github.com/palisade-go/palisade/internal/memnet"
 	"github.com/palisade-go/palisade/internal/nosync"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -77,6 +78,8 @@ func (n *testNode) failure() error   { return *cmp.Or(n.failed.Load(), new(error
 func address(id nodeID) string { return fmt.Sprintf("node-%d:1", id) }
 
 func (cl *cluster) dir(id nodeID) string { return filepath.Join(cl.root, fmt.Sprint(id)) }
+
+func (cl *cluster) store(id nodeID) string { return forge.Store(cl.dir(id)) }
 
 // endpoint returns the endpoint of a process at an address. The caller must close it.
 func (cl *cluster) endpoint(self transport.Identity, at string) *transport.Endpoint {
@@ -226,7 +229,7 @@ func TestPropose_FailsDuringRecoveryWait(t *testing.T) {
 		cl.peers = []nodeID{1}
 		cl.start(1)
 		cl.waitReady(1)
-		cl.recover(cl.plan(catalog.RecoveryRequest{Epoch: 1}))
+		cl.recover(cl.plan(catalog.RecoveryRequest{Force: true}))
 		cl.waitReady(1)
 		done := make(chan error, 1)
 		cl.nodes[1].in().Propose(1, protocol.OpenBatch(protocol.MemberSession(statemachine.Owner{1}, 1)), time.Minute, func(err error) { done <- err })

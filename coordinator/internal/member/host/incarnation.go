@@ -60,10 +60,9 @@ type incarnation struct {
 // newIncarnation prepares a start of id. It starts nothing. If it fails, it closes id.
 func (h *Host) newIncarnation(id *datadir.Identity) (*incarnation, error) {
 	cfg := h.cfg
-	if id.Archived {
-		h.logArchive(id)
-		h.archives.Add(1)
-		cfg.Env.OnArchive()
+	if id.Replaced != "" {
+		h.logNewStore(id)
+		h.storesReplaced.Add(1)
 	}
 	if err := cfg.checkState(id.State()); err != nil {
 		return nil, errors.Join(err, id.Close())
@@ -147,7 +146,7 @@ func (in *incarnation) start() error {
 
 // startRaft starts the replicas, the server for clients and the membership loops.
 func (in *incarnation) startRaft(c *catalog.Catalog) error {
-	in.log.Info("starting replicas", "cluster_id", c.ID.String(), "epoch", c.Epoch, "members", len(c.Members), "groups", len(c.Groups), "recovery_wait", c.Wait)
+	in.log.Info("starting replicas", "cluster_id", c.ID.String(), "generation", c.Generation, "members", len(c.Members), "groups", len(c.Groups), "recovery_wait", c.Wait)
 	// A joining node need not repeat the bootstrap settings. Do not warn it if it has left Groups
 	// at the default of 1. Nor is a difference a mistake after a recovery, which can change them.
 	if b := in.cfg.Bootstrap; c.Recovery == 0 && (!in.cfg.Join || b.Groups > 1) && (b.Groups != len(c.Groups) || b.Replicas != c.Replicas || b.MaxTTL != c.MaxTTL) {
@@ -192,7 +191,7 @@ func (in *incarnation) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		Directory:       s.Directory,
 		Started:         s.Started,
 		MachineVersion:  cfg.Env.MachineVersion,
-		Dir:             filepath.Join(in.id.Dir, datadir.RaftDir),
+		Dir:             filepath.Join(in.id.Store, datadir.RaftDir),
 		Resolve:         in.gate.Resolve,
 		Address:         cfg.Peers[cfg.Node],
 		Unreachable:     in.gate.Unreachable,
@@ -206,7 +205,7 @@ func (in *incarnation) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		OnChange:        in.loops.changed.Broadcast,
 		OnRollback:      in.fail,
 		OnFailure:       in.fail,
-		CheckDir:        func() error { return in.id.CheckPresent(datadir.RaftDir) },
+		CheckDir:        in.id.CheckPresent,
 		BeforeEntry:     cfg.Env.BeforeEntry,
 		Clock:           cfg.Env.Clock,
 		SnapshotEntries: cfg.Env.SnapshotEntries,
@@ -281,7 +280,7 @@ func (in *incarnation) health() protocol.Health {
 	free, _ := in.raft.node().DiskSpace() // Accepting reports the error
 	err := cmp.Or(in.postponedErr(), in.catalogs.memberErr(in.id.State()))
 	health := protocol.Health{Incarnation: in.id.Incarnation, DiskFreeBytes: free, Slow: in.raft.node().Slow(), Admitted: err == nil, MemberErr: err, Peers: in.gate.Peers()}
-	health.Archives = in.host.archives.Load()
+	health.StoresReplaced = in.host.storesReplaced.Load()
 	health.StorageErr = in.host.storage.Err()
 	if health.StorageErr != nil {
 		health.Peers = nil // the gate has stopped, so they are outdated
@@ -303,13 +302,10 @@ func (in *incarnation) fail(err error) {
 	case in.loops.ctx.Err() != nil:
 		// The incarnation is already stopping.
 	case errors.Is(err, protocol.ErrRolledBack) && in.id.State().Replaceable():
-		in.log.Warn("discarding the data directory", "cause", err)
+		in.log.Warn("cannot use the store", "cause", err)
 		in.discard(func(s *datadir.State) { s.Discard = datadir.RolledBack })
-	case errors.Is(err, raftnode.ErrLogConflict):
-		in.log.Warn("discarding the data directory", "cause", err)
-		in.discard(func(s *datadir.State) { s.Discard = datadir.LogConflict })
 	case errors.Is(err, protocol.ErrRemoved):
-		// The stored catalog already makes datadir.Open archive the data.
+		// The stored catalog already makes datadir.Open create another store.
 		in.discard(func(*datadir.State) {})
 	case isFatal(directoryError(in.cfg.Dir, err)):
 		in.host.fail(err)
@@ -318,8 +314,8 @@ func (in *incarnation) fail(err error) {
 	}
 }
 
-// discard stops the replicas, and has the Host continue with an empty directory. mark must change
-// the state so that datadir.Open archives the data.
+// discard stops the replicas, and has the Host continue with an empty store. mark must change
+// the state so that datadir.Open creates one.
 //
 // The mark is stored first, because the process may crash at any moment. Suppose that a peer has
 // exposed the directory as an old copy, and is down when this node restarts. Without the mark, the

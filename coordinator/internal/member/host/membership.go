@@ -92,21 +92,16 @@ func (a *administrator) hasFailedToReach(m catalog.Member) bool {
 
 // Admin implements protocol.Host.
 func (a *administrator) Admin(ctx context.Context, r protocol.AdminRequest) (result protocol.AdminResult, err error) {
-	if r.Revoke != nil || r.Change != (catalog.Change{}) {
-		if r.Revoke != nil {
-			err = a.revoke(ctx, *r.Revoke)
-		} else {
-			err = a.change(ctx, r.Change, r.Node)
-		}
-		if errors.As(err, &result.Refused) {
-			err = nil
-		}
-		return result, err
-	}
-	if r.ReadUsage != nil {
+	switch {
+	case r.Revoke != nil:
+		return changeResult(a.revoke(ctx, *r.Revoke))
+	case r.Raise != nil:
+		return changeResult(a.raiser.raise(ctx, *r.Raise))
+	case r.Change != catalog.Change{}:
+		return changeResult(a.change(ctx, r.Change, r.Node))
+	case r.ReadUsage != nil:
 		return a.readUsage(ctx, *r.ReadUsage)
-	}
-	if r.ReadConnections {
+	case r.ReadConnections:
 		return a.readConnections(), nil
 	}
 	if !r.Stale {
@@ -130,6 +125,14 @@ func (a *administrator) Admin(ctx context.Context, r protocol.AdminRequest) (res
 	reports := refresh(ctx, a.gate, a.cfg.ElectionTimeout, asked)
 	result.Status = a.status(a.catalogs.latest(), reports)
 	return result, ctx.Err()
+}
+
+// changeResult converts the error of a change into the results of Admin.
+func changeResult(err error) (result protocol.AdminResult, _ error) {
+	if errors.As(err, &result.Refused) {
+		return result, nil
+	}
+	return result, err
 }
 
 // syncCatalog waits until catalogStore.latest includes every version committed before the call.

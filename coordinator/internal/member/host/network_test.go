@@ -41,7 +41,7 @@ func TestOpen_FailureReleasesAddress(t *testing.T) {
 				cl.peers = []nodeID{1}
 				cl.start(1)
 				cl.stop(1)
-				path := filepath.Join(cl.dir(1), name)
+				path := filepath.Join(cl.store(1), name)
 				require.NoError(t, os.RemoveAll(path))
 				require.NoError(t, os.WriteFile(path, []byte("damaged"), 0o600))
 				require.Error(t, cl.open(1))

@@ -62,10 +62,22 @@ func (r *readiness) step(ctx context.Context) (retry bool) {
 	default:
 		r.waiting.Store(nil)
 		r.catalogs.cfg.Env.OnChange()
+		r.deleteOldStores()
 		return false
 	}
 	r.waiting.Store(&err)
 	return behind > 0
+}
+
+// deleteOldStores is called when the member has become ready. A quorum has then committed a catalog in
+// which the member has no replica in another store, and no later catalog can give it one.
+func (r *readiness) deleteOldStores() {
+	deleted, err := r.catalogs.id.DeleteOldStores()
+	if err != nil {
+		r.catalogs.log.Warn("cannot delete old stores; the next start tries again", "cause", err)
+	} else if len(deleted) > 0 {
+		r.catalogs.log.Info("deleted old stores", "stores", deleted)
+	}
 }
 
 // catchUp makes a linearizable read on each voter in dir that has not completed one, and returns

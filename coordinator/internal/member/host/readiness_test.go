@@ -119,7 +119,7 @@ func TestBootstrap_SurvivesWipe(t *testing.T) {
 				b = *reports[id].Bootstrap
 				cl.stop(id)
 			}
-			proposal, err := b.Propose(reports)
+			proposal, err := b.Propose(reports, time.Unix(0, 0))
 			require.NoError(t, err)
 			cl.start(2)
 			require.NoError(t, cl.nodes[2].in().id.Update(func(s *datadir.State) bool {

@@ -17,7 +17,7 @@ import (
 const (
 	// preparedLifetime is how long a prepared plan counts. The operator has confirmed it for the
 	// cluster as it was then. If the command dies, the plan must neither be committed much later,
-	// nor keep others from using its epoch.
+	// nor keep others from using its generation.
 	preparedLifetime = 2 * recoveryrpc.Timeout
 	// maxRecoveryStreams leaves room for every member to take a survey at once.
 	maxRecoveryStreams = 4 * catalog.MaxMembers
@@ -120,6 +120,9 @@ func (rs *recoveryServer) state(in *incarnation) catalog.NodeState {
 		Retired:    s.Retired,
 		Committed:  s.Recovery,
 	}
+	for _, replica := range in.reporter.report().Replicas {
+		state.Conflict = state.Conflict || len(replica.Conflicts) > 0
+	}
 	if err := rs.host.storage.Err(); err != nil {
 		state.Failure = err.Error()
 	}
@@ -173,7 +176,7 @@ func (rs *recoveryServer) change(ctx context.Context, from transport.Identity, r
 	if in.loops.ctx.Err() != nil {
 		return errRestarting
 	}
-	rs.host.log.Warn("recovery step accepted", "step", r.Op, "by", from.String(), "epoch", r.Plan.Epoch, "lost", r.Plan.Lost, "wait", r.Plan.Wait)
+	rs.host.log.Warn("recovery step accepted", "step", r.Op, "by", from.String(), "generation", r.Plan.Generation, "lost", r.Plan.Lost, "wait", r.Plan.Wait)
 	return apply(in, r.Plan)
 }
 
@@ -192,7 +195,8 @@ func (rs *recoveryServer) commit(in *incarnation, plan *catalog.Recovery) error 
 	in.discard(func(s *datadir.State) {
 		s.Prepared = nil
 		s.Recovery = plan
-		s.MinEpoch = plan.Epoch
+		s.Counter = in.replicas.raiser.highest() // discard has disconnected the replicas
+		s.MinGeneration = plan.Generation
 	})
 	if in.id.State().Recovery != plan {
 		return errors.New("cannot store the plan: check the node's log, and repeat the command")

@@ -35,7 +35,8 @@ func TestRemoved_HasOnlyRightsOfClient(t *testing.T) {
 
 		add := protocol.AdminRequest{Change: catalog.Change{Op: catalog.OpAdd, Node: 9, Address: address(9)}}
 		revoke := protocol.AdminRequest{Revoke: &statemachine.Revoke{Key: "key", Token: 1}}
-		for _, request := range []protocol.AdminRequest{add, revoke} {
+		raise := protocol.AdminRequest{Raise: &protocol.TokenRaise{Group: 1, Counter: 1}}
+		for _, request := range []protocol.AdminRequest{add, revoke, raise} {
 			result, err := conn.Admin(t.Context(), request)
 			require.NoError(t, err)
 			require.NotNil(t, result.Refused)

@@ -2,6 +2,7 @@ package host
 
 import (
 	"cmp"
+	"maps"
 	"reflect"
 	"sync"
 	"sync/atomic"
@@ -71,7 +72,7 @@ func (rp *reporter) report() catalog.Report {
 	}
 	if s.Catalog == nil {
 		b := rp.cfg.bootstrap(s)
-		r.Epoch = b.Epoch
+		r.Generation = b.Generation
 		// A node that is about to store a peer's catalog must not help to bootstrap another
 		// cluster. Its disk may be slow, and the others would propose one meanwhile.
 		offered := rp.inbox.best()
@@ -87,7 +88,7 @@ func (rp *reporter) report() catalog.Report {
 	}
 	r.Cluster = s.Catalog.ID
 	r.Version = s.Catalog.Version
-	r.Epoch = s.Catalog.Epoch
+	r.Generation = s.Catalog.Generation
 	r.Replicas = map[statemachine.GroupID]catalog.ReplicaReport{}
 	for i := range s.Catalog.Groups {
 		group := statemachine.GroupID(i + 1)
@@ -151,7 +152,7 @@ func (p *publisher) publish() {
 // describe returns the part of c that routers need.
 func (p *publisher) describe(c *catalog.Catalog) protocol.Cluster {
 	cluster := protocol.Cluster{
-		ID: c.ID, Epoch: c.Epoch, Groups: len(c.Groups), ElectionTimeout: p.cfg.ElectionTimeout, MaxTTL: c.MaxTTL,
+		ID: c.ID, Generation: c.Generation, Groups: len(c.Groups), ElectionTimeout: p.cfg.ElectionTimeout, MaxTTL: c.MaxTTL,
 		Removed: c.Removed, Version: c.Version, Recovering: c.Wait > 0, Members: map[statemachine.NodeID]string{}, Directories: map[statemachine.NodeID]string{},
 	}
 	for _, m := range c.Members {
@@ -160,13 +161,14 @@ func (p *publisher) describe(c *catalog.Catalog) protocol.Cluster {
 			cluster.Members[m.ID] = cmp.Or(address, p.cfg.Peers[m.ID], m.Address)
 		}
 	}
-	// A replica under this node's ID may be in another directory, if this one is empty or was
-	// replaced. This process cannot serve that replica, so it does not count as stable.
-	own := p.id.State().Directory
+	// A member cannot serve a replica that is in another directory than the one that it runs from, so
+	// that replica does not count as stable. This node's own directory may not be bound yet.
+	directories := maps.Clone(cluster.Directories)
+	directories[p.cfg.Node] = string(p.id.State().Directory)
 	for _, g := range c.Groups {
 		var placement protocol.Placement
 		for _, r := range g.Replicas {
-			if node := r.ID.Node(); r.Stable() && (node != p.cfg.Node || r.Directory == own) {
+			if node := r.ID.Node(); r.Stable() && string(r.Directory) == directories[node] {
 				placement.Stable = append(placement.Stable, node)
 			} else {
 				placement.Changing = append(placement.Changing, node)

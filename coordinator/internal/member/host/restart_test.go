@@ -24,23 +24,18 @@ func (cl *cluster) failNextIdentityWrite(id nodeID) {
 	if _, err := os.Stat("/dev/full"); err != nil {
 		cl.t.Skip(err)
 	}
-	path := filepath.Join(cl.dir(id), "identity.json.new")
+	path := filepath.Join(cl.store(id), "identity.json.new")
 	require.NoError(cl.t, os.Symlink("/dev/full", path))
 }
 
 // A rollout must not stop the next member while this one is between two incarnations.
 func TestDiscard_EndsReadiness(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
-		var blocked atomic.Bool
-		defer blocked.Store(false)
-		cl.configure = func(cfg *Config) { cfg.Env.OnArchive = blockWhile(&blocked) }
 		cl.start(1, 2, 3)
 		cl.waitCaughtUp(3)
-		blocked.Store(true)
-		cl.nodes[3].in().discard(markRolledBack)
-		time.Sleep(election)
-		require.Error(t, cl.nodes[3].Health().CatchUpErr)
-		blocked.Store(false)
+		old := cl.nodes[3].in()
+		old.discard(markRolledBack)
+		require.Error(t, old.health().CatchUpErr)
 		cl.waitCaughtUp(3)
 	})
 }
@@ -64,27 +59,27 @@ func TestDiscard_WaitsForSpaceToStoreMark(t *testing.T) {
 		n.in().discard(markRolledBack)
 		cl.waitFor(func() bool {
 			require.NoError(t, n.Health().StorageErr)
-			return n.Health().Archives == 1
+			return n.Health().StoresReplaced == 1
 		})
 		cl.waitCaughtUp(3)
 	})
 }
 
 // A sole member cannot postpone its start.
-func TestDiscard_WaitsForSpaceToArchive(t *testing.T) {
+func TestDiscard_WaitsForSpaceToCreateStore(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		cl.peers = []nodeID{1}
 		cl.start(1)
 		cl.waitReady(1)
 		n := cl.nodes[1]
-		plan := cl.plan(catalog.RecoveryRequest{Epoch: 1})
+		plan := cl.plan(catalog.RecoveryRequest{Force: true})
 		old := n.in()
 		require.NoError(t, old.mark(func(s *datadir.State) { s.Recovery = plan }))
 		cl.failNextIdentityWrite(1)
 		wait.Notify(old.needsRestart)
 		time.Sleep(election)
 		cl.waitReady(1)
-		cl.requireEpoch(1, 1)
+		cl.requireGeneration(1, 1)
 	})
 }
 

@@ -68,8 +68,7 @@ type Config struct {
 	// or recovers, Slow changes, or a replica applies a new catalog. It must not block.
 	OnChange func()
 	// OnRollback is called once if a leader proves that the directory has lost
-	// acknowledged entries (ErrRolledBack), or has committed entries that the group has
-	// lost (ErrLogConflict). The node then ignores all messages.
+	// acknowledged entries (ErrRolledBack). The node then ignores all messages.
 	OnRollback func(error)
 	// OnFailure is called once if the node fails while it runs: its storage returns an error, a
 	// state machine panics, or Dragonboat reports a fatal error. The node has then stopped all
@@ -110,7 +109,7 @@ func (c Config) dir() raftdir.Dir {
 func (c Config) deploymentID() uint64 { return uint64(c.Catalog.ID) }
 
 func (c Config) bootstrap(group statemachine.GroupID) statemachine.Bootstrap {
-	return statemachine.Bootstrap{Group: group, Epoch: c.Catalog.Epoch, Version: c.Catalog.BootstrapVersion, MaxVersion: c.MachineVersion}
+	return statemachine.Bootstrap{Group: group, Counter: c.Catalog.InitialCounter, Version: c.Catalog.BootstrapVersion, MaxVersion: c.MachineVersion}
 }
 
 const maxAddressBytes = 512

@@ -1,17 +1,11 @@
 package raftnode
 
 import (
-	"fmt"
-	"maps"
-	"slices"
 	"sync"
-	"time"
 
 	"github.com/lni/dragonboat/v4/raftpb"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
-	"github.com/palisade-go/palisade/statemachine"
 )
 
 // A member that has lost acknowledged entries can split the history of a group:
@@ -26,22 +20,13 @@ import (
 // the lengths and terms of the logs, A then rejects B's entries forever, or appends them to its own
 // history and serves a different state.
 //
-// The conflict is resolved in three steps:
+// So A compares each Replicate message and snapshot with its committed entries. If they differ, it
+// ignores the sender until it restarts, and reports the conflict. An operator must then recover the
+// cluster.
 //
-//   - A compares each Replicate message and snapshot with its committed entries. If they differ, it
-//     ignores the sender, and sends it a Conflict message once per election timeout.
-//   - B reacts by committing an empty entry, and then responds with a confirmed Conflict.
-//   - A reports ErrLogConflict, and package host discards its directory.
-//
-// A discards nothing on its own evidence, because the evidence is symmetric. A may still consider
-// itself the leader, so that C finds the same conflict in A's messages. If both discarded their
-// data, the group would lose its quorum. But only one history can commit the empty entry, because
-// that takes a quorum of replicas that agree with it. A also discards nothing on B's word alone.
-
-// conflictElections is how long a replica ignores a peer after a conflicting message, in election
-// timeouts. The time is limited because the peer's entry may be uncommitted, and may be replaced by
-// the right one. If the conflict remains, the peer's next entries reveal it again.
-const conflictElections = 5
+// No replica gives up its data, because both sides see the same evidence. A may still consider
+// itself the leader, so that C finds the same conflict in A's messages. Nor can a quorum decide. A
+// store holds all groups of its member, and different histories may have the quorum in different groups.
 
 // entryID identifies a log entry.
 //
@@ -142,48 +127,19 @@ func (r *replica) contradicts(theirs entryID, commit uint64) bool {
 	return ok && theirs.term > last.term
 }
 
-// conflictTable holds a replica's conflicts with its peers. It is safe for concurrent use.
-type conflictTable struct {
-	mu           sync.Mutex
-	ignoredUntil map[catalog.ReplicaID]time.Time // the peers in whose messages this replica found one
-	reporters    map[catalog.ReplicaID]bool      // the peers that wait for a confirmation
+// conflictsWith reports whether r has found a conflict in a message from peer, and so ignores it.
+func (r *replica) conflictsWith(peer catalog.ReplicaID) bool {
+	_, found := r.conflicts.Load(peer)
+	return found
 }
 
-// ignore records a conflicting message, and reports whether it is the peer's first.
-func (t *conflictTable) ignore(peer catalog.ReplicaID, d time.Duration) (first bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.ignoredUntil == nil {
-		t.ignoredUntil = map[catalog.ReplicaID]time.Time{}
+// recordConflict makes r ignore a peer whose log differs from its own at or before index.
+func (r *replica) recordConflict(peer catalog.ReplicaID, index uint64) {
+	if _, known := r.conflicts.LoadOrStore(peer, true); !known {
+		r.log.Error("a peer's log conflicts with committed entries; a member has lost data or runs from a copy; see `palisadectl status`",
+			"group", r.group, "peer", peer.Node(), "index", index)
+		r.onChange()
 	}
-	_, known := t.ignoredUntil[peer]
-	t.ignoredUntil[peer] = time.Now().Add(d)
-	return !known
-}
-
-func (t *conflictTable) ignores(peer catalog.ReplicaID) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	until, ok := t.ignoredUntil[peer]
-	return ok && time.Now().Before(until)
-}
-
-func (t *conflictTable) addReporter(peer catalog.ReplicaID) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.reporters == nil {
-		t.reporters = map[catalog.ReplicaID]bool{}
-	}
-	t.reporters[peer] = true
-}
-
-// takeReporters returns and forgets the peers that were passed to addReporter.
-func (t *conflictTable) takeReporters() []catalog.ReplicaID {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	peers := slices.Collect(maps.Keys(t.reporters))
-	t.reporters = nil
-	return peers
 }
 
 // addPreviousKey adds to a Replicate message the key of the entry that precedes its entries.
@@ -201,7 +157,7 @@ func addPreviousKey(r *replica, m *raftpb.Message) {
 
 // detectConflict reports whether a Replicate message contradicts r's log.
 //
-// SAFETY. A false report could discard a good replica. There is none unless a member has lost
+// SAFETY. A false report would cut off a good replica. There is none unless a member has lost
 // acknowledged state. The saved commit index covers only entries that were committed in the saved
 // term or before. By Raft's Leader Completeness property, the leader of that term or a later one has
 // them all. The leader of an earlier term may not, but Dragonboat ignores its messages. The entries
@@ -253,54 +209,8 @@ func (mr *messageRules) checkEntry(r *replica, from uint64, theirs entryID, comm
 	if !r.contradicts(theirs, commit) {
 		return false
 	}
-	peer := catalog.ReplicaID(from)
-	if r.conflicts.ignore(peer, conflictElections*mr.election) {
-		r.log.Warn("a peer's log conflicts with committed entries; a member has lost data or runs from a copy",
-			"group", r.group, "peer", peer.Node(), "index", theirs.index, "commit_index", commit)
-	}
+	r.recordConflict(catalog.ReplicaID(from), theirs.index)
 	return true
-}
-
-// receiveConflict handles a peer's report of a conflict, or its confirmation of r's report.
-func (mr *messageRules) receiveConflict(r *replica, m raftwire.Conflict) {
-	switch {
-	case !m.Confirmed:
-		if slices.ContainsFunc(r.layout().Replicas, func(peer catalog.Replica) bool { return peer.ID == m.From }) {
-			r.conflicts.addReporter(m.From)
-		}
-	case r.conflicts.ignores(m.From) && !mr.rolledBack.Swap(true):
-		mr.onRollback(fmt.Errorf("%w: group %d continues on node %d without entries that this node has committed",
-			ErrLogConflict, r.group, m.From.Node()))
-	}
-}
-
-// reportConflicts adds to out a report for each peer that r ignores.
-func (w *groupWatcher) reportConflicts(r *replica, out outbox[raftwire.Conflict]) {
-	for _, peer := range r.layout().Replicas {
-		if r.conflicts.ignores(peer.ID) {
-			out.add(peer.ID.Node(), raftwire.Conflict{Route: r.routeTo(peer.ID)})
-		}
-	}
-}
-
-// confirmConflicts answers the reports that r has received, if its group can still commit an entry.
-// It does not block. A peer repeats its report until it has an answer.
-func (w *groupWatcher) confirmConflicts(r *replica) {
-	reporters := r.conflicts.takeReporters()
-	if len(reporters) == 0 {
-		return
-	}
-	empty, _ := statemachine.AppendBatch(nil, statemachine.Batch{}) // cannot fail
-	w.engine.propose(r.group, empty, w.engine.timing.requestTimeout(), func(err error) {
-		if err != nil {
-			return
-		}
-		out := outbox[raftwire.Conflict]{}
-		for _, peer := range reporters {
-			out.add(peer.Node(), raftwire.Conflict{Route: r.routeTo(peer), Confirmed: true})
-		}
-		out.send(w.senders)
-	})
 }
 
 // committedInNewTerm reports whether r has committed an entry of a term that began after r started.

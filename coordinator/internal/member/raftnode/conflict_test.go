@@ -2,13 +2,9 @@ package raftnode
 
 import (
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
-
-	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
 )
 
 // newConflictInbound returns a node whose replica of group 2 is in term 5. It has entries 1 to 10 of
@@ -23,6 +19,7 @@ func newConflictInbound() (*testInbound, *replica) {
 	}})
 	r := c.rules.groups.get(2)
 	r.startTerm = 4
+	r.onChange = func() {}
 	return c, r
 }
 
@@ -60,7 +57,7 @@ func TestConflict_Detection(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			c, r := newConflictInbound()
 			require.NoError(t, c.receiveMessages(node2, frameOf(t, test.message)))
-			require.Equal(t, test.conflict, r.conflicts.ignores(2))
+			require.Equal(t, test.conflict, r.conflictsWith(2))
 			require.Equal(t, test.conflict, len(c.batches[0].Requests) == 0)
 			require.Empty(t, c.rollbacks)
 		})
@@ -79,7 +76,7 @@ func TestConflict_Detection(t *testing.T) {
 		c, r := newConflictInbound()
 		c.rules.groups.observeSaved([]raftpb.Update{{ShardID: 2, ReplicaID: 1, Snapshot: raftpb.Snapshot{Index: 8}}})
 		require.NoError(t, c.receiveMessages(node2, frameOf(t, withKey(replicateAfter(8, 4), 8, 0)))) // the key in fakeLog
-		require.False(t, r.conflicts.ignores(2))
+		require.False(t, r.conflictsWith(2))
 	})
 
 	t.Run("the sender adds the previous key", func(t *testing.T) {
@@ -90,27 +87,10 @@ func TestConflict_Detection(t *testing.T) {
 	})
 }
 
-func TestConflict_NeedsEvidenceAndConfirmation(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c, _ := newConflictInbound()
-		receive := func(frame []byte) { require.NoError(t, c.receiveMessages(node2, frame)) }
-		confirmation := sideFrameOf(raftwire.Conflict{Route: routeFrom2, Confirmed: true})
-		receive(confirmation)
-		require.Empty(t, c.rollbacks)
-
-		receive(frameOf(t, replicateAfter(8, 5), heartbeat()))
-		require.Empty(t, c.batches[0].Requests)
-		time.Sleep(conflictElections * election)
-		receive(frameOf(t, heartbeat()))
-		require.Len(t, c.batches[1].Requests, 1)
-
-		receive(frameOf(t, replicateAfter(8, 5)))
-		receive(sideFrameOf(raftwire.Conflict{Route: routeFrom2}))
-		require.Empty(t, c.rollbacks)
-		receive(confirmation)
-		require.Len(t, c.rollbacks, 1)
-		require.ErrorIs(t, c.rollbacks[0], ErrLogConflict)
-	})
+func TestConflict_PeerIsIgnored(t *testing.T) {
+	c, _ := newConflictInbound()
+	require.NoError(t, c.receiveMessages(node2, frameOf(t, replicateAfter(8, 5), heartbeat())))
+	require.Empty(t, c.batches[0].Requests)
 }
 
 func TestConflict_CopyInNewHistoryIsNotRolledBack(t *testing.T) {
@@ -121,4 +101,5 @@ func TestConflict_CopyInNewHistoryIsNotRolledBack(t *testing.T) {
 	require.NoError(t, c.receiveMessages(node2, frameOf(t, m)))
 	require.Empty(t, c.batches[0].Requests)
 	require.Empty(t, c.rollbacks)
+	require.True(t, r.conflictsWith(2))
 }

@@ -31,8 +31,6 @@ func unknownGroupError(group statemachine.GroupID) error {
 var (
 	// ErrRolledBack means that the directory lacks state that other members know it had.
 	ErrRolledBack = protocol.ErrRolledBack
-	// ErrLogConflict means that a group has continued without entries that this node has committed.
-	ErrLogConflict = errors.New("log conflicts with the leader's")
 	// ErrEngine means that Dragonboat failed for any other reason.
 	ErrEngine = errors.New("raftnode: Dragonboat error")
 )

@@ -172,7 +172,7 @@ func newCatalog(voters, groups int) *catalog.Catalog {
 		g.Initial = append(g.Initial, id)
 		g.Replicas = append(g.Replicas, catalog.Replica{ID: id, Directory: directory(id.Node()), Voter: true})
 	}
-	return &catalog.Catalog{ID: deployment, Version: 1, Settings: catalog.Settings{Epoch: 1}, Groups: slices.Repeat([]catalog.Group{g}, groups)}
+	return &catalog.Catalog{ID: deployment, Version: 1, Settings: catalog.Settings{Generation: 1}, Groups: slices.Repeat([]catalog.Group{g}, groups)}
 }
 
 // config returns the node's configuration. The network must be open.

@@ -312,7 +312,7 @@ func (r *replica) checkLag(writingSince time.Time) []catalog.Lag {
 		replaced := slices.ContainsFunc(replicas, func(other catalog.Replica) bool {
 			return other.ID.Node() == peer.ID.Node() && other.ID > peer.ID
 		})
-		if peer.ID != r.id && (peer.Stable() || !replaced && r.lag.follows(peer.ID)) {
+		if peer.ID != r.id && !replaced && (peer.Stable() || r.lag.follows(peer.ID)) {
 			voters = append(voters, peer.ID)
 		}
 	}

@@ -197,6 +197,11 @@ func (n *Node) Report(group statemachine.GroupID) (catalog.ReplicaReport, bool) 
 		return catalog.ReplicaReport{}, false
 	}
 	report := catalog.ReplicaReport{ID: r.id, Lags: r.lag.lags(r.id)}
+	for _, peer := range r.layout().Replicas {
+		if r.conflictsWith(peer.ID) {
+			report.Conflicts = append(report.Conflicts, peer.ID)
+		}
+	}
 	if leader, leads := r.leader.get(); leads {
 		report.Term = leader.Term
 	}
@@ -272,10 +277,15 @@ func (n *Node) Reconfigure(ctx context.Context, group statemachine.GroupID, step
 // session, and waits until it is applied locally. Errors are those of Propose, or the cause
 // of ctx.
 func (n *Node) Commit(ctx context.Context, group statemachine.GroupID, commands ...statemachine.Command) error {
+	return n.CommitBatch(ctx, group, statemachine.Batch{Commands: commands})
+}
+
+// CommitBatch is like Commit for a whole batch.
+func (n *Node) CommitBatch(ctx context.Context, group statemachine.GroupID, batch statemachine.Batch) error {
 	if n == nil {
 		return unknownGroupError(group)
 	}
-	data, err := statemachine.AppendBatch(nil, statemachine.Batch{Commands: commands})
+	data, err := statemachine.AppendBatch(nil, batch)
 	if err != nil {
 		return err
 	}

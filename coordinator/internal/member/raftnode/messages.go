@@ -296,7 +296,7 @@ func (mr *messageRules) withhold(m raftpb.Message) bool {
 	switch {
 	case r == nil || !r.running.Load():
 		return true // not an error, because other groups share the connection
-	case r.conflicts.ignores(catalog.ReplicaID(m.From)):
+	case r.conflictsWith(catalog.ReplicaID(m.From)):
 		return true
 	case m.Type == raftpb.Propose:
 		return r.transfer.proposalsPaused.Load() // see transferLeadership
@@ -347,7 +347,7 @@ func (mr *messageRules) incomingChunk(from transport.Identity, chunk *raftpb.Chu
 	if r == nil || !r.running.Load() || mr.rolledBack.Load() {
 		return nil, nil
 	}
-	if r.conflicts.ignores(catalog.ReplicaID(chunk.From)) || mr.detectSnapshotConflict(r, chunk) { // SAFETY
+	if r.conflictsWith(catalog.ReplicaID(chunk.From)) || mr.detectSnapshotConflict(r, chunk) { // SAFETY
 		return nil, nil
 	}
 	return r, nil
@@ -486,7 +486,7 @@ func (mr *messageRules) receiveSuspicion(r *replica, m raftwire.Suspicion) {
 // receiveExtraHeartbeat passes an extra heartbeat to Dragonboat. It says nothing about the
 // progress of a replica, so a running transfer does not see it.
 func (mr *messageRules) receiveExtraHeartbeat(r *replica, m raftwire.Heartbeat) {
-	if r.conflicts.ignores(m.From) {
+	if r.conflictsWith(m.From) {
 		return
 	}
 	message := newHeartbeatMessage(m)
@@ -543,14 +543,15 @@ func (mr *messageRules) learnCommit(r *replica, announcement raftwire.Commit) {
 // committed entry 11 would be lost.
 //
 // It is too late for that once B and C have elected a leader and committed other entries. B is then
-// needed for their quorum, and it is A that must give up its data; see conflict.go. So B only drops
-// the heartbeat.
+// needed for their quorum, and the heartbeat shows a conflict with A; see conflict.go.
 func (mr *messageRules) detectRollback(r *replica, heartbeat raftpb.Message) bool {
 	_, last := r.raftLog.GetRange()
 	if heartbeat.Commit <= last {
 		return false
 	}
-	if !r.committedInNewTerm() && !mr.rolledBack.Swap(true) {
+	if r.committedInNewTerm() {
+		r.recordConflict(catalog.ReplicaID(heartbeat.From), heartbeat.Commit)
+	} else if !mr.rolledBack.Swap(true) {
 		mr.onRollback(fmt.Errorf("%w: the log of group %d ends at index %d, but this node has acknowledged %d",
 			ErrRolledBack, r.group, last, heartbeat.Commit))
 	}

@@ -89,7 +89,7 @@ func TestInbound_SideMessages(t *testing.T) {
 	})
 
 	t.Run("unknown frame type", func(t *testing.T) {
-		for _, frame := range [][]byte{nil, {0}, {byte(raftwire.TypeConflict + 1)}} {
+		for _, frame := range [][]byte{nil, {0}, {byte(raftwire.TypeHeartbeat + 1)}} {
 			require.ErrorIs(t, newTestInbound().receiveMessages(node2, frame), errInvalidMessage)
 		}
 	})

@@ -119,7 +119,6 @@ func (n *Node) open() error {
 	watcher := &groupWatcher{
 		writes:         logs.writes,
 		groups:         n.groups,
-		engine:         engine,
 		health:         n.health,
 		election:       cfg.ElectionTimeout,
 		senders:        n.senders,

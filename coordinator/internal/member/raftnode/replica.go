@@ -3,6 +3,7 @@ package raftnode
 import (
 	"context"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 
 	"github.com/lni/dragonboat/v4"
@@ -48,7 +49,7 @@ type replica struct {
 	barriers    sharedBarriers
 	counters    counters
 	recent      recentEntries
-	conflicts   conflictTable
+	conflicts   sync.Map // the keys are of type catalog.ReplicaID; see conflictsWith
 	trimmer     memoryLogTrimmer
 
 	// startTerm is the term that the log store had when the replica started.

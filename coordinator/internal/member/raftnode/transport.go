@@ -222,8 +222,6 @@ func (i *inbound) dispatch(from transport.Identity, frame []byte) error {
 		return incomingSide(mr, from, payload, mr.learnCommit) // SAFETY
 	case raftwire.TypeHeartbeat:
 		return incomingSide(mr, from, payload, mr.receiveExtraHeartbeat)
-	case raftwire.TypeConflict:
-		return incomingSide(mr, from, payload, mr.receiveConflict)
 	}
 	return fmt.Errorf("unknown frame type %d", frame[0])
 }

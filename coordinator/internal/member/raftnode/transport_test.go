@@ -262,7 +262,6 @@ func FuzzInbound(f *testing.F) {
 	f.Add(sideFrameOf(raftwire.Suspicion{Route: routeFrom2, Leader: 3, Term: 5}))
 	f.Add(sideFrameOf(raftwire.Commit{Route: routeFrom2, Term: 5, Index: 9, EntryTerm: 4}))
 	f.Add(sideFrameOf(raftwire.Heartbeat{Route: routeFrom2, Term: 5}))
-	f.Add(sideFrameOf(raftwire.Conflict{Route: routeFrom2, Confirmed: true}))
 	chunk, err := (&raftpb.Chunk{ShardID: 1, ReplicaID: 1, From: 2, Index: 7, Data: []byte("data")}).Marshal()
 	require.NoError(f, err)
 	f.Add(chunk)

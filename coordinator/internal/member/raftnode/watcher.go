@@ -26,10 +26,9 @@ func (w *groupWatch) shouldAnnounceCommit(hasLeader bool) bool {
 }
 
 // groupWatcher prompts the groups that would otherwise make no progress. It finds lagging
-// replicas, sends the heartbeats that Dragonboat omits, announces commit indexes and resolves conflicts.
+// replicas, sends the heartbeats that Dragonboat omits and announces commit indexes.
 type groupWatcher struct {
 	groups   groupTable
-	engine   *engine
 	health   *health
 	writes   *writeMonitor
 	election time.Duration
@@ -56,10 +55,7 @@ func (w *groupWatcher) run(ctx context.Context) {
 		w.catchUpSenders.stopUnused()
 		w.sendLearnerHeartbeats()
 		announcements := outbox[raftwire.Commit]{}
-		conflicts := outbox[raftwire.Conflict]{}
 		for r := range w.groups.replicas {
-			w.reportConflicts(r, conflicts)
-			w.confirmConflicts(r)
 			watch := &watches[r.group-1]
 			w.checkLag(r, watch)
 			leader, _ := r.leader.get()
@@ -68,7 +64,6 @@ func (w *groupWatcher) run(ctx context.Context) {
 			}
 		}
 		announcements.send(w.senders)
-		conflicts.send(w.senders)
 	}
 }
 

@@ -13,8 +13,8 @@ import (
 )
 
 // admin handles an admin request. It describes the cluster to any peer. Only members, which have a
-// nonzero node ID, and clients with an admin certificate may change the catalog or revoke
-// locks. A removed node may do neither, even on a connection from before its removal.
+// nonzero node ID, and clients with an admin certificate may change the catalog, raise tokens or
+// revoke locks. A removed node may not, even on a connection from before its removal.
 func (c *serverConn) admin(ctx context.Context, r wire.Request) (err error) {
 	var result protocol.AdminResult
 	peer := c.stream.Peer()
@@ -22,6 +22,8 @@ func (c *serverConn) admin(ctx context.Context, r wire.Request) (err error) {
 	switch {
 	case r.Admin.Revoke != nil:
 		result, err = c.revoke(ctx, *r.Admin.Revoke)
+	case r.Admin.Raise != nil:
+		result, err = c.raise(ctx, *r.Admin.Raise)
 	case change == catalog.Change{} && r.Admin.ReadAccess:
 		result, err = c.readAccess(ctx)
 	case change == catalog.Change{} && (r.Admin.ReadUsage != nil || r.Admin.ReadConnections):
@@ -52,13 +54,31 @@ func (c *serverConn) admin(ctx context.Context, r wire.Request) (err error) {
 // name, so that the peer cannot attribute the revocation to another process.
 func (c *serverConn) revoke(ctx context.Context, r statemachine.Revoke) (protocol.AdminResult, error) {
 	r.By = c.process.String()
-	if peer := c.stream.Peer(); peer.Node != 0 && !c.s.wasRemoved(c.process.Node) || peer.Admin {
+	if c.isOperator() {
 		return c.s.replicas.Admin(ctx, protocol.AdminRequest{Revoke: &r})
 	}
 	if c.s.logLimit.Allow() {
 		c.s.logger.Warn("revocation denied", "token", r.Token, "by", r.By)
 	}
 	return protocol.AdminResult{Refused: &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: r.By + " cannot revoke locks: use an admin certificate"}}, nil
+}
+
+// raise is like revoke for a raise of a token counter.
+func (c *serverConn) raise(ctx context.Context, r protocol.TokenRaise) (protocol.AdminResult, error) {
+	r.By = c.process.String()
+	if c.isOperator() {
+		return c.s.replicas.Admin(ctx, protocol.AdminRequest{Raise: &r})
+	}
+	if c.s.logLimit.Allow() {
+		c.s.logger.Warn("raise of tokens denied", "by", r.By)
+	}
+	return protocol.AdminResult{Refused: &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: r.By + " cannot raise tokens: use an admin certificate"}}, nil
+}
+
+// isOperator reports whether the peer is a member or has an admin certificate.
+func (c *serverConn) isOperator() bool {
+	peer := c.stream.Peer()
+	return peer.Node != 0 && !c.s.wasRemoved(c.process.Node) || peer.Admin
 }
 
 // describeInterval is the shortest time between two descriptions with the same value of

@@ -10,9 +10,9 @@ func (s *Server) checkEvictedLocked(c *serverConn) error {
 	}
 	cluster := s.latest.Load()
 	return &protocol.EvictedError{
-		Name:    name,
-		Cluster: cluster.ID,
-		Epoch:   cluster.Epoch,
+		Name:       name,
+		Cluster:    cluster.ID,
+		Generation: cluster.Generation,
 		// The rules can be newer than the description, which waits until the catalog is stored.
 		Version: max(cluster.Version, s.access.Evictions.Version),
 	}

@@ -19,8 +19,7 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Origin is the time whose Reading is zero. It must never change. token.Token.CheckPlausible
-// relies on it.
+// Origin is the time whose Reading is zero. It must never change.
 var Origin = time.Date(2026, time.January, 1, 0, 0, 0, 0, time.UTC)
 
 // Reading is a wall-clock time in microseconds since Origin.
@@ -29,29 +28,28 @@ type Reading uint64
 // At returns the reading for t, or zero if t is before Origin.
 func At(t time.Time) Reading { return Reading(max(0, t.Sub(Origin).Microseconds())) }
 
+// Until returns how long a clock that reads r needs to reach a counter. It is negative if the clock has
+// passed the counter.
+func (r Reading) Until(counter uint64) time.Duration {
+	return (time.Duration(counter) - time.Duration(r)) * time.Microsecond
+}
+
 // plausible reports whether r is between the years 2026 and 2168.
 func (r Reading) plausible() bool { return r > 0 && uint64(r) <= statemachine.MaxRaiseCounter }
-
-// maxLead limits how far the higher of two middle readings can move the median. It covers a clock
-// that was set in the wrong time zone.
-const maxLead = Reading(24 * time.Hour / time.Microsecond)
 
 // Median returns the median of the plausible readings, or zero if there are none. It ignores the
 // others, such as that of a clock that was reset to 1970.
 //
-// An even number of readings has two in the middle. If there are only two, either may be the wrong
-// one. Taking the lower would let a clock that is a minute behind repeat tokens. Taking the higher
-// would let a clock that is years ahead disable the protection for years. Median takes the higher,
-// but at most a day more than the lower.
+// Of two readings in the middle, it takes the lower. Suppose that a member whose clock is years ahead
+// restarts while a peer is down, and so knows only two clocks. A raise to the higher could never be
+// undone. A raise that is too low is repeated when the third clock becomes known; see Clocks.Starts.
 func Median(readings []Reading) Reading {
 	sorted := slices.Sorted(slices.Values(readings))
 	sorted = slices.DeleteFunc(sorted, func(r Reading) bool { return !r.plausible() })
 	if len(sorted) == 0 {
 		return 0
 	}
-	lower := sorted[(len(sorted)-1)/2]
-	higher := sorted[len(sorted)/2]
-	return min(higher, lower+maxLead)
+	return sorted[(len(sorted)-1)/2]
 }
 
 // Clocks holds the wall clocks of a member and its peers. It is safe for concurrent use.
@@ -88,7 +86,10 @@ func (c *Clocks) Observe(peer statemachine.NodeID, bootID [16]byte, reading Read
 	c.peers[peer] = sample{bootID: bootID, reading: reading, received: time.Now()}
 }
 
-// Starts returns the number of starts of peers that Observe has seen.
+// AddStart counts the start of a process whose clock is not used, because it is not a peer.
+func (c *Clocks) AddStart() { c.starts.Add(1) }
+
+// Starts returns the number of starts that Observe and AddStart have seen.
 func (c *Clocks) Starts() uint64 { return c.starts.Load() }
 
 // Now returns the Median of this member's clock and those of the peers for which isMember is true.

@@ -98,6 +98,9 @@ func (r *Request) Size() int {
 		if usage := admin.ReadUsage; usage != nil {
 			size += len(usage.After.Client) + len(usage.After.Instance)
 		}
+		if raise := admin.Raise; raise != nil {
+			size += len(raise.By)
+		}
 		if revoke := admin.Revoke; revoke != nil {
 			size += len(revoke.Key) + len(revoke.By) + len(revoke.Reason)
 		}

@@ -13,9 +13,7 @@ import (
 //   - A recovery while a fault lasts, such as behind a partition, and two recoveries at once.
 //   - A fault of the kind healthyCluster that begins while another lasts.
 //   - Any fault during a loss of acknowledged state, and a split history on more than three members.
-//   - In a split history, the third member returns before every group has elected a leader without it.
 //   - A member whose storage has failed, and that nobody restarts.
-//   - Stores that are unreadable at one start and intact at the next.
 //   - A member that never catches up: every fault ends with its round.
 //   - A disk fault on a member that is being removed, and a removal while the member's addition is unconfirmed.
 //   - A backup from before a loss of acknowledged state is restored after it.
@@ -55,10 +53,8 @@ const (
 	noFirstLookup avoidedHistory = "no-first-lookup"
 	// Acknowledged state is lost while a counter is ahead of a member's wall clock. Tokens can repeat.
 	lossWithCounterAhead avoidedHistory = "loss-with-counter-ahead"
-	// All disks are lost after a recovery. The new cluster returns to epoch 0, so its tokens fall.
-	rebuildAfterRecovery avoidedHistory = "rebuild-after-recovery"
-	// A client outlives a loss of acknowledged state. It refuses the cluster until it restarts.
-	clientOutlivesLoss avoidedHistory = "client-outlives-loss"
+	// A client outlives a split history. It stops when it finds committed entries missing.
+	clientOutlivesSplit avoidedHistory = "client-outlives-split"
 	// In a split history, the lost log has a term that is not below the new one. Its snapshot can
 	// replace the new history before any replica sees a conflict.
 	splitWithLaterTerm avoidedHistory = "split-with-later-term"
@@ -68,7 +64,7 @@ var avoidedHistories = []avoidedHistory{
 	lostQuorum, changeBeforeRecovery, promptRestore, promptLogDamage,
 	soleMemberRestored, soleMemberCopied, soleMemberForgery, soleStorageFailure,
 	otherClusterFirst, noFirstLookup,
-	lossWithCounterAhead, rebuildAfterRecovery, clientOutlivesLoss, splitWithLaterTerm,
+	lossWithCounterAhead, clientOutlivesSplit, splitWithLaterTerm,
 }
 
 // avoids reports whether the run must avoid h.

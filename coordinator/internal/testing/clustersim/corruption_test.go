@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
@@ -16,6 +17,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -31,7 +33,7 @@ func (r *run) loseFiles(n *node) effect {
 		lost := workload.Pick(r.rng, []string{"identity.json"}, []string{datadir.RaftDir}, nil)
 		r.logf("  lost %v", lost)
 		for _, name := range lost {
-			path := filepath.Join(n.Dir, name)
+			path := filepath.Join(forge.Store(n.Dir), name)
 			require.NoError(r.t, errors.Join(vfs.Default.RemoveAll(path), n.Stores.RemoveAll(path)))
 		}
 		if lost == nil {
@@ -40,6 +42,33 @@ func (r *run) loseFiles(n *node) effect {
 	})
 	require.True(r.t, detected || !voter, "%v has not noticed the loss", n)
 	return affects(n)
+}
+
+// hideFiles starts all members while a part of each store is missing, and then brings it back. The
+// cluster must resume at the next start.
+func (r *run) hideFiles(*node) effect {
+	if len(r.members) == 1 {
+		return skipped // it refuses to start
+	}
+	hidden := map[*node]string{}
+	for _, n := range r.members {
+		r.crash(n, afterPowerLoss)
+		hidden[n] = filepath.Join(forge.Store(n.Dir), workload.Pick(r.rng, "identity.json", datadir.RaftDir))
+		require.NoError(r.t, os.Rename(hidden[n], hidden[n]+".hidden"))
+	}
+	for _, n := range r.members {
+		r.start(n)
+	}
+	time.Sleep(r.outage())
+	for _, n := range r.members {
+		r.crash(n, afterPowerLoss)
+		if forge.Store(n.Dir) != filepath.Dir(hidden[n]) { // a member that never had a replica misses no log
+			require.NoError(r.t, os.Rename(hidden[n]+".hidden", hidden[n]))
+		} else {
+			require.NoError(r.t, os.RemoveAll(hidden[n]+".hidden"))
+		}
+	}
+	return affects(r.nodes()...)
 }
 
 // corruptFile deletes, truncates or overwrites one of n's files. If n does not notice, it must have
@@ -52,7 +81,7 @@ func (r *run) corruptFile(n *node) effect {
 		if r.rng.IntN(3) == 0 {
 			fsys = vfs.Default
 		}
-		paths := r.listFiles(fsys, n.Dir)
+		paths := r.listFiles(fsys, forge.Store(n.Dir))
 		// Few of the files are write-ahead logs, but they have all recent writes.
 		logs := slices.DeleteFunc(slices.Clone(paths), func(path string) bool { return !isWAL(path) })
 		if len(logs) > 0 && r.rng.IntN(2) == 0 {
@@ -94,15 +123,15 @@ func (r *run) startDamaged(n *node, unsyncedPercent int, damage func()) (detecte
 		return true
 	}
 	require.NoError(r.t, err, "start %v", n)
-	if n.process.Coordinator.Status().Member.Archives == 0 {
+	if n.process.Coordinator.Status().Member.StoresReplaced == 0 {
 		return false
 	}
-	require.Greater(r.t, len(r.members), 1, "the only member has archived its data")
-	r.reached.add("corruption: archived", 1)
+	require.Greater(r.t, len(r.members), 1, "the only member has replaced its store")
+	r.reached.add("corruption: store replaced", 1)
 	return true
 }
 
-// listFiles returns the paths of the regular files under dir, except for archives.
+// listFiles returns the paths of the regular files under dir.
 func (r *run) listFiles(fsys vfs.FS, dir string) (paths []string) {
 	names, err := fsys.List(dir)
 	if errors.Is(err, os.ErrNotExist) {
@@ -115,7 +144,6 @@ func (r *run) listFiles(fsys vfs.FS, dir string) (paths []string) {
 		info, err := fsys.Stat(path)
 		require.NoError(r.t, err)
 		switch {
-		case strings.HasPrefix(name, "archive-"):
 		case info.IsDir():
 			paths = append(paths, r.listFiles(fsys, path)...)
 		default:

@@ -27,7 +27,7 @@ var loggedPaths = []string{
 	"low disk space; transferring leadership",
 	"recovery wait ended",
 	"sent snapshot",
-	"log conflicts with the leader's",
+	conflictMessage,
 }
 
 // conditionalPaths are the other paths that a run counts only when it reaches them.
@@ -44,7 +44,7 @@ var conditionalPaths = []string{
 	"revoked waiters checked",
 	"evictions checked",
 	"waiting calls granted",
-	"corruption: archived",
+	"corruption: store replaced",
 	"corruption: harmless",
 	"corruption: refused by a sole member",
 	"backup: caught up",
@@ -53,6 +53,7 @@ var conditionalPaths = []string{
 	"shared leaders checked",
 	"data loss: rebuilt cluster",
 	"data loss: split history",
+	"conflicts recovered",
 	"Close gave up on a full disk",
 	"isolated members checked",
 	"slow members checked",
@@ -72,7 +73,7 @@ var conditionalPaths = []string{
 	"old binaries refused",
 	"silent leaders replaced early",
 	"outages without a silent leader checked",
-	"members added to another cluster",
+	"other clusters superseded",
 	"power losses of a sole voter with learners",
 	"faults during a membership step",
 	"membership faults during a repair",

@@ -86,8 +86,8 @@ func (r *run) startMisconfigured(n *node) effect {
 }
 
 // startAsOtherCluster starts n without its volume and without its peers, so that it forms a
-// cluster of its own, with the same name, at a member's address. That cluster repeats
-// the tokens of the real one, so no other process may use it. Then n gets its volume back.
+// cluster of its own, with the same name, at a member's address. That cluster grants
+// the keys of the real one, so no other process may use it. Then n gets its volume back.
 func (r *run) startAsOtherCluster(n *node) effect {
 	if len(r.members) == 1 {
 		return skipped
@@ -106,40 +106,29 @@ func (r *run) startAsOtherCluster(n *node) effect {
 	r.otherClusters.Store(n.process.Coordinator.Status().ClusterID, true)
 	if r.rng.IntN(2) == 0 {
 		r.addToOtherCluster(n)
+	} else {
+		time.Sleep(r.outage())
+		r.requireNoClientRequests(n)
 	}
-	time.Sleep(r.outage())
-	r.requireNoClientRequests(n)
 	r.crash(n, afterKill)
 	r.mount(n, volume)
 	return affects(n)
 }
 
 // addToOtherCluster repeats the mistake of an operator who finds n alone in its cluster, and
-// adds the real members to it. The two clusters must reject each other, and must not keep
-// exchanging reports.
+// adds a real member to it. n then meets the real cluster, and must yield to it.
 func (r *run) addToOtherCluster(n *node) {
-	const maxFramesPerPeer = 20 // in one election timeout; the retry interval is a quarter of that
 	c := n.process.Coordinator
-	peers := without(r.members, n)
-	for _, peer := range peers {
-		r.eventually(fmt.Sprint("add ", peer, " to the other cluster"), func(ctx context.Context) error {
-			return admin.AddMember(ctx, c, peer.id, peer.address)
-		})
-	}
-	id := c.Status().ClusterID
-	time.Sleep(r.TTL)
-	before := r.network.Stats(n.address, peers[0].address).Sent
-	time.Sleep(r.ElectionTimeout)
-	sent := r.network.Stats(n.address, peers[0].address).Sent - before
-	require.LessOrEqual(r.t, int(sent), maxFramesPerPeer, "frames from the other cluster to %v", peers[0])
-
-	status := c.Status()
-	require.NoError(r.t, errors.Join(status.Err, status.Member.Err), "the other cluster")
-	require.Equal(r.t, id, status.ClusterID, "the ID of the other cluster")
-	for _, peer := range status.Peers {
-		require.ErrorIs(r.t, peer.Err, coordinator.ErrPeerRejected, "node %d as a peer of the other cluster", peer.NodeID)
-	}
-	r.reached.add("members added to another cluster", 1)
+	peer := workload.Pick(r.rng, without(r.members, n)...)
+	want := peer.process.Coordinator.Status().ClusterID
+	r.damaged = []*node{n}
+	r.eventually(fmt.Sprint("supersede the other cluster on ", n), func(ctx context.Context) error {
+		if c.Status().ClusterID == want {
+			return nil
+		}
+		return errors.Join(errors.New("it is still there"), admin.AddMember(ctx, c, peer.id, peer.address))
+	})
+	r.reached.add("other clusters superseded", 1)
 }
 
 func (r *run) wipeMember(n *node) effect {
@@ -212,7 +201,7 @@ func (r *run) restoreBackup(n *node) effect {
 	}
 	r.logf("  refused: %v", refusal)
 	if n.process != nil && n.process.Coordinator.Status().Err == nil {
-		// The node archives its data by itself.
+		// The node replaces its store by itself.
 		if errors.Is(refusal, coordinator.ErrRemoved) || errors.Is(refusal, coordinator.ErrClusterChanged) {
 			r.reached.add("backup: of a former member", 1)
 		} else {
@@ -240,10 +229,13 @@ func (r *run) restoreBackup(n *node) effect {
 }
 
 // wipeCluster erases all members and restarts them. Config.Join must keep them from forming
-// a new cluster, which would repeat tokens. The cluster is then recovered.
+// a new cluster, which would not wait for the leases. The cluster is then recovered.
 func (r *run) wipeCluster(*node) effect {
 	if len(r.members) == 1 {
 		return skipped // Join needs a peer
+	}
+	if r.avoidsLoss() {
+		return skipped
 	}
 	for _, n := range r.members {
 		r.crash(n, afterPowerLoss)

@@ -33,7 +33,7 @@
 //   - if the only fault was a slow disk or the loss of Raft's messages, no follower found its
 //     leader silent;
 //   - a member refused to start with an old binary or with the wrong settings, one without its log
-//     archived its data or, if it was alone, refused to start, one with a low disk caught up,
+//     replaced its store or, if it was alone, refused to start, one with a low disk caught up,
 //     and one that was restored from a backup either caught up or was replaced;
 //   - a recovery of a healthy cluster was refused, an interrupted one could be finished, and a
 //     recovered cluster granted no key until the old cluster's leases had ended;
@@ -41,7 +41,7 @@
 //   - a rollout that wiped each member once the one before was ready cost no client its lease;
 //   - a removed member learned of its removal, and its admin calls were refused;
 //   - a copy of a running member stopped and kept its data, and neither copies nor forged catalogs
-//     made a member stop or archive its own;
+//     made a member stop or replace its own;
 //   - members with empty volumes were replaced without a command, unless a quorum needed the volumes;
 //   - the replicas of a member that stayed down moved after five minutes, if others could take them;
 //   - the loss of a zone stopped a group only if the status had warned of it;

@@ -14,14 +14,14 @@ import (
 // eviction is a scenario whose subject leaves a minimum hold and keeps a lease, is evicted, and is
 // readmitted. The calls are recorded, so the history shows whether a key passed on too early.
 //
-// A recovery may forget an eviction or a readmission. A check therefore applies only to the epoch
+// A recovery may forget an eviction or a readmission. A check therefore applies only to the generation
 // in which the call was made.
 type eviction struct {
 	*scenario
 	clientName string
 	asSubject  *history.Client
 	asAdmin    *history.Client
-	epoch      uint64 // in which the name was evicted
+	generation uint64 // in which the name was evicted
 }
 
 // startEviction starts an eviction, unless the previous one is still running. It needs TLS, without
@@ -109,8 +109,8 @@ func (e *eviction) repeat(done func(context.Context) bool) {
 // evict calls Evict until it succeeds. It interrupts some of the calls.
 func (e *eviction) evict() {
 	e.repeat(func(ctx context.Context) bool {
-		e.epoch = e.admin.Coordinator.Status().Epoch
-		if e.epoch < e.subject.Coordinator.Status().Epoch {
+		e.generation = e.admin.Coordinator.Status().Generation
+		if e.generation < e.subject.Coordinator.Status().Generation {
 			return false // the admin has yet to follow a recovery
 		}
 		if e.rng.IntN(3) == 0 {
@@ -123,7 +123,7 @@ func (e *eviction) evict() {
 }
 
 // recovered reports whether the admin has moved to another cluster since it began to evict the name.
-func (e *eviction) recovered() bool { return e.admin.Coordinator.Status().Epoch != e.epoch }
+func (e *eviction) recovered() bool { return e.admin.Coordinator.Status().Generation != e.generation }
 
 // checkNoDelay checks that the subject has left no delay on key.
 func (e *eviction) checkNoDelay(key string) {
@@ -139,7 +139,7 @@ func (e *eviction) checkRefused() {
 		lease, err := e.subject.Coordinator.Acquire(ctx, e.key+"/refused")
 		switch {
 		case err == nil:
-			if !e.recovered() && lease.Token().Epoch() == e.epoch {
+			if !e.recovered() && e.subject.Coordinator.Status().Generation == e.generation {
 				e.reportf("got token %v after Evict", lease.Token())
 			}
 			_ = lease.ReleaseAsync()

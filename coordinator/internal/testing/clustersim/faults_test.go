@@ -116,6 +116,7 @@ var faultKinds = []faultKind{
 		return affects()
 	}},
 	{"wall clock jump", anyMember, (*run).jumpWallClock},
+	{"raised tokens", healthyCluster, (*run).raiseTokens},
 	{"isolation", anyNode, func(r *run, n *node) effect {
 		r.network.Isolate(n.address)
 		return effect{affected: []*node{n}, checkReaction: func() { r.checkNotReady(n) }}
@@ -162,6 +163,7 @@ var faultKinds = []faultKind{
 		return affects(n)
 	}},
 	{"storage failure", anyMember, (*run).failStorage},
+	{"brief storage failures", healthyCluster, (*run).failStorageBriefly},
 	{"add member", membership, (*run).addMember},
 	{"remove member", membership, (*run).removeMember},
 	{"misconfigured start", anyMember, (*run).startMisconfigured},
@@ -173,6 +175,7 @@ var faultKinds = []faultKind{
 	{"changed zone", membership, (*run).changeZone},
 	{"rollout without disks", healthyCluster, (*run).rollOutWithoutDisks},
 	{"lost files", memberData, (*run).loseFiles},
+	{"all stores unreadable", healthyCluster, (*run).hideFiles},
 	{"corrupt file", memberData, (*run).corruptFile},
 	{"restart on a low disk", anyMember, (*run).restartOnLowDisk},
 	{"restored backup", healthyCluster, (*run).restoreBackup},

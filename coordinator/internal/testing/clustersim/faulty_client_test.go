@@ -41,9 +41,9 @@ type faultyClient struct {
 
 // clusterHistory is what the faulty client has seen of one cluster.
 type clusterHistory struct {
-	epoch    uint64
-	indexes  map[statemachine.GroupID]statemachine.Index // the highest in any result
-	quorumAt time.Time                                   // start of the last successful linearizable read
+	generation uint64
+	indexes    map[statemachine.GroupID]statemachine.Index // the highest in any result
+	quorumAt   time.Time                                   // start of the last successful linearizable read
 }
 
 // misuse is a kind of request that a member must refuse.
@@ -309,7 +309,7 @@ func (c *faultyConn) openSession() bool {
 func (c *faultyConn) checkReads() {
 	seen := c.clusters[c.Cluster.ID]
 	if seen == nil {
-		seen = &clusterHistory{epoch: c.Cluster.Epoch, indexes: map[statemachine.GroupID]statemachine.Index{}}
+		seen = &clusterHistory{generation: c.Cluster.Generation, indexes: map[statemachine.GroupID]statemachine.Index{}}
 		c.clusters[c.Cluster.ID] = seen
 	}
 	highest := seen.indexes[c.group]
@@ -337,8 +337,8 @@ func (c *faultyConn) checkRecoveryWait() {
 		if _, unrelated := c.r.otherClusters.Load(coordinator.ClusterID(id)); unrelated {
 			continue
 		}
-		if elapsed := time.Since(old.quorumAt); old.epoch < c.Cluster.Epoch && elapsed < longest {
-			c.r.report(fmt.Sprintf("%s opened a session %v after epoch %d had a quorum", c.address, elapsed, old.epoch))
+		if elapsed := time.Since(old.quorumAt); old.generation < c.Cluster.Generation && elapsed < longest {
+			c.r.report(fmt.Sprintf("%s opened a session %v after generation %d had a quorum", c.address, elapsed, old.generation))
 		}
 	}
 }

@@ -32,7 +32,7 @@ func (r *run) storedState(n *node) datadir.State {
 	return s
 }
 
-// expectSameDirectories returns a check that no member has stopped or archived its data since.
+// expectSameDirectories returns a check that no member has stopped or replaced its store since.
 func (r *run) expectSameDirectories() func() {
 	before := map[*node]catalog.DirectoryID{}
 	for _, n := range r.members {

@@ -24,6 +24,7 @@ func (s *scenario) listHeldKeys() {
 	for i := range keyCount {
 		keys = append(keys, fmt.Sprintf("%s%03d", prefix, i))
 	}
+	generation := s.subject.Coordinator.Status().Generation
 	var sets []*coordinator.LeaseSet
 	for chunk := range slices.Chunk(keys, keysPerSet) {
 		set, err := s.subject.Coordinator.AcquireAll(s.r.ctx, chunk)
@@ -35,7 +36,7 @@ func (s *scenario) listHeldKeys() {
 	}
 
 	reader := s.other.Coordinator
-	epoch := reader.Status().Epoch
+	sameCluster := s.subject.Coordinator.Status().Generation == generation && reader.Status().Generation == generation
 	var listed []string
 	complete := true
 	for info, err := range reader.List(s.r.ctx, prefix) {
@@ -51,8 +52,7 @@ func (s *scenario) listHeldKeys() {
 
 	// A recovered cluster has none of the leases, although their holder may not know that yet.
 	for _, set := range sets {
-		granted, _ := set.Token(set.Keys()[0])
-		if !set.Held() || granted.Epoch() != epoch || reader.Status().Epoch != epoch {
+		if !set.Held() || !sameCluster || reader.Status().Generation != generation {
 			return
 		}
 	}

@@ -4,13 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
+	"strconv"
+	"strings"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/member/tokenclock"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
@@ -24,8 +28,8 @@ import (
 const (
 	year        = 365 * 24 * time.Hour
 	maxWallSkew = time.Second
-	// conflictElections is how long a replica may still report a conflict that has been resolved.
-	conflictElections = 6
+	// conflictMessage is part of the record that a replica logs when it finds a conflict.
+	conflictMessage = "log conflicts with committed entries"
 )
 
 // jumpWallClock must have no effect but on the size of tokens.
@@ -36,30 +40,38 @@ func (r *run) jumpWallClock(n *node) effect {
 	return affects()
 }
 
+// raiseTokens must have no effect but on the size of tokens.
+func (r *run) raiseTokens(n *node) effect {
+	above := token.Token(tokenclock.At(time.Now().Add(testcluster.TokenClockOffset + r.upTo(time.Minute))))
+	r.eventually("raise the tokens", func(ctx context.Context) error {
+		return admin.RaiseTokens(ctx, r.admin.process.Coordinator, above, admin.RaiseOptions{})
+	})
+	lease := r.acquire(n.process, r.pickFreeKeys(n)[0])
+	require.Greater(r.t, lease.Token(), above, "the token after a raise")
+	_ = lease.ReleaseAsync()
+	return affects()
+}
+
+// avoidsLoss reports whether a healthy cluster must not lose a group's counter now.
+func (r *run) avoidsLoss() bool { return r.avoids(lossWithCounterAhead) && !r.clockIsAhead() }
+
+func (r *run) countConflicts() int { return strings.Count(r.log.String(), conflictMessage) }
+
 // loseData makes a settled cluster lose acknowledged state, and leaves it settled again.
 func (r *run) loseData() {
-	if r.avoids(lossWithCounterAhead) && !r.clockIsAhead() {
+	if r.avoidsLoss() {
 		return
 	}
-	switch {
-	case len(r.members) == 3 && r.rng.IntN(4) > 0:
+	if len(r.members) == 3 && r.rng.IntN(4) > 0 {
 		r.splitHistory()
-	case r.admin.process.Coordinator.Status().Epoch == 0 || !r.avoids(rebuildAfterRecovery):
+	} else {
 		r.rebuildCluster()
-	default:
-		return
-	}
-	if r.avoids(clientOutlivesLoss) {
-		for _, n := range append(slices.Clone(r.clients), r.admin) {
-			r.crash(n, afterKill)
-			r.start(n)
-		}
 	}
 	for _, n := range r.members {
 		n.backup = nil
 	}
 	r.checkProgress()
-	time.Sleep(conflictElections * r.ElectionTimeout)
+	r.conflicts = r.countConflicts()
 	r.network.Monitor.SetSplit(false)
 	r.work(r.nodes()...)
 	r.checkSettled()
@@ -70,10 +82,10 @@ func (r *run) loseData() {
 func (r *run) clockIsAhead() bool {
 	const exchangeTime = 15 * time.Second
 	time.Sleep(exchangeTime)
-	for _, tag := range r.freeTags {
+	for _, tag := range workload.KeyPerGroup("free", r.members[0].process.Controls.Groups()) {
 		lease := r.acquire(r.admin.process, tag+"counter"+r.admin.process.Name)
 		require.NoError(r.t, lease.Release(r.ctx))
-		if lease.Token().Counter() > uint64(tokenclock.At(time.Now().Add(testcluster.TokenClockOffset+2*maxWallSkew))) {
+		if lease.Token() > token.Token(tokenclock.At(time.Now().Add(testcluster.TokenClockOffset+2*maxWallSkew))) {
 			return false
 		}
 	}
@@ -97,18 +109,15 @@ func (r *run) recordLoss() {
 	}
 }
 
-// rebuildCluster wipes all members under load. They bootstrap again, in the same epoch.
+// rebuildCluster wipes all members under load. They bootstrap again, and the clients must follow.
 func (r *run) rebuildCluster() {
 	r.logf("rebuild the cluster")
 	r.work(r.nodes()...)
-	for _, n := range r.nodes() {
-		if !n.client || r.avoids(clientOutlivesLoss) {
-			r.crash(n, afterPowerLoss)
-		}
-	}
 	for _, n := range r.members {
+		r.crash(n, afterPowerLoss)
 		r.wipe(n)
 	}
+	time.Sleep(2 * r.maxTTL()) // a client can grant its cached keys until their leases end
 	r.recordLoss()
 	r.bootstrapped = false
 	r.heal()
@@ -116,8 +125,8 @@ func (r *run) rebuildCluster() {
 }
 
 // splitHistory lets a restored copy and a stale member continue without the entries that the third
-// member has committed. That member then returns. Its leases must be lost, and so must those of a
-// client.
+// member has committed. That member then returns. If the status names a conflict, the command
+// that it gives must repair the cluster. The leases of the lost history must end.
 func (r *run) splitHistory() {
 	shuffled := workload.Shuffled(r.rng, r.members)
 	third, copied, stale := shuffled[0], shuffled[1], shuffled[2]
@@ -142,25 +151,21 @@ func (r *run) splitHistory() {
 
 	r.network.Monitor.SetSplit(true)
 	r.mount(copied, image)
-	r.startQuorum(copied, stale)
-	for r.SnapshotEntries != 0 && !allAbove(terms(stale), lostTerms) && r.avoids(splitWithLaterTerm) {
-		r.crash(copied, afterKill)
-		r.crash(stale, afterKill)
-		r.startQuorum(copied, stale)
-	}
-	for _, old := range lost {
-		lease := r.acquire(stale.process, old.Key())
-		require.Greater(r.t, lease.Token(), old.Token(), "the token of %q after the loss", old.Key())
-		_ = lease.ReleaseAsync()
-	}
-	if r.rng.IntN(2) == 0 {
-		r.work(copied, stale)
-		copied.process.stopWorkers()
-		stale.process.stopWorkers()
+	if r.SnapshotEntries == 0 && r.rng.IntN(2) == 0 {
+		// The third member returns when only some groups may have continued without it.
+		r.start(copied)
+		r.start(stale)
+		time.Sleep(r.upTo(2 * r.ElectionTimeout))
+		for _, lease := range lost {
+			_ = lease.ReleaseAsync() // its group may not be among them
+		}
+	} else {
+		r.continueWithout(lost, lostTerms, copied, stale)
 	}
 
 	r.logf("resume %v", third)
 	r.heal()
+	r.recoverFromConflict()
 	r.eventually(fmt.Sprint("repair ", third), func(ctx context.Context) error {
 		status := third.process.Coordinator.Status()
 		require.NoError(r.t, status.Err, "the process on %v", third)
@@ -180,7 +185,62 @@ func (r *run) splitHistory() {
 	for _, lease := range lost {
 		_ = lease.ReleaseAsync()
 	}
+	if r.avoids(clientOutlivesSplit) {
+		for _, n := range append(slices.Clone(r.clients), r.admin) {
+			r.crash(n, afterKill)
+			r.start(n)
+		}
+	}
 	r.reached.add("data loss: split history", 1)
+}
+
+// continueWithout starts two members, and makes every group continue on them. lost and lostTerms
+// are from the history that they lack.
+func (r *run) continueWithout(lost []*coordinator.Lease, lostTerms []uint64, copied, stale *node) {
+	r.startQuorum(copied, stale)
+	for r.SnapshotEntries != 0 && !allAbove(terms(stale), lostTerms) && r.avoids(splitWithLaterTerm) {
+		r.crash(copied, afterKill)
+		r.crash(stale, afterKill)
+		r.startQuorum(copied, stale)
+	}
+	for _, old := range lost {
+		lease := r.acquire(stale.process, old.Key())
+		require.Greater(r.t, lease.Token(), old.Token(), "the token of %q after the loss", old.Key())
+		_ = lease.ReleaseAsync()
+	}
+	if r.rng.IntN(2) == 0 {
+		r.work(copied, stale)
+		copied.process.stopWorkers()
+		stale.process.stopWorkers()
+	}
+}
+
+// conflictAdvice matches the problem that a conflict causes. Only the copy can have lost its store.
+var conflictAdvice = regexp.MustCompile("conflict in group .*`palisadectl recover(?: --lost ([0-9]+))?`")
+
+// recoverFromConflict runs the command that the status gives, if the members find a conflict.
+func (r *run) recoverFromConflict() {
+	const meetingTime = 30 * time.Second // for new streams, elections and reports
+	time.Sleep(meetingTime + 10*r.ElectionTimeout)
+	if r.countConflicts() == r.conflicts {
+		return
+	}
+	operator := workload.Pick(r.rng, r.members...).process.Coordinator
+	problem := admin.DescribeLocal(operator).Members[0].Problem
+	if problem == "" {
+		return // a replica that found the conflict was in the copy, which has been replaced
+	}
+	advice := conflictAdvice.FindStringSubmatch(problem)
+	require.NotNil(r.t, advice, "the status says: %s", problem)
+	var opts admin.RecoveryOptions
+	if id, err := strconv.Atoi(advice[1]); err == nil {
+		opts.Lost = append(opts.Lost, coordinator.NodeID(id))
+	}
+	r.logf("  %s", problem)
+	plan, err := admin.PlanRecovery(r.ctx, operator, opts)
+	require.NoError(r.t, err, problem)
+	r.eventually("recover from the conflict", func(ctx context.Context) error { return plan.Execute(ctx, nil) })
+	r.reached.add("conflicts recovered", 1)
 }
 
 // startQuorum starts members, and waits until every group has committed an entry on each.

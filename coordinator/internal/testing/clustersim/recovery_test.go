@@ -21,6 +21,9 @@ import (
 func (r *run) recoverCluster(survivor *node) effect {
 	lost := workload.Shuffled(r.rng, without(r.members, survivor))
 	lost = lost[:r.rng.IntN(len(lost)+1)]
+	if len(lost) > 0 && r.avoidsLoss() {
+		lost = nil
+	}
 	r.checkRecoveryRefused(lost)
 	for _, n := range lost {
 		r.crash(n, afterPowerLoss)
@@ -86,7 +89,7 @@ func (r *run) planRecovery(opts *admin.RecoveryOptions) (plan *admin.RecoveryPla
 		plan, err = admin.PlanRecovery(ctx, operator, *opts)
 		if errors.Is(err, admin.ErrUnsafeChange) || errors.Is(err, admin.ErrConflict) {
 			r.logf("  refused: %v", err)
-			opts.Epoch = max(opts.Epoch, operator.Status().Epoch) + 1
+			opts.Force = true
 			opts.Lost = slices.DeleteFunc(opts.Lost, func(id coordinator.NodeID) bool {
 				return r.allNodes[id-1].process.Coordinator.Status().Member.Admitted
 			})

@@ -52,12 +52,13 @@ type run struct {
 	changes        sync.WaitGroup         // the goroutines of run.change
 	pendingChanges atomic.Int64           // membership requests that the cluster has not recorded
 
-	keys     workload.Keys
-	freeTags []string // hash tags that no worker uses, one in each group
-	recorder *history.Recorder
-	register register
-	counters workload.Counters
-	losses   []history.Instant // when the cluster lost acknowledged state; see loseData
+	keys      workload.Keys
+	freeTags  []string // hash tags that no worker uses, one in each group
+	recorder  *history.Recorder
+	register  register
+	counters  workload.Counters
+	losses    []history.Instant // when the cluster lost acknowledged state; see loseData
+	conflicts int               // log records of conflicts that split histories explain
 
 	otherClusters sync.Map // the IDs of the clusters that startAsOtherCluster has formed
 
@@ -122,6 +123,7 @@ func (r *run) runRounds() {
 		last := i == len(r.rounds)-1
 		r.rng = newRand(planned.seed, 0)
 		r.round(planned)
+		require.Equal(r.t, r.conflicts, r.countConflicts(), "conflicts between logs")
 		if r.rng.IntN(6) == 0 || planned.loss != 0 || last {
 			r.checkSettled()
 		}

@@ -154,13 +154,12 @@ func (s *scenario) hold(interrupt func(*coordinator.Lease)) {
 	interruptAfter := workload.UpTo(s.rng, s.r.TTL/2)
 	var (
 		wg          sync.WaitGroup
-		held, next  token.Token
+		next        token.Token
 		lost        bool
 		lockedUntil time.Time
 		nextAt      time.Time
 	)
 	holder := func(_ context.Context, lease *coordinator.Lease) error {
-		held = lease.Token()
 		holding, cancel := context.WithTimeout(s.r.ctx, workload.UpTo(s.rng, 2*s.r.TTL))
 		defer cancel()
 		wg.Go(func() {
@@ -186,6 +185,7 @@ func (s *scenario) hold(interrupt func(*coordinator.Lease)) {
 		return nil
 	}
 
+	generation := s.subject.Coordinator.Status().Generation
 	requested := time.Now()
 	func() {
 		defer func() {
@@ -207,7 +207,7 @@ func (s *scenario) hold(interrupt func(*coordinator.Lease)) {
 		s.reportf("the next holder started %v early (lost: %t, panicked: %t, lock-delay: %v)", early, lost, panics, lockDelay)
 	}
 	// A recovery discards minimum holds.
-	if early := requested.Add(minHold).Sub(nextAt); early > 0 && next.Epoch() == held.Epoch() {
+	if early := requested.Add(minHold).Sub(nextAt); early > 0 && s.other.Coordinator.Status().Generation == generation {
 		s.reportf("the next holder started %v before the end of the minimum hold", early)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"syscall"
 	"testing/synctest"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
@@ -49,6 +50,34 @@ func (r *run) failStorage(n *node) effect {
 	return effect{checkReaction: func() { r.checkStorageFailure(n) }}
 }
 
+// failStorageBriefly makes the storage of a majority of the members fail, one after the other. A
+// supervisor that restarts the processes whose Live fails must suffice to restore the quorums.
+func (r *run) failStorageBriefly(*node) effect {
+	if len(r.members) == 1 {
+		return skipped
+	}
+	const faultTime = 2 * time.Second
+	for _, n := range workload.Shuffled(r.rng, r.members)[:len(r.members)/2+1] {
+		n.process.StorageFault.Store(storageFaults[0])
+		time.Sleep(faultTime)
+		n.process.StorageFault.Store(&testcluster.StorageFault{}) // not nil, for stopFailedMembers
+		time.Sleep(r.upTo(r.TTL))
+	}
+	r.eventually("restore the quorums by restarts", func(ctx context.Context) error {
+		for _, n := range r.members {
+			if err := n.process.Coordinator.Live(); err != nil {
+				r.logf("  restart %v: %v", n, err)
+				r.crash(n, afterKill)
+				r.start(n)
+			}
+		}
+		ctx, cancel := context.WithTimeout(ctx, 4*r.ElectionTimeout)
+		defer cancel()
+		return r.admin.process.Coordinator.WaitReady(ctx)
+	})
+	return affects(r.nodes()...)
+}
+
 // checkStorageFailure checks a member whose storage has failed. It does nothing if the member has
 // not needed the faulty operation yet.
 func (r *run) checkStorageFailure(n *node) {
@@ -57,8 +86,12 @@ func (r *run) checkStorageFailure(n *node) {
 		return
 	}
 	require.ErrorIs(r.t, c.Ready(), member.ErrStorageFailed, "Ready on %v", n)
-	require.NoError(r.t, errors.Join(c.Live(), c.Status().Err), "%v after its storage failed", n)
+	require.NoError(r.t, c.Status().Err, "%v after its storage failed", n)
 	r.checkAcquires(n)
+	r.eventually(fmt.Sprint("reach all groups from ", n), c.WaitReady)
+	lease := r.acquire(n.process, r.pickFreeKeys(n)[0])
+	require.NoError(r.t, c.Live(), "%v holds a lease, and the cluster has its quorums", n)
+	require.NoError(r.t, lease.Release(r.ctx))
 	r.eventually(fmt.Sprint("report the storage failure of ", n), func(ctx context.Context) error {
 		cluster, err := admin.Describe(ctx, r.admin.process.Coordinator)
 		named := slices.ContainsFunc(cluster.Members, func(m admin.Member) bool {

@@ -277,9 +277,9 @@ func (r *replay) requireRecovery(rng *rand.Rand, desc string, byNode ...syscallf
 		require.NoError(t, withNodes(roots, r.checkRecovered), desc)
 	})
 	// The cluster would also work if a member had taken its data for corrupt and been replaced.
-	archives, err := filepath.Glob(filepath.Join(dir, "*", "parent", "*", "archive-*"))
+	replacements, err := filepath.Glob(filepath.Join(dir, "*", "parent", "*", "palisade-2-*"))
 	require.NoError(t, err)
-	require.Empty(t, archives, desc)
+	require.Empty(t, replacements, desc)
 }
 
 func (r *replay) checkRecovered(nodes []*testcluster.Process) error {

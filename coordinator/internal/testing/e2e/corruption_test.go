@@ -13,12 +13,13 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 // logFiles returns the files of the Raft log store in dir that match a pattern.
 func logFiles(t *testing.T, dir, pattern string) []string {
-	paths, err := filepath.Glob(filepath.Join(dir, "raft", "replicas", "*", "raftlog", pattern))
+	paths, err := filepath.Glob(filepath.Join(forge.Store(dir), "raft", "replicas", "*", "raftlog", pattern))
 	require.NoError(t, err)
 	return paths
 }
@@ -65,7 +66,7 @@ func TestDisk_RestartOnFullDisk(t *testing.T) {
 	}
 }
 
-// corruptMember restarts a member with a corrupt Raft log. It must archive its data and be replaced.
+// corruptMember restarts a member with a corrupt Raft log. It must be replaced.
 func (n *nemesis) corruptMember() fault {
 	return n.replaceAfter(func(dir string) {
 		for _, path := range logFiles(n.t, dir, "MANIFEST-*") {

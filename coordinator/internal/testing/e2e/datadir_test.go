@@ -16,6 +16,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
 	"github.com/palisade-go/palisade/coordinator/member"
 )
 
@@ -78,13 +79,13 @@ func TestOpen_LocksDataDirectory(t *testing.T) {
 func TestOpen_LateFailureStopsRaft(t *testing.T) {
 	integration(t)
 	cfg := member.Config{Dir: t.TempDir(), Groups: 2}
-	obstacle := filepath.Join(cfg.Dir, "identity.json.new")
+	obstacle := func() string { return filepath.Join(forge.Store(cfg.Dir), "identity.json.new") }
 	var checks atomic.Int32
 	var once sync.Once
 	ctx := testContext(t)
 	_, err := member.Open(hooks.With(ctx, hooks.Env{Gauge: func(string) (uint64, error) {
 		if checks.Add(1) > 1 { // Dragonboat starts between the first two disk space checks
-			once.Do(func() { assert.NoError(t, os.Mkdir(obstacle, 0o700)) })
+			once.Do(func() { assert.NoError(t, os.Mkdir(obstacle(), 0o700)) })
 		}
 		return ampleDiskSpace, nil
 	}}), cfg)
@@ -93,7 +94,7 @@ func TestOpen_LateFailureStopsRaft(t *testing.T) {
 	require.ErrorAs(t, err, &e)
 	require.Equal(t, coordinator.OutcomeNotApplied, e.Outcome)
 
-	require.NoError(t, os.Remove(obstacle))
+	require.NoError(t, os.Remove(obstacle()))
 	c, err := member.Open(ctx, cfg)
 	require.NoError(t, err)
 	require.NoError(t, c.WaitReady(ctx))

@@ -177,7 +177,7 @@ func TestDisk_LogIsBounded(t *testing.T) {
 	}
 	require.Less(t, peak, int64(256))
 	testutil.Poll(t, "a snapshot", func() bool {
-		snapshots, _ := filepath.Glob(filepath.Join(dir, "raft/replicas/*/*/*/*/*.gbsnap"))
+		snapshots, _ := filepath.Glob(filepath.Join(dir, "*/raft/replicas/*/*/*/*/*.gbsnap"))
 		return len(snapshots) > 0
 	})
 	t.Logf("peak %d MiB", peak)

@@ -77,7 +77,7 @@ func TestRecovery_WithoutRestart(t *testing.T) {
 	require.NoError(t, plan.Execute(testContext(t), func(state string) { c.logf("%s", state) }))
 	last = c.requireHigherTokens(last)
 	t.Logf("granted after %v, with a wait of %v", time.Since(start), plan.Wait)
-	require.EqualValues(t, 1, last.Epoch())
+	require.EqualValues(t, 1, c.info().Generation)
 
 	c.kill(1)
 	c.start(1) // with the old settings

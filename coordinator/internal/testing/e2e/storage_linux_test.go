@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/admin"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
@@ -118,7 +119,7 @@ func TestStorageFailure_DamagedFiles(t *testing.T) {
 		f := diskFixture{c, newCanaries(c, c.ids...)}
 		snapshots := func() uint64 { return c.sample(1).Counters["snapshots created"] }
 		testutil.Poll(t, "snapshots", func() bool { return snapshots() >= 3 })
-		files := fileKinds(c.dataDir(1))
+		files := fileKinds(forge.Store(c.dataDir(1)))
 		for _, path := range files[tr.kind] {
 			if err := damages[tr.damage](path); !os.IsNotExist(err) {
 				require.NoError(t, err)

@@ -43,13 +43,13 @@ func Address(id statemachine.NodeID) string { return fmt.Sprintf("n%d:1", id) }
 
 // New returns an empty cluster with three members, two groups and an election timeout of
 // one second.
-func New(epoch uint64) *Cluster { return NewSized(epoch, 3, 2) }
+func New(generation uint64) *Cluster { return NewSized(generation, 3, 2) }
 
 // NewSized is like New. It places group g on members g, g+1 and g+2, wrapping around.
-func NewSized(epoch uint64, members, groups int) *Cluster {
+func NewSized(generation uint64, members, groups int) *Cluster {
 	c := &Cluster{
 		Config: protocol.Cluster{
-			ID: catalog.ClusterID(1 + epoch), Epoch: epoch, Groups: groups, ElectionTimeout: time.Second, MaxTTL: MaxTTL,
+			ID: catalog.ClusterID(1 + generation), Generation: generation, Groups: groups, ElectionTimeout: time.Second, MaxTTL: MaxTTL,
 			Version: 1, Members: map[statemachine.NodeID]string{},
 		},
 		Hosts:  map[statemachine.NodeID]*Host{},
@@ -64,7 +64,7 @@ func NewSized(epoch uint64, members, groups int) *Cluster {
 			placement.Stable = append(placement.Stable, statemachine.NodeID((i+offset)%members+1))
 		}
 		c.Config.Placement = append(c.Config.Placement, placement)
-		c.machines = append(c.machines, statemachine.New(statemachine.Bootstrap{Group: statemachine.GroupID(i + 1), Epoch: epoch}))
+		c.machines = append(c.machines, statemachine.New(statemachine.Bootstrap{Group: statemachine.GroupID(i + 1)}))
 		for _, h := range c.Hosts {
 			h.tables = append(h.tables, fanout.New[protocol.Sink]())
 		}

@@ -20,9 +20,17 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
+// Store returns the path of the current store in a data directory, or dir itself if it has none.
+func Store(dir string) string {
+	if stores, _ := datadir.Stores(dir); len(stores) > 0 {
+		return stores[0]
+	}
+	return dir
+}
+
 // ReadState returns the identity of a data directory, which may be in use.
 func ReadState(dir string) (s datadir.State, err error) {
-	data, err := os.ReadFile(filepath.Join(dir, "identity.json"))
+	data, err := os.ReadFile(filepath.Join(Store(dir), "identity.json"))
 	if err != nil {
 		return s, err
 	}
@@ -33,8 +41,7 @@ func ReadState(dir string) (s datadir.State, err error) {
 func Superseding(c *catalog.Catalog) *catalog.Catalog {
 	forged := *c
 	forged.ID++
-	forged.Epoch++
-	forged.Replaces = []catalog.ClusterID{c.ID}
+	forged.Generation++
 	return &forged
 }
 
@@ -68,7 +75,7 @@ type report struct {
 func SendCatalog(ctx context.Context, from *transport.Endpoint, address string, c *catalog.Catalog) error {
 	frame, err := cbor.Marshal(report{
 		Start:   datadir.Start{Incarnation: 1},
-		Report:  catalog.Report{Address: "forger:1", Directory: directory, Cluster: c.ID, Version: c.Version, Epoch: c.Epoch},
+		Report:  catalog.Report{Address: "forger:1", Directory: directory, Cluster: c.ID, Version: c.Version, Generation: c.Generation},
 		Catalog: c,
 	})
 	if err != nil {

@@ -74,10 +74,6 @@ var Unchecked = Option(func(o *testcluster.Options) {
 	o.Prepare = append(o.Prepare, func(_ int, p *testcluster.Process) { p.Env.Recorder = nil })
 })
 
-// AllowLowerTokens declares that the cluster has lost its data in a way that lets tokens fall. The
-// calls so far are checked now, apart from the later ones.
-func (c *Cluster) AllowLowerTokens(t testing.TB) { c.Node(1).recorder().check(t) }
-
 // Layout sets Config.Groups and Config.Replicas.
 func Layout(groups, replicas int) locktest.Option {
 	return locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Groups, cfg.Replicas = groups, replicas })

@@ -8,7 +8,7 @@
 // In a package that uses [Main], every cluster is checked, whether New or locktest.New starts it.
 // testcluster.Monitor sees its Raft messages, and all calls of its processes must pass history.Check
 // when the test ends. A test that breaks an assumption of the guarantees must say so, with
-// [Node.AllowEarlyExpiry] or [Cluster.AllowLowerTokens].
+// [Node.AllowEarlyExpiry].
 package harness
 
 import (

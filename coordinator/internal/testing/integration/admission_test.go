@@ -108,7 +108,7 @@ func TestAdmission_RoutineChangesLogNoWarnings(t *testing.T) {
 	require.NoError(t, admin.WaitReconciled(ctx, operator))
 	require.NoError(t, admin.RemoveMember(ctx, operator, 1))
 	require.NoError(t, admin.WaitReconciled(ctx, operator))
-	waitLogged("archived the previous data")
+	waitLogged("continuing with an empty store")
 	c.Node(1).Close()
 	for line := range strings.Lines(logs.String()) {
 		assert.Regexp(t, "level=INFO|insecure mode", line)

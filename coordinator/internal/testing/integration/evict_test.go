@@ -255,6 +255,7 @@ func TestEvict(t *testing.T) {
 		require.NoError(t, c.WaitReady(harness.Context(t)))
 		requireEvicted(t, app.Coordinator().WaitReady(harness.Context(t)))
 		require.NoError(t, admin.Readmit(harness.Context(t), c.Node(1).Coordinator(), "app"))
-		require.EqualValues(t, 1, app.Acquire(t, "key").Token().Epoch())
+		app.Acquire(t, "key")
+		require.EqualValues(t, 1, app.Status().Generation)
 	})
 }

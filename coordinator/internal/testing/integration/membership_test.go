@@ -330,7 +330,7 @@ func TestMembership_RemovedProcessKeepsLease(t *testing.T) {
 		next.RequireBlocked()
 		harness.Release(t, lease)
 		harness.Release(t, next.Lease())
-		require.EqualValues(t, 1, n.Status().Member.Archives)
+		require.EqualValues(t, 1, n.Status().Member.StoresReplaced)
 
 		n.Restart()
 		require.ErrorIs(t, n.Status().Member.Err, coordinator.ErrRemoved)

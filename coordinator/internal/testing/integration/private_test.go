@@ -18,7 +18,7 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// Node 3 receives a snapshot, and then archives its directory.
+// Node 3 receives a snapshot, and then replaces its store.
 func TestDataDirectory_IsPrivate(t *testing.T) {
 	testutil.ClearUmask(t)
 	synctest.Test(t, func(t *testing.T) {
@@ -29,7 +29,7 @@ func TestDataDirectory_IsPrivate(t *testing.T) {
 		lagging.Restart()
 		require.NoError(t, c.WaitEqualDumps(harness.Context(t)))
 		lagging.Close()
-		require.NoError(t, filepath.WalkDir(filepath.Join(lagging.Dir(), "raft"), func(path string, entry fs.DirEntry, err error) error {
+		require.NoError(t, filepath.WalkDir(lagging.Dir(), func(path string, entry fs.DirEntry, err error) error {
 			if err == nil && strings.HasPrefix(entry.Name(), "MANIFEST") {
 				return os.Remove(path)
 			}
@@ -43,7 +43,7 @@ func TestDataDirectory_IsPrivate(t *testing.T) {
 			n.Close()
 			paths = append(paths, testutil.RequirePrivate(t, n.Dir())...)
 		}
-		for _, part := range []string{"archive-", ".gbsnap", ".log", "identity.json"} {
+		for _, part := range []string{"palisade-2-", ".gbsnap", ".log", "identity.json"} {
 			require.Contains(t, strings.Join(paths, " "), part)
 		}
 	})

@@ -1,6 +1,7 @@
 package integration
 
 import (
+	"os"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -9,9 +10,11 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -36,5 +39,39 @@ func TestReady_WaitsForReplacement(t *testing.T) {
 		require.ErrorContains(t, third.Ready(), "become voters")
 		blockStep("")
 		testutil.Poll(t, "the replacement", func() bool { return third.Ready() == nil })
+	})
+}
+
+func TestLive_AfterStorageFailure(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3, harness.Layout(1, 3))
+		// failBriefly hides the store of a member until it has noticed.
+		failBriefly := func(n *harness.Node) {
+			store := forge.Store(n.Dir())
+			require.NoError(t, os.Rename(store, store+".hidden"))
+			c.WaitFor(t, func() bool { return n.Status().Member.StorageErr != nil })
+			require.NoError(t, os.Rename(store+".hidden", store))
+		}
+		first := c.Node(1)
+		failBriefly(first)
+		nextToken(t, first.Coordinator())
+		require.NoError(t, first.Coordinator().Live(), "it has just started")
+
+		lease := first.Acquire(t, "held")
+		time.Sleep(10 * time.Minute)
+		require.NoError(t, first.Coordinator().Live(), "it holds a lease")
+		harness.Release(t, lease)
+		require.ErrorContains(t, first.Coordinator().Live(), "holds no lease")
+
+		failBriefly(c.Node(2))
+		time.Sleep(10 * locktest.ElectionTimeout)
+		require.NoError(t, c.Node(3).Coordinator().Live())
+		for _, n := range c.Nodes()[:2] {
+			require.ErrorIs(t, n.Coordinator().Live(), member.ErrStorageFailed)
+			require.ErrorContains(t, n.Coordinator().Live(), "no quorum")
+		}
+		first.Restart()
+		nextToken(t, c.Node(3).Coordinator())
 	})
 }

@@ -3,9 +3,12 @@ package integration
 import (
 	"context"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"testing/fstest"
 	"testing/synctest"
 	"time"
 
@@ -13,6 +16,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -134,7 +138,7 @@ func TestRecovery_WaitStartsAfterLastSurvivorRetires(t *testing.T) {
 		n := c.Node(1)
 		time.Sleep(recoveryWait)
 		lease := n.Acquire(t, "key")
-		startRecovery(t, n.Coordinator(), admin.RecoveryOptions{Epoch: 1})
+		startRecovery(t, n.Coordinator(), admin.RecoveryOptions{Force: true})
 		requireRecovering(t, n.Coordinator())
 		require.Greater(t, nextToken(t, n.Coordinator()), lease.Token())
 	})
@@ -160,7 +164,7 @@ func TestRecovery_InterruptedWait(t *testing.T) {
 		requireRecovering(t, n.Coordinator())
 		repeated := startRecovery(t, n.Coordinator(), shorten)
 		require.True(t, repeated.Resumed)
-		require.EqualValues(t, 1, repeated.Epoch)
+		require.EqualValues(t, 1, repeated.Generation)
 
 		loseDisks(c, 2, 3)
 		startRecovery(t, n.Coordinator(), admin.RecoveryOptions{Lost: nodeIDs{2, 3}})
@@ -168,7 +172,7 @@ func TestRecovery_InterruptedWait(t *testing.T) {
 		requireRecovering(t, n.Coordinator())
 
 		require.Greater(t, nextToken(t, n.Coordinator()), lease.Token())
-		require.EqualValues(t, 2, n.Status().Epoch)
+		require.EqualValues(t, 2, n.Status().Generation)
 	})
 }
 
@@ -240,20 +244,19 @@ func TestRecovery_AbsentMembersJoin(t *testing.T) {
 			c.Node(2).Restart()
 			c.Node(3).Restart()
 			requireVoters(t, n.Coordinator(), 1, 2, 3)
-			require.EqualValues(t, 1, nextToken(t, c.Node(3).Coordinator()).Epoch())
+			require.Greater(t, nextToken(t, c.Node(3).Coordinator()), lease.Token())
 			harness.Release(t, lease)
 		})
 	}
 }
 
-// Without Join, members that have all lost their disks form a cluster with epoch 0.
-func TestRecovery_RebuiltClusterNeedsEpoch(t *testing.T) {
-	testutil.Integration(t)
+// Without Join, members that have all lost their disks form a cluster of generation 0.
+func TestRecovery_TokensRiseAfterLaterRebuild(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newRecoveryCluster(t)
 		client := c.AddClient()
-		harness.Recover(t, c.Node(1).Coordinator(), admin.RecoveryOptions{Epoch: 5, HoldersStopped: true})
+		harness.Recover(t, c.Node(1).Coordinator(), admin.RecoveryOptions{Force: true, HoldersStopped: true})
 		before := nextToken(t, client.Coordinator())
 		for _, n := range c.Nodes() {
 			n.Wipe()
@@ -261,12 +264,59 @@ func TestRecovery_RebuiltClusterNeedsEpoch(t *testing.T) {
 		for _, n := range c.Nodes() {
 			n.Restart()
 		}
-		c.AllowLowerTokens(t)
-		rebuilt := nextToken(t, c.Node(1).Coordinator())
-		require.ErrorContains(t, &token.StaleError{Given: rebuilt, Highest: before}, "palisadectl recover --epoch 6")
-
-		harness.Recover(t, c.Node(1).Coordinator(), admin.RecoveryOptions{Epoch: 6, HoldersStopped: true})
+		require.Greater(t, nextToken(t, c.Node(1).Coordinator()), before)
 		require.Greater(t, nextToken(t, client.Coordinator()), before)
+	})
+}
+
+// Each isolated member is recovered alone, although the others still run.
+func TestRecovery_BehindPartition(t *testing.T) {
+	t.Parallel()
+	for name, isolated := range map[string][]int{"one recovery": {3}, "two recoveries": {3, 1}} {
+		runInBubble(t, name, func(t *testing.T) {
+			c := newRecoveryCluster(t)
+			client := c.AddClient()
+			nextToken(t, client.Coordinator())
+			var highest token.Token
+			for _, id := range isolated {
+				c.Isolate(id)
+				lost := slices.Delete(nodeIDs{1, 2, 3}, id-1, id)
+				harness.Recover(t, c.Node(id).Coordinator(), admin.RecoveryOptions{Lost: lost, HoldersStopped: true})
+				highest = nextToken(t, c.Node(id).Coordinator())
+			}
+			first := c.Node(3).Status().ClusterID
+
+			c.Heal()
+			time.Sleep(time.Minute)
+			for _, n := range append(c.Nodes(), client) {
+				require.Equal(t, first, n.Status().ClusterID, "node %d", n.ID())
+			}
+			require.Greater(t, nextToken(t, c.Node(3).Coordinator()), highest)
+			requireVoters(t, client.Coordinator(), 1, 2, 3)
+		})
+	}
+}
+
+// The application's files have the names of those in a store.
+func TestRecovery_LeavesApplicationFiles(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		files := fstest.MapFS{"raft/log": {}, "identity.json": {}}
+		require.NoError(t, os.CopyFS(dir, files))
+		c := harness.New(t, 3, locktest.WithConfig(func(node int, cfg *member.Config) {
+			if node == 1 {
+				cfg.Dir = dir
+			}
+		}))
+		old := forge.Store(dir)
+		harness.Recover(t, c.Node(1).Coordinator(), admin.RecoveryOptions{Force: true, HoldersStopped: true})
+		c.WaitFor(t, func() bool { return c.Node(1).Coordinator().Ready() == nil })
+		synctest.Wait()
+		require.NoDirExists(t, old)
+		for name := range files {
+			require.FileExists(t, filepath.Join(dir, name))
+		}
 	})
 }
 

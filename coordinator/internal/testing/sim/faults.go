@@ -198,14 +198,14 @@ func stallLeader(sim *simulation, inj *injection) {
 		return
 	}
 	sim.count["stalled leader"]++
-	r, generation := n.replica(g), n.generation
+	r, restarts := n.replica(g), n.restarts
 	r.leader.delayed++
 	sim.during(inj.duration, func() { n.paused++; g.elect() }, func() {
 		n.paused--
 		n.resume()
 		n.reconnect()
 		sim.after(ttlShort, func() {
-			if n.generation == generation {
+			if n.restarts == restarts {
 				r.leader.delayed--
 			}
 		})

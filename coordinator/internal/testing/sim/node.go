@@ -18,7 +18,7 @@ type node struct {
 	faults activeFaults
 
 	incarnation  int // number of starts
-	generation   int // invalidates timers from earlier incarnations
+	restarts     int // invalidates timers from earlier incarnations
 	running      bool
 	closing      bool
 	paused       int           // active pause faults
@@ -83,11 +83,11 @@ func (n *node) partitionName() string {
 // timer schedules a callback that is dropped if the node stops first. A pause
 // defers the callback until the node resumes, and a suspend extends the delay.
 func (n *node) timer(d time.Duration, do func()) {
-	generation, suspendedFor := n.generation, n.totalSuspended()
+	restarts, suspendedFor := n.restarts, n.totalSuspended()
 	var due func()
 	due = func() {
 		switch late := n.totalSuspended() - suspendedFor; {
-		case generation != n.generation || !n.running:
+		case restarts != n.restarts || !n.running:
 		case late > 0:
 			suspendedFor += late
 			n.sim.after(late, due)
@@ -103,10 +103,10 @@ func (n *node) timer(d time.Duration, do func()) {
 // receive schedules an incoming message. If the node is then suspended or
 // partitioned, missed is called instead of do.
 func (n *node) receive(d time.Duration, do, missed func()) {
-	generation := n.generation
+	restarts := n.restarts
 	n.sim.after(d, func() {
 		switch {
-		case generation != n.generation || !n.running:
+		case restarts != n.restarts || !n.running:
 		case n.blockedIn > 0:
 			n.sim.count[n.partitionName()]++
 			missed()
@@ -142,7 +142,7 @@ func (n *node) totalSuspended() time.Duration {
 // start starts a new incarnation from the state on disk.
 func (n *node) start() {
 	n.incarnation++
-	n.generation++
+	n.restarts++
 	n.running, n.closing = true, false
 	n.deferred, n.callers, n.drivers = nil, nil, nil
 	for _, g := range n.sim.groups {
@@ -168,7 +168,7 @@ func (n *node) stop(duration time.Duration) {
 		return
 	}
 	n.running, n.deferred = false, nil
-	n.generation++
+	n.restarts++
 	for _, c := range n.callers {
 		c.close()
 	}
@@ -177,9 +177,9 @@ func (n *node) stop(duration time.Duration) {
 			a.disconnect()
 		}
 	}
-	generation := n.generation
+	restarts := n.restarts
 	n.sim.after(duration, func() {
-		if n.generation == generation && !n.running {
+		if n.restarts == restarts && !n.running {
 			n.start()
 		}
 	})

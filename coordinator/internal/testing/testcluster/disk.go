@@ -1,15 +1,11 @@
 package testcluster
 
 import (
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"path/filepath"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-
-	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 )
 
 // A Disk has a member's data.
@@ -49,13 +45,4 @@ func (d *Disk) Wipe() error {
 		d.Stores = vfs.NewCrashableMem()
 	}
 	return os.RemoveAll(d.Dir)
-}
-
-// emptyStores does to Stores what the archiving of a member's data does to Dir.
-func (d *Disk) emptyStores() error {
-	err := d.Stores.RemoveAll(filepath.Join(d.Dir, datadir.RaftDir))
-	if parent, missing := d.Stores.OpenDir(d.Dir); missing == nil {
-		err = errors.Join(err, parent.Sync(), parent.Close())
-	}
-	return err
 }

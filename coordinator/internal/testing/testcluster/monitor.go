@@ -119,11 +119,6 @@ func (o *Monitor) ExpectResponses(from time.Time) {
 	o.responsiveFrom = from
 }
 
-// observeConflict reports a conflict between logs that no loss of data explains.
-func (o *Monitor) observeConflict(deployment uint64, m raftwire.Conflict) {
-	o.checkGroup(raftGroupID{deployment, uint64(m.Group)}, func(*raftGroup) error { return fmt.Errorf("false conflict %+v", m) })
-}
-
 // SetSplit suspends the checks while the groups have two histories. It forgets the earlier messages.
 func (o *Monitor) SetSplit(split bool) {
 	o.mu.Lock()

@@ -116,8 +116,6 @@ func (n *Network) inspect(frame []byte) []byte {
 		return inspectSide(n, payload, n.Monitor.observeCommit)
 	case raftwire.TypeHeartbeat:
 		return inspectSide(n, payload, n.Monitor.observeHeartbeat)
-	case raftwire.TypeConflict:
-		return inspectSide(n, payload, n.Monitor.observeConflict)
 	}
 	panic(fmt.Sprint("unknown frame type ", frame[0]))
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"sync/atomic"
 	"syscall"
@@ -74,13 +73,6 @@ func (n *Node) NewProcess(address string) *Process {
 	if n.network.Network != nil {
 		p.host = n.network.Host(address)
 		p.Env.Network = monitoredHost{p.host, n.network.Monitor}
-	}
-	if disk := n.Disk; disk.Stores != nil {
-		p.Env.OnArchive = func() {
-			if err := disk.emptyStores(); err != nil {
-				n.network.Monitor.report(fmt.Sprint("empty the stores: ", err))
-			}
-		}
 	}
 	return p
 }

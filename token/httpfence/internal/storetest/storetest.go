@@ -99,13 +99,13 @@ func testEmpty(s *fixture) {
 
 func testMonotonicFence(s *fixture) {
 	for _, step := range []struct{ save, want token.Token }{
-		{5, 5}, {4, 5}, {0, 5}, {5, 5}, {1<<62 + 1, 1<<62 + 1}, {6, 1<<62 + 1},
+		{5, 5}, {4, 5}, {0, 5}, {5, 5}, {1<<52 + 1, 1<<52 + 1}, {6, 1<<52 + 1},
 	} {
 		s.save("a", httpfence.Change{Highest: step.save})
 		require.Equal(s.t, step.want, s.load("a", "").Highest, "after %s", step.save)
 	}
 	s.save("a", httpfence.Change{IdempotencyKey: "op", Record: Pending(3, 1)})
-	require.Equal(s.t, token.Token(1<<62+1), s.load("a", "op").Highest)
+	require.Equal(s.t, token.Token(1<<52+1), s.load("a", "op").Highest)
 }
 
 func testReset(s *fixture) {

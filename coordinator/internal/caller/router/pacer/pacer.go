@@ -5,7 +5,7 @@
 // times. Once enough groups have batches in flight, a Pacer therefore holds back new batches
 // until those have committed, and then lets all groups send at once.
 //
-// A group that is allowed to send is admitted. A generation begins each time that the waiting
+// A group that is allowed to send is admitted. A cycle begins each time that the waiting
 // groups are admitted together. It ends when every group that started to send in it has settled,
 // which means that it has no batch in flight, or when a group has waited for the longest delay.
 //
@@ -46,12 +46,12 @@ func longestDelay(load int) time.Duration {
 type Pacer struct {
 	limit int
 
-	mu         sync.Mutex
-	generation uint64 // incremented when the waiting groups are admitted
-	pending    int    // groups of this generation that have not settled
-	load       int    // the sum of Group.load
-	waiting    []*Group
-	timer      *time.Timer // runs while groups are waiting
+	mu      sync.Mutex
+	cycle   uint64 // incremented when the waiting groups are admitted
+	pending int    // groups of this cycle that have not settled
+	load    int    // the sum of Group.load
+	waiting []*Group
+	timer   *time.Timer // runs while groups are waiting
 }
 
 // New returns a Pacer that starts pacing when limit groups have batches in flight, unless the load
@@ -64,11 +64,11 @@ type Group struct {
 	wake func()
 
 	// Guarded by p.mu.
-	generation uint64 // the generation that counted the group in pending; valid if inflight is set
-	load       int    // the unconfirmed commands other than the first
-	inflight   bool   // admitted, and not settled since
-	waiting    bool
-	admitted   bool // the next Step may send
+	cycle    uint64 // the cycle that counted the group in pending; valid if inflight is set
+	load     int    // the unconfirmed commands other than the first
+	inflight bool   // admitted, and not settled since
+	waiting  bool
+	admitted bool // the next Step may send
 }
 
 // Add adds a group. The Pacer calls wake, which must not block, when the group must call Step.
@@ -86,11 +86,11 @@ func (g *Group) Step(settled, ready bool, commands int) bool {
 	g.load = load
 
 	// Stop counting a group that has settled. The exception is a group that was admitted
-	// while it waited and is about to send: it has no batch in flight yet, but the generation
+	// while it waited and is about to send: it has no batch in flight yet, but the cycle
 	// must wait for the one that follows.
 	if g.inflight && settled && !(g.admitted && ready) {
 		g.inflight = false
-		if g.generation == p.generation {
+		if g.cycle == p.cycle {
 			p.pending--
 		}
 	}
@@ -98,43 +98,43 @@ func (g *Group) Step(settled, ready bool, commands int) bool {
 	case !ready, g.admitted, g.waiting:
 		// There is nothing to send, or an earlier call has decided.
 	case len(p.waiting) == 0 && (p.pending < p.limit || longestDelay(p.load) == 0):
-		// A group never passes waiting ones. If it did, a busy group could keep the generation
+		// A group never passes waiting ones. If it did, a busy group could keep the cycle
 		// from ending, and the others would always wait for the longest delay.
 		g.admitLocked()
 	default:
 		g.waitLocked()
 	}
 	if p.pending == 0 && len(p.waiting) > 0 {
-		p.nextGenerationLocked()
+		p.nextCycleLocked()
 	}
 	admitted := g.admitted
 	g.admitted = false
 	return admitted
 }
 
-// admitLocked lets g send. The current generation waits for g only if g had no batch in flight. A
-// group that has lost its quorum never settles. If every generation counted it, it would delay
+// admitLocked lets g send. The current cycle waits for g only if g had no batch in flight. A
+// group that has lost its quorum never settles. If every cycle counted it, it would delay
 // all other groups by MaxDelay each time, instead of once.
 func (g *Group) admitLocked() {
 	g.admitted = true
 	g.waiting = false
 	if !g.inflight {
 		g.inflight = true
-		g.generation = g.p.generation
+		g.cycle = g.p.cycle
 		g.p.pending++
 	}
 }
 
-// waitLocked makes g wait for the next generation. The first group to wait starts the timer.
+// waitLocked makes g wait for the next cycle. The first group to wait starts the timer.
 func (g *Group) waitLocked() {
 	p := g.p
 	if len(p.waiting) == 0 {
-		generation := p.generation
+		cycle := p.cycle
 		p.timer = time.AfterFunc(longestDelay(p.load), func() {
 			p.mu.Lock()
 			defer p.mu.Unlock()
-			if p.generation == generation { // the generation may have ended while this function waited for p.mu
-				p.nextGenerationLocked()
+			if p.cycle == cycle { // the cycle may have ended while this function waited for p.mu
+				p.nextCycleLocked()
 			}
 		})
 	}
@@ -142,10 +142,10 @@ func (g *Group) waitLocked() {
 	p.waiting = append(p.waiting, g)
 }
 
-// nextGenerationLocked starts a generation, and admits and wakes all waiting groups.
-func (p *Pacer) nextGenerationLocked() {
+// nextCycleLocked starts a cycle, and admits and wakes all waiting groups.
+func (p *Pacer) nextCycleLocked() {
 	p.timer.Stop()
-	p.generation++
+	p.cycle++
 	p.pending = 0
 	for _, g := range p.waiting {
 		g.admitLocked()

@@ -314,6 +314,9 @@ func (g *Gate) observeRequest(node catalog.NodeID, theirs catalog.Report) {
 	defer g.mu.Unlock()
 	p := g.peers[node]
 	if p == nil {
+		if g.applicants[node] == "" {
+			g.cfg.Clocks.AddStart() // it may come from a cluster that has yielded to this one
+		}
 		g.applicants[node] = theirs.Address
 		return
 	}
@@ -628,7 +631,7 @@ func (g *Gate) handleResponse(p *peer, address string, m message) (ignored bool,
 	}
 	g.mu.Unlock()
 	ignored = g.offerCatalog(p.node, m)
-	if ignored && g.isFirstContact(p, address) && g.cfg.Identity.State().Catalog.MissedRecovery(p.node, m.Catalog, g.Reports()) {
+	if g.isExpectedAt(p.node, address) && g.cfg.Identity.State().Catalog.Yields(m.Catalog, m.Report) {
 		g.cfg.OnCatalog(m.Catalog)
 	}
 	report := g.trustedReport(p.node, m)
@@ -644,10 +647,10 @@ func (g *Gate) handleResponse(p *peer, address string, m message) (ignored bool,
 func checkCluster(ours, theirs catalog.Report) *transport.RejectedError {
 	switch {
 	case ours.Cluster != 0 && theirs.Cluster != 0 && ours.Cluster != theirs.Cluster:
-		return reject(transport.CodeCluster, "cluster ID is %v (epoch %d) here and %v (epoch %d) there", ours.Cluster, ours.Epoch, theirs.Cluster, theirs.Epoch)
-	case ours.Cluster != 0 && ours.Epoch < theirs.Epoch, theirs.Cluster != 0 && theirs.Epoch < ours.Epoch:
-		return reject(transport.CodeCluster, "Epoch is %d here and %d there, and the node with the lower one is still in cluster %v",
-			ours.Epoch, theirs.Epoch, cmp.Or(ours.Cluster, theirs.Cluster))
+		return reject(transport.CodeCluster, "cluster ID is %v (generation %d) here and %v (generation %d) there", ours.Cluster, ours.Generation, theirs.Cluster, theirs.Generation)
+	case ours.Cluster != 0 && ours.Generation < theirs.Generation, theirs.Cluster != 0 && theirs.Generation < ours.Generation:
+		return reject(transport.CodeCluster, "Generation is %d here and %d there, and the node with the lower one is still in cluster %v",
+			ours.Generation, theirs.Generation, cmp.Or(ours.Cluster, theirs.Cluster))
 	case ours.Bootstrap != nil && theirs.Bootstrap != nil:
 		if diff := ours.Bootstrap.Diff(*theirs.Bootstrap); diff != "" {
 			return reject(transport.CodeCluster, "%s", diff)

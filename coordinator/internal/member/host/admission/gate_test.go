@@ -62,7 +62,7 @@ func withCluster(t *testing.T, test func(*testing.T, *cluster)) {
 			cl.dirs[node], reports[node] = id.Dir, catalog.Report{Address: address(node), Directory: id.State().Directory, Bootstrap: &b}
 		}
 		var err error
-		cl.catalog, err = b.Propose(reports)
+		cl.catalog, err = b.Propose(reports, time.Unix(0, 0))
 		require.NoError(t, err)
 		cl.catalog.Version = 1
 		test(t, cl)
@@ -254,7 +254,7 @@ func TestGate_Admit(t *testing.T) {
 			}
 		}
 
-		require.NoError(t, os.Mkdir(filepath.Join(one.id.Dir, "identity.json.new"), 0o700))
+		require.NoError(t, os.Mkdir(filepath.Join(one.id.Store, "identity.json.new"), 0o700))
 		_, err := cl.start(2).dialRaft(1)
 		require.Equal(t, protocol.CodeStorage, codeOf(err))
 		require.Contains(t, one.log.String(), "cannot persist peer record")
@@ -352,7 +352,7 @@ func TestGate_RejectedCopyStopsAllTraffic(t *testing.T) {
 	}
 }
 
-// A node archives its data after a permanent rejection, so only a member's current
+// A node replaces its store after a permanent rejection, so only a member's current
 // directory may cause one.
 func TestGate_IgnoresRejectionByUntrustedPeer(t *testing.T) {
 	for _, wiped := range []bool{false, true} {

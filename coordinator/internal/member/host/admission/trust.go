@@ -43,7 +43,7 @@ func (g *Gate) offerCatalog(node catalog.NodeID, m message) (ignored bool) {
 		return false
 	}
 	newer := m.Catalog.ID == c.ID && m.Catalog.Version > c.Version
-	return !c.WasRemoved(node) && (newer || m.Catalog.Supersedes(c))
+	return !c.WasRemoved(node) && newer
 }
 
 // trustsWhileEmpty reports whether this node, which has no catalog, may take one from node. A forged
@@ -61,7 +61,7 @@ func (g *Gate) trustsWhileEmpty(s datadir.State, node catalog.NodeID) bool {
 	defer g.mu.RUnlock()
 	for _, p := range g.peers {
 		awaited := p.response == nil && !g.quorumIsOverdueLocked()
-		inCluster := p.report != nil && p.report.Version > 0 && p.report.Epoch >= s.MinEpoch
+		inCluster := p.report != nil && p.report.Version > 0 && p.report.Generation >= s.MinGeneration
 		if p.finished == 0 || awaited || inCluster {
 			return false
 		}
@@ -86,15 +86,20 @@ func (g *Gate) trustsDuringRecovery(s datadir.State, node catalog.NodeID) bool {
 	return !removed && g.quorumIsOverdueLocked() && !slices.ContainsFunc(planned, responds)
 }
 
+// isExpectedAt reports whether the configuration or the catalog has this address for node. Any other
+// address was advertised by a process that dialed in.
+func (g *Gate) isExpectedAt(node catalog.NodeID, address string) bool {
+	member, _ := g.cfg.Identity.State().Catalog.Member(node)
+	return address == member.Address || address == g.cfg.Addresses[node]
+}
+
 // isFirstContact reports whether address is where p is expected, and no admitted process of p has
 // accepted this one. What p says about the time before this start is then all that this node knows
 // of it. A member that has worked together with p cannot be stopped in this way.
 func (g *Gate) isFirstContact(p *peer, address string) bool {
-	member, _ := g.cfg.Identity.State().Catalog.Member(p.node)
-	expected := address == member.Address || address == g.cfg.Addresses[p.node]
 	g.mu.RLock()
 	defer g.mu.RUnlock()
-	return expected && p.admittedAt == ""
+	return g.isExpectedAt(p.node, address) && p.admittedAt == ""
 }
 
 // quorumLost reports whether this node has tried to reach every member, and has had no quorum for

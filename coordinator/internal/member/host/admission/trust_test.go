@@ -17,8 +17,7 @@ import (
 func (cl *cluster) successor() *catalog.Catalog {
 	c := *cl.catalog
 	c.ID++
-	c.Epoch++
-	c.Replaces = []catalog.ClusterID{cl.catalog.ID}
+	c.Generation++
 	return &c
 }
 
@@ -64,10 +63,12 @@ func TestTrust_QuorumIgnoresOtherProcesses(t *testing.T) {
 		require.Nil(t, one.offered.Load(), "while a peer restarts")
 
 		time.Sleep(quorumLossRetries * one.cfg.RetryInterval)
-		require.Equal(t, cl.catalog, cl.offer(removed, cl.successor()).Catalog, "it must learn of its removal")
+		require.Equal(t, cl.catalog, cl.offer(removed, &later).Catalog, "it must learn of its removal")
 		require.Nil(t, one.offered.Load(), "from a removed node")
 		cl.offer(9, cl.successor())
-		require.Equal(t, cl.successor(), one.offered.Load(), "without a quorum")
+		require.Nil(t, one.offered.Load(), "from another cluster")
+		cl.offer(9, &later)
+		require.Equal(t, &later, one.offered.Load(), "without a quorum")
 	})
 }
 
@@ -79,23 +80,31 @@ func TestTrust_WaitsForFirstDials(t *testing.T) {
 		cl.network.Isolate(address(2))
 		one := cl.start(1)
 		time.Sleep(quorumLossRetries * one.cfg.RetryInterval)
-		require.True(t, cl.offer(9, cl.successor()).Ignored)
+		later := *cl.catalog
+		later.Version++
+		require.True(t, cl.offer(9, &later).Ignored)
 		require.Nil(t, one.offered.Load())
 	})
 }
 
-// Either direction must be enough, although the catalog is ignored at first.
-func TestTrust_MissedRecovery(t *testing.T) {
-	for _, caller := range []catalog.NodeID{1, 2} {
+// A process of another cluster dials in, and node 1 then dials the address that it has advertised.
+func TestTrust_OtherClusterCountsOnlyAtExpectedAddress(t *testing.T) {
+	for at, yields := range map[string]bool{address(2): true, "elsewhere:1": false} {
 		withCluster(t, func(t *testing.T, cl *cluster) {
 			recovered := *cl
 			recovered.catalog = cl.successor()
-			cl.network.Partition(address(3-caller), address(caller))
 			one := cl.start(1)
-			recovered.startAt(2, t.TempDir(), address(2))
-			require.Nil(t, one.offered.Load())
-			time.Sleep(quorumLossRetries * one.cfg.RetryInterval)
-			require.Equal(t, recovered.catalog, one.offered.Load())
+			two := recovered.startAt(2, t.TempDir(), at)
+			time.Sleep(time.Minute)
+			require.Nil(t, one.offered.Load(), "the other cluster has no quorum")
+
+			report := two.Reports()[2]
+			for _, m := range recovered.catalog.Members {
+				report.Connected = append(report.Connected, m.Directory)
+			}
+			two.Publish(report)
+			time.Sleep(time.Minute)
+			require.Equal(t, yields, one.offered.Load() != nil, at)
 		})
 	}
 }

@@ -28,7 +28,6 @@ const (
 	TypeSuspicion
 	TypeCommit
 	TypeHeartbeat
-	TypeConflict
 )
 
 // Message is a side message.
@@ -113,13 +112,6 @@ type Heartbeat struct {
 	Response bool   `cbor:"3,keyasint,omitempty"`
 }
 
-// Conflict reports that the recipient's log contradicts entries that the sender has committed. If
-// Confirmed is set, it answers such a report: the sender's group has committed another entry since.
-type Conflict struct {
-	Route     `cbor:"1,keyasint"`
-	Confirmed bool `cbor:"2,keyasint,omitempty"`
-}
-
 // Type implements Message.
 func (Ping) Type() Type { return TypePing }
 
@@ -131,6 +123,3 @@ func (Commit) Type() Type { return TypeCommit }
 
 // Type implements Message.
 func (Heartbeat) Type() Type { return TypeHeartbeat }
-
-// Type implements Message.
-func (Conflict) Type() Type { return TypeConflict }

@@ -35,7 +35,6 @@ func TestGolden_SideMessages(t *testing.T) {
 		frameLine(t, "suspicion", Suspicion{route, 21, 22, 23, 24, true}),
 		frameLine(t, "commit", Commit{route, 21, 22, 23}),
 		frameLine(t, "heartbeat", Heartbeat{route, 21, true}),
-		frameLine(t, "conflict", Conflict{route, true}),
 	}
 	testutil.Golden(t, wiretest.GoldenName("side-messages", protocol.Version), strings.Join(lines, ""))
 }

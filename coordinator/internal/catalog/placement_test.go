@@ -147,16 +147,6 @@ func TestLayout_MovesKeepSpread(t *testing.T) {
 	require.Equal(t, "[1 2 3]x1 [4 5 6]x1", c.describeSets())
 }
 
-// The spread over the zones does not wait for a target that takes no replicas.
-func TestLayout_SpreadsAroundDrainingTarget(t *testing.T) {
-	c := newCluster(t, 1, 3, 1, 3, "a", "a", "b", "c", "c")
-	c.join(4)
-	c.join(5)
-	c.up[4].Draining = true
-	c.settle()
-	require.Equal(t, "[1 3 5]x1", c.describeSets())
-}
-
 // TestLayout_RandomHistories adds, removes, replaces and evacuates members, often before the
 // previous change has finished.
 func TestLayout_RandomHistories(t *testing.T) {

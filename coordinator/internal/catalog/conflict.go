@@ -1,0 +1,52 @@
+package catalog
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// conflicting returns the members of a group whose replicas have, or are said to have, a log that
+// contradicts another. Such a group has had two histories, and counts as having no quorum.
+func (c *Catalog) conflicting(group statemachine.GroupID, reports Reports) (nodes []NodeID) {
+	for _, r := range c.Groups[group-1].Replicas {
+		report, _ := reports.replica(group, r.ID)
+		for _, peer := range report.Conflicts {
+			nodes = append(nodes, r.ID.Node(), peer.Node())
+		}
+	}
+	slices.Sort(nodes)
+	return slices.Compact(nodes)
+}
+
+// conflictProblem describes a conflict in a group that has a replica on node, or returns "". It takes
+// precedence over the other problems of a running member, because replicas that ignore each other also
+// look stalled.
+func (c *Catalog) conflictProblem(node NodeID, reports Reports) string {
+	if _, running := reports[node]; !running {
+		return ""
+	}
+	for i, g := range c.Groups {
+		if nodes := c.conflicting(groupID(i), reports); len(nodes) > 0 && g.hasReplicaOn(node) {
+			return fmt.Sprintf("the logs of nodes %s conflict in group %d, because a member has run from a copy or a backup: run `%s`",
+				joinIDs(nodes), groupID(i), c.recoverCommand(reports))
+		}
+	}
+	return ""
+}
+
+// recoverCommand returns the command that recovers the cluster if all members run. It does not name an
+// unreachable member as lost, because only an operator can tell that.
+func (c *Catalog) recoverCommand(reports Reports) string {
+	var lost []NodeID
+	for _, m := range c.Members {
+		if _, reachable := reports[m.ID]; reachable && m.Directory != "" && !reports.Running(m) {
+			lost = append(lost, m.ID)
+		}
+	}
+	if len(lost) == 0 {
+		return "palisadectl recover"
+	}
+	return "palisadectl recover --lost " + joinIDs(lost)
+}

@@ -1,0 +1,208 @@
+package catalog
+
+import (
+	"slices"
+
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// This file moves each group towards its target. A replica moves in only one way, whether its member
+// is removed, is out of service, has lost its directory or has too many replicas:
+//
+//  1. The exchange starts. The catalog assigns a learner, and records which voter it replaces. The
+//     exchange can still be canceled, which removes the learner.
+//  2. The learner has caught up. The catalog marks the voter as leaving, which cannot be undone.
+//  3. The group's leader promotes the learner and removes the voter; see Group.Next.
+//
+// The leader must wait for the mark, although it could see for itself that the learner has caught up:
+//
+//  1. Learner D replaces voter C. C's member returns, and the catalog cancels the exchange.
+//  2. The leader still has the older catalog. It removes C and promotes D.
+//  3. It receives the newer catalog, and removes D too. The group has lost a voter, and the catalog
+//     lists one that Raft will never add again.
+
+// usable reports whether r is in the bound directory of a member that may keep replicas.
+func (c *Catalog) usable(r Replica) bool {
+	m, _ := c.Member(r.ID.Node())
+	return m.isCandidate() && m.Directory == r.Directory
+}
+
+// placed returns the members that the placer takes to have g's replicas, in ascending order. An
+// exchange that can be canceled counts only if its voter cannot stay on its member. So it is canceled
+// when that member returns, unless the placer has another reason for it.
+func (c *Catalog) placed(g Group) (nodes []NodeID) {
+	for _, r := range g.wanted() {
+		node := r.ID.Node()
+		old, replaces := g.replica(r.Replaces)
+		if m, _ := c.Member(old.ID.Node()); replaces && !old.Leaving && m.isCandidate() {
+			node = m.ID
+		}
+		nodes = append(nodes, node)
+	}
+	slices.Sort(nodes)
+	return nodes
+}
+
+// target returns the members that g's exchanges lead to now.
+//
+// That is not g.Target while a voter has lost its directory, and can be rebuilt on the same member.
+// Suppose that it was being moved to a member that never catches up. The group would otherwise lack a
+// working voter for as long as that lasts.
+func (c *Catalog) target(g Group) []NodeID {
+	placed := slices.DeleteFunc(slices.Compact(c.placed(g)), func(node NodeID) bool {
+		m, _ := c.Member(node)
+		return !m.isCandidate()
+	})
+	needsRepair := slices.ContainsFunc(g.Replicas, func(r Replica) bool {
+		return !r.Leaving && !c.usable(r) && slices.Contains(placed, r.ID.Node())
+	})
+	if g.Target == nil || needsRepair && len(placed) == len(g.Target) {
+		return placed
+	}
+	return g.Target
+}
+
+// place updates the targets, and cancels, marks and starts the exchanges that cannot wait.
+func (c *Catalog) place(reports Reports) {
+	c.updateTargets()
+	for i := range c.Groups {
+		g := &c.Groups[i]
+		target := c.target(*g)
+		c.cancelExchanges(g, target)
+		g.markExchanges(groupID(i), reports)
+		c.replaceUnusable(g, target)
+		for _, to := range c.vacant(*g, target) {
+			if len(g.wanted()) < len(target) {
+				c.assign(g, to, g.unreplaced())
+			}
+		}
+		if slices.Equal(g.Target, c.placed(*g)) {
+			g.Target = nil
+		}
+	}
+}
+
+// cancelExchanges marks as leaving the learners that cannot stay on their members, and those whose
+// exchanges are not marked and no longer lead to the target.
+func (c *Catalog) cancelExchanges(g *Group, target []NodeID) {
+	onTarget := func(r Replica) bool { return c.usable(r) && slices.Contains(target, r.ID.Node()) }
+	for i, r := range g.Replicas {
+		old, replaces := g.replica(r.Replaces)
+		needless := replaces && !old.Leaving && (onTarget(old) || !onTarget(r))
+		if needless || !r.Voter && !c.usable(r) {
+			g.Replicas[i].Leaving = true
+		}
+	}
+}
+
+// markExchanges marks as leaving the voters whose replacements have caught up.
+func (g *Group) markExchanges(group statemachine.GroupID, reports Reports) {
+	for i, r := range g.Replicas {
+		if learner, ok := g.replacement(r.ID); ok && reports.caughtUp(group, *g, learner.ID) {
+			g.Replicas[i].Leaving = true
+		}
+	}
+}
+
+// replaceUnusable starts an exchange for each voter that cannot stay where it is. If the group is
+// shrinking and has enough other voters, it marks the voter as leaving instead.
+func (c *Catalog) replaceUnusable(g *Group, target []NodeID) {
+	unusable := func() []Replica { return slices.DeleteFunc(g.wanted(), c.usable) }
+	for {
+		e, ok := c.bestExchange(*g, unusable(), c.vacant(*g, target))
+		if !ok {
+			break
+		}
+		c.assign(g, e.to, e.from.ID)
+	}
+	for _, r := range unusable() {
+		if count(g.Replicas, Replica.Stable) > c.replicaCount() {
+			g.Replicas[slices.Index(g.Replicas, r)].Leaving = true
+		}
+	}
+}
+
+// vacant returns the members of target that can take a replica of g. A directory holds at most one, so
+// a member with a leaving replica must first delete that.
+func (c *Catalog) vacant(g Group, target []NodeID) []Member {
+	return slices.DeleteFunc(c.candidates(), func(m Member) bool {
+		_, occupied := g.In(m.Directory)
+		return occupied || !slices.Contains(target, m.ID)
+	})
+}
+
+// unreplaced returns a leaving voter that has lost its replacement, or 0.
+func (g Group) unreplaced() ReplicaID {
+	r, _ := find(g.Replicas, func(r Replica) bool {
+		_, replaced := g.replacement(r.ID)
+		return r.Voter && r.Leaving && !replaced
+	})
+	return r.ID
+}
+
+// assign gives m a new replica of g, in place of the given one unless that is 0. The replicas of
+// version 0 start as voters, and all later ones as learners.
+func (c *Catalog) assign(g *Group, m Member, replaces ReplicaID) {
+	id := ReplicaID(c.Version<<nodeIDBits | uint64(m.ID))
+	g.Replicas = append(g.Replicas, Replica{ID: id, Directory: m.Directory, Voter: c.Version == 0, Replaces: replaces})
+}
+
+// exchange is a possible move of a voter to a member.
+type exchange struct {
+	from Replica
+	to   Member
+	// crowding is the change in the number of pairs of the group's replicas that share a zone.
+	crowding int
+}
+
+// bestExchange pairs one of the voters with one of the members, or returns false if either list is
+// empty. It prefers a voter's own member, and then the pair that leaves g best spread over the zones.
+func (c *Catalog) bestExchange(g Group, voters []Replica, members []Member) (best exchange, ok bool) {
+	for _, from := range voters {
+		source, _ := c.Member(from.ID.Node())
+		sharing := func(zone string) int {
+			return count(g.wanted(), func(r Replica) bool {
+				m, _ := c.Member(r.ID.Node())
+				return r.ID != from.ID && zone != "" && m.Zone == zone
+			})
+		}
+		for _, to := range members {
+			e := exchange{from: from, to: to, crowding: sharing(to.Zone) - sharing(source.Zone)}
+			if to.ID == source.ID {
+				return e, true
+			}
+			if !ok || e.crowding < best.crowding {
+				best = e
+				ok = true
+			}
+		}
+	}
+	return best, ok
+}
+
+// rebalance starts the exchanges that only improve the layout, unless a member is down. To limit the
+// extra load, each group and each receiving member has one at a time.
+//
+// They come to an end. updateTargets changes the targets only finitely often, because each change
+// lowers their cost or removes them. In between, each exchange lowers the number of replicas
+// outside their targets.
+func (c *Catalog) rebalance(reports Reports) {
+	if members := c.candidates(); count(members, reports.Running) < len(members) {
+		return
+	}
+	busy := func(m Member) bool {
+		return reports[m.ID].Draining || c.hasReplica(m.ID, func(r Replica) bool { return !r.Voter })
+	}
+	for i := range c.Groups {
+		g := &c.Groups[i]
+		if g.Target == nil || !g.Stable() {
+			continue
+		}
+		outside := slices.DeleteFunc(g.wanted(), func(r Replica) bool { return slices.Contains(g.Target, r.ID.Node()) })
+		free := slices.DeleteFunc(c.vacant(*g, g.Target), busy)
+		// A target is spread as evenly as possible, so some exchange leaves the group as well spread.
+		if e, ok := c.bestExchange(*g, outside, free); ok && e.crowding <= 0 {
+			c.assign(g, e.to, e.from.ID)
+		}
+	}
+}
