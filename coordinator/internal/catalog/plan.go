@@ -112,6 +112,8 @@ func (c *Catalog) bindProblem(m Member, reports Reports) string {
 		return fmt.Sprintf("node %d was added with the address %s, but runs at %s: "+
 			"run `palisadectl member add %[1]d %[3]s`, or correct the node's own entry in Peers",
 			m.ID, m.Address, r.Address)
+	case !slices.ContainsFunc(c.Members, reports.Running):
+		return "no member answers with its data: start or reconnect the other members"
 	// All members should have the same election timeout, but they differ while a rolling
 	// restart changes it. A new node is therefore accepted if it matches any running member.
 	case !slices.ContainsFunc(c.Members, func(other Member) bool {

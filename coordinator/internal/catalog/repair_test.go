@@ -66,3 +66,9 @@ func TestAutoRepair_StaysOffAfterRecovery(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, next.AutoRepair.Disabled)
 }
+
+func TestBindProblem_NoMemberRuns(t *testing.T) {
+	c := &Catalog{ID: 1, Members: []Member{{ID: 1, Directory: "lost"}, {ID: 2, Directory: "down"}}}
+	reports := Reports{1: {Cluster: c.ID, Directory: "empty"}}
+	require.Contains(t, c.bindProblem(c.Members[0], reports), "no member answers with its data")
+}
