@@ -82,8 +82,9 @@ var (
 	//
 	// A process moves to a cluster of a later generation as soon as it finds that one has a quorum.
 	// Its leases are lost with this cause, and waiting acquires start again there. A client moves to
-	// any other cluster of its name once its leases have ended, and only that cluster has had a
-	// quorum for one TTL. Until then, calls time out with this error and ErrUnavailable.
+	// any other cluster of its name once its leases have ended, and that cluster has answered with a
+	// quorum for ClientConfig.TTL while its own has not.
+	// Until then, calls time out with this error and ErrUnavailable.
 	//
 	// The error is fatal to a client that finds committed log entries missing. A member that
 	// finds them missing loses its leases with this cause, and continues.

@@ -25,8 +25,8 @@ const minUptime = 10 * time.Minute
 
 // Live returns an error if the process should be restarted. It does not block. It fails in two cases:
 //   - A group's apply loop or renewal loop has been stalled for 30 seconds.
-//   - The member's storage has failed, and either some group has no quorum, or the process has run for
-//     10 minutes and holds no lease. The error then wraps Status.Member.StorageErr.
+//   - The member's storage has failed, and the process either cannot reach a quorum of some group, or has
+//     run for 10 minutes and holds no lease. The error then wraps Status.Member.StorageErr.
 //
 // Live does not fail only because the process lacks a quorum, is installing a snapshot,
 // is closed or has stopped after a fatal error.

@@ -72,8 +72,8 @@ func (id *ClusterID) UnmarshalText(text []byte) error {
 type MemberStatus struct {
 	Incarnation uint64 // increases each time the member starts
 	// StoresReplaced is how often this process has continued with an empty store, because the
-	// previous one was corrupt, rolled back, removed or superseded. The
-	// log has the cause.
+	// previous one was corrupt, rolled back, removed, or in a cluster that was recovered or
+	// superseded. The log has the cause.
 	StoresReplaced uint64
 
 	// Admitted reports whether this node's data directory belongs to a member of a running

@@ -46,10 +46,12 @@ type Cluster struct {
 	// Stale reports that a quorum has not confirmed this information.
 	Stale bool
 
-	// The settings from the bootstrap config.
+	// Generation starts at 0 and rises with each recovery.
 	Generation uint64
-	Replicas   int // 0 means every member, up to 7
-	MaxTTL     time.Duration
+
+	// The settings from the bootstrap config.
+	Replicas int // 0 means every member, up to 7
+	MaxTTL   time.Duration
 
 	// MachineVersion is the state machine version that members must support. It rises
 	// automatically once all of them support a newer one.

@@ -17,8 +17,8 @@ type RaiseOptions struct {
 }
 
 // RaiseTokens makes all later requests get tokens above the given one. Use it if guards reject new
-// leases because another cluster has written to their resources. If no cluster issued the token,
-// reset the fence instead: a raise cannot be undone.
+// leases because their fences come from another cluster, such as the one before a recovery or rebuild.
+// If no cluster issued the token, reset the fence instead: a raise cannot be undone.
 //
 // It ends no lease. Leases, waiting requests and cached keys keep their lower tokens, so their
 // holders must acquire again. It has no effect on a group whose counter is as high already.

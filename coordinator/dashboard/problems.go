@@ -186,9 +186,9 @@ func (h health) connectionProblems() []problem {
 		return []problem{{
 			Title:    "The cluster was rebuilt",
 			Blocking: true,
-			Summary:  "The members now form another cluster, whose fencing tokens could repeat earlier ones. This client does not use it.",
+			Summary:  "The members now form another cluster. This client moves to it once its leases have ended and that cluster has had a quorum for one TTL.",
 			Details:  peerErrors(h.status.Peers),
-			Steps:    []string{"Check that the addresses lead to the right cluster. If they do, follow the advice in the error."},
+			Steps:    []string{"Check that the addresses lead to the right cluster. If they do and this lasts, check that it has a quorum."},
 			Doc:      "docs/guarantees.md#after-a-loss-of-data",
 		}}
 	}

@@ -65,7 +65,8 @@ func (n *Node) Address() string {
 }
 
 // Wipe simulates a lost disk: it kills the node and deletes its data directory. To simulate a loss
-// of data, wipe all members before restarting any. Then restart the clients, which refuse a rebuilt cluster.
+// of data, wipe all members before restarting any. Running clients move to the rebuilt cluster; see
+// [coordinator.ErrClusterChanged].
 func (n *Node) Wipe() {
 	n.cluster.t.Helper()
 	n.Kill()

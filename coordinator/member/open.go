@@ -140,9 +140,8 @@ var (
 	// appears in Status.Member.StorageErr and in the result of Ready, together with the cause.
 	//
 	// The process keeps its leases and continues through the other members, and its data is kept.
-	// The replicas run again after the process is restarted, for which Coordinator.Live asks.
-	// The only member of a cluster cannot
-	// continue, so it closes Done.
+	// The replicas run again after the process is restarted. Coordinator.Live fails when that is due.
+	// The only member of a cluster cannot continue, so it closes Done.
 	ErrStorageFailed = protocol.ErrStorageFailed
 )
 

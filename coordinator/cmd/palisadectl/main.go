@@ -168,8 +168,8 @@ func (c *cli) rootCommand() *cobra.Command {
 	root := parentCommand("palisadectl", "Administer a Palisade cluster", c.statusCommand(), c.memberCommand(), c.recoverCommand(), c.tokensCommand(), c.autoRepairCommand(), c.lockCommand(), c.clientCommand(), c.policyCommand(), c.runCommand(), c.certsCommand(), c.versionCommand())
 	root.Long = `Administer a Palisade cluster.
 
-palisadectl connects as a client. Membership changes, recoveries and revocations need an admin
-certificate.
+palisadectl connects as a client. Commands that change the cluster or revoke locks need
+an admin certificate.
 
 Each global flag defaults to an environment variable: PALISADE_ENDPOINTS for
 --endpoints, PALISADE_COMMAND_TIMEOUT for --command-timeout, and so on.

@@ -18,9 +18,11 @@ func (c *cli) recoverCommand() *cobra.Command {
 		Use:   "recover",
 		Short: "Replace a cluster that has lost a quorum, or change its fixed settings",
 		Long: `Replace a cluster that has permanently lost a quorum, or change Groups, Replicas or
-MaxTTL. The running nodes form a new, empty cluster with higher
-fencing tokens. No process restarts. All leases and queue positions are lost, and
-nothing is granted until the old leases have expired.
+MaxTTL. The running nodes form a new, empty cluster. No process restarts. All leases
+and queue positions are lost, and nothing is granted until the old leases have expired.
+
+Fencing tokens keep rising if the members' clocks are right. If guards reject new
+leases afterwards, see 'palisadectl help tokens raise'.
 
 If you can, first start the lost members with empty data directories. Those that do
 not answer join when they start.

@@ -16,8 +16,9 @@ func (c *cli) tokensCommand() *cobra.Command {
 		Use:   "raise TOKEN",
 		Short: "Make all later fencing tokens exceed TOKEN",
 		Long: `Make all later fencing tokens exceed TOKEN. Use it if guards reject new leases because
-another cluster has written to their resources. If no cluster issued TOKEN, reset the
-fence instead: a raise cannot be undone.
+their fences come from another cluster, such as the one before a recovery or rebuild.
+TOKEN is the highest accepted token in the guard's error. If no cluster issued it, reset
+the fence instead: a raise cannot be undone.
 
 No lease ends. Leases and waiting requests keep their lower tokens.
 

@@ -7,8 +7,8 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// conflicting returns the members of a group whose replicas have, or are said to have, a log that
-// contradicts another. Such a group has had two histories, and counts as having no quorum.
+// conflicting returns the members of a group whose replicas report a conflicting log, and those that
+// they name. Such a group has had two histories, and counts as having no quorum; see raftnode/conflict.go.
 func (c *Catalog) conflicting(group statemachine.GroupID, reports Reports) (nodes []NodeID) {
 	for _, r := range c.Groups[group-1].Replicas {
 		report, _ := reports.replica(group, r.ID)

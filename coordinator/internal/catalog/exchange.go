@@ -27,9 +27,12 @@ func (c *Catalog) usable(r Replica) bool {
 	return m.isCandidate() && m.Directory == r.Directory
 }
 
-// placed returns the members that the placer takes to have g's replicas, in ascending order. An
-// exchange that can be canceled counts only if its voter cannot stay on its member. So it is canceled
-// when that member returns, unless the placer has another reason for it.
+// placed returns the replica set from which the placer starts for g, in ascending order.
+//
+// An exchange contributes one member: that of its voter if the voter is not leaving and the member
+// may keep replicas, and otherwise that of its learner. Suppose that C is evacuated, and a learner on
+// D replaces its voter. The result has D. If C returns before the learner has caught up, the result
+// has C again, and the exchange is canceled unless g.Target asks for it.
 func (c *Catalog) placed(g Group) (nodes []NodeID) {
 	for _, r := range g.wanted() {
 		node := r.ID.Node()
@@ -45,9 +48,12 @@ func (c *Catalog) placed(g Group) (nodes []NodeID) {
 
 // target returns the members that g's exchanges lead to now.
 //
-// That is not g.Target while a voter has lost its directory, and can be rebuilt on the same member.
-// Suppose that it was being moved to a member that never catches up. The group would otherwise lack a
-// working voter for as long as that lasts.
+// That is g.Target if there is one, except that a repair comes first. Otherwise:
+//
+//  1. g.Target moves a voter from C to D, whose learner never catches up.
+//  2. C loses its directory, and is bound to an empty one.
+//  3. C gets no new replica, because it is not in g.Target. The group lacks a working voter for as
+//     long as D is behind.
 func (c *Catalog) target(g Group) []NodeID {
 	placed := slices.DeleteFunc(slices.Compact(c.placed(g)), func(node NodeID) bool {
 		m, _ := c.Member(node)
@@ -62,7 +68,8 @@ func (c *Catalog) target(g Group) []NodeID {
 	return g.Target
 }
 
-// place updates the targets, and cancels, marks and starts the exchanges that cannot wait.
+// place updates the targets, cancels and marks exchanges, and assigns the replicas that a group needs to
+// replace unusable voters or to grow. All other exchanges are started by rebalance.
 func (c *Catalog) place(reports Reports) {
 	c.updateTargets()
 	for i := range c.Groups {

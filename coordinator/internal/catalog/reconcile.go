@@ -73,6 +73,7 @@ func (g Group) Next(group statemachine.GroupID, leader ReplicaID, m Membership, 
 			// make no progress until it is added.
 			return Step{AddLearner, r.ID}
 		case learner && reports.caughtUp(group, g, r.ID):
+			// Wait until the catalog can no longer cancel the exchange; see exchange.go.
 			if old, replaces := g.replica(r.Replaces); !replaces || old.Leaving {
 				ready = append(ready, r.ID)
 			}

@@ -90,15 +90,16 @@ func (c *Catalog) Trusts(from Sender, offered *Catalog, quorumLost bool) bool {
 
 // Yields reports whether a node whose catalog is c must leave its cluster for that of offered. The
 // node has dialed an address from its configuration or from c, and the process there has answered with
-// offered and theirs. A process that has dialed in does not count: anyone with a member's certificate
-// could do that.
+// its catalog, offered, and its report, theirs. A process that has dialed in does not count: anyone with
+// a member's certificate could do that.
 //
 // It does not matter whether the node's own cluster has a quorum. Suppose that A is recovered while
 // B and C run behind a partition, which then heals. Both clusters have a quorum, and would grant
 // the same keys for good.
 //
 // But the other cluster must have one. Suppose that a cluster has lost its quorum, and its members
-// are started empty. One old directory then returns. It must not stop the cluster that works.
+// are started empty. One old directory then returns. It must not stop the cluster that works. Nor does
+// its node yield, because its cluster is the earlier one, so an operator must empty that directory.
 func (c *Catalog) Yields(offered *Catalog, theirs Report) bool {
 	if !offered.Supersedes(c) {
 		return false

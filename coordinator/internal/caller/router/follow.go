@@ -15,7 +15,7 @@ import (
 // otherCluster is a cluster that has this process's cluster name, but another ID.
 type otherCluster struct {
 	id    catalog.ClusterID
-	since time.Time // from when on it was the only one to answer with a quorum
+	since time.Time // its first answer with a quorum since a route was last ready; see Route.setReady
 }
 
 // shouldFollow reports whether the process should leave its cluster for the one at the other end of
@@ -29,8 +29,9 @@ type otherCluster struct {
 //  2. One of the addresses now belongs to a second cluster.
 //  3. If the client followed that one, it would be granted keys that others hold in the first.
 //
-// So a client waits until its leases have ended, and only the other cluster has answered with a quorum
-// for one TTL. A member leaves that decision to its host; see catalog.Catalog.Yields.
+// So a client waits until its leases have ended, and the other cluster has answered with a quorum for
+// one TTL in which no route to its own was ready.
+// A member leaves that decision to its host; see catalog.Catalog.Yields.
 func (r *Router) shouldFollow(ctx context.Context, conn *remote.Conn) bool {
 	if conn.Cluster.Generation > r.cluster.Generation {
 		return r.hasQuorum(ctx, conn)

@@ -142,7 +142,7 @@ type member struct {
 }
 
 const (
-	// successorTimeout is how long a connection to a recovered cluster waits for Successor.
+	// successorTimeout is how long a connection to another cluster waits for Successor.
 	successorTimeout = 5 * time.Second
 	// seedStagger is how long a dial to one seed may take before the next one starts.
 	// The value is from RFC 8305.

@@ -91,7 +91,7 @@ type State struct {
 	// Discard says why the data must no longer be used. Package host sets it, and the next
 	// Open or Reopen creates another store.
 	Discard Cause `json:"discard,omitzero"`
-	// Discarded is the value that Discard had in the previous store.
+	// Discarded says why the node stopped using the previous store. It is empty in a first store.
 	Discarded Cause `json:"discarded,omitzero"`
 	// SupersededBy is the catalog of a cluster to which that of Catalog has yielded. The next Open or
 	// Reopen creates a store in that cluster.
@@ -224,8 +224,9 @@ func Open(dir, cluster string, node catalog.NodeID) (*Identity, error) {
 }
 
 // Open locks the data directory, creates a store if there is none or the
-// newest must no longer be used, and increments the incarnation. A directory that
-// is in use or does not match the arguments is left unchanged.
+// newest must no longer be used, and increments the incarnation. It returns to an older store that
+// only seemed corrupt; see resumeIntactStore. A directory that is in use or does not match
+// the arguments is left unchanged.
 func (o Options) Open(dir, cluster string, node catalog.NodeID) (*Identity, error) {
 	if err := makeDir(filepath.Clean(dir)); err != nil {
 		return nil, fmt.Errorf("data directory: %w; check Dir (PALISADE_DIR)", err)

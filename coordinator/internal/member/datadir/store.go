@@ -209,7 +209,9 @@ func (id *Identity) resumeIntactStore(cluster string, node catalog.NodeID) error
 	path := stores[last]
 	s, err := read(path)
 	if s.Discard == Corrupt {
-		s.Discard = "" // the replicas found the damage when they started, and would find it again
+		// The replicas found the damage when they started, so verify may not see it. If it is still
+		// there, they find it again, and the node creates another store.
+		s.Discard = ""
 	}
 	usable := err == nil && s.Cluster == cluster && s.Node == node && s.next().Directory == s.Directory
 	intact := usable && id.verify(path, s) == nil && writeState(path, s) == nil

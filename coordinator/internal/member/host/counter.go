@@ -20,10 +20,10 @@ import (
 const (
 	// maxCounterLead is how far a token counter may be ahead of the clock without a warning.
 	maxCounterLead = time.Minute
-	// maxUnforcedLead is how far an administrator may raise it ahead of the clock without force.
-	maxUnforcedLead = 24 * time.Hour
 	// counterLogInterval is the shortest time between two such warnings in the log.
 	counterLogInterval = time.Hour
+	// maxUnforcedLead is how far ahead of the clock an administrator may raise a counter without force.
+	maxUnforcedLead = 24 * time.Hour
 )
 
 var errNoLeader = fmt.Errorf("%w: no leader is known", raftnode.ErrNotReady)
@@ -159,7 +159,7 @@ func (cr *counterRaiser) warnings(c *catalog.Catalog) []string {
 		if lead := cr.lead(group, now); lead > longest {
 			longest = lead
 			warnings = []string{fmt.Sprintf(
-				"the token counter of group %d is %v ahead of the clock, so tokens could repeat if data is lost; check the members' clocks",
+				"the token counter of group %d is %v ahead of the clock, so tokens could repeat if data is lost; unless `palisadectl tokens raise` caused this, check the members' clocks",
 				group, lead.Round(time.Minute))}
 		}
 	}

@@ -29,7 +29,7 @@ func isFatal(err error) bool {
 // both is intact.
 //
 // The log is not reopened either. The disk may fail again at once, and each cycle would cost
-// the groups an election. The application decides when to restart; see protocol.Health.StorageErr.
+// the groups an election. The application decides when to restart; see Coordinator.Live.
 func (h *Host) stopReplicas(cause error) {
 	if h.ctx.Err() != nil {
 		return

@@ -37,11 +37,15 @@
 //     and one that was restored from a backup either caught up or was replaced;
 //   - a recovery of a healthy cluster was refused, an interrupted one could be finished, and a
 //     recovered cluster granted no key until the old cluster's leases had ended;
-//   - no client or member used another cluster that took over a member's address;
+//   - no client or member used another cluster that took over a member's address, and that cluster
+//     yielded if it dialed the real one;
+//   - the cluster resumed after a start at which all stores were unreadable;
+//   - after brief storage failures on a majority, restarting the members whose Live failed restored the quorums;
+//   - a token that was granted after admin.RaiseTokens exceeded its argument;
 //   - a rollout that wiped each member once the one before was ready cost no client its lease;
 //   - a removed member learned of its removal, and its admin calls were refused;
 //   - a copy of a running member stopped and kept its data, and neither copies nor forged catalogs
-//     made a member stop or replace its own;
+//     made a member stop or replace its store;
 //   - members with empty volumes were replaced without a command, unless a quorum needed the volumes;
 //   - the replicas of a member that stayed down moved after five minutes, if others could take them;
 //   - the loss of a zone stopped a group only if the status had warned of it;
@@ -67,7 +71,8 @@
 //
 // The cluster may then lose acknowledged state: all disks are wiped, or a restored copy and a
 // stale member form a quorum. Leases from before such a loss may overlap later ones, but tokens must
-// still rise, and a member with a conflicting log must be repaired. See loss_test.go.
+// still rise. Clients must follow a rebuilt cluster without a restart. If logs conflict, the status must
+// give a command that recovers the cluster. See loss_test.go.
 //
 // Throughout, testcluster.Monitor checks the messages between replicas against the safety properties
 // of Raft. At the end, the history must pass history.Check. Labels such as G12 refer to the
@@ -79,9 +84,9 @@
 //
 //   - Some histories are avoided; avoided_test.go lists them.
 //   - In an exact replay, a goroutine runs until it blocks. The race detector covers other interleavings.
-//   - A power loss discards unsynced data only in the Raft log and the replicas' states. The
+//   - A power loss discards unsynced data only in the Raft log. The
 //     identity and Dragonboat's snapshots are real files, and survive intact.
-//   - Storage errors reach only the Raft log and the replicas' states. An error in a snapshot file
+//   - Storage errors reach only the Raft log. An error in a snapshot file
 //     blocks a goroutine forever, which a bubble does not allow.
 //   - A pause isolates the node, stops its lease clock, and blocks its log writes and its
 //     workers. Its other goroutines and its Raft timers keep running.

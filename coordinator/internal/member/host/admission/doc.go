@@ -5,7 +5,8 @@
 //
 // A node has a stream to every member. It exchanges a catalog.Report with the peer
 // when either side changes, on demand, and periodically. The side with the newer
-// catalog passes it on, and catalog.Catalog.Trusts decides whether it is used. Any node with a valid certificate can take part, so the
+// catalog passes it on, and catalog.Catalog.Trusts decides whether it is used. For the catalog of
+// another cluster, catalog.Catalog.Yields decides. Any node with a valid certificate can take part, so the
 // same exchange serves to bootstrap a cluster, to join one, and to catch up.
 //
 // # Admission
