@@ -417,7 +417,7 @@ func (h health) localProblems() (all []problem) {
 			Title:   "Removed from the cluster",
 			Summary: "This node no longer votes. " + usesOthers,
 			Details: []string{err.Error()},
-			Steps:   []string{"If that was intended, shut the node down, and delete its data directory and certificate."},
+			Steps:   []string{"If that was intended, shut the node down, and delete its stores and its certificate."},
 			Doc:     "docs/operations.md#scale-down",
 		})
 	default:

@@ -260,7 +260,7 @@ func (c *Catalog) replace(m *Member, reports Reports) error {
 	case !reports.Running(*m):
 		m.Replacing = m.Directory != ""
 	case c.state(*m) != StateReplacing:
-		return ErrConflict.Errorf("node %d is running with a working data directory: to replace it, stop the node and empty the directory first", m.ID)
+		return ErrConflict.Errorf("node %d is running with a working data directory: to replace it, stop the node and delete its stores first", m.ID)
 	}
 	return nil
 }

@@ -172,7 +172,7 @@ func (c *Catalog) problem(m Member, reports Reports) string {
 	case !ok || m.Leaving:
 		return fmt.Sprintf("node %d is unreachable", m.ID)
 	case r.Bound:
-		return fmt.Sprintf("node %d has a data directory that was replaced: restart it with the new one, or empty it; %s", m.ID, c.replaceAdvice(m.ID, reports))
+		return fmt.Sprintf("node %d has a data directory that was replaced: restart it with the new one, or delete its stores; %s", m.ID, c.replaceAdvice(m.ID, reports))
 	case r.WasCorrupt:
 		return fmt.Sprintf("node %d found its store corrupt (check its disk; if the fault was temporary, restart the node): %s", m.ID, c.RepairAdvice(m.ID, reports))
 	}

@@ -223,6 +223,7 @@ func TestEvict(t *testing.T) {
 		loseDisks(c.Cluster, 1, 2)
 		requireEvicted(t, c.client("app").Coordinator().WaitReady(harness.Context(t)))
 		startRecovery(t, c.Node(3).Coordinator(), admin.RecoveryOptions{Lost: []coordinator.NodeID{1, 2}, Groups: 3})
+		c.WaitFor(t, func() bool { return c.admin.Status().Generation == 1 }) // a change does not follow a recovery
 		require.NoError(t, admin.Evict(harness.Context(t), c.admin, "second"), "during the wait")
 		requireEvicted(t, c.client("app").Coordinator().WaitReady(harness.Context(t)))
 		require.ErrorIs(t, c.client("second").Coordinator().WaitReady(harness.Context(t)), coordinator.ErrPermissionDenied)
