@@ -43,6 +43,9 @@ const (
 	soleMemberRestored avoidedHistory = "sole-member-restored"
 	// A copy of a sole member runs with the original's configuration. No process can notice it.
 	soleMemberCopied avoidedHistory = "sole-member-copied"
+	// A request of a copy reaches a peer while the original restarts. The peer takes the copy for that
+	// restart, and the original is replaced.
+	copyMeetsRestart avoidedHistory = "copy-meets-restart"
 	// An unknown node sends a sole member a catalog. The member must believe that its cluster has grown.
 	soleMemberForgery avoidedHistory = "sole-member-forgery"
 	// The storage fails on a member that may have no other to continue through. Its coordinator stops.
@@ -61,7 +64,7 @@ const (
 )
 
 var avoidedHistories = []avoidedHistory{
-	lostQuorum, changeBeforeRecovery, promptRestore, promptLogDamage,
+	lostQuorum, changeBeforeRecovery, promptRestore, promptLogDamage, copyMeetsRestart,
 	soleMemberRestored, soleMemberCopied, soleMemberForgery, soleStorageFailure,
 	otherClusterFirst, noFirstLookup,
 	lossWithCounterAhead, clientOutlivesSplit, splitWithLaterTerm,

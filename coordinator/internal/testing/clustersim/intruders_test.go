@@ -77,15 +77,6 @@ func (r *run) runCopies(n *node) effect {
 		addresses[c.id] = c.address
 		copies = append(copies, c)
 	}
-	restarts := r.rng.IntN(3) == 0
-	if restarts && configured != unchanged {
-		// These delays favor a rare order: the copy contacts a peer, which starts to look for n. The
-		// copy then finds n and stops, and n restarts before the peer has found it.
-		r.network.Delay(addresses[n.id], n.address, r.LinkDelay, 5*r.LinkDelay)
-		for _, peer := range without(r.members, n) {
-			r.network.Delay(peer.address, n.address, r.LinkDelay, 10*r.LinkDelay)
-		}
-	}
 	for _, c := range copies {
 		require.NoError(r.t, r.tryStart(c, func(cfg *member.Config) {
 			switch configured {
@@ -106,7 +97,10 @@ func (r *run) runCopies(n *node) effect {
 		require.Empty(r.t, stored.Discard, "the copy of %v", c)
 	}
 	e := effect{checkReaction: check}
-	if restarts {
+	if r.rng.IntN(3) == 0 {
+		if r.avoids(copyMeetsRestart) {
+			time.Sleep(r.ElectionTimeout)
+		}
 		r.logf("  restart %v", n)
 		r.crash(n, afterKill)
 		r.start(n)

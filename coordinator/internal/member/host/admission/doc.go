@@ -21,8 +21,7 @@
 // incarnation, which is the directory's count of its starts, and a random boot ID. Each node
 // records the latest start of every peer. A start that does not descend from the recorded one
 // reveals an old copy of the directory. A start that does may be a restart, or a copy of a member
-// that still runs, so the node first looks for that member. If the search does not reach the new
-// process, the node pings it, because it may have stopped meanwhile; see incumbent.go.
+// that still runs, so it is refused while the node has a stream to the recorded one; see start.go.
 //
 // # Invariants
 //
@@ -30,7 +29,7 @@
 //  2. A node receives Raft frames only from a peer's latest start.
 //  3. Rejecting a directory that is not in the catalog never stops the peer, because
 //     the catalog may be outdated.
-//  4. A start is not recorded if the recorded process responds to the search for it.
+//  4. A start is not recorded while the node has a working stream to the recorded process.
 //  5. Only the rejection of an admitted process stops a node, unless the node itself finds
 //     another process with its directory, or has just started and meets a member that
 //     has a quorum and another history.
@@ -40,9 +39,7 @@
 // Admission cannot detect:
 //
 //   - a copy taken while the node was running, such as a volume snapshot, which
-//     starts while the node is down and then looks like the next start (package raftnode detects most of these);
-//   - a copy that stops just before it is recorded: after it has answered a ping or a dial, or
-//     after its Raft handshake if no start of its directory is on record;
+//     reaches a peer while that has no stream to the node, and then looks like the next start (package raftnode detects most of these);
 //   - an old copy, if the peer never saw a later start;
 //   - two copies of a directory that run on opposite sides of a partition;
 //   - a virtual machine that is rolled back without restarting the process.

@@ -40,7 +40,7 @@ const (
 	maxMessageBytes     = 2 * statemachine.MaxCatalogBytes
 )
 
-// message is a request, a response, or a ping. It follows the rules of package wire, and unknown
+// message is a request or a response. It follows the rules of package wire, and unknown
 // fields are ignored.
 type message struct {
 	Start   datadir.Start    `cbor:"1,keyasint,omitzero"`
@@ -62,15 +62,12 @@ type message struct {
 	// Ignored is set in a response if the sender did not trust the catalog of the request, but may
 	// do so later. The next request repeats the catalog.
 	Ignored bool `cbor:"9,keyasint,omitzero"`
-	// Ping marks a message that precedes a response. The requester answers it with a message that has
-	// only this field, and that the receiver does not decode. See candidate.checkRunning.
-	Ping bool `cbor:"10,keyasint,omitzero"`
 }
 
-// sender describes the process that has sent m. address is empty unless this node has dialed it.
-func (m message) sender(node catalog.NodeID, address string) candidate {
+// sender describes the process that has sent m.
+func (m message) sender(node catalog.NodeID) candidate {
 	in := introduction{Directory: m.Report.Directory, Incarnation: m.Start.Incarnation, BootID: m.Start.BootID, Earlier: m.Earlier}
-	return candidate{node: node, introduction: in, address: address, advertised: m.Report.Address, peers: m.Peers}
+	return candidate{node: node, introduction: in, advertised: m.Report.Address, peers: m.Peers}
 }
 
 // recordedStart is an entry of datadir.State.Peers.
@@ -158,7 +155,7 @@ func (g *Gate) catalogFor(theirs catalog.Report) *catalog.Catalog {
 func (g *Gate) ServeReports(request *transport.Request) {
 	var reply []byte
 	if g.ctx.Err() == nil {
-		reply = g.introduce() // see identify
+		reply = g.introduce() // see checkPreviousAddress
 	}
 	stream, err := request.Accept(reply)
 	if err != nil {
@@ -186,10 +183,8 @@ func (g *Gate) ServeReports(request *transport.Request) {
 		if first {
 			response.Peers = g.recordedStarts()
 		}
-		sender := request.sender(node, "")
-		sender.ping = in.ping
 		// A removed node gets the catalog, which tells it of its removal. Its request has no effect.
-		if r := g.checkStart(g.ctx, sender); r != nil {
+		if r := g.checkStart(request.sender(node)); r != nil {
 			response.Code = r.Code
 			response.Reason = r.Reason
 		} else if !g.cfg.Identity.State().Catalog.WasRemoved(node) {
@@ -227,10 +222,10 @@ type peer struct {
 	failing    time.Time                // when err became non-nil
 	logged     string                   // the failure that was last logged
 
-	admitted   introduction // the last admitted process that has accepted a request of this node
-	admittedAt string       // its address
-	expectedAt string       // address of the recorded start, if that has not responded yet
-	refused    introduction // the last copy that was refused; see checkRefused
+	admitted   introduction  // the last admitted process that has accepted a request of this node
+	admittedAt string        // its address
+	refused    datadir.Start // the last second start; see checkSecondStart
+	refusedAt  uint64        // value of started when it was first refused
 }
 
 // Publish updates this node's report and sends it to all peers if it has changed. It
@@ -545,20 +540,13 @@ func (g *Gate) dialReplacement(ctx context.Context, old *transport.Stream, addre
 	}
 }
 
-// receiveLoop passes on responses and answers pings. It reads even between exchanges, to notice at
+// receiveLoop passes on responses. It reads even between exchanges, to notice at
 // once when the peer exits.
 func (g *Gate) receiveLoop(ctx context.Context, stream *transport.Stream, responses chan<- message) error {
 	for {
 		m, err := g.receive(stream)
 		if err != nil {
 			return err
-		}
-		if m.Ping {
-			answer, _ := cbor.Marshal(message{Ping: true}) // every field can be encoded
-			if err := stream.Send(answer); err != nil {
-				return err
-			}
-			continue
 		}
 		select {
 		case responses <- m:
@@ -599,8 +587,8 @@ func (g *Gate) handleResponse(p *peer, address string, m message) (ignored bool,
 	// Check the peer's start before believing its catalog or its rejection, which can stop this node.
 	// If the peer runs from a copy of its directory, they may come from a different history. One
 	// restored member could then stop every healthy member that it talks to.
-	sender := m.sender(p.node, address)
-	r := g.checkStart(g.ctx, sender)
+	sender := m.sender(p.node)
+	r := g.checkStart(sender)
 	// With CodeDiverged, each side takes the other for a copy. The one that has just started stops.
 	if r != nil && m.Code == protocol.CodeDiverged && g.isFirstContact(p, address) {
 		g.Stop()
@@ -627,7 +615,6 @@ func (g *Gate) handleResponse(p *peer, address string, m message) (ignored bool,
 	if admitted {
 		p.admitted = sender.introduction
 		p.admittedAt = address
-		p.expectedAt = ""
 	}
 	g.mu.Unlock()
 	ignored = g.offerCatalog(p.node, m)
@@ -719,8 +706,9 @@ func (g *Gate) record(p *peer, address string, response *catalog.Report, err err
 	p.exchanged.Broadcast()
 
 	// A node that is stopping rejects requests until it closes its listener. That is part of a normal
-	// restart, so it is logged only if it lasts, like the refused dials that follow it.
-	needsAttention := rejected != nil && rejected.Code != protocol.CodeFailed
+	// restart, so it is logged only if it lasts, like the refused dials that follow it. The same goes for
+	// the refusal of the next start.
+	needsAttention := rejected != nil && rejected.Code != protocol.CodeFailed && rejected.Code != protocol.CodeUnconfirmed
 	log := g.cfg.Logger
 	switch {
 	case err == nil && p.logged != "":

@@ -238,7 +238,7 @@ func TestGate_Admit(t *testing.T) {
 				d.Incarnation++
 				d.Earlier = []uuid.UUID{uuid.New()}
 			}, protocol.CodeStaleDataDir},
-			{"next start at an unknown address", func(d *dialer) {
+			{"next start without a report", func(d *dialer) {
 				d.Incarnation++
 				d.Earlier = []uuid.UUID{d.BootID}
 			}, protocol.CodeUnconfirmed},
@@ -255,8 +255,7 @@ func TestGate_Admit(t *testing.T) {
 		}
 
 		require.NoError(t, os.Mkdir(filepath.Join(one.id.Store, "identity.json.new"), 0o700))
-		_, err := cl.start(2).dialRaft(1)
-		require.Equal(t, protocol.CodeStorage, codeOf(err))
+		require.Equal(t, protocol.CodeStorage, codeOf(cl.start(2).Rejection(1)))
 		require.Contains(t, one.log.String(), "cannot persist peer record")
 	})
 }

@@ -3,7 +3,6 @@ package admission
 import (
 	"fmt"
 	"sync"
-	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/budget"
@@ -19,10 +18,6 @@ const (
 	streamBytes = 128 << 10
 	// smallBytes is the size of the largest request that does not wait for others to be decoded.
 	smallBytes = 4 << 10
-	// pingTimeout and maxPingAnswerBytes limit a ping. Until it ends, the decoded request stays in
-	// memory, and the result of Gate.findProcesses ages.
-	pingTimeout        = 4 * time.Second
-	maxPingAnswerBytes = 1 << 10
 )
 
 // inbound is the state that the inbound streams of the reports service share.
@@ -83,16 +78,4 @@ func (s inboundStream) send(response message) error {
 	frame := s.gate.encode(response)
 	s.hold(len(frame))
 	return s.stream.Send(frame)
-}
-
-// ping sends a message with Ping set, and waits for any frame in answer. It closes the stream if
-// none arrives within pingTimeout. The buffer does not change, because the request is still in memory.
-func (s inboundStream) ping() error {
-	timeout := time.AfterFunc(pingTimeout, s.stream.Close)
-	defer timeout.Stop()
-	if err := s.gate.send(s.stream, message{Ping: true}); err != nil {
-		return err
-	}
-	_, err := s.stream.Receive(maxPingAnswerBytes, nil)
-	return err
 }

@@ -64,7 +64,7 @@ func (g *Gate) introduce() []byte {
 // admit decides whether to exchange Raft frames with a peer that has sent data in its handshake. If
 // so, the peer's start is durably recorded. Directory IDs are random, so admit also rejects the
 // members of other clusters.
-func (g *Gate) admit(ctx context.Context, peer transport.Identity, data []byte) (introduction, *transport.RejectedError) {
+func (g *Gate) admit(peer transport.Identity, data []byte) (introduction, *transport.RejectedError) {
 	var in introduction
 	if err := wire.Decode(data, &in); err != nil || in.Incarnation == 0 || !datadir.ValidDirectory(in.Directory) {
 		return in, reject(transport.CodeHandshake, "malformed introduction from %s", peer)
@@ -73,7 +73,7 @@ func (g *Gate) admit(ctx context.Context, peer transport.Identity, data []byte) 
 	if node == g.node || !g.cfg.Identity.State().Catalog.Admits(node, in.Directory) {
 		return in, reject(protocol.CodeDirectory, "data directory %s of node %d is not in the catalog", in.Directory, node)
 	}
-	if rejected := g.checkStart(ctx, candidate{node: node, introduction: in}); rejected != nil {
+	if rejected := g.checkStart(candidate{node: node, introduction: in}); rejected != nil {
 		return in, rejected
 	}
 	g.cfg.Clocks.Observe(node, in.BootID, in.Clock)
@@ -95,7 +95,7 @@ func (g *Gate) DialRaft(ctx context.Context, address, service string) (_ *transp
 		return nil, err
 	}
 	reached := catalog.NodeID(stream.Peer().Node)
-	_, rejected := g.admit(ctx, stream.Peer(), reply)
+	_, rejected := g.admit(stream.Peer(), reply)
 	if expected, _ := g.Resolve(reached); rejected == nil && expected != address {
 		rejected = reject(protocol.CodeAddress, "address %s now leads to node %d", address, reached)
 	}
@@ -119,7 +119,7 @@ func (g *Gate) HandleRaft(receive func(stream *transport.Stream, service string,
 // ServeRaft answers a request for the Raft or snapshot service, and delivers the stream's frames
 // until it ends.
 func (g *Gate) ServeRaft(request *transport.Request) {
-	from, rejected := g.admit(g.ctx, request.Peer, request.Data)
+	from, rejected := g.admit(request.Peer, request.Data)
 	if rejected != nil {
 		request.Reject(rejected.Code, rejected.Reason)
 		return
