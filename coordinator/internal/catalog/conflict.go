@@ -7,6 +7,12 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
+// Conflict records that the replica Local ignores Peer, whose log contradicts its own.
+type Conflict struct {
+	Group       statemachine.GroupID
+	Local, Peer ReplicaID
+}
+
 // conflicting returns the members of a group whose replicas report a conflicting log, and those that
 // they name. Such a group has had two histories, and counts as having no quorum; see raftnode/conflict.go.
 func (c *Catalog) conflicting(group statemachine.GroupID, reports Reports) (nodes []NodeID) {

@@ -87,6 +87,8 @@ type State struct {
 	// Peers holds the latest known start of each admitted directory. It is stored so that
 	// this node still recognizes an old copy of a peer after its own restart.
 	Peers map[catalog.DirectoryID]Start `json:"peers,omitzero"`
+	// Conflicts holds those that the replicas in this store have found.
+	Conflicts []catalog.Conflict `json:"conflicts,omitzero"`
 
 	// Discard says why the data must no longer be used. Package host sets it, and the next
 	// Open or Reopen creates another store.

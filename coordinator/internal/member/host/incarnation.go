@@ -189,6 +189,7 @@ func (in *incarnation) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		Node:            cfg.Node,
 		Catalog:         c,
 		Directory:       s.Directory,
+		Conflicts:       s.Conflicts,
 		Started:         s.Started,
 		MachineVersion:  cfg.Env.MachineVersion,
 		Dir:             filepath.Join(in.id.Store, datadir.RaftDir),

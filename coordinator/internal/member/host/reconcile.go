@@ -35,6 +35,9 @@ func (r *reconciler) step(ctx context.Context) (retry bool) {
 	g := s.Catalog.Groups[r.group-1]
 	assigned, _ := g.In(s.Directory)
 	local, running := r.node.Report(r.group)
+	if err := r.storeConflicts(local); err != nil {
+		return true // a shortage passes, and any other error stops the replicas
+	}
 	leads := local.Term != 0 // only a leader reports a term
 	switch {
 	case !running || local.ID != assigned.ID:
@@ -53,6 +56,27 @@ func (r *reconciler) step(ctx context.Context) (retry bool) {
 	}
 	r.reporter.setProgress(r.group, catalog.ReplicaReport{})
 	return retry
+}
+
+// storeConflicts makes the local replica's conflicts outlast a restart. Without this:
+//
+//  1. A and C have different entries of one term, and have compacted them. A finds the conflict by
+//     the entry IDs that it has in memory, and the group stops.
+//  2. An operator restarts the members. They can now compare only terms, which match.
+//  3. The cluster looks healthy, but A and C have different lock tables.
+func (r *reconciler) storeConflicts(local catalog.ReplicaReport) error {
+	for _, peer := range local.Conflicts {
+		conflict := catalog.Conflict{Group: r.group, Local: local.ID, Peer: peer}
+		err := r.id.Update(func(s *datadir.State) bool {
+			known := slices.Contains(s.Conflicts, conflict)
+			s.Conflicts = append(slices.Clip(s.Conflicts), conflict)
+			return !known
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // maxPolls is how many times per election timeout the reconcilers of all changing groups

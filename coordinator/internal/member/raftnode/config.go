@@ -29,6 +29,8 @@ type Config struct {
 	// have run in this directory, or 0 if none has. A replica with a lower version must
 	// therefore have a log. Package host keeps the value in the identity file.
 	Started uint64
+	// Conflicts holds those that the replicas have reported in earlier starts.
+	Conflicts []catalog.Conflict
 	// MachineVersion is the newest state machine version that the replicas accept. The
 	// default is statemachine.CurrentVersion.
 	MachineVersion statemachine.Version

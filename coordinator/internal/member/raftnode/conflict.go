@@ -21,7 +21,7 @@ import (
 // history and serves a different state.
 //
 // So A compares each Replicate message and snapshot with its committed entries. If they differ, it
-// ignores the sender until it restarts, and reports the conflict. An operator must then recover the
+// ignores the sender, even after a restart, and reports the conflict. An operator must then recover the
 // cluster.
 //
 // No replica gives up its data, because both sides see the same evidence. A may still consider
@@ -192,6 +192,19 @@ func (mr *messageRules) detectConflict(r *replica, m *raftpb.Message) bool {
 		}
 	}
 	return false
+}
+
+// detectSecondLeader reports whether a heartbeat is of a term in which r leads, and if so records a
+// conflict. In the history above, the copy can vote again in A's term, and elect C. A and C then both
+// count B for their quorums. In an idle group they send no entries, so detectConflict finds nothing.
+func (r *replica) detectSecondLeader(heartbeat *raftpb.Message) bool {
+	leader, leads := r.leader.get()
+	if !leads || leader.Term != heartbeat.Term {
+		return false
+	}
+	_, last := r.raftLog.GetRange()
+	r.recordConflict(catalog.ReplicaID(heartbeat.From), last)
+	return true
 }
 
 // detectSnapshotConflict is like detectConflict for a chunk. A snapshot is committed, so the term

@@ -93,6 +93,16 @@ func TestConflict_PeerIsIgnored(t *testing.T) {
 	require.Empty(t, c.batches[0].Requests)
 }
 
+func TestConflict_SecondLeaderOfTerm(t *testing.T) {
+	c, r := newConflictInbound()
+	r.leader.set(r.id, 5)
+	m := heartbeat()
+	for _, m.Term = range []uint64{4, 6, 5} {
+		require.NoError(t, c.receiveMessages(node2, frameOf(t, m)))
+		require.Equal(t, m.Term == 5, r.conflictsWith(2))
+	}
+}
+
 func TestConflict_CopyInNewHistoryIsNotRolledBack(t *testing.T) {
 	c, r := newConflictInbound()
 	r.startTerm = 3

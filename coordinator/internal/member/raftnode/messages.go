@@ -27,8 +27,9 @@ import (
 //     inbound.dispatch those for side messages; see package raftwire.
 //   - The functions named new...Message build the messages that Dragonboat did not send.
 //
-// Four rules are marked SAFETY: clampCommit, detectRollback, learnCommit and detectConflict, which
-// is in conflict.go. A mistake in one of them can lose a committed entry or make replicas diverge.
+// Five rules are marked SAFETY: clampCommit, detectRollback, learnCommit, detectSecondLeader and
+// detectConflict. The last two are in conflict.go. A mistake in one of them can lose a committed
+// entry or make replicas diverge.
 // The other rules keep a group available, or keep Dragonboat from panicking.
 //
 // docs/dragonboat.md gives the failing history and the test of each rule.
@@ -308,6 +309,8 @@ func (mr *messageRules) withhold(m raftpb.Message) bool {
 		return false
 	case m.Type == raftpb.ReplicateResp, m.Type == raftpb.HeartbeatResp:
 		return !mr.trackFollower(r, &m)
+	case m.Type == raftpb.Heartbeat && r.detectSecondLeader(&m): // SAFETY
+		return true
 	case m.Type == raftpb.Heartbeat:
 		return mr.detectRollback(r, m) // SAFETY
 	case m.Type == raftpb.TimeoutNow:

@@ -69,7 +69,7 @@ type replica struct {
 
 // newReplica returns a replica with an empty table.
 func newReplica(ctx context.Context, cfg Config, slot *groupSlot, id catalog.ReplicaID) *replica {
-	return &replica{
+	r := &replica{
 		groupSlot: slot,
 		id:        id,
 		ctx:       ctx,
@@ -89,6 +89,12 @@ func newReplica(ctx context.Context, cfg Config, slot *groupSlot, id catalog.Rep
 			BeforeEntry:     cfg.BeforeEntry,
 		}),
 	}
+	for _, c := range cfg.Conflicts {
+		if c.Group == slot.group && c.Local == id {
+			r.conflicts.Store(c.Peer, true)
+		}
+	}
+	return r
 }
 
 // setLeader records a change of leader or term. The leader is 0 if none is known.

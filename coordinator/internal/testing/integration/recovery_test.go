@@ -339,3 +339,36 @@ func TestRecovery_TwoOperators(t *testing.T) {
 		require.Len(t, c.Node(1).Status().Groups, plans[winner].Groups)
 	})
 }
+
+// A copy of member 2 forms a quorum with 3. The members then restart in isolation, so that none can
+// find the conflict again.
+func TestRecovery_ConflictOutlastsRestart(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3, harness.Layout(1, 3))
+		c.Network.Monitor.SetSplit(true)
+		copied := c.Node(2)
+		backup := t.TempDir()
+		synctest.Wait()
+		require.NoError(t, os.CopyFS(backup, os.DirFS(copied.Dir())))
+		c.Node(3).Kill()
+		nextToken(t, c.Node(1).Coordinator())
+		c.Isolate(1)
+		copied.Wipe()
+		require.NoError(t, os.CopyFS(copied.Dir(), os.DirFS(backup)))
+		copied.Restart()
+		c.Node(3).Restart()
+		nextToken(t, c.Node(3).Coordinator())
+		c.Heal()
+		time.Sleep(harness.TTL)
+
+		var members []admin.Member
+		for _, n := range c.Nodes() {
+			c.Isolate(n.ID())
+			n.Restart()
+			time.Sleep(locktest.ElectionTimeout)
+			members = append(members, admin.DescribeLocal(n.Coordinator()).Members...)
+		}
+		require.Contains(t, fmt.Sprint(members), "conflict in group 1")
+	})
+}
