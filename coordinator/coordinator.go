@@ -37,7 +37,7 @@ type Coordinator struct {
 	endpoint *transport.Endpoint // nil on a member without a network
 	seeds    []string            // nil on a member
 	current  atomic.Pointer[clusterView]
-	opened   time.Time
+	opened   clock.Instant
 	counters counters
 	events   *dispatcher
 	dedup    dedupTable
@@ -70,7 +70,7 @@ func newCoordinator(cfg ClientConfig, process statemachine.Process, env hooks.En
 	c := &Coordinator{
 		cfg:      cfg,
 		env:      env,
-		opened:   time.Now(),
+		opened:   env.Clock.Now(),
 		process:  process,
 		events:   newDispatcher(cfg.Observers, cfg.Logger),
 		requests: map[*leaseState]struct{}{},

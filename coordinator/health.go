@@ -71,7 +71,7 @@ func (c *Coordinator) checkStorage() error {
 			return fmt.Errorf("%w; restart this process, because group %d has no quorum without it", err, g.id)
 		}
 	}
-	if time.Since(c.opened) >= minUptime && !c.holdsLease() {
+	if c.now().Sub(c.opened) >= minUptime && !c.holdsLease() {
 		return fmt.Errorf("%w; restart this process, which holds no lease", err)
 	}
 	return nil

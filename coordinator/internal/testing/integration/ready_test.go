@@ -58,8 +58,8 @@ func TestLive_AfterStorageFailure(t *testing.T) {
 		nextToken(t, first.Coordinator())
 		require.NoError(t, first.Coordinator().Live(), "it has just started")
 
+		first.Clock().Advance(10 * time.Minute)
 		lease := first.Acquire(t, "held")
-		time.Sleep(10 * time.Minute)
 		require.NoError(t, first.Coordinator().Live(), "it holds a lease")
 		harness.Release(t, lease)
 		require.ErrorContains(t, first.Coordinator().Live(), "holds no lease")
