@@ -456,7 +456,8 @@ func (h health) localProblems() (all []problem) {
 		all = append(all, lowDisk)
 	}
 
-	if h.liveErr != nil {
+	// Live also fails after a storage failure, which is listed above.
+	if h.liveErr != nil && h.member.StorageErr == nil {
 		all = append(all, problem{
 			Title:    "Stalled",
 			Blocking: true,

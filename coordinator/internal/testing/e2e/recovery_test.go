@@ -77,7 +77,6 @@ func TestRecovery_WithoutRestart(t *testing.T) {
 	require.NoError(t, plan.Execute(testContext(t), func(state string) { c.logf("%s", state) }))
 	last = c.requireHigherTokens(last)
 	t.Logf("granted after %v, with a wait of %v", time.Since(start), plan.Wait)
-	require.EqualValues(t, 1, c.info().Generation)
 
 	c.kill(1)
 	c.start(1) // with the old settings
@@ -85,6 +84,7 @@ func TestRecovery_WithoutRestart(t *testing.T) {
 	c.requireHigherTokens(last)
 	info, err := admin.Describe(testContext(t), operator)
 	require.NoError(t, err)
+	require.EqualValues(t, 1, info.Generation)
 	require.Len(t, info.Groups, 2)
 	require.Equal(t, time.Minute, info.MaxTTL)
 }
