@@ -192,8 +192,12 @@ func (s *Service) repeat(ctx context.Context, operation func() error) {
 	})
 }
 
-// Count reports the operations since Start.
+// Count reports the operations since Start. It waits until one has ended. The operations of a flood
+// all start together and share the cluster, so even the first can take longer than a short turn.
 func (s *Service) Count(_ process.Empty, result *driver.FloodResult) error {
+	for s.completed.Load()+s.failed.Load() == 0 {
+		time.Sleep(errorDelay)
+	}
 	*result = driver.FloodResult{Completed: s.completed.Load(), Failed: s.failed.Load(), Duration: time.Since(s.started)}
 	return nil
 }
