@@ -414,7 +414,7 @@ func TestTryAcquire_WaitsAtLeastOneSecond(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		gate := harness.NewGate()
 		env := hooks.Env{Wall: func() time.Time { gate.Pass(); return time.Now() }}
-		c, err := member.Open(hooks.With(harness.Context(t), env), member.Config{Dir: t.TempDir()})
+		c, err := member.Open(hooks.With(harness.Context(t), env), member.Config{Dir: t.TempDir(), Size: 1})
 		require.NoError(t, err)
 		defer func() { require.NoError(t, c.Close()) }()
 		defer gate.Open()

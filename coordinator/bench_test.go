@@ -36,7 +36,7 @@ func openForBenchmark(b *testing.B, observers ...func() coordinator.Observer) (n
 	for id := range coordinator.NodeID(len(peers)) {
 		id++
 		cfg := member.Config{
-			Dir: filepath.Join(dir, fmt.Sprint(id)), Cluster: "benchmark", NodeID: id, Peers: peers,
+			Dir: filepath.Join(dir, fmt.Sprint(id)), Cluster: "benchmark", NodeID: id, Peers: peers, Size: len(peers),
 			Listen: peers[id], TLS: transport.Insecure,
 		}
 		for _, observer := range observers {

@@ -38,6 +38,7 @@ type Coordinator struct {
 	seeds    []string            // nil on a member
 	current  atomic.Pointer[clusterView]
 	opened   clock.Instant
+	started  atomic.Bool // see Started
 	counters counters
 	events   *dispatcher
 	dedup    dedupTable
@@ -135,7 +136,7 @@ func (c *Coordinator) start(host protocol.Host, seeds []string) error {
 	v.router.Start()
 	close(v.started)
 	c.background.Go(c.followRecoveries)
-	c.background.Go(c.logStartup)
+	c.background.Go(c.watchStartup)
 	return nil
 }
 

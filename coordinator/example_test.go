@@ -38,7 +38,7 @@ var db *sql.DB
 // holder has already written. Its tables come from sqlfence.Migrate.
 func Example() {
 	ctx := context.Background()
-	c, err := member.Open(ctx, member.Config{Dir: "locks"})
+	c, err := member.Open(ctx, member.Config{Dir: "locks", Size: 1})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -106,7 +106,7 @@ func ExampleCoordinator_Acquire() {
 		log.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
-	c, err := member.Open(context.Background(), member.Config{Dir: dir})
+	c, err := member.Open(context.Background(), member.Config{Dir: dir, Size: 1})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -146,7 +146,7 @@ func ExampleCoordinator_TryAcquire() {
 		log.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
-	c, err := member.Open(ctx, member.Config{Dir: dir})
+	c, err := member.Open(ctx, member.Config{Dir: dir, Size: 1})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -180,7 +180,7 @@ func ExampleCoordinator_AcquireAll() {
 		log.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
-	c, err := member.Open(ctx, member.Config{Dir: dir})
+	c, err := member.Open(ctx, member.Config{Dir: dir, Size: 1})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -219,7 +219,7 @@ func ExampleCoordinator_Do() {
 		log.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
-	c, err := member.Open(ctx, member.Config{Dir: dir})
+	c, err := member.Open(ctx, member.Config{Dir: dir, Size: 1})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -256,7 +256,7 @@ func ExampleLease_Token() {
 		log.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
-	c, err := member.Open(ctx, member.Config{Dir: dir})
+	c, err := member.Open(ctx, member.Config{Dir: dir, Size: 1})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -304,7 +304,7 @@ func ExampleCoordinator_LookupRequest() {
 		log.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
-	c, err := member.Open(ctx, member.Config{Dir: dir})
+	c, err := member.Open(ctx, member.Config{Dir: dir, Size: 1})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -366,7 +366,7 @@ func ExampleCoordinator_Shutdown() {
 		log.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
-	c, err := member.Open(stop, member.Config{Dir: dir})
+	c, err := member.Open(stop, member.Config{Dir: dir, Size: 1})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -477,7 +477,7 @@ func export(context.Context, *coordinator.Lease) error { return nil }
 // This example chooses the observers one by one. Package observe installs the first three in one call.
 func ExampleObserver() {
 	ctx, mux := context.Background(), http.NewServeMux()
-	cfg := member.Config{Dir: "locks"}
+	cfg := member.Config{Dir: "locks", Size: 1}
 
 	m := metrics.New()
 	d := dashboard.New(dashboard.Options{})
@@ -506,7 +506,7 @@ func openTemp(ctx context.Context) (c *coordinator.Coordinator, cleanup func()) 
 	if err != nil {
 		log.Fatal(err)
 	}
-	c, err = member.Open(ctx, member.Config{Dir: dir})
+	c, err = member.Open(ctx, member.Config{Dir: dir, Size: 1})
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -87,7 +87,7 @@ var (
 // replica or through another member. Otherwise the error wraps [ErrUnavailable] or
 // [ErrClosed], or [ErrPermissionDenied] on a client that is evicted. Ready does not block.
 //
-// On a member, Ready also tells a rollout when it may stop the next member. After Open,
+// On a member, Ready also says whether the member counts towards the quorum. After Open,
 // and after the member has discarded its data, Ready fails until the cluster has accepted
 // the data directory, the replicas of any previous directory are removed, and the member's
 // own replicas vote and have caught up. The error says what remains; it is Status.Member.Err
@@ -101,8 +101,8 @@ var (
 // second). An idle client can take about 20 seconds longer to notice. A client skips
 // groups that it has never needed and that would require more connections.
 //
-// Without a quorum, Ready fails in every process. Use it as a readiness probe only
-// if the process is useless without locks.
+// Without a quorum, Ready fails in every process. For a readiness probe, use
+// [Coordinator.Started] instead.
 func (c *Coordinator) Ready() error {
 	if err := c.checkReady(); err != nil {
 		return &Error{"Ready", "", OutcomeNotApplied, err}
@@ -215,8 +215,12 @@ func (c *Coordinator) WaitReady(ctx context.Context) error {
 // with 200 if Live returns nil, and otherwise with 503 and the error text.
 func (c *Coordinator) LiveHandler() http.Handler { return healthHandler(c.Live) }
 
-// ReadyHandler returns a handler for a readiness probe. It is like LiveHandler but
-// calls Ready. Do not use it for a probe that restarts the process.
+// StartedHandler returns a handler for a readiness probe. It is like LiveHandler but
+// calls Started. Do not use it for a probe that restarts the process.
+func (c *Coordinator) StartedHandler() http.Handler { return healthHandler(c.Started) }
+
+// ReadyHandler returns a handler that tells whether the process can take locks now. It is like
+// LiveHandler but calls Ready. Do not use it for a probe that restarts the process.
 func (c *Coordinator) ReadyHandler() http.Handler { return healthHandler(c.Ready) }
 
 func healthHandler(check func() error) http.Handler {

@@ -23,7 +23,7 @@ func openForMeasurement(t *testing.T, dir string) *coordinator.Coordinator {
 	if testutil.Race {
 		t.Skip("too slow under the race detector")
 	}
-	c, err := member.Open(t.Context(), member.Config{Dir: dir, Groups: 1, TTL: time.Hour, MaxTTL: time.Hour})
+	c, err := member.Open(t.Context(), member.Config{Dir: dir, Size: 1, Groups: 1, TTL: time.Hour, MaxTTL: time.Hour})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, c.Close()) })
 	require.NoError(t, c.WaitReady(t.Context()))

@@ -415,7 +415,7 @@ func TestObserver_BlockedObserverDoesNotBlockClose(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		blocked := newBlockedObserver()
 		defer close(blocked.unblock)
-		c, err := member.Open(harness.Context(t), member.Config{Dir: t.TempDir(), Observers: []coordinator.Observer{blocked}})
+		c, err := member.Open(harness.Context(t), member.Config{Dir: t.TempDir(), Size: 1, Observers: []coordinator.Observer{blocked}})
 		require.NoError(t, err)
 		require.NoError(t, c.WaitReady(harness.Context(t))) // the election emits an event
 		require.NoError(t, c.Close())
@@ -485,7 +485,7 @@ func TestObserver_PropagatesHolderTrace(t *testing.T) {
 func TestObserver_LogReplayDuringOpen(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		const groups = 32 // the first groups replay while the last ones open
-		cfg := member.Config{Dir: t.TempDir(), Groups: groups, Observers: []coordinator.Observer{propagator{}}}
+		cfg := member.Config{Dir: t.TempDir(), Size: 1, Groups: groups, Observers: []coordinator.Observer{propagator{}}}
 		open := func() *coordinator.Coordinator {
 			c, err := member.Open(harness.Context(t), cfg)
 			require.NoError(t, err)

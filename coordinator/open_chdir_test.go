@@ -13,7 +13,7 @@ import (
 func TestOpen_RelativeDirSurvivesChdir(t *testing.T) {
 	before, after := t.TempDir(), t.TempDir()
 	t.Chdir(before)
-	c, err := member.Open(t.Context(), member.Config{Dir: "data", Groups: 1})
+	c, err := member.Open(t.Context(), member.Config{Dir: "data", Size: 1, Groups: 1})
 	require.NoError(t, err)
 
 	t.Chdir(after)
@@ -25,7 +25,7 @@ func TestOpen_RelativeDirSurvivesChdir(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, created)
 
-	c, err = member.Open(t.Context(), member.Config{Dir: filepath.Join(before, "data"), Groups: 1})
+	c, err = member.Open(t.Context(), member.Config{Dir: filepath.Join(before, "data"), Size: 1, Groups: 1})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, c.Close()) }()
 	second, err := c.Acquire(t.Context(), "key")

@@ -60,7 +60,7 @@ func withConfig(change func(*member.Config)) func(*testing.T, *openArgs) func() 
 
 func singleNodeArgs(t *testing.T) openArgs {
 	root := t.TempDir()
-	return openArgs{context.Background(), root, member.Config{Dir: filepath.Join(root, "parent", "node"), Groups: 2}}
+	return openArgs{context.Background(), root, member.Config{Dir: filepath.Join(root, "parent", "node"), Size: 1, Groups: 2}}
 }
 
 // memberArgs configures one of three members. Its peers never run.
@@ -69,6 +69,7 @@ func memberArgs(t *testing.T) openArgs {
 	peers := testutil.ReserveAddrs(t, 3)
 	args.cfg.Cluster, args.cfg.NodeID, args.cfg.TLS = "billing", 1, transport.Insecure
 	args.cfg.Peers = map[coordinator.NodeID]string{1: peers[0], 2: peers[1], 3: peers[2]}
+	args.cfg.Size = 0
 	args.cfg.Listen = peers[0]
 	args.cfg.ElectionTimeout = member.DefaultSingleNodeElectionTimeout
 	return args
@@ -232,7 +233,7 @@ func TestOpen_CertificateOfAnotherNode(t *testing.T) {
 // must detect it.
 func TestOpen_SingleNodeWithMissingStores(t *testing.T) {
 	dir := t.TempDir()
-	cfg := member.Config{Dir: dir}
+	cfg := member.Config{Dir: dir, Size: 1}
 	c, err := member.Open(context.Background(), cfg)
 	require.NoError(t, err)
 	require.NoError(t, c.Close())
@@ -250,7 +251,7 @@ func TestOpen_LowDiskSpace(t *testing.T) {
 	free := uint64(member.MinFreeDiskBytes - 1)
 	ctx := hooks.With(harness.Context(t), hooks.Env{Gauge: func(string) (uint64, error) { return free, nil }})
 	requireFails := func(t *testing.T, dir string) {
-		_, err := member.Open(ctx, member.Config{Dir: dir})
+		_, err := member.Open(ctx, member.Config{Dir: dir, Size: 1})
 		require.ErrorIs(t, err, coordinator.ErrDiskSpace)
 		require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err))
 		var spaceErr *protocol.DiskSpaceError
@@ -266,11 +267,11 @@ func TestOpen_LowDiskSpace(t *testing.T) {
 	})
 	t.Run("starts an existing member", func(t *testing.T) {
 		free++
-		c, err := member.Open(ctx, member.Config{Dir: dir})
+		c, err := member.Open(ctx, member.Config{Dir: dir, Size: 1})
 		require.NoError(t, err)
 		require.NoError(t, c.Close())
 		free--
-		c, err = member.Open(ctx, member.Config{Dir: dir})
+		c, err = member.Open(ctx, member.Config{Dir: dir, Size: 1})
 		require.NoError(t, err)
 		require.ErrorIs(t, c.Status().Member.DiskErr, coordinator.ErrDiskSpace)
 		require.NoError(t, c.Close())

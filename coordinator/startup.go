@@ -25,24 +25,99 @@ const (
 	maxStartupLogInterval = time.Minute
 
 	maxLoggedPeers = 8
+
+	// maxQuorumWait is how long Started waits for a quorum.
+	maxQuorumWait = time.Minute
 )
 
-// logStartup logs what the process waits for, until it is ready for the first time or stops.
+// Started returns nil once a rollout may go on to the next process. Use it as the readiness probe of
+// a service, with [Coordinator.StartedHandler]. It does not block.
+//
+// A member has started when its own replicas vote and have caught up, however long that takes. A
+// client has started when it has connected. Either also counts as started after one minute in which
+// it could not reach a quorum of every group, so that a fix can be deployed during an outage. A process
+// cannot tell an outage from a mistake in its own certificate or addresses, so a rollout of such a
+// mistake also goes on after a minute.
+//
+// Until then, the error says what the process waits for. Afterwards Started fails only with
+// [ErrClosed], when the process stops. Unlike [Coordinator.Ready], it thus keeps a service reachable
+// while the cluster has no quorum. Do not use it as a startup probe, which would kill a
+// member that needs long to catch up.
+func (c *Coordinator) Started() error {
+	if err := cmp.Or(c.closedErr(), c.checkStarted()); err != nil {
+		return &Error{"Started", "", OutcomeNotApplied, err}
+	}
+	return nil
+}
+
+// checkStarted returns what the start waits for. Once it has returned nil, it always does.
+func (c *Coordinator) checkStarted() error {
+	if c.started.Load() {
+		return nil
+	}
+	health := c.health()
+	if err := cmp.Or(health.StorageErr, health.MemberErr); err != nil {
+		return err
+	}
+	if health.CatchUpErr != nil {
+		return c.unavailable(health.CatchUpErr)
+	}
+	if router := c.view().router; !router.Connected() {
+		return cmp.Or(router.Refusal(), c.unavailable(errNotConnected))
+	}
+	c.started.Store(true)
+	return nil
+}
+
+// lacksQuorum reports whether a process that has not started knows no cluster, or a group of which it
+// reaches no quorum.
+func (c *Coordinator) lacksQuorum() bool {
+	v := c.view()
+	if !v.router.Connected() {
+		return true
+	}
+	if c.host == nil {
+		return false
+	}
+	statuses := c.host.Membership().Groups
+	for i, g := range v.groups {
+		// A route is checked only while it is active. For any other group, count the running voters.
+		if g.route.Active() && !g.route.Status().Ready {
+			return true
+		}
+		if !g.route.Active() && i < len(statuses) && !statuses[i].HasQuorum() {
+			return true
+		}
+	}
+	return false
+}
+
+// watchStartup logs what the process waits for, until it is ready for the first time or stops. It
+// also applies the time limit of Started.
 //
 // Open and Connect do not wait for other processes, and Acquire waits without a time limit. Without
 // these records, a program whose peers are down or misconfigured would just hang. The components
 // that lose a peer later log that themselves, so a ready process needs no timer here.
-func (c *Coordinator) logStartup() {
+func (c *Coordinator) watchStartup() {
 	start := time.Now()
+	hadQuorum := start
 	nextWarning := start
 	var interval time.Duration // 0 until the first warning
 	for delay := startupGrace; wait.Sleep(c.accepting, delay); delay = startupPollInterval {
+		if c.checkStarted() == nil || !c.lacksQuorum() {
+			hadQuorum = time.Now()
+		} else if time.Since(hadQuorum) >= maxQuorumWait {
+			c.logger.Warn("reporting the process as started without a quorum; a rollout will go on", "waited", maxQuorumWait)
+			c.started.Store(true)
+		}
+
 		err := c.readiness(func(cause error) error { return cause })
 		waited := time.Since(start).Round(time.Second)
 		switch {
 		case errors.Is(err, ErrClosed):
 			return
 		case err == nil:
+			c.started.Store(true)
 			if interval > 0 {
 				// This is a warning so that it appears wherever the others did.
 				c.logger.Warn("no longer waiting for the cluster; ready", "waited", waited)

@@ -18,7 +18,7 @@ func open() (c *coordinator.Coordinator, cleanup func()) {
 	if err != nil {
 		log.Fatal(err)
 	}
-	c, err = member.Open(context.Background(), member.Config{Dir: dir, TTL: time.Minute})
+	c, err = member.Open(context.Background(), member.Config{Dir: dir, Size: 1, TTL: time.Minute})
 	if err != nil {
 		log.Fatal(err)
 	}

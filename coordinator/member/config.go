@@ -31,8 +31,8 @@ const (
 	DefaultMaxClientWatches     = 32768
 )
 
-// Config configures a member. A single node needs only Dir. A multi-node cluster
-// also needs Cluster, NodeID, Peers and TLS. For other fields, the zero value
+// Config configures a member. A single node needs Dir and a Size of 1. A multi-node cluster
+// needs Dir, Cluster, NodeID, Peers and TLS. For other fields, the zero value
 // selects the default.
 //
 // Groups, Replicas, MaxTTL and the IDs in Peers form the bootstrap
@@ -61,9 +61,15 @@ type Config struct {
 	// and at least one member. Peers need not be updated when the membership changes, but
 	// its addresses are tried first. To change this node's address, change its own entry.
 	//
-	// If Peers is empty, the node runs alone and does not use the network. To serve clients
+	// If Peers is empty, Size must be 1, and the node does not use the network. To serve clients
 	// from a single member, or to add members to it, list that member and set TLS.
 	Peers map[coordinator.NodeID]string
+
+	// Size is the number of members with which a new cluster starts: 1, or 3 to 64. It must match
+	// Peers, unless Join is set. The default is the number of Peers, but never 1: a process that runs
+	// alone must say so. Otherwise each replica of a service whose Peers are missing would
+	// start a cluster of its own, and all would grant the same keys.
+	Size int
 
 	// Join prevents a node with an empty data directory from bootstrapping a cluster.
 	//
@@ -84,6 +90,12 @@ type Config struct {
 	// Peers on all interfaces. If its address in Peers is a loopback IP, the
 	// default is that address.
 	Listen string
+
+	// Advertise is the host:port that this member gives to its peers and clients. The default is its
+	// address in Peers. If a member keeps its name but gets a new IP address at each start, as in a
+	// Kubernetes StatefulSet, set Advertise to that IP address. The others then reach the member as
+	// soon as it has connected to one of them, while their DNS caches still have the old address.
+	Advertise string
 
 	// Groups is the number of Raft groups that keys are sharded over, from 1 to
 	// 32. Groups apply their logs in parallel, and can be stored on different members.
@@ -211,6 +223,9 @@ func (c Config) withDefaults() Config {
 		c.ElectionTimeout = cmp.Or(c.ElectionTimeout, DefaultElectionTimeout)
 		c.Listen = cmp.Or(c.Listen, c.defaultListen())
 	}
+	if addr, err := hostport.ParsePeer(c.Advertise); err == nil {
+		c.Advertise = addr.String() // without brackets around an IPv4 address
+	}
 	c.MaxTTL = cmp.Or(c.MaxTTL, DefaultMaxTTL)
 	c.Groups = cmp.Or(c.Groups, DefaultGroups)
 	c.ClientLimits.MaxConnections = cmp.Or(c.ClientLimits.MaxConnections, DefaultMaxClientConnections)
@@ -263,6 +278,7 @@ func (c Config) check(check *setting.Checker) {
 		check.Addf("%v is missing: set it to a directory on a persistent disk", setting.Dir)
 	}
 	c.checkPeers(check)
+	c.checkSize(check)
 	c.checkBootstrap(check)
 	if err := catalog.CheckZone(c.Zone); err != nil {
 		check.Addf("%v is %v", setting.Zone, err)
@@ -278,6 +294,19 @@ func (c Config) check(check *setting.Checker) {
 	needsTLS := len(c.Peers) > 1 || c.TLS != (transport.TLS{})
 	if needsTLS && check.Known(setting.Cert, setting.Cluster, setting.NodeID) {
 		check.AddTLS(c.TLS.Check(c.Cluster, uint64(c.NodeID)))
+	}
+}
+
+func (c Config) checkSize(check *setting.Checker) {
+	switch peers := len(c.Peers); {
+	case c.Size < 0 || c.Size == 2 || c.Size > catalog.MaxMembers:
+		check.Addf("%v is %d: must be 1, or 3 to %d", setting.Size, c.Size, catalog.MaxMembers)
+	case c.Join:
+		// The node starts no cluster.
+	case peers == 1 && c.Size != 1:
+		check.Addf("%v lists no other member: list all members, or set %v to 1 if no other process takes these locks as a member", setting.Peers, setting.Size)
+	case c.Size != 0 && c.Size != peers:
+		check.Addf("%v is %d, but %v has %d members: correct one of them", setting.Size, c.Size, setting.Peers, peers)
 	}
 }
 
@@ -326,6 +355,17 @@ func (c Config) checkPeers(check *setting.Checker) {
 			check.Addf("%v[%d] and %v[%d] have the same address %v: give each member its own", setting.Peers, other, setting.Peers, id, addr)
 		}
 		seen[addr] = id
+	}
+	if c.Advertise != "" {
+		addr, err := hostport.ParsePeer(c.Advertise)
+		switch other, taken := seen[addr]; {
+		case err != nil:
+			check.Addf("%v: address %.64q: %w", setting.Advertise, c.Advertise, err)
+		case taken && other != c.NodeID:
+			check.Addf("%v is the address of node %d in %v: give each member its own", setting.Advertise, other, setting.Peers)
+		case !c.listens() && check.Known(setting.Cert):
+			check.Addf("%v is %s, but a single node has no network unless %v and TLS are set", setting.Advertise, c.Advertise, setting.Peers)
+		}
 	}
 	if c.Listen == "" || c.Listen == c.defaultListen() {
 		return // already validated as part of Peers

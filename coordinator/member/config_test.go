@@ -17,7 +17,7 @@ func threePeers() map[coordinator.NodeID]string {
 }
 
 func TestConfig_Defaults(t *testing.T) {
-	single := Config{Dir: "d"}.withDefaults()
+	single := Config{Dir: "d", Size: 1}.withDefaults()
 	require.Empty(t, single.validate())
 	require.Equal(t, coordinator.NodeID(1), single.NodeID)
 	require.Len(t, single.Peers, 1)

@@ -66,7 +66,7 @@ func readFiles(t *testing.T, dir string) map[string][]byte {
 
 func openSoleMember(dir string) (*coordinator.Coordinator, error) {
 	env := hooks.Env{SnapshotEntries: 16, FileSystems: host.FileSystems{Log: nosync.PebbleFS}}
-	return member.Open(hooks.With(context.Background(), env), member.Config{Dir: dir, Groups: 2})
+	return member.Open(hooks.With(context.Background(), env), member.Config{Dir: dir, Size: 1, Groups: 2})
 }
 
 // A sole member must refuse a damaged directory without changing it, unless it has lost nothing.

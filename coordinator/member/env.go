@@ -16,13 +16,14 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/setting"
 )
 
-const defaultInitialMembers = 3
+// defaultSize is the number of pods that start the cluster of a StatefulSet.
+const defaultSize = 3
 
 // hostname is replaced by tests.
 var hostname = os.Hostname
 
 // ConfigFromEnv returns the configuration for [Open] that the environment describes. A single node
-// needs only PALISADE_DIR. A member of a cluster also needs its name, its peers and TLS:
+// needs PALISADE_DIR and PALISADE_SIZE=1. A member of a cluster needs its name, its peers and TLS:
 //
 //	PALISADE_DIR=/var/lib/palisade
 //	PALISADE_CLUSTER=billing
@@ -34,7 +35,7 @@ var hostname = os.Hostname
 //
 // In a Kubernetes StatefulSet, set PALISADE_SERVICE to its headless Service instead of
 // PALISADE_NODE_ID and PALISADE_PEERS. Pod i is then node i+1, at <set>-<i>.<service>:7400. The
-// first PALISADE_INITIAL_MEMBERS pods, 3 by default, bootstrap the cluster. Later pods have Join
+// first PALISADE_SIZE pods, 3 by default, bootstrap the cluster. Later pods have Join
 // set, and become members through admin.AddMember.
 //
 // Every other field that holds data has a variable too, such as PALISADE_ZONE or PALISADE_MAX_TTL;
@@ -54,6 +55,8 @@ func ConfigFromEnv() (Config, error) {
 		Cluster:         common.Cluster,
 		Join:            env.Bool(setting.Join),
 		Listen:          env.String(setting.Listen),
+		Size:            env.NonzeroInt(setting.Size),
+		Advertise:       env.String(setting.Advertise),
 		Groups:          env.NonzeroInt(setting.Groups),
 		Replicas:        env.Int(setting.Replicas),
 		Zone:            env.String(setting.Zone),
@@ -107,9 +110,6 @@ func readDir(env *setting.Env) string {
 
 // readNetwork sets NodeID, Peers and TLS, and sets Join for a later pod of a StatefulSet.
 func (c *Config) readNetwork(env *setting.Env) {
-	if !env.IsSet(setting.Service) && env.IsSet(setting.InitialMembers) {
-		env.Addf("%v requires %v: set that too, or unset it", setting.InitialMembers, setting.Service)
-	}
 	switch {
 	case env.IsSet(setting.Service):
 		c.readStatefulSet(env)
@@ -140,15 +140,13 @@ func (c *Config) checkJoin(env *setting.Env) {
 	}
 	if files, _ := os.ReadDir(c.Dir); len(files) == 0 {
 		env.Addf("%v is set and the data directory is empty, but there is no other member to join: list one in %v, or raise %v",
-			setting.Join, setting.Peers, setting.InitialMembers)
+			setting.Join, setting.Peers, setting.Size)
 	}
 }
 
-// checkSingleNode checks an environment that names no peers.
-//
-// Suppose that the three members of a new cluster are deployed with a misspelled or empty
-// PALISADE_PEERS. Each would start as a cluster of its own, and all three would grant the same key.
-// So the variables that only make sense with peers are errors here.
+// checkSingleNode checks an environment that names no peers. Suppose that a container image sets
+// PALISADE_SIZE=1 for development, and is deployed three times with a misspelled PALISADE_PEERS. All
+// three would grant the same key. So the variables that only make sense with peers are errors here.
 func (c *Config) checkSingleNode(env *setting.Env) {
 	needPeers := env.NamesOfSet(setting.NodeID, setting.PodName, setting.Listen, setting.Seeds)
 	needPeers = append(needPeers, env.NamesOfSet(setting.Certificates...)...)
@@ -164,8 +162,6 @@ func (c *Config) checkSingleNode(env *setting.Env) {
 	if len(needPeers) > 0 {
 		env.Rejectf(setting.Peers, "%v or %v is missing: set one of them, or unset %s to run a single node without a network",
 			setting.Peers, setting.Service, strings.Join(needPeers, ", "))
-	} else if c.Cluster != "" {
-		c.Logger.Warn("running as a single node without a network, because neither PALISADE_PEERS nor PALISADE_SERVICE is set")
 	}
 }
 
@@ -178,10 +174,8 @@ func (c *Config) readStatefulSet(env *setting.Env) {
 			env.Addf("%v cannot be combined with %v, from which it is derived: unset one or the other", derived, setting.Service)
 		}
 	}
-	initial := cmp.Or(env.NonzeroInt(setting.InitialMembers), defaultInitialMembers)
-	if initial < 1 || initial == 2 || initial > catalog.MaxMembers {
-		env.Addf("%v is %d: must be 1, or 3 to %d", setting.InitialMembers, initial, catalog.MaxMembers)
-	}
+	c.Size = cmp.Or(c.Size, defaultSize)
+	initial := min(c.Size, catalog.MaxMembers) // checkSize reports a higher value
 	set, ordinal := readPodName(env)
 	service := env.Service()
 	if len(env.Problems) > before {

@@ -87,7 +87,7 @@ func fieldsOf(cfg any) map[string]reflect.Value {
 // A new field fails this test until it has a variable that sets it.
 func TestConfigFromEnv_SetsEveryField(t *testing.T) {
 	useCertificates(t)
-	const all = "TTL=20s|MAX_KEYS=2|MAX_WAITERS=3|MAX_REQUESTS=4|MAX_CACHED_KEYS=5|JOIN=true|LISTEN=:9|ZONE=z|GROUPS=6|REPLICAS=3|" +
+	const all = "TTL=20s|MAX_KEYS=2|MAX_WAITERS=3|MAX_REQUESTS=4|MAX_CACHED_KEYS=5|JOIN=true|SIZE=3|LISTEN=:9|ADVERTISE=x:9|ZONE=z|GROUPS=6|REPLICAS=3|" +
 		"MAX_TTL=2m|ELECTION_TIMEOUT=2s|MAX_CLIENT_CONNECTIONS=7|MAX_CLIENT_SESSIONS=8|MAX_CLIENT_BYTES=9Mi|MAX_CLIENT_WATCHES=10|" +
 		"NAME=worker|INSTANCE=i|ENDPOINTS=a:1,b:1|DIR=data|NODE_ID=1|PEERS=1=a:1,2=b:1,3=c:1"
 	limits := coordinator.Limits{MaxKeys: 2, MaxWaiters: 3, MaxRequests: 4, MaxCachedKeys: 5}
@@ -98,7 +98,7 @@ func TestConfigFromEnv_SetsEveryField(t *testing.T) {
 	require.Equal(t, Config{
 		Dir: "data", Cluster: "billing", NodeID: 1, Peers: map[coordinator.NodeID]string{1: "a:1", 2: "b:1", 3: "c:1"},
 		Join: true, TLS: certs.Files(".", transport.Identity{Node: 1}), Listen: ":9", Groups: 6, Replicas: 3, Zone: "z",
-		MaxTTL: 2 * time.Minute, TTL: 20 * time.Second, ElectionTimeout: 2 * time.Second, Limits: limits,
+		Size: 3, Advertise: "x:9", MaxTTL: 2 * time.Minute, TTL: 20 * time.Second, ElectionTimeout: 2 * time.Second, Limits: limits,
 		ClientLimits: ClientLimits{MaxConnections: 7, MaxSessions: 8, MaxBytes: 9 << 20, MaxWatches: 10}, Logger: slog.Default(),
 	}, member)
 	require.Empty(t, log.String())
@@ -177,9 +177,9 @@ func TestConfigFromEnv_StatefulSet(t *testing.T) {
 		{"lock-2b-2", "SERVICE=locks.prod.svc:9", 3, 3, "lock-2b-2.locks.prod.svc:9", false},
 		{"app-1.locks.prod.svc.cluster.local", "SERVICE=locks.prod.svc.cluster.local.", 2, 3, "app-1.locks.prod.svc.cluster.local.:7400", false},
 		{"ip-10-0-0-7", "POD_NAME=app-1", 2, 3, "app-1.locks:7400", false},
-		{"app-0", "INITIAL_MEMBERS=1", 1, 1, "app-0.locks:7400", false},
-		{"app-1", "INITIAL_MEMBERS=1", 2, 2, "app-1.locks:7400", true},
-		{"app-3", "INITIAL_MEMBERS=5", 4, 5, "app-3.locks:7400", false},
+		{"app-0", "SIZE=1", 1, 1, "app-0.locks:7400", false},
+		{"app-1", "SIZE=1", 2, 2, "app-1.locks:7400", true},
+		{"app-3", "SIZE=5", 4, 5, "app-3.locks:7400", false},
 		{"app-3", "JOIN=false", 4, 4, "app-3.locks:7400", true},
 		{"app-0", "JOIN=true", 1, 3, "app-0.locks:7400", true},
 		{"app-63", "", 64, 64, "app-63.locks:7400", true},
@@ -214,7 +214,12 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 	useCertificates(t)
 	setHostname(t, "app-0")
 	for base, cases := range map[string]map[string]string{
-		"": {
+		"DIR=d": {
+			"":                       "$PEERS lists no other member.* $SIZE to 1",
+			"PEER=1=a:1,2=b:1,3=c:1": "$PEERS lists no other member",
+			"SIZE=3":                 "$PEERS lists no other member",
+		},
+		"SIZE=1": {
 			"":                     "$DIR is missing",
 			"DIR=ca.pem":           "$DIR .* is a file",
 			"DIR=ca.pem/d":         "$DIR: .*ca.pem",
@@ -250,7 +255,10 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 			"PEERS=1=a:1,2=$(B):1,3=::1:1":   `$PEERS\[2\].* neither|$PEERS\[3\].* colons`,
 			"PEERS=1=a:1,2=b:1":              "$PEERS has 2 members.* $JOIN",
 			"PEERS=1=a:1|JOIN=true":          "$JOIN is set.* $PEERS",
-			"INITIAL_MEMBERS=3":              "$INITIAL_MEMBERS requires $SERVICE",
+			"SIZE=1":                         "$SIZE is 1, but $PEERS has 3",
+			"PEERS=1=a:1":                    "$PEERS lists no other member.* $SIZE to 1",
+			"ADVERTISE=:7400":                "$ADVERTISE: address",
+			"ADVERTISE=b:1":                  "$ADVERTISE is the address of node 2",
 			"SERVICE=locks":                  "$PEERS cannot be combined with $SERVICE|$NODE_ID cannot be combined with $SERVICE",
 			"LISTEN=7400":                    "$LISTEN.* host:port",
 			"ZONE=a b":                       "$ZONE is",
@@ -287,9 +295,9 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 			"SERVICE=locks:0":            "$SERVICE .* 65535",
 			"SERVICE=tcp://10.0.0.1:1":   "$SERVICE .* headless Service",
 			"SERVICE=10.0.0.1":           "$SERVICE .* IP address",
-			"INITIAL_MEMBERS=2":          "$INITIAL_MEMBERS is 2",
-			"INITIAL_MEMBERS=65":         "$INITIAL_MEMBERS is 65",
-			"INITIAL_MEMBERS=three":      "$INITIAL_MEMBERS .* whole number",
+			"SIZE=2":                     "$SIZE is 2",
+			"SIZE=65":                    "$SIZE is 65",
+			"SIZE=three":                 "$SIZE .* whole number",
 			"POD_NAME=app-5d9c7b-x2x4z":  "$SERVICE needs .* $POD_NAME is",
 			"POD_NAME=7":                 "$POD_NAME .* ordinal",
 			"POD_NAME=app-01":            "$POD_NAME .* ordinal",
@@ -354,12 +362,11 @@ func TestConfigFromEnv_Warnings(t *testing.T) {
 		palisadectl = "LOCK_KEY=k|TOKEN=1|OUTPUT=json|COMMAND_TIMEOUT=1s|ENDPOINTS=a:1"
 	)
 	for env, want := range map[string]string{
-		serviceLinks:              `^$`,
-		palisadectl:               `^$`,
-		"GRUOPS=value":            `^.*unknown environment variable.* name=PALISADE_GRUOPS\n$`,
-		"PORT=7401":               `name=PALISADE_PORT\n`,
-		"ZONE=":                   "PALISADE_ZONE is empty",
-		"SERVICE=|INSECURE=false": "running as a single node",
+		serviceLinks:   `^$`,
+		palisadectl:    `^$`,
+		"GRUOPS=value": `^.*unknown environment variable.* name=PALISADE_GRUOPS\n$`,
+		"PORT=7401":    `name=PALISADE_PORT\n`,
+		"ZONE=":        "PALISADE_ZONE is empty",
 	} {
 		t.Run(env, func(t *testing.T) {
 			log := setEnv(t, podEnv, "REPLICAS=0", env)
@@ -403,7 +410,7 @@ func TestOpenOrConnect_StartsEitherRole(t *testing.T) {
 		return c.Status()
 	}
 
-	require.Empty(t, start(memberEnv, shared, "PEERS=1="+address).Client)
+	require.Empty(t, start(memberEnv, shared, "SIZE=1|PEERS=1="+address).Client)
 	require.Equal(t, "worker", start(clientEnv, shared, "JOIN=false").Client)
 }
 
@@ -412,7 +419,7 @@ func TestOpenOrConnect_NamesUnusableDirectoryAndAddress(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer listener.Close()
-	setEnv(t, "DIR=data|CLUSTER=c|INSECURE=true|NODE_ID=1|PEERS=1=a:1|LISTEN="+listener.Addr().String())
+	setEnv(t, "DIR=data|CLUSTER=c|INSECURE=true|NODE_ID=1|SIZE=1|PEERS=1=a:1|LISTEN="+listener.Addr().String())
 	_, err = OpenOrConnect(t.Context())
 	require.ErrorIs(t, err, transport.ErrAddressInUse)
 	require.ErrorContains(t, err, "PALISADE_LISTEN")
@@ -421,7 +428,7 @@ func TestOpenOrConnect_NamesUnusableDirectoryAndAddress(t *testing.T) {
 	if err := os.Symlink("absent/volume", "link"); err != nil {
 		t.Skip(err)
 	}
-	setEnv(t, "DIR=link/data")
+	setEnv(t, "DIR=link/data|SIZE=1")
 	_, err = OpenOrConnect(t.Context())
 	require.ErrorContains(t, err, "PALISADE_DIR")
 }
@@ -432,7 +439,7 @@ func TestOpenOrConnect_Errors(t *testing.T) {
 		"ENDPOINTS=":                   "neither $DIR nor $ENDPOINTS is set",
 		"PEERS=1=a:1|NODE_ID=1":        "$DIR is missing.* unset $NODE_ID, $PEERS to run a client",
 		"SERVICE=locks|DIR= ":          "$DIR is missing.* unset $SERVICE to",
-		"INITIAL_MEMBERS=3":            "$DIR is missing.* unset $INITIAL_MEMBERS to",
+		"SIZE=3":                       "$DIR is missing.* unset $SIZE to",
 		"JOIN=true|LISTEN=:1":          "$DIR is missing.* unset $JOIN, $LISTEN to",
 		noFiles + "|DIR=data":          "$DIR and $ENDPOINTS are both set",
 		"TTL=1":                        "ClientConfigFromEnv.* $TTL",

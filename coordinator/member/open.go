@@ -2,7 +2,7 @@
 // locks on disk and votes in Raft. It takes locks like any client: [Open] returns the same
 // type as [coordinator.Connect].
 //
-// A [Config] with only Dir set starts a single member. Set Peers to form a cluster of 3 to 64.
+// A [Config] with Dir and a Size of 1 starts a single member. Set Peers to form a cluster of 3 to 64.
 //
 // Import this package only where the member is started, usually in package main. It links
 // Dragonboat and Pebble, which code that imports only package coordinator does not.
@@ -67,6 +67,7 @@ func (c Config) openHost(ctx context.Context, p bridge.Process) (bridge.Host, er
 	for id, address := range c.Peers {
 		peers[statemachine.NodeID(id)] = address
 	}
+	peers[statemachine.NodeID(c.NodeID)] = cmp.Or(c.Advertise, c.Peers[c.NodeID])
 	h, err := host.Open(ctx, host.Config{
 		Dir:             dir,
 		Cluster:         c.Cluster,

@@ -50,7 +50,7 @@ func checkRole(env *setting.Env) {
 	hasSeeds := env.IsSet(setting.Seeds)
 	hasPeers := env.IsSet(setting.Peers) || env.IsSet(setting.Service)
 	// Other settings of members, such as the zone, may come from a template that both roles share.
-	memberOnly := env.NamesOfSet(setting.NodeID, setting.Peers, setting.Service, setting.InitialMembers)
+	memberOnly := env.NamesOfSet(setting.NodeID, setting.Peers, setting.Service, setting.Size)
 	if !hasDir && env.Bool(setting.Join) {
 		memberOnly = append(memberOnly, setting.Join.Variable)
 	}

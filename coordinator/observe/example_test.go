@@ -28,7 +28,7 @@ func ExampleInstall() {
 
 // This example shows the dashboard only to local connections, such as those of kubectl port-forward.
 func ExampleOptions() {
-	cfg := member.Config{Dir: "locks"}
+	cfg := member.Config{Dir: "locks", Size: 1}
 
 	var options observe.Options
 	options.Dashboard.Authorize = func(r *http.Request) error {

@@ -37,14 +37,16 @@ func get(h http.Handler, path string) *httptest.ResponseRecorder {
 func body(h http.Handler, path string) string { return get(h, path).Body.String() }
 
 // probes holds the status codes of a handler's probes.
-type probes struct{ live, ready int }
+type probes struct{ live, started, ready int }
 
 var (
-	ready    = probes{http.StatusOK, http.StatusOK}
-	notReady = probes{http.StatusOK, http.StatusServiceUnavailable}
+	ready    = probes{http.StatusOK, http.StatusOK, http.StatusOK}
+	notReady = probes{http.StatusOK, http.StatusServiceUnavailable, http.StatusServiceUnavailable}
 )
 
-func probe(h http.Handler) probes { return probes{get(h, "/livez").Code, get(h, "/readyz").Code} }
+func probe(h http.Handler) probes {
+	return probes{get(h, "/livez").Code, get(h, "/startedz").Code, get(h, "/readyz").Code}
+}
 
 // newMember starts a cluster of one member with the given observers.
 func newMember(t *testing.T, observers []coordinator.Observer) *locktest.Cluster {
@@ -90,7 +92,7 @@ func TestInstall_MemberProbes(t *testing.T) {
 }
 
 func TestInstall_FailedOpen(t *testing.T) {
-	cfg := member.Config{Dir: "observe_test.go"} // not a directory
+	cfg := member.Config{Dir: "observe_test.go", Size: 1} // not a directory
 	h := observe.Install(&cfg.Observers, observe.Options{})
 	_, err := member.Open(t.Context(), cfg)
 	require.Error(t, err)
@@ -220,7 +222,7 @@ func TestInstall_BlockedLogger(t *testing.T) {
 	testutil.Integration(t)
 	out := make(blockedWriter)
 	defer close(out)
-	cfg := member.Config{Dir: t.TempDir(), Groups: 1}
+	cfg := member.Config{Dir: t.TempDir(), Size: 1, Groups: 1}
 	cfg.Logger = slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	h := observe.Install(&cfg.Observers, observe.Options{})
 	c, err := member.Open(t.Context(), cfg)

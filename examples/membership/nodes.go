@@ -43,6 +43,7 @@ func (n *nodes) start(ctx context.Context, id coordinator.NodeID) error {
 		NodeID:  id,
 		// A joining node needs only its own address and that of one member.
 		Peers:  map[coordinator.NodeID]string{id: n.address(id), 1: n.address(1)},
+		Size:   1, // node 1 starts alone
 		Join:   len(n.running) > 0,
 		TLS:    transport.Insecure,
 		Logger: slog.New(slog.DiscardHandler), // keeps the demo's output short; by default, warnings are logged

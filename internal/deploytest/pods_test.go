@@ -33,6 +33,8 @@ import (
 // cannot set variables in their own process.
 const printConfigArg = "print-config"
 
+const podIP = "10.0.0.1"
+
 // memberConfig holds the parts of a member.Config that depend on the pod.
 type memberConfig struct {
 	NodeID           coordinator.NodeID
@@ -140,6 +142,7 @@ func (s *simulatedCluster) environment(workload node, podName string) map[string
 	pod := workload.get("spec.template.spec")
 	container := pod.get("containers.0")
 	fields := map[string]string{
+		"status.podIP":                         podIP,
 		"metadata.namespace":                   workload.text("metadata.namespace"),
 		"metadata.labels['" + zoneLabel + "']": "zone-of-" + podName,
 	}
@@ -219,6 +222,8 @@ func testPods(t *testing.T, img *image) {
 			require.Equal(t, fmt.Sprintf("ledger-%d.%s", id-1, serviceAddr), addr)
 			peers = append(peers, fmt.Sprintf("%d=%s", id, addrs[id-1]))
 		}
+		require.Equal(t, "["+podIP+"]:"+service.text("spec.ports.0.port"), env["PALISADE_ADVERTISE"])
+		env["PALISADE_ADVERTISE"] = "[" + strings.Replace(addrs[ordinal], ":", "]:", 1)
 		delete(env, "PALISADE_SERVICE")
 		env["PALISADE_PEERS"] = strings.Join(peers, ",")
 		env["PALISADE_NODE_ID"] = fmt.Sprintf("%d", cfg.NodeID)

@@ -66,7 +66,7 @@ func (n *Node) Open(s OpenArgs, _ *process.Empty) error {
 	}
 	node, err := member.Open(context.Background(), member.Config{
 		Dir: s.Dir, Cluster: clusterName, NodeID: s.NodeID, Peers: s.Peers, Groups: s.Groups, Replicas: driver.Replicas, TLS: tlsFiles(s.Certs, transport.Identity{Node: uint64(s.NodeID)}),
-		Listen: s.Listen, Logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
+		Size: len(s.Peers), Listen: s.Listen, Logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
 	})
 	if err != nil {
 		return err

@@ -87,7 +87,7 @@ func newTestCluster(t *testing.T) *testCluster {
 // open starts a member with an empty directory.
 func (c *testCluster) open(t *testing.T, id coordinator.NodeID) *coordinator.Coordinator {
 	member, err := member.Open(t.Context(), member.Config{
-		Dir: t.TempDir(), Cluster: "billing", NodeID: id, Groups: 2, Join: id != 1,
+		Dir: t.TempDir(), Cluster: "billing", NodeID: id, Size: 1, Groups: 2, Join: id != 1,
 		Peers:           map[coordinator.NodeID]string{1: c.addrs[0], id: c.addrs[id-1]},
 		TLS:             certs.Files("certs", transport.Identity{Node: uint64(id)}),
 		ElectionTimeout: 200 * time.Millisecond, TTL: time.Minute, MaxTTL: time.Hour,
@@ -132,7 +132,7 @@ func TestNameRules(t *testing.T) {
 	node, alice := issue("node-1"), issue("ops-alice")
 	node.Mapper = transport.DNSMapper(transport.NameRules{Members: []string{"node-{id}.test"}, Admins: []string{"ops-{name}.test"}})
 	member, err := member.Open(t.Context(), member.Config{
-		Dir: t.TempDir(), Cluster: "billing", NodeID: 1, Peers: map[coordinator.NodeID]string{1: addr}, TLS: node,
+		Dir: t.TempDir(), Cluster: "billing", NodeID: 1, Size: 1, Peers: map[coordinator.NodeID]string{1: addr}, TLS: node,
 	})
 	require.NoError(t, err)
 	defer member.Close()

@@ -20,7 +20,7 @@ import (
 func open() (c *coordinator.Coordinator, cleanup func()) {
 	dir, err := os.MkdirTemp("", "palisade")
 	check(err)
-	c, err = member.Open(context.Background(), member.Config{Dir: dir, TTL: time.Minute})
+	c, err = member.Open(context.Background(), member.Config{Dir: dir, Size: 1, TTL: time.Minute})
 	check(err)
 	return c, func() {
 		c.Close()

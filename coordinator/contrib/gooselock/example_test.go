@@ -34,7 +34,7 @@ func Example() {
 	dir, err := os.MkdirTemp("", "palisade")
 	check(err)
 	defer os.RemoveAll(dir)
-	c, err := member.Open(ctx, member.Config{Dir: filepath.Join(dir, "locks"), TTL: time.Minute})
+	c, err := member.Open(ctx, member.Config{Dir: filepath.Join(dir, "locks"), Size: 1, TTL: time.Minute})
 	check(err)
 	defer c.Close()
 	db, err := sql.Open("sqlite", filepath.Join(dir, "shop.db"))

@@ -58,10 +58,10 @@ spec:
               port: http
             periodSeconds: 10
             timeoutSeconds: 5
-          # Fails in every pod while there is no quorum.
+          # Passes once the client has connected, or after a minute.
           readinessProbe:
             httpGet:
-              path: /readyz
+              path: /startedz
               port: http
             periodSeconds: 2
             timeoutSeconds: 5

@@ -64,14 +64,21 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
+            - name: POD_IP
+              valueFrom:
+                fieldRef:
+                  fieldPath: status.podIP
             - name: DATABASE_URL
               valueFrom:
                 secretKeyRef:
                   name: ledger-database
                   key: url
-            # With the namespace, so that the members' addresses also work in other ones.
             - name: PALISADE_SERVICE
               value: ledger.$(POD_NAMESPACE).svc:7400
+            # DNS caches keep a restarted pod's old address for up to 30 s. The brackets
+            # suit both IPv4 and IPv6.
+            - name: PALISADE_ADVERTISE
+              value: "[$(POD_IP)]:7400"
             # A subdirectory, because the volume's root may contain lost+found.
             - name: PALISADE_DIR
               value: /data/palisade
@@ -97,10 +104,10 @@ spec:
               port: http
             periodSeconds: 10
             timeoutSeconds: 5
-          # Fails in every pod while there is no quorum.
+          # Passes once the member has caught up, or after a minute without a quorum.
           readinessProbe:
             httpGet:
-              path: /readyz
+              path: /startedz
               port: http
             periodSeconds: 2
             timeoutSeconds: 5
@@ -157,8 +164,8 @@ spec:
       targetPort: palisade
 ---
 # A drain evicts a member only while all others are ready. Do not set
-# unhealthyPodEvictionPolicy to AlwaysAllow: without a quorum all members are unready,
-# and a drain could then evict the ones that are needed to restore it.
+# unhealthyPodEvictionPolicy to AlwaysAllow: a member that has just restarted is unready,
+# but may be needed for the quorum.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -215,7 +215,8 @@ func (r *Router) updateLocked(cluster protocol.Cluster) {
 		}
 	}
 	for id, address := range cluster.Members {
-		if m := r.members[id]; m != nil {
+		// A member that has moved must not wait for a dial of its old address, which may take seconds.
+		if m := r.members[id]; m != nil && (m.conn != nil || m.address == address) {
 			m.address = address
 		} else if id != r.cfg.Process.Node {
 			r.members[id] = &member{address: address, backoff: wait.Backoff{Base: r.timing.minRedialDelay, Limit: r.timing.maxRedialDelay}}

@@ -30,7 +30,7 @@ func TestOpen_LocksDataDirectory(t *testing.T) {
 	paths := []string{dir, symlink}
 	ctx := testContext(t)
 	open := func(path string) (*coordinator.Coordinator, error) {
-		return member.Open(ctx, member.Config{Dir: path, Cluster: clusterName, NodeID: 1, Groups: 3})
+		return member.Open(ctx, member.Config{Dir: path, Size: 1, Cluster: clusterName, NodeID: 1, Groups: 3})
 	}
 	requireInUse := func() {
 		t.Helper()
@@ -78,7 +78,7 @@ func TestOpen_LocksDataDirectory(t *testing.T) {
 // store.
 func TestOpen_LateFailureStopsRaft(t *testing.T) {
 	integration(t)
-	cfg := member.Config{Dir: t.TempDir(), Groups: 2}
+	cfg := member.Config{Dir: t.TempDir(), Size: 1, Groups: 2}
 	obstacle := func() string { return filepath.Join(forge.Store(cfg.Dir), "identity.json.new") }
 	var checks atomic.Int32
 	var once sync.Once

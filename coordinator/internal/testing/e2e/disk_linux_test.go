@@ -100,7 +100,7 @@ func churn(c *coordinator.Coordinator, bytes int) error {
 // ChurnWithoutDescriptors runs a single node that repeatedly cannot open any file.
 func (*Node) ChurnWithoutDescriptors(dir string, _ *Empty) error {
 	ctx := hooks.With(context.Background(), hooks.Env{SnapshotEntries: 50})
-	c, err := member.Open(ctx, member.Config{Dir: dir, Groups: 2, TTL: time.Minute})
+	c, err := member.Open(ctx, member.Config{Dir: dir, Size: 1, Groups: 2, TTL: time.Minute})
 	var limit syscall.Rlimit
 	if err := cmp.Or(err, syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit)); err != nil {
 		return err
@@ -157,7 +157,7 @@ func TestDisk_LogIsBounded(t *testing.T) {
 	integration(t)
 	dir := t.TempDir()
 	// Only the size may trigger a truncation.
-	c, err := member.Open(hooks.With(t.Context(), hooks.Env{SnapshotEntries: 1 << 30}), member.Config{Dir: dir, Groups: 2, TTL: time.Minute})
+	c, err := member.Open(hooks.With(t.Context(), hooks.Env{SnapshotEntries: 1 << 30}), member.Config{Dir: dir, Size: 1, Groups: 2, TTL: time.Minute})
 	require.NoError(t, err)
 	defer c.Close()
 	mebibytes := func() (total int64) {
@@ -186,7 +186,7 @@ func TestDisk_LogIsBounded(t *testing.T) {
 // OpenAndClose opens and closes a single node. It stores the text of a
 // permission error in denied, and returns any other error.
 func (*Node) OpenAndClose(dir string, denied *string) error {
-	c, err := member.Open(context.Background(), member.Config{Dir: dir, Groups: 2})
+	c, err := member.Open(context.Background(), member.Config{Dir: dir, Size: 1, Groups: 2})
 	if err == nil {
 		err = c.Close()
 	}

@@ -164,10 +164,14 @@ func (n *Node) Open(cfg NodeConfig, _ *Empty) (err error) {
 		})
 		return err
 	}
+	size := 0
+	if len(cfg.Peers) <= 1 {
+		size = 1
+	}
 	n.coord, err = member.Open(hooks.With(context.Background(), env), member.Config{
 		Dir: cfg.Dir, Cluster: clusterName, NodeID: cfg.ID, Peers: cfg.Peers, TLS: cfg.TLS, Join: cfg.Join,
 		Groups: cfg.Groups, Replicas: cfg.Replicas, ElectionTimeout: cfg.ElectionTimeout, TTL: cfg.TTL, MaxTTL: cmp.Or(cfg.MaxTTL, longTTL),
-		Zone: cfg.Zones[cfg.ID], Logger: logger, Observers: observers,
+		Size: size, Zone: cfg.Zones[cfg.ID], Logger: logger, Observers: observers,
 	})
 	return err
 }

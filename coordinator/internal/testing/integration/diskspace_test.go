@@ -210,7 +210,7 @@ func TestDiskSpace_CheckFails(t *testing.T) {
 				return 0, nil
 			}
 		}})
-		c, err := member.Open(ctx, member.Config{Dir: t.TempDir(), Logger: slog.New(slog.NewTextHandler(&output, nil))})
+		c, err := member.Open(ctx, member.Config{Dir: t.TempDir(), Size: 1, Logger: slog.New(slog.NewTextHandler(&output, nil))})
 		require.NoError(t, err)
 		for range 2 {
 			results <- os.ErrDeadlineExceeded

@@ -72,11 +72,11 @@ func TestLeak_FailedAndCanceledCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir, inUse := t.TempDir(), t.TempDir()
 		open := func() *coordinator.Coordinator {
-			c, err := member.Open(harness.Context(t), member.Config{Dir: dir, Groups: 2})
+			c, err := member.Open(harness.Context(t), member.Config{Dir: dir, Size: 1, Groups: 2})
 			require.NoError(t, err)
 			return c
 		}
-		other, err := member.Open(harness.Context(t), member.Config{Dir: inUse, Groups: 2})
+		other, err := member.Open(harness.Context(t), member.Config{Dir: inUse, Size: 1, Groups: 2})
 		require.NoError(t, err)
 		defer func() { require.NoError(t, other.Close()) }()
 		require.NoError(t, other.WaitReady(harness.Context(t)))
@@ -112,7 +112,7 @@ func TestLeak_FailedAndCanceledCalls(t *testing.T) {
 		cancel()
 		failOpens := func(n int) {
 			for i := range n {
-				ctx, cfg := context.Background(), member.Config{Dir: dir, Groups: 2}
+				ctx, cfg := context.Background(), member.Config{Dir: dir, Size: 1, Groups: 2}
 				switch i % 4 {
 				case 0:
 					cfg.Dir = inUse

@@ -54,7 +54,7 @@ func TestDataDirectory_IsPrivateInOpenDirectory(t *testing.T) {
 	testutil.ClearUmask(t)
 	dir := t.TempDir()
 	require.NoError(t, os.Chmod(dir, 0o777))
-	c, err := member.Open(t.Context(), member.Config{Dir: dir, Groups: 1})
+	c, err := member.Open(t.Context(), member.Config{Dir: dir, Size: 1, Groups: 1})
 	require.NoError(t, err)
 	require.NoError(t, c.Close())
 	testutil.RequirePrivate(t, dir)

@@ -211,7 +211,7 @@ func TestRecovery_ChangesSettings(t *testing.T) {
 func TestRecovery_SoleMemberWithoutNetwork(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, err := member.Open(harness.Context(t), member.Config{Dir: t.TempDir()})
+		c, err := member.Open(harness.Context(t), member.Config{Dir: t.TempDir(), Size: 1})
 		require.NoError(t, err)
 		defer func() { require.NoError(t, c.Close()) }()
 		before := nextToken(t, c)

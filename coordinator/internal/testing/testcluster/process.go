@@ -83,6 +83,9 @@ func (p *Process) Open(cfg member.Config) (err error) {
 	if p.Node.Faults().OldBinary {
 		p.Env.MachineVersion--
 	}
+	if len(cfg.Peers) <= 1 {
+		cfg.Size = 1
+	}
 	p.Coordinator, err = member.Open(hooks.With(context.Background(), p.Env), cfg)
 	return err
 }

@@ -214,6 +214,8 @@ type peer struct {
 	address    string                   // where the peer last responded
 	displaced  bool                     // another peer has responded at address since; see Resolve
 	advertised string                   // address in the peer's last request
+	listed     string                   // address in the catalog, at the last Publish
+	cancelDial context.CancelFunc       // ends the latest call of Gate.dial; nil before the first
 	redial     bool                     // dial again, and try advertised first; see observeRequest
 	response   *catalog.Report          // nil if the last exchange failed
 	report     *catalog.Report          // like response, but nil if the peer is in another cluster
@@ -226,6 +228,24 @@ type peer struct {
 	admittedAt string        // its address
 	refused    datadir.Start // the last second start; see checkSecondStart
 	refusedAt  uint64        // value of started when it was first refused
+}
+
+// moveTo makes p dial a new address without waiting for the dial in progress. Gate.mu must be held.
+// Otherwise:
+//
+//  1. A rolling update restarts B at a new address. The old one does not answer, so each dial of it
+//     takes seconds.
+//  2. B catches up through the leader C, while A is still in such a dial.
+//  3. The update stops C. A and B both run, but have no quorum until A's dial has ended.
+func (p *peer) moveTo(address string) {
+	if p.advertised == address {
+		return
+	}
+	p.advertised = address
+	if p.cancelDial != nil {
+		p.cancelDial()
+	}
+	wait.Notify(p.wakeup)
 }
 
 // Publish updates this node's report and sends it to all peers if it has changed. It
@@ -257,6 +277,13 @@ func (g *Gate) Publish(self catalog.Report) {
 			g.peers[node] = p
 			g.wg.Go(func() { g.run(ctx, p) })
 		}
+	}
+	for node, p := range g.peers {
+		m, _ := g.cfg.Identity.State().Catalog.Member(node)
+		if p.listed != "" && p.listed != m.Address {
+			p.moveTo(m.Address)
+		}
+		p.listed = m.Address
 	}
 	if changed {
 		g.cfg.OnChange()
@@ -318,6 +345,9 @@ func (g *Gate) observeRequest(node catalog.NodeID, theirs catalog.Report) {
 	if reflect.DeepEqual(p.response, &theirs) {
 		return
 	}
+	if m, _ := g.cfg.Identity.State().Catalog.Member(node); theirs.Directory == m.Directory && theirs.Address != m.Address {
+		p.moveTo(theirs.Address)
+	}
 	if p.response == nil || g.rank(node, theirs) > g.rank(node, *p.response) {
 		p.advertised = theirs.Address
 		p.redial = p.response != nil || p.rejected != nil
@@ -372,7 +402,7 @@ func (g *Gate) run(ctx context.Context, p *peer) {
 		if ctx.Err() != nil {
 			return
 		}
-		if err == nil { // p.redial asks for another address
+		if err == nil { // p.redial or p.moveTo asks for another address
 			wait.Sleep(ctx, exchangeSpacing)
 			continue
 		}
@@ -404,7 +434,11 @@ func isDown(err error) bool {
 
 // dial tries each known address of p. If all fail, it returns the first rejection, or else
 // the error from the address at which p last responded. Any other address that leads to another
-// node is just outdated, and does not count as a rejection.
+// node is just outdated, and does not count as a rejection. If p.moveTo interrupts dial, it returns
+// neither a stream nor an error.
+//
+// The configured address comes first, unless that is a name and the peer advertises an IP address.
+// A name server may keep returning the old address of a peer that has moved.
 //
 // A node learns a peer's new address from the peer's request. If members exchange addresses, none
 // of them may know where to send that request. So until the catalog has its new address, a node
@@ -413,12 +447,17 @@ func (g *Gate) dial(ctx context.Context, p *peer) (_ *transport.Stream, address 
 	c := g.cfg.Identity.State().Catalog
 	member, _ := c.Member(p.node)
 	self, listed := c.Member(g.node)
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
 	g.mu.Lock()
-	addresses := []string{g.cfg.Addresses[p.node], p.advertised, member.Address, p.address}
+	p.cancelDial = cancel
+	configured := g.cfg.Addresses[p.node]
+	advertised := cmp.Or(p.advertised, member.Address)
+	addresses := []string{configured, advertised, member.Address, p.address}
 	if listed && self.Address != g.self.Address {
 		addresses = append(addresses, self.Address)
 	}
-	if p.redial {
+	if p.redial || hasIP(advertised) && !hasIP(configured) {
 		addresses[0], addresses[1] = addresses[1], addresses[0]
 	}
 	p.redial = false
@@ -444,7 +483,16 @@ func (g *Gate) dial(ctx context.Context, p *peer) (_ *transport.Stream, address 
 			failure = err
 		}
 	}
+	if ctx.Err() != nil {
+		return nil, "", nil
+	}
 	return nil, "", failure
+}
+
+// hasIP reports whether the host of a host:port is an IP address.
+func hasIP(address string) bool {
+	host, _, _ := net.SplitHostPort(address)
+	return net.ParseIP(host) != nil
 }
 
 // about sets the peer of a rejection, which may be nil.
