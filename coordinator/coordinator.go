@@ -253,7 +253,11 @@ func (c *Coordinator) disconnect() {
 // It waits up to one TTL for a revoked lease to be released. It then stops the coordinator as
 // Close does, which takes at most member.Config.MaxCloseDuration.
 //
-// If ctx is done first, Shutdown stops the coordinator anyway, and the error wraps the context's
+// A member with member.Config.Seeds also hands over: it keeps voting until a spare has replaced it. If there
+// is no spare, it waits for one only while another voter of its groups is down or stopping, and not if all are.
+// The wait ends with ctx, or a minute after the last lease was released. Shutdown then logs a warning.
+//
+// If ctx is done while a lease is held, Shutdown stops the coordinator anyway, and the error wraps the context's
 // error. Leases that are still held are lost, with [ErrClosed] as the cause. Their holders may
 // still be working, so their keys stay locked until their TTL passes, as after a crash.
 //
@@ -263,13 +267,32 @@ func (c *Coordinator) Shutdown(ctx context.Context) error {
 	if err := c.drain(ctx); err != nil {
 		return errors.Join(err, c.close(leaveGroups))
 	}
+	c.waitHandover(ctx, maxHandoverWait)
 	return c.close(leaveGroups)
+}
+
+// maxHandoverWait limits the time for which Shutdown waits until a member has been replaced.
+const maxHandoverWait = time.Minute
+
+// waitHandover waits until the cluster can do without this process, for at most limit.
+func (c *Coordinator) waitHandover(ctx context.Context, limit time.Duration) {
+	if c.host == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	if err := c.host.WaitHandover(ctx); err != nil {
+		c.logger.Warn("stopping before this member was replaced", "cause", err)
+	}
 }
 
 // drain stops accepting requests, releases the cached keys, and waits for the holders of the others.
 // If ctx is done first, the error names a lease that was not released.
 func (c *Coordinator) drain(ctx context.Context) error {
 	requests := c.stopAccepting(ErrClosed)
+	if c.host != nil {
+		c.host.BeginHandover()
+	}
 	for _, g := range c.view().knownGroups() {
 		g.inputs.put((*session.Session).DisableCache)
 	}
@@ -284,6 +307,7 @@ func (c *Coordinator) drain(ctx context.Context) error {
 // Close is [Coordinator.Shutdown] with a limit of one second. Leases that are still held after
 // that are lost, with [ErrClosed] as the cause. Their holders may still be working, so their keys
 // stay locked until their TTL passes. Close logs a warning about them, but returns no error.
+// The handover of a member has a limit of 10 election timeouts.
 //
 // Close then waits up to 2 election timeouts for the groups to free this process's other
 // keys; any that remain expire by TTL. A member then spends up to 1 election
@@ -302,6 +326,7 @@ func (c *Coordinator) Close() error {
 	if err := c.drain(ctx); err != nil {
 		c.logger.Warn("closing with leases that were not released; their keys stay locked until their TTL passes", "cause", err)
 	}
+	c.waitHandover(context.Background(), bridge.HandoverElections*c.electionTimeout())
 	return c.close(leaveGroups)
 }
 

@@ -96,6 +96,7 @@ var mismatchedConfigs = []openCase{
 		"cluster: ", "node: "),
 	{name: "no Peers", wantErr: coordinator.ErrInvalid, wantText: []string{"the cluster has 3 members"}, prepare: func(_ *testing.T, args *openArgs) func() {
 		args.cfg.Peers, args.cfg.Listen = nil, ""
+		args.cfg.Size = 1
 		return func() {}
 	}},
 }

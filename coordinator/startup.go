@@ -34,7 +34,8 @@ const (
 // a service, with [Coordinator.StartedHandler]. It does not block.
 //
 // A member has started when its own replicas vote and have caught up, however long that takes. A
-// client has started when it has connected. Either also counts as started after one minute in which
+// spare has started when no member is waiting to be replaced, and a client when it has connected.
+// Each also counts as started after one minute in which
 // it could not reach a quorum of every group, so that a fix can be deployed during an outage. A process
 // cannot tell an outage from a mistake in its own certificate or addresses, so a rollout of such a
 // mistake also goes on after a minute.

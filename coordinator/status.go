@@ -79,7 +79,9 @@ type MemberStatus struct {
 	// Admitted reports whether this node's data directory belongs to a member of a running
 	// cluster.
 	Admitted bool
-	// Err says why the node is not admitted, and what to do about it. It wraps
+	// Spare reports whether the cluster has enough members without this node; see member.Config.Size.
+	Spare bool
+	// Err says why the node is neither admitted nor a spare, and what to do about it. It wraps
 	// ErrNotMember or ErrRemoved, or ErrDiskSpace if the node has
 	// started on a full disk. The node can still take locks through other members.
 	Err error
@@ -181,6 +183,7 @@ func (c *Coordinator) Status() Status {
 			Incarnation:    health.Incarnation,
 			StoresReplaced: health.StoresReplaced,
 			Admitted:       health.Admitted,
+			Spare:          health.Spare,
 			Err:            marshalable(health.MemberErr),
 			DiskErr:        marshalable(c.host.Accepting()),
 			StorageErr:     marshalable(health.StorageErr),

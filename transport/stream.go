@@ -94,6 +94,9 @@ func newStream(h *handshake) *Stream {
 // certificate.
 func (s *Stream) Peer() Identity { return s.peer }
 
+// LocalAddr returns this side's network address.
+func (s *Stream) LocalAddr() net.Addr { return s.raw.LocalAddr() }
+
 // Version returns the protocol version to use, which is the lower [Config.Version] of the two sides.
 func (s *Stream) Version() uint16 { return s.version }
 

@@ -57,7 +57,11 @@ type Cluster struct {
 	// automatically once all of them support a newer one.
 	MachineVersion uint64
 
+	// Size is the number of members that the cluster keeps, or 0 if it was started with member.Config.Peers.
+	Size int
+
 	Members []Member // sorted by ID
+	Spares  []Member // the processes that can replace a member, sorted by ID
 	Groups  []Group  // sorted by group
 	Pending []PendingStep
 
@@ -77,7 +81,8 @@ const (
 	MemberJoining   MemberState = "joining"   // added, but not started or not yet voting
 	MemberActive    MemberState = "active"    // not being added, replaced or removed
 	MemberReplacing MemberState = "replacing" // moving to a new data directory
-	MemberLeaving   MemberState = "leaving"   // being removed
+	MemberLeaving   MemberState = "leaving"   // being removed, stopping, or being exchanged for a spare
+	MemberSpare     MemberState = "spare"     // in Cluster.Spares
 	// MemberEvacuated means that the member was out of service for 5 minutes. Its replicas move to
 	// other members, where possible, until it returns.
 	MemberEvacuated MemberState = "evacuated"
@@ -86,9 +91,12 @@ const (
 // Member describes a member.
 type Member struct {
 	ID      coordinator.NodeID
+	Name    string // member.Config.Name, or empty in a cluster without a Size
 	Address string
 	Zone    string // member.Config.Zone, as last reported
 	State   MemberState
+	// Exchange says which spare is replacing the member and why, or is empty. The wording may change.
+	Exchange string
 	// Problem is empty if the member is reachable, has its data directory and the cluster's
 	// election timeout, and has no stalled replica. Otherwise it describes the most serious
 	// problem and how to fix it.
@@ -176,22 +184,11 @@ func clusterInfo(name string, s catalog.Status, stale bool) Cluster {
 		Replicas:       s.Replicas,
 		MaxTTL:         s.MaxTTL,
 		MachineVersion: uint64(s.MachineVersion),
+		Size:           s.Size,
+		Members:        memberInfos(s.Members),
+		Spares:         memberInfos(s.Spares),
 		Warnings:       s.Warnings,
 		AutoRepair:     autoRepairInfo(s.AutoRepair),
-	}
-	for _, m := range s.Members {
-		info.Members = append(info.Members, Member{
-			ID:              coordinator.NodeID(m.ID),
-			Address:         m.Address,
-			State:           MemberState(m.State),
-			Zone:            m.Zone,
-			Problem:         m.Problem,
-			Replicas:        m.Replicas,
-			Leaders:         m.Leaders,
-			BuildVersion:    m.BuildVersion,
-			ProtocolVersion: uint64(m.ProtocolVersion),
-			MachineVersion:  uint64(m.MachineVersion),
-		})
 	}
 	for i, g := range s.Groups {
 		var lags []Lag
@@ -213,9 +210,29 @@ func clusterInfo(name string, s catalog.Status, stale bool) Cluster {
 	return info
 }
 
+func memberInfos(members []catalog.MemberStatus) (infos []Member) {
+	for _, m := range members {
+		infos = append(infos, Member{
+			ID:              coordinator.NodeID(m.ID),
+			Name:            m.Name,
+			Exchange:        m.Exchange,
+			Address:         m.Address,
+			State:           MemberState(m.State),
+			Zone:            m.Zone,
+			Problem:         m.Problem,
+			Replicas:        m.Replicas,
+			Leaders:         m.Leaders,
+			BuildVersion:    m.BuildVersion,
+			ProtocolVersion: uint64(m.ProtocolVersion),
+			MachineVersion:  uint64(m.MachineVersion),
+		})
+	}
+	return infos
+}
+
 func autoRepairInfo(a catalog.AutoRepair) AutoRepair {
 	info := AutoRepair{Disabled: a.Disabled, Totals: map[RepairAction]uint64{
-		RepairReplace: 0, RepairRebind: 0, RepairEvacuate: 0, RepairReinstate: 0,
+		RepairReplace: 0, RepairRebind: 0, RepairEvacuate: 0, RepairReinstate: 0, RepairExchange: 0, RepairHandover: 0,
 	}}
 	for kind, n := range a.Totals {
 		info.Totals[RepairAction(kind)] = n

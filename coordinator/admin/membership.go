@@ -41,9 +41,24 @@ func AddMember(ctx context.Context, c *coordinator.Coordinator, id coordinator.N
 	return bridge.Of(c).ChangeCatalog(ctx, "AddMember", catalog.Change{Op: catalog.OpAdd, Node: catalog.NodeID(id), Address: address})
 }
 
+// Resize sets the number of members of a cluster that was started with member.Config.Seeds. The cluster takes
+// further members from its spares as soon as it has them, and turns surplus members into spares. No lease ends.
+// Stop surplus processes only after [WaitReconciled] returns.
+//
+// Resize blocks until the cluster has recorded the request, which needs a quorum in group 1. If ctx is done
+// first, the error wraps [coordinator.ErrUnavailable] and the request may still take effect. Other errors:
+//   - [coordinator.ErrInvalid]: size is neither 1 nor 3 to 64.
+//   - [ErrUnsafeChange]: size is below max(3, member.Config.Replicas).
+//   - [ErrConflict]: the cluster was started with member.Config.Peers.
+//   - [coordinator.ErrPermissionDenied]: the caller is a client without an admin certificate.
+func Resize(ctx context.Context, c *coordinator.Coordinator, size int) error {
+	return bridge.Of(c).ChangeCatalog(ctx, "Resize", catalog.Change{Op: catalog.OpResize, Size: size})
+}
+
 // RemoveMember moves a member's replicas to other members and then removes it. The member
 // may be down. If it is running, stop it only after [WaitReconciled] returns.
-// A removal ends no lease and cannot be canceled.
+// A removal ends no lease and cannot be canceled. In a cluster with member.Config.Seeds, it waits for a spare to
+// take the member's place, and a running member then becomes a spare.
 //
 // RemoveMember blocks and fails like [AddMember]. It also returns:
 //   - [coordinator.ErrNotMember]: there is no such member, perhaps because of an earlier call.
@@ -74,7 +89,9 @@ func ReplaceMember(ctx context.Context, c *coordinator.Coordinator, id coordinat
 //   - moves the replicas of a member that has been unreachable for 5 minutes, if other members can
 //     take them. The member gets replicas again when it returns.
 //
-// The cluster never adds or removes a member by itself. Turning repair off does not stop the replica
+// A cluster with member.Config.Seeds instead exchanges an unreachable or failed member for a spare. It
+// replaces a stopping member even while repair is off.
+// Turning repair off does not stop the replica
 // moves that have begun. [Describe] reports the setting and the repairs.
 //
 // SetAutoRepair blocks and fails like [AddMember].

@@ -35,6 +35,10 @@ const (
 	RepairRebind RepairAction = "rebind"
 	// RepairEvacuate moves the replicas of a member that has been out of service for 5 minutes.
 	RepairEvacuate RepairAction = "evacuate"
-	// RepairReinstate lets an evacuated member that has returned receive replicas again.
+	// RepairExchange replaces a member that is unreachable, has failed or does not catch up with a spare.
+	RepairExchange RepairAction = "exchange"
+	// RepairHandover replaces a member that is stopping or was removed with a spare. It is routine.
+	RepairHandover RepairAction = "handover"
+	// RepairReinstate keeps a member that has returned after its evacuation or during its exchange.
 	RepairReinstate RepairAction = "reinstate"
 )

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"net"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -20,6 +21,8 @@ import (
 
 // Defaults for [Config] and [ClientLimits].
 const (
+	DefaultSize                      = 3
+	DefaultReplaceAfter              = catalog.DefaultReplaceAfter // 30 seconds
 	DefaultGroups                    = 4
 	DefaultMaxTTL                    = time.Minute
 	DefaultElectionTimeout           = protocol.DefaultElectionTimeout // 1 second
@@ -31,11 +34,14 @@ const (
 	DefaultMaxClientWatches     = 32768
 )
 
-// Config configures a member. A single node needs Dir and a Size of 1. A multi-node cluster
-// needs Dir, Cluster, NodeID, Peers and TLS. For other fields, the zero value
-// selects the default.
+// Config configures a process that can be a member. All processes of a cluster can have the same one:
 //
-// Groups, Replicas, MaxTTL and the IDs in Peers form the bootstrap
+//	member.Config{Dir: dir, Cluster: "shop", Seeds: []string{"shop-peers:7400"}, TLS: tls}
+//
+// A single node needs only Dir and a Size of 1. To choose the members yourself, set NodeID and Peers instead
+// of Seeds. For other fields, the zero value selects the default.
+//
+// Groups, Replicas, MaxTTL, Size and the IDs in Peers form the bootstrap
 // config, which must be the same on all members of a new cluster. Afterwards, members
 // use the values that the cluster has stored. Only a recovery changes the first three;
 // see package admin.
@@ -51,7 +57,26 @@ type Config struct {
 	// underscores and dots. A dot cannot be first, last or next to another dot.
 	Cluster string
 
-	// NodeID is this node's key in Peers. If Peers is empty, the default is 1.
+	// Seeds are the host:port addresses at which this process finds the others. A name may resolve to many
+	// addresses, as that of a headless Service does. Together they must lead to every process that has this
+	// configuration, ready or not, and not through a load balancer.
+	//
+	// The first Size processes become members, and any others spares. A spare takes locks through the members,
+	// and replaces one that stops, fails or becomes unreachable. A new cluster starts only when every address
+	// answers, and none of those processes has been part of a cluster.
+	Seeds []string
+
+	// Name identifies a process with Seeds in the cluster's status: up to 63 letters, digits, '.', '_' or '-'.
+	// It need not be unique, and may change. The default is the first label of the host name.
+	Name string
+
+	// ReplaceAfter is how long a member with Seeds must be unreachable before a spare replaces it: at least
+	// 5 election timeouts. The cluster uses the highest value among its running members. The default is
+	// 30 seconds, or that minimum if it is longer.
+	ReplaceAfter time.Duration
+
+	// NodeID is this node's key in Peers. A single node has the default 1. With Seeds, it must be zero:
+	// the node draws a random ID, which it keeps in Dir.
 	NodeID coordinator.NodeID
 
 	// Peers maps node IDs, including this node's, to distinct host:port addresses. Host
@@ -61,14 +86,15 @@ type Config struct {
 	// and at least one member. Peers need not be updated when the membership changes, but
 	// its addresses are tried first. To change this node's address, change its own entry.
 	//
-	// If Peers is empty, Size must be 1, and the node does not use the network. To serve clients
+	// If Peers and Seeds are empty, Size must be 1, and the node does not use the network. To serve clients
 	// from a single member, or to add members to it, list that member and set TLS.
 	Peers map[coordinator.NodeID]string
 
-	// Size is the number of members with which a new cluster starts: 1, or 3 to 64. It must match
-	// Peers, unless Join is set. The default is the number of Peers, but never 1: a process that runs
-	// alone must say so. Otherwise each replica of a service whose Peers are missing would
-	// start a cluster of its own, and all would grant the same keys.
+	// Size is the number of members with which a new cluster starts: 1, or 3 to 64. With Seeds, the default is
+	// 3, and only admin.Resize changes it later. Otherwise it must match Peers, unless Join is set.
+	//
+	// The default is never 1: a process that runs alone must say so. Otherwise each replica of a service whose
+	// Seeds are missing would start a cluster of its own, and all would grant the same keys.
 	Size int
 
 	// Join prevents a node with an empty data directory from bootstrapping a cluster.
@@ -86,13 +112,16 @@ type Config struct {
 	// can then impersonate a node.
 	TLS transport.TLS
 
-	// Listen is the host:port to listen on. The default is this node's port in
-	// Peers on all interfaces. If its address in Peers is a loopback IP, the
+	// Listen is the host:port to listen on. The default is the port of the first seed, or this node's port in
+	// Peers, on all interfaces. If its address in Peers is a loopback IP, the
 	// default is that address.
 	Listen string
 
-	// Advertise is the host:port that this member gives to its peers and clients. The default is its
-	// address in Peers. If a member keeps its name but gets a new IP address at each start, as in a
+	// Advertise is the host:port that this member gives to its peers and clients. With Seeds, the default is
+	// Listen if that has a host, or else the seed's address at which the process reaches itself, or else its
+	// local address towards another process. Set it if none of these works, for example behind NAT.
+	//
+	// With Peers, the default is its address there. If a member keeps its name but gets a new IP address at each start, as in a
 	// Kubernetes StatefulSet, set Advertise to that IP address. The others then reach the member as
 	// soon as it has connected to one of them, while their DNS caches still have the old address.
 	Advertise string
@@ -212,7 +241,8 @@ const (
 
 func (c Config) withDefaults() Config {
 	c.Peers = maps.Clone(c.Peers)
-	if len(c.Peers) == 0 {
+	c.Seeds = slices.Clone(c.Seeds)
+	if len(c.Peers) == 0 && !c.hasSeeds() {
 		c.NodeID = cmp.Or(c.NodeID, 1)
 		c.Cluster = cmp.Or(c.Cluster, singleNodeCluster)
 		c.Peers = map[coordinator.NodeID]string{c.NodeID: singleNodeAddress}
@@ -222,6 +252,16 @@ func (c Config) withDefaults() Config {
 	} else {
 		c.ElectionTimeout = cmp.Or(c.ElectionTimeout, DefaultElectionTimeout)
 		c.Listen = cmp.Or(c.Listen, c.defaultListen())
+	}
+	if !c.hasSeeds() {
+		c.Name = "" // the node ID names the member
+	} else {
+		c.Size = cmp.Or(c.Size, DefaultSize)
+		c.Name = cmp.Or(c.Name, defaultName())
+		c.ReplaceAfter = cmp.Or(c.ReplaceAfter, max(DefaultReplaceAfter, catalog.ReplaceElections*c.ElectionTimeout))
+		if _, err := hostport.ParsePeer(c.Listen); err == nil {
+			c.Advertise = cmp.Or(c.Advertise, c.Listen)
+		}
 	}
 	if addr, err := hostport.ParsePeer(c.Advertise); err == nil {
 		c.Advertise = addr.String() // without brackets around an IPv4 address
@@ -235,13 +275,30 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// listens reports whether the member accepts connections.
-func (c Config) listens() bool {
-	return len(c.Peers) > 1 || c.TLS != (transport.TLS{}) && c.Peers[c.NodeID] != singleNodeAddress
+func (c Config) hasSeeds() bool { return len(c.Seeds) > 0 }
+
+// defaultName returns the first label of the host name, or "" if that is not a valid name.
+func defaultName() string {
+	host, err := hostname()
+	name, _, _ := strings.Cut(host, ".")
+	if err != nil || catalog.CheckZone(name) != nil {
+		return ""
+	}
+	return name
 }
 
-// defaultListen returns "" if the node's entry in Peers is missing or malformed.
+// listens reports whether the member accepts connections.
+func (c Config) listens() bool {
+	return c.hasSeeds() || len(c.Peers) > 1 || c.TLS != (transport.TLS{}) && c.Peers[c.NodeID] != singleNodeAddress
+}
+
+// defaultListen returns "" if the first seed, or the node's entry in Peers, is missing or malformed.
 func (c Config) defaultListen() string {
+	if c.hasSeeds() {
+		if _, port, err := net.SplitHostPort(c.Seeds[0]); err == nil {
+			return ":" + port
+		}
+	}
 	host, port, err := net.SplitHostPort(c.Peers[c.NodeID])
 	if err != nil {
 		return ""
@@ -277,6 +334,7 @@ func (c Config) check(check *setting.Checker) {
 	if c.Dir == "" {
 		check.Addf("%v is missing: set it to a directory on a persistent disk", setting.Dir)
 	}
+	c.checkSeeds(check)
 	c.checkPeers(check)
 	c.checkSize(check)
 	c.checkBootstrap(check)
@@ -291,20 +349,43 @@ func (c Config) check(check *setting.Checker) {
 	check.Positive(setting.MaxClientSessions, c.ClientLimits.MaxSessions)
 	check.Positive(setting.MaxClientBytes, c.ClientLimits.MaxBytes)
 	check.Positive(setting.MaxClientWatches, c.ClientLimits.MaxWatches)
-	needsTLS := len(c.Peers) > 1 || c.TLS != (transport.TLS{})
+	needsTLS := c.hasSeeds() || len(c.Peers) > 1 || c.TLS != (transport.TLS{})
 	if needsTLS && check.Known(setting.Cert, setting.Cluster, setting.NodeID) {
-		check.AddTLS(c.TLS.Check(c.Cluster, uint64(c.NodeID)))
+		check.AddTLS(c.TLS.Check(c.Cluster, uint64(max(c.NodeID, 1))))
+	}
+}
+
+func (c Config) checkSeeds(check *setting.Checker) {
+	if !c.hasSeeds() {
+		if c.ReplaceAfter != 0 {
+			check.Addf("%v requires %v: set that too, or unset it", setting.ReplaceAfter, setting.MemberSeeds)
+		}
+		return
+	}
+	for i, seed := range c.Seeds {
+		if _, err := hostport.ParsePeer(seed); err != nil {
+			check.Addf("%v[%d]: address %.64q: %w", setting.MemberSeeds, i, seed, err)
+		}
+	}
+	if c.NodeID != 0 || len(c.Peers) > 0 || c.Join {
+		check.Addf("%v cannot be combined with %v, %v or %v: unset those", setting.MemberSeeds, setting.NodeID, setting.Peers, setting.Join)
+	}
+	if err := catalog.CheckZone(c.Name); err != nil {
+		check.Addf("%v is %v", setting.Name, err)
+	}
+	if shortest := catalog.ReplaceElections * c.ElectionTimeout; c.ReplaceAfter < shortest {
+		check.Addf("%v is %v: must be at least %v (%d election timeouts)", setting.ReplaceAfter, c.ReplaceAfter, shortest, catalog.ReplaceElections)
 	}
 }
 
 func (c Config) checkSize(check *setting.Checker) {
 	switch peers := len(c.Peers); {
-	case c.Size < 0 || c.Size == 2 || c.Size > catalog.MaxMembers:
+	case c.Size != 0 && !catalog.ValidSize(c.Size):
 		check.Addf("%v is %d: must be 1, or 3 to %d", setting.Size, c.Size, catalog.MaxMembers)
-	case c.Join:
-		// The node starts no cluster.
+	case c.Join, c.hasSeeds():
+		// Peers does not list the members of a new cluster.
 	case peers == 1 && c.Size != 1:
-		check.Addf("%v lists no other member: list all members, or set %v to 1 if no other process takes these locks as a member", setting.Peers, setting.Size)
+		check.Addf("%v is missing, and %v lists no other member: set one of them, or set %v to 1 to run alone", setting.MemberSeeds, setting.Peers, setting.Size)
 	case c.Size != 0 && c.Size != peers:
 		check.Addf("%v is %d, but %v has %d members: correct one of them", setting.Size, c.Size, setting.Peers, peers)
 	}
@@ -324,21 +405,27 @@ func (c Config) checkBootstrap(check *setting.Checker) {
 
 // bootstrap returns the bootstrap config in canonical form.
 func (c Config) bootstrap() catalog.Bootstrap {
-	return catalog.Bootstrap{
+	b := catalog.Bootstrap{
 		Settings: catalog.Settings{Replicas: c.Replicas, MaxTTL: c.MaxTTL},
 		Members:  sortedIDs(maps.Keys(c.Peers)),
 		Groups:   c.Groups,
 	}
+	if c.hasSeeds() {
+		b.Size = c.Size
+	}
+	return b
 }
 
 func (c Config) checkPeers(check *setting.Checker) {
 	if len(c.Peers) > catalog.MaxMembers {
 		check.Addf("%v has %d members: must be at most %d", setting.Peers, len(c.Peers), catalog.MaxMembers)
 	}
-	if c.NodeID == 0 {
+	switch _, listed := c.Peers[c.NodeID]; {
+	case c.hasSeeds():
+	case c.NodeID == 0:
 		check.Addf("%v is missing: set it to this node's ID in %s", setting.NodeID, check.Name(setting.Peers))
 		check.MarkUnknown(setting.NodeID)
-	} else if _, ok := c.Peers[c.NodeID]; !ok {
+	case !listed:
 		check.Addf("%v %d is not in %v: list every member, including this one", setting.NodeID, c.NodeID, setting.Peers)
 	}
 	seen := map[hostport.Address]coordinator.NodeID{}
@@ -387,7 +474,7 @@ func sortedIDs(ids iter.Seq[coordinator.NodeID]) (sorted []catalog.NodeID) {
 }
 
 // MaxCloseDuration returns an upper bound on the duration of Coordinator.Close:
-// 3 election timeouts plus 31 seconds. The bound
+// 3 election timeouts plus 31 seconds, and with Seeds another 10 election timeouts for the handover. The bound
 // holds even if the disk is full or stalled. If no lease is held, Close normally takes well under a second.
 //
 // Use it to choose a supervisor's kill timeout. In Kubernetes:
@@ -396,5 +483,9 @@ func sortedIDs(ids iter.Seq[coordinator.NodeID]) (sorted []catalog.NodeID) {
 func (c Config) MaxCloseDuration() time.Duration {
 	c = c.withDefaults()
 	const margin = time.Second // for Close to return after its timeout
-	return bridge.DrainTimeout + bridge.StopTimeout(c.ElectionTimeout) + bridge.FlushTimeout + margin
+	var handover time.Duration
+	if c.hasSeeds() {
+		handover = bridge.HandoverElections * c.ElectionTimeout
+	}
+	return bridge.DrainTimeout + handover + bridge.StopTimeout(c.ElectionTimeout) + bridge.FlushTimeout + margin
 }

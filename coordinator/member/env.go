@@ -16,24 +16,21 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/setting"
 )
 
-// defaultSize is the number of pods that start the cluster of a StatefulSet.
-const defaultSize = 3
-
 // hostname is replaced by tests.
 var hostname = os.Hostname
 
 // ConfigFromEnv returns the configuration for [Open] that the environment describes. A single node
-// needs PALISADE_DIR and PALISADE_SIZE=1. A member of a cluster needs its name, its peers and TLS:
+// needs PALISADE_DIR and PALISADE_SIZE=1. A member of a cluster needs its name, its seeds and TLS:
 //
 //	PALISADE_DIR=/var/lib/palisade
 //	PALISADE_CLUSTER=billing
-//	PALISADE_NODE_ID=1
-//	PALISADE_PEERS=1=10.0.0.1:7400,2=10.0.0.2:7400,3=10.0.0.3:7400
+//	PALISADE_SEEDS=billing-peers:7400
 //	PALISADE_CACERT=certs/ca.pem
 //	PALISADE_CERT=certs/node-1.pem
 //	PALISADE_KEY=certs/node-1.key
 //
-// In a Kubernetes StatefulSet, set PALISADE_SERVICE to its headless Service instead of
+// To choose the members yourself, set PALISADE_NODE_ID and PALISADE_PEERS instead of PALISADE_SEEDS.
+// In a Kubernetes StatefulSet, you can set PALISADE_SERVICE to its headless Service instead of
 // PALISADE_NODE_ID and PALISADE_PEERS. Pod i is then node i+1, at <set>-<i>.<service>:7400. The
 // first PALISADE_SIZE pods, 3 by default, bootstrap the cluster. Later pods have Join
 // set, and become members through admin.AddMember.
@@ -53,6 +50,7 @@ func ConfigFromEnv() (Config, error) {
 	cfg := Config{
 		Dir:             readDir(env),
 		Cluster:         common.Cluster,
+		ReplaceAfter:    env.Duration(setting.ReplaceAfter),
 		Join:            env.Bool(setting.Join),
 		Listen:          env.String(setting.Listen),
 		Size:            env.NonzeroInt(setting.Size),
@@ -108,9 +106,18 @@ func readDir(env *setting.Env) string {
 	return dir
 }
 
-// readNetwork sets NodeID, Peers and TLS, and sets Join for a later pod of a StatefulSet.
+// readNetwork sets Seeds or Peers, and TLS, and sets Join for a later pod of a StatefulSet.
 func (c *Config) readNetwork(env *setting.Env) {
 	switch {
+	case env.IsSet(setting.MemberSeeds):
+		c.Seeds = env.List(setting.MemberSeeds)
+		c.Name = env.String(setting.Name)
+		if len(c.Seeds) == 0 {
+			env.Rejectf(setting.MemberSeeds, "%v lists no address: set it to host:port", setting.MemberSeeds)
+		}
+		if others := env.NamesOfSet(setting.NodeID, setting.Peers, setting.Service); len(others) > 0 {
+			env.Addf("%v cannot be combined with %s: unset one or the other", setting.MemberSeeds, strings.Join(others, ", "))
+		}
 	case env.IsSet(setting.Service):
 		c.readStatefulSet(env)
 	case env.IsSet(setting.Peers):
@@ -160,8 +167,8 @@ func (c *Config) checkSingleNode(env *setting.Env) {
 		needPeers = append(needPeers, setting.Replicas.Variable)
 	}
 	if len(needPeers) > 0 {
-		env.Rejectf(setting.Peers, "%v or %v is missing: set one of them, or unset %s to run a single node without a network",
-			setting.Peers, setting.Service, strings.Join(needPeers, ", "))
+		env.Rejectf(setting.Peers, "%v, %v or %v is missing: set one of them, or unset %s to run a single node without a network",
+			setting.MemberSeeds, setting.Peers, setting.Service, strings.Join(needPeers, ", "))
 	}
 }
 
@@ -174,22 +181,21 @@ func (c *Config) readStatefulSet(env *setting.Env) {
 			env.Addf("%v cannot be combined with %v, from which it is derived: unset one or the other", derived, setting.Service)
 		}
 	}
-	c.Size = cmp.Or(c.Size, defaultSize)
-	initial := min(c.Size, catalog.MaxMembers) // checkSize reports a higher value
+	c.Size = cmp.Or(c.Size, DefaultSize)
 	set, ordinal := readPodName(env)
 	service := env.Service()
-	if len(env.Problems) > before {
+	if len(env.Problems) > before || !catalog.ValidSize(c.Size) { // checkSize reports that
 		env.MarkUnknown(setting.NodeID, setting.Peers)
 		return
 	}
 
 	c.NodeID = coordinator.NodeID(ordinal + 1)
 	c.Peers = map[coordinator.NodeID]string{}
-	for i := range max(initial, ordinal+1) {
+	for i := range max(c.Size, ordinal+1) {
 		c.Peers[coordinator.NodeID(i+1)] = fmt.Sprintf("%s-%d.%s", set, i, service)
 	}
 	// All pods share one environment, so PALISADE_JOIN=false must not let a later pod bootstrap.
-	c.Join = c.Join || ordinal >= initial
+	c.Join = c.Join || ordinal >= c.Size
 
 	if _, present := os.LookupEnv(setting.Zone.Variable); present && c.Zone == "" {
 		c.Logger.Warn("PALISADE_ZONE is empty, so this member counts as a zone of its own; " +

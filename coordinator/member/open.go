@@ -2,7 +2,7 @@
 // locks on disk and votes in Raft. It takes locks like any client: [Open] returns the same
 // type as [coordinator.Connect].
 //
-// A [Config] with Dir and a Size of 1 starts a single member. Set Peers to form a cluster of 3 to 64.
+// A [Config] with Dir and a Size of 1 starts a single member. Set Seeds to form a cluster of 3 to 64.
 //
 // Import this package only where the member is started, usually in package main. It links
 // Dragonboat and Pebble, which code that imports only package coordinator does not.
@@ -13,10 +13,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"path/filepath"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/member/host"
@@ -26,7 +29,7 @@ import (
 )
 
 // Open starts a member. With an empty data directory, the member joins the cluster
-// that runs at Config.Peers, or else bootstraps a new one. Open does not wait for
+// that runs at Config.Seeds or Config.Peers, or else bootstraps a new one. Open does not wait for
 // other nodes; use [coordinator.Coordinator.WaitReady] for that. ctx applies only to startup. The
 // caller must eventually call Shutdown or Close.
 //
@@ -47,12 +50,17 @@ import (
 //   - [transport.ErrAddressInUse]: the listen address is taken.
 func Open(ctx context.Context, cfg Config) (*coordinator.Coordinator, error) {
 	cfg = cfg.withDefaults()
+	problems := cfg.validate()
+	if cfg.hasSeeds() && ctx != nil { // OpenMember reports a nil context
+		random := 1 + rand.N(catalog.NodeID(catalog.MaxNodeID))
+		cfg.NodeID = coordinator.NodeID(cmp.Or(datadir.Node(cfg.Dir), hooks.From(ctx).Node, random))
+	}
 	common := cfg.common()
 	return bridge.Of(common).OpenMember(ctx, common, bridge.Member{
 		Node:            statemachine.NodeID(cfg.NodeID),
 		ElectionTimeout: cfg.ElectionTimeout,
 		MaxTTL:          cfg.MaxTTL,
-		Problems:        cfg.validate(),
+		Problems:        problems,
 		OpenHost:        cfg.openHost,
 	})
 }
@@ -73,6 +81,9 @@ func (c Config) openHost(ctx context.Context, p bridge.Process) (bridge.Host, er
 		Cluster:         c.Cluster,
 		Node:            statemachine.NodeID(c.NodeID),
 		Peers:           peers,
+		Seeds:           c.Seeds,
+		Name:            c.Name,
+		ReplaceAfter:    c.ReplaceAfter,
 		ClientLimits:    relay.Limits(c.ClientLimits),
 		Zone:            c.Zone,
 		Listen:          c.Listen,

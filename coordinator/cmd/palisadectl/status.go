@@ -32,9 +32,11 @@ type clusterView struct {
 
 type memberView struct {
 	ID              coordinator.NodeID `json:"id"`
+	Name            string             `json:"name,omitzero"`
 	Address         string             `json:"address"`
 	Zone            string             `json:"zone,omitzero"`
 	State           admin.MemberState  `json:"state"`
+	Exchange        string             `json:"exchange,omitzero"`
 	Problem         string             `json:"problem,omitzero"`
 	Replicas        int                `json:"replicas"`
 	Leaders         int                `json:"leaders"`

@@ -80,6 +80,8 @@ type Host interface {
 const (
 	// DrainTimeout is the time for the holders to release their leases.
 	DrainTimeout = time.Second
+	// HandoverElections is the time for a spare to replace a member, in election timeouts.
+	HandoverElections = 10
 	// CloseSessionElections is the time for closing the sessions, and ResignElections the time for
 	// transferring leadership. Both are in election timeouts.
 	CloseSessionElections = 2

@@ -39,6 +39,7 @@ func (b Bootstrap) Diff(other Bootstrap) string {
 		}
 	}
 	compare("Peers", b.Members, other.Members)
+	compare("Size", b.Size, other.Size)
 	compare("Groups", b.Groups, other.Groups)
 	compare("Replicas", b.Replicas, other.Replicas)
 	compare("Generation", b.Generation, other.Generation)
@@ -76,7 +77,7 @@ func (b Bootstrap) Propose(reports Reports, now time.Time) (*Catalog, error) {
 		if r.Bootstrap == nil || b.Diff(*r.Bootstrap) != "" {
 			return nil, fmt.Errorf("waiting for node %d to start with the same bootstrap config", id)
 		}
-		c.Members = append(c.Members, Member{ID: id, Address: r.Address, Directory: r.Directory, Zone: r.Zone})
+		c.Members = append(c.Members, r.member(id))
 		versions = append(versions, r.MachineVersion)
 	}
 	c.MachineVersion = slices.Min(versions)
@@ -86,6 +87,12 @@ func (b Bootstrap) Propose(reports Reports, now time.Time) (*Catalog, error) {
 	} else if err := b.Recovery.complete(c, reports); err != nil {
 		return nil, err
 	}
+	c.finishProposal()
+	return c, nil
+}
+
+// finishProposal sets the initial voters and the ID of version 0.
+func (c *Catalog) finishProposal() {
 	for i, g := range c.Groups {
 		for _, r := range g.Replicas {
 			c.Groups[i].Initial = append(c.Groups[i].Initial, r.ID)
@@ -93,7 +100,6 @@ func (b Bootstrap) Propose(reports Reports, now time.Time) (*Catalog, error) {
 	}
 	sum := sha256.Sum256([]byte(c.Encode()))
 	c.ID = ClusterID(max(1, binary.BigEndian.Uint64(sum[:])))
-	return c, nil
 }
 
 // Confirm returns version 1 of c if every member has either stored version 0 or lost the

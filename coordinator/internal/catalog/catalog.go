@@ -30,6 +30,9 @@
 // cluster for a recovery. A member is evacuated once its replicas are being moved because it has
 // been out of service for [EvacuateAfter].
 //
+// In a cluster that has a Size, Plan also chooses the members; see spares.go and seeds.go. In any other, an
+// administrator adds and removes them.
+//
 // # Invariants
 //
 //  1. A replica ID belongs to one data directory and is never reused.
@@ -146,17 +149,23 @@ type Catalog struct {
 	// certificates are still valid, so members must refuse them by ID. OpAdd clears an ID.
 	Removed []NodeID `cbor:"12,keyasint,omitzero" json:",omitzero"`
 
+	// ChosenLast lists the latest nodes that have not caught up as members, or that an operator has removed.
+	// Plan prefers any other spare to them, and an earlier entry to a later one.
+	ChosenLast []NodeID `cbor:"17,keyasint,omitzero" json:",omitzero"`
+
 	AutoRepair AutoRepair `cbor:"13,keyasint,omitzero" json:",omitzero"`
 
 	// Access holds the rights of clients. A recovery keeps it.
 	Access policy.Rules `cbor:"14,keyasint,omitzero" json:",omitzero"`
 }
 
-// Settings are fixed at bootstrap.
+// Settings are fixed at bootstrap, except for Size.
 type Settings struct {
 	Generation uint64        `cbor:"1,keyasint,omitzero"` // 0 in a first bootstrap; rises with each recovery
 	Replicas   int           `cbor:"2,keyasint,omitzero"` // per group; 0 means MaxReplicas
 	MaxTTL     time.Duration `cbor:"3,keyasint,omitzero"`
+	// Size is the number of members that Plan keeps, or 0 if an administrator chooses them.
+	Size int `cbor:"4,keyasint,omitzero" json:",omitzero"`
 }
 
 // Member is a node that may host replicas.
@@ -172,6 +181,14 @@ type Member struct {
 	// moved, and it receives none until it returns.
 	Evacuated bool   `cbor:"6,keyasint,omitzero" json:",omitzero"`
 	Zone      string `cbor:"7,keyasint,omitzero" json:",omitzero"` // as last reported; may be empty
+
+	// The remaining fields are set only in a cluster that has a Size.
+	Name     string `cbor:"8,keyasint,omitzero" json:",omitzero"`  // as last reported
+	Stopping bool   `cbor:"9,keyasint,omitzero" json:",omitzero"`  // as last reported, so a restart clears it
+	Unwanted bool   `cbor:"10,keyasint,omitzero" json:",omitzero"` // set by OpRemove: the next spare replaces the member
+	// Exchange says which spare replaces the member and why, or is empty. The member is dropped with its last
+	// replica. Unlike Leaving, Exchange is cleared if the member returns in time.
+	Exchange string `cbor:"11,keyasint,omitzero" json:",omitzero"`
 }
 
 // Group lists the replicas of a Raft group.
@@ -346,7 +363,8 @@ func Decode(data string) (*Catalog, error) {
 // Check returns an error if c is malformed.
 func (c *Catalog) Check() error {
 	ok := c.ID != 0 && c.MaxTTL > 0 && c.InitialCounter <= uint64(token.Max) && c.Access.Valid() &&
-		len(c.Members) <= MaxMembers && len(c.Removed) <= MaxRemoved && len(c.Groups) >= 1 && len(c.Groups) <= MaxGroups
+		c.Size >= 0 && c.Size <= MaxMembers && len(c.candidates()) <= MaxMembers &&
+		len(c.Members) <= maxListed && len(c.Removed) <= MaxRemoved && len(c.Groups) >= 1 && len(c.Groups) <= MaxGroups
 	var last NodeID
 	for _, m := range c.Members {
 		ok = ok && m.ID > last && m.ID <= MaxNodeID
@@ -413,6 +431,14 @@ type Report struct {
 	// BuildVersion and ProtocolVersion describe the node's binary. They are only for display.
 	BuildVersion    string `cbor:"20,keyasint,omitzero" json:",omitzero"`
 	ProtocolVersion uint16 `cbor:"21,keyasint,omitzero" json:",omitzero"`
+
+	// Name and ReplaceAfter are the settings of a node that has seeds.
+	Name         string        `cbor:"22,keyasint,omitzero" json:",omitzero"`
+	ReplaceAfter time.Duration `cbor:"23,keyasint,omitzero" json:",omitzero"`
+	// Stopping is set once the process of such a node has been told to stop; see HandoverProblem.
+	Stopping bool `cbor:"24,keyasint,omitzero" json:",omitzero"`
+	// Failed is the only field of a node whose store has failed. Such a node sends a rejection instead of a report.
+	Failed bool `cbor:"-" json:"-"`
 }
 
 // ReplicaReport describes a running replica.

@@ -19,6 +19,7 @@ const (
 	OpReplace Op = "replace"
 
 	// These concern no member, so Change.Node is 0.
+	OpResize        Op = "resize"
 	OpEnableRepair  Op = "enable repair"
 	OpDisableRepair Op = "disable repair"
 )
@@ -33,6 +34,7 @@ type Change struct {
 
 	Client string         `cbor:"6,keyasint,omitzero" json:",omitzero"` // the name, if ChangesAccess is true
 	Policy *policy.Policy `cbor:"7,keyasint,omitzero" json:",omitzero"` // for OpSetPolicy
+	Size   int            `cbor:"8,keyasint,omitzero" json:",omitzero"` // for OpResize
 }
 
 // recorded returns ch as it appears in Catalog.Changes. The policy is large, and the ID is enough to
@@ -88,6 +90,12 @@ func (ch Change) Check() error {
 	if ch.setsRepair() && ch.Node == 0 && ch.Address == "" {
 		return nil
 	}
+	if ch.Op == OpResize && ch.Node == 0 && ch.Address == "" {
+		if !ValidSize(ch.Size) {
+			return ErrInvalid.Errorf("the size is %d: must be 1, or 3 to %d", ch.Size, MaxMembers)
+		}
+		return nil
+	}
 	if ch.Node < 1 || ch.Node > MaxNodeID {
 		return ErrInvalid.Errorf("node ID is %d: must be 1 to %d", ch.Node, uint64(MaxNodeID))
 	}
@@ -100,6 +108,9 @@ func (ch Change) Check() error {
 	}
 	return nil
 }
+
+// ValidSize reports whether a cluster may have this number of members.
+func ValidSize(size int) bool { return size == 1 || size >= minReplicas && size <= MaxMembers }
 
 func (ch Change) setsRepair() bool { return ch.Op == OpEnableRepair || ch.Op == OpDisableRepair }
 
@@ -121,10 +132,18 @@ func (c *Catalog) Apply(ch Change, reports Reports) (*Catalog, error) {
 		err = next.applyAccess(ch)
 	case ch.setsRepair():
 		next.AutoRepair.Disabled = ch.Op == OpDisableRepair
+	case ch.Op == OpResize:
+		err = next.resize(ch.Size)
+	case c.HasSize() && ch.Op != OpRemove:
+		err = ErrConflict.Errorf("the cluster chooses its members from its spares: use `palisadectl member resize` or `palisadectl member remove`")
 	case !exists && ch.Op == OpAdd:
 		err = next.add(i, ch)
 	case !exists:
 		err = ErrNotMember.Errorf("the cluster has no node %d", ch.Node)
+	case c.Size == 1:
+		err = ErrUnsafeChange.Errorf("the only member cannot be replaced: run `palisadectl member resize 3` first")
+	case c.HasSize():
+		next.Members[i].Unwanted = true
 	case ch.Op == OpRemove:
 		err = next.remove(&next.Members[i], reports)
 	case c.Members[i].Leaving:
@@ -138,7 +157,7 @@ func (c *Catalog) Apply(ch Change, reports Reports) (*Catalog, error) {
 	}
 	// A change of Access is recorded even if it has no effect. Otherwise a delayed copy of the request
 	// could undo a later change, and restore a right that was withdrawn.
-	changesMembership := !slices.Equal(next.Members, c.Members) || next.AutoRepair.Disabled != c.AutoRepair.Disabled
+	changesMembership := !slices.Equal(next.Members, c.Members) || next.Size != c.Size || next.AutoRepair.Disabled != c.AutoRepair.Disabled
 	if err != nil || !changesMembership && !ch.ChangesAccess() {
 		return c, err
 	}

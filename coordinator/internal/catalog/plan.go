@@ -17,8 +17,7 @@ import (
 // due, advances the exchanges, rebalances the replicas if every member that can receive
 // one is running, and raises the machine version.
 //
-// Plan never adds or removes a member by itself. Suppose that every new process became a voter, and
-// an application scaled from three processes to seven and back. Four of seven voters would be gone.
+// reports includes those of the spares.
 func (c *Catalog) Plan(reports Reports, times Times) *Catalog {
 	next := c.next()
 	if times.SinceBootstrap >= c.Wait {
@@ -29,6 +28,9 @@ func (c *Catalog) Plan(reports Reports, times Times) *Catalog {
 		next.updateMember(&next.Members[i], reports)
 	}
 	next.repairMembers(reports, times)
+	if next.HasSize() {
+		next.chooseMembers(reports, times)
+	}
 	next.place(reports)
 	next.rebalance(reports)
 	next.upgrade(reports)
@@ -56,6 +58,7 @@ func (c *Catalog) recordProgress(reports Reports) {
 		}
 		c.Groups[i].Replicas = slices.DeleteFunc(g.Replicas, func(r Replica) bool { return slices.Contains(m.Removed, r.ID) })
 	}
+	c.Members = slices.DeleteFunc(c.Members, func(m Member) bool { return c.HasSize() && m.isOutgoing() && !c.hasAnyReplica(m.ID) })
 	for _, m := range c.Members {
 		if m.Leaving && !c.hasAnyReplica(m.ID) {
 			c.recordRemoval(m.ID)
@@ -79,6 +82,8 @@ func (c *Catalog) updateMember(m *Member, reports Reports) {
 	// replacement.
 	m.Replacing = false
 	m.Zone = report.Zone
+	m.Name = report.Name
+	m.Stopping = report.Stopping
 	if m.Address == report.Address {
 		return
 	}
@@ -125,7 +130,10 @@ func (c *Catalog) bindProblem(m Member, reports Reports) string {
 }
 
 // isCandidate reports whether m may keep and receive replicas.
-func (m Member) isCandidate() bool { return m.Directory != "" && !m.Leaving && !m.Evacuated }
+func (m Member) isCandidate() bool { return m.Directory != "" && !m.isOutgoing() && !m.Evacuated }
+
+// isOutgoing reports whether m is to be dropped with its last replica.
+func (m Member) isOutgoing() bool { return m.Leaving || m.Exchange != "" }
 
 func (c *Catalog) candidates() []Member {
 	return slices.DeleteFunc(slices.Clone(c.Members), func(m Member) bool { return !m.isCandidate() })
@@ -141,7 +149,7 @@ func (c *Catalog) replicaCount() int {
 
 func (c *Catalog) leaving(node NodeID) bool {
 	m, _ := c.Member(node)
-	return m.Leaving
+	return m.isOutgoing()
 }
 
 // upgrade raises the machine version once every admitted directory is known to support it. A
@@ -166,6 +174,12 @@ func (c *Catalog) upgrade(reports Reports) {
 			return
 		}
 		versions = append(versions, reports[m.ID].MachineVersion)
+	}
+	// A spare stores the catalog too, and its process would stop.
+	for node, r := range reports {
+		if c.IsSpare(node) {
+			versions = append(versions, r.MachineVersion)
+		}
 	}
 	c.MachineVersion = max(c.MachineVersion, slices.Min(versions))
 }

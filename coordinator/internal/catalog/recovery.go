@@ -85,6 +85,8 @@ func (r *Recovery) Validate() error {
 	switch {
 	case r.Generation < 1:
 		return ErrInvalid.Errorf("the generation must be positive")
+	case r.Size != 0 && !ValidSize(r.Size):
+		return ErrInvalid.Errorf("the size is %d: must be 1, or 3 to %d", r.Size, MaxMembers)
 	case r.Groups < 1 || r.Groups > MaxGroups:
 		return ErrInvalid.Errorf("Groups is %d: must be 1 to %d", r.Groups, MaxGroups)
 	case !slices.Contains([]int{0, 3, 5, 7}, r.Replicas):

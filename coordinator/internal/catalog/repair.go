@@ -26,6 +26,8 @@ type RepairKind string
 const (
 	RepairReplace   RepairKind = "replace"
 	RepairRebind    RepairKind = "rebind"
+	RepairExchange  RepairKind = "exchange"
+	RepairHandover  RepairKind = "handover"
 	RepairEvacuate  RepairKind = "evacuate"
 	RepairReinstate RepairKind = "reinstate"
 )
@@ -79,6 +81,11 @@ type Outage struct {
 func (c *Catalog) outages(reports Reports) map[Outage]time.Duration {
 	outages := map[Outage]time.Duration{}
 	for _, m := range c.Members {
+		if c.HasSize() && m.isCandidate() {
+			if reason, delay := c.exchangeReason(m, reports); reason != "" {
+				outages[Outage{Node: m.ID, Bound: m.Directory}] = delay
+			}
+		}
 		if c.AutoRepair.Disabled || m.Directory == "" || m.Leaving || reports.Running(m) {
 			continue
 		}
@@ -86,7 +93,7 @@ func (c *Catalog) outages(reports Reports) map[Outage]time.Duration {
 		if reachable && c.successorProblem(m, reports) == "" {
 			outages[Outage{m.ID, m.Directory, r.Directory}] = ReplaceElections * r.ElectionTimeout
 		}
-		if !m.Evacuated && c.connectedTo(m, reports) == 0 {
+		if !c.HasSize() && !m.Evacuated && c.connectedTo(m, reports) == 0 {
 			outages[Outage{Node: m.ID, Bound: m.Directory}] = EvacuateAfter
 		}
 	}
@@ -151,7 +158,7 @@ func (c *Catalog) repairMembers(reports Reports, times Times) {
 	// The members that were bound or reinstated above can take replicas now.
 	for i := range c.Members {
 		m := &c.Members[i]
-		if !due(Outage{Node: m.ID, Bound: m.Directory}) {
+		if c.HasSize() || !due(Outage{Node: m.ID, Bound: m.Directory}) {
 			continue
 		}
 		// The replica count follows the number of candidates, and an outage must not lower it.

@@ -18,12 +18,13 @@ const (
 	StateActive    State = "active"
 	StateReplacing State = "replacing"
 	StateLeaving   State = "leaving"
+	StateSpare     State = "spare"
 	StateEvacuated State = "evacuated"
 )
 
 func (c *Catalog) state(m Member) State {
 	switch {
-	case m.Leaving:
+	case m.isOutgoing(), m.Unwanted, m.Stopping:
 		return StateLeaving
 	case m.Evacuated:
 		return StateEvacuated
@@ -47,6 +48,7 @@ type Status struct {
 	Pending        []Pending            `cbor:"7,keyasint,omitzero"`
 	Warnings       []string             `cbor:"8,keyasint,omitzero"`
 	AutoRepair     AutoRepair           `cbor:"9,keyasint,omitzero"`
+	Spares         []MemberStatus       `cbor:"10,keyasint,omitzero"`
 }
 
 // MemberStatus describes a member.
@@ -61,6 +63,8 @@ type MemberStatus struct {
 	Zone            string               `cbor:"8,keyasint,omitzero"`
 	BuildVersion    string               `cbor:"9,keyasint,omitzero"`
 	ProtocolVersion uint16               `cbor:"10,keyasint,omitzero"`
+	Name            string               `cbor:"11,keyasint,omitzero"`
+	Exchange        string               `cbor:"12,keyasint,omitzero"`
 }
 
 // GroupStatus describes a group.
@@ -97,19 +101,14 @@ func (c *Catalog) Status(reports Reports, elapsed time.Duration) Status {
 		s.Groups = append(s.Groups, g)
 	}
 	for _, m := range c.Members {
-		problem := cmp.Or(c.conflictProblem(m.ID, reports), c.problem(m, reports), stallProblem(m.ID, s.Groups), c.ElectionTimeoutProblem(m.ID, reports))
-		s.Members = append(s.Members, MemberStatus{
-			ID:              m.ID,
-			Address:         m.Address,
-			State:           c.state(m),
-			Problem:         problem,
-			Replicas:        hosted[m.ID],
-			Leaders:         led[m.ID],
-			MachineVersion:  reports[m.ID].MachineVersion,
-			Zone:            m.Zone,
-			BuildVersion:    reports[m.ID].BuildVersion,
-			ProtocolVersion: reports[m.ID].ProtocolVersion,
-		})
+		status := memberStatus(m, c.state(m), reports[m.ID])
+		status.Problem = cmp.Or(c.conflictProblem(m.ID, reports), c.problem(m, reports), stallProblem(m.ID, s.Groups), c.ElectionTimeoutProblem(m.ID, reports))
+		status.Replicas = hosted[m.ID]
+		status.Leaders = led[m.ID]
+		s.Members = append(s.Members, status)
+	}
+	for _, m := range c.spares(reports) {
+		s.Spares = append(s.Spares, memberStatus(m, StateSpare, reports[m.ID]))
 	}
 	s.Warnings = c.warnings(reports)
 	s.Pending = c.pending(reports, elapsed)
@@ -117,6 +116,20 @@ func (c *Catalog) Status(reports Reports, elapsed time.Duration) Status {
 		s.Pending = c.Plan(reports, Times{SinceBootstrap: elapsed}).pending(reports, elapsed) // moves that are about to start
 	}
 	return s
+}
+
+func memberStatus(m Member, state State, r Report) MemberStatus {
+	return MemberStatus{
+		ID:              m.ID,
+		Name:            m.Name,
+		Address:         m.Address,
+		Zone:            m.Zone,
+		State:           state,
+		Exchange:        m.Exchange,
+		MachineVersion:  r.MachineVersion,
+		BuildVersion:    r.BuildVersion,
+		ProtocolVersion: r.ProtocolVersion,
+	}
 }
 
 func (c *Catalog) groupStatus(group statemachine.GroupID, reports Reports) GroupStatus {
@@ -170,7 +183,7 @@ func (c *Catalog) problem(m Member, reports Reports) string {
 	case !ok && c.state(m) == StateEvacuated:
 		return fmt.Sprintf("node %d is unreachable: it gets replicas again when it returns; if it is gone for good, remove it", m.ID)
 	case !ok || m.Leaving:
-		return fmt.Sprintf("node %d is unreachable", m.ID)
+		return m.Label() + " is unreachable"
 	case r.Bound:
 		return fmt.Sprintf("node %d has a data directory that was replaced: restart it with the new one, or delete its stores; %s", m.ID, c.replaceAdvice(m.ID, reports))
 	case r.WasCorrupt:
@@ -240,8 +253,12 @@ func (c *Catalog) pending(reports Reports, elapsed time.Duration) (steps []Pendi
 	for _, m := range c.Members {
 		problems[m.ID] = c.problem(m, reports)
 		switch {
-		case m.Leaving:
+		case m.isOutgoing():
 			steps = append(steps, Pending{Node: m.ID, Action: "remove member"})
+		case m.Unwanted && len(c.spares(reports)) == 0:
+			steps = append(steps, Pending{Node: m.ID, Action: "remove member", Blocked: "there is no spare: start another process"})
+		case m.Unwanted:
+			steps = append(steps, Pending{Node: m.ID, Action: "remove member", Blocked: c.quorumProblem(m.ID, reports)})
 		case m.Replacing:
 			steps = append(steps, Pending{Node: m.ID, Action: "replace member", Blocked: problems[m.ID]})
 		case m.Directory == "":

@@ -273,6 +273,10 @@ func (s Survey) chooseMembers(r *Recovery) error {
 		}
 		r.Members = append(r.Members, Member{ID: n.Node, Address: n.Address(), Directory: n.Directory})
 	}
+	if r.Size > 0 {
+		s.addSpares(r)
+		return nil // an absent member becomes a spare if it returns
+	}
 	for _, id := range slices.Sorted(maps.Keys(members)) {
 		taken := slices.ContainsFunc(slices.Concat(r.Members, r.Absent), func(m Member) bool {
 			return m.ID == id || hostport.Equal(m.Address, members[id])
@@ -286,6 +290,16 @@ func (s Survey) chooseMembers(r *Recovery) error {
 		}
 	}
 	return nil
+}
+
+// addSpares adds other running processes to r.Members, up to r.Size.
+func (s Survey) addSpares(r *Recovery) {
+	for _, n := range s {
+		if _, listed := r.Member(n.Node); !listed && n.Failure == "" && len(r.Members) < r.Size {
+			r.Members = append(r.Members, Member{ID: n.Node, Address: n.Address(), Directory: n.Directory})
+		}
+	}
+	slices.SortFunc(r.Members, compareMembers)
 }
 
 // Includes reports whether n is one of the processes that take part in r.

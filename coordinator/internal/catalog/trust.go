@@ -101,11 +101,13 @@ func (c *Catalog) Trusts(from Sender, offered *Catalog, quorumLost bool) bool {
 // are started empty. One old directory then returns. It must not stop the cluster that works. Nor does
 // its node yield, because its cluster is the earlier one, so an operator must empty that directory.
 func (c *Catalog) Yields(offered *Catalog, theirs Report) bool {
-	if !offered.Supersedes(c) {
-		return false
-	}
+	return offered.Supersedes(c) && offered.ReachesQuorum(theirs)
+}
+
+// ReachesQuorum is like HasQuorum, for another node that has sent c and the report theirs.
+func (c *Catalog) ReachesQuorum(theirs Report) bool {
 	runs := func(r Replica) bool {
 		return r.Directory == theirs.Directory || slices.Contains(theirs.Connected, r.Directory)
 	}
-	return majority(offered.Groups[StorageGroup-1].voters(), runs)
+	return c.Bootstrapped() && majority(c.Groups[StorageGroup-1].voters(), runs)
 }

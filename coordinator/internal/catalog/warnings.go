@@ -14,4 +14,5 @@ var warningChecks = []func(*Catalog, Reports) []string{
 	(*Catalog).diskWarnings,
 	(*Catalog).zoneWarnings,
 	(*Catalog).peersWarnings,
+	(*Catalog).sizeWarnings,
 }

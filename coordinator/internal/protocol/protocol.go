@@ -119,6 +119,12 @@ type Host interface {
 	// Holders returns the holders of the claimed keys. The result may be stale.
 	Holders(statemachine.GroupID, []statemachine.Claim) []statemachine.Holder
 
+	// BeginHandover asks the cluster to replace this node, whose process is stopping. It does not block.
+	BeginHandover()
+	// WaitHandover blocks until the cluster can do without this node. If ctx is done first, the error says
+	// what it waited for.
+	WaitHandover(ctx context.Context) error
+
 	// Resign transfers this node's leaderships to other members. It returns when
 	// they are transferred, no transfer can succeed, or ctx is done.
 	Resign(ctx context.Context)
@@ -157,6 +163,7 @@ const Version = 1
 const (
 	ServiceRelay    = "relay"    // see package wire
 	ServiceReports  = "reports"  // see package admission
+	ServiceSeeds    = "seeds"    // see package admission
 	ServiceRaft     = "raft"     // Raft messages, from the dialer to the listener
 	ServiceRecovery = "recovery" // see package recoveryrpc
 	ServiceSnapshot = "snapshot" // the chunks of one snapshot
@@ -546,7 +553,8 @@ type Health struct {
 	DiskFreeBytes  uint64 // 0 if unknown
 	Slow           bool   // the node is much slower than its peers
 	Admitted       bool   // the node may exchange Raft messages
-	MemberErr      error  // why Admitted is false
+	Spare          bool   // the cluster has no need for the node as a member
+	MemberErr      error  // why Admitted and Spare are false
 	StorageErr     error  // why the replicas have stopped; wraps ErrStorageFailed
 	CatchUpErr     error  // what the node's replicas have waited for since they started, or nil
 	Peers          []Peer // sorted by ID

@@ -51,6 +51,8 @@ var (
 // Settings of members.
 var (
 	Dir                  = define("Dir", "DIR")
+	MemberSeeds          = define("Seeds", "SEEDS")
+	ReplaceAfter         = define("ReplaceAfter", "REPLACE_AFTER")
 	NodeID               = define("NodeID", "NODE_ID")
 	Peers                = define("Peers", "PEERS")
 	Service              = define("", "SERVICE")

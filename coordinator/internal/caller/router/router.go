@@ -268,7 +268,8 @@ func (r *Router) resolveLocked(m *member) {
 // description with the same version is applied too, because addresses can change within a version.
 // While a member's own replicas run, it uses only the description of its own host.
 func (r *Router) learnLocked(c protocol.Cluster) {
-	if r.runningLocal() == nil && c.Version >= r.latest.Load().Version {
+	_, isMember := c.Members[r.cfg.Process.Node] // the host of a spare learns of changes only later
+	if (r.runningLocal() == nil || !isMember) && c.Version >= r.latest.Load().Version {
 		r.updateLocked(c)
 	}
 }

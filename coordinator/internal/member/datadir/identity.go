@@ -2,6 +2,7 @@ package datadir
 
 import (
 	"bytes"
+	"encoding/binary"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
@@ -360,6 +361,7 @@ func mismatch(dir, field string, stored, configured any) error {
 
 func newState(cluster string, node catalog.NodeID) State {
 	random := uuid.New()
+	binary.BigEndian.PutUint32(random[:], uint32(node)) // see Node
 	return State{Format: Format, Cluster: cluster, Node: node, Directory: catalog.DirectoryID(hex.EncodeToString(random[:]))}
 }
 

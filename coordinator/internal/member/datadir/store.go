@@ -119,6 +119,15 @@ func Stores(dir string) (paths []string, _ error) {
 	return paths, nil
 }
 
+// Node returns the node ID of the newest store in dir, or 0 if there is none. The ID is also the beginning of
+// the store's own ID, so that it is known while the store cannot be read; see resumeIntactStore.
+func Node(dir string) (node catalog.NodeID) {
+	if stores, _ := Stores(dir); len(stores) > 0 { // Open reports the error
+		_, _ = fmt.Sscanf(filepath.Base(stores[0]), "palisade-%d-%8x", new(int), &node) // Stores has checked the name
+	}
+	return node
+}
+
 // storeNumber returns the number of the store at path, or 0 if that is not the name of a store.
 func storeNumber(path string) (number int) {
 	name := filepath.Base(path)

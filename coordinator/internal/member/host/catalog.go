@@ -120,6 +120,9 @@ func (cs *catalogStore) advanceBootstrap(s datadir.State) (*catalog.Catalog, err
 	if s.Catalog != nil {
 		return s.Catalog.Confirm(cs.gate.Reports())
 	}
+	if len(cs.cfg.Seeds) > 0 && s.Recovery == nil {
+		return nil, cs.gate.BootstrapProblem() // the catalog arrives through the inbox
+	}
 	if cs.cfg.joins(s) {
 		return nil, errors.New("waiting to reach a member of a running cluster")
 	}
@@ -220,7 +223,11 @@ func (cs *catalogStore) logChanges(old, s datadir.State) {
 		}
 	}
 	for _, r := range s.Catalog.AutoRepair.Recent {
-		if r.Version > old.Catalog.Version {
+		switch {
+		case r.Version <= old.Catalog.Version:
+		case r.Kind == catalog.RepairHandover:
+			cs.log.Info("handover committed", "member", r.Node, "reason", r.Reason)
+		default:
 			cs.log.Warn("automatic repair committed", "action", r.Kind, "member", r.Node, "reason", r.Reason)
 		}
 	}
@@ -281,7 +288,7 @@ func (cs *catalogStore) needsRepair(s datadir.State) bool {
 	return m.Directory != "" && !m.Replacing
 }
 
-// memberErr explains why the node cannot run replicas, or returns nil.
+// memberErr explains why the node is neither a member nor a spare, or returns nil.
 func (cs *catalogStore) memberErr(s datadir.State) error {
 	const notMember = catalog.ErrNotMember
 	m, listed := s.Catalog.Member(s.Node)
@@ -293,7 +300,7 @@ func (cs *catalogStore) memberErr(s datadir.State) error {
 	case !s.Catalog.Bootstrapped():
 		_, err := cs.advanceBootstrap(s)
 		return notMember.Errorf("no running cluster yet: %v", cmp.Or(err, errors.New("bootstrapping")))
-	case s.Admitted():
+	case s.Admitted(), s.Catalog.IsSpare(s.Node):
 		return nil
 	case (s.Bound || s.Discarded == datadir.Removed) && (!listed || m.Leaving):
 		return fmt.Errorf("%w: to rejoin, run `palisadectl member add %d %s` or call AddMember", protocol.ErrRemoved, s.Node, cs.cfg.Peers[s.Node])

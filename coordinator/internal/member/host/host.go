@@ -55,6 +55,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/shortage"
+	"github.com/palisade-go/palisade/coordinator/internal/member/host/admission"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftdir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
@@ -72,6 +73,9 @@ type Config struct {
 	Cluster         string
 	Node            statemachine.NodeID
 	Peers           map[statemachine.NodeID]string
+	Seeds           []string // if set, Peers has at most this node
+	Name            string
+	ReplaceAfter    time.Duration
 	Zone            string
 	Listen          string // empty if the node has no network
 	ClientLimits    relay.Limits
@@ -108,6 +112,8 @@ type Host struct {
 	cfg      *Config
 	log      *slog.Logger
 	shortage *shortage.Waiter
+	address  *admission.Address
+	stopping atomic.Bool // set by BeginHandover
 	onFatal  func(error) // set by Start
 
 	ctx     context.Context // canceled by Disconnect and Close; ends the incarnations
@@ -133,6 +139,7 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	}
 	h := &Host{cfg: &cfg, storage: pebbleutil.NewLatch(), log: cfg.Logger.With("node", cfg.Node)}
 	h.shortage = shortage.New(h.log)
+	h.address = admission.NewAddress(cfg.Peers[cfg.Node], cfg.Listen)
 	h.recovery = newRecoveryServer(h)
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 
@@ -156,7 +163,7 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 		return nil, err
 	}
 
-	options := datadir.Options{Verify: h.verify, HasPeers: len(cfg.Peers) > 1, CanPostpone: canPostpone}
+	options := datadir.Options{Verify: h.verify, HasPeers: len(cfg.Peers) > 1 || cfg.Bootstrap.Size > 1, CanPostpone: canPostpone}
 	id, err := options.Open(cfg.Dir, cfg.Cluster, cfg.Node)
 	if err != nil {
 		return nil, directoryError(cfg.Dir, err)
@@ -339,6 +346,30 @@ func (h *Host) ApplyingSince(group statemachine.GroupID) (time.Time, bool) {
 // Holders implements protocol.Host.
 func (h *Host) Holders(group statemachine.GroupID, claims []statemachine.Claim) []statemachine.Holder {
 	return h.current.Load().Holders(group, claims)
+}
+
+// BeginHandover implements protocol.Host.
+func (h *Host) BeginHandover() {
+	if len(h.cfg.Seeds) > 0 {
+		h.stopping.Store(true)
+		h.current.Load().loops.changed.Broadcast()
+	}
+}
+
+// WaitHandover implements protocol.Host.
+func (h *Host) WaitHandover(ctx context.Context) error {
+	for h.stopping.Load() {
+		in := h.current.Load()
+		c := in.id.State().Catalog
+		problem := c.HandoverProblem(h.cfg.Node, in.gate.AddSpares(c, in.gate.Reports()))
+		if stopped := in.loops.ctx.Err() != nil; stopped || problem == "" {
+			break
+		}
+		if !wait.Sleep(ctx, in.loops.retryDelay) {
+			return errors.New(problem)
+		}
+	}
+	return nil
 }
 
 // Resign implements protocol.Host.

@@ -84,13 +84,19 @@ func (in *incarnation) createParts() {
 	changed := &in.loops.changed
 	in.raft = newRaftHandle(cfg.Env.Clock)
 	inbox := &catalogInbox{cfg: cfg, id: in.id, changed: changed}
-	in.reporter = &reporter{cfg: cfg, id: in.id, inbox: inbox, raft: in.raft, changed: changed, progress: map[statemachine.GroupID]catalog.ReplicaReport{}}
+	in.reporter = &reporter{
+		cfg: cfg, id: in.id, inbox: inbox, raft: in.raft, changed: changed, address: in.host.address, stopping: &in.host.stopping,
+		progress: map[statemachine.GroupID]catalog.ReplicaReport{},
+	}
 	clocks := tokenclock.New(cfg.Env.TokenClock)
 	raiser := newCounterRaiser(in.log, in.id, in.raft, clocks)
 	in.gate = admission.New(admission.Config{
 		Clocks:           clocks,
 		Identity:         in.id,
 		Addresses:        cfg.Peers,
+		Seeds:            cfg.Seeds,
+		Address:          in.host.address,
+		Offered:          inbox.best,
 		Endpoint:         cfg.Endpoint,
 		RetryInterval:    cfg.ElectionTimeout / redialsPerElection,
 		ExchangeInterval: exchangeInterval,
@@ -194,7 +200,7 @@ func (in *incarnation) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		MachineVersion:  cfg.Env.MachineVersion,
 		Dir:             filepath.Join(in.id.Store, datadir.RaftDir),
 		Resolve:         in.gate.Resolve,
-		Address:         cfg.Peers[cfg.Node],
+		Address:         cmp.Or(cfg.Peers[cfg.Node], cfg.Listen),
 		Unreachable:     in.gate.Unreachable,
 		DetectSlow:      !cfg.Env.DisableLeaderBalancing,
 		PeerSlow:        in.gate.Slow,
@@ -280,7 +286,9 @@ func (in *incarnation) local() protocol.Local {
 func (in *incarnation) health() protocol.Health {
 	free, _ := in.raft.node().DiskSpace() // Accepting reports the error
 	err := cmp.Or(in.postponedErr(), in.catalogs.memberErr(in.id.State()))
-	health := protocol.Health{Incarnation: in.id.Incarnation, DiskFreeBytes: free, Slow: in.raft.node().Slow(), Admitted: err == nil, MemberErr: err, Peers: in.gate.Peers()}
+	health := protocol.Health{Incarnation: in.id.Incarnation, DiskFreeBytes: free, Slow: in.raft.node().Slow(), MemberErr: err, Peers: in.gate.Peers()}
+	health.Spare = err == nil && in.id.State().Catalog.IsSpare(in.cfg.Node)
+	health.Admitted = err == nil && !health.Spare
 	health.StoresReplaced = in.host.storesReplaced.Load()
 	health.StorageErr = in.host.storage.Err()
 	if health.StorageErr != nil {

@@ -46,7 +46,7 @@ func (a *administrator) Membership() catalog.Status {
 // status is like c.Status, which calls every member without a report unreachable. It gives the
 // actual reason if there is another.
 func (a *administrator) status(c *catalog.Catalog, reports catalog.Reports) catalog.Status {
-	s := c.Status(reports, a.raft.sinceBootstrap())
+	s := c.Status(a.gate.AddSpares(c, reports), a.raft.sinceBootstrap())
 	s.Warnings = append(s.Warnings, a.raiser.warnings(c)...)
 	for i, m := range s.Members {
 		if _, reported := reports[m.ID]; reported {
@@ -197,7 +197,7 @@ func (a *administrator) commit(ctx context.Context, next *catalog.Catalog) error
 // which it must run again, even if nothing changes.
 func (a *administrator) plan(ctx context.Context) (delay time.Duration) {
 	c := a.catalogs.latest()
-	reports := a.gate.Reports()
+	reports := a.planningReports(c, a.gate.Reports())
 	times := catalog.Times{SinceBootstrap: a.raft.sinceBootstrap(), Unix: time.Now().Unix()}
 	times.Held, delay = a.timers.Observe(c, reports, times.SinceBootstrap)
 	// Only a leader reports a term.
@@ -217,7 +217,7 @@ func (a *administrator) plan(ctx context.Context) (delay time.Duration) {
 	// The reports may be older than c. Suppose that a node reports its directory and then loses
 	// it, and an administrator commits its replacement as c. Planning from the old report would
 	// treat the lost directory as running. So plan again, from reports that are newer than c.
-	reports = refresh(ctx, a.gate, a.cfg.ElectionTimeout, reports)
+	reports = a.planningReports(c, refresh(ctx, a.gate, a.cfg.ElectionTimeout, a.gate.Reports()))
 	if next := c.Plan(reports, times); next != c {
 		a.cfg.Env.OnStep("update catalog")
 		if err := a.commit(ctx, next); err != nil {
@@ -227,6 +227,16 @@ func (a *administrator) plan(ctx context.Context) (delay time.Duration) {
 		}
 	}
 	return retryDelay
+}
+
+// planningReports adds the spares and the members whose stores have failed to reports, which it returns.
+func (a *administrator) planningReports(c *catalog.Catalog, reports catalog.Reports) catalog.Reports {
+	for _, m := range c.Members {
+		if r := a.gate.Rejection(m.ID); c.HasSize() && r != nil && r.ByPeer && r.Code == protocol.CodeStorageFailed {
+			reports[m.ID] = catalog.Report{Failed: true}
+		}
+	}
+	return a.gate.AddSpares(c, reports)
 }
 
 // refresh asks the peers in reports for new reports. Other peers are known to be down, and

@@ -52,6 +52,8 @@ func (h *Host) serve(request *transport.Request) {
 		h.recovery.serve(request)
 	case request.Peer.Node == 0:
 		request.Reject(transport.CodeIdentity, fmt.Sprintf("only a member may use service %.32q", service))
+	case service == protocol.ServiceSeeds:
+		in.gate.ServeSeeds(request)
 	case service == protocol.ServiceReports:
 		in.gate.ServeReports(request)
 	case service == protocol.ServiceRaft, service == protocol.ServiceSnapshot:
@@ -61,11 +63,17 @@ func (h *Host) serve(request *transport.Request) {
 	}
 }
 
-var errNotRunning = errors.New("member is starting or stopping")
+var (
+	errNotRunning = errors.New("member is starting or stopping")
+	errSpare      = errors.New("the process is a spare")
+)
 
 // serveRelay serves the requests of another process, if this node is a running member.
 func (in *incarnation) serveRelay(request *transport.Request) {
 	err := in.catalogs.memberErr(in.id.State())
+	if in.id.State().Catalog.IsSpare(in.cfg.Node) {
+		err = errSpare
+	}
 	if err != nil || in.raft.node() == nil || in.loops.ctx.Err() != nil {
 		relay.Refuse(request, cmp.Or(in.host.storage.Err(), err, errNotRunning))
 		return

@@ -18,7 +18,8 @@ var (
 )
 
 // readiness tells when an incarnation has become a full member whose replicas have caught up; see
-// catalog.Catalog.ReadyProblem. The result is then final. Otherwise a burst of writes or a
+// catalog.Catalog.ReadyProblem. A spare is ready when the cluster does not need it.
+// The result is then final. Otherwise a burst of writes or a
 // rebalancing could make all members unready at once. Only one goroutine at a time may call step.
 type readiness struct {
 	catalogs *catalogStore
@@ -51,6 +52,9 @@ func (r *readiness) step(ctx context.Context) (retry bool) {
 	s := r.catalogs.id.State()
 	behind := r.catchUp(ctx, s.Catalog, s.Directory)
 	problem := s.Catalog.ReadyProblem(s.Node, s.Directory)
+	if s.Catalog.IsSpare(s.Node) {
+		problem = s.Catalog.SpareProblem(r.catalogs.gate.Reports())
+	}
 	var err error
 	switch {
 	case problem != "":

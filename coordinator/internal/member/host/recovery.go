@@ -48,6 +48,7 @@ func (h *Host) RecoveryClient() recoveryrpc.Client {
 	}
 	if h.cfg.Listen != "" {
 		client.Endpoint = h.cfg.Endpoint
+		client.Seeds = h.cfg.Seeds
 	}
 	for _, peer := range h.current.Load().gate.Peers() {
 		client.Addresses = append(client.Addresses, peer.Address)
@@ -120,6 +121,9 @@ func (rs *recoveryServer) state(in *incarnation) catalog.NodeState {
 		Retired:    s.Retired,
 		Committed:  s.Recovery,
 	}
+	if len(cfg.Seeds) > 0 {
+		state.Peers = map[catalog.NodeID]string{s.Node: in.reporter.report().Address}
+	}
 	for _, replica := range in.reporter.report().Replicas {
 		state.Conflict = state.Conflict || len(replica.Conflicts) > 0
 	}
@@ -133,13 +137,13 @@ func (rs *recoveryServer) state(in *incarnation) catalog.NodeState {
 }
 
 // mayRecover reports whether a process may prepare and commit plans. It must be an administrator,
-// or a member as far as this node knows.
+// a spare, or a member as far as this node knows.
 func (rs *recoveryServer) mayRecover(from transport.Identity, s catalog.NodeState) bool {
 	node := catalog.NodeID(from.Node)
 	_, inCatalog := s.Catalog.Member(node)
 	_, inPlan := s.Committed.Member(node)
 	hasNoCluster := s.Catalog == nil && s.Committed == nil
-	return from.Admin || inCatalog || inPlan || hasNoCluster && s.Peers[node] != ""
+	return from.Admin || s.Configured.Size > 0 || inCatalog || inPlan || hasNoCluster && s.Peers[node] != ""
 }
 
 // change prepares or commits a plan. It relies on no check of the sender, whose view may be

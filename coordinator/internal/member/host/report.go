@@ -20,12 +20,14 @@ import (
 // reporter builds the report in which this node describes itself to its peers. It is safe for
 // concurrent use.
 type reporter struct {
-	cfg     *Config
-	id      *datadir.Identity
-	inbox   *catalogInbox
-	raft    *raftHandle
-	changed *wait.Signal
-	closing atomic.Bool
+	cfg      *Config
+	id       *datadir.Identity
+	inbox    *catalogInbox
+	raft     *raftHandle
+	changed  *wait.Signal
+	address  *admission.Address
+	stopping *atomic.Bool
+	closing  atomic.Bool
 
 	mu       sync.Mutex
 	progress map[statemachine.GroupID]catalog.ReplicaReport // see setProgress
@@ -56,8 +58,12 @@ func (rp *reporter) report() catalog.Report {
 	node := rp.raft.node()
 	slow := node.Slow()
 	_, diskErr := node.DiskSpace()
+	listed, _ := s.Catalog.Member(s.Node)
 	r := catalog.Report{
-		Address:         rp.cfg.Peers[s.Node],
+		Address:         cmp.Or(rp.address.String(), listed.Address),
+		Name:            rp.cfg.Name,
+		ReplaceAfter:    rp.cfg.ReplaceAfter,
+		Stopping:        rp.stopping.Load(),
 		Directory:       s.Directory,
 		Bound:           s.Bound,
 		Zone:            rp.cfg.Zone,

@@ -41,7 +41,7 @@ type Config struct {
 	// Resolve returns a member's current address as host:port. It is called for
 	// every message and must not block.
 	Resolve func(statemachine.NodeID) (string, error)
-	// Address is the address at which peers reach this node.
+	// Address is this node's address for Dragonboat, which requires one. Peers use Resolve instead.
 	Address string
 	// Network carries Raft messages and authenticates their sender.
 	Network Network

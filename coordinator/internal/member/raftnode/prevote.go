@@ -1,11 +1,13 @@
 package raftnode
 
 import (
+	"maps"
 	"sync"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/leadership/failover"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 )
 
 // tieBreaker prevents a split vote when several followers campaign at about the same time:
@@ -67,6 +69,11 @@ type recordedPreVote struct {
 	granted bool // by this replica
 }
 
+// isOldPreVote reports whether a request can no longer affect an election. Its node may be gone for good.
+func isOldPreVote(_ catalog.NodeID, request recordedPreVote) bool {
+	return time.Since(request.at) > 2*protocol.MaxElectionTimeout
+}
+
 // send records a request that this replica sends to a voter.
 func (b *tieBreaker) send(voter catalog.NodeID, request preVote) {
 	b.mu.Lock()
@@ -74,6 +81,7 @@ func (b *tieBreaker) send(voter catalog.NodeID, request preVote) {
 	if b.sent == nil {
 		b.sent = map[catalog.NodeID]recordedPreVote{}
 	}
+	maps.DeleteFunc(b.sent, isOldPreVote)
 	b.sent[voter] = recordedPreVote{preVote: request, at: time.Now()}
 }
 
@@ -84,6 +92,7 @@ func (b *tieBreaker) receive(request preVote) {
 	if b.received == nil {
 		b.received = map[catalog.NodeID]recordedPreVote{}
 	}
+	maps.DeleteFunc(b.received, isOldPreVote)
 	b.received[request.candidate] = recordedPreVote{preVote: request, at: time.Now()}
 }
 

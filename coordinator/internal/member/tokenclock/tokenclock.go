@@ -86,6 +86,13 @@ func (c *Clocks) Observe(peer statemachine.NodeID, bootID [16]byte, reading Read
 	c.peers[peer] = sample{bootID: bootID, reading: reading, received: time.Now()}
 }
 
+// Forget drops the reading of a node that is no longer a peer.
+func (c *Clocks) Forget(peer statemachine.NodeID) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.peers, peer)
+}
+
 // AddStart counts the start of a process whose clock is not used, because it is not a peer.
 func (c *Clocks) AddStart() { c.starts.Add(1) }
 

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -186,58 +185,49 @@ func TestDNS_MemberRestartsDuringFailure(t *testing.T) {
 }
 
 // A StatefulSet is updated. Each pod returns with its volume and a new IP address. Its old address does
-// not answer, and its name resolves to that one for another 30 seconds.
+// not answer, and the names resolve to that one for another 30 seconds.
 func TestDNS_RolloutWithStaleCache(t *testing.T) {
-	const (
-		cacheTime = 30 * time.Second
-		maxPause  = 3 * time.Second
-	)
-	for _, downtime := range []time.Duration{0, time.Second, 4 * time.Second} {
-		runInBubble(t, downtime.String(), func(t *testing.T) {
+	const cacheTime = 30 * time.Second
+	for name, tt := range map[string]struct {
+		seeds    []string
+		downtime time.Duration
+	}{
+		"peers":                {nil, time.Second},
+		"seeds":                {[]string{serviceSeed}, time.Second},
+		"seeds, quick restart": {[]string{serviceSeed}, 0},
+	} {
+		runInBubble(t, name, func(t *testing.T) {
 			addresses := map[int]string{1: memberAddress(1), 2: memberAddress(2), 3: memberAddress(3)}
 			useAddresses := harness.Option(func(o *testcluster.Options) { o.Address = func(id int) string { return addresses[id] } })
-			advertise := locktest.WithConfig(func(id int, cfg *member.Config) { cfg.Advertise = addresses[id] })
-			c := newNamedCluster(t, 3, useAddresses, advertise)
-			c.start(0)
-			var movedAt sync.Map // by host name
+			configure := locktest.WithConfig(func(id int, cfg *member.Config) {
+				cfg.Seeds = tt.seeds
+				if tt.seeds == nil {
+					cfg.Advertise = addresses[id]
+				}
+			})
+			c := newNamedCluster(t, 3, useAddresses, configure)
 			c.Network.SetLookup(func(_ context.Context, _, host string) ([]string, error) {
-				if at, moved := movedAt.Load(host); moved && time.Since(at.(time.Time)) >= cacheTime {
-					return []string{strings.Replace(host, "node-", "10.0.1.", 1)}, nil
+				if host == serviceHost {
+					return []string{"10.0.0.1", "10.0.0.2", "10.0.0.3"}, nil
 				}
 				return []string{strings.Replace(host, "node-", "10.0.0.", 1)}, nil
 			})
-			client := c.connect(0)
-			held := mustTryAcquire(t, client, "held")
-			ctx, stop := context.WithCancel(t.Context())
-			defer stop()
-			load := harness.Go(func() error {
-				for wait.Sleep(ctx, maxPause/10) {
-					start := time.Now()
-					err := client.Do(t.Context(), "key", func(context.Context, *coordinator.Lease) error { return nil })
-					if pause := time.Since(start); err != nil || pause > maxPause {
-						return fmt.Errorf("a lock took %v, with the result %v", pause, err)
+			c.start(0)
+
+			requireUndisturbed(t, c.connect(0, tt.seeds...), func() {
+				start := time.Now()
+				for id := 3; id >= 1; id-- {
+					c.Node(id).Close()
+					c.Network.Isolate(addresses[id])
+					time.Sleep(tt.downtime)
+					addresses[id] = fmt.Sprintf("10.0.1.%d:7400", id)
+					pod := c.Node(id).Start()
+					for pod.Started() != nil {
+						require.Less(t, time.Since(start), cacheTime, "node %d waits for DNS", id)
+						time.Sleep(time.Second) // the shortest period of a probe
 					}
 				}
-				return nil
 			})
-
-			start := time.Now()
-			for id := 3; id >= 1; id-- {
-				c.Node(id).Close()
-				c.Network.Isolate(addresses[id])
-				time.Sleep(downtime)
-				addresses[id] = fmt.Sprintf("10.0.1.%d:7400", id)
-				movedAt.Store(fmt.Sprint("node-", id), time.Now())
-				pod := c.Node(id).Start()
-				for pod.Started() != nil {
-					require.Less(t, time.Since(start), cacheTime, "node %d waits for DNS", id)
-					time.Sleep(time.Second) // the shortest period of a probe
-				}
-			}
-			time.Sleep(coordinator.DefaultTTL)
-			stop()
-			require.NoError(t, harness.Receive(t, load))
-			harness.RequireHeld(t, held)
 		})
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"sync/atomic"
 	"syscall"
@@ -83,7 +84,14 @@ func (p *Process) Open(cfg member.Config) (err error) {
 	if p.Node.Faults().OldBinary {
 		p.Env.MachineVersion--
 	}
-	if len(cfg.Peers) <= 1 {
+	if len(cfg.Seeds) > 0 {
+		// The monitor and the faults name the process by cfg.NodeID, so that replaces the random ID.
+		p.Env.Node = statemachine.NodeID(cfg.NodeID)
+		cfg.Name = cmp.Or(cfg.Name, fmt.Sprint("node-", cfg.NodeID))
+		cfg.NodeID = 0
+		cfg.Peers = nil
+		cfg.Join = false
+	} else if len(cfg.Peers) <= 1 {
 		cfg.Size = 1
 	}
 	p.Coordinator, err = member.Open(hooks.With(context.Background(), p.Env), cfg)

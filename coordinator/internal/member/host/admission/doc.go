@@ -9,6 +9,9 @@
 // another cluster, catalog.Catalog.Yields decides. Any node with a valid certificate can take part, so the
 // same exchange serves to bootstrap a cluster, to join one, and to catch up.
 //
+// A spare has streams to the members, but they have none to it. A node that has seeds instead of a list of
+// peers gets its first catalog from them; see seeds.go.
+//
 // # Admission
 //
 // Raft is safe only if nodes remember their votes and logs. A member that restarts

@@ -62,6 +62,10 @@ type message struct {
 	// Ignored is set in a response if the sender did not trust the catalog of the request, but may
 	// do so later. The next request repeats the catalog.
 	Ignored bool `cbor:"9,keyasint,omitzero"`
+
+	// These fields are set only in the seeds service, by a node without a catalog; see Gate.answerTo.
+	Known    []string `cbor:"10,keyasint,omitzero"`
+	Promised bool     `cbor:"11,keyasint,omitzero"`
 }
 
 // sender describes the process that has sent m.
@@ -95,6 +99,7 @@ func (g *Gate) encode(m message) []byte {
 	m.Earlier = g.cfg.Identity.Earlier
 	m.Report = g.self
 	g.mu.RUnlock()
+	m.Report.Address = g.cfg.Address.String() // it may be newer than the report
 	m.Clock = g.cfg.Clocks.Own()
 	frame, _ := cbor.Marshal(m) // every field can be encoded
 	return frame
@@ -131,6 +136,9 @@ func (m message) check() error {
 	if err := catalog.CheckZone(m.Report.Zone); err != nil {
 		return fmt.Errorf("malformed report: zone %w", err)
 	}
+	if err := catalog.CheckZone(m.Report.Name); err != nil {
+		return fmt.Errorf("malformed report: name %w", err)
+	}
 	if m.Catalog != nil {
 		return m.Catalog.Check()
 	}
@@ -166,7 +174,8 @@ func (g *Gate) ServeReports(request *transport.Request) {
 	// and closes this stream without sending that catalog. The node would learn of its removal
 	// only at its next exchange. So it asks the member whenever the stream ends.
 	defer g.wake(node)
-	defer g.forgetApplicant(node)
+	defer g.forgetApplicant(node, stream)
+	g.observeStream(stream)
 	// When this node stops, closing the stream tells the peer at once. If it has already stopped,
 	// the stream stays open, so that checkStart answers with CodeFailed; see isDown.
 	if g.ctx.Err() == nil {
@@ -191,7 +200,7 @@ func (g *Gate) ServeReports(request *transport.Request) {
 			response.Ignored = g.offerCatalog(node, request)
 			host, _, _ := net.SplitHostPort(request.Report.Address) // checked by receive
 			stream.SetPeerHost(host)
-			g.observeRequest(node, *g.trustedReport(node, request))
+			g.observeRequest(node, stream, *g.trustedReport(node, request))
 		}
 		if in.send(response) != nil {
 			return
@@ -257,15 +266,19 @@ func (g *Gate) Publish(self catalog.Report) {
 	changed := !reflect.DeepEqual(g.self, self)
 	g.self = self
 	if s := g.cfg.Identity.State(); !g.published && s.Admitted() && g.cfg.Endpoint != nil {
-		if m, _ := s.Catalog.Member(g.node); m.Address != self.Address {
+		if m, _ := s.Catalog.Member(g.node); m.Address != g.cfg.Address.String() {
 			g.wg.Go(func() { g.checkPreviousAddress(m.Address) })
 		}
+	}
+	if !g.published && len(g.cfg.Seeds) > 0 {
+		g.wg.Go(g.watchSeeds)
 	}
 	g.published = true
 	for node, p := range g.peers {
 		if addresses[node] == "" {
 			p.cancel()
 			delete(g.peers, node)
+			g.cfg.Clocks.Forget(node)
 		} else if changed {
 			wait.Notify(p.wakeup)
 		}
@@ -273,7 +286,7 @@ func (g *Gate) Publish(self catalog.Report) {
 	for node, address := range addresses {
 		if node != g.node && address != "" && g.peers[node] == nil {
 			ctx, cancel := context.WithCancel(g.ctx)
-			p := &peer{node: node, address: address, advertised: g.applicants[node], cancel: cancel, wakeup: make(chan struct{}, 1)}
+			p := &peer{node: node, address: address, advertised: g.applicants[node].report.Address, cancel: cancel, wakeup: make(chan struct{}, 1)}
 			g.peers[node] = p
 			g.wg.Go(func() { g.run(ctx, p) })
 		}
@@ -331,15 +344,19 @@ func (g *Gate) wake(node catalog.NodeID) {
 // response. The request may come from another process than the one that this node dials. If it
 // ranks higher than the process that last responded, or if a rejection ended the last stream,
 // the next dial tries the requester's address first.
-func (g *Gate) observeRequest(node catalog.NodeID, theirs catalog.Report) {
+func (g *Gate) observeRequest(node catalog.NodeID, stream *transport.Stream, theirs catalog.Report) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	p := g.peers[node]
+	previous, known := g.applicants[node]
+	g.applicants[node] = applicant{report: theirs, stream: stream}
 	if p == nil {
-		if g.applicants[node] == "" {
+		if !known {
 			g.cfg.Clocks.AddStart() // it may come from a cluster that has yielded to this one
 		}
-		g.applicants[node] = theirs.Address
+		if !reflect.DeepEqual(previous.report, theirs) {
+			g.cfg.OnChange()
+		}
 		return
 	}
 	if reflect.DeepEqual(p.response, &theirs) {
@@ -355,10 +372,26 @@ func (g *Gate) observeRequest(node catalog.NodeID, theirs catalog.Report) {
 	wait.Notify(p.wakeup)
 }
 
-func (g *Gate) forgetApplicant(node catalog.NodeID) {
+// forgetApplicant is called when a stream from node ends. Its replacement may already be in use.
+func (g *Gate) forgetApplicant(node catalog.NodeID, stream *transport.Stream) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	delete(g.applicants, node)
+	if g.applicants[node].stream == stream {
+		delete(g.applicants, node)
+		g.cfg.OnChange()
+	}
+}
+
+// AddSpares adds the latest reports of the spares of c to reports, which it returns.
+func (g *Gate) AddSpares(c *catalog.Catalog, reports catalog.Reports) catalog.Reports {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	for node, a := range g.applicants {
+		if c.IsSpare(node) && node <= catalog.MaxNodeID && a.report.Cluster == c.ID {
+			reports[node] = a.report
+		}
+	}
+	return reports
 }
 
 // rank orders processes that have the same node ID. Suppose that a member was replaced, and its
@@ -514,6 +547,7 @@ func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream *transport.Stre
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	stream.CloseOnDone(ctx)
+	g.observeStream(stream)
 	responses := make(chan message)
 	g.wg.Go(func() { fail(g.receiveLoop(ctx, stream, responses)) })
 	replacement := make(chan *transport.Stream)
@@ -615,8 +649,13 @@ func (g *Gate) beginExchange(p *peer) bool {
 // interval returns the time between exchanges. Members do not announce their changes
 // to other nodes, so those must poll. A catalog that either side has ignored is offered
 // again just as often.
+//
+// A spare polls only while the cluster needs one. If it is chosen, the members dial it. If a member goes, the
+// spare's own report changes, which starts an exchange with the others.
 func (g *Gate) interval(ignored bool) time.Duration {
-	if g.cfg.Identity.State().Admitted() && !ignored {
+	s := g.cfg.Identity.State()
+	idleSpare := s.Catalog.IsSpare(g.node) && s.Catalog.SpareProblem(g.Reports()) == ""
+	if (s.Admitted() || idleSpare) && !ignored {
 		return g.cfg.ExchangeInterval
 	}
 	return min(pollRetries*g.cfg.RetryInterval, g.cfg.ExchangeInterval)

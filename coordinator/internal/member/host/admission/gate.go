@@ -25,6 +25,10 @@ type Config struct {
 	// Addresses override those in the catalog. They are also the seeds of a node that is
 	// not a member or cannot reach any.
 	Addresses map[catalog.NodeID]string
+	// Seeds are the host:port addresses at which a node without Addresses looks for other processes.
+	Seeds []string
+	// Address is this node's own address.
+	Address *Address
 	// Endpoint dials the peers. It may be nil if the node never has any.
 	Endpoint *transport.Endpoint
 	// Clocks provides this node's wall clock, and receives those of its peers.
@@ -35,6 +39,8 @@ type Config struct {
 
 	// OnCatalog receives the catalog of a trusted peer, which may be old or from another cluster.
 	OnCatalog func(*catalog.Catalog)
+	// Offered returns the best catalog that OnCatalog has received, or nil.
+	Offered func() *catalog.Catalog
 	// OnChange is called when a peer's report or address changes.
 	OnChange func()
 	// OnDown is called with the time at which a peer's stream closed, once the peer refuses
@@ -69,12 +75,19 @@ type Gate struct {
 	peers     map[catalog.NodeID]*peer
 	published bool      // Publish has been called
 	hadQuorum time.Time // when this node last had a quorum, or else started; see quorumLost
-	// applicants holds the addresses of the connected nodes that are not peers. If such a node is
-	// added with a mistyped address, it is still found at once, and the status can name the right one.
-	applicants map[catalog.NodeID]string
+	// applicants holds the last request of each node that has a stream to this one. The spares are among
+	// them. A node that is added with a mistyped address is also found here.
+	applicants map[catalog.NodeID]applicant
+	seeds      seedState
 
 	receiving sync.RWMutex                                                       // held while raft handles a frame
 	raft      func(stream *transport.Stream, service string, frame []byte) error // nil while Raft is not running
+}
+
+// applicant is the report in a request, and the stream that has carried it.
+type applicant struct {
+	report catalog.Report
+	stream *transport.Stream
 }
 
 // New returns a Gate for a node with the given report. It contacts no peer until
@@ -82,7 +95,7 @@ type Gate struct {
 func New(cfg Config, self catalog.Report) *Gate {
 	g := &Gate{cfg: cfg, node: cfg.Identity.State().Node, self: self, peers: map[catalog.NodeID]*peer{}}
 	g.hadQuorum = time.Now()
-	g.applicants = map[catalog.NodeID]string{}
+	g.applicants = map[catalog.NodeID]applicant{}
 	g.logLimit = rate.NewLimiter(rate.Every(unreachableLogDelay), 1)
 	g.inbound.budget = budget.New(maxInboundBytes, budget.Largest)
 	g.ctx, g.cancel = context.WithCancel(context.Background())

@@ -123,6 +123,7 @@ func (cl *cluster) startAdvertising(id catalog.NodeID, dir, at, advertised strin
 	n.Gate = New(Config{
 		Clocks:        tokenclock.New(time.Now),
 		Identity:      n.id,
+		Address:       NewAddress(advertised, at),
 		Addresses:     cl.peers,
 		Endpoint:      endpoint,
 		RetryInterval: time.Second / 4, ExchangeInterval: exchangeInterval,

@@ -1,0 +1,329 @@
+package catalog
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+)
+
+// This file chooses the members of a cluster that has a Size. Every process with a store that the catalog
+// does not list is a spare. Plan keeps Size candidates, and changes them in one way: it exchanges a member
+// for a spare. The spare becomes a candidate, and the member stops being one. Its replicas then move as
+// exchange.go describes, and the catalog drops it with the last of them.
+//
+// Further processes never become members. Suppose that they did, and that an application scaled from three
+// processes to seven and back. Four of seven voters would be gone.
+
+const (
+	// DefaultReplaceAfter is the default of Report.ReplaceAfter.
+	DefaultReplaceAfter = 30 * time.Second
+	// maxListed is the maximum length of Catalog.Members. It lets all members be exchanged at once.
+	maxListed = 2 * MaxMembers
+	// maxChosenLast is the maximum length of Catalog.ChosenLast.
+	maxChosenLast = 16
+)
+
+// HasSize reports whether the cluster chooses its members itself. It is false if c is nil.
+func (c *Catalog) HasSize() bool { return c != nil && c.Size > 0 }
+
+// IsSpare reports whether node, which has stored c, is a spare.
+func (c *Catalog) IsSpare(node NodeID) bool {
+	_, listed := c.Member(node)
+	return c.HasSize() && !listed
+}
+
+// spares returns the spares that can become members, sorted by ID.
+func (c *Catalog) spares(reports Reports) (spares []Member) {
+	for _, node := range slices.Sorted(maps.Keys(reports)) {
+		r := reports[node]
+		if c.IsSpare(node) && r.Cluster == c.ID && !r.Bound && !r.Stopping && r.MachineVersion >= c.MachineVersion {
+			spares = append(spares, r.member(node))
+		}
+	}
+	return spares
+}
+
+// member returns the catalog's entry for the node that has sent r.
+func (r Report) member(node NodeID) Member {
+	return Member{ID: node, Name: r.Name, Address: r.Address, Directory: r.Directory, Zone: r.Zone}
+}
+
+// Label names the member for people.
+func (m Member) Label() string {
+	if m.Name == "" {
+		return fmt.Sprintf("node %d", m.ID)
+	}
+	return m.Name
+}
+
+// sharingZone returns the number of candidates in zone, other than except.
+func (c *Catalog) sharingZone(zone string, except NodeID) int {
+	return count(c.candidates(), func(m Member) bool { return zone != "" && m.Zone == zone && m.ID != except })
+}
+
+// addCandidate makes the best spare a candidate, or returns false if there is none. replaced is the member
+// whose place it takes, or 0.
+//
+// A member that has returned during its own exchange counts as the best spare. Otherwise:
+//
+//  1. C is down, and is exchanged for the only spare, D. Some groups remove C.
+//  2. D is lost, and C returns.
+//  3. The other groups keep C for lack of a replacement, so C never becomes a spare. The first groups
+//     have two working voters, although three processes run.
+func (c *Catalog) addCandidate(replaced NodeID, reports Reports) (Member, bool) {
+	if i := slices.IndexFunc(c.Members, func(m Member) bool { return c.hasReturned(m, reports) }); i >= 0 {
+		c.Members[i].Exchange = ""
+		return c.Members[i], true
+	}
+	spares := c.spares(reports)
+	if len(spares) == 0 || len(c.Members) >= maxListed {
+		return Member{}, false
+	}
+	best := slices.MinFunc(spares, func(a, b Member) int {
+		return cmp.Or(
+			cmp.Compare(slices.Index(c.ChosenLast, a.ID), slices.Index(c.ChosenLast, b.ID)),
+			falseFirst(reports[a.ID].Draining, reports[b.ID].Draining),
+			cmp.Compare(c.sharingZone(a.Zone, replaced), c.sharingZone(b.Zone, replaced)),
+		)
+	})
+	c.Members = append(c.Members, best)
+	slices.SortFunc(c.Members, compareMembers)
+	return best, true
+}
+
+// falseFirst compares two booleans.
+func falseFirst(a, b bool) int {
+	switch {
+	case a == b:
+		return 0
+	case a:
+		return 1
+	}
+	return -1
+}
+
+// hasReturned reports whether m is being exchanged for a reason that has passed.
+func (c *Catalog) hasReturned(m Member, reports Reports) bool {
+	wanted := !m.Leaving && !m.Stopping && !m.Unwanted
+	return m.Exchange != "" && wanted && reports.Running(m) && reports[m.ID].MachineVersion >= c.MachineVersion
+}
+
+// isJoining reports whether node has replicas, of which none votes.
+func (c *Catalog) isJoining(node NodeID) bool {
+	return c.hasAnyReplica(node) && !c.hasReplica(node, func(r Replica) bool { return r.Voter })
+}
+
+// exchangeReason says why the candidate m should be exchanged, and how long that must have been so. The
+// reason is empty if m should stay.
+func (c *Catalog) exchangeReason(m Member, reports Reports) (reason string, delay time.Duration) {
+	var brief, replaceAfter time.Duration
+	for _, other := range c.Members {
+		brief = max(brief, ReplaceElections*reports[other.ID].ElectionTimeout)
+		replaceAfter = max(replaceAfter, reports[other.ID].ReplaceAfter)
+	}
+	atAddress := func(spare Member) bool { return spare.Address == m.Address }
+	switch {
+	case m.Unwanted:
+		return "an operator has removed it", 0
+	case m.Stopping:
+		return "its process is stopping", 0
+	case c.isJoining(m.ID) && (!reports.Running(m) || c.hasStalledReplica(m, reports)):
+		return "its replicas do not catch up", brief
+	case c.AutoRepair.Disabled, reports.Running(m), c.connectedTo(m, reports) != 0:
+		return "", 0
+	case reports[m.ID].Failed:
+		return "its store has failed", 0
+	case slices.ContainsFunc(c.spares(reports), atAddress):
+		return "another store answers at its address", brief
+	}
+	return "it is unreachable", cmp.Or(replaceAfter, DefaultReplaceAfter)
+}
+
+func (c *Catalog) hasStalledReplica(m Member, reports Reports) bool {
+	for i, g := range c.Groups {
+		if r, ok := g.In(m.Directory); ok && reports.stalled(groupID(i), g, r.ID) {
+			return true
+		}
+	}
+	return false
+}
+
+// chooseMembers brings the number of candidates to Size, and starts and cancels the exchanges of members.
+func (c *Catalog) chooseMembers(reports Reports, times Times) {
+	c.cancelForReturned(reports, times)
+	c.grow(reports)
+	c.shrink(reports)
+	if len(c.candidates()) < minReplicas {
+		return // a sole voter cannot move; see minVotersAfterRemoval
+	}
+	// If spares are short, use them for the members that are down. The others still vote.
+	candidates := c.candidates()
+	slices.SortStableFunc(candidates, func(a, b Member) int { return falseFirst(reports.Running(a), reports.Running(b)) })
+	for _, m := range candidates {
+		reason, delay := c.exchangeReason(m, reports)
+		lasted := times.Held[Outage{Node: m.ID, Bound: m.Directory}]
+		if reason == "" || lasted < delay || c.quorumProblem(m.ID, reports) != "" {
+			continue
+		}
+		successor, ok := c.addCandidate(m.ID, reports)
+		if !ok {
+			return
+		}
+		m.Exchange = fmt.Sprintf("%s replaces %s, because %s", successor.Label(), m.Label(), reason)
+		if m.Unwanted || c.isJoining(m.ID) {
+			m.Leaving = true
+			c.chooseLast(m.ID)
+		}
+		c.setMember(m)
+		kind := RepairExchange
+		if m.Stopping || m.Unwanted {
+			kind = RepairHandover
+		}
+		c.recordRepair(kind, m.ID, times, m.Exchange)
+	}
+}
+
+// cancelForReturned cancels the exchange of each member that has returned, unless a voter has been marked
+// as leaving for it or for its successor.
+func (c *Catalog) cancelForReturned(reports Reports, times Times) {
+	for _, m := range c.Members {
+		if !c.hasReturned(m, reports) || c.hasReplica(m.ID, func(r Replica) bool { return r.Leaving }) {
+			continue
+		}
+		successor, ok := find(c.candidates(), func(other Member) bool {
+			replacesAnother := func(r Replica) bool { return r.Replaces.Node() != m.ID }
+			return c.isJoining(other.ID) && !c.hasReplica(other.ID, replacesAnother)
+		})
+		if !ok {
+			continue
+		}
+		successor.Leaving = true
+		c.setMember(successor)
+		m.Exchange = ""
+		c.setMember(m)
+		c.recordRepair(RepairReinstate, m.ID, times, fmt.Sprintf("%s has returned before %s caught up", m.Label(), successor.Label()))
+	}
+}
+
+// grow adds spares until the cluster has Size candidates.
+func (c *Catalog) grow(reports Reports) {
+	for len(c.candidates()) < c.Size {
+		if _, ok := c.addCandidate(0, reports); !ok {
+			return
+		}
+	}
+}
+
+// shrink removes the candidates beyond Size: first those that are down, then those that are about to go, and
+// then those that share a zone.
+func (c *Catalog) shrink(reports Reports) {
+	for len(c.candidates()) > max(c.Size, minReplicas) {
+		worst := slices.MaxFunc(c.candidates(), func(a, b Member) int {
+			return cmp.Or(
+				falseFirst(!reports.Running(a), !reports.Running(b)),
+				falseFirst(a.Stopping || a.Unwanted, b.Stopping || b.Unwanted),
+				cmp.Compare(c.sharingZone(a.Zone, 0), c.sharingZone(b.Zone, 0)),
+			)
+		})
+		worst.Leaving = true
+		c.setMember(worst)
+	}
+}
+
+// setMember replaces the entry that has the ID of m.
+func (c *Catalog) setMember(m Member) {
+	i, _ := slices.BinarySearchFunc(c.Members, m, compareMembers)
+	c.Members[i] = m
+}
+
+// chooseLast moves node to the end of c.ChosenLast, which earlier versions may share.
+func (c *Catalog) chooseLast(node NodeID) {
+	others := slices.DeleteFunc(slices.Clone(c.ChosenLast), func(id NodeID) bool { return id == node })
+	c.ChosenLast = append(others[max(0, len(others)+1-maxChosenLast):], node)
+}
+
+// resize carries out OpResize.
+func (c *Catalog) resize(size int) error {
+	switch {
+	case !c.HasSize():
+		return ErrConflict.Errorf("the cluster was started with Peers, so it has no spares: add or remove members instead")
+	case size != c.Size && size < max(minReplicas, c.Replicas):
+		return ErrUnsafeChange.Errorf("the cluster needs at least %d members", max(minReplicas, c.Replicas))
+	}
+	c.Size = size
+	return nil
+}
+
+// sizeWarnings warns if there are too few processes for Size.
+func (c *Catalog) sizeWarnings(reports Reports) []string {
+	if members := len(c.candidates()); members+len(c.spares(reports)) < c.Size {
+		return []string{fmt.Sprintf("the cluster has %d of its %d members: start more processes", members, c.Size)}
+	}
+	return nil
+}
+
+// SpareProblem explains why the cluster is about to need a spare, or returns "". A spare does not count as
+// started until then. Otherwise:
+//
+//  1. A rollout stops A before it starts A's successor, D. B and C have a quorum.
+//  2. D counts as started while it is a spare, so the rollout kills B.
+//  3. D has not replaced A yet, and now never can.
+func (c *Catalog) SpareProblem(reports Reports) string {
+	candidates := c.candidates()
+	if len(candidates) < c.Size {
+		return fmt.Sprintf("waiting for the cluster to grow to %d members", c.Size)
+	}
+	if len(candidates) < minReplicas {
+		return ""
+	}
+	for _, m := range candidates {
+		if reason, _ := c.exchangeReason(m, reports); reason != "" {
+			return fmt.Sprintf("waiting for a spare to replace %s, because %s", m.Label(), reason)
+		}
+		// After a power loss, the other members need some seconds to notice.
+		if !reports.Running(m) && !c.AutoRepair.Disabled {
+			return fmt.Sprintf("waiting for an answer from %s at %s", m.Label(), m.Address)
+		}
+	}
+	return ""
+}
+
+// HandoverProblem explains why node, whose process is stopping, should keep running, or returns "".
+//
+// A member runs until it is replaced, because a rollout does not wait for the processes that it has told to
+// stop. Without a spare it may exit, as in a restart with the same store. But only one voter of a group may:
+//
+//  1. A and B are told to stop together. Their successors have not started yet.
+//  2. Both see no spare, and exit. Their disks are deleted.
+//  3. The successors arrive, but C alone cannot add them.
+//
+// So a member first waits until the catalog says that it is stopping. Of two such marks one is committed
+// later, and the member with that one sees both.
+func (c *Catalog) HandoverProblem(node NodeID, reports Reports) string {
+	if !c.HasSize() || !c.hasAnyReplica(node) || len(c.candidates()) < minReplicas || !c.HasQuorum(reports) {
+		return ""
+	}
+	stays := func(m Member) bool { return reports.Running(m) && !m.Stopping && !reports[m.ID].Stopping }
+	self, _ := c.Member(node)
+	switch {
+	case len(c.spares(reports)) > 0:
+		return "waiting for a spare to replace this member"
+	case !slices.ContainsFunc(c.Members, stays):
+		return "" // the whole cluster is stopping
+	case !self.Stopping:
+		return "waiting for the cluster to record that this member is stopping"
+	case !self.isCandidate():
+		return "waiting for this member's replicas to move"
+	}
+	for g := range c.replicasOn(node) {
+		for _, r := range g.Replicas {
+			other, _ := c.Member(r.ID.Node())
+			if other.ID != node && (!stays(other) || !r.Stable()) {
+				return fmt.Sprintf("waiting for a spare, because %s is down, stopping or not yet a voter", other.Label())
+			}
+		}
+	}
+	return ""
+}

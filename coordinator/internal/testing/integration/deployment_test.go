@@ -1,0 +1,333 @@
+package integration
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/token"
+)
+
+const (
+	serviceHost = "peers"
+	serviceSeed = serviceHost + ":7400"
+	gracePeriod = 30 * time.Second
+	// maxPause is the longest time without a grant that a rollout may cause.
+	maxPause = 3 * time.Second
+)
+
+// deployment is a Kubernetes Deployment with ephemeral disks behind a headless Service.
+type deployment struct {
+	*harness.Cluster
+	t           *testing.T
+	pods        []*harness.Node // those that are not terminating, oldest first
+	listed      sync.Map        // the hosts of the Service
+	terminating sync.WaitGroup
+}
+
+// newDeployment returns a deployment without pods.
+func newDeployment(t *testing.T) *deployment {
+	useSeeds := locktest.WithConfig(func(_ int, cfg *member.Config) {
+		cfg.Seeds = []string{serviceSeed}
+		cfg.MaxTTL = coordinator.DefaultTTL
+	})
+	d := &deployment{t: t, Cluster: harness.New(t, 1, harness.Stopped, harness.DefaultTimeouts, harness.Layout(2, 0), useSeeds)}
+	d.Network.SetLookup(d.lookup)
+	t.Cleanup(d.terminating.Wait)
+	return d
+}
+
+func (d *deployment) lookup(_ context.Context, _, host string) (hosts []string, _ error) {
+	if host != serviceHost {
+		return []string{host}, nil
+	}
+	for listed := range d.listed.Range {
+		hosts = append(hosts, listed.(string))
+	}
+	return hosts, nil
+}
+
+func hostOf(pod *harness.Node) string { return strings.TrimSuffix(pod.Address(), ":7400") }
+
+// create starts n pods.
+func (d *deployment) create(n int, changes ...func(*member.Config)) (pods []*harness.Node) {
+	for range n {
+		pod := d.Node(d.AddNode(changes...).ID())
+		d.listed.Store(hostOf(pod), true)
+		pods = append(pods, pod)
+	}
+	d.pods = append(d.pods, pods...)
+	return pods
+}
+
+// add starts n pods, and waits for their readiness probes.
+func (d *deployment) add(n int) {
+	d.t.Helper()
+	for _, pod := range d.create(n) {
+		d.eventually(2*startedLimit, pod.Coordinator().Started)
+	}
+}
+
+// eventually calls check once a second until it succeeds.
+func (d *deployment) eventually(limit time.Duration, check func() error) {
+	d.t.Helper()
+	deadline := time.Now().Add(limit)
+	for err := check(); err != nil; err = check() {
+		require.True(d.t, time.Now().Before(deadline), "after %v: %v", limit, err)
+		time.Sleep(time.Second)
+	}
+}
+
+// terminate tells the n oldest pods to stop. Like Kubernetes, it does not wait for them.
+func (d *deployment) terminate(n int) {
+	for _, pod := range d.pods[:n] {
+		d.terminating.Go(func() {
+			ctx, cancel := context.WithTimeout(context.Background(), gracePeriod)
+			defer cancel()
+			assert.NoError(d.t, pod.Coordinator().Shutdown(ctx))
+			assert.NoError(d.t, ctx.Err(), "node %d has used up its grace period", pod.ID())
+			d.remove(pod)
+		})
+	}
+	d.pods = d.pods[n:]
+}
+
+// kill ends the n oldest pods at once.
+func (d *deployment) kill(n int) {
+	for _, pod := range d.pods[:n] {
+		d.remove(pod)
+	}
+	d.pods = d.pods[n:]
+}
+
+func (d *deployment) remove(pod *harness.Node) {
+	pod.Kill()
+	d.Isolate(pod.ID())
+	d.listed.Delete(hostOf(pod))
+}
+
+// rollOut replaces each pod as the default rolling update of three does.
+func (d *deployment) rollOut() {
+	for range len(d.pods) {
+		d.add(1)
+		d.terminate(1)
+	}
+}
+
+func (d *deployment) connect() *coordinator.Coordinator {
+	return d.AddClient(func(cfg *coordinator.ClientConfig) {
+		cfg.Seeds = []string{serviceSeed}
+		cfg.TTL = coordinator.DefaultTTL
+	}).Coordinator()
+}
+
+// requireSettled waits until size pods are healthy members of one cluster, and the others are its spares.
+func (d *deployment) requireSettled(size int, limit time.Duration) (info admin.Cluster) {
+	d.t.Helper()
+	d.terminating.Wait()
+	d.eventually(limit, func() (err error) {
+		info, err = admin.Describe(harness.Context(d.t), d.pods[0].Coordinator())
+		unhealthy := slices.ContainsFunc(info.Members, func(m admin.Member) bool { return m.Problem != "" || m.State != admin.MemberActive })
+		if unhealthy || len(info.Pending) > 0 || len(info.Members) != size || len(info.Spares) != len(d.pods)-size {
+			err = errors.Join(err, fmt.Errorf("not settled: %+v", info))
+		}
+		for _, pod := range d.pods {
+			err = errors.Join(err, pod.Coordinator().Ready())
+		}
+		return err
+	})
+	return info
+}
+
+// requireUndisturbed calls change while c holds one lease and keeps taking others.
+func requireUndisturbed(t *testing.T, c *coordinator.Coordinator, change func()) {
+	t.Helper()
+	held := mustTryAcquire(t, c, "held")
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	load := harness.Go(func() error {
+		var last token.Token
+		for wait.Sleep(ctx, maxPause/10) {
+			start := time.Now()
+			err := c.Do(t.Context(), "key", func(_ context.Context, lease *coordinator.Lease) error {
+				assert.Greater(t, lease.Token(), last)
+				last = lease.Token()
+				return nil
+			})
+			if pause := time.Since(start); err != nil || pause > maxPause {
+				return errors.Join(err, fmt.Errorf("a lock took %v", pause))
+			}
+		}
+		return nil
+	})
+	change()
+	time.Sleep(coordinator.DefaultTTL)
+	stop()
+	require.NoError(t, harness.Receive(t, load))
+	harness.RequireHeld(t, held)
+}
+
+func TestDeployment_KeepsLeases(t *testing.T) {
+	const promptly = 3 * member.DefaultElectionTimeout
+	for name, change := range map[string]func(*deployment){
+		"rolling update": (*deployment).rollOut,
+		"scaled to 12 and back": func(d *deployment) {
+			d.add(9)
+			d.requireSettled(3, promptly)
+			d.terminate(9)
+		},
+		"all replaced at once": func(d *deployment) {
+			d.add(3)
+			d.terminate(3)
+		},
+		"two evicted together": func(d *deployment) {
+			d.terminate(2)
+			time.Sleep(gracePeriod / 2)
+			d.add(2)
+		},
+		"killed one by one": func(d *deployment) {
+			for range 2 {
+				d.kill(1)
+				d.add(1)
+			}
+		},
+		"resized": func(d *deployment) {
+			d.add(2)
+			require.NoError(d.t, admin.Resize(harness.Context(d.t), d.pods[0].Coordinator(), 5))
+			d.requireSettled(5, promptly)
+			require.NoError(d.t, admin.Resize(harness.Context(d.t), d.pods[0].Coordinator(), 3))
+		},
+		"failed store": func(d *deployment) {
+			d.add(1)
+			require.NoError(d.t, os.RemoveAll(d.pods[0].Dir()))
+			d.pods = d.pods[1:]
+		},
+	} {
+		runInBubble(t, name, func(t *testing.T) {
+			d := newDeployment(t)
+			d.add(3)
+			requireUndisturbed(t, d.connect(), func() { change(d) })
+			d.requireSettled(3, promptly)
+		})
+	}
+}
+
+func TestDeployment_LeaseOutlastsRoles(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDeployment(t)
+		d.add(3)
+		d.add(1)
+		pod := d.pods[3]
+		requireUndisturbed(t, pod.Coordinator(), func() {
+			for _, removed := range []*harness.Node{d.pods[0], pod} {
+				require.NoError(t, admin.RemoveMember(harness.Context(t), pod.Coordinator(), coordinator.NodeID(removed.ID())))
+				d.requireSettled(3, gracePeriod)
+				require.True(t, removed.Status().Member.Spare)
+			}
+		})
+	})
+}
+
+func TestDeployment_StopsPromptly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDeployment(t)
+		d.add(4)
+		start := time.Now()
+		d.terminate(4)
+		d.terminating.Wait()
+		require.Less(t, time.Since(start), 5*member.DefaultElectionTimeout)
+	})
+}
+
+// The pods of the previous version are in the Service, but do not listen on its port.
+func TestDeployment_AddsPalisade(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDeployment(t)
+		old := []string{"old-1", "old-2", "old-3"}
+		for _, host := range old {
+			d.listed.Store(host, true)
+		}
+		for _, host := range old {
+			d.add(1)
+			require.ErrorContains(t, d.pods[0].Status().Member.Err, "needs an answer from every address")
+			d.listed.Delete(host)
+		}
+		d.requireSettled(3, gracePeriod)
+	})
+}
+
+func TestDeployment_RollsOutAndRecoversWithoutQuorum(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDeployment(t)
+		d.add(3)
+		client := d.connect()
+		before := nextToken(t, client)
+		var lost []coordinator.NodeID
+		for _, pod := range d.pods {
+			lost = append(lost, coordinator.NodeID(pod.ID()))
+		}
+		d.kill(2)
+		d.add(4)
+		d.terminate(1)
+		time.Sleep(gracePeriod)
+		require.Error(t, d.pods[0].Coordinator().Ready(), "the spares must not start a second cluster")
+
+		plan, err := admin.PlanRecovery(harness.Context(t), client, admin.RecoveryOptions{Lost: lost})
+		require.NoError(t, err)
+		require.NoError(t, plan.Execute(harness.Context(t), nil))
+		require.EqualValues(t, 1, d.requireSettled(3, gracePeriod).Generation)
+		require.Greater(t, nextToken(t, client), before)
+	})
+}
+
+func TestDeployment_TwoClustersBecomeOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDeployment(t)
+		d.add(3)
+		first := d.requireSettled(3, gracePeriod)
+		old := slices.Clone(d.pods)
+		d.Network.SetLookup(func(ctx context.Context, from, host string) ([]string, error) {
+			hosts, err := d.lookup(ctx, from, host)
+			for _, pod := range old {
+				hosts = slices.DeleteFunc(hosts, func(h string) bool { return host == serviceHost && h == hostOf(pod) })
+			}
+			return hosts, err
+		})
+		d.add(4)
+		require.NotEqual(t, first.ID, d.pods[3].Status().ClusterID)
+
+		d.Network.SetLookup(d.lookup)
+		require.Equal(t, first.ID, d.requireSettled(3, time.Minute).ID)
+	})
+}
+
+func TestDeployment_MisspelledSeedStartsNoCluster(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDeployment(t)
+		pods := d.create(3, func(cfg *member.Config) { cfg.Seeds = append(cfg.Seeds, "typo:7400") })
+		d.Network.SetLookup(func(ctx context.Context, from, host string) ([]string, error) {
+			if host == "typo" {
+				return nil, dnsFailures["nxdomain"].err
+			}
+			return d.lookup(ctx, from, host)
+		})
+		time.Sleep(gracePeriod)
+		require.ErrorContains(t, pods[0].Coordinator().Started(), "typo:7400")
+	})
+}
