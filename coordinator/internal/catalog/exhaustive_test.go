@@ -19,10 +19,24 @@ import (
 // A lost message is a move that is not made. Late and repeated messages are moves from an earlier
 // catalog or from earlier reports. A history can remember one such view, at any point.
 func TestExchanges_Exhaustive(t *testing.T) {
-	first := &exploration{cluster: newCluster(t, 1, 4, 1, 3), faults: testutil.ByTier(1, 1, 2), mayRemember: true}
+	explore(t, &exploration{cluster: newCluster(t, 1, 4, 1, 3), faults: testutil.ByTier(1, 1, 2), mayRemember: true})
+}
+
+// TestSpares_Exhaustive is like TestExchanges_Exhaustive for three members and a spare. Processes can also be
+// told to stop, and then exit as soon as they may.
+func TestSpares_Exhaustive(t *testing.T) {
+	c := newCluster(t, 1, 3, 1, 0)
+	c.Size = 3
+	c.startEmpty(4)
+	c.sync()
+	explore(t, &exploration{cluster: c, faults: testutil.ByTier(2, 2, 3)})
+	explore(t, &exploration{cluster: c, faults: testutil.ByTier(1, 1, 2), mayRemember: true})
+}
+
+func explore(t *testing.T, first *exploration) {
 	seen := map[string]bool{first.key(): true}
 	converged := 0
-	for stack := []*exploration{first}; len(stack) > 0; {
+	for stack := []*exploration{first.clone()}; len(stack) > 0; {
 		e := stack[len(stack)-1]
 		stack = stack[:len(stack)-1]
 		for _, move := range e.moves() {
@@ -90,6 +104,16 @@ func (e *exploration) moves() []func(*exploration) bool {
 			return e.elect(0) && e.running(0, id)
 		})
 	}
+	for node, d := range e.up {
+		if d.Stopping && e.HandoverProblem(node, reports) == "" {
+			moves = append(moves, func(e *exploration) bool {
+				hadQuorum := e.elect(0)
+				delete(e.up, node)
+				e.check(e.elect(0) || !hadQuorum, "a handover has cost the quorum")
+				return true
+			})
+		}
+	}
 	if e.faults == 0 {
 		return moves
 	}
@@ -98,6 +122,11 @@ func (e *exploration) moves() []func(*exploration) bool {
 			func(e *exploration) { delete(e.up, node) },
 			func(e *exploration) { e.startEmpty(node) },
 			func(e *exploration) { e.up[node] = e.disks[node][0] },
+			func(e *exploration) {
+				if d := e.up[node]; d != nil && e.HasSize() {
+					d.Stopping = !d.Stopping // or it restarts
+				}
+			},
 			func(e *exploration) { _ = e.change(Change{Op: OpRemove, Node: node}) }, // it may be refused
 		} {
 			moves = append(moves, func(e *exploration) bool {
@@ -126,9 +155,9 @@ func (e *exploration) deliverAll() {
 
 // key identifies the state, except for its leader and its record of past events.
 func (e *exploration) key() string {
-	key := fmt.Sprint(e.faults, e.mayRemember, e.Members, e.Groups, e.rafts[0].Membership, e.rafts[0].caughtUp)
+	key := fmt.Sprint(e.faults, e.mayRemember, e.Members, e.ChosenLast, e.Groups, e.rafts[0].Membership, e.rafts[0].caughtUp)
 	for _, node := range slices.Sorted(maps.Keys(e.up)) {
-		key += fmt.Sprint(e.up[node].Directory, e.up[node].Bound)
+		key += fmt.Sprint(e.up[node].Directory, e.up[node].Bound, e.up[node].Stopping)
 	}
 	if e.late != nil {
 		key += e.late.key

@@ -103,6 +103,12 @@ func (c *cluster) disk(node NodeID, dir DirectoryID) *disk {
 func (c *cluster) deliver(node NodeID, next *Catalog) {
 	if d := c.up[node]; d != nil && next.Version >= d.Version {
 		d.catalog, d.Cluster, d.Version, d.Bound = next, next.ID, next.Version, d.Bound || next.Admits(node, d.Directory)
+		if d.Bound && next.IsSpare(node) { // the process continues with an empty store
+			empty := c.startEmpty(node)
+			empty.Stopping = d.Stopping
+			empty.MachineVersion = d.MachineVersion
+			c.deliver(node, next)
+		}
 	}
 }
 
@@ -183,7 +189,9 @@ func (c *cluster) commit(base, next *Catalog) bool {
 	c.check(base == c.Catalog, "a catalog replaced a version that it was not derived from")
 	c.Catalog = next
 	c.check(c.Check() == nil, "malformed catalog")
-	c.check(c.ID == base.ID && c.Settings == base.Settings, "the bootstrap config changed")
+	fixed := base.Settings
+	fixed.Size = c.Size
+	c.check(c.ID == base.ID && c.Settings == fixed, "the bootstrap config changed")
 	c.check(c.MachineVersion >= base.MachineVersion, "the machine version decreased")
 	for node, disks := range c.disks {
 		for _, d := range disks {
@@ -322,8 +330,8 @@ func (c *cluster) settle() {
 		if !c.round() {
 			return
 		}
-		// An evacuation is not pending during its delay, because the member may return.
-		evacuated := c.AutoRepair.Totals[RepairEvacuate] > repairs[RepairEvacuate]
+		// An evacuation or exchange is not pending during its delay, because the member may return.
+		evacuated := c.AutoRepair.Totals[RepairEvacuate] > repairs[RepairEvacuate] || c.AutoRepair.Totals[RepairExchange] > repairs[RepairExchange]
 		c.check(!done || evacuated || c.copies == copies && len(c.trace) == steps, "replicas changed although nothing was pending")
 	}
 }

@@ -37,6 +37,9 @@ func TestRandom(t *testing.T) {
 			zones[j] = pick(rng, names)
 		}
 		c := newCluster(t, seed, pick(rng, []int{1, 3, 3, 4, 5, 6, 8}), 1+rng.IntN(5), pick(rng, []int{0, 3, 3, 5}), zones...)
+		if rng.IntN(2) == 0 {
+			c.Size = len(c.Members)
+		}
 		c.runFaults(max(3, len(c.Members)) + 1 + rng.IntN(2))
 		if c.heal() {
 			c.checkConverged()
@@ -73,6 +76,9 @@ func (c *cluster) runFaults(nodes int) {
 			ch.ID, ch.Node = c.rng.Uint64(), node
 			if c.rng.IntN(20) == 0 {
 				ch = Change{ID: ch.ID, Op: pick(c.rng, []Op{OpEnableRepair, OpEnableRepair, OpDisableRepair})}
+			}
+			if c.HasSize() && c.rng.IntN(10) == 0 {
+				ch = Change{ID: ch.ID, Op: OpResize, Size: int(node)}
 			}
 			next, _ = cached.Apply(ch, reports)
 		case n < 35:
@@ -124,6 +130,7 @@ func (c *cluster) injectFault(node NodeID, group int) {
 		c.up[node] = pick(c.rng, c.disks[node])
 	case n < 6 && d != nil:
 		d.MachineVersion++
+		d.Stopping = c.HasSize() && n == 4
 		d.Zone = c.zoneOf[pick(c.rng, []NodeID{node, node, node, 1})]
 		d.Draining, c.rafts[group].leader = n == 3, 0
 	default:
@@ -133,13 +140,13 @@ func (c *cluster) injectFault(node NodeID, group int) {
 
 // heal acts as an operator for whom the failed members are lost, unless a quorum needs
 // their disks. It either removes all of them, or gives them empty disks and lets the cluster
-// replace them. It returns false if the
+// replace them. A cluster with a Size only gets spares. It returns false if the
 // current directories have no quorum.
 func (c *cluster) heal() bool {
 	op, spare := pick(c.rng, []Op{OpReplace, OpRemove}), NodeID(100)
 	quorum := func() bool {
 		c.settle()
-		c.wait(ReplaceElections * time.Second)
+		c.wait(DefaultReplaceAfter)
 		c.settle()
 		return !slices.ContainsFunc(c.rafts, func(g *raftGroup) bool { return g.leader == 0 })
 	}
@@ -151,6 +158,7 @@ func (c *cluster) heal() bool {
 		}
 		for _, d := range c.up {
 			d.Draining = false
+			d.Stopping = d.Stopping && c.Size > 1
 		}
 		if !quorum() {
 			return false
@@ -159,6 +167,10 @@ func (c *cluster) heal() bool {
 		c.check(len(s.Pending) == 0 || slices.ContainsFunc(s.Pending, func(p Pending) bool { return p.Blocked != "" }), "stuck without a reason")
 		m, failed := find(s.Members, func(m MemberStatus) bool { return m.Problem != "" && m.State != StateLeaving })
 		switch {
+		case c.HasSize() && (len(s.Pending) > 0 || c.SpareProblem(c.reports()) != "" || failed):
+			require.NoError(c.t, c.change(Change{Op: OpEnableRepair}))
+			spare++
+			c.startEmpty(spare).MachineVersion = c.MachineVersion
 		case !failed:
 			return true
 		case op == OpReplace:
@@ -196,7 +208,12 @@ func (c *cluster) checkConverged() {
 	c.checkSpread()
 	c.checkReplicaSets()
 	c.checkLeaders()
-	c.check(slices.ContainsFunc(s.Members, func(m MemberStatus) bool { return m.MachineVersion == c.MachineVersion }), "an upgrade is missing")
+	needsVersion := slices.ContainsFunc(s.Members, func(m MemberStatus) bool { return m.MachineVersion == c.MachineVersion })
+	for node, d := range c.up {
+		needsVersion = needsVersion || c.IsSpare(node) && d.MachineVersion <= c.MachineVersion
+	}
+	c.check(!c.HasSize() || len(s.Members) == c.Size, "wrong number of members")
+	c.check(needsVersion, "an upgrade is missing")
 }
 
 // checkSpread checks that no zone has two more replicas of a group than a zone with a spare member.
@@ -248,7 +265,7 @@ func TestCatalog_Limits(t *testing.T) {
 	// Every field has its longest value, and every replica is being replaced three times over.
 	long, dir := strings.Repeat("x", 260), DirectoryID(strings.Repeat("f", 32))
 	r := Replica{ID: 1<<64 - 1, Directory: dir, Voter: true, Replaces: 1<<64 - 1, Leaving: true}
-	c.Members = slices.Repeat([]Member{{MaxNodeID, long, dir, true, true, true, long[:63]}}, MaxMembers)
+	c.Members = slices.Repeat([]Member{{MaxNodeID, long, dir, true, true, true, long[:63], long[:63], true, true, long}}, maxListed)
 	c.Changes = slices.Repeat([]Change{{ID: 1<<64 - 1, Op: OpReplace, Node: MaxNodeID, Address: long, By: long + long, Client: long}}, maxChanges)
 	c.Groups = slices.Repeat([]Group{{slices.Repeat([]ReplicaID{MaxNodeID}, MaxReplicas), slices.Repeat([]Replica{r}, 4*MaxReplicas), slices.Repeat([]NodeID{MaxNodeID}, MaxReplicas)}}, MaxGroups)
 	c.AutoRepair.Recent = slices.Repeat([]Repair{{1<<64 - 1, 1<<63 - 1, RepairReinstate, MaxNodeID, long}}, maxRepairs)

@@ -16,6 +16,10 @@ import (
 //
 //	bootstrap MEMBERS [groups=1] [replicas=0] [wait=D] [zones=a,b,c]          zones also of later nodes
 //	start NODE [dir=2a] [version=3] [address=A] [zone=Z] [draining] [behind] default: an empty directory
+//	bootstrap ... size=N                                      nodes that are not members are spares
+//	start ... stopping
+//	resize N
+//	handover NODE                                             print what the node waits for
 //	stop NODE...
 //	join NODE...                                              start and add
 //	add|remove|replace NODE [address=A] [id=N]                print any error
@@ -36,6 +40,7 @@ func TestScenarios(t *testing.T) {
 				return c.run(cmd)
 			}
 			c = newCluster(t, 1, int(cmd.UintArg(0)), int(cmd.Uint("groups", 1)), int(cmd.Uint("replicas", 0)), strings.Split(cmd.Option("zones"), ",")...)
+			c.Size = int(cmd.Uint("size", 0))
 			c.Wait = cmd.Duration("wait", 0)
 			return ""
 		}
@@ -54,6 +59,7 @@ func (c *cluster) run(cmd *scenariotest.Command) string {
 		if a := cmd.Option("address"); a != "" {
 			d.Address = a
 		}
+		d.Stopping = cmd.Flag("stopping")
 		d.behind = cmd.Flag("behind")
 		d.Zone = cmp.Or(cmd.Option("zone"), d.Zone)
 		c.up[node(0)], d.Draining, d.MachineVersion = d, cmd.Flag("draining"), statemachine.Version(cmd.Uint("version", 1))
@@ -78,6 +84,12 @@ func (c *cluster) run(cmd *scenariotest.Command) string {
 	case "repair":
 		op := map[string]Op{"on": OpEnableRepair, "off": OpDisableRepair}[cmd.Args()[0]]
 		require.NoError(c.t, c.change(Change{Op: op}))
+	case "resize":
+		if err := c.change(Change{Op: OpResize, Size: int(cmd.UintArg(0))}); err != nil {
+			return err.Error() + "\n"
+		}
+	case "handover":
+		return cmp.Or(c.HandoverProblem(node(0), c.reports()), "may exit") + "\n"
 	case "round":
 		for range cmd.Uint("n", 1) {
 			c.round()
@@ -107,6 +119,9 @@ func (c *cluster) status() string {
 		if m.State != StateActive || m.Problem != "" || m.Address != address(m.ID) {
 			line("  member %d at %s is %s: %s", m.ID, m.Address, m.State, m.Problem)
 		}
+	}
+	for _, m := range s.Spares {
+		line("  spare %d", m.ID)
 	}
 	for i, g := range s.Groups {
 		line("  group %d: voters=%v learners=%v running=%d", i+1, g.Voters, g.Learners, g.Running)

@@ -361,7 +361,14 @@ func (h *Host) WaitHandover(ctx context.Context) error {
 	for h.stopping.Load() {
 		in := h.current.Load()
 		c := in.id.State().Catalog
-		problem := c.HandoverProblem(h.cfg.Node, in.gate.AddSpares(c, in.gate.Reports()))
+		// Count every node that has a stream to this one, and not only the spares. Otherwise:
+		//
+		//  1. All members are stopping, and the catalog exchanges each for a spare.
+		//  2. The successors are no longer spares, and have not answered the members' first dials yet.
+		//  3. Each member concludes that the whole cluster is stopping, and exits. The data is lost.
+		reports := in.gate.Reports()
+		in.gate.AddApplicants(reports, func(node catalog.NodeID) bool { return reports[node].Directory == "" })
+		problem := c.HandoverProblem(h.cfg.Node, reports)
 		if stopped := in.loops.ctx.Err() != nil; stopped || problem == "" {
 			break
 		}

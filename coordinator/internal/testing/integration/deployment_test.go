@@ -194,6 +194,13 @@ func TestDeployment_KeepsLeases(t *testing.T) {
 		},
 		"all replaced at once": func(d *deployment) {
 			d.add(3)
+			// A member must not exit while it is still dialing a successor that has just been chosen.
+			const delay = 60 * time.Millisecond
+			for _, old := range d.pods[:3] {
+				for _, successor := range d.pods[3:] {
+					d.Network.Delay(old.Address(), successor.Address(), delay, delay)
+				}
+			}
 			d.terminate(3)
 		},
 		"two evicted together": func(d *deployment) {

@@ -384,10 +384,15 @@ func (g *Gate) forgetApplicant(node catalog.NodeID, stream *transport.Stream) {
 
 // AddSpares adds the latest reports of the spares of c to reports, which it returns.
 func (g *Gate) AddSpares(c *catalog.Catalog, reports catalog.Reports) catalog.Reports {
+	return g.AddApplicants(reports, c.IsSpare)
+}
+
+// AddApplicants is like AddSpares for the selected nodes of this cluster that have a stream to this one.
+func (g *Gate) AddApplicants(reports catalog.Reports, selected func(catalog.NodeID) bool) catalog.Reports {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	for node, a := range g.applicants {
-		if c.IsSpare(node) && node <= catalog.MaxNodeID && a.report.Cluster == c.ID {
+		if selected(node) && node <= catalog.MaxNodeID && a.report.Cluster == g.self.Cluster {
 			reports[node] = a.report
 		}
 	}
