@@ -29,7 +29,7 @@ func TestConnect_InvalidConfig(t *testing.T) {
 	type config = coordinator.ClientConfig
 	ca := tlstest.NewCA(t)
 	worker := ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: "billing", Client: "worker"})
-	node := ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: "billing", Node: 1})
+	node := ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: "billing", Member: true})
 	for name, tt := range map[string]struct {
 		change   func(*config)
 		wantText []string
@@ -45,7 +45,7 @@ func TestConnect_InvalidConfig(t *testing.T) {
 		"negative limit":     {func(c *config) { c.Limits.MaxKeys = -1 }, []string{"Limits.MaxKeys is -1"}},
 		"nil observer":       {func(c *config) { c.Observers = []coordinator.Observer{nil} }, []string{"Observers[0] is nil"}},
 		"missing key":        {func(c *config) { c.TLS.KeyFile = "missing.key" }, []string{"missing.key"}},
-		"member certificate": {func(c *config) { c.TLS = node }, []string{"palisade://billing/1", "palisade://billing/client/"}},
+		"member certificate": {func(c *config) { c.TLS = node }, []string{"palisade://billing/member", "palisade://billing/client/"}},
 		"empty Source":       {func(c *config) { c.TLS = transport.TLS{Source: transport.Credentials{}} }, []string{"Source", "Roots is empty"}},
 		"other cluster":      {func(c *config) { c.Cluster = "reports" }, []string{"billing", "reports"}},
 	} {
@@ -75,7 +75,7 @@ func TestConnect_TLS(t *testing.T) {
 	require.ErrorIs(t, err, coordinator.ErrInvalid)
 	require.ErrorContains(t, err, "palisade://billing/client/worker")
 
-	cfg.TLS = ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: "billing", Node: 1})
+	cfg.TLS = ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: "billing", Member: true})
 	node, err := member.Open(ctx, cfg)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, node.Close()) }()

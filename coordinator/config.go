@@ -109,7 +109,7 @@ func (c ClientConfig) withDefaults() ClientConfig {
 func (c ClientConfig) validateCommon(check *setting.Checker, electionTimeout, maxTTL time.Duration) {
 	if c.Cluster == "" {
 		check.Addf("%v is missing: it is required with %v or %v", setting.Cluster, setting.Peers, setting.Seeds)
-	} else if _, err := (transport.Identity{Cluster: c.Cluster, Node: 1}).URI(); err != nil {
+	} else if _, err := (transport.Identity{Cluster: c.Cluster, Member: true}).URI(); err != nil {
 		check.Rejectf(setting.Cluster, "%v: %w", setting.Cluster, err)
 	}
 	if shortest := protocol.MinTTL(electionTimeout); c.TTL < shortest || c.TTL > maxTTL {

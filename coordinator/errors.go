@@ -183,7 +183,7 @@ var rejections = map[transport.Code]struct{ reason, advice string }{
 	protocol.CodeStorage:       {"storage", "check the rejecting node's log; its disk may be full or faulty"},
 	transport.CodeCluster:      {"cluster", "check Peers, and use the same Cluster and bootstrap settings on all nodes"},
 	transport.CodeCertificate:  {"certificate", "check that both certificates are signed by a trusted CA and have not expired"},
-	transport.CodeIdentity:     {"identity", "use a certificate that names the process's cluster, role and ID, and the same identity mapping on both sides; see transport.TLS"},
+	transport.CodeIdentity:     {"identity", "use a certificate that names the process's cluster and role, and the same identity mapping on both sides; see transport.TLS"},
 	transport.CodeProtocol:     {"protocol", "upgrade the older process"},
 	transport.CodeHandshake:    {"handshake", "check the address, and that TLS is enabled on all members and clients or on none"},
 }

@@ -427,7 +427,7 @@ func Example_cluster() {
 		Peers: map[coordinator.NodeID]string{
 			1: "app-1.internal:7400", 2: "app-2.internal:7400", 3: "app-3.internal:7400",
 		},
-		TLS:    transport.TLS{CAFile: "ca.pem", CertFile: "node-1.pem", KeyFile: "node-1.key"},
+		TLS:    transport.TLS{CAFile: "ca.pem", CertFile: "member.pem", KeyFile: "member.key"},
 		Logger: slog.Default(),
 	})
 	if err != nil {
@@ -814,7 +814,7 @@ func ExampleConfig_dnsCertificates() {
 	cfg.TLS = transport.TLS{
 		CAFile: "ca.crt", CertFile: "tls.crt", KeyFile: "tls.key", // tls.crt includes any intermediates
 		Mapper: transport.DNSMapper(transport.NameRules{
-			Members: []string{"billing-{ordinal}.billing.prod.svc"},
+			Members: []string{"billing-{name}.billing.prod.svc"},
 			Clients: []string{"{name}.apps.example.com"},
 			Admins:  []string{"alice=laptop-12.example.com"},
 		}),
@@ -829,7 +829,7 @@ func ExampleConfig_spiffe() {
 	var fetchPEM func(context.Context) (ca, cert, key []byte, err error) // for example, from the Workload API
 	cfg.TLS = transport.TLS{
 		Mapper: transport.SPIFFEMapper(transport.NameRules{
-			Members: []string{"spiffe://example.org/billing/node/{id}"},
+			Members: []string{"spiffe://example.org/billing/node/{name}"},
 			Clients: []string{"spiffe://example.org/ns/prod/sa/{name}"},
 		}),
 		Source: transport.SourceFunc(func(ctx context.Context) (transport.Credentials, error) {

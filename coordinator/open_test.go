@@ -216,8 +216,8 @@ func TestOpen_FailsWithoutSideEffects(t *testing.T) {
 	}
 }
 
-func TestOpen_CertificateOfAnotherNode(t *testing.T) {
-	files := tlstest.NewCA(t).Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: "billing", Node: 2})
+func TestOpen_CertificateWithNodeID(t *testing.T) {
+	files := tlstest.NewCA(t).Issue(t, t.TempDir(), tlstest.CertSpec{URIs: []string{"palisade://billing/1"}})
 	dir := filepath.Join(t.TempDir(), "data")
 	_, err := member.Open(context.Background(), member.Config{
 		Dir: dir, Cluster: "billing", NodeID: 1, TLS: files,
@@ -225,7 +225,7 @@ func TestOpen_CertificateOfAnotherNode(t *testing.T) {
 	})
 	require.ErrorIs(t, err, coordinator.ErrInvalid)
 	require.ErrorContains(t, err, "palisade://billing/1")
-	require.ErrorContains(t, err, "palisade://billing/2")
+	require.ErrorContains(t, err, "issue one for palisade://billing/member")
 	require.NoDirExists(t, dir)
 }
 

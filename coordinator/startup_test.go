@@ -127,9 +127,9 @@ func TestStartup_ListsFailedSeedOnce(t *testing.T) {
 func TestStartup_NewMemberLogsWhyPeersAreRejected(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		ours, foreign := t.TempDir(), t.TempDir()
-		shared := transport.Identity{Node: transport.AnyNode}
+		shared := transport.Identity{Member: true}
 		for _, dir := range []string{ours, foreign} {
-			_, err := certs.Ensure(dir, certs.Request{Cluster: "locktest", Members: []uint64{shared.Node}})
+			_, err := certs.Ensure(dir, certs.Request{Cluster: "locktest", Member: true})
 			require.NoError(t, err)
 		}
 		cluster := harness.New(t, 3, oneGroup, harness.DefaultTimeouts, harness.Stopped)

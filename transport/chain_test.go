@@ -199,7 +199,7 @@ func TestChain_AcceptsRSA4096(t *testing.T) {
 func TestChain_AcceptsCertificateThatIsARoot(t *testing.T) {
 	withPlaintext(t, func(t *testing.T, n *testNetwork) {
 		issuer := signCert(t, nil, issuerTemplate("untrusted"), nil)
-		leaf := signCert(t, issuer, processTemplate(t, transport.Identity{Cluster: "billing", Node: transport.AnyNode}), nil)
+		leaf := signCert(t, issuer, processTemplate(t, transport.Identity{Cluster: "billing", Member: true}), nil)
 		pinned := usingCredentials(transport.Credentials{Certificate: presentedChain(leaf, issuer), Roots: []*x509.Certificate{leaf.Certificate}})
 		n.listener(echoHandler, pinned)
 		requireEchoes(t, n.dialer(pinned).mustDial(t, listenerAddress))
@@ -314,7 +314,7 @@ func TestChain_HostileChainsAreCheap(t *testing.T) {
 	const maxRatio = 8
 	withPlaintext(t, func(t *testing.T, n *testNetwork) {
 		root := signCert(t, nil, issuerTemplate("root"), nil)
-		genuine := issuedBelow(t, root, 1, transport.Identity{Cluster: "billing", Node: transport.AnyNode})
+		genuine := issuedBelow(t, root, 1, transport.Identity{Cluster: "billing", Member: true})
 		victim := n.listener(echoHandler, usingCredentials(transport.Credentials{Certificate: presentedChain(genuine...), Roots: []*x509.Certificate{root.Certificate}}))
 		valid := leastCPU(func() { require.NoError(t, victim.dialError(t, listenerAddress)) })
 		t.Logf("valid handshake: %v", valid)

@@ -24,8 +24,9 @@
 // The data and the reply belong to the service, which thus needs no handshake of its own. The
 // dialer sends the data only to a listener whose certificate names a member of its cluster.
 //
-// Each side checks that the other's certificate names the identity in its hello; see
-// [Identity.URI] and [Mapper]. Only a member may listen. Addresses are not verified.
+// Each side checks that the other's certificate names the cluster, the role and any client name in
+// its hello; see [Identity.URI] and [Mapper]. Only a member may listen. Node IDs and addresses are
+// not verified.
 //
 // # Liveness
 //

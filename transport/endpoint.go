@@ -53,7 +53,7 @@ type Endpoint struct {
 // until they are read, ctx is done or 30 seconds have passed. ctx applies only to the call.
 //
 // The error wraps [ErrInvalid] if the identity or the credentials are invalid, or if the
-// certificate names another cluster, role, node or client.
+// certificate names another cluster, role or client.
 func New(ctx context.Context, cfg Config) (*Endpoint, error) {
 	if err := errors.Join(cfg.Identity.checkProcess(), cfg.TLS.Validate()); err != nil {
 		return nil, invalid(err)

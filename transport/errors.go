@@ -41,7 +41,7 @@ type Code uint16
 const (
 	CodeHandshake   Code = 1 // malformed handshake, or TLS on only one side
 	CodeCertificate Code = 2 // certificate verification failed
-	CodeIdentity    Code = 3 // certificate names a different cluster, role, node or client
+	CodeIdentity    Code = 3 // certificate names a different cluster, role or client
 	CodeCluster     Code = 4 // the two sides belong to different clusters
 	CodeProtocol    Code = 5 // no protocol version in common, or an unknown service
 )

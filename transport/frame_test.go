@@ -126,16 +126,15 @@ func TestParseHello(t *testing.T) {
 	require.Equal(t, hello{Node: 2, Version: 1}, m)
 
 	for text, want := range map[string]string{
-		"":                                "EOF",
-		"a1" + "0202":                     "no version",
-		"a1" + "0501":                     "exactly one",
-		"a3" + "0202036177" + "0501":      "exactly one",
-		"a3" + "020204f5" + "0501":        "only a client",
-		"a2" + "03610a" + "0501":          "printable",
-		"a2" + "021bffffffffffffffff0501": "AnyNode",
-		"a3" + "02020203" + "0501":        "duplicate",
-		"bf" + "02020501" + "ff":          "indefinite",
-		"a2" + "02020501" + "00":          "extraneous",
+		"":                           "EOF",
+		"a1" + "0202":                "no version",
+		"a1" + "0501":                "exactly one",
+		"a3" + "0202036177" + "0501": "exactly one",
+		"a3" + "020204f5" + "0501":   "only a client",
+		"a2" + "03610a" + "0501":     "printable",
+		"a3" + "02020203" + "0501":   "duplicate",
+		"bf" + "02020501" + "ff":     "indefinite",
+		"a2" + "02020501" + "00":     "extraneous",
 	} {
 		_, err := parse(text)
 		require.ErrorContains(t, err, want, text)

@@ -35,8 +35,7 @@ func TestGolden_Connection(t *testing.T) {
 func TestGolden_CertificateURIs(t *testing.T) {
 	var text strings.Builder
 	for _, id := range []Identity{
-		{Cluster: "billing", Node: 12},
-		{Cluster: "billing", Node: AnyNode},
+		{Cluster: "billing", Member: true},
 		{Cluster: "billing", Client: "worker"},
 		{Cluster: "billing", Client: "alice", Admin: true},
 	} {

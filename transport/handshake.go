@@ -102,7 +102,7 @@ func (h *handshake) request(ctx context.Context, service string, data []byte) ([
 	}
 	// The data may be a secret that only members may learn. Any other listener gets a hello
 	// without it. That handshake fails below, with a reason that names both sides.
-	if h.authenticate(Identity{Cluster: h.endpoint.self.Cluster, Node: AnyNode}) != nil {
+	if h.authenticate(Identity{Cluster: h.endpoint.self.Cluster, Member: true}) != nil {
 		data = nil
 	}
 	sent := time.Now()

@@ -182,13 +182,12 @@ func TestRejectedError(t *testing.T) {
 }
 
 // New does not accept a certificate for another identity, so the dialer is a raw connection.
-// No process has these identities. AnyNode would match the certificate of every node.
+// No process has these identities.
 func TestHandshake_RejectsImpossibleIdentity(t *testing.T) {
 	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
 		n.listener(forbiddenHandler(t))
 		credentials := n.credentials(dialerID)
 		for reason, claimed := range map[string]transport.Identity{
-			"AnyNode":       sharedID,
 			"only a client": {Cluster: "billing", Node: 2, Admin: true},
 			"exactly one":   {Cluster: "billing", Node: 2, Client: "worker"},
 		} {
@@ -208,16 +207,15 @@ func TestHandshake_DialerChecksListener(t *testing.T) {
 		reason   string
 		getsData bool
 	}{
-		{"palisade://billing/1", listenerID, 0, "", true},
 		{"palisade://billing/member", listenerID, 0, "", true},
-		{"palisade://billing/3", listenerID, transport.CodeIdentity, "want palisade://billing/1", true},
-		{"palisade://search/1", listenerID, transport.CodeIdentity, "wrong cluster name", false},
-		{"palisade://search/1", transport.Identity{Cluster: "search", Node: 1}, transport.CodeCluster, "search", false},
+		{"palisade://billing/3", listenerID, transport.CodeIdentity, "names no role", false},
+		{"palisade://search/member", listenerID, transport.CodeIdentity, "wrong cluster name", false},
+		{"palisade://search/member", transport.Identity{Cluster: "search", Node: 1}, transport.CodeCluster, "search", false},
 		{"palisade://billing/client/worker", listenerID, transport.CodeIdentity, "wrong certificate role", false},
-		{"palisade://billing/admin/worker", adminID, transport.CodeIdentity, "want a node", false},
-		{"palisade://billing/1 palisade://billing/client/worker", listenerID, transport.CodeIdentity, "2 node URI SANs", false},
-		{"palisade://billing/nonsense", listenerID, transport.CodeIdentity, "want palisade://billing/1", false},
-		{"spiffe://billing/1", listenerID, transport.CodeIdentity, "no node URI SAN", false},
+		{"palisade://billing/admin/worker", adminID, transport.CodeIdentity, "want a member", false},
+		{"palisade://billing/member palisade://billing/client/worker", listenerID, transport.CodeIdentity, "2 member URI SANs", false},
+		{"palisade://billing/nonsense", listenerID, transport.CodeIdentity, "names no role", false},
+		{"spiffe://billing/1", listenerID, transport.CodeIdentity, "no member URI SAN", false},
 	} {
 		t.Run(c.uri, func(t *testing.T) {
 			withMutualTLS(t, func(t *testing.T, n *testNetwork) {

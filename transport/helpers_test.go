@@ -79,7 +79,7 @@ func issueCredentials(t *testing.T, ca *tlstest.CA, spec tlstest.CertSpec, trust
 }
 
 func certSpecOf(id transport.Identity) tlstest.CertSpec {
-	return tlstest.CertSpec{Cluster: id.Cluster, Node: id.Node, Client: id.Client, Admin: id.Admin}
+	return tlstest.CertSpec{Cluster: id.Cluster, Member: id.Client == "", Client: id.Client, Admin: id.Admin}
 }
 
 func (n *testNetwork) credentials(id transport.Identity) transport.Credentials {

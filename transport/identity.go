@@ -4,42 +4,38 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/palisade-go/palisade/internal/charset"
 )
 
-// Identity names a process. Exactly one of Node and Client is set.
+// Identity names a process, or the holder of a certificate. Exactly one of Member, Node and Client
+// is set.
+//
+// A client has the same identity as its certificate. A member does not: its certificate gives only
+// the role, Member, and the process states its Node in the handshake. Whoever has the key of a
+// member certificate can thus claim any node ID.
 type Identity struct {
 	Cluster string // cluster name
-	Node    uint64 // node ID of a member
+	Member  bool   // the member role; only for a certificate
+	Node    uint64 // node ID of a member; only for a process
 	Client  string // name of a client; any number of processes may share it
 	Admin   bool   // the client is an administrator, and may change the cluster's membership
 }
 
-// AnyNode is the Node in the identity of a certificate that all members may use, including those
-// that are added later. It is not the ID of any process. A cluster may mix such a certificate with
-// those of single members.
-//
-// Whoever has the certificate's key can claim any node ID, so it cannot be withdrawn from a single
-// member.
-const AnyNode uint64 = math.MaxUint64
-
-// String returns the role and the node ID or client name.
+// String returns the role and any node ID or client name.
 func (id Identity) String() string {
 	switch {
 	case id.Client != "":
 		return fmt.Sprintf("%s %q", id.role(), id.Client)
-	case id.Node == AnyNode:
-		return "any node"
+	case id.Member:
+		return "member"
 	}
 	return fmt.Sprintf("node %d", id.Node)
 }
 
-// role returns "admin", "client" or "node".
+// role returns "admin", "client" or "member".
 func (id Identity) role() string {
 	switch {
 	case id.Admin:
@@ -47,12 +43,23 @@ func (id Identity) role() string {
 	case id.Client != "":
 		return "client"
 	}
-	return "node"
+	return "member"
 }
 
-// check validates an identity that need not fit into a certificate.
-func (id Identity) check() error {
+// certified returns the identity in the certificate that id needs.
+func (id Identity) certified() Identity {
+	if id.Node != 0 {
+		id.Member = true
+		id.Node = 0
+	}
+	return id
+}
+
+// checkProcess validates the identity of a process. Its names need not be valid in a certificate.
+func (id Identity) checkProcess() error {
 	switch {
+	case id.Member:
+		return errors.New("identity of a process must have Node instead of Member")
 	case (id.Node == 0) == (id.Client == ""):
 		return errors.New("identity must have exactly one of Node and Client")
 	case id.Admin && id.Client == "":
@@ -65,27 +72,22 @@ func (id Identity) check() error {
 	return nil
 }
 
-// checkProcess validates the identity of a process.
-func (id Identity) checkProcess() error {
-	if id.Node == AnyNode {
-		return errors.New("AnyNode is not the ID of a process")
+// checkCertified validates the identity in a certificate, except for its cluster name.
+func (id Identity) checkCertified() error {
+	isClient := id.Client != "" || id.Admin
+	switch {
+	case id.Node != 0:
+		return errors.New("a certificate has no node ID: set Member instead of Node")
+	case id.Member == isClient:
+		return fmt.Errorf("%w: identity must have exactly one of Member and Client", ErrInvalid)
+	case isClient:
+		return checkName(id.role(), id.Client)
 	}
-	return id.check()
-}
-
-// matches reports whether a and b can be the same process.
-func matches(a, b Identity) bool {
-	bothNodes := a.Node != 0 && b.Node != 0
-	if bothNodes && (a.Node == AnyNode || b.Node == AnyNode) {
-		return a.Cluster == b.Cluster
-	}
-	return a == b
+	return nil
 }
 
 const (
 	uriScheme = "palisade"
-	// anyNodePath is the path in the URI of AnyNode.
-	anyNodePath = "member"
 	// maxNameBytes is the maximum length of a cluster or client name in a certificate.
 	maxNameBytes = 64
 )
@@ -93,20 +95,14 @@ const (
 // URI returns the URI SAN that authenticates id. A certificate must have exactly one URI with this
 // scheme:
 //
-//	palisade://<cluster>/<node>          one member
-//	palisade://<cluster>/member          all members; see [AnyNode]
+//	palisade://<cluster>/member          a member, whatever its node ID
 //	palisade://<cluster>/client/<name>   a client
 //	palisade://<cluster>/admin/<name>    an administrator
 //
 // Names must be 1 to 64 bytes long and consist of dot-separated labels of ASCII letters, digits,
-// '-' and '_'. The node ID must be nonzero. Otherwise the error wraps [ErrInvalid].
+// '-' and '_'. The error wraps [ErrInvalid] if a name is invalid, or unless id has one role.
 func (id Identity) URI() (string, error) {
-	err := checkName("cluster", id.Cluster)
-	if id.Client != "" || id.Admin {
-		err = errors.Join(err, checkName(id.role(), id.Client))
-	} else if id.Node == 0 {
-		err = errors.Join(err, fmt.Errorf("%w: identity has neither a node ID nor a client name", ErrInvalid))
-	}
+	err := errors.Join(checkName("cluster", id.Cluster), id.certified().checkCertified())
 	if err != nil {
 		return "", err
 	}
@@ -115,14 +111,9 @@ func (id Identity) URI() (string, error) {
 
 // uri is like URI, but does not validate id.
 func (id Identity) uri() string {
-	var path string
-	switch {
-	case id.Client != "":
-		path = id.role() + "/" + id.Client
-	case id.Node == AnyNode:
-		path = anyNodePath
-	default:
-		path = strconv.FormatUint(id.Node, 10)
+	path := id.role()
+	if id.Client != "" {
+		path += "/" + id.Client
 	}
 	return uriScheme + "://" + id.Cluster + "/" + path
 }
@@ -140,14 +131,10 @@ func parseURI(uri string) Identity {
 	_, rest, _ := strings.Cut(uri, "://")
 	cluster, path, _ := strings.Cut(rest, "/")
 	role, name, _ := strings.Cut(path, "/")
-	switch {
-	case name != "" && (role == "client" || role == "admin"):
+	if name != "" && (role == "client" || role == "admin") {
 		return Identity{Cluster: cluster, Client: name, Admin: role == "admin"}
-	case path == anyNodePath:
-		return Identity{Cluster: cluster, Node: AnyNode}
 	}
-	node, _ := strconv.ParseUint(path, 10, 64)
-	return Identity{Cluster: cluster, Node: node}
+	return Identity{Cluster: cluster, Member: path == "member"}
 }
 
 var errRole = errors.New("wrong certificate role")
@@ -173,13 +160,14 @@ func checkURI(certificate *x509.Certificate, want Identity) error {
 		return fmt.Errorf("certificate has %d %s URI SANs, want only %s", len(named), want.role(), want.uri())
 	}
 	got := parseURI(named[0])
-	canonical := got.uri() == named[0] // an ID with leading zeros is not, for example
 	switch {
+	case !got.Member && got.Client == "":
+		return fmt.Errorf("certificate is for %s, which names no role: issue one for %s", named[0], want.uri())
 	case got.role() != want.role():
 		return fmt.Errorf("%w: got %s certificate %s, want %s certificate %s", errRole, got.role(), named[0], want.role(), want.uri())
 	case got.Cluster != want.Cluster:
 		return fmt.Errorf("certificate is for %s, want %s: wrong cluster name", named[0], want.uri())
-	case !canonical || !matches(got, want):
+	case named[0] != want.uri():
 		return fmt.Errorf("certificate is for %s, want %s", named[0], want.uri())
 	}
 	return nil

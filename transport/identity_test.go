@@ -12,18 +12,17 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// sharedID is the identity in a certificate that all members may use.
-var sharedID = transport.Identity{Cluster: "billing", Node: transport.AnyNode}
+// memberID is the identity in a member certificate.
+var memberID = transport.Identity{Cluster: "billing", Member: true}
 
 func TestIdentity_URI(t *testing.T) {
 	for want, id := range map[string]transport.Identity{
-		"palisade://billing/1":             listenerID,
-		"palisade://billing/member":        sharedID,
+		"palisade://billing/member":        memberID,
 		"palisade://billing/client/worker": clientID,
 		"palisade://billing/admin/worker":  adminID,
-		"palisade://Billing-2_eu/3":        {Cluster: "Billing-2_eu", Node: 3},
-		"palisade://a.b/3":                 {Cluster: "a.b", Node: 3},
-		"palisade://7/3":                   {Cluster: "7", Node: 3},
+		"palisade://Billing-2_eu/member":   {Cluster: "Billing-2_eu", Node: 3},
+		"palisade://a.b/member":            {Cluster: "a.b", Node: 3},
+		"palisade://7/member":              {Cluster: "7", Node: 3},
 	} {
 		uri, err := id.URI()
 		require.NoError(t, err)
@@ -52,9 +51,9 @@ func TestIdentity_LocalCertificateIsChecked(t *testing.T) {
 		{clientID, transport.Identity{Cluster: "billing", Client: "a/b"}, `client name "a/b" is not valid`},
 		{clientID, transport.Identity{Cluster: "billing", Client: "a\n"}, "printable"},
 		{clientID, transport.Identity{Cluster: "billing"}, "exactly one"},
-		{sharedID, sharedID, "not the ID of a process"},
-		{sharedID, adminID, "wrong certificate role"},
-		{sharedID, transport.Identity{Cluster: "search", Node: 1}, "wrong cluster name"},
+		{memberID, memberID, "Node instead of Member"},
+		{memberID, adminID, "wrong certificate role"},
+		{memberID, transport.Identity{Cluster: "search", Node: 1}, "wrong cluster name"},
 	} {
 		files := ca.Issue(t, t.TempDir(), certSpecOf(c.certificate))
 		_, err := transport.New(t.Context(), transport.Config{Identity: c.self, TLS: files})
@@ -74,18 +73,16 @@ func TestIdentity_Forged(t *testing.T) {
 	}{
 		{"client as node", []string{worker}, dialerID, "wrong certificate role"},
 		{"client as admin", []string{worker}, adminID, "want admin certificate palisade://billing/admin/worker"},
-		{"node as client", []string{"palisade://billing/2"}, clientID, "wrong certificate role"},
+		{"member as client", []string{"palisade://billing/member"}, clientID, "wrong certificate role"},
 		{"other client", []string{"palisade://billing/client/cron"}, clientID, "client/cron"},
 		{"client of other cluster", []string{"palisade://search/client/worker"}, clientID, "wrong cluster name"},
-		{"other node", []string{"palisade://billing/3"}, dialerID, "certificate is for palisade://billing/3, want palisade://billing/2"},
-		{"two nodes", []string{"palisade://billing/2", "palisade://billing/3"}, dialerID, "certificate has 2 node URI SANs"},
-		{"no node", []string{"spiffe://billing/2"}, dialerID, "certificate has no node URI SAN"},
-		{"leading zero", []string{"palisade://billing/02"}, dialerID, "certificate is for palisade://billing/02"},
-		{"query string", []string{"palisade://billing/2?x"}, dialerID, "certificate is for palisade://billing/2?x"},
-		{"uppercase scheme", []string{"Palisade://billing/2", "palisade://billing/3"}, dialerID, "2 node URI SANs"},
-		{"shared as admin", []string{"palisade://billing/member"}, adminID, "wrong certificate role"},
-		{"shared of other cluster", []string{"palisade://search/member"}, dialerID, "wrong cluster name"},
-		{"number of AnyNode", []string{"palisade://billing/18446744073709551615"}, dialerID, "want palisade://billing/2"},
+		{"node ID", []string{"palisade://billing/2"}, dialerID, "names no role: issue one for palisade://billing/member"},
+		{"two roles", []string{"palisade://billing/member", worker}, dialerID, "certificate has 2 member URI SANs"},
+		{"no role", []string{"spiffe://billing/member"}, dialerID, "certificate has no member URI SAN"},
+		{"query string", []string{"palisade://billing/member?x"}, dialerID, "certificate is for palisade://billing/member?x"},
+		{"uppercase scheme", []string{"Palisade://billing/member", worker}, dialerID, "2 member URI SANs"},
+		{"member as admin", []string{"palisade://billing/member"}, adminID, "wrong certificate role"},
+		{"member of other cluster", []string{"palisade://search/member"}, dialerID, "wrong cluster name"},
 		{"client named member", []string{"palisade://billing/client/member"}, dialerID, "wrong certificate role"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -110,16 +107,15 @@ func TestIdentity_Forged(t *testing.T) {
 }
 
 func TestIdentity_SharedCertificate(t *testing.T) {
-	for _, ids := range [][2]transport.Identity{{sharedID, sharedID}, {sharedID, dialerID}, {listenerID, sharedID}} {
-		withMutualTLS(t, func(t *testing.T, n *testNetwork) {
-			n.listener(func(r *transport.Request) {
-				_, _ = r.Accept([]byte(r.Peer.String() + " " + string(r.Data)))
-			}, usingCredentials(n.credentials(ids[0])))
-			dialer := n.dialer(usingCredentials(n.credentials(ids[1])))
-			stream, reply, err := dialer.Dial(t.Context(), listenerAddress, "echo", []byte("secret"))
-			require.NoError(t, err)
-			require.Equal(t, listenerID, stream.Peer())
-			require.Equal(t, "node 2 secret", string(reply))
-		})
-	}
+	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
+		shared := usingCredentials(n.credentials(memberID))
+		n.listener(func(r *transport.Request) {
+			_, _ = r.Accept([]byte(r.Peer.String() + " " + string(r.Data)))
+		}, shared)
+		dialer := n.dialer(shared)
+		stream, reply, err := dialer.Dial(t.Context(), listenerAddress, "echo", []byte("secret"))
+		require.NoError(t, err)
+		require.Equal(t, listenerID, stream.Peer())
+		require.Equal(t, "node 2 secret", string(reply))
+	})
 }

@@ -87,7 +87,7 @@ func (e *Endpoint) Serve(handler func(*Request)) {
 // most one of its methods, once. If it calls none, the dial fails with [ErrUnreachable], and counts
 // against the processor time that failed handshakes may use.
 type Request struct {
-	Peer    Identity // with TLS, verified against the certificate
+	Peer    Identity // with TLS, verified against the certificate, except for the node ID
 	Service string   // as passed to Dial
 	Data    []byte   // as passed to Dial
 

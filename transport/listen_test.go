@@ -21,10 +21,10 @@ import (
 
 func TestNew_InvalidConfig(t *testing.T) {
 	for want, cfg := range map[string]transport.Config{
-		"exactly one":    {TLS: transport.Insecure},
-		"printable":      {Identity: transport.Identity{Client: "a\n"}, TLS: transport.Insecure},
-		"AnyNode":        {Identity: transport.Identity{Node: transport.AnyNode}, TLS: transport.Insecure},
-		"TLS is not set": {Identity: dialerID},
+		"exactly one":       {TLS: transport.Insecure},
+		"printable":         {Identity: transport.Identity{Client: "a\n"}, TLS: transport.Insecure},
+		"instead of Member": {Identity: transport.Identity{Member: true}, TLS: transport.Insecure},
+		"TLS is not set":    {Identity: dialerID},
 	} {
 		_, err := transport.New(t.Context(), cfg)
 		require.ErrorIs(t, err, transport.ErrInvalid)

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 )
 
@@ -17,9 +16,9 @@ type Mapper interface {
 	// error's text is sent to the peer. chains is as in tls.ConnectionState.VerifiedChains:
 	// it is never empty, and chains[0][0] is the certificate. It must not be modified.
 	//
-	// The identity must have either Node or Client. Node is [AnyNode] for a certificate that the
-	// members share. An empty Cluster means the local cluster, so if the CA also serves other
-	// clusters, Identify must reject their certificates or set Cluster.
+	// The identity must have either Member or Client, and no Node. An empty Cluster means the
+	// local cluster, so if the CA also serves other clusters, Identify must reject their
+	// certificates or set Cluster.
 	//
 	// Identify is called concurrently: in each handshake, and then every 30 seconds for each open
 	// stream. The stream closes if Identify rejects the certificate or returns another identity,
@@ -39,21 +38,21 @@ type MapperFunc func(chains [][]*x509.Certificate) (Identity, error)
 func (f MapperFunc) Identify(chains [][]*x509.Certificate) (Identity, error) { return f(chains) }
 
 // NameRules lists the certificate names of each role, for [DNSMapper] and [SPIFFEMapper].
-// A rule is a name with one placeholder, or an exact name in the form "identity=name", where the identity is a node
-// ID, "all" or a client name:
+// A rule is an exact name, or a pattern with one {name}, which matches a nonempty part of one DNS
+// label or path segment. A rule in Members gives only the role:
 //
-//	node-{id}.locks.example.com     {id} is the node ID, without leading zeros
-//	locks-{ordinal}.locks.prod.svc  {ordinal} is the node ID minus 1, as in a StatefulSet
-//	7=db-a.example.com              node 7
-//	all=locks.prod.svc              in Members, a certificate that they share; see [AnyNode]
-//	all=*.locks.prod.svc            the same, for a certificate with exactly this wildcard SAN
-//	{name}.apps.example.com         {name} is the client's name: one label or path segment
-//	alice=laptop-12.example.com     the client or administrator "alice"
+//	db-a.example.com             a certificate with this name
+//	*.locks.prod.svc             a certificate with exactly this wildcard SAN
+//	locks-{name}.locks.prod.svc  the certificate of any such host
 //
-// For each name in a certificate, exact rules take precedence over placeholders. Names
+// A rule in Clients or Admins also gives the client's name:
+//
+//	{name}.apps.example.com      the text that {name} matches
+//	alice=laptop-12.example.com  "alice"
+//
+// For each name in a certificate, exact rules take precedence over patterns. Names
 // that match no rule are ignored. The certificate is rejected unless its names yield
-// exactly one identity, so the name in an "all" rule must not also be in the certificate of a
-// single member. Clusters that share a CA must use rules that do not overlap.
+// exactly one identity. Clusters that share a CA must use rules that do not overlap.
 type NameRules struct {
 	Members []string // required
 	Clients []string
@@ -61,16 +60,16 @@ type NameRules struct {
 }
 
 // DNSMapper returns a Mapper that applies rules to a certificate's DNS SANs, ignoring case.
-// Wildcards are never expanded: a wildcard SAN matches only an "all" rule with the same text. The
+// Wildcards are never expanded: a wildcard SAN matches only a member rule with the same text. The
 // common name never matches. Names are not resolved or compared with addresses. [TLS.Validate]
 // reports invalid rules.
 func DNSMapper(rules NameRules) Mapper { return newNameMapper(rules, false) }
 
 // SPIFFEMapper returns a Mapper that applies rules to the SPIFFE ID of an X.509-SVID, such
-// as "spiffe://example.org/locks/node/{id}". As the X.509-SVID specification requires, the
+// as "spiffe://example.org/locks/node/{name}". As the X.509-SVID specification requires, the
 // certificate must have exactly one URI SAN and must not be a CA. On Kubernetes, all pods of
 // a service account usually have the same ID. Give the members a service account of their own,
-// and use a rule such as "all=spiffe://example.org/ns/prod/sa/locks".
+// and use a rule such as "spiffe://example.org/ns/prod/sa/locks".
 //
 // All rules must be in one trust domain, and the roots must be that domain's bundle
 // only, because any root can certify any name. [TLS.Validate] reports invalid rules.
@@ -84,32 +83,20 @@ type nameMapper struct {
 }
 
 type nameRule struct {
-	name     *regexp.Regexp // captures the placeholder, if any
-	variable string         // the placeholder, or "" in an exact rule
-	id       Identity       // complete in an exact rule; otherwise only Admin is set
+	name *regexp.Regexp // captures the placeholder, if any
+	id   Identity       // lacks Client if the placeholder supplies it
 }
 
-// ruleRole says in which field of NameRules a rule is.
-type ruleRole int
-
-const (
-	memberRule ruleRole = iota
-	clientRule
-	adminRule
-)
-
-// allMembers takes the place of the node ID in the rule for a shared certificate.
-const allMembers = "all"
+// placeholder is the variable part of a pattern.
+const placeholder = "{name}"
 
 var (
-	placeholder = regexp.MustCompile(`\{(id|ordinal|name)\}`)
-	dnsName     = regexp.MustCompile(`^[\w-]+(\.[\w-]+)*$`)
-	spiffeID    = regexp.MustCompile(`^spiffe://[a-z0-9_.-]+(/[\w.-]+)+$`)
+	dnsName  = regexp.MustCompile(`^[\w-]+(\.[\w-]+)*$`)
+	spiffeID = regexp.MustCompile(`^spiffe://[a-z0-9_.-]+(/[\w.-]+)+$`)
 )
 
 // The text that a placeholder matches.
 const (
-	numberPattern      = `(0|[1-9]\d*)`
 	dnsLabelPattern    = `([\w-]+)`
 	pathSegmentPattern = `([\w.-]+)`
 )
@@ -120,10 +107,16 @@ func newNameMapper(rules NameRules, spiffe bool) *nameMapper {
 		m.err = errors.New("no rule for members")
 	}
 	var domains []string
-	byRole := [][]string{memberRule: rules.Members, clientRule: rules.Clients, adminRule: rules.Admins}
-	for role, texts := range byRole {
-		for _, text := range texts {
-			if err := m.add(text, ruleRole(role)); err != nil {
+	for _, list := range []struct {
+		role  Identity
+		rules []string
+	}{
+		{Identity{Member: true}, rules.Members},
+		{Identity{}, rules.Clients},
+		{Identity{Admin: true}, rules.Admins},
+	} {
+		for _, text := range list.rules {
+			if err := m.add(text, list.role); err != nil {
 				m.err = errors.Join(m.err, fmt.Errorf("rule %q: %w", text, err))
 			} else if spiffe {
 				_, rest, _ := strings.Cut(text, "://")
@@ -133,89 +126,55 @@ func newNameMapper(rules NameRules, spiffe bool) *nameMapper {
 		}
 	}
 	domains = slices.Compact(domains)
-	if len(domains) > 1 || slices.ContainsFunc(domains, placeholder.MatchString) {
+	if len(domains) > 1 || len(domains) == 1 && strings.Contains(domains[0], placeholder) {
 		m.err = errors.Join(m.err, fmt.Errorf("rules must name one trust domain, got %q", domains))
 	}
 	return m
 }
 
-// add parses a rule.
-func (m *nameMapper) add(text string, role ruleRole) error {
-	identity, name, exact := strings.Cut(text, "=")
-	if !exact {
+// add parses a rule. id has the rule's role, but no client name.
+func (m *nameMapper) add(text string, id Identity) error {
+	client, name, hasClient := strings.Cut(text, "=")
+	if !hasClient {
 		name = text
 	}
 	name = m.normalize(name)
+	before, after, isPattern := strings.Cut(name, placeholder)
 
-	sample := placeholder.ReplaceAllString(name, "1")
-	if !m.spiffe && role == memberRule && identity == allMembers {
+	sample := strings.Replace(name, placeholder, "1", 1)
+	if !m.spiffe && id.Member && !isPattern {
 		sample = strings.TrimPrefix(sample, "*.")
 	}
 	switch {
+	case strings.Contains(sample, "{"):
+		return errors.New("want at most one placeholder, which must be {name}; a certificate has no node ID")
+	case id.Member && hasClient:
+		return fmt.Errorf("a member certificate gives only the role: remove the prefix %q", client+"=")
 	case m.spiffe && !spiffeID.MatchString(sample):
-		return errors.New("want a SPIFFE ID, such as spiffe://example.org/locks/{id}")
+		return errors.New("want a SPIFFE ID, such as spiffe://example.org/locks/{name}")
 	case !m.spiffe && !dnsName.MatchString(sample):
-		return errors.New("want a DNS name, such as node-{id}.example.com; only a rule like all=*.example.com may have a wildcard")
+		return errors.New("want a DNS name, such as {name}.example.com; only a member rule like *.example.com may have a wildcard")
+	case !id.Member && hasClient == isPattern:
+		return errors.New(`want either one {name}, or the prefix "<client name>="`)
+	case hasClient && checkName("client", client) != nil:
+		return errors.New(`want a client name before "="`)
 	}
 
-	variables := placeholder.FindAllString(name, -1)
-	switch {
-	case exact && len(variables) == 0:
-		return m.addExact(identity, name, role)
-	case !exact && len(variables) == 1 && (variables[0] == "{name}") == (role != memberRule):
-		m.addPattern(name, variables[0], role)
+	if hasClient {
+		id.Client = client
+	}
+	if !isPattern {
+		exact := regexp.MustCompile("^" + regexp.QuoteMeta(name) + "$")
+		m.exact = append(m.exact, nameRule{name: exact, id: id})
 		return nil
-	case role == memberRule:
-		return errors.New(`want either one {id} or {ordinal}, or the prefix "<node ID>=" or "all="`)
 	}
-	return errors.New(`want either one {name}, or the prefix "<client name>="`)
-}
-
-// addExact adds the rule "identity=name".
-func (m *nameMapper) addExact(identity, name string, role ruleRole) error {
-	var id Identity
-	switch {
-	case role != memberRule:
-		if checkName("client", identity) != nil {
-			return errors.New(`want a client name before "="`)
-		}
-		id = Identity{Client: identity, Admin: role == adminRule}
-	case identity == allMembers:
-		id.Node = AnyNode
-	default:
-		node, ok := parseNodeID(identity, 0)
-		if !ok {
-			return errors.New(`want a positive node ID or "all" before "="`)
-		}
-		id.Node = node
-	}
-	pattern := regexp.MustCompile("^" + regexp.QuoteMeta(name) + "$")
-	m.exact = append(m.exact, nameRule{name: pattern, id: id})
-	return nil
-}
-
-// addPattern adds a rule whose name contains the placeholder variable.
-func (m *nameMapper) addPattern(name, variable string, role ruleRole) {
 	capture := dnsLabelPattern
-	if role == memberRule {
-		capture = numberPattern
-	} else if m.spiffe {
+	if m.spiffe {
 		capture = pathSegmentPattern
 	}
-	before, after, _ := strings.Cut(name, variable)
 	pattern := regexp.MustCompile("^" + regexp.QuoteMeta(before) + capture + regexp.QuoteMeta(after) + "$")
-	m.patterns = append(m.patterns, nameRule{name: pattern, variable: variable, id: Identity{Admin: role == adminRule}})
-}
-
-// parseNodeID returns the sum of offset and a decimal number without leading zeros. It returns
-// false unless that is the ID of a single node: no number in a name may stand for AnyNode.
-func parseNodeID(text string, offset uint64) (uint64, bool) {
-	n, err := strconv.ParseUint(text, 10, 64)
-	if err != nil || strconv.FormatUint(n, 10) != text || n >= AnyNode-offset {
-		return 0, false
-	}
-	node := n + offset
-	return node, node != 0
+	m.patterns = append(m.patterns, nameRule{name: pattern, id: id})
+	return nil
 }
 
 func (m *nameMapper) normalize(name string) string {
@@ -265,30 +224,22 @@ func matchRules(rules []nameRule, name string) []Identity {
 			continue
 		}
 		id := rule.id
-		valid := true
-		switch rule.variable {
-		case "{name}":
+		if !id.Member && id.Client == "" {
 			id.Client = match[1]
-		case "{id}":
-			id.Node, valid = parseNodeID(match[1], 0)
-		case "{ordinal}":
-			id.Node, valid = parseNodeID(match[1], 1)
 		}
-		if valid {
-			ids = append(ids, id)
-		}
+		ids = append(ids, id)
 	}
 	return ids
 }
 
-// checkMapped checks that got, the result of a Mapper, is want.
+// checkMapped checks that got, the result of a Mapper, authenticates want.
 func checkMapped(got, want Identity) error {
 	if got.Cluster != "" && got.Cluster != want.Cluster {
 		return fmt.Errorf("certificate is for cluster %q, want %q: wrong cluster name", got.Cluster, want.Cluster)
 	}
 	got.Cluster = want.Cluster
-	if !matches(got, want) {
-		return fmt.Errorf("certificate is for %s, want %s", got, want)
+	if got != want.certified() {
+		return fmt.Errorf("certificate is for %s, want %s", got, want.certified())
 	}
 	return nil
 }

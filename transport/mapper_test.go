@@ -17,12 +17,12 @@ import (
 
 var (
 	dnsMapper = transport.DNSMapper(transport.NameRules{
-		Members: []string{"node-{id}.Billing.test.", "locks-{ordinal}.locks.svc", "7=db-a.test", "all=members.test", "all=*.members.svc"},
+		Members: []string{"node-{name}.Billing.test.", "locks-{name}.locks.svc", "db-a.test", "members.test", "*.members.svc"},
 		Clients: []string{"{name}.apps.test"},
 		Admins:  []string{"{name}.ops.test", "root=root.apps.test"},
 	})
 	spiffeMapper = transport.SPIFFEMapper(transport.NameRules{
-		Members: []string{"spiffe://example.org/billing/node/{id}", "all=spiffe://example.org/ns/prod/sa/billing"},
+		Members: []string{"spiffe://example.org/billing/node/{name}", "spiffe://example.org/ns/prod/sa/billing"},
 		Clients: []string{"spiffe://example.org/ns/prod/sa/{name}"},
 		Admins:  []string{"spiffe://example.org/ns/ops/sa/{name}"},
 	})
@@ -39,28 +39,23 @@ func identify(m transport.Mapper, leaf *x509.Certificate) string {
 
 func TestDNSMapper(t *testing.T) {
 	for want, certificates := range map[string][][]string{
-		`^node 1$`: {
+		`^member$`: {
 			{"node-1.billing.test"}, {"NODE-1.Billing.TEST"}, {"locks-0.locks.svc"},
 			{"locks.svc", "*.locks.svc", "locks-0.locks.svc", "node-1.billing.test"},
-		},
-		`^any node$`: {
+			{"db-a.test"}, {"node-a.billing.test", "node-b.billing.test"}, {"members.test", "node-1.billing.test"},
 			{"members.test"}, {"*.Members.svc"}, {"members.svc", "*.members.svc", "members.test"},
 		},
-		`^node 7$`:          {{"db-a.test"}},
-		`^node 40$`:         {{"node-40.billing.test"}},
 		`^client "worker"$`: {{"Worker.apps.test"}},
 		`^admin "alice"$`:   {{"alice.ops.test"}},
 		`^admin "root"$`:    {{"root.apps.test"}},
 		`^no rule matches`: {
 			nil, {"*.apps.test"}, {"*.billing.test"}, {"a.b.apps.test"}, {"node-1.search.test"}, {"node-1.billing.test.evil"},
-			{"xnode-1.billing.test"}, {"node-1xbilling.test"}, {"node-01.billing.test"}, {"node-0.billing.test"}, {"xdb-a.test"},
-			{"node-18446744073709551617.billing.test"}, {"locks-18446744073709551615.locks.svc"},
-			{"node-18446744073709551615.billing.test"}, {"locks-18446744073709551614.locks.svc"}, // would be AnyNode
+			{"xnode-1.billing.test"}, {"node-1xbilling.test"}, {"node-.billing.test"}, {"xdb-a.test"},
 			{"a.members.svc"}, {"members.svc"}, {"*.test"}, {"*.members.test"},
 		},
 		`matches both`: {
-			{"node-1.billing.test", "node-2.billing.test"}, {"db-a.test", "worker.apps.test"}, {"alice.apps.test", "alice.ops.test"},
-			{"members.test", "node-1.billing.test"}, {"members.test", "worker.apps.test"},
+			{"cron.apps.test", "worker.apps.test"}, {"db-a.test", "worker.apps.test"}, {"alice.apps.test", "alice.ops.test"},
+			{"members.test", "worker.apps.test"},
 		},
 	} {
 		for _, names := range certificates {
@@ -83,9 +78,8 @@ func TestSPIFFEMapper(t *testing.T) {
 	ca := svid(node1)
 	ca.IsCA = true
 	for want, certificates := range map[string][]*x509.Certificate{
-		`^node 1$`:          {svid(node1)},
+		`^member$`:          {svid(node1), svid("spiffe://example.org/ns/prod/sa/billing")},
 		`^client "Job.v2"$`: {svid("spiffe://example.org/ns/prod/sa/Job.v2")},
-		`^any node$`:        {svid("spiffe://example.org/ns/prod/sa/billing")},
 		`not a leaf`:        {svid(), svid(node1, "https://example.org"), ca},
 		`^no rule matches`: {
 			svid("spiffe://other.org/billing/node/1"), svid("spiffe://example.org/Billing/node/1"), svid(node1 + "?x"),
@@ -103,23 +97,22 @@ func TestNameRules_Invalid(t *testing.T) {
 	for want, mappers := range map[string][]transport.Mapper{
 		"no rule for members": {transport.DNSMapper(members())},
 		"want a DNS name": {
-			transport.DNSMapper(members("*.{id}.test")), transport.DNSMapper(members("{node}.test")),
-			transport.DNSMapper(members("1=*.test")), transport.DNSMapper(members("all=a.*.test")),
-			transport.DNSMapper(transport.NameRules{Clients: []string{"all=*.test"}}),
+			transport.DNSMapper(members("*.{name}.test")), transport.DNSMapper(members("a.*.test")),
+			transport.DNSMapper(transport.NameRules{Clients: []string{"a=*.test"}}),
 		},
-		"want a SPIFFE ID": {transport.SPIFFEMapper(members("node-{id}.test"))},
-		"positive node ID": {
-			transport.DNSMapper(members("0=a.test")), transport.DNSMapper(members("a=a.test")),
-			transport.DNSMapper(members("01=a.test")), transport.DNSMapper(members("18446744073709551615=a.test")),
+		"want a SPIFFE ID":   {transport.SPIFFEMapper(members("node-{name}.test"))},
+		"remove the prefix":  {transport.DNSMapper(members("7=a.test")), transport.DNSMapper(members("all=*.test"))},
+		"want a client name": {transport.DNSMapper(transport.NameRules{Clients: []string{"=a.test"}})},
+		"either one {name}": {
+			transport.DNSMapper(transport.NameRules{Admins: []string{"a.test"}}),
+			transport.DNSMapper(transport.NameRules{Admins: []string{"a={name}.test"}}),
 		},
-		"one {name}": {transport.DNSMapper(transport.NameRules{Admins: []string{"{id}.test"}})},
-		"one {id}": {
-			transport.DNSMapper(members("a.test")), transport.DNSMapper(members("{name}.test")),
-			transport.DNSMapper(members("{id}.{id}.test")), transport.DNSMapper(members("1={id}.test")),
-			transport.DNSMapper(members("all={id}.test")),
+		"must be {name}": {
+			transport.DNSMapper(members("{id}.test")), transport.DNSMapper(members("a-{ordinal}.test")),
+			transport.DNSMapper(members("{name}.{name}.test")),
 		},
 		"one trust domain": {
-			transport.SPIFFEMapper(members("spiffe://a/{id}", "spiffe://b/{id}")), transport.SPIFFEMapper(members("spiffe://{id}/a")),
+			transport.SPIFFEMapper(members("spiffe://a/{name}", "spiffe://b/{name}")), transport.SPIFFEMapper(members("spiffe://{name}/a")),
 		},
 	} {
 		for _, mapper := range mappers {
@@ -158,15 +151,14 @@ func TestTLS_SPIFFE(t *testing.T) {
 	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
 		n.listener(echoHandler, usingTLS(issueSVID(t, n.ca, "billing/node/1", spiffeMapper)))
 		paths := map[transport.Identity]string{
-			dialerID: "billing/node/2",
-			sharedID: "ns/prod/sa/billing",
+			memberID: "ns/prod/sa/billing",
 			clientID: "ns/prod/sa/worker",
 			adminID:  "ns/ops/sa/worker",
 		}
-		for _, claimed := range []transport.Identity{dialerID, clientID, adminID} {
+		for claimed, needed := range map[transport.Identity]transport.Identity{dialerID: memberID, clientID: clientID, adminID: adminID} {
 			for owner, path := range paths {
 				err := n.dialAs(claimed, issueSVID(t, n.ca, path, spiffeMapper), listenerAddress)
-				if owner == claimed || owner == sharedID && claimed == dialerID {
+				if owner == needed {
 					require.NoError(t, err)
 					continue
 				}
@@ -174,31 +166,31 @@ func TestTLS_SPIFFE(t *testing.T) {
 
 				// The dialer's own Mapper lies, so that only the listener's check remains.
 				lying := transport.MapperFunc(func(chains [][]*x509.Certificate) (transport.Identity, error) {
-					if id, _ := spiffeMapper.Identify(chains); id.Node == listenerID.Node {
-						return id, nil
+					if chains[0][0].URIs[0].Path == "/billing/node/1" {
+						return memberID, nil
 					}
-					return claimed, nil
+					return needed, nil
 				})
 				err = n.dialAs(claimed, issueSVID(t, n.ca, path, lying), listenerAddress)
-				requireRejectedError(t, err, transport.CodeIdentity, "certificate is for "+owner.String()+", want "+claimed.String())
+				requireRejectedError(t, err, transport.CodeIdentity, "certificate is for "+owner.String()+", want "+needed.String())
 			}
 		}
 
 		n.listenerAt(attackerAddress, listenerID, echoHandler, usingTLS(issueSVID(t, n.ca, "ns/prod/sa/worker", transport.SPIFFEMapper(transport.NameRules{
-			Members: []string{"1=spiffe://example.org/ns/prod/sa/worker", "spiffe://example.org/billing/node/{id}"},
+			Members: []string{"spiffe://example.org/ns/prod/sa/worker", "spiffe://example.org/billing/node/{name}"},
 		}))))
 		err := n.dialAs(dialerID, issueSVID(t, n.ca, "billing/node/2", spiffeMapper), attackerAddress)
-		requireRejectedError(t, err, transport.CodeIdentity, `certificate is for client "worker", want node 1`)
+		requireRejectedError(t, err, transport.CodeIdentity, `certificate is for client "worker", want member`)
 	})
 }
 
 func TestMapperFunc_SharedCertificate(t *testing.T) {
 	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
-		shared := issueSVID(t, n.ca, "any", mapTo(transport.Identity{Node: transport.AnyNode}))
+		shared := issueSVID(t, n.ca, "any", mapTo(transport.Identity{Member: true}))
 		n.listener(echoHandler, usingTLS(shared))
 		require.Equal(t, listenerID, n.dialer(usingTLS(shared)).mustDial(t, listenerAddress).Peer())
 		err := n.dialAs(adminID, shared, listenerAddress)
-		require.ErrorContains(t, err, `certificate is for any node, want admin "worker"`)
+		require.ErrorContains(t, err, `certificate is for member, want admin "worker"`)
 	})
 }
 
@@ -219,7 +211,7 @@ func TestMapper_SeesOnlyVerifiedChains(t *testing.T) {
 		require.ErrorIs(t, err, transport.ErrInvalid)
 		err = n.dialAs(clientID, issueSVID(t, other, "forged", mapTo(clientID), n.ca, other), listenerAddress)
 		requireRejectedError(t, err, transport.CodeCertificate, "")
-		n.listenerAt(attackerAddress, listenerID, echoHandler, usingTLS(issueSVID(t, other, "forged", mapTo(listenerID), n.ca, other)))
+		n.listenerAt(attackerAddress, listenerID, echoHandler, usingTLS(issueSVID(t, other, "forged", mapTo(memberID), n.ca, other)))
 		requireRejectedError(t, n.dialAs(clientID, client, attackerAddress), transport.CodeCertificate, "")
 	})
 }
@@ -228,7 +220,7 @@ func TestMapper_Failures(t *testing.T) {
 	type mapPeer = func() (transport.Identity, error)
 	listen := func(n *testNetwork, f mapPeer) testEndpoint {
 		mapper := transport.MapperFunc(func(chains [][]*x509.Certificate) (transport.Identity, error) {
-			if id, _ := spiffeMapper.Identify(chains); id.Node == listenerID.Node {
+			if id, _ := spiffeMapper.Identify(chains); id.Member {
 				return id, nil
 			}
 			return f()
@@ -239,7 +231,8 @@ func TestMapper_Failures(t *testing.T) {
 		return n.dialAs(clientID, issueSVID(n.t, n.ca, "ns/prod/sa/worker", spiffeMapper), listenerAddress)
 	}
 	for want, f := range map[string]mapPeer{
-		"exactly one of": func() (transport.Identity, error) { return transport.Identity{}, nil },
+		"set Member instead": func() (transport.Identity, error) { return dialerID, nil },
+		"exactly one of":     func() (transport.Identity, error) { return transport.Identity{}, nil },
 		"wrong cluster name": func() (transport.Identity, error) {
 			return transport.Identity{Cluster: "search", Client: "worker"}, nil
 		},

@@ -397,10 +397,7 @@ func (r *reloader) callMapper(ctx context.Context, g guard, chains [][]*x509.Cer
 		return r.cfg.Mapper.Identify(chains)
 	})
 	if err == nil {
-		err = id.check()
-	}
-	if err == nil && id.Client != "" {
-		err = checkName(id.role(), id.Client)
+		err = id.checkCertified()
 	}
 	if err != nil {
 		return Identity{}, fmt.Errorf("identity mapping: %w", err)

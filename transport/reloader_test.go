@@ -83,17 +83,17 @@ func newEditedChain(t *testing.T, id transport.Identity, lifetimes [3]time.Durat
 }
 
 func TestSource_Invalid(t *testing.T) {
-	valid, other := newChain(t, dialerID, day, day, day), newChain(t, listenerID, day, day, day)
+	valid, other := newChain(t, dialerID, day, day, day), newChain(t, clientID, day, day, day)
 	wrongKey := valid
 	wrongKey.Certificate.PrivateKey = other.Certificate.PrivateKey
 	for want, source := range map[string]transport.Source{
-		"Roots is empty":            transport.Credentials{Certificate: valid.Certificate},
-		"contains nil":              transport.Credentials{Certificate: valid.Certificate, Roots: []*x509.Certificate{nil}},
-		"no certificate":            transport.Credentials{Roots: valid.Roots},
-		"does not match":            wrongKey,
-		"want palisade://billing/2": other,
-		"agent is down":             transport.SourceFunc(func(context.Context) (transport.Credentials, error) { return valid, errors.New("agent is down") }),
-		"panic":                     transport.SourceFunc(nil),
+		"Roots is empty":         transport.Credentials{Certificate: valid.Certificate},
+		"contains nil":           transport.Credentials{Certificate: valid.Certificate, Roots: []*x509.Certificate{nil}},
+		"no certificate":         transport.Credentials{Roots: valid.Roots},
+		"does not match":         wrongKey,
+		"wrong certificate role": other,
+		"agent is down":          transport.SourceFunc(func(context.Context) (transport.Credentials, error) { return valid, errors.New("agent is down") }),
+		"panic":                  transport.SourceFunc(nil),
 		"did not return": transport.SourceFunc(func(context.Context) (transport.Credentials, error) {
 			time.Sleep(time.Hour)
 			return valid, nil

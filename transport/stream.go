@@ -91,7 +91,7 @@ func newStream(h *handshake) *Stream {
 }
 
 // Peer returns the identity of the remote side. With TLS, it has been verified against the
-// certificate.
+// certificate, except for the node ID.
 func (s *Stream) Peer() Identity { return s.peer }
 
 // Version returns the protocol version to use, which is the lower [Config.Version] of the two sides.

@@ -15,7 +15,7 @@ import (
 // A node's certificate must allow both server and client authentication, and a client's
 // must allow client authentication. By default, a certificate must have the URI SAN
 // returned by [Identity.URI]; set Mapper to use other names. Members may have one certificate
-// each, or share one; see [AnyNode].
+// each, or share one; see [Identity].
 //
 // Addresses and revocation lists are not checked. A certificate is trusted until it
 // expires or its CA is removed from the roots.
@@ -116,13 +116,13 @@ func (t TLS) certificateError(err error) error {
 	return fmt.Errorf("CertFile: %w", err)
 }
 
-// Check validates t, reads its files and verifies that the certificate names the
-// given cluster and node. It does not call Source. [New] performs the same checks.
-func (t TLS) Check(cluster string, node uint64) error {
+// Check validates t, reads its files and verifies that the certificate is for a
+// member of the given cluster. It does not call Source. [New] performs the same checks.
+func (t TLS) Check(cluster string) error {
 	if err := t.Validate(); err != nil || t.isInsecure() || t.Source != nil {
 		return err
 	}
-	_, err := loadCredentials(context.Background(), t, Identity{Cluster: cluster, Node: node}, nil)
+	_, err := loadCredentials(context.Background(), t, Identity{Cluster: cluster, Member: true}, nil)
 	return err
 }
 
@@ -130,7 +130,7 @@ func (t TLS) Check(cluster string, node uint64) error {
 // certificate, or the zero Identity if t is [Insecure]. An empty cluster matches any
 // cluster name; the result's Cluster is then empty if Mapper does not set it. ctx limits
 // the calls of Source and Mapper. The error wraps [ErrInvalid] if the credentials are
-// unusable or the certificate is for a node or another cluster.
+// unusable or the certificate is for a member or another cluster.
 func (t TLS) ClientIdentity(ctx context.Context, cluster string) (Identity, error) {
 	if t.isInsecure() {
 		return Identity{}, nil
@@ -154,7 +154,7 @@ func (r *reloader) clientIdentity(ctx context.Context, c *credentials, cluster s
 		}
 		id.Cluster = cmp.Or(cluster, id.Cluster, "<cluster>")
 		id.Client = cmp.Or(id.Client, "<name>")
-		id.Node = 0
+		id.Member = false
 		if err = checkURI(c.pair.Leaf, id); err == nil {
 			_, err = id.URI()
 		}
@@ -168,7 +168,7 @@ func (r *reloader) clientIdentity(ctx context.Context, c *credentials, cluster s
 	if err != nil {
 		return id, err
 	}
-	if mapped.Node != 0 {
+	if mapped.Member {
 		return id, fmt.Errorf("%w: certificate is for %s, want a client or admin", errRole, mapped)
 	}
 	id = Identity{Cluster: cmp.Or(cluster, mapped.Cluster), Client: mapped.Client, Admin: mapped.Admin}

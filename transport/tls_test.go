@@ -53,7 +53,7 @@ const (
 	expiredMessage      = "transport: certificate is expired or not yet valid; peers will reject it"
 )
 
-var node2Spec = tlstest.CertSpec{Cluster: "billing", Node: 2}
+var memberSpec = tlstest.CertSpec{Cluster: "billing", Member: true}
 
 func setModTime(t *testing.T, files transport.TLS, when time.Time) {
 	t.Helper()
@@ -64,14 +64,14 @@ func setModTime(t *testing.T, files transport.TLS, when time.Time) {
 
 func TestCredentials_RelativePathsSurviveChdir(t *testing.T) {
 	ca, dir := tlstest.NewCA(t), t.TempDir()
-	files := ca.Issue(t, dir, node2Spec)
+	files := ca.Issue(t, dir, memberSpec)
 	t.Chdir(dir)
 	relative := transport.TLS{CAFile: filepath.Base(files.CAFile), CertFile: filepath.Base(files.CertFile), KeyFile: filepath.Base(files.KeyFile)}
 	s := newReloader(t, relative)
 	before := s.Serial()
 
 	t.Chdir(t.TempDir())
-	ca.Issue(t, dir, node2Spec)
+	ca.Issue(t, dir, memberSpec)
 	require.NotEqual(t, before, s.Serial())
 }
 
@@ -84,20 +84,20 @@ func TestCredentials_Reload(t *testing.T) {
 	}{
 		{"unchanged", func(*testing.T, *tlstest.CA, transport.TLS) {}, false},
 		{"replaced", func(t *testing.T, a *tlstest.CA, files transport.TLS) {
-			a.Issue(t, filepath.Dir(files.CAFile), node2Spec)
+			a.Issue(t, filepath.Dir(files.CAFile), memberSpec)
 		}, true},
 		{"replaced with same mtime", func(t *testing.T, a *tlstest.CA, files transport.TLS) {
-			setModTime(t, a.Issue(t, filepath.Dir(files.CAFile), node2Spec), old)
+			setModTime(t, a.Issue(t, filepath.Dir(files.CAFile), memberSpec), old)
 		}, true},
 		{"overwritten", func(t *testing.T, a *tlstest.CA, files transport.TLS) {
-			others := a.Issue(t, t.TempDir(), node2Spec)
+			others := a.Issue(t, t.TempDir(), memberSpec)
 			copyOver(t, others.CertFile, files.CertFile)
 			copyOver(t, others.KeyFile, files.KeyFile)
 		}, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			ca := tlstest.NewCA(t)
-			files := ca.Issue(t, t.TempDir(), node2Spec)
+			files := ca.Issue(t, t.TempDir(), memberSpec)
 			setModTime(t, files, old)
 			s := newReloader(t, files)
 			before := s.Serial()
@@ -108,10 +108,10 @@ func TestCredentials_Reload(t *testing.T) {
 	t.Run("after a temporary error", func(t *testing.T) {
 		// A failed load can succeed later with the same metadata, as after EMFILE or a chmod.
 		ca := tlstest.NewCA(t)
-		files := ca.Issue(t, t.TempDir(), node2Spec)
+		files := ca.Issue(t, t.TempDir(), memberSpec)
 		s := newReloader(t, files)
 		before := s.Serial()
-		ca.Issue(t, filepath.Dir(files.CAFile), node2Spec)
+		ca.Issue(t, filepath.Dir(files.CAFile), memberSpec)
 		reverse := editFile("KeyFile", func(text []byte) []byte {
 			slices.Reverse(text)
 			return text
@@ -126,14 +126,14 @@ func TestCredentials_Reload(t *testing.T) {
 		// Two writes within the timestamp granularity look identical, so recent files
 		// must always be reloaded. A future mtime stays recent on a slow machine.
 		ca := tlstest.NewCA(t)
-		files := ca.Issue(t, t.TempDir(), node2Spec)
+		files := ca.Issue(t, t.TempDir(), memberSpec)
 		now := time.Now().Add(time.Hour)
 		setModTime(t, files, now)
 		s := newReloader(t, files)
 		before := s.Serial()
 		var others transport.TLS
 		for same := false; !same; { // ECDSA signatures vary in length
-			others = ca.Issue(t, t.TempDir(), node2Spec)
+			others = ca.Issue(t, t.TempDir(), memberSpec)
 			same = fileSize(t, others.CertFile) == fileSize(t, files.CertFile) && fileSize(t, others.KeyFile) == fileSize(t, files.KeyFile)
 		}
 		copyOver(t, others.CertFile, files.CertFile)
@@ -167,11 +167,11 @@ var invalidFiles = []struct {
 	{"truncated certificate", editFile("CertFile", func(text []byte) []byte { return text[:len(text)/2] }), "CertFile and KeyFile"},
 	{"empty key", editFile("KeyFile", func([]byte) []byte { return nil }), "CertFile and KeyFile"},
 	{"mismatched key", func(t *testing.T, a *tlstest.CA, files transport.TLS) {
-		copyOver(t, a.Issue(t, t.TempDir(), node2Spec).KeyFile, files.KeyFile)
+		copyOver(t, a.Issue(t, t.TempDir(), memberSpec).KeyFile, files.KeyFile)
 	}, "private key does not match public key"},
-	{"wrong node", func(t *testing.T, a *tlstest.CA, files transport.TLS) {
-		a.Issue(t, filepath.Dir(files.CAFile), tlstest.CertSpec{Cluster: "billing", Node: 3})
-	}, "CertFile: certificate is for palisade://billing/3, want palisade://billing/2"},
+	{"node ID in URI", func(t *testing.T, a *tlstest.CA, files transport.TLS) {
+		a.Issue(t, filepath.Dir(files.CAFile), tlstest.CertSpec{URIs: []string{"palisade://billing/2"}})
+	}, "CertFile: certificate is for palisade://billing/2, which names no role: issue one for palisade://billing/member"},
 	{"empty CA", editFile("CAFile", func([]byte) []byte { return nil }), "CAFile: no PEM certificates"},
 	{"truncated CA", editFile("CAFile", func(text []byte) []byte { return append(text, text[:len(text)/2]...) }),
 		"CAFile: a PEM block is truncated or corrupt"},
@@ -208,7 +208,7 @@ func TestCredentials_InvalidFiles(t *testing.T) {
 	for _, c := range invalidFiles {
 		t.Run(c.name+"/startup", func(t *testing.T) {
 			ca := tlstest.NewCA(t)
-			files := ca.Issue(t, t.TempDir(), node2Spec)
+			files := ca.Issue(t, t.TempDir(), memberSpec)
 			c.corrupt(t, ca, files)
 			endpoint, err := transport.New(t.Context(), transport.Config{Identity: dialerID, TLS: files})
 			require.ErrorIs(t, err, transport.ErrInvalid)
@@ -218,7 +218,7 @@ func TestCredentials_InvalidFiles(t *testing.T) {
 		})
 		t.Run(c.name+"/reload", func(t *testing.T) {
 			ca := tlstest.NewCA(t)
-			files := ca.Issue(t, t.TempDir(), node2Spec)
+			files := ca.Issue(t, t.TempDir(), memberSpec)
 			s := newReloader(t, files)
 			before := s.Serial()
 			c.corrupt(t, ca, files)
@@ -226,7 +226,7 @@ func TestCredentials_InvalidFiles(t *testing.T) {
 				require.Equal(t, before, s.Serial())
 			}
 			require.Equal(t, 1, s.logged(reloadFailedMessage))
-			ca.Issue(t, filepath.Dir(files.CAFile), node2Spec)
+			ca.Issue(t, filepath.Dir(files.CAFile), memberSpec)
 			require.NotEqual(t, before, s.Serial())
 			require.Equal(t, 1, s.logged(reloadFailedMessage))
 		})
@@ -235,13 +235,13 @@ func TestCredentials_InvalidFiles(t *testing.T) {
 
 func TestCredentials_WarnsWhenExpired(t *testing.T) {
 	ca := tlstest.NewCA(t)
-	expired := node2Spec
+	expired := memberSpec
 	expired.NotAfter = time.Now().Add(-time.Hour)
 	files := ca.Issue(t, t.TempDir(), expired)
 	s := newReloader(t, files)
 	s.Serial()
 	require.Equal(t, 1, s.logged(expiredMessage))
-	ca.Issue(t, filepath.Dir(files.CAFile), node2Spec)
+	ca.Issue(t, filepath.Dir(files.CAFile), memberSpec)
 	s.Serial()
 	require.Equal(t, 1, s.logged(expiredMessage))
 }
@@ -261,12 +261,12 @@ func TestTLS_ClientIdentity(t *testing.T) {
 		}
 	}
 	for want, files := range map[string]transport.TLS{
-		"TLS is not set":                                 {},
-		"wrong certificate role":                         issue(certSpecOf(listenerID)),
-		"got node certificate palisade://billing/member": issue(certSpecOf(sharedID)),
-		"wrong cluster name":                             issue(tlstest.CertSpec{Cluster: "search", Client: "worker"}),
-		"is not valid":                                   issue(tlstest.CertSpec{URIs: []string{"palisade://billing/client/a/b"}}),
-		"certificate is for any node":                    issueSVID(t, ca, "ns/prod/sa/billing", spiffeMapper),
+		"TLS is not set":         {},
+		"wrong certificate role": issue(certSpecOf(listenerID)),
+		"got member certificate palisade://billing/member": issue(certSpecOf(memberID)),
+		"wrong cluster name":        issue(tlstest.CertSpec{Cluster: "search", Client: "worker"}),
+		"is not valid":              issue(tlstest.CertSpec{URIs: []string{"palisade://billing/client/a/b"}}),
+		"certificate is for member": issueSVID(t, ca, "ns/prod/sa/billing", spiffeMapper),
 	} {
 		_, err := files.ClientIdentity(t.Context(), "billing")
 		require.ErrorIs(t, err, transport.ErrInvalid)
@@ -321,13 +321,13 @@ func TestTLS_BlockedFileSystem(t *testing.T) {
 func TestCredentials_ChangeDuringCheck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca, dir := tlstest.NewCA(t), t.TempDir()
-		files := ca.Issue(t, dir, node2Spec)
+		files := ca.Issue(t, dir, memberSpec)
 		r := newReloader(t, files)
 		before := r.Serial()
 		unblock := transport.BlockFile(files.KeyFile) // the last one to be read
 		go r.Serial()
 		synctest.Wait()
-		ca.Issue(t, dir, node2Spec)
+		ca.Issue(t, dir, memberSpec)
 		time.AfterFunc(time.Millisecond, unblock)
 		require.NotEqual(t, before, r.Serial())
 	})

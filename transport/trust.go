@@ -125,7 +125,7 @@ func (r *reloader) checkListenerRole(presented []*x509.Certificate) error {
 		return nil
 	}
 	if id := parseURI(uris[0]); id.Client != "" {
-		return fmt.Errorf("%w: listener has %s certificate %.160s, want a node certificate", errRole, id.role(), uris[0])
+		return fmt.Errorf("%w: listener has %s certificate %.160s, want a member certificate", errRole, id.role(), uris[0])
 	}
 	return nil
 }

@@ -1,6 +1,7 @@
 package transport_test
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -286,7 +287,7 @@ func TestTrust_EndsCallsInProgress(t *testing.T) {
 
 // peerMapper is a Mapper for the verifier, whose answer about the peer a test can change.
 type peerMapper struct {
-	c      *trustTest
+	own    []byte // the verifier's certificate
 	answer atomic.Pointer[mapperAnswer]
 	calls  atomic.Int64
 }
@@ -297,20 +298,21 @@ func (m *peerMapper) set(answer mapperAnswer) { m.answer.Store(&answer) }
 
 func (m *peerMapper) Identify(chains [][]*x509.Certificate) (transport.Identity, error) {
 	leaf := chains[0][0]
-	if leaf.Subject.CommonName == m.c.verifierID.String() {
-		return m.c.verifierID, nil
+	if bytes.Equal(leaf.Raw, m.own) {
+		return memberID, nil
 	}
 	m.calls.Add(1)
 	if answer := m.answer.Load(); answer != nil {
 		return (*answer)(leaf)
 	}
-	return m.c.peerID, nil
+	return memberID, nil
 }
 
 // connectWithMapper connects a verifier that has a peerMapper.
 func (c *trustTest) connectWithMapper(peer transport.Source) *peerMapper {
-	m := &peerMapper{c: c}
-	c.connect(transport.TLS{Source: c.credentials(c.verifierID), Mapper: m}, transport.TLS{Source: peer})
+	own := c.credentials(c.verifierID)
+	m := &peerMapper{own: own.Certificate.Certificate[0]}
+	c.connect(transport.TLS{Source: own, Mapper: m}, transport.TLS{Source: peer})
 	return m
 }
 
@@ -357,7 +359,7 @@ func TestTrust_MapperTimesOut(t *testing.T) {
 func TestSource_BlockedKeyDoesNotPreventReload(t *testing.T) {
 	withMutualTLS(t, func(t *testing.T, n *testNetwork) {
 		source := newChangingSource(withFailingKey(n.credentials(listenerID), func() { <-t.Context().Done() }))
-		mapper := transport.MapperFunc(func([][]*x509.Certificate) (transport.Identity, error) { return listenerID, nil })
+		mapper := transport.MapperFunc(func([][]*x509.Certificate) (transport.Identity, error) { return memberID, nil })
 		listener := n.listener(echoHandler, usingTLS(transport.TLS{Source: source, Mapper: mapper}))
 		hello := tlstest.ClientHello(t, rawTLS(tls.Certificate{}))
 		for range transport.MaxGuardedCalls {

@@ -292,8 +292,8 @@ func (c Config) check(check *setting.Checker) {
 	check.Positive(setting.MaxClientBytes, c.ClientLimits.MaxBytes)
 	check.Positive(setting.MaxClientWatches, c.ClientLimits.MaxWatches)
 	needsTLS := len(c.Peers) > 1 || c.TLS != (transport.TLS{})
-	if needsTLS && check.Known(setting.Cert, setting.Cluster, setting.NodeID) {
-		check.AddTLS(c.TLS.Check(c.Cluster, uint64(c.NodeID)))
+	if needsTLS && check.Known(setting.Cert, setting.Cluster) {
+		check.AddTLS(c.TLS.Check(c.Cluster))
 	}
 }
 

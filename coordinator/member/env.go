@@ -30,8 +30,8 @@ var hostname = os.Hostname
 //	PALISADE_NODE_ID=1
 //	PALISADE_PEERS=1=10.0.0.1:7400,2=10.0.0.2:7400,3=10.0.0.3:7400
 //	PALISADE_CACERT=certs/ca.pem
-//	PALISADE_CERT=certs/node-1.pem
-//	PALISADE_KEY=certs/node-1.key
+//	PALISADE_CERT=certs/member.pem
+//	PALISADE_KEY=certs/member.key
 //
 // In a Kubernetes StatefulSet, set PALISADE_SERVICE to its headless Service instead of
 // PALISADE_NODE_ID and PALISADE_PEERS. Pod i is then node i+1, at <set>-<i>.<service>:7400. The

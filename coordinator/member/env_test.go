@@ -27,7 +27,7 @@ import (
 
 // Valid environments, in the form that setEnv takes.
 const (
-	memberEnv = "DIR=data|CLUSTER=billing|NODE_ID=1|PEERS=1=a:1,2=b:1,3=c:1|CACERT=ca.pem|CERT=node-1.pem|KEY=node-1.key"
+	memberEnv = "DIR=data|CLUSTER=billing|NODE_ID=1|PEERS=1=a:1,2=b:1,3=c:1|CACERT=ca.pem|CERT=member.pem|KEY=member.key"
 	podEnv    = "DIR=data|CLUSTER=billing|SERVICE=locks|INSECURE=true"
 	clientEnv = "ENDPOINTS=a:1|CACERT=ca.pem|CERT=client-worker.pem|KEY=client-worker.key"
 	noFiles   = "CACERT=|CERT=|KEY="
@@ -60,7 +60,7 @@ func setHostname(t *testing.T, name string) {
 // useCertificates changes to a directory with the files that the environments above name.
 func useCertificates(t *testing.T) {
 	t.Chdir(t.TempDir())
-	_, err := certs.Ensure(".", certs.Request{Cluster: "billing", Members: []uint64{1}, Clients: []string{"worker"}})
+	_, err := certs.Ensure(".", certs.Request{Cluster: "billing", Member: true, Clients: []string{"worker"}})
 	require.NoError(t, err)
 }
 
@@ -97,7 +97,7 @@ func TestConfigFromEnv_SetsEveryField(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, Config{
 		Dir: "data", Cluster: "billing", NodeID: 1, Peers: map[coordinator.NodeID]string{1: "a:1", 2: "b:1", 3: "c:1"},
-		Join: true, TLS: certs.Files(".", transport.Identity{Node: 1}), Listen: ":9", Groups: 6, Replicas: 3, Zone: "z",
+		Join: true, TLS: certs.Files(".", transport.Identity{Member: true}), Listen: ":9", Groups: 6, Replicas: 3, Zone: "z",
 		Size: 3, Advertise: "x:9", MaxTTL: 2 * time.Minute, TTL: 20 * time.Second, ElectionTimeout: 2 * time.Second, Limits: limits,
 		ClientLimits: ClientLimits{MaxConnections: 7, MaxSessions: 8, MaxBytes: 9 << 20, MaxWatches: 10}, Logger: slog.Default(),
 	}, member)
@@ -129,11 +129,11 @@ func TestConfigFromEnv_NameRules(t *testing.T) {
 		member, client tlstest.CertSpec
 	}{
 		"DNS": {
-			"MEMBER_NAMES=7=db.test, node-{id}.test|CLIENT_NAMES={name}.apps.test|ADMIN_NAMES={name}.ops.test",
+			"MEMBER_NAMES=db.test, node-{name}.test|CLIENT_NAMES={name}.apps.test|ADMIN_NAMES={name}.ops.test",
 			tlstest.CertSpec{DNSNames: []string{"node-1.test"}}, tlstest.CertSpec{DNSNames: []string{"alice.ops.test"}},
 		},
 		"SPIFFE": {
-			"MEMBER_NAMES=all=spiffe://test/locks|CLIENT_NAMES=spiffe://test/apps/{name}",
+			"MEMBER_NAMES=spiffe://test/locks|CLIENT_NAMES=spiffe://test/apps/{name}",
 			tlstest.CertSpec{URIs: []string{"spiffe://test/locks"}}, tlstest.CertSpec{URIs: []string{"spiffe://test/apps/worker"}},
 		},
 	} {
@@ -245,7 +245,6 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 			"NODE_ID=":                       "$NODE_ID is missing",
 			"NODE_ID=0":                      "$NODE_ID .* from 1",
 			"NODE_ID=one":                    "$NODE_ID .* from 1",
-			"NODE_ID=2":                      "$CERT: certificate is for",
 			"PEERS=2=a:1,3=b:1,4=c:1":        "$NODE_ID 1 is not in $PEERS",
 			"PEERS=,":                        "$PEERS .* id=host:port",
 			"PEERS=a:1,2=b:1,3=c:1":          `$PEERS has the entry "a:1"`,
@@ -280,15 +279,15 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 			"KEY=" + os.DevNull:              "$KEY: .* not a regular file",
 			"KEY=":                           "$KEY is missing",
 			"CACERT=absent|CERT=.":           "$CACERT: open absent|$CERT: . is not a regular file",
-			"CACERT=node-1.key":              "$CACERT: unexpected PEM block",
+			"CACERT=member.key":              "$CACERT: unexpected PEM block",
 			"KEY=client-worker.key":          "$CERT and $KEY: .* does not match",
 			"KEY=-----BEGIN secret":          "$KEY holds the contents",
 			"KEY=LS0tLS1CRUdJTsecret":        "$KEY holds the contents",
 			"CLIENT_NAMES={name}.test":       "$MEMBER_NAMES is missing",
-			"MEMBER_NAMES=node.test":         `$MEMBER_NAMES: .*"node.test"`,
-			"MEMBER_NAMES={id}.test":         "$CERT does not fit $MEMBER_NAMES",
-			"MEMBER_NAMES={id}.test|CLIENT_NAMES=x|ADMIN_NAMES=y": "$CLIENT_NAMES: |$ADMIN_NAMES: ",
-			"DIR=|JOIN=yes|KEY=absent|MAX_KEYS=129|NODE_ID=4":     "$DIR|$JOIN|$KEY|$MAX_KEYS|$NODE_ID",
+			"MEMBER_NAMES=1=node.test":       `$MEMBER_NAMES: .*"1=node.test".* remove the prefix`,
+			"MEMBER_NAMES={name}.test":       "$CERT does not fit $MEMBER_NAMES",
+			"MEMBER_NAMES={name}.test|CLIENT_NAMES=x|ADMIN_NAMES=y": "$CLIENT_NAMES: |$ADMIN_NAMES: ",
+			"DIR=|JOIN=yes|KEY=absent|MAX_KEYS=129|NODE_ID=4":       "$DIR|$JOIN|$KEY|$MAX_KEYS|$NODE_ID",
 		},
 		podEnv: {
 			"SERVICE=Locks":              "$SERVICE .* lower-case",
@@ -335,8 +334,8 @@ func TestClientConfigFromEnv_Errors(t *testing.T) {
 		"ENDPOINTS=":                     "$ENDPOINTS is empty",
 		"ENDPOINTS=a,http://b:1":         `$ENDPOINTS\[0\]|$ENDPOINTS\[1\]`,
 		"CLUSTER=other":                  "$CERT: .* check $CLUSTER",
-		"CERT=node-1.pem|KEY=node-1.key": "$CERT: wrong certificate role",
-		"MEMBER_NAMES={id}.test":         "name rules require $CLUSTER",
+		"CERT=member.pem|KEY=member.key": "$CERT: wrong certificate role",
+		"MEMBER_NAMES={name}.test":       "name rules require $CLUSTER",
 		noFiles + "|INSECURE=true":       "$INSECURE requires $CLUSTER",
 		noFiles + "|ENDPOINTS=":          "$CACERT|$ENDPOINTS",
 		"ENDPOINTS=1=a:1":                `$ENDPOINTS\[0\].* neither`,

@@ -55,7 +55,7 @@ func demo(ctx context.Context, out io.Writer) error {
 
 	c.Heading("Three members and twenty clients start")
 	c.Do(func() error {
-		_, err := certs.Ensure(c.Dir, certs.Request{Cluster: clusterName, Members: []uint64{1, 2, 3}, Clients: []string{"worker"}})
+		_, err := certs.Ensure(c.Dir, certs.Request{Cluster: clusterName, Member: true, Clients: []string{"worker"}})
 		return err
 	})
 	c.Start(1, 2, 3)

@@ -25,7 +25,7 @@ func runMember(ctx context.Context, id coordinator.NodeID, dir string, addrs []s
 		Cluster:         clusterName,
 		NodeID:          id,
 		Peers:           map[coordinator.NodeID]string{1: addrs[0], 2: addrs[1], 3: addrs[2]},
-		TLS:             certs.Files(dir, transport.Identity{Node: uint64(id)}),
+		TLS:             certs.Files(dir, transport.Identity{Member: true}),
 		ElectionTimeout: 500 * time.Millisecond,        // shorter than the default to speed up the demo
 		Logger:          slog.New(slog.DiscardHandler), // keeps the demo's output short; by default, warnings are logged
 	})

@@ -42,14 +42,13 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
 
-	node := fmt.Sprint("node-", *id)
 	c, err := member.Open(ctx, member.Config{
-		Dir:     "data/" + node,
+		Dir:     fmt.Sprint("data/node-", *id),
 		Cluster: "demo",
 		NodeID:  coordinator.NodeID(*id),
 		Peers:   map[coordinator.NodeID]string{1: "127.0.0.1:7401", 2: "127.0.0.1:7402", 3: "127.0.0.1:7403"},
 		Groups:  4, // alice and bob are in different Raft groups, each with its own tokens
-		TLS:     transport.TLS{CAFile: "certs/ca.pem", CertFile: "certs/" + node + ".pem", KeyFile: "certs/" + node + ".key"},
+		TLS:     transport.TLS{CAFile: "certs/ca.pem", CertFile: "certs/member.pem", KeyFile: "certs/member.key"},
 	})
 	check(err)
 	defer c.Close()

@@ -40,7 +40,7 @@ func TestReadme_ThreeNodesWrite(t *testing.T) {
 	self, err := os.Executable()
 	require.NoError(t, err)
 	dir := t.TempDir()
-	_, err = certs.Ensure(filepath.Join(dir, "certs"), certs.Request{Cluster: "demo", Members: []uint64{1, 2, 3}})
+	_, err = certs.Ensure(filepath.Join(dir, "certs"), certs.Request{Cluster: "demo", Member: true})
 	require.NoError(t, err)
 	var out testutil.Buffer
 	start := func(id string) {

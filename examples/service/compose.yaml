@@ -26,6 +26,8 @@ x-member-environment: &member-environment
   <<: *service-environment
   PALISADE_DIR: /var/lib/ledger/data
   PALISADE_PEERS: 1=member-1:7400,2=member-2:7400,3=member-3:7400
+  PALISADE_CERT: /var/lib/ledger/certs/member.pem
+  PALISADE_KEY: /var/lib/ledger/certs/member.key
 
 x-endpoints: &endpoints member-1:7400,member-2:7400,member-3:7400
 
@@ -64,7 +66,7 @@ services:
   certs:
     <<: *image
     entrypoint: [palisadectl]
-    command: [certs, --dir=/var/lib/ledger/certs, "--members=1,2,3", --clients=worker, --admins=operator, --reissue]
+    command: [certs, --dir=/var/lib/ledger/certs, --member, --clients=worker, --admins=operator, --reissue]
     environment:
       PALISADE_CLUSTER: ledger
     volumes:
@@ -76,8 +78,6 @@ services:
     environment:
       <<: *member-environment
       PALISADE_NODE_ID: 1
-      PALISADE_CERT: /var/lib/ledger/certs/node-1.pem
-      PALISADE_KEY: /var/lib/ledger/certs/node-1.key
     ports:
       - 127.0.0.1:8081:8080
     volumes:
@@ -90,8 +90,6 @@ services:
     environment:
       <<: *member-environment
       PALISADE_NODE_ID: 2
-      PALISADE_CERT: /var/lib/ledger/certs/node-2.pem
-      PALISADE_KEY: /var/lib/ledger/certs/node-2.key
     ports:
       - 127.0.0.1:8082:8080
     volumes:
@@ -104,8 +102,6 @@ services:
     environment:
       <<: *member-environment
       PALISADE_NODE_ID: 3
-      PALISADE_CERT: /var/lib/ledger/certs/node-3.pem
-      PALISADE_KEY: /var/lib/ledger/certs/node-3.key
     ports:
       - 127.0.0.1:8083:8080
     volumes:

@@ -58,13 +58,13 @@ func TestMain(m *testing.M) {
 func TestService(t *testing.T) {
 	db := newDatabase(t)
 	certDir := t.TempDir()
-	_, err := certs.Ensure(certDir, certs.Request{Cluster: "service", Members: []uint64{1, 2, 3}, Clients: []string{"worker"}})
+	_, err := certs.Ensure(certDir, certs.Request{Cluster: "service", Member: true, Clients: []string{"worker"}})
 	require.NoError(t, err)
 	addrs := testutil.ReserveAddrs(t, 3)
 	var members []*process
 	for i := range addrs {
 		id := uint64(i + 1)
-		members = append(members, newProcess(t, certs.Files(certDir, transport.Identity{Node: id}),
+		members = append(members, newProcess(t, certs.Files(certDir, transport.Identity{Member: true}),
 			"DATABASE_URL="+db.dsn(db.Config().Host, db.Config().Port),
 			"PALISADE_DIR="+t.TempDir(),
 			fmt.Sprintf("PALISADE_NODE_ID=%d", id),

@@ -21,17 +21,17 @@ import (
 type CA struct{ ca certs.CA }
 
 // CertSpec describes a certificate. Unless URIs or DNSNames is set, Cluster and one of
-// Node and Client are required.
+// Member and Client are required.
 type CertSpec struct {
 	Cluster string
-	Node    uint64 // transport.AnyNode for a certificate that the members share
+	Member  bool
 	Client  string
 	Admin   bool // Client is an administrator
 
-	URIs     []string           // URI SANs; defaults to the node's or client's URI
+	URIs     []string           // URI SANs; defaults to the member's or client's URI
 	DNSNames []string           // DNS SANs; if set, there is no default URI
 	NotAfter time.Time          // defaults to a year from now
-	Usages   []x509.ExtKeyUsage // defaults to client and, for a node, server authentication
+	Usages   []x509.ExtKeyUsage // defaults to client and, for a member, server authentication
 	Key      crypto.Signer      // defaults to a new ECDSA P-256 key
 }
 
@@ -80,10 +80,10 @@ func (a *CA) Issue(t testing.TB, dir string, spec CertSpec, trusted ...*CA) tran
 
 func (spec CertSpec) template(t testing.TB) *x509.Certificate {
 	t.Helper()
-	id := transport.Identity{Cluster: spec.Cluster, Node: spec.Node, Client: spec.Client, Admin: spec.Admin}
+	id := transport.Identity{Cluster: spec.Cluster, Member: spec.Member, Client: spec.Client, Admin: spec.Admin}
 	if spec.URIs != nil || spec.DNSNames != nil {
 		id.Cluster = "unused"
-		id.Node = 1
+		id.Member = id.Client == ""
 	}
 	template, err := certs.Template(id, certs.DefaultValidity)
 	require.NoError(t, err)

@@ -86,7 +86,7 @@ func Template(id transport.Identity, validity time.Duration) (*x509.Certificate,
 	name := id.Client
 	usages := []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
 	if name == "" { // a member also accepts connections
-		name = id.String()
+		name = "member"
 		usages = append(usages, x509.ExtKeyUsageServerAuth)
 	}
 	return &x509.Certificate{

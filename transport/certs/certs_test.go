@@ -35,59 +35,56 @@ func TestEnsure_ReusesCAAndKeys(t *testing.T) {
 			_, err := certs.Ensure("d", r)
 			require.ErrorContains(t, err, want)
 		}
-		one := []uint64{1}
-		node := ensure(certs.Request{Cluster: "billing", Members: one}, true, true)[1].Files
-		key, err := os.ReadFile(node.KeyFile)
+		member := ensure(certs.Request{Cluster: "billing", Member: true}, true, true)[1].Files
+		key, err := os.ReadFile(member.KeyFile)
 		require.NoError(t, err)
-		for path, mode := range map[string]os.FileMode{"d": 0o700, "d/ca.key": 0o600, "d/node-1.key": 0o600, "d/node-1.pem": 0o644} {
+		for path, mode := range map[string]os.FileMode{"d": 0o700, "d/ca.key": 0o600, "d/member.key": 0o600, "d/member.pem": 0o644} {
 			info, err := os.Stat(path)
 			require.NoError(t, err)
 			require.Equal(t, mode, info.Mode().Perm(), path)
 		}
 
-		results := ensure(certs.Request{Members: one, Admins: []string{"alice"}, Validity: 20 * certs.DefaultValidity}, false, false, true)
+		results := ensure(certs.Request{Member: true, Admins: []string{"alice"}, Validity: 20 * certs.DefaultValidity}, false, false, true)
 		require.Equal(t, "palisade://billing/admin/alice", results[2].URI)
 		require.Equal(t, results[0].Expires, results[2].Expires)
-		fails(certs.Request{Cluster: "search", Members: one}, `is for cluster "billing"`)
+		fails(certs.Request{Cluster: "search", Member: true}, `is for cluster "billing"`)
 
-		require.NoError(t, os.Rename(node.CertFile, "d/node-2.pem"))
-		fails(certs.Request{Members: []uint64{2}}, "not palisade://billing/2")
-		ensure(certs.Request{Members: one}, false, true)
+		require.NoError(t, os.Rename(member.CertFile, "d/client-worker.pem"))
+		fails(certs.Request{Clients: []string{"worker"}}, "not palisade://billing/client/worker")
+		ensure(certs.Request{Member: true}, false, true)
 		time.Sleep(certs.DefaultValidity + time.Hour)
-		fails(certs.Request{Members: one}, "expired")
-		ensure(certs.Request{Members: one, Reissue: true}, false, true)
-		require.NoError(t, node.Check("billing", 1))
-		after, err := os.ReadFile(node.KeyFile)
+		fails(certs.Request{Member: true}, "expired")
+		ensure(certs.Request{Member: true, Reissue: true}, false, true)
+		require.NoError(t, member.Check("billing"))
+		after, err := os.ReadFile(member.KeyFile)
 		require.NoError(t, err)
 		require.Equal(t, key, after)
 
 		require.NoError(t, os.Remove("d/ca.key"))
-		ensure(certs.Request{Members: one}, false, false)
-		fails(certs.Request{Members: []uint64{3}}, "ca.key")
+		ensure(certs.Request{Member: true}, false, false)
+		fails(certs.Request{Clients: []string{"cron"}}, "ca.key")
 		require.NoError(t, os.Remove("d/ca.pem"))
-		fails(certs.Request{Cluster: "billing", Members: one}, "another CA")
+		fails(certs.Request{Cluster: "billing", Member: true}, "another CA")
 	})
 }
 
-func TestEnsure_SharedCertificate(t *testing.T) {
+func TestEnsure_MemberCertificate(t *testing.T) {
 	dir := t.TempDir()
-	results, err := certs.Ensure(dir, certs.Request{Cluster: "billing", Members: []uint64{transport.AnyNode}})
+	results, err := certs.Ensure(dir, certs.Request{Cluster: "billing", Member: true})
 	require.NoError(t, err)
-	shared := results[1]
-	require.Equal(t, "palisade://billing/member", shared.URI)
-	require.Equal(t, filepath.Join(dir, "member.pem"), shared.Files.CertFile)
-	require.NoError(t, shared.Files.Check("billing", 1))
-	require.NoError(t, shared.Files.Check("billing", 40))
-	require.ErrorContains(t, shared.Files.Check("search", 1), "wrong cluster name")
+	member := results[1]
+	require.Equal(t, "palisade://billing/member", member.URI)
+	require.Equal(t, filepath.Join(dir, "member.pem"), member.Files.CertFile)
+	require.NoError(t, member.Files.Check("billing"))
+	require.ErrorContains(t, member.Files.Check("search"), "wrong cluster name")
 }
 
 func TestEnsure_InvalidRequestWritesNothing(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "certs")
 	for _, r := range []certs.Request{
 		{Cluster: "billing"},
-		{Members: []uint64{1}},
-		{Cluster: "billing", Members: []uint64{1, 0}},
-		{Cluster: "billing", Members: []uint64{1}, Validity: -1},
+		{Member: true},
+		{Cluster: "billing", Member: true, Validity: -1},
 		{Cluster: "billing", Clients: []string{"../worker"}},
 		{Cluster: "billing", Admins: []string{""}},
 	} {

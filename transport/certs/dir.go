@@ -21,19 +21,17 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// Files returns the paths in dir that [Ensure] uses for id: ca.pem, and node-<ID>,
-// client-<name> or admin-<name> with the extensions .pem and .key. The name for
-// [transport.AnyNode] is member. Files ignores id.Cluster.
+// Files returns the paths in dir that [Ensure] uses for id: ca.pem, and member,
+// client-<name> or admin-<name> with the extensions .pem and .key. Files ignores id.Cluster
+// and id.Node.
 func Files(dir string, id transport.Identity) transport.TLS {
 	switch {
 	case id.Admin:
 		return files(dir, "admin-"+id.Client)
 	case id.Client != "":
 		return files(dir, "client-"+id.Client)
-	case id.Node == transport.AnyNode:
-		return files(dir, "member")
 	}
-	return files(dir, fmt.Sprintf("node-%d", id.Node))
+	return files(dir, "member")
 }
 
 func files(dir, name string) transport.TLS {
@@ -46,7 +44,7 @@ type Request struct {
 	// Cluster is the cluster's name. It may be empty if Ensure has already created the CA.
 	Cluster string
 
-	Members []uint64 // node IDs, or transport.AnyNode for one certificate that all members share
+	Member  bool     // the certificate that all members share
 	Clients []string // names; see transport.Identity.URI
 	Admins  []string // names; see transport.Identity.URI
 
@@ -60,8 +58,8 @@ type Request struct {
 }
 
 func (r Request) identities() (ids []transport.Identity) {
-	for _, node := range r.Members {
-		ids = append(ids, transport.Identity{Cluster: r.Cluster, Node: node})
+	if r.Member {
+		ids = append(ids, transport.Identity{Cluster: r.Cluster, Member: true})
 	}
 	for _, name := range r.Clients {
 		ids = append(ids, transport.Identity{Cluster: r.Cluster, Client: name})
@@ -81,7 +79,7 @@ type Result struct {
 }
 
 // Ensure creates dir, a CA (ca.pem and ca.key) and the requested certificates, unless
-// they exist. It returns the CA, followed by the members, clients and administrators.
+// they exist. It returns the CA, followed by the member, client and admin certificates.
 //
 // Ensure never overwrites a key. It creates dir with mode 0700, keys with 0600 and
 // certificates with 0644. It blocks while another call uses dir, in any process, and
@@ -105,7 +103,7 @@ func Ensure(dir string, r Request) ([]Result, error) {
 	case r.Cluster == "":
 		return nil, fmt.Errorf("%w: cluster name is required", transport.ErrInvalid)
 	case len(ids) == 0:
-		return nil, fmt.Errorf("%w: list at least one member, client or admin", transport.ErrInvalid)
+		return nil, fmt.Errorf("%w: request at least one member, client or admin certificate", transport.ErrInvalid)
 	case slices.Contains(r.Clients, ""):
 		return nil, fmt.Errorf("%w: client name is empty", transport.ErrInvalid)
 	}

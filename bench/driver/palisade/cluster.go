@@ -120,7 +120,7 @@ func Open(ctx context.Context, s driver.Config) (*Cluster, error) {
 	c.logBandwidth, c.delay = s.LogBandwidth, s.Delay
 	if s.TLS {
 		c.certs = filepath.Join(s.Dir, "certs")
-		request := certs.Request{Cluster: clusterName, Members: []uint64{1, 2, 3}, Clients: []string{clientName, floodName}}
+		request := certs.Request{Cluster: clusterName, Member: true, Clients: []string{clientName, floodName}}
 		if _, err := certs.Ensure(c.certs, request); err != nil {
 			return nil, errors.Join(err, c.Close())
 		}

@@ -65,7 +65,7 @@ func (n *Node) Open(s OpenArgs, _ *process.Empty) error {
 		n.throttle = throttleLog(s.LogBandwidth)
 	}
 	node, err := member.Open(context.Background(), member.Config{
-		Dir: s.Dir, Cluster: clusterName, NodeID: s.NodeID, Peers: s.Peers, Groups: s.Groups, Replicas: driver.Replicas, TLS: tlsFiles(s.Certs, transport.Identity{Node: uint64(s.NodeID)}),
+		Dir: s.Dir, Cluster: clusterName, NodeID: s.NodeID, Peers: s.Peers, Groups: s.Groups, Replicas: driver.Replicas, TLS: tlsFiles(s.Certs, transport.Identity{Member: true}),
 		Size: len(s.Peers), Listen: s.Listen, Logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
 	})
 	if err != nil {

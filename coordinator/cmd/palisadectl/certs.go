@@ -7,7 +7,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/certs"
 )
 
@@ -28,28 +27,23 @@ func (c *cli) certsCommand() *cobra.Command {
 An existing CA and existing certificates are kept, so run the command again to
 add more. Keys are never overwritten. The cluster is not contacted.
 
-Give each process ca.pem and its own .pem and .key files. Keep ca.key private:
-it can issue a certificate for any role.
-
-With "--members all", the members share member.pem and member.key. Whoever has
-that key can act as any member, so it cannot be withdrawn from a single one.`,
+Give each process ca.pem and the .pem and .key files of its role. All members,
+including later ones, use member.pem and member.key. Keep ca.key private: it can
+issue a certificate for any role.`,
 		Example: `  # Set up a new cluster.
-  palisadectl certs --cluster billing --members 1,2,3 --clients worker --admins alice
-
-  # Or let all members, including later ones, share one certificate.
-  palisadectl certs --cluster billing --members all --clients worker --admins alice
+  palisadectl certs --cluster billing --member --clients worker --admins alice
 
   # Add a certificate. The cluster name is read from the CA.
-  palisadectl certs --members 4
+  palisadectl certs --clients reports
 
   # Reissue certificates, keeping their keys.
-  palisadectl certs --members 1,2,3,4 --reissue`,
+  palisadectl certs --member --clients worker,reports --reissue`,
 		Args: exactArgs(0),
 	}
 	var r certs.Request
 	f := cmd.Flags()
 	dir := f.String("dir", "certs", "output `directory`")
-	members := f.StringSlice("members", nil, "comma-separated member `IDs`, or \"all\" for one certificate that they share")
+	f.BoolVar(&r.Member, "member", false, "create the certificate that all members share")
 	f.StringSliceVar(&r.Clients, "clients", nil, "comma-separated client `names`")
 	f.StringSliceVar(&r.Admins, "admins", nil, "comma-separated administrator `names`")
 	days := f.Int("days", 365, "validity of new certificates in days")
@@ -60,17 +54,6 @@ that key can act as any member, so it cannot be withdrawn from a single one.`,
 		}
 		r.Cluster = c.cluster
 		r.Validity = time.Duration(*days) * 24 * time.Hour
-		for _, text := range *members {
-			if text == "all" {
-				r.Members = append(r.Members, transport.AnyNode)
-				continue
-			}
-			id, err := parseID(text)
-			if err != nil {
-				return err
-			}
-			r.Members = append(r.Members, uint64(id))
-		}
 		results, err := certs.Ensure(*dir, r)
 		if err != nil {
 			return err

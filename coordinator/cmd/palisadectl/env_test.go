@@ -22,7 +22,7 @@ func TestGlobalFlags_HaveVariables(t *testing.T) {
 func TestGlobalFlags_InEnvironmentOfMember(t *testing.T) {
 	c := newTestCluster(t)
 	for name, value := range map[string]string{
-		"ENDPOINTS": "", "PEERS": "1=" + c.addrs[0], "CERT": "certs/node-1.pem", "KEY": "certs/node-1.key\n",
+		"ENDPOINTS": "", "PEERS": "1=" + c.addrs[0], "CERT": "certs/member.pem", "KEY": "certs/member.key\n",
 		"NAME": "application", "TTL": "not for palisadectl",
 	} {
 		t.Setenv(setting.Prefix+name, value)

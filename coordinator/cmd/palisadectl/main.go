@@ -205,7 +205,7 @@ Exit codes (run has its own):
 	f.String("cacert", "", "CA certificate `file`")
 	f.String("cert", "", "client or admin certificate `file`")
 	f.String("key", "", "private key `file`")
-	f.StringSlice("member-names", nil, "`rules` for the DNS names or SPIFFE IDs of members, such as node-{id}.example.com; requires --cluster")
+	f.StringSlice("member-names", nil, "`rules` for the DNS names or SPIFFE IDs of members, such as node-{name}.example.com; requires --cluster")
 	f.StringSlice("client-names", nil, "`rules` that identify --cert as a client, such as {name}.apps.example.com")
 	f.StringSlice("admin-names", nil, "`rules` that identify --cert as an administrator, such as {name}.ops.example.com")
 	f.Bool("insecure", false, "connect without TLS; requires --cluster")

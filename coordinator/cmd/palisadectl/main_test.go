@@ -73,7 +73,7 @@ type testCluster struct {
 func newTestCluster(t *testing.T) *testCluster {
 	c := &testCluster{addrs: testutil.ReserveAddrs(t, 4)}
 	t.Chdir(t.TempDir())
-	expect(t, "certs --cluster billing --members 1 --clients worker --admins alice", 0, `billing/admin/alice .* issued`)
+	expect(t, "certs --cluster billing --member --clients worker --admins alice", 0, `billing/admin/alice .* issued`)
 	t.Setenv("PALISADE_ENDPOINTS", c.addrs[0])
 	t.Setenv("PALISADE_CACERT", "certs/ca.pem")
 	t.Setenv("PALISADE_CERT", "certs/admin-alice.pem")
@@ -89,7 +89,7 @@ func (c *testCluster) open(t *testing.T, id coordinator.NodeID) *coordinator.Coo
 	member, err := member.Open(t.Context(), member.Config{
 		Dir: t.TempDir(), Cluster: "billing", NodeID: id, Size: 1, Groups: 2, Join: id != 1,
 		Peers:           map[coordinator.NodeID]string{1: c.addrs[0], id: c.addrs[id-1]},
-		TLS:             certs.Files("certs", transport.Identity{Node: uint64(id)}),
+		TLS:             certs.Files("certs", transport.Identity{Member: true}),
 		ElectionTimeout: 200 * time.Millisecond, TTL: time.Minute, MaxTTL: time.Hour,
 		Logger: slog.New(slog.NewTextHandler(&c.log, nil)),
 	})
@@ -118,10 +118,10 @@ func awaitStatus(t *testing.T, want int, text string) {
 	awaitOutput(t, "status", want, regexp.QuoteMeta(text))
 }
 
-func TestCerts_SharedCertificate(t *testing.T) {
+func TestCerts_MemberCertificate(t *testing.T) {
 	t.Chdir(t.TempDir())
-	expect(t, "certs --cluster billing --members all,2", 0, `billing/member +certs/member.pem +certs/member.key .* issued\n.*billing/2 `)
-	expect(t, "certs --members all", 0, `billing/member .* kept`)
+	expect(t, "certs --cluster billing --member", 0, `billing/member +certs/member.pem +certs/member.key .* issued`)
+	expect(t, "certs --member", 0, `CA .* kept\n.*billing/member .* kept`)
 }
 
 func TestNameRules(t *testing.T) {
@@ -130,7 +130,7 @@ func TestNameRules(t *testing.T) {
 		return ca.Issue(t, t.TempDir(), tlstest.CertSpec{DNSNames: []string{name + ".test"}, URIs: []string{"spiffe://test/" + name}})
 	}
 	node, alice := issue("node-1"), issue("ops-alice")
-	node.Mapper = transport.DNSMapper(transport.NameRules{Members: []string{"node-{id}.test"}, Admins: []string{"ops-{name}.test"}})
+	node.Mapper = transport.DNSMapper(transport.NameRules{Members: []string{"node-{name}.test"}, Admins: []string{"ops-{name}.test"}})
 	member, err := member.Open(t.Context(), member.Config{
 		Dir: t.TempDir(), Cluster: "billing", NodeID: 1, Size: 1, Peers: map[coordinator.NodeID]string{1: addr}, TLS: node,
 	})
@@ -138,11 +138,11 @@ func TestNameRules(t *testing.T) {
 	defer member.Close()
 	require.NoError(t, member.WaitReady(t.Context()))
 	remove := fmt.Sprintf("member remove 4 --endpoints %s --cacert %s --cert %s --key %s ", addr, alice.CAFile, alice.CertFile, alice.KeyFile)
-	expect(t, remove+"--member-names node-{id}.test", exitUsage, "require --cluster")
+	expect(t, remove+"--member-names node-{name}.test", exitUsage, "require --cluster")
 	remove += "--cluster billing "
 	expect(t, remove, exitUsage, "set --member-names")
-	expect(t, remove+"--member-names node-{id}.test --admin-names ops-{name}.test", exitRefused, "no node 4")
-	expect(t, remove+"--member-names spiffe://test/node-{id} --admin-names spiffe://test/ops-{name}", exitRefused, "no node 4")
+	expect(t, remove+"--member-names node-{name}.test --admin-names ops-{name}.test", exitRefused, "no node 4")
+	expect(t, remove+"--member-names spiffe://test/node-{name} --admin-names spiffe://test/ops-{name}", exitRefused, "no node 4")
 }
 
 func TestMember_EndToEnd(t *testing.T) {
@@ -150,7 +150,7 @@ func TestMember_EndToEnd(t *testing.T) {
 	awaitStatus(t, 0, "healthy")
 	add := func(id int) string { return fmt.Sprintf("member add %d %s", id, c.addrs[id-1]) }
 	expect(t, add(4)+" --cert certs/client-worker.pem --key certs/client-worker.key", exitDenied, "admin certificate")
-	expect(t, "status --cert certs/node-1.pem --key certs/node-1.key", exitUsage, "--cert: wrong certificate role")
+	expect(t, "status --cert certs/member.pem --key certs/member.key", exitUsage, "--cert: wrong certificate role")
 	expect(t, "auto-repair off --cert certs/client-worker.pem --key certs/client-worker.key", exitDenied, "admin certificate")
 	expect(t, "member remove 4", exitRefused, "no node 4")
 	expect(t, add(4)+" --wait-timeout 10ms", exitPending, "the change continues")
@@ -160,7 +160,6 @@ func TestMember_EndToEnd(t *testing.T) {
 	t.Run("grow, replace and lose quorum", func(t *testing.T) {
 		testutil.Integration(t)
 		// Member 4 never starts.
-		expect(t, "certs --members 2,3", 0, `CA .* kept`)
 		require.NoError(t, os.Remove("certs/client-worker.key"))
 		expect(t, "certs --clients worker", 0, `client-worker.key is missing`)
 		second, third := c.open(t, 2), c.open(t, 3)
@@ -198,7 +197,6 @@ func TestMember_EndToEnd(t *testing.T) {
 
 func TestMember_AddRunningNode(t *testing.T) {
 	c := newTestCluster(t)
-	expect(t, "certs --members 2,3", 0, `CA .* kept`)
 	for _, id := range []coordinator.NodeID{2, 3} {
 		node := c.open(t, id)
 		eventually(t, func() bool { return node.Status().ClusterID != 0 })
@@ -322,7 +320,7 @@ func TestExecute_Errors(t *testing.T) {
 		"status --endpoints a:1":            "--cacert",
 		"status --endpoints a:1 --insecure": "requires --cluster",
 		"status --endpoints a:1 --insecure --cert c": "cannot be combined",
-		"certs --members 1":                          "cluster name is required",
+		"certs --member": "cluster name is required",
 	} {
 		expect(t, line, exitUsage, want)
 	}

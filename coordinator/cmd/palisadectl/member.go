@@ -41,7 +41,7 @@ after this command, with an empty data directory. To correct a mistyped address,
 repeat the command with the right one.
 
 A one-member cluster starts replicating only when three members are running.`,
-		Example: "  palisadectl certs --members 4\n  palisadectl member add 4 10.0.0.4:7400",
+		Example: "  palisadectl member add 4 10.0.0.4:7400",
 		Args:    exactArgs(2),
 	}), c.changeCommand(&cobra.Command{
 		Use:   "remove ID",

@@ -16,7 +16,7 @@ type EvictedError struct {
 	Cluster    catalog.ClusterID   `cbor:"2,keyasint,omitzero"`
 	Generation uint64              `cbor:"3,keyasint,omitzero"`
 	Version    uint64              `cbor:"4,keyasint,omitzero"`
-	Node       statemachine.NodeID `cbor:"5,keyasint,omitzero"` // set by the client, from the certificate
+	Node       statemachine.NodeID `cbor:"5,keyasint,omitzero"` // set by the client, from the handshake
 }
 
 func (e *EvictedError) Error() string {

@@ -83,7 +83,7 @@ func (e *Env) mapper() transport.Mapper {
 		return nil
 	}
 	if len(rules.Members) == 0 {
-		e.Addf("%v is missing: with any name rules, it must describe the members' certificates, as in node-{id}.example.com", MemberNames)
+		e.Addf("%v is missing: with any name rules, it must describe the members' certificates, as in node-{name}.example.com", MemberNames)
 		return nil
 	}
 	newMapper := transport.DNSMapper

@@ -150,7 +150,7 @@ func TestServer_CountsStringsOfAdminRequest(t *testing.T) {
 	}
 }
 
-// A shared member certificate is valid for any node ID, and a removed node keeps its certificate.
+// A member certificate is valid for any node ID, and a removed node keeps its certificate.
 func TestServer_NodesCountAgainstConnectionLimit(t *testing.T) {
 	run(t, func(f *fixture) {
 		accepted := func(node uint64) bool {
@@ -228,7 +228,7 @@ func TestServer_MemoryIsWithinDocumentedLimit(t *testing.T) {
 				ca := tlstest.NewCA(t)
 				endpoint := func(self transport.Identity) (*transport.Endpoint, transport.TLS) {
 					self.Cluster = fakehost.Name
-					files := ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: self.Cluster, Node: self.Node, Client: self.Client, Admin: self.Admin})
+					files := ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: self.Cluster, Member: self.Node != 0, Client: self.Client, Admin: self.Admin})
 					e, err := transport.New(f.Context(), transport.Config{Identity: self, TLS: files, Network: f.network.Host(address)})
 					f.must(err)
 					f.Cleanup(e.Close)

@@ -42,7 +42,6 @@ type settings struct {
 	WriteDelay                         time.Duration // the longest on a healthy disk
 	SnapshotEntries                    uint64        // 0 selects the production interval
 	TLS                                bool
-	SharedCertificate                  bool // with TLS, all members have the identity transport.AnyNode
 	Allowed                            []avoidedHistory
 }
 
@@ -178,7 +177,6 @@ func newSettings(rng *rand.Rand) settings {
 		SnapshotEntries: workload.Pick[uint64](rng, 30, 200, 0),
 	}
 	p.TLS = rng.IntN(3) == 0
-	p.SharedCertificate = p.TLS && rng.IntN(2) == 0
 	if rng.IntN(20) == 0 {
 		p.Groups = workload.Pick(rng, 8, 16, 32)
 	}

@@ -55,9 +55,6 @@ func (r *run) tlsFor(id transport.Identity, expires func() time.Time) transport.
 	if r.authority == nil {
 		return transport.Insecure
 	}
-	if id.Node != 0 && r.SharedCertificate {
-		id.Node = transport.AnyNode
-	}
 	var current transport.Credentials
 	var issuedFor time.Time
 	// The transport makes one call at a time.

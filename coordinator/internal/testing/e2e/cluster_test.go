@@ -90,7 +90,7 @@ func newCluster(t *testing.T) *cluster {
 	for i, addr := range testutil.ReserveAddrs(t, maxMembers) {
 		id := nodeID(i + 1)
 		c.addrs[id] = addr
-		c.tls[id] = ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: clusterName, Node: uint64(id)})
+		c.tls[id] = ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: clusterName, Member: true})
 		require.NoError(t, os.Mkdir(c.nodeDir(id), 0o700))
 	}
 	c.nextRound()

@@ -158,7 +158,7 @@ func TestTLS_DNSNames(t *testing.T) {
 	issue := func(name string, extra transport.NameRules) transport.TLS {
 		files := ca.Issue(t, t.TempDir(), tlstest.CertSpec{DNSNames: []string{"locks.test", name}, NotAfter: expires})
 		files.Mapper = transport.DNSMapper(transport.NameRules{
-			Members: append(extra.Members, "node-{id}.locks.test"),
+			Members: append(extra.Members, "node-{name}.locks.test"),
 			Clients: []string{"{name}.apps.test"},
 			Admins:  append(extra.Admins, "{name}.ops.test"),
 		})
@@ -189,16 +189,14 @@ func TestTLS_DNSNames(t *testing.T) {
 	require.Equal(t, "identity", rejected.Reason)
 	require.Contains(t, rejected.Detail, `certificate is for client "worker", want admin "worker"`)
 
-	for name, owner := range map[string]string{"node-2.locks.test": "node 2", "worker.apps.test": `client "worker"`} {
-		c.Node(3).Kill()
-		c.Node(3).Restart(func(cfg *member.Config) {
-			cfg.TLS = issue(name, transport.NameRules{Members: []string{"3=" + name}})
-		})
-		c.WaitFor(t, func() bool { return errors.As(c.Node(3).Status().Peers[0].Err, &rejected) })
-		require.Equal(t, "identity", rejected.Reason)
-		require.True(t, rejected.ByPeer)
-		require.Contains(t, rejected.Detail, "certificate is for "+owner+", want node 3")
-	}
+	c.Node(3).Kill()
+	c.Node(3).Restart(func(cfg *member.Config) {
+		cfg.TLS = issue("worker.apps.test", transport.NameRules{Members: []string{"worker.apps.test"}})
+	})
+	c.WaitFor(t, func() bool { return errors.As(c.Node(3).Status().Peers[0].Err, &rejected) })
+	require.Equal(t, "identity", rejected.Reason)
+	require.True(t, rejected.ByPeer)
+	require.Contains(t, rejected.Detail, `certificate is for client "worker", want member`)
 }
 
 // replayClientHello sends hello on count connections at once, and waits until the member at address
@@ -228,8 +226,8 @@ func TestTLS_ReplayedClientHellos(t *testing.T) {
 	var logs testutil.Buffer
 	c := newTCPCluster(t,
 		locktest.WithLogger(slog.New(slog.NewTextHandler(&logs, nil))),
-		locktest.WithConfig(func(node int, cfg *member.Config) {
-			cfg.TLS = ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: "locktest", Node: uint64(node)})
+		locktest.WithConfig(func(_ int, cfg *member.Config) {
+			cfg.TLS = ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: "locktest", Member: true})
 		}))
 	connect := func() *coordinator.Coordinator {
 		return c.AddClient(func(cfg *coordinator.ClientConfig) {

@@ -38,8 +38,8 @@ func memberAddress(id int) string { return fmt.Sprintf("10.0.0.%d:7400", id) }
 func newNamedCluster(t *testing.T, size int, opts ...locktest.Option) *namedCluster {
 	c := &namedCluster{t: t, ca: tlstest.NewCA(t)}
 	useNames := harness.Option(func(o *testcluster.Options) { o.Address = memberAddress })
-	useTLS := locktest.WithConfig(func(node int, cfg *member.Config) {
-		cfg.TLS = c.ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: cfg.Cluster, Node: uint64(node)})
+	useTLS := locktest.WithConfig(func(_ int, cfg *member.Config) {
+		cfg.TLS = c.ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: cfg.Cluster, Member: true})
 	})
 	placeClient := harness.Prepare(func(node int, p *testcluster.Process) {
 		if node > size {

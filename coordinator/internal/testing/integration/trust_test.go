@@ -32,7 +32,7 @@ type certificateDirs struct {
 }
 
 var trustRules = transport.DNSMapper(transport.NameRules{
-	Members: []string{"node-{id}.test", "all=*.members.test"},
+	Members: []string{"node-{name}.test", "*.members.test"},
 	Clients: []string{"{name}.apps.test"},
 	Admins:  []string{"{name}.ops.test"},
 })

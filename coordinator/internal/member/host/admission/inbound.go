@@ -10,7 +10,7 @@ import (
 )
 
 // A node must be able to exchange reports before it is a member. A removed node can thus open
-// streams too, and so can the holder of a shared member certificate under any number of node IDs.
+// streams too, and so can the holder of a member certificate under any number of node IDs.
 const (
 	// maxInboundBytes limits the memory for all inbound streams of the reports service.
 	maxInboundBytes = 32 << 20
