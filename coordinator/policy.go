@@ -53,15 +53,7 @@ func (c *Coordinator) fitToPolicy(r *request, p *policy.Policy) (*group, error) 
 }
 
 func (c *Coordinator) deniedError(d statemachine.Denial, claims []statemachine.Claim) error {
-	return &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: policy.Explain(c.policyName(), d, claims)}
-}
-
-// policyName returns the name by which the members select this process's policy.
-func (c *Coordinator) policyName() string {
-	if c.process.IsClient() {
-		return c.process.Client
-	}
-	return policy.RemovedName(c.process.Node)
+	return &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: policy.Explain(c.process.Client, d, claims)}
 }
 
 // policyError returns the error for a rejection that the policy has caused, or nil for any other.
@@ -70,7 +62,7 @@ func (cl *call) policyError(reason statemachine.CommandRejectReason, d statemach
 	switch reason {
 	case statemachine.RejectedDenied:
 		if d.Right == statemachine.RightRate { // not ErrPermissionDenied, which callers take as final
-			return fmt.Errorf("%w: %s", ErrQueueFull, policy.Explain(c.policyName(), d, cl.claims))
+			return fmt.Errorf("%w: %s", ErrQueueFull, policy.Explain(c.process.Client, d, cl.claims))
 		}
 		return c.deniedError(d, cl.claims)
 	case statemachine.RejectedQueueFull:

@@ -142,9 +142,6 @@ type Catalog struct {
 	// Changes holds the latest requests of administrators, so that members can log
 	// them and recognize a retry.
 	Changes []Change `cbor:"10,keyasint,omitzero"`
-	// Removed holds the IDs of the last MaxRemoved members that were removed, oldest first. Their
-	// certificates are still valid, so members must refuse them by ID. OpAdd clears an ID.
-	Removed []NodeID `cbor:"12,keyasint,omitzero" json:",omitzero"`
 
 	AutoRepair AutoRepair `cbor:"13,keyasint,omitzero" json:",omitzero"`
 
@@ -346,7 +343,7 @@ func Decode(data string) (*Catalog, error) {
 // Check returns an error if c is malformed.
 func (c *Catalog) Check() error {
 	ok := c.ID != 0 && c.MaxTTL > 0 && c.InitialCounter <= uint64(token.Max) && c.Access.Valid() &&
-		len(c.Members) <= MaxMembers && len(c.Removed) <= MaxRemoved && len(c.Groups) >= 1 && len(c.Groups) <= MaxGroups
+		len(c.Members) <= MaxMembers && len(c.Groups) >= 1 && len(c.Groups) <= MaxGroups
 	var last NodeID
 	for _, m := range c.Members {
 		ok = ok && m.ID > last && m.ID <= MaxNodeID

@@ -153,7 +153,6 @@ func (c *Catalog) add(index int, ch Change) error {
 	if len(c.Members) == MaxMembers {
 		return ErrInvalid.Errorf("the cluster has the maximum of %d members: remove one first", MaxMembers)
 	}
-	c.clearRemoval(ch.Node)
 	c.Members = slices.Insert(c.Members, index, Member{ID: ch.Node, Address: ch.Address})
 	return nil
 }

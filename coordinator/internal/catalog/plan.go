@@ -56,12 +56,7 @@ func (c *Catalog) recordProgress(reports Reports) {
 		}
 		c.Groups[i].Replicas = slices.DeleteFunc(g.Replicas, func(r Replica) bool { return slices.Contains(m.Removed, r.ID) })
 	}
-	for _, m := range c.Members {
-		if m.Leaving && !c.hasAnyReplica(m.ID) {
-			c.recordRemoval(m.ID)
-		}
-	}
-	c.Members = slices.DeleteFunc(c.Members, func(m Member) bool { return c.WasRemoved(m.ID) })
+	c.Members = slices.DeleteFunc(c.Members, func(m Member) bool { return m.Leaving && !c.hasAnyReplica(m.ID) })
 }
 
 // updateMember binds an empty directory to a member that awaits one, and records a

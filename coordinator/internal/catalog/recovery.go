@@ -226,9 +226,6 @@ func (r *Recovery) complete(c *Catalog, reports Reports) error {
 		c.Members = append(c.Members, Member{ID: m.ID, Address: m.Address})
 	}
 	slices.SortFunc(c.Members, compareMembers)
-	for _, previous := range old {
-		c.inheritRemovals(previous)
-	}
 	return nil
 }
 

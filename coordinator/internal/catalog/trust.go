@@ -2,43 +2,6 @@ package catalog
 
 import "slices"
 
-// MaxRemoved is the number of removed node IDs that a catalog remembers.
-const MaxRemoved = 256
-
-// WasRemoved reports whether node was a member and has not been added again. It is false if c is nil.
-func (c *Catalog) WasRemoved(node NodeID) bool {
-	return c != nil && slices.Contains(c.Removed, node)
-}
-
-// recordRemoval adds node to c.Removed, and forgets the oldest ID if there is no room.
-func (c *Catalog) recordRemoval(node NodeID) {
-	kept := c.Removed[max(0, len(c.Removed)+1-MaxRemoved):]
-	c.Removed = slices.Concat(kept, []NodeID{node})
-}
-
-// clearRemoval deletes node from c.Removed, which earlier versions may share.
-func (c *Catalog) clearRemoval(node NodeID) {
-	if i := slices.Index(c.Removed, node); i >= 0 {
-		c.Removed = slices.Concat(c.Removed[:i], c.Removed[i+1:])
-	}
-}
-
-// inheritRemovals records the removals of a cluster that c replaces, including those that were in
-// progress, except for the members of c.
-func (c *Catalog) inheritRemovals(previous *Catalog) {
-	removed := slices.Clone(previous.Removed)
-	for _, m := range previous.Members {
-		if m.Leaving {
-			removed = append(removed, m.ID)
-		}
-	}
-	for _, node := range removed {
-		if _, listed := c.Member(node); !listed && !c.WasRemoved(node) {
-			c.recordRemoval(node)
-		}
-	}
-}
-
 // HasQuorum reports whether a majority of the voters of StorageGroup run from their directories.
 // A node that has their reports learns of every later version of c from one of them. The result
 // does not depend on Raft traffic, so it also holds for a node that has no replica.
@@ -53,17 +16,10 @@ func (c *Catalog) HasQuorum(reports Reports) bool {
 	return majority(voters, func(r Replica) bool { return reports[r.ID.Node()].Directory == r.Directory })
 }
 
-// Sender is what a node knows about the process that has sent it a catalog.
-type Sender struct {
-	Node NodeID
-	// Admitted is set if both catalogs admit the sender's directory, and the node has recorded
-	// the sender's start as the latest of that directory.
-	Admitted bool
-}
-
 // Trusts reports whether a node whose catalog is c may act on the catalog that a process has sent.
-// c may be nil. quorumLost is set if the node has tried to reach its peers, and has been without a
-// quorum for some time; see HasQuorum.
+// c may be nil. admitted is set if both catalogs admit the sender's directory, and the node has
+// recorded the sender's start as the latest of that directory. quorumLost is set if the node has tried
+// to reach its peers, and has been without a quorum for some time; see HasQuorum.
 //
 // A catalog can remove the node, and is not signed. Suppose that copies of all directories have run
 // as a cluster of their own. Their catalogs are newer than c, and would stop a cluster that works. A
@@ -71,12 +27,10 @@ type Sender struct {
 //
 // Without a quorum it does. Suppose that the node was down while all other members were replaced.
 // Only processes that c does not admit can tell it so.
-func (c *Catalog) Trusts(from Sender, offered *Catalog, quorumLost bool) bool {
+func (c *Catalog) Trusts(offered *Catalog, admitted, quorumLost bool) bool {
 	switch {
 	case !c.Bootstrapped():
 		return true
-	case c.WasRemoved(from.Node):
-		return false
 	case offered.ID != c.ID:
 		return false // see Yields
 	case quorumLost:
@@ -85,7 +39,7 @@ func (c *Catalog) Trusts(from Sender, offered *Catalog, quorumLost bool) bool {
 	// A sole voter is always a quorum, even if it is a backup from before the cluster grew. Only the
 	// later members can expose it; see ProvesRollback.
 	soleVoter := len(c.Groups[StorageGroup-1].Replicas) == 1
-	return from.Admitted || soleVoter
+	return admitted || soleVoter
 }
 
 // Yields reports whether a node whose catalog is c must leave its cluster for that of offered. The

@@ -34,15 +34,13 @@ func TestHasQuorum(t *testing.T) {
 
 func TestTrusts(t *testing.T) {
 	three := voterCatalog("a", "b", "c")
-	three.Removed = []NodeID{4}
 	sole := voterCatalog("a")
 	later := &Catalog{ID: 1, Version: 2}
 	recovered := &Catalog{ID: 2, Version: 1}
-	member := Sender{Node: 2, Admitted: true}
-	unknown := Sender{Node: 9}
+	const member, unknown = true, false
 	for name, tc := range map[string]struct {
 		own        *Catalog
-		from       Sender
+		admitted   bool
 		offered    *Catalog
 		quorumLost bool
 		want       bool
@@ -53,37 +51,11 @@ func TestTrusts(t *testing.T) {
 		"unknown node":              {three, unknown, later, false, false},
 		"missed turnover":           {three, unknown, later, true, true},
 		"no quorum, other cluster":  {three, unknown, recovered, true, false},
-		"removed":                   {three, Sender{Node: 4}, later, true, false},
 		"sole voter":                {sole, unknown, later, false, true},
 		"sole voter, other cluster": {sole, unknown, recovered, false, false},
 	} {
-		require.Equal(t, tc.want, tc.own.Trusts(tc.from, tc.offered, tc.quorumLost), name)
+		require.Equal(t, tc.want, tc.own.Trusts(tc.offered, tc.admitted, tc.quorumLost), name)
 	}
-}
-
-func TestRemoved_BoundedAndClearedByAdd(t *testing.T) {
-	const first = 10
-	c := voterCatalog("a", "b", "c")
-	apply := func(ch Change) {
-		var err error
-		c, err = c.Apply(ch, nil)
-		require.NoError(t, err)
-		c = c.Plan(nil, Times{})
-	}
-	for node := NodeID(first); node <= first+MaxRemoved; node++ {
-		apply(Change{Op: OpAdd, Node: node, Address: "new:1"})
-		apply(Change{Op: OpRemove, Node: node})
-		require.True(t, c.WasRemoved(node))
-	}
-	require.Len(t, c.Removed, MaxRemoved)
-	require.False(t, c.WasRemoved(first))
-
-	before := c
-	apply(Change{Op: OpAdd, Node: first + 1, Address: "new:1"})
-	_, listed := c.Member(first + 1)
-	require.True(t, listed)
-	require.False(t, c.WasRemoved(first+1))
-	require.True(t, before.WasRemoved(first+1), "a catalog is immutable")
 }
 
 func TestYields(t *testing.T) {

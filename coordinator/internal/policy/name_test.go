@@ -8,7 +8,7 @@ import (
 
 // A policy for a name that no certificate can have would restrict nobody.
 func TestCheckName(t *testing.T) {
-	for _, name := range []string{"billing-1", "Billing_2.eu", DefaultName, RemovedName(7)} {
+	for _, name := range []string{"billing-1", "Billing_2.eu", DefaultName} {
 		require.NoError(t, CheckName(name))
 	}
 	for name, want := range map[string]string{

@@ -22,9 +22,6 @@ import (
 // DefaultName is the name of the policy for all tenants that have none of their own.
 const DefaultName = "*"
 
-// RemovedName returns the name under which a former member is a client.
-func RemovedName(node statemachine.NodeID) string { return fmt.Sprint("removed-node-", node) }
-
 // Limits on policies. They bound the size of the catalog, which every change stores and sends whole.
 const (
 	// MaxPrefixes is the maximum length of Policy.Lock and of Policy.Read.

@@ -4,19 +4,17 @@ import (
 	"fmt"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/statemachine"
 )
 
 // EvictedError reports that an administrator has evicted a client's name.
 type EvictedError struct {
 	Name string `cbor:"1,keyasint,omitzero"`
 
-	// If a member has refused a connection, these identify that member and its catalog. Members
+	// If a member has refused a connection, these identify that member's catalog. Members
 	// learn of evictions and readmissions at different times, so the client must compare their answers.
-	Cluster    catalog.ClusterID   `cbor:"2,keyasint,omitzero"`
-	Generation uint64              `cbor:"3,keyasint,omitzero"`
-	Version    uint64              `cbor:"4,keyasint,omitzero"`
-	Node       statemachine.NodeID `cbor:"5,keyasint,omitzero"` // set by the client, from the handshake
+	Cluster    catalog.ClusterID `cbor:"2,keyasint,omitzero"`
+	Generation uint64            `cbor:"3,keyasint,omitzero"`
+	Version    uint64            `cbor:"4,keyasint,omitzero"`
 }
 
 func (e *EvictedError) Error() string {

@@ -180,8 +180,6 @@ const (
 	CodeStorage transport.Code = 262
 	// CodeFailed means that the rejecting node has stopped or is closing.
 	CodeFailed transport.Code = 263
-	// CodeRemoved means that the node was removed from the cluster.
-	CodeRemoved transport.Code = 266
 	// CodeUnconfirmed means that the node may run from a copy of its data directory. The rejecting
 	// node may decide otherwise later.
 	CodeUnconfirmed transport.Code = 267
@@ -237,7 +235,6 @@ type Cluster struct {
 	Members     map[statemachine.NodeID]string `cbor:"8,keyasint,omitzero"`  // addresses
 	Directories map[statemachine.NodeID]string `cbor:"9,keyasint,omitzero"`  // directory IDs; one changes when its member is replaced
 	Placement   []Placement                    `cbor:"10,keyasint,omitzero"` // indexed by group - 1
-	Removed     []statemachine.NodeID          `cbor:"11,keyasint,omitzero"` // see catalog.Catalog.Removed
 
 	// Policy is the one that applies to the receiver, or nil. It can change within a Version.
 	Policy *policy.Policy `cbor:"12,keyasint,omitzero"`
@@ -448,8 +445,6 @@ type AdminRequest struct {
 	// Stale makes the member describe its own copy of the catalog. Otherwise it needs a
 	// replica and a quorum of catalog.StorageGroup.
 	Stale bool `cbor:"3,keyasint,omitzero"`
-	// Node is the authenticated node ID of the requester, or 0. The relay sets it.
-	Node statemachine.NodeID `cbor:"4,keyasint,omitzero"`
 }
 
 // TokenRaise asks a group to give all later requests tokens above Counter; see admin.RaiseTokens.

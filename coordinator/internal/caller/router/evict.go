@@ -41,7 +41,7 @@ func (r *Router) onRefusal(e *protocol.EvictedError) {
 	if r.Connected() {
 		known = r.latest.Load()
 	}
-	if r.cfg.Local != nil || known != nil && (e.OutdatedBy(*known) || slices.Contains(known.Removed, e.Node)) {
+	if r.cfg.Local != nil || known != nil && e.OutdatedBy(*known) {
 		return
 	}
 	if r.refusal == nil {
@@ -60,14 +60,9 @@ func (r *Router) onRefusal(e *protocol.EvictedError) {
 // continueAfterEviction prepares a new Router to take the place of old, whose process was evicted.
 //
 // The process becomes a new owner, because its sessions accept no more batches. A client drops its
-// connections, and dials the seeds like a new one until a member accepts it. A removed member has no
-// seeds, and keeps its description of the cluster.
+// connections, and dials the seeds like a new one until a member accepts it. A member is never evicted.
 func (r *Router) continueAfterEviction(old *Router) {
 	r.beforeEviction = old.latest.Load()
-	if r.cfg.Local != nil {
-		r.restartSessions(old)
-		return
-	}
 	r.cfg.Secret = wire.NewSecret()
 	old.mu.Lock()
 	defer old.mu.Unlock()
@@ -80,8 +75,6 @@ func (r *Router) checkFirstLocked(conn *remote.Conn) error {
 	c := conn.Cluster
 	before := r.beforeEviction
 	switch {
-	case before != nil && slices.Contains(before.Removed, conn.Node):
-		return fmt.Errorf("node %d was removed", conn.Node)
 	case before != nil && c.ID != before.ID && c.Generation <= before.Generation:
 		return fmt.Errorf("node %d is in cluster %v and not in the one that evicted this client: restart the client to use it", conn.Node, c.ID)
 	case r.refusal != nil && !r.refusal.OutdatedBy(c):

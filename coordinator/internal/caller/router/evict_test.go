@@ -8,11 +8,10 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/caller/router/remote"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	sm "github.com/palisade-go/palisade/statemachine"
 )
 
 func TestOnRefusal(t *testing.T) {
-	known := protocol.Cluster{ID: 1, Generation: 5, Version: 10, Removed: []sm.NodeID{9}}
+	known := protocol.Cluster{ID: 1, Generation: 5, Version: 10}
 	for name, tc := range map[string]struct {
 		refusal  protocol.EvictedError
 		believed bool
@@ -22,7 +21,6 @@ func TestOnRefusal(t *testing.T) {
 		"recovered cluster": {protocol.EvictedError{Cluster: 2, Generation: 6, Version: 1}, true},
 		"older catalog":     {protocol.EvictedError{Cluster: 1, Generation: 5, Version: 9}, false},
 		"another cluster":   {protocol.EvictedError{Cluster: 2, Generation: 5, Version: 11}, false},
-		"removed member":    {protocol.EvictedError{Cluster: 2, Generation: 6, Node: 9}, false},
 	} {
 		r := New(Config{Logger: slog.New(slog.DiscardHandler)})
 		r.latest.Store(&known)
@@ -34,22 +32,20 @@ func TestOnRefusal(t *testing.T) {
 
 func TestCheckFirst_AfterEviction(t *testing.T) {
 	r := New(Config{})
-	r.beforeEviction = &protocol.Cluster{ID: 1, Generation: 5, Version: 10, Removed: []sm.NodeID{9}}
+	r.beforeEviction = &protocol.Cluster{ID: 1, Generation: 5, Version: 10}
 	refusal := &protocol.EvictedError{Cluster: 1, Generation: 5, Version: 11}
 	for name, tc := range map[string]struct {
-		node    sm.NodeID
 		cluster protocol.Cluster
 		refusal *protocol.EvictedError
 		ok      bool
 	}{
-		"readmitted":        {1, protocol.Cluster{ID: 1, Generation: 5, Version: 12}, refusal, true},
-		"recovered cluster": {1, protocol.Cluster{ID: 2, Generation: 6, Version: 1}, refusal, true},
-		"older catalog":     {1, protocol.Cluster{ID: 1, Generation: 5, Version: 10}, refusal, false},
-		"another cluster":   {1, protocol.Cluster{ID: 2, Generation: 5, Version: 12}, nil, false},
-		"removed member":    {9, protocol.Cluster{ID: 2, Generation: 6}, nil, false},
+		"readmitted":        {protocol.Cluster{ID: 1, Generation: 5, Version: 12}, refusal, true},
+		"recovered cluster": {protocol.Cluster{ID: 2, Generation: 6, Version: 1}, refusal, true},
+		"older catalog":     {protocol.Cluster{ID: 1, Generation: 5, Version: 10}, refusal, false},
+		"another cluster":   {protocol.Cluster{ID: 2, Generation: 5, Version: 12}, nil, false},
 	} {
 		r.refusal = tc.refusal
-		err := r.checkFirstLocked(&remote.Conn{Node: tc.node, Cluster: tc.cluster})
+		err := r.checkFirstLocked(&remote.Conn{Node: 1, Cluster: tc.cluster})
 		require.Equal(t, tc.ok, err == nil, "%s: %v", name, err)
 	}
 }

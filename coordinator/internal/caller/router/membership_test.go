@@ -88,20 +88,6 @@ func TestRouter_FollowsRebuiltClusterAfterTTL(t *testing.T) {
 	})
 }
 
-func TestRouter_DoesNotFollowRemovedMembers(t *testing.T) {
-	run(t, func(f *fixture) {
-		f.start("all:1")
-		f.serving()
-		f.update(func(c *protocol.Cluster) { c.Removed = nodes{1, 2, 3} })
-		sleep(election)
-		f.rebuild(fakehost.NewSized(2, 3, 5))
-		if next := f.router.Successor(f.within(time.Minute), f.newSink); next != nil {
-			next.Close()
-			f.Fatal("followed a removed member to a higher generation")
-		}
-	})
-}
-
 func TestRoute_LeavesChangingReplicaAtOnce(t *testing.T) {
 	runBoth(t, func(f *fixture) {
 		resends := f.sinks[0].resends.Load()

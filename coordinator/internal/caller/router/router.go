@@ -639,10 +639,8 @@ func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 	r.monitor(conn)
 	c := conn.Cluster
 	_, listed := c.Members[conn.Node]
-	// A removed member may still run at a seed's address, and claim to be in a recovered cluster.
-	removed := r.Connected() && slices.Contains(r.latest.Load().Removed, conn.Node)
 	switch {
-	case !listed || removed:
+	case !listed:
 		return false, fmt.Errorf("node %d was removed", conn.Node)
 	case !r.Connected():
 		if err := r.checkFirstLocked(conn); err != nil {

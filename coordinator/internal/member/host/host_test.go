@@ -163,7 +163,7 @@ func (cl *cluster) waitReady(ids ...nodeID) {
 func (cl *cluster) commitChange(via nodeID, ch catalog.Change) {
 	ch.ID = rand.Uint64()
 	cl.waitFor(func() bool {
-		err := cl.nodes[via].in().change(cl.t.Context(), ch, 0)
+		err := cl.nodes[via].in().change(cl.t.Context(), ch)
 		if errors.Is(err, raftnode.ErrNotReady) || errors.Is(err, raftnode.ErrUnknownGroup) {
 			return false
 		}

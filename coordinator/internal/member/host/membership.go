@@ -98,7 +98,7 @@ func (a *administrator) Admin(ctx context.Context, r protocol.AdminRequest) (res
 	case r.Raise != nil:
 		return changeResult(a.raiser.raise(ctx, *r.Raise))
 	case r.Change != catalog.Change{}:
-		return changeResult(a.change(ctx, r.Change, r.Node))
+		return changeResult(a.change(ctx, r.Change))
 	case r.ReadUsage != nil:
 		return a.readUsage(ctx, *r.ReadUsage)
 	case r.ReadConnections:
@@ -141,8 +141,8 @@ func (a *administrator) syncCatalog(ctx context.Context) error {
 }
 
 // change commits an administrator's request. If another version is committed first, it
-// validates the request again. by is the requester's node ID, or 0.
-func (a *administrator) change(ctx context.Context, ch catalog.Change, by catalog.NodeID) error {
+// validates the request again.
+func (a *administrator) change(ctx context.Context, ch catalog.Change) error {
 	if a.cfg.Listen == "" && ch.Op == catalog.OpAdd {
 		return catalog.ErrInvalid.Errorf("this node has no network: restart it with Cluster %q, Peers and TLS", a.cfg.Cluster)
 	}
@@ -158,11 +158,6 @@ func (a *administrator) change(ctx context.Context, ch catalog.Change, by catalo
 	}
 	for ctx.Err() == nil {
 		c := a.catalogs.latest()
-		// The relay's catalog may be outdated, so the removal is checked here. A repeated request has
-		// no effect, and may be the one with which the node has removed itself.
-		if c.WasRemoved(by) && !c.Includes(ch) {
-			return catalog.ErrPermissionDenied.Errorf("node %d was removed from the cluster: use a member or an admin certificate", by)
-		}
 		next, err := c.Apply(ch, reports)
 		if next == c {
 			if err == nil && ch.ChangesAccess() {

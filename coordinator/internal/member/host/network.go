@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
@@ -45,9 +44,6 @@ func (h *Host) serve(request *transport.Request) {
 		request.Reject(protocol.CodeFailed, reasonDiskFull)
 	case service == protocol.ServiceRelay:
 		in.serveRelay(request)
-	case service != protocol.ServiceReports && in.id.State().Catalog.WasRemoved(catalog.NodeID(request.Peer.Node)):
-		// The relay treats a removed node as a client, and the reports tell it of its removal.
-		request.Reject(protocol.CodeRemoved, fmt.Sprintf("node %d was removed from the cluster", request.Peer.Node))
 	case service == protocol.ServiceRecovery:
 		h.recovery.serve(request)
 	case request.Peer.Node == 0:

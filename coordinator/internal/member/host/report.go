@@ -153,7 +153,7 @@ func (p *publisher) publish() {
 func (p *publisher) describe(c *catalog.Catalog) protocol.Cluster {
 	cluster := protocol.Cluster{
 		ID: c.ID, Generation: c.Generation, Groups: len(c.Groups), ElectionTimeout: p.cfg.ElectionTimeout, MaxTTL: c.MaxTTL,
-		Removed: c.Removed, Version: c.Version, Recovering: c.Wait > 0, Members: map[statemachine.NodeID]string{}, Directories: map[statemachine.NodeID]string{},
+		Version: c.Version, Recovering: c.Wait > 0, Members: map[statemachine.NodeID]string{}, Directories: map[statemachine.NodeID]string{},
 	}
 	for _, m := range c.Members {
 		if address, _ := p.gate.Resolve(m.ID); m.Directory != "" {

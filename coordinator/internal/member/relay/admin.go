@@ -14,7 +14,7 @@ import (
 
 // admin handles an admin request. It describes the cluster to any peer. Only members, which have a
 // nonzero node ID, and clients with an admin certificate may change the catalog, raise tokens or
-// revoke locks. A removed node may not, even on a connection from before its removal.
+// revoke locks.
 func (c *serverConn) admin(ctx context.Context, r wire.Request) (err error) {
 	var result protocol.AdminResult
 	peer := c.stream.Peer()
@@ -32,7 +32,7 @@ func (c *serverConn) admin(ctx context.Context, r wire.Request) (err error) {
 		result, err = c.s.describe(ctx, r.Admin.Stale)
 	case peer.Node != 0 || peer.Admin:
 		change.By = peer.String()
-		result, err = c.s.replicas.Admin(ctx, protocol.AdminRequest{Change: change, Node: c.process.Node})
+		result, err = c.s.replicas.Admin(ctx, protocol.AdminRequest{Change: change})
 	case change.ChangesAccess():
 		result.Refused = &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: peer.String() + " cannot change the rights of clients: use an admin certificate"}
 		if c.s.logLimit.Allow() {
@@ -75,10 +75,10 @@ func (c *serverConn) raise(ctx context.Context, r protocol.TokenRaise) (protocol
 	return protocol.AdminResult{Refused: &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: r.By + " cannot raise tokens: use an admin certificate"}}, nil
 }
 
-// isOperator reports whether the peer is a member or has an admin certificate.
+// isOperator reports whether the peer has a member or admin certificate. No policy or eviction applies
+// to such a peer.
 func (c *serverConn) isOperator() bool {
-	peer := c.stream.Peer()
-	return peer.Node != 0 && !c.s.wasRemoved(c.process.Node) || peer.Admin
+	return c.process.Node != 0 || c.process.Admin
 }
 
 // describeInterval is the shortest time between two descriptions with the same value of

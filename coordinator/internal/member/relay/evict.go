@@ -4,8 +4,8 @@ import "github.com/palisade-go/palisade/coordinator/internal/protocol"
 
 // checkEvictedLocked returns a *protocol.EvictedError if the tenant of c's peer is evicted.
 func (s *Server) checkEvictedLocked(c *serverConn) error {
-	name, isClient := s.clientName(c.process)
-	if !isClient || !s.access.Evictions.Has(name) {
+	name := c.process.Client
+	if c.isOperator() || !s.access.Evictions.Has(name) {
 		return nil
 	}
 	cluster := s.latest.Load()

@@ -265,17 +265,13 @@ func (f *fixture) evict(name string) {
 	f.server.SetAccess(rules)
 }
 
-// A node becomes an evicted client between its handshake and add. Serve then closes a connection that
+// A client is evicted between its handshake and add. Serve then closes a connection that
 // was never registered.
-func TestServer_RefusesNodeThatIsRemovedBeforeAdd(t *testing.T) {
+func TestServer_RefusesClientThatIsEvictedBeforeAdd(t *testing.T) {
 	run(t, func(f *fixture) {
-		const node = 2
 		s := f.server
-		f.evict(policy.RemovedName(node))
-		c := newServerConn(s, transport.Identity{Node: node})
-		cluster := f.cluster.Config
-		cluster.Removed = []sm.NodeID{node}
-		s.SetCluster(cluster)
+		c := newServerConn(s, noisy)
+		f.evict(noisy.Client)
 
 		err := s.add(c)
 		f.equal("refused as evicted", errors.As(err, new(*protocol.EvictedError)), true)

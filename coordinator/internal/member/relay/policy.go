@@ -36,11 +36,9 @@ func (c *serverConn) checkRead(p *policy.Policy, q protocol.Query) (denied strin
 	switch {
 	case p == nil:
 	case q.Key != "" && !p.MayRead(q.Key):
-		name, _ := c.s.clientName(c.process)
-		return policy.ExplainRead(name, q.Key)
+		return policy.ExplainRead(c.process.Client, q.Key)
 	case q.List != nil && len(p.Readable(q.List.Prefix)) == 0:
-		name, _ := c.s.clientName(c.process)
-		return policy.ExplainList(name, q.List.Prefix)
+		return policy.ExplainList(c.process.Client, q.List.Prefix)
 	}
 	return ""
 }

@@ -80,11 +80,6 @@ func TestPolicy_AppliesOnlyToClients(t *testing.T) {
 		f.equal("client denied", denied(f.connect(victim)), true)
 		f.equal("admin denied", denied(f.connectAs(transport.Identity{Client: "app", Admin: true})), false)
 		f.equal("member denied", denied(node), false)
-
-		cluster := f.cluster.Config
-		cluster.Removed = []sm.NodeID{2}
-		f.server.SetCluster(cluster)
-		f.equal("removed member denied", denied(node), true)
 	})
 }
 

@@ -148,9 +148,7 @@ func evaluationSlots(processors int) int { return min(max(1, processors/2), maxE
 
 // SetCluster sends a changed description of the cluster to all peers. It does not block.
 func (s *Server) SetCluster(cluster protocol.Cluster) {
-	if old := s.latest.Swap(&cluster); !slices.Equal(old.Removed, cluster.Removed) {
-		s.applyAccess() // a removed member becomes subject to a policy
-	}
+	s.latest.Store(&cluster)
 	s.mu.Lock()
 	conns := slices.Collect(maps.Keys(s.conns))
 	s.mu.Unlock()
@@ -166,11 +164,6 @@ func (c *serverConn) queueCluster() {
 	if !c.clusterQueued.Swap(true) {
 		c.respond(outgoing{latestCluster: true})
 	}
-}
-
-// wasRemoved reports whether node is a former member, which has only the rights of a client.
-func (s *Server) wasRemoved(node statemachine.NodeID) bool {
-	return slices.Contains(s.latest.Load().Removed, node)
 }
 
 // Serve handles one connection and returns when it ends.
@@ -331,10 +324,6 @@ func (s *Server) setAttached(c *serverConn) bool {
 func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, rights *policy.Policy, r *rates, group statemachine.GroupID, data []byte) ([]byte, error) {
 	if len(data) == 0 {
 		open := protocol.MemberSession(owner, p.Node)
-		if s.wasRemoved(p.Node) {
-			// A member's leases and waiters have no quota.
-			p = statemachine.Process{Client: policy.RemovedName(p.Node), Instance: p.Instance}
-		}
 		limits := s.limits.PerGroup(s.cluster.Groups)
 		open.MaxBytes = limits.Bytes
 		if p.IsClient() {

@@ -36,7 +36,7 @@ func (s *Server) Connections() []protocol.Connections {
 // readUsage answers a request for usage or connections. Only members and admins may make one,
 // because the result has the names of all services.
 func (c *serverConn) readUsage(ctx context.Context, r protocol.AdminRequest) (protocol.AdminResult, error) {
-	if _, isClient := c.s.clientName(c.process); isClient {
+	if !c.isOperator() {
 		detail := c.process.String() + " cannot list the clients: use an admin certificate"
 		return protocol.AdminResult{Refused: &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: detail}}, nil
 	}

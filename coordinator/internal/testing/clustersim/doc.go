@@ -43,7 +43,7 @@
 //   - after brief storage failures on a majority, restarting the members whose Live failed restored the quorums;
 //   - a token that was granted after admin.RaiseTokens exceeded its argument;
 //   - a rollout that wiped each member once the one before was ready cost no client its lease;
-//   - a removed member learned of its removal, and its admin calls were refused;
+//   - a removed member learned of its removal;
 //   - a copy of a running member stopped and kept its data, and neither copies nor forged catalogs
 //     made a member stop or replace its store;
 //   - members with empty volumes were replaced without a command, unless a quorum needed the volumes;

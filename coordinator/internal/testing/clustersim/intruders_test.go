@@ -1,8 +1,6 @@
 package clustersim
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"testing/synctest"
@@ -11,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
@@ -19,7 +16,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/member"
-	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -110,75 +106,22 @@ func (r *run) runCopies(n *node) effect {
 	return e
 }
 
-// removedNode returns the ID of a node whose removal every member has stored. If there is none, it
-// adds and removes a node that never starts.
-func (r *run) removedNode() coordinator.NodeID {
-	const unused coordinator.NodeID = 1000
-	id := unused
-	operator := r.admin.process.Coordinator
-	if removed := r.storedState(r.members[0]).Catalog.Removed; len(removed) > 0 {
-		id = coordinator.NodeID(workload.Pick(r.rng, removed...))
-	} else {
-		r.eventually("add a node", func(ctx context.Context) error { return admin.AddMember(ctx, operator, id, "unused:7400") })
-		r.eventually("remove that node", func(ctx context.Context) error {
-			if err := admin.RemoveMember(ctx, operator, id); !errors.Is(err, coordinator.ErrNotMember) {
-				return err
-			}
-			return nil // an earlier attempt succeeded
-		})
-	}
-	r.eventually("store the removal", func(context.Context) error {
-		for _, n := range r.members {
-			if !r.storedState(n).Catalog.WasRemoved(catalog.NodeID(id)) {
-				return fmt.Errorf("%v has not stored the removal of node %d", n, id)
-			}
-		}
-		return nil
-	})
-	return id
-}
-
-// forgeMessages sends catalogs that would stop every member, from a removed node and from one that
-// has never been a member. The removed node also makes admin calls.
+// forgeMessages sends catalogs that would stop every member, from a node that is not a member.
 func (r *run) forgeMessages(n *node) effect {
 	const unknownNode = 2000
 	check := r.expectSameDirectories()
-	removed := r.removedNode()
-	r.logf("  as node %d", removed)
-	endpoint := func(id coordinator.NodeID) *transport.Endpoint {
-		self := transport.Identity{Cluster: clusterName, Node: uint64(id)}
-		tls := r.tlsFor(self, func() time.Time { return time.Time{} })
-		e, err := transport.New(r.ctx, transport.Config{Identity: self, TLS: tls, Version: protocol.Version, Network: r.network.Host("forger")})
-		require.NoError(r.t, err)
-		return e
-	}
-	fromRemoved := endpoint(removed)
-	defer fromRemoved.Close()
-	fromUnknown := endpoint(unknownNode)
+	self := transport.Identity{Cluster: clusterName, Node: unknownNode}
+	tls := r.tlsFor(self, func() time.Time { return time.Time{} })
+	fromUnknown, err := transport.New(r.ctx, transport.Config{Identity: self, TLS: tls, Version: protocol.Version, Network: r.network.Host("forger")})
+	require.NoError(r.t, err)
 	defer fromUnknown.Close()
 
 	c := r.storedState(n).Catalog
 	for _, m := range r.members {
-		require.NoError(r.t, forge.SendCatalog(r.ctx, fromRemoved, m.address, forge.Superseding(c)))
-		require.NoError(r.t, forge.SendCatalog(r.ctx, fromRemoved, m.address, forge.Replacing(c)))
 		require.NoError(r.t, forge.SendCatalog(r.ctx, fromUnknown, m.address, forge.Superseding(c)))
 		if len(r.members) > 1 || !r.avoids(soleMemberForgery) {
 			require.NoError(r.t, forge.SendCatalog(r.ctx, fromUnknown, m.address, forge.Replacing(c)))
 		}
-	}
-	for _, request := range []protocol.AdminRequest{
-		{Change: catalog.Change{ID: r.rng.Uint64(), Op: catalog.OpAdd, Node: catalog.NodeID(removed), Address: "forger:7400"}},
-		{Revoke: &statemachine.Revoke{Key: "key", Token: 1}},
-	} {
-		// Only a member with a replica of the right group answers.
-		r.eventually("refuse the admin call of a removed node", func(ctx context.Context) error {
-			err := forge.Admin(ctx, fromRemoved, workload.Pick(r.rng, r.members...).address, request)
-			require.Error(r.t, err, "admin call of a removed node")
-			if errors.Is(err, catalog.ErrPermissionDenied) {
-				return nil
-			}
-			return err
-		})
 	}
 	return effect{checkReaction: check}
 }

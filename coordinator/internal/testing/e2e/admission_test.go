@@ -3,7 +3,6 @@
 package e2e
 
 import (
-	"errors"
 	"fmt"
 	"maps"
 	"net/rpc"
@@ -21,7 +20,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
-	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -92,7 +90,7 @@ func TestCopiesOfAllVolumes(t *testing.T) {
 	c.requireSameDirectories(stored)
 }
 
-func TestRemovedMemberIsRefused(t *testing.T) {
+func TestRemovedMemberCannotReplaceCatalog(t *testing.T) {
 	integration(t)
 	const removed = 4
 	c := newCluster(t)
@@ -104,7 +102,10 @@ func TestRemovedMemberIsRefused(t *testing.T) {
 	require.NoError(t, awaitCall(c.change(catalog.OpRemove, removed), waitTimeout))
 	c.ids = c.except(removed)
 	for _, id := range c.ids {
-		testutil.Poll(t, "the removal to be stored", func() bool { return storedState(t, c.dataDir(id)).Catalog.WasRemoved(removed) })
+		testutil.Poll(t, "the removal to be stored", func() bool {
+			_, listed := storedState(t, c.dataDir(id)).Catalog.Member(removed)
+			return !listed
+		})
 	}
 
 	ctx := testContext(t)
@@ -113,16 +114,10 @@ func TestRemovedMemberIsRefused(t *testing.T) {
 	require.NoError(t, err)
 	defer endpoint.Close()
 	stored := storedState(t, c.dataDir(1)).Catalog
-	revoke := protocol.AdminRequest{Revoke: &statemachine.Revoke{Key: canaryKey(1), Token: 1}}
 	for _, id := range c.ids {
 		require.NoError(t, forge.SendCatalog(ctx, endpoint, c.addrs[id], forge.Superseding(stored)))
 		require.NoError(t, forge.SendCatalog(ctx, endpoint, c.addrs[id], forge.Replacing(stored)))
-		testutil.Poll(t, "a refused revocation", func() bool {
-			return errors.Is(forge.Admin(ctx, endpoint, c.addrs[id], revoke), catalog.ErrPermissionDenied)
-		})
 	}
-	err = c.running[removed].try("Change", Change{catalog.OpAdd, []nodeID{removed}}, nil)
-	require.ErrorContains(t, err, catalog.ErrPermissionDenied.Error())
 
 	// The removed member keeps its lease, and takes another.
 	leases.requireRenewable(1, 2, 3, removed)

@@ -1,5 +1,5 @@
 // Package forge sends the messages with which a node that is not a member could try to stop a
-// cluster, or to change it. It is for tests.
+// cluster. It is for tests.
 package forge
 
 import (
@@ -12,11 +12,9 @@ import (
 
 	"github.com/fxamacker/cbor/v2"
 
-	"github.com/palisade-go/palisade/coordinator/internal/caller/router/remote"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -90,20 +88,5 @@ func SendCatalog(ctx context.Context, from *transport.Endpoint, address string, 
 		return err
 	}
 	_, err = stream.Receive(transport.MaxFrameBytes, nil)
-	return err
-}
-
-// Admin sends a request to a member. If the member refuses it, the error is a *catalog.Error.
-func Admin(ctx context.Context, from *transport.Endpoint, address string, r protocol.AdminRequest) error {
-	conn, err := remote.Dial(ctx, from, address, wire.Secret{}, "forger")
-	if err != nil {
-		return err
-	}
-	defer conn.Close()
-	go conn.Run(nil, func(protocol.Cluster) {})
-	result, err := conn.Admin(ctx, r)
-	if err == nil && result.Refused != nil {
-		return result.Refused
-	}
 	return err
 }

@@ -163,8 +163,7 @@ func (w *Worker) revoke(ctx context.Context, key string) error {
 		// Favor the head of the queue, where a revocation races with releases and grants.
 		err = w.Client.Revoke(ctx, key, Pick(w.Rand, tokens[0], Pick(w.Rand, tokens...)), "workload", opts...)
 	}
-	// A removed member may not revoke, and can be refused before it learns of the removal.
-	if err == nil || errors.Is(err, coordinator.ErrNotFound) || errors.Is(err, coordinator.ErrPermissionDenied) {
+	if err == nil || errors.Is(err, coordinator.ErrNotFound) {
 		return nil
 	}
 	return w.checkError(ctx, request{try: true}, err) // both calls time out like TryAcquire

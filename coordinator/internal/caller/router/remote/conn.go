@@ -90,7 +90,6 @@ func Dial(ctx context.Context, endpoint *transport.Endpoint, address string, sec
 	case err != nil:
 		// Returned below. The fields of w are not valid.
 	case w.Evicted != nil:
-		w.Evicted.Node = statemachine.NodeID(stream.Peer().Node)
 		err = w.Evicted
 	case w.Error != "":
 		err = errors.New(w.Error)

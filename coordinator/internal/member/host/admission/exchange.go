@@ -183,11 +183,11 @@ func (g *Gate) ServeReports(request *transport.Request) {
 		if first {
 			response.Peers = g.recordedStarts()
 		}
-		// A removed node gets the catalog, which tells it of its removal. Its request has no effect.
+		// A removed node gets the catalog, which tells it of its removal.
 		if r := g.checkStart(request.sender(node)); r != nil {
 			response.Code = r.Code
 			response.Reason = r.Reason
-		} else if !g.cfg.Identity.State().Catalog.WasRemoved(node) {
+		} else {
 			response.Ignored = g.offerCatalog(node, request)
 			host, _, _ := net.SplitHostPort(request.Report.Address) // checked by receive
 			stream.SetPeerHost(host)
@@ -313,7 +313,6 @@ func (g *Gate) wantedPeers() map[catalog.NodeID]string {
 	// joined, it also contacts the configured addresses, which the operator can update.
 	if !s.Bound || failing > 0 && failing >= len(addresses)-1 {
 		maps.Copy(addresses, g.cfg.Addresses)
-		maps.DeleteFunc(addresses, func(node catalog.NodeID, _ string) bool { return s.Catalog.WasRemoved(node) })
 	}
 	return addresses
 }

@@ -346,7 +346,6 @@ func TestExchange_RemovedNodeAsksForCatalog(t *testing.T) {
 			c.Version++
 			c.Members = c.Members[:2]
 			c.Groups[0].Replicas = c.Groups[0].Replicas[:2]
-			c.Removed = append(c.Removed, 3)
 		})
 		require.NoError(t, cl.catalog.Check())
 		one.update(func(s *datadir.State) { s.SetCatalog(cl.catalog) })
@@ -354,6 +353,6 @@ func TestExchange_RemovedNodeAsksForCatalog(t *testing.T) {
 		settle()
 		offered := three.offered.Load()
 		require.NotNil(t, offered, "node 3 is waiting for its next periodic exchange")
-		require.True(t, offered.WasRemoved(3))
+		require.Equal(t, cl.catalog, offered)
 	})
 }

@@ -37,13 +37,11 @@ func (g *Gate) offerCatalog(node catalog.NodeID, m message) (ignored bool) {
 	// The catalog must list its sender's directory. A node that has discarded a copy keeps the copy's
 	// catalog, which may come from another history, until it learns that its new directory is admitted.
 	admitted := g.isAdmitted(node, m) && m.Catalog.Admits(node, m.Report.Directory)
-	from := catalog.Sender{Node: node, Admitted: admitted}
-	if c.Trusts(from, m.Catalog, g.quorumLost()) {
+	if c.Trusts(m.Catalog, admitted, g.quorumLost()) {
 		g.cfg.OnCatalog(m.Catalog)
 		return false
 	}
-	newer := m.Catalog.ID == c.ID && m.Catalog.Version > c.Version
-	return !c.WasRemoved(node) && newer
+	return m.Catalog.ID == c.ID && m.Catalog.Version > c.Version
 }
 
 // trustsWhileEmpty reports whether this node, which has no catalog, may take one from node. A forged
@@ -82,8 +80,7 @@ func (g *Gate) trustsDuringRecovery(s datadir.State, node catalog.NodeID) bool {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	responds := func(m catalog.Member) bool { return g.peers[m.ID] != nil && g.peers[m.ID].response != nil }
-	removed := s.Retired != nil && s.Retired.Catalog.WasRemoved(node)
-	return !removed && g.quorumIsOverdueLocked() && !slices.ContainsFunc(planned, responds)
+	return g.quorumIsOverdueLocked() && !slices.ContainsFunc(planned, responds)
 }
 
 // isExpectedAt reports whether the configuration or the catalog has this address for node. Any other

@@ -39,12 +39,10 @@ func (cl *cluster) offer(from catalog.NodeID, c *catalog.Catalog) message {
 
 func TestTrust_QuorumIgnoresOtherProcesses(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
-		const removed = 4
-		cl.changeCatalog(func(c *catalog.Catalog) { c.Removed = []catalog.NodeID{removed} })
 		later := *cl.catalog
 		later.Version++
 		offerAll := func() {
-			for _, from := range []catalog.NodeID{2, removed, 9} {
+			for _, from := range []catalog.NodeID{2, 9} {
 				cl.offer(from, cl.successor())
 				cl.offer(from, &later)
 			}
@@ -63,9 +61,7 @@ func TestTrust_QuorumIgnoresOtherProcesses(t *testing.T) {
 		require.Nil(t, one.offered.Load(), "while a peer restarts")
 
 		time.Sleep(quorumLossRetries * one.cfg.RetryInterval)
-		require.Equal(t, cl.catalog, cl.offer(removed, &later).Catalog, "it must learn of its removal")
-		require.Nil(t, one.offered.Load(), "from a removed node")
-		cl.offer(9, cl.successor())
+		require.Equal(t, cl.catalog, cl.offer(9, cl.successor()).Catalog, "it must learn that it is not a member")
 		require.Nil(t, one.offered.Load(), "from another cluster")
 		cl.offer(9, &later)
 		require.Equal(t, &later, one.offered.Load(), "without a quorum")
