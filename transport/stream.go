@@ -91,7 +91,7 @@ func newStream(h *handshake) *Stream {
 }
 
 // Peer returns the identity of the remote side. With TLS, it has been verified against the
-// certificate.
+// certificate, except for the node ID.
 func (s *Stream) Peer() Identity { return s.peer }
 
 // LocalAddr returns this side's network address.

@@ -350,8 +350,8 @@ func (c Config) check(check *setting.Checker) {
 	check.Positive(setting.MaxClientBytes, c.ClientLimits.MaxBytes)
 	check.Positive(setting.MaxClientWatches, c.ClientLimits.MaxWatches)
 	needsTLS := c.hasSeeds() || len(c.Peers) > 1 || c.TLS != (transport.TLS{})
-	if needsTLS && check.Known(setting.Cert, setting.Cluster, setting.NodeID) {
-		check.AddTLS(c.TLS.Check(c.Cluster, uint64(max(c.NodeID, 1))))
+	if needsTLS && check.Known(setting.Cert, setting.Cluster) {
+		check.AddTLS(c.TLS.Check(c.Cluster))
 	}
 }
 

@@ -26,8 +26,8 @@ var hostname = os.Hostname
 //	PALISADE_CLUSTER=billing
 //	PALISADE_SEEDS=billing-peers:7400
 //	PALISADE_CACERT=certs/ca.pem
-//	PALISADE_CERT=certs/node-1.pem
-//	PALISADE_KEY=certs/node-1.key
+//	PALISADE_CERT=certs/member.pem
+//	PALISADE_KEY=certs/member.key
 //
 // To choose the members yourself, set PALISADE_NODE_ID and PALISADE_PEERS instead of PALISADE_SEEDS.
 // In a Kubernetes StatefulSet, you can set PALISADE_SERVICE to its headless Service instead of
