@@ -46,7 +46,7 @@ const (
 // use the values that the cluster has stored. Only a recovery changes the first three;
 // see package admin.
 type Config struct {
-	// Dir is the data directory, which should be on a persistent local disk. Open
+	// Dir is the data directory, which should be on a local disk. Open
 	// creates it if necessary and locks it. The application may keep its own files there: Palisade
 	// changes only entries whose names begin with "palisade." or "palisade-". Open resolves a relative path once, so
 	// a later change of the working directory has no effect. Never start a node from
@@ -332,7 +332,7 @@ func (c Config) validate() []error {
 // check is like validate, but adds the problems to a Checker.
 func (c Config) check(check *setting.Checker) {
 	if c.Dir == "" {
-		check.Addf("%v is missing: set it to a directory on a persistent disk", setting.Dir)
+		check.Addf("%v is missing: set it to a directory on a local disk", setting.Dir)
 	}
 	c.checkSeeds(check)
 	c.checkPeers(check)

@@ -1,7 +1,6 @@
 package member
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -12,7 +11,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
-	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/setting"
 )
 
@@ -30,10 +28,6 @@ var hostname = os.Hostname
 //	PALISADE_KEY=certs/member.key
 //
 // To choose the members yourself, set PALISADE_NODE_ID and PALISADE_PEERS instead of PALISADE_SEEDS.
-// In a Kubernetes StatefulSet, you can set PALISADE_SERVICE to its headless Service instead of
-// PALISADE_NODE_ID and PALISADE_PEERS. Pod i is then node i+1, at <set>-<i>.<service>:7400. The
-// first PALISADE_SIZE pods, 3 by default, bootstrap the cluster. Later pods have Join
-// set, and become members through admin.AddMember.
 //
 // Every other field that holds data has a variable too, such as PALISADE_ZONE or PALISADE_MAX_TTL;
 // docs/configuration.md lists them. An empty variable counts as unset. Logger is slog.Default(),
@@ -71,6 +65,10 @@ func ConfigFromEnv() (Config, error) {
 		Logger: logger,
 	}
 	cfg.readNetwork(env)
+	if _, present := os.LookupEnv(setting.Zone.Variable); present && cfg.Zone == "" && cfg.hasSeeds() {
+		logger.Warn("PALISADE_ZONE is empty, so this member counts as a zone of its own; " +
+			"a pod has its node's zone label only if the Kubernetes cluster copies it")
+	}
 
 	complete := cfg.withDefaults()
 	shared.ValidateCommon(complete.common(), &env.Checker, complete.ElectionTimeout, complete.MaxTTL)
@@ -101,12 +99,12 @@ func readDir(env *setting.Env) string {
 	case err != nil:
 		env.Addf("%v: %w; set it to a directory that this process can write", setting.Dir, err)
 	case !info.IsDir():
-		env.Addf("%v is %q, which is a file: set it to a directory on a persistent disk", setting.Dir, dir)
+		env.Addf("%v is %q, which is a file: set it to a directory on a local disk", setting.Dir, dir)
 	}
 	return dir
 }
 
-// readNetwork sets Seeds or Peers, and TLS, and sets Join for a later pod of a StatefulSet.
+// readNetwork sets Seeds or Peers, and TLS.
 func (c *Config) readNetwork(env *setting.Env) {
 	switch {
 	case env.IsSet(setting.MemberSeeds):
@@ -115,11 +113,9 @@ func (c *Config) readNetwork(env *setting.Env) {
 		if len(c.Seeds) == 0 {
 			env.Rejectf(setting.MemberSeeds, "%v lists no address: set it to host:port", setting.MemberSeeds)
 		}
-		if others := env.NamesOfSet(setting.NodeID, setting.Peers, setting.Service); len(others) > 0 {
+		if others := env.NamesOfSet(setting.NodeID, setting.Peers); len(others) > 0 {
 			env.Addf("%v cannot be combined with %s: unset one or the other", setting.MemberSeeds, strings.Join(others, ", "))
 		}
-	case env.IsSet(setting.Service):
-		c.readStatefulSet(env)
 	case env.IsSet(setting.Peers):
 		c.NodeID = coordinator.NodeID(env.NodeID())
 		c.Peers = map[coordinator.NodeID]string{}
@@ -146,16 +142,15 @@ func (c *Config) checkJoin(env *setting.Env) {
 		return
 	}
 	if files, _ := os.ReadDir(c.Dir); len(files) == 0 {
-		env.Addf("%v is set and the data directory is empty, but there is no other member to join: list one in %v, or raise %v",
-			setting.Join, setting.Peers, setting.Size)
+		env.Addf("%v is set and the data directory is empty, but there is no other member to join: list one in %v", setting.Join, setting.Peers)
 	}
 }
 
 // checkSingleNode checks an environment that names no peers. Suppose that a container image sets
-// PALISADE_SIZE=1 for development, and is deployed three times with a misspelled PALISADE_PEERS. All
+// PALISADE_SIZE=1 for development, and is deployed three times with a misspelled PALISADE_SEEDS. All
 // three would grant the same key. So the variables that only make sense with peers are errors here.
 func (c *Config) checkSingleNode(env *setting.Env) {
-	needPeers := env.NamesOfSet(setting.NodeID, setting.PodName, setting.Listen, setting.Seeds)
+	needPeers := env.NamesOfSet(setting.NodeID, setting.Listen, setting.Seeds)
 	needPeers = append(needPeers, env.NamesOfSet(setting.Certificates...)...)
 	if env.Bool(setting.Insecure) {
 		needPeers = append(needPeers, setting.Insecure.Variable)
@@ -167,60 +162,7 @@ func (c *Config) checkSingleNode(env *setting.Env) {
 		needPeers = append(needPeers, setting.Replicas.Variable)
 	}
 	if len(needPeers) > 0 {
-		env.Rejectf(setting.Peers, "%v, %v or %v is missing: set one of them, or unset %s to run a single node without a network",
-			setting.MemberSeeds, setting.Peers, setting.Service, strings.Join(needPeers, ", "))
+		env.Rejectf(setting.Peers, "%v or %v is missing: set one of them, or unset %s to run a single node without a network",
+			setting.MemberSeeds, setting.Peers, strings.Join(needPeers, ", "))
 	}
-}
-
-// readStatefulSet derives NodeID and Peers from the pod's name. The peers of a later pod are itself and
-// all pods before it.
-func (c *Config) readStatefulSet(env *setting.Env) {
-	before := len(env.Problems)
-	for _, derived := range []setting.Setting{setting.Peers, setting.NodeID} {
-		if env.IsSet(derived) {
-			env.Addf("%v cannot be combined with %v, from which it is derived: unset one or the other", derived, setting.Service)
-		}
-	}
-	c.Size = cmp.Or(c.Size, DefaultSize)
-	set, ordinal := readPodName(env)
-	service := env.Service()
-	if len(env.Problems) > before || !catalog.ValidSize(c.Size) { // checkSize reports that
-		env.MarkUnknown(setting.NodeID, setting.Peers)
-		return
-	}
-
-	c.NodeID = coordinator.NodeID(ordinal + 1)
-	c.Peers = map[coordinator.NodeID]string{}
-	for i := range max(c.Size, ordinal+1) {
-		c.Peers[coordinator.NodeID(i+1)] = fmt.Sprintf("%s-%d.%s", set, i, service)
-	}
-	// All pods share one environment, so PALISADE_JOIN=false must not let a later pod bootstrap.
-	c.Join = c.Join || ordinal >= c.Size
-
-	if _, present := os.LookupEnv(setting.Zone.Variable); present && c.Zone == "" {
-		c.Logger.Warn("PALISADE_ZONE is empty, so this member counts as a zone of its own; " +
-			"a pod has its node's zone label only if the Kubernetes cluster copies it")
-	}
-}
-
-// readPodName returns the name of this pod's StatefulSet, and its ordinal.
-func readPodName(env *setting.Env) (set string, ordinal int) {
-	source := setting.PodName.Variable
-	name := env.String(setting.PodName)
-	var err error
-	if name == "" {
-		source = "the host name"
-		name, err = hostname()
-	}
-	if err == nil {
-		set, ordinal, err = setting.SplitPodName(name)
-	}
-	if err == nil && ordinal >= catalog.MaxMembers {
-		err = fmt.Errorf("its ordinal must be below %d", catalog.MaxMembers)
-	}
-	if err != nil {
-		env.Rejectf(setting.PodName, "%v needs the name of a StatefulSet's pod, such as locks-0, but %s is %.64q: %w; set %v to the pod's name, or use %v and %v instead",
-			setting.Service, source, name, err, setting.PodName, setting.NodeID, setting.Peers)
-	}
-	return set, ordinal
 }

@@ -28,7 +28,7 @@ import (
 // Valid environments, in the form that setEnv takes.
 const (
 	memberEnv = "DIR=data|CLUSTER=billing|NODE_ID=1|PEERS=1=a:1,2=b:1,3=c:1|CACERT=ca.pem|CERT=member.pem|KEY=member.key"
-	podEnv    = "DIR=data|CLUSTER=billing|SERVICE=locks|INSECURE=true"
+	podEnv    = "DIR=data|CLUSTER=billing|SEEDS=locks:7400|INSECURE=true"
 	clientEnv = "ENDPOINTS=a:1|CACERT=ca.pem|CERT=client-worker.pem|KEY=client-worker.key"
 	noFiles   = "CACERT=|CERT=|KEY="
 )
@@ -114,7 +114,7 @@ func TestConfigFromEnv_SetsEveryField(t *testing.T) {
 	for _, cfg := range []any{member, client} {
 		for path, value := range fieldsOf(cfg) {
 			require.True(t, slices.ContainsFunc(setting.All, func(s setting.Setting) bool { return s.Field == path }), "%s has no variable", path)
-			if path != "TLS.Mapper" { // see TestConfigFromEnv_NameRules
+			if !slices.Contains([]string{"TLS.Mapper", "Seeds", "Name", "ReplaceAfter"}, path) { // see the tests of name rules and seeds
 				require.False(t, value.IsZero(), "%T.%s is not set", cfg, path)
 			}
 		}
@@ -156,7 +156,7 @@ func TestConfigFromEnv_NameRules(t *testing.T) {
 }
 
 func TestConfigFromEnv_IgnoresWhiteSpaceAndEmptyValues(t *testing.T) {
-	setEnv(t, "DIR= data\n|CLUSTER=c\r\n|NODE_ID= 2|PEERS= 1 = a:1 ,\n2=[::1]:1\r\n3=c:1,|INSECURE=true\n|CERT= |GROUPS=|SERVICE=|MAX_CLIENT_BYTES=2 GiB|REPLICAS=0")
+	setEnv(t, "DIR= data\n|CLUSTER=c\r\n|NODE_ID= 2|PEERS= 1 = a:1 ,\n2=[::1]:1\r\n3=c:1,|INSECURE=true\n|CERT= |GROUPS=|SEEDS=|MAX_CLIENT_BYTES=2 GiB|REPLICAS=0")
 	cfg, err := ConfigFromEnv()
 	require.NoError(t, err)
 	require.Equal(t, Config{
@@ -165,36 +165,24 @@ func TestConfigFromEnv_IgnoresWhiteSpaceAndEmptyValues(t *testing.T) {
 	}, cfg)
 }
 
-func TestConfigFromEnv_StatefulSet(t *testing.T) {
-	for _, tt := range []struct {
-		hostname, env string
-		id            coordinator.NodeID
-		peers         int
-		address       string
-		join          bool
-	}{
-		{"app-0", "", 1, 3, "app-0.locks:7400", false},
-		{"lock-2b-2", "SERVICE=locks.prod.svc:9", 3, 3, "lock-2b-2.locks.prod.svc:9", false},
-		{"app-1.locks.prod.svc.cluster.local", "SERVICE=locks.prod.svc.cluster.local.", 2, 3, "app-1.locks.prod.svc.cluster.local.:7400", false},
-		{"ip-10-0-0-7", "POD_NAME=app-1", 2, 3, "app-1.locks:7400", false},
-		{"app-0", "SIZE=1", 1, 1, "app-0.locks:7400", false},
-		{"app-1", "SIZE=1", 2, 2, "app-1.locks:7400", true},
-		{"app-3", "SIZE=5", 4, 5, "app-3.locks:7400", false},
-		{"app-3", "JOIN=false", 4, 4, "app-3.locks:7400", true},
-		{"app-0", "JOIN=true", 1, 3, "app-0.locks:7400", true},
-		{"app-63", "", 64, 64, "app-63.locks:7400", true},
-	} {
-		t.Run(tt.hostname+" "+tt.env, func(t *testing.T) {
-			setEnv(t, podEnv, tt.env)
-			setHostname(t, tt.hostname)
-			cfg, err := ConfigFromEnv()
-			require.NoError(t, err)
-			require.Equal(t, tt.id, cfg.NodeID)
-			require.Len(t, cfg.Peers, tt.peers)
-			require.Equal(t, tt.address, cfg.Peers[tt.id])
-			require.Equal(t, tt.join, cfg.Join)
-		})
-	}
+func TestConfigFromEnv_Seeds(t *testing.T) {
+	setHostname(t, "app-5d9c7b-x2x4z.example.com")
+	setEnv(t, podEnv)
+	cfg, err := ConfigFromEnv()
+	require.NoError(t, err)
+	complete := cfg.withDefaults()
+	require.Equal(t, "app-5d9c7b-x2x4z", complete.Name)
+	require.Equal(t, ":7400", complete.Listen)
+	require.Empty(t, complete.Advertise)
+	require.Equal(t, 44*time.Second, cfg.MaxCloseDuration())
+
+	setEnv(t, podEnv, "SEEDS=a:1, b:2|NAME=n|REPLACE_AFTER=1m|LISTEN=[10.0.0.1]:2")
+	cfg, err = ConfigFromEnv()
+	require.NoError(t, err)
+	require.Equal(t, []string{"a:1", "b:2"}, cfg.Seeds)
+	require.Equal(t, "n", cfg.Name)
+	require.Equal(t, time.Minute, cfg.ReplaceAfter)
+	require.Equal(t, "10.0.0.1:2", cfg.withDefaults().Advertise)
 }
 
 // requireProblems checks that err has exactly one line for each pattern, in which $ stands for the prefix.
@@ -212,7 +200,6 @@ func requireProblems(t *testing.T, err error, patterns string) {
 
 func TestConfigFromEnv_Errors(t *testing.T) {
 	useCertificates(t)
-	setHostname(t, "app-0")
 	for base, cases := range map[string]map[string]string{
 		"DIR=d": {
 			"":                       "$PEERS lists no other member.* $SIZE to 1",
@@ -220,23 +207,22 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 			"SIZE=3":                 "$PEERS lists no other member",
 		},
 		"SIZE=1": {
-			"":                     "$DIR is missing",
-			"DIR=ca.pem":           "$DIR .* is a file",
-			"DIR=ca.pem/d":         "$DIR: .*ca.pem",
-			`DIR="/data"`:          "$DIR .* no shell",
-			"DIR=~/data":           "$DIR .* no shell",
-			"DIR=/data/$(POD)":     "$DIR .* no shell",
-			"DIR=/data/$HOSTNAME":  "$DIR .* no shell",
-			"DIR=$HOME/data":       "$DIR .* no shell",
-			"DIR=d|POD_NAME=app-1": "$PEERS or $SERVICE is missing.* $POD_NAME",
-			"DIR=d|REPLICAS=3":     "$PEERS or $SERVICE is missing.* $REPLICAS",
-			"DIR=d|ENDPOINTS=a:1":  "$PEERS or $SERVICE is missing.* $ENDPOINTS",
-			"DIR=d|INSECURE=true":  "$PEERS or $SERVICE is missing.* $INSECURE",
-			"DIR=d|NODE_ID=2":      "$PEERS or $SERVICE is missing.* $NODE_ID",
-			"DIR=d|JOIN=true":      "$PEERS or $SERVICE is missing.* $JOIN",
-			"DIR=d|LISTEN=:1":      "$PEERS or $SERVICE is missing.* $LISTEN",
-			"DIR=d|CERT=c":         "$PEERS or $SERVICE is missing.* $CERT",
-			"DIR=d|INSECURE=yes":   "$INSECURE .* true or false",
+			"":                    "$DIR is missing",
+			"DIR=ca.pem":          "$DIR .* is a file",
+			"DIR=ca.pem/d":        "$DIR: .*ca.pem",
+			`DIR="/data"`:         "$DIR .* no shell",
+			"DIR=~/data":          "$DIR .* no shell",
+			"DIR=/data/$(POD)":    "$DIR .* no shell",
+			"DIR=/data/$HOSTNAME": "$DIR .* no shell",
+			"DIR=$HOME/data":      "$DIR .* no shell",
+			"DIR=d|REPLICAS=3":    "$SEEDS or $PEERS is missing.* $REPLICAS",
+			"DIR=d|ENDPOINTS=a:1": "$SEEDS or $PEERS is missing.* $ENDPOINTS",
+			"DIR=d|INSECURE=true": "$SEEDS or $PEERS is missing.* $INSECURE",
+			"DIR=d|NODE_ID=2":     "$SEEDS or $PEERS is missing.* $NODE_ID",
+			"DIR=d|JOIN=true":     "$SEEDS or $PEERS is missing.* $JOIN",
+			"DIR=d|LISTEN=:1":     "$SEEDS or $PEERS is missing.* $LISTEN",
+			"DIR=d|CERT=c":        "$SEEDS or $PEERS is missing.* $CERT",
+			"DIR=d|INSECURE=yes":  "$INSECURE .* true or false",
 		},
 		memberEnv: {
 			"CLUSTER=":                       "$CLUSTER is missing",
@@ -258,7 +244,6 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 			"PEERS=1=a:1":                    "$PEERS lists no other member.* $SIZE to 1",
 			"ADVERTISE=:7400":                "$ADVERTISE: address",
 			"ADVERTISE=b:1":                  "$ADVERTISE is the address of node 2",
-			"SERVICE=locks":                  "$PEERS cannot be combined with $SERVICE|$NODE_ID cannot be combined with $SERVICE",
 			"LISTEN=7400":                    "$LISTEN.* host:port",
 			"ZONE=a b":                       "$ZONE is",
 			"GROUPS=33":                      "$GROUPS is 33: must be 1 to 32",
@@ -290,19 +275,16 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 			"DIR=|JOIN=yes|KEY=absent|MAX_KEYS=129|NODE_ID=4":       "$DIR|$JOIN|$KEY|$MAX_KEYS|$NODE_ID",
 		},
 		podEnv: {
-			"SERVICE=Locks":              "$SERVICE .* lower-case",
-			"SERVICE=locks:0":            "$SERVICE .* 65535",
-			"SERVICE=tcp://10.0.0.1:1":   "$SERVICE .* headless Service",
-			"SERVICE=10.0.0.1":           "$SERVICE .* IP address",
-			"SIZE=2":                     "$SIZE is 2",
-			"SIZE=65":                    "$SIZE is 65",
-			"SIZE=three":                 "$SIZE .* whole number",
-			"POD_NAME=app-5d9c7b-x2x4z":  "$SERVICE needs .* $POD_NAME is",
-			"POD_NAME=7":                 "$POD_NAME .* ordinal",
-			"POD_NAME=app-01":            "$POD_NAME .* ordinal",
-			"POD_NAME=app--1":            "$POD_NAME .* hyphen",
-			"POD_NAME=app-64":            "$POD_NAME .* below 64",
-			"SERVICE=-|LISTEN=:1|TTL=1x": "$SERVICE|$TTL",
+			"SEEDS=locks":            `$SEEDS\[0\].* host:port`,
+			"SEEDS=,":                "$SEEDS lists no address",
+			"SEEDS=|SEED=locks:7400": "$SEEDS or $PEERS is missing",
+			"NODE_ID=1":              "$SEEDS cannot be combined with $NODE_ID",
+			"JOIN=true":              "$SEEDS cannot be combined .* $JOIN",
+			"NAME=a b":               "$NAME is",
+			"REPLACE_AFTER=1s":       "$REPLACE_AFTER is 1s: must be at least 5s",
+			"SIZE=2":                 "$SIZE is 2",
+			"SIZE=65":                "$SIZE is 65",
+			"SIZE=three":             "$SIZE .* whole number",
 		},
 	} {
 		for env, want := range cases {
@@ -321,11 +303,6 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 		_, err := ConfigFromEnv()
 		requireProblems(t, err, "$KEY names no file")
 	}
-
-	setEnv(t, podEnv)
-	setHostname(t, "laptop")
-	_, err := ConfigFromEnv()
-	requireProblems(t, err, `$SERVICE needs .* the host name is "laptop".* $NODE_ID and $PEERS`)
 }
 
 func TestClientConfigFromEnv_Errors(t *testing.T) {
@@ -354,7 +331,6 @@ func TestClientConfigFromEnv_Errors(t *testing.T) {
 }
 
 func TestConfigFromEnv_Warnings(t *testing.T) {
-	setHostname(t, "app-0")
 	const (
 		serviceLinks = "PORT=tcp://10.0.0.1:7400|SERVICE_HOST=10.0.0.1|SERVICE_PORT=7400|SERVICE_PORT_RAFT=7400|PORT_7400_TCP=x|" +
 			"PORT_7400_TCP_ADDR=x|PORT_7400_TCP_PORT=x|PORT_7400_TCP_PROTO=x|WEB_SERVICE_HOST=x|WEB_PORT=x"
@@ -375,11 +351,11 @@ func TestConfigFromEnv_Warnings(t *testing.T) {
 		})
 	}
 
-	log := setEnv(t, podEnv, "ENDPOINTS=a:1|SEEDS=a:1")
+	log := setEnv(t, podEnv, "ENDPOINTS=a:1|SEED=a:1")
 	cfg, err := coordinator.ClientConfigFromEnv()
 	require.NoError(t, err)
 	require.Zero(t, cfg.TTL, "a policy may lower the default")
-	require.Regexp(t, `^.*name=PALISADE_SEEDS\n$`, log.String())
+	require.Regexp(t, `^.*name=PALISADE_SEED\n$`, log.String())
 }
 
 // chanObserver signals that it has received an event.
@@ -437,7 +413,7 @@ func TestOpenOrConnect_Errors(t *testing.T) {
 	for env, want := range map[string]string{
 		"ENDPOINTS=":                   "neither $DIR nor $ENDPOINTS is set",
 		"PEERS=1=a:1|NODE_ID=1":        "$DIR is missing.* unset $NODE_ID, $PEERS to run a client",
-		"SERVICE=locks|DIR= ":          "$DIR is missing.* unset $SERVICE to",
+		"SEEDS=a:1|DIR= ":              "$DIR is missing.* unset $SEEDS to",
 		"SIZE=3":                       "$DIR is missing.* unset $SIZE to",
 		"JOIN=true|LISTEN=:1":          "$DIR is missing.* unset $JOIN, $LISTEN to",
 		noFiles + "|DIR=data":          "$DIR and $ENDPOINTS are both set",
@@ -467,7 +443,6 @@ func TestConfigurationPage_MatchesCode(t *testing.T) {
 	require.Equal(t, setting.All, documented)
 
 	// Setting each variable to its documented default must change nothing.
-	setHostname(t, "app-0")
 	load := func(env ...string) Config {
 		setEnv(t, append(env, podEnv)...)
 		cfg, err := ConfigFromEnv()

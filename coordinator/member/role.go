@@ -19,7 +19,7 @@ import (
 // It returns the errors of those functions. It also returns [coordinator.ErrInvalid] if the role is in doubt:
 //   - PALISADE_DIR is not set, but a variable that only a member of a cluster needs is, such as
 //     PALISADE_SEEDS or PALISADE_PEERS.
-//   - PALISADE_DIR and PALISADE_ENDPOINTS are both set, but PALISADE_SEEDS, PALISADE_PEERS and PALISADE_SERVICE are not.
+//   - PALISADE_DIR and PALISADE_ENDPOINTS are both set, but PALISADE_SEEDS and PALISADE_PEERS are not.
 func OpenOrConnect(ctx context.Context, observers ...coordinator.Observer) (*coordinator.Coordinator, error) {
 	env := setting.Environment()
 	checkRole(env)
@@ -48,9 +48,9 @@ func OpenOrConnect(ctx context.Context, observers ...coordinator.Observer) (*coo
 func checkRole(env *setting.Env) {
 	hasDir := env.IsSet(setting.Dir)
 	hasSeeds := env.IsSet(setting.Seeds)
-	hasPeers := env.IsSet(setting.MemberSeeds) || env.IsSet(setting.Peers) || env.IsSet(setting.Service)
+	hasPeers := env.IsSet(setting.MemberSeeds) || env.IsSet(setting.Peers)
 	// Other settings of members, such as the zone, may come from a template that both roles share.
-	memberOnly := env.NamesOfSet(setting.MemberSeeds, setting.NodeID, setting.Peers, setting.Service, setting.Size)
+	memberOnly := env.NamesOfSet(setting.MemberSeeds, setting.NodeID, setting.Peers, setting.Size)
 	if !hasDir && env.Bool(setting.Join) {
 		memberOnly = append(memberOnly, setting.Join.Variable)
 	}

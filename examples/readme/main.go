@@ -37,16 +37,17 @@ func transfer(ctx context.Context, c *coordinator.Coordinator, db *sql.DB, node 
 }
 
 func main() {
-	id := flag.Uint64("id", 1, "node ID: 1, 2 or 3")
+	port := flag.String("port", "7401", "7401, 7402 or 7403")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
 
+	node := "node-" + *port
 	c, err := member.Open(ctx, member.Config{
-		Dir:     fmt.Sprint("data/node-", *id),
+		Dir:     "data/" + node,
 		Cluster: "demo",
-		NodeID:  coordinator.NodeID(*id),
-		Peers:   map[coordinator.NodeID]string{1: "127.0.0.1:7401", 2: "127.0.0.1:7402", 3: "127.0.0.1:7403"},
+		Seeds:   []string{"127.0.0.1:7401", "127.0.0.1:7402", "127.0.0.1:7403"},
+		Listen:  "127.0.0.1:" + *port,
 		Groups:  4, // alice and bob are in different Raft groups, each with its own tokens
 		TLS:     transport.TLS{CAFile: "certs/ca.pem", CertFile: "certs/member.pem", KeyFile: "certs/member.key"},
 	})

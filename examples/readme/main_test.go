@@ -17,7 +17,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if len(os.Args) > 1 && os.Args[1] == "-id" {
+	if len(os.Args) > 1 && os.Args[1] == "-port" {
 		main()
 		return
 	}
@@ -43,20 +43,20 @@ func TestReadme_ThreeNodesWrite(t *testing.T) {
 	_, err = certs.Ensure(filepath.Join(dir, "certs"), certs.Request{Cluster: "demo", Member: true})
 	require.NoError(t, err)
 	var out testutil.Buffer
-	start := func(id string) {
-		cmd := exec.CommandContext(t.Context(), self, "-id", id)
+	start := func(port string) {
+		cmd := exec.CommandContext(t.Context(), self, "-port", port)
 		cmd.Dir, cmd.Stdout, cmd.Stderr = dir, &out, &out
 		require.NoError(t, cmd.Start())
 		t.Cleanup(func() { _ = cmd.Wait() })
 	}
 
-	start("1")
+	start("7401")
 	require.EventuallyWithT(t, func(t *assert.CollectT) {
 		assert.Regexp(t, `waiting for the cluster.*127.0.0.1:7402`, out.String())
 	}, time.Minute, 50*time.Millisecond)
 
-	start("2")
-	start("3")
+	start("7402")
+	start("7403")
 	db, err := sql.Open("sqlite", filepath.Join(dir, "data", "app.db"))
 	require.NoError(t, err)
 	defer db.Close()

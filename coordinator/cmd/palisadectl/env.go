@@ -49,7 +49,7 @@ func (c *cli) settingValue(s setting.Setting) string {
 func memberEndpoints() string {
 	env := setting.Environment()
 	peers := slices.Sorted(maps.Values(env.Peers()))
-	return cmp.Or(env.Service(), strings.Join(peers, ","))
+	return cmp.Or(env.String(setting.MemberSeeds), strings.Join(peers, ","))
 }
 
 // settingName returns the flag or the variable that supplied s, or both if neither did.

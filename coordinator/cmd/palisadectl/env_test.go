@@ -33,7 +33,7 @@ func TestGlobalFlags_InEnvironmentOfMember(t *testing.T) {
 	require.Zero(t, code, output)
 	require.Contains(t, output, c.addrs[0])
 
-	t.Setenv("PALISADE_SERVICE", "locks.prod")
+	t.Setenv("PALISADE_SEEDS", "locks.prod:7400")
 	require.Equal(t, "locks.prod:7400", memberEndpoints())
 	t.Setenv("PALISADE_OUTPUT", "yaml")
 	t.Setenv("PALISADE_COMMAND_TIMEOUT", "5")

@@ -435,7 +435,7 @@ type Report struct {
 	// Stopping is set once the process of such a node has been told to stop; see HandoverProblem.
 	Stopping bool `cbor:"24,keyasint,omitzero" json:",omitzero"`
 	// Failed is the only field of a node whose store has failed. Such a node sends a rejection instead of a report.
-	Failed bool `cbor:"-" json:"-"`
+	Failed bool `cbor:"25,keyasint,omitzero" json:",omitzero"`
 }
 
 // ReplicaReport describes a running replica.

@@ -332,7 +332,7 @@ func TestExchange_RequestsDuringEveryDial(t *testing.T) {
 		cl.network.Heal(address(1), address(2))
 		cl.network.Delay(address(1), address(2), oneWay, oneWay)
 		for range time.Second / oneWay {
-			one.observeRequest(2, catalog.Report{Address: address(2)})
+			one.observeRequest(2, nil, catalog.Report{Address: address(2)})
 			time.Sleep(oneWay)
 		}
 		require.Equal(t, protocol.CodeDirectory, one.Rejection(2).Code)

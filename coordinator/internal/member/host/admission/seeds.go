@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"net"
 	"slices"
@@ -244,6 +245,7 @@ func (g *Gate) askAll(addresses []string, q question) (participants catalog.Repo
 	}
 	add(addresses)
 	participants = catalog.Reports{}
+	unanswered := map[string]error{}
 	done := false
 	for next := 0; next < len(all) && !done; {
 		batch := all[next:min(next+seedBatch, len(all))]
@@ -251,7 +253,7 @@ func (g *Gate) askAll(addresses []string, q question) (participants catalog.Repo
 		for i, a := range g.askBatch(batch, q) {
 			switch {
 			case a.err != nil:
-				failure = fmt.Errorf("a new cluster needs an answer from every address of the seeds, but %s gives none: %w", batch[i], a.err)
+				unanswered[batch[i]] = a.err
 				continue
 			case a.Catalog.Bootstrapped():
 				g.cfg.OnCatalog(a.Catalog) // even without a quorum, because that cluster may still return
@@ -263,6 +265,10 @@ func (g *Gate) askAll(addresses []string, q question) (participants catalog.Repo
 			add(a.Known)
 			done = done || a.node < g.node || g.cfg.Offered() != nil
 		}
+	}
+	if len(unanswered) > 0 {
+		first := slices.Min(slices.Collect(maps.Keys(unanswered)))
+		failure = fmt.Errorf("a new cluster needs an answer from every address of the seeds, and lacks %d: %s: %w", len(unanswered), first, unanswered[first])
 	}
 	if len(all) > maxSeedAddresses {
 		failure = fmt.Errorf("the seeds have more than %d addresses: start the cluster with fewer processes", maxSeedAddresses)
