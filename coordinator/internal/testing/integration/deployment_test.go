@@ -324,6 +324,22 @@ func TestDeployment_TwoClustersBecomeOne(t *testing.T) {
 	})
 }
 
+func TestDeployment_JoinsClusterWithQuorum(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDeployment(t)
+		d.add(3)
+		old := d.pods[0]
+		d.kill(3)
+		d.add(3)
+		d.Network.Rejoin(old.Address())
+		d.listed.Store(hostOf(old), true)
+		old.Start()
+
+		d.add(1)
+		d.requireSettled(3, gracePeriod)
+	})
+}
+
 func TestDeployment_MisspelledSeedStartsNoCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDeployment(t)

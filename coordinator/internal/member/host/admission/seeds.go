@@ -246,6 +246,7 @@ func (g *Gate) askAll(addresses []string, q question) (participants catalog.Repo
 	add(addresses)
 	participants = catalog.Reports{}
 	unanswered := map[string]error{}
+	var found *catalog.Catalog
 	done := false
 	for next := 0; next < len(all) && !done; {
 		batch := all[next:min(next+seedBatch, len(all))]
@@ -256,15 +257,22 @@ func (g *Gate) askAll(addresses []string, q question) (participants catalog.Repo
 				unanswered[batch[i]] = a.err
 				continue
 			case a.Catalog.Bootstrapped():
-				g.cfg.OnCatalog(a.Catalog) // even without a quorum, because that cluster may still return
-				failure = errAskingSeeds
+				found = a.Catalog
 			case q.PromiseTo != "" && !a.Promised:
 				failure = fmt.Errorf("the process at %s cannot resolve its seeds, or is helping another process to bootstrap", batch[i])
 			}
 			participants[a.node] = a.Report
 			add(a.Known)
-			done = done || a.node < g.node || g.cfg.Offered() != nil
+			done = done || a.Catalog == nil && a.node < g.node || g.cfg.Offered() != nil
 		}
+	}
+	// observeAnswer has taken any cluster that has a quorum. One without is only the second choice: it may be
+	// an old store that has returned after the cluster was rebuilt.
+	if found != nil {
+		if !done {
+			g.cfg.OnCatalog(found)
+		}
+		return nil, errAskingSeeds
 	}
 	if len(unanswered) > 0 {
 		first := slices.Min(slices.Collect(maps.Keys(unanswered)))
