@@ -1,11 +1,11 @@
 package admin
 
 import (
-	"fmt"
-	"time"
-
 	"context"
+	"fmt"
 	"slices"
+	"strings"
+	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
@@ -72,6 +72,42 @@ type Cluster struct {
 	Warnings []string
 }
 
+// Label returns the text by which people know a member or spare. That is its name, followed by "#" and its
+// ID if another process has the same name. For a node that has no name or is not listed, it is the ID.
+func (c Cluster) Label(id coordinator.NodeID) string {
+	all := slices.Concat(c.Members, c.Spares)
+	i := slices.IndexFunc(all, func(m Member) bool { return m.ID == id })
+	if i < 0 || all[i].Name == "" {
+		return fmt.Sprint(id)
+	}
+	if slices.ContainsFunc(all, func(m Member) bool { return m.Name == all[i].Name && m.ID != id }) {
+		return all[i].qualifiedName()
+	}
+	return all[i].Name
+}
+
+// Lookup returns the ID of the member that has the given name or [Cluster.Label]. The error wraps
+// [coordinator.ErrNotMember] if there is none, and [coordinator.ErrInvalid] if there are several.
+func (c Cluster) Lookup(name string) (coordinator.NodeID, error) {
+	var id coordinator.NodeID
+	var labels, matches []string
+	for _, m := range c.Members {
+		label := c.Label(m.ID)
+		labels = append(labels, label)
+		if name != "" && (name == m.Name || name == m.qualifiedName() || name == label) {
+			id = m.ID
+			matches = append(matches, label+" at "+m.Address)
+		}
+	}
+	switch len(matches) {
+	case 0:
+		return 0, catalog.ErrNotMember.Errorf("no member is named %q; the members are %s", name, strings.Join(labels, ", "))
+	case 1:
+		return id, nil
+	}
+	return 0, catalog.ErrInvalid.Errorf("the name %q is ambiguous: use %s", name, strings.Join(matches, ", or "))
+}
+
 // MemberState is the stage of a member's life cycle. It does not reflect whether the
 // member is running.
 type MemberState string
@@ -113,6 +149,8 @@ type Member struct {
 	ProtocolVersion uint64
 	MachineVersion  uint64
 }
+
+func (m Member) qualifiedName() string { return fmt.Sprintf("%s#%d", m.Name, m.ID) }
 
 // Group describes the replicas of a Raft group.
 type Group struct {

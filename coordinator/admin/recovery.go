@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -28,6 +29,8 @@ type RecoveryOptions struct {
 	// Lost lists the members whose data directories are lost, including those that run again with an
 	// empty one. The old directories must never run again.
 	Lost []coordinator.NodeID
+	// LostNames lists further lost members by name, as [Cluster.Lookup] accepts it.
+	LostNames []string
 
 	// Groups, Replicas and MaxTTL replace the settings that member.Config had at the bootstrap. The
 	// members' configurations need not be updated. Replicas is 3, 5, 7 or EveryMember.
@@ -52,6 +55,7 @@ type RecoveryOptions struct {
 // RecoveryMember is a member of the new cluster.
 type RecoveryMember struct {
 	ID      coordinator.NodeID
+	Name    string // its name as a member of the old cluster; empty for a spare, or without member.Config.Seeds
 	Address string
 }
 
@@ -61,7 +65,8 @@ type RecoveryPlan struct {
 	// stores all groups, and the cluster tolerates no failure until a third member runs.
 	Members []RecoveryMember
 	// Absent are the old members that do not answer. They stay listed without replicas, and each joins
-	// when it starts, with any data directory. Remove those that will not return.
+	// when it starts, with any data directory. Remove those that will not return. With member.Config.Seeds,
+	// Absent is empty, because spares take their places.
 	Absent []RecoveryMember
 
 	// The settings of the new cluster. Replicas is 3, 5, 7 or EveryMember.
@@ -127,9 +132,17 @@ func PlanRecovery(ctx context.Context, c *coordinator.Coordinator, opts Recovery
 		}
 		return p, nil
 	}
+	old := surveyedMembers(survey)
+	for _, name := range opts.LostNames {
+		id, err := old.Lookup(name)
+		if err != nil {
+			return nil, err
+		}
+		request.Lost = append(request.Lost, catalog.NodeID(id))
+	}
 	r, err := survey.Plan(request)
 	if err != nil {
-		return nil, err
+		return nil, withNames(err, old.Members)
 	}
 	p.id = r.ID()
 	p.recovery = r
@@ -139,6 +152,41 @@ func PlanRecovery(ctx context.Context, c *coordinator.Coordinator, opts Recovery
 		p.addMember(m, result)
 	}
 	return p, nil
+}
+
+// surveyedMembers returns a Cluster with only Members set, to those that any catalog in the survey lists.
+// Describe cannot provide them, because a recovery must work when only spares are left.
+func surveyedMembers(survey catalog.Survey) (c Cluster) {
+	var listed []catalog.Member
+	for _, n := range survey {
+		if n.Catalog != nil {
+			listed = append(listed, n.Catalog.Members...)
+		}
+		if n.Retired != nil {
+			listed = append(listed, n.Retired.Catalog.Members...)
+		}
+	}
+	for _, m := range listed {
+		id := coordinator.NodeID(m.ID)
+		if !slices.ContainsFunc(c.Members, func(other Member) bool { return other.ID == id }) {
+			c.Members = append(c.Members, Member{ID: id, Name: m.Name, Address: m.Address})
+		}
+	}
+	return c
+}
+
+// withNames adds the members' names to an error that may give their IDs.
+func withNames(err error, members []Member) error {
+	var names []string
+	for _, m := range members {
+		if m.Name != "" {
+			names = append(names, fmt.Sprintf("node %d is %s at %s", m.ID, m.Name, m.Address))
+		}
+	}
+	if len(names) == 0 {
+		return err
+	}
+	return fmt.Errorf("%w (%s)", err, strings.Join(names, ", "))
 }
 
 func (o RecoveryOptions) request() catalog.RecoveryRequest {
@@ -166,6 +214,11 @@ func (p *RecoveryPlan) setSettings(s catalog.Settings, groups int, wait time.Dur
 
 func (p *RecoveryPlan) addMember(m catalog.Member, result recoveryrpc.Result) {
 	member := RecoveryMember{ID: coordinator.NodeID(m.ID), Address: m.Address}
+	for _, old := range surveyedMembers(result.Survey).Members {
+		if old.ID == member.ID {
+			member.Name = old.Name
+		}
+	}
 	i := slices.IndexFunc(result.Survey, func(n catalog.NodeState) bool { return n.Node == m.ID })
 	if i < 0 || m.Directory == "" {
 		p.Absent = append(p.Absent, member)

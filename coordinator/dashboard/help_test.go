@@ -49,6 +49,7 @@ func fullPages(t *testing.T) map[string]string {
 	member.Groups = []groupView{{}}
 	member.Totals = &totals{}
 	member.Membership = &membershipView{
+		Size:       3,
 		Pending:    []stepView{{}},
 		AutoRepair: autoRepairView{Recent: []repairView{{}}, Totals: map[admin.RepairAction]uint64{admin.RepairReplace: 1}},
 	}
@@ -88,7 +89,7 @@ func TestHelp_ExplainsEveryResultAndRepair(t *testing.T) {
 			require.Contains(t, section(page, "trend"), "<b>"+result+"</b>")
 		}
 	}
-	for _, action := range []admin.RepairAction{admin.RepairReplace, admin.RepairRebind, admin.RepairEvacuate, admin.RepairReinstate} {
+	for _, action := range []admin.RepairAction{admin.RepairReplace, admin.RepairRebind, admin.RepairEvacuate, admin.RepairReinstate, admin.RepairExchange, admin.RepairHandover} {
 		require.Contains(t, section(page, "members"), "<b>"+action+"</b>")
 	}
 }

@@ -177,9 +177,9 @@ func (h health) connectionProblems() []problem {
 		return []problem{{
 			Title:    "Waiting for the other members",
 			Blocking: true,
-			Summary:  "This node belongs to no cluster yet. A new cluster starts once all of its initial members are running; a majority is not enough.",
+			Summary:  "This node belongs to no cluster yet. A new cluster starts once every address of its seeds or peers answers; a majority is not enough.",
 			Details:  append([]string{h.member.Err.Error()}, peerErrors(h.status.Peers)...),
-			Steps:    []string{"Start the other members with the same cluster name and peers. If they are running, check the addresses, DNS and firewalls."},
+			Steps:    []string{"Start the other members with the same cluster name, and the same seeds or peers. If they are running, check the addresses, DNS and firewalls."},
 			Doc:      "docs/operations.md#planning-a-cluster",
 		}}
 	case slices.ContainsFunc(h.status.Peers, replaced):
@@ -338,11 +338,15 @@ func (h health) clusterProblems() (all []problem) {
 		if len(faulty) > 1 {
 			title = fmt.Sprintf("%d members need attention", len(faulty))
 		}
+		step := "Start or reconnect an unreachable member, or follow the advice above. Do not stop or restart a healthy member until then."
+		if h.cluster.Size > 0 && !h.cluster.AutoRepair.Disabled {
+			step += " A spare replaces an unreachable member by itself. If there is none, start another process."
+		}
 		all = append(all, problem{
 			Title:   title,
 			Summary: "A group works while a majority of its voters do, so the cluster may now tolerate fewer failures.",
 			Details: faulty,
-			Steps:   []string{"Start or reconnect an unreachable member, or follow the advice above. Do not stop or restart a healthy member until then."},
+			Steps:   []string{step},
 			Doc:     "docs/operations.md#automatic-repair",
 		})
 	}

@@ -89,6 +89,35 @@ func TestProblems_NoQuorum(t *testing.T) {
 	})
 }
 
+func TestProblems_SpareHasNone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 3, Options{}, locktest.WithConfig(func(_ int, cfg *member.Config) {
+			cfg.Seeds = []string{"node-1:7400", "node-2:7400", "node-3:7400"}
+		}))
+		spare := s.AddNode().ID()
+		require.Contains(t, s.awaitProblems(spare), "This spare can take locks")
+		s.hold(spare, nil, "key")
+		time.Sleep(time.Minute)
+		for _, node := range []int{1, spare} {
+			_, _, page := get(dashboardOf(s.coordinator(node)), "")
+			require.NotRegexp(t, `class="(alert|bad|problem|warning)\b|member add`, page)
+			require.Regexp(t, `>node-4 .*<td>spare</td>`, section(page, "members"))
+			require.Regexp(t, `(?s)</th><td>node-\d</td>.*node-1, node-2, node-3`, section(page, "groups"))
+		}
+
+		s.Node(3).Close()
+		require.Contains(t, s.awaitProblems(spare), "This member can take locks")
+		_, _, page := get(s.dashboard, "")
+		require.Contains(t, page, "node-4 replaces node-3, because its process is stopping")
+	})
+}
+
+func TestMembers_ShowsExchange(t *testing.T) {
+	v := New(Options{}).view(t.Context(), noon, listOptions{})
+	v.setMembership(health{cluster: admin.Cluster{Members: []admin.Member{{Exchange: "b replaces a"}}}})
+	require.Contains(t, renderPage(t, "main", v), "Exchange:</strong> b replaces a")
+}
+
 // These states need a cluster, to show that the dashboard recognizes what the members report.
 func TestProblems_Cluster(t *testing.T) {
 	testutil.Integration(t)

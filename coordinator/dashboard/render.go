@@ -10,7 +10,10 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
+
+	"github.com/palisade-go/palisade/coordinator"
 )
 
 // templates defines the pages "main", "key" and "find".
@@ -32,6 +35,26 @@ func (v overview) Leaderless(keys keyRows) bool {
 	return slices.ContainsFunc(v.Groups, func(g groupView) bool {
 		return g.Leader == 0 && slices.ContainsFunc(keys, func(k keyRow) bool { return k.Group == g.ID })
 	})
+}
+
+// Label returns the admin.Cluster.Label of a node.
+func (v overview) Label(id coordinator.NodeID) string { return v.cluster.Label(id) }
+
+// Labels joins the labels of the nodes with commas.
+func (v overview) Labels(ids []coordinator.NodeID) string {
+	var labels []string
+	for _, id := range ids {
+		labels = append(labels, v.Label(id))
+	}
+	return strings.Join(labels, ", ")
+}
+
+// NodeName is like Label, but returns text such as "node 2" if the members' names are unknown.
+func (v overview) NodeName(id coordinator.NodeID) string {
+	if v.cluster.Size == 0 {
+		return "node " + v.Label(id)
+	}
+	return v.Label(id)
 }
 
 // Link returns the overview's URL with one parameter changed.

@@ -39,6 +39,8 @@ type overview struct {
 	AcquireResults map[string]uint64 `json:"acquire_results"`
 	Dropped        uint64            `json:"dropped_events"`
 	Trend          trendView         `json:"trend"`
+
+	cluster admin.Cluster // for the names of the members
 }
 
 // nodeView describes the local node.
@@ -47,6 +49,7 @@ type nodeView struct {
 	Cluster  string  `json:"cluster"`
 	Name     string  `json:"name"`         // such as "node 2" or "client billing/pod-7"
 	ID       uint64  `json:"id,omitempty"` // 0 on a client
+	Spare    bool    `json:"spare,omitempty"`
 	Uptime   float64 `json:"uptime_seconds"`
 	Requests int     `json:"requests"`
 	Clients  int     `json:"clients"` // connected to this member
@@ -66,7 +69,8 @@ type peerView struct {
 type membershipView struct {
 	ClusterID  coordinator.ClusterID `json:"cluster_id"`
 	Generation uint64                `json:"generation"`
-	Members    []memberView          `json:"members"`
+	Size       int                   `json:"size,omitempty"`
+	Members    []memberView          `json:"members"`       // followed by the spares
 	Steps      int                   `json:"pending_steps"` // including those not listed
 	Pending    []stepView            `json:"pending"`       // blocked steps first
 	Warnings   []string              `json:"warnings,omitempty"`
@@ -89,13 +93,15 @@ type repairView struct {
 }
 
 type memberView struct {
-	ID       uint64 `json:"id"`
-	Address  string `json:"address"`
-	Zone     string `json:"zone,omitempty"`
-	State    string `json:"state"`
-	Replicas int    `json:"replicas"`
-	Leaders  int    `json:"leaders"`
-	Problem  string `json:"problem"`
+	ID       coordinator.NodeID `json:"id"`
+	Name     string             `json:"name,omitempty"`
+	Address  string             `json:"address"`
+	Zone     string             `json:"zone,omitempty"`
+	State    string             `json:"state"`
+	Exchange string             `json:"exchange,omitempty"`
+	Replicas int                `json:"replicas"`
+	Leaders  int                `json:"leaders"`
+	Problem  string             `json:"problem"`
 }
 
 // stepView mirrors admin.PendingStep.
@@ -108,11 +114,11 @@ type stepView struct {
 
 // groupView describes a Raft group.
 type groupView struct {
-	ID      int          `json:"id"`
-	Leader  uint64       `json:"leader"` // 0 if unknown
-	Term    uint64       `json:"term"`
-	Via     uint64       `json:"via"`               // the member that serves this process
-	Replica *replicaView `json:"replica,omitempty"` // nil unless the group is hosted
+	ID      int                `json:"id"`
+	Leader  coordinator.NodeID `json:"leader"` // 0 if unknown
+	Term    uint64             `json:"term"`
+	Via     coordinator.NodeID `json:"via"`               // the member that serves this process
+	Replica *replicaView       `json:"replica,omitempty"` // nil unless the group is hosted
 
 	// From the membership, if it is known.
 	Voters   []coordinator.NodeID `json:"voters,omitempty"`
@@ -340,12 +346,17 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 
 // setHealth fills in the node, peers, members and groups.
 func (v *overview) setHealth(h health) {
+	v.cluster = h.cluster
 	s := h.status
 	n := &v.Node
 	n.Open = !h.done
 	n.Cluster = s.Cluster
 	n.ID = uint64(s.NodeID)
 	n.Name = coordinator.Process{Node: s.NodeID, Client: s.Client, Instance: s.Instance}.String()
+	if h.cluster.Size > 0 && s.Member != nil {
+		n.Name = h.cluster.Label(s.NodeID)
+	}
+	n.Spare = h.member.Spare
 	n.Requests = s.Requests
 	n.Clients = h.member.Clients
 	n.DiskFree = h.member.DiskFreeBytes
@@ -368,13 +379,13 @@ func (v *overview) setMembership(h health) {
 	if len(info.Members) == 0 {
 		return
 	}
-	view := &membershipView{ClusterID: info.ID, Generation: info.Generation, Steps: len(info.Pending), Pending: []stepView{}, Warnings: info.Warnings}
+	view := &membershipView{ClusterID: info.ID, Generation: info.Generation, Size: info.Size, Steps: len(info.Pending), Pending: []stepView{}, Warnings: info.Warnings}
 	view.AutoRepair = autoRepairView{Enabled: !info.AutoRepair.Disabled, Totals: info.AutoRepair.Totals}
 	for _, r := range info.AutoRepair.Recent {
 		view.AutoRepair.Recent = append(view.AutoRepair.Recent, repairView(r))
 	}
-	for _, m := range info.Members {
-		view.Members = append(view.Members, memberView{uint64(m.ID), m.Address, m.Zone, string(m.State), m.Replicas, m.Leaders, h.memberProblem(m)})
+	for _, m := range slices.Concat(info.Members, info.Spares) {
+		view.Members = append(view.Members, memberView{m.ID, m.Name, m.Address, m.Zone, string(m.State), m.Exchange, m.Replicas, m.Leaders, h.memberProblem(m)})
 	}
 	for _, p := range info.Pending {
 		view.Pending = append(view.Pending, stepView(p))
@@ -392,11 +403,15 @@ func (v *overview) setGroups(h health) {
 		}
 		info := h.group(g.Group)
 		group := groupView{
-			ID: g.Group, Leader: uint64(g.Leader), Term: g.Term, Via: uint64(g.Via),
+			ID: g.Group, Leader: g.Leader, Term: g.Term, Via: g.Via,
 			Voters: info.Voters, Running: info.Running, Learners: info.Learners,
 		}
 		for _, l := range info.Lags {
-			group.Lags = append(group.Lags, l.String())
+			state := "catching up"
+			if l.Stalled {
+				state = "stalled"
+			}
+			group.Lags = append(group.Lags, fmt.Sprintf("%s is %s, %d entries behind", v.NodeName(l.Node), state, l.Entries))
 		}
 		if g.Hosted {
 			group.Replica = &replicaView{Leases: g.Leases, Waiters: g.Waiters}

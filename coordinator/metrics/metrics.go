@@ -273,7 +273,8 @@ var (
 	up             = desc("up", "Whether the node is running (1) or has closed or stopped (0).")
 	stopped        = desc("stopped", "Whether the node stopped after a fatal error (1 or 0).")
 	droppedLogs    = desc("log_records_dropped_total", "Log records dropped because Config.Logger was too slow.")
-	isClient       = desc("is_client", "Whether this process is a client (1) or a member (0).")
+	isClient       = desc("is_client", "Whether this process is a client (1), or a member or spare (0).")
+	isSpare        = desc("is_spare", "Whether this process is a spare (1 or 0).")
 	ready          = desc("ready", "Whether this process can take locks in every group (1 or 0).")
 	clients        = desc("connected_clients", "Clients connected to this member.")
 	groupOpen      = desc("group_open_sessions", "Open sessions in the group, including idle ones.", "group")
@@ -288,7 +289,7 @@ var (
 	repairs        = desc("auto_repairs_total", "Automatic repairs in the whole cluster, by action.", "action")
 	warnings       = desc("cluster_warnings", "Warnings that palisadectl status shows.")
 	clusterInfo    = desc("cluster_info", "Always 1. The labels identify the cluster.", "cluster_id", "generation")
-	members        = desc("members", "Members of the cluster, by state.", "state")
+	members        = desc("members", "Members and spares of the cluster, by state.", "state")
 	pendingSteps   = desc("membership_pending_steps", "Unfinished steps of membership changes and recovery.")
 	blockedSteps   = desc("membership_blocked_steps", "Pending steps that are waiting for a member or a quorum.")
 	groupVoters    = desc("group_voters", "Voting replicas of the group.", "group")
@@ -303,7 +304,7 @@ var (
 	statusDescs = []*prometheus.Desc{
 		requests, groupIsLeader, groupHasLeader, groupApplied, groupLeases, groupWaiters, groupDelays, groupQueue,
 		peerReachable, diskFree, storageFailed, storesReplaced, slow, up, stopped, droppedLogs,
-		isClient, ready, clients, groupOpen, groupActive, groupRelayed, requeues, switches,
+		isClient, isSpare, ready, clients, groupOpen, groupActive, groupRelayed, requeues, switches,
 		admitted, replaceNeeded, clusterInfo, members, pendingSteps, blockedSteps, groupVoters, groupSpare, replicaLag, replicaStalled,
 		repairEnabled, repairs, warnings,
 		certExpiry, certRotateBy, rootsExpiry,
@@ -347,8 +348,13 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 	gauge(storageFailed, boolToFloat(status.Member.StorageErr != nil))
 	total(storesReplaced, status.Member.StoresReplaced)
 	gauge(slow, boolToFloat(status.Member.Slow))
+	gauge(isSpare, boolToFloat(status.Member.Spare))
 	gauge(admitted, boolToFloat(status.Member.Admitted))
 	gauge(replaceNeeded, boolToFloat(needsReplacement(status, cluster)))
+	if status.Member.Spare {
+		// The alert rules take a process's peers plus one for the number of members.
+		return
+	}
 	// A member that has stopped its replicas hears nothing more from its peers. Its outdated view
 	// would suppress alerts.
 	if status.Member.Admitted && status.Member.StorageErr == nil && !isDone(s.node) {
@@ -374,7 +380,7 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 		gauge(groupRelayed, boolToFloat(g.Via != status.NodeID), group)
 	}
 	for _, p := range status.Peers {
-		gauge(peerReachable, boolToFloat(p.Reachable), strconv.FormatUint(uint64(p.NodeID), 10))
+		gauge(peerReachable, boolToFloat(p.Reachable), cluster.Label(p.NodeID))
 	}
 }
 
@@ -388,6 +394,7 @@ func collectMembership(info admin.Cluster, gauge func(*prometheus.Desc, float64,
 	for _, m := range info.Members {
 		states[m.State]++
 	}
+	states[admin.MemberSpare] = float64(len(info.Spares))
 	for state, n := range states {
 		gauge(members, n, string(state))
 	}
@@ -403,7 +410,7 @@ func collectMembership(info admin.Cluster, gauge func(*prometheus.Desc, float64,
 		gauge(groupVoters, float64(len(g.Voters)), group)
 		gauge(groupSpare, float64(g.Running-g.Quorum()), group)
 		for _, l := range g.Lags {
-			member := strconv.FormatUint(uint64(l.Node), 10)
+			member := info.Label(l.Node)
 			gauge(replicaLag, float64(l.Entries), group, member)
 			gauge(replicaStalled, boolToFloat(l.Stalled), group, member)
 		}

@@ -3,6 +3,7 @@ package metrics_test
 import (
 	"context"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"regexp"
@@ -312,6 +313,33 @@ func TestMetrics_StorageFailureHidesOutdatedView(t *testing.T) {
 		require.NoError(t, c.Await(ctx, "the failure", func() bool { return scrape(t, m)["storage_failed"] == 1 }))
 		require.NotContains(t, scrape(t, m), "group_spare_voters 1")
 		require.NotContains(t, scrape(t, m), "peer_reachable 1")
+	})
+}
+
+func TestMetrics_SpareAndHandover(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := locktest.New(t, 3, locktest.WithConfig(func(_ int, cfg *member.Config) {
+			cfg.Seeds = []string{"node-1:7400", "node-2:7400", "node-3:7400"}
+		}))
+		m := metrics.New()
+		c.AddNode(func(cfg *member.Config) { cfg.Observers = append(cfg.Observers, m) })
+		time.Sleep(time.Minute)
+		values := scrape(t, m)
+		require.Subset(t, values, map[string]float64{"is_spare": 1, "ready": 1, "needs_replacement": 0, "storage_failed": 0})
+		for name := range values {
+			require.NotRegexp(t, "^(group|peer)_", name)
+		}
+
+		c.Node(3).Close()
+		c.AddNode()
+		time.Sleep(time.Minute)
+		values = scrape(t, m)
+		require.Subset(t, values, map[string]float64{
+			"is_spare": 0, "ready": 1, "members active": 3, "members spare": 1, "auto_repairs_total handover": 1,
+			"group_spare_voters 1": 1, "group_relayed 1": 0, "membership_blocked_steps": 0, "cluster_warnings": 0,
+		})
+		maps.DeleteFunc(values, func(name string, _ float64) bool { return !strings.HasPrefix(name, "peer_") })
+		require.Equal(t, map[string]float64{"peer_reachable node-1": 1, "peer_reachable node-2": 1}, values)
 	})
 }
 

@@ -68,6 +68,10 @@ tests:
   - name: PalisadeNodeMissing
     interval: 1m
     input_series: # c stops at 10m; the other job is a single-node cluster
+      - series: palisade_up{job="w", instance="spare"}
+        values: 1x30
+      - series: palisade_is_spare{job="w", instance="spare"}
+        values: 1x30
       - series: palisade_up{job="w", instance="client"}
         values: 1x30
       - series: palisade_is_client{job="w", instance="client"}
@@ -1033,3 +1037,36 @@ tests:
             value: 6
           - labels: '{alertname="PalisadeRenewalsFailing"}'
             value: 3
+
+  - name: A spare and a handover fire no alert
+    interval: 1m
+    input_series: # d is a spare until it replaces c at 20m
+      - series: palisade_up{job="w", instance="a"}
+        values: 1x60
+      - series: palisade_up{job="w", instance="b"}
+        values: 1x60
+      - series: palisade_up{job="w", instance="c"}
+        values: 1x19 stale
+      - series: palisade_up{job="w", instance="d"}
+        values: 1x60
+      - series: palisade_is_spare{job="w", instance="d"}
+        values: 1x19 0x40
+      - series: palisade_ready{job="w", instance="d"}
+        values: 0 1x59
+      - series: palisade_peer_reachable{job="w", instance="a", peer="b"}
+        values: 1x60
+      - series: palisade_peer_reachable{job="w", instance="a", peer="c"}
+        values: 1x19 0 stale
+      - series: palisade_peer_reachable{job="w", instance="a", peer="d"}
+        values: _x20 1x40
+      - series: palisade_group_voters{job="w", instance="a", group="1"}
+        values: 3x19 4 3x39
+      - series: palisade_group_spare_voters{job="w", instance="a", group="1"}
+        values: 1x19 0 1x39
+      - series: palisade_group_relayed{job="w", instance="d", group="1"}
+        values: _x20 1 0x39
+      - series: palisade_elections_total{job="w", instance="a"}
+        values: 1x19 2x40
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertstate="firing"}[60m:1m])
+        eval_time: 60m

@@ -174,7 +174,7 @@ func TestMember_EndToEnd(t *testing.T) {
 		require.NoError(t, third.Close())
 		third = c.open(t, 3)
 		const replaced = `\n3 +\S+ +active +2 ` // the cluster is already healthy while member 3 joins
-		awaitOutput(t, "status", 0, `on \(replace: 1\)`, replaced, `\nreplace +3 +20\S+ +it had an empty data directory`)
+		awaitOutput(t, "status", 0, `on \(replace: 1\)`, replaced, `\nreplace +20\S+ +node 3: it had an empty data directory`)
 		awaitOutput(t, "status -o json", 0, `"replace": 1`, `"action": "replace"`)
 
 		expect(t, "auto-repair off", 0, "is off")
@@ -314,7 +314,8 @@ func TestExecute_Errors(t *testing.T) {
 		"member delete 1":                   "unknown command",
 		"member add 4":                      "add ID ADDRESS",
 		"auto-repair maybe":                 "must be on or off",
-		"member remove x":                   "must be a number",
+		"member resize x":                   "must be a number",
+		"member replace x":                  "must be a number",
 		"status":                            "PALISADE_ENDPOINTS",
 		"status -o yaml":                    "table or json",
 		"status --endpoints a:1":            "--cacert",
@@ -357,7 +358,7 @@ func TestFollow_WaitsOnlyForOwnChange(t *testing.T) {
 		var out strings.Builder
 		c, ch := &cli{stderr: &out}, change{Op: "add", Member: 4}
 		require.NoError(t, c.follow(t.Context(), next, ch))
-		require.Equal(t, "Blocked: group 1 is not responding\nBlocked: node 4 is down\nIn progress: remove replica of group 2 on node 1\n", out.String())
+		require.Equal(t, "Blocked: group 1 is not responding\nBlocked: node 4 is down\nIn progress: remove replica of group 2 on member 1\n", out.String())
 		require.ErrorContains(t, c.follow(t.Context(), next, ch), "was removed")
 	})
 }

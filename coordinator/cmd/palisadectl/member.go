@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,10 +24,10 @@ func parseID(text string) (coordinator.NodeID, error) {
 }
 
 func (c *cli) memberCommand() *cobra.Command {
-	return parentCommand("member", "List, add, remove and replace members", &cobra.Command{
+	return parentCommand("member", "List and change the members", &cobra.Command{
 		Use:     "list",
-		Short:   "List the members",
-		Long:    "List the members. Without a quorum, it shows one member's view, which may be stale.",
+		Short:   "List the members and spares",
+		Long:    "List the members and spares. Without a quorum, it shows one member's view, which may be stale.",
 		Example: "  palisadectl member list -o json | jq -r '.members[].address'",
 		Args:    exactArgs(0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -34,8 +35,16 @@ func (c *cli) memberCommand() *cobra.Command {
 			return err
 		},
 	}, c.changeCommand(&cobra.Command{
+		Use:   "resize N",
+		Short: "Set the number of members of a cluster with seeds",
+		Long: `Set the number of members of a cluster with seeds to N, from 3 to 64. Spares become
+members, or surplus members become spares. If there are too few spares, the change
+waits for more processes. Stop surplus processes only after it has finished.`,
+		Example: "  palisadectl member resize 5",
+		Args:    exactArgs(1),
+	}), c.changeCommand(&cobra.Command{
 		Use:   "add ID ADDRESS",
-		Short: "Add a member",
+		Short: "Add a member to a cluster without seeds",
 		Long: `Add a member that listens on ADDRESS (host:port). Start the new node, before or
 after this command, with an empty data directory. To correct a mistyped address,
 repeat the command with the right one.
@@ -44,15 +53,18 @@ A one-member cluster starts replicating only when three members are running.`,
 		Example: "  palisadectl member add 4 10.0.0.4:7400",
 		Args:    exactArgs(2),
 	}), c.changeCommand(&cobra.Command{
-		Use:   "remove ID",
+		Use:   "remove NAME|ID",
 		Short: "Move a member's replicas away and remove it",
 		Long: `Move a member's replicas away and remove it. The member may be down. If it is
-running, stop it only after the removal has finished. A removal cannot be canceled.`,
-		Example: "  palisadectl member remove 4",
+running, stop it only after the removal has finished. A removal cannot be canceled.
+
+In a cluster with seeds, the removal waits for a spare to take the member's place.
+A running member then becomes a spare. For fewer members, use 'member resize'.`,
+		Example: "  palisadectl member remove host-c",
 		Args:    exactArgs(1),
 	}), c.changeCommand(&cobra.Command{
 		Use:   "replace ID",
-		Short: "Rebuild a member whose data directory is lost or damaged",
+		Short: "Rebuild a member of a cluster without seeds",
 		Long: `Rebuild a member whose data directory is lost or damaged. The cluster does this by
 itself unless auto-repair is off. Start the node, before or after this command,
 with the same ID and an empty data directory.
@@ -66,14 +78,41 @@ Without a quorum, use 'palisadectl recover' instead.`,
 // change is a membership change and its result.
 type change struct {
 	Op       string             `json:"op"` // the name of the subcommand
-	Member   coordinator.NodeID `json:"member"`
+	Member   coordinator.NodeID `json:"member,omitzero"`
+	Name     string             `json:"name,omitzero"` // set if the command line gave a name
+	Size     int                `json:"size,omitzero"`
 	Address  string             `json:"address,omitzero"`
 	Finished bool               `json:"finished"`
 }
 
-func (ch change) String() string { return fmt.Sprintf("%s member %d", ch.Op, ch.Member) }
+func (ch change) String() string {
+	if ch.Op == "resize" {
+		return fmt.Sprintf("resize to %d members", ch.Size)
+	}
+	return fmt.Sprintf("%s member %s", ch.Op, cmp.Or(ch.Name, fmt.Sprint(ch.Member)))
+}
 
-// changeCommand completes the definition of add, remove or replace.
+// parseChange parses the arguments of a subcommand.
+func parseChange(op string, args []string) (change, error) {
+	if op == "resize" {
+		size, err := strconv.Atoi(args[0])
+		if err != nil {
+			return change{}, exitf(exitUsage, "the size is %q: must be a number", args[0])
+		}
+		return change{Op: op, Size: size}, nil
+	}
+	id, err := parseID(args[0])
+	if err != nil && op == "remove" {
+		return change{Op: op, Name: args[0]}, nil
+	}
+	ch := change{Op: op, Member: id}
+	if op == "add" {
+		ch.Address = args[1]
+	}
+	return ch, err
+}
+
+// changeCommand completes the definition of resize, add, remove or replace.
 func (c *cli) changeCommand(cmd *cobra.Command) *cobra.Command {
 	cmd.Long += `
 
@@ -85,15 +124,21 @@ the change has finished. Interrupting it does not undo the change.`
 		if cmd.Flags().Changed("wait-timeout") && (*noWait || *timeout <= 0) {
 			return exitf(exitUsage, "use either --no-wait or a positive --wait-timeout")
 		}
-		id, err := parseID(args[0])
+		ch, err := parseChange(cmd.Name(), args)
 		if err != nil {
 			return err
 		}
-		ctx, ch := cmd.Context(), change{Op: cmd.Name(), Member: id}
-		if len(args) > 1 {
-			ch.Address = args[1]
-		}
+		ctx := cmd.Context()
 		return c.withClient(ctx, func(client *coordinator.Coordinator) error {
+			if ch.Name != "" {
+				info, err := c.readCluster(ctx, client)
+				if err != nil {
+					return err
+				}
+				if ch.Member, err = info.Lookup(ch.Name); err != nil {
+					return err
+				}
+			}
 			if err := c.commit(ctx, client, ch); err != nil {
 				return err
 			}
@@ -117,6 +162,8 @@ func (c *cli) commit(ctx context.Context, client *coordinator.Coordinator, ch ch
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	switch ch.Op {
+	case "resize":
+		err = admin.Resize(ctx, client, ch.Size)
 	case "add":
 		err = admin.AddMember(ctx, client, ch.Member, ch.Address)
 	case "remove":
@@ -147,10 +194,14 @@ func (c *cli) follow(ctx context.Context, cluster func(context.Context) (admin.C
 			return err
 		case info.Stale: // may predate the change
 			lines = []string{"Blocked: group 1 is not responding"}
-		case ch.Op != "remove" && i < 0:
+		case ch.Op == "resize" && info.Size != ch.Size:
+			return fmt.Errorf("the size was set to %d before the change finished", info.Size)
+		case ch.Op == "resize" && len(info.Members)+len(info.Spares) < ch.Size:
+			lines = []string{"Blocked: there are too few spares: start more processes"}
+		case (ch.Op == "add" || ch.Op == "replace") && i < 0:
 			return fmt.Errorf("member %d was removed before the change finished", ch.Member)
 		default:
-			lines = progress(info.Pending, ch.Member)
+			lines = progress(info, ch)
 			if len(lines) == 0 {
 				if ch.Op == "add" && info.Members[i].Replicas == 0 {
 					c.logf("Member %d has no replicas yet. Replicas move only while the cluster has at least three members and all are running.", ch.Member)
@@ -168,15 +219,18 @@ func (c *cli) follow(ctx context.Context, cluster func(context.Context) (admin.C
 	}
 }
 
-// progress describes the steps that a change to a member waits for. A step on another
-// member may be half of a replica move, so it counts too, unless it is blocked.
-func progress(steps []admin.PendingStep, id coordinator.NodeID) (lines []string) {
-	for _, p := range steps {
+// progress describes the steps that a change waits for. A resize concerns every member. For other changes, a
+// step on another member may be half of a replica move, so it counts too, unless it is blocked.
+func progress(info admin.Cluster, ch change) (lines []string) {
+	for _, p := range info.Pending {
+		concerned := p.Node == ch.Member || ch.Op == "resize"
 		switch {
-		case p.Node == id && p.Blocked != "":
+		case concerned && p.Blocked != "":
 			lines = append(lines, "Blocked: "+p.Blocked)
-		case p.Node == id, p.Group != 0 && p.Blocked == "":
-			lines = append(lines, "In progress: "+p.String())
+		case p.Group != 0 && p.Blocked == "":
+			lines = append(lines, fmt.Sprintf("In progress: %s of group %d on member %s", p.Action, p.Group, info.Label(p.Node)))
+		case concerned:
+			lines = append(lines, fmt.Sprintf("In progress: %s %s", p.Action, info.Label(p.Node)))
 		}
 	}
 	return lines

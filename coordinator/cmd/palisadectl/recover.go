@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -24,17 +25,18 @@ and queue positions are lost, and nothing is granted until the old leases have e
 Fencing tokens keep rising if the members' clocks are right. If guards reject new
 leases afterwards, see 'palisadectl help tokens raise'.
 
-If you can, first start the lost members with empty data directories. Those that do
-not answer join when they start.
+Name each lost member with --lost; 'palisadectl status' shows the names. If you can,
+first start new processes with empty data directories, to take their places.
+Processes that start later join the new cluster by themselves.
 
 The command needs an admin certificate. It prints the plan, asks for confirmation,
 and follows the recovery until locks are granted. If it is interrupted, repeat it.`,
-		Example: "  palisadectl recover --lost 2,3\n  palisadectl recover --groups 8",
+		Example: "  palisadectl recover --lost host-b,host-c\n  palisadectl recover --groups 8",
 		Args:    exactArgs(0),
 	}
 	var opts admin.RecoveryOptions
 	f := cmd.Flags()
-	lost := f.StringSlice("lost", nil, "`IDs` of the members whose data directories are lost, even if they run with empty ones")
+	lost := f.StringSlice("lost", nil, "`names` or IDs of the members whose data directories are lost, even if they run with empty ones")
 	f.IntVar(&opts.Groups, "groups", 0, "new number of groups")
 	f.IntVar(&opts.Replicas, "replicas", 0, "new number of replicas per group: 3, 5, 7, or 0 for every member")
 	f.DurationVar(&opts.MaxTTL, "max-ttl", 0, "new longest TTL")
@@ -55,11 +57,12 @@ and follows the recovery until locks are granted. If it is interrupted, repeat i
 			opts.Replicas = admin.EveryMember
 		}
 		for _, text := range *lost {
-			id, err := parseID(strings.TrimSpace(text))
-			if err != nil {
-				return err
+			text = strings.TrimSpace(text)
+			if id, err := parseID(text); err == nil {
+				opts.Lost = append(opts.Lost, id)
+			} else {
+				opts.LostNames = append(opts.LostNames, text)
 			}
-			opts.Lost = append(opts.Lost, id)
 		}
 		ctx := cmd.Context()
 		return c.withClient(ctx, func(client *coordinator.Coordinator) error {
@@ -90,14 +93,14 @@ func (c *cli) describePlan(p *admin.RecoveryPlan) {
 	}
 	c.logf("New cluster: generation %d, groups: %d, replicas: %s, MaxTTL: %v", p.Generation, p.Groups, replicas, p.MaxTTL)
 	for _, m := range p.Members {
-		c.logf("  node %d at %s takes part", m.ID, m.Address)
+		c.logf("  %s at %s takes part", cmp.Or(m.Name, "the process"), m.Address)
 	}
 	for _, m := range p.Absent {
 		c.logf("  node %d at %s is left out: it joins when it starts, or run 'palisadectl member remove %[1]d' afterwards", m.ID, m.Address)
 	}
 	const minReplicas = 3
 	if len(p.Members) < minReplicas {
-		c.logf("Until three members run, node %d stores the only replica of each group.", p.Members[0].ID)
+		c.logf("Until three members run, the process at %s stores the only replica of each group.", p.Members[0].Address)
 	}
 	if p.NoSurvivor {
 		c.logf("No node has any data. Check the nodes' clocks, from which the new tokens start, and set --wait if the cluster had a longer MaxTTL.")
@@ -108,7 +111,7 @@ func (c *cli) describePlan(p *admin.RecoveryPlan) {
 
 // confirm returns nil if the operator types "yes".
 func (c *cli) confirm(ctx context.Context, stdin io.Reader) error {
-	c.logf("Make sure that no process with a member certificate runs, other than the nodes that take part.\n" +
+	c.logf("Make sure that no process with a member certificate runs where this command cannot reach it.\n" +
 		"If the old cluster keeps running elsewhere, a key can have two holders.\nType 'yes' to confirm:")
 	answer := make(chan string, 1)
 	go func() {

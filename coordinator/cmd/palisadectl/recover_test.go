@@ -18,7 +18,7 @@ func TestRecover(t *testing.T) {
 	require.Zero(t, c.first.Status().Generation)
 
 	expect(t, "recover --yes --groups 3 --replicas 3 --max-ttl 2m --holders-stopped", 0,
-		"generation 1, groups: 3, replicas: 3, MaxTTL: 2m0s", "node 1 at .* takes part", "Finished")
+		"generation 1, groups: 3, replicas: 3, MaxTTL: 2m0s", "the process at .* takes part", "Finished")
 	eventually(t, func() bool { return len(c.first.Status().Groups) == 3 })
 }
 

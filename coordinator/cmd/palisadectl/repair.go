@@ -19,9 +19,10 @@ func (c *cli) autoRepairCommand() *cobra.Command {
 		Use:   "auto-repair on|off",
 		Short: "Turn automatic repair on or off",
 		Long: `Turn automatic repair on or off. While it is on, which is the default, the cluster
-replaces a member that starts with an empty data directory, and moves the replicas
-of one that has been unreachable for 5 minutes. 'palisadectl status' shows the
-setting and the latest repairs.
+exchanges a member that is unreachable or has failed for a spare. A cluster without
+seeds instead replaces a member that starts with an empty data directory, and moves
+the replicas of one that has been unreachable for 5 minutes. 'palisadectl status'
+shows the setting and the latest repairs.
 
 The command needs an admin certificate. Replica moves that have begun continue.`,
 		Example: "  palisadectl auto-repair off",
@@ -84,12 +85,16 @@ func autoRepairSummary(a admin.AutoRepair) string {
 }
 
 // repairTable lists the latest automatic repairs, if there are any.
-func repairTable(t table, a admin.AutoRepair) {
-	if len(a.Recent) > 0 {
+func repairTable(t table, info admin.Cluster) {
+	if len(info.AutoRepair.Recent) > 0 {
 		t.row()
-		t.row("REPAIR", "MEMBER", "TIME", "REASON")
+		t.row("REPAIR", "TIME", "REASON")
 	}
-	for _, r := range a.Recent {
-		t.row(r.Action, r.Node, r.Time.Format(time.RFC3339), r.Reason)
+	for _, r := range info.AutoRepair.Recent {
+		reason := r.Reason
+		if info.Size == 0 { // otherwise the reason names the member
+			reason = fmt.Sprintf("node %d: %s", r.Node, reason)
+		}
+		t.row(r.Action, r.Time, reason)
 	}
 }

@@ -24,6 +24,8 @@ type clusterView struct {
 	MaxTTL         float64               `json:"max_ttl_seconds"`
 	MachineVersion uint64                `json:"machine_version"`
 	Members        []memberView          `json:"members"`
+	Size           int                   `json:"size,omitzero"`
+	Spares         []memberView          `json:"spares"`
 	Groups         []groupView           `json:"groups"`
 	Pending        []stepView            `json:"pending"`
 	Warnings       []string              `json:"warnings"`
@@ -72,10 +74,14 @@ func newClusterView(info admin.Cluster) clusterView {
 	v := clusterView{
 		Name: info.Name, ID: info.ID, Generation: info.Generation, Health: healthNames[code], Reason: reason, Stale: info.Stale,
 		Version: info.Version, Replicas: info.Replicas, MaxTTL: info.MaxTTL.Seconds(), MachineVersion: info.MachineVersion,
+		Size: info.Size, Spares: []memberView{},
 		Pending: []stepView{}, Warnings: append([]string{}, info.Warnings...), AutoRepair: newAutoRepairView(info.AutoRepair),
 	}
 	for _, m := range info.Members {
 		v.Members = append(v.Members, memberView(m))
+	}
+	for _, m := range info.Spares {
+		v.Spares = append(v.Spares, memberView(m))
 	}
 	for _, g := range info.Groups {
 		group := groupView{Group: g.Group, Leader: g.Leader, Voters: g.Voters, Learners: g.Learners, Running: g.Running}
@@ -149,7 +155,7 @@ func quorumProblem(info admin.Cluster) string {
 		}
 	}
 	if len(missing) > 0 {
-		reason += " (members with a problem: " + nonzero(missing...) + ")"
+		reason += " (members with a problem: " + labels(info, missing...) + ")"
 	}
 	return reason
 }
@@ -157,8 +163,8 @@ func quorumProblem(info admin.Cluster) string {
 func (c *cli) statusCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "status",
-		Short: "Show the cluster's health, members, groups and pending changes",
-		Long: `Show the cluster's ID, generation, health, members, groups and pending changes.
+		Short: "Show the cluster's health, members, spares, groups and pending changes",
+		Long: `Show the cluster's ID, generation, health, members, spares, groups and pending changes.
 Without a quorum, it shows one member's view, which may be stale. Warnings do not
 change the exit code.
 
@@ -205,6 +211,9 @@ func (c *cli) showCluster(cmd *cobra.Command, render func(table, admin.Cluster))
 }
 
 func statusTable(t table, info admin.Cluster) {
+	if info.Size > 0 {
+		t.row("Size:", info.Size)
+	}
 	if info.Replicas == 0 {
 		t.row("Replicas:", "every member, up to 7")
 	} else {
@@ -222,11 +231,16 @@ func statusTable(t table, info admin.Cluster) {
 	for _, warning := range info.Warnings {
 		t.row("Warning:", warning)
 	}
+	for _, m := range info.Members {
+		if m.Exchange != "" {
+			t.row("Exchange:", m.Exchange)
+		}
+	}
 	memberTable(t, info)
 	t.row()
 	t.row("GROUP", "LEADER", "VOTERS", "LEARNERS", "RUNNING")
 	for _, g := range info.Groups {
-		t.row(g.Group, nonzero(g.Leader), nonzero(g.Voters...), nonzero(g.Learners...), fmt.Sprintf("%d/%d", g.Running, len(g.Voters)))
+		t.row(g.Group, labels(info, g.Leader), labels(info, g.Voters...), labels(info, g.Learners...), fmt.Sprintf("%d/%d", g.Running, len(g.Voters)))
 	}
 	lagTable(t, info)
 	if len(info.Pending) > 0 {
@@ -234,9 +248,9 @@ func statusTable(t table, info admin.Cluster) {
 		t.row("PENDING", "MEMBER", "GROUP", "BLOCKED")
 	}
 	for _, p := range info.Pending {
-		t.row(p.Action, nonzero(p.Node), nonzero(p.Group), p.Blocked)
+		t.row(p.Action, labels(info, p.Node), nonzero(p.Group), p.Blocked)
 	}
-	repairTable(t, info.AutoRepair)
+	repairTable(t, info)
 }
 
 // lagTable lists the voters that do not keep up, if there are any.
@@ -251,7 +265,7 @@ func lagTable(t table, info admin.Cluster) {
 			if l.Stalled {
 				state = "stalled"
 			}
-			t.row(state, l.Node, g.Group, l.Entries)
+			t.row(state, info.Label(l.Node), g.Group, l.Entries)
 		}
 	}
 }
@@ -259,9 +273,20 @@ func lagTable(t table, info admin.Cluster) {
 func memberTable(t table, info admin.Cluster) {
 	t.row()
 	t.row("MEMBER", "ADDRESS", "STATE", "REPLICAS", "LEADERS", "VERSION", "ZONE", "PROBLEM")
-	for _, m := range info.Members {
-		t.row(m.ID, m.Address, m.State, m.Replicas, m.Leaders, m.BuildVersion, m.Zone, m.Problem)
+	for _, m := range slices.Concat(info.Members, info.Spares) {
+		t.row(info.Label(m.ID), m.Address, m.State, m.Replicas, m.Leaders, m.BuildVersion, m.Zone, m.Problem)
 	}
+}
+
+// labels joins the labels of the nonzero IDs with commas.
+func labels(info admin.Cluster, ids ...coordinator.NodeID) string {
+	var texts []string
+	for _, id := range ids {
+		if id != 0 {
+			texts = append(texts, info.Label(id))
+		}
+	}
+	return strings.Join(texts, ",")
 }
 
 // nonzero joins the nonzero values with commas.

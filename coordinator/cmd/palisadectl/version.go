@@ -25,6 +25,7 @@ type ownVersionView struct {
 
 type memberVersionView struct {
 	ID              coordinator.NodeID `json:"id"`
+	Label           string             `json:"label"`
 	Address         string             `json:"address"`
 	Reachable       bool               `json:"reachable"`
 	BuildVersion    string             `json:"version,omitzero"`
@@ -80,6 +81,7 @@ func newVersionView(info admin.Cluster) versionView {
 	for _, m := range info.Members {
 		v.Members = append(v.Members, memberVersionView{
 			ID:              m.ID,
+			Label:           info.Label(m.ID),
 			Address:         m.Address,
 			Reachable:       m.BuildVersion != "",
 			BuildVersion:    m.BuildVersion,
@@ -104,6 +106,6 @@ func (v versionView) table(t table) {
 		if !m.Reachable {
 			version = "unreachable"
 		}
-		t.row(m.ID, m.Address, version, nonzero(m.ProtocolVersion), nonzero(m.MachineVersion))
+		t.row(m.Label, m.Address, version, nonzero(m.ProtocolVersion), nonzero(m.MachineVersion))
 	}
 }

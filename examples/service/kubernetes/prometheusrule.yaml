@@ -22,9 +22,9 @@ spec:
 
     - name: palisade-records
       rules:
-        # Clients may exit at any time, and must not hide a missing member.
+        # Clients and spares may exit at any time, and must not hide a missing member.
         - record: instance:palisade_up:member
-          expr: palisade_up unless palisade_is_client == 1
+          expr: palisade_up unless palisade_is_client == 1 unless palisade_is_spare == 1
         # Quantile 1 is the maximum, rounded up to a bucket boundary.
         - record: instance:palisade_schedule_delay_seconds:max1h
           expr: histogram_quantile(1, rate(palisade_schedule_delay_seconds_bucket[1h]))

@@ -1,0 +1,72 @@
+package main
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
+	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/transport"
+)
+
+func TestMember_WithSeeds(t *testing.T) {
+	testutil.Integration(t)
+	addrs := testutil.ReserveAddrs(t, 5)
+	t.Setenv("PALISADE_ENDPOINTS", strings.Join(addrs, ","))
+	t.Setenv("PALISADE_CLUSTER", "billing")
+	t.Setenv("PALISADE_INSECURE", "true")
+	t.Setenv("PALISADE_COMMAND_TIMEOUT", "1m")
+	var processes []*coordinator.Coordinator
+	start := func(names ...string) {
+		for _, name := range names {
+			c, err := member.Open(t.Context(), member.Config{
+				Dir: t.TempDir(), Cluster: "billing", Seeds: addrs[:3], TLS: transport.Insecure,
+				Name: name, Listen: addrs[len(processes)], Groups: 1, ElectionTimeout: 300 * time.Millisecond,
+			})
+			require.NoError(t, err)
+			t.Cleanup(func() { c.Close() })
+			processes = append(processes, c)
+		}
+	}
+	start("a", "b", "c")
+	awaitOutput(t, "status", 0, `Size: +3\n`, `\na +\S+ +active `, `\n1 +[abc] +[abc],[abc],[abc] `)
+	awaitOutput(t, "version", 0, `\na +\S+ +`+versionPattern)
+	expect(t, "member add 4 "+addrs[3], exitRefused, "member resize")
+	expect(t, "member resize 2", exitUsage, "3 to 64")
+
+	start("d")
+	awaitOutput(t, "member list", 0, `\nd +\S+ +spare `)
+	expect(t, "member remove d", exitRefused, `no member is named "d"`)
+	expect(t, "member remove a", 0, "Finished: remove member a")
+	awaitOutput(t, "status", 0, `\na +\S+ +spare `, `\nhandover +20\S+ +d replaces a, because an operator`)
+	awaitOutput(t, "member resize 5 --wait-timeout 500ms", exitPending, "too few spares")
+
+	start("d")
+	expect(t, "member resize 5", 0, "Finished: resize to 5 members")
+	awaitOutput(t, "status", 0, ` 5/5\n`)
+	expect(t, "member remove d", exitUsage, `ambiguous: use d#\d+ at \S+, or d#\d+ at `)
+
+	lost := fmt.Sprint("d#", processes[4].Status().NodeID)
+	require.NoError(t, processes[4].Close())
+	const recovery = "recover --yes --force --holders-stopped"
+	expect(t, recovery, exitRefused, `node \d+ is d at `+addrs[4])
+	expect(t, recovery+" --lost "+lost, 0, `\n  a at \S+ takes part`, "Finished")
+	expect(t, "member resize 3", 0, "Finished")
+	awaitOutput(t, "status", 0, ` spare `, `\n1 +[a-d] +[a-d],[a-d],[a-d] `)
+}
+
+func TestStatus_ShowsExchange(t *testing.T) {
+	var out strings.Builder
+	statusTable(table{&out}, admin.Cluster{
+		Members: []admin.Member{{ID: 7, Name: "a", Exchange: "b replaces a, because it is unreachable"}},
+		Pending: []admin.PendingStep{{Node: 7, Action: "remove member"}},
+	})
+	require.Contains(t, out.String(), "Exchange:\tb replaces a, because it is unreachable\n")
+	require.Contains(t, out.String(), "remove member\ta\t")
+}
