@@ -22,18 +22,11 @@ x-service-environment: &service-environment
   <<: *environment
   DATABASE_URL: postgres://ledger:ledger@postgres:5432/ledger?sslmode=disable
 
-x-member-environment: &member-environment
-  <<: *service-environment
-  PALISADE_DIR: /var/lib/ledger/data
-  PALISADE_PEERS: 1=member-1:7400,2=member-2:7400,3=member-3:7400
-  PALISADE_CERT: /var/lib/ledger/certs/member.pem
-  PALISADE_KEY: /var/lib/ledger/certs/member.key
-
-x-endpoints: &endpoints member-1:7400,member-2:7400,member-3:7400
+# This name resolves to all containers of the service "member".
+x-seeds: &seeds member:7400
 
 x-certs: &certs certs:/var/lib/ledger/certs:ro
 
-# The members must not depend on each other: none is healthy until all have started.
 x-service: &service
   <<: *image
   depends_on:
@@ -45,7 +38,7 @@ x-service: &service
     test: [CMD, wget, -q, -O, /dev/null, "http://127.0.0.1:8080/readyz"]
     interval: 2s
     start_period: 1m
-  stop_grace_period: 1m
+  stop_grace_period: 90s
 
 services:
   postgres:
@@ -72,48 +65,28 @@ services:
     volumes:
       - certs:/var/lib/ledger/certs
 
-  member-1:
+  # Any containers beyond three are spares.
+  member:
     <<: *service
-    hostname: member-1
+    scale: 3
     environment:
-      <<: *member-environment
-      PALISADE_NODE_ID: 1
+      <<: *service-environment
+      PALISADE_DIR: /var/lib/ledger/data
+      PALISADE_SEEDS: *seeds
+      PALISADE_CERT: /var/lib/ledger/certs/member.pem
+      PALISADE_KEY: /var/lib/ledger/certs/member.key
     ports:
-      - 127.0.0.1:8081:8080
+      - 127.0.0.1::8080
     volumes:
       - *certs
-      - member-1:/var/lib/ledger/data
-
-  member-2:
-    <<: *service
-    hostname: member-2
-    environment:
-      <<: *member-environment
-      PALISADE_NODE_ID: 2
-    ports:
-      - 127.0.0.1:8082:8080
-    volumes:
-      - *certs
-      - member-2:/var/lib/ledger/data
-
-  member-3:
-    <<: *service
-    hostname: member-3
-    environment:
-      <<: *member-environment
-      PALISADE_NODE_ID: 3
-    ports:
-      - 127.0.0.1:8083:8080
-    volumes:
-      - *certs
-      - member-3:/var/lib/ledger/data
+      - /var/lib/ledger/data # one anonymous volume for each container
 
   client:
     <<: *service
     hostname: client
     environment:
       <<: *service-environment
-      PALISADE_ENDPOINTS: *endpoints
+      PALISADE_ENDPOINTS: *seeds
       PALISADE_CERT: /var/lib/ledger/certs/client-worker.pem
       PALISADE_KEY: /var/lib/ledger/certs/client-worker.key
     ports:
@@ -129,7 +102,7 @@ services:
     command: [status]
     environment:
       <<: *environment
-      PALISADE_ENDPOINTS: *endpoints
+      PALISADE_ENDPOINTS: *seeds
       PALISADE_CERT: /var/lib/ledger/certs/admin-operator.pem
       PALISADE_KEY: /var/lib/ledger/certs/admin-operator.key
     volumes:
@@ -137,7 +110,4 @@ services:
 
 volumes:
   certs:
-  member-1:
-  member-2:
-  member-3:
   postgres:

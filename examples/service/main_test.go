@@ -62,13 +62,12 @@ func TestService(t *testing.T) {
 	require.NoError(t, err)
 	addrs := testutil.ReserveAddrs(t, 3)
 	var members []*process
-	for i := range addrs {
-		id := uint64(i + 1)
+	for _, addr := range addrs {
 		members = append(members, newProcess(t, certs.Files(certDir, transport.Identity{Member: true}),
 			"DATABASE_URL="+db.dsn(db.Config().Host, db.Config().Port),
 			"PALISADE_DIR="+t.TempDir(),
-			fmt.Sprintf("PALISADE_NODE_ID=%d", id),
-			fmt.Sprintf("PALISADE_PEERS=1=%s,2=%s,3=%s", addrs[0], addrs[1], addrs[2]),
+			"PALISADE_SEEDS="+strings.Join(addrs, ","),
+			"PALISADE_LISTEN="+addr,
 			"PALISADE_ELECTION_TIMEOUT=500ms",
 			"PALISADE_MAX_TTL="+memberTTL.String(),
 			"PALISADE_TTL="+memberTTL.String()))

@@ -30,9 +30,8 @@ func coordinate(ctx context.Context, mux *http.ServeMux, l *ledger) error {
 	if err != nil {
 		return err
 	}
-	// Run returns only after it has resigned, so Close interrupts no work. A program that holds
-	// other leases calls Shutdown instead, which can wait longer for them.
-	defer c.Close()
+	// Run returns once it has resigned. Shutdown then lets a spare replace this member.
+	defer stopInTime(c.Shutdown)
 
 	return election.New(c, "service/leader").Run(ctx, l.writer, func(ctx context.Context, lease *coordinator.Lease) error {
 		return l.run(ctx, int64(lease.Token()), func(ctx context.Context, tx pgx.Tx) error {

@@ -62,7 +62,6 @@ contexts: [{name: test, context: {cluster: test, user: test, namespace: ledger}}
 		"--bind-address", host, "--secure-port", port, "--advertise-address", host, "--endpoint-reconciler-type=none",
 		"--service-cluster-ip-range=10.96.0.0/24", "--token-auth-file", k.path("tokens.csv"), "--authorization-mode=RBAC",
 		"--service-account-issuer=https://test", "--service-account-key-file", signer.CertFile, "--service-account-signing-key-file", signer.KeyFile,
-		"--feature-gates=PodTopologyLabelsAdmission=true", // the default from Kubernetes 1.35
 		"--disable-admission-plugins=TaintNodesByCondition"))
 	eventually(t, func(c *assert.CollectT) {
 		_, err := output(k.command("get", "--raw", "/readyz"))
@@ -86,11 +85,8 @@ contexts: [{name: test, context: {cluster: test, user: test, namespace: ledger}}
 	})
 
 	common := []string{"--kubeconfig", k.path("kubeconfig"), "--leader-elect=false", "--secure-port=0"}
-	// The scheduler may retry a pod before its cache shows that the pod's claim is bound. No further
-	// event follows, and by default the next attempt would be five minutes later.
-	start(t, exec.Command("kube-scheduler", append(common, "--pod-max-in-unschedulable-pods-duration=1s")...))
-	start(t, exec.Command("kube-controller-manager", append(common, "--horizontal-pod-autoscaler-sync-period=1s", "--pvclaimbinder-sync-period=1s",
-		"--controllers=statefulset,deployment,replicaset,horizontalpodautoscaling,disruption,serviceaccount,persistentvolume-binder")...))
+	start(t, exec.Command("kube-scheduler", common...))
+	start(t, exec.Command("kube-controller-manager", append(common, "--controllers=deployment,replicaset,disruption,serviceaccount")...))
 	return k
 }
 
@@ -114,41 +110,22 @@ func (k *controlPlane) withInput(input string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// addNodes adds two nodes and two volumes for each zone.
-func (k *controlPlane) addNodes(zones ...string) {
-	const objects = `---
-{apiVersion: v1, kind: Node, metadata: {name: NAME, labels: {kubernetes.io/hostname: NAME, topology.kubernetes.io/zone: ZONE}},
- status: {allocatable: {cpu: "4", memory: 16Gi, pods: "100"}}}
----
-{apiVersion: v1, kind: PersistentVolume, metadata: {name: NAME},
- spec: {capacity: {storage: 4Gi}, accessModes: [ReadWriteOncePod], csi: {driver: test, volumeHandle: NAME}}}
-`
-	var input strings.Builder
-	for _, zone := range zones {
-		for _, name := range []string{zone + "-1", zone + "-2"} {
-			input.WriteString(strings.NewReplacer("NAME", name, "ZONE", zone).Replace(objects))
-		}
-	}
-	run(k.t, k.withInput(input.String(), "create"))
+func (k *controlPlane) addNode(name string, cpus int) {
+	const object = `---
+{apiVersion: v1, kind: Node, metadata: {name: %s, labels: {kubernetes.io/hostname: %[1]s}},
+ status: {allocatable: {cpu: "%d", memory: 16Gi, pods: "100"}}}`
+	run(k.t, k.withInput(fmt.Sprintf(object, name, cpus), "create"))
 }
 
-// waitForPods waits until the pods of a component are in the given zones. A pod for which the
-// scheduler has found no node is in the zone "Unschedulable".
-//
-// It takes the zone from the node's name. The pod's zone label is missing for good if the scheduler
-// chooses a new node before that node is in the cache of the API server's admission plugin.
-func (k *controlPlane) waitForPods(component string, zones ...string) {
+// waitForPods waits until the service's pods are on the given nodes. A pod for which the
+// scheduler has found no node is on the node "Unschedulable".
+func (k *controlPlane) waitForPods(nodes ...string) {
 	k.t.Helper()
 	const template = `{range .items[*]}{.spec.nodeName}{.status.conditions[?(@.type=="PodScheduled")].reason} {end}`
 	eventually(k.t, func(c *assert.CollectT) {
-		nodes, err := output(k.command("get", "pods", "-l", componentLabel+"="+component, "-o", "jsonpath="+template))
+		found, err := output(k.command("get", "pods", selectService, "-o", "jsonpath="+template))
 		require.NoError(c, err)
-		var found []string
-		for name := range strings.FieldsSeq(nodes) {
-			zone, _, _ := strings.Cut(name, "-")
-			found = append(found, zone)
-		}
-		require.ElementsMatch(c, zones, found)
+		require.ElementsMatch(c, nodes, strings.Fields(found))
 	})
 }
 
@@ -175,27 +152,18 @@ func TestManifests_ControlPlane(t *testing.T) {
 	overlay := writeOverlay(t, "")
 	apply := []string{"apply", "--validate=strict"}
 
-	t.Log("the first apply creates three members, and puts no two in one zone")
-	k.addNodes("a", "b")
+	t.Log("the first apply creates three pods, and puts no two on one node")
+	k.addNode("full", 0)
+	k.addNode("a", 4)
+	k.addNode("b", 4)
 	k.kubectl(append(apply, "-k", overlay)...)
-	k.waitForPods("member", "a", "b", "Unschedulable")
-	require.NotEmpty(t, k.kubectl("get", "pods", "-o", "name", "-l", componentLabel+"=member,"+zoneLabel+"=a"), "PALISADE_ZONE needs this label")
-	k.addNodes("c")
-	k.waitForPods("member", "a", "b", "c")
-	k.waitForField("deployment/ledger-client", ".status.replicas", "2")
+	k.waitForPods("a", "b", "Unschedulable")
+	k.addNode("c", 4)
+	k.waitForPods("a", "b", "c")
 	k.waitForField("deployment/palisadectl", ".status.replicas", "1")
 
-	t.Log("the components are valid")
-	for _, component := range []string{"single-zone", "single-node"} {
-		// In another namespace, because the claim templates of the existing StatefulSet cannot change.
-		k.kubectl("create", "namespace", component)
-		dir := writeOverlay(t, fmt.Sprintf("components: [../examples/service/kubernetes/%s]\n", component))
-		path := filepath.Join(dir, "kustomization.yaml")
-		writeFile(t, path, strings.Replace(readFile(t, path), "namespace: ledger", "namespace: "+component, 1))
-		rendered := k.kubectl("kustomize", dir)
-		require.NotContains(t, rendered, "DoNotSchedule")
-		run(t, k.withInput(rendered, append(apply, "--dry-run=server", "--server-side", "--namespace", component)...))
-	}
+	t.Log("the variant with volumes is valid")
+	require.Contains(t, k.kubectl(append(apply, "--dry-run=server", "-k", writeOverlay(t, statefulSet))...), "statefulset.apps/ledger created")
 
 	t.Log("the API server rejects broken manifests")
 	documents := strings.Split(k.kubectl("kustomize", overlay), "\n---\n")
@@ -212,18 +180,11 @@ func TestManifests_ControlPlane(t *testing.T) {
 	}
 
 	t.Log("a drain evicts only one member")
-	for _, pod := range []string{"ledger-0", "ledger-1", "ledger-2"} {
+	pods := strings.Fields(k.kubectl("get", "pods", selectService, "-o", "jsonpath={.items[*].metadata.name}"))
+	for _, pod := range pods {
 		k.kubectl("patch", "pod", pod, "--subresource=status", "-p", `{"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}}`)
 	}
 	k.waitForField("poddisruptionbudget/ledger", ".status.currentHealthy", "3")
-	require.NoError(t, k.evict("ledger-0"))
-	require.ErrorContains(t, k.evict("ledger-1"), "disruption budget")
-
-	t.Log("scaling in the overlay does not restart the members")
-	const replicasAndTemplate = "jsonpath={.spec.replicas} {.spec.template}"
-	before := k.kubectl("get", "statefulset", "ledger", "-o", replicasAndTemplate)
-	k.kubectl(append(apply, "-k", writeOverlay(t, readmeYAML(t, "Add to production/kustomization.yaml")))...)
-	after := k.kubectl("get", "statefulset", "ledger", "-o", replicasAndTemplate)
-	require.Equal(t, "5 "+strings.TrimPrefix(before, "3 "), after)
-	k.waitForField("statefulset/ledger", ".status.replicas", "5")
+	require.NoError(t, k.evict(pods[0]))
+	require.ErrorContains(t, k.evict(pods[1]), "disruption budget")
 }

@@ -1,7 +1,6 @@
 //go:build unix
 
-// Package deploytest checks the deployment files of examples/service with the real tools, and
-// runs the real programs with the environments that the files describe. It runs no container.
+// Package deploytest checks the deployment files of examples/service with the real tools.
 //
 // Most tests need the flag -deploy and the tools that ".ci/run deploy" installs.
 package deploytest
@@ -10,14 +9,10 @@ import (
 	"bytes"
 	"flag"
 	"fmt"
-	"io"
-	"maps"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -45,15 +40,6 @@ func requireTools(t *testing.T) {
 	if !*deploy {
 		t.Skip("run .ci/run deploy")
 	}
-}
-
-// TestImage builds the programs as the Dockerfile does, and runs them as each deployment would.
-func TestImage(t *testing.T) {
-	requireTools(t)
-	t.Parallel()
-	img := buildImage(t)
-	t.Run("Compose", func(t *testing.T) { testCompose(t, img) })
-	t.Run("Pods", func(t *testing.T) { testPods(t, img) })
 }
 
 func readFile(t *testing.T, path string) string {
@@ -110,57 +96,9 @@ func start(t *testing.T, cmd *exec.Cmd) {
 	})
 }
 
-// A process is a running member or client.
-type process struct {
-	cmd      *exec.Cmd
-	httpAddr string
-}
-
-// startService starts the image's entry point with env, and serves HTTP on a free port.
-func startService(t *testing.T, img *image, env map[string]string) *process {
-	addrs := testutil.ReserveAddrs(t, 2)
-	require.NotContains(t, env, "HTTP_ADDR", "the ports in the deployment files assume the default")
-	require.NotEmpty(t, env["DATABASE_URL"])
-	env = maps.Clone(env)
-	env["HTTP_ADDR"] = addrs[0]
-	// Nothing listens here. A member must start and become ready while the database is down.
-	env["DATABASE_URL"] = "postgres://" + addrs[1]
-	p := &process{cmd: img.command(t, env, img.entrypoint...), httpAddr: addrs[0]}
-	start(t, p.cmd)
-	return p
-}
-
-// waitFor waits until a request for path succeeds, and returns the response.
-func (p *process) waitFor(t *testing.T, path string) (body string) {
-	t.Helper()
-	eventually(t, func(c *assert.CollectT) {
-		resp, err := http.Get("http://" + p.httpAddr + path)
-		require.NoError(c, err)
-		defer resp.Body.Close()
-		data, err := io.ReadAll(resp.Body)
-		require.NoError(c, err)
-		require.Equal(c, http.StatusOK, resp.StatusCode, "%s: %s", path, data)
-		body = string(data)
-	})
-	return body
-}
-
-// stop sends SIGTERM, and requires a clean exit within the grace period.
-func (p *process) stop(t *testing.T, grace time.Duration) {
-	t.Helper()
-	require.NoError(t, p.cmd.Process.Signal(syscall.SIGTERM))
-	timer := time.AfterFunc(grace, func() { _ = p.cmd.Process.Kill() })
-	defer timer.Stop()
-	require.NoError(t, p.cmd.Wait())
-}
-
-// replaceValues returns a copy of env with r applied to each value.
-func replaceValues(env map[string]string, r *strings.Replacer) map[string]string {
-	replaced := map[string]string{}
-	for name, value := range env {
-		replaced[name] = r.Replace(value)
-	}
-	return replaced
+func TestCompose_Valid(t *testing.T) {
+	requireTools(t)
+	run(t, exec.Command("docker-compose", "-f", serviceDir+"/compose.yaml", "--profile", "*", "config"))
 }
 
 func TestPrometheusRule_MatchesAlertRules(t *testing.T) {

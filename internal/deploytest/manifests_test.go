@@ -19,9 +19,12 @@ import (
 )
 
 const (
-	nameLabel      = "app.kubernetes.io/name"
-	componentLabel = "app.kubernetes.io/component"
-	zoneLabel      = "topology.kubernetes.io/zone"
+	nameLabel = "app.kubernetes.io/name"
+	// selectService makes kubectl select the members and spares.
+	selectService = "--selector=app.kubernetes.io/component=member"
+
+	// statefulSet is the line of an overlay that selects the variant with volumes.
+	statefulSet = "components: [../examples/service/kubernetes/statefulset]\n"
 )
 
 // A node is part of a YAML document. Its methods take a dotted path of keys and indexes, and return
@@ -127,26 +130,25 @@ func writeOverlay(t *testing.T, extra string) string {
 func TestManifests_ReferencesResolve(t *testing.T) {
 	requireTools(t)
 	m := render(t, baseDir)
-	members := m.object(t, "StatefulSet", "ledger")
+	members := m.object(t, "Deployment", "ledger")
 	memberPod := members.get("spec.template")
 	memberLabels := memberPod.stringMap("metadata.labels")
-	clientPod := m.object(t, "Deployment", "ledger-client").get("spec.template")
 	adminPod := m.object(t, "Deployment", "palisadectl").get("spec.template")
 	port := func(pod node, name string) string {
 		return find(t, pod.list("spec.containers.0.ports"), "name", name).text("containerPort")
 	}
 
-	service := m.object(t, "Service", members.text("spec.serviceName"))
+	service := m.object(t, "Service", "ledger")
 	require.Equal(t, memberLabels, service.stringMap("spec.selector"))
 	require.Equal(t, "None", service.text("spec.clusterIP"))
 	require.Equal(t, "true", service.text("spec.publishNotReadyAddresses"))
 	memberPort := port(memberPod, service.text("spec.ports.0.targetPort"))
 	require.Equal(t, memberPort, service.text("spec.ports.0.port"), "a headless Service does not translate ports")
-	require.Equal(t, memberLabels, memberPod.stringMap("spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution.0.labelSelector.matchLabels"))
-	require.Equal(t, clientPod.stringMap("metadata.labels"), m.object(t, "PodDisruptionBudget", "ledger-client").stringMap("spec.selector.matchLabels"))
+	require.Equal(t, memberLabels, memberPod.stringMap("spec.topologySpreadConstraints.0.labelSelector.matchLabels"))
+	require.Equal(t, "ledger:"+memberPort, find(t, memberPod.list("spec.containers.0.env"), "name", "PALISADE_SEEDS").text("value"))
 
 	allPods := map[string]string{nameLabel: "ledger"}
-	for _, pod := range []node{memberPod, clientPod, adminPod} {
+	for _, pod := range []node{memberPod, adminPod} {
 		require.Subset(t, pod.stringMap("metadata.labels"), allPods)
 	}
 	for _, policy := range m["NetworkPolicy"] {
@@ -162,16 +164,13 @@ func TestManifests_ReferencesResolve(t *testing.T) {
 	require.Empty(t, scrapers.stringMap("from.0.podSelector.matchLabels"), "Prometheus does not have this service's labels")
 
 	monitor := m.object(t, "PodMonitor", "ledger").get("spec")
-	require.Equal(t, allPods, monitor.stringMap("selector.matchLabels"))
-	for _, pod := range []node{memberPod, clientPod} {
-		require.Contains(t, monitor.list("selector.matchExpressions.0.values"), node{pod.stringMap("metadata.labels")[componentLabel]})
-		for _, name := range []string{
-			monitor.text("podMetricsEndpoints.0.port"),
-			pod.text("spec.containers.0.livenessProbe.httpGet.port"),
-			pod.text("spec.containers.0.readinessProbe.httpGet.port"),
-		} {
-			require.Equal(t, "8080", port(pod, name))
-		}
+	require.Equal(t, memberLabels, monitor.stringMap("selector.matchLabels"))
+	for _, name := range []string{
+		monitor.text("podMetricsEndpoints.0.port"),
+		memberPod.text("spec.containers.0.livenessProbe.httpGet.port"),
+		memberPod.text("spec.containers.0.readinessProbe.httpGet.port"),
+	} {
+		require.Equal(t, "8080", port(memberPod, name))
 	}
 	require.Equal(t, "8080", scrapers.text("ports.0.port"))
 }

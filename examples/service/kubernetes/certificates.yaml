@@ -36,8 +36,7 @@ spec:
   ca:
     secretName: ledger-ca
 ---
-# The pods of a StatefulSet mount the same Secret, so all members share this certificate.
-# Its holder can claim any node ID; see docs/security.md.
+# All members and spares share this certificate.
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
@@ -49,24 +48,6 @@ spec:
   uris:
     - palisade://ledger/member
   usages: [digital signature, server auth, client auth]
-  duration: 2160h # 90 days
-  renewBefore: 720h
-  privateKey:
-    algorithm: ECDSA
-    rotationPolicy: Always
----
-# Policies and quotas apply to the name "worker". Give each further service its own.
-apiVersion: cert-manager.io/v1
-kind: Certificate
-metadata:
-  name: ledger-client
-spec:
-  secretName: ledger-client-tls
-  issuerRef:
-    name: ledger-ca
-  uris:
-    - palisade://ledger/client/worker
-  usages: [digital signature, client auth]
   duration: 2160h # 90 days
   renewBefore: 720h
   privateKey:

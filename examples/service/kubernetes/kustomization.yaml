@@ -15,13 +15,12 @@ resources:
   - namespace.yaml
   - certificates.yaml
   - members.yaml
-  - clients.yaml
   - palisadectl.yaml
   - networkpolicy.yaml
   - podmonitor.yaml
   - prometheusrule.yaml
 
-# The variables of all three roles. Each mounts its own certificate on /tls.
+# The variables of the service and of palisadectl. Each mounts its own certificate on /tls.
 configMapGenerator:
   - name: ledger
     literals:

@@ -1,19 +1,10 @@
-# Pod ledger-N is node N+1. For scaling and repairs, see ../README.md.
+# Three of the pods are members, and any others are spares. See ../README.md.
 apiVersion: apps/v1
-kind: StatefulSet
+kind: Deployment
 metadata:
   name: ledger
 spec:
-  # Change this number in the overlay, never with `kubectl scale` or an autoscaler. The
-  # next apply would set it back, and stop members that the cluster still counts on.
-  replicas: 3
-  serviceName: ledger
-  # OrderedReady would deadlock: no pod is ready until the first three run.
-  podManagementPolicy: Parallel
-  # Updates one pod at a time, and waits for it to be ready. A member is ready only
-  # once its replicas vote and have caught up, even if it has lost its volume.
-  updateStrategy:
-    type: RollingUpdate
+  replicas: 3 # or more
   selector:
     matchLabels:
       app.kubernetes.io/component: member
@@ -22,23 +13,16 @@ spec:
       labels:
         app.kubernetes.io/component: member
     spec:
-      # Must exceed the time for the leader to finish its write (10 s) and resign, plus
-      # Config.MaxCloseDuration (34 s).
-      terminationGracePeriodSeconds: 60
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels:
-                  app.kubernetes.io/component: member
-      # A volume keeps its pod in the zone where it first ran. So a pod waits for a
-      # node in a third zone, rather than give one zone a majority for good.
+      # Must exceed the time for the leader to finish its write (10 s), for the handover
+      # (shutdownTimeout in main.go, 40 s) and for closing a stalled store (34 s).
+      terminationGracePeriodSeconds: 90
       topologySpreadConstraints:
-        - topologyKey: topology.kubernetes.io/zone
+        - topologyKey: kubernetes.io/hostname
           maxSkew: 1
-          minDomains: 3
           whenUnsatisfiable: DoNotSchedule
+          # Count neither a node that is being drained nor the pods of the previous version.
+          nodeTaintsPolicy: Honor
+          matchLabelKeys: [pod-template-hash]
           labelSelector:
             matchLabels:
               app.kubernetes.io/component: member
@@ -60,37 +44,16 @@ spec:
             - configMapRef:
                 name: ledger
           env:
-            - name: POD_NAMESPACE
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.namespace
-            - name: POD_IP
-              valueFrom:
-                fieldRef:
-                  fieldPath: status.podIP
             - name: DATABASE_URL
               valueFrom:
                 secretKeyRef:
                   name: ledger-database
                   key: url
-            - name: PALISADE_SERVICE
-              value: ledger.$(POD_NAMESPACE).svc:7400
-            # DNS caches keep a restarted pod's old address for up to 30 s. The brackets
-            # suit both IPv4 and IPv6.
-            - name: PALISADE_ADVERTISE
-              value: "[$(POD_IP)]:7400"
-            # A subdirectory, because the volume's root may contain lost+found.
+            # The cluster's name and the TLS files are in the ConfigMap.
             - name: PALISADE_DIR
-              value: /data/palisade
-            # Empty unless Kubernetes copies this label from the node. The spread over
-            # zones does not depend on it; see ../README.md.
-            - name: PALISADE_ZONE
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
-            # The default of 1 GiB would let clients exhaust the memory limit.
-            - name: PALISADE_MAX_CLIENT_BYTES
-              value: 256Mi
+              value: /data
+            - name: PALISADE_SEEDS
+              value: ledger:7400
           ports:
             - name: palisade
               containerPort: 7400
@@ -104,7 +67,8 @@ spec:
               port: http
             periodSeconds: 10
             timeoutSeconds: 5
-          # Passes once the member has caught up, or after a minute without a quorum.
+          # Passes for good once the pod is a spare or has caught up as a member, or after
+          # a minute without a quorum. Do not use it as a startup probe.
           readinessProbe:
             httpGet:
               path: /startedz
@@ -115,10 +79,10 @@ spec:
           resources:
             requests:
               cpu: 250m
-              memory: 1Gi
+              memory: 512Mi
             # No CPU limit: throttling delays renewals and elections.
             limits:
-              memory: 1Gi
+              memory: 2Gi # clients may use up to 1 GiB; see PALISADE_MAX_CLIENT_BYTES
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -132,29 +96,21 @@ spec:
               mountPath: /tls
               readOnly: true
       volumes:
+        - name: data
+          emptyDir: {}
         - name: tls
           secret:
             secretName: ledger-member-tls
             defaultMode: 0440
-  # With an emptyDir, deleting two of three pods at once would lose the quorum for good.
-  volumeClaimTemplates:
-    - metadata:
-        name: data
-      spec:
-        accessModes: [ReadWriteOncePod]
-        resources:
-          requests:
-            storage: 4Gi
 ---
-# Gives each member a DNS name, such as ledger-0.ledger. The name "ledger" resolves to
-# all members, and is the clients' endpoint.
+# The name "ledger" resolves to all pods. It is their seed, and the endpoint of any client.
 apiVersion: v1
 kind: Service
 metadata:
   name: ledger
 spec:
   clusterIP: None
-  # Members must resolve each other before any of them can become ready.
+  # The pods must find each other before any of them can become ready.
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/component: member
@@ -163,7 +119,7 @@ spec:
       port: 7400
       targetPort: palisade
 ---
-# A drain evicts a member only while all others are ready. Do not set
+# A drain evicts a pod only while all others are ready. Do not set
 # unhealthyPodEvictionPolicy to AlwaysAllow: a member that has just restarted is unready,
 # but may be needed for the quorum.
 apiVersion: policy/v1

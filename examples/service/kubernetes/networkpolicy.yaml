@@ -1,4 +1,4 @@
-# Denies all other connections to the three roles. The kubelet's probes and
+# Denies all other connections to these pods. The kubelet's probes and
 # `kubectl port-forward` need no rule. Outgoing connections are not restricted, because
 # the addresses of PostgreSQL and DNS differ between installations.
 apiVersion: networking.k8s.io/v1

@@ -34,12 +34,8 @@ spec:
             - configMapRef:
                 name: ledger
           env:
-            - name: POD_NAMESPACE
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.namespace
             - name: PALISADE_ENDPOINTS
-              value: ledger.$(POD_NAMESPACE).svc:7400
+              value: ledger:7400
           resources:
             requests:
               cpu: 10m

@@ -1,4 +1,4 @@
-# Scrapes members and clients, ready or not. The alert rules need one job for each
+# Scrapes members and spares, ready or not. The alert rules need one job for each
 # cluster, which a PodMonitor provides: its job is <namespace>/<name>.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
@@ -8,16 +8,13 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: ledger
-    matchExpressions:
-      - key: app.kubernetes.io/component
-        operator: In
-        values: [member, client]
+      app.kubernetes.io/component: member
   podMetricsEndpoints:
     - port: http
       path: /metrics
       interval: 30s
       relabelings:
-        # The default is the pod's IP address, which changes when the pod is replaced.
+        # Use the name that palisadectl shows. The default is the pod's IP address.
         - action: replace
           sourceLabels: [__meta_kubernetes_pod_name]
           targetLabel: instance
