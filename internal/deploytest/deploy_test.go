@@ -3,6 +3,7 @@
 // Package deploytest checks the deployment files of examples/service with the real tools.
 //
 // Most tests need the flag -deploy and the tools that ".ci/run deploy" installs.
+// Those that run containers need -containers instead; see "What is tested" in the example's README.
 package deploytest
 
 import (
