@@ -20,6 +20,8 @@ import (
 //   - A misconfigured start before a member is admitted, and an old binary that joins during another fault.
 //   - A fault of the admin client, which runs the membership changes and the recoveries.
 //   - A clone of a running process, and concurrent workers with one request ID.
+//   - With settings.Seeds: the numberedFaults, a loss of acknowledged state other than "lost majority", a Size
+//     of 1, and a crash or a new fault of a process that is already terminating.
 //
 // The faults could produce the histories below, but ask run.avoids first. The flag -allow lets them.
 
@@ -28,7 +30,8 @@ type avoidedHistory string
 
 const (
 	// Half of a group's voters may have lost their data. Repair needs a quorum, so the cluster waits
-	// for a recovery. Only the faults "recovery" and "all disks wiped" run one.
+	// for a recovery. Only the faults "recovery", "all disks wiped" and "lost majority" run one.
+	// If other faults have kept a terminated member from handing over, it restarts with its disk instead.
 	lostQuorum avoidedHistory = "lost-quorum"
 	// The membership changes, or another disk is lost, after the operator has chosen the options of a recovery.
 	changeBeforeRecovery avoidedHistory = "change-before-recovery"
@@ -61,12 +64,14 @@ const (
 	// In a split history, the lost log has a term that is not below the new one. Its snapshot can
 	// replace the new history before any replica sees a conflict.
 	splitWithLaterTerm avoidedHistory = "split-with-later-term"
+	// Two DNS answers for the seeds have no process in common. Each set of empty processes can start a cluster.
+	disjointAnswers avoidedHistory = "disjoint-answers"
 )
 
 var avoidedHistories = []avoidedHistory{
 	lostQuorum, changeBeforeRecovery, promptRestore, promptLogDamage, copyMeetsRestart,
 	soleMemberRestored, soleMemberCopied, soleMemberForgery, soleStorageFailure,
-	otherClusterFirst, noFirstLookup,
+	otherClusterFirst, noFirstLookup, disjointAnswers,
 	lossWithCounterAhead, clientOutlivesSplit, splitWithLaterTerm,
 }
 
@@ -87,6 +92,9 @@ func (r *run) avoidsFault(k faultKind, n *node) bool {
 	}
 	if r.recovery != nil && r.avoids(changeBeforeRecovery) {
 		return true
+	}
+	if k.target == memberData && r.Seeds {
+		return r.needsStore(n) && r.avoids(lostQuorum)
 	}
 	if k.target == memberData && len(r.members) > 1 { // a sole member gets its disk back
 		damaged := len(without(r.damaged, n)) + 1

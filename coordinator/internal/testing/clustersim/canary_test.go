@@ -80,7 +80,15 @@ func (r *run) startCanaries() (canaries []*canary) {
 			p.set, p.err = p.process.Coordinator.AcquireAll(callCtx, []string{p.freeKey, p.blockedKey}, callOptions...)
 		}()
 		p.reliedUntil = make(chan time.Time, 1)
-		go func() { p.reliedUntil <- p.process.relyOn(callCtx, p.lease) }()
+		go func() {
+			until := p.process.relyOn(callCtx, p.lease)
+			if p.process.terminated.Load() {
+				// Shutdown would wait for the lease, which would hide a handover that ends too early.
+				_ = p.lease.ReleaseAsync()
+				until = time.Time{} // a release has no lock-delay
+			}
+			p.reliedUntil <- until
+		}()
 		canaries = append(canaries, p)
 	}
 	return canaries

@@ -36,8 +36,14 @@ func (r *run) eventually(what string, check func(context.Context) error) {
 
 // checkProgress checks that the cluster works again after the faults have healed.
 func (r *run) checkProgress() {
+	if r.Seeds {
+		r.finishRollout()
+	}
 	if r.recovery != nil {
 		r.recover(*r.recovery)
+	}
+	if r.Seeds {
+		r.checkSize()
 	}
 	r.eventually("finish membership changes", func(ctx context.Context) error {
 		if r.pendingChanges.Load() > 0 {
@@ -188,7 +194,7 @@ func (r *run) checkSettled() {
 		}
 		return nil
 	})
-	r.countRepairs(r.checkPlacement(r.members))
+	r.countRepairs(r.checkPlacement(r.activeMembers()))
 	r.checkSharedLeaders()
 	for group := 1; group <= r.Groups; group++ {
 		r.eventually(fmt.Sprint("apply the same entries in group ", group), func(context.Context) error { return r.compareReplicas(group) })
@@ -200,7 +206,7 @@ func (r *run) checkSettled() {
 func (r *run) compareReplicas(group int) error {
 	dumps := map[uint64]string{}
 	replicas := 0
-	for _, n := range r.members {
+	for _, n := range r.activeMembers() {
 		index, dump, err := n.process.Controls.Dump(group)
 		if errors.Is(err, raftnode.ErrUnknownGroup) {
 			continue

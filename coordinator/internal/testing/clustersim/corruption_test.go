@@ -116,7 +116,7 @@ func (r *run) startDamaged(n *node, unsyncedPercent int, damage func()) (detecte
 	damage()
 	r.healMachine(n)
 	err := r.tryStart(n)
-	if len(r.members) == 1 && err != nil {
+	if !r.Seeds && len(r.members) == 1 && err != nil {
 		require.ErrorIs(r.t, err, member.ErrDirectoryCorrupt, "start %v", n)
 		r.reached.add("corruption: refused by a sole member", 1)
 		r.mount(n, intact)
@@ -126,7 +126,7 @@ func (r *run) startDamaged(n *node, unsyncedPercent int, damage func()) (detecte
 	if n.process.Coordinator.Status().Member.StoresReplaced == 0 {
 		return false
 	}
-	require.Greater(r.t, len(r.members), 1, "the only member has replaced its store")
+	require.True(r.t, r.Seeds || len(r.members) > 1, "the only member has replaced its store")
 	r.reached.add("corruption: store replaced", 1)
 	return true
 }

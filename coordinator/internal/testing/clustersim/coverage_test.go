@@ -62,6 +62,7 @@ var conditionalPaths = []string{
 	"stalled members checked",
 	"expired certificates checked",
 	"removed members checked",
+	"terminated nodes deleted",
 	"zone failures survived",
 	"members evacuated",
 	"members that nobody could relieve",
@@ -81,7 +82,7 @@ var conditionalPaths = []string{
 
 func newCoverage() *coverage {
 	c := &coverage{counts: map[string]uint64{}}
-	for _, k := range append(slices.Clone(faultKinds), growth, earlyHeal) {
+	for _, k := range append(slices.Concat(faultKinds, deploymentFaults), growth, earlyHeal) {
 		c.add("fault: "+k.name, 0)
 	}
 	for _, step := range []catalog.Action{catalog.AddLearner, catalog.Promote, catalog.StepDown} {

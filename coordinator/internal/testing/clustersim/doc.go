@@ -80,6 +80,18 @@
 //
 // Start reading at simulate and run.round in run_test.go.
 //
+// # Seeds and spares
+//
+// With an even seed above 7, the members have Config.Seeds instead of node IDs, and there may be spares. They
+// bootstrap with partial DNS answers and a crash. The faults that need node IDs give way to rollouts, scaling,
+// evictions, lost nodes, removals, resizing, stale and partial DNS answers, and the loss of a majority. An
+// orchestrator starts and stops processes as Kubernetes does, while the other faults last; see deployment_test.go.
+// Such a run also checks that:
+//
+//   - every rollout finishes, the cluster then has its size, and all other processes are its spares;
+//   - if there was only one fault, Shutdown did not return while a quorum needed the member's store, and a
+//     member whose storage failed was exchanged if there was a spare.
+//
 // # Limits
 //
 //   - Some histories are avoided; avoided_test.go lists them.
@@ -105,6 +117,7 @@
 //	go run ./internal/replay -seed 7 -shrink                 # find the faults that its failure needs
 //	go run ./internal/replay -seed 7 -schedule 1             # the same faults, in another order of goroutines
 //	go run ./internal/replay -time 1m -fault slow-disk,kill  # only these kinds of fault
+//	go run ./internal/replay -time 10m -seed 8 -stride 2     # only clusters with Config.Seeds
 //	go run ./internal/replay -time 1m -allow lost-quorum     # a history that is usually avoided
 //
 // A failure prints the end of the logs, the settings, the numbered faults, and the command that
@@ -117,7 +130,8 @@
 //
 // Add it to faultKinds, with its target and a function that returns its effect.
 // Keep its state in testcluster.Faults or in network, which run.heal resets. A new kind
-// changes the plan of every seed.
+// changes the plan of every seed. If it needs Config.Peers, also name it in numberedFaults. If it needs
+// Config.Seeds, add it to deploymentFaults instead.
 //
 // A fault must not block a goroutine that holds a sync.Mutex: a bubble's clock advances only
 // when no goroutine waits for one. That is why disk delays are injected through

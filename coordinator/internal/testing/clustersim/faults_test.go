@@ -71,7 +71,7 @@ func (k faultKind) changesMembership() bool { return k.target == membership || k
 // earlyHeal ends the faults so far, without waiting for the cluster. The next fault then meets the
 // elections, catch-ups and repairs that they have caused.
 var earlyHeal = faultKind{"early heal", anyNode, func(r *run, _ *node) effect {
-	time.Sleep(r.outage())
+	r.sleep(r.outage())
 	r.stopFailedMembers(nil, nil)
 	r.heal()
 	return affects()
@@ -279,11 +279,11 @@ func (r *run) restartWithoutDNS(n *node) effect {
 	if r.avoids(noFirstLookup) {
 		time.Sleep(r.ElectionTimeout)
 	}
-	r.network.SetLookup(func(ctx context.Context, _, host string) ([]string, error) {
+	r.network.SetLookup(func(ctx context.Context, from, host string) ([]string, error) {
 		if !wait.Sleep(ctx, delay) || fails {
 			return nil, errors.New("no such host")
 		}
-		return []string{host}, nil
+		return r.lookUpHost(ctx, from, host)
 	})
 	r.crash(n, afterKill)
 	r.healMachine(n)
@@ -503,7 +503,12 @@ func (r *run) announceStep(step memberStep) {
 func (r *run) waitForStep(matches func(memberStep) bool) *node {
 	timeout := time.After(r.TTL)
 	for {
+		var poll <-chan time.Time
+		if r.Seeds && r.orchestrate() {
+			poll = time.After(r.ElectionTimeout / orchestrationsPerElection)
+		}
 		select {
+		case <-poll:
 		case step := <-r.steps:
 			if matches(step) {
 				r.logf("step %q on %v (done: %t)", step.action, step.node, step.done)
@@ -535,6 +540,11 @@ func (r *run) removeMember(n *node) effect {
 	r.members = without(r.members, n)
 	r.leaving = append(r.leaving, n)
 	n.removedEarly = slices.Contains(r.damaged, n) || !slices.Contains(r.established, n)
+	r.requestRemoval(n)
+	return affects()
+}
+
+func (r *run) requestRemoval(n *node) {
 	r.change(func(ctx context.Context, c *coordinator.Coordinator) error {
 		err := admin.RemoveMember(ctx, c, n.id)
 		if errors.Is(err, coordinator.ErrNotMember) {
@@ -542,7 +552,6 @@ func (r *run) removeMember(n *node) effect {
 		}
 		return err
 	})
-	return affects()
 }
 
 // injectAll applies the faults of a round, and returns the effect of the first.
@@ -567,7 +576,7 @@ func (r *run) injectAll(round plannedRound) (first effect) {
 			r.inject(f, stepping)
 		default:
 			// Short gaps let a fault interrupt what the previous one has started.
-			time.Sleep(r.upTo(workload.Pick(r.rng, 20*r.LinkDelay, 3*r.ElectionTimeout)))
+			r.sleep(r.upTo(workload.Pick(r.rng, 20*r.LinkDelay, 3*r.ElectionTimeout)))
 			r.inject(f, nil)
 		}
 		r.healthy = false
@@ -580,15 +589,13 @@ func (r *run) injectAll(round plannedRound) (first effect) {
 // favors stepping, which may be nil.
 func (r *run) inject(f plannedFault, stepping *node) effect {
 	k := f.faultKind
-	// A member that is ready has been repaired. A rolling update relies on that too.
-	r.damaged = slices.DeleteFunc(r.damaged, func(n *node) bool { return n.process != nil && n.process.Coordinator.Ready() == nil })
+	r.forgetRepaired()
 	candidates := slices.Clone(r.members)
 	if k.target == anyNode {
 		candidates = r.nodes()
 	}
 	candidates = slices.DeleteFunc(candidates, func(n *node) bool {
-		down := n.process == nil || n.Faults().Paused
-		return down && k.target != membership || r.avoidsFault(k, n)
+		return !n.running() && k.target != membership || r.avoidsFault(k, n)
 	})
 	if len(candidates) == 0 {
 		r.logf("fault %d, %v: skipped", f.number, k)
@@ -616,6 +623,11 @@ func (r *run) inject(f plannedFault, stepping *node) effect {
 	return e
 }
 
+// forgetRepaired updates r.damaged. A member that is ready has been repaired. A rolling update relies on that too.
+func (r *run) forgetRepaired() {
+	r.damaged = slices.DeleteFunc(r.damaged, func(n *node) bool { return n.process != nil && n.process.Coordinator.Ready() == nil })
+}
+
 // outage returns how long the faults of a round last. Half of the results are a little less
 // than one TTL. A disconnected process gives up its requests 0.9 TTL after its last renewal,
 // and the group expires them after one TTL. Such an outage can end between the two, so that
@@ -631,6 +643,7 @@ func (r *run) outage() time.Duration {
 func (r *run) heal() {
 	r.healedAt = time.Now()
 	r.network.HealAll()
+	r.healDNS()
 	for _, n := range r.allNodes {
 		r.resetLinks(n)
 		r.healMachine(n)

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing/synctest"
 	"time"
 
@@ -38,7 +39,14 @@ type node struct {
 	// removedEarly is set if the node's removal began while it was being added or replaced. Its data
 	// directory may then never have belonged to a member.
 	removedEarly bool
+
+	// These fields are for settings.Seeds.
+	outdated    bool // a rollout has yet to terminate the node
+	keepsVolume bool // it restarts after its termination
+	deleted     bool
 }
+
+func (n *node) running() bool { return n.process != nil && !n.Faults().Paused }
 
 func (n *node) String() string {
 	if n.client {
@@ -52,10 +60,11 @@ type process struct {
 	*workload.Process
 	*instance
 	// Coordinator is that of both embedded types.
-	Coordinator      *coordinator.Coordinator
-	maxCloseDuration time.Duration
-	exiting          chan struct{} // closed when a crash or close begins
-	closeFailed      bool          // Close timed out, and the stop continues in the background
+	Coordinator        *coordinator.Coordinator
+	maxCloseDuration   time.Duration
+	exiting            chan struct{} // closed when a crash or close begins
+	closeFailed        bool          // Close timed out, and the stop continues in the background
+	terminated, exited atomic.Bool   // run.terminate has called Shutdown, and that has returned
 
 	cancelWorkers context.CancelFunc // nil unless workers are running
 	workers       sync.WaitGroup
@@ -137,6 +146,9 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 		peers[m.id] = m.address
 		seeds = append(seeds, m.address)
 	}
+	if r.Seeds {
+		seeds = []string{serviceHost + portSuffix}
+	}
 	var err error
 	if n.client {
 		cfg := coordinator.ClientConfig{Cluster: clusterName, Name: n.address, Seeds: seeds, TTL: r.TTL, Logger: logger}
@@ -150,6 +162,10 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 		}
 		if slices.Contains(r.leaving, n) {
 			cfg.Peers[n.id] = n.address
+		}
+		if r.Seeds {
+			cfg.Seeds = seeds
+			cfg.Size = r.size
 		}
 		cfg.Zone = n.zone
 		cfg.ClientLimits.MaxWatches = clientWatches

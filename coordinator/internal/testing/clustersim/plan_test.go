@@ -2,6 +2,7 @@ package clustersim
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -34,8 +35,10 @@ type plannedFault struct {
 
 type settings struct {
 	Members, Clients, Groups, Replicas int
-	Zones                              int // 0 if the members have none
-	Workers                            int // per process
+	Seeds                              bool // the members have Config.Seeds instead of Peers
+	Spares                             int  // at first
+	Zones                              int  // 0 if the members have none
+	Workers                            int  // per process
 	ElectionTimeout, TTL               time.Duration
 	Pace                               time.Duration // see workload.Process
 	LinkDelay                          time.Duration // the longest on a healthy link
@@ -47,6 +50,10 @@ type settings struct {
 
 const maxMembers = 7
 
+// lastPinnedSeed is the highest seed whose plan a mutant or a document relies on. Above it, the even seeds
+// set settings.Seeds.
+const lastPinnedSeed = 7
+
 func newRand(seed, stream uint64) *rand.Rand { return rand.New(rand.NewPCG(seed, stream)) }
 
 // newPlan returns an error if in has an unknown name or number.
@@ -57,13 +64,30 @@ func newPlan(in input) (p plan, err error) {
 	if err != nil {
 		return p, fmt.Errorf("-allow: %w", err)
 	}
-	kinds, err := parseNames(in.faults, faultKinds)
+	kinds, err := parseNames(in.faults, slices.Concat(faultKinds, deploymentFaults))
 	if err != nil {
 		return p, fmt.Errorf("-fault: %w", err)
+	}
+	needsSeeds := slices.ContainsFunc(kinds, faultKind.needsSeeds)
+	needsPeers := slices.ContainsFunc(kinds, faultKind.needsPeers)
+	if needsSeeds && needsPeers {
+		return p, errors.New("-fault: some of these need Config.Seeds, and others Config.Peers")
+	}
+	if needsSeeds || !needsPeers && in.seed > lastPinnedSeed && in.seed%2 == 0 {
+		p.Seeds = true
+		p.Members = max(p.Members, minSize)
+		p.Spares = rng.IntN(maxSpares + 1)
 	}
 	if kinds == nil {
 		// A run with few kinds of fault repeats and combines them more often.
 		kinds = workload.Shuffled(rng, faultKinds)[:2+rng.IntN(len(faultKinds)-1)]
+		if p.Seeds {
+			kinds = slices.DeleteFunc(kinds, faultKind.needsPeers)
+			for range 2 + len(kinds)/2 {
+				kinds = append(kinds, workload.Pick(rng, deploymentFaults...))
+			}
+			kinds = append(kinds, rollout)
+		}
 	}
 
 	grows := p.Members == 1 && rng.IntN(3) > 0
@@ -80,7 +104,7 @@ func newPlan(in input) (p plan, err error) {
 				round.faults = append(round.faults, plannedFault{k, number})
 			}
 		}
-		if rng.IntN(10) == 0 {
+		if rng.IntN(10) == 0 && !p.Seeds {
 			number++
 			if !slices.Contains(in.without, number) {
 				round.loss = number
@@ -155,9 +179,9 @@ func (p plan) faultNumbers() (numbers []int) {
 // roundCount gives large clusters fewer rounds, so that all seeds take a similar real time.
 func (p plan) roundCount() int {
 	switch {
-	case p.Groups > member.DefaultGroups:
+	case p.Groups > member.DefaultGroups, p.Seeds && p.Members+p.Spares > 5:
 		return 3
-	case p.Members > 4:
+	case p.Members > 4, p.Seeds:
 		return 6
 	}
 	return 12
@@ -200,6 +224,11 @@ func (p plan) maxTTL() time.Duration { return 2 * p.TTL }
 // progressTimeout bounds each wait for the cluster to make progress. It allows for the wait
 // that follows a recovery, or for the expiry of a lease and its delays.
 func (p plan) progressTimeout() time.Duration { return 8 * p.TTL }
+
+// filter returns the elements of all for which keep returns true.
+func filter[T any](all []T, keep func(T) bool) []T {
+	return slices.DeleteFunc(slices.Clone(all), func(one T) bool { return !keep(one) })
+}
 
 // without returns the elements of all that differ from one.
 func without[T comparable](all []T, one T) []T {

@@ -56,7 +56,7 @@ func (r *run) checkPolicy(change policyChange) {
 	if r.admin.process.Coordinator.Status().ClusterID != change.cluster {
 		return
 	}
-	for _, n := range r.members {
+	for _, n := range r.activeMembers() {
 		r.eventually(fmt.Sprint("enforce the policy on ", n), func(ctx context.Context) error {
 			ctx, cancel := context.WithTimeout(ctx, protocol.ResponseTimeout(r.ElectionTimeout))
 			defer cancel()

@@ -91,12 +91,13 @@ func (r *run) planRecovery(opts *admin.RecoveryOptions) (plan *admin.RecoveryPla
 			r.logf("  refused: %v", err)
 			opts.Force = true
 			opts.Lost = slices.DeleteFunc(opts.Lost, func(id coordinator.NodeID) bool {
-				return r.allNodes[id-1].process.Coordinator.Status().Member.Admitted
+				n := r.allNodes[id-1]
+				return !n.deleted && n.process.Coordinator.Status().Member.Admitted
 			})
 		}
 		return err
 	})
-	require.Len(r.t, plan.Members, len(r.members), "members of the recovered cluster")
+	require.Len(r.t, plan.Members, r.memberCount(), "members of the recovered cluster")
 	if plan.Resumed {
 		r.reached.add("recoveries resumed", 1)
 	}

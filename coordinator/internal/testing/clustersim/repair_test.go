@@ -31,7 +31,10 @@ func (r *run) pickZone() string {
 // failureDomain returns the zone of n. A member without one counts as a zone of its own.
 func (n *node) failureDomain() string { return cmp.Or(n.zone, n.String()) }
 
-func (r *run) replicaCount() int { return min(len(r.members), cmp.Or(r.Replicas, maxMembers)) }
+// memberCount returns the number of members that the cluster should have, without spares.
+func (r *run) memberCount() int { return cmp.Or(r.size, len(r.members)) }
+
+func (r *run) replicaCount() int { return min(r.memberCount(), cmp.Or(r.Replicas, maxMembers)) }
 
 // checkPlacement waits until all replicas are on the given members, and are spread and balanced
 // among them. It returns the state of the cluster at that time.

@@ -26,6 +26,8 @@ import (
 // for report, logf and closeExtraClient.
 type run struct {
 	plan
+	deployment // used only with settings.Seeds
+
 	t       *testing.T      // of the bubble
 	ctx     context.Context // canceled when the run ends
 	rng     *rand.Rand
@@ -33,7 +35,7 @@ type run struct {
 	network *testcluster.Network
 
 	allNodes []*node // including removed ones
-	members  []*node
+	members  []*node // including spares
 	leaving  []*node // members whose removal has been requested
 	clients  []*node
 	admin    *node // a client that has no faults and no workers
@@ -46,6 +48,7 @@ type run struct {
 
 	steps chan memberStep // unbuffered; a step that nobody waits for is not sent
 
+	singleFault    bool                   // the round has only one fault
 	healedAt       time.Time              // of the last call of heal
 	bootstrapped   bool                   // the cluster has formed, so members start with Config.Join
 	recovery       *admin.RecoveryOptions // nil unless the cluster must be recovered after the next heal
@@ -135,13 +138,16 @@ func (r *run) runRounds() {
 }
 
 func (r *run) bootstrap() {
-	for range r.Members {
+	for range r.Members + r.Spares {
 		r.members = append(r.members, r.newNode(false))
 	}
 	for range r.Clients {
 		r.clients = append(r.clients, r.newNode(true))
 	}
 	r.admin = r.newNode(true)
+	if r.Seeds {
+		r.startDeployment()
+	}
 	r.heal()
 	r.start(r.admin)
 	r.checkProgress()
@@ -164,22 +170,26 @@ func (r *run) round(planned plannedRound) {
 	r.takeBackups()
 
 	soleMember := len(r.members) == 1
-	singleFault := len(planned.faults) == 1
+	r.singleFault = len(planned.faults) == 1
 	effect := r.injectAll(planned)
+	before := r.nodes()
 	end := time.Now().Add(r.outage())
-	if singleFault && effect.responsive {
+	if r.singleFault && effect.responsive {
 		r.expectResponses(end)
 	}
-	time.Sleep(time.Until(end) / 3)
+	r.sleep(time.Until(end) / 3)
 	r.changeWatchedKey(watches)
 	r.revokeCanaries(canaries, end)
-	time.Sleep(time.Until(end))
+	r.sleep(time.Until(end))
 	r.network.Monitor.ExpectResponses(time.Time{})
 
 	// One fault must not stop the processes that it does not touch.
 	var unaffected []*node
 	noQuorum := soleMember && slices.Contains(effect.affected, r.members[0])
-	if singleFault && !noQuorum {
+	if r.Seeds { // the effect cannot list the nodes that were created after the fault
+		noQuorum = !slices.ContainsFunc(before, func(n *node) bool { return !slices.Contains(effect.affected, n) })
+	}
+	if r.singleFault && !noQuorum {
 		unaffected = slices.DeleteFunc(r.nodes(), func(n *node) bool { return slices.Contains(effect.affected, n) })
 	}
 	if len(unaffected) > 0 {

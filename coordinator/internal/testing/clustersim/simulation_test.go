@@ -21,6 +21,7 @@ import (
 var (
 	firstSeed = flag.Uint64("seed", 0, "the first seed; 0 selects a random one with -time, and otherwise 1")
 	seedCount = flag.Uint64("seeds", 1, "run at least this many consecutive seeds")
+	stride    = flag.Uint64("stride", 1, "the difference between consecutive seeds")
 	realTime  = flag.Duration("time", 0, "start consecutive seeds for this much real time")
 	processes = flag.Int("processes", runtime.GOMAXPROCS(0), "how many seeds to run at once")
 	keepGoing = flag.Bool("continue", false, "start further seeds after a failure")
@@ -28,7 +29,7 @@ var (
 	shrink    = flag.Bool("shrink", false, "after a failure, find the faults that it needs")
 
 	schedule    = flag.Uint64("schedule", 0, "selects another order of goroutines for the same faults")
-	onlyFaults  = flag.String("fault", "", "use only these of faultKinds, separated by commas, with hyphens for spaces; growth and data loss remain")
+	onlyFaults  = flag.String("fault", "", "use only these of faultKinds and deploymentFaults, separated by commas, with hyphens for spaces; growth and data loss remain")
 	omitFaults  = flag.String("without", "", "omit the faults with these numbers, as in 1-5,7")
 	allowed     = flag.String("allow", "", "do not avoid these histories, separated by commas; see avoidedHistories")
 	logBytes    = flag.Uint("log", 16<<10, "how many bytes of the logs a failure prints")
@@ -66,7 +67,7 @@ func TestSimulation(t *testing.T) {
 			return input{}, false
 		}
 		in := first
-		in.seed += started
+		in.seed += started * *stride
 		started++
 		return in, true
 	}

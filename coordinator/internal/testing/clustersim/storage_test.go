@@ -94,10 +94,14 @@ func (r *run) checkStorageFailure(n *node) {
 	require.NoError(r.t, lease.Release(r.ctx))
 	r.eventually(fmt.Sprint("report the storage failure of ", n), func(ctx context.Context) error {
 		cluster, err := admin.Describe(ctx, r.admin.process.Coordinator)
-		named := slices.ContainsFunc(cluster.Members, func(m admin.Member) bool {
+		reported := slices.ContainsFunc(cluster.Members, func(m admin.Member) bool {
 			return m.ID == n.id && strings.Contains(m.Problem, syscall.EIO.Error())
 		})
-		if !named {
+		if r.processes > r.size {
+			// There is a spare, so n must be exchanged. The status then no longer lists it.
+			reported = err == nil && !slices.ContainsFunc(cluster.Members, func(m admin.Member) bool { return m.ID == n.id })
+		}
+		if !reported {
 			return errors.Join(fmt.Errorf("the members are %+v", cluster.Members), err)
 		}
 		return nil
