@@ -254,7 +254,7 @@ func (c *Coordinator) disconnect() {
 // Close does, which takes at most member.Config.MaxCloseDuration.
 //
 // A member with member.Config.Seeds also hands over: it keeps voting until a spare has replaced it. If there
-// is no spare, it waits for one only while another voter of its groups is down or stopping, and not if all are.
+// is no spare, it waits for one only while another voter of its groups is down or stopping, unless all are stopping.
 // The wait ends with ctx, or a minute after the last lease was released. Shutdown then logs a warning.
 //
 // If ctx is done while a lease is held, Shutdown stops the coordinator anyway, and the error wraps the context's

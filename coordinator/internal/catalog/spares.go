@@ -301,19 +301,31 @@ func (c *Catalog) SpareProblem(reports Reports) string {
 //
 // So a member first waits until the catalog says that it is stopping. Of two such marks one is committed
 // later, and the member with that one sees both.
+//
+// Nobody waits if the whole cluster is stopping. A voter that is down counts as stopping only if it has the mark,
+// and the lack of a quorum is no reason to exit either. Otherwise:
+//
+//  1. A and B wait for their successors, as above.
+//  2. C crashes, and restarts a second later with its store.
+//  3. In that second, A and B see no member that stays, and exit. C never has a quorum again.
 func (c *Catalog) HandoverProblem(node NodeID, reports Reports) string {
-	if !c.HasSize() || !c.hasAnyReplica(node) || len(c.candidates()) < minReplicas || !c.HasQuorum(reports) {
+	if !c.HasSize() || !c.hasAnyReplica(node) || len(c.candidates()) < minReplicas {
 		return ""
 	}
 	stays := func(m Member) bool { return reports.Running(m) && !m.Stopping && !reports[m.ID].Stopping }
+	mayReturn := func(m Member) bool {
+		return !reports.Running(m) && !m.Stopping && c.hasReplica(m.ID, func(r Replica) bool { return r.Voter })
+	}
 	self, _ := c.Member(node)
 	switch {
 	case len(c.spares(reports)) > 0:
 		return "waiting for a spare to replace this member"
-	case !slices.ContainsFunc(c.Members, stays):
+	case !self.Stopping && c.HasQuorum(reports):
+		return "waiting for the cluster to record that this member is stopping"
+	case !slices.ContainsFunc(c.Members, stays) && !slices.ContainsFunc(c.Members, mayReturn):
 		return "" // the whole cluster is stopping
 	case !self.Stopping:
-		return "waiting for the cluster to record that this member is stopping"
+		return "waiting for a quorum to record that this member is stopping"
 	case !self.isCandidate():
 		return "waiting for this member's replicas to move"
 	}

@@ -291,7 +291,8 @@ func TestDeployment_RollsOutAndRecoversWithoutQuorum(t *testing.T) {
 		}
 		d.kill(2)
 		d.add(4)
-		d.terminate(1)
+		require.NoError(t, d.pods[0].Coordinator().Close()) // it waits in vain for the other voters
+		d.kill(1)
 		time.Sleep(gracePeriod)
 		require.Error(t, d.pods[0].Coordinator().Ready(), "the spares must not start a second cluster")
 
