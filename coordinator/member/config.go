@@ -93,6 +93,7 @@ type Config struct {
 	// Size is the number of members with which a new cluster starts: 1, or 3 to 64. With Seeds, the default is
 	// 3, and only admin.Resize changes it later. Otherwise it must match Peers, unless Join is set.
 	//
+	// No spare can replace a sole member, so that needs a persistent disk.
 	// The default is never 1: a process that runs alone must say so. Otherwise each replica of a service whose
 	// Seeds are missing would start a cluster of its own, and all would grant the same keys.
 	Size int
