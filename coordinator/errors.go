@@ -176,7 +176,7 @@ var rejections = map[transport.Code]struct{ reason, advice string }{
 	protocol.CodeDiverged:      {protocol.ReasonStaleDataDir, "a backup cannot be used"},
 	protocol.CodeDuplicateNode: {"duplicate_node", "stop the process that runs from the copy"},
 	protocol.CodeUnconfirmed:   {"unconfirmed", "if the node runs from a copy of a data directory, stop it"},
-	protocol.CodeAddress:       {"address", "correct Peers, or wait until the name resolves to the right host"},
+	protocol.CodeAddress:       {"address", "wait until the member has moved or is replaced; if Peers is set, check that"},
 	protocol.CodeFailed:        {protocol.ReasonPeerFailed, "check the peer's log"},
 	protocol.CodeStorageFailed: {protocol.ReasonPeerFailed, "repair the peer's disk and restart its process"},
 	protocol.CodeStorage:       {"storage", "check the rejecting node's log; its disk may be full or faulty"},

@@ -292,3 +292,9 @@ func (h *Host) Resign(context.Context) {}
 
 // Disconnect implements protocol.Host.
 func (h *Host) Disconnect() {}
+
+// BeginHandover implements protocol.Host.
+func (h *Host) BeginHandover() {}
+
+// WaitHandover implements protocol.Host. There is no spare to wait for.
+func (h *Host) WaitHandover(context.Context) error { return nil }
