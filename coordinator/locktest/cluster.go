@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"math/rand/v2"
 	"net"
 	"path/filepath"
@@ -36,13 +35,13 @@ const readyPollInterval = time.Millisecond
 // Cluster is a set of members and clients in the current process. Its methods are
 // safe for concurrent use.
 type Cluster struct {
-	t         testing.TB
-	opts      testcluster.Options
-	network   *testcluster.Network
-	root      string
-	addresses map[coordinator.NodeID]string // of the initial members
-	changed   wait.Signal                   // wakes Await
-	leaks     *leakDetector
+	t       testing.TB
+	opts    testcluster.Options
+	network *testcluster.Network
+	root    string
+	size    int         // the initial number of members
+	changed wait.Signal // wakes Await
+	leaks   *leakDetector
 
 	mu    sync.Mutex
 	nodes []*Node // members and clients, indexed by ID-1
@@ -59,7 +58,7 @@ func New(t testing.TB, nodes int, opts ...Option) *Cluster {
 	if nodes < 1 || nodes == 2 || nodes > catalog.MaxMembers {
 		t.Fatalf("locktest: cluster must have 1, or 3 to %d, nodes, got %d", catalog.MaxMembers, nodes)
 	}
-	c := &Cluster{t: t, opts: testcluster.Options{Seed: rand.Int64()}, leaks: newLeakDetector()}
+	c := &Cluster{t: t, size: nodes, opts: testcluster.Options{Seed: rand.Int64()}, leaks: newLeakDetector()}
 	testcluster.SetDefaults(t, &c.opts)
 	for i, opt := range opts {
 		if opt == nil {
@@ -143,9 +142,10 @@ const maxListenAttempts = 5
 func (c *Cluster) open() {
 	c.t.Helper()
 	for try := 1; ; try++ {
-		c.addresses = c.assignAddresses(c.nodes...)
+		addresses := c.assignAddresses(c.nodes...)
 		for _, n := range c.nodes {
-			n.address = c.addresses[coordinator.NodeID(n.id)]
+			n.assigned = addresses[coordinator.NodeID(n.id)]
+			n.address = n.assigned
 		}
 		if c.opts.Stopped {
 			return
@@ -170,10 +170,8 @@ func (c *Cluster) open() {
 	// WaitReady also succeeds for a member that takes locks through the others because its own replicas
 	// are still starting. A test that then checked the member's readiness probe would fail by chance.
 	for _, n := range c.nodes {
-		for err := n.Coordinator().Ready(); err != nil; err = n.Coordinator().Ready() {
-			if !wait.Sleep(ctx, readyPollInterval) {
-				c.t.Fatalf("locktest: node %d not ready: %v", n.id, err)
-			}
+		if err := n.waitUntil(ctx, (*coordinator.Coordinator).Ready); err != nil {
+			c.t.Fatalf("%v", err)
 		}
 	}
 }
@@ -232,32 +230,29 @@ func (c *Cluster) Node(i int) *Node {
 	return nodes[i-1]
 }
 
-// Nodes returns all nodes except for clients, ordered by ID. It includes nodes that
-// have not been added to the cluster or were removed from it.
+// Nodes returns all nodes except for clients, ordered by ID. It includes the spares.
 func (c *Cluster) Nodes() []*Node { return slices.DeleteFunc(c.all(), (*Node).IsClient) }
 
-// AddNode starts a node with the next unused ID, an empty data directory and Config.Join.
-// To make it a member, pass its ID and address to admin.AddMember.
+// AddNode starts a spare with the next unused ID and an empty data directory. It becomes a member when another
+// stops or fails, or after admin.Resize or admin.RemoveMember; see [Node.WaitVoter].
 // Like [Node.Restart], it applies the changes and does not wait until the node is ready.
 func (c *Cluster) AddNode(changes ...func(*member.Config)) *Node {
 	c.t.Helper()
 	n := c.add(&Node{})
-	peers := c.startedAddresses()
-	maps.Copy(peers, c.assignAddresses(n))
+	address := c.assignAddresses(n)[coordinator.NodeID(n.id)]
 	n.mu.Lock()
-	n.joinPeers = peers
+	n.assigned = address
+	n.address = address
 	n.mu.Unlock()
 	n.Restart(changes...)
 	return n
 }
 
-// startedAddresses returns the addresses of Nodes, except for any that a concurrent
-// AddNode has yet to start.
-func (c *Cluster) startedAddresses() map[coordinator.NodeID]string {
-	addresses := map[coordinator.NodeID]string{}
+// seeds returns the addresses of Nodes, except for any that a concurrent AddNode has yet to start.
+func (c *Cluster) seeds() (addresses []string) {
 	for _, n := range c.Nodes() {
 		if address := n.Address(); address != "" {
-			addresses[coordinator.NodeID(n.id)] = address
+			addresses = append(addresses, address)
 		}
 	}
 	return addresses
@@ -376,7 +371,7 @@ func WithSeed(seed int64) Option { return func(o *options) { o.cluster.Seed = se
 // options are applied in order.
 //
 // change receives a Config with this package's ElectionTimeout, TTL and Groups.
-// Dir, Cluster, NodeID, Peers, TLS and Logger are also set, and MaxTTL is 24 hours.
+// Dir, Cluster, Seeds, Advertise, Size, TLS and Logger are also set, and MaxTTL is 24 hours.
 func WithConfig(change func(node int, cfg *member.Config)) Option {
 	return func(o *options) { o.cluster.Configure = append(o.cluster.Configure, change) }
 }

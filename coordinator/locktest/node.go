@@ -4,15 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strconv"
 	"sync"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -36,19 +37,20 @@ type Node struct {
 	mu        sync.Mutex
 	instance  *instance // nil when stopped
 	last      *coordinator.Coordinator
-	address   string                        // of the latest instance
-	changes   []func(*member.Config)        // accumulated by Restart
-	joinPeers map[coordinator.NodeID]string // set by AddNode
-	pastStats Stats                         // totals of earlier instances
+	address   string                 // of the latest instance
+	changes   []func(*member.Config) // accumulated by Restart
+	assigned  string                 // the default of Config.Advertise
+	pastStats Stats                  // totals of earlier instances
 }
 
-// instance is one incarnation of a node.
+// instance is one process of a node.
 type instance struct {
 	id int
 	*testcluster.Process
 }
 
-// ID returns the node's number in the Cluster. For a member it is Config.NodeID.
+// ID returns the node's number in the Cluster. A member or spare has it as its node ID, in place of a
+// random one, even after Wipe. Its name is "node-" and the number.
 func (n *Node) ID() int { return n.id }
 
 // IsClient reports whether the node was created by AddClient.
@@ -106,6 +108,39 @@ func (n *Node) WaitReady(ctx context.Context) error {
 		s := r.Coordinator.Status()
 		return s.Member.DiskErr != nil || !slices.ContainsFunc(s.Groups, func(g coordinator.GroupStatus) bool { return g.Hosted && g.Via != s.NodeID })
 	})
+}
+
+// WaitVoter blocks until the node is a member whose replicas all vote and have caught up, and the replicas
+// that they replace have been removed. A test may then stop another member. Call it after Restart, or after
+// a change that makes a spare a member. If ctx is done first, the error wraps ctx.Err() and says what is missing.
+func (n *Node) WaitVoter(ctx context.Context) error {
+	return n.waitUntil(ctx, func(c *coordinator.Coordinator) error {
+		if err := c.Ready(); err != nil {
+			return err
+		}
+		self := coordinator.NodeID(n.id)
+		cluster := admin.DescribeLocal(c)
+		votes := func(m admin.Member) bool { return m.ID == self && m.State == admin.MemberActive && m.Replicas > 0 }
+		if !slices.ContainsFunc(cluster.Members, votes) {
+			return errors.New("it is not a voting member")
+		}
+		for _, step := range cluster.Pending {
+			if step.Node == self || step.Action == "remove replica" && slices.Contains(cluster.Groups[step.Group-1].Voters, self) {
+				return fmt.Errorf("a step is pending: %v", step)
+			}
+		}
+		return nil
+	})
+}
+
+// waitUntil blocks until check returns nil for the node's coordinator.
+func (n *Node) waitUntil(ctx context.Context, check func(*coordinator.Coordinator) error) error {
+	for err := check(n.Coordinator()); err != nil; err = check(n.Coordinator()) {
+		if !wait.Sleep(ctx, readyPollInterval) {
+			return fmt.Errorf("locktest: node %d not ready: %v: %w", n.id, err, ctx.Err())
+		}
+	}
+	return nil
 }
 
 func (n *Node) current() *instance {
@@ -168,12 +203,12 @@ func (n *Node) start() error {
 		n.cluster.leaks.track(func() { err = r.Connect(cfg) })
 	} else {
 		cfg := n.config()
-		address := cfg.Peers[cfg.NodeID]
+		address := cfg.Advertise
 		if resolve := n.cluster.opts.Address; resolve != nil {
 			address = resolve(n.id)
 		}
 		r.Process = n.newProcess(address)
-		n.cluster.leaks.track(func() { err = r.Open(cfg) })
+		n.cluster.leaks.track(func() { err = r.Open(coordinator.NodeID(n.id), cfg) })
 	}
 	if err != nil {
 		return err
@@ -198,11 +233,7 @@ func (n *Node) newProcess(address string) *testcluster.Process {
 func (n *Node) clientConfig() coordinator.ClientConfig {
 	c := n.cluster
 	cfg := coordinator.ClientConfig{
-		Cluster: "locktest", Instance: strconv.Itoa(n.id), TTL: TTL, Logger: c.opts.Logger, TLS: transport.Insecure,
-	}
-	seeds := c.startedAddresses()
-	for _, id := range slices.Sorted(maps.Keys(seeds)) {
-		cfg.Seeds = append(cfg.Seeds, seeds[id])
+		Cluster: "locktest", Seeds: c.seeds(), Instance: strconv.Itoa(n.id), TTL: TTL, Logger: c.opts.Logger, TLS: transport.Insecure,
 	}
 	for _, change := range n.clientChanges {
 		change(&cfg)
@@ -214,20 +245,15 @@ func (n *Node) clientConfig() coordinator.ClientConfig {
 func (n *Node) config() member.Config {
 	c := n.cluster
 	cfg := member.Config{
-		Dir: n.machine.Dir, Cluster: "locktest", NodeID: coordinator.NodeID(n.id), Peers: maps.Clone(c.addresses),
+		Dir: n.machine.Dir, Cluster: "locktest", Seeds: c.seeds(), Size: c.size,
 		ElectionTimeout: ElectionTimeout, TTL: TTL, MaxTTL: protocol.MaxTTL, Groups: Groups, Logger: c.opts.Logger, TLS: transport.Insecure,
 	}
 	n.mu.Lock()
-	if n.joinPeers != nil {
-		cfg.Peers, cfg.Join = maps.Clone(n.joinPeers), true
-	}
+	cfg.Advertise = n.assigned
 	changes := n.changes // called without the lock, because they may use n
 	n.mu.Unlock()
-	switch {
-	case len(c.addresses) == 1:
+	if c.size == 1 {
 		cfg.ElectionTimeout = member.DefaultSingleNodeElectionTimeout
-	case c.opts.TCP:
-		cfg.Listen = cfg.Peers[cfg.NodeID]
 	}
 	for _, change := range c.opts.Configure {
 		change(n.id, &cfg)

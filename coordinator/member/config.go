@@ -2,9 +2,7 @@ package member
 
 import (
 	"cmp"
-	"iter"
 	"log/slog"
-	"maps"
 	"net"
 	"slices"
 	"strings"
@@ -38,10 +36,9 @@ const (
 //
 //	member.Config{Dir: dir, Cluster: "shop", Seeds: []string{"shop-peers:7400"}, TLS: tls}
 //
-// A single node needs only Dir and a Size of 1. To choose the members yourself, set NodeID and Peers instead
-// of Seeds. For other fields, the zero value selects the default.
+// A single node needs only Dir and a Size of 1. For other fields, the zero value selects the default.
 //
-// Groups, Replicas, MaxTTL, Size and the IDs in Peers form the bootstrap
+// Groups, Replicas, MaxTTL and Size form the bootstrap
 // config, which must be the same on all members of a new cluster. Afterwards, members
 // use the values that the cluster has stored. Only a recovery changes the first three;
 // see package admin.
@@ -64,67 +61,40 @@ type Config struct {
 	// The first Size processes become members, and any others spares. A spare takes locks through the members,
 	// and replaces one that stops, fails or becomes unreachable. A new cluster starts only when every address
 	// answers, and none of those processes has been part of a cluster.
+	//
+	// Without Seeds, Size must be 1, and the node does not use the network. To serve clients from a single
+	// member, or to add members later, list its own address and set TLS.
 	Seeds []string
 
-	// Name identifies a process with Seeds in the cluster's status: up to 63 letters, digits, '.', '_' or '-'.
+	// Name identifies the process in the cluster's status: up to 63 letters, digits, '.', '_' or '-'.
 	// It need not be unique, and may change. The default is the first label of the host name.
 	Name string
 
-	// ReplaceAfter is how long a member with Seeds must be unreachable before a spare replaces it: at least
+	// ReplaceAfter is how long a member must be unreachable before a spare replaces it: at least
 	// 5 election timeouts. The cluster uses the highest value among its running members. The default is
 	// 30 seconds, or that minimum if it is longer.
 	ReplaceAfter time.Duration
 
-	// NodeID is this node's key in Peers. A single node has the default 1. With Seeds, it must be zero:
-	// the node draws a random ID, which it keeps in Dir.
-	NodeID coordinator.NodeID
-
-	// Peers maps node IDs, including this node's, to distinct host:port addresses. Host
-	// names are resolved again in the background, so their IP addresses may change.
-	//
-	// For a new cluster, it lists all members: 1, or 3 to 64. A node that joins lists itself
-	// and at least one member. Peers need not be updated when the membership changes, but
-	// its addresses are tried first. To change this node's address, change its own entry.
-	//
-	// If Peers and Seeds are empty, Size must be 1, and the node does not use the network. To serve clients
-	// from a single member, or to add members to it, list that member and set TLS.
-	Peers map[coordinator.NodeID]string
-
-	// Size is the number of members with which a new cluster starts: 1, or 3 to 64. With Seeds, the default is
-	// 3, and only admin.Resize changes it later. Otherwise it must match Peers, unless Join is set.
+	// Size is the number of members with which a new cluster starts: 1, or 3 to 64. The default is 3.
+	// Later, admin.Resize changes it, and only a recovery returns it to 1.
 	//
 	// No spare can replace a sole member, so that needs a persistent disk.
 	// The default is never 1: a process that runs alone must say so. Otherwise each replica of a service whose
 	// Seeds are missing would start a cluster of its own, and all would grant the same keys.
 	Size int
 
-	// Join prevents a node with an empty data directory from bootstrapping a cluster.
-	//
-	// It is optional while Peers lists the members. A node with an empty directory joins any
-	// running cluster that it reaches, and bootstraps only if every node in Peers is empty.
-	// Set Join once a majority of some group is outside this node's Peers. Otherwise, if the
-	// nodes in Peers lose their disks, they could start a second cluster beside the first.
-	// admin.Describe and palisadectl status warn of this. A node whose Peers has two
-	// entries can only join, and must set Join.
-	Join bool
-
 	// TLS configures mutual authentication with peers and clients. For local
 	// development, transport.Insecure disables it; any process that can reach the port
 	// can then impersonate a node.
 	TLS transport.TLS
 
-	// Listen is the host:port to listen on. The default is the port of the first seed, or this node's port in
-	// Peers, on all interfaces. If its address in Peers is a loopback IP, the
-	// default is that address.
+	// Listen is the host:port to listen on. The default is the port of Advertise, or else of the first seed,
+	// on all interfaces. If Advertise is a loopback address, the default is that address.
 	Listen string
 
-	// Advertise is the host:port that this member gives to its peers and clients. With Seeds, the default is
+	// Advertise is the host:port that this member gives to its peers and clients. The default is
 	// Listen if that has a host, or else the seed's address at which the process reaches itself, or else its
 	// local address towards another process. Set it if none of these works, for example behind NAT.
-	//
-	// With Peers, the default is its address there. If a member keeps its name but gets a new IP address at each start, as in a
-	// Kubernetes StatefulSet, set Advertise to that IP address. The others then reach the member as
-	// soon as it has connected to one of them, while their DNS caches still have the old address.
 	Advertise string
 
 	// Groups is the number of Raft groups that keys are sharded over, from 1 to
@@ -234,36 +204,27 @@ type ClientLimits struct {
 const (
 	electionTimeoutStep = 50 * time.Millisecond
 
-	// Placeholders for the cluster name and address when Peers is empty. They are
+	// Placeholders for the cluster name and address when Seeds is empty. They are
 	// stored in the data directory.
 	singleNodeCluster = "single"
 	singleNodeAddress = "single:1"
 )
 
 func (c Config) withDefaults() Config {
-	c.Peers = maps.Clone(c.Peers)
 	c.Seeds = slices.Clone(c.Seeds)
-	if len(c.Peers) == 0 && !c.hasSeeds() {
-		c.NodeID = cmp.Or(c.NodeID, 1)
-		c.Cluster = cmp.Or(c.Cluster, singleNodeCluster)
-		c.Peers = map[coordinator.NodeID]string{c.NodeID: singleNodeAddress}
-	}
-	if !c.listens() {
-		c.ElectionTimeout = cmp.Or(c.ElectionTimeout, DefaultSingleNodeElectionTimeout)
-	} else {
+	if c.hasSeeds() {
 		c.ElectionTimeout = cmp.Or(c.ElectionTimeout, DefaultElectionTimeout)
 		c.Listen = cmp.Or(c.Listen, c.defaultListen())
-	}
-	if !c.hasSeeds() {
-		c.Name = "" // the node ID names the member
-	} else {
-		c.Size = cmp.Or(c.Size, DefaultSize)
-		c.Name = cmp.Or(c.Name, defaultName())
-		c.ReplaceAfter = cmp.Or(c.ReplaceAfter, max(DefaultReplaceAfter, catalog.ReplaceElections*c.ElectionTimeout))
 		if _, err := hostport.ParsePeer(c.Listen); err == nil {
 			c.Advertise = cmp.Or(c.Advertise, c.Listen)
 		}
+	} else {
+		c.Cluster = cmp.Or(c.Cluster, singleNodeCluster)
+		c.ElectionTimeout = cmp.Or(c.ElectionTimeout, DefaultSingleNodeElectionTimeout)
 	}
+	c.Size = cmp.Or(c.Size, DefaultSize)
+	c.Name = cmp.Or(c.Name, defaultName())
+	c.ReplaceAfter = cmp.Or(c.ReplaceAfter, max(DefaultReplaceAfter, catalog.ReplaceElections*c.ElectionTimeout))
 	if addr, err := hostport.ParsePeer(c.Advertise); err == nil {
 		c.Advertise = addr.String() // without brackets around an IPv4 address
 	}
@@ -278,34 +239,24 @@ func (c Config) withDefaults() Config {
 
 func (c Config) hasSeeds() bool { return len(c.Seeds) > 0 }
 
-// defaultName returns the first label of the host name, or "" if that is not a valid name.
+// defaultName returns the first label of the host name, or "unnamed" if that is not a valid name.
 func defaultName() string {
 	host, err := hostname()
 	name, _, _ := strings.Cut(host, ".")
-	if err != nil || catalog.CheckZone(name) != nil {
-		return ""
+	if err != nil || name == "" || catalog.CheckZone(name) != nil {
+		return "unnamed"
 	}
 	return name
 }
 
-// listens reports whether the member accepts connections.
-func (c Config) listens() bool {
-	return c.hasSeeds() || len(c.Peers) > 1 || c.TLS != (transport.TLS{}) && c.Peers[c.NodeID] != singleNodeAddress
-}
-
-// defaultListen returns "" if the first seed, or the node's entry in Peers, is missing or malformed.
+// defaultListen returns "" if the address that it takes the port from is malformed. c must have seeds.
 func (c Config) defaultListen() string {
-	if c.hasSeeds() {
-		if _, port, err := net.SplitHostPort(c.Seeds[0]); err == nil {
-			return ":" + port
-		}
-	}
-	host, port, err := net.SplitHostPort(c.Peers[c.NodeID])
-	if err != nil {
+	host, port, err := net.SplitHostPort(cmp.Or(c.Advertise, c.Seeds[0]))
+	switch {
+	case err != nil:
 		return ""
-	}
-	if net.ParseIP(host).IsLoopback() {
-		return c.Peers[c.NodeID]
+	case c.Advertise != "" && net.ParseIP(host).IsLoopback():
+		return net.JoinHostPort(host, port)
 	}
 	return ":" + port
 }
@@ -335,10 +286,18 @@ func (c Config) check(check *setting.Checker) {
 	if c.Dir == "" {
 		check.Addf("%v is missing: set it to a directory on a local disk", setting.Dir)
 	}
-	c.checkSeeds(check)
-	c.checkPeers(check)
-	c.checkSize(check)
+	if c.hasSeeds() {
+		c.checkNetwork(check)
+	} else {
+		c.checkNoNetwork(check)
+	}
 	c.checkBootstrap(check)
+	if err := catalog.CheckZone(c.Name); err != nil {
+		check.Addf("%v is %v", setting.Name, err)
+	}
+	if shortest := catalog.ReplaceElections * c.ElectionTimeout; c.ReplaceAfter < shortest {
+		check.Addf("%v is %v: must be at least %v (%d election timeouts)", setting.ReplaceAfter, c.ReplaceAfter, shortest, catalog.ReplaceElections)
+	}
 	if err := catalog.CheckZone(c.Zone); err != nil {
 		check.Addf("%v is %v", setting.Zone, err)
 	}
@@ -350,49 +309,44 @@ func (c Config) check(check *setting.Checker) {
 	check.Positive(setting.MaxClientSessions, c.ClientLimits.MaxSessions)
 	check.Positive(setting.MaxClientBytes, c.ClientLimits.MaxBytes)
 	check.Positive(setting.MaxClientWatches, c.ClientLimits.MaxWatches)
-	needsTLS := c.hasSeeds() || len(c.Peers) > 1 || c.TLS != (transport.TLS{})
+	needsTLS := c.hasSeeds() || c.TLS != (transport.TLS{})
 	if needsTLS && check.Known(setting.Cert, setting.Cluster) {
 		check.AddTLS(c.TLS.Check(c.Cluster))
 	}
 }
 
-func (c Config) checkSeeds(check *setting.Checker) {
-	if !c.hasSeeds() {
-		if c.ReplaceAfter != 0 {
-			check.Addf("%v requires %v: set that too, or unset it", setting.ReplaceAfter, setting.MemberSeeds)
-		}
-		return
-	}
+// checkNetwork checks the addresses of a node that has seeds.
+func (c Config) checkNetwork(check *setting.Checker) {
 	for i, seed := range c.Seeds {
 		if _, err := hostport.ParsePeer(seed); err != nil {
 			check.Addf("%v[%d]: address %.64q: %w", setting.MemberSeeds, i, seed, err)
 		}
 	}
-	if c.NodeID != 0 || len(c.Peers) > 0 || c.Join {
-		check.Addf("%v cannot be combined with %v, %v or %v: unset those", setting.MemberSeeds, setting.NodeID, setting.Peers, setting.Join)
+	if _, err := hostport.ParsePeer(c.Advertise); err != nil && c.Advertise != "" {
+		check.Addf("%v: address %.64q: %w", setting.Advertise, c.Advertise, err)
 	}
-	if err := catalog.CheckZone(c.Name); err != nil {
-		check.Addf("%v is %v", setting.Name, err)
-	}
-	if shortest := catalog.ReplaceElections * c.ElectionTimeout; c.ReplaceAfter < shortest {
-		check.Addf("%v is %v: must be at least %v (%d election timeouts)", setting.ReplaceAfter, c.ReplaceAfter, shortest, catalog.ReplaceElections)
+	// The default comes from an address that was checked above.
+	if _, err := hostport.Parse(c.Listen); err != nil && c.Listen != c.defaultListen() {
+		check.Addf("%v: address %.64q: %w", setting.Listen, c.Listen, err)
 	}
 }
 
-func (c Config) checkSize(check *setting.Checker) {
-	switch peers := len(c.Peers); {
-	case c.Size != 0 && !catalog.ValidSize(c.Size):
-		check.Addf("%v is %d: must be 1, or 3 to %d", setting.Size, c.Size, catalog.MaxMembers)
-	case c.Join, c.hasSeeds():
-		// Peers does not list the members of a new cluster.
-	case peers == 1 && c.Size != 1:
-		check.Addf("%v is missing, and %v lists no other member: set one of them, or set %v to 1 to run alone", setting.MemberSeeds, setting.Peers, setting.Size)
-	case c.Size != 0 && c.Size != peers:
-		check.Addf("%v is %d, but %v has %d members: correct one of them", setting.Size, c.Size, setting.Peers, peers)
+// checkNoNetwork checks that a node without seeds is meant to run alone.
+func (c Config) checkNoNetwork(check *setting.Checker) {
+	switch {
+	case c.Size != 1:
+		check.Addf("%v is missing: set it to the addresses of all processes, or set %v to 1 to run alone", setting.MemberSeeds, setting.Size)
+	case c.Listen != "":
+		check.Addf("%v is %s, but a single node has no network unless %v and TLS are set", setting.Listen, c.Listen, setting.MemberSeeds)
+	case c.Advertise != "":
+		check.Addf("%v is %s, but a single node has no network unless %v and TLS are set", setting.Advertise, c.Advertise, setting.MemberSeeds)
 	}
 }
 
 func (c Config) checkBootstrap(check *setting.Checker) {
+	if !catalog.ValidSize(c.Size) {
+		check.Addf("%v is %d: must be 1, or 3 to %d", setting.Size, c.Size, catalog.MaxMembers)
+	}
 	if c.Groups < 1 || c.Groups > protocol.MaxGroups {
 		check.Addf("%v is %d: must be 1 to %d", setting.Groups, c.Groups, protocol.MaxGroups)
 	}
@@ -406,72 +360,8 @@ func (c Config) checkBootstrap(check *setting.Checker) {
 
 // bootstrap returns the bootstrap config in canonical form.
 func (c Config) bootstrap() catalog.Bootstrap {
-	b := catalog.Bootstrap{
-		Settings: catalog.Settings{Replicas: c.Replicas, MaxTTL: c.MaxTTL},
-		Members:  sortedIDs(maps.Keys(c.Peers)),
-		Groups:   c.Groups,
-	}
-	if c.hasSeeds() {
-		b.Size = c.Size
-	}
-	return b
-}
-
-func (c Config) checkPeers(check *setting.Checker) {
-	if len(c.Peers) > catalog.MaxMembers {
-		check.Addf("%v has %d members: must be at most %d", setting.Peers, len(c.Peers), catalog.MaxMembers)
-	}
-	switch _, listed := c.Peers[c.NodeID]; {
-	case c.hasSeeds():
-	case c.NodeID == 0:
-		check.Addf("%v is missing: set it to this node's ID in %s", setting.NodeID, check.Name(setting.Peers))
-		check.MarkUnknown(setting.NodeID)
-	case !listed:
-		check.Addf("%v %d is not in %v: list every member, including this one", setting.NodeID, c.NodeID, setting.Peers)
-	}
-	seen := map[hostport.Address]coordinator.NodeID{}
-	for _, id := range slices.Sorted(maps.Keys(c.Peers)) {
-		if id < 1 || id > catalog.MaxNodeID {
-			check.Addf("%v has a node %d: IDs must be 1 to %d", setting.Peers, id, uint64(catalog.MaxNodeID))
-		}
-		addr, err := hostport.ParsePeer(c.Peers[id])
-		if err != nil {
-			check.Addf("%v[%d]: address %.64q: %w", setting.Peers, id, c.Peers[id], err)
-			continue
-		}
-		if other, ok := seen[addr]; ok {
-			check.Addf("%v[%d] and %v[%d] have the same address %v: give each member its own", setting.Peers, other, setting.Peers, id, addr)
-		}
-		seen[addr] = id
-	}
-	if c.Advertise != "" {
-		addr, err := hostport.ParsePeer(c.Advertise)
-		switch other, taken := seen[addr]; {
-		case err != nil:
-			check.Addf("%v: address %.64q: %w", setting.Advertise, c.Advertise, err)
-		case taken && other != c.NodeID:
-			check.Addf("%v is the address of node %d in %v: give each member its own", setting.Advertise, other, setting.Peers)
-		case !c.listens() && check.Known(setting.Cert):
-			check.Addf("%v is %s, but a single node has no network unless %v and TLS are set", setting.Advertise, c.Advertise, setting.Peers)
-		}
-	}
-	if c.Listen == "" || c.Listen == c.defaultListen() {
-		return // already validated as part of Peers
-	}
-	if !c.listens() && check.Known(setting.Cert) {
-		check.Addf("%v is %s, but a single node has no network unless %v and TLS are set", setting.Listen, c.Listen, setting.Peers)
-	}
-	if _, err := hostport.Parse(c.Listen); err != nil {
-		check.Addf("%v: address %.64q: %w", setting.Listen, c.Listen, err)
-	}
-}
-
-// sortedIDs returns the distinct IDs in ascending order.
-func sortedIDs(ids iter.Seq[coordinator.NodeID]) (sorted []catalog.NodeID) {
-	for _, id := range slices.Compact(slices.Sorted(ids)) {
-		sorted = append(sorted, catalog.NodeID(id))
-	}
-	return sorted
+	settings := catalog.Settings{Size: c.Size, Replicas: c.Replicas, MaxTTL: c.MaxTTL}
+	return catalog.Bootstrap{Settings: settings, Groups: c.Groups}
 }
 
 // MaxCloseDuration returns an upper bound on the duration of Coordinator.Close:

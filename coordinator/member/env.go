@@ -27,8 +27,6 @@ var hostname = os.Hostname
 //	PALISADE_CERT=certs/member.pem
 //	PALISADE_KEY=certs/member.key
 //
-// To choose the members yourself, set PALISADE_NODE_ID and PALISADE_PEERS instead of PALISADE_SEEDS.
-//
 // Every other field that holds data has a variable too, such as PALISADE_ZONE or PALISADE_MAX_TTL;
 // docs/configuration.md lists them. An empty variable counts as unset. Logger is slog.Default(),
 // which also gets a warning for each unknown variable that begins with PALISADE_.
@@ -45,7 +43,7 @@ func ConfigFromEnv() (Config, error) {
 		Dir:             readDir(env),
 		Cluster:         common.Cluster,
 		ReplaceAfter:    env.Duration(setting.ReplaceAfter),
-		Join:            env.Bool(setting.Join),
+		Name:            env.String(setting.Name),
 		Listen:          env.String(setting.Listen),
 		Size:            env.NonzeroInt(setting.Size),
 		Advertise:       env.String(setting.Advertise),
@@ -104,65 +102,36 @@ func readDir(env *setting.Env) string {
 	return dir
 }
 
-// readNetwork sets Seeds or Peers, and TLS.
+// readNetwork sets Seeds and TLS.
 func (c *Config) readNetwork(env *setting.Env) {
-	switch {
-	case env.IsSet(setting.MemberSeeds):
-		c.Seeds = env.List(setting.MemberSeeds)
-		c.Name = env.String(setting.Name)
-		if len(c.Seeds) == 0 {
-			env.Rejectf(setting.MemberSeeds, "%v lists no address: set it to host:port", setting.MemberSeeds)
-		}
-		if others := env.NamesOfSet(setting.NodeID, setting.Peers); len(others) > 0 {
-			env.Addf("%v cannot be combined with %s: unset one or the other", setting.MemberSeeds, strings.Join(others, ", "))
-		}
-	case env.IsSet(setting.Peers):
-		c.NodeID = coordinator.NodeID(env.NodeID())
-		c.Peers = map[coordinator.NodeID]string{}
-		for id, address := range env.Peers() {
-			c.Peers[coordinator.NodeID(id)] = address
-		}
-	default:
+	if !env.IsSet(setting.MemberSeeds) {
 		c.checkSingleNode(env)
 		return
 	}
-	c.checkJoin(env)
+	c.Seeds = env.List(setting.MemberSeeds)
+	if len(c.Seeds) == 0 {
+		env.Rejectf(setting.MemberSeeds, "%v lists no address: set it to host:port", setting.MemberSeeds)
+	}
 	c.TLS = env.TLS()
 	if c.Cluster == "" {
 		env.Rejectf(setting.Cluster, "%v is missing: set it to the cluster's name, which is also in the certificates", setting.Cluster)
 	}
 }
 
-// checkJoin reports the sizes of Peers that Open would reject once it had read the data directory.
-func (c *Config) checkJoin(env *setting.Env) {
-	if len(c.Peers) == 2 && !c.Join {
-		env.Addf("%v has 2 members: a new cluster needs 1 or at least 3; to join an existing one, set %v to true", setting.Peers, setting.Join)
-	}
-	if len(c.Peers) != 1 || !c.Join {
-		return
-	}
-	if files, _ := os.ReadDir(c.Dir); len(files) == 0 {
-		env.Addf("%v is set and the data directory is empty, but there is no other member to join: list one in %v", setting.Join, setting.Peers)
-	}
-}
-
-// checkSingleNode checks an environment that names no peers. Suppose that a container image sets
+// checkSingleNode checks an environment that has no seeds. Suppose that a container image sets
 // PALISADE_SIZE=1 for development, and is deployed three times with a misspelled PALISADE_SEEDS. All
-// three would grant the same key. So the variables that only make sense with peers are errors here.
+// three would grant the same key. So the variables that only make sense with seeds are errors here.
 func (c *Config) checkSingleNode(env *setting.Env) {
-	needPeers := env.NamesOfSet(setting.NodeID, setting.Listen, setting.Seeds)
-	needPeers = append(needPeers, env.NamesOfSet(setting.Certificates...)...)
+	needSeeds := env.NamesOfSet(setting.Listen, setting.Seeds)
+	needSeeds = append(needSeeds, env.NamesOfSet(setting.Certificates...)...)
 	if env.Bool(setting.Insecure) {
-		needPeers = append(needPeers, setting.Insecure.Variable)
-	}
-	if c.Join {
-		needPeers = append(needPeers, setting.Join.Variable)
+		needSeeds = append(needSeeds, setting.Insecure.Variable)
 	}
 	if c.Replicas != 0 {
-		needPeers = append(needPeers, setting.Replicas.Variable)
+		needSeeds = append(needSeeds, setting.Replicas.Variable)
 	}
-	if len(needPeers) > 0 {
-		env.Rejectf(setting.Peers, "%v or %v is missing: set one of them, or unset %s to run a single node without a network",
-			setting.MemberSeeds, setting.Peers, strings.Join(needPeers, ", "))
+	if len(needSeeds) > 0 {
+		env.Rejectf(setting.MemberSeeds, "%v is missing: set it, or unset %s to run a single node without a network",
+			setting.MemberSeeds, strings.Join(needSeeds, ", "))
 	}
 }

@@ -29,7 +29,7 @@ import (
 )
 
 // Open starts a member. With an empty data directory, the member joins the cluster
-// that runs at Config.Seeds or Config.Peers, or else bootstraps a new one. Open does not wait for
+// that runs at Config.Seeds, or else bootstraps a new one. Open does not wait for
 // other nodes; use [coordinator.Coordinator.WaitReady] for that. ctx applies only to startup. The
 // caller must eventually call Shutdown or Close.
 //
@@ -51,36 +51,37 @@ import (
 func Open(ctx context.Context, cfg Config) (*coordinator.Coordinator, error) {
 	cfg = cfg.withDefaults()
 	problems := cfg.validate()
-	if cfg.hasSeeds() && ctx != nil { // OpenMember reports a nil context
+	var node statemachine.NodeID
+	if ctx != nil { // OpenMember reports a nil context
 		random := 1 + rand.N(catalog.NodeID(catalog.MaxNodeID))
-		cfg.NodeID = coordinator.NodeID(cmp.Or(datadir.Node(cfg.Dir), hooks.From(ctx).Node, random))
+		node = cmp.Or(datadir.Node(cfg.Dir), hooks.From(ctx).Node, random)
 	}
 	common := cfg.common()
 	return bridge.Of(common).OpenMember(ctx, common, bridge.Member{
-		Node:            statemachine.NodeID(cfg.NodeID),
+		Node:            node,
 		ElectionTimeout: cfg.ElectionTimeout,
 		MaxTTL:          cfg.MaxTTL,
 		Problems:        problems,
-		OpenHost:        cfg.openHost,
+		OpenHost: func(ctx context.Context, p bridge.Process) (bridge.Host, error) {
+			return cfg.openHost(ctx, node, p)
+		},
 	})
 }
 
 // openHost implements bridge.Member.OpenHost.
-func (c Config) openHost(ctx context.Context, p bridge.Process) (bridge.Host, error) {
+func (c Config) openHost(ctx context.Context, node statemachine.NodeID, p bridge.Process) (bridge.Host, error) {
 	dir, err := filepath.Abs(c.Dir) // the program may change its working directory
 	if err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", c.Dir, err)
 	}
-	peers := make(map[statemachine.NodeID]string, len(c.Peers))
-	for id, address := range c.Peers {
-		peers[statemachine.NodeID(id)] = address
+	if !c.hasSeeds() {
+		c.Advertise = singleNodeAddress
 	}
-	peers[statemachine.NodeID(c.NodeID)] = cmp.Or(c.Advertise, c.Peers[c.NodeID])
 	h, err := host.Open(ctx, host.Config{
 		Dir:             dir,
 		Cluster:         c.Cluster,
-		Node:            statemachine.NodeID(c.NodeID),
-		Peers:           peers,
+		Node:            node,
+		Advertise:       c.Advertise,
 		Seeds:           c.Seeds,
 		Name:            c.Name,
 		ReplaceAfter:    c.ReplaceAfter,
@@ -89,7 +90,6 @@ func (c Config) openHost(ctx context.Context, p bridge.Process) (bridge.Host, er
 		Listen:          c.Listen,
 		Endpoint:        p.Endpoint,
 		Bootstrap:       c.bootstrap(),
-		Join:            c.Join,
 		ElectionTimeout: c.ElectionTimeout,
 		TTL:             cmp.Or(c.TTL, coordinator.DefaultTTL),
 		Logger:          p.Logger,
@@ -98,9 +98,6 @@ func (c Config) openHost(ctx context.Context, p bridge.Process) (bridge.Host, er
 	})
 	if err != nil {
 		return nil, exposeMismatch(err)
-	}
-	if !c.listens() && c.Peers[c.NodeID] != singleNodeAddress {
-		p.Logger.Warn("not listening for clients because Config.TLS is not set", "node", c.NodeID)
 	}
 	return h, nil
 }
@@ -157,7 +154,7 @@ var (
 	ErrStorageFailed = protocol.ErrStorageFailed
 )
 
-// MismatchError reports that an immutable setting, such as NodeID or Cluster,
+// MismatchError reports that an immutable setting, such as Cluster,
 // differs from the value stored in the data directory.
 type MismatchError struct {
 	Dir        string

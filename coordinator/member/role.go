@@ -18,8 +18,8 @@ import (
 //
 // It returns the errors of those functions. It also returns [coordinator.ErrInvalid] if the role is in doubt:
 //   - PALISADE_DIR is not set, but a variable that only a member of a cluster needs is, such as
-//     PALISADE_SEEDS or PALISADE_PEERS.
-//   - PALISADE_DIR and PALISADE_ENDPOINTS are both set, but PALISADE_SEEDS and PALISADE_PEERS are not.
+//     PALISADE_SEEDS.
+//   - PALISADE_DIR and PALISADE_ENDPOINTS are both set, but PALISADE_SEEDS is not.
 func OpenOrConnect(ctx context.Context, observers ...coordinator.Observer) (*coordinator.Coordinator, error) {
 	env := setting.Environment()
 	checkRole(env)
@@ -47,28 +47,24 @@ func OpenOrConnect(ctx context.Context, observers ...coordinator.Observer) (*coo
 // checkRole adds a problem if the environment may be meant for the role that it does not select.
 func checkRole(env *setting.Env) {
 	hasDir := env.IsSet(setting.Dir)
-	hasSeeds := env.IsSet(setting.Seeds)
-	hasPeers := env.IsSet(setting.MemberSeeds) || env.IsSet(setting.Peers)
+	hasEndpoints := env.IsSet(setting.Seeds)
+	hasSeeds := env.IsSet(setting.MemberSeeds)
 	// Other settings of members, such as the zone, may come from a template that both roles share.
-	memberOnly := env.NamesOfSet(setting.MemberSeeds, setting.NodeID, setting.Peers, setting.Size)
-	if !hasDir && env.Bool(setting.Join) {
-		memberOnly = append(memberOnly, setting.Join.Variable)
-	}
-	memberOnly = append(memberOnly, env.NamesOfSet(setting.Listen)...)
+	memberOnly := env.NamesOfSet(setting.MemberSeeds, setting.Size, setting.Listen)
 
 	switch {
-	case !hasDir && !hasSeeds && len(memberOnly) == 0:
+	case !hasDir && !hasEndpoints && len(memberOnly) == 0:
 		env.Addf("neither %v nor %v is set: set the first to a data directory to run a member, or the second to the members' addresses to run a client",
 			setting.Dir, setting.Seeds)
-	case !hasDir && hasSeeds && len(memberOnly) > 0:
+	case !hasDir && hasEndpoints && len(memberOnly) > 0:
 		// A member that started as a client would become ready through the others, and hide that the
 		// cluster has one voter fewer.
 		env.Addf("%v is missing: set it to run a member, or unset %s to run a client of %v",
 			setting.Dir, strings.Join(memberOnly, ", "), setting.Seeds)
-	case hasDir && hasSeeds && !hasPeers:
+	case hasDir && hasEndpoints && !hasSeeds:
 		// A client may inherit the directory, for example from its container image. If it started as a
 		// single node, it would grant itself the keys that the cluster has granted to others.
-		env.Addf("%v and %v are both set: unset %v to run a client, set %v or %v to run a member of a cluster, or unset %v to run a single node",
-			setting.Dir, setting.Seeds, setting.Dir, setting.MemberSeeds, setting.Peers, setting.Seeds)
+		env.Addf("%v and %v are both set: unset %v to run a client, set %v to run a member of a cluster, or unset %v to run a single node",
+			setting.Dir, setting.Seeds, setting.Dir, setting.MemberSeeds, setting.Seeds)
 	}
 }

@@ -26,7 +26,7 @@ func (ch Change) checkAccess() error {
 		return ErrInvalid.Errorf("%v", err)
 	}
 	hasPolicy := ch.Policy != nil
-	if ch.Node != 0 || ch.Address != "" || hasPolicy != (ch.Op == OpSetPolicy) || hasPolicy && ch.Policy.Name != ch.Client {
+	if ch.Node != 0 || hasPolicy != (ch.Op == OpSetPolicy) || hasPolicy && ch.Policy.Name != ch.Client {
 		return ErrInvalid.Errorf("malformed change %q", ch.Op)
 	}
 	if !hasPolicy {

@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -13,19 +12,10 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Bootstrap is the configuration of a new cluster. All its members must agree on it.
-//
-// The member with the lowest ID calls [Bootstrap.Propose]. The cluster starts once
-// [Catalog.Confirm] finds that every member has stored the proposal.
-//
-// A second bootstrap would grant the keys that are held in the first cluster.
-// Propose needs a report from every member that it has no catalog, and every member has
-// stored one or lost its directory before the first lock is granted. A single member that keeps
-// its directory therefore prevents a second bootstrap.
+// Bootstrap is the configuration of a new cluster. All participants must agree on it; see seeds.go.
 type Bootstrap struct {
 	Settings `cbor:"1,keyasint,omitzero"`
-	Members  []NodeID `cbor:"2,keyasint,omitzero"` // sorted
-	Groups   int      `cbor:"3,keyasint,omitzero"`
+	Groups   int `cbor:"3,keyasint,omitzero"`
 	// Recovery is the plan that the members carry out. It is nil in a first bootstrap.
 	Recovery *Recovery `cbor:"4,keyasint,omitzero"`
 }
@@ -38,7 +28,6 @@ func (b Bootstrap) Diff(other Bootstrap) string {
 			diffs = append(diffs, fmt.Sprintf("%s is %s here and %s there", name, x, y))
 		}
 	}
-	compare("Peers", b.Members, other.Members)
 	compare("Size", b.Size, other.Size)
 	compare("Groups", b.Groups, other.Groups)
 	compare("Replicas", b.Replicas, other.Replicas)
@@ -67,32 +56,10 @@ func (c *Catalog) safeWait() time.Duration {
 	return max(d+d/clock.DriftDivisor, c.Wait)
 }
 
-// Propose returns version 0 of a new cluster's catalog. The error says why the
-// cluster cannot be bootstrapped yet.
-func (b Bootstrap) Propose(reports Reports, now time.Time) (*Catalog, error) {
-	c := &Catalog{Settings: b.Settings, Created: now.UnixMicro(), Groups: make([]Group, b.Groups)}
-	var versions []statemachine.Version
-	for _, id := range b.Members {
-		r := reports[id]
-		if r.Bootstrap == nil || b.Diff(*r.Bootstrap) != "" {
-			return nil, fmt.Errorf("waiting for node %d to start with the same bootstrap config", id)
-		}
-		c.Members = append(c.Members, r.member(id))
-		versions = append(versions, r.MachineVersion)
-	}
-	c.MachineVersion = slices.Min(versions)
+// finishProposal places the initial voters of version 0, and sets its ID.
+func (c *Catalog) finishProposal(reports Reports) {
 	c.BootstrapVersion = c.MachineVersion
-	if b.Recovery == nil {
-		c.place(reports)
-	} else if err := b.Recovery.complete(c, reports); err != nil {
-		return nil, err
-	}
-	c.finishProposal()
-	return c, nil
-}
-
-// finishProposal sets the initial voters and the ID of version 0.
-func (c *Catalog) finishProposal() {
+	c.place(reports)
 	for i, g := range c.Groups {
 		for _, r := range g.Replicas {
 			c.Groups[i].Initial = append(c.Groups[i].Initial, r.ID)
@@ -102,8 +69,9 @@ func (c *Catalog) finishProposal() {
 	c.ID = ClusterID(max(1, binary.BigEndian.Uint64(sum[:])))
 }
 
-// Confirm returns version 1 of c if every member has either stored version 0 or lost the
-// directory that version 0 lists.
+// Confirm returns version 1 of c, the proposal of a recovery, if every member has either stored version 0
+// or lost the directory that version 0 lists. Without this step, a member could miss the start of the new
+// cluster. A second recovery that found only that member would not know which stores must have stopped.
 //
 // A member that has lost its directory can never store version 0, so waiting for it would not
 // end. Nor can the others simply propose again. Suppose that A and C have stored version 1 and
@@ -112,12 +80,12 @@ func (c *Catalog) finishProposal() {
 // voters, and replaces it like any other. There is never a second proposal, so a recovery keeps
 // its generation and its wait.
 func (c *Catalog) Confirm(reports Reports) (*Catalog, error) {
-	for _, m := range c.candidates() { // the others are Recovery.Absent
+	for _, m := range c.Members {
 		if _, ok := reports[m.ID]; ok && !reports.Running(m) {
 			continue
 		}
 		if reports[m.ID].Cluster != c.ID {
-			return nil, fmt.Errorf("waiting for node %d to confirm the bootstrap", m.ID)
+			return nil, fmt.Errorf("waiting for %s to confirm the bootstrap", m.Label())
 		}
 	}
 	return c.next(), nil

@@ -17,21 +17,21 @@
 //
 // # Terms
 //
-// A data directory is bound to a member when the catalog records it as that member's
-// directory. A new replica starts as a learner, which receives the log but does not vote, and
+// A store holds the replicas of one node; see package datadir. A member is a node whose store the catalog
+// lists, and any other node with a store is a spare. A candidate is a member that may keep and receive
+// replicas. A successor is the store that takes the place of a member's: that of a spare (spares.go), or a
+// new one of the member itself (repair.go). To admit a store is to let it take part in Raft.
+//
+// A new replica starts as a learner, which receives the log but does not vote, and
 // is then promoted to a voter. An exchange replaces a voter with a learner; see exchange.go. A replica
 // is wanted unless it is being replaced, or is leaving its group. A group's
 // replica set is the members that have its replicas, and its target is the replica set that it is
 // being moved to. The machine version is the version of the lock table's commands; see
 // [statemachine.Version].
 //
-// A repair rebuilds or moves the replicas of one member, and needs a quorum. A [Recovery]
-// replaces the whole cluster, and needs an operator. A directory is retired once it has left its
-// cluster for a recovery. A member is evacuated once its replicas are being moved because it has
-// been out of service for [EvacuateAfter].
-//
-// In a cluster that has a Size, Plan also chooses the members; see spares.go and seeds.go. In any other, an
-// administrator adds and removes them.
+// A repair gives one member a successor, and needs a quorum. A [Recovery] replaces the whole cluster
+// with the next generation, and needs an operator. A store is retired once it has left its
+// cluster for a recovery.
 //
 // # Invariants
 //
@@ -53,12 +53,14 @@
 package catalog
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"iter"
 	"maps"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
@@ -118,8 +120,7 @@ func (id ReplicaID) Version() uint64 { return uint64(id >> nodeIDBits) }
 // version. Field names are part of the storage and wire formats.
 type Catalog struct {
 	ID ClusterID `cbor:"1,keyasint,omitzero"`
-	// Version rises by one with each change. Version 0 is the proposal of a bootstrap, and
-	// version 1 follows once every initial member has stored that proposal.
+	// Version rises by one with each change. Version 0 is the proposal of a recovery; see Confirm.
 	Version  uint64 `cbor:"2,keyasint,omitzero"`
 	Settings `cbor:"3,keyasint,omitzero"`
 	// MachineVersion is supported by all members. Groups upgrade to it.
@@ -161,28 +162,19 @@ type Settings struct {
 	Generation uint64        `cbor:"1,keyasint,omitzero"` // 0 in a first bootstrap; rises with each recovery
 	Replicas   int           `cbor:"2,keyasint,omitzero"` // per group; 0 means MaxReplicas
 	MaxTTL     time.Duration `cbor:"3,keyasint,omitzero"`
-	// Size is the number of members that Plan keeps, or 0 if an administrator chooses them.
-	Size int `cbor:"4,keyasint,omitzero" json:",omitzero"`
+	Size       int           `cbor:"4,keyasint,omitzero"` // the number of candidates that Plan keeps
 }
 
 // Member is a node that may host replicas.
 type Member struct {
-	ID      NodeID `cbor:"1,keyasint,omitzero"`
-	Address string `cbor:"2,keyasint,omitzero"`
-	// Directory is the data directory that is bound to the member. It is empty until the
-	// member first starts.
+	ID        NodeID      `cbor:"1,keyasint,omitzero"`
+	Address   string      `cbor:"2,keyasint,omitzero"`
 	Directory DirectoryID `cbor:"3,keyasint,omitzero"`
-	Replacing bool        `cbor:"4,keyasint,omitzero" json:",omitzero"` // set by OpReplace: the next empty directory will be bound
-	Leaving   bool        `cbor:"5,keyasint,omitzero" json:",omitzero"` // set by OpRemove: the member is dropped with its last replica
-	// Evacuated is set once the member has been out of service for EvacuateAfter. Its replicas are
-	// moved, and it receives none until it returns.
-	Evacuated bool   `cbor:"6,keyasint,omitzero" json:",omitzero"`
-	Zone      string `cbor:"7,keyasint,omitzero" json:",omitzero"` // as last reported; may be empty
-
-	// The remaining fields are set only in a cluster that has a Size.
-	Name     string `cbor:"8,keyasint,omitzero" json:",omitzero"`  // as last reported
-	Stopping bool   `cbor:"9,keyasint,omitzero" json:",omitzero"`  // as last reported, so a restart clears it
-	Unwanted bool   `cbor:"10,keyasint,omitzero" json:",omitzero"` // set by OpRemove: the next spare replaces the member
+	Leaving   bool        `cbor:"5,keyasint,omitzero" json:",omitzero"`  // the member is dropped with its last replica
+	Zone      string      `cbor:"7,keyasint,omitzero" json:",omitzero"`  // as last reported; may be empty
+	Name      string      `cbor:"8,keyasint,omitzero" json:",omitzero"`  // as last reported
+	Stopping  bool        `cbor:"9,keyasint,omitzero" json:",omitzero"`  // as last reported, so a restart clears it
+	Unwanted  bool        `cbor:"10,keyasint,omitzero" json:",omitzero"` // set by OpRemove: the next spare replaces the member
 	// Exchange says which spare replaces the member and why, or is empty. The member is dropped with its last
 	// replica. Unlike Leaving, Exchange is cleared if the member returns in time.
 	Exchange string `cbor:"11,keyasint,omitzero" json:",omitzero"`
@@ -272,11 +264,31 @@ func (c *Catalog) Member(id NodeID) (Member, bool) {
 	return find(c.Members, func(m Member) bool { return m.ID == id })
 }
 
+// Label names the member for people.
+func (m Member) Label() string { return cmp.Or(m.Name, fmt.Sprint("node ", m.ID)) }
+
+// Label names one or more nodes, in a form that the flags of palisadectl accept.
+func (c *Catalog) Label(nodes ...NodeID) string { return labels(c.Members, nodes...) }
+
+// labels joins the names of nodes with commas. A name that several members share is followed by the node's ID.
+func labels(members []Member, nodes ...NodeID) string {
+	var texts []string
+	for _, node := range nodes {
+		m, _ := find(members, func(m Member) bool { return m.ID == node })
+		m.ID = node
+		if m.Name != "" && slices.ContainsFunc(members, func(other Member) bool { return other.Name == m.Name && other.ID != node }) {
+			m.Name += fmt.Sprint("#", node)
+		}
+		texts = append(texts, m.Label())
+	}
+	return strings.Join(texts, ",")
+}
+
 // Admits reports whether a node may take part in Raft with the given directory.
 //
 // A replaced directory is admitted until its last replica is removed. Suppose that a
-// member's volume fails to mount, the operator starts a replacement, and a second voter dies
-// before the new replica votes. Only the old volume can then restore the quorum, so it must
+// member's store seems corrupt, the catalog lists a successor, and a second voter dies
+// before the new replica votes. Only the old store can then restore the quorum, so it must
 // not be locked out.
 func (c *Catalog) Admits(node NodeID, dir DirectoryID) bool {
 	m, ok := c.Member(node)
@@ -360,19 +372,19 @@ func Decode(data string) (*Catalog, error) {
 // Check returns an error if c is malformed.
 func (c *Catalog) Check() error {
 	ok := c.ID != 0 && c.MaxTTL > 0 && c.InitialCounter <= uint64(token.Max) && c.Access.Valid() &&
-		c.Size >= 0 && c.Size <= MaxMembers && len(c.candidates()) <= MaxMembers &&
+		ValidSize(c.Size) && len(c.candidates()) <= MaxMembers &&
 		len(c.Members) <= maxListed && len(c.Groups) >= 1 && len(c.Groups) <= MaxGroups
 	var last NodeID
 	for _, m := range c.Members {
-		ok = ok && m.ID > last && m.ID <= MaxNodeID
+		ok = ok && m.ID > last && m.ID <= MaxNodeID && m.Directory != ""
 		last = m.ID
 	}
 	for _, g := range c.Groups {
 		ok = ok && len(g.Initial) > 0 && len(g.Replicas) > 0
 		for _, r := range g.Replicas {
-			m, _ := c.Member(r.ID.Node())
+			_, listed := c.Member(r.ID.Node())
 			first, _ := g.In(r.Directory)
-			ok = ok && m.Directory != "" && first == r && r.ID.Version() <= c.Version
+			ok = ok && listed && first == r && r.ID.Version() <= c.Version
 		}
 	}
 	if !ok {
@@ -407,12 +419,8 @@ type Report struct {
 	Connected []DirectoryID `cbor:"14,keyasint,omitzero" json:",omitzero"`
 	Zone      string        `cbor:"15,keyasint,omitzero" json:",omitzero"`
 
-	// Peers lists the nodes with which this one would bootstrap a cluster if all of them lost their
-	// data. It is empty if Config.Join is set.
-	Peers []NodeID `cbor:"16,keyasint,omitzero" json:",omitzero"`
-
 	// These fields are set only while the node is prepared to bootstrap a cluster: it has no
-	// catalog, and either Config.Join is not set or it has committed a recovery. Retired is nil
+	// catalog, and has either never been in a cluster or committed a recovery. Retired is nil
 	// unless the node has left a cluster for that recovery.
 	Bootstrap *Bootstrap `cbor:"12,keyasint,omitzero"`
 	Retired   *Retired   `cbor:"13,keyasint,omitzero"`
@@ -429,10 +437,10 @@ type Report struct {
 	BuildVersion    string `cbor:"20,keyasint,omitzero" json:",omitzero"`
 	ProtocolVersion uint16 `cbor:"21,keyasint,omitzero" json:",omitzero"`
 
-	// Name and ReplaceAfter are the settings of a node that has seeds.
+	// Name and ReplaceAfter are the node's own settings.
 	Name         string        `cbor:"22,keyasint,omitzero" json:",omitzero"`
 	ReplaceAfter time.Duration `cbor:"23,keyasint,omitzero" json:",omitzero"`
-	// Stopping is set once the process of such a node has been told to stop; see HandoverProblem.
+	// Stopping is set once the process has been told to stop; see HandoverProblem.
 	Stopping bool `cbor:"24,keyasint,omitzero" json:",omitzero"`
 	// Failed is the only field of a node whose store has failed. Such a node sends a rejection instead of a report.
 	Failed bool `cbor:"25,keyasint,omitzero" json:",omitzero"`

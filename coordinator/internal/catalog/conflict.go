@@ -35,8 +35,8 @@ func (c *Catalog) conflictProblem(node NodeID, reports Reports) string {
 	}
 	for i, g := range c.Groups {
 		if nodes := c.conflicting(groupID(i), reports); len(nodes) > 0 && g.hasReplicaOn(node) {
-			return fmt.Sprintf("the logs of nodes %s conflict in group %d, because a member has run from a copy or a backup: run `%s`",
-				joinIDs(nodes), groupID(i), c.recoverCommand(reports))
+			return fmt.Sprintf("the logs of %s conflict in group %d, because a member has run from a copy or a backup: run `%s`",
+				c.Label(nodes...), groupID(i), c.recoverCommand(reports))
 		}
 	}
 	return ""
@@ -47,12 +47,12 @@ func (c *Catalog) conflictProblem(node NodeID, reports Reports) string {
 func (c *Catalog) recoverCommand(reports Reports) string {
 	var lost []NodeID
 	for _, m := range c.Members {
-		if _, reachable := reports[m.ID]; reachable && m.Directory != "" && !reports.Running(m) {
+		if c.seemsLost(m, m.Directory, reports) {
 			lost = append(lost, m.ID)
 		}
 	}
 	if len(lost) == 0 {
 		return "palisadectl recover"
 	}
-	return "palisadectl recover --lost " + joinIDs(lost)
+	return "palisadectl recover --lost " + c.Label(lost...)
 }

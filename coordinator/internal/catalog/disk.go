@@ -1,7 +1,5 @@
 package catalog
 
-import "fmt"
-
 // DiskLevel classifies a node's free disk space. Package diskspace has the thresholds.
 type DiskLevel uint8
 
@@ -17,9 +15,9 @@ func (c *Catalog) diskWarnings(reports Reports) (warnings []string) {
 	for _, m := range c.Members {
 		switch reports[m.ID].Disk {
 		case DiskScarce:
-			warnings = append(warnings, fmt.Sprintf("node %d is running out of disk space: about 1 GiB or less is free, and it refuses new requests below 256 MiB", m.ID))
+			warnings = append(warnings, c.Label(m.ID)+" is running out of disk space: about 1 GiB or less is free, and it refuses new requests below 256 MiB")
 		case DiskLow:
-			warnings = append(warnings, fmt.Sprintf("node %d is in low-disk mode: it still votes, but refuses new requests until 320 MiB is free", m.ID))
+			warnings = append(warnings, c.Label(m.ID)+" is in low-disk mode: it still votes, but refuses new requests until 320 MiB is free")
 		}
 	}
 	return warnings

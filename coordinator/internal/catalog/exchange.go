@@ -30,7 +30,7 @@ func (c *Catalog) usable(r Replica) bool {
 // placed returns the replica set from which the placer starts for g, in ascending order.
 //
 // An exchange contributes one member: that of its voter if the voter is not leaving and the member
-// may keep replicas, and otherwise that of its learner. Suppose that C is evacuated, and a learner on
+// may keep replicas, and otherwise that of its learner. Suppose that C is down, and a learner on
 // D replaces its voter. The result has D. If C returns before the learner has caught up, the result
 // has C again, and the exchange is canceled unless g.Target asks for it.
 func (c *Catalog) placed(g Group) (nodes []NodeID) {

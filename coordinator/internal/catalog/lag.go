@@ -73,7 +73,7 @@ func (rs Reports) caughtUp(group statemachine.GroupID, g Group, id ReplicaID) bo
 }
 
 // stallProblem describes the stalled replica of a node that is furthest behind, or returns "".
-func stallProblem(node NodeID, groups []GroupStatus) string {
+func (c *Catalog) stallProblem(node NodeID, groups []GroupStatus) string {
 	type stall struct {
 		Lag
 		group  statemachine.GroupID
@@ -91,17 +91,17 @@ func stallProblem(node NodeID, groups []GroupStatus) string {
 		return ""
 	}
 	worst := slices.MaxFunc(stalls, func(a, b stall) int { return cmp.Compare(a.Entries, b.Entries) })
-	problem := fmt.Sprintf("node %d is stalled in group %d, %d entries behind", node, worst.group, worst.Entries)
+	problem := fmt.Sprintf("%s is stalled in group %d, %d entries behind", c.Label(node), worst.group, worst.Entries)
 	if len(stalls) > 1 {
 		problem += fmt.Sprintf(" (%d groups in all)", len(stalls))
 	}
 	switch worst.Cause {
 	case LagSilent:
-		return fmt.Sprintf("%s: it does not respond to the leader, node %d; check its disk, and any proxy or firewall between the two", problem, worst.leader)
+		return fmt.Sprintf("%s: it does not respond to the leader, %s; check its disk, and any proxy or firewall between the two", problem, c.Label(worst.leader))
 	case LagDiskBlocked:
 		return problem + ": a write to its log does not return; check its disk and its disk space"
 	case LagNotApplying:
 		return problem + ": it applies no entries; check its disk, and restart it if this lasts"
 	}
-	return fmt.Sprintf("%s: it stores no entries or snapshot from the leader, node %d; check the logs of both, and its disk space", problem, worst.leader)
+	return fmt.Sprintf("%s: it stores no entries or snapshot from the leader, %s; check the logs of both, and its disk space", problem, c.Label(worst.leader))
 }

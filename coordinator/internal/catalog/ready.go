@@ -2,7 +2,6 @@ package catalog
 
 import (
 	"fmt"
-	"slices"
 )
 
 // ReadyProblem explains why a node that has started with dir is not yet a full member according to
@@ -53,26 +52,4 @@ func (c *Catalog) IsCurrent(reports Reports) bool {
 		}
 	}
 	return c.HasQuorum(reports)
-}
-
-// peersWarnings warns of each member that could start a second cluster.
-//
-// Suppose that a cluster has grown from A, B and C to seven members, and that A, B and C still
-// list only each other in Config.Peers. They lose their disks, and restart while they cannot reach
-// the others. They bootstrap a new cluster. The other four still have a quorum, so both clusters
-// grant the same keys.
-func (c *Catalog) peersWarnings(reports Reports) (warnings []string) {
-	for _, m := range c.Members {
-		peers := reports[m.ID].Peers
-		if len(peers) == 0 || m.Leaving {
-			continue
-		}
-		unlisted := func(r Replica) bool { return !slices.Contains(peers, r.ID.Node()) }
-		i := slices.IndexFunc(c.Groups, func(g Group) bool { return majority(g.wanted(), unlisted) })
-		if i >= 0 {
-			warnings = append(warnings, fmt.Sprintf("node %d could start a second cluster if its Peers %v lose their disks, "+
-				"because group %d has a majority on other members: set Config.Join on node %[1]d, or list all members in its Peers", m.ID, peers, groupID(i)))
-		}
-	}
-	return warnings
 }

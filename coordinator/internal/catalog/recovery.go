@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
@@ -24,7 +23,7 @@ const maxWait = 2 * MaxTTL
 // [Survey.Plan] computes it from the states of the nodes. Each of its Members then prepares it,
 // which changes nothing, and commits it, which makes the node leave the old cluster for good.
 // Before either step, the node takes a Survey of its own and calls [Recovery.CheckPrepare] or
-// [Recovery.CheckCommit]. Once all have committed, an ordinary [Bootstrap] follows. The new cluster
+// [Recovery.CheckCommit]. Once all have committed, [Recovery.Propose] follows. The new cluster
 // grants nothing until the leases of the old one have ended; see Catalog.Wait.
 //
 // The checks of the nodes protect against mistakes, and can be outdated by the time that a node
@@ -36,16 +35,14 @@ type Recovery struct {
 	// Members take part in the recovery, each with the directory that it had when the plan was
 	// made. They are sorted by ID.
 	Members []Member `cbor:"3,keyasint,omitzero"`
-	// Absent lists the old members that do not take part. They become members without a directory,
-	// so that each joins when it starts. They are sorted by ID.
-	Absent []Member `cbor:"4,keyasint,omitzero"`
 	// Lost lists the old members whose directories, as the operator declares, will not run again.
 	Lost []NodeID `cbor:"5,keyasint,omitzero"`
 	// Wait is the minimum of Catalog.Wait.
 	Wait time.Duration `cbor:"6,keyasint,omitzero"`
 	// HoldersStopped declares that nobody relies on an old lease, so that Wait may be zero.
 	HoldersStopped bool `cbor:"7,keyasint,omitzero"`
-	// Force allows the recovery although every group has a quorum and no setting changes.
+	// Force allows the recovery although every group has a quorum and no setting changes, or
+	// although no node knows of a cluster.
 	Force bool `cbor:"8,keyasint,omitzero"`
 }
 
@@ -72,20 +69,15 @@ func (r *Recovery) Member(id NodeID) (Member, bool) {
 
 // Bootstrap returns the configuration of the new cluster.
 func (r *Recovery) Bootstrap() Bootstrap {
-	b := Bootstrap{Settings: r.Settings, Groups: r.Groups, Recovery: r}
-	for _, m := range r.Members {
-		b.Members = append(b.Members, m.ID)
-	}
-	return b
+	return Bootstrap{Settings: r.Settings, Groups: r.Groups, Recovery: r}
 }
 
 // Validate returns an *Error if r is invalid in any cluster.
 func (r *Recovery) Validate() error {
-	all := slices.Concat(r.Members, r.Absent)
 	switch {
 	case r.Generation < 1:
 		return ErrInvalid.Errorf("the generation must be positive")
-	case r.Size != 0 && !ValidSize(r.Size):
+	case !ValidSize(r.Size):
 		return ErrInvalid.Errorf("the size is %d: must be 1, or 3 to %d", r.Size, MaxMembers)
 	case r.Groups < 1 || r.Groups > MaxGroups:
 		return ErrInvalid.Errorf("Groups is %d: must be 1 to %d", r.Groups, MaxGroups)
@@ -95,16 +87,16 @@ func (r *Recovery) Validate() error {
 		return ErrInvalid.Errorf("MaxTTL is %v: must be positive and at most %v", r.MaxTTL, MaxTTL)
 	case r.Wait < 0 || r.Wait > maxWait:
 		return ErrInvalid.Errorf("the wait is %v: must be 0 to %v", r.Wait, maxWait)
-	case len(r.Members) == 0 || len(all) > MaxMembers:
-		return ErrInvalid.Errorf("%d of %d members take part: a cluster has 1 to %d", len(r.Members), len(all), MaxMembers)
+	case len(r.Members) == 0 || len(r.Members) > maxListed:
+		return ErrInvalid.Errorf("%d nodes take part: must be 1 to %d", len(r.Members), maxListed)
 	case !slices.IsSortedFunc(r.Members, compareMembers):
 		return ErrInvalid.Errorf("the members are not sorted")
 	}
-	for i, m := range all {
-		if err := (Change{Op: OpAdd, Node: m.ID, Address: m.Address}).Check(); err != nil {
-			return err
+	for i, m := range r.Members {
+		if _, err := hostport.ParsePeer(m.Address); err != nil || m.ID < 1 || m.ID > MaxNodeID {
+			return ErrInvalid.Errorf("node %d at %.64q has an invalid ID or address", m.ID, m.Address)
 		}
-		for _, other := range all[:i] {
+		for _, other := range r.Members[:i] {
 			if other.ID == m.ID || hostport.Equal(other.Address, m.Address) {
 				return ErrInvalid.Errorf("nodes %d and %d have the same ID or address", other.ID, m.ID)
 			}
@@ -160,13 +152,19 @@ func (old oldClusters) safeWait() (wait time.Duration) {
 	return wait
 }
 
-// missing returns the members whose bound directories are not among those that take part.
-func (old oldClusters) missing(takesPart func(Member) bool) (ids []NodeID) {
+// members returns the members of all the clusters.
+func (old oldClusters) members() (members []Member) {
 	for _, c := range old {
-		for _, m := range c.Members {
-			if m.Directory != "" && !takesPart(m) {
-				ids = append(ids, m.ID)
-			}
+		members = append(members, c.Members...)
+	}
+	return members
+}
+
+// missing returns the members whose stores are not among those that take part.
+func (old oldClusters) missing(takesPart func(Member) bool) (ids []NodeID) {
+	for _, m := range old.members() {
+		if !takesPart(m) {
+			ids = append(ids, m.ID)
 		}
 	}
 	slices.Sort(ids)
@@ -175,28 +173,36 @@ func (old oldClusters) missing(takesPart func(Member) bool) (ids []NodeID) {
 
 // checkLost returns an error unless r declares all missing members as lost.
 //
-// The wait must not start while an old member can still renew leases. A node that reports an empty
-// directory does not prove that: a second process with the same node ID may still run from the old
-// directory behind a partition. So the old directory itself must retire, or the operator must
-// declare it lost.
-func (r *Recovery) checkLost(missing []NodeID) error {
+// The wait must not start while an old member can still renew leases. An empty store at its address does
+// not prove that it cannot: the old store may run at another address, behind a partition. So the old store
+// itself must retire, or the operator must declare it lost.
+func (r *Recovery) checkLost(old oldClusters, missing []NodeID) error {
 	for _, id := range missing {
 		if !slices.Contains(r.Lost, id) {
-			return ErrUnsafeChange.Errorf("node %d does not answer with its data directory: start it with that directory, "+
-				"or make sure that the directory never runs again and use `palisadectl recover --lost %s`", id, joinIDs(missing))
+			return ErrUnsafeChange.Errorf("%s does not answer with its data directory: start it with that directory, "+
+				"or make sure that the directory never runs again and use `palisadectl recover --lost %s`", labels(old.members(), id), labels(old.members(), missing...))
 		}
 	}
 	return nil
 }
 
-// complete finishes the proposal c, whose members have all committed r. It checks that the old
-// clusters have stopped, sets the wait and the counters, and places the replicas.
-func (r *Recovery) complete(c *Catalog, reports Reports) error {
+// Propose returns version 0 of the new cluster's catalog, once all members of r have committed it. It checks
+// that the old clusters have stopped, sets the wait and the counters, and places the replicas. The error says
+// what it waits for.
+func (r *Recovery) Propose(reports Reports, now time.Time) (*Catalog, error) {
+	c := &Catalog{Settings: r.Settings, Created: now.UnixMicro(), Groups: make([]Group, r.Groups)}
+	c.MachineVersion = reports[r.Members[0].ID].MachineVersion
 	var catalogs []*Catalog
 	for _, m := range r.Members {
-		if retired := reports[m.ID].Retired; retired != nil {
-			catalogs = append(catalogs, &retired.Catalog)
-			c.InitialCounter = max(c.InitialCounter, retired.Counter)
+		report := reports[m.ID]
+		if report.Bootstrap == nil || report.Bootstrap.Recovery.ID() != r.ID() {
+			return nil, fmt.Errorf("waiting for %s to commit the same plan", m.Label())
+		}
+		c.Members = append(c.Members, report.member(m.ID))
+		c.MachineVersion = min(c.MachineVersion, report.MachineVersion)
+		if report.Retired != nil {
+			catalogs = append(catalogs, &report.Retired.Catalog)
+			c.InitialCounter = max(c.InitialCounter, report.Retired.Counter)
 		}
 	}
 	old := newOldClusters(catalogs)
@@ -205,12 +211,12 @@ func (r *Recovery) complete(c *Catalog, reports Reports) error {
 		report := reports[m.ID]
 		return takesPart && hasOrHad(report.Directory, report.Retired, m.Directory)
 	})
-	if err := r.checkLost(missing); err != nil {
-		return err
+	if err := r.checkLost(old, missing); err != nil {
+		return nil, err
 	}
 	for _, previous := range old {
 		if previous.Generation >= r.Generation {
-			return fmt.Errorf("cluster %v already has generation %d", previous.ID, previous.Generation)
+			return nil, fmt.Errorf("cluster %v already has generation %d", previous.ID, previous.Generation)
 		}
 		c.Replaces = append(c.Replaces, previous.Replaces...)
 		c.Replaces = append(c.Replaces, previous.ID)
@@ -223,12 +229,9 @@ func (r *Recovery) complete(c *Catalog, reports Reports) error {
 		c.Wait = max(c.Wait, old.safeWait())
 	}
 
-	c.place(reports)
-	for _, m := range r.Absent {
-		c.Members = append(c.Members, Member{ID: m.ID, Address: m.Address})
-	}
-	slices.SortFunc(c.Members, compareMembers)
-	return nil
+	c.shrink(reports) // every old member that runs takes part, even beyond the size
+	c.finishProposal(reports)
+	return c, nil
 }
 
 // hasOrHad reports whether dir is a node's current directory, or the one that it has retired.
@@ -237,12 +240,3 @@ func hasOrHad(current DirectoryID, retired *Retired, dir DirectoryID) bool {
 }
 
 func compareMembers(a, b Member) int { return cmp.Compare(a.ID, b.ID) }
-
-// joinIDs formats ids as the argument of a flag.
-func joinIDs(ids []NodeID) string {
-	var texts []string
-	for _, id := range ids {
-		texts = append(texts, fmt.Sprint(id))
-	}
-	return strings.Join(texts, ",")
-}

@@ -1,20 +1,15 @@
 package catalog
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"time"
 )
 
 const (
-	// ReplaceElections is the number of election timeouts for which a member must report
-	// another directory before Plan binds that directory.
+	// ReplaceElections is the number of election timeouts after which Plan gives up on a store if
+	// another answers in its place.
 	ReplaceElections = 5
-	// EvacuateAfter is how long a member must be unreachable before Plan moves its replicas. It
-	// exceeds the time that a restart or a reboot takes.
-	EvacuateAfter = 5 * time.Minute
-
 	// maxRepairs is the maximum length of AutoRepair.Recent.
 	maxRepairs = 16
 )
@@ -25,10 +20,8 @@ type RepairKind string
 // The kinds of repair. Package admin documents them.
 const (
 	RepairReplace   RepairKind = "replace"
-	RepairRebind    RepairKind = "rebind"
 	RepairExchange  RepairKind = "exchange"
 	RepairHandover  RepairKind = "handover"
-	RepairEvacuate  RepairKind = "evacuate"
 	RepairReinstate RepairKind = "reinstate"
 )
 
@@ -70,10 +63,8 @@ type Times struct {
 
 // Outage is a state of a member that Plan repairs if it lasts.
 type Outage struct {
-	Node  NodeID
-	Bound DirectoryID // the member's directory, which is not in service
-	// Successor is the directory that would be bound instead. If it is empty, the member's
-	// replicas would be moved.
+	Directory DirectoryID // the member's, which is not in service
+	// Successor is the store with which the member runs instead. If it is empty, a spare is needed.
 	Successor DirectoryID
 }
 
@@ -81,20 +72,11 @@ type Outage struct {
 func (c *Catalog) outages(reports Reports) map[Outage]time.Duration {
 	outages := map[Outage]time.Duration{}
 	for _, m := range c.Members {
-		if c.HasSize() && m.isCandidate() {
-			if reason, delay := c.exchangeReason(m, reports); reason != "" {
-				outages[Outage{Node: m.ID, Bound: m.Directory}] = delay
-			}
+		if reason, delay := c.exchangeReason(m, reports); reason != "" && m.isCandidate() {
+			outages[Outage{Directory: m.Directory}] = delay
 		}
-		if c.AutoRepair.Disabled || m.Directory == "" || m.Leaving || reports.Running(m) {
-			continue
-		}
-		r, reachable := reports[m.ID]
-		if reachable && c.successorProblem(m, reports) == "" {
-			outages[Outage{m.ID, m.Directory, r.Directory}] = ReplaceElections * r.ElectionTimeout
-		}
-		if !c.HasSize() && !m.Evacuated && c.connectedTo(m, reports) == 0 {
-			outages[Outage{Node: m.ID, Bound: m.Directory}] = EvacuateAfter
+		if r := reports[m.ID]; c.offersSuccessor(m, reports) && c.connectedTo(m, reports) == 0 {
+			outages[Outage{Directory: m.Directory, Successor: r.Directory}] = ReplaceElections * r.ElectionTimeout
 		}
 	}
 	return outages
@@ -102,7 +84,7 @@ func (c *Catalog) outages(reports Reports) map[Outage]time.Duration {
 
 // Timers measures how long each outage has lasted. Every member keeps one in memory, although only
 // the leader of group 1 acts on it. If each new leader started again, a dead member would never be
-// evacuated while leadership moves every few minutes.
+// replaced while leadership keeps moving.
 type Timers struct {
 	began map[Outage]time.Duration
 }
@@ -112,9 +94,9 @@ type Timers struct {
 func (t *Timers) Observe(c *Catalog, reports Reports, now time.Duration) (held map[Outage]time.Duration, next time.Duration) {
 	began := map[Outage]time.Duration{}
 	held = map[Outage]time.Duration{}
-	// Measure nothing without a quorum. Suppose that this member is cut off for EvacuateAfter, so
+	// Measure nothing without a quorum. Suppose that this member is cut off for a minute, so
 	// that all others seem to be down. It reconnects and becomes the leader. A member whose report
-	// has not arrived yet, or that has just begun to restart, would be evacuated at once.
+	// has not arrived yet, or that has just begun to restart, would be replaced at once.
 	if !c.groupStatus(StorageGroup, reports).HasQuorum() {
 		t.began = nil
 		return nil, 0
@@ -134,81 +116,41 @@ func (t *Timers) Observe(c *Catalog, reports Reports, now time.Duration) (held m
 	return held, next
 }
 
-// repairMembers replaces or evacuates the members whose outages have lasted long enough, and
-// reinstates the evacuated members that have returned.
-func (c *Catalog) repairMembers(reports Reports, times Times) {
+// offersSuccessor reports whether m runs with another store than the listed one, and that may take its place.
+//
+// The store is usually empty: the process has found the listed one corrupt or rolled back. It cannot offer
+// itself as a spare, because it keeps its node ID, under which it may hold leases.
+//
+// It can also be an earlier store that is still admitted:
+//
+//  1. A member's store seems corrupt, and the catalog lists an empty successor.
+//  2. The member restarts before it learns that. The old store is intact again, so it deletes the empty one.
+//  3. The old replicas run, but wait for learners that do not exist. Listing the old store again cancels those
+//     exchanges.
+func (c *Catalog) offersSuccessor(m Member, reports Reports) bool {
+	r := reports[m.ID]
+	permitted := !c.AutoRepair.Disabled || m.Unwanted
+	return permitted && !m.Leaving && !reports.Running(m) && (c.canList(r) || c.Admits(m.ID, r.Directory))
+}
+
+// replaceStores lists the successors that members have offered for long enough.
+func (c *Catalog) replaceStores(reports Reports, times Times) {
 	outages := c.outages(reports)
-	due := func(o Outage) bool {
-		delay, current := outages[o]
-		held, observed := times.Held[o]
-		return current && observed && held >= delay
-	}
-	for i := range c.Members {
-		m := &c.Members[i]
-		successor := reports[m.ID].Directory
-		if successor != "" && due(Outage{m.ID, m.Directory, successor}) && c.quorumProblem(m.ID, reports) == "" {
-			c.bindSuccessor(m, reports, times)
-		}
-		// The cluster may have upgraded while the member was evacuated; see upgrade.
-		if m.Evacuated && !m.Leaving && reports.Running(*m) && reports[m.ID].MachineVersion >= c.MachineVersion {
-			m.Evacuated = false
-			c.recordRepair(RepairReinstate, m.ID, times, "it is running again")
-		}
-	}
-	// The members that were bound or reinstated above can take replicas now.
-	for i := range c.Members {
-		m := &c.Members[i]
-		if c.HasSize() || !due(Outage{Node: m.ID, Bound: m.Directory}) {
+	for i, m := range c.Members {
+		r := reports[m.ID]
+		outage := Outage{Directory: m.Directory, Successor: r.Directory}
+		delay, current := outages[outage]
+		if r.Directory == "" || !current || times.Held[outage] < delay || c.quorumProblem(m.ID, reports) != "" {
 			continue
 		}
-		// The replica count follows the number of candidates, and an outage must not lower it.
-		enoughOthers := count(c.candidates(), reports.Running) >= c.replicaCount()
-		if enoughOthers && c.quorumProblem(m.ID, reports) == "" {
-			m.Evacuated = true
-			c.recordRepair(RepairEvacuate, m.ID, times, fmt.Sprintf("it has been out of service for %v", EvacuateAfter))
-		}
+		c.recordRepair(RepairReplace, m.ID, times, c.describeLoss(m, reports))
+		c.Members[i].Directory = r.Directory
+		c.Members[i].Unwanted = false // that concerned the old store
 	}
 }
 
-// bindSuccessor binds the directory that m reports, in place of one that has vanished.
-//
-// The successor is usually empty. It can also be a replaced directory that is still admitted.
-// Suppose that a volume fails to mount, the member is replaced, and it then restarts with the volume
-// before the new replicas vote. The old replicas run again, but wait for replacements in a directory
-// that no longer exists. Binding the old directory again cancels those exchanges. A replica that is
-// already leaving is removed from its group, and then added again.
-func (c *Catalog) bindSuccessor(m *Member, reports Reports, times Times) {
-	dir := reports[m.ID].Directory
-	switch {
-	case c.Admits(m.ID, dir):
-		c.recordRepair(RepairRebind, m.ID, times, "it returned with its previous data directory, and no member could reach the new one")
-	case reports[m.ID].WasCorrupt:
-		c.recordRepair(RepairReplace, m.ID, times, "its data directory was corrupt; check its disk")
-	default:
-		c.recordRepair(RepairReplace, m.ID, times, "it had an empty data directory, and no member could reach the previous one")
-	}
-	m.Directory = dir
-	c.updateMember(m, reports)
-}
-
-// successorProblem explains why the directory that m reports cannot take the place of its bound
-// directory, or returns "".
-//
-// The bound directory may be in use although the planner does not see it. Suppose that a second
-// process is started by mistake with a member's ID, while the real one is cut off only from the
-// leader of group 1. The leader then sees only an empty directory. Without the reports of the other
-// members, it would discard a working member's data in favor of the mistake.
-func (c *Catalog) successorProblem(m Member, reports Reports) string {
-	if peer := c.connectedTo(m, reports); peer != 0 {
-		return fmt.Sprintf("node %d is connected to another process of node %d, which has its data directory: stop one of the two processes", peer, m.ID)
-	}
-	if r := reports[m.ID]; c.Admits(m.ID, r.Directory) {
-		return "" // upgrade has waited for this directory, so it supports the machine version
-	}
-	return c.bindProblem(m, reports)
-}
-
-// connectedTo returns a member that is connected to the bound directory of m, or 0.
+// connectedTo returns a member that is connected to the listed store of m, or 0. Such a store is not replaced.
+// Otherwise a leader that is cut off only from m would give up on a member that works.
 func (c *Catalog) connectedTo(m Member, reports Reports) NodeID {
 	peer, _ := find(c.Members, func(peer Member) bool { return slices.Contains(reports[peer.ID].Connected, m.Directory) })
 	return peer.ID
@@ -223,36 +165,59 @@ func (c *Catalog) connectedTo(m Member, reports Reports) NodeID {
 func (c *Catalog) quorumProblem(node NodeID, reports Reports) string {
 	for i, g := range c.Groups {
 		if g.hasReplicaOn(node) && !c.canCommit(groupID(i), reports) {
-			return fmt.Sprintf("group %d has no quorum without node %d: start its other voters with their data directories, "+
-				"or if those are lost, see `palisadectl help recover`", groupID(i), node)
+			return fmt.Sprintf("group %d has no quorum without %s: start its other voters with their data directories, "+
+				"or if those are lost, see `palisadectl help recover`", groupID(i), c.Label(node))
 		}
 	}
 	return ""
 }
 
-// awaitsSuccessor reports whether m runs from a directory that Plan may bind without a request.
-func (c *Catalog) awaitsSuccessor(m Member, reports Reports) bool {
-	r, reachable := reports[m.ID]
-	if c.AutoRepair.Disabled || !reachable || m.Leaving || m.Directory == "" || m.Directory == r.Directory {
-		return false
+// seemsLost reports whether another store than dir answers as m, or at the address of m.
+func (c *Catalog) seemsLost(m Member, dir DirectoryID, reports Reports) bool {
+	if r := reports[m.ID]; r.Directory != "" {
+		return r.Directory != dir
 	}
-	return !r.Bound || c.Admits(m.ID, r.Directory)
+	return slices.ContainsFunc(c.spares(reports), func(spare Member) bool { return spare.Address == m.Address })
 }
 
-// replaceBlocker explains what the automatic replacement of m waits for, other than its delay.
+// describeLoss describes a member whose listed store seems lost.
+func (c *Catalog) describeLoss(m Member, reports Reports) string {
+	switch r := reports[m.ID]; {
+	case c.Admits(m.ID, r.Directory):
+		return c.Label(m.ID) + " has returned to its previous store"
+	case r.WasCorrupt:
+		return c.Label(m.ID) + " found its store corrupt (check its disk; if the fault was temporary, restart it)"
+	}
+	return "another store answers in place of " + c.Label(m.ID)
+}
+
+// replaceBlocker explains what the replacement of m waits for, other than its delay, or returns "".
 func (c *Catalog) replaceBlocker(m Member, reports Reports) string {
-	return cmp.Or(c.successorProblem(m, reports), c.quorumProblem(m.ID, reports))
+	if peer := c.connectedTo(m, reports); peer != 0 {
+		return fmt.Sprintf("%s is still connected to its store: if a second process runs from a copy of its data directory, stop that", c.Label(peer))
+	}
+	return c.quorumProblem(m.ID, reports)
 }
 
-// replaceAdvice tells an operator what happens to a member that runs with an empty directory.
-func (c *Catalog) replaceAdvice(node NodeID, reports Reports) string {
-	if c.AutoRepair.Disabled {
-		return "automatic repair is off, so " + ReplaceAdvice(node)
-	}
-	if m, _ := c.Member(node); c.awaitsSuccessor(m, reports) {
-		if blocker := c.replaceBlocker(m, reports); blocker != "" {
-			return "its automatic replacement is waiting, because " + blocker
+// RepairAdvice tells an operator what happens to a member that has lost its store. A replacement needs a quorum
+// in each group, so if half of some group's voters seem lost, the advice is to recover the cluster.
+func (c *Catalog) RepairAdvice(node NodeID, reports Reports) string {
+	for i, g := range c.Groups {
+		voters := g.voters()
+		lost := count(voters, func(r Replica) bool {
+			m, _ := c.Member(r.ID.Node())
+			return c.seemsLost(m, r.Directory, reports)
+		})
+		if 2*lost >= len(voters) {
+			return fmt.Sprintf("%d of the %d voters of group %d do not have their data; if that data is lost for good, see `palisadectl help recover`", lost, len(voters), groupID(i))
 		}
+	}
+	m, _ := c.Member(node)
+	if c.AutoRepair.Disabled && !m.Unwanted {
+		return fmt.Sprintf("automatic repair is off, so run `palisadectl member remove %s` or call RemoveMember", c.Label(node))
+	}
+	if blocker := c.replaceBlocker(m, reports); blocker != "" {
+		return "its automatic replacement is waiting, because " + blocker
 	}
 	return "the cluster will replace it automatically"
 }

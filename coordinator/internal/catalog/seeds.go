@@ -66,7 +66,6 @@ func (b Bootstrap) ProposeAmong(participants Reports, proposer NodeID, now time.
 		}
 		c.MachineVersion = min(c.MachineVersion, r.MachineVersion)
 	}
-	c.BootstrapVersion = c.MachineVersion
 	c.grow(participants)
 	if len(c.Members) < b.Size {
 		return nil, fmt.Errorf("the seeds lead to %d of the %d processes that a new cluster needs: start the others, or check Seeds and Size", len(c.Members), b.Size)
@@ -74,7 +73,6 @@ func (b Bootstrap) ProposeAmong(participants Reports, proposer NodeID, now time.
 	if first := nodes[0]; first != proposer {
 		return nil, fmt.Errorf("waiting for %s to bootstrap the cluster", participants[first].member(first).Label())
 	}
-	c.place(participants)
-	c.finishProposal()
+	c.finishProposal(participants)
 	return c.next(), nil
 }

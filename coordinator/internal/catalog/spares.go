@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// This file chooses the members of a cluster that has a Size. Every process with a store that the catalog
+// This file chooses the members. Every process with a store that the catalog
 // does not list is a spare. Plan keeps Size candidates, and changes them in one way: it exchanges a member
 // for a spare. The spare becomes a candidate, and the member stops being one. Its replicas then move as
 // exchange.go describes, and the catalog drops it with the last of them.
@@ -25,37 +25,31 @@ const (
 	maxChosenLast = 16
 )
 
-// HasSize reports whether the cluster chooses its members itself. It is false if c is nil.
-func (c *Catalog) HasSize() bool { return c != nil && c.Size > 0 }
-
 // IsSpare reports whether node, which has stored c, is a spare.
 func (c *Catalog) IsSpare(node NodeID) bool {
 	_, listed := c.Member(node)
-	return c.HasSize() && !listed
+	return c != nil && !listed
 }
 
 // spares returns the spares that can become members, sorted by ID.
 func (c *Catalog) spares(reports Reports) (spares []Member) {
 	for _, node := range slices.Sorted(maps.Keys(reports)) {
 		r := reports[node]
-		if c.IsSpare(node) && r.Cluster == c.ID && !r.Bound && !r.Stopping && r.MachineVersion >= c.MachineVersion {
+		if c.IsSpare(node) && c.canList(r) {
 			spares = append(spares, r.member(node))
 		}
 	}
 	return spares
 }
 
+// canList reports whether the store that has sent r can become a member's.
+func (c *Catalog) canList(r Report) bool {
+	return r.Cluster == c.ID && !r.Bound && !r.Stopping && r.MachineVersion >= c.MachineVersion
+}
+
 // member returns the catalog's entry for the node that has sent r.
 func (r Report) member(node NodeID) Member {
 	return Member{ID: node, Name: r.Name, Address: r.Address, Directory: r.Directory, Zone: r.Zone}
-}
-
-// Label names the member for people.
-func (m Member) Label() string {
-	if m.Name == "" {
-		return fmt.Sprintf("node %d", m.ID)
-	}
-	return m.Name
 }
 
 // sharingZone returns the number of candidates in zone, other than except.
@@ -94,15 +88,7 @@ func (c *Catalog) addCandidate(replaced NodeID, reports Reports) (Member, bool) 
 }
 
 // falseFirst compares two booleans.
-func falseFirst(a, b bool) int {
-	switch {
-	case a == b:
-		return 0
-	case a:
-		return 1
-	}
-	return -1
-}
+func falseFirst(a, b bool) int { return rank(a) - rank(b) }
 
 // hasReturned reports whether m is being exchanged for a reason that has passed.
 func (c *Catalog) hasReturned(m Member, reports Reports) bool {
@@ -123,7 +109,6 @@ func (c *Catalog) exchangeReason(m Member, reports Reports) (reason string, dela
 		brief = max(brief, ReplaceElections*reports[other.ID].ElectionTimeout)
 		replaceAfter = max(replaceAfter, reports[other.ID].ReplaceAfter)
 	}
-	atAddress := func(spare Member) bool { return spare.Address == m.Address }
 	switch {
 	case m.Unwanted:
 		return "an operator has removed it", 0
@@ -135,7 +120,7 @@ func (c *Catalog) exchangeReason(m Member, reports Reports) (reason string, dela
 		return "", 0
 	case reports[m.ID].Failed:
 		return "its store has failed", 0
-	case slices.ContainsFunc(c.spares(reports), atAddress):
+	case c.seemsLost(m, m.Directory, reports):
 		return "another store answers at its address", brief
 	}
 	return "it is unreachable", cmp.Or(replaceAfter, DefaultReplaceAfter)
@@ -163,7 +148,7 @@ func (c *Catalog) chooseMembers(reports Reports, times Times) {
 	slices.SortStableFunc(candidates, func(a, b Member) int { return falseFirst(reports.Running(a), reports.Running(b)) })
 	for _, m := range candidates {
 		reason, delay := c.exchangeReason(m, reports)
-		lasted := times.Held[Outage{Node: m.ID, Bound: m.Directory}]
+		lasted := times.Held[Outage{Directory: m.Directory}]
 		if reason == "" || lasted < delay || c.quorumProblem(m.ID, reports) != "" {
 			continue
 		}
@@ -219,7 +204,7 @@ func (c *Catalog) grow(reports Reports) {
 // shrink removes the candidates beyond Size: first those that are down, then those that are about to go, and
 // then those that share a zone.
 func (c *Catalog) shrink(reports Reports) {
-	for len(c.candidates()) > max(c.Size, minReplicas) {
+	for len(c.candidates()) > c.Size {
 		worst := slices.MaxFunc(c.candidates(), func(a, b Member) int {
 			return cmp.Or(
 				falseFirst(!reports.Running(a), !reports.Running(b)),
@@ -242,18 +227,6 @@ func (c *Catalog) setMember(m Member) {
 func (c *Catalog) chooseLast(node NodeID) {
 	others := slices.DeleteFunc(slices.Clone(c.ChosenLast), func(id NodeID) bool { return id == node })
 	c.ChosenLast = append(others[max(0, len(others)+1-maxChosenLast):], node)
-}
-
-// resize carries out OpResize.
-func (c *Catalog) resize(size int) error {
-	switch {
-	case !c.HasSize():
-		return ErrConflict.Errorf("the cluster was started with Peers, so it has no spares: add or remove members instead")
-	case size != c.Size && size < max(minReplicas, c.Replicas):
-		return ErrUnsafeChange.Errorf("the cluster needs at least %d members", max(minReplicas, c.Replicas))
-	}
-	c.Size = size
-	return nil
 }
 
 // sizeWarnings warns if there are too few processes for Size.
@@ -309,7 +282,7 @@ func (c *Catalog) SpareProblem(reports Reports) string {
 //  2. C crashes, and restarts a second later with its store.
 //  3. In that second, A and B see no member that stays, and exit. C never has a quorum again.
 func (c *Catalog) HandoverProblem(node NodeID, reports Reports) string {
-	if !c.HasSize() || !c.hasAnyReplica(node) || len(c.candidates()) < minReplicas {
+	if c == nil || !c.hasAnyReplica(node) || len(c.candidates()) < minReplicas {
 		return ""
 	}
 	stays := func(m Member) bool { return reports.Running(m) && !m.Stopping && !reports[m.ID].Stopping }

@@ -19,19 +19,15 @@ const (
 	StateReplacing State = "replacing"
 	StateLeaving   State = "leaving"
 	StateSpare     State = "spare"
-	StateEvacuated State = "evacuated"
 )
 
 func (c *Catalog) state(m Member) State {
 	switch {
 	case m.isOutgoing(), m.Unwanted, m.Stopping:
 		return StateLeaving
-	case m.Evacuated:
-		return StateEvacuated
-	case m.Replacing || c.hasOldDirectory(m):
+	case c.hasOldDirectory(m):
 		return StateReplacing
-	case m.Directory == "",
-		c.hasReplica(m.ID, func(r Replica) bool { return !r.Voter }) && !c.hasReplica(m.ID, Replica.Stable):
+	case c.hasReplica(m.ID, func(r Replica) bool { return !r.Voter }) && !c.hasReplica(m.ID, Replica.Stable):
 		return StateJoining
 	}
 	return StateActive
@@ -102,7 +98,7 @@ func (c *Catalog) Status(reports Reports, elapsed time.Duration) Status {
 	}
 	for _, m := range c.Members {
 		status := memberStatus(m, c.state(m), reports[m.ID])
-		status.Problem = cmp.Or(c.conflictProblem(m.ID, reports), c.problem(m, reports), stallProblem(m.ID, s.Groups), c.ElectionTimeoutProblem(m.ID, reports))
+		status.Problem = cmp.Or(c.conflictProblem(m.ID, reports), c.problem(m, reports), c.stallProblem(m.ID, s.Groups), c.ElectionTimeoutProblem(m.ID, reports))
 		status.Replicas = hosted[m.ID]
 		status.Leaders = led[m.ID]
 		s.Members = append(s.Members, status)
@@ -110,7 +106,7 @@ func (c *Catalog) Status(reports Reports, elapsed time.Duration) Status {
 	for _, m := range c.spares(reports) {
 		s.Spares = append(s.Spares, memberStatus(m, StateSpare, reports[m.ID]))
 	}
-	s.Warnings = c.warnings(reports)
+	s.Warnings = slices.Concat(c.diskWarnings(reports), c.zoneWarnings(), c.sizeWarnings(reports))
 	s.Pending = c.pending(reports, elapsed)
 	if len(s.Pending) == 0 {
 		s.Pending = c.Plan(reports, Times{SinceBootstrap: elapsed}).pending(reports, elapsed) // moves that are about to start
@@ -166,30 +162,13 @@ func (c *Catalog) canCommit(group statemachine.GroupID, reports Reports) bool {
 
 // problem explains why m cannot run its replicas, or returns "".
 func (c *Catalog) problem(m Member, reports Reports) string {
-	r, ok := reports[m.ID]
 	switch {
-	case m.Evacuated && reports.Running(m) && r.MachineVersion < c.MachineVersion:
-		return c.bindProblem(m, reports)
 	case reports.Running(m):
 		return ""
-	case c.awaitsSuccessor(m, reports) && c.Admits(m.ID, r.Directory):
-		blocker := cmp.Or(c.replaceBlocker(m, reports), "the new one may still return")
-		return fmt.Sprintf("node %d has its previous data directory: the cluster is waiting to bind it again, because %s", m.ID, blocker)
-	case !m.Leaving && c.Admits(m.ID, r.Directory):
-		return fmt.Sprintf("node %d has its previous data directory, which may be needed for a quorum: "+
-			"once the other members are healthy, restart it with the new one, or with an empty one and %s", m.ID, ReplaceAdvice(m.ID))
-	case m.awaitsDirectory():
-		return c.bindProblem(m, reports)
-	case !ok && c.state(m) == StateEvacuated:
-		return fmt.Sprintf("node %d is unreachable: it gets replicas again when it returns; if it is gone for good, remove it", m.ID)
-	case !ok || m.Leaving:
-		return m.Label() + " is unreachable"
-	case r.Bound:
-		return fmt.Sprintf("node %d has a data directory that was replaced: restart it with the new one, or delete its stores; %s", m.ID, c.replaceAdvice(m.ID, reports))
-	case r.WasCorrupt:
-		return fmt.Sprintf("node %d found its store corrupt (check its disk; if the fault was temporary, restart the node): %s", m.ID, c.RepairAdvice(m.ID, reports))
+	case c.seemsLost(m, m.Directory, reports) && !m.Leaving:
+		return c.describeLoss(m, reports) + ": " + c.RepairAdvice(m.ID, reports)
 	}
-	return fmt.Sprintf("node %d has an empty data directory: %s", m.ID, c.RepairAdvice(m.ID, reports))
+	return c.Label(m.ID) + " is unreachable"
 }
 
 // ElectionTimeoutProblem explains that a running member's election timeout differs from the
@@ -209,37 +188,19 @@ func (c *Catalog) ElectionTimeoutProblem(node NodeID, reports Reports) string {
 	var common time.Duration // among others
 	for _, m := range c.Members {
 		timeout := reports[m.ID].ElectionTimeout
-		switch {
-		case m.Directory == "": // has not joined
-		case !reports.Running(m) || timeout == own:
+		if !reports.Running(m) || timeout == own {
 			agree++
-		default:
-			others[timeout] = append(others[timeout], m.ID)
-			if len(others[timeout]) > len(others[common]) {
-				common = timeout
-			}
+			continue
+		}
+		others[timeout] = append(others[timeout], m.ID)
+		if len(others[timeout]) > len(others[common]) {
+			common = timeout
 		}
 	}
 	if len(others[common]) < agree {
 		return ""
 	}
-	return fmt.Sprintf("node %d has ElectionTimeout %v, but nodes %v have %v: use the same value on all members", node, own, others[common], common)
-}
-
-// RepairAdvice tells an operator what to do about a node that has lost its data. That is
-// normally replaceAdvice. But a replacement needs a quorum in each group, so if half of some
-// group's voters report another directory, the advice is to recover the cluster.
-func (c *Catalog) RepairAdvice(node NodeID, reports Reports) string {
-	for i, g := range c.Groups {
-		lost := count(g.Replicas, func(r Replica) bool {
-			report, ok := reports[r.ID.Node()]
-			return r.Voter && ok && report.Directory != r.Directory
-		})
-		if voters := count(g.Replicas, func(r Replica) bool { return r.Voter }); 2*lost >= voters {
-			return fmt.Sprintf("%d of the %d voters of group %d do not have their data; if that data is lost for good, see `palisadectl help recover`", lost, voters, groupID(i))
-		}
-	}
-	return c.replaceAdvice(node, reports)
+	return fmt.Sprintf("%s has ElectionTimeout %v, but it is %v on %s: use the same value on all members", c.Label(node), own, common, c.Label(others[common]...))
 }
 
 // pending lists the unfinished steps: the recovery wait, then those of members, then those of
@@ -255,16 +216,12 @@ func (c *Catalog) pending(reports Reports, elapsed time.Duration) (steps []Pendi
 		switch {
 		case m.isOutgoing():
 			steps = append(steps, Pending{Node: m.ID, Action: "remove member"})
+		case c.seemsLost(m, m.Directory, reports) && (!c.AutoRepair.Disabled || m.Unwanted):
+			steps = append(steps, Pending{Node: m.ID, Action: "replace member", Blocked: c.replaceBlocker(m, reports)})
 		case m.Unwanted && len(c.spares(reports)) == 0:
 			steps = append(steps, Pending{Node: m.ID, Action: "remove member", Blocked: "there is no spare: start another process"})
 		case m.Unwanted:
 			steps = append(steps, Pending{Node: m.ID, Action: "remove member", Blocked: c.quorumProblem(m.ID, reports)})
-		case m.Replacing:
-			steps = append(steps, Pending{Node: m.ID, Action: "replace member", Blocked: problems[m.ID]})
-		case m.Directory == "":
-			steps = append(steps, Pending{Node: m.ID, Action: "add member", Blocked: problems[m.ID]})
-		case c.awaitsSuccessor(m, reports):
-			steps = append(steps, Pending{Node: m.ID, Action: "replace member", Blocked: c.replaceBlocker(m, reports)})
 		}
 	}
 	for i, g := range c.Groups {
@@ -285,13 +242,13 @@ func (c *Catalog) pending(reports Reports, elapsed time.Duration) (steps []Pendi
 func (c *Catalog) blocker(group statemachine.GroupID, reports Reports, problems map[NodeID]string) string {
 	g := c.Groups[group-1]
 	if s := c.groupStatus(group, reports); s.Leader == 0 && !s.HasQuorum() {
-		return fmt.Sprintf("group %d has no quorum: %d of its voters %v are running", group, s.Running, s.Voters)
+		return fmt.Sprintf("group %d has no quorum: %d of its voters (%s) are running", group, s.Running, c.Label(s.Voters...))
 	}
 	problem := func(id ReplicaID) string {
 		if p := problems[id.Node()]; p != "" || !reports.stalled(group, g, id) {
 			return p
 		}
-		return fmt.Sprintf("node %d is stalled in group %d", id.Node(), group)
+		return fmt.Sprintf("%s is stalled in group %d", c.Label(id.Node()), group)
 	}
 	// A learner whose member has a problem always blocks the change. A voter does so only if a
 	// majority is missing. Both a majority of the wanted replicas and a majority of those that are not

@@ -3,21 +3,19 @@ package catalog
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
-
-	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
 )
 
 // NodeState is what a recovery needs to know about a process with a member certificate.
 type NodeState struct {
 	Node      NodeID      `cbor:"1,keyasint,omitzero"`
 	Directory DirectoryID `cbor:"2,keyasint,omitzero"`
-	// Peers, Configured and TTL are from the node's configuration. Peers includes the node itself.
-	Peers      map[NodeID]string `cbor:"3,keyasint,omitzero"`
-	Configured Bootstrap         `cbor:"4,keyasint,omitzero"`
-	TTL        time.Duration     `cbor:"5,keyasint,omitzero"`
+	Address   string      `cbor:"3,keyasint,omitzero"`
+	// Name, Configured and TTL are from the node's configuration.
+	Name       string        `cbor:"12,keyasint,omitzero"`
+	Configured Bootstrap     `cbor:"4,keyasint,omitzero"`
+	TTL        time.Duration `cbor:"5,keyasint,omitzero"`
 
 	Catalog *Catalog `cbor:"6,keyasint,omitzero"` // the stored one, or nil
 	Retired *Retired `cbor:"7,keyasint,omitzero"`
@@ -31,8 +29,10 @@ type NodeState struct {
 	Conflict bool `cbor:"11,keyasint,omitzero"`
 }
 
-// Address returns the address at which the node expects its peers.
-func (n NodeState) Address() string { return n.Peers[n.Node] }
+// member returns the node's entry in Recovery.Members.
+func (n NodeState) member() Member {
+	return Member{ID: n.Node, Name: n.Name, Address: n.Address, Directory: n.Directory}
+}
 
 // Addresses returns the addresses of all nodes that n knows of.
 func (n NodeState) Addresses() []string {
@@ -44,9 +44,9 @@ func (n NodeState) Addresses() []string {
 		members = append(members, n.Retired.Catalog.Members...)
 	}
 	if n.Committed != nil {
-		members = slices.Concat(members, n.Committed.Members, n.Committed.Absent)
+		members = append(members, n.Committed.Members...)
 	}
-	addresses := slices.Collect(maps.Values(n.Peers))
+	addresses := []string{n.Address}
 	for _, m := range members {
 		addresses = append(addresses, m.Address)
 	}
@@ -125,24 +125,6 @@ func (s Survey) current() (Settings, int) {
 	return s[0].Configured.Settings, s[0].Configured.Groups
 }
 
-// members returns the addresses of the old members. If no catalog has survived, it takes them from
-// the nodes' configurations.
-func (s Survey) members() map[NodeID]string {
-	members := map[NodeID]string{}
-	old := s.old()
-	for _, c := range old {
-		for _, m := range c.Members {
-			members[m.ID] = m.Address
-		}
-	}
-	if len(old) == 0 {
-		for _, n := range s {
-			maps.Copy(members, n.Peers)
-		}
-	}
-	return members
-}
-
 // safeWait returns how long the old leases can last. If no catalog has survived, it assumes that
 // the old cluster had the highest MaxTTL that a node is configured with.
 func (s Survey) safeWait() time.Duration {
@@ -189,6 +171,7 @@ func (s Survey) hasQuorums() bool {
 // RecoveryRequest is what an operator asks for. Zero fields keep the current settings.
 type RecoveryRequest struct {
 	Lost           []NodeID
+	Size           int
 	Groups         int
 	Replicas       *int
 	MaxTTL         time.Duration
@@ -202,7 +185,8 @@ type RecoveryRequest struct {
 
 // keeps reports whether the request asks for no other settings than the given ones.
 func (req RecoveryRequest) keeps(settings Settings, groups int) bool {
-	return (req.Groups == 0 || req.Groups == groups) &&
+	return (req.Size == 0 || req.Size == settings.Size) &&
+		(req.Groups == 0 || req.Groups == groups) &&
 		(req.Replicas == nil || *req.Replicas == settings.Replicas) &&
 		(req.MaxTTL == 0 || req.MaxTTL == settings.MaxTTL)
 }
@@ -241,6 +225,7 @@ func (s Survey) Plan(req RecoveryRequest) (*Recovery, error) {
 	}
 	r.Settings, r.Groups = s.current()
 	r.Generation = used + 1
+	r.Size = cmp.Or(req.Size, r.Size)
 	r.Groups = cmp.Or(req.Groups, r.Groups)
 	r.MaxTTL = cmp.Or(req.MaxTTL, r.MaxTTL)
 	if req.Replicas != nil {
@@ -255,51 +240,33 @@ func (s Survey) Plan(req RecoveryRequest) (*Recovery, error) {
 	return r, r.CheckPrepare(s)
 }
 
-// chooseMembers sets r.Members and r.Absent.
+// chooseMembers sets r.Members to the old members that run, and adds other running processes up to r.Size.
 func (s Survey) chooseMembers(r *Recovery) error {
-	members := s.members()
+	members := s.old().members()
+	wasMember := func(node NodeID) bool {
+		return slices.ContainsFunc(members, func(m Member) bool { return m.ID == node })
+	}
 	for _, id := range r.Lost {
-		if _, listed := members[id]; !listed {
-			return ErrNotMember.Errorf("node %d is named as lost, but the members are %s", id, joinIDs(slices.Sorted(maps.Keys(members))))
+		if !wasMember(id) {
+			return ErrNotMember.Errorf("node %d is named as lost, but is not a member: see `palisadectl status`", id)
 		}
 	}
 	for _, n := range s {
-		_, listed := members[n.Node]
-		if !listed || n.Failure != "" && slices.Contains(r.Lost, n.Node) {
+		if !wasMember(n.Node) || n.Failure != "" && slices.Contains(r.Lost, n.Node) {
 			continue
 		}
 		if other, twice := r.Member(n.Node); twice {
-			return ErrConflict.Errorf("two processes run as node %d, at %s and %s: stop one of them", n.Node, other.Address, n.Address())
+			return ErrConflict.Errorf("two processes run as %s, at %s and %s: stop one of them", other.Label(), other.Address, n.Address)
 		}
-		r.Members = append(r.Members, Member{ID: n.Node, Address: n.Address(), Directory: n.Directory})
+		r.Members = append(r.Members, n.member())
 	}
-	if r.Size > 0 {
-		s.addSpares(r)
-		return nil // an absent member becomes a spare if it returns
-	}
-	for _, id := range slices.Sorted(maps.Keys(members)) {
-		taken := slices.ContainsFunc(slices.Concat(r.Members, r.Absent), func(m Member) bool {
-			return m.ID == id || hostport.Equal(m.Address, members[id])
-		})
-		leaving := slices.ContainsFunc(s.old(), func(c *Catalog) bool {
-			m, _ := c.Member(id)
-			return m.Leaving
-		})
-		if !taken && !leaving {
-			r.Absent = append(r.Absent, Member{ID: id, Address: members[id]})
-		}
-	}
-	return nil
-}
-
-// addSpares adds other running processes to r.Members, up to r.Size.
-func (s Survey) addSpares(r *Recovery) {
 	for _, n := range s {
 		if _, listed := r.Member(n.Node); !listed && n.Failure == "" && len(r.Members) < r.Size {
-			r.Members = append(r.Members, Member{ID: n.Node, Address: n.Address(), Directory: n.Directory})
+			r.Members = append(r.Members, n.member())
 		}
 	}
 	slices.SortFunc(r.Members, compareMembers)
+	return nil
 }
 
 // Includes reports whether n is one of the processes that take part in r.
@@ -321,14 +288,15 @@ func (r *Recovery) CheckPrepare(s Survey) error {
 		return nil // the bootstrap has repeated the remaining checks
 	}
 
-	// Without a catalog, no directory is known to have survived.
-	missing := slices.Sorted(maps.Keys(s.members()))
-	if s.HasCatalog() {
-		missing = s.old().missing(func(m Member) bool {
-			return slices.ContainsFunc(s, func(n NodeState) bool { return r.Includes(n) && hasOrHad(n.Directory, n.Retired, m.Directory) })
-		})
+	old := s.old()
+	if len(old) == 0 && !r.Force {
+		// These processes may be new, and cut off from a cluster that works. That one would later yield to theirs.
+		return ErrUnsafeChange.Errorf("no process that answers knows of a cluster: make sure that none of its members runs again, and use --force")
 	}
-	if err := r.checkLost(missing); err != nil {
+	missing := old.missing(func(m Member) bool {
+		return slices.ContainsFunc(s, func(n NodeState) bool { return r.Includes(n) && hasOrHad(n.Directory, n.Retired, m.Directory) })
+	})
+	if err := r.checkLost(old, missing); err != nil {
 		return err
 	}
 	if safe := s.safeWait(); r.Wait < safe && !r.HoldersStopped {
@@ -342,11 +310,11 @@ func (r *Recovery) CheckPrepare(s Survey) error {
 	}
 	for _, n := range s {
 		if n.running() && slices.Contains(r.Lost, n.Node) && !slices.Contains(missing, n.Node) {
-			return ErrUnsafeChange.Errorf("node %d is named as lost, but it is running with its data directory", n.Node)
+			return ErrUnsafeChange.Errorf("%s is named as lost, but it is running with its data directory", n.member().Label())
 		}
 	}
 	settings, groups := s.current()
-	unchanged := r.Groups == groups && r.Replicas == settings.Replicas && r.MaxTTL == settings.MaxTTL
+	unchanged := r.Size == settings.Size && r.Groups == groups && r.Replicas == settings.Replicas && r.MaxTTL == settings.MaxTTL
 	if unchanged && !r.Force && s.hasQuorums() {
 		return ErrUnsafeChange.Errorf("every group has a quorum and no setting changes, so a recovery would only end all leases: " +
 			"see `palisadectl status`, or use --force to recover anyway")
@@ -363,23 +331,23 @@ func (r *Recovery) checkNodes(s Survey) error {
 		switch {
 		case n.Follows(r) && n.Failure == "":
 		case !r.Includes(n) && n.running():
-			return ErrUnsafeChange.Errorf("node %d is running with its data directory at %s, but is not part of the plan: stop it, or make a new plan", n.Node, n.Address())
+			return ErrUnsafeChange.Errorf("%s is running with its data directory at %s, but is not part of the plan: stop it, or make a new plan", n.member().Label(), n.Address)
 		case !r.Includes(n) && listed:
-			return ErrConflict.Errorf("node %d has another data directory than when the plan was made: repeat the command", n.Node)
+			return ErrConflict.Errorf("%s has another data directory than when the plan was made: repeat the command", n.member().Label())
 		case !r.Includes(n):
 		case n.Failure != "":
-			return ErrConflict.Errorf("the storage of node %d has failed (%s): restart its process, or name it as lost", n.Node, n.Failure)
+			return ErrConflict.Errorf("the storage of %s has failed (%s): restart its process, or name it as lost", n.member().Label(), n.Failure)
 		case n.generation() >= r.Generation:
-			return ErrConflict.Errorf("node %d already has generation %d: repeat the command", n.Node, n.generation())
+			return ErrConflict.Errorf("%s already has generation %d: repeat the command", n.member().Label(), n.generation())
 		case n.Prepared != nil && n.Prepared.Generation >= r.Generation && n.Prepared.ID() != r.ID():
-			return ErrConflict.Errorf("node %d has prepared another recovery with generation %d: if nobody else is recovering the cluster, repeat the command", n.Node, n.Prepared.Generation)
+			return ErrConflict.Errorf("%s has prepared another recovery with generation %d: if nobody else is recovering the cluster, repeat the command", n.member().Label(), n.Prepared.Generation)
 		case r.MaxTTL < n.TTL && r.MaxTTL != settings.MaxTTL:
-			return ErrInvalid.Errorf("MaxTTL is %v, but node %d takes its locks with a TTL of %v", r.MaxTTL, n.Node, n.TTL)
+			return ErrInvalid.Errorf("MaxTTL is %v, but %s takes its locks with a TTL of %v", r.MaxTTL, n.member().Label(), n.TTL)
 		}
 	}
 	for _, m := range r.Members {
 		if !slices.ContainsFunc(s, func(n NodeState) bool { return n.Node == m.ID }) {
-			return fmt.Errorf("node %d does not answer at %s", m.ID, m.Address)
+			return fmt.Errorf("%s does not answer at %s", m.Label(), m.Address)
 		}
 	}
 	return nil
@@ -396,7 +364,7 @@ func (r *Recovery) CheckCommit(s Survey) error {
 	}
 	for _, n := range s {
 		if r.Includes(n) && !n.Follows(r) && n.Prepared.ID() != r.ID() {
-			return fmt.Errorf("node %d has not prepared the plan", n.Node)
+			return fmt.Errorf("%s has not prepared the plan", n.member().Label())
 		}
 	}
 	return nil
@@ -425,7 +393,7 @@ func (s Survey) Progress(id RecoveryID) (started bool, _ error) {
 	case c.Wait > 0:
 		return true, fmt.Errorf("cluster %v is running, and grants locks %v after its start", c.ID, c.Wait)
 	case len(behind) > 0:
-		return true, fmt.Errorf("waiting for node %d to catch up", behind[0])
+		return true, fmt.Errorf("waiting for %s to catch up", c.Label(behind[0]))
 	}
 	return true, nil
 }

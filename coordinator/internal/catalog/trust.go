@@ -1,6 +1,9 @@
 package catalog
 
-import "slices"
+import (
+	"slices"
+	"time"
+)
 
 // HasQuorum reports whether a majority of the voters of StorageGroup run from their directories.
 // A node that has their reports learns of every later version of c from one of them. The result
@@ -42,8 +45,8 @@ func (c *Catalog) Trusts(offered *Catalog, admitted, quorumLost bool) bool {
 	return admitted || soleVoter
 }
 
-// Yields reports whether a node whose catalog is c must leave its cluster for that of offered. The
-// node has dialed an address from its configuration or from c, and the process there has answered with
+// Yields reports whether node, whose catalog is c, must leave its cluster for that of offered. The
+// node has dialed an address of its seeds or from c, and the process there has answered with
 // its catalog, offered, and its report, theirs. A process that has dialed in does not count: anyone with
 // a member's certificate could do that.
 //
@@ -54,8 +57,14 @@ func (c *Catalog) Trusts(offered *Catalog, admitted, quorumLost bool) bool {
 // But the other cluster must have one. Suppose that a cluster has lost its quorum, and its members
 // are started empty. One old directory then returns. It must not stop the cluster that works. Nor does
 // its node yield, because its cluster is the earlier one, so an operator must empty that directory.
-func (c *Catalog) Yields(offered *Catalog, theirs Report) bool {
-	return offered.Supersedes(c) && offered.ReachesQuorum(theirs)
+//
+// A spare has no data to lose, so it also follows a cluster that does not supersede its own. It first waits
+// until withoutQuorum, the time since it last had a quorum, is so long that its leases have ended.
+func (c *Catalog) Yields(node NodeID, withoutQuorum time.Duration, offered *Catalog, theirs Report) bool {
+	if c == nil || !offered.ReachesQuorum(theirs) || offered.ID == c.ID {
+		return false
+	}
+	return offered.Supersedes(c) || c.IsSpare(node) && withoutQuorum >= c.MaxTTL
 }
 
 // ReachesQuorum is like HasQuorum, for another node that has sent c and the report theirs.

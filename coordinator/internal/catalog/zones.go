@@ -32,7 +32,7 @@ func (c *Catalog) zones() map[NodeID]string {
 
 // zoneWarnings names the groups that the loss of one zone would stop, and the members that lack a
 // zone although others have one.
-func (c *Catalog) zoneWarnings(Reports) (warnings []string) {
+func (c *Catalog) zoneWarnings() (warnings []string) {
 	zones := c.zones()
 	if len(zones) == 0 || len(c.Members) == 1 {
 		return nil
@@ -57,7 +57,7 @@ func (c *Catalog) zoneWarnings(Reports) (warnings []string) {
 		}
 	}
 	if len(unknown) > 0 {
-		warnings = append(warnings, fmt.Sprintf("nodes %v have no zone, so each counts as a zone of its own: set Config.Zone on all members", unknown))
+		warnings = append(warnings, fmt.Sprintf("each member without a zone (%s) counts as a zone of its own: set Config.Zone on all members", c.Label(unknown...)))
 	}
 	return warnings
 }

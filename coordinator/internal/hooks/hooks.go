@@ -25,7 +25,7 @@ type Env struct {
 	TokenClock func() time.Time
 	// Network replaces TCP and DNS.
 	Network transport.Network
-	// Node, if not zero, replaces the random ID of a member that has seeds and no store yet.
+	// Node, if not zero, replaces the random ID of a member that has no store yet.
 	Node statemachine.NodeID
 	// NotAdmin makes a client with transport.Insecure an ordinary client instead of an administrator.
 	NotAdmin bool

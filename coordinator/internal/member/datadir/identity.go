@@ -112,7 +112,7 @@ type State struct {
 	// Retired is set from the start of a recovery until the new cluster runs.
 	Retired *catalog.Retired `json:"retired,omitzero"`
 	// Rejoin is set if the previous store has lost its identity file, and so the catalog that would have
-	// kept it from bootstrapping a second cluster. The node then acts as if Config.Join were set.
+	// kept it from bootstrapping a second cluster. The node then takes part in no bootstrap.
 	Rejoin bool `json:"rejoin,omitzero"`
 }
 

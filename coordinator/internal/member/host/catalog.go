@@ -28,16 +28,9 @@ func (cfg *Config) bootstrap(s datadir.State) catalog.Bootstrap {
 	return b
 }
 
-// joins reports whether the node, if it has no catalog, must wait for that of a running cluster
-// instead of helping to bootstrap one.
-func (cfg *Config) joins(s datadir.State) bool {
-	return (cfg.Join || s.Rejoin) && s.Recovery == nil
-}
-
 // accepts reports whether the node should act on c, a catalog from a peer.
 //
-// A node that has a catalog accepts a later version of it. It also accepts the catalog of a
-// cluster that supersedes its own, on which catalogStore.update discards the data.
+// A node that has a catalog accepts a later version of it.
 //
 // A directory that has never been admitted also accepts an earlier version that admits it. Its own
 // catalog may come from a discarded copy, which has committed versions together with other copies.
@@ -49,7 +42,7 @@ func (cfg *Config) accepts(s datadir.State, c *catalog.Catalog) bool {
 	if s.Catalog != nil {
 		sameCluster := c.ID == s.Catalog.ID && len(c.Groups) == len(s.Catalog.Groups)
 		binds := !s.Bound && !s.Admitted() && c.Admits(s.Node, s.Directory)
-		return sameCluster && (c.Version > s.Catalog.Version || binds) || c.Supersedes(s.Catalog)
+		return sameCluster && (c.Version > s.Catalog.Version || binds)
 	}
 	b := cfg.bootstrap(s)
 	return c.Generation >= b.Generation && (c.Bootstrapped() || c.Admits(s.Node, s.Directory))
@@ -112,26 +105,24 @@ type catalogStore struct {
 	warnedOfTimeout bool      // see checkElectionTimeout
 }
 
-// advanceBootstrap returns the next catalog of a bootstrap, or the reason why there is
-// none yet. That is version 1 if the node has stored version 0, and otherwise version 0. Only
-// the member with the lowest ID may propose version 0. The others call Propose too, but only
-// for its error, which says what the bootstrap waits for.
+// advanceBootstrap returns the next catalog of a bootstrap, or the reason why there is none yet.
+//
+// In a recovery, only the member with the lowest ID may propose version 0. The others call Propose too, but
+// only for its error, which says what the recovery waits for.
 func (cs *catalogStore) advanceBootstrap(s datadir.State) (*catalog.Catalog, error) {
-	if s.Catalog != nil {
+	switch {
+	case s.Catalog != nil:
 		return s.Catalog.Confirm(cs.gate.Reports())
+	case s.Recovery != nil:
+		c, err := s.Recovery.Propose(cs.gate.Reports(), time.Now())
+		if first := s.Recovery.Members[0]; err == nil && first.ID != s.Node {
+			return nil, fmt.Errorf("waiting for %s to bootstrap the cluster", first.Label())
+		}
+		return c, err
+	case len(cs.cfg.Seeds) == 0:
+		return cs.cfg.bootstrap(s).ProposeAmong(cs.gate.Reports(), s.Node, time.Now())
 	}
-	if len(cs.cfg.Seeds) > 0 && s.Recovery == nil {
-		return nil, cs.gate.BootstrapProblem() // the catalog arrives through the inbox
-	}
-	if cs.cfg.joins(s) {
-		return nil, errors.New("waiting to reach a member of a running cluster")
-	}
-	b := cs.cfg.bootstrap(s)
-	c, err := b.Propose(cs.gate.Reports(), time.Now())
-	if first := b.Members[0]; err == nil && first != s.Node {
-		return nil, fmt.Errorf("waiting for node %d to bootstrap the cluster", first)
-	}
-	return c, err
+	return nil, cs.gate.BootstrapProblem() // the catalog arrives through the inbox
 }
 
 // newer returns a catalog that s.Catalog should advance to, or nil.
@@ -180,7 +171,7 @@ func (cs *catalogStore) update(ctx context.Context) error {
 		cs.publish()
 		old := cs.id.State()
 		if old.Removed() {
-			cs.fail(protocol.ErrRemoved)
+			cs.discard(func(s *datadir.State) { s.Discard = datadir.Removed })
 			return nil
 		}
 		c := cs.newer(old)
@@ -189,11 +180,6 @@ func (cs *catalogStore) update(ctx context.Context) error {
 		}
 		if c.ProvesRollback(old.Catalog, old.Directory) {
 			cs.stopSoleVoter(fmt.Errorf("%w: it predates the growth of the cluster from a single member", protocol.ErrRolledBack))
-			return nil
-		}
-		if c.Supersedes(old.Catalog) {
-			cs.log.Warn("another cluster of this name supersedes this one; joining it", "cluster_id", c.ID.String(), "generation", c.Generation)
-			cs.discard(func(s *datadir.State) { s.SupersededBy = c })
 			return nil
 		}
 		err := cs.id.Update(func(s *datadir.State) bool {
@@ -219,7 +205,7 @@ func (cs *catalogStore) logChanges(old, s datadir.State) {
 		case ch.ChangesAccess():
 			cs.log.Info("access change committed", "op", ch.Op, "client", ch.Client, "by", ch.By)
 		default:
-			cs.log.Info("membership change committed", "op", ch.Op, "member", ch.Node, "address", ch.Address, "by", ch.By)
+			cs.log.Info("membership change committed", "op", ch.Op, "member", ch.Node, "size", s.Catalog.Size, "by", ch.By)
 		}
 	}
 	for _, r := range s.Catalog.AutoRepair.Recent {
@@ -257,8 +243,8 @@ func (cs *catalogStore) step(ctx context.Context) (retry bool) {
 		cs.problemSince = time.Now()
 	case !cs.problemSince.IsZero() && time.Since(cs.problemSince) >= max(cs.cfg.ElectionTimeout, minProblemAge):
 		cs.problemSince = time.Time{}
-		level := slog.LevelInfo // waiting is part of a normal bootstrap, join or removal
-		if failed != nil || cs.needsRepair(cs.id.State()) {
+		level := slog.LevelInfo // waiting is part of a normal bootstrap
+		if s := cs.id.State(); failed != nil || s.Catalog != nil || s.Recovery != nil {
 			level = slog.LevelWarn
 		}
 		cs.log.Log(ctx, level, "node is not an active member", "cause", err)
@@ -279,19 +265,9 @@ func (cs *catalogStore) checkElectionTimeout() {
 	}
 }
 
-// needsRepair reports whether an inactive node waits for a recovery or a replacement.
-func (cs *catalogStore) needsRepair(s datadir.State) bool {
-	if !s.Catalog.Bootstrapped() {
-		return s.Recovery != nil
-	}
-	m, _ := s.Catalog.Member(s.Node)
-	return m.Directory != "" && !m.Replacing
-}
-
 // memberErr explains why the node is neither a member nor a spare, or returns nil.
 func (cs *catalogStore) memberErr(s datadir.State) error {
 	const notMember = catalog.ErrNotMember
-	m, listed := s.Catalog.Member(s.Node)
 	switch {
 	case s.Recovery != nil:
 		_, err := cs.advanceBootstrap(s)
@@ -302,21 +278,13 @@ func (cs *catalogStore) memberErr(s datadir.State) error {
 		return notMember.Errorf("no running cluster yet: %v", cmp.Or(err, errors.New("bootstrapping")))
 	case s.Admitted(), s.Catalog.IsSpare(s.Node):
 		return nil
-	case (s.Bound || s.Discarded == datadir.Removed) && (!listed || m.Leaving):
-		return fmt.Errorf("%w: to rejoin, run `palisadectl member add %d %s` or call AddMember", protocol.ErrRemoved, s.Node, cs.cfg.Peers[s.Node])
-	case !listed || m.Leaving:
-		return notMember.Errorf("run `palisadectl member add %d %s` or call AddMember", s.Node, cs.cfg.Peers[s.Node])
-	case m.Directory == "" || m.Replacing:
-		return notMember.Errorf("waiting for the cluster to accept this data directory; see `palisadectl status`")
-	case s.Bound || s.Discarded == datadir.Removed:
-		return fmt.Errorf("%w: another data directory has replaced that of node %d", protocol.ErrRemoved, s.Node)
-	case s.Discarded == datadir.Superseded:
-		return fmt.Errorf("%w: %w: the previous store belongs to a superseded cluster: %s",
-			notMember, protocol.ErrClusterChanged, s.Catalog.RepairAdvice(s.Node, cs.gate.Reports()))
-	case s.Discarded == datadir.Corrupt:
-		return fmt.Errorf("%w: %w: %s", notMember, datadir.ErrCorrupt, s.Catalog.RepairAdvice(s.Node, cs.gate.Reports()))
-	case s.Discarded == datadir.RolledBack:
-		return fmt.Errorf("%w: %w: %s", notMember, protocol.ErrRolledBack, s.Catalog.RepairAdvice(s.Node, cs.gate.Reports()))
 	}
-	return notMember.Errorf("node %d has an empty data directory: %s", s.Node, s.Catalog.RepairAdvice(s.Node, cs.gate.Reports()))
+	advice := s.Catalog.RepairAdvice(s.Node, cs.gate.Reports())
+	switch s.Discarded {
+	case datadir.Corrupt:
+		return fmt.Errorf("%w: %w: %s", notMember, datadir.ErrCorrupt, advice)
+	case datadir.RolledBack:
+		return fmt.Errorf("%w: %w: %s", notMember, protocol.ErrRolledBack, advice)
+	}
+	return notMember.Errorf("the cluster lists this node with another store: %s", advice)
 }

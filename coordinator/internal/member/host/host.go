@@ -72,8 +72,8 @@ type Config struct {
 	Dir             string
 	Cluster         string
 	Node            statemachine.NodeID
-	Peers           map[statemachine.NodeID]string
-	Seeds           []string // if set, Peers has at most this node
+	Seeds           []string // empty if the node has no network
+	Advertise       string   // empty if the node must find out its address
 	Name            string
 	ReplaceAfter    time.Duration
 	Zone            string
@@ -81,7 +81,6 @@ type Config struct {
 	ClientLimits    relay.Limits
 	Endpoint        *transport.Endpoint // may be nil if Listen is empty; Close closes it
 	Bootstrap       catalog.Bootstrap
-	Join            bool
 	ElectionTimeout time.Duration
 	TTL             time.Duration // the default of the process's own leases
 	Logger          *slog.Logger  // must not block
@@ -139,15 +138,12 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	}
 	h := &Host{cfg: &cfg, storage: pebbleutil.NewLatch(), log: cfg.Logger.With("node", cfg.Node)}
 	h.shortage = shortage.New(h.log)
-	h.address = admission.NewAddress(cfg.Peers[cfg.Node], cfg.Listen)
+	h.address = admission.NewAddress(cfg.Advertise, cfg.Listen)
 	h.recovery = newRecoveryServer(h)
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 
 	// These checks come first so that a failure leaves the directory untouched.
 	if !datadir.Exists(cfg.Dir) {
-		if err := cfg.checkState(datadir.State{}); err != nil {
-			return nil, err
-		}
 		// An existing member starts even if space is low, because its vote may be needed.
 		if err := diskspace.Check(cfg.Env.Gauge, cfg.Dir); err != nil {
 			return nil, err
@@ -163,7 +159,7 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 		return nil, err
 	}
 
-	options := datadir.Options{Verify: h.verify, HasPeers: len(cfg.Peers) > 1 || cfg.Bootstrap.Size > 1, CanPostpone: canPostpone}
+	options := datadir.Options{Verify: h.verify, HasPeers: cfg.Bootstrap.Size > 1, CanPostpone: canPostpone}
 	id, err := options.Open(cfg.Dir, cfg.Cluster, cfg.Node)
 	if err != nil {
 		return nil, directoryError(cfg.Dir, err)
@@ -178,18 +174,11 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 
 // checkState returns an error if the node cannot start with this state.
 func (cfg *Config) checkState(s datadir.State) error {
-	peers := len(cfg.Peers)
 	switch {
-	case s.Catalog == nil && s.Recovery != nil:
-		return nil
-	case s.Catalog == nil && cfg.Join && peers == 1:
-		return catalog.ErrInvalid.Errorf("Join is set and the data directory is empty, so Peers must list another member")
-	case s.Catalog == nil && !cfg.joins(s) && peers == 2:
-		return catalog.ErrInvalid.Errorf("Peers has 2 members: a new cluster needs 1 or at least 3; to join an existing one, set Join")
 	case s.Catalog == nil:
 		return nil
 	case cfg.Listen == "" && len(s.Catalog.Members) > 1:
-		return catalog.ErrInvalid.Errorf("the cluster has %d members, so Peers and TLS must be set", len(s.Catalog.Members))
+		return catalog.ErrInvalid.Errorf("the cluster has %d members, so Seeds and TLS must be set", len(s.Catalog.Members))
 	}
 	return cfg.checkMachineVersion(s.Catalog)
 }
@@ -350,10 +339,8 @@ func (h *Host) Holders(group statemachine.GroupID, claims []statemachine.Claim) 
 
 // BeginHandover implements protocol.Host.
 func (h *Host) BeginHandover() {
-	if len(h.cfg.Seeds) > 0 {
-		h.stopping.Store(true)
-		h.current.Load().loops.changed.Broadcast()
-	}
+	h.stopping.Store(true)
+	h.current.Load().loops.changed.Broadcast()
 }
 
 // WaitHandover implements protocol.Host.

@@ -93,7 +93,6 @@ func (in *incarnation) createParts() {
 	in.gate = admission.New(admission.Config{
 		Clocks:           clocks,
 		Identity:         in.id,
-		Addresses:        cfg.Peers,
 		Seeds:            cfg.Seeds,
 		Address:          in.host.address,
 		Offered:          inbox.best,
@@ -101,6 +100,7 @@ func (in *incarnation) createParts() {
 		RetryInterval:    cfg.ElectionTimeout / redialsPerElection,
 		ExchangeInterval: exchangeInterval,
 		OnCatalog:        inbox.offer,
+		OnYield:          in.yield,
 		OnChange:         changed.Broadcast,
 		OnDown:           func(node statemachine.NodeID, closed time.Time) { in.raft.node().SetPeerDown(node, closed) },
 		OnRejected: func(r *transport.RejectedError) {
@@ -153,9 +153,8 @@ func (in *incarnation) start() error {
 // startRaft starts the replicas, the server for clients and the membership loops.
 func (in *incarnation) startRaft(c *catalog.Catalog) error {
 	in.log.Info("starting replicas", "cluster_id", c.ID.String(), "generation", c.Generation, "members", len(c.Members), "groups", len(c.Groups), "recovery_wait", c.Wait)
-	// A joining node need not repeat the bootstrap settings. Do not warn it if it has left Groups
-	// at the default of 1. Nor is a difference a mistake after a recovery, which can change them.
-	if b := in.cfg.Bootstrap; c.Recovery == 0 && (!in.cfg.Join || b.Groups > 1) && (b.Groups != len(c.Groups) || b.Replicas != c.Replicas || b.MaxTTL != c.MaxTTL) {
+	// A difference is no mistake after a recovery, which can change the settings.
+	if b := in.cfg.Bootstrap; c.Recovery == 0 && (b.Groups != len(c.Groups) || b.Replicas != c.Replicas || b.MaxTTL != c.MaxTTL) {
 		in.log.Warn("Groups, Replicas and MaxTTL are fixed at bootstrap, and only `palisadectl recover` changes them; using the cluster's values", "groups", len(c.Groups), "replicas", c.Replicas, "max_ttl", c.MaxTTL)
 	}
 	in.relay.Store(relay.NewServer(in, in.publisher.describe(c), in.cfg.ClientLimits, in.log))
@@ -200,7 +199,7 @@ func (in *incarnation) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		MachineVersion:  cfg.Env.MachineVersion,
 		Dir:             filepath.Join(in.id.Store, datadir.RaftDir),
 		Resolve:         in.gate.Resolve,
-		Address:         cmp.Or(cfg.Peers[cfg.Node], cfg.Listen),
+		Address:         cmp.Or(cfg.Advertise, cfg.Listen),
 		Unreachable:     in.gate.Unreachable,
 		DetectSlow:      !cfg.Env.DisableLeaderBalancing,
 		PeerSlow:        in.gate.Slow,
@@ -313,13 +312,18 @@ func (in *incarnation) fail(err error) {
 	case errors.Is(err, protocol.ErrRolledBack) && in.id.State().Replaceable():
 		in.log.Warn("cannot use the store", "cause", err)
 		in.discard(func(s *datadir.State) { s.Discard = datadir.RolledBack })
-	case errors.Is(err, protocol.ErrRemoved):
-		// The stored catalog already makes datadir.Open create another store.
-		in.discard(func(*datadir.State) {})
 	case isFatal(directoryError(in.cfg.Dir, err)):
 		in.host.fail(err)
 	default:
 		in.host.stopReplicas(err)
+	}
+}
+
+// yield leaves the node's cluster for that of c; see catalog.Catalog.Yields.
+func (in *incarnation) yield(c *catalog.Catalog) {
+	if in.loops.ctx.Err() == nil {
+		in.log.Warn("another cluster of this name supersedes this one; joining it", "cluster_id", c.ID.String(), "generation", c.Generation)
+		in.discard(func(s *datadir.State) { s.SupersededBy = c })
 	}
 }
 

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -65,29 +64,17 @@ func (a *administrator) status(c *catalog.Catalog, reports catalog.Reports) cata
 // explainMissingReport says why m has no report, or returns "" if m is just unreachable.
 func (a *administrator) explainMissingReport(m catalog.Member) string {
 	r := a.gate.Rejection(m.ID)
-	rejected := r != nil && r.Code != protocol.CodeFailed // that code only means that one side has stopped
-	isNew := m.Directory == ""
 	switch {
-	case r != nil && r.Code == protocol.CodeFailed && r.Reason == reasonDiskFull:
-		return fmt.Sprintf("node %d cannot start its replicas, because its disk is full: free some space, and they start by themselves", m.ID)
-	case rejected && r.Code == protocol.CodeStorageFailed:
-		return fmt.Sprintf("node %d has stopped its replicas: %s; repair the disk and restart its process", m.ID, r.Reason)
-	case rejected && isNew:
-		return fmt.Sprintf("node %d cannot join at %s: %s; check its configuration and log; %s", m.ID, m.Address, r.Reason, catalog.AddressAdvice(m.ID))
-	case rejected:
-		return fmt.Sprintf("node %d is unreachable from node %d: %s; check its configuration and log", m.ID, a.cfg.Node, r.Reason)
-	case isNew && !a.hasFailedToReach(m):
-		return fmt.Sprintf("waiting for a first response from node %d at %s", m.ID, m.Address)
+	case r == nil, r.Code == protocol.CodeAddress: // addresses are reused
+		return ""
+	case r.Code == protocol.CodeFailed && r.Reason == reasonDiskFull:
+		return m.Label() + " cannot start its replicas, because its disk is full: free some space, and they start by themselves"
+	case r.Code == protocol.CodeFailed: // one side has stopped
+		return ""
+	case r.Code == protocol.CodeStorageFailed:
+		return fmt.Sprintf("%s has stopped its replicas: %s; repair the disk and restart its process", m.Label(), r.Reason)
 	}
-	return ""
-}
-
-// hasFailedToReach reports whether the last attempt to reach m has failed. The gate works from the
-// stored catalog, so it may not have tried m's present address yet.
-func (a *administrator) hasFailedToReach(m catalog.Member) bool {
-	stored, _ := a.id.State().Catalog.Member(m.ID)
-	failed := func(p protocol.Peer) bool { return p.Node == m.ID && p.Err != nil }
-	return stored.Address == m.Address && slices.ContainsFunc(a.gate.Peers(), failed)
+	return fmt.Sprintf("%s is unreachable from %s: %s; check its configuration and log", m.Label(), a.cfg.Name, r.Reason)
 }
 
 // Admin implements protocol.Host.
@@ -113,16 +100,7 @@ func (a *administrator) Admin(ctx context.Context, r protocol.AdminRequest) (res
 		result.Access = a.catalogs.latest().Access
 		return result, nil
 	}
-	// Also ask the members that have never started. An operator may have just added or started
-	// one, and must not read that it is down because of an earlier attempt to reach it.
-	c := a.catalogs.latest()
-	asked := a.gate.Reports()
-	for _, m := range c.Members {
-		if m.Directory == "" {
-			asked[m.ID] = catalog.Report{}
-		}
-	}
-	reports := refresh(ctx, a.gate, a.cfg.ElectionTimeout, asked)
+	reports := refresh(ctx, a.gate, a.cfg.ElectionTimeout, a.gate.Reports())
 	result.Status = a.status(a.catalogs.latest(), reports)
 	return result, ctx.Err()
 }
@@ -143,8 +121,8 @@ func (a *administrator) syncCatalog(ctx context.Context) error {
 // change commits an administrator's request. If another version is committed first, it
 // validates the request again.
 func (a *administrator) change(ctx context.Context, ch catalog.Change) error {
-	if a.cfg.Listen == "" && ch.Op == catalog.OpAdd {
-		return catalog.ErrInvalid.Errorf("this node has no network: restart it with Cluster %q, Peers and TLS", a.cfg.Cluster)
+	if a.cfg.Listen == "" && ch.Size > 1 {
+		return catalog.ErrInvalid.Errorf("this node has no network: restart it with Cluster %q, Seeds and TLS", a.cfg.Cluster)
 	}
 	if shortest := protocol.MinTTL(a.cfg.ElectionTimeout); ch.Policy != nil && ch.Policy.MaxTTL > 0 && ch.Policy.MaxTTL < shortest {
 		return catalog.ErrInvalid.Errorf("the longest TTL is %v, but no request can have less than %v (4 election timeouts)", ch.Policy.MaxTTL, shortest)
@@ -152,13 +130,9 @@ func (a *administrator) change(ctx context.Context, ch catalog.Change) error {
 	if err := a.syncCatalog(ctx); err != nil {
 		return err
 	}
-	var reports catalog.Reports
-	if !ch.ChangesAccess() {
-		reports = a.gate.Refresh(ctx, protocol.ResponseTimeout(a.cfg.ElectionTimeout), func(catalog.NodeID) bool { return true })
-	}
 	for ctx.Err() == nil {
 		c := a.catalogs.latest()
-		next, err := c.Apply(ch, reports)
+		next, err := c.Apply(ch)
 		if next == c {
 			if err == nil && ch.ChangesAccess() {
 				return a.waitEnforced(ctx, c)
@@ -209,9 +183,9 @@ func (a *administrator) plan(ctx context.Context) (delay time.Duration) {
 		}
 		return untilChange
 	}
-	// The reports may be older than c. Suppose that a node reports its directory and then loses
-	// it, and an administrator commits its replacement as c. Planning from the old report would
-	// treat the lost directory as running. So plan again, from reports that are newer than c.
+	// The reports may be older than c. Suppose that a member reports, then crashes, and the previous leader
+	// commits its exchange as c. Planning from the old report would cancel that exchange. So plan again,
+	// from reports that are newer than c.
 	reports = a.planningReports(c, refresh(ctx, a.gate, a.cfg.ElectionTimeout, a.gate.Reports()))
 	if next := c.Plan(reports, times); next != c {
 		a.cfg.Env.OnStep("update catalog")
@@ -227,7 +201,7 @@ func (a *administrator) plan(ctx context.Context) (delay time.Duration) {
 // planningReports adds the spares and the members whose stores have failed to reports, which it returns.
 func (a *administrator) planningReports(c *catalog.Catalog, reports catalog.Reports) catalog.Reports {
 	for _, m := range c.Members {
-		if r := a.gate.Rejection(m.ID); c.HasSize() && r != nil && r.ByPeer && r.Code == protocol.CodeStorageFailed {
+		if r := a.gate.Rejection(m.ID); r != nil && r.ByPeer && r.Code == protocol.CodeStorageFailed {
 			reports[m.ID] = catalog.Report{Failed: true}
 		}
 	}

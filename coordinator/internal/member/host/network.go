@@ -33,7 +33,7 @@ func (cfg *Config) listen(ctx context.Context) error {
 	if inUse := datadir.CheckFree(cfg.Dir); inUse != nil {
 		err = fmt.Errorf("%w; %w", err, inUse)
 	}
-	return fmt.Errorf("check Listen (PALISADE_LISTEN), or this node's address in Peers (PALISADE_PEERS): %w", err)
+	return fmt.Errorf("check Listen (PALISADE_LISTEN), or the port in Seeds (PALISADE_SEEDS): %w", err)
 }
 
 // serve passes a request to its service. The peer is a client, or a node that need not be a member.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -111,20 +110,19 @@ func (rs *recoveryServer) handle(ctx context.Context, from transport.Identity, r
 func (rs *recoveryServer) state(in *incarnation) catalog.NodeState {
 	cfg := rs.host.cfg
 	s := in.id.State()
+	report := in.reporter.report()
 	state := catalog.NodeState{
 		Node:       s.Node,
 		Directory:  s.Directory,
-		Peers:      cfg.Peers,
+		Address:    report.Address,
+		Name:       cfg.Name,
 		Configured: cfg.Bootstrap,
 		TTL:        cfg.TTL,
 		Catalog:    s.Catalog,
 		Retired:    s.Retired,
 		Committed:  s.Recovery,
 	}
-	if len(cfg.Seeds) > 0 {
-		state.Peers = map[catalog.NodeID]string{s.Node: in.reporter.report().Address}
-	}
-	for _, replica := range in.reporter.report().Replicas {
+	for _, replica := range report.Replicas {
 		state.Conflict = state.Conflict || len(replica.Conflicts) > 0
 	}
 	if err := rs.host.storage.Err(); err != nil {
@@ -136,32 +134,20 @@ func (rs *recoveryServer) state(in *incarnation) catalog.NodeState {
 	return state
 }
 
-// mayRecover reports whether a process may prepare and commit plans. It must be an administrator,
-// a spare, or a member as far as this node knows.
-func (rs *recoveryServer) mayRecover(from transport.Identity, s catalog.NodeState) bool {
-	node := catalog.NodeID(from.Node)
-	_, inCatalog := s.Catalog.Member(node)
-	_, inPlan := s.Committed.Member(node)
-	hasNoCluster := s.Catalog == nil && s.Committed == nil
-	return from.Admin || s.Configured.Size > 0 || inCatalog || inPlan || hasNoCluster && s.Peers[node] != ""
-}
-
 // change prepares or commits a plan. It relies on no check of the sender, whose view may be
 // incomplete: it asks the other nodes itself.
 func (rs *recoveryServer) change(ctx context.Context, from transport.Identity, r recoveryrpc.Request) error {
 	in := rs.host.current.Load()
 	self := rs.state(in)
 	switch {
-	case !rs.mayRecover(from, self):
-		return catalog.ErrPermissionDenied.Errorf("%v is not a member, as far as node %d knows: use an admin certificate", from, self.Node)
 	case self.Follows(r.Plan):
 		return nil
 	case !r.Plan.Includes(self):
-		return catalog.ErrConflict.Errorf("the plan does not list node %d with its present data directory: repeat the command", self.Node)
+		return catalog.ErrConflict.Errorf("the plan does not list %s with its present store: repeat the command", self.Name)
 	}
 
 	client := rs.host.RecoveryClient()
-	for _, m := range slices.Concat(r.Plan.Members, r.Plan.Absent) {
+	for _, m := range r.Plan.Members {
 		if m.ID != self.Node {
 			client.Addresses = append(client.Addresses, m.Address)
 		}

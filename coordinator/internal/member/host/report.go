@@ -83,14 +83,12 @@ func (rp *reporter) report() catalog.Report {
 		// cluster. Its disk may be slow, and the others would propose one meanwhile.
 		offered := rp.inbox.best()
 		joining := offered != nil && rp.cfg.accepts(s, offered)
-		if !rp.cfg.joins(s) && !joining {
+		mustRejoin := s.Rejoin && s.Recovery == nil
+		if !mustRejoin && !joining {
 			r.Bootstrap = &b
 			r.Retired = s.Retired
 		}
 		return r
-	}
-	if !rp.cfg.Join {
-		r.Peers = rp.cfg.Bootstrap.Members
 	}
 	r.Cluster = s.Catalog.ID
 	r.Version = s.Catalog.Version
@@ -162,10 +160,12 @@ func (p *publisher) describe(c *catalog.Catalog) protocol.Cluster {
 		Version: c.Version, Recovering: c.Wait > 0, Members: map[statemachine.NodeID]string{}, Directories: map[statemachine.NodeID]string{},
 	}
 	for _, m := range c.Members {
-		if address, _ := p.gate.Resolve(m.ID); m.Directory != "" {
-			cluster.Directories[m.ID] = string(m.Directory)
-			cluster.Members[m.ID] = cmp.Or(address, p.cfg.Peers[m.ID], m.Address)
+		address, _ := p.gate.Resolve(m.ID)
+		if m.ID == p.cfg.Node {
+			address = p.reporter.address.String()
 		}
+		cluster.Members[m.ID] = cmp.Or(address, m.Address)
+		cluster.Directories[m.ID] = string(m.Directory)
 	}
 	// A member cannot serve a replica that is in another directory than the one that it runs from, so
 	// that replica does not count as stable. This node's own directory may not be bound yet.

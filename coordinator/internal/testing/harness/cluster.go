@@ -94,11 +94,14 @@ func (c *Cluster) AddClientAs(name string, changes ...func(*coordinator.ClientCo
 	return &Node{c.Cluster.AddClientAs(name, slices.Insert(changes, 0, withTTL)...), c}
 }
 
-// AddMember starts a node and adds it through admin. It does not wait for its replicas.
+// AddMember starts a spare, and raises the size by one, but at least to three. It does not wait for its replicas.
 func (c *Cluster) AddMember(t testing.TB, operator *coordinator.Coordinator) *Node {
 	t.Helper()
 	n := c.AddNode()
-	require.NoError(t, admin.AddMember(Context(t), operator, coordinator.NodeID(n.ID()), n.Address()))
+	cluster, err := admin.Describe(Context(t), operator)
+	require.NoError(t, err)
+	require.NoError(t, admin.Resize(Context(t), operator, max(cluster.Size+1, member.DefaultSize)))
+	c.WaitFor(t, func() bool { return n.Coordinator().Status().Member.Admitted })
 	return &Node{n, c}
 }
 

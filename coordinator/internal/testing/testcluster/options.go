@@ -19,7 +19,7 @@ type Options struct {
 	Prepare []func(node int, p *Process)
 	// Stopped leaves the start of the members to the test.
 	Stopped bool
-	// Address, if not nil, returns the address to which a member's name in Config.Peers resolves.
+	// Address, if not nil, returns the address of a member on the network. The default is Config.Advertise.
 	Address func(node int) string
 	// Report, if not nil, enables the Monitor and receives its violations.
 	Report func(violation string)

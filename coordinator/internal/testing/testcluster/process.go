@@ -78,22 +78,15 @@ func (n *Node) NewProcess(address string) *Process {
 	return p
 }
 
-// Open starts the process as a member.
-func (p *Process) Open(cfg member.Config) (err error) {
-	p.Node.network.Monitor.observeStart(cfg.NodeID, p.Address)
+// Open starts the process as a member or spare. The monitor and the faults name it by node, so that replaces
+// the random ID of an empty data directory.
+func (p *Process) Open(node coordinator.NodeID, cfg member.Config) (err error) {
+	p.Node.network.Monitor.observeStart(node, p.Address)
 	if p.Node.Faults().OldBinary {
 		p.Env.MachineVersion--
 	}
-	if len(cfg.Seeds) > 0 {
-		// The monitor and the faults name the process by cfg.NodeID, so that replaces the random ID.
-		p.Env.Node = statemachine.NodeID(cfg.NodeID)
-		cfg.Name = cmp.Or(cfg.Name, fmt.Sprint("node-", cfg.NodeID))
-		cfg.NodeID = 0
-		cfg.Peers = nil
-		cfg.Join = false
-	} else if len(cfg.Peers) <= 1 {
-		cfg.Size = 1
-	}
+	p.Env.Node = statemachine.NodeID(node)
+	cfg.Name = cmp.Or(cfg.Name, fmt.Sprint("node-", node))
 	p.Coordinator, err = member.Open(hooks.With(context.Background(), p.Env), cfg)
 	return err
 }

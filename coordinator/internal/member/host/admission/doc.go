@@ -6,11 +6,10 @@
 // A node has a stream to every member. It exchanges a catalog.Report with the peer
 // when either side changes, on demand, and periodically. The side with the newer
 // catalog passes it on, and catalog.Catalog.Trusts decides whether it is used. For the catalog of
-// another cluster, catalog.Catalog.Yields decides. Any node with a valid certificate can take part, so the
-// same exchange serves to bootstrap a cluster, to join one, and to catch up.
+// another cluster, catalog.Catalog.Yields decides. Any node with a member's certificate can take part.
 //
-// A spare has streams to the members, but they have none to it. A node that has seeds instead of a list of
-// peers gets its first catalog from them; see seeds.go.
+// A spare has streams to the members, but they have none to it. A node gets its first catalog from its
+// seeds; see seeds.go.
 //
 // # Admission
 //

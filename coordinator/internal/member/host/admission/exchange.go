@@ -177,7 +177,7 @@ func (g *Gate) ServeReports(request *transport.Request) {
 	defer g.forgetApplicant(node, stream)
 	g.observeStream(stream)
 	// When this node stops, closing the stream tells the peer at once. If it has already stopped,
-	// the stream stays open, so that checkStart answers with CodeFailed; see isDown.
+	// the stream stays open, so that checkStart answers with CodeFailed; see failedState.
 	if g.ctx.Err() == nil {
 		stream.CloseOnDone(g.ctx)
 	}
@@ -200,13 +200,40 @@ func (g *Gate) ServeReports(request *transport.Request) {
 			response.Ignored = g.offerCatalog(node, request)
 			host, _, _ := net.SplitHostPort(request.Report.Address) // checked by receive
 			stream.SetPeerHost(host)
-			g.observeRequest(node, stream, *g.trustedReport(node, request))
+			g.observeRequest(node, stream, g.trustedReport(node, request))
 		}
 		if in.send(response) != nil {
 			return
 		}
 	}
 }
+
+// peerState is the result of the latest dial or exchange with a peer. Only Gate.record sets it. Any state can
+// follow any other, except that none leads back to peerUntried.
+//
+//	state            cause                                          stream  in Reports  in Raft
+//	peerUntried      no dial has ended yet                          no      no          may be tried
+//	peerUnreachable  the dial or stream failed, or was rejected     no      no          no
+//	peerDown         it refused the dial, or said that it stopped   no      no          no; see Config.OnDown
+//	peerForeign      it responds from another cluster               yes     no          no
+//	peerUnadmitted   it responds from a store that is not admitted  yes     yes         no
+//	peerConnected    it responds                                    yes     yes         yes
+type peerState int
+
+const (
+	peerUntried peerState = iota
+	peerUnreachable
+	peerDown
+	peerForeign
+	peerUnadmitted
+	peerConnected
+)
+
+// responds reports whether p has a stream, and so p.report is set.
+func (p *peer) responds() bool { return p.state >= peerForeign }
+
+// inCluster reports whether p, which may be nil, responds as a node of this cluster.
+func (p *peer) inCluster() bool { return p != nil && p.state >= peerUnadmitted }
 
 // peer is the state of another node. Only responses update its report, which thus
 // describes the process that this node can reach.
@@ -215,19 +242,18 @@ type peer struct {
 	cancel  context.CancelFunc
 	wakeup  chan struct{} // requests an exchange
 	closed  time.Time     // when the last working stream closed; used only by Gate.run
-	down    bool          // as last passed to OnDown; used only by Gate.run
 	started uint64        // dials and exchanges begun; this and the later fields are guarded by Gate.mu
 
-	finished   uint64                   // value of started when the last exchange ended
-	exchanged  wait.Signal              // broadcast when finished is set
-	address    string                   // where the peer last responded
-	displaced  bool                     // another peer has responded at address since; see Resolve
-	advertised string                   // address in the peer's last request
-	listed     string                   // address in the catalog, at the last Publish
-	cancelDial context.CancelFunc       // ends the latest call of Gate.dial; nil before the first
-	redial     bool                     // dial again, and try advertised first; see observeRequest
-	response   *catalog.Report          // nil if the last exchange failed
-	report     *catalog.Report          // like response, but nil if the peer is in another cluster
+	finished   uint64             // value of started when the last exchange ended
+	exchanged  wait.Signal        // broadcast when finished is set
+	address    string             // where the peer last responded
+	displaced  bool               // another peer has responded at address since; see Resolve
+	advertised string             // address in the peer's last request
+	listed     string             // address in the catalog, at the last Publish
+	cancelDial context.CancelFunc // ends the latest call of Gate.dial; nil before the first
+	redial     bool               // close the stream and dial again; see observeRequest
+	state      peerState
+	report     catalog.Report           // from the last response
 	err        error                    // why the peer cannot take part in Raft
 	rejected   *transport.RejectedError // the cause of err, if it is a rejection
 	failing    time.Time                // when err became non-nil
@@ -284,7 +310,7 @@ func (g *Gate) Publish(self catalog.Report) {
 		}
 	}
 	for node, address := range addresses {
-		if node != g.node && address != "" && g.peers[node] == nil {
+		if node != g.node && g.peers[node] == nil {
 			ctx, cancel := context.WithCancel(g.ctx)
 			p := &peer{node: node, address: address, advertised: g.applicants[node].report.Address, cancel: cancel, wakeup: make(chan struct{}, 1)}
 			g.peers[node] = p
@@ -303,29 +329,19 @@ func (g *Gate) Publish(self catalog.Report) {
 	}
 }
 
-// wantedPeers returns the nodes to contact, with the first address to try.
+// wantedPeers returns the nodes to contact, with their addresses.
 func (g *Gate) wantedPeers() map[catalog.NodeID]string {
 	s := g.cfg.Identity.State()
 	addresses := map[catalog.NodeID]string{}
-	failing := 0
 	if s.Catalog != nil {
 		for _, m := range s.Catalog.Members {
-			addresses[m.ID] = cmp.Or(g.cfg.Addresses[m.ID], m.Address)
-			if p := g.peers[m.ID]; p != nil && p.err != nil {
-				failing++
-			}
+			addresses[m.ID] = m.Address
 		}
 	}
 	if s.Recovery != nil {
 		for _, m := range s.Recovery.Members {
 			addresses[m.ID] = m.Address
 		}
-	}
-	// Suppose that all the members in this node's catalog were removed while it was down. None
-	// responds, so the node would never learn of their successors. In that case, as before it has
-	// joined, it also contacts the configured addresses, which the operator can update.
-	if !s.Bound || failing > 0 && failing >= len(addresses)-1 {
-		maps.Copy(addresses, g.cfg.Addresses)
 	}
 	return addresses
 }
@@ -334,15 +350,17 @@ func (g *Gate) wantedPeers() map[catalog.NodeID]string {
 func (g *Gate) wake(node catalog.NodeID) {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
-	if p := g.peers[node]; p != nil && p.report != nil {
+	if p := g.peers[node]; p.inCluster() {
 		wait.Notify(p.wakeup)
 	}
 }
 
 // observeRequest schedules an exchange if the report in a node's request differs from its last
-// response. The request may come from another process than the one that this node dials. If it
-// ranks higher than the process that last responded, or if a rejection ended the last stream,
-// the next dial tries the requester's address first.
+// response.
+//
+// The request may come from another process than the one that this node dials. Suppose that a process was
+// started from a copy of a member's data directory, and has continued with an empty store. Both have the
+// same node ID, but this node keeps one stream per ID. It prefers the store that the catalog lists.
 func (g *Gate) observeRequest(node catalog.NodeID, stream *transport.Stream, theirs catalog.Report) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -358,15 +376,17 @@ func (g *Gate) observeRequest(node catalog.NodeID, stream *transport.Stream, the
 		}
 		return
 	}
-	if reflect.DeepEqual(p.response, &theirs) {
+	if reflect.DeepEqual(p.report, theirs) {
 		return
 	}
-	if m, _ := g.cfg.Identity.State().Catalog.Member(node); theirs.Directory == m.Directory && theirs.Address != m.Address {
+	m, _ := g.cfg.Identity.State().Catalog.Member(node)
+	listed := theirs.Directory == m.Directory
+	if listed && theirs.Address != m.Address {
 		p.moveTo(theirs.Address)
 	}
-	if p.response == nil || g.rank(node, theirs) > g.rank(node, *p.response) {
+	if !p.responds() || listed && p.report.Directory != m.Directory {
 		p.advertised = theirs.Address
-		p.redial = p.response != nil || p.rejected != nil
+		p.redial = p.responds()
 	}
 	wait.Notify(p.wakeup)
 }
@@ -398,22 +418,6 @@ func (g *Gate) AddApplicants(reports catalog.Reports, selected func(catalog.Node
 	return reports
 }
 
-// rank orders processes that have the same node ID. Suppose that a member was replaced, and its
-// old disk returns at the old address. Both processes then send requests, but this node keeps
-// one stream per node ID. It prefers the directory in the catalog, then one that could still be
-// admitted, and last one that has been bound before and so never will be.
-func (g *Gate) rank(node catalog.NodeID, r catalog.Report) int {
-	c := g.cfg.Identity.State().Catalog
-	m, _ := c.Member(node)
-	switch {
-	case r.Directory == m.Directory:
-		return 2
-	case !r.Bound:
-		return 1
-	}
-	return 0
-}
-
 // observeDial schedules an exchange with the peer at address if Raft's dial to it has failed
 // although the last exchange succeeded, or the reverse.
 func (g *Gate) observeDial(address string, err error) {
@@ -443,16 +447,16 @@ func (g *Gate) run(ctx context.Context, p *peer) {
 			wait.Sleep(ctx, exchangeSpacing)
 			continue
 		}
-		if p.report != nil { // the stream was working; only this goroutine writes p.report
+		if p.inCluster() { // the stream was working; only this goroutine writes p.state
 			if time.Since(p.closed) >= g.cfg.RetryInterval { // a flapping peer must not cause a busy loop
 				delay = firstRedialDelay
 			}
 			p.closed = time.Now()
 		}
-		g.record(p, "", nil, err)
+		g.record(p, failedState(err), p.address, catalog.Report{}, err)
 		// An exiting process can close its listener after its connections, so the first
 		// redials may fail in other ways.
-		if !p.down && delay < g.cfg.RetryInterval {
+		if p.state != peerDown && delay < g.cfg.RetryInterval {
 			wait.Sleep(ctx, delay)
 			delay *= 2
 			continue
@@ -463,40 +467,27 @@ func (g *Gate) run(ctx context.Context, p *peer) {
 	}
 }
 
-// isDown reports whether err shows that a peer has exited or has stopped permanently.
-func isDown(err error) bool {
+// failedState returns the state of a peer after a dial or stream has failed with err.
+func failedState(err error) peerState {
 	var r *transport.RejectedError
-	return errors.Is(err, transport.ErrRefused) || errors.As(err, &r) && r.ByPeer && (r.Code == protocol.CodeFailed || r.Code == protocol.CodeStorageFailed)
+	stopped := errors.As(err, &r) && r.ByPeer && (r.Code == protocol.CodeFailed || r.Code == protocol.CodeStorageFailed)
+	if stopped || errors.Is(err, transport.ErrRefused) {
+		return peerDown
+	}
+	return peerUnreachable
 }
 
 // dial tries each known address of p. If all fail, it returns the first rejection, or else
 // the error from the address at which p last responded. Any other address that leads to another
 // node is just outdated, and does not count as a rejection. If p.moveTo interrupts dial, it returns
 // neither a stream nor an error.
-//
-// The configured address comes first, unless that is a name and the peer advertises an IP address.
-// A name server may keep returning the old address of a peer that has moved.
-//
-// A node learns a peer's new address from the peer's request. If members exchange addresses, none
-// of them may know where to send that request. So until the catalog has its new address, a node
-// also looks for p at its own previous address.
 func (g *Gate) dial(ctx context.Context, p *peer) (_ *transport.Stream, address string, failure error) {
-	c := g.cfg.Identity.State().Catalog
-	member, _ := c.Member(p.node)
-	self, listed := c.Member(g.node)
+	member, _ := g.cfg.Identity.State().Catalog.Member(p.node)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	g.mu.Lock()
 	p.cancelDial = cancel
-	configured := g.cfg.Addresses[p.node]
-	advertised := cmp.Or(p.advertised, member.Address)
-	addresses := []string{configured, advertised, member.Address, p.address}
-	if listed && self.Address != g.self.Address {
-		addresses = append(addresses, self.Address)
-	}
-	if p.redial || hasIP(advertised) && !hasIP(configured) {
-		addresses[0], addresses[1] = addresses[1], addresses[0]
-	}
+	addresses := []string{p.advertised, member.Address, p.address}
 	p.redial = false
 	p.started++
 	g.mu.Unlock()
@@ -526,17 +517,8 @@ func (g *Gate) dial(ctx context.Context, p *peer) (_ *transport.Stream, address 
 	return nil, "", failure
 }
 
-// hasIP reports whether the host of a host:port is an IP address.
-func hasIP(address string) bool {
-	host, _, _ := net.SplitHostPort(address)
-	return net.ParseIP(host) != nil
-}
-
-// about sets the peer of a rejection, which may be nil.
+// about sets the peer of a rejection, and returns the rejection.
 func about(node uint64, address string, r *transport.RejectedError) error {
-	if r == nil {
-		return nil
-	}
 	r.Peer = transport.Identity{Node: node}
 	r.Address = address
 	return r
@@ -559,8 +541,8 @@ func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream *transport.Stre
 
 	request := message{Peers: g.recordedStarts()}
 	var sent *catalog.Catalog
-	// A new stream always gets one exchange. Suppose that this node has rejected the peer's previous
-	// process, so each request of the new one sets p.redial. If this node closed the stream at once,
+	// A new stream always gets one exchange. Suppose that p.report is still that of another
+	// store, so each request of the listed one sets p.redial. If this node closed the stream at once,
 	// the peer would react with another request, which arrives during the next dial, and so on.
 	for first := true; g.beginExchange(p) || first; first = false {
 		if err := g.send(stream, request); err != nil {
@@ -709,14 +691,16 @@ func (g *Gate) handleResponse(p *peer, address string, m message) (ignored bool,
 	}
 	g.mu.Unlock()
 	ignored = g.offerCatalog(p.node, m)
-	if g.isExpectedAt(p.node, address) && g.cfg.Identity.State().Catalog.Yields(m.Catalog, m.Report) {
-		g.cfg.OnCatalog(m.Catalog)
+	if g.isExpectedAt(p.node, address) && g.yields(m) {
+		g.cfg.OnYield(m.Catalog)
 	}
 	report := g.trustedReport(p.node, m)
 	if r := checkCluster(self, m.Report); r != nil {
-		g.record(p, "", report, about(node, address, r))
+		g.record(p, peerForeign, p.address, report, about(node, address, r))
+	} else if r := g.checkDirectory(p.node, m.Report); r != nil {
+		g.record(p, peerUnadmitted, address, report, about(node, address, r))
 	} else {
-		g.record(p, address, report, about(node, address, g.checkDirectory(p.node, m.Report)))
+		g.record(p, peerConnected, address, report, nil)
 	}
 	return ignored, nil
 }
@@ -729,43 +713,31 @@ func checkCluster(ours, theirs catalog.Report) *transport.RejectedError {
 	case ours.Cluster != 0 && ours.Generation < theirs.Generation, theirs.Cluster != 0 && theirs.Generation < ours.Generation:
 		return reject(transport.CodeCluster, "Generation is %d here and %d there, and the node with the lower one is still in cluster %v",
 			ours.Generation, theirs.Generation, cmp.Or(ours.Cluster, theirs.Cluster))
-	case ours.Bootstrap != nil && theirs.Bootstrap != nil:
-		if diff := ours.Bootstrap.Diff(*theirs.Bootstrap); diff != "" {
-			return reject(transport.CodeCluster, "%s", diff)
-		}
 	}
 	return nil
 }
 
 // checkDirectory rejects a member that reports a directory that the catalog does not admit. It
-// accepts one that has no bound directory yet, and one whose catalog is newer than this node's,
+// accepts one whose catalog is newer than this node's,
 // because that catalog may admit the directory.
 func (g *Gate) checkDirectory(node catalog.NodeID, theirs catalog.Report) *transport.RejectedError {
 	c := g.cfg.Identity.State().Catalog
-	if m, _ := c.Member(node); m.Directory == "" || theirs.Version > c.Version || c.Admits(node, theirs.Directory) {
+	if _, listed := c.Member(node); !listed || theirs.Version > c.Version || c.Admits(node, theirs.Directory) {
 		return nil
 	}
 	reports := g.Reports()
 	reports[node] = theirs
-	return reject(protocol.CodeDirectory, "node %d does not have its data directory: %s", node, c.RepairAdvice(node, reports))
+	return reject(protocol.CodeDirectory, "%s does not have its store: %s", c.Label(node), c.RepairAdvice(node, reports))
 }
 
 // record stores the result of an exchange or a failed dial, and logs a change in the peer's
-// state. response is nil if there was none, or if its rejection ended the stream. address is
-// where the peer responded, and is empty unless the response came from a node that can be in
-// this cluster.
-func (g *Gate) record(p *peer, address string, response *catalog.Report, err error) {
-	if down := isDown(err); down != p.down {
-		var closed time.Time
-		p.down = down
-		if down {
-			closed = p.closed
-		}
-		g.cfg.OnDown(p.node, closed)
-	}
-	report := response
-	if address == "" {
-		report = nil
+// state. address is where the peer has last responded as a node of this cluster.
+func (g *Gate) record(p *peer, state peerState, address string, report catalog.Report, err error) {
+	switch {
+	case state == peerDown && p.state != peerDown:
+		g.cfg.OnDown(p.node, p.closed)
+	case state != peerDown && p.state == peerDown:
+		g.cfg.OnDown(p.node, time.Time{})
 	}
 	var rejected *transport.RejectedError
 	if errors.As(err, &rejected) {
@@ -773,28 +745,27 @@ func (g *Gate) record(p *peer, address string, response *catalog.Report, err err
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if p.report != nil && report == nil && g.cfg.Identity.State().Catalog.HasQuorum(g.reportsLocked()) {
+	if state != p.state && g.cfg.Identity.State().Catalog.HasQuorum(g.reportsLocked()) {
 		g.hadQuorum = time.Now()
 	}
-	if address != "" {
-		for _, other := range g.peers {
-			other.displaced = other != p && (other.displaced || other.address == address)
-		}
-	}
-	address = cmp.Or(address, p.address)
-	if address != p.address || (err == nil) != (p.err == nil) || !reflect.DeepEqual(report, p.report) {
+	if state != p.state || address != p.address || !reflect.DeepEqual(report, p.report) {
 		g.cfg.OnChange()
 	}
 	if p.err == nil {
 		p.failing = time.Now()
 	}
 	p.address = address
-	p.response = response
+	p.state = state
 	p.report = report
 	p.err = err
 	p.finished = p.started
 	p.rejected = rejected
 	p.exchanged.Broadcast()
+	if p.inCluster() {
+		for _, other := range g.peers {
+			other.displaced = other != p && (other.displaced || other.address == address)
+		}
+	}
 
 	// A node that is stopping rejects requests until it closes its listener. That is part of a normal
 	// restart, so it is logged only if it lasts, like the refused dials that follow it. The same goes for
@@ -824,8 +795,8 @@ func (g *Gate) Reports() catalog.Reports {
 func (g *Gate) reportsLocked() catalog.Reports {
 	reports := catalog.Reports{g.node: g.self}
 	for node, p := range g.peers {
-		if p.report != nil {
-			reports[node] = *p.report
+		if p.inCluster() {
+			reports[node] = p.report
 		}
 	}
 	return reports
@@ -836,8 +807,8 @@ func (g *Gate) Connected() (dirs []catalog.DirectoryID) {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	for _, node := range slices.Sorted(maps.Keys(g.peers)) {
-		if report := g.peers[node].report; report != nil {
-			dirs = append(dirs, report.Directory)
+		if p := g.peers[node]; p.inCluster() {
+			dirs = append(dirs, p.report.Directory)
 		}
 	}
 	return dirs
@@ -867,8 +838,8 @@ func (g *Gate) Refresh(ctx context.Context, timeout time.Duration, selected func
 			wait.For(ctx, exchanged, timeout)
 			g.mu.RLock()
 		}
-		if p.finished > started && p.report != nil {
-			reports[p.node] = *p.report
+		if p.finished > started && p.inCluster() {
+			reports[p.node] = p.report
 		}
 	}
 	reports[g.node] = g.self
@@ -906,7 +877,7 @@ func (g *Gate) Slow(node catalog.NodeID) bool {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	p := g.peers[node]
-	return p != nil && p.report != nil && p.report.Slow
+	return p.inCluster() && p.report.Slow
 }
 
 // Draining reports whether a reachable peer has reported that it is draining.
@@ -914,7 +885,7 @@ func (g *Gate) Draining(node catalog.NodeID) bool {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	p := g.peers[node]
-	return p != nil && p.report != nil && p.report.Draining
+	return p.inCluster() && p.report.Draining
 }
 
 // Rejection returns the rejection that ended the last exchange with a node, or nil.
@@ -933,7 +904,7 @@ func (g *Gate) Peers() (all []protocol.Peer) {
 	defer g.mu.RUnlock()
 	for _, node := range slices.Sorted(maps.Keys(g.peers)) {
 		p := g.peers[node]
-		all = append(all, protocol.Peer{Node: node, Address: p.address, Reachable: p.report != nil && p.err == nil, Err: p.err})
+		all = append(all, protocol.Peer{Node: node, Address: p.address, Reachable: p.state == peerConnected, Err: p.err})
 	}
 	return all
 }

@@ -22,10 +22,7 @@ import (
 // Config configures a Gate. All fields are required. Its functions must not block for long.
 type Config struct {
 	Identity *datadir.Identity
-	// Addresses override those in the catalog. They are also the seeds of a node that is
-	// not a member or cannot reach any.
-	Addresses map[catalog.NodeID]string
-	// Seeds are the host:port addresses at which a node without Addresses looks for other processes.
+	// Seeds are the host:port addresses at which the node looks for other processes.
 	Seeds []string
 	// Address is this node's own address.
 	Address *Address
@@ -39,6 +36,8 @@ type Config struct {
 
 	// OnCatalog receives the catalog of a trusted peer, which may be old or from another cluster.
 	OnCatalog func(*catalog.Catalog)
+	// OnYield receives the catalog of another cluster, for which the node must leave its own.
+	OnYield func(*catalog.Catalog)
 	// Offered returns the best catalog that OnCatalog has received, or nil.
 	Offered func() *catalog.Catalog
 	// OnChange is called when a peer's report or address changes.
@@ -75,8 +74,7 @@ type Gate struct {
 	peers     map[catalog.NodeID]*peer
 	published bool      // Publish has been called
 	hadQuorum time.Time // when this node last had a quorum, or else started; see quorumLost
-	// applicants holds the last request of each node that has a stream to this one. The spares are among
-	// them. A node that is added with a mistyped address is also found here.
+	// applicants holds the last request of each node that has a stream to this one. The spares are among them.
 	applicants map[catalog.NodeID]applicant
 	seeds      seedState
 

@@ -47,7 +47,7 @@ func (g *Gate) newInboundStream(stream *transport.Stream) inboundStream {
 	node := catalog.NodeID(stream.Peer().Node)
 	// All unknown nodes count as one tenant, so that together they cannot displace a peer.
 	tenant := "unknown"
-	if _, member := g.cfg.Identity.State().Catalog.Member(node); member || g.cfg.Addresses[node] != "" {
+	if _, member := g.cfg.Identity.State().Catalog.Member(node); member {
 		tenant = fmt.Sprint(node)
 	}
 	s := inboundStream{gate: g, stream: stream}

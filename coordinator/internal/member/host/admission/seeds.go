@@ -148,7 +148,7 @@ func (g *Gate) isConnectedTo(address string) bool {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	for _, p := range g.peers {
-		if p.report != nil && p.address == address {
+		if p.inCluster() && p.address == address {
 			return true
 		}
 	}
@@ -331,13 +331,15 @@ func (g *Gate) observeAnswer(address string, a answer) {
 		return
 	}
 	g.mu.Lock()
-	if p := g.peers[a.node]; p != nil && p.response == nil {
+	if p := g.peers[a.node]; p != nil && !p.responds() {
 		p.moveTo(a.Report.Address)
 	}
 	g.mu.Unlock()
 
 	switch c := g.cfg.Identity.State().Catalog; {
-	case c == nil && a.Catalog.ReachesQuorum(a.Report), c.Yields(a.Catalog, a.Report):
+	case g.yields(a.message):
+		g.cfg.OnYield(a.Catalog)
+	case !c.Bootstrapped() && a.Catalog.ReachesQuorum(a.Report):
 		g.cfg.OnCatalog(a.Catalog)
 	case c != nil:
 		g.offerCatalog(a.node, a.message)

@@ -105,7 +105,7 @@ func (g *Gate) checkSecondStart(c candidate, recorded datadir.Start) *transport.
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	p := g.peers[c.node]
-	if p == nil || p.report == nil || p.report.Directory != c.Directory || p.admitted.start() != recorded {
+	if !p.inCluster() || p.report.Directory != c.Directory || p.admitted.start() != recorded {
 		return nil
 	}
 	if p.refused != c.start() {
@@ -155,7 +155,7 @@ func (g *Gate) checkRecords(c candidate) *transport.RejectedError {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	for node, p := range g.peers {
-		if p.report != nil && p.report.Directory == p.admitted.Directory {
+		if p.inCluster() && p.report.Directory == p.admitted.Directory {
 			running[node] = p.admitted
 		}
 	}

@@ -1,11 +1,9 @@
 package admission
 
 import (
-	"slices"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 )
 
 // quorumLossRetries is how long a node must be without a quorum, in multiples of Config.RetryInterval,
@@ -27,10 +25,9 @@ func (g *Gate) offerCatalog(node catalog.NodeID, m message) (ignored bool) {
 		return false
 	}
 	s := g.cfg.Identity.State()
-	switch {
-	case s.Recovery != nil && !g.trustsDuringRecovery(s, node):
-		return true
-	case s.Recovery == nil && s.Catalog == nil && !g.trustsWhileEmpty(s, node):
+	// During a recovery, this node has no catalog by which to judge the sender. If all members of the plan
+	// were replaced while it was down, it learns that from its seeds.
+	if _, planned := s.Recovery.Member(node); s.Recovery != nil && !planned {
 		return true
 	}
 	c := s.Catalog
@@ -44,50 +41,11 @@ func (g *Gate) offerCatalog(node catalog.NodeID, m message) (ignored bool) {
 	return m.Catalog.ID == c.ID && m.Catalog.Version > c.Version
 }
 
-// trustsWhileEmpty reports whether this node, which has no catalog, may take one from node. A forged
-// one would keep it out of its cluster for good.
-//
-// A node that is not configured counts only once every configured peer has been tried, and none is in a
-// cluster. The configuration may be outdated, and this node must not then bootstrap a second cluster.
-// A peer that does not respond may only be restarting, and no bootstrap is possible without it, so
-// this node first waits for it.
-func (g *Gate) trustsWhileEmpty(s datadir.State, node catalog.NodeID) bool {
-	if g.cfg.Addresses[node] != "" {
-		return true
-	}
-	g.mu.RLock()
-	defer g.mu.RUnlock()
-	for _, p := range g.peers {
-		awaited := p.response == nil && !g.quorumIsOverdueLocked()
-		inCluster := p.report != nil && p.report.Version > 0 && p.report.Generation >= s.MinGeneration
-		if p.finished == 0 || awaited || inCluster {
-			return false
-		}
-	}
-	return g.published
-}
-
-// trustsDuringRecovery reports whether this node, which has committed s.Recovery, may take a catalog
-// from node. It has no catalog by which to judge the sender, and a forged one would end the recovery.
-//
-// A node outside the plan counts only if none in the plan responds. They may all have been replaced
-// while this node was down.
-func (g *Gate) trustsDuringRecovery(s datadir.State, node catalog.NodeID) bool {
-	planned := slices.Concat(s.Recovery.Members, s.Recovery.Absent)
-	if slices.ContainsFunc(planned, func(m catalog.Member) bool { return m.ID == node }) {
-		return true
-	}
-	g.mu.RLock()
-	defer g.mu.RUnlock()
-	responds := func(m catalog.Member) bool { return g.peers[m.ID] != nil && g.peers[m.ID].response != nil }
-	return g.quorumIsOverdueLocked() && !slices.ContainsFunc(planned, responds)
-}
-
-// isExpectedAt reports whether the configuration or the catalog has this address for node. Any other
+// isExpectedAt reports whether the catalog has this address for node. Any other
 // address was advertised by a process that dialed in.
 func (g *Gate) isExpectedAt(node catalog.NodeID, address string) bool {
 	member, _ := g.cfg.Identity.State().Catalog.Member(node)
-	return address == member.Address || address == g.cfg.Addresses[node]
+	return address == member.Address
 }
 
 // isFirstContact reports whether address is where p is expected, and no admitted process of p has
@@ -104,32 +62,41 @@ func (g *Gate) isFirstContact(p *peer, address string) bool {
 // arrive before the first response of a peer.
 func (g *Gate) quorumLost() bool {
 	c := g.cfg.Identity.State().Catalog
-	if c == nil {
-		return true
+	if c == nil || g.withoutQuorum() < quorumLossRetries*g.cfg.RetryInterval {
+		return false
 	}
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	for _, m := range c.Members {
-		if p := g.peers[m.ID]; m.ID != g.node && (p == nil || p.finished == 0) {
+		if p := g.peers[m.ID]; m.ID != g.node && (p == nil || p.state == peerUntried) {
 			return false
 		}
 	}
-	return !c.HasQuorum(g.reportsLocked()) && g.quorumIsOverdueLocked()
+	return true
 }
 
-// quorumIsOverdueLocked reports whether quorumLossRetries have passed since this node started or
-// last had a quorum.
-func (g *Gate) quorumIsOverdueLocked() bool {
-	return time.Since(g.hadQuorum) >= quorumLossRetries*g.cfg.RetryInterval
+// withoutQuorum returns the time since this node last had a quorum, or else started.
+func (g *Gate) withoutQuorum() time.Duration {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	if g.cfg.Identity.State().Catalog.HasQuorum(g.reportsLocked()) {
+		return 0
+	}
+	return time.Since(g.hadQuorum)
+}
+
+// yields reports whether this node must leave its cluster for that of m, the answer at an address that it has dialed.
+func (g *Gate) yields(m message) bool {
+	return m.Catalog != nil && g.cfg.Identity.State().Catalog.Yields(g.node, g.withoutQuorum(), m.Catalog, m.Report)
 }
 
 // trustedReport returns the part of m's report that this node may plan with. A process that is not
 // admitted may offer its directory, but could otherwise claim to lead a group, and that Raft has
 // removed the other replicas.
-func (g *Gate) trustedReport(node catalog.NodeID, m message) *catalog.Report {
+func (g *Gate) trustedReport(node catalog.NodeID, m message) catalog.Report {
 	report := m.Report
 	if !g.isAdmitted(node, m) {
 		report.Replicas = nil
 	}
-	return &report
+	return report
 }
