@@ -23,7 +23,7 @@ import (
 // This file implements the calls of package admin, which reaches it through package bridge. A
 // parameter op becomes the Op of the error.
 
-// ChangeCatalog commits a change, and sets its ID and By. It blocks and fails like admin.AddMember.
+// ChangeCatalog commits a change, and sets its ID and By. It blocks and fails like admin.Resize.
 func (in internals) ChangeCatalog(ctx context.Context, op string, ch catalog.Change) error {
 	if err := checkContext(ctx, op); err != nil {
 		return err
@@ -127,8 +127,8 @@ func (in internals) DescribeLocal() (catalog.Status, bool) {
 func (in internals) ClusterName() string { return in.c.cfg.Cluster }
 
 // WaitReconciled implements admin.WaitReconciled. describe formats the pending steps for the error.
-func (in internals) WaitReconciled(ctx context.Context, op string, describe func([]catalog.Pending) string) error {
-	var pending []catalog.Pending
+func (in internals) WaitReconciled(ctx context.Context, op string, describe func(catalog.Status) string) error {
+	var last catalog.Status
 	return in.c.readOp(ctx, op, func(v *clusterView) error {
 		err := v.read(ctx, func(ctx context.Context) error {
 			for {
@@ -136,14 +136,14 @@ func (in internals) WaitReconciled(ctx context.Context, op string, describe func
 				if err != nil || len(result.Status.Pending) == 0 {
 					return err
 				}
-				pending = result.Status.Pending
+				last = result.Status
 				if !wait.Sleep(ctx, in.c.pollInterval()) {
 					return ctx.Err()
 				}
 			}
 		})
-		if err != nil && len(pending) > 0 {
-			return fmt.Errorf("%w; pending: %s", err, describe(pending))
+		if err != nil && len(last.Pending) > 0 {
+			return fmt.Errorf("%w; pending: %s", err, describe(last))
 		}
 		return err
 	})

@@ -15,7 +15,8 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// NodeID identifies a member of the cluster. IDs range from 1 to 2³²−1.
+// NodeID identifies a member or spare. A process draws it at random, from 1 to 2³²−1, when it first uses
+// its data directory. admin.Cluster.Label returns the name that belongs to it.
 type NodeID uint64
 
 // DefaultTTL is the default for ClientConfig.TTL and member.Config.TTL.
@@ -108,7 +109,7 @@ func (c ClientConfig) withDefaults() ClientConfig {
 // validateCommon checks the fields that member.Config also has.
 func (c ClientConfig) validateCommon(check *setting.Checker, electionTimeout, maxTTL time.Duration) {
 	if c.Cluster == "" {
-		check.Addf("%v is missing: it is required with %v or %v", setting.Cluster, setting.Peers, setting.Seeds)
+		check.Addf("%v is missing: it is required with %v", setting.Cluster, setting.Seeds)
 	} else if _, err := (transport.Identity{Cluster: c.Cluster, Member: true}).URI(); err != nil {
 		check.Rejectf(setting.Cluster, "%v: %w", setting.Cluster, err)
 	}

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"strconv"
@@ -90,19 +91,14 @@ var (
 	// finds them missing loses its leases with this cause, and continues.
 	ErrClusterChanged = protocol.ErrClusterChanged
 
-	// ErrNotMember means that the cluster has no member with the given ID. In
-	// Status.Member.Err, it means that this node has not been added or must be replaced.
+	// ErrNotMember means that the cluster has no member with the given ID or name. In
+	// Status.Member.Err, it means that this node has not found a cluster, or that its store must be replaced.
 	ErrNotMember error = catalog.ErrNotMember
 
 	// ErrPermissionDenied means that the call needs an admin certificate, that the client's policy
 	// does not allow it, or that the client was evicted; see package admin. The text says which.
 	// If the policy's MaxWaiters refuses the call, the error also matches ErrQueueFull.
 	ErrPermissionDenied error = catalog.ErrPermissionDenied
-
-	// ErrRemoved means that this member was removed or replaced. The node stops its replicas, keeps
-	// its leases and takes locks like a client, also after a restart. Ready and Status.Member.Err
-	// report this error until the node is added again.
-	ErrRemoved = protocol.ErrRemoved
 )
 
 var (
@@ -176,11 +172,11 @@ var rejections = map[transport.Code]struct{ reason, advice string }{
 	protocol.CodeDiverged:      {protocol.ReasonStaleDataDir, "a backup cannot be used"},
 	protocol.CodeDuplicateNode: {"duplicate_node", "stop the process that runs from the copy"},
 	protocol.CodeUnconfirmed:   {"unconfirmed", "if the node runs from a copy of a data directory, stop it"},
-	protocol.CodeAddress:       {"address", "wait until the member has moved or is replaced; if Peers is set, check that"},
+	protocol.CodeAddress:       {"address", "wait until the member has moved or is replaced"},
 	protocol.CodeFailed:        {protocol.ReasonPeerFailed, "check the peer's log"},
 	protocol.CodeStorageFailed: {protocol.ReasonPeerFailed, "repair the peer's disk and restart its process"},
 	protocol.CodeStorage:       {"storage", "check the rejecting node's log; its disk may be full or faulty"},
-	transport.CodeCluster:      {"cluster", "check Peers, and use the same Cluster and bootstrap settings on all nodes"},
+	transport.CodeCluster:      {"cluster", "check Seeds, and use the same Cluster and bootstrap settings on all nodes"},
 	transport.CodeCertificate:  {"certificate", "check that both certificates are signed by a trusted CA and have not expired"},
 	transport.CodeIdentity:     {"identity", "use a certificate that names the process's cluster and role, and the same identity mapping on both sides; see transport.TLS"},
 	transport.CodeProtocol:     {"protocol", "upgrade the older process"},
@@ -215,7 +211,7 @@ func (c *Coordinator) unavailable(cause error) error {
 	}
 	err = appendPeerErrors(err, health.Peers)
 	if c.host == nil && !c.view().router.Connected() && !errors.Is(err, ErrPeerRejected) {
-		err = fmt.Errorf("%w; check that the members are running and that ClientConfig.Seeds matches their Config.Peers", err)
+		err = fmt.Errorf("%w; check that the members are running and that ClientConfig.Seeds matches their Config.Seeds", err)
 	}
 	return err
 }
@@ -260,25 +256,15 @@ func appendPeerErrors(err error, peers []protocol.Peer) error {
 	return err
 }
 
-// formatPeers returns text such as "node 2", "nodes 1, 2, 3 (+4 more)" or "seeds a:7400, b:7400".
+// formatPeers returns text such as "host-b" or "a:7400, b:7400, c:7400 (+4 more)". It gives the address of
+// a peer whose name is unknown.
 func formatPeers(peers []protocol.Peer) string {
 	const limit = 3
 	var names []string
 	for _, p := range peers[:min(limit, len(peers))] {
-		if p.Node == 0 {
-			names = append(names, p.Address)
-		} else {
-			names = append(names, strconv.FormatUint(uint64(p.Node), 10))
-		}
+		names = append(names, cmp.Or(p.Name, p.Address))
 	}
-	noun := "node"
-	if peers[0].Node == 0 {
-		noun = "seed"
-	}
-	if len(peers) > 1 {
-		noun += "s"
-	}
-	return noun + " " + strings.Join(names, ", ") + formatMore(len(peers)-len(names))
+	return strings.Join(names, ", ") + formatMore(len(peers)-len(names))
 }
 
 // formatMore returns the suffix for a list from which n items were omitted.

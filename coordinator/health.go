@@ -169,11 +169,9 @@ func (c *Coordinator) noRouteError(g *group, peers []protocol.Peer) error {
 // WaitReady blocks until this process can take locks in every group. Unlike Ready,
 // it contacts a quorum on every call. A new cluster becomes ready only after all
 // its members have started; afterwards a majority of each group is enough. After a
-// recovery, WaitReady also blocks for the recovery wait. A node that is not a member, for
-// example because it was removed, takes locks through the members. WaitReady then succeeds,
-// although Ready fails.
+// recovery, WaitReady also blocks for the recovery wait. A spare takes locks through the members.
 //
-// WaitReady does not wait until a member has been added or its replicas have caught up,
+// WaitReady does not wait until a member's store has been accepted or its replicas have caught up,
 // because the member takes locks through the others meanwhile. Ready can therefore still
 // fail after WaitReady has returned.
 //

@@ -154,7 +154,7 @@ func (c *Coordinator) peerProblems(peers []protocol.Peer, needsSeeds bool) []str
 	for _, p := range peers {
 		name := "seed " + p.Address
 		if p.Node != 0 {
-			name = fmt.Sprintf("node %d at %s", p.Node, p.Address)
+			name = cmp.Or(p.Name, "member") + " at " + p.Address
 		}
 		switch {
 		case p.Err != nil:

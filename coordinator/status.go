@@ -82,8 +82,8 @@ type MemberStatus struct {
 	// Spare reports whether the cluster has enough members without this node; see member.Config.Size.
 	Spare bool
 	// Err says why the node is neither admitted nor a spare, and what to do about it. It wraps
-	// ErrNotMember or ErrRemoved, or ErrDiskSpace if the node has
-	// started on a full disk. The node can still take locks through other members.
+	// ErrNotMember, or ErrDiskSpace if the node has started on a full disk.
+	// The node can still take locks through other members.
 	Err error
 
 	// StorageErr wraps member.ErrStorageFailed and the cause once this member has stopped its
@@ -113,6 +113,7 @@ type MemberStatus struct {
 // first connection, and those that belong to another cluster.
 type PeerStatus struct {
 	NodeID    NodeID
+	Name      string // member.Config.Name; empty if unknown, as on a client
 	Address   string
 	Reachable bool
 	Err       error // why the attempt failed; may match ErrPeerRejected
@@ -193,7 +194,7 @@ func (c *Coordinator) Status() Status {
 		}
 	}
 	for _, p := range health.Peers {
-		s.Peers = append(s.Peers, PeerStatus{NodeID: NodeID(p.Node), Address: p.Address, Reachable: p.Reachable, Err: marshalable(p.Err)})
+		s.Peers = append(s.Peers, PeerStatus{NodeID: NodeID(p.Node), Name: p.Name, Address: p.Address, Reachable: p.Reachable, Err: marshalable(p.Err)})
 	}
 	for _, g := range v.knownGroups() {
 		s.Groups = append(s.Groups, g.status())

@@ -57,7 +57,7 @@ type Cluster struct {
 	// automatically once all of them support a newer one.
 	MachineVersion uint64
 
-	// Size is the number of members that the cluster keeps, or 0 if it was started with member.Config.Peers.
+	// Size is the number of members that the cluster keeps; see [Resize].
 	Size int
 
 	Members []Member // sorted by ID
@@ -73,7 +73,7 @@ type Cluster struct {
 }
 
 // Label returns the text by which people know a member or spare. That is its name, followed by "#" and its
-// ID if another process has the same name. For a node that has no name or is not listed, it is the ID.
+// ID if another process has the same name. For a node that is not listed, it is the ID.
 func (c Cluster) Label(id coordinator.NodeID) string {
 	all := slices.Concat(c.Members, c.Spares)
 	i := slices.IndexFunc(all, func(m Member) bool { return m.ID == id })
@@ -114,20 +114,17 @@ type MemberState string
 
 // The member states.
 const (
-	MemberJoining   MemberState = "joining"   // added, but not started or not yet voting
-	MemberActive    MemberState = "active"    // not being added, replaced or removed
-	MemberReplacing MemberState = "replacing" // moving to a new data directory
+	MemberJoining   MemberState = "joining"   // chosen from the spares, but not yet voting
+	MemberActive    MemberState = "active"    // not joining, replacing its store or leaving
+	MemberReplacing MemberState = "replacing" // moving to a new store; see RepairReplace
 	MemberLeaving   MemberState = "leaving"   // being removed, stopping, or being exchanged for a spare
 	MemberSpare     MemberState = "spare"     // in Cluster.Spares
-	// MemberEvacuated means that the member was out of service for 5 minutes. Its replicas move to
-	// other members, where possible, until it returns.
-	MemberEvacuated MemberState = "evacuated"
 )
 
 // Member describes a member.
 type Member struct {
 	ID      coordinator.NodeID
-	Name    string // member.Config.Name, or empty in a cluster without a Size
+	Name    string // member.Config.Name
 	Address string
 	Zone    string // member.Config.Zone, as last reported
 	State   MemberState
@@ -170,7 +167,8 @@ func (g Group) Quorum() int { return len(g.Voters)/2 + 1 }
 // Lag describes a replica that has been behind its leader, or has not responded to it, for about two
 // election timeouts.
 type Lag struct {
-	Node coordinator.NodeID
+	Node  coordinator.NodeID
+	Label string // of Node; see Cluster.Label
 	// Entries is the number of committed log entries that the voter lacks. If it has never
 	// responded to the current leader, only the entries since the election count.
 	Entries uint64
@@ -184,15 +182,15 @@ func (l Lag) String() string {
 	if l.Stalled {
 		state = "stalled"
 	}
-	return fmt.Sprintf("node %d is %s, %d entries behind", l.Node, state, l.Entries)
+	return fmt.Sprintf("%s is %s, %d entries behind", l.Label, state, l.Entries)
 }
 
 // PendingStep is an unfinished part of a membership change or a recovery.
 type PendingStep struct {
 	Node  coordinator.NodeID // 0 for a recovery
+	Label string             // of Node, or empty for a recovery; see Cluster.Label
 	Group int                // 0 unless the step concerns one replica
-	// Action is "add member", "replace member", "remove member", "add replica",
-	// "remove replica" or "finish recovery".
+	// Action is "replace member", "remove member", "add replica", "remove replica" or "finish recovery".
 	Action string
 	// Blocked says what the step is waiting for. It is empty if the step is progressing.
 	Blocked string
@@ -202,9 +200,9 @@ type PendingStep struct {
 func (p PendingStep) String() string {
 	s := p.Action
 	if p.Group != 0 {
-		s += fmt.Sprintf(" of group %d on node %d", p.Group, p.Node)
+		s += fmt.Sprintf(" of group %d on %s", p.Group, p.Label)
 	} else if p.Node != 0 {
-		s += fmt.Sprintf(" %d", p.Node)
+		s += " " + p.Label
 	}
 	if p.Blocked != "" {
 		s += " (" + p.Blocked + ")"
@@ -231,7 +229,8 @@ func clusterInfo(name string, s catalog.Status, stale bool) Cluster {
 	for i, g := range s.Groups {
 		var lags []Lag
 		for _, l := range g.Lags {
-			lags = append(lags, Lag{Node: coordinator.NodeID(l.Replica.Node()), Entries: l.Entries, Stalled: l.Stalled()})
+			node := coordinator.NodeID(l.Replica.Node())
+			lags = append(lags, Lag{Node: node, Label: info.Label(node), Entries: l.Entries, Stalled: l.Stalled()})
 		}
 		info.Groups = append(info.Groups, Group{
 			Group:    i + 1,
@@ -243,7 +242,11 @@ func clusterInfo(name string, s catalog.Status, stale bool) Cluster {
 		})
 	}
 	for _, p := range s.Pending {
-		info.Pending = append(info.Pending, pendingStep(p))
+		step := PendingStep{Node: coordinator.NodeID(p.Node), Group: int(p.Group), Action: p.Action, Blocked: p.Blocked}
+		if step.Node != 0 {
+			step.Label = info.Label(step.Node)
+		}
+		info.Pending = append(info.Pending, step)
 	}
 	return info
 }
@@ -270,7 +273,7 @@ func memberInfos(members []catalog.MemberStatus) (infos []Member) {
 
 func autoRepairInfo(a catalog.AutoRepair) AutoRepair {
 	info := AutoRepair{Disabled: a.Disabled, Totals: map[RepairAction]uint64{
-		RepairReplace: 0, RepairRebind: 0, RepairEvacuate: 0, RepairReinstate: 0, RepairExchange: 0, RepairHandover: 0,
+		RepairReplace: 0, RepairReinstate: 0, RepairExchange: 0, RepairHandover: 0,
 	}}
 	for kind, n := range a.Totals {
 		info.Totals[RepairAction(kind)] = n
@@ -291,8 +294,4 @@ func nodeIDs(ids []catalog.NodeID) (converted []coordinator.NodeID) {
 		converted = append(converted, coordinator.NodeID(id))
 	}
 	return converted
-}
-
-func pendingStep(p catalog.Pending) PendingStep {
-	return PendingStep{Node: coordinator.NodeID(p.Node), Group: int(p.Group), Action: p.Action, Blocked: p.Blocked}
 }

@@ -6,9 +6,9 @@
 //
 // # Membership
 //
-// [AddMember], [ReplaceMember] and [RemoveMember] change the cluster while it serves locks. A member
-// that loses its disk or stays down is repaired automatically; see [SetAutoRepair]. [Describe] reports
-// the members, the groups and the changes in progress.
+// A cluster chooses its members from its processes, and exchanges one that stops, fails or stays down
+// for a spare; see [SetAutoRepair]. [Resize] and [RemoveMember] change the members while the cluster
+// serves locks. [Describe] reports the members, the spares, the groups and the changes in progress.
 //
 // # Tenants
 //
@@ -21,7 +21,7 @@
 // # Recovery
 //
 // A recovery replaces a cluster with a new one of the next generation. Use it after
-// a permanent loss of quorum, or to change Groups, Replicas or MaxTTL.
+// a permanent loss of quorum, to change Groups, Replicas or MaxTTL, or to return to one member.
 //
 // A recovery has two steps. [PlanRecovery] asks the nodes for their states and changes nothing.
 // [RecoveryPlan.Execute] makes them form the new cluster from empty stores. No process restarts.

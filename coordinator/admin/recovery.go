@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -32,6 +31,10 @@ type RecoveryOptions struct {
 	// LostNames lists further lost members by name, as [Cluster.Lookup] accepts it.
 	LostNames []string
 
+	// Size is the number of members: 1, or 3 to 64. Only a recovery can return it to 1. For other
+	// values, [Resize] ends no lease.
+	Size int
+
 	// Groups, Replicas and MaxTTL replace the settings that member.Config had at the bootstrap. The
 	// members' configurations need not be updated. Replicas is 3, 5, 7 or EveryMember.
 	Groups   int
@@ -55,7 +58,7 @@ type RecoveryOptions struct {
 // RecoveryMember is a member of the new cluster.
 type RecoveryMember struct {
 	ID      coordinator.NodeID
-	Name    string // its name as a member of the old cluster; empty for a spare, or without member.Config.Seeds
+	Name    string // its name as a member of the old cluster; empty for a spare
 	Address string
 }
 
@@ -63,14 +66,12 @@ type RecoveryMember struct {
 type RecoveryPlan struct {
 	// Members are the running nodes that form the new cluster. With fewer than three, the first
 	// stores all groups, and the cluster tolerates no failure until a third member runs.
+	// Any other process becomes a spare, even if it returns later with its old data directory.
 	Members []RecoveryMember
-	// Absent are the old members that do not answer. They stay listed without replicas, and each joins
-	// when it starts, with any data directory. Remove those that will not return. With member.Config.Seeds,
-	// Absent is empty, because spares take their places.
-	Absent []RecoveryMember
 
 	// The settings of the new cluster. Replicas is 3, 5, 7 or EveryMember.
 	Generation uint64
+	Size       int
 	Groups     int
 	Replicas   int
 	MaxTTL     time.Duration
@@ -91,7 +92,7 @@ type RecoveryPlan struct {
 
 // PlanRecovery finds the nodes and returns a plan for them. It changes nothing. c is a member, or a client
 // with an admin certificate, and need not be ready. PlanRecovery asks at c's seeds, and at every address
-// in the nodes' catalogs and Peers. It waits about 5 seconds for those that do not respond.
+// in the nodes' catalogs and seeds. It waits about 5 seconds for those that do not respond.
 //
 // If an unfinished recovery satisfies opts, the plan resumes it. Otherwise the plan replaces it.
 //
@@ -142,13 +143,13 @@ func PlanRecovery(ctx context.Context, c *coordinator.Coordinator, opts Recovery
 	}
 	r, err := survey.Plan(request)
 	if err != nil {
-		return nil, withNames(err, old.Members)
+		return nil, err
 	}
 	p.id = r.ID()
 	p.recovery = r
 	p.Resumed = slices.ContainsFunc(survey, func(n catalog.NodeState) bool { return n.Follows(r) })
 	p.setSettings(r.Settings, r.Groups, r.Wait)
-	for _, m := range slices.Concat(r.Members, r.Absent) {
+	for _, m := range r.Members {
 		p.addMember(m, result)
 	}
 	return p, nil
@@ -175,22 +176,8 @@ func surveyedMembers(survey catalog.Survey) (c Cluster) {
 	return c
 }
 
-// withNames adds the members' names to an error that may give their IDs.
-func withNames(err error, members []Member) error {
-	var names []string
-	for _, m := range members {
-		if m.Name != "" {
-			names = append(names, fmt.Sprintf("node %d is %s at %s", m.ID, m.Name, m.Address))
-		}
-	}
-	if len(names) == 0 {
-		return err
-	}
-	return fmt.Errorf("%w (%s)", err, strings.Join(names, ", "))
-}
-
 func (o RecoveryOptions) request() catalog.RecoveryRequest {
-	r := catalog.RecoveryRequest{Groups: o.Groups, MaxTTL: o.MaxTTL, Force: o.Force, Wait: o.Wait, HoldersStopped: o.HoldersStopped}
+	r := catalog.RecoveryRequest{Size: o.Size, Groups: o.Groups, MaxTTL: o.MaxTTL, Force: o.Force, Wait: o.Wait, HoldersStopped: o.HoldersStopped}
 	for _, id := range o.Lost {
 		r.Lost = append(r.Lost, catalog.NodeID(id))
 	}
@@ -206,6 +193,7 @@ func (o RecoveryOptions) request() catalog.RecoveryRequest {
 
 func (p *RecoveryPlan) setSettings(s catalog.Settings, groups int, wait time.Duration) {
 	p.Generation = s.Generation
+	p.Size = s.Size
 	p.Groups = groups
 	p.Replicas = cmp.Or(s.Replicas, EveryMember)
 	p.MaxTTL = s.MaxTTL
@@ -220,9 +208,8 @@ func (p *RecoveryPlan) addMember(m catalog.Member, result recoveryrpc.Result) {
 		}
 	}
 	i := slices.IndexFunc(result.Survey, func(n catalog.NodeState) bool { return n.Node == m.ID })
-	if i < 0 || m.Directory == "" {
-		p.Absent = append(p.Absent, member)
-		return
+	if i < 0 {
+		return // it has stopped since the new cluster started
 	}
 	p.Members = append(p.Members, member)
 	p.addresses = append(p.addresses, result.Addresses[result.Survey[i].Directory])
@@ -312,7 +299,7 @@ func (p *RecoveryPlan) send(ctx context.Context, client recoveryrpc.Client, op r
 				err = catalog.ErrPermissionDenied.Errorf("%v", err)
 			}
 			if err != nil {
-				errs[i] = fmt.Errorf("%s on node %d: %w", op, p.recovery.Members[from+i].ID, err)
+				errs[i] = fmt.Errorf("%s at %s: %w", op, address, err)
 			}
 		})
 	}

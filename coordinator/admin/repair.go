@@ -28,17 +28,12 @@ type RepairAction string
 
 // The actions.
 const (
-	// RepairReplace rebuilds a member that runs with an empty data directory.
+	// RepairReplace rebuilds a member in a new store, because its previous one was corrupt or rolled back.
 	RepairReplace RepairAction = "replace"
-	// RepairRebind reverses an unfinished replacement, because the member has returned with its
-	// previous data directory. Replicas that had already been given up are rebuilt there.
-	RepairRebind RepairAction = "rebind"
-	// RepairEvacuate moves the replicas of a member that has been out of service for 5 minutes.
-	RepairEvacuate RepairAction = "evacuate"
 	// RepairExchange replaces a member that is unreachable, has failed or does not catch up with a spare.
 	RepairExchange RepairAction = "exchange"
 	// RepairHandover replaces a member that is stopping or was removed with a spare. It is routine.
 	RepairHandover RepairAction = "handover"
-	// RepairReinstate keeps a member that has returned after its evacuation or during its exchange.
+	// RepairReinstate keeps a member that has returned during its exchange.
 	RepairReinstate RepairAction = "reinstate"
 )

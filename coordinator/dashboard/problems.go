@@ -1,6 +1,7 @@
 package dashboard
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -177,9 +178,9 @@ func (h health) connectionProblems() []problem {
 		return []problem{{
 			Title:    "Waiting for the other members",
 			Blocking: true,
-			Summary:  "This node belongs to no cluster yet. A new cluster starts once every address of its seeds or peers answers; a majority is not enough.",
+			Summary:  "This node belongs to no cluster yet. A new cluster starts once every address of its seeds answers; a majority is not enough.",
 			Details:  append([]string{h.member.Err.Error()}, peerErrors(h.status.Peers)...),
-			Steps:    []string{"Start the other members with the same cluster name, and the same seeds or peers. If they are running, check the addresses, DNS and firewalls."},
+			Steps:    []string{"Start the other members with the same cluster name and seeds. If they are running, check the addresses, DNS and firewalls."},
 			Doc:      "docs/operations.md#planning-a-cluster",
 		}}
 	case slices.ContainsFunc(h.status.Peers, replaced):
@@ -339,7 +340,7 @@ func (h health) clusterProblems() (all []problem) {
 			title = fmt.Sprintf("%d members need attention", len(faulty))
 		}
 		step := "Start or reconnect an unreachable member, or follow the advice above. Do not stop or restart a healthy member until then."
-		if h.cluster.Size > 0 && !h.cluster.AutoRepair.Disabled {
+		if !h.cluster.AutoRepair.Disabled {
 			step += " A spare replaces an unreachable member by itself. If there is none, start another process."
 		}
 		all = append(all, problem{
@@ -414,17 +415,7 @@ func (h health) memberProblem(m admin.Member) string {
 // localProblems returns the problems of this process's membership, disk, loops and certificate.
 func (h health) localProblems() (all []problem) {
 	const usesOthers = "This process keeps its leases and takes locks through the other members, if it reaches them."
-	switch err := h.member.Err; {
-	case err == nil, h.firstStart(), errors.Is(err, coordinator.ErrDiskSpace):
-	case errors.Is(err, coordinator.ErrRemoved):
-		all = append(all, problem{
-			Title:   "Removed from the cluster",
-			Summary: "This node no longer votes. " + usesOthers,
-			Details: []string{err.Error()},
-			Steps:   []string{"If that was intended, shut the node down, and delete its stores and its certificate."},
-			Doc:     "docs/operations.md#scale-down",
-		})
-	default:
+	if err := h.member.Err; err != nil && !h.firstStart() && !errors.Is(err, coordinator.ErrDiskSpace) {
 		all = append(all, problem{
 			Title:   "Not a voting member yet",
 			Summary: "The cluster has not accepted this node's data directory. " + usesOthers,
@@ -504,7 +495,7 @@ func peerErrors(peers []coordinator.PeerStatus) (details []string) {
 		case p.NodeID == 0:
 			details = append(details, "no connection to a seed ("+withAddress(p)+")")
 		default:
-			details = append(details, fmt.Sprintf("no connection to node %d (%s)", p.NodeID, withAddress(p)))
+			details = append(details, fmt.Sprintf("no connection to %s (%s)", cmp.Or(p.Name, "a member"), withAddress(p)))
 		}
 	}
 	return details

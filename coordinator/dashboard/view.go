@@ -47,7 +47,7 @@ type overview struct {
 type nodeView struct {
 	Open     bool    `json:"open"` // accepting requests
 	Cluster  string  `json:"cluster"`
-	Name     string  `json:"name"`         // such as "node 2" or "client billing/pod-7"
+	Name     string  `json:"name"`         // such as "host-b" or "client billing/pod-7"
 	ID       uint64  `json:"id,omitempty"` // 0 on a client
 	Spare    bool    `json:"spare,omitempty"`
 	Uptime   float64 `json:"uptime_seconds"`
@@ -69,7 +69,7 @@ type peerView struct {
 type membershipView struct {
 	ClusterID  coordinator.ClusterID `json:"cluster_id"`
 	Generation uint64                `json:"generation"`
-	Size       int                   `json:"size,omitempty"`
+	Size       int                   `json:"size"`
 	Members    []memberView          `json:"members"`       // followed by the spares
 	Steps      int                   `json:"pending_steps"` // including those not listed
 	Pending    []stepView            `json:"pending"`       // blocked steps first
@@ -353,7 +353,7 @@ func (v *overview) setHealth(h health) {
 	n.Cluster = s.Cluster
 	n.ID = uint64(s.NodeID)
 	n.Name = coordinator.Process{Node: s.NodeID, Client: s.Client, Instance: s.Instance}.String()
-	if h.cluster.Size > 0 && s.Member != nil {
+	if len(h.cluster.Members) > 0 && s.Member != nil {
 		n.Name = h.cluster.Label(s.NodeID)
 	}
 	n.Spare = h.member.Spare
@@ -388,7 +388,7 @@ func (v *overview) setMembership(h health) {
 		view.Members = append(view.Members, memberView{m.ID, m.Name, m.Address, m.Zone, string(m.State), m.Exchange, m.Replicas, m.Leaders, h.memberProblem(m)})
 	}
 	for _, p := range info.Pending {
-		view.Pending = append(view.Pending, stepView(p))
+		view.Pending = append(view.Pending, stepView{Node: p.Node, Group: p.Group, Action: p.Action, Blocked: p.Blocked})
 	}
 	slices.SortStableFunc(view.Pending, func(a, b stepView) int { return cmp.Compare(b.Blocked, a.Blocked) })
 	view.Pending = view.Pending[:min(stepsShown, view.Steps)]
@@ -407,11 +407,7 @@ func (v *overview) setGroups(h health) {
 			Voters: info.Voters, Running: info.Running, Learners: info.Learners,
 		}
 		for _, l := range info.Lags {
-			state := "catching up"
-			if l.Stalled {
-				state = "stalled"
-			}
-			group.Lags = append(group.Lags, fmt.Sprintf("%s is %s, %d entries behind", v.NodeName(l.Node), state, l.Entries))
+			group.Lags = append(group.Lags, l.String())
 		}
 		if g.Hosted {
 			group.Replica = &replicaView{Leases: g.Leases, Waiters: g.Waiters}

@@ -284,7 +284,7 @@ var (
 	switches       = desc("member_switches_total", "Times that a group switched to another member or connection.")
 
 	admitted       = desc("admitted", "Whether this node's data directory belongs to a member of the cluster (1 or 0).")
-	replaceNeeded  = desc("needs_replacement", "Whether this member's data directory was lost or rolled back, and its replacement has not begun (1 or 0).")
+	replaceNeeded  = desc("needs_replacement", "Whether this member's store was corrupt or rolled back, and its replacement has not begun (1 or 0).")
 	repairEnabled  = desc("auto_repair_enabled", "Whether the cluster repairs its members automatically (1 or 0).")
 	repairs        = desc("auto_repairs_total", "Automatic repairs in the whole cluster, by action.", "action")
 	warnings       = desc("cluster_warnings", "Warnings that palisadectl status shows.")
@@ -389,7 +389,7 @@ func collectMembership(info admin.Cluster, gauge func(*prometheus.Desc, float64,
 	gauge(repairEnabled, boolToFloat(!info.AutoRepair.Disabled))
 	gauge(warnings, float64(len(info.Warnings)))
 	states := map[admin.MemberState]float64{
-		admin.MemberJoining: 0, admin.MemberActive: 0, admin.MemberReplacing: 0, admin.MemberLeaving: 0, admin.MemberEvacuated: 0,
+		admin.MemberJoining: 0, admin.MemberActive: 0, admin.MemberReplacing: 0, admin.MemberLeaving: 0,
 	}
 	for _, m := range info.Members {
 		states[m.State]++
@@ -410,9 +410,8 @@ func collectMembership(info admin.Cluster, gauge func(*prometheus.Desc, float64,
 		gauge(groupVoters, float64(len(g.Voters)), group)
 		gauge(groupSpare, float64(g.Running-g.Quorum()), group)
 		for _, l := range g.Lags {
-			member := info.Label(l.Node)
-			gauge(replicaLag, float64(l.Entries), group, member)
-			gauge(replicaStalled, boolToFloat(l.Stalled), group, member)
+			gauge(replicaLag, float64(l.Entries), group, l.Label)
+			gauge(replicaStalled, boolToFloat(l.Stalled), group, l.Label)
 		}
 	}
 }

@@ -6,9 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"os"
-	"slices"
 	"strings"
 
 	"github.com/spf13/pflag"
@@ -47,9 +45,7 @@ func (c *cli) settingValue(s setting.Setting) string {
 
 // memberEndpoints returns the members' addresses if palisadectl runs in the environment of one.
 func memberEndpoints() string {
-	env := setting.Environment()
-	peers := slices.Sorted(maps.Values(env.Peers()))
-	return cmp.Or(env.String(setting.MemberSeeds), strings.Join(peers, ","))
+	return setting.Environment().String(setting.MemberSeeds)
 }
 
 // settingName returns the flag or the variable that supplied s, or both if neither did.

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"strconv"
 
@@ -15,12 +14,10 @@ import (
 	"github.com/palisade-go/palisade/coordinator/admin"
 )
 
-func parseID(text string) (coordinator.NodeID, error) {
+// parseID returns the node ID in text, or false if text is a name.
+func parseID(text string) (coordinator.NodeID, bool) {
 	id, err := strconv.ParseUint(text, 10, 32)
-	if err != nil || id == 0 {
-		return 0, exitf(exitUsage, "member ID is %q: must be a number from 1 to %d", text, uint32(math.MaxUint32))
-	}
-	return coordinator.NodeID(id), nil
+	return coordinator.NodeID(id), err == nil && id != 0
 }
 
 func (c *cli) memberCommand() *cobra.Command {
@@ -36,41 +33,19 @@ func (c *cli) memberCommand() *cobra.Command {
 		},
 	}, c.changeCommand(&cobra.Command{
 		Use:   "resize N",
-		Short: "Set the number of members of a cluster with seeds",
-		Long: `Set the number of members of a cluster with seeds to N, from 3 to 64. Spares become
-members, or surplus members become spares. If there are too few spares, the change
-waits for more processes. Stop surplus processes only after it has finished.`,
+		Short: "Set the number of members",
+		Long: `Set the number of members to N, from 3 to 64. Spares become members, or surplus
+members become spares. If there are too few spares, the change waits for more
+processes. Stop surplus processes only after it has finished.`,
 		Example: "  palisadectl member resize 5",
 		Args:    exactArgs(1),
 	}), c.changeCommand(&cobra.Command{
-		Use:   "add ID ADDRESS",
-		Short: "Add a member to a cluster without seeds",
-		Long: `Add a member that listens on ADDRESS (host:port). Start the new node, before or
-after this command, with an empty data directory. To correct a mistyped address,
-repeat the command with the right one.
-
-A one-member cluster starts replicating only when three members are running.`,
-		Example: "  palisadectl member add 4 10.0.0.4:7400",
-		Args:    exactArgs(2),
-	}), c.changeCommand(&cobra.Command{
 		Use:   "remove NAME|ID",
-		Short: "Move a member's replicas away and remove it",
-		Long: `Move a member's replicas away and remove it. The member may be down. If it is
-running, stop it only after the removal has finished. A removal cannot be canceled.
-
-In a cluster with seeds, the removal waits for a spare to take the member's place.
-A running member then becomes a spare. For fewer members, use 'member resize'.`,
+		Short: "Exchange a member for a spare",
+		Long: `Exchange a member for a spare, as soon as there is one. The member may be down.
+If it is running, it becomes a spare; stop it only after the removal has finished.
+A removal cannot be canceled. For fewer members, use 'member resize'.`,
 		Example: "  palisadectl member remove host-c",
-		Args:    exactArgs(1),
-	}), c.changeCommand(&cobra.Command{
-		Use:   "replace ID",
-		Short: "Rebuild a member of a cluster without seeds",
-		Long: `Rebuild a member whose data directory is lost or damaged. The cluster does this by
-itself unless auto-repair is off. Start the node, before or after this command,
-with the same ID and an empty data directory.
-If it returns with its old directory instead, the replacement is canceled.
-Without a quorum, use 'palisadectl recover' instead.`,
-		Example: "  palisadectl member replace 2",
 		Args:    exactArgs(1),
 	}))
 }
@@ -81,7 +56,6 @@ type change struct {
 	Member   coordinator.NodeID `json:"member,omitzero"`
 	Name     string             `json:"name,omitzero"` // set if the command line gave a name
 	Size     int                `json:"size,omitzero"`
-	Address  string             `json:"address,omitzero"`
 	Finished bool               `json:"finished"`
 }
 
@@ -101,18 +75,13 @@ func parseChange(op string, args []string) (change, error) {
 		}
 		return change{Op: op, Size: size}, nil
 	}
-	id, err := parseID(args[0])
-	if err != nil && op == "remove" {
-		return change{Op: op, Name: args[0]}, nil
+	if id, ok := parseID(args[0]); ok {
+		return change{Op: op, Member: id}, nil
 	}
-	ch := change{Op: op, Member: id}
-	if op == "add" {
-		ch.Address = args[1]
-	}
-	return ch, err
+	return change{Op: op, Name: args[0]}, nil
 }
 
-// changeCommand completes the definition of resize, add, remove or replace.
+// changeCommand completes the definition of resize or remove.
 func (c *cli) changeCommand(cmd *cobra.Command) *cobra.Command {
 	cmd.Long += `
 
@@ -164,12 +133,8 @@ func (c *cli) commit(ctx context.Context, client *coordinator.Coordinator, ch ch
 	switch ch.Op {
 	case "resize":
 		err = admin.Resize(ctx, client, ch.Size)
-	case "add":
-		err = admin.AddMember(ctx, client, ch.Member, ch.Address)
 	case "remove":
 		err = admin.RemoveMember(ctx, client, ch.Member)
-	case "replace":
-		err = admin.ReplaceMember(ctx, client, ch.Member)
 	}
 	var failure *coordinator.Error
 	if errors.As(err, &failure) && failure.Outcome == coordinator.OutcomeUnknown && client.Status().ClusterID != 0 {
@@ -183,7 +148,6 @@ func (c *cli) follow(ctx context.Context, cluster func(context.Context) (admin.C
 	var previous []string
 	for {
 		info, err := cluster(ctx)
-		i := slices.IndexFunc(info.Members, func(m admin.Member) bool { return m.ID == ch.Member })
 		var lines []string
 		switch {
 		case ctx.Err() != nil:
@@ -198,14 +162,9 @@ func (c *cli) follow(ctx context.Context, cluster func(context.Context) (admin.C
 			return fmt.Errorf("the size was set to %d before the change finished", info.Size)
 		case ch.Op == "resize" && len(info.Members)+len(info.Spares) < ch.Size:
 			lines = []string{"Blocked: there are too few spares: start more processes"}
-		case (ch.Op == "add" || ch.Op == "replace") && i < 0:
-			return fmt.Errorf("member %d was removed before the change finished", ch.Member)
 		default:
 			lines = progress(info, ch)
 			if len(lines) == 0 {
-				if ch.Op == "add" && info.Members[i].Replicas == 0 {
-					c.logf("Member %d has no replicas yet. Replicas move only while the cluster has at least three members and all are running.", ch.Member)
-				}
 				return nil
 			}
 		}
@@ -227,10 +186,8 @@ func progress(info admin.Cluster, ch change) (lines []string) {
 		switch {
 		case concerned && p.Blocked != "":
 			lines = append(lines, "Blocked: "+p.Blocked)
-		case p.Group != 0 && p.Blocked == "":
-			lines = append(lines, fmt.Sprintf("In progress: %s of group %d on member %s", p.Action, p.Group, info.Label(p.Node)))
-		case concerned:
-			lines = append(lines, fmt.Sprintf("In progress: %s %s", p.Action, info.Label(p.Node)))
+		case concerned, p.Group != 0 && p.Blocked == "":
+			lines = append(lines, "In progress: "+p.String())
 		}
 	}
 	return lines

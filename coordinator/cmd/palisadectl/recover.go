@@ -18,9 +18,10 @@ func (c *cli) recoverCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "recover",
 		Short: "Replace a cluster that has lost a quorum, or change its fixed settings",
-		Long: `Replace a cluster that has permanently lost a quorum, or change Groups, Replicas or
-MaxTTL. The running nodes form a new, empty cluster. No process restarts. All leases
-and queue positions are lost, and nothing is granted until the old leases have expired.
+		Long: `Replace a cluster that has permanently lost a quorum, change Groups, Replicas or
+MaxTTL, or return to one member. The running nodes form a new, empty cluster. No
+process restarts. All leases and queue positions are lost, and nothing is granted
+until the old leases have expired.
 
 Fencing tokens keep rising if the members' clocks are right. If guards reject new
 leases afterwards, see 'palisadectl help tokens raise'.
@@ -37,6 +38,7 @@ and follows the recovery until locks are granted. If it is interrupted, repeat i
 	var opts admin.RecoveryOptions
 	f := cmd.Flags()
 	lost := f.StringSlice("lost", nil, "`names` or IDs of the members whose data directories are lost, even if they run with empty ones")
+	f.IntVar(&opts.Size, "size", 0, "new number of members: 1, or 3 to 64")
 	f.IntVar(&opts.Groups, "groups", 0, "new number of groups")
 	f.IntVar(&opts.Replicas, "replicas", 0, "new number of replicas per group: 3, 5, 7, or 0 for every member")
 	f.DurationVar(&opts.MaxTTL, "max-ttl", 0, "new longest TTL")
@@ -45,7 +47,7 @@ and follows the recovery until locks are granted. If it is interrupted, repeat i
 	f.BoolVar(&opts.HoldersStopped, "holders-stopped", false, "declare that no process relies on an old lease, and skip the wait")
 	yes := f.Bool("yes", false, "do not ask for confirmation")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		for _, name := range []string{"groups", "max-ttl"} {
+		for _, name := range []string{"size", "groups", "max-ttl"} {
 			if flag := f.Lookup(name); flag.Changed && flag.Value.String() == flag.DefValue {
 				return exitf(exitUsage, "--%s must be positive", name)
 			}
@@ -58,7 +60,7 @@ and follows the recovery until locks are granted. If it is interrupted, repeat i
 		}
 		for _, text := range *lost {
 			text = strings.TrimSpace(text)
-			if id, err := parseID(text); err == nil {
+			if id, ok := parseID(text); ok {
 				opts.Lost = append(opts.Lost, id)
 			} else {
 				opts.LostNames = append(opts.LostNames, text)
@@ -91,15 +93,12 @@ func (c *cli) describePlan(p *admin.RecoveryPlan) {
 	if p.Replicas == admin.EveryMember {
 		replicas = "every member"
 	}
-	c.logf("New cluster: generation %d, groups: %d, replicas: %s, MaxTTL: %v", p.Generation, p.Groups, replicas, p.MaxTTL)
+	c.logf("New cluster: generation %d, size: %d, groups: %d, replicas: %s, MaxTTL: %v", p.Generation, p.Size, p.Groups, replicas, p.MaxTTL)
 	for _, m := range p.Members {
 		c.logf("  %s at %s takes part", cmp.Or(m.Name, "the process"), m.Address)
 	}
-	for _, m := range p.Absent {
-		c.logf("  node %d at %s is left out: it joins when it starts, or run 'palisadectl member remove %[1]d' afterwards", m.ID, m.Address)
-	}
 	const minReplicas = 3
-	if len(p.Members) < minReplicas {
+	if len(p.Members) < min(minReplicas, p.Size) {
 		c.logf("Until three members run, the process at %s stores the only replica of each group.", p.Members[0].Address)
 	}
 	if p.NoSurvivor {

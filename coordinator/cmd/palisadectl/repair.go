@@ -19,10 +19,9 @@ func (c *cli) autoRepairCommand() *cobra.Command {
 		Use:   "auto-repair on|off",
 		Short: "Turn automatic repair on or off",
 		Long: `Turn automatic repair on or off. While it is on, which is the default, the cluster
-exchanges a member that is unreachable or has failed for a spare. A cluster without
-seeds instead replaces a member that starts with an empty data directory, and moves
-the replicas of one that has been unreachable for 5 minutes. 'palisadectl status'
-shows the setting and the latest repairs.
+exchanges a member that is unreachable or has failed for a spare, and rebuilds one
+whose store was corrupt or rolled back. While it is off, use 'palisadectl member
+remove' for both. 'palisadectl status' shows the setting and the latest repairs.
 
 The command needs an admin certificate. Replica moves that have begun continue.`,
 		Example: "  palisadectl auto-repair off",
@@ -66,7 +65,7 @@ func newAutoRepairView(a admin.AutoRepair) autoRepairView {
 	return v
 }
 
-// autoRepairSummary returns the setting and the nonzero totals, as in "on (evacuate: 1, replace: 2)".
+// autoRepairSummary returns the setting and the nonzero totals, as in "on (exchange: 1, replace: 2)".
 func autoRepairSummary(a admin.AutoRepair) string {
 	setting := "on"
 	if a.Disabled {
@@ -91,10 +90,6 @@ func repairTable(t table, info admin.Cluster) {
 		t.row("REPAIR", "TIME", "REASON")
 	}
 	for _, r := range info.AutoRepair.Recent {
-		reason := r.Reason
-		if info.Size == 0 { // otherwise the reason names the member
-			reason = fmt.Sprintf("node %d: %s", r.Node, reason)
-		}
-		t.row(r.Action, r.Time, reason)
+		t.row(r.Action, r.Time, r.Reason)
 	}
 }

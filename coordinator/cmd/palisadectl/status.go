@@ -24,7 +24,7 @@ type clusterView struct {
 	MaxTTL         float64               `json:"max_ttl_seconds"`
 	MachineVersion uint64                `json:"machine_version"`
 	Members        []memberView          `json:"members"`
-	Size           int                   `json:"size,omitzero"`
+	Size           int                   `json:"size"`
 	Spares         []memberView          `json:"spares"`
 	Groups         []groupView           `json:"groups"`
 	Pending        []stepView            `json:"pending"`
@@ -34,7 +34,7 @@ type clusterView struct {
 
 type memberView struct {
 	ID              coordinator.NodeID `json:"id"`
-	Name            string             `json:"name,omitzero"`
+	Name            string             `json:"name"`
 	Address         string             `json:"address"`
 	Zone            string             `json:"zone,omitzero"`
 	State           admin.MemberState  `json:"state"`
@@ -86,12 +86,12 @@ func newClusterView(info admin.Cluster) clusterView {
 	for _, g := range info.Groups {
 		group := groupView{Group: g.Group, Leader: g.Leader, Voters: g.Voters, Learners: g.Learners, Running: g.Running}
 		for _, l := range g.Lags {
-			group.Lags = append(group.Lags, lagView(l))
+			group.Lags = append(group.Lags, lagView{Node: l.Node, Entries: l.Entries, Stalled: l.Stalled})
 		}
 		v.Groups = append(v.Groups, group)
 	}
 	for _, p := range info.Pending {
-		v.Pending = append(v.Pending, stepView(p))
+		v.Pending = append(v.Pending, stepView{Node: p.Node, Group: p.Group, Action: p.Action, Blocked: p.Blocked})
 	}
 	return v
 }
@@ -211,9 +211,7 @@ func (c *cli) showCluster(cmd *cobra.Command, render func(table, admin.Cluster))
 }
 
 func statusTable(t table, info admin.Cluster) {
-	if info.Size > 0 {
-		t.row("Size:", info.Size)
-	}
+	t.row("Size:", info.Size)
 	if info.Replicas == 0 {
 		t.row("Replicas:", "every member, up to 7")
 	} else {

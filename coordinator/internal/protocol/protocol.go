@@ -558,6 +558,7 @@ type Health struct {
 // Peer is the result of the last attempt to connect to a member.
 type Peer struct {
 	Node      statemachine.NodeID
+	Name      string // empty if unknown
 	Address   string
 	Reachable bool
 	Err       error
