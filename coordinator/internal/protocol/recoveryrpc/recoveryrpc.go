@@ -239,7 +239,7 @@ func (s *surveyor) inspect(ctx context.Context, address string) {
 		addresses := response.State.Addresses()
 		if address == local {
 			// The node may have no listener, or be unable to reach its own address.
-			addresses = slices.DeleteFunc(addresses, func(a string) bool { return a == response.State.Address() })
+			addresses = slices.DeleteFunc(addresses, func(a string) bool { return a == response.State.Address })
 		}
 		s.start(ctx, addresses...)
 	}
@@ -259,7 +259,7 @@ func (s *surveyor) wait() Result {
 		}
 		// A process can answer at several addresses. Copies of a directory differ in their own address.
 		seen := slices.ContainsFunc(result.Survey, func(n catalog.NodeState) bool {
-			return n.Node == a.state.Node && n.Address() == a.state.Address()
+			return n.Node == a.state.Node && n.Address == a.state.Address
 		})
 		if !seen {
 			result.Survey = append(result.Survey, *a.state)

@@ -91,7 +91,7 @@ func (r *Request) Size() int {
 		size += len(list.Prefix) + len(list.After)
 	}
 	if admin := r.Admin; admin != nil {
-		size += ItemBytes + len(admin.Change.Op) + len(admin.Change.Address) + len(admin.Change.By) + len(admin.Change.Client)
+		size += ItemBytes + len(admin.Change.Op) + len(admin.Change.By) + len(admin.Change.Client)
 		if p := admin.Change.Policy; p != nil {
 			size += p.Size()
 		}
