@@ -32,15 +32,15 @@ import (
 const schedulerEnv = "PALISADE_TEST_SCHEDULER"
 
 type schedulerConfig struct {
-	ID    coordinator.NodeID
+	ID    int
 	Dir   string
-	Peers map[coordinator.NodeID]string
+	Seeds []string
 	Skew  time.Duration
 }
 
 // A report is one line of a scheduler's output.
 type report struct {
-	ID    coordinator.NodeID
+	ID    int
 	Tick  int64       // Unix time
 	Token token.Token // 0 unless the job ran
 	Stall bool        // the operating system did not run the process
@@ -85,7 +85,7 @@ func runScheduler(cfg schedulerConfig) {
 		}
 	}()
 
-	c, err := member.Open(ctx, member.Config{Dir: cfg.Dir, Cluster: "cron", NodeID: cfg.ID, Peers: cfg.Peers, TLS: transport.Insecure})
+	c, err := member.Open(ctx, member.Config{Dir: cfg.Dir, Cluster: "cron", Seeds: cfg.Seeds, Listen: cfg.Seeds[cfg.ID-1], TLS: transport.Insecure})
 	check(err)
 	check(c.WaitReady(ctx))
 	locker, err := gocronlock.NewLocker(c, "cron/", time.Second)
@@ -147,19 +147,18 @@ func startScheduler(t *testing.T, cfg schedulerConfig, reports chan<- report) (s
 func TestLocker_SkewedProcessesRunEachTickOnce(t *testing.T) {
 	testutil.Integration(t)
 	addrs := testutil.ReserveAddrs(t, 3)
-	peers := map[coordinator.NodeID]string{1: addrs[0], 2: addrs[1], 3: addrs[2]}
 	reports := make(chan report, 1024)
 	dir := t.TempDir()
-	start := func(id coordinator.NodeID) (stop func()) {
+	start := func(id int) (stop func()) {
 		skew := -50 * time.Millisecond * time.Duration(id-1)
-		return startScheduler(t, schedulerConfig{id, filepath.Join(dir, fmt.Sprint(id)), peers, skew}, reports)
+		return startScheduler(t, schedulerConfig{id, filepath.Join(dir, fmt.Sprint(id)), addrs, skew}, reports)
 	}
 	stopFirst := start(1)
 	start(2)
 	start(3)
 
 	var (
-		latest  = map[coordinator.NodeID]int64{} // the last tick that each scheduler attempted
+		latest  = map[int]int64{} // the last tick that each scheduler attempted
 		runs    = map[int64][]report{}
 		stalled = map[int64]bool{}
 		timeout = time.After(4 * time.Minute)
@@ -184,7 +183,7 @@ func TestLocker_SkewedProcessesRunEachTickOnce(t *testing.T) {
 	receiveUntil(func() bool { return len(latest) == 3 })
 
 	var last token.Token
-	wins, checked, replaced, down := map[coordinator.NodeID]int{}, 0, 0, false
+	wins, checked, replaced, down := map[int]int{}, 0, 0, false
 	for tick := max(latest[1], latest[2], latest[3]) + 2; checked < 60; tick++ {
 		receiveUntil(func() bool { return min(latest[2], latest[3]) > tick && (down || latest[1] > tick) })
 		if stalled[tick] {

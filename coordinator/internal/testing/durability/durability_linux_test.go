@@ -16,6 +16,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -140,32 +141,39 @@ func tracedWorkload(tracer *syscallfault.Tracer, nodes []*testcluster.Process) e
 // and closes the cluster.
 func withNodes(roots []string, fn func([]*testcluster.Process) error) (err error) {
 	network := testcluster.NewNetwork(1, func(violation string) { panic(violation) })
-	peers := map[coordinator.NodeID]string{}
+	var addresses []string
 	for i := range roots {
-		peers[coordinator.NodeID(i+1)] = fmt.Sprintf("node-%d:7400", i+1)
+		addresses = append(addresses, fmt.Sprintf("node-%d:7400", i+1))
 	}
 	var nodes []*testcluster.Process
 	defer func() {
-		for _, node := range nodes {
-			err = errors.Join(err, node.Close(), node.Coordinator.Status().Member.StorageErr)
+		// Members that close one by one would wait for spares.
+		errs := make([]error, len(nodes))
+		var closing sync.WaitGroup
+		for i, node := range nodes {
+			closing.Go(func() { errs[i] = errors.Join(node.Close(), node.Coordinator.Status().Member.StorageErr) })
 		}
+		closing.Wait()
+		err = errors.Join(err, errors.Join(errs...))
 	}()
 	for i, root := range roots {
 		// Open must create and sync the parent directory as well.
-		cfg := member.Config{Dir: filepath.Join(root, "parent", fmt.Sprintf("node-%d", i+1)), Groups: groups}
+		cfg := member.Config{Dir: filepath.Join(root, "parent", fmt.Sprintf("node-%d", i+1)), Size: len(roots), Groups: groups}
 		cfg.Logger = slog.New(slog.DiscardHandler)
 		if len(roots) > 1 {
-			cfg.Cluster, cfg.NodeID, cfg.Peers = "durability", coordinator.NodeID(i+1), peers
+			cfg.Cluster = "durability"
+			cfg.Seeds = addresses
+			cfg.Advertise = addresses[i]
 			cfg.ElectionTimeout, cfg.TLS = 500*time.Millisecond, transport.Insecure
 		}
-		node := testcluster.NewNode(network, testcluster.Disk{Dir: cfg.Dir}).NewProcess(peers[coordinator.NodeID(i+1)])
+		node := testcluster.NewNode(network, testcluster.Disk{Dir: cfg.Dir}).NewProcess(addresses[i])
 		node.Env.SnapshotEntries = 8 // exercise log compaction too
 		// With a token clock, tokens would rise even if the log had lost its grants.
 		node.Env.TokenClock = func() time.Time { return time.Time{} }
 		if !clock.InBubble() {
 			node.Env.FileSystems = nil // trace those of production
 		}
-		if err := node.Open(cfg); err != nil {
+		if err := node.Open(coordinator.NodeID(i+1), cfg); err != nil {
 			return err
 		}
 		nodes = append(nodes, node)

@@ -4,7 +4,6 @@ package e2e
 
 import (
 	"fmt"
-	"maps"
 	"net/rpc"
 	"os"
 	"path/filepath"
@@ -35,7 +34,7 @@ func (c *cluster) requireSameDirectories(stored *catalog.Catalog) {
 		c.kill(id)
 		c.start(id)
 		c.waitReady(id)
-		require.True(c.t, stored.Admits(catalog.NodeID(id), storedState(c.t, c.dataDir(id)).Directory), "node %d", id)
+		require.True(c.t, stored.Admits(catalog.NodeID(c.sample(id).NodeID), storedState(c.t, c.dataDir(id)).Directory), "node %d", id)
 	}
 }
 
@@ -48,18 +47,15 @@ func TestCopiesOfAllVolumes(t *testing.T) {
 	leases := newCanaries(c, c.ids...)
 	stored := storedState(t, c.dataDir(1)).Catalog
 
-	for _, ownPeers := range []bool{true, false} {
-		addresses := map[nodeID]string{}
-		for i, address := range testutil.ReserveAddrs(t, len(c.ids)) {
-			addresses[c.ids[i]] = address
-		}
+	for _, ownSeeds := range []bool{true, false} {
+		addresses := testutil.ReserveAddrs(t, len(c.ids))
 		configs := map[*process]NodeConfig{}
-		for _, id := range c.ids {
+		for i, id := range c.ids {
 			cfg := c.nodeConfig(id)
-			cfg.Dir = filepath.Join(c.dir, fmt.Sprintf("copy-%d-%t", id, ownPeers))
-			cfg.Peers[id] = addresses[id]
-			if ownPeers {
-				maps.Copy(cfg.Peers, addresses)
+			cfg.Dir = filepath.Join(c.dir, fmt.Sprintf("copy-%d-%t", id, ownSeeds))
+			cfg.Address = addresses[i]
+			if ownSeeds {
+				cfg.Seeds = addresses
 			}
 			c.running[id].pause()
 			require.NoError(t, os.CopyFS(cfg.Dir, os.DirFS(c.dataDir(id))))
@@ -84,7 +80,7 @@ func TestCopiesOfAllVolumes(t *testing.T) {
 			require.Error(t, p.try("Acquire", "key", nil))
 			require.True(t, storedState(t, cfg.Dir).Admitted(), "the copy must keep its data")
 		}
-		t.Logf("own Peers: %t: all copies refused after %v", ownPeers, time.Since(start))
+		t.Logf("own seeds: %t: all copies refused after %v", ownSeeds, time.Since(start))
 		leases.requireRenewable(c.ids...)
 	}
 	c.requireSameDirectories(stored)
@@ -92,24 +88,26 @@ func TestCopiesOfAllVolumes(t *testing.T) {
 
 func TestRemovedMemberCannotReplaceCatalog(t *testing.T) {
 	integration(t)
-	const removed = 4
+	const removed = 3
 	c := newCluster(t)
-	c.newMember()
 	c.start(c.ids...)
 	c.waitReady(c.ids...)
 	leases := newCanaries(c, c.ids...)
 	c.startAdmin()
-	require.NoError(t, awaitCall(c.change(catalog.OpRemove, removed), waitTimeout))
+	c.start(c.newNode())
+	removedID := c.sample(removed).NodeID
+	c.admin.call("RemoveMember", removedID, nil)
+	c.waitSettled()
 	c.ids = c.except(removed)
 	for _, id := range c.ids {
 		testutil.Poll(t, "the removal to be stored", func() bool {
-			_, listed := storedState(t, c.dataDir(id)).Catalog.Member(removed)
+			_, listed := storedState(t, c.dataDir(id)).Catalog.Member(catalog.NodeID(removedID))
 			return !listed
 		})
 	}
 
 	ctx := testContext(t)
-	self := transport.Identity{Cluster: clusterName, Node: removed}
+	self := transport.Identity{Cluster: clusterName, Node: uint64(removedID)}
 	endpoint, err := transport.New(ctx, transport.Config{Identity: self, TLS: c.tls[removed], Version: protocol.Version})
 	require.NoError(t, err)
 	defer endpoint.Close()
@@ -120,7 +118,7 @@ func TestRemovedMemberCannotReplaceCatalog(t *testing.T) {
 	}
 
 	// The removed member keeps its lease, and takes another.
-	leases.requireRenewable(1, 2, 3, removed)
+	leases.requireRenewable(1, 2, removed)
 	require.NotZero(t, c.token(removed, "Acquire", "after the removal"))
 	c.requireSameDirectories(stored)
 }

@@ -22,7 +22,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
-	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -31,12 +30,16 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-type nodeID = coordinator.NodeID
+// nodeID is the number by which the harness knows a process across its restarts. The cluster sees it only in
+// the process's name. As in production, each empty data directory draws a random coordinator.NodeID.
+type nodeID uint64
 
-// maxMembers is the highest member ID. The IDs of clients follow it.
+func (id nodeID) name() string { return fmt.Sprintf("node-%d", id) }
+
+// maxMembers is the highest ID of a member or spare. The IDs of clients follow it.
 const maxMembers = 6
 
-// cluster is a set of members and clients, each in its own process. Its
+// cluster is a set of members, spares and clients, each in its own process. Its
 // methods fail the test on error and must be called from the test goroutine.
 type cluster struct {
 	// Settings. A change takes effect the next time a node starts.
@@ -48,9 +51,9 @@ type cluster struct {
 	t         *testing.T
 	rng       *rand.Rand
 	dir       string
-	ids       []nodeID // of the members
-	clients   []nodeID // these IDs exist only in the harness
-	leaving   nodeID   // the member in ids that is being removed, or 0
+	ids       []nodeID // of the members and spares
+	clients   []nodeID
+	size      int      // the number of members that the cluster should have
 	admin     *process // a client without workers or faults; see startAdmin
 	adminTLS  transport.TLS
 	clientTLS transport.TLS
@@ -70,9 +73,9 @@ func newCluster(t *testing.T) *cluster {
 	dir, err := os.MkdirTemp("", "palisade-e2e-")
 	require.NoError(t, err)
 	c := &cluster{
-		config: NodeConfig{Groups: 3, Workers: 4, ElectionTimeout: 400 * time.Millisecond, TTL: 4 * time.Second, JournalDir: dir},
+		config: NodeConfig{Size: 3, Groups: 3, Workers: 4, ElectionTimeout: 400 * time.Millisecond, TTL: 4 * time.Second, JournalDir: dir},
 		addrs:  map[nodeID]string{}, proxies: map[link]*proxy{}, startCmd: (*exec.Cmd).Start,
-		t: t, rng: newRand(t), dir: dir, ids: []nodeID{1, 2, 3}, tls: map[nodeID]transport.TLS{},
+		t: t, rng: newRand(t), dir: dir, ids: []nodeID{1, 2, 3}, size: 3, tls: map[nodeID]transport.TLS{},
 		running: map[nodeID]*process{}, samples: map[*process]Sample{}, register: newRegister(),
 	}
 	t.Cleanup(func() {
@@ -121,14 +124,14 @@ func (c *cluster) addProxies() {
 	}
 }
 
-// all returns the IDs of the members and clients.
+// all returns the IDs of the members, spares and clients.
 func (c *cluster) all() []nodeID { return slices.Concat(c.ids, c.clients) }
 
-func (c *cluster) nodeDir(id nodeID) string { return filepath.Join(c.dir, fmt.Sprintf("node-%d", id)) }
+func (c *cluster) nodeDir(id nodeID) string { return filepath.Join(c.dir, id.name()) }
 
 func (c *cluster) dataDir(id nodeID) string { return filepath.Join(c.nodeDir(id), "data") }
 
-// except returns the IDs of all members other than id.
+// except returns the IDs of all members and spares other than id.
 func (c *cluster) except(id nodeID) []nodeID {
 	return slices.DeleteFunc(slices.Clone(c.ids), func(other nodeID) bool { return other == id })
 }
@@ -136,10 +139,11 @@ func (c *cluster) except(id nodeID) []nodeID {
 func (c *cluster) nodeConfig(id nodeID) NodeConfig {
 	cfg := c.config
 	cfg.ID, cfg.Dir, cfg.TLS, cfg.Client = id, c.dataDir(id), c.tls[id], id > maxMembers
-	cfg.Peers, cfg.Proxies = map[nodeID]string{}, map[string]string{}
-	for _, member := range c.ids {
-		cfg.Peers[member] = c.addrs[member]
+	cfg.Address = c.addrs[id]
+	for _, seed := range c.ids {
+		cfg.Seeds = append(cfg.Seeds, c.addrs[seed])
 	}
+	cfg.Proxies = map[string]string{}
 	for l, p := range c.proxies {
 		if l.from == id {
 			cfg.Proxies[p.target] = p.addr()
@@ -195,13 +199,18 @@ func (c *cluster) kill(id nodeID) {
 	c.remove(id).kill()
 }
 
-// stop calls method, "Close" or "Shutdown", and requires a clean exit.
+// stop calls method, "Close" or "Shutdown", and requires a clean exit. It stops the nodes together,
+// because the second of three members would otherwise wait for a spare.
 func (c *cluster) stop(method string, ids ...nodeID) {
 	c.t.Helper()
+	calls := map[nodeID]*rpc.Call{}
 	for _, id := range ids {
 		c.sample(id)
+		calls[id] = c.running[id].send(method, nil, nil)
+	}
+	for id, call := range calls {
 		p := c.remove(id)
-		p.call(method, nil, nil)
+		require.NoError(c.t, awaitCall(call, waitTimeout), "node %d", id)
 		require.NoError(c.t, p.client.Close())
 		require.True(c.t, p.wait().Success(), "node %d:\n%s", id, p.output())
 		require.NotContains(c.t, p.output(), "panic")
@@ -211,13 +220,12 @@ func (c *cluster) stop(method string, ids ...nodeID) {
 // startAdmin prepares a running cluster for membership changes.
 func (c *cluster) startAdmin() {
 	c.t.Helper()
-	c.config.Join = true
 	c.admin = startProcess(c.t, filepath.Join(c.dir, "admin.log"), c.register, c.startCmd)
-	c.admin.call("Open", NodeConfig{Client: true, Peers: c.addrs, TLS: c.adminTLS}, nil)
+	c.admin.call("Open", NodeConfig{Client: true, Seeds: slices.Collect(maps.Values(c.addrs)), TLS: c.adminTLS}, nil)
 }
 
-// newMember adds an unused ID to c.ids, without starting the node or telling the cluster.
-func (c *cluster) newMember() nodeID {
+// newNode adds an unused ID to c.ids, without starting the node.
+func (c *cluster) newNode() nodeID {
 	id := nodeID(1)
 	for slices.Contains(c.ids, id) {
 		id++
@@ -226,51 +234,50 @@ func (c *cluster) newMember() nodeID {
 	return id
 }
 
-// change starts a call that changes members and waits until the cluster has reconciled.
-func (c *cluster) change(op catalog.Op, ids ...nodeID) *rpc.Call {
-	if op == catalog.OpRemove {
-		c.leaving = ids[0]
-	}
-	return c.admin.send("Change", Change{op, ids}, nil)
+// resize starts a call that changes the number of members and waits until the cluster has reconciled.
+func (c *cluster) resize(size int) *rpc.Call {
+	c.size = size
+	return c.admin.send("Resize", size, nil)
 }
 
-// finishChange shuts down a removed member, and checks that the cluster consists of
-// c.ids and that every group is fully replicated.
-func (c *cluster) finishChange() {
+// waitSettled waits until the cluster has c.size healthy members, lists the other nodes as spares, and has no
+// change pending. It then checks that every group is fully replicated.
+func (c *cluster) waitSettled() (info admin.Cluster) {
 	c.t.Helper()
-	if id := c.leaving; id != 0 {
-		if p := c.running[id]; p != nil {
-			p.waitMemberErr(coordinator.ErrRemoved.Error())
-			p.call("Drain", nil, nil)
-			c.stop("Shutdown", id)
+	unhealthy := func(m admin.Member) bool { return m.State != admin.MemberActive || m.Problem != "" }
+	unlisted := func(id nodeID) bool {
+		s := c.sample(id)
+		list := info.Members
+		if s.Spare {
+			list = info.Spares
 		}
-		require.NoError(c.t, os.RemoveAll(c.dataDir(id)))
-		c.ids, c.leaving = c.except(id), 0
+		return !slices.ContainsFunc(list, func(m admin.Member) bool { return m.ID == s.NodeID })
 	}
-	var ids []nodeID
-	info := c.info()
-	for _, m := range info.Members {
-		ids = append(ids, m.ID)
-	}
-	require.ElementsMatch(c.t, c.ids, ids)
-	for _, g := range info.Groups {
-		require.Len(c.t, g.Voters, c.replicas(), "%+v", info)
-	}
-}
-
-// info waits until all members are running and no change is pending.
-func (c *cluster) info() (info admin.Cluster) {
-	c.t.Helper()
+	defer func() {
+		if c.t.Failed() {
+			c.logf("last state of the cluster: %+v", info)
+		}
+	}()
 	testutil.Poll(c.t, "healthy members", func() bool {
 		info = admin.Cluster{}
-		return c.admin.try("Cluster", nil, &info) == nil && !info.Stale && len(info.Pending) == 0 &&
-			!slices.ContainsFunc(info.Members, func(m admin.Member) bool { return m.Problem != "" })
+		if c.admin.try("Cluster", nil, &info) != nil || info.Stale || len(info.Pending) > 0 {
+			return false
+		}
+		return len(info.Members) == c.size && !slices.ContainsFunc(info.Members, unhealthy) && !slices.ContainsFunc(c.ids, unlisted)
 	})
+	for _, g := range info.Groups {
+		require.Len(c.t, g.Voters, c.replicas())
+	}
 	return info
 }
 
+// withReplicas returns those of the given running nodes that have a replica.
+func (c *cluster) withReplicas(ids []nodeID) []nodeID {
+	return slices.DeleteFunc(slices.Clone(ids), func(id nodeID) bool { return c.sample(id).GroupsHosted == 0 })
+}
+
 // replicas returns the number of replicas that each group should have.
-func (c *cluster) replicas() int { return cmp.Or(c.config.Replicas, len(c.ids)) }
+func (c *cluster) replicas() int { return cmp.Or(c.config.Replicas, c.size) }
 
 // sample returns a node's status. It fails the test if the node has failed or
 // any worker has reported a violation.
@@ -471,7 +478,7 @@ func (c *cluster) leadAll(leader nodeID) {
 	c.t.Helper()
 	testutil.Poll(c.t, fmt.Sprintf("node %d to lead all groups", leader), func() bool {
 		for _, id := range c.except(leader) {
-			c.running[id].call("TransferLeadership", leader, nil)
+			c.running[id].call("TransferLeadership", c.sample(leader).NodeID, nil)
 		}
 		return c.sample(leader).GroupsLed == c.config.Groups
 	})

@@ -30,7 +30,7 @@ func TestOpen_LocksDataDirectory(t *testing.T) {
 	paths := []string{dir, symlink}
 	ctx := testContext(t)
 	open := func(path string) (*coordinator.Coordinator, error) {
-		return member.Open(ctx, member.Config{Dir: path, Size: 1, Cluster: clusterName, NodeID: 1, Groups: 3})
+		return member.Open(ctx, member.Config{Dir: path, Size: 1, Cluster: clusterName, Groups: 3})
 	}
 	requireInUse := func() {
 		t.Helper()
@@ -43,7 +43,7 @@ func TestOpen_LocksDataDirectory(t *testing.T) {
 
 	// Another process holds the lock and is unaffected by the failed attempts.
 	owner := startStandalone(t, (*exec.Cmd).Start)
-	owner.call("Open", NodeConfig{ID: 1, Dir: dir, Groups: 3}, nil)
+	owner.call("Open", NodeConfig{ID: 1, Dir: dir, Size: 1, Groups: 3}, nil)
 	requireInUse()
 	owner.call("WaitReady", nil, nil)
 

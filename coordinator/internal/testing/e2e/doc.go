@@ -4,7 +4,7 @@
 //
 // # Harness
 //
-// Each node is a child process that runs the test binary, as either a member or a
+// Each node is a child process that runs the test binary, as a member, a spare or a
 // client. The test controls it over net/rpc. Nodes connect over TCP with mutual
 // TLS, optionally through proxies that inject network faults.
 //
@@ -37,8 +37,9 @@
 //
 // # Torture test
 //
-// TestTorture runs three to five members and two clients. It injects process, network
-// and disk faults while it adds, removes and replaces members. After healing the faults,
+// TestTorture runs three or four members, up to two spares, and two clients. It injects process,
+// network and disk faults while the cluster is resized, and while members are removed, hand over,
+// or return with an empty or corrupt data directory. After healing the faults,
 // it requires the change to finish, every worker to acquire a key in
 // every group, and every member to return to its own replicas. By default it
 // injects each kind of fault once and checks that the fault had an effect:

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/rpc"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -16,7 +17,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -88,7 +88,8 @@ var clientFaults = []faultKind{
 
 // membershipChanges run in the background, on top of other faults. A round has at most one.
 var membershipChanges = []faultKind{
-	{name: "membership: add", inject: (*nemesis).addMember},
+	{name: "membership: resize", inject: (*nemesis).changeSize},
+	{name: "membership: hand over", inject: (*nemesis).handOver, restarts: true},
 	{name: "membership: remove", inject: (*nemesis).removeMember},
 	wipeAndReplace,
 	{name: "membership: corrupt and replace", inject: (*nemesis).corruptMember, restarts: true},
@@ -96,48 +97,86 @@ var membershipChanges = []faultKind{
 
 var wipeAndReplace = faultKind{name: "membership: wipe and replace", inject: (*nemesis).replaceMember, restarts: true}
 
-func (n *nemesis) addMember() fault {
-	const mostMembers = 5 // each costs CPU time
-	if len(n.ids) == mostMembers {
-		return noFault
+// ensureSpare starts another node if the cluster needs all as members.
+func (n *nemesis) ensureSpare() {
+	if len(n.ids) == n.size {
+		n.restart(n.newNode())
 	}
-	id := n.newMember()
-	n.restart(id)
-	return n.startChange(catalog.OpAdd, id)
+}
+
+// changeSize alternates between three members and four. More would cost too much CPU time.
+func (n *nemesis) changeSize() fault {
+	if n.size > n.replicas() {
+		return n.inBackground(n.resize(n.size - 1))
+	}
+	n.ensureSpare()
+	return n.inBackground(n.resize(n.size + 1))
+}
+
+// pickMember picks a healthy node that has replicas. It omits tmpfsNode, whose disk may be full.
+func (n *nemesis) pickMember() (id nodeID, ok bool) {
+	ids := slices.DeleteFunc(n.withReplicas(n.healthy()), func(id nodeID) bool { return id == tmpfsNode })
+	if len(ids) == 0 {
+		return 0, false
+	}
+	id = workload.Pick(n.rng, ids...)
+	n.logf("the member is node %d", id)
+	return id, true
 }
 
 func (n *nemesis) removeMember() fault {
-	if len(n.ids) == n.replicas() {
+	id, ok := n.pickMember()
+	if !ok {
 		return noFault
 	}
-	return n.startChange(catalog.OpRemove, workload.Pick(n.rng, n.except(tmpfsNode)...))
+	n.ensureSpare()
+	return n.inBackground(n.admin.send("RemoveMember", n.sample(id).NodeID, nil))
+}
+
+// handOver shuts down a member and deletes its data directory, as the rollout of a Deployment does.
+func (n *nemesis) handOver() fault {
+	id, ok := n.pickMember()
+	if !ok {
+		return noFault
+	}
+	n.ensureSpare()
+	p := n.remove(id)
+	shutdown := p.send("Shutdown", nil, nil)
+	return fault{settle: func() {
+		// Other faults can keep the node from releasing its leases, but not from returning.
+		var returned rpc.ServerError
+		if err := awaitCall(shutdown, waitTimeout/2); errors.As(err, &returned) {
+			n.logf("node %d: %v", id, err)
+		} else {
+			require.NoError(n.t, err, "node %d", id)
+		}
+		p.kill()
+		require.NoError(n.t, os.RemoveAll(n.dataDir(id)))
+		n.ids = n.except(id)
+	}}
 }
 
 func (n *nemesis) replaceMember() fault {
 	return n.replaceAfter(func(dir string) { require.NoError(n.t, os.RemoveAll(dir)) })
 }
 
-// replaceAfter kills a member, calls destroy with its data directory, and restarts it.
+// replaceAfter kills a member, calls destroy with its data directory, and restarts it. The cluster must
+// repair itself before the round can end.
 func (n *nemesis) replaceAfter(destroy func(dir string)) fault {
-	ids := slices.DeleteFunc(n.healthy(), func(id nodeID) bool { return id == tmpfsNode }) // its disk may be full
-	if len(ids) == 0 {
+	id, ok := n.pickMember()
+	if !ok {
 		return noFault
 	}
-	id := workload.Pick(n.rng, ids...)
 	n.kill(id)
 	destroy(n.dataDir(id))
 	n.restart(id)
-	return n.startChange(opAwaitRepair, id)
+	return fault{}
 }
 
-func (n *nemesis) startChange(op catalog.Op, id nodeID) fault {
-	n.logf("%s member %d", op, id)
-	call := n.change(op, id)
+// inBackground lets a call run until all faults are healed, and then requires it to succeed.
+func (n *nemesis) inBackground(call *rpc.Call) fault {
 	wait.Sleep(n.ctx, n.randomTTLs(0, 0.1)) // varies the step that the next fault interrupts
-	return fault{settle: func() {
-		require.NoError(n.t, awaitCall(call, waitTimeout))
-		n.finishChange()
-	}}
+	return fault{settle: func() { require.NoError(n.t, awaitCall(call, waitTimeout)) }}
 }
 
 // victim picks a healthy node.
@@ -245,8 +284,8 @@ func (n *nemesis) pauseLong() fault {
 	}
 }
 
-// wipe restarts a node with an empty data directory, and kills it before the cluster replaces
-// it. Healing restores the original directory.
+// wipe restarts a node with an empty data directory, and kills it while it is still a
+// spare. Healing restores the original directory.
 func (n *nemesis) wipe() fault {
 	id := n.victim()
 	n.kill(id)
@@ -254,7 +293,7 @@ func (n *nemesis) wipe() fault {
 	require.NoError(n.t, os.Rename(dir, backup))
 	n.start(id)
 	p := n.remove(id)
-	p.waitMemberErr("empty data directory")
+	p.waitSpare()
 	p.kill()
 	return fault{heal: func() {
 		require.NoError(n.t, os.RemoveAll(dir))

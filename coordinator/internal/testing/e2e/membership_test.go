@@ -9,6 +9,7 @@ import (
 	"flag"
 	"fmt"
 	"maps"
+	"net/rpc"
 	"os"
 	"slices"
 	"sync"
@@ -20,7 +21,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -31,9 +31,9 @@ import (
 // A long election timeout separates the pauses that timeouts cause from those of a busy machine.
 var electionFlag = flag.Duration("election", member.DefaultElectionTimeout, "election timeout in TestMembership, except with kills")
 
-// A cluster grows from 1 to 3 members, replaces each of them, grows to 5 and shrinks to 3.
+// A cluster grows from 1 to 3 members, replaces each of them, grows to 5, shrinks to 3 and removes a leader.
 // Every process runs workers and holds a lease in every group for as long as it lives,
-// including before it is added and after it is removed.
+// including while it is a spare.
 func TestMembership(t *testing.T) {
 	integration(t)
 	for i, v := range []variant{
@@ -83,6 +83,8 @@ func newScenario(t *testing.T, v variant, replicas int) *scenario {
 	c := newCluster(t)
 	s := &scenario{cluster: c, variant: v, kills: map[string]int{}}
 	c.ids = c.ids[:1]
+	c.size = 1
+	c.config.Size = 1
 	c.addClient()
 	c.config.Workers = 2
 	c.config.Replicas, c.config.FixedTTL, c.config.ReportSteps = replicas, true, v.crash || v.oldDisk
@@ -114,13 +116,12 @@ func (s *scenario) run() {
 	s.armKills()
 	s.grow(2)
 	s.armKills()
-	s.shrink()
-	s.shrink()
+	s.shrink(2)
+	s.removeLeader()
 	// An earlier kill can make a leadership transfer unnecessary.
 	for retry := 0; s.crash && len(s.kills) < len(s.pending); retry++ {
 		require.Less(s.t, retry, 5, "only these steps were interrupted: %v", s.kills)
-		s.grow(1)
-		s.shrink()
+		s.removeLeader()
 	}
 	s.finish()
 	for _, sample := range s.samples {
@@ -139,20 +140,42 @@ func (s *scenario) launch(ids ...nodeID) {
 	}
 }
 
+// grow starts spares and makes them members.
 func (s *scenario) grow(count int) {
-	name := fmt.Sprintf("%d -> %d", len(s.ids), len(s.ids)+count)
-	s.phase(name, catalog.OpAdd, func() (ids []nodeID) {
+	s.phase(fmt.Sprintf("%d -> %d", s.size, s.size+count), func() {
+		s.subjects = nil
 		for range count {
-			ids = append(ids, s.newMember())
+			s.subjects = append(s.subjects, s.newNode())
 		}
-		return ids
-	})
+		s.launch(s.subjects...)
+	}, func() *rpc.Call { return s.resize(s.size + count) })
+	s.checkSnapshots()
 }
 
-// shrink removes the member that leads the most groups.
-func (s *scenario) shrink() {
-	busiest := slices.MaxFunc(s.info().Members, func(a, b admin.Member) int { return a.Leaders - b.Leaders })
-	s.phase(fmt.Sprintf("%d -> %d", len(s.ids), len(s.ids)-1), catalog.OpRemove, func() []nodeID { return []nodeID{busiest.ID} })
+// shrink turns members into spares. The cluster chooses which.
+func (s *scenario) shrink(count int) {
+	s.phase(fmt.Sprintf("%d -> %d", s.size, s.size-count),
+		func() { s.subjects = s.ids },
+		func() *rpc.Call { return s.resize(s.size - count) })
+}
+
+// removeLeader exchanges the member that leads the most groups for a spare.
+func (s *scenario) removeLeader() {
+	id := slices.MaxFunc(s.withReplicas(s.ids), func(a, b nodeID) int { return s.sample(a).GroupsLed - s.sample(b).GroupsLed })
+	s.phase(fmt.Sprint("remove ", id),
+		func() { s.subjects = []nodeID{id} },
+		func() *rpc.Call { return s.admin.send("RemoveMember", s.sample(id).NodeID, nil) })
+	s.running[id].waitSpare()
+}
+
+// checkSnapshots checks that the new members have needed a snapshot, if the variant asks for that.
+func (s *scenario) checkSnapshots() {
+	if !s.snapshot {
+		return
+	}
+	for _, id := range s.subjects {
+		require.NotZero(s.t, s.sample(id).Counters[snapshotsInstalled], "node %d", id)
+	}
 }
 
 // replace gives a member an empty directory. With oldDisk, the previous one returns at
@@ -161,7 +184,7 @@ func (s *scenario) replace(id nodeID, returnAt catalog.Action) {
 	cfg := s.nodeConfig(id)
 	cfg.Dir += "-old"
 	startOld := sync.OnceValue(func() *process {
-		cfg.Peers[id] = testutil.ReserveAddrs(s.t, 1)[0]
+		cfg.Address = testutil.ReserveAddrs(s.t, 1)[0]
 		p := startProcess(s.t, s.nodeDir(id)+"-old.log", s.register, s.startCmd)
 		p.call("Open", cfg, nil)
 		time.Sleep(2 * cfg.ElectionTimeout) // long enough to campaign
@@ -174,25 +197,28 @@ func (s *scenario) replace(id nodeID, returnAt catalog.Action) {
 			}
 		}
 	}
-	s.phase(fmt.Sprint("replace ", id), catalog.OpReplace, func() []nodeID {
+	old := s.sample(id).NodeID
+	s.phase(fmt.Sprint("replace ", id), func() {
 		s.running[id].call("Drain", nil, nil)
-		s.stop("Shutdown", id)
+		s.kill(id) // after a Shutdown, the exchange would not wait for RemoveMember
 		require.NoError(s.t, os.Rename(s.dataDir(id), cfg.Dir))
-		return []nodeID{id}
-	})
+		s.subjects = []nodeID{id}
+		s.launch(id)
+	}, func() *rpc.Call { return s.admin.send("RemoveMember", old, nil) })
+	s.checkSnapshots()
 	if s.oldDisk {
 		p := startOld()
-		p.waitMemberErr(coordinator.ErrRemoved.Error())
+		p.waitSpare()
 		s.checkLeases()
 		p.call("Close", nil, nil)
 		p.call("Open", cfg, nil)
-		p.waitMemberErr(coordinator.ErrRemoved.Error())
+		p.waitSpare()
 		p.kill()
 	}
 }
 
-// phase changes the members that prepare returns, and then checks the leases and the history.
-func (s *scenario) phase(name string, op catalog.Op, prepare func() []nodeID) {
+// phase calls prepare, which sets s.subjects. It then makes a change, and checks the leases and the history.
+func (s *scenario) phase(name string, prepare func(), change func() *rpc.Call) {
 	sampling := maps.Clone(s.running)
 	if testutil.Race { // limits the load
 		maps.DeleteFunc(sampling, func(id nodeID, _ *process) bool { return id != s.clients[0] })
@@ -200,21 +226,14 @@ func (s *scenario) phase(name string, op catalog.Op, prepare func() []nodeID) {
 	for _, p := range sampling {
 		p.call("StartSamplers", nil, nil)
 	}
-	if s.subjects = prepare(); op != catalog.OpRemove {
-		s.launch(s.subjects...)
-	}
+	prepare()
 	s.waitForWrites(s.subjects...)
 
 	start := time.Now()
-	s.reconcile(op)
+	s.reconcile(change)
 	took := time.Since(start).Round(time.Millisecond)
 	s.waitForWrites(slices.Collect(maps.Keys(s.running))...)
 	s.checkLeases()
-	for _, id := range s.subjects {
-		if s.snapshot && op != catalog.OpRemove {
-			require.NotZero(s.t, s.sample(id).Counters[snapshotsInstalled], "node %d", id)
-		}
-	}
 	longest := make([]time.Duration, s.config.Groups)
 	for id, p := range sampling {
 		var pauses []time.Duration
@@ -227,7 +246,7 @@ func (s *scenario) phase(name string, op catalog.Op, prepare func() []nodeID) {
 	}
 	s.logf("%s took %v", name, took)
 	s.logf("%s: longest pause in grants by group %v, election timeout %v", name, longest, s.config.ElectionTimeout)
-	s.finishChange()
+	s.waitSettled()
 	s.nextRound()
 	s.checkRound(s.round - 1)
 }
@@ -239,10 +258,10 @@ func (s *scenario) checkLeases() {
 }
 
 // reconcile makes a change and waits for it. Each step waits for its turn in s.onStep.
-func (s *scenario) reconcile(op catalog.Op) {
+func (s *scenario) reconcile(change func() *rpc.Call) {
 	s.register.holdSteps.Store(true)
 	defer s.register.holdSteps.Store(false)
-	for call := s.change(op, s.subjects...); ; {
+	for call := change(); ; {
 		select {
 		case step := <-s.register.steps:
 			resume := sync.OnceFunc(func() { close(step.resume) })
@@ -260,7 +279,7 @@ func (s *scenario) reconcile(op catalog.Op) {
 }
 
 // armKills schedules one kill for each kind of step. The first catalog update of a change
-// binds a directory and later ones record progress, so it picks either.
+// chooses a spare and later ones record progress, so it picks either.
 func (s *scenario) armKills() {
 	s.pending = map[string]int{updateCatalog: 1 + s.rng.IntN(2)}
 	for _, action := range []catalog.Action{catalog.AddLearner, catalog.Promote, catalog.Remove, catalog.StepDown} {

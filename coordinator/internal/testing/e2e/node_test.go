@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -26,7 +25,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
-	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -67,17 +65,20 @@ type Node struct {
 type NodeConfig struct {
 	ID                   nodeID
 	Dir                  string
-	Peers                map[nodeID]string
+	Address              string // to advertise
+	Seeds                []string
+	Size                 int // at the bootstrap
+	ReplaceAfter         time.Duration
 	TLS                  transport.TLS
-	Client, Join         bool
+	Client               bool
 	Groups, Replicas     int
 	ElectionTimeout, TTL time.Duration
 	MaxTTL               time.Duration // the default is longTTL
 	SnapshotEntries      uint64
 	Zones                map[nodeID]string
 
-	// Proxies maps a member's address to the proxy to dial instead. Listing proxies in Peers
-	// would not do, because a node falls back to the addresses that it learns.
+	// Proxies maps a member's address to the proxy to dial instead. Listing proxies in Seeds
+	// would not do, because a node dials the addresses that its peers advertise.
 	Proxies map[string]string
 
 	// NameServers, if set, replaces the system's name servers; see useNameServers.
@@ -159,19 +160,19 @@ func (n *Node) Open(cfg NodeConfig, _ *Empty) (err error) {
 	}
 	if cfg.Client {
 		n.coord, err = coordinator.Connect(hooks.With(context.Background(), env), coordinator.ClientConfig{
-			Cluster: clusterName, Seeds: slices.Collect(maps.Values(cfg.Peers)), TLS: cfg.TLS,
+			Cluster: clusterName, Seeds: cfg.Seeds, TLS: cfg.TLS,
 			Instance: fmt.Sprint(cfg.ID), TTL: cfg.TTL, Logger: logger, Observers: observers,
 		})
 		return err
 	}
-	size := 0
-	if len(cfg.Peers) <= 1 {
-		size = 1
+	var listen string
+	if _, port, err := net.SplitHostPort(cfg.Address); err == nil { // a single node has no address
+		listen = net.JoinHostPort("127.0.0.1", port)
 	}
 	n.coord, err = member.Open(hooks.With(context.Background(), env), member.Config{
-		Dir: cfg.Dir, Cluster: clusterName, NodeID: cfg.ID, Peers: cfg.Peers, TLS: cfg.TLS, Join: cfg.Join,
+		Dir: cfg.Dir, Cluster: clusterName, Name: cfg.ID.name(), Seeds: cfg.Seeds, Listen: listen, Advertise: cfg.Address, TLS: cfg.TLS,
 		Groups: cfg.Groups, Replicas: cfg.Replicas, ElectionTimeout: cfg.ElectionTimeout, TTL: cfg.TTL, MaxTTL: cmp.Or(cfg.MaxTTL, longTTL),
-		Size: size, Zone: cfg.Zones[cfg.ID], Logger: logger, Observers: observers,
+		Size: cfg.Size, ReplaceAfter: cfg.ReplaceAfter, Zone: cfg.Zones[cfg.ID], Logger: logger, Observers: observers,
 	})
 	return err
 }
@@ -251,7 +252,7 @@ func (n *Node) Shutdown(Empty, *Empty) error {
 func (n *Node) WaitReady(Empty, *Empty) error {
 	ctx, cancel := waitContext()
 	defer cancel()
-	remote := func(g coordinator.GroupStatus) bool { return g.Hosted && g.Via != n.config.ID }
+	remote := func(g coordinator.GroupStatus) bool { return g.Hosted && g.Via != n.coord.Status().NodeID }
 	for ; ; wait.Sleep(ctx, 20*time.Millisecond) {
 		err := n.coord.WaitReady(ctx)
 		if err != nil || !slices.ContainsFunc(n.coord.Status().Groups, remote) {
@@ -260,51 +261,28 @@ func (n *Node) WaitReady(Empty, *Empty) error {
 	}
 }
 
-// Change is the argument of Node.Change.
-type Change struct {
-	Op  catalog.Op
-	IDs []nodeID
-}
-
-// opAwaitRepair requests nothing. It waits until the cluster has repaired the member by itself.
-const opAwaitRepair catalog.Op = "await the repair of"
-
-// Change changes each member and waits until the cluster has reconciled.
-func (n *Node) Change(ch Change, _ *Empty) (err error) {
+// Resize sets the number of members and waits until the cluster has reconciled.
+func (n *Node) Resize(size int, _ *Empty) error {
 	ctx, cancel := waitContext()
 	defer cancel()
-	for _, id := range ch.IDs {
-		switch ch.Op {
-		case catalog.OpAdd:
-			err = admin.AddMember(ctx, n.coord, id, n.config.Peers[id])
-		case catalog.OpReplace:
-			err = admin.ReplaceMember(ctx, n.coord, id)
-		case opAwaitRepair:
-			err = n.awaitRepair(ctx, id)
-		case catalog.OpRemove:
-			// A fault can make the removal unsafe until it is healed.
-			for err = admin.ErrUnsafeChange; errors.Is(err, admin.ErrUnsafeChange); wait.Sleep(ctx, 100*time.Millisecond) {
-				err = admin.RemoveMember(ctx, n.coord, id)
-			}
-		}
-		if err != nil {
-			return err
-		}
+	if err := admin.Resize(ctx, n.coord, size); err != nil {
+		return err
 	}
 	return admin.WaitReconciled(ctx, n.coord)
 }
 
-func (n *Node) awaitRepair(ctx context.Context, id nodeID) error {
-	healthy := func(m admin.Member) bool { return m.ID == id && m.Problem == "" }
-	for {
-		info, err := admin.Describe(ctx, n.coord)
-		if err == nil && !info.Stale && slices.ContainsFunc(info.Members, healthy) {
-			return nil
-		}
-		if !wait.Sleep(ctx, 100*time.Millisecond) {
-			return fmt.Errorf("node %d was not repaired: %+v", id, info.Members)
-		}
+// RemoveMember exchanges a member for a spare and waits until the cluster has reconciled.
+func (n *Node) RemoveMember(id coordinator.NodeID, _ *Empty) (err error) {
+	ctx, cancel := waitContext()
+	defer cancel()
+	// A fault can make the removal unsafe until it is healed, or make the cluster exchange the member first.
+	for err = admin.ErrUnsafeChange; errors.Is(err, admin.ErrUnsafeChange); wait.Sleep(ctx, 100*time.Millisecond) {
+		err = admin.RemoveMember(ctx, n.coord, id)
 	}
+	if err != nil && !errors.Is(err, coordinator.ErrNotMember) {
+		return err
+	}
+	return admin.WaitReconciled(ctx, n.coord)
 }
 
 func (n *Node) SetAutoRepair(enabled bool, _ *Empty) error {
@@ -395,9 +373,10 @@ func (n *Node) Drain(Empty, *Empty) (err error) {
 
 // TransferLeadership requests a transfer of every group that this node leads.
 // Transfers are best effort, so the caller must check the result.
-func (n *Node) TransferLeadership(to nodeID, _ *Empty) error {
-	for _, g := range n.coord.Status().Groups {
-		if g.Leader == n.config.ID {
+func (n *Node) TransferLeadership(to coordinator.NodeID, _ *Empty) error {
+	status := n.coord.Status()
+	for _, g := range status.Groups {
+		if g.Leader == status.NodeID {
 			_ = n.controls.TransferLeadership(g.Group, uint64(to))
 		}
 	}
@@ -406,15 +385,18 @@ func (n *Node) TransferLeadership(to nodeID, _ *Empty) error {
 
 // Sample is a summary of a node's status.
 type Sample struct {
-	Err        string // Status.Err
-	MemberErr  string
-	StorageErr string
-	Client     bool
-	DiskLow    bool
-	GroupsLed  int
-	Terms      []uint64 // by group; nil on a client, and until a member has reached the cluster
-	Requests   int
-	Counters   map[string]uint64
+	NodeID       coordinator.NodeID
+	Err          string // Status.Err
+	MemberErr    string
+	StorageErr   string
+	Client       bool
+	Spare        bool
+	DiskLow      bool
+	GroupsHosted int
+	GroupsLed    int
+	Terms        []uint64 // by group; nil on a client, and until a member has reached the cluster
+	Requests     int
+	Counters     map[string]uint64
 }
 
 // Counters that tests check.
@@ -460,11 +442,16 @@ func (n *Node) Sample(_ Empty, s *Sample) error {
 	if n.config.Client {
 		return nil
 	}
+	s.NodeID = st.NodeID
+	s.Spare = st.Member.Spare
 	if st.Member.StorageErr != nil {
 		s.StorageErr = st.Member.StorageErr.Error()
 	}
 	for _, g := range st.Groups {
 		s.Terms = append(s.Terms, g.Term)
+		if g.Hosted {
+			s.GroupsHosted++
+		}
 		if g.Hosted && g.Leader == st.NodeID {
 			s.GroupsLed++
 		}

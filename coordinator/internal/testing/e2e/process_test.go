@@ -156,14 +156,14 @@ func (p *process) call(method string, args, reply any) {
 	require.NoError(p.t, p.try(method, args, reply), "%s; see %s", method, p.logPath)
 }
 
-// waitMemberErr waits until the node's Status.Member.Err contains text.
-func (p *process) waitMemberErr(text string) {
+// waitSpare waits until the node is a spare.
+func (p *process) waitSpare() {
 	p.t.Helper()
-	testutil.Poll(p.t, fmt.Sprintf("the error %q; see %s", text, p.logPath), func() bool {
+	testutil.Poll(p.t, "the node to become a spare; see "+p.logPath, func() bool {
 		var s Sample
 		p.call("Sample", nil, &s)
 		require.Empty(p.t, s.Err)
-		return strings.Contains(s.MemberErr, text)
+		return s.Spare
 	})
 }
 

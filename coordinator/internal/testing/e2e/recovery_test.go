@@ -65,7 +65,7 @@ func TestRecovery_WithoutRestart(t *testing.T) {
 	require.NoError(t, err)
 	defer func() { require.NoError(t, operator.Close()) }()
 
-	opts := admin.RecoveryOptions{Lost: []nodeID{2, 3}, Groups: 2, Replicas: 3, MaxTTL: time.Minute}
+	opts := admin.RecoveryOptions{LostNames: []string{"node-2", "node-3"}, Groups: 2, Replicas: 3, MaxTTL: time.Minute}
 	_, err = admin.PlanRecovery(testContext(t), operator, opts)
 	require.ErrorIs(t, err, admin.ErrUnsafeChange, "the members are healthy")
 
@@ -105,7 +105,7 @@ func TestRecovery_Runbook(t *testing.T) {
 	c.loseDisks(2, 3)
 
 	start := time.Now()
-	cmd := exec.CommandContext(t.Context(), binary, "recover", "--lost", "2,3",
+	cmd := exec.CommandContext(t.Context(), binary, "recover", "--lost", "node-2,node-3",
 		"--endpoints", c.addrs[1], "--cacert", c.adminTLS.CAFile, "--cert", c.adminTLS.CertFile, "--key", c.adminTLS.KeyFile)
 	cmd.Stdin = strings.NewReader("yes\n")
 	out, err = cmd.CombinedOutput()

@@ -13,7 +13,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
-	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
@@ -33,10 +32,10 @@ func TestRepair_EmptyVolume(t *testing.T) {
 	require.NoError(t, os.RemoveAll(c.dataDir(3)))
 	start := time.Now()
 	c.start(3)
-	info := c.info()
+	info := c.waitSettled()
 	c.logf("replaced after %v, with an election timeout of %v", time.Since(start).Round(time.Millisecond), c.config.ElectionTimeout)
-	require.EqualValues(t, 1, info.AutoRepair.Totals[admin.RepairReplace])
-	require.Contains(t, c.running[1].output(), `msg="automatic repair committed" node=1 action=replace member=3`)
+	require.EqualValues(t, 1, info.AutoRepair.Totals[admin.RepairExchange])
+	require.Regexp(t, `msg="automatic repair committed" .*action=exchange .*another store answers at its address`, c.running[1].output())
 
 	c.kill(2) // the quorum needs the new replicas
 	testutil.Poll(t, "a read through node 3", func() bool { return c.running[3].try("Inspect", "held", nil) == nil })
@@ -54,12 +53,11 @@ func TestZones_SurviveLossOfOne(t *testing.T) {
 	c.start(c.ids...)
 	c.waitReady(c.ids...)
 	c.startAdmin()
-	added := []nodeID{c.newMember(), c.newMember(), c.newMember()}
-	c.start(added...)
-	require.NoError(t, awaitCall(c.change(catalog.OpAdd, added...), waitTimeout))
+	c.start(c.newNode(), c.newNode(), c.newNode())
+	require.NoError(t, awaitCall(c.resize(6), waitTimeout))
 	var info admin.Cluster
 	testutil.Poll(t, "balanced members", func() bool {
-		info = c.info()
+		info = c.waitSettled()
 		return !slices.ContainsFunc(info.Members, func(m admin.Member) bool { return m.Replicas != c.config.Groups/2 })
 	})
 	require.NotContains(t, fmt.Sprint(info.Warnings), "zone")

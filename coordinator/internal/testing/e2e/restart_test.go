@@ -46,7 +46,7 @@ func checkNamespace(t *testing.T, start func(*exec.Cmd) error, method string, ar
 	return startStandalone(t, start).try(method, args, nil)
 }
 
-// Config.Peers is outdated on the nodes that have yet to restart, and premature on the
+// Config.Seeds is outdated on the nodes that have yet to restart, and premature on the
 // others. They stay connected through the addresses that their peers advertise.
 func TestRollingRestart_NewAddresses(t *testing.T) {
 	integration(t)

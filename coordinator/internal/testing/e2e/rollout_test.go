@@ -15,8 +15,8 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// Each member restarts with an empty disk as soon as the one before it is ready. No member sets
-// Join, and nobody runs a command. A client works throughout, and holds a lease in every group.
+// Each member restarts with an empty disk as soon as the one before it is ready. Nobody
+// runs a command. A client works throughout, and holds a lease in every group.
 func TestRollout_EphemeralDisks(t *testing.T) {
 	integration(t)
 	for name, election := range map[string]time.Duration{"short timeout": 400 * time.Millisecond, "defaults": member.DefaultElectionTimeout} {
@@ -41,7 +41,7 @@ func TestRollout_EphemeralDisks(t *testing.T) {
 				c.stop("Shutdown", id)
 				require.NoError(t, os.RemoveAll(c.dataDir(id)))
 				c.start(id)
-				testutil.Poll(t, "the readiness probe", func() bool { return c.running[id].try("Ready", nil, nil) == nil })
+				testutil.Poll(t, "the readiness probe", func() bool { return c.running[id].try("Started", nil, nil) == nil })
 				c.logf("node %d was ready after %v", id, time.Since(start).Round(time.Millisecond))
 
 				next := c.token(id, "Cycle", "rollout")
@@ -57,8 +57,8 @@ func TestRollout_EphemeralDisks(t *testing.T) {
 	}
 }
 
-// Ready is the readiness probe.
-func (n *Node) Ready(Empty, *Empty) error { return n.coord.Ready() }
+// Started is the readiness probe.
+func (n *Node) Started(Empty, *Empty) error { return n.coord.Started() }
 
 // Cycle acquires and releases a key, and returns the token.
 func (n *Node) Cycle(key string, tok *token.Token) error {

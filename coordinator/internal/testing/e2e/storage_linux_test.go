@@ -37,9 +37,10 @@ func (f diskFixture) requireContinues(cause string) {
 	f.logf("noticed after %v, new leaders after %v", noticed, time.Since(start))
 	f.leases.requireRenewable(f.ids...)
 	f.waitForWrites(f.ids...)
+	hasCause := func(m admin.Member) bool { return m.Name == "node-1" && strings.Contains(m.Problem, cause) }
 	testutil.Poll(f.t, "node 2 to name the cause", func() bool {
 		var cluster admin.Cluster
-		return f.running[2].try("Cluster", nil, &cluster) == nil && strings.Contains(cluster.Members[0].Problem, cause)
+		return f.running[2].try("Cluster", nil, &cluster) == nil && slices.ContainsFunc(cluster.Members, hasCause)
 	})
 }
 
@@ -157,7 +158,7 @@ var storageFaults = []faultKind{{name: "disk error", inject: (*nemesis).failDisk
 // failDisk makes the writes of a member fail. Its workers keep running through the other members until
 // the fault is healed by a restart.
 func (n *nemesis) failDisk() fault {
-	id := n.victim()
+	id := workload.Pick(n.rng, n.withReplicas(n.healthy())...)
 	p := n.running[id]
 	p.call("FailWrites", workload.Pick(n.rng, syscall.EIO, syscall.EROFS), nil)
 	n.logf("node %d: %s", id, n.waitStorageErr(id))

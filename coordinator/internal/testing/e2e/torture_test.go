@@ -17,6 +17,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/admin"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
@@ -43,7 +45,8 @@ func TestTorture(t *testing.T) {
 	c.addClient()
 	c.addClient()
 	c.config.Replicas, c.config.Workers = 3, 3
-	c.newMember()
+	c.config.ReplaceAfter = catalog.ReplaceElections * c.config.ElectionTimeout // so that long faults cause exchanges
+	c.newNode()
 	c.addProxies()
 	n := newNemesis(ctx, c)
 	defer n.report()
@@ -79,15 +82,16 @@ type nemesis struct {
 	*cluster
 	ctx       context.Context // done when the run should end early
 	started   time.Time
-	targets   []nodeID // the members or the clients, depending on the fault being injected
+	targets   []nodeID // the members and spares, or the clients, depending on the fault being injected
 	restarted []nodeID // running, but without workers yet
 	paused    map[nodeID]bool
 	// neverRestarted are not targets of the faults that restart a process.
 	neverRestarted []nodeID
 
-	faults          map[string]uint64 // faults that had an effect, by name
-	operations      map[string]uint64 // checked operations, by role, kind and outcome
-	features        map[string]uint64 // checked operations, by the lock feature that they use
+	faults          map[string]uint64             // faults that had an effect, by name
+	operations      map[string]uint64             // checked operations, by role, kind and outcome
+	features        map[string]uint64             // checked operations, by the lock feature that they use
+	repairs         map[admin.RepairAction]uint64 // as of the last round
 	slowestRecovery time.Duration
 }
 
@@ -201,6 +205,7 @@ func (n *nemesis) runRound(outage time.Duration, kinds ...faultKind) {
 	recovery := time.Since(healed).Round(time.Millisecond)
 	n.slowestRecovery = max(n.slowestRecovery, recovery)
 	n.logf("recovered in %v", recovery)
+	n.repairs = n.waitSettled().AutoRepair.Totals
 	n.waitReady(n.ids...)
 	n.resumeWorkers()
 
@@ -261,6 +266,9 @@ func (n *nemesis) count(records []history.Record) {
 
 func (n *nemesis) counters() map[string]uint64 {
 	counters := map[string]uint64{"elections": n.termSum(), "node starts": uint64(len(n.samples))}
+	for action, count := range n.repairs {
+		counters["repairs: "+string(action)] = count
+	}
 	for _, s := range n.samples {
 		for name, value := range s.Counters {
 			if s.Client {
@@ -279,8 +287,8 @@ func (n *nemesis) report() {
 		}
 		return text
 	}
-	n.t.Logf("%d members at the end, %d clients, %d groups of %d replicas, %d workers per node, TTL %v: %d rounds in %v, slowest recovery %v\n"+
+	n.t.Logf("%d members and %d spares at the end, %d clients, %d groups of %d replicas, %d workers per node, TTL %v: %d rounds in %v, slowest recovery %v\n"+
 		"checked operations:\n%sfeatures:\n%sfaults:\n%scounters:\n%s",
-		len(n.ids), len(n.clients), n.config.Groups, n.replicas(), n.config.Workers, n.config.TTL, n.round, time.Since(n.started).Round(time.Second),
+		n.size, len(n.ids)-n.size, len(n.clients), n.config.Groups, n.replicas(), n.config.Workers, n.config.TTL, n.round, time.Since(n.started).Round(time.Second),
 		n.slowestRecovery, table(n.operations), table(n.features), table(n.faults), table(n.counters()))
 }
