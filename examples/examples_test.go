@@ -9,7 +9,6 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"regexp"
 	"strconv"
 	"strings"
 	"testing"
@@ -53,10 +52,6 @@ func TestMembership(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
 	out := run(t, "./membership")
-	require.Equal(t, []string{
-		"voters: [1 2 3], lock held: true",
-		"voters: [1 2 3 4 5], lock held: true",
-		"voters: [1 2 3 4 5], lock held: true",
-		"voters: [3 4 5], lock held: true",
-	}, regexp.MustCompile(`voters: .*`).FindAllString(out, -1))
+	require.Contains(t, out, "started new-1: members [old-1 old-2 old-3], spares [new-1], lock held: true")
+	require.Contains(t, out, "stopped old-3: members [new-1 new-2 new-3], spares [], lock held: true")
 }

@@ -16,7 +16,6 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/examples/internal/document"
 	"github.com/palisade-go/palisade/examples/internal/runner"
 	"github.com/palisade-go/palisade/token"
@@ -36,7 +35,7 @@ func main() {
 	case *node == 0:
 		err = demo(ctx, os.Stdout)
 	case *node <= runner.Members:
-		err = runMember(ctx, coordinator.NodeID(*node), *dir, strings.Split(*addrs, ","))
+		err = runMember(ctx, *node, *dir, strings.Split(*addrs, ","))
 	default:
 		err = runClient(ctx, *dir, strings.Split(*addrs, ","))
 	}

@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/examples/internal/runner"
 	"github.com/palisade-go/palisade/transport"
@@ -18,13 +17,13 @@ const clusterName = "example"
 
 // runMember runs a member until ctx is done or the input ends. Serving clients needs
 // no extra configuration.
-func runMember(ctx context.Context, id coordinator.NodeID, dir string, addrs []string) error {
+func runMember(ctx context.Context, id uint64, dir string, addrs []string) error {
 	ctx, _ = runner.Commands(ctx)
 	member, err := member.Open(ctx, member.Config{
 		Dir:             filepath.Join(dir, fmt.Sprintf("node-%d", id)),
 		Cluster:         clusterName,
-		NodeID:          id,
-		Peers:           map[coordinator.NodeID]string{1: addrs[0], 2: addrs[1], 3: addrs[2]},
+		Seeds:           addrs,
+		Listen:          addrs[id-1],
 		TLS:             certs.Files(dir, transport.Identity{Member: true}),
 		ElectionTimeout: 500 * time.Millisecond,        // shorter than the default to speed up the demo
 		Logger:          slog.New(slog.DiscardHandler), // keeps the demo's output short; by default, warnings are logged

@@ -19,7 +19,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/examples/internal/runner"
 	"github.com/palisade-go/palisade/token"
@@ -28,7 +27,7 @@ import (
 )
 
 func main() {
-	id := flag.Uint64("node", 0, "node `ID` (set by the demo)")
+	id := flag.Uint64("node", 0, "node `number` (set by the demo)")
 	dir := flag.String("dir", "", "data `directory` (set by the demo)")
 	addrs := flag.String("addrs", "", "`addresses` of all nodes (set by the demo)")
 	flag.Parse()
@@ -39,7 +38,7 @@ func main() {
 	if *id == 0 {
 		err = demo(ctx, os.Stdout)
 	} else {
-		err = runNode(ctx, coordinator.NodeID(*id), *dir, strings.Split(*addrs, ","))
+		err = runNode(ctx, *id, *dir, strings.Split(*addrs, ","))
 	}
 	if err != nil {
 		log.Fatal(err)
@@ -89,7 +88,7 @@ func addOrders(ctx context.Context, db *sql.DB, n int) error {
 }
 
 // runNode opens a node and runs the job for each command on standard input.
-func runNode(ctx context.Context, id coordinator.NodeID, dir string, addrs []string) error {
+func runNode(ctx context.Context, id uint64, dir string, addrs []string) error {
 	ctx, commands := runner.Commands(ctx)
 	db, err := openDB(dir)
 	if err != nil {
@@ -101,15 +100,11 @@ func runNode(ctx context.Context, id coordinator.NodeID, dir string, addrs []str
 		return err
 	}
 
-	peers := map[coordinator.NodeID]string{}
-	for i, addr := range addrs {
-		peers[coordinator.NodeID(i+1)] = addr
-	}
 	node, err := member.Open(ctx, member.Config{
 		Dir:     filepath.Join(dir, fmt.Sprintf("node-%d", id)),
 		Cluster: "export",
-		NodeID:  id,
-		Peers:   peers,
+		Seeds:   addrs,
+		Listen:  addrs[id-1],
 		TLS:     transport.Insecure, // see examples/clients for mutual TLS
 		// These are shorter than the defaults to speed up the demo.
 		ElectionTimeout: 500 * time.Millisecond,

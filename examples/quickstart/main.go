@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -40,14 +41,14 @@ func run(ctx context.Context, out *log.Logger, addrs []string) error {
 
 	// In production, each instance of your service opens one node. By default, the
 	// keys are sharded over four Raft groups.
-	peers := map[coordinator.NodeID]string{1: addrs[0], 2: addrs[1], 3: addrs[2]}
 	nodes := cluster{}
-	for id := range peers {
-		nodes[id], err = member.Open(ctx, member.Config{
-			Dir:             filepath.Join(dir, fmt.Sprint(id)),
+	defer nodes.close()
+	for i, addr := range addrs {
+		node, err := member.Open(ctx, member.Config{
+			Dir:             filepath.Join(dir, fmt.Sprint(i+1)),
 			Cluster:         "quickstart",
-			NodeID:          id,
-			Peers:           peers,
+			Seeds:           addrs,
+			Listen:          addr,
 			TLS:             transport.Insecure, // see examples/clients for mutual TLS
 			ElectionTimeout: 300 * time.Millisecond,
 			Logger:          slog.New(slog.DiscardHandler), // keeps the demo's output short; by default, warnings are logged
@@ -55,7 +56,7 @@ func run(ctx context.Context, out *log.Logger, addrs []string) error {
 		if err != nil {
 			return err
 		}
-		defer nodes[id].Close()
+		nodes[i+1] = node
 	}
 	for _, node := range nodes {
 		if err := node.WaitReady(ctx); err != nil {
@@ -66,7 +67,16 @@ func run(ctx context.Context, out *log.Logger, addrs []string) error {
 	return errors.Join(queue(ctx, out, nodes), transfer(ctx, out, nodes[1]), staleWrite(ctx, out, nodes))
 }
 
-type cluster map[coordinator.NodeID]*coordinator.Coordinator
+type cluster map[int]*coordinator.Coordinator
+
+// close closes the nodes together. One by one, the second would wait for a spare to keep the quorum.
+func (c cluster) close() {
+	var wg sync.WaitGroup
+	for _, node := range c {
+		wg.Go(func() { _ = node.Close() })
+	}
+	wg.Wait()
+}
 
 // queue shows that waiters acquire a key in FIFO order, with increasing tokens.
 func queue(ctx context.Context, out *log.Logger, nodes cluster) error {
@@ -77,7 +87,7 @@ func queue(ctx context.Context, out *log.Logger, nodes cluster) error {
 	out.Printf("\nnode 1 acquired report with token %s", lease.Token())
 
 	done := make(chan error, 2)
-	for i, id := range []coordinator.NodeID{2, 3} {
+	for i, id := range []int{2, 3} {
 		go func() {
 			// Do acquires the key, calls the function and releases the key.
 			done <- nodes[id].Do(ctx, "report", func(_ context.Context, l *coordinator.Lease) error {

@@ -1,5 +1,5 @@
 // Readme is the program shown in the repository's README. Create the certificates as
-// shown there, and run three copies in one directory, with -id 1, -id 2 and -id 3.
+// shown there, and run three copies in one directory, with -port 7401, 7402 and 7403.
 package main
 
 import (
