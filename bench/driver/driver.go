@@ -110,8 +110,8 @@ type Stopper interface {
 // Rejecter is a Cluster that can imitate a rejecting firewall, given Config.Proxied.
 type Rejecter interface {
 	LeaderKiller
-	// Reject closes the connections between two members and refuses new ones.
-	Reject(a, b int)
+	// Reject refuses the connections between the leader and the follower that would campaign first.
+	Reject(ctx context.Context, leader int) error
 	// Heal reverses Reject.
 	Heal() error
 	Counter
@@ -160,6 +160,8 @@ type Connector interface {
 	// Connect returns a Locker with a dedicated client. It need not wait for a
 	// connection.
 	Connect(ctx context.Context) (loadgen.Locker, error)
+	// OpenSpare is like Connect, but the Locker has a spare instead of a client.
+	OpenSpare(ctx context.Context) (loadgen.Locker, error)
 	// Fill acquires and holds keys on a pool's client.
 	Fill(ctx context.Context, pool int, l Load) error
 	// Stats returns the statistics of each member.

@@ -12,8 +12,11 @@ import (
 
 var errNoConnector = &UnsupportedError{"measured only for Palisade clients"}
 
-func connectAndHold(ctx context.Context, c driver.Connector, key string) (loadgen.Locker, error) {
-	client, err := c.Connect(ctx)
+// A connectFunc is driver.Connector.Connect or OpenSpare.
+type connectFunc func(driver.Connector, context.Context) (loadgen.Locker, error)
+
+func connectAndHold(ctx context.Context, c driver.Connector, connect connectFunc, key string) (loadgen.Locker, error) {
+	client, err := connect(c, ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -29,11 +32,13 @@ func idleHolders() Workload {
 		Name:        "idle-holders",
 		Description: "total CPU and memory use of the members while many clients hold one lease each",
 		Exclusive:   true,
-		Measure:     measureIdleHolders,
+		Measure: func(ctx context.Context, t Trial) (Values, error) {
+			return measureIdleHolders(ctx, t, driver.Connector.Connect)
+		},
 	}
 }
 
-func measureIdleHolders(ctx context.Context, t Trial) (v Values, err error) {
+func measureIdleHolders(ctx context.Context, t Trial, connect connectFunc) (v Values, err error) {
 	c, ok := t.Cluster.(driver.Connector)
 	if !ok {
 		return nil, errNoConnector
@@ -55,7 +60,7 @@ func measureIdleHolders(ctx context.Context, t Trial) (v Values, err error) {
 		if err := sleep(ctx, time.Duration(i)*interval-time.Since(start)); err != nil {
 			return nil, err
 		}
-		client, err := connectAndHold(ctx, c, fmt.Sprint("holders/", i))
+		client, err := connectAndHold(ctx, c, connect, fmt.Sprint("holders/", i))
 		if err != nil {
 			return nil, err
 		}
@@ -77,5 +82,35 @@ func measureIdleHolders(ctx context.Context, t Trial) (v Values, err error) {
 		v[HeapPerClient.Name] += heapGrowth(empty[i], s) / holders
 		v[StacksPerClient.Name] += (float64(s.Stacks) - float64(empty[i].Stacks)) / holders
 	}
+	return v, nil
+}
+
+// maxSpares limits Trial.Holders in the spares workload.
+const maxSpares = 200
+
+// spares compares what spares and clients cost the members.
+func spares() Workload {
+	return Workload{
+		Name:        "spares",
+		Description: "CPU and memory use of the members while spares hold one lease each, relative to as many clients",
+		Exclusive:   true,
+		Measure:     measureSpares,
+	}
+}
+
+func measureSpares(ctx context.Context, t Trial) (Values, error) {
+	t.Holders = min(t.Holders, maxSpares)
+	clients, err := measureIdleHolders(ctx, t, driver.Connector.Connect)
+	if err != nil {
+		return nil, err
+	}
+	v, err := measureIdleHolders(ctx, t, driver.Connector.OpenSpare)
+	if err != nil {
+		return nil, err
+	}
+	fmt.Println("DEBUG", clients, v)
+	perHolder := func(v Values) float64 { return v[HeapPerClient.Name] + v[StacksPerClient.Name] }
+	v.set(CPUByClients, v[CPU.Name]/clients[CPU.Name])
+	v.set(MemoryByClients, perHolder(v)/perHolder(clients))
 	return v, nil
 }

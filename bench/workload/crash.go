@@ -139,11 +139,9 @@ func rejectedFollower() Workload {
 			if err != nil {
 				return nil, err
 			}
-			follower := 0 // the lowest ID is the preferred candidate
-			if leader == 0 {
-				follower = 1
+			if err := cluster.Reject(ctx, leader); err != nil {
+				return nil, err
 			}
-			cluster.Reject(follower, leader)
 			if err := errors.Join(sleep(ctx, t.Reject), cluster.Heal(), sleep(ctx, t.FailoverDuration/2)); err != nil {
 				return nil, err
 			}

@@ -114,7 +114,7 @@ func All() []Workload {
 		queue(10), queue(100_000).comparedWith("queue-10"),
 		busy("busy-alone", 0), busy("busy-shared", 1),
 		idle(0), idle(8), idle(32),
-		renewing(), leases(), listPages(), idleHolders(),
+		renewing(), leases(), listPages(), idleHolders(), spares(),
 	}, noisyWorkloads(), Scale())
 }
 
@@ -205,6 +205,8 @@ var (
 	HeapLargest     = Metric{"largest member heap", "MiB", false}
 	HeapPerClient   = Metric{"heap/client", "B", false}
 	StacksPerClient = Metric{"stack/client", "B", false}
+	CPUByClients    = Metric{"CPU / that with clients", "", false}
+	MemoryByClients = Metric{"memory per spare / per client", "", false}
 
 	CommandsApplied = Metric{"commands applied/s", "1/s", false}
 	LeasesStored    = Metric{"leases stored", "", false}
@@ -228,7 +230,7 @@ var Metrics = []Metric{
 	PairsPerSecond, ProposalsPerSecond, AcquireP50, AcquireP99, AcquireP999, ReleaseP50, ReleaseP99, ReleaseP999, MaxWorkerPairs, MinWorkerPairs,
 	ToNextGrant, ToNextGrantByTTL, LongestPause, Elections, FailedPairs, LoadTime, LogUse, AllocatedPerPair, CPU,
 	HeapPerLease, HeapReplica, HeapHolder, Renewals, FillPerSecond, Startup, Rebuild, LeasesKept,
-	Holders, Heap, HeapLargest, HeapPerClient, StacksPerClient,
+	Holders, Heap, HeapLargest, HeapPerClient, StacksPerClient, CPUByClients, MemoryByClients,
 	CommandsApplied, LeasesStored, LogBytes, Connections, Replicas, Leaders,
 	EnqueueTime, CancelTime, GrantTime,
 	FirstPage, FirstPageClient, FirstPageRestart, PageP50, PageP99, PageMax, PageClientP50, PageClientP99, PageClientMax,

@@ -12,6 +12,7 @@ import (
 	"github.com/palisade-go/palisade/bench/driver"
 	"github.com/palisade-go/palisade/bench/driver/holder"
 	"github.com/palisade-go/palisade/bench/loadgen"
+	"github.com/palisade-go/palisade/bench/process"
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/transport"
@@ -57,6 +58,7 @@ type clientCluster struct {
 	clients []*coordinator.Coordinator
 	pools   []*loadgen.Pool
 	load    load
+	spares  int // opened so far
 
 	logBytes []atomic.Uint64 // by group, from 0
 }
@@ -91,6 +93,23 @@ func (c *clientCluster) Close() error {
 // Connect implements driver.Connector.
 func (c *clientCluster) Connect(ctx context.Context) (loadgen.Locker, error) {
 	return c.Dial(ctx, driver.TTL)
+}
+
+// OpenSpare implements driver.Connector.
+func (c *clientCluster) OpenSpare(ctx context.Context) (loadgen.Locker, error) {
+	ports, err := process.ReservePorts(1)
+	if err != nil {
+		return nil, err
+	}
+	defer ports.Free()
+	cfg := c.members.openArgs(len(c.members.nodes)+c.spares, ports.Address(0)).config()
+	cfg.TTL = driver.TTL
+	c.spares++
+	spare, err := member.Open(ctx, cfg)
+	if err != nil {
+		return nil, err
+	}
+	return &clientLocker{locker{node: spare}}, nil
 }
 
 // Stats implements driver.Connector. It fails if a lease from Fill was lost.

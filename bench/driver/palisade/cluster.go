@@ -17,7 +17,6 @@ import (
 
 	"github.com/palisade-go/palisade/bench/driver"
 	"github.com/palisade-go/palisade/bench/process"
-	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/transport/certs"
 )
@@ -110,7 +109,7 @@ func Open(ctx context.Context, s driver.Config) (*Cluster, error) {
 	members := cmp.Or(s.Members, driver.Members)
 	count := members
 	if s.Proxied {
-		count += members * members
+		count += members
 	}
 	ports, err := process.ReservePorts(count)
 	if err != nil {
@@ -166,31 +165,37 @@ func nodeName(i int) string { return fmt.Sprint("node", i+1) }
 
 // start starts a node's process and opens the node.
 func (c *Cluster) start(ctx context.Context, i int) error {
-	name := nodeName(i)
-	dir := filepath.Join(c.dir, name)
-	if err := os.MkdirAll(dir, 0o755); err != nil {
+	args := c.openArgs(i, c.ports.Address(i))
+	if c.proxies != nil {
+		args.Advertise = c.proxyAddress(proxyHost, i)
+	}
+	if err := os.MkdirAll(args.Dir, 0o755); err != nil {
 		return err
 	}
-	proc, err := c.spawn(c.dir, name, Role)
+	proc, err := c.spawn(c.dir, nodeName(i), Role)
 	if err != nil {
 		return err
 	}
 	c.nodes[i] = proc
-	args := OpenArgs{Dir: dir, NodeID: nodeID(i), Peers: map[coordinator.NodeID]string{}, Listen: c.ports.Address(i), Groups: c.groups, Certs: c.certs, LogBandwidth: c.logBandwidth}
-	for j := range c.nodes {
-		args.Peers[nodeID(j)] = c.ports.Address(j)
-		if c.proxies != nil {
-			args.Peers[nodeID(j)] = c.proxyAddress(link{i, j})
-		}
-	}
 	return proc.Call(ctx, "Open", args, &process.Empty{})
+}
+
+func (c *Cluster) openArgs(i int, listen string) OpenArgs {
+	args := OpenArgs{
+		Dir: filepath.Join(c.dir, nodeName(i)), NodeID: nodeNumber(i), Peers: map[number]string{}, Listen: listen,
+		Groups: c.groups, Certs: c.certs, LogBandwidth: c.logBandwidth,
+	}
+	for j := range c.nodes {
+		args.Peers[nodeNumber(j)] = c.ports.Address(j)
+	}
+	return args
 }
 
 func (c *Cluster) waitReady(ctx context.Context, i int, reply *ReadyReply) error {
 	return c.nodes[i].Call(ctx, "WaitReady", process.Empty{}, reply)
 }
 
-func nodeID(i int) coordinator.NodeID { return coordinator.NodeID(i + 1) }
+func nodeNumber(i int) number { return number(i + 1) }
 
 // Pools implements driver.Cluster.
 func (c *Cluster) Pools() []driver.Pool {
@@ -226,7 +231,7 @@ func (c *Cluster) Leader(ctx context.Context, key string) (int, error) {
 	if err := c.waitSettled(ctx); err != nil { // an earlier turn may have killed the leader
 		return 0, err
 	}
-	var leader coordinator.NodeID
+	var leader number
 	if err := c.nodes[0].Call(ctx, "Leader", key, &leader); err != nil {
 		return 0, err
 	}

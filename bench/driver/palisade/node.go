@@ -5,9 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"os"
 	"runtime"
 	"slices"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -41,12 +43,16 @@ type Node struct {
 // NewNode returns an unopened node.
 func NewNode() process.Service { return &Node{} }
 
-// OpenArgs configures a node.
+// number identifies a node in the benchmark, from 1. The cluster knows it as the node's name.
+type number = uint64
+
+// OpenArgs configures a node. PreviousDriver sends it to earlier builds, so its fields keep their names and types.
 type OpenArgs struct {
 	Dir          string
-	NodeID       coordinator.NodeID
-	Peers        map[coordinator.NodeID]string
+	NodeID       number
+	Peers        map[number]string // the addresses at which the members listen
 	Listen       string
+	Advertise    string // set only with proxies; see proxyHost
 	Groups       int    // 0 selects the default
 	Certs        string // directory of the certificates, or empty for no TLS
 	LogBandwidth int    // see driver.Config
@@ -59,15 +65,31 @@ func tlsFiles(dir string, id transport.Identity) transport.TLS {
 	return certs.Files(dir, id)
 }
 
+func (s OpenArgs) config() member.Config {
+	return member.Config{
+		Dir:       s.Dir,
+		Cluster:   clusterName,
+		Name:      fmt.Sprint(s.NodeID),
+		Seeds:     slices.Collect(maps.Values(s.Peers)),
+		Size:      len(s.Peers),
+		Listen:    s.Listen,
+		Advertise: s.Advertise,
+		Groups:    s.Groups,
+		Replicas:  driver.Replicas,
+		TLS:       tlsFiles(s.Certs, transport.Identity{Member: true}),
+		Logger:    slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
+	}
+}
+
 // Open opens the node.
 func (n *Node) Open(s OpenArgs, _ *process.Empty) error {
 	if s.LogBandwidth > 0 {
 		n.throttle = throttleLog(s.LogBandwidth)
 	}
-	node, err := member.Open(context.Background(), member.Config{
-		Dir: s.Dir, Cluster: clusterName, NodeID: s.NodeID, Peers: s.Peers, Groups: s.Groups, Replicas: driver.Replicas, TLS: tlsFiles(s.Certs, transport.Identity{Member: true}),
-		Size: len(s.Peers), Listen: s.Listen, Logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
-	})
+	if s.Advertise != "" {
+		resolveAllTo(proxyIP(s.NodeID))
+	}
+	node, err := member.Open(context.Background(), s.config())
 	if err != nil {
 		return err
 	}
@@ -124,19 +146,24 @@ func (n *Node) WaitReady(_ process.Empty, reply *ReadyReply) error {
 }
 
 // Leader reports the leader of the key's group, or 0 if it is unknown.
-func (n *Node) Leader(key string, leader *coordinator.NodeID) error {
+func (n *Node) Leader(key string, leader *number) error {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
 	info, err := n.node.Inspect(ctx, key)
 	if err != nil {
 		return err
 	}
-	for _, g := range n.node.Status().Groups {
-		if g.Group == info.Group {
-			*leader = g.Leader
-		}
-	}
-	return nil
+	id := n.node.Status().Groups[info.Group-1].Leader
+	*leader, err = strconv.ParseUint(admin.DescribeLocal(n.node).Label(id), 10, 64)
+	return err
+}
+
+// FirstPeer reports the other member that has the lowest node ID.
+func (n *Node) FirstPeer(_ process.Empty, peer *number) (err error) {
+	self := n.node.Status().NodeID
+	peers := slices.DeleteFunc(admin.DescribeLocal(n.node).Members, func(m admin.Member) bool { return m.ID == self })
+	*peer, err = strconv.ParseUint(peers[0].Name, 10, 64)
+	return err
 }
 
 // HoldArgs are the arguments of Hold.

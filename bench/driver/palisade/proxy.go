@@ -3,19 +3,65 @@ package palisade
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"io"
 	"net"
+	"net/netip"
+	"strconv"
 	"sync"
 	"time"
+
+	"golang.org/x/net/dns/dnsmessage"
+
+	"github.com/palisade-go/palisade/bench/process"
 )
 
 // link is the path on which one member dials another.
 type link struct{ from, to int }
 
-// proxyAddress returns the address of a link. Nothing listens on the link from a member to
-// itself. The member advertises that address, so that its peers cannot bypass their proxies.
-func (c *Cluster) proxyAddress(l link) string {
-	return c.ports.Address((l.from+1)*len(c.nodes) + l.to)
+// proxyHost is the host that all members advertise if there are proxies. A member advertises one address to all
+// peers, but each link needs its own proxy. So each process resolves this name to its own proxyIP: the IP address of
+// a proxy identifies the member that dials, and its port the member that is dialed.
+const proxyHost = "proxy.palisade.test"
+
+func proxyIP(from number) netip.Addr { return netip.AddrFrom4([4]byte{127, 0, 1, byte(from)}) }
+
+func (c *Cluster) proxyAddress(host string, to int) string {
+	return net.JoinHostPort(host, strconv.Itoa(c.ports.Port(len(c.nodes)+to)))
+}
+
+// resolveAllTo makes this process resolve every name to ip.
+func resolveAllTo(ip netip.Addr) {
+	net.DefaultResolver.PreferGo = true
+	net.DefaultResolver.Dial = func(context.Context, string, string) (net.Conn, error) {
+		client, server := net.Pipe()
+		go answerQuery(server, ip)
+		return client, nil
+	}
+}
+
+// answerQuery answers one DNS query on a stream, where each message follows its length.
+func answerQuery(conn net.Conn, ip netip.Addr) {
+	defer conn.Close()
+	var length uint16
+	if binary.Read(conn, binary.BigEndian, &length) != nil {
+		return
+	}
+	query := make([]byte, length)
+	var m dnsmessage.Message
+	if _, err := io.ReadFull(conn, query); err != nil || m.Unpack(query) != nil {
+		return
+	}
+	m.Response = true
+	m.RecursionAvailable = true
+	if q := m.Questions[0]; q.Type == dnsmessage.TypeA {
+		header := dnsmessage.ResourceHeader{Name: q.Name, Type: q.Type, Class: q.Class}
+		m.Answers = []dnsmessage.Resource{{Header: header, Body: &dnsmessage.AResource{A: ip.As4()}}}
+	}
+	if response, err := m.Pack(); err == nil {
+		_ = binary.Write(conn, binary.BigEndian, uint16(len(response)))
+		_, _ = conn.Write(response)
+	}
 }
 
 // startProxy forwards a link's connections, unless it already has a proxy.
@@ -23,7 +69,7 @@ func (c *Cluster) startProxy(l link) error {
 	if l.from == l.to || c.proxies[l] != nil {
 		return nil
 	}
-	listener, err := net.Listen("tcp", c.proxyAddress(l))
+	listener, err := net.Listen("tcp", c.proxyAddress(proxyIP(nodeNumber(l.from)).String(), l.to))
 	if err != nil {
 		return err
 	}
@@ -101,9 +147,15 @@ func copyDelayed(dst io.Writer, src io.ReadCloser, delay time.Duration) {
 }
 
 // Reject implements driver.Rejecter.
-func (c *Cluster) Reject(a, b int) {
-	c.proxies[link{a, b}]()
-	c.proxies[link{b, a}]()
+func (c *Cluster) Reject(ctx context.Context, leader int) error {
+	var candidate number // the lowest ID is the preferred candidate
+	if err := c.nodes[leader].Call(ctx, "FirstPeer", process.Empty{}, &candidate); err != nil {
+		return err
+	}
+	follower := int(candidate) - 1
+	c.proxies[link{leader, follower}]()
+	c.proxies[link{follower, leader}]()
+	return nil
 }
 
 // Heal implements driver.Rejecter.
