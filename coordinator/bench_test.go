@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"path/filepath"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -28,17 +27,9 @@ import (
 // openForBenchmark starts three nodes with default settings over plain TCP. It
 // calls each observer constructor once per node.
 func openForBenchmark(b *testing.B, observers ...func() coordinator.Observer) (nodes []*coordinator.Coordinator) {
-	peers := make(map[coordinator.NodeID]string)
-	for i, address := range testutil.ReserveAddrs(b, 3) {
-		peers[coordinator.NodeID(i+1)] = address
-	}
-	dir := b.TempDir()
-	for id := range coordinator.NodeID(len(peers)) {
-		id++
-		cfg := member.Config{
-			Dir: filepath.Join(dir, fmt.Sprint(id)), Cluster: "benchmark", NodeID: id, Peers: peers, Size: len(peers),
-			Listen: peers[id], TLS: transport.Insecure,
-		}
+	seeds := testutil.ReserveAddrs(b, 3)
+	for _, address := range seeds {
+		cfg := member.Config{Dir: b.TempDir(), Cluster: "benchmark", Seeds: seeds, Listen: address, TLS: transport.Insecure}
 		for _, observer := range observers {
 			cfg.Observers = append(cfg.Observers, observer())
 		}

@@ -68,7 +68,7 @@ func TestConnect_TLS(t *testing.T) {
 	worker := tlstest.CertSpec{Cluster: "billing", Client: "worker"}
 	const ttl = member.DefaultMaxTTL // sockets need real time, in which the host can stall
 	cfg := member.Config{
-		Dir: t.TempDir(), Cluster: "billing", NodeID: 1, Size: 1, Peers: map[coordinator.NodeID]string{1: seeds[0]},
+		Dir: t.TempDir(), Cluster: "billing", Size: 1, Seeds: seeds, Listen: seeds[0],
 		TLS: ca.Issue(t, t.TempDir(), worker),
 	}
 	_, err := member.Open(ctx, cfg)

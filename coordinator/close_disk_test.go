@@ -46,7 +46,7 @@ func testCloseOnFullDisk(t *testing.T) {
 	cluster.Node(1).Start(func(used *member.Config) { cfg = *used })
 	cluster.Node(1).Wipe()
 	open := func(env hooks.Env) *coordinator.Coordinator {
-		env.Network = cluster.Network.Host(cfg.Peers[1])
+		env.Network = cluster.Network.Host(cfg.Advertise)
 		c, err := member.Open(hooks.With(t.Context(), env), cfg)
 		require.NoError(t, err)
 		return c
@@ -70,7 +70,7 @@ func testCloseOnFullDisk(t *testing.T) {
 	case <-time.After(cfg.MaxCloseDuration()):
 		require.FailNow(t, "Close exceeded MaxCloseDuration")
 	}
-	_, err := member.Open(hooks.With(t.Context(), hooks.Env{Network: memnet.New(1).Host(cfg.Peers[1])}), cfg)
+	_, err := member.Open(hooks.With(t.Context(), hooks.Env{Network: memnet.New(1).Host(cfg.Advertise)}), cfg)
 	require.ErrorIs(t, err, member.ErrDirectoryInUse)
 
 	disk.full.Store(false)

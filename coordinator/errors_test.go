@@ -72,12 +72,12 @@ func TestAppendPeerErrors_QuotesOneErrorOfEachKind(t *testing.T) {
 		case node == 5:
 			err = nil
 		}
-		peers = append(peers, protocol.Peer{Node: statemachine.NodeID(node), Err: err})
+		peers = append(peers, protocol.Peer{Node: statemachine.NodeID(node), Name: fmt.Sprint("host-", node), Err: err})
 	}
 	err := appendPeerErrors(ErrUnavailable, peers)
-	require.EqualError(t, err, "unavailable; node 1 rejected this process (certificate): detail 1: renew (also nodes 2, 3)"+
+	require.EqualError(t, err, "unavailable; node 1 rejected this process (certificate): detail 1: renew (also host-2, host-3)"+
 		"; this process rejected node 4 (protocol): old: upgrade"+
-		"; cannot reach nodes 6, 7, 8 (+1 more): dial 6: context deadline exceeded")
+		"; cannot reach host-6, host-7, host-8 (+1 more): dial 6: context deadline exceeded")
 	require.ErrorIs(t, err, ErrPeerRejected)
 	require.NotErrorIs(t, err, context.DeadlineExceeded)
 }

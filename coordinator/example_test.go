@@ -418,15 +418,13 @@ func terminate() {
 }
 
 // This example runs one member of a three-node cluster. Every machine runs the
-// same program with its own NodeID and certificate.
+// same program with the same configuration.
 func Example_cluster() {
 	ctx, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer cancel()
 	c, err := member.Open(ctx, member.Config{
-		Dir: "/var/lib/billing/locks", Cluster: "billing", NodeID: 1,
-		Peers: map[coordinator.NodeID]string{
-			1: "app-1.internal:7400", 2: "app-2.internal:7400", 3: "app-3.internal:7400",
-		},
+		Dir: "/var/lib/billing/locks", Cluster: "billing",
+		Seeds:  []string{"app-1.internal:7400", "app-2.internal:7400", "app-3.internal:7400"},
 		TLS:    transport.TLS{CAFile: "ca.pem", CertFile: "member.pem", KeyFile: "member.key"},
 		Logger: slog.Default(),
 	})

@@ -74,7 +74,7 @@ func inUse(change func(*openArgs)) func(*testing.T, *openArgs) func() {
 	return func(t *testing.T, args *openArgs) func() {
 		c, err := member.Open(args.ctx, args.cfg)
 		require.NoError(t, err)
-		if len(args.cfg.Peers) == 0 {
+		if len(args.cfg.Seeds) == 0 {
 			settle(t, c)
 		}
 		change(args)
@@ -87,15 +87,10 @@ func mismatchCase(name string, change func(*member.Config), wantText ...string) 
 }
 
 var mismatchedConfigs = []openCase{
-	mismatchCase("NodeID", func(c *member.Config) {
-		c.NodeID, c.Listen = 2, c.Peers[2]
-	}, "node", "1", "2"),
 	mismatchCase("Cluster", func(c *member.Config) { c.Cluster = "reports" },
 		"cluster", "billing", "reports"),
-	mismatchCase("multiple fields", func(c *member.Config) { c.Cluster, c.NodeID = "reports", 2 },
-		"cluster: ", "node: "),
-	{name: "no Peers", wantErr: coordinator.ErrInvalid, wantText: []string{"the cluster has 3 members"}, prepare: func(_ *testing.T, args *openArgs) func() {
-		args.cfg.Peers, args.cfg.Listen = nil, ""
+	{name: "no Seeds", wantErr: coordinator.ErrInvalid, wantText: []string{"the cluster has 3 members"}, prepare: func(_ *testing.T, args *openArgs) func() {
+		args.cfg.Seeds, args.cfg.Listen = nil, ""
 		args.cfg.Size = 1
 		return func() {}
 	}},
@@ -174,7 +169,7 @@ var environmentConflicts = []openCase{
 	}},
 	{name: "port in use, wildcard listener", wantErr: syscall.EADDRINUSE, wantText: []string{"address in use"}, prepare: func(t *testing.T, args *openArgs) func() {
 		args.cfg.Listen = ""
-		return occupyPort(t, args.cfg.Peers[1])
+		return occupyPort(t, args.cfg.Seeds[0])
 	}},
 	{name: "port and directory in use", wantErr: transport.ErrAddressInUse, wantText: []string{"directory in use", "DIR"}, opensLog: true, prepare: inUse(func(*openArgs) {})},
 	{name: "non-local address", wantErr: syscall.EADDRNOTAVAIL, wantText: []string{`"192.0.2.1:7400"`}, prepare: withConfig(func(c *member.Config) {

@@ -3,7 +3,6 @@ package coordinator_test
 import (
 	"context"
 	"fmt"
-	"maps"
 	"math"
 	"os"
 	"path/filepath"
@@ -66,11 +65,10 @@ func singleNodeArgs(t *testing.T) openArgs {
 // memberArgs configures one of three members. Its peers never run.
 func memberArgs(t *testing.T) openArgs {
 	args := singleNodeArgs(t)
-	peers := testutil.ReserveAddrs(t, 3)
-	args.cfg.Cluster, args.cfg.NodeID, args.cfg.TLS = "billing", 1, transport.Insecure
-	args.cfg.Peers = map[coordinator.NodeID]string{1: peers[0], 2: peers[1], 3: peers[2]}
+	args.cfg.Cluster, args.cfg.TLS = "billing", transport.Insecure
+	args.cfg.Seeds = testutil.ReserveAddrs(t, 3)
 	args.cfg.Size = 0
-	args.cfg.Listen = peers[0]
+	args.cfg.Listen = args.cfg.Seeds[0]
 	args.cfg.ElectionTimeout = member.DefaultSingleNodeElectionTimeout
 	return args
 }
@@ -82,7 +80,8 @@ func bootstrappedArgs(t *testing.T) openArgs {
 		if cfg.Cluster = args.cfg.Cluster; node == 1 {
 			cfg.Dir = args.cfg.Dir
 		}
-		cfg.Peers = args.cfg.Peers
+		cfg.Seeds = args.cfg.Seeds
+		cfg.Advertise = cfg.Seeds[node-1]
 	}))
 	for _, n := range c.Nodes() {
 		n.Kill()
@@ -96,7 +95,7 @@ func (args openArgs) openAndClose(t *testing.T) uint64 {
 	c, err := member.Open(args.ctx, args.cfg)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, c.Close()) }()
-	if len(args.cfg.Peers) == 0 {
+	if len(args.cfg.Seeds) == 0 {
 		settle(t, c)
 	}
 	return c.Status().Member.Incarnation
@@ -119,7 +118,6 @@ func settle(t *testing.T, c *coordinator.Coordinator) {
 func (tc openCase) run(t *testing.T, good openArgs, last uint64) uint64 {
 	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
 	bad := good
-	bad.cfg.Peers = maps.Clone(good.cfg.Peers)
 	undo := tc.prepare(t, &bad)
 	if undo != nil {
 		undo = sync.OnceFunc(undo)
@@ -204,7 +202,7 @@ func TestOpen_FailsWithoutSideEffects(t *testing.T) {
 			for _, tc := range suite.cases {
 				run := func(t *testing.T) { last = tc.run(t, good, last) }
 				t.Run(tc.name, func(t *testing.T) {
-					if usesSockets := len(good.cfg.Peers) > 0; usesSockets {
+					if usesSockets := len(good.cfg.Seeds) > 0; usesSockets {
 						run(t)
 					} else {
 						synctest.Test(t, run)
@@ -220,8 +218,7 @@ func TestOpen_CertificateWithNodeID(t *testing.T) {
 	files := tlstest.NewCA(t).Issue(t, t.TempDir(), tlstest.CertSpec{URIs: []string{"palisade://billing/1"}})
 	dir := filepath.Join(t.TempDir(), "data")
 	_, err := member.Open(context.Background(), member.Config{
-		Dir: dir, Cluster: "billing", NodeID: 1, TLS: files,
-		Peers: map[coordinator.NodeID]string{1: "a:7400", 2: "b:7400", 3: "c:7400"},
+		Dir: dir, Cluster: "billing", Seeds: []string{"a:7400"}, TLS: files,
 	})
 	require.ErrorIs(t, err, coordinator.ErrInvalid)
 	require.ErrorContains(t, err, "palisade://billing/1")
@@ -282,13 +279,8 @@ func invalidConfig(name string, change func(*member.Config), wantText ...string)
 	return openCase{name: name, prepare: withConfig(change), wantErr: coordinator.ErrInvalid, wantText: wantText}
 }
 
-func withPeers(change func(map[coordinator.NodeID]string)) func(*member.Config) {
-	return func(c *member.Config) { change(c.Peers) }
-}
-
-// peerAddrs sets the addresses of nodes 2 and 3.
-func peerAddrs(two, three string) func(*member.Config) {
-	return func(c *member.Config) { c.Peers[2], c.Peers[3] = two, three }
+func withSeeds(seeds ...string) func(*member.Config) {
+	return func(c *member.Config) { c.Seeds = seeds }
 }
 
 var invalidMemberConfigs = []openCase{
@@ -297,31 +289,20 @@ var invalidMemberConfigs = []openCase{
 	invalidConfig("long Cluster", func(c *member.Config) { c.Cluster = strings.Repeat("c", 65) }, "Cluster", "64"),
 	invalidConfig("newline in Cluster", func(c *member.Config) { c.Cluster = "billing\n" }, "Cluster", `"billing\n"`),
 
-	invalidConfig("two peers", func(c *member.Config) { c.Dir += "-new"; delete(c.Peers, 3) }, "Peers has 2 members", "set Join"),
-	invalidConfig("too many peers", withPeers(func(p map[coordinator.NodeID]string) {
-		for id := coordinator.NodeID(4); id <= 65; id++ {
-			p[id] = strings.Repeat("x", int(id)) + ":7400"
-		}
-	}), "Peers has 65 members"),
-	invalidConfig("peer ID too high", withPeers(func(p map[coordinator.NodeID]string) { p[1<<32] = "d:1" }), "IDs must be 1 to 4294967295"),
-	invalidConfig("NodeID not in Peers", func(c *member.Config) { c.NodeID = 9 }, "NodeID 9 is not in Peers"),
-	invalidConfig("no NodeID", func(c *member.Config) { c.NodeID = 0 }, "NodeID is missing"),
-	invalidConfig("peer ID zero", withPeers(func(p map[coordinator.NodeID]string) { p[0] = p[3]; delete(p, 3) }), "Peers has a node 0"),
+	invalidConfig("two members", func(c *member.Config) { c.Size = 2 }, "Size is 2"),
+	invalidConfig("too many members", func(c *member.Config) { c.Size = 65 }, "Size is 65"),
 
-	invalidConfig("duplicate address", withPeers(func(p map[coordinator.NodeID]string) { p[3] = p[2] }), "Peers[2] and Peers[3] have the same address 127.0.0.1:"),
-	invalidConfig("duplicate in another form", peerAddrs("a.example:7400", "A.Example.:07400"), "Peers[2] and Peers[3] have the same address a.example:7400"),
-
-	invalidConfig("empty address", peerAddrs("", "c:1"), `Peers[2]: address "": missing port in address`),
-	invalidConfig("no port", peerAddrs("b.example", "c:1"), `Peers[2]: address "b.example": missing port in address`),
-	invalidConfig("no host", peerAddrs(":7400", "c:1"), `Peers[2]: address ":7400": missing host`),
-	invalidConfig("wildcard address", peerAddrs("0.0.0.0:7400", "[::]:7400"), `Peers[2]: address "0.0.0.0:7400": wildcard`, `Peers[3]: address "[::]:7400": wildcard`),
-	invalidConfig("URL", peerAddrs("http://b.example:7400", "c:1"), `Peers[2]: address "http://b.example:7400": too many colons`),
-	invalidConfig("IPv6 without brackets", peerAddrs("fd00::1:7400", "c:1"), `Peers[2]: address "fd00::1:7400": too many colons`),
-	invalidConfig("invalid host characters", peerAddrs("b .example:7400", "c\x00:7400"), `Peers[2]: address "b .example:7400": host contains a space`, `Peers[3]: address "c\x00:7400": host contains a space or a control character`),
-	invalidConfig("long host", peerAddrs(strings.Repeat("h", 1<<20)+":1", "c:1"), "Peers[2]: ", "host has 1048576 bytes: must be at most 254"),
-	invalidConfig("port zero", peerAddrs("b:0", "c:1"), `Peers[2]: address "b:0": port must be 1 to 65535`),
-	invalidConfig("port too high", peerAddrs("b:65536", "c:1"), `Peers[2]: address "b:65536": port must be 1 to 65535`),
-	invalidConfig("non-numeric port", peerAddrs("b:http", "c:-1"), `Peers[2]: address "b:http": port must be`, `Peers[3]: address "c:-1": port must be`),
+	invalidConfig("empty address", withSeeds(""), `Seeds[0]: address "": missing port in address`),
+	invalidConfig("no port", withSeeds("b.example"), `Seeds[0]: address "b.example": missing port in address`),
+	invalidConfig("no host", withSeeds(":7400"), `Seeds[0]: address ":7400": missing host`),
+	invalidConfig("wildcard address", withSeeds("0.0.0.0:7400", "[::]:7400"), `Seeds[0]: address "0.0.0.0:7400": wildcard`, `Seeds[1]: address "[::]:7400": wildcard`),
+	invalidConfig("URL", withSeeds("http://b.example:7400"), `Seeds[0]: address "http://b.example:7400": too many colons`),
+	invalidConfig("IPv6 without brackets", withSeeds("fd00::1:7400"), `Seeds[0]: address "fd00::1:7400": too many colons`),
+	invalidConfig("invalid host characters", withSeeds("b .example:7400", "c\x00:7400"), `Seeds[0]: address "b .example:7400": host contains a space`, `Seeds[1]: address "c\x00:7400": host contains a space or a control character`),
+	invalidConfig("long host", withSeeds(strings.Repeat("h", 1<<20)+":1"), "Seeds[0]: ", "host has 1048576 bytes: must be at most 254"),
+	invalidConfig("port zero", withSeeds("b:0"), `Seeds[0]: address "b:0": port must be 1 to 65535`),
+	invalidConfig("port too high", withSeeds("b:65536"), `Seeds[0]: address "b:65536": port must be 1 to 65535`),
+	invalidConfig("non-numeric port", withSeeds("b:http", "c:-1"), `Seeds[0]: address "b:http": port must be`, `Seeds[1]: address "c:-1": port must be`),
 	invalidConfig("Listen without port", func(c *member.Config) { c.Listen = "nowhere" }, `Listen: address "nowhere": missing port`),
 	invalidConfig("Listen on port zero", func(c *member.Config) { c.Listen = ":0" }, `Listen: address ":0": port must be 1 to 65535`),
 
@@ -355,8 +336,8 @@ var invalidMemberConfigs = []openCase{
 }
 
 var invalidSingleNodeConfigs = []openCase{
-	invalidConfig("Join without seeds", func(c *member.Config) { c.Dir, c.Join = c.Dir+"-new", true }, "Peers must list another member"),
-	invalidConfig("Listen without Peers", func(c *member.Config) { c.Listen = ":7400" }, "Listen is :7400, but a single node has no network"),
+	invalidConfig("only Dir", func(c *member.Config) { c.Size = 0 }, "Seeds is missing", "Size to 1"),
+	invalidConfig("Listen without Seeds", func(c *member.Config) { c.Listen = ":7400" }, "Listen is :7400, but a single node has no network"),
 	invalidConfig("short TTL", func(c *member.Config) { c.TTL = 399 * time.Millisecond }, "TTL is 399ms", "400ms"),
 	invalidConfig("incomplete TLS", func(c *member.Config) { c.TLS = transport.TLS{CAFile: "ca.pem"} }, "CertFile and KeyFile"),
 	{

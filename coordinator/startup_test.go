@@ -13,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
@@ -79,13 +78,13 @@ func TestStartup_NewMemberLogsMissingPeers(t *testing.T) {
 		c := cluster.Node(1).Start(func(cfg *member.Config) { cfg.Logger = log.logger() })
 		first := log.firstWarning(t)
 		require.Contains(t, first.Cause, "no running cluster yet")
-		require.Regexp(t, `^node 2 at node-2:7400: .*refused.*; node 3 at node-3:7400: .*refused`, first.Peers)
+		require.Regexp(t, `^seed node-2:7400: .*refused.*; seed node-3:7400: .*refused`, first.Peers)
 
 		cluster.Node(2).Start()
 		time.Sleep(191 * time.Second)
 		warnings := log.records(t, waitingMessage)
 		require.Len(t, warnings, 6, "after 3, 13, 33, 73, 133 and 193 seconds")
-		require.Regexp(t, `^node 3 at node-3:7400: [^;]*$`, warnings[5].Peers)
+		require.Regexp(t, `^seed node-3:7400: [^;]*$`, warnings[5].Peers)
 
 		cluster.Node(3).Start()
 		log.requireEnd(t, c)
@@ -143,7 +142,11 @@ func TestStartup_NewMemberLogsWhyPeersAreRejected(t *testing.T) {
 			cfg.TLS = certs.Files(ours, shared)
 			cfg.Logger = log.logger()
 		})
-		require.Regexp(t, `^node 2 .*unknown authority.*; node 3 .*Groups is \d here and \d there`, log.firstWarning(t).Peers)
+		require.Regexp(t, `^seed node-2:7400: .*unknown authority.*trusted CA`, log.firstWarning(t).Peers)
+
+		cluster.Node(2).Restart(func(cfg *member.Config) { cfg.TLS = certs.Files(ours, shared) })
+		time.Sleep(11 * time.Second)
+		require.Regexp(t, `node-3 .*Groups is \d here and \d there`, log.records(t, waitingMessage)[1].Cause)
 	})
 }
 
@@ -162,20 +165,13 @@ func TestStartup_LogsLaterWaits(t *testing.T) {
 			}
 			var memberLog, clientLog startupLog
 			c.Node(1).Restart(func(cfg *member.Config) { cfg.Logger = memberLog.logger() })
-			require.Regexp(t, `^node 2 .*refused.*; node 3 .*refused`, memberLog.firstWarning(t).Peers)
+			require.Regexp(t, `^node-2 .*refused.*; node-3 .*refused`, memberLog.firstWarning(t).Peers)
 			client := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Logger = clientLog.logger() })
 			require.Contains(t, clientLog.firstWarning(t).Peers, "refused")
 			c.Node(2).Restart()
 			c.Node(3).Restart()
 			memberLog.requireEnd(t, c.Node(1).Coordinator())
 			clientLog.requireEnd(t, client.Coordinator())
-		})
-		step(t, "a member that has not been added", func() {
-			var log startupLog
-			n := c.AddNode(func(cfg *member.Config) { cfg.Logger = log.logger() })
-			require.Contains(t, log.firstWarning(t).Cause, fmt.Sprint("palisadectl member add ", n.ID()))
-			require.NoError(t, admin.AddMember(harness.Context(t), c.Node(1).Coordinator(), coordinator.NodeID(n.ID()), n.Address()))
-			log.requireEnd(t, n.Coordinator())
 		})
 	})
 }
@@ -194,7 +190,7 @@ func TestStartup_LogsPeersThatDoNotAnswer(t *testing.T) {
 			}
 		}
 		c.Node(1).Restart(func(cfg *member.Config) { cfg.Logger = memberLog.logger() })
-		require.Regexp(t, `^node 2 at .*; node 3 at `, memberLog.firstWarning(t).Peers)
+		require.Regexp(t, `^node-2 at .*; node-3 at `, memberLog.firstWarning(t).Peers)
 		client.Restart()
 		require.Contains(t, clientLog.firstWarning(t).Peers, "seed "+c.Node(2).Address()+": no answer yet")
 	})

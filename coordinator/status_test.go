@@ -198,7 +198,7 @@ func TestWaitReady_WipedMemberWithoutQuorum(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*locktest.ElectionTimeout)
 		defer cancel()
 		err := n.Coordinator().WaitReady(ctx)
-		require.ErrorContains(t, err, "empty data directory")
+		require.ErrorContains(t, err, "another store")
 		require.NotContains(t, err.Error(), "raftnode")
 	})
 }
@@ -211,7 +211,7 @@ func TestHealth_ReadySummarizesUnreachablePeers(t *testing.T) {
 		c.WaitFor(t, func() bool {
 			return co.Ready() != nil && !slices.ContainsFunc(co.Status().Peers, func(p coordinator.PeerStatus) bool { return p.Err == nil })
 		})
-		require.ErrorContains(t, co.Ready(), "cannot reach nodes 1, 2, 3: ")
+		require.ErrorContains(t, co.Ready(), "cannot reach node-1, node-2, node-3: ")
 		require.Less(t, len(co.Ready().Error()), 250, co.Ready())
 	})
 }

@@ -204,16 +204,14 @@ func TestPolicy_SurvivesReplacementAndRecovery(t *testing.T) {
 		setPolicy(t, c, want)
 
 		// Node 3 is replaced, and is then the only survivor.
-		rejoin := func(cfg *member.Config) { cfg.Join = true }
 		c.Node(3).Wipe()
-		c.Node(3).Restart(rejoin)
-		c.WaitFor(t, func() bool { return c.Node(3).Status().Member.Err == nil })
-		require.NoError(t, admin.WaitReconciled(ctx, c.Node(1).Coordinator()))
+		c.Node(3).Restart()
+		require.NoError(t, c.Node(3).WaitVoter(ctx))
 		for _, id := range []int{1, 2} {
 			c.Node(id).Wipe()
 		}
 		for _, id := range []int{1, 2} {
-			c.Node(id).Restart(rejoin)
+			c.Node(id).Restart()
 		}
 		harness.Recover(t, c.Node(3).Coordinator(), admin.RecoveryOptions{Lost: []coordinator.NodeID{1, 2}, HoldersStopped: true})
 

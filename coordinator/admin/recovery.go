@@ -41,7 +41,8 @@ type RecoveryOptions struct {
 	Replicas int
 	MaxTTL   time.Duration
 
-	// Force recovers a cluster although every group has a quorum and no setting changes.
+	// Force recovers a cluster although every group has a quorum and no setting changes, or although no
+	// node knows the old cluster. In that case, leave Lost empty.
 	Force bool
 
 	// Wait is how long the new cluster grants no locks. The default and minimum is
@@ -58,7 +59,7 @@ type RecoveryOptions struct {
 // RecoveryMember is a member of the new cluster.
 type RecoveryMember struct {
 	ID      coordinator.NodeID
-	Name    string // its name as a member of the old cluster; empty for a spare
+	Name    string // member.Config.Name
 	Address string
 }
 
@@ -92,14 +93,13 @@ type RecoveryPlan struct {
 
 // PlanRecovery finds the nodes and returns a plan for them. It changes nothing. c is a member, or a client
 // with an admin certificate, and need not be ready. PlanRecovery asks at c's seeds, and at every address
-// in the nodes' catalogs and seeds. It waits about 5 seconds for those that do not respond.
+// in the nodes' catalogs. It waits about 5 seconds for those that do not respond.
 //
 // If an unfinished recovery satisfies opts, the plan resumes it. Otherwise the plan replaces it.
 //
 // Errors:
 //   - [ErrUnsafeChange]: a member has neither its data directory nor an entry in
-//     opts.Lost, a member in opts.Lost runs with its directory, or every group has a quorum, no
-//     setting changes and opts.Force is not set.
+//     opts.Lost, a member in opts.Lost runs with its directory, or the recovery needs opts.Force.
 //   - [ErrConflict]: a member's storage has failed, or two
 //     processes have the same node ID.
 //   - [coordinator.ErrInvalid] or [coordinator.ErrNotMember]: opts is invalid.
@@ -201,17 +201,11 @@ func (p *RecoveryPlan) setSettings(s catalog.Settings, groups int, wait time.Dur
 }
 
 func (p *RecoveryPlan) addMember(m catalog.Member, result recoveryrpc.Result) {
-	member := RecoveryMember{ID: coordinator.NodeID(m.ID), Address: m.Address}
-	for _, old := range surveyedMembers(result.Survey).Members {
-		if old.ID == member.ID {
-			member.Name = old.Name
-		}
-	}
 	i := slices.IndexFunc(result.Survey, func(n catalog.NodeState) bool { return n.Node == m.ID })
 	if i < 0 {
 		return // it has stopped since the new cluster started
 	}
-	p.Members = append(p.Members, member)
+	p.Members = append(p.Members, RecoveryMember{ID: coordinator.NodeID(m.ID), Name: m.Name, Address: m.Address})
 	p.addresses = append(p.addresses, result.Addresses[result.Survey[i].Directory])
 }
 
@@ -299,7 +293,7 @@ func (p *RecoveryPlan) send(ctx context.Context, client recoveryrpc.Client, op r
 				err = catalog.ErrPermissionDenied.Errorf("%v", err)
 			}
 			if err != nil {
-				errs[i] = fmt.Errorf("%s at %s: %w", op, address, err)
+				errs[i] = fmt.Errorf("%s on %s: %w", op, p.Members[from+i].Name, err)
 			}
 		})
 	}

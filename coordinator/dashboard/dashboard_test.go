@@ -318,17 +318,16 @@ func TestDashboard_Membership(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 6, Options{}, locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Replicas = 3 }))
 		s.hold(1, nil, s.KeyIn(1, "k"), s.KeyIn(2, "k"), s.KeyIn(3, "k"))
-		require.NoError(t, admin.AddMember(testContext(t), s.coordinator(1), 7, "never-started:1"))
+		require.NoError(t, admin.RemoveMember(testContext(t), s.coordinator(1), 6))
 		v := s.awaitView("", func(v overview) bool {
-			return len(v.Leases.Rows) == 3 && v.Totals.Keys > 1 && v.Membership.Steps == 1 && len(v.Node.Problems) == 1
+			return len(v.Leases.Rows) == 3 && v.Totals.Keys > 1 && v.Membership.Steps == 1
 		})
-		require.Contains(t, v.Node.Problems[0].Details[0], "never-started:1")
 		require.Equal(t, &totals{Groups: 2, Leases: 2, Keys: 2}, v.Totals)
 		require.Equal(t, []coordinator.NodeID{4, 5, 6}, v.Groups[2].Voters)
 		_, _, html := get(s.dashboard, "")
 		require.Contains(t, section(html, "state"), "Leases <small>in those groups")
 		require.Contains(t, section(html, "groups"), "no replica on this member")
-		for _, shown := range []string{s.coordinator(1).Status().ClusterID.String(), "joining", "add member", "blocked:"} {
+		for _, shown := range []string{s.coordinator(1).Status().ClusterID.String(), "leaving", "remove member", "blocked:", "there is no spare"} {
 			require.Contains(t, section(html, "members"), shown)
 		}
 

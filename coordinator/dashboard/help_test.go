@@ -89,7 +89,7 @@ func TestHelp_ExplainsEveryResultAndRepair(t *testing.T) {
 			require.Contains(t, section(page, "trend"), "<b>"+result+"</b>")
 		}
 	}
-	for _, action := range []admin.RepairAction{admin.RepairReplace, admin.RepairRebind, admin.RepairEvacuate, admin.RepairReinstate, admin.RepairExchange, admin.RepairHandover} {
+	for _, action := range []admin.RepairAction{admin.RepairReplace, admin.RepairReinstate, admin.RepairExchange, admin.RepairHandover} {
 		require.Contains(t, section(page, "members"), "<b>"+action+"</b>")
 	}
 }

@@ -66,17 +66,17 @@ func TestProblems_NoQuorum(t *testing.T) {
 		require.NoError(t, s.Node(client).WaitReady(testContext(t)))
 
 		s.Node(3).Kill()
-		require.Contains(t, s.awaitProblems(1, "A member needs attention"), "node 3 is unreachable")
+		require.Contains(t, s.awaitProblems(1, "A member needs attention"), "node-3 is unreachable")
 
 		s.Node(2).Kill()
 		for _, node := range []int{1, client} {
 			top := s.awaitProblems(node, "No quorum")
-			require.Regexp(t, `(?s)needs 2 of its 3 voters; known to be running: 1.*node 2 is unreachable.*node-2:7400.*node 3 is unreachable`, top)
+			require.Regexp(t, `(?s)needs 2 of its 3 voters; known to be running: 1.*node-2 is unreachable.*node-2:7400.*node-3 is unreachable`, top)
 			require.Regexp(t, `(?s)start them.*partitioned.*Only if their data is lost for good.*recover.*ends all leases.*operations.md#lost-quorum`, top)
 			require.Equal(t, node == 1, strings.Contains(top, "or it is cut off"))
 		}
 		require.NoError(t, s.Await(testContext(t), "Ready to fail", func() bool { return s.coordinator(1).Ready() != nil }))
-		require.ErrorContains(t, s.coordinator(1).Ready(), "no quorum with 1 of 3 voters: start or reconnect the others; cannot reach nodes 2, 3")
+		require.ErrorContains(t, s.coordinator(1).Ready(), "no quorum with 1 of 3 voters: start or reconnect the others; cannot reach node-2, node-3")
 
 		s.Node(1).Kill()
 		s.awaitProblems(client, "Not connected to any member")
@@ -91,16 +91,14 @@ func TestProblems_NoQuorum(t *testing.T) {
 
 func TestProblems_SpareHasNone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newSite(t, 3, Options{}, locktest.WithConfig(func(_ int, cfg *member.Config) {
-			cfg.Seeds = []string{"node-1:7400", "node-2:7400", "node-3:7400"}
-		}))
+		s := newSite(t, 3, Options{})
 		spare := s.AddNode().ID()
 		require.Contains(t, s.awaitProblems(spare), "This spare can take locks")
 		s.hold(spare, nil, "key")
 		time.Sleep(time.Minute)
 		for _, node := range []int{1, spare} {
 			_, _, page := get(dashboardOf(s.coordinator(node)), "")
-			require.NotRegexp(t, `class="(alert|bad|problem|warning)\b|member add`, page)
+			require.NotRegexp(t, `class="(alert|bad|problem|warning)\b`, page)
 			require.Regexp(t, `>node-4 .*<td>spare</td>`, section(page, "members"))
 			require.Regexp(t, `(?s)</th><td>node-\d</td>.*node-1, node-2, node-3`, section(page, "groups"))
 		}
@@ -138,7 +136,7 @@ func TestProblems_Cluster(t *testing.T) {
 	run("some groups", 6, func(t *testing.T, s *site) {
 		s.Node(5).Kill()
 		s.Node(6).Kill()
-		require.Contains(t, s.awaitProblems(1, "No quorum in group 3"), "node 6 is unreachable")
+		require.Contains(t, s.awaitProblems(1, "No quorum in group 3"), "node-6 is unreachable")
 	}, locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Replicas = 3 }))
 	run("isolated", 3, func(t *testing.T, s *site) {
 		client := s.AddClient().ID()
@@ -192,18 +190,10 @@ func TestProblems_Cluster(t *testing.T) {
 		}
 		require.NoError(t, os.RemoveAll(s.Node(1).Dir()))
 		s.awaitProblems(1, "Storage failed")
-		require.Contains(t, s.awaitProblems(2, "A member needs attention"), "node 1 has stopped its replicas")
+		require.Contains(t, s.awaitProblems(2, "A member needs attention"), "node-1 has stopped its replicas")
 		s.Node(3).Kill()
 		s.awaitProblems(1, "No quorum", "Storage failed")
 		s.awaitProblems(2, "No quorum")
-	})
-	run("added and removed", 3, func(t *testing.T, s *site) {
-		node := s.AddNode()
-		require.Contains(t, s.awaitProblems(4, "Not a voting member yet"), "palisadectl member add 4")
-		require.NoError(t, admin.AddMember(testContext(t), s.coordinator(1), 4, node.Address()))
-		s.awaitProblems(4)
-		require.NoError(t, admin.RemoveMember(testContext(t), s.coordinator(1), 4))
-		s.awaitProblems(4, "Removed from the cluster")
 	})
 	run("lost data and recovery", 3, func(t *testing.T, s *site) {
 		client := s.AddClient().ID()
@@ -214,7 +204,7 @@ func TestProblems_Cluster(t *testing.T) {
 		s.Node(3).Restart()
 		time.Sleep(5 * time.Second)
 		top := s.awaitProblems(1, "No quorum")
-		require.Contains(t, top, "node 2 has an empty data directory")
+		require.Contains(t, top, "another store answers in place of node-2")
 		require.NotContains(t, top, "cut off")
 		s.awaitProblems(2, "No quorum", "Not a voting member yet")
 

@@ -106,19 +106,16 @@ func TestCluster_AddNode(t *testing.T) {
 		operator, key := c.Node(2).Coordinator(), c.KeyIn(locktest.Groups, "key")
 		// The cluster's group count applies, whatever a joining node is configured with.
 		for _, groups := range []int{1, 2 * locktest.Groups} {
-			n := c.AddNode(func(cfg *member.Config) { cfg.Groups = groups })
+			c.AddNode(func(cfg *member.Config) { cfg.Groups = groups })
 			require.NoError(t, c.WaitEqualDumps(ctx))
-			require.NoError(t, admin.AddMember(ctx, operator, coordinator.NodeID(n.ID()), n.Address()))
 		}
-		require.NoError(t, admin.RemoveMember(ctx, operator, 5))
+		require.NoError(t, admin.Resize(ctx, operator, 4))
 		require.NoError(t, c.WaitReady(ctx))
-		require.NoError(t, admin.WaitReconciled(ctx, operator))
 		require.NoError(t, admin.RemoveMember(ctx, operator, 1))
 		require.NoError(t, c.Await(ctx, "the removal", func() bool {
 			require.NoError(t, c.WaitReady(ctx))
-			return !c.Node(1).Coordinator().Status().Member.Admitted && len(c.Dumps(locktest.Groups)) == 3
+			return c.Node(1).Coordinator().Status().Member.Spare && len(c.Dumps(locktest.Groups)) == 4
 		}))
-		require.ErrorIs(t, c.Node(1).Coordinator().Ready(), coordinator.ErrRemoved)
 		require.NoError(t, c.WaitReady(ctx))
 		require.NoError(t, c.MoveLeader(ctx, key, 4))
 		require.NoError(t, c.WaitEqualDumps(ctx))
@@ -137,11 +134,10 @@ func TestOptions(t *testing.T) {
 		})
 		locktest.New(t, 3, capture)
 		for node := 1; node <= 3; node++ {
-			require.Equal(t, coordinator.NodeID(node), seen[node].NodeID)
 			require.Equal(t, locktest.ElectionTimeout, seen[node].ElectionTimeout)
 			require.Equal(t, locktest.TTL, seen[node].TTL)
 			require.Equal(t, locktest.Groups, seen[node].Groups)
-			require.Len(t, seen[node].Peers, 3)
+			require.Len(t, seen[node].Seeds, 3)
 		}
 		locktest.New(t, 1, capture)
 		require.Equal(t, member.DefaultSingleNodeElectionTimeout, seen[1].ElectionTimeout)

@@ -1,6 +1,7 @@
 package locktest_test
 
 import (
+	"context"
 	"sync"
 	"testing"
 	"time"
@@ -112,6 +113,23 @@ func TestNode_Restart(t *testing.T) {
 		})
 		require.True(t, r.Failed())
 		require.Contains(t, r.text(), "open node 1")
+	})
+}
+
+func TestNode_WaitVoter(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, ctx := locktest.New(t, 3), testContext(t)
+		spare := c.AddNode()
+		short, cancel := context.WithTimeout(ctx, locktest.TTL)
+		defer cancel()
+		err := spare.WaitVoter(short)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.ErrorContains(t, err, "not a voting member")
+
+		c.Node(1).Kill()
+		require.NoError(t, spare.WaitVoter(ctx))
+		c.Node(2).Kill() // every quorum now needs the former spare
+		require.NoError(t, c.WaitReady(ctx))
 	})
 }
 

@@ -8,22 +8,17 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/transport"
 )
 
-func threePeers() map[coordinator.NodeID]string {
-	return map[coordinator.NodeID]string{1: "a.example:7400", 2: "b.example:7400", 3: "c.example:7400"}
-}
+func threeSeeds() []string { return []string{"a.example:7400", "b.example:7400", "c.example:7400"} }
 
 func TestConfig_Defaults(t *testing.T) {
 	single := Config{Dir: "d", Size: 1}.withDefaults()
 	require.Empty(t, single.validate())
-	require.Equal(t, coordinator.NodeID(1), single.NodeID)
-	require.Len(t, single.Peers, 1)
 	require.Equal(t, 100*time.Millisecond, single.ElectionTimeout)
 
-	c := Config{Dir: "d", Cluster: "billing", NodeID: 2, Peers: threePeers(), TLS: transport.Insecure}.withDefaults()
+	c := Config{Dir: "d", Cluster: "billing", Seeds: threeSeeds(), TLS: transport.Insecure}.withDefaults()
 	require.Empty(t, c.validate())
 	require.Equal(t, time.Second, c.ElectionTimeout)
 	require.Equal(t, time.Minute, c.MaxTTL)
@@ -31,7 +26,7 @@ func TestConfig_Defaults(t *testing.T) {
 	require.Equal(t, ":7400", c.Listen)
 	require.Equal(t, ClientLimits{MaxConnections: 8192, MaxSessions: 8192, MaxBytes: 1 << 30, MaxWatches: 32768}, c.ClientLimits)
 
-	loopback := Config{NodeID: 1, Peers: map[coordinator.NodeID]string{1: "127.0.0.1:7400", 2: "b:7400", 3: "c:7400"}}.withDefaults()
+	loopback := Config{Seeds: threeSeeds(), Advertise: "127.0.0.1:7400"}.withDefaults()
 	require.Equal(t, "127.0.0.1:7400", loopback.Listen)
 }
 
@@ -44,29 +39,29 @@ func TestConfig_AcceptsBoundaryValues(t *testing.T) {
 		{Listen: ":1"},
 		{Listen: "[::1]:7400"},
 	} {
-		c.Dir, c.Cluster, c.NodeID, c.Peers, c.TLS = "d", strings.Repeat("c", 64), 1, threePeers(), transport.Insecure
+		c.Dir, c.Cluster, c.Seeds, c.TLS = "d", strings.Repeat("c", 64), threeSeeds(), transport.Insecure
 		require.Empty(t, c.withDefaults().validate())
 	}
 }
 
-func TestConfig_ReportsOwnAddressOnce(t *testing.T) {
-	c := Config{Dir: "d", Cluster: "x", NodeID: 1, Peers: threePeers(), TLS: transport.Insecure}
-	c.Peers[1] = "a.example:0"
+func TestConfig_ReportsInvalidPortOnce(t *testing.T) {
+	c := Config{Dir: "d", Cluster: "x", Seeds: threeSeeds(), TLS: transport.Insecure}
+	c.Seeds[0] = "a.example:0"
 	err := errors.Join(c.withDefaults().validate()...)
-	require.ErrorContains(t, err, "Peers[1]")
+	require.ErrorContains(t, err, "Seeds[0]")
 	require.NotContains(t, err.Error(), "Listen")
 }
 
-func TestConfig_CopiesPeers(t *testing.T) {
-	peers := threePeers()
-	c := Config{Dir: "d", Cluster: "x", NodeID: 1, Peers: peers}.withDefaults()
-	c.Peers[1] = "changed:1"
-	require.Equal(t, "a.example:7400", peers[1])
+func TestConfig_CopiesSeeds(t *testing.T) {
+	seeds := threeSeeds()
+	c := Config{Dir: "d", Cluster: "x", Seeds: seeds}.withDefaults()
+	c.Seeds[0] = "changed:1"
+	require.Equal(t, "a.example:7400", seeds[0])
 }
 
 // Deployments derive their grace periods from these values.
 func TestConfig_MaxCloseDuration(t *testing.T) {
-	require.Equal(t, 34*time.Second, Config{Peers: threePeers()}.MaxCloseDuration())
+	require.Equal(t, 44*time.Second, Config{Seeds: threeSeeds()}.MaxCloseDuration())
 	require.Equal(t, 31*time.Second+300*time.Millisecond, Config{}.MaxCloseDuration(), "a single node")
-	require.Equal(t, 61*time.Second, Config{Peers: threePeers(), ElectionTimeout: 10 * time.Second}.MaxCloseDuration())
+	require.Equal(t, 161*time.Second, Config{Seeds: threeSeeds(), ElectionTimeout: 10 * time.Second}.MaxCloseDuration())
 }

@@ -27,7 +27,7 @@ import (
 
 // Valid environments, in the form that setEnv takes.
 const (
-	memberEnv = "DIR=data|CLUSTER=billing|NODE_ID=1|PEERS=1=a:1,2=b:1,3=c:1|CACERT=ca.pem|CERT=member.pem|KEY=member.key"
+	memberEnv = "DIR=data|CLUSTER=billing|SEEDS=a:1,b:1,c:1|CACERT=ca.pem|CERT=member.pem|KEY=member.key"
 	podEnv    = "DIR=data|CLUSTER=billing|SEEDS=locks:7400|INSECURE=true"
 	clientEnv = "ENDPOINTS=a:1|CACERT=ca.pem|CERT=client-worker.pem|KEY=client-worker.key"
 	noFiles   = "CACERT=|CERT=|KEY="
@@ -87,17 +87,17 @@ func fieldsOf(cfg any) map[string]reflect.Value {
 // A new field fails this test until it has a variable that sets it.
 func TestConfigFromEnv_SetsEveryField(t *testing.T) {
 	useCertificates(t)
-	const all = "TTL=20s|MAX_KEYS=2|MAX_WAITERS=3|MAX_REQUESTS=4|MAX_CACHED_KEYS=5|JOIN=true|SIZE=3|LISTEN=:9|ADVERTISE=x:9|ZONE=z|GROUPS=6|REPLICAS=3|" +
+	const all = "TTL=20s|MAX_KEYS=2|MAX_WAITERS=3|MAX_REQUESTS=4|MAX_CACHED_KEYS=5|REPLACE_AFTER=1m|SIZE=3|LISTEN=:9|ADVERTISE=x:9|ZONE=z|GROUPS=6|REPLICAS=3|" +
 		"MAX_TTL=2m|ELECTION_TIMEOUT=2s|MAX_CLIENT_CONNECTIONS=7|MAX_CLIENT_SESSIONS=8|MAX_CLIENT_BYTES=9Mi|MAX_CLIENT_WATCHES=10|" +
-		"NAME=worker|INSTANCE=i|ENDPOINTS=a:1,b:1|DIR=data|NODE_ID=1|PEERS=1=a:1,2=b:1,3=c:1"
+		"NAME=worker|INSTANCE=i|ENDPOINTS=a:1,b:1|DIR=data|SEEDS=a:1,b:1,c:1"
 	limits := coordinator.Limits{MaxKeys: 2, MaxWaiters: 3, MaxRequests: 4, MaxCachedKeys: 5}
 
 	log := setEnv(t, memberEnv, all)
 	member, err := ConfigFromEnv()
 	require.NoError(t, err)
 	require.Equal(t, Config{
-		Dir: "data", Cluster: "billing", NodeID: 1, Peers: map[coordinator.NodeID]string{1: "a:1", 2: "b:1", 3: "c:1"},
-		Join: true, TLS: certs.Files(".", transport.Identity{Member: true}), Listen: ":9", Groups: 6, Replicas: 3, Zone: "z",
+		Dir: "data", Cluster: "billing", Seeds: []string{"a:1", "b:1", "c:1"}, Name: "worker", ReplaceAfter: time.Minute,
+		TLS: certs.Files(".", transport.Identity{Member: true}), Listen: ":9", Groups: 6, Replicas: 3, Zone: "z",
 		Size: 3, Advertise: "x:9", MaxTTL: 2 * time.Minute, TTL: 20 * time.Second, ElectionTimeout: 2 * time.Second, Limits: limits,
 		ClientLimits: ClientLimits{MaxConnections: 7, MaxSessions: 8, MaxBytes: 9 << 20, MaxWatches: 10}, Logger: slog.Default(),
 	}, member)
@@ -114,7 +114,7 @@ func TestConfigFromEnv_SetsEveryField(t *testing.T) {
 	for _, cfg := range []any{member, client} {
 		for path, value := range fieldsOf(cfg) {
 			require.True(t, slices.ContainsFunc(setting.All, func(s setting.Setting) bool { return s.Field == path }), "%s has no variable", path)
-			if !slices.Contains([]string{"TLS.Mapper", "Seeds", "Name", "ReplaceAfter"}, path) { // see the tests of name rules and seeds
+			if path != "TLS.Mapper" { // see TestConfigFromEnv_NameRules
 				require.False(t, value.IsZero(), "%T.%s is not set", cfg, path)
 			}
 		}
@@ -156,11 +156,11 @@ func TestConfigFromEnv_NameRules(t *testing.T) {
 }
 
 func TestConfigFromEnv_IgnoresWhiteSpaceAndEmptyValues(t *testing.T) {
-	setEnv(t, "DIR= data\n|CLUSTER=c\r\n|NODE_ID= 2|PEERS= 1 = a:1 ,\n2=[::1]:1\r\n3=c:1,|INSECURE=true\n|CERT= |GROUPS=|SEEDS=|MAX_CLIENT_BYTES=2 GiB|REPLICAS=0")
+	setEnv(t, "DIR= data\n|CLUSTER=c\r\n|SEEDS= a:1 ,\n[::1]:1\r\nc:1,|INSECURE=true\n|CERT= |GROUPS=|MAX_CLIENT_BYTES=2 GiB|REPLICAS=0")
 	cfg, err := ConfigFromEnv()
 	require.NoError(t, err)
 	require.Equal(t, Config{
-		Dir: "data", Cluster: "c", NodeID: 2, Peers: map[coordinator.NodeID]string{1: "a:1", 2: "[::1]:1", 3: "c:1"},
+		Dir: "data", Cluster: "c", Seeds: []string{"a:1", "[::1]:1", "c:1"},
 		TLS: transport.Insecure, ClientLimits: ClientLimits{MaxBytes: 2 << 30}, Logger: slog.Default(),
 	}, cfg)
 }
@@ -174,14 +174,10 @@ func TestConfigFromEnv_Seeds(t *testing.T) {
 	require.Equal(t, "app-5d9c7b-x2x4z", complete.Name)
 	require.Equal(t, ":7400", complete.Listen)
 	require.Empty(t, complete.Advertise)
-	require.Equal(t, 44*time.Second, cfg.MaxCloseDuration())
 
-	setEnv(t, podEnv, "SEEDS=a:1, b:2|NAME=n|REPLACE_AFTER=1m|LISTEN=[10.0.0.1]:2")
+	setEnv(t, podEnv, "LISTEN=[10.0.0.1]:2")
 	cfg, err = ConfigFromEnv()
 	require.NoError(t, err)
-	require.Equal(t, []string{"a:1", "b:2"}, cfg.Seeds)
-	require.Equal(t, "n", cfg.Name)
-	require.Equal(t, time.Minute, cfg.ReplaceAfter)
 	require.Equal(t, "10.0.0.1:2", cfg.withDefaults().Advertise)
 }
 
@@ -202,9 +198,9 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 	useCertificates(t)
 	for base, cases := range map[string]map[string]string{
 		"DIR=d": {
-			"":                       "$PEERS lists no other member.* $SIZE to 1",
-			"PEER=1=a:1,2=b:1,3=c:1": "$PEERS lists no other member",
-			"SIZE=3":                 "$PEERS lists no other member",
+			"":         "$SEEDS is missing.* $SIZE to 1",
+			"SEED=a:1": "$SEEDS is missing",
+			"SIZE=3":   "$SEEDS is missing",
 		},
 		"SIZE=1": {
 			"":                    "$DIR is missing",
@@ -215,35 +211,20 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 			"DIR=/data/$(POD)":    "$DIR .* no shell",
 			"DIR=/data/$HOSTNAME": "$DIR .* no shell",
 			"DIR=$HOME/data":      "$DIR .* no shell",
-			"DIR=d|REPLICAS=3":    "$SEEDS or $PEERS is missing.* $REPLICAS",
-			"DIR=d|ENDPOINTS=a:1": "$SEEDS or $PEERS is missing.* $ENDPOINTS",
-			"DIR=d|INSECURE=true": "$SEEDS or $PEERS is missing.* $INSECURE",
-			"DIR=d|NODE_ID=2":     "$SEEDS or $PEERS is missing.* $NODE_ID",
-			"DIR=d|JOIN=true":     "$SEEDS or $PEERS is missing.* $JOIN",
-			"DIR=d|LISTEN=:1":     "$SEEDS or $PEERS is missing.* $LISTEN",
-			"DIR=d|CERT=c":        "$SEEDS or $PEERS is missing.* $CERT",
+			"DIR=d|REPLICAS=3":    "$SEEDS is missing.* $REPLICAS",
+			"DIR=d|ENDPOINTS=a:1": "$SEEDS is missing.* $ENDPOINTS",
+			"DIR=d|INSECURE=true": "$SEEDS is missing.* $INSECURE",
+			"DIR=d|LISTEN=:1":     "$SEEDS is missing.* $LISTEN",
+			"DIR=d|CERT=c":        "$SEEDS is missing.* $CERT",
 			"DIR=d|INSECURE=yes":  "$INSECURE .* true or false",
 		},
 		memberEnv: {
 			"CLUSTER=":                       "$CLUSTER is missing",
 			"CLUSTER=a b":                    "$CLUSTER: .* not valid",
 			"CLUSTER=other":                  "$CERT: .* check $CLUSTER",
-			"NODE_ID=":                       "$NODE_ID is missing",
-			"NODE_ID=0":                      "$NODE_ID .* from 1",
-			"NODE_ID=one":                    "$NODE_ID .* from 1",
-			"PEERS=2=a:1,3=b:1,4=c:1":        "$NODE_ID 1 is not in $PEERS",
-			"PEERS=,":                        "$PEERS .* id=host:port",
-			"PEERS=a:1,2=b:1,3=c:1":          `$PEERS has the entry "a:1"`,
-			"PEERS=1=a:1,1=b:1,3=c:1":        "$PEERS lists node 1 twice",
-			"PEERS=1=a,2=b:0,3=c:1":          `$PEERS\[1\].* host:port|$PEERS\[2\].* 65535`,
-			"PEERS=1=a:1,2=A:1,3=c:1":        "$PEERS.* same address",
-			"PEERS=1=a:1,2=$(B):1,3=::1:1":   `$PEERS\[2\].* neither|$PEERS\[3\].* colons`,
-			"PEERS=1=a:1,2=b:1":              "$PEERS has 2 members.* $JOIN",
-			"PEERS=1=a:1|JOIN=true":          "$JOIN is set.* $PEERS",
-			"SIZE=1":                         "$SIZE is 1, but $PEERS has 3",
-			"PEERS=1=a:1":                    "$PEERS lists no other member.* $SIZE to 1",
+			"SEEDS=a,b:0,c:1":                `$SEEDS\[0\].* host:port|$SEEDS\[1\].* 65535`,
+			"SEEDS=a:1,$(B):1,::1:1":         `$SEEDS\[1\].* neither|$SEEDS\[2\].* colons`,
 			"ADVERTISE=:7400":                "$ADVERTISE: address",
-			"ADVERTISE=b:1":                  "$ADVERTISE is the address of node 2",
 			"LISTEN=7400":                    "$LISTEN.* host:port",
 			"ZONE=a b":                       "$ZONE is",
 			"GROUPS=33":                      "$GROUPS is 33: must be 1 to 32",
@@ -272,14 +253,12 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 			"MEMBER_NAMES=1=node.test":       `$MEMBER_NAMES: .*"1=node.test".* remove the prefix`,
 			"MEMBER_NAMES={name}.test":       "$CERT does not fit $MEMBER_NAMES",
 			"MEMBER_NAMES={name}.test|CLIENT_NAMES=x|ADMIN_NAMES=y": "$CLIENT_NAMES: |$ADMIN_NAMES: ",
-			"DIR=|JOIN=yes|KEY=absent|MAX_KEYS=129|NODE_ID=4":       "$DIR|$JOIN|$KEY|$MAX_KEYS|$NODE_ID",
+			"DIR=|GROUPS=x|KEY=absent|MAX_KEYS=129|SIZE=2":          "$DIR|$GROUPS|$KEY|$MAX_KEYS|$SIZE",
 		},
 		podEnv: {
 			"SEEDS=locks":            `$SEEDS\[0\].* host:port`,
 			"SEEDS=,":                "$SEEDS lists no address",
-			"SEEDS=|SEED=locks:7400": "$SEEDS or $PEERS is missing",
-			"NODE_ID=1":              "$SEEDS cannot be combined with $NODE_ID",
-			"JOIN=true":              "$SEEDS cannot be combined .* $JOIN",
+			"SEEDS=|SEED=locks:7400": "$SEEDS is missing",
 			"NAME=a b":               "$NAME is",
 			"REPLACE_AFTER=1s":       "$REPLACE_AFTER is 1s: must be at least 5s",
 			"SIZE=2":                 "$SIZE is 2",
@@ -385,8 +364,8 @@ func TestOpenOrConnect_StartsEitherRole(t *testing.T) {
 		return c.Status()
 	}
 
-	require.Empty(t, start(memberEnv, shared, "SIZE=1|PEERS=1="+address).Client)
-	require.Equal(t, "worker", start(clientEnv, shared, "JOIN=false").Client)
+	require.Empty(t, start(memberEnv, shared, "SIZE=1|SEEDS="+address).Client)
+	require.Equal(t, "worker", start(clientEnv, shared).Client)
 }
 
 func TestOpenOrConnect_NamesUnusableDirectoryAndAddress(t *testing.T) {
@@ -394,7 +373,7 @@ func TestOpenOrConnect_NamesUnusableDirectoryAndAddress(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer listener.Close()
-	setEnv(t, "DIR=data|CLUSTER=c|INSECURE=true|NODE_ID=1|SIZE=1|PEERS=1=a:1|LISTEN="+listener.Addr().String())
+	setEnv(t, "DIR=data|CLUSTER=c|INSECURE=true|SIZE=1|SEEDS=a:1|LISTEN="+listener.Addr().String())
 	_, err = OpenOrConnect(t.Context())
 	require.ErrorIs(t, err, transport.ErrAddressInUse)
 	require.ErrorContains(t, err, "PALISADE_LISTEN")
@@ -412,10 +391,9 @@ func TestOpenOrConnect_Errors(t *testing.T) {
 	useCertificates(t)
 	for env, want := range map[string]string{
 		"ENDPOINTS=":                   "neither $DIR nor $ENDPOINTS is set",
-		"PEERS=1=a:1|NODE_ID=1":        "$DIR is missing.* unset $NODE_ID, $PEERS to run a client",
 		"SEEDS=a:1|DIR= ":              "$DIR is missing.* unset $SEEDS to",
 		"SIZE=3":                       "$DIR is missing.* unset $SIZE to",
-		"JOIN=true|LISTEN=:1":          "$DIR is missing.* unset $JOIN, $LISTEN to",
+		"SIZE=3|LISTEN=:1":             "$DIR is missing.* unset $SIZE, $LISTEN to",
 		noFiles + "|DIR=data":          "$DIR and $ENDPOINTS are both set",
 		"TTL=1":                        "ClientConfigFromEnv.* $TTL",
 		memberEnv + "|GROUPS=x":        `\bConfigFromEnv.* $GROUPS`,

@@ -380,7 +380,9 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 		gauge(groupRelayed, boolToFloat(g.Via != status.NodeID), group)
 	}
 	for _, p := range status.Peers {
-		gauge(peerReachable, boolToFloat(p.Reachable), cluster.Label(p.NodeID))
+		if p.NodeID != 0 { // not a seed
+			gauge(peerReachable, boolToFloat(p.Reachable), cluster.Label(p.NodeID))
+		}
 	}
 }
 

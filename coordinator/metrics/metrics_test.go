@@ -285,16 +285,16 @@ func TestMetrics_Membership(t *testing.T) {
 		await(1, map[string]float64{"group_voters 1": 3, "group_spare_voters 1": 0, "membership_pending_steps": 0, "auto_repair_enabled": 0, "auto_repairs_total replace": 0})
 		time.Sleep(4 * max(locktest.ElectionTimeout, time.Second))
 		group := c.Group("key")
-		values := await(1, map[string]float64{fmt.Sprintf("replica_stalled %d 3", group): 1})
-		require.Positive(t, values[fmt.Sprintf("replica_lag_entries %d 3", group)])
+		values := await(1, map[string]float64{fmt.Sprintf("replica_stalled %d node-3", group): 1})
+		require.Positive(t, values[fmt.Sprintf("replica_lag_entries %d node-3", group)])
 
 		require.NoError(t, admin.SetAutoRepair(ctx, operator, true))
-		require.NoError(t, admin.WaitReconciled(ctx, operator))
-		require.NoError(t, admin.AddMember(ctx, operator, 4, "never-started:1"))
+		require.NoError(t, c.Node(3).WaitVoter(ctx))
+		require.NoError(t, admin.RemoveMember(ctx, operator, 2)) // there is no spare
 		await(3, map[string]float64{
 			"auto_repair_enabled": 1, "auto_repairs_total replace": 1, "cluster_warnings": 0,
 			"admitted": 1, "needs_replacement": 0, "group_spare_voters 1": 1, "group_has_leader 1": 1,
-			"members active": 3, "members joining": 1, "members leaving": 0, "membership_pending_steps": 1, "membership_blocked_steps": 1,
+			"members active": 2, "members joining": 0, "members leaving": 1, "membership_pending_steps": 1, "membership_blocked_steps": 1,
 			fmt.Sprintf("cluster_info %v 0", operator.Status().ClusterID): 1,
 		})
 	})
@@ -307,20 +307,18 @@ func TestMetrics_StorageFailureHidesOutdatedView(t *testing.T) {
 		c, members := newCluster(t, 3)
 		m := members[3]
 		require.Contains(t, scrape(t, m), "group_spare_voters 1")
-		require.Contains(t, scrape(t, m), "peer_reachable 1")
+		require.Contains(t, scrape(t, m), "peer_reachable node-1")
 
 		require.NoError(t, os.RemoveAll(c.Node(3).Dir()))
 		require.NoError(t, c.Await(ctx, "the failure", func() bool { return scrape(t, m)["storage_failed"] == 1 }))
 		require.NotContains(t, scrape(t, m), "group_spare_voters 1")
-		require.NotContains(t, scrape(t, m), "peer_reachable 1")
+		require.NotContains(t, scrape(t, m), "peer_reachable node-1")
 	})
 }
 
 func TestMetrics_SpareAndHandover(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := locktest.New(t, 3, locktest.WithConfig(func(_ int, cfg *member.Config) {
-			cfg.Seeds = []string{"node-1:7400", "node-2:7400", "node-3:7400"}
-		}))
+		c := locktest.New(t, 3)
 		m := metrics.New()
 		c.AddNode(func(cfg *member.Config) { cfg.Observers = append(cfg.Observers, m) })
 		time.Sleep(time.Minute)

@@ -22,7 +22,7 @@ func TestGlobalFlags_HaveVariables(t *testing.T) {
 func TestGlobalFlags_InEnvironmentOfMember(t *testing.T) {
 	c := newTestCluster(t)
 	for name, value := range map[string]string{
-		"ENDPOINTS": "", "PEERS": "1=" + c.addrs[0], "CERT": "certs/member.pem", "KEY": "certs/member.key\n",
+		"ENDPOINTS": "", "SEEDS": c.addrs[0], "CERT": "certs/member.pem", "KEY": "certs/member.key\n",
 		"NAME": "application", "TTL": "not for palisadectl",
 	} {
 		t.Setenv(setting.Prefix+name, value)
@@ -33,8 +33,6 @@ func TestGlobalFlags_InEnvironmentOfMember(t *testing.T) {
 	require.Zero(t, code, output)
 	require.Contains(t, output, c.addrs[0])
 
-	t.Setenv("PALISADE_SEEDS", "locks.prod:7400")
-	require.Equal(t, "locks.prod:7400", memberEndpoints())
 	t.Setenv("PALISADE_OUTPUT", "yaml")
 	t.Setenv("PALISADE_COMMAND_TIMEOUT", "5")
 	expect(t, "status", exitUsage, "PALISADE_OUTPUT", "PALISADE_COMMAND_TIMEOUT")

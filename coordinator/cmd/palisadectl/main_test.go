@@ -17,10 +17,12 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/setting"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/internal/tlstest"
+	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/certs"
 )
@@ -71,7 +73,7 @@ type testCluster struct {
 }
 
 func newTestCluster(t *testing.T) *testCluster {
-	c := &testCluster{addrs: testutil.ReserveAddrs(t, 4)}
+	c := &testCluster{addrs: testutil.ReserveAddrs(t, 3)}
 	t.Chdir(t.TempDir())
 	expect(t, "certs --cluster billing --member --clients worker --admins alice", 0, `billing/admin/alice .* issued`)
 	t.Setenv("PALISADE_ENDPOINTS", c.addrs[0])
@@ -84,11 +86,12 @@ func newTestCluster(t *testing.T) *testCluster {
 	return c
 }
 
-// open starts a member with an empty directory.
+// open starts a process with an empty directory and the name "node-" and id. Its node ID is id too.
 func (c *testCluster) open(t *testing.T, id coordinator.NodeID) *coordinator.Coordinator {
-	member, err := member.Open(t.Context(), member.Config{
-		Dir: t.TempDir(), Cluster: "billing", NodeID: id, Size: 1, Groups: 2, Join: id != 1,
-		Peers:           map[coordinator.NodeID]string{1: c.addrs[0], id: c.addrs[id-1]},
+	ctx := hooks.With(t.Context(), hooks.Env{Node: statemachine.NodeID(id)})
+	member, err := member.Open(ctx, member.Config{
+		Dir: t.TempDir(), Cluster: "billing", Size: 1, Groups: 2,
+		Seeds: c.addrs[:1], Listen: c.addrs[id-1], Name: fmt.Sprint("node-", id),
 		TLS:             certs.Files("certs", transport.Identity{Member: true}),
 		ElectionTimeout: 200 * time.Millisecond, TTL: time.Minute, MaxTTL: time.Hour,
 		Logger: slog.New(slog.NewTextHandler(&c.log, nil)),
@@ -132,7 +135,7 @@ func TestNameRules(t *testing.T) {
 	node, alice := issue("node-1"), issue("ops-alice")
 	node.Mapper = transport.DNSMapper(transport.NameRules{Members: []string{"node-{name}.test"}, Admins: []string{"ops-{name}.test"}})
 	member, err := member.Open(t.Context(), member.Config{
-		Dir: t.TempDir(), Cluster: "billing", NodeID: 1, Size: 1, Peers: map[coordinator.NodeID]string{1: addr}, TLS: node,
+		Dir: t.TempDir(), Cluster: "billing", Size: 1, Seeds: []string{addr}, Listen: addr, TLS: node,
 	})
 	require.NoError(t, err)
 	defer member.Close()
@@ -141,48 +144,43 @@ func TestNameRules(t *testing.T) {
 	expect(t, remove+"--member-names node-{name}.test", exitUsage, "require --cluster")
 	remove += "--cluster billing "
 	expect(t, remove, exitUsage, "set --member-names")
-	expect(t, remove+"--member-names node-{name}.test --admin-names ops-{name}.test", exitRefused, "no node 4")
-	expect(t, remove+"--member-names spiffe://test/node-{name} --admin-names spiffe://test/ops-{name}", exitRefused, "no node 4")
+	expect(t, remove+"--member-names node-{name}.test --admin-names ops-{name}.test", exitRefused, "node 4 is not a member")
+	expect(t, remove+"--member-names spiffe://test/node-{name} --admin-names spiffe://test/ops-{name}", exitRefused, "node 4 is not a member")
 }
 
 func TestMember_EndToEnd(t *testing.T) {
 	c := newTestCluster(t)
 	awaitStatus(t, 0, "healthy")
-	add := func(id int) string { return fmt.Sprintf("member add %d %s", id, c.addrs[id-1]) }
-	expect(t, add(4)+" --cert certs/client-worker.pem --key certs/client-worker.key", exitDenied, "admin certificate")
+	expect(t, "member resize 3 --cert certs/client-worker.pem --key certs/client-worker.key", exitDenied, "admin certificate")
 	expect(t, "status --cert certs/member.pem --key certs/member.key", exitUsage, "--cert: wrong certificate role")
 	expect(t, "auto-repair off --cert certs/client-worker.pem --key certs/client-worker.key", exitDenied, "admin certificate")
-	expect(t, "member remove 4", exitRefused, "no node 4")
-	expect(t, add(4)+" --wait-timeout 10ms", exitPending, "the change continues")
+	expect(t, "member remove 4", exitRefused, "node 4 is not a member")
+	expect(t, "member resize 3 --wait-timeout 10ms", exitPending, "the change continues")
 	eventually(t, func() bool { return strings.Contains(c.log.String(), `by="admin \"alice\"`) })
-	awaitStatus(t, exitDegraded, "add member")
+	awaitStatus(t, 0, "start more processes")
 
 	t.Run("grow, replace and lose quorum", func(t *testing.T) {
 		testutil.Integration(t)
-		// Member 4 never starts.
 		require.NoError(t, os.Remove("certs/client-worker.key"))
 		expect(t, "certs --clients worker", 0, `client-worker.key is missing`)
 		second, third := c.open(t, 2), c.open(t, 3)
-		expect(t, add(2)+" --no-wait -o json", 0, `"finished": false`)
-		expect(t, add(3), 0, "Finished: add member 3")
-		// If member 2 has not joined yet, or seems unreachable, member 3 finishes without replicas.
-		// It gets them once all three are running.
-		awaitOutput(t, "member list", 0, `\n3 +\S+ +active +2 `)
-		awaitOutput(t, "version", 0, `\n3 +\S+ +`+versionPattern)
-		expect(t, "member remove 4", 0, "Finished")
+		expect(t, "member resize 3 --no-wait -o json", 0, `"finished": false`)
+		expect(t, "member resize 3", 0, "Finished: resize to 3 members")
+		awaitOutput(t, "member list", 0, `\nnode-3 +\S+ +active +2 `)
+		awaitOutput(t, "version", 0, `\nnode-3 +\S+ +`+versionPattern)
 
 		require.NoError(t, third.Close())
 		third = c.open(t, 3)
-		const replaced = `\n3 +\S+ +active +2 ` // the cluster is already healthy while member 3 joins
-		awaitOutput(t, "status", 0, `on \(replace: 1\)`, replaced, `\nreplace +20\S+ +node 3: it had an empty data directory`)
+		const replaced = `\nnode-3 +\S+ +active +2 ` // the cluster is already healthy while member 3 joins
+		awaitOutput(t, "status", 0, `on \(replace: 1\)`, replaced, `\nreplace +20\S+ +another store answers in place of node-3`)
 		awaitOutput(t, "status -o json", 0, `"replace": 1`, `"action": "replace"`)
 
 		expect(t, "auto-repair off", 0, "is off")
 		require.NoError(t, third.Close())
 		third = c.open(t, 3)
-		awaitStatus(t, exitDegraded, "palisadectl member replace 3")
-		expect(t, "member replace 3", 0, "Finished")
-		awaitStatus(t, 0, "off (replace: 1)")
+		awaitStatus(t, exitDegraded, "palisadectl member remove node-3")
+		expect(t, "member remove node-3", 0, "Finished")
+		awaitStatus(t, 0, "off (replace: 2)")
 
 		info, err := admin.Describe(t.Context(), c.first)
 		require.NoError(t, err)
@@ -190,32 +188,9 @@ func TestMember_EndToEnd(t *testing.T) {
 		require.NoError(t, third.Close())
 		expect(t, "status -o json", exitUnavailable, `"stale": true`, `"cluster_id": "`+info.ID.String())
 		expect(t, "member list", 0, "may be stale", info.ID.String(), fmt.Sprintf("Generation: +%d\n", info.Generation))
-		expect(t, "version", 0, "may be stale", `\n1 +\S+ +`+versionPattern)
-		expect(t, add(4)+" --command-timeout 100ms", exitUnavailable)
+		expect(t, "version", 0, "may be stale", `\nnode-1 +\S+ +`+versionPattern)
+		expect(t, "member resize 3 --command-timeout 100ms", exitUnavailable)
 	})
-}
-
-func TestMember_AddRunningNode(t *testing.T) {
-	c := newTestCluster(t)
-	for _, id := range []coordinator.NodeID{2, 3} {
-		node := c.open(t, id)
-		eventually(t, func() bool { return node.Status().ClusterID != 0 })
-	}
-	const down = "unreachable|does not respond"
-	require.NotRegexp(t, down, expect(t, "member add 2 "+c.addrs[1], 0, "Finished"))
-
-	mistyped := c.addrs[3]
-	expect(t, "member add 3 --no-wait "+mistyped, 0, "Committed")
-	correction := "member add 3 " + c.addrs[2]
-	eventually(t, func() bool {
-		_, output := invoke(t, "status")
-		require.NotRegexp(t, down, output)
-		return strings.Contains(output, correction)
-	})
-	expect(t, correction, 0, "Finished")
-
-	expect(t, "member add 4 --no-wait "+mistyped, 0, "Committed")
-	awaitStatus(t, exitDegraded, "if the address is wrong, run `palisadectl member add 4 ADDRESS`")
 }
 
 func TestLock_ListAndInspect(t *testing.T) {
@@ -312,10 +287,9 @@ func TestExecute_Errors(t *testing.T) {
 		"lock revoke k x":                   "must be a token",
 		"stats":                             "unknown command",
 		"member delete 1":                   "unknown command",
-		"member add 4":                      "add ID ADDRESS",
+		"member remove":                     "remove NAME",
 		"auto-repair maybe":                 "must be on or off",
 		"member resize x":                   "must be a number",
-		"member replace x":                  "must be a number",
 		"status":                            "PALISADE_ENDPOINTS",
 		"status -o yaml":                    "table or json",
 		"status --endpoints a:1":            "--cacert",
@@ -343,23 +317,23 @@ func TestExecute_Errors(t *testing.T) {
 func TestFollow_WaitsOnlyForOwnChange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		pending := func(steps ...admin.PendingStep) admin.Cluster {
-			unrelated := admin.PendingStep{Node: 9, Action: "add member", Blocked: "node 9 is down"}
-			return admin.Cluster{Members: []admin.Member{{ID: 4, Replicas: 1}}, Pending: append(steps, unrelated)}
+			unrelated := admin.PendingStep{Node: 9, Action: "remove member", Blocked: "node 9 is down"}
+			return admin.Cluster{Pending: append(steps, unrelated)}
 		}
 		blocked := admin.PendingStep{Node: 4, Blocked: "node 4 is down"}
 		infos := []admin.Cluster{
 			{Stale: true}, pending(blocked, blocked), pending(blocked),
-			pending(admin.PendingStep{Node: 1, Group: 2, Action: "remove replica"}), pending(), {},
+			pending(admin.PendingStep{Node: 1, Label: "a", Group: 2, Action: "remove replica"}), pending(), {Size: 3},
 		}
 		next := func(context.Context) (info admin.Cluster, _ error) {
 			info, infos = infos[0], infos[1:]
 			return info, nil
 		}
 		var out strings.Builder
-		c, ch := &cli{stderr: &out}, change{Op: "add", Member: 4}
+		c, ch := &cli{stderr: &out}, change{Op: "remove", Member: 4}
 		require.NoError(t, c.follow(t.Context(), next, ch))
-		require.Equal(t, "Blocked: group 1 is not responding\nBlocked: node 4 is down\nIn progress: remove replica of group 2 on member 1\n", out.String())
-		require.ErrorContains(t, c.follow(t.Context(), next, ch), "was removed")
+		require.Equal(t, "Blocked: group 1 is not responding\nBlocked: node 4 is down\nIn progress: remove replica of group 2 on a\n", out.String())
+		require.ErrorContains(t, c.follow(t.Context(), next, change{Op: "resize", Size: 5}), "the size was set to 3")
 	})
 }
 

@@ -15,7 +15,7 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-func TestMember_WithSeeds(t *testing.T) {
+func TestMember_SparesAndNames(t *testing.T) {
 	testutil.Integration(t)
 	addrs := testutil.ReserveAddrs(t, 5)
 	t.Setenv("PALISADE_ENDPOINTS", strings.Join(addrs, ","))
@@ -37,7 +37,6 @@ func TestMember_WithSeeds(t *testing.T) {
 	start("a", "b", "c")
 	awaitOutput(t, "status", 0, `Size: +3\n`, `\na +\S+ +active `, `\n1 +[abc] +[abc],[abc],[abc] `)
 	awaitOutput(t, "version", 0, `\na +\S+ +`+versionPattern)
-	expect(t, "member add 4 "+addrs[3], exitRefused, "member resize")
 	expect(t, "member resize 2", exitUsage, "3 to 64")
 
 	start("d")
@@ -55,10 +54,11 @@ func TestMember_WithSeeds(t *testing.T) {
 	lost := fmt.Sprint("d#", processes[4].Status().NodeID)
 	require.NoError(t, processes[4].Close())
 	const recovery = "recover --yes --force --holders-stopped"
-	expect(t, recovery, exitRefused, `node \d+ is d at `+addrs[4])
+	expect(t, recovery, exitRefused, "--lost "+lost)
 	expect(t, recovery+" --lost "+lost, 0, `\n  a at \S+ takes part`, "Finished")
 	expect(t, "member resize 3", 0, "Finished")
 	awaitOutput(t, "status", 0, ` spare `, `\n1 +[a-d] +[a-d],[a-d],[a-d] `)
+	expect(t, "member resize 1", exitRefused, "recover --size")
 }
 
 func TestStatus_ShowsExchange(t *testing.T) {

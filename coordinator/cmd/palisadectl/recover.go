@@ -2,7 +2,6 @@ package main
 
 import (
 	"bufio"
-	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -42,7 +41,7 @@ and follows the recovery until locks are granted. If it is interrupted, repeat i
 	f.IntVar(&opts.Groups, "groups", 0, "new number of groups")
 	f.IntVar(&opts.Replicas, "replicas", 0, "new number of replicas per group: 3, 5, 7, or 0 for every member")
 	f.DurationVar(&opts.MaxTTL, "max-ttl", 0, "new longest TTL")
-	f.BoolVar(&opts.Force, "force", false, "recover although every group has a quorum and no setting changes")
+	f.BoolVar(&opts.Force, "force", false, "recover although every group has a quorum and no setting changes, or no node has data")
 	f.DurationVar(&opts.Wait, "wait", 0, "time without grants (default: as long as an old lease can last)")
 	f.BoolVar(&opts.HoldersStopped, "holders-stopped", false, "declare that no process relies on an old lease, and skip the wait")
 	yes := f.Bool("yes", false, "do not ask for confirmation")
@@ -95,11 +94,11 @@ func (c *cli) describePlan(p *admin.RecoveryPlan) {
 	}
 	c.logf("New cluster: generation %d, size: %d, groups: %d, replicas: %s, MaxTTL: %v", p.Generation, p.Size, p.Groups, replicas, p.MaxTTL)
 	for _, m := range p.Members {
-		c.logf("  %s at %s takes part", cmp.Or(m.Name, "the process"), m.Address)
+		c.logf("  %s at %s takes part", m.Name, m.Address)
 	}
 	const minReplicas = 3
 	if len(p.Members) < min(minReplicas, p.Size) {
-		c.logf("Until three members run, the process at %s stores the only replica of each group.", p.Members[0].Address)
+		c.logf("Until three members run, %s stores the only replica of each group.", p.Members[0].Name)
 	}
 	if p.NoSurvivor {
 		c.logf("No node has any data. Check the nodes' clocks, from which the new tokens start, and set --wait if the cluster had a longer MaxTTL.")

@@ -29,10 +29,13 @@ func TestVersion_WithoutCluster(t *testing.T) {
 
 func TestVersion_Members(t *testing.T) {
 	c := newTestCluster(t)
-	expect(t, "member add 2 --no-wait "+c.addrs[1], 0)
-	first := fmt.Sprintf(`\n1 +\S+ +%s +%d +%d\n`, versionPattern, protocol.Version, statemachine.CurrentVersion)
-	const second = `\n2 +\S+ +unreachable +- +-\n`
+	stopped := c.open(t, 2)
+	expect(t, "member resize 3 --no-wait", 0)
+	awaitOutput(t, "version", 0, "node-2")
+	require.NoError(t, stopped.Close())
+	first := fmt.Sprintf(`\nnode-1 +\S+ +%s +%d +%d\n`, versionPattern, protocol.Version, statemachine.CurrentVersion)
+	const second = `\nnode-2 +\S+ +unreachable +- +-\n`
 	expect(t, "version", 0, first, second)
 	expect(t, "version -o json", 0, `"reachable": true,\s+"version": "`+versionPattern, `"reachable": false`)
-	expect(t, "member list", 0, `\n1 .* `+versionPattern)
+	expect(t, "member list", 0, `\nnode-1 .* `+versionPattern)
 }

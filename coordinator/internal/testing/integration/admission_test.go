@@ -72,7 +72,7 @@ func TestAdmission_WipedNodeCannotVote(t *testing.T) {
 		})
 		_, err = node3.Coordinator().Acquire(shortContext(t), key)
 		require.ErrorIs(t, err, coordinator.ErrUnavailable)
-		require.ErrorContains(t, err, "group 1 has no quorum without node 3")
+		require.ErrorContains(t, err, "group 1 has no quorum without node-3")
 
 		// Node 2 keeps running, but has no quorum.
 		_, err = node2.Coordinator().Acquire(shortContext(t), key)
@@ -103,11 +103,9 @@ func TestAdmission_RoutineChangesLogNoWarnings(t *testing.T) {
 	ctx, operator := harness.Context(t), c.Node(2).Coordinator()
 	waitLogged := func(text string) { c.WaitFor(t, func() bool { return strings.Contains(logs.String(), text) }) }
 	n := c.AddNode()
-	waitLogged("palisadectl member add 4")
-	require.NoError(t, admin.AddMember(ctx, operator, 4, n.Address()))
-	require.NoError(t, admin.WaitReconciled(ctx, operator))
+	c.WaitFor(t, func() bool { return n.Coordinator().Ready() == nil })
 	require.NoError(t, admin.RemoveMember(ctx, operator, 1))
-	require.NoError(t, admin.WaitReconciled(ctx, operator))
+	require.NoError(t, n.WaitVoter(ctx))
 	waitLogged("continuing with an empty store")
 	c.Node(1).Close()
 	for line := range strings.Lines(logs.String()) {
@@ -296,7 +294,7 @@ func TestAdmission_ConfigMismatchCannotSplitCluster(t *testing.T) {
 			ids{3}, []ids{{3, 1, 2}, {1, 2, 3}}},
 		{"cluster", "billing", "reports", func(cfg *member.Config) { cfg.Cluster = "reports" },
 			ids{3}, []ids{{3, 1, 2}}},
-		{"Peers", "[1 2 3]", "[1 2 3 4 5]", func(cfg *member.Config) { cfg.Peers[4], cfg.Peers[5] = "node-4:7400", "node-5:7400" },
+		{"Size", "5", "3", func(cfg *member.Config) { cfg.Size = 3 },
 			ids{3, 4, 5}, []ids{{4, 5, 1, 2, 3}}},
 	} {
 		for _, order := range tc.startOrders {
@@ -305,8 +303,6 @@ func TestAdmission_ConfigMismatchCannotSplitCluster(t *testing.T) {
 				nodes := map[int]*coordinator.Coordinator{}
 				for _, id := range order {
 					nodes[id] = m.Node(id).Start(func(cfg *member.Config) {
-						delete(cfg.Peers, 4)
-						delete(cfg.Peers, 5)
 						cfg.Cluster = "billing"
 						if slices.Contains(tc.changed, id) {
 							tc.change(cfg)
@@ -316,19 +312,12 @@ func TestAdmission_ConfigMismatchCannotSplitCluster(t *testing.T) {
 				keys := []string{"a", "b", "c"}
 				check := func(_ *coordinator.Lease, err error) {
 					assert.ErrorIs(t, err, coordinator.ErrUnavailable)
-					var rejected *protocol.PeerRejectedError
-					if assert.ErrorAs(t, err, &rejected) {
-						assert.Equal(t, "cluster", rejected.Reason)
-						for _, text := range []string{tc.field, tc.value, tc.otherValue} {
-							assert.Contains(t, rejected.Detail, text)
-						}
+					for _, text := range []string{tc.field, tc.value, tc.otherValue} {
+						assert.ErrorContains(t, err, text)
 					}
 				}
 				var wg sync.WaitGroup
 				for _, c := range nodes {
-					m.WaitFor(t, func() bool {
-						return slices.ContainsFunc(c.Status().Peers, func(p coordinator.PeerStatus) bool { return errors.Is(p.Err, coordinator.ErrPeerRejected) })
-					})
 					ctx := shortContext(t)
 					for _, key := range keys {
 						wg.Go(func() { check(c.Acquire(ctx, key)) })

@@ -34,7 +34,7 @@ func TestMembership_AddMemberOverSlowLink(t *testing.T) {
 		for from := 1; from <= 3; from++ {
 			c.Limit(from, added.ID(), bytesPerSecond)
 		}
-		require.NoError(t, admin.AddMember(harness.Context(t), operator, coordinator.NodeID(added.ID()), added.Address()))
+		require.NoError(t, admin.Resize(harness.Context(t), operator, 4))
 		start := time.Now()
 		for added.Stats().SnapshotsInstalled == 0 {
 			require.Less(t, time.Since(start), time.Minute)

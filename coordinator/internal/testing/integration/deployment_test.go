@@ -18,6 +18,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
@@ -45,9 +46,12 @@ type deployment struct {
 func newDeployment(t *testing.T) *deployment {
 	useSeeds := locktest.WithConfig(func(_ int, cfg *member.Config) {
 		cfg.Seeds = []string{serviceSeed}
+		cfg.Size = member.DefaultSize
+		cfg.Advertise = ""
 		cfg.MaxTTL = coordinator.DefaultTTL
 	})
-	d := &deployment{t: t, Cluster: harness.New(t, 1, harness.Stopped, harness.DefaultTimeouts, harness.Layout(2, 0), useSeeds)}
+	useNames := harness.Option(func(o *testcluster.Options) { o.Address = memberName })
+	d := &deployment{t: t, Cluster: harness.New(t, 1, harness.Stopped, harness.DefaultTimeouts, harness.Layout(2, 0), useSeeds, useNames)}
 	d.Network.SetLookup(d.lookup)
 	t.Cleanup(d.terminating.Wait)
 	return d

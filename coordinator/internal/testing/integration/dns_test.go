@@ -37,7 +37,8 @@ func memberAddress(id int) string { return fmt.Sprintf("10.0.0.%d:7400", id) }
 func newNamedCluster(t *testing.T, size int, opts ...locktest.Option) *namedCluster {
 	c := &namedCluster{t: t, ca: tlstest.NewCA(t)}
 	useNames := harness.Option(func(o *testcluster.Options) { o.Address = memberAddress })
-	useTLS := locktest.WithConfig(func(_ int, cfg *member.Config) {
+	configure := locktest.WithConfig(func(_ int, cfg *member.Config) {
+		cfg.Seeds = c.names()
 		cfg.TLS = c.ca.Issue(t, t.TempDir(), tlstest.CertSpec{Cluster: cfg.Cluster, Member: true})
 	})
 	placeClient := harness.Prepare(func(node int, p *testcluster.Process) {
@@ -45,10 +46,18 @@ func newNamedCluster(t *testing.T, size int, opts ...locktest.Option) *namedClus
 			c.separate(p.Address, c.roundTrip)
 		}
 	})
-	defaults := []locktest.Option{harness.Stopped, harness.DefaultTimeouts, harness.Layout(1, 3), useNames, useTLS, placeClient}
+	defaults := []locktest.Option{harness.Stopped, harness.DefaultTimeouts, harness.Layout(1, 3), useNames, configure, placeClient}
 	c.Cluster = harness.New(t, size, append(defaults, opts...)...)
 	c.setLookup(0, nil)
 	return c
+}
+
+// names returns the members' host names, with their ports.
+func (c *namedCluster) names() (names []string) {
+	for _, n := range c.Nodes() {
+		names = append(names, memberName(n.ID()))
+	}
+	return names
 }
 
 // setLookup makes later lookups take d, and then fail with err unless that is nil.
@@ -87,9 +96,7 @@ func (c *namedCluster) start(roundTrip time.Duration) {
 func (c *namedCluster) connect(roundTrip time.Duration, seeds ...string) *coordinator.Coordinator {
 	c.t.Helper()
 	if seeds == nil {
-		for _, n := range c.Nodes() {
-			seeds = append(seeds, memberName(n.ID()))
-		}
+		seeds = c.names()
 	}
 	c.roundTrip = roundTrip
 	return c.AddClient(func(cfg *coordinator.ClientConfig) {
@@ -192,18 +199,16 @@ func TestDNS_RolloutWithStaleCache(t *testing.T) {
 		seeds    []string
 		downtime time.Duration
 	}{
-		"peers":                {nil, time.Second},
-		"seeds":                {[]string{serviceSeed}, time.Second},
-		"seeds, quick restart": {[]string{serviceSeed}, 0},
+		"names of the pods":      {[]string{memberName(1), memberName(2), memberName(3)}, time.Second},
+		"service":                {[]string{serviceSeed}, time.Second},
+		"service, quick restart": {[]string{serviceSeed}, 0},
 	} {
 		runInBubble(t, name, func(t *testing.T) {
 			addresses := map[int]string{1: memberAddress(1), 2: memberAddress(2), 3: memberAddress(3)}
 			useAddresses := harness.Option(func(o *testcluster.Options) { o.Address = func(id int) string { return addresses[id] } })
-			configure := locktest.WithConfig(func(id int, cfg *member.Config) {
+			configure := locktest.WithConfig(func(_ int, cfg *member.Config) {
 				cfg.Seeds = tt.seeds
-				if tt.seeds == nil {
-					cfg.Advertise = addresses[id]
-				}
+				cfg.Advertise = ""
 			})
 			c := newNamedCluster(t, 3, useAddresses, configure)
 			c.Network.SetLookup(func(_ context.Context, _, host string) ([]string, error) {

@@ -213,11 +213,9 @@ func TestEvict(t *testing.T) {
 		app := c.client("app")
 		harness.Release(t, app.Acquire(t, "key", coordinator.WithMinHold(24*time.Hour)))
 		require.NoError(t, admin.Evict(harness.Context(t), c.admin, "app"))
-		rejoin := func(cfg *member.Config) { cfg.Join = true }
 		c.Node(3).Wipe()
-		c.Node(3).Restart(rejoin)
-		c.WaitFor(t, func() bool { return c.Node(3).Status().Member.Err == nil })
-		require.NoError(t, admin.WaitReconciled(harness.Context(t), c.admin))
+		c.Node(3).Restart()
+		require.NoError(t, c.Node(3).WaitVoter(harness.Context(t)))
 		require.NoError(t, c.WaitEqualDumps(harness.Context(t)))
 
 		loseDisks(c.Cluster, 1, 2)

@@ -117,7 +117,7 @@ func TestLeak_FailedAndCanceledCalls(t *testing.T) {
 				case 0:
 					cfg.Dir = inUse
 				case 1:
-					cfg.NodeID = 2 // differs from the data directory
+					cfg.Cluster = "other" // differs from the data directory
 				case 2:
 					cfg.Groups = -1
 				case 3:

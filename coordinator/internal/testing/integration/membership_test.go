@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -135,25 +136,19 @@ func TestMembership_ReplaceRolledBackMember(t *testing.T) {
 func TestMembership_RefusalsChangeNothing(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, ctx := harness.New(t, 5, harness.Layout(1, 0)), harness.Context(t)
-		c.Node(4).Kill()
-		c.Node(5).Kill()
+		c, ctx := harness.New(t, 3, harness.Layout(1, 0)), harness.Context(t)
 		for _, operator := range []*coordinator.Coordinator{c.Node(1).Coordinator(), c.AddClient().Coordinator()} {
 			before := waitCluster(t, operator, confirmed)
 			for name, tc := range map[string]struct{ got, want error }{
-				"duplicate ID":      {admin.AddMember(ctx, operator, 2, "other:7400"), admin.ErrConflict},
-				"duplicate address": {admin.AddMember(ctx, operator, 9, c.Node(2).Address()), admin.ErrConflict},
-				"invalid ID":        {admin.AddMember(ctx, operator, 0, "other:7400"), coordinator.ErrInvalid},
-				"invalid address":   {admin.AddMember(ctx, operator, 9, "other"), coordinator.ErrInvalid},
-				"remove unknown":    {admin.RemoveMember(ctx, operator, 9), coordinator.ErrNotMember},
-				"replace unknown":   {admin.ReplaceMember(ctx, operator, 9), coordinator.ErrNotMember},
-				"replace healthy":   {admin.ReplaceMember(ctx, operator, coordinator.NodeID(operator.Status().Groups[0].Via)), admin.ErrConflict},
-				"quorum loss":       {admin.RemoveMember(ctx, operator, 3), admin.ErrUnsafeChange},
+				"invalid ID":   {admin.RemoveMember(ctx, operator, 0), coordinator.ErrInvalid},
+				"unknown ID":   {admin.RemoveMember(ctx, operator, 9), coordinator.ErrNotMember},
+				"invalid size": {admin.Resize(ctx, operator, 2), coordinator.ErrInvalid},
+				"one member":   {admin.Resize(ctx, operator, 1), admin.ErrUnsafeChange},
 			} {
 				require.ErrorIs(t, tc.got, tc.want, name)
 				require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, tc.got), name)
 			}
-			require.NoError(t, admin.AddMember(ctx, operator, 2, c.Node(2).Address()), "a repeated call is harmless")
+			require.NoError(t, admin.Resize(ctx, operator, 3), "a repeated call is harmless")
 			require.Equal(t, before.Version, waitCluster(t, operator, confirmed).Version)
 		}
 	})
@@ -164,30 +159,14 @@ func TestMembership_ConcurrentAdmins(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, ctx := harness.New(t, 4, harness.Layout(1, 0)), harness.Context(t)
-		// race calls change on nodes 1 and 2, and returns the index of the one that succeeds.
-		race := func(want error, change func(i int, operator *coordinator.Coordinator) error) int {
-			errs := make([]error, 2)
-			harness.Parallel(2, func(i int) { errs[i] = change(i, c.Node(i+1).Coordinator()) })
-			winner := slices.Index(errs, nil)
-			require.NotEqual(t, -1, winner, "%v", errs)
-			require.ErrorIs(t, errs[1-winner], want)
-			return winner
-		}
-		operator := c.Node(1).Coordinator()
-		winner := race(admin.ErrUnsafeChange, func(i int, operator *coordinator.Coordinator) error {
-			return admin.RemoveMember(ctx, operator, coordinator.NodeID(3+i))
+		// Both requests start from the same catalog, and neither may overwrite the other.
+		harness.Parallel(2, func(i int) {
+			assert.NoError(t, admin.RemoveMember(ctx, c.Node(i+1).Coordinator(), coordinator.NodeID(3+i)))
 		})
-		requireVoters(t, operator, 1, 2, coordinator.NodeID(4-winner))
-
-		for id := coordinator.NodeID(10); id < 20; id++ {
-			address := fmt.Sprintf("added:%d", id)
-			ids := nodeIDs{2 * id, 2*id + 1}
-			winner := race(admin.ErrConflict, func(i int, operator *coordinator.Coordinator) error {
-				return admin.AddMember(ctx, operator, ids[i], address)
-			})
-			members := waitCluster(t, operator, confirmed).Members
-			require.Equal(t, ids[winner], members[len(members)-1].ID)
-		}
+		operator := c.Node(1).Coordinator()
+		require.Len(t, waitCluster(t, operator, confirmed).Pending, 2)
+		err := requireBlocks(t, func(ctx context.Context) error { return admin.WaitReconciled(ctx, operator) })
+		require.ErrorContains(t, err, "remove member node-3 (there is no spare")
 	})
 }
 
@@ -215,7 +194,7 @@ func (c *learnerCluster) failLearner(t *testing.T, id int) {
 	defer c.addLearner.Open()
 	c.Node(id).Restart()
 	c.addLearner.WaitBlocked(t)
-	c.Node(id).Close()
+	c.Node(id).Kill()
 }
 
 func TestMembership_FailedJoinCostsNoAvailability(t *testing.T) {
@@ -225,23 +204,19 @@ func TestMembership_FailedJoinCostsNoAvailability(t *testing.T) {
 		c, ctx := newLearnerCluster(t), harness.Context(t)
 		operator := c.Node(1).Coordinator()
 		c.AddNode().Close()
-		require.NoError(t, admin.AddMember(ctx, operator, 4, c.Node(4).Address()))
-		require.NoError(t, admin.AddMember(ctx, operator, 5, "never-starts:7400"))
+		require.NoError(t, admin.Resize(ctx, operator, 5))
 		c.failLearner(t, 4)
 		requireBlocks(t, func(ctx context.Context) error { return admin.WaitReconciled(ctx, operator) })
 		waitCluster(t, operator, func(info admin.Cluster) bool {
-			pending := fmt.Sprint(info.Pending)
-			return strings.Contains(pending, "node 4 is unreachable") && strings.Contains(pending, "node 5 does not respond")
+			return strings.Contains(fmt.Sprint(info.Pending), "node-4 is unreachable")
 		})
 
-		c.Node(3).Close()
+		c.Node(3).Kill()
 		nextToken(t, operator)
 		info := waitCluster(t, operator, confirmed)
 		require.Equal(t, nodeIDs{4}, info.Groups[0].Learners)
-		for _, m := range info.Members[3:] {
-			require.Equal(t, admin.MemberJoining, m.State)
-			require.NoError(t, admin.RemoveMember(ctx, operator, m.ID))
-		}
+		require.Equal(t, admin.MemberJoining, info.Members[3].State)
+		require.NoError(t, admin.Resize(ctx, operator, 3))
 		requireVoters(t, operator, 1, 2, 3)
 	})
 }
@@ -255,7 +230,6 @@ func TestMembership_OldDiskRestoresQuorum(t *testing.T) {
 		operator, dir := c.Node(1).Coordinator(), c.Node(3).Dir()
 		c.Node(3).Close()
 		require.NoError(t, os.Rename(dir, dir+".old"))
-		require.NoError(t, admin.ReplaceMember(harness.Context(t), operator, 3))
 		c.failLearner(t, 3)
 		requireBlocks(t, func(ctx context.Context) error { return admin.WaitReconciled(ctx, operator) })
 		before := nextToken(t, operator)
@@ -282,27 +256,26 @@ func TestMembership_DefaultSingleNodeGrows(t *testing.T) {
 		alone := true
 		first := m.Node(1).Start(func(cfg *member.Config) {
 			if alone {
-				*cfg = member.Config{Dir: cfg.Dir}
+				*cfg = member.Config{Dir: cfg.Dir, Size: 1}
 			}
 		})
 		before := nextToken(t, first)
-		err := admin.AddMember(ctx, first, 2, m.Node(2).Address())
+		err := admin.Resize(ctx, first, 3)
 		require.ErrorIs(t, err, coordinator.ErrInvalid)
-		require.ErrorContains(t, err, `restart it with Cluster "single", Peers and TLS`)
+		require.ErrorContains(t, err, `restart it with Cluster "single", Seeds and TLS`)
 		require.NoError(t, first.Close())
 
 		alone = false
 		open := func(id int) *coordinator.Coordinator {
 			return m.Node(id).Start(func(cfg *member.Config) {
-				cfg.Cluster, cfg.Join = "single", true
-				cfg.Peers = map[coordinator.NodeID]string{1: cfg.Peers[1], cfg.NodeID: cfg.Peers[cfg.NodeID]}
+				cfg.Cluster = "single"
 			})
 		}
 		first, second, third := open(1), open(2), open(3)
 		lease, err := second.Acquire(ctx, "held") // before it is a member
 		require.NoError(t, err)
-		require.NoError(t, admin.AddMember(ctx, second, 2, m.Node(2).Address()))
-		require.NoError(t, admin.AddMember(ctx, first, 3, m.Node(3).Address()))
+		require.NoError(t, admin.Resize(ctx, second, 3))
+		require.NoError(t, m.Node(3).WaitVoter(ctx))
 		requireVoters(t, first, 1, 2, 3)
 		require.Equal(t, m.Node(1).Address(), waitCluster(t, third, confirmed).Members[0].Address)
 
@@ -322,8 +295,9 @@ func TestMembership_RemovedProcessKeepsLease(t *testing.T) {
 		lease := n.Acquire(t, "key")
 		next := c.Node(2).StartAcquire(t, "key")
 		require.NoError(t, admin.RemoveMember(ctx, n.Coordinator(), 4))
+		require.NoError(t, admin.Resize(ctx, n.Coordinator(), 3))
 		requireVoters(t, n.Coordinator(), 1, 2, 3)
-		c.WaitFor(t, func() bool { return errors.Is(n.Coordinator().Ready(), coordinator.ErrRemoved) })
+		c.WaitFor(t, func() bool { return n.Status().Member.Spare })
 		require.NoError(t, n.WaitReady(ctx))
 		time.Sleep(harness.TTL * 4 / 3)
 		harness.RequireHeld(t, lease)
@@ -333,9 +307,10 @@ func TestMembership_RemovedProcessKeepsLease(t *testing.T) {
 		require.EqualValues(t, 1, n.Status().Member.StoresReplaced)
 
 		n.Restart()
-		require.ErrorIs(t, n.Status().Member.Err, coordinator.ErrRemoved)
+		require.True(t, n.Status().Member.Spare)
 		require.Greater(t, nextToken(t, n.Coordinator()), next.Lease().Token())
-		require.NoError(t, admin.AddMember(ctx, operator, 4, n.Address()))
+		require.NoError(t, admin.Resize(ctx, operator, 4))
+		require.NoError(t, n.WaitVoter(ctx))
 		requireVoters(t, operator, 1, 2, 3, 4)
 		c.MoveAllLeaders(t, 4)
 		require.Greater(t, nextToken(t, n.Coordinator()), next.Lease().Token())
@@ -362,7 +337,7 @@ func TestReplicas_SpreadAsMembersChange(t *testing.T) {
 		}
 		c.AddMember(t, operator)
 		waitBalanced()
-		c.AddMember(t, operator)
+		c.AddNode()
 		require.NoError(t, admin.RemoveMember(harness.Context(t), operator, 1))
 		waitBalanced()
 		for i, lease := range leases {

@@ -49,13 +49,13 @@ func crashAndRestart(t *testing.T, c *harness.Cluster, changes ...func(*member.C
 	})
 }
 
-// loseDisks wipes the given members at once, and starts them again with Join.
+// loseDisks wipes the given members at once, and starts them again.
 func loseDisks(c *harness.Cluster, lost ...coordinator.NodeID) {
 	for _, id := range lost {
 		c.Node(int(id)).Wipe()
 	}
 	for _, id := range lost {
-		c.Node(int(id)).Restart(func(cfg *member.Config) { cfg.Join = true })
+		c.Node(int(id)).Restart()
 	}
 }
 
@@ -109,11 +109,17 @@ func TestRecovery_OutlastsPartitionedHolder(t *testing.T) {
 				n.Close()
 				lease := holder.Acquire(t, "key")
 				c.Isolate(holder.ID())
+				opts := admin.RecoveryOptions{Lost: lost}
+				if len(lost) == 3 {
+					// A seed that does not answer keeps the empty processes from starting a cluster by themselves.
+					c.AddNode().Kill()
+					opts = admin.RecoveryOptions{Force: true}
+				}
 				loseDisks(c, lost...)
 				n.Restart()
 				start := time.Now()
 				next := n.StartAcquire(t, "key")
-				plan := startRecovery(t, c.AddClient().Coordinator(), admin.RecoveryOptions{Lost: lost})
+				plan := startRecovery(t, c.AddClient().Coordinator(), opts)
 				require.Equal(t, recoveryWait, plan.Wait)
 				require.Equal(t, len(lost) == 3, plan.NoSurvivor)
 				requireRecovering(t, n.Coordinator())
@@ -208,6 +214,21 @@ func TestRecovery_ChangesSettings(t *testing.T) {
 	})
 }
 
+func TestRecovery_ReturnsToOneMember(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newRecoveryCluster(t)
+		client := c.AddClient().Coordinator()
+		before := nextToken(t, client)
+		harness.Recover(t, client, admin.RecoveryOptions{Size: 1, HoldersStopped: true})
+		info := waitCluster(t, client, func(info admin.Cluster) bool { return len(info.Spares) == 2 })
+		for _, spare := range info.Spares {
+			c.Node(int(spare.ID)).Kill()
+		}
+		require.Greater(t, nextToken(t, client), before)
+	})
+}
+
 func TestRecovery_SoleMemberWithoutNetwork(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -238,11 +259,11 @@ func TestRecovery_AbsentMembersJoin(t *testing.T) {
 			}
 			plan := harness.Recover(t, n.Coordinator(), admin.RecoveryOptions{Lost: nodeIDs{2, 3}, HoldersStopped: true})
 			require.Len(t, plan.Members, running)
-			require.Len(t, plan.Absent, 3-running)
 			lease := n.Acquire(t, "held")
 
 			c.Node(2).Restart()
 			c.Node(3).Restart()
+			require.NoError(t, c.Node(3).WaitVoter(harness.Context(t)))
 			requireVoters(t, n.Coordinator(), 1, 2, 3)
 			require.Greater(t, nextToken(t, c.Node(3).Coordinator()), lease.Token())
 			harness.Release(t, lease)
@@ -250,7 +271,7 @@ func TestRecovery_AbsentMembersJoin(t *testing.T) {
 	}
 }
 
-// Without Join, members that have all lost their disks form a cluster of generation 0.
+// Members that have all lost their disks form a cluster of generation 0.
 func TestRecovery_TokensRiseAfterLaterRebuild(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -311,7 +332,7 @@ func TestRecovery_LeavesApplicationFiles(t *testing.T) {
 		}))
 		old := forge.Store(dir)
 		harness.Recover(t, c.Node(1).Coordinator(), admin.RecoveryOptions{Force: true, HoldersStopped: true})
-		c.WaitFor(t, func() bool { return c.Node(1).Coordinator().Ready() == nil })
+		require.NoError(t, c.Node(1).WaitVoter(harness.Context(t)))
 		synctest.Wait()
 		require.NoDirExists(t, old)
 		for name := range files {
