@@ -164,7 +164,7 @@ func TestClient_NeverConnected(t *testing.T) {
 		for name, result := range startCalls(ctx, co) {
 			err := <-result
 			require.ErrorIs(t, err, coordinator.ErrUnavailable, name)
-			require.ErrorContains(t, err, "seed members:7400: no such host; check that the members are running", name)
+			require.ErrorContains(t, err, "cannot reach members:7400: no such host; check that the members are running", name)
 			require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err), name)
 			blocks := strings.HasPrefix(name, "Acquire") || name == "Do" || name == "WaitReady" || name == "Watch"
 			require.Equal(t, blocks, errors.Is(err, context.DeadlineExceeded), name)

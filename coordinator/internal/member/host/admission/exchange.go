@@ -898,13 +898,19 @@ func (g *Gate) Rejection(node catalog.NodeID) *transport.RejectedError {
 	return nil
 }
 
-// Peers returns the result of the last exchange with each peer, sorted by node ID.
+// Peers returns the result of the last exchange with each peer, sorted by node ID. While the node looks
+// for a cluster, it lists the seeds that do not answer.
 func (g *Gate) Peers() (all []protocol.Peer) {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
+	s := g.cfg.Identity.State()
+	if s.Catalog == nil && s.Recovery == nil {
+		all = slices.Clone(g.seeds.unanswered)
+	}
 	for _, node := range slices.Sorted(maps.Keys(g.peers)) {
 		p := g.peers[node]
-		all = append(all, protocol.Peer{Node: node, Address: p.address, Reachable: p.state == peerConnected, Err: p.err})
+		m, _ := s.Catalog.Member(node)
+		all = append(all, protocol.Peer{Node: node, Name: m.Name, Address: p.address, Reachable: p.state == peerConnected, Err: p.err})
 	}
 	return all
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"math/rand/v2"
 	"net"
 	"slices"
@@ -54,9 +53,10 @@ type answer struct {
 
 // seedState is what a node has learned from its seeds. Gate.mu guards it.
 type seedState struct {
-	addresses []string // of the last successful lookup of all seeds; nil before that
-	promise   catalog.Promise
-	problem   error // why the last attempt to bootstrap has failed
+	addresses  []string // of the last successful lookup of all seeds; nil before that
+	promise    catalog.Promise
+	problem    error           // why the last attempt to bootstrap has failed
+	unanswered []protocol.Peer // in that attempt, sorted by address
 }
 
 // known returns the addresses that must take part in any bootstrap that includes this node. That of the
@@ -245,7 +245,7 @@ func (g *Gate) askAll(addresses []string, q question) (participants catalog.Repo
 	}
 	add(addresses)
 	participants = catalog.Reports{}
-	unanswered := map[string]error{}
+	var unanswered []protocol.Peer
 	var found *catalog.Catalog
 	done := false
 	for next := 0; next < len(all) && !done; {
@@ -254,7 +254,7 @@ func (g *Gate) askAll(addresses []string, q question) (participants catalog.Repo
 		for i, a := range g.askBatch(batch, q) {
 			switch {
 			case a.err != nil:
-				unanswered[batch[i]] = a.err
+				unanswered = append(unanswered, protocol.Peer{Address: batch[i], Err: a.err})
 				continue
 			case a.Catalog.Bootstrapped():
 				found = a.Catalog
@@ -266,6 +266,10 @@ func (g *Gate) askAll(addresses []string, q question) (participants catalog.Repo
 			done = done || a.Catalog == nil && a.node < g.node || g.cfg.Offered() != nil
 		}
 	}
+	slices.SortFunc(unanswered, func(a, b protocol.Peer) int { return cmp.Compare(a.Address, b.Address) })
+	g.mu.Lock()
+	g.seeds.unanswered = unanswered
+	g.mu.Unlock()
 	// observeAnswer has taken any cluster that has a quorum. One without is only the second choice: it may be
 	// an old store that has returned after the cluster was rebuilt.
 	if found != nil {
@@ -275,8 +279,8 @@ func (g *Gate) askAll(addresses []string, q question) (participants catalog.Repo
 		return nil, errAskingSeeds
 	}
 	if len(unanswered) > 0 {
-		first := slices.Min(slices.Collect(maps.Keys(unanswered)))
-		failure = fmt.Errorf("a new cluster needs an answer from every address of the seeds, and lacks %d: %s: %w", len(unanswered), first, unanswered[first])
+		first := unanswered[0]
+		failure = fmt.Errorf("a new cluster needs an answer from every address of the seeds, and lacks %d: %s: %w", len(unanswered), first.Address, first.Err)
 	}
 	if len(all) > maxSeedAddresses {
 		failure = fmt.Errorf("the seeds have more than %d addresses: start the cluster with fewer processes", maxSeedAddresses)
@@ -308,6 +312,10 @@ func (g *Gate) ask(address string, q question) answer {
 	defer cancel()
 	data, _ := cbor.Marshal(q) // every field can be encoded
 	stream, _, err := g.cfg.Endpoint.Dial(ctx, address, protocol.ServiceSeeds, data)
+	var rejected *transport.RejectedError
+	if errors.As(err, &rejected) {
+		err = g.cfg.Explain(rejected)
+	}
 	if err != nil {
 		return answer{err: err}
 	}
