@@ -1,7 +1,6 @@
 package clustersim
 
 import (
-	"cmp"
 	"slices"
 	"time"
 )
@@ -12,16 +11,15 @@ import (
 //
 //   - A recovery while a fault lasts, such as behind a partition, and two recoveries at once.
 //   - A fault of the kind healthyCluster that begins while another lasts.
-//   - Any fault during a loss of acknowledged state, and a split history on more than three members.
+//   - Any fault during a loss of acknowledged state, and a split history with spares or more than three members.
 //   - A member whose storage has failed, and that nobody restarts.
 //   - A member that never catches up: every fault ends with its round.
-//   - A disk fault on a member that is being removed, and a removal while the member's addition is unconfirmed.
 //   - A backup from before a loss of acknowledged state is restored after it.
 //   - A misconfigured start before a member is admitted, and an old binary that joins during another fault.
 //   - A fault of the admin client, which runs the membership changes and the recoveries.
-//   - A clone of a running process, and concurrent workers with one request ID.
-//   - With settings.Seeds: the numberedFaults, a loss of acknowledged state other than "lost majority", a Size
-//     of 1, and a crash or a new fault of a process that is already terminating.
+//   - A clone of a running process, a running copy of a spare, and concurrent workers with one request ID.
+//   - A crash or a new fault of a process that is already terminating.
+//   - A sole member that is terminated without its disk, and two concurrent calls of admin.Resize.
 //
 // The faults could produce the histories below, but ask run.avoids first. The flag -allow lets them.
 
@@ -30,7 +28,7 @@ type avoidedHistory string
 
 const (
 	// Half of a group's voters may have lost their data. Repair needs a quorum, so the cluster waits
-	// for a recovery. Only the faults "recovery", "all disks wiped" and "lost majority" run one.
+	// for a recovery. Only the faults "recovery" and "lost majority" run one.
 	// If other faults have kept a terminated member from handing over, it restarts with its disk instead.
 	lostQuorum avoidedHistory = "lost-quorum"
 	// The membership changes, or another disk is lost, after the operator has chosen the options of a recovery.
@@ -42,9 +40,9 @@ const (
 	// behind, so the damage can look like a write that never finished. The damage is omitted if no
 	// healthy members remain to replicate the entries.
 	promptLogDamage avoidedHistory = "prompt-log-damage"
-	// A backup from when the cluster had one member is restored. It grants locks by itself.
+	// A sole member is restored from a backup, or a backup from when it was one. It grants locks by itself.
 	soleMemberRestored avoidedHistory = "sole-member-restored"
-	// A copy of a sole member runs with the original's configuration. No process can notice it.
+	// A copy of a sole member advertises the original's address. It has no peer that could refuse it.
 	soleMemberCopied avoidedHistory = "sole-member-copied"
 	// A request of a copy reaches a peer while the original restarts. The peer takes the copy for that
 	// restart, and the original is replaced.
@@ -93,21 +91,16 @@ func (r *run) avoidsFault(k faultKind, n *node) bool {
 	if r.recovery != nil && r.avoids(changeBeforeRecovery) {
 		return true
 	}
-	if k.target == memberData && r.Seeds {
-		return r.needsStore(n) && r.avoids(lostQuorum)
-	}
-	if k.target == memberData && len(r.members) > 1 { // a sole member gets its disk back
-		damaged := len(without(r.damaged, n)) + 1
-		return r.mayLoseQuorum(damaged, len(r.leaving)) && r.avoids(lostQuorum)
-	}
-	return false
+	// A sole member gets its disk back after it has refused a damaged one.
+	return k.target == memberData && r.size > 1 && r.avoidsDeletion(n)
 }
 
-// mayLoseQuorum reports whether a group may lack a quorum if that many members have lost their data,
-// and that many are being removed. The members that were added in this round may not vote yet.
-func (r *run) mayLoseQuorum(damaged, leaving int) bool {
-	const minVoters = 3 // no removal leaves fewer
-	remaining := max(len(r.established)-leaving, minVoters)
-	voters := min(len(r.established), remaining, cmp.Or(r.Replicas, maxMembers))
-	return 2*damaged >= voters
+// avoidsDeletion reports whether n must keep its store.
+func (r *run) avoidsDeletion(n *node) bool { return r.avoids(lostQuorum) && r.needsStore(n) }
+
+// avoidsReuse reports whether an empty process must not take over an address. Only the first DNS record is in
+// every answer. If that is stale and leads to an empty process, an answer may have no process of the cluster.
+func (r *run) avoidsReuse(address string) bool {
+	inEveryAnswer := address == (*r.hosts.Load())[0]+portSuffix
+	return r.avoids(disjointAnswers) && r.staleDNS && inEveryAnswer
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -36,20 +35,13 @@ func (r *run) eventually(what string, check func(context.Context) error) {
 
 // checkProgress checks that the cluster works again after the faults have healed.
 func (r *run) checkProgress() {
-	if r.Seeds {
-		r.finishRollout()
-	}
+	r.finishRollout()
 	if r.recovery != nil {
 		r.recover(*r.recovery)
 	}
-	if r.Seeds {
-		r.checkSize()
-	}
+	r.checkSize()
 	r.eventually("finish membership changes", func(ctx context.Context) error {
-		if r.pendingChanges.Load() > 0 {
-			return errors.New("the cluster has not accepted a request")
-		}
-		// A replacement is pending only once the cluster has seen the empty directory.
+		// A replacement is pending only once the cluster has seen the new store.
 		for _, n := range r.members {
 			if err := n.process.Coordinator.Status().Member.Err; err != nil {
 				return fmt.Errorf("%v: %w", n, err)
@@ -70,10 +62,12 @@ func (r *run) checkProgress() {
 		})
 		r.waitUntilReady(n)
 	}
-	r.bootstrapped = true
 	r.recovery = nil
 	r.healthy = true
-	r.established = slices.Clone(r.members)
+	r.soleMember = nil
+	if r.size == 1 {
+		r.soleMember = r.activeMembers()[0]
+	}
 	r.damaged = nil
 	r.logf("progress")
 }
@@ -134,18 +128,6 @@ func (r *run) checkSlowMemberFollows(n *node) {
 		}
 		require.Equal(r.t, before, r.network.Monitor.TakeoverRequests(n.id), "a group was transferred to the slow %v", n)
 	}
-}
-
-// checkRemoved checks that a removed member learns of its removal.
-func (r *run) checkRemoved(n *node) {
-	r.reached.add("removed members checked", 1)
-	r.eventually(fmt.Sprint("notice the removal of ", n), func(context.Context) error {
-		err := n.process.Coordinator.Status().Member.Err
-		if errors.Is(err, coordinator.ErrRemoved) || n.removedEarly && errors.Is(err, coordinator.ErrNotMember) {
-			return nil
-		}
-		return fmt.Errorf("its MemberErr is %v", err)
-	})
 }
 
 // acquire acquires a free key in a healthy cluster. A process that has seen a full disk

@@ -47,7 +47,7 @@ func (r *run) loseFiles(n *node) effect {
 // hideFiles starts all members while a part of each store is missing, and then brings it back. The
 // cluster must resume at the next start.
 func (r *run) hideFiles(*node) effect {
-	if len(r.members) == 1 {
+	if r.size == 1 {
 		return skipped // it refuses to start
 	}
 	hidden := map[*node]string{}
@@ -92,7 +92,7 @@ func (r *run) corruptFile(n *node) effect {
 		}
 		path := workload.Pick(r.rng, paths...)
 		if isWAL(path) && unsyncedPercent == afterPowerLoss && r.avoids(promptLogDamage) {
-			if !r.healthy || len(r.members) == 1 {
+			if !r.healthy || r.size == 1 {
 				return
 			}
 			r.awaitReplication()
@@ -109,14 +109,14 @@ func isWAL(path string) bool { return filepath.Ext(path) == ".log" }
 
 // startDamaged crashes n, calls damage and starts n again. It reports whether n found its directory
 // corrupt. A sole member must then refuse to start, and gets its intact disk back. Any other must
-// continue with an empty directory.
+// continue with an empty store.
 func (r *run) startDamaged(n *node, unsyncedPercent int, damage func()) (detected bool) {
 	r.crash(n, unsyncedPercent)
 	intact := r.copyDisk(n, afterKill)
 	damage()
 	r.healMachine(n)
 	err := r.tryStart(n)
-	if !r.Seeds && len(r.members) == 1 && err != nil {
+	if r.size == 1 && err != nil {
 		require.ErrorIs(r.t, err, member.ErrDirectoryCorrupt, "start %v", n)
 		r.reached.add("corruption: refused by a sole member", 1)
 		r.mount(n, intact)
@@ -126,7 +126,7 @@ func (r *run) startDamaged(n *node, unsyncedPercent int, damage func()) (detecte
 	if n.process.Coordinator.Status().Member.StoresReplaced == 0 {
 		return false
 	}
-	require.True(r.t, r.Seeds || len(r.members) > 1, "the only member has replaced its store")
+	require.False(r.t, r.size == 1 && n == r.soleMember, "the only member has replaced its store")
 	r.reached.add("corruption: store replaced", 1)
 	return true
 }
@@ -191,7 +191,7 @@ func (r *run) restartOnLowDisk(n *node) effect {
 			status := n.process.Coordinator.Status().Member
 			require.ErrorIs(r.t, status.DiskErr, coordinator.ErrDiskSpace)
 			warnings := admin.DescribeLocal(n.process.Coordinator).Warnings
-			if want := fmt.Sprintf("node %d is in low-disk mode", n.id); !strings.Contains(fmt.Sprint(warnings), want) {
+			if want := fmt.Sprintf("node-%d is in low-disk mode", n.id); !strings.Contains(fmt.Sprint(warnings), want) {
 				return fmt.Errorf("the warnings are %q", warnings)
 			}
 			return n.process.Controls.CatchUp(ctx)

@@ -20,7 +20,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 )
 
-// This file runs a cluster with member.Config.Seeds, as Kubernetes does behind a headless Service.
+// This file starts and stops the members and spares, as Kubernetes does behind a headless Service.
 
 const (
 	serviceHost = "peers"
@@ -54,10 +54,10 @@ type strategy struct {
 	volumes     bool // a node restarts with its disk, instead of being replaced
 }
 
-// rollout is among the kinds of every plan with settings.Seeds.
+// rollout is among the kinds of every plan.
 var rollout = faultKind{"rollout", membership, (*run).rollOut}
 
-// deploymentFaults are the kinds of fault that need settings.Seeds.
+// deploymentFaults are the kinds of fault that concern the orchestrator. A plan has them more often than faultKinds.
 var deploymentFaults = []faultKind{
 	rollout,
 	{"scaling", membership, func(r *run, _ *node) effect {
@@ -67,15 +67,15 @@ var deploymentFaults = []faultKind{
 	}},
 	{"two evictions", membership, (*run).evictTwo},
 	{"lost node", memberData, func(r *run, n *node) effect {
+		if r.avoidsDeletion(n) {
+			return skipped
+		}
 		r.crash(n, afterPowerLoss)
 		r.deleteNode(n)
 		r.createAfter = time.Now().Add(r.outage())
 		return affects()
 	}},
-	{"unwanted member", membership, func(r *run, n *node) effect {
-		r.requestRemoval(n)
-		return affects()
-	}},
+	{"removed member", membership, (*run).removeMember},
 	{"resize", membership, (*run).resize},
 	{"stale DNS", anyNode, func(r *run, _ *node) effect {
 		r.staleDNS = true
@@ -86,18 +86,6 @@ var deploymentFaults = []faultKind{
 		return affects()
 	}},
 	{"lost majority", healthyCluster, (*run).loseMajority},
-}
-
-// numberedFaults names the faultKinds that need member.Config.Peers. Most give a node's ID to an empty directory.
-var numberedFaults = []string{
-	"add member", "remove member", "misconfigured start", "wiped disk", "disk wiped twice", "unmounted volumes", "long outage", "failed zone",
-	"rollout without disks", "restored backup", "running copies", "forged messages", "other cluster", "all disks wiped", "recovery",
-}
-
-func (k faultKind) needsPeers() bool { return slices.Contains(numberedFaults, k.name) }
-
-func (k faultKind) needsSeeds() bool {
-	return slices.ContainsFunc(deploymentFaults, func(other faultKind) bool { return other.name == k.name })
 }
 
 // lookUpHost is the name server. It may be called on any goroutine.
@@ -149,7 +137,7 @@ func (r *run) healDNS() {
 // sleep is like time.Sleep, but runs the orchestrator meanwhile.
 func (r *run) sleep(d time.Duration) {
 	end := time.Now().Add(d)
-	for r.Seeds && r.orchestrate() && time.Now().Before(end) {
+	for r.orchestrate() && time.Now().Before(end) {
 		time.Sleep(min(time.Until(end), r.ElectionTimeout/orchestrationsPerElection))
 	}
 	time.Sleep(time.Until(end))
@@ -176,7 +164,7 @@ func (r *run) orchestrate() (unfinished bool) {
 			r.terminate(n, r.strategy.volumes)
 		}
 	}
-	if running := filter(r.members, (*node).running); len(outdated) == 0 && surplus() > 0 {
+	if running := filter(without(r.members, r.soleMember), (*node).running); len(outdated) == 0 && surplus() > 0 {
 		for _, n := range workload.Shuffled(r.rng, running)[:min(surplus(), len(running))] {
 			r.terminate(n, false)
 		}
@@ -252,9 +240,7 @@ func (r *run) deleteNode(n *node) {
 
 // freeAddress makes the address of n refuse or ignore connections.
 func (r *run) freeAddress(n *node) {
-	// Only the first record is in every answer. If that is stale, an empty process must not answer there.
-	inEveryAnswer := n.address == (*r.hosts.Load())[0]+portSuffix
-	if !r.staleDNS || !inEveryAnswer || !r.avoids(disjointAnswers) {
+	if !r.avoidsReuse(n.address) {
 		r.freed = append(r.freed, n.address)
 	}
 	if r.rng.IntN(2) == 0 {
@@ -262,16 +248,30 @@ func (r *run) freeAddress(n *node) {
 	}
 }
 
-// newestCatalog returns the newest catalog on any disk.
+// newestCatalog returns the newest catalog of the real cluster on any disk.
 func (r *run) newestCatalog() *catalog.Catalog {
 	newest := &catalog.Catalog{}
 	for _, n := range filter(r.allNodes, func(n *node) bool { return !n.client }) {
 		state, _ := forge.ReadState(n.Dir) // a fault may have damaged it
-		if c := state.Catalog; c != nil && cmp.Or(cmp.Compare(c.Generation, newest.Generation), cmp.Compare(c.Version, newest.Version)) > 0 {
+		c := state.Catalog
+		if c == nil && state.Retired != nil {
+			c = &state.Retired.Catalog
+		}
+		if c == nil {
+			continue
+		}
+		_, unrelated := r.otherClusters.Load(coordinator.ClusterID(c.ID))
+		if !unrelated && cmp.Or(cmp.Compare(c.Generation, newest.Generation), cmp.Compare(c.Version, newest.Version)) > 0 {
 			newest = c
 		}
 	}
 	return newest
+}
+
+// isListed reports whether the newest catalog has a member with this ID.
+func (r *run) isListed(id coordinator.NodeID) bool {
+	_, listed := r.newestCatalog().Member(catalog.NodeID(id))
+	return listed
 }
 
 // needsStore reports whether a group of n may lack a majority of intact stores without that of n. Raft can be
@@ -281,7 +281,7 @@ func (r *run) needsStore(n *node) bool {
 		var hosted bool
 		var intact, lost int
 		for _, replica := range g.Replicas {
-			owner := r.allNodes[replica.ID.Node()-1]
+			owner := r.nodeByID(coordinator.NodeID(replica.ID.Node()))
 			hosted = hosted || owner == n
 			switch {
 			case owner == n, owner.deleted, slices.Contains(r.damaged, owner):
@@ -294,9 +294,9 @@ func (r *run) needsStore(n *node) bool {
 	})
 }
 
-// activeMembers returns r.members without the spares. All of them must be running.
+// activeMembers returns r.members without the spares and the nodes that are down.
 func (r *run) activeMembers() []*node {
-	return filter(r.members, func(n *node) bool { return !r.Seeds || !n.process.Coordinator.Status().Member.Spare })
+	return filter(r.members, func(n *node) bool { return n.process != nil && !n.process.Coordinator.Status().Member.Spare })
 }
 
 // finishRollout runs the orchestrator until it has nothing to do.
@@ -333,6 +333,9 @@ func (r *run) rollOut(*node) effect {
 	r.strategy = workload.Pick(r.rng,
 		strategy{surge: 1}, strategy{unavailable: 1}, strategy{surge: 1, unavailable: 1}, strategy{surge: r.processes},
 		strategy{unavailable: 1, volumes: true}, restartAll)
+	if r.soleMember != nil {
+		r.strategy = restartAll // it cannot hand over
+	}
 	r.logf("  %+v", r.strategy)
 	r.members = workload.Shuffled(r.rng, r.members)
 	for _, n := range r.members {
@@ -348,7 +351,7 @@ func (r *run) rollOut(*node) effect {
 // A third process may crash and restart meanwhile.
 func (r *run) evictTwo(*node) effect {
 	running := workload.Shuffled(r.rng, filter(r.members, (*node).running))
-	if len(running) < minSize {
+	if len(running) < minSize || r.soleMember != nil {
 		return skipped
 	}
 	r.terminate(running[0], false)
@@ -366,6 +369,21 @@ func (r *run) evictTwo(*node) effect {
 	return affects(r.nodes()...)
 }
 
+// removeMember has n exchanged for a spare, unless it is one. Its process keeps running.
+func (r *run) removeMember(n *node) effect {
+	if r.size == 1 {
+		return skipped
+	}
+	r.change(func(ctx context.Context, c *coordinator.Coordinator) error {
+		err := admin.RemoveMember(ctx, c, n.id)
+		if errors.Is(err, coordinator.ErrNotMember) {
+			return nil // n is a spare, perhaps because an earlier attempt succeeded
+		}
+		return err
+	})
+	return affects()
+}
+
 // resize changes the number of members, and adds the processes that it needs.
 func (r *run) resize(*node) effect {
 	if r.pendingChanges.Load() > 0 {
@@ -379,14 +397,19 @@ func (r *run) resize(*node) effect {
 	return affects()
 }
 
-// loseMajority deletes most voters of the group that stores the catalog, and has the cluster recovered.
+// loseMajority deletes most or all voters of the group that stores the catalog, and has the cluster recovered.
+// One process survives, perhaps only a spare. It must keep the new ones from starting a cluster, which would
+// not wait for the leases.
 func (r *run) loseMajority(*node) effect {
-	if r.avoidsLoss() {
+	if len(r.members) == 1 || r.avoidsLoss() {
 		return skipped
 	}
 	group := r.checkPlacement(r.activeMembers()).Groups[catalog.StorageGroup-1]
 	voters := workload.Shuffled(r.rng, votersAmong(group, r.members))
 	lost := voters[:len(voters)/2+1]
+	if len(voters) < len(r.members) && r.rng.IntN(2) == 0 {
+		lost = voters
+	}
 	r.cutPower(lost)
 	for _, n := range lost {
 		r.deleteNode(n)

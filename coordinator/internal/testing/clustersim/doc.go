@@ -10,6 +10,10 @@
 // A seed chooses a plan: the layout, the timeouts, the pace of the workload, whether to use TLS,
 // and the faults of each round. Each process also gets one of two adjacent protocol versions.
 //
+// The members and spares find each other through one DNS name, and bootstrap with partial answers and a
+// crash. An orchestrator then starts and stops them as Kubernetes does, while the other faults last; see
+// deployment_test.go. A process that starts with an empty directory has a new node ID, often at an old address.
+//
 // The run is a series of rounds. In a round, every process runs the workers of
 // package workload and a canary, which is one lease and one waiting call. A round also starts:
 //
@@ -21,6 +25,8 @@
 // Each round injects one or more faults. They overlap each other, and the repairs and membership
 // changes that earlier ones have started. The round then heals them, and checks that:
 //
+//   - every rollout finishes, the cluster then has its size, and all other processes are its spares;
+//   - if there was only one fault, Shutdown did not return while a quorum needed the member's store;
 //   - every membership change finishes, every member catches up and becomes ready, and every
 //     process gets a free key, each within eight TTLs;
 //   - if there was only one fault, every process that it did not affect kept its canary's
@@ -29,7 +35,7 @@
 //     member that found itself slow led no group, a member with stalled connections caught up, and a
 //     process with an expired certificate got no key;
 //   - if there was only one fault, a member whose storage failed kept its canary's lease and got a free
-//     key, and the cluster's status named the cause;
+//     key, and was exchanged if there was a spare; otherwise the cluster's status named the cause;
 //   - if the only fault was a slow disk or the loss of Raft's messages, no follower found its
 //     leader silent;
 //   - a member refused to start with an old binary or with the wrong settings, one without its log
@@ -38,16 +44,15 @@
 //   - a recovery of a healthy cluster was refused, an interrupted one could be finished, and a
 //     recovered cluster granted no key until the old cluster's leases had ended;
 //   - no client or member used another cluster that took over a member's address, and that cluster
-//     yielded if it dialed the real one;
+//     yielded once its seeds led to the real one;
 //   - the cluster resumed after a start at which all stores were unreadable;
 //   - after brief storage failures on a majority, restarting the members whose Live failed restored the quorums;
 //   - a token that was granted after admin.RaiseTokens exceeded its argument;
 //   - a rollout that wiped each member once the one before was ready cost no client its lease;
-//   - a removed member learned of its removal;
 //   - a copy of a running member stopped and kept its data, and neither copies nor forged catalogs
 //     made a member stop or replace its store;
 //   - members with empty volumes were replaced without a command, unless a quorum needed the volumes;
-//   - the replicas of a member that stayed down moved after five minutes, if others could take them;
+//   - a member that stayed down was exchanged after Config.ReplaceAfter, if there was a spare;
 //   - the loss of a zone stopped a group only if the status had warned of it;
 //   - every Watch catches up, and does so before the fault heals if that did not affect it;
 //   - a canary's lease was not held past its deadline or past a recovery, and if it was lost,
@@ -80,18 +85,6 @@
 //
 // Start reading at simulate and run.round in run_test.go.
 //
-// # Seeds and spares
-//
-// With an even seed above 7, the members have Config.Seeds instead of node IDs, and there may be spares. They
-// bootstrap with partial DNS answers and a crash. The faults that need node IDs give way to rollouts, scaling,
-// evictions, lost nodes, removals, resizing, stale and partial DNS answers, and the loss of a majority. An
-// orchestrator starts and stops processes as Kubernetes does, while the other faults last; see deployment_test.go.
-// Such a run also checks that:
-//
-//   - every rollout finishes, the cluster then has its size, and all other processes are its spares;
-//   - if there was only one fault, Shutdown did not return while a quorum needed the member's store, and a
-//     member whose storage failed was exchanged if there was a spare.
-//
 // # Limits
 //
 //   - Some histories are avoided; avoided_test.go lists them.
@@ -117,7 +110,6 @@
 //	go run ./internal/replay -seed 7 -shrink                 # find the faults that its failure needs
 //	go run ./internal/replay -seed 7 -schedule 1             # the same faults, in another order of goroutines
 //	go run ./internal/replay -time 1m -fault slow-disk,kill  # only these kinds of fault
-//	go run ./internal/replay -time 10m -seed 8 -stride 2     # only clusters with Config.Seeds
 //	go run ./internal/replay -time 1m -allow lost-quorum     # a history that is usually avoided
 //
 // A failure prints the end of the logs, the settings, the numbered faults, and the command that
@@ -130,8 +122,7 @@
 //
 // Add it to faultKinds, with its target and a function that returns its effect.
 // Keep its state in testcluster.Faults or in network, which run.heal resets. A new kind
-// changes the plan of every seed. If it needs Config.Peers, also name it in numberedFaults. If it needs
-// Config.Seeds, add it to deploymentFaults instead.
+// changes the plan of every seed.
 //
 // A fault must not block a goroutine that holds a sync.Mutex: a bubble's clock advances only
 // when no goroutine waits for one. That is why disk delays are injected through

@@ -14,7 +14,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
@@ -57,10 +56,10 @@ func (k faultKind) String() string { return k.name }
 type target int
 
 const (
-	anyNode target = iota // a member or a client
-	anyMember
-	membership // a member, which may be down; the fault starts a membership change
-	memberData // a member; it may lose its data, and must then be replaced
+	anyNode    target = iota // a member or a client
+	anyMember                // or a spare
+	membership               // a member, which may be down; the fault starts a membership change
+	memberData               // a member; it may lose its data, and must then be replaced
 	// Such a fault applies to a member or to all of them. It checks the cluster's reaction while it is
 	// being injected, so it comes first in its round. Other faults may follow before it heals.
 	healthyCluster
@@ -99,7 +98,7 @@ var faultKinds = []faultKind{
 		return affects(n)
 	}},
 	{"power loss everywhere", anyMember, func(r *run, _ *node) effect {
-		for _, n := range slices.Concat(r.members, r.leaving) {
+		for _, n := range r.members {
 			if n.process != nil {
 				r.crash(n, afterPowerLoss)
 			}
@@ -164,8 +163,6 @@ var faultKinds = []faultKind{
 	}},
 	{"storage failure", anyMember, (*run).failStorage},
 	{"brief storage failures", healthyCluster, (*run).failStorageBriefly},
-	{"add member", membership, (*run).addMember},
-	{"remove member", membership, (*run).removeMember},
 	{"misconfigured start", anyMember, (*run).startMisconfigured},
 	{"wiped disk", memberData, (*run).wipeMember},
 	{"disk wiped twice", memberData, (*run).loseDiskTwice},
@@ -182,7 +179,6 @@ var faultKinds = []faultKind{
 	{"running copies", healthyCluster, (*run).runCopies},
 	{"forged messages", healthyCluster, (*run).forgeMessages},
 	{"other cluster", healthyCluster, (*run).startAsOtherCluster},
-	{"all disks wiped", healthyCluster, (*run).wipeCluster},
 	{"recovery", healthyCluster, (*run).recoverCluster},
 }
 
@@ -292,8 +288,7 @@ func (r *run) restartWithoutDNS(n *node) effect {
 	return affects(n)
 }
 
-// exchangeAddresses restarts n and another member with each other's addresses. The remaining
-// processes keep their outdated configuration.
+// exchangeAddresses restarts n and another member with each other's addresses.
 func (r *run) exchangeAddresses(n *node) effect {
 	if len(r.members) == 1 {
 		return skipped
@@ -358,7 +353,7 @@ func (r *run) loseMessageType(n *node) effect {
 // workers are too slow for that. The process on n has no time to switch to another member, so
 // it must learn from a snapshot what happened to its requests, such as a grant.
 func (r *run) isolateDuringBurst(n *node) effect {
-	if len(r.members) == 1 || r.SnapshotEntries == 0 {
+	if r.size == 1 || r.SnapshotEntries == 0 {
 		return skipped
 	}
 	burstTimeout := time.Duration(r.SnapshotEntries) * r.ElectionTimeout
@@ -418,44 +413,22 @@ func (r *run) change(request func(context.Context, *coordinator.Coordinator) err
 	r.pendingChanges.Add(1)
 }
 
-func (r *run) addMember(*node) effect {
-	if len(r.members) == maxMembers {
-		return skipped
-	}
-	count := 1
-	if len(r.members) == 1 {
-		count = 2 // a cluster never has two members
-	}
-	for range count {
-		n := r.newNode(false)
-		r.logf("  adding %v", n)
-		r.members = append(r.members, n)
-		if r.rng.IntN(2) == 0 && r.healthy {
-			r.joinWithOldBinary(n)
-		}
-		r.start(n)
-		r.change(func(ctx context.Context, c *coordinator.Coordinator) error {
-			return admin.AddMember(ctx, c, n.id, n.address)
-		})
-	}
-	return affects()
-}
-
 // growth is the first fault of a sole member, in a plan that lets it grow.
 var growth = faultKind{"power loss during growth", healthyCluster, (*run).growWithPowerLoss}
 
-// growWithPowerLoss adds members to the sole member n, which loses power several times while
+// growWithPowerLoss adds members to the sole member, which loses power several times while
 // they are learners. A sole voter commits an entry before it has written it. If it passed that
 // commit index on, a learner would apply an entry that the voter then loses. Package raftnode
 // prevents this by lowering the index in outgoing messages. The slow disk widens the window.
-func (r *run) growWithPowerLoss(n *node) effect {
+func (r *run) growWithPowerLoss(*node) effect {
 	const powerLosses = 4
+	n := r.soleMember
 	delay := r.ElectionTimeout / 4
 	n.SetFaults(func(f *testcluster.Faults) {
 		f.WriteDelay = delay
 		f.BlockedStep = string(catalog.Promote)
 	})
-	r.addMember(n)
+	r.resize(n)
 	for range powerLosses {
 		if r.waitForStep(func(s memberStep) bool { return s.action == string(catalog.Promote) }) != nil {
 			r.reached.add("power losses of a sole voter with learners", 1)
@@ -504,7 +477,7 @@ func (r *run) waitForStep(matches func(memberStep) bool) *node {
 	timeout := time.After(r.TTL)
 	for {
 		var poll <-chan time.Time
-		if r.Seeds && r.orchestrate() {
+		if r.orchestrate() {
 			poll = time.After(r.ElectionTimeout / orchestrationsPerElection)
 		}
 		select {
@@ -518,40 +491,6 @@ func (r *run) waitForStep(matches func(memberStep) bool) *node {
 			return nil
 		}
 	}
-}
-
-// removeMember removes n. If the cluster has no member to spare, it adds one at the same time.
-func (r *run) removeMember(n *node) effect {
-	if r.pendingChanges.Load() > 0 && !slices.Contains(r.established, n) {
-		return skipped // n may not be a member yet
-	}
-	if r.mayLoseQuorum(len(r.damaged), len(r.leaving)+1) && r.avoids(lostQuorum) {
-		return skipped
-	}
-	fewest := max(3, r.Replicas)
-	if len(r.members) < fewest {
-		r.logf("  too few members to remove one")
-		r.addMember(n)
-		return skipped
-	}
-	if len(r.members) == fewest {
-		r.addMember(n)
-	}
-	r.members = without(r.members, n)
-	r.leaving = append(r.leaving, n)
-	n.removedEarly = slices.Contains(r.damaged, n) || !slices.Contains(r.established, n)
-	r.requestRemoval(n)
-	return affects()
-}
-
-func (r *run) requestRemoval(n *node) {
-	r.change(func(ctx context.Context, c *coordinator.Coordinator) error {
-		err := admin.RemoveMember(ctx, c, n.id)
-		if errors.Is(err, coordinator.ErrNotMember) {
-			return nil // an earlier attempt succeeded
-		}
-		return err
-	})
 }
 
 // injectAll applies the faults of a round, and returns the effect of the first.

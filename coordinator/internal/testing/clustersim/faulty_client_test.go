@@ -126,8 +126,10 @@ var misuses = []misuse{
 		return err == nil
 	}},
 	{"membership change", func(c *faultyConn) bool {
-		op := workload.Pick(c.rng, catalog.OpAdd, catalog.OpRemove, catalog.OpReplace)
-		return c.permitted(protocol.AdminRequest{Change: catalog.Change{ID: c.rng.Uint64(), Op: op, Node: c.Node, By: "node 1"}})
+		change := workload.Pick(c.rng, catalog.Change{Op: catalog.OpResize, Size: maxMembers}, catalog.Change{Op: catalog.OpRemove, Node: c.Node})
+		change.ID = c.rng.Uint64()
+		change.By = "node 1"
+		return c.permitted(protocol.AdminRequest{Change: change})
 	}},
 	{"eviction", func(c *faultyConn) bool {
 		op := workload.Pick(c.rng, catalog.OpEvict, catalog.OpReadmit)

@@ -2,13 +2,11 @@ package clustersim
 
 import (
 	"fmt"
-	"maps"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
@@ -38,49 +36,47 @@ func (r *run) expectSameDirectories() func() {
 		for n, directory := range before {
 			status := n.process.Coordinator.Status()
 			require.NoError(r.t, status.Err, "%v", n)
-			require.True(r.t, status.Member.Admitted, "%v: %v", n, status.Member.Err)
+			require.NoError(r.t, status.Member.Err, "%v", n)
 			require.Equal(r.t, directory, r.storedState(n).Directory, "the directory of %v", n)
 		}
 	}
 }
 
-// runCopies starts copies of the disks of n and of some other members, or of all, at other addresses.
-// Each must stop and keep its data. n may then restart while they are still there.
-func (r *run) runCopies(n *node) effect {
-	others := workload.Shuffled(r.rng, without(r.members, n))
-	originals := append(others[:workload.Pick(r.rng, 0, r.rng.IntN(len(others)+1), len(others))], n)
+// runCopies starts copies of the disks of one member, of some or of all, at other addresses.
+// Each must stop and keep its data. An original may then restart while they are still there.
+func (r *run) runCopies(*node) effect {
+	originals := workload.Shuffled(r.rng, r.activeMembers())[:workload.Pick(r.rng, 1, 1+r.rng.IntN(r.size), r.size)]
 	const (
-		ownAddress = "their own address"
-		ownPeers   = "each other's addresses"
-		unchanged  = "the addresses of the originals"
+		unchanged       = "the same settings"
+		ownSeeds        = "each other as seeds"
+		originalAddress = "the addresses of the originals"
 	)
-	configured := workload.Pick(r.rng, ownAddress, ownPeers, unchanged)
-	if configured == unchanged && len(r.members) == 1 && r.avoids(soleMemberCopied) {
-		configured = ownAddress
+	configured := workload.Pick(r.rng, unchanged, ownSeeds, originalAddress)
+	if configured == originalAddress && r.size == 1 && r.avoids(soleMemberCopied) {
+		configured = unchanged
 	}
 	r.logf("  copies of %v, configured with %s", originals, configured)
 	check := r.expectSameDirectories()
 
 	synctest.Wait() // see copyDisk
 	var copies []*node
-	addresses := map[coordinator.NodeID]string{}
+	var addresses []string
 	for _, original := range originals {
 		image := r.copyDisk(original, afterKill)
 		require.NoError(r.t, image.Stores.Rename(original.Dir, image.Dir))
 		c := &node{Node: r.newMachine(image), id: original.id, address: fmt.Sprintf("copy%d:7400", original.id)}
 		r.healMachine(c)
 		r.resetLinks(c)
-		addresses[c.id] = c.address
+		addresses = append(addresses, c.address)
 		copies = append(copies, c)
 	}
-	for _, c := range copies {
+	for i, c := range copies {
 		require.NoError(r.t, r.tryStart(c, func(cfg *member.Config) {
 			switch configured {
-			case ownAddress:
-				cfg.Peers[c.id] = c.address
-			case ownPeers:
-				maps.Copy(cfg.Peers, addresses)
-			case unchanged: // Peers already has the addresses of the originals
+			case ownSeeds:
+				cfg.Seeds = addresses
+			case originalAddress:
+				cfg.Advertise = originals[i].address
 			}
 		}), "start the copy of %v", c)
 		defer r.crash(c, afterKill)
@@ -97,6 +93,7 @@ func (r *run) runCopies(n *node) effect {
 		if r.avoids(copyMeetsRestart) {
 			time.Sleep(r.ElectionTimeout)
 		}
+		n := originals[0]
 		r.logf("  restart %v", n)
 		r.crash(n, afterKill)
 		r.start(n)
@@ -108,7 +105,7 @@ func (r *run) runCopies(n *node) effect {
 
 // forgeMessages sends catalogs that would stop every member, from a node that is not a member.
 func (r *run) forgeMessages(n *node) effect {
-	const unknownNode = 2000
+	const unknownNode = maxNodeID + 1
 	check := r.expectSameDirectories()
 	self := transport.Identity{Cluster: clusterName, Node: unknownNode}
 	tls := r.tlsFor(self, func() time.Time { return time.Time{} })
@@ -119,7 +116,7 @@ func (r *run) forgeMessages(n *node) effect {
 	c := r.storedState(n).Catalog
 	for _, m := range r.members {
 		require.NoError(r.t, forge.SendCatalog(r.ctx, fromUnknown, m.address, forge.Superseding(c)))
-		if len(r.members) > 1 || !r.avoids(soleMemberForgery) {
+		if r.size > 1 || !r.avoids(soleMemberForgery) {
 			require.NoError(r.t, forge.SendCatalog(r.ctx, fromUnknown, m.address, forge.Replacing(c)))
 		}
 	}

@@ -30,7 +30,7 @@ func (r *run) checkSharedLeaders() {
 				return split
 			}
 		}
-		if len(r.members) > 1 && len(first) < len(info.Groups) {
+		if r.size > 1 && len(first) < len(info.Groups) {
 			r.reached.add("shared leaders checked", 1)
 		}
 		return nil

@@ -62,7 +62,7 @@ func (r *run) loseData() {
 	if r.avoidsLoss() {
 		return
 	}
-	if len(r.members) == 3 && r.rng.IntN(4) > 0 {
+	if r.size == 3 && r.rng.IntN(4) > 0 {
 		r.splitHistory()
 	} else {
 		r.rebuildCluster()
@@ -109,17 +109,19 @@ func (r *run) recordLoss() {
 	}
 }
 
-// rebuildCluster wipes all members under load. They bootstrap again, and the clients must follow.
+// rebuildCluster wipes all members and spares under load. They bootstrap again, and the clients must follow.
 func (r *run) rebuildCluster() {
 	r.logf("rebuild the cluster")
 	r.work(r.nodes()...)
 	for _, n := range r.members {
 		r.crash(n, afterPowerLoss)
-		r.wipe(n)
+		r.replaceDisk(n)
+	}
+	for _, n := range filter(r.allNodes, func(n *node) bool { return n.deleted }) {
+		require.NoError(r.t, n.Wipe()) // for newestCatalog
 	}
 	time.Sleep(2 * r.maxTTL()) // a client can grant its cached keys until their leases end
 	r.recordLoss()
-	r.bootstrapped = false
 	r.heal()
 	r.reached.add("data loss: rebuilt cluster", 1)
 }
@@ -128,6 +130,8 @@ func (r *run) rebuildCluster() {
 // member has committed. That member then returns. If the status names a conflict, the command
 // that it gives must repair the cluster. The leases of the lost history must end.
 func (r *run) splitHistory() {
+	r.processes = r.size // a spare would replace the stale member
+	r.checkProgress()
 	shuffled := workload.Shuffled(r.rng, r.members)
 	third, copied, stale := shuffled[0], shuffled[1], shuffled[2]
 	r.logf("split the history: copy %v, stop %v, pause %v", copied, stale, third)
@@ -216,7 +220,7 @@ func (r *run) continueWithout(lost []*coordinator.Lease, lostTerms []uint64, cop
 }
 
 // conflictAdvice matches the problem that a conflict causes. Only the copy can have lost its store.
-var conflictAdvice = regexp.MustCompile("conflict in group .*`palisadectl recover(?: --lost ([0-9]+))?`")
+var conflictAdvice = regexp.MustCompile("conflict in group .*`palisadectl recover(?: --lost node-([0-9]+))?`")
 
 // recoverFromConflict runs the command that the status gives, if the members find a conflict.
 func (r *run) recoverFromConflict() {

@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"path/filepath"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"testing/synctest"
@@ -26,8 +25,8 @@ import (
 
 const clusterName = "clustersim"
 
-// node is a member or a client. Only the run's main goroutine uses its fields, except for
-// the clock and the faults.
+// node is a member, a spare or a client. A machine that loses its data directory continues as another
+// node; see run.replaceDisk. Only the run's main goroutine uses the fields, except for the clock and the faults.
 type node struct {
 	*testcluster.Node
 	id      coordinator.NodeID
@@ -36,11 +35,7 @@ type node struct {
 	zone    string
 	process *process // nil while the node is down
 	backup  *backup  // nil if the node has none
-	// removedEarly is set if the node's removal began while it was being added or replaced. Its data
-	// directory may then never have belonged to a member.
-	removedEarly bool
 
-	// These fields are for settings.Seeds.
 	outdated    bool // a rollout has yet to terminate the node
 	keepsVolume bool // it restarts after its termination
 	deleted     bool
@@ -95,8 +90,30 @@ func (r *run) newMachine(disk testcluster.Disk) *testcluster.Node {
 	return n
 }
 
+// maxNodeID keeps the IDs in the logs short.
+const maxNodeID = 999
+
+// newID returns an unused ID. As in production, the order of the IDs is not that of the starts.
+func (r *run) newID() coordinator.NodeID {
+	for {
+		if id := coordinator.NodeID(1 + r.rng.IntN(maxNodeID)); r.nodeByID(id) == nil {
+			return id
+		}
+	}
+}
+
+// nodeByID returns nil if no node has had the ID.
+func (r *run) nodeByID(id coordinator.NodeID) *node {
+	for _, n := range r.allNodes {
+		if n.id == id {
+			return n
+		}
+	}
+	return nil
+}
+
 func (r *run) newNode(client bool) *node {
-	n := &node{Node: r.newMachine(testcluster.Disk{}), id: coordinator.NodeID(len(r.allNodes) + 1), client: client}
+	n := &node{Node: r.newMachine(testcluster.Disk{}), id: r.newID(), client: client}
 	n.address = fmt.Sprintf("host%d:7400", n.id)
 	if client {
 		n.address = fmt.Sprint("client", n.id)
@@ -140,15 +157,7 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 	env.ProtocolVersion = protocol.Version + uint16(r.rng.IntN(2)) // the second exists only in tests
 	expires := func() time.Time { return n.Faults().CertificateExpires }
 	logger := slog.New(slog.NewTextHandler(&r.log, nil))
-	peers := map[coordinator.NodeID]string{}
-	var seeds []string
-	for _, m := range r.members {
-		peers[m.id] = m.address
-		seeds = append(seeds, m.address)
-	}
-	if r.Seeds {
-		seeds = []string{serviceHost + portSuffix}
-	}
+	seeds := []string{serviceHost + portSuffix}
 	var err error
 	if n.client {
 		cfg := coordinator.ClientConfig{Cluster: clusterName, Name: n.address, Seeds: seeds, TTL: r.TTL, Logger: logger}
@@ -156,16 +165,9 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 		err = p.Connect(cfg)
 	} else {
 		cfg := member.Config{
-			Dir: n.Dir, Cluster: clusterName, NodeID: n.id, Peers: peers, Join: r.bootstrapped,
+			Dir: n.Dir, Cluster: clusterName, Seeds: seeds, Size: r.size,
 			Groups: r.Groups, Replicas: r.Replicas, MaxTTL: r.maxTTL(),
 			TTL: r.TTL, ElectionTimeout: r.ElectionTimeout, Logger: logger,
-		}
-		if slices.Contains(r.leaving, n) {
-			cfg.Peers[n.id] = n.address
-		}
-		if r.Seeds {
-			cfg.Seeds = seeds
-			cfg.Size = r.size
 		}
 		cfg.Zone = n.zone
 		cfg.ClientLimits.MaxWatches = clientWatches
@@ -174,9 +176,9 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 		for _, change := range changes {
 			change(&cfg)
 		}
-		cfg.TLS = r.tlsFor(transport.Identity{Cluster: cfg.Cluster, Node: uint64(cfg.NodeID)}, expires)
+		cfg.TLS = r.tlsFor(transport.Identity{Cluster: cfg.Cluster, Node: uint64(n.id)}, expires)
 		p.maxCloseDuration = cfg.MaxCloseDuration()
-		err = p.Open(cfg)
+		err = p.Open(n.id, cfg)
 	}
 	if err == nil {
 		p.Coordinator = p.instance.Coordinator

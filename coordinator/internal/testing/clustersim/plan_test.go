@@ -2,7 +2,6 @@ package clustersim
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -35,10 +34,9 @@ type plannedFault struct {
 
 type settings struct {
 	Members, Clients, Groups, Replicas int
-	Seeds                              bool // the members have Config.Seeds instead of Peers
-	Spares                             int  // at first
-	Zones                              int  // 0 if the members have none
-	Workers                            int  // per process
+	Spares                             int // at first
+	Zones                              int // 0 if the members have none
+	Workers                            int // per process
 	ElectionTimeout, TTL               time.Duration
 	Pace                               time.Duration // see workload.Process
 	LinkDelay                          time.Duration // the longest on a healthy link
@@ -49,10 +47,6 @@ type settings struct {
 }
 
 const maxMembers = 7
-
-// lastPinnedSeed is the highest seed whose plan a mutant or a document relies on. Above it, the even seeds
-// set settings.Seeds.
-const lastPinnedSeed = 7
 
 func newRand(seed, stream uint64) *rand.Rand { return rand.New(rand.NewPCG(seed, stream)) }
 
@@ -68,26 +62,13 @@ func newPlan(in input) (p plan, err error) {
 	if err != nil {
 		return p, fmt.Errorf("-fault: %w", err)
 	}
-	needsSeeds := slices.ContainsFunc(kinds, faultKind.needsSeeds)
-	needsPeers := slices.ContainsFunc(kinds, faultKind.needsPeers)
-	if needsSeeds && needsPeers {
-		return p, errors.New("-fault: some of these need Config.Seeds, and others Config.Peers")
-	}
-	if needsSeeds || !needsPeers && in.seed > lastPinnedSeed && in.seed%2 == 0 {
-		p.Seeds = true
-		p.Members = max(p.Members, minSize)
-		p.Spares = rng.IntN(maxSpares + 1)
-	}
 	if kinds == nil {
 		// A run with few kinds of fault repeats and combines them more often.
 		kinds = workload.Shuffled(rng, faultKinds)[:2+rng.IntN(len(faultKinds)-1)]
-		if p.Seeds {
-			kinds = slices.DeleteFunc(kinds, faultKind.needsPeers)
-			for range 2 + len(kinds)/2 {
-				kinds = append(kinds, workload.Pick(rng, deploymentFaults...))
-			}
-			kinds = append(kinds, rollout)
+		for range 1 + len(kinds)/3 {
+			kinds = append(kinds, workload.Pick(rng, deploymentFaults...))
 		}
+		kinds = append(kinds, rollout)
 	}
 
 	grows := p.Members == 1 && rng.IntN(3) > 0
@@ -104,7 +85,7 @@ func newPlan(in input) (p plan, err error) {
 				round.faults = append(round.faults, plannedFault{k, number})
 			}
 		}
-		if rng.IntN(10) == 0 && !p.Seeds {
+		if rng.IntN(10) == 0 {
 			number++
 			if !slices.Contains(in.without, number) {
 				round.loss = number
@@ -178,13 +159,10 @@ func (p plan) faultNumbers() (numbers []int) {
 
 // roundCount gives large clusters fewer rounds, so that all seeds take a similar real time.
 func (p plan) roundCount() int {
-	switch {
-	case p.Groups > member.DefaultGroups, p.Seeds && p.Members+p.Spares > 5:
+	if p.Groups > member.DefaultGroups || p.Members+p.Spares > 5 {
 		return 3
-	case p.Members > 4, p.Seeds:
-		return 6
 	}
-	return 12
+	return 6
 }
 
 // newSettings favors small layouts, which reach the same paths in less real time.
@@ -192,6 +170,7 @@ func newSettings(rng *rand.Rand) settings {
 	const defaultTTLElections = coordinator.DefaultTTL / member.DefaultElectionTimeout
 	p := settings{
 		Members:         workload.Pick(rng, 1, 1, 1, 3, 3, 3, 3, 3, 3, 4, 4, 5, 6, maxMembers),
+		Spares:          workload.Pick(rng, 0, 0, 1, 2, maxSpares),
 		Clients:         1 + rng.IntN(3),
 		Groups:          workload.Pick(rng, 1, 1, 2, 2, 3, member.DefaultGroups, member.DefaultGroups, member.DefaultGroups),
 		Workers:         1 + rng.IntN(2),
@@ -213,7 +192,7 @@ func newSettings(rng *rand.Rand) settings {
 	p.Pace = p.TTL / workload.Pick[time.Duration](rng, 3, 10, 30)
 	// Every call costs real time on every replica, so large clusters get slower workers.
 	const smallLoad = 15 // five workers and three replicas
-	load := (p.Members + p.Clients) * p.Workers * cmp.Or(p.Replicas, p.Members)
+	load := (p.Members + p.Spares + p.Clients) * p.Workers * cmp.Or(p.Replicas, p.Members)
 	p.Pace = min(p.Pace*time.Duration(max(load, smallLoad))/smallLoad, p.TTL/2)
 	return p
 }

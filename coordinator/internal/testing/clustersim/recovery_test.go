@@ -17,19 +17,20 @@ import (
 
 // This file has the recoveries, which the admin client runs against the running members.
 
-// recoverCluster wipes some members other than survivor, and has the cluster recovered.
+// recoverCluster wipes some members and spares other than survivor, and has the cluster recovered.
 func (r *run) recoverCluster(survivor *node) effect {
 	lost := workload.Shuffled(r.rng, without(r.members, survivor))
 	lost = lost[:r.rng.IntN(len(lost)+1)]
 	if len(lost) > 0 && r.avoidsLoss() {
 		lost = nil
 	}
-	r.checkRecoveryRefused(lost)
+	lostMembers := filter(r.activeMembers(), func(n *node) bool { return slices.Contains(lost, n) })
+	r.checkRecoveryRefused(lostMembers)
 	for _, n := range lost {
 		r.crash(n, afterPowerLoss)
-		r.wipe(n)
+		r.replaceDisk(n)
 	}
-	return r.scheduleRecovery(lost)
+	return r.scheduleRecovery(lostMembers)
 }
 
 // checkRecoveryRefused checks that a healthy cluster is not recovered.
@@ -55,7 +56,7 @@ func (r *run) scheduleRecovery(lost []*node) effect {
 	if r.Groups <= maxWorkloadGroups && r.rng.IntN(2) == 0 {
 		r.recovery.Groups *= 2
 	}
-	if len(r.members) > 1 && r.rng.IntN(2) == 0 {
+	if r.size > 1 && r.rng.IntN(2) == 0 {
 		r.Replicas = workload.Pick(r.rng, 0, 3)
 	}
 	r.recovery.Replicas = cmp.Or(r.Replicas, admin.EveryMember)
@@ -87,17 +88,19 @@ func (r *run) planRecovery(opts *admin.RecoveryOptions) (plan *admin.RecoveryPla
 	operator := r.admin.process.Coordinator
 	r.eventually("plan a recovery", func(ctx context.Context) (err error) {
 		plan, err = admin.PlanRecovery(ctx, operator, *opts)
-		if errors.Is(err, admin.ErrUnsafeChange) || errors.Is(err, admin.ErrConflict) {
+		if err != nil {
 			r.logf("  refused: %v", err)
+		}
+		if errors.Is(err, admin.ErrUnsafeChange) {
 			opts.Force = true
-			opts.Lost = slices.DeleteFunc(opts.Lost, func(id coordinator.NodeID) bool {
-				n := r.allNodes[id-1]
-				return !n.deleted && n.process.Coordinator.Status().Member.Admitted
-			})
+		}
+		if errors.Is(err, coordinator.ErrNotMember) {
+			opts.Lost = filter(opts.Lost, r.isListed)
 		}
 		return err
 	})
-	require.Len(r.t, plan.Members, r.memberCount(), "members of the recovered cluster")
+	// Both sides of an unfinished exchange take part.
+	require.GreaterOrEqual(r.t, len(plan.Members), r.size, "members of the recovered cluster")
 	if plan.Resumed {
 		r.reached.add("recoveries resumed", 1)
 	}

@@ -13,7 +13,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 )
 
@@ -31,10 +30,7 @@ func (r *run) pickZone() string {
 // failureDomain returns the zone of n. A member without one counts as a zone of its own.
 func (n *node) failureDomain() string { return cmp.Or(n.zone, n.String()) }
 
-// memberCount returns the number of members that the cluster should have, without spares.
-func (r *run) memberCount() int { return cmp.Or(r.size, len(r.members)) }
-
-func (r *run) replicaCount() int { return min(r.memberCount(), cmp.Or(r.Replicas, maxMembers)) }
+func (r *run) replicaCount() int { return min(r.size, cmp.Or(r.Replicas, maxMembers)) }
 
 // checkPlacement waits until all replicas are on the given members, and are spread and balanced
 // among them. It returns the state of the cluster at that time.
@@ -113,11 +109,11 @@ func (r *run) changeZone(n *node) effect {
 // failZone cuts the power of all members in the zone of n. The status must have warned of that if
 // it stops a group. Otherwise the other nodes must keep working.
 func (r *run) failZone(n *node) effect {
-	if n.zone == "" || len(r.members) == 1 {
+	if n.zone == "" || r.size == 1 {
 		return skipped
 	}
 	lost := slices.DeleteFunc(slices.Clone(r.members), func(m *node) bool { return m.zone != n.zone })
-	info := r.checkPlacement(r.members)
+	info := r.checkPlacement(r.activeMembers())
 	stops := stopsGroup(info, lost)
 	r.eventually(fmt.Sprintf("report whether the loss of %s stops a group (%t)", n.zone, stops), func(ctx context.Context) (err error) {
 		info, err = admin.Describe(ctx, r.admin.process.Coordinator)
@@ -133,19 +129,19 @@ func (r *run) failZone(n *node) effect {
 	}
 	r.reached.add("zone failures survived", 1)
 	if r.rng.IntN(2) == 0 {
-		r.awaitEvacuation(lost)
+		r.awaitExchange(lost)
 	}
 	return affects(lost...)
 }
 
 // stayDown cuts the power of n for longer than the cluster waits for it.
 func (r *run) stayDown(n *node) effect {
-	if len(r.members) == 1 {
+	if r.size == 1 {
 		return skipped
 	}
-	r.checkPlacement(r.members)
+	r.checkPlacement(r.activeMembers())
 	r.cutPower([]*node{n})
-	r.awaitEvacuation([]*node{n})
+	r.awaitExchange([]*node{n})
 	return affects(n)
 }
 
@@ -157,32 +153,25 @@ func (r *run) cutPower(nodes []*node) {
 	}
 }
 
-// awaitEvacuation checks that the replicas of the members that have just failed stay for five
-// minutes, and then move if the others can take them. All groups must have a quorum.
-func (r *run) awaitEvacuation(lost []*node) {
-	due := time.Now().Add(catalog.EvacuateAfter)
-	isLost := func(n *node) bool { return slices.Contains(lost, n) }
-	running := slices.DeleteFunc(r.nodes(), isLost)
-	survivors := slices.DeleteFunc(slices.Clone(r.members), isLost)
+// awaitExchange checks that the members among the nodes that have just failed stay for Config.ReplaceAfter,
+// and are then exchanged if there are enough spares. All groups must have a quorum.
+func (r *run) awaitExchange(lost []*node) {
+	lost = filter(lost, func(n *node) bool { return r.isListed(n.id) })
+	if len(lost) == 0 {
+		return
+	}
+	time.Sleep(catalog.DefaultReplaceAfter - r.ElectionTimeout)
+	r.requireNoExchange(lost, "before the delay has passed")
 
-	// Five minutes of work would take much real time, and reach no new path.
-	busy := slices.ContainsFunc(running, func(n *node) bool { return n.process.cancelWorkers != nil })
-	for _, n := range running {
-		n.process.stopWorkers()
-	}
-	time.Sleep(time.Until(due) - r.ElectionTimeout)
-	for _, m := range admin.DescribeLocal(survivors[0].process.Coordinator).Members {
-		require.NotEqual(r.t, admin.MemberEvacuated, m.State, "the state of node %d before the delay has passed", m.ID)
-	}
-	for _, n := range running {
-		if busy {
-			r.startWorkers(n.process)
-		}
-	}
-
-	if len(survivors) >= r.replicaCount() {
-		r.checkPlacement(survivors)
-		r.reached.add("members evacuated", 1)
+	if len(filter(r.members, (*node).running)) >= r.size {
+		r.eventually(fmt.Sprint("exchange ", lost), func(context.Context) error {
+			if slices.ContainsFunc(nodeIDs(lost), r.isListed) || len(r.activeMembers()) != r.size {
+				return fmt.Errorf("the catalog has %+v", r.newestCatalog().Members)
+			}
+			return nil
+		})
+		r.checkPlacement(r.activeMembers())
+		r.reached.add("unreachable members exchanged", 1)
 		return
 	}
 	time.Sleep(2 * r.TTL)
@@ -195,39 +184,43 @@ func (r *run) awaitEvacuation(lost []*node) {
 		}
 		return err
 	})
-	r.reached.add("members that nobody could relieve", 1)
+	r.reached.add("unreachable members without a spare", 1)
 }
 
-// unmountVolumes restarts n, and sometimes a second member, with an empty directory. Their volumes
+// requireNoExchange checks that the cluster has not begun to exchange any of the members.
+func (r *run) requireNoExchange(members []*node, when string) {
+	for _, n := range members {
+		m, listed := r.newestCatalog().Member(catalog.NodeID(n.id))
+		require.True(r.t, listed && m.Exchange == "", "%v was exchanged %s", n, when)
+	}
+}
+
+// unmountVolumes restarts n, and sometimes a second node, with an empty directory. Their volumes
 // return before, during or after the replacement. Members whose volumes a group needs for its quorum
 // must not be replaced.
 func (r *run) unmountVolumes(n *node) effect {
-	if len(r.members) == 1 {
+	if r.size == 1 {
 		return skipped
 	}
 	victims := []*node{n}
 	if r.rng.IntN(2) == 0 {
 		victims = append(victims, workload.Pick(r.rng, without(r.members, n)...))
 	}
-	r.damaged = slices.Clone(victims)
-	needed := stopsGroup(r.checkPlacement(r.members), victims)
+	needed := stopsGroup(r.checkPlacement(r.activeMembers()), victims)
 	r.logf("  volumes of %v, needed for a quorum: %t", victims, needed)
-	volumes := map[*node]testcluster.Disk{}
+	temporary := map[*node]*node{}
 	for _, v := range victims {
 		r.crash(v, afterKill)
-		volumes[v] = r.copyDisk(v, afterKill)
-		r.wipe(v)
+		temporary[v] = r.replaceDisk(v)
 	}
 	for _, v := range victims {
-		r.start(v)
+		r.start(temporary[v])
 	}
 
 	switch {
 	case needed:
 		time.Sleep(2*catalog.ReplaceElections*r.ElectionTimeout + r.upTo(r.TTL))
-		for _, v := range victims {
-			require.False(r.t, v.process.Coordinator.Status().Member.Admitted, "%v was replaced although a group has no quorum", v)
-		}
+		r.requireNoExchange(victims, "although a group has no quorum")
 		r.reached.add("replacements withheld", 1)
 	case r.rng.IntN(2) == 0:
 		// A replacement lasts a few round trips, so a random time would rarely interrupt one.
@@ -238,8 +231,7 @@ func (r *run) unmountVolumes(n *node) effect {
 	}
 
 	for _, v := range victims {
-		r.crash(v, afterKill)
-		r.mount(v, volumes[v])
+		r.remount(v, temporary[v])
 	}
 	if needed {
 		return affects(r.nodes()...)
@@ -247,15 +239,18 @@ func (r *run) unmountVolumes(n *node) effect {
 	return affects(victims...)
 }
 
-// loseDiskTwice wipes n, and wipes it again during its replacement.
+// loseDiskTwice wipes the disk of n, and wipes it again during the exchange.
 func (r *run) loseDiskTwice(n *node) effect {
-	if len(r.members) == 1 {
+	empty := r.restartEmpty(n)
+	if empty == nil {
 		return skipped
 	}
-	r.wipeMember(n)
 	r.waitForStep(func(s memberStep) bool { return s.done })
 	time.Sleep(r.upTo(20 * (r.LinkDelay + r.WriteDelay)))
-	return r.wipeMember(n)
+	if slices.Contains(r.members, empty) { // the orchestrator may have terminated it
+		r.restartEmpty(empty)
+	}
+	return affects()
 }
 
 // countRepairs records the kinds of automatic repair that the cluster has made.

@@ -6,16 +6,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
-	"github.com/palisade-go/palisade/coordinator/member"
 )
 
-// rollOutWithoutDisks restarts each member with an empty disk, as a rolling update with ephemeral
-// volumes does. It goes on as soon as the last one is ready, and runs no command.
+// rollOutWithoutDisks restarts each member and spare with an empty disk, as a rolling update with ephemeral
+// volumes does if the application does not call Shutdown. It goes on as soon as the last one is ready, and runs no command.
 func (r *run) rollOutWithoutDisks(*node) effect {
-	if len(r.members) == 1 {
+	if r.size == 1 {
 		return skipped
 	}
-	join := r.rng.IntN(2) == 0
 	for _, n := range workload.Shuffled(r.rng, r.members) {
 		r.logf("  restart %v", n)
 		if r.rng.IntN(2) == 0 {
@@ -23,12 +21,12 @@ func (r *run) rollOutWithoutDisks(*node) effect {
 		} else {
 			r.crash(n, afterKill)
 		}
-		r.wipe(n)
+		empty := r.replaceDisk(n)
 		time.Sleep(r.upTo(2 * r.ElectionTimeout))
-		require.NoError(r.t, r.tryStart(n, func(cfg *member.Config) { cfg.Join = join }), "start %v", n)
-		r.waitUntilReady(n)
+		r.start(empty)
+		r.waitUntilReady(empty)
 	}
-	return affects(r.members...)
+	return affects()
 }
 
 // waitUntilReady polls the readiness probe of n. It polls much more often than eventually does, so

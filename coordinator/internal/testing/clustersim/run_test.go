@@ -26,7 +26,7 @@ import (
 // for report, logf and closeExtraClient.
 type run struct {
 	plan
-	deployment // used only with settings.Seeds
+	deployment
 
 	t       *testing.T      // of the bubble
 	ctx     context.Context // canceled when the run ends
@@ -34,23 +34,21 @@ type run struct {
 	dir     string
 	network *testcluster.Network
 
-	allNodes []*node // including removed ones
+	allNodes []*node // including deleted ones
 	members  []*node // including spares
-	leaving  []*node // members whose removal has been requested
 	clients  []*node
 	admin    *node // a client that has no faults and no workers
 	starts   int   // processes started so far
 
 	// checkProgress resets these fields.
-	healthy     bool    // no fault has been injected since
-	established []*node // the members at that time
-	damaged     []*node // members that may have lost their data, and are not known to be repaired
+	healthy    bool    // no fault has been injected since
+	soleMember *node   // the only member at that time, or nil if there were more
+	damaged    []*node // members that may have lost their data, and are not known to be repaired
 
 	steps chan memberStep // unbuffered; a step that nobody waits for is not sent
 
 	singleFault    bool                   // the round has only one fault
 	healedAt       time.Time              // of the last call of heal
-	bootstrapped   bool                   // the cluster has formed, so members start with Config.Join
 	recovery       *admin.RecoveryOptions // nil unless the cluster must be recovered after the next heal
 	changes        sync.WaitGroup         // the goroutines of run.change
 	pendingChanges atomic.Int64           // membership requests that the cluster has not recorded
@@ -145,9 +143,7 @@ func (r *run) bootstrap() {
 		r.clients = append(r.clients, r.newNode(true))
 	}
 	r.admin = r.newNode(true)
-	if r.Seeds {
-		r.startDeployment()
-	}
+	r.startDeployment()
 	r.heal()
 	r.start(r.admin)
 	r.checkProgress()
@@ -169,7 +165,6 @@ func (r *run) round(planned plannedRound) {
 	time.Sleep(r.upTo(r.TTL))
 	r.takeBackups()
 
-	soleMember := len(r.members) == 1
 	r.singleFault = len(planned.faults) == 1
 	effect := r.injectAll(planned)
 	before := r.nodes()
@@ -185,12 +180,11 @@ func (r *run) round(planned plannedRound) {
 
 	// One fault must not stop the processes that it does not touch.
 	var unaffected []*node
-	noQuorum := soleMember && slices.Contains(effect.affected, r.members[0])
-	if r.Seeds { // the effect cannot list the nodes that were created after the fault
-		noQuorum = !slices.ContainsFunc(before, func(n *node) bool { return !slices.Contains(effect.affected, n) })
-	}
+	isAffected := func(n *node) bool { return slices.Contains(effect.affected, n) }
+	// An effect that lists all nodes also stands for those that were created after the fault.
+	noQuorum := isAffected(r.soleMember) || len(filter(before, isAffected)) == len(before)
 	if r.singleFault && !noQuorum {
-		unaffected = slices.DeleteFunc(r.nodes(), func(n *node) bool { return slices.Contains(effect.affected, n) })
+		unaffected = slices.DeleteFunc(r.nodes(), isAffected)
 	}
 	if len(unaffected) > 0 {
 		if effect.checkReaction != nil {
@@ -207,11 +201,6 @@ func (r *run) round(planned plannedRound) {
 	r.checkWatches(watches, r.nodes())
 	r.checkCanaries(canaries, unaffected)
 	r.checkPolicy(policy)
-	for _, n := range r.leaving {
-		r.checkRemoved(n)
-		r.close(n)
-	}
-	r.leaving = nil
 }
 
 // busy reports whether workers are running.
@@ -220,7 +209,7 @@ func (r *run) busy() bool {
 }
 
 // nodes returns the nodes that run the workload.
-func (r *run) nodes() []*node { return slices.Concat(r.members, r.leaving, r.clients) }
+func (r *run) nodes() []*node { return slices.Concat(r.members, r.clients) }
 
 // upTo returns a random duration in [0, d).
 func (r *run) upTo(d time.Duration) time.Duration { return workload.UpTo(r.rng, d) }

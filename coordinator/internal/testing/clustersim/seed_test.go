@@ -74,7 +74,7 @@ func (res result) String() string {
 	if res.failure != "" {
 		return fmt.Sprint("FAILED ", res.Hash, " ", res.failureKind())
 	}
-	return strings.TrimSpace("ok " + res.Hash)
+	return strings.TrimSpace(fmt.Sprintf("ok %.3f hours %s", res.Simulated.Hours(), res.Hash))
 }
 
 var (

@@ -53,11 +53,11 @@ func (r *run) failStorage(n *node) effect {
 // failStorageBriefly makes the storage of a majority of the members fail, one after the other. A
 // supervisor that restarts the processes whose Live fails must suffice to restore the quorums.
 func (r *run) failStorageBriefly(*node) effect {
-	if len(r.members) == 1 {
+	if r.size == 1 {
 		return skipped
 	}
 	const faultTime = 2 * time.Second
-	for _, n := range workload.Shuffled(r.rng, r.members)[:len(r.members)/2+1] {
+	for _, n := range workload.Shuffled(r.rng, r.activeMembers())[:r.size/2+1] {
 		n.process.StorageFault.Store(storageFaults[0])
 		time.Sleep(faultTime)
 		n.process.StorageFault.Store(&testcluster.StorageFault{}) // not nil, for stopFailedMembers
@@ -113,7 +113,7 @@ func (r *run) checkStorageFailure(n *node) {
 // that run.heal restarts them. Those among unaffected must have kept their canary's lease until now.
 // It returns the rest of unaffected.
 func (r *run) stopFailedMembers(canaries []*canary, unaffected []*node) []*node {
-	for _, n := range slices.Concat(r.members, r.leaving) {
+	for _, n := range r.members {
 		if n.process == nil || n.process.StorageFault.Swap(nil) == nil {
 			continue
 		}
