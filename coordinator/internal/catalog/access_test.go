@@ -16,7 +16,7 @@ func mustApply(t *testing.T, c *Catalog, changes ...Change) *Catalog {
 	t.Helper()
 	for _, ch := range changes {
 		var err error
-		c, err = c.Apply(ch, nil)
+		c, err = c.Apply(ch)
 		require.NoError(t, err)
 	}
 	return c
@@ -36,7 +36,7 @@ func TestAccess_Changes(t *testing.T) {
 	c = mustApply(t, c, deletion, deletion)
 	require.Nil(t, c.Access.For("app"))
 	deletion.ID++
-	_, err = c.Apply(deletion, nil)
+	_, err = c.Apply(deletion)
 	require.ErrorIs(t, err, ErrNotFound)
 
 	for _, ch := range []Change{
@@ -47,7 +47,7 @@ func TestAccess_Changes(t *testing.T) {
 		{Op: OpDeletePolicy, Client: "app", Node: 1},
 		{Op: OpRemove, Client: "app", Node: 1},
 	} {
-		_, err := c.Apply(ch, nil)
+		_, err := c.Apply(ch)
 		require.ErrorIs(t, err, ErrInvalid, "%+v", ch)
 	}
 }

@@ -11,20 +11,21 @@ import (
 
 // emptyNodes returns the reports of nodes 1 to 3 as they wait to bootstrap with b.
 func emptyNodes(b *Bootstrap) Reports {
-	b.Members, b.Groups = []NodeID{1, 2, 3}, 2
+	b.Size = 3
+	b.Groups = 2
 	return Reports{1: {Directory: "x", Bootstrap: b}, 2: {Directory: "y", Bootstrap: b}, 3: {Directory: "z", Bootstrap: b}}
 }
 
 func TestBootstrap(t *testing.T) {
 	b := Bootstrap{Settings: Settings{MaxTTL: time.Minute}}
 	reports := emptyNodes(&b)
-	c, err := b.Propose(reports, time.Unix(0, 0))
+	c, err := b.ProposeAmong(reports, 1, time.Unix(0, 0))
 	require.NoError(t, err)
-	require.False(t, c.Bootstrapped())
+	require.True(t, c.Bootstrapped())
 	require.Zero(t, c.Wait)
 
 	reports[3] = Report{Directory: "wiped", Bootstrap: &b}
-	again, err := b.Propose(reports, time.Unix(0, 0))
+	again, err := b.ProposeAmong(reports, 1, time.Unix(0, 0))
 	require.NoError(t, err)
 	require.NotEqual(t, c.ID, again.ID)
 
@@ -33,12 +34,17 @@ func TestBootstrap(t *testing.T) {
 	require.Equal(t, "Groups is 2 here and 3 there, Generation is 0 here and 1 there", b.Diff(other))
 	for _, config := range []*Bootstrap{nil, &other} {
 		reports[3] = Report{Directory: "z", Bootstrap: config}
-		_, err = b.Propose(reports, time.Unix(0, 0))
-		require.ErrorContains(t, err, "waiting for node 3")
+		_, err = b.ProposeAmong(reports, 1, time.Unix(0, 0))
+		require.ErrorContains(t, err, "node 3 has")
 	}
+}
 
+func TestConfirm(t *testing.T) {
+	c := voterCatalog("x", "y", "z")
+	c.Version = 0
+	reports := Reports{3: {Directory: "z"}}
 	reports[1], reports[2] = Report{Directory: "x", Cluster: c.ID}, Report{Directory: "y", Cluster: c.ID}
-	_, err = c.Confirm(reports)
+	_, err := c.Confirm(reports)
 	require.ErrorContains(t, err, "waiting for node 3")
 	reports[3] = Report{Directory: "wiped"}
 	confirmed, err := c.Confirm(reports)
@@ -58,7 +64,7 @@ func TestBootstrap_StartsAtOldestMachineVersion(t *testing.T) {
 			r.MachineVersion = oldest + statemachine.Version(id%2)
 			reports[id] = r
 		}
-		c, err := b.Propose(reports, time.Unix(0, 0))
+		c, err := b.ProposeAmong(reports, 1, time.Unix(0, 0))
 		require.NoError(t, err)
 		require.Equal(t, oldest, c.MachineVersion)
 		require.Equal(t, oldest, c.BootstrapVersion)

@@ -10,10 +10,10 @@ import (
 )
 
 func TestDecode(t *testing.T) {
-	const stored = `{"ID":9,"Version":2,"Generation":1,"Replicas":3,"MaxTTL":60,"MachineVersion":2,"BootstrapVersion":1,"Wait":63,"Replaces":[8],` +
-		`"Members":[{"ID":1,"Address":"n1:1","Directory":"a","Leaving":true},{"ID":2,"Address":"n2:1","Directory":"b","Replacing":true}],` +
+	const stored = `{"ID":9,"Version":2,"Generation":1,"Replicas":3,"MaxTTL":60,"Size":3,"MachineVersion":2,"BootstrapVersion":1,"Wait":63,"Replaces":[8],` +
+		`"Members":[{"ID":1,"Address":"n1:1","Directory":"a","Leaving":true},{"ID":2,"Address":"n2:1","Directory":"b","Stopping":true}],` +
 		`"Groups":[{"Initial":[1],"Replicas":[{"ID":1,"Directory":"a","Voter":true,"Leaving":true},{"ID":8589934594,"Replaces":1,"Directory":"b"}]}],` +
-		`"Changes":[{"ID":7,"Op":"add","Node":2,"Address":"n2:1","By":"admin"}]}`
+		`"Changes":[{"ID":7,"Op":"remove","Node":1,"By":"admin"}]}`
 	c, err := Decode(stored)
 	require.NoError(t, err)
 	require.JSONEq(t, stored, c.Encode())
@@ -21,11 +21,12 @@ func TestDecode(t *testing.T) {
 	for name, edit := range map[string][2]string{
 		"syntax":                    {`{`, `[`},
 		"no cluster ID":             {`"ID":9`, `"ID":0`},
+		"no size":                   {`"Size"`, `"Other"`},
 		"no groups":                 {`Groups`, `Other`},
 		"no initial voters":         {`[1]`, `[]`},
-		"duplicate member":          {`"Members":[`, `"Members":[{"ID":1},`},
+		"duplicate member":          {`"Members":[`, `"Members":[{"ID":1,"Directory":"a"},`},
 		"replica of unknown member": {`8589934594`, `3`},
-		"replica of unbound member": {`:1","Directory":"b"`, `:1"`},
+		"member without a store":    {`:1","Directory":"b"`, `:1"`},
 		"replica of later version":  {`"Version":2`, `"Version":1`},
 		"shared directory":          {`"b"}`, `"a"}`},
 	} {
@@ -92,4 +93,9 @@ func TestNext(t *testing.T) {
 		}
 		require.Equal(t, tc.want, g.Next(1, 1, m, reports), name)
 	}
+}
+
+func TestLabel(t *testing.T) {
+	c := &Catalog{Members: []Member{{ID: 1, Name: "a"}, {ID: 2, Name: "b"}, {ID: 3, Name: "b"}}}
+	require.Equal(t, "a,b#3,node 4", c.Label(1, 3, 4))
 }

@@ -27,7 +27,7 @@ func TestApply_Evictions(t *testing.T) {
 		{op: OpEvict, name: "*", err: ErrInvalid},
 		{op: OpEvict, name: "billing/pod-7", err: ErrInvalid},
 	} {
-		next, err := c.Apply(Change{ID: uint64(i), Op: step.op, Client: step.name}, nil)
+		next, err := c.Apply(Change{ID: uint64(i), Op: step.op, Client: step.name})
 		require.ErrorIs(t, err, step.err, "step %d", i)
 		if err == nil {
 			require.Equal(t, step.want, next.Access.Evictions, "step %d", i)
@@ -35,7 +35,7 @@ func TestApply_Evictions(t *testing.T) {
 		c = next
 	}
 
-	delayed, err := c.Apply(Change{ID: 0, Op: OpEvict, Client: "b"}, nil)
+	delayed, err := c.Apply(Change{ID: 0, Op: OpEvict, Client: "b"})
 	require.NoError(t, err)
 	require.Same(t, c, delayed, "a copy of the first request has undone the readmission")
 }
@@ -44,11 +44,11 @@ func TestApply_EvictionsAreBounded(t *testing.T) {
 	c := &Catalog{}
 	var err error
 	for i := range statemachine.MaxEvicted {
-		c, err = c.Apply(Change{Op: OpEvict, Client: fmt.Sprint(i)}, nil)
+		c, err = c.Apply(Change{Op: OpEvict, Client: fmt.Sprint(i)})
 		require.NoError(t, err)
 	}
 	require.True(t, c.Access.Valid())
-	_, err = c.Apply(Change{Op: OpEvict, Client: "more"}, nil)
+	_, err = c.Apply(Change{Op: OpEvict, Client: "more"})
 	require.ErrorIs(t, err, ErrInvalid)
 }
 

@@ -26,7 +26,6 @@ func TestExchanges_Exhaustive(t *testing.T) {
 // told to stop, and then exit as soon as they may.
 func TestSpares_Exhaustive(t *testing.T) {
 	c := newCluster(t, 1, 3, 1, 0)
-	c.Size = 3
 	c.startEmpty(4)
 	c.sync()
 	explore(t, &exploration{cluster: c, faults: testutil.ByTier(2, 2, 3)})
@@ -123,11 +122,11 @@ func (e *exploration) moves() []func(*exploration) bool {
 			func(e *exploration) { e.startEmpty(node) },
 			func(e *exploration) { e.up[node] = e.disks[node][0] },
 			func(e *exploration) {
-				if d := e.up[node]; d != nil && e.HasSize() {
+				if d := e.up[node]; d != nil {
 					d.Stopping = !d.Stopping // or it restarts
 				}
 			},
-			func(e *exploration) { _ = e.change(Change{Op: OpRemove, Node: node}) }, // it may be refused
+			func(e *exploration) { _ = e.leave(node) }, // either change may be refused
 		} {
 			moves = append(moves, func(e *exploration) bool {
 				before := e.key()
@@ -155,7 +154,7 @@ func (e *exploration) deliverAll() {
 
 // key identifies the state, except for its leader and its record of past events.
 func (e *exploration) key() string {
-	key := fmt.Sprint(e.faults, e.mayRemember, e.Members, e.ChosenLast, e.Groups, e.rafts[0].Membership, e.rafts[0].caughtUp)
+	key := fmt.Sprint(e.faults, e.mayRemember, e.Size, e.Members, e.ChosenLast, e.Groups, e.rafts[0].Membership, e.rafts[0].caughtUp)
 	for _, node := range slices.Sorted(maps.Keys(e.up)) {
 		key += fmt.Sprint(e.up[node].Directory, e.up[node].Bound, e.up[node].Stopping)
 	}

@@ -15,21 +15,6 @@ func (c *cluster) withLag(node NodeID, cause LagCause) Reports {
 	return reports
 }
 
-func TestRemove_DoesNotCountStalledVoter(t *testing.T) {
-	c := newCluster(t, 1, 4, 1, 0)
-	delete(c.up, 3)
-	c.sync()
-	remove := func(node NodeID, cause LagCause) error {
-		_, err := c.Apply(Change{Op: OpRemove, Node: node}, c.withLag(2, cause))
-		return err
-	}
-	require.NoError(t, remove(4, LagCatchingUp))
-	require.ErrorIs(t, remove(4, LagNotApplying), ErrUnsafeChange)
-	require.ErrorIs(t, remove(4, LagDiskBlocked), ErrUnsafeChange)
-	delete(c.up, 4)
-	require.NoError(t, remove(2, LagDiskBlocked), "it adds nothing to the quorum")
-}
-
 // Automatic repairs wait for canCommit.
 func TestCanCommit_DoesNotCountStalledVoter(t *testing.T) {
 	c := newCluster(t, 1, 3, 1, 0)
@@ -59,7 +44,7 @@ func TestStatus_Conflict(t *testing.T) {
 	replica.Conflicts = []ReplicaID{3}
 	reports[1].Replicas[1] = replica
 	for _, m := range c.Status(reports, 0).Members {
-		require.Regexp(t, "nodes 1,3 conflict in group 1.*`palisadectl recover --lost 2`", m.Problem)
+		require.Regexp(t, "node 1,node 3 conflict in group 1.*`palisadectl recover --lost node 2`", m.Problem)
 	}
 	require.False(t, c.canCommit(1, reports), "a repair would make the command outdated")
 }

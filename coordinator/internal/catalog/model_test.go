@@ -61,16 +61,12 @@ func newCluster(t testing.TB, seed uint64, members, groups, replicas int, zones 
 	for i, zone := range zones {
 		c.zoneOf[NodeID(i+1)] = zone
 	}
-	b := &Bootstrap{Settings: Settings{Replicas: replicas, MaxTTL: time.Minute}, Groups: groups}
+	b := &Bootstrap{Settings: Settings{Size: members, Replicas: replicas, MaxTTL: time.Minute}, Groups: groups}
 	for i := range NodeID(members) {
-		b.Members = append(b.Members, i+1)
 		c.startEmpty(i + 1).Bootstrap = b
 	}
 	var err error
-	c.Catalog, err = b.Propose(c.reports(), time.Unix(0, 0))
-	require.NoError(t, err)
-	c.sync()
-	c.Catalog, err = c.Confirm(c.reports())
+	c.Catalog, err = b.ProposeAmong(c.reports(), 1, time.Unix(0, 0))
 	require.NoError(t, err)
 	for _, g := range c.Groups {
 		c.rafts = append(c.rafts, &raftGroup{Membership: Membership{Voters: g.Initial}, caughtUp: map[ReplicaID]bool{}})
@@ -103,7 +99,7 @@ func (c *cluster) disk(node NodeID, dir DirectoryID) *disk {
 func (c *cluster) deliver(node NodeID, next *Catalog) {
 	if d := c.up[node]; d != nil && next.Version >= d.Version {
 		d.catalog, d.Cluster, d.Version, d.Bound = next, next.ID, next.Version, d.Bound || next.Admits(node, d.Directory)
-		if d.Bound && next.IsSpare(node) { // the process continues with an empty store
+		if d.Bound && !next.Admits(node, d.Directory) { // the process continues with an empty store
 			empty := c.startEmpty(node)
 			empty.Stopping = d.Stopping
 			empty.MachineVersion = d.MachineVersion
@@ -195,9 +191,7 @@ func (c *cluster) commit(base, next *Catalog) bool {
 	c.check(c.MachineVersion >= base.MachineVersion, "the machine version decreased")
 	for node, disks := range c.disks {
 		for _, d := range disks {
-			m, _ := c.Member(node)
-			exempt := m.Evacuated && !c.hasAnyReplica(node)
-			c.check(d.MachineVersion >= c.MachineVersion || !c.Admits(node, d.Directory) || exempt, "an admitted node lacks the machine version")
+			c.check(d.MachineVersion >= c.MachineVersion || !c.Admits(node, d.Directory), "an admitted node lacks the machine version")
 		}
 	}
 	target := c.targetReplicas()
@@ -279,12 +273,9 @@ func (c *cluster) prepare(group int, cached *Catalog, leader ReplicaID, m Member
 
 // change applies and commits an administrator's request.
 func (c *cluster) change(ch Change) error {
-	if ch.Op == OpAdd {
-		ch.Address = cmp.Or(ch.Address, address(ch.Node))
-	}
 	ch.ID = cmp.Or(ch.ID, c.rng.Uint64())
 	c.sync()
-	next, err := c.Apply(ch, c.reports())
+	next, err := c.Apply(ch)
 	c.check(err == nil || next == c.Catalog, "a refused change had an effect")
 	c.commit(c.Catalog, next)
 	return err
@@ -330,9 +321,9 @@ func (c *cluster) settle() {
 		if !c.round() {
 			return
 		}
-		// An evacuation or exchange is not pending during its delay, because the member may return.
-		evacuated := c.AutoRepair.Totals[RepairEvacuate] > repairs[RepairEvacuate] || c.AutoRepair.Totals[RepairExchange] > repairs[RepairExchange]
-		c.check(!done || evacuated || c.copies == copies && len(c.trace) == steps, "replicas changed although nothing was pending")
+		// An exchange is not pending during its delay, because the member may return.
+		exchanged := c.AutoRepair.Totals[RepairExchange] > repairs[RepairExchange]
+		c.check(!done || exchanged || c.copies == copies && len(c.trace) == steps, "replicas changed although nothing was pending")
 	}
 }
 

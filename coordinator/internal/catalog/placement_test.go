@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -88,7 +89,7 @@ func TestLayout_GrowAndShrink(t *testing.T) {
 				c.join(node)
 			}
 			for _, node := range step.remove {
-				require.NoError(t, c.change(Change{Op: OpRemove, Node: node}))
+				require.NoError(t, c.leave(node))
 			}
 			c.settle()
 			require.Equal(t, step.want, c.describeSets())
@@ -147,7 +148,7 @@ func TestLayout_MovesKeepSpread(t *testing.T) {
 	require.Equal(t, "[1 2 3]x1 [4 5 6]x1", c.describeSets())
 }
 
-// TestLayout_RandomHistories adds, removes, replaces and evacuates members, often before the
+// TestLayout_RandomHistories adds, removes, replaces and exchanges members, often before the
 // previous change has finished.
 func TestLayout_RandomHistories(t *testing.T) {
 	first, n := testutil.ByTier(1, 1, rand.Uint64()), testutil.ByTier[uint64](20, 100, 2000)
@@ -177,21 +178,20 @@ func TestLayout_RandomHistories(t *testing.T) {
 			case op < 4:
 				newest++
 				c.join(newest)
-			case op < 6:
-				_ = c.change(Change{Op: OpRemove, Node: m.ID}) // the cluster may be too small
+			case op < 6 && c.Size > max(minReplicas, replicas):
+				require.NoError(t, c.leave(m.ID))
 			case !settled:
 			case op == 6:
 				sets := c.describeSets()
 				c.startEmpty(m.ID)
-				require.NoError(t, c.change(Change{Op: OpReplace, Node: m.ID}))
+				c.wait(5 * time.Second)
 				c.settle()
 				require.Equal(t, sets, c.describeSets(), "a replacement changed the layout")
 			default:
 				delete(c.up, m.ID)
-				c.wait(EvacuateAfter)
-				c.settle()
-				c.up[m.ID] = c.disk(m.ID, m.Directory)
-				load *= 2
+				newest++
+				c.startEmpty(newest)
+				c.wait(DefaultReplaceAfter)
 			}
 			if rng.IntN(3) == 0 {
 				c.round()

@@ -2,6 +2,7 @@ package catalog
 
 import (
 	"cmp"
+	"errors"
 	"flag"
 	"fmt"
 	"maps"
@@ -37,9 +38,6 @@ func TestRandom(t *testing.T) {
 			zones[j] = pick(rng, names)
 		}
 		c := newCluster(t, seed, pick(rng, []int{1, 3, 3, 4, 5, 6, 8}), 1+rng.IntN(5), pick(rng, []int{0, 3, 3, 5}), zones...)
-		if rng.IntN(2) == 0 {
-			c.Size = len(c.Members)
-		}
 		c.runFaults(max(3, len(c.Members)) + 1 + rng.IntN(2))
 		if c.heal() {
 			c.checkConverged()
@@ -72,17 +70,16 @@ func (c *cluster) runFaults(nodes int) {
 		case n < 12:
 			c.injectFault(node, group)
 		case n < 20:
-			ch := pick(c.rng, []Change{{Op: OpAdd, Address: address(node)}, {Op: OpRemove}, {Op: OpReplace}})
-			ch.ID, ch.Node = c.rng.Uint64(), node
+			ch := Change{ID: c.rng.Uint64(), Op: OpRemove, Node: node}
 			if c.rng.IntN(20) == 0 {
 				ch = Change{ID: ch.ID, Op: pick(c.rng, []Op{OpEnableRepair, OpEnableRepair, OpDisableRepair})}
 			}
-			if c.HasSize() && c.rng.IntN(10) == 0 {
+			if c.rng.IntN(2) == 0 {
 				ch = Change{ID: ch.ID, Op: OpResize, Size: int(node)}
 			}
-			next, _ = cached.Apply(ch, reports)
+			next, _ = cached.Apply(ch)
 		case n < 35:
-			c.elapsed += pick(c.rng, []time.Duration{0, time.Second, 5 * time.Second, EvacuateAfter})
+			c.elapsed += pick(c.rng, []time.Duration{0, time.Second, 5 * time.Second, DefaultReplaceAfter})
 			next = cached.Plan(reports, c.times(cached, reports))
 			c.checkRepairsHaveQuorum(cached, next, reports)
 		case n < 55:
@@ -122,7 +119,7 @@ func (c *cluster) checkRepairsHaveQuorum(before, after *Catalog, reports Reports
 func (c *cluster) injectFault(node NodeID, group int) {
 	m, _ := c.Member(node)
 	switch n, d := c.rng.IntN(12), c.up[node]; {
-	case m.Directory == "" || m.Replacing && n < 9 || n == 0:
+	case m.Directory == "" || n == 0:
 		c.startEmpty(node).MachineVersion = c.MachineVersion + 1 - statemachine.Version(c.rng.IntN(3))
 	case n == 1:
 		delete(c.up, node)
@@ -130,7 +127,7 @@ func (c *cluster) injectFault(node NodeID, group int) {
 		c.up[node] = pick(c.rng, c.disks[node])
 	case n < 6 && d != nil:
 		d.MachineVersion++
-		d.Stopping = c.HasSize() && n == 4
+		d.Stopping = n == 4
 		d.Zone = c.zoneOf[pick(c.rng, []NodeID{node, node, node, 1})]
 		d.Draining, c.rafts[group].leader = n == 3, 0
 	default:
@@ -139,11 +136,9 @@ func (c *cluster) injectFault(node NodeID, group int) {
 }
 
 // heal acts as an operator for whom the failed members are lost, unless a quorum needs
-// their disks. It either removes all of them, or gives them empty disks and lets the cluster
-// replace them. A cluster with a Size only gets spares. It returns false if the
-// current directories have no quorum.
+// their disks. It only turns repair on and starts spares. It returns false if the current stores have no quorum.
 func (c *cluster) heal() bool {
-	op, spare := pick(c.rng, []Op{OpReplace, OpRemove}), NodeID(100)
+	spare := NodeID(100)
 	quorum := func() bool {
 		c.settle()
 		c.wait(DefaultReplaceAfter)
@@ -152,7 +147,7 @@ func (c *cluster) heal() bool {
 	}
 	for range 20 {
 		for _, m := range c.Members {
-			if m.Directory != "" && !c.reports().Running(m) && !quorum() {
+			if !c.reports().Running(m) && !quorum() {
 				c.up[m.ID] = c.disk(m.ID, m.Directory)
 			}
 		}
@@ -165,31 +160,30 @@ func (c *cluster) heal() bool {
 		}
 		s := c.Status(c.reports(), 0)
 		c.check(len(s.Pending) == 0 || slices.ContainsFunc(s.Pending, func(p Pending) bool { return p.Blocked != "" }), "stuck without a reason")
-		m, failed := find(s.Members, func(m MemberStatus) bool { return m.Problem != "" && m.State != StateLeaving })
-		switch {
-		case c.HasSize() && (len(s.Pending) > 0 || c.SpareProblem(c.reports()) != "" || failed):
-			require.NoError(c.t, c.change(Change{Op: OpEnableRepair}))
-			spare++
-			c.startEmpty(spare).MachineVersion = c.MachineVersion
-		case !failed:
+		failed := slices.ContainsFunc(s.Members, func(m MemberStatus) bool { return m.Problem != "" })
+		if len(s.Pending) == 0 && c.SpareProblem(c.reports()) == "" && !failed {
 			return true
-		case op == OpReplace:
-			c.startEmpty(m.ID).MachineVersion = c.MachineVersion
-			if c.AutoRepair.Disabled {
-				require.NoError(c.t, c.change(Change{Op: op, Node: m.ID}))
-			}
-		case c.change(Change{Op: op, Node: m.ID}) != nil:
-			spare++
-			c.join(spare)
 		}
+		require.NoError(c.t, c.change(Change{Op: OpEnableRepair}))
+		spare++
+		c.startEmpty(spare).MachineVersion = c.MachineVersion
 	}
 	c.check(false, "the operator cannot repair the cluster")
 	return false
 }
 
+// join starts a spare, and raises the size unless the cluster lacks a member.
 func (c *cluster) join(node NodeID) {
 	c.startEmpty(node).MachineVersion = c.MachineVersion
-	require.NoError(c.t, c.change(Change{Op: OpAdd, Node: node}))
+	c.sync()
+	if len(c.candidates())+len(c.spares(c.reports())) > c.Size {
+		require.NoError(c.t, c.change(Change{Op: OpResize, Size: max(minReplicas, c.Size+1)}))
+	}
+}
+
+// leave removes a member and lowers the size.
+func (c *cluster) leave(node NodeID) error {
+	return errors.Join(c.change(Change{Op: OpRemove, Node: node}), c.change(Change{Op: OpResize, Size: c.Size - 1}))
 }
 
 func (c *cluster) checkConverged() {
@@ -212,7 +206,7 @@ func (c *cluster) checkConverged() {
 	for node, d := range c.up {
 		needsVersion = needsVersion || c.IsSpare(node) && d.MachineVersion <= c.MachineVersion
 	}
-	c.check(!c.HasSize() || len(s.Members) == c.Size, "wrong number of members")
+	c.check(len(s.Members) == c.Size, "wrong number of members")
 	c.check(needsVersion, "an upgrade is missing")
 }
 
@@ -251,7 +245,7 @@ func TestPlan_GrowAndShrink(t *testing.T) {
 			// Keeping the replica sets few may take some more.
 			require.LessOrEqual(t, c.copies, fewest+fewest/8, "replicas copied")
 
-			require.NoError(t, c.change(Change{Op: OpRemove, Node: 1}))
+			require.NoError(t, c.leave(1))
 			c.settle()
 			c.checkConverged()
 		})
@@ -260,13 +254,13 @@ func TestPlan_GrowAndShrink(t *testing.T) {
 
 func TestCatalog_Limits(t *testing.T) {
 	c := newCluster(t, 1, MaxMembers, MaxGroups, MaxReplicas)
-	require.ErrorIs(t, c.change(Change{Op: OpAdd, Node: 100}), ErrInvalid)
+	require.ErrorIs(t, c.change(Change{Op: OpResize, Size: MaxMembers + 1}), ErrInvalid)
 
 	// Every field has its longest value, and every replica is being replaced three times over.
 	long, dir := strings.Repeat("x", 260), DirectoryID(strings.Repeat("f", 32))
 	r := Replica{ID: 1<<64 - 1, Directory: dir, Voter: true, Replaces: 1<<64 - 1, Leaving: true}
-	c.Members = slices.Repeat([]Member{{MaxNodeID, long, dir, true, true, true, long[:63], long[:63], true, true, long}}, maxListed)
-	c.Changes = slices.Repeat([]Change{{ID: 1<<64 - 1, Op: OpReplace, Node: MaxNodeID, Address: long, By: long + long, Client: long}}, maxChanges)
+	c.Members = slices.Repeat([]Member{{MaxNodeID, long, dir, true, long[:63], long[:63], true, true, long}}, maxListed)
+	c.Changes = slices.Repeat([]Change{{ID: 1<<64 - 1, Op: OpDisableRepair, Node: MaxNodeID, By: long + long, Client: long}}, maxChanges)
 	c.Groups = slices.Repeat([]Group{{slices.Repeat([]ReplicaID{MaxNodeID}, MaxReplicas), slices.Repeat([]Replica{r}, 4*MaxReplicas), slices.Repeat([]NodeID{MaxNodeID}, MaxReplicas)}}, MaxGroups)
 	c.AutoRepair.Recent = slices.Repeat([]Repair{{1<<64 - 1, 1<<63 - 1, RepairReinstate, MaxNodeID, long}}, maxRepairs)
 	require.Less(t, len(c.Encode())+policy.MaxBytes, statemachine.MaxCatalogBytes)

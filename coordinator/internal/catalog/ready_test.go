@@ -12,8 +12,7 @@ func TestReadyProblem(t *testing.T) {
 	require.Empty(t, c.ReadyProblem(3, "3a"))
 	c.startEmpty(3)
 	require.Contains(t, c.ReadyProblem(3, "3b"), "accept this data directory")
-	require.NoError(t, c.change(Change{Op: OpReplace, Node: 3}))
-	c.plan()
+	c.wait(5 * time.Second)
 	require.Contains(t, c.ReadyProblem(3, "3a"), "accept this data directory", "admitted, but no longer bound")
 	require.Contains(t, c.ReadyProblem(3, "3b"), "become voters (2 left)")
 
@@ -34,7 +33,7 @@ func TestReadyProblem_BoundAgain(t *testing.T) {
 	c.round() // marks the exchange
 	c.up[3] = c.disk(3, "3a")
 	c.wait(5 * time.Second)
-	require.EqualValues(t, 1, c.AutoRepair.Totals[RepairRebind])
+	require.EqualValues(t, 2, c.AutoRepair.Totals[RepairReplace])
 	for !c.Groups[0].Stable() {
 		require.NotEmpty(t, c.ReadyProblem(3, "3a"), "%+v", c.Groups[0])
 		c.round()
@@ -60,30 +59,4 @@ func TestIsCurrent(t *testing.T) {
 	require.True(t, c.IsCurrent(c.reports()))
 	delete(c.up, 2)
 	require.False(t, c.IsCurrent(c.reports()), "nodes 2 and 3 may have committed another version")
-}
-
-func TestPeersWarnings(t *testing.T) {
-	for name, tc := range map[string]struct {
-		members, replicas int
-		peers             []NodeID
-		warns             bool
-	}{
-		"all members":            {3, 0, []NodeID{1, 2, 3}, false},
-		"grown from one":         {3, 0, []NodeID{1}, true},
-		"minority outside":       {5, 0, []NodeID{1, 2, 3}, false},
-		"half outside":           {6, 0, []NodeID{1, 2, 3}, false},
-		"majority outside":       {7, 0, []NodeID{1, 2, 3}, true},
-		"majority of some group": {5, 3, []NodeID{1, 2, 3}, true},
-		"Join":                   {7, 0, nil, false},
-	} {
-		c := newCluster(t, 1, tc.members, 5, tc.replicas)
-		c.up[1].Peers = tc.peers
-		warnings := c.Status(c.reports(), 0).Warnings
-		if tc.warns {
-			require.Len(t, warnings, 1, name)
-			require.Contains(t, warnings[0], "set Config.Join on node 1", name)
-		} else {
-			require.Empty(t, warnings, name)
-		}
-	}
 }

@@ -12,11 +12,9 @@ import (
 // healthySurvey returns the survey of a cluster with a MaxTTL of one minute and two groups.
 func healthySurvey(t *testing.T, members, replicas int) (s Survey) {
 	c := newCluster(t, 1, members, 2, replicas).Catalog
-	peers := map[NodeID]string{}
 	for _, m := range c.Members {
-		peers[m.ID] = m.Address
-		configured := Bootstrap{Settings: Settings{MaxTTL: 20 * time.Second}, Groups: 4}
-		s = append(s, NodeState{Node: m.ID, Directory: m.Directory, Peers: peers, Configured: configured, TTL: 15 * time.Second, Catalog: c})
+		configured := Bootstrap{Settings: Settings{Size: 3, MaxTTL: 20 * time.Second}, Groups: 4}
+		s = append(s, NodeState{Node: m.ID, Directory: m.Directory, Address: m.Address, Configured: configured, TTL: 15 * time.Second, Catalog: c})
 	}
 	return s
 }
@@ -66,10 +64,10 @@ func TestSurvey_Plan(t *testing.T) {
 		request request
 		want    string // part of the error, or of the plan's summary
 	}{
-		"two disks lost":        {twoWiped, lost23, "generation 1, 2 groups, wait 2m6s, 3+0 members"},
-		"lost members are down": {func(s Survey) Survey { return s[:1] }, lost23, "1+2 members"},
-		"loss not declared":     {twoWiped, request{Lost: []NodeID{2}}, "--lost 2,3"},
-		"unknown member":        {twoWiped, request{Lost: []NodeID{2, 3, 4}}, "the members are 1,2,3"},
+		"two disks lost":        {twoWiped, lost23, "generation 1, 2 groups, wait 2m6s, 3 members"},
+		"lost members are down": {func(s Survey) Survey { return s[:1] }, lost23, "1 members"},
+		"loss not declared":     {twoWiped, request{Lost: []NodeID{2}}, "--lost node 2,node 3"},
+		"unknown member":        {twoWiped, request{Lost: []NodeID{2, 3, 4}}, "node 4 is named as lost, but is not a member"},
 		"lost but running":      {healthy, request{Lost: []NodeID{2, 3}, Groups: 3}, "node 2 is named as lost, but it is running"},
 		"quorum":                {func(s Survey) Survey { return s.wipe(3) }, request{Lost: []NodeID{3}}, "every group has a quorum"},
 		"same settings":         {healthy, request{Groups: 2, MaxTTL: time.Minute}, "every group has a quorum"},
@@ -84,10 +82,10 @@ func TestSurvey_Plan(t *testing.T) {
 		}, request{}, "generation 1"},
 		"short wait":             {healthy, request{Force: true, Wait: time.Minute}, "can last 2m6s"},
 		"holders stopped":        {healthy, request{Force: true, HoldersStopped: true}, "wait 0s"},
-		"no survivor":            {allWiped, request{Lost: []NodeID{1, 2, 3}}, "generation 1, 4 groups, wait 42s, 3+0 members"},
-		"survivors not found":    {allWiped, request{}, "--lost 1,2,3"},
+		"no survivor":            {allWiped, request{Force: true}, "generation 1, 4 groups, wait 42s, 3 members"},
+		"survivors not found":    {allWiped, request{}, "use --force"},
 		"failed storage":         {failed, request{Lost: []NodeID{3}}, "restart its process"},
-		"failed and lost":        {failed, lost23, "2+1 members"},
+		"failed and lost":        {failed, lost23, "2 members"},
 		"resumed":                {begun, request{}, "generation 1, 5 groups"},
 		"replaced":               {begun, request{MaxTTL: time.Hour}, "generation 2, 5 groups"},
 		"wiped while unfinished": {func(s Survey) Survey { return begun(s).wipe(2) }, request{Lost: []NodeID{2}}, "generation 2"},
@@ -102,7 +100,7 @@ func TestSurvey_Plan(t *testing.T) {
 		r, err := tc.state(healthySurvey(t, 3, 0)).Plan(tc.request)
 		got := fmt.Sprint(err)
 		if err == nil {
-			got = fmt.Sprintf("generation %d, %d groups, wait %v, %d+%d members", r.Generation, r.Groups, r.Wait, len(r.Members), len(r.Absent))
+			got = fmt.Sprintf("generation %d, %d groups, wait %v, %d members", r.Generation, r.Groups, r.Wait, len(r.Members))
 		}
 		require.Contains(t, got, tc.want, name)
 	}
@@ -130,14 +128,13 @@ func TestRecovery_Bootstrap(t *testing.T) {
 		change func()
 		want   string // part of the error, or the wait
 	}{
-		"default wait":         {func() {}, "2m6s"},
-		"longer MaxTTL":        {func() { newer().MaxTTL = 3 * time.Minute }, "4m12s"},
-		"unfinished wait":      {func() { newer().Wait = 190 * time.Second }, "3m10s"},
-		"same generation":      {func() { newer().Generation = 1 }, "already has generation 1"},
-		"empty directory":      {func() { s[0].Retired = nil }, "node 1 does not answer with its data directory"},
-		"replaced directory":   {func() { s[0].Retired.Directory = "old" }, "node 1 does not answer with its data directory"},
-		"member added":         {func() { addMember(Member{ID: 4, Directory: "4a"}) }, "node 4 does not answer"},
-		"member never started": {func() { addMember(Member{ID: 4}) }, "2m6s"},
+		"default wait":       {func() {}, "2m6s"},
+		"longer MaxTTL":      {func() { newer().MaxTTL = 3 * time.Minute }, "4m12s"},
+		"unfinished wait":    {func() { newer().Wait = 190 * time.Second }, "3m10s"},
+		"same generation":    {func() { newer().Generation = 1 }, "already has generation 1"},
+		"empty directory":    {func() { s[0].Retired = nil }, "node 1 does not answer with its data directory"},
+		"replaced directory": {func() { s[0].Retired.Directory = "old" }, "node 1 does not answer with its data directory"},
+		"member added":       {func() { addMember(Member{ID: 4, Directory: "4a"}) }, "node 4 does not answer"},
 	} {
 		s = healthySurvey(t, 3, 0).wipe(3)
 		old := s[0].Catalog
@@ -159,22 +156,34 @@ func propose(r *Recovery, s Survey) (*Catalog, error) {
 	b := r.Bootstrap()
 	reports := Reports{}
 	for _, n := range s {
-		reports[n.Node] = Report{Address: n.Address(), Directory: n.Directory, Bootstrap: &b, Retired: n.Retired}
+		reports[n.Node] = Report{Address: n.Address, Directory: n.Directory, Bootstrap: &b, Retired: n.Retired}
 	}
-	return b.Propose(reports, time.Unix(0, 0))
+	return r.Propose(reports, time.Unix(0, 0))
 }
 
 func TestRecovery_TwoEmptyNodes(t *testing.T) {
 	s := healthySurvey(t, 3, 0)
 	old := s[0].Catalog
 	s = s.wipe(1, 2)[:2]
-	r := mustPlan(t, s, RecoveryRequest{Lost: []NodeID{1, 2, 3}})
+	r := mustPlan(t, s, RecoveryRequest{Force: true})
 	c, err := propose(r, s.commit(r, 1, 2))
 	require.NoError(t, err)
 	require.NoError(t, c.Check())
-	require.Equal(t, Member{ID: 3, Address: old.Members[2].Address}, c.Members[2])
+	require.Len(t, c.Members, 2)
 	for _, g := range c.Groups {
 		require.Equal(t, []ReplicaID{1}, g.Initial)
 	}
 	require.True(t, c.next().Supersedes(old), "a directory that was declared lost must be superseded")
+}
+
+// All old members must retire and confirm, but only one stays.
+func TestRecovery_ToOneMember(t *testing.T) {
+	s := healthySurvey(t, 3, 0)
+	r := mustPlan(t, s, RecoveryRequest{Size: 1})
+	c, err := propose(r, s.commit(r, 1, 2, 3))
+	require.NoError(t, err)
+	require.Len(t, c.Members, 3)
+	c = c.next().Plan(Reports{}, Times{})
+	require.NoError(t, c.Check())
+	require.Len(t, c.Members, 1)
 }

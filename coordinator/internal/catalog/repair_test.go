@@ -9,6 +9,8 @@ import (
 
 func TestTimers_Observe(t *testing.T) {
 	c := newCluster(t, 1, 5, 1, 0)
+	const replaceAfter = 5 * time.Minute
+	c.up[1].ReplaceAfter = replaceAfter
 	var timers Timers
 	nextAt := func(now time.Duration) time.Duration {
 		_, next := timers.Observe(c.Catalog, c.reports(), now)
@@ -17,22 +19,22 @@ func TestTimers_Observe(t *testing.T) {
 	require.Zero(t, nextAt(0), "a healthy cluster needs no timer")
 
 	delete(c.up, 5)
-	require.Equal(t, EvacuateAfter, nextAt(0))
+	require.Equal(t, replaceAfter, nextAt(0))
 	c.startEmpty(4)
 	c.sync()
 	require.Equal(t, 5*time.Second, nextAt(time.Minute))
 	c.up[4] = c.disk(4, "4a")
 	require.Equal(t, 3*time.Minute, nextAt(2*time.Minute))
-	require.Zero(t, nextAt(EvacuateAfter), "a repair that is due but blocked needs no timer")
+	require.Zero(t, nextAt(replaceAfter), "a repair that is due but blocked needs no timer")
 
 	c.up[5] = c.disk(5, "5a")
 	require.Zero(t, nextAt(time.Hour))
 	delete(c.up, 5)
-	require.Equal(t, EvacuateAfter, nextAt(time.Hour), "a new outage starts a new delay")
+	require.Equal(t, replaceAfter, nextAt(time.Hour), "a new outage starts a new delay")
 
 	_, next := timers.Observe(c.Catalog, Reports{1: c.reports()[1]}, time.Hour+time.Minute)
 	require.Zero(t, next, "an isolated member measures nothing")
-	require.Equal(t, EvacuateAfter, nextAt(2*time.Hour))
+	require.Equal(t, replaceAfter, nextAt(2*time.Hour))
 }
 
 func TestAutoRepair_KeepsLatestAndCountsAll(t *testing.T) {
@@ -56,19 +58,13 @@ func TestFormatGroups(t *testing.T) {
 func TestAutoRepair_StaysOffAfterRecovery(t *testing.T) {
 	c := newCluster(t, 1, 3, 1, 0)
 	require.NoError(t, c.change(Change{Op: OpDisableRepair}))
-	recovery := &Recovery{Settings: Settings{Generation: 1, MaxTTL: time.Minute}, Groups: 1, Members: c.Members}
+	recovery := &Recovery{Settings: Settings{Size: 3, Generation: 1, MaxTTL: time.Minute}, Groups: 1, Members: c.Members}
 	b := recovery.Bootstrap()
 	reports := Reports{}
 	for _, m := range c.Members {
 		reports[m.ID] = Report{Directory: "new" + m.Directory, Bootstrap: &b, Retired: c.Retire(m.Directory, 0)}
 	}
-	next, err := b.Propose(reports, time.Unix(0, 0))
+	next, err := recovery.Propose(reports, time.Unix(0, 0))
 	require.NoError(t, err)
 	require.True(t, next.AutoRepair.Disabled)
-}
-
-func TestBindProblem_NoMemberRuns(t *testing.T) {
-	c := &Catalog{ID: 1, Members: []Member{{ID: 1, Directory: "lost"}, {ID: 2, Directory: "down"}}}
-	reports := Reports{1: {Cluster: c.ID, Directory: "empty"}}
-	require.Contains(t, c.bindProblem(c.Members[0], reports), "no member answers with its data")
 }

@@ -16,13 +16,12 @@ import (
 //
 //	bootstrap MEMBERS [groups=1] [replicas=0] [wait=D] [zones=a,b,c]          zones also of later nodes
 //	start NODE [dir=2a] [version=3] [address=A] [zone=Z] [draining] [behind] default: an empty directory
-//	bootstrap ... size=N                                      nodes that are not members are spares
 //	start ... stopping
-//	resize N
+//	resize N [id=N]
 //	handover NODE                                             print what the node waits for
 //	stop NODE...
-//	join NODE...                                              start and add
-//	add|remove|replace NODE [address=A] [id=N]                print any error
+//	join NODE...                                              start, and raise the size
+//	remove NODE                                               print any error
 //	hide NODE                                                 only others are connected to its process
 //	unhide                                                    stop the hidden processes
 //	repair on|off
@@ -40,7 +39,6 @@ func TestScenarios(t *testing.T) {
 				return c.run(cmd)
 			}
 			c = newCluster(t, 1, int(cmd.UintArg(0)), int(cmd.Uint("groups", 1)), int(cmd.Uint("replicas", 0)), strings.Split(cmd.Option("zones"), ",")...)
-			c.Size = int(cmd.Uint("size", 0))
 			c.Wait = cmd.Duration("wait", 0)
 			return ""
 		}
@@ -85,7 +83,7 @@ func (c *cluster) run(cmd *scenariotest.Command) string {
 		op := map[string]Op{"on": OpEnableRepair, "off": OpDisableRepair}[cmd.Args()[0]]
 		require.NoError(c.t, c.change(Change{Op: op}))
 	case "resize":
-		if err := c.change(Change{Op: OpResize, Size: int(cmd.UintArg(0))}); err != nil {
+		if err := c.change(Change{ID: cmd.Uint("id", 0), Op: OpResize, Size: int(cmd.UintArg(0))}); err != nil {
 			return err.Error() + "\n"
 		}
 	case "handover":
@@ -100,7 +98,7 @@ func (c *cluster) run(cmd *scenariotest.Command) string {
 		c.sync()
 		return c.status()
 	default:
-		if err := c.change(Change{ID: cmd.Uint("id", 0), Op: Op(cmd.Verb), Node: node(0), Address: cmd.Option("address")}); err != nil {
+		if err := c.change(Change{Op: Op(cmd.Verb), Node: node(0)}); err != nil {
 			return err.Error() + "\n"
 		}
 	}

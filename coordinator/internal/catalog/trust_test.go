@@ -2,6 +2,7 @@ package catalog
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -61,6 +62,7 @@ func TestTrusts(t *testing.T) {
 func TestYields(t *testing.T) {
 	own := voterCatalog("a", "b", "c")
 	own.Generation = 1
+	own.MaxTTL = time.Minute
 	own.Created = 10
 	quorum := Report{Directory: "x", Connected: []DirectoryID{"y"}}
 	for name, tc := range map[string]struct {
@@ -80,7 +82,10 @@ func TestYields(t *testing.T) {
 		other.ID = 2
 		other.Generation = tc.generation
 		other.Created = tc.created
-		require.Equal(t, tc.want, own.Yields(other, tc.theirs), name)
+		require.Equal(t, tc.want, own.Yields(1, time.Hour, other, tc.theirs), name)
+		const spare = 4
+		require.Equal(t, tc.want, own.Yields(spare, own.MaxTTL-1, other, tc.theirs), name)
+		require.Equal(t, name != "no quorum", own.Yields(spare, own.MaxTTL, other, tc.theirs), name)
 		require.NotEqual(t, own.Supersedes(other), other.Supersedes(own), name)
 	}
 }

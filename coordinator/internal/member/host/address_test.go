@@ -3,7 +3,6 @@ package host
 import (
 	"context"
 	"fmt"
-	"maps"
 	"net"
 	"sync"
 	"testing"
@@ -68,31 +67,24 @@ func (cl *cluster) requireServing() {
 }
 
 func TestAddresses_Exchanged(t *testing.T) {
-	for _, updated := range []string{"all entries", "own entry"} {
-		t.Run(updated, func(t *testing.T) {
-			withMoves(t, func(t *testing.T, cl *cluster, m moves, restart func(func(nodeID))) {
-				cl.start(1, 2, 3)
-				cl.waitReady(1, 2, 3)
-				want := maps.Clone(cl.nodes[1].cfg.Peers)
-				for id, previous := range m {
-					want[id] = address(previous)
-				}
-				cl.configure = func(cfg *Config) {
-					cfg.Listen = want[cfg.Node]
-					cfg.Peers = want
-					if updated == "own entry" {
-						cfg.Peers = map[nodeID]string{cfg.Node: cfg.Listen}
-					}
-				}
-				restart(func(nodeID) {})
-				for _, n := range cl.nodes {
-					c := n.in().id.State().Catalog
-					require.Equal(t, want, addressesIn(c))
-					require.Equal(t, want, n.in().publisher.describe(c).Members)
-				}
-			})
-		})
-	}
+	withMoves(t, func(t *testing.T, cl *cluster, m moves, restart func(func(nodeID))) {
+		cl.start(1, 2, 3)
+		cl.waitReady(1, 2, 3)
+		want := addressesIn(cl.nodes[1].in().id.State().Catalog)
+		for id, previous := range m {
+			want[id] = address(previous)
+		}
+		cl.configure = func(cfg *Config) {
+			cfg.Listen = want[cfg.Node]
+			cfg.Advertise = cfg.Listen
+		}
+		restart(func(nodeID) {})
+		for _, n := range cl.nodes {
+			c := n.in().id.State().Catalog
+			require.Equal(t, want, addressesIn(c))
+			require.Equal(t, want, n.in().publisher.describe(c).Members)
+		}
+	})
 }
 
 func addressesIn(c *catalog.Catalog) map[nodeID]string {
@@ -122,11 +114,12 @@ func TestAddresses_ExchangedBehindNames(t *testing.T) {
 		}
 		cl.start(1, 2, 3)
 		cl.waitReady(1, 2, 3)
+		want := map[nodeID]string{1: address(1), 2: address(2), 3: address(3)}
 		restart(func(id nodeID) { setIP(id, m[id]) })
 		for _, n := range cl.nodes {
 			c := n.in().id.State().Catalog
-			require.Equal(t, n.cfg.Peers, addressesIn(c))
-			require.Equal(t, n.cfg.Peers, n.in().publisher.describe(c).Members)
+			require.Equal(t, want, addressesIn(c))
+			require.Equal(t, want, n.in().publisher.describe(c).Members)
 		}
 	})
 }

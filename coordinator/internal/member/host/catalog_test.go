@@ -33,8 +33,7 @@ func TestAccepts(t *testing.T) {
 		"newer version":             {member, cat{ID: 1, Version: 6}, true},
 		"same version":              {member, cat{ID: 1, Version: 5}, false},
 		"other group count":         {member, cat{ID: 1, Version: 6, Groups: make([]catalog.Group, 1)}, false},
-		"later bootstrap":           {member, cat{ID: 2, Version: 6, Created: 1}, false},
-		"recovered cluster":         {member, cat{ID: 2, Version: 1, Settings: generation(1)}, true},
+		"other cluster":             {member, cat{ID: 2, Version: 6, Created: 1}, false},
 		"running cluster":           {empty, cat{ID: 1, Version: 1}, true},
 		"cluster being recovered":   {recovering, cat{ID: 9, Version: 1}, false},
 		"lower generation":          {datadir.State{MinGeneration: 1}, cat{ID: 1, Version: 1}, false},
@@ -50,7 +49,7 @@ func TestBootstrap_NeedsAllMembers(t *testing.T) {
 		cl.start(1, 2)
 		time.Sleep(5 * election)
 		for _, n := range cl.nodes {
-			require.ErrorContains(t, n.Health().MemberErr, "waiting for node 3")
+			require.ErrorContains(t, n.Health().MemberErr, "lacks 1: node-3:1")
 			require.Nil(t, n.in().raft.node())
 			cl.requireIdle(n)
 		}
@@ -85,7 +84,6 @@ func TestBootstrap_SurvivesClose(t *testing.T) {
 			for _, reached := range []func(datadir.State) bool{
 				func(datadir.State) bool { return true },
 				func(s datadir.State) bool { return s.Catalog != nil },
-				func(s datadir.State) bool { return s.Catalog.Bootstrapped() },
 				func(s datadir.State) bool { return s.Started > 0 },
 			} {
 				n := cl.nodes[victim]
@@ -101,23 +99,16 @@ func TestBootstrap_SurvivesClose(t *testing.T) {
 	}
 }
 
-// Nodes 1 to 3 of five lose their disks and restart with the original three Peers.
+// Nodes 1 to 3 of five lose their disks and restart with seeds that list only each other.
 func TestBootstrap_SecondClusterNeverMixes(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		cl.start(1, 2, 3, 4, 5)
-		cl.change(1, catalog.OpAdd, 4, 5)
+		cl.resize(1, 5)
 		cl.waitReady(4, 5)
 		old := cl.nodes[4].in().id.State().Catalog.ID
 		cl.stop(4, 5)
 		cl.wipe(1, 2, 3)
 
-		cl.join = true
-		cl.start(1, 2, 3)
-		time.Sleep(5 * election)
-		require.Nil(t, cl.nodes[1].in().id.State().Catalog, "Join must prevent the bootstrap")
-		cl.stop(1, 2, 3)
-
-		cl.join = false
 		cl.start(1, 2, 3)
 		cl.waitReady(1, 2, 3)
 		cl.start(4, 5)
@@ -159,9 +150,10 @@ func TestCatchUp_AfterTurnover(t *testing.T) {
 		withCluster(t, func(t *testing.T, cl *cluster) {
 			cl.start(1, 2, 3, 4, 5, 6)
 			cl.waitReady(3)
+			cl.commitChange(1, catalog.Change{Op: catalog.OpDisableRepair})
 			cl.stop(3)
-			cl.change(1, catalog.OpAdd, 4, 5, 6)
-			cl.change(4, catalog.OpRemove, 1, 2)
+			cl.resize(1, 4)
+			cl.remove(4, 1, 2)
 			cl.stop(1, 2)
 			if !removed {
 				cl.waitReady(4, 5)
@@ -171,14 +163,11 @@ func TestCatchUp_AfterTurnover(t *testing.T) {
 				return
 			}
 			// No member dials node 3 now, so it must use its new seeds.
-			cl.change(4, catalog.OpRemove, 3)
+			cl.resize(4, 3)
 			time.Sleep(election)
 			cl.peers = []nodeID{4, 5}
 			cl.start(3)
-			cl.waitFor(func() bool { return errors.Is(cl.nodes[3].Health().MemberErr, protocol.ErrRemoved) })
-			cl.stop(3)
-			cl.start(3)
-			require.ErrorIs(t, cl.nodes[3].Health().MemberErr, protocol.ErrRemoved)
+			cl.waitFor(func() bool { return cl.nodes[3].Health().Spare })
 		})
 	}
 }
@@ -240,7 +229,7 @@ func TestMachineVersion_RefusesOldBinary(t *testing.T) {
 func TestStart_DetectsLostLog(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		cl.start(1, 2, 3, 4)
-		cl.change(1, catalog.OpAdd, 4)
+		cl.resize(1, 4)
 		cl.waitReady(3, 4)
 
 		// The leader adds a replica once it is reported, so the marker must come first.
@@ -321,7 +310,7 @@ func TestRollback_FormerSoleVoter(t *testing.T) {
 		synctest.Wait()
 		backup := t.TempDir()
 		require.NoError(t, os.CopyFS(backup, os.DirFS(cl.dir(1))))
-		cl.change(1, catalog.OpAdd, 2, 3)
+		cl.resize(1, 3)
 		time.Sleep(election)
 		cl.stop(2, 3)
 		cl.wipe(1)
@@ -339,36 +328,31 @@ func TestRollback_FormerSoleVoter(t *testing.T) {
 	})
 }
 
-func TestAdd_ReportsMisconfiguredNode(t *testing.T) {
-	withCluster(t, func(t *testing.T, cl *cluster) {
-		cl.peers = []nodeID{1}
-		cl.start(1)
-		cl.waitReady(1)
-		cl.commitChange(1, catalog.Change{Op: catalog.OpAdd, Node: 2, Address: address(2)})
-		for want, configure := range map[string]func(*Config){
-			"ElectionTimeout 2s": func(c *Config) { c.ElectionTimeout *= 2 },
-			"typo:1":             func(c *Config) { c.Peers[2] = "typo:1" },
-		} {
-			cl.configure = configure
-			cl.start(2)
-			time.Sleep(3 * election)
-			s := cl.nodes[1].Membership()
-			require.Contains(t, s.Members[1].Problem, want)
-			require.Contains(t, s.Pending[0].Blocked, want)
-			cl.wipe(2)
-		}
+// The members are lost and started empty while a spare of the old cluster is cut off.
+func TestSpare_FollowsRebuiltCluster(t *testing.T) {
+	withRunningCluster(t, func(t *testing.T, cl *cluster) {
+		cl.start(4)
+		cl.waitCaughtUp(4)
+		cl.network.Isolate(address(4))
+		cl.wipe(1, 2, 3)
+		cl.start(1, 2, 3)
+		cl.waitReady(1, 2, 3)
+		cl.network.HealAll()
+		follows := func() bool { return cl.nodes[4].Membership().ID == cl.nodes[1].Membership().ID }
+		time.Sleep(cl.nodes[4].cfg.Bootstrap.MaxTTL / 2)
+		require.False(t, follows(), "its leases may still be valid")
+		cl.waitFor(follows)
 	})
 }
 
 func TestRemove_ClosesRelayConnections(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
-		cl.peers = []nodeID{1, 2, 3, 4}
-		cl.start(cl.peers...)
-		cl.waitReady(cl.peers...)
-		conn, err := remote.Dial(t.Context(), cl.nodes[1].cfg.Endpoint, address(4), wire.Secret{}, "")
+		cl.start(1, 2, 3, 4)
+		cl.waitReady(1, 2, 3)
+		conn, err := remote.Dial(t.Context(), cl.nodes[1].cfg.Endpoint, address(3), wire.Secret{}, "")
 		require.NoError(t, err)
 		go conn.Run(nil, func(protocol.Cluster) {})
-		cl.change(1, catalog.OpRemove, 4)
+		cl.remove(1, 3)
 		cl.waitFor(func() bool { return conn.Err() != nil })
 	})
 }

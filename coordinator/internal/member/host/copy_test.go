@@ -21,9 +21,10 @@ func (cl *cluster) copies(network *memnet.Network, ids ...nodeID) *cluster {
 	copies.networkAt = func(address string) transport.Network { return network.Host(address) }
 	copies.configure = func(cfg *Config) {
 		for _, id := range ids {
-			cfg.Peers[id] = fmt.Sprintf("copy-%d:1", id)
+			cfg.Seeds[id-1] = fmt.Sprintf("copy-%d:1", id)
 		}
-		cfg.Listen = cfg.Peers[cfg.Node]
+		cfg.Listen = cfg.Seeds[cfg.Node-1]
+		cfg.Advertise = cfg.Listen
 	}
 	time.Sleep(exchangeInterval) // so that no file changes meanwhile
 	for _, id := range ids {

@@ -146,7 +146,7 @@ func TestStorageFailure_SoleVoterStops(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		cl.peers = []nodeID{1}
 		cl.start(1, 2)
-		cl.change(1, catalog.OpAdd, 2)
+		cl.resize(1, 3)
 		cl.waitCaughtUp(2)
 		require.NoError(t, os.RemoveAll(cl.dir(1)))
 		cl.waitFor(func() bool { return cl.nodes[1].failure() != nil })
@@ -168,7 +168,7 @@ func TestFail_DuplicateIsFatal(t *testing.T) {
 		cl.configure = func(cfg *Config) {
 			cfg.Dir = dir
 			cfg.Listen = elsewhere
-			cfg.Peers[3] = elsewhere
+			cfg.Advertise = elsewhere
 		}
 		cl.start(3)
 		duplicate := cl.nodes[3]

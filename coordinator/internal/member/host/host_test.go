@@ -47,9 +47,8 @@ type cluster struct {
 	root      string
 	network   *memnet.Network
 	nodes     map[nodeID]*testNode // those that are running
-	peers     []nodeID             // other nodes always set Join
-	join      bool
-	delay     time.Duration // before each membership step
+	peers     []nodeID             // the seeds, and the initial members
+	delay     time.Duration        // before each membership step
 	configure func(*Config)
 	// networkAt returns the network of a process with the given address.
 	networkAt func(address string) transport.Network
@@ -89,16 +88,16 @@ func (cl *cluster) endpoint(self transport.Identity, at string) *transport.Endpo
 }
 
 func (cl *cluster) open(id nodeID) error {
-	peers := map[nodeID]string{id: address(id)}
+	var seeds []string
 	for _, peer := range cl.peers {
-		peers[peer] = address(peer)
+		seeds = append(seeds, address(peer))
 	}
 	env := hooks.From(cl.t.Context())
 	env.FileSystems = FileSystems{Log: nosync.PebbleFS} // preallocation costs CPU time
 	env.OnStep = func(string) { time.Sleep(cl.delay) }
 	cfg := Config{
-		Dir: cl.dir(id), Cluster: "test", Node: id, Peers: peers, Listen: address(id), Join: cl.join || len(peers) > len(cl.peers),
-		Bootstrap:       catalog.Bootstrap{Members: cl.peers, Groups: 1, Settings: catalog.Settings{MaxTTL: time.Minute}},
+		Dir: cl.dir(id), Cluster: "test", Node: id, Name: fmt.Sprint("node-", id), Seeds: seeds, Listen: address(id), Advertise: address(id),
+		Bootstrap:       catalog.Bootstrap{Groups: 1, Settings: catalog.Settings{Size: len(cl.peers), MaxTTL: time.Minute}},
 		ElectionTimeout: election, Logger: slog.New(slog.NewTextHandler(cl.t.Output(), nil)), Env: env,
 		WrapRejection: func(r *transport.RejectedError) error { return r },
 	}
@@ -172,19 +171,24 @@ func (cl *cluster) commitChange(via nodeID, ch catalog.Change) {
 	})
 }
 
-// change applies op to each node in turn and waits until it has taken effect.
-func (cl *cluster) change(via nodeID, op catalog.Op, ids ...nodeID) {
+// resize changes the size, and waits until the cluster has used the running spares.
+func (cl *cluster) resize(via nodeID, size int) {
+	cl.waitReady(via)
+	cl.commitChange(via, catalog.Change{Op: catalog.OpResize, Size: size})
+	cl.waitFor(func() bool {
+		c := cl.nodes[via].in().catalogs.latest()
+		return c.Groups[0].Stable() && len(c.Members) == min(size, len(cl.nodes))
+	})
+}
+
+// remove removes each node in turn, and waits until a spare has replaced it.
+func (cl *cluster) remove(via nodeID, ids ...nodeID) {
 	for _, id := range ids {
-		ch := catalog.Change{Op: op, Node: id}
-		if op == catalog.OpAdd {
-			ch.Address = address(id)
-		}
 		cl.waitReady(via)
-		cl.commitChange(via, ch)
+		cl.commitChange(via, catalog.Change{Op: catalog.OpRemove, Node: id})
 		cl.waitFor(func() bool {
 			c := cl.nodes[via].in().catalogs.latest()
-			m, listed := c.Member(id)
-			return c.Groups[0].Stable() && (!listed || m.Directory != "" && !m.Replacing && !m.Leaving)
+			return c.Groups[0].Stable() && c.IsSpare(id)
 		})
 	}
 }
@@ -240,12 +244,11 @@ func TestPropose_FailsDuringRecoveryWait(t *testing.T) {
 func TestRemove_NodeNoticesBeforeNextExchange(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		// Without the delay, an exchange in progress would fetch the last catalog.
-		cl.peers, cl.delay = []nodeID{1, 2, 3, 4}, election/2
-		cl.start(cl.peers...)
-		cl.waitReady(cl.peers...)
-		cl.change(1, catalog.OpRemove, 4)
+		cl.delay = election / 2
+		cl.start(1, 2, 3, 4)
+		cl.remove(1, 3)
 		time.Sleep(exchangeInterval / 4)
-		require.ErrorIs(t, cl.nodes[4].Health().MemberErr, protocol.ErrRemoved)
+		require.True(t, cl.nodes[3].Health().Spare)
 	})
 }
 

@@ -18,7 +18,7 @@ func TestServe_ClientsReachOnlyRelay(t *testing.T) {
 		for _, self := range []transport.Identity{{Cluster: "test", Client: "worker"}, {Cluster: "test", Client: "alice", Admin: true}} {
 			client := cl.endpoint(self, "client")
 			defer client.Close()
-			for _, service := range []string{protocol.ServiceReports, protocol.ServiceRaft, protocol.ServiceSnapshot, "other", ""} {
+			for _, service := range []string{protocol.ServiceSeeds, protocol.ServiceReports, protocol.ServiceRaft, protocol.ServiceSnapshot, "other", ""} {
 				_, _, err := client.Dial(t.Context(), address(1), service, nil)
 				var rejected *transport.RejectedError
 				require.ErrorAs(t, err, &rejected, service)
@@ -40,6 +40,7 @@ func TestOpen_FailureReleasesAddress(t *testing.T) {
 			withCluster(t, func(t *testing.T, cl *cluster) {
 				cl.peers = []nodeID{1}
 				cl.start(1)
+				cl.waitReady(1)
 				cl.stop(1)
 				path := filepath.Join(cl.store(1), name)
 				require.NoError(t, os.RemoveAll(path))

@@ -87,11 +87,10 @@ func TestReadiness_DistrustsStoredCatalog(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		cl.peers = []nodeID{1}
 		cl.start(1, 2)
-		cl.change(1, catalog.OpAdd, 2)
+		cl.resize(1, 3)
 		cl.waitCaughtUp(2)
 		cl.stop(2)
 		cl.start(3)
-		cl.commitChange(1, catalog.Change{Op: catalog.OpAdd, Node: 3, Address: address(3)})
 		cl.waitFor(func() bool { return cl.nodes[3].HasReplica(1) })
 
 		cl.network.Isolate(address(2))
@@ -101,13 +100,10 @@ func TestReadiness_DistrustsStoredCatalog(t *testing.T) {
 		cl.network.HealAll()
 		cl.waitCaughtUp(2)
 		require.Len(t, cl.nodes[2].Membership().Groups[0].Voters, 3)
-
-		require.Len(t, cl.nodes[2].Membership().Warnings, 1, "only node 1 lacks Join")
-		require.Contains(t, cl.nodes[2].Membership().Warnings[0], "node 1 could start a second cluster")
 	})
 }
 
-// A node loses its disk after the proposal has listed it, and before the others have confirmed.
+// A node loses its disk after the first catalog has listed it, and before it has stored that.
 func TestBootstrap_SurvivesWipe(t *testing.T) {
 	for _, victim := range []nodeID{1, 3} {
 		withCluster(t, func(t *testing.T, cl *cluster) {
@@ -119,7 +115,7 @@ func TestBootstrap_SurvivesWipe(t *testing.T) {
 				b = *reports[id].Bootstrap
 				cl.stop(id)
 			}
-			proposal, err := b.Propose(reports, time.Unix(0, 0))
+			proposal, err := b.ProposeAmong(reports, 1, time.Unix(0, 0))
 			require.NoError(t, err)
 			cl.start(2)
 			require.NoError(t, cl.nodes[2].in().id.Update(func(s *datadir.State) bool {

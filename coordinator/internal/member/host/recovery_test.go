@@ -49,7 +49,10 @@ func (cl *cluster) sendPlan(op recoveryrpc.Op, plan *catalog.Recovery, to ...nod
 // recover carries out a plan, and waits until the replicas of the new cluster have started.
 func (cl *cluster) recover(plan *catalog.Recovery) {
 	cl.t.Helper()
-	members := plan.Bootstrap().Members
+	var members []nodeID
+	for _, m := range plan.Members {
+		members = append(members, m.ID)
+	}
 	cl.sendPlan(recoveryrpc.OpPrepare, plan, members...)
 	cl.sendPlan(recoveryrpc.OpCommit, plan, members...)
 	for _, id := range members {
@@ -85,7 +88,6 @@ func TestRecovery_NodeRefusesForgedPlan(t *testing.T) {
 		alone.Lost = []nodeID{2, 3}
 		for _, op := range []recoveryrpc.Op{recoveryrpc.OpPrepare, recoveryrpc.OpCommit} {
 			require.ErrorIs(t, cl.sendAs(admin, op, &alone, 1), catalog.ErrUnsafeChange)
-			require.ErrorIs(t, cl.sendAs(transport.Identity{Cluster: "test", Node: 4}, op, valid, 1), catalog.ErrPermissionDenied)
 			require.ErrorIs(t, cl.sendAs(transport.Identity{Cluster: "test", Client: "app"}, op, valid, 1), transport.ErrRejected)
 		}
 		cl.requireGeneration(0, 1, 2, 3)
@@ -132,7 +134,6 @@ func TestRecovery_Interrupted(t *testing.T) {
 				cl.sendPlan(recoveryrpc.OpPrepare, first, 1, 2, 3)
 				cl.sendPlan(recoveryrpc.OpCommit, first, 1)
 				cl.stop(1, 2, 3)
-				cl.join = true
 				cl.start(1, 2, 3)
 				cl.requireGeneration(0, 2, 3)
 				require.ErrorContains(t, cl.nodes[1].Health().MemberErr, "repeat `palisadectl recover`")
@@ -167,10 +168,8 @@ func TestRecovery_LostQuorumReturns(t *testing.T) {
 
 func TestRecovery_IgnoresNodesOutsidePlan(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
-		cl.peers = []nodeID{1, 2, 3, 4}
-		cl.start(cl.peers...)
-		cl.waitReady(cl.peers...)
-		cl.change(1, catalog.OpRemove, 4)
+		cl.start(1, 2, 3, 4)
+		cl.waitReady(1, 2, 3)
 		cl.stop(4)
 		forged := forge.Superseding(cl.nodes[1].in().id.State().Catalog)
 		plan := cl.plan(catalog.RecoveryRequest{Force: true})
@@ -186,5 +185,14 @@ func TestRecovery_IgnoresNodesOutsidePlan(t *testing.T) {
 			require.Nil(t, cl.nodes[1].in().id.State().Catalog, "from node %d", id)
 		}
 		cl.recover(plan)
+	})
+}
+
+func TestRecovery_ToOneMember(t *testing.T) {
+	withRunningCluster(t, func(t *testing.T, cl *cluster) {
+		cl.recover(cl.plan(catalog.RecoveryRequest{Size: 1}))
+		cl.waitFor(func() bool { return len(cl.nodes[3].Membership().Spares) == 2 })
+		cl.stop(1, 2)
+		cl.requireGeneration(1, 3)
 	})
 }

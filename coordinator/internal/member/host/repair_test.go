@@ -10,21 +10,21 @@ import (
 )
 
 // Nothing but the planner's own timer marks the end of the delay. A new leader does not start it again.
-func TestRepair_EvacuatesIdleCluster(t *testing.T) {
+func TestRepair_InIdleCluster(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
-		cl.peers = []nodeID{1, 2, 3, 4}
-		cl.configure = func(cfg *Config) { cfg.Bootstrap.Replicas = 3 }
-		cl.start(cl.peers...)
+		const replaceAfter = time.Minute
+		cl.configure = func(cfg *Config) { cfg.ReplaceAfter = replaceAfter }
+		cl.start(1, 2, 3, 4)
 		cl.waitReady(1, 2, 3)
 		voters := func() []nodeID { return cl.nodes[1].Membership().Groups[0].Voters }
 
 		cl.stop(3)
-		time.Sleep(catalog.EvacuateAfter / 2)
+		time.Sleep(replaceAfter / 2)
 		leader := cl.nodes[1].Status(1).Leader
-		successor := leader%2 + 1
-		require.NoError(t, cl.nodes[leader].in().raft.node().Transfer(1, successor))
-		time.Sleep(catalog.EvacuateAfter/2 - 2*exchangeInterval)
-		require.Equal(t, successor, cl.nodes[1].Status(1).Leader)
+		next := leader%2 + 1
+		require.NoError(t, cl.nodes[leader].in().raft.node().Transfer(1, next))
+		time.Sleep(replaceAfter/2 - 2*exchangeInterval)
+		require.Equal(t, next, cl.nodes[1].Status(1).Leader)
 		cl.requireIdle(cl.nodes[1])
 		require.Equal(t, []nodeID{1, 2, 3}, voters())
 		time.Sleep(exchangeInterval + 10*election)
@@ -32,7 +32,7 @@ func TestRepair_EvacuatesIdleCluster(t *testing.T) {
 		cl.requireIdle(cl.nodes[1])
 
 		cl.start(3)
-		cl.waitFor(func() bool { return cl.nodes[1].Membership().Members[2].State == catalog.StateActive })
+		cl.waitFor(func() bool { return cl.nodes[3].Health().Spare })
 	})
 }
 
@@ -52,12 +52,12 @@ func TestRepair_SparesMemberThatOthersReach(t *testing.T) {
 		cl.configure = func(cfg *Config) {
 			cfg.Dir = t.TempDir()
 			cfg.Listen = mistake
-			cfg.Peers[victim] = mistake
+			cfg.Advertise = mistake
 		}
 		cl.start(victim)
 		time.Sleep(4 * catalog.ReplaceElections * election)
 		require.Equal(t, leader, cl.nodes[leader].Status(1).Leader)
-		require.Contains(t, cl.nodes[leader].Membership().Members[victim-1].Problem, "is connected to another process")
+		require.Contains(t, cl.nodes[leader].Membership().Members[victim-1].Problem, "is still connected to its store")
 		require.False(t, cl.nodes[victim].Health().Admitted)
 
 		original.Disconnect()

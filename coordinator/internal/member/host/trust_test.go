@@ -11,7 +11,7 @@ import (
 )
 
 // A node with an empty directory has no catalog by which to judge a sender. Its peers answer late.
-func TestEmptyDirectory_PrefersConfiguredPeers(t *testing.T) {
+func TestEmptyDirectory_PrefersSeeds(t *testing.T) {
 	withRunningCluster(t, func(t *testing.T, cl *cluster) {
 		forged := forge.Superseding(cl.nodes[1].in().id.State().Catalog)
 		cl.wipe(3)

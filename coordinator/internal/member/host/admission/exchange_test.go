@@ -119,7 +119,7 @@ func TestExchange_LogsStoppedPeerLikeUnreachableOne(t *testing.T) {
 	})
 }
 
-// Node 2 moves, and its configured address leads elsewhere.
+// Node 2 moves, and its listed address leads elsewhere.
 func TestExchange_FindsMovedPeer(t *testing.T) {
 	for name, tc := range map[string]struct {
 		occupy func(*cluster)
@@ -226,7 +226,7 @@ func FuzzMessage(f *testing.F) {
 		Start:  datadir.Start{Incarnation: 1},
 		Report: catalog.Report{Address: "a:1", Directory: directory},
 		Catalog: &catalog.Catalog{
-			ID: 1, Version: 1, Settings: catalog.Settings{MaxTTL: time.Minute},
+			ID: 1, Version: 1, Settings: catalog.Settings{Size: 1, MaxTTL: time.Minute},
 			Members: []catalog.Member{{ID: 1, Address: "a:1", Directory: directory}},
 			Groups:  []catalog.Group{{Initial: []catalog.ReplicaID{1}, Replicas: []catalog.Replica{{ID: 1, Directory: directory, Voter: true}}}},
 		},
@@ -297,45 +297,29 @@ func TestResolve_AddressTakenByOtherMember(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, address(3), got)
 
-		// The configured address of node 3 leads to node 2. That must not hide the exit of node 3.
+		// The listed address of node 3 leads to node 2. That must not hide the exit of node 3.
 		three.stop()
 		require.NotZero(t, one.closedAt(3))
 	})
 }
 
-// Each node knows only its own new address, and no third node can pass it on.
-func TestExchange_TwoNodesExchangeAddresses(t *testing.T) {
-	withCluster(t, func(t *testing.T, cl *cluster) {
-		one := cl.startAt(1, cl.dirs[1], address(2))
-		two := cl.startAt(2, cl.dirs[2], address(1))
-		require.False(t, one.Unreachable(2) || two.Unreachable(1))
-	})
-}
-
-// A node has rejected a copy of a peer's directory. It must notice that the peer has restarted with
-// an empty one, although each of its dials takes long enough for another request to arrive.
+// A node has a stream to another store than the listed one. It must change to the listed one, although each of
+// its dials takes long enough for another request to arrive.
 func TestExchange_RequestsDuringEveryDial(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		const oneWay = 20 * time.Millisecond
-		cl.network.Delay(address(1), address(2), oneWay, oneWay)
-		cl.network.Delay(address(2), address(1), oneWay, oneWay)
+		const moved = "moved:1"
 		one := cl.start(1)
-		backup := cl.copyDir(2)
-		cl.start(2).stop()
-		restored := cl.startAt(2, backup, address(2))
-		require.NotNil(t, one.Rejection(2))
-
-		// Node 2 restarts before node 1 has seen a refused dial, which would replace the rejection.
-		cl.network.BlackHole(address(1), address(2))
-		restored.stop()
 		cl.startAt(2, t.TempDir(), address(2))
-		cl.network.Heal(address(1), address(2))
-		cl.network.Delay(address(1), address(2), oneWay, oneWay)
+		cl.network.Isolate(moved)
+		two := cl.startAt(2, cl.dirs[2], moved)
+		cl.network.HealAll()
+		cl.network.Delay(address(1), moved, oneWay, oneWay)
 		for range time.Second / oneWay {
-			one.observeRequest(2, nil, catalog.Report{Address: address(2)})
+			one.observeRequest(2, nil, two.Reports()[2])
 			time.Sleep(oneWay)
 		}
-		require.Equal(t, protocol.CodeDirectory, one.Rejection(2).Code)
+		require.False(t, one.Unreachable(2))
 	})
 }
 

@@ -43,7 +43,7 @@ type cluster struct {
 	network *memnet.Network
 	catalog *catalog.Catalog
 	dirs    map[catalog.NodeID]string
-	peers   map[catalog.NodeID]string // Config.Addresses of the nodes that start later
+	seeds   []string // of the nodes that start later
 }
 
 func address(id catalog.NodeID) string { return fmt.Sprintf("node-%d:1", id) }
@@ -52,19 +52,17 @@ func address(id catalog.NodeID) string { return fmt.Sprintf("node-%d:1", id) }
 func withCluster(t *testing.T, test func(*testing.T, *cluster)) {
 	synctest.Test(t, func(t *testing.T) {
 		cl := &cluster{t: t, network: memnet.New(1), dirs: map[catalog.NodeID]string{}}
-		cl.peers = map[catalog.NodeID]string{1: address(1), 2: address(2), 3: address(3)}
-		b := catalog.Bootstrap{Members: []catalog.NodeID{1, 2, 3}, Groups: 1, Settings: catalog.Settings{MaxTTL: time.Minute}}
+		b := catalog.Bootstrap{Groups: 1, Settings: catalog.Settings{Size: 3, MaxTTL: time.Minute}}
 		reports := catalog.Reports{}
-		for _, node := range b.Members {
+		for _, node := range []catalog.NodeID{1, 2, 3} {
 			id, err := datadir.Open(t.TempDir(), "test", node)
 			require.NoError(t, err)
 			require.NoError(t, id.Close())
 			cl.dirs[node], reports[node] = id.Dir, catalog.Report{Address: address(node), Directory: id.State().Directory, Bootstrap: &b}
 		}
 		var err error
-		cl.catalog, err = b.Propose(reports, time.Unix(0, 0))
+		cl.catalog, err = b.ProposeAmong(reports, 1, time.Unix(0, 0))
 		require.NoError(t, err)
-		cl.catalog.Version = 1
 		test(t, cl)
 	})
 }
@@ -124,10 +122,11 @@ func (cl *cluster) startAdvertising(id catalog.NodeID, dir, at, advertised strin
 		Clocks:        tokenclock.New(time.Now),
 		Identity:      n.id,
 		Address:       NewAddress(advertised, at),
-		Addresses:     cl.peers,
+		Seeds:         cl.seeds,
 		Endpoint:      endpoint,
 		RetryInterval: time.Second / 4, ExchangeInterval: exchangeInterval,
-		OnCatalog: n.offered.Store, OnChange: func() {}, OnRejected: n.rejected.Store,
+		OnCatalog: n.offered.Store, OnYield: n.offered.Store, Offered: n.offered.Load,
+		OnChange: func() {}, OnRejected: n.rejected.Store,
 		OnDown:  func(peer catalog.NodeID, closed time.Time) { n.down.Store(peer, closed) },
 		Explain: func(r *transport.RejectedError) error { return r },
 		Logger:  slog.New(slog.NewTextHandler(&n.log, nil)),
@@ -139,9 +138,12 @@ func (cl *cluster) startAdvertising(id catalog.NodeID, dir, at, advertised strin
 	_, err = endpoint.Listen(t.Context(), at)
 	require.NoError(t, err)
 	endpoint.Serve(func(request *transport.Request) {
-		if request.Service == protocol.ServiceReports {
+		switch request.Service {
+		case protocol.ServiceSeeds:
+			n.ServeSeeds(request)
+		case protocol.ServiceReports:
 			n.ServeReports(request)
-		} else {
+		default:
 			n.ServeRaft(request)
 		}
 	})

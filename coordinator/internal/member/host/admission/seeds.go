@@ -130,9 +130,11 @@ func (g *Gate) watchSeeds() {
 		case s.Catalog == nil && s.Recovery == nil:
 			err := g.bootstrap()
 			g.mu.Lock()
+			if fmt.Sprint(err) != fmt.Sprint(g.seeds.problem) {
+				g.cfg.OnChange()
+			}
 			g.seeds.problem = err
 			g.mu.Unlock()
-			g.cfg.OnChange()
 		case !s.Catalog.HasQuorum(g.Reports()), s.Admitted() && time.Since(asked) >= g.cfg.ExchangeInterval:
 			asked = time.Now()
 			addresses, _ := g.lookUpSeeds() // the seeds that resolve may be enough

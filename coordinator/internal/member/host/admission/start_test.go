@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"testing"
 	"time"
 
@@ -16,16 +15,15 @@ import (
 
 func copyAddress(id catalog.NodeID) string { return fmt.Sprintf("copy-%d:1", id) }
 
-// withCopies returns a cluster with copies of the given directories. If ownPeers is set, the copies
+// withCopies returns a cluster with copies of the given directories. If ownSeeds is set, the copies
 // are configured with each other's addresses.
-func (cl *cluster) withCopies(ownPeers bool, ids ...catalog.NodeID) *cluster {
+func (cl *cluster) withCopies(ownSeeds bool, ids ...catalog.NodeID) *cluster {
 	copies := *cl
 	copies.dirs = map[catalog.NodeID]string{}
-	copies.peers = maps.Clone(cl.peers)
 	for _, id := range ids {
 		copies.dirs[id] = cl.copyDir(id)
-		if ownPeers {
-			copies.peers[id] = copyAddress(id)
+		if ownSeeds {
+			copies.seeds = append(copies.seeds, copyAddress(id))
 		}
 	}
 	return &copies
@@ -54,11 +52,11 @@ func requireUndisturbed(t *testing.T, nodes ...*node) {
 }
 
 func TestStart_CopiesAreRefused(t *testing.T) {
-	for _, ownPeers := range []bool{false, true} {
+	for _, ownSeeds := range []bool{false, true} {
 		for _, ids := range [][]catalog.NodeID{{2}, {1, 3}, {1, 2, 3}} {
 			withCluster(t, func(t *testing.T, cl *cluster) {
 				one, two, three := cl.start(1), cl.start(2), cl.start(3)
-				copies := cl.withCopies(ownPeers, ids...)
+				copies := cl.withCopies(ownSeeds, ids...)
 				copies.changeCatalog(func(c *catalog.Catalog) { c.Version++ })
 				cl.network.Partition(copyAddress(ids[0]), address(ids[0])) // only a peer can refuse this one
 				for _, id := range ids {

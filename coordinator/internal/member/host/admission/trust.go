@@ -30,6 +30,11 @@ func (g *Gate) offerCatalog(node catalog.NodeID, m message) (ignored bool) {
 	if _, planned := s.Recovery.Member(node); s.Recovery != nil && !planned {
 		return true
 	}
+	// An empty node finds its cluster through its seeds, unless a bootstrap has just chosen it. A wrong catalog
+	// would keep it out of that cluster.
+	if s.Catalog == nil && s.Recovery == nil && !m.Catalog.Admits(s.Node, s.Directory) {
+		return true
+	}
 	c := s.Catalog
 	// The catalog must list its sender's directory. A node that has discarded a copy keeps the copy's
 	// catalog, which may come from another history, until it learns that its new directory is admitted.

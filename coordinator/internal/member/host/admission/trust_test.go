@@ -13,8 +13,8 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// successor returns the catalog of a cluster that was recovered from cl's.
-func (cl *cluster) successor() *catalog.Catalog {
+// recovered returns the catalog of a cluster that was recovered from cl's.
+func (cl *cluster) recovered() *catalog.Catalog {
 	c := *cl.catalog
 	c.ID++
 	c.Generation++
@@ -43,7 +43,7 @@ func TestTrust_QuorumIgnoresOtherProcesses(t *testing.T) {
 		later.Version++
 		offerAll := func() {
 			for _, from := range []catalog.NodeID{2, 9} {
-				cl.offer(from, cl.successor())
+				cl.offer(from, cl.recovered())
 				cl.offer(from, &later)
 			}
 		}
@@ -61,7 +61,7 @@ func TestTrust_QuorumIgnoresOtherProcesses(t *testing.T) {
 		require.Nil(t, one.offered.Load(), "while a peer restarts")
 
 		time.Sleep(quorumLossRetries * one.cfg.RetryInterval)
-		require.Equal(t, cl.catalog, cl.offer(9, cl.successor()).Catalog, "it must learn that it is not a member")
+		require.Equal(t, cl.catalog, cl.offer(9, cl.recovered()).Catalog, "it must learn that it is not a member")
 		require.Nil(t, one.offered.Load(), "from another cluster")
 		cl.offer(9, &later)
 		require.Equal(t, &later, one.offered.Load(), "without a quorum")
@@ -71,11 +71,11 @@ func TestTrust_QuorumIgnoresOtherProcesses(t *testing.T) {
 // Each attempt to reach a peer takes longer than the node must be without a quorum.
 func TestTrust_WaitsForFirstDials(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
-		cl.peers[2] = "silent:1"
-		cl.network.Isolate("silent:1")
 		cl.network.Isolate(address(2))
 		one := cl.start(1)
-		time.Sleep(quorumLossRetries * one.cfg.RetryInterval)
+		one.mu.Lock()
+		one.hadQuorum = time.Now().Add(-quorumLossRetries * one.cfg.RetryInterval)
+		one.mu.Unlock()
 		later := *cl.catalog
 		later.Version++
 		require.True(t, cl.offer(9, &later).Ignored)
@@ -88,7 +88,7 @@ func TestTrust_OtherClusterCountsOnlyAtExpectedAddress(t *testing.T) {
 	for at, yields := range map[string]bool{address(2): true, "elsewhere:1": false} {
 		withCluster(t, func(t *testing.T, cl *cluster) {
 			recovered := *cl
-			recovered.catalog = cl.successor()
+			recovered.catalog = cl.recovered()
 			one := cl.start(1)
 			two := recovered.startAt(2, t.TempDir(), at)
 			time.Sleep(time.Minute)
