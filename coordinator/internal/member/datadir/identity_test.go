@@ -23,20 +23,19 @@ func TestMain(m *testing.M) {
 }
 
 func testBootstrap() catalog.Bootstrap {
-	return catalog.Bootstrap{Members: []catalog.NodeID{1, 2, 3}, Groups: 1, Settings: catalog.Settings{Generation: 3, MaxTTL: time.Minute}}
+	return catalog.Bootstrap{Groups: 1, Settings: catalog.Settings{Size: 3, Generation: 3, MaxTTL: time.Minute}}
 }
 
 // memberDir creates the directory of node 1 in a running cluster.
 func memberDir(t *testing.T, change func(*State)) (string, State) {
 	t.Helper()
 	id, b := mustOpen(t, t.TempDir()), testBootstrap()
-	c, err := b.Propose(catalog.Reports{
+	c, err := b.ProposeAmong(catalog.Reports{
 		1: {Address: "a:1", Directory: id.State().Directory, Bootstrap: &b},
 		2: {Address: "b:1", Directory: catalog.DirectoryID(fmt.Sprintf("%032d", 2)), Bootstrap: &b},
 		3: {Address: "c:1", Directory: catalog.DirectoryID(fmt.Sprintf("%032d", 3)), Bootstrap: &b},
-	}, time.Now())
+	}, 1, time.Now())
 	require.NoError(t, err)
-	c.Version = 1
 	require.NoError(t, id.Update(func(s *State) bool {
 		s.SetCatalog(c)
 		s.SetPeer(c.Members[1].Directory, Start{7, uuid.New()})

@@ -71,7 +71,7 @@ func TestCatalogInbox_EnforcesBeforeStoring(t *testing.T) {
 		inbox := &catalogInbox{cfg: in.cfg, id: in.id, changed: &in.loops.changed} // nothing stores its offers
 		require.Same(t, stored, inbox.enforced())
 
-		next, err := stored.Apply(catalog.Change{Op: catalog.OpSetPolicy, Client: "app", Policy: &policy.Policy{Name: "app"}}, nil)
+		next, err := stored.Apply(catalog.Change{Op: catalog.OpSetPolicy, Client: "app", Policy: &policy.Policy{Name: "app"}})
 		require.NoError(t, err)
 		inbox.offer(next)
 		require.Same(t, next, inbox.enforced())

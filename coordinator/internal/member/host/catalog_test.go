@@ -153,7 +153,7 @@ func TestCatchUp_AfterTurnover(t *testing.T) {
 			cl.commitChange(1, catalog.Change{Op: catalog.OpDisableRepair})
 			cl.stop(3)
 			cl.resize(1, 4)
-			cl.remove(4, 1, 2)
+			cl.removeMembers(4, 1, 2)
 			cl.stop(1, 2)
 			if !removed {
 				cl.waitReady(4, 5)
@@ -352,7 +352,7 @@ func TestRemove_ClosesRelayConnections(t *testing.T) {
 		conn, err := remote.Dial(t.Context(), cl.nodes[1].cfg.Endpoint, address(3), wire.Secret{}, "")
 		require.NoError(t, err)
 		go conn.Run(nil, func(protocol.Cluster) {})
-		cl.remove(1, 3)
+		cl.removeMembers(1, 3)
 		cl.waitFor(func() bool { return conn.Err() != nil })
 	})
 }

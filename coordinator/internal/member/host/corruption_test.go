@@ -12,7 +12,6 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
@@ -116,29 +115,15 @@ func TestStart_SoleMemberReturnsRollback(t *testing.T) {
 		path := filepath.Join(cl.store(1), "identity.json")
 		old, err := os.ReadFile(path)
 		require.NoError(t, err)
-		cl.change(1, catalog.OpAdd, 2, 3, 4)
-		cl.change(2, catalog.OpRemove, 1)
-		cl.change(2, catalog.OpAdd, 1)
+		cl.resize(1, 3)
+		cl.removeMembers(2, 1)
+		cl.resize(2, 4)
 		cl.waitReady(1)
 		cl.stop(1, 2, 3, 4)
 
 		require.NoError(t, os.WriteFile(filepath.Join(cl.store(1), "identity.json"), old, 0o600))
 		require.ErrorIs(t, cl.open(1), protocol.ErrRolledBack)
 		require.ErrorIs(t, cl.open(1), protocol.ErrRolledBack, "the store was replaced")
-	})
-}
-
-func TestRemove_NodeCanBeAddedAgain(t *testing.T) {
-	withCluster(t, func(t *testing.T, cl *cluster) {
-		cl.peers = []nodeID{1, 2, 3, 4}
-		cl.start(cl.peers...)
-		cl.change(1, catalog.OpRemove, 4)
-		n := cl.nodes[4]
-		cl.waitFor(func() bool { return n.Health().StoresReplaced == 1 })
-		time.Sleep(election)
-		require.ErrorIs(t, n.Health().MemberErr, protocol.ErrRemoved)
-		cl.change(1, catalog.OpAdd, 4)
-		cl.waitReady(4)
 	})
 }
 

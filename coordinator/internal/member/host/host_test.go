@@ -181,8 +181,8 @@ func (cl *cluster) resize(via nodeID, size int) {
 	})
 }
 
-// remove removes each node in turn, and waits until a spare has replaced it.
-func (cl *cluster) remove(via nodeID, ids ...nodeID) {
+// removeMembers removes each node in turn, and waits until a spare has replaced it.
+func (cl *cluster) removeMembers(via nodeID, ids ...nodeID) {
 	for _, id := range ids {
 		cl.waitReady(via)
 		cl.commitChange(via, catalog.Change{Op: catalog.OpRemove, Node: id})
@@ -246,7 +246,7 @@ func TestRemove_NodeNoticesBeforeNextExchange(t *testing.T) {
 		// Without the delay, an exchange in progress would fetch the last catalog.
 		cl.delay = election / 2
 		cl.start(1, 2, 3, 4)
-		cl.remove(1, 3)
+		cl.removeMembers(1, 3)
 		time.Sleep(exchangeInterval / 4)
 		require.True(t, cl.nodes[3].Health().Spare)
 	})

@@ -81,7 +81,7 @@ func TestLag_SilentLearner(t *testing.T) {
 		}
 		leader, _ := cl.startGroup()
 		cl.start(4)
-		cl.commitChange(leader, catalog.Change{Op: catalog.OpAdd, Node: 4, Address: address(4)})
+		cl.commitChange(leader, catalog.Change{Op: catalog.OpResize, Size: 4})
 		cl.waitFor(func() bool { return lagOf(cl.nodes[leader].Membership(), 4).Cause == catalog.LagSilent })
 		muted.Store(false)
 		cl.waitCaughtUp(4)

@@ -136,7 +136,6 @@ func TestServer_CountsStringsOfAdminRequest(t *testing.T) {
 	long := strings.Repeat("x", 100<<10)
 	for _, r := range []protocol.AdminRequest{
 		{Change: catalog.Change{Op: catalog.Op(long)}},
-		{Change: catalog.Change{Address: long}},
 		{Change: catalog.Change{By: long}},
 		{Revoke: &sm.Revoke{Revocation: sm.Revocation{By: long}}},
 	} {
