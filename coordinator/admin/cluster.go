@@ -130,8 +130,8 @@ type Member struct {
 	State   MemberState
 	// Exchange says which spare is replacing the member and why, or is empty. The wording may change.
 	Exchange string
-	// Problem is empty if the member is reachable, has its data directory and the cluster's
-	// election timeout, and has no stalled replica. Otherwise it describes the most serious
+	// Problem is empty if the member is reachable, has its data directory,
+	// and has no stalled replica. Otherwise it describes the most serious
 	// problem and how to fix it.
 	Problem  string
 	Replicas int // groups in which the member votes

@@ -122,7 +122,6 @@ func PlanRecovery(ctx context.Context, c *coordinator.Coordinator, opts Recovery
 	}
 
 	request := opts.request()
-	request.UsedGeneration = c.Status().Generation
 	p := &RecoveryPlan{coordinator: c, NoSurvivor: !survey.HasCatalog()}
 	if waiting := survey.Waiting(request); waiting != nil {
 		p.id = waiting.Recovery

@@ -133,8 +133,8 @@ type Config struct {
 	// round trips. Raise it if healthy members pause for more than 0.11 times this duration.
 	//
 	// It must be a multiple of 50 ms from 100 ms to 1 minute, and the same on all
-	// nodes. The default is 1 second, or 100 ms for a node without a network. A member whose
-	// value differs from most others logs a warning, and admin.Describe reports it.
+	// nodes. The default is 1 second, or 100 ms for a node without a network. admin.Describe warns
+	// if the members' values differ.
 	ElectionTimeout time.Duration
 
 	// Limits bounds the size and number of requests.

@@ -31,7 +31,6 @@ func (b Bootstrap) Diff(other Bootstrap) string {
 	compare("Size", b.Size, other.Size)
 	compare("Groups", b.Groups, other.Groups)
 	compare("Replicas", b.Replicas, other.Replicas)
-	compare("Generation", b.Generation, other.Generation)
 	compare("MaxTTL", b.MaxTTL, other.MaxTTL)
 	compare("the recovery plan", b.Recovery.ID(), other.Recovery.ID())
 	return strings.Join(diffs, ", ")

@@ -30,8 +30,8 @@ func TestBootstrap(t *testing.T) {
 	require.NotEqual(t, c.ID, again.ID)
 
 	other := b
-	other.Groups, other.Generation = 3, 1
-	require.Equal(t, "Groups is 2 here and 3 there, Generation is 0 here and 1 there", b.Diff(other))
+	other.Groups, other.Size = 3, 5
+	require.Equal(t, "Size is 3 here and 5 there, Groups is 2 here and 3 there", b.Diff(other))
 	for _, config := range []*Bootstrap{nil, &other} {
 		reports[3] = Report{Directory: "z", Bootstrap: config}
 		_, err = b.ProposeAmong(reports, 1, time.Unix(0, 0))

@@ -5,7 +5,6 @@ import (
 	"reflect"
 	"slices"
 
-	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -23,9 +22,7 @@ func (c *Catalog) Plan(reports Reports, times Times) *Catalog {
 	}
 	next.recordProgress(reports)
 	next.replaceStores(reports, times)
-	for i := range next.Members {
-		next.updateMember(&next.Members[i], reports)
-	}
+	next.updateMembers(reports)
 	next.chooseMembers(reports, times)
 	next.place(reports)
 	next.rebalance(reports)
@@ -57,25 +54,16 @@ func (c *Catalog) recordProgress(reports Reports) {
 	c.Members = slices.DeleteFunc(c.Members, func(m Member) bool { return m.isOutgoing() && !c.hasAnyReplica(m.ID) })
 }
 
-// updateMember records what a running member reports about itself.
-func (c *Catalog) updateMember(m *Member, reports Reports) {
-	if !reports.Running(*m) {
-		return
-	}
-	report := reports[m.ID]
-	m.Zone = report.Zone
-	m.Name = report.Name
-	m.Stopping = report.Stopping
-	if m.Address == report.Address {
-		return
-	}
-	// Only a running member keeps its address from being taken. If two members exchange
-	// addresses, the catalog still lists each of them at the new address of the other.
-	taken := slices.ContainsFunc(c.Members, func(other Member) bool {
-		return other.ID != m.ID && reports.Running(other) && hostport.Equal(reports[other.ID].Address, report.Address)
-	})
-	if !taken {
-		m.Address = report.Address
+// updateMembers records what the running members report about themselves.
+func (c *Catalog) updateMembers(reports Reports) {
+	for i, m := range c.Members {
+		if r := reports[m.ID]; reports.Running(m) {
+			m.Address = r.Address
+			m.Zone = r.Zone
+			m.Name = r.Name
+			m.Stopping = r.Stopping
+			c.Members[i] = m
+		}
 	}
 }
 

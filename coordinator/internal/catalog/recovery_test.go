@@ -75,7 +75,6 @@ func TestSurvey_Plan(t *testing.T) {
 		"new MaxTTL":            {healthy, request{MaxTTL: 20 * time.Second}, "wait 2m6s"},
 		"MaxTTL below TTL":      {healthy, request{MaxTTL: time.Second}, "TTL of 15s"},
 		"forced":                {healthy, request{Force: true}, "generation 1"},
-		"forgotten generation":  {twoWiped, request{Lost: lost23.Lost, UsedGeneration: 6}, "generation 7"},
 		"conflict": {func(s Survey) Survey {
 			s[1].Conflict = true
 			return s

@@ -50,11 +50,6 @@ func TestAutoRepair_KeepsLatestAndCountsAll(t *testing.T) {
 	require.Equal(t, map[RepairKind]uint64{RepairReplace: repairs}, c.AutoRepair.Totals)
 }
 
-func TestFormatGroups(t *testing.T) {
-	require.Equal(t, "group 4", formatGroups([]int{4}))
-	require.Equal(t, "groups 1-3,7,9-10", formatGroups([]int{1, 2, 3, 7, 9, 10}))
-}
-
 func TestAutoRepair_StaysOffAfterRecovery(t *testing.T) {
 	c := newCluster(t, 1, 3, 1, 0)
 	require.NoError(t, c.change(Change{Op: OpDisableRepair}))

@@ -98,7 +98,7 @@ func (c *Catalog) Status(reports Reports, elapsed time.Duration) Status {
 	}
 	for _, m := range c.Members {
 		status := memberStatus(m, c.state(m), reports[m.ID])
-		status.Problem = cmp.Or(c.conflictProblem(m.ID, reports), c.problem(m, reports), c.stallProblem(m.ID, s.Groups), c.ElectionTimeoutProblem(m.ID, reports))
+		status.Problem = cmp.Or(c.conflictProblem(m.ID, reports), c.problem(m, reports), c.stallProblem(m.ID, s.Groups))
 		status.Replicas = hosted[m.ID]
 		status.Leaders = led[m.ID]
 		s.Members = append(s.Members, status)
@@ -106,7 +106,7 @@ func (c *Catalog) Status(reports Reports, elapsed time.Duration) Status {
 	for _, m := range c.spares(reports) {
 		s.Spares = append(s.Spares, memberStatus(m, StateSpare, reports[m.ID]))
 	}
-	s.Warnings = slices.Concat(c.diskWarnings(reports), c.zoneWarnings(), c.sizeWarnings(reports))
+	s.Warnings = slices.Concat(c.diskWarnings(reports), c.zoneWarnings(), c.sizeWarnings(reports), c.electionTimeoutWarnings(reports))
 	s.Pending = c.pending(reports, elapsed)
 	if len(s.Pending) == 0 {
 		s.Pending = c.Plan(reports, Times{SinceBootstrap: elapsed}).pending(reports, elapsed) // moves that are about to start
@@ -171,36 +171,16 @@ func (c *Catalog) problem(m Member, reports Reports) string {
 	return c.Label(m.ID) + " is unreachable"
 }
 
-// ElectionTimeoutProblem explains that a running member's election timeout differs from the
-// cluster's, or returns "".
-//
-// The cluster's value is the one that most members have. It is not stored, so that a rolling restart
-// can change it. If several values are equally common, all of them are reported. A member that is
-// down is assumed to agree with node. Otherwise a correct member would be reported whenever it can
-// see only itself and an incorrect one.
-func (c *Catalog) ElectionTimeoutProblem(node NodeID, reports Reports) string {
-	if m, _ := c.Member(node); !reports.Running(m) {
-		return ""
-	}
-	own := reports[node].ElectionTimeout
-	agree := 0
-	others := map[time.Duration][]NodeID{}
-	var common time.Duration // among others
+// electionTimeoutWarnings warns if the running members have different election timeouts. The catalog does
+// not store the value, so that a rollout can change it.
+func (c *Catalog) electionTimeoutWarnings(reports Reports) []string {
+	first, _ := find(c.Members, reports.Running)
 	for _, m := range c.Members {
-		timeout := reports[m.ID].ElectionTimeout
-		if !reports.Running(m) || timeout == own {
-			agree++
-			continue
-		}
-		others[timeout] = append(others[timeout], m.ID)
-		if len(others[timeout]) > len(others[common]) {
-			common = timeout
+		if a, b := reports[first.ID].ElectionTimeout, reports[m.ID].ElectionTimeout; reports.Running(m) && a != b {
+			return []string{fmt.Sprintf("ElectionTimeout is %v on %s and %v on %s: use the same value in all processes", a, c.Label(first.ID), b, c.Label(m.ID))}
 		}
 	}
-	if len(others[common]) < agree {
-		return ""
-	}
-	return fmt.Sprintf("%s has ElectionTimeout %v, but it is %v on %s: use the same value on all members", c.Label(node), own, common, c.Label(others[common]...))
+	return nil
 }
 
 // pending lists the unfinished steps: the recovery wait, then those of members, then those of

@@ -178,9 +178,6 @@ type RecoveryRequest struct {
 	Force          bool
 	Wait           time.Duration
 	HoldersStopped bool
-
-	// UsedGeneration is a generation that the requester has seen, and that the nodes may have forgotten.
-	UsedGeneration uint64
 }
 
 // keeps reports whether the request asks for no other settings than the given ones.
@@ -211,7 +208,7 @@ func (s Survey) Plan(req RecoveryRequest) (*Recovery, error) {
 		(r.HoldersStopped || !req.HoldersStopped) && r.CheckPrepare(s) == nil {
 		return r, nil
 	}
-	used := max(s.generation(), req.UsedGeneration)
+	used := s.generation()
 	for _, n := range s {
 		if n.Prepared != nil {
 			used = max(used, n.Prepared.Generation)

@@ -5,7 +5,6 @@ import (
 	"maps"
 	"regexp"
 	"slices"
-	"strings"
 )
 
 // zonePattern matches the values of Kubernetes labels, and so the zone names of the common clouds.
@@ -30,7 +29,7 @@ func (c *Catalog) zones() map[NodeID]string {
 	return zones
 }
 
-// zoneWarnings names the groups that the loss of one zone would stop, and the members that lack a
+// zoneWarnings names the zones whose loss would stop a group, and the members that lack a
 // zone although others have one.
 func (c *Catalog) zoneWarnings() (warnings []string) {
 	zones := c.zones()
@@ -38,16 +37,10 @@ func (c *Catalog) zoneWarnings() (warnings []string) {
 		return nil
 	}
 	for _, zone := range slices.Compact(slices.Sorted(maps.Values(zones))) {
-		var stopped []int
-		for i, g := range c.Groups {
-			voters := count(g.Replicas, func(r Replica) bool { return r.Voter })
-			inside := count(g.Replicas, func(r Replica) bool { return r.Voter && zones[r.ID.Node()] == zone })
-			if 2*inside >= voters {
-				stopped = append(stopped, int(groupID(i)))
-			}
-		}
-		if len(stopped) > 0 {
-			warnings = append(warnings, fmt.Sprintf("the loss of zone %s would stop %s: run enough members in at least three zones", zone, formatGroups(stopped)))
+		outside := func(r Replica) bool { return zones[r.ID.Node()] != zone }
+		stopped := count(c.Groups, func(g Group) bool { return !majority(g.voters(), outside) })
+		if stopped > 0 {
+			warnings = append(warnings, fmt.Sprintf("the loss of zone %s would stop %d of %d groups: run enough members in at least three zones", zone, stopped, len(c.Groups)))
 		}
 	}
 	var unknown []NodeID
@@ -60,25 +53,4 @@ func (c *Catalog) zoneWarnings() (warnings []string) {
 		warnings = append(warnings, fmt.Sprintf("each member without a zone (%s) counts as a zone of its own: set Config.Zone on all members", c.Label(unknown...)))
 	}
 	return warnings
-}
-
-// formatGroups formats sorted group IDs as in "group 4" or "groups 1-3,7".
-func formatGroups(groups []int) string {
-	if len(groups) == 1 {
-		return fmt.Sprint("group ", groups[0])
-	}
-	var ranges []string
-	for len(groups) > 0 {
-		n := 1
-		for n < len(groups) && groups[n] == groups[0]+n {
-			n++
-		}
-		if n == 1 {
-			ranges = append(ranges, fmt.Sprint(groups[0]))
-		} else {
-			ranges = append(ranges, fmt.Sprintf("%d-%d", groups[0], groups[n-1]))
-		}
-		groups = groups[n:]
-	}
-	return "groups " + strings.Join(ranges, ",")
 }

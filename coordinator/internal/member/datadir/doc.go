@@ -6,8 +6,6 @@
 //	    identity.json     the [State], which is replaced atomically
 //	    raft/             the logs and snapshots of the replicas
 //
-// Other packages say "directory" for a store, as in catalog.DirectoryID.
-//
 // The node runs from the newest store. Peers admit it to Raft by its ID, and assume that it
 // remembers the votes and log entries that it has acknowledged. Several events end that; see
 // [Cause]. The node then creates another store, with a new ID, or the peers would go on admitting a

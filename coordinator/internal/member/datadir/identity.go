@@ -102,13 +102,11 @@ type State struct {
 	// Prepared is the recovery plan that the node has last validated. It has no effect unless it is
 	// committed.
 	Prepared *catalog.Recovery `json:"prepared,omitzero"`
-	// Recovery is the plan that the node has committed, until the new cluster runs; see Retiring.
+	// Recovery is the plan that the node has committed, until the new cluster runs; see Retiring. The
+	// node then accepts no cluster of an earlier generation.
 	Recovery *catalog.Recovery `json:"recovery,omitzero"`
 	// Counter is the highest token counter of the replicas when the node committed Recovery.
 	Counter uint64 `json:"counter,omitzero"`
-	// MinGeneration exceeds the generations of the clusters that the directory has left. The node
-	// accepts no cluster with a lower generation.
-	MinGeneration uint64 `json:"min_generation,omitzero"`
 	// Retired is set from the start of a recovery until the new cluster runs.
 	Retired *catalog.Retired `json:"retired,omitzero"`
 	// Rejoin is set if the previous store has lost its identity file, and so the catalog that would have
@@ -221,11 +219,6 @@ type Options struct {
 	CanPostpone func(State, error) bool
 }
 
-// Open is like Options.Open with the zero Options.
-func Open(dir, cluster string, node catalog.NodeID) (*Identity, error) {
-	return Options{}.Open(dir, cluster, node)
-}
-
 // Open locks the data directory, creates a store if there is none or the
 // newest must no longer be used, and increments the incarnation. It returns to an older store that
 // only seemed corrupt; see resumeIntactStore. A directory that is in use or does not match
@@ -293,7 +286,7 @@ func (id *Identity) open(cluster string, node catalog.NodeID) error {
 	if err != nil {
 		return err
 	}
-	if s.Catalog == nil && s.MinGeneration == 0 && !s.Rejoin && (s.Cluster != cluster || s.Node != node) {
+	if s.Catalog == nil && s.Recovery == nil && !s.Rejoin && (s.Cluster != cluster || s.Node != node) {
 		// The store has never belonged to a cluster, so it has nothing to protect. Let
 		// the operator correct a wrong name or node ID without having to delete it.
 		return id.createStore(id.nextStart(newState(cluster, node)))

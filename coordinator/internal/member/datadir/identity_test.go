@@ -59,14 +59,14 @@ func writeData(t *testing.T, dir string) {
 func openErr(t *testing.T, dir, cluster string, node catalog.NodeID) error {
 	t.Helper()
 	before := list(t, dir)
-	_, err := Open(dir, cluster, node)
+	_, err := Options{}.Open(dir, cluster, node)
 	require.Equal(t, before, list(t, dir))
 	return err
 }
 
 func mustOpen(t *testing.T, dir string) *Identity {
 	t.Helper()
-	id, err := Open(dir, "billing", 1)
+	id, err := Options{}.Open(dir, "billing", 1)
 	require.NoError(t, err)
 	return id
 }
@@ -95,12 +95,12 @@ func TestOpen_InUse(t *testing.T) {
 	dir := t.TempDir()
 	id := mustOpen(t, dir)
 	before := list(t, dir)
-	_, err := Open(dir, "billing", 1)
+	_, err := Options{}.Open(dir, "billing", 1)
 	require.ErrorIs(t, err, ErrInUse)
 	require.ErrorContains(t, err, dir)
 	link := filepath.Join(t.TempDir(), "link")
 	require.NoError(t, os.Symlink(dir, link))
-	_, err = Open(link, "billing", 1)
+	_, err = Options{}.Open(link, "billing", 1)
 	require.ErrorIs(t, err, ErrInUse)
 	require.ErrorIs(t, CheckFree(dir), ErrInUse)
 	require.ErrorContains(t, CheckFree(dir), dir)
@@ -128,7 +128,7 @@ func TestOpen_Mismatch(t *testing.T) {
 func TestOpen_UnusedDirectoryAcceptsNewSettings(t *testing.T) {
 	old := mustOpen(t, t.TempDir())
 	require.NoError(t, old.Close())
-	id, err := Open(old.Dir, "other", 2)
+	id, err := Options{}.Open(old.Dir, "other", 2)
 	require.NoError(t, err)
 	defer id.Close()
 	require.NotEqual(t, old.State().Directory, id.State().Directory, "a peer may have bound the old ID to node 1")
@@ -137,7 +137,7 @@ func TestOpen_UnusedDirectoryAcceptsNewSettings(t *testing.T) {
 func TestOpen_KeepsState(t *testing.T) {
 	dir, want := memberDir(t, unchanged)
 	write(identityFile+".new", "left by a crash")(t, newest(t, dir))
-	id, err := Open(dir, "billing", 1)
+	id, err := Options{}.Open(dir, "billing", 1)
 	require.NoError(t, err)
 	defer id.Close()
 	want.Incarnation++

@@ -48,6 +48,6 @@ func TestOpen_IgnoresInaccessibleUnrelatedEntries(t *testing.T) {
 	}
 	require.NoError(t, mustOpen(t, ".").Close())
 	require.NoError(t, os.Mkdir(filepath.Join(newest(t, "."), RaftDir), 0))
-	_, err := Open(".", "billing", 1)
+	_, err := Options{}.Open(".", "billing", 1)
 	require.ErrorIs(t, err, os.ErrPermission)
 }

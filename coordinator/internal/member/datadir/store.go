@@ -42,7 +42,6 @@ func (s State) next() State {
 	switch {
 	case c == nil && s.Discard != "":
 		next.Discarded = s.Discard
-		next.MinGeneration = s.MinGeneration
 		next.Retired = s.Retired
 		next.Recovery = s.Recovery
 		next.Rejoin = s.Rejoin
@@ -79,7 +78,6 @@ func (s State) retire(empty State) State {
 	}
 	next.Prepared = nil
 	next.Recovery = s.Recovery
-	next.MinGeneration = s.Recovery.Generation
 	next.Retired = s.Catalog.Retire(s.Directory, s.Counter)
 	return next
 }

@@ -16,7 +16,7 @@ import (
 func rolledBack(s *State) { s.Discard = RolledBack }
 
 var testRecovery = &catalog.Recovery{
-	Settings: catalog.Settings{Generation: 4, MaxTTL: time.Minute}, Groups: 1, Members: []catalog.Member{{ID: 1, Address: "a:1"}},
+	Settings: catalog.Settings{Size: 1, Generation: 4, MaxTTL: time.Minute}, Groups: 1, Members: []catalog.Member{{ID: 1, Address: "a:1"}},
 }
 
 func recovered(s *State) { s.Recovery = testRecovery }
@@ -41,7 +41,6 @@ func TestOpen_ReplacesStore(t *testing.T) {
 				want.Catalog = old.Catalog
 			} else {
 				want.Recovery = testRecovery
-				want.MinGeneration = 4
 				want.Retired = old.Catalog.Retire(old.Directory, 0)
 			}
 			for _, replaced := range []string{previous, ""} {

@@ -23,9 +23,7 @@ func (cfg *Config) bootstrap(s datadir.State) catalog.Bootstrap {
 	if s.Recovery != nil {
 		return s.Recovery.Bootstrap()
 	}
-	b := cfg.Bootstrap
-	b.Generation = max(b.Generation, s.MinGeneration)
-	return b
+	return cfg.Bootstrap
 }
 
 // accepts reports whether the node should act on c, a catalog from a peer.
@@ -99,10 +97,6 @@ type catalogStore struct {
 
 	discard       func(mark func(*datadir.State)) // see incarnation.discard
 	stopSoleVoter func(error)                     // see incarnation.stopSoleVoter
-
-	problem         string    // why the node was not an active member at the last step
-	problemSince    time.Time // zero once the problem has been logged
-	warnedOfTimeout bool      // see checkElectionTimeout
 }
 
 // advanceBootstrap returns the next catalog of a bootstrap, or the reason why there is none yet.
@@ -225,45 +219,8 @@ func (cs *catalogStore) logChanges(old, s datadir.State) {
 	}
 }
 
-// minProblemAge is the minimum time for which a problem must last before it is logged.
-const minProblemAge = time.Second
-
-// step updates the stored catalog. If that fails or the node is not an active member, step logs
-// the reason once, after it has stayed the same for an election timeout and for minProblemAge.
-func (cs *catalogStore) step(ctx context.Context) (retry bool) {
-	failed := cs.update(ctx)
-	cs.checkElectionTimeout()
-	err := cmp.Or(failed, cs.memberErr(cs.id.State()))
-	switch {
-	case err == nil:
-		cs.problem = ""
-		cs.problemSince = time.Time{}
-	case err.Error() != cs.problem:
-		cs.problem = err.Error()
-		cs.problemSince = time.Now()
-	case !cs.problemSince.IsZero() && time.Since(cs.problemSince) >= max(cs.cfg.ElectionTimeout, minProblemAge):
-		cs.problemSince = time.Time{}
-		level := slog.LevelInfo // waiting is part of a normal bootstrap
-		if s := cs.id.State(); failed != nil || s.Catalog != nil || s.Recovery != nil {
-			level = slog.LevelWarn
-		}
-		cs.log.Log(ctx, level, "node is not an active member", "cause", err)
-	}
-	return failed != nil || !cs.problemSince.IsZero()
-}
-
-// checkElectionTimeout logs, once per start, that this node's election timeout differs from the
-// cluster's.
-func (cs *catalogStore) checkElectionTimeout() {
-	c := cs.id.State().Catalog
-	if cs.warnedOfTimeout || !c.Bootstrapped() {
-		return
-	}
-	if problem := c.ElectionTimeoutProblem(cs.cfg.Node, cs.gate.Reports()); problem != "" {
-		cs.warnedOfTimeout = true
-		cs.log.Warn("ElectionTimeout differs from that of the other members", "cause", problem)
-	}
-}
+// step updates the stored catalog. It retries after a shortage; any other error stops the replicas.
+func (cs *catalogStore) step(ctx context.Context) (retry bool) { return cs.update(ctx) != nil }
 
 // memberErr explains why the node is neither a member nor a spare, or returns nil.
 func (cs *catalogStore) memberErr(s datadir.State) error {

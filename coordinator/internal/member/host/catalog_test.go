@@ -36,7 +36,6 @@ func TestAccepts(t *testing.T) {
 		"other cluster":             {member, cat{ID: 2, Version: 6, Created: 1}, false},
 		"running cluster":           {empty, cat{ID: 1, Version: 1}, true},
 		"cluster being recovered":   {recovering, cat{ID: 9, Version: 1}, false},
-		"lower generation":          {datadir.State{MinGeneration: 1}, cat{ID: 1, Version: 1}, false},
 		"proposal":                  {empty, cat{ID: 1, Members: []catalog.Member{{ID: 1, Directory: "a"}}}, true},
 		"proposal with an old disk": {empty, cat{ID: 1, Members: []catalog.Member{{ID: 1, Directory: "b"}}}, false},
 	} {

@@ -142,7 +142,7 @@ func TestOpen_LowDiskKeepsQuorum(t *testing.T) {
 		cl.start(1, 2, 3)
 		cl.waitReady(1, 2, 3)
 		free[2].Store(diskspace.WarnFreeBytes - 1)
-		waitForWarning("node 2 is running out of disk space")
+		waitForWarning("node-2 is running out of disk space")
 		time.Sleep(5 * election)
 		free[2].Store(diskspace.WarnFreeBytes + 1)
 		cl.requireIdle(cl.nodes[1])
@@ -153,7 +153,7 @@ func TestOpen_LowDiskKeepsQuorum(t *testing.T) {
 		cl.start(2, 3)
 		cl.waitReady(1, 2, 3)
 		require.ErrorIs(t, cl.nodes[3].Accepting(), protocol.ErrDiskSpace)
-		waitForWarning("node 3 is in low-disk mode")
+		waitForWarning("node-3 is in low-disk mode")
 	})
 }
 

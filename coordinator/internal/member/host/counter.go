@@ -7,8 +7,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/time/rate"
-
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
@@ -20,8 +18,6 @@ import (
 const (
 	// maxCounterLead is how far a token counter may be ahead of the clock without a warning.
 	maxCounterLead = time.Minute
-	// counterLogInterval is the shortest time between two such warnings in the log.
-	counterLogInterval = time.Hour
 	// maxUnforcedLead is how far ahead of the clock an administrator may raise a counter without force.
 	maxUnforcedLead = 24 * time.Hour
 )
@@ -45,11 +41,10 @@ var errNoLeader = fmt.Errorf("%w: no leader is known", raftnode.ErrNotReady)
 // and no request waits for it. A separate entry could be dropped on its
 // way to the leader while the batch after it arrives.
 type counterRaiser struct {
-	log      *slog.Logger
-	id       *datadir.Identity
-	raft     *raftHandle
-	clocks   *tokenclock.Clocks
-	logAhead rate.Sometimes
+	log    *slog.Logger
+	id     *datadir.Identity
+	raft   *raftHandle
+	clocks *tokenclock.Clocks
 
 	raised [catalog.MaxGroups]atomic.Pointer[raisePeriod] // indexed by group - 1; nil until the first raise
 }
@@ -58,10 +53,6 @@ type counterRaiser struct {
 type raisePeriod struct {
 	term       uint64
 	peerStarts uint64
-}
-
-func newCounterRaiser(log *slog.Logger, id *datadir.Identity, raft *raftHandle, clocks *tokenclock.Clocks) *counterRaiser {
-	return &counterRaiser{log: log, id: id, raft: raft, clocks: clocks, logAhead: rate.Sometimes{Interval: counterLogInterval}}
 }
 
 // propose is like raftnode.Node.Propose, but also raises the counter if that is due. The node must
@@ -85,11 +76,6 @@ func (cr *counterRaiser) propose(group statemachine.GroupID, batch []byte, timeo
 		// would most likely drop the proposal anyway.
 		done(errNoLeader)
 		return
-	}
-	if lead := cr.lead(group, now); lead > maxCounterLead {
-		cr.logAhead.Do(func() {
-			cr.log.Warn("token counter is ahead of the clock; tokens could repeat after a loss of data", "group", group, "lead", lead)
-		})
 	}
 	node.Propose(group, statemachine.WithRaiseCounter(batch, uint64(now)), timeout, func(err error) {
 		if err == nil {
@@ -142,12 +128,6 @@ func (cr *counterRaiser) now(c *catalog.Catalog) tokenclock.Reading {
 	})
 }
 
-// lead returns how long the clock needs to reach the counter of the group's local replica. It is
-// negative if the clock has passed the counter.
-func (cr *counterRaiser) lead(group statemachine.GroupID, now tokenclock.Reading) time.Duration {
-	return now.Until(cr.raft.node().Stats(group).TokenCounter)
-}
-
 // warnings returns a warning for catalog.Status if the counter of a local replica is ahead of the
 // clock. It names the group with the longest lead.
 func (cr *counterRaiser) warnings(c *catalog.Catalog) []string {
@@ -156,7 +136,7 @@ func (cr *counterRaiser) warnings(c *catalog.Catalog) []string {
 	longest := maxCounterLead
 	for i := range c.Groups {
 		group := statemachine.GroupID(i + 1)
-		if lead := cr.lead(group, now); lead > longest {
+		if lead := now.Until(cr.raft.node().Stats(group).TokenCounter); lead > longest {
 			longest = lead
 			warnings = []string{fmt.Sprintf(
 				"the token counter of group %d is %v ahead of the clock, so tokens could repeat if data is lost; unless `palisadectl tokens raise` caused this, check the members' clocks",

@@ -89,7 +89,7 @@ func (in *incarnation) createParts() {
 		progress: map[statemachine.GroupID]catalog.ReplicaReport{},
 	}
 	clocks := tokenclock.New(cfg.Env.TokenClock)
-	raiser := newCounterRaiser(in.log, in.id, in.raft, clocks)
+	raiser := &counterRaiser{log: in.log, id: in.id, raft: in.raft, clocks: clocks}
 	in.gate = admission.New(admission.Config{
 		Clocks:           clocks,
 		Identity:         in.id,

@@ -4,10 +4,8 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"log/slog"
 	"net"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -20,7 +18,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode/raftwire"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/memnet"
-	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -334,31 +331,21 @@ func TestLag_RespondsWithoutProgress(t *testing.T) {
 func TestElectionTimeout_RollingChange(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		cl.startGroup()
-		var log testutil.Buffer
-		cl.configure = func(cfg *Config) {
-			cfg.ElectionTimeout = 2 * election
-			cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
-		}
+		cl.configure = func(cfg *Config) { cfg.ElectionTimeout = 2 * election }
 		for i, want := range [][]string{
-			{"node 1 has ElectionTimeout 2s, but nodes [2 3] have 1s: use the same value on all members", "", ""},
-			{"", "", "node 3 has ElectionTimeout 1s, but nodes [1 2] have 2s: use the same value on all members"},
-			{"", "", ""},
+			{"ElectionTimeout is 2s on node-1 and 1s on node-2: use the same value in all processes"},
+			{"ElectionTimeout is 2s on node-1 and 1s on node-3: use the same value in all processes"},
+			nil,
 		} {
 			id := nodeID(i + 1)
 			cl.stop(id)
-			time.Sleep(election)
-			for other, n := range cl.nodes {
-				require.Empty(t, n.Membership().Members[other-1].Problem, "the stopped member may have either value")
-			}
 			cl.start(id)
 			cl.waitReady(1, 2, 3)
 			time.Sleep(exchangeInterval)
-			for _, n := range cl.nodes {
-				for j, m := range n.Membership().Members {
-					require.Equal(t, want[j], m.Problem)
-				}
-			}
-			require.Equal(t, 1, strings.Count(log.String(), "ElectionTimeout differs"))
+			require.Equal(t, want, cl.nodes[1].Membership().Warnings)
 		}
+		cl.stop(2)
+		time.Sleep(election)
+		require.Empty(t, cl.nodes[1].Membership().Warnings, "a member that is down has no value")
 	})
 }

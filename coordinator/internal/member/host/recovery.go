@@ -186,7 +186,6 @@ func (rs *recoveryServer) commit(in *incarnation, plan *catalog.Recovery) error 
 		s.Prepared = nil
 		s.Recovery = plan
 		s.Counter = in.replicas.raiser.highest() // discard has disconnected the replicas
-		s.MinGeneration = plan.Generation
 	})
 	if in.id.State().Recovery != plan {
 		return errors.New("cannot store the plan: check the node's log, and repeat the command")

@@ -98,7 +98,7 @@ func TestRecovery_NoneRetiresBeforeAllHavePrepared(t *testing.T) {
 	withRunningCluster(t, func(t *testing.T, cl *cluster) {
 		plan := cl.plan(catalog.RecoveryRequest{Groups: 2})
 		cl.sendPlan(recoveryrpc.OpPrepare, plan, 1, 2)
-		require.ErrorContains(t, cl.sendAs(admin, recoveryrpc.OpCommit, plan, 1), "node 3 has not prepared")
+		require.ErrorContains(t, cl.sendAs(admin, recoveryrpc.OpCommit, plan, 1), "node-3 has not prepared")
 
 		// A plan that all have prepared is harmless too, and expires.
 		cl.sendPlan(recoveryrpc.OpPrepare, plan, 3)

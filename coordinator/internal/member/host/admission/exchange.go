@@ -90,10 +90,7 @@ func (g *Gate) recordedStarts() []recordedStart {
 }
 
 // send adds this node's report to m and writes it.
-func (g *Gate) send(stream *transport.Stream, m message) error { return stream.Send(g.encode(m)) }
-
-// encode adds this node's report to m and returns its frame.
-func (g *Gate) encode(m message) []byte {
+func (g *Gate) send(stream *transport.Stream, m message) error {
 	g.mu.RLock()
 	m.Start = g.cfg.Identity.Start
 	m.Earlier = g.cfg.Identity.Earlier
@@ -102,7 +99,7 @@ func (g *Gate) encode(m message) []byte {
 	m.Report.Address = g.cfg.Address.String() // it may be newer than the report
 	m.Clock = g.cfg.Clocks.Own()
 	frame, _ := cbor.Marshal(m) // every field can be encoded
-	return frame
+	return stream.Send(frame)
 }
 
 // receive reads a message.
@@ -159,7 +156,7 @@ func (g *Gate) catalogFor(theirs catalog.Report) *catalog.Catalog {
 	return nil
 }
 
-// ServeReports responds to a node's requests until the stream fails.
+// ServeReports responds to a node's requests until the stream fails. It holds one message at a time.
 func (g *Gate) ServeReports(request *transport.Request) {
 	var reply []byte
 	if g.ctx.Err() == nil {
@@ -181,10 +178,8 @@ func (g *Gate) ServeReports(request *transport.Request) {
 	if g.ctx.Err() == nil {
 		stream.CloseOnDone(g.ctx)
 	}
-	in := g.newInboundStream(stream)
-	defer in.buffer.Close()
 	for first := true; ; first = false {
-		request, err := in.receive()
+		request, err := g.receive(stream)
 		if err != nil {
 			return
 		}
@@ -202,7 +197,7 @@ func (g *Gate) ServeReports(request *transport.Request) {
 			stream.SetPeerHost(host)
 			g.observeRequest(node, stream, g.trustedReport(node, request))
 		}
-		if in.send(response) != nil {
+		if g.send(stream, response) != nil {
 			return
 		}
 	}
@@ -235,6 +230,9 @@ func (p *peer) responds() bool { return p.state >= peerForeign }
 // inCluster reports whether p, which may be nil, responds as a node of this cluster.
 func (p *peer) inCluster() bool { return p != nil && p.state >= peerUnadmitted }
 
+// hasAccepted reports whether an admitted process of p has ever accepted this one.
+func (p *peer) hasAccepted() bool { return p.admitted.Incarnation != 0 }
+
 // peer is the state of another node. Only responses update its report, which thus
 // describes the process that this node can reach.
 type peer struct {
@@ -259,10 +257,9 @@ type peer struct {
 	failing    time.Time                // when err became non-nil
 	logged     string                   // the failure that was last logged
 
-	admitted   introduction  // the last admitted process that has accepted a request of this node
-	admittedAt string        // its address
-	refused    datadir.Start // the last second start; see checkSecondStart
-	refusedAt  uint64        // value of started when it was first refused
+	admitted  introduction  // the last admitted process that has accepted a request of this node
+	refused   datadir.Start // the last second start; see checkSecondStart
+	refusedAt uint64        // value of started when it was first refused
 }
 
 // moveTo makes p dial a new address without waiting for the dial in progress. Gate.mu must be held.
@@ -687,7 +684,6 @@ func (g *Gate) handleResponse(p *peer, address string, m message) (ignored bool,
 	self := g.self
 	if admitted {
 		p.admitted = sender.introduction
-		p.admittedAt = address
 	}
 	g.mu.Unlock()
 	ignored = g.offerCatalog(p.node, m)

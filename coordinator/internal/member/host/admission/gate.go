@@ -12,7 +12,6 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/member/budget"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/tokenclock"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
@@ -66,7 +65,6 @@ type Gate struct {
 
 	logLimit *rate.Limiter // of the warnings that a peer can cause
 
-	inbound inbound
 	failure atomic.Pointer[transport.RejectedError] // set by Fail
 
 	mu        sync.RWMutex
@@ -95,7 +93,6 @@ func New(cfg Config, self catalog.Report) *Gate {
 	g.hadQuorum = time.Now()
 	g.applicants = map[catalog.NodeID]applicant{}
 	g.logLimit = rate.NewLimiter(rate.Every(unreachableLogDelay), 1)
-	g.inbound.budget = budget.New(maxInboundBytes, budget.Largest)
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	return g
 }

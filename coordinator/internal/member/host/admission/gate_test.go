@@ -55,7 +55,7 @@ func withCluster(t *testing.T, test func(*testing.T, *cluster)) {
 		b := catalog.Bootstrap{Groups: 1, Settings: catalog.Settings{Size: 3, MaxTTL: time.Minute}}
 		reports := catalog.Reports{}
 		for _, node := range []catalog.NodeID{1, 2, 3} {
-			id, err := datadir.Open(t.TempDir(), "test", node)
+			id, err := datadir.Options{}.Open(t.TempDir(), "test", node)
 			require.NoError(t, err)
 			require.NoError(t, id.Close())
 			cl.dirs[node], reports[node] = id.Dir, catalog.Report{Address: address(node), Directory: id.State().Directory, Bootstrap: &b}
@@ -109,7 +109,7 @@ func (cl *cluster) startAdvertising(id catalog.NodeID, dir, at, advertised strin
 	t, c := cl.t, cl.catalog
 	n := &node{t: t, frames: make(chan string, 10)}
 	var err error
-	n.id, err = datadir.Open(dir, "test", id)
+	n.id, err = datadir.Options{}.Open(dir, "test", id)
 	require.NoError(t, err)
 	n.update(func(s *datadir.State) {
 		s.SetCatalog(c)

@@ -91,9 +91,7 @@ func (g *Gate) ServeSeeds(request *transport.Request) {
 	defer cancel()
 	stream.CloseOnDone(ctx)
 	g.observeStream(stream)
-	in := g.newInboundStream(stream)
-	defer in.buffer.Close()
-	if in.send(g.answerTo(catalog.NodeID(request.Peer.Node), q)) == nil {
+	if g.send(stream, g.answerTo(catalog.NodeID(request.Peer.Node), q)) == nil {
 		_, _ = stream.Receive(0, nil) // closing first could discard the answer
 	}
 }
@@ -175,6 +173,11 @@ func (g *Gate) lookUpSeeds() (addresses []string, failure error) {
 		}
 	}
 	rand.Shuffle(len(addresses), func(i, j int) { addresses[i], addresses[j] = addresses[j], addresses[i] })
+	if failure == nil {
+		g.mu.Lock()
+		g.seeds.addresses = slices.Clone(addresses)
+		g.mu.Unlock()
+	}
 	return addresses, failure
 }
 
@@ -183,9 +186,6 @@ func (g *Gate) lookUpSeeds() (addresses []string, failure error) {
 func (g *Gate) bootstrap() error {
 	addresses, lookupErr := g.lookUpSeeds()
 	g.mu.Lock()
-	if lookupErr == nil {
-		g.seeds.addresses = addresses
-	}
 	addresses = slices.Concat(g.seeds.known(), addresses)
 	asked := time.Now()
 	g.mu.Unlock()

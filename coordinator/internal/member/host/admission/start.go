@@ -130,7 +130,7 @@ func (g *Gate) hasQuorumWithout(node catalog.NodeID) bool {
 	p := g.peers[node]
 	others := g.reportsLocked()
 	delete(others, node)
-	return p != nil && p.admittedAt != "" && g.cfg.Identity.State().Catalog.HasQuorum(others)
+	return p != nil && p.hasAccepted() && g.cfg.Identity.State().Catalog.HasQuorum(others)
 }
 
 // contradicts reports whether c has on record a start of in's directory that in does not follow.

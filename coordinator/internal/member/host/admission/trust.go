@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"slices"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
@@ -46,20 +47,20 @@ func (g *Gate) offerCatalog(node catalog.NodeID, m message) (ignored bool) {
 	return m.Catalog.ID == c.ID && m.Catalog.Version > c.Version
 }
 
-// isExpectedAt reports whether the catalog has this address for node. Any other
+// isExpectedAt reports whether the seeds lead to address, or the catalog has it for node. Any other
 // address was advertised by a process that dialed in.
 func (g *Gate) isExpectedAt(node catalog.NodeID, address string) bool {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
 	member, _ := g.cfg.Identity.State().Catalog.Member(node)
-	return address == member.Address
+	return address == member.Address || slices.Contains(g.cfg.Seeds, address) || slices.Contains(g.seeds.addresses, address)
 }
 
 // isFirstContact reports whether address is where p is expected, and no admitted process of p has
 // accepted this one. What p says about the time before this start is then all that this node knows
 // of it. A member that has worked together with p cannot be stopped in this way.
 func (g *Gate) isFirstContact(p *peer, address string) bool {
-	g.mu.RLock()
-	defer g.mu.RUnlock()
-	return g.isExpectedAt(p.node, address) && p.admittedAt == ""
+	return g.isExpectedAt(p.node, address) && !p.hasAccepted() // only the caller's goroutine writes p.admitted
 }
 
 // quorumLost reports whether this node has tried to reach every member, and has had no quorum for
