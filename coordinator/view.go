@@ -48,7 +48,7 @@ func (c *Coordinator) followRecoveries() {
 	for {
 		old := c.view()
 		next := c.newView()
-		next.router = old.router.Successor(c.running, next.addGroup)
+		next.router = old.router.Next(c.running, next.addGroup)
 		if next.router == nil {
 			return
 		}

@@ -135,7 +135,7 @@ func (m *Machine) availability(c Acquire) (free, full bool, mismatch *Mismatch) 
 		if front.access().Capacity != c.Capacity {
 			return false, false, &Mismatch{claim.Key, front.access(), access}
 		}
-		if front.waiters > 0 || !m.holderSet(front).admits(access) {
+		if front.waiters > 0 || !m.holderSet(front).allows(access) {
 			free = false
 		}
 		if c.MaxWaiters > 0 && uint64(front.waiters) >= c.MaxWaiters {

@@ -374,13 +374,13 @@ func (c *checker) keys() error {
 func (c *checker) holders(front *queueEntry) error {
 	var h holderSet
 	for e := front; e != nil; e = e.next {
-		admitted := h.admits(e.access()) && (e == front || e.prev == h.last)
+		allowed := h.allows(e.access()) && (e == front || e.prev == h.last)
 		switch {
-		case e.access().Capacity != front.access().Capacity || e.isHeld() && !admitted:
+		case e.access().Capacity != front.access().Capacity || e.isHeld() && !allowed:
 			return violated(1, "key %q: %v conflicts with earlier requests", e.name, e.request.id())
 		case e.isHeld():
 			h = holderSet{e, h.count + 1, h.weight + e.weight()}
-		case admitted != (e.state == entryEligible):
+		case allowed != (e.state == entryEligible):
 			return violated(3, "key %q: eligibility of %v is wrong", e.name, e.request.id())
 		}
 	}

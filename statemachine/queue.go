@@ -37,8 +37,8 @@ type holderSet struct {
 	weight uint64
 }
 
-// admits reports whether a request is compatible with the holders.
-func (h holderSet) admits(a Access) bool {
+// allows reports whether a request is compatible with the holders.
+func (h holderSet) allows(a Access) bool {
 	weight, limit := a.weight()
 	return h.weight+weight <= limit
 }
@@ -86,7 +86,7 @@ func (m *Machine) firstWaiter(front *queueEntry) *queueEntry {
 // An entry stays eligible, because no request can pass it.
 func (m *Machine) updateEligible(front *queueEntry) {
 	e := m.firstWaiter(front)
-	if e == nil || e.state == entryEligible || !m.holderSet(front).admits(e.access()) {
+	if e == nil || e.state == entryEligible || !m.holderSet(front).allows(e.access()) {
 		return
 	}
 	e.state = entryEligible
@@ -98,7 +98,7 @@ func (m *Machine) updateEligible(front *queueEntry) {
 }
 
 // enqueue appends e to its key's queue. Unless e is waiting, the queue must have no
-// waiters and must admit it.
+// waiters and must allow it.
 func (m *Machine) enqueue(e *queueEntry) {
 	front, inUse := m.keys.get(e.name)
 	if inUse {
@@ -131,7 +131,7 @@ func (m *Machine) promote(e *queueEntry) {
 
 func (m *Machine) addHolder(front, e *queueEntry) {
 	h := m.holderSet(front)
-	if m.firstWaiter(front) != e || !h.admits(e.access()) {
+	if m.firstWaiter(front) != e || !h.allows(e.access()) {
 		panicf("key %q cannot be granted to %v", e.name, e.request.id())
 	}
 	e.state = entryHeld

@@ -191,9 +191,9 @@ func (l *loader) linkClaims(r *request) error {
 		front, inUse := l.m.keys.get(s.name)
 		switch {
 		case r.phase == waiting:
-		case !(holderSet{}).admits(s.access()):
+		case !(holderSet{}).allows(s.access()):
 			return fmt.Errorf("%w: %w", ErrMalformed, violated(10, "request %v is invalid", r.id()))
-		case inUse && (front.isHeld() && front.mode != s.mode || !l.m.holderSet(front).admits(s.access())):
+		case inUse && (front.isHeld() && front.mode != s.mode || !l.m.holderSet(front).allows(s.access())):
 			return fmt.Errorf("%w: key %q is held by both %v and %v", ErrMalformed, s.name, front.request.id(), r.id())
 		case inUse && front.waiters > 0:
 			return fmt.Errorf("%w: %w", ErrMalformed,

@@ -14,7 +14,7 @@ var ErrFenceChanged = errors.New("token: fence has changed")
 //
 // To reset a fence safely, stop the writer that sent the token. Then acquire the resource's lock
 // key exclusively, and use the token of that lease as To. All earlier leases have lower tokens, so
-// they stay fenced off. A token from an older lease would admit them again.
+// they stay fenced off. A token from an older lease would accept them again.
 type Reset struct {
 	// Resource is as in [Write].
 	Resource string
@@ -45,7 +45,7 @@ func (r Reset) checkOrder() error {
 // caller must read the fence and set it in one atomic step.
 //
 // Suppose an operator resets a fence to token 33, loses the response, and retries later. By then
-// the holder of token 34 may have written. Without this check the retry would admit 33 again.
+// the holder of token 34 may have written. Without this check the retry would accept 33 again.
 func (r Reset) CheckFence(highest Token) error {
 	if highest != r.From && highest != r.To {
 		return fmt.Errorf("%w: the fence of resource %s is %s, not %s", ErrFenceChanged, clip(r.Resource), highest, r.From)

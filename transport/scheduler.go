@@ -208,7 +208,7 @@ func (s *scheduler) removeLocked(h *scheduled) bool {
 }
 
 // withQueueTimeout limits a wait in a queue to half of the handshake's remaining time, so that an
-// overloaded queue does not admit only handshakes that are about to time out.
+// overloaded queue does not accept only handshakes that are about to time out.
 func withQueueTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	available := handshakeTimeout
 	if deadline, ok := ctx.Deadline(); ok {

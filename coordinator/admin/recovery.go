@@ -205,7 +205,7 @@ func (p *RecoveryPlan) addMember(m catalog.Member, result recoveryrpc.Result) {
 		return // it has stopped since the new cluster started
 	}
 	p.Members = append(p.Members, RecoveryMember{ID: coordinator.NodeID(m.ID), Name: m.Name, Address: m.Address})
-	p.addresses = append(p.addresses, result.Addresses[result.Survey[i].Directory])
+	p.addresses = append(p.addresses, result.Addresses[result.Survey[i].Store])
 }
 
 // Execute carries out the plan, and blocks until the new cluster grants locks. It keeps trying while

@@ -20,19 +20,19 @@ var errOverloaded = errors.New("too many concurrent requests")
 
 // limiter bounds the number of running and of waiting requests.
 type limiter struct {
-	admitted chan struct{} // semaphore for running and waiting requests
+	accepted chan struct{} // semaphore for running and waiting requests
 	running  chan struct{} // semaphore for running requests
 }
 
 func newLimiter() limiter {
-	return limiter{admitted: make(chan struct{}, maxRunning+maxWaiting), running: make(chan struct{}, maxRunning)}
+	return limiter{accepted: make(chan struct{}, maxRunning+maxWaiting), running: make(chan struct{}, maxRunning)}
 }
 
 // begin waits until a request may run, and returns a function to call afterwards. It fails if too
 // many requests are waiting or ctx is done.
 func (l limiter) begin(ctx context.Context) (end func(), err error) {
 	select {
-	case l.admitted <- struct{}{}:
+	case l.accepted <- struct{}{}:
 	default:
 		return nil, errOverloaded
 	}
@@ -40,10 +40,10 @@ func (l limiter) begin(ctx context.Context) (end func(), err error) {
 	case l.running <- struct{}{}:
 		return func() {
 			<-l.running
-			<-l.admitted
+			<-l.accepted
 		}, nil
 	case <-ctx.Done():
-		<-l.admitted
+		<-l.accepted
 		return nil, ctx.Err()
 	}
 }

@@ -93,7 +93,7 @@ func TestDashboard_WithheldBodiesDoNotBlockPages(t *testing.T) {
 				require.NoError(t, err)
 			}
 			time.Sleep(2 * writeTimeout)
-			require.Empty(t, s.dashboard.limiter.admitted, header)
+			require.Empty(t, s.dashboard.limiter.accepted, header)
 		})
 	}
 }

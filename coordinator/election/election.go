@@ -9,7 +9,7 @@
 // but campaigns again after a loss. Campaign, Resign, Leader and Observe correspond to the
 // methods of etcd's concurrency.Election. There is no Proclaim: a term has one value.
 //
-// A paused leader can resume after its successor was elected. Send the term with every write,
+// A paused leader can resume after the next leader was elected. Send the term with every write,
 // and check it at the resource; see package [token].
 package election
 
@@ -68,7 +68,7 @@ func New(c *coordinator.Coordinator, key string, opts ...coordinator.AcquireOpti
 //
 // The candidate leads while the returned lease is held. The lease's Token is the term, and its
 // Context is canceled when the term ends. Call Resign once the work has stopped, even after a
-// loss: a revoked leader otherwise delays its successor by up to one TTL.
+// loss: a revoked leader otherwise delays the next leader by up to one TTL.
 //
 // Campaign waits through outages and fails like [coordinator.Coordinator.Acquire]. It returns
 // [coordinator.ErrInvalid] if this Election is already campaigning or leading.

@@ -45,7 +45,7 @@ type Guard interface {
 	// Accept raises the fence without writing.
 	Accept(ctx context.Context, w token.Write) error
 	// ReadEntries reads the list under a shared lease with token t. If the guard
-	// admits the read, ReadEntries calls checked at the start of the read function,
+	// accepts the read, ReadEntries calls checked at the start of the read function,
 	// or before returning if the guard takes no such function. The suite makes one
 	// ReadEntries call at a time.
 	ReadEntries(ctx context.Context, resource string, t token.Token, checked func()) ([]string, error)

@@ -280,7 +280,7 @@ func (x *exchange) run(r *http.Request, a attempt, body []byte) http.Handler {
 		// Do not cancel a write when its client disconnects. The handler could stop halfway,
 		// leaving no response to replay to the client's retry. A handler that calls another
 		// service would also return while that service is still writing. The guard would
-		// unlock the resource and admit a newer holder, whose write the old one could then
+		// unlock the resource and accept a newer holder, whose write the old one could then
 		// overwrite.
 		ctx = context.WithValue(context.WithoutCancel(ctx), outcomeKey{}, override)
 	}

@@ -335,7 +335,7 @@ func (d osDisk) open(name string, do func(*os.File) error) error {
 }
 
 func (d osDisk) replace(name string, body []byte) error {
-	// The lock admits one writer, so one temporary name suffices. This also
+	// The lock allows one writer, so one temporary name suffices. This also
 	// overwrites anything left by a crashed writer.
 	temp, err := d.openEmpty(tempFile)
 	if err != nil {

@@ -118,7 +118,7 @@ var (
 	ErrFormat = errors.New("objectfence: unknown format")
 	// ErrCorrupt reports an invalid pointer, or a missing or altered version. Writes
 	// to the resource fail until it is repaired, because guessing the fence could
-	// admit a stale writer.
+	// accept a stale writer.
 	ErrCorrupt = errors.New("objectfence: corrupt object")
 )
 

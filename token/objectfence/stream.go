@@ -38,7 +38,7 @@ func (g *Guard) PutStrict(ctx context.Context, w token.Write, body io.Reader) (t
 	return g.put(ctx, w, w.CheckFenceStrict, body)
 }
 
-// errNeedsUpload reports that a Put is admitted but has no pending version.
+// errNeedsUpload reports that a Put is accepted but has no pending version.
 var errNeedsUpload = errors.New("no pending version")
 
 func (g *Guard) put(

@@ -13,13 +13,13 @@ import (
 	"github.com/palisade-go/palisade/coordinator/election"
 )
 
-// ErrNotLeader means that an [Elector] does not admit jobs, because it is not the leader or is
+// ErrNotLeader means that an [Elector] does not allow jobs, because it is not the leader or is
 // shutting down.
 var ErrNotLeader = errors.New("gocronlock: not the leader")
 
 var errElected = errors.New("elected")
 
-// An Elector is a [gocron.Elector] that admits jobs while it leads an election. It campaigns in
+// An Elector is a [gocron.Elector] that allows jobs while it leads an election. It campaigns in
 // the background, and again after each loss, until Shutdown. It is safe for concurrent use.
 //
 // gocron does not tell an elector when a job ends, so the Elector waits only for jobs that are
@@ -36,7 +36,7 @@ type Elector struct {
 	err     error         // the reason; set before done is closed
 
 	mu    sync.Mutex
-	lease *coordinator.Lease // nil unless jobs are admitted
+	lease *coordinator.Lease // nil unless jobs are allowed
 	tasks sync.WaitGroup
 }
 
@@ -129,7 +129,7 @@ func (e *Elector) Task(fn func(context.Context, *coordinator.Lease) error) gocro
 		return nil // NewJob reports it
 	}
 	return gocron.NewTask(func(ctx context.Context) error {
-		lease, err := e.admit()
+		lease, err := e.allow()
 		if err != nil {
 			return err
 		}
@@ -141,7 +141,7 @@ func (e *Elector) Task(fn func(context.Context, *coordinator.Lease) error) gocro
 	})
 }
 
-func (e *Elector) admit() (*coordinator.Lease, error) {
+func (e *Elector) allow() (*coordinator.Lease, error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if err := e.check(); err != nil {
@@ -151,7 +151,7 @@ func (e *Elector) admit() (*coordinator.Lease, error) {
 	return e.lease, nil
 }
 
-// Shutdown stops admitting jobs, waits for those wrapped with Task, and then resigns. If ctx is
+// Shutdown stops allowing jobs, waits for those wrapped with Task, and then resigns. If ctx is
 // done first, it returns the context's error, and the remaining steps continue in the background.
 //
 // Shut down the scheduler first, then the Elector, and then the Coordinator, whose Shutdown

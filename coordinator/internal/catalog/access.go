@@ -86,7 +86,7 @@ func (c *Catalog) inheritAccess(old oldClusters) {
 // Access of c or of a later version.
 func (c *Catalog) EnforcedBy(reports Reports) bool {
 	for node, r := range reports {
-		if c.Admits(node, r.Directory) && r.Cluster == c.ID && r.Enforced < c.Version {
+		if c.Admits(node, r.Store) && r.Cluster == c.ID && r.Enforced < c.Version {
 			return false
 		}
 	}

@@ -74,11 +74,11 @@ func TestEnforcedBy(t *testing.T) {
 		report Report
 		want   bool
 	}{
-		"earlier version": {Report{Directory: m.Directory, Cluster: c.ID, Enforced: previous}, false},
-		"same version":    {Report{Directory: m.Directory, Cluster: c.ID, Enforced: c.Version}, true},
-		"later version":   {Report{Directory: m.Directory, Cluster: c.ID, Enforced: c.Version + 1}, true},
-		"other directory": {Report{Directory: "other", Cluster: c.ID, Enforced: previous}, true},
-		"other cluster":   {Report{Directory: m.Directory, Cluster: c.ID + 1, Enforced: previous}, true},
+		"earlier version": {Report{Store: m.Store, Cluster: c.ID, Enforced: previous}, false},
+		"same version":    {Report{Store: m.Store, Cluster: c.ID, Enforced: c.Version}, true},
+		"later version":   {Report{Store: m.Store, Cluster: c.ID, Enforced: c.Version + 1}, true},
+		"other directory": {Report{Store: "other", Cluster: c.ID, Enforced: previous}, true},
+		"other cluster":   {Report{Store: m.Store, Cluster: c.ID + 1, Enforced: previous}, true},
 	} {
 		require.Equal(t, tc.want, c.EnforcedBy(Reports{m.ID: tc.report}), name)
 	}

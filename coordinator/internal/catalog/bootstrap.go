@@ -69,13 +69,13 @@ func (c *Catalog) finishProposal(reports Reports) {
 }
 
 // Confirm returns version 1 of c, the proposal of a recovery, if every member has either stored version 0
-// or lost the directory that version 0 lists. Without this step, a member could miss the start of the new
+// or lost the store that version 0 lists. Without this step, a member could miss the start of the new
 // cluster. A second recovery that found only that member would not know which stores must have stopped.
 //
-// A member that has lost its directory can never store version 0, so waiting for it would not
+// A member that has lost its store can never store version 0, so waiting for it would not
 // end. Nor can the others simply propose again. Suppose that A and C have stored version 1 and
 // granted a lock, and that C is then wiped. B still has version 0, and sees just what it would
-// see if nobody had confirmed. So the cluster starts with the lost directory as one of its
+// see if nobody had confirmed. So the cluster starts with the lost store as one of its
 // voters, and replaces it like any other. There is never a second proposal, so a recovery keeps
 // its generation and its wait.
 func (c *Catalog) Confirm(reports Reports) (*Catalog, error) {

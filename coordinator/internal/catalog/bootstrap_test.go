@@ -13,7 +13,7 @@ import (
 func emptyNodes(b *Bootstrap) Reports {
 	b.Size = 3
 	b.Groups = 2
-	return Reports{1: {Directory: "x", Bootstrap: b}, 2: {Directory: "y", Bootstrap: b}, 3: {Directory: "z", Bootstrap: b}}
+	return Reports{1: {Store: "x", Bootstrap: b}, 2: {Store: "y", Bootstrap: b}, 3: {Store: "z", Bootstrap: b}}
 }
 
 func TestBootstrap(t *testing.T) {
@@ -24,7 +24,7 @@ func TestBootstrap(t *testing.T) {
 	require.True(t, c.Bootstrapped())
 	require.Zero(t, c.Wait)
 
-	reports[3] = Report{Directory: "wiped", Bootstrap: &b}
+	reports[3] = Report{Store: "wiped", Bootstrap: &b}
 	again, err := b.ProposeAmong(reports, 1, time.Unix(0, 0))
 	require.NoError(t, err)
 	require.NotEqual(t, c.ID, again.ID)
@@ -33,7 +33,7 @@ func TestBootstrap(t *testing.T) {
 	other.Groups, other.Size = 3, 5
 	require.Equal(t, "Size is 3 here and 5 there, Groups is 2 here and 3 there", b.Diff(other))
 	for _, config := range []*Bootstrap{nil, &other} {
-		reports[3] = Report{Directory: "z", Bootstrap: config}
+		reports[3] = Report{Store: "z", Bootstrap: config}
 		_, err = b.ProposeAmong(reports, 1, time.Unix(0, 0))
 		require.ErrorContains(t, err, "node 3 has")
 	}
@@ -42,15 +42,15 @@ func TestBootstrap(t *testing.T) {
 func TestConfirm(t *testing.T) {
 	c := voterCatalog("x", "y", "z")
 	c.Version = 0
-	reports := Reports{3: {Directory: "z"}}
-	reports[1], reports[2] = Report{Directory: "x", Cluster: c.ID}, Report{Directory: "y", Cluster: c.ID}
+	reports := Reports{3: {Store: "z"}}
+	reports[1], reports[2] = Report{Store: "x", Cluster: c.ID}, Report{Store: "y", Cluster: c.ID}
 	_, err := c.Confirm(reports)
 	require.ErrorContains(t, err, "waiting for node 3")
-	reports[3] = Report{Directory: "wiped"}
+	reports[3] = Report{Store: "wiped"}
 	confirmed, err := c.Confirm(reports)
 	require.NoError(t, err)
 	require.Equal(t, c.next(), confirmed, "the lost directory is replaced later")
-	reports[3] = Report{Directory: "z", Cluster: c.ID}
+	reports[3] = Report{Store: "z", Cluster: c.ID}
 	c, err = c.Confirm(reports)
 	require.NoError(t, err)
 	require.True(t, c.Bootstrapped())

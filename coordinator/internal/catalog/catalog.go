@@ -35,7 +35,7 @@
 //
 // # Invariants
 //
-//  1. A replica ID belongs to one data directory and is never reused.
+//  1. A replica ID belongs to one store and is never reused.
 //  2. Replica.Voter and Replica.Leaving are never cleared.
 //  3. Only a leaving replica is removed from Raft. It stays in the catalog until
 //     Raft has barred its ID. (Dragonboat remembers every ID that it was asked to remove,
@@ -95,8 +95,8 @@ type ClusterID uint64
 
 func (id ClusterID) String() string { return fmt.Sprintf("%016x", uint64(id)) }
 
-// DirectoryID is the random ID of a data directory, in hexadecimal.
-type DirectoryID string
+// StoreID is the random ID of a store, in hexadecimal.
+type StoreID string
 
 // ReplicaID identifies a replica within its group. The low 32 bits are the node ID. The high
 // bits are the catalog version that assigned the replica.
@@ -167,14 +167,14 @@ type Settings struct {
 
 // Member is a node that may host replicas.
 type Member struct {
-	ID        NodeID      `cbor:"1,keyasint,omitzero"`
-	Address   string      `cbor:"2,keyasint,omitzero"`
-	Directory DirectoryID `cbor:"3,keyasint,omitzero"`
-	Leaving   bool        `cbor:"5,keyasint,omitzero" json:",omitzero"`  // the member is dropped with its last replica
-	Zone      string      `cbor:"7,keyasint,omitzero" json:",omitzero"`  // as last reported; may be empty
-	Name      string      `cbor:"8,keyasint,omitzero" json:",omitzero"`  // as last reported
-	Stopping  bool        `cbor:"9,keyasint,omitzero" json:",omitzero"`  // as last reported, so a restart clears it
-	Unwanted  bool        `cbor:"10,keyasint,omitzero" json:",omitzero"` // set by OpRemove: the next spare replaces the member
+	ID       NodeID  `cbor:"1,keyasint,omitzero"`
+	Address  string  `cbor:"2,keyasint,omitzero"`
+	Store    StoreID `cbor:"3,keyasint,omitzero"`
+	Leaving  bool    `cbor:"5,keyasint,omitzero" json:",omitzero"`  // the member is dropped with its last replica
+	Zone     string  `cbor:"7,keyasint,omitzero" json:",omitzero"`  // as last reported; may be empty
+	Name     string  `cbor:"8,keyasint,omitzero" json:",omitzero"`  // as last reported
+	Stopping bool    `cbor:"9,keyasint,omitzero" json:",omitzero"`  // as last reported, so a restart clears it
+	Unwanted bool    `cbor:"10,keyasint,omitzero" json:",omitzero"` // set by OpRemove: the next spare replaces the member
 	// Exchange says which spare replaces the member and why, or is empty. The member is dropped with its last
 	// replica. Unlike Leaving, Exchange is cleared if the member returns in time.
 	Exchange string `cbor:"11,keyasint,omitzero" json:",omitzero"`
@@ -193,11 +193,11 @@ type Group struct {
 	Target []NodeID `cbor:"3,keyasint,omitzero" json:",omitzero"`
 }
 
-// Replica is a copy of a group in one data directory.
+// Replica is a copy of a group in one store.
 type Replica struct {
-	ID        ReplicaID   `cbor:"1,keyasint,omitzero"`
-	Directory DirectoryID `cbor:"2,keyasint,omitzero"`
-	Voter     bool        `cbor:"3,keyasint,omitzero" json:",omitzero"` // known to have been promoted
+	ID    ReplicaID `cbor:"1,keyasint,omitzero"`
+	Store StoreID   `cbor:"2,keyasint,omitzero"`
+	Voter bool      `cbor:"3,keyasint,omitzero" json:",omitzero"` // known to have been promoted
 	// Replaces is the voter whose place this replica takes, for as long as the group lists that
 	// voter. Otherwise it is 0.
 	Replaces ReplicaID `cbor:"4,keyasint,omitzero" json:",omitzero"`
@@ -212,9 +212,9 @@ func (r Replica) Stable() bool { return r.Voter && !r.Leaving }
 // Stable reports whether the group has no change in progress.
 func (g Group) Stable() bool { return count(g.Replicas, Replica.Stable) == len(g.Replicas) }
 
-// In returns the group's replica in a directory. There is at most one.
-func (g Group) In(dir DirectoryID) (Replica, bool) {
-	return find(g.Replicas, func(r Replica) bool { return r.Directory == dir })
+// In returns the group's replica in a store. There is at most one.
+func (g Group) In(store StoreID) (Replica, bool) {
+	return find(g.Replicas, func(r Replica) bool { return r.Store == store })
 }
 
 func (g Group) hasReplicaOn(node NodeID) bool {
@@ -284,15 +284,15 @@ func labels(members []Member, nodes ...NodeID) string {
 	return strings.Join(texts, ",")
 }
 
-// Admits reports whether a node may take part in Raft with the given directory.
+// Admits reports whether a node may take part in Raft with the given store.
 //
-// A replaced directory is admitted until its last replica is removed. Suppose that a
+// A replaced store is admitted until its last replica is removed. Suppose that a
 // member's store seems corrupt, the catalog lists a successor, and a second voter dies
 // before the new replica votes. Only the old store can then restore the quorum, so it must
 // not be locked out.
-func (c *Catalog) Admits(node NodeID, dir DirectoryID) bool {
+func (c *Catalog) Admits(node NodeID, store StoreID) bool {
 	m, ok := c.Member(node)
-	return ok && dir != "" && (m.Directory == dir || c.hasReplica(node, func(r Replica) bool { return r.Directory == dir }))
+	return ok && store != "" && (m.Store == store || c.hasReplica(node, func(r Replica) bool { return r.Store == store }))
 }
 
 // HasOtherVoter reports whether a node other than the given one votes in some group.
@@ -334,9 +334,9 @@ func (c *Catalog) hasAnyReplica(node NodeID) bool {
 	return c.hasReplica(node, func(Replica) bool { return true })
 }
 
-// hasOldDirectory reports whether a replaced directory of m is still admitted.
-func (c *Catalog) hasOldDirectory(m Member) bool {
-	return c.hasReplica(m.ID, func(r Replica) bool { return r.Directory != m.Directory })
+// hasOldStore reports whether a replaced store of m is still admitted.
+func (c *Catalog) hasOldStore(m Member) bool {
+	return c.hasReplica(m.ID, func(r Replica) bool { return r.Store != m.Store })
 }
 
 // next returns a modifiable copy of c with the next version.
@@ -376,14 +376,14 @@ func (c *Catalog) Check() error {
 		len(c.Members) <= maxListed && len(c.Groups) >= 1 && len(c.Groups) <= MaxGroups
 	var last NodeID
 	for _, m := range c.Members {
-		ok = ok && m.ID > last && m.ID <= MaxNodeID && m.Directory != ""
+		ok = ok && m.ID > last && m.ID <= MaxNodeID && m.Store != ""
 		last = m.ID
 	}
 	for _, g := range c.Groups {
 		ok = ok && len(g.Initial) > 0 && len(g.Replicas) > 0
 		for _, r := range g.Replicas {
 			_, listed := c.Member(r.ID.Node())
-			first, _ := g.In(r.Directory)
+			first, _ := g.In(r.Store)
 			ok = ok && listed && first == r && r.ID.Version() <= c.Version
 		}
 	}
@@ -395,11 +395,11 @@ func (c *Catalog) Check() error {
 
 // Report is a node's description of itself.
 type Report struct {
-	Address   string      `cbor:"1,keyasint,omitzero"`
-	Directory DirectoryID `cbor:"2,keyasint,omitzero"`
-	// Bound is set if a catalog has ever admitted the directory. Such a directory may hold
+	Address string  `cbor:"1,keyasint,omitzero"`
+	Store   StoreID `cbor:"2,keyasint,omitzero"`
+	// WasAdmitted is set if a catalog has ever admitted the store. Such a store may hold
 	// Raft state, so Plan does not accept it as an empty one.
-	Bound bool `cbor:"3,keyasint,omitzero"`
+	WasAdmitted bool `cbor:"3,keyasint,omitzero"`
 	// Cluster, Version and Generation are those of the stored catalog. Without one, Generation is the
 	// lowest that the node accepts, and the others are zero.
 	Cluster    ClusterID `cbor:"4,keyasint,omitzero"`
@@ -414,10 +414,10 @@ type Report struct {
 	// Slow is set if the node is persistently much slower than its peers.
 	Slow     bool                                   `cbor:"10,keyasint,omitzero" json:",omitzero"`
 	Replicas map[statemachine.GroupID]ReplicaReport `cbor:"11,keyasint,omitzero"` // those that are running
-	// Connected lists the directories of the peers that respond to the node, ordered by node ID. It
+	// Connected lists the stores of the peers that respond to the node, ordered by node ID. It
 	// changes only when a peer appears or disappears.
-	Connected []DirectoryID `cbor:"14,keyasint,omitzero" json:",omitzero"`
-	Zone      string        `cbor:"15,keyasint,omitzero" json:",omitzero"`
+	Connected []StoreID `cbor:"14,keyasint,omitzero" json:",omitzero"`
+	Zone      string    `cbor:"15,keyasint,omitzero" json:",omitzero"`
 
 	// These fields are set only while the node is prepared to bootstrap a cluster: it has no
 	// catalog, and has either never been in a cluster or committed a recovery. Retired is nil
@@ -465,9 +465,9 @@ type ReplicaReport struct {
 // Reports holds the reports of the reachable nodes.
 type Reports map[NodeID]Report
 
-// Running reports whether m is reachable and uses its bound directory.
+// Running reports whether m is reachable and uses its listed store.
 func (rs Reports) Running(m Member) bool {
-	return m.Directory != "" && rs[m.ID].Directory == m.Directory
+	return m.Store != "" && rs[m.ID].Store == m.Store
 }
 
 // replica returns the report of a replica, or false if it is not running.

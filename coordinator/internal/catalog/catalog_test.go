@@ -11,8 +11,8 @@ import (
 
 func TestDecode(t *testing.T) {
 	const stored = `{"ID":9,"Version":2,"Generation":1,"Replicas":3,"MaxTTL":60,"Size":3,"MachineVersion":2,"BootstrapVersion":1,"Wait":63,"Replaces":[8],` +
-		`"Members":[{"ID":1,"Address":"n1:1","Directory":"a","Leaving":true},{"ID":2,"Address":"n2:1","Directory":"b","Stopping":true}],` +
-		`"Groups":[{"Initial":[1],"Replicas":[{"ID":1,"Directory":"a","Voter":true,"Leaving":true},{"ID":8589934594,"Replaces":1,"Directory":"b"}]}],` +
+		`"Members":[{"ID":1,"Address":"n1:1","Store":"a","Leaving":true},{"ID":2,"Address":"n2:1","Store":"b","Stopping":true}],` +
+		`"Groups":[{"Initial":[1],"Replicas":[{"ID":1,"Store":"a","Voter":true,"Leaving":true},{"ID":8589934594,"Replaces":1,"Store":"b"}]}],` +
 		`"Changes":[{"ID":7,"Op":"remove","Node":1,"By":"admin"}]}`
 	c, err := Decode(stored)
 	require.NoError(t, err)
@@ -24,9 +24,9 @@ func TestDecode(t *testing.T) {
 		"no size":                   {`"Size"`, `"Other"`},
 		"no groups":                 {`Groups`, `Other`},
 		"no initial voters":         {`[1]`, `[]`},
-		"duplicate member":          {`"Members":[`, `"Members":[{"ID":1,"Directory":"a"},`},
+		"duplicate member":          {`"Members":[`, `"Members":[{"ID":1,"Store":"a"},`},
 		"replica of unknown member": {`8589934594`, `3`},
-		"member without a store":    {`:1","Directory":"b"`, `:1"`},
+		"member without a store":    {`:1","Store":"b"`, `:1"`},
 		"replica of later version":  {`"Version":2`, `"Version":1`},
 		"shared directory":          {`"b"}`, `"a"}`},
 	} {

@@ -47,7 +47,7 @@ func (c *Catalog) conflictProblem(node NodeID, reports Reports) string {
 func (c *Catalog) recoverCommand(reports Reports) string {
 	var lost []NodeID
 	for _, m := range c.Members {
-		if c.seemsLost(m, m.Directory, reports) {
+		if c.seemsLost(m, m.Store, reports) {
 			lost = append(lost, m.ID)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 )
 
 // This file moves each group towards its target. A replica moves in only one way, whether its member
-// is removed, is out of service, has lost its directory or has too many replicas:
+// is removed, is out of service, has lost its store or has too many replicas:
 //
 //  1. The exchange starts. The catalog assigns a learner, and records which voter it replaces. The
 //     exchange can still be canceled, which removes the learner.
@@ -21,10 +21,10 @@ import (
 //  3. It receives the newer catalog, and removes D too. The group has lost a voter, and the catalog
 //     lists one that Raft will never add again.
 
-// usable reports whether r is in the bound directory of a member that may keep replicas.
+// usable reports whether r is in the listed store of a member that may keep replicas.
 func (c *Catalog) usable(r Replica) bool {
 	m, _ := c.Member(r.ID.Node())
-	return m.isCandidate() && m.Directory == r.Directory
+	return m.isCandidate() && m.Store == r.Store
 }
 
 // placed returns the replica set from which the placer starts for g, in ascending order.
@@ -51,7 +51,7 @@ func (c *Catalog) placed(g Group) (nodes []NodeID) {
 // That is g.Target if there is one, except that a repair comes first. Otherwise:
 //
 //  1. g.Target moves a voter from C to D, whose learner never catches up.
-//  2. C loses its directory, and is bound to an empty one.
+//  2. C loses its store, and is listed to an empty one.
 //  3. C gets no new replica, because it is not in g.Target. The group lacks a working voter for as
 //     long as D is behind.
 func (c *Catalog) target(g Group) []NodeID {
@@ -129,11 +129,11 @@ func (c *Catalog) replaceUnusable(g *Group, target []NodeID) {
 	}
 }
 
-// vacant returns the members of target that can take a replica of g. A directory holds at most one, so
+// vacant returns the members of target that can take a replica of g. A store holds at most one, so
 // a member with a leaving replica must first delete that.
 func (c *Catalog) vacant(g Group, target []NodeID) []Member {
 	return slices.DeleteFunc(c.candidates(), func(m Member) bool {
-		_, occupied := g.In(m.Directory)
+		_, occupied := g.In(m.Store)
 		return occupied || !slices.Contains(target, m.ID)
 	})
 }
@@ -151,7 +151,7 @@ func (g Group) unreplaced() ReplicaID {
 // version 0 start as voters, and all later ones as learners.
 func (c *Catalog) assign(g *Group, m Member, replaces ReplicaID) {
 	id := ReplicaID(c.Version<<nodeIDBits | uint64(m.ID))
-	g.Replicas = append(g.Replicas, Replica{ID: id, Directory: m.Directory, Voter: c.Version == 0, Replaces: replaces})
+	g.Replicas = append(g.Replicas, Replica{ID: id, Store: m.Store, Voter: c.Version == 0, Replaces: replaces})
 }
 
 // exchange is a possible move of a voter to a member.

@@ -156,7 +156,7 @@ func (e *exploration) deliverAll() {
 func (e *exploration) key() string {
 	key := fmt.Sprint(e.faults, e.mayRemember, e.Size, e.Members, e.ChosenLast, e.Groups, e.rafts[0].Membership, e.rafts[0].caughtUp)
 	for _, node := range slices.Sorted(maps.Keys(e.up)) {
-		key += fmt.Sprint(e.up[node].Directory, e.up[node].Bound, e.up[node].Stopping)
+		key += fmt.Sprint(e.up[node].Store, e.up[node].WasAdmitted, e.up[node].Stopping)
 	}
 	if e.late != nil {
 		key += e.late.key

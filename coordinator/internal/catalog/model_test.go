@@ -34,7 +34,7 @@ type cluster struct {
 	trace   []string // committed steps
 }
 
-// disk is a data directory together with the process that uses it.
+// disk is a store together with the process that uses it.
 type disk struct {
 	Report
 	catalog *Catalog
@@ -82,24 +82,24 @@ func (c *cluster) check(ok bool, violation string) {
 	}
 }
 
-// startEmpty starts a node with a new directory. Node 2 gets "2a", then "2b", and so on.
+// startEmpty starts a node with a new store. Node 2 gets "2a", then "2b", and so on.
 func (c *cluster) startEmpty(node NodeID) *disk {
-	dir := DirectoryID(fmt.Sprintf("%d%c", node, 'a'+len(c.disks[node])))
-	d := &disk{Report: Report{Address: address(node), Directory: dir, MachineVersion: 1, ElectionTimeout: time.Second, Zone: c.zoneOf[node]}}
+	dir := StoreID(fmt.Sprintf("%d%c", node, 'a'+len(c.disks[node])))
+	d := &disk{Report: Report{Address: address(node), Store: dir, MachineVersion: 1, ElectionTimeout: time.Second, Zone: c.zoneOf[node]}}
 	c.up[node], c.disks[node] = d, append(c.disks[node], d)
 	return d
 }
 
-func (c *cluster) disk(node NodeID, dir DirectoryID) *disk {
-	d, _ := find(c.disks[node], func(d *disk) bool { return d.Directory == dir })
+func (c *cluster) disk(node NodeID, dir StoreID) *disk {
+	d, _ := find(c.disks[node], func(d *disk) bool { return d.Store == dir })
 	return d
 }
 
 // deliver makes a node store a catalog, and thus start and delete replicas.
 func (c *cluster) deliver(node NodeID, next *Catalog) {
 	if d := c.up[node]; d != nil && next.Version >= d.Version {
-		d.catalog, d.Cluster, d.Version, d.Bound = next, next.ID, next.Version, d.Bound || next.Admits(node, d.Directory)
-		if d.Bound && !next.Admits(node, d.Directory) { // the process continues with an empty store
+		d.catalog, d.Cluster, d.Version, d.WasAdmitted = next, next.ID, next.Version, d.WasAdmitted || next.Admits(node, d.Store)
+		if d.WasAdmitted && !next.Admits(node, d.Store) { // the process continues with an empty store
 			empty := c.startEmpty(node)
 			empty.Stopping = d.Stopping
 			empty.MachineVersion = d.MachineVersion
@@ -113,7 +113,7 @@ func (c *cluster) running(group int, id ReplicaID) bool {
 	if d == nil || d.catalog == nil {
 		return false
 	}
-	r, _ := d.catalog.Groups[group].In(d.Directory)
+	r, _ := d.catalog.Groups[group].In(d.Store)
 	return r.ID == id
 }
 
@@ -149,9 +149,9 @@ func (c *cluster) sync() {
 
 func (c *cluster) reports() Reports {
 	reports := Reports{}
-	var connected []DirectoryID
+	var connected []StoreID
 	for _, d := range slices.Concat(slices.Collect(maps.Values(c.up)), c.hidden) {
-		connected = append(connected, d.Directory)
+		connected = append(connected, d.Store)
 	}
 	for node, d := range c.up {
 		report := d.Report
@@ -162,7 +162,7 @@ func (c *cluster) reports() Reports {
 			continue
 		}
 		for i, g := range c.rafts {
-			if r, ok := d.catalog.Groups[i].In(d.Directory); ok && r.ID == g.leader {
+			if r, ok := d.catalog.Groups[i].In(d.Store); ok && r.ID == g.leader {
 				report.Replicas[groupID(i)] = ReplicaReport{ID: r.ID, Term: g.term, Membership: g.Membership}
 			} else if ok {
 				report.Replicas[groupID(i)] = ReplicaReport{ID: r.ID, CaughtUp: g.caughtUp[r.ID]}
@@ -191,7 +191,7 @@ func (c *cluster) commit(base, next *Catalog) bool {
 	c.check(c.MachineVersion >= base.MachineVersion, "the machine version decreased")
 	for node, disks := range c.disks {
 		for _, d := range disks {
-			c.check(d.MachineVersion >= c.MachineVersion || !c.Admits(node, d.Directory), "an admitted node lacks the machine version")
+			c.check(d.MachineVersion >= c.MachineVersion || !c.Admits(node, d.Store), "an admitted node lacks the machine version")
 		}
 	}
 	target := c.targetReplicas()
@@ -206,7 +206,7 @@ func (c *cluster) checkTransition(before, after Group, raft *raftGroup) {
 	c.check(slices.Equal(before.Initial, after.Initial), "the initial voters changed")
 	for _, old := range before.Replicas {
 		if r, ok := after.replica(old.ID); ok {
-			c.check(r.Directory == old.Directory, "a replica ID moved to another directory")
+			c.check(r.Store == old.Store, "a replica ID moved to another directory")
 			c.check((r.Voter || !old.Voter) && (r.Leaving || !old.Leaving), "Voter or Leaving was cleared")
 			if old.Stable() && r.Leaving {
 				learner, _ := after.replacement(r.ID)
@@ -217,9 +217,9 @@ func (c *cluster) checkTransition(before, after Group, raft *raftGroup) {
 		}
 	}
 	for _, r := range after.Replicas {
-		c.check(c.Admits(r.ID.Node(), r.Directory), "a replica's directory is not admitted")
+		c.check(c.Admits(r.ID.Node(), r.Store), "a replica's directory is not admitted")
 		c.check(!r.Stable() || slices.Contains(raft.Voters, r.ID), "a stable replica does not vote")
-		if !slices.ContainsFunc(before.Replicas, func(old Replica) bool { return old.ID == r.ID && old.Directory == r.Directory }) {
+		if !slices.ContainsFunc(before.Replicas, func(old Replica) bool { return old.ID == r.ID && old.Store == r.Store }) {
 			c.check(r.ID.Version() == c.Version, "a replica ID may have been used before")
 			c.copies++
 		}
@@ -243,7 +243,7 @@ func (c *cluster) prepare(group int, cached *Catalog, leader ReplicaID, m Member
 			return false
 		}
 		r, listed := c.Groups[group].replica(id)
-		c.trace = append(c.trace, fmt.Sprintf("group %d: %s %s", group+1, step.Action, r.Directory))
+		c.trace = append(c.trace, fmt.Sprintf("group %d: %s %s", group+1, step.Action, r.Store))
 		c.check(listed && !slices.Contains(g.Removed, id), "a step names a removed replica")
 		switch step.Action {
 		case StepDown:

@@ -105,7 +105,7 @@ func TestLayout_MergesSets(t *testing.T) {
 		c.Groups[i] = Group{Initial: voters}
 		c.rafts[i].Voters = voters
 		for _, id := range voters {
-			c.Groups[i].Replicas = append(c.Groups[i].Replicas, Replica{ID: id, Directory: c.up[id.Node()].Directory, Voter: true})
+			c.Groups[i].Replicas = append(c.Groups[i].Replicas, Replica{ID: id, Store: c.up[id.Node()].Store, Voter: true})
 		}
 	}
 	c.settle()

@@ -90,16 +90,16 @@ func (c *Catalog) leaving(node NodeID) bool {
 	return m.isOutgoing()
 }
 
-// upgrade raises the machine version once every admitted directory is known to support it. A
+// upgrade raises the machine version once every admitted store is known to support it. A
 // binary that is too old for the catalog refuses to run.
 //
 // So upgrade waits while a member is down, because it may return with an old binary. It also
-// waits while a replaced directory is admitted. That directory may still be needed for a
+// waits while a replaced store is admitted. That store may still be needed for a
 // quorum, and the member's report describes only the new one.
 func (c *Catalog) upgrade(reports Reports) {
 	var versions []statemachine.Version
 	for _, m := range c.Members {
-		if !reports.Running(m) || c.hasOldDirectory(m) {
+		if !reports.Running(m) || c.hasOldStore(m) {
 			return
 		}
 		versions = append(versions, reports[m.ID].MachineVersion)

@@ -119,7 +119,7 @@ func (c *cluster) checkRepairsHaveQuorum(before, after *Catalog, reports Reports
 func (c *cluster) injectFault(node NodeID, group int) {
 	m, _ := c.Member(node)
 	switch n, d := c.rng.IntN(12), c.up[node]; {
-	case m.Directory == "" || n == 0:
+	case m.Store == "" || n == 0:
 		c.startEmpty(node).MachineVersion = c.MachineVersion + 1 - statemachine.Version(c.rng.IntN(3))
 	case n == 1:
 		delete(c.up, node)
@@ -131,7 +131,7 @@ func (c *cluster) injectFault(node NodeID, group int) {
 		d.Zone = c.zoneOf[pick(c.rng, []NodeID{node, node, node, 1})]
 		d.Draining, c.rafts[group].leader = n == 3, 0
 	default:
-		c.up[node] = c.disk(node, m.Directory)
+		c.up[node] = c.disk(node, m.Store)
 	}
 }
 
@@ -148,7 +148,7 @@ func (c *cluster) heal() bool {
 	for range 20 {
 		for _, m := range c.Members {
 			if !c.reports().Running(m) && !quorum() {
-				c.up[m.ID] = c.disk(m.ID, m.Directory)
+				c.up[m.ID] = c.disk(m.ID, m.Store)
 			}
 		}
 		for _, d := range c.up {
@@ -220,7 +220,7 @@ func (c *cluster) checkSpread() {
 		}
 		fullest := slices.Max(slices.Collect(maps.Values(counts)))
 		for _, m := range c.Members {
-			_, has := g.In(m.Directory)
+			_, has := g.In(m.Store)
 			c.check(has || fullest <= counts[zone(m.ID)]+1, "a group is not spread over the zones")
 		}
 	}
@@ -257,8 +257,8 @@ func TestCatalog_Limits(t *testing.T) {
 	require.ErrorIs(t, c.change(Change{Op: OpResize, Size: MaxMembers + 1}), ErrInvalid)
 
 	// Every field has its longest value, and every replica is being replaced three times over.
-	long, dir := strings.Repeat("x", 260), DirectoryID(strings.Repeat("f", 32))
-	r := Replica{ID: 1<<64 - 1, Directory: dir, Voter: true, Replaces: 1<<64 - 1, Leaving: true}
+	long, dir := strings.Repeat("x", 260), StoreID(strings.Repeat("f", 32))
+	r := Replica{ID: 1<<64 - 1, Store: dir, Voter: true, Replaces: 1<<64 - 1, Leaving: true}
 	c.Members = slices.Repeat([]Member{{MaxNodeID, long, dir, true, long[:63], long[:63], true, true, long}}, maxListed)
 	c.Changes = slices.Repeat([]Change{{ID: 1<<64 - 1, Op: OpDisableRepair, Node: MaxNodeID, By: long + long, Client: long}}, maxChanges)
 	c.Groups = slices.Repeat([]Group{{slices.Repeat([]ReplicaID{MaxNodeID}, MaxReplicas), slices.Repeat([]Replica{r}, 4*MaxReplicas), slices.Repeat([]NodeID{MaxNodeID}, MaxReplicas)}}, MaxGroups)

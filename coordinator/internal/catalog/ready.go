@@ -4,8 +4,8 @@ import (
 	"fmt"
 )
 
-// ReadyProblem explains why a node that has started with dir is not yet a full member according to
-// c, or returns "". A full member has the bound directory, no replica left in another one, and no
+// ReadyProblem explains why a node that has started with store is not yet a full member according to
+// c, or returns "". A full member has the listed store, no replica left in another one, and no
 // replica that has yet to be promoted. It need not have any replica.
 //
 // A rollout stops the next member once this one is ready. Suppose that A, B and C vote, and that C
@@ -13,17 +13,17 @@ import (
 // too, the quorum never returns. The same is true after the promotion, for as long as C's old
 // replica is a fourth voter.
 //
-// A directory that was bound again may have voters that are already leaving. Each is about to be
+// A store that was listed again may have voters that are already leaving. Each is about to be
 // removed, and only then added again, so its group will have one voter less for a while.
-func (c *Catalog) ReadyProblem(node NodeID, dir DirectoryID) string {
-	if m, _ := c.Member(node); m.Directory != dir {
+func (c *Catalog) ReadyProblem(node NodeID, store StoreID) string {
+	if m, _ := c.Member(node); m.Store != store {
 		return "waiting for the cluster to accept this data directory"
 	}
 	var learners, old int
 	target := c.replicaCount()
 	for g, r := range c.replicasOn(node) {
 		switch {
-		case r.Directory != dir:
+		case r.Store != store:
 			old++
 		case !r.Voter && !r.Leaving:
 			learners++

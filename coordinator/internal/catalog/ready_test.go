@@ -25,7 +25,7 @@ func TestReadyProblem(t *testing.T) {
 	require.Empty(t, c.ReadyProblem(3, "3b"))
 }
 
-// The replica of a directory that was bound again leaves its group before it is added again.
+// The replica of a store that was listed again leaves its group before it is added again.
 func TestReadyProblem_BoundAgain(t *testing.T) {
 	c := newCluster(t, 1, 3, 1, 0)
 	c.startEmpty(3)

@@ -107,7 +107,7 @@ func (g Group) Next(group statemachine.GroupID, leader ReplicaID, m Membership, 
 	// would gain a voter and keep the lost one, until it had no quorum.
 	//
 	// A voter without a replacement goes if minReplicas voters remain. It also goes if the catalog
-	// wants fewer replicas, because its directory must then be emptied before it can take a new one.
+	// wants fewer replicas, because its store must then be emptied before it can take a new one.
 	id, ok := find(leaving, func(id ReplicaID) bool {
 		if replacement, replaced := g.replacement(id); replaced {
 			return slices.Contains(m.Voters, replacement.ID) && removable(id)
@@ -123,7 +123,7 @@ func (g Group) Next(group statemachine.GroupID, leader ReplicaID, m Membership, 
 	return Step{Remove, id}
 }
 
-// ProvesRollback reports whether c shows that dir, which stores old, is an outdated copy of
+// ProvesRollback reports whether c shows that store, which stores old, is an outdated copy of
 // a sole voter.
 //
 // Suppose that a cluster grows from one member to three, and the first member is then
@@ -132,14 +132,14 @@ func (g Group) Next(group statemachine.GroupID, leader ReplicaID, m Membership, 
 //
 // A member that merely missed some catalogs cannot look like this. A sole voter is the
 // leader, so it adds the other voters itself, and it stores the catalog that lists them
-// before it does. If c has such a voter and old does not list it, dir has lost that write.
-func (c *Catalog) ProvesRollback(old *Catalog, dir DirectoryID) bool {
+// before it does. If c has such a voter and old does not list it, store has lost that write.
+func (c *Catalog) ProvesRollback(old *Catalog, store StoreID) bool {
 	if old == nil || old.ID != c.ID {
 		return false
 	}
 	for i, g := range old.Groups {
-		if _, hosted := g.In(dir); hosted && len(g.Replicas) == 1 &&
-			slices.ContainsFunc(c.Groups[i].Replicas, func(r Replica) bool { return r.Voter && r.Directory != dir }) {
+		if _, hosted := g.In(store); hosted && len(g.Replicas) == 1 &&
+			slices.ContainsFunc(c.Groups[i].Replicas, func(r Replica) bool { return r.Voter && r.Store != store }) {
 			return true
 		}
 	}

@@ -32,10 +32,10 @@ const maxWait = 2 * MaxTTL
 type Recovery struct {
 	Settings `cbor:"1,keyasint,omitzero"`
 	Groups   int `cbor:"2,keyasint,omitzero"`
-	// Members take part in the recovery, each with the directory that it had when the plan was
+	// Members take part in the recovery, each with the store that it had when the plan was
 	// made. They are sorted by ID.
 	Members []Member `cbor:"3,keyasint,omitzero"`
-	// Lost lists the old members whose directories, as the operator declares, will not run again.
+	// Lost lists the old members whose stores, as the operator declares, will not run again.
 	Lost []NodeID `cbor:"5,keyasint,omitzero"`
 	// Wait is the minimum of Catalog.Wait.
 	Wait time.Duration `cbor:"6,keyasint,omitzero"`
@@ -105,18 +105,18 @@ func (r *Recovery) Validate() error {
 	return nil
 }
 
-// Retired proves that a directory has permanently left an earlier cluster. A node records it when
+// Retired proves that a store has permanently left an earlier cluster. A node records it when
 // it commits a recovery, and includes it in its reports.
 type Retired struct {
-	Directory DirectoryID `cbor:"1,keyasint,omitzero"`
-	Catalog   Catalog     `cbor:"2,keyasint,omitzero"` // the last one stored, without groups
-	Counter   uint64      `cbor:"3,keyasint,omitzero"` // the highest token counter that the node knew
+	Store   StoreID `cbor:"1,keyasint,omitzero"`
+	Catalog Catalog `cbor:"2,keyasint,omitzero"` // the last one stored, without groups
+	Counter uint64  `cbor:"3,keyasint,omitzero"` // the highest token counter that the node knew
 }
 
-// Retire returns the proof that dir has left the cluster of c. counter is the highest token counter
+// Retire returns the proof that store has left the cluster of c. counter is the highest token counter
 // of its replicas.
-func (c *Catalog) Retire(dir DirectoryID, counter uint64) *Retired {
-	retired := &Retired{Directory: dir, Catalog: *c, Counter: max(counter, c.InitialCounter)}
+func (c *Catalog) Retire(store StoreID, counter uint64) *Retired {
+	retired := &Retired{Store: store, Catalog: *c, Counter: max(counter, c.InitialCounter)}
 	retired.Catalog.Groups = nil
 	retired.Catalog.Changes = nil
 	retired.Catalog.AutoRepair = AutoRepair{Disabled: c.AutoRepair.Disabled}
@@ -209,7 +209,7 @@ func (r *Recovery) Propose(reports Reports, now time.Time) (*Catalog, error) {
 	missing := old.missing(func(m Member) bool {
 		_, takesPart := r.Member(m.ID)
 		report := reports[m.ID]
-		return takesPart && hasOrHad(report.Directory, report.Retired, m.Directory)
+		return takesPart && hasOrHad(report.Store, report.Retired, m.Store)
 	})
 	if err := r.checkLost(old, missing); err != nil {
 		return nil, err
@@ -234,9 +234,9 @@ func (r *Recovery) Propose(reports Reports, now time.Time) (*Catalog, error) {
 	return c, nil
 }
 
-// hasOrHad reports whether dir is a node's current directory, or the one that it has retired.
-func hasOrHad(current DirectoryID, retired *Retired, dir DirectoryID) bool {
-	return current == dir || retired != nil && retired.Directory == dir
+// hasOrHad reports whether store is a node's current store, or the one that it has retired.
+func hasOrHad(current StoreID, retired *Retired, store StoreID) bool {
+	return current == store || retired != nil && retired.Store == store
 }
 
 func compareMembers(a, b Member) int { return cmp.Compare(a.ID, b.ID) }

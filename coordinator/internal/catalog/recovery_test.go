@@ -14,14 +14,14 @@ func healthySurvey(t *testing.T, members, replicas int) (s Survey) {
 	c := newCluster(t, 1, members, 2, replicas).Catalog
 	for _, m := range c.Members {
 		configured := Bootstrap{Settings: Settings{Size: 3, MaxTTL: 20 * time.Second}, Groups: 4}
-		s = append(s, NodeState{Node: m.ID, Directory: m.Directory, Address: m.Address, Configured: configured, TTL: 15 * time.Second, Catalog: c})
+		s = append(s, NodeState{Node: m.ID, Store: m.Store, Address: m.Address, Configured: configured, TTL: 15 * time.Second, Catalog: c})
 	}
 	return s
 }
 
 func (s Survey) wipe(ids ...NodeID) Survey {
 	for _, id := range ids {
-		s[id-1].Directory = DirectoryID(fmt.Sprint("empty", id))
+		s[id-1].Store = StoreID(fmt.Sprint("empty", id))
 		s[id-1].Catalog = nil
 	}
 	return s
@@ -33,7 +33,7 @@ func (s Survey) commit(r *Recovery, ids ...NodeID) Survey {
 		n := &s[id-1]
 		n.Committed = r
 		if n.Catalog != nil {
-			n.Retired = n.Catalog.Retire(n.Directory, 0)
+			n.Retired = n.Catalog.Retire(n.Store, 0)
 			s.wipe(id)
 		}
 	}
@@ -93,7 +93,7 @@ func TestSurvey_Plan(t *testing.T) {
 			return s
 		}, request{Groups: 6}, "generation 2"},
 		"two processes": {func(s Survey) Survey {
-			return slices.Insert(s, 1, NodeState{Node: 1, Directory: "other"})
+			return slices.Insert(s, 1, NodeState{Node: 1, Store: "other"})
 		}, request{Force: true}, "two processes run as node 1"},
 	} {
 		r, err := tc.state(healthySurvey(t, 3, 0)).Plan(tc.request)
@@ -132,8 +132,8 @@ func TestRecovery_Bootstrap(t *testing.T) {
 		"unfinished wait":    {func() { newer().Wait = 190 * time.Second }, "3m10s"},
 		"same generation":    {func() { newer().Generation = 1 }, "already has generation 1"},
 		"empty directory":    {func() { s[0].Retired = nil }, "node 1 does not answer with its data directory"},
-		"replaced directory": {func() { s[0].Retired.Directory = "old" }, "node 1 does not answer with its data directory"},
-		"member added":       {func() { addMember(Member{ID: 4, Directory: "4a"}) }, "node 4 does not answer"},
+		"replaced directory": {func() { s[0].Retired.Store = "old" }, "node 1 does not answer with its data directory"},
+		"member added":       {func() { addMember(Member{ID: 4, Store: "4a"}) }, "node 4 does not answer"},
 	} {
 		s = healthySurvey(t, 3, 0).wipe(3)
 		old := s[0].Catalog
@@ -155,7 +155,7 @@ func propose(r *Recovery, s Survey) (*Catalog, error) {
 	b := r.Bootstrap()
 	reports := Reports{}
 	for _, n := range s {
-		reports[n.Node] = Report{Address: n.Address, Directory: n.Directory, Bootstrap: &b, Retired: n.Retired}
+		reports[n.Node] = Report{Address: n.Address, Store: n.Store, Bootstrap: &b, Retired: n.Retired}
 	}
 	return r.Propose(reports, time.Unix(0, 0))
 }

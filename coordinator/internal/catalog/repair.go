@@ -63,9 +63,9 @@ type Times struct {
 
 // Outage is a state of a member that Plan repairs if it lasts.
 type Outage struct {
-	Directory DirectoryID // the member's, which is not in service
+	Store StoreID // the member's, which is not in service
 	// Successor is the store with which the member runs instead. If it is empty, a spare is needed.
-	Successor DirectoryID
+	Successor StoreID
 }
 
 // outages returns the current outages, each with the time for which it must last.
@@ -73,10 +73,10 @@ func (c *Catalog) outages(reports Reports) map[Outage]time.Duration {
 	outages := map[Outage]time.Duration{}
 	for _, m := range c.Members {
 		if reason, delay := c.exchangeReason(m, reports); reason != "" && m.isCandidate() {
-			outages[Outage{Directory: m.Directory}] = delay
+			outages[Outage{Store: m.Store}] = delay
 		}
 		if r := reports[m.ID]; c.offersSuccessor(m, reports) && c.connectedTo(m, reports) == 0 {
-			outages[Outage{Directory: m.Directory, Successor: r.Directory}] = ReplaceElections * r.ElectionTimeout
+			outages[Outage{Store: m.Store, Successor: r.Store}] = ReplaceElections * r.ElectionTimeout
 		}
 	}
 	return outages
@@ -130,7 +130,7 @@ func (t *Timers) Observe(c *Catalog, reports Reports, now time.Duration) (held m
 func (c *Catalog) offersSuccessor(m Member, reports Reports) bool {
 	r := reports[m.ID]
 	permitted := !c.AutoRepair.Disabled || m.Unwanted
-	return permitted && !m.Leaving && !reports.Running(m) && (c.canList(r) || c.Admits(m.ID, r.Directory))
+	return permitted && !m.Leaving && !reports.Running(m) && (c.canList(r) || c.Admits(m.ID, r.Store))
 }
 
 // replaceStores lists the successors that members have offered for long enough.
@@ -138,13 +138,13 @@ func (c *Catalog) replaceStores(reports Reports, times Times) {
 	outages := c.outages(reports)
 	for i, m := range c.Members {
 		r := reports[m.ID]
-		outage := Outage{Directory: m.Directory, Successor: r.Directory}
+		outage := Outage{Store: m.Store, Successor: r.Store}
 		delay, current := outages[outage]
-		if r.Directory == "" || !current || times.Held[outage] < delay || c.quorumProblem(m.ID, reports) != "" {
+		if r.Store == "" || !current || times.Held[outage] < delay || c.quorumProblem(m.ID, reports) != "" {
 			continue
 		}
 		c.recordRepair(RepairReplace, m.ID, times, c.describeLoss(m, reports))
-		c.Members[i].Directory = r.Directory
+		c.Members[i].Store = r.Store
 		c.Members[i].Unwanted = false // that concerned the old store
 	}
 }
@@ -152,7 +152,7 @@ func (c *Catalog) replaceStores(reports Reports, times Times) {
 // connectedTo returns a member that is connected to the listed store of m, or 0. Such a store is not replaced.
 // Otherwise a leader that is cut off only from m would give up on a member that works.
 func (c *Catalog) connectedTo(m Member, reports Reports) NodeID {
-	peer, _ := find(c.Members, func(peer Member) bool { return slices.Contains(reports[peer.ID].Connected, m.Directory) })
+	peer, _ := find(c.Members, func(peer Member) bool { return slices.Contains(reports[peer.ID].Connected, m.Store) })
 	return peer.ID
 }
 
@@ -160,7 +160,7 @@ func (c *Catalog) connectedTo(m Member, reports Reports) NodeID {
 //
 // A repair waits for a quorum in each of the member's groups. Suppose that the stores of two of a
 // group's three voters are unreadable at one start, while group 1 keeps its quorum. The group cannot
-// add a replica until one of those stores returns. Binding the members' new stores would repair
+// add a replica until one of those stores returns. Listing the members' new stores would repair
 // nothing, and they would no longer return to the only ones that can restore the quorum.
 func (c *Catalog) quorumProblem(node NodeID, reports Reports) string {
 	for i, g := range c.Groups {
@@ -172,10 +172,10 @@ func (c *Catalog) quorumProblem(node NodeID, reports Reports) string {
 	return ""
 }
 
-// seemsLost reports whether another store than dir answers as m, or at the address of m.
-func (c *Catalog) seemsLost(m Member, dir DirectoryID, reports Reports) bool {
-	if r := reports[m.ID]; r.Directory != "" {
-		return r.Directory != dir
+// seemsLost reports whether another store than store answers as m, or at the address of m.
+func (c *Catalog) seemsLost(m Member, store StoreID, reports Reports) bool {
+	if r := reports[m.ID]; r.Store != "" {
+		return r.Store != store
 	}
 	return slices.ContainsFunc(c.spares(reports), func(spare Member) bool { return spare.Address == m.Address })
 }
@@ -183,7 +183,7 @@ func (c *Catalog) seemsLost(m Member, dir DirectoryID, reports Reports) bool {
 // describeLoss describes a member whose listed store seems lost.
 func (c *Catalog) describeLoss(m Member, reports Reports) string {
 	switch r := reports[m.ID]; {
-	case c.Admits(m.ID, r.Directory):
+	case c.Admits(m.ID, r.Store):
 		return c.Label(m.ID) + " has returned to its previous store"
 	case r.WasCorrupt:
 		return c.Label(m.ID) + " found its store corrupt (check its disk; if the fault was temporary, restart it)"
@@ -206,7 +206,7 @@ func (c *Catalog) RepairAdvice(node NodeID, reports Reports) string {
 		voters := g.voters()
 		lost := count(voters, func(r Replica) bool {
 			m, _ := c.Member(r.ID.Node())
-			return c.seemsLost(m, r.Directory, reports)
+			return c.seemsLost(m, r.Store, reports)
 		})
 		if 2*lost >= len(voters) {
 			return fmt.Sprintf("%d of the %d voters of group %d do not have their data; if that data is lost for good, see `palisadectl help recover`", lost, len(voters), groupID(i))

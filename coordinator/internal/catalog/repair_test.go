@@ -57,7 +57,7 @@ func TestAutoRepair_StaysOffAfterRecovery(t *testing.T) {
 	b := recovery.Bootstrap()
 	reports := Reports{}
 	for _, m := range c.Members {
-		reports[m.ID] = Report{Directory: "new" + m.Directory, Bootstrap: &b, Retired: c.Retire(m.Directory, 0)}
+		reports[m.ID] = Report{Store: "new" + m.Store, Bootstrap: &b, Retired: c.Retire(m.Store, 0)}
 	}
 	next, err := recovery.Propose(reports, time.Unix(0, 0))
 	require.NoError(t, err)

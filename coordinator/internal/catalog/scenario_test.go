@@ -15,7 +15,7 @@ import (
 // TestScenarios runs each file in testdata against the cluster model. The commands are:
 //
 //	bootstrap MEMBERS [groups=1] [replicas=0] [wait=D] [zones=a,b,c]          zones also of later nodes
-//	start NODE [dir=2a] [version=3] [address=A] [zone=Z] [draining] [behind] default: an empty directory
+//	start NODE [dir=2a] [version=3] [address=A] [zone=Z] [draining] [behind] default: an empty store
 //	start ... stopping
 //	resize N [id=N]
 //	handover NODE                                             print what the node waits for
@@ -50,7 +50,7 @@ func (c *cluster) run(cmd *scenariotest.Command) string {
 	node := func(i int) NodeID { return NodeID(cmd.UintArg(i)) }
 	switch cmd.Verb {
 	case "start":
-		d := c.disk(node(0), DirectoryID(cmd.Option("dir")))
+		d := c.disk(node(0), StoreID(cmd.Option("dir")))
 		if cmd.Option("dir") == "" {
 			d = c.startEmpty(node(0))
 		}

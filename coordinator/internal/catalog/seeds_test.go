@@ -14,7 +14,7 @@ func TestProposeAmong(t *testing.T) {
 	participants := func() Reports {
 		reports := Reports{}
 		for node, zone := range map[NodeID]string{1: "a", 2: "a", 3: "b", 4: "c"} {
-			reports[node] = Report{Address: address(node), Directory: DirectoryID(address(node)), Zone: zone, Bootstrap: &b}
+			reports[node] = Report{Address: address(node), Store: StoreID(address(node)), Zone: zone, Bootstrap: &b}
 		}
 		return reports
 	}

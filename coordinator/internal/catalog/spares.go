@@ -44,12 +44,12 @@ func (c *Catalog) spares(reports Reports) (spares []Member) {
 
 // canList reports whether the store that has sent r can become a member's.
 func (c *Catalog) canList(r Report) bool {
-	return r.Cluster == c.ID && !r.Bound && !r.Stopping && r.MachineVersion >= c.MachineVersion
+	return r.Cluster == c.ID && !r.WasAdmitted && !r.Stopping && r.MachineVersion >= c.MachineVersion
 }
 
 // member returns the catalog's entry for the node that has sent r.
 func (r Report) member(node NodeID) Member {
-	return Member{ID: node, Name: r.Name, Address: r.Address, Directory: r.Directory, Zone: r.Zone}
+	return Member{ID: node, Name: r.Name, Address: r.Address, Store: r.Store, Zone: r.Zone}
 }
 
 // sharingZone returns the number of candidates in zone, other than except.
@@ -120,7 +120,7 @@ func (c *Catalog) exchangeReason(m Member, reports Reports) (reason string, dela
 		return "", 0
 	case reports[m.ID].Failed:
 		return "its store has failed", 0
-	case c.seemsLost(m, m.Directory, reports):
+	case c.seemsLost(m, m.Store, reports):
 		return "another store answers at its address", brief
 	}
 	return "it is unreachable", cmp.Or(replaceAfter, DefaultReplaceAfter)
@@ -128,7 +128,7 @@ func (c *Catalog) exchangeReason(m Member, reports Reports) (reason string, dela
 
 func (c *Catalog) hasStalledReplica(m Member, reports Reports) bool {
 	for i, g := range c.Groups {
-		if r, ok := g.In(m.Directory); ok && reports.stalled(groupID(i), g, r.ID) {
+		if r, ok := g.In(m.Store); ok && reports.stalled(groupID(i), g, r.ID) {
 			return true
 		}
 	}
@@ -148,7 +148,7 @@ func (c *Catalog) chooseMembers(reports Reports, times Times) {
 	slices.SortStableFunc(candidates, func(a, b Member) int { return falseFirst(reports.Running(a), reports.Running(b)) })
 	for _, m := range candidates {
 		reason, delay := c.exchangeReason(m, reports)
-		lasted := times.Held[Outage{Directory: m.Directory}]
+		lasted := times.Held[Outage{Store: m.Store}]
 		if reason == "" || lasted < delay || c.quorumProblem(m.ID, reports) != "" {
 			continue
 		}

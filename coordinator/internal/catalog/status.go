@@ -25,7 +25,7 @@ func (c *Catalog) state(m Member) State {
 	switch {
 	case m.isOutgoing(), m.Unwanted, m.Stopping:
 		return StateLeaving
-	case c.hasOldDirectory(m):
+	case c.hasOldStore(m):
 		return StateReplacing
 	case c.hasReplica(m.ID, func(r Replica) bool { return !r.Voter }) && !c.hasReplica(m.ID, Replica.Stable):
 		return StateJoining
@@ -165,7 +165,7 @@ func (c *Catalog) problem(m Member, reports Reports) string {
 	switch {
 	case reports.Running(m):
 		return ""
-	case c.seemsLost(m, m.Directory, reports) && !m.Leaving:
+	case c.seemsLost(m, m.Store, reports) && !m.Leaving:
 		return c.describeLoss(m, reports) + ": " + c.RepairAdvice(m.ID, reports)
 	}
 	return c.Label(m.ID) + " is unreachable"
@@ -196,7 +196,7 @@ func (c *Catalog) pending(reports Reports, elapsed time.Duration) (steps []Pendi
 		switch {
 		case m.isOutgoing():
 			steps = append(steps, Pending{Node: m.ID, Action: "remove member"})
-		case c.seemsLost(m, m.Directory, reports) && (!c.AutoRepair.Disabled || m.Unwanted):
+		case c.seemsLost(m, m.Store, reports) && (!c.AutoRepair.Disabled || m.Unwanted):
 			steps = append(steps, Pending{Node: m.ID, Action: "replace member", Blocked: c.replaceBlocker(m, reports)})
 		case m.Unwanted && len(c.spares(reports)) == 0:
 			steps = append(steps, Pending{Node: m.ID, Action: "remove member", Blocked: "there is no spare: start another process"})

@@ -9,9 +9,9 @@ import (
 
 // NodeState is what a recovery needs to know about a process with a member certificate.
 type NodeState struct {
-	Node      NodeID      `cbor:"1,keyasint,omitzero"`
-	Directory DirectoryID `cbor:"2,keyasint,omitzero"`
-	Address   string      `cbor:"3,keyasint,omitzero"`
+	Node    NodeID  `cbor:"1,keyasint,omitzero"`
+	Store   StoreID `cbor:"2,keyasint,omitzero"`
+	Address string  `cbor:"3,keyasint,omitzero"`
 	// Name, Configured and TTL are from the node's configuration.
 	Name       string        `cbor:"12,keyasint,omitzero"`
 	Configured Bootstrap     `cbor:"4,keyasint,omitzero"`
@@ -31,7 +31,7 @@ type NodeState struct {
 
 // member returns the node's entry in Recovery.Members.
 func (n NodeState) member() Member {
-	return Member{ID: n.Node, Name: n.Name, Address: n.Address, Directory: n.Directory}
+	return Member{ID: n.Node, Name: n.Name, Address: n.Address, Store: n.Store}
 }
 
 // Addresses returns the addresses of all nodes that n knows of.
@@ -63,7 +63,7 @@ func (n NodeState) Follows(r *Recovery) bool {
 
 // running reports whether the node takes part in the Raft groups of its cluster.
 func (n NodeState) running() bool {
-	return n.Failure == "" && n.Committed == nil && n.Catalog.Bootstrapped() && n.Catalog.Admits(n.Node, n.Directory)
+	return n.Failure == "" && n.Committed == nil && n.Catalog.Bootstrapped() && n.Catalog.Admits(n.Node, n.Store)
 }
 
 // generation returns the highest generation that the node has used or has committed to.
@@ -78,7 +78,7 @@ func (n NodeState) generation() (generation uint64) {
 }
 
 // Survey holds the states of the processes that answer at any known address, sorted by node ID. An
-// ID appears more than once if processes with different directories use it.
+// ID appears more than once if processes with different stores use it.
 type Survey []NodeState
 
 func (s Survey) old() oldClusters {
@@ -158,7 +158,7 @@ func (s Survey) hasQuorums() bool {
 		return false
 	}
 	runs := func(r Replica) bool {
-		return slices.ContainsFunc(s, func(n NodeState) bool { return n.Directory == r.Directory && n.running() })
+		return slices.ContainsFunc(s, func(n NodeState) bool { return n.Store == r.Store && n.running() })
 	}
 	for _, g := range old[0].Groups {
 		if !majority(g.voters(), runs) {
@@ -269,7 +269,7 @@ func (s Survey) chooseMembers(r *Recovery) error {
 // Includes reports whether n is one of the processes that take part in r.
 func (r *Recovery) Includes(n NodeState) bool {
 	m, listed := r.Member(n.Node)
-	return listed && (m.Directory == n.Directory || n.Follows(r))
+	return listed && (m.Store == n.Store || n.Follows(r))
 }
 
 // CheckPrepare returns nil if a node that has taken the survey s may prepare r. An *Error is a
@@ -291,7 +291,7 @@ func (r *Recovery) CheckPrepare(s Survey) error {
 		return ErrUnsafeChange.Errorf("no process that answers knows of a cluster: make sure that none of its members runs again, and use --force")
 	}
 	missing := old.missing(func(m Member) bool {
-		return slices.ContainsFunc(s, func(n NodeState) bool { return r.Includes(n) && hasOrHad(n.Directory, n.Retired, m.Directory) })
+		return slices.ContainsFunc(s, func(n NodeState) bool { return r.Includes(n) && hasOrHad(n.Store, n.Retired, m.Store) })
 	})
 	if err := r.checkLost(old, missing); err != nil {
 		return err

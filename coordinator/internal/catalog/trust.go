@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// HasQuorum reports whether a majority of the voters of StorageGroup run from their directories.
+// HasQuorum reports whether a majority of the voters of StorageGroup run from their stores.
 // A node that has their reports learns of every later version of c from one of them. The result
 // does not depend on Raft traffic, so it also holds for a node that has no replica.
 // It is false unless c is bootstrapped.
@@ -16,15 +16,15 @@ func (c *Catalog) HasQuorum(reports Reports) bool {
 		return false
 	}
 	voters := c.Groups[StorageGroup-1].voters()
-	return majority(voters, func(r Replica) bool { return reports[r.ID.Node()].Directory == r.Directory })
+	return majority(voters, func(r Replica) bool { return reports[r.ID.Node()].Store == r.Store })
 }
 
 // Trusts reports whether a node whose catalog is c may act on the catalog that a process has sent.
-// c may be nil. admitted is set if both catalogs admit the sender's directory, and the node has
-// recorded the sender's start as the latest of that directory. quorumLost is set if the node has tried
+// c may be nil. admitted is set if both catalogs admit the sender's store, and the node has
+// recorded the sender's start as the latest of that store. quorumLost is set if the node has tried
 // to reach its peers, and has been without a quorum for some time; see HasQuorum.
 //
-// A catalog can remove the node, and is not signed. Suppose that copies of all directories have run
+// A catalog can remove the node, and is not signed. Suppose that copies of all stores have run
 // as a cluster of their own. Their catalogs are newer than c, and would stop a cluster that works. A
 // node that has a quorum needs no such source.
 //
@@ -55,8 +55,8 @@ func (c *Catalog) Trusts(offered *Catalog, admitted, quorumLost bool) bool {
 // the same keys for good.
 //
 // But the other cluster must have one. Suppose that a cluster has lost its quorum, and its members
-// are started empty. One old directory then returns. It must not stop the cluster that works. Nor does
-// its node yield, because its cluster is the earlier one, so an operator must empty that directory.
+// are started empty. One old store then returns. It must not stop the cluster that works. Nor does
+// its node yield, because its cluster is the earlier one, so an operator must empty that store.
 //
 // A spare has no data to lose, so it also follows a cluster that does not supersede its own. It first waits
 // until withoutQuorum, the time since it last had a quorum, is so long that its leases have ended.
@@ -70,7 +70,7 @@ func (c *Catalog) Yields(node NodeID, withoutQuorum time.Duration, offered *Cata
 // ReachesQuorum is like HasQuorum, for another node that has sent c and the report theirs.
 func (c *Catalog) ReachesQuorum(theirs Report) bool {
 	runs := func(r Replica) bool {
-		return r.Directory == theirs.Directory || slices.Contains(theirs.Connected, r.Directory)
+		return r.Store == theirs.Store || slices.Contains(theirs.Connected, r.Store)
 	}
 	return c.Bootstrapped() && majority(c.Groups[StorageGroup-1].voters(), runs)
 }

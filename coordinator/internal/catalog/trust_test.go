@@ -7,12 +7,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// voterCatalog returns a catalog whose only group has a voter in each directory.
-func voterCatalog(directories ...DirectoryID) *Catalog {
+// voterCatalog returns a catalog whose only group has a voter in each store.
+func voterCatalog(directories ...StoreID) *Catalog {
 	c := &Catalog{ID: 1, Version: 1, Groups: make([]Group, 1)}
 	for i, dir := range directories {
-		c.Members = append(c.Members, Member{ID: NodeID(i + 1), Directory: dir})
-		c.Groups[0].Replicas = append(c.Groups[0].Replicas, Replica{ID: ReplicaID(i + 1), Directory: dir, Voter: true})
+		c.Members = append(c.Members, Member{ID: NodeID(i + 1), Store: dir})
+		c.Groups[0].Replicas = append(c.Groups[0].Replicas, Replica{ID: ReplicaID(i + 1), Store: dir, Voter: true})
 	}
 	return c
 }
@@ -24,10 +24,10 @@ func TestHasQuorum(t *testing.T) {
 		reports Reports
 		want    bool
 	}{
-		"majority":          {Reports{1: {Directory: "a"}, 3: {Directory: "c"}}, true},
-		"alone":             {Reports{1: {Directory: "a"}}, false},
-		"with a learner":    {Reports{1: {Directory: "a"}, 4: {Directory: "learner"}}, false},
-		"another directory": {Reports{1: {Directory: "a"}, 2: {Directory: "empty"}}, false},
+		"majority":          {Reports{1: {Store: "a"}, 3: {Store: "c"}}, true},
+		"alone":             {Reports{1: {Store: "a"}}, false},
+		"with a learner":    {Reports{1: {Store: "a"}, 4: {Store: "learner"}}, false},
+		"another directory": {Reports{1: {Store: "a"}, 2: {Store: "empty"}}, false},
 	} {
 		require.Equal(t, tc.want, c.HasQuorum(tc.reports), name)
 	}
@@ -64,7 +64,7 @@ func TestYields(t *testing.T) {
 	own.Generation = 1
 	own.MaxTTL = time.Minute
 	own.Created = 10
-	quorum := Report{Directory: "x", Connected: []DirectoryID{"y"}}
+	quorum := Report{Store: "x", Connected: []StoreID{"y"}}
 	for name, tc := range map[string]struct {
 		generation uint64
 		created    int64
@@ -76,7 +76,7 @@ func TestYields(t *testing.T) {
 		"earlier bootstrap":  {1, 9, quorum, true},
 		"later bootstrap":    {1, 11, quorum, false},
 		"higher ID":          {1, 10, quorum, false},
-		"no quorum":          {2, 9, Report{Directory: "x", Connected: []DirectoryID{"a"}}, false},
+		"no quorum":          {2, 9, Report{Store: "x", Connected: []StoreID{"a"}}, false},
 	} {
 		other := voterCatalog("x", "y", "z")
 		other.ID = 2

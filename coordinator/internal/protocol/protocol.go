@@ -237,11 +237,11 @@ type Cluster struct {
 	MaxTTL          time.Duration     `cbor:"5,keyasint,omitzero"`
 
 	// The remaining fields can change.
-	Version     uint64                         `cbor:"6,keyasint,omitzero"`  // of the catalog
-	Recovering  bool                           `cbor:"7,keyasint,omitzero"`  // in the recovery wait, until the old cluster's leases have ended
-	Members     map[statemachine.NodeID]string `cbor:"8,keyasint,omitzero"`  // addresses
-	Directories map[statemachine.NodeID]string `cbor:"9,keyasint,omitzero"`  // directory IDs; one changes when its member is replaced
-	Placement   []Placement                    `cbor:"10,keyasint,omitzero"` // indexed by group - 1
+	Version    uint64                         `cbor:"6,keyasint,omitzero"`  // of the catalog
+	Recovering bool                           `cbor:"7,keyasint,omitzero"`  // in the recovery wait, until the old cluster's leases have ended
+	Members    map[statemachine.NodeID]string `cbor:"8,keyasint,omitzero"`  // addresses
+	Stores     map[statemachine.NodeID]string `cbor:"9,keyasint,omitzero"`  // store IDs; one changes when its member is replaced
+	Placement  []Placement                    `cbor:"10,keyasint,omitzero"` // indexed by group - 1
 
 	// Policy is the one that applies to the receiver, or nil. It can change within a Version.
 	Policy *policy.Policy `cbor:"12,keyasint,omitzero"`
@@ -385,9 +385,9 @@ func (r Range) valid() bool {
 
 // page returns the first keys of the range, and reports whether the range has more.
 func (r Range) page(m *statemachine.Machine, maxWaiters int) (keys []Key, more bool) {
-	successor := r.After + "\x00" // the least string that is greater than After
+	next := r.After + "\x00" // the least string that is greater than After
 	items := 0
-	for name := range m.Keys(max(r.Prefix, successor)) {
+	for name := range m.Keys(max(r.Prefix, next)) {
 		if !strings.HasPrefix(name, r.Prefix) {
 			break
 		}
@@ -542,7 +542,7 @@ func (q Query) Eval(m *statemachine.Machine) Result {
 
 // Health describes the node's disk and its connections to other members.
 type Health struct {
-	Incarnation    uint64 // the start counter of the data directory
+	Incarnation    uint64 // the start counter of the store
 	StoresReplaced uint64 // how often this process has continued with an empty store
 	Clients        int    // connected clients
 	DiskFreeBytes  uint64 // 0 if unknown

@@ -43,7 +43,7 @@ func (r *Record) claim(i int) claim {
 
 // conflicts reports whether c and other cannot hold their key together.
 func (c claim) conflicts(other claim) bool {
-	return !keyState{holders: []holder{{Access: c.mode}}}.admits(other.mode)
+	return !keyState{holders: []holder{{Access: c.mode}}}.allows(other.mode)
 }
 
 // grantsAfter returns the grants of key that have a greater token than t, in token order.
@@ -264,5 +264,5 @@ func (a answers) mayBlock(spans []span, try claim) bool {
 		waiter = waiter || s.Kind == Acquire && (s.Outcome != OK || s.Return >= try.Call)
 		others.holders = append(others.holders, holder{Access: s.mode})
 	}
-	return cached && waiter || !others.admits(try.mode)
+	return cached && waiter || !others.allows(try.mode)
 }

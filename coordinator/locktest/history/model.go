@@ -24,8 +24,8 @@ type holder struct {
 	coordinator.Access
 }
 
-// admits reports whether a request is compatible with all holders.
-func (k keyState) admits(a coordinator.Access) bool {
+// allows reports whether a request is compatible with all holders.
+func (k keyState) allows(a coordinator.Access) bool {
 	free := a.Capacity
 	for _, h := range k.holders {
 		if a.Mode == coordinator.ModeExclusive || h.Mode != a.Mode || h.Capacity != a.Capacity {
@@ -44,7 +44,7 @@ func (k keyState) step(r Record) (bool, keyState) {
 		rest := slices.DeleteFunc(slices.Clone(k.holders), func(h holder) bool { return h.token == t })
 		return len(rest) < len(k.holders), keyState{rest, k.last}
 	}
-	return t > k.last && k.admits(r.access(0)), keyState{append(slices.Clip(k.holders), holder{t, r.access(0)}), t}
+	return t > k.last && k.allows(r.access(0)), keyState{append(slices.Clip(k.holders), holder{t, r.access(0)}), t}
 }
 
 // lockModel specifies one key.
@@ -104,7 +104,7 @@ func (x leaseIndex) linearizeKey(records []Record) (order []int) {
 	}
 	for i, n := range grants {
 		g := records[n]
-		for len(pending) > 0 && (records[pending[0]].Call <= max(now, g.Call) || !state.admits(g.access(0))) {
+		for len(pending) > 0 && (records[pending[0]].Call <= max(now, g.Call) || !state.allows(g.access(0))) {
 			if !place(pending[0], deadlines[i]) {
 				return order
 			}

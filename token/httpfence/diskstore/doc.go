@@ -11,7 +11,7 @@
 //  3. At most Config.MaxIdempotencyKeys keys are retained per resource. Activity
 //     on one resource never evicts the keys of another.
 //  4. A corrupt record returns [ErrCorrupt]. The store never guesses a fence,
-//     which could admit a stale writer.
+//     which could accept a stale writer.
 //
 // # Disk errors
 //

@@ -11,11 +11,11 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 )
 
-// SessionEvicted reports that a group has evicted this process's session. It makes Successor return,
+// SessionEvicted reports that a group has evicted this process's session. It makes Next return,
 // and does not block.
 func (r *Router) SessionEvicted() { wait.Notify(r.evicted) }
 
-// FollowsEviction reports whether r is the successor of a Router whose process was evicted.
+// FollowsEviction reports whether r follows a Router whose process was evicted.
 func (r *Router) FollowsEviction() bool { return r.beforeEviction != nil }
 
 // Refusal returns a *protocol.EvictedError if the members refuse this client because its name is

@@ -72,7 +72,7 @@ func (discard) Applied(statemachine.Index, []statemachine.Event) {}
 func (discard) Installed(statemachine.SessionState)              {}
 func (discard) Leader(protocol.LeaderInfo)                       {}
 
-// follow passes Successor a new connection to the given cluster, and reports whether it could.
+// follow passes Next a new connection to the given cluster, and reports whether it could.
 func (r *Router) follow(ctx context.Context, address string, id catalog.ClusterID) bool {
 	conn, err := remote.Dial(ctx, r.cfg.Endpoint, address, r.cfg.Secret, r.cfg.Process.Instance)
 	if err != nil {
@@ -82,7 +82,7 @@ func (r *Router) follow(ctx context.Context, address string, id catalog.ClusterI
 		select {
 		case r.recovered <- func(next *Router) { _, _ = next.register(conn) }: // the first connection is always used
 			return true
-		case <-time.After(successorTimeout):
+		case <-time.After(nextTimeout):
 		case <-ctx.Done():
 		}
 	}

@@ -37,7 +37,7 @@ func (r *Router) followHost() {
 }
 
 // setLocal makes the routes use the host's current replicas. It returns false if those belong to
-// a cluster that has replaced this one, which needs the Successor.
+// a cluster that has replaced this one, which needs the Router that Next returns.
 func (r *Router) setLocal(local protocol.Local) (ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

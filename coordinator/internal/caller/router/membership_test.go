@@ -53,7 +53,7 @@ func TestRouter_FollowsHigherGenerationAtOnce(t *testing.T) {
 			other := fakehost.New(generation)
 			other.Config.ID = 99
 			f.rebuild(other)
-			if next := f.router.Successor(f.within(time.Minute), f.newSink); next != nil {
+			if next := f.router.Next(f.within(time.Minute), f.newSink); next != nil {
 				next.Close()
 				f.Fatalf("moved from generation 1 to generation %d", generation)
 			}
@@ -64,7 +64,7 @@ func TestRouter_FollowsHigherGenerationAtOnce(t *testing.T) {
 			}
 		}
 		f.rebuild(fakehost.NewSized(2, 3, 5))
-		next := f.router.Successor(f.within(2*election), f.newSink)
+		next := f.router.Next(f.within(2*election), f.newSink)
 		f.router.Close()
 		f.router = next
 		f.serving()
@@ -78,10 +78,10 @@ func TestRouter_FollowsRebuiltClusterAfterTTL(t *testing.T) {
 		f.serving()
 		f.rebuild(fakehost.New(0))
 		f.lagAll(time.Hour)
-		equal(f, "successor without a quorum", f.router.Successor(f.within(time.Minute), f.newSink), nil)
+		equal(f, "successor without a quorum", f.router.Next(f.within(time.Minute), f.newSink), nil)
 		f.lagAll(0)
-		equal(f, "successor within the TTL", f.router.Successor(f.within(ttl-election), f.newSink), nil)
-		next := f.router.Successor(f.within(ttl), f.newSink)
+		equal(f, "successor within the TTL", f.router.Next(f.within(ttl-election), f.newSink), nil)
+		next := f.router.Next(f.within(ttl), f.newSink)
 		f.router.Close()
 		f.router = next
 		f.serving()
@@ -179,7 +179,7 @@ func TestRouter_DropsReplacedProcess(t *testing.T) {
 		equal(f, "member", f.serving(), 1)
 		old := f.servers[1]
 		delete(f.servers, 1)
-		f.update(func(c *protocol.Cluster) { c.Directories = map[sm.NodeID]string{1: "new"} })
+		f.update(func(c *protocol.Cluster) { c.Stores = map[sm.NodeID]string{1: "new"} })
 		sleep(time.Minute)
 		equal(f, "clients of the old process", old.Clients(), 0)
 		f.restart(1)
@@ -260,7 +260,7 @@ func TestRouter_MemberRestartsSessionsAfterLostEntries(t *testing.T) {
 		f.rebuild(fakehost.New(1))
 		stale.SetLag(time.Hour)
 		f.retry()
-		next := f.router.Successor(f.within(time.Minute), f.newSink)
+		next := f.router.Next(f.within(time.Minute), f.newSink)
 		equal(f, "has a successor", next != nil, true)
 		equal(f, "same owner", next.routes[0].Owner() == f.route().Owner(), false)
 		f.router.Close()

@@ -22,8 +22,8 @@
 // A healthy route is checked only while a key is watched, so an idle client causes no reads.
 // A client does not dial the members of a group until it needs that group; see [Route.Active].
 //
-// A Router serves one cluster. After a recovery, a process continues with its
-// [Router.Successor]. So does a client that was evicted.
+// A Router serves one cluster. After a recovery, a process continues with the result of
+// [Router.Next]. So does a client that was evicted.
 package router
 
 import (
@@ -73,7 +73,7 @@ type Config struct {
 	// OnChange is called when a route switches members or changes its readiness.
 	OnChange func()
 	// OnFatal is called on a client if the cluster has lost committed entries. A member continues
-	// with its Successor instead, because its replicas must keep running.
+	// with the Router that Next returns instead, because its replicas must keep running.
 	OnFatal func(error)
 }
 
@@ -99,9 +99,9 @@ type Router struct {
 	cancel     context.CancelFunc
 	wg         sync.WaitGroup
 	needSeeds  chan struct{}           // asks discover to dial the seeds; sent by a search that takes long
-	recovered  chan func(next *Router) // tells Successor how to connect to the cluster that replaces this one
-	rolledBack chan struct{}           // tells Successor that a group has lost entries that this member has seen
-	evicted    chan struct{}           // tells Successor that this process was evicted
+	recovered  chan func(next *Router) // tells Next how to connect to the cluster that replaces this one
+	rolledBack chan struct{}           // tells Next that a group has lost entries that this member has seen
+	evicted    chan struct{}           // tells Next that this process was evicted
 
 	beforeEviction *protocol.Cluster // the predecessor's description, if FollowsEviction is true
 
@@ -142,8 +142,8 @@ type member struct {
 }
 
 const (
-	// successorTimeout is how long a connection to another cluster waits for Successor.
-	successorTimeout = 5 * time.Second
+	// nextTimeout is how long a connection to another cluster waits for Next.
+	nextTimeout = 5 * time.Second
 	// seedStagger is how long a dial to one seed may take before the next one starts.
 	// The value is from RFC 8305.
 	seedStagger = 250 * time.Millisecond
@@ -206,7 +206,7 @@ func (r *Router) updateLocked(cluster protocol.Cluster) {
 		// sends empty frames, so its connection would stay open, and the new process, which has the
 		// same ID, would never be dialed.
 		_, listed := cluster.Members[id]
-		replaced := cluster.Directories[id] != old.Directories[id]
+		replaced := cluster.Stores[id] != old.Stores[id]
 		if !listed || replaced {
 			delete(r.members, id)
 			if m.conn != nil {
@@ -285,16 +285,16 @@ func (r *Router) Start() {
 	r.wg.Go(r.followHost)
 }
 
-// Successor blocks until the process reaches a cluster that replaces its own; see shouldFollow. It returns a
+// Next blocks until the process reaches a cluster that replaces its own; see shouldFollow. It returns a
 // started Router that is connected to that cluster, or nil if ctx is done first. The two
 // Routers share only the local host, and the caller must close both.
 //
-// On a member, Successor also returns when a group has lost entries that the process has seen. The
+// On a member, Next also returns when a group has lost entries that the process has seen. The
 // new Router then serves the same cluster, with new sessions.
 //
-// Successor also returns when the process learns that it was evicted; see FollowsEviction. A client's
+// Next also returns when the process learns that it was evicted; see FollowsEviction. A client's
 // new Router is not connected until its name has been readmitted.
-func (r *Router) Successor(ctx context.Context, newSink func(protocol.Cluster, *Route) Sink) *Router {
+func (r *Router) Next(ctx context.Context, newSink func(protocol.Cluster, *Route) Sink) *Router {
 	var prepare func(next *Router)
 	select {
 	case prepare = <-r.recovered:
@@ -657,7 +657,7 @@ func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 	}
 	m := r.members[conn.Node]
 	switch {
-	case m == nil || c.Directories[conn.Node] != r.latest.Load().Directories[conn.Node]:
+	case m == nil || c.Stores[conn.Node] != r.latest.Load().Stores[conn.Node]:
 		return false, fmt.Errorf("node %d was removed or replaced", conn.Node)
 	case m.conn != nil && m.conn.Expiring():
 		m.conn.Close() // its routes continue on conn; see Route.useReplacement

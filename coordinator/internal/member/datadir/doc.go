@@ -2,7 +2,7 @@
 //
 //	palisade.lock         locked with flock while the directory is open
 //	palisade.tmp/         a store that is being created or deleted
-//	palisade-<n>-<id>/    a store; n rises with each new one, and id is its catalog.DirectoryID
+//	palisade-<n>-<id>/    a store; n rises with each new one, and id is its catalog.StoreID
 //	    identity.json     the [State], which is replaced atomically
 //	    raft/             the logs and snapshots of the replicas
 //

@@ -26,9 +26,9 @@ func TestGolden_Catalog(t *testing.T) {
 }
 
 func TestGolden_IdentityFile(t *testing.T) {
-	id := Identity{Store: t.TempDir()}
+	id := Identity{Path: t.TempDir()}
 	require.NoError(t, id.save(wiretest.Filled[State]()))
-	data, err := os.ReadFile(filepath.Join(id.Store, identityFile))
+	data, err := os.ReadFile(filepath.Join(id.Path, identityFile))
 	require.NoError(t, err)
 	testutil.Golden(t, fmt.Sprintf("identity-v%d-machine-v%d.json", Format, statemachine.CurrentVersion), string(data))
 }
@@ -43,9 +43,9 @@ func TestGolden_IdentityFilesOfAllVersions(t *testing.T) {
 		require.NoError(t, err)
 		var s State
 		require.NoError(t, json.Unmarshal(old, &s))
-		id := Identity{Store: t.TempDir()}
+		id := Identity{Path: t.TempDir()}
 		require.NoError(t, id.save(s))
-		data, err := os.ReadFile(filepath.Join(id.Store, identityFile))
+		data, err := os.ReadFile(filepath.Join(id.Path, identityFile))
 		require.NoError(t, err)
 		require.Equal(t, string(old), string(data), name)
 	}

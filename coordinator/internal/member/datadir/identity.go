@@ -65,11 +65,11 @@ func (e *MismatchError) Error() string {
 
 // State is the content of identity.json. Its maps and pointers are read-only.
 type State struct {
-	Format    int                 `json:"format_version"`
-	Cluster   string              `json:"cluster"`
-	Node      catalog.NodeID      `json:"node"`
-	Directory catalog.DirectoryID `json:"directory"`
-	// Incarnation counts the starts from this directory. Peers record it. After a restart they
+	Format  int             `json:"format_version"`
+	Cluster string          `json:"cluster"`
+	Node    catalog.NodeID  `json:"node"`
+	Store   catalog.StoreID `json:"store"`
+	// Incarnation counts the starts from this store. Peers record it. After a restart they
 	// see a higher number, but a restored backup repeats one that they have already seen.
 	Incarnation uint64 `json:"incarnation"`
 	// BootIDs holds the boot IDs of the latest starts, beginning with that of Incarnation.
@@ -78,16 +78,16 @@ type State struct {
 	// Catalog is the latest that the node has seen. It is nil until the node joins or
 	// bootstraps a cluster.
 	Catalog *catalog.Catalog `json:"catalog,omitzero"`
-	// Bound is set once a catalog has admitted this directory.
-	Bound bool `json:"bound,omitzero"`
+	// WasAdmitted is set once a catalog has admitted this store.
+	WasAdmitted bool `json:"was_admitted,omitzero"`
 	// Started is one more than the highest ReplicaID.Version of the replicas that have run
-	// in this directory, or 0 if none has. A replica with a lower version must have a log.
+	// in this store, or 0 if none has. A replica with a lower version must have a log.
 	// If the log is missing, the node refuses to start the replica empty, because it could
 	// then vote twice in a term or forget a committed entry.
 	Started uint64 `json:"started,omitzero"`
-	// Peers holds the latest known start of each admitted directory. It is stored so that
+	// Peers holds the latest known start of each admitted store. It is stored so that
 	// this node still recognizes an old copy of a peer after its own restart.
-	Peers map[catalog.DirectoryID]Start `json:"peers,omitzero"`
+	Peers map[catalog.StoreID]Start `json:"peers,omitzero"`
 	// Conflicts holds those that the replicas in this store have found.
 	Conflicts []catalog.Conflict `json:"conflicts,omitzero"`
 
@@ -114,8 +114,8 @@ type State struct {
 	Rejoin bool `json:"rejoin,omitzero"`
 }
 
-// Admitted reports whether the catalog admits this directory.
-func (s State) Admitted() bool { return s.Catalog.Admits(s.Node, s.Directory) }
+// Admitted reports whether the catalog admits this store.
+func (s State) Admitted() bool { return s.Catalog.Admits(s.Node, s.Store) }
 
 // Retiring reports whether the node has committed a recovery that replaces the cluster of its
 // catalog. The next Open or Reopen then leaves that cluster.
@@ -123,10 +123,10 @@ func (s State) Retiring() bool {
 	return s.Recovery != nil && s.Catalog != nil && s.Catalog.Generation < s.Recovery.Generation
 }
 
-// Removed reports whether the catalog once admitted this directory and no longer does.
-func (s State) Removed() bool { return s.Bound && !s.Admitted() }
+// Removed reports whether the catalog once admitted this store and no longer does.
+func (s State) Removed() bool { return s.WasAdmitted && !s.Admitted() }
 
-// SetCatalog replaces the catalog and drops the records of directories that it does
+// SetCatalog replaces the catalog and drops the records of stores that it does
 // not admit.
 func (s *State) SetCatalog(c *catalog.Catalog) {
 	s.Catalog = c
@@ -136,29 +136,29 @@ func (s *State) SetCatalog(c *catalog.Catalog) {
 		s.Retired = nil
 	}
 	s.Peers = maps.Clone(s.Peers)
-	s.Bound = s.Bound || s.Admitted()
-	admitted := map[catalog.DirectoryID]bool{}
+	s.WasAdmitted = s.WasAdmitted || s.Admitted()
+	admitted := map[catalog.StoreID]bool{}
 	for _, m := range c.Members {
-		admitted[m.Directory] = true
+		admitted[m.Store] = true
 	}
 	for _, g := range c.Groups {
 		for _, r := range g.Replicas {
-			admitted[r.Directory] = true
+			admitted[r.Store] = true
 		}
 	}
-	maps.DeleteFunc(s.Peers, func(dir catalog.DirectoryID, _ Start) bool { return !admitted[dir] })
+	maps.DeleteFunc(s.Peers, func(dir catalog.StoreID, _ Start) bool { return !admitted[dir] })
 }
 
-// SetPeer records the latest start of another directory.
-func (s *State) SetPeer(dir catalog.DirectoryID, start Start) {
-	peers := map[catalog.DirectoryID]Start{}
+// SetPeer records the latest start of another store.
+func (s *State) SetPeer(dir catalog.StoreID, start Start) {
+	peers := map[catalog.StoreID]Start{}
 	maps.Copy(peers, s.Peers)
 	peers[dir] = start
 	s.Peers = peers
 }
 
 // Start identifies one run of a process. The random boot ID distinguishes processes
-// that run from copies of a directory and so have the same incarnation.
+// that run from copies of a store and so have the same incarnation.
 type Start struct {
 	Incarnation uint64    `cbor:"1,keyasint,omitzero"`
 	BootID      uuid.UUID `cbor:"2,keyasint,omitzero"`
@@ -171,19 +171,19 @@ const MaxEarlierStarts = 8
 // concurrent use.
 type Identity struct {
 	Dir string
-	// Store is the path of the store from which the node runs.
-	Store string
+	// Path is that of the store from which the node runs.
+	Path string
 	Start
 	// Earlier holds the boot IDs of up to MaxEarlierStarts previous starts, latest first. A copy that
 	// has been restarted can have a higher incarnation than the original, but lacks its boot IDs.
 	Earlier []uuid.UUID
-	// Replaced is the path of the previous store if this Open has created Store in its place.
+	// Replaced is the path of the previous store if this Open has created another in its place.
 	Replaced string
 	// Damage is the corruption that this Open has found in that store, or nil.
 	Damage error
 	// Postponed is the error that kept this Open from storing the start, or nil. If it is set, Start
 	// is zero and State is that of the previous start. The caller must not use the data or show the
-	// directory to peers until Reopen has succeeded.
+	// store to peers until Reopen has succeeded.
 	Postponed error
 
 	options Options
@@ -212,7 +212,7 @@ type Options struct {
 	// returns the error.
 	Verify func(path string, s State) error
 	// HasPeers reports whether the node is configured with other members. If the identity file is
-	// lost, nothing else tells whether the directory holds the only copy of the data.
+	// lost, nothing else tells whether the store holds the only copy of the data.
 	HasPeers bool
 	// CanPostpone, if not nil, is called if the start cannot be stored. If it returns true, Open
 	// succeeds and sets Identity.Postponed.
@@ -271,14 +271,14 @@ func (id *Identity) open(cluster string, node catalog.NodeID) error {
 	if len(stores) == 0 {
 		return id.createStore(id.nextStart(newState(cluster, node)))
 	}
-	id.Store = stores[0]
-	if len(stores) > 1 && storeNumber(stores[1]) == storeNumber(id.Store) {
+	id.Path = stores[0]
+	if len(stores) > 1 && storeNumber(stores[1]) == storeNumber(id.Path) {
 		return fmt.Errorf("%w: %s and %s come from different data directories: remove the one that was copied here", ErrCorrupt, stores[0], stores[1])
 	}
-	if err := checkAccess(id.Store); err != nil {
+	if err := checkAccess(id.Path); err != nil {
 		return err
 	}
-	s, err := read(id.Store)
+	s, err := read(id.Path)
 	if errors.Is(err, ErrCorrupt) && id.options.HasPeers {
 		id.Damage = err
 		return id.createStore(id.nextStart(stateAfterLoss(cluster, node)))
@@ -295,8 +295,8 @@ func (id *Identity) open(cluster string, node catalog.NodeID) error {
 		return err
 	}
 	next := s.next()
-	if next.Directory == s.Directory {
-		err := id.verify(id.Store, s)
+	if next.Store == s.Store {
+		err := id.verify(id.Path, s)
 		if errors.Is(err, ErrCorrupt) && s.Replaceable() {
 			id.Damage = err
 			s.Discard = Corrupt
@@ -305,7 +305,7 @@ func (id *Identity) open(cluster string, node catalog.NodeID) error {
 			return err
 		}
 	}
-	if next.Directory == s.Directory {
+	if next.Store == s.Store {
 		err = id.resume(id.nextStart(next))
 	} else {
 		err = id.createStore(id.nextStart(next))
@@ -355,11 +355,11 @@ func mismatch(dir, field string, stored, configured any) error {
 func newState(cluster string, node catalog.NodeID) State {
 	random := uuid.New()
 	binary.BigEndian.PutUint32(random[:], uint32(node)) // see Node
-	return State{Format: Format, Cluster: cluster, Node: node, Directory: catalog.DirectoryID(hex.EncodeToString(random[:]))}
+	return State{Format: Format, Cluster: cluster, Node: node, Store: catalog.StoreID(hex.EncodeToString(random[:]))}
 }
 
-// ValidDirectory reports whether id has the form of a directory ID: 32 lower-case hexadecimal digits.
-func ValidDirectory(id catalog.DirectoryID) bool {
+// ValidStoreID reports whether id has the form of a store ID: 32 lower-case hexadecimal digits.
+func ValidStoreID(id catalog.StoreID) bool {
 	const digits = 32
 	return len(id) == digits && strings.Trim(string(id), "0123456789abcdef") == ""
 }
@@ -384,8 +384,8 @@ func read(dir string) (s State, err error) {
 		err = errors.New("checksum mismatch")
 	case s.Format < 1:
 		err = fmt.Errorf("invalid format %d", s.Format)
-	case !ValidDirectory(s.Directory):
-		err = fmt.Errorf("invalid directory ID %.64q", s.Directory)
+	case !ValidStoreID(s.Store):
+		err = fmt.Errorf("invalid directory ID %.64q", s.Store)
 	case s.Incarnation == 0 || s.Incarnation > math.MaxInt64:
 		err = fmt.Errorf("invalid incarnation %d", s.Incarnation)
 	case s.Recovery != nil && s.Recovery.Validate() != nil:
@@ -439,7 +439,7 @@ func (id *Identity) Update(change func(*State) bool) error {
 // CheckPresent returns an error if the lock file, or the store's identity file or RaftDir, has
 // been deleted. Files that are open keep working then, so an idle node would not notice.
 func (id *Identity) CheckPresent() error {
-	for _, path := range []string{filepath.Join(id.Dir, lockFile), filepath.Join(id.Store, identityFile), filepath.Join(id.Store, RaftDir)} {
+	for _, path := range []string{filepath.Join(id.Dir, lockFile), filepath.Join(id.Path, identityFile), filepath.Join(id.Path, RaftDir)} {
 		if _, err := os.Lstat(path); err != nil && !osutil.IsShortage(err) {
 			return err
 		}
@@ -449,7 +449,7 @@ func (id *Identity) CheckPresent() error {
 
 // save replaces the state of the current store.
 func (id *Identity) save(s State) error {
-	if err := writeState(id.Store, s); err != nil {
+	if err := writeState(id.Path, s); err != nil {
 		return err
 	}
 	id.state.Store(&s)

@@ -31,20 +31,20 @@ func memberDir(t *testing.T, change func(*State)) (string, State) {
 	t.Helper()
 	id, b := mustOpen(t, t.TempDir()), testBootstrap()
 	c, err := b.ProposeAmong(catalog.Reports{
-		1: {Address: "a:1", Directory: id.State().Directory, Bootstrap: &b},
-		2: {Address: "b:1", Directory: catalog.DirectoryID(fmt.Sprintf("%032d", 2)), Bootstrap: &b},
-		3: {Address: "c:1", Directory: catalog.DirectoryID(fmt.Sprintf("%032d", 3)), Bootstrap: &b},
+		1: {Address: "a:1", Store: id.State().Store, Bootstrap: &b},
+		2: {Address: "b:1", Store: catalog.StoreID(fmt.Sprintf("%032d", 2)), Bootstrap: &b},
+		3: {Address: "c:1", Store: catalog.StoreID(fmt.Sprintf("%032d", 3)), Bootstrap: &b},
 	}, 1, time.Now())
 	require.NoError(t, err)
 	require.NoError(t, id.Update(func(s *State) bool {
 		s.SetCatalog(c)
-		s.SetPeer(c.Members[1].Directory, Start{7, uuid.New()})
+		s.SetPeer(c.Members[1].Store, Start{7, uuid.New()})
 		s.Started = 1
 		change(s)
 		return true
 	}))
 	require.NoError(t, id.Close())
-	writeData(t, id.Store)
+	writeData(t, id.Path)
 	return id.Dir, id.State()
 }
 
@@ -73,7 +73,7 @@ func mustOpen(t *testing.T, dir string) *Identity {
 
 func TestOpen_IncrementsIncarnation(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "new", "dir")
-	var directory catalog.DirectoryID
+	var directory catalog.StoreID
 	bootIDs := map[uuid.UUID]bool{{}: true}
 	for start := 1; start <= 3; start++ {
 		id := mustOpen(t, dir)
@@ -81,13 +81,13 @@ func TestOpen_IncrementsIncarnation(t *testing.T) {
 		require.False(t, bootIDs[id.BootID])
 		bootIDs[id.BootID] = true
 		if start > 1 {
-			require.Equal(t, directory, id.State().Directory)
+			require.Equal(t, directory, id.State().Store)
 		}
-		directory = id.State().Directory
+		directory = id.State().Store
 		require.NoError(t, id.Close())
 	}
 	other := mustOpen(t, t.TempDir())
-	require.NotEqual(t, directory, other.State().Directory)
+	require.NotEqual(t, directory, other.State().Store)
 	require.NoError(t, other.Close())
 }
 
@@ -131,7 +131,7 @@ func TestOpen_UnusedDirectoryAcceptsNewSettings(t *testing.T) {
 	id, err := Options{}.Open(old.Dir, "other", 2)
 	require.NoError(t, err)
 	defer id.Close()
-	require.NotEqual(t, old.State().Directory, id.State().Directory, "a peer may have bound the old ID to node 1")
+	require.NotEqual(t, old.State().Store, id.State().Store, "a peer may have bound the old ID to node 1")
 }
 
 func TestOpen_KeepsState(t *testing.T) {
@@ -163,7 +163,7 @@ func TestOpen_CorruptDirectory(t *testing.T) {
 		"too large":            write(identityFile, strings.Repeat(" ", maxFileBytes+1)),
 		"missing":              remove(identityFile),
 		"negative format":      edit(func(s *State) { s.Format = -1 }),
-		"short directory ID":   edit(func(s *State) { s.Directory = s.Directory[:30] }),
+		"short directory ID":   edit(func(s *State) { s.Store = s.Store[:30] }),
 		"no incarnation":       edit(func(s *State) { s.Incarnation = 0 }),
 		"incarnation overflow": edit(func(s *State) { s.Incarnation = math.MaxUint64 }),
 		"malformed catalog":    edit(func(s *State) { s.Catalog.Groups = nil }),
@@ -194,10 +194,10 @@ func TestUpdate_FailureChangesNothing(t *testing.T) {
 		s.SetPeer("other", Start{})
 		return true
 	}
-	require.NoError(t, os.Mkdir(filepath.Join(id.Store, identityFile+".new"), 0o700)) // every write fails
+	require.NoError(t, os.Mkdir(filepath.Join(id.Path, identityFile+".new"), 0o700)) // every write fails
 	require.ErrorContains(t, id.Update(change), identityFile)
 	require.NoError(t, id.Update(func(s *State) bool { return !change(s) }))
-	remove(identityFile+".new")(t, id.Store)
+	remove(identityFile+".new")(t, id.Path)
 	require.NoError(t, id.Close())
 	require.ErrorIs(t, id.Update(change), ErrClosed)
 	require.Equal(t, s.Peers, id.State().Peers)

@@ -47,7 +47,7 @@ func (s State) next() State {
 		next.Rejoin = s.Rejoin
 		return next
 	case c == nil:
-		// Without a catalog, the directory has run no replica under this ID.
+		// Without a catalog, the store has run no replica under this ID.
 		return s
 	case s.Retiring():
 		return s.retire(next)
@@ -64,8 +64,8 @@ func (s State) next() State {
 	return s
 }
 
-// retire returns the state of a directory that has left its cluster for s.Recovery. empty is the
-// state of an empty directory.
+// retire returns the state of a store that has left its cluster for s.Recovery. empty is the
+// state of an empty store.
 func (s State) retire(empty State) State {
 	next := empty
 	next.Discarded = Recovered
@@ -73,16 +73,16 @@ func (s State) retire(empty State) State {
 		// No replica has run under a mere proposal, so the store can stay.
 		next = s
 		next.Catalog = nil
-		next.Bound = false
+		next.WasAdmitted = false
 		next.Peers = nil
 	}
 	next.Prepared = nil
 	next.Recovery = s.Recovery
-	next.Retired = s.Catalog.Retire(s.Directory, s.Counter)
+	next.Retired = s.Catalog.Retire(s.Store, s.Counter)
 	return next
 }
 
-// Replaceable reports whether the node can continue without the data in this directory. A sole
+// Replaceable reports whether the node can continue without the data in this store. A sole
 // member cannot, because it has the only copy.
 func (s State) Replaceable() bool {
 	return s.Catalog == nil || s.Catalog.HasOtherVoter(s.Node)
@@ -99,7 +99,7 @@ func stateAfterLoss(cluster string, node catalog.NodeID) State {
 // provisional reports whether the store exists only because its predecessor seemed corrupt, and
 // nothing depends on it yet.
 func (s State) provisional() bool {
-	return s.Discarded == Corrupt && !s.Bound && s.Recovery == nil && s.SupersededBy == nil
+	return s.Discarded == Corrupt && !s.WasAdmitted && s.Recovery == nil && s.SupersededBy == nil
 }
 
 // Stores returns the paths of the stores in dir, newest first.
@@ -129,15 +129,15 @@ func Node(dir string) (node catalog.NodeID) {
 // storeNumber returns the number of the store at path, or 0 if that is not the name of a store.
 func storeNumber(path string) (number int) {
 	name := filepath.Base(path)
-	var id catalog.DirectoryID
+	var id catalog.StoreID
 	_, err := fmt.Sscanf(name, storeNameFormat, &number, &id)
-	if err != nil || !ValidDirectory(id) || name != fmt.Sprintf(storeNameFormat, number, id) {
+	if err != nil || !ValidStoreID(id) || name != fmt.Sprintf(storeNameFormat, number, id) {
 		return 0
 	}
 	return number
 }
 
-// createStore creates the store that follows id.Store, and makes it the current one.
+// createStore creates the store that follows id.Path, and makes it the current one.
 func (id *Identity) createStore(s State) error {
 	temp := filepath.Join(id.Dir, tempDir)
 	if err := os.RemoveAll(temp); err != nil {
@@ -149,12 +149,12 @@ func (id *Identity) createStore(s State) error {
 	if err := writeState(temp, s); err != nil {
 		return err
 	}
-	path := filepath.Join(id.Dir, fmt.Sprintf(storeNameFormat, storeNumber(id.Store)+1, s.Directory))
+	path := filepath.Join(id.Dir, fmt.Sprintf(storeNameFormat, storeNumber(id.Path)+1, s.Store))
 	if err := osutil.Rename(temp, path); err != nil {
 		return err
 	}
-	id.Replaced = id.Store
-	id.Store = path
+	id.Replaced = id.Path
+	id.Path = path
 	id.state.Store(&s)
 	return osutil.SyncDir(id.Dir)
 }
@@ -188,7 +188,7 @@ func (id *Identity) DeleteOldStores() ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	old := slices.DeleteFunc(stores, func(path string) bool { return path == id.Store })
+	old := slices.DeleteFunc(stores, func(path string) bool { return path == id.Path })
 	return old, id.deleteStores(old)
 }
 
@@ -220,7 +220,7 @@ func (id *Identity) resumeIntactStore(cluster string, node catalog.NodeID) error
 		// there, they find it again, and the node creates another store.
 		s.Discard = ""
 	}
-	usable := err == nil && s.Cluster == cluster && s.Node == node && s.next().Directory == s.Directory
+	usable := err == nil && s.Cluster == cluster && s.Node == node && s.next().Store == s.Store
 	intact := usable && id.verify(path, s) == nil && writeState(path, s) == nil
 	if !intact {
 		return nil

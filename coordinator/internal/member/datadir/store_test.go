@@ -41,19 +41,19 @@ func TestOpen_ReplacesStore(t *testing.T) {
 				want.Catalog = old.Catalog
 			} else {
 				want.Recovery = testRecovery
-				want.Retired = old.Catalog.Retire(old.Directory, 0)
+				want.Retired = old.Catalog.Retire(old.Store, 0)
 			}
 			for _, replaced := range []string{previous, ""} {
 				id := mustOpen(t, dir)
 				require.NoError(t, id.Close())
-				want.Directory = cmp.Or(want.Directory, id.State().Directory)
+				want.Store = cmp.Or(want.Store, id.State().Store)
 				want.Incarnation++
 				want.BootIDs = append([]uuid.UUID{id.BootID}, id.Earlier...)
-				require.NotEqual(t, old.Directory, want.Directory)
+				require.NotEqual(t, old.Store, want.Store)
 				require.Equal(t, want, id.State())
 				require.Equal(t, replaced, id.Replaced)
 				require.Equal(t, data, list(t, previous))
-				require.NoDirExists(t, filepath.Join(id.Store, RaftDir))
+				require.NoDirExists(t, filepath.Join(id.Path, RaftDir))
 			}
 		})
 	}
@@ -68,7 +68,7 @@ func TestOpen_ResumesIntactStore(t *testing.T) {
 		"found by Open":           {unchanged, unchanged, true},
 		"found by the replicas":   {func(s *State) { s.Discard = Corrupt }, unchanged, true},
 		"rolled back":             {rolledBack, unchanged, false},
-		"new store is bound":      {unchanged, func(s *State) { s.Bound = true }, false},
+		"new store is bound":      {unchanged, func(s *State) { s.WasAdmitted = true }, false},
 		"new store is recovering": {unchanged, recovered, false},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -76,7 +76,7 @@ func TestOpen_ResumesIntactStore(t *testing.T) {
 			for _, change := range []func(*State){unchanged, tc.provisional} {
 				id, err := damaged.Open(dir, "billing", 1)
 				require.NoError(t, err)
-				require.NotEqual(t, old.Directory, id.State().Directory)
+				require.NotEqual(t, old.Store, id.State().Store)
 				s := id.State()
 				change(&s)
 				require.NoError(t, id.save(s))
@@ -84,7 +84,7 @@ func TestOpen_ResumesIntactStore(t *testing.T) {
 			}
 			id := mustOpen(t, dir)
 			defer id.Close()
-			require.Equal(t, tc.resumes, id.State().Directory == old.Directory)
+			require.Equal(t, tc.resumes, id.State().Store == old.Store)
 		})
 	}
 }
@@ -126,12 +126,12 @@ func TestDeleteOldStores_KeepsOtherEntries(t *testing.T) {
 }
 
 func TestOpen_ReplacesRemovedStore(t *testing.T) {
-	dir, old := memberDir(t, func(s *State) { s.Directory = newState("", 0).Directory })
+	dir, old := memberDir(t, func(s *State) { s.Store = newState("", 0).Store })
 	id := mustOpen(t, dir)
 	defer id.Close()
 	require.Equal(t, Removed, id.State().Discarded)
 	require.Equal(t, old.Catalog, id.State().Catalog)
-	require.False(t, id.State().Bound)
+	require.False(t, id.State().WasAdmitted)
 }
 
 func TestOpen_DetectsEveryChangedDigit(t *testing.T) {

@@ -17,7 +17,7 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// bootstrap returns the configuration with which an empty directory would start a cluster. That is
+// bootstrap returns the configuration with which an empty store would start a cluster. That is
 // the committed recovery plan, if there is one.
 func (cfg *Config) bootstrap(s datadir.State) catalog.Bootstrap {
 	if s.Recovery != nil {
@@ -30,20 +30,20 @@ func (cfg *Config) bootstrap(s datadir.State) catalog.Bootstrap {
 //
 // A node that has a catalog accepts a later version of it.
 //
-// A directory that has never been admitted also accepts an earlier version that admits it. Its own
+// A store that has never been admitted also accepts an earlier version that admits it. Its own
 // catalog may come from a discarded copy, which has committed versions together with other copies.
 //
 // A node without a catalog accepts one whose generation is high enough, which excludes the cluster
 // that it is recovering from. If c is only the proposal of a bootstrap, it must also list this
-// node's directory.
+// node's store.
 func (cfg *Config) accepts(s datadir.State, c *catalog.Catalog) bool {
 	if s.Catalog != nil {
 		sameCluster := c.ID == s.Catalog.ID && len(c.Groups) == len(s.Catalog.Groups)
-		binds := !s.Bound && !s.Admitted() && c.Admits(s.Node, s.Directory)
-		return sameCluster && (c.Version > s.Catalog.Version || binds)
+		admits := !s.WasAdmitted && !s.Admitted() && c.Admits(s.Node, s.Store)
+		return sameCluster && (c.Version > s.Catalog.Version || admits)
 	}
 	b := cfg.bootstrap(s)
-	return c.Generation >= b.Generation && (c.Bootstrapped() || c.Admits(s.Node, s.Directory))
+	return c.Generation >= b.Generation && (c.Bootstrapped() || c.Admits(s.Node, s.Store))
 }
 
 // catalogInbox holds the best catalog that peers have sent, for the catalogStore to store. One
@@ -172,7 +172,7 @@ func (cs *catalogStore) update(ctx context.Context) error {
 		if c == nil {
 			return nil
 		}
-		if c.ProvesRollback(old.Catalog, old.Directory) {
+		if c.ProvesRollback(old.Catalog, old.Store) {
 			cs.stopSoleVoter(fmt.Errorf("%w: it predates the growth of the cluster from a single member", protocol.ErrRolledBack))
 			return nil
 		}

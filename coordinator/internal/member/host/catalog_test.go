@@ -24,7 +24,7 @@ func TestAccepts(t *testing.T) {
 	generation := func(e uint64) catalog.Settings { return catalog.Settings{Generation: e} }
 	var cfg Config
 	recovering := datadir.State{Recovery: &catalog.Recovery{Settings: generation(1)}}
-	member, empty := datadir.State{Catalog: &cat{ID: 1, Version: 5}}, datadir.State{Node: 1, Directory: "a"}
+	member, empty := datadir.State{Catalog: &cat{ID: 1, Version: 5}}, datadir.State{Node: 1, Store: "a"}
 	for name, tc := range map[string]struct {
 		state   datadir.State
 		offered cat
@@ -36,8 +36,8 @@ func TestAccepts(t *testing.T) {
 		"other cluster":             {member, cat{ID: 2, Version: 6, Created: 1}, false},
 		"running cluster":           {empty, cat{ID: 1, Version: 1}, true},
 		"cluster being recovered":   {recovering, cat{ID: 9, Version: 1}, false},
-		"proposal":                  {empty, cat{ID: 1, Members: []catalog.Member{{ID: 1, Directory: "a"}}}, true},
-		"proposal with an old disk": {empty, cat{ID: 1, Members: []catalog.Member{{ID: 1, Directory: "b"}}}, false},
+		"proposal":                  {empty, cat{ID: 1, Members: []catalog.Member{{ID: 1, Store: "a"}}}, true},
+		"proposal with an old disk": {empty, cat{ID: 1, Members: []catalog.Member{{ID: 1, Store: "b"}}}, false},
 	} {
 		require.Equal(t, tc.want, cfg.accepts(tc.state, &tc.offered), name)
 	}

@@ -50,7 +50,7 @@ func (h *Host) discardCause(id *datadir.Identity, err error) datadir.Cause {
 		return ""
 	case h.storage.Err() != nil, errors.Is(err, raftnode.ErrAbandoned):
 		return "" // the disk has failed, or goroutines may still use the paths
-	case id.Replaced != "" && !id.State().Bound:
+	case id.Replaced != "" && !id.State().WasAdmitted:
 		return "" // the directory is new, so another would fail in the same way
 	case errors.Is(err, raftdir.ErrHostName):
 		return "" // a tool that copied the volumes has replaced a symlink, and the data is intact
@@ -79,7 +79,7 @@ func (in *incarnation) startFailed(err error) error {
 }
 
 func (h *Host) logNewStore(id *datadir.Identity) {
-	args := []any{"store", id.Store, "previous", id.Replaced, "cause", id.State().Discarded}
+	args := []any{"store", id.Path, "previous", id.Replaced, "cause", id.State().Discarded}
 	if id.Damage != nil {
 		args = append(args, "err", id.Damage)
 	}

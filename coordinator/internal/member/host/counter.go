@@ -30,7 +30,7 @@ var errNoLeader = fmt.Errorf("%w: no leader is known", raftnode.ErrNotReady)
 // A member cannot tell whether state was lost, so it raises the counter after each event that can
 // bring in an older state:
 //
-//   - It has started. Its directory may be empty or a copy.
+//   - It has started. Its store may be empty or a copy.
 //   - The group has a new term. The leader may have been elected by such members.
 //   - A peer has started. Suppose that leader A is paused, and B and C grant a key. B then restarts
 //     from a copy, and A resumes. A commits entries with B in its old term, without an election.

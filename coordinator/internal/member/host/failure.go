@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"path/filepath"
 	"slices"
 	"sync"
 	"syscall"
@@ -89,16 +88,9 @@ type abandonedDir struct {
 	cause    error
 }
 
-func absolutePath(dir string) string {
-	if path, err := filepath.Abs(dir); err == nil {
-		return path
-	}
-	return dir
-}
-
 // checkNotAbandoned returns an error if goroutines of an earlier Host may still use dir.
 func checkNotAbandoned(dir string) error {
-	value, abandoned := abandonedDirs.Load(absolutePath(dir))
+	value, abandoned := abandonedDirs.Load(dir)
 	if !abandoned {
 		return nil
 	}

@@ -36,7 +36,7 @@ func TestStorageFailure_KeepsData(t *testing.T) {
 		}
 		cl.start(1, 2, 3)
 		cl.waitReady(1, 2, 3)
-		directory := cl.nodes[1].in().id.State().Directory
+		directory := cl.nodes[1].in().id.State().Store
 		failing.Store(true)
 		cl.waitFor(func() bool { // causes log writes
 			_ = cl.nodes[3].in().raft.node().Commit(t.Context(), catalog.StorageGroup)
@@ -58,7 +58,7 @@ func TestStorageFailure_KeepsData(t *testing.T) {
 		cl.stop(1, 2)
 		cl.start(1, 2)
 		cl.waitReady(1, 2, 3)
-		require.Equal(t, directory, cl.nodes[1].in().id.State().Directory)
+		require.Equal(t, directory, cl.nodes[1].in().id.State().Store)
 	})
 }
 

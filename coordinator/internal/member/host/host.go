@@ -4,7 +4,7 @@
 // that package leadership plans.
 //
 // A Host lasts as long as its process. It holds the address and the lock on the data directory.
-// Everything else belongs to an incarnation, which is one start of the directory. When the data
+// Everything else belongs to an incarnation, which is one start of a store. When the data
 // must be discarded, the Host closes the incarnation, and starts another from a new store, just
 // as a restart of the process would.
 //
@@ -69,7 +69,7 @@ import (
 
 // Config configures a Host. It mirrors a validated member.Config.
 type Config struct {
-	Dir             string
+	Dir             string // absolute
 	Cluster         string
 	Node            statemachine.NodeID
 	Seeds           []string // empty if the node has no network
@@ -354,7 +354,7 @@ func (h *Host) WaitHandover(ctx context.Context) error {
 		//  2. The successors are no longer spares, and have not answered the members' first dials yet.
 		//  3. Each member concludes that the whole cluster is stopping, and exits. The data is lost.
 		reports := in.gate.Reports()
-		in.gate.AddApplicants(reports, func(node catalog.NodeID) bool { return reports[node].Directory == "" })
+		in.gate.AddApplicants(reports, func(node catalog.NodeID) bool { return reports[node].Store == "" })
 		problem := c.HandoverProblem(h.cfg.Node, reports)
 		if stopped := in.loops.ctx.Err() != nil; stopped || problem == "" {
 			break
@@ -389,7 +389,7 @@ func (h *Host) Close() error {
 	err := in.close()
 	abandoned := errors.Is(err, raftnode.ErrAbandoned)
 	if abandoned {
-		abandonedDirs.Store(absolutePath(h.cfg.Dir), abandonedDir{identity: in.id, cause: err})
+		abandonedDirs.Store(h.cfg.Dir, abandonedDir{identity: in.id, cause: err})
 	}
 	err = h.unreportedFailure(cmp.Or(err, in.ioFailure()))
 	if h.cfg.Endpoint != nil {

@@ -27,7 +27,7 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// incarnation is one start of the data directory. It implements protocol.Replicas.
+// incarnation is one start of the store. It implements protocol.Replicas.
 type incarnation struct {
 	*replicas
 	*administrator
@@ -193,11 +193,11 @@ func (in *incarnation) nodeConfig(c *catalog.Catalog) raftnode.Config {
 	return raftnode.Config{
 		Node:            cfg.Node,
 		Catalog:         c,
-		Directory:       s.Directory,
+		Store:           s.Store,
 		Conflicts:       s.Conflicts,
 		Started:         s.Started,
 		MachineVersion:  cfg.Env.MachineVersion,
-		Dir:             filepath.Join(in.id.Store, datadir.RaftDir),
+		Dir:             filepath.Join(in.id.Path, datadir.RaftDir),
 		Resolve:         in.gate.Resolve,
 		Address:         cmp.Or(cfg.Advertise, cfg.Listen),
 		Unreachable:     in.gate.Unreachable,
@@ -262,7 +262,7 @@ func (in *incarnation) recordStarted(c *catalog.Catalog) error {
 	change := func(s *datadir.State) bool {
 		before := s.Started
 		for _, g := range c.Groups {
-			if r, ok := g.In(s.Directory); ok {
+			if r, ok := g.In(s.Store); ok {
 				s.Started = max(s.Started, r.ID.Version()+1)
 			}
 		}
@@ -331,7 +331,7 @@ func (in *incarnation) yield(c *catalog.Catalog) {
 // the state so that datadir.Open creates one.
 //
 // The mark is stored first, because the process may crash at any moment. Suppose that a peer has
-// exposed the directory as an old copy, and is down when this node restarts. Without the mark, the
+// exposed the store as an old copy, and is down when this node restarts. Without the mark, the
 // node would vote with a log that lacks entries that it has acknowledged.
 //
 // A lack of disk space or file descriptors passes, so it is no storage failure. The replicas then

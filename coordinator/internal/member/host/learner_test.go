@@ -39,7 +39,7 @@ func TestReplace_WaitingReplicaDoesNotLag(t *testing.T) {
 			time.Sleep(election)
 		}
 		require.False(t, group().Stable())
-		learner, _ := group().In(cl.nodes[3].in().id.State().Directory)
+		learner, _ := group().In(cl.nodes[3].in().id.State().Store)
 		running, _ := cl.nodes[3].in().raft.node().Report(1)
 		require.Equal(t, learner.ID, running.ID, "the new replica must be running")
 		for _, id := range cl.peers {

@@ -50,8 +50,8 @@ func (r *readiness) step(ctx context.Context) (retry bool) {
 		return false
 	}
 	s := r.catalogs.id.State()
-	behind := r.catchUp(ctx, s.Catalog, s.Directory)
-	problem := s.Catalog.ReadyProblem(s.Node, s.Directory)
+	behind := r.catchUp(ctx, s.Catalog, s.Store)
+	problem := s.Catalog.ReadyProblem(s.Node, s.Store)
 	if s.Catalog.IsSpare(s.Node) {
 		problem = s.Catalog.SpareProblem(r.catalogs.gate.Reports())
 	}
@@ -84,12 +84,12 @@ func (r *readiness) deleteOldStores() {
 	}
 }
 
-// catchUp makes a linearizable read on each voter in dir that has not completed one, and returns
+// catchUp makes a linearizable read on each voter in store that has not completed one, and returns
 // how many of the reads failed.
 //
 // A read counts only if it begins after the catalog has recorded the promotion. The replica has
 // then applied that promotion, and knows that it may vote.
-func (r *readiness) catchUp(ctx context.Context, c *catalog.Catalog, dir catalog.DirectoryID) (behind int64) {
+func (r *readiness) catchUp(ctx context.Context, c *catalog.Catalog, store catalog.StoreID) (behind int64) {
 	ctx, cancel := context.WithTimeout(ctx, protocol.ResponseTimeout(r.catalogs.cfg.ElectionTimeout))
 	defer cancel()
 	node := r.catalogs.raft.node()
@@ -97,7 +97,7 @@ func (r *readiness) catchUp(ctx context.Context, c *catalog.Catalog, dir catalog
 	var failed atomic.Int64
 	for i, g := range c.Groups {
 		group := statemachine.GroupID(i + 1)
-		replica, _ := g.In(dir)
+		replica, _ := g.In(store)
 		if !replica.Voter || r.caughtUp[i] == replica.ID {
 			continue
 		}

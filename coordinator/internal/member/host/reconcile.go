@@ -33,7 +33,7 @@ type reconciler struct {
 func (r *reconciler) step(ctx context.Context) (retry bool) {
 	s := r.id.State()
 	g := s.Catalog.Groups[r.group-1]
-	assigned, _ := g.In(s.Directory)
+	assigned, _ := g.In(s.Store)
 	local, running := r.node.Report(r.group)
 	if err := r.storeConflicts(local); err != nil {
 		return true // a shortage passes, and any other error stops the replicas

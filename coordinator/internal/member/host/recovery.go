@@ -13,14 +13,10 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-const (
-	// preparedLifetime is how long a prepared plan counts. The operator has confirmed it for the
-	// cluster as it was then. If the command dies, the plan must neither be committed much later,
-	// nor keep others from using its generation.
-	preparedLifetime = 2 * recoveryrpc.Timeout
-	// maxRecoveryStreams leaves room for every member to take a survey at once.
-	maxRecoveryStreams = 4 * catalog.MaxMembers
-)
+// preparedLifetime is how long a prepared plan counts. The operator has confirmed it for the
+// cluster as it was then. If the command dies, the plan must neither be committed much later,
+// nor keep others from using its generation.
+const preparedLifetime = 2 * recoveryrpc.Timeout
 
 var errRestarting = errors.New("the node is restarting its replicas")
 
@@ -28,13 +24,12 @@ var errRestarting = errors.New("the node is restarting its replicas")
 // it must answer whatever the state of the incarnation. It is safe for concurrent use.
 type recoveryServer struct {
 	host       *Host
-	streams    chan struct{}             // has an element for each open stream
 	changing   chan struct{}             // has an element while a plan is prepared or committed
 	preparedAt atomic.Pointer[time.Time] // nil until this process prepares a plan
 }
 
 func newRecoveryServer(h *Host) *recoveryServer {
-	return &recoveryServer{host: h, streams: make(chan struct{}, maxRecoveryStreams), changing: make(chan struct{}, 1)}
+	return &recoveryServer{host: h, changing: make(chan struct{}, 1)}
 }
 
 // RecoveryClient implements bridge.Host.
@@ -60,12 +55,6 @@ func (rs *recoveryServer) serve(request *transport.Request) {
 	if request.Peer.Node == 0 && !request.Peer.Admin {
 		request.Reject(transport.CodeIdentity, "a recovery needs an admin certificate")
 		return
-	}
-	select {
-	case rs.streams <- struct{}{}:
-		defer func() { <-rs.streams }()
-	default:
-		return // the dial fails, and the peer may try again
 	}
 	stream, err := request.Accept(nil)
 	if err != nil {
@@ -113,7 +102,7 @@ func (rs *recoveryServer) state(in *incarnation) catalog.NodeState {
 	report := in.reporter.report()
 	state := catalog.NodeState{
 		Node:       s.Node,
-		Directory:  s.Directory,
+		Store:      s.Store,
 		Address:    report.Address,
 		Name:       cfg.Name,
 		Configured: cfg.Bootstrap,

@@ -37,7 +37,7 @@ func TestRepair_InIdleCluster(t *testing.T) {
 }
 
 // A second process is started with the ID of a member, which is cut off only from the leader.
-func TestRepair_SparesMemberThatOthersReach(t *testing.T) {
+func TestRepair_KeepsMemberThatOthersReach(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		cl.start(1, 2, 3)
 		cl.waitReady(1, 2, 3)

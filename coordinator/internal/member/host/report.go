@@ -64,8 +64,8 @@ func (rp *reporter) report() catalog.Report {
 		Name:            rp.cfg.Name,
 		ReplaceAfter:    rp.cfg.ReplaceAfter,
 		Stopping:        rp.stopping.Load(),
-		Directory:       s.Directory,
-		Bound:           s.Bound,
+		Store:           s.Store,
+		WasAdmitted:     s.WasAdmitted,
 		Zone:            rp.cfg.Zone,
 		ElectionTimeout: rp.cfg.ElectionTimeout,
 		MachineVersion:  rp.cfg.Env.MachineVersion,
@@ -157,7 +157,7 @@ func (p *publisher) publish() {
 func (p *publisher) describe(c *catalog.Catalog) protocol.Cluster {
 	cluster := protocol.Cluster{
 		ID: c.ID, Generation: c.Generation, Groups: len(c.Groups), ElectionTimeout: p.cfg.ElectionTimeout, MaxTTL: c.MaxTTL,
-		Version: c.Version, Recovering: c.Wait > 0, Members: map[statemachine.NodeID]string{}, Directories: map[statemachine.NodeID]string{},
+		Version: c.Version, Recovering: c.Wait > 0, Members: map[statemachine.NodeID]string{}, Stores: map[statemachine.NodeID]string{},
 	}
 	for _, m := range c.Members {
 		address, _ := p.gate.Resolve(m.ID)
@@ -165,16 +165,16 @@ func (p *publisher) describe(c *catalog.Catalog) protocol.Cluster {
 			address = p.reporter.address.String()
 		}
 		cluster.Members[m.ID] = cmp.Or(address, m.Address)
-		cluster.Directories[m.ID] = string(m.Directory)
+		cluster.Stores[m.ID] = string(m.Store)
 	}
-	// A member cannot serve a replica that is in another directory than the one that it runs from, so
-	// that replica does not count as stable. This node's own directory may not be bound yet.
-	directories := maps.Clone(cluster.Directories)
-	directories[p.cfg.Node] = string(p.id.State().Directory)
+	// A member cannot serve a replica that is in another store than the one that it runs from, so
+	// that replica does not count as stable. This node's own store may not be listed yet.
+	stores := maps.Clone(cluster.Stores)
+	stores[p.cfg.Node] = string(p.id.State().Store)
 	for _, g := range c.Groups {
 		var placement protocol.Placement
 		for _, r := range g.Replicas {
-			if node := r.ID.Node(); r.Stable() && string(r.Directory) == directories[node] {
+			if node := r.ID.Node(); r.Stable() && string(r.Store) == stores[node] {
 				placement.Stable = append(placement.Stable, node)
 			} else {
 				placement.Changing = append(placement.Changing, node)

@@ -41,7 +41,7 @@ func TestDiscard_EndsReadiness(t *testing.T) {
 }
 
 // The recovery service does not stop with an incarnation, so it can call discard at any later time.
-func TestDiscard_LateCallSparesSuccessor(t *testing.T) {
+func TestDiscard_LateCallKeepsNextIncarnation(t *testing.T) {
 	withRunningCluster(t, func(t *testing.T, cl *cluster) {
 		n := cl.nodes[3]
 		old := n.in()

@@ -58,7 +58,7 @@ type leaderLoop struct {
 }
 
 // leaderProposalElections is the timeout of the loop's proposals, in election timeouts. It can be
-// long, because a leader learns at once of a proposal that it drops, and of its successor.
+// long, because a leader learns at once of a proposal that it drops, and of the next leader.
 const leaderProposalElections = 20
 
 func (l *leaderLoop) run(ctx context.Context) {

@@ -23,8 +23,8 @@ type Config struct {
 	// Catalog lists the groups and their replicas; see also Node.Update. Its ID is
 	// Dragonboat's deployment ID, so messages from other clusters are dropped.
 	Catalog *catalog.Catalog
-	// Directory selects the replicas in Catalog that this node runs.
-	Directory catalog.DirectoryID
+	// Store selects the replicas in Catalog that this node runs.
+	Store catalog.StoreID
 	// Started is one more than the highest catalog.ReplicaID.Version of the replicas that
 	// have run in this directory, or 0 if none has. A replica with a lower version must
 	// therefore have a log. Package host keeps the value in the identity file.

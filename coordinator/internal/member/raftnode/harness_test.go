@@ -161,8 +161,8 @@ func (c *cluster) electionTimeout() time.Duration {
 
 const deployment = 77
 
-func directory(id statemachine.NodeID) catalog.DirectoryID {
-	return catalog.DirectoryID(fmt.Sprint(id))
+func directory(id statemachine.NodeID) catalog.StoreID {
+	return catalog.StoreID(fmt.Sprint(id))
 }
 
 // newCatalog returns a catalog in which nodes 1 to voters host every group.
@@ -170,7 +170,7 @@ func newCatalog(voters, groups int) *catalog.Catalog {
 	var g catalog.Group
 	for id := catalog.ReplicaID(1); id <= catalog.ReplicaID(voters); id++ {
 		g.Initial = append(g.Initial, id)
-		g.Replicas = append(g.Replicas, catalog.Replica{ID: id, Directory: directory(id.Node()), Voter: true})
+		g.Replicas = append(g.Replicas, catalog.Replica{ID: id, Store: directory(id.Node()), Voter: true})
 	}
 	return &catalog.Catalog{ID: deployment, Version: 1, Settings: catalog.Settings{Generation: 1}, Groups: slices.Repeat([]catalog.Group{g}, groups)}
 }
@@ -181,7 +181,7 @@ func (p *peer) config() Config {
 	cfg := Config{
 		Node:       p.id,
 		Catalog:    c.catalog,
-		Directory:  directory(p.id),
+		Store:      directory(p.id),
 		Dir:        p.raftDir(),
 		OnChange:   func() {},
 		OnFailure:  func(err error) { c.t.Errorf("node %d: %v", p.id, err) },

@@ -65,7 +65,7 @@ func (rm *replicaManager) update(c *catalog.Catalog) error {
 // directory, and starts the assigned one unless it is already open. version is that of the
 // catalog, and logs lists the replicas of all groups in the log store.
 func (rm *replicaManager) updateGroup(g *groupSlot, version uint64, logs []raftio.NodeInfo) error {
-	wanted, assigned := g.layout().In(rm.cfg.Directory)
+	wanted, assigned := g.layout().In(rm.cfg.Store)
 	hasLog := false
 	for _, log := range logs {
 		id := catalog.ReplicaID(log.ReplicaID)

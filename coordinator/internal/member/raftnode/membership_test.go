@@ -45,7 +45,7 @@ func (c *cluster) replicasExcept(p *peer) []catalog.Replica {
 // assign gives p a new replica of group 1 in the catalog, in place of any other.
 func (c *cluster) assign(p *peer) catalog.ReplicaID {
 	id := catalog.ReplicaID((c.catalog.Version+1)<<32 | uint64(p.id))
-	c.setReplicas(append(c.replicasExcept(p), catalog.Replica{ID: id, Directory: directory(p.id)}))
+	c.setReplicas(append(c.replicasExcept(p), catalog.Replica{ID: id, Store: directory(p.id)}))
 	return id
 }
 
@@ -81,7 +81,7 @@ func (p *peer) addLearner(on *peer) catalog.ReplicaID {
 func (p *peer) promote(id catalog.ReplicaID) {
 	p.step(catalog.Promote, id)
 	c := p.cluster
-	c.setReplicas(append(c.replicasExcept(c.peers[id.Node()]), catalog.Replica{ID: id, Directory: directory(id.Node()), Voter: true}))
+	c.setReplicas(append(c.replicasExcept(c.peers[id.Node()]), catalog.Replica{ID: id, Store: directory(id.Node()), Voter: true}))
 }
 
 func (p *peer) restart() {

@@ -161,7 +161,7 @@ func (c Client) Call(ctx context.Context, address string, request Request) (Resp
 type Result struct {
 	Survey catalog.Survey
 	// Addresses holds the address at which each directory has answered.
-	Addresses map[catalog.DirectoryID]string
+	Addresses map[catalog.StoreID]string
 	// Errors holds the error of each address at which none has.
 	Errors map[string]error
 }
@@ -250,7 +250,7 @@ func (s *surveyor) inspect(ctx context.Context, address string) {
 
 func (s *surveyor) wait() Result {
 	s.running.Wait()
-	result := Result{Addresses: map[catalog.DirectoryID]string{}, Errors: map[string]error{}}
+	result := Result{Addresses: map[catalog.StoreID]string{}, Errors: map[string]error{}}
 	slices.SortFunc(s.answers, func(a, b answer) int { return cmp.Compare(a.address, b.address) }) // local first
 	for _, a := range s.answers {
 		if a.err != nil {
@@ -263,7 +263,7 @@ func (s *surveyor) wait() Result {
 		})
 		if !seen {
 			result.Survey = append(result.Survey, *a.state)
-			result.Addresses[a.state.Directory] = a.address
+			result.Addresses[a.state.Store] = a.address
 		}
 	}
 	slices.SortStableFunc(result.Survey, func(a, b catalog.NodeState) int { return cmp.Compare(a.Node, b.Node) })

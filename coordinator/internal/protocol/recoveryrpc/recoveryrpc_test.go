@@ -16,15 +16,15 @@ func TestMessages_Golden(t *testing.T) {
 
 // FuzzMessages passes whatever the decoders accept to the functions that act on it, which must not panic.
 func FuzzMessages(f *testing.F) {
-	members := []catalog.Member{{ID: 1, Address: "a:1", Directory: "a"}}
+	members := []catalog.Member{{ID: 1, Address: "a:1", Store: "a"}}
 	plan := &catalog.Recovery{Settings: catalog.Settings{Size: 1, Generation: 1, MaxTTL: time.Minute}, Groups: 1, Members: members, HoldersStopped: true}
 	old := &catalog.Catalog{
 		ID: 1, Version: 1, Settings: catalog.Settings{Size: 1, MaxTTL: time.Second}, Members: members,
-		Groups: []catalog.Group{{Initial: []catalog.ReplicaID{1}, Replicas: []catalog.Replica{{ID: 1, Directory: "a", Voter: true}}}},
+		Groups: []catalog.Group{{Initial: []catalog.ReplicaID{1}, Replicas: []catalog.Replica{{ID: 1, Store: "a", Voter: true}}}},
 	}
 	request := Encode(Request{Op: OpCommit, Plan: plan})
-	f.Add(request, Encode(Response{State: &catalog.NodeState{Node: 1, Directory: "a", Address: "a:1", Catalog: old, Prepared: plan}}))
-	f.Add(request, Encode(Response{State: &catalog.NodeState{Node: 1, Directory: "b", Address: "a:1", Retired: old.Retire("a", 0), Committed: plan}}))
+	f.Add(request, Encode(Response{State: &catalog.NodeState{Node: 1, Store: "a", Address: "a:1", Catalog: old, Prepared: plan}}))
+	f.Add(request, Encode(Response{State: &catalog.NodeState{Node: 1, Store: "b", Address: "a:1", Retired: old.Retire("a", 0), Committed: plan}}))
 	f.Fuzz(func(t *testing.T, requestFrame, responseFrame []byte) {
 		request, requestErr := DecodeRequest(requestFrame)
 		response, responseErr := DecodeResponse(responseFrame)

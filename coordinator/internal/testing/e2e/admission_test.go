@@ -34,7 +34,7 @@ func (c *cluster) requireSameDirectories(stored *catalog.Catalog) {
 		c.kill(id)
 		c.start(id)
 		c.waitReady(id)
-		require.True(c.t, stored.Admits(catalog.NodeID(c.sample(id).NodeID), storedState(c.t, c.dataDir(id)).Directory), "node %d", id)
+		require.True(c.t, stored.Admits(catalog.NodeID(c.sample(id).NodeID), storedState(c.t, c.dataDir(id)).Store), "node %d", id)
 	}
 }
 

@@ -50,16 +50,16 @@ func Replacing(c *catalog.Catalog) *catalog.Catalog {
 	forged.Version += lead
 	forged.Members = slices.Clone(c.Members)
 	for i := range forged.Members {
-		forged.Members[i].Directory = directory
+		forged.Members[i].Store = directory
 	}
 	forged.Groups = slices.Clone(c.Groups)
 	for i, g := range c.Groups {
-		forged.Groups[i].Replicas = []catalog.Replica{{ID: g.Replicas[0].ID, Directory: directory, Voter: true}}
+		forged.Groups[i].Replicas = []catalog.Replica{{ID: g.Replicas[0].ID, Store: directory, Voter: true}}
 	}
 	return &forged
 }
 
-var directory = catalog.DirectoryID(strings.Repeat("f", 32))
+var directory = catalog.StoreID(strings.Repeat("f", 32))
 
 // report has the keys of a request of package admission.
 type report struct {
@@ -73,7 +73,7 @@ type report struct {
 func SendCatalog(ctx context.Context, from *transport.Endpoint, address string, c *catalog.Catalog) error {
 	frame, err := cbor.Marshal(report{
 		Start:   datadir.Start{Incarnation: 1},
-		Report:  catalog.Report{Address: "forger:1", Directory: directory, Cluster: c.ID, Version: c.Version, Generation: c.Generation},
+		Report:  catalog.Report{Address: "forger:1", Store: directory, Cluster: c.ID, Version: c.Version, Generation: c.Generation},
 		Catalog: c,
 	})
 	if err != nil {

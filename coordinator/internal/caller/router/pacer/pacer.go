@@ -5,8 +5,8 @@
 // times. Once enough groups have batches in flight, a Pacer therefore holds back new batches
 // until those have committed, and then lets all groups send at once.
 //
-// A group that is allowed to send is admitted. A cycle begins each time that the waiting
-// groups are admitted together. It ends when every group that started to send in it has settled,
+// A group sends only when it is allowed. A cycle begins each time that the waiting
+// groups are allowed together. It ends when every group that started to send in it has settled,
 // which means that it has no batch in flight, or when a group has waited for the longest delay.
 //
 // That delay depends on the load. Suppose one caller asks eight groups for keys, and a commit takes
@@ -47,7 +47,7 @@ type Pacer struct {
 	limit int
 
 	mu      sync.Mutex
-	cycle   uint64 // incremented when the waiting groups are admitted
+	cycle   uint64 // incremented when the waiting groups are allowed
 	pending int    // groups of this cycle that have not settled
 	load    int    // the sum of Group.load
 	waiting []*Group
@@ -66,9 +66,9 @@ type Group struct {
 	// Guarded by p.mu.
 	cycle    uint64 // the cycle that counted the group in pending; valid if inflight is set
 	load     int    // the unconfirmed commands other than the first
-	inflight bool   // admitted, and not settled since
+	inflight bool   // allowed, and not settled since
 	waiting  bool
-	admitted bool // the next Step may send
+	allowed  bool // the next Step may send
 }
 
 // Add adds a group. The Pacer calls wake, which must not block, when the group must call Step.
@@ -85,38 +85,38 @@ func (g *Group) Step(settled, ready bool, commands int) bool {
 	p.load += load - g.load
 	g.load = load
 
-	// Stop counting a group that has settled. The exception is a group that was admitted
+	// Stop counting a group that has settled. The exception is a group that was allowed
 	// while it waited and is about to send: it has no batch in flight yet, but the cycle
 	// must wait for the one that follows.
-	if g.inflight && settled && !(g.admitted && ready) {
+	if g.inflight && settled && !(g.allowed && ready) {
 		g.inflight = false
 		if g.cycle == p.cycle {
 			p.pending--
 		}
 	}
 	switch {
-	case !ready, g.admitted, g.waiting:
+	case !ready, g.allowed, g.waiting:
 		// There is nothing to send, or an earlier call has decided.
 	case len(p.waiting) == 0 && (p.pending < p.limit || longestDelay(p.load) == 0):
 		// A group never passes waiting ones. If it did, a busy group could keep the cycle
 		// from ending, and the others would always wait for the longest delay.
-		g.admitLocked()
+		g.allowLocked()
 	default:
 		g.waitLocked()
 	}
 	if p.pending == 0 && len(p.waiting) > 0 {
 		p.nextCycleLocked()
 	}
-	admitted := g.admitted
-	g.admitted = false
-	return admitted
+	allowed := g.allowed
+	g.allowed = false
+	return allowed
 }
 
-// admitLocked lets g send. The current cycle waits for g only if g had no batch in flight. A
+// allowLocked lets g send. The current cycle waits for g only if g had no batch in flight. A
 // group that has lost its quorum never settles. If every cycle counted it, it would delay
 // all other groups by MaxDelay each time, instead of once.
-func (g *Group) admitLocked() {
-	g.admitted = true
+func (g *Group) allowLocked() {
+	g.allowed = true
 	g.waiting = false
 	if !g.inflight {
 		g.inflight = true
@@ -142,13 +142,13 @@ func (g *Group) waitLocked() {
 	p.waiting = append(p.waiting, g)
 }
 
-// nextCycleLocked starts a cycle, and admits and wakes all waiting groups.
+// nextCycleLocked starts a cycle, and allows and wakes all waiting groups.
 func (p *Pacer) nextCycleLocked() {
 	p.timer.Stop()
 	p.cycle++
 	p.pending = 0
 	for _, g := range p.waiting {
-		g.admitLocked()
+		g.allowLocked()
 		g.wake()
 	}
 	p.waiting = p.waiting[:0]

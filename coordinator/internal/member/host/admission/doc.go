@@ -14,26 +14,26 @@
 // # Admission
 //
 // Raft is safe only if nodes remember their votes and logs. A member that restarts
-// with an empty data directory, or with an old copy, could help a minority elect a
+// with an empty store, or with an old copy, could help a minority elect a
 // leader that lacks committed entries. A Raft connection is therefore accepted only if
-// the catalog admits the peer's directory and no later start of that directory is on
+// the catalog admits the peer's store and no later start of that store is on
 // record.
 //
-// A start is one run of a process from a directory; see datadir.Start. It consists of the
-// incarnation, which is the directory's count of its starts, and a random boot ID. Each node
+// A start is one run of a process from a store; see datadir.Start. It consists of the
+// incarnation, which is the store's count of its starts, and a random boot ID. Each node
 // records the latest start of every peer. A start that does not descend from the recorded one
-// reveals an old copy of the directory. A start that does may be a restart, or a copy of a member
+// reveals an old copy of the store. A start that does may be a restart, or a copy of a member
 // that still runs, so it is refused while the node has a stream to the recorded one; see start.go.
 //
 // # Invariants
 //
 //  1. A node accepts a peer only after the record of its start is durable.
 //  2. A node receives Raft frames only from a peer's latest start.
-//  3. Rejecting a directory that is not in the catalog never stops the peer, because
+//  3. Rejecting a store that is not in the catalog never stops the peer, because
 //     the catalog may be outdated.
 //  4. A start is not recorded while the node has a working stream to the recorded process.
 //  5. Only the rejection of an admitted process stops a node, unless the node itself finds
-//     another process with its directory, or has just started and meets a member that
+//     another process with its store, or has just started and meets a member that
 //     has a quorum and another history.
 //
 // # Limitations
@@ -43,6 +43,6 @@
 //   - a copy taken while the node was running, such as a volume snapshot, which
 //     reaches a peer while that has no stream to the node, and then looks like the next start (package raftnode detects most of these);
 //   - an old copy, if the peer never saw a later start;
-//   - two copies of a directory that run on opposite sides of a partition;
+//   - two copies of a store that run on opposite sides of a partition;
 //   - a virtual machine that is rolled back without restarting the process.
 package admission

@@ -59,9 +59,6 @@ type message struct {
 	// Peers holds the starts that the sender has on record. Only the first request and the first
 	// response of a stream have it; see Gate.checkRecords.
 	Peers []recordedStart `cbor:"8,keyasint,omitzero"`
-	// Ignored is set in a response if the sender did not trust the catalog of the request, but may
-	// do so later. The next request repeats the catalog.
-	Ignored bool `cbor:"9,keyasint,omitzero"`
 
 	// These fields are set only in the seeds service, by a node without a catalog; see Gate.answerTo.
 	Known    []string `cbor:"10,keyasint,omitzero"`
@@ -70,21 +67,21 @@ type message struct {
 
 // sender describes the process that has sent m.
 func (m message) sender(node catalog.NodeID) candidate {
-	in := introduction{Directory: m.Report.Directory, Incarnation: m.Start.Incarnation, BootID: m.Start.BootID, Earlier: m.Earlier}
+	in := introduction{Store: m.Report.Store, Incarnation: m.Start.Incarnation, BootID: m.Start.BootID, Earlier: m.Earlier}
 	return candidate{node: node, introduction: in, advertised: m.Report.Address, peers: m.Peers}
 }
 
 // recordedStart is an entry of datadir.State.Peers.
 type recordedStart struct {
-	Directory catalog.DirectoryID `cbor:"1,keyasint,omitzero"`
-	Start     datadir.Start       `cbor:"2,keyasint,omitzero"`
+	Store catalog.StoreID `cbor:"1,keyasint,omitzero"`
+	Start datadir.Start   `cbor:"2,keyasint,omitzero"`
 }
 
 // recordedStarts returns the value of message.Peers, which is not nil.
 func (g *Gate) recordedStarts() []recordedStart {
 	starts := []recordedStart{}
-	for dir, start := range g.cfg.Identity.State().Peers {
-		starts = append(starts, recordedStart{Directory: dir, Start: start})
+	for store, start := range g.cfg.Identity.State().Peers {
+		starts = append(starts, recordedStart{Store: store, Start: start})
 	}
 	return starts
 }
@@ -124,7 +121,7 @@ func (m message) check() error {
 	if _, err := hostport.ParsePeer(m.Report.Address); err != nil {
 		return fmt.Errorf("malformed report: address: %w", err)
 	}
-	if !datadir.ValidDirectory(m.Report.Directory) || m.Start.Incarnation == 0 {
+	if !datadir.ValidStoreID(m.Report.Store) || m.Start.Incarnation == 0 {
 		return errors.New("malformed report: invalid directory ID or incarnation")
 	}
 	if len(m.Earlier) > datadir.MaxEarlierStarts {
@@ -149,7 +146,7 @@ func (g *Gate) catalogFor(theirs catalog.Report) *catalog.Catalog {
 		return nil
 	}
 	// A peer that does not know of its admission may have a higher version from another history.
-	unaware := !theirs.Bound && slices.ContainsFunc(c.Members, func(m catalog.Member) bool { return m.Directory == theirs.Directory })
+	unaware := !theirs.WasAdmitted && slices.ContainsFunc(c.Members, func(m catalog.Member) bool { return m.Store == theirs.Store })
 	if c.ID != theirs.Cluster || c.Version > theirs.Version || unaware {
 		return c
 	}
@@ -158,11 +155,7 @@ func (g *Gate) catalogFor(theirs catalog.Report) *catalog.Catalog {
 
 // ServeReports responds to a node's requests until the stream fails. It holds one message at a time.
 func (g *Gate) ServeReports(request *transport.Request) {
-	var reply []byte
-	if g.ctx.Err() == nil {
-		reply = g.introduce() // see checkPreviousAddress
-	}
-	stream, err := request.Accept(reply)
+	stream, err := request.Accept(nil)
 	if err != nil {
 		return
 	}
@@ -192,7 +185,7 @@ func (g *Gate) ServeReports(request *transport.Request) {
 			response.Code = r.Code
 			response.Reason = r.Reason
 		} else {
-			response.Ignored = g.offerCatalog(node, request)
+			g.offerCatalog(node, request)
 			host, _, _ := net.SplitHostPort(request.Report.Address) // checked by receive
 			stream.SetPeerHost(host)
 			g.observeRequest(node, stream, g.trustedReport(node, request))
@@ -356,7 +349,7 @@ func (g *Gate) wake(node catalog.NodeID) {
 // response.
 //
 // The request may come from another process than the one that this node dials. Suppose that a process was
-// started from a copy of a member's data directory, and has continued with an empty store. Both have the
+// started from a copy of a member's store, and has continued with an empty store. Both have the
 // same node ID, but this node keeps one stream per ID. It prefers the store that the catalog lists.
 func (g *Gate) observeRequest(node catalog.NodeID, stream *transport.Stream, theirs catalog.Report) {
 	g.mu.Lock()
@@ -377,11 +370,11 @@ func (g *Gate) observeRequest(node catalog.NodeID, stream *transport.Stream, the
 		return
 	}
 	m, _ := g.cfg.Identity.State().Catalog.Member(node)
-	listed := theirs.Directory == m.Directory
+	listed := theirs.Store == m.Store
 	if listed && theirs.Address != m.Address {
 		p.moveTo(theirs.Address)
 	}
-	if !p.responds() || listed && p.report.Directory != m.Directory {
+	if !p.responds() || listed && p.report.Store != m.Store {
 		p.advertised = theirs.Address
 		p.redial = p.responds()
 	}
@@ -554,29 +547,24 @@ func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream *transport.Stre
 			return nil, context.Cause(ctx)
 		}
 		request.Peers = nil
-		ignored, err := g.handleResponse(p, address, response)
-		if err != nil {
+		if err := g.handleResponse(p, address, response); err != nil {
 			return nil, err
 		}
-		// If the response shows that the peer lacks this node's catalog, send it at once, but only
-		// once per stream. A peer in another cluster never adopts it, and the two nodes would
+		// If the response shows that the peer lacks this node's catalog, each request carries it. Only the
+		// first is sent at once. A peer in another cluster never adopts it, and the two nodes would
 		// otherwise exchange reports without pause.
 		request.Catalog = g.catalogFor(response.Report)
 		if request.Catalog != nil && request.Catalog != sent {
 			sent = request.Catalog
 			continue
 		}
-		if !response.Ignored {
-			request.Catalog = nil
-		}
-		interval := g.interval(ignored || response.Ignored)
 		spacing := exchangeSpacing + time.Duration(len(response.Report.Replicas))*spacingPerReplica
 		wait.Sleep(ctx, spacing)
 		select {
 		case next := <-replacement:
 			return next, nil
 		case <-p.wakeup:
-		case <-time.After(interval):
+		case <-time.After(g.interval()):
 		case <-ctx.Done():
 		}
 		if ctx.Err() != nil {
@@ -630,15 +618,14 @@ func (g *Gate) beginExchange(p *peer) bool {
 }
 
 // interval returns the time between exchanges. Members do not announce their changes
-// to other nodes, so those must poll. A catalog that either side has ignored is offered
-// again just as often.
+// to other nodes, so those must poll.
 //
 // A spare polls only while the cluster needs one. If it is chosen, the members dial it. If a member goes, the
 // spare's own report changes, which starts an exchange with the others.
-func (g *Gate) interval(ignored bool) time.Duration {
+func (g *Gate) interval() time.Duration {
 	s := g.cfg.Identity.State()
 	idleSpare := s.Catalog.IsSpare(g.node) && s.Catalog.SpareProblem(g.Reports()) == ""
-	if (s.Admitted() || idleSpare) && !ignored {
+	if s.Admitted() || idleSpare {
 		return g.cfg.ExchangeInterval
 	}
 	return min(pollRetries*g.cfg.RetryInterval, g.cfg.ExchangeInterval)
@@ -646,16 +633,15 @@ func (g *Gate) interval(ignored bool) time.Duration {
 
 // handleResponse checks a peer's response and records its report. It returns an error, which
 // ends the stream, if either side has rejected the other in checkStart. If the peer is in another
-// cluster or has the wrong directory, it records that but keeps the stream. ignored is the result
-// of offerCatalog.
-func (g *Gate) handleResponse(p *peer, address string, m message) (ignored bool, _ error) {
+// cluster or has the wrong store, it records that but keeps the stream.
+func (g *Gate) handleResponse(p *peer, address string, m message) error {
 	node := uint64(p.node)
 	rejection := &transport.RejectedError{ByPeer: true, Code: m.Code, Reason: m.Reason}
 	if m.Code == protocol.CodeFailed || m.Code == protocol.CodeStorageFailed {
-		return false, about(node, address, rejection) // it may be a refused copy, so record nothing
+		return about(node, address, rejection) // it may be a refused copy, so record nothing
 	}
 	// Check the peer's start before believing its catalog or its rejection, which can stop this node.
-	// If the peer runs from a copy of its directory, they may come from a different history. One
+	// If the peer runs from a copy of its store, they may come from a different history. One
 	// restored member could then stop every healthy member that it talks to.
 	sender := m.sender(p.node)
 	r := g.checkStart(sender)
@@ -663,10 +649,10 @@ func (g *Gate) handleResponse(p *peer, address string, m message) (ignored bool,
 	if r != nil && m.Code == protocol.CodeDiverged && g.isFirstContact(p, address) {
 		g.Stop()
 		g.cfg.OnRejected(rejection)
-		return false, about(node, address, rejection)
+		return about(node, address, rejection)
 	}
 	if r != nil {
-		return false, about(node, address, r)
+		return about(node, address, r)
 	}
 	admitted := g.isAdmitted(p.node, m)
 	if m.Code != 0 {
@@ -677,7 +663,7 @@ func (g *Gate) handleResponse(p *peer, address string, m message) (ignored bool,
 		} else {
 			g.offerCatalog(p.node, m)
 		}
-		return false, err
+		return err
 	}
 	g.cfg.Clocks.Observe(p.node, m.Start.BootID, m.Clock)
 	g.mu.Lock()
@@ -686,19 +672,19 @@ func (g *Gate) handleResponse(p *peer, address string, m message) (ignored bool,
 		p.admitted = sender.introduction
 	}
 	g.mu.Unlock()
-	ignored = g.offerCatalog(p.node, m)
+	g.offerCatalog(p.node, m)
 	if g.isExpectedAt(p.node, address) && g.yields(m) {
 		g.cfg.OnYield(m.Catalog)
 	}
 	report := g.trustedReport(p.node, m)
 	if r := checkCluster(self, m.Report); r != nil {
 		g.record(p, peerForeign, p.address, report, about(node, address, r))
-	} else if r := g.checkDirectory(p.node, m.Report); r != nil {
+	} else if r := g.checkStore(p.node, m.Report); r != nil {
 		g.record(p, peerUnadmitted, address, report, about(node, address, r))
 	} else {
 		g.record(p, peerConnected, address, report, nil)
 	}
-	return ignored, nil
+	return nil
 }
 
 // checkCluster rejects a peer that cannot be in the same cluster as this node.
@@ -713,12 +699,12 @@ func checkCluster(ours, theirs catalog.Report) *transport.RejectedError {
 	return nil
 }
 
-// checkDirectory rejects a member that reports a directory that the catalog does not admit. It
+// checkStore rejects a member that reports a store that the catalog does not admit. It
 // accepts one whose catalog is newer than this node's,
-// because that catalog may admit the directory.
-func (g *Gate) checkDirectory(node catalog.NodeID, theirs catalog.Report) *transport.RejectedError {
+// because that catalog may admit the store.
+func (g *Gate) checkStore(node catalog.NodeID, theirs catalog.Report) *transport.RejectedError {
 	c := g.cfg.Identity.State().Catalog
-	if _, listed := c.Member(node); !listed || theirs.Version > c.Version || c.Admits(node, theirs.Directory) {
+	if _, listed := c.Member(node); !listed || theirs.Version > c.Version || c.Admits(node, theirs.Store) {
 		return nil
 	}
 	reports := g.Reports()
@@ -799,15 +785,15 @@ func (g *Gate) reportsLocked() catalog.Reports {
 }
 
 // Connected returns the value for catalog.Report.Connected.
-func (g *Gate) Connected() (dirs []catalog.DirectoryID) {
+func (g *Gate) Connected() (stores []catalog.StoreID) {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	for _, node := range slices.Sorted(maps.Keys(g.peers)) {
 		if p := g.peers[node]; p.inCluster() {
-			dirs = append(dirs, p.report.Directory)
+			stores = append(stores, p.report.Store)
 		}
 	}
-	return dirs
+	return stores
 }
 
 // Refresh returns the report of this node, and new reports from those of the selected

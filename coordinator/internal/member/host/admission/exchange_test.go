@@ -25,7 +25,7 @@ func TestExchange_OutdatedCatalogNeverStopsPeer(t *testing.T) {
 			three := cl.startAt(3, t.TempDir(), address(3))
 			three.stop()
 			one := cl.start(1)
-			cl.changeCatalog(func(c *catalog.Catalog) { c.Version, c.Members[2].Directory = 2, three.id.State().Directory })
+			cl.changeCatalog(func(c *catalog.Catalog) { c.Version, c.Members[2].Store = 2, three.id.State().Store })
 			cl.network.Isolate(address(3))
 			three = cl.startAt(3, three.id.Dir, address(3))
 			map[catalog.NodeID]*node{1: three, 3: one}[caller].peers[caller].cancel()
@@ -158,7 +158,7 @@ func TestServe_RejectsMalformedRequests(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		one := cl.start(1)
 		encode := func(change func(*message)) string {
-			m := message{Start: datadir.Start{Incarnation: 1}, Report: catalog.Report{Address: "a:1", Directory: cl.catalog.Members[1].Directory}}
+			m := message{Start: datadir.Start{Incarnation: 1}, Report: catalog.Report{Address: "a:1", Store: cl.catalog.Members[1].Store}}
 			change(&m)
 			frame, err := cbor.Marshal(m)
 			require.NoError(t, err)
@@ -176,7 +176,7 @@ func TestServe_RejectsMalformedRequests(t *testing.T) {
 		for _, frame := range []string{
 			"", "\xa1", "\xf6", "\x80", valid + strings.Repeat(" ", maxMessageBytes),
 			encode(func(m *message) { m.Report.Address = "" }),
-			encode(func(m *message) { m.Report.Directory = "xyz" }),
+			encode(func(m *message) { m.Report.Store = "xyz" }),
 			encode(func(m *message) { m.Start.Incarnation = 0 }),
 			encode(func(m *message) { m.Reason = "\xff" }),
 			encode(func(m *message) { m.Catalog = &catalog.Catalog{ID: cl.catalog.ID, Version: 9} }),
@@ -221,14 +221,14 @@ func TestExchange_ReportsDownPeer(t *testing.T) {
 
 // A catalog that a node accepts from a peer can be used, stored and read again.
 func FuzzMessage(f *testing.F) {
-	const directory = otherDirectory
+	const directory = otherStore
 	seed, err := cbor.Marshal(message{
 		Start:  datadir.Start{Incarnation: 1},
-		Report: catalog.Report{Address: "a:1", Directory: directory},
+		Report: catalog.Report{Address: "a:1", Store: directory},
 		Catalog: &catalog.Catalog{
 			ID: 1, Version: 1, Settings: catalog.Settings{Size: 1, MaxTTL: time.Minute},
-			Members: []catalog.Member{{ID: 1, Address: "a:1", Directory: directory}},
-			Groups:  []catalog.Group{{Initial: []catalog.ReplicaID{1}, Replicas: []catalog.Replica{{ID: 1, Directory: directory, Voter: true}}}},
+			Members: []catalog.Member{{ID: 1, Address: "a:1", Store: directory}},
+			Groups:  []catalog.Group{{Initial: []catalog.ReplicaID{1}, Replicas: []catalog.Replica{{ID: 1, Store: directory, Voter: true}}}},
 		},
 	})
 	require.NoError(f, err)

@@ -45,7 +45,7 @@ type Config struct {
 	// a new one. It is called with the zero time when a later dial or exchange has any other
 	// result. Package failover uses this as evidence that a leader's process has exited.
 	OnDown func(node catalog.NodeID, closed time.Time)
-	// OnRejected is called, once the Gate has stopped, if this node's directory is a copy. The code is
+	// OnRejected is called, once the Gate has stopped, if this node's store is a copy. The code is
 	// protocol.CodeDuplicateNode if another process runs it, and otherwise protocol.CodeStaleDataDir
 	// or protocol.CodeDiverged.
 	OnRejected func(*transport.RejectedError)

@@ -34,10 +34,10 @@ func TestMain(m *testing.M) {
 
 const exchangeInterval = 10 * time.Second
 
-// otherDirectory is valid, but belongs to no member.
-const otherDirectory = catalog.DirectoryID("0123456789abcdef0123456789abcdef")
+// otherStore is valid, but belongs to no member.
+const otherStore = catalog.StoreID("0123456789abcdef0123456789abcdef")
 
-// cluster holds the directories of three members, which are not running.
+// cluster holds the stores of three members, which are not running.
 type cluster struct {
 	t       *testing.T
 	network *memnet.Network
@@ -58,7 +58,7 @@ func withCluster(t *testing.T, test func(*testing.T, *cluster)) {
 			id, err := datadir.Options{}.Open(t.TempDir(), "test", node)
 			require.NoError(t, err)
 			require.NoError(t, id.Close())
-			cl.dirs[node], reports[node] = id.Dir, catalog.Report{Address: address(node), Directory: id.State().Directory, Bootstrap: &b}
+			cl.dirs[node], reports[node] = id.Dir, catalog.Report{Address: address(node), Store: id.State().Store, Bootstrap: &b}
 		}
 		var err error
 		cl.catalog, err = b.ProposeAmong(reports, 1, time.Unix(0, 0))
@@ -117,7 +117,7 @@ func (cl *cluster) startAdvertising(id catalog.NodeID, dir, at, advertised strin
 	})
 	s := n.id.State()
 	endpoint := cl.endpoint(id, at)
-	report := catalog.Report{Address: advertised, Directory: s.Directory, Bound: s.Bound, Cluster: c.ID, Version: c.Version}
+	report := catalog.Report{Address: advertised, Store: s.Store, WasAdmitted: s.WasAdmitted, Cluster: c.ID, Version: c.Version}
 	n.Gate = New(Config{
 		Clocks:        tokenclock.New(time.Now),
 		Identity:      n.id,
@@ -230,8 +230,8 @@ func TestGate_Admit(t *testing.T) {
 		}{
 			{"older incarnation", func(d *dialer) { d.Incarnation-- }, protocol.CodeStaleDataDir},
 			{"other boot ID", func(d *dialer) { d.BootID = uuid.New() }, protocol.CodeStaleDataDir},
-			{"other directory", func(d *dialer) { d.Directory = otherDirectory }, protocol.CodeDirectory},
-			{"malformed directory", func(d *dialer) { d.Directory = "xyz" }, transport.CodeHandshake},
+			{"other directory", func(d *dialer) { d.Store = otherStore }, protocol.CodeDirectory},
+			{"malformed directory", func(d *dialer) { d.Store = "xyz" }, transport.CodeHandshake},
 			{"no incarnation", func(d *dialer) { d.Incarnation = 0 }, transport.CodeHandshake},
 			{"directory of another member", func(d *dialer) { d.node = 3 }, protocol.CodeDirectory},
 			{"not a member", func(d *dialer) { d.node = 9 }, protocol.CodeDirectory},
@@ -257,7 +257,7 @@ func TestGate_Admit(t *testing.T) {
 			}
 		}
 
-		require.NoError(t, os.Mkdir(filepath.Join(one.id.Store, "identity.json.new"), 0o700))
+		require.NoError(t, os.Mkdir(filepath.Join(one.id.Path, "identity.json.new"), 0o700))
 		require.Equal(t, protocol.CodeStorage, codeOf(cl.start(2).Rejection(1)))
 		require.Contains(t, one.log.String(), "cannot persist peer record")
 	})
@@ -287,7 +287,7 @@ func TestDialRaft_AdmitsListener(t *testing.T) {
 func TestGate_RemovedMemberWithZeroBootID(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		two := cl.start(2)
-		data, err := cbor.Marshal(introduction{Directory: cl.catalog.Members[0].Directory, Incarnation: 1})
+		data, err := cbor.Marshal(introduction{Store: cl.catalog.Members[0].Store, Incarnation: 1})
 		require.NoError(t, err)
 		stream, _, err := cl.endpoint(1, address(1)).Dial(t.Context(), address(2), protocol.ServiceRaft, data)
 		require.NoError(t, err)
@@ -301,7 +301,7 @@ func TestGate_DropsFrames(t *testing.T) {
 	for name, change := range map[string]func(*datadir.State){
 		"before the start marker": func(s *datadir.State) { s.Started = 0 },
 		"of an earlier start": func(s *datadir.State) {
-			s.SetPeer(s.Catalog.Members[0].Directory, datadir.Start{Incarnation: 9, BootID: uuid.New()})
+			s.SetPeer(s.Catalog.Members[0].Store, datadir.Start{Incarnation: 9, BootID: uuid.New()})
 		},
 		"of a removed member": func(s *datadir.State) { s.SetCatalog(&catalog.Catalog{Members: s.Catalog.Members[1:]}) },
 	} {
@@ -355,7 +355,7 @@ func TestGate_RejectedCopyStopsAllTraffic(t *testing.T) {
 }
 
 // A node replaces its store after a permanent rejection, so only a member's current
-// directory may cause one.
+// store may cause one.
 func TestGate_IgnoresRejectionByUntrustedPeer(t *testing.T) {
 	for _, wiped := range []bool{false, true} {
 		withCluster(t, func(t *testing.T, cl *cluster) {
@@ -366,7 +366,7 @@ func TestGate_IgnoresRejectionByUntrustedPeer(t *testing.T) {
 				dir = t.TempDir()
 			}
 			cl.startAt(2, dir, address(2)).update(func(s *datadir.State) {
-				s.SetPeer(one.id.State().Directory, datadir.Start{Incarnation: 9})
+				s.SetPeer(one.id.State().Store, datadir.Start{Incarnation: 9})
 			})
 			one = cl.start(1)
 			require.ErrorIs(t, one.Peers()[0].Err, transport.ErrRejected)

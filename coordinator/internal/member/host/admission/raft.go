@@ -16,13 +16,13 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// introduction is the data of each side in the handshake of a Raft or snapshot stream, and of the
-// listener in that of a reports stream. It describes a process. The keys are part of the wire format.
+// introduction is the data of each side in the handshake of a Raft or snapshot stream.
+// It describes a process. The keys are part of the wire format.
 type introduction struct {
-	Directory   catalog.DirectoryID `cbor:"1,keyasint,omitzero"`
-	Incarnation uint64              `cbor:"2,keyasint,omitzero"`
-	BootID      [16]byte            `cbor:"3,keyasint,omitzero"`
-	Earlier     []uuid.UUID         `cbor:"4,keyasint,omitzero"` // see datadir.Identity.Earlier
+	Store       catalog.StoreID `cbor:"1,keyasint,omitzero"`
+	Incarnation uint64          `cbor:"2,keyasint,omitzero"`
+	BootID      [16]byte        `cbor:"3,keyasint,omitzero"`
+	Earlier     []uuid.UUID     `cbor:"4,keyasint,omitzero"` // see datadir.Identity.Earlier
 	// Clock is also in each message, but a node can win an election before its first exchange.
 	// It then knows the clocks of its voters only from here.
 	Clock tokenclock.Reading `cbor:"5,keyasint,omitzero"`
@@ -41,7 +41,7 @@ func (in introduction) includes(s datadir.Start) bool {
 	return age <= uint64(len(in.Earlier)) && in.Earlier[age-1] == s.BootID
 }
 
-// follows reports whether the process can have everything that its directory stored during s. It
+// follows reports whether the process can have everything that its store stored during s. It
 // assumes so if s is too old to be listed, or is the zero value.
 func (in introduction) follows(s datadir.Start) bool {
 	unlisted := s.Incarnation < in.Incarnation && in.Incarnation-s.Incarnation > uint64(len(in.Earlier))
@@ -51,7 +51,7 @@ func (in introduction) follows(s datadir.Start) bool {
 // introduction describes this process.
 func (g *Gate) introduction() introduction {
 	id := g.cfg.Identity
-	return introduction{Directory: id.State().Directory, Incarnation: id.Incarnation, BootID: id.BootID, Earlier: id.Earlier}
+	return introduction{Store: id.State().Store, Incarnation: id.Incarnation, BootID: id.BootID, Earlier: id.Earlier}
 }
 
 func (g *Gate) introduce() []byte {
@@ -62,16 +62,16 @@ func (g *Gate) introduce() []byte {
 }
 
 // admit decides whether to exchange Raft frames with a peer that has sent data in its handshake. If
-// so, the peer's start is durably recorded. Directory IDs are random, so admit also rejects the
+// so, the peer's start is durably recorded. Store IDs are random, so admit also rejects the
 // members of other clusters.
 func (g *Gate) admit(peer transport.Identity, data []byte) (introduction, *transport.RejectedError) {
 	var in introduction
-	if err := wire.Decode(data, &in); err != nil || in.Incarnation == 0 || !datadir.ValidDirectory(in.Directory) {
+	if err := wire.Decode(data, &in); err != nil || in.Incarnation == 0 || !datadir.ValidStoreID(in.Store) {
 		return in, reject(transport.CodeHandshake, "malformed introduction from %s", peer)
 	}
 	node := catalog.NodeID(peer.Node)
-	if node == g.node || !g.cfg.Identity.State().Catalog.Admits(node, in.Directory) {
-		return in, reject(protocol.CodeDirectory, "data directory %s of node %d is not in the catalog", in.Directory, node)
+	if node == g.node || !g.cfg.Identity.State().Catalog.Admits(node, in.Store) {
+		return in, reject(protocol.CodeDirectory, "data directory %s of node %d is not in the catalog", in.Store, node)
 	}
 	if rejected := g.checkStart(candidate{node: node, introduction: in}); rejected != nil {
 		return in, rejected
@@ -157,7 +157,7 @@ func (g *Gate) deliver(from introduction, stream *transport.Stream, service stri
 	switch {
 	case g.ctx.Err() != nil:
 		return errStopped
-	case s.Peers[from.Directory] != from.start():
+	case s.Peers[from.Store] != from.start():
 		return errOldStart
 	case g.raft == nil || s.Started == 0:
 		// Started is 0 until package host has recorded that the replicas have a log. Suppose that

@@ -6,7 +6,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -23,8 +22,8 @@ type candidate struct {
 	peers []recordedStart
 }
 
-// checkStart durably records a start of an admitted directory, or rejects it. It ignores a
-// directory that the catalog does not admit, because such a node may still exchange reports.
+// checkStart durably records a start of an admitted store, or rejects it. It ignores a
+// store that the catalog does not admit, because such a node may still exchange reports.
 //
 // The record must be durable before the peer is accepted. Suppose that this node accepts start 8
 // of a peer, counts its acknowledgments, and crashes without the record. The peer is then
@@ -33,20 +32,20 @@ type candidate struct {
 func (g *Gate) checkStart(c candidate) *transport.RejectedError {
 	for g.ctx.Err() == nil {
 		s := g.cfg.Identity.State()
-		recorded := s.Peers[c.Directory]
-		if recorded == c.start() || !s.Catalog.Admits(c.node, c.Directory) {
+		recorded := s.Peers[c.Store]
+		if recorded == c.start() || !s.Catalog.Admits(c.node, c.Store) {
 			return nil
 		}
 		rejected := g.checkNewStart(c, recorded)
-		if rejected != nil && g.cfg.Identity.State().Peers[c.Directory] == recorded {
+		if rejected != nil && g.cfg.Identity.State().Peers[c.Store] == recorded {
 			return rejected
 		}
 		// If another stream has changed the record meanwhile, the next iteration decides again.
 		err := g.cfg.Identity.Update(func(s *datadir.State) bool {
-			if rejected != nil || s.Peers[c.Directory] != recorded {
+			if rejected != nil || s.Peers[c.Store] != recorded {
 				return false
 			}
-			s.SetPeer(c.Directory, c.start())
+			s.SetPeer(c.Store, c.start())
 			return true
 		})
 		if err != nil {
@@ -61,7 +60,7 @@ func (g *Gate) checkStart(c candidate) *transport.RejectedError {
 	return reject(protocol.CodeFailed, "node %d has stopped", g.node)
 }
 
-// checkNewStart decides whether c may replace the start that is on record for its directory.
+// checkNewStart decides whether c may replace the start that is on record for its store.
 func (g *Gate) checkNewStart(c candidate, recorded datadir.Start) *transport.RejectedError {
 	if recorded == (datadir.Start{}) {
 		return nil
@@ -82,7 +81,7 @@ func (g *Gate) checkNewStart(c candidate, recorded datadir.Start) *transport.Rej
 	if !g.hasQuorumWithout(c.node) {
 		return nil // if the records differ, this node may be the copy, and must believe c
 	}
-	// Suppose that copies of all directories run in a test environment, and that one of them is later
+	// Suppose that copies of all stores run in a test environment, and that one of them is later
 	// used to restore its member. It looks like a restart. But it has the starts of the other copies on
 	// record, and so takes every running member for an old copy. If they admitted it, they would believe
 	// it, and all give up their stores. The store of c must go instead; see isFirstContact.
@@ -92,9 +91,9 @@ func (g *Gate) checkNewStart(c candidate, recorded datadir.Start) *transport.Rej
 	return g.checkRecords(c)
 }
 
-// checkSecondStart rejects c while this node has a stream to the recorded start of its directory.
+// checkSecondStart rejects c while this node has a stream to the recorded start of its store.
 //
-// A copy of a running member's directory starts with the next incarnation, just as the member would
+// A copy of a running member's store starts with the next incarnation, just as the member would
 // after a restart. Suppose that this node recorded it. The member would then have an old start, and
 // would give up its store.
 //
@@ -105,7 +104,7 @@ func (g *Gate) checkSecondStart(c candidate, recorded datadir.Start) *transport.
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	p := g.peers[c.node]
-	if !p.inCluster() || p.report.Directory != c.Directory || p.admitted.start() != recorded {
+	if !p.inCluster() || p.report.Store != c.Store || p.admitted.start() != recorded {
 		return nil
 	}
 	if p.refused != c.start() {
@@ -133,9 +132,9 @@ func (g *Gate) hasQuorumWithout(node catalog.NodeID) bool {
 	return p != nil && p.hasAccepted() && g.cfg.Identity.State().Catalog.HasQuorum(others)
 }
 
-// contradicts reports whether c has on record a start of in's directory that in does not follow.
+// contradicts reports whether c has on record a start of in's store that in does not follow.
 func (c candidate) contradicts(in introduction) bool {
-	conflicts := func(r recordedStart) bool { return r.Directory == in.Directory && !in.follows(r.Start) }
+	conflicts := func(r recordedStart) bool { return r.Store == in.Store && !in.follows(r.Start) }
 	return slices.ContainsFunc(c.peers, conflicts)
 }
 
@@ -145,7 +144,7 @@ func duplicateError(node catalog.NodeID, address string) *transport.RejectedErro
 
 // checkRecords rejects a process that has run together with copies of other members.
 //
-// Suppose that copies of several directories start where they cannot reach the originals. They admit
+// Suppose that copies of several stores start where they cannot reach the originals. They admit
 // each other, and commit entries and catalogs of their own. Later one of them reaches this node while
 // its original restarts. Only its records tell it from that restart: they have a start that a running
 // member has never made. A member that has really moved can have such a record too, of a restart that
@@ -155,7 +154,7 @@ func (g *Gate) checkRecords(c candidate) *transport.RejectedError {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	for node, p := range g.peers {
-		if p.inCluster() && p.report.Directory == p.admitted.Directory {
+		if p.inCluster() && p.report.Store == p.admitted.Store {
 			running[node] = p.admitted
 		}
 	}
@@ -167,21 +166,12 @@ func (g *Gate) checkRecords(c candidate) *transport.RejectedError {
 	return nil
 }
 
-// checkPreviousAddress stops this node if its directory still runs at the address from which the node
+// checkPreviousAddress stops this node if its store still runs at the address from which the node
 // has moved. Copies that are configured with each other's addresses may never contact a member that
 // could tell them so, and the copy of a sole member has no peer at all.
 func (g *Gate) checkPreviousAddress(address string) {
-	stream, reply, err := g.cfg.Endpoint.Dial(g.ctx, address, protocol.ServiceReports, nil)
-	if err != nil {
-		return
-	}
-	defer stream.Close()
-	var other introduction
-	if stream.Peer().Node != uint64(g.node) || wire.Decode(reply, &other) != nil {
-		return
-	}
-	self := g.introduction()
-	if other.Directory == self.Directory && other.start() != self.start() {
+	other := g.ask(address, question{})
+	if other.Report.Store == g.cfg.Identity.State().Store && other.Start != g.cfg.Identity.Start {
 		rejected := duplicateError(g.node, address)
 		rejected.ByPeer = true
 		_ = about(uint64(g.node), address, rejected)

@@ -15,7 +15,7 @@ import (
 
 func copyAddress(id catalog.NodeID) string { return fmt.Sprintf("copy-%d:1", id) }
 
-// withCopies returns a cluster with copies of the given directories. If ownSeeds is set, the copies
+// withCopies returns a cluster with copies of the given stores. If ownSeeds is set, the copies
 // are configured with each other's addresses.
 func (cl *cluster) withCopies(ownSeeds bool, ids ...catalog.NodeID) *cluster {
 	copies := *cl
@@ -42,7 +42,7 @@ func requireUndisturbed(t *testing.T, nodes ...*node) {
 		require.Nil(t, n.offered.Load(), "node %d", n.node)
 		for _, other := range nodes {
 			if other != n {
-				require.Equal(t, other.id.Start, n.id.State().Peers[other.id.State().Directory])
+				require.Equal(t, other.id.Start, n.id.State().Peers[other.id.State().Store])
 				require.False(t, n.Unreachable(other.node))
 				got, _ := n.Resolve(other.node)
 				require.Equal(t, other.Reports()[other.node].Address, got)
@@ -139,7 +139,7 @@ func TestStart_OriginalWithQuorumKeepsRunning(t *testing.T) {
 		cl.network.Partition(copyAddress(2), address(2))
 		cl.network.Partition(copyAddress(2), address(3))
 		duplicate := cl.withCopies(false, 2).startCopy(2)
-		require.Equal(t, duplicate.id.Start, one.id.State().Peers[two.id.State().Directory])
+		require.Equal(t, duplicate.id.Start, one.id.State().Peers[two.id.State().Store])
 		time.Sleep(exchangeInterval)
 		require.Equal(t, protocol.CodeDuplicateNode, two.Rejection(1).Code)
 		requireUndisturbed(t, two, three)

@@ -12,39 +12,35 @@ import (
 // find each other sooner.
 const quorumLossRetries = 20
 
-// isAdmitted reports whether m comes from the recorded start of a directory that the catalog admits.
+// isAdmitted reports whether m comes from the recorded start of a store that the catalog admits.
 func (g *Gate) isAdmitted(node catalog.NodeID, m message) bool {
 	s := g.cfg.Identity.State()
-	return s.Catalog.Admits(node, m.Report.Directory) && s.Peers[m.Report.Directory] == m.Start
+	return s.Catalog.Admits(node, m.Report.Store) && s.Peers[m.Report.Store] == m.Start
 }
 
 // offerCatalog passes on the catalog of m, if it has one and catalog.Catalog.Trusts allows it. The
-// caller has checked the sender's start. offerCatalog reports whether it has ignored a catalog that
-// this node would need if it lost its quorum.
-func (g *Gate) offerCatalog(node catalog.NodeID, m message) (ignored bool) {
+// caller has checked the sender's start.
+func (g *Gate) offerCatalog(node catalog.NodeID, m message) {
 	if m.Catalog == nil {
-		return false
+		return
 	}
 	s := g.cfg.Identity.State()
 	// During a recovery, this node has no catalog by which to judge the sender. If all members of the plan
 	// were replaced while it was down, it learns that from its seeds.
 	if _, planned := s.Recovery.Member(node); s.Recovery != nil && !planned {
-		return true
+		return
 	}
 	// An empty node finds its cluster through its seeds, unless a bootstrap has just chosen it. A wrong catalog
 	// would keep it out of that cluster.
-	if s.Catalog == nil && s.Recovery == nil && !m.Catalog.Admits(s.Node, s.Directory) {
-		return true
+	if s.Catalog == nil && s.Recovery == nil && !m.Catalog.Admits(s.Node, s.Store) {
+		return
 	}
-	c := s.Catalog
-	// The catalog must list its sender's directory. A node that has discarded a copy keeps the copy's
-	// catalog, which may come from another history, until it learns that its new directory is admitted.
-	admitted := g.isAdmitted(node, m) && m.Catalog.Admits(node, m.Report.Directory)
-	if c.Trusts(m.Catalog, admitted, g.quorumLost()) {
+	// The catalog must list its sender's store. A node that has discarded a copy keeps the copy's
+	// catalog, which may come from another history, until it learns that its new store is admitted.
+	admitted := g.isAdmitted(node, m) && m.Catalog.Admits(node, m.Report.Store)
+	if s.Catalog.Trusts(m.Catalog, admitted, g.quorumLost()) {
 		g.cfg.OnCatalog(m.Catalog)
-		return false
 	}
-	return m.Catalog.ID == c.ID && m.Catalog.Version > c.Version
 }
 
 // isExpectedAt reports whether the seeds lead to address, or the catalog has it for node. Any other
@@ -97,7 +93,7 @@ func (g *Gate) yields(m message) bool {
 }
 
 // trustedReport returns the part of m's report that this node may plan with. A process that is not
-// admitted may offer its directory, but could otherwise claim to lead a group, and that Raft has
+// admitted may offer its store, but could otherwise claim to lead a group, and that Raft has
 // removed the other replicas.
 func (g *Gate) trustedReport(node catalog.NodeID, m message) catalog.Report {
 	report := m.Report
