@@ -328,7 +328,7 @@ func (in *incarnation) yield(c *catalog.Catalog) {
 }
 
 // discard stops the replicas, and has the Host continue with an empty store. mark must change
-// the state so that datadir.Open creates one.
+// the state so that Identity.Reopen creates one.
 //
 // The mark is stored first, because the process may crash at any moment. Suppose that a peer has
 // exposed the store as an old copy, and is down when this node restarts. Without the mark, the

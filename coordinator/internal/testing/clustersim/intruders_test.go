@@ -28,16 +28,16 @@ func (r *run) storedState(n *node) datadir.State {
 
 // expectSameDirectories returns a check that no member has stopped or replaced its store since.
 func (r *run) expectSameDirectories() func() {
-	before := map[*node]catalog.DirectoryID{}
+	before := map[*node]catalog.StoreID{}
 	for _, n := range r.members {
-		before[n] = r.storedState(n).Directory
+		before[n] = r.storedState(n).Store
 	}
 	return func() {
 		for n, directory := range before {
 			status := n.process.Coordinator.Status()
 			require.NoError(r.t, status.Err, "%v", n)
 			require.NoError(r.t, status.Member.Err, "%v", n)
-			require.Equal(r.t, directory, r.storedState(n).Directory, "the directory of %v", n)
+			require.Equal(r.t, directory, r.storedState(n).Store, "the directory of %v", n)
 		}
 	}
 }
@@ -85,7 +85,7 @@ func (r *run) runCopies(*node) effect {
 		wait.For(r.ctx, c.process.Coordinator.Done(), r.progressTimeout())
 		require.ErrorIs(r.t, c.process.Coordinator.Status().Err, member.ErrDuplicate, "the copy of %v", c)
 		stored := r.storedState(c)
-		require.Equal(r.t, r.storedState(originals[i]).Directory, stored.Directory, "the directory of the copy of %v", c)
+		require.Equal(r.t, r.storedState(originals[i]).Store, stored.Store, "the directory of the copy of %v", c)
 		require.Empty(r.t, stored.Discard, "the copy of %v", c)
 	}
 	e := effect{checkReaction: check}
