@@ -92,6 +92,9 @@ func New(cfg Config, self catalog.Report) *Gate {
 	g := &Gate{cfg: cfg, node: cfg.Identity.State().Node, self: self, peers: map[catalog.NodeID]*peer{}}
 	g.hadQuorum = time.Now()
 	g.applicants = map[catalog.NodeID]applicant{}
+	for _, seed := range cfg.Seeds {
+		g.seeds.unanswered = append(g.seeds.unanswered, protocol.Peer{Address: seed})
+	}
 	g.logLimit = rate.NewLimiter(rate.Every(unreachableLogDelay), 1)
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	return g

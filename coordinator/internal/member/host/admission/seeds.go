@@ -56,7 +56,7 @@ type seedState struct {
 	addresses  []string // of the last successful lookup of all seeds; nil before that
 	promise    catalog.Promise
 	problem    error           // why the last attempt to bootstrap has failed
-	unanswered []protocol.Peer // in that attempt, sorted by address
+	unanswered []protocol.Peer // in that attempt; before the first has ended, all seeds
 }
 
 // known returns the addresses that must take part in any bootstrap that includes this node. That of the
@@ -161,18 +161,26 @@ func (g *Gate) isConnectedTo(address string) bool {
 }
 
 // lookUpSeeds returns the addresses of the seeds in random order. If a lookup fails, it also returns an error.
-func (g *Gate) lookUpSeeds() (addresses []string, failure error) {
-	for _, seed := range g.cfg.Seeds {
-		name, port, _ := net.SplitHostPort(seed) // validated by Open
-		hosts, err := g.cfg.Endpoint.LookupHost(g.ctx, name)
-		if err != nil {
-			failure = fmt.Errorf("cannot resolve the seed %s: %w; check Seeds", seed, err)
-		}
-		for _, host := range hosts {
-			addresses = append(addresses, net.JoinHostPort(host, port))
-		}
+func (g *Gate) lookUpSeeds() ([]string, error) {
+	found := make([][]string, len(g.cfg.Seeds))
+	failures := make([]error, len(g.cfg.Seeds))
+	var lookups sync.WaitGroup
+	for i, seed := range g.cfg.Seeds {
+		lookups.Go(func() {
+			name, port, _ := net.SplitHostPort(seed) // validated by Open
+			hosts, err := g.cfg.Endpoint.LookupHost(g.ctx, name)
+			if err != nil {
+				failures[i] = fmt.Errorf("cannot resolve the seed %s: %w; check Seeds", seed, err)
+			}
+			for _, host := range hosts {
+				found[i] = append(found[i], net.JoinHostPort(host, port))
+			}
+		})
 	}
+	lookups.Wait()
+	addresses := slices.Concat(found...)
 	rand.Shuffle(len(addresses), func(i, j int) { addresses[i], addresses[j] = addresses[j], addresses[i] })
+	failure := cmp.Or(failures...)
 	if failure == nil {
 		g.mu.Lock()
 		g.seeds.addresses = slices.Clone(addresses)
