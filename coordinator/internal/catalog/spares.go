@@ -201,14 +201,15 @@ func (c *Catalog) grow(reports Reports) {
 	}
 }
 
-// shrink removes the candidates beyond Size: first those that are down, then those that are about to go, and
-// then those that share a zone.
+// shrink removes the candidates beyond Size: first those that are down, then those that are about to go, then
+// those that do not vote yet, and then those that share a zone.
 func (c *Catalog) shrink(reports Reports) {
 	for len(c.candidates()) > c.Size {
 		worst := slices.MaxFunc(c.candidates(), func(a, b Member) int {
 			return cmp.Or(
 				falseFirst(!reports.Running(a), !reports.Running(b)),
 				falseFirst(a.Stopping || a.Unwanted, b.Stopping || b.Unwanted),
+				falseFirst(c.isJoining(a.ID), c.isJoining(b.ID)),
 				cmp.Compare(c.sharingZone(a.Zone, 0), c.sharingZone(b.Zone, 0)),
 			)
 		})
