@@ -505,6 +505,7 @@ func TestAcquireAll_CancelReleasesAcquiredKeys(t *testing.T) {
 		require.NotNil(t, waiter.Lease())
 		_, err = c.Node(2).TryAcquire(t, last)
 		require.NoError(t, err)
+		synctest.Wait() // the request is withdrawn in the background
 		require.Empty(t, c.Node(2).Inspect(t, b).Waiters)
 	})
 }

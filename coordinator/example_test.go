@@ -163,12 +163,12 @@ func ExampleCoordinator_TryAcquire() {
 	var locked *coordinator.LockedError
 	if errors.As(err, &locked) {
 		for _, holder := range locked.Holders {
-			fmt.Printf("%s is held by node %d: %s\n", holder.Key, holder.Node, holder.Metadata)
+			fmt.Printf("%s is held for: %s\n", holder.Key, holder.Metadata)
 		}
 	}
 	// Output:
 	// locked: true
-	// nightly is held by node 1: May export
+	// nightly is held for: May export
 }
 
 // AcquireAll acquires all keys or none. The keys can be listed in any order
@@ -714,9 +714,12 @@ func ExampleCoordinator_Revoke() {
 	}
 
 	<-lease.Done()
-	fmt.Println(lease.Err())
+	var revoked *coordinator.RevokedError
+	if errors.As(lease.Err(), &revoked) {
+		fmt.Println("revoked:", revoked.Reason)
+	}
 	// Output:
-	// lease lost: revoked by node 1: no progress for an hour
+	// revoked: no progress for an hour
 }
 
 // A background task keeps a key until another request needs it.

@@ -174,7 +174,7 @@ func TestDashboard_Overview(t *testing.T) {
 
 		_, header, html := get(s.dashboard, "")
 		require.Equal(t, "text/html; charset=utf-8", header.Get("Content-Type"))
-		for _, shown := range []string{"<title>Palisade locktest, node 1</title>", ">busy</a>", ">also busy</a>", tok.String(), "an id"} {
+		for _, shown := range []string{"<title>Palisade locktest, node-1</title>", ">busy</a>", ">also busy</a>", tok.String(), "an id"} {
 			require.Contains(t, html, shown)
 		}
 		require.NotContains(t, html, "private")
@@ -362,10 +362,10 @@ func TestOverview_RepairsZonesAndWarnings(t *testing.T) {
 
 func TestOverview_Lags(t *testing.T) {
 	h := healthyMember()
-	h.cluster.Groups[0].Lags = []admin.Lag{{Node: 1, Entries: 7, Stalled: true}, {Node: 3, Entries: 2}}
+	h.cluster.Groups[0].Lags = []admin.Lag{{Label: "node-1", Entries: 7, Stalled: true}, {Label: "node-3", Entries: 2}}
 	var v overview
 	v.setHealth(h)
-	require.Equal(t, []string{"node 1 is stalled, 7 entries behind", "node 3 is catching up, 2 entries behind"}, v.Groups[0].Lags)
+	require.Equal(t, []string{"node-1 is stalled, 7 entries behind", "node-3 is catching up, 2 entries behind"}, v.Groups[0].Lags)
 }
 
 func TestDashboard_KeyPage(t *testing.T) {

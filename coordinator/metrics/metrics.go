@@ -420,10 +420,8 @@ func collectMembership(info admin.Cluster, gauge func(*prometheus.Desc, float64,
 
 // needsReplacement reports whether the cluster expects this node to have data that it lacks.
 func needsReplacement(s coordinator.Status, cluster admin.Cluster) bool {
-	active := cluster.Version > 0 && slices.ContainsFunc(cluster.Members, func(m admin.Member) bool {
-		return m.ID == s.NodeID && m.State == admin.MemberActive
-	})
-	return active && errors.Is(s.Member.Err, coordinator.ErrNotMember) || errors.Is(s.Err, protocol.ErrRolledBack)
+	listed := cluster.Version > 0 && slices.ContainsFunc(cluster.Members, func(m admin.Member) bool { return m.ID == s.NodeID })
+	return listed && errors.Is(s.Member.Err, coordinator.ErrNotMember) || errors.Is(s.Err, protocol.ErrRolledBack)
 }
 
 func isDone(c *coordinator.Coordinator) bool {

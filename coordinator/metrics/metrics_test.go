@@ -169,7 +169,7 @@ func TestMetrics_Status(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, c.Await(ctx, "the peers and the lease", func() bool {
 			values := scrape(t, m)
-			return values["peer_reachable 2"] == 1 && values["peer_reachable 3"] == 1 && values[fmt.Sprint("group_leases ", c.Group("key"))] == 1
+			return values["peer_reachable node-2"] == 1 && values["peer_reachable node-3"] == 1 && values[fmt.Sprint("group_leases ", c.Group("key"))] == 1
 		}))
 		values := scrape(t, m)
 		require.Equal(t, 1.0, values["up"])

@@ -79,7 +79,7 @@ func requireNotReady(t *testing.T, c *coordinator.Coordinator) {
 	err := harness.Call(t, func() error { return c.WaitReady(short) })
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	require.ErrorIs(t, err, coordinator.ErrUnavailable)
-	require.ErrorContains(t, err, "waiting for node 2 to start")
+	require.ErrorContains(t, err, "needs an answer from every address")
 	require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err))
 
 	ctx, cancelCause := context.WithCancelCause(context.Background())
