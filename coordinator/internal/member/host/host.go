@@ -347,6 +347,7 @@ func (h *Host) BeginHandover() {
 func (h *Host) WaitHandover(ctx context.Context) error {
 	for h.stopping.Load() {
 		in := h.current.Load()
+		changed := in.loops.changed.Next()
 		c := in.id.State().Catalog
 		// Count every node that has a stream to this one, and not only the spares. Otherwise:
 		//
@@ -359,7 +360,7 @@ func (h *Host) WaitHandover(ctx context.Context) error {
 		if stopped := in.loops.ctx.Err() != nil; stopped || problem == "" {
 			break
 		}
-		if !wait.Sleep(ctx, in.loops.retryDelay) {
+		if !wait.For(ctx, changed, in.loops.retryDelay) {
 			return errors.New(problem)
 		}
 	}
