@@ -43,16 +43,16 @@
 //
 // # Membership
 //
-// [Cluster.AddNode] starts a node that can join, and [Node.Wipe] simulates a lost
+// [Cluster.AddNode] starts a spare, and [Node.Wipe] simulates a lost
 // disk. Change the membership through any coordinator, as in production:
 //
 //	operator, n := cluster.Node(1).Coordinator(), cluster.AddNode()
-//	err := admin.AddMember(ctx, operator, coordinator.NodeID(n.ID()), n.Address())
+//	err := admin.RemoveMember(ctx, operator, 3)
 //	...
-//	err = admin.WaitReconciled(ctx, operator)
+//	err = n.WaitVoter(ctx)
 //
-// A removed member keeps running until the test stops it, and can restart only
-// after Wipe. To test a recovery, pass a node's coordinator to package admin.
+// A removed member keeps running as a spare.
+// To test a recovery, pass a node's coordinator to package admin.
 //
 // # Faults
 //
