@@ -172,28 +172,40 @@ func (g *Gate) ServeReports(request *transport.Request) {
 		stream.CloseOnDone(g.ctx)
 	}
 	for first := true; ; first = false {
-		request, err := g.receive(stream)
+		frame, err := stream.Receive(maxMessageBytes, nil)
 		if err != nil {
 			return
 		}
-		response := message{Catalog: g.catalogFor(request.Report)}
-		if first {
-			response.Peers = g.recordedStarts()
-		}
-		// A removed node gets the catalog, which tells it of its removal.
-		if r := g.checkStart(request.sender(node)); r != nil {
-			response.Code = r.Code
-			response.Reason = r.Reason
-		} else {
-			g.offerCatalog(node, request)
-			host, _, _ := net.SplitHostPort(request.Report.Address) // checked by receive
-			stream.SetPeerHost(host)
-			g.observeRequest(node, stream, g.trustedReport(node, request))
-		}
-		if g.send(stream, response) != nil {
+		// Responding needs a large stack, which this goroutine would keep while it waits. Each spare has one.
+		done := make(chan error)
+		go func() { done <- g.respond(node, stream, frame, first) }()
+		if <-done != nil {
 			return
 		}
 	}
+}
+
+// respond answers the request in frame. first reports whether it is the first on the stream.
+func (g *Gate) respond(node catalog.NodeID, stream *transport.Stream, frame []byte, first bool) error {
+	request, err := decodeMessage(frame)
+	if err != nil {
+		return err
+	}
+	response := message{Catalog: g.catalogFor(request.Report)}
+	if first {
+		response.Peers = g.recordedStarts()
+	}
+	// A removed node gets the catalog, which tells it of its removal.
+	if r := g.checkStart(request.sender(node)); r != nil {
+		response.Code = r.Code
+		response.Reason = r.Reason
+	} else {
+		g.offerCatalog(node, request)
+		host, _, _ := net.SplitHostPort(request.Report.Address) // checked by receive
+		stream.SetPeerHost(host)
+		g.observeRequest(node, stream, g.trustedReport(node, request))
+	}
+	return g.send(stream, response)
 }
 
 // peerState is the result of the latest dial or exchange with a peer. Only Gate.record sets it. Any state can
