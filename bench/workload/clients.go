@@ -78,6 +78,7 @@ func measureIdleHolders(ctx context.Context, t Trial, connect connectFunc) (v Va
 	for i, s := range full {
 		heap := float64(s.Heap) / (1 << 20)
 		v[Heap.Name] += heap
+		v[Memory.Name] += heap + float64(s.Stacks)/(1<<20)
 		v.set(HeapLargest, max(v[HeapLargest.Name], heap))
 		v[HeapPerClient.Name] += heapGrowth(empty[i], s) / holders
 		v[StacksPerClient.Name] += (float64(s.Stacks) - float64(empty[i].Stacks)) / holders
@@ -108,9 +109,9 @@ func measureSpares(ctx context.Context, t Trial) (Values, error) {
 	if err != nil {
 		return nil, err
 	}
-	fmt.Println("DEBUG", clients, v)
 	perHolder := func(v Values) float64 { return v[HeapPerClient.Name] + v[StacksPerClient.Name] }
 	v.set(CPUByClients, v[CPU.Name]/clients[CPU.Name])
-	v.set(MemoryByClients, perHolder(v)/perHolder(clients))
+	v.set(MemoryByClients, v[Memory.Name]/clients[Memory.Name])
+	v.set(GrowthByClients, perHolder(v)/perHolder(clients))
 	return v, nil
 }

@@ -206,7 +206,9 @@ var (
 	HeapPerClient   = Metric{"heap/client", "B", false}
 	StacksPerClient = Metric{"stack/client", "B", false}
 	CPUByClients    = Metric{"CPU / that with clients", "", false}
-	MemoryByClients = Metric{"memory per spare / per client", "", false}
+	Memory          = Metric{"heap and stacks", "MiB", false}
+	MemoryByClients = Metric{"memory / that with clients", "", false}
+	GrowthByClients = Metric{"memory per spare / per client", "", false}
 
 	CommandsApplied = Metric{"commands applied/s", "1/s", false}
 	LeasesStored    = Metric{"leases stored", "", false}
@@ -230,7 +232,7 @@ var Metrics = []Metric{
 	PairsPerSecond, ProposalsPerSecond, AcquireP50, AcquireP99, AcquireP999, ReleaseP50, ReleaseP99, ReleaseP999, MaxWorkerPairs, MinWorkerPairs,
 	ToNextGrant, ToNextGrantByTTL, LongestPause, Elections, FailedPairs, LoadTime, LogUse, AllocatedPerPair, CPU,
 	HeapPerLease, HeapReplica, HeapHolder, Renewals, FillPerSecond, Startup, Rebuild, LeasesKept,
-	Holders, Heap, HeapLargest, HeapPerClient, StacksPerClient, CPUByClients, MemoryByClients,
+	Holders, Heap, HeapLargest, HeapPerClient, StacksPerClient, Memory, CPUByClients, MemoryByClients, GrowthByClients,
 	CommandsApplied, LeasesStored, LogBytes, Connections, Replicas, Leaders,
 	EnqueueTime, CancelTime, GrantTime,
 	FirstPage, FirstPageClient, FirstPageRestart, PageP50, PageP99, PageMax, PageClientP50, PageClientP99, PageClientMax,
