@@ -17,7 +17,7 @@ const clusterName = "example"
 
 // runMember runs a member until ctx is done or the input ends. Serving clients needs
 // no extra configuration.
-func runMember(ctx context.Context, id uint64, dir string, addrs []string) error {
+func runMember(ctx context.Context, id int, dir string, addrs []string) error {
 	ctx, _ = runner.Commands(ctx)
 	member, err := member.Open(ctx, member.Config{
 		Dir:             filepath.Join(dir, fmt.Sprintf("node-%d", id)),
