@@ -118,7 +118,7 @@ func TestAcquire_ContextErrors(t *testing.T) {
 				err := n.AcquireUntilTimeout(t, "key", opts...)
 				require.ErrorIs(t, err, context.DeadlineExceeded)
 				require.NotErrorIs(t, err, coordinator.ErrUnavailable)
-				require.ErrorContains(t, err, `: held by node 2 with token `+holder.Token().String())
+				require.ErrorContains(t, err, `: held by node-2 with token `+holder.Token().String())
 				require.NotContains(t, err.Error(), "a secret")
 				c.Node(2).WaitQueueLen(t, "key", 0)
 			}
@@ -501,7 +501,7 @@ func TestAcquireAll_CancelReleasesAcquiredKeys(t *testing.T) {
 		cancel()
 		err := <-failed
 		require.ErrorIs(t, err, context.Canceled)
-		require.ErrorContains(t, err, "held by node 2")
+		require.ErrorContains(t, err, "held by node-2")
 		require.NotNil(t, waiter.Lease())
 		_, err = c.Node(2).TryAcquire(t, last)
 		require.NoError(t, err)
@@ -543,7 +543,7 @@ func TestAcquire_TimeoutMessage(t *testing.T) {
 		wait := coordinator.WithWaitTimeout(harness.TTL * 3 / 4)
 
 		_, err := n.Coordinator().Acquire(ctx, "key", wait)
-		require.Regexp(t, `^palisade: Acquire "key": held by node 2 [^;]*: context deadline exceeded$`, err.Error())
+		require.Regexp(t, `^palisade: Acquire "key": held by node-2 [^;]*: context deadline exceeded$`, err.Error())
 		require.NotErrorIs(t, err, coordinator.ErrUnavailable)
 		n.WaitQueueLen(t, "key", 0)
 
@@ -585,7 +585,7 @@ func TestAcquire_TimeoutNamesConflictingHolder(t *testing.T) {
 		c.Node(2).Acquire(t, "a", coordinator.WithShared())
 		c.Node(2).Acquire(t, "b")
 		_, err := n.Coordinator().AcquireAll(harness.Context(t), []string{"a", "b"}, coordinator.WithSharedKeys("a"), coordinator.WithWaitTimeout(time.Second))
-		require.ErrorContains(t, err, `"b" is held by node 2`)
+		require.ErrorContains(t, err, `"b" is held by node-2`)
 		require.NotContains(t, err.Error(), "shared")
 	})
 }

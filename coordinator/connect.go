@@ -72,7 +72,7 @@ func (configInternals) OpenMember(ctx context.Context, cfg ClientConfig, m bridg
 		return nil, err
 	}
 
-	c := newCoordinator(cfg, statemachine.Process{Node: m.Node}, hooks.From(ctx))
+	c := newCoordinator(cfg, statemachine.Process{Node: m.Node, Instance: m.Name}, hooks.From(ctx))
 	c.configuredElection = m.ElectionTimeout
 	err := c.openEndpoint(ctx, cfg.TLS, transport.Identity{Cluster: cfg.Cluster, Node: uint64(m.Node)})
 	if err != nil {

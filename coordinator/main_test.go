@@ -1,6 +1,7 @@
 package coordinator_test
 
 import (
+	"fmt"
 	"strconv"
 	"testing"
 	"testing/synctest"
@@ -77,7 +78,7 @@ func processOf(n *harness.Node) coordinator.Process {
 	if n.IsClient() {
 		return coordinator.Process{Client: "anonymous", Instance: strconv.Itoa(n.ID())}
 	}
-	return coordinator.Process{Node: coordinator.NodeID(n.ID())}
+	return coordinator.Process{Node: coordinator.NodeID(n.ID()), Instance: fmt.Sprint("node-", n.ID())}
 }
 
 // waitPreferredMember waits until a member uses its own replica for the key's group,

@@ -17,10 +17,10 @@ import (
 type Process struct {
 	Node     NodeID // the member's ID, or 0 for a client
 	Client   string // the client's ClientConfig.Name
-	Instance string // the client's ClientConfig.Instance
+	Instance string // the client's ClientConfig.Instance, or the member's member.Config.Name
 }
 
-// String returns a description such as "node 2" or "client billing/pod-7".
+// String returns the name of a member or spare, or a description such as "client billing/pod-7".
 func (p Process) String() string {
 	return statemachine.Process{Node: statemachine.NodeID(p.Node), Client: p.Client, Instance: p.Instance}.String()
 }

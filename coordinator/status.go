@@ -23,7 +23,7 @@ type Status struct {
 
 	NodeID NodeID // 0 on a client
 
-	// Client and Instance are the Name and Instance of a client.
+	// Client and Instance are the Name and Instance of a client. On a member or spare, Instance is its Name.
 	Client, Instance string
 
 	// Err is the fatal error that stopped the Coordinator, or nil.

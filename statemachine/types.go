@@ -26,7 +26,7 @@ type Owner [16]byte
 type Process struct {
 	Node     NodeID `cbor:"1,keyasint,omitzero"` // the member's ID
 	Client   string `cbor:"2,keyasint,omitzero"` // the name in the client's certificate
-	Instance string `cbor:"3,keyasint,omitzero"` // distinguishes clients that share a name; not authenticated
+	Instance string `cbor:"3,keyasint,omitzero"` // names a member, or distinguishes clients that share a name; not authenticated
 	// Admin is set for a client with an admin certificate. It shares nothing with an ordinary
 	// client of the same name.
 	Admin bool `cbor:"4,keyasint,omitzero"`
@@ -35,11 +35,13 @@ type Process struct {
 // IsClient reports whether the process is a client rather than a member.
 func (p Process) IsClient() bool { return p.Node == 0 }
 
-// String returns a description such as "node 2" or "client billing/pod-7".
+// String returns a description such as "client billing/pod-7", the name of a member, or "node 2" without one.
 func (p Process) String() string {
 	switch {
-	case p.Client == "":
+	case p.Client == "" && p.Instance == "":
 		return fmt.Sprintf("node %d", p.Node)
+	case p.Client == "":
+		return p.Instance
 	case p.Instance == "":
 		return "client " + p.Client
 	}

@@ -163,13 +163,13 @@ func TestDashboard_Overview(t *testing.T) {
 		row := v.Leases.Rows[0]
 		tok, _ := set.Token("busy")
 		require.Equal(t, "busy", row.Key)
-		require.Equal(t, "node 2", row.Holder)
+		require.Equal(t, "node-2", row.Holder)
 		require.Equal(t, tok.String(), row.Token)
 		require.Equal(t, "an id", row.Request)
 		require.Equal(t, locktest.TTL.Seconds(), row.TTL)
 		require.Less(t, locktest.TTL.Seconds()/2, row.Remaining)
 		require.Empty(t, row.Meta)
-		require.Equal(t, []string{"node 3", "node 3", "node 1"}, []string{row.Queue[0].Process, row.Queue[1].Process, row.Queue[2].Process})
+		require.Equal(t, []string{"node-3", "node-3", "node-1"}, []string{row.Queue[0].Process, row.Queue[1].Process, row.Queue[2].Process})
 		require.Equal(t, "also busy", s.view("?sort=key").Leases.Rows[0].Key)
 
 		_, header, html := get(s.dashboard, "")
@@ -205,7 +205,7 @@ func TestDashboard_ShowsOnlyRealDeadlocks(t *testing.T) {
 		}
 		wg.Wait()
 		v := s.awaitView("", func(v overview) bool { return len(v.Deadlocks) > 0 })
-		require.ElementsMatch(t, []deadlockStep{{"node 1", "a", true, "node 1"}, {"node 1", "b", true, "node 1"}}, v.Deadlocks[0].Cycle)
+		require.ElementsMatch(t, []deadlockStep{{"node-1", "a", true, "node-1"}, {"node-1", "b", true, "node-1"}}, v.Deadlocks[0].Cycle)
 		_, _, html = get(s.dashboard, "")
 		require.Contains(t, section(html, "state"), "Deadlock:")
 		require.Contains(t, section(html, "deadlocks"), ">b</a>")
@@ -270,10 +270,10 @@ func TestDashboard_ModesAndStates(t *testing.T) {
 		require.NoError(t, s.Await(ctx, "the revocation", func() bool { return s.coordinator(1).Revoke(ctx, "read", tok, "hung") == nil }))
 
 		v := s.awaitView("", func(v overview) bool { return len(v.Losses) == 1 })
-		require.Contains(t, v.Losses[0].Detail, "revoked by node 1: hung")
+		require.Contains(t, v.Losses[0].Detail, "revoked by node-1: hung")
 		require.Equal(t, &totals{Groups: locktest.Groups, Leases: 4, Waiters: 1, Keys: 4}, v.Totals)
 		for path, want := range map[string][]string{
-			"":                             {">shared<", ">revoked<", ">2 of 5<", ">client job/2<", ">minimum hold<", "multi-key request of node 1"},
+			"":                             {">shared<", ">revoked<", ">2 of 5<", ">client job/2<", ">minimum hold<", "multi-key request of node-1"},
 			"key?key=read":                 {">held<", ">revoked<"},
 			"key?key=delayed&linearizable": {"before its minimum hold"},
 			"find?prefix=delayed":          {">minimum hold<"},
@@ -383,7 +383,7 @@ func TestDashboard_KeyPage(t *testing.T) {
 			require.Equal(t, http.StatusOK, status)
 			require.Equal(t, linearizable, v.Linearizable)
 			require.True(t, v.InUse)
-			require.Equal(t, "node 2", v.Holder)
+			require.Equal(t, "node-2", v.Holder)
 			require.Equal(t, locktest.TTL.Seconds(), v.TTL)
 			require.Equal(t, "shown", v.Meta)
 			require.Equal(t, s.Group("busy"), v.Group)
@@ -428,7 +428,7 @@ func TestDashboard_LinearizableReadOnLaggingReplica(t *testing.T) {
 		_, _, body := get(s.dashboard, "json/key?linearizable&key=late")
 		require.NoError(t, json.Unmarshal([]byte(body), &v))
 		require.True(t, v.Linearizable)
-		require.Equal(t, "node 2", v.Holder)
+		require.Equal(t, "node-2", v.Holder)
 		require.True(t, v.InUse)
 	})
 }

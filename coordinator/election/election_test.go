@@ -288,6 +288,6 @@ func TestRun_Failover(t *testing.T) {
 		crashing.Kill()
 		after, err, _ = next()
 		require.NoError(t, err)
-		require.Equal(t, election.Leader{Term: receive(f, member.terms).Token(), Value: "member", Process: coordinator.Process{Node: 1}}, after)
+		require.Equal(t, election.Leader{Term: receive(f, member.terms).Token(), Value: "member", Process: coordinator.Process{Node: 1, Instance: "node-1"}}, after)
 	})
 }

@@ -66,8 +66,8 @@ type Config struct {
 	// member, or to add members later, list its own address and set TLS.
 	Seeds []string
 
-	// Name identifies the process in the cluster's status: up to 63 letters, digits, '.', '_' or '-'.
-	// It need not be unique, and may change. The default is the first label of the host name.
+	// Name identifies the process in the cluster's status and as a holder: up to 63 letters, digits, '.', '_'
+	// or '-'. It need not be unique, and may change. The default is the first label of the host name.
 	Name string
 
 	// ReplaceAfter is how long a member must be unreachable before a spare replaces it: at least

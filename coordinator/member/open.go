@@ -59,6 +59,7 @@ func Open(ctx context.Context, cfg Config) (*coordinator.Coordinator, error) {
 	common := cfg.common()
 	return bridge.Of(common).OpenMember(ctx, common, bridge.Member{
 		Node:            node,
+		Name:            cfg.Name,
 		ElectionTimeout: cfg.ElectionTimeout,
 		MaxTTL:          cfg.MaxTTL,
 		Problems:        problems,

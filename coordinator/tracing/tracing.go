@@ -20,8 +20,8 @@
 // of the oldest holder of each key, even on other nodes. For this purpose a 55-byte
 // W3C traceparent is stored with each lease; see [coordinator.TracePropagator]. A
 // link exists only if the holder's node has tracing enabled and the holder's
-// context had a span. It has the holder's palisade.token, and either palisade.node
-// for a member or palisade.client and palisade.instance for a client.
+// context had a span. It has the holder's palisade.token and palisade.instance, and either
+// palisade.node for a member or palisade.client for a client.
 //
 // # Attributes and status
 //
@@ -165,7 +165,7 @@ func holderLinks(e *coordinator.StateEvent) (links []trace.Link) {
 func holderAttrs(h coordinator.Holder) []attribute.KeyValue {
 	token := attribute.String("palisade.token", h.Token.String())
 	if h.Client == "" {
-		return []attribute.KeyValue{token, attribute.Int64("palisade.node", int64(h.Node))}
+		return []attribute.KeyValue{token, attribute.Int64("palisade.node", int64(h.Node)), attribute.String("palisade.instance", h.Instance)}
 	}
 	return []attribute.KeyValue{token, attribute.String("palisade.client", h.Client), attribute.String("palisade.instance", h.Instance)}
 }

@@ -141,7 +141,9 @@ func TestNormalizeKey_HidesKeys(t *testing.T) {
 }
 
 func TestObserver_LinksToRemoteHolder(t *testing.T) {
-	t.Run("member", func(t *testing.T) { testLinks(t, 1, attribute.Int64("palisade.node", 1)) })
+	t.Run("member", func(t *testing.T) {
+		testLinks(t, 1, attribute.Int64("palisade.node", 1), attribute.String("palisade.instance", "node-1"))
+	})
 	t.Run("client", func(t *testing.T) {
 		testLinks(t, 3, attribute.String("palisade.client", "job"), attribute.String("palisade.instance", "3"))
 	})

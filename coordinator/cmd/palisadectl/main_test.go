@@ -203,10 +203,10 @@ func TestLock_ListAndInspect(t *testing.T) {
 	eventually(t, func() bool { info, _ := member.Inspect(t.Context(), key); return len(info.Waiters) == 1 })
 
 	const printable = `^[ -~\n]*$`
-	expect(t, "lock list", 0, printable, `"a\\x1b\[2J\\xff" +\d +held +node 1 +`+lease.Token().String()+` .* 60s +1\n`)
+	expect(t, "lock list", 0, printable, `"a\\x1b\[2J\\xff" +\d +held +node-1 +`+lease.Token().String()+` .* 60s +1\n`)
 	expect(t, "lock list --prefix b -o json", 0, `^\[\]\n$`)
 	expect(t, "lock inspect free", 0, `Holders: +0`)
-	expect(t, "lock inspect "+key, 0, printable, `\nwaiting +node 1 +\d+ +exclusive .* second`)
+	expect(t, "lock inspect "+key, 0, printable, `\nwaiting +node-1 +\d+ +exclusive .* second`)
 	var v lockView
 	require.NoError(t, json.Unmarshal([]byte(expect(t, "lock inspect -o json "+key, 0, printable)), &v))
 	require.Equal(t, key, string(v.KeyBase64))

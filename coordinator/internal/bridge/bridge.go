@@ -48,6 +48,7 @@ type ObserverHooks[C any] struct {
 // Member is what OpenMember needs to know about a member.
 type Member struct {
 	Node            statemachine.NodeID
+	Name            string
 	ElectionTimeout time.Duration
 	MaxTTL          time.Duration
 	// Problems lists the member's invalid settings. OpenMember reports them together with the

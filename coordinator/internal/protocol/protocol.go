@@ -145,7 +145,6 @@ type Local struct {
 // Errors that packages coordinator and member export.
 var (
 	ErrClusterChanged = errors.New("cluster was rebuilt")
-	ErrRemoved        = errors.New("member was removed")
 	ErrDuplicate      = errors.New("member is already running elsewhere")
 	ErrRolledBack     = errors.New("data directory was rolled back")
 	ErrStorageFailed  = errors.New("storage failed")

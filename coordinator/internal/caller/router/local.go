@@ -100,6 +100,7 @@ func (r *Router) runningLocal() *localMember {
 func (r *Router) newLocalMember(local protocol.Local) *localMember {
 	owner := r.cfg.Secret.Owner()
 	open := protocol.MemberSession(owner, r.cfg.Process.Node)
+	open.Process.Instance = r.cfg.Process.Instance
 	open.MaxBytes = local.MaxBytes
 	m := &localMember{
 		Reader:   local.Replicas,

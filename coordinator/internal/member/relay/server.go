@@ -324,6 +324,7 @@ func (s *Server) setAttached(c *serverConn) bool {
 func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, rights *policy.Policy, r *rates, group statemachine.GroupID, data []byte) ([]byte, error) {
 	if len(data) == 0 {
 		open := protocol.MemberSession(owner, p.Node)
+		open.Process.Instance = p.Instance
 		limits := s.limits.PerGroup(s.cluster.Groups)
 		open.MaxBytes = limits.Bytes
 		if p.IsClient() {
