@@ -329,7 +329,7 @@ func TestDedup_TryBehindQueuedRequestNamesHolder(t *testing.T) {
 		spawnAcquire(t.Context(), c, []string{key1}, WithRequestID("id"))
 		_, err := c.TryAcquire(t.Context(), key1, WithRequestID("id"))
 		require.ErrorIs(t, err, ErrLocked)
-		require.ErrorContains(t, err, "held by node-1")
+		require.ErrorContains(t, err, "held by node 1")
 	})
 }
 

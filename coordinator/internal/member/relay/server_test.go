@@ -411,7 +411,7 @@ func TestServer_OnlyNodesAndAdminsChangeMembership(t *testing.T) {
 
 func TestServer_OnlyNodesAndAdminsRevoke(t *testing.T) {
 	run(t, func(f *fixture) {
-		for by, peer := range map[string]transport.Identity{"": {Client: "app"}, "client ops/pod": {Client: "ops", Admin: true}, "node 2": {Node: 2}} {
+		for by, peer := range map[string]transport.Identity{"": {Client: "app"}, "client ops/pod": {Client: "ops", Admin: true}, "pod": {Node: 2}} {
 			conn, err := remote.Dial(f.Context(), f.endpoint(peer), fakehost.Address(1), wire.Secret{}, "pod")
 			f.must(err)
 			go conn.Run(nil, nil)
