@@ -72,12 +72,11 @@ func (c *Catalog) finishProposal(reports Reports) {
 // or lost the store that version 0 lists. Without this step, a member could miss the start of the new
 // cluster. A second recovery that found only that member would not know which stores must have stopped.
 //
-// A member that has lost its store can never store version 0, so waiting for it would not
-// end. Nor can the others simply propose again. Suppose that A and C have stored version 1 and
-// granted a lock, and that C is then wiped. B still has version 0, and sees just what it would
-// see if nobody had confirmed. So the cluster starts with the lost store as one of its
-// voters, and replaces it like any other. There is never a second proposal, so a recovery keeps
-// its generation and its wait.
+// A member that has lost its store can never store version 0, so waiting for it would not end. Nor can
+// the others simply propose again. Suppose that A and C have stored version 1 and granted a lock, and
+// that C then replaces its store. B still has version 0, and sees just what it would see if nobody had
+// confirmed. So the cluster starts with the lost store as one of its voters, and replaces it like any
+// other. There is never a second proposal, so a recovery keeps its generation and its wait.
 func (c *Catalog) Confirm(reports Reports) (*Catalog, error) {
 	for _, m := range c.Members {
 		if _, ok := reports[m.ID]; ok && !reports.Running(m) {

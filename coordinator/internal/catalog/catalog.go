@@ -22,11 +22,11 @@
 // replicas. A successor is the store that takes the place of a member's: that of a spare (spares.go), or a
 // new one of the member itself (repair.go). To admit a store is to let it take part in Raft.
 //
-// A new replica starts as a learner, which receives the log but does not vote, and
-// is then promoted to a voter. An exchange replaces a voter with a learner; see exchange.go. A replica
-// is wanted unless it is being replaced, or is leaving its group. A group's
-// replica set is the members that have its replicas, and its target is the replica set that it is
-// being moved to. The machine version is the version of the lock table's commands; see
+// A new replica starts as a learner, which receives the log but does not vote, and is then promoted to
+// a voter. An exchange replaces a voter with a learner (exchange.go); that of a member does so for
+// each of its voters. A replica is wanted unless it is being replaced, or is leaving its group. A
+// group's replica set is the members that have its replicas, and its target is the replica set that it
+// is being moved to. The machine version is the version of the lock table's commands; see
 // [statemachine.Version].
 //
 // A repair gives one member a successor, and needs a quorum. A [Recovery] replaces the whole cluster
@@ -87,7 +87,7 @@ const (
 // StorageGroup is the group that stores the catalog.
 const StorageGroup statemachine.GroupID = 1
 
-// NodeID identifies a member.
+// NodeID identifies a member or a spare.
 type NodeID = statemachine.NodeID
 
 // ClusterID identifies one bootstrap of a cluster. It is never zero.
@@ -101,9 +101,8 @@ type StoreID string
 // ReplicaID identifies a replica within its group. The low 32 bits are the node ID. The high
 // bits are the catalog version that assigned the replica.
 //
-// The node ID alone would not do. A member that has lost its disk would return under the ID
-// of its old replica, and Raft would count it as a voter that still remembers its votes and
-// its log.
+// The node ID alone would not do. A member that has replaced a corrupt store would return under the ID
+// of its old replica, and Raft would count it as a voter that still remembers its votes and its log.
 type ReplicaID uint64
 
 // nodeIDBits is the number of low bits of a ReplicaID that hold the node ID.

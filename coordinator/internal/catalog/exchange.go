@@ -51,7 +51,7 @@ func (c *Catalog) placed(g Group) (nodes []NodeID) {
 // That is g.Target if there is one, except that a repair comes first. Otherwise:
 //
 //  1. g.Target moves a voter from C to D, whose learner never catches up.
-//  2. C loses its store, and is listed to an empty one.
+//  2. C loses its store, and the catalog lists an empty successor.
 //  3. C gets no new replica, because it is not in g.Target. The group lacks a working voter for as
 //     long as D is behind.
 func (c *Catalog) target(g Group) []NodeID {

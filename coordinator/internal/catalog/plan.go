@@ -10,9 +10,9 @@ import (
 
 // Plan returns the next version of c, or c itself if there is nothing to change.
 //
-// In order, Plan ends the recovery wait, records the progress that the groups' leaders report,
-// chooses the successors that are due, advances the exchanges, rebalances the replicas if every member that can receive
-// one is running, and raises the machine version.
+// In order, Plan ends the recovery wait, records the progress that the groups' leaders report, chooses
+// the successors that are due, advances the exchanges, rebalances the replicas if every member that
+// can receive one is running, and raises the machine version.
 //
 // reports includes those of the spares.
 func (c *Catalog) Plan(reports Reports, times Times) *Catalog {

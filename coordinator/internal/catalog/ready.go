@@ -1,16 +1,14 @@
 package catalog
 
-import (
-	"fmt"
-)
+import "fmt"
 
 // ReadyProblem explains why a node that has started with store is not yet a full member according to
 // c, or returns "". A full member has the listed store, no replica left in another one, and no
 // replica that has yet to be promoted. It need not have any replica.
 //
-// A rollout stops the next member once this one is ready. Suppose that A, B and C vote, and that C
-// has lost its disk. Until C's new replica votes, stopping B ends the quorum. If B loses its disk
-// too, the quorum never returns. The same is true after the promotion, for as long as C's old
+// A rollout stops the next member once this one is ready. Suppose that A, B and C vote, and that C has
+// replaced a corrupt store. Until C's new replica votes, stopping B ends the quorum. If B loses its
+// store too, the quorum never returns. The same is true after the promotion, for as long as C's old
 // replica is a fourth voter.
 //
 // A store that was listed again may have voters that are already leaving. Each is about to be

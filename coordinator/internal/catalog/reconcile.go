@@ -103,11 +103,11 @@ func (g Group) Next(group statemachine.GroupID, leader ReplicaID, m Membership, 
 		return Step{Promote, ready[0]}
 	}
 	// Any other leaving voter goes once its own replacement votes. It must not wait for other learners.
-	// Suppose that D is being added and never catches up. Each time that C loses its disk, the group
+	// Suppose that D is being added and never catches up. Each time that C loses its store, the group
 	// would gain a voter and keep the lost one, until it had no quorum.
 	//
-	// A voter without a replacement goes if minReplicas voters remain. It also goes if the catalog
-	// wants fewer replicas, because its store must then be emptied before it can take a new one.
+	// A voter without a replacement goes if minReplicas voters remain. It also goes if the catalog wants
+	// fewer replicas, because its store must then delete it before it can take a new one.
 	id, ok := find(leaving, func(id ReplicaID) bool {
 		if replacement, replaced := g.replacement(id); replaced {
 			return slices.Contains(m.Voters, replacement.ID) && removable(id)
@@ -123,8 +123,8 @@ func (g Group) Next(group statemachine.GroupID, leader ReplicaID, m Membership, 
 	return Step{Remove, id}
 }
 
-// ProvesRollback reports whether c shows that store, which stores old, is an outdated copy of
-// a sole voter.
+// ProvesRollback reports whether c shows that store, whose catalog is old, is an outdated copy of a
+// sole voter.
 //
 // Suppose that a cluster grows from one member to three, and the first member is then
 // restored from a backup that predates the growth. Its log says that it is the only voter,

@@ -25,7 +25,7 @@ const (
 	RepairReinstate RepairKind = "reinstate"
 )
 
-// Repair records a change that Plan made to a member without a request.
+// Repair records a change that Plan made to a member.
 type Repair struct {
 	Version uint64     `cbor:"1,keyasint,omitzero"` // of the catalog that made the change
 	Time    int64      `cbor:"2,keyasint,omitzero"` // in Unix seconds, on the planner's clock
@@ -172,7 +172,7 @@ func (c *Catalog) quorumProblem(node NodeID, reports Reports) string {
 	return ""
 }
 
-// seemsLost reports whether another store than store answers as m, or at the address of m.
+// seemsLost reports whether a store other than the given one answers as m, or at the address of m.
 func (c *Catalog) seemsLost(m Member, store StoreID, reports Reports) bool {
 	if r := reports[m.ID]; r.Store != "" {
 		return r.Store != store

@@ -8,10 +8,10 @@ import (
 	"time"
 )
 
-// This file chooses the members. Every process with a store that the catalog
-// does not list is a spare. Plan keeps Size candidates, and changes them in one way: it exchanges a member
-// for a spare. The spare becomes a candidate, and the member stops being one. Its replicas then move as
-// exchange.go describes, and the catalog drops it with the last of them.
+// This file chooses the members. Every process with a store that the catalog does not list is a spare.
+// Plan keeps Size candidates, and changes them in one way: it exchanges a member for a spare. The
+// spare becomes a candidate, and the member stops being one. Its replicas then move as exchange.go
+// describes, and the catalog drops it with the last of them.
 //
 // Further processes never become members. Suppose that they did, and that an application scaled from three
 // processes to seven and back. Four of seven voters would be gone.
@@ -156,7 +156,7 @@ func (c *Catalog) chooseMembers(reports Reports, times Times) {
 		if !ok {
 			return
 		}
-		m.Exchange = fmt.Sprintf("%s replaces %s, because %s", successor.Label(), m.Label(), reason)
+		m.Exchange = fmt.Sprintf("%s replaces %s, because %s", c.Label(successor.ID), c.Label(m.ID), reason)
 		if m.Unwanted || c.isJoining(m.ID) {
 			m.Leaving = true
 			c.chooseLast(m.ID)
@@ -188,7 +188,7 @@ func (c *Catalog) cancelForReturned(reports Reports, times Times) {
 		c.setMember(successor)
 		m.Exchange = ""
 		c.setMember(m)
-		c.recordRepair(RepairReinstate, m.ID, times, fmt.Sprintf("%s has returned before %s caught up", m.Label(), successor.Label()))
+		c.recordRepair(RepairReinstate, m.ID, times, fmt.Sprintf("%s has returned before %s caught up", c.Label(m.ID), c.Label(successor.ID)))
 	}
 }
 

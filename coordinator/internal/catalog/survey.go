@@ -372,14 +372,14 @@ func (r *Recovery) CheckCommit(s Survey) error {
 // replaced that cluster.
 func (s Survey) Progress(id RecoveryID) (started bool, _ error) {
 	var c *Catalog
-	var behind []NodeID
+	var behind []Member
 	for _, n := range s {
 		recovered := n.Catalog.Bootstrapped() && n.Catalog.Recovery == id
 		if recovered && (c == nil || n.Catalog.Version > c.Version) {
 			c = n.Catalog
 		}
 		if !recovered || n.Catalog.Wait > 0 {
-			behind = append(behind, n.Node)
+			behind = append(behind, n.member())
 		}
 	}
 	switch {
@@ -390,7 +390,7 @@ func (s Survey) Progress(id RecoveryID) (started bool, _ error) {
 	case c.Wait > 0:
 		return true, fmt.Errorf("cluster %v is running, and grants locks %v after its start", c.ID, c.Wait)
 	case len(behind) > 0:
-		return true, fmt.Errorf("waiting for %s to catch up", c.Label(behind[0]))
+		return true, fmt.Errorf("waiting for %s to catch up", behind[0].Label())
 	}
 	return true, nil
 }

@@ -54,9 +54,9 @@ func (c *Catalog) Trusts(offered *Catalog, admitted, quorumLost bool) bool {
 // B and C run behind a partition, which then heals. Both clusters have a quorum, and would grant
 // the same keys for good.
 //
-// But the other cluster must have one. Suppose that a cluster has lost its quorum, and its members
-// are started empty. One old store then returns. It must not stop the cluster that works. Nor does
-// its node yield, because its cluster is the earlier one, so an operator must empty that store.
+// But the other cluster must have one. Suppose that a cluster has lost its quorum, and its members are
+// started empty. One old store then returns. It must not stop the cluster that works. Nor does its
+// node yield, because its cluster is the earlier one, so an operator must delete that store.
 //
 // A spare has no data to lose, so it also follows a cluster that does not supersede its own. It first waits
 // until withoutQuorum, the time since it last had a quorum, is so long that its leases have ended.

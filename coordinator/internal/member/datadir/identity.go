@@ -146,14 +146,14 @@ func (s *State) SetCatalog(c *catalog.Catalog) {
 			admitted[r.Store] = true
 		}
 	}
-	maps.DeleteFunc(s.Peers, func(dir catalog.StoreID, _ Start) bool { return !admitted[dir] })
+	maps.DeleteFunc(s.Peers, func(store catalog.StoreID, _ Start) bool { return !admitted[store] })
 }
 
 // SetPeer records the latest start of another store.
-func (s *State) SetPeer(dir catalog.StoreID, start Start) {
+func (s *State) SetPeer(store catalog.StoreID, start Start) {
 	peers := map[catalog.StoreID]Start{}
 	maps.Copy(peers, s.Peers)
-	peers[dir] = start
+	peers[store] = start
 	s.Peers = peers
 }
 
@@ -211,18 +211,17 @@ type Options struct {
 	// creates another if the error wraps ErrCorrupt and State.Replaceable is true. Otherwise it
 	// returns the error.
 	Verify func(path string, s State) error
-	// HasPeers reports whether the node is configured with other members. If the identity file is
-	// lost, nothing else tells whether the store holds the only copy of the data.
+	// HasPeers reports whether the node is configured with a Size above 1. If the identity file is lost,
+	// nothing else tells whether the store holds the only copy of the data.
 	HasPeers bool
 	// CanPostpone, if not nil, is called if the start cannot be stored. If it returns true, Open
 	// succeeds and sets Identity.Postponed.
 	CanPostpone func(State, error) bool
 }
 
-// Open locks the data directory, creates a store if there is none or the
-// newest must no longer be used, and increments the incarnation. It returns to an older store that
-// only seemed corrupt; see resumeIntactStore. A directory that is in use or does not match
-// the arguments is left unchanged.
+// Open locks the data directory, creates a store if there is none or the newest must no longer be
+// used, and increments the incarnation. It returns to an older store that only seemed corrupt; see
+// resumeIntactStore. A directory that is in use or does not match the arguments is left unchanged.
 func (o Options) Open(dir, cluster string, node catalog.NodeID) (*Identity, error) {
 	if err := makeDir(filepath.Clean(dir)); err != nil {
 		return nil, fmt.Errorf("data directory: %w; check Dir (PALISADE_DIR)", err)
@@ -287,8 +286,8 @@ func (id *Identity) open(cluster string, node catalog.NodeID) error {
 		return err
 	}
 	if s.Catalog == nil && s.Recovery == nil && !s.Rejoin && (s.Cluster != cluster || s.Node != node) {
-		// The store has never belonged to a cluster, so it has nothing to protect. Let
-		// the operator correct a wrong name or node ID without having to delete it.
+		// The store has never belonged to a cluster, so it has nothing to protect. Let the operator correct a
+		// wrong cluster name without having to delete it.
 		return id.createStore(id.nextStart(newState(cluster, node)))
 	}
 	if err := errors.Join(mismatch(id.Dir, "cluster", s.Cluster, cluster), mismatch(id.Dir, "node", s.Node, node)); err != nil {
@@ -385,7 +384,7 @@ func read(dir string) (s State, err error) {
 	case s.Format < 1:
 		err = fmt.Errorf("invalid format %d", s.Format)
 	case !ValidStoreID(s.Store):
-		err = fmt.Errorf("invalid directory ID %.64q", s.Store)
+		err = fmt.Errorf("invalid store ID %.64q", s.Store)
 	case s.Incarnation == 0 || s.Incarnation > math.MaxInt64:
 		err = fmt.Errorf("invalid incarnation %d", s.Incarnation)
 	case s.Recovery != nil && s.Recovery.Validate() != nil:

@@ -34,8 +34,8 @@ func (cfg *Config) bootstrap(s datadir.State) catalog.Bootstrap {
 // catalog may come from a discarded copy, which has committed versions together with other copies.
 //
 // A node without a catalog accepts one whose generation is high enough, which excludes the cluster
-// that it is recovering from. If c is only the proposal of a bootstrap, it must also list this
-// node's store.
+// that it is recovering from. If c is only the proposal of a recovery, it must also list this node's
+// store.
 func (cfg *Config) accepts(s datadir.State, c *catalog.Catalog) bool {
 	if s.Catalog != nil {
 		sameCluster := c.ID == s.Catalog.ID && len(c.Groups) == len(s.Catalog.Groups)

@@ -13,16 +13,16 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 )
 
-// This file handles a data directory that is corrupt when it starts.
+// This file handles a store that is corrupt when it starts.
 //
-// Host.verify finds damaged files before anything is written. Starting the
-// replicas can still find that intact files do not fit together. Either way the node continues with
-// a new store if the cluster has other copies. An I/O error makes Open fail instead.
+// Host.verify finds damaged files before anything is written. Starting the replicas can still find
+// that intact files do not fit together. Either way the node continues with a new store if the cluster
+// has other copies. An I/O error makes Open fail instead.
 
 // verify implements datadir.Options.Verify.
 func (h *Host) verify(store string, s datadir.State) error {
 	cfg := h.cfg
-	// A directory that this binary or configuration cannot use may only look corrupt.
+	// A store that this binary or configuration cannot use may only look corrupt.
 	if err := cfg.checkState(s); err != nil {
 		return err
 	}
@@ -51,7 +51,7 @@ func (h *Host) discardCause(id *datadir.Identity, err error) datadir.Cause {
 	case h.storage.Err() != nil, errors.Is(err, raftnode.ErrAbandoned):
 		return "" // the disk has failed, or goroutines may still use the paths
 	case id.Replaced != "" && !id.State().WasAdmitted:
-		return "" // the directory is new, so another would fail in the same way
+		return "" // the store is new, so another would fail in the same way
 	case errors.Is(err, raftdir.ErrHostName):
 		return "" // a tool that copied the volumes has replaced a symlink, and the data is intact
 	case errors.Is(err, protocol.ErrRolledBack):

@@ -24,7 +24,7 @@ func isFatal(err error) bool {
 // the other members. It does not block, and does not use the disk.
 //
 // The data is kept. Suppose that the storage network of two members fails for a second. If both
-// continued with empty directories, the cluster would lose its quorum for good, although the data of
+// continued with empty stores, the cluster would lose its quorum for good, although the data of
 // both is intact.
 //
 // The log is not reopened either. The disk may fail again at once, and each cycle would cost

@@ -129,9 +129,8 @@ type Host struct {
 	storage   *pebbleutil.Latch // holds the storage failure; set by stopReplicas
 }
 
-// Open locks the data directory, creating it if
-// necessary. It binds cfg.Listen, but does not contact other nodes. If it fails, the caller must
-// close cfg.Endpoint to release the address.
+// Open locks the data directory, creating it if necessary. It binds cfg.Listen, but does not contact
+// other nodes. If it fails, the caller must close cfg.Endpoint to release the address.
 func Open(ctx context.Context, cfg Config) (*Host, error) {
 	if cfg.Env.Gauge == nil {
 		cfg.Env.Gauge = diskspace.Free

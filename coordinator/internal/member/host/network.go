@@ -61,7 +61,7 @@ func (h *Host) serve(request *transport.Request) {
 
 var (
 	errNotRunning = errors.New("member is starting or stopping")
-	errSpare      = errors.New("the process is a spare")
+	errSpare      = errors.New("the process is a spare, and only members serve clients: list every process in the seeds or endpoints")
 )
 
 // serveRelay serves the requests of another process, if this node is a running member.

@@ -18,9 +18,9 @@ var (
 )
 
 // readiness tells when an incarnation has become a full member whose replicas have caught up; see
-// catalog.Catalog.ReadyProblem. A spare is ready when the cluster does not need it.
-// The result is then final. Otherwise a burst of writes or a
-// rebalancing could make all members unready at once. Only one goroutine at a time may call step.
+// catalog.Catalog.ReadyProblem. A spare is ready when the cluster does not need it. The result is then
+// final. Otherwise a burst of writes or a rebalancing could make all members unready at once. Only one
+// goroutine at a time may call step.
 type readiness struct {
 	catalogs *catalogStore
 

@@ -24,10 +24,9 @@ const (
 	// MinFreeBytes is the free space that a node needs to create its directory and to accept
 	// new requests.
 	MinFreeBytes = 256 << 20
-	// ResumeFreeBytes is the free space at which a node recovers from low disk space. The
-	// stores of the Raft log and of the lock tables temporarily use up to 48 MiB when they
-	// compact their files. With a smaller margin than that, each compaction could take the
-	// node below MinFreeBytes and back.
+	// ResumeFreeBytes is the free space at which a node recovers from low disk space. Pebble temporarily
+	// uses up to 48 MiB when it compacts its files. With a smaller margin than that, each compaction could
+	// take the node below MinFreeBytes and back.
 	ResumeFreeBytes = MinFreeBytes + marginBytes
 	// WarnFreeBytes is the free space below which the cluster's status warns. The warning ends
 	// with the same margin.

@@ -41,7 +41,8 @@
 // Admission cannot detect:
 //
 //   - a copy taken while the node was running, such as a volume snapshot, which
-//     reaches a peer while that has no stream to the node, and then looks like the next start (package raftnode detects most of these);
+//     reaches a peer while that has no stream to the node, and then looks like
+//     the next start (package raftnode detects most of these);
 //   - an old copy, if the peer never saw a later start;
 //   - two copies of a store that run on opposite sides of a partition;
 //   - a virtual machine that is rolled back without restarting the process.

@@ -122,7 +122,7 @@ func (m message) check() error {
 		return fmt.Errorf("malformed report: address: %w", err)
 	}
 	if !datadir.ValidStoreID(m.Report.Store) || m.Start.Incarnation == 0 {
-		return errors.New("malformed report: invalid directory ID or incarnation")
+		return errors.New("malformed report: invalid store ID or incarnation")
 	}
 	if len(m.Earlier) > datadir.MaxEarlierStarts {
 		return errors.New("malformed report: too many earlier starts")
@@ -711,9 +711,8 @@ func checkCluster(ours, theirs catalog.Report) *transport.RejectedError {
 	return nil
 }
 
-// checkStore rejects a member that reports a store that the catalog does not admit. It
-// accepts one whose catalog is newer than this node's,
-// because that catalog may admit the store.
+// checkStore rejects a member that reports a store that the catalog does not admit. It accepts one
+// whose catalog is newer than this node's, because that catalog may admit the store.
 func (g *Gate) checkStore(node catalog.NodeID, theirs catalog.Report) *transport.RejectedError {
 	c := g.cfg.Identity.State().Catalog
 	if _, listed := c.Member(node); !listed || theirs.Version > c.Version || c.Admits(node, theirs.Store) {
@@ -842,9 +841,9 @@ func (g *Gate) Refresh(ctx context.Context, timeout time.Duration, selected func
 
 // Resolve returns the address at which a peer last responded, or else the first to try.
 //
-// It fails if another peer has responded at that address since. Raft keeps one stream per
-// address. Suppose that node 2 stops and node 3 takes its address. The messages for both would
-// share a stream, and node 3 would close it at each message for node 2.
+// It fails if another peer has responded at that address since. Raft keeps one stream per address.
+// Suppose that B stops and C takes its address. The messages for both would share a stream, and C
+// would close it at each message for B.
 func (g *Gate) Resolve(node catalog.NodeID) (string, error) {
 	g.mu.RLock()
 	defer g.mu.RUnlock()

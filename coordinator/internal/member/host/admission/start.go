@@ -166,9 +166,9 @@ func (g *Gate) checkRecords(c candidate) *transport.RejectedError {
 	return nil
 }
 
-// checkPreviousAddress stops this node if its store still runs at the address from which the node
-// has moved. Copies that are configured with each other's addresses may never contact a member that
-// could tell them so, and the copy of a sole member has no peer at all.
+// checkPreviousAddress stops this node if its store still runs at the address from which the node has
+// moved. Copies whose seeds lead only to each other may never contact a member that could tell them
+// so, and the copy of a sole member has no peer at all.
 func (g *Gate) checkPreviousAddress(address string) {
 	other := g.ask(address, question{})
 	if other.Report.Store == g.cfg.Identity.State().Store && other.Start != g.cfg.Identity.Start {
