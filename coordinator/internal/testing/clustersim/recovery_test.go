@@ -59,6 +59,10 @@ func (r *run) scheduleRecovery(lost []*node) effect {
 	if r.size > 1 && r.rng.IntN(2) == 0 {
 		r.Replicas = workload.Pick(r.rng, 0, 3)
 	}
+	if r.size > 1 && r.rng.IntN(4) == 0 {
+		r.recovery.Size = workload.Pick(r.rng, 1, minSize)
+		r.Replicas = 0
+	}
 	r.recovery.Replicas = cmp.Or(r.Replicas, admin.EveryMember)
 	r.logf("  recovery %+v", *r.recovery)
 	return affects(r.nodes()...)
@@ -69,6 +73,7 @@ func (r *run) scheduleRecovery(lost []*node) effect {
 // may remain. The members' clocks may run 5% fast.
 func (r *run) recover(opts admin.RecoveryOptions) {
 	const maxInterruptions = 3
+	r.size = cmp.Or(opts.Size, r.size)
 	start := time.Now()
 	for range r.rng.IntN(maxInterruptions + 1) {
 		r.interruptRecovery(r.planRecovery(&opts))
@@ -99,7 +104,7 @@ func (r *run) planRecovery(opts *admin.RecoveryOptions) (plan *admin.RecoveryPla
 		}
 		return err
 	})
-	// Both sides of an unfinished exchange take part.
+	// All old members that run take part, even if they are more than the size.
 	require.GreaterOrEqual(r.t, len(plan.Members), r.size, "members of the recovered cluster")
 	if plan.Resumed {
 		r.reached.add("recoveries resumed", 1)
