@@ -60,3 +60,17 @@ func TestIsCurrent(t *testing.T) {
 	delete(c.up, 2)
 	require.False(t, c.IsCurrent(c.reports()), "nodes 2 and 3 may have committed another version")
 }
+
+func TestSpareProblem_AnotherSpareReplacesLostMember(t *testing.T) {
+	c := newCluster(t, 1, 3, 1, 0)
+	c.startEmpty(4)
+	c.startEmpty(5)
+	delete(c.up, 3)
+	c.wait(DefaultReplaceAfter)
+	require.False(t, c.Groups[0].Stable())
+	for !c.Groups[0].Stable() {
+		require.NotEmpty(t, c.SpareProblem(c.reports()), "%+v", c.Groups[0])
+		c.round()
+	}
+	require.Empty(t, c.SpareProblem(c.reports()))
+}

@@ -244,6 +244,8 @@ func (c *Catalog) sizeWarnings(reports Reports) []string {
 //  1. A rollout stops A before it starts A's successor, D. B and C have a quorum.
 //  2. D counts as started while it is a spare, so the rollout kills B.
 //  3. D has not replaced A yet, and now never can.
+//
+// The same happens if the cluster has chosen another spare than D, and that does not vote yet.
 func (c *Catalog) SpareProblem(reports Reports) string {
 	candidates := c.candidates()
 	if len(candidates) < c.Size {
@@ -259,6 +261,12 @@ func (c *Catalog) SpareProblem(reports Reports) string {
 		// After a power loss, the other members need some seconds to notice.
 		if !reports.Running(m) && !c.AutoRepair.Disabled {
 			return fmt.Sprintf("waiting for an answer from %s at %s", m.Label(), m.Address)
+		}
+	}
+	runs := func(r Replica) bool { return reports[r.ID.Node()].Store == r.Store }
+	for i, g := range c.Groups {
+		if !g.Stable() && count(g.voters(), runs) < c.replicaCount() {
+			return fmt.Sprintf("waiting for group %d to get a new voter", groupID(i))
 		}
 	}
 	return ""
