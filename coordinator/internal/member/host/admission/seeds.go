@@ -263,6 +263,8 @@ func (g *Gate) askAll(addresses []string, q question) (participants catalog.Repo
 		next += len(batch)
 		for i, a := range g.askBatch(batch, q) {
 			switch {
+			case errors.Is(a.err, transport.ErrUnreachable) && batch[i] == g.cfg.Address.String():
+				continue // behind NAT, a process may be unable to dial the address that it advertises
 			case a.err != nil:
 				unanswered = append(unanswered, protocol.Peer{Address: batch[i], Err: a.err})
 				continue
