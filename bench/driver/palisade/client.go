@@ -104,6 +104,7 @@ func (c *clientCluster) OpenSpare(ctx context.Context) (loadgen.Locker, error) {
 	defer ports.Free()
 	cfg := c.members.openArgs(len(c.members.nodes)+c.spares, ports.Address(0)).config()
 	cfg.TTL = driver.TTL
+	cfg.Logger = slog.New(slog.DiscardHandler)
 	c.spares++
 	spare, err := member.Open(ctx, cfg)
 	if err != nil {
