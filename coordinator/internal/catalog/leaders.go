@@ -66,11 +66,7 @@ func (c *Catalog) BalanceLeaders(node NodeID, reports Reports) (transfers []Tran
 	if len(transfers) > 0 {
 		return transfers
 	}
-	m := surplus(node, sets)
-	for _, group := range m.groups {
-		transfers = append(transfers, Transfer{group, m.to})
-	}
-	return transfers
+	return surplus(node, sets)
 }
 
 // ledSet is a replica set and what the reports say about its leaders.
@@ -116,50 +112,26 @@ func (c *Catalog) observe(set ReplicaSet, reports Reports) (s ledSet, ok bool) {
 	return s, true
 }
 
-// setMove is the transfer of all groups of a replica set.
-type setMove struct {
-	set    int // index in the argument of surplus
-	groups []statemachine.GroupID
-	to     NodeID
-}
-
-// surplus returns a move from node towards a member that owns at least two fewer sets, or the zero
-// value if there is none. Only a set that has one leader can move.
-//
-// That member may be in none of the sets that node owns. Suppose that A owns three sets, B two and
-// C one, and only B's sets include C. No single move improves the balance, but A can pass a set to
-// B, which then owns three and passes one to C. surplus therefore searches breadth-first through the
-// members that own exactly one set fewer than node, and returns the first move of the shortest path.
-func surplus(node NodeID, sets []ledSet) (best setMove) {
+// surplus returns the transfers that pass one set of node to the eligible member that owns the fewest sets,
+// if that member owns at least two fewer than node. Only a set that has one leader can move.
+func surplus(node NodeID, sets []ledSet) (transfers []Transfer) {
 	owned := map[NodeID]int{}
-	possible := map[NodeID][]setMove{}
-	for i, s := range sets {
+	for _, s := range sets {
 		owned[s.owner]++
-		if slices.ContainsFunc(s.leaders, func(leader NodeID) bool { return leader != s.owner }) {
-			continue
-		}
-		for _, to := range s.eligible {
-			possible[s.owner] = append(possible[s.owner], setMove{i, s.Groups, to})
-		}
 	}
-	first := map[NodeID]setMove{} // on the path to each visited member
 	lowest := owned[node] - 1
-	for queue := []NodeID{node}; len(queue) > 0 && best.to == 0; queue = queue[1:] {
-		from := queue[0]
-		for _, m := range possible[from] {
-			if _, visited := first[m.to]; visited || owned[m.to] >= owned[node] {
+	for _, s := range sets {
+		shared := slices.ContainsFunc(s.leaders, func(leader NodeID) bool { return leader != node })
+		for _, to := range s.eligible {
+			if shared || owned[to] >= lowest {
 				continue
 			}
-			first[m.to] = m
-			if from != node {
-				first[m.to] = first[from]
-			}
-			queue = append(queue, m.to)
-			if owned[m.to] < lowest {
-				lowest = owned[m.to]
-				best = first[m.to]
+			lowest = owned[to]
+			transfers = nil
+			for _, group := range s.Groups {
+				transfers = append(transfers, Transfer{group, to})
 			}
 		}
 	}
-	return best
+	return transfers
 }

@@ -144,7 +144,7 @@ type Local struct {
 
 // Errors that packages coordinator and member export.
 var (
-	ErrClusterChanged = errors.New("cluster was rebuilt")
+	ErrClusterChanged = errors.New("cluster was recovered or rebuilt")
 	ErrDuplicate      = errors.New("member is already running elsewhere")
 	ErrRolledBack     = errors.New("data directory was rolled back")
 	ErrStorageFailed  = errors.New("storage failed")
