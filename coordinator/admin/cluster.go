@@ -73,14 +73,15 @@ type Cluster struct {
 }
 
 // Label returns the text by which people know a member or spare. That is its name, followed by "#" and its
-// ID if another process has the same name. For a node that is not listed, it is the ID.
+// ID if another process has the same name, or if the name is a number. For a node that is not listed, it is the ID.
 func (c Cluster) Label(id coordinator.NodeID) string {
 	all := slices.Concat(c.Members, c.Spares)
 	i := slices.IndexFunc(all, func(m Member) bool { return m.ID == id })
 	if i < 0 || all[i].Name == "" {
 		return fmt.Sprint(id)
 	}
-	if slices.ContainsFunc(all, func(m Member) bool { return m.Name == all[i].Name && m.ID != id }) {
+	numeric := strings.Trim(all[i].Name, "0123456789") == ""
+	if numeric || slices.ContainsFunc(all, func(m Member) bool { return m.Name == all[i].Name && m.ID != id }) {
 		return all[i].qualifiedName()
 	}
 	return all[i].Name

@@ -157,16 +157,7 @@ func PlanRecovery(ctx context.Context, c *coordinator.Coordinator, opts Recovery
 // surveyedMembers returns a Cluster with only Members set, to those that any catalog in the survey lists.
 // Describe cannot provide them, because a recovery must work when only spares are left.
 func surveyedMembers(survey catalog.Survey) (c Cluster) {
-	var listed []catalog.Member
-	for _, n := range survey {
-		if n.Catalog != nil {
-			listed = append(listed, n.Catalog.Members...)
-		}
-		if n.Retired != nil {
-			listed = append(listed, n.Retired.Catalog.Members...)
-		}
-	}
-	for _, m := range listed {
+	for _, m := range survey.Members() {
 		id := coordinator.NodeID(m.ID)
 		if !slices.ContainsFunc(c.Members, func(other Member) bool { return other.ID == id }) {
 			c.Members = append(c.Members, Member{ID: id, Name: m.Name, Address: m.Address})

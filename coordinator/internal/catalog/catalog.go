@@ -270,12 +270,15 @@ func (m Member) Label() string { return cmp.Or(m.Name, fmt.Sprint("node ", m.ID)
 func (c *Catalog) Label(nodes ...NodeID) string { return labels(c.Members, nodes...) }
 
 // labels joins the names of nodes with commas. A name that several members share is followed by the node's ID.
+// So is a number, which palisadectl would take for an ID.
 func labels(members []Member, nodes ...NodeID) string {
 	var texts []string
 	for _, node := range nodes {
 		m, _ := find(members, func(m Member) bool { return m.ID == node })
 		m.ID = node
-		if m.Name != "" && slices.ContainsFunc(members, func(other Member) bool { return other.Name == m.Name && other.ID != node }) {
+		shared := slices.ContainsFunc(members, func(other Member) bool { return other.Name == m.Name && other.ID != node })
+		numeric := strings.Trim(m.Name, "0123456789") == ""
+		if m.Name != "" && (shared || numeric) {
 			m.Name += fmt.Sprint("#", node)
 		}
 		texts = append(texts, m.Label())

@@ -96,6 +96,6 @@ func TestNext(t *testing.T) {
 }
 
 func TestLabel(t *testing.T) {
-	c := &Catalog{Members: []Member{{ID: 1, Name: "a"}, {ID: 2, Name: "b"}, {ID: 3, Name: "b"}}}
-	require.Equal(t, "a,b#3,node 4", c.Label(1, 3, 4))
+	c := &Catalog{Members: []Member{{ID: 1, Name: "a"}, {ID: 2, Name: "b"}, {ID: 3, Name: "b"}, {ID: 5, Name: "2"}}}
+	require.Equal(t, "a,b#3,node 4,2#5", c.Label(1, 3, 4, 5))
 }

@@ -171,16 +171,16 @@ func (old oldClusters) missing(takesPart func(Member) bool) (ids []NodeID) {
 	return slices.Compact(ids)
 }
 
-// checkLost returns an error unless r declares all missing members as lost.
+// checkLost returns an error unless r declares all missing members as lost. It takes their names from known.
 //
 // The wait must not start while an old member can still renew leases. An empty store at its address does
 // not prove that it cannot: the old store may run at another address, behind a partition. So the old store
 // itself must retire, or the operator must declare it lost.
-func (r *Recovery) checkLost(old oldClusters, missing []NodeID) error {
+func (r *Recovery) checkLost(known []Member, missing []NodeID) error {
 	for _, id := range missing {
 		if !slices.Contains(r.Lost, id) {
 			return ErrUnsafeChange.Errorf("%s does not answer with its data directory: start it with that directory, "+
-				"or make sure that the directory never runs again and use `palisadectl recover --lost %s`", labels(old.members(), id), labels(old.members(), missing...))
+				"or make sure that the directory never runs again and use `palisadectl recover --lost %s`", labels(known, id), labels(known, missing...))
 		}
 	}
 	return nil
@@ -211,7 +211,7 @@ func (r *Recovery) Propose(reports Reports, now time.Time) (*Catalog, error) {
 		report := reports[m.ID]
 		return takesPart && hasOrHad(report.Store, report.Retired, m.Store)
 	})
-	if err := r.checkLost(old, missing); err != nil {
+	if err := r.checkLost(old.members(), missing); err != nil {
 		return nil, err
 	}
 	for _, previous := range old {

@@ -186,3 +186,12 @@ func TestRecovery_ToOneMember(t *testing.T) {
 	require.NoError(t, c.Check())
 	require.Len(t, c.Members, 1)
 }
+
+// A process whose storage has failed keeps an old catalog, in which another node may have a member's name.
+func TestSurvey_QualifiesReusedName(t *testing.T) {
+	s := healthySurvey(t, 3, 0).wipe(2, 3)
+	s[0].Catalog.Members[2].Name = "c"
+	outdated := &Catalog{ID: s[0].Catalog.ID, Members: []Member{{ID: 9, Name: "c"}}}
+	_, err := append(s, NodeState{Node: 8, Failure: "EIO", Catalog: outdated}).Plan(RecoveryRequest{})
+	require.ErrorContains(t, err, "--lost node 2,c#3`")
+}

@@ -72,6 +72,9 @@ func (c *Catalog) addCandidate(replaced NodeID, reports Reports) (Member, bool) 
 		return c.Members[i], true
 	}
 	spares := c.spares(reports)
+	if replaced == 0 || c.isJoining(replaced) {
+		spares = slices.DeleteFunc(spares, c.isReserved)
+	}
 	if len(spares) == 0 || len(c.Members) >= maxListed {
 		return Member{}, false
 	}
@@ -85,6 +88,18 @@ func (c *Catalog) addCandidate(replaced NodeID, reports Reports) (Member, bool) 
 	c.Members = append(c.Members, best)
 	slices.SortFunc(c.Members, compareMembers)
 	return best, true
+}
+
+// isReserved reports whether spare has the address of a voting candidate, which has thus lost its store. Such a
+// spare may only replace a voter. Otherwise:
+//
+//  1. A, B and C vote, and the fourth member is missing or never catches up.
+//  2. C is wiped. Before its exchange is due, its new store becomes the fourth member and votes.
+//  3. C is wiped again. One machine has cost two of four voters, and so the quorum.
+func (c *Catalog) isReserved(spare Member) bool {
+	candidates := c.candidates()
+	lost := func(m Member) bool { return m.Address == spare.Address && !c.isJoining(m.ID) }
+	return len(candidates) >= minReplicas && slices.ContainsFunc(candidates, lost) // fewer are never exchanged
 }
 
 // falseFirst compares two booleans.
@@ -154,7 +169,7 @@ func (c *Catalog) chooseMembers(reports Reports, times Times) {
 		}
 		successor, ok := c.addCandidate(m.ID, reports)
 		if !ok {
-			return
+			continue
 		}
 		m.Exchange = fmt.Sprintf("%s replaces %s, because %s", c.Label(successor.ID), c.Label(m.ID), reason)
 		if m.Unwanted || c.isJoining(m.ID) {
@@ -291,7 +306,7 @@ func (c *Catalog) SpareProblem(reports Reports) string {
 //  2. C crashes, and restarts a second later with its store.
 //  3. In that second, A and B see no member that stays, and exit. C never has a quorum again.
 func (c *Catalog) HandoverProblem(node NodeID, reports Reports) string {
-	if c == nil || !c.hasAnyReplica(node) || len(c.candidates()) < minReplicas {
+	if c == nil || !c.hasAnyReplica(node) || c.Size == 1 {
 		return ""
 	}
 	stays := func(m Member) bool { return reports.Running(m) && !m.Stopping && !reports[m.ID].Stopping }
@@ -310,6 +325,8 @@ func (c *Catalog) HandoverProblem(node NodeID, reports Reports) string {
 		return "waiting for a quorum to record that this member is stopping"
 	case !self.isCandidate():
 		return "waiting for this member's replicas to move"
+	case len(c.candidates()) < minReplicas:
+		return "waiting for a third member, because this one is the only voter"
 	}
 	for g := range c.replicasOn(node) {
 		for _, r := range g.Replicas {

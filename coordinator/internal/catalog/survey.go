@@ -94,6 +94,19 @@ func (s Survey) old() oldClusters {
 	return newOldClusters(append(current, retired...)) // of two equal versions, prefer the one with groups
 }
 
+// Members returns the members of every catalog, outdated or not. An operator's names are looked up among them.
+func (s Survey) Members() (listed []Member) {
+	for _, n := range s {
+		if n.Catalog != nil {
+			listed = append(listed, n.Catalog.Members...)
+		}
+		if n.Retired != nil {
+			listed = append(listed, n.Retired.Catalog.Members...)
+		}
+	}
+	return listed
+}
+
 // unfinished returns the committed plan with the highest generation, or nil if there is none or it has
 // been overtaken.
 func (s Survey) unfinished() (r *Recovery) {
@@ -293,7 +306,7 @@ func (r *Recovery) CheckPrepare(s Survey) error {
 	missing := old.missing(func(m Member) bool {
 		return slices.ContainsFunc(s, func(n NodeState) bool { return r.Includes(n) && hasOrHad(n.Store, n.Retired, m.Store) })
 	})
-	if err := r.checkLost(old, missing); err != nil {
+	if err := r.checkLost(s.Members(), missing); err != nil {
 		return err
 	}
 	if safe := s.safeWait(); r.Wait < safe && !r.HoldersStopped {

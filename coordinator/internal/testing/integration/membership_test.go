@@ -12,12 +12,14 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/locktest"
@@ -218,6 +220,50 @@ func TestMembership_FailedJoinCostsNoAvailability(t *testing.T) {
 		require.Equal(t, admin.MemberJoining, info.Members[3].State)
 		require.NoError(t, admin.Resize(ctx, operator, 3))
 		requireVoters(t, operator, 1, 2, 3)
+	})
+}
+
+func TestMembership_WipedTwiceBesideStalledLearner(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3, harness.Layout(1, 0), harness.DefaultTimeouts)
+		operator := c.Node(1).Coordinator()
+		c.Network.Lose(func(m raftpb.Message) bool { return testcluster.NodeOf(m.To) == 4 })
+		c.AddNode()
+		require.NoError(t, admin.Resize(harness.Context(t), operator, 4))
+		third := c.Node(3).Node
+		for range 2 {
+			time.Sleep(20 * member.DefaultElectionTimeout) // node 4 then counts as stalled
+			third.Kill()
+			// Unlike Wipe, this gives the process a new ID, as in production.
+			third = c.AddNode(func(cfg *member.Config) { cfg.Advertise = c.Node(3).Address() })
+			nextToken(t, operator)
+		}
+		require.NoError(t, third.WaitVoter(harness.Context(t)))
+	})
+}
+
+func TestMembership_ResumesAfterUnreadableStores(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3, harness.Layout(1, 0))
+		held := c.AddClient().Acquire(t, "held", coordinator.WithTTL(time.Minute))
+		var hidden []string
+		for i, name := range []string{"identity.json", "raft", "raft"} {
+			n := c.Node(i + 1)
+			n.Kill()
+			hidden = append(hidden, filepath.Join(forge.Store(n.Dir()), name))
+			require.NoError(t, os.Rename(hidden[i], hidden[i]+".hidden"))
+			n.Restart()
+		}
+		time.Sleep(2 * catalog.ReplaceElections * locktest.ElectionTimeout)
+		requireBlocks(t, c.Node(1).Coordinator().WaitReady)
+		for i, path := range hidden {
+			require.NoError(t, os.Rename(path+".hidden", path))
+			c.Node(i + 1).Restart()
+		}
+		requireVoters(t, c.Node(1).Coordinator(), 1, 2, 3)
+		require.Equal(t, held.Token(), c.Node(1).Inspect(t, "held").Holder.Token)
 	})
 }
 
