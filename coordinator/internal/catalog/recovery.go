@@ -152,9 +152,9 @@ func (old oldClusters) safeWait() (wait time.Duration) {
 	return wait
 }
 
-// members returns the members of all the clusters.
-func (old oldClusters) members() (members []Member) {
-	for _, c := range old {
+// membersOf returns the members of all the catalogs.
+func membersOf(catalogs []*Catalog) (members []Member) {
+	for _, c := range catalogs {
 		members = append(members, c.Members...)
 	}
 	return members
@@ -162,7 +162,7 @@ func (old oldClusters) members() (members []Member) {
 
 // missing returns the members whose stores are not among those that take part.
 func (old oldClusters) missing(takesPart func(Member) bool) (ids []NodeID) {
-	for _, m := range old.members() {
+	for _, m := range membersOf(old) {
 		if !takesPart(m) {
 			ids = append(ids, m.ID)
 		}
@@ -211,7 +211,7 @@ func (r *Recovery) Propose(reports Reports, now time.Time) (*Catalog, error) {
 		report := reports[m.ID]
 		return takesPart && hasOrHad(report.Store, report.Retired, m.Store)
 	})
-	if err := r.checkLost(old.members(), missing); err != nil {
+	if err := r.checkLost(membersOf(old), missing); err != nil {
 		return nil, err
 	}
 	for _, previous := range old {

@@ -90,8 +90,8 @@ type Timers struct {
 }
 
 // Observe notes the outages at the time now, which is read from a monotonic clock. It returns the
-// value for Times.Held, and the time until the next outage is due for repair, or 0 if there is none.
-func (t *Timers) Observe(c *Catalog, reports Reports, now time.Duration) (held map[Outage]time.Duration, next time.Duration) {
+// value for Times.Held, and whether an outage has yet to become due for repair.
+func (t *Timers) Observe(c *Catalog, reports Reports, now time.Duration) (held map[Outage]time.Duration, waiting bool) {
 	began := map[Outage]time.Duration{}
 	held = map[Outage]time.Duration{}
 	// Measure nothing without a quorum. Suppose that this member is cut off for a minute, so
@@ -99,7 +99,7 @@ func (t *Timers) Observe(c *Catalog, reports Reports, now time.Duration) (held m
 	// has not arrived yet, or that has just begun to restart, would be replaced at once.
 	if !c.groupStatus(StorageGroup, reports).HasQuorum() {
 		t.began = nil
-		return nil, 0
+		return nil, false
 	}
 	for outage, delay := range c.outages(reports) {
 		start, known := t.began[outage]
@@ -108,12 +108,10 @@ func (t *Timers) Observe(c *Catalog, reports Reports, now time.Duration) (held m
 		}
 		began[outage] = start
 		held[outage] = now - start
-		if left := delay - held[outage]; left > 0 && (next == 0 || left < next) {
-			next = left
-		}
+		waiting = waiting || held[outage] < delay
 	}
 	t.began = began
-	return held, next
+	return held, waiting
 }
 
 // offersSuccessor reports whether m runs with another store than the listed one, and that may take its place.

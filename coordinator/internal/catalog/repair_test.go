@@ -9,32 +9,26 @@ import (
 
 func TestTimers_Observe(t *testing.T) {
 	c := newCluster(t, 1, 5, 1, 0)
-	const replaceAfter = 5 * time.Minute
-	c.up[1].ReplaceAfter = replaceAfter
 	var timers Timers
-	nextAt := func(now time.Duration) time.Duration {
-		_, next := timers.Observe(c.Catalog, c.reports(), now)
-		return next
+	waitsAt := func(now time.Duration) bool {
+		_, waiting := timers.Observe(c.Catalog, c.reports(), now)
+		return waiting
 	}
-	require.Zero(t, nextAt(0), "a healthy cluster needs no timer")
+	require.False(t, waitsAt(0), "a healthy cluster needs no timer")
 
 	delete(c.up, 5)
-	require.Equal(t, replaceAfter, nextAt(0))
-	c.startEmpty(4)
-	c.sync()
-	require.Equal(t, 5*time.Second, nextAt(time.Minute))
-	c.up[4] = c.disk(4, "4a")
-	require.Equal(t, 3*time.Minute, nextAt(2*time.Minute))
-	require.Zero(t, nextAt(replaceAfter), "a repair that is due but blocked needs no timer")
+	require.True(t, waitsAt(0))
+	require.True(t, waitsAt(DefaultReplaceAfter-1))
+	require.False(t, waitsAt(DefaultReplaceAfter), "a repair that is due but blocked needs no timer")
 
 	c.up[5] = c.disk(5, "5a")
-	require.Zero(t, nextAt(time.Hour))
+	require.False(t, waitsAt(time.Hour))
 	delete(c.up, 5)
-	require.Equal(t, replaceAfter, nextAt(time.Hour), "a new outage starts a new delay")
+	require.True(t, waitsAt(time.Hour), "a new outage starts a new delay")
 
-	_, next := timers.Observe(c.Catalog, Reports{1: c.reports()[1]}, time.Hour+time.Minute)
-	require.Zero(t, next, "an isolated member measures nothing")
-	require.Equal(t, replaceAfter, nextAt(2*time.Hour))
+	_, waiting := timers.Observe(c.Catalog, Reports{1: c.reports()[1]}, time.Hour+time.Second)
+	require.False(t, waiting, "an isolated member measures nothing")
+	require.True(t, waitsAt(2*time.Hour))
 }
 
 func TestAutoRepair_KeepsLatestAndCountsAll(t *testing.T) {

@@ -72,10 +72,7 @@ func (c *Catalog) addCandidate(replaced NodeID, reports Reports) (Member, bool) 
 		return c.Members[i], true
 	}
 	spares := c.spares(reports)
-	if replaced == 0 || c.isJoining(replaced) {
-		spares = slices.DeleteFunc(spares, c.isReserved)
-	}
-	if len(spares) == 0 || len(c.Members) >= maxListed {
+	if len(spares) <= c.reserved(replaced, reports) || len(c.Members) >= maxListed {
 		return Member{}, false
 	}
 	best := slices.MinFunc(spares, func(a, b Member) int {
@@ -90,16 +87,18 @@ func (c *Catalog) addCandidate(replaced NodeID, reports Reports) (Member, bool) 
 	return best, true
 }
 
-// isReserved reports whether spare has the address of a voting candidate, which has thus lost its store. Such a
-// spare may only replace a voter. Otherwise:
+// reserved returns the number of spares that addCandidate must leave: one for each voter that is down, unless
+// replaced is a voter itself. Otherwise:
 //
 //  1. A, B and C vote, and the fourth member is missing or never catches up.
 //  2. C is wiped. Before its exchange is due, its new store becomes the fourth member and votes.
 //  3. C is wiped again. One machine has cost two of four voters, and so the quorum.
-func (c *Catalog) isReserved(spare Member) bool {
-	candidates := c.candidates()
-	lost := func(m Member) bool { return m.Address == spare.Address && !c.isJoining(m.ID) }
-	return len(candidates) >= minReplicas && slices.ContainsFunc(candidates, lost) // fewer are never exchanged
+func (c *Catalog) reserved(replaced NodeID, reports Reports) int {
+	repairs := len(c.candidates()) >= minReplicas && !c.AutoRepair.Disabled
+	if !repairs || replaced != 0 && !c.isJoining(replaced) {
+		return 0
+	}
+	return count(c.candidates(), func(m Member) bool { return !reports.Running(m) && !c.isJoining(m.ID) })
 }
 
 // falseFirst compares two booleans.

@@ -36,13 +36,7 @@ func (n NodeState) member() Member {
 
 // Addresses returns the addresses of all nodes that n knows of.
 func (n NodeState) Addresses() []string {
-	var members []Member
-	if n.Catalog != nil {
-		members = append(members, n.Catalog.Members...)
-	}
-	if n.Retired != nil {
-		members = append(members, n.Retired.Catalog.Members...)
-	}
+	members := Survey{n}.Members()
 	if n.Committed != nil {
 		members = append(members, n.Committed.Members...)
 	}
@@ -81,7 +75,8 @@ func (n NodeState) generation() (generation uint64) {
 // ID appears more than once if processes with different stores use it.
 type Survey []NodeState
 
-func (s Survey) old() oldClusters {
+// catalogs returns the catalogs that the nodes have stored or retired from.
+func (s Survey) catalogs() []*Catalog {
 	var current, retired []*Catalog
 	for _, n := range s {
 		if n.Catalog != nil {
@@ -91,21 +86,13 @@ func (s Survey) old() oldClusters {
 			retired = append(retired, &n.Retired.Catalog)
 		}
 	}
-	return newOldClusters(append(current, retired...)) // of two equal versions, prefer the one with groups
+	return append(current, retired...) // of two equal versions, old prefers the first, which has groups
 }
 
+func (s Survey) old() oldClusters { return newOldClusters(s.catalogs()) }
+
 // Members returns the members of every catalog, outdated or not. An operator's names are looked up among them.
-func (s Survey) Members() (listed []Member) {
-	for _, n := range s {
-		if n.Catalog != nil {
-			listed = append(listed, n.Catalog.Members...)
-		}
-		if n.Retired != nil {
-			listed = append(listed, n.Retired.Catalog.Members...)
-		}
-	}
-	return listed
-}
+func (s Survey) Members() []Member { return membersOf(s.catalogs()) }
 
 // unfinished returns the committed plan with the highest generation, or nil if there is none or it has
 // been overtaken.
@@ -252,7 +239,7 @@ func (s Survey) Plan(req RecoveryRequest) (*Recovery, error) {
 
 // chooseMembers sets r.Members to the old members that run, and adds other running processes up to r.Size.
 func (s Survey) chooseMembers(r *Recovery) error {
-	members := s.old().members()
+	members := membersOf(s.old())
 	wasMember := func(node NodeID) bool {
 		return slices.ContainsFunc(members, func(m Member) bool { return m.ID == node })
 	}

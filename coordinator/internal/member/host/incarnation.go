@@ -174,7 +174,7 @@ func (in *incarnation) startRaft(c *catalog.Catalog) error {
 	if node.Failure() != nil {
 		return nil // OnFailure reports it; some replicas may have no log, and must not be recorded
 	}
-	in.loops.start(in.administrator.plan)
+	in.loops.startRetrying(in.administrator.plan)
 	for i := range c.Groups {
 		r := &reconciler{
 			group: statemachine.GroupID(i + 1),
@@ -202,8 +202,8 @@ func (in *incarnation) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		Address:         cmp.Or(cfg.Advertise, cfg.Listen),
 		Unreachable:     in.gate.Unreachable,
 		DetectSlow:      !cfg.Env.DisableLeaderBalancing,
-		PeerSlow:        in.gate.Slow,
-		PeerDraining:    in.gate.Draining,
+		PeerSlow:        func(node statemachine.NodeID) bool { return in.gate.Report(node).Slow },
+		PeerDraining:    func(node statemachine.NodeID) bool { return in.gate.Report(node).Draining },
 		Network:         in.gate,
 		Intercept:       cfg.Env.InterceptRaft,
 		ElectionTimeout: cfg.ElectionTimeout,

@@ -162,26 +162,19 @@ func (a *administrator) commit(ctx context.Context, next *catalog.Catalog) error
 	return a.raft.node().Commit(ctx, catalog.StorageGroup, statemachine.SetCatalog{Version: next.Version, Data: next.Encode()})
 }
 
-// plan advances the catalog if this node leads the group that stores it. It returns the time after
-// which it must run again, even if nothing changes.
-func (a *administrator) plan(ctx context.Context) (delay time.Duration) {
+// plan advances the catalog if this node leads the group that stores it. It asks for a retry while it
+// waits for time to pass, because that does not wake the loops.
+func (a *administrator) plan(ctx context.Context) (retry bool) {
 	c := a.catalogs.latest()
 	reports := a.planningReports(c, a.gate.Reports())
 	times := catalog.Times{SinceBootstrap: a.raft.sinceBootstrap(), Unix: time.Now().Unix()}
-	times.Held, delay = a.timers.Observe(c, reports, times.SinceBootstrap)
+	times.Held, retry = a.timers.Observe(c, reports, times.SinceBootstrap)
 	// Only a leader reports a term.
 	if r, _ := a.raft.node().Report(catalog.StorageGroup); r.Term == 0 {
-		return untilChange
+		return false
 	}
-	retryDelay := a.cfg.ElectionTimeout / retriesPerElection
 	if c.Plan(reports, times) == c {
-		switch {
-		case c.Wait > 0:
-			return retryDelay // no change wakes this loop when the recovery wait ends
-		case delay > 0:
-			return max(delay, retryDelay)
-		}
-		return untilChange
+		return retry || c.Wait > 0
 	}
 	// The reports may be older than c. Suppose that a member reports, then crashes, and the previous leader
 	// commits its exchange as c. Planning from the old report would cancel that exchange. So plan again,
@@ -195,7 +188,7 @@ func (a *administrator) plan(ctx context.Context) (delay time.Duration) {
 			a.cfg.Env.AfterStep("update catalog")
 		}
 	}
-	return retryDelay
+	return true
 }
 
 // planningReports adds the spares and the members whose stores have failed to reports, which it returns.

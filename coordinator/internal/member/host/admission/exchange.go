@@ -865,20 +865,14 @@ func (g *Gate) Unreachable(node catalog.NodeID) bool {
 	return p == nil || p.err != nil
 }
 
-// Slow reports whether a reachable peer has reported that it is slow.
-func (g *Gate) Slow(node catalog.NodeID) bool {
+// Report returns the latest report of a reachable peer, or the zero value.
+func (g *Gate) Report(node catalog.NodeID) catalog.Report {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
-	p := g.peers[node]
-	return p.inCluster() && p.report.Slow
-}
-
-// Draining reports whether a reachable peer has reported that it is draining.
-func (g *Gate) Draining(node catalog.NodeID) bool {
-	g.mu.RLock()
-	defer g.mu.RUnlock()
-	p := g.peers[node]
-	return p.inCluster() && p.report.Draining
+	if p := g.peers[node]; p.inCluster() {
+		return p.report
+	}
+	return catalog.Report{}
 }
 
 // Rejection returns the rejection that ended the last exchange with a node, or nil.
