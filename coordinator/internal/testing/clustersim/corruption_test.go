@@ -180,7 +180,7 @@ func (r *run) damage(fsys vfs.FS, path string) {
 }
 
 // restartOnLowDisk restarts n with too little free space for new requests. It must still take part
-// in Raft, and the cluster's status must name it.
+// in Raft, and the cluster's status must name it unless it is a spare.
 func (r *run) restartOnLowDisk(n *node) effect {
 	r.crash(n, afterKill)
 	r.healMachine(n)
@@ -191,7 +191,7 @@ func (r *run) restartOnLowDisk(n *node) effect {
 			status := n.process.Coordinator.Status().Member
 			require.ErrorIs(r.t, status.DiskErr, coordinator.ErrDiskSpace)
 			warnings := admin.DescribeLocal(n.process.Coordinator).Warnings
-			if want := fmt.Sprintf("node-%d is in low-disk mode", n.id); !strings.Contains(fmt.Sprint(warnings), want) {
+			if want := fmt.Sprintf("node-%d is in low-disk mode", n.id); !status.Spare && !strings.Contains(fmt.Sprint(warnings), want) {
 				return fmt.Errorf("the warnings are %q", warnings)
 			}
 			return n.process.Controls.CatchUp(ctx)
