@@ -110,8 +110,8 @@ func measureSpares(ctx context.Context, t Trial) (Values, error) {
 		return nil, err
 	}
 	perHolder := func(v Values) float64 { return v[HeapPerClient.Name] + v[StacksPerClient.Name] }
-	v.set(CPUByClients, v[CPU.Name]/clients[CPU.Name])
-	v.set(MemoryByClients, v[Memory.Name]/clients[Memory.Name])
-	v.set(GrowthByClients, perHolder(v)/perHolder(clients))
+	v.setRatio(CPUByClients, v[CPU.Name], clients[CPU.Name])
+	v.setRatio(MemoryByClients, v[Memory.Name], clients[Memory.Name])
+	v.setRatio(GrowthByClients, perHolder(v), perHolder(clients))
 	return v, nil
 }

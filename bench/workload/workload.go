@@ -245,6 +245,13 @@ type Values map[string]float64
 
 func (v Values) set(m Metric, value float64) { v[m.Name] = value }
 
+// setRatio sets m to a/b. It leaves m unset if b is 0, as the CPU time of a very short run can be.
+func (v Values) setRatio(m Metric, a, b float64) {
+	if b != 0 {
+		v.set(m, a/b)
+	}
+}
+
 func (v Values) setTime(m Metric, d time.Duration) { v.set(m, Milliseconds(d)) }
 
 // Milliseconds converts d to the unit of all time metrics.

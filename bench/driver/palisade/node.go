@@ -154,7 +154,11 @@ func (n *Node) Leader(key string, leader *number) error {
 		return err
 	}
 	id := n.node.Status().Groups[info.Group-1].Leader
-	*leader, err = strconv.ParseUint(admin.DescribeLocal(n.node).Label(id), 10, 64)
+	for _, m := range admin.DescribeLocal(n.node).Members {
+		if m.ID == id {
+			*leader, err = strconv.ParseUint(m.Name, 10, 64)
+		}
+	}
 	return err
 }
 

@@ -112,7 +112,7 @@ func TestClose_WithoutQuorum(t *testing.T) {
 		var stuck atomic.Bool
 		blocked, unblock := make(chan struct{}), make(chan struct{})
 		c := harness.New(t, 3, harness.Prepare(func(node int, p *testcluster.Process) {
-			p.Env.OnChange = func() {
+			p.Env.OnApply = func() {
 				if node == 1 && stuck.CompareAndSwap(true, false) {
 					close(blocked)
 					<-unblock
@@ -123,8 +123,8 @@ func TestClose_WithoutQuorum(t *testing.T) {
 		lease, err := node.Acquire(harness.Context(t), "key")
 		require.NoError(t, err)
 		stuck.Store(true)
+		<-blocked // after the next renewal
 		c.Isolate(1)
-		<-blocked // triggered by the loss of the leader
 		closed := make(chan error, 1)
 		go func() { closed <- node.Close() }()
 		harness.Receive(t, lease.Done())
