@@ -44,6 +44,19 @@ func (f *fixture) place(stable nodes, changing ...sm.NodeID) {
 	})
 }
 
+func TestRouter_MemberMovesDuringDial(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.start("n1:1")
+		f.network.Isolate("old:1")
+		f.update(func(c *protocol.Cluster) { c.Members[2] = "old:1" })
+		_, err := f.router.connect(f.within(election), 2)
+		f.is(err, context.DeadlineExceeded)
+		f.update(func(c *protocol.Cluster) { c.Members[2] = fakehost.Address(2) })
+		_, err = f.router.connect(f.within(election), 2)
+		f.is(err, nil)
+	})
+}
+
 func TestRouter_FollowsHigherGenerationAtOnce(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.start("all:1")

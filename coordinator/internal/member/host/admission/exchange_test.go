@@ -154,6 +154,15 @@ func TestExchange_FindsMovedPeer(t *testing.T) {
 	}
 }
 
+func TestExchange_PeerMovesDuringDial(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.network.Isolate(address(2))
+		one := cl.start(1)
+		cl.startAt(2, cl.dirs[2], "moved:1")
+		require.True(t, one.Peers()[0].Reachable)
+	})
+}
+
 func TestServe_RejectsMalformedRequests(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		one := cl.start(1)
