@@ -144,7 +144,7 @@ func parse(args []string) (settings, error) {
 	flags.DurationVar(&s.trial.Saturate, "saturate", 10*time.Minute, "duration of the saturated workload")
 	flags.DurationVar(&s.trial.Flood, "flood", 6*time.Second, "measurement time of a turn of the noisy workloads")
 	flags.IntVar(&s.trial.Leases, "leases", 1_000_000, "number of leases in the leases and list workloads, and their upper limit in scale")
-	flags.IntVar(&s.trial.Holders, "holders", 500, "number of clients in the idle-holders workload")
+	flags.IntVar(&s.trial.Holders, "holders", 4000, "upper limit on the number of clients of any workload that holds one lease on each")
 	flags.StringVar(&s.profiles, "cpuprofile", "", "directory for a CPU profile of each Go process")
 	flags.StringVar(&s.dir, "dir", ".", "parent directory for cluster data; must be on disk")
 	flags.StringVar(&s.out, "out", "results", "output directory for results.json, results.csv, tables.md and charts")

@@ -149,13 +149,13 @@ func TestBench_Smoke(t *testing.T) {
 func TestBench_Clients(t *testing.T) {
 	out := t.TempDir()
 	require.NoError(t, bench(t.Context(), []string{
-		"-peers", "clients", "-only", "on-leader,own-16,idle-holders,spares", "-rounds", "1",
+		"-peers", "clients", "-only", "on-leader,own-16,holders-250,spares", "-rounds", "1",
 		"-for", "100ms", "-warm", "20ms", "-settle", "100ms", "-idle", "100ms", "-holders", "10",
 		"-dir", diskDir(t), "-out", out, "-cpuprofile", out,
 	}))
 	csv, err := os.ReadFile(filepath.Join(out, "results.csv"))
 	require.NoError(t, err)
-	for _, row := range []string{`on-leader,acquire p50 \(ms\)`, `own-16,pairs/s`, `idle-holders,heap \(MiB\)`, `spares,memory / that with clients`} {
+	for _, row := range []string{`on-leader,acquire p50 \(ms\)`, `own-16,pairs/s`, `holders-250,leases kept`, `spares,memory / that with clients`} {
 		require.Regexp(t, row+`,clients,[0.]*[1-9]`, string(csv))
 	}
 	profiles, err := filepath.Glob(filepath.Join(out, "palisade-*.pprof"))

@@ -45,6 +45,8 @@ type Config struct {
 	// LogBandwidth limits the Raft log of each Palisade member, in bytes per second. Zero means
 	// no limit.
 	LogBandwidth int
+	// MaxConnections sets member.ClientLimits.MaxConnections. Other systems ignore it.
+	MaxConnections int
 	// TLS enables mutual TLS on all connections. Only the palisade, clients and etcd drivers support it.
 	TLS bool
 }
@@ -132,6 +134,7 @@ type Counter interface {
 // Counters holds a member's totals since it started.
 type Counters struct {
 	Allocated uint64 // bytes of heap
+	Syncs     uint64 // of its Raft log
 	// LogBusy is the time that its log writes have needed at Config.LogBandwidth.
 	LogBusy time.Duration
 	// Terms holds the last Raft term that it has seen in each group.
@@ -166,6 +169,27 @@ type Connector interface {
 	Fill(ctx context.Context, pool int, l Load) error
 	// Stats returns the statistics of each member.
 	Stats(ctx context.Context) ([]Stats, error)
+}
+
+// ClientServer is a Cluster that supports the workloads with thousands of clients.
+type ClientServer interface {
+	Stopper
+	Counter
+	// NewClient returns a client that knows all members.
+	NewClient(ctx context.Context) (Client, error)
+}
+
+// Client has its own connections and session. It is safe for concurrent use with distinct keys.
+type Client interface {
+	Acquire(ctx context.Context, key string) (Lease, error)
+	Close() error
+}
+
+// Lease is a key that a Client holds.
+type Lease interface {
+	// Err returns an error if the lease was lost.
+	Err() error
+	Release(ctx context.Context) error
 }
 
 // LocalPools converts in-process pools to the Pool interface.

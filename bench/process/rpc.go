@@ -94,3 +94,14 @@ func (c *PoolService) Run(p loadgen.Plan, result *loadgen.Result) (err error) {
 	*result, err = c.Workers.Run(context.Background(), p)
 	return err
 }
+
+// CallAll calls a method without arguments on each process, and returns the replies.
+func CallAll[Reply any](ctx context.Context, processes []*Process, method string) ([]Reply, error) {
+	replies := make([]Reply, len(processes))
+	for i, p := range processes {
+		if err := p.Call(ctx, method, Empty{}, &replies[i]); err != nil {
+			return nil, err
+		}
+	}
+	return replies, nil
+}

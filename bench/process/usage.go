@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/prometheus/procfs"
 )
 
 // ticksPerSecond is USER_HZ, which is the same on all Linux ports of Go.
@@ -28,6 +30,16 @@ func CPUTime(pids []int) (time.Duration, error) {
 		sum += stat.cpu
 	}
 	return sum, nil
+}
+
+// PeakMemory returns the largest resident set size that a process has had, in bytes.
+func PeakMemory(pid int) (uint64, error) {
+	p, err := procfs.NewProc(pid)
+	if err != nil {
+		return 0, err
+	}
+	status, err := p.NewStatus()
+	return status.VmHWM, err
 }
 
 // stat holds selected fields of /proc/PID/stat.

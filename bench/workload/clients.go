@@ -26,18 +26,7 @@ func connectAndHold(ctx context.Context, c driver.Connector, connect connectFunc
 	return client, nil
 }
 
-// idleHolders measures the members' resource use while clients only renew leases.
-func idleHolders() Workload {
-	return Workload{
-		Name:        "idle-holders",
-		Description: "total CPU and memory use of the members while many clients hold one lease each",
-		Exclusive:   true,
-		Measure: func(ctx context.Context, t Trial) (Values, error) {
-			return measureIdleHolders(ctx, t, driver.Connector.Connect)
-		},
-	}
-}
-
+// measureIdleHolders measures the members' resource use while processes only renew leases.
 func measureIdleHolders(ctx context.Context, t Trial, connect connectFunc) (v Values, err error) {
 	c, ok := t.Cluster.(driver.Connector)
 	if !ok {
@@ -53,9 +42,8 @@ func measureIdleHolders(ctx context.Context, t Trial, connect connectFunc) (v Va
 			err = errors.Join(err, client.Release(ctx), client.Close()) // Release reports a lost lease
 		}
 	}()
-	// Spread the clients over one renewal interval, as independent processes would be.
-	// Simultaneous renewals would share disk syncs and understate the cost.
-	start, interval := time.Now(), min(driver.TTL/4, t.Settle)/time.Duration(t.Holders)
+	// See holders.connect.
+	start, interval := time.Now(), min(renewalInterval, t.Settle)/time.Duration(t.Holders)
 	for i := range t.Holders {
 		if err := sleep(ctx, time.Duration(i)*interval-time.Since(start)); err != nil {
 			return nil, err
@@ -79,7 +67,7 @@ func measureIdleHolders(ctx context.Context, t Trial, connect connectFunc) (v Va
 		heap := float64(s.Heap) / (1 << 20)
 		v[Heap.Name] += heap
 		v[Memory.Name] += heap + float64(s.Stacks)/(1<<20)
-		v.set(HeapLargest, max(v[HeapLargest.Name], heap))
+		v.setMax(HeapLargest, heap)
 		v[HeapPerClient.Name] += heapGrowth(empty[i], s) / holders
 		v[StacksPerClient.Name] += (float64(s.Stacks) - float64(empty[i].Stacks)) / holders
 	}

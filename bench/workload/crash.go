@@ -88,6 +88,7 @@ func rollingRestart() Workload {
 		Name:        name,
 		Description: fmt.Sprintf("longest pause of any of %d workers during a rolling restart", restartWorkers),
 		Long:        true,
+		Systems:     []string{"palisade", "clients"},
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
 			cluster, ok := t.Cluster.(driver.Stopper)
 			if !ok {

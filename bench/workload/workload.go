@@ -29,10 +29,11 @@ type Workload struct {
 	Groups int
 	// Members, Clients and ClientProcesses size the cluster; see driver.Config.
 	Members, Clients, ClientProcesses int
-	// Proxied, TLS, Delay and LogBandwidth set those fields of driver.Config.
-	Proxied, TLS bool
-	Delay        time.Duration
-	LogBandwidth int
+	// Proxied, TLS, Delay, LogBandwidth and MaxConnections set those fields of driver.Config.
+	Proxied, TLS   bool
+	Delay          time.Duration
+	LogBandwidth   int
+	MaxConnections int
 	// Long workloads need seconds for a turn, so they run in fewer rounds.
 	Long bool
 	// Exclusive workloads run once, on a new cluster, while no other cluster is open.
@@ -46,7 +47,7 @@ type Workload struct {
 func (w Workload) Config() driver.Config {
 	return driver.Config{
 		Groups: w.Groups, Members: w.Members, Clients: w.Clients, ClientProcesses: w.ClientProcesses,
-		Proxied: w.Proxied, TLS: w.TLS, Delay: w.Delay, LogBandwidth: w.LogBandwidth,
+		Proxied: w.Proxied, TLS: w.TLS, Delay: w.Delay, LogBandwidth: w.LogBandwidth, MaxConnections: w.MaxConnections,
 	}
 }
 
@@ -114,8 +115,8 @@ func All() []Workload {
 		queue(10), queue(100_000).comparedWith("queue-10"),
 		busy("busy-alone", 0), busy("busy-shared", 1),
 		idle(0), idle(8), idle(32),
-		renewing(), leases(), listPages(), idleHolders(), spares(),
-	}, noisyWorkloads(), Scale())
+		renewing(), leases(), listPages(), spares(),
+	}, holderWorkloads(), noisyWorkloads(), Scale())
 }
 
 // Select returns the workloads in a comma-separated list, or all workloads if the
@@ -210,6 +211,12 @@ var (
 	MemoryByClients = Metric{"memory / that with clients", "", false}
 	GrowthByClients = Metric{"memory per spare / per client", "", false}
 
+	Syncs        = Metric{"syncs/s of the busiest member", "1/s", false}
+	Allocation   = Metric{"allocation of the busiest member", "MB/s", false}
+	PeakRate     = Metric{"pairs/s at the peak", "1/s", true}
+	MemoryBefore = Metric{"largest RSS before the overload", "MiB", false}
+	PeakMemory   = Metric{"largest RSS", "MiB", false}
+
 	CommandsApplied = Metric{"commands applied/s", "1/s", false}
 	LeasesStored    = Metric{"leases stored", "", false}
 	LogBytes        = Metric{"log bytes/s", "1/s", false}
@@ -233,6 +240,7 @@ var Metrics = []Metric{
 	ToNextGrant, ToNextGrantByTTL, LongestPause, Elections, FailedPairs, LoadTime, LogUse, AllocatedPerPair, CPU,
 	HeapPerLease, HeapReplica, HeapHolder, Renewals, FillPerSecond, Startup, Rebuild, LeasesKept,
 	Holders, Heap, HeapLargest, HeapPerClient, StacksPerClient, Memory, CPUByClients, MemoryByClients, GrowthByClients,
+	Syncs, Allocation, PeakRate, MemoryBefore, PeakMemory,
 	CommandsApplied, LeasesStored, LogBytes, Connections, Replicas, Leaders,
 	EnqueueTime, CancelTime, GrantTime,
 	FirstPage, FirstPageClient, FirstPageRestart, PageP50, PageP99, PageMax, PageClientP50, PageClientP99, PageClientMax,
@@ -244,6 +252,8 @@ var Metrics = []Metric{
 type Values map[string]float64
 
 func (v Values) set(m Metric, value float64) { v[m.Name] = value }
+
+func (v Values) setMax(m Metric, value float64) { v.set(m, max(v[m.Name], value)) }
 
 // setRatio sets m to a/b. It leaves m unset if b is 0, as the CPU time of a very short run can be.
 func (v Values) setRatio(m Metric, a, b float64) {

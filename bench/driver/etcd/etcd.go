@@ -19,6 +19,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"go.etcd.io/etcd/api/v3/version"
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -190,6 +191,14 @@ func (c *cluster) Leader(ctx context.Context, _ string) (int, error) {
 // Kill implements driver.LeaderKiller.
 func (c *cluster) Kill(i int) error { return c.servers[i].Kill() }
 
+// Stop implements driver.Stopper.
+func (c *cluster) Stop(i int) error { return c.servers[i].Stop(syscall.SIGTERM) }
+
+// Counters implements driver.Counter.
+func (c *cluster) Counters(ctx context.Context) ([]driver.Counters, error) {
+	return process.CallAll[driver.Counters](ctx, c.servers[:], "Counters")
+}
+
 // RestartMember implements driver.LeaderKiller.
 func (c *cluster) RestartMember(ctx context.Context, i int) error {
 	if err := c.start(i); err != nil {
@@ -263,6 +272,20 @@ func (s *Server) Open(args OpenArgs, _ *process.Empty) error {
 	}
 }
 
+// Counters reports the member's allocations and syncs.
+func (s *Server) Counters(_ process.Empty, c *driver.Counters) error {
+	families, err := prometheus.DefaultGatherer.Gather()
+	for _, f := range families {
+		switch f.GetName() {
+		case "go_memstats_alloc_bytes_total":
+			c.Allocated = uint64(f.GetMetric()[0].GetCounter().GetValue())
+		case "etcd_disk_wal_fsync_duration_seconds":
+			c.Syncs = f.GetMetric()[0].GetHistogram().GetSampleCount()
+		}
+	}
+	return err
+}
+
 // Close stops the member.
 func (s *Server) Close() error {
 	if s.etcd != nil {
@@ -277,9 +300,9 @@ type locker struct {
 	held    []func(context.Context) error // unlock functions
 }
 
-// newClient connects to one member, with logging disabled.
-func newClient(address, pem string) (_ *clientv3.Client, err error) {
-	cfg := clientv3.Config{Endpoints: []string{address}, DialTimeout: startTimeout, Logger: zap.NewNop()}
+// newClient connects to a comma-separated list of members, with logging disabled.
+func newClient(addresses, pem string) (_ *clientv3.Client, err error) {
+	cfg := clientv3.Config{Endpoints: strings.Split(addresses, ","), DialTimeout: startTimeout, Logger: zap.NewNop()}
 	if pem != "" {
 		if cfg.TLS, err = tlsInfo(pem).ClientConfig(); err != nil {
 			return nil, err
@@ -338,6 +361,16 @@ func (l *locker) Release(ctx context.Context) error {
 	}
 	l.held = l.held[:0]
 	return errors.Join(errs...)
+}
+
+// Err implements driver.Lease.
+func (l *locker) Err() error {
+	select {
+	case <-l.session.Done():
+		return errors.New("session expired")
+	default:
+		return nil
+	}
 }
 
 func (l *locker) Close() error { return l.session.Close() }

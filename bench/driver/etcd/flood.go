@@ -3,6 +3,7 @@ package etcd
 import (
 	"context"
 	"errors"
+	"strings"
 	"sync"
 	"time"
 
@@ -35,13 +36,7 @@ func (c *cluster) Dial(ctx context.Context, ttl time.Duration) (loadgen.Locker, 
 type clientLocker struct{ *locker }
 
 func (l clientLocker) Release(ctx context.Context) error {
-	err := l.locker.Release(ctx)
-	select {
-	case <-l.session.Done():
-		return errors.Join(err, errors.New("session expired"))
-	default:
-		return err
-	}
+	return errors.Join(l.locker.Release(ctx), l.Err())
 }
 
 func (l clientLocker) Close() error {
@@ -67,7 +62,16 @@ func DialFlood(_ context.Context, cfg flood.Config, n int) (flood.Client, error)
 	return &floodClient{client: client}, nil
 }
 
-// floodClient implements flood.Client.
+// NewClient implements driver.ClientServer.
+func (c *cluster) NewClient(context.Context) (driver.Client, error) {
+	client, err := newClient(strings.Join([]string{c.url(0), c.url(1), c.url(2)}, ","), c.pem)
+	if err != nil {
+		return nil, err
+	}
+	return &floodClient{client: client}, nil
+}
+
+// floodClient implements flood.Client and driver.Client.
 type floodClient struct {
 	client *clientv3.Client
 
@@ -86,16 +90,21 @@ func (c *floodClient) openSession() (*concurrency.Session, error) {
 	return c.session, err
 }
 
-func (c *floodClient) Pair(ctx context.Context, key string) error {
+func (c *floodClient) Acquire(ctx context.Context, key string) (driver.Lease, error) {
 	session, err := c.openSession()
+	if err != nil {
+		return nil, err
+	}
+	l := &locker{session: session}
+	return l, l.Acquire(ctx, []string{key})
+}
+
+func (c *floodClient) Pair(ctx context.Context, key string) error {
+	lease, err := c.Acquire(ctx, key)
 	if err != nil {
 		return err
 	}
-	mutex := concurrency.NewMutex(session, "/"+key)
-	if err := mutex.Lock(ctx); err != nil {
-		return err
-	}
-	return mutex.Unlock(ctx)
+	return lease.Release(ctx)
 }
 
 func (c *floodClient) Read(ctx context.Context, key string) error {

@@ -32,7 +32,7 @@ func (ClientDriver) Open(ctx context.Context, s driver.Config) (driver.Cluster, 
 	if err != nil {
 		return nil, err
 	}
-	c := &clientCluster{Stopper: members, members: members, logBytes: make([]atomic.Uint64, cmp.Or(s.Groups, member.DefaultGroups))}
+	c := &clientCluster{Stopper: members, Counter: members, members: members, logBytes: make([]atomic.Uint64, cmp.Or(s.Groups, member.DefaultGroups))}
 	var observers []coordinator.Observer
 	if s.Clients > 0 { // an observer would slow down the throughput workloads
 		observers = append(observers, c)
@@ -54,6 +54,7 @@ func (ClientDriver) Open(ctx context.Context, s driver.Config) (driver.Cluster, 
 // clientCluster does not embed Cluster, whose capacity workloads run on members.
 type clientCluster struct {
 	driver.Stopper
+	driver.Counter
 	members *Cluster
 	clients []*coordinator.Coordinator
 	pools   []*loadgen.Pool
@@ -93,6 +94,15 @@ func (c *clientCluster) Close() error {
 // Connect implements driver.Connector.
 func (c *clientCluster) Connect(ctx context.Context) (loadgen.Locker, error) {
 	return c.Dial(ctx, driver.TTL)
+}
+
+// NewClient implements driver.ClientServer.
+func (c *clientCluster) NewClient(ctx context.Context) (driver.Client, error) {
+	node, err := connect(ctx, c.members.seeds(), c.members.clientTLS(), driver.TTL)
+	if err != nil {
+		return nil, err
+	}
+	return floodClient{node}, nil
 }
 
 // OpenSpare implements driver.Connector.

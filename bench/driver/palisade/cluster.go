@@ -31,8 +31,9 @@ type Cluster struct {
 	nodes   []*process.Process
 	clients []*process.Process // see driver.Config.ClientProcesses
 
-	logBandwidth int
-	tags         []string // result of Tags, once known
+	logBandwidth   int
+	maxConnections int
+	tags           []string // result of Tags, once known
 
 	delay   time.Duration
 	proxies map[link]func() // stop functions; nil unless Config.Proxied is set
@@ -117,6 +118,7 @@ func Open(ctx context.Context, s driver.Config) (*Cluster, error) {
 	}
 	c := &Cluster{spawn: spawner(s.Program), dir: s.Dir, groups: s.Groups, ports: ports, nodes: make([]*process.Process, members)}
 	c.logBandwidth, c.delay = s.LogBandwidth, s.Delay
+	c.maxConnections = s.MaxConnections
 	if s.TLS {
 		c.certs = filepath.Join(s.Dir, "certs")
 		request := certs.Request{Cluster: clusterName, Member: true, Clients: []string{clientName, floodName}}
@@ -183,7 +185,7 @@ func (c *Cluster) start(ctx context.Context, i int) error {
 func (c *Cluster) openArgs(i int, listen string) OpenArgs {
 	args := OpenArgs{
 		Dir: filepath.Join(c.dir, nodeName(i)), NodeID: nodeNumber(i), Peers: map[number]string{}, Listen: listen,
-		Groups: c.groups, Certs: c.certs, LogBandwidth: c.logBandwidth,
+		Groups: c.groups, Certs: c.certs, LogBandwidth: c.logBandwidth, MaxConnections: c.maxConnections,
 	}
 	for j := range c.nodes {
 		args.Peers[nodeNumber(j)] = c.ports.Address(j)
@@ -285,12 +287,12 @@ func (c *Cluster) Fill(ctx context.Context, i int, l driver.Load) error {
 
 // Stats implements driver.Loader.
 func (c *Cluster) Stats(ctx context.Context) ([]driver.Stats, error) {
-	return callAll[driver.Stats](ctx, c.nodes, "Stats")
+	return process.CallAll[driver.Stats](ctx, c.nodes, "Stats")
 }
 
 // ClientStats implements driver.Loader.
 func (c *Cluster) ClientStats(ctx context.Context) ([]driver.Stats, error) {
-	return callAll[driver.Stats](ctx, c.clients, "Stats")
+	return process.CallAll[driver.Stats](ctx, c.clients, "Stats")
 }
 
 // Restart implements driver.Loader.

@@ -48,8 +48,16 @@ func DialFlood(ctx context.Context, cfg flood.Config, _ int) (flood.Client, erro
 	return floodClient{client}, nil
 }
 
-// floodClient implements flood.Holder.
+// floodClient implements flood.Holder and driver.Client.
 type floodClient struct{ node *coordinator.Coordinator }
+
+func (c floodClient) Acquire(ctx context.Context, key string) (driver.Lease, error) {
+	lease, err := c.node.Acquire(ctx, key)
+	if err != nil {
+		return nil, err
+	}
+	return lease, nil
+}
 
 func (c floodClient) Pair(ctx context.Context, key string) error {
 	lease, err := c.node.Acquire(ctx, key)

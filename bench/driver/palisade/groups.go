@@ -18,6 +18,7 @@ func (n *Node) Counters(_ process.Empty, c *driver.Counters) error {
 	var memory runtime.MemStats
 	runtime.ReadMemStats(&memory)
 	c.Allocated = memory.TotalAlloc
+	c.Syncs = n.throttle.syncs.Load()
 	c.LogBusy = n.throttle.busy()
 	for _, g := range n.node.Status().Groups {
 		c.Terms = append(c.Terms, g.Term)
@@ -27,18 +28,7 @@ func (n *Node) Counters(_ process.Empty, c *driver.Counters) error {
 
 // Counters implements driver.Counter.
 func (c *Cluster) Counters(ctx context.Context) ([]driver.Counters, error) {
-	return callAll[driver.Counters](ctx, c.nodes, "Counters")
-}
-
-// callAll calls a method without arguments on each node, and returns the replies.
-func callAll[Reply any](ctx context.Context, nodes []*process.Process, method string) ([]Reply, error) {
-	replies := make([]Reply, len(nodes))
-	for i, p := range nodes {
-		if err := p.Call(ctx, method, process.Empty{}, &replies[i]); err != nil {
-			return nil, err
-		}
-	}
-	return replies, nil
+	return process.CallAll[driver.Counters](ctx, c.nodes, "Counters")
 }
 
 // Tags reports a hash tag for each group. The tags have the same length.
@@ -98,7 +88,7 @@ func (c *Cluster) waitSettled(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, settleTimeout)
 	defer cancel()
 	for {
-		settled, err := callAll[bool](ctx, c.nodes, "Settled")
+		settled, err := process.CallAll[bool](ctx, c.nodes, "Settled")
 		if err != nil {
 			return fmt.Errorf("wait for groups with the same replicas to share a leader: %w", err)
 		}

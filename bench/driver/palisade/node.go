@@ -37,7 +37,7 @@ type Node struct {
 	process.PoolService
 	node     *coordinator.Coordinator
 	load     load
-	throttle *throttle // nil without OpenArgs.LogBandwidth
+	throttle *throttle // nil in a client process
 }
 
 // NewNode returns an unopened node.
@@ -48,14 +48,15 @@ type number = uint64
 
 // OpenArgs configures a node. PreviousDriver sends it to earlier builds, so its fields keep their names and types.
 type OpenArgs struct {
-	Dir          string
-	NodeID       number
-	Peers        map[number]string // the addresses at which the members listen
-	Listen       string
-	Advertise    string // set only with proxies; see proxyHost
-	Groups       int    // 0 selects the default
-	Certs        string // directory of the certificates, or empty for no TLS
-	LogBandwidth int    // see driver.Config
+	Dir            string
+	NodeID         number
+	Peers          map[number]string // the addresses at which the members listen
+	Listen         string
+	Advertise      string // set only with proxies; see proxyHost
+	Groups         int    // 0 selects the default
+	Certs          string // directory of the certificates, or empty for no TLS
+	LogBandwidth   int    // see driver.Config
+	MaxConnections int
 }
 
 func tlsFiles(dir string, id transport.Identity) transport.TLS {
@@ -67,25 +68,24 @@ func tlsFiles(dir string, id transport.Identity) transport.TLS {
 
 func (s OpenArgs) config() member.Config {
 	return member.Config{
-		Dir:       s.Dir,
-		Cluster:   clusterName,
-		Name:      fmt.Sprint(s.NodeID),
-		Seeds:     slices.Collect(maps.Values(s.Peers)),
-		Size:      len(s.Peers),
-		Listen:    s.Listen,
-		Advertise: s.Advertise,
-		Groups:    s.Groups,
-		Replicas:  driver.Replicas,
-		TLS:       tlsFiles(s.Certs, transport.Identity{Member: true}),
-		Logger:    slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
+		Dir:          s.Dir,
+		Cluster:      clusterName,
+		Name:         fmt.Sprint(s.NodeID),
+		Seeds:        slices.Collect(maps.Values(s.Peers)),
+		Size:         len(s.Peers),
+		Listen:       s.Listen,
+		Advertise:    s.Advertise,
+		Groups:       s.Groups,
+		Replicas:     driver.Replicas,
+		ClientLimits: member.ClientLimits{MaxConnections: s.MaxConnections},
+		TLS:          tlsFiles(s.Certs, transport.Identity{Member: true}),
+		Logger:       slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
 	}
 }
 
 // Open opens the node.
 func (n *Node) Open(s OpenArgs, _ *process.Empty) error {
-	if s.LogBandwidth > 0 {
-		n.throttle = throttleLog(s.LogBandwidth)
-	}
+	n.throttle = throttleLog(s.LogBandwidth)
 	if s.Advertise != "" {
 		resolveAllTo(proxyIP(s.NodeID))
 	}

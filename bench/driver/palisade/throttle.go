@@ -3,6 +3,7 @@ package palisade
 import (
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -11,9 +12,10 @@ import (
 )
 
 // throttle limits the bandwidth of a node's Raft log, as a slow disk would. The writes and
-// syncs are real; the throttle only delays them.
+// syncs are real; the throttle only counts and delays them.
 type throttle struct {
-	bytesPerSecond int
+	bytesPerSecond int // 0 for no limit
+	syncs          atomic.Uint64
 
 	mu      sync.Mutex
 	written uint64
@@ -27,6 +29,9 @@ const throttleSlack = 5 * time.Millisecond
 
 // wait blocks for as long as the disk needs for n more bytes.
 func (t *throttle) wait(n int) {
+	if t.bytesPerSecond == 0 {
+		return
+	}
 	t.mu.Lock()
 	if earliest := time.Now().Add(-throttleSlack); t.free.Before(earliest) {
 		t.free = earliest
@@ -38,10 +43,9 @@ func (t *throttle) wait(n int) {
 	time.Sleep(time.Until(free))
 }
 
-// busy returns the time that the disk has needed for all writes so far. It is zero for a nil
-// throttle.
+// busy returns the time that the disk has needed for all writes so far. It is zero without a limit.
 func (t *throttle) busy() time.Duration {
-	if t == nil {
+	if t.bytesPerSecond == 0 {
 		return 0
 	}
 	t.mu.Lock()
@@ -89,4 +93,9 @@ type throttledFile struct {
 func (f throttledFile) Write(p []byte) (int, error) {
 	f.throttle.wait(len(p))
 	return f.File.Write(p)
+}
+
+func (f throttledFile) SyncData() error {
+	f.throttle.syncs.Add(1)
+	return f.File.SyncData()
 }
