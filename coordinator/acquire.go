@@ -291,6 +291,9 @@ func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState
 			Nested:    len(holding) > 0,
 		},
 	}
+	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < protocol.MaxTTL { // the sum must not overflow
+		req.Deadline = c.now().Add(time.Until(deadline))
+	}
 	otherGroups := false // a group other than the current one has been asked
 	for i, part := range r.groups {
 		if i == 1 && !r.try {

@@ -151,7 +151,7 @@ var (
 	ErrDiskSpace      = errors.New("low disk space")
 )
 
-// ErrOverQuota means that a member has refused a query because of a quota. The member is healthy.
+// ErrOverQuota means that a member has refused a query or connection because of a quota. The member is healthy.
 var ErrOverQuota = errors.New("quota exceeded")
 
 // Version is the version of the protocols of all services. A release that changes one of them

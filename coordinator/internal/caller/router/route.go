@@ -192,8 +192,14 @@ func (rt *Route) Propose(s session.Send) {
 	if !rt.used.Swap(true) {
 		wait.Notify(rt.preferenceChanged)
 	}
-	rt.waiting.Store(true)
 	current := rt.current.Load()
+	if conn, ok := current.Member.(*remote.Conn); ok && s.Delay > 0 {
+		// No caller waits for this renewal, so its timeout finds a frozen member soon enough. Pings
+		// during the delay would cost the member more than the renewal does.
+		conn.ProposeWithin(rt.Group, s.Data, s.Delay)
+		return
+	}
+	rt.waiting.Store(true)
 	current.Propose(rt.Group, s.Data, s.Timeout, func() { rt.sink.Failed(s.Number, s.Attempt) })
 	rt.expectResponse(current.target)
 }
@@ -419,7 +425,7 @@ func (rt *Route) run() {
 // free disk space. It reports whether it did.
 func (rt *Route) returnToPreferred(current target) bool {
 	preferred := rt.preferred()
-	if preferred == current.node {
+	if preferred == current.node || rt.r.recentlyFull(preferred) {
 		return false
 	}
 	t, err := rt.checkPreferred(current, preferred)

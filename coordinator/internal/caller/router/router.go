@@ -151,6 +151,9 @@ const (
 	// scale with the election timeout, which a client learns from the first member.
 	minDiscoveryDelay = 50 * time.Millisecond
 	maxDiscoveryDelay = 2 * time.Second
+	// fullMemory is how long a process that has a member does not dial another that was at its limit of
+	// connections. The limit applies to a tenant, so each refusal costs a TLS handshake.
+	fullMemory = 5 * time.Minute
 	// unreachableLogDelay keeps a normal restart of a member from causing a warning.
 	unreachableLogDelay = 10 * time.Second
 )
@@ -568,6 +571,14 @@ func (r *Router) redial(id statemachine.NodeID, m *member, address string, delay
 	m.dialing = false
 	m.dialAt = time.Now().Add(m.backoff.Next())
 	r.changed.Broadcast()
+}
+
+// recentlyFull reports whether a member has refused a connection because of its limit within fullMemory.
+func (r *Router) recentlyFull(id statemachine.NodeID) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	m := r.members[id]
+	return m != nil && errors.Is(m.err, protocol.ErrOverQuota) && time.Since(m.dialAt) < fullMemory
 }
 
 // recordFailedDial notes that a dial that began at start has failed. It returns true once for each

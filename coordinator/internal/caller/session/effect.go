@@ -24,6 +24,9 @@ type Send struct {
 	Data    []byte
 	Timeout time.Duration // time limit for this attempt
 	Retry   bool          // the previous attempt failed or timed out
+	// Delay is how long the member may hold back the batch, to commit it together with the
+	// renewals of other sessions.
+	Delay time.Duration
 }
 
 // Granted delivers a lease. It is valid until Session.LastRenewal + 0.9*TTL, or

@@ -149,6 +149,7 @@ func (s *Session) onApplied(e statemachine.Applied, now clock.Instant) *batcher.
 	s.settledAt = now
 	if batch != nil {
 		s.batcher.RecordRoundTrip(batch, now)
+		s.congestion.applied(s.batcher, batch, s.lastIndex, now)
 		s.renewed(batch.FirstSend)
 	}
 	return batch

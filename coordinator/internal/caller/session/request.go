@@ -3,6 +3,7 @@ package session
 import (
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -96,6 +97,8 @@ type Request struct {
 	statemachine.Options
 	// Cache is how long to keep the lease after its release. The Session sets Options.Tokens.
 	Cache time.Duration
+	// Deadline is when the caller gives up, or 0 if unknown. It matters only under overload.
+	Deadline clock.Instant
 }
 
 func (a Request) command(seq statemachine.Seq) statemachine.Acquire {

@@ -38,6 +38,7 @@ type Session struct {
 	batcher     *batcher.Batcher
 	open        *batcher.Inflight // the OpenSession in flight or scheduled, as batch 0 without data
 	keepalive   *keepalive.Tracker
+	congestion  congestion
 	byRef       map[Ref]*request
 	bySeq       map[statemachine.Seq]*request
 	nextWaiters map[statemachine.Seq]*nextWaiter // handoff candidates, by predecessor
@@ -68,6 +69,7 @@ func New(cfg Config) *Session {
 		cfg:         cfg,
 		batcher:     batcher.New(cfg.Owner),
 		keepalive:   keepalive.New(),
+		congestion:  newCongestion(cfg.Attempt),
 		byRef:       map[Ref]*request{},
 		bySeq:       map[statemachine.Seq]*request{},
 		nextWaiters: map[statemachine.Seq]*nextWaiter{},
@@ -286,6 +288,7 @@ func (s *Session) Inflight(number statemachine.BatchNumber) (f *batcher.Inflight
 func (s *Session) Resend(now clock.Instant) {
 	s.expire(now)
 	s.batcher.ForgetRoundTrip()
+	s.congestion.reducedAt = now // these batches are late because of the failover
 	for _, f := range s.inflight() {
 		s.attempt(f, now, false)
 	}
@@ -330,14 +333,36 @@ func (s *Session) flush(now clock.Instant, urgentOnly bool) {
 		}
 	}
 	for s.HasBatch(now) && (!urgentOnly || s.renewalDue(now)) {
-		f, err := s.batcher.Build(now, s.cfg.Wall(), s.cfg.Nonce(), s.stalled(now))
+		room := 0
+		if !s.stalled(now) {
+			room = s.congestion.room(s.batcher, now)
+		}
+		if room > 0 {
+			s.shed(room, now)
+		}
+		delay := s.renewalDelay(now)
+		f, err := s.batcher.Build(now, s.cfg.Wall(), s.cfg.Nonce(), room)
 		if err != nil {
 			s.stop(Fatal{fmt.Errorf("encode batch: %w", err)})
 			return
 		}
+		if f.Acquires > 0 {
+			s.congestion.sentAt = now
+		}
+		f.Delay = delay
 		s.keepalive.Sent(now)
 		s.attempt(f, now, false)
 	}
+}
+
+// renewalDelay returns the Send.Delay of the next batch. It is zero unless that batch is a renewal
+// for which nothing waits.
+func (s *Session) renewalDelay(now clock.Instant) time.Duration {
+	const attemptDivisor = 5 // leaves most of the attempt for the commit
+	if s.batcher.Pending() > 0 || len(s.roundTrips) > 0 || !s.Settled() {
+		return 0
+	}
+	return min(s.keepalive.RenewalDelay(now), s.cfg.Attempt/attemptDivisor)
 }
 
 // retry handles a proposal whose attempt has failed or timed out.
@@ -384,6 +409,9 @@ func (s *Session) Next(now clock.Instant) (clock.Instant, bool) {
 	if hasRoom && roomAt > now && s.needsBatch(now) && (!ok || roomAt < next) {
 		next, ok = roomAt, true
 	}
+	if end := s.congestion.pauseEnd(); end > now && s.batcher.Pending() > 0 && (!ok || end < next) {
+		next, ok = end, true
+	}
 	for _, f := range s.inflight() {
 		if !ok || f.RetryAt < next {
 			next, ok = f.RetryAt, true
@@ -415,17 +443,17 @@ func (s *Session) expire(now clock.Instant) {
 	s.trimCache(now)
 }
 
-// needsBatch reports whether a new batch should be sent now: a renewal is due, a command is
-// pending, or a round trip waits for a batch that has not been built. A stalled session sends one
+// needsBatch reports whether a new batch should be sent now: a renewal is due, a pending command
+// may be sent, or a round trip waits for a batch that has not been built. A stalled session sends one
 // only to end requests.
 func (s *Session) needsBatch(now clock.Instant) bool {
 	if s.stalled(now) {
 		return s.batcher.HasRelease()
 	}
-	if s.renewalDue(now) {
+	if s.renewalDue(now) || s.batcher.HasRelease() {
 		return true
 	}
-	return s.batcher.Pending() > 0 ||
+	return s.batcher.Pending() > 0 && s.congestion.room(s.batcher, now) > 0 ||
 		len(s.roundTrips) > 0 && s.roundTrips[len(s.roundTrips)-1].number == s.batcher.Next()
 }
 
@@ -461,7 +489,11 @@ func (s *Session) attempt(f *batcher.Inflight, now clock.Instant, retry bool) {
 	}
 	f.Attempt++
 	f.RetryAt = now.Add(timeout + s.jitter(f, timeout/4))
-	s.emit(Send{f.Number, f.Attempt, f.Data, timeout, retry})
+	send := Send{Number: f.Number, Attempt: f.Attempt, Data: f.Data, Timeout: timeout, Retry: retry}
+	if f.Attempt == 1 {
+		send.Delay = f.Delay
+	}
+	s.emit(send)
 }
 
 // recordFailure emits Failing for the first of a series of failed attempts.

@@ -2,12 +2,15 @@ package relay
 
 import (
 	"bytes"
+	"math/bits"
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -19,6 +22,7 @@ type proposer struct {
 	c          *serverConn
 	group      statemachine.GroupID
 	inProgress atomic.Int32 // entries that wait, or that have been proposed and have no outcome yet
+	holding    atomic.Bool  // see holdBack
 
 	mu      sync.Mutex
 	waiting [][]byte // a goroutine runs drain while there are any
@@ -32,6 +36,29 @@ func (c *serverConn) proposer(group statemachine.GroupID) *proposer {
 		c.proposers[group] = p
 	}
 	return p
+}
+
+// holdBack arranges for a renewal to be submitted within delay, and reports whether it did. It does
+// not block, and holds at most one small entry.
+//
+// A thousand idle clients send a renewal every 4 ms. Proposed on arrival, each would have its own
+// Raft messages, and its own sync on every replica. So a renewal waits until this member's clock reaches
+// a multiple of a period. That is the largest power of two within delay, so that clients with different
+// TTLs meet at the same instants too.
+func (p *proposer) holdBack(entry []byte, delay time.Duration) bool {
+	if delay <= 0 || len(entry) > minClassBytes || p.holding.Swap(true) {
+		return false
+	}
+	delay = min(delay, p.c.s.cluster.ElectionTimeout)
+	period := time.Duration(1) << (bits.Len64(uint64(delay)) - 1)
+	p.c.wg.Go(func() {
+		defer p.holding.Store(false)
+		now := time.Now()
+		if wait.Sleep(p.c.ctx, period-now.Sub(now.Truncate(period))) {
+			p.submit(entry)
+		}
+	})
+	return true
 }
 
 // submit proposes entry as soon as its window allows. It does not block.

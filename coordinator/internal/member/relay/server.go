@@ -190,7 +190,7 @@ func (s *Server) Serve(request *transport.Request) {
 // Refuse tells the peer why it cannot be served at the moment. It does not reject the handshake,
 // because a client gives up when its seeds reject it.
 func Refuse(request *transport.Request, reason error) {
-	welcome := wire.Welcome{Error: reason.Error()}
+	welcome := wire.Welcome{Error: reason.Error(), OverQuota: errors.Is(reason, errLimit)}
 	errors.As(reason, &welcome.Evicted)
 	_, _ = request.Accept(wire.Encode(welcome))
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/fxamacker/cbor/v2"
 	"golang.org/x/time/rate"
@@ -219,7 +220,7 @@ func (c *serverConn) handle(r wire.Request) error {
 			cancel()
 		}
 	case wire.OpPropose:
-		return c.propose(r.Group, r.Batch)
+		return c.propose(r.Group, r.Batch, r.Delay)
 	case wire.OpQuery:
 		return c.startRead(r, c.query)
 	case wire.OpAdmin:
@@ -257,12 +258,12 @@ func (c *serverConn) attach(group statemachine.GroupID) {
 }
 
 // propose checks a batch and submits it.
-func (c *serverConn) propose(group statemachine.GroupID, batch []byte) error {
+func (c *serverConn) propose(group statemachine.GroupID, batch []byte, delay time.Duration) error {
 	entry, err := c.checkBatch(group, batch)
 	if err != nil {
 		return err
 	}
-	if !c.proposer(group).submit(entry) {
+	if p := c.proposer(group); !p.holdBack(entry, delay) && !p.submit(entry) {
 		c.limitExcess()
 	}
 	return nil

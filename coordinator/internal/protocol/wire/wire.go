@@ -4,6 +4,7 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"fmt"
+	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/charset"
@@ -55,6 +56,8 @@ type Welcome struct {
 	Cluster protocol.Cluster `cbor:"2,keyasint,omitzero"`
 	// Evicted is set in addition to Error if the reason is an eviction.
 	Evicted *protocol.EvictedError `cbor:"3,keyasint,omitzero"`
+	// OverQuota is set in addition to Error if the reason is the limit on connections.
+	OverQuota bool `cbor:"4,keyasint,omitzero"`
 }
 
 // Op is the type of a request. The values are part of the protocol.
@@ -81,6 +84,8 @@ type Request struct {
 	Query protocol.Query         `cbor:"4,keyasint,omitzero"`
 	Batch []byte                 `cbor:"5,keyasint,omitzero"`
 	Admin *protocol.AdminRequest `cbor:"6,keyasint,omitzero"`
+	// Delay is how long the member may hold back Batch, which a later batch may overtake meanwhile.
+	Delay time.Duration `cbor:"7,keyasint,omitzero"`
 }
 
 // Size estimates the memory for r in bytes.

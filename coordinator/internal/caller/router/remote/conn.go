@@ -91,6 +91,8 @@ func Dial(ctx context.Context, endpoint *transport.Endpoint, address string, sec
 		// Returned below. The fields of w are not valid.
 	case w.Evicted != nil:
 		err = w.Evicted
+	case w.OverQuota:
+		err = fmt.Errorf("%w: %s", protocol.ErrOverQuota, w.Error)
 	case w.Error != "":
 		err = errors.New(w.Error)
 	case !w.Cluster.Valid():
@@ -203,6 +205,11 @@ func (c *Conn) Detach(group statemachine.GroupID) {
 // never calls failed.
 func (c *Conn) Propose(group statemachine.GroupID, batch []byte, _ time.Duration, _ func()) {
 	c.send(wire.Request{Op: wire.OpPropose, Group: group, Batch: batch})
+}
+
+// ProposeWithin is like Propose, but lets the member hold back the batch for up to delay.
+func (c *Conn) ProposeWithin(group statemachine.GroupID, batch []byte, delay time.Duration) {
+	c.send(wire.Request{Op: wire.OpPropose, Group: group, Batch: batch, Delay: delay})
 }
 
 // Accepting implements protocol.Member. It reflects the member's last response.

@@ -43,12 +43,14 @@ const (
 type Inflight struct {
 	Number   statemachine.BatchNumber
 	Commands []statemachine.Command
+	Acquires int    // the number of Acquire commands
 	Data     []byte // encoded batch, identical for every attempt
 	// FirstSend is the time just before the first attempt. Retries do not change it,
 	// because the first attempt may be the one that is applied.
 	FirstSend clock.Instant
 	Attempt   int           // latest attempt, starting at 1
 	RetryAt   clock.Instant // when the latest attempt times out
+	Delay     time.Duration // for which the member may hold back the first attempt
 
 	nonce     statemachine.Nonce
 	afterIdle bool // no other batch was in flight, and none had been sent for idleTime
@@ -184,6 +186,30 @@ func (b *Batcher) DropPending() {
 // Pending returns the number of commands not yet in a batch.
 func (b *Batcher) Pending() int { return len(b.releases) + len(b.acquires) - b.withdrawn }
 
+// PendingAcquires returns the number of Acquire commands not yet in a batch.
+func (b *Batcher) PendingAcquires() int { return len(b.wanted) }
+
+// OldestAcquire returns the seq of the first of those, or 0 if there is none or a ConfirmUse precedes it.
+func (b *Batcher) OldestAcquire() statemachine.Seq {
+	for len(b.acquires) > 0 && b.isWithdrawn(b.acquires[0]) {
+		b.acquires = b.acquires[1:]
+		b.withdrawn--
+	}
+	if len(b.acquires) == 0 {
+		return 0
+	}
+	oldest, _ := b.acquires[0].(statemachine.Acquire)
+	return oldest.Seq
+}
+
+// InflightAcquires returns the number of Acquire commands in flight.
+func (b *Batcher) InflightAcquires() (n int) {
+	for _, f := range b.inflight {
+		n += f.Acquires
+	}
+	return n
+}
+
 // Inflight returns the inflight batches, sorted by number. The slice is valid
 // until the Batcher is next modified.
 func (b *Batcher) Inflight() []*Inflight { return b.inflight }
@@ -195,9 +221,10 @@ func (b *Batcher) Next() statemachine.BatchNumber { return b.next }
 func (b *Batcher) HasSettled() bool { return b.settled != 0 }
 
 // RecordRoundTrip records that f, which Settle has returned, was seen applied at now. A batch that
-// was sent more than once is ignored, because any of its attempts may have been applied.
+// was sent more than once is ignored, because any of its attempts may have been applied. So is one
+// with a Delay.
 func (b *Batcher) RecordRoundTrip(f *Inflight, now clock.Instant) {
-	if f.Attempt > 1 {
+	if f.Attempt > 1 || f.Delay > 0 {
 		return
 	}
 	elapsed := now.Sub(f.FirstSend)
@@ -208,6 +235,9 @@ func (b *Batcher) RecordRoundTrip(f *Inflight, now clock.Instant) {
 		b.roundTrip = elapsed
 	}
 }
+
+// RoundTrip estimates the time that a batch takes if it does not queue. It returns 0 if that is unknown.
+func (b *Batcher) RoundTrip() time.Duration { return b.roundTrip }
 
 // ForgetRoundTrip must be called when batches begin to take another path.
 func (b *Batcher) ForgetRoundTrip() { b.roundTrip = 0 }
@@ -255,12 +285,12 @@ func (b *Batcher) HasRoom(now clock.Instant) bool {
 
 // Build creates the next batch from as many pending commands as fit and marks it
 // as sent at now. The batch may be empty, in which case it only renews the
-// session. wall is the time in Unix nanoseconds, for display only. If
-// releasesOnly is set, Acquire commands stay pending.
+// session. wall is the time in Unix nanoseconds, for display only. The batch has at most
+// maxAcquires Acquire commands. If that is 0, it has only releases.
 //
 // If the batch cannot be encoded, Build drops its commands and returns an error.
-func (b *Batcher) Build(now clock.Instant, wall int64, nonce statemachine.Nonce, releasesOnly bool) (*Inflight, error) {
-	return b.build(now, wall, nonce, b.take(releasesOnly))
+func (b *Batcher) Build(now clock.Instant, wall int64, nonce statemachine.Nonce, maxAcquires int) (*Inflight, error) {
+	return b.build(now, wall, nonce, b.take(maxAcquires))
 }
 
 // BuildEmpty is like Build, but leaves all commands pending. It needs no room, but must follow a
@@ -289,6 +319,11 @@ func (b *Batcher) build(now clock.Instant, wall int64, nonce statemachine.Nonce,
 		return nil, fmt.Errorf("batch %d: %w", b.next, err)
 	}
 	f := &Inflight{Number: b.next, Commands: commands, Data: data, FirstSend: now, nonce: nonce}
+	for _, c := range commands {
+		if _, ok := c.(statemachine.Acquire); ok {
+			f.Acquires++
+		}
+	}
 	f.afterIdle = len(b.inflight) == 0 && now.Sub(b.settledSend) >= idleTime
 	b.next++
 	b.inflight = append(b.inflight, f)
@@ -296,7 +331,7 @@ func (b *Batcher) build(now clock.Instant, wall int64, nonce statemachine.Nonce,
 }
 
 // take dequeues the commands for one batch.
-func (b *Batcher) take(releasesOnly bool) []statemachine.Command {
+func (b *Batcher) take(maxAcquires int) []statemachine.Command {
 	var taken []statemachine.Command
 	size := 0
 	keys := 0 // of the Acquire commands; the group would drop any beyond its limit
@@ -307,6 +342,9 @@ func (b *Batcher) take(releasesOnly bool) []statemachine.Command {
 			if len(taken) == MaxCommands || size >= MaxBytes || keys >= statemachine.MaxEntryKeys {
 				break
 			}
+			if maxAcquires == 0 && !IsRelease(c) {
+				break
+			}
 			consumed++
 			if b.isWithdrawn(c) {
 				b.withdrawn--
@@ -315,6 +353,7 @@ func (b *Batcher) take(releasesOnly bool) []statemachine.Command {
 			if a, ok := c.(statemachine.Acquire); ok {
 				delete(b.wanted, a.Seq)
 				keys += len(a.Claims)
+				maxAcquires--
 			}
 			taken = append(taken, c)
 			size += sizeOf(c)
@@ -322,9 +361,7 @@ func (b *Batcher) take(releasesOnly bool) []statemachine.Command {
 		return slices.Delete(list, 0, consumed)
 	}
 	b.releases = from(b.releases)
-	if !releasesOnly {
-		b.acquires = from(b.acquires)
-	}
+	b.acquires = from(b.acquires)
 	b.shrink()
 	return taken
 }

@@ -44,7 +44,7 @@ func build(t *testing.T, b *Batcher, now time.Duration, commands ...statemachine
 	for _, c := range commands {
 		b.Add(c)
 	}
-	f, err := b.Build(clock.Instant(now), 1, 0, false)
+	f, err := b.Build(clock.Instant(now), 1, 0, MaxCommands)
 	require.NoError(t, err)
 	return f
 }
@@ -254,7 +254,7 @@ func TestBuild_ReleasesOnly(t *testing.T) {
 		b.Add(c)
 	}
 	require.True(t, b.HasRelease())
-	f, err := b.Build(0, 1, 0, true)
+	f, err := b.Build(0, 1, 0, 0)
 	require.NoError(t, err)
 	require.Equal(t, []statemachine.Command{statemachine.Release{Seq: 7}, statemachine.Cancel{Seq: 8}, statemachine.CloseSession{}}, f.Commands)
 	require.False(t, b.HasRelease())
@@ -304,7 +304,11 @@ func TestBatcher_MatchesModel(t *testing.T) {
 				}
 			case 7:
 				releasesOnly := random.Intn(2) == 0
-				f, err := b.Build(0, 1, 0, releasesOnly)
+				maxAcquires := MaxCommands
+				if releasesOnly {
+					maxAcquires = 0
+				}
+				f, err := b.Build(0, 1, 0, maxAcquires)
 				require.NoError(t, err)
 				var want, rest []statemachine.Command
 				for _, c := range model {
@@ -414,7 +418,7 @@ func TestSizeOf_UpperBound(t *testing.T) {
 func TestBuild_EncodingError(t *testing.T) {
 	b := newBatcher()
 	b.Add(acquire(1, strings.Repeat("k", statemachine.MaxKeyBytes+1)))
-	_, err := b.Build(0, 1, 0, false)
+	_, err := b.Build(0, 1, 0, MaxCommands)
 	require.ErrorContains(t, err, "batch 1")
 	require.Zero(t, b.Pending())
 	require.Empty(t, b.Inflight())

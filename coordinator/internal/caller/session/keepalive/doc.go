@@ -19,6 +19,11 @@
 // leases share one renewal time, so the cost of a renewal does not depend on
 // their number.
 //
+// A member may hold back a renewal for 0.01*TTL, so that many share a disk sync. That
+// is as safe as any delay in the network. A lease must also survive 0.5*TTL without a
+// leader. If that outage begins just before the renewal is proposed, it ends
+// 0.25 + 0.01 + 0.5 = 0.76 TTL after the previous renewal, which leaves 0.14*TTL.
+//
 // The package uses no clock, goroutines or channels. A Tracker is not safe for
 // concurrent use.
 package keepalive

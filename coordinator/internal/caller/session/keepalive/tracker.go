@@ -231,6 +231,16 @@ func (t *Tracker) RenewAt() (clock.Instant, bool) {
 	return t.sent.Add(p / renewalsPerTimeout), true
 }
 
+// RenewalDelay returns how long a renewal that is sent at now may be held back. That is 1% of the
+// shortest timeout, or 0 if the renewal is already that late or follows RenewNow.
+func (t *Tracker) RenewalDelay(now clock.Instant) time.Duration {
+	delay := t.ShortestTimeout() / 100
+	if due, _ := t.RenewAt(); now >= due.Add(delay) {
+		return 0
+	}
+	return delay
+}
+
 // Next returns when PopExpired should next be called, or false if the Tracker is
 // empty.
 func (t *Tracker) Next(now clock.Instant) (clock.Instant, bool) {
