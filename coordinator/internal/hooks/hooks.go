@@ -48,11 +48,11 @@ type Env struct {
 	// FileSystems replaces a member's file systems. It must be nil or a host.FileSystems. That
 	// type is not named here, because clients would then link Pebble and Dragonboat.
 	FileSystems any
-	// OnLogWrite is called each time that Raft is about to write to the log store. entries reports
-	// whether the write includes new entries. It may block, which stalls the replicas as a slow
+	// OnLogWrite is called each time that Raft is about to write to the log store. entryBytes is
+	// the size of the new entries, if any. It may block, which stalls the replicas as a slow
 	// disk does. Unlike the methods of FileSystems, it is called with no mutex held, so blocking
 	// does not stop the clock of a synctest bubble.
-	OnLogWrite func(entries bool)
+	OnLogWrite func(entryBytes int)
 	// OnApply is called after a replica has applied entries and delivered their events. It may
 	// block, which stalls the apply loop.
 	OnApply func()

@@ -19,8 +19,8 @@ func TestLag_SoleVoterBlockedOnDisk(t *testing.T) {
 		defer blocked.Store(false)
 		cl.peers = []nodeID{1}
 		cl.configure = func(cfg *Config) {
-			cfg.Env.OnLogWrite = func(entries bool) {
-				if entries {
+			cfg.Env.OnLogWrite = func(entryBytes int) {
+				if entryBytes > 0 {
 					blockWhile(&blocked)()
 				}
 			}

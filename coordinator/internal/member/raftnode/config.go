@@ -87,7 +87,7 @@ type Config struct {
 	Gauge diskspace.Gauge
 	// OnApply and OnLogWrite, if set, inject delays; see hooks.Env.
 	OnApply    func()
-	OnLogWrite func(entries bool)
+	OnLogWrite func(entryBytes int)
 	// BeforeEntry, if set, injects panics; see hooks.Env.
 	BeforeEntry func()
 	// LogFS holds the Raft log. The default is the operating system's file system.

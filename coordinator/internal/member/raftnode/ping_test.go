@@ -84,8 +84,8 @@ func TestSilentLeader_SlowDiskIsNotSilent(t *testing.T) {
 		var slow atomic.Bool
 		c := startAtDistance(t, 3, 0, withConfig(func(cfg *Config) {
 			if cfg.Node == 1 {
-				cfg.OnLogWrite = func(entries bool) {
-					if entries && slow.Load() {
+				cfg.OnLogWrite = func(entryBytes int) {
+					if entryBytes > 0 && slow.Load() {
 						time.Sleep(defaultElection / 2)
 					}
 				}

@@ -2,7 +2,6 @@ package raftnode
 
 import (
 	"math"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -26,7 +25,7 @@ type timedLogFactory struct {
 	dir     raftdir.Dir
 	failure *failure
 	steps   *stepWorkerMonitor
-	onWrite func(entries bool) // see Config.OnLogWrite
+	onWrite func(entryBytes int) // see Config.OnLogWrite
 
 	store *raftlog.Store // set by Create
 }
@@ -60,7 +59,7 @@ type timedLog struct {
 	dir     raftdir.Dir
 	failure *failure
 	steps   *stepWorkerMonitor
-	onWrite func(entries bool)
+	onWrite func(entryBytes int)
 }
 
 // SaveRaftState implements raftio.ILogDB. Dragonboat also calls it on every tick.
@@ -69,13 +68,18 @@ func (t timedLog) SaveRaftState(updates []raftpb.Update, worker uint64) error {
 	saves.Add(1)
 	defer saves.Add(1)
 	defer t.writes.notifyIfSlow(time.Now())
-	hasEntries := slices.ContainsFunc(updates, func(u raftpb.Update) bool { return len(u.EntriesToSave) > 0 })
-	if hasEntries {
+	entryBytes := 0
+	for i := range updates {
+		for _, entry := range updates[i].EntriesToSave {
+			entryBytes += entry.Size()
+		}
+	}
+	if entryBytes > 0 {
 		w := t.writes.begin(worker)
 		defer w.End()
 	}
 	if t.onWrite != nil {
-		t.onWrite(hasEntries)
+		t.onWrite(entryBytes)
 	}
 	if err := t.write(func() error { return t.ILogDB.SaveRaftState(updates, worker) }); err != nil {
 		return err

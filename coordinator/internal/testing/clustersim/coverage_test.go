@@ -46,26 +46,11 @@ var conditionalPaths = []string{
 	"waiting calls granted",
 	"corruption: store replaced",
 	"corruption: harmless",
-	"corruption: refused by a sole member",
-	"backup: caught up",
-	"backup: rolled back",
-	"backup: removed",
 	"shared leaders checked",
 	"data loss: rebuilt cluster",
 	"data loss: split history",
 	"conflicts recovered",
-	"Close gave up on a full disk",
-	"isolated members checked",
-	"slow members checked",
-	"storage failures checked",
-	"leases kept after a storage failure",
-	"stalled members checked",
-	"expired certificates checked",
 	"terminated nodes deleted",
-	"zone failures survived",
-	"unreachable members exchanged",
-	"unreachable members without a spare",
-	"replacements withheld",
 	"recovery waits checked",
 	"recoveries interrupted",
 	"recoveries resumed",
@@ -73,10 +58,41 @@ var conditionalPaths = []string{
 	"old binaries refused",
 	"silent leaders replaced early",
 	"outages without a silent leader checked",
-	"other clusters superseded",
 	"power losses of a sole voter with learners",
 	"faults during a membership step",
 	"membership faults during a repair",
+}
+
+// rarestPaths are the conditional paths that ordinary seeds reach less than once in five simulated
+// hours. Each has a value of the flag -fault with which a few seeds reach it.
+var rarestPaths = map[string]string{
+	"backup: caught up":                    "restored-backup",
+	"backup: rolled back":                  "restored-backup,power-loss-everywhere",
+	"backup: removed":                      "restored-backup,lost-files",
+	"Close gave up on a full disk":         "full-disk",
+	"corruption: refused by a sole member": "lost-files",
+	"expired certificates checked":         "expired-certificate",
+	"isolated members checked":             "isolation",
+	"leases kept after a storage failure":  "storage-failure",
+	"other clusters superseded":            "other-cluster",
+	"overloads checked":                    "overload",
+	"replacements withheld":                "unmounted-volumes",
+	"slow members checked":                 "slow-disk",
+	"stalled members checked":              "stalled-connections",
+	"storage failures checked":             "storage-failure",
+	"unreachable members exchanged":        "long-outage",
+	"unreachable members without a spare":  "long-outage",
+	"zone failures survived":               "failed-zone",
+}
+
+// faultsFor returns a value of the flag -fault that makes a path likely, or "" if ordinary seeds do.
+func faultsFor(path string) string {
+	for _, k := range faultKinds {
+		if path == "fault: "+k.name {
+			return strings.ReplaceAll(k.name, " ", "-")
+		}
+	}
+	return rarestPaths[path]
 }
 
 func newCoverage() *coverage {
@@ -94,6 +110,9 @@ func newCoverage() *coverage {
 		c.add("misuse: "+m.name, 0)
 	}
 	for _, path := range conditionalPaths {
+		c.add(path, 0)
+	}
+	for path := range rarestPaths {
 		c.add(path, 0)
 	}
 	return c
@@ -149,6 +168,8 @@ func (c *coverage) addHistory(records []history.Record, counters *workload.Count
 
 // missed returns the paths that no run reached.
 func (c *coverage) missed() []string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.counts)), func(path string) bool { return c.counts[path] > 0 })
 }
 

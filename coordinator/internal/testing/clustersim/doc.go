@@ -38,6 +38,8 @@
 //     key, and was exchanged if there was a spare; otherwise the cluster's status named the cause;
 //   - if the only fault was a slow disk or the loss of Raft's messages, no follower found its
 //     leader silent;
+//   - if the only fault was an overload, every canary kept its lease, and the group granted at least
+//     half of the calls that its log could write;
 //   - a member refused to start with an old binary or with the wrong settings, one without its log
 //     replaced its store or, if it was alone, refused to start, one with a low disk caught up,
 //     and one that was restored from a backup either caught up or was replaced;
@@ -115,8 +117,8 @@
 // A failure prints the end of the logs, the settings, the numbered faults, and the command that
 // replays it. The flag -help lists the other flags.
 //
-// With -test.v, the test prints how often it reached each rare path. If the seeds of one test
-// simulate forty hours or more in total, the test fails if it missed one.
+// With -test.v, the test prints how often it reached each rare path. With -reach, it ends with
+// seeds that have only the faults that lead to a path it has missed, and fails if they miss it too.
 //
 // # Adding a fault
 //
@@ -137,5 +139,5 @@
 //   - To check the whole cluster, extend checkProgress or checkSettled.
 //
 // Use package require only on the bubble's main goroutine, and run.report elsewhere. If a check
-// has a precondition, count how often it holds, and list the counter in conditionalPaths.
+// has a precondition, count how often it holds, and list the counter in conditionalPaths or rarestPaths.
 package clustersim

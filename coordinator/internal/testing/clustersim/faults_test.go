@@ -153,6 +153,7 @@ var faultKinds = []faultKind{
 		n.SetFaults(func(f *testcluster.Faults) { f.WriteDelay = delay })
 		return effect{affected: []*node{n}, responsive: true, checkReaction: func() { r.checkSlowMemberFollows(n) }}
 	}},
+	{"overload", anyMember, (*run).overload},
 	{"full disk", anyMember, func(r *run, n *node) effect {
 		n.SetFaults(func(f *testcluster.Faults) { f.DiskFull = true })
 		if r.rng.IntN(4) == 0 {

@@ -21,6 +21,7 @@ import (
 var (
 	firstSeed = flag.Uint64("seed", 0, "the first seed; 0 selects a random one with -time, and otherwise 1")
 	seedCount = flag.Uint64("seeds", 1, "run at least this many consecutive seeds")
+	reach     = flag.Uint("reach", 0, "then run up to this many seeds whose faults lead to the missed rare paths, and fail if one remains")
 	stride    = flag.Uint64("stride", 1, "the difference between consecutive seeds")
 	realTime  = flag.Duration("time", 0, "start consecutive seeds for this much real time")
 	processes = flag.Int("processes", runtime.GOMAXPROCS(0), "how many seeds to run at once")
@@ -35,10 +36,6 @@ var (
 	logBytes    = flag.Uint("log", 16<<10, "how many bytes of the logs a failure prints")
 	seedTimeout = flag.Duration("hang", 5*time.Minute, "the real time after which a seed counts as deadlocked or spinning")
 )
-
-// longRun is the simulated time after which every rare path must have been reached.
-// The rarest occur about once in two hours, so a shorter run could miss one by chance.
-const longRun = 40 * time.Hour
 
 func TestMain(m *testing.M) {
 	hooks.PanicOnBug.Store(true)
@@ -58,20 +55,28 @@ func TestSimulation(t *testing.T) {
 		started        uint64
 		simulated, cpu time.Duration
 	)
+	reached := newCoverage()
+	extraSeeds := *reach
 	deadline := time.Now().Add(*realTime)
 	next := func() (input, bool) {
 		mu.Lock()
 		defer mu.Unlock()
-		finished := started >= *seedCount && !time.Now().Before(deadline)
-		if finished || t.Failed() && !*keepGoing {
+		if t.Failed() && !*keepGoing {
 			return input{}, false
 		}
 		in := first
+		if started >= *seedCount && !time.Now().Before(deadline) {
+			missed := reached.missed()
+			if len(missed) == 0 || extraSeeds == 0 {
+				return input{}, false
+			}
+			in.faults = faultsFor(missed[int(extraSeeds)%len(missed)])
+			extraSeeds--
+		}
 		in.seed += started * *stride
 		started++
 		return in, true
 	}
-	reached := newCoverage()
 	var wg sync.WaitGroup
 	for range *processes {
 		wg.Go(func() {
@@ -94,8 +99,15 @@ func TestSimulation(t *testing.T) {
 	if testing.Verbose() {
 		t.Logf("rare paths:\n%v", reached)
 	}
-	if simulated >= longRun && first.faults == "" {
+	if *reach > 0 && !t.Failed() {
 		require.Empty(t, reached.missed(), "rare paths that were not reached")
+	}
+}
+
+func TestFaultsFor(t *testing.T) {
+	for _, path := range newCoverage().missed() {
+		_, err := newPlan(input{faults: faultsFor(path)})
+		require.NoError(t, err, path)
 	}
 }
 

@@ -37,6 +37,8 @@ type Faults struct {
 
 	// WriteDelay makes a write of log entries take between half of it and all of it.
 	WriteDelay time.Duration
+	// LogBytesPerSecond, unless zero, also delays each write in proportion to the size of its entries.
+	LogBytesPerSecond int
 	// FreeBytes is the free disk space that the node sees. Writes succeed whatever its value.
 	FreeBytes uint64
 	// DiskFull blocks writes of log entries, as package shortage does, and overrides FreeBytes.

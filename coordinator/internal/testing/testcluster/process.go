@@ -147,11 +147,14 @@ func (p *Process) waitWhile(blocked func(Faults) bool) {
 func (p *Process) WaitResumed() { p.waitWhile(func(f Faults) bool { return f.Paused }) }
 
 // onLogWrite implements hooks.Env.OnLogWrite.
-func (p *Process) onLogWrite(entries bool) {
-	if half := p.Node.Faults().WriteDelay / 2; entries && half > 0 {
+func (p *Process) onLogWrite(entryBytes int) {
+	if half := p.Node.Faults().WriteDelay / 2; entryBytes > 0 && half > 0 {
 		time.Sleep(half + rand.N(half))
 	}
-	p.waitWhile(func(f Faults) bool { return f.Paused || f.LogStalled || f.DiskFull && entries })
+	if rate := p.Node.Faults().LogBytesPerSecond; rate > 0 {
+		time.Sleep(time.Duration(entryBytes) * time.Second / time.Duration(rate))
+	}
+	p.waitWhile(func(f Faults) bool { return f.Paused || f.LogStalled || f.DiskFull && entryBytes > 0 })
 }
 
 // onApply implements hooks.Env.OnApply.
