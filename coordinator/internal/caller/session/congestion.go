@@ -60,7 +60,11 @@ c.latency = now.Sub(f.FirstSend) - f.Delay
 		return
 	}
 	acquires := float64(f.Acquires)
-	switch delay := c.latency - b.RoundTrip(); {
+	// The batcher measures the round trip anew after a switch of members, and with a lone batch. During
+	// an overload, the result includes the queue. Without a bound, that batch would seem prompt, so the
+	// window would double. The next batch would take twice as long, and be measured in the same way.
+	roundTrip := min(b.RoundTrip(), 2*c.target)
+	switch delay := c.latency - roundTrip; {
 	case delay > c.target:
 		// A delay alone does not prove overload. If a disk suddenly takes half a second for each sync,
 		// a smaller window shortens no commit. The window therefore keeps its share of minGroupWindow.
