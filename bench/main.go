@@ -28,7 +28,6 @@ import (
 
 	"github.com/palisade-go/palisade/bench/baseline"
 	"github.com/palisade-go/palisade/bench/driver"
-	"github.com/palisade-go/palisade/bench/driver/engine"
 	"github.com/palisade-go/palisade/bench/driver/etcd"
 	"github.com/palisade-go/palisade/bench/driver/flood"
 	"github.com/palisade-go/palisade/bench/driver/floor"
@@ -53,7 +52,6 @@ func allDrivers() []driver.Driver {
 func roles() map[string]func() process.Service {
 	return map[string]func() process.Service{
 		palisade.Role: palisade.NewNode,
-		engine.Role:   engine.NewNode,
 		floor.Role:    floor.NewNode,
 		etcd.Role:     etcd.NewServer,
 		flood.Role: func() process.Service {
@@ -132,7 +130,7 @@ func parse(args []string) (settings, error) {
 	flags.StringVar(&systems, "peers", "all", "comma-separated systems and baselines to compare: "+strings.Join(systemNames(), ", ")+
 		"; groups-N is Palisade with any number of groups")
 	flags.StringVar(&only, "only", "", "comma-separated workloads or families, such as own-256 or own (default all)")
-	flags.StringVar(&previous, "previous", "", "an earlier build of this program, to compare with on the own, one, many, leader and frozen workloads")
+	flags.StringVar(&previous, "previous", "", "an earlier build of this program, to compare with on the own, one, many, hold, leader and frozen workloads")
 	flags.IntVar(&s.rounds, "rounds", 20, "number of rounds of the workloads that take short turns")
 	flags.IntVar(&s.longRounds, "long-rounds", 3, "number of rounds of the failure workloads")
 	flags.Uint64Var(&s.seed, "seed", 0, "seed for the order of the turns (default random)")
@@ -140,7 +138,6 @@ func parse(args []string) (settings, error) {
 	flags.DurationVar(&s.trial.Warmup, "warm", 100*time.Millisecond, "warm-up time of a short turn")
 	flags.DurationVar(&s.trial.Settle, "settle", 25*time.Second, "delay before measuring the idle and scale workloads")
 	flags.DurationVar(&s.trial.Idle, "idle", 10*time.Second, "measurement time of the idle and scale workloads")
-	flags.DurationVar(&s.trial.Reject, "reject", time.Minute, "duration of the fault in the rejected workload")
 	flags.DurationVar(&s.trial.Saturate, "saturate", 10*time.Minute, "duration of the saturated workload")
 	flags.DurationVar(&s.trial.Flood, "flood", 6*time.Second, "measurement time of a turn of the noisy workloads")
 	flags.IntVar(&s.trial.Leases, "leases", 1_000_000, "number of leases in the leases and list workloads, and their upper limit in scale")
@@ -155,8 +152,8 @@ func parse(args []string) (settings, error) {
 	if flags.NArg() > 0 {
 		return s, fmt.Errorf("unexpected argument %q", flags.Arg(0))
 	}
-	if min(s.rounds, s.longRounds) < 1 || s.trial.Duration <= 0 || s.trial.Warmup < 0 || s.trial.Settle < 0 || min(s.trial.Idle, s.trial.Reject, s.trial.Saturate, s.trial.Flood) <= 0 || min(s.trial.Leases, s.trial.Holders) < 1 {
-		return s, errors.New("-rounds, -long-rounds, -for, -reject, -saturate, -flood, -idle, -leases and -holders must be positive; -warm and -settle must not be negative")
+	if min(s.rounds, s.longRounds) < 1 || s.trial.Duration <= 0 || s.trial.Warmup < 0 || s.trial.Settle < 0 || min(s.trial.Idle, s.trial.Saturate, s.trial.Flood) <= 0 || min(s.trial.Leases, s.trial.Holders) < 1 {
+		return s, errors.New("-rounds, -long-rounds, -for, -saturate, -flood, -idle, -leases and -holders must be positive; -warm and -settle must not be negative")
 	}
 	s.command = command(flags)
 	if s.seed == 0 {

@@ -28,9 +28,9 @@ func TestMain(m *testing.M) {
 func TestParse_Defaults(t *testing.T) {
 	s, err := parse(nil)
 	require.NoError(t, err)
-	require.Equal(t, []string{"palisade", "clients", "groups-1", "groups-8", "etcd", "zookeeper", "redis", "postgres", "engine", "floor"}, systemNames())
+	require.Equal(t, []string{"palisade", "clients", "groups-1", "groups-8", "etcd", "zookeeper", "redis", "postgres", "floor"}, systemNames())
 	require.Len(t, s.systems, 8)
-	require.Len(t, s.baselines, 2)
+	require.Len(t, s.baselines, 1)
 	require.NotEmpty(t, s.workloads)
 	require.Equal(t, 20, s.rounds)
 	require.Equal(t, 300*time.Millisecond, s.trial.Duration)
@@ -47,7 +47,7 @@ func TestParse_Selection(t *testing.T) {
 	require.Equal(t, "groups-5", s.systems[1].Name())
 	require.Equal(t, "floor", s.baselines[0].Name())
 	require.Len(t, s.systems, 2)
-	require.Len(t, s.workloads, 3)
+	require.Len(t, s.workloads, 2)
 }
 
 // The command is published with the results, so it must not contain local paths.
@@ -92,7 +92,7 @@ func TestBench_Smoke(t *testing.T) {
 	dir := diskDir(t)
 	out := t.TempDir()
 	err := bench(t.Context(), []string{
-		"-peers", "palisade,engine,floor", "-only", "idle,own-1,on-leader,own-16,one-16,many,leases,list", "-rounds", "1",
+		"-peers", "palisade,floor", "-only", "idle,own-1,on-leader,own-16,one-16,many,leases,list", "-rounds", "1",
 		"-for", "100ms", "-warm", "20ms", "-settle", "100ms", "-idle", "100ms", "-leases", "300",
 		"-dir", dir, "-out", out,
 	})
@@ -108,9 +108,6 @@ func TestBench_Smoke(t *testing.T) {
 	}{
 		{"baseline", "machine", workload.SyncP50},
 		{"baseline", "machine", workload.RoundTripP50},
-		{"own-1", "engine", workload.AcquireP50},
-		{"own-1", "engine", workload.ProposalsPerSecond},
-		{"one-16", "engine", workload.ProposalsPerSecond},
 		{"on-leader", "floor", workload.AcquireP50},
 		{"own-1", "palisade", workload.AcquireP50},
 		{"own-1", "palisade", workload.ReleaseP50},
@@ -128,7 +125,6 @@ func TestBench_Smoke(t *testing.T) {
 		require.Positive(t, s.Median, "%s of %s, %s", c.metric.Name, c.system, c.workload)
 	}
 	require.Equal(t, 1, results.Summary("idle", "palisade", workload.CPU.Name).Rounds)
-	require.Zero(t, results.Summary("own-1", "engine", workload.PairsPerSecond.Name).Rounds, "Dragonboat reports proposals, not pairs")
 	require.False(t, results.Failed())
 	require.NotEmpty(t, results.Verdicts)
 	require.NotZero(t, results.Machine.Cores)
@@ -185,14 +181,15 @@ func TestBench_Sharding(t *testing.T) {
 	testutil.Integration(t)
 	out := t.TempDir()
 	require.NoError(t, bench(t.Context(), []string{
-		"-peers", "palisade", "-only", "allocated,bandwidth-3-tags,delay-leader-8", "-rounds", "1", "-dir", diskDir(t), "-out", out,
+		"-peers", "palisade", "-only", "disk-1,async-1,bandwidth-3-tags,delay-leader-8", "-rounds", "1", "-dir", diskDir(t), "-out", out,
 	}))
 	var results report.Results
 	text, err := os.ReadFile(filepath.Join(out, "results.json"))
 	require.NoError(t, err)
 	require.NoError(t, json.Unmarshal(text, &results))
 	median := func(name string, m workload.Metric) float64 { return results.Summary(name, "palisade", m.Name).Median }
-	require.Positive(t, median("allocated", workload.AllocatedPerPair))
+	require.GreaterOrEqual(t, median("disk-1", workload.AcquireP50), 2.0, "one sync")
+	require.Positive(t, median("async-1", workload.PairsPerSecond))
 	require.Positive(t, median("bandwidth-3-tags", workload.LogUse))
 	require.GreaterOrEqual(t, median("delay-leader-8", workload.AcquireP50), 30.0, "one round trip")
 }

@@ -119,7 +119,7 @@ func runComparisons(t *testing.T, r *run) {
 }
 
 func TestRun_PlanComparisons(t *testing.T) {
-	r, _ := newTestRun(t, "own-1,on-leader,one,cached-1,leader,leader-8,leases",
+	r, _ := newTestRun(t, "own-1,on-leader,one,hold-16,cached-1,leader,idle-32,leases",
 		palisade.Driver{}, palisade.GroupsDriver{Groups: 1}, &fakeDriver{name: "plain"})
 	r.baselines = baseline.Systems()
 	var got []string
@@ -131,14 +131,16 @@ func TestRun_PlanComparisons(t *testing.T) {
 		got = append(got, strings.Join(names, " "))
 	}
 	require.Equal(t, []string{
-		"own-1:palisade own-1:groups-1 own-1:plain own-1:engine cached-1:palisade",
+		"own-1:palisade own-1:groups-1 own-1:plain cached-1:palisade",
 		"on-leader:palisade on-leader:plain on-leader:floor",
-		"one-16:palisade one-16:groups-1 one-16:plain one-16:engine one-256:palisade one-256:groups-1 one-256:plain",
-		"leader:palisade leader:plain leader-8:palisade",
+		"one-16:palisade one-16:groups-1 one-16:plain",
+		"hold-16:palisade hold-16:groups-1 hold-16:plain",
+		"leader:palisade leader:plain",
+		"idle-32:palisade",
 		"leases:palisade",
 		"leases:plain",
 	}, got)
-	require.Equal(t, []report.Skip{{System: "plain", Workload: "leader-8", Reason: "not sharded"}}, r.results.Skips)
+	require.Equal(t, []report.Skip{{System: "plain", Workload: "idle-32", Reason: "not sharded"}}, r.results.Skips)
 }
 
 // constant returns a workload that calls observe in each turn.

@@ -93,7 +93,7 @@ func (r *run) planMeasurements(w workload.Workload, systems []driver.Driver) []*
 		_, variant := system.(driver.Variant)
 		comparesFailover := name == "previous" && (w.Name == "leader" || w.Name == "frozen")
 		switch {
-		case variant && !comparesFailover && !slices.Contains([]string{"own", "one", "many"}, w.Family()):
+		case variant && !comparesFailover && !slices.Contains([]string{"own", "one", "many", "hold"}, w.Family()):
 			// An earlier build may misread the plans of other workloads.
 		case w.Systems != nil && !slices.Contains(w.Systems, name):
 		case w.TLS && !slices.Contains([]string{"palisade", "clients", "etcd"}, name):

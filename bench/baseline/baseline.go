@@ -1,10 +1,8 @@
 // Package baseline measures the costs underlying any replicated lock on this
-// machine: a disk sync, a loopback round trip, a record synced by three processes
-// and a bare Dragonboat proposal.
+// machine: a disk sync, a loopback round trip and a record synced by three processes.
 package baseline
 
 import (
-	"context"
 	"fmt"
 	"io"
 	"net"
@@ -14,7 +12,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/palisade-go/palisade/bench/driver"
-	"github.com/palisade-go/palisade/bench/driver/engine"
 	"github.com/palisade-go/palisade/bench/driver/floor"
 	"github.com/palisade-go/palisade/bench/loadgen"
 	"github.com/palisade-go/palisade/bench/measure"
@@ -108,10 +105,9 @@ type System struct {
 	workloads map[string]workload.Workload
 }
 
-// Systems returns bare Dragonboat and the floor.
+// Systems returns the baselines.
 func Systems() []System {
 	return []System{
-		{engine.Driver{}, map[string]workload.Workload{"own-1": proposals(1), "own-256": proposals(256), "one-16": proposals(1)}},
 		{floor.Driver{}, map[string]workload.Workload{"on-leader": workload.Own(1)}},
 	}
 }
@@ -122,24 +118,4 @@ func (s System) Adapt(w workload.Workload) (workload.Workload, bool) {
 	replacement, ok := s.workloads[w.Name]
 	w.Workers, w.Measure = replacement.Workers, replacement.Measure
 	return w, ok
-}
-
-// proposals returns the workload of bare Dragonboat with the given number of proposers.
-func proposals(proposers int) workload.Workload {
-	w := workload.Own(proposers)
-	measurePairs := w.Measure
-	w.Measure = func(ctx context.Context, t workload.Trial) (workload.Values, error) {
-		v, err := measurePairs(ctx, t)
-		if err != nil {
-			return nil, err
-		}
-		// Release is a no-op in this driver, so each acquire-release pair is one
-		// proposal.
-		v[workload.ProposalsPerSecond.Name] = v[workload.PairsPerSecond.Name]
-		for _, m := range []workload.Metric{workload.PairsPerSecond, workload.ReleaseP50, workload.ReleaseP99, workload.ReleaseP999} {
-			delete(v, m.Name)
-		}
-		return v, nil
-	}
-	return w
 }

@@ -38,10 +38,11 @@ type Config struct {
 	// ClientProcesses is the number of Palisade clients that each have a process of their own. They are
 	// one tenant, and with TLS not that of Sharer.Dial. If there are any, they run the pools.
 	ClientProcesses int
-	// Proxied connects the members of a Rejecter through proxies.
-	Proxied bool
-	// Delay is the time for which those proxies hold back data, in each direction.
+	// Delay is the time for which proxies hold back data between Palisade members, in each direction.
+	// Zero means no proxies.
 	Delay time.Duration
+	// SyncTime is the shortest time that a sync of a Palisade member's Raft log takes.
+	SyncTime time.Duration
 	// LogBandwidth limits the Raft log of each Palisade member, in bytes per second. Zero means
 	// no limit.
 	LogBandwidth int
@@ -58,7 +59,7 @@ type Sharded interface {
 }
 
 // Variant is a Driver for another build or configuration of Palisade. It runs only the own,
-// one and many workloads. Another build also runs leader and frozen.
+// one, many and hold workloads. Another build also runs leader and frozen.
 type Variant interface {
 	// Variant does nothing.
 	Variant()
@@ -107,16 +108,6 @@ type Stopper interface {
 	LeaderKiller
 	// Stop shuts a member down gracefully and waits for it to exit.
 	Stop(member int) error
-}
-
-// Rejecter is a Cluster that can imitate a rejecting firewall, given Config.Proxied.
-type Rejecter interface {
-	LeaderKiller
-	// Reject refuses the connections between the leader and the follower that would campaign first.
-	Reject(ctx context.Context, leader int) error
-	// Heal reverses Reject.
-	Heal() error
-	Counter
 }
 
 // Tagger is a Cluster whose keys can be assigned to groups.

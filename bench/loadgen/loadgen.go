@@ -33,8 +33,6 @@ const (
 	Many
 	// Unique uses a new key for each pair, which spreads the load evenly over the groups.
 	Unique
-	// ReadWrite is like One, but a random 90% of the acquires are shared. It needs an RWLocker.
-	ReadWrite
 	// Listed makes all workers acquire all keys of Plan.List at once.
 	Listed
 )
@@ -62,6 +60,8 @@ type Plan struct {
 	Hold time.Duration
 	// Cache enables lock caching. It needs a CachingLocker.
 	Cache bool
+	// Async ends a pair without waiting for its release. It needs an AsyncLocker.
+	Async bool
 	// Pause is the delay after each pair.
 	Pause time.Duration
 	// Interval, if set, starts each worker's pairs on a fixed schedule with a random
@@ -75,7 +75,7 @@ type Plan struct {
 
 // keys returns a function that selects a worker's keys for each iteration.
 func (p Plan) keys(worker int) func(iteration int) []string {
-	if p.Keys == One || p.Keys == ReadWrite {
+	if p.Keys == One {
 		one := []string{p.Prefix}
 		return func(int) []string { return one }
 	}
@@ -170,10 +170,9 @@ type Locker interface {
 	Close() error
 }
 
-// RWLocker is a Locker that supports read-write locks.
-type RWLocker interface {
-	// AcquireRW is like Acquire for one read-write lock.
-	AcquireRW(ctx context.Context, key string, shared bool) error
+// AsyncLocker is a Locker that can release without waiting for confirmation.
+type AsyncLocker interface {
+	ReleaseAsync() error
 }
 
 // CachingLocker is a Locker that can keep a released key for its next acquire.
@@ -293,7 +292,7 @@ func (w worker) work(ctx context.Context, locker Locker, index int) (Result, err
 		if w.plan.Hold > 0 {
 			sleep(ctx, w.plan.Hold)
 		}
-		err = errors.Join(err, locker.Release(ctx))
+		err = errors.Join(err, w.release(ctx, locker))
 		end := w.now()
 		r.LongestPause = max(r.LongestPause, end.Sub(completed))
 		if err == nil {
@@ -324,14 +323,21 @@ func (w worker) work(ctx context.Context, locker Locker, index int) (Result, err
 }
 
 func (w worker) acquire(ctx context.Context, locker Locker, keys []string) error {
-	if caching, ok := locker.(CachingLocker); ok && w.plan.Cache {
-		return caching.AcquireCached(ctx, keys[0])
-	}
-	if w.plan.Keys != ReadWrite && !w.plan.Cache {
+	if !w.plan.Cache {
 		return locker.Acquire(ctx, keys)
 	}
-	if rw, ok := locker.(RWLocker); ok && !w.plan.Cache {
-		return rw.AcquireRW(ctx, keys[0], rand.N(10) > 0)
+	if caching, ok := locker.(CachingLocker); ok {
+		return caching.AcquireCached(ctx, keys[0])
+	}
+	return errors.ErrUnsupported
+}
+
+func (w worker) release(ctx context.Context, locker Locker) error {
+	if !w.plan.Async {
+		return locker.Release(ctx)
+	}
+	if async, ok := locker.(AsyncLocker); ok {
+		return async.ReleaseAsync()
 	}
 	return errors.ErrUnsupported
 }

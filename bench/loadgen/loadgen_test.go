@@ -85,6 +85,8 @@ func (m *fakeLocker) Release(context.Context) error {
 	return nil
 }
 
+func (m *fakeLocker) ReleaseAsync() error { return nil }
+
 func (m *fakeLocker) Close() error {
 	m.fakeLocks.mu.Lock()
 	defer m.fakeLocks.mu.Unlock()
@@ -119,6 +121,13 @@ func TestPool_MeasurementInterval(t *testing.T) {
 			require.Empty(t, result.Grants)
 		})
 	}
+}
+
+func TestPool_AsyncDoesNotWaitForRelease(t *testing.T) {
+	b := &fakeLocks{acquireTime: 2 * ms, releaseTime: 2 * ms}
+	result, err := b.pool().Run(t.Context(), Plan{Workers: 1, Prefix: "k", Duration: 21 * ms, Async: true})
+	require.NoError(t, err)
+	require.EqualValues(t, 10, result.Pairs)
 }
 
 func TestPool_RecordGrants(t *testing.T) {
@@ -192,7 +201,7 @@ func TestPool_ErrorAbortsRun(t *testing.T) {
 
 func TestPool_UnsupportedPlanLeavesLockersUnused(t *testing.T) {
 	b := &fakeLocks{}
-	_, err := b.pool().Run(t.Context(), Plan{Workers: 2, Keys: ReadWrite, Prefix: "k", Duration: time.Hour})
+	_, err := b.pool().Run(t.Context(), Plan{Workers: 2, Cache: true, Prefix: "k", Duration: time.Hour})
 	require.ErrorIs(t, err, errors.ErrUnsupported)
 	require.Zero(t, b.releases)
 }

@@ -40,7 +40,7 @@ var Charts = []Chart{
 		{"own-256", workload.AcquireP50, "256 workers, p50"}, {"own-256", workload.AcquireP99, "256 workers, p99"},
 	}},
 	{"one.svg", "Throughput on one contended key (pairs per second)", []panel{
-		{"one-16", workload.PairsPerSecond, "16 workers"}, {"one-256", workload.PairsPerSecond, "256 workers"},
+		{"one-16", workload.PairsPerSecond, "16 workers"},
 	}},
 	{"many.svg", "Multi-key throughput (pairs per second)", []panel{
 		{"many-16", workload.PairsPerSecond, "16 workers, 16 keys at once"},

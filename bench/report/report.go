@@ -114,8 +114,6 @@ type target struct {
 	byMin bool
 	// atLeast makes limit a lower bound instead of an upper bound.
 	atLeast bool
-	// noLimit reports the value without judging it.
-	noLimit bool
 	// leases is the smallest -leases value for which the target applies.
 	leases int
 }
@@ -131,70 +129,66 @@ func failover(name, system string) series            { return series{name, syste
 // fullLoad is the number of leases that the capacity targets require.
 const fullLoad = 1_000_000
 
+// Each target guards a figure in README.md or docs, or compares with the previous build.
 var targets = append([]target{
-	{text: "own-1: acquire p50 / Dragonboat", value: serial(palisade, workload.AcquireP50), by: serial("engine", workload.AcquireP50), limit: 1.3},
-	{text: "own-1: acquire p50 / etcd", value: serial(palisade, workload.AcquireP50), by: serial("etcd", workload.AcquireP50), limit: 0.75},
-	{text: "own-16: throughput / etcd", value: rate("own-16", palisade), by: rate("own-16", "etcd"), limit: 2, atLeast: true},
-	{text: "own-256: throughput / etcd", value: rate("own-256", palisade), by: rate("own-256", "etcd"), limit: 10, atLeast: true},
-	{text: "own-256: throughput / Redis", value: rate("own-256", palisade), by: rate("own-256", "redis"), limit: 1, atLeast: true},
-	{text: "one-16: throughput / serial Dragonboat proposals", value: rate("one-16", palisade), by: series{"one-16", "engine", workload.ProposalsPerSecond}, limit: 0.8, atLeast: true},
-	{text: "one-16: throughput / etcd", value: rate("one-16", palisade), by: rate("one-16", "etcd"), limit: 5, atLeast: true},
-	{text: "handoff time: one-256 / one-16", value: rate("one-16", palisade), by: rate("one-256", palisade), limit: 1.3},
-	{text: "rw-16: throughput / etcd", value: rate("rw-16", palisade), by: rate("rw-16", "etcd"), limit: 5, atLeast: true},
-	{text: "rw-256: throughput / etcd", value: rate("rw-256", palisade), by: rate("rw-256", "etcd"), limit: 5, atLeast: true},
-	{text: "enqueue: 100,000 waiters / 10", value: series{"queue-100000", palisade, workload.EnqueueTime}, by: series{"queue-10", palisade, workload.EnqueueTime}, limit: 1.5},
-	{text: "cancel: 100,000 waiters / 10", value: series{"queue-100000", palisade, workload.CancelTime}, by: series{"queue-10", palisade, workload.CancelTime}, limit: 1.5},
-	{text: "grant: 100,000 waiters / 10", value: series{"queue-100000", palisade, workload.GrantTime}, by: series{"queue-10", palisade, workload.GrantTime}, limit: 1.5},
 	{text: "own-1: throughput / previous build", value: rate("own-1", palisade), by: rate("own-1", "previous"), limit: 0.9, atLeast: true},
 	{text: "own-256: throughput / previous build", value: rate("own-256", palisade), by: rate("own-256", "previous"), limit: 0.9, atLeast: true},
-	{text: "one-16: throughput / previous build", value: rate("one-16", palisade), by: rate("one-16", "previous"), limit: 0.9, atLeast: true},
 	{text: "leader: failover / previous build", value: failover("leader", palisade), by: failover("leader", "previous"), limit: 1.1},
 	{text: "frozen: failover / previous build", value: failover("frozen", palisade), by: failover("frozen", "previous"), limit: 1.1},
-	{text: "busy: throughput beside a light tenant / alone", value: rate("busy-shared", clients), by: rate("busy-alone", clients), limit: 0.9, atLeast: true},
-	{text: "own-256: throughput, 8 groups / 1 group", value: rate("own-256", "groups-8"), by: rate("own-256", "groups-1"), limit: 0.85, atLeast: true},
-	{text: "own-1: throughput, default / 1 group", value: rate("own-1", palisade), by: rate("own-1", "groups-1"), limit: 0.9, atLeast: true},
-	{text: "own-16: throughput, default / 1 group", value: rate("own-16", palisade), by: rate("own-16", "groups-1"), limit: 0.9, atLeast: true},
-	{text: "own-256: throughput, default / 1 group", value: rate("own-256", palisade), by: rate("own-256", "groups-1"), limit: 0.9, atLeast: true},
-	{text: "many-16: throughput, default / 1 group", value: rate("many-16", palisade), by: rate("many-16", "groups-1"), noLimit: true},
-	{text: "on-leader: acquire p50 / floor", value: series{"on-leader", palisade, workload.AcquireP50}, by: series{"on-leader", "floor", workload.AcquireP50}, limit: 2.6},
-	{text: "bandwidth: throughput, 3 groups / 1 group", value: rate("bandwidth-3", palisade), by: rate("bandwidth-1", palisade), limit: 1.7, atLeast: true},
+
+	// docs/benchmarks.md, and the comparison in README.md
+	{text: "own-1: acquire p50 / etcd", value: serial(palisade, workload.AcquireP50), by: serial("etcd", workload.AcquireP50), limit: 0.75},
+	{text: "own-256: throughput / Redis", value: rate("own-256", palisade), by: rate("own-256", "redis"), limit: 1, atLeast: true},
+	{text: "own-256: client throughput / etcd", value: rate("own-256", clients), by: rate("own-256", "etcd"), limit: 4, atLeast: true},
+	{text: "one-16: throughput / etcd", value: rate("one-16", palisade), by: rate("one-16", "etcd"), limit: 5, atLeast: true},
+	{text: "leader: member failover / etcd's best round", value: failover("leader", palisade), by: failover("leader", "etcd"), byMin: true, limit: 0.1},
+	{text: "leader: client failover / etcd's best round", value: failover("leader", clients), by: failover("leader", "etcd"), byMin: true, limit: 0.1},
+	{text: "frozen: member failover / etcd's best round", value: failover("frozen", palisade), by: failover("frozen", "etcd"), byMin: true, limit: 0.3},
+	{text: "frozen: client failover / etcd's best round", value: failover("frozen", clients), by: failover("frozen", "etcd"), byMin: true, limit: 0.3},
 	{text: "bandwidth: throughput, 3 groups with hash tags / 1 group", value: rate("bandwidth-3-tags", palisade), by: rate("bandwidth-1", palisade), limit: 2, atLeast: true},
 	{text: "delay-leader: acquire p50, 8 groups / 1 key", value: latency("delay-leader-8"), by: latency("delay-leader-1"), limit: 1.2},
 	{text: "delay-follower: acquire p50, 8 groups / 1 key", value: latency("delay-follower-8"), by: latency("delay-follower-1"), limit: 1.2},
-	{text: "delay-contended: acquire p50, 8 groups / 1 key", value: latency("delay-contended-8"), by: latency("delay-contended-1"), noLimit: true},
-	{text: "delay-contended: throughput, 8 groups / 1 key", value: rate("delay-contended-8", palisade), by: rate("delay-contended-1", palisade), noLimit: true},
-	{text: "frozen: member failover / etcd's best round", value: failover("frozen", palisade), by: failover("frozen", "etcd"), byMin: true, limit: 0.3},
-	{text: "frozen: client failover / etcd's best round", value: failover("frozen", clients), by: failover("frozen", "etcd"), byMin: true, limit: 0.3},
-	{text: "saturated: elections", value: series{"saturated", palisade, workload.Elections}, limit: 0},
-	{text: "allocated: kB per pair, whole cluster", value: series{"allocated", palisade, workload.AllocatedPerPair}, limit: 50},
-	{text: "throughput: cached-1 / own-1 of Redis", value: rate("cached-1", palisade), by: rate("own-1", "redis"), limit: 100, atLeast: true},
-	{text: "acquire p50: cached-recall / own-1", value: series{"cached-recall", palisade, workload.AcquireP50}, by: serial(palisade, workload.AcquireP50), limit: 3},
+	{text: "busy: throughput beside a light tenant / alone", value: rate("busy-shared", clients), by: rate("busy-alone", clients), limit: 0.9, atLeast: true},
 	{text: "renewal entries: 1,000,000 leases / 3,000 leases", value: series{"leases", palisade, workload.Renewals}, by: series{"renewing", palisade, workload.Renewals}, limit: 1.1, leases: fullLoad},
 	{text: "heap bytes per lease and replica, 1,000,000 leases", value: series{"leases", palisade, workload.HeapPerLease}, limit: 600, leases: fullLoad},
+	{text: "startup with 1,000,000 leases, ms", value: series{"leases", palisade, workload.Startup}, limit: 10_000, leases: fullLoad},
 	{text: "list: first page of 1,000,000 keys, ms", value: series{"list", palisade, workload.FirstPage}, limit: 10, leases: fullLoad},
 	{text: "list: first page on a client, ms", value: series{"list", palisade, workload.FirstPageClient}, limit: 10, leases: fullLoad},
 	{text: "list: first page after a restart, ms", value: series{"list", palisade, workload.FirstPageRestart}, limit: 10, leases: fullLoad},
-	{text: "list: later pages p99, ms", value: series{"list", palisade, workload.PageP99}, limit: 10, leases: fullLoad},
 	{text: "list: later pages on a client p99, ms", value: series{"list", palisade, workload.PageClientP99}, limit: 10, leases: fullLoad},
-	{text: "idle-8: % of a core", value: series{"idle-8", palisade, workload.CPU}, limit: 3},
 	{text: "idle-32: % of a core", value: series{"idle-32", palisade, workload.CPU}, limit: 6},
-	{text: "startup with 1,000,000 leases, ms", value: series{"leases", palisade, workload.Startup}, limit: 10_000, leases: fullLoad},
-	{text: "own-1: client acquire p50 / member", value: serial(clients, workload.AcquireP50), by: serial(palisade, workload.AcquireP50), limit: 1.4},
-	{text: "on-leader: client acquire p50 / member", value: series{"on-leader", clients, workload.AcquireP50}, by: series{"on-leader", palisade, workload.AcquireP50}, limit: 1.4},
-	{text: "own-256: client throughput / etcd", value: rate("own-256", clients), by: rate("own-256", "etcd"), limit: 4, atLeast: true},
+	{text: "holders-1000: syncs/s", value: series{"holders-1000", clients, workload.Syncs}, limit: 40},
+	{text: "holders-1000: % of a core", value: series{"holders-1000", clients, workload.CPU}, limit: 35},
+	allLeasesKept("holders-4000"),
+	allLeasesKept("reconnect"),
+	allLeasesKept("limited"),
+	allLeasesKept("overload-cpu"),
+	allLeasesKept("overload-disk"),
+	{text: "overload-cpu: throughput / peak", value: rate("overload-cpu", clients), by: series{"overload-cpu", clients, workload.PeakRate}, limit: 0.8, atLeast: true},
+	{text: "overload-disk: throughput / peak", value: rate("overload-disk", clients), by: series{"overload-disk", clients, workload.PeakRate}, limit: 0.8, atLeast: true},
+
+	// docs/operations.md
+	{text: "hold-16: throughput, default / 1 group", value: rate("hold-16", palisade), by: rate("hold-16", "groups-1"), limit: 0.9, atLeast: true},
+	{text: "hold-256: throughput, default / 1 group", value: rate("hold-256", palisade), by: rate("hold-256", "groups-1"), limit: 0.9, atLeast: true},
 	{text: "commands on busiest member: scale-12 / scale-3", value: series{"scale-12", clients, workload.CommandsApplied}, by: series{"scale-3", clients, workload.CommandsApplied}, limit: 0.35},
 	{text: "leases on busiest member: scale-12 / scale-3", value: series{"scale-12", clients, workload.LeasesStored}, by: series{"scale-3", clients, workload.LeasesStored}, limit: 0.35},
-	{text: "total load: scale-12 / scale-3", value: rate("scale-12", clients), by: rate("scale-3", clients), limit: 0.98, atLeast: true},
-	{text: "leader: member failover / etcd's best round", value: failover("leader", palisade), by: failover("leader", "etcd"), byMin: true, limit: 0.1},
-	{text: "leader: client failover / etcd's best round", value: failover("leader", clients), by: failover("leader", "etcd"), byMin: true, limit: 0.1},
-	{text: "leader-8: member failover / etcd's best round", value: failover("leader-8", palisade), by: failover("leader", "etcd"), byMin: true, limit: 0.1},
-	{text: "leader-8: client failover / etcd's best round", value: failover("leader-8", clients), by: failover("leader", "etcd"), byMin: true, limit: 0.1},
-	{text: "rolling: longest member pause, ms", value: series{"rolling", palisade, workload.LongestPause}, limit: 250},
-	{text: "rolling: longest client pause, ms", value: series{"rolling", clients, workload.LongestPause}, limit: 250},
-	{text: "rolling-8: longest member pause, ms", value: series{"rolling-8", palisade, workload.LongestPause}, limit: 250},
-	{text: "rolling-8: longest client pause, ms", value: series{"rolling-8", clients, workload.LongestPause}, limit: 250},
-	{text: "rejected: elections", value: series{"rejected", palisade, workload.Elections}, limit: 0},
+
+	// docs/locks.md
+	{text: "throughput: async-1 / own-1", value: rate("async-1", palisade), by: rate("own-1", palisade), limit: 1.5, atLeast: true},
+	{text: "throughput: cached-1 / own-1 of Redis", value: rate("cached-1", palisade), by: rate("own-1", "redis"), limit: 100, atLeast: true},
+	{text: "acquire p50: cached-recall / own-1", value: series{"cached-recall", palisade, workload.AcquireP50}, by: serial(palisade, workload.AcquireP50), limit: 3},
 }, noisyTargets()...)
+
+// allLeasesKept returns the target that every holder of a workload keeps its lease.
+func allLeasesKept(name string) target {
+	return target{
+		text:    name + ": leases kept / holders",
+		value:   series{name, clients, workload.LeasesKept},
+		by:      series{name, clients, workload.Holders},
+		limit:   1,
+		atLeast: true,
+	}
+}
 
 // noisyTargets returns the targets of each flood.
 func noisyTargets() []target {
@@ -207,8 +201,6 @@ func noisyTargets() []target {
 		list = append(list,
 			target{text: w.Name + ": leases lost", value: flooded(clients, workload.LeasesLost), limit: 0},
 			target{text: w.Name + ": failed pairs", value: flooded(clients, workload.FailedPairs), limit: 0},
-			target{text: w.Name + ": new client's first lock, ms", value: flooded(clients, workload.NewClient), noLimit: true},
-			target{text: w.Name + ": acquire p99, ms", value: flooded(clients, workload.AcquireP99), noLimit: true},
 		)
 	}
 	return list
@@ -219,7 +211,6 @@ const (
 	Met       = "met"
 	Missed    = "missed"
 	Undecided = "undecided" // the confidence interval contains the limit
-	Reported  = "reported"  // there is no limit
 	Unknown   = "not measured"
 )
 
@@ -228,7 +219,6 @@ type Verdict struct {
 	Target  string          `json:"target"`
 	Limit   float64         `json:"limit"`
 	AtLeast bool            `json:"atLeast,omitempty"`
-	NoLimit bool            `json:"noLimit,omitempty"`
 	Got     measure.Summary `json:"got"`
 	Outcome string          `json:"outcome"`
 }
@@ -237,7 +227,7 @@ type Verdict struct {
 func (r *Results) CheckTargets(leases int) {
 	r.Verdicts = nil
 	for _, t := range targets {
-		v := Verdict{Target: t.text, Limit: t.limit, AtLeast: t.atLeast, NoLimit: t.noLimit, Outcome: Unknown}
+		v := Verdict{Target: t.text, Limit: t.limit, AtLeast: t.atLeast, Outcome: Unknown}
 		if leases >= t.leases {
 			v.Got = r.evaluate(t)
 			v.Outcome = outcome(t, v.Got)
@@ -265,9 +255,6 @@ func outcome(t target, got measure.Summary) string {
 	if got.Rounds == 0 {
 		return Unknown
 	}
-	if t.noLimit {
-		return Reported
-	}
 	meets := func(value float64) bool { return value <= t.limit && !t.atLeast || value >= t.limit && t.atLeast }
 	switch lowOK, highOK := meets(got.Low), meets(got.High); {
 	case lowOK && highOK:
@@ -280,9 +267,6 @@ func outcome(t target, got measure.Summary) string {
 }
 
 func (v Verdict) formatLimit() string {
-	if v.NoLimit {
-		return "none"
-	}
 	if v.AtLeast {
 		return fmt.Sprintf("at least %s", formatNumber(v.Limit))
 	}

@@ -49,8 +49,6 @@ func sampleResults() *Results {
 	for round := 1; round <= 3; round++ {
 		slow := []float64{1, 10, 1.25}[round-1]
 		add("baseline", "machine", round, map[string]float64{"fdatasync p50": 0.25 * slow, "round trip p50": 0.02})
-		add("own-1", "engine", round, map[string]float64{"proposals/s": 1000 / slow, "acquire p50": slow})
-		add("one-16", "engine", round, map[string]float64{"proposals/s": 1000 / slow})
 		add("own-1", "palisade", round, map[string]float64{"pairs/s": 800 / slow, "acquire p50": 1.25 * slow})
 		add("one-16", "palisade", round, map[string]float64{"pairs/s": 900 / slow, "max pairs/worker": 300, "min pairs/worker": 290})
 		add("own-1", "etcd", round, map[string]float64{"pairs/s": 400 / slow, "acquire p50": 2.5 * slow})
@@ -63,7 +61,7 @@ func sampleResults() *Results {
 		Sample{"scale-12", clients, 1, workload.Values{workload.LeasesStored.Name: 12_000}})
 	r.Skips = []Skip{
 		{System: "zookeeper", Reason: "not installed (apt-get install zookeeper)"},
-		{System: "etcd", Workload: "leader-8", Reason: "not sharded"},
+		{System: "etcd", Workload: "scale-3", Reason: "not sharded"},
 		{System: "etcd", Workload: "idle-32", Reason: "not sharded"},
 		{System: "palisade", Workload: "own-256", Reason: "open: no port", Failed: true},
 	}
@@ -135,7 +133,6 @@ func TestOutcome(t *testing.T) {
 		{"spans upper limit", atMost, summary(1, 1, 2.1), Undecided},
 		{"one outlier in nine rounds", atMost, summary(1, 1, 1, 1, 1, 1, 1, 1, 3), Met},
 		{"two outliers in nine rounds", atMost, summary(1, 1, 1, 1, 1, 1, 1, 3, 3), Undecided},
-		{"no limit", target{noLimit: true}, summary(1), Reported},
 		{"above lower limit", atLeast, summary(2, 3), Met},
 		{"below lower limit", atLeast, summary(1, 1.9), Missed},
 		{"spans lower limit", atLeast, summary(1.9, 3, 3), Undecided},
@@ -157,11 +154,11 @@ func TestCheckTargets_CapacityNeedsFullLoad(t *testing.T) {
 	}
 	require.Equal(t, Met, verdict("heap bytes"))
 	require.Equal(t, Missed, verdict("startup"))
-	require.Equal(t, Met, verdict("p50 / Dragonboat"))
+	require.Equal(t, Met, verdict("p50 / etcd"))
 	r.CheckTargets(999_999)
 	require.Equal(t, Unknown, verdict("heap bytes"))
 	require.Equal(t, Unknown, verdict("startup"))
-	require.Equal(t, Met, verdict("p50 / Dragonboat"))
+	require.Equal(t, Met, verdict("p50 / etcd"))
 }
 
 func TestFormatNumber(t *testing.T) {

@@ -8,15 +8,13 @@ import (
 	"github.com/palisade-go/palisade/bench/loadgen"
 )
 
-var cachingSystems = []string{"palisade", "clients"}
-
 // cached is like own-1, with lock caching.
 func cached() Workload {
 	const name = "cached-1"
 	return Workload{
 		Name:        name,
 		Description: "1 worker that re-acquires cached keys, without a commit",
-		Systems:     cachingSystems,
+		Systems:     membersAndClients,
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
 			return measurePairs(ctx, t.Cluster.Pools(), loadgen.Plan{Workers: 1, Prefix: t.key(name), Warmup: t.Warmup, Duration: t.Duration, Cache: true})
 		},
@@ -29,7 +27,7 @@ func recall() Workload {
 	return Workload{
 		Name:        name,
 		Description: "first acquire of a key that another process has cached",
-		Systems:     cachingSystems,
+		Systems:     membersAndClients,
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
 			var sum loadgen.Result
 			pools := t.Cluster.Pools()

@@ -16,11 +16,6 @@ import (
 // resolution of the measurement.
 const attemptInterval = 2 * time.Millisecond
 
-func withGroups(w Workload, groups int) Workload {
-	w.Name, w.Description, w.Groups = fmt.Sprint(w.Name, "-", groups), fmt.Sprintf("%s, %d groups", w.Description, groups), groups
-	return w
-}
-
 func leaderCrash() Workload { return leaderFailure("leader", "a leader crash", false) }
 
 func leaderFreeze() Workload { return leaderFailure("frozen", "SIGSTOP of the leader", true) }
@@ -111,46 +106,6 @@ func rollingRestart() Workload {
 				longest = max(longest, result.LongestPause)
 			}
 			return Values{LongestPause.Name: Milliseconds(longest)}, nil
-		},
-	}
-}
-
-// rejectedFollower counts elections while one follower sees a healthy leader as dead, and
-// while it reconnects. The groups are idle, so the follower's logs stay recent enough to win.
-func rejectedFollower() Workload {
-	const name = "rejected"
-	return Workload{
-		Name:        name,
-		Description: "elections while one follower's connections to the leader are rejected",
-		Exclusive:   true,
-		Proxied:     true,
-		Measure: func(ctx context.Context, t Trial) (Values, error) {
-			cluster, ok := t.Cluster.(driver.Rejecter)
-			if !ok {
-				return nil, errNoMembers
-			}
-			if err := sleep(ctx, t.KillAfter); err != nil {
-				return nil, err
-			}
-			leader, err := cluster.Leader(ctx, t.key(name))
-			if err != nil {
-				return nil, err
-			}
-			before, err := cluster.Counters(ctx)
-			if err != nil {
-				return nil, err
-			}
-			if err := cluster.Reject(ctx, leader); err != nil {
-				return nil, err
-			}
-			if err := errors.Join(sleep(ctx, t.Reject), cluster.Heal(), sleep(ctx, t.FailoverDuration/2)); err != nil {
-				return nil, err
-			}
-			after, err := cluster.Counters(ctx)
-			if err != nil {
-				return nil, err
-			}
-			return Values{Elections.Name: float64(sumOfTerms(after) - sumOfTerms(before))}, nil
 		},
 	}
 }

@@ -11,29 +11,36 @@ import (
 	"github.com/palisade-go/palisade/bench/loadgen"
 )
 
-// keyPattern is a named key access pattern.
-type keyPattern struct {
+// pattern is a named way to use locks.
+type pattern struct {
 	name, description string
-	keys              loadgen.Keys
+	plan              loadgen.Plan // without workers, prefix and times
 }
 
+const (
+	holdTime     = 2 * time.Millisecond
+	slowSyncTime = 2 * time.Millisecond
+)
+
 var (
-	ownKeys  = keyPattern{"own", "on uncontended keys", loadgen.Own}
-	oneKey   = keyPattern{"one", "on one key", loadgen.One}
-	manyKeys = keyPattern{"many", "acquiring 16 uncontended keys at once", loadgen.Many}
-	rwKey    = keyPattern{"rw", "on one read-write lock, 90% reads", loadgen.ReadWrite}
+	ownKeys  = pattern{"own", "on uncontended keys", loadgen.Plan{Keys: loadgen.Own}}
+	oneKey   = pattern{"one", "on one key", loadgen.Plan{Keys: loadgen.One}}
+	manyKeys = pattern{"many", "acquiring 16 uncontended keys at once", loadgen.Plan{Keys: loadgen.Many}}
 )
 
 // pairs measures the throughput and latency of acquire/release pairs, with
 // workers spread evenly over the pools.
-func pairs(k keyPattern, workers int) Workload {
+func pairs(k pattern, workers int) Workload {
 	name := fmt.Sprintf("%s-%d", k.name, workers)
 	return Workload{
 		Name:        name,
 		Description: fmt.Sprintf("%s %s", plural(workers, "worker"), k.description),
 		Workers:     workers,
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
-			plan := loadgen.Plan{Workers: workers, Keys: k.keys, Prefix: t.key(name), Warmup: t.Warmup, Duration: t.Duration}
+			plan := k.plan
+			plan.Workers = workers
+			plan.Prefix = t.key(name)
+			plan.Warmup, plan.Duration = t.Warmup, t.Duration
 			return measurePairs(ctx, t.Cluster.Pools(), plan)
 		},
 	}
@@ -56,6 +63,35 @@ func measurePairs(ctx context.Context, pools []driver.Pool, plan loadgen.Plan) (
 
 // Own returns the workload in which each worker uses its own keys.
 func Own(workers int) Workload { return pairs(ownKeys, workers) }
+
+// likeOwn returns a workload that differs from Own in one respect, and shares its rounds.
+func likeOwn(family, difference string, workers int, plan loadgen.Plan) Workload {
+	description := ownKeys.description + ", " + difference
+	return pairs(pattern{family, description, plan}, workers).comparedWith(Own(workers).Name)
+}
+
+func withHold(workers int) Workload {
+	return likeOwn("hold", fmt.Sprint("holding each for ", holdTime), workers, loadgen.Plan{Hold: holdTime})
+}
+
+func withTLS(workers int) Workload {
+	w := likeOwn("tls", "with mutual TLS", workers, loadgen.Plan{})
+	w.TLS = true
+	return w
+}
+
+func withSlowSyncs(workers int) Workload {
+	w := likeOwn("disk", fmt.Sprint("with log syncs of at least ", slowSyncTime), workers, loadgen.Plan{})
+	w.Systems = membersAndClients
+	w.SyncTime = slowSyncTime
+	return w
+}
+
+func withAsyncRelease(workers int) Workload {
+	w := likeOwn("async", "with ReleaseAsync", workers, loadgen.Plan{Async: true})
+	w.Systems = membersAndClients
+	return w
+}
 
 // onLeader is like own-1, but uses only the leader's pool. This is the best case for
 // a member, and therefore the strictest comparison for a client.

@@ -92,7 +92,7 @@ func TestPairs_PoolError(t *testing.T) {
 		}
 		return fakeResult(p, func(int) uint64 { return 1 }), nil
 	})
-	for _, name := range []string{"own-1", "own-16", "one-256", "many"} {
+	for _, name := range []string{"own-1", "own-16", "one-16", "many"} {
 		_, err := find(t, name).Measure(t.Context(), Trial{Cluster: c, Duration: time.Second})
 		require.ErrorIs(t, err, broken, name)
 	}

@@ -135,7 +135,6 @@ func delayed(where delayWorkers, groups int) Workload {
 		Systems:     membersOnly,
 		Comparison:  fmt.Sprintf("delay-%s-1", where),
 		Groups:      delayGroups,
-		Proxied:     true,
 		Delay:       memberDelay,
 		Long:        where == onEveryMember,
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
@@ -176,43 +175,6 @@ func delayed(where delayWorkers, groups int) Workload {
 		},
 	}
 }
-
-// allocated measures the heap memory that all members together allocate for a pair of a lone worker.
-func allocated() Workload {
-	const name = "allocated"
-	return Workload{
-		Name:        name,
-		Description: "cluster-wide heap allocation per pair, 1 worker",
-		Systems:     membersOnly,
-		Measure: func(ctx context.Context, t Trial) (Values, error) {
-			c, ok := t.Cluster.(driver.Counter)
-			if !ok {
-				return nil, errNoMembers
-			}
-			// To encode its histograms, a pool allocates as much as dozens of pairs do. The
-			// difference between a long and a short run leaves that out.
-			var bytes [2]float64
-			for i, iterations := range []int{1, 1 + allocatedPairs} {
-				plan := loadgen.Plan{Workers: 1, Prefix: t.key(name), Iterations: iterations, Duration: time.Hour}
-				before, err1 := c.Counters(ctx)
-				_, err2 := Run(ctx, t.Cluster.Pools(), plan)
-				after, err3 := c.Counters(ctx)
-				if err := errors.Join(err1, err2, err3); err != nil {
-					return nil, err
-				}
-				for member := range after {
-					bytes[i] += float64(after[member].Allocated - before[member].Allocated)
-				}
-			}
-			pairs := allocatedPairs * len(t.Cluster.Pools())
-			return Values{AllocatedPerPair.Name: (bytes[1] - bytes[0]) / float64(pairs) / 1000}, nil
-		},
-	}
-}
-
-// allocatedPairs is the number of pairs on each member in a turn. The median of the turns must not
-// omit allocations that occur only once in a few hundred log entries.
-const allocatedPairs = 100
 
 const (
 	saturatedWorkers = 256

@@ -88,19 +88,6 @@ func TestDelayed_PoolsAndKeys(t *testing.T) {
 	}
 }
 
-func TestAllocated_ExcludesCostOfRun(t *testing.T) {
-	const perRun, perPairAndMember = 2_000_000, 10_000
-	c := newFakeSharded(func(pool int, p loadgen.Plan, members []driver.Counters) {
-		members[pool].Allocated += perRun
-		for i := range members {
-			members[i].Allocated += uint64(p.Iterations) * perPairAndMember
-		}
-	})
-	v, err := find(t, "allocated").Measure(t.Context(), Trial{Cluster: c})
-	require.NoError(t, err)
-	require.Equal(t, Values{AllocatedPerPair.Name: 30}, v)
-}
-
 func TestSaturated_CountsEachNewTermOnce(t *testing.T) {
 	c := newFakeSharded(func(pool int, _ loadgen.Plan, members []driver.Counters) {
 		// Group 1 has had two elections and group 2 one. No member has seen them all.

@@ -29,11 +29,11 @@ type Workload struct {
 	Groups int
 	// Members, Clients and ClientProcesses size the cluster; see driver.Config.
 	Members, Clients, ClientProcesses int
-	// Proxied, TLS, Delay, LogBandwidth and MaxConnections set those fields of driver.Config.
-	Proxied, TLS   bool
-	Delay          time.Duration
-	LogBandwidth   int
-	MaxConnections int
+	// TLS, Delay, SyncTime, LogBandwidth and MaxConnections set those fields of driver.Config.
+	TLS             bool
+	Delay, SyncTime time.Duration
+	LogBandwidth    int
+	MaxConnections  int
 	// Long workloads need seconds for a turn, so they run in fewer rounds.
 	Long bool
 	// Exclusive workloads run once, on a new cluster, while no other cluster is open.
@@ -47,7 +47,7 @@ type Workload struct {
 func (w Workload) Config() driver.Config {
 	return driver.Config{
 		Groups: w.Groups, Members: w.Members, Clients: w.Clients, ClientProcesses: w.ClientProcesses,
-		Proxied: w.Proxied, TLS: w.TLS, Delay: w.Delay, LogBandwidth: w.LogBandwidth, MaxConnections: w.MaxConnections,
+		TLS: w.TLS, Delay: w.Delay, SyncTime: w.SyncTime, LogBandwidth: w.LogBandwidth, MaxConnections: w.MaxConnections,
 	}
 }
 
@@ -63,6 +63,9 @@ func (w Workload) comparedWith(name string) Workload {
 // membersOnly is the Systems of workloads that need Palisade members.
 var membersOnly = []string{"palisade"}
 
+// membersAndClients is the Systems of workloads that need Palisade.
+var membersAndClients = []string{"palisade", "clients"}
+
 // Trial holds the cluster and parameters for one measurement.
 type Trial struct {
 	Cluster driver.Cluster
@@ -73,8 +76,6 @@ type Trial struct {
 	// KillAfter is how long the crash workloads run before killing a process.
 	// FailoverDuration is the longest duration of the leader workload.
 	KillAfter, FailoverDuration time.Duration
-	// Reject is the duration of the fault in the rejected workload.
-	Reject time.Duration
 	// Saturate is the duration of the saturated workload.
 	Saturate time.Duration
 	// Flood is the measurement time of a turn of the noisy workloads.
@@ -101,20 +102,18 @@ func (e *UnsupportedError) Error() string { return e.Reason }
 func All() []Workload {
 	return slices.Concat([]Workload{
 		pairs(ownKeys, 1), onLeader(), pairs(ownKeys, 16), pairs(ownKeys, 256),
-		pairs(oneKey, 16), pairs(oneKey, 256).comparedWith("one-16"),
-		pairs(rwKey, 16), pairs(rwKey, 256),
-		pairs(manyKeys, 16),
-		allocated(), cached().comparedWith("own-1"), recall().comparedWith("own-1"),
-		holderCrash(), leaderCrash(), withGroups(leaderCrash(), 8).comparedWith("leader"), leaderFreeze(),
-		rollingRestart(), withGroups(rollingRestart(), 8), rejectedFollower(),
+		pairs(oneKey, 16), pairs(manyKeys, 16),
+		withHold(16), withHold(256), withTLS(16), withTLS(256), withSlowSyncs(1), withSlowSyncs(16), withSlowSyncs(256),
+		withAsyncRelease(1), withAsyncRelease(16),
+		cached().comparedWith("own-1"), recall().comparedWith("own-1"),
+		holderCrash(), leaderCrash(), leaderFreeze(), rollingRestart(),
 		bandwidth(1, false), bandwidth(3, false), bandwidth(3, true),
 		delayed(onLeaderOnly, 1), delayed(onLeaderOnly, delayGroups),
 		delayed(onFollowerOnly, 1), delayed(onFollowerOnly, delayGroups),
 		delayed(onEveryMember, 1), delayed(onEveryMember, delayGroups),
 		saturated(),
-		queue(10), queue(100_000).comparedWith("queue-10"),
 		busy("busy-alone", 0), busy("busy-shared", 1),
-		idle(0), idle(8), idle(32),
+		idle(0), idle(32),
 		renewing(), leases(), listPages(), spares(),
 	}, holderWorkloads(), noisyWorkloads(), Scale())
 }
@@ -170,16 +169,15 @@ type Metric struct {
 
 // The metrics of all workloads.
 var (
-	PairsPerSecond     = Metric{"pairs/s", "1/s", true}
-	ProposalsPerSecond = Metric{"proposals/s", "1/s", true}
-	AcquireP50         = Metric{"acquire p50", "ms", false}
-	AcquireP99         = Metric{"acquire p99", "ms", false}
-	AcquireP999        = Metric{"acquire p99.9", "ms", false}
-	ReleaseP50         = Metric{"release p50", "ms", false}
-	ReleaseP99         = Metric{"release p99", "ms", false}
-	ReleaseP999        = Metric{"release p99.9", "ms", false}
-	MaxWorkerPairs     = Metric{"max pairs/worker", "", false}
-	MinWorkerPairs     = Metric{"min pairs/worker", "", true}
+	PairsPerSecond = Metric{"pairs/s", "1/s", true}
+	AcquireP50     = Metric{"acquire p50", "ms", false}
+	AcquireP99     = Metric{"acquire p99", "ms", false}
+	AcquireP999    = Metric{"acquire p99.9", "ms", false}
+	ReleaseP50     = Metric{"release p50", "ms", false}
+	ReleaseP99     = Metric{"release p99", "ms", false}
+	ReleaseP999    = Metric{"release p99.9", "ms", false}
+	MaxWorkerPairs = Metric{"max pairs/worker", "", false}
+	MinWorkerPairs = Metric{"min pairs/worker", "", true}
 
 	ToNextGrant      = Metric{"to next grant", "ms", false}
 	ToNextGrantByTTL = Metric{"to next grant / TTL", "", false}
@@ -188,9 +186,8 @@ var (
 	FailedPairs      = Metric{"failed pairs", "", false}
 	LoadTime         = Metric{"time under load", "s", true}
 
-	LogUse           = Metric{"busiest log", "% of its bandwidth", false}
-	AllocatedPerPair = Metric{"allocated/pair", "kB", false}
-	CPU              = Metric{"CPU", "% of a core", false}
+	LogUse = Metric{"busiest log", "% of its bandwidth", false}
+	CPU    = Metric{"CPU", "% of a core", false}
 
 	HeapPerLease  = Metric{"heap/lease and replica", "B", false}
 	HeapReplica   = Metric{"heap/lease in replica state", "B", false}
@@ -224,10 +221,6 @@ var (
 	Replicas        = Metric{"replicas", "", false}
 	Leaders         = Metric{"leaders", "", false}
 
-	EnqueueTime = Metric{"enqueue", "ns", false}
-	CancelTime  = Metric{"cancel", "ns", false}
-	GrantTime   = Metric{"release and grant", "ns", false}
-
 	SyncP50      = Metric{"fdatasync p50", "ms", false}
 	SyncP99      = Metric{"fdatasync p99", "ms", false}
 	RoundTripP50 = Metric{"round trip p50", "ms", false}
@@ -236,13 +229,12 @@ var (
 
 // Metrics lists all metrics in table order.
 var Metrics = []Metric{
-	PairsPerSecond, ProposalsPerSecond, AcquireP50, AcquireP99, AcquireP999, ReleaseP50, ReleaseP99, ReleaseP999, MaxWorkerPairs, MinWorkerPairs,
-	ToNextGrant, ToNextGrantByTTL, LongestPause, Elections, FailedPairs, LoadTime, LogUse, AllocatedPerPair, CPU,
+	PairsPerSecond, AcquireP50, AcquireP99, AcquireP999, ReleaseP50, ReleaseP99, ReleaseP999, MaxWorkerPairs, MinWorkerPairs,
+	ToNextGrant, ToNextGrantByTTL, LongestPause, Elections, FailedPairs, LoadTime, LogUse, CPU,
 	HeapPerLease, HeapReplica, HeapHolder, Renewals, FillPerSecond, Startup, Rebuild, LeasesKept,
 	Holders, Heap, HeapLargest, HeapPerClient, StacksPerClient, Memory, CPUByClients, MemoryByClients, GrowthByClients,
 	Syncs, Allocation, PeakRate, MemoryBefore, PeakMemory,
 	CommandsApplied, LeasesStored, LogBytes, Connections, Replicas, Leaders,
-	EnqueueTime, CancelTime, GrantTime,
 	FirstPage, FirstPageClient, FirstPageRestart, PageP50, PageP99, PageMax, PageClientP50, PageClientP99, PageClientMax,
 	LeasesLost, NewClient, FloodCompleted, FloodFailed,
 	SyncP50, SyncP99, RoundTripP50, RoundTripP99,

@@ -19,9 +19,9 @@ func TestSelect(t *testing.T) {
 	for _, c := range []struct{ list, want string }{
 		{"", names(All())},
 		{"own-16", "own-16"},
-		{"one,own-1", "own-1 one-16 one-256"}, // run order
-		{"idle", "idle"},                      // an exact match takes precedence
-		{"rw", "rw-16 rw-256"},
+		{"one,own-1", "own-1 one-16"}, // run order
+		{"idle", "idle"},              // an exact match takes precedence
+		{"hold", "hold-16 hold-256"},
 		{"leases,leases", "leases"},
 	} {
 		selected, err := Select(c.list)

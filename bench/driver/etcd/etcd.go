@@ -24,7 +24,6 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
-	recipe "go.etcd.io/etcd/client/v3/experimental/recipes"
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.uber.org/zap"
 
@@ -337,20 +336,6 @@ func (l *locker) Acquire(ctx context.Context, keys []string) error {
 		}
 		l.held = append(l.held, mutex.Unlock)
 	}
-	return nil
-}
-
-// AcquireRW uses etcd's RWMutex recipe, which takes no context.
-func (l *locker) AcquireRW(_ context.Context, key string, shared bool) error {
-	mutex := recipe.NewRWMutex(l.session, "/"+key)
-	lock, unlock := mutex.Lock, mutex.Unlock
-	if shared {
-		lock, unlock = mutex.RLock, mutex.RUnlock
-	}
-	if err := lock(); err != nil {
-		return err
-	}
-	l.held = append(l.held, func(context.Context) error { return unlock() })
 	return nil
 }
 

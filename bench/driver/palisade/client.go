@@ -27,7 +27,6 @@ func (ClientDriver) Name() string { return "clients" }
 
 // Open implements driver.Driver.
 func (ClientDriver) Open(ctx context.Context, s driver.Config) (driver.Cluster, error) {
-	s.Proxied = false // clients need the advertised addresses
 	members, err := Open(ctx, s)
 	if err != nil {
 		return nil, err

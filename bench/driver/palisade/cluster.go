@@ -32,11 +32,11 @@ type Cluster struct {
 	clients []*process.Process // see driver.Config.ClientProcesses
 
 	logBandwidth   int
+	syncTime       time.Duration
 	maxConnections int
 	tags           []string // result of Tags, once known
 
-	delay   time.Duration
-	proxies map[link]func() // stop functions; nil unless Config.Proxied is set
+	proxies []func() // stop functions; nil unless Config.Delay is set
 }
 
 // Driver starts Palisade clusters.
@@ -109,7 +109,7 @@ func spawner(program string) func(dir, name, role string) (*process.Process, err
 func Open(ctx context.Context, s driver.Config) (*Cluster, error) {
 	members := cmp.Or(s.Members, driver.Members)
 	count := members
-	if s.Proxied {
+	if s.Delay > 0 {
 		count += members
 	}
 	ports, err := process.ReservePorts(count)
@@ -117,7 +117,7 @@ func Open(ctx context.Context, s driver.Config) (*Cluster, error) {
 		return nil, err
 	}
 	c := &Cluster{spawn: spawner(s.Program), dir: s.Dir, groups: s.Groups, ports: ports, nodes: make([]*process.Process, members)}
-	c.logBandwidth, c.delay = s.LogBandwidth, s.Delay
+	c.logBandwidth, c.syncTime = s.LogBandwidth, s.SyncTime
 	c.maxConnections = s.MaxConnections
 	if s.TLS {
 		c.certs = filepath.Join(s.Dir, "certs")
@@ -126,10 +126,11 @@ func Open(ctx context.Context, s driver.Config) (*Cluster, error) {
 			return nil, errors.Join(err, c.Close())
 		}
 	}
-	if s.Proxied {
-		c.proxies = map[link]func(){}
-		if err := c.Heal(); err != nil {
-			return nil, errors.Join(err, c.Close())
+	if s.Delay > 0 {
+		for i := range c.nodes {
+			if err := c.startProxy(i, s.Delay); err != nil {
+				return nil, errors.Join(err, c.Close())
+			}
 		}
 	}
 	for i := range c.nodes {
@@ -169,7 +170,7 @@ func nodeName(i int) string { return fmt.Sprint("node", i+1) }
 func (c *Cluster) start(ctx context.Context, i int) error {
 	args := c.openArgs(i, c.ports.Address(i))
 	if c.proxies != nil {
-		args.Advertise = c.proxyAddress(proxyHost, i)
+		args.Advertise = c.proxyAddress(i)
 	}
 	if err := os.MkdirAll(args.Dir, 0o755); err != nil {
 		return err
@@ -185,7 +186,7 @@ func (c *Cluster) start(ctx context.Context, i int) error {
 func (c *Cluster) openArgs(i int, listen string) OpenArgs {
 	args := OpenArgs{
 		Dir: filepath.Join(c.dir, nodeName(i)), NodeID: nodeNumber(i), Peers: map[number]string{}, Listen: listen,
-		Groups: c.groups, Certs: c.certs, LogBandwidth: c.logBandwidth, MaxConnections: c.maxConnections,
+		Groups: c.groups, Certs: c.certs, LogBandwidth: c.logBandwidth, SyncTime: c.syncTime, MaxConnections: c.maxConnections,
 	}
 	for j := range c.nodes {
 		args.Peers[nodeNumber(j)] = c.ports.Address(j)

@@ -52,10 +52,11 @@ type OpenArgs struct {
 	NodeID         number
 	Peers          map[number]string // the addresses at which the members listen
 	Listen         string
-	Advertise      string // set only with proxies; see proxyHost
+	Advertise      string // set only with proxies
 	Groups         int    // 0 selects the default
 	Certs          string // directory of the certificates, or empty for no TLS
 	LogBandwidth   int    // see driver.Config
+	SyncTime       time.Duration
 	MaxConnections int
 }
 
@@ -85,10 +86,7 @@ func (s OpenArgs) config() member.Config {
 
 // Open opens the node.
 func (n *Node) Open(s OpenArgs, _ *process.Empty) error {
-	n.throttle = throttleLog(s.LogBandwidth)
-	if s.Advertise != "" {
-		resolveAllTo(proxyIP(s.NodeID))
-	}
+	n.throttle = throttleLog(s.LogBandwidth, s.SyncTime)
 	node, err := member.Open(context.Background(), s.config())
 	if err != nil {
 		return err
@@ -162,14 +160,6 @@ func (n *Node) Leader(key string, leader *number) error {
 	return err
 }
 
-// FirstPeer reports the other member that has the lowest node ID.
-func (n *Node) FirstPeer(_ process.Empty, peer *number) (err error) {
-	self := n.node.Status().NodeID
-	peers := slices.DeleteFunc(admin.DescribeLocal(n.node).Members, func(m admin.Member) bool { return m.ID == self })
-	*peer, err = strconv.ParseUint(peers[0].Name, 10, 64)
-	return err
-}
-
 // HoldArgs are the arguments of Hold.
 type HoldArgs struct {
 	Key string
@@ -195,7 +185,13 @@ func (n *Node) Close() error {
 // locker implements loadgen.Locker. All workers of a node share its coordinator.
 type locker struct {
 	node  *coordinator.Coordinator
-	lease interface{ Release(context.Context) error } // nil if nothing is held
+	lease releaser // nil if nothing is held
+}
+
+// releaser is a Lease or a LeaseSet.
+type releaser interface {
+	Release(context.Context) error
+	ReleaseAsync() error
 }
 
 func (l *locker) Acquire(ctx context.Context, keys []string) error {
@@ -208,13 +204,6 @@ func (l *locker) Acquire(ctx context.Context, keys []string) error {
 	}
 	l.lease = leases
 	return nil
-}
-
-func (l *locker) AcquireRW(ctx context.Context, key string, shared bool) error {
-	if shared {
-		return l.acquire(ctx, key, coordinator.WithShared())
-	}
-	return l.acquire(ctx, key)
 }
 
 func (l *locker) AcquireCached(ctx context.Context, key string) error {
@@ -234,6 +223,15 @@ func (l *locker) Release(ctx context.Context) error {
 		return nil
 	}
 	err := l.lease.Release(ctx)
+	l.lease = nil
+	return err
+}
+
+func (l *locker) ReleaseAsync() error {
+	if l.lease == nil {
+		return nil
+	}
+	err := l.lease.ReleaseAsync()
 	l.lease = nil
 	return err
 }
