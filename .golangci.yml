@@ -35,7 +35,7 @@ linters:
     depguard:
       rules:
         dragonboat:
-          files: [$all, "!**/internal/member/raftnode/**", "!**/internal/member/raftlog/**", "!**/internal/member/raftdir/**", "!**/testing/clustersim/**", "!**/testing/testcluster/**", "!**/host/lag_test.go", "!**/integration/membership_test.go", "!**/internal/nosync/**", "!**/bench/**"]
+          files: [$all, "!**/internal/member/raftnode/**", "!**/internal/member/raftlog/**", "!**/internal/member/raftdir/**", "!**/testing/clustersim/**", "!**/testing/testcluster/**", "!**/host/lag_test.go", "!**/integration/membership_test.go", "!**/internal/nosync/**"]
           deny:
             - {pkg: github.com/lni, desc: use raftnode (decision 1)}
             - {pkg: github.com/cockroachdb/pebble$, desc: use pebble/v2 (decision 1)}
