@@ -174,15 +174,17 @@ func (d *dial) attempt(ctx context.Context, target string) (*Stream, []byte, err
 	case errors.As(err, &rejected):
 		return nil, nil, rejected
 	case !inTime, errors.Is(err, context.DeadlineExceeded): // raw is closed, even if the handshake succeeded
-		return nil, nil, fmt.Errorf("%s: handshake timed out", target)
+		return nil, nil, fmt.Errorf("%s: %w", target, errHandshakeTimedOut)
 	case err != nil:
 		return nil, nil, fmt.Errorf("%s: handshake failed: %w", target, err)
 	}
 	return newStream(h), reply, nil
 }
 
+var errHandshakeTimedOut = errors.New("handshake timed out")
+
 // failure selects the error for a failed dial. In order of precedence, it is
-// ErrClosed, the context's error, a rejection, ErrRefused or ErrUnreachable.
+// ErrClosed, the context's error, a rejection, ErrRefused, ErrHandshakeTimeout or ErrUnreachable.
 func (d *dial) failure(ctx context.Context) error {
 	switch {
 	case d.endpoint.ctx.Err() != nil:
@@ -199,6 +201,9 @@ func (d *dial) failure(ctx context.Context) error {
 		}
 		if errors.Is(err, osutil.ErrConnRefused) {
 			class = ErrRefused
+		}
+		if errors.Is(err, errHandshakeTimedOut) && !errors.Is(class, ErrRefused) {
+			class = ErrHandshakeTimeout
 		}
 		texts = append(texts, err.Error())
 	}

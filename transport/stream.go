@@ -15,6 +15,8 @@ import (
 const (
 	// checkInterval is the time between the calls of Stream.check, each of which sends an empty frame.
 	checkInterval = 2 * time.Second
+	// checkAlignment makes the checks of many streams coincide. Waking a thread costs more than a check.
+	checkAlignment = 50 * time.Millisecond
 	// receiveTimeout is how long a read may wait for a byte. Two empty frames in a row can be late.
 	receiveTimeout = 3 * checkInterval
 	// sendTimeout is how long a write of writeBytes may block. It is long because the kernel wakes
@@ -257,7 +259,8 @@ func (s *Stream) checkAndReschedule() error {
 	case s.writing.stalledFor() >= sendTimeout:
 		return errNotReading
 	}
-	s.timer.Reset(checkInterval)
+	now := time.Now()
+	s.timer.Reset(now.Add(checkInterval).Round(checkAlignment).Sub(now))
 	return nil
 }
 

@@ -16,11 +16,13 @@ import (
 const (
 	// renewalInterval is how often a Palisade client renews.
 	renewalInterval = driver.TTL / 4
-	connectTimeout  = 70 * time.Second
+	connectTimeout  = 2 * time.Minute
+	// maxStarting limits the clients that connect at once, because they share the cores of one machine.
+	maxStarting = 8
 
 	// The overload workloads find the peak with peakWorkers for each client. They then start pairs
 	// at overloadFactor times that rate, and each acquire waits for at most overloadTimeout.
-	peakWorkers     = 8
+	peakWorkers     = 2
 	overloadFactor  = 2
 	overloadTimeout = 5 * time.Second
 )
@@ -30,11 +32,11 @@ func holderWorkloads() []Workload {
 	const (
 		cost     = "cost of clients that hold one lease each"
 		faults   = "leases that 4,000 clients keep through a leader's crash and a rolling restart"
-		limit    = "cost of 1,000 clients, of which each member accepts fewer than half"
+		limit    = "cost of 1,000 clients, of which each member accepts at most 600"
 		overload = "500 clients hold one lease each, and request twice the peak rate"
 	)
 	limited := withHolders("limited", limit, 1000, (*holders).measureCost)
-	limited.MaxConnections = 900 // a tenant may have half
+	limited.MaxConnections = 1200 // a tenant may have half
 	slowDisk := withHolders("overload-disk", overload, 500, (*holders).measureOverload)
 	slowDisk.Systems = []string{"clients"}
 	slowDisk.LogBandwidth = 128 << 10
@@ -96,10 +98,13 @@ func (h *holders) connect(ctx context.Context, count int) error {
 	h.clients = make([]driver.Client, count)
 	h.leases = make([]driver.Lease, count)
 	errs := make([]error, count)
+	starting := make(chan struct{}, maxStarting)
 	start := time.Now()
 	interval := min(renewalInterval, h.trial.Settle) / time.Duration(count)
 	concurrently(count, func(i int) {
 		time.Sleep(time.Duration(i) * interval)
+		starting <- struct{}{}
+		defer func() { <-starting }()
 		h.clients[i], errs[i] = h.cluster.NewClient(ctx)
 		if errs[i] == nil {
 			h.leases[i], errs[i] = h.clients[i].Acquire(ctx, fmt.Sprint("holders/", i))

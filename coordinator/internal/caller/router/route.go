@@ -39,6 +39,7 @@ type Route struct {
 	searching  atomic.Bool // search is running
 	allLowDisk atomic.Bool // no member with free disk space passed the last search
 	switches   atomic.Uint64
+	timeout    atomic.Int64 // the session.Send.Timeout of the last proposal
 	watches    atomic.Int64 // queries that wait for a change
 	calls      atomic.Int64 // other queries and admin requests in progress
 	waiting    atomic.Bool  // for the result of a proposal; see EndWaiting
@@ -74,6 +75,7 @@ func newRoute(r *Router, group statemachine.GroupID, first target) *Route {
 		watched:           make(chan struct{}, 1),
 	}
 	rt.activate = sync.OnceFunc(func() { close(rt.activated) })
+	rt.timeout.Store(int64(r.cluster.ElectionTimeout))
 	rt.selectTarget(first)
 	if rt.keptByMember() || group == catalog.StorageGroup || rt.stable(first.node) {
 		rt.activate()
@@ -192,6 +194,7 @@ func (rt *Route) Propose(s session.Send) {
 	if !rt.used.Swap(true) {
 		wait.Notify(rt.preferenceChanged)
 	}
+	rt.timeout.Store(int64(s.Timeout))
 	current := rt.current.Load()
 	if conn, ok := current.Member.(*remote.Conn); ok && s.Delay > 0 {
 		// No caller waits for this renewal, so its timeout finds a frozen member soon enough. Pings
@@ -425,7 +428,9 @@ func (rt *Route) run() {
 // free disk space. It reports whether it did.
 func (rt *Route) returnToPreferred(current target) bool {
 	preferred := rt.preferred()
-	if preferred == current.node || rt.r.recentlyFull(preferred) {
+	connected := rt.canUseLocal() || len(rt.r.conns([]statemachine.NodeID{preferred})) > 0
+	mayDial := !rt.crowded() && slices.Contains(rt.dialable(), preferred)
+	if preferred == current.node || !connected && !mayDial {
 		return false
 	}
 	t, err := rt.checkPreferred(current, preferred)
@@ -497,6 +502,12 @@ func (rt *Route) search(grace time.Duration) {
 	rt.searching.Store(true)
 	defer rt.searching.Store(false)
 	headStart := min(grace, timing.grace)
+	attempt := time.Duration(rt.timeout.Load())
+	if rt.crowded() && grace > 0 {
+		// Under load, any member can be later than another. Each switch would add copies of the batches.
+		headStart = attempt
+		grace = attempt
+	}
 	if !rt.stable(current) {
 		// The current member is not worth keeping. Check the preferred one in its place, so that
 		// a client does not dial all members of the group if that one works.
@@ -514,8 +525,14 @@ func (rt *Route) search(grace time.Duration) {
 	others := time.After(headStart) // when to check the other members
 	passed := make(chan target)
 	checking := map[statemachine.NodeID]bool{}
+	var only []statemachine.NodeID // if not empty, no other member may be checked yet
+	var patience <-chan time.Time  // when to clear only
+	if rt.crowded() {
+		only = rt.firstToCheck()
+		patience = time.After(patienceAttempts * attempt)
+	}
 	start := func(id statemachine.NodeID) {
-		if checking[id] {
+		if checking[id] || len(only) > 0 && !slices.Contains(only, id) {
 			return
 		}
 		checking[id] = true
@@ -550,11 +567,17 @@ func (rt *Route) search(grace time.Duration) {
 			for _, id := range rt.placement().All() {
 				start(id)
 			}
+		case <-patience:
+			only = nil
+			others = time.After(0)
 		case <-rt.moved:
 			others = time.After(0)
 		case <-broken:
 			// The connection to the current member is gone, so stop waiting for that member.
 			broken = nil
+			if len(only) > 0 {
+				only = rt.firstToCheck()
+			}
 			grace = 0
 			others = time.After(0)
 			if bestRank == rankStable {
@@ -568,7 +591,9 @@ func (rt *Route) search(grace time.Duration) {
 				}
 			}
 		case <-seeds:
-			wait.Notify(rt.r.needSeeds)
+			if len(only) == 0 {
+				wait.Notify(rt.r.needSeeds)
+			}
 		case <-unready:
 			rt.setReady(false)
 		case t := <-passed:

@@ -151,9 +151,9 @@ const (
 	// scale with the election timeout, which a client learns from the first member.
 	minDiscoveryDelay = 50 * time.Millisecond
 	maxDiscoveryDelay = 2 * time.Second
-	// fullMemory is how long a process that has a member does not dial another that was at its limit of
-	// connections. The limit applies to a tenant, so each refusal costs a TLS handshake.
-	fullMemory = 5 * time.Minute
+	// The same after a dial for which isOverload is true.
+	minOverloadDelay = 4 * time.Second
+	maxOverloadDelay = 32 * time.Second
 	// unreachableLogDelay keeps a normal restart of a member from causing a warning.
 	unreachableLogDelay = 10 * time.Second
 )
@@ -190,11 +190,13 @@ func (r *Router) initLocked(cluster protocol.Cluster, first target) {
 		first.Attach(rt.Group)
 	}
 	close(r.connected)
-	for _, rt := range r.routes {
-		if r.ctx.Err() == nil {
-			r.wg.Go(rt.run)
-		}
+	if r.ctx.Err() != nil {
+		return
 	}
+	for _, rt := range r.routes {
+		r.wg.Go(rt.run)
+	}
+	r.wg.Go(r.keepStandbys)
 }
 
 // Initialized returns a channel that is closed when Connected becomes true. A Sink must
@@ -569,16 +571,12 @@ func (r *Router) redial(id statemachine.NodeID, m *member, address string, delay
 		m.err = err
 	}
 	m.dialing = false
+	m.backoff.Limit = r.timing.maxRedialDelay
+	if errors.Is(err, protocol.ErrOverQuota) {
+		m.backoff.Limit = maxOverloadDelay
+	}
 	m.dialAt = time.Now().Add(m.backoff.Next())
 	r.changed.Broadcast()
-}
-
-// recentlyFull reports whether a member has refused a connection because of its limit within fullMemory.
-func (r *Router) recentlyFull(id statemachine.NodeID) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	m := r.members[id]
-	return m != nil && errors.Is(m.err, protocol.ErrOverQuota) && time.Since(m.dialAt) < fullMemory
 }
 
 // recordFailedDial notes that a dial that began at start has failed. It returns true once for each
@@ -719,10 +717,11 @@ func (r *Router) discover() {
 		r.wg.Go(func() { _, _ = r.cfg.Endpoint.LookupHost(r.ctx, host) })
 	}
 	delay := wait.Backoff{Base: minDiscoveryDelay, Limit: maxDiscoveryDelay}
+	overloaded := wait.Backoff{Base: minOverloadDelay, Limit: maxOverloadDelay}
 	for r.ctx.Err() == nil && !r.Connected() {
 		r.dialSeeds(r.answered)
 		r.triedSeeds.Store(true)
-		wait.Sleep(r.ctx, delay.Next())
+		wait.Sleep(r.ctx, r.seedDelay(delay.Next(), &overloaded))
 	}
 	for {
 		select {
@@ -735,6 +734,22 @@ func (r *Router) discover() {
 			wait.Sleep(r.ctx, r.timing.seedPause)
 		}
 	}
+}
+
+// seedDelay returns usual, or the next delay of overloaded if the last round of dials has failed because
+// of a seed that is overloaded.
+func (r *Router) seedDelay(usual time.Duration, overloaded *wait.Backoff) time.Duration {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.Connected() && slices.ContainsFunc(slices.Collect(maps.Values(r.seeds)), isOverload) {
+		return overloaded.Next()
+	}
+	return usual
+}
+
+// isOverload reports whether a dial has failed in a way that more dials would make worse.
+func isOverload(err error) bool {
+	return errors.Is(err, protocol.ErrOverQuota) || errors.Is(err, transport.ErrHandshakeTimeout)
 }
 
 // answered reports whether a member has accepted this client, or has told it in the current round
@@ -754,9 +769,12 @@ func (r *Router) answered() bool {
 func (r *Router) hasEnough() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	found := func(id statemachine.NodeID) bool {
+		return r.hasConnLocked(id) || r.members[id] != nil && errors.Is(r.members[id].err, protocol.ErrOverQuota)
+	}
 	for _, rt := range r.routes {
 		hosts := rt.placement().All()
-		missing := len(slices.DeleteFunc(slices.Clone(hosts), r.hasConnLocked))
+		missing := len(slices.DeleteFunc(slices.Clone(hosts), found))
 		if !rt.Active() || missing == 0 {
 			continue
 		}

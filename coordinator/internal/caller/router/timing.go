@@ -45,6 +45,8 @@ type timing struct {
 	maxRedialDelay time.Duration
 	// seedPause follows each round of dials to the seeds, once the cluster is known.
 	seedPause time.Duration
+	// standbyInterval separates the rounds of Router.keepStandbys.
+	standbyInterval time.Duration
 }
 
 func newTiming(electionTimeout time.Duration) timing {
@@ -64,6 +66,7 @@ func newTiming(electionTimeout time.Duration) timing {
 		returnTimeout:      electionTimeout / 2,
 		minRedialDelay:     electionTimeout / 2,
 		maxRedialDelay:     electionTimeout,
+		standbyInterval:    20 * electionTimeout,
 		seedPause:          electionTimeout,
 	}
 }

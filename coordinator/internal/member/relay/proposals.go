@@ -24,15 +24,16 @@ type proposer struct {
 	inProgress atomic.Int32 // entries that wait, or that have been proposed and have no outcome yet
 	holding    atomic.Bool  // see holdBack
 
-	mu      sync.Mutex
-	waiting [][]byte // a goroutine runs drain while there are any
+	mu       sync.Mutex
+	waiting  [][]byte          // a goroutine runs drain while there are any
+	proposed map[string]uint64 // the numbers of the small entries that have no outcome yet; see progress
 }
 
 // proposer returns the connection's proposer for a group. Only the reader may call it.
 func (c *serverConn) proposer(group statemachine.GroupID) *proposer {
 	p := c.proposers[group]
 	if p == nil {
-		p = &proposer{c: c, group: group}
+		p = &proposer{c: c, group: group, proposed: map[string]uint64{}}
 		c.proposers[group] = p
 	}
 	return p
@@ -64,12 +65,15 @@ func (p *proposer) holdBack(entry []byte, delay time.Duration) bool {
 // submit proposes entry as soon as its window allows. It does not block.
 //
 // It drops the entry and returns false if too many are in progress. The process then resends it
-// after a timeout. It also drops the copy of an entry that is still waiting. A process resends
-// whatever takes long, and the copies would make its later entries take longer still.
+// after a timeout. It also drops the copy of an entry that is still waiting, here or in Raft.
+// A process resends whatever takes long, and the copies would make its later entries take longer still.
 func (p *proposer) submit(entry []byte) bool {
 	p.mu.Lock()
 	behindOthers := len(p.waiting) > 0
 	isCopy := slices.ContainsFunc(p.waiting, func(w []byte) bool { return bytes.Equal(w, entry) })
+	if number, ok := p.proposed[string(entry)]; ok && p.progress().queued(number, p.c.s.cluster.ElectionTimeout) {
+		isCopy = true
+	}
 	p.mu.Unlock()
 	if isCopy || p.inProgress.Load() >= wire.MaxProposals {
 		return false
@@ -124,9 +128,27 @@ func (p *proposer) waitForSlot(entry []byte) error {
 
 func (p *proposer) window(entry []byte) *window { return p.c.s.windows[p.group-1].forSize(len(entry)) }
 
+func (p *proposer) progress() *progress { return &p.c.s.progress[p.group-1] }
+
 // propose proposes an entry that has a slot of its window.
 func (p *proposer) propose(entry []byte) {
-	p.c.s.replicas.Propose(p.group, entry, p.c.s.cluster.ElectionTimeout, func(err error) {
+	timeout := p.c.s.cluster.ElectionTimeout
+	number := p.progress().proposed.Add(1)
+	// A process resends only small batches. Their windows are also large enough to
+	// spare the slots of lost entries for longer.
+	if len(entry) <= classBytes(1) {
+		timeout *= smallTimeoutFactor
+		p.mu.Lock()
+		p.proposed[string(entry)] = number
+		p.mu.Unlock()
+	}
+	p.c.s.replicas.Propose(p.group, entry, timeout, func(err error) {
+		if err == nil {
+			p.progress().last.Store(&appliedProposal{number, time.Now()})
+		}
+		p.mu.Lock()
+		delete(p.proposed, string(entry))
+		p.mu.Unlock()
 		p.window(entry).release(err)
 		p.finish(entry)
 	})
@@ -136,4 +158,29 @@ func (p *proposer) propose(entry []byte) {
 func (p *proposer) finish(entry []byte) {
 	p.inProgress.Add(-1)
 	p.c.buffered.Add(-goroutineBytes - len(entry))
+}
+
+// smallTimeoutFactor is how long a small entry can be known to be queued, in election timeouts.
+const smallTimeoutFactor = 10
+
+// progress tells a group's slow proposals from lost ones, which a process cannot. Otherwise:
+//
+//  1. A burst makes commits take longer than an attempt.
+//  2. Each of 2,000 sessions resends its batches once a second.
+//  3. The copies alone are more than the group can commit, so it never catches up.
+type progress struct {
+	proposed atomic.Uint64 // numbers the proposals of this Server
+	last     atomic.Pointer[appliedProposal]
+}
+
+type appliedProposal struct {
+	number uint64
+	at     time.Time
+}
+
+// queued reports whether a proposal without an outcome only waits for earlier ones. Raft applies a
+// member's proposals in order, so that is likely if the last to be applied was earlier, and recent.
+func (p *progress) queued(number uint64, electionTimeout time.Duration) bool {
+	last := p.last.Load()
+	return last != nil && last.number < number && time.Since(last.at) < electionTimeout
 }

@@ -95,6 +95,7 @@ type Server struct {
 	evaluating *fair.Semaphore
 	attaching  []*fair.Semaphore // locks, indexed by group - 1; see serverConn.attach
 	windows    []windows         // indexed by group - 1
+	progress   []progress        // indexed by group - 1
 
 	mu       sync.Mutex
 	access   policy.Rules
@@ -126,6 +127,7 @@ func NewServer(replicas protocol.Replicas, cluster protocol.Cluster, limits Limi
 		watches:     fair.NewQuota(limits.MaxWatches, "watches", "stop some, or raise ClientLimits.MaxWatches"),
 		decoding:    fair.NewSemaphore(maxDecoding),
 		evaluating:  fair.NewSemaphore(evaluationSlots(runtime.GOMAXPROCS(0))),
+		progress:    make([]progress, cluster.Groups),
 		rates:       map[fair.Tenant]*rates{},
 		conns:       map[*serverConn]struct{}{},
 		attached:    map[statemachine.Owner]*serverConn{},

@@ -1,0 +1,99 @@
+package router
+
+import (
+	"errors"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/caller/router/remote"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// A member is crowded if it has many client connections, and says so in its responses. Its clients
+// must then avoid dialing at the same time, because a TLS handshake costs as much as dozens of renewals:
+//
+//  1. The leader of 4,000 clients crashes, or just answers late.
+//  2. Every client dials both other members.
+//  3. The handshakes take all CPU time. They time out and are repeated, and no renewal gets through.
+//
+// So a client of a crowded member makes one more connection in advance, at a random time. That is its
+// standby. A search tries the connections that exist before it dials, and no route dials a member only
+// because that is the leader.
+
+const (
+	// patienceAttempts is how long a search tries the existing connections, in timeouts of a proposal. Those
+	// are at most TTL/8. A renewal that times out thus still leads to every member within 0.8*TTL.
+	patienceAttempts = 3
+	// fullMemory is how long a process that has a member does not dial another that was at its limit of
+	// connections. The limit applies to a tenant, so each refusal costs a TLS handshake.
+	fullMemory = 5 * time.Minute
+)
+
+// crowded reports whether the route's member was crowded at its last response.
+func (rt *Route) crowded() bool {
+	conn, ok := rt.current.Load().Member.(*remote.Conn)
+	return ok && conn.Crowded()
+}
+
+// firstToCheck returns the members with which the search of a crowded route begins. Those are the
+// connected ones, or else one other than that whose connection has ended.
+func (rt *Route) firstToCheck() []statemachine.NodeID {
+	current := rt.current.Load().node
+	var ids []statemachine.NodeID
+	for _, conn := range rt.r.conns(rt.placement().Stable) {
+		if conn.Err() == nil {
+			ids = append(ids, conn.Node)
+		}
+	}
+	others := slices.DeleteFunc(rt.dialable(), func(id statemachine.NodeID) bool { return id == current })
+	if len(ids) == 0 && len(others) > 0 {
+		choice := int(rt.Owner()[0]) // random, but the same for all routes
+		ids = append(ids, others[choice%len(others)])
+	}
+	return ids
+}
+
+// dialable returns the members with a stable replica that are neither connected nor full.
+func (rt *Route) dialable() []statemachine.NodeID {
+	rt.r.mu.Lock()
+	defer rt.r.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(rt.placement().Stable), func(id statemachine.NodeID) bool {
+		m := rt.r.members[id]
+		return m == nil || m.conn != nil || errors.Is(m.err, protocol.ErrOverQuota) && time.Since(m.dialAt) < fullMemory
+	})
+}
+
+// keepStandbys dials a standby for each crowded route that has been used, until the Router is closed.
+// The first round is at a random time, so the rounds of all clients are spread evenly.
+func (r *Router) keepStandbys() {
+	for pause := rand.N(r.timing.standbyInterval); wait.Sleep(r.ctx, pause); pause = r.timing.standbyInterval {
+		for _, rt := range r.routes {
+			if rt.used.Load() && rt.crowded() {
+				rt.dialStandby()
+			}
+		}
+	}
+}
+
+// dialStandby dials the group's members one at a time, for as long as exactly one is connected.
+func (rt *Route) dialStandby() {
+	ids := rt.dialable()
+	for _, i := range rand.Perm(len(ids)) {
+		if len(rt.r.conns(rt.placement().Stable)) != 1 {
+			return
+		}
+		rt.r.mu.Lock()
+		m := rt.r.members[ids[i]]
+		if m == nil || m.dialing {
+			rt.r.mu.Unlock()
+			return
+		}
+		m.dialing = true
+		address := m.address
+		rt.r.mu.Unlock()
+		rt.r.redial(ids[i], m, address, 0)
+	}
+}
