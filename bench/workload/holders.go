@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/palisade-go/palisade/bench/driver"
@@ -46,7 +47,7 @@ func holderWorkloads() []Workload {
 		withHolders("holders-4000", cost, 4000, (*holders).measureCost),
 		withHolders("reconnect", faults, 4000, (*holders).restartMembers),
 		limited,
-		withHolders("overload-cpu", overload, 500, (*holders).measureOverload),
+		withHolders("overload-cpu", overload, 500, (*holders).measureCPUOverload),
 		slowDisk,
 	}
 }
@@ -191,6 +192,29 @@ func (h *holders) restartMembers(ctx context.Context) error {
 	return errors.Join(err, sleep(ctx, h.trial.Idle))
 }
 
+// measureCPUOverload is like measureOverload, but stops the members for part of the time, as a CPU quota
+// does. Otherwise the clients, which share the machine, would be overloaded before the members are.
+func (h *holders) measureCPUOverload(ctx context.Context) error {
+	const running, stopped = 15 * time.Millisecond, 25 * time.Millisecond
+	signal := func(s syscall.Signal, pause time.Duration) {
+		for _, pid := range h.trial.Cluster.PIDs() {
+			_ = syscall.Kill(pid, s) // measureOverload fails if a member has exited
+		}
+		time.Sleep(pause)
+	}
+	var done atomic.Bool
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer done.Store(true)
+	wg.Go(func() {
+		for !done.Load() {
+			signal(syscall.SIGSTOP, stopped)
+			signal(syscall.SIGCONT, running)
+		}
+	})
+	return h.measureOverload(ctx)
+}
+
 // measureOverload compares the peak rate with that under overload. The overload lasts for
 // Trial.Idle twice. Only the second period counts, because the queues are still filling in the first.
 func (h *holders) measureOverload(ctx context.Context) error {
@@ -217,7 +241,10 @@ func (h *holders) measureOverload(ctx context.Context) error {
 		return float64(completed.Load()-before) / time.Since(start).Seconds(), err
 	}
 
-	peak, err := measure(h.trial.Settle, MemoryBefore, func(ctx context.Context) {
+	if err := sleep(ctx, h.trial.Settle); err != nil {
+		return err
+	}
+	peak, err := measure(h.trial.Idle, MemoryBefore, func(ctx context.Context) {
 		concurrently(peakWorkers*len(h.clients), func(int) {
 			for ctx.Err() == nil {
 				pair(ctx)

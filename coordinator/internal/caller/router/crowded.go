@@ -56,6 +56,14 @@ func (rt *Route) firstToCheck() []statemachine.NodeID {
 	return ids
 }
 
+// onlySlow reports whether the route's member responds, and a majority of the group is connected. Any
+// quorum then includes a connected member, so a further connection would probably not help.
+func (rt *Route) onlySlow() bool {
+	current := rt.current.Load()
+	stable := rt.placement().Stable
+	return !wait.IsClosed(current.Done()) && !current.silent() && 2*len(rt.r.conns(stable)) > len(stable)
+}
+
 // dialable returns the members with a stable replica that are neither connected nor full.
 func (rt *Route) dialable() []statemachine.NodeID {
 	rt.r.mu.Lock()

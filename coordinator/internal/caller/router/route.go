@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -527,6 +528,7 @@ func (rt *Route) search(grace time.Duration) {
 	checking := map[statemachine.NodeID]bool{}
 	var only []statemachine.NodeID // if not empty, no other member may be checked yet
 	var patience <-chan time.Time  // when to clear only
+	extended := false              // patience has been extended
 	if rt.crowded() {
 		only = rt.firstToCheck()
 		patience = time.After(patienceAttempts * attempt)
@@ -568,6 +570,11 @@ func (rt *Route) search(grace time.Duration) {
 				start(id)
 			}
 		case <-patience:
+			if !extended && rt.onlySlow() {
+				extended = true
+				patience = time.After(rand.N(timing.standbyInterval))
+				continue
+			}
 			only = nil
 			others = time.After(0)
 		case <-rt.moved:

@@ -813,8 +813,10 @@ func (r *Router) dialSeeds(done func() bool) {
 		record(seed, err)
 		staggered(ctx, hosts, func(host string) {
 			address := net.JoinHostPort(host, port)
-			_, err := r.dial(ctx, address)
-			record(address, err)
+			if !r.connectedTo(address) {
+				_, err := r.dial(ctx, address)
+				record(address, err)
+			}
 		})
 	})
 
@@ -832,6 +834,12 @@ func (r *Router) dialSeeds(done func() bool) {
 		r.rejected = ErrRejected
 	}
 	r.changed.Broadcast()
+}
+
+// connectedTo reports whether address is that of a connected member. A seed's address is not enough,
+// because a load balancer may lead to another member next time.
+func (r *Router) connectedTo(address string) bool {
+	return slices.ContainsFunc(r.Peers(), func(p protocol.Peer) bool { return p.Reachable && p.Address == address })
 }
 
 // staggered calls fn for each item in random order, until ctx is done. A call starts

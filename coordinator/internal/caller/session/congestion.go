@@ -16,12 +16,14 @@ const (
 	promptDivisor = 8
 
 	// The bounds of the window, and what a round trip within the target adds to it.
-	minWindow       = 1.0 / 16
+	minWindow       = 1.0 / 32
 	maxWindow       = batcher.MaxInflight * batcher.MaxCommands
 	windowIncrement = 1.0 / 8
 	// minGroupWindow is about the number of acquires that all sessions of a group may have in flight
 	// together, however long a commit takes.
-	minGroupWindow = 128
+	minGroupWindow = 64
+	// maxPauseTargets limits the pause between acquires, as a multiple of the target.
+	maxPauseTargets = 64
 )
 
 // congestion limits a session's acquires while its group is overloaded. It never limits renewals or
@@ -33,7 +35,7 @@ const (
 //  3. Renewals wait in the same queue, and every holder loses its lease.
 //
 // The excess must wait in the callers' processes instead, where it delays no renewal and is withdrawn
-// at no cost. So a session has a window of acquires in flight. It halves when a batch has queued for
+// at no cost. So a session has a window of acquires in flight. It at least halves when a batch has queued for
 // longer than a target, and grows otherwise. With thousands of sessions even one acquire from each is
 // too much, so a window below 1 stands for a pause between acquires. Both rules are from Kumar et al.,
 // "Swift: Delay is Simple and Effective for Congestion Control in the Datacenter", SIGCOMM 2020.
@@ -44,18 +46,19 @@ type congestion struct {
 	sentAt    clock.Instant      // of the last batch with acquires
 	reducedAt clock.Instant      // batches that were sent before this time do not change the window
 	index     statemachine.Index // of the last batch that was applied
-latency time.Duration // of that batch
+	latency   time.Duration      // of that batch
+	fastest   time.Duration      // the lowest latency of a batch with acquires
 }
 
 func newCongestion(attempt time.Duration) congestion {
-	return congestion{target: attempt / targetDivisor, window: maxWindow, reducedAt: math.MinInt64}
+	return congestion{target: attempt / targetDivisor, window: maxWindow, reducedAt: math.MinInt64, fastest: math.MaxInt64}
 }
 
 // applied adjusts the window after b has settled f, which was the log entry at index.
 func (c *congestion) applied(b *batcher.Batcher, f *batcher.Inflight, index statemachine.Index, now clock.Instant) {
 	entries := float64(index - c.index) // estimates the number of busy sessions
 	c.index = index
-c.latency = now.Sub(f.FirstSend) - f.Delay
+	c.latency = now.Sub(f.FirstSend) - f.Delay
 	if f.Acquires == 0 || f.FirstSend < c.reducedAt {
 		return
 	}
@@ -63,19 +66,21 @@ c.latency = now.Sub(f.FirstSend) - f.Delay
 	// The batcher measures the round trip anew after a switch of members, and with a lone batch. During
 	// an overload, the result includes the queue. Without a bound, that batch would seem prompt, so the
 	// window would double. The next batch would take twice as long, and be measured in the same way.
-	roundTrip := min(b.RoundTrip(), 2*c.target)
+	c.fastest = min(c.fastest, c.latency)
+	roundTrip := min(b.RoundTrip(), max(c.fastest, 2*c.target))
 	switch delay := c.latency - roundTrip; {
 	case delay > c.target:
 		// A delay alone does not prove overload. If a disk suddenly takes half a second for each sync,
 		// a smaller window shortens no commit. The window therefore keeps its share of minGroupWindow.
 		share := max(minGroupWindow/entries, minWindow)
+		factor := min(0.5, float64(c.target)/float64(delay))
 		used := min(c.window, acquires+float64(b.InflightAcquires()))
-		c.window = min(c.window, max(used/2, share))
+		c.window = min(c.window, max(used*factor, share))
 		c.reducedAt = now
 	case delay > c.target/promptDivisor:
-		c.window += windowIncrement * acquires / max(c.window, 1)
+		c.window += windowIncrement * min(acquires/c.window, c.window)
 	default:
-		c.window += acquires
+		c.window += min(acquires, c.window)
 	}
 	c.window = min(c.window, maxWindow)
 }
@@ -85,7 +90,8 @@ func (c *congestion) pauseEnd() clock.Instant {
 	if c.window >= 1 {
 		return math.MinInt64
 	}
-	return c.sentAt.Add(time.Duration(float64(c.target) / c.window))
+	pause := time.Duration(float64(c.latency) / c.window)
+	return c.sentAt.Add(min(pause, maxPauseTargets*c.target))
 }
 
 // room returns the number of acquires that a new batch may have.
@@ -103,7 +109,7 @@ func (c *congestion) room(b *batcher.Batcher, now clock.Instant) int {
 // Soon the oldest request is always almost 5 seconds old. If that one were sent, its caller would give
 // up during the commit. The group would be fully loaded, and no call would succeed.
 func (s *Session) shed(room int, now clock.Instant) {
-	if longestPause := s.congestion.target * (1 / minWindow); now > s.settledAt.Add(longestPause) {
+	if now > max(s.settledAt, s.congestion.pauseEnd()).Add(s.cfg.Attempt) {
 		return // the session was idle, and its last latency says nothing about the present
 	}
 	grantAt := now.Add(2 * s.congestion.latency) // the next commit may take longer
