@@ -23,14 +23,12 @@ import (
 // standby. A search tries the connections that exist before it dials, and no route dials a member only
 // because that is the leader.
 
-const (
-	// patienceAttempts is how long a search tries the existing connections, in timeouts of a proposal. Those
-	// are at most TTL/8. A renewal that times out thus still leads to every member within 0.8*TTL.
-	patienceAttempts = 3
-	// fullMemory is how long a process that has a member does not dial another that was at its limit of
-	// connections. The limit applies to a tenant, so each refusal costs a TLS handshake.
-	fullMemory = 5 * time.Minute
-)
+// fullMemory is how long a process that has a member does not dial another that was at its limit of
+// connections. The limit applies to a tenant, so each refusal costs a TLS handshake.
+const fullMemory = 5 * time.Minute
+
+// crowded reports whether any route is crowded.
+func (r *Router) crowded() bool { return slices.ContainsFunc(r.routes, (*Route).crowded) }
 
 // crowded reports whether the route's member was crowded at its last response.
 func (rt *Route) crowded() bool {
@@ -56,13 +54,39 @@ func (rt *Route) firstToCheck() []statemachine.NodeID {
 	return ids
 }
 
-// onlySlow reports whether the route's member responds, and a majority of the group is connected. Any
-// quorum then includes a connected member, so a further connection would probably not help.
-func (rt *Route) onlySlow() bool {
-	current := rt.current.Load()
-	stable := rt.placement().Stable
-	return !wait.IsClosed(current.Done()) && !current.silent() && 2*len(rt.r.conns(stable)) > len(stable)
+// idle reports whether nothing waits for the route's member.
+func (rt *Route) idle() bool {
+	return !rt.waiting.Load() && rt.calls.Load() == 0 && rt.watches.Load() == 0
 }
+
+// useStandby switches a crowded route whose connection has ended to another connection, and reports
+// whether it did. It saves the check, because a request that times out starts a search anyway.
+//
+// An idle route first waits for its next request, or for a random time. The switches of the holders
+// are thus spread like their renewals, and those of unused routes do not compete with them.
+func (rt *Route) useStandby() bool {
+	if !rt.crowded() {
+		return false
+	}
+	if rt.idle() {
+		select {
+		case <-rt.suspected:
+		case <-time.After(rand.N(rt.r.timing.standbyInterval)):
+		case <-rt.r.ctx.Done():
+		}
+	}
+	for _, conn := range rt.r.conns(rt.placement().Stable) {
+		if conn.Err() == nil && conn.Accepting() == nil && rt.ready.Load() {
+			rt.use(target{conn, conn.Node})
+			return true
+		}
+	}
+	return false
+}
+
+// dialDelay returns how long the search of a crowded route keeps to firstToCheck. A renewal is due after
+// 0.25*TTL, and times out within 0.16*TTL. After a further 0.4*TTL, its lease is thus still valid.
+func dialDelay(ttl time.Duration) time.Duration { return ttl/5 + rand.N(ttl/5+1) }
 
 // dialable returns the members with a stable replica that are neither connected nor full.
 func (rt *Route) dialable() []statemachine.NodeID {

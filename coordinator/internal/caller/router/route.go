@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -40,7 +39,7 @@ type Route struct {
 	searching  atomic.Bool // search is running
 	allLowDisk atomic.Bool // no member with free disk space passed the last search
 	switches   atomic.Uint64
-	timeout    atomic.Int64 // the session.Send.Timeout of the last proposal
+	ttl        atomic.Int64 // the session.Send.TTL of the last proposal
 	watches    atomic.Int64 // queries that wait for a change
 	calls      atomic.Int64 // other queries and admin requests in progress
 	waiting    atomic.Bool  // for the result of a proposal; see EndWaiting
@@ -76,7 +75,6 @@ func newRoute(r *Router, group statemachine.GroupID, first target) *Route {
 		watched:           make(chan struct{}, 1),
 	}
 	rt.activate = sync.OnceFunc(func() { close(rt.activated) })
-	rt.timeout.Store(int64(r.cluster.ElectionTimeout))
 	rt.selectTarget(first)
 	if rt.keptByMember() || group == catalog.StorageGroup || rt.stable(first.node) {
 		rt.activate()
@@ -195,9 +193,9 @@ func (rt *Route) Propose(s session.Send) {
 	if !rt.used.Swap(true) {
 		wait.Notify(rt.preferenceChanged)
 	}
-	rt.timeout.Store(int64(s.Timeout))
+	rt.ttl.Store(int64(s.TTL))
 	current := rt.current.Load()
-	if conn, ok := current.Member.(*remote.Conn); ok && s.Delay > 0 {
+	if conn, ok := current.Member.(*remote.Conn); ok && s.Delay > 0 && conn.Err() == nil {
 		// No caller waits for this renewal, so its timeout finds a frozen member soon enough. Pings
 		// during the delay would cost the member more than the renewal does.
 		conn.ProposeWithin(rt.Group, s.Data, s.Delay)
@@ -205,7 +203,11 @@ func (rt *Route) Propose(s session.Send) {
 	}
 	rt.waiting.Store(true)
 	current.Propose(rt.Group, s.Data, s.Timeout, func() { rt.sink.Failed(s.Number, s.Attempt) })
-	rt.expectResponse(current.target)
+	if wait.IsClosed(current.Done()) && rt.crowded() {
+		wait.Notify(rt.suspected) // see useStandby
+	} else if !s.Renewal || !rt.crowded() {
+		rt.expectResponse(current.target)
+	}
 }
 
 // Query reads the group's state. The result reflects at least the entries already
@@ -402,7 +404,9 @@ func (rt *Route) run() {
 		case <-rt.suspected:
 			rt.search(timing.grace)
 		case <-current.Done():
-			rt.search(0)
+			if !rt.useStandby() {
+				rt.search(0)
+			}
 		case <-rt.moved:
 			delay.Reset()
 			retry = nil
@@ -430,8 +434,7 @@ func (rt *Route) run() {
 func (rt *Route) returnToPreferred(current target) bool {
 	preferred := rt.preferred()
 	connected := rt.canUseLocal() || len(rt.r.conns([]statemachine.NodeID{preferred})) > 0
-	mayDial := !rt.crowded() && slices.Contains(rt.dialable(), preferred)
-	if preferred == current.node || !connected && !mayDial {
+	if preferred == current.node || !connected && !slices.Contains(rt.dialable(), preferred) {
 		return false
 	}
 	t, err := rt.checkPreferred(current, preferred)
@@ -447,15 +450,15 @@ func (rt *Route) returnToPreferred(current target) bool {
 func (rt *Route) lastResort() bool { return rt.allLowDisk.Load() || !rt.stable(rt.current.Load().node) }
 
 // preferred returns the member that the route should use if it is healthy. That is this process if
-// it has a stable replica, or else the leader once the process has proposed a batch. Otherwise it
-// is the current member, or any member with a stable replica if the current one has none.
+// it has a stable replica, or else the leader once the process has proposed a batch, unless the route is
+// crowded. Otherwise it is the current member, or any member with a stable replica if the current one has none.
 func (rt *Route) preferred() statemachine.NodeID {
 	s := rt.Status()
 	stable := rt.placement().Stable
 	switch {
 	case rt.canUseLocal():
 		return rt.r.cfg.Process.Node
-	case rt.used.Load() && rt.stable(s.Leader):
+	case rt.used.Load() && rt.stable(s.Leader) && !rt.crowded():
 		return s.Leader
 	case !rt.stable(s.Via) && len(stable) > 0:
 		return rt.r.pick(stable)
@@ -503,11 +506,11 @@ func (rt *Route) search(grace time.Duration) {
 	rt.searching.Store(true)
 	defer rt.searching.Store(false)
 	headStart := min(grace, timing.grace)
-	attempt := time.Duration(rt.timeout.Load())
+	ttl := cmp.Or(time.Duration(rt.ttl.Load()), rt.r.cfg.TTL)
 	if rt.crowded() && grace > 0 {
 		// Under load, any member can be later than another. Each switch would add copies of the batches.
-		headStart = attempt
-		grace = attempt
+		grace = min(ttl/8, timing.watchGrace)
+		headStart = grace
 	}
 	if !rt.stable(current) {
 		// The current member is not worth keeping. Check the preferred one in its place, so that
@@ -528,10 +531,9 @@ func (rt *Route) search(grace time.Duration) {
 	checking := map[statemachine.NodeID]bool{}
 	var only []statemachine.NodeID // if not empty, no other member may be checked yet
 	var patience <-chan time.Time  // when to clear only
-	extended := false              // patience has been extended
 	if rt.crowded() {
 		only = rt.firstToCheck()
-		patience = time.After(patienceAttempts * attempt)
+		patience = time.After(dialDelay(ttl))
 	}
 	start := func(id statemachine.NodeID) {
 		if checking[id] || len(only) > 0 && !slices.Contains(only, id) {
@@ -570,11 +572,6 @@ func (rt *Route) search(grace time.Duration) {
 				start(id)
 			}
 		case <-patience:
-			if !extended && rt.onlySlow() {
-				extended = true
-				patience = time.After(rand.N(timing.standbyInterval))
-				continue
-			}
 			only = nil
 			others = time.After(0)
 		case <-rt.moved:
@@ -745,6 +742,9 @@ func (s source) Leader(info protocol.LeaderInfo) {
 	rt.reported = true
 	rt.mu.Unlock()
 
+	if rt.crowded() && rt.idle() {
+		return
+	}
 	if info.Leader == 0 {
 		wait.Notify(rt.suspected)
 	} else if !initial {

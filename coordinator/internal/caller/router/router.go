@@ -572,7 +572,7 @@ func (r *Router) redial(id statemachine.NodeID, m *member, address string, delay
 	}
 	m.dialing = false
 	m.backoff.Limit = r.timing.maxRedialDelay
-	if errors.Is(err, protocol.ErrOverQuota) {
+	if errors.Is(err, protocol.ErrOverQuota) || r.crowded() && !errors.Is(err, transport.ErrRefused) {
 		m.backoff.Limit = maxOverloadDelay
 	}
 	m.dialAt = time.Now().Add(m.backoff.Next())
@@ -731,7 +731,11 @@ func (r *Router) discover() {
 		}
 		if !r.hasEnough() {
 			r.dialSeeds(r.hasEnough)
-			wait.Sleep(r.ctx, r.timing.seedPause)
+			pause := r.timing.seedPause
+			if r.crowded() {
+				pause += rand.N(r.timing.standbyInterval)
+			}
+			wait.Sleep(r.ctx, pause)
 		}
 	}
 }
