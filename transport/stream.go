@@ -19,6 +19,9 @@ const (
 	checkAlignment = 50 * time.Millisecond
 	// receiveTimeout is how long a read may wait for a byte. Two empty frames in a row can be late.
 	receiveTimeout = 3 * checkInterval
+	// clientFactor multiplies checkInterval and receiveTimeout for the frames of a client. With thousands of clients, their empty
+	// frames would outnumber all others. A member needs them only to free a dead client's connection.
+	clientFactor = 5
 	// sendTimeout is how long a write of writeBytes may block. It is long because the kernel wakes
 	// a writer only after a third of the socket's buffer, which may be megabytes, has drained.
 	sendTimeout = 30 * time.Second
@@ -57,6 +60,7 @@ type Stream struct {
 	sending chan struct{} // a lock; waiting for a mutex would stop a synctest clock
 	sendErr error         // guarded by sending
 	writing progress
+	checks  atomic.Uint64 // calls of check
 
 	mu    sync.Mutex
 	timer *time.Timer // calls check
@@ -64,7 +68,6 @@ type Stream struct {
 
 var (
 	errStreamClosed = fmt.Errorf("%w: stream was closed locally", ErrClosed)
-	errSilent       = fmt.Errorf("%w: nothing received for %v", ErrUnreachable, receiveTimeout)
 	errNotReading   = fmt.Errorf("%w: nothing could be sent for %v", ErrUnreachable, sendTimeout)
 )
 
@@ -238,6 +241,9 @@ func (s *Stream) check() {
 	if s.trust != nil {
 		s.trust.startCheck()
 	}
+	if s.endpoint.self.Client != "" && s.checks.Add(1)%clientFactor != 0 {
+		return
+	}
 	select {
 	case s.sending <- struct{}{}:
 		defer func() { <-s.sending }()
@@ -251,11 +257,15 @@ func (s *Stream) check() {
 func (s *Stream) checkAndReschedule() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	timeout := receiveTimeout
+	if s.peer.Client != "" {
+		timeout *= clientFactor
+	}
 	switch {
 	case s.ctx.Err() != nil:
 		return context.Cause(s.ctx)
-	case s.reading.stalledFor() >= receiveTimeout:
-		return errSilent
+	case s.reading.stalledFor() >= timeout:
+		return fmt.Errorf("%w: nothing received for %v", ErrUnreachable, timeout)
 	case s.writing.stalledFor() >= sendTimeout:
 		return errNotReading
 	}

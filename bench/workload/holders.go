@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime/debug"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -72,6 +73,8 @@ func withHolders(name, description string, count int, measure func(*holders, con
 		Exclusive:   true,
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
 			h := &holders{trial: t, cluster: t.Cluster.(driver.ClientServer), values: Values{}}
+			// A collection in this process delays all clients at once, which separate processes would not see.
+			defer debug.SetGCPercent(debug.SetGCPercent(300))
 			defer h.close()
 			if err := h.connect(ctx, min(count, t.Holders)); err != nil {
 				return nil, err

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/caller/router/remote"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
@@ -85,8 +86,8 @@ func (rt *Route) useStandby() bool {
 }
 
 // dialDelay returns how long the search of a crowded route keeps to firstToCheck. A renewal is due after
-// 0.25*TTL, and times out within 0.16*TTL. After a further 0.4*TTL, its lease is thus still valid.
-func dialDelay(ttl time.Duration) time.Duration { return ttl/5 + rand.N(ttl/5+1) }
+// 0.25*TTL, and is retried within 0.32*TTL. After a further 0.25*TTL, its lease is thus still valid.
+func dialDelay(ttl time.Duration) time.Duration { return ttl/8 + rand.N(ttl/8+1) }
 
 // dialable returns the members with a stable replica that are neither connected nor full.
 func (rt *Route) dialable() []statemachine.NodeID {
@@ -99,33 +100,41 @@ func (rt *Route) dialable() []statemachine.NodeID {
 }
 
 // keepStandbys dials a standby for each crowded route that has been used, until the Router is closed.
-// The first round is at a random time, so the rounds of all clients are spread evenly.
+// The first round is at a random time, so the rounds of all clients are spread evenly. A route whose
+// proposal is late skips its round, so the dials stop if they overload the members.
 func (r *Router) keepStandbys() {
 	for pause := rand.N(r.timing.standbyInterval); wait.Sleep(r.ctx, pause); pause = r.timing.standbyInterval {
 		for _, rt := range r.routes {
-			if rt.used.Load() && rt.crowded() {
+			if rt.used.Load() && rt.crowded() && !rt.late.Load() {
 				rt.dialStandby()
 			}
 		}
 	}
 }
 
-// dialStandby dials the group's members one at a time, for as long as exactly one is connected.
+// dialStandby dials a random member of the group once, if exactly one is connected.
 func (rt *Route) dialStandby() {
+	r := rt.r
 	ids := rt.dialable()
-	for _, i := range rand.Perm(len(ids)) {
-		if len(rt.r.conns(rt.placement().Stable)) != 1 {
-			return
-		}
-		rt.r.mu.Lock()
-		m := rt.r.members[ids[i]]
-		if m == nil || m.dialing {
-			rt.r.mu.Unlock()
-			return
-		}
-		m.dialing = true
-		address := m.address
-		rt.r.mu.Unlock()
-		rt.r.redial(ids[i], m, address, 0)
+	if len(ids) == 0 || len(r.conns(rt.placement().Stable)) != 1 {
+		return
 	}
+	id := r.pick(ids)
+	r.mu.Lock()
+	m := r.members[id]
+	if m == nil || m.dialing {
+		r.mu.Unlock()
+		return
+	}
+	m.dialing = true
+	address := m.address
+	r.mu.Unlock()
+	r.redial(id, m, address, 0)
+}
+
+// earlyRetry reports whether s repeats a renewal that its lease does not need yet. A crowded route
+// skips those, and so retries after at most 0.32*TTL. Otherwise a member that is a second late would
+// get a copy and a check from each client in every second, which is eight times the usual load.
+func earlyRetry(s session.Send) bool {
+	return s.Renewal && s.Retry && time.Duration(s.Attempt)*s.Timeout <= s.TTL/4
 }

@@ -36,6 +36,7 @@ type Route struct {
 	current    atomic.Pointer[selection]
 	used       atomic.Bool // the process has proposed a batch
 	ready      atomic.Bool // see Status.Ready
+	late       atomic.Bool // the last proposal was a retry
 	searching  atomic.Bool // search is running
 	allLowDisk atomic.Bool // no member with free disk space passed the last search
 	switches   atomic.Uint64
@@ -184,6 +185,11 @@ func (rt *Route) Propose(s session.Send) {
 	if rt.r.latest.Load().Recovering {
 		// Members drop all proposals during the recovery wait. When it ends, the Router calls
 		// Sink.Resend, and the session proposes the batch again.
+		return
+	}
+	rt.late.Store(s.Retry)
+	if rt.crowded() && earlyRetry(s) {
+		rt.waiting.Store(true) // so that a new leader causes a resend
 		return
 	}
 	if s.Retry { // the previous attempt failed or timed out
