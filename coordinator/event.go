@@ -114,7 +114,8 @@ type LateReleaseEvent struct {
 }
 
 // CommitEvent reports that a batch of this process's commands was committed and
-// applied. Every batch also renews its leases in the group.
+// applied. Every batch also renews its leases in the group. If it has no other purpose, Duration
+// includes up to 1% of the TTL, for which a member collects the renewals of its clients.
 type CommitEvent struct {
 	At            time.Time
 	Group         int

@@ -34,7 +34,8 @@
 // TCP cannot tell whether the peer is there. Each side of a stream sends an empty frame every 2
 // seconds, and breaks the stream when Receive has waited 6 to 8 seconds for a byte. A Send that
 // makes no progress for 30 seconds also breaks it. Progress is seen in units of a TLS record or a
-// write, so a stream that carries large frames needs about 3 KiB per second.
+// write, so a stream that carries large frames needs about 3 KiB per second. Clients can be
+// thousands, so one sends an empty frame only every 10 seconds, and its peer waits for 30.
 //
 // # Trust
 //

@@ -20,9 +20,14 @@ import (
 //  2. Every client dials both other members.
 //  3. The handshakes take all CPU time. They time out and are repeated, and no renewal gets through.
 //
-// So a client of a crowded member makes one more connection in advance, at a random time. That is its
-// standby. A search tries the connections that exist before it dials, and no route dials a member only
-// because that is the leader.
+// Checks, pings and retries multiply the load in the same way. So a route to a crowded member, or
+// crowded route, does only what its callers and leases need:
+//
+//   - It stays with its member, whichever is the leader.
+//   - It has one more connection, the standby, which is dialed in advance; see keepStandbys.
+//   - A search tries the existing connections before it dials; see firstToCheck.
+//   - While it is idle, it ignores elections, and does not hurry to replace a connection; see useStandby.
+//   - A renewal causes no pings, and is retried later; see earlyRetry.
 
 // fullMemory is how long a process that has a member does not dial another that was at its limit of
 // connections. The limit applies to a tenant, so each refusal costs a TLS handshake.

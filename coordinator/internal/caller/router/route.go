@@ -537,7 +537,7 @@ func (rt *Route) search(grace time.Duration) {
 	checking := map[statemachine.NodeID]bool{}
 	var only []statemachine.NodeID // if not empty, no other member may be checked yet
 	var patience <-chan time.Time  // when to clear only
-	if rt.crowded() {
+	if rt.crowded() && !rt.allLowDisk.Load() {
 		only = rt.firstToCheck()
 		patience = time.After(dialDelay(ttl))
 	}

@@ -22,6 +22,8 @@
 // A healthy route is checked only while a key is watched, so an idle client causes no reads.
 // A client does not dial the members of a group until it needs that group; see [Route.Active].
 //
+// These rules change for a member that has many clients; see crowded.go.
+//
 // A Router serves one cluster. After a recovery, a process continues with the result of
 // [Router.Next]. So does a client that was evicted.
 package router

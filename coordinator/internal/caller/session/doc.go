@@ -74,6 +74,10 @@
 // the request has ended meanwhile. It does the same before it resubmits a request that
 // may have been granted without its knowledge.
 //
+// # Overload
+//
+// While commits take long, the session limits the acquires in flight; see congestion.go.
+//
 // # Stalled sessions
 //
 // A session is stalled if it has batches in flight but has seen none applied for its shortest TTL
