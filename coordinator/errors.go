@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -210,7 +211,8 @@ func (c *Coordinator) unavailable(cause error) error {
 		err = fmt.Errorf("%w; after a recovery, the cluster waits for old leases to expire", err)
 	}
 	err = appendPeerErrors(err, health.Peers)
-	if c.host == nil && !c.view().router.Connected() && !errors.Is(err, ErrPeerRejected) {
+	full := slices.ContainsFunc(health.Peers, func(p protocol.Peer) bool { return errors.Is(p.Err, protocol.ErrOverQuota) })
+	if c.host == nil && !c.view().router.Connected() && !full && !errors.Is(err, ErrPeerRejected) {
 		err = fmt.Errorf("%w; check that the members are running and that ClientConfig.Seeds matches their Config.Seeds", err)
 	}
 	return err

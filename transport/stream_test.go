@@ -206,6 +206,23 @@ func TestLiveness_Stall(t *testing.T) {
 	}
 }
 
+func TestLiveness_Client(t *testing.T) {
+	withBothModes(t, func(t *testing.T, n *testNetwork) {
+		ended := make(chan error, 1)
+		n.listener(func(r *transport.Request) {
+			stream, _ := r.Accept(nil)
+			ended <- <-receiveError(stream)
+		})
+		client := n.endpoint(dialerAddress, transport.Identity{Cluster: dialerID.Cluster, Client: "app"})
+		receiveError(client.mustDial(t, listenerAddress))
+		time.Sleep(time.Minute + time.Second)
+		n.Stall(dialerAddress, listenerAddress)
+		start := time.Now()
+		require.ErrorIs(t, <-ended, transport.ErrUnreachable)
+		require.InDelta(t, 30, time.Since(start).Seconds(), 2)
+	})
+}
+
 func TestLiveness_SlowLinkIsNotAStall(t *testing.T) {
 	withBothModes(t, func(t *testing.T, n *testNetwork) {
 		const size, rate = 1 << 20, 4 << 10

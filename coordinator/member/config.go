@@ -165,7 +165,7 @@ type Config struct {
 // members. Zero fields select the defaults.
 type ClientLimits struct {
 	// MaxConnections limits the client connections of this member. Each client makes
-	// at most one. Clients of one tenant can together use at most half of the
+	// at most one to each member. Clients of one tenant can together use at most half of the
 	// capacity that other tenants are not using, and a sixteenth always remains for admins.
 	// The default is 8,192.
 	//

@@ -62,7 +62,7 @@ func (rt *Route) firstToCheck() []statemachine.NodeID {
 
 // idle reports whether nothing waits for the route's member.
 func (rt *Route) idle() bool {
-	return !rt.waiting.Load() && rt.calls.Load() == 0 && rt.watches.Load() == 0
+	return !rt.proposing.Load() && rt.calls.Load() == 0 && rt.watches.Load() == 0
 }
 
 // useStandby switches a crowded route whose connection has ended to another connection, and reports
@@ -132,13 +132,15 @@ func (rt *Route) dialStandby() {
 		return
 	}
 	m.dialing = true
+	m.backoff.Reset() // the failures of these rounds must not delay a search
 	address := m.address
 	r.mu.Unlock()
 	r.redial(id, m, address, 0)
 }
 
 // earlyRetry reports whether s repeats a renewal that its lease does not need yet. A crowded route
-// skips those, and so retries after at most 0.32*TTL. Otherwise a member that is a second late would
+// skips those, and so retries after at most TTL/4 plus 25% of jitter, which is 0.32*TTL.
+// Otherwise a member that is a second late would
 // get a copy and a check from each client in every second, which is eight times the usual load.
 func earlyRetry(s session.Send) bool {
 	return s.Renewal && s.Retry && time.Duration(s.Attempt)*s.Timeout <= s.TTL/4

@@ -44,6 +44,7 @@ type Route struct {
 	watches    atomic.Int64 // queries that wait for a change
 	calls      atomic.Int64 // other queries and admin requests in progress
 	waiting    atomic.Bool  // for the result of a proposal; see EndWaiting
+	proposing  atomic.Bool  // like waiting, but also for a renewal that the member may hold back
 
 	mu       sync.Mutex
 	index    statemachine.Index  // highest index delivered to the sink
@@ -187,9 +188,9 @@ func (rt *Route) Propose(s session.Send) {
 		// Sink.Resend, and the session proposes the batch again.
 		return
 	}
+	rt.proposing.Store(true)
 	rt.late.Store(s.Retry)
 	if rt.crowded() && earlyRetry(s) {
-		rt.waiting.Store(true) // so that a new leader causes a resend
 		return
 	}
 	if s.Retry { // the previous attempt failed or timed out

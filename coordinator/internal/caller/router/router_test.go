@@ -44,6 +44,8 @@ type fixture struct {
 	batch     sm.BatchNumber
 	log       testutil.Buffer
 
+	maxConnections int // of the members that start later
+
 	dials, streams, changes atomic.Int64
 	holdsLease              atomic.Bool
 	replaced                atomic.Bool // OnFatal has reported ErrClusterChanged
@@ -65,6 +67,7 @@ func run(t *testing.T, test func(*fixture)) {
 			T: t, Cluster: fakehost.New(1), network: memnet.New(1), listeners: map[sm.NodeID]*transport.Endpoint{},
 			servers: map[sm.NodeID]*relay.Server{}, self: transport.Identity{Cluster: fakehost.Name, Client: "app"},
 		}
+		f.maxConnections = 100
 		f.network.SetLookup(lookupHost)
 		f.restart(1, 2, 3)
 		test(f)
@@ -130,7 +133,7 @@ func (f *fixture) lagAll(d time.Duration) {
 func (f *fixture) restart(ids ...sm.NodeID) {
 	f.kill(ids...)
 	for _, id := range ids {
-		server := relay.NewServer(f.Hosts[id], f.Config, relay.Limits{MaxConnections: 100, MaxSessions: 1, MaxBytes: 1 << 30, MaxWatches: 100}, slog.New(slog.DiscardHandler))
+		server := relay.NewServer(f.Hosts[id], f.Config, relay.Limits{MaxConnections: f.maxConnections, MaxSessions: 1, MaxBytes: 1 << 30, MaxWatches: 100}, slog.New(slog.DiscardHandler))
 		f.servers[id] = server
 		f.listeners[id] = f.Hosts[id].Listen(f, f.network, func(r *transport.Request) {
 			f.streams.Add(1)
@@ -227,9 +230,7 @@ func (f *fixture) serving() sm.NodeID {
 // wantQuiet checks that the Router neither checks nor dials.
 func (f *fixture) wantQuiet() {
 	f.Helper()
-	count := func() int64 {
-		return f.dials.Load() + f.Hosts[1].Reads.Load() + f.Hosts[2].Reads.Load() + f.Hosts[3].Reads.Load()
-	}
+	count := func() int64 { return f.dials.Load() + f.checks() }
 	before := count()
 	sleep(time.Minute)
 	f.serving()

@@ -31,7 +31,10 @@ func (r *Router) monitor(conn *remote.Conn) {
 
 // EndWaiting records that neither a proposal nor a queued request waits for its result any longer.
 // It must not be called concurrently with Propose.
-func (rt *Route) EndWaiting() { rt.waiting.Store(false) }
+func (rt *Route) EndWaiting() {
+	rt.waiting.Store(false)
+	rt.proposing.Store(false)
+}
 
 // waitsFor reports whether a proposal, queued request or read waits for conn. A watch does not
 // count, because Route.run checks on its behalf.

@@ -35,7 +35,7 @@ const (
 //  3. Renewals wait in the same queue, and every holder loses its lease.
 //
 // The excess must wait in the callers' processes instead, where it delays no renewal and is withdrawn
-// at no cost. So a session has a window of acquires in flight. It at least halves when a batch has queued for
+// at no cost. So a session has a window of acquires in flight. It shrinks when a batch has queued for
 // longer than a target, and grows otherwise. With thousands of sessions even one acquire from each is
 // too much, so a window below 1 stands for a pause between acquires. Both rules are from Kumar et al.,
 // "Swift: Delay is Simple and Effective for Congestion Control in the Datacenter", SIGCOMM 2020.

@@ -296,6 +296,45 @@ func TestServer_DropsCopiesOfWaitingProposals(t *testing.T) {
 	})
 }
 
+func TestServer_DropsCopiesOnlyWhileEarlierProposalsCommit(t *testing.T) {
+	run(t, func(f *fixture) {
+		c := f.connectAs(noisy)
+		proposed := func(batch []byte) bool {
+			before := f.host.Proposals.Load()
+			c.Propose(1, batch, 0, nil)
+			synctest.Wait()
+			return f.host.Proposals.Load() > before
+		}
+		batch := encodeBatch(c.next())
+		f.host.SetLag(time.Hour)
+		f.equal("original", proposed(batch), true)
+		f.equal("copy", proposed(batch), false)
+		time.Sleep(time.Second)
+		f.equal("copy after no progress", proposed(batch), true)
+		f.host.SetLag(0)
+		f.connectAs(noisy)
+		f.equal("copy after a later proposal has committed", proposed(batch), true)
+		time.Sleep(time.Minute)
+	})
+}
+
+func TestServer_ProposesRenewalsTogether(t *testing.T) {
+	run(t, func(f *fixture) {
+		const period = 1 << 27 // the largest power of two within both delays
+		first, second := f.connectAs(noisy), f.connectAs(noisy)
+		time.Sleep(time.Until(time.Now().Truncate(period).Add(period)))
+		first.ProposeWithin(1, encodeBatch(first.next()), 150*time.Millisecond)
+		time.Sleep(period - 1)
+		second.ProposeWithin(1, encodeBatch(second.next()), 200*time.Millisecond)
+		f.equal("applied before", len(first.take())+len(second.take()), 0)
+		time.Sleep(1)
+		f.equal("applied", len(first.take())+len(second.take()), 2)
+
+		first.ProposeWithin(1, encodeBatch(first.next()), time.Hour)
+		f.equal("a later batch passes", first.countGrants(1), 1)
+	})
+}
+
 func TestServer_ShortLivedClientsDoNotWait(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.setRate(1)

@@ -42,7 +42,7 @@ func (c *serverConn) proposer(group statemachine.GroupID) *proposer {
 // holdBack arranges for a renewal to be submitted within delay, and reports whether it did. It does
 // not block, and holds at most one small entry.
 //
-// A thousand idle clients send a renewal every 4 ms. Proposed on arrival, each would have its own
+// A thousand holders together send a renewal every 4 ms. Proposed on arrival, each would have its own
 // Raft messages, and its own sync on every replica. So a renewal waits until this member's clock reaches
 // a multiple of a period. That is the largest power of two within delay, so that clients with different
 // TTLs meet at the same instants too.
@@ -147,7 +147,9 @@ func (p *proposer) propose(entry []byte) {
 			p.progress().last.Store(&appliedProposal{number, time.Now()})
 		}
 		p.mu.Lock()
-		delete(p.proposed, string(entry))
+		if p.proposed[string(entry)] == number { // and not that of a later copy
+			delete(p.proposed, string(entry))
+		}
 		p.mu.Unlock()
 		p.window(entry).release(err)
 		p.finish(entry)

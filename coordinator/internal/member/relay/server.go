@@ -181,12 +181,12 @@ func (s *Server) Serve(request *transport.Request) {
 	}
 	if err != nil {
 		Refuse(request, err)
-		s.log(c, err)
+		s.log(c, "refused client connection", err)
 		return
 	}
 	defer s.remove(c)
 	c.serve(request)
-	s.log(c, context.Cause(c.ctx))
+	s.log(c, "closed client connection", context.Cause(c.ctx))
 }
 
 // Refuse tells the peer why it cannot be served at the moment. It does not reject the handshake,
@@ -227,10 +227,10 @@ var (
 )
 
 // log reports a connection that ended through the peer's fault.
-func (s *Server) log(c *serverConn, cause error) {
+func (s *Server) log(c *serverConn, message string, cause error) {
 	peersFault := errors.Is(cause, wire.ErrProtocol) || errors.Is(cause, wire.ErrUnsupported) || errors.Is(cause, errLimit)
 	if peersFault && s.logLimit.Allow() {
-		s.logger.Warn("closed client connection", "client", c.process.Client, "instance", c.process.Instance, "peer", c.process.Node, "cause", cause)
+		s.logger.Warn(message, "client", c.process.Client, "instance", c.process.Instance, "peer", c.process.Node, "cause", cause)
 	}
 }
 

@@ -252,6 +252,7 @@ func TestServer_FloodIsBounded(t *testing.T) {
 				stop.Store(true)
 				go drain(bad)
 				time.Sleep(requests * time.Second / excessPerSecond) // for those in the socket
+				time.Sleep(smallTimeoutFactor * time.Second)         // for the proposal that was lost
 				f.wantIdle()
 				f.equal("resumed", done.Load(), true)
 				f.equal("connections", f.connections(), 2)

@@ -206,7 +206,7 @@ func (c *Conn) Detach(group statemachine.GroupID) {
 // Propose implements protocol.Member. The protocol does not report failed proposals, so it
 // never calls failed.
 func (c *Conn) Propose(group statemachine.GroupID, batch []byte, _ time.Duration, _ func()) {
-	c.send(wire.Request{Op: wire.OpPropose, Group: group, Batch: batch})
+	c.ProposeWithin(group, batch, 0)
 }
 
 // ProposeWithin is like Propose, but lets the member hold back the batch for up to delay.
