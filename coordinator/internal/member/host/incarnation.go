@@ -157,7 +157,9 @@ func (in *incarnation) startRaft(c *catalog.Catalog) error {
 	if b := in.cfg.Bootstrap; c.Recovery == 0 && (b.Groups != len(c.Groups) || b.Replicas != c.Replicas || b.MaxTTL != c.MaxTTL) {
 		in.log.Warn("Groups, Replicas and MaxTTL are fixed at bootstrap, and only `palisadectl recover` changes them; using the cluster's values", "groups", len(c.Groups), "replicas", c.Replicas, "max_ttl", c.MaxTTL)
 	}
-	in.relay.Store(relay.NewServer(in, in.publisher.describe(c), in.cfg.ClientLimits, in.log))
+	server := relay.NewServer(in, in.publisher.describe(c), in.cfg.ClientLimits, in.log)
+	server.AlwaysCrowded = in.cfg.Env.Crowded
+	in.relay.Store(server)
 	in.publisher.publish()
 	in.host.published.Store(true)
 	// raftnode.Open also uses files outside the file systems that in.shortage wraps, so a

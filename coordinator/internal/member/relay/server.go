@@ -73,6 +73,9 @@ const (
 
 // Server serves a member's replicas to other processes. It does not trust them.
 type Server struct {
+	// AlwaysCrowded is hooks.Env.Crowded. It must not change after the first call of Serve.
+	AlwaysCrowded bool
+
 	replicas protocol.Replicas
 	cluster  protocol.Cluster // as of NewServer
 	latest   atomic.Pointer[protocol.Cluster]

@@ -509,7 +509,7 @@ func (c *serverConn) encode(frame *bytes.Buffer, o *outgoing) error {
 func (c *serverConn) crowded() bool {
 	const crowdedConnections = 64
 	_, total := c.s.connections.Used(c.quotaTenant())
-	return !c.reserved && total > min(crowdedConnections, c.s.limits.MaxConnections/4)
+	return !c.reserved && (c.s.AlwaysCrowded || total > min(crowdedConnections, c.s.limits.MaxConnections/4))
 }
 
 // subscriber is the protocol.Sink that forwards one group's changes.

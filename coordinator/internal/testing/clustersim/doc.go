@@ -9,6 +9,7 @@
 //
 // A seed chooses a plan: the layout, the timeouts, the pace of the workload, whether to use TLS,
 // and the faults of each round. Each process also gets one of two adjacent protocol versions.
+// If the seed is a multiple of 3, the members tell their clients that they are crowded.
 //
 // The members and spares find each other through one DNS name, and bootstrap with partial answers and a
 // crash. An orchestrator then starts and stops them as Kubernetes does, while the other faults last; see
