@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -294,6 +295,7 @@ func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState
 	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < protocol.MaxTTL { // the sum must not overflow
 		req.Deadline = c.now().Add(time.Until(deadline))
 	}
+	deadline := cmp.Or(req.Deadline, never)
 	otherGroups := false // a group other than the current one has been asked
 	for i, part := range r.groups {
 		if i == 1 && !r.try {
@@ -305,6 +307,7 @@ func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState
 		}
 		if r.try {
 			r.timer.waitFor(part.group)
+			req.Deadline = min(deadline, c.now().Add(c.responseTimeout())) // the timer sets no deadline on ctx
 		}
 		req.Claims = part.claims
 

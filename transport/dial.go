@@ -176,15 +176,18 @@ func (d *dial) attempt(ctx context.Context, target string) (*Stream, []byte, err
 	case !inTime, errors.Is(err, context.DeadlineExceeded): // raw is closed, even if the handshake succeeded
 		return nil, nil, fmt.Errorf("%s: %w", target, errHandshakeTimedOut)
 	case err != nil:
-		return nil, nil, fmt.Errorf("%s: handshake failed: %w", target, err)
+		return nil, nil, fmt.Errorf("%s: %w: %w", target, errHandshakeFailed, err)
 	}
 	return newStream(h), reply, nil
 }
 
-var errHandshakeTimedOut = errors.New("handshake timed out")
+var (
+	errHandshakeTimedOut = errors.New("handshake timed out")
+	errHandshakeFailed   = errors.New("handshake failed")
+)
 
 // failure selects the error for a failed dial. In order of precedence, it is
-// ErrClosed, the context's error, a rejection, ErrRefused, ErrHandshakeTimeout or ErrUnreachable.
+// ErrClosed, the context's error, a rejection, ErrRefused, ErrHandshakeTimeout, ErrHandshake or ErrUnreachable.
 func (d *dial) failure(ctx context.Context) error {
 	switch {
 	case d.endpoint.ctx.Err() != nil:
@@ -204,6 +207,9 @@ func (d *dial) failure(ctx context.Context) error {
 		}
 		if errors.Is(err, errHandshakeTimedOut) && !errors.Is(class, ErrRefused) {
 			class = ErrHandshakeTimeout
+		}
+		if errors.Is(err, errHandshakeFailed) && !errors.Is(class, ErrRefused) && !errors.Is(class, ErrHandshake) {
+			class = ErrHandshake
 		}
 		texts = append(texts, err.Error())
 	}

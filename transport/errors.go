@@ -19,9 +19,12 @@ var (
 	// ErrRefused indicates that the destination actively refused a dial: nothing listens
 	// on the address, or a firewall rejects it. It wraps ErrUnreachable.
 	ErrRefused = fmt.Errorf("%w (refused)", ErrUnreachable)
-	// ErrHandshakeTimeout indicates that a listener accepted the connection, but is frozen or overloaded.
+	// ErrHandshake indicates that a listener accepted the connection, but the handshake did not finish.
 	// It wraps ErrUnreachable.
-	ErrHandshakeTimeout = fmt.Errorf("%w", ErrUnreachable)
+	ErrHandshake = fmt.Errorf("%w", ErrUnreachable)
+	// ErrHandshakeTimeout indicates that a listener accepted the connection, but is frozen or overloaded.
+	// It wraps ErrHandshake.
+	ErrHandshakeTimeout = fmt.Errorf("%w", ErrHandshake)
 	// ErrRejected indicates that either side rejected the handshake. See [RejectedError].
 	ErrRejected = errors.New("transport: connection rejected")
 	// ErrClosed indicates that the stream or the endpoint was closed locally.

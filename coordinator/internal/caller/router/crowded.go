@@ -90,8 +90,12 @@ func (rt *Route) useStandby() bool {
 	return false
 }
 
+// graceDivisor limits the grace in the search of a crowded route, as a divisor of the TTL. The grace
+// can begin 0.82*TTL after the last renewal, and a lease is valid for 0.9*TTL; see dialDelay.
+const graceDivisor = 15
+
 // dialDelay returns how long the search of a crowded route keeps to firstToCheck. A renewal is due after
-// 0.25*TTL, and is retried within 0.32*TTL. After a further 0.25*TTL, its lease is thus still valid.
+// 0.25*TTL, and is retried within 0.32*TTL. After a further 0.25*TTL and the grace, its lease is thus still valid.
 func dialDelay(ttl time.Duration) time.Duration { return ttl/8 + rand.N(ttl/8+1) }
 
 // dialable returns the members with a stable replica that are neither connected nor full.

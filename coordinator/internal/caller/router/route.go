@@ -513,10 +513,11 @@ func (rt *Route) search(grace time.Duration) {
 	rt.searching.Store(true)
 	defer rt.searching.Store(false)
 	headStart := min(grace, timing.grace)
-	ttl := cmp.Or(time.Duration(rt.ttl.Load()), rt.r.cfg.TTL)
+	// A lease with a TTL of an hour could wait for minutes, but a caller cannot.
+	ttl := min(cmp.Or(time.Duration(rt.ttl.Load()), rt.r.cfg.TTL), timing.standbyInterval)
 	if rt.crowded() && grace > 0 {
 		// Under load, any member can be later than another. Each switch would add copies of the batches.
-		grace = min(ttl/8, timing.watchGrace)
+		grace = min(ttl/graceDivisor, timing.watchGrace)
 		headStart = grace
 	}
 	if !rt.stable(current) {

@@ -574,7 +574,9 @@ func (r *Router) redial(id statemachine.NodeID, m *member, address string, delay
 	}
 	m.dialing = false
 	m.backoff.Limit = r.timing.maxRedialDelay
-	if errors.Is(err, protocol.ErrOverQuota) || r.crowded() && !errors.Is(err, transport.ErrRefused) {
+	// A dial that reaches no listener costs the member nothing. A long delay would only outlast the outage.
+	noListener := errors.Is(err, transport.ErrUnreachable) && !errors.Is(err, transport.ErrHandshake)
+	if errors.Is(err, protocol.ErrOverQuota) || r.crowded() && !noListener {
 		m.backoff.Limit = maxOverloadDelay
 	}
 	m.dialAt = time.Now().Add(m.backoff.Next())

@@ -24,7 +24,7 @@ type Send struct {
 	Data    []byte
 	Timeout time.Duration // time limit for this attempt
 	Retry   bool          // the previous attempt failed or timed out
-	Renewal bool          // the batch has no commands, and no round trip waits for it
+	Renewal bool          // no batch in flight has commands, and no round trip waits
 	TTL     time.Duration // the shortest TTL or max hold in use, or 0
 	// Delay is how long the member may hold back the batch, to commit it together with the
 	// renewals of other sessions.

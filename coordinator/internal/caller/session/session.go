@@ -490,7 +490,8 @@ func (s *Session) attempt(f *batcher.Inflight, now clock.Instant, retry bool) {
 	f.Attempt++
 	f.RetryAt = now.Add(timeout + s.jitter(f, timeout/4))
 	send := Send{Number: f.Number, Attempt: f.Attempt, Data: f.Data, Timeout: timeout, Retry: retry}
-	send.Renewal = f != s.open && len(f.Commands) == 0 && len(s.roundTrips) == 0
+	commandsInFlight := s.Unconfirmed() - s.batcher.Pending() // an empty batch can stand for a large one; see retry
+	send.Renewal = f != s.open && commandsInFlight == 0 && len(s.roundTrips) == 0
 	send.TTL = s.keepalive.ShortestTimeout()
 	if f.Attempt == 1 {
 		send.Delay = f.Delay

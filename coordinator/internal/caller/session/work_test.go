@@ -81,6 +81,7 @@ func TestSession_SlowCommitIsNotLost(t *testing.T) {
 			sends := only[Send](fx.flush(now))
 			require.Len(t, sends, 1, "G5 needs an attempt after each timeout")
 			require.True(t, sends[0].Retry)
+			require.False(t, sends[0].Renewal, "callers wait for it")
 			require.Empty(t, decode(t, self, sends[0].Data).Commands)
 			retries = append(retries, sends...)
 		}

@@ -38,10 +38,11 @@ func (r *run) overload(*node) effect {
 	end := time.Now().Add(2 * r.TTL)
 	metadata := coordinator.WithMetadata(strings.Repeat("m", statemachine.MaxMetadataBytes))
 	var granted atomic.Int64 // in the second TTL
+	acquire := workload.Pick(r.rng, (*coordinator.Coordinator).Acquire, (*coordinator.Coordinator).TryAcquire)
 	call := func(p *process, key string) {
 		ctx, cancel := context.WithTimeout(r.ctx, r.TTL/3)
 		defer cancel()
-		lease, err := p.Coordinator.Acquire(ctx, key, metadata)
+		lease, err := acquire(p.Coordinator, ctx, key, metadata)
 		if err != nil {
 			return
 		}
