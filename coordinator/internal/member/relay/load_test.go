@@ -327,7 +327,7 @@ func TestServer_ProposesRenewalsTogether(t *testing.T) {
 		time.Sleep(period - 1)
 		second.ProposeWithin(1, encodeBatch(second.next()), 200*time.Millisecond)
 		f.equal("applied before", len(first.take())+len(second.take()), 0)
-		time.Sleep(1)
+		time.Sleep(time.Nanosecond)
 		f.equal("applied", len(first.take())+len(second.take()), 2)
 
 		first.ProposeWithin(1, encodeBatch(first.next()), time.Hour)
