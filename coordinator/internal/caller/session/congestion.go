@@ -45,8 +45,8 @@ type congestion struct {
 
 	sentAt    clock.Instant      // of the last batch with acquires
 	reducedAt clock.Instant      // batches that were sent before this time do not change the window
-	index     statemachine.Index // of the last batch that was applied
-	latency   time.Duration      // of that batch
+	index     statemachine.Index // of the last applied batch with acquires
+	latency   time.Duration      // of the last applied batch
 	fastest   time.Duration      // the lowest latency of a batch with acquires
 }
 
@@ -56,10 +56,13 @@ func newCongestion(attempt time.Duration) congestion {
 
 // applied adjusts the window after b has settled f, which was the log entry at index.
 func (c *congestion) applied(b *batcher.Batcher, f *batcher.Inflight, index statemachine.Index, now clock.Instant) {
+	c.latency = now.Sub(f.FirstSend) - f.Delay
+	if f.Acquires == 0 {
+		return
+	}
 	entries := float64(index - c.index) // estimates the number of busy sessions
 	c.index = index
-	c.latency = now.Sub(f.FirstSend) - f.Delay
-	if f.Acquires == 0 || f.FirstSend < c.reducedAt {
+	if f.FirstSend < c.reducedAt {
 		return
 	}
 	acquires := float64(f.Acquires)
@@ -75,7 +78,8 @@ func (c *congestion) applied(b *batcher.Batcher, f *batcher.Inflight, index stat
 		share := max(minGroupWindow/entries, minWindow)
 		factor := min(0.5, float64(c.target)/float64(delay))
 		used := min(c.window, acquires+float64(b.InflightAcquires()))
-		c.window = min(c.window, max(used*factor, share))
+		share = min(share, 2*c.window) // the estimate is rough, so a smaller window regains it in steps
+		c.window = max(used*factor, share)
 		c.reducedAt = now
 	case delay > c.target/promptDivisor:
 		c.window += windowIncrement * min(acquires/c.window, c.window)

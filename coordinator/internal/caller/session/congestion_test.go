@@ -36,6 +36,17 @@ func TestCongestion_Window(t *testing.T) {
 	}
 }
 
+// The first batch after an idle period overestimates the number of sessions. On a slow disk, every later one is late too.
+func TestCongestion_RegainsShareWhileLate(t *testing.T) {
+	var b batcher.Batcher
+	c := newCongestion(time.Second)
+	for i := range 10 {
+		f := &batcher.Inflight{Acquires: 1, FirstSend: at(time.Duration(i) * time.Second)}
+		c.applied(&b, f, statemachine.Index(1000+i), f.FirstSend.Add(time.Second))
+	}
+	require.InDelta(t, minGroupWindow, c.window, 0.01)
+}
+
 // During a pause, only the release is sent. Afterwards, the request that has too little time left is skipped.
 func TestCongestion_PausesAndSheds(t *testing.T) {
 	const latency = 100 * time.Millisecond
