@@ -192,10 +192,11 @@ func (s *Service) repeat(ctx context.Context, operation func() error) {
 	})
 }
 
-// Count reports the operations since Start. It waits until one has ended. The operations of a flood
-// all start together and share the cluster, so even the first can take longer than a short turn.
+// Count reports the operations since Start. It waits until one has succeeded. The operations of a flood
+// all start together and share the cluster, so the first can take longer than a short turn, or time out.
 func (s *Service) Count(_ process.Empty, result *driver.FloodResult) error {
-	for s.completed.Load()+s.failed.Load() == 0 {
+	const maxWait = time.Minute // for a flood of which the system serves nothing
+	for s.completed.Load() == 0 && time.Since(s.started) < maxWait {
 		time.Sleep(errorDelay)
 	}
 	*result = driver.FloodResult{Completed: s.completed.Load(), Failed: s.failed.Load(), Duration: time.Since(s.started)}
