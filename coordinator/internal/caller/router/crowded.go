@@ -30,7 +30,8 @@ import (
 //   - A renewal causes no pings, and is retried later; see earlyRetry.
 
 // fullMemory is how long a process that has a member does not dial another that was at its limit of
-// connections. The limit applies to a tenant, so each refusal costs a TLS handshake.
+// connections. The limit depends on the tenant, which the member learns from the client's certificate.
+// Each refusal therefore costs it a whole TLS handshake.
 const fullMemory = 5 * time.Minute
 
 // crowded reports whether any route is crowded.
@@ -144,8 +145,8 @@ func (rt *Route) dialStandby() {
 
 // earlyRetry reports whether s repeats a renewal that its lease does not need yet. A crowded route
 // skips those, and so retries after at most TTL/4 plus 25% of jitter, which is 0.32*TTL.
-// Otherwise a member that is a second late would
-// get a copy and a check from each client in every second, which is eight times the usual load.
+// Otherwise a member that is a second late would get a copy and a check from each client in every
+// second, which is eight times the usual load.
 func earlyRetry(s session.Send) bool {
 	return s.Renewal && s.Retry && time.Duration(s.Attempt)*s.Timeout <= s.TTL/4
 }

@@ -750,6 +750,8 @@ func (s source) Leader(info protocol.LeaderInfo) {
 	rt.reported = true
 	rt.mu.Unlock()
 
+	// An idle route has no proposal that the election could have lost. Without this, each of a crowded
+	// member's clients would send it a check and a renewal at the same moment.
 	if rt.crowded() && rt.idle() {
 		return
 	}

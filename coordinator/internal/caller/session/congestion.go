@@ -31,7 +31,7 @@ const (
 //
 //  1. Callers request twice what the group can commit, so the queue of uncommitted entries grows
 //     by a second in every second.
-//  2. Batches time out, and their copies join the queue. Callers give up, and so do their Cancels.
+//  2. Batches time out, and their copies join the queue. Callers give up, and their Cancels join it too.
 //  3. Renewals wait in the same queue, and every holder loses its lease.
 //
 // The excess must wait in the callers' processes instead, where it delays no renewal and is withdrawn

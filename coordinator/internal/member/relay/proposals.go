@@ -134,8 +134,9 @@ func (p *proposer) progress() *progress { return &p.c.s.progress[p.group-1] }
 func (p *proposer) propose(entry []byte) {
 	timeout := p.c.s.cluster.ElectionTimeout
 	number := p.progress().proposed.Add(1)
-	// A process resends only small batches. Their windows are also large enough to
-	// spare the slots of lost entries for longer.
+	// submit recognizes a copy only until the original has an outcome, so the timeout must outlast
+	// the queue. But a lost entry keeps its slot until then, and the windows of large entries have
+	// few slots. So only small entries are tracked. A process resends no others after a timeout.
 	if len(entry) <= classBytes(1) {
 		timeout *= smallTimeoutFactor
 		p.mu.Lock()
