@@ -122,14 +122,22 @@ func (r *Router) keepStandbys() {
 	}
 }
 
-// dialStandby dials a random member of the group once, if exactly one is connected.
+// dialStandby dials the group's members in random order, once each, while exactly one is connected.
+//
+// One member for each round would not do. While a member restarts, the other two fill up. A client that
+// chose a full one in the next round would still lack a standby when its own member restarts.
 func (rt *Route) dialStandby() {
 	r := rt.r
 	ids := rt.dialable()
-	if len(ids) == 0 || len(r.conns(rt.placement().Stable)) != 1 {
-		return
+	for _, i := range rand.Perm(len(ids)) {
+		if len(r.conns(rt.placement().Stable)) == 1 {
+			r.dialNow(ids[i])
+		}
 	}
-	id := r.pick(ids)
+}
+
+// dialNow dials a member once and waits for the result, unless a dial is in progress.
+func (r *Router) dialNow(id statemachine.NodeID) {
 	r.mu.Lock()
 	m := r.members[id]
 	if m == nil || m.dialing {

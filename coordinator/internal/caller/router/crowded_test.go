@@ -77,3 +77,17 @@ func TestRouter_BacksOffFromFullMembers(t *testing.T) {
 		f.wantQuiet()
 	})
 }
+
+func TestCrowded_StandbyPassesOverFullMember(t *testing.T) {
+	for range 20 { // the order is random
+		run(t, func(f *fixture) {
+			f.maxConnections = 0
+			f.restart(2)
+			f.servers[1].AlwaysCrowded = true
+			f.start("n1:1")
+			f.serving()
+			sleep(f.router.timing.standbyInterval)
+			equal(f, "connections", f.router.Connections(), 2)
+		})
+	}
+}
