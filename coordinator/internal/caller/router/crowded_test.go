@@ -91,3 +91,14 @@ func TestCrowded_StandbyPassesOverFullMember(t *testing.T) {
 		})
 	}
 }
+
+func TestCrowded_LearnsOnlyOfRelevantChanges(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.startCrowded()
+		version := f.router.latest.Load().Version
+		f.update(func(*protocol.Cluster) {})
+		equal(f, "version", f.router.latest.Load().Version, version)
+		f.update(func(c *protocol.Cluster) { c.Members[3] = "moved:1" })
+		equal(f, "version", f.router.latest.Load().Version, version+2)
+	})
+}

@@ -16,6 +16,7 @@ import (
 	"log/slog"
 	"maps"
 	"math"
+	"reflect"
 	"runtime"
 	"slices"
 	"sync"
@@ -152,13 +153,20 @@ func NewServer(replicas protocol.Replicas, cluster protocol.Cluster, limits Limi
 func evaluationSlots(processors int) int { return min(max(1, processors/2), maxEvaluating) }
 
 // SetCluster sends a changed description of the cluster to all peers. It does not block.
+//
+// The clients of a crowded member are not told if only the version has changed. That happens twice in
+// each graceful restart, and thousands of descriptions would delay the renewals during its failover.
 func (s *Server) SetCluster(cluster protocol.Cluster) {
-	s.latest.Store(&cluster)
+	previous := *s.latest.Swap(&cluster)
+	previous.Version = cluster.Version
+	changed := !reflect.DeepEqual(previous, cluster)
 	s.mu.Lock()
 	conns := slices.Collect(maps.Keys(s.conns))
 	s.mu.Unlock()
 	for _, c := range conns {
-		c.queueCluster()
+		if changed || !c.crowded() {
+			c.queueCluster()
+		}
 	}
 }
 
