@@ -70,7 +70,7 @@ func (s *leaseState) bind(parent context.Context) (context.Context, context.Canc
 	}
 }
 
-// detach returns a context like ctx that is not canceled by the end of the lease.
+// withoutLease returns a context like ctx that is not canceled by the end of the lease.
 //
 // Suppose the holder calls lease.Release(lease.Context()). Release ends the lease, which cancels
 // that context, so Release would return at once without waiting for the group.
@@ -79,7 +79,7 @@ func (s *leaseState) bind(parent context.Context) (context.Context, context.Canc
 // cancellation of the parent passed to Bind. A cancel function between that parent and ctx has
 // no effect on the result: once the end of the lease has canceled ctx, a second cancellation
 // cannot be observed.
-func (s *leaseState) detach(ctx context.Context) (context.Context, context.CancelFunc) {
+func (s *leaseState) withoutLease(ctx context.Context) (context.Context, context.CancelFunc) {
 	var parent context.Context
 	for lc := enclosingLease(ctx); lc != nil; lc = enclosingLease(lc.parent) {
 		if lc.lease == s {

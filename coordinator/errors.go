@@ -25,13 +25,13 @@ var (
 	// ErrQueueFull means that Limits.MaxWaiters, Limits.MaxRequests, one of the
 	// members' ClientLimits or the rate of the client's policy was reached.
 	// It also means that the process already has 65,536 requests in the key's group.
-	ErrQueueFull = errors.New("queue full")
+	ErrQueueFull error = catalog.ErrQueueFull
 
 	// ErrLeaseLost means that the lease ended before it was released. Another
 	// caller may now hold the key.
 	ErrLeaseLost = errors.New("lease lost")
 
-	// ErrReleased means that the holder released the lease.
+	// ErrReleased means that the holder released or detached the lease.
 	ErrReleased = errors.New("lease released")
 
 	// ErrUnavailable marks a temporary failure, such as a loss of quorum. The error
@@ -57,7 +57,7 @@ var (
 	ErrRevoked = errors.New("revoked")
 
 	// ErrNotFound is returned by Revoke if no lease or waiter has the given key and token, and by
-	// package admin if there is nothing to delete.
+	// package admin if there is nothing to delete. For a [Handle], it means that the lock has ended.
 	ErrNotFound error = catalog.ErrNotFound
 
 	// ErrInvalid means that an argument is invalid. The call had no effect.
@@ -97,7 +97,8 @@ var (
 	ErrNotMember error = catalog.ErrNotMember
 
 	// ErrPermissionDenied means that the call needs an admin certificate, that the client's policy
-	// does not allow it, or that the client was evicted; see package admin. The text says which.
+	// does not allow it, or that the client was evicted; see package admin. It also means that a [Handle]
+	// has the wrong secret. The text says which.
 	// If the policy's MaxWaiters refuses the call, the error also matches ErrQueueFull.
 	ErrPermissionDenied error = catalog.ErrPermissionDenied
 )

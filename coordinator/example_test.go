@@ -617,6 +617,31 @@ func ExampleWithMinHold() {
 	// replica 3 skips the job
 }
 
+func ExampleLease_Detach() {
+	ctx := context.Background()
+	c, cleanup := openTemp(ctx)
+	defer cleanup()
+
+	lease, err := c.TryAcquire(ctx, "deploy/prod")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer lease.Release(ctx) // has no effect once the lease is detached
+	handle, err := lease.Detach(ctx, 10*time.Minute)
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	// Later, in any process:
+	err = c.ExtendDetached(ctx, handle, 10*time.Minute)
+	fmt.Println("extend:", err)
+	err = c.ReleaseDetached(ctx, handle)
+	fmt.Println("release:", err)
+	// Output:
+	// extend: <nil>
+	// release: <nil>
+}
+
 // A printer cannot check fencing tokens. After a failure, the lock-delay gives it time to
 // finish the previous holder's job.
 func ExampleWithLockDelay() {

@@ -41,7 +41,7 @@ func (s State) String() string {
 // stays locked until its max hold elapses or the Coordinator closes. Such a leak
 // is reported to member.Config.Logger unless the request has an ID.
 //
-// A Lease is safe for concurrent use. Only Release and EnsureRemaining block.
+// A Lease is safe for concurrent use. Only Release, Detach and EnsureRemaining block.
 type Lease struct {
 	s         *leaseState
 	leakCheck runtime.Cleanup

@@ -581,7 +581,7 @@ func (s *leaseState) endLocked(err error, reason LossReason, now clock.Instant) 
 
 // release implements Lease.Release.
 func (s *leaseState) release(ctx context.Context) error {
-	ctx, cancel := s.detach(ctx)
+	ctx, cancel := s.withoutLease(ctx)
 	defer cancel()
 	if err := s.releaseAsync("Release"); err != nil {
 		return err

@@ -372,3 +372,14 @@ func (r *request) matches(other *request) bool {
 func (r *request) error(outcome Outcome, err error) error {
 	return &Error{r.op, formatKeys(r.keys), outcome, err}
 }
+
+// applyOptions applies opts to o, and adds any that is nil to p.
+func applyOptions[T any, Option ~func(*T)](o *T, p *problems, opts []Option) {
+	for _, opt := range opts {
+		if opt == nil {
+			p.addf("an option is nil")
+			continue
+		}
+		opt(o)
+	}
+}

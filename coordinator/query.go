@@ -61,9 +61,10 @@ type Delay uint8
 const (
 	DelayMinHold   Delay = iota + 1 // see WithMinHold
 	DelayLockDelay                  // see WithLockDelay
+	DelayDetached                   // see Lease.Detach
 )
 
-func (d Delay) String() string { return enumName(d, "none", "minimum hold", "lock-delay") }
+func (d Delay) String() string { return enumName(d, "none", "minimum hold", "lock-delay", "detached") }
 
 // String describes the holder in one line. It omits Metadata, which may be
 // private.
@@ -71,6 +72,9 @@ func (h Holder) String() string { return fmt.Sprintf("%q is %s", truncate(h.Key)
 
 // describe is like String, but omits the key.
 func (h Holder) describe() string {
+	if h.Delay == DelayDetached {
+		return fmt.Sprintf("held by a lock that %v has detached, with token %s", h.Process, h.Token)
+	}
 	if h.Delay != 0 {
 		return fmt.Sprintf("in the %v of an ended lease of %v with token %s", h.Delay, h.Process, h.Token)
 	}
@@ -94,6 +98,8 @@ func holderOf(h statemachine.Holder) Holder {
 		delay = DelayMinHold
 	case statemachine.TimerLockDelay:
 		delay = DelayLockDelay
+	case statemachine.TimerDetached:
+		delay = DelayDetached
 	}
 	return Holder{
 		Key: h.Key,
@@ -140,7 +146,7 @@ type KeyInfo struct {
 	Holder *Holder
 	// Holders lists the current leases in token order. An exclusive lock has at most one.
 	Holders []Holder
-	// Delayed lists the ended leases whose minimum hold or lock-delay has not elapsed.
+	// Delayed lists the detached locks, and the ended leases whose minimum hold or lock-delay has not elapsed.
 	Delayed []Holder
 	// Unlisted is the number of leases omitted from Holders and Delayed, which together
 	// list the oldest 4,096. List reports only the oldest 32, and Holder.
@@ -150,6 +156,7 @@ type KeyInfo struct {
 	TTL time.Duration
 	// Remaining estimates how long the lease of Holder lasts without another renewal,
 	// ignoring any max hold. For this process's leases it is the remaining validity.
+	// If there is no Holder and Delayed[0] is a detached lock, it estimates how long that lasts.
 	Remaining time.Duration
 
 	// Waiters lists the first queued requests, in queue order. See [WithMaxWaiters].
@@ -159,7 +166,7 @@ type KeyInfo struct {
 }
 
 func (g *group) keyInfo(key string, k protocol.Key) KeyInfo {
-	info := KeyInfo{Key: key, Group: int(g.id), Unlisted: k.Unlisted, QueueLength: k.Waiters}
+	info := KeyInfo{Key: key, Group: int(g.id), Unlisted: k.Unlisted, QueueLength: k.Waiters, Remaining: max(0, k.Remaining)}
 	for _, h := range k.Holders {
 		if h.Delay == 0 {
 			info.Holders = append(info.Holders, holderOf(h))
@@ -216,13 +223,7 @@ func WithStartAfter(key string) ReadOption {
 // newReadOptions applies opts to the defaults, and returns any problems with the result.
 func newReadOptions(maxWaiters int, opts []ReadOption) (o readOptions, p problems) {
 	o.maxWaiters = maxWaiters
-	for _, opt := range opts {
-		if opt == nil {
-			p.addf("an option is nil")
-			continue
-		}
-		opt(&o)
-	}
+	applyOptions(&o, &p, opts)
 	if o.maxWaiters < 0 {
 		p.addf("WithMaxWaiters is %d: must not be negative", o.maxWaiters)
 	}

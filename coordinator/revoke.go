@@ -57,6 +57,9 @@ func (c *Coordinator) Revoke(ctx context.Context, key string, t token.Token, rea
 	case err != nil:
 	case !result.Found:
 		err = fmt.Errorf("%w: no lease or waiter has token %v: it may have ended, or belong to another key", ErrNotFound, t)
+	case result.Detached && !o.endDelay:
+		err = fmt.Errorf("%w: token %v is that of a detached lock, whose holder cannot be told of a revocation: "+
+			"to end it at once, use WithEndDelay or `palisadectl lock revoke --end-delay`", ErrNotFound, t)
 	case result.Delayed && !o.endDelay:
 		err = fmt.Errorf("%w: the lease with token %v has ended, but its minimum hold or lock-delay keeps the key locked: "+
 			"to end that, use WithEndDelay or `palisadectl lock revoke --end-delay`", ErrNotFound, t)
@@ -82,7 +85,7 @@ type revokeOptions struct {
 }
 
 // WithEndDelay makes Revoke also end the minimum hold and lock-delay of a request. See
-// [WithMinHold] and [WithLockDelay].
+// [WithMinHold] and [WithLockDelay]. It also ends a detached lock, whose holder may still be working.
 //
 // If the lease has already ended, pass the token that KeyInfo.Delayed lists. The delay has then
 // ended when Revoke returns. A lease or waiter is revoked as usual, and leaves no delay. Its key
@@ -98,13 +101,7 @@ func WithEndDelay() RevokeOption {
 
 // newRevokeOptions applies opts, and returns any problems with them.
 func newRevokeOptions(opts []RevokeOption) (o revokeOptions, p problems) {
-	for _, opt := range opts {
-		if opt == nil {
-			p.addf("an option is nil")
-			continue
-		}
-		opt(&o)
-	}
+	applyOptions(&o, &p, opts)
 	return o, p
 }
 

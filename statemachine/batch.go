@@ -52,7 +52,8 @@ const MaxRaiseCounter = uint64(token.Max+1) / 2
 // Command is an operation in a [Batch]. Sessions send [Acquire], [Cancel],
 // [Release], [ConfirmUse] and [CloseSession], and a member may replace an Acquire with [Deny].
 // Control batches contain [OpenSession], [Expire],
-// [ExpireMaxHold], [AdvanceTimer], [Resume], [Revoke], [SetEvicted], [Upgrade] and [SetCatalog], which are
+// [ExpireMaxHold], [AdvanceTimer], [Resume], [Revoke], [Detach], [ExtendDetached], [ReleaseDetached],
+// [SetEvicted], [Upgrade] and [SetCatalog], which are
 // harmless if repeated or delayed. Any other command decodes as [Unknown].
 type Command interface{ command() }
 
@@ -218,12 +219,16 @@ type Expire struct {
 type ExpireMaxHold struct{ Lease LeaseID }
 
 // AdvanceTimer reports the progress of a [Timer]. If Remaining is zero, the timer has
-// elapsed. Otherwise the command records that a minimum hold has at most that long
+// elapsed. Otherwise the command records that a minimum hold or detached lock has at most that long
 // left, which limits the time that a restart adds. It is a no-op unless the timer is
 // running.
 type AdvanceTimer struct {
 	Timer
 	Remaining time.Duration
+	// Extensions must be that of the timer's last [TimerStarted]. Suppose that the leader finds a detached
+	// lock elapsed, but an extension is applied before its command. The holder is told that the lock will
+	// last, so the command must have no effect.
+	Extensions uint64
 }
 
 // Resume continues the grants and [Contended] events of a key that an earlier entry deferred
@@ -347,7 +352,7 @@ const (
 	MaxReasonBytes = 512
 	// MaxRevoked is the maximum length of Session.Revoked.
 	MaxRevoked = 64
-	// MaxMinHold is the longest minimum hold.
+	// MaxMinHold is the longest minimum hold, and the longest duration of a detached lock.
 	MaxMinHold = 24 * time.Hour
 	// MaxLockDelay is the longest lock-delay, as in Chubby and Consul.
 	MaxLockDelay = time.Minute

@@ -39,13 +39,17 @@ const batchFormat = 1
 //	 7 OpenSession    owner (bin 16), process, max sessions, max bytes
 //	 8 Upgrade        version
 //	 9 SetCatalog     version, data (bin)
-//	10 AdvanceTimer   session, seq, token, kind, remaining (int)
+//	10 AdvanceTimer   session, seq, token, kind, remaining (int), extensions
 //	11 Revoke         key (bin), token, revocation, end delay (bool)
 //	12 ConfirmUse     seq
 //	13 Deny           seq, right, claim, limit (int)
 //	14 SetEvicted     version, count, names (bin)
 //	15 Resume         key (bin)
+//	16 Detach           lock, session, seq, owner (bin 16), duration (int)
+//	17 ExtendDetached   lock, duration (int)
+//	18 ReleaseDetached  lock
 //
+//	lock        key (bin), token, digest (bin 16)
 //	options     permits, capacity, minimum hold (int), lock-delay (int), tokens,
 //	            nested (bool), tentative (bool), count, (group, session, seq)...
 //	revocation  by (bin), reason (bin)
@@ -162,13 +166,27 @@ func (r *reader) format(field string, known byte) bool {
 
 func (w *writer) owner(o Owner) { w.bin("owner", string(o[:]), len(o)) }
 
-func (r *reader) owner() (o Owner) {
-	s := r.bin("owner", len(o))
-	if r.err == nil && len(s) != len(o) {
-		r.fail("owner: %d bytes, expected %d", len(s), len(o))
+func (r *reader) owner() Owner { return r.bin16("owner") }
+
+func (r *reader) bin16(field string) (b [16]byte) {
+	s := r.bin(field, len(b))
+	if r.err == nil && len(s) != len(b) {
+		r.fail("%s: %d bytes, expected %d", field, len(s), len(b))
 	}
-	copy(o[:], s)
-	return o
+	copy(b[:], s)
+	return b
+}
+
+func (w *writer) digest(d Digest) { w.bin("digest", string(d[:]), len(d)) }
+
+func (w *writer) detachedLock(l DetachedLock) {
+	w.bin("key", l.Key, MaxKeyBytes)
+	w.uint(uint64(l.Token))
+	w.digest(l.Digest)
+}
+
+func (r *reader) detachedLock() DetachedLock {
+	return DetachedLock{r.bin("key", MaxKeyBytes), token.Token(r.uint("token")), r.bin16("digest")}
 }
 
 // nonceBytes is the encoded size of a Nonce.
@@ -208,21 +226,24 @@ func (r *reader) process() Process {
 
 // Command codes are part of the log format. Do not renumber them.
 const (
-	codeAcquire       = 1
-	codeCancel        = 2
-	codeRelease       = 3
-	codeCloseSession  = 4
-	codeExpire        = 5
-	codeExpireMaxHold = 6
-	codeOpenSession   = 7
-	codeUpgrade       = 8
-	codeSetCatalog    = 9
-	codeAdvanceTimer  = 10
-	codeRevoke        = 11
-	codeConfirmUse    = 12
-	codeDeny          = 13
-	codeSetEvicted    = 14
-	codeResume        = 15
+	codeAcquire         = 1
+	codeCancel          = 2
+	codeRelease         = 3
+	codeCloseSession    = 4
+	codeExpire          = 5
+	codeExpireMaxHold   = 6
+	codeOpenSession     = 7
+	codeUpgrade         = 8
+	codeSetCatalog      = 9
+	codeAdvanceTimer    = 10
+	codeRevoke          = 11
+	codeConfirmUse      = 12
+	codeDeny            = 13
+	codeSetEvicted      = 14
+	codeResume          = 15
+	codeDetach          = 16
+	codeExtendDetached  = 17
+	codeReleaseDetached = 18
 )
 
 // commandHeader identifies a command's encoding by its code and the machine
@@ -269,13 +290,19 @@ func headerOf(c Command) (commandHeader, bool) {
 		return commandHeader{codeDeny, firstVersion}, true
 	case SetEvicted:
 		return commandHeader{codeSetEvicted, firstVersion}, true
+	case Detach:
+		return commandHeader{codeDetach, firstVersion}, true
+	case ExtendDetached:
+		return commandHeader{codeExtendDetached, firstVersion}, true
+	case ReleaseDetached:
+		return commandHeader{codeReleaseDetached, firstVersion}, true
 	}
 	return commandHeader{}, false
 }
 
 // decodable reports whether this binary can decode a command with header f.
 func decodable(f commandHeader) bool {
-	return f.since == firstVersion && f.code >= codeAcquire && f.code <= codeResume
+	return f.since == firstVersion && f.code >= codeAcquire && f.code <= codeReleaseDetached
 }
 
 // minClaimBytes is the encoded size of a claim with an empty key.
@@ -332,6 +359,17 @@ func (w *writer) body(c Command) {
 		w.uint(uint64(c.Token))
 		w.uint(uint64(c.Kind))
 		w.int(int64(c.Remaining))
+		w.uint(c.Extensions)
+	case Detach:
+		w.detachedLock(c.DetachedLock)
+		w.leaseID(c.Lease)
+		w.owner(c.Owner)
+		w.int(int64(c.Duration))
+	case ExtendDetached:
+		w.detachedLock(c.DetachedLock)
+		w.int(int64(c.Duration))
+	case ReleaseDetached:
+		w.detachedLock(c.DetachedLock)
 	case Revoke:
 		w.bin("key", c.Key, MaxKeyBytes)
 		w.uint(uint64(c.Token))
@@ -425,7 +463,13 @@ func (r *reader) body(f commandHeader) Command {
 		return ExpireMaxHold{Lease: r.leaseID()}
 	case codeAdvanceTimer:
 		timer := Timer{r.leaseID(), token.Token(r.uint("token")), TimerKind(r.uintUpTo("kind", math.MaxUint8))}
-		return AdvanceTimer{timer, time.Duration(r.int("remaining"))}
+		return AdvanceTimer{timer, time.Duration(r.int("remaining")), r.uint("extensions")}
+	case codeDetach:
+		return Detach{r.detachedLock(), r.leaseID(), r.owner(), time.Duration(r.int("duration"))}
+	case codeExtendDetached:
+		return ExtendDetached{r.detachedLock(), time.Duration(r.int("duration"))}
+	case codeReleaseDetached:
+		return ReleaseDetached{r.detachedLock()}
 	case codeResume:
 		return Resume{Key: r.bin("key", MaxKeyBytes)}
 	case codeConfirmUse:

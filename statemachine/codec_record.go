@@ -43,7 +43,8 @@ const recordLengthBytes = 4
 //	         metadata (bin), trace (bin), count, claims, [extension]
 //
 // The extension is omitted if it is zero. It consists of options, contended (bool),
-// cache state, revoked (bool) and, if revoked, a revocation. Each of a session's revoked
+// cache state, revoked (bool) and, if revoked, a revocation. A detachment follows unless it is
+// zero: digest (bin 16), remaining (int) and extensions. Each of a session's revoked
 // requests consists of a seq and a revocation.
 //
 // The version must stay first in the meta record, so that any binary
@@ -190,10 +191,17 @@ func (w *writer) request(r Lease) {
 		if r.Revoked != nil {
 			w.revocation(*r.Revoked)
 		}
+		if d := r.Detachment; d.Remaining > 0 {
+			w.digest(d.Digest)
+			w.int(int64(d.Remaining))
+			w.uint(d.Extensions)
+		}
 	}
 }
 
-func (l Lease) extended() bool { return !l.isZero() || l.Contended || l.Revoked != nil }
+func (l Lease) extended() bool {
+	return !l.isZero() || l.Contended || l.Revoked != nil || l.Detachment.Remaining > 0
+}
 
 // request reads the fields common to leases and waiters.
 func (r *reader) request() Lease {
@@ -218,6 +226,12 @@ func (r *reader) request() Lease {
 		if r.bool("revoked") {
 			revoked := r.revocation()
 			l.Revoked = &revoked
+		}
+		if r.rest() > 0 {
+			l.Detachment = Detachment{r.bin16("digest"), time.Duration(r.int("remaining")), r.uint("extensions")}
+			if !ValidDetachDuration(l.Detachment.Remaining) {
+				r.fail("detached for %v", l.Detachment.Remaining)
+			}
 		}
 		if !l.extended() {
 			r.fail("empty extension")

@@ -22,6 +22,8 @@ import (
 
 var sampleOwner = Owner{0: 0xab, 15: 0xcd}
 
+var sampleLock = DetachedLock{"a", 1 << 53, Digest{0: 0x12, 15: 0x34}}
+
 var sampleOptions = Options{
 	Permits: 2, Capacity: math.MaxUint32, MinHold: MaxMinHold, LockDelay: MaxLockDelay,
 	Holding: []LeaseRef{{1, leaseID(2, 3)}, {4, leaseID(300, 70000)}}, Nested: true, Tentative: true,
@@ -57,9 +59,12 @@ func sampleBatches() map[string]Batch {
 			Deny{1, Denial{Right: RightLock, Claim: MaxClaims - 1}}, Deny{2, Denial{Right: RightTTL, Limit: int64(time.Minute)}},
 		}},
 		"control_timers": {Commands: []Command{
-			AdvanceTimer{Timer{leaseID(300, 70000), 1 << 53, TimerMinHold}, time.Hour},
+			AdvanceTimer{Timer{leaseID(300, 70000), 1 << 53, TimerMinHold}, time.Hour, 3},
 			AdvanceTimer{Timer: Timer{Kind: TimerRevoke}}, AdvanceTimer{Timer: Timer{Kind: TimerLockDelay}},
 			Revoke{"a", 1 << 53, Revocation{"node 1", "stuck"}, true},
+		}},
+		"control_detached": {Commands: []Command{
+			Detach{sampleLock, leaseID(300, 70000), sampleOwner, time.Hour}, ExtendDetached{sampleLock, time.Minute}, ReleaseDetached{sampleLock},
 		}},
 		"borders": {Session: 127, Number: 128, WallTime: math.MinInt64, Commands: []Command{
 			Cancel{Seq: 255}, Cancel{Seq: 65535}, Cancel{Seq: 65536}, Cancel{Seq: math.MaxUint32}, Cancel{Seq: math.MaxUint32 + 1}, Cancel{Seq: math.MaxUint64},

@@ -115,7 +115,7 @@ func (m *Machine) queuedEvent(r *request, holders []Holder) Queued {
 // start while the key should stay locked. If the recipient had one and its process died, the
 // machine might still know it as a waiter, and a waiter expires without a delay.
 func (r *request) allowsHandoff() bool {
-	return len(r.claims()) == 1 && r.claims()[0].mode == Exclusive && !r.ext().HasDelay()
+	return len(r.claims()) == 1 && r.claims()[0].mode == Exclusive && !r.hasDelay()
 }
 
 // availability reports whether c can be granted now, and whether any of its queues has
@@ -275,18 +275,19 @@ func (m *Machine) end(r *request, reason EndReason) {
 	if r.bucket.session.Evicted {
 		m.clearDelays(r)
 	}
-	if reason == EndReleased && r.ext().LockDelay > 0 {
+	if reason == EndReleased && r.hasDelay() {
 		r.mutableExt().LockDelay = 0
+		r.mutableExt().detachment = Detachment{}
 	}
-	if !r.ext().HasDelay() {
+	if !r.hasDelay() {
 		m.remove(r)
 		return
 	}
 	r.phase = delayed
-	r.bucket = detachedBucket(r.bucket.session.Session, r.ttl())
+	r.bucket = delayBucket(r.bucket.session.Session, r.ttl())
 	m.linkDelay(r)
 	m.changed(r)
-	m.startTimers(r, TimerLockDelay)
+	m.startTimers(r, TimerLockDelay, TimerDetached)
 }
 
 // remove removes r from its queues.

@@ -156,6 +156,9 @@ type Revoked struct {
 type TimerStarted struct {
 	Timer
 	Duration time.Duration
+	// Extensions is Detachment.Extensions for a TimerDetached. If it has increased, the event instead
+	// means that at least Duration is left.
+	Extensions uint64
 }
 
 // TimerStopped reports that a timer has elapsed or is no longer needed.
@@ -202,8 +205,8 @@ type Holder struct {
 	Access    `cbor:"10,keyasint,omitzero"`
 	Revoked   bool       `cbor:"11,keyasint,omitzero"`
 	Cache     CacheState `cbor:"12,keyasint,omitzero"`
-	// Delay is zero for a lease. After the lease has ended, it is TimerLockDelay until
-	// that timer elapses, and otherwise TimerMinHold.
+	// Delay is zero for a lease. After the lease has ended, it is the first that is running of
+	// TimerDetached, TimerLockDelay and TimerMinHold.
 	Delay     TimerKind `cbor:"13,keyasint,omitzero"`
 	Tentative bool      `cbor:"14,keyasint,omitzero"` // see Options.Tentative
 }

@@ -130,7 +130,7 @@ func fuzzBatch(data []byte, m *Machine, log []Batch) Batch {
 		return Batch{Commands: []Command{Revoke{Key: string(rune('a' + data[3]%8)), Token: token.Token(data[2])}}}
 	case op == 11 && data[0]&8 != 0 && len(m.Timers()) > 0:
 		timers := m.Timers()
-		return Batch{Commands: []Command{AdvanceTimer{timers[int(data[2])%len(timers)].Timer, time.Duration(data[3] % 4)}}}
+		return Batch{Commands: []Command{AdvanceTimer{timers[int(data[2])%len(timers)].Timer, time.Duration(data[3] % 4), 0}}}
 	case op == 11:
 		return Batch{Commands: []Command{ExpireMaxHold{Lease: leaseID(s.Session, seq)}}}
 	}

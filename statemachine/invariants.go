@@ -58,7 +58,7 @@ func violated(invariant int, format string, args ...any) error {
 func (c *checker) delays() error {
 	for _, r := range c.m.sortedDelays() {
 		s := r.bucket.session
-		if r.phase != delayed || !r.ext().HasDelay() || !s.Process.wellFormed() {
+		if r.phase != delayed || !r.hasDelay() || !s.Process.wellFormed() {
 			return violated(5, "delay %v is invalid", r.id())
 		}
 		if latest, _ := c.m.delaysByID.get(r.id()); r.next == nil && latest != r || r.next != nil && r.next.prev != r {

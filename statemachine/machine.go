@@ -233,6 +233,12 @@ func (m *Machine) applyControlCommand(c Command, info commandInfo) {
 		m.resume(c)
 	case Revoke:
 		m.revoke(c)
+	case Detach:
+		m.detach(c)
+	case ExtendDetached:
+		m.extendDetached(c)
+	case ReleaseDetached:
+		m.releaseDetached(c)
 	case SetEvicted:
 		m.setEvicted(c)
 	case OpenSession:

@@ -35,6 +35,7 @@ type modelRequest struct {
 	delay, contended bool
 	revoked          *Revocation
 	cache            CacheState
+	detached         Detachment
 }
 
 func newModel() *model { return &model{meta: Meta{Version: CurrentVersion}} }
@@ -132,7 +133,9 @@ func (m *model) sessionCommand(s *Session, c Command, reject rejectFunc) {
 func (m *model) cancelDelay(id LeaseID) {
 	for i := range slices.Backward(m.requests) {
 		if r := &m.requests[i]; r.id == id {
-			m.clearDelays(r)
+			if r.detached.Remaining == 0 {
+				m.clearDelays(r)
+			}
 			return
 		}
 	}
@@ -142,6 +145,8 @@ func (m *model) cancelDelay(id LeaseID) {
 func (m *model) clearDelays(r *modelRequest) {
 	m.stop(r, TimerMinHold)
 	m.stop(r, TimerLockDelay)
+	m.stop(r, TimerDetached)
+	r.detached = Detachment{}
 	r.MinHold, r.LockDelay = 0, 0
 }
 
@@ -186,11 +191,55 @@ func (m *model) controlCommand(c Command, alone bool, reject rejectFunc) {
 			m.start(r, TimerRevoke, r.TTL)
 		}
 		m.grantReady()
+	case Detach:
+		m.detach(c)
+	case ExtendDetached:
+		if r := m.findDetached(c.DetachedLock); r != nil && r.revoked == nil && c.Duration > 0 {
+			r.detached.Remaining = max(r.detached.Remaining, c.Duration)
+			r.detached.Extensions++
+			timer := Timer{r.id, r.token, TimerDetached}
+			i := slices.IndexFunc(m.timers, func(t TimerStarted) bool { return t.Timer == timer })
+			m.timers[i] = TimerStarted{timer, r.detached.Remaining, r.detached.Extensions}
+			m.emit(TimerStarted{timer, c.Duration, r.detached.Extensions})
+		}
+	case ReleaseDetached:
+		if r := m.findDetached(c.DetachedLock); r != nil {
+			r.LockDelay = 0
+			m.endDetached(r)
+		}
 	case Upgrade:
 		m.meta.Version = max(m.meta.Version, c.Version)
 	default:
 		reject(RejectedInvalid, nil)
 	}
+}
+
+func (m *model) detach(c Detach) {
+	r := m.find(func(r modelRequest) bool { return r.id == c.Lease && r.token == c.Token && r.token != 0 && !r.delay })
+	if r == nil || !r.claims(c.Key) || len(r.Claims) > 1 || r.MaxHold > 0 || r.Tokens > 0 || r.revoked != nil || c.Duration <= 0 {
+		return
+	}
+	s := m.session(r.id.Session)
+	allowed := s.Process.Node == 0 || s.MaxBytes == 0 || m.checkQuota(s.Process, ResourceBytes, modelSize(r.Acquire), s.MaxBytes) == nil
+	if r.detached.Remaining > 0 {
+		allowed = r.detached.Digest == c.Digest
+	}
+	if allowed && s.Owner == c.Owner && !s.Evicted {
+		r.detached = Detachment{Digest: c.Digest, Remaining: max(c.Duration, r.detached.Remaining)}
+	}
+}
+
+func (m *model) findDetached(lock DetachedLock) *modelRequest {
+	return m.find(func(r modelRequest) bool {
+		return r.delay && r.detached.Remaining > 0 && lock == DetachedLock{r.Claims[0].Key, r.token, r.detached.Digest}
+	})
+}
+
+func (m *model) endDetached(r *modelRequest) {
+	m.stop(r, TimerDetached)
+	r.detached = Detachment{}
+	m.start(r, TimerLockDelay, r.LockDelay)
+	m.grantReady()
 }
 
 func (m *model) hasEvicted(p Process) bool {
@@ -229,7 +278,13 @@ func (m *model) advance(c AdvanceTimer) {
 	i := slices.IndexFunc(m.timers, func(t TimerStarted) bool { return t.Timer == c.Timer })
 	match := func(r modelRequest) bool { return m.token(&r) == c.Token }
 	switch r := m.find(match); {
-	case i < 0:
+	case i < 0, m.timers[i].Extensions != c.Extensions:
+	case c.Kind == TimerDetached && c.Remaining == 0:
+		m.endDetached(r)
+	case c.Kind == TimerDetached && c.Remaining > 0 && c.Remaining < r.detached.Remaining:
+		r.detached.Remaining = c.Remaining
+		m.timers[i].Duration = c.Remaining
+		m.emit(m.timers[i])
 	case c.Remaining != 0:
 		if c.Kind == TimerMinHold && c.Remaining > 0 && c.Remaining < r.MinHold {
 			r.MinHold, m.timers[i].Duration = c.Remaining, c.Remaining
@@ -252,7 +307,7 @@ func (m *model) advance(c AdvanceTimer) {
 
 func (m *model) start(r *modelRequest, kind TimerKind, d time.Duration) {
 	if d > 0 {
-		e := TimerStarted{Timer{r.id, m.token(r), kind}, d}
+		e := TimerStarted{Timer{r.id, m.token(r), kind}, d, 0}
 		m.timers = append(m.timers, e)
 		slices.SortFunc(m.timers, func(a, b TimerStarted) int { return cmp.Or(cmp.Compare(a.Token, b.Token), cmp.Compare(a.Kind, b.Kind)) })
 		m.emit(e)
@@ -429,6 +484,9 @@ func (m *model) holders(key string) (list []Holder) {
 		} else if r.delay {
 			h.Delay = TimerMinHold
 		}
+		if r.delay && r.detached.Remaining > 0 {
+			h.Delay = TimerDetached
+		}
 		list = append(list, h)
 	}
 	return list
@@ -522,7 +580,7 @@ func (m *model) acquire(s *Session, c Acquire, reject rejectFunc) {
 func (m *model) queued(r modelRequest, holders []Holder) Queued {
 	q := Queued{Lease: r.id, Token: m.token(&r), Holders: holders}
 	plain := func(r *modelRequest) bool {
-		return len(r.Claims) == 1 && r.Claims[0].Mode == Exclusive && r.MinHold+r.LockDelay == 0
+		return len(r.Claims) == 1 && r.Claims[0].Mode == Exclusive && r.MinHold+r.LockDelay+r.detached.Remaining == 0
 	}
 	for _, ahead := range m.requests {
 		if plain(&r) && ahead.claims(r.Claims[0].Key) {
@@ -567,19 +625,24 @@ func (m *model) end(reason EndReason, match func(modelRequest) bool) {
 		if r.token == 0 {
 			r.MinHold, r.LockDelay = 0, 0
 		} else if reason == EndReleased {
+			r.detached = Detachment{}
 			r.LockDelay = 0
 		}
 		if m.session(r.id.Session).Evicted {
 			m.clearDelays(r)
 		}
-		m.start(r, TimerLockDelay, r.LockDelay)
+		if r.detached.Remaining > 0 {
+			m.start(r, TimerDetached, r.detached.Remaining)
+		} else {
+			m.start(r, TimerLockDelay, r.LockDelay)
+		}
 	}
 	m.grantReady()
 }
 
 // grantReady removes the elapsed delays and grants every grantable waiter.
 func (m *model) grantReady() {
-	m.requests = slices.DeleteFunc(m.requests, func(r modelRequest) bool { return r.delay && r.MinHold+r.LockDelay == 0 })
+	m.requests = slices.DeleteFunc(m.requests, func(r modelRequest) bool { return r.delay && r.MinHold+r.LockDelay+r.detached.Remaining == 0 })
 	var granted []*modelRequest
 	for i := range m.requests {
 		if r := &m.requests[i]; r.token == 0 && m.grantable(r) {
@@ -654,6 +717,7 @@ func (m *model) dump() string {
 			field(" permits=%d", r.Permits) + field("/%d", r.Capacity) + field(" min-hold=%v", r.MinHold) + field(" lock-delay=%v", r.LockDelay) +
 			textIf(fmt.Sprint(" holding=", r.Holding), r.Holding != nil) + field(" tokens=%d", r.Tokens) +
 			textIf(" cached", r.cache == CacheActive) + textIf(" recalled", r.cache == CacheRecalled) + textIf(" tentative", r.Tentative) + textIf(" nested", r.Nested) + textIf(" contended", r.contended))
+		out.WriteString(field(" detached=%v", r.detached.Remaining) + field(" extensions=%d", r.detached.Extensions))
 		if r.revoked != nil {
 			fmt.Fprintf(&out, " revoked=%q", *r.revoked)
 		}

@@ -516,6 +516,8 @@ func (l *line) request(r *request) {
 	l.opt(o.Tentative, " tentative")
 	l.opt(o.Nested, " nested")
 	l.opt(r.contended, " contended")
+	l.opt(r.hasDetachment(), " detached=%v", o.detachment.Remaining)
+	l.opt(o.detachment.Extensions != 0, " extensions=%d", o.detachment.Extensions)
 	if o.revoked != nil {
 		l.add(" revoked=%q", *o.revoked)
 	}

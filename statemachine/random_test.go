@@ -40,6 +40,7 @@ func TestMachine_MatchesModel(t *testing.T) {
 		"queued with predecessor", "rejected quota", "rejected mismatch", "contended", "revoked",
 		"ended abandoned", "ended revoked", "ended revoked waiting", "stopped minimum hold", "stopped lock-delay",
 		"several readers", "several permit holders", "upgraded", "recalled", "uncached", "name evicted",
+		"extended", "stopped detached lock",
 		"quota of sessions", "quota of bytes", "quota of bytes of a member", "quota of bytes filled by another",
 	} {
 		require.NotZero(t, seen[kind], "event %q never occurred", kind)
@@ -154,6 +155,8 @@ func (s eventCounts) add(events []Event) {
 			s["recalled"]++
 		case Revoked:
 			s["revoked"]++
+		case TimerStarted:
+			s["extended"] += int(e.Extensions)
 		case TimerStopped:
 			s["stopped "+e.Kind.String()]++
 		case Ended:
@@ -208,6 +211,8 @@ func (g *generator) generate(m *Machine) Batch {
 		return Batch{Commands: []Command{g.setEvicted(m)}}
 	case n < 35 && len(m.Timers()) > 0:
 		return Batch{Commands: []Command{g.advanceTimer(m.Timers()), g.advanceTimer(m.Timers())}}
+	case n >= 35 && n < 45:
+		return Batch{Commands: g.detachCommands(m)}
 	}
 	i := g.rng.Intn(len(g.senders))
 	s, member := &g.senders[i], i < 2
@@ -372,8 +377,31 @@ func (g *generator) acquire(s *sender, many bool) Acquire {
 	return a
 }
 
+// detachCommands returns a command for the first request of each key. Some have a wrong field.
+func (g *generator) detachCommands(m *Machine) (commands []Command) {
+	for _, front := range m.sortedKeys() {
+		r := front.request
+		lock := DetachedLock{Key: front.name, Token: token.Token(r.ticket)}
+		c := Detach{lock, r.id(), r.bucket.session.Owner, time.Duration(g.rng.Intn(6))}
+		switch g.rng.Intn(16) {
+		case 0:
+			c.Key = "a"
+		case 1:
+			c.Token--
+		case 2:
+			c.Digest[0]++
+		case 3:
+			c.Owner[0]++
+		}
+		choices := []Command{c, c, ExtendDetached{c.DetachedLock, c.Duration}, ReleaseDetached{c.DetachedLock}}
+		commands = append(commands, choices[g.rng.Intn(len(choices))])
+	}
+	return commands
+}
+
 func (g *generator) advanceTimer(timers []TimerStarted) Command {
-	c := AdvanceTimer{Timer: timers[g.rng.Intn(len(timers))].Timer}
+	timer := timers[g.rng.Intn(len(timers))]
+	c := AdvanceTimer{Timer: timer.Timer, Extensions: timer.Extensions}
 	switch g.rng.Intn(12) {
 	case 0:
 		c.Token--
@@ -384,7 +412,7 @@ func (g *generator) advanceTimer(timers []TimerStarted) Command {
 	case 3, 4, 5:
 		c.Remaining = time.Duration(g.rng.Intn(5) - 1)
 	default:
-		return c.Command()
+		return c.Command(uint64(g.rng.Intn(int(timer.Extensions) + 1)))
 	}
 	return c
 }

@@ -14,7 +14,7 @@ type phase uint8
 const (
 	waiting phase = iota // queued
 	held                 // granted
-	delayed              // ended, but its claims remain for a minimum hold or lock-delay
+	delayed              // ended, but its claims remain for a minimum hold, lock-delay or detached lock
 	ended                // in no queue
 )
 
@@ -50,8 +50,9 @@ type requestExtra struct {
 // extension holds the fields that even fewer requests need.
 type extension struct {
 	Options
-	revoked *Revocation
-	cache   CacheState
+	revoked    *Revocation
+	cache      CacheState
+	detachment Detachment
 }
 
 var noExtension extension
@@ -74,6 +75,9 @@ func (r *request) mutableExt() *extension {
 	}
 	return r.extra.extension
 }
+
+// hasDelay reports whether the claims of r can outlast its lease.
+func (r *request) hasDelay() bool { return r.ext().HasDelay() || r.hasDetachment() }
 
 // requestOptions holds the optional fields of an Acquire.
 type requestOptions struct {
@@ -170,6 +174,7 @@ func (r *request) leaseWithClaims(claims []Claim) Lease {
 		ID: r.id(), Claims: claims, Token: r.token, TTL: r.ttl(), MaxHold: t.maxHold, LastBatch: r.lastBatch,
 		Ticket: r.ticket, Since: r.since, RequestID: t.requestID, Metadata: t.metadata, Trace: t.trace,
 		Options: r.ext().Options, Contended: r.contended, Revoked: r.ext().revoked, Cache: r.ext().cache,
+		Detachment: r.ext().detachment,
 	}
 }
 
@@ -196,9 +201,12 @@ func (e *queueEntry) holder() Holder {
 		RequestID: t.requestID, Metadata: t.metadata, Trace: t.trace, TTL: r.ttl(), Access: e.access(),
 		Revoked: r.ext().revoked != nil || r.bucket.session.Evicted, Cache: r.ext().cache, Tentative: r.ext().Tentative && r.phase == held,
 	}
-	if r.timer(TimerLockDelay) > 0 {
+	switch {
+	case r.timer(TimerDetached) > 0:
+		h.Delay = TimerDetached
+	case r.timer(TimerLockDelay) > 0:
 		h.Delay = TimerLockDelay
-	} else if r.phase == delayed {
+	case r.phase == delayed:
 		h.Delay = TimerMinHold
 	}
 	return h

@@ -41,7 +41,9 @@ import (
 //	close
 //	expire SESSION#BATCH [ttl=10s]
 //	expire-max-hold SESSION.SEQ
-//	advance max-hold|revoke|min-hold|lock-delay SESSION.SEQ TOKEN [remaining=D]
+//	advance max-hold|revoke|min-hold|lock-delay|detached SESSION.SEQ TOKEN [remaining=D] [extensions=N]
+//	detach KEY TOKEN SESSION.SEQ [for=1h] [digest=N] [owner=N]
+//	extend|release-detached KEY TOKEN [for=1h] [digest=N]
 //	revoke KEY TOKEN [by=S] [reason=S] [end-delay]
 //	open OWNER [node=N] [client=S] [instance=S] [admin] [max-sessions=100] [max-bytes=N]
 //	set-evicted VERSION [names=NAME,...]
@@ -138,6 +140,9 @@ func (s *scenario) newBatch(sender string) Batch {
 func (s *scenario) addCommand(b *Batch, c *scenariotest.Command) {
 	const defaultTTL = 10 * time.Second
 	add := func(cmd Command) { b.Commands = append(b.Commands, cmd) }
+	lock := func() DetachedLock {
+		return DetachedLock{c.Arg(0), token.Token(c.UintArg(1)), Digest{byte(c.Uint("digest", 0))}}
+	}
 	switch c.Verb {
 	case "raise":
 		b.RaiseCounter = c.UintArg(0)
@@ -183,9 +188,16 @@ func (s *scenario) addCommand(b *Batch, c *scenariotest.Command) {
 	case "expire-max-hold":
 		add(ExpireMaxHold{Lease: s.parseID(c.Arg(0))})
 	case "advance":
-		kind := 1 + slices.Index([]string{"max-hold", "revoke", "min-hold", "lock-delay"}, c.Arg(0))
+		kind := 1 + slices.Index([]string{"max-hold", "revoke", "min-hold", "lock-delay", "detached"}, c.Arg(0))
 		require.NotZero(s.t, kind, "unknown timer kind")
-		add(AdvanceTimer{Timer{s.parseID(c.Arg(1)), token.Token(c.UintArg(2)), TimerKind(kind)}, c.Duration("remaining", 0)})
+		add(AdvanceTimer{Timer{s.parseID(c.Arg(1)), token.Token(c.UintArg(2)), TimerKind(kind)}, c.Duration("remaining", 0), c.Uint("extensions", 0)})
+	case "detach":
+		id := s.parseID(c.Arg(2))
+		add(Detach{lock(), id, owner(c.Uint("owner", uint64(id.Session))), c.Duration("for", time.Hour)})
+	case "extend":
+		add(ExtendDetached{lock(), c.Duration("for", time.Hour)})
+	case "release-detached":
+		add(ReleaseDetached{lock()})
 	case "revoke":
 		add(Revoke{c.Arg(0), token.Token(c.UintArg(1)), Revocation{c.Option("by"), c.Option("reason")}, c.Flag("end-delay")})
 	case "open":

@@ -125,7 +125,7 @@ func (l *loader) addRequest(rec *record, ph phase) error {
 	}
 	r := newRequest(lease.Claims, requestOptions{lease.MaxHold, lease.RequestID, lease.Metadata, lease.Trace}, lease.Options)
 	if ph == delayed {
-		r.bucket = detachedBucket(rec.session, lease.TTL)
+		r.bucket = delayBucket(rec.session, lease.TTL)
 	} else {
 		s := l.m.sessions[lease.ID.Session]
 		if s == nil {
@@ -141,7 +141,8 @@ func (l *loader) addRequest(rec *record, ph phase) error {
 	r.lastBatch = lease.LastBatch
 	r.ticket = lease.Ticket
 	r.since = lease.Since
-	if lease.Revoked != nil || lease.Cache != CacheNone {
+	if lease.Revoked != nil || lease.Cache != CacheNone || lease.Detachment.Remaining > 0 {
+		r.mutableExt().detachment = lease.Detachment
 		r.mutableExt().revoked = lease.Revoked
 		r.mutableExt().cache = lease.Cache
 	}

@@ -27,31 +27,36 @@ const (
 	TimerMaxHold   TimerKind = 1 // starts at the grant and ends the lease
 	TimerRevoke    TimerKind = 2 // starts at Revoke and ends the request
 	TimerMinHold   TimerKind = 3 // starts at the grant and may outlast the lease
-	TimerLockDelay TimerKind = 4 // starts when the lease ends uncleanly
+	TimerLockDelay TimerKind = 4 // starts when the lease ends uncleanly, or its detached lock elapses
+	TimerDetached  TimerKind = 5 // starts when a lease ends after Detach
 )
+
+// HasCheckpoints reports whether AdvanceTimer can record the progress of such a timer.
+func (k TimerKind) HasCheckpoints() bool { return k == TimerMinHold || k == TimerDetached }
 
 // String returns a short description of the kind.
 func (k TimerKind) String() string {
-	if k < TimerMaxHold || k > TimerLockDelay {
+	if k < TimerMaxHold || k > TimerDetached {
 		return fmt.Sprintf("TimerKind(%d)", uint8(k))
 	}
-	return [...]string{"max hold", "revocation", "minimum hold", "lock-delay"}[k-1]
+	return [...]string{"max hold", "revocation", "minimum hold", "lock-delay", "detached lock"}[k-1]
 }
 
-// Command returns the command that tells the machine that t has elapsed.
-func (t Timer) Command() Command {
+// Command returns the command that tells the machine that t has elapsed. extensions is that of its
+// last [TimerStarted].
+func (t Timer) Command(extensions uint64) Command {
 	if t.Kind == TimerMaxHold {
 		return ExpireMaxHold{t.Lease}
 	}
-	return AdvanceTimer{Timer: t}
+	return AdvanceTimer{Timer: t, Extensions: extensions}
 }
 
 // Timers returns the running timers, ordered by token and kind. It scans all requests.
 func (m *Machine) Timers() (timers []TimerStarted) {
 	add := func(r *request) {
-		for kind := TimerMaxHold; kind <= TimerLockDelay; kind++ {
+		for kind := TimerMaxHold; kind <= TimerDetached; kind++ {
 			if d := r.timer(kind); d > 0 {
-				timers = append(timers, TimerStarted{m.timerOf(r, kind), d})
+				timers = append(timers, TimerStarted{m.timerOf(r, kind), d, r.extensions(kind)})
 			}
 		}
 	}
@@ -102,10 +107,20 @@ func (r *request) timer(kind TimerKind) time.Duration {
 		return r.ttl()
 	case kind == TimerMinHold && r.phase != waiting:
 		return r.ext().MinHold
-	case kind == TimerLockDelay && r.phase == delayed:
+	case kind == TimerLockDelay && r.phase == delayed && !r.hasDetachment():
 		return r.ext().LockDelay
+	case kind == TimerDetached && r.phase == delayed:
+		return r.ext().detachment.Remaining
 	}
 	return 0
+}
+
+// extensions returns how often one of r's timers has been extended.
+func (r *request) extensions(kind TimerKind) uint64 {
+	if kind != TimerDetached {
+		return 0
+	}
+	return r.ext().detachment.Extensions
 }
 
 func (m *Machine) timerOf(r *request, kind TimerKind) Timer {
@@ -115,7 +130,7 @@ func (m *Machine) timerOf(r *request, kind TimerKind) Timer {
 func (m *Machine) startTimers(r *request, kinds ...TimerKind) {
 	for _, kind := range kinds {
 		if d := r.timer(kind); d > 0 {
-			m.emit(TimerStarted{m.timerOf(r, kind), d})
+			m.emit(TimerStarted{m.timerOf(r, kind), d, r.extensions(kind)})
 		}
 	}
 }
@@ -137,11 +152,16 @@ func (m *Machine) advanceTimer(c AdvanceTimer) {
 		return
 	}
 	switch {
+	case c.Extensions != r.extensions(c.Kind):
+		// The leader had not seen the last extension.
+	case c.Remaining > 0 && c.Kind == TimerMinHold:
+		r.mutableExt().MinHold = c.Remaining
+		m.startTimers(r, TimerMinHold)
+	case c.Remaining > 0 && c.Kind == TimerDetached:
+		r.mutableExt().detachment.Remaining = c.Remaining
+		m.startTimers(r, TimerDetached)
 	case c.Remaining > 0:
-		if c.Kind == TimerMinHold {
-			r.mutableExt().MinHold = c.Remaining
-			m.startTimers(r, TimerMinHold)
-		}
+		// The other kinds have no checkpoints.
 	case c.Kind == TimerMaxHold:
 		m.endByTimer(r, EndMaxHold)
 	case c.Kind == TimerRevoke:
@@ -158,17 +178,21 @@ func (m *Machine) endByTimer(r *request, reason EndReason) {
 	m.deleteIfDone(s)
 }
 
-// endDelay ends r's minimum hold or lock-delay. It removes r if nothing else keeps its
+// endDelay ends r's minimum hold, lock-delay or detached lock. It removes r if nothing else keeps its
 // claims in place.
 func (m *Machine) endDelay(r *request, kind TimerKind) {
 	m.stopTimers(r, kind)
-	if kind == TimerMinHold {
+	switch kind {
+	case TimerMinHold:
 		r.mutableExt().MinHold = 0
-	} else {
+	case TimerLockDelay:
 		r.mutableExt().LockDelay = 0
+	case TimerDetached:
+		r.mutableExt().detachment = Detachment{}
+		m.startTimers(r, TimerLockDelay)
 	}
 	m.changed(r)
-	if r.phase == delayed && !r.ext().HasDelay() {
+	if r.phase == delayed && !r.hasDelay() {
 		m.unlinkDelay(r)
 		m.remove(r)
 		m.grantReady()
@@ -176,10 +200,11 @@ func (m *Machine) endDelay(r *request, kind TimerKind) {
 }
 
 // cancelDelay removes the latest delay with the given ID, if there is one. Several delays
-// have the same ID only if a faulty session reused a seq.
+// have the same ID only if a faulty session reused a seq. A detached lock stays, because
+// another process may have extended it.
 func (m *Machine) cancelDelay(id LeaseID) {
 	r, ok := m.delaysByID.get(id)
-	if !ok {
+	if !ok || r.hasDetachment() {
 		return
 	}
 	m.removeDelay(r)
@@ -188,26 +213,27 @@ func (m *Machine) cancelDelay(id LeaseID) {
 
 // removeDelay ends the delay r before its timers have elapsed. The caller must call grantReady.
 func (m *Machine) removeDelay(r *request) {
-	m.stopTimers(r, TimerMinHold, TimerLockDelay)
+	m.stopTimers(r, TimerMinHold, TimerLockDelay, TimerDetached)
 	m.unlinkDelay(r)
 	m.remove(r)
 }
 
-// clearDelays removes the minimum hold and lock-delay of a lease or waiter, so that it will leave
+// clearDelays removes the minimum hold, lock-delay and detachment of a lease or waiter, so that it will leave
 // no delay.
 func (m *Machine) clearDelays(r *request) {
-	if !r.ext().HasDelay() {
+	if !r.hasDelay() {
 		return
 	}
 	m.stopTimers(r, TimerMinHold)
 	r.mutableExt().MinHold = 0
 	r.mutableExt().LockDelay = 0
+	r.mutableExt().detachment = Detachment{}
 }
 
-// detachedBucket returns the bucket of a delay. A request finds its session ID, process and
+// delayBucket returns the bucket of a delay. A request finds its session ID, process and
 // TTL through its bucket, but a delay must outlive its session. So it gets a private bucket
 // with a copy of those fields, which no session lists.
-func detachedBucket(s Session, ttl time.Duration) *bucket {
+func delayBucket(s Session, ttl time.Duration) *bucket {
 	return &bucket{session: &session{Session: Session{ID: s.ID, Process: s.Process}}, ttl: ttl}
 }
 

@@ -165,16 +165,17 @@ type Lease struct {
 	TTL     time.Duration
 	MaxHold time.Duration
 	// LastBatch is the session's last applied batch at the time of the grant.
-	LastBatch BatchNumber
-	Ticket    uint64 // arrival number within the group
-	Since     int64  // see Holder.Since
-	RequestID string
-	Metadata  string
-	Trace     string
-	Options   // MinHold is the part that has not elapsed; see AdvanceTimer
-	Contended bool
-	Revoked   *Revocation
-	Cache     CacheState
+	LastBatch  BatchNumber
+	Ticket     uint64 // arrival number within the group
+	Since      int64  // see Holder.Since
+	RequestID  string
+	Metadata   string
+	Trace      string
+	Options    // MinHold is the part that has not elapsed; see AdvanceTimer
+	Contended  bool
+	Revoked    *Revocation
+	Cache      CacheState
+	Detachment Detachment
 }
 
 // Waiter is a queued request.

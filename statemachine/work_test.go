@@ -287,7 +287,7 @@ func TestDelays_WithSameID(t *testing.T) {
 		g.send(1, inMode(acquire(1, key), Exclusive, Options{MinHold: time.Hour}), Release{Seq: 1})
 	}
 	timers := g.m.Timers()
-	g.control(timers[1].Command(), timers[3].Command())
+	g.control(timers[1].Command(0), timers[3].Command(0))
 	for _, want := range [][]string{{"a"}, nil} {
 		g.send(1, Cancel{Seq: 1})
 		require.Equal(t, want, slices.Collect(g.m.Keys("")))

@@ -13,7 +13,7 @@ import (
 // same name is not affected. With transport.Insecure, every client is an admin.
 //
 // The members close the tenant's connections and refuse new ones, also after a restart or a recovery.
-// Its minimum holds and lock-delays end. Its leases and waiters are revoked. A holder may still be
+// Its minimum holds, lock-delays and detached locks end. Its leases and waiters are revoked. A holder may still be
 // working, so each keeps its keys until one TTL after its last renewal, and then leaves no delay.
 //
 // In an evicted process, leases and waiting calls end with an error that matches both

@@ -36,7 +36,8 @@ type Policy struct {
 	// MaxTTL is the longest TTL of a request, and also its longest lock-delay. Zero leaves only the
 	// cluster's limit.
 	MaxTTL time.Duration
-	// MaxMinHold is the longest minimum hold of a request. Zero means no limit.
+	// MaxMinHold is the longest minimum hold of a request, and the longest duration of each Detach and
+	// ExtendDetached. Zero means no limit.
 	MaxMinHold time.Duration
 	// MaxWaiters is the longest queue that a request may make: it cannot wait for a key that already
 	// has this many waiters, of any tenant. Zero means no limit.

@@ -56,6 +56,7 @@ const (
 	ErrNotMember        Reason = "not a member"
 	ErrNotFound         Reason = "not found"
 	ErrPermissionDenied Reason = "permission denied"
+	ErrQueueFull        Reason = "queue full"
 )
 
 // Error explains why a change was refused.

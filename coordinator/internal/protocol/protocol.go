@@ -29,7 +29,7 @@ type Reader interface {
 	// Query reads a group's state. It waits for a leader if it needs one.
 	Query(ctx context.Context, group statemachine.GroupID, q Query) (Result, error)
 
-	// Admin describes the cluster, changes its membership or revokes a request. If the cluster
+	// Admin describes the cluster, or commits a change that belongs to no session. If the cluster
 	// refuses, Admin sets AdminResult.Refused and returns no error. An error thus means only that
 	// this attempt failed, and the caller may retry.
 	Admin(ctx context.Context, r AdminRequest) (AdminResult, error)
@@ -412,6 +412,8 @@ type Result struct {
 	Found bool `cbor:"2,keyasint,omitzero"`
 	// Delayed reports that Query.Token is that of a delay.
 	Delayed bool `cbor:"8,keyasint,omitzero"`
+	// Detached reports that this delay is a detached lock.
+	Detached bool `cbor:"11,keyasint,omitzero"`
 	// Key is set by a key query.
 	Key Key `cbor:"3,keyasint,omitzero"`
 	// Position is the request's queue position, starting at 1, or 0 if the request
@@ -432,13 +434,15 @@ type Result struct {
 	Policy *policy.Policy `cbor:"10,keyasint,omitzero"`
 }
 
-// AdminRequest is the argument of Reader.Admin. At most one of Change, Revoke, Raise and the Read fields is
+// AdminRequest is the argument of Reader.Admin. At most one of Change, Revoke, Detached, Raise and the Read fields is
 // set. If none is, the request asks for a description of the cluster, which is AdminResult.Status.
 type AdminRequest struct {
 	// Change is a change to commit to the catalog.
 	Change catalog.Change `cbor:"1,keyasint,omitzero"`
 	// Revoke is a revocation to commit. It needs a replica of the key's group.
 	Revoke *statemachine.Revoke `cbor:"2,keyasint,omitzero"`
+	// Detached is a change of a detached lock. It needs a replica of the key's group, but no admin certificate.
+	Detached *DetachedChange `cbor:"9,keyasint,omitzero"`
 	// Raise raises the token counter of a group. It needs a replica of that group.
 	Raise *TokenRaise `cbor:"8,keyasint,omitzero"`
 	// ReadUsage asks for AdminResult.Usage. It needs a replica and a quorum of its group.
@@ -483,7 +487,7 @@ type AdminResult struct {
 type Key struct {
 	statemachine.KeySummary `cbor:"1,keyasint,omitzero"`
 	// Remaining estimates the time until the first lease expires if it is not
-	// renewed. It may be negative.
+	// renewed. Without a lease, it is that of the first holder if that is detached. It may be negative.
 	Remaining time.Duration `cbor:"2,keyasint,omitzero"`
 }
 
@@ -529,6 +533,7 @@ func (q Query) Eval(m *statemachine.Machine) Result {
 		r.Found = version >= q.Evictions && !delaysLeft
 	case q.Token != 0:
 		r.Found, r.Delayed = m.HasToken(q.Key, q.Token)
+		r.Detached = m.CheckDetached(statemachine.DetachedLock{Key: q.Key, Token: q.Token}) != statemachine.RefusedAbsent
 	case q.RequestID != "":
 		var id statemachine.LeaseID
 		id, r.Found = m.FindRequest(q.Key, q.Session, q.RequestID)

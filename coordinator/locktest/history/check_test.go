@@ -482,3 +482,31 @@ cannot start with:
   [0.000000, 0.001000] r: read "r" "z": done
 use Visualize to see the full history`, err.Error())
 }
+
+// A lease is detached at 3 for 10, and the key is granted again at 20.
+func TestCheck_DetachedLock(t *testing.T) {
+	call := func(kind history.Kind, o history.Outcome, at history.Instant, d time.Duration) history.Record {
+		r := history.Record{Kind: kind, Outcome: o, Keys: []string{"k"}, Tokens: []token.Token{1}, Call: at, Return: at + 1, Duration: d}
+		if o == history.Unknown {
+			r.Return = never
+		}
+		return r
+	}
+	long := call(history.Detach, history.OK, 10, 11)
+	for name, tt := range map[string]struct {
+		records []history.Record
+		want    error
+	}{
+		"expired":                {[]history.Record{call(history.Detach, history.OK, 10, 10), locked(17, 18, "k")}, nil},
+		"ended early":            {[]history.Record{long}, history.ErrViolation},
+		"shortened":              {[]history.Record{long, call(history.Detach, history.OK, 12, 1)}, history.ErrViolation},
+		"extension unconfirmed":  {[]history.Record{call(history.Detach, history.Unknown, 10, 11)}, nil},
+		"release unconfirmed":    {[]history.Record{long, call(history.Release, history.Unknown, 12, 0)}, nil},
+		"release refused":        {[]history.Record{long, call(history.Release, history.Failed, 12, 0)}, history.ErrViolation},
+		"locked after a release": {[]history.Record{call(history.Release, history.OK, 12, 0), locked(17, 18, "k")}, history.ErrViolation},
+		"stale handle accepted":  {[]history.Record{call(history.Release, history.OK, 21, 0)}, history.ErrViolation},
+	} {
+		base := []history.Record{granted(1, 2, "a", 1, "k"), ended(3, 4, "a", 1, "k"), call(history.Detach, history.OK, 3, 10), granted(19, 20, "b", 2, "k")}
+		require.ErrorIs(t, history.Check(slices.Concat(base, tt.records), time.Minute), tt.want, name)
+	}
+}

@@ -26,6 +26,8 @@
 //   - The keys of a multi-key request are all held when the call returns (G8).
 //   - A key stays locked for a lease's minimum hold after the grant, and for its
 //     lock-delay after an unclean end. A Revoke with WithEndDelay may shorten both.
+//   - A detached lock lasts for the duration of each successful Detach and ExtendDetached, unless it
+//     is released or ended like a minimum hold. Its handle has no success once the key has another holder.
 //   - A revoked lease is valid for at most one more TTL, and the rules above still
 //     apply to it. Only a revoked lease reports ErrRevoked. For a lease that uses
 //     WithCache, the Revoke may name any grant from the same cached lease.

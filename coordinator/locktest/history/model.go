@@ -126,7 +126,12 @@ func (x leaseIndex) linearizeKey(records []Record) (order []int) {
 // that was granted no earlier than grantedAt. Outages can prolong a delay without bound.
 func (x leaseIndex) withDelays(end, request Record, grantedAt Instant) Record {
 	leaseEnd := end.Call
-	if request.LockDelay > 0 && end.Unclean {
+	if calls := x.handleCalls[end.grant(0)]; len(calls) > 0 {
+		end = withDetached(end, calls)
+		if request.LockDelay > 0 { // the lock may have expired during its release
+			end.Return = Never
+		}
+	} else if request.LockDelay > 0 && end.Unclean {
 		end.Call, end.Return, end.LockDelay = end.Call+Instant(request.LockDelay), Never, request.LockDelay
 	}
 	if request.MinHold > 0 {
@@ -187,11 +192,12 @@ var registerModel = porcupine.NondeterministicModel{
 
 // leaseIndex finds the records that refer to a lease.
 type leaseIndex struct {
-	records []Record
-	start   Instant
-	grants  map[string][]claim // by key, in token order
-	ends    map[grant]*Record
-	revokes map[grant][]Record // excludes those that had no effect
+	records     []Record
+	start       Instant
+	grants      map[string][]claim // by key, in token order
+	ends        map[grant]*Record
+	revokes     map[grant][]Record // excludes those that had no effect
+	handleCalls map[grant][]Record // the Detach and Release records, likewise
 	// evictions and readmits are indexed by name, and also exclude those that had no effect.
 	evictions, readmits map[string][]Record
 	// delaysEnded has the result of delaysEndedAt for each key of a request, unless that is Never.
@@ -205,6 +211,7 @@ func indexLeases(records []Record) leaseIndex {
 		grants:      map[string][]claim{},
 		ends:        map[grant]*Record{},
 		revokes:     map[grant][]Record{},
+		handleCalls: map[grant][]Record{},
 		evictions:   map[string][]Record{},
 		readmits:    map[string][]Record{},
 		delaysEnded: map[grant]Instant{},
@@ -219,6 +226,8 @@ func indexLeases(records []Record) leaseIndex {
 			x.ends[r.grant(0)] = &records[n]
 		case r.Kind == Revoke && r.Outcome != Failed:
 			x.revokes[r.grant(0)] = append(x.revokes[r.grant(0)], r)
+		case (r.Kind == Detach || r.Kind == Release) && r.Outcome != Failed:
+			x.handleCalls[r.grant(0)] = append(x.handleCalls[r.grant(0)], r)
 		case r.Kind == Evict && r.Outcome != Failed:
 			x.evictions[r.Name] = append(x.evictions[r.Name], r)
 		case r.Kind == Readmit && r.Outcome != Failed:

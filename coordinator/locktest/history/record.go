@@ -25,6 +25,9 @@ const (
 	Revoke  Kind = "revoke"  // Coordinator.Revoke
 	Evict   Kind = "evict"   // admin.Evict
 	Readmit Kind = "readmit" // admin.Readmit
+
+	Detach  Kind = "detach"  // Lease.Detach or Coordinator.ExtendDetached
+	Release Kind = "release" // Coordinator.ReleaseDetached
 )
 
 // Outcome is the result of an operation.
@@ -53,7 +56,7 @@ type Record struct {
 	Name string `json:"name,omitempty"`
 
 	// Keys lists the keys of an Acquire or Try. If the outcome is OK, Tokens has the
-	// token of each key. An End or Revoke has one key and one token.
+	// token of each key. An End, Revoke, Detach or Release has one key and one token.
 	Keys   []string      `json:"keys,omitempty"`
 	Tokens []token.Token `json:"tokens,omitempty"`
 
@@ -68,6 +71,8 @@ type Record struct {
 	// Cached is set for an Acquire or Try that uses WithCache.
 	Cached bool `json:"cached,omitempty"`
 
+	// Duration is the argument of a Detach.
+	Duration time.Duration `json:"duration,omitempty"`
 	// EndDelay is set for a Revoke that uses WithEndDelay.
 	EndDelay bool `json:"endDelay,omitempty"`
 
@@ -140,7 +145,7 @@ func (r Record) validate() error {
 		case r.Outcome == Locked && r.Kind != Try, r.Outcome == Stale:
 			return invalid("invalid outcome")
 		}
-	case End, Revoke:
+	case End, Revoke, Detach, Release:
 		if len(r.Keys) != 1 || len(r.Tokens) != 1 {
 			return invalid("need exactly one key and one token")
 		}
@@ -199,6 +204,9 @@ func (r Record) describe() string {
 	}
 	if r.LockDelay > 0 {
 		what += fmt.Sprint(", lock-delay ", r.LockDelay)
+	}
+	if r.Duration > 0 {
+		what += fmt.Sprint(", detached for ", r.Duration)
 	}
 	if r.EndDelay {
 		what += ", end delay"

@@ -419,7 +419,6 @@ func (l *Lease) Release(ctx context.Context) error {
 	if _, open := r.open[l]; !open {
 		return err
 	}
-	delete(r.open, l)
 	o := OK
 	switch {
 	case errors.Is(err, coordinator.ErrLeaseLost):
@@ -430,15 +429,22 @@ func (l *Lease) Release(ctx context.Context) error {
 	default:
 		l.heldUntil = call
 	}
+	l.endLocked(o)
+	return err
+}
+
+// endLocked records the Ends of an open lease.
+func (l *Lease) endLocked(o Outcome) {
+	r := l.client.recorder
+	delete(r.open, l)
 	if o == Unknown {
 		l.gaveUp = Now()
 	}
 	if r.journal != nil {
 		r.journal.put(l.entries(o))
-		return err
+		return
 	}
 	r.records = append(r.records, l.endRecords(o)...)
-	return err
 }
 
 // endRecords returns one End per key, because keys in different groups are

@@ -397,11 +397,14 @@ func (r *Router) WaitConnected(ctx context.Context) error {
 // like Route.Query. A stale request goes to any member. Connected must be true.
 func (r *Router) Admin(ctx context.Context, req protocol.AdminRequest) (result protocol.AdminResult, err error) {
 	group := catalog.StorageGroup
-	if req.Revoke != nil {
+	switch {
+	case req.Revoke != nil:
 		group = routing.Group(req.Revoke.Key, len(r.routes))
-	} else if req.Raise != nil {
+	case req.Detached != nil:
+		group = routing.Group(req.Detached.Key, len(r.routes))
+	case req.Raise != nil:
 		group = req.Raise.Group
-	} else if req.ReadUsage != nil {
+	case req.ReadUsage != nil:
 		group = req.ReadUsage.Group
 	}
 	err = r.routes[group-1].retry(ctx, false, func(ctx context.Context, t target) (err error) {

@@ -420,7 +420,7 @@ type nextWaiter struct {
 func (s *Session) trackNextWaiter(e statemachine.Queued) {
 	r := s.bySeq[e.Lease.Seq]
 	ahead := s.bySeq[e.Predecessor]
-	if r == nil || r.phase != queued || ahead == nil {
+	if r == nil || r.phase != queued || ahead == nil || ahead.hasDelay { // e may be older than PrepareDetach
 		return
 	}
 	s.nextWaiters[e.Predecessor] = &nextWaiter{r, e.Lease, e.Token}

@@ -42,7 +42,7 @@ type request struct {
 	cache *cacheEntry // nil unless the lease may be cached
 	phase phase
 	endBy endKind // valid while releasing
-	// hasDelay is set if the request has a minimum hold or lock-delay.
+	// hasDelay is set if the request has a minimum hold or lock-delay, or may be detached.
 	hasDelay bool
 	// retry is set if the request must be resubmitted once it is released.
 	retry bool

@@ -28,7 +28,7 @@ import (
 //	                              with a capacity, request one permit
 //	try NAME KEY...               like acquire, but without waiting
 //	try-tentative NAME KEY...     like try, with Options.Tentative
-//	cancel|abandon|mark-lost|confirm NAME
+//	cancel|abandon|prepare-detach|detach|mark-lost|confirm NAME
 //	release NAME...               release all before the next flush
 //	cancel-delay SEQ
 //	round-trip|cancel-round-trip NAME
@@ -199,6 +199,10 @@ func (s *scenario) sessionCommand(c *scenariotest.Command) bool {
 		}
 	case "abandon":
 		s.session.Abandon(name(), s.now)
+	case "prepare-detach":
+		s.session.PrepareDetach(name())
+	case "detach":
+		require.Equal(s.t, !c.Flag("lost"), s.session.Detach(name(), s.now))
 	case "mark-lost":
 		s.session.MarkLost(name(), s.now)
 	case "round-trip":
@@ -298,7 +302,7 @@ func (s *scenario) groupCommand(c *scenariotest.Command) bool {
 		}}))
 	case "elapse":
 		for _, timer := range s.machine.Timers() {
-			s.commit(control(timer.Command()))
+			s.commit(control(timer.Command(0)))
 		}
 	case "revoke":
 		s.commit(control(statemachine.Revoke{

@@ -130,6 +130,28 @@ func (s *Session) Release(ref Ref, now clock.Instant) { s.end(ref, release, now)
 // Abandon is like Release, but the lock-delay applies.
 func (s *Session) Abandon(ref Ref, now clock.Instant) { s.end(ref, abandon, now) }
 
+// PrepareDetach must precede a statemachine.Detach of a lease. From then on the lease can leave a
+// delay, so it hands off its key to no local waiter. That would hold the key beside the detached lock.
+func (s *Session) PrepareDetach(ref Ref) {
+	if r := s.byRef[ref]; r != nil && r.phase == held {
+		r.hasDelay = true
+		delete(s.nextWaiters, r.seq)
+	}
+}
+
+// Detach abandons a lease that the group has marked with statemachine.Detach, and reports whether
+// it was still held. If not, the session may have sent a Cancel, which removes the mark.
+func (s *Session) Detach(ref Ref, now clock.Instant) bool {
+	s.expire(now)
+	r := s.byRef[ref]
+	wasHeld := r != nil && r.phase == held
+	if wasHeld {
+		r.handoff = false // the group marks no waiter, so startRelease need not use Cancel
+	}
+	s.Abandon(ref, now)
+	return wasHeld
+}
+
 // end implements Cancel, Release and Abandon. What it sends depends on how far the request has
 // come: nothing if its Acquire is still unsent, Cancel if it has not been granted, and otherwise
 // the command that by selects, unless the lease is cached.

@@ -41,8 +41,8 @@ func deadline(renewed, promoted clock.Instant, ttl time.Duration) clock.Instant 
 	return min(max(renewed.Add(ttl), graceEnd), latest)
 }
 
-// checkpointInterval is how often the leader commits the remainder of a minimum hold. A
-// replica that restarts does not know how long a timer has run, and starts it again from the
+// checkpointInterval is how often the leader commits the remainder of a minimum hold or
+// detached lock. A replica that restarts does not know how long a timer has run, and starts it again from the
 // duration in the lock table. Without checkpoints, daily restarts could keep a hold of 24
 // hours from ever ending.
 const checkpointInterval = time.Minute
@@ -82,16 +82,17 @@ func (p pendingTimers) full() bool {
 
 type timerEntry struct {
 	statemachine.Timer
-	end      clock.Instant
-	due      clock.Instant // end, or the time of the next checkpoint or retry
-	queue    *timerQueue
-	position int // in queue.entries
+	end        clock.Instant
+	due        clock.Instant // end, or the time of the next checkpoint or retry
+	queue      *timerQueue
+	position   int    // in queue.entries
+	extensions uint64 // see statemachine.TimerStarted
 }
 
-// start adds a timer or brings its end forward. It returns when the timer is next due.
+// start adds a timer, brings its end forward or extends it. It returns when the timer is next due.
 func (s timerSet) start(now clock.Instant, tenant statemachine.Process, t statemachine.TimerStarted) clock.Instant {
 	d := min(t.Duration, maxDuration)
-	if t.Kind == statemachine.TimerMinHold || t.Kind == statemachine.TimerLockDelay {
+	if t.Kind == statemachine.TimerMinHold || t.Kind == statemachine.TimerLockDelay || t.Kind == statemachine.TimerDetached {
 		// These timers promise that the key stays locked for at least d. This clock may run
 		// 5% fast, so wait that much longer. The other kinds end a lease, and need no margin
 		// here because the holder gives the lease up early by its own clock.
@@ -104,9 +105,15 @@ func (s timerSet) start(now clock.Instant, tenant statemachine.Process, t statem
 			q = &timerQueue{tenant: tenant}
 			s.queues[tenant] = q
 		}
-		e = &timerEntry{Timer: t.Timer, end: math.MaxInt64, queue: q}
+		e = &timerEntry{Timer: t.Timer, end: math.MaxInt64, queue: q, extensions: t.Extensions}
 		s.byTimer[t.Timer] = e
 		heap.Push(q, e)
+	}
+	if t.Extensions > e.extensions {
+		// The timer stays due when it was, or frequent extensions would postpone its checkpoints forever.
+		e.extensions = t.Extensions
+		e.end = max(e.end, now.Add(d))
+		return e.due
 	}
 	e.end = min(e.end, now.Add(d))
 	e.schedule(e.next(now))
@@ -115,10 +122,19 @@ func (s timerSet) start(now clock.Instant, tenant statemachine.Process, t statem
 
 // next returns the time of the next checkpoint, or else the end.
 func (e *timerEntry) next(now clock.Instant) clock.Instant {
-	if e.Kind == statemachine.TimerMinHold {
+	if e.Kind.HasCheckpoints() {
 		return min(e.end, now.Add(checkpointInterval))
 	}
 	return e.end
+}
+
+// remaining returns what is left of the duration of a timer that has checkpoints.
+//
+// The end includes the 5% that timerSet.start added for clock drift, and every replica adds 5% to a
+// committed remainder again. remaining divides by 1.05, so that the margin is not counted twice.
+func (e *timerEntry) remaining(now clock.Instant) time.Duration {
+	left := e.end.Sub(now)
+	return left - left/(clock.DriftDivisor+1)
 }
 
 func (e *timerEntry) schedule(due clock.Instant) {

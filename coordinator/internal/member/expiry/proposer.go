@@ -311,15 +311,11 @@ func (p *Proposer) timerCommands(now clock.Instant, m *statemachine.Machine, q *
 		q.pending.commands++
 		q.pending.keys += m.TimerKeys(e.Timer)
 		q.pending.last = e.Timer
-		if left := e.end.Sub(now); left > 0 {
-			// A checkpoint is due. left includes the 5% that timerSet.start added for
-			// clock drift, and every replica adds 5% to the committed remainder again.
-			// Divide by 1.05, so that the margin is not counted twice.
-			remaining := left - left/(clock.DriftDivisor+1)
-			commands = append(commands, statemachine.AdvanceTimer{Timer: e.Timer, Remaining: remaining})
+		if now < e.end { // a checkpoint is due
+			commands = append(commands, statemachine.AdvanceTimer{Timer: e.Timer, Remaining: e.remaining(now), Extensions: e.extensions})
 			e.schedule(e.next(now))
 		} else {
-			commands = append(commands, e.Command())
+			commands = append(commands, e.Command(e.extensions))
 			e.schedule(now.Add(p.retry))
 		}
 	}
@@ -380,6 +376,21 @@ func (p *Proposer) LastRenewal(id statemachine.SessionID) (clock.Instant, bool) 
 		return 0, false
 	}
 	return s.renewed, true
+}
+
+// Remaining estimates the time until a detached lock ends, or a lease expires unless it is renewed. The
+// result may be negative. Reset restarts both.
+func (p *Proposer) Remaining(now clock.Instant, h statemachine.Holder) time.Duration {
+	if h.Delay != 0 {
+		if e := p.timers.byTimer[statemachine.Timer{Lease: h.Lease, Token: h.Token, Kind: h.Delay}]; e != nil {
+			return e.remaining(now)
+		}
+		return 0
+	}
+	if at, ok := p.LastRenewal(h.Lease.Session); ok {
+		return h.TTL - now.Sub(at)
+	}
+	return h.TTL
 }
 
 // wakeBy moves the next wake-up to at, if that is earlier.

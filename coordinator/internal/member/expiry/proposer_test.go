@@ -674,7 +674,7 @@ func TestProposer_Timers(t *testing.T) {
 					g.send(1) // a renewal does not extend the timer
 				}
 				require.Empty(t, g.run(end))
-				require.Equal(t, timer.Command(), g.one(g.due())) // this proposal is lost
+				require.Equal(t, timer.Command(0), g.one(g.due())) // this proposal is lost
 				require.Equal(t, end+retry, g.runUntilFree(time.Minute))
 				require.Empty(t, g.proposer.timers.byTimer)
 			})
@@ -730,4 +730,27 @@ func TestProposer_Checkpoints(t *testing.T) {
 		g.proposer.Promote(g.now)
 		require.Equal(t, end, g.runUntilFree(time.Hour).Truncate(time.Microsecond))
 	})
+}
+
+func TestProposer_DetachedLock(t *testing.T) {
+	const s = time.Second
+	lock := statemachine.DetachedLock{Key: "k", Token: 1}
+	for name, tt := range map[string]struct{ extendAt, by, end time.Duration }{
+		"longer":                       {30 * s, 200 * s, 240 * s},
+		"shorter than the rest":        {30 * s, 20 * s, 105 * s},
+		"shorter than at first":        {100 * s, 20 * s, 121 * s},
+		"before a checkpoint commits":  {61 * s, 200 * s, 271 * s},
+		"before the end of it commits": {106 * s, 20 * s, 127 * s},
+	} {
+		g := newLeader(t)
+		g.send(1, statemachine.Acquire{Seq: 1, Claims: []statemachine.Claim{{Key: "k", Mode: statemachine.Exclusive}}, TTL: time.Minute})
+		holder, _ := g.machine.Holder("k")
+		session, _ := g.machine.Session(holder.Lease.Session)
+		g.commit([][]statemachine.Command{{statemachine.Detach{DetachedLock: lock, Lease: holder.Lease, Owner: session.Owner, Duration: 100 * s}}})
+		g.send(1, statemachine.Release{Seq: 1, Abandoned: true})
+		late := g.run(tt.extendAt)
+		g.commit([][]statemachine.Command{{statemachine.ExtendDetached{DetachedLock: lock, Duration: tt.by}}})
+		g.commit(late)
+		require.Equal(t, tt.end, g.runUntilFree(time.Hour).Round(time.Microsecond), name)
+	}
 }

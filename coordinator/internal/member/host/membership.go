@@ -82,6 +82,8 @@ func (a *administrator) Admin(ctx context.Context, r protocol.AdminRequest) (res
 	switch {
 	case r.Revoke != nil:
 		return changeResult(a.revoke(ctx, *r.Revoke))
+	case r.Detached != nil:
+		return changeResult(a.changeDetached(ctx, *r.Detached))
 	case r.Raise != nil:
 		return changeResult(a.raiser.raise(ctx, *r.Raise))
 	case r.Change != catalog.Change{}:
@@ -154,6 +156,19 @@ func (a *administrator) revoke(ctx context.Context, c statemachine.Revoke) error
 	}
 	a.log.Warn("lock revoked", "key", c.Key, "token", c.Token, "by", c.By, "reason", c.Reason, "end_delay", c.EndDelay)
 	return nil
+}
+
+// changeDetached commits r in the group of its key, and reads the outcome.
+func (a *administrator) changeDetached(ctx context.Context, r protocol.DetachedChange) error {
+	group := routing.Group(r.Key, len(a.id.State().Catalog.Groups))
+	if err := a.raft.node().Commit(ctx, group, r.Command()); err != nil {
+		return err
+	}
+	var outcome error
+	if err := a.raft.node().Read(ctx, group, func(m *statemachine.Machine) { outcome = r.Outcome(m) }); err != nil {
+		return err
+	}
+	return outcome
 }
 
 // commit makes one attempt to store next. If it returns nil, either next or another

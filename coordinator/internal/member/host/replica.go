@@ -77,7 +77,9 @@ func (r *replicas) eval(ctx context.Context, group statemachine.GroupID, q proto
 // setRemaining sets k.Remaining, which the state machine cannot do without a clock.
 func (r *replicas) setRemaining(group statemachine.GroupID, k *protocol.Key) {
 	if holder, ok := k.FirstLease(); ok {
-		k.Remaining = holder.TTL - r.raft.node().SinceRenewal(group, holder.Lease.Session)
+		k.Remaining = r.raft.node().Remaining(group, holder)
+	} else if len(k.Holders) > 0 && k.Holders[0].Delay == statemachine.TimerDetached {
+		k.Remaining = r.raft.node().Remaining(group, k.Holders[0])
 	}
 }
 

@@ -188,15 +188,10 @@ func (p *lockedProposer) due(m *statemachine.Machine) (expiry.Plan, time.Duratio
 	return plan, max(plan.Wake.Sub(now), 0)
 }
 
-// SinceRenewal returns the time since the Table applied a session's last batch, or 0 if it has none.
-// Restore resets the time.
-func (t *Table) SinceRenewal(id statemachine.SessionID) time.Duration {
+// Remaining returns expiry.Proposer.Remaining for the present time.
+func (t *Table) Remaining(h statemachine.Holder) time.Duration {
 	p := &t.proposer
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	at, ok := p.expiry.LastRenewal(id)
-	if !ok {
-		return 0
-	}
-	return p.clock.Now().Sub(at)
+	return p.expiry.Remaining(p.clock.Now(), h)
 }

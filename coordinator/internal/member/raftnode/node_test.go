@@ -120,7 +120,7 @@ func TestNode_UnknownGroup(t *testing.T) {
 		require.ErrorIs(t, err, ErrUnknownGroup)
 		require.Zero(t, p.node.Leader(group))
 		require.Zero(t, p.node.Stats(group))
-		require.Zero(t, p.node.SinceRenewal(group, 1))
+		require.Zero(t, p.node.Remaining(group, statemachine.Holder{TTL: time.Second}))
 		_, busy := p.node.ApplyingSince(group)
 		require.False(t, busy)
 	}

@@ -52,13 +52,11 @@ func (n *Node) ApplyingSince(group statemachine.GroupID) (time.Time, bool) {
 	return r.applying.Since()
 }
 
-// SinceRenewal returns the time since the local replica applied a session's last
-// batch, or 0 if it has none. Opening the replica or installing a snapshot resets
-// the time.
-func (n *Node) SinceRenewal(group statemachine.GroupID, id statemachine.SessionID) time.Duration {
+// Remaining returns locktable.Table.Remaining for the local replica, or 0 if there is none.
+func (n *Node) Remaining(group statemachine.GroupID, h statemachine.Holder) time.Duration {
 	r := n.replica(group)
 	if r == nil {
 		return 0
 	}
-	return r.table.SinceRenewal(id)
+	return r.table.Remaining(h)
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -22,6 +23,8 @@ func (c *serverConn) admin(ctx context.Context, r wire.Request) (err error) {
 	switch {
 	case r.Admin.Revoke != nil:
 		result, err = c.revoke(ctx, *r.Admin.Revoke)
+	case r.Admin.Detached != nil:
+		result, err = c.changeDetached(ctx, *r.Admin.Detached)
 	case r.Admin.Raise != nil:
 		result, err = c.raise(ctx, *r.Admin.Raise)
 	case change == catalog.Change{} && r.Admin.ReadAccess:
@@ -61,6 +64,21 @@ func (c *serverConn) revoke(ctx context.Context, r statemachine.Revoke) (protoco
 		c.s.logger.Warn("revocation denied", "token", r.Token, "by", r.By)
 	}
 	return protocol.AdminResult{Refused: &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: r.By + " cannot revoke locks: use an admin certificate"}}, nil
+}
+
+// changeDetached commits r if the peer's policy allows a minimum hold of that length on the key. The
+// request counts toward the policy's rate of reads, so it waits where an acquire would be denied.
+func (c *serverConn) changeDetached(ctx context.Context, r protocol.DetachedChange) (protocol.AdminResult, error) {
+	if err := c.limitRead(ctx); err != nil {
+		return protocol.AdminResult{}, err
+	}
+	equivalent := statemachine.Acquire{Claims: []statemachine.Claim{{Key: r.Key}}, Options: statemachine.Options{MinHold: r.Duration}}
+	if denial, denied := c.policy.Load().CheckAcquire(equivalent); denied {
+		detail := policy.Explain(c.process.Client, denial, equivalent.Claims)
+		return protocol.AdminResult{Refused: &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: detail}}, nil
+	}
+	r.Owner = c.owner
+	return c.s.replicas.Admin(ctx, protocol.AdminRequest{Detached: &r})
 }
 
 // raise is like revoke for a raise of a token counter.

@@ -107,6 +107,9 @@ func (r *Request) Size() int {
 		if raise := admin.Raise; raise != nil {
 			size += len(raise.By)
 		}
+		if detached := admin.Detached; detached != nil {
+			size += len(detached.Key)
+		}
 		if revoke := admin.Revoke; revoke != nil {
 			size += len(revoke.Key) + len(revoke.By) + len(revoke.Reason)
 		}
@@ -120,6 +123,9 @@ func (r Request) ValidRead() bool {
 		if v := r.Admin.Revoke; len(v.Key) > statemachine.MaxKeyBytes || len(v.Reason) > statemachine.MaxReasonBytes || !charset.Printable(v.Reason) {
 			return false
 		}
+	}
+	if r.Admin != nil && r.Admin.Detached != nil && !r.Admin.Detached.Valid() {
+		return false
 	}
 	return r.Query.Valid() && len(r.Batch) == 0 && (r.Admin != nil) == (r.Op == OpAdmin)
 }

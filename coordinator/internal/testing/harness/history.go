@@ -196,6 +196,13 @@ func (r *recorder) Admin(request protocol.AdminRequest) (done func(error)) {
 	switch revoke := request.Revoke; {
 	case revoke != nil:
 		r.begin(id, history.Record{Kind: history.Revoke, Keys: []string{revoke.Key}, Tokens: []token.Token{revoke.Token}, EndDelay: revoke.EndDelay})
+	case request.Detached != nil:
+		change := request.Detached
+		kind := history.Detach
+		if change.Op == protocol.DetachedRelease {
+			kind = history.Release
+		}
+		r.begin(id, history.Record{Kind: kind, Keys: []string{change.Key}, Tokens: []token.Token{change.Token}, Duration: change.Duration})
 	case request.Change.Op == catalog.OpEvict:
 		r.begin(id, history.Record{Kind: history.Evict, Name: request.Change.Client})
 	case request.Change.Op == catalog.OpReadmit:
@@ -207,7 +214,7 @@ func (r *recorder) Admin(request protocol.AdminRequest) (done func(error)) {
 		switch {
 		case err != nil:
 			r.Failed(id, err)
-		case request.Revoke != nil: // the groups apply an eviction or a readmission later
+		case request.Revoke != nil, request.Detached != nil: // the groups apply an eviction or a readmission later
 			r.update(id, func(c *call, now history.Instant) {
 				c.Outcome = history.OK
 				c.Return = now

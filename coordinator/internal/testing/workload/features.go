@@ -240,6 +240,8 @@ func CountFeatures(counts map[string]uint64, records []history.Record) {
 		add("grants with a minimum hold", granted && r.MinHold > 0)
 		add("grants with a lock-delay", granted && r.LockDelay > 0)
 		add("unclean ends with a lock-delay", r.Unclean && hasLockDelay[grant{r.Keys[0], r.Tokens[0]}])
+		add("detached locks and extensions", r.Kind == history.Detach && r.Outcome == history.OK)
+		add("releases of detached locks", r.Kind == history.Release && r.Outcome == history.OK)
 		add("revocations", r.Kind == history.Revoke && r.Outcome == history.OK)
 		add("keys lost to revocation", r.Revoked)
 		add("fenced reads", r.Kind == history.Read)

@@ -59,6 +59,10 @@ func (w *Worker) Step(ctx context.Context) error {
 		return w.do(ctx, keys[0]+"do")
 	case w.chance(10):
 		return w.lockCached(ctx, Pick(w.Rand, keys[0], cachedKey))
+	case w.chance(3):
+		return w.lockDetached(ctx, keys[0])
+	case w.chance(3):
+		return w.findDetached(ctx, keys[0])
 	case w.Admin && w.chance(10):
 		return w.revoke(ctx, Pick(w.Rand, slices.Concat(keys, w.Keys.semaphores, []string{cachedKey})...))
 	}
