@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
+	"github.com/palisade-go/palisade/coordinator/internal/hotkeys"
 )
 
 // internals has the methods of a Coordinator that only the packages of this repository may call. They
@@ -62,6 +63,17 @@ func (in internals) UnavailableGroups() (groups []int) {
 		}
 	}
 	return groups
+}
+
+// HotKeys returns protocol.Host.HotKeys for all hosted groups. They are not part of Status, which
+// programs log and export, because keys may be sensitive.
+func (in internals) HotKeys() (keys []hotkeys.Key) {
+	for _, g := range in.c.view().knownGroups() {
+		if g.hosted() {
+			keys = append(keys, in.c.host.HotKeys(g.id)...)
+		}
+	}
+	return keys
 }
 
 // Counters returns the totals that tests check.

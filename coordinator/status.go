@@ -15,7 +15,7 @@ import (
 )
 
 // Status is a process's local view of itself, the members and the groups. In JSON, each error
-// is encoded as its message. To count acquires and losses, use an [Observer].
+// is encoded as its message. To count its own acquires and losses, use an [Observer].
 type Status struct {
 	Cluster    string
 	ClusterID  ClusterID // 0 until this process has reached the cluster
@@ -136,7 +136,7 @@ type GroupStatus struct {
 
 	Leases         int // leases held by all processes
 	Waiters        int // queued requests from all processes
-	Delays         int // ended leases whose minimum hold or lock-delay has not elapsed
+	Delays         int // detached locks, and ended leases whose minimum hold or lock-delay has not elapsed
 	Keys           int // keys that have a lease, waiter or delay
 	LongestQueue   int
 	ActiveSessions int // processes that have leases or waiters
@@ -144,6 +144,20 @@ type GroupStatus struct {
 	// ApplyDuration is how long the replica has been applying its current entries,
 	// or 0 if it is idle.
 	ApplyDuration time.Duration
+
+	Traffic Traffic
+}
+
+// Traffic counts the requests of all processes in a group, since the cluster was created or recovered.
+// The totals are replicated: members with the same AppliedIndex report the same ones, even after a restart.
+//
+// A request for several keys counts once in each of their groups. An acquire that reuses a lease,
+// through [WithCache] or [WithRequestID], never reaches the group and is not counted.
+type Traffic struct {
+	Grants      uint64 // leases granted, at once or after a wait
+	Waits       uint64 // requests that joined a queue
+	Expiries    uint64 // leases that the group ended at their TTL or max hold, and detached locks that elapsed
+	Revocations uint64 // leases, waiters and detached locks that were revoked; excludes evictions
 }
 
 // counters holds the totals for Status and bridge.Counters.
@@ -249,5 +263,6 @@ func (g *group) status() GroupStatus {
 		AppliedIndex: uint64(r.Meta.Applied),
 		Leases:       r.Stats.Leases, Waiters: r.Stats.Waiters, Delays: r.Stats.Delays, Keys: r.Stats.Keys, LongestQueue: r.Stats.LongestQueue,
 		ActiveSessions: r.ActiveSessions, OpenSessions: r.Stats.Sessions, ApplyDuration: applying,
+		Traffic: Traffic(r.Traffic),
 	}
 }

@@ -20,6 +20,7 @@ const (
 	recordCatalog recordKind = 5
 	recordDelay   recordKind = 6
 	recordEvicted recordKind = 7
+	recordTraffic recordKind = 8
 )
 
 // recordLengthBytes is the size of the length that precedes each record.
@@ -39,6 +40,7 @@ const recordLengthBytes = 4
 //	catalog  version, data (bin)
 //	delay    process, lease
 //	evicted  version, count, names (bin)
+//	traffic  grants, waits, expiries, revocations
 //	request  session, seq, TTL (int), max hold (int), ticket, since (int), request ID (bin),
 //	         metadata (bin), trace (bin), count, claims, [extension]
 //
@@ -81,6 +83,24 @@ func (r *reader) meta(maxVersion Version) metaValue {
 			Applied: Index(r.uint("applied")),
 			Counter: r.uint("counter"),
 		},
+	}
+}
+
+func (rw *recordWriter) traffic(t Traffic) {
+	w := rw.begin(recordTraffic)
+	w.uint(t.Grants)
+	w.uint(t.Waits)
+	w.uint(t.Expiries)
+	w.uint(t.Revocations)
+	rw.end()
+}
+
+func (r *reader) traffic() Traffic {
+	return Traffic{
+		Grants:      r.uint("grants"),
+		Waits:       r.uint("waits"),
+		Expiries:    r.uint("expiries"),
+		Revocations: r.uint("revocations"),
 	}
 }
 
@@ -246,6 +266,7 @@ type record struct {
 	meta    metaValue
 	catalog SetCatalog
 	evicted SetEvicted
+	traffic Traffic
 	session Session // for a delay, only ID and Process are set
 	lease   Lease   // also used for a waiter, without Token and LastBatch
 }
@@ -277,6 +298,8 @@ func (d *recordDecoder) decode(encoded []byte) (rec record, err error) {
 		rec.catalog = r.catalog()
 	case recordEvicted:
 		rec.evicted = r.evicted()
+	case recordTraffic:
+		rec.traffic = r.traffic()
 	case recordSession:
 		rec.session = r.session()
 	case recordLease:

@@ -19,6 +19,9 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 		return
 	}
 	free, full, mismatch := m.availability(c)
+	if m.onAcquire != nil {
+		m.onAcquire(c.Claims, !free)
+	}
 	exceeded := m.checkAcquireQuotas(s, c)
 	switch {
 	case mismatch != nil:
@@ -57,6 +60,7 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 			return
 		}
 		m.waiters++
+		m.traffic.Waits++
 		m.emit(m.queuedEvent(r, m.holders(c.Claims)))
 		m.notifyKeys(r)
 	}
@@ -219,6 +223,7 @@ func (m *Machine) grant(r *request) {
 	r.since = s.WallTime
 	r.eligibleKeys = 0
 	m.leases++
+	m.traffic.Grants++
 	m.changed(r)
 	m.emit(Granted{Lease: r.id(), Token: r.token, LastBatch: r.lastBatch})
 	m.startTimers(r, TimerMaxHold, TimerMinHold)
@@ -278,6 +283,10 @@ func (m *Machine) end(r *request, reason EndReason) {
 	if reason == EndReleased && r.hasDelay() {
 		r.mutableExt().LockDelay = 0
 		r.mutableExt().detachment = Detachment{}
+	}
+	// A lease with a detachment continues as a detached lock, which counts if that elapses.
+	if (reason == EndExpired || reason == EndMaxHold) && !r.hasDetachment() {
+		m.traffic.Expiries++
 	}
 	if !r.hasDelay() {
 		m.remove(r)
@@ -362,6 +371,9 @@ func (m *Machine) revoke(c Revoke) {
 		if c.EndDelay {
 			m.removeDelay(r)
 			m.grantReady()
+			if r.hasDetachment() && r.ext().revoked == nil {
+				m.traffic.Revocations++
+			}
 		}
 		return
 	}
@@ -371,6 +383,7 @@ func (m *Machine) revoke(c Revoke) {
 	if r.ext().revoked != nil {
 		return
 	}
+	m.traffic.Revocations++
 	r.mutableExt().revoked = &c.Revocation
 	m.changed(r)
 	m.emit(Revoked{r.id(), c.Revocation})

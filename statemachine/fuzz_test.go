@@ -63,6 +63,8 @@ func FuzzDecodeRecord(f *testing.F) {
 			again = encodeRecord((*recordWriter).evicted, rec.evicted)
 		case recordCatalog:
 			again = encodeRecord((*recordWriter).catalog, rec.catalog)
+		case recordTraffic:
+			again = encodeRecord((*recordWriter).traffic, rec.traffic)
 		case recordSession:
 			again = sessionRecord(rec.session)
 		case recordLease:

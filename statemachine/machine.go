@@ -19,6 +19,7 @@ type Machine struct {
 	meta    Meta
 	catalog SetCatalog
 	evicted SetEvicted
+	traffic Traffic
 
 	maxVersion   Version // see Bootstrap.MaxVersion
 	maxEntryKeys int     // see Bootstrap.MaxEntryKeys
@@ -42,7 +43,8 @@ type Machine struct {
 	deferred    keyIndex                   // see DeferredKeys
 	totalWork   uint64                     // see Work
 
-	onChange func(key string)
+	onChange  func(key string)
+	onAcquire func(claims []Claim, busy bool)
 
 	// ready is empty between commands, and events is empty between batches.
 	ready  requestHeap
@@ -114,6 +116,13 @@ func (m *Machine) Skip(index Index) { m.advance(index) }
 
 // Meta returns the group's version and counters.
 func (m *Machine) Meta() Meta { return m.meta }
+
+// Traffic returns the group's totals.
+func (m *Machine) Traffic() Traffic { return m.traffic }
+
+// OnAcquire makes Apply call fn for each valid Acquire, whether it is granted, queued or rejected.
+// busy reports whether another request was in its way. fn must not use the machine.
+func (m *Machine) OnAcquire(fn func(claims []Claim, busy bool)) { m.onAcquire = fn }
 
 // Catalog returns the last SetCatalog that took effect, or the zero value.
 func (m *Machine) Catalog() SetCatalog { return m.catalog }

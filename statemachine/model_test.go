@@ -16,6 +16,7 @@ import (
 // one slice and uses linear search. It shares only data types with Machine.
 type model struct {
 	meta     Meta
+	traffic  Traffic
 	catalog  SetCatalog
 	evicted  SetEvicted
 	sessions []*Session     // by ID
@@ -183,10 +184,14 @@ func (m *model) controlCommand(c Command, alone bool, reject rejectFunc) {
 			return m.token(&r) <= c.Token && c.Token < m.token(&r)+token.Token(max(1, r.Tokens)) && r.claims(c.Key)
 		})
 		if r != nil && c.EndDelay {
+			if r.delay && r.detached.Remaining > 0 && r.revoked == nil {
+				m.traffic.Revocations++
+			}
 			m.clearDelays(r)
 		}
 		if r != nil && !r.delay && r.revoked == nil {
 			r.revoked = &c.Revocation
+			m.traffic.Revocations++
 			m.emit(Revoked{r.id, c.Revocation})
 			m.start(r, TimerRevoke, r.TTL)
 		}
@@ -280,6 +285,7 @@ func (m *model) advance(c AdvanceTimer) {
 	switch r := m.find(match); {
 	case i < 0, m.timers[i].Extensions != c.Extensions:
 	case c.Kind == TimerDetached && c.Remaining == 0:
+		m.traffic.Expiries++
 		m.endDetached(r)
 	case c.Kind == TimerDetached && c.Remaining > 0 && c.Remaining < r.detached.Remaining:
 		r.detached.Remaining = c.Remaining
@@ -576,8 +582,9 @@ func (m *model) acquire(s *Session, c Acquire, reject rejectFunc) {
 	}
 }
 
-// queued returns the event for appending r to its queues.
+// queued counts a wait, and returns the event for appending r to its queues.
 func (m *model) queued(r modelRequest, holders []Holder) Queued {
+	m.traffic.Waits++
 	q := Queued{Lease: r.id, Token: m.token(&r), Holders: holders}
 	plain := func(r *modelRequest) bool {
 		return len(r.Claims) == 1 && r.Claims[0].Mode == Exclusive && r.MinHold+r.LockDelay+r.detached.Remaining == 0
@@ -615,6 +622,10 @@ func (m *model) end(reason EndReason, match func(modelRequest) bool) {
 		}
 		ended++
 		r.delay = true
+		staysDetached := r.detached.Remaining > 0 && !m.session(r.id.Session).Evicted
+		if r.token != 0 && !staysDetached && (reason == EndExpired || reason == EndMaxHold) {
+			m.traffic.Expiries++
+		}
 		m.emit(Ended{r.id, reason, r.token == 0})
 		m.stop(r, TimerMaxHold)
 		m.stop(r, TimerRevoke)
@@ -658,6 +669,7 @@ func (m *model) grantReady() {
 func (m *model) grant(r *modelRequest) {
 	s := m.session(r.id.Session)
 	r.token, r.last, r.since = m.token(r), s.LastBatch, s.WallTime
+	m.traffic.Grants++
 	m.emit(Granted{r.id, r.token, r.last})
 	m.start(r, TimerMaxHold, r.MaxHold)
 	m.start(r, TimerMinHold, r.MinHold)

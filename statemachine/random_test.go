@@ -102,6 +102,7 @@ func runAgainstModel(t *testing.T, seed int64, seen eventCounts) {
 		require.Equal(t, eventText(ref.apply(index, b)), eventText(events), "%s %d: events at index %d", replay, seed, index)
 		require.Equal(t, ref.events, events, "%s %d: events at index %d", replay, seed, index)
 		require.Equal(t, ref.dump(), dump(t, m), "%s %d: state at index %d", replay, seed, index)
+		require.Equal(t, ref.traffic, m.Traffic(), "%s %d: traffic at index %d", replay, seed, index)
 		require.NoError(t, m.Check(), "%s %d: index %d", replay, seed, index)
 		require.Equal(t, append([]TimerStarted(nil), ref.timers...), m.Timers(), "%s %d: timers at index %d", replay, seed, index)
 		for key := range strings.SplitSeq(lockKeys+semaphoreKeys, "") {

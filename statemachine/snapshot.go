@@ -29,6 +29,9 @@ func (m *Machine) Snapshot() []byte {
 	for _, r := range m.sortedDelays() {
 		rw.request(r)
 	}
+	if m.traffic != (Traffic{}) {
+		rw.traffic(m.traffic)
+	}
 	return rw.finish()
 }
 
@@ -85,6 +88,8 @@ func (l *loader) add(rec *record) error {
 		l.m.catalog = rec.catalog
 	case recordEvicted:
 		l.m.evicted = rec.evicted
+	case recordTraffic:
+		l.m.traffic = rec.traffic
 	case recordSession:
 		return l.addSession(rec.session)
 	case recordLease:

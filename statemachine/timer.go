@@ -166,6 +166,9 @@ func (m *Machine) advanceTimer(c AdvanceTimer) {
 		m.endByTimer(r, EndMaxHold)
 	case c.Kind == TimerRevoke:
 		m.endByTimer(r, EndRevoked)
+	case c.Kind == TimerDetached:
+		m.traffic.Expiries++
+		m.endDelay(r, TimerDetached)
 	default:
 		m.endDelay(r, c.Kind)
 	}

@@ -193,6 +193,17 @@ type Waiter struct {
 	Access    Access        `cbor:"11,keyasint,omitzero"` // to the key of a KeySummary; otherwise zero
 }
 
+// Traffic counts what has happened to a group's requests since its bootstrap.
+//
+// It is part of the replicated state. If each replica counted for itself, one that restarts would
+// count its log again, and one that installs a snapshot would miss the entries before it.
+type Traffic struct {
+	Grants      uint64 // Granted events
+	Waits       uint64 // Queued events
+	Expiries    uint64 // leases that ended with EndExpired or EndMaxHold, and detached locks that elapsed
+	Revocations uint64 // Revoked events, and detached locks that Revoke ended
+}
+
 // Meta holds a group's version and counters.
 type Meta struct {
 	Applied Index

@@ -131,6 +131,19 @@ func TestBrowser_FitsWindow(t *testing.T) {
 	}
 }
 
+// Headless Chromium has no window narrower than 500 px, so the test narrows the page.
+func TestBrowser_ShowsAgeAndExpiryOnPhone(t *testing.T) {
+	address, _ := changingSite(t, "", `
+		document.body.style.width = "390px";
+		document.querySelector("#leases .key").append("x".repeat(1024));
+		const edge = document.querySelector("#leases .scroll").getBoundingClientRect().right;
+		const headers = [...document.querySelectorAll("#leases thead th")];
+		document.body.dataset.visible = headers.filter(h => h.getBoundingClientRect().right <= edge).map(h => h.textContent);`)
+	dom, console := browse(t, "--window-size=500,800", "--dump-dom", address)
+	require.Empty(t, console)
+	require.Contains(t, dom, `data-visible="Key,Age,Expires in`)
+}
+
 func TestBrowser_WithoutJavaScript(t *testing.T) {
 	address, loads := changingSite(t, "sandbox", "") // blocks scripts
 	picture, console := screenshot(t, "--virtual-time-budget=9000", "--window-size=1000,800", address)

@@ -13,8 +13,9 @@
 // deadlocks, losses and charts cover only the local process.
 //
 // The leases and queues of a group without a local replica are read from another
-// member, so they need a connection and each scan transfers every key. Totals
-// cover only the local replicas. A client does not show the membership.
+// member, so they need a connection and each scan transfers every key. Totals and hot keys
+// cover all processes, but only the local replicas' groups. A client shows its own hot
+// keys, and no membership.
 //
 // If the process cannot take locks or needs attention, the top of the overview gives
 // the cause and the next step.

@@ -157,7 +157,7 @@ func TestDashboard_Overview(t *testing.T) {
 		require.NotZero(t, group.Leader)
 		require.Equal(t, 3, group.Replica.Waiters)
 		require.Equal(t, 3, group.Running)
-		require.Equal(t, &totals{Groups: locktest.Groups, Leases: countGroups(s, "busy", "also busy"), Waiters: 3, Keys: 2}, v.Totals)
+		require.Equal(t, &totals{Groups: locktest.Groups, Leases: countGroups(s, "busy", "also busy"), Waiters: 3, Keys: 2, Grants: uint64(v.Totals.Leases), Waits: 3}, v.Totals)
 
 		require.Len(t, v.Leases.Rows, 2)
 		row := v.Leases.Rows[0]
@@ -240,6 +240,7 @@ func TestKeyRow_State(t *testing.T) {
 		{delayed: minHold(exclusive), waiter: shared, state: "minimum hold", explanation: "minimum hold"},
 		{delayed: minHold(shared), state: "minimum hold", explanation: "minimum hold"},
 		{delayed: minHold(permits(3)), waiter: permits(3), state: "minimum hold", explanation: "minimum hold", permits: 3},
+		{delayed: append(minHold(shared), coordinator.Holder{Delay: coordinator.DelayDetached}), state: "detached"},
 		// These delays do not conflict with the waiter.
 		{delayed: minHold(shared), waiter: shared, state: "reserved", explanation: "multi-key"},
 		{delayed: minHold(permits(3)), waiter: permits(2), state: "reserved", explanation: "multi-key", permits: 3},
@@ -266,16 +267,23 @@ func TestDashboard_ModesAndStates(t *testing.T) {
 		tok, _ := s.hold(1, opts, "read").Token("read")
 		require.NoError(t, s.hold(1, opts, "delayed").Release(ctx))
 		s.hold(2, []coordinator.AcquireOption{coordinator.WithPermits(2, 5)}, "pool")
+		lease, err := s.coordinator(2).Acquire(ctx, "state")
+		require.NoError(t, err)
+		_, err = lease.Detach(ctx, 90*time.Minute)
+		require.NoError(t, err)
 		s.enqueue(1, 1, "read", s.KeyIn(s.Group("read"), "reserved"))
 		require.NoError(t, s.Await(ctx, "the revocation", func() bool { return s.coordinator(1).Revoke(ctx, "read", tok, "hung") == nil }))
 
 		v := s.awaitView("", func(v overview) bool { return len(v.Losses) == 1 })
 		require.Contains(t, v.Losses[0].Detail, "revoked by node-1: hung")
-		require.Equal(t, &totals{Groups: locktest.Groups, Leases: 4, Waiters: 1, Keys: 4}, v.Totals)
+		require.Equal(t, &totals{Groups: locktest.Groups, Leases: 4, Waiters: 1, Keys: 5, Grants: 6, Waits: 1, Revocations: 1}, v.Totals)
+		require.Equal(t, hotKey{Key: "read", Requests: 4, Busy: 1}, v.Hot[0])
 		for path, want := range map[string][]string{
 			"":                             {">shared<", ">revoked<", ">2 of 5<", ">client job/2<", ">minimum hold<", "multi-key request of node-1"},
 			"key?key=read":                 {">held<", ">revoked<"},
 			"key?key=delayed&linearizable": {"before its minimum hold"},
+			"find?prefix=state":            {`data-is="detached"`, ">1 h "},
+			"key?key=state":                {`data-is="detached"`, ">1 h "},
 			"find?prefix=delayed":          {">minimum hold<"},
 		} {
 			_, _, html := get(s.dashboard, path)
@@ -322,7 +330,7 @@ func TestDashboard_Membership(t *testing.T) {
 		v := s.awaitView("", func(v overview) bool {
 			return len(v.Leases.Rows) == 3 && v.Totals.Keys > 1 && v.Membership.Steps == 1
 		})
-		require.Equal(t, &totals{Groups: 2, Leases: 2, Keys: 2}, v.Totals)
+		require.Equal(t, &totals{Groups: 2, Leases: 2, Keys: 2, Grants: 2}, v.Totals)
 		require.Equal(t, []coordinator.NodeID{4, 5, 6}, v.Groups[2].Voters)
 		_, _, html := get(s.dashboard, "")
 		require.Contains(t, section(html, "state"), "Leases <small>in those groups")

@@ -54,10 +54,11 @@ func fullPages(t *testing.T) map[string]string {
 		AutoRepair: autoRepairView{Recent: []repairView{{}}, Totals: map[admin.RepairAction]uint64{admin.RepairReplace: 1}},
 	}
 	return map[string]string{
-		"client": renderPage(t, "main", client),
-		"member": renderPage(t, "main", member),
-		"key":    renderPage(t, "key", keyDetails{keyRow: keys[0], InUse: true, Leases: []leaseRow{lease}}),
-		"find":   renderPage(t, "find", searchResult{Keys: keys}),
+		"client":   renderPage(t, "main", client),
+		"member":   renderPage(t, "main", member),
+		"key":      renderPage(t, "key", keyDetails{keyRow: keys[0], InUse: true, Leases: []leaseRow{lease}}),
+		"detached": renderPage(t, "key", keyDetails{keyRow: keyRow{Remaining: 1}, InUse: true}),
+		"find":     renderPage(t, "find", searchResult{Keys: keys}),
 	}
 }
 

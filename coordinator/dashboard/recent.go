@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/hotkeys"
 )
 
 const (
@@ -17,7 +18,7 @@ const (
 
 // recent is a bounded summary of the local node's events.
 type recent struct {
-	hotKeys   hotKeys
+	hotKeys   *hotkeys.Tracker // weighted by wait time; shown if the process has no replica
 	trends    trends
 	deadlocks ring[deadlockRow]
 	losses    ring[lossRow]
@@ -28,7 +29,7 @@ type recent struct {
 
 func newRecent() recent {
 	r := recent{
-		hotKeys: newHotKeys(), trends: newTrends(), results: map[string]uint64{},
+		hotKeys: hotkeys.New(), trends: newTrends(), results: map[string]uint64{},
 		deadlocks: newRing[deadlockRow](maxDeadlocks), losses: newRing[lossRow](maxLosses), events: newRing[eventRow](maxEvents),
 	}
 	for result := coordinator.ResultOther; result <= coordinator.ResultClosed; result++ {
@@ -82,7 +83,7 @@ func (r *recent) stateChanged(e *coordinator.StateEvent) {
 		r.results[e.Result.String()]++
 		r.trends.update(e.At, func(s *interval) { s.addAcquire(e.Duration, e.To == coordinator.StateActive) })
 		for _, key := range e.Keys {
-			r.hotKeys.add(e.At, key, e.Duration)
+			r.hotKeys.Add(e.At, key, int64(e.Duration), false)
 		}
 		if deadlock := (*coordinator.DeadlockError)(nil); errors.As(e.Err, &deadlock) {
 			r.deadlocks.add(newDeadlockRow(e.At, deadlock.Cycle))

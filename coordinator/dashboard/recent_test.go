@@ -102,8 +102,7 @@ func TestRecent_BoundedMemory(t *testing.T) {
 			m.record(&coordinator.ExpiryEvent{At: at, Leases: i})
 		}
 	}
-	require.Len(t, m.hotKeys.current.counters, topKCounters)
-	require.Len(t, m.hotKeys.previous.counters, topKCounters)
+	require.Len(t, m.hotKeys.Keys(noon.Add(10_000*time.Second)), 2*128)
 	require.Equal(t, maxLosses, cap(m.losses.newest()))
 	require.Len(t, m.losses.values, maxLosses)
 	require.Len(t, m.events.values, maxEvents)
@@ -171,4 +170,22 @@ func TestChart_Axes(t *testing.T) {
 	wide := logAxis([]float64{0.002, 16})
 	require.Equal(t, []string{"100 s", "100 ms", "0.1 ms"}, wide.ticks)
 	require.Equal(t, "M0.5 100v-50.0", wide.bars([]float64{0.1}))
+}
+
+func BenchmarkRecord(b *testing.B) {
+	for _, keys := range []int{1, 100_000} {
+		b.Run(fmt.Sprintf("%d keys", keys), func(b *testing.B) {
+			b.ReportAllocs()
+			m := newRecent()
+			requests := make([]coordinator.RequestMeta, keys)
+			for i := range requests {
+				requests[i] = requestMeta(i)
+			}
+			e := &coordinator.StateEvent{At: noon, To: coordinator.StateActive, Result: coordinator.ResultAcquired}
+			for i := range b.N {
+				e.RequestMeta, e.Duration = requests[i%keys], time.Duration(1000+i%500)*time.Microsecond
+				m.record(e)
+			}
+		})
+	}
 }

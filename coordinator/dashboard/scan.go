@@ -46,7 +46,7 @@ type rank struct {
 }
 
 func rankOf(k *coordinator.KeyInfo) rank {
-	r := rank{key: k.Key, held: k.Holder != nil, remaining: k.Remaining, waiters: k.QueueLength}
+	r := rank{key: k.Key, held: isHeld(k), remaining: k.Remaining, waiters: k.QueueLength}
 	if oldest := oldestLease(k); oldest != nil {
 		r.since = oldest.Since
 	}
@@ -71,12 +71,20 @@ func moreWaiters(a, b rank) bool {
 	return a.waiters > b.waiters || a.waiters == b.waiters && a.key < b.key
 }
 
-// oldestLease returns the oldest lease on k, or else its oldest delay, or else nil.
+// oldestLease returns the oldest lease on k, or else its oldest detached lock, or else its oldest
+// delay, or else nil.
 func oldestLease(k *coordinator.KeyInfo) *coordinator.Holder {
 	if k.Holder == nil && len(k.Delayed) > 0 {
-		return &k.Delayed[0]
+		return &k.Delayed[max(0, slices.IndexFunc(k.Delayed, isDetached))]
 	}
 	return k.Holder
+}
+
+func isDetached(h coordinator.Holder) bool { return h.Delay == coordinator.DelayDetached }
+
+// isHeld reports whether k has a lease or a detached lock. No one works under any other delay.
+func isHeld(k *coordinator.KeyInfo) bool {
+	return k.Holder != nil || slices.ContainsFunc(k.Delayed, isDetached)
 }
 
 // keySeq is the result of Coordinator.List.

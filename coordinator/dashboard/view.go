@@ -13,6 +13,8 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
+	"github.com/palisade-go/palisade/coordinator/internal/hotkeys"
 )
 
 // overview is the data of the main page, for both HTML and JSON. Durations are in
@@ -31,8 +33,9 @@ type overview struct {
 	Leases leaseList   `json:"leases"`
 	Queues []keyRow    `json:"queues"` // longest first
 
+	Hot []hotKey `json:"hot_keys"`
+
 	// Activity of the local node.
-	Hot            []hotKey          `json:"hot_keys"`
 	Deadlocks      []deadlockRow     `json:"deadlocks"` // newest first
 	Losses         []lossRow         `json:"losses"`    // newest first
 	Events         []eventRow        `json:"events"`    // newest first
@@ -139,6 +142,12 @@ type totals struct {
 	Leases  int `json:"leases"`
 	Waiters int `json:"waiters"`
 	Keys    int `json:"keys"`
+
+	// See coordinator.Traffic.
+	Grants      uint64 `json:"grants"`
+	Waits       uint64 `json:"waits"`
+	Expiries    uint64 `json:"expiries"`
+	Revocations uint64 `json:"revocations"`
 }
 
 // scanInfo describes the scan that produced the key lists.
@@ -173,7 +182,7 @@ type keyRow struct {
 	// revoked, and "reserved" if only a multi-key request blocks the key.
 	State       string      `json:"key_state"`
 	Explanation string      `json:"explanation,omitempty"` // why a key without a holder is unavailable
-	leaseRow                // the oldest lease or, unless Held, the oldest delay
+	leaseRow                // see oldestLease
 	LeaseCount  int         `json:"lease_count"`            // including delays
 	PermitsUsed int         `json:"permits_used,omitempty"` // by all listed leases and delays
 	TTL         float64     `json:"ttl_seconds"`
@@ -187,7 +196,7 @@ type leaseRow struct {
 	Holder string `json:"holder"`
 	Token  string `json:"token"`
 	access
-	LeaseState string  `json:"state"`       // held, cached, revoked, minimum hold or lock-delay
+	LeaseState string  `json:"state"`       // held, cached, detached, revoked, minimum hold or lock-delay
 	Age        float64 `json:"age_seconds"` // subject to clock skew
 	Request    string  `json:"request_id"`
 	Meta       string  `json:"metadata,omitempty"`
@@ -228,10 +237,13 @@ type deadlockStep struct {
 	Blocker string `json:"blocker"`
 }
 
-// hotKey is a lower bound of the local wait time for a key over the last 10 to 20 minutes.
+// hotKey holds lower bounds for the last 10 to 20 minutes. A process with replicas reports the requests
+// of all processes in those groups. Any other reports its own wait time.
 type hotKey struct {
-	Key    string  `json:"key"`
-	Waited float64 `json:"waited_seconds"`
+	Key      string  `json:"key"`
+	Waited   float64 `json:"waited_seconds,omitempty"`
+	Requests int64   `json:"requests,omitempty"`
+	Busy     int64   `json:"busy,omitempty"`
 }
 
 // lossRow describes a lease lost by the local node.
@@ -308,7 +320,11 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 	}
 	d.mu.Lock()
 	m := &d.recent
-	v.Hot, v.Trend = m.hotKeys.hottest(now, hotShown), m.trends.view(now, c.span, uptime)
+	v.Hot = []hotKey{}
+	for _, k := range hotkeys.Hottest(m.hotKeys.Keys(now), hotShown) {
+		v.Hot = append(v.Hot, hotKey{Key: k.Name, Waited: seconds(time.Duration(k.Weight))})
+	}
+	v.Trend = m.trends.view(now, c.span, uptime)
 	v.Deadlocks, v.Losses, v.Events = m.deadlocks.newest(), m.losses.newest(), m.events.newest()
 	v.AcquireResults, v.Dropped = maps.Clone(m.results), m.dropped
 	d.mu.Unlock()
@@ -318,6 +334,12 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 	}
 	v.setHealth(readHealth(ctx, a, now))
 	v.Node.Uptime = seconds(uptime)
+	if v.Totals != nil {
+		v.Hot = []hotKey{}
+		for _, k := range hotkeys.Hottest(bridge.Of(a.node).HotKeys(), hotShown) {
+			v.Hot = append(v.Hot, hotKey{Key: k.Name, Requests: k.Weight, Busy: k.Busy})
+		}
+	}
 	if len(v.Groups) == 0 {
 		return v // a scan would wait until the process has reached the cluster
 	}
@@ -416,6 +438,10 @@ func (v *overview) setGroups(h health) {
 			v.Totals.Leases += g.Leases
 			v.Totals.Waiters += g.Waiters
 			v.Totals.Keys += g.Keys
+			v.Totals.Grants += g.Traffic.Grants
+			v.Totals.Waits += g.Traffic.Waits
+			v.Totals.Expiries += g.Traffic.Expiries
+			v.Totals.Revocations += g.Traffic.Revocations
 		}
 		v.Groups = append(v.Groups, group)
 	}
@@ -425,7 +451,7 @@ func (v *overview) setGroups(h health) {
 func (d *Dashboard) key(k coordinator.KeyInfo, at time.Time) keyRow {
 	row := keyRow{
 		Key: strings.ToValidUTF8(k.Key, "\uFFFD"), KeyHex: hex.EncodeToString([]byte(k.Key)), Group: k.Group, Waiters: k.QueueLength,
-		Held: k.Holder != nil, TTL: seconds(k.TTL), Remaining: seconds(k.Remaining),
+		Held: isHeld(&k), TTL: seconds(k.TTL), Remaining: seconds(k.Remaining),
 		LeaseCount: len(k.Holders) + len(k.Delayed) + k.Unlisted, Queue: d.waiterRows(k.Waiters, 1, at),
 	}
 	if h := oldestLease(&k); h != nil {
@@ -434,7 +460,7 @@ func (d *Dashboard) key(k coordinator.KeyInfo, at time.Time) keyRow {
 	}
 	for _, h := range slices.Concat(k.Holders, k.Delayed) {
 		row.PermitsUsed += h.Access.Permits
-		if h.Revoked && h.Delay == 0 {
+		if h.Revoked && (h.Delay == 0 || isDetached(h)) {
 			row.State = "revoked"
 		}
 	}

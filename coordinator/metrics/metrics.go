@@ -263,8 +263,9 @@ var (
 	groupApplied   = desc("group_applied_index", "Last log index applied by the local replica.", "group")
 	groupLeases    = desc("group_leases", "Leases held in the group by all processes.", "group")
 	groupWaiters   = desc("group_waiters", "Requests queued in the group by all processes.", "group")
-	groupDelays    = desc("group_delays", "Ended leases whose minimum hold or lock-delay still keeps keys locked.", "group")
+	groupDelays    = desc("group_delays", "Detached locks, and ended leases whose minimum hold or lock-delay still keeps keys locked.", "group")
 	groupQueue     = desc("group_longest_queue", "Length of the group's longest queue.", "group")
+	groupTraffic   = desc("group_traffic_total", "Grants, waits, expiries and revocations of all processes. Every replica reports the whole group.", "cluster_id", "group", "event")
 	peerReachable  = desc("peer_reachable", "Whether the last check of the peer succeeded (1 or 0).", "peer")
 	diskFree       = desc("disk_free_bytes", "Free space on the data directory's file system.")
 	storageFailed  = desc("storage_failed", "Whether this member has stopped its replicas after a storage failure (1 or 0).")
@@ -302,7 +303,7 @@ var (
 	rootsExpiry  = desc("roots_expiry_timestamp_seconds", "Earliest expiry of a trusted CA, in Unix time.")
 
 	statusDescs = []*prometheus.Desc{
-		requests, groupIsLeader, groupHasLeader, groupApplied, groupLeases, groupWaiters, groupDelays, groupQueue,
+		requests, groupIsLeader, groupHasLeader, groupApplied, groupLeases, groupWaiters, groupDelays, groupQueue, groupTraffic,
 		peerReachable, diskFree, storageFailed, storesReplaced, slow, up, stopped, droppedLogs,
 		isClient, isSpare, ready, clients, groupOpen, groupActive, groupRelayed, requeues, switches,
 		admitted, replaceNeeded, clusterInfo, members, pendingSteps, blockedSteps, groupVoters, groupSpare, replicaLag, replicaStalled,
@@ -378,6 +379,15 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 		gauge(groupOpen, float64(g.OpenSessions), group)
 		gauge(groupActive, float64(g.ActiveSessions), group)
 		gauge(groupRelayed, boolToFloat(g.Via != status.NodeID), group)
+		// A recovery resets the totals, so each cluster ID has its own series. While this member
+		// changes clusters, the totals could belong to either.
+		if cluster.ID == status.ClusterID {
+			id := cluster.ID.String()
+			total(groupTraffic, g.Traffic.Grants, id, group, "grant")
+			total(groupTraffic, g.Traffic.Waits, id, group, "wait")
+			total(groupTraffic, g.Traffic.Expiries, id, group, "expiry")
+			total(groupTraffic, g.Traffic.Revocations, id, group, "revocation")
+		}
 	}
 	for _, p := range status.Peers {
 		if p.NodeID != 0 { // not a seed

@@ -203,14 +203,15 @@ func TestMetrics_Status(t *testing.T) {
 }
 
 // newCluster starts a cluster in which each member has its own Metrics.
-func newCluster(t *testing.T, size int) (*locktest.Cluster, map[int]*metrics.Metrics) {
+func newCluster(t *testing.T, size int, opts ...locktest.Option) (*locktest.Cluster, map[int]*metrics.Metrics) {
 	members := make(map[int]*metrics.Metrics)
 	for node := 1; node <= size; node++ {
 		members[node] = metrics.New()
 	}
-	return locktest.New(t, size, locktest.WithConfig(func(node int, cfg *member.Config) {
+	opts = append(opts, locktest.WithConfig(func(node int, cfg *member.Config) {
 		cfg.Observers = []coordinator.Observer{members[node]}
-	})), members
+	}))
+	return locktest.New(t, size, opts...), members
 }
 
 func TestMetrics_Client(t *testing.T) {
@@ -240,6 +241,45 @@ func TestMetrics_Client(t *testing.T) {
 			"is_client": 0, "connected_clients": 1, "group_active_sessions " + group: 1, "group_relayed " + group: 0,
 		})
 		require.Positive(t, values["group_open_sessions "+group])
+	})
+}
+
+// The test "traffic" in palisade.rules_test.yml covers the query, and the time before a replica catches up.
+func TestMetrics_EveryMemberCountsEachGrantOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const grantsPerStep = 50
+		ctx := t.Context()
+		c, members := newCluster(t, 3, locktest.WithSnapshotEntries(16))
+		client := c.AddClient().Coordinator()
+		series := fmt.Sprintf("group_traffic_total %v grant %d", c.Node(1).Coordinator().Status().ClusterID, c.Group("key"))
+		grants := 0
+		grantAndCheck := func(nodes ...int) {
+			t.Helper()
+			for range grantsPerStep {
+				lease, err := client.Acquire(ctx, "key")
+				require.NoError(t, err)
+				require.NoError(t, lease.Release(ctx))
+				grants++
+			}
+			time.Sleep(time.Minute)
+			for _, node := range nodes {
+				require.EqualValues(t, grants, scrape(t, members[node])[series], "node %d", node)
+			}
+		}
+		require.NoError(t, c.MoveLeader(ctx, "key", 3))
+		grantAndCheck(1, 2, 3)
+		c.Node(3).Kill()
+		grantAndCheck(1, 2)
+		c.Node(3).Restart()
+		grantAndCheck(1, 2, 3)
+		require.Positive(t, c.Node(3).Stats().SnapshotsInstalled)
+		c.Node(1).Kill()
+		c.Node(1).Restart()
+		grantAndCheck(1, 2, 3)
+		c.Node(2).Kill()
+		c.Node(2).Wipe()
+		c.Node(2).Restart()
+		grantAndCheck(1, 2, 3)
 	})
 }
 

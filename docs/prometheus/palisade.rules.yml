@@ -40,6 +40,10 @@ groups:
         expr: histogram_quantile(0.99, rate(palisade_commit_duration_seconds_bucket[10m]))
       - record: instance:palisade_remaining_ratio:p1_1h
         expr: histogram_quantile(0.01, rate(palisade_remaining_ratio_bucket[1h]))
+      # The highest total that any replica has reported. Without max_over_time, it
+      # would fall while only a replica that lags or replays its log is scraped.
+      - record: job_group:palisade_group_traffic:max1h
+        expr: max by (job, cluster_id, group, event) (max_over_time(palisade_group_traffic_total[1h]))
       # Every replica reports the whole group, so use max rather than sum.
       - record: job_group:palisade_group_waiters:max
         expr: max by (job, group) (palisade_group_waiters)

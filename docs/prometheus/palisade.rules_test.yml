@@ -27,6 +27,52 @@ tests:
           - labels: palisade:attempt_timeout_seconds
             value: 1
 
+  - name: traffic
+    interval: 1m
+    input_series:
+      # Restarts, and replays its log.
+      - series: palisade_group_traffic_total{job="app", instance="a", cluster_id="x", group="1", event="grant"}
+        values: 1000 1000 1010 1020 stale 900 1030 1040 1050 1060 1060x10
+      # Lags, is the only one scraped at 4m, and installs a snapshot.
+      - series: palisade_group_traffic_total{job="app", instance="b", cluster_id="x", group="1", event="grant"}
+        values: 1000 1000 1000 1000 1000 1000 1000 1040 1050 1060 1060x10
+      # Is lost.
+      - series: palisade_group_traffic_total{job="app", instance="c", cluster_id="x", group="1", event="grant"}
+        values: 1000 1000 1010 1020 stale
+      # Replaces c.
+      - series: palisade_group_traffic_total{job="app", instance="d", cluster_id="x", group="1", event="grant"}
+        values: _x7 0 1050 1060 1060x10
+      # Another group.
+      - series: palisade_group_traffic_total{job="app", instance="a", cluster_id="x", group="2", event="grant"}
+        values: 5 5 5 12x16
+    promql_expr_test:
+      - expr: sum by (job) (job_group:palisade_group_traffic:max1h{event="grant"} - min_over_time(job_group:palisade_group_traffic:max1h{event="grant"}[1h]))
+        eval_time: 4m
+        exp_samples:
+          - labels: '{job="app"}'
+            value: 27
+      - expr: sum by (job) (job_group:palisade_group_traffic:max1h{event="grant"} - min_over_time(job_group:palisade_group_traffic:max1h{event="grant"}[1h]))
+        eval_time: 10m
+        exp_samples:
+          - labels: '{job="app"}'
+            value: 67
+
+  - name: traffic across a recovery
+    interval: 1m
+    input_series:
+      # Before.
+      - series: palisade_group_traffic_total{job="app", instance="a", cluster_id="x", group="1", event="grant"}
+        values: 1000+10x4 stale
+      # After.
+      - series: palisade_group_traffic_total{job="app", instance="a", cluster_id="y", group="1", event="grant"}
+        values: _x5 0+3x10
+    promql_expr_test:
+      - expr: sum by (job) (job_group:palisade_group_traffic:max1h{event="grant"} - min_over_time(job_group:palisade_group_traffic:max1h{event="grant"}[1h]))
+        eval_time: 15m
+        exp_samples:
+          - labels: '{job="app"}'
+            value: 70
+
   - name: PalisadeNodeStopped
     interval: 1m
     input_series: # b closes normally

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/hotkeys"
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
@@ -111,6 +112,9 @@ type Host interface {
 	HasReplica(statemachine.GroupID) bool
 	// Status returns the state of the group's replica.
 	Status(statemachine.GroupID) GroupStatus
+
+	// HotKeys returns the group's most requested keys, weighted by their number of requests.
+	HotKeys(statemachine.GroupID) []hotkeys.Key
 
 	// ApplyingSince reports whether the replica is applying entries, and when it
 	// began. Unlike Status, it does not wait for the apply loop.
@@ -573,5 +577,6 @@ type GroupStatus struct {
 	LeaderInfo
 	Meta           statemachine.Meta
 	Stats          statemachine.Stats
+	Traffic        statemachine.Traffic
 	ActiveSessions int // those that have requests
 }

@@ -52,6 +52,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/hotkeys"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/shortage"
@@ -324,6 +325,11 @@ func (h *Host) HasReplica(group statemachine.GroupID) bool { return h.current.Lo
 // Status implements protocol.Host.
 func (h *Host) Status(group statemachine.GroupID) protocol.GroupStatus {
 	return h.current.Load().Status(group)
+}
+
+// HotKeys implements protocol.Host.
+func (h *Host) HotKeys(group statemachine.GroupID) []hotkeys.Key {
+	return h.current.Load().HotKeys(group)
 }
 
 // ApplyingSince implements protocol.Host.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/hotkeys"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
@@ -110,9 +111,15 @@ func (r *replicas) Status(group statemachine.GroupID) protocol.GroupStatus {
 	_ = r.raft.node().View(group, func(m *statemachine.Machine) {
 		status.Meta = m.Meta()
 		status.Stats = m.Stats()
+		status.Traffic = m.Traffic()
 		status.ActiveSessions = m.ActiveSessionCount()
 	})
 	return status
+}
+
+// HotKeys implements protocol.Host.
+func (r *replicas) HotKeys(group statemachine.GroupID) []hotkeys.Key {
+	return r.raft.node().HotKeys(group)
 }
 
 // ApplyingSince implements protocol.Host.

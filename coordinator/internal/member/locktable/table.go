@@ -27,6 +27,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/hotkeys"
 	"github.com/palisade-go/palisade/coordinator/internal/member/expiry"
 	"github.com/palisade-go/palisade/internal/panics"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
@@ -73,12 +74,18 @@ type Table struct {
 	mu       sync.RWMutex
 	machine  *statemachine.Machine
 	proposer lockedProposer
+
+	// These are guarded by mu too. They are not replicated, and Restore keeps them.
+	hotKeys   *hotkeys.Tracker
+	appliedAt time.Time // of the batch that is being applied
+	sentAt    time.Time // of that batch, by its sender's clock
 }
 
 // New returns a Table to which no entry has been applied.
 func New(cfg Config) *Table {
 	t := &Table{
 		cfg:      cfg,
+		hotKeys:  hotkeys.New(),
 		wakeup:   make(chan struct{}, 1),
 		proposer: lockedProposer{clock: cfg.Clock, expiry: expiry.New(cfg.repeatInterval())},
 	}
@@ -94,6 +101,7 @@ func (t *Table) setMachine(machine *statemachine.Machine) {
 	defer t.proposer.mu.Unlock()
 	t.machine = machine
 	machine.OnHoldersChange(t.watchers.notify)
+	machine.OnAcquire(t.countAcquire)
 	t.watchers.changed.BroadcastAll()
 	t.proposer.expiry.Reset(t.cfg.Clock.Now(), machine)
 	t.applied.Store(uint64(machine.Meta().Applied))
@@ -190,6 +198,7 @@ func (t *Table) applyRun(entries []Entry) (count int) {
 	t.proposer.mu.Lock()
 	defer t.proposer.mu.Unlock()
 	now := t.cfg.Clock.Now()
+	t.appliedAt = time.Now()
 	version := t.machine.Catalog().Version
 	workLimit := t.machine.Work() + statemachine.MaxEntryKeys
 	for ; count < len(entries) && t.machine.Work() < workLimit; count++ {
@@ -201,6 +210,7 @@ func (t *Table) applyRun(entries []Entry) (count int) {
 		if t.cfg.BeforeEntry != nil {
 			t.cfg.BeforeEntry()
 		}
+		t.sentAt = time.Unix(0, e.batch.WallTime)
 		e.events = t.machine.Apply(e.Index, *e.batch)
 		if dueSooner := t.proposer.expiry.Observe(now, t.machine, e.events); dueSooner {
 			t.WakeLeaderLoop()
@@ -211,6 +221,26 @@ func (t *Table) applyRun(entries []Entry) (count int) {
 		t.cfg.OnCatalog()
 	}
 	return count
+}
+
+// countAcquire adds a request to the hot keys. The caller holds mu.
+func (t *Table) countAcquire(claims []statemachine.Claim, busy bool) {
+	// A replica that restarts or catches up applies entries that can be days old. Their keys would
+	// look hot now.
+	if t.appliedAt.Sub(t.sentAt) > hotkeys.Period {
+		return
+	}
+	for _, claim := range claims {
+		t.hotKeys.Add(t.appliedAt, claim.Key, 1, busy)
+	}
+}
+
+// HotKeys returns the keys that were requested most, as input for hotkeys.Hottest. Each request
+// has a weight of one.
+func (t *Table) HotKeys() []hotkeys.Key {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.hotKeys.Keys(time.Now())
 }
 
 // Stats holds the counters of a Table.

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/hotkeys"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/statemachine"
@@ -64,9 +65,9 @@ func newTable() (*Table, *recorder) {
 }
 
 // batch returns an entry of session 1.
-func batch(t *testing.T, index statemachine.Index, commands ...statemachine.Command) Entry {
+func batch(t testing.TB, index statemachine.Index, commands ...statemachine.Command) Entry {
 	data, err := statemachine.AppendBatch(nil, statemachine.Batch{
-		Session: 1, Owner: testOwner, Number: statemachine.BatchNumber(index), Commands: commands,
+		Session: 1, Owner: testOwner, Number: statemachine.BatchNumber(index), WallTime: time.Now().UnixNano(), Commands: commands,
 	})
 	require.NoError(t, err)
 	return Entry{Index: index, Data: data}
@@ -130,6 +131,40 @@ func TestRestore(t *testing.T) {
 	require.Equal(t, snapshot, snapshotOf(t, to))
 	require.Equal(t, from.Stats(), to.Stats())
 	require.Equal(t, []statemachine.Index{1, 50}, sink.states)
+}
+
+func TestHotKeys_CountsRecentRequestsOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		old := batch(t, 2, acquireMany(1, 1, "")...)
+		time.Sleep(time.Hour)
+		table, _ := newTable()
+		require.NoError(t, table.Restore(snapshotOf(t, table)))
+		free := batch(t, 3, acquireMany(2, 3, "free")...)
+		duplicate := Entry{Index: 4, Data: free.Data}
+		table.Apply([]Entry{old, free, duplicate, batch(t, 5, acquireMany(5, 2, "key-1")...)})
+		require.ElementsMatch(t, []hotkeys.Key{{Name: "free", Weight: 3}, {Name: "key-1", Weight: 2, Busy: 2}}, table.HotKeys())
+	})
+}
+
+// Each entry acquires and releases a new key, which is the worst case for the hot keys.
+func BenchmarkApply(b *testing.B) {
+	for _, tracked := range []bool{false, true} {
+		b.Run(fmt.Sprint("hotkeys=", tracked), func(b *testing.B) {
+			table, _ := newTable()
+			if !tracked {
+				table.machine.OnAcquire(nil)
+			}
+			entries := make([]Entry, b.N)
+			for i := range entries {
+				seq := statemachine.Seq(1 + i)
+				entries[i] = batch(b, statemachine.Index(2+i), acquireMany(seq, 1, "")[0], statemachine.Release{Seq: seq})
+			}
+			b.ResetTimer()
+			for _, e := range entries {
+				table.Apply([]Entry{e})
+			}
+		})
+	}
 }
 
 func TestWaitKey_ManyHolders(t *testing.T) {

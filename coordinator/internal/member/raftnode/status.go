@@ -4,6 +4,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/hotkeys"
 	"github.com/palisade-go/palisade/coordinator/internal/member/locktable"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -37,6 +38,15 @@ func (n *Node) Stats(group statemachine.GroupID) Stats {
 		SnapshotsInstalled: c.snapshotsInstalled.Load(),
 		SnapshotsCreated:   c.snapshotsCreated.Load(),
 	}
+}
+
+// HotKeys returns locktable.Table.HotKeys, or nil for an unknown group.
+func (n *Node) HotKeys(group statemachine.GroupID) []hotkeys.Key {
+	r := n.replica(group)
+	if r == nil {
+		return nil
+	}
+	return r.table.HotKeys()
 }
 
 // ApplyingSince returns when the group's apply loop began its current operation:

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/hotkeys"
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/fanout"
@@ -274,6 +275,9 @@ func (h *Host) Holders(group statemachine.GroupID, claims []statemachine.Claim) 
 
 // Status implements protocol.Host.
 func (h *Host) Status(statemachine.GroupID) protocol.GroupStatus { return protocol.GroupStatus{} }
+
+// HotKeys implements protocol.Host.
+func (h *Host) HotKeys(statemachine.GroupID) []hotkeys.Key { return nil }
 
 // ApplyingSince implements protocol.Host.
 func (h *Host) ApplyingSince(statemachine.GroupID) (time.Time, bool) { return time.Time{}, false }

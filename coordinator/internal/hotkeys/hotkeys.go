@@ -1,8 +1,10 @@
-package dashboard
+// Package hotkeys estimates, in fixed memory, which keys have been used most in the last minutes.
+package hotkeys
 
 import (
 	"cmp"
 	"container/heap"
+	"maps"
 	"slices"
 	"time"
 )
@@ -11,8 +13,8 @@ const (
 	// topKCounters is the number of keys that a topK tracks. A key's sum is
 	// overestimated by at most total/topKCounters.
 	topKCounters = 128
-	// hotKeyPeriod is the interval at which hotKeys discards old data.
-	hotKeyPeriod = 10 * time.Minute
+	// Period is the interval at which a Tracker discards old data.
+	Period = 10 * time.Minute
 )
 
 // topK estimates the keys with the largest sums in fixed memory. It always
@@ -28,13 +30,14 @@ type topK struct {
 // counter tracks one key, whose true sum is between sum-excess and sum.
 type counter struct {
 	key         string
-	sum, excess time.Duration
-	index       int // in the heap
+	sum, excess int64
+	busy        int64 // see Key.Busy
+	index       int   // in the heap
 }
 
 func newTopK() *topK { return &topK{byKey: make(map[string]*counter, topKCounters)} }
 
-func (t *topK) add(key string, d time.Duration) {
+func (t *topK) add(key string, weight int64) *counter {
 	c := t.byKey[key]
 	switch {
 	case c != nil:
@@ -46,10 +49,12 @@ func (t *topK) add(key string, d time.Duration) {
 		c = t.counters[0]
 		delete(t.byKey, c.key)
 		c.key, c.excess = key, c.sum
+		c.busy = 0
 		t.byKey[key] = c
 	}
-	c.sum += d
+	c.sum += weight
 	heap.Fix(t, c.index)
+	return c
 }
 
 func (t *topK) Len() int           { return len(t.counters) }
@@ -64,21 +69,23 @@ func (t *topK) Push(c any) {
 }
 func (t *topK) Pop() any { panic("unreachable") }
 
-// hotKeys tracks wait time per key over the current and the previous period.
-type hotKeys struct {
+// Tracker sums a weight per key over the current and the previous period. It is not safe for
+// concurrent use.
+type Tracker struct {
 	start             time.Time // start of the current period
 	current, previous *topK
 }
 
-func newHotKeys() hotKeys { return hotKeys{current: newTopK(), previous: newTopK()} }
+// New returns an empty Tracker.
+func New() *Tracker { return &Tracker{current: newTopK(), previous: newTopK()} }
 
 // rotate starts a new period if the current one has ended. Slightly older events
 // count toward the current period because events can arrive out of order.
-func (h *hotKeys) rotate(at time.Time) {
+func (h *Tracker) rotate(at time.Time) {
 	switch age := at.Sub(h.start); {
-	case age > -hotKeyPeriod && age < hotKeyPeriod:
+	case age > -Period && age < Period:
 		return
-	case age >= hotKeyPeriod && age < 2*hotKeyPeriod:
+	case age >= Period && age < 2*Period:
 		h.previous = h.current
 	default: // long idle time, or a large backward step of the clock
 		h.previous = newTopK()
@@ -86,27 +93,42 @@ func (h *hotKeys) rotate(at time.Time) {
 	h.start, h.current = at, newTopK()
 }
 
-func (h *hotKeys) add(at time.Time, key string, d time.Duration) {
+// Add records a use of key. The weight must not be negative.
+func (h *Tracker) Add(at time.Time, key string, weight int64, busy bool) {
 	h.rotate(at)
-	h.current.add(key, d)
+	c := h.current.add(key, weight)
+	if busy {
+		c.busy++
+	}
 }
 
-// hottest returns the n keys with the most wait time. It counts only the time that is known to be
-// a key's own. Otherwise, among thousands of rarely used keys, the latest ones would look hot.
-func (h *hotKeys) hottest(at time.Time, n int) []hotKey {
+// Key holds lower bounds of a key's use. They include only what is known to be the key's own.
+// Otherwise, among thousands of rarely used keys, the latest ones would look hot.
+type Key struct {
+	Name   string
+	Weight int64
+	Busy   int64 // uses that found the key busy
+}
+
+// Keys returns the tracked keys in no order. A key can appear once for each period; see [Hottest].
+func (h *Tracker) Keys(at time.Time) (keys []Key) {
 	h.rotate(at)
-	sums := map[string]time.Duration{}
-	for _, s := range []*topK{h.current, h.previous} {
-		for _, c := range s.counters {
-			sums[c.key] += c.sum - c.excess
-		}
+	for _, c := range slices.Concat(h.current.counters, h.previous.counters) {
+		keys = append(keys, Key{Name: c.key, Weight: c.sum - c.excess, Busy: c.busy})
 	}
-	keys := make([]hotKey, 0, len(sums))
-	for key, sum := range sums {
-		keys = append(keys, hotKey{Key: key, Waited: seconds(sum)})
+	return keys
+}
+
+// Hottest sums keys by name, and returns the n with the most weight, in descending order.
+func Hottest(keys []Key, n int) []Key {
+	sums := map[string]Key{}
+	for _, k := range keys {
+		k.Weight += sums[k.Name].Weight
+		k.Busy += sums[k.Name].Busy
+		sums[k.Name] = k
 	}
-	slices.SortFunc(keys, func(a, b hotKey) int {
-		return cmp.Or(cmp.Compare(b.Waited, a.Waited), cmp.Compare(a.Key, b.Key))
+	sorted := slices.SortedFunc(maps.Values(sums), func(a, b Key) int {
+		return cmp.Or(cmp.Compare(b.Weight, a.Weight), cmp.Compare(a.Name, b.Name))
 	})
-	return keys[:min(n, len(keys))]
+	return sorted[:min(n, len(sorted))]
 }
