@@ -30,8 +30,8 @@ The command needs an admin certificate, and a quorum in every group.`,
 		Example: "  palisadectl client list -o json | jq -r '.[] | select(.byte_share > 0.8) | .name'",
 		Args:    exactArgs(0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
-				return c.listClients(cmd.Context(), client)
+			return c.withQuorum(cmd.Context(), allGroups, func(ctx context.Context, client *coordinator.Coordinator) error {
+				return c.listClients(ctx, client)
 			})
 		},
 	}

@@ -29,8 +29,8 @@ The command needs an admin certificate. Members and admins cannot be evicted.`,
 		Example: "  palisadectl client evict billing",
 		Args:    exactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
-				return c.evict(cmd.Context(), client, args[0])
+			return c.withQuorum(cmd.Context(), catalogGroup, func(ctx context.Context, client *coordinator.Coordinator) error {
+				return c.evict(ctx, client, args[0])
 			})
 		},
 	}
@@ -83,8 +83,8 @@ The command needs an admin certificate.`,
 		Example: "  palisadectl client readmit billing",
 		Args:    exactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
-				return c.readmit(cmd.Context(), client, args[0])
+			return c.withQuorum(cmd.Context(), catalogGroup, func(ctx context.Context, client *coordinator.Coordinator) error {
+				return c.readmit(ctx, client, args[0])
 			})
 		},
 	}

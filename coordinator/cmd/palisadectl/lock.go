@@ -121,8 +121,8 @@ The list needs a quorum in every group. It is not a consistent snapshot.`,
 	list.Flags().StringVar(&keys.after, "after", "", "list only the keys that sort after this one")
 	list.Flags().UintVar(&keys.limit, "limit", 0, "list at most this many keys (0 means all)")
 	list.RunE = func(cmd *cobra.Command, _ []string) error {
-		return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
-			return c.listLocks(cmd.Context(), client, keys)
+		return c.withQuorum(cmd.Context(), allGroups, func(ctx context.Context, client *coordinator.Coordinator) error {
+			return c.listLocks(ctx, client, keys)
 		})
 	}
 	withKey := func(fn func(context.Context, *coordinator.Coordinator, string) error) func(*cobra.Command, []string) error {
@@ -241,8 +241,12 @@ func (c *cli) listLocks(ctx context.Context, client *coordinator.Coordinator, ke
 	})
 }
 
-func (c *cli) inspect(ctx context.Context, client *coordinator.Coordinator, key string) (coordinator.KeyInfo, error) {
-	return retry(ctx, c, func(ctx context.Context) (coordinator.KeyInfo, error) { return client.Inspect(ctx, key) })
+func (c *cli) inspect(ctx context.Context, client *coordinator.Coordinator, key string) (info coordinator.KeyInfo, err error) {
+	err = requireQuorum(ctx, client, groupOf(key), func(ctx context.Context) (err error) {
+		info, err = retry(ctx, c, func(ctx context.Context) (coordinator.KeyInfo, error) { return client.Inspect(ctx, key) })
+		return err
+	})
+	return info, err
 }
 
 func (c *cli) inspectLock(ctx context.Context, client *coordinator.Coordinator, key string) error {
@@ -323,8 +327,8 @@ With --end-delay, TOKEN may also be that of a lease that has ended, and that
 		case *reason == "":
 			return exitf(exitUsage, "--reason is required")
 		}
-		return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
-			return c.revokeLock(cmd.Context(), client, key, tok, *reason, *endDelay)
+		return c.withQuorum(cmd.Context(), groupOf(key), func(ctx context.Context, client *coordinator.Coordinator) error {
+			return c.revokeLock(ctx, client, key, tok, *reason, *endDelay)
 		})
 	}
 	return cmd

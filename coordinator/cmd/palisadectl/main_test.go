@@ -190,6 +190,7 @@ func TestMember_EndToEnd(t *testing.T) {
 		expect(t, "member list", 0, "may be stale", info.ID.String(), fmt.Sprintf("Generation: +%d\n", info.Generation))
 		expect(t, "version", 0, "may be stale", `\nnode-1 +\S+ +`+versionPattern)
 		expect(t, "member resize 3 --command-timeout 100ms", exitUnavailable)
+		expect(t, "lock list", exitUnavailable, "no quorum in any group")
 	})
 }
 
@@ -358,7 +359,7 @@ func TestStatus_ExplainsLostQuorum(t *testing.T) {
 	writer := tabwriter.NewWriter(&out, 0, 0, 1, ' ', 0)
 	statusTable(table{writer}, info)
 	require.NoError(t, writer.Flush())
-	require.Regexp(t, `no quorum in group 2 \(members with a problem: 2,3\)\nNext step: +start .*\nLast resort: .*ends all leases`, out.String())
+	require.Regexp(t, `no quorum in group 2 \(members with a problem: 2,3\)\nNext step: +start (?s:.*)\nLast resort: (?s:.*)ends all leases`, out.String())
 }
 
 func TestStatus_ShowsLag(t *testing.T) {
@@ -370,11 +371,14 @@ func TestStatus_ShowsLag(t *testing.T) {
 	require.Zero(t, code, "catching up is not a problem")
 
 	info.Groups[0].Lags = append(info.Groups[0].Lags, admin.Lag{Node: 3, Entries: 9, Stalled: true})
+	info.Members = []admin.Member{{ID: 3, Problem: strings.Repeat("a long cause ", 20) + "and its fix"}}
 	var out strings.Builder
 	writer := tabwriter.NewWriter(&out, 0, 0, 1, ' ', 0)
 	statusTable(table{writer}, info)
 	require.NoError(t, writer.Flush())
-	require.Regexp(t, `catching up +2 +1 +70\nstalled +3 +1 +9\n`, out.String())
+	require.Regexp(t, `catching up +2 +1 +70\n$`, out.String())
+	require.Regexp(t, `see below\n\nProblem: (?s:.*) its fix\n`, out.String())
+	require.NotRegexp(t, `.{101}`, out.String())
 	require.Equal(t, []lagView{{2, 70, false}, {3, 9, true}}, newClusterView(info).Groups[0].Lags)
 }
 

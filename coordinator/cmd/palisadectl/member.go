@@ -127,15 +127,15 @@ the change has finished. Interrupting it does not undo the change.`
 	return cmd
 }
 
-func (c *cli) commit(ctx context.Context, client *coordinator.Coordinator, ch change) (err error) {
+func (c *cli) commit(ctx context.Context, client *coordinator.Coordinator, ch change) error {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	switch ch.Op {
-	case "resize":
-		err = admin.Resize(ctx, client, ch.Size)
-	case "remove":
-		err = admin.RemoveMember(ctx, client, ch.Member)
-	}
+	err := requireQuorum(ctx, client, catalogGroup, func(ctx context.Context) error {
+		if ch.Op == "resize" {
+			return admin.Resize(ctx, client, ch.Size)
+		}
+		return admin.RemoveMember(ctx, client, ch.Member)
+	})
 	var failure *coordinator.Error
 	if errors.As(err, &failure) && failure.Outcome == coordinator.OutcomeUnknown && client.Status().ClusterID != 0 {
 		return fmt.Errorf("%w; the change may still take effect: check 'palisadectl status' or repeat the command", failure.Err)

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"regexp"
 	"strconv"
 	"strings"
 	"text/tabwriter"
@@ -72,6 +73,33 @@ func (t table) row(cells ...any) {
 		texts[i] = s
 	}
 	fmt.Fprintln(t.w, strings.Join(texts, "\t"))
+}
+
+// These widths of a last column keep status within 100 columns, unless the members have long names.
+const (
+	fieldWidth  = 80 // after a label
+	reasonWidth = 60 // after several columns
+)
+
+// wordPattern treats a command in backquotes as one word, so that it can be copied.
+var wordPattern = regexp.MustCompile("(`[^`]*`|[^ ])+")
+
+// wrappedRow is like row, but continues the last cell on further lines if it is longer than width.
+func (t table) wrappedRow(width int, cells ...any) {
+	last := len(cells) - 1
+	lines := []string{""}
+	for i, word := range wordPattern.FindAllString(fmt.Sprint(cells[last]), -1) {
+		if line := &lines[len(lines)-1]; i == 0 || len(*line)+len(word) < width {
+			*line = strings.TrimPrefix(*line+" "+word, " ")
+		} else {
+			lines = append(lines, word)
+		}
+	}
+	t.row(append(cells[:last:last], lines[0])...)
+	for _, line := range lines[1:] {
+		fmt.Fprint(t.w, strings.Repeat("\t", last))
+		t.row(line)
+	}
 }
 
 // binary returns the bytes of s if a JSON string cannot represent them, and otherwise nil.

@@ -90,8 +90,8 @@ enforces the policy. Leases and waiters that exist already are not affected.`,
 				c.logf("warning: the comma in %q is no separator; repeat the flag for each prefix", prefix)
 			}
 		}
-		return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
-			ctx, cancel := context.WithTimeout(cmd.Context(), c.timeout)
+		return c.withQuorum(cmd.Context(), catalogGroup, func(ctx context.Context, client *coordinator.Coordinator) error {
+			ctx, cancel := context.WithTimeout(ctx, c.timeout)
 			defer cancel()
 			if err := admin.SetPolicy(ctx, client, p); err != nil {
 				return err
@@ -105,8 +105,8 @@ enforces the policy. Leases and waiters that exist already are not affected.`,
 
 func (c *cli) deletePolicy(cmd *cobra.Command, args []string) error {
 	name := args[0]
-	return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
-		ctx, cancel := context.WithTimeout(cmd.Context(), c.timeout)
+	return c.withQuorum(cmd.Context(), catalogGroup, func(ctx context.Context, client *coordinator.Coordinator) error {
+		ctx, cancel := context.WithTimeout(ctx, c.timeout)
 		defer cancel()
 		if err := admin.DeletePolicy(ctx, client, name); err != nil {
 			return err
@@ -126,8 +126,8 @@ func (c *cli) noteMissingDefault(ctx context.Context, client *coordinator.Coordi
 }
 
 func (c *cli) listPolicies(cmd *cobra.Command, _ []string) error {
-	return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
-		policies, err := retry(cmd.Context(), c, func(ctx context.Context) ([]admin.Policy, error) {
+	return c.withQuorum(cmd.Context(), catalogGroup, func(ctx context.Context, client *coordinator.Coordinator) error {
+		policies, err := retry(ctx, c, func(ctx context.Context) ([]admin.Policy, error) {
 			return admin.Policies(ctx, client)
 		})
 		if err != nil {

@@ -32,8 +32,8 @@ The command needs an admin certificate. Replica moves that have begun continue.`
 				return exitf(exitUsage, "the setting is %q: must be on or off", setting)
 			}
 			enabled := setting == "on"
-			return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
-				ctx, cancel := context.WithTimeout(cmd.Context(), c.timeout)
+			return c.withQuorum(cmd.Context(), catalogGroup, func(ctx context.Context, client *coordinator.Coordinator) error {
+				ctx, cancel := context.WithTimeout(ctx, c.timeout)
 				defer cancel()
 				if err := admin.SetAutoRepair(ctx, client, enabled); err != nil {
 					return err
@@ -90,6 +90,6 @@ func repairTable(t table, info admin.Cluster) {
 		t.row("REPAIR", "TIME", "REASON")
 	}
 	for _, r := range info.AutoRepair.Recent {
-		t.row(r.Action, r.Time, r.Reason)
+		t.wrappedRow(reasonWidth, r.Action, r.Time, r.Reason)
 	}
 }

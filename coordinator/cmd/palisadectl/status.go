@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/spf13/cobra"
 
@@ -221,17 +222,17 @@ func statusTable(t table, info admin.Cluster) {
 	t.row("Machine version:", info.MachineVersion)
 	t.row("Auto repair:", autoRepairSummary(info.AutoRepair))
 	code, reason := health(info)
-	t.row("Health:", strings.TrimSuffix(healthNames[code]+": "+reason, ": "))
+	t.wrappedRow(fieldWidth, "Health:", strings.TrimSuffix(healthNames[code]+": "+reason, ": "))
 	if quorumProblem(info) != "" {
-		t.row("Next step:", "start those members with their data directories; if they are running, repair the network or the problem below")
-		t.row("Last resort:", "only if their data is lost for good, see `palisadectl help recover`; a recovery ends all leases")
+		t.wrappedRow(fieldWidth, "Next step:", "start those members with their data directories; if they are running, repair the network or the problem below")
+		t.wrappedRow(fieldWidth, "Last resort:", "only if their data is lost for good, see `palisadectl help recover`; a recovery ends all leases")
 	}
 	for _, warning := range info.Warnings {
-		t.row("Warning:", warning)
+		t.wrappedRow(fieldWidth, "Warning:", warning)
 	}
 	for _, m := range info.Members {
 		if m.Exchange != "" {
-			t.row("Exchange:", m.Exchange)
+			t.wrappedRow(fieldWidth, "Exchange:", m.Exchange)
 		}
 	}
 	memberTable(t, info)
@@ -246,24 +247,24 @@ func statusTable(t table, info admin.Cluster) {
 		t.row("PENDING", "MEMBER", "GROUP", "BLOCKED")
 	}
 	for _, p := range info.Pending {
-		t.row(p.Action, labels(info, p.Node), nonzero(p.Group), p.Blocked)
+		t.wrappedRow(reasonWidth, p.Action, labels(info, p.Node), nonzero(p.Group), p.Blocked)
 	}
 	repairTable(t, info)
 }
 
-// lagTable lists the voters that do not keep up, if there are any.
+// lagTable lists the voters that do not keep up. It omits members with a problem, which memberTable
+// describes once instead of for each group.
 func lagTable(t table, info admin.Cluster) {
-	if slices.ContainsFunc(info.Groups, func(g admin.Group) bool { return len(g.Lags) > 0 }) {
+	header := sync.OnceFunc(func() {
 		t.row()
 		t.row("LAG", "MEMBER", "GROUP", "ENTRIES BEHIND")
-	}
+	})
 	for _, g := range info.Groups {
 		for _, l := range g.Lags {
-			state := "catching up"
-			if l.Stalled {
-				state = "stalled"
+			if !slices.ContainsFunc(info.Members, func(m admin.Member) bool { return m.ID == l.Node && m.Problem != "" }) {
+				header()
+				t.row("catching up", info.Label(l.Node), g.Group, l.Entries) // a stall would be a problem
 			}
-			t.row(state, info.Label(l.Node), g.Group, l.Entries)
 		}
 	}
 }
@@ -271,8 +272,18 @@ func lagTable(t table, info admin.Cluster) {
 func memberTable(t table, info admin.Cluster) {
 	t.row()
 	t.row("MEMBER", "ADDRESS", "STATE", "REPLICAS", "LEADERS", "VERSION", "ZONE", "PROBLEM")
+	var details []string
 	for _, m := range slices.Concat(info.Members, info.Spares) {
-		t.row(info.Label(m.ID), m.Address, m.State, m.Replicas, m.Leaders, m.BuildVersion, m.Zone, m.Problem)
+		problem := strings.TrimPrefix(m.Problem, info.Label(m.ID)+" is ")
+		if strings.Contains(problem, " ") { // the column has room for one word, such as "unreachable"
+			details = append(details, m.Problem)
+			problem = "see below"
+		}
+		t.row(info.Label(m.ID), m.Address, m.State, m.Replicas, m.Leaders, m.BuildVersion, m.Zone, problem)
+	}
+	for _, problem := range details {
+		t.row()
+		t.wrappedRow(fieldWidth, "Problem:", problem)
 	}
 }
 

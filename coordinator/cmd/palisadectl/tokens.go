@@ -33,8 +33,8 @@ The command needs an admin certificate. If it is interrupted, repeat it.`,
 		if err != nil {
 			return exitf(exitUsage, "%v", err)
 		}
-		return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
-			ctx, cancel := context.WithTimeout(cmd.Context(), c.timeout)
+		return c.withQuorum(cmd.Context(), allGroups, func(ctx context.Context, client *coordinator.Coordinator) error {
+			ctx, cancel := context.WithTimeout(ctx, c.timeout)
 			defer cancel()
 			if err := admin.RaiseTokens(ctx, client, above, opts); err != nil {
 				return err
