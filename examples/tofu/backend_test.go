@@ -1,0 +1,60 @@
+package main
+
+import (
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/token/objectfence"
+)
+
+func TestBackend_LockOutlivesReplica(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store, err := objectfence.OpenFileStore(t.TempDir())
+		require.NoError(t, err)
+		guard, err := objectfence.New(objectfence.Config{Store: store})
+		require.NoError(t, err)
+		cluster := locktest.New(t, 1)
+		first := cluster.AddClientAs("tofu")
+		b := &backend{first.Coordinator(), guard, time.Minute}
+		send := func(method, url, body string, want int) string {
+			t.Helper()
+			w := httptest.NewRecorder()
+			b.ServeHTTP(w, httptest.NewRequest(method, url, strings.NewReader(body)))
+			require.Equal(t, want, w.Code, w.Body.String())
+			return w.Body.String()
+		}
+		const alice, bob = `{"ID":"a"}`, `{"ID":"b"}`
+		send("LOCK", "/s", alice, http.StatusOK)
+		first.Kill()
+		b.locks = cluster.AddClientAs("tofu").Coordinator()
+		time.Sleep(b.hold - time.Second)
+		require.JSONEq(t, alice, send("LOCK", "/s", bob, http.StatusLocked))
+		send("UNLOCK", "/s", bob, http.StatusLocked)
+		send("LOCK", "/s", alice, http.StatusOK) // a retry
+		send("POST", "/s?ID=a", "first", http.StatusOK)
+
+		// Bob forces an unlock during Alice's next write.
+		body, upload := io.Pipe()
+		written := make(chan error, 1)
+		go func() { written <- b.write(t.Context(), "tofu/s", "a", body) }()
+		_, err = io.WriteString(upload, "stale")
+		require.NoError(t, err)
+		send("UNLOCK", "/s", alice, http.StatusOK)
+		send("UNLOCK", "/s", alice, http.StatusOK) // a retry
+		send("LOCK", "/s", bob, http.StatusOK)
+		require.NoError(t, upload.Close())
+		require.ErrorContains(t, <-written, "stale")
+
+		time.Sleep(2 * b.hold)
+		send("POST", "/s?ID=b", "expired", http.StatusConflict)
+		require.Equal(t, "first", send("GET", "/s", "", http.StatusOK))
+	})
+}

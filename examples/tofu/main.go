@@ -1,0 +1,39 @@
+// Tofu is an HTTP state backend for OpenTofu. Its locks are detached, so any replica can serve any
+// request, and a lock outlives the replica that took it. See README.md.
+package main
+
+import (
+	"context"
+	"flag"
+	"log"
+	"net/http"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/token/objectfence"
+)
+
+func main() {
+	listen := flag.String("listen", "127.0.0.1:8080", "HTTP address")
+	dir := flag.String("dir", "states", "existing directory that all replicas share")
+	hold := flag.Duration("hold", time.Hour, "how long a lock lasts after it was taken or last used for a write")
+	flag.Parse()
+
+	store, err := objectfence.OpenFileStore(*dir)
+	check(err)
+	guard, err := objectfence.New(objectfence.Config{Store: store})
+	check(err)
+	cfg, err := coordinator.ClientConfigFromEnv()
+	check(err)
+	client, err := coordinator.Connect(context.Background(), cfg)
+	check(err)
+
+	server := http.Server{Addr: *listen, Handler: &backend{client, guard, *hold}, ReadTimeout: time.Minute}
+	check(server.ListenAndServe())
+}
+
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
