@@ -16,15 +16,16 @@ import (
 func TestGolden_JSONFields(t *testing.T) {
 	var got []string
 	for command, view := range map[string]any{
-		"certs":       certView{},
-		"client list": usageView{},
-		"lock":        lockView{},
-		"lock watch":  holderSetView{},
-		"member":      change{},
-		"policy":      policyView{},
-		"recover":     recoveryView{},
-		"status":      clusterView{},
-		"version":     versionView{},
+		"certs":        certView{},
+		"client list":  usageView{},
+		"lock":         lockView{},
+		"lock acquire": handleView{},
+		"lock watch":   holderSetView{},
+		"member":       change{},
+		"policy":       policyView{},
+		"recover":      recoveryView{},
+		"status":       clusterView{},
+		"version":      versionView{},
 	} {
 		got = append(got, jsonFields(command+": ", reflect.TypeOf(view))...)
 	}

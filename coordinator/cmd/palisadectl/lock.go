@@ -47,6 +47,7 @@ type requestView struct {
 	RequestIDBase64 []byte             `json:"request_id_base64,omitempty"`
 	Metadata        string             `json:"metadata,omitzero"`
 	MetadataBase64  []byte             `json:"metadata_base64,omitempty"`
+	Remaining       float64            `json:"remaining_seconds,omitzero"` // of a detached lock, if known
 
 	process coordinator.Process
 	access  coordinator.Access
@@ -55,7 +56,7 @@ type requestView struct {
 func newRequestView(state string, r coordinator.Request) *requestView {
 	return &requestView{
 		state, r.Node, r.Client, r.Instance, r.Token, r.Access.Mode.String(), r.Access.Permits, r.Access.Capacity, r.Since.UTC(),
-		r.RequestID, binary(r.RequestID), r.Metadata, binary(r.Metadata), r.Process, r.Access,
+		r.RequestID, binary(r.RequestID), r.Metadata, binary(r.Metadata), 0, r.Process, r.Access,
 	}
 }
 
@@ -68,6 +69,8 @@ func holderViews(holders []coordinator.Holder) []*requestView {
 			state = "min-hold"
 		case h.Delay == coordinator.DelayLockDelay:
 			state = "lock-delay"
+		case h.Delay == coordinator.DelayDetached:
+			state = "detached"
 		case h.Revoked:
 			state = "revoked"
 		case h.Cached:
@@ -82,6 +85,8 @@ func newHolderSetView(info coordinator.KeyInfo) holderSetView {
 	v := holderSetView{Key: info.Key, KeyBase64: binary(info.Key), Holders: holderViews(info.Holders), Delayed: holderViews(info.Delayed), Unlisted: info.Unlisted}
 	if len(v.Holders) > 0 {
 		v.Holder = v.Holders[0]
+	} else if len(v.Delayed) > 0 && info.Delayed[0].Delay == coordinator.DelayDetached {
+		v.Delayed[0].Remaining = info.Remaining.Round(time.Second).Seconds()
 	}
 	return v
 }
@@ -89,6 +94,9 @@ func newHolderSetView(info coordinator.KeyInfo) holderSetView {
 // render writes the number of holders, and a table of the leases, the delays and queue.
 func (v holderSetView) render(t table, queue []*requestView) {
 	t.row("Holders:", len(v.Holders))
+	if len(v.Delayed) > 0 && v.Delayed[0].Remaining > 0 {
+		t.row("Remaining:", fmt.Sprintf("%gs", v.Delayed[0].Remaining))
+	}
 	if v.Unlisted > 0 {
 		t.row("Not listed:", v.Unlisted)
 	}
@@ -105,7 +113,7 @@ func (c *cli) lockCommand() *cobra.Command {
 	list := &cobra.Command{
 		Use:   "list",
 		Short: "List the keys in use",
-		Long: `List the keys that have a lease, a waiter, a minimum hold or a lock-delay, sorted
+		Long: `List the keys that have a lease, a waiter, a detached lock or a delay, sorted
 by key. The table has one row for each lease or delay, up to 32 for a key. Use
 lock inspect to see more of them.
 
@@ -137,7 +145,7 @@ The list needs a quorum in every group. It is not a consistent snapshot.`,
 	inspect := &cobra.Command{
 		Use:   "inspect KEY",
 		Short: "Show a key's holders and waiters",
-		Long: `Show a key's holders, its minimum holds and lock-delays, and its waiters in queue
+		Long: `Show a key's holders, its detached locks and delays, and its waiters in queue
 order.
 
 The read is linearizable and needs a quorum. A free key is not an error.`,
@@ -161,7 +169,8 @@ through outages.`,
 	for _, cmd := range []*cobra.Command{inspect, watch, revoke} {
 		cmd.Flags().Bool(quotedFlag, false, "KEY is in double quotes and has escapes, as tables print a key that is not plain text")
 	}
-	return parentCommand("lock", "List, inspect, watch and revoke locks", list, revoke, inspect, watch)
+	commands := append(c.handleCommands(), c.acquireCommand(), list, revoke, inspect, watch)
+	return parentCommand("lock", "Take, release, inspect and revoke locks", commands...)
 }
 
 // quotedFlag lets an operator name any key. A key can contain a zero byte, but an argument cannot.
@@ -229,6 +238,8 @@ func (c *cli) listLocks(ctx context.Context, client *coordinator.Coordinator, ke
 				ttl := ""
 				if h == v.Holder {
 					ttl = fmt.Sprintf("%gs", v.TTL)
+				} else if h.Remaining > 0 {
+					ttl = fmt.Sprintf("%gs", h.Remaining)
 				}
 				t.row(v.Key, v.Group, h.State, h.process, h.Token, h.access, h.Since, ttl, v.Waiters)
 			}

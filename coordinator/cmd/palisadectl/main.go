@@ -155,7 +155,7 @@ func execute(ctx context.Context, args []string, stdout, stderr io.Writer) *exit
 	if exit.code == exitUsage {
 		c.logf("Run '%s --help' for usage.", cmd.CommandPath())
 	}
-	if cmd.Name() == "run" && exit.code < exitLeaseLost {
+	if (cmd.Name() == "run" || cmd.Name() == "acquire") && exit.code < exitLeaseLost {
 		exit.code = exitRunFailure
 	}
 	return exit
@@ -174,13 +174,13 @@ an admin certificate.
 Each global flag defaults to an environment variable: PALISADE_ENDPOINTS for
 --endpoints, PALISADE_COMMAND_TIMEOUT for --command-timeout, and so on.
 
-Exit codes (run has its own):
+Exit codes (run and lock acquire have their own):
   0      success
   1      other error
   2      invalid usage
   3      cluster unreachable or without a quorum
   4      connection rejected, admin certificate required, or denied by a policy
-  5      membership change, recovery or revocation refused
+  5      membership change, recovery or revocation refused, or detached lock ended
   6      cluster degraded (status)
   7      membership change committed, but not finished
   128+N  killed by signal N, as shells report it`

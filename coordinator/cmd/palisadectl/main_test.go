@@ -238,6 +238,24 @@ func TestLock_RevokeEndsDelay(t *testing.T) {
 	require.NoError(t, err)
 }
 
+func TestLock_Detached(t *testing.T) {
+	newTestCluster(t)
+	expect(t, "lock acquire k", exitRunFailure, "--for is required")
+	handle := expect(t, "lock acquire k --for 10m", 0, `^\S+\n$`)
+	fence := strings.TrimSpace(expect(t, "lock token "+handle, 0, `^\d+\n$`))
+	expect(t, "lock acquire k --for 10m --try", exitNotAcquired, fence)
+	expect(t, "lock list", 0, `detached .* `+fence+` .* \d{3}s `)
+	expect(t, "lock extend --for 1h "+handle, 0)
+	expect(t, "lock inspect k", 0, `Remaining: +\d{4}s`)
+	expect(t, "lock release k", exitUsage, "malformed")
+
+	root := new(cli).rootCommand()
+	root.SetArgs([]string{"lock", "release", "-"})
+	root.SetIn(strings.NewReader(handle))
+	require.NoError(t, root.ExecuteContext(t.Context()))
+	expect(t, "lock extend --for 1h "+handle, exitRefused)
+}
+
 // No argument of a command can contain a zero byte.
 func TestLock_QuotedKey(t *testing.T) {
 	member := newTestCluster(t).first

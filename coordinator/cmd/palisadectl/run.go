@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
@@ -76,15 +77,9 @@ The exit code is the command's, or:
 	}
 	var o runOptions
 	f := cmd.Flags()
+	o.addLockFlags(f)
 	f.DurationVar(&o.ttl, "ttl", coordinator.DefaultTTL, "how long the lock outlives its last renewal")
-	f.DurationVar(&o.wait, "wait-timeout", 0, "time limit for waiting if the key is locked (default: none)")
-	f.BoolVar(&o.try, "try", false, "do not wait if the key is locked")
 	f.DurationVar(&o.grace, "grace-period", 0, "time between SIGTERM and SIGKILL, at most TTL/3 (default: TTL/5)")
-	f.StringVar(&o.metadata, "metadata", "", "`text` to show in 'lock inspect'")
-	f.BoolVar(&o.shared, "shared", false, "take a read lock")
-	f.IntVar(&o.capacity, "capacity", 0, "use the key as a semaphore with this many permits")
-	f.IntVar(&o.permits, "permits", 1, "number of permits to take; requires --capacity")
-	f.DurationVar(&o.minHold, "min-hold", 0, "keep the key locked for at least this long after the grant")
 	f.DurationVar(&o.lockDelay, "lock-delay", 0, "keep the key locked for this long if the command is killed")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if !f.Changed("grace-period") {
@@ -96,12 +91,9 @@ The exit code is the command's, or:
 			return exitf(exitUsage, "--ttl must be positive")
 		case o.grace < 0 || o.grace > o.ttl/3:
 			return exitf(exitUsage, "--grace-period must be from 0 to %v, a third of --ttl", o.ttl/3)
-		case f.Changed("wait-timeout") && (o.try || o.wait <= 0):
-			return exitf(exitUsage, "use either --try or a positive --wait-timeout")
-		case (f.Changed("capacity") || f.Changed("permits")) && (o.permits < 1 || o.permits > o.capacity):
-			return exitf(exitUsage, "--capacity must be positive, and --permits must be from 1 to --capacity")
-		case o.shared && o.capacity != 0:
-			return exitf(exitUsage, "use either --shared or --capacity")
+		}
+		if err := o.checkLockFlags(f); err != nil {
+			return err
 		}
 		key, argv := args[0], args[2-cmd.ArgsLenAtDash():]
 		if _, err := exec.LookPath(argv[0]); err != nil {
@@ -126,6 +118,29 @@ The exit code is the command's, or:
 		return err
 	}
 	return cmd
+}
+
+// addLockFlags adds the flags that run shares with lock acquire.
+func (o *runOptions) addLockFlags(f *pflag.FlagSet) {
+	f.DurationVar(&o.wait, "wait-timeout", 0, "time limit for waiting if the key is locked (default: none)")
+	f.BoolVar(&o.try, "try", false, "do not wait if the key is locked")
+	f.StringVar(&o.metadata, "metadata", "", "`text` to show in 'lock inspect'")
+	f.BoolVar(&o.shared, "shared", false, "take a read lock")
+	f.IntVar(&o.capacity, "capacity", 0, "use the key as a semaphore with this many permits")
+	f.IntVar(&o.permits, "permits", 1, "number of permits to take; requires --capacity")
+	f.DurationVar(&o.minHold, "min-hold", 0, "keep the key locked for at least this long after the grant")
+}
+
+func (o runOptions) checkLockFlags(f *pflag.FlagSet) error {
+	switch {
+	case f.Changed("wait-timeout") && (o.try || o.wait <= 0):
+		return exitf(exitUsage, "use either --try or a positive --wait-timeout")
+	case (f.Changed("capacity") || f.Changed("permits")) && (o.permits < 1 || o.permits > o.capacity):
+		return exitf(exitUsage, "--capacity must be positive, and --permits must be from 1 to --capacity")
+	case o.shared && o.capacity != 0:
+		return exitf(exitUsage, "use either --shared or --capacity")
+	}
+	return nil
 }
 
 func defaultGrace(ttl time.Duration) time.Duration { return ttl / 5 }
@@ -206,7 +221,10 @@ func (c *cli) policyMaxTTL(ctx context.Context, client *coordinator.Coordinator)
 }
 
 func (o runOptions) acquireOptions() []coordinator.AcquireOption {
-	opts := []coordinator.AcquireOption{coordinator.WithTTL(o.ttl), coordinator.WithMetadata(o.metadata)}
+	opts := []coordinator.AcquireOption{coordinator.WithMetadata(o.metadata)}
+	if o.ttl != 0 {
+		opts = append(opts, coordinator.WithTTL(o.ttl))
+	}
 	if o.shared {
 		opts = append(opts, coordinator.WithShared())
 	}
