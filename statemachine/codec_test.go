@@ -233,7 +233,7 @@ func TestBatch_AllCommandsHaveCodes(t *testing.T) {
 	seen := make(map[commandHeader]bool)
 	for _, c := range []Command{
 		Acquire{}, Cancel{}, Release{}, CloseSession{}, Expire{}, ExpireMaxHold{}, OpenSession{}, Upgrade{}, SetCatalog{},
-		AdvanceTimer{}, Revoke{}, ConfirmUse{}, Deny{}, SetEvicted{}, Resume{},
+		AdvanceTimer{}, Revoke{}, ConfirmUse{}, Deny{}, SetEvicted{}, Resume{}, Detach{}, ExtendDetached{}, ReleaseDetached{},
 	} {
 		f, ok := headerOf(c)
 		require.True(t, ok, "%T", c)
@@ -332,6 +332,12 @@ func sampleMachine(t testing.TB) *Machine {
 	g.control(SetEvicted{Version: 300, Names: []string{"other"}})
 	m.sessions[2].Evicted = true // as if its name had been readmitted
 	require.NoError(t, m.Check())
+	g.send(3, acquire(9, "d"))
+	holder, _ := m.Holder("d")
+	lock := DetachedLock{"d", holder.Token, sampleLock.Digest}
+	g.control(Detach{lock, holder.Lease, owner(3), time.Hour})
+	g.send(3, Release{Seq: 9, Abandoned: true})
+	g.control(ExtendDetached{lock, time.Minute})
 	return m
 }
 

@@ -143,6 +143,7 @@ func waiterRecord(l Lease) []byte    { return requestRecord(waiting, l, Process{
 // requestRecord encodes l, which need not be valid. Only a delay stores p.
 func requestRecord(ph phase, l Lease, p Process) []byte {
 	r := newRequest(l.Claims, requestOptions{l.MaxHold, l.RequestID, l.Metadata, l.Trace}, l.Options)
+	r.mutableExt().detachment = l.Detachment
 	r.bucket = delayBucket(Session{ID: l.ID.Session, Process: p}, l.TTL)
 	r.phase, r.seq, r.token, r.lastBatch, r.ticket, r.since = ph, l.ID.Seq, l.Token, l.LastBatch, l.Ticket, l.Since
 	r.contended, r.mutableExt().revoked = l.Contended, l.Revoked

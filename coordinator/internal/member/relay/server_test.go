@@ -430,6 +430,15 @@ func TestServer_OnlyNodesAndAdminsRevoke(t *testing.T) {
 	})
 }
 
+func TestServer_DetachesOnlyOwnLeases(t *testing.T) {
+	run(t, func(f *fixture) {
+		forged := protocol.DetachedChange{Op: protocol.DetachedCreate, Duration: time.Hour, Owner: sm.Owner{1}}
+		_, err := f.connect(victim).Admin(f.Context(), protocol.AdminRequest{Detached: &forged})
+		f.must(err)
+		f.equal("owner", f.host.LastChange.Load().Detached.Owner, victim.Owner())
+	})
+}
+
 // watchFree waits for the first holder of a key.
 var watchFree = protocol.Query{Key: key(1, 0), Unchanged: protocol.Key{}.Digest()}
 

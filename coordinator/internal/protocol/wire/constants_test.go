@@ -27,6 +27,7 @@ func TestGolden_Constants(t *testing.T) {
 		"../../catalog":        {"Action", "DiskLevel", "LagCause", "Op", "Reason", "RepairKind", "State"},
 		"../../member/datadir": {"Cause"},
 		"../recoveryrpc":       {"Op"},
+		"../../protocol":       {"DetachedOp"},
 	} {
 		for _, typeName := range typeNames {
 			values := constantValues(t, dir, typeName)

@@ -231,7 +231,7 @@ func (h *Host) WaitKey(ctx context.Context, group statemachine.GroupID, key stri
 // Admin implements protocol.Host. The version in the status is the last log index of group 1
 // when the call began.
 func (h *Host) Admin(ctx context.Context, r protocol.AdminRequest) (protocol.AdminResult, error) {
-	if r.Change != (catalog.Change{}) || r.Revoke != nil {
+	if r.Change != (catalog.Change{}) || r.Revoke != nil || r.Detached != nil {
 		h.LastChange.Store(&r)
 	}
 	if r.ReadAccess {
