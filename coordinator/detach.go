@@ -69,7 +69,8 @@ type detachOptions struct{ secret string }
 
 // WithSecret derives the handle from secret, which must not be empty, instead of from a random value. Any
 // process that knows the secret can then compute the handle with [NewHandle]. Use it if a protocol has its own
-// ID for the owner of a lock, and no room for a handle.
+// ID for the owner of a lock, and no room for a handle. If others can guess the ID, or read it in the
+// metadata, they can release the lock too.
 func WithSecret(secret string) DetachOption {
 	return func(o *detachOptions) { o.secret = secret }
 }
