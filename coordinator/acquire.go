@@ -39,6 +39,10 @@ import (
 //   - [ErrQueueFull], [ErrWouldDeadlock], [ErrModeMismatch], [ErrRevoked],
 //     [token.ErrExhausted] or [ErrClosed].
 //
+// If the deadline of ctx or the wait timeout passes while the request is queued, the error matches
+// [ErrLocked] as well as [context.DeadlineExceeded]. In an outage that the process has
+// detected, it matches ErrUnavailable instead of ErrLocked.
+//
 // If ctx ends while the request is queued, the error text names a holder. It omits
 // the holder if the process switched members before it learned that the request was queued.
 //
@@ -92,7 +96,8 @@ func (c *Coordinator) TryAcquireAll(ctx context.Context, keys []string, opts ...
 	return newLeaseSet(c.acquire(ctx, "TryAcquireAll", keys, true, opts))
 }
 
-// Do acquires key, calls fn, and releases the lease when fn returns or panics.
+// Do acquires key, calls fn, and releases the lease when fn returns or panics. To call fn only if
+// the key is free, pass WithWaitTimeout(0).
 //
 // The context passed to fn is canceled when ctx is done or the lease ends. To
 // finish a step after ctx is done, fn can use [Lease.Context] instead.
@@ -181,7 +186,7 @@ func (c *Coordinator) acquireRequest(ctx context.Context, r *request) (s *leaseS
 	r.values = ctx
 	r.began = c.now()
 
-	if r.hasWaitTimeout {
+	if r.waitTimeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, r.waitTimeout)
 		defer cancel()
@@ -575,7 +580,7 @@ func (cl *call) canceledError(ctx context.Context) error {
 	}
 	holders := slices.DeleteFunc(cl.holders(), cl.sharesWith)
 	if len(holders) == 0 {
-		return fmt.Errorf("queued behind another request: %w", err)
+		return lockedAtDeadline(ctx, nil, fmt.Errorf("queued behind another request: %w", err))
 	}
 	blocker := holders[0].String() + formatMore(len(holders)-1)
 	if len(cl.owner.keys) == 1 {
@@ -584,7 +589,7 @@ func (cl *call) canceledError(ctx context.Context) error {
 	if !g.route.Local() {
 		blocker += " (as of the start of the wait)"
 	}
-	return fmt.Errorf("%s: %w", blocker, err)
+	return lockedAtDeadline(ctx, holders, fmt.Errorf("%s: %w", blocker, err))
 }
 
 // sharesWith reports whether both the call and h want h's key as a shared lock, so that h is

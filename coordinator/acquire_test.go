@@ -120,6 +120,9 @@ func TestAcquire_ContextErrors(t *testing.T) {
 				require.NotErrorIs(t, err, coordinator.ErrUnavailable)
 				require.ErrorContains(t, err, `: held by node-2 with token `+holder.Token().String())
 				require.NotContains(t, err.Error(), "a secret")
+				var locked *coordinator.LockedError
+				require.ErrorAs(t, err, &locked)
+				require.Equal(t, holder.Token(), locked.Holders[0].Token)
 				c.Node(2).WaitQueueLen(t, "key", 0)
 			}
 		})
@@ -554,6 +557,7 @@ func TestAcquire_TimeoutMessage(t *testing.T) {
 		first := harness.Receive(t, queued)
 		_, second := n.Coordinator().Acquire(ctx, "key", wait)
 		for _, err := range []error{first, second} {
+			require.NotErrorIs(t, err, coordinator.ErrLocked)
 			require.ErrorIs(t, err, coordinator.ErrUnavailable)
 			require.Regexp(t, `^palisade: Acquire "key": unavailable: no response from group 1: context deadline exceeded(; cannot reach [^;]*)?$`, err.Error())
 		}

@@ -209,7 +209,6 @@ func (b *invalidCalls) options() (cases []invalidCall) {
 		{options{coordinator.WithMaxHold(0)}, []string{"max hold is 0s"}},
 		{options{coordinator.WithMaxHold(math.MinInt64)}, []string{"max hold is -2562047h"}},
 		{options{coordinator.WithMaxHold(minTTL - 1)}, []string{"max hold is 399.999999ms"}},
-		{options{coordinator.WithWaitTimeout(0)}, []string{"wait timeout is 0s"}},
 		{options{coordinator.WithWaitTimeout(-1)}, []string{"wait timeout is -1ns"}},
 		{options{coordinator.WithWaitTimeout(math.MinInt64)}, []string{"wait timeout is -2562047h"}},
 		{options{coordinator.WithMetadata(text[:1025])}, []string{"metadata", "1025 bytes", "1024"}},
@@ -234,7 +233,7 @@ func (b *invalidCalls) options() (cases []invalidCall) {
 		{options{coordinator.WithCache(1), coordinator.WithShared()}, []string{"one exclusive key"}},
 		{options{coordinator.WithCache(1), coordinator.WithLockDelay(1)}, []string{"WithCache"}},
 		{options{nil}, []string{"option 0 is nil"}},
-		{options{coordinator.WithTTL(-1), nil, coordinator.WithWaitTimeout(0)}, []string{"option 1 is nil", "TTL is -1ns", "wait timeout is 0s"}},
+		{options{coordinator.WithTTL(-1), nil, coordinator.WithWaitTimeout(-1)}, []string{"option 1 is nil", "TTL is -1ns", "wait timeout is -1ns"}},
 	} {
 		cases = append(cases, expect(b.single(b.ctx, "key", bad.opts), coordinator.ErrInvalid, bad.wantText...)...)
 		cases = append(cases, expect(b.multi(b.ctx, []string{"key", "other"}, bad.opts), coordinator.ErrInvalid, bad.wantText...)...)

@@ -585,6 +585,41 @@ func TestDedup_FunctionsNeverOverlap(t *testing.T) {
 	}
 }
 
+func TestDoAll_ReportsLockedKey(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
+		do := func(ctx context.Context, opts ...AcquireOption) error {
+			return c.DoAll(ctx, bothKeys, func(context.Context, *LeaseSet) error {
+				time.Sleep(time.Minute)
+				return nil
+			}, opts...)
+		}
+		requireLocked := func(opt AcquireOption) {
+			require.Equal(t, ResultLocked, resultOf(do(t.Context(), opt, WithWaitTimeout(0))))
+			err := do(t.Context(), opt, WithWaitTimeout(time.Second))
+			require.ErrorIs(t, err, ErrLocked)
+			require.Equal(t, ResultTimeout, resultOf(err))
+			ctx, cancel := context.WithCancel(t.Context())
+			time.AfterFunc(time.Second, cancel)
+			require.Equal(t, ResultCanceled, resultOf(do(ctx, opt)))
+		}
+		id := WithRequestID("id")
+		holder := mustAcquire(t, c, key2)
+		requireLocked(WithMetadata("no ID"))
+		requireLocked(id)
+		first := spawn(func() error { return do(t.Context(), id) })
+		requireLocked(id) // the first call is queued
+		require.NoError(t, holder.Release(t.Context()))
+		requireLocked(id) // its function runs
+		require.NoError(t, <-first)
+		require.NoError(t, do(t.Context(), id, WithWaitTimeout(0)))
+
+		defer b.holdProposals(1)()
+		spawn(func() error { return do(t.Context(), id, WithWaitTimeout(2*time.Second)) })
+		require.ErrorIs(t, do(t.Context(), id, WithWaitTimeout(time.Second)), ErrUnavailable)
+		time.Sleep(2 * time.Second)
+	})
+}
+
 func TestDedup_DoSharesNoLease(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
 		opts := []AcquireOption{WithRequestID("id"), WithShared()}

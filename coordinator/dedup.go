@@ -67,15 +67,31 @@ func (t *dedupTable) acquire(ctx context.Context, r *request) (*leaseState, erro
 		select {
 		case <-retry:
 		case <-ctx.Done():
-			cause := fmt.Errorf("earlier request %q is still pending: %w", r.id, contextError(ctx))
-			if !t.reservedByOther(r) { // the wait was for the groups, not for a function
-				cause = t.c.unavailable(cause)
-			}
-			return nil, r.error(OutcomeNotApplied, cause)
+			return nil, r.error(OutcomeNotApplied, t.canceledError(ctx, r))
 		case <-t.c.Done():
 			return nil, r.error(OutcomeNotApplied, t.c.closedErr())
 		}
 	}
+}
+
+// canceledError describes why r could not join or start a request before ctx was done.
+func (t *dedupTable) canceledError(ctx context.Context, r *request) error {
+	const format = "earlier request %q is still pending: %w"
+	cause := fmt.Errorf(format, r.id, contextError(ctx))
+	if !t.reservedByOther(r) { // the wait was for the groups, not for a function
+		return t.c.unavailable(cause)
+	}
+	t.mu.Lock()
+	e := t.getLocked(r.id)
+	t.mu.Unlock()
+	switch {
+	case e == nil:
+	case !wait.IsClosed(e.done):
+		return fmt.Errorf(format, r.id, e.lease.canceledError(ctx))
+	case e.lease.currentState() == StateActive:
+		return lockedAtDeadline(ctx, nil, cause)
+	}
+	return cause
 }
 
 // join adds a caller to an entry. If the caller cannot join yet, join returns a
@@ -154,6 +170,8 @@ func (t *dedupTable) reserve(r *request) (retry <-chan struct{}, err error) {
 		return nil, nil
 	case !other.matches(r):
 		return nil, r.idInUse("with different keys or options")
+	case r.try:
+		return nil, r.error(OutcomeNotApplied, &LockedError{})
 	}
 	// The other call may be the caller itself, or wait for a key that the caller holds.
 	for _, s := range enclosing {

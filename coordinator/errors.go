@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -18,8 +19,9 @@ import (
 
 // Causes of failed operations. Test for them with [errors.Is].
 var (
-	// ErrLocked is returned by TryAcquire and TryAcquireAll when a key has a conflicting
-	// holder or an earlier waiter. The error is also a *LockedError.
+	// ErrLocked means that a key has a conflicting holder or an earlier waiter. The error is also
+	// a *LockedError. TryAcquire and TryAcquireAll return it without queuing. A call that is still
+	// queued at its deadline returns an error that also matches context.DeadlineExceeded.
 	ErrLocked = errors.New("key is locked")
 
 	// ErrQueueFull means that Limits.MaxWaiters, Limits.MaxRequests, one of the
@@ -157,6 +159,9 @@ type LockedError struct {
 	// Holders lists the oldest lease on each key, which may have ended; see Holder.Delay. It
 	// is empty if the keys are free but reserved by an earlier waiter. For a semaphore, it lists the
 	// newest lease instead if a call for several keys may still withdraw that.
+	//
+	// After a wait, it may date from the start of the wait. It may be empty if the call was behind
+	// another with the same request ID.
 	Holders []Holder
 }
 
@@ -166,6 +171,23 @@ func (e *LockedError) Error() string {
 
 // Is reports whether target is [ErrLocked].
 func (e *LockedError) Is(target error) bool { return target == ErrLocked }
+
+// waitTimeoutError adds a LockedError to the error of a wait, whose text already names the holder.
+type waitTimeoutError struct {
+	error
+	locked *LockedError
+}
+
+func (e *waitTimeoutError) Unwrap() []error { return []error{e.locked, e.error} }
+
+// lockedAtDeadline makes err, which ended a wait for a locked key, match ErrLocked unless ctx was
+// canceled. A caller that skips locked keys must not mistake its own shutdown for one.
+func lockedAtDeadline(ctx context.Context, holders []Holder, err error) error {
+	if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return err
+	}
+	return &waitTimeoutError{err, &LockedError{Holders: holders}}
+}
 
 // rejections maps handshake rejection codes to the reason and advice in the error message.
 var rejections = map[transport.Code]struct{ reason, advice string }{

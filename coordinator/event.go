@@ -173,7 +173,7 @@ type AcquireResult uint8
 const (
 	ResultOther       AcquireResult = iota // any error not listed below
 	ResultAcquired                         // success
-	ResultLocked                           // ErrLocked
+	ResultLocked                           // ErrLocked, for a call that does not queue
 	ResultQueueFull                        // Limits.MaxWaiters or ClientLimits was reached
 	ResultNodeFull                         // Limits.MaxRequests was reached
 	ResultTimeout                          // the deadline or wait timeout passed while queued
@@ -193,7 +193,7 @@ func resultOf(err error) AcquireResult {
 	switch {
 	case err == nil:
 		return ResultAcquired
-	case errors.Is(err, ErrLocked):
+	case errors.Is(err, ErrLocked) && !errors.Is(err, context.DeadlineExceeded):
 		return ResultLocked
 	case errors.Is(err, errNodeFull):
 		return ResultNodeFull

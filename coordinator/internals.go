@@ -40,6 +40,12 @@ func (in internals) ResolveOptions(keys []string, opts []AcquireOption) (access 
 	return access, r.ttl, r.minHold, r.lockDelay, r.hasCache
 }
 
+// IsTry reports whether opts keep a request from queuing.
+func (in internals) IsTry(opts []AcquireOption) bool {
+	r, _ := in.c.newRequest("", nil, false, opts)
+	return r.try
+}
+
 // EndsDelay reports whether opts include WithEndDelay.
 func (internals) EndsDelay(opts []RevokeOption) bool {
 	o, _ := newRevokeOptions(opts)

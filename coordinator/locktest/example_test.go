@@ -22,6 +22,7 @@ func TestExamples(outer *testing.T) {
 		"Cluster.AddClient":  ExampleCluster_AddClient,
 		"Cluster.Isolate":    ExampleCluster_Isolate,
 		"Cluster.MoveLeader": ExampleCluster_MoveLeader,
+		"New":                ExampleNew,
 		"Node.Wipe":          ExampleNode_Wipe,
 		"Clock.Advance":      ExampleClock_Advance,
 		"Clock.Freeze":       ExampleClock_Freeze,
@@ -201,6 +202,37 @@ func ExampleNode_Wipe() {
 		}
 		if err := guard.Accept("export", old.Token()); !errors.Is(err, token.ErrStale) {
 			t.Errorf("the old holder's write returned %v, want ErrStale", err)
+		}
+	})
+}
+
+// A Locker calls fn under a lock if key is free.
+type Locker func(ctx context.Context, key string, fn func(context.Context, token.Token) error) error
+
+func NewLocker(c *coordinator.Coordinator) Locker {
+	return func(ctx context.Context, key string, fn func(context.Context, token.Token) error) error {
+		return c.Do(ctx, key, func(ctx context.Context, lease *coordinator.Lease) error {
+			return fn(ctx, lease.Token())
+		}, coordinator.WithWaitTimeout(0))
+	}
+}
+
+// Code that takes a function such as Locker can be tested with a fake, or with a single node.
+func ExampleNew() {
+	synctest.Test(t, func(t *testing.T) {
+		fake := func(ctx context.Context, _ string, fn func(context.Context, token.Token) error) error {
+			return fn(ctx, 1)
+		}
+		single := NewLocker(locktest.New(t, 1).Node(1).Coordinator())
+		for _, lock := range []Locker{fake, single} {
+			var got token.Token
+			err := lock(t.Context(), "export", func(_ context.Context, tok token.Token) error {
+				got = tok
+				return nil
+			})
+			if err != nil || got.IsZero() {
+				t.Errorf("got token %v and error %v, want a token", got, err)
+			}
 		}
 	})
 }

@@ -151,7 +151,7 @@ func (o *observer) errorStatus(e *coordinator.StateEvent) string {
 func holderLinks(e *coordinator.StateEvent) (links []trace.Link) {
 	holders := e.BlockedBy
 	var locked *coordinator.LockedError
-	if errors.As(e.Err, &locked) {
+	if e.Result != coordinator.ResultTimeout && errors.As(e.Err, &locked) {
 		holders = locked.Holders
 	}
 	for _, h := range holders {

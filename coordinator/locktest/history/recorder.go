@@ -116,7 +116,8 @@ func outcome(err error) Outcome {
 	switch {
 	case err == nil:
 		return OK
-	case errors.Is(err, coordinator.ErrLocked):
+	case errors.Is(err, coordinator.ErrLocked) && !errors.Is(err, context.DeadlineExceeded):
+		// A wait that timed out was not rejected. It may be granted before it is withdrawn.
 		return Locked
 	case errors.As(err, &e) && e.Outcome == coordinator.OutcomeUnknown:
 		return Unknown
@@ -249,6 +250,9 @@ type call struct {
 
 // request describes an acquire. The keys must be sorted and distinct.
 func (c *Client) request(kind Kind, keys []string, opts []coordinator.AcquireOption) Record {
+	if bridge.Of(c.coordinator).IsTry(opts) {
+		kind = Try
+	}
 	r := Record{Kind: kind, Keys: keys, Process: c.process, Name: bridge.Of(c.coordinator).EvictableName()}
 	r.Access, r.TTL, r.MinHold, r.LockDelay, r.Cached = bridge.Of(c.coordinator).ResolveOptions(keys, opts)
 	if !slices.ContainsFunc(r.Access, func(a coordinator.Access) bool { return a.Mode != coordinator.ModeExclusive }) {

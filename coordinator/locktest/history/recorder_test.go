@@ -57,6 +57,20 @@ func timeoutContext(t *testing.T, d time.Duration) context.Context {
 	return ctx
 }
 
+func TestRecorder_DistinguishesTimeoutFromRejection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		recorder := history.NewRecorder()
+		client := recorder.Client(locktest.New(t, 1).Node(1).Coordinator())
+		for _, timeout := range []time.Duration{time.Minute, 0, time.Second} {
+			_, _ = client.Acquire(t.Context(), "key", coordinator.WithWaitTimeout(timeout))
+		}
+		records := recorder.Records()
+		require.Equal(t, history.Try, records[1].Kind)
+		require.Equal(t, history.Locked, records[1].Outcome)
+		require.Equal(t, history.Unknown, records[2].Outcome)
+	})
+}
+
 // Workers contend for a key while the node that holds it is killed and restarted.
 func TestRecorder_RealClusterPassesCheck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

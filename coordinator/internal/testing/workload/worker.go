@@ -140,7 +140,7 @@ func (w *Worker) expectedError(ctx context.Context, r request, err error) bool {
 		return false
 	case errors.Is(err, coordinator.ErrClosed):
 		return w.Stopping.Load()
-	case errors.Is(err, coordinator.ErrLocked):
+	case errors.Is(err, coordinator.ErrLocked) && !errors.Is(err, context.DeadlineExceeded):
 		return r.try && e.Outcome != coordinator.OutcomeApplied
 	case errors.Is(err, coordinator.ErrRevoked):
 		return r.revocable
