@@ -1,0 +1,54 @@
+package kubelock_test
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"os"
+	"time"
+
+	"k8s.io/client-go/tools/leaderelection"
+
+	"github.com/palisade-go/palisade/coordinator/contrib/kubelock"
+	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/token"
+)
+
+func Example() {
+	const podName = "billing-0"
+	dir, err := os.MkdirTemp("", "palisade")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer os.RemoveAll(dir)
+	c, err := member.Open(context.Background(), member.Config{Dir: dir, Size: 1})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer c.Close()
+	ctx, stop := context.WithCancel(context.Background())
+	work := func(context.Context, token.Token) {
+		fmt.Println("leading")
+		stop()
+	}
+
+	lock := kubelock.New(c, "billing/controller", podName)
+	leaderelection.RunOrDie(ctx, leaderelection.LeaderElectionConfig{
+		Lock:          lock,
+		LeaseDuration: 15 * time.Second,
+		RenewDeadline: 10 * time.Second,
+		RetryPeriod:   2 * time.Second,
+		Callbacks: leaderelection.LeaderCallbacks{
+			OnStartedLeading: func(ctx context.Context) {
+				lease := lock.Lease()
+				ctx, cancel := lease.Bind(ctx)
+				defer cancel()
+				work(ctx, lease.Token())
+			},
+			OnStoppedLeading: func() { fmt.Println("stopped") },
+		},
+	})
+	// Output:
+	// leading
+	// stopped
+}

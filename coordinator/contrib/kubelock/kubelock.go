@@ -1,0 +1,183 @@
+// Package kubelock runs the leader election of client-go and controller-runtime on a Palisade key
+// instead of a Kubernetes Lease.
+//
+// # Timing
+//
+// An elector does not stop when an update of its lock fails. After its last successful update, it
+// sleeps for RetryPeriod and then retries for RenewDeadline. Each update therefore reserves the key
+// for longer than that: 2 × (LeaseDuration + 1s), with LeaseDuration rounded down to seconds. This
+// covers all timings that client-go accepts. The lease's TTL is 1.25 times the reservation, and the
+// cluster and the client's policy must allow it.
+//
+// With the usual 15s, 10s and 2s, the reservation is 32s and the TTL is 40s. A partitioned leader
+// stops 12s after its last update, which leaves 20s for its work to end.
+//
+// # Pauses
+//
+// If a process pauses for longer than those 20s, another may be elected. When the first resumes, its
+// elector still leads for up to RetryPeriod + RenewDeadline, and a lock cannot shorten that. Use
+// [Lock.Lease] to stop the work sooner and to fence its writes. The Kubernetes API does not check
+// fencing tokens.
+package kubelock
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"sync/atomic"
+	"time"
+
+	"k8s.io/client-go/tools/leaderelection/resourcelock"
+
+	"github.com/palisade-go/palisade/coordinator"
+)
+
+// A Lock is a [resourcelock.Interface] for one elector. Coordinated leader election is not supported.
+// Lease may be called from any goroutine.
+//
+// ReleaseOnCancel does not free the key, because the elector acts on it before its work has stopped.
+// Call [Lock.Release] instead. Otherwise the key is released when its reservation ends.
+type Lock struct {
+	c        *coordinator.Coordinator
+	key      string
+	identity string
+
+	term    atomic.Pointer[term] // the latest, which may have ended; nil before the first
+	leading atomic.Bool          // from a successful update until the elector stops
+	reads   atomic.Uint64        // calls of Get
+}
+
+var _ resourcelock.Interface = (*Lock)(nil)
+
+// A term is one grant of the key.
+type term struct {
+	lease *coordinator.Lease
+	// expiry releases the lease when its reservation ends. Without it, the Coordinator would renew
+	// the lease of a stopped or stuck elector forever.
+	expiry *time.Timer
+}
+
+func (t *term) held() bool { return t != nil && t.lease.Held() }
+
+var errNoCoordinator = fmt.Errorf("kubelock: %w: coordinator is nil", coordinator.ErrInvalid)
+
+// New returns a Lock for key. It does no I/O. Keep c open until the elector and its work have stopped.
+//
+// identity is 1 to 1,024 bytes, such as the name of the pod. It becomes the lease's metadata.
+// Candidates with equal identities still exclude each other.
+func New(c *coordinator.Coordinator, key, identity string) *Lock {
+	return &Lock{c: c, key: key, identity: identity}
+}
+
+// Lease returns the latest lease, which may have ended, or nil if there has been none. It does not
+// change while the elector leads. Use its Token to fence writes, and its Bind method to stop the work
+// as soon as it is lost or revoked.
+func (l *Lock) Lease() *coordinator.Lease {
+	if t := l.term.Load(); t != nil {
+		return t.lease
+	}
+	return nil
+}
+
+// Release frees the key for the next leader. Call it after the elector and its work have stopped.
+// It blocks and fails like [coordinator.Lease.Release], and does nothing if there has been no lease.
+func (l *Lock) Release(ctx context.Context) error {
+	if lease := l.Lease(); lease != nil {
+		return lease.Release(ctx)
+	}
+	return nil
+}
+
+// Get returns a record that names the key's holder, or nobody if it is free. Unless the elector
+// leads, it blocks and fails like [coordinator.Coordinator.Inspect].
+func (l *Lock) Get(ctx context.Context) (*resourcelock.LeaderElectionRecord, []byte, error) {
+	holder, err := l.holder(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	// An elector considers a record expired if its bytes stay the same for LeaseDurationSeconds.
+	// Here the cluster decides on expiry, so the bytes differ each time.
+	version := strconv.AppendUint(nil, l.reads.Add(1), 10)
+	return &resourcelock.LeaderElectionRecord{HolderIdentity: holder, LeaseDurationSeconds: 1}, version, nil
+}
+
+// holder returns the identity for Get.
+//
+// It must not block while the elector leads. With ReleaseOnCancel, an elector that has failed to renew
+// calls Get before it cancels its work. In a partition, a query would delay that beyond the reservation.
+func (l *Lock) holder(ctx context.Context) (string, error) {
+	switch {
+	case l.c == nil:
+		return "", errNoCoordinator
+	case l.term.Load().held():
+		return l.identity, nil
+	case l.leading.Load():
+		return "", nil
+	}
+	info, err := l.c.Inspect(ctx, l.key)
+	if err != nil || info.Holder == nil {
+		return "", err
+	}
+	name := info.Holder.Metadata
+	if name == "" || name == l.identity { // the elector would consider the key free, or its own
+		name += "#" + info.Holder.Token.String()
+	}
+	return name, nil
+}
+
+// Create is the same as Update.
+func (l *Lock) Create(ctx context.Context, record resourcelock.LeaderElectionRecord) error {
+	return l.Update(ctx, record)
+}
+
+// Update acquires the key if necessary, and extends its reservation. It blocks and fails like
+// [coordinator.Coordinator.TryAcquire] and [coordinator.Lease.EnsureRemaining]. It ignores a record
+// without a holder, which is the result of ReleaseOnCancel.
+func (l *Lock) Update(ctx context.Context, record resourcelock.LeaderElectionRecord) error {
+	if l.c == nil {
+		return errNoCoordinator
+	}
+	if record.HolderIdentity == "" {
+		return nil
+	}
+	// The record has only LeaseDuration, rounded down. NewLeaderElector checks that RetryPeriod
+	// and RenewDeadline are each shorter than LeaseDuration.
+	reservation := 2 * time.Duration(record.LeaseDurationSeconds+1) * time.Second
+
+	// A leader never replaces its lease. Suppose that A pauses, and B leads and resigns. If A then
+	// acquired the key again, its work would continue with an old token, unaware of B's changes.
+	t := l.term.Load()
+	if !t.held() && !l.leading.Load() {
+		ttl := reservation + reservation/4 // a renewal provides 0.9 × TTL, minus the time that it takes
+		lease, err := l.c.TryAcquire(ctx, l.key, coordinator.WithTTL(ttl), coordinator.WithMetadata(l.identity))
+		if err != nil {
+			return fmt.Errorf("kubelock: acquiring with a TTL of %v, derived from LeaseDuration: %w", ttl, err)
+		}
+		t = &term{lease: lease, expiry: time.AfterFunc(reservation, func() { _ = lease.ReleaseAsync() })}
+		l.term.Store(t)
+	}
+	// A revoked lease must not be released here: the elector leads until its RenewDeadline.
+	if err := t.lease.EnsureRemaining(ctx, reservation); err != nil {
+		return err
+	}
+	if !t.expiry.Stop() {
+		return fmt.Errorf("kubelock: %w: no update for %v", coordinator.ErrReleased, reservation)
+	}
+	t.expiry.Reset(reservation)
+	l.leading.Store(true)
+	return nil
+}
+
+// RecordEvent notes when the elector stops leading, so that it can run again. It creates no
+// Kubernetes event.
+func (l *Lock) RecordEvent(event string) {
+	if event == "stopped leading" {
+		l.leading.Store(false)
+	}
+}
+
+// Identity returns the identity that was passed to New.
+func (l *Lock) Identity() string { return l.identity }
+
+// Describe returns the key.
+func (l *Lock) Describe() string { return l.key }

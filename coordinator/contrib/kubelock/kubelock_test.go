@@ -1,0 +1,157 @@
+package kubelock_test
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"k8s.io/client-go/tools/leaderelection"
+	"k8s.io/client-go/tools/leaderelection/resourcelock"
+
+	"github.com/palisade-go/palisade/coordinator/contrib/kubelock"
+	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/internal/testutil"
+)
+
+// The timings are close to the longest that client-go accepts for this reservation.
+const (
+	leaseDuration = 2999 * time.Millisecond
+	renewDeadline = 2990 * time.Millisecond
+	retryPeriod   = 2490 * time.Millisecond
+	reservation   = 6 * time.Second
+	failover      = 4 * reservation // covers the TTL, a Raft election and a candidate's jitter
+	key           = "leader"
+)
+
+func TestMain(m *testing.M) {
+	testutil.PrepareBubbles()
+	m.Run()
+}
+
+// A candidate runs a LeaderElector.
+type candidate struct {
+	*kubelock.Lock
+	elector     *leaderelection.LeaderElector
+	cancel      context.CancelFunc
+	afterUpdate chan func() // runs in the elector's goroutine
+	leads       atomic.Bool // from OnStartedLeading to OnStoppedLeading
+	overlapped  atomic.Bool // the other candidate led when this one started to
+}
+
+func (c *candidate) Update(ctx context.Context, record resourcelock.LeaderElectionRecord) error {
+	err := c.Lock.Update(ctx, record)
+	select {
+	case fault := <-c.afterUpdate:
+		fault()
+	default:
+	}
+	return err
+}
+
+func (c *candidate) run(t *testing.T, other *candidate) {
+	elector, err := leaderelection.NewLeaderElector(leaderelection.LeaderElectionConfig{
+		Lock: c, LeaseDuration: leaseDuration, RenewDeadline: renewDeadline, RetryPeriod: retryPeriod, ReleaseOnCancel: true,
+		Callbacks: leaderelection.LeaderCallbacks{
+			OnStartedLeading: func(context.Context) {
+				c.leads.Store(true)
+				c.overlapped.Store(other.leads.Load())
+			},
+			OnStoppedLeading: func() { c.leads.Store(false) },
+		},
+	})
+	require.NoError(t, err)
+	ctx, cancel := context.WithCancel(t.Context())
+	c.elector = elector
+	c.cancel = cancel
+	go elector.Run(ctx)
+	time.Sleep(2 * reservation)
+}
+
+// elect returns a leader on node 1 and a follower with the same identity on node 2.
+func elect(t *testing.T) (c *locktest.Cluster, a, b *candidate) {
+	c = locktest.New(t, 3)
+	require.NoError(t, c.MoveLeader(t.Context(), key, 3))
+	a = &candidate{Lock: kubelock.New(c.Node(1).Coordinator(), key, "pod"), afterUpdate: make(chan func())}
+	b = &candidate{Lock: kubelock.New(c.Node(2).Coordinator(), key, "pod")}
+	a.run(t, b)
+	b.run(t, a)
+	require.True(t, a.leads.Load())
+	require.False(t, b.elector.IsLeader())
+	return c, a, b
+}
+
+func TestLock_LeadersDoNotOverlap(t *testing.T) {
+	for name, fault := range map[string]func(*testing.T, *locktest.Cluster, *candidate){
+		"partition": func(_ *testing.T, c *locktest.Cluster, _ *candidate) { c.Isolate(1) },
+		"partition and short pause": func(_ *testing.T, c *locktest.Cluster, _ *candidate) {
+			c.Isolate(1)
+			time.Sleep(reservation - retryPeriod - renewDeadline - time.Millisecond)
+		},
+		"crash": func(_ *testing.T, c *locktest.Cluster, _ *candidate) { c.Node(1).Kill() },
+		"crash as Raft leader": func(t *testing.T, c *locktest.Cluster, _ *candidate) {
+			assert.NoError(t, c.MoveLeader(t.Context(), key, 1))
+			c.Node(1).Kill()
+		},
+		"revocation": func(t *testing.T, c *locktest.Cluster, a *candidate) {
+			assert.NoError(t, c.Node(3).Coordinator().Revoke(t.Context(), key, a.Lease().Token(), "test"))
+		},
+		"cancellation": func(_ *testing.T, _ *locktest.Cluster, a *candidate) { a.cancel() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c, a, b := elect(t)
+				a.afterUpdate <- func() { fault(t, c, a) }
+				// b polls, so it could miss a short overlap. A waiter gets the key as soon as it is free.
+				ctx, cancel := context.WithTimeout(t.Context(), failover)
+				defer cancel()
+				start := time.Now()
+				waiter, err := c.Node(2).Coordinator().Acquire(ctx, key)
+				require.NoError(t, err)
+				require.False(t, a.leads.Load(), "the key was free while its elector led")
+				require.GreaterOrEqual(t, time.Since(start), reservation)
+				require.NoError(t, waiter.Release(ctx))
+
+				time.Sleep(reservation)
+				require.True(t, b.leads.Load())
+				require.False(t, b.overlapped.Load())
+			})
+		})
+	}
+}
+
+func TestLock_SurvivesRaftLeaderCrash(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, a, b := elect(t)
+		c.Node(c.Leader(key)).Kill()
+		time.Sleep(failover)
+		require.True(t, a.leads.Load())
+		require.Nil(t, b.Lease())
+	})
+}
+
+func TestLock_LongPauseEndsTerm(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, a, b := elect(t)
+		a.afterUpdate <- func() { time.Sleep(failover + reservation) }
+		c.Isolate(1)
+		time.Sleep(failover)
+		require.True(t, b.overlapped.Load(), "a paused elector cannot stop")
+		require.False(t, a.Lease().Held())
+		require.Greater(t, b.Lease().Token(), a.Lease().Token())
+
+		c.Heal()
+		b.cancel()
+		synctest.Wait()
+		require.NoError(t, b.Release(t.Context()))
+		require.False(t, b.Lease().Held())
+		time.Sleep(2 * reservation)
+		require.False(t, a.leads.Load(), "it must stop although the key is free")
+
+		a.run(t, b)
+		require.Greater(t, a.Lease().Token(), b.Lease().Token())
+	})
+}
