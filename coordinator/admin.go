@@ -68,8 +68,13 @@ func (v *clusterView) admin(ctx context.Context, op, key string, r protocol.Admi
 		done := recorder.Admin(r)
 		defer func() { done(err) }()
 	}
+	call := v.read
+	if r.Detached != nil && r.Detached.Op == protocol.DetachedCreate {
+		// Shutdown waits for holders to finish, which they may do with Detach. ctx ends with the lease.
+		call = v.call
+	}
 	var result protocol.AdminResult
-	err = v.read(ctx, func(ctx context.Context) (err error) {
+	err = call(ctx, func(ctx context.Context) (err error) {
 		result, err = v.router.Admin(ctx, r)
 		return err
 	})

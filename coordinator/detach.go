@@ -80,6 +80,7 @@ func WithSecret(secret string) DetachOption {
 // the key can call [Coordinator.ExtendDetached] and [Coordinator.ReleaseDetached].
 //
 // The lease itself ends with [ErrReleased], so a later Release, as at the end of Do, has no effect.
+// Its contexts are canceled, including the one that Do passes to its function: use another to store the handle.
 // Nothing renews a detached lock, and nothing reports its end.
 //
 // d must be positive and at most 24 hours. Clock drift, restarts, recoveries, policies, quotas and evictions affect
@@ -132,6 +133,8 @@ func (l *Lease) Detach(ctx context.Context, d time.Duration, opts ...DetachOptio
 		return handle, s.error(op, OutcomeUnknown, cmp.Or(s.err(), ErrLeaseLost))
 	case errors.As(err, &failure) && failure.Outcome == OutcomeNotApplied:
 		return "", err
+	case err != nil && s.err() != nil: // the end of the lease canceled bound, and a retry cannot succeed
+		return handle, s.error(op, OutcomeUnknown, s.err())
 	case err != nil:
 		return handle, err
 	}
@@ -210,7 +213,8 @@ func (c *Coordinator) ExtendDetached(ctx context.Context, h Handle, d time.Durat
 // hold still applies.
 //
 // It blocks and fails like [Coordinator.ExtendDetached], so a second release returns [ErrNotFound]. It returns nil if
-// the lock ends for another reason during the call. A failed release does not continue in the background.
+// the lock ends for another reason during the call. A failed release is not retried. But if its outcome is
+// [OutcomeUnknown], it may still take effect, even after a later extension has succeeded: do not rely on the lock again.
 func (c *Coordinator) ReleaseDetached(ctx context.Context, h Handle) error {
 	change := h.decode()
 	change.Op = protocol.DetachedRelease

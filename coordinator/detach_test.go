@@ -115,3 +115,30 @@ func TestDetach_ReleaseAfterLostResponseFreesKey(t *testing.T) {
 		require.Empty(t, n.Inspect(t, "k").Delayed)
 	})
 }
+
+func TestDetach_DuringShutdown(t *testing.T) {
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n := r.setup(t, 3, oneGroup)
+		lease := n.Acquire(t, "k")
+		stopped := make(chan error, 1)
+		go func() { stopped <- n.Coordinator().Shutdown(t.Context()) }()
+		<-n.Coordinator().Done()
+		handle, err := lease.Detach(t.Context(), time.Hour)
+		require.NoError(t, err)
+		require.NoError(t, <-stopped)
+		require.NoError(t, c.Node(2).Coordinator().ReleaseDetached(t.Context(), handle))
+	})
+}
+
+func TestDetach_LeaseLostDuringCall(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, n := clientRole.setup(t, 1, oneGroup)
+		lease := n.Acquire(t, "k")
+		c.Isolate(n.ID())
+		handle, err := lease.Detach(t.Context(), time.Hour)
+		require.NotEmpty(t, handle)
+		require.ErrorIs(t, err, coordinator.ErrLeaseLost)
+		require.NotErrorIs(t, err, context.Canceled)
+		require.NotErrorIs(t, err, coordinator.ErrUnavailable)
+	})
+}

@@ -173,25 +173,32 @@ func (v *clusterView) read(ctx context.Context, fn func(context.Context) error) 
 	defer cancel()
 	defer context.AfterFunc(v.accepting, cancel)()
 
-	err := v.router.WaitConnected(bounded)
+	err := v.call(bounded, fn)
+	if err != nil && v.err() != nil {
+		return v.err()
+	}
+	return err
+}
+
+// call is like read, but continues when the view stops accepting requests.
+func (v *clusterView) call(ctx context.Context, fn func(context.Context) error) error {
+	err := v.router.WaitConnected(ctx)
 	if err == nil {
-		err = fn(bounded)
+		err = fn(ctx)
 	}
 	switch {
 	case err == nil:
 		return nil
-	case v.err() != nil:
-		return v.err()
 	case errors.Is(err, ErrPermissionDenied):
 		return err
 	case errors.Is(err, protocol.ErrOverQuota):
 		return fmt.Errorf("%w: %v", ErrQueueFull, err)
-	case bounded.Err() == nil:
+	case ctx.Err() == nil:
 		return v.c.unavailable(err)
-	case errors.Is(err, bounded.Err()) || errors.Is(err, context.Cause(bounded)):
-		return v.c.unavailable(contextError(bounded))
+	case errors.Is(err, ctx.Err()) || errors.Is(err, context.Cause(ctx)):
+		return v.c.unavailable(contextError(ctx))
 	}
-	return v.c.unavailable(fmt.Errorf("%w; last attempt: %v", contextError(bounded), err))
+	return v.c.unavailable(fmt.Errorf("%w; last attempt: %v", contextError(ctx), err))
 }
 
 // waitConnected waits until the groups are known, subject to the response timeout.
