@@ -3,6 +3,9 @@ package main
 import (
 	"context"
 	"fmt"
+	"os"
+	"os/signal"
+	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -48,6 +51,11 @@ As for run, the exit code is 124 if the lock was not acquired, and 125 for other
 
 // detach detaches lease and prints its handle. If either fails, it releases the lock, which nobody else could.
 func (c *cli) detach(ctx context.Context, client *coordinator.Coordinator, lease *coordinator.Lease, d time.Duration) error {
+	// If the reader of the output has exited, SIGPIPE would end this process before that release.
+	brokenPipe := make(chan os.Signal, 1)
+	signal.Notify(brokenPipe, syscall.SIGPIPE)
+	defer signal.Stop(brokenPipe)
+
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	handle, err := lease.Detach(ctx, d)

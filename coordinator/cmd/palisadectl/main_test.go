@@ -256,6 +256,19 @@ func TestLock_Detached(t *testing.T) {
 	expect(t, "lock extend --for 1h "+handle, exitRefused)
 }
 
+func TestLock_AcquireReleasesAfterBrokenPipe(t *testing.T) {
+	newTestCluster(t)
+	r, w, err := os.Pipe()
+	require.NoError(t, err)
+	defer w.Close()
+	require.NoError(t, r.Close())
+	p := newProcess(t, nil, strings.Fields("lock acquire k --for 1h"))
+	p.Stdout = w
+	require.Error(t, p.Run())
+	expect(t, "lock acquire k --for 1h --try", 0)
+	require.Contains(t, p.out.String(), "broken pipe")
+}
+
 // No argument of a command can contain a zero byte.
 func TestLock_QuotedKey(t *testing.T) {
 	member := newTestCluster(t).first
