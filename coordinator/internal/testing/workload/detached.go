@@ -43,7 +43,7 @@ func (w *Worker) lockDetached(ctx context.Context, key string) error {
 
 func (w *Worker) detachDuration() time.Duration { return 1 + w.upTo(w.MinTTL/4) }
 
-// findDetached uses the handle of a lock that any process has detached. It tries a wrong secret first.
+// findDetached uses the handle of a lock that any process has detached.
 func (w *Worker) findDetached(ctx context.Context, key string) error {
 	info, err := w.Coordinator.Inspect(ctx, key)
 	if err != nil {
@@ -52,22 +52,29 @@ func (w *Worker) findDetached(ctx context.Context, key string) error {
 	if len(info.Delayed) == 0 {
 		return nil
 	}
-	t := info.Delayed[0].Token
-	// The history does not have this call, so any effect is a violation.
-	_ = w.Coordinator.ReleaseDetached(ctx, coordinator.NewHandle(key, t, "wrong"))
-	return w.useHandle(ctx, coordinator.NewHandle(key, t, sharedSecret))
+	return w.useHandle(ctx, coordinator.NewHandle(key, info.Delayed[0].Token, sharedSecret))
 }
 
-// useHandle extends or releases a lock, which may have ended.
+// useHandle extends or releases a lock, which may have ended. It then tries to acquire the key, so that the
+// history shows whether that is free.
 func (w *Worker) useHandle(ctx context.Context, h coordinator.Handle) (err error) {
 	w.WaitRunning()
-	if w.chance(60) {
+	switch {
+	case w.chance(15):
+		// The history does not have this call, so any effect is a violation.
+		_ = w.Coordinator.ReleaseDetached(ctx, coordinator.NewHandle(h.Key(), h.Token(), "wrong"))
+	case w.chance(70):
 		err = w.Client.ExtendDetached(ctx, h, w.detachDuration())
-	} else {
+	default:
 		err = w.Client.ReleaseDetached(ctx, h)
 	}
-	if err == nil || errors.Is(err, coordinator.ErrNotFound) {
-		return nil
+	if err != nil && !errors.Is(err, coordinator.ErrNotFound) {
+		return w.checkError(ctx, request{try: true}, err)
 	}
-	return w.checkError(ctx, request{try: true}, err)
+	lease, err := w.Client.TryAcquire(ctx, h.Key())
+	if err != nil {
+		return w.checkError(ctx, request{try: true}, err)
+	}
+	w.Release(lease)
+	return nil
 }

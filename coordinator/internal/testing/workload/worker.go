@@ -47,6 +47,7 @@ func (w *Worker) Step(ctx context.Context) error {
 	w.sleep(ctx, w.upTo(w.Pace))
 	keys := Pick(w.Rand, w.Keys.sets...)
 	cachedKey := keys[0] + "cached"
+	detachedKey := keys[0] + "detached"
 	switch {
 	case !w.AllFeatures:
 		return w.lock(ctx, w.subset(keys))
@@ -59,10 +60,10 @@ func (w *Worker) Step(ctx context.Context) error {
 		return w.do(ctx, keys[0]+"do")
 	case w.chance(10):
 		return w.lockCached(ctx, Pick(w.Rand, keys[0], cachedKey))
-	case w.chance(3):
-		return w.lockDetached(ctx, keys[0])
-	case w.chance(3):
-		return w.findDetached(ctx, keys[0])
+	case w.chance(8):
+		return w.lockDetached(ctx, Pick(w.Rand, keys[0], detachedKey, detachedKey))
+	case w.chance(4):
+		return w.findDetached(ctx, detachedKey)
 	case w.Admin && w.chance(10):
 		return w.revoke(ctx, Pick(w.Rand, slices.Concat(keys, w.Keys.semaphores, []string{cachedKey})...))
 	}
