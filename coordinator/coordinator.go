@@ -46,8 +46,8 @@ type Coordinator struct {
 
 	configuredElection time.Duration // member.Config.ElectionTimeout, or 0 on a client
 	usesDefaultTTL     bool          // ClientConfig.TTL was zero
-	// handleSecret is the default of WithSecret. It is fixed, so that a repeated Detach has the same handle.
-	handleSecret string
+	// defaultSecret is the default of WithSecret. It is fixed, so that a repeated Detach has the same handle.
+	defaultSecret string
 
 	// accepting is canceled when the coordinator stops accepting requests. Held
 	// leases outlive it during Shutdown.
@@ -79,7 +79,7 @@ func newCoordinator(cfg ClientConfig, process statemachine.Process, env hooks.En
 		events:   newDispatcher(cfg.Observers, cfg.Logger),
 		requests: map[*leaseState]struct{}{},
 	}
-	c.handleSecret = rand.Text()
+	c.defaultSecret = rand.Text()
 	c.coordinatorSeam = bridge.NewSeam(internals{c})
 	c.logger = c.events.logger.With("node", NodeID(process.Node))
 	if process.IsClient() {

@@ -96,7 +96,7 @@ func (l *Lease) Detach(ctx context.Context, d time.Duration, opts ...DetachOptio
 	const op = "Detach"
 	s := l.s
 	part := s.parts[0] // parts no longer changes once a caller has the lease
-	o := detachOptions{secret: s.c.handleSecret}
+	o := detachOptions{secret: s.c.defaultSecret}
 	var p problems
 	applyOptions(&o, &p, opts)
 	p.checkDetachDuration(d)
@@ -109,7 +109,8 @@ func (l *Lease) Detach(ctx context.Context, d time.Duration, opts ...DetachOptio
 	if err := p.err(op, l.Key()); err != nil {
 		return "", err
 	}
-	// The input comes before the check, so that it precedes any release of a lease that passes.
+	// Queue PrepareDetach before checking the lease. Otherwise another goroutine could release the lease
+	// between the two, and the session could hand off the key while this call has the group mark the lease.
 	part.group.inputs.put(func(sess *session.Session, _ clock.Instant) { sess.PrepareDetach(part.ref) })
 	if err := s.err(); err != nil {
 		return "", s.error(op, OutcomeNotApplied, err)
@@ -145,8 +146,8 @@ func (l *Lease) Detach(ctx context.Context, d time.Duration, opts ...DetachOptio
 		return handle, s.error(op, OutcomeUnknown, err)
 	}
 	l.stopLeakCheck()
-	// The key stays locked even if the end is not confirmed, because an expiry has the same effect. But
-	// the handle can be used only afterwards.
+	// The handle works only once the group has ended the lease, so wait for that. A failed wait is no
+	// error: if the release never commits, the marked lease expires, which also leaves a detached lock.
 	_ = s.waitFinished(ctx, s.ttl)
 	return handle, nil
 }

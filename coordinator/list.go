@@ -17,7 +17,7 @@ import (
 const listedWaiters = 32
 
 // List iterates in bytewise order over the keys in use that start with prefix, which may be
-// empty. A key is in use if it has a lease, a waiter, or an unfinished minimum hold or lock-delay.
+// empty. A key is in use if it has a lease, a waiter, a detached lock, or an unfinished minimum hold or lock-delay.
 //
 // Without [WithStaleRead], List needs a quorum in every group, and reflects everything committed
 // before the loop began. It is not atomic: it reads a few hundred keys of a group at a time,

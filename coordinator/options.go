@@ -236,13 +236,7 @@ func (c *Coordinator) newRequest(op string, keys []string, try bool, opts []Acqu
 	r := &request{acquireOptions: acquireOptions{ttl: c.cfg.TTL}, op: op, keys: slices.Compact(keys), try: try, view: c.view()}
 
 	var p problems
-	for i, opt := range opts {
-		if opt == nil {
-			p.addf("option %d is nil", i)
-			continue
-		}
-		opt(&r.acquireOptions)
-	}
+	applyOptions(&r.acquireOptions, &p, opts)
 	if r.hasWaitTimeout && r.waitTimeout == 0 {
 		r.try = true
 	}
@@ -381,9 +375,9 @@ func (r *request) error(outcome Outcome, err error) error {
 
 // applyOptions applies opts to o, and adds any that is nil to p.
 func applyOptions[T any, Option ~func(*T)](o *T, p *problems, opts []Option) {
-	for _, opt := range opts {
+	for i, opt := range opts {
 		if opt == nil {
-			p.addf("an option is nil")
+			p.addf("option %d is nil", i)
 			continue
 		}
 		opt(o)

@@ -153,6 +153,7 @@ func (o Options) isZero() bool {
 // skips any minimum hold or lock-delay, and removes the delay of a lease that has already
 // ended. A lease with those options may therefore be canceled only if the application
 // never received it. Cancel is a no-op if there is neither a request nor a delay.
+// It removes the mark of [Detach] from a lease, but never ends a detached lock.
 type Cancel struct{ Seq Seq }
 
 // Release ends the sender's lease. It is a no-op if the request is still queued
@@ -160,6 +161,7 @@ type Cancel struct{ Seq Seq }
 type Release struct {
 	Seq Seq
 	// Abandoned means that the holder may not have finished, so the lock-delay applies.
+	// A lease that [Detach] has marked becomes a detached lock.
 	Abandoned bool
 }
 
@@ -247,8 +249,8 @@ type Revoke struct {
 	Key        string      `cbor:"1,keyasint,omitzero"`
 	Token      token.Token `cbor:"2,keyasint,omitzero"`
 	Revocation `cbor:"3,keyasint,omitzero"`
-	// EndDelay also removes the request's minimum hold and lock-delay, even if the request is
-	// already marked. If the token is that of a delay, the delay ends. A request does not end any
+	// EndDelay also removes the request's minimum hold, lock-delay and [Detachment], even if the request is
+	// already revoked. If the token is that of a delay, the delay ends. A request does not end any
 	// sooner than without EndDelay, so its holder can rely on it for just as long.
 	EndDelay bool `cbor:"4,keyasint,omitzero"`
 }

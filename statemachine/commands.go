@@ -284,7 +284,7 @@ func (m *Machine) end(r *request, reason EndReason) {
 		r.mutableExt().LockDelay = 0
 		r.mutableExt().detachment = Detachment{}
 	}
-	// A lease with a detachment continues as a detached lock, which counts if that elapses.
+	// A lease with a detachment continues as a detached lock, so advanceTimer counts its expiry.
 	if (reason == EndExpired || reason == EndMaxHold) && !r.hasDetachment() {
 		m.traffic.Expiries++
 	}

@@ -27,8 +27,9 @@ type Detachment struct {
 }
 
 // Detach marks a lease, so that it leaves a detached lock of at least Duration. Like a lock-delay, the
-// mark applies unless the lease ends by Cancel or by a Release that is not abandoned. A holder that
-// knows of the mark therefore abandons its lease, and one that does not can still free the key.
+// mark applies unless the lease ends by Cancel or by a Release that is not abandoned. Once the holder
+// learns that Detach has committed, it abandons the lease. If it never learns the outcome, it still has
+// the lease, and an ordinary Release frees the key either way.
 //
 // Detach is a no-op for a waiter, and if [Machine.CheckDetach] refuses it.
 type Detach struct {
@@ -105,7 +106,8 @@ func (m *Machine) findDetached(lock DetachedLock) (*request, Refusal) {
 	case r.ext().detachment.Digest != lock.Digest:
 		return nil, RefusedDigest
 	case r.ext().revoked != nil:
-		// The Revoke came between Detach and the end of the lease. Extensions would defeat it.
+		// An administrator revoked the lease after it was marked, and before it ended. If the holder
+		// could extend the resulting lock, it could keep the key forever despite the revocation.
 		return r, RefusedRevoked
 	}
 	return r, 0

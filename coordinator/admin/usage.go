@@ -28,7 +28,7 @@ type Usage struct {
 
 	Leases  int
 	Waiters int
-	// Delays counts the ended leases whose minimum hold or lock-delay still keeps a key locked.
+	// Delays counts the detached locks, and the ended leases whose minimum hold or lock-delay still keeps a key locked.
 	Delays int
 	// Bytes is what counts toward member.ClientLimits.MaxBytes. For a member, that is only its delays.
 	Bytes int64

@@ -186,7 +186,7 @@ type ClientLimits struct {
 	// together use at most half of the capacity that other tenants are not using. Further requests
 	// fail with ErrQueueFull.
 	//
-	// The minimum holds and lock-delays that members leave have a separate limit of the same
+	// The minimum holds, lock-delays and detached locks that members leave have a separate limit of the same
 	// size, which members share by the same rule.
 	//
 	// A request counts as 256 bytes, plus 128 per key, plus the length of its keys,

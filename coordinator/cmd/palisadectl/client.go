@@ -22,9 +22,11 @@ func (c *cli) clientListCommand() *cobra.Command {
 that have locks of their own are listed last.
 
 A process has a session in each group that it uses. SESSIONS counts those with leases
-or waiters, and IDLE the others. DELAYS counts minimum holds and lock-delays that have
-outlasted their leases. The percentages are the used parts of the tenant's quotas, in
-the group where they are highest. At 100%, the tenant's requests are refused.
+or waiters, and IDLE the others. DELAYS counts detached locks, and the minimum holds and
+lock-delays that have outlasted their leases.
+
+The percentages are the used parts of the tenant's quotas, in the group where they are
+highest. At 100%, the tenant's requests are refused.
 
 The command needs an admin certificate, and a quorum in every group.`,
 		Example: "  palisadectl client list -o json | jq -r '.[] | select(.byte_share > 0.8) | .name'",

@@ -19,8 +19,8 @@ func (c *cli) evictCommand() *cobra.Command {
 		Long: `Evict all clients whose certificates have NAME, which 'client list' shows. The
 members close their connections and refuse new ones until 'client readmit'.
 
-Their minimum holds and lock-delays end. Their leases and waiters are revoked. A
-holder may still be working, so its keys stay locked for up to one TTL.
+Their minimum holds, lock-delays and detached locks end. Their leases and waiters are
+revoked. A holder may still be working, so its keys stay locked for up to one TTL.
 
 If the command times out or is interrupted after the eviction was stored, the
 cluster completes it by itself. It is safe to repeat the command.

@@ -319,13 +319,13 @@ The key stays locked until the holder releases it, or for at most one TTL. Any
 minimum hold or lock-delay then still applies, unless --end-delay is given.
 
 With --end-delay, TOKEN may also be that of a lease that has ended, and that
-'lock inspect' shows as min-hold or lock-delay. That delay ends at once.`,
+'lock inspect' shows as min-hold, lock-delay or detached. That delay ends at once.`,
 		Example: `  palisadectl lock revoke invoice/42 1057 --reason "worker is hung"
   palisadectl lock revoke report 2113 --end-delay --reason "wrong minimum hold"`,
 		Args: exactArgs(2),
 	}
 	reason := cmd.Flags().String("reason", "", "`text` for the holder's error (required)")
-	endDelay := cmd.Flags().Bool("end-delay", false, "also end the minimum hold and lock-delay")
+	endDelay := cmd.Flags().Bool("end-delay", false, "also end the minimum hold, lock-delay or detached lock")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		key, err := parseKey(cmd, args[0])
 		if err != nil {

@@ -68,7 +68,7 @@ enforces the policy. Leases and waiters that exist already are not affected.`,
 	f.StringArrayVar(&p.Read, "read", nil, "`prefix` of keys that the tenant may inspect, list and watch; repeat it for more")
 	noKeys := f.Bool("no-keys", false, "let the tenant lock and read nothing")
 	f.DurationVar(&p.MaxTTL, "max-ttl", 0, "longest TTL, and longest lock-delay (default: the cluster's limit)")
-	f.DurationVar(&p.MaxMinHold, "max-min-hold", 0, "longest minimum hold (default: no limit)")
+	f.DurationVar(&p.MaxMinHold, "max-min-hold", 0, "longest minimum hold or detached lock (default: no limit)")
 	f.IntVar(&p.MaxWaiters, "max-waiters", 0, "refuse to wait for a key that has this many waiters (default: no limit)")
 	f.IntVar(&p.MaxRate, "max-rate", 0, "acquires, and reads, per second on each member (default: no limit)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {

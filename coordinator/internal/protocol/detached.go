@@ -58,9 +58,11 @@ func (c DetachedChange) Command() statemachine.Command {
 // Outcome returns nil if the command of c, which m has applied, took effect. It returns a *catalog.Error
 // if the command was refused, and any other error if it must be repeated.
 //
-// The sender of an extension or a release must have seen the detached lock before. A lock that still
-// exists then also existed when the extension was applied. A lock that is gone needs no release, and
-// an earlier attempt may have released it.
+// m may have applied later entries too, so the sender of an extension or a release must first have read
+// that the lock is detached. Otherwise an extension could be applied while the lease is only marked, and
+// have no effect. If the lease then ended, Outcome would find a detached lock and report success.
+//
+// A release succeeds if the lock is gone, because this or an earlier attempt may have released it.
 func (c DetachedChange) Outcome(m *statemachine.Machine) error {
 	var refusal statemachine.Refusal
 	switch command := c.Command().(type) {

@@ -491,7 +491,8 @@ type AdminResult struct {
 type Key struct {
 	statemachine.KeySummary `cbor:"1,keyasint,omitzero"`
 	// Remaining estimates the time until the first lease expires if it is not
-	// renewed. Without a lease, it is that of the first holder if that is detached. It may be negative.
+	// renewed. If there is no lease and Holders[0] is a detached lock, it is the time until that ends.
+	// It may be negative.
 	Remaining time.Duration `cbor:"2,keyasint,omitzero"`
 }
 
@@ -500,7 +501,7 @@ type Key struct {
 func (k Key) Items() int { return max(1, len(k.Holders)+len(k.Queue)) }
 
 // FirstLease returns the first holder that is not a delay, or false if there is none. A delay is
-// an ended lease whose minimum hold or lock-delay still keeps the key locked.
+// an ended lease whose minimum hold, lock-delay or detached lock still keeps the key locked.
 func (k Key) FirstLease() (statemachine.Holder, bool) {
 	for _, h := range k.Holders {
 		if h.Delay == 0 {
@@ -537,6 +538,7 @@ func (q Query) Eval(m *statemachine.Machine) Result {
 		r.Found = version >= q.Evictions && !delaysLeft
 	case q.Token != 0:
 		r.Found, r.Delayed = m.HasToken(q.Key, q.Token)
+		// A query has no digest, so a detached lock that exists is refused with RefusedDigest.
 		r.Detached = m.CheckDetached(statemachine.DetachedLock{Key: q.Key, Token: q.Token}) != statemachine.RefusedAbsent
 	case q.RequestID != "":
 		var id statemachine.LeaseID

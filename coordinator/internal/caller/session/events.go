@@ -420,7 +420,9 @@ type nextWaiter struct {
 func (s *Session) trackNextWaiter(e statemachine.Queued) {
 	r := s.bySeq[e.Lease.Seq]
 	ahead := s.bySeq[e.Predecessor]
-	if r == nil || r.phase != queued || ahead == nil || ahead.hasDelay { // e may be older than PrepareDetach
+	// The group names no predecessor that has a delay, but it may have queued r before it marked ahead;
+	// see PrepareDetach.
+	if r == nil || r.phase != queued || ahead == nil || ahead.hasDelay {
 		return
 	}
 	s.nextWaiters[e.Predecessor] = &nextWaiter{r, e.Lease, e.Token}

@@ -130,8 +130,11 @@ func (s *Session) Release(ref Ref, now clock.Instant) { s.end(ref, release, now)
 // Abandon is like Release, but the lock-delay applies.
 func (s *Session) Abandon(ref Ref, now clock.Instant) { s.end(ref, abandon, now) }
 
-// PrepareDetach must precede a statemachine.Detach of a lease. From then on the lease can leave a
-// delay, so it hands off its key to no local waiter. That would hold the key beside the detached lock.
+// PrepareDetach must precede a statemachine.Detach of a lease. It turns off local handoff for the lease.
+//
+// Suppose that the group marks the lease, but the response is lost. The holder releases the lease, and a
+// local waiter receives the key at once. If the lease expires before that release commits, it becomes
+// a detached lock, although the key has had a later holder.
 func (s *Session) PrepareDetach(ref Ref) {
 	if r := s.byRef[ref]; r != nil && r.phase == held {
 		r.hasDelay = true
@@ -146,7 +149,9 @@ func (s *Session) Detach(ref Ref, now clock.Instant) bool {
 	r := s.byRef[ref]
 	wasHeld := r != nil && r.phase == held
 	if wasHeld {
-		r.handoff = false // the group marks no waiter, so startRelease need not use Cancel
+		// startRelease ends a lease that came by handoff with Cancel, in case the group still has it
+		// queued. That would remove the mark. The group marks only granted leases, so r is not queued.
+		r.handoff = false
 	}
 	s.Abandon(ref, now)
 	return wasHeld
