@@ -127,22 +127,27 @@ func (l *Lease) Detach(ctx context.Context, d time.Duration, opts ...DetachOptio
 	change.Owner = part.group.route.Owner()
 	bound, cancel := s.bind(ctx)
 	defer cancel()
+	ctx, stop := s.withoutLease(ctx)
+	defer stop()
 	err := s.view.admin(bound, op, truncate(l.Key()), protocol.AdminRequest{Detached: &change})
 	var failure *Error
 	switch {
+	case err == nil:
+		err = s.endMarked()
 	case errors.Is(err, ErrNotFound): // the lease has ended or was revoked, perhaps after it was marked
-		return handle, s.error(op, OutcomeUnknown, cmp.Or(s.err(), ErrLeaseLost))
+		err = cmp.Or(s.err(), ErrLeaseLost)
 	case errors.As(err, &failure) && failure.Outcome == OutcomeNotApplied:
 		return "", err
-	case err != nil && s.err() != nil: // the end of the lease canceled bound, and a retry cannot succeed
-		return handle, s.error(op, OutcomeUnknown, s.err())
-	case err != nil:
+	case s.err() != nil: // the end of the lease canceled bound, and a retry cannot succeed
+		err = s.err()
+	default:
 		return handle, err
 	}
-
-	ctx, stop := s.withoutLease(ctx)
-	defer stop()
-	if err := s.endMarked(); err != nil {
+	if errors.Is(err, ErrReleased) {
+		// A concurrent Detach may have succeeded. With the handle, this caller would release that lock.
+		handle = ""
+	}
+	if err != nil {
 		return handle, s.error(op, OutcomeUnknown, err)
 	}
 	l.stopLeakCheck()
@@ -194,7 +199,8 @@ func (p *problems) checkDetachDuration(d time.Duration) {
 // ExtendDetached makes the lock of h last for at least d from the call. It never shortens the lock, so it is
 // safe to repeat, and success shows that the lock is still held. d has the limits of [Lease.Detach].
 //
-// It blocks for one commit and two reads, and times out like Inspect. The error wraps the context's error or
+// It blocks for one commit and two reads, and times out like Inspect. A client has at most 64 changes of
+// detached locks in progress on each member, and further ones wait within that timeout. The error wraps the context's error or
 // one of the following:
 //   - [ErrNotFound]: the lock has expired, or was released or revoked. Stop the work that it protected.
 //   - [ErrPermissionDenied]: the secret is wrong, or the client's policy does not allow the key or d.

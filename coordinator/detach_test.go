@@ -142,3 +142,15 @@ func TestDetach_LeaseLostDuringCall(t *testing.T) {
 		require.NotErrorIs(t, err, coordinator.ErrUnavailable)
 	})
 }
+
+func TestDetach_ConcurrentCallsReturnOneHandle(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, n := clientRole.setup(t, 1, oneGroup)
+		lease := n.Acquire(t, "k")
+		c.Delay(1, n.ID(), time.Millisecond, time.Millisecond)
+		var handles [2]coordinator.Handle
+		harness.Parallel(2, func(i int) { handles[i], _ = lease.Detach(t.Context(), time.Hour) })
+		require.Contains(t, handles, coordinator.Handle(""))
+		require.NotEqual(t, handles[0], handles[1])
+	})
+}

@@ -40,7 +40,7 @@ type Detach struct {
 }
 
 // ExtendDetached makes a detached lock last for at least Duration from now. It never shortens the lock,
-// so a copy that arrives late is safe. It is a no-op if [Machine.CheckDetached] refuses the lock.
+// so a copy that arrives late is safe. It is a no-op if [Machine.CheckExtend] refuses the lock.
 type ExtendDetached struct {
 	DetachedLock
 	Duration time.Duration
@@ -91,13 +91,13 @@ func (m *Machine) CheckDetach(c Detach) Refusal {
 	return 0
 }
 
-// CheckDetached returns the reason for which the lock cannot be extended now, or zero.
-func (m *Machine) CheckDetached(lock DetachedLock) Refusal {
+// CheckExtend returns the reason for which the lock cannot be extended now, or zero.
+func (m *Machine) CheckExtend(lock DetachedLock) Refusal {
 	_, refusal := m.findDetached(lock)
 	return refusal
 }
 
-// findDetached is like CheckDetached. It also returns the lock if that has the right digest.
+// findDetached is like CheckExtend. It also returns the lock if that has the right digest.
 func (m *Machine) findDetached(lock DetachedLock) (*request, Refusal) {
 	r, ok := m.delays.get(lock.Token)
 	switch {

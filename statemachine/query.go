@@ -78,11 +78,12 @@ func (m *Machine) FindRequest(key string, session SessionID, requestID string) (
 	return LeaseID{}, false
 }
 
-// HasToken reports whether a lease, waiter or delay of the key has the given token, and
-// whether it is a delay. It takes time linear in the length of the queue.
-func (m *Machine) HasToken(key string, t token.Token) (found, delay bool) {
+// HasToken reports whether a lease, waiter or delay of the key has the given token, whether it is a
+// delay, and whether that is a detached lock. It takes time linear in the length of the queue.
+func (m *Machine) HasToken(key string, t token.Token) (found, delay, detached bool) {
 	r := m.findToken(key, t)
-	return r != nil, r != nil && r.phase == delayed
+	delay = r != nil && r.phase == delayed
+	return r != nil, delay, delay && r.hasDetachment()
 }
 
 // Position returns a waiter's queue position, where 1 is the first waiter, or

@@ -212,9 +212,9 @@ func TestQueries_DelayIsNotARequest(t *testing.T) {
 	g.send(1, inMode(acquire(1, "k"), Exclusive, Options{MinHold: 1}), Release{Seq: 1}, waitFor(2, "k"))
 	id, _ := g.m.FindRequest("k", 1, "")
 	require.Equal(t, leaseID(1, 2), id)
-	found, delay := g.m.HasToken("k", 1)
+	found, delay, _ := g.m.HasToken("k", 1)
 	require.True(t, found && delay)
-	found, delay = g.m.HasToken("k", 2)
+	found, delay, _ = g.m.HasToken("k", 2)
 	require.True(t, found && !delay)
 	require.Equal(t, Stats{Sessions: members, Waiters: 1, Delays: 1, Keys: 1, LongestQueue: 1}, g.m.Stats())
 }

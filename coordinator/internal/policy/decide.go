@@ -159,7 +159,7 @@ func Explain(name string, d statemachine.Denial, claims []statemachine.Claim) st
 	case d.Right == statemachine.RightTTL:
 		problem = fmt.Sprintf("allows a TTL of at most %v: use a shorter one%s", limit, orRaise)
 	case d.Right == statemachine.RightMinHold:
-		problem = fmt.Sprintf("allows a minimum hold of at most %v: use a shorter one%s", limit, orRaise)
+		problem = fmt.Sprintf("allows a minimum hold of at most %v, also for detached locks: use a shorter one%s", limit, orRaise)
 	case d.Right == statemachine.RightLockDelay:
 		problem = fmt.Sprintf("allows a lock-delay of at most %v, as for the TTL: use a shorter one%s", limit, orRaise)
 	case d.Right == statemachine.RightRate:

@@ -72,9 +72,9 @@ func (c DetachedChange) Outcome(m *statemachine.Machine) error {
 			return errors.New("the group has not granted the lease yet") // it came by local handoff
 		}
 	case statemachine.ExtendDetached:
-		refusal = m.CheckDetached(command.DetachedLock)
+		refusal = m.CheckExtend(command.DetachedLock)
 	case statemachine.ReleaseDetached:
-		refusal = m.CheckDetached(command.DetachedLock)
+		refusal = m.CheckExtend(command.DetachedLock)
 		if refusal == statemachine.RefusedAbsent {
 			return nil
 		}

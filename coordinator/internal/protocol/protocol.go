@@ -537,9 +537,7 @@ func (q Query) Eval(m *statemachine.Machine) Result {
 		version, delaysLeft := m.EvictionProgress()
 		r.Found = version >= q.Evictions && !delaysLeft
 	case q.Token != 0:
-		r.Found, r.Delayed = m.HasToken(q.Key, q.Token)
-		// A query has no digest, so a detached lock that exists is refused with RefusedDigest.
-		r.Detached = m.CheckDetached(statemachine.DetachedLock{Key: q.Key, Token: q.Token}) != statemachine.RefusedAbsent
+		r.Found, r.Delayed, r.Detached = m.HasToken(q.Key, q.Token)
 	case q.RequestID != "":
 		var id statemachine.LeaseID
 		id, r.Found = m.FindRequest(q.Key, q.Session, q.RequestID)
