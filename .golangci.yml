@@ -30,15 +30,15 @@ linters:
       analyze-types: true
       forbid:
         - pattern: ^runtime\.SetFinalizer$
-          msg: garbage collection must not change lock state (decision 9)
+          msg: garbage collection must not change lock state (docs/decisions.md)
 
     depguard:
       rules:
         dragonboat:
           files: [$all, "!**/internal/member/raftnode/**", "!**/internal/member/raftlog/**", "!**/internal/member/raftdir/**", "!**/testing/clustersim/**", "!**/testing/testcluster/**", "!**/host/lag_test.go", "!**/integration/membership_test.go", "!**/internal/nosync/**"]
           deny:
-            - {pkg: github.com/lni, desc: use raftnode (decision 1)}
-            - {pkg: github.com/cockroachdb/pebble$, desc: use pebble/v2 (decision 1)}
+            - {pkg: github.com/lni, desc: use raftnode (docs/decisions.md)}
+            - {pkg: github.com/cockroachdb/pebble$, desc: use pebble/v2 (docs/decisions.md)}
         layers:
           files: ["**/token/**", "**/statemachine/**", "**/transport/**"]
           deny:

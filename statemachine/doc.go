@@ -24,6 +24,9 @@
 // batch of a deleted session is therefore ignored, rather than applied a second
 // time.
 //
+// Clones of a process, such as two copies of a virtual machine, use the same session
+// and batch numbers. Random nonces tell their batches apart; see Batch.Nonces.
+//
 // A session is deleted only when it has no requests: after [CloseSession], or to
 // make room for a new session. Restarting a process ends nothing. Work that the
 // old process started may still be running, so its requests expire by TTL.

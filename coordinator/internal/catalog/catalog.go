@@ -33,6 +33,20 @@
 // with the next generation, and needs an operator. A store is retired once it has left its
 // cluster for a recovery.
 //
+// # Files
+//
+// Each of these files explains its own rules:
+//
+//	seeds.go      how processes without a catalog bootstrap a cluster
+//	spares.go     which processes are members, and when a stopping one may exit
+//	repair.go     when a member's lost store is replaced
+//	placement.go  which members store each group
+//	exchange.go   how a replica moves
+//	leaders.go    which member leads a replica set
+//	ready.go      when a rollout may stop the next member
+//	trust.go      whose catalog a node believes, and which of two clusters yields
+//	recovery.go   how the next generation replaces a cluster
+//
 // # Invariants
 //
 //  1. A replica ID belongs to one store and is never reused.

@@ -36,6 +36,20 @@
 // An incarnation starts in three stages. Host.newIncarnation creates its parts. start begins to
 // exchange reports with the peers through an admission.Gate. Once the node has stored the
 // catalog of a running cluster, startRaft starts the replicas.
+//
+// # Storage failures
+//
+// Pebble and Dragonboat would end the process after an I/O error, so each layer keeps the error from
+// its library:
+//
+//  1. Package raftlog hides the first write error from Pebble and discards all later writes. The
+//     files stay as a crash would have left them.
+//  2. Package raftnode records the cause, and sends and receives nothing more. A failed write is
+//     thus never acknowledged.
+//  3. The Host closes the replicas, and answers each request for a report with the cause, which
+//     needs no disk. The peers treat that like a closed port, and elect new leaders at once.
+//  4. The router continues through other members. Sessions are replicated, so the process keeps
+//     its leases. A sole member has no others, and stops its Coordinator.
 package host
 
 import (

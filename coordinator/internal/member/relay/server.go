@@ -7,6 +7,26 @@
 // Everything that connections share is divided among their tenants, with packages fair
 // and budget. A read or proposal that waits for its turn never holds up the connection's reader or
 // writer, because the process's renewals and their confirmations pass through those.
+//
+// Taking turns bounds the work that is ahead of a request at one slot. It does not help in the
+// schedulers of Go and the kernel, where every request waits while the processors are busy. A member
+// cannot tell a flood from a busy service, so only the rate in a policy limits that; see rate.go.
+//
+// # Policies
+//
+// A member enforces the newest policies that it has received, without waiting for its disk. It does
+// not answer a forbidden Acquire itself, but replaces it with [statemachine.Deny]. Suppose that two
+// copies of a batch pass members with different policies. If one member answered with a denial while
+// the other's copy committed, the process would have two results for one request. With Deny, the only
+// result comes from the log.
+//
+// The right to lock a key includes the right to read it, so events need no filter for keys. A client
+// also checks its calls against its own policy, but enforcement does not depend on that.
+//
+// # Eviction
+//
+// The Server refuses the connections of an evicted tenant. That alone would not stop a client whose
+// member has an older catalog, so each group's leader also commits [statemachine.SetEvicted].
 package relay
 
 import (
