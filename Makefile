@@ -1,6 +1,6 @@
 # Every target is a step of .ci/run; see docs/testing.md.
 STEPS := test lint simulation decoders integration modules portable api consumer deploy \
-	nightly nightly_tests nightly_e2e sweeps long_simulation replay torture soak fuzz lint_modules mutation
+	nightly nightly_tests nightly_e2e sweeps long_simulation replay torture soak containers fuzz lint_modules mutation
 
 .PHONY: check $(STEPS)
 

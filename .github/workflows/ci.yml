@@ -4,6 +4,7 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_dispatch:
   schedule:
     - cron: "17 3 * * *"
 
@@ -24,21 +25,27 @@ jobs:
       - run: bash .ci/run
 
   nightly:
-    if: github.event_name == 'schedule'
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-latest
     timeout-minutes: 45
     strategy:
       fail-fast: false
       matrix:
         # The same list as nightly_steps in .ci/run.
-        step: [nightly_tests, nightly_e2e, sweeps, long_simulation, replay, torture, soak, fuzz, lint_modules, "mutation:1/2", "mutation:2/2"]
+        step: [nightly_tests, nightly_e2e, sweeps, long_simulation, replay, torture, soak, containers, fuzz, lint_modules, "mutation:1/2", "mutation:2/2"]
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-go@v6
         with:
           go-version: "1.26"
           cache-dependency-path: "**/go.sum"
+      - if: matrix.step == 'containers'
+        uses: helm/kind-action@v1
+        with:
+          cluster_name: kind
       - run: bash .ci/run ${{ matrix.step }}
+        env:
+          PUSH: kind load docker-image
 
   minimum-go:
     runs-on: ubuntu-latest

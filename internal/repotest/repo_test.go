@@ -115,3 +115,14 @@ func TestDocs_MatchSource(t *testing.T) {
 		}
 	}
 }
+
+func TestWorkflow_RunsEveryNightlyStep(t *testing.T) {
+	steps := func(file, pattern string) []string {
+		text, err := fs.ReadFile(repo, file)
+		require.NoError(t, err)
+		match := regexp.MustCompile(pattern).FindSubmatch(text)
+		require.NotNil(t, match, file)
+		return regexp.MustCompile(`[\w:/]+`).FindAllString(string(match[1]), -1)
+	}
+	require.Equal(t, steps(".ci/run", `nightly_steps=\((.*)\)`), steps(".github/workflows/ci.yml", `step: \[(.*)\]`))
+}
