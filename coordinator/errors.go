@@ -194,23 +194,23 @@ var rejections = map[transport.Code]struct{ reason, advice string }{
 	protocol.CodeDirectory:     {protocol.ReasonDirectory, "if the original directory still exists, restart the node with it instead"},
 	protocol.CodeStaleDataDir:  {protocol.ReasonStaleDataDir, "a backup cannot be used"},
 	protocol.CodeDiverged:      {protocol.ReasonStaleDataDir, "a backup cannot be used"},
-	protocol.CodeDuplicateNode: {"duplicate_node", "stop the process that runs from the copy"},
-	protocol.CodeUnconfirmed:   {"unconfirmed", "if the node runs from a copy of a data directory, stop it"},
-	protocol.CodeAddress:       {"address", "wait until the member has moved or is replaced"},
+	protocol.CodeDuplicateNode: {protocol.ReasonDuplicateNode, "stop the process that runs from the copy"},
+	protocol.CodeUnconfirmed:   {protocol.ReasonUnconfirmed, "if the node runs from a copy of a data directory, stop it"},
+	protocol.CodeAddress:       {protocol.ReasonAddress, "wait until the member has moved or is replaced"},
 	protocol.CodeFailed:        {protocol.ReasonPeerFailed, "check the peer's log"},
 	protocol.CodeStorageFailed: {protocol.ReasonPeerFailed, "repair the peer's disk and restart its process"},
-	protocol.CodeStorage:       {"storage", "check the rejecting node's log; its disk may be full or faulty"},
-	transport.CodeCluster:      {"cluster", "check Seeds, and use the same Cluster and bootstrap settings on all nodes"},
-	transport.CodeCertificate:  {"certificate", "check that both certificates are signed by a trusted CA and have not expired"},
-	transport.CodeIdentity:     {"identity", "use a certificate that names the process's cluster and role, and the same identity mapping on both sides; see transport.TLS"},
-	transport.CodeProtocol:     {"protocol", "upgrade the older process"},
-	transport.CodeHandshake:    {"handshake", "check the address, and that TLS is enabled on all members and clients or on none"},
+	protocol.CodeStorage:       {protocol.ReasonStorage, "check the rejecting node's log; its disk may be full or faulty"},
+	transport.CodeCluster:      {protocol.ReasonCluster, "check Seeds, and use the same Cluster and bootstrap settings on all nodes"},
+	transport.CodeCertificate:  {protocol.ReasonCertificate, "check that both certificates are signed by a trusted CA and have not expired"},
+	transport.CodeIdentity:     {protocol.ReasonIdentity, "use a certificate that names the process's cluster and role, and the same identity mapping on both sides; see transport.TLS"},
+	transport.CodeProtocol:     {protocol.ReasonProtocol, "upgrade the older process"},
+	transport.CodeHandshake:    {protocol.ReasonHandshake, "check the address, and that TLS is enabled on all members and clients or on none"},
 }
 
 func (c *Coordinator) peerRejectedError(r *transport.RejectedError) error {
 	e := &protocol.PeerRejectedError{
 		Peer: r.Peer.Node, Address: r.Address, ByPeer: r.ByPeer,
-		Reason: "other", Detail: r.Reason, Advice: "check the logs of both processes",
+		Reason: protocol.ReasonOther, Detail: r.Reason, Advice: "check the logs of both processes",
 	}
 	if known, ok := rejections[r.Code]; ok {
 		e.Reason = known.reason
@@ -236,7 +236,7 @@ func (c *Coordinator) unavailable(cause error) error {
 	err = appendPeerErrors(err, health.Peers)
 	full := slices.ContainsFunc(health.Peers, func(p protocol.Peer) bool { return errors.Is(p.Err, protocol.ErrOverQuota) })
 	if c.host == nil && !c.view().router.Connected() && !full && !errors.Is(err, ErrPeerRejected) {
-		err = fmt.Errorf("%w; check that the members are running and that ClientConfig.Seeds matches their Config.Seeds", err)
+		err = fmt.Errorf("%w; %w", err, protocol.ErrNoMemberReached)
 	}
 	return err
 }

@@ -14,6 +14,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/palisade-go/palisade/internal/tlserror"
 )
 
 const (
@@ -400,7 +402,7 @@ func (r *reloader) callMapper(ctx context.Context, g guard, chains [][]*x509.Cer
 		err = id.checkCertified()
 	}
 	if err != nil {
-		return Identity{}, fmt.Errorf("identity mapping: %w", err)
+		return Identity{}, fmt.Errorf("%w: %w", tlserror.ErrMapping, err)
 	}
 	return id, nil
 }

@@ -163,7 +163,7 @@ type Group struct {
 
 // Quorum returns the number of voters that must be running for the group to grant and renew
 // leases: more than half of Voters.
-func (g Group) Quorum() int { return len(g.Voters)/2 + 1 }
+func (g Group) Quorum() int { return catalog.Quorum(len(g.Voters)) }
 
 // Lag describes a replica that has been behind its leader, or has not responded to it, for about two
 // election timeouts.

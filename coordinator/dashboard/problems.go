@@ -12,6 +12,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 )
 
@@ -510,17 +511,6 @@ func withAddress(p coordinator.PeerStatus) string {
 	return p.Address + ": " + message
 }
 
-// formatGroups returns text such as "group 2", "groups 1, 3" or "any group".
 func (h health) formatGroups(groups []int) string {
-	if len(groups) == 1 {
-		return fmt.Sprintf("group %d", groups[0])
-	}
-	if len(groups) == len(h.status.Groups) {
-		return "any group"
-	}
-	names := make([]string, len(groups))
-	for i, group := range groups {
-		names[i] = fmt.Sprint(group)
-	}
-	return "groups " + strings.Join(names, ", ")
+	return catalog.FormatGroups(groups, len(h.status.Groups))
 }

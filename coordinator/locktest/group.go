@@ -9,6 +9,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
 )
 
@@ -83,7 +84,7 @@ func (c *Cluster) leaderOf(group int) int {
 			agreed++
 		}
 	}
-	if agreed <= len(voters)/2 {
+	if agreed < catalog.Quorum(len(voters)) {
 		return 0
 	}
 	return int(latest.leader)

@@ -12,7 +12,6 @@ import (
 	"os"
 	"os/signal"
 	"slices"
-	"strings"
 	"syscall"
 	"time"
 
@@ -21,6 +20,8 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/setting"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -151,7 +152,10 @@ func execute(ctx context.Context, args []string, stdout, stderr io.Writer) *exit
 	if errors.As(err, &failure) {
 		err = failure.Err // omit the name of the Go method
 	}
-	c.logf("palisadectl: %s", libraryTerms.Replace(err.Error()))
+	if errors.Is(err, protocol.ErrNoMemberReached) {
+		err = fmt.Errorf("%w, in %s", err, c.settingName(setting.Seeds))
+	}
+	c.logf("palisadectl: %v", err)
 	if exit.code == exitUsage {
 		c.logf("Run '%s --help' for usage.", cmd.CommandPath())
 	}
@@ -160,9 +164,6 @@ func execute(ctx context.Context, args []string, stdout, stderr io.Writer) *exit
 	}
 	return exit
 }
-
-// libraryTerms replaces the Go names in the library's errors with flags.
-var libraryTerms = strings.NewReplacer("transport: ", "", "ClientConfig.Seeds", "--endpoints")
 
 func (c *cli) rootCommand() *cobra.Command {
 	root := parentCommand("palisadectl", "Administer a Palisade cluster", c.statusCommand(), c.memberCommand(), c.recoverCommand(), c.tokensCommand(), c.autoRepairCommand(), c.lockCommand(), c.clientCommand(), c.policyCommand(), c.runCommand(), c.certsCommand(), c.versionCommand())

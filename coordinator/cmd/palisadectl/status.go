@@ -11,6 +11,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 )
 
 type clusterView struct {
@@ -138,17 +139,10 @@ func quorumProblem(info admin.Cluster) string {
 			voters = append(voters, g.Voters...)
 		}
 	}
-	var reason string
-	switch len(groups) {
-	case 0:
+	if len(groups) == 0 {
 		return ""
-	case 1:
-		reason = "no quorum in group " + nonzero(groups...)
-	case len(info.Groups):
-		reason = "no quorum in any group"
-	default:
-		reason = "no quorum in groups " + nonzero(groups...)
 	}
+	reason := "no quorum in " + catalog.FormatGroups(groups, len(info.Groups))
 	var missing []coordinator.NodeID
 	for _, m := range info.Members {
 		if m.Problem != "" && slices.Contains(voters, m.ID) {

@@ -523,4 +523,7 @@ func count[T any](s []T, match func(T) bool) (n int) {
 	return n
 }
 
-func majority[T any](s []T, match func(T) bool) bool { return 2*count(s, match) > len(s) }
+func majority[T any](s []T, match func(T) bool) bool { return count(s, match) >= Quorum(len(s)) }
+
+// Quorum returns the size of the smallest majority of the voters.
+func Quorum(voters int) int { return voters/2 + 1 }

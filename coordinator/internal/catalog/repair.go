@@ -206,7 +206,7 @@ func (c *Catalog) RepairAdvice(node NodeID, reports Reports) string {
 			m, _ := c.Member(r.ID.Node())
 			return c.seemsLost(m, r.Store, reports)
 		})
-		if 2*lost >= len(voters) {
+		if len(voters)-lost < Quorum(len(voters)) {
 			return fmt.Sprintf("%d of the %d voters of group %d do not have their data; if that data is lost for good, see `palisadectl help recover`", lost, len(voters), groupID(i))
 		}
 	}

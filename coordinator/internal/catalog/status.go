@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/palisade-go/palisade/statemachine"
@@ -73,7 +74,23 @@ type GroupStatus struct {
 }
 
 // HasQuorum reports whether more than half of the voters are running.
-func (s GroupStatus) HasQuorum() bool { return 2*s.Running > len(s.Voters) }
+func (s GroupStatus) HasQuorum() bool { return s.Running >= Quorum(len(s.Voters)) }
+
+// FormatGroups names some of a cluster's total groups, for a sentence such as "no quorum in ...". It
+// returns "group 2", "groups 1, 3" or "any group".
+func FormatGroups(groups []int, total int) string {
+	switch len(groups) {
+	case 1:
+		return fmt.Sprint("group ", groups[0])
+	case total:
+		return "any group"
+	}
+	names := make([]string, len(groups))
+	for i, group := range groups {
+		names[i] = fmt.Sprint(group)
+	}
+	return "groups " + strings.Join(names, ", ")
+}
 
 // Pending is an unfinished step of a change.
 type Pending struct {

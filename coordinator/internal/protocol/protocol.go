@@ -155,6 +155,9 @@ var (
 	ErrDiskSpace      = errors.New("low disk space")
 )
 
+// ErrNoMemberReached ends the errors of a client that has never connected.
+var ErrNoMemberReached = errors.New("check that the members are running, and that this client has their addresses as its seeds")
+
 // ErrOverQuota means that a member has refused a query or connection because of a quota. The member is healthy.
 var ErrOverQuota = errors.New("quota exceeded")
 

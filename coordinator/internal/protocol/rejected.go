@@ -15,12 +15,26 @@ const (
 	ReasonStaleDataDir = "stale_data_dir"
 )
 
+// The other values of [PeerRejectedError.Reason].
+const (
+	ReasonDuplicateNode = "duplicate_node"
+	ReasonUnconfirmed   = "unconfirmed"
+	ReasonAddress       = "address"
+	ReasonStorage       = "storage"
+	ReasonCluster       = "cluster"
+	ReasonCertificate   = "certificate"
+	ReasonIdentity      = "identity"
+	ReasonProtocol      = "protocol"
+	ReasonHandshake     = "handshake"
+	ReasonOther         = "other"
+)
+
 // PeerRejectedError describes a rejected handshake to an operator.
 type PeerRejectedError struct {
 	Peer    uint64 // the node ID that the peer reported, or 0
 	Address string // the address that was dialed, if any
 	ByPeer  bool   // true if the peer rejected this process, false for the reverse
-	Reason  string // the kind of problem, such as "certificate"
+	Reason  string // the kind of problem, such as ReasonCertificate
 	Detail  string // description of the problem
 	Advice  string // suggested fix; within a process, it depends only on Reason
 }

@@ -10,7 +10,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
+
+	"github.com/palisade-go/palisade/internal/tlserror"
 )
 
 // Prefix begins the name of every environment variable.
@@ -150,24 +151,28 @@ func (c *Checker) Name(s Setting) string {
 	return c.name(s)
 }
 
-// AddTLS adds an error of package transport about the credentials, unless it is nil. That package
-// names the fields of transport.TLS, which AddTLS replaces if the user knows other names.
+// AddTLS adds an error of package transport about the credentials, unless it is nil. It names the
+// settings that may be at fault.
 func (c *Checker) AddTLS(err error) {
-	if err == nil {
-		return
+	add := func(format string, args ...any) { c.add(format, args) }
+	var file *tlserror.FileError
+	switch {
+	case err == nil:
+	case c.name == nil && errors.Is(err, tlserror.ErrNoMapping):
+		add("%w: set %v", err, MemberNames)
+	case c.name == nil || !errors.As(err, &file): // err names the fields
+		add("%w", err)
+	case file.Files == tlserror.CA:
+		add("%v: %w", CACert, file.Err)
+	case file.Files == tlserror.CertAndKey:
+		add("%v and %v: %w", Cert, Key, file.Err)
+	case errors.Is(err, tlserror.ErrMapping):
+		add("%v does not fit %v, %v and %v: %w", Cert, MemberNames, ClientNames, AdminNames, file.Err)
+	case errors.Is(err, tlserror.ErrNoMapping):
+		add("%v: %w: set %v, and %v or %v", Cert, file.Err, MemberNames, ClientNames, AdminNames)
+	case errors.Is(err, tlserror.ErrCluster):
+		add("%v: %w; check %v", Cert, file.Err, Cluster)
+	default:
+		add("%v: %w", Cert, file.Err)
 	}
-	if c.name != nil {
-		terms := strings.NewReplacer(
-			"transport: TLS: ", "",
-			"transport: invalid argument: ", "",
-			"CAFile:", c.Name(CACert)+":",
-			"CertFile and KeyFile:", c.Name(Cert)+" and "+c.Name(Key)+":",
-			"CertFile: identity mapping:", fmt.Sprintf("%s does not fit %s, %s and %s:", c.Name(Cert), c.Name(MemberNames), c.Name(ClientNames), c.Name(AdminNames)),
-			"CertFile:", c.Name(Cert)+":",
-			"TLS.Mapper", c.Name(MemberNames)+", and "+c.Name(ClientNames)+" or "+c.Name(AdminNames),
-			"wrong cluster name", "wrong cluster name; check "+c.Name(Cluster),
-		)
-		err = errors.New(terms.Replace(err.Error()))
-	}
-	c.Problems = append(c.Problems, err)
 }

@@ -789,7 +789,7 @@ func (r *Router) hasEnough() bool {
 		if !rt.Active() || missing == 0 {
 			continue
 		}
-		hasMajority := 2*missing < len(hosts)
+		hasMajority := len(hosts)-missing >= catalog.Quorum(len(hosts))
 		if !rt.ready.Load() || (rt.searching.Load() && !hasMajority) {
 			return false
 		}

@@ -199,7 +199,7 @@ func (d *Detector) shouldCampaign(now time.Time, peers, unreachable []catalog.Re
 	// Add this replica and the leader. The leader is a voter even if State.Voters, which
 	// comes from the catalog, does not show its promotion yet.
 	voters := len(peers) + 2
-	if agreeing <= voters/2 {
+	if agreeing < catalog.Quorum(voters) {
 		return false
 	}
 	if d.round.majority.IsZero() {
