@@ -12,7 +12,7 @@
 // peers. A client omits the metrics of membership, replicas, peers and the disk, and a
 // member reports only the replicas that it hosts.
 //
-// The [observability guide] lists the metrics and links to alerting rules and a
+// The [observability guide] lists the main metrics and links to alerting rules and a
 // Grafana dashboard.
 //
 // [observability guide]: https://github.com/palisade-go/palisade/blob/main/docs/observability.md
