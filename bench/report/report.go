@@ -129,14 +129,14 @@ func failover(name, system string) series            { return series{name, syste
 // fullLoad is the number of leases that the capacity targets require.
 const fullLoad = 1_000_000
 
-// Each target guards a figure in README.md or docs, or compares with the previous build.
+// Each target guards a figure in docs, or compares with the previous build.
 var targets = append([]target{
 	{text: "own-1: throughput / previous build", value: rate("own-1", palisade), by: rate("own-1", "previous"), limit: 0.9, atLeast: true},
 	{text: "own-256: throughput / previous build", value: rate("own-256", palisade), by: rate("own-256", "previous"), limit: 0.9, atLeast: true},
 	{text: "leader: failover / previous build", value: failover("leader", palisade), by: failover("leader", "previous"), limit: 1.1},
 	{text: "frozen: failover / previous build", value: failover("frozen", palisade), by: failover("frozen", "previous"), limit: 1.1},
 
-	// docs/benchmarks.md, and the comparison in README.md
+	// docs/benchmarks.md
 	{text: "own-1: acquire p50 / etcd", value: serial(palisade, workload.AcquireP50), by: serial("etcd", workload.AcquireP50), limit: 0.75},
 	{text: "own-256: throughput / Redis", value: rate("own-256", palisade), by: rate("own-256", "redis"), limit: 1, atLeast: true},
 	{text: "own-256: client throughput / etcd", value: rate("own-256", clients), by: rate("own-256", "etcd"), limit: 4, atLeast: true},

@@ -1,4 +1,4 @@
-// Readme is the program shown in the repository's README. Create the certificates as
+// Readme is the program shown in docs/getting-started.md. Create the certificates as
 // shown there, and run three copies in one directory, with -port 7401, 7402 and 7403.
 package main
 

@@ -25,17 +25,17 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-func TestReadme_ContainsProgram(t *testing.T) {
+func TestGettingStarted_ContainsProgram(t *testing.T) {
 	source, err := os.ReadFile("main.go")
 	require.NoError(t, err)
-	readme, err := os.ReadFile("../../README.md")
+	guide, err := os.ReadFile("../../docs/getting-started.md")
 	require.NoError(t, err)
 	_, program, found := strings.Cut(string(source), "package main")
 	require.True(t, found)
-	require.Contains(t, string(readme), program)
+	require.Contains(t, string(guide), program)
 }
 
-func TestReadme_ThreeNodesWrite(t *testing.T) {
+func TestGettingStarted_ThreeNodesWrite(t *testing.T) {
 	testutil.Integration(t) // uses fixed ports
 	self, err := os.Executable()
 	require.NoError(t, err)
