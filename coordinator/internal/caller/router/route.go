@@ -190,6 +190,7 @@ func (rt *Route) Propose(s session.Send) {
 	}
 	rt.proposing.Store(true)
 	rt.late.Store(s.Retry)
+	rt.ttl.Store(int64(s.TTL)) // before a retry starts the search that reads it
 	if rt.crowded() && earlyRetry(s) {
 		return
 	}
@@ -200,7 +201,6 @@ func (rt *Route) Propose(s session.Send) {
 	if !rt.used.Swap(true) {
 		wait.Notify(rt.preferenceChanged)
 	}
-	rt.ttl.Store(int64(s.TTL))
 	current := rt.current.Load()
 	if conn, ok := current.Member.(*remote.Conn); ok && s.Delay > 0 && conn.Err() == nil {
 		// No caller waits for this renewal, so its timeout finds a frozen member soon enough. Pings
