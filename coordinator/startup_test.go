@@ -96,6 +96,9 @@ func TestStartup_AllowsLongerForElection(t *testing.T) {
 		cluster := harness.New(t, 3, oneGroup, harness.DefaultTimeouts, harness.Stopped)
 		var log startupLog
 		for id := range 3 {
+			// Without a delay, a node could dial another before this loop has started it, and warn of the refusal.
+			cluster.Delay(id+1, (id+1)%3+1, time.Millisecond, time.Millisecond)
+			cluster.Delay(id+1, (id+2)%3+1, time.Millisecond, time.Millisecond)
 			cluster.Node(id + 1).Start(func(cfg *member.Config) {
 				cfg.ElectionTimeout = time.Minute
 				cfg.TTL = 4 * time.Minute

@@ -32,6 +32,8 @@ const (
 	maxSeedAddresses = 1024
 	// seedTimeout limits one question, including the dial.
 	seedTimeout = 10 * time.Second
+	// maxPromise limits question.PromiseFor.
+	maxPromise = catalog.PromiseElections * protocol.MaxElectionTimeout
 )
 
 var errAskingSeeds = errors.New("waiting for answers from the seeds")
@@ -75,7 +77,7 @@ func (g *Gate) ServeSeeds(request *transport.Request) {
 	if err == nil && q.PromiseTo != "" {
 		_, err = hostport.ParsePeer(q.PromiseTo)
 	}
-	if err != nil || q.PromiseFor > catalog.PromiseElections*protocol.MaxElectionTimeout {
+	if err != nil || q.PromiseFor > maxPromise {
 		request.Reject(transport.CodeHandshake, "malformed question")
 		return
 	}
@@ -217,7 +219,7 @@ func (g *Gate) bootstrap() error {
 	}
 
 	// The promises must last for another round like the first, which can be slow if it has many addresses.
-	limit := catalog.PromiseElections*self.ElectionTimeout + 2*time.Since(asked)
+	limit := min(catalog.PromiseElections*self.ElectionTimeout+2*time.Since(asked), maxPromise)
 	q := question{PromiseTo: self.Address, PromiseFor: limit}
 	asked = time.Now()
 	if !g.answerTo(g.node, q).Promised {
