@@ -58,7 +58,7 @@ func (c *Coordinator) Revoke(ctx context.Context, key string, t token.Token, rea
 	case !result.Found:
 		err = fmt.Errorf("%w: no lease or waiter has token %v: it may have ended, or belong to another key", ErrNotFound, t)
 	case result.Detached && !o.endDelay:
-		err = fmt.Errorf("%w: token %v is that of a detached lock, whose holder cannot be told of a revocation: "+
+		err = fmt.Errorf("%w: token %v is that of a detached lock, whose holder would not notice a revocation: "+
 			"to end it at once, use WithEndDelay or `palisadectl lock revoke --end-delay`", ErrNotFound, t)
 	case result.Delayed && !o.endDelay:
 		err = fmt.Errorf("%w: the lease with token %v has ended, but its minimum hold or lock-delay keeps the key locked: "+

@@ -228,8 +228,8 @@ type AdvanceTimer struct {
 	Timer
 	Remaining time.Duration
 	// Extensions must be that of the timer's last [TimerStarted]. Suppose that the leader finds a detached
-	// lock elapsed, but an extension is applied before its command. The holder is told that the lock will
-	// last, so the command must have no effect.
+	// lock elapsed, but an extension is applied before its command. The holder then relies on the
+	// extension, so the command must have no effect.
 	Extensions uint64
 }
 

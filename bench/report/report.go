@@ -173,7 +173,7 @@ var targets = append([]target{
 	{text: "commands on busiest member: scale-12 / scale-3", value: series{"scale-12", clients, workload.CommandsApplied}, by: series{"scale-3", clients, workload.CommandsApplied}, limit: 0.35},
 	{text: "leases on busiest member: scale-12 / scale-3", value: series{"scale-12", clients, workload.LeasesStored}, by: series{"scale-3", clients, workload.LeasesStored}, limit: 0.35},
 
-	// docs/locks.md
+	// ReleaseAsync and WithCache
 	{text: "throughput: async-1 / own-1", value: rate("async-1", palisade), by: rate("own-1", palisade), limit: 1.5, atLeast: true},
 	{text: "throughput: cached-1 / own-1 of Redis", value: rate("cached-1", palisade), by: rate("own-1", "redis"), limit: 100, atLeast: true},
 	{text: "acquire p50: cached-recall / own-1", value: series{"cached-recall", palisade, workload.AcquireP50}, by: serial(palisade, workload.AcquireP50), limit: 3},

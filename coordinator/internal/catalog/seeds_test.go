@@ -49,7 +49,7 @@ type promiseState struct {
 	}
 	participants [2]struct {
 		promise Promise
-		asked   int64 // when it last heard that its proposer had no catalog
+		asked   int64 // when it last learned that its proposer had no catalog
 	}
 }
 

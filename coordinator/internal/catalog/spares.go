@@ -291,7 +291,7 @@ func (c *Catalog) SpareProblem(reports Reports) string {
 // A member runs until it is replaced, because a rollout does not wait for the processes that it has told to
 // stop. Without a spare it may exit, as in a restart with the same store. But only one voter of a group may:
 //
-//  1. A and B are told to stop together. Their successors have not started yet.
+//  1. A and B begin to stop together. Their successors have not started yet.
 //  2. Both see no spare, and exit. Their disks are deleted.
 //  3. The successors arrive, but C alone cannot add them.
 //

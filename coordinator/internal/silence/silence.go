@@ -109,7 +109,7 @@ func (p *Peer) Heard(now time.Time) {
 	p.silent = time.Time{}
 }
 
-// Restart starts the limit anew. The time since the peer was last heard does not count as a delay.
+// Restart starts the limit anew. The time since data last arrived does not count as a delay.
 func (p *Peer) Restart(now time.Time) { p.since = now }
 
 // Check reports whether the peer has just become silent. Unless the peer is silent or too distant, it

@@ -171,7 +171,7 @@ func TestLimit_DoesNotShrinkWithElectionTimeout(t *testing.T) {
 	require.Equal(t, 900*ms, NewPeer(5*time.Second).limit.min)
 }
 
-// The peer is heard twice, gap apart. The first check is 50 ms after that.
+// Data arrives twice, gap apart. The first check is 50 ms after that.
 func TestPeer(t *testing.T) {
 	for name, test := range map[string]struct{ gap, late, roundTrip, silentAfter time.Duration }{
 		"prompt":      {gap: 70 * ms, silentAfter: 180 * ms},

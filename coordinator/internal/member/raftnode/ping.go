@@ -38,7 +38,7 @@ type pinger struct {
 type pingedPeer struct {
 	silence *silence.Peer
 	stream  *transport.Stream // of the last frame; may be nil
-	reads   uint64            // stream.Reads when the peer was last heard
+	reads   uint64            // stream.Reads when data last arrived from the peer
 
 	ping    raftwire.Ping // the last one
 	arrived time.Time     // of ping; zero once it has been echoed

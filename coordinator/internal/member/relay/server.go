@@ -174,7 +174,7 @@ func evaluationSlots(processors int) int { return min(max(1, processors/2), maxE
 
 // SetCluster sends a changed description of the cluster to all peers. It does not block.
 //
-// The clients of a crowded member are not told if only the version has changed. That happens twice in
+// The clients of a crowded member get no description if only the version has changed. That happens twice in
 // each graceful restart, and thousands of descriptions would delay the renewals during its failover.
 func (s *Server) SetCluster(cluster protocol.Cluster) {
 	previous := *s.latest.Swap(&cluster)
