@@ -167,7 +167,7 @@ var targets = append([]target{
 	{text: "overload-cpu: throughput / peak", value: rate("overload-cpu", clients), by: series{"overload-cpu", clients, workload.PeakRate}, limit: 0.8, atLeast: true},
 	{text: "overload-disk: throughput / peak", value: rate("overload-disk", clients), by: series{"overload-disk", clients, workload.PeakRate}, limit: 0.8, atLeast: true},
 
-	// docs/operations.md
+	// The advice of "Choosing Groups and Replicas" in docs/operations.md
 	{text: "hold-16: throughput, default / 1 group", value: rate("hold-16", palisade), by: rate("hold-16", "groups-1"), limit: 0.9, atLeast: true},
 	{text: "hold-256: throughput, default / 1 group", value: rate("hold-256", palisade), by: rate("hold-256", "groups-1"), limit: 0.9, atLeast: true},
 	{text: "commands on busiest member: scale-12 / scale-3", value: series{"scale-12", clients, workload.CommandsApplied}, by: series{"scale-3", clients, workload.CommandsApplied}, limit: 0.35},
