@@ -432,7 +432,7 @@ func TestSyscallFault_FailedSyncOrWriteIsFatal(t *testing.T) {
 // sweepResult counts how the node reacted to the injected faults.
 type sweepResult struct {
 	errors, ignored int
-	unsafe          []string // ignored faults that safeToIgnore does not allow
+	unsafe          []string // ignored faults that may have lost data
 }
 
 // sweepFaults runs the workload repeatedly and injects the fault at a later call
@@ -469,7 +469,7 @@ func sweepFaults(t *testing.T, samples int, fault syscallfault.Fault) (result sw
 		default:
 			result.ignored++
 			require.Equal(t, tracedStarts, tr.final.closes, desc)
-			if !safeToIgnore(tr.journal, tr.failed[0]) {
+			if !safeToIgnore(tr.journal, tr.failed[0]) && !postponesIdentityUpdate(tr.journal, tr.failed[0]) {
 				result.unsafe = append(result.unsafe, desc)
 			}
 		}
@@ -496,6 +496,36 @@ func safeToIgnore(journal []syscallfault.Operation, failed int) bool {
 		return true
 	case ".log":
 		return len(data) > 0 && len(bytes.Trim(data, "\x00")) == 0
+	}
+	return false
+}
+
+// postponesIdentityUpdate reports whether journal[failed] is a sync that found the disk full during
+// an update of the identity file. The node may then continue with its previous state. It does not
+// repeat the sync, which would prove nothing: its next attempt writes and renames a new file.
+func postponesIdentityUpdate(journal []syscallfault.Operation, failed int) bool {
+	const tempName = "identity.json.new"
+	op := journal[failed]
+	if op.Kind != syscallfault.Sync || op.Errno != syscall.ENOSPC {
+		return false
+	}
+	if filepath.Base(op.Path) == tempName {
+		// The file may be incomplete, so it must be deleted instead of renamed.
+		for _, next := range journal[failed+1:] {
+			if next.Path == op.Path {
+				return next.Kind == syscallfault.Unlink
+			}
+		}
+		return false
+	}
+	// Otherwise, this must be the first sync of the directory after the rename.
+	for _, previous := range slices.Backward(journal[:failed]) {
+		switch {
+		case previous.Kind == syscallfault.Sync && previous.Path == op.Path:
+			return false
+		case previous.Path == filepath.Join(op.Path, tempName):
+			return previous.Kind == syscallfault.Rename
+		}
 	}
 	return false
 }
