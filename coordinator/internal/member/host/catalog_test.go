@@ -156,11 +156,15 @@ func TestCatchUp_AfterReplacements(t *testing.T) {
 func TestCatchUp_AfterTurnover(t *testing.T) {
 	for _, removed := range []bool{false, true} {
 		withCluster(t, func(t *testing.T, cl *cluster) {
-			cl.start(1, 2, 3, 4, 5, 6)
+			cl.start(1, 2, 3, 4)
 			cl.waitReady(3)
 			cl.commitChange(1, catalog.Change{Op: catalog.OpDisableRepair})
 			cl.stop(3)
-			cl.resize(1, 4)
+			cl.commitChange(1, catalog.Change{Op: catalog.OpResize, Size: 4})
+			cl.waitReplaced(4)
+			cl.start(5, 6) // only now, because the resize may choose any spare
+			cl.waitCaughtUp(5)
+			cl.waitCaughtUp(6)
 			cl.removeMembers(4, 1, 2)
 			cl.stop(1, 2)
 			if !removed {

@@ -110,12 +110,14 @@ func TestOpen_ReadErrorKeepsData(t *testing.T) {
 func TestStart_SoleMemberReturnsRollback(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		cl.peers = []nodeID{1}
-		cl.start(1, 2, 3, 4)
+		cl.start(1, 2, 3)
 		cl.waitReady(1)
 		path := filepath.Join(cl.store(1), "identity.json")
 		old, err := os.ReadFile(path)
 		require.NoError(t, err)
 		cl.resize(1, 3)
+		cl.start(4) // only now, because the resize may choose any spare
+		cl.waitCaughtUp(4)
 		cl.removeMembers(2, 1)
 		cl.resize(2, 4)
 		cl.waitReady(1)
