@@ -8,6 +8,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
 )
 
@@ -16,7 +17,7 @@ type groupFilter func(group, count int) bool
 
 func allGroups(_, _ int) bool { return true }
 
-func catalogGroup(group, _ int) bool { return group == 1 }
+func catalogGroup(group, _ int) bool { return group == int(catalog.StorageGroup) }
 
 func groupOf(key string) groupFilter {
 	return func(group, count int) bool { return group == int(routing.Group(key, count)) }

@@ -268,8 +268,8 @@ func memberTable(t table, info admin.Cluster) {
 	t.row("MEMBER", "ADDRESS", "STATE", "REPLICAS", "LEADERS", "VERSION", "ZONE", "PROBLEM")
 	var details []string
 	for _, m := range slices.Concat(info.Members, info.Spares) {
-		problem := strings.TrimPrefix(m.Problem, info.Label(m.ID)+" is ")
-		if strings.Contains(problem, " ") { // the column has room for one word, such as "unreachable"
+		problem := ""
+		if m.Problem != "" {
 			details = append(details, m.Problem)
 			problem = "see below"
 		}
