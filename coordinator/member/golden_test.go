@@ -130,6 +130,8 @@ func recordDirectory(t *testing.T, name string) {
 
 	acquire("semaphore", coordinator.WithPermits(2, 5))
 	require.NoError(t, acquire("minimum-hold", coordinator.WithMinHold(goldenTTL)).Release(t.Context()))
+	_, err = acquire("detached").Detach(t.Context(), goldenTTL)
+	require.NoError(t, err)
 	go c.Acquire(t.Context(), "exclusive", coordinator.WithTTL(goldenTTL)) // waits until Close
 	time.Sleep(100 * time.Millisecond)
 	text, _ := describeState(t, c)
