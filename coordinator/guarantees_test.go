@@ -19,8 +19,8 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// This file checks each guarantee in docs/guarantees.md on a real Raft cluster: in detail
-// in virtual time, and once more in TestGuarantees_RealTime.
+// This file checks G1 to G11 of docs/guarantees.md on a real Raft cluster: in detail
+// in virtual time, and once more in TestGuarantees_RealTime. locks_test.go checks G12.
 
 // G1: a key has at most one holder, even while leaders crash. The check of the history finds a second one.
 func TestGuarantee_MutualExclusion(t *testing.T) {
@@ -440,7 +440,7 @@ func TestGuarantee_BoundedResources(t *testing.T) {
 	})
 }
 
-// TestGuarantees_RealTime checks each guarantee once with the operating system's clock,
+// TestGuarantees_RealTime checks these guarantees once with the operating system's clock,
 // real syncs and TCP. The machine can stall at any point, so it asserts only what holds
 // under any timing: leases that must stay held have a TTL longer than the test, every
 // call that must succeed blocks, and no duration has an upper bound.

@@ -38,8 +38,6 @@ func newTestService() *testService {
 	return &testService{PoolService: process.PoolService{Workers: loadgen.NewPool(func(context.Context) (loadgen.Locker, error) { return nopLocker{}, nil })}}
 }
 
-const megabyte = 1 << 20
-
 // Work consumes d of CPU time.
 func (s *testService) Work(d time.Duration, _ *process.Empty) error {
 	used := func() time.Duration {

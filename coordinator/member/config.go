@@ -350,7 +350,7 @@ func (c Config) checkBootstrap(check *setting.Checker) {
 	if c.Groups < 1 || c.Groups > protocol.MaxGroups {
 		check.Addf("%v is %d: must be 1 to %d", setting.Groups, c.Groups, protocol.MaxGroups)
 	}
-	if !slices.Contains([]int{0, 3, 5, 7}, c.Replicas) {
+	if !catalog.ValidReplicas(c.Replicas) {
 		check.Addf("%v is %d: must be 3, 5 or 7, or 0 for every member", setting.Replicas, c.Replicas)
 	}
 	if c.MaxTTL < 0 || c.MaxTTL > protocol.MaxTTL {
@@ -370,7 +370,7 @@ func (c Config) bootstrap() catalog.Bootstrap {
 //
 // Use it to choose a supervisor's kill timeout. In Kubernetes:
 //
-//	terminationGracePeriodSeconds > preStop + longest lock hold + MaxCloseDuration
+//	terminationGracePeriodSeconds > preStop + the timeout of Shutdown's context + MaxCloseDuration
 func (c Config) MaxCloseDuration() time.Duration {
 	c = c.withDefaults()
 	const margin = time.Second // for Close to return after its timeout

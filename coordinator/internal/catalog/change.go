@@ -92,6 +92,9 @@ func (ch Change) Check() error {
 // ValidSize reports whether a cluster may have this number of members.
 func ValidSize(size int) bool { return size == 1 || size >= minReplicas && size <= MaxMembers }
 
+// ValidReplicas reports whether each group may have that many replicas. Zero means one on every member.
+func ValidReplicas(replicas int) bool { return slices.Contains([]int{0, 3, 5, 7}, replicas) }
+
 func (ch Change) setsRepair() bool { return ch.Op == OpEnableRepair || ch.Op == OpDisableRepair }
 
 // Apply returns the next version of c, or c itself if it already includes the change.

@@ -81,7 +81,7 @@ func (r *Recovery) Validate() error {
 		return ErrInvalid.Errorf("the size is %d: must be 1, or 3 to %d", r.Size, MaxMembers)
 	case r.Groups < 1 || r.Groups > MaxGroups:
 		return ErrInvalid.Errorf("Groups is %d: must be 1 to %d", r.Groups, MaxGroups)
-	case !slices.Contains([]int{0, 3, 5, 7}, r.Replicas):
+	case !ValidReplicas(r.Replicas):
 		return ErrInvalid.Errorf("Replicas is %d: must be 3, 5 or 7, or 0 for every member", r.Replicas)
 	case r.MaxTTL <= 0 || r.MaxTTL > MaxTTL:
 		return ErrInvalid.Errorf("MaxTTL is %v: must be positive and at most %v", r.MaxTTL, MaxTTL)

@@ -22,7 +22,7 @@
 //  4. A replica's term never decreases.
 //
 // An update that would violate an invariant writes nothing and returns
-// ErrInvalidUpdate. Any log store error stops the node.
+// ErrInvalidUpdate. Any log store error stops the node's replicas.
 //
 // # Unsynced writes
 //
