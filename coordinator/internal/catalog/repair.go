@@ -194,7 +194,18 @@ func (c *Catalog) replaceBlocker(m Member, reports Reports) string {
 	if peer := c.connectedTo(m, reports); peer != 0 {
 		return fmt.Sprintf("%s is still connected to its store: if a second process runs from a copy of its data directory, stop that", c.Label(peer))
 	}
-	return c.quorumProblem(m.ID, reports)
+	if problem := c.quorumProblem(m.ID, reports); problem != "" {
+		return problem
+	}
+	switch r := reports[m.ID]; {
+	case r.Store == "" || c.offersSuccessor(m, reports) || len(c.spares(reports)) > 0:
+		return ""
+	case r.Stopping:
+		return "its process is stopping, and there is no spare: start another process"
+	case r.MachineVersion < c.MachineVersion:
+		return "its version of Palisade is too old, and there is no spare: upgrade it"
+	}
+	return ""
 }
 
 // RepairAdvice tells an operator what happens to a member that has lost its store. A replacement needs a quorum
