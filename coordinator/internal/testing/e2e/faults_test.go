@@ -17,6 +17,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -161,16 +163,53 @@ func (n *nemesis) replaceMember() fault {
 }
 
 // replaceAfter kills a member, calls destroy with its data directory, and restarts it. The cluster must
-// repair itself before the round can end.
+// repair itself before the round can end, except in the case of lostSecondVoter.
 func (n *nemesis) replaceAfter(destroy func(dir string)) fault {
 	id, ok := n.pickMember()
 	if !ok {
 		return noFault
 	}
+	victim := n.sample(id).NodeID
 	n.kill(id)
-	destroy(n.dataDir(id))
+	dir := n.dataDir(id)
+	intact := dir + "-intact"
+	require.NoError(n.t, os.CopyFS(intact, os.DirFS(dir)))
+	destroy(dir)
 	n.restart(id)
-	return fault{}
+	return fault{settle: func() {
+		if n.lostSecondVoter(victim) {
+			n.logf("the quorum needs the destroyed store of node %d; restoring it", id)
+			n.kill(id)
+			require.NoError(n.t, os.RemoveAll(dir))
+			require.NoError(n.t, os.Rename(intact, dir))
+			n.restart(id)
+		}
+		require.NoError(n.t, os.RemoveAll(intact))
+	}}
+}
+
+// lostSecondVoter reports whether a group has no quorum, because the store of victim was destroyed during
+// the exchange of another voter:
+//
+//  1. A, B and C vote. Another fault stops A, and the cluster exchanges it for D.
+//  2. The group removes A. Before it has promoted D, B loses its store.
+//  3. A returns, but no longer votes. Two of three voters are lost, which only an operator can repair.
+//
+// Any other loss of a quorum fails the round.
+func (n *nemesis) lostSecondVoter(victim coordinator.NodeID) bool {
+	const elections = 20
+	if awaitCall(n.admin.send("WaitReady", nil, nil), elections*n.config.ElectionTimeout) == nil {
+		return false
+	}
+	var info admin.Cluster
+	n.admin.call("Cluster", nil, &info)
+	exchanged := func(id coordinator.NodeID) bool {
+		return slices.ContainsFunc(info.Members, func(m admin.Member) bool { return m.ID == id && m.Exchange != "" })
+	}
+	return slices.ContainsFunc(info.Groups, func(g admin.Group) bool {
+		staying := slices.DeleteFunc(g.Voters, exchanged)
+		return g.Leader == 0 && len(g.Learners) > 0 && len(staying) == 2 && slices.Contains(staying, victim)
+	})
 }
 
 // inBackground lets a call run until all faults are healed, and then requires it to succeed.
