@@ -38,6 +38,27 @@ func (c *Catalog) ReadyProblem(node NodeID, store StoreID) string {
 	return ""
 }
 
+// VoterProblem names a group that is changing and has too few running voters, or returns "". A spare waits
+// for such a group, and goes on waiting when it becomes a member. Otherwise:
+//
+//  1. A, B and C vote in a group, and D is a fourth member. A rollout kills A, and starts E.
+//  2. E takes A's place as a member, but A's replica goes to D. E has no replica to wait for.
+//  3. The rollout kills B before D votes. C alone can never promote D.
+func (c *Catalog) VoterProblem(reports Reports) string {
+	runs := func(r Replica) bool { return reports[r.ID.Node()].Store == r.Store }
+	// Nobody waits for a learner that only enlarges its group, unless the group has too few voters to
+	// survive the loss of one. That includes the two that remain between a removal and a promotion.
+	enlarges := func(r Replica) bool { return !r.Voter && !r.Leaving && r.Replaces == 0 }
+	target := c.replicaCount()
+	for i, g := range c.Groups {
+		needed := max(target-count(g.Replicas, enlarges), min(target, minReplicas))
+		if !g.Stable() && count(g.voters(), runs) < needed {
+			return fmt.Sprintf("waiting for group %d to get a new voter", groupID(i))
+		}
+	}
+	return ""
+}
+
 // IsCurrent reports whether a majority of the voters of StorageGroup have reported, and no node has
 // reported a later version than c.
 //

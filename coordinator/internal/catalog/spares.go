@@ -277,13 +277,7 @@ func (c *Catalog) SpareProblem(reports Reports) string {
 			return fmt.Sprintf("waiting for an answer from %s at %s", m.Label(), m.Address)
 		}
 	}
-	runs := func(r Replica) bool { return reports[r.ID.Node()].Store == r.Store }
-	for i, g := range c.Groups {
-		if !g.Stable() && count(g.voters(), runs) < c.replicaCount() {
-			return fmt.Sprintf("waiting for group %d to get a new voter", groupID(i))
-		}
-	}
-	return ""
+	return c.VoterProblem(reports)
 }
 
 // HandoverProblem explains why node, whose process is stopping, should keep running, or returns "".

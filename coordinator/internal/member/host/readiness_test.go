@@ -55,6 +55,32 @@ func TestReadiness_WaitsForPromotion(t *testing.T) {
 	})
 }
 
+// A spare replaces a lost voter as a member, but the voter's replica goes to another member.
+func TestReadiness_NewMemberWaitsForReplicaElsewhere(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		var blocked atomic.Bool
+		defer blocked.Store(false)
+		cl.configure = func(cfg *Config) {
+			cfg.Bootstrap.Replicas = 3
+			blockStep(catalog.AddLearner, &blocked)(cfg)
+		}
+		cl.start(1, 2, 3, 4)
+		cl.resize(1, 4)
+		blocked.Store(true)
+		cl.stop(3)
+		cl.start(5)
+		cl.waitFor(func() bool { return cl.nodes[4].HasReplica(1) })
+		time.Sleep(2 * election)
+		require.False(t, cl.nodes[5].Health().Spare)
+		require.ErrorContains(t, cl.nodes[5].Health().CatchUpErr, "group 1 to get a new voter")
+
+		blocked.Store(false)
+		cl.waitCaughtUp(5)
+		cl.stop(2)
+		cl.waitReady(1, 4)
+	})
+}
+
 func TestReadiness_WaitsForCatchUpOnlyOnce(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		leader, follower := cl.startGroup()
