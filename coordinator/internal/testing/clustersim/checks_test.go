@@ -62,6 +62,9 @@ func (r *run) checkProgress() {
 		})
 		r.waitUntilReady(n)
 	}
+	for _, n := range r.clients {
+		n.process.Overloading.Store(false)
+	}
 	r.recovery = nil
 	r.healthy = true
 	r.soleMember = nil

@@ -54,6 +54,7 @@ func (r *run) overload(*node) effect {
 	interval := commitTime * time.Duration(len(callers)) / 2
 	for _, n := range callers {
 		p := n.process
+		p.Overloading.Store(n.client) // until checkProgress
 		go func() {
 			for wait.Sleep(r.ctx, interval) && time.Now().Before(end) {
 				p.WaitRunning()

@@ -149,6 +149,8 @@ func (w *Worker) expectedError(ctx context.Context, r request, err error) bool {
 		return r.nested
 	case errors.Is(err, coordinator.ErrDiskSpace):
 		return e.Outcome != coordinator.OutcomeApplied
+	case errors.Is(err, coordinator.ErrQueueFull) && w.Overloading.Load():
+		return e.Outcome != coordinator.OutcomeApplied
 	case w.isExpectedRejection(err):
 		return e.Outcome != coordinator.OutcomeApplied
 	case errors.Is(err, coordinator.ErrUnavailable): // a blocking call waits through outages
