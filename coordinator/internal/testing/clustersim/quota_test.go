@@ -10,7 +10,7 @@ import (
 )
 
 // The members' ClientLimits in each group. Correct clients stay far below the half that the faulty
-// client leaves.
+// client leaves, except during an overload.
 const (
 	clientBytes    = 512 << 10
 	clientSessions = 32

@@ -469,7 +469,7 @@ func sweepFaults(t *testing.T, samples int, fault syscallfault.Fault) (result sw
 		default:
 			result.ignored++
 			require.Equal(t, tracedStarts, tr.final.closes, desc)
-			if !safeToIgnore(tr.journal, tr.failed[0]) && !postponesIdentityUpdate(tr.journal, tr.failed[0]) {
+			if !safeToIgnore(tr.journal, tr.failed[0]) {
 				result.unsafe = append(result.unsafe, desc)
 			}
 		}
@@ -485,7 +485,7 @@ func sweepFaults(t *testing.T, samples int, fault syscallfault.Fault) (result sw
 // It also holds for a compaction, which keeps its durable inputs when it fails.
 // A failed compaction marks the store as failed, so the workload completes only
 // if the node was about to close. And it holds for pebbleutil.SyncedFile, which
-// has no data and may understate what was synced.
+// has no data and may understate what was synced. See also postponesIdentityUpdate.
 func safeToIgnore(journal []syscallfault.Operation, failed int) bool {
 	path, data := journal[failed].Path, journal[failed].Data
 	if filepath.Base(path) == pebbleutil.SyncedFile {
@@ -497,7 +497,7 @@ func safeToIgnore(journal []syscallfault.Operation, failed int) bool {
 	case ".log":
 		return len(data) > 0 && len(bytes.Trim(data, "\x00")) == 0
 	}
-	return false
+	return postponesIdentityUpdate(journal, failed)
 }
 
 // postponesIdentityUpdate reports whether journal[failed] is a sync that found the disk full during

@@ -206,10 +206,14 @@ func (n *nemesis) lostSecondVoter(victim coordinator.NodeID) bool {
 	exchanged := func(id coordinator.NodeID) bool {
 		return slices.ContainsFunc(info.Members, func(m admin.Member) bool { return m.ID == id && m.Exchange != "" })
 	}
-	return slices.ContainsFunc(info.Groups, func(g admin.Group) bool {
+	leaderless := slices.DeleteFunc(info.Groups, func(g admin.Group) bool { return g.Leader != 0 })
+	for _, g := range leaderless {
 		staying := slices.DeleteFunc(g.Voters, exchanged)
-		return g.Leader == 0 && len(g.Learners) > 0 && len(staying) == 2 && slices.Contains(staying, victim)
-	})
+		if len(g.Learners) == 0 || len(staying) != 2 || !slices.Contains(staying, victim) {
+			return false
+		}
+	}
+	return len(leaderless) > 0
 }
 
 // inBackground lets a call run until all faults are healed, and then requires it to succeed.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -150,7 +151,7 @@ func (w *Worker) expectedError(ctx context.Context, r request, err error) bool {
 	case errors.Is(err, coordinator.ErrDiskSpace):
 		return e.Outcome != coordinator.OutcomeApplied
 	case errors.Is(err, coordinator.ErrQueueFull) && w.Overloading.Load():
-		return e.Outcome != coordinator.OutcomeApplied
+		return e.Outcome != coordinator.OutcomeApplied && strings.Contains(err.Error(), "ClientLimits.MaxBytes")
 	case w.isExpectedRejection(err):
 		return e.Outcome != coordinator.OutcomeApplied
 	case errors.Is(err, coordinator.ErrUnavailable): // a blocking call waits through outages
