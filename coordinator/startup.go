@@ -33,8 +33,8 @@ const (
 // Started returns nil once a rollout may go on to the next process. Use it as the readiness probe of
 // a service, with [Coordinator.StartedHandler]. It does not block.
 //
-// A member has started when its own replicas vote and have caught up, however long that takes. A new
-// member also waits for the replicas that other members take over from a lost one. A spare has started
+// A member has started when its own replicas vote and have caught up, however long that takes. It also
+// waits while a group in which it does not vote replaces a lost voter. A spare has started
 // when no member is waiting to be replaced, and a client when it has connected.
 //
 // Each also counts as started after one minute in which

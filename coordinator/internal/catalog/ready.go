@@ -1,6 +1,9 @@
 package catalog
 
-import "fmt"
+import (
+	"fmt"
+	"slices"
+)
 
 // ReadyProblem explains why a node that has started with store is not yet a full member according to
 // c, or returns "". A full member has the listed store, no replica left in another one, and no
@@ -38,21 +41,39 @@ func (c *Catalog) ReadyProblem(node NodeID, store StoreID) string {
 	return ""
 }
 
-// VoterProblem names a group that is changing and has too few running voters, or returns "". A spare waits
-// for such a group, and goes on waiting when it becomes a member. Otherwise:
+// VoterProblem names a changing group that a process with the given store must wait for before it counts
+// as started, or returns "". The store is "" for a spare.
+//
+// A process waits for a group that has too few running voters. Otherwise:
 //
 //  1. A, B and C vote in a group, and D is a fourth member. A rollout kills A, and starts E.
 //  2. E takes A's place as a member, but A's replica goes to D. E has no replica to wait for.
 //  3. The rollout kills B before D votes. C alone can never promote D.
-func (c *Catalog) VoterProblem(reports Reports) string {
+//
+// The group's own voters do not wait for that, because each has made up for the process that was stopped
+// before it. If D fails too, B can thus restart and become ready without waiting for yet another process.
+//
+// Every process waits for the removal of an extra voter that is down, which needs only a quorum. Otherwise:
+//
+//  1. A hands over to D, which is promoted. A is killed before its removal.
+//  2. Three voters run, so the new process counts as started, and the rollout kills B.
+//  3. C and D are two of four voters, and can never remove A.
+func (c *Catalog) VoterProblem(store StoreID, reports Reports) string {
 	runs := func(r Replica) bool { return reports[r.ID.Node()].Store == r.Store }
-	// Nobody waits for a learner that only enlarges its group, unless the group has too few voters to
-	// survive the loss of one. That includes the two that remain between a removal and a promotion.
+	leavingAndDown := func(r Replica) bool { return r.Leaving && !runs(r) }
+	// Nobody waits for a learner that only enlarges its group. But a successor looks the same once the
+	// voter that it replaces has been removed, because that clears Replaces. So a group always needs
+	// minReplicas voters, which survive the loss of one.
 	enlarges := func(r Replica) bool { return !r.Voter && !r.Leaving && r.Replaces == 0 }
 	target := c.replicaCount()
 	for i, g := range c.Groups {
+		voters := g.voters()
+		if len(voters) > target && slices.ContainsFunc(voters, leavingAndDown) {
+			return fmt.Sprintf("waiting for group %d to remove a voter that is down", groupID(i))
+		}
+		own, _ := g.In(store)
 		needed := max(target-count(g.Replicas, enlarges), min(target, minReplicas))
-		if !g.Stable() && count(g.voters(), runs) < needed {
+		if !g.Stable() && !own.Voter && count(voters, runs) < needed {
 			return fmt.Sprintf("waiting for group %d to get a new voter", groupID(i))
 		}
 	}

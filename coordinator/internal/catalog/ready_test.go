@@ -49,6 +49,28 @@ func TestReadyProblem_NoReplicas(t *testing.T) {
 	require.Empty(t, c.ReadyProblem(2, "2a"))
 }
 
+func TestVoterProblem(t *testing.T) {
+	c := newCluster(t, 1, 3, 1, 0)
+	c.startEmpty(4)
+	delete(c.up, 3)
+	c.wait(DefaultReplaceAfter)
+	require.Contains(t, c.VoterProblem("", c.reports()), "to get a new voter")
+	require.Empty(t, c.VoterProblem("2a", c.reports()), "a voter that has restarted")
+
+	promotedFirst := c.next()
+	for _, r := range promotedFirst.replicasOn(3) {
+		r.Leaving = true
+	}
+	for _, r := range promotedFirst.replicasOn(4) {
+		r.Voter = true
+	}
+	for _, store := range []StoreID{"", "2a", "4a"} {
+		require.Contains(t, promotedFirst.VoterProblem(store, c.reports()), "to remove a voter that is down")
+	}
+	c.up[3] = c.disk(3, "3a")
+	require.Empty(t, promotedFirst.VoterProblem("", c.reports()), "all four voters run")
+}
+
 func TestIsCurrent(t *testing.T) {
 	c := newCluster(t, 1, 3, 1, 0)
 	stale := c.Catalog

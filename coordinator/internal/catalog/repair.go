@@ -199,7 +199,7 @@ func (c *Catalog) replaceBlocker(m Member, reports Reports) string {
 	}
 	switch r := reports[m.ID]; {
 	case r.Store == "" || c.offersSuccessor(m, reports) || len(c.spares(reports)) > 0:
-		return ""
+		return "" // nothing answers in the member's place, or a successor is available
 	case r.Stopping:
 		return "its process is stopping, and there is no spare: start another process"
 	case r.MachineVersion < c.MachineVersion:

@@ -277,7 +277,7 @@ func (c *Catalog) SpareProblem(reports Reports) string {
 			return fmt.Sprintf("waiting for an answer from %s at %s", m.Label(), m.Address)
 		}
 	}
-	return c.VoterProblem(reports)
+	return c.VoterProblem("", reports)
 }
 
 // HandoverProblem explains why node, whose process is stopping, should keep running, or returns "".

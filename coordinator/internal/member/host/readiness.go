@@ -23,9 +23,6 @@ var (
 // goroutine at a time may call step.
 type readiness struct {
 	catalogs *catalogStore
-	// newStore is set if the store was not a member's at the start. A member that restarts with its
-	// store brings its voters back, so it need not wait for replicas on other members.
-	newStore bool
 
 	waiting atomic.Pointer[error] // nil once the member is ready
 	// caughtUp holds, for each group, the local voter that has completed a linearizable read.
@@ -33,7 +30,7 @@ type readiness struct {
 }
 
 func newReadiness(catalogs *catalogStore) *readiness {
-	r := &readiness{catalogs: catalogs, newStore: !catalogs.id.State().WasAdmitted}
+	r := &readiness{catalogs: catalogs}
 	r.waiting.Store(&errStarting)
 	return r
 }
@@ -57,8 +54,8 @@ func (r *readiness) step(ctx context.Context) (retry bool) {
 	problem := s.Catalog.ReadyProblem(s.Node, s.Store)
 	if s.Catalog.IsSpare(s.Node) {
 		problem = s.Catalog.SpareProblem(r.catalogs.gate.Reports())
-	} else if problem == "" && r.newStore {
-		problem = s.Catalog.VoterProblem(r.catalogs.gate.Reports())
+	} else if problem == "" {
+		problem = s.Catalog.VoterProblem(s.Store, r.catalogs.gate.Reports())
 	}
 	var err error
 	switch {

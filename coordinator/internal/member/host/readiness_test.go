@@ -74,6 +74,11 @@ func TestReadiness_NewMemberWaitsForReplicaElsewhere(t *testing.T) {
 		require.False(t, cl.nodes[5].Health().Spare)
 		require.ErrorContains(t, cl.nodes[5].Health().CatchUpErr, "group 1 to get a new voter")
 
+		cl.stop(5)
+		cl.start(5)
+		time.Sleep(5 * election)
+		require.ErrorContains(t, cl.nodes[5].Health().CatchUpErr, "group 1 to get a new voter", "after a restart")
+
 		blocked.Store(false)
 		cl.waitCaughtUp(5)
 		cl.stop(2)
