@@ -34,8 +34,8 @@ const (
 // a service, with [Coordinator.StartedHandler]. It does not block.
 //
 // A member has started when its own replicas vote and have caught up, however long that takes. It also
-// waits while a group in which it does not vote replaces a lost voter. A spare has started
-// when no member is waiting to be replaced, and a client when it has connected.
+// waits while a group replaces a lost voter, unless it has restarted as a voter of that group. A spare
+// has started when no member is waiting to be replaced, and a client when it has connected.
 //
 // Each also counts as started after one minute in which
 // it could not reach a quorum of every group, so that a fix can be deployed during an outage. A process

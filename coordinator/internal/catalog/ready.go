@@ -41,8 +41,8 @@ func (c *Catalog) ReadyProblem(node NodeID, store StoreID) string {
 	return ""
 }
 
-// VoterProblem names a changing group that a process with the given store must wait for before it counts
-// as started, or returns "". The store is "" for a spare.
+// VoterProblem names a changing group that a process must wait for before it counts as started, or
+// returns "". A member that has restarted passes its store, and a spare or a new member passes "".
 //
 // A process waits for a group that has too few running voters. Otherwise:
 //
@@ -50,15 +50,15 @@ func (c *Catalog) ReadyProblem(node NodeID, store StoreID) string {
 //  2. E takes A's place as a member, but A's replica goes to D. E has no replica to wait for.
 //  3. The rollout kills B before D votes. C alone can never promote D.
 //
-// The group's own voters do not wait for that, because each has made up for the process that was stopped
-// before it. If D fails too, B can thus restart and become ready without waiting for yet another process.
+// A voter of that group does not wait for this after a restart, which leaves the group as it was. Otherwise,
+// if D failed too, B and C could not become ready again although they have a quorum.
 //
 // Every process waits for the removal of an extra voter that is down, which needs only a quorum. Otherwise:
 //
 //  1. A hands over to D, which is promoted. A is killed before its removal.
 //  2. Three voters run, so the new process counts as started, and the rollout kills B.
 //  3. C and D are two of four voters, and can never remove A.
-func (c *Catalog) VoterProblem(store StoreID, reports Reports) string {
+func (c *Catalog) VoterProblem(restarted StoreID, reports Reports) string {
 	runs := func(r Replica) bool { return reports[r.ID.Node()].Store == r.Store }
 	leavingAndDown := func(r Replica) bool { return r.Leaving && !runs(r) }
 	// Nobody waits for a learner that only enlarges its group. But a successor looks the same once the
@@ -71,7 +71,7 @@ func (c *Catalog) VoterProblem(store StoreID, reports Reports) string {
 		if len(voters) > target && slices.ContainsFunc(voters, leavingAndDown) {
 			return fmt.Sprintf("waiting for group %d to remove a voter that is down", groupID(i))
 		}
-		own, _ := g.In(store)
+		own, _ := g.In(restarted)
 		needed := max(target-count(g.Replicas, enlarges), min(target, minReplicas))
 		if !g.Stable() && !own.Voter && count(voters, runs) < needed {
 			return fmt.Sprintf("waiting for group %d to get a new voter", groupID(i))

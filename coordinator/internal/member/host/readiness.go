@@ -23,6 +23,8 @@ var (
 // goroutine at a time may call step.
 type readiness struct {
 	catalogs *catalogStore
+	// restarted is the store with which a member has restarted, or "" if the store is new to the cluster.
+	restarted catalog.StoreID
 
 	waiting atomic.Pointer[error] // nil once the member is ready
 	// caughtUp holds, for each group, the local voter that has completed a linearizable read.
@@ -31,6 +33,9 @@ type readiness struct {
 
 func newReadiness(catalogs *catalogStore) *readiness {
 	r := &readiness{catalogs: catalogs}
+	if s := catalogs.id.State(); s.WasAdmitted {
+		r.restarted = s.Store
+	}
 	r.waiting.Store(&errStarting)
 	return r
 }
@@ -55,7 +60,7 @@ func (r *readiness) step(ctx context.Context) (retry bool) {
 	if s.Catalog.IsSpare(s.Node) {
 		problem = s.Catalog.SpareProblem(r.catalogs.gate.Reports())
 	} else if problem == "" {
-		problem = s.Catalog.VoterProblem(s.Store, r.catalogs.gate.Reports())
+		problem = s.Catalog.VoterProblem(r.restarted, r.catalogs.gate.Reports())
 	}
 	var err error
 	switch {

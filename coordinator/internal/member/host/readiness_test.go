@@ -1,6 +1,7 @@
 package host
 
 import (
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -83,6 +84,36 @@ func TestReadiness_NewMemberWaitsForReplicaElsewhere(t *testing.T) {
 		cl.waitCaughtUp(5)
 		cl.stop(2)
 		cl.waitReady(1, 4)
+	})
+}
+
+// A lost voter's successor is slow, and another new member is promoted first.
+func TestReadiness_OnlyNewVoterWaitsForSuccessor(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		var blocked atomic.Bool
+		defer blocked.Store(false)
+		cl.startGroup()
+		stopWriting := cl.write(1, election/2)
+		time.Sleep(3 * election)
+		stopWriting()
+		blocked.Store(true)
+		cl.stop(3)
+		cl.configure = func(cfg *Config) { cfg.Env.OnApply = blockWhile(&blocked) }
+		cl.start(4)
+		cl.waitFor(func() bool { return cl.nodes[4].HasReplica(1) })
+
+		cl.configure = func(*Config) {}
+		cl.stop(2)
+		cl.start(2)
+		cl.waitCaughtUp(2)
+
+		cl.commitChange(1, catalog.Change{Op: catalog.OpResize, Size: 4})
+		cl.start(5)
+		cl.waitFor(func() bool { return slices.Contains(cl.nodes[1].Membership().Groups[0].Voters, 5) })
+		time.Sleep(2 * election)
+		require.ErrorContains(t, cl.nodes[5].Health().CatchUpErr, "group 1 to get a new voter")
+		blocked.Store(false)
+		cl.waitCaughtUp(5)
 	})
 }
 
