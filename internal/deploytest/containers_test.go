@@ -62,9 +62,18 @@ func uniqueName() string { return "palisade-test-" + strings.ToLower(rand.Text()
 
 func TestContainers_Compose(t *testing.T) {
 	requireContainers(t)
-	global := []string{"compose", "-f", serviceDir + "/compose.yaml", "-p", uniqueName()}
+	project := uniqueName()
+	global := []string{"compose", "-f", serviceDir + "/compose.yaml", "-p", project}
 	compose := func(args ...string) *exec.Cmd { return exec.Command("docker", append(global, args...)...) }
-	t.Cleanup(func() { run(t, compose("--profile=tools", "down", "--volumes", "--rmi=local")) })
+	t.Cleanup(func() {
+		run(t, compose("--profile=tools", "down", "--volumes"))
+		// The --rmi flag would delete the images concurrently. They share their parents, and a
+		// deletion fails if another one has just deleted its parent.
+		images := run(t, exec.Command("docker", "images", "--format={{.Repository}}", project+"-*"))
+		for image := range strings.FieldsSeq(images) {
+			run(t, exec.Command("docker", "rmi", image))
+		}
+	})
 	run(t, compose("up", "--build", "--wait"))
 	eventually(t, func(c *assert.CollectT) {
 		status, err := output(compose("run", "--rm", "palisadectl", "status"))
