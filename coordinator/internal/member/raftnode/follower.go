@@ -26,6 +26,10 @@ import (
 // acknowledged, although they are committed or are being sent again. While they are few,
 // messages take Raft's stream unchanged. A follower that a commit waits for normally has none.
 // Otherwise the entries take a catch-up stream, which delays no heartbeat, one message at a time.
+//
+// One such message can be wasted. C commits an entry, and stops before A has its acknowledgment. A's
+// first message after the restart begins with that entry. Raft ignores a message that begins with a
+// committed entry, and answers with the commit index, so A sends the other entries again.
 
 const (
 	// slowLinkBytesPerSecond is the slowest link on which catching up must cause no election, 1 Mbit/s.

@@ -493,6 +493,7 @@ func TestCatchUp_SlowLink(t *testing.T) {
 		simulate(t, "restart at "+name, func(t *testing.T) {
 			testutil.Integration(t)
 			c := startSlow(t)
+			time.Sleep(election) // the leader receives all acknowledgments
 			c.slow.stop()
 			c.fill(1, overdue)
 			c.limit(bytesPerSecond)
@@ -501,6 +502,22 @@ func TestCatchUp_SlowLink(t *testing.T) {
 			requireOneCopy(t, c, overdue, before)
 		})
 	}
+
+	simulate(t, "lost acknowledgment costs one message", func(t *testing.T) {
+		testutil.Integration(t)
+		c := startSlow(t)
+		time.Sleep(election)
+		c.dropFromSlow.Store(true)
+		c.write()
+		time.Sleep(election / 2)
+		c.slow.stop()
+		c.dropFromSlow.Store(false)
+		c.fill(1, overdue)
+		c.limit(8 * megabit)
+		before := c.sent()
+		require.NoError(t, c.slow.start())
+		requireOneCopy(t, c, overdue, before+catchUpBytes)
+	})
 
 	for name, bytes := range map[string]int{"many overdue bytes": 100 << 10, "few overdue bytes": 9 << 10} {
 		simulate(t, "many groups with "+name, func(t *testing.T) {
