@@ -51,7 +51,8 @@ func (c *Catalog) ReadyProblem(node NodeID, store StoreID) string {
 //  3. The rollout kills B before D votes. C alone can never promote D.
 //
 // A voter of that group does not wait for this after a restart, which leaves the group as it was. Otherwise,
-// if D failed too, B and C could not become ready again although they have a quorum.
+// if D failed too, B and C could not become ready again although they have a quorum. A new voter does wait:
+// if E takes over from B while D is still a learner, only C and E run, and the rollout must not kill C.
 //
 // Every process waits for the removal of an extra voter that is down, which needs only a quorum. Otherwise:
 //
@@ -62,8 +63,8 @@ func (c *Catalog) VoterProblem(restarted StoreID, reports Reports) string {
 	runs := func(r Replica) bool { return reports[r.ID.Node()].Store == r.Store }
 	leavingAndDown := func(r Replica) bool { return r.Leaving && !runs(r) }
 	// Nobody waits for a learner that only enlarges its group. But a successor looks the same once the
-	// voter that it replaces has been removed, because that clears Replaces. So a group always needs
-	// minReplicas voters, which survive the loss of one.
+	// voter that it replaces has been removed, because that clears Replaces. So a group needs at least
+	// minReplicas voters, which survive the loss of one, unless its target is smaller.
 	enlarges := func(r Replica) bool { return !r.Voter && !r.Leaving && r.Replaces == 0 }
 	target := c.replicaCount()
 	for i, g := range c.Groups {
