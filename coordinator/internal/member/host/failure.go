@@ -11,6 +11,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/internal/osutil"
 )
 
 // isFatal reports whether err means that this process must not take locks, as opposed to an error
@@ -30,10 +31,11 @@ func isFatal(err error) bool {
 // The log is not reopened either. The disk may fail again at once, and each cycle would cost
 // the groups an election. The application decides when to restart; see Coordinator.Live.
 func (h *Host) stopReplicas(cause error) {
+	in := h.current.Load()
 	if h.ctx.Err() != nil {
+		in.recordLateFailure(cause)
 		return
 	}
-	in := h.current.Load()
 	cause = directoryError(h.cfg.Dir, cause)
 	err := fmt.Errorf("%w: %w", protocol.ErrStorageFailed, cause)
 	if !h.storage.Set(err) {
@@ -48,7 +50,7 @@ func (h *Host) stopReplicas(cause error) {
 	h.log.Error("storage failed; continuing through the other members until this process is restarted", "cause", cause.Error())
 }
 
-// unreportedFailure returns the error with which Close reports a storage failure. stopReplicas ignores
+// unreportedFailure returns the error with which Close reports a storage failure. stopReplicas only records
 // one that occurs after Disconnect or during Close, so the application would otherwise not learn of it.
 // The result is nil if cause is nil, or if stopReplicas has reported a failure, which cause only repeats.
 func (h *Host) unreportedFailure(cause error) error {
@@ -64,19 +66,27 @@ func (in *incarnation) hasOtherMembers() bool {
 	return in.host.published.Load() && in.id.State().Replaceable()
 }
 
-// ioFailure returns the error of the operating system with which the replicas have failed, or nil.
-// A missing file does not count, because an application may delete the data of a closing member.
+// recordLateFailure keeps an I/O error of a stopping incarnation, so that Host.Close can report it.
+// A shortage does not count: the stop has only ended the wait for disk space or file descriptors.
+func (in *incarnation) recordLateFailure(err error) {
+	if isIOError(err) && !osutil.IsShortage(err) {
+		in.lateFailure.Set(err)
+	}
+}
+
+// ioFailure returns the I/O error with which the replicas have failed, or else the late failure, or nil.
 func (in *incarnation) ioFailure() error {
-	node := in.raft.node()
-	if node == nil {
-		return nil
+	if node := in.raft.node(); node != nil && isIOError(node.Failure()) {
+		return node.Failure()
 	}
-	err := node.Failure()
+	return in.lateFailure.Err()
+}
+
+// isIOError reports whether err comes from the operating system. A missing file does not count,
+// because an application may delete the data of a closing member.
+func isIOError(err error) bool {
 	var errno syscall.Errno
-	if !errors.As(err, &errno) || errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	return err
+	return errors.As(err, &errno) && !errors.Is(err, fs.ErrNotExist)
 }
 
 // abandonedDirs maps the path of each data directory that stays locked after Close to its

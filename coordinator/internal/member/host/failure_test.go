@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
@@ -138,6 +139,26 @@ func TestStorageFailure_AfterDisconnectIsReportedByClose(t *testing.T) {
 		err := n.Close()
 		require.ErrorIs(t, err, protocol.ErrStorageFailed)
 		require.ErrorIs(t, err, syscall.EIO)
+	})
+}
+
+func TestStorageFailure_IdentityFileAfterDisconnect(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.peers = []nodeID{1}
+		cl.start(1)
+		cl.waitReady(1)
+		path := filepath.Join(cl.store(1), "identity.json")
+		n := cl.nodes[1]
+		delete(cl.nodes, 1)
+		n.Disconnect()
+		synctest.Wait() // for updates in progress
+
+		require.NoError(t, os.Remove(path))
+		require.NoError(t, os.Mkdir(path, 0o700))
+		cause := n.in().mark(func(*datadir.State) {})
+		err := n.Close()
+		require.ErrorIs(t, err, protocol.ErrStorageFailed)
+		require.ErrorIs(t, err, cause)
 	})
 }
 

@@ -411,10 +411,10 @@ func (h *Host) Close() error {
 	if abandoned {
 		abandonedDirs.Store(h.cfg.Dir, abandonedDir{identity: in.id, cause: err})
 	}
-	err = h.unreportedFailure(cmp.Or(err, in.ioFailure()))
 	if h.cfg.Endpoint != nil {
 		h.cfg.Endpoint.Close() // waits for the calls of h.serve, which write the identity file
 	}
+	err = h.unreportedFailure(cmp.Or(err, in.ioFailure()))
 	if abandoned {
 		return err
 	}

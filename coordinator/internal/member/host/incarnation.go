@@ -23,6 +23,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/internal/osutil"
+	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -52,6 +53,7 @@ type incarnation struct {
 
 	needsRestart chan struct{}         // asks Host.run for a new incarnation; notified by discard and postpone
 	postponed    atomic.Pointer[error] // set by postpone
+	lateFailure  *pebbleutil.Latch     // set by recordLateFailure
 	close        func() error          // calls release once
 
 	unstoredMark atomic.Pointer[func(*datadir.State)] // set by discard if Host.restart must store the mark
@@ -68,6 +70,7 @@ func (h *Host) newIncarnation(id *datadir.Identity) (*incarnation, error) {
 		return nil, errors.Join(err, id.Close())
 	}
 	in := &incarnation{host: h, cfg: cfg, log: h.log, id: id, shortage: h.shortage, needsRestart: make(chan struct{}, 1)}
+	in.lateFailure = pebbleutil.NewLatch()
 	in.close = sync.OnceValue(in.release)
 	in.createParts()
 	id.OnFailure = in.fail
@@ -310,7 +313,7 @@ func (in *incarnation) health() protocol.Health {
 func (in *incarnation) fail(err error) {
 	switch {
 	case in.loops.ctx.Err() != nil:
-		// The incarnation is already stopping.
+		in.recordLateFailure(err)
 	case errors.Is(err, protocol.ErrRolledBack) && in.id.State().Replaceable():
 		in.log.Warn("cannot use the store", "cause", err)
 		in.discard(func(s *datadir.State) { s.Discard = datadir.RolledBack })
