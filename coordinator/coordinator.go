@@ -321,7 +321,7 @@ func (c *Coordinator) drain(ctx context.Context) error {
 // Close returns within member.Config.MaxCloseDuration. If a member has not stopped by then,
 // for example because its disk is full, Close cuts it off from the cluster and returns
 // an error. The stop continues in the background, and the data directory stays locked
-// until it completes.
+// until it completes. If the disk fails during the stop, the error wraps member.ErrStorageFailed.
 //
 // Repeated calls return the result of the first.
 func (c *Coordinator) Close() error {

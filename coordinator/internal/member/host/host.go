@@ -414,6 +414,7 @@ func (h *Host) Close() error {
 	if h.cfg.Endpoint != nil {
 		h.cfg.Endpoint.Close() // waits for the calls of h.serve, which write the identity file
 	}
+	// This follows Endpoint.Close. Otherwise, one of those writes could fail after the check.
 	err = h.unreportedFailure(cmp.Or(err, in.ioFailure()))
 	if abandoned {
 		return err

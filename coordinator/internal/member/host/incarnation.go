@@ -313,6 +313,7 @@ func (in *incarnation) health() protocol.Health {
 func (in *incarnation) fail(err error) {
 	switch {
 	case in.loops.ctx.Err() != nil:
+		// The incarnation is already stopping.
 		in.recordLateFailure(err)
 	case errors.Is(err, protocol.ErrRolledBack) && in.id.State().Replaceable():
 		in.log.Warn("cannot use the store", "cause", err)
