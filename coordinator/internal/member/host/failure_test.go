@@ -115,51 +115,44 @@ func TestStorageFailure_SoleMemberStops(t *testing.T) {
 }
 
 func TestStorageFailure_AfterDisconnectIsReportedByClose(t *testing.T) {
-	withCluster(t, func(t *testing.T, cl *cluster) {
-		var failing atomic.Bool
-		cl.peers = []nodeID{1}
-		cl.configure = func(cfg *Config) {
-			fs := pebbletest.FailIf(nosync.PebbleFS, syscall.EIO, func(errorfs.Op) bool { return failing.Load() })
-			cfg.Env.FileSystems = FileSystems{Log: fs}
-		}
-		cl.start(1)
-		cl.waitReady(1)
-		n := cl.nodes[1]
-		delete(cl.nodes, 1)
-		n.Disconnect()
+	for _, file := range []string{"log", "identity"} {
+		t.Run(file, func(t *testing.T) {
+			withCluster(t, func(t *testing.T, cl *cluster) {
+				var failing atomic.Bool
+				cl.peers = []nodeID{1}
+				cl.configure = func(cfg *Config) {
+					fs := pebbletest.FailIf(nosync.PebbleFS, syscall.EIO, func(errorfs.Op) bool { return failing.Load() })
+					cfg.Env.FileSystems = FileSystems{Log: fs}
+				}
+				cl.start(1)
+				cl.waitReady(1)
+				n := cl.nodes[1]
+				delete(cl.nodes, 1)
+				n.Disconnect()
 
-		failing.Store(true)
-		raft := n.in().raft.node()
-		cl.waitFor(func() bool {
-			_ = raft.Commit(t.Context(), catalog.StorageGroup) // causes a log write
-			return raft.Failure() != nil
+				var cause error = syscall.EIO
+				if file == "log" {
+					failing.Store(true)
+					raft := n.in().raft.node()
+					cl.waitFor(func() bool {
+						_ = raft.Commit(t.Context(), catalog.StorageGroup) // causes a log write
+						return raft.Failure() != nil
+					})
+					failing.Store(false)
+				} else {
+					synctest.Wait() // for updates in progress
+					path := filepath.Join(n.in().id.Path, "identity.json")
+					require.NoError(t, os.Remove(path))
+					require.NoError(t, os.Mkdir(path, 0o700))
+					cause = n.in().mark(func(*datadir.State) {})
+				}
+				require.NoError(t, n.Health().StorageErr)
+				err := n.Close()
+				require.ErrorIs(t, err, protocol.ErrStorageFailed)
+				require.ErrorIs(t, err, cause)
+			})
 		})
-		failing.Store(false)
-		require.NoError(t, n.Health().StorageErr)
-		err := n.Close()
-		require.ErrorIs(t, err, protocol.ErrStorageFailed)
-		require.ErrorIs(t, err, syscall.EIO)
-	})
-}
-
-func TestStorageFailure_IdentityFileAfterDisconnect(t *testing.T) {
-	withCluster(t, func(t *testing.T, cl *cluster) {
-		cl.peers = []nodeID{1}
-		cl.start(1)
-		cl.waitReady(1)
-		path := filepath.Join(cl.store(1), "identity.json")
-		n := cl.nodes[1]
-		delete(cl.nodes, 1)
-		n.Disconnect()
-		synctest.Wait() // for updates in progress
-
-		require.NoError(t, os.Remove(path))
-		require.NoError(t, os.Mkdir(path, 0o700))
-		cause := n.in().mark(func(*datadir.State) {})
-		err := n.Close()
-		require.ErrorIs(t, err, protocol.ErrStorageFailed)
-		require.ErrorIs(t, err, cause)
-	})
+	}
 }
 
 // The second member of a cluster has no replica, so it cannot serve the first.
