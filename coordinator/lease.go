@@ -140,7 +140,7 @@ func (l *Lease) EnsureRemaining(ctx context.Context, d time.Duration) error {
 //
 // Release returns the context's error if ctx is done before the commit, and
 // [ErrUnavailable] if one TTL passes first. In both cases the release continues
-// in the background.
+// in the background. It returns [ErrClosed] if the coordinator stops before the commit.
 //
 // ctx may derive from [Lease.Context] or [Lease.Bind], although Release itself
 // cancels those contexts. The wait is then limited by ctx's deadline and by the

@@ -82,7 +82,7 @@ func (r *run) startCanaries() (canaries []*canary) {
 		p.reliedUntil = make(chan time.Time, 1)
 		go func() {
 			until := p.process.relyOn(callCtx, p.lease)
-			if p.process.terminated.Load() {
+			if p.process.ShutdownDeadline.Load() != nil {
 				// Shutdown would wait for the lease, which would hide a handover that ends too early.
 				_ = p.lease.ReleaseAsync()
 				until = time.Time{} // a release has no lock-delay

@@ -197,13 +197,14 @@ func (r *run) terminate(n *node, keepVolume bool) {
 	r.members = without(r.members, n)
 	r.terminating = append(r.terminating, n)
 	p := n.process
-	p.terminated.Store(true)
+	deadline := time.Now().Add(gracePeriod)
+	p.ShutdownDeadline.Store(&deadline)
 	r.beginExit(p)
 	if p.cancelWorkers != nil {
 		p.cancelWorkers()
 	}
 	go func() {
-		ctx, cancel := context.WithTimeout(r.ctx, gracePeriod)
+		ctx, cancel := context.WithDeadline(r.ctx, deadline)
 		defer cancel()
 		err := p.Coordinator.Shutdown(ctx) // a scenario's lease or a full disk can make it fail
 		r.logf("  %v has exited: %v", n, err)

@@ -55,11 +55,11 @@ type process struct {
 	*workload.Process
 	*instance
 	// Coordinator is that of both embedded types.
-	Coordinator        *coordinator.Coordinator
-	maxCloseDuration   time.Duration
-	exiting            chan struct{} // closed when a crash or close begins
-	closeFailed        bool          // Close timed out, and the stop continues in the background
-	terminated, exited atomic.Bool   // run.terminate has called Shutdown, and that has returned
+	Coordinator      *coordinator.Coordinator
+	maxCloseDuration time.Duration
+	exiting          chan struct{} // closed when a crash or close begins
+	closeFailed      bool          // Close timed out, and the stop continues in the background
+	exited           atomic.Bool   // the call of Shutdown by run.terminate has returned
 
 	cancelWorkers context.CancelFunc // nil unless workers are running
 	workers       sync.WaitGroup

@@ -47,6 +47,8 @@ type Process struct {
 	// Overloading is set while a client also makes more calls than the cluster can commit. Their releases
 	// wait behind later acquires, so their leases can use up the client's quota.
 	Overloading atomic.Bool
+	// ShutdownDeadline is set if Shutdown is called while workers run. It is the deadline of that call.
+	ShutdownDeadline atomic.Pointer[time.Time]
 
 	names atomic.Uint64
 }
