@@ -32,18 +32,12 @@ func (internals) SingleHolder() AcquireOption {
 func (internals) MarkInterrupted(l *Lease) { l.s.markInterrupted() }
 
 // ResolveOptions reads acquire options, which are opaque.
-func (in internals) ResolveOptions(keys []string, opts []AcquireOption) (access []Access, ttl, minHold, lockDelay time.Duration, cached bool) {
+func (in internals) ResolveOptions(keys []string, opts []AcquireOption) (access []Access, ttl, minHold, lockDelay time.Duration, cached, try bool) {
 	r, _ := in.c.newRequest("", keys, false, opts) // the acquire call returns the same error
 	for _, key := range keys {
 		access = append(access, r.access(key))
 	}
-	return access, r.ttl, r.minHold, r.lockDelay, r.hasCache
-}
-
-// IsTry reports whether opts keep a request from queuing.
-func (in internals) IsTry(opts []AcquireOption) bool {
-	r, _ := in.c.newRequest("", nil, false, opts)
-	return r.try
+	return access, r.ttl, r.minHold, r.lockDelay, r.hasCache, r.try
 }
 
 // EndsDelay reports whether opts include WithEndDelay.

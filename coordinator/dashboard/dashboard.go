@@ -62,6 +62,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 )
 
 // Options configures a [Dashboard]. The zero value is ready to use.
@@ -101,14 +102,7 @@ type attachment struct {
 }
 
 // done reports whether the node has closed or stopped.
-func (a *attachment) done() bool {
-	select {
-	case <-a.node.Done():
-		return true
-	default:
-		return false
-	}
-}
+func (a *attachment) done() bool { return wait.IsClosed(a.node.Done()) }
 
 // New returns a Dashboard. Add it to the configuration's Observers before Open or Connect.
 func New(o Options) *Dashboard {

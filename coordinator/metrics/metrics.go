@@ -32,6 +32,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -325,7 +326,7 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 	}
 	status := s.node.Status()
 	gauge(requests, float64(status.Requests))
-	gauge(up, boolToFloat(!isDone(s.node)))
+	gauge(up, boolToFloat(!wait.IsClosed(s.node.Done())))
 	gauge(ready, boolToFloat(s.node.Ready() == nil))
 	gauge(stopped, boolToFloat(status.Err != nil))
 	gauge(isClient, boolToFloat(status.Client != ""))
@@ -358,7 +359,7 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 	}
 	// A member that has stopped its replicas hears nothing more from its peers. Its outdated view
 	// would suppress alerts.
-	if status.Member.Admitted && status.Member.StorageErr == nil && !isDone(s.node) {
+	if status.Member.Admitted && status.Member.StorageErr == nil && !wait.IsClosed(s.node.Done()) {
 		collectMembership(cluster, gauge)
 		for action, n := range cluster.AutoRepair.Totals {
 			total(repairs, n, string(action))
@@ -432,15 +433,6 @@ func collectMembership(info admin.Cluster, gauge func(*prometheus.Desc, float64,
 func needsReplacement(s coordinator.Status, cluster admin.Cluster) bool {
 	listed := cluster.Version > 0 && slices.ContainsFunc(cluster.Members, func(m admin.Member) bool { return m.ID == s.NodeID })
 	return listed && errors.Is(s.Member.Err, coordinator.ErrNotMember) || errors.Is(s.Err, protocol.ErrRolledBack)
-}
-
-func isDone(c *coordinator.Coordinator) bool {
-	select {
-	case <-c.Done():
-		return true
-	default:
-		return false
-	}
 }
 
 func boolToFloat(b bool) float64 {

@@ -250,11 +250,12 @@ type call struct {
 
 // request describes an acquire. The keys must be sorted and distinct.
 func (c *Client) request(kind Kind, keys []string, opts []coordinator.AcquireOption) Record {
-	if bridge.Of(c.coordinator).IsTry(opts) {
-		kind = Try
-	}
 	r := Record{Kind: kind, Keys: keys, Process: c.process, Name: bridge.Of(c.coordinator).EvictableName()}
-	r.Access, r.TTL, r.MinHold, r.LockDelay, r.Cached = bridge.Of(c.coordinator).ResolveOptions(keys, opts)
+	var try bool
+	r.Access, r.TTL, r.MinHold, r.LockDelay, r.Cached, try = bridge.Of(c.coordinator).ResolveOptions(keys, opts)
+	if try {
+		r.Kind = Try
+	}
 	if !slices.ContainsFunc(r.Access, func(a coordinator.Access) bool { return a.Mode != coordinator.ModeExclusive }) {
 		r.Access = nil
 	}

@@ -50,15 +50,6 @@ func (p *canary) callID() string  { return p.freeKey + "/call" }
 // running reports whether the canary's process has not stopped.
 func (p *canary) running() bool { return p.process == p.node.process }
 
-func (p *canary) returned() bool {
-	select {
-	case <-p.done:
-		return true
-	default:
-		return false
-	}
-}
-
 // startCanaries starts a canary in every process.
 func (r *run) startCanaries() (canaries []*canary) {
 	for _, n := range r.nodes() {
@@ -209,7 +200,7 @@ func (r *run) checkRevoked(p *canary) {
 	}
 	r.reached.add("revoked waiters checked", 1)
 	wait.For(r.ctx, p.done, r.progressTimeout())
-	require.True(r.t, p.returned(), "the revoked call of %v is still waiting", p.node)
+	require.True(r.t, wait.IsClosed(p.done), "the revoked call of %v is still waiting", p.node)
 	if p.err != nil {
 		require.ErrorIs(r.t, p.err, coordinator.ErrRevoked, "the revoked call of %v", p.node)
 		return
@@ -221,13 +212,13 @@ func (r *run) checkRevoked(p *canary) {
 // checkGranted releases the blocker, and checks that the call stops waiting. During the faults,
 // the call may have lost its first key or its place in the queue, and started again.
 func (r *run) checkGranted(p *canary) {
-	if p.returned() {
+	if wait.IsClosed(p.done) {
 		return
 	}
 	r.reached.add("waiting calls granted", 1)
 	_ = p.blocker.ReleaseAsync() // it may be lost
 	wait.For(r.ctx, p.done, r.progressTimeout())
-	require.True(r.t, p.returned(), "the call of %v is waiting for free keys", p.node)
+	require.True(r.t, wait.IsClosed(p.done), "the call of %v is waiting for free keys", p.node)
 }
 
 // checkLockDelay checks that the key of a lost lease is still locked, unless its lock-delay may
@@ -256,7 +247,7 @@ func (r *run) checkLookup(p *canary) {
 	}
 	info := r.lookUp(p, p.blockedKey, p.callID())
 	synctest.Wait() // a call that has just failed returns
-	if !p.returned() {
+	if !wait.IsClosed(p.done) {
 		require.NotEqual(r.t, coordinator.RequestAbsent, info.State, "the waiting call of %v", p.node)
 	}
 }

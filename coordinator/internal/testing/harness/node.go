@@ -8,6 +8,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 )
@@ -167,14 +168,7 @@ func (p *Pending) Err() error {
 }
 
 // Returned reports whether the call has returned.
-func (p *Pending) Returned() bool {
-	select {
-	case <-p.done:
-		return true
-	default:
-		return false
-	}
-}
+func (p *Pending) Returned() bool { return wait.IsClosed(p.done) }
 
 // RequireBlocked asserts that the call has not returned.
 func (p *Pending) RequireBlocked() {
