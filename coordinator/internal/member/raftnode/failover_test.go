@@ -62,6 +62,13 @@ func TestFailover(t *testing.T) {
 		time.Sleep(election)
 		c.requireFastFailover(leader)
 	})
+	simulate(t, "campaign does not wait for a silent voter", func(t *testing.T) {
+		c := start(t, 5)
+		time.Sleep(time.Second)
+		c.other(c.leader(1)).stop()
+		time.Sleep(time.Second)
+		c.requireFastFailover(c.leader(1))
+	})
 	simulate(t, "lowest ID lags", func(t *testing.T) {
 		c := start(t, 3)
 		leader := c.leader(1)

@@ -98,8 +98,9 @@ type Action struct {
 const (
 	stepDivisor   = 500 // between steps
 	resendDivisor = 50  // between copies of a suspicion
-	graceDivisor  = 25  // for the remaining suspicions, and for an election to finish
+	graceDivisor  = 25  // for an election to finish
 	expiryDivisor = 10  // until a received suspicion expires
+	waitDivisor   = 8   // for the suspicions beyond a majority
 )
 
 // StepInterval returns the time between calls to Step while Suspects is true.
@@ -208,5 +209,12 @@ func (d *Detector) shouldCampaign(now time.Time, peers, unreachable []catalog.Re
 	// A voter whose suspicion has not arrived may be the better candidate, and may have a
 	// majority of its own. If both campaigned, they would split the vote. So wait for all
 	// reachable voters, but only briefly, because one of them may never suspect the leader.
-	return complete || now.Sub(d.round.majority) >= d.election/graceDivisor
+	//
+	// The wait exceeds the default silence.PingInterval, with a margin for jitter. Otherwise:
+	//
+	//  1. Leader A is cut off. Its last ping reaches B and C, but not D and E.
+	//  2. D and E find A silent. B and C do so one interval later, and each then has a majority.
+	//  3. B and C are far apart, so each campaigns before the other's suspicion arrives. All groups
+	//     share the pings, so the vote can split in every group that A led.
+	return complete || now.Sub(d.round.majority) >= d.election/waitDivisor
 }

@@ -9,11 +9,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/silence"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 const (
 	electionMillis = 1000
+	waitMillis     = 125 // see waitDivisor
 	firstTerm      = 5
 )
 
@@ -135,18 +137,19 @@ func (m *model) campaign(c *replica) {
 func TestModel_DeadLeaderIsReplaced(t *testing.T) {
 	simulate(t, func(m *model) string {
 		deadline, lateEntries := 35, m.IntN(2) == 0
+		wait := 0 // in each election, for a dead voter that seems reachable
 		var unreachable []catalog.ReplicaID
 		for _, r := range m.followers[m.quorum:] {
 			if r.dead = m.IntN(3) == 0; r.dead && m.IntN(2) == 0 {
 				unreachable = append(unreachable, r.self)
 			} else if r.dead {
-				deadline = 75
+				wait = waitMillis
 			}
 		}
 		for _, r := range m.followers {
 			r.Unreachable, r.busyUntil = unreachable, m.IntN(20)
 			if lateEntries {
-				deadline = 200
+				deadline = 120 + wait // for a second election
 				m.soon(r, func() {
 					if entries := m.Uint64N(3); r.Term == firstTerm { // Raft rejects them in a later term
 						r.Log.Index += entries
@@ -156,13 +159,27 @@ func TestModel_DeadLeaderIsReplaced(t *testing.T) {
 		}
 		m.disconnect(m.learner)
 		m.disconnect(m.followers...)
-		if m.run(deadline); !m.elected {
-			return fmt.Sprintf("no leader after %d ms; campaigns: %v", deadline, m.campaigns)
+		if m.run(deadline + wait); !m.elected {
+			return fmt.Sprintf("no leader after %d ms; campaigns: %v", m.now, m.campaigns)
 		}
-		m.run(100)
+		m.run(2 * waitMillis)
 		// A second election is allowed only if the first ranking was outdated.
 		if c := m.campaigns; c[firstTerm+1] > 1 || c[firstTerm+2] > 1 || len(c) > 2 || len(c) > 1 && !lateEntries {
 			return fmt.Sprint("too many campaigns: ", c)
+		}
+		return ""
+	})
+}
+
+// One voter has received one more ping from the leader than the others; see shouldCampaign.
+func TestModel_CampaignWaitsForLateVoter(t *testing.T) {
+	const jitter = 45 * time.Millisecond
+	lag := silence.PingInterval(electionMillis*time.Millisecond) + jitter
+	simulate(t, func(m *model) string {
+		m.disconnect(m.followers[1:]...)
+		m.run(int(lag.Milliseconds()))
+		if len(m.campaigns) > 0 {
+			return fmt.Sprint("campaigns without the late voter: ", m.campaigns)
 		}
 		return ""
 	})
@@ -203,7 +220,7 @@ func TestModel_HealthyLeaderIsKept(t *testing.T) {
 			simulate(t, func(m *model) string {
 				prepare(m, m.followers[0])
 				m.disconnect(m.followers[1:m.quorum]...)
-				if m.run(100); len(m.campaigns) > 0 || len(m.senders) == 0 {
+				if m.run(2 * waitMillis); len(m.campaigns) > 0 || len(m.senders) == 0 {
 					return fmt.Sprintf("%d senders; campaigns: %v", len(m.senders), m.campaigns)
 				}
 				return ""
