@@ -31,7 +31,7 @@ func (internals) SingleHolder() AcquireOption {
 // MarkInterrupted makes the lock-delay of l apply even after Release, as it does after a panic in Do.
 func (internals) MarkInterrupted(l *Lease) { l.s.markInterrupted() }
 
-// ResolveOptions reads acquire options, which are opaque.
+// ResolveOptions reads acquire options, which are opaque. try is set if they keep a request from queuing.
 func (in internals) ResolveOptions(keys []string, opts []AcquireOption) (access []Access, ttl, minHold, lockDelay time.Duration, cached, try bool) {
 	r, _ := in.c.newRequest("", keys, false, opts) // the acquire call returns the same error
 	for _, key := range keys {

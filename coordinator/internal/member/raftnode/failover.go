@@ -116,8 +116,8 @@ func (l *failoverLoop) state(r *replica) (s failover.State, suspects bool) {
 		if peer.Voter {
 			s.Voters = append(s.Voters, peer.ID)
 		}
-		// A voter that is cut off together with the leader is silent before it is unreachable.
-		// Waiting for its suspicion would only delay the campaign.
+		// A voter that is cut off together with the leader becomes silent before Config.Unreachable
+		// reports it. Waiting for its suspicion would only delay the campaign.
 		if peer.ID != r.id && (l.health.unreachable(peer.ID) || !l.pinger.silentSince(peer.ID.Node()).IsZero()) {
 			s.Unreachable = append(s.Unreachable, peer.ID)
 		}

@@ -64,9 +64,9 @@ func TestFailover(t *testing.T) {
 	})
 	simulate(t, "campaign does not wait for a silent voter", func(t *testing.T) {
 		c := start(t, 5)
-		time.Sleep(time.Second)
+		time.Sleep(time.Second) // all streams open
 		c.other(c.leader(1)).stop()
-		time.Sleep(time.Second)
+		time.Sleep(time.Second) // the others find it silent
 		c.requireFastFailover(c.leader(1))
 	})
 	simulate(t, "lowest ID lags", func(t *testing.T) {

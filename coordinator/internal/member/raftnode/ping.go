@@ -16,7 +16,7 @@ import (
 // heartbeat, a ping waits neither for the disk nor for Dragonboat. Pings have three purposes:
 //
 //   - A peer from which nothing arrives is silent; see silence.Peer. If it leads, failoverLoop
-//     replaces it.
+//     replaces it. Otherwise failoverLoop does not wait for its suspicion.
 //   - They carry the samples and round-trip times for latencyMonitor.
 //   - They keep the streams between followers open. A dial takes three round trips, and an election
 //     only two. Suppose that B campaigns and dials C, and that C then dials B to answer. With 280 ms

@@ -210,11 +210,11 @@ func (d *Detector) shouldCampaign(now time.Time, peers, unreachable []catalog.Re
 	// majority of its own. If both campaigned, they would split the vote. So wait for all
 	// reachable voters, but only briefly, because one of them may never suspect the leader.
 	//
-	// The wait exceeds the default silence.PingInterval, with a margin for jitter. Otherwise:
+	// The wait exceeds silence.PingInterval if the election timeout is above 560 ms. If it does not:
 	//
 	//  1. Leader A is cut off. Its last ping reaches B and C, but not D and E.
-	//  2. D and E find A silent. B and C do so one interval later, and each then has a majority.
-	//  3. B and C are far apart, so each campaigns before the other's suspicion arrives. All groups
-	//     share the pings, so the vote can split in every group that A led.
+	//  2. D and E find A silent. B and C do so one interval later. All four are far apart.
+	//  3. The suspicions of D and E arrive, and give both B and C a majority. Each campaigns, because
+	//     the other's suspicion arrives one interval later. That happens in every group that A led.
 	return complete || now.Sub(d.round.majority) >= d.election/waitDivisor
 }

@@ -149,7 +149,7 @@ func TestModel_DeadLeaderIsReplaced(t *testing.T) {
 		for _, r := range m.followers {
 			r.Unreachable, r.busyUntil = unreachable, m.IntN(20)
 			if lateEntries {
-				deadline = 120 + wait // for a second election
+				deadline = 120 + wait // includes a second election, with its own wait
 				m.soon(r, func() {
 					if entries := m.Uint64N(3); r.Term == firstTerm { // Raft rejects them in a later term
 						r.Log.Index += entries
@@ -173,7 +173,7 @@ func TestModel_DeadLeaderIsReplaced(t *testing.T) {
 
 // One voter has received one more ping from the leader than the others; see shouldCampaign.
 func TestModel_CampaignWaitsForLateVoter(t *testing.T) {
-	const jitter = 45 * time.Millisecond
+	const jitter = 45 * time.Millisecond // 5% of three round trips of 300 ms
 	lag := silence.PingInterval(electionMillis*time.Millisecond) + jitter
 	simulate(t, func(m *model) string {
 		m.disconnect(m.followers[1:]...)
