@@ -188,6 +188,7 @@ func TestProblems_Cluster(t *testing.T) {
 		if runtime.GOOS == "windows" {
 			t.Skip("open files cannot be deleted")
 		}
+		synctest.Wait() // RemoveAll fails if the member creates a file meanwhile
 		require.NoError(t, os.RemoveAll(s.Node(1).Dir()))
 		s.awaitProblems(1, "Storage failed")
 		require.Contains(t, s.awaitProblems(2, "A member needs attention"), "node-1 has stopped its replicas")

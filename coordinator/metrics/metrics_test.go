@@ -349,6 +349,7 @@ func TestMetrics_StorageFailureHidesOutdatedView(t *testing.T) {
 		require.Contains(t, scrape(t, m), "group_spare_voters 1")
 		require.Contains(t, scrape(t, m), "peer_reachable node-1")
 
+		synctest.Wait() // RemoveAll fails if the member creates a file meanwhile
 		require.NoError(t, os.RemoveAll(c.Node(3).Dir()))
 		require.NoError(t, c.Await(ctx, "the failure", func() bool { return scrape(t, m)["storage_failed"] == 1 }))
 		require.NotContains(t, scrape(t, m), "group_spare_voters 1")

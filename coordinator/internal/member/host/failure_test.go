@@ -68,6 +68,7 @@ func TestStorageFailure_DeletedDirectory(t *testing.T) {
 		cl.start(1, 2, 3)
 		cl.waitReady(1, 2, 3)
 		time.Sleep(30 * election) // until the group writes nothing
+		synctest.Wait()           // RemoveAll fails if the member creates a file meanwhile
 		require.NoError(t, os.RemoveAll(cl.dir(1)))
 		require.ErrorIs(t, cl.waitStorageErr(1), os.ErrNotExist)
 		cl.waitReady(2, 3)
@@ -108,6 +109,7 @@ func TestStorageFailure_SoleMemberStops(t *testing.T) {
 		cl.peers = []nodeID{1}
 		cl.start(1)
 		cl.waitReady(1)
+		synctest.Wait() // RemoveAll fails if the member creates a file meanwhile
 		require.NoError(t, os.RemoveAll(cl.dir(1)))
 		cl.waitFor(func() bool { return cl.nodes[1].failure() != nil })
 		require.ErrorIs(t, cl.nodes[1].failure(), protocol.ErrStorageFailed)
@@ -162,6 +164,7 @@ func TestStorageFailure_SoleVoterStops(t *testing.T) {
 		cl.start(1, 2)
 		cl.resize(1, 3)
 		cl.waitCaughtUp(2)
+		synctest.Wait() // RemoveAll fails if the member creates a file meanwhile
 		require.NoError(t, os.RemoveAll(cl.dir(1)))
 		cl.waitFor(func() bool { return cl.nodes[1].failure() != nil })
 		require.ErrorIs(t, cl.nodes[1].failure(), protocol.ErrStorageFailed)
@@ -203,6 +206,7 @@ func TestStorageFailure_AbandonedDirectoryStaysLocked(t *testing.T) {
 		cl.waitReady(1, 2, 3)
 		snapshots, err := filepath.Glob(filepath.Join(cl.store(1), datadir.RaftDir, "replicas/*/snapshot-part-*/*"))
 		require.NoError(t, err)
+		synctest.Wait() // RemoveAll fails if the member creates a file meanwhile
 		require.NoError(t, os.RemoveAll(snapshots[0]))
 		require.NoError(t, os.WriteFile(snapshots[0], nil, 0o600))
 		cl.waitFor(func() bool {

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -125,10 +126,7 @@ func newSlowSnapshots() *slowSnapshots {
 // Create implements vfs.FS.
 func (f *slowSnapshots) Create(name string) (vfs.File, error) {
 	if strings.HasSuffix(name, ".gbsnap") {
-		select {
-		case f.begun <- struct{}{}:
-		default:
-		}
+		wait.Notify(f.begun)
 		<-f.held
 	}
 	return f.FS.Create(name)

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
@@ -184,6 +185,7 @@ func TestFailure_SnapshotDirectoryIsDeleted(t *testing.T) {
 		p := start(t, 1, shortLog(), v.option(func(*Config) {})).first()
 		p.compactLog()
 		time.Sleep(election)
+		synctest.Wait() // RemoveAll fails if the member creates a file meanwhile
 		require.NoError(t, os.RemoveAll(filepath.Dir(filepath.Dir(p.snapshotPath()))))
 		require.ErrorIs(t, v.await(p), os.ErrNotExist)
 	})
@@ -332,6 +334,7 @@ func TestFailure_SendingSnapshot(t *testing.T) {
 		snapshot := p.node.replica(1).raftLog.Snapshot()
 		p.compactLog()
 		time.Sleep(election)
+		synctest.Wait() // RemoveAll fails if the member creates a file meanwhile
 		require.NoError(t, os.RemoveAll(filepath.Dir(filepath.Dir(snapshot.Filepath))))
 		require.NoError(t, snapshot.Unref())
 		require.ErrorIs(t, p.node.Failure(), os.ErrNotExist)

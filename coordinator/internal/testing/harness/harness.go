@@ -27,6 +27,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
@@ -153,11 +154,7 @@ func Release(t testing.TB, h Handle) {
 func RequireHeld(t testing.TB, h Handle) {
 	t.Helper()
 	require.NoError(t, h.Err())
-	select {
-	case <-h.Done():
-		require.FailNow(t, "Done is closed")
-	default:
-	}
+	require.False(t, wait.IsClosed(h.Done()), "Done is closed")
 }
 
 // RequireRenewal asserts that h, whose TTL is ttl, is held and can be renewed. It forces a
@@ -220,15 +217,10 @@ func (g *Gate) Pass() {
 	g.mu.Lock()
 	open := g.open
 	g.mu.Unlock()
-	select {
-	case <-open:
+	if wait.IsClosed(open) {
 		return
-	default:
 	}
-	select {
-	case g.blocked <- struct{}{}:
-	default:
-	}
+	wait.Notify(g.blocked)
 	<-open
 }
 

@@ -23,6 +23,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -78,11 +79,7 @@ func TestAdmission_WipedNodeCannotVote(t *testing.T) {
 		_, err = node2.Coordinator().Acquire(shortContext(t), key)
 		require.ErrorIs(t, err, coordinator.ErrUnavailable)
 		require.NoError(t, node2.Status().Err)
-		select {
-		case <-node2.Coordinator().Done():
-			require.Fail(t, "node 2 stopped")
-		default:
-		}
+		require.False(t, wait.IsClosed(node2.Coordinator().Done()), "node 2 stopped")
 		require.Zero(t, node2.Status().Groups[0].Leader)
 
 		// The grant survives on node 1.

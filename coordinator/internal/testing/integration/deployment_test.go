@@ -226,6 +226,7 @@ func TestDeployment_KeepsLeases(t *testing.T) {
 		},
 		"failed store": func(d *deployment) {
 			d.add(1)
+			synctest.Wait() // RemoveAll fails if the member creates a file meanwhile
 			require.NoError(d.t, os.RemoveAll(d.pods[0].Dir()))
 			d.pods = d.pods[1:]
 		},

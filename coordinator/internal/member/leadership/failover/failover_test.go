@@ -178,8 +178,11 @@ func TestModel_CampaignWaitsForLateVoter(t *testing.T) {
 	simulate(t, func(m *model) string {
 		m.disconnect(m.followers[1:]...)
 		m.run(int(lag.Milliseconds()))
-		if len(m.campaigns) > 0 {
-			return fmt.Sprint("campaigns without the late voter: ", m.campaigns)
+		early := len(m.campaigns)
+		m.disconnect(m.followers[0])
+		m.run(waitMillis)
+		if early > 0 || !m.elected {
+			return fmt.Sprintf("%d campaigns without the late voter; elected: %v", early, m.elected)
 		}
 		return ""
 	})
