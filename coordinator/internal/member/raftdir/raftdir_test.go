@@ -16,9 +16,10 @@ import (
 )
 
 func TestLinkHost(t *testing.T) {
-	t.Run("idempotent", func(t *testing.T) {
-		dir := t.TempDir()
-		for range 2 {
+	t.Run("creates, keeps or replaces the link", func(t *testing.T) {
+		empty, wrong := t.TempDir(), t.TempDir()
+		require.NoError(t, os.Symlink("/", filepath.Join(wrong, "app-0")))
+		for _, dir := range []string{empty, empty, wrong} {
 			require.NoError(t, linkHost(dir, "app-0"))
 			target, err := os.Readlink(filepath.Join(dir, "app-0"))
 			require.NoError(t, err)
@@ -34,15 +35,6 @@ func TestLinkHost(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, entries, 1)
 		require.Equal(t, "app-1", entries[0].Name())
-	})
-
-	t.Run("replaces a wrong link", func(t *testing.T) {
-		dir := t.TempDir()
-		require.NoError(t, os.Symlink("/", filepath.Join(dir, "app-0")))
-		require.NoError(t, linkHost(dir, "app-0"))
-		target, err := os.Readlink(filepath.Join(dir, "app-0"))
-		require.NoError(t, err)
-		require.Equal(t, replicasDir, target)
 	})
 
 	t.Run("keeps other files", func(t *testing.T) {
