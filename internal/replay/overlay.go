@@ -64,6 +64,9 @@ var edits = []edit{
 	{"internal/runtime/maps/runtime_fast64.go", "typ.Hasher(", "replayHash(typ, "},
 	{"internal/runtime/maps/table.go", "typ.Hasher(", "replayHash(typ, "},
 	{"internal/runtime/maps/table.go", "const maxTableCapacity = 1024", "const maxTableCapacity = 8192"},
+	// Keys with one hash all move to the same half of a table, which would split until memory runs out.
+	insertAfter("internal/runtime/maps/table.go", "func (t *table) split(typ *abi.MapType, m *Map) {",
+		`if hashesAddress(typ.Key) { fatal("replay: a map has too many keys with pointers; find the leak, or raise maxTableCapacity") }`),
 
 	// The process ID and the host name, from which Dragonboat seeds its generators. The host name
 	// is also sent to peers.
