@@ -39,6 +39,7 @@ type deployment struct {
 	processes   int // the number of members and spares
 	strategy    strategy
 	createAfter time.Time // no node is created earlier
+	shrinkAfter time.Time // no surplus node is terminated earlier
 	terminating []*node   // Shutdown has been called; they are not in run.members
 	freed       []string  // addresses that no node has any more
 
@@ -164,7 +165,7 @@ func (r *run) orchestrate() (unfinished bool) {
 			r.terminate(n, r.strategy.volumes)
 		}
 	}
-	if running := filter(without(r.members, r.soleMember), (*node).running); len(outdated) == 0 && surplus() > 0 {
+	if running := filter(without(r.members, r.soleMember), (*node).running); len(outdated) == 0 && surplus() > 0 && time.Now().After(r.shrinkAfter) {
 		for _, n := range workload.Shuffled(r.rng, running)[:min(surplus(), len(running))] {
 			r.terminate(n, false)
 		}
@@ -221,6 +222,10 @@ func (r *run) finishTermination(n *node) {
 		require.False(r.t, r.singleFault, "%v has exited, although a quorum needs its store", n)
 		r.logf("  a quorum may need the store of %v", n)
 		n.keepsVolume = r.avoids(lostQuorum)
+		// The restart of n can cause a surplus. Without a delay, the orchestrator terminates a node at once.
+		// If the catalog marks all members as stopping, that node exits at once, and restarts here. No quorum
+		// then runs for long enough to clear the marks, so the restarts never end.
+		r.shrinkAfter = time.Now().Add(r.upTo(r.TTL))
 	}
 	if n.keepsVolume {
 		r.freeAddress(n)
