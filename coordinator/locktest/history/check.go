@@ -139,16 +139,14 @@ func (x leaseIndex) split() (resources, keys []partition) {
 			}
 		}
 	}
-	for _, name := range sortedKeys(byResource) {
+	for _, name := range slices.Sorted(maps.Keys(byResource)) {
 		resources = append(resources, partition{"resource", name, registerModel.ToModel(), byResource[name], start, nil})
 	}
-	for _, key := range sortedKeys(byKey) {
+	for _, key := range slices.Sorted(maps.Keys(byKey)) {
 		keys = append(keys, partition{"key", key, lockModel(key), byKey[key], start, x.linearizeKey(byKey[key])})
 	}
 	return resources, keys
 }
-
-func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
 
 // How many operations an error shows before and after the point of failure.
 const (

@@ -27,21 +27,16 @@ func TestLinkHost(t *testing.T) {
 		}
 	})
 
-	t.Run("removes the old link", func(t *testing.T) {
-		dir := t.TempDir()
-		require.NoError(t, linkHost(dir, "app-0"))
-		require.NoError(t, linkHost(dir, "app-1"))
-		entries, err := os.ReadDir(dir)
-		require.NoError(t, err)
-		require.Len(t, entries, 1)
-		require.Equal(t, "app-1", entries[0].Name())
-	})
-
-	t.Run("keeps other files", func(t *testing.T) {
+	t.Run("removes only the old link", func(t *testing.T) {
 		dir := t.TempDir()
 		other := filepath.Join(dir, "other")
 		require.NoError(t, os.WriteFile(other, nil, 0o600))
 		require.NoError(t, linkHost(dir, "app-0"))
+		require.NoError(t, linkHost(dir, "app-1"))
+		entries, err := os.ReadDir(dir)
+		require.NoError(t, err)
+		require.Len(t, entries, 2)
+		require.Equal(t, "app-1", entries[0].Name())
 		require.FileExists(t, other)
 	})
 
