@@ -29,7 +29,7 @@ type avoidedHistory string
 const (
 	// Half of a group's voters may have lost their data. Repair needs a quorum, so the cluster waits
 	// for a recovery. Only the faults "recovery" and "lost majority" run one.
-	// If other faults have kept a terminated member from handing over, it restarts with its disk instead.
+	// If other faults have kept a terminated member from handing over, it restarts with its disk; see finishTermination.
 	lostQuorum avoidedHistory = "lost-quorum"
 	// The membership changes, or another disk is lost, after the operator has chosen the options of a recovery.
 	changeBeforeRecovery avoidedHistory = "change-before-recovery"

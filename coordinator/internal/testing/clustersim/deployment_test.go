@@ -35,13 +35,13 @@ const (
 // deployment is the state of the orchestrator. A fault changes it and returns. run.orchestrate then
 // starts and stops the processes, while the later faults of the round are injected.
 type deployment struct {
-	size        int // the number of members
-	processes   int // the number of members and spares
-	strategy    strategy
-	createAfter time.Time // no node is created earlier
-	shrinkAfter time.Time // no surplus node is terminated earlier
-	terminating []*node   // Shutdown has been called; they are not in run.members
-	freed       []string  // addresses that no node has any more
+	size           int // the number of members
+	processes      int // the number of members and spares
+	strategy       strategy
+	createAfter    time.Time // no node is created earlier
+	scaleDownAfter time.Time // no surplus node is terminated earlier
+	terminating    []*node   // Shutdown has been called; they are not in run.members
+	freed          []string  // addresses that no node has any more
 
 	hosts      atomic.Pointer[[]string] // the DNS records of serviceHost, oldest node first
 	staleDNS   bool                     // hosts is not updated
@@ -165,7 +165,8 @@ func (r *run) orchestrate() (unfinished bool) {
 			r.terminate(n, r.strategy.volumes)
 		}
 	}
-	if running := filter(without(r.members, r.soleMember), (*node).running); len(outdated) == 0 && surplus() > 0 && time.Now().After(r.shrinkAfter) {
+	if len(outdated) == 0 && surplus() > 0 && !time.Now().Before(r.scaleDownAfter) {
+		running := filter(without(r.members, r.soleMember), (*node).running)
 		for _, n := range workload.Shuffled(r.rng, running)[:min(surplus(), len(running))] {
 			r.terminate(n, false)
 		}
@@ -222,10 +223,11 @@ func (r *run) finishTermination(n *node) {
 		require.False(r.t, r.singleFault, "%v has exited, although a quorum needs its store", n)
 		r.logf("  a quorum may need the store of %v", n)
 		n.keepsVolume = r.avoids(lostQuorum)
-		// The restart of n can cause a surplus. Without a delay, the orchestrator terminates a node at once.
-		// If the catalog marks all members as stopping, that node exits at once, and restarts here. No quorum
-		// then runs for long enough to clear the marks, so the restarts never end.
-		r.shrinkAfter = time.Now().Add(r.upTo(r.TTL))
+		// Give the cluster time to replace n. Otherwise:
+		//  1. All members are stopping, so n exits before its successor votes.
+		//  2. n restarts here. Its successor also counts as a process, so n is terminated as surplus.
+		//  3. The catalog of n still marks all members as stopping, so n exits at once. Step 2 repeats.
+		r.scaleDownAfter = time.Now().Add(r.upTo(r.TTL))
 	}
 	if n.keepsVolume {
 		r.freeAddress(n)
