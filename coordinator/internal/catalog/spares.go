@@ -298,13 +298,18 @@ func (c *Catalog) SpareProblem(reports Reports) string {
 //  1. A and B wait for their successors, as above.
 //  2. C crashes, and restarts a second later with its store.
 //  3. In that second, A and B see no member that stays, and exit. C never has a quorum again.
+//
+// The same would happen if C had restarted and still had the mark, so a running member's own report decides.
 func (c *Catalog) HandoverProblem(node NodeID, reports Reports) string {
 	if c == nil || !c.hasAnyReplica(node) || c.Size == 1 {
 		return ""
 	}
 	stays := func(m Member) bool { return reports.Running(m) && !m.Stopping && !reports[m.ID].Stopping }
-	mayReturn := func(m Member) bool {
-		return !reports.Running(m) && !m.Stopping && c.hasReplica(m.ID, func(r Replica) bool { return r.Voter })
+	mayStay := func(m Member) bool {
+		if reports.Running(m) {
+			return !reports[m.ID].Stopping
+		}
+		return !m.Stopping && c.hasReplica(m.ID, func(r Replica) bool { return r.Voter })
 	}
 	self, _ := c.Member(node)
 	switch {
@@ -312,7 +317,7 @@ func (c *Catalog) HandoverProblem(node NodeID, reports Reports) string {
 		return "waiting for a spare to replace this member"
 	case !self.Stopping && c.HasQuorum(reports):
 		return "waiting for the cluster to record that this member is stopping"
-	case !slices.ContainsFunc(c.Members, stays) && !slices.ContainsFunc(c.Members, mayReturn):
+	case !slices.ContainsFunc(c.Members, mayStay):
 		return "" // the whole cluster is stopping
 	case !self.Stopping:
 		return "waiting for a quorum to record that this member is stopping"
