@@ -29,7 +29,7 @@ import (
 func openForBenchmark(b *testing.B, observers ...func() coordinator.Observer) (nodes []*coordinator.Coordinator) {
 	seeds := testutil.ReserveAddrs(b, 3)
 	for _, address := range seeds {
-		cfg := member.Config{Dir: b.TempDir(), Cluster: "benchmark", Seeds: seeds, Listen: address, TLS: transport.Insecure}
+		cfg := member.Config{Dir: b.TempDir(), Storage: member.Persistent, Cluster: "benchmark", Seeds: seeds, Listen: address, TLS: transport.Insecure}
 		for _, observer := range observers {
 			cfg.Observers = append(cfg.Observers, observer())
 		}

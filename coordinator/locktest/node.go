@@ -245,7 +245,7 @@ func (n *Node) clientConfig() coordinator.ClientConfig {
 func (n *Node) config() member.Config {
 	c := n.cluster
 	cfg := member.Config{
-		Dir: n.machine.Dir, Cluster: "locktest", Seeds: c.seeds(), Size: c.size,
+		Dir: n.machine.Dir, Storage: member.Persistent, Cluster: "locktest", Seeds: c.seeds(), Size: c.size,
 		ElectionTimeout: ElectionTimeout, TTL: TTL, MaxTTL: protocol.MaxTTL, Groups: Groups, Logger: c.opts.Logger, TLS: transport.Insecure,
 	}
 	n.mu.Lock()

@@ -32,9 +32,20 @@ const (
 	DefaultMaxClientWatches     = 32768
 )
 
+// Storage says whether a data directory outlives its process; see Config.Storage.
+type Storage string
+
+// The kinds of storage.
+const (
+	// Ephemeral is a directory that is deleted when its process is replaced, such as an emptyDir volume.
+	Ephemeral Storage = "ephemeral"
+	// Persistent is a directory that the next process gets back, such as one on a machine's disk or a persistent volume.
+	Persistent Storage = "persistent"
+)
+
 // Config configures a process that can be a member. All processes of a cluster can have the same one:
 //
-//	member.Config{Dir: dir, Cluster: "shop", Seeds: []string{"shop-peers:7400"}, TLS: tls}
+//	member.Config{Dir: dir, Storage: member.Ephemeral, Cluster: "shop", Seeds: []string{"shop-peers:7400"}, TLS: tls}
 //
 // A single node needs only Dir and a Size of 1. For other fields, the zero value selects the default.
 //
@@ -49,6 +60,18 @@ type Config struct {
 	// a later change of the working directory has no effect. Never start a node from
 	// a copy or a backup of a data directory.
 	Dir string
+
+	// Storage says whether Dir outlives the process, which decides what happens when most members have lost
+	// their data. It is required unless Size is 1, where the default is Persistent.
+	//
+	// With [Ephemeral], the running processes replace the cluster with an empty one by themselves, once it
+	// has been lost for a minute. That ends all leases, minimum holds and detached locks. Every new cluster,
+	// including the first, grants nothing for 1.05 × MaxTTL, so that earlier leases can end. This is safe
+	// only if Seeds list every running process, at most a minute late. If most members run unlisted and
+	// unreachable, two clusters grant locks until they meet. admin.SetAutoRepair can choose an outage instead.
+	//
+	// With [Persistent], the cluster waits for its data to return, or for `palisadectl recover`.
+	Storage Storage
 
 	// Cluster is the cluster's name: 1 to 64 ASCII letters, digits, hyphens,
 	// underscores and dots. A dot cannot be first, last or next to another dot.
@@ -292,6 +315,12 @@ func (c Config) check(check *setting.Checker) {
 		c.checkNoNetwork(check)
 	}
 	c.checkBootstrap(check)
+	switch {
+	case c.Storage == "" && c.Size != 1 && c.hasSeeds():
+		check.Addf("%v is missing: set it to %q if the data directory is deleted when the process is replaced, and otherwise to %q", setting.Storage, Ephemeral, Persistent)
+	case c.Storage != "" && c.Storage != Ephemeral && c.Storage != Persistent:
+		check.Addf("%v is %.32q: must be %q or %q", setting.Storage, c.Storage, Ephemeral, Persistent)
+	}
 	if err := catalog.CheckZone(c.Name); err != nil {
 		check.Addf("%v is %v", setting.Name, err)
 	}

@@ -18,9 +18,10 @@ import (
 var hostname = os.Hostname
 
 // ConfigFromEnv returns the configuration for [Open] that the environment describes. A single node
-// needs PALISADE_DIR and PALISADE_SIZE=1. A member of a cluster needs its name, its seeds and TLS:
+// needs PALISADE_DIR and PALISADE_SIZE=1. A member of a cluster needs its kind of storage, its name, its seeds and TLS:
 //
 //	PALISADE_DIR=/var/lib/palisade
+//	PALISADE_STORAGE=ephemeral
 //	PALISADE_CLUSTER=billing
 //	PALISADE_SEEDS=billing-peers:7400
 //	PALISADE_CACERT=certs/ca.pem
@@ -41,6 +42,7 @@ func ConfigFromEnv() (Config, error) {
 	common := shared.ReadCommon(env)
 	cfg := Config{
 		Dir:             readDir(env),
+		Storage:         Storage(env.String(setting.Storage)),
 		Cluster:         common.Cluster,
 		ReplaceAfter:    env.Duration(setting.ReplaceAfter),
 		Name:            env.String(setting.Name),

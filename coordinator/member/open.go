@@ -80,6 +80,7 @@ func (c Config) openHost(ctx context.Context, node statemachine.NodeID, p bridge
 	}
 	h, err := host.Open(ctx, host.Config{
 		Dir:             dir,
+		Ephemeral:       c.Storage == Ephemeral,
 		Cluster:         c.Cluster,
 		Node:            node,
 		Advertise:       c.Advertise,

@@ -22,6 +22,7 @@ func runMember(ctx context.Context, id int, dir string, addrs []string) error {
 	member, err := member.Open(ctx, member.Config{
 		Dir:             filepath.Join(dir, fmt.Sprintf("node-%d", id)),
 		Cluster:         clusterName,
+		Storage:         member.Persistent,
 		Seeds:           addrs,
 		Listen:          addrs[id-1],
 		TLS:             certs.Files(dir, transport.Identity{Member: true}),

@@ -103,6 +103,7 @@ func runNode(ctx context.Context, id uint64, dir string, addrs []string) error {
 	node, err := member.Open(ctx, member.Config{
 		Dir:     filepath.Join(dir, fmt.Sprintf("node-%d", id)),
 		Cluster: "export",
+		Storage: member.Persistent,
 		Seeds:   addrs,
 		Listen:  addrs[id-1],
 		TLS:     transport.Insecure, // see examples/clients for mutual TLS

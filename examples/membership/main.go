@@ -35,6 +35,7 @@ func main() {
 		node, err := member.Open(ctx, member.Config{
 			Dir:     filepath.Join(dir, name),
 			Cluster: "example",
+			Storage: member.Persistent,
 			Seeds:   addrs[:3],
 			TLS:     transport.Insecure,
 			Name:    name,

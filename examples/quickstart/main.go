@@ -47,6 +47,7 @@ func run(ctx context.Context, out *log.Logger, addrs []string) error {
 		node, err := member.Open(ctx, member.Config{
 			Dir:             filepath.Join(dir, fmt.Sprint(i+1)),
 			Cluster:         "quickstart",
+			Storage:         member.Persistent,
 			Seeds:           addrs,
 			Listen:          addr,
 			TLS:             transport.Insecure, // see examples/clients for mutual TLS

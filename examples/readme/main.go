@@ -46,6 +46,7 @@ func main() {
 	c, err := member.Open(ctx, member.Config{
 		Dir:     "data/" + node,
 		Cluster: "demo",
+		Storage: member.Persistent,
 		Seeds:   []string{"127.0.0.1:7401", "127.0.0.1:7402", "127.0.0.1:7403"},
 		Listen:  "127.0.0.1:" + *port,
 		Groups:  4, // alice and bob are in different Raft groups, each with its own tokens

@@ -72,6 +72,7 @@ func (s OpenArgs) config() member.Config {
 		Dir:          s.Dir,
 		Cluster:      clusterName,
 		Name:         fmt.Sprint(s.NodeID),
+		Storage:      member.Persistent,
 		Seeds:        slices.Collect(maps.Values(s.Peers)),
 		Size:         len(s.Peers),
 		Listen:       s.Listen,

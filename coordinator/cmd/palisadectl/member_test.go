@@ -26,7 +26,7 @@ func TestMember_SparesAndNames(t *testing.T) {
 	start := func(names ...string) {
 		for _, name := range names {
 			c, err := member.Open(t.Context(), member.Config{
-				Dir: t.TempDir(), Cluster: "billing", Seeds: addrs[:3], TLS: transport.Insecure,
+				Dir: t.TempDir(), Storage: member.Persistent, Cluster: "billing", Seeds: addrs[:3], TLS: transport.Insecure,
 				Name: name, Listen: addrs[len(processes)], Groups: 1, ElectionTimeout: 300 * time.Millisecond,
 			})
 			require.NoError(t, err)

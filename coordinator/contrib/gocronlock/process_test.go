@@ -85,7 +85,7 @@ func runScheduler(cfg schedulerConfig) {
 		}
 	}()
 
-	c, err := member.Open(ctx, member.Config{Dir: cfg.Dir, Cluster: "cron", Seeds: cfg.Seeds, Listen: cfg.Seeds[cfg.ID-1], TLS: transport.Insecure})
+	c, err := member.Open(ctx, member.Config{Dir: cfg.Dir, Storage: member.Persistent, Cluster: "cron", Seeds: cfg.Seeds, Listen: cfg.Seeds[cfg.ID-1], TLS: transport.Insecure})
 	check(err)
 	check(c.WaitReady(ctx))
 	locker, err := gocronlock.NewLocker(c, "cron/", time.Second)

@@ -460,6 +460,8 @@ type Report struct {
 	Stopping bool `cbor:"24,keyasint,omitzero" json:",omitzero"`
 	// Failed is the only field of a node whose store has failed. Such a node sends a rejection instead of a report.
 	Failed bool `cbor:"25,keyasint,omitzero" json:",omitzero"`
+	// Ephemeral is set if the node's data directory does not outlive its process.
+	Ephemeral bool `cbor:"26,keyasint,omitzero" json:",omitzero"`
 }
 
 // ReplicaReport describes a running replica.

@@ -52,6 +52,7 @@ var (
 // Settings of members.
 var (
 	Dir                  = define("Dir", "DIR")
+	Storage              = define("Storage", "STORAGE")
 	MemberSeeds          = define("Seeds", "SEEDS")
 	ReplaceAfter         = define("ReplaceAfter", "REPLACE_AFTER")
 	Size                 = define("Size", "SIZE")

@@ -85,6 +85,7 @@ import (
 // Config configures a Host. It mirrors a validated member.Config.
 type Config struct {
 	Dir             string // absolute
+	Ephemeral       bool   // Dir does not outlive the process
 	Cluster         string
 	Node            statemachine.NodeID
 	Seeds           []string // empty if the node has no network

@@ -63,6 +63,7 @@ func (rp *reporter) report() catalog.Report {
 		Address:         cmp.Or(rp.address.String(), listed.Address),
 		Name:            rp.cfg.Name,
 		ReplaceAfter:    rp.cfg.ReplaceAfter,
+		Ephemeral:       rp.cfg.Ephemeral,
 		Stopping:        rp.stopping.Load(),
 		Store:           s.Store,
 		WasAdmitted:     s.WasAdmitted,

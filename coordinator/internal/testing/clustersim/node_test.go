@@ -166,7 +166,7 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 		err = p.Connect(cfg)
 	} else {
 		cfg := member.Config{
-			Dir: n.Dir, Cluster: clusterName, Seeds: seeds, Size: r.size,
+			Dir: n.Dir, Storage: member.Persistent, Cluster: clusterName, Seeds: seeds, Size: r.size,
 			Groups: r.Groups, Replicas: r.Replicas, MaxTTL: r.maxTTL(),
 			TTL: r.TTL, ElectionTimeout: r.ElectionTimeout, Logger: logger,
 		}

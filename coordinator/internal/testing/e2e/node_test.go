@@ -170,7 +170,7 @@ func (n *Node) Open(cfg NodeConfig, _ *Empty) (err error) {
 		listen = net.JoinHostPort("127.0.0.1", port)
 	}
 	n.coord, err = member.Open(hooks.With(context.Background(), env), member.Config{
-		Dir: cfg.Dir, Cluster: clusterName, Name: cfg.ID.name(), Seeds: cfg.Seeds, Listen: listen, Advertise: cfg.Address, TLS: cfg.TLS,
+		Dir: cfg.Dir, Storage: member.Persistent, Cluster: clusterName, Name: cfg.ID.name(), Seeds: cfg.Seeds, Listen: listen, Advertise: cfg.Address, TLS: cfg.TLS,
 		Groups: cfg.Groups, Replicas: cfg.Replicas, ElectionTimeout: cfg.ElectionTimeout, TTL: cfg.TTL, MaxTTL: cmp.Or(cfg.MaxTTL, longTTL),
 		Size: cfg.Size, ReplaceAfter: cfg.ReplaceAfter, Zone: cfg.Zones[cfg.ID], Logger: logger, Observers: observers,
 	})
