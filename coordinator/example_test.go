@@ -424,9 +424,10 @@ func Example_cluster() {
 	defer cancel()
 	c, err := member.Open(ctx, member.Config{
 		Dir: "/var/lib/billing/locks", Cluster: "billing",
-		Seeds:  []string{"app-1.internal:7400", "app-2.internal:7400", "app-3.internal:7400"},
-		TLS:    transport.TLS{CAFile: "ca.pem", CertFile: "member.pem", KeyFile: "member.key"},
-		Logger: slog.Default(),
+		Storage: member.Persistent,
+		Seeds:   []string{"app-1.internal:7400", "app-2.internal:7400", "app-3.internal:7400"},
+		TLS:     transport.TLS{CAFile: "ca.pem", CertFile: "member.pem", KeyFile: "member.key"},
+		Logger:  slog.Default(),
 	})
 	if err != nil {
 		log.Fatal(err)

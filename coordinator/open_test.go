@@ -59,7 +59,7 @@ func withConfig(change func(*member.Config)) func(*testing.T, *openArgs) func() 
 
 func singleNodeArgs(t *testing.T) openArgs {
 	root := t.TempDir()
-	return openArgs{context.Background(), root, member.Config{Dir: filepath.Join(root, "parent", "node"), Size: 1, Groups: 2}}
+	return openArgs{context.Background(), root, member.Config{Dir: filepath.Join(root, "parent", "node"), Storage: member.Persistent, Size: 1, Groups: 2}}
 }
 
 // memberArgs configures one of three members. Its peers never run.
@@ -218,7 +218,7 @@ func TestOpen_CertificateWithNodeID(t *testing.T) {
 	files := tlstest.NewCA(t).Issue(t, t.TempDir(), tlstest.CertSpec{URIs: []string{"palisade://billing/1"}})
 	dir := filepath.Join(t.TempDir(), "data")
 	_, err := member.Open(context.Background(), member.Config{
-		Dir: dir, Cluster: "billing", Seeds: []string{"a:7400"}, TLS: files,
+		Dir: dir, Storage: member.Persistent, Cluster: "billing", Seeds: []string{"a:7400"}, TLS: files,
 	})
 	require.ErrorIs(t, err, coordinator.ErrInvalid)
 	require.ErrorContains(t, err, "palisade://billing/1")

@@ -18,7 +18,7 @@ func TestConfig_Defaults(t *testing.T) {
 	require.Empty(t, single.validate())
 	require.Equal(t, 100*time.Millisecond, single.ElectionTimeout)
 
-	c := Config{Dir: "d", Cluster: "billing", Seeds: threeSeeds(), TLS: transport.Insecure}.withDefaults()
+	c := Config{Dir: "d", Storage: Ephemeral, Cluster: "billing", Seeds: threeSeeds(), TLS: transport.Insecure}.withDefaults()
 	require.Empty(t, c.validate())
 	require.Equal(t, time.Second, c.ElectionTimeout)
 	require.Equal(t, time.Minute, c.MaxTTL)
@@ -40,6 +40,7 @@ func TestConfig_AcceptsBoundaryValues(t *testing.T) {
 		{Listen: "[::1]:7400"},
 	} {
 		c.Dir, c.Cluster, c.Seeds, c.TLS = "d", strings.Repeat("c", 64), threeSeeds(), transport.Insecure
+		c.Storage = Persistent
 		require.Empty(t, c.withDefaults().validate())
 	}
 }

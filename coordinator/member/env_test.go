@@ -27,8 +27,8 @@ import (
 
 // Valid environments, in the form that setEnv takes.
 const (
-	memberEnv = "DIR=data|CLUSTER=billing|SEEDS=a:1,b:1,c:1|CACERT=ca.pem|CERT=member.pem|KEY=member.key"
-	podEnv    = "DIR=data|CLUSTER=billing|SEEDS=locks:7400|INSECURE=true"
+	memberEnv = "DIR=data|STORAGE=persistent|CLUSTER=billing|SEEDS=a:1,b:1,c:1|CACERT=ca.pem|CERT=member.pem|KEY=member.key"
+	podEnv    = "DIR=data|STORAGE=ephemeral|CLUSTER=billing|SEEDS=locks:7400|INSECURE=true"
 	clientEnv = "ENDPOINTS=a:1|CACERT=ca.pem|CERT=client-worker.pem|KEY=client-worker.key"
 	noFiles   = "CACERT=|CERT=|KEY="
 )
@@ -96,7 +96,7 @@ func TestConfigFromEnv_SetsEveryField(t *testing.T) {
 	member, err := ConfigFromEnv()
 	require.NoError(t, err)
 	require.Equal(t, Config{
-		Dir: "data", Cluster: "billing", Seeds: []string{"a:1", "b:1", "c:1"}, Name: "worker", ReplaceAfter: time.Minute,
+		Dir: "data", Storage: Persistent, Cluster: "billing", Seeds: []string{"a:1", "b:1", "c:1"}, Name: "worker", ReplaceAfter: time.Minute,
 		TLS: certs.Files(".", transport.Identity{Member: true}), Listen: ":9", Groups: 6, Replicas: 3, Zone: "z",
 		Size: 3, Advertise: "x:9", MaxTTL: 2 * time.Minute, TTL: 20 * time.Second, ElectionTimeout: 2 * time.Second, Limits: limits,
 		ClientLimits: ClientLimits{MaxConnections: 7, MaxSessions: 8, MaxBytes: 9 << 20, MaxWatches: 10}, Logger: slog.Default(),
@@ -156,11 +156,11 @@ func TestConfigFromEnv_NameRules(t *testing.T) {
 }
 
 func TestConfigFromEnv_IgnoresWhiteSpaceAndEmptyValues(t *testing.T) {
-	setEnv(t, "DIR= data\n|CLUSTER=c\r\n|SEEDS= a:1 ,\n[::1]:1\r\nc:1,|INSECURE=true\n|CERT= |GROUPS=|MAX_CLIENT_BYTES=2 GiB|REPLICAS=0")
+	setEnv(t, "DIR= data\n|STORAGE=persistent |CLUSTER=c\r\n|SEEDS= a:1 ,\n[::1]:1\r\nc:1,|INSECURE=true\n|CERT= |GROUPS=|MAX_CLIENT_BYTES=2 GiB|REPLICAS=0")
 	cfg, err := ConfigFromEnv()
 	require.NoError(t, err)
 	require.Equal(t, Config{
-		Dir: "data", Cluster: "c", Seeds: []string{"a:1", "[::1]:1", "c:1"},
+		Dir: "data", Storage: Persistent, Cluster: "c", Seeds: []string{"a:1", "[::1]:1", "c:1"},
 		TLS: transport.Insecure, ClientLimits: ClientLimits{MaxBytes: 2 << 30}, Logger: slog.Default(),
 	}, cfg)
 }
@@ -259,6 +259,9 @@ func TestConfigFromEnv_Errors(t *testing.T) {
 			"SEEDS=locks":            `$SEEDS\[0\].* host:port`,
 			"SEEDS=,":                "$SEEDS lists no address",
 			"SEEDS=|SEED=locks:7400": "$SEEDS is missing",
+			"STORAGE=":               `$STORAGE is missing.* "ephemeral" if`,
+			"STORAGE=disk":           `$STORAGE is "disk": must be`,
+			"STORAGE=disk|SIZE=1":    `$STORAGE is "disk": must be`,
 			"NAME=a b":               "$NAME is",
 			"REPLACE_AFTER=1s":       "$REPLACE_AFTER is 1s: must be at least 5s",
 			"SIZE=2":                 "$SIZE is 2",

@@ -72,6 +72,7 @@ services:
     environment:
       <<: *service-environment
       PALISADE_DIR: /var/lib/ledger/data
+      PALISADE_STORAGE: persistent
       PALISADE_SEEDS: *seeds
       PALISADE_CERT: /var/lib/ledger/certs/member.pem
       PALISADE_KEY: /var/lib/ledger/certs/member.key

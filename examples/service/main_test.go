@@ -66,6 +66,7 @@ func TestService(t *testing.T) {
 		members = append(members, newProcess(t, certs.Files(certDir, transport.Identity{Member: true}),
 			"DATABASE_URL="+db.dsn(db.Config().Host, db.Config().Port),
 			"PALISADE_DIR="+t.TempDir(),
+			"PALISADE_STORAGE=persistent",
 			"PALISADE_SEEDS="+strings.Join(addrs, ","),
 			"PALISADE_LISTEN="+addr,
 			"PALISADE_ELECTION_TIMEOUT=500ms",

@@ -91,7 +91,7 @@ func (c *testCluster) open(t *testing.T, id coordinator.NodeID) *coordinator.Coo
 	ctx := hooks.With(t.Context(), hooks.Env{Node: statemachine.NodeID(id)})
 	member, err := member.Open(ctx, member.Config{
 		Dir: t.TempDir(), Cluster: "billing", Size: 1, Groups: 2,
-		Seeds: c.addrs[:1], Listen: c.addrs[id-1], Name: fmt.Sprint("node-", id),
+		Storage: member.Persistent, Seeds: c.addrs[:1], Listen: c.addrs[id-1], Name: fmt.Sprint("node-", id),
 		TLS:             certs.Files("certs", transport.Identity{Member: true}),
 		ElectionTimeout: 200 * time.Millisecond, TTL: time.Minute, MaxTTL: time.Hour,
 		Logger: slog.New(slog.NewTextHandler(&c.log, nil)),

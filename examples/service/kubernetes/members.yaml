@@ -52,6 +52,8 @@ spec:
             # The cluster's name and the TLS files are in the ConfigMap.
             - name: PALISADE_DIR
               value: /data
+            - name: PALISADE_STORAGE
+              value: ephemeral
             - name: PALISADE_SEEDS
               value: ledger:7400
           ports:

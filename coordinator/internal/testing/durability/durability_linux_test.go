@@ -162,6 +162,7 @@ func withNodes(roots []string, fn func([]*testcluster.Process) error) (err error
 		cfg.Logger = slog.New(slog.DiscardHandler)
 		if len(roots) > 1 {
 			cfg.Cluster = "durability"
+			cfg.Storage = member.Persistent
 			cfg.Seeds = addresses
 			cfg.Advertise = addresses[i]
 			cfg.ElectionTimeout, cfg.TLS = 500*time.Millisecond, transport.Insecure

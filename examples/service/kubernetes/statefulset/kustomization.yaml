@@ -18,6 +18,12 @@ patches:
       - op: add
         path: /spec/podManagementPolicy
         value: Parallel
+      - op: test
+        path: /spec/template/spec/containers/0/env/2/name
+        value: PALISADE_STORAGE
+      - op: replace
+        path: /spec/template/spec/containers/0/env/2/value
+        value: persistent
       - op: remove
         path: /spec/template/spec/volumes/0
       - op: add
