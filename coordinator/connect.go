@@ -25,7 +25,7 @@ import (
 // treats a rejection like any other outage, until an eviction makes it start over.
 //
 // Connect returns [ErrInvalid] if cfg is invalid; the error lists every problem.
-// ctx applies only to the call. The caller must eventually call Shutdown or Close.
+// ctx applies only to the call. The caller must eventually call Coordinator.Run, Shutdown or Close.
 func Connect(ctx context.Context, cfg ClientConfig) (*Coordinator, error) {
 	if err := checkContext(ctx, "Connect"); err != nil {
 		return nil, err

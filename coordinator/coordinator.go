@@ -40,6 +40,7 @@ type Coordinator struct {
 	current  atomic.Pointer[clusterView]
 	opened   clock.Instant
 	started  atomic.Bool // see Started
+	stopping atomic.Bool // set by beginHandover
 	counters counters
 	events   *dispatcher
 	dedup    dedupTable
@@ -163,7 +164,7 @@ func (c *Coordinator) now() clock.Instant { return c.env.Clock.Now() }
 // Done returns a channel that is closed when the coordinator stops accepting
 // requests, either because Shutdown or Close was called or because of a fatal
 // error. After a fatal error, which Status.Err reports, the program should call
-// Close and exit.
+// Close and exit. [Coordinator.Run] watches this channel for its caller.
 func (c *Coordinator) Done() <-chan struct{} { return c.accepting.Done() }
 
 // closedErr returns nil until Done is closed, and then an ErrClosed.
@@ -244,6 +245,13 @@ func (c *Coordinator) fail(cause error) {
 	c.cancelRunning()
 }
 
+// fatalError returns the cause of the first call of fail, or nil.
+func (c *Coordinator) fatalError() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.fatalErr
+}
+
 // disconnect permanently stops all traffic with the cluster. It does not block.
 func (c *Coordinator) disconnect() {
 	c.view().router.Disconnect()
@@ -258,8 +266,9 @@ func (c *Coordinator) disconnect() {
 // Close does, which takes at most member.Config.MaxCloseDuration.
 //
 // A member with member.Config.Seeds also hands over: it keeps voting until a spare has replaced it. If there
-// is no spare, it waits for one only while another voter of its groups is down or stopping, unless all are stopping.
-// The wait ends with ctx, or a minute after the last lease was released. Shutdown then logs a warning.
+// is no spare, it waits for one only on ephemeral storage, while another voter of its groups is down or stopping,
+// unless all are stopping. The wait ends with ctx. If ctx has no deadline, it ends at the latest a minute after the
+// last lease was released. Shutdown then logs a warning. To take locks during the handover, use [Coordinator.Run].
 //
 // If ctx is done while a lease is held, Shutdown stops the coordinator anyway, and the error wraps the context's
 // error. Leases that are still held are lost, with [ErrClosed] as the cause. Their holders may
@@ -271,20 +280,31 @@ func (c *Coordinator) Shutdown(ctx context.Context) error {
 	if err := c.drain(ctx); err != nil {
 		return errors.Join(err, c.close(leaveGroups))
 	}
-	c.waitHandover(ctx, maxHandoverWait)
+	if _, ok := ctx.Deadline(); !ok {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, defaultHandoverWait)
+		defer cancel()
+	}
+	c.waitHandover(ctx)
 	return c.close(leaveGroups)
 }
 
-// maxHandoverWait limits the time for which Shutdown waits until a member has been replaced.
-const maxHandoverWait = time.Minute
+// defaultHandoverWait limits the wait for a member's replacement if the caller has set no limit.
+const defaultHandoverWait = time.Minute
 
-// waitHandover waits until the cluster can do without this process, for at most limit.
-func (c *Coordinator) waitHandover(ctx context.Context, limit time.Duration) {
+// beginHandover tells the cluster and the readiness probe that this process is stopping. It does not block.
+func (c *Coordinator) beginHandover() {
+	c.stopping.Store(true)
+	if c.host != nil {
+		c.host.BeginHandover()
+	}
+}
+
+// waitHandover waits until the cluster can do without this process, or ctx is done.
+func (c *Coordinator) waitHandover(ctx context.Context) {
 	if c.host == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
 	if err := c.host.WaitHandover(ctx); err != nil {
 		c.logger.Warn("stopping before this member was replaced", "cause", err)
 	}
@@ -294,9 +314,7 @@ func (c *Coordinator) waitHandover(ctx context.Context, limit time.Duration) {
 // If ctx is done first, the error names a lease that was not released.
 func (c *Coordinator) drain(ctx context.Context) error {
 	requests := c.stopAccepting(ErrClosed)
-	if c.host != nil {
-		c.host.BeginHandover()
-	}
+	c.beginHandover()
 	for _, g := range c.view().knownGroups() {
 		g.inputs.put((*session.Session).DisableCache)
 	}
@@ -325,12 +343,19 @@ func (c *Coordinator) drain(ctx context.Context) error {
 //
 // Repeated calls return the result of the first.
 func (c *Coordinator) Close() error {
+	return c.closeAfterHandover(bridge.HandoverElections * c.electionTimeout())
+}
+
+// closeAfterHandover is Close with the given limit for the handover.
+func (c *Coordinator) closeAfterHandover(limit time.Duration) error {
 	ctx, cancel := context.WithTimeout(context.Background(), bridge.DrainTimeout)
 	defer cancel()
 	if err := c.drain(ctx); err != nil {
 		c.logger.Warn("closing with leases that were not released; their keys stay locked until their TTL passes", "cause", err)
 	}
-	c.waitHandover(context.Background(), bridge.HandoverElections*c.electionTimeout())
+	handover, cancelHandover := context.WithTimeout(context.Background(), limit)
+	defer cancelHandover()
+	c.waitHandover(handover)
 	return c.close(leaveGroups)
 }
 

@@ -23,15 +23,16 @@ const stallThreshold = 2 * DefaultTTL
 // cluster does not need yet. It keeps a broken disk from causing a crash loop.
 const minUptime = 10 * time.Minute
 
-// Live returns an error if the process should be restarted. It does not block. It fails in two cases:
+// Live returns an error if the process should be restarted. It does not block. It fails in three cases:
+//   - The coordinator has stopped after a fatal error. The error then wraps Status.Err.
 //   - A group's apply loop or renewal loop has been stalled for 30 seconds.
 //   - The member's storage has failed, and the process either cannot reach a quorum of some group, or has
 //     run for 10 minutes and holds no lease. The error then wraps Status.Member.StorageErr.
 //
 // Live does not fail only because the process lacks a quorum, is installing a snapshot,
-// is closed or has stopped after a fatal error.
+// is handing over or is closed.
 func (c *Coordinator) Live() error {
-	if err := c.checkStorage(); err != nil {
+	if err := cmp.Or(c.fatalError(), c.checkStorage()); err != nil {
 		return &Error{"Live", "", OutcomeNotApplied, err}
 	}
 	var stalls []error

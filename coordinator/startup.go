@@ -43,10 +43,13 @@ const (
 // mistake also goes on after a minute.
 //
 // Until then, the error says what the process waits for. Afterwards Started fails only with
-// [ErrClosed], when the process stops. Unlike [Coordinator.Ready], it thus keeps a service reachable
+// [ErrClosed], once the process begins to stop. Unlike [Coordinator.Ready], it thus keeps a service reachable
 // while the cluster has no quorum. Do not use it as a startup probe, which would kill a
 // member that needs long to catch up.
 func (c *Coordinator) Started() error {
+	if c.stopping.Load() {
+		return &Error{"Started", "", OutcomeNotApplied, cmp.Or(c.closedErr(), ErrClosed)}
+	}
 	if err := cmp.Or(c.closedErr(), c.checkStarted()); err != nil {
 		return &Error{"Started", "", OutcomeNotApplied, err}
 	}

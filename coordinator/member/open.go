@@ -1,6 +1,6 @@
 // Package member embeds a member of a Palisade cluster in a program. A member stores the
 // locks on disk and votes in Raft. It takes locks like any client: [Open] returns the same
-// type as [coordinator.Connect].
+// type as [coordinator.Connect]. A service should use [Run], which also stops the member gracefully.
 //
 // A [Config] with Dir and a Size of 1 starts a single member. Set Seeds to form a cluster of 3 to 64.
 //
@@ -28,10 +28,27 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
+// Run runs a member for the life of a process. It calls [Open], then work, and stops the member gracefully
+// when work returns. ctx should end when the process is told to stop.
+//
+// When ctx ends, the member begins to hand over to a spare, and work's context is canceled. Locks keep working
+// until work returns; use [context.WithoutCancel] for a job that should finish. A fatal error also cancels
+// work's context, fails Coordinator.Live, and is returned. After a normal stop, Run returns nil.
+//
+// If Open fails, Run returns its error without calling work. [coordinator.Coordinator.Run] has the other
+// details, and does the same for a client or the result of [OpenOrConnect].
+func Run(ctx context.Context, cfg Config, work func(context.Context, *coordinator.Coordinator) error) error {
+	c, err := Open(ctx, cfg)
+	if err != nil {
+		return err
+	}
+	return c.Run(ctx, work)
+}
+
 // Open starts a member. With an empty data directory, the member joins the cluster
 // that runs at Config.Seeds, or else bootstraps a new one. Open does not wait for
 // other nodes; use [coordinator.Coordinator.WaitReady] for that. ctx applies only to startup. The
-// caller must eventually call Shutdown or Close.
+// caller must eventually call Coordinator.Run, Shutdown or Close.
 //
 // Open reads and verifies the member's store, which is a subdirectory of Config.Dir. If that is
 // corrupt, or no longer belongs to the cluster, Open continues with an empty one. The process then

@@ -14,7 +14,7 @@ import (
 // If PALISADE_ENDPOINTS is set and PALISADE_DIR is not, it calls [coordinator.Connect] with the
 // result of [coordinator.ClientConfigFromEnv]. Otherwise it calls [Open] with the result of
 // [ConfigFromEnv]. Like them, it does not wait for other processes, and ctx applies only to startup.
-// The caller must eventually call Shutdown or Close.
+// The caller must eventually call Coordinator.Run, Shutdown or Close.
 //
 // It returns the errors of those functions. It also returns [coordinator.ErrInvalid] if the role is in doubt:
 //   - PALISADE_DIR is not set, but a variable that only a member of a cluster needs is, such as

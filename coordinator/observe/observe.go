@@ -67,8 +67,8 @@ type Options struct {
 //	/dashboard/  the dashboard, to which / redirects
 //
 // Serve it before calling Open, which can take a while to verify a large data directory, and until
-// Shutdown has returned. Before Open or Connect has succeeded, and after the Coordinator has stopped,
-// the process is live, but neither started nor ready.
+// Run or Shutdown has returned. Before Open or Connect has succeeded, and after the Coordinator has stopped,
+// the process is live, but neither started nor ready. After a fatal error, it is not live either.
 //
 // Use [http.StripPrefix] to mount a Handler under a path. It is safe for concurrent use.
 type Handler struct {

@@ -23,11 +23,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-const (
-	readHeaderTimeout = 5 * time.Second
-	// shutdownTimeout limits the wait for a successor. The grace periods in the deployment files depend on it.
-	shutdownTimeout = 40 * time.Second
-)
+const readHeaderTimeout = 5 * time.Second
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -70,13 +66,4 @@ func run(ctx context.Context) error {
 		pool:   pool,
 		schema: ledgerSchema + fenceSchema,
 	})
-}
-
-// stopInTime calls shutdown with a limit of shutdownTimeout.
-func stopInTime(shutdown func(context.Context) error) {
-	ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
-	defer cancel()
-	if err := shutdown(ctx); err != nil {
-		slog.Error("shutdown failed", "err", err)
-	}
 }

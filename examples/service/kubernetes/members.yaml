@@ -5,6 +5,9 @@ metadata:
   name: ledger
 spec:
   replicas: 3 # or more
+  # A new pod must run this long before the next old one stops, so that a release which
+  # dies early does not get the members' votes.
+  minReadySeconds: 30
   selector:
     matchLabels:
       app.kubernetes.io/component: member
@@ -13,8 +16,8 @@ spec:
       labels:
         app.kubernetes.io/component: member
     spec:
-      # Must exceed the time for the leader to finish its write (10 s), for the handover
-      # (shutdownTimeout in main.go, 40 s) and for closing a stalled store (34 s).
+      # Limits the handover, so it must exceed the time that a new pod needs to start. The
+      # leader finishes its write meanwhile (10 s). Closing a stalled store takes 34 s more.
       terminationGracePeriodSeconds: 90
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
@@ -61,8 +64,8 @@ spec:
               containerPort: 7400
             - name: http
               containerPort: 8080
-          # Fails if an internal loop stalls for 30 s. Losing the quorum does not fail
-          # it, because a restart would not help.
+          # Fails after a fatal error, or if an internal loop stalls for 30 s. Losing the
+          # quorum does not fail it, because a restart would not help.
           livenessProbe:
             httpGet:
               path: /livez

@@ -1,0 +1,58 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+)
+
+// signalHandoverWait limits the handover in Run after a signal. Run does not know the supervisor's grace
+// period, and a member that exits before that ends may take the quorum with it. So this exceeds the usual
+// ones, such as the two minutes of notice for a spot instance.
+const signalHandoverWait = 5 * time.Minute
+
+// Run calls work on the calling goroutine, and stops the coordinator gracefully when work returns. ctx
+// should end when the process is told to stop, as that of [os/signal.NotifyContext] does.
+//
+// When ctx ends, work's context is canceled, Started fails, and a member begins to hand over to a spare.
+// Run waits for work without a time limit, and locks keep working meanwhile. Use [context.WithoutCancel]
+// for a job that should finish. The handover does not wait for that job, so it completes even if the job
+// outlasts the supervisor's grace period.
+//
+// A fatal error, Shutdown and Close also cancel work's context, with [ErrClosed] as the cause.
+//
+// When work has returned, Run continues like [Coordinator.Close], so work must first wait for any goroutine
+// that holds a lease. But a member that the cluster still needs waits longer: up to five minutes if ctx has
+// ended, and otherwise one. For another limit, call [Coordinator.Shutdown] at the end of work.
+// If work panics, Run stops the coordinator without waiting for a handover, and the panic continues.
+//
+// Run returns the errors of work and Close, and any fatal error. It omits an error of work that wraps the
+// error or cause of its canceled context, so it returns nil after a normal stop.
+func (c *Coordinator) Run(ctx context.Context, work func(context.Context, *Coordinator) error) error {
+	defer func() { _ = c.close(leaveGroups) }() // has no effect after closeAfterHandover
+	if ctx == nil || work == nil {
+		return &Error{"Run", "", OutcomeNotApplied, fmt.Errorf("%w: context or function is nil", ErrInvalid)}
+	}
+	working, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	context.AfterFunc(c.accepting, func() { cancel(c.closedErr()) })
+	stopWatching := context.AfterFunc(ctx, c.beginHandover)
+	defer stopWatching()
+
+	workErr := work(working, c)
+	if errors.Is(workErr, working.Err()) || errors.Is(workErr, context.Cause(working)) {
+		workErr = nil
+	}
+	cancel(nil)
+
+	limit := defaultHandoverWait
+	if ctx.Err() != nil {
+		limit = signalHandoverWait
+	}
+	closeErr := c.closeAfterHandover(limit)
+	if fatal := c.fatalError(); fatal != nil && !errors.Is(workErr, fatal) {
+		return errors.Join(&Error{"Run", "", OutcomeApplied, fatal}, workErr, closeErr)
+	}
+	return errors.Join(workErr, closeErr)
+}
