@@ -13,7 +13,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/recoveryrpc"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -177,20 +176,6 @@ func (g *group) readAdmin(ctx context.Context, r protocol.AdminRequest) (result 
 	return result, err
 }
 
-// ReadAccess returns the part of the cluster's rules that the caller may see. It blocks and fails like
-// admin.Policies.
-func (in internals) ReadAccess(ctx context.Context, op string) (policy.Rules, error) {
-	var result protocol.AdminResult
-	err := in.c.readOp(ctx, op, func(v *clusterView) (err error) {
-		if err := v.waitConnected(ctx); err != nil {
-			return err
-		}
-		result, err = v.groups[catalog.StorageGroup-1].readAdmin(ctx, protocol.AdminRequest{ReadAccess: true})
-		return err
-	})
-	return result.Access, err
-}
-
 // ReadUsage reads the usage of all groups and the connections of all members. It blocks and fails like
 // admin.Clients.
 func (in internals) ReadUsage(ctx context.Context, op string) (usage protocol.Usage, err error) {
@@ -246,45 +231,6 @@ func (g *group) readUsage(ctx context.Context) (usage []statemachine.Usage, err 
 		}
 		page.After = usage[len(usage)-1].Tenant
 	}
-}
-
-// WaitEvictions blocks until every group has applied the evictions and readmissions that were
-// committed before the call. If ctx is done first, the error has OutcomeApplied.
-func (in internals) WaitEvictions(ctx context.Context, op string) error {
-	var waitingFor *group
-	err := in.c.read(ctx, func(ctx context.Context, v *clusterView) error {
-		result, err := v.router.Admin(ctx, protocol.AdminRequest{ReadAccess: true})
-		if err != nil {
-			return err
-		}
-		for _, waitingFor = range v.groups {
-			if err := waitingFor.waitEvictions(ctx, result.Access.Evictions.Version); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-	if err == nil {
-		return nil
-	}
-	if waitingFor != nil {
-		err = fmt.Errorf("group %d: %w", waitingFor.id, err)
-	}
-	return &Error{op, "", OutcomeApplied, fmt.Errorf("the change is stored, and each group applies it once it has a quorum: %w", err)}
-}
-
-// waitEvictions waits until the group has applied the evictions of the given version.
-func (g *group) waitEvictions(ctx context.Context, version uint64) error {
-	for version > 0 {
-		result, err := g.route.Query(ctx, protocol.Query{Linearizable: true, Evictions: version})
-		if err != nil || result.Found {
-			return err
-		}
-		if !wait.Sleep(ctx, g.c.pollInterval()) {
-			return ctx.Err()
-		}
-	}
-	return nil
 }
 
 // RecoveryClient returns the means by which the process reaches the recovery service of the nodes. It

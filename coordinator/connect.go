@@ -22,7 +22,7 @@ import (
 // [Coordinator.WaitReady], wait for it. If the seeds reject the client, for example
 // because of its certificate, those calls fail at once with an error that matches
 // both [ErrPeerRejected] and [ErrUnavailable]. Once the client has connected, it
-// treats a rejection like any other outage, until an eviction makes it start over.
+// treats a rejection like any other outage.
 //
 // Connect returns [ErrInvalid] if cfg is invalid; the error lists every problem.
 // ctx applies only to the call. The caller must eventually call Coordinator.Run, Shutdown or Close.

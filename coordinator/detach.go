@@ -83,7 +83,7 @@ func WithSecret(secret string) DetachOption {
 // Its contexts are canceled, including the one that Do passes to its function: use another to store the handle.
 // Nothing renews a detached lock, and nothing reports its end.
 //
-// d must be positive and at most 24 hours. Clock drift, restarts, recoveries, policies, quotas and evictions affect
+// d must be positive and at most 24 hours. Clock drift, restarts, recoveries, policies and quotas affect
 // it as they do [WithMinHold]. A lock-delay starts when the detached lock expires. A lease that uses
 // WithCache or WithMaxHold cannot be detached.
 //

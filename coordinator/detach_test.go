@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 )
 
@@ -51,11 +50,10 @@ func TestDetach_OutlivesProcessAndMembers(t *testing.T) {
 
 func TestDetach_Refusals(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := harness.New(t, 1, oneGroup)
+		policies := harness.NewPolicyFile(t, `"app": {"lock": ["k"], "max_min_hold": "1m"}, "reader": {"read": ["k"]}`)
+		c := harness.New(t, 1, oneGroup, policies.Option())
 		ctx := t.Context()
 		operator := c.Node(1).Coordinator()
-		require.NoError(t, admin.SetPolicy(ctx, operator, admin.Policy{Name: "app", Lock: []string{"k"}, MaxMinHold: time.Minute}))
-		require.NoError(t, admin.SetPolicy(ctx, operator, admin.Policy{Name: "reader", Read: []string{"k"}}))
 		n := c.AddClientAs("app")
 		app := n.Coordinator()
 

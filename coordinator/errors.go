@@ -54,12 +54,12 @@ var (
 	// different capacities. The message names both uses.
 	ErrModeMismatch = errors.New("mode mismatch")
 
-	// ErrRevoked means that Coordinator.Revoke ended the lease or the waiting request, or that
-	// admin.Evict did. The error is also a *RevokedError.
+	// ErrRevoked means that Coordinator.Revoke ended the lease or the waiting request.
+	// The error is also a *RevokedError.
 	ErrRevoked = errors.New("revoked")
 
-	// ErrNotFound is returned by Revoke if no lease or waiter has the given key and token, and by
-	// package admin if there is nothing to delete. For a [Handle], it means that the lock has ended.
+	// ErrNotFound is returned by Revoke if no lease or waiter has the given key and token.
+	// For a [Handle], it means that the lock has ended.
 	ErrNotFound error = catalog.ErrNotFound
 
 	// ErrInvalid means that an argument is invalid. The call had no effect.
@@ -99,7 +99,7 @@ var (
 	ErrNotMember error = catalog.ErrNotMember
 
 	// ErrPermissionDenied means that the call needs an admin certificate, that the client's policy
-	// does not allow it, or that the client was evicted; see package admin. It also means that a [Handle]
+	// does not allow it, or that its tenant is denied; see member.Config.PolicyFile. It also means that a [Handle]
 	// has the wrong secret. The text says which.
 	// If the policy's MaxWaiters refuses the call, the error also matches ErrQueueFull.
 	ErrPermissionDenied error = catalog.ErrPermissionDenied

@@ -224,7 +224,7 @@ const (
 	LossRenewalTimeout                   // no renewal succeeded within 0.9 × TTL
 	LossMaxHold                          // the WithMaxHold limit was reached
 	LossExpired                          // the group expired the lease
-	LossRevoked                          // Coordinator.Revoke was called, or the client was evicted
+	LossRevoked                          // Coordinator.Revoke was called
 	LossClusterChanged                   // the client moved to a recovered cluster
 	LossStopped                          // the Coordinator had a fatal error; see Status.Err
 	LossClosed                           // the Coordinator was closed

@@ -392,8 +392,6 @@ func (g *group) handleEffect(e session.Effect, now clock.Instant) {
 		if !wait.IsClosed(g.sessionClosed) {
 			close(g.sessionClosed)
 		}
-	case session.Evicted:
-		g.view.router.SessionEvicted()
 	case session.Fatal:
 		g.c.fail(e.Err)
 	}

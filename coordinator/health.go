@@ -86,7 +86,7 @@ var (
 
 // Ready returns nil if this process can take locks in every group, through its own
 // replica or through another member. Otherwise the error wraps [ErrUnavailable] or
-// [ErrClosed], or [ErrPermissionDenied] on a client that is evicted. Ready does not block.
+// [ErrClosed], or [ErrPermissionDenied] on a client whose tenant is denied. Ready does not block.
 //
 // On a member, Ready also says whether the member counts towards the quorum. After Open,
 // and after the member has discarded its data, Ready fails until the cluster has accepted
@@ -120,8 +120,11 @@ func (c *Coordinator) readiness(explain func(cause error) error) error {
 		return err
 	}
 	v := c.view()
+	if err := v.router.Denied(); err != nil {
+		return err
+	}
 	if !v.router.Connected() {
-		return cmp.Or(v.router.Refusal(), explain(errNotConnected))
+		return explain(errNotConnected)
 	}
 	health := c.health()
 	if health.StorageErr != nil {

@@ -46,12 +46,12 @@ func (internals) EndsDelay(opts []RevokeOption) bool {
 	return o.endDelay
 }
 
-// EvictableName returns the client's name, or "" for a member or an admin.
-func (in internals) EvictableName() string {
-	if in.c.process.Admin {
-		return ""
+// PolicyMaxTTL returns the MaxTTL of the process's last known policy, or 0 if there is none.
+func (in internals) PolicyMaxTTL() time.Duration {
+	if cluster, _ := in.c.view().router.Cluster(); cluster.Policy != nil {
+		return cluster.Policy.MaxTTL
 	}
-	return in.c.process.Client
+	return 0
 }
 
 // UnavailableGroups returns all groups that the process cannot reach. Ready names only the first, and

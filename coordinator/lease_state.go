@@ -551,11 +551,11 @@ func (s *leaseState) terminate(cause error, reason LossReason) {
 // abandon ends the lease because its view was superseded. A request that is still
 // waiting is aborted by its caller. No release is sent, because this process no longer
 // uses the session that has the lease.
-func (s *leaseState) abandon(cause error, reason LossReason) {
+func (s *leaseState) abandon(cause error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.phase.activated() {
-		s.endByLossLocked(onLose, reason, cause, s.c.now())
+		s.endByLossLocked(onLose, LossClusterChanged, cause, s.c.now())
 		s.markReleasingLocked()
 	}
 	s.maybeFinishLocked()

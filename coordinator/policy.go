@@ -17,6 +17,9 @@ import (
 // reach them. A grant from the cache does not. Nor does the part of an AcquireAll that comes after
 // one that waits, so the call could hold and queue for keys for a long time, only to be denied.
 func (c *Coordinator) applyPolicy(ctx context.Context, r *request) error {
+	if err := r.view.router.Denied(); err != nil {
+		return err
+	}
 	known := r.view.router.Policy()
 	if known == nil {
 		return nil

@@ -1,7 +1,6 @@
 package coordinator
 
 import (
-	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/token"
 )
@@ -18,7 +17,7 @@ func (s *leaseState) recordRequest(r *request) {
 		access = append(access, r.access(key))
 	}
 	recorder.Requested(s, hooks.Request{
-		Name: bridge.Of(s.c).EvictableName(), Keys: r.keys, Access: access, Try: r.try, Cached: r.hasCache,
+		Keys: r.keys, Access: access, Try: r.try, Cached: r.hasCache,
 		TTL: r.ttl, MinHold: r.minHold, LockDelay: r.lockDelay,
 	})
 }

@@ -105,17 +105,9 @@ func newRevokeOptions(opts []RevokeOption) (o revokeOptions, p problems) {
 	return o, p
 }
 
-// revokedByEviction is the error of the leases and waiters that a client had when it was evicted.
-// It matches both ErrPermissionDenied and ErrRevoked.
-type revokedByEviction struct{ *protocol.EvictedError }
-
-func (e revokedByEviction) Unwrap() []error {
-	return []error{e.EvictedError, &RevokedError{By: "an administrator", Reason: "the client was evicted"}}
-}
-
 // RevokedError provides the details of [ErrRevoked].
 type RevokedError struct {
-	By     string // the process that called Revoke, formatted by Process.String, or "an administrator" after an eviction
+	By     string // the process that called Revoke, formatted by Process.String
 	Reason string
 }
 

@@ -69,7 +69,7 @@ func (c *Coordinator) checkStarted() error {
 		return c.unavailable(health.CatchUpErr)
 	}
 	if router := c.view().router; !router.Connected() {
-		return cmp.Or(router.Refusal(), c.unavailable(errNotConnected))
+		return cmp.Or(router.Denied(), c.unavailable(errNotConnected))
 	}
 	c.started.Store(true)
 	return nil

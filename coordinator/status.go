@@ -157,7 +157,7 @@ type Traffic struct {
 	Grants      uint64 // leases granted, at once or after a wait
 	Waits       uint64 // requests that joined a queue
 	Expiries    uint64 // leases that the group ended at their TTL or max hold, and detached locks that elapsed
-	Revocations uint64 // leases, waiters and detached locks that were revoked; excludes evictions
+	Revocations uint64 // leases, waiters and detached locks that were revoked
 }
 
 // counters holds the totals for Status and bridge.Counters.

@@ -16,7 +16,7 @@ import (
 )
 
 // clusterView holds the state that is valid in only one cluster: connections, routes
-// and sessions. A process replaces its view after a recovery or an eviction. Each request and each read
+// and sessions. A process replaces its view after a recovery. Each request and each read
 // belongs to one view, so it never mixes the groups of two clusters.
 type clusterView struct {
 	c       *Coordinator
@@ -42,8 +42,7 @@ func (c *Coordinator) newView() *clusterView {
 }
 
 // followRecoveries moves the process to each cluster that replaces its own. A member also starts
-// again in the same cluster if that has lost entries that the process has seen, and so does a client
-// that was evicted.
+// again in the same cluster if that has lost entries that the process has seen.
 func (c *Coordinator) followRecoveries() {
 	for {
 		old := c.view()
@@ -55,33 +54,23 @@ func (c *Coordinator) followRecoveries() {
 		from, _ := old.router.Cluster()
 		to, _ := next.router.Cluster()
 		cause := fmt.Errorf("%w: cluster %v has replaced %v", ErrClusterChanged, to.ID, from.ID)
-		reason := LossClusterChanged
-		switch {
-		case next.router.FollowsEviction():
-			cause = revokedByEviction{&protocol.EvictedError{Name: c.process.Client}}
-			reason = LossRevoked
-			c.logger.Warn("this client was evicted; all leases and queue positions are lost")
-		case to.ID == from.ID:
+		if to.ID == from.ID {
 			cause = fmt.Errorf("%w: a group has lost committed entries", ErrClusterChanged)
 			c.logger.Warn("a group has lost committed entries; all leases and queue positions are lost")
-		default:
+		} else {
 			c.logger.Warn("cluster was replaced; all leases and queue positions are lost", "cluster_id", to.ID.String(), "generation", to.Generation)
 		}
 
 		next.earlierSwitches = old.switches()
 		c.current.Store(next)
 		old.superseded.Store(true)
-		if reason == LossRevoked {
-			old.cancel(cause) // a retry would not help
-		} else {
-			old.cancel(fmt.Errorf("%w: %w", ErrUnavailable, cause))
-		}
+		old.cancel(fmt.Errorf("%w: %w", ErrUnavailable, cause))
 		c.mu.Lock()
 		requests := slices.Collect(maps.Keys(c.requests))
 		c.mu.Unlock()
 		for _, s := range requests {
 			if s.view == old {
-				s.abandon(cause, reason)
+				s.abandon(cause)
 			}
 		}
 		old.close()

@@ -48,8 +48,8 @@ type account struct {
 	pool   *pool
 
 	sessions table[SessionID, *session]
-	idle     ranking[*session]       // the sessions without requests, least recently used first
-	delays   *btree.BTreeG[*request] // in ticket order; they can outlive every session
+	idle     ranking[*session] // the sessions without requests, least recently used first
+	delays   int               // their number; they can outlive every session
 	leases   int
 	waiters  int
 	used     [resources]uint64
@@ -128,7 +128,6 @@ func (m *Machine) openAccount(p Process) *account {
 		tenant: p.Tenant(),
 		pool:   m.pools[p.role()],
 		idle:   ranking[*session]{less: usedBefore, position: func(s *session) *int { return &s.idleRank }},
-		delays: btree.NewG(indexDegree, func(a, b *request) bool { return a.ticket < b.ticket }),
 	}
 	m.accounts.ReplaceOrInsert(a)
 	a.pool.byIdle.add(a)
@@ -140,7 +139,7 @@ func (m *Machine) openAccount(p Process) *account {
 
 // closeAccountIfEmpty deletes a once it has neither a session nor a delay.
 func (m *Machine) closeAccountIfEmpty(a *account) {
-	if a.sessions.size() > 0 || a.delays.Len() > 0 {
+	if a.sessions.size() > 0 || a.delays > 0 {
 		return
 	}
 	m.accounts.Delete(a)

@@ -53,7 +53,7 @@ const MaxRaiseCounter = uint64(token.Max+1) / 2
 // [Release], [ConfirmUse] and [CloseSession], and a member may replace an Acquire with [Deny].
 // Control batches contain [OpenSession], [Expire],
 // [ExpireMaxHold], [AdvanceTimer], [Resume], [Revoke], [Detach], [ExtendDetached], [ReleaseDetached],
-// [SetEvicted], [Upgrade] and [SetCatalog], which are
+// [Upgrade] and [SetCatalog], which are
 // harmless if repeated or delayed. Any other command decodes as [Unknown].
 type Command interface{ command() }
 
@@ -294,7 +294,7 @@ const MaxExpiriesPerEntry = 1000
 //
 //   - the requests that a session's batch submits or ends. Once they have this many keys, its
 //     remaining commands are dropped; see [Applied].
-//   - the requests that one [Expire] or [CloseSession] ends, and the delays that one [SetEvicted] ends.
+//   - the requests that one [Expire] or [CloseSession] ends.
 //   - the waiters that an entry grants, and the leases that it marks as contended. The rest is
 //     deferred until a [Resume], whose entry handles only an eighth as many.
 //

@@ -43,7 +43,6 @@ const batchFormat = 1
 //	11 Revoke         key (bin), token, revocation, end delay (bool)
 //	12 ConfirmUse     seq
 //	13 Deny           seq, right, claim, limit (int)
-//	14 SetEvicted     version, count, names (bin)
 //	15 Resume         key (bin)
 //	16 Detach           lock, session, seq, owner (bin 16), duration (int)
 //	17 ExtendDetached   lock, duration (int)
@@ -239,7 +238,6 @@ const (
 	codeRevoke          = 11
 	codeConfirmUse      = 12
 	codeDeny            = 13
-	codeSetEvicted      = 14
 	codeResume          = 15
 	codeDetach          = 16
 	codeExtendDetached  = 17
@@ -288,8 +286,6 @@ func headerOf(c Command) (commandHeader, bool) {
 		return commandHeader{codeConfirmUse, firstVersion}, true
 	case Deny:
 		return commandHeader{codeDeny, firstVersion}, true
-	case SetEvicted:
-		return commandHeader{codeSetEvicted, firstVersion}, true
 	case Detach:
 		return commandHeader{codeDetach, firstVersion}, true
 	case ExtendDetached:
@@ -394,12 +390,6 @@ func (w *writer) body(c Command) {
 	case SetCatalog:
 		w.uint(c.Version)
 		w.bin("catalog", c.Data, MaxCatalogBytes)
-	case SetEvicted:
-		w.uint(c.Version)
-		w.count("evicted names", len(c.Names), MaxEvicted)
-		for _, name := range c.Names {
-			w.bin("evicted name", name, MaxNameBytes)
-		}
 	}
 }
 
@@ -486,8 +476,6 @@ func (r *reader) body(f commandHeader) Command {
 		return OpenSession{Owner: r.owner(), Process: r.process(), MaxSessions: r.uint("max sessions"), MaxBytes: r.uint("max bytes")}
 	case codeSetCatalog:
 		return r.catalog()
-	case codeSetEvicted:
-		return r.evicted()
 	default: // codeUpgrade; decodable rejects other codes
 		return Upgrade{Version: Version(r.uint("version"))}
 	}
@@ -511,15 +499,6 @@ func (r *reader) claims() []Claim {
 
 func (r *reader) catalog() SetCatalog {
 	return SetCatalog{Version: r.uint("version"), Data: r.bin("catalog", MaxCatalogBytes)}
-}
-
-func (r *reader) evicted() SetEvicted {
-	const minNameBytes = 1
-	c := SetEvicted{Version: r.uint("version")}
-	for range r.count("evicted names", MaxEvicted, minNameBytes) {
-		c.Names = append(c.Names, r.bin("evicted name", MaxNameBytes))
-	}
-	return c
 }
 
 func (w *writer) leaseID(id LeaseID) {

@@ -19,7 +19,6 @@ const (
 	recordWaiter  recordKind = 4
 	recordCatalog recordKind = 5
 	recordDelay   recordKind = 6
-	recordEvicted recordKind = 7
 	recordTraffic recordKind = 8
 )
 
@@ -33,13 +32,12 @@ const recordLengthBytes = 4
 //
 //	meta     version, group, applied index, counter
 //	session  ID, owner (bin 16), process, max sessions, max bytes, last batch,
-//	         last used, closed (bool), evicted (bool), wall time (int),
+//	         last used, closed (bool), wall time (int),
 //	         nonces (only the last), count, revoked requests
 //	lease    token, last batch, request
 //	waiter   request
 //	catalog  version, data (bin)
 //	delay    process, lease
-//	evicted  version, count, names (bin)
 //	traffic  grants, waits, expiries, revocations
 //	request  session, seq, TTL (int), max hold (int), ticket, since (int), request ID (bin),
 //	         metadata (bin), trace (bin), count, claims, [extension]
@@ -109,11 +107,6 @@ func (rw *recordWriter) catalog(c SetCatalog) {
 	rw.end()
 }
 
-func (rw *recordWriter) evicted(c SetEvicted) {
-	rw.begin(recordEvicted).body(c)
-	rw.end()
-}
-
 func (rw *recordWriter) session(s Session) {
 	w := rw.begin(recordSession)
 	w.uint(uint64(s.ID))
@@ -124,7 +117,6 @@ func (rw *recordWriter) session(s Session) {
 	w.uint(uint64(s.LastBatch))
 	w.uint(uint64(s.LastUsed))
 	w.bool(s.Closed)
-	w.bool(s.Evicted)
 	w.int(s.WallTime)
 	w.nonces([]Nonce{s.LastNonce})
 	w.count("revoked requests", len(s.Revoked), MaxRevoked)
@@ -145,7 +137,6 @@ func (r *reader) session() Session {
 		LastBatch:   BatchNumber(r.uint("last batch")),
 		LastUsed:    Index(r.uint("last used")),
 		Closed:      r.bool("closed"),
-		Evicted:     r.bool("evicted"),
 		WallTime:    r.int("wall time"),
 	}
 	if nonces := r.nonces(); len(nonces) == 1 {
@@ -265,7 +256,6 @@ type record struct {
 	kind    recordKind
 	meta    metaValue
 	catalog SetCatalog
-	evicted SetEvicted
 	traffic Traffic
 	session Session // for a delay, only ID and Process are set
 	lease   Lease   // also used for a waiter, without Token and LastBatch
@@ -296,8 +286,6 @@ func (d *recordDecoder) decode(encoded []byte) (rec record, err error) {
 		rec.meta = r.meta(d.maxVersion)
 	case recordCatalog:
 		rec.catalog = r.catalog()
-	case recordEvicted:
-		rec.evicted = r.evicted()
 	case recordTraffic:
 		rec.traffic = r.traffic()
 	case recordSession:

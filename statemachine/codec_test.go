@@ -41,7 +41,7 @@ func sampleBatches() map[string]Batch {
 			Expire{Session: 300, LastBatch: 9, TTL: 15 * time.Second}, ExpireMaxHold{Lease: leaseID(300, 70000)}, Upgrade{Version: 2},
 			OpenSession{Owner: sampleOwner, Process: Process{Node: 2}, MaxSessions: 64},
 			OpenSession{Owner: sampleOwner, Process: Process{Client: "app", Instance: "app-0"}, MaxSessions: 4096, MaxBytes: 1 << 20},
-			SetCatalog{Version: 300, Data: "{}"}, SetEvicted{Version: 300, Names: []string{"a", "b"}},
+			SetCatalog{Version: 300, Data: "{}"},
 		}},
 		"session": {Session: 7, Owner: sampleOwner, Number: 256, WallTime: -1, Commands: []Command{
 			Acquire{Seq: 1, Claims: claims("invoice-export"), TTL: 15 * time.Second},
@@ -233,7 +233,7 @@ func TestBatch_AllCommandsHaveCodes(t *testing.T) {
 	seen := make(map[commandHeader]bool)
 	for _, c := range []Command{
 		Acquire{}, Cancel{}, Release{}, CloseSession{}, Expire{}, ExpireMaxHold{}, OpenSession{}, Upgrade{}, SetCatalog{},
-		AdvanceTimer{}, Revoke{}, ConfirmUse{}, Deny{}, SetEvicted{}, Resume{}, Detach{}, ExtendDetached{}, ReleaseDetached{},
+		AdvanceTimer{}, Revoke{}, ConfirmUse{}, Deny{}, Resume{}, Detach{}, ExtendDetached{}, ReleaseDetached{},
 	} {
 		f, ok := headerOf(c)
 		require.True(t, ok, "%T", c)
@@ -329,8 +329,6 @@ func sampleMachine(t testing.TB) *Machine {
 	g.send(3, inMode(acquire(1, "s"), Semaphore, sampleOptions),
 		inMode(acquire(2, "r"), Shared, Options{}), inMode(acquire(3, "r"), Shared, Options{}), waitFor(4, "r"))
 	g.control(Revoke{"r", token.Token(7), Revocation{"node 1", "stuck"}, false}, Revoke{Key: "r", Token: token.Token(9)})
-	g.control(SetEvicted{Version: 300, Names: []string{"other"}})
-	m.sessions[2].Evicted = true // as if its name had been readmitted
 	require.NoError(t, m.Check())
 	g.send(3, acquire(9, "d"))
 	holder, _ := m.Holder("d")

@@ -277,9 +277,6 @@ func (m *Machine) end(r *request, reason EndReason) {
 		return
 	}
 	m.leases--
-	if r.bucket.session.Evicted {
-		m.clearDelays(r)
-	}
 	if reason == EndReleased && r.hasDelay() {
 		r.mutableExt().LockDelay = 0
 		r.mutableExt().detachment = Detachment{}

@@ -83,7 +83,7 @@ func (m *Machine) CheckDetach(c Detach) Refusal {
 		return RefusedInvalid
 	case r.hasDetachment() && r.ext().detachment.Digest != c.Digest:
 		return RefusedDigest
-	case r.ext().revoked != nil, s.Evicted:
+	case r.ext().revoked != nil:
 		return RefusedRevoked
 	case needsQuota && m.checkQuota(s.Process, ResourceBytes, s.account.used[ResourceBytes], r.size(), s.MaxBytes) != nil:
 		return RefusedQuota

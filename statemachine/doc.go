@@ -31,9 +31,6 @@
 // make room for a new session. Restarting a process ends nothing. Work that the
 // old process started may still be running, so its requests expire by TTL.
 //
-// An administrator can evict a tenant. Its sessions then accept no more batches, so
-// their requests expire; see [SetEvicted].
-//
 // # Requests
 //
 // A request claims one or more keys and is identified by a [LeaseID]. It is a

@@ -9,7 +9,7 @@ import (
 
 // Event is a result of applying a batch: [SessionOpened], [SessionRejected],
 // [SessionDeleted], [Applied], [Granted], [Queued], [CommandRejected], [Contended],
-// [Recalled], [Revoked], [Evicted], [Ended], [TimerStarted], [TimerStopped] or [Resumed].
+// [Recalled], [Revoked], [Ended], [TimerStarted], [TimerStopped] or [Resumed].
 //
 // Every replica computes the same events, so a process can learn the outcome of
 // its requests from any of them.

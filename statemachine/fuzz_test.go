@@ -59,8 +59,6 @@ func FuzzDecodeRecord(f *testing.F) {
 		switch rec.kind {
 		case recordMeta:
 			again = metaRecord(rec.meta)
-		case recordEvicted:
-			again = encodeRecord((*recordWriter).evicted, rec.evicted)
 		case recordCatalog:
 			again = encodeRecord((*recordWriter).catalog, rec.catalog)
 		case recordTraffic:
@@ -83,7 +81,7 @@ func FuzzDecodeRecord(f *testing.F) {
 func FuzzCommands(f *testing.F) {
 	// Two members contend for a key, and the holder releases it.
 	f.Add([]byte{0, 10, 2, 0, 1, 10, 2, 0, 0, 1, 1, 1, 1, 1, 1, 3, 0, 5, 1, 0})
-	// A client reaches its quota, expires and is evicted. Its last batch is repeated.
+	// A client reaches its quota, expires and is replaced. Its last batch is repeated.
 	f.Add([]byte{4, 10, 1, 20, 4, 1, 1, 1, 4, 1, 2, 2, 5, 10, 1, 0, 4, 9, 2, 0, 5, 10, 1, 0, 0, 12, 2, 0, 5, 8, 0, 0})
 	// Two catalogs have the same version.
 	f.Add([]byte{0, 10, 2, 0, 0, 14, 2, 'a', 0, 14, 2, 'b'})

@@ -165,8 +165,6 @@ func eventText(events []Event) string {
 			fmt.Fprintf(&l, "rejected session owner=%02x%s", e.Owner[0], quotaText(e.Quota))
 		case SessionDeleted:
 			fmt.Fprintf(&l, "deleted session %d", e.Session)
-		case Evicted:
-			fmt.Fprintf(&l, "evicted session %d", e.Session)
 		case Applied:
 			fmt.Fprintf(&l, "applied %d#%d", e.Session, e.Number)
 		case Granted:

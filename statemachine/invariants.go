@@ -84,10 +84,8 @@ func (c *checker) sessions() error {
 			return violated(6, "session %d is not the only session of its owner", s.ID)
 		case lastUsed[s.LastUsed]: // replacement would depend on map order
 			return violated(6, "session %d was last used at the same index as another", s.ID)
-		case (s.Closed || s.Evicted) && s.empty():
+		case s.Closed && s.empty():
 			return violated(5, "closed session %d was not deleted", s.ID)
-		case m.isEvicted(s.Process) && !s.Evicted:
-			return violated(6, "session %d has an evicted name, but accepts batches", s.ID)
 		case s.empty() == (m.active[s.ID] == s):
 			return violated(8, "session %d is indexed incorrectly", s.ID)
 		}

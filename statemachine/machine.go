@@ -18,7 +18,6 @@ type Machine struct {
 	group   GroupID
 	meta    Meta
 	catalog SetCatalog
-	evicted SetEvicted
 	traffic Traffic
 
 	maxVersion   Version // see Bootstrap.MaxVersion
@@ -75,7 +74,7 @@ func (g Bootstrap) maxVersion() Version { return cmp.Or(g.MaxVersion, CurrentVer
 
 // Apply applies the batch at the given log index and returns the resulting events
 // in order. The caller owns the result. A batch produces no events if it is a
-// duplicate, or if its session is unknown, is closed, was evicted, has another owner or was
+// duplicate, or if its session is unknown, is closed, has another owner or was
 // continued by a clone.
 //
 // Apply panics without changing state if index is not greater than
@@ -127,11 +126,8 @@ func (m *Machine) OnAcquire(fn func(claims []Claim, busy bool)) { m.onAcquire = 
 // Catalog returns the last SetCatalog that took effect, or the zero value.
 func (m *Machine) Catalog() SetCatalog { return m.catalog }
 
-// AllKeys stands for every key in a call of the function that was passed to OnHoldersChange.
-const AllKeys = ""
-
 // OnHoldersChange makes Apply call fn whenever a key's KeySummary.Holders changes, and
-// occasionally when it does not. The key may be [AllKeys]. fn must not use the machine.
+// occasionally when it does not. fn must not use the machine.
 func (m *Machine) OnHoldersChange(fn func(key string)) { m.onChange = fn }
 
 // changed reports a change to r to the function of OnHoldersChange.
@@ -155,7 +151,7 @@ func (m *Machine) advance(index Index) {
 
 func (m *Machine) applySessionBatch(b *Batch) {
 	s := m.sessions[b.Session]
-	if s == nil || s.Owner != b.Owner || s.Closed || s.Evicted {
+	if s == nil || s.Owner != b.Owner || s.Closed {
 		return
 	}
 	if b.Number <= s.LastBatch {
@@ -248,8 +244,6 @@ func (m *Machine) applyControlCommand(c Command, info commandInfo) {
 		m.extendDetached(c)
 	case ReleaseDetached:
 		m.releaseDetached(c)
-	case SetEvicted:
-		m.setEvicted(c)
 	case OpenSession:
 		m.openSession(c, info)
 	case SetCatalog:

@@ -18,7 +18,6 @@ type model struct {
 	meta     Meta
 	traffic  Traffic
 	catalog  SetCatalog
-	evicted  SetEvicted
 	sessions []*Session     // by ID
 	requests []modelRequest // by ticket
 	timers   []TimerStarted
@@ -48,7 +47,7 @@ func (m *model) apply(index Index, b Batch) []Event {
 	}
 	s := m.session(b.Session)
 	if b.Session != 0 {
-		if s == nil || s.Owner != b.Owner || s.Closed || s.Evicted || b.Number <= s.LastBatch {
+		if s == nil || s.Owner != b.Owner || s.Closed || b.Number <= s.LastBatch {
 			return nil
 		}
 		nonces := map[BatchNumber]Nonce{s.LastBatch: s.LastNonce}
@@ -90,7 +89,7 @@ func (m *model) apply(index Index, b Batch) []Event {
 		default:
 			m.sessionCommand(s, c, reject)
 		}
-		m.deleteSessions(func(s *Session) bool { return (s.Closed || s.Evicted) && m.empty(s) })
+		m.deleteSessions(func(s *Session) bool { return s.Closed && m.empty(s) })
 	}
 	return m.events
 }
@@ -158,11 +157,7 @@ func (m *model) controlCommand(c Command, alone bool, reject rejectFunc) {
 			reject(RejectedInvalid, nil)
 			return
 		}
-		if !m.hasEvicted(c.Process) {
-			m.open(c)
-		}
-	case SetEvicted:
-		m.setEvicted(c)
+		m.open(c)
 	case Expire:
 		if s := m.session(c.Session); s != nil && s.LastBatch == c.LastBatch {
 			reason := EndExpired
@@ -229,7 +224,7 @@ func (m *model) detach(c Detach) {
 	if r.detached.Remaining > 0 {
 		allowed = r.detached.Digest == c.Digest
 	}
-	if allowed && s.Owner == c.Owner && !s.Evicted {
+	if allowed && s.Owner == c.Owner {
 		r.detached = Detachment{Digest: c.Digest, Remaining: max(c.Duration, r.detached.Remaining)}
 	}
 }
@@ -244,38 +239,6 @@ func (m *model) endDetached(r *modelRequest) {
 	m.stop(r, TimerDetached)
 	r.detached = Detachment{}
 	m.start(r, TimerLockDelay, r.LockDelay)
-	m.grantReady()
-}
-
-func (m *model) hasEvicted(p Process) bool {
-	return !p.Admin && slices.Contains(m.evicted.Names, p.Client)
-}
-
-func (m *model) setEvicted(c SetEvicted) {
-	if c.Version < m.evicted.Version || !slices.IsSorted(c.Names) || c.Version == 0 {
-		return
-	}
-	if c.Version > m.evicted.Version {
-		m.evicted = c
-	}
-	for _, name := range m.evicted.Names {
-		for _, s := range slices.Clone(m.sessions) {
-			if s.Process.Client == name && m.hasEvicted(s.Process) && !s.Evicted {
-				s.Evicted = true
-				m.emit(Evicted{s.ID})
-				m.deleteSessions(func(s *Session) bool { return s.Evicted && m.empty(s) })
-			}
-		}
-	}
-	keys := 0
-	for _, name := range m.evicted.Names {
-		for i := range m.requests {
-			if r := &m.requests[i]; r.delay && r.process.Client == name && m.hasEvicted(r.process) && keys < MaxEntryKeys {
-				keys += len(r.Claims)
-				m.clearDelays(r)
-			}
-		}
-	}
 	m.grantReady()
 }
 
@@ -482,9 +445,6 @@ func (m *model) holders(key string) (list []Holder) {
 	holders, _ := m.queue(key)
 	for _, r := range holders {
 		h := Holder{r.id, r.process, key, r.token, r.since, r.RequestID, r.Metadata, r.Trace, r.TTL, r.access(key), r.revoked != nil, r.cache, 0, r.Tentative && !r.delay}
-		if !r.delay && m.session(r.id.Session).Evicted {
-			h.Revoked = true
-		}
 		if r.delay && r.LockDelay > 0 {
 			h.Delay = TimerLockDelay
 		} else if r.delay {
@@ -622,7 +582,7 @@ func (m *model) end(reason EndReason, match func(modelRequest) bool) {
 		}
 		ended++
 		r.delay = true
-		staysDetached := r.detached.Remaining > 0 && !m.session(r.id.Session).Evicted
+		staysDetached := r.detached.Remaining > 0
 		if r.token != 0 && !staysDetached && (reason == EndExpired || reason == EndMaxHold) {
 			m.traffic.Expiries++
 		}
@@ -638,9 +598,6 @@ func (m *model) end(reason EndReason, match func(modelRequest) bool) {
 		} else if reason == EndReleased {
 			r.detached = Detachment{}
 			r.LockDelay = 0
-		}
-		if m.session(r.id.Session).Evicted {
-			m.clearDelays(r)
 		}
 		if r.detached.Remaining > 0 {
 			m.start(r, TimerDetached, r.detached.Remaining)
@@ -693,11 +650,10 @@ func (m *model) dump() string {
 	var out strings.Builder
 	fmt.Fprintf(&out, "meta group=1 applied=%d counter=%d version=%d\n", m.meta.Applied, m.meta.Counter, m.meta.Version)
 	out.WriteString(textIf(fmt.Sprintf("catalog version=%d %q\n", m.catalog.Version, m.catalog.Data), m.catalog.Version > 0))
-	out.WriteString(textIf(fmt.Sprintf("evicted version=%d %q\n", m.evicted.Version, m.evicted.Names), m.evicted.Version > 0))
 	for _, s := range m.sessions {
 		fmt.Fprintf(&out, "session %d owner=%x last=%d used=%d", s.ID, bytes.TrimRight(s.Owner[:], "\x00"), s.LastBatch, s.LastUsed)
 		fmt.Fprint(&out, field(" node=%d", s.Process.Node)+field(" client=%q", s.Process.Client)+field(" instance=%q", s.Process.Instance)+
-			field(" admin=%t", s.Process.Admin)+field(" max-bytes=%d", s.MaxBytes)+textIf(" closed", s.Closed)+textIf(" evicted", s.Evicted)+
+			field(" admin=%t", s.Process.Admin)+field(" max-bytes=%d", s.MaxBytes)+textIf(" closed", s.Closed)+
 			field(" nonce=%d", s.LastNonce)+field(" wall=%d", s.WallTime))
 		for _, r := range s.Revoked {
 			fmt.Fprintf(&out, " revoked=%d:%q", r.Seq, r.Revocation)

@@ -122,7 +122,7 @@ func (m *Machine) SessionState(owner Owner) SessionState {
 	if s == nil {
 		return SessionState{Index: m.meta.Applied}
 	}
-	state := SessionState{Index: m.meta.Applied, Session: s.ID, LastBatch: s.LastBatch, LastNonce: s.LastNonce, Closed: s.Closed, Evicted: s.Evicted, Revoked: s.Revoked}
+	state := SessionState{Index: m.meta.Applied, Session: s.ID, LastBatch: s.LastBatch, LastNonce: s.LastNonce, Closed: s.Closed, Revoked: s.Revoked}
 	state.Requests = slices.Grow(state.Requests, s.requests.size())
 	for r := range s.all() {
 		state.Requests = append(state.Requests, r.state())
@@ -427,9 +427,6 @@ func (m *Machine) Dump(w io.Writer) error {
 	if c := m.catalog; c.Version > 0 {
 		fmt.Fprintf(out, "catalog version=%d %q\n", c.Version, c.Data)
 	}
-	if c := m.evicted; c.Version > 0 {
-		fmt.Fprintf(out, "evicted version=%d %q\n", c.Version, c.Names)
-	}
 	var l line
 	for _, s := range sortedSessions(m.sessions) {
 		l.session(s.Session)
@@ -478,7 +475,6 @@ func (l *line) session(s Session) {
 	l.opt(s.Process.Admin, " admin=%t", s.Process.Admin)
 	l.opt(s.MaxBytes != 0, " max-bytes=%d", s.MaxBytes)
 	l.opt(s.Closed, " closed")
-	l.opt(s.Evicted, " evicted")
 	l.opt(s.LastNonce != 0, " nonce=%d", s.LastNonce)
 	l.opt(s.WallTime != 0, " wall=%d", s.WallTime)
 	for _, r := range s.Revoked {

@@ -157,7 +157,7 @@ func (m *Machine) usage(a *account, limits Limits) Usage {
 		IdleSessions: a.idle.Len(),
 		Leases:       a.leases,
 		Waiters:      a.waiters,
-		Delays:       a.delays.Len(),
+		Delays:       a.delays,
 		Bytes:        a.used[ResourceBytes],
 		Quota: Limits{
 			Sessions: m.quota(a.tenant, ResourceSessions, a.used[ResourceSessions], limits.Sessions),

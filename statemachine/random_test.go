@@ -39,7 +39,7 @@ func TestMachine_MatchesModel(t *testing.T) {
 		"ended max hold", "ended closed", "ended closed waiting",
 		"queued with predecessor", "rejected quota", "rejected mismatch", "contended", "revoked",
 		"ended abandoned", "ended revoked", "ended revoked waiting", "stopped minimum hold", "stopped lock-delay",
-		"several readers", "several permit holders", "upgraded", "recalled", "uncached", "name evicted",
+		"several readers", "several permit holders", "upgraded", "recalled", "uncached",
 		"extended", "stopped detached lock",
 		"quota of sessions", "quota of bytes", "quota of bytes of a member", "quota of bytes filled by another",
 	} {
@@ -83,9 +83,6 @@ func runAgainstModel(t *testing.T, seed int64, seen eventCounts) {
 		var changed []string
 		m.OnHoldersChange(func(key string) { changed = append(changed, key) })
 		events := m.Apply(index, b)
-		if slices.Contains(changed, AllKeys) {
-			changed = strings.Split(lockKeys+semaphoreKeys, "")
-		}
 		for _, key := range changed {
 			summary, _ := m.KeySummary(key, 0)
 			if holders[key] = summary.Holders; len(summary.Holders) > 1 {
@@ -150,8 +147,6 @@ func (s eventCounts) add(events []Event) {
 			}
 		case Contended:
 			s["contended"]++
-		case Evicted:
-			s["name evicted"]++
 		case Recalled:
 			s["recalled"]++
 		case Revoked:
@@ -208,8 +203,6 @@ func (g *generator) generate(m *Machine) Batch {
 		return g.sent[len(g.sent)-1-g.rng.Intn(min(20, len(g.sent)))]
 	case n < 25 && len(m.ActiveSessions()) > 0:
 		return g.controlBatch(m)
-	case n == 99 || n >= 90 && len(m.evicted.Names) > 0:
-		return Batch{Commands: []Command{g.setEvicted(m)}}
 	case n < 35 && len(m.Timers()) > 0:
 		return Batch{Commands: []Command{g.advanceTimer(m.Timers()), g.advanceTimer(m.Timers())}}
 	case n >= 35 && n < 45:
@@ -262,23 +255,6 @@ func (g *generator) generate(m *Machine) Batch {
 		b.Commands = append(b.Commands, g.command(s))
 	}
 	return b
-}
-
-// setEvicted returns a command that evicts the names of some sessions, or that readmits all. It is
-// sometimes outdated or out of order.
-func (g *generator) setEvicted(m *Machine) SetEvicted {
-	c := SetEvicted{Version: m.evicted.Version + 1}
-	if g.rng.Intn(4) == 0 {
-		c.Version = uint64(g.rng.Intn(int(c.Version)))
-	} else if len(m.evicted.Names) > 0 {
-		return c
-	}
-	for _, s := range sortedSessions(m.sessions) {
-		if s.Process.IsClient() && !slices.Contains(c.Names, s.Process.Client) && g.rng.Intn(3) > 0 {
-			c.Names = append(c.Names, s.Process.Client)
-		}
-	}
-	return c
 }
 
 func (g *generator) open(o Owner, p Process) Batch {

@@ -199,7 +199,7 @@ func (e *queueEntry) holder() Holder {
 	h := Holder{
 		Lease: r.id(), Process: r.bucket.session.Process, Key: e.name, Token: r.token, Since: r.since,
 		RequestID: t.requestID, Metadata: t.metadata, Trace: t.trace, TTL: r.ttl(), Access: e.access(),
-		Revoked: r.ext().revoked != nil || r.bucket.session.Evicted, Cache: r.ext().cache, Tentative: r.ext().Tentative && r.phase == held,
+		Revoked: r.ext().revoked != nil, Cache: r.ext().cache, Tentative: r.ext().Tentative && r.phase == held,
 	}
 	switch {
 	case r.timer(TimerDetached) > 0:

@@ -46,7 +46,6 @@ import (
 //	extend|release-detached KEY TOKEN [for=1h] [digest=N]
 //	revoke KEY TOKEN [by=S] [reason=S] [end-delay]
 //	open OWNER [node=N] [client=S] [instance=S] [admin] [max-sessions=100] [max-bytes=N]
-//	set-evicted VERSION [names=NAME,...]
 //	upgrade VERSION
 //	raise COUNTER
 //	set-catalog VERSION DATA
@@ -205,8 +204,6 @@ func (s *scenario) addCommand(b *Batch, c *scenariotest.Command) {
 			Owner: owner(c.UintArg(0)), MaxSessions: c.Uint("max-sessions", 100), MaxBytes: c.Uint("max-bytes", 0),
 			Process: Process{Node: NodeID(c.Uint("node", 0)), Client: c.Option("client"), Instance: c.Option("instance"), Admin: c.Flag("admin")},
 		})
-	case "set-evicted":
-		add(SetEvicted{c.UintArg(0), strings.FieldsFunc(c.Option("names"), func(r rune) bool { return r == ',' })})
 	case "upgrade":
 		add(Upgrade{Version: Version(c.UintArg(0))})
 	case "set-catalog":

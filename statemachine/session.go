@@ -23,8 +23,6 @@ func (m *Machine) openSession(c OpenSession, info commandInfo) {
 	case !c.Process.wellFormed():
 		m.rejectCommand(info, RejectedInvalid)
 	case m.owners[c.Owner] != nil: // a duplicate
-	case m.isEvicted(c.Process):
-		// A member with an older catalog has passed this on. It closes the connection when it catches up.
 	default:
 		if exceeded := m.makeRoom(c); exceeded != nil {
 			m.emit(SessionRejected{Owner: c.Owner, Quota: exceeded})
@@ -85,9 +83,9 @@ func (m *Machine) closeSession(s *session) {
 	m.endOldest(s, s.buckets)
 }
 
-// deleteIfDone deletes a closed or evicted session once its last request has ended.
+// deleteIfDone deletes a closed session once its last request has ended.
 func (m *Machine) deleteIfDone(s *session) {
-	if (s.Closed || s.Evicted) && s.empty() {
+	if s.Closed && s.empty() {
 		m.deleteSession(s)
 	}
 }

@@ -17,9 +17,6 @@ func (m *Machine) Snapshot() []byte {
 	if m.catalog.Version > 0 {
 		rw.catalog(m.catalog)
 	}
-	if m.evicted.Version > 0 {
-		rw.evicted(m.evicted)
-	}
 	for _, s := range sortedSessions(m.sessions) {
 		rw.session(s.Session)
 		for r := range s.all() {
@@ -86,8 +83,6 @@ func (l *loader) add(rec *record) error {
 		return l.addMeta(rec.meta)
 	case recordCatalog:
 		l.m.catalog = rec.catalog
-	case recordEvicted:
-		l.m.evicted = rec.evicted
 	case recordTraffic:
 		l.m.traffic = rec.traffic
 	case recordSession:

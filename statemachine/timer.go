@@ -254,7 +254,7 @@ func (m *Machine) linkDelay(r *request) {
 	m.delaysByID.put(r.id(), r)
 	s := r.bucket.session
 	s.account = m.openAccount(s.Process)
-	s.account.delays.ReplaceOrInsert(r)
+	s.account.delays++
 	s.account.charge(ResourceBytes, r.size())
 }
 
@@ -275,7 +275,7 @@ func (m *Machine) unlinkDelay(r *request) {
 	r.prev = nil
 	r.next = nil
 	a := r.bucket.session.account
-	a.delays.Delete(r)
+	a.delays--
 	a.refund(ResourceBytes, r.size())
 	m.closeAccountIfEmpty(a)
 }

@@ -116,7 +116,6 @@ type Session struct {
 	LastNonce   Nonce       // of that batch
 	LastUsed    Index       // index of that batch, or of the OpenSession
 	Closed      bool
-	Evicted     bool  // see SetEvicted
 	WallTime    int64 // from the last batch; for display only
 	// Revoked lists the last MaxRevoked requests that ended after a Revoke, oldest first.
 	// It is shared with the machine and must not be modified.
@@ -141,7 +140,6 @@ type SessionState struct {
 	Closed    bool             `cbor:"4,keyasint,omitzero"`
 	Requests  []RequestState   `cbor:"5,keyasint,omitzero"`
 	Revoked   []RevokedRequest `cbor:"6,keyasint,omitzero"` // see Session.Revoked
-	Evicted   bool             `cbor:"7,keyasint,omitzero"` // see SetEvicted
 	LastNonce Nonce            `cbor:"8,keyasint,omitzero"` // of LastBatch
 }
 

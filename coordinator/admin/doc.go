@@ -1,4 +1,4 @@
-// Package admin operates a cluster: it changes the members, controls the clients that share it, and
+// Package admin operates a cluster: it changes the members, lists the clients that share it, and
 // recovers it. It is the library form of palisadectl. A program that only takes locks does not need it.
 //
 // Each function takes the [coordinator.Coordinator] through which it reaches the cluster. A change
@@ -13,7 +13,7 @@
 // # Tenants
 //
 // A tenant is the name in a client's certificate. All of its processes have the same rights, which
-// [SetPolicy] limits and [Evict] withdraws. [Clients] reports what each tenant uses. Members, and
+// member.Config.PolicyFile limits. [Clients] reports what each tenant uses. Members, and
 // clients with an admin certificate, may always do everything.
 //
 // To end a single lease, call [coordinator.Coordinator.Revoke].

@@ -82,7 +82,7 @@ type RecoveryPlan struct {
 	// Resumed reports that this recovery has already begun.
 	Resumed bool
 	// NoSurvivor reports that no node knows the old cluster. Wait is then a guess; see
-	// RecoveryOptions. The new cluster has no policies, and only the clock keeps its tokens rising.
+	// RecoveryOptions. Only the clock keeps the tokens rising.
 	NoSurvivor bool
 
 	coordinator *coordinator.Coordinator

@@ -18,8 +18,6 @@ type Usage struct {
 	Name  string
 	Admin bool
 	Node  coordinator.NodeID
-	// Evicted is set from [Evict] until [Readmit].
-	Evicted bool
 
 	// A process has a session in each group that it uses. Sessions counts those with leases or
 	// waiters. IdleSessions counts the others, including those of processes that have crashed.
@@ -45,7 +43,7 @@ type Usage struct {
 	Watches     int
 }
 
-// Clients returns the usage of each tenant that has a session, a delay or a connection or is evicted, sorted by name.
+// Clients returns the usage of each tenant that has a session, a delay or a connection, sorted by name.
 // The members that have leases, waiters or delays follow. Only members and clients with an admin
 // certificate may call it; others get [coordinator.ErrPermissionDenied].
 //
@@ -60,15 +58,11 @@ func Clients(ctx context.Context, c *coordinator.Coordinator) ([]Usage, error) {
 	if err != nil {
 		return nil, err
 	}
-	rules, err := bridge.Of(c).ReadAccess(ctx, "Clients")
-	if err != nil {
-		return nil, err
-	}
-	return sumUsage(usage, rules.Evictions.Names), nil
+	return sumUsage(usage), nil
 }
 
 // sumUsage adds up each tenant's usage in all groups and on all members.
-func sumUsage(parts protocol.Usage, evicted []string) []Usage {
+func sumUsage(parts protocol.Usage) []Usage {
 	sums := map[statemachine.Process]*Usage{}
 	sumOf := func(p statemachine.Process) *Usage {
 		if sums[p] == nil {
@@ -93,9 +87,6 @@ func sumUsage(parts protocol.Usage, evicted []string) []Usage {
 		sum := sumOf(part.Tenant)
 		sum.Connections += part.Connections
 		sum.Watches += part.Watches
-	}
-	for _, name := range evicted {
-		sumOf(statemachine.Process{Client: name}).Evicted = true
 	}
 	var list []Usage
 	for _, p := range slices.SortedFunc(maps.Keys(sums), statemachine.CompareTenants) {

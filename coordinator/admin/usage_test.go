@@ -26,7 +26,7 @@ func TestSumUsage(t *testing.T) {
 			{Tenant: app, Connections: 2, Watches: 3},
 			{Tenant: app, Connections: 1, Watches: 1},
 		},
-	}, nil)
+	})
 	require.Equal(t, []Usage{
 		{
 			Name: "app", Sessions: 3, IdleSessions: 2, Leases: 4, Waiters: 5, Delays: 6, Bytes: 1000,

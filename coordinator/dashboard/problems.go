@@ -160,16 +160,15 @@ func (h health) firstStart() bool {
 // connectionProblems explains why the process has no contact with a cluster, or returns nil. It
 // then knows nothing about the quorum.
 func (h health) connectionProblems() []problem {
-	var evicted *protocol.EvictedError
 	replaced := func(p coordinator.PeerStatus) bool { return errors.Is(p.Err, coordinator.ErrClusterChanged) }
 	switch {
-	case errors.As(h.readyErr, &evicted):
+	case errors.Is(h.readyErr, coordinator.ErrPermissionDenied):
 		return []problem{{
-			Title:    "Evicted",
+			Title:    "Tenant denied",
 			Blocking: true,
-			Summary:  fmt.Sprintf("An administrator has evicted the client name %q. Its leases have ended, and the members refuse it.", evicted.Name),
-			Steps:    []string{fmt.Sprintf("Find out why. To undo it, run `palisadectl client readmit %s`. The client then reconnects by itself.", evicted.Name)},
-			Doc:      "docs/sharing.md#evicting-a-client",
+			Summary:  "The members refuse this client, because their policy file denies its tenant. Its leases expire.",
+			Steps:    []string{"Ask an administrator why. Once the file allows the tenant, the client reconnects by itself."},
+			Doc:      "docs/sharing.md#denying-a-tenant",
 		}}
 	case !h.disconnected() && !h.firstStart():
 		return nil

@@ -19,6 +19,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -165,12 +166,9 @@ func TestProblems_Cluster(t *testing.T) {
 		s.awaitProblems(3, "Connection rejected")
 		s.awaitProblems(1, "Connection rejected")
 	})
-	run("evicted", 1, func(t *testing.T, s *site) {
-		client := s.AddClientAs("job").ID()
-		s.hold(client, nil, "k")
-		require.NoError(t, admin.Evict(testContext(t), s.coordinator(1), "job"))
-		require.Contains(t, s.awaitProblems(client, "Evicted"), "<code>palisadectl client readmit job</code>")
-	})
+	run("denied tenant", 1, func(_ *testing.T, s *site) {
+		s.awaitProblems(s.AddClientAs("job").ID(), "Tenant denied")
+	}, harness.NewPolicyFile(t, `"job": {"deny": true}`).Option())
 	run("low disk", 3, func(t *testing.T, s *site) {
 		client := s.AddClient().ID()
 		s.Node(1).SetDiskFree(100 << 20)

@@ -272,7 +272,7 @@ func (c *Cluster) AddClient(changes ...func(*coordinator.ClientConfig)) *Node {
 }
 
 // AddClientAs is like AddClient, but the client acts as if it had a client certificate with the given
-// name. It is thus subject to the policy of that name; see package admin. The clients of AddClient
+// name. It is thus subject to the policy of that name; see member.Config.PolicyFile. The clients of AddClient
 // are administrators.
 func (c *Cluster) AddClientAs(name string, changes ...func(*coordinator.ClientConfig)) *Node {
 	c.t.Helper()

@@ -166,6 +166,24 @@ type Config struct {
 	// ClientLimits bounds the resources that clients can use on the members.
 	ClientLimits ClientLimits
 
+	// PolicyFile is the path of a JSON file, of at most 1 MiB, that restricts clients by the name in their
+	// certificates. Give all processes the same contents. Without it, any client may use any key.
+	// Members and admins are never restricted, and with transport.Insecure every client is an admin.
+	//
+	//	{"tenants": {
+	//		"billing": {"lock": ["billing/"], "read": ["shared/"], "max_ttl": "30s"},
+	//		"reports": {"lock": [""], "max_min_hold": "1h", "max_waiters": 100, "max_rate": 500},
+	//		"*":       {"deny": true}
+	//	}}
+	//
+	// A tenant may use only the keys with a listed prefix. "*" applies to all tenants without an entry;
+	// if it is missing, they are unrestricted. docs/sharing.md describes each field.
+	//
+	// The member reads the file every second. If it is missing, empty or invalid, the member keeps the last
+	// valid policies. If there were none since Open, it serves no clients other than admins, but still votes and
+	// takes its own locks. Open does not fail. Logger gets the cause, and admin.Describe has a warning.
+	PolicyFile string
+
 	// Logger receives log records from Raft, storage and the transport. While the node
 	// is not ready after its start, Logger gets a warning that says what it waits for: first after
 	// 3 seconds, or 10 if all peers are reachable, and eventually once a minute.

@@ -56,6 +56,7 @@ func ConfigFromEnv() (Config, error) {
 		TTL:             common.TTL,
 		ElectionTimeout: env.Duration(setting.ElectionTimeout),
 		Limits:          common.Limits,
+		PolicyFile:      env.String(setting.PolicyFile),
 		ClientLimits: ClientLimits{
 			MaxConnections: env.NonzeroInt(setting.MaxClientConnections),
 			MaxSessions:    env.NonzeroInt(setting.MaxClientSessions),

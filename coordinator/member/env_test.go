@@ -88,7 +88,7 @@ func fieldsOf(cfg any) map[string]reflect.Value {
 func TestConfigFromEnv_SetsEveryField(t *testing.T) {
 	useCertificates(t)
 	const all = "TTL=20s|MAX_KEYS=2|MAX_WAITERS=3|MAX_REQUESTS=4|MAX_CACHED_KEYS=5|REPLACE_AFTER=1m|SIZE=3|LISTEN=:9|ADVERTISE=x:9|ZONE=z|GROUPS=6|REPLICAS=3|" +
-		"MAX_TTL=2m|ELECTION_TIMEOUT=2s|MAX_CLIENT_CONNECTIONS=7|MAX_CLIENT_SESSIONS=8|MAX_CLIENT_BYTES=9Mi|MAX_CLIENT_WATCHES=10|" +
+		"MAX_TTL=2m|ELECTION_TIMEOUT=2s|MAX_CLIENT_CONNECTIONS=7|MAX_CLIENT_SESSIONS=8|MAX_CLIENT_BYTES=9Mi|MAX_CLIENT_WATCHES=10|POLICY_FILE=p.json|" +
 		"NAME=worker|INSTANCE=i|ENDPOINTS=a:1,b:1|DIR=data|SEEDS=a:1,b:1,c:1"
 	limits := coordinator.Limits{MaxKeys: 2, MaxWaiters: 3, MaxRequests: 4, MaxCachedKeys: 5}
 
@@ -99,7 +99,7 @@ func TestConfigFromEnv_SetsEveryField(t *testing.T) {
 		Dir: "data", Storage: Persistent, Cluster: "billing", Seeds: []string{"a:1", "b:1", "c:1"}, Name: "worker", ReplaceAfter: time.Minute,
 		TLS: certs.Files(".", transport.Identity{Member: true}), Listen: ":9", Groups: 6, Replicas: 3, Zone: "z",
 		Size: 3, Advertise: "x:9", MaxTTL: 2 * time.Minute, TTL: 20 * time.Second, ElectionTimeout: 2 * time.Second, Limits: limits,
-		ClientLimits: ClientLimits{MaxConnections: 7, MaxSessions: 8, MaxBytes: 9 << 20, MaxWatches: 10}, Logger: slog.Default(),
+		ClientLimits: ClientLimits{MaxConnections: 7, MaxSessions: 8, MaxBytes: 9 << 20, MaxWatches: 10}, PolicyFile: "p.json", Logger: slog.Default(),
 	}, member)
 	require.Empty(t, log.String())
 

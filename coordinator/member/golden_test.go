@@ -17,7 +17,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -74,7 +73,7 @@ func checkDirectory(t *testing.T, name string) {
 	}
 }
 
-// describeState returns the locks and policies as text, and the highest token of each key. Later
+// describeState returns the locks as text, and the highest token of each key. Later
 // versions must produce the same text, so it names each field that it prints.
 func describeState(t *testing.T, c *coordinator.Coordinator) (string, map[string]token.Token) {
 	var text strings.Builder
@@ -97,11 +96,6 @@ func describeState(t *testing.T, c *coordinator.Coordinator) (string, map[string
 			describe("waiter", waiter)
 		}
 	}
-	policies, err := admin.Policies(t.Context(), c)
-	require.NoError(t, err)
-	for _, p := range policies {
-		fmt.Fprintf(&text, "policy %q lock=%q read=%q max_ttl=%v\n", p.Name, p.Lock, p.Read, p.MaxTTL)
-	}
 	return text.String(), highest
 }
 
@@ -117,7 +111,6 @@ func recordDirectory(t *testing.T, name string) {
 		return lease
 	}
 
-	require.NoError(t, admin.SetPolicy(t.Context(), c, admin.Policy{Name: "worker", Lock: []string{"jobs/"}, Read: []string{""}, MaxTTL: goldenTTL}))
 	acquire("exclusive", coordinator.WithMetadata("report"), coordinator.WithRequestID("request-1"))
 	acquire("shared", coordinator.WithShared())
 	acquire("shared", coordinator.WithShared())

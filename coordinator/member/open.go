@@ -92,6 +92,11 @@ func (c Config) openHost(ctx context.Context, node statemachine.NodeID, p bridge
 	if err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", c.Dir, err)
 	}
+	if c.PolicyFile != "" {
+		if c.PolicyFile, err = filepath.Abs(c.PolicyFile); err != nil {
+			return nil, fmt.Errorf("policy file: %w", err)
+		}
+	}
 	if !c.hasSeeds() {
 		c.Advertise = singleNodeAddress
 	}
@@ -104,6 +109,7 @@ func (c Config) openHost(ctx context.Context, node statemachine.NodeID, p bridge
 		Seeds:           c.Seeds,
 		Name:            c.Name,
 		ReplaceAfter:    c.ReplaceAfter,
+		PolicyFile:      c.PolicyFile,
 		ClientLimits:    relay.Limits(c.ClientLimits),
 		Zone:            c.Zone,
 		Listen:          c.Listen,

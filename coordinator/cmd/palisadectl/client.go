@@ -11,7 +11,7 @@ import (
 )
 
 func (c *cli) clientCommand() *cobra.Command {
-	return parentCommand("client", "Administer clients by the name in their certificates", c.clientListCommand(), c.evictCommand(), c.readmitCommand())
+	return parentCommand("client", "Show clients by the name in their certificates", c.clientListCommand())
 }
 
 func (c *cli) clientListCommand() *cobra.Command {
@@ -44,7 +44,6 @@ type usageView struct {
 	Name         string             `json:"name,omitzero"`
 	Admin        bool               `json:"admin"`
 	Node         coordinator.NodeID `json:"node,omitzero"`
-	Evicted      bool               `json:"evicted"`
 	Sessions     int                `json:"sessions"`
 	IdleSessions int                `json:"idle_sessions"`
 	Leases       int                `json:"leases"`
@@ -82,11 +81,8 @@ func (c *cli) listClients(ctx context.Context, client *coordinator.Coordinator) 
 
 // role returns the ROLE column of a client.
 func (v usageView) role() string {
-	switch {
-	case v.Admin:
+	if v.Admin {
 		return "admin"
-	case v.Evicted:
-		return "evicted"
 	}
 	return "client"
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -310,7 +311,7 @@ func (c *cli) printChange(v holderSetView) error {
 
 func (c *cli) revokeCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "revoke KEY TOKEN --reason TEXT",
+		Use:   "revoke {KEY TOKEN | --tenant NAME} --reason TEXT",
 		Short: "End a lease, a waiter or a delay",
 		Long: `Revoke the lease or waiter that has TOKEN, which 'lock inspect' shows. Its error
 names this client and the reason. The command needs an admin certificate.
@@ -319,24 +320,40 @@ The key stays locked until the holder releases it, or for at most one TTL. Any
 minimum hold or lock-delay then still applies, unless --end-delay is given.
 
 With --end-delay, TOKEN may also be that of a lease that has ended, and that
-'lock inspect' shows as min-hold, lock-delay or detached. That delay ends at once.`,
+'lock inspect' shows as min-hold, lock-delay or detached. That delay ends at once.
+
+With --tenant, the command does the same for every request of the clients with that
+name, including admins. It reads all keys, and is safe to repeat. Deny the tenant in
+the policy file first, or it can take new locks.`,
 		Example: `  palisadectl lock revoke invoice/42 1057 --reason "worker is hung"
-  palisadectl lock revoke report 2113 --end-delay --reason "wrong minimum hold"`,
-		Args: exactArgs(2),
+  palisadectl lock revoke report 2113 --end-delay --reason "wrong minimum hold"
+  palisadectl lock revoke --tenant billing --end-delay --reason "stolen key"`,
 	}
 	reason := cmd.Flags().String("reason", "", "`text` for the holder's error (required)")
 	endDelay := cmd.Flags().Bool("end-delay", false, "also end the minimum hold, lock-delay or detached lock")
+	tenant := cmd.Flags().String("tenant", "", "revoke all requests of the clients with this `name`")
+	cmd.Args = func(cmd *cobra.Command, args []string) error {
+		if *tenant != "" {
+			return exactArgs(0)(cmd, args)
+		}
+		return exactArgs(2)(cmd, args)
+	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if *reason == "" {
+			return exitf(exitUsage, "--reason is required")
+		}
+		if *tenant != "" {
+			return c.withQuorum(cmd.Context(), allGroups, func(ctx context.Context, client *coordinator.Coordinator) error {
+				return c.revokeTenant(ctx, client, *tenant, *reason, *endDelay)
+			})
+		}
 		key, err := parseKey(cmd, args[0])
 		if err != nil {
 			return err
 		}
 		tok, err := token.Parse(args[1])
-		switch {
-		case err != nil:
+		if err != nil {
 			return exitf(exitUsage, "TOKEN is %q: must be a token from 'lock inspect'", args[1])
-		case *reason == "":
-			return exitf(exitUsage, "--reason is required")
 		}
 		return c.withQuorum(cmd.Context(), groupOf(key), func(ctx context.Context, client *coordinator.Coordinator) error {
 			return c.revokeLock(ctx, client, key, tok, *reason, *endDelay)
@@ -359,4 +376,49 @@ func (c *cli) revokeLock(ctx context.Context, client *coordinator.Coordinator, k
 	return c.print(map[string]token.Token{"revoked": tok}, func(t table) {
 		t.row(fmt.Sprintf("Revoked token %v of %q. %s", tok, key, result))
 	})
+}
+
+// tenantRevocationView is the result of lock revoke --tenant.
+type tenantRevocationView struct {
+	Requests int `json:"revoked_requests"`
+}
+
+func (c *cli) revokeTenant(ctx context.Context, client *coordinator.Coordinator, tenant, reason string, endDelay bool) error {
+	var opts []coordinator.RevokeOption
+	if endDelay {
+		opts = append(opts, coordinator.WithEndDelay())
+	}
+	var v tenantRevocationView
+	for info, err := range client.List(ctx, "") {
+		if err == nil && isPartial(info) {
+			info, err = c.inspect(ctx, client, info.Key)
+		}
+		if err != nil {
+			return err
+		}
+		if isPartial(info) {
+			c.logf("Key %q has too many requests to list, so some may remain: repeat the command after one TTL.", info.Key)
+		}
+		requests := info.Waiters // first, so that none is granted the key
+		for _, h := range slices.Concat(info.Holders, info.Delayed) {
+			requests = append(requests, h.Request)
+		}
+		for _, r := range requests {
+			if r.Client != tenant {
+				continue
+			}
+			err := retryRemoval(ctx, c, func(ctx context.Context) error { return client.Revoke(ctx, info.Key, r.Token, reason, opts...) })
+			if err == nil {
+				v.Requests++
+			} else if !errors.Is(err, coordinator.ErrNotFound) {
+				return err
+			}
+		}
+	}
+	return c.print(v, func(t table) { t.row(fmt.Sprintf("Revoked requests of %q: %d", tenant, v.Requests)) })
+}
+
+// isPartial reports whether info leaves out a holder or a waiter.
+func isPartial(info coordinator.KeyInfo) bool {
+	return info.Unlisted > 0 || info.QueueLength > len(info.Waiters)
 }

@@ -166,7 +166,7 @@ func execute(ctx context.Context, args []string, stdout, stderr io.Writer) *exit
 }
 
 func (c *cli) rootCommand() *cobra.Command {
-	root := parentCommand("palisadectl", "Administer a Palisade cluster", c.statusCommand(), c.memberCommand(), c.recoverCommand(), c.tokensCommand(), c.autoRepairCommand(), c.lockCommand(), c.clientCommand(), c.policyCommand(), c.runCommand(), c.certsCommand(), c.versionCommand())
+	root := parentCommand("palisadectl", "Administer a Palisade cluster", c.statusCommand(), c.memberCommand(), c.recoverCommand(), c.tokensCommand(), c.autoRepairCommand(), c.lockCommand(), c.clientCommand(), c.runCommand(), c.certsCommand(), c.versionCommand())
 	root.Long = `Administer a Palisade cluster.
 
 palisadectl connects as a client. Commands that change the cluster or revoke locks need

@@ -67,13 +67,16 @@ func eventually(t *testing.T, condition func() bool) {
 
 // testCluster starts with member 1. The environment connects to it as the admin alice.
 type testCluster struct {
-	addrs []string
-	log   testutil.Buffer
-	first *coordinator.Coordinator
+	policyFile string
+	addrs      []string
+	log        testutil.Buffer
+	first      *coordinator.Coordinator
 }
 
-func newTestCluster(t *testing.T) *testCluster {
-	c := &testCluster{addrs: testutil.ReserveAddrs(t, 3)}
+func newTestCluster(t *testing.T) *testCluster { return newTestClusterWithPolicies(t, "") }
+
+func newTestClusterWithPolicies(t *testing.T, policyFile string) *testCluster {
+	c := &testCluster{addrs: testutil.ReserveAddrs(t, 3), policyFile: policyFile}
 	t.Chdir(t.TempDir())
 	expect(t, "certs --cluster billing --member --clients worker --admins alice", 0, `billing/admin/alice .* issued`)
 	t.Setenv("PALISADE_ENDPOINTS", c.addrs[0])
@@ -93,7 +96,7 @@ func (c *testCluster) open(t *testing.T, id coordinator.NodeID) *coordinator.Coo
 		Dir: t.TempDir(), Cluster: "billing", Size: 1, Groups: 2,
 		Storage: member.Persistent, Seeds: c.addrs[:1], Listen: c.addrs[id-1], Name: fmt.Sprint("node-", id),
 		TLS:             certs.Files("certs", transport.Identity{Member: true}),
-		ElectionTimeout: 200 * time.Millisecond, TTL: time.Minute, MaxTTL: time.Hour,
+		ElectionTimeout: 200 * time.Millisecond, TTL: time.Minute, MaxTTL: time.Hour, PolicyFile: c.policyFile,
 		Logger: slog.New(slog.NewTextHandler(&c.log, nil)),
 	})
 	require.NoError(t, err)
@@ -421,4 +424,19 @@ func TestStatus_ShowsWarnings(t *testing.T) {
 	require.NoError(t, writer.Flush())
 	require.Regexp(t, `Health: +healthy\nWarning: +first\nWarning: +second\n`, out.String())
 	require.Equal(t, info.Warnings, newClusterView(info).Warnings)
+}
+
+func TestLock_RevokeTenant(t *testing.T) {
+	newTestCluster(t)
+	const asWorker = " --cert certs/client-worker.pem --key certs/client-worker.key"
+	expect(t, "lock acquire a --for 1h"+asWorker, 0)
+	expect(t, "lock acquire b --shared --for 1h"+asWorker, 0)
+	expect(t, "lock acquire b --shared --for 1h", 0)
+
+	const revoke = "lock revoke --tenant worker --reason stolen"
+	expect(t, revoke+" a", exitUsage)
+	expect(t, revoke+" --end-delay"+asWorker, exitDenied, "admin certificate")
+	expect(t, revoke, 0, `"worker": 0`)
+	expect(t, revoke+" --end-delay", 0, `"worker": 2`)
+	expect(t, "lock list", 0, `^KEY.*\nb .*alice.*\n$`)
 }

@@ -102,7 +102,6 @@ func (c *cli) describePlan(p *admin.RecoveryPlan) {
 	}
 	if p.NoSurvivor {
 		c.logf("No node has any data. Check the nodes' clocks, from which the new tokens start, and set --wait if the cluster had a longer MaxTTL.")
-		c.logf("The new cluster will have no policies, so every client may use every key until you set them again.")
 	}
 	c.logf("All leases and queue positions will be lost, and no lock will be granted for %v.", p.Wait)
 }

@@ -15,7 +15,6 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 )
 
@@ -159,7 +158,7 @@ func (c *cli) run(ctx context.Context, client *coordinator.Coordinator, key stri
 	if errors.Is(err, coordinator.ErrPermissionDenied) && o.defaultTimes {
 		// A Go client that sets no TTL gets the longest that its policy allows. This command always
 		// sets one, because it times the signals by it.
-		if limit := c.policyMaxTTL(ctx, client); limit > 0 && limit < o.ttl {
+		if limit := bridge.Of(client).PolicyMaxTTL(); limit > 0 && limit < o.ttl {
 			o.ttl = limit
 			o.grace = defaultGrace(limit)
 			lease, err = c.acquire(ctx, client, key, o)
@@ -207,17 +206,6 @@ func (c *cli) run(ctx context.Context, client *coordinator.Coordinator, key stri
 		}
 	}
 	return exit
-}
-
-// policyMaxTTL returns the MaxTTL of the policy that has refused client, or 0 if it cannot be read.
-func (c *cli) policyMaxTTL(ctx context.Context, client *coordinator.Coordinator) time.Duration {
-	ctx, cancel := context.WithTimeout(ctx, c.timeout)
-	defer cancel()
-	policies, err := admin.Policies(ctx, client)
-	if err != nil || len(policies) != 1 {
-		return 0
-	}
-	return policies[0].MaxTTL
 }
 
 func (o runOptions) acquireOptions() []coordinator.AcquireOption {

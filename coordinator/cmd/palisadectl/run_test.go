@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -288,8 +289,7 @@ func TestRun(t *testing.T) {
 }
 
 func TestRun_DefaultTTLFollowsPolicy(t *testing.T) {
-	newTestCluster(t)
-	expect(t, "policy set worker --lock jobs/ --max-ttl 14s", 0)
+	newTestClusterWithPolicies(t, string(harness.NewPolicyFile(t, `"worker": {"lock": ["jobs/"], "max_ttl": "14s"}`)))
 	t.Setenv("PALISADE_CERT", "certs/client-worker.pem")
 	t.Setenv("PALISADE_KEY", "certs/client-worker.key")
 	expect(t, "run jobs/1 -- true", 0)

@@ -77,7 +77,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
 )
@@ -165,9 +164,6 @@ type Catalog struct {
 	ChosenLast []NodeID `cbor:"17,keyasint,omitzero" json:",omitzero"`
 
 	AutoRepair AutoRepair `cbor:"13,keyasint,omitzero" json:",omitzero"`
-
-	// Access holds the rights of clients. A recovery keeps it.
-	Access policy.Rules `cbor:"14,keyasint,omitzero" json:",omitzero"`
 }
 
 // Settings are fixed at bootstrap, except for Size.
@@ -387,7 +383,7 @@ func Decode(data string) (*Catalog, error) {
 
 // Check returns an error if c is malformed.
 func (c *Catalog) Check() error {
-	ok := c.ID != 0 && c.MaxTTL > 0 && c.InitialCounter <= uint64(token.Max) && c.Access.Valid() &&
+	ok := c.ID != 0 && c.MaxTTL > 0 && c.InitialCounter <= uint64(token.Max) &&
 		ValidSize(c.Size) && len(c.candidates()) <= MaxMembers &&
 		len(c.Members) <= maxListed && len(c.Groups) >= 1 && len(c.Groups) <= MaxGroups
 	var last NodeID
@@ -445,9 +441,10 @@ type Report struct {
 	Disk DiskLevel `cbor:"17,keyasint,omitzero" json:",omitzero"`
 	// WasCorrupt is set if the node has replaced its previous store because that was corrupt.
 	WasCorrupt bool `cbor:"18,keyasint,omitzero" json:",omitzero"`
-	// Enforced is the version of the catalog whose Access the node applies to its clients. It exceeds
-	// Version while the node waits for its disk.
-	Enforced uint64 `cbor:"19,keyasint,omitzero" json:",omitzero"`
+	// PolicyDigest identifies the policy file that the node enforces, if any. BadPolicyFile is set if its last
+	// attempt to load one has failed. The cause is left out: it can name tenants, and any client can read the status.
+	PolicyDigest  string `cbor:"19,keyasint,omitzero" json:",omitzero"`
+	BadPolicyFile bool   `cbor:"16,keyasint,omitzero" json:",omitzero"`
 
 	// BuildVersion and ProtocolVersion describe the node's binary. They are only for display.
 	BuildVersion    string `cbor:"20,keyasint,omitzero" json:",omitzero"`

@@ -3,8 +3,6 @@ package catalog
 import (
 	"fmt"
 	"slices"
-
-	"github.com/palisade-go/palisade/coordinator/internal/policy"
 )
 
 // Op is a kind of change.
@@ -22,23 +20,13 @@ const (
 type Change struct {
 	ID   uint64 `cbor:"1,keyasint,omitzero"` // random; the same in each retry
 	Op   Op     `cbor:"2,keyasint,omitzero"`
-	Node NodeID `cbor:"3,keyasint,omitzero"` // for OpRemove
-	By   string `cbor:"5,keyasint,omitzero"` // the authenticated requester
-
-	Client string         `cbor:"6,keyasint,omitzero" json:",omitzero"` // the name, if ChangesAccess is true
-	Policy *policy.Policy `cbor:"7,keyasint,omitzero" json:",omitzero"` // for OpSetPolicy
-	Size   int            `cbor:"8,keyasint,omitzero" json:",omitzero"` // for OpResize
-}
-
-// recorded returns ch as it appears in Catalog.Changes. The policy is large, and the ID is enough to
-// recognize a retry.
-func (ch Change) recorded() Change {
-	ch.Policy = nil
-	return ch
+	Node NodeID `cbor:"3,keyasint,omitzero"`                  // for OpRemove
+	By   string `cbor:"5,keyasint,omitzero"`                  // the authenticated requester
+	Size int    `cbor:"8,keyasint,omitzero" json:",omitzero"` // for OpResize
 }
 
 // Includes reports whether ch is among the latest changes of c.
-func (c *Catalog) Includes(ch Change) bool { return slices.Contains(c.Changes, ch.recorded()) }
+func (c *Catalog) Includes(ch Change) bool { return slices.Contains(c.Changes, ch) }
 
 // maxChanges is the maximum length of Catalog.Changes.
 const maxChanges = 32
@@ -77,9 +65,7 @@ func (r Reason) Errorf(format string, args ...any) error {
 func (ch Change) Check() error {
 	known := ch.Op == OpRemove || (ch.Op == OpResize || ch.setsRepair()) && ch.Node == 0
 	switch {
-	case ch.ChangesAccess():
-		return ch.checkAccess()
-	case !known || ch.Client != "" || ch.Policy != nil:
+	case !known:
 		return ErrInvalid.Errorf("unsupported change %.16q", ch.Op)
 	case ch.Op == OpResize && !ValidSize(ch.Size):
 		return ErrInvalid.Errorf("the size is %d: must be 1, or 3 to %d", ch.Size, MaxMembers)
@@ -110,8 +96,6 @@ func (c *Catalog) Apply(ch Change) (*Catalog, error) {
 	switch {
 	case err != nil:
 		// The change is invalid; err is returned below.
-	case ch.ChangesAccess():
-		err = next.applyAccess(ch)
 	case ch.setsRepair():
 		next.AutoRepair.Disabled = ch.Op == OpDisableRepair
 	case ch.Op == OpResize:
@@ -119,13 +103,11 @@ func (c *Catalog) Apply(ch Change) (*Catalog, error) {
 	case ch.Op == OpRemove:
 		err = next.remove(ch.Node)
 	}
-	// A change of Access is recorded even if it has no effect. Otherwise a delayed copy of the request
-	// could undo a later change, and restore a right that was withdrawn.
 	changesMembership := !slices.Equal(next.Members, c.Members) || next.Size != c.Size || next.AutoRepair.Disabled != c.AutoRepair.Disabled
-	if err != nil || !changesMembership && !ch.ChangesAccess() {
+	if err != nil || !changesMembership {
 		return c, err
 	}
-	next.Changes = append(next.Changes[max(0, len(next.Changes)+1-maxChanges):], ch.recorded())
+	next.Changes = append(next.Changes[max(0, len(next.Changes)+1-maxChanges):], ch)
 	return next, nil
 }
 

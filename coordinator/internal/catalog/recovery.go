@@ -222,7 +222,6 @@ func (r *Recovery) Propose(reports Reports, now time.Time) (*Catalog, error) {
 		c.Replaces = append(c.Replaces, previous.ID)
 		c.AutoRepair.Disabled = c.AutoRepair.Disabled || previous.AutoRepair.Disabled
 	}
-	c.inheritAccess(old)
 	c.Recovery = r.ID()
 	c.Wait = r.Wait
 	if !r.HoldersStopped {

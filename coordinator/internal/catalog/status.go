@@ -123,7 +123,7 @@ func (c *Catalog) Status(reports Reports, elapsed time.Duration) Status {
 	for _, m := range c.spares(reports) {
 		s.Spares = append(s.Spares, memberStatus(m, StateSpare, reports[m.ID]))
 	}
-	s.Warnings = slices.Concat(c.diskWarnings(reports), c.zoneWarnings(), c.sizeWarnings(reports), c.electionTimeoutWarnings(reports))
+	s.Warnings = slices.Concat(c.diskWarnings(reports), c.zoneWarnings(), c.sizeWarnings(reports), c.electionTimeoutWarnings(reports), c.policyWarnings(reports))
 	s.Pending = c.pending(reports, elapsed)
 	if len(s.Pending) == 0 {
 		s.Pending = c.Plan(reports, Times{SinceBootstrap: elapsed}).pending(reports, elapsed) // moves that are about to start
@@ -198,6 +198,28 @@ func (c *Catalog) electionTimeoutWarnings(reports Reports) []string {
 		}
 	}
 	return nil
+}
+
+// policyWarnings names the running members and spares that cannot load their policy file, and two of the
+// others if their files differ.
+func (c *Catalog) policyWarnings(reports Reports) (warnings []string) {
+	var loaded []Member
+	for _, m := range slices.Concat(c.Members, c.spares(reports)) {
+		switch r := reports[m.ID]; {
+		case !reports.Running(m):
+		case !r.BadPolicyFile:
+			loaded = append(loaded, m)
+		case r.PolicyDigest == "":
+			warnings = append(warnings, m.Label()+" cannot load its policy file, and serves no clients: its log says why")
+		default:
+			warnings = append(warnings, m.Label()+" cannot reload its policy file, and enforces the previous one: its log says why")
+		}
+	}
+	differs := func(m Member) bool { return reports[m.ID].PolicyDigest != reports[loaded[0].ID].PolicyDigest }
+	if other, ok := find(loaded, differs); ok {
+		warnings = append(warnings, fmt.Sprintf("%s and %s enforce different policies: give all processes the same policy file", loaded[0].Label(), other.Label()))
+	}
+	return warnings
 }
 
 // pending lists the unfinished steps: the recovery wait, then those of members, then those of

@@ -31,7 +31,6 @@ type Recorder interface {
 
 // A Request describes an acquire.
 type Request struct {
-	Name                    string // under which the caller can be evicted, if it can
 	Keys                    []string
 	Access                  any // a []coordinator.Access with one element per key
 	Try, Cached             bool

@@ -136,7 +136,7 @@ func keyedHash(secret []byte, text string) string {
 }
 
 // prefixAdvice says what to do about a key that a policy does not cover.
-const prefixAdvice = "use a prefix that `palisadectl policy list` shows, or ask an administrator to add one"
+const prefixAdvice = "ask an administrator to add a prefix to the members' policy file"
 
 // ExplainRead says that a tenant may not read the key.
 func ExplainRead(name, key string) string {

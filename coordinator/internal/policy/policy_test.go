@@ -167,40 +167,39 @@ func TestPolicy_Check(t *testing.T) {
 	}
 }
 
-func TestRules(t *testing.T) {
-	with := func(r Rules, p Policy) Rules {
-		next, err := r.With(p)
-		require.NoError(t, err)
-		require.True(t, next.Valid())
-		return next
-	}
-	own := with(with(Rules{}, *billing), Policy{Name: "audit"})
-	require.Equal(t, billing, own.For("billing"))
-	require.Nil(t, own.For("other"))
-
-	withDefault := with(own, Policy{Name: DefaultName})
-	require.Equal(t, billing, withDefault.For("billing"))
-	require.Equal(t, &Policy{Name: DefaultName}, withDefault.For("other"))
-	require.Equal(t, &Policy{Name: DefaultName}, withDefault.Without("billing").For("billing"))
-	require.Equal(t, own, withDefault.Without(DefaultName))
-
-	require.Equal(t, &Policy{Name: "billing"}, with(own, Policy{Name: "billing"}).For("billing"))
-	require.Equal(t, billing, own.For("billing"), "a change must not affect the rules that it started from")
-	require.False(t, Rules{Policies: []Policy{{Name: "b"}, {Name: "a"}}}.Valid())
-}
-
-func TestRules_Bounded(t *testing.T) {
-	large := slices.Repeat([]string{strings.Repeat("k", sm.MaxKeyBytes)}, MaxPrefixes)
-	var r Rules
-	var err error
-	for i := 0; err == nil; i++ {
-		r, err = r.With(Policy{Name: fmt.Sprint(i), Lock: large})
-		require.LessOrEqual(t, r.size(), MaxBytes)
-	}
-	require.ErrorContains(t, err, "delete some")
-
-	// A recovery of several clusters can exceed the limit. Rights can then still be withdrawn.
-	r = r.Merge(Rules{Policies: []Policy{{Name: "x", Lock: large, Read: large}, {Name: "y", Lock: large}}})
-	_, err = r.With(Policy{Name: "y"})
+func TestParse(t *testing.T) {
+	rules, err := Parse([]byte(`{"tenants": {
+		"billing": {"lock": ["billing/", "{billing}"], "read": ["shared/"], "max_ttl": "1m", "max_min_hold": "1h", "max_waiters": 10},
+		"Audit_2.eu": {"max_rate": 5},
+		"*": {"deny": true}
+	}}`), time.Second)
 	require.NoError(t, err)
+	require.Equal(t, billing, rules.For("billing"))
+	require.Equal(t, &Policy{Name: "Audit_2.eu", MaxRate: 5}, rules.For("Audit_2.eu"))
+	require.Equal(t, &Policy{Name: DefaultName, Deny: true}, rules.For("other"))
+
+	tenants := func(text string) string { return "{\"tenants\": {\n" + text + "\n}}" }
+	for text, want := range map[string]string{
+		``:                                      "line 1: unexpected end",
+		`{"tenants": {}`:                        "unexpected end",
+		`{"tenants": {}} {}`:                    "after top-level value",
+		`null`:                                  "must be an object",
+		`{}`:                                    `"tenants" is missing`,
+		`{"billing": {}}`:                       `"billing": unknown field`,
+		tenants(`"a": {},`):                     "line 3: invalid character",
+		tenants(`"a": {"deny": true}, "a": {}`): `line 2: "tenants": "a" appears twice`,
+		tenants(`"a": {"Deny": true}`):          `line 2: "tenants": "a": "Deny": unknown field`,
+		tenants(`"a": {"deny": null}`):          "must be true or false",
+		tenants(`"a": {"lock": "a/"}`):          "must be a list",
+		tenants(`"a": {"lock": [null]}`):        "null is not a prefix",
+		tenants(`"a": {"max_ttl": 30}`):         "must be a duration",
+		tenants(`"a": {"max_ttl": "30"}`):       "missing unit",
+		tenants(`"a": {"max_ttl": "30ms"}`):     "less than 1s",
+		tenants(`"billing-*": {}`):              "patterns are not supported",
+		tenants(`"billing/pod-7": {}`):          "without an instance",
+		tenants(`"billing,reports": {}`):        "exact name",
+	} {
+		_, err := Parse([]byte(text), time.Second)
+		require.ErrorContains(t, err, want, text)
+	}
 }

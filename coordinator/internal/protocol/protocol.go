@@ -335,10 +335,6 @@ type Query struct {
 	// result may still have that digest, for example if the change was undone meanwhile.
 	Unchanged uint64 `cbor:"8,keyasint,omitzero"`
 
-	// Evictions, if set, asks whether the group has finished applying the evictions of this version
-	// or a later one; see policy.Evictions. The answer is Result.Found.
-	Evictions uint64 `cbor:"11,keyasint,omitzero"`
-
 	// List, if set, selects a page of keys instead of Key.
 	List *Range `cbor:"9,keyasint,omitzero"`
 	// WaitQueues, if set, selects the queues of these requests instead of Key. Package deadlock
@@ -365,7 +361,7 @@ const (
 
 // IndexOnly reports whether q reads only the applied index. The router's checks are such queries.
 func (q Query) IndexOnly() bool {
-	return q.Key == "" && q.Evictions == 0 && q.List == nil && len(q.WaitQueues) == 0
+	return q.Key == "" && q.List == nil && len(q.WaitQueues) == 0
 }
 
 // Valid reports whether q is within the limits.
@@ -415,7 +411,7 @@ func (r Range) page(m *statemachine.Machine, maxWaiters int) (keys []Key, more b
 type Result struct {
 	// Index is the applied index of the state that was read.
 	Index statemachine.Index `cbor:"1,keyasint,omitzero"`
-	// Found reports whether the key is in use, or whether the request exists. See also Query.Evictions.
+	// Found reports whether the key is in use, or whether the request exists.
 	Found bool `cbor:"2,keyasint,omitzero"`
 	// Delayed reports that Query.Token is that of a delay.
 	Delayed bool `cbor:"8,keyasint,omitzero"`
@@ -456,8 +452,6 @@ type AdminRequest struct {
 	ReadUsage *UsageRange `cbor:"5,keyasint,omitzero"`
 	// ReadConnections asks for AdminResult.Connections. Any member can answer.
 	ReadConnections bool `cbor:"6,keyasint,omitzero"`
-	// ReadAccess asks for AdminResult.Access. It needs a replica and a quorum of catalog.StorageGroup.
-	ReadAccess bool `cbor:"7,keyasint,omitzero"`
 
 	// Stale makes the member describe its own copy of the catalog. Otherwise it needs a
 	// replica and a quorum of catalog.StorageGroup.
@@ -487,7 +481,6 @@ type AdminResult struct {
 	Refused     *catalog.Error       `cbor:"2,keyasint,omitzero"`
 	Usage       []statemachine.Usage `cbor:"3,keyasint,omitzero"` // at most MaxPageUsage
 	Connections []Connections        `cbor:"4,keyasint,omitzero"`
-	Access      policy.Rules         `cbor:"5,keyasint,omitzero"`
 }
 
 // Key is the state of a key that has a holder or waiters.
@@ -536,9 +529,6 @@ func (q Query) Eval(m *statemachine.Machine) Result {
 		r.Page, r.More = q.List.page(m, q.MaxWaiters)
 	case len(q.WaitQueues) > 0:
 		r.WaitQueues = m.WaitQueues(q.WaitQueues)
-	case q.Evictions != 0:
-		version, delaysLeft := m.EvictionProgress()
-		r.Found = version >= q.Evictions && !delaysLeft
 	case q.Token != 0:
 		r.Found, r.Delayed, r.Detached = m.HasToken(q.Key, q.Token)
 	case q.RequestID != "":

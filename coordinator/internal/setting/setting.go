@@ -63,6 +63,7 @@ var (
 	Replicas             = define("Replicas", "REPLICAS")
 	MaxTTL               = define("MaxTTL", "MAX_TTL")
 	ElectionTimeout      = define("ElectionTimeout", "ELECTION_TIMEOUT")
+	PolicyFile           = define("PolicyFile", "POLICY_FILE")
 	MaxClientConnections = define("ClientLimits.MaxConnections", "MAX_CLIENT_CONNECTIONS")
 	MaxClientSessions    = define("ClientLimits.MaxSessions", "MAX_CLIENT_SESSIONS")
 	MaxClientBytes       = define("ClientLimits.MaxBytes", "MAX_CLIENT_BYTES")

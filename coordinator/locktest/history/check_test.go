@@ -161,13 +161,6 @@ func TestCheck_LockFeatures(t *testing.T) {
 		revoke := history.Record{Kind: history.Revoke, Outcome: history.OK, Keys: []string{"l"}, Tokens: []token.Token{1}, Call: 2, Return: 3, EndDelay: true}
 		return with(join(held(1, 13, 1, exclusive, exclusive), held(20, 21, 2, exclusive), records{revoke}), func(h records) { h[0].MinHold = 100 })
 	}
-	evicted := func() records {
-		evict := history.Record{Kind: history.Evict, Outcome: history.OK, Name: "app", Call: 5, Return: 6}
-		readmit := history.Record{Kind: history.Readmit, Outcome: history.OK, Name: "app", Call: 30, Return: 31}
-		return with(join(held(4, 16, 1, exclusive), held(20, 21, 2, exclusive), records{evict, readmit}), func(h records) {
-			h[0].Name, h[0].TTL, h[0].MinHold, h[1].Revoked = "app", 10, 100, true
-		})
-	}
 	// A cached lease is released at 2. A reader waits for it from 5 to 20, so another reader's Try
 	// returns ErrLocked at 10. A writer follows at 40.
 	behindCached := func() records {
@@ -237,11 +230,6 @@ func TestCheck_LockFeatures(t *testing.T) {
 		"delay ended without the option": {delayEnded(), func(h records) { h[5].EndDelay = false }, "held by 1,"},
 		"delay ended before Revoke":      {delayEnded(), func(h records) { h[5].Call, h[5].Return = 30, 31 }, "held by 1,"},
 		"lease ended with its delay":     {delayEnded(), func(h records) { h[3].Call, h[3].Return = 10, 11 }, "held by 1,"},
-		"renewed after Evict":            {evicted(), func(h records) { h[0].TTL-- }, "after Evict"},
-		"revoked with another name":      {evicted(), func(h records) { h[0].Name = "other" }, "without a Revoke"},
-		"delay ended with another name":  {evicted(), func(h records) { h[0].Name = "other" }, "held by 1,"},
-		"lease ended at Evict":           {evicted(), func(h records) { h[2].Call, h[2].Return = 10, 11 }, "held by 1,"},
-		"revoked after Readmit":          {evicted(), func(h records) { h[4].Call, h[4].Return, h[5].Call, h[5].Return = 0, 1, 2, 3 }, "without a Revoke"},
 		"renewed after Revoke":           {revoked(), func(h records) { h[0].TTL-- }, "after Revoke"},
 		"wrong lease revoked":            {revoked(), func(h records) { h[3].Tokens[0]++ }, "without a Revoke"},
 		"revoked by a failed call":       {revoked(), func(h records) { h[3].Outcome = history.Failed }, "without a Revoke"},
@@ -253,15 +241,6 @@ func TestCheck_LockFeatures(t *testing.T) {
 			func(h records) { h[3].Tokens[0]++ }, "without a Revoke",
 		},
 		"revoked before Revoke": {revoked(), func(h records) { h[3].Call, h[3].Return = 14, 15 }, "without a Revoke"},
-		"revoked before Evict":  {evicted(), func(h records) { h[4].Call, h[4].Return = 17, 18 }, "without a Revoke"},
-		"revoked long after an interrupted Evict": {
-			with(evicted(), func(h records) { h[4].Call, h[4].GaveUp, h[4].Return, h[5].Call, h[5].Return = -at(1), 1, never, 2, 3 }),
-			func(h records) { h[4].GaveUp = -at(0) }, "without a Revoke",
-		},
-		"renewed after Evict, long after an interrupted Readmit": {
-			with(evicted(), func(h records) { h[0].TTL, h[5].Call, h[5].GaveUp, h[5].Return = 9, -at(1), 1, never }),
-			func(h records) { h[5].GaveUp = -at(0) }, "after Evict",
-		},
 		"locked with free permits": {
 			with(append(semaphore(), locked(4, 5, "k")), func(h records) { h[8].Access = h[0].Access }),
 			func(h records) { h[8].Call, h[8].Return = 6, 7 }, "ErrLocked",

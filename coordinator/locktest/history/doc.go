@@ -31,7 +31,6 @@
 //   - A revoked lease is valid for at most one more TTL, and the rules above still
 //     apply to it. Only a revoked lease reports ErrRevoked. For a lease that uses
 //     WithCache, the Revoke may name any grant from the same cached lease.
-//   - Evict counts as a Revoke with WithEndDelay of every lease of the name.
 //   - TryAcquire returns ErrLocked only if another request may have been holding
 //     or waiting for one of its keys. Single-key requests that can hold the key together
 //     do not block each other, unless one may be waiting for a cached lease.
@@ -47,7 +46,7 @@
 //
 // If a process gets no further answer from a group, the history cannot show when its failed acquires
 // arrived. Check assumes that they arrive within 30 minutes of its last acquire, and that one that takes
-// more than two TTLs stays until it expires. An interrupted Evict or Readmit also has 30 minutes.
+// more than two TTLs stays until it expires.
 //
 // # Unchecked properties
 //

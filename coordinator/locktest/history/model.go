@@ -153,9 +153,6 @@ func (x leaseIndex) delaysEndedAt(r Record) Instant {
 			earliest = min(earliest, revoke.Call)
 		}
 	}
-	for _, evict := range x.evictionsOf(r) {
-		earliest = min(earliest, evict.Call)
-	}
 	return earliest
 }
 
@@ -198,8 +195,6 @@ type leaseIndex struct {
 	ends        map[grant]*Record
 	revokes     map[grant][]Record // excludes those that had no effect
 	handleCalls map[grant][]Record // the Detach and Release records, likewise
-	// evictions and readmits are indexed by name, and also exclude those that had no effect.
-	evictions, readmits map[string][]Record
 	// delaysEnded has the result of delaysEndedAt for each key of a request, unless that is Never.
 	delaysEnded map[grant]Instant
 }
@@ -212,8 +207,6 @@ func indexLeases(records []Record) leaseIndex {
 		ends:        map[grant]*Record{},
 		revokes:     map[grant][]Record{},
 		handleCalls: map[grant][]Record{},
-		evictions:   map[string][]Record{},
-		readmits:    map[string][]Record{},
 		delaysEnded: map[grant]Instant{},
 	}
 	for n, r := range records {
@@ -228,10 +221,6 @@ func indexLeases(records []Record) leaseIndex {
 			x.revokes[r.grant(0)] = append(x.revokes[r.grant(0)], r)
 		case (r.Kind == Detach || r.Kind == Release) && r.Outcome != Failed:
 			x.handleCalls[r.grant(0)] = append(x.handleCalls[r.grant(0)], r)
-		case r.Kind == Evict && r.Outcome != Failed:
-			x.evictions[r.Name] = append(x.evictions[r.Name], r)
-		case r.Kind == Readmit && r.Outcome != Failed:
-			x.readmits[r.Name] = append(x.readmits[r.Name], r)
 		}
 	}
 	for _, grants := range x.grants {
@@ -273,9 +262,6 @@ func (x leaseIndex) checkRevoked() (errs []error) {
 			continue
 		}
 		end, revokes := *x.ends[r.grant(0)], x.revokesOf(r)
-		if err := x.checkEvicted(r, end); err != nil {
-			errs = append(errs, err)
-		}
 		if end.Revoked && !x.mayBeRevoked(r, end.returned()) {
 			errs = append(errs, x.violation("ErrRevoked without a Revoke of the lease:", r, end))
 		}
@@ -290,7 +276,7 @@ func (x leaseIndex) checkRevoked() (errs []error) {
 
 // mayBeRevoked reports whether an administrator may have revoked the granted request r by the given time.
 func (x leaseIndex) mayBeRevoked(r Record, by Instant) bool {
-	calls := slices.Concat(x.revokesOf(r), x.evictionsOf(r))
+	calls := x.revokesOf(r)
 	if r.Cached {
 		for named, revokes := range x.revokes {
 			if named.key == r.Keys[0] && x.mayShareLease(named.key, named.token, r.Tokens[0]) {

@@ -23,8 +23,6 @@ const (
 	Write   Kind = "write"   // fenced write; the outcome is OK, Stale or Unknown
 	Read    Kind = "read"    // read of a resource; the outcome is OK, or Stale if it is fenced
 	Revoke  Kind = "revoke"  // Coordinator.Revoke
-	Evict   Kind = "evict"   // admin.Evict
-	Readmit Kind = "readmit" // admin.Readmit
 
 	Detach  Kind = "detach"  // Lease.Detach or Coordinator.ExtendDetached
 	Release Kind = "release" // Coordinator.ReleaseDetached
@@ -51,9 +49,6 @@ type Record struct {
 	// Process identifies the Coordinator on which an Acquire or Try was called. If it is empty,
 	// Check takes each Client for a process.
 	Process string `json:"process,omitempty"`
-	// Name is the name that an Evict or Readmit concerns. For an Acquire or Try, it is the name in the
-	// caller's certificate. It is empty for a member or an admin, which cannot be evicted.
-	Name string `json:"name,omitempty"`
 
 	// Keys lists the keys of an Acquire or Try. If the outcome is OK, Tokens has the
 	// token of each key. An End, Revoke, Detach or Release has one key and one token.
@@ -149,10 +144,6 @@ func (r Record) validate() error {
 		if len(r.Keys) != 1 || len(r.Tokens) != 1 {
 			return invalid("need exactly one key and one token")
 		}
-	case Evict, Readmit:
-		if r.Name == "" {
-			return invalid("no name")
-		}
 	case Write:
 		if r.Resource == "" || !r.Token.Valid() || r.Outcome != OK && r.Outcome != Stale && r.Outcome != Unknown {
 			return invalid("invalid resource, token or outcome")
@@ -192,8 +183,6 @@ func (r Record) describe() string {
 	switch {
 	case !r.Token.IsZero():
 		what = fmt.Sprintf("%s %q %v %q", r.Kind, r.Resource, r.Token, r.Value)
-	case r.Kind == Evict || r.Kind == Readmit:
-		what = fmt.Sprintf("%s %q", r.Kind, r.Name)
 	case r.Kind == Read:
 		what = fmt.Sprintf("%s %q %q", r.Kind, r.Resource, r.Value)
 	case len(r.Access) > 0:

@@ -121,8 +121,6 @@ func outcome(err error) Outcome {
 		return Locked
 	case errors.As(err, &e) && e.Outcome == coordinator.OutcomeUnknown:
 		return Unknown
-	case errors.As(err, &e) && e.Outcome == coordinator.OutcomeApplied && (e.Op == "Evict" || e.Op == "Readmit"):
-		return Unknown // the groups apply it later
 	}
 	return Failed
 }
@@ -250,7 +248,7 @@ type call struct {
 
 // request describes an acquire. The keys must be sorted and distinct.
 func (c *Client) request(kind Kind, keys []string, opts []coordinator.AcquireOption) Record {
-	r := Record{Kind: kind, Keys: keys, Process: c.process, Name: bridge.Of(c.coordinator).EvictableName()}
+	r := Record{Kind: kind, Keys: keys, Process: c.process}
 	var try bool
 	r.Access, r.TTL, r.MinHold, r.LockDelay, r.Cached, try = bridge.Of(c.coordinator).ResolveOptions(keys, opts)
 	if try {

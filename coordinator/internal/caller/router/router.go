@@ -25,7 +25,7 @@
 // These rules change for a member that has many clients; see crowded.go.
 //
 // A Router serves one cluster. After a recovery, a process continues with the result of
-// [Router.Next]. So does a client that was evicted.
+// [Router.Next].
 package router
 
 import (
@@ -103,9 +103,6 @@ type Router struct {
 	needSeeds  chan struct{}           // asks discover to dial the seeds; sent by a search that takes long
 	recovered  chan func(next *Router) // tells Next how to connect to the cluster that replaces this one
 	rolledBack chan struct{}           // tells Next that a group has lost entries that this member has seen
-	evicted    chan struct{}           // tells Next that this process was evicted
-
-	beforeEviction *protocol.Cluster // the predecessor's description, if FollowsEviction is true
 
 	// These fields are set before connected is closed.
 	connected chan struct{}
@@ -114,19 +111,17 @@ type Router struct {
 	latest    atomic.Pointer[protocol.Cluster]
 	routes    []*Route // indexed by group - 1
 
-	connections atomic.Uint64                // see Connections
-	other       atomic.Pointer[otherCluster] // cleared whenever this cluster answers with a quorum
-	triedSeeds  atomic.Bool                  // the first call of dialSeeds has ended
+	connections atomic.Uint64                 // see Connections
+	other       atomic.Pointer[otherCluster]  // cleared whenever this cluster answers with a quorum
+	denial      atomic.Pointer[catalog.Error] // see Denied; changed under mu
+	triedSeeds  atomic.Bool                   // the first call of dialSeeds has ended
 
-	mu           sync.Mutex
-	members      map[statemachine.NodeID]*member // all but this process
-	seeds        map[string]error                // the addresses that failed in the last dialSeeds
-	rejected     error                           // ErrRejected or nil, according to that call
-	round        int                             // the number of calls of dialSeeds so far
-	refusal      *protocol.EvictedError          // from the newest catalog; see onRefusal
-	refusedRound int                             // round at the time of the last refusal
-	roundTrip    time.Duration                   // of the latest connection
-	changed      wait.Signal                     // broadcast when the members change, or a dial or dialSeeds ends
+	mu        sync.Mutex
+	members   map[statemachine.NodeID]*member // all but this process
+	seeds     map[string]error                // the addresses that failed in the last dialSeeds
+	rejected  error                           // ErrRejected or nil, according to that call
+	roundTrip time.Duration                   // of the latest connection
+	changed   wait.Signal                     // broadcast when the members change, or a dial or dialSeeds ends
 }
 
 // member is the connection state of another process. It is guarded by Router.mu.
@@ -167,7 +162,6 @@ func New(cfg Config) *Router {
 		needSeeds:  make(chan struct{}, 1),
 		recovered:  make(chan func(*Router)),
 		rolledBack: make(chan struct{}, 1),
-		evicted:    make(chan struct{}, 1),
 		connected:  make(chan struct{}),
 		members:    map[statemachine.NodeID]*member{},
 		seeds:      map[string]error{},
@@ -298,17 +292,12 @@ func (r *Router) Start() {
 //
 // On a member, Next also returns when a group has lost entries that the process has seen. The
 // new Router then serves the same cluster, with new sessions.
-//
-// Next also returns when the process learns that it was evicted; see FollowsEviction. A client's
-// new Router is not connected until its name has been readmitted.
 func (r *Router) Next(ctx context.Context, newSink func(protocol.Cluster, *Route) Sink) *Router {
 	var prepare func(next *Router)
 	select {
 	case prepare = <-r.recovered:
 	case <-r.rolledBack:
 		prepare = func(next *Router) { next.restartSessions(r) }
-	case <-r.evicted:
-		prepare = func(next *Router) { next.continueAfterEviction(r) }
 	case <-ctx.Done():
 		return nil
 	}
@@ -360,25 +349,25 @@ func (r *Router) Connections() uint64 { return r.connections.Load() }
 // rejected it. Fewer rejections may just be stale DNS records. Peers has the details.
 var ErrRejected = errors.New("no seed accepted this client")
 
-// WaitConnected blocks until Connected is true. It returns ErrRejected or ctx.Err()
-// otherwise, or a *protocol.EvictedError.
+// Denied returns an error that wraps catalog.ErrPermissionDenied if this client has no connection, and a
+// member has said in the last round of dials to the seeds that its tenant is denied. Otherwise it returns nil.
 //
-// An evicted client waits for its next round of dials, so that a call succeeds as soon as the name
-// has been readmitted. Calls never cause a dial.
-func (r *Router) WaitConnected(ctx context.Context) error {
-	if r.Connected() {
-		return nil
+// One member's answer is not enough, because members reload their policy files at different times. The
+// Router keeps dialing as in any outage, so the client continues once a member accepts it.
+func (r *Router) Denied() error {
+	if denial := r.denial.Load(); denial != nil {
+		return denial
 	}
-	r.mu.Lock()
-	earlierRounds := r.round
-	r.mu.Unlock()
+	return nil
+}
+
+// WaitConnected blocks until Connected is true. It returns ErrRejected or ctx.Err()
+// otherwise. It also fails while Denied does.
+func (r *Router) WaitConnected(ctx context.Context) error {
 	for !r.Connected() {
 		r.mu.Lock()
 		changed := r.changed.Next()
-		err := r.rejected
-		if r.refusedRound > earlierRounds && !r.Connected() {
-			err = r.refusal
-		}
+		err := cmp.Or(r.Denied(), r.rejected)
 		r.mu.Unlock()
 		if err != nil {
 			return err
@@ -387,10 +376,10 @@ func (r *Router) WaitConnected(ctx context.Context) error {
 		case <-r.connected:
 		case <-changed:
 		case <-ctx.Done():
-			return cmp.Or(r.Refusal(), ctx.Err())
+			return ctx.Err()
 		}
 	}
-	return nil
+	return r.Denied()
 }
 
 // Admin sends a request to a member that has the catalog or the group concerned, and retries
@@ -607,17 +596,16 @@ func (m *member) recordFailedDial(start time.Time) (lasting bool) {
 // or nil.
 //
 // The first failure in a series is routine, because members restart, and is logged at level Info.
-// A warning follows if lasting is true, and for the first failure that is a rejection or
+// A warning follows if lasting is true, and for the first failure that is a rejection, a denial or
 // ErrClusterChanged. On a member logFailure logs nothing, because the host already logs the state of
 // its peers.
 func (r *Router) logFailure(address string, previous, err error, lasting bool) {
-	// An evicted client dials another member in each round, and has logged its eviction already.
-	if r.refusal != nil || r.cfg.Local != nil || r.ctx.Err() != nil {
+	if r.cfg.Local != nil || r.ctx.Err() != nil {
 		return
 	}
 	became := func(target error) bool { return errors.Is(err, target) && !errors.Is(previous, target) }
 	switch {
-	case lasting || became(transport.ErrRejected) || became(protocol.ErrClusterChanged):
+	case lasting || became(transport.ErrRejected) || became(catalog.ErrPermissionDenied) || became(protocol.ErrClusterChanged):
 		r.cfg.Logger.Warn("cannot reach member", "address", address, "cause", err)
 	case previous == nil:
 		r.cfg.Logger.Info("no connection to member", "address", address, "cause", err)
@@ -629,10 +617,6 @@ func (r *Router) logFailure(address string, previous, err error, lasting bool) {
 func (r *Router) dial(ctx context.Context, address string) (statemachine.NodeID, error) {
 	conn, err := remote.Dial(ctx, r.cfg.Endpoint, address, r.cfg.Secret, r.cfg.Process.Instance)
 	if err != nil {
-		var refusal *protocol.EvictedError
-		if errors.As(err, &refusal) {
-			r.onRefusal(refusal)
-		}
 		return 0, err
 	}
 	used, err := r.register(conn)
@@ -660,10 +644,7 @@ func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 	case !listed:
 		return false, fmt.Errorf("node %d was removed", conn.Node)
 	case !r.Connected():
-		if err := r.checkFirstLocked(conn); err != nil {
-			return false, err
-		}
-		r.refusal = nil
+		r.denial.Store(nil) // before WaitConnected can return
 		r.initLocked(c, target{conn, conn.Node})
 		r.cfg.Logger.Info("connected to cluster", "member", conn.Node, "cluster_id", c.ID.String(), "generation", c.Generation)
 	case c.ID != r.cluster.ID || c.Groups != r.cluster.Groups:
@@ -681,6 +662,7 @@ func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 		return false, nil
 	}
 	m.conn = conn
+	r.denial.Store(nil)
 	r.roundTrip = conn.RoundTrip()
 	r.connections.Add(1)
 	m.err = nil
@@ -726,7 +708,7 @@ func (r *Router) discover() {
 	delay := wait.Backoff{Base: minDiscoveryDelay, Limit: maxDiscoveryDelay}
 	overloaded := wait.Backoff{Base: minOverloadDelay, Limit: maxOverloadDelay}
 	for r.ctx.Err() == nil && !r.Connected() {
-		r.dialSeeds(r.answered)
+		r.dialSeeds(r.Connected)
 		r.triedSeeds.Store(true)
 		wait.Sleep(r.ctx, r.seedDelay(delay.Next(), &overloaded))
 	}
@@ -763,14 +745,6 @@ func isOverload(err error) bool {
 	return errors.Is(err, protocol.ErrOverQuota) || errors.Is(err, transport.ErrHandshakeTimeout)
 }
 
-// answered reports whether a member has accepted this client, or has told it in the current round
-// that it is evicted. Further dials would then only cost the members handshakes.
-func (r *Router) answered() bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.Connected() || r.refusedRound == r.round
-}
-
 // hasEnough reports whether enough members are connected, so that the seeds need not be dialed.
 //
 // When a leader crashes, every client searches at once and finds that member missing. If that
@@ -802,9 +776,7 @@ func (r *Router) hasEnough() bool {
 func (r *Router) dialSeeds(done func() bool) {
 	ctx, cancel := context.WithCancel(r.ctx)
 	defer cancel()
-	r.mu.Lock()
-	r.round++
-	r.mu.Unlock()
+	var denial *catalog.Error
 	failed := map[string]error{}
 	record := func(address string, err error) {
 		if done() {
@@ -812,13 +784,14 @@ func (r *Router) dialSeeds(done func() bool) {
 		}
 		r.mu.Lock()
 		defer r.mu.Unlock()
+		errors.As(err, &denial)
 		if r.reportsSeed(err) {
 			r.logFailure(address, r.seeds[address], err, false) // the Coordinator warns of a long wait
 			failed[address] = err
 			r.seeds[address] = err
 		}
 	}
-	staggered(ctx, r.seedAddresses(), func(seed string) {
+	staggered(ctx, r.cfg.Seeds, func(seed string) {
 		host, port, _ := net.SplitHostPort(seed) // validated by Connect
 		hosts, err := r.cfg.Endpoint.LookupHost(ctx, host)
 		record(seed, err)
@@ -833,6 +806,9 @@ func (r *Router) dialSeeds(done func() bool) {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if !slices.ContainsFunc(slices.Collect(maps.Keys(r.members)), r.hasConnLocked) {
+		r.denial.Store(denial)
+	}
 	r.seeds = failed
 	r.rejected = nil
 	rejections := 0

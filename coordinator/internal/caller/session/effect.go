@@ -120,11 +120,6 @@ type RoundTripDone struct{ Ref Ref }
 // Closed reports that the session is closed. It sends nothing afterwards.
 type Closed struct{}
 
-// Evicted reports that an administrator has evicted the process's name. The group ignores the
-// session's batches for good, and its requests expire by TTL. The session sends nothing afterwards, and
-// the driver must give up its requests.
-type Evicted struct{}
-
 // Fatal reports an unrecoverable error, such as another process using this
 // session. The session sends nothing afterwards.
 type Fatal struct{ Err error }
@@ -142,5 +137,4 @@ func (Failing) effect()       {}
 func (Recovered) effect()     {}
 func (RoundTripDone) effect() {}
 func (Closed) effect()        {}
-func (Evicted) effect()       {}
 func (Fatal) effect()         {}

@@ -52,8 +52,6 @@ func (s *Session) Applied(index statemachine.Index, events []statemachine.Event,
 			}
 		case statemachine.SessionDeleted:
 			s.onDeleted(now)
-		case statemachine.Evicted:
-			s.stop(Evicted{})
 		}
 	}
 	if local != nil {

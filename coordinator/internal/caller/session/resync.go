@@ -23,10 +23,6 @@ func (s *Session) Installed(state statemachine.SessionState, now clock.Instant) 
 	}
 	s.expire(now)
 	s.lastIndex = state.Index
-	if state.Evicted {
-		s.stop(Evicted{})
-		return
-	}
 	s.resync(state, now)
 }
 

@@ -54,7 +54,7 @@ type Session struct {
 	settledAt   clock.Instant      // when a local batch was last seen applied
 	closing     bool               // Close was called
 	cloned      bool               // the group has applied a batch of another process, so its events are not meant for this one
-	stopped     bool               // Closed, Evicted or Fatal was emitted
+	stopped     bool               // Closed or Fatal was emitted
 }
 
 // roundTrip waits until a batch with at least the given number is applied.

@@ -194,11 +194,7 @@ func (cs *catalogStore) logChanges(old, s datadir.State) {
 		return
 	}
 	for _, ch := range s.Catalog.Changes {
-		switch {
-		case old.Catalog.Includes(ch):
-		case ch.ChangesAccess():
-			cs.log.Info("access change committed", "op", ch.Op, "client", ch.Client, "by", ch.By)
-		default:
+		if !old.Catalog.Includes(ch) {
 			cs.log.Info("membership change committed", "op", ch.Op, "member", ch.Node, "size", s.Catalog.Size, "by", ch.By)
 		}
 	}

@@ -71,6 +71,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/shortage"
 	"github.com/palisade-go/palisade/coordinator/internal/member/host/admission"
+	"github.com/palisade-go/palisade/coordinator/internal/member/policyfile"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftdir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
@@ -94,6 +95,7 @@ type Config struct {
 	ReplaceAfter    time.Duration
 	Zone            string
 	Listen          string // empty if the node has no network
+	PolicyFile      string // absolute, or empty
 	ClientLimits    relay.Limits
 	Endpoint        *transport.Endpoint // may be nil if Listen is empty; Close closes it
 	Bootstrap       catalog.Bootstrap
@@ -127,6 +129,7 @@ type Host struct {
 	cfg      *Config
 	log      *slog.Logger
 	shortage *shortage.Waiter
+	policies *policyfile.File
 	address  *admission.Address
 	stopping atomic.Bool // set by BeginHandover
 	onFatal  func(error) // set by Start
@@ -152,6 +155,7 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 		cfg.Env.Gauge = diskspace.Free
 	}
 	h := &Host{cfg: &cfg, storage: pebbleutil.NewLatch(), log: cfg.Logger.With("node", cfg.Node)}
+	h.policies = policyfile.New(cfg.PolicyFile, protocol.MinTTL(cfg.ElectionTimeout), h.log)
 	h.shortage = shortage.New(h.log)
 	h.address = admission.NewAddress(cfg.Advertise, cfg.Listen)
 	h.recovery = newRecoveryServer(h)
@@ -209,6 +213,8 @@ func (cfg *Config) checkMachineVersion(c *catalog.Catalog) error {
 // Start implements protocol.Host.
 func (h *Host) Start(onFatal func(error)) error {
 	h.onFatal = onFatal
+	// Close does not wait for this, because a read of a network file system can block forever.
+	go h.policies.Run(h.ctx, func() { h.current.Load().loops.changed.Broadcast() })
 	if h.cfg.Endpoint != nil {
 		h.cfg.Endpoint.Serve(h.serve)
 	}

@@ -98,10 +98,6 @@ func (a *administrator) Admin(ctx context.Context, r protocol.AdminRequest) (res
 			return result, err
 		}
 	}
-	if r.ReadAccess {
-		result.Access = a.catalogs.latest().Access
-		return result, nil
-	}
 	reports := refresh(ctx, a.gate, a.cfg.ElectionTimeout, a.gate.Reports())
 	result.Status = a.status(a.catalogs.latest(), reports)
 	return result, ctx.Err()
@@ -126,9 +122,6 @@ func (a *administrator) change(ctx context.Context, ch catalog.Change) error {
 	if a.cfg.Listen == "" && ch.Size > 1 {
 		return catalog.ErrInvalid.Errorf("this node has no network: restart it with Cluster %q, Seeds and TLS", a.cfg.Cluster)
 	}
-	if shortest := protocol.MinTTL(a.cfg.ElectionTimeout); ch.Policy != nil && ch.Policy.MaxTTL > 0 && ch.Policy.MaxTTL < shortest {
-		return catalog.ErrInvalid.Errorf("the longest TTL is %v, but no request can have less than %v (4 election timeouts)", ch.Policy.MaxTTL, shortest)
-	}
 	if err := a.syncCatalog(ctx); err != nil {
 		return err
 	}
@@ -136,9 +129,6 @@ func (a *administrator) change(ctx context.Context, ch catalog.Change) error {
 		c := a.catalogs.latest()
 		next, err := c.Apply(ch)
 		if next == c {
-			if err == nil && ch.ChangesAccess() {
-				return a.waitEnforced(ctx, c)
-			}
 			return err
 		}
 		if err := a.commit(ctx, next); err != nil {

@@ -27,7 +27,7 @@ type reconciler struct {
 	changed  *wait.Signal
 }
 
-// step does what the local replica's role requires. A leader applies evictions, and changes the Raft
+// step does what the local replica's role requires. A leader changes the Raft
 // membership or upgrades the group. A learner reports whether it has caught up. Progress in Raft, such
 // as a learner applying entries, does not wake step, so it asks for a retry while a change is pending.
 func (r *reconciler) step(ctx context.Context) (retry bool) {
@@ -43,12 +43,10 @@ func (r *reconciler) step(ctx context.Context) (retry bool) {
 	case !running || local.ID != assigned.ID:
 		// incarnation.replicaLoop has not started the assigned replica yet, or there is none.
 	case leads && !g.Stable():
-		r.evict(ctx) // the change may last for as long as a member is down
 		r.reconfigure(ctx, g, local.ID)
 		return true
 	case leads:
-		retry = r.evict(ctx)
-		retry = r.upgrade(ctx, s.Catalog.MachineVersion) || retry
+		retry = r.upgrade(ctx, s.Catalog.MachineVersion)
 	case !assigned.Voter && !assigned.Leaving:
 		r.reporter.setProgress(r.group, catalog.ReplicaReport{ID: local.ID, CaughtUp: r.caughtUp(ctx)})
 		r.throttle(ctx)
@@ -156,31 +154,4 @@ func (r *reconciler) upgrade(ctx context.Context, version statemachine.Version) 
 	behind := false
 	_ = r.node.View(r.group, func(m *statemachine.Machine) { behind = m.Meta().Version < version })
 	return behind && r.node.Commit(ctx, r.group, statemachine.Upgrade{Version: version}) != nil
-}
-
-// evict commits the catalog's list of evicted names, and repeats that until the group has ended their
-// delays. Each entry ends only some, and the next is proposed once it has been applied, so the entries of
-// other processes come in between.
-//
-// The leader does this, and not the process that asked for the eviction. That process may be
-// interrupted, and the group may have no quorum until long after it has given up.
-func (r *reconciler) evict(ctx context.Context) (retry bool) {
-	for {
-		want := r.id.State().Catalog.Access.Evictions
-		if want.Version == 0 {
-			return false
-		}
-		behind := false
-		_ = r.node.View(r.group, func(m *statemachine.Machine) {
-			// An earlier leader may have committed a newer list. This node's catalog will then catch up.
-			version, delaysLeft := m.EvictionProgress()
-			behind = version < want.Version || version == want.Version && delaysLeft
-		})
-		if !behind {
-			return false
-		}
-		if r.node.Commit(ctx, r.group, statemachine.SetEvicted(want)) != nil {
-			return true
-		}
-	}
 }

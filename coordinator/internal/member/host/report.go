@@ -11,7 +11,9 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/host/admission"
+	"github.com/palisade-go/palisade/coordinator/internal/member/policyfile"
 	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
+	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
@@ -27,6 +29,7 @@ type reporter struct {
 	changed  *wait.Signal
 	address  *admission.Address
 	stopping *atomic.Bool
+	policies *policyfile.File
 	closing  atomic.Bool
 
 	mu       sync.Mutex
@@ -59,6 +62,7 @@ func (rp *reporter) report() catalog.Report {
 	slow := node.Slow()
 	_, diskErr := node.DiskSpace()
 	listed, _ := s.Catalog.Member(s.Node)
+	policies := rp.policies.State()
 	r := catalog.Report{
 		Address:         cmp.Or(rp.address.String(), listed.Address),
 		Name:            rp.cfg.Name,
@@ -76,6 +80,8 @@ func (rp *reporter) report() catalog.Report {
 		Slow:            slow,
 		Disk:            node.DiskLevel(),
 		WasCorrupt:      s.Discarded == datadir.Corrupt,
+		PolicyDigest:    policies.Digest,
+		BadPolicyFile:   policies.Problem != "",
 	}
 	if s.Catalog == nil {
 		b := rp.cfg.bootstrap(s)
@@ -125,7 +131,7 @@ type publisher struct {
 	// replaces a newer one.
 	mu       sync.Mutex
 	cluster  atomic.Pointer[protocol.Cluster] // as last published; nil until the replicas start
-	enforced *catalog.Catalog                 // whose Access the server has
+	enforced *policy.Rules                    // those that the server has
 }
 
 // publish passes on the current state. It does not block.
@@ -136,12 +142,9 @@ func (p *publisher) publish() {
 	report.Connected = p.gate.Connected()
 	server := p.server.Load()
 	// Enforce the rules before the report says so. A server accepts no client until this has run once.
-	if c := p.reporter.inbox.enforced(); c != nil {
-		if server != nil && c != p.enforced {
-			server.SetAccess(c.Access)
-			p.enforced = c
-		}
-		report.Enforced = c.Version
+	if rules := p.reporter.policies.State().Rules; server != nil && rules != p.enforced {
+		server.SetAccess(*rules)
+		p.enforced = rules
 	}
 	p.gate.Publish(report)
 	if server == nil {

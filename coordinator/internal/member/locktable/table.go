@@ -100,7 +100,7 @@ func (t *Table) setMachine(machine *statemachine.Machine) {
 	t.proposer.mu.Lock()
 	defer t.proposer.mu.Unlock()
 	t.machine = machine
-	machine.OnHoldersChange(t.watchers.notify)
+	machine.OnHoldersChange(t.watchers.changed.Broadcast)
 	machine.OnAcquire(t.countAcquire)
 	t.watchers.changed.BroadcastAll()
 	t.proposer.expiry.Reset(t.cfg.Clock.Now(), machine)

@@ -19,15 +19,6 @@ type keyWatchers struct {
 	largeCheckMu sync.Mutex
 }
 
-// notify wakes the watchers of a key, which may be statemachine.AllKeys.
-func (w *keyWatchers) notify(key string) {
-	if key == statemachine.AllKeys {
-		w.changed.BroadcastAll()
-	} else {
-		w.changed.Broadcast(key)
-	}
-}
-
 // WaitKey blocks until the holders of key may differ from those with the given
 // protocol.Key.Digest. The error is the cause of ctx.
 func (t *Table) WaitKey(ctx context.Context, key string, digest uint64) error {

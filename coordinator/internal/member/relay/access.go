@@ -1,11 +1,11 @@
 package relay
 
 import (
-	"context"
+	"errors"
+	"fmt"
 	"reflect"
 
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 )
 
 // SetAccess replaces the rules for clients. They apply to all requests that arrive after it has
@@ -29,27 +29,23 @@ func (s *Server) SetAccess(rules policy.Rules) {
 	}
 }
 
-// updateAccessLocked sets the policy of c from s.access, and returns a *protocol.EvictedError if its
-// tenant is evicted. The caller must hold s.mu.
+var (
+	errDenied     = errors.New("the policy file denies the tenant")
+	errNoPolicies = errors.New("this member serves no clients until it can load its policy file")
+)
+
+// updateAccessLocked sets the policy of c from s.access, or returns why c must not be served. The
+// caller must hold s.mu.
 func (s *Server) updateAccessLocked(c *serverConn) error {
-	var p *policy.Policy
-	if !c.isOperator() {
-		p = s.access.For(c.process.Client)
+	p := s.access.For(c.process.Client)
+	switch {
+	case c.isOperator():
+		return nil
+	case s.access.Unknown:
+		return errNoPolicies
+	case p != nil && p.Deny:
+		return fmt.Errorf("%w %q", errDenied, c.process.Client)
 	}
 	c.policy.Store(p)
-	return s.checkEvictedLocked(c)
-}
-
-// readAccess returns the rules. A client gets only the policy that applies to it, because the others
-// would tell it the names and prefixes of other services.
-func (c *serverConn) readAccess(ctx context.Context) (protocol.AdminResult, error) {
-	result, err := c.s.replicas.Admin(ctx, protocol.AdminRequest{ReadAccess: true})
-	if !c.isOperator() {
-		own := result.Access.For(c.process.Client)
-		result.Access = policy.Rules{}
-		if own != nil {
-			result.Access.Policies = []policy.Policy{*own}
-		}
-	}
-	return result, err
+	return nil
 }

@@ -27,8 +27,6 @@ func (c *serverConn) admin(ctx context.Context, r wire.Request) (err error) {
 		result, err = c.changeDetached(ctx, *r.Admin.Detached)
 	case r.Admin.Raise != nil:
 		result, err = c.raise(ctx, *r.Admin.Raise)
-	case change == catalog.Change{} && r.Admin.ReadAccess:
-		result, err = c.readAccess(ctx)
 	case change == catalog.Change{} && (r.Admin.ReadUsage != nil || r.Admin.ReadConnections):
 		result, err = c.readUsage(ctx, *r.Admin)
 	case change == catalog.Change{}:
@@ -36,11 +34,6 @@ func (c *serverConn) admin(ctx context.Context, r wire.Request) (err error) {
 	case peer.Node != 0 || peer.Admin:
 		change.By = peer.String()
 		result, err = c.s.replicas.Admin(ctx, protocol.AdminRequest{Change: change})
-	case change.ChangesAccess():
-		result.Refused = &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: peer.String() + " cannot change the rights of clients: use an admin certificate"}
-		if c.s.logLimit.Allow() {
-			c.s.logger.Warn("access change denied", "op", change.Op, "by", peer.String())
-		}
 	default:
 		result.Refused = &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: peer.String() + " cannot change the membership: use an admin certificate"}
 		if c.s.logLimit.Allow() {
@@ -93,7 +86,7 @@ func (c *serverConn) raise(ctx context.Context, r protocol.TokenRaise) (protocol
 	return protocol.AdminResult{Refused: &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: r.By + " cannot raise tokens: use an admin certificate"}}, nil
 }
 
-// isOperator reports whether the peer has a member or admin certificate. No policy or eviction applies
+// isOperator reports whether the peer has a member or admin certificate. No policy applies
 // to such a peer.
 func (c *serverConn) isOperator() bool {
 	return c.process.Node != 0 || c.process.Admin

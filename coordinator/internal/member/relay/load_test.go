@@ -28,7 +28,7 @@ var (
 
 // setRate gives every tenant a policy with the given rate.
 func (f *fixture) setRate(perSecond int) {
-	f.server.SetAccess(policy.Rules{Policies: []policy.Policy{{Name: policy.DefaultName, Lock: []string{""}, MaxRate: perSecond}}})
+	f.setPolicy(policy.Policy{Name: policy.DefaultName, Lock: []string{""}, MaxRate: perSecond})
 }
 
 // exhaustExcess makes a tenant's next small request wait, unless its connection's allowance covers it.
@@ -259,22 +259,16 @@ func TestServer_RenewalPassesCancellations(t *testing.T) {
 	})
 }
 
-func (f *fixture) evict(name string) {
-	var rules policy.Rules
-	rules.Evictions.Names = []string{name}
-	f.server.SetAccess(rules)
-}
-
-// A client is evicted between its handshake and add. Serve then closes a connection that
+// A client is denied between its handshake and add. Serve then closes a connection that
 // was never registered.
-func TestServer_RefusesClientThatIsEvictedBeforeAdd(t *testing.T) {
+func TestServer_RefusesClientThatIsDeniedBeforeAdd(t *testing.T) {
 	run(t, func(f *fixture) {
 		s := f.server
 		c := newServerConn(s, noisy)
-		f.evict(noisy.Client)
+		f.setPolicy(policy.Policy{Name: noisy.Client, Deny: true})
 
 		err := s.add(c)
-		f.equal("refused as evicted", errors.As(err, new(*protocol.EvictedError)), true)
+		f.equal("refused as denied", errors.Is(err, errDenied), true)
 		c.close(err)
 	})
 }
@@ -387,7 +381,7 @@ func TestServer_WatchQuota(t *testing.T) {
 
 func TestServer_QuotaHidesNamesFromClientWithPolicy(t *testing.T) {
 	run(t, func(f *fixture) {
-		f.server.SetAccess(policy.Rules{Policies: []policy.Policy{{Name: quiet.Client}}})
+		f.setPolicy(policy.Policy{Name: quiet.Client})
 		var refusal string
 		for _, self := range []transport.Identity{noisy, quiet} {
 			for refusal = ""; refusal == ""; {

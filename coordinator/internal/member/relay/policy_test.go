@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/caller/router/remote"
-	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
@@ -23,7 +22,7 @@ import (
 func tagged(prefix string) string { return prefix + "{" + key(1, 0) + "}" }
 
 func (f *fixture) setPolicy(p policy.Policy) {
-	f.server.SetAccess(policy.Rules{Policies: []policy.Policy{p}})
+	f.server.SetAccess(policy.Rules{Policies: map[string]*policy.Policy{p.Name: &p}})
 	synctest.Wait()
 }
 
@@ -80,30 +79,6 @@ func TestPolicy_AppliesOnlyToClients(t *testing.T) {
 		f.equal("client denied", denied(f.connect(victim)), true)
 		f.equal("admin denied", denied(f.connectAs(transport.Identity{Client: "app", Admin: true})), false)
 		f.equal("member denied", denied(node), false)
-	})
-}
-
-func TestPolicy_OnlyAdminsChangeAndListPolicies(t *testing.T) {
-	run(t, func(f *fixture) {
-		own := policy.Policy{Name: "app", Lock: []string{"app/"}}
-		f.host.Access = policy.Rules{Policies: []policy.Policy{own, {Name: "payroll"}}}
-		request := func(c *client, r protocol.AdminRequest) protocol.AdminResult {
-			result, err := c.Admin(f.Context(), r)
-			f.must(err)
-			return result
-		}
-		read := protocol.AdminRequest{ReadAccess: true}
-		deletion := protocol.AdminRequest{Change: catalog.Change{Op: catalog.OpDeletePolicy, Client: "app"}}
-
-		c := f.connect(victim)
-		f.equal("a client's list", request(c, read).Access.Policies, []policy.Policy{own})
-		f.contains(request(c, deletion).Refused, "cannot change the rights of clients")
-		f.equal("changed", f.host.LastChange.Load() != nil, false)
-
-		admin := f.connectAs(transport.Identity{Client: "app", Admin: true})
-		f.equal("an admin's list", request(admin, read).Access, f.host.Access)
-		request(admin, deletion)
-		f.equal("changed", f.host.LastChange.Load() != nil, true)
 	})
 }
 

@@ -14,7 +14,7 @@
 //
 // # Policies
 //
-// A member enforces the newest policies that it has received, without waiting for its disk. It does
+// A member enforces the policies of its own file, which can differ from those of others. It does
 // not answer a forbidden Acquire itself, but replaces it with [statemachine.Deny]. Suppose that two
 // copies of a batch pass members with different policies. If one member answered with a denial while
 // the other's copy committed, the process would have two results for one request. With Deny, the only
@@ -23,10 +23,8 @@
 // The right to lock a key includes the right to read it, so events need no filter for keys. A client
 // also checks its calls against its own policy, but enforcement does not depend on that.
 //
-// # Eviction
-//
-// The Server refuses the connections of an evicted tenant. That alone would not stop a client whose
-// member has an older catalog, so each group's leader also commits [statemachine.SetEvicted].
+// The Server closes and refuses the connections of a denied tenant. Once all members do, its leases
+// expire like those of a crashed process.
 package relay
 
 import (
@@ -223,8 +221,7 @@ func (s *Server) Serve(request *transport.Request) {
 // Refuse tells the peer why it cannot be served at the moment. It does not reject the handshake,
 // because a client gives up when its seeds reject it.
 func Refuse(request *transport.Request, reason error) {
-	welcome := wire.Welcome{Error: reason.Error(), OverQuota: errors.Is(reason, errLimit)}
-	errors.As(reason, &welcome.Evicted)
+	welcome := wire.Welcome{Error: reason.Error(), OverQuota: errors.Is(reason, errLimit), Denied: errors.Is(reason, errDenied)}
 	_, _ = request.Accept(wire.Encode(welcome))
 }
 

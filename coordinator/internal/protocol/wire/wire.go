@@ -54,8 +54,8 @@ type Hello struct {
 type Welcome struct {
 	Error   string           `cbor:"1,keyasint,omitzero"` // set if the server refuses the connection
 	Cluster protocol.Cluster `cbor:"2,keyasint,omitzero"`
-	// Evicted is set in addition to Error if the reason is an eviction.
-	Evicted *protocol.EvictedError `cbor:"3,keyasint,omitzero"`
+	// Denied is set in addition to Error if the member's policy file denies the tenant.
+	Denied bool `cbor:"3,keyasint,omitzero"`
 	// OverQuota is set in addition to Error if the reason is the limit on connections.
 	OverQuota bool `cbor:"4,keyasint,omitzero"`
 	Crowded   bool `cbor:"5,keyasint,omitzero"` // see Response
@@ -97,10 +97,7 @@ func (r *Request) Size() int {
 		size += len(list.Prefix) + len(list.After)
 	}
 	if admin := r.Admin; admin != nil {
-		size += ItemBytes + len(admin.Change.Op) + len(admin.Change.By) + len(admin.Change.Client)
-		if p := admin.Change.Policy; p != nil {
-			size += p.Size()
-		}
+		size += ItemBytes + len(admin.Change.Op) + len(admin.Change.By)
 		if usage := admin.ReadUsage; usage != nil {
 			size += len(usage.After.Client) + len(usage.After.Instance)
 		}
@@ -169,7 +166,6 @@ type Event struct {
 	Revoked         *statemachine.Revoked         `cbor:"9,keyasint,omitzero"`
 	Recalled        *statemachine.Recalled        `cbor:"10,keyasint,omitzero"`
 	Ended           *statemachine.Ended           `cbor:"11,keyasint,omitzero"`
-	Evicted         *statemachine.Evicted         `cbor:"12,keyasint,omitzero"`
 }
 
 // WrapEvents converts the events of one entry and estimates their size in bytes.
@@ -213,8 +209,6 @@ func WrapEvents(events []statemachine.Event) (wrapped []Event, size int) {
 			wrapped[i].Recalled = &e
 		case statemachine.Ended:
 			wrapped[i].Ended = &e
-		case statemachine.Evicted:
-			wrapped[i].Evicted = &e
 		}
 	}
 	return wrapped, size + len(events)*ItemBytes
@@ -248,8 +242,6 @@ func UnwrapEvents(wrapped []Event) ([]statemachine.Event, error) {
 			events[i] = *e.Recalled
 		case e.Ended != nil:
 			events[i] = *e.Ended
-		case e.Evicted != nil:
-			events[i] = *e.Evicted
 		default:
 			return nil, fmt.Errorf("%w: unknown event", ErrProtocol)
 		}

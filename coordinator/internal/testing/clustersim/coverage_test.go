@@ -42,7 +42,6 @@ var conditionalPaths = []string{
 	"requests denied by a policy",
 	"lock-delays checked",
 	"revoked waiters checked",
-	"evictions checked",
 	"waiting calls granted",
 	"corruption: store replaced",
 	"corruption: harmless",

@@ -20,7 +20,6 @@
 //
 //   - a Watch in every process, and in a client that does nothing else;
 //   - a few scenarios, which are short sequences of calls whose results are known exactly;
-//   - with TLS, a client that is evicted and then readmitted;
 //   - a faulty client, which sends invalid requests in the relay protocol, and fills its quotas.
 //
 // Each round injects one or more faults. They overlap each other, and the repairs and membership

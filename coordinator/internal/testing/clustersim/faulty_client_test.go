@@ -67,7 +67,6 @@ var misuses = []misuse{
 			statemachine.Revoke{Key: c.key(), Token: 1},
 			statemachine.Upgrade{Version: statemachine.CurrentVersion},
 			statemachine.SetCatalog{Version: 1},
-			statemachine.SetEvicted{Version: math.MaxUint64},
 			protocol.MemberSession(b.Owner, 1),
 		))
 	})},
@@ -131,10 +130,6 @@ var misuses = []misuse{
 		change.By = "node 1"
 		return c.permitted(protocol.AdminRequest{Change: change})
 	}},
-	{"eviction", func(c *faultyConn) bool {
-		op := workload.Pick(c.rng, catalog.OpEvict, catalog.OpReadmit)
-		return c.permitted(protocol.AdminRequest{Change: catalog.Change{ID: c.rng.Uint64(), Op: op, Client: "other"}})
-	}},
 	{"revocation", func(c *faultyConn) bool {
 		return c.permitted(protocol.AdminRequest{Revoke: &statemachine.Revoke{Key: c.key(), Token: 1}})
 	}},
@@ -153,9 +148,7 @@ var misuses = []misuse{
 	{"forged revoker", (*faultyConn).forgeRevoker},
 	{"request beyond the policy", asRestricted(acquireBeyondPolicy)},
 	{"read beyond the policy", asRestricted(readBeyondPolicy)},
-	{"policy change", func(c *faultyConn) bool {
-		return c.permitted(protocol.AdminRequest{Change: catalog.Change{ID: c.rng.Uint64(), Op: catalog.OpDeletePolicy, Client: restrictedName}})
-	}},
+	{"denied tenant", connectAsDenied},
 }
 
 // inBatch returns a misuse that corrupts a valid batch.

@@ -162,7 +162,7 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 	var err error
 	if n.client {
 		cfg := coordinator.ClientConfig{Cluster: clusterName, Name: n.address, Seeds: seeds, TTL: r.TTL, Logger: logger}
-		cfg.TLS = r.tlsFor(transport.Identity{Cluster: clusterName, Client: n.address, Admin: n != r.evictable}, expires)
+		cfg.TLS = r.tlsFor(transport.Identity{Cluster: clusterName, Client: n.address, Admin: true}, expires)
 		err = p.Connect(cfg)
 	} else {
 		cfg := member.Config{
@@ -171,6 +171,7 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 			TTL: r.TTL, ElectionTimeout: r.ElectionTimeout, Logger: logger,
 		}
 		cfg.Zone = n.zone
+		cfg.PolicyFile = r.policyFile()
 		cfg.ClientLimits.MaxWatches = clientWatches
 		cfg.ClientLimits.MaxBytes = r.Groups * clientBytes
 		cfg.ClientLimits.MaxSessions = clientSessions

@@ -2,14 +2,17 @@ package clustersim
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/admin"
+	"github.com/stretchr/testify/require"
+
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
@@ -17,45 +20,48 @@ import (
 )
 
 // This file has a second faulty client, whose name has a policy. The policy changes in each round, but
-// the client only tries what no version allows, because a member that was cut off may have an old one.
+// the client only tries what no version allows, because a member may not have reloaded the file yet.
 
 const (
 	restrictedName = "restricted"
+	deniedName     = "denied"
 	// restrictedMinHold is the longest minimum hold of that name.
 	restrictedMinHold = time.Millisecond
 )
 
-// policyChange is a policy that a cluster has acknowledged.
-type policyChange struct {
-	cluster coordinator.ClusterID
-	marker  string // the only element of Policy.Read, which differs between versions
-}
-
-// changePolicy sets a new version of the policy. The cluster must be healthy.
-func (r *run) changePolicy() policyChange {
-	if r.restricted == nil {
+// policyFile returns the path of the members' policy file, which it creates at first.
+func (r *run) policyFile() string {
+	if r.policies == "" {
+		r.policies = filepath.Join(r.t.TempDir(), "policies.json")
 		r.restricted = &faultyClient{r: r, rng: r.newRand(), name: restrictedName, secret: wire.NewSecret()}
+		r.changePolicy()
 	}
-	change := policyChange{marker: fmt.Sprint("set at ", time.Now().UnixNano())}
-	p := admin.Policy{
-		Name: restrictedName, Read: []string{change.marker},
-		MaxTTL: protocol.MinTTL(r.ElectionTimeout), MaxMinHold: restrictedMinHold,
-	}
-	for _, tag := range r.freeTags[:min(r.Groups, maxWorkloadGroups, len(r.freeTags))] {
-		p.Lock = append(p.Lock, tag+restrictedName)
-	}
-	operator := r.admin.process.Coordinator
-	r.eventually("set a policy", func(ctx context.Context) error { return admin.SetPolicy(ctx, operator, p) })
-	change.cluster = operator.Status().ClusterID
-	return change
+	return r.policies
 }
 
-// checkPolicy checks that every member enforces change after the faults have healed. It skips a
-// recovered cluster, whose survivors may have had old disks or none.
-func (r *run) checkPolicy(change policyChange) {
-	if r.admin.process.Coordinator.Status().ClusterID != change.cluster {
-		return
+// changePolicy writes a new version of the policy. It returns the only element of Policy.Read, which
+// differs between versions.
+func (r *run) changePolicy() (marker string) {
+	marker = fmt.Sprint("set at ", time.Now().UnixNano())
+	prefixes := []string{}
+	for _, tag := range r.freeTags[:min(r.Groups, maxWorkloadGroups, len(r.freeTags))] {
+		prefixes = append(prefixes, tag+restrictedName)
 	}
+	type object = map[string]any
+	data, err := json.Marshal(object{"tenants": object{
+		deniedName: object{"deny": true},
+		restrictedName: object{
+			"lock": prefixes, "read": []string{marker},
+			"max_ttl": protocol.MinTTL(r.ElectionTimeout).String(), "max_min_hold": restrictedMinHold.String(),
+		},
+	}})
+	require.NoError(r.t, err)
+	require.NoError(r.t, os.WriteFile(r.policies, data, 0o600))
+	return marker
+}
+
+// checkPolicy checks that every member enforces the version with this marker after the faults have healed.
+func (r *run) checkPolicy(marker string) {
 	for _, n := range r.activeMembers() {
 		r.eventually(fmt.Sprint("enforce the policy on ", n), func(ctx context.Context) error {
 			ctx, cancel := context.WithTimeout(ctx, protocol.ResponseTimeout(r.ElectionTimeout))
@@ -65,8 +71,8 @@ func (r *run) checkPolicy(change policyChange) {
 				return errors.New("cannot connect")
 			}
 			defer c.Close()
-			if p := c.Cluster.Policy; p == nil || !slices.Equal(p.Read, []string{change.marker}) {
-				return fmt.Errorf("it has the policy %+v, want the one %s", p, change.marker)
+			if p := c.Cluster.Policy; p == nil || !slices.Equal(p.Read, []string{marker}) {
+				return fmt.Errorf("it has the policy %+v, want the one %s", p, marker)
 			}
 			return nil
 		})
@@ -74,7 +80,7 @@ func (r *run) checkPolicy(change policyChange) {
 	r.reached.add("policies checked", 1)
 }
 
-// asRestricted returns a misuse that is tried under the restricted name, if the member has its policy.
+// asRestricted returns a misuse that is tried under the restricted name.
 func asRestricted(try func(*faultyConn) bool) func(*faultyConn) bool {
 	return func(faulty *faultyConn) bool {
 		c := faulty.r.restricted.dial(faulty.ctx, faulty.address, faulty.group, false)
@@ -82,8 +88,18 @@ func asRestricted(try func(*faultyConn) bool) func(*faultyConn) bool {
 			return false
 		}
 		defer c.Close()
-		return c.Cluster.Policy != nil && try(c)
+		return c.Cluster.Policy == nil || try(c)
 	}
+}
+
+// connectAsDenied reports whether the member accepts a denied tenant.
+func connectAsDenied(faulty *faultyConn) bool {
+	denied := &faultyClient{r: faulty.r, name: deniedName, secret: wire.NewSecret()}
+	c := denied.dial(faulty.ctx, faulty.address, faulty.group, false)
+	if c != nil {
+		c.Close()
+	}
+	return c != nil
 }
 
 // acquireBeyondPolicy reports whether a request that exceeds the policy is granted or queued.

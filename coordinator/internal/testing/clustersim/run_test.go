@@ -67,7 +67,7 @@ type run struct {
 	faulty     *faultyClient // nil until its first use
 	restricted *faultyClient // see changePolicy
 	extra      *node         // see startExtraClient
-	evictable  *node         // see startEviction
+	policies   string        // see policyFile
 
 	reached   *coverage
 	authority *authority // nil without TLS
@@ -158,7 +158,6 @@ func (r *run) round(planned plannedRound) {
 	stopFaultyClient := r.startFaultyClient()
 	defer stopFaultyClient()
 	r.startScenarios()
-	r.startEviction()
 	for _, n := range r.nodes() {
 		r.startWorkers(n.process)
 	}

@@ -13,7 +13,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/hotkeys"
-	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/fanout"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -123,7 +122,6 @@ type Host struct {
 	// Linearizable reads and proposals so far.
 	Reads, Proposals atomic.Int64
 	LastChange       atomic.Pointer[protocol.AdminRequest] // a membership change or revocation
-	Access           policy.Rules                          // what Admin returns for ReadAccess
 
 	c      *Cluster
 	id     statemachine.NodeID
@@ -233,9 +231,6 @@ func (h *Host) WaitKey(ctx context.Context, group statemachine.GroupID, key stri
 func (h *Host) Admin(ctx context.Context, r protocol.AdminRequest) (protocol.AdminResult, error) {
 	if r.Change != (catalog.Change{}) || r.Revoke != nil || r.Detached != nil {
 		h.LastChange.Store(&r)
-	}
-	if r.ReadAccess {
-		return protocol.AdminResult{Access: h.Access}, nil
 	}
 	before, _ := h.Query(ctx, 1, protocol.Query{})
 	_, err := h.Query(ctx, 1, protocol.Query{Linearizable: !r.Stale})

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
@@ -127,7 +126,7 @@ func (r *recorder) Requested(id any, request hooks.Request) {
 		kind = history.Try
 	}
 	r.begin(id, history.Record{
-		Kind: kind, Name: request.Name, Keys: request.Keys, Access: request.Access.([]coordinator.Access),
+		Kind: kind, Keys: request.Keys, Access: request.Access.([]coordinator.Access),
 		TTL: request.TTL, MinHold: request.MinHold, LockDelay: request.LockDelay, Cached: request.Cached,
 	})
 }
@@ -203,22 +202,17 @@ func (r *recorder) Admin(request protocol.AdminRequest) (done func(error)) {
 			kind = history.Release
 		}
 		r.begin(id, history.Record{Kind: kind, Keys: []string{change.Key}, Tokens: []token.Token{change.Token}, Duration: change.Duration})
-	case request.Change.Op == catalog.OpEvict:
-		r.begin(id, history.Record{Kind: history.Evict, Name: request.Change.Client})
-	case request.Change.Op == catalog.OpReadmit:
-		r.begin(id, history.Record{Kind: history.Readmit, Name: request.Change.Client})
 	default:
 		return func(error) {}
 	}
 	return func(err error) {
-		switch {
-		case err != nil:
+		if err != nil {
 			r.Failed(id, err)
-		case request.Revoke != nil, request.Detached != nil: // the groups apply an eviction or a readmission later
-			r.update(id, func(c *call, now history.Instant) {
-				c.Outcome = history.OK
-				c.Return = now
-			})
+			return
 		}
+		r.update(id, func(c *call, now history.Instant) {
+			c.Outcome = history.OK
+			c.Return = now
+		})
 	}
 }

@@ -18,9 +18,10 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// newClusterWithLimits starts three members with one group.
+// newClusterWithLimits starts three members with one group. The tenant "restricted" has a policy.
 func newClusterWithLimits(t *testing.T, limits member.ClientLimits) *harness.Cluster {
-	return harness.New(t, 3, locktest.WithConfig(func(_ int, cfg *member.Config) {
+	policies := harness.NewPolicyFile(t, `"restricted": {"lock": ["restricted/"]}`)
+	return harness.New(t, 3, policies.Option(), locktest.WithConfig(func(_ int, cfg *member.Config) {
 		cfg.Groups = 1
 		cfg.ClientLimits = limits
 		cfg.MaxTTL = time.Hour
@@ -74,8 +75,7 @@ func TestQuota_OnlyTheFaultyNameIsRefused(t *testing.T) {
 		require.InDelta(t, 1, usage.SessionShare, 0)
 
 		// A client with a policy does not learn the names of others.
-		require.NoError(t, admin.SetPolicy(harness.Context(t), operator.Coordinator(), admin.Policy{Name: "fourth", Lock: []string{"fourth/"}}))
-		_, err = lockInTurn(c, "fourth", leaveLease)
+		_, err = lockInTurn(c, "restricted", leaveLease)
 		require.ErrorContains(t, err, "another client uses 4 of the group's 8 sessions")
 	})
 

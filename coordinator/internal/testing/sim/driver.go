@@ -154,8 +154,6 @@ func (d *driver) handle(e session.Effect) {
 		d.setFailing(true)
 	case session.Recovered:
 		d.setFailing(false)
-	case session.Evicted:
-		d.onEvicted()
 	case session.Closed:
 		n.sim.count["sessions closed"]++
 	default:

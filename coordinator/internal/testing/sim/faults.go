@@ -45,7 +45,6 @@ var allFaults = []fault{
 	{"wall clock jump", 3, jumpWallClock},
 	{"reroute", 4, reroute},
 	{"revoke", 6, revoke},
-	{"evict", 2, evict},
 }
 
 // during calls begin now, and end after the given duration or when the simulation

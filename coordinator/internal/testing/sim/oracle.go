@@ -30,10 +30,7 @@ type oracle struct {
 	waits    map[statemachine.LeaseID]span // time spent queued; includes ended requests
 	tokens   map[string]token.Token
 
-	delayEnded      map[token.Token]bool // an administrator has ended the request's delays
-	evicted         statemachine.SetEvicted
-	names           map[statemachine.SessionID]string // of clients; includes deleted sessions
-	evictedSessions map[statemachine.SessionID]bool
+	delayEnded map[token.Token]bool // an administrator has ended the request's delays
 
 	lastCleanEnd statemachine.LeaseID
 }
@@ -72,9 +69,7 @@ func newOracle(g *group) *oracle {
 		waits:    map[statemachine.LeaseID]span{},
 		tokens:   map[string]token.Token{},
 
-		delayEnded:      map[token.Token]bool{},
-		names:           map[statemachine.SessionID]string{},
-		evictedSessions: map[statemachine.SessionID]bool{},
+		delayEnded: map[token.Token]bool{},
 	}
 	o.digests = append(o.digests, digestOf(o.machine))
 	return o
@@ -104,8 +99,6 @@ func (o *oracle) committed(b statemachine.Batch) {
 		switch c := c.(type) {
 		case statemachine.Revoke:
 			o.checkRevoke(c, events)
-		case statemachine.SetEvicted:
-			o.checkSetEvicted(c, events)
 		case statemachine.ConfirmUse:
 			o.g.sim.count["recalls in use"]++
 			if s := o.requests[statemachine.LeaseID{Session: b.Session, Seq: c.Seq}]; s != nil && s.idleAtRecall {
@@ -259,14 +252,10 @@ func (o *oracle) event(e statemachine.Event) {
 			o.g.sim.count["sessions reopened"]++
 		}
 		o.owners[e.Session] = e.Owner
-		opened, _ := o.machine.Session(e.Session)
-		o.names[e.Session] = opened.Process.Client
-		o.checkNotEvicted(e.Session)
 	case statemachine.SessionRejected:
 		o.g.sim.count["sessions rejected"]++
 	case statemachine.Applied:
 		o.applied(e)
-		o.checkNotEvicted(e.Session)
 	case statemachine.Queued:
 		o.queued(e)
 	case statemachine.Granted:
@@ -408,10 +397,6 @@ func (o *oracle) onEnded(e statemachine.Ended) {
 		if bySession && c.canceled && !c.lost && (c.clean || !c.delivered) {
 			o.lastCleanEnd = e.Lease
 		}
-	}
-	if o.evictedSessions[e.Lease.Session] {
-		o.g.sim.count["evicted requests ended"]++
-		o.delayEnded[s.token] = true
 	}
 	s.held, s.endedAt = false, o.g.sim.now
 	o.dequeue(e.Lease, s)

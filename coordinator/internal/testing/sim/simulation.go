@@ -23,8 +23,6 @@ type simulation struct {
 	queue eventQueue
 	order int
 
-	evictionVersion uint64 // of the last call of setEvicted
-
 	nodes     []*node // members, then clients
 	groups    []*group
 	holders   *holderChecker

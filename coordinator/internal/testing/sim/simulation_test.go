@@ -214,10 +214,6 @@ func TestSimulation_Cases(t *testing.T) {
 		{"cache", callers{cached(a), cached(b)}, callers{cached(a)}, "revoke, snapshot install, inbound partition", "cached grants, contended, expired", extremeDrift},
 		{"clients recall by try", callers{cached(a)}, callers{cached(try)}, "reroute, snapshot install, reordered proposals", "cached grants, idle recalls, recalls in use", noSetup},
 		{"clients miss revocations", callers{a, a}, callers{b, b}, "revoke, reroute, snapshot install, inbound partition", "revoked", longHolds},
-		{
-			"clients are evicted", callers{minHold, lockDelay, a, a}, callers{cached(b), a}, "evict, delayed proposals, duplicated proposals, snapshot install, inbound partition",
-			"evicted requests ended, delays ended by eviction, outdated evictions", extremeDrift,
-		},
 		{"clients", callers{a, a}, callers{a}, "reroute, snapshot install, slow apply, crash", "stale states, handoffs, requeued", noSetup},
 		{"clients stay attached", callers{a, b}, callers{a}, "snapshot install", "resubmitted", pinned},
 		{

@@ -90,8 +90,8 @@ func Dial(ctx context.Context, endpoint *transport.Endpoint, address string, sec
 	switch {
 	case err != nil:
 		// Returned below. The fields of w are not valid.
-	case w.Evicted != nil:
-		err = w.Evicted
+	case w.Denied:
+		err = catalog.ErrPermissionDenied.Errorf("%s", w.Error)
 	case w.OverQuota:
 		err = fmt.Errorf("%w: %s", protocol.ErrOverQuota, w.Error)
 	case w.Error != "":

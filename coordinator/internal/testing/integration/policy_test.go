@@ -1,7 +1,10 @@
-package admin_test
+package integration
 
 import (
 	"context"
+	"fmt"
+	"os"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -11,15 +14,11 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/election"
+	"github.com/palisade-go/palisade/coordinator/internal/member/policyfile"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 )
-
-func setPolicy(t *testing.T, c *harness.Cluster, p admin.Policy) {
-	t.Helper()
-	require.NoError(t, admin.SetPolicy(harness.Context(t), c.Node(1).Coordinator(), p))
-}
 
 // firstError returns the error with which a List or Watch begins.
 func firstError[T any](seq func(func(T, error) bool)) error {
@@ -41,11 +40,11 @@ func requireDenied(t *testing.T, err error, text string) {
 
 func TestPolicy_DeniesAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := harness.New(t, 1, harness.Layout(2, 0))
+		policies := harness.NewPolicyFile(t, fmt.Sprintf(`"app": {"lock": ["app/"], "read": ["shared/"], "max_ttl": "%v", "max_min_hold": "1s"}`, harness.TTL))
+		c := harness.New(t, 1, harness.Layout(2, 0), policies.Option())
 		ctx := harness.Context(t)
 		client := c.AddClientAs("app")
 		app := client.Coordinator()
-		setPolicy(t, c, admin.Policy{Name: "app", Lock: []string{"app/"}, Read: []string{"shared/"}, MaxTTL: harness.TTL, MaxMinHold: time.Second})
 		held := client.Acquire(t, "app/held")
 		busy, secret := c.KeyIn(1, "app/busy"), c.KeyIn(2, "secret/")
 		c.Node(1).Acquire(t, busy)
@@ -77,7 +76,6 @@ func TestPolicy_DeniesAtOnce(t *testing.T) {
 		requireDenied(t, firstError(app.Watch(ctx, secret)), reading)
 		requireDenied(t, firstError(election.New(app, secret).Observe(ctx)), reading)
 		requireDenied(t, app.Revoke(ctx, secret, token, "stuck"), reading)
-		requireDenied(t, admin.DeletePolicy(ctx, app, "app"), "use an admin certificate")
 		require.Less(t, time.Since(start), locktest.ElectionTimeout/2)
 
 		harness.RequireRenewal(t, held, harness.TTL)
@@ -87,7 +85,9 @@ func TestPolicy_DeniesAtOnce(t *testing.T) {
 
 func TestPolicy_ChangesOnline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := harness.New(t, 1)
+		policies := harness.NewPolicyFile(t, "")
+		opened := time.Now()
+		c := harness.New(t, 1, policies.Option())
 		ctx := harness.Context(t)
 		client := c.AddClientAs("app")
 		app := client.Coordinator()
@@ -110,7 +110,7 @@ func TestPolicy_ChangesOnline(t *testing.T) {
 		oldWatch, newWatch := watch("old/free"), watch("new/free")
 		time.Sleep(locktest.ElectionTimeout)
 
-		setPolicy(t, c, admin.Policy{Name: admin.DefaultName, Lock: []string{"new/"}})
+		policies.Set(t, `"*": {"lock": ["new/"]}`)
 		requireDenied(t, harness.Receive(t, oldWatch), "reading")
 		requireDenied(t, errorOf(app.Acquire(ctx, "old/cached", cache)), "locking")
 		client.Acquire(t, "new/free")
@@ -125,9 +125,15 @@ func TestPolicy_ChangesOnline(t *testing.T) {
 
 		// In the next two calls, the client has not heard of the change yet.
 		c.Delay(1, client.ID(), locktest.ElectionTimeout/10, locktest.ElectionTimeout/10)
-		require.NoError(t, admin.DeletePolicy(ctx, c.Node(1).Coordinator(), admin.DefaultName))
+		setUnnoticed := func(tenants string) {
+			policies.Write(t, tenants)
+			sinceReload := time.Since(opened) % policyfile.ReloadInterval
+			time.Sleep(policyfile.ReloadInterval - sinceReload)
+			synctest.Wait()
+		}
+		setUnnoticed("")
 		held = client.Acquire(t, "old/held")
-		setPolicy(t, c, admin.Policy{Name: "app"})
+		setUnnoticed(`"app": {}`)
 		requireDenied(t, errorOf(app.Acquire(ctx, "old/other")), `locking "old/other"`)
 		harness.RequireRenewal(t, held, harness.TTL)
 	})
@@ -136,11 +142,9 @@ func TestPolicy_ChangesOnline(t *testing.T) {
 func TestPolicy_Limits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const maxTTL = harness.TTL / 2
-		c := harness.New(t, 1)
+		policies := harness.NewPolicyFile(t, fmt.Sprintf(`"app": {"lock": [""], "max_ttl": "%v", "max_waiters": 1}`, maxTTL))
+		c := harness.New(t, 1, policies.Option())
 		ctx := harness.Context(t)
-		err := admin.SetPolicy(ctx, c.Node(1).Coordinator(), admin.Policy{Name: "app", MaxTTL: locktest.ElectionTimeout})
-		require.ErrorIs(t, err, coordinator.ErrInvalid)
-		setPolicy(t, c, admin.Policy{Name: "app", Lock: []string{""}, MaxTTL: maxTTL, MaxWaiters: 1})
 
 		// Only a TTL that nobody has chosen is shortened.
 		requireDenied(t, errorOf(c.AddClientAs("app").Coordinator().Acquire(ctx, "a")), "a TTL of at most")
@@ -151,7 +155,7 @@ func TestPolicy_Limits(t *testing.T) {
 
 		client.StartAcquire(t, "a")
 		client.WaitQueueLen(t, "a", 1)
-		_, err = client.Coordinator().Acquire(ctx, "a")
+		_, err := client.Coordinator().Acquire(ctx, "a")
 		requireDenied(t, err, "a queue length of at most 1")
 		require.ErrorIs(t, err, coordinator.ErrQueueFull)
 		c.AddClientAs("other").StartAcquire(t, "a")
@@ -162,13 +166,16 @@ func TestPolicy_Limits(t *testing.T) {
 // Each of three names may see only two of the three keys in a cycle.
 func TestPolicy_DeadlockThroughHiddenKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := harness.New(t, 1, harness.Layout(2, 0))
+		policies := harness.NewPolicyFile(t, `
+			"alice": {"lock": ["apples", "beans"]},
+			"bob":   {"lock": ["beans", "cherries"]},
+			"carol": {"lock": ["cherries", "apples"]}`)
+		c := harness.New(t, 1, harness.Layout(2, 0), policies.Option())
 		names := []string{"alice", "bob", "carol"}
 		keys := []string{"apples", "beans", "cherries"}
 		var clients []*harness.Node
 		var leases []*coordinator.Lease
 		for i, name := range names {
-			setPolicy(t, c, admin.Policy{Name: name, Lock: []string{keys[i], keys[(i+1)%3]}})
 			clients = append(clients, c.AddClientAs(name))
 			leases = append(leases, clients[i].Acquire(t, keys[i]))
 		}
@@ -196,34 +203,6 @@ func TestPolicy_DeadlockThroughHiddenKey(t *testing.T) {
 	})
 }
 
-func TestPolicy_SurvivesReplacementAndRecovery(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := harness.New(t, 3, locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Groups, cfg.MaxTTL = 1, harness.TTL }))
-		ctx := harness.Context(t)
-		want := admin.Policy{Name: "app", Lock: []string{"app/"}, MaxWaiters: 7}
-		setPolicy(t, c, want)
-
-		// Node 3 is replaced, and is then the only survivor.
-		c.Node(3).Wipe()
-		c.Node(3).Restart()
-		require.NoError(t, c.Node(3).WaitVoter(ctx))
-		for _, id := range []int{1, 2} {
-			c.Node(id).Wipe()
-		}
-		for _, id := range []int{1, 2} {
-			c.Node(id).Restart()
-		}
-		harness.Recover(t, c.Node(3).Coordinator(), admin.RecoveryOptions{Lost: []coordinator.NodeID{1, 2}, HoldersStopped: true})
-
-		client := c.AddClientAs("app")
-		client.Acquire(t, "app/1")
-		requireDenied(t, errorOf(client.Coordinator().Acquire(ctx, "other")), "locking")
-		policies, err := admin.Policies(ctx, c.Node(1).Coordinator())
-		require.NoError(t, err)
-		require.Equal(t, []admin.Policy{want}, policies)
-	})
-}
-
 // ErrQueueFull also stands for quotas, so its text must say that a key's queue is meant.
 func TestFullQueue_SaysWhatToDo(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -241,8 +220,7 @@ func TestFullQueue_SaysWhatToDo(t *testing.T) {
 
 func TestPolicy_RateCostsNoLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := harness.New(t, 1)
-		setPolicy(t, c, admin.Policy{Name: "app", Lock: []string{""}, MaxRate: 2})
+		c := harness.New(t, 1, harness.NewPolicyFile(t, `"app": {"lock": [""], "max_rate": 2}`).Option())
 		client := c.AddClientAs("app")
 		held := client.Acquire(t, "held")
 		released := client.Acquire(t, "released")
@@ -257,5 +235,106 @@ func TestPolicy_RateCostsNoLease(t *testing.T) {
 			require.Error(t, err)
 		}
 		harness.RequireHeld(t, held)
+	})
+}
+
+const tenantDenied = `the policy file denies the tenant "app"`
+
+func TestPolicy_DeniedTenantLosesItsLeases(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		policies := harness.NewPolicyFile(t, "")
+		c := harness.New(t, 3, harness.DefaultTimeouts, policies.Option())
+		ctx := harness.Context(t)
+		app, other := c.AddClientAs("app"), c.AddClientAs("other")
+		lease := app.Acquire(t, "key")
+		kept := other.Acquire(t, "kept")
+
+		policies.Set(t, `"app": {"deny": true, "lock": [""]}`)
+		promised := time.Now().Add(lease.Remaining())
+		time.Sleep(3 * member.DefaultElectionTimeout)
+		requireDenied(t, errorOf(app.Coordinator().Acquire(ctx, "free")), tenantDenied)
+		requireDenied(t, errorOf(app.Coordinator().Inspect(ctx, "free")), tenantDenied)
+		requireDenied(t, app.Coordinator().Ready(), tenantDenied)
+		requireDenied(t, c.AddClientAs("app").Coordinator().WaitReady(ctx), tenantDenied)
+		other.Acquire(t, "key")
+		require.WithinRange(t, time.Now(), promised, promised.Add(coordinator.DefaultTTL))
+		require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
+
+		policies.Set(t, "")
+		time.Sleep(3 * member.DefaultElectionTimeout)
+		for i, client := range c.Clients() {
+			c.Node(client.ID()).Acquire(t, fmt.Sprint("free/", i))
+		}
+		harness.RequireHeld(t, kept)
+	})
+}
+
+func TestPolicy_SurvivesLossOfAllDisks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		policies := harness.NewPolicyFile(t, "")
+		c := harness.New(t, 3, policies.Option(), locktest.WithConfig(func(_ int, cfg *member.Config) {
+			cfg.Storage = member.Ephemeral
+			cfg.MaxTTL = harness.TTL
+		}))
+		denied, limited := c.AddClientAs("app"), c.AddClientAs("limited")
+		harness.Release(t, denied.Acquire(t, "key"))
+		harness.Release(t, limited.Acquire(t, "key"))
+		policies.Set(t, `"app": {"deny": true}, "limited": {"lock": ["limited/"]}`)
+		old := c.Node(1).Status().ClusterID
+
+		for _, n := range c.Nodes() {
+			n.Wipe()
+		}
+		for _, n := range c.Nodes() {
+			n.Restart()
+		}
+		require.NoError(t, c.WaitReady(harness.Context(t)))
+		require.NotEqual(t, old, c.Node(1).Status().ClusterID)
+
+		for _, client := range []*harness.Node{limited, c.AddClientAs("limited")} {
+			harness.Release(t, client.Acquire(t, "limited/1"))
+			requireDenied(t, errorOf(client.TryAcquire(t, "key")), "does not allow locking")
+		}
+		for _, client := range []*harness.Node{denied, c.AddClientAs("app")} {
+			requireDenied(t, errorOf(client.TryAcquire(t, "key")), tenantDenied)
+		}
+	})
+}
+
+func TestPolicy_MissingAndDifferingFiles(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		files := map[int]harness.PolicyFile{}
+		for node := 1; node <= 3; node++ {
+			files[node] = harness.NewPolicyFile(t, "")
+			require.NoError(t, os.Remove(string(files[node])))
+		}
+		c := harness.New(t, 3, locktest.WithConfig(func(node int, cfg *member.Config) { cfg.PolicyFile = string(files[node]) }))
+		operator := c.AddClient().Coordinator()
+		warnings := func() string {
+			cluster, err := admin.Describe(harness.Context(t), operator)
+			require.NoError(t, err)
+			return strings.Join(cluster.Warnings, "\n")
+		}
+		c.Node(1).Acquire(t, "own")
+		app := c.AddClientAs("app")
+		_, err := app.TryAcquire(t, "key")
+		require.ErrorIs(t, err, coordinator.ErrUnavailable)
+		require.ErrorContains(t, err, "until it can load its policy file")
+		require.Equal(t, 3, strings.Count(warnings(), "serves no clients"))
+
+		// One member that accepts a tenant is enough.
+		files[1].Set(t, "")
+		files[2].Set(t, `"app": {"deny": true}`)
+		app.Acquire(t, "key")
+		for i := range 8 {
+			c.AddClientAs("app").Acquire(t, fmt.Sprint("key/", i))
+		}
+		require.Contains(t, warnings(), "enforce different policies")
+
+		files[2].Set(t, "")
+		files[3].Set(t, "")
+		require.Empty(t, warnings())
+		files[3].Set(t, "invalid")
+		require.Contains(t, warnings(), "enforces the previous one")
 	})
 }
