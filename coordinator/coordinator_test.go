@@ -44,7 +44,7 @@ func TestFatalError_EndsAllRequests(t *testing.T) {
 		encoded, err := json.Marshal(c.Status())
 		require.NoError(t, err)
 		require.Contains(t, string(encoded), `"Err":"injected failure"`)
-		require.NoError(t, c.Live())
+		require.ErrorIs(t, c.Live(), errInjected)
 
 		require.NoError(t, c.Close())
 		var losses []LossReason

@@ -346,55 +346,32 @@ func ExampleCoordinator_LookupRequest() {
 	// false
 }
 
-// This example shuts down gracefully on SIGTERM:
-//
-//  1. The signal stops new work. Work in progress finishes and releases its lease.
-//  2. Shutdown makes ReadyHandler return 503, fails queued requests and waits
-//     for the remaining holders.
-//  3. Shutdown stops the node. If step 2 took too long, the remaining leases are
-//     lost, and their keys stay locked until their TTL passes.
-//
-// On Kubernetes, allow enough time for all three steps:
-//
-//	terminationGracePeriodSeconds > preStop + longest hold + Config.MaxCloseDuration()
-func ExampleCoordinator_Shutdown() {
-	const longestHold = 20 * time.Second
-	stop, cancel := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
-	defer cancel()
+// This example stops gracefully on SIGTERM. The signal starts the handover to a spare, and the job in
+// progress finishes with its lease.
+func ExampleCoordinator_Run() {
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
+	defer stop()
 	dir, err := os.MkdirTemp("", "palisade")
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
-	c, err := member.Open(stop, member.Config{Dir: dir, Size: 1})
-	if err != nil {
-		log.Fatal(err)
-	}
-	started, finished := make(chan struct{}), make(chan struct{})
-	go func() {
-		defer close(finished)
-		lease, err := c.Acquire(stop, "invoice-export") // the signal cancels the wait
-		if err != nil {
-			return
-		}
-		close(started)
-		for stop.Err() == nil && lease.Held() {
-			exportOne(lease.Context()) // the signal does not interrupt a step
-		}
-		fmt.Println("released:", lease.Release(context.Background()))
-	}()
 
-	<-started
-	terminate() // simulates Kubernetes
-	<-stop.Done()
-	shutdownCtx, cancelShutdown := context.WithTimeout(context.Background(), longestHold)
-	defer cancelShutdown()
-	err = c.Shutdown(shutdownCtx)
-	<-finished
-	fmt.Println("shut down:", err)
+	// member.Run calls member.Open and then Coordinator.Run.
+	err = member.Run(ctx, member.Config{Dir: dir, Size: 1}, func(ctx context.Context, c *coordinator.Coordinator) error {
+		return c.Do(context.WithoutCancel(ctx), "invoice-export", func(job context.Context, lease *coordinator.Lease) error {
+			terminate() // simulates Kubernetes
+			for ctx.Err() == nil && lease.Held() {
+				exportOne(job) // the signal does not interrupt a step
+			}
+			fmt.Println("held:", lease.Held())
+			return nil
+		})
+	})
+	fmt.Println("stopped:", err)
 	// Output:
-	// released: <nil>
-	// shut down: <nil>
+	// held: true
+	// stopped: <nil>
 }
 
 // exportOne simulates one step of the work.

@@ -35,11 +35,12 @@ const (
 //
 // A member has started when its own replicas vote and have caught up, however long that takes. It also
 // waits while a group replaces a lost voter, unless it has restarted as a voter of that group. A spare
-// has started when no member is waiting to be replaced, and a client when it has connected.
+// has started when the members have reached it at its advertised address and none is waiting to be
+// replaced, and a client when it has connected.
 //
 // Each also counts as started after one minute in which
 // it could not reach a quorum of every group, so that a fix can be deployed during an outage. A process
-// cannot tell an outage from a mistake in its own certificate or addresses, so a rollout of such a
+// cannot tell an outage from a mistake in its own certificate or seeds, so a rollout of such a
 // mistake also goes on after a minute.
 //
 // Until then, the error says what the process waits for. Afterwards Started fails only with

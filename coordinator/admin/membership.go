@@ -49,12 +49,14 @@ func RemoveMember(ctx context.Context, c *coordinator.Coordinator, id coordinato
 
 // SetAutoRepair turns automatic repair on or off for the whole cluster. It is on in a new cluster.
 // While it is on, the cluster:
-//   - exchanges a member for a spare if its store has failed, or if it has been unreachable for
+//   - exchanges a member for a spare if it is stopping, if its store has failed, or if it has been unreachable for
 //     member.Config.ReplaceAfter;
 //   - rebuilds a member that has given up a corrupt or rolled-back store, after 5 election timeouts.
 //
-// Each of the member's groups must have a quorum without it. While repair is off, both wait for
-// [RemoveMember]. A spare still replaces a stopping member, and the replica moves that have begun continue.
+// Each of the member's groups must have a quorum without it. While repair is off, only [RemoveMember]
+// replaces a member, even one that is stopping. No new spare counts as started while a member is down or
+// stopping, so turn repair on for a rollout on ephemeral storage. [Resize] still works, and the replica
+// moves that have begun continue.
 // [Describe] reports the setting and the repairs.
 //
 // SetAutoRepair blocks and fails like [Resize].

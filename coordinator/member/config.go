@@ -417,7 +417,7 @@ func (c Config) bootstrap() catalog.Bootstrap {
 //
 // Use it to choose a supervisor's kill timeout. In Kubernetes:
 //
-//	terminationGracePeriodSeconds > preStop + the timeout of Shutdown's context + MaxCloseDuration
+//	terminationGracePeriodSeconds > preStop + max(longest job, start of a successor) + MaxCloseDuration
 func (c Config) MaxCloseDuration() time.Duration {
 	c = c.withDefaults()
 	const margin = time.Second // for Close to return after its timeout

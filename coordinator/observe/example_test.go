@@ -6,24 +6,31 @@ import (
 	"log"
 	"net/http"
 	"net/netip"
+	"os"
+	"os/signal"
+	"syscall"
 
+	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/observe"
 )
 
 func ExampleInstall() {
-	ctx := context.Background()
 	cfg, err := member.ConfigFromEnv()
 	if err != nil {
 		log.Fatal(err) // lists every invalid variable
 	}
 	handler := observe.Install(&cfg.Observers, observe.Options{})
 	go func() { log.Fatal(http.ListenAndServe(":8080", handler)) }()
-	c, err := member.Open(ctx, cfg)
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	context.AfterFunc(ctx, stop) // a second signal ends the process at once
+	err = member.Run(ctx, cfg, func(ctx context.Context, c *coordinator.Coordinator) error {
+		<-ctx.Done() // do your work until then
+		return nil
+	})
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer c.Close()
 }
 
 // This example shows the dashboard only to local connections, such as those of kubectl port-forward.

@@ -19,9 +19,10 @@ func (c *cli) autoRepairCommand() *cobra.Command {
 		Use:   "auto-repair on|off",
 		Short: "Turn automatic repair on or off",
 		Long: `Turn automatic repair on or off. While it is on, which is the default, the cluster
-exchanges a member that is unreachable or has failed for a spare, and rebuilds one
-whose store was corrupt or rolled back. While it is off, use 'palisadectl member
-remove' for both. 'palisadectl status' shows the setting and the latest repairs.
+exchanges a member that is stopping, unreachable or has failed for a spare, and
+rebuilds one whose store was corrupt or rolled back. While it is off, only
+'palisadectl member remove' does so, and a rollout on ephemeral storage waits for
+that. 'palisadectl status' shows the setting and the latest repairs.
 
 The command needs an admin certificate. Replica moves that have begun continue.`,
 		Example: "  palisadectl auto-repair off",

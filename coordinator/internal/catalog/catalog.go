@@ -455,6 +455,8 @@ type Report struct {
 	ReplaceAfter time.Duration `cbor:"23,keyasint,omitzero" json:",omitzero"`
 	// Stopping is set once the process has been told to stop; see HandoverProblem.
 	Stopping bool `cbor:"24,keyasint,omitzero" json:",omitzero"`
+	// Undialable is set by the receiver of a spare's report if it cannot reach the spare at Address.
+	Undialable bool `cbor:"30,keyasint,omitzero" json:",omitzero"`
 	// Failed is the only field of a node whose store has failed. Such a node sends a rejection instead of a report.
 	Failed bool `cbor:"25,keyasint,omitzero" json:",omitzero"`
 	// Ephemeral is set if the node's data directory does not outlive its process.

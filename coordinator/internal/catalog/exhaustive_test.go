@@ -124,6 +124,7 @@ func (e *exploration) moves() []func(*exploration) bool {
 			func(e *exploration) {
 				if d := e.up[node]; d != nil {
 					d.Stopping = !d.Stopping // or it restarts
+					d.Ephemeral = true       // otherwise it may exit although the quorum needs it
 				}
 			},
 			func(e *exploration) { _ = e.leave(node) }, // either change may be refused

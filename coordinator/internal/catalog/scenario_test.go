@@ -16,7 +16,7 @@ import (
 //
 //	bootstrap MEMBERS [groups=1] [replicas=0] [wait=D] [zones=a,b,c]          zones also of later nodes
 //	start NODE [dir=2a] [version=3] [address=A] [zone=Z] [draining] [behind] default: an empty store
-//	start ... stopping
+//	start ... stopping [persistent]
 //	resize N [id=N]
 //	handover NODE                                             print what the node waits for
 //	stop NODE...
@@ -58,6 +58,7 @@ func (c *cluster) run(cmd *scenariotest.Command) string {
 			d.Address = a
 		}
 		d.Stopping = cmd.Flag("stopping")
+		d.Ephemeral = !cmd.Flag("persistent")
 		d.behind = cmd.Flag("behind")
 		d.Zone = cmp.Or(cmd.Option("zone"), d.Zone)
 		c.up[node(0)], d.Draining, d.MachineVersion = d, cmd.Flag("draining"), statemachine.Version(cmd.Uint("version", 1))

@@ -44,7 +44,7 @@ func (c *Catalog) spares(reports Reports) (spares []Member) {
 
 // canList reports whether the store that has sent r can become a member's.
 func (c *Catalog) canList(r Report) bool {
-	return r.Cluster == c.ID && !r.WasAdmitted && !r.Stopping && r.MachineVersion >= c.MachineVersion
+	return r.Cluster == c.ID && !r.WasAdmitted && !r.Stopping && !r.Undialable && r.MachineVersion >= c.MachineVersion
 }
 
 // member returns the catalog's entry for the node that has sent r.
@@ -94,8 +94,7 @@ func (c *Catalog) addCandidate(replaced NodeID, reports Reports) (Member, bool) 
 //  2. C is wiped. Before its exchange is due, its new store becomes the fourth member and votes.
 //  3. C is wiped again. One machine has cost two of four voters, and so the quorum.
 func (c *Catalog) reserved(replaced NodeID, reports Reports) int {
-	repairs := len(c.candidates()) >= minReplicas && !c.AutoRepair.Disabled
-	if !repairs || replaced != 0 && !c.isJoining(replaced) {
+	if len(c.candidates()) < minReplicas || replaced != 0 && !c.isJoining(replaced) {
 		return 0
 	}
 	return count(c.candidates(), func(m Member) bool { return !reports.Running(m) && !c.isJoining(m.ID) })
@@ -126,11 +125,13 @@ func (c *Catalog) exchangeReason(m Member, reports Reports) (reason string, dela
 	switch {
 	case m.Unwanted:
 		return "an operator has removed it", 0
+	case c.AutoRepair.Disabled:
+		return "", 0
 	case m.Stopping:
 		return "its process is stopping", 0
 	case c.isJoining(m.ID) && (!reports.Running(m) || c.hasStalledReplica(m, reports)):
 		return "its replicas do not catch up", brief
-	case c.AutoRepair.Disabled, reports.Running(m), c.connectedTo(m, reports) != 0:
+	case reports.Running(m), c.connectedTo(m, reports) != 0:
 		return "", 0
 	case reports[m.ID].Failed:
 		return "its store has failed", 0
@@ -272,8 +273,11 @@ func (c *Catalog) SpareProblem(reports Reports) string {
 		if reason, _ := c.exchangeReason(m, reports); reason != "" {
 			return fmt.Sprintf("waiting for a spare to replace %s, because %s", m.Label(), reason)
 		}
+		if c.AutoRepair.Disabled && (m.Stopping || !reports.Running(m)) {
+			return fmt.Sprintf("waiting for %s, which is down or stopping: %s", m.Label(), c.RepairAdvice(m.ID, reports))
+		}
 		// After a power loss, the other members need some seconds to notice.
-		if !reports.Running(m) && !c.AutoRepair.Disabled {
+		if !reports.Running(m) {
 			return fmt.Sprintf("waiting for an answer from %s at %s", m.Label(), m.Address)
 		}
 	}
@@ -292,7 +296,7 @@ func (c *Catalog) SpareProblem(reports Reports) string {
 // So a member first waits until the catalog says that it is stopping. Of two such marks one is committed
 // later, and the member with that one sees both.
 //
-// Nobody waits if the whole cluster is stopping. A voter that is down counts as stopping only if it has the mark,
+// Nobody waits if the whole cluster is stopping. A member that is down counts as stopping only if it has the mark,
 // and the lack of a quorum is no reason to exit either. Otherwise:
 //
 //  1. A and B wait for their successors, as above.
@@ -300,6 +304,9 @@ func (c *Catalog) SpareProblem(reports Reports) string {
 //  3. In that second, A and B see no member that stays, and exit. C never has a quorum again.
 //
 // The same would happen if C had restarted and still had the mark, so a running member's own report decides.
+// C may also be a successor that does not vote yet: it shows that the cluster is meant to go on.
+//
+// A member with persistent storage loses nothing by exiting, so it waits only if the handover can proceed.
 func (c *Catalog) HandoverProblem(node NodeID, reports Reports) string {
 	if c == nil || !c.hasAnyReplica(node) || c.Size == 1 {
 		return ""
@@ -309,14 +316,16 @@ func (c *Catalog) HandoverProblem(node NodeID, reports Reports) string {
 		if reports.Running(m) {
 			return !reports[m.ID].Stopping
 		}
-		return !m.Stopping && c.hasReplica(m.ID, func(r Replica) bool { return r.Voter })
+		return !m.Stopping
 	}
 	self, _ := c.Member(node)
 	switch {
-	case len(c.spares(reports)) > 0:
-		return "waiting for a spare to replace this member"
 	case !self.Stopping && c.HasQuorum(reports):
 		return "waiting for the cluster to record that this member is stopping"
+	case !reports[node].Ephemeral && !c.canHandOver(self, reports):
+		return ""
+	case len(c.spares(reports)) > 0:
+		return "waiting for a spare to replace this member"
 	case !slices.ContainsFunc(c.Members, mayStay):
 		return "" // the whole cluster is stopping
 	case !self.Stopping:
@@ -335,4 +344,18 @@ func (c *Catalog) HandoverProblem(node NodeID, reports Reports) string {
 		}
 	}
 	return ""
+}
+
+// canHandOver reports whether the processes that are running can replace m without a command.
+func (c *Catalog) canHandOver(m Member, reports Reports) bool {
+	for i, g := range c.Groups {
+		needed := groupID(i) == StorageGroup || g.hasReplicaOn(m.ID)
+		if needed && !c.groupStatus(groupID(i), reports).HasQuorum() {
+			return false
+		}
+	}
+	hasSpare := len(c.spares(reports)) > 0 && (!c.AutoRepair.Disabled || m.Unwanted)
+	lostSuccessor := func(other Member) bool { return c.isJoining(other.ID) && !reports.Running(other) }
+	hasSuccessor := !m.isCandidate() && !slices.ContainsFunc(c.candidates(), lostSuccessor)
+	return hasSpare || hasSuccessor
 }

@@ -160,24 +160,23 @@ func TestCatchUp_AfterTurnover(t *testing.T) {
 			cl.waitReady(3)
 			cl.commitChange(1, catalog.Change{Op: catalog.OpDisableRepair})
 			cl.stop(3)
-			cl.commitChange(1, catalog.Change{Op: catalog.OpResize, Size: 4})
-			cl.waitReplaced(4)
-			cl.start(5, 6) // only now, because the resize may choose any spare
-			cl.waitCaughtUp(5)
-			cl.waitCaughtUp(6)
-			cl.removeMembers(4, 1, 2)
-			cl.stop(1, 2)
+			cl.removeMembers(2, 1)
+			cl.stop(1)
+			cl.start(5)
+			cl.removeMembers(4, 2)
+			cl.stop(2)
 			if !removed {
 				cl.waitReady(4, 5)
-				cl.stop(6) // the quorum needs node 3
+				cl.stop(5) // the quorum needs node 3
 				cl.start(3)
-				cl.waitReady(3, 4, 5)
+				cl.waitReady(3, 4)
 				return
 			}
 			// No member dials node 3 now, so it must use its new seeds.
-			cl.resize(4, 3)
-			time.Sleep(election)
 			cl.peers = []nodeID{4, 5}
+			cl.start(6)
+			cl.removeMembers(4, 3)
+			time.Sleep(election)
 			cl.start(3)
 			cl.waitFor(func() bool { return cl.nodes[3].Health().Spare })
 		})

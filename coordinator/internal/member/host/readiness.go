@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,8 +19,8 @@ var (
 )
 
 // readiness tells when an incarnation has become a full member whose replicas have caught up; see
-// catalog.Catalog.ReadyProblem. A spare is ready when the cluster does not need it. The result is then
-// final. Otherwise a burst of writes or a rebalancing could make all members unready at once. Only one
+// catalog.Catalog.ReadyProblem. A spare is ready when the members can dial it and do not need it.
+// The result is then final. Otherwise a burst of writes or a rebalancing could make all members unready at once. Only one
 // goroutine at a time may call step.
 type readiness struct {
 	catalogs *catalogStore
@@ -56,11 +57,13 @@ func (r *readiness) step(ctx context.Context) (retry bool) {
 	}
 	s := r.catalogs.id.State()
 	behind := r.catchUp(ctx, s.Catalog, s.Store)
+	// One copy of the reports serves all checks. A response that arrived after DialProblem must not satisfy IsCurrent.
+	reports := r.catalogs.gate.Reports()
 	problem := s.Catalog.ReadyProblem(s.Node, s.Store)
 	if s.Catalog.IsSpare(s.Node) {
-		problem = s.Catalog.SpareProblem(r.catalogs.gate.Reports())
+		problem = cmp.Or(r.catalogs.gate.DialProblem(), s.Catalog.SpareProblem(reports))
 	} else if problem == "" {
-		problem = s.Catalog.VoterProblem(r.restarted, r.catalogs.gate.Reports())
+		problem = s.Catalog.VoterProblem(r.restarted, reports)
 	}
 	var err error
 	switch {
@@ -68,7 +71,7 @@ func (r *readiness) step(ctx context.Context) (retry bool) {
 		err = errors.New(problem)
 	case behind > 0:
 		err = fmt.Errorf("waiting for this member's replicas to catch up (%d left)", behind)
-	case !s.Catalog.IsCurrent(r.catalogs.gate.Reports()) || r.catalogs.latest().Version > s.Catalog.Version:
+	case !s.Catalog.IsCurrent(reports) || r.catalogs.latest().Version > s.Catalog.Version:
 		err = errStaleCatalog
 	default:
 		r.waiting.Store(nil)

@@ -47,6 +47,7 @@ func newDeployment(t *testing.T) *deployment {
 	useSeeds := locktest.WithConfig(func(_ int, cfg *member.Config) {
 		cfg.Seeds = []string{serviceSeed}
 		cfg.Size = member.DefaultSize
+		cfg.Storage = member.Ephemeral
 		cfg.Advertise = ""
 		cfg.MaxTTL = coordinator.DefaultTTL
 	})
@@ -162,6 +163,7 @@ func (d *deployment) requireSettled(size int, limit time.Duration) (info admin.C
 // requireUndisturbed calls change while c holds one lease and keeps taking others.
 func requireUndisturbed(t *testing.T, c *coordinator.Coordinator, change func()) {
 	t.Helper()
+	require.NoError(t, c.WaitReady(harness.Context(t)))
 	held := mustTryAcquire(t, c, "held")
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
@@ -211,6 +213,15 @@ func TestDeployment_KeepsLeases(t *testing.T) {
 			d.terminate(2)
 			time.Sleep(gracePeriod / 2)
 			d.add(2)
+		},
+		"the only successor crashes": func(d *deployment) {
+			d.add(1)
+			d.Isolate(d.pods[3].ID()) // the members choose it before they notice
+			d.terminate(3)
+			time.Sleep(member.DefaultElectionTimeout)
+			d.kill(1)
+			time.Sleep(gracePeriod / 2)
+			d.add(3)
 		},
 		"killed one by one": func(d *deployment) {
 			for range 2 {

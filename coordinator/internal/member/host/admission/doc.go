@@ -8,8 +8,8 @@
 // catalog passes it on, and catalog.Catalog.Trusts decides whether it is used. For the catalog of
 // another cluster, catalog.Catalog.Yields decides. Any node with a member's certificate can take part.
 //
-// A spare has streams to the members, but they have none to it. A node gets its first catalog from its
-// seeds; see seeds.go.
+// A spare has streams to the members, but they only check that they can dial it. A node gets its first
+// catalog from its seeds; see seeds.go.
 //
 // # Admission
 //

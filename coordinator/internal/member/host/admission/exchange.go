@@ -9,6 +9,7 @@ import (
 	"net"
 	"reflect"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/fxamacker/cbor/v2"
@@ -59,6 +60,8 @@ type message struct {
 	// Peers holds the starts that the sender has on record. Only the first request and the first
 	// response of a stream have it; see Gate.checkRecords.
 	Peers []recordedStart `cbor:"8,keyasint,omitzero"`
+	// DialError is set in a response if Gate.dialBack has failed.
+	DialError string `cbor:"9,keyasint,omitzero"`
 
 	// These fields are set only in the seeds service, by a node without a catalog; see Gate.answerTo.
 	Known    []string `cbor:"10,keyasint,omitzero"`
@@ -171,6 +174,7 @@ func (g *Gate) ServeReports(request *transport.Request) {
 	if g.ctx.Err() == nil {
 		stream.CloseOnDone(g.ctx)
 	}
+	var reached string
 	for first := true; ; first = false {
 		frame, err := stream.Receive(maxMessageBytes, nil)
 		if err != nil {
@@ -178,15 +182,16 @@ func (g *Gate) ServeReports(request *transport.Request) {
 		}
 		// Responding needs a large stack, which this goroutine would keep while it waits. Each spare has one.
 		done := make(chan error)
-		go func() { done <- g.respond(node, stream, frame, first) }()
+		go func() { done <- g.respond(node, stream, frame, first, &reached) }()
 		if <-done != nil {
 			return
 		}
 	}
 }
 
-// respond answers the request in frame. first reports whether it is the first on the stream.
-func (g *Gate) respond(node catalog.NodeID, stream *transport.Stream, frame []byte, first bool) error {
+// respond answers the request in frame. first reports whether it is the first on the stream. reached is
+// the address at which dialBack has last succeeded for the stream.
+func (g *Gate) respond(node catalog.NodeID, stream *transport.Stream, frame []byte, first bool, reached *string) error {
 	request, err := decodeMessage(frame)
 	if err != nil {
 		return err
@@ -203,9 +208,54 @@ func (g *Gate) respond(node catalog.NodeID, stream *transport.Stream, frame []by
 		g.offerCatalog(node, request)
 		host, _, _ := net.SplitHostPort(request.Report.Address) // checked by receive
 		stream.SetPeerHost(host)
+		if r := &request.Report; !r.WasAdmitted && r.Address != *reached {
+			if err := g.dialBack(node, r.Address); err != nil {
+				r.Undialable = true
+				response.DialError = strings.ToValidUTF8(err.Error(), "?")
+			} else {
+				*reached = r.Address
+			}
+		}
 		g.observeRequest(node, stream, g.trustedReport(node, request))
 	}
 	return g.send(stream, response)
+}
+
+// dialBack checks that a spare can be reached at the address that it advertises. Otherwise:
+//
+//  1. A firewall or a wrong Advertise keeps the members from dialing the processes of a new release.
+//  2. Those dial the members, take locks, and count as started.
+//  3. The rollout stops the members, which cannot send their data to any successor.
+func (g *Gate) dialBack(node catalog.NodeID, address string) error {
+	stream, _, err := g.cfg.Endpoint.Dial(g.ctx, address, protocol.ServiceReports, nil)
+	if err != nil {
+		return err
+	}
+	defer stream.Close()
+	if stream.Peer().Node != uint64(node) {
+		return errors.New("another process answers there")
+	}
+	return nil
+}
+
+// DialProblem explains why the members cannot dial this spare, or returns "" if most of those that
+// respond can. One member with a broken network must not stop the rollout that would replace it.
+func (g *Gate) DialProblem() string {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	var reached int
+	var failures []string
+	for _, p := range g.peers {
+		if p.inCluster() && p.dialError == "" {
+			reached++
+		} else if p.inCluster() {
+			failures = append(failures, p.dialError)
+		}
+	}
+	if len(failures) == 0 || reached > len(failures) {
+		return ""
+	}
+	return fmt.Sprintf("the members cannot dial this process at %s: %s; check Advertise and any firewall", g.cfg.Address, slices.Min(failures))
 }
 
 // peerState is the result of the latest dial or exchange with a peer. Only Gate.record sets it. Any state can
@@ -257,6 +307,7 @@ type peer struct {
 	redial     bool               // close the stream and dial again; see observeRequest
 	state      peerState
 	report     catalog.Report           // from the last response
+	dialError  string                   // likewise; see message.DialError
 	err        error                    // why the peer cannot take part in Raft
 	rejected   *transport.RejectedError // the cause of err, if it is a rejection
 	failing    time.Time                // when err became non-nil
@@ -576,7 +627,7 @@ func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream *transport.Stre
 		case next := <-replacement:
 			return next, nil
 		case <-p.wakeup:
-		case <-time.After(g.interval()):
+		case <-time.After(g.interval(p)):
 		case <-ctx.Done():
 		}
 		if ctx.Err() != nil {
@@ -632,11 +683,11 @@ func (g *Gate) beginExchange(p *peer) bool {
 // interval returns the time between exchanges. Members do not announce their changes
 // to other nodes, so those must poll.
 //
-// A spare polls only while the cluster needs one. If it is chosen, the members dial it. If a member goes, the
-// spare's own report changes, which starts an exchange with the others.
-func (g *Gate) interval() time.Duration {
+// A spare polls only while the cluster needs one, or p cannot dial it. If it is chosen, the members dial it. If a
+// member goes, the spare's own report changes, which starts an exchange with the others.
+func (g *Gate) interval(p *peer) time.Duration {
 	s := g.cfg.Identity.State()
-	idleSpare := s.Catalog.IsSpare(g.node) && s.Catalog.SpareProblem(g.Reports()) == ""
+	idleSpare := s.Catalog.IsSpare(g.node) && p.dialError == "" && s.Catalog.SpareProblem(g.Reports()) == ""
 	if s.Admitted() || idleSpare {
 		return g.cfg.ExchangeInterval
 	}
@@ -680,6 +731,10 @@ func (g *Gate) handleResponse(p *peer, address string, m message) error {
 	g.cfg.Clocks.Observe(p.node, m.Start.BootID, m.Clock)
 	g.mu.Lock()
 	self := g.self
+	if p.dialError != m.DialError {
+		p.dialError = m.DialError
+		g.cfg.OnChange()
+	}
 	if admitted {
 		p.admitted = sender.introduction
 	}

@@ -1,0 +1,153 @@
+package integration
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/admin"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/member"
+)
+
+// runAfterSignal calls job in Coordinator.Run, for a process that has been told to stop.
+func runAfterSignal(c *coordinator.Coordinator, job func()) error {
+	ctx, signal := context.WithCancel(context.Background())
+	defer signal()
+	return c.Run(ctx, func(ctx context.Context, _ *coordinator.Coordinator) error {
+		signal()
+		job()
+		return ctx.Err()
+	})
+}
+
+func TestHandover_JobOutlastsGracePeriod(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDeployment(t)
+		d.add(3)
+		requireUndisturbed(t, d.connect(), func() {
+			for _, pod := range d.pods {
+				d.add(1)
+				c := pod.Coordinator()
+				held := mustTryAcquire(t, c, hostOf(pod))
+				job := func() {
+					for start := time.Now(); time.Since(start) < gracePeriod; time.Sleep(time.Second) {
+						assert.NoError(t, c.Do(t.Context(), "step", func(context.Context, *coordinator.Lease) error { return nil }))
+					}
+					assert.NoError(t, held.Err())
+					assert.NoError(t, c.Live())
+					d.remove(pod)
+				}
+				d.terminating.Go(func() { assert.NoError(t, runAfterSignal(c, job)) })
+			}
+			d.pods = d.pods[3:]
+			d.requireSettled(3, gracePeriod)
+		})
+	})
+}
+
+func TestHandover_LongNotice(t *testing.T) {
+	for name, stop := range map[string]func(*coordinator.Coordinator) error{
+		"Run": func(c *coordinator.Coordinator) error { return runAfterSignal(c, func() {}) },
+		"Shutdown": func(c *coordinator.Coordinator) error {
+			ctx, cancel := context.WithTimeout(context.Background(), 110*time.Second)
+			defer cancel()
+			return c.Shutdown(ctx)
+		},
+	} {
+		runInBubble(t, name, func(t *testing.T) {
+			d := newDeployment(t)
+			d.add(3)
+			requireUndisturbed(t, d.connect(), func() {
+				for _, pod := range d.pods[:2] {
+					d.terminating.Go(func() {
+						assert.NoError(t, stop(pod.Coordinator()))
+						d.remove(pod)
+					})
+				}
+				d.pods = d.pods[2:]
+				time.Sleep(75 * time.Second)
+				d.add(2)
+				d.requireSettled(3, gracePeriod)
+			})
+		})
+	}
+}
+
+func TestHandover_UndialableSpareStopsRollout(t *testing.T) {
+	for _, fault := range []string{"refused", "dropped", "another process"} {
+		runInBubble(t, fault, func(t *testing.T) {
+			d := newDeployment(t)
+			d.add(3)
+			client := d.connect()
+			requireUndisturbed(t, client, func() {
+				address := memberName(d.pods[2].ID() + 2) // the client has taken one ID
+				switch fault {
+				case "refused":
+					for _, pod := range d.pods {
+						d.Network.Partition(pod.Address(), address)
+					}
+				case "dropped":
+					address = "elsewhere:7400"
+					d.Network.Isolate(address)
+				case "another process":
+					address = d.pods[2].Address()
+				}
+				spare := d.create(1, func(cfg *member.Config) { cfg.Advertise = address })[0].Coordinator()
+				time.Sleep(2 * startedLimit)
+				require.ErrorContains(t, spare.Started(), "cannot dial this process at "+address)
+
+				d.terminate(1)
+				d.terminating.Wait()
+				info, err := admin.Describe(harness.Context(t), client)
+				require.NoError(t, err)
+				require.Empty(t, info.AutoRepair.Recent)
+				if fault == "refused" {
+					d.Network.HealAll()
+					d.requireSettled(3, gracePeriod)
+				}
+			})
+		})
+	}
+}
+
+func TestHandover_RepairOffStopsRollout(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDeployment(t)
+		d.add(3)
+		client := d.connect()
+		requireUndisturbed(t, client, func() {
+			require.NoError(t, admin.SetAutoRepair(harness.Context(t), client, false))
+			old := coordinator.NodeID(d.pods[0].ID())
+			d.terminate(1)
+			d.terminating.Wait()
+			spare := d.create(1)[0].Coordinator()
+			time.Sleep(2 * startedLimit)
+			require.ErrorContains(t, spare.Started(), "automatic repair is off")
+
+			require.NoError(t, admin.RemoveMember(harness.Context(t), client, old))
+			d.requireSettled(3, gracePeriod)
+		})
+	})
+}
+
+func TestHandover_MembersWithVolumesStopOneByOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDeployment(t)
+		d.create(4, func(cfg *member.Config) { cfg.Storage = member.Persistent })
+		d.requireSettled(3, gracePeriod)
+		for i, pod := range d.pods {
+			start := time.Now()
+			require.NoError(t, pod.Coordinator().Shutdown(context.Background()))
+			require.Less(t, time.Since(start), 5*time.Second, "node %d", pod.ID())
+			if i == 0 {
+				require.Contains(t, admin.DescribeLocal(d.pods[1].Coordinator()).Groups[0].Voters, coordinator.NodeID(d.pods[3].ID()))
+			}
+		}
+	})
+}
