@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -14,7 +13,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol/recoveryrpc"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/seeds"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -233,17 +232,14 @@ func (g *group) readUsage(ctx context.Context) (usage []statemachine.Usage, err 
 	}
 }
 
-// RecoveryClient returns the means by which the process reaches the recovery service of the nodes. It
+// SeedsClient returns the means by which the process asks the nodes for their states. It
 // fails if the Coordinator is closed.
-func (in internals) RecoveryClient() (recoveryrpc.Client, error) {
+func (in internals) SeedsClient() (seeds.Client, error) {
 	if err := in.c.closedErr(); err != nil {
-		return recoveryrpc.Client{}, err
+		return seeds.Client{}, err
 	}
-	client := recoveryrpc.Client{Endpoint: in.c.endpoint, Seeds: in.c.seeds}
 	if host, ok := in.c.host.(bridge.Host); ok {
-		client = host.RecoveryClient()
+		return host.SeedsClient(), nil
 	}
-	cluster, _ := in.c.view().router.Cluster()
-	client.Addresses = slices.AppendSeq(client.Addresses, maps.Values(cluster.Members))
-	return client, nil
+	return seeds.Client{Endpoint: in.c.endpoint, Seeds: in.c.seeds}, nil
 }

@@ -250,7 +250,7 @@ func TestClientLimits(t *testing.T) {
 
 func TestClient_ClusterChanged(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, n := clientRole.setup(t, 1)
+		c, n := clientRole.setup(t, 1, locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.MaxTTL = 2 * harness.TTL }))
 		co, ctx := n.Coordinator(), harness.Context(t)
 		set, err := co.AcquireAll(ctx, []string{"a", "b", "c"}, coordinator.WithRequestID("set"))
 		require.NoError(t, err)
@@ -261,18 +261,17 @@ func TestClient_ClusterChanged(t *testing.T) {
 			n.WaitQueueLen(t, key, 1)
 		}
 
-		n.AllowEarlyExpiry() // the recovery will not wait for its leases
-		c.Node(1).Wipe()
-		c.Node(1).Restart(func(cfg *member.Config) { cfg.Groups, cfg.MaxTTL = 1, harness.TTL })
-		c.WaitFor(t, func() bool { return errors.Is(co.Ready(), coordinator.ErrClusterChanged) })
-		require.ErrorIs(t, co.Ready(), coordinator.ErrUnavailable)
-		require.ErrorContains(t, co.Ready(), "but this process uses cluster")
+		c.Node(1).Restart(func(cfg *member.Config) { cfg.Groups, cfg.MaxTTL = 3, harness.TTL })
+		c.Isolate(n.ID())
 		waiting[0].RequireBlocked()
 		release := harness.Go(func() error { return released.Release(ctx) })
 		ready := harness.Go(func() error { return co.WaitReady(ctx) })
 		harness.Receive(t, released.Done())
 
-		harness.Recover(t, co, admin.RecoveryOptions{Groups: 3, HoldersStopped: true})
+		plan, err := admin.PlanRecovery(ctx, c.Node(1).Coordinator(), admin.RecoveryOptions{Replace: true})
+		require.NoError(t, err)
+		heal := func(string) { c.Heal() } // while the leases are still valid
+		require.NoError(t, plan.Execute(ctx, heal))
 		for _, w := range waiting {
 			require.Greater(t, w.Lease().Token(), released.Token())
 			require.ErrorIs(t, set.Err(), coordinator.ErrClusterChanged)

@@ -227,11 +227,16 @@ func (c *Coordinator) peerRejectedError(r *transport.RejectedError) error {
 func (c *Coordinator) unavailable(cause error) error {
 	err := fmt.Errorf("%w: %w", ErrUnavailable, cause)
 	health := c.health()
+	if health.Outage != "" {
+		// The other peers may have been deleted, and the outage names those that matter.
+		rejected := slices.DeleteFunc(health.Peers, func(p protocol.Peer) bool { return !protocol.RejectsWorkingPeer(p.Err) })
+		return appendPeerErrors(fmt.Errorf("%w; %s", err, health.Outage), rejected)
+	}
 	if health.MemberErr != nil {
 		err = fmt.Errorf("%w; this node: %v", err, health.MemberErr)
 	}
 	if c.recovering() {
-		err = fmt.Errorf("%w; after a recovery, the cluster waits for old leases to expire", err)
+		err = fmt.Errorf("%w; the cluster is new, and waits for 1.05 × MaxTTL so that earlier leases can end", err)
 	}
 	err = appendPeerErrors(err, health.Peers)
 	full := slices.ContainsFunc(health.Peers, func(p protocol.Peer) bool { return errors.Is(p.Err, protocol.ErrOverQuota) })

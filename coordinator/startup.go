@@ -140,6 +140,10 @@ func (c *Coordinator) watchStartup() {
 		if localErr == nil && len(peers) == 0 && waited < electionGrace {
 			continue
 		}
+		if health.Outage != "" {
+			localErr = protocol.OutageError(health.Outage)
+			peers = nil // they may have been deleted, and the outage names those that matter
+		}
 		attrs := []any{"waited", waited, "cause", cmp.Or(localErr, err).Error()}
 		if len(peers) > 0 {
 			listed := peers[:min(len(peers), maxLoggedPeers)]

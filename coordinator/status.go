@@ -2,11 +2,11 @@ package coordinator
 
 import (
 	"errors"
+	"fmt"
+	"slices"
+	"strconv"
 	"sync/atomic"
 	"time"
-
-	"fmt"
-	"strconv"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
@@ -28,6 +28,11 @@ type Status struct {
 
 	// Err is the fatal error that stopped the Coordinator, or nil.
 	Err error
+
+	// Outage says what the cluster has lost, which addresses do not answer, and when locks return. It is
+	// empty unless a group lacks a majority of its data. A client learns of it only while it reaches no
+	// member; otherwise see admin.Cluster.Outage.
+	Outage string
 
 	// TLSExpiry says when this process's certificate and trusted CAs expire. It reflects a
 	// rotation within a minute, and is zero without TLS.
@@ -181,6 +186,7 @@ func (c *Coordinator) Status() Status {
 		NodeID:            NodeID(c.process.Node),
 		Client:            c.process.Client,
 		Instance:          c.process.Instance,
+		Outage:            health.Outage,
 		Batches:           c.counters.batches.Load(),
 		Requeues:          c.counters.requeues.Load(),
 		MemberSwitches:    v.switches(),
@@ -237,7 +243,12 @@ func (c *Coordinator) health() protocol.Health {
 		return c.host.Health()
 	}
 	health := protocol.Health{Peers: c.view().router.Peers()}
+	connected := slices.ContainsFunc(health.Peers, func(p protocol.Peer) bool { return p.Reachable })
 	for i, p := range health.Peers {
+		var outage protocol.OutageError
+		if errors.As(p.Err, &outage) && !connected {
+			health.Outage = string(outage)
+		}
 		var rejected *transport.RejectedError
 		if errors.As(p.Err, &rejected) {
 			health.Peers[i].Err = c.peerRejectedError(rejected)

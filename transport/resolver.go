@@ -153,3 +153,21 @@ func (e *Endpoint) LookupHost(ctx context.Context, host string) ([]string, error
 	}
 	return known, nil
 }
+
+// RefreshHost is like LookupHost, but waits for a new answer, for up to a minute. If there is none, it
+// returns the error together with the previous answer.
+func (e *Endpoint) RefreshHost(ctx context.Context, host string) ([]string, error) {
+	known, fresh := e.resolver.resolve(host)
+	if fresh == nil {
+		return known, nil
+	}
+	select {
+	case <-ctx.Done():
+		return known, ctx.Err()
+	case <-fresh.done:
+	}
+	if fresh.err != nil {
+		return known, fresh.err
+	}
+	return fresh.addresses, nil
+}

@@ -45,6 +45,9 @@ type Cluster struct {
 	Version uint64 // increases with every change to the members or replicas
 	// Stale reports that a quorum has not confirmed this information.
 	Stale bool
+	// Outage says what the cluster has lost, which addresses do not answer, and when locks return. It is
+	// empty unless the member finds that a group lacks a majority of its data.
+	Outage string
 
 	// Generation starts at 0 and rises with each recovery.
 	Generation uint64
@@ -217,6 +220,7 @@ func clusterInfo(name string, s catalog.Status, stale bool) Cluster {
 		ID:             coordinator.ClusterID(s.ID),
 		Version:        s.Version,
 		Stale:          stale,
+		Outage:         s.Outage,
 		Generation:     s.Generation,
 		Replicas:       s.Replicas,
 		MaxTTL:         s.MaxTTL,

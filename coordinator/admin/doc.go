@@ -20,20 +20,20 @@
 //
 // # Recovery
 //
-// A recovery replaces a cluster with a new one of the next generation. Use it after
-// a permanent loss of quorum, to change Groups, Replicas or MaxTTL, or to return to one member.
+// A recovery replaces a cluster with a new, empty one of the next generation. On ephemeral storage, that
+// happens by itself after a loss of quorum; see member.Config.Storage. Order one if a majority of the
+// persistent disks is lost, or to change Groups, Replicas or MaxTTL, or to return to one member.
 //
-// A recovery has two steps. [PlanRecovery] asks the nodes for their states and changes nothing.
-// [RecoveryPlan.Execute] makes them form the new cluster from empty stores. No process restarts.
+// [PlanRecovery] asks the processes for their states and changes nothing. [RecoveryPlan.Execute] makes
+// them retire their stores and form the new cluster. No process restarts.
 //
-// All leases and queue positions are lost. Holders get [coordinator.ErrClusterChanged], and calls
-// that wait for a lock continue in the new cluster. That cluster grants nothing until the old leases
-// have expired, which takes about two minutes with the default MaxTTL.
+// All leases, queue positions, minimum holds and detached locks are lost. Holders get
+// [coordinator.ErrClusterChanged], and calls that wait for a lock continue in the new cluster. That cluster
+// grants nothing until the old leases have expired, which takes 63 seconds with the default MaxTTL.
 //
-// Between the two steps, a person must confirm that no process with a member certificate runs
-// outside [RecoveryPlan.Members]. Palisade refuses the plan if it finds one, but cannot see behind a
-// partition. If a majority of the old cluster keeps running there, a key can have two holders until
-// the clusters meet. So never start a recovery automatically.
+// Between the two steps, a person must confirm that the members in [RecoveryPlan.Missing] will not run with
+// their data again. If a majority of the old cluster runs where the seeds do not lead, a key can have two
+// holders until the clusters meet.
 //
 // The new tokens start above the clock, and above every counter that a node knows. If a guard rejects
 // them nevertheless, see [RaiseTokens].

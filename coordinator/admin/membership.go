@@ -11,10 +11,6 @@ import (
 
 // Reasons for which the cluster refuses a change.
 var (
-	// ErrConflict means that a change contradicts the state of the cluster or another change
-	// in progress. For example, two operators have started different recoveries.
-	ErrConflict error = catalog.ErrConflict
-
 	// ErrUnsafeChange means that a change would leave too few members, or that a recovery is
 	// unnecessary or could give a key two holders.
 	ErrUnsafeChange error = catalog.ErrUnsafeChange

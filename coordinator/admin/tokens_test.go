@@ -10,6 +10,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -17,7 +19,7 @@ func TestRaiseTokens(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const groups = 4
 		const hour = token.Token(time.Hour / time.Microsecond)
-		c := harness.New(t, 5, harness.Layout(groups, 3))
+		c := harness.New(t, 5, harness.Layout(groups, 3), locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.MaxTTL = harness.TTL }))
 		ctx := harness.Context(t)
 		client := c.AddClient()
 		requireAbove := func(fence token.Token) {
@@ -45,7 +47,7 @@ func TestRaiseTokens(t *testing.T) {
 
 		t.Log("Recoveries keep a counter that is ahead of the clock.")
 		for range 2 {
-			harness.Recover(t, c.Node(1).Coordinator(), admin.RecoveryOptions{Force: true, HoldersStopped: true})
+			harness.Recover(t, c.Node(1).Coordinator(), admin.RecoveryOptions{Replace: true})
 		}
 		requireAbove(1<<52 + 1)
 	})

@@ -170,10 +170,18 @@ func (h health) connectionProblems() []problem {
 			Steps:    []string{"Ask an administrator why. Once the file allows the tenant, the client reconnects by itself."},
 			Doc:      "docs/sharing.md#denying-a-tenant",
 		}}
-	case !h.disconnected() && !h.firstStart():
+	case !h.disconnected() && !h.firstStart() && (h.status.Outage == "" || h.member.Admitted):
 		return nil
 	case slices.ContainsFunc(h.status.Peers, isRejected):
 		return []problem{h.rejected(true, h.status.Peers)}
+	case h.status.Outage != "":
+		return []problem{{
+			Title:    "No quorum",
+			Blocking: true,
+			Summary:  "The cluster has lost a majority of its members, so no process can take or renew locks.",
+			Steps:    h.outageSteps(),
+			Doc:      "docs/operations.md#lost-quorum",
+		}}
 	case h.firstStart():
 		return []problem{{
 			Title:    "Waiting for the other members",
@@ -306,7 +314,7 @@ func (h health) clusterProblems() (all []problem) {
 			all = append(all, problem{
 				Title:    "Recovery wait",
 				Blocking: true,
-				Summary:  "The cluster was recovered, and grants no locks until all earlier leases must have ended.",
+				Summary:  "The cluster is new, and grants no locks until all earlier leases must have ended.",
 				Details:  []string{step.Blocked},
 				Steps:    []string{"Wait. Blocked acquires continue by themselves."},
 				Doc:      "docs/operations.md#lost-quorum",
@@ -362,12 +370,8 @@ func (h health) noQuorum(groups []int) problem {
 		Summary: fmt.Sprintf("This process cannot take or renew locks in %s, so it loses its leases there within their TTL. Group %d needs %d of its %d voters; known to be running: %d.",
 			h.formatGroups(groups), groups[0], first.Quorum(), len(first.Voters), first.Running),
 		Details: h.faultyMembers(func(id coordinator.NodeID) bool { return h.votesIn(id, groups) }),
-		Steps: []string{
-			"If these members are down, start them with their data directories. The cluster then resumes by itself.",
-			"If they are running, the network is partitioned, and they may have a quorum on their side. Run `palisadectl status` on one of their hosts, and repair the network.",
-			"Only if their data is lost for good, see `palisadectl help recover`. A recovery ends all leases in all groups, and is unsafe if those members can still run.",
-		},
-		Doc: "docs/operations.md#lost-quorum",
+		Steps:   h.outageSteps(),
+		Doc:     "docs/operations.md#lost-quorum",
 	}
 	if len(groups) < len(h.status.Groups) {
 		p.Title += " in " + h.formatGroups(groups)
@@ -380,6 +384,16 @@ func (h health) noQuorum(groups []int) problem {
 		p.Summary += " This member reaches no other member: either they are all down, or it is cut off from them."
 	}
 	return p
+}
+
+// outageSteps returns the advice for a lost quorum.
+func (h health) outageSteps() []string {
+	const partition = "If the missing members are running, the network is partitioned, and they may have a quorum on their side. " +
+		"Run `palisadectl status` on one of their hosts, and repair the network."
+	if outage := cmp.Or(h.status.Outage, h.cluster.Outage); outage != "" {
+		return []string{"Diagnosis: " + outage + ".", partition}
+	}
+	return []string{partition}
 }
 
 // votesIn reports whether a member is a voter of any of the groups.

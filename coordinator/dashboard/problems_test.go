@@ -207,7 +207,7 @@ func TestProblems_Cluster(t *testing.T) {
 		require.NotContains(t, top, "cut off")
 		s.awaitProblems(2, "No quorum", "Not a voting member yet")
 
-		plan, err := admin.PlanRecovery(testContext(t), s.coordinator(1), admin.RecoveryOptions{Lost: []coordinator.NodeID{2, 3}})
+		plan, err := admin.PlanRecovery(testContext(t), s.coordinator(1), admin.RecoveryOptions{})
 		require.NoError(t, err)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()

@@ -140,7 +140,7 @@ type Config struct {
 
 	// MaxTTL is the longest TTL that any process may request, up to 24 hours. Leases are
 	// renewed, so it does not limit how long a lock is held. The default is 1 minute.
-	// A recovery grants no locks for 1.05 × (MaxTTL + min(MaxTTL, 1 minute)).
+	// A recovery, and any new cluster on ephemeral storage, grants no locks for 1.05 × MaxTTL.
 	// If it is below coordinator.DefaultTTL, also set TTL on all members and clients.
 	MaxTTL time.Duration
 

@@ -116,7 +116,6 @@ func (c Config) openHost(ctx context.Context, node statemachine.NodeID, p bridge
 		Endpoint:        p.Endpoint,
 		Bootstrap:       c.bootstrap(),
 		ElectionTimeout: c.ElectionTimeout,
-		TTL:             cmp.Or(c.TTL, coordinator.DefaultTTL),
 		Logger:          p.Logger,
 		Env:             p.Env,
 		WrapRejection:   p.WrapRejection,

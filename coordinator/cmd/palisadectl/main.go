@@ -72,7 +72,7 @@ func exitCode(err error) int {
 		return exit.code
 	case errors.Is(err, coordinator.ErrPeerRejected), errors.Is(err, coordinator.ErrPermissionDenied):
 		return exitDenied
-	case errors.Is(err, admin.ErrConflict), errors.Is(err, admin.ErrUnsafeChange), errors.Is(err, coordinator.ErrNotMember),
+	case errors.Is(err, admin.ErrUnsafeChange), errors.Is(err, coordinator.ErrNotMember),
 		errors.Is(err, coordinator.ErrNotFound):
 		return exitRefused
 	case errors.Is(err, coordinator.ErrInvalid), errors.Is(err, transport.ErrInvalid):

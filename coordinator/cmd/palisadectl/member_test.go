@@ -1,7 +1,6 @@
 package main
 
 import (
-	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -27,7 +26,7 @@ func TestMember_SparesAndNames(t *testing.T) {
 		for _, name := range names {
 			c, err := member.Open(t.Context(), member.Config{
 				Dir: t.TempDir(), Storage: member.Persistent, Cluster: "billing", Seeds: addrs[:3], TLS: transport.Insecure,
-				Name: name, Listen: addrs[len(processes)], Groups: 1, ElectionTimeout: 300 * time.Millisecond,
+				Name: name, Listen: addrs[len(processes)], Groups: 1, ElectionTimeout: 300 * time.Millisecond, TTL: 2 * time.Second, MaxTTL: 2 * time.Second,
 			})
 			require.NoError(t, err)
 			t.Cleanup(func() { c.Close() })
@@ -51,14 +50,12 @@ func TestMember_SparesAndNames(t *testing.T) {
 	awaitOutput(t, "status", 0, ` 5/5\n`)
 	expect(t, "member remove d", exitUsage, `ambiguous: use d#\d+ at \S+, or d#\d+ at `)
 
-	lost := fmt.Sprint("d#", processes[4].Status().NodeID)
-	require.NoError(t, processes[4].Close())
-	const recovery = "recover --yes --force --holders-stopped"
-	expect(t, recovery, exitRefused, "--lost "+lost)
-	expect(t, recovery+" --lost "+lost, 0, `\n  a at \S+ takes part`, "Finished")
-	expect(t, "member resize 3", 0, "Finished")
+	require.NoError(t, processes[2].Close())
+	const recovery = "recover --yes --replace"
+	expect(t, recovery, exitRefused, "no answer from "+addrs[2], "--stopped")
+	expect(t, recovery+" --stopped "+addrs[2], 0, "generation 1, size: 3", `\n  a answers at `, "the data of c, last at", "Finished")
 	awaitOutput(t, "status", 0, ` spare `, `\n1 +[a-d] +[a-d],[a-d],[a-d] `)
-	expect(t, "member resize 1", exitRefused, "recover --size")
+	expect(t, "member resize 1", exitRefused, "recover --replace")
 }
 
 func TestStatus_ShowsExchange(t *testing.T) {

@@ -17,53 +17,35 @@ func (c *cli) recoverCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "recover",
 		Short: "Replace a cluster that has lost a quorum, or change its fixed settings",
-		Long: `Replace a cluster that has permanently lost a quorum, change Groups, Replicas or
-MaxTTL, or return to one member. The running nodes form a new, empty cluster. No
-process restarts. All leases and queue positions are lost, and nothing is granted
-until the old leases have expired.
+		Long: `Replace a cluster that has permanently lost a quorum. On ephemeral storage this
+happens by itself, unless automatic repair is off or an address of the seeds never
+answers; 'palisadectl status' says so.
 
-Fencing tokens keep rising if the members' clocks are right. If guards reject new
-leases afterwards, see 'palisadectl help tokens raise'.
+The running processes form a new, empty cluster. None restarts. All leases, queue
+positions, minimum holds and detached locks are lost, and nothing is granted until
+the old leases have expired. If guards reject new leases afterwards, see
+'palisadectl help tokens raise'.
 
-Name each lost member with --lost; 'palisadectl status' shows the names. If you can,
-first start new processes with empty data directories, to take their places.
-Processes that start later join the new cluster by themselves.
+First start processes with empty data directories in place of the lost members, so
+that Size of them run. Every address of their seeds must answer, or be named with
+--stopped.
+
+To change Groups, Replicas or MaxTTL, or to return to one member, restart all
+processes with the new values, and then use --replace.
 
 The command needs an admin certificate. It prints the plan, asks for confirmation,
 and follows the recovery until locks are granted. If it is interrupted, repeat it.`,
-		Example: "  palisadectl recover --lost host-b,host-c\n  palisadectl recover --groups 8",
+		Example: "  palisadectl recover\n  palisadectl recover --stopped 10.0.0.2:7400,10.0.0.3:7400",
 		Args:    exactArgs(0),
 	}
 	var opts admin.RecoveryOptions
 	f := cmd.Flags()
-	lost := f.StringSlice("lost", nil, "`names` or IDs of the members whose data directories are lost, even if they run with empty ones")
-	f.IntVar(&opts.Size, "size", 0, "new number of members: 1, or 3 to 64")
-	f.IntVar(&opts.Groups, "groups", 0, "new number of groups")
-	f.IntVar(&opts.Replicas, "replicas", 0, "new number of replicas per group: 3, 5, 7, or 0 for every member")
-	f.DurationVar(&opts.MaxTTL, "max-ttl", 0, "new longest TTL")
-	f.BoolVar(&opts.Force, "force", false, "recover although every group has a quorum and no setting changes, or no node has data")
-	f.DurationVar(&opts.Wait, "wait", 0, "time without grants (default: as long as an old lease can last)")
-	f.BoolVar(&opts.HoldersStopped, "holders-stopped", false, "declare that no process relies on an old lease, and skip the wait")
+	f.StringSliceVar(&opts.Stopped, "stopped", nil, "`addresses` of the seeds at which no process will run with its old data again")
+	f.BoolVar(&opts.Replace, "replace", false, "recover although every group has a majority of its data")
 	yes := f.Bool("yes", false, "do not ask for confirmation")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		for _, name := range []string{"size", "groups", "max-ttl"} {
-			if flag := f.Lookup(name); flag.Changed && flag.Value.String() == flag.DefValue {
-				return exitf(exitUsage, "--%s must be positive", name)
-			}
-		}
-		if opts.Replicas < 0 {
-			return exitf(exitUsage, "--replicas must be 3, 5 or 7, or 0 for every member")
-		}
-		if f.Changed("replicas") && opts.Replicas == 0 {
-			opts.Replicas = admin.EveryMember
-		}
-		for _, text := range *lost {
-			text = strings.TrimSpace(text)
-			if id, ok := parseID(text); ok {
-				opts.Lost = append(opts.Lost, id)
-			} else {
-				opts.LostNames = append(opts.LostNames, text)
-			}
+		for i, address := range opts.Stopped {
+			opts.Stopped[i] = strings.TrimSpace(address)
 		}
 		ctx := cmd.Context()
 		return c.withClient(ctx, func(client *coordinator.Coordinator) error {
@@ -89,21 +71,20 @@ func (c *cli) describePlan(p *admin.RecoveryPlan) {
 		c.logf("This recovery has already begun, and will be resumed.")
 	}
 	replicas := fmt.Sprint(p.Replicas)
-	if p.Replicas == admin.EveryMember {
+	if p.Replicas == 0 {
 		replicas = "every member"
 	}
 	c.logf("New cluster: generation %d, size: %d, groups: %d, replicas: %s, MaxTTL: %v", p.Generation, p.Size, p.Groups, replicas, p.MaxTTL)
-	for _, m := range p.Members {
-		c.logf("  %s at %s takes part", m.Name, m.Address)
+	for _, process := range p.Processes {
+		c.logf("  %s answers at %s", process.Name, process.Address)
 	}
-	const minReplicas = 3
-	if len(p.Members) < min(minReplicas, p.Size) {
-		c.logf("Until three members run, %s stores the only replica of each group.", p.Members[0].Name)
+	for _, m := range p.Missing {
+		c.logf("  the data of %s, last at %s, is missing", m.Name, m.Address)
 	}
-	if p.NoSurvivor {
-		c.logf("No node has any data. Check the nodes' clocks, from which the new tokens start, and set --wait if the cluster had a longer MaxTTL.")
+	if p.Generation == 0 {
+		c.logf("No process remembers a cluster. Check their clocks, from which the new tokens start, and that MaxTTL was not longer before.")
 	}
-	c.logf("All leases and queue positions will be lost, and no lock will be granted for %v.", p.Wait)
+	c.logf("All leases, queue positions, minimum holds and detached locks will be lost, and no lock will be granted for %v.", p.Wait)
 }
 
 // confirm returns nil if the operator types "yes".
@@ -135,16 +116,11 @@ func (c *cli) executePlan(ctx context.Context, p *admin.RecoveryPlan) error {
 	if err != nil {
 		return err
 	}
-	result := recoveryView{Generation: p.Generation}
-	for _, m := range p.Members {
-		result.Members = append(result.Members, m.ID)
-	}
-	return c.print(result, func(t table) {
+	return c.print(recoveryView{Generation: p.Generation}, func(t table) {
 		t.row(fmt.Sprintf("Finished: the cluster grants locks in generation %d.", p.Generation))
 	})
 }
 
 type recoveryView struct {
-	Generation uint64               `json:"generation"`
-	Members    []coordinator.NodeID `json:"members"`
+	Generation uint64 `json:"generation"`
 }

@@ -1,11 +1,13 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -102,7 +104,7 @@ var healthNames = map[int]string{0: "healthy", exitDegraded: "degraded", exitUna
 
 // health returns the exit code of status and the most serious problem.
 func health(info admin.Cluster) (code int, reason string) {
-	if reason := quorumProblem(info); reason != "" {
+	if reason := cmp.Or(info.Outage, quorumProblem(info)); reason != "" {
 		return exitUnavailable, reason
 	}
 	if info.Stale {
@@ -182,11 +184,34 @@ Exit codes:
 
 // readCluster reads the cluster's description, and warns if it is stale.
 func (c *cli) readCluster(ctx context.Context, client *coordinator.Coordinator) (admin.Cluster, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	found := make(chan string, 1)
+	go func() {
+		found <- awaitOutage(ctx, client)
+		cancel()
+	}()
 	info, err := retry(ctx, c, describer(client))
+	cancel()
+	if outage := <-found; err != nil && outage != "" {
+		return info, exitf(exitUnavailable, "%s", outage)
+	}
 	if err == nil && info.Stale {
 		c.logf("palisadectl: no quorum confirmed this information; it may be stale")
 	}
 	return info, err
+}
+
+// awaitOutage returns the client's Status.Outage, which is set if it reaches processes but no member. It
+// returns "" once ctx is done.
+func awaitOutage(ctx context.Context, client *coordinator.Coordinator) string {
+	// The first answer may come from a spare that is cut off from a healthy cluster.
+	const memberDelay = 2 * time.Second
+	for start := time.Now(); pause(ctx); {
+		if outage := client.Status().Outage; outage != "" && time.Since(start) >= memberDelay {
+			return outage
+		}
+	}
+	return ""
 }
 
 // showCluster reads and prints the cluster's description.
@@ -217,10 +242,6 @@ func statusTable(t table, info admin.Cluster) {
 	t.row("Auto repair:", autoRepairSummary(info.AutoRepair))
 	code, reason := health(info)
 	t.wrappedRow(fieldWidth, "Health:", strings.TrimSuffix(healthNames[code]+": "+reason, ": "))
-	if quorumProblem(info) != "" {
-		t.wrappedRow(fieldWidth, "Next step:", "start those members with their data directories; if they are running, repair the network or the problem below")
-		t.wrappedRow(fieldWidth, "Last resort:", "only if their data is lost for good, see `palisadectl help recover`; a recovery ends all leases")
-	}
 	for _, warning := range info.Warnings {
 		t.wrappedRow(fieldWidth, "Warning:", warning)
 	}

@@ -17,7 +17,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol/recoveryrpc"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/seeds"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -72,8 +72,8 @@ type Host interface {
 	protocol.Host
 	// Controls returns the test controls. kill becomes Controls.Kill.
 	Controls(kill func() error) hooks.Controls
-	// RecoveryClient returns a client that knows this member and its peers.
-	RecoveryClient() recoveryrpc.Client
+	// SeedsClient returns a client whose rounds start with this member.
+	SeedsClient() seeds.Client
 }
 
 // Time limits for the steps of Coordinator.Close, from which member.Config.MaxCloseDuration

@@ -29,23 +29,24 @@
 // is being moved to. The machine version is the version of the lock table's commands; see
 // [statemachine.Version].
 //
-// A repair gives one member a successor, and needs a quorum. A [Recovery] replaces the whole cluster
-// with the next generation, and needs an operator. A store is retired once it has left its
-// cluster for a recovery.
+// A repair gives one member a successor, and needs a quorum. A recovery needs none: every process retires
+// its store, and they bootstrap the next generation of the cluster. A cluster is whole if each of its
+// groups can continue with the stores that answer in a [Round].
 //
 // # Files
 //
 // Each of these files explains its own rules:
 //
-//	seeds.go      how processes without a catalog bootstrap a cluster
+//	round.go      what a process learns by asking all others
+//	bootstrap.go  how processes without a catalog bootstrap a cluster
 //	spares.go     which processes are members, and when a stopping one may exit
 //	repair.go     when a member's lost store is replaced
 //	placement.go  which members store each group
 //	exchange.go   how a replica moves
 //	leaders.go    which member leads a replica set
 //	ready.go      when a rollout may stop the next member
-//	trust.go      whose catalog a node believes, and which of two clusters yields
-//	recovery.go   how the next generation replaces a cluster
+//	trust.go      whose catalog a node believes
+//	recovery.go   when a process retires its store, and which of two clusters yields
 //
 // # Invariants
 //
@@ -132,7 +133,7 @@ func (id ReplicaID) Version() uint64 { return uint64(id >> nodeIDBits) }
 // version. Field names are part of the storage and wire formats.
 type Catalog struct {
 	ID ClusterID `cbor:"1,keyasint,omitzero"`
-	// Version rises by one with each change. Version 0 is the proposal of a recovery; see Confirm.
+	// Version rises by one with each change. It is 0 only while a bootstrap places the first voters.
 	Version  uint64 `cbor:"2,keyasint,omitzero"`
 	Settings `cbor:"3,keyasint,omitzero"`
 	// MachineVersion is supported by all members. Groups upgrade to it.
@@ -140,18 +141,16 @@ type Catalog struct {
 	// BootstrapVersion is the machine version at which the groups started. A replica that
 	// is added after an upgrade may replay the log from its start, and must begin at the same version.
 	BootstrapVersion statemachine.Version `cbor:"5,keyasint,omitzero"`
-	// Wait is how long a recovered cluster must grant no locks, so that the leases of the
-	// old cluster can end. Plan resets it to zero when that time has passed.
+	// Wait is how long a new cluster must grant no locks, so that the leases of an
+	// earlier cluster can end. Plan resets it to zero when that time has passed.
 	Wait time.Duration `cbor:"6,keyasint,omitzero"`
 	// InitialCounter is the value at which the token counter of each group starts. In a recovered
 	// cluster, it is the highest counter that a participant knew.
 	InitialCounter uint64 `cbor:"15,keyasint,omitzero" json:",omitzero"`
 	// Created is the time of the bootstrap in Unix microseconds, on the proposer's clock; see Supersedes.
 	Created int64 `cbor:"16,keyasint,omitzero" json:",omitzero"`
-	// Replaces lists the clusters that this one was recovered from.
-	Replaces []ClusterID `cbor:"7,keyasint,omitzero"`
-	// Recovery identifies the plan that created this cluster. It is zero after a first bootstrap.
-	Recovery RecoveryID `cbor:"11,keyasint,omitzero" json:",omitzero"`
+	// Origin is the value of Created in the first ancestor: the cluster from which recoveries have led to this one.
+	Origin int64 `cbor:"7,keyasint,omitzero" json:",omitzero"`
 
 	Members []Member `cbor:"8,keyasint,omitzero"` // sorted by ID
 	Groups  []Group  `cbor:"9,keyasint,omitzero"` // indexed by group ID - 1
@@ -261,9 +260,6 @@ func (g Group) wantedNodes() (nodes []NodeID) {
 	slices.Sort(nodes)
 	return nodes
 }
-
-// Bootstrapped reports whether the cluster may run. It is false if c is nil.
-func (c *Catalog) Bootstrapped() bool { return c != nil && c.Version > 0 }
 
 // Member returns the member with the given ID. A nil Catalog has none.
 func (c *Catalog) Member(id NodeID) (Member, bool) {
@@ -383,7 +379,7 @@ func Decode(data string) (*Catalog, error) {
 
 // Check returns an error if c is malformed.
 func (c *Catalog) Check() error {
-	ok := c.ID != 0 && c.MaxTTL > 0 && c.InitialCounter <= uint64(token.Max) &&
+	ok := c.ID != 0 && c.Version > 0 && c.MaxTTL > 0 && c.InitialCounter <= uint64(token.Max) &&
 		ValidSize(c.Size) && len(c.candidates()) <= MaxMembers &&
 		len(c.Members) <= maxListed && len(c.Groups) >= 1 && len(c.Groups) <= MaxGroups
 	var last NodeID
@@ -412,8 +408,7 @@ type Report struct {
 	// WasAdmitted is set if a catalog has ever admitted the store. Such a store may hold
 	// Raft state, so Plan does not accept it as an empty one.
 	WasAdmitted bool `cbor:"3,keyasint,omitzero"`
-	// Cluster, Version and Generation are those of the stored catalog. Without one, Generation is the
-	// lowest that the node accepts, and the others are zero.
+	// Cluster, Version and Generation are those of the stored catalog. Without one, they are zero.
 	Cluster    ClusterID `cbor:"4,keyasint,omitzero"`
 	Version    uint64    `cbor:"5,keyasint,omitzero"`
 	Generation uint64    `cbor:"6,keyasint,omitzero"`
@@ -430,12 +425,6 @@ type Report struct {
 	// changes only when a peer appears or disappears.
 	Connected []StoreID `cbor:"14,keyasint,omitzero" json:",omitzero"`
 	Zone      string    `cbor:"15,keyasint,omitzero" json:",omitzero"`
-
-	// These fields are set only while the node is prepared to bootstrap a cluster: it has no
-	// catalog, and has either never been in a cluster or committed a recovery. Retired is nil
-	// unless the node has left a cluster for that recovery.
-	Bootstrap *Bootstrap `cbor:"12,keyasint,omitzero"`
-	Retired   *Retired   `cbor:"13,keyasint,omitzero"`
 
 	// Disk classifies the free disk space. The number of bytes would change the report all the time.
 	Disk DiskLevel `cbor:"17,keyasint,omitzero" json:",omitzero"`
@@ -457,7 +446,8 @@ type Report struct {
 	Stopping bool `cbor:"24,keyasint,omitzero" json:",omitzero"`
 	// Undialable is set by the receiver of a spare's report if it cannot reach the spare at Address.
 	Undialable bool `cbor:"30,keyasint,omitzero" json:",omitzero"`
-	// Failed is the only field of a node whose store has failed. Such a node sends a rejection instead of a report.
+	// Failed is set if the node has stopped its replicas. It says so only in an Answer. To its peers it sends
+	// a rejection, which they turn into a report with no other field.
 	Failed bool `cbor:"25,keyasint,omitzero" json:",omitzero"`
 	// Ephemeral is set if the node's data directory does not outlive its process.
 	Ephemeral bool `cbor:"26,keyasint,omitzero" json:",omitzero"`
@@ -505,6 +495,8 @@ func (rs Reports) leader(group statemachine.GroupID, g Group) (leader ReplicaRep
 	}
 	return leader
 }
+
+func compareMembers(a, b Member) int { return cmp.Compare(a.ID, b.ID) }
 
 func groupID(index int) statemachine.GroupID { return statemachine.GroupID(index + 1) }
 

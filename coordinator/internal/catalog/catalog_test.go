@@ -10,7 +10,7 @@ import (
 )
 
 func TestDecode(t *testing.T) {
-	const stored = `{"ID":9,"Version":2,"Generation":1,"Replicas":3,"MaxTTL":60,"Size":3,"MachineVersion":2,"BootstrapVersion":1,"Wait":63,"Replaces":[8],` +
+	const stored = `{"ID":9,"Version":2,"Generation":1,"Replicas":3,"MaxTTL":60,"Size":3,"MachineVersion":2,"BootstrapVersion":1,"Wait":63,"Origin": 8,` +
 		`"Members":[{"ID":1,"Address":"n1:1","Store":"a","Leaving":true},{"ID":2,"Address":"n2:1","Store":"b","Stopping":true}],` +
 		`"Groups":[{"Initial":[1],"Replicas":[{"ID":1,"Store":"a","Voter":true,"Leaving":true},{"ID":8589934594,"Replaces":1,"Store":"b"}]}],` +
 		`"Changes":[{"ID":7,"Op":"remove","Node":1,"By":"admin"}]}`

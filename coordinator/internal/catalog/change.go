@@ -39,7 +39,6 @@ func (r Reason) Error() string { return string(r) }
 // Reasons for refusing a change. Package coordinator documents them.
 const (
 	ErrInvalid          Reason = "invalid argument"
-	ErrConflict         Reason = "membership conflict"
 	ErrUnsafeChange     Reason = "unsafe membership change"
 	ErrNotMember        Reason = "not a member"
 	ErrNotFound         Reason = "not found"
@@ -114,7 +113,7 @@ func (c *Catalog) Apply(ch Change) (*Catalog, error) {
 // resize carries out OpResize.
 func (c *Catalog) resize(size int) error {
 	if fewest := max(minReplicas, c.Replicas); size < fewest && size < c.Size {
-		return ErrUnsafeChange.Errorf("the cluster needs at least %d members: only `palisadectl recover --size` goes below that", fewest)
+		return ErrUnsafeChange.Errorf("the cluster needs at least %d members: only `palisadectl recover --replace` goes below that", fewest)
 	}
 	c.Size = size
 	return nil

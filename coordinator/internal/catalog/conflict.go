@@ -35,24 +35,9 @@ func (c *Catalog) conflictProblem(node NodeID, reports Reports) string {
 	}
 	for i, g := range c.Groups {
 		if nodes := c.conflicting(groupID(i), reports); len(nodes) > 0 && g.hasReplicaOn(node) {
-			return fmt.Sprintf("the logs of %s conflict in group %d, because a member has run from a copy or a backup: run `%s`",
-				c.Label(nodes...), groupID(i), c.recoverCommand(reports))
+			return fmt.Sprintf("the logs of %s conflict in group %d, because a member has run from a copy or a backup: see `palisadectl help recover`",
+				c.Label(nodes...), groupID(i))
 		}
 	}
 	return ""
-}
-
-// recoverCommand returns the command that recovers the cluster if all members run. It does not name an
-// unreachable member as lost, because only an operator can tell that.
-func (c *Catalog) recoverCommand(reports Reports) string {
-	var lost []NodeID
-	for _, m := range c.Members {
-		if c.seemsLost(m, m.Store, reports) {
-			lost = append(lost, m.ID)
-		}
-	}
-	if len(lost) == 0 {
-		return "palisadectl recover"
-	}
-	return "palisadectl recover --lost " + c.Label(lost...)
 }

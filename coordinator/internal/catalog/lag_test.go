@@ -44,7 +44,7 @@ func TestStatus_Conflict(t *testing.T) {
 	replica.Conflicts = []ReplicaID{3}
 	reports[1].Replicas[1] = replica
 	for _, m := range c.Status(reports, 0).Members {
-		require.Regexp(t, "node 1,node 3 conflict in group 1.*`palisadectl recover --lost node 2`", m.Problem)
+		require.Regexp(t, "node 1,node 3 conflict in group 1.*`palisadectl help recover`", m.Problem)
 	}
 	require.False(t, c.canCommit(1, reports), "a repair would make the command outdated")
 }

@@ -61,12 +61,16 @@ func newCluster(t testing.TB, seed uint64, members, groups, replicas int, zones 
 	for i, zone := range zones {
 		c.zoneOf[NodeID(i+1)] = zone
 	}
-	b := &Bootstrap{Settings: Settings{Size: members, Replicas: replicas, MaxTTL: time.Minute}, Groups: groups}
+	var round Round
+	b := Bootstrap{Settings: Settings{Size: members, Replicas: replicas, MaxTTL: time.Minute}, Groups: groups}
 	for i := range NodeID(members) {
-		c.startEmpty(i + 1).Bootstrap = b
+		c.startEmpty(i + 1)
+	}
+	for node, report := range c.reports() {
+		round.Answers = append(round.Answers, Answer{Node: node, Report: report, Config: b})
 	}
 	var err error
-	c.Catalog, err = b.ProposeAmong(c.reports(), 1, time.Unix(0, 0))
+	c.Catalog, err = round.Propose(1)
 	require.NoError(t, err)
 	for _, g := range c.Groups {
 		c.rafts = append(c.rafts, &raftGroup{Membership: Membership{Voters: g.Initial}, caughtUp: map[ReplicaID]bool{}})
@@ -159,7 +163,7 @@ func (c *cluster) reports() Reports {
 		report.Replicas = map[statemachine.GroupID]ReplicaReport{}
 		report.Connected = connected
 		reports[node] = report
-		if !d.catalog.Bootstrapped() {
+		if d.catalog == nil {
 			continue
 		}
 		for i, g := range c.rafts {

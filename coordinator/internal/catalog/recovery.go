@@ -1,241 +1,373 @@
 package catalog
 
 import (
-	"cmp"
-	"crypto/sha256"
-	"encoding/binary"
-	"encoding/json"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
-
-	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
 )
 
-// MaxTTL is the highest value of Settings.MaxTTL.
-const MaxTTL = 24 * time.Hour
-
-// maxWait is the highest value of Recovery.Wait. It exceeds the safe wait for any MaxTTL.
-const maxWait = 2 * MaxTTL
-
-// Recovery is a plan to replace a cluster with a new, empty one that has a higher generation.
+// This file decides when a process leaves its cluster without the consent of a quorum.
 //
-// [Survey.Plan] computes it from the states of the nodes. Each of its Members then prepares it,
-// which changes nothing, and commits it, which makes the node leave the old cluster for good.
-// Before either step, the node takes a Survey of its own and calls [Recovery.CheckPrepare] or
-// [Recovery.CheckCommit]. Once all have committed, [Recovery.Propose] follows. The new cluster
-// grants nothing until the leases of the old one have ended; see Catalog.Wait.
+// A process retires its store by stopping its replicas, and then durably recording a Retirement. It never
+// votes from that store again. To Raft, that is like the loss of a disk, so retiring alone cannot give a key
+// two holders. Once every process is empty or retired, they bootstrap the next generation, which waits for
+// the old leases before it grants any; see bootstrap.go. Those two steps together are a recovery.
 //
-// The checks of the nodes protect against mistakes, and can be outdated by the time that a node
-// acts. The wait does not depend on them: it is derived again in the bootstrap, from the last
-// catalogs that the nodes had.
-type Recovery struct {
-	Settings `cbor:"1,keyasint,omitzero"`
-	Groups   int `cbor:"2,keyasint,omitzero"`
-	// Members take part in the recovery, each with the store that it had when the plan was
-	// made. They are sorted by ID.
-	Members []Member `cbor:"3,keyasint,omitzero"`
-	// Lost lists the old members whose stores, as the operator declares, will not run again.
-	Lost []NodeID `cbor:"5,keyasint,omitzero"`
-	// Wait is the minimum of Catalog.Wait.
-	Wait time.Duration `cbor:"6,keyasint,omitzero"`
-	// HoldersStopped declares that nobody relies on an old lease, so that Wait may be zero.
-	HoldersStopped bool `cbor:"7,keyasint,omitzero"`
-	// Force allows the recovery although every group has a quorum and no setting changes, or
-	// although no node knows of a cluster.
-	Force bool `cbor:"8,keyasint,omitzero"`
+// On ephemeral storage a process retires by itself, and otherwise on an operator's Order. The former
+// assumes that the seeds list every running process, at most RetireAfter late.
+
+const (
+	// RetireAfter is how long all rounds of a process must agree before it leaves its cluster by itself. One
+	// round is not enough:
+	//
+	//  1. A is cut off, and a rollout replaces B and C with D and E.
+	//  2. A's name server still has the old answer. Two new, empty processes have the addresses of B and C.
+	//  3. A's round is complete, and finds one store of three. A second cluster would start beside D and E.
+	//
+	// It is not Report.ReplaceAfter, which users lower.
+	RetireAfter = time.Minute
+
+	// maxRoundGap is the longest time between the ends of two rounds that count as consecutive. A process
+	// that was paused for a minute has not seen what happened in that minute.
+	maxRoundGap = RetireAfter / 2
+)
+
+// A Retirement is what a process remembers from the time that it retires until it has a catalog again.
+type Retirement struct {
+	Catalog *Catalog `cbor:"1,keyasint,omitzero"` // the last one that it had, or nil
+	Order   *Order   `cbor:"2,keyasint,omitzero"` // nil if the process has retired by itself
 }
 
-// RecoveryID identifies a Recovery by its content.
-type RecoveryID uint64
-
-// ID returns the ID of r, which is zero only if r is nil.
-func (r *Recovery) ID() RecoveryID {
-	if r == nil {
-		return 0
-	}
-	data, _ := json.Marshal(r) // every field can be encoded
-	sum := sha256.Sum256(data)
-	return RecoveryID(max(1, binary.BigEndian.Uint64(sum[:])))
+// An Order is an operator's decision to recover. Processes that have retired for it repeat it in their
+// answers, so the recovery finishes even if the command has reached only one of them.
+type Order struct {
+	// Clusters are the clusters that must retire. An order that is repeated or delayed thus cannot end the next one.
+	Clusters []ClusterID `cbor:"1,keyasint,omitzero"`
+	// Stopped are the addresses at which, as the operator declares, no store of those clusters will run again.
+	Stopped []string `cbor:"2,keyasint,omitzero"`
 }
 
-// Member returns the node with the given ID if it takes part. A nil Recovery has none.
-func (r *Recovery) Member(id NodeID) (Member, bool) {
-	if r == nil {
-		return Member{}, false
-	}
-	return find(r.Members, func(m Member) bool { return m.ID == id })
-}
+// covers reports whether o, which may be nil, retires the cluster of c.
+func (o *Order) covers(c *Catalog) bool { return o != nil && slices.Contains(o.Clusters, c.ID) }
 
-// Bootstrap returns the configuration of the new cluster.
-func (r *Recovery) Bootstrap() Bootstrap {
-	return Bootstrap{Settings: r.Settings, Groups: r.Groups, Recovery: r}
-}
-
-// Validate returns an *Error if r is invalid in any cluster.
-func (r *Recovery) Validate() error {
+// merge returns an order that says all that o and other do. Either may be nil.
+func (o *Order) merge(other *Order) *Order {
 	switch {
-	case r.Generation < 1:
-		return ErrInvalid.Errorf("the generation must be positive")
-	case !ValidSize(r.Size):
-		return ErrInvalid.Errorf("the size is %d: must be 1, or 3 to %d", r.Size, MaxMembers)
-	case r.Groups < 1 || r.Groups > MaxGroups:
-		return ErrInvalid.Errorf("Groups is %d: must be 1 to %d", r.Groups, MaxGroups)
-	case !ValidReplicas(r.Replicas):
-		return ErrInvalid.Errorf("Replicas is %d: must be 3, 5 or 7, or 0 for every member", r.Replicas)
-	case r.MaxTTL <= 0 || r.MaxTTL > MaxTTL:
-		return ErrInvalid.Errorf("MaxTTL is %v: must be positive and at most %v", r.MaxTTL, MaxTTL)
-	case r.Wait < 0 || r.Wait > maxWait:
-		return ErrInvalid.Errorf("the wait is %v: must be 0 to %v", r.Wait, maxWait)
-	case len(r.Members) == 0 || len(r.Members) > maxListed:
-		return ErrInvalid.Errorf("%d nodes take part: must be 1 to %d", len(r.Members), maxListed)
-	case !slices.IsSortedFunc(r.Members, compareMembers):
-		return ErrInvalid.Errorf("the members are not sorted")
+	case o == nil:
+		return other
+	case other == nil:
+		return o
 	}
-	for i, m := range r.Members {
-		if _, err := hostport.ParsePeer(m.Address); err != nil || m.ID < 1 || m.ID > MaxNodeID {
-			return ErrInvalid.Errorf("node %d at %.64q has an invalid ID or address", m.ID, m.Address)
-		}
-		for _, other := range r.Members[:i] {
-			if other.ID == m.ID || hostport.Equal(other.Address, m.Address) {
-				return ErrInvalid.Errorf("nodes %d and %d have the same ID or address", other.ID, m.ID)
-			}
+	return &Order{
+		Clusters: sortedSet(slices.Concat(o.Clusters, other.Clusters)),
+		Stopped:  sortedSet(slices.Concat(o.Stopped, other.Stopped)),
+	}
+}
+
+// Decide returns what the process self does when an operator sends it o. One without a catalog stores
+// the order too, because the bootstrap must learn of the stopped addresses.
+func (o *Order) Decide(self Answer) Decision {
+	if self.Catalog != nil && !o.covers(self.Catalog) {
+		return Decision{}
+	}
+	if self.Retired != nil && self.Retired.Order != nil {
+		stored := self.Retired.Order
+		o = o.merge(stored)
+		if slices.Equal(o.Clusters, stored.Clusters) && slices.Equal(o.Stopped, stored.Stopped) {
+			return Decision{}
 		}
 	}
-	return nil
+	return Decision{Retire: CauseOrder, Order: o}
 }
 
-// Retired proves that a store has permanently left an earlier cluster. A node records it when
-// it commits a recovery, and includes it in its reports.
-type Retired struct {
-	Store   StoreID `cbor:"1,keyasint,omitzero"`
-	Catalog Catalog `cbor:"2,keyasint,omitzero"` // the last one stored, without groups
-	Counter uint64  `cbor:"3,keyasint,omitzero"` // the highest token counter that the node knew
-}
-
-// Retire returns the proof that store has left the cluster of c. counter is the highest token counter
-// of its replicas.
-func (c *Catalog) Retire(store StoreID, counter uint64) *Retired {
-	retired := &Retired{Store: store, Catalog: *c, Counter: max(counter, c.InitialCounter)}
-	retired.Catalog.Groups = nil
-	retired.Catalog.Changes = nil
-	retired.Catalog.AutoRepair = AutoRepair{Disabled: c.AutoRepair.Disabled}
-	return retired
-}
-
-// oldClusters holds the catalogs of the clusters that a recovery replaces. There is usually one.
-// There are more if some members have lost their disks and bootstrapped a cluster of their own.
-type oldClusters []*Catalog
-
-// newOldClusters selects the newest catalog of each cluster, except for those that have already
-// been replaced. An older catalog may lack a member that was added later, and nothing would then
-// check that this member has stopped.
-func newOldClusters(catalogs []*Catalog) (old oldClusters) {
-	for _, c := range catalogs {
-		outdated := slices.ContainsFunc(catalogs, func(other *Catalog) bool {
-			if other.ID == c.ID {
-				return other.Version > c.Version
-			}
-			return other.Generation > c.Generation && slices.Contains(other.Replaces, c.ID)
-		})
-		if !outdated && !slices.ContainsFunc(old, func(other *Catalog) bool { return other.ID == c.ID }) {
-			old = append(old, c)
+// order merges the orders in the answers. It returns nil if there is none.
+func (r Round) order() (order *Order) {
+	for _, a := range r.Answers {
+		if a.Retired != nil {
+			order = order.merge(a.Retired.Order)
 		}
 	}
-	return old
+	return order
 }
 
-func (old oldClusters) safeWait() (wait time.Duration) {
-	for _, c := range old {
-		wait = max(wait, c.safeWait())
+// without returns r as if nothing listed the stopped addresses of o, which may be nil. It also drops the
+// failed stores at those addresses, which cannot record that they retire. Any other process there still
+// counts: a new one may have taken the address.
+func (r Round) without(o *Order) Round {
+	if o == nil {
+		return r
 	}
-	return wait
-}
-
-// membersOf returns the members of all the catalogs.
-func membersOf(catalogs []*Catalog) (members []Member) {
-	for _, c := range catalogs {
-		members = append(members, c.Members...)
+	stopped := func(address string) bool { return slices.Contains(o.Stopped, address) }
+	unlist := func(l Lookup) Lookup {
+		l.Addresses = slices.DeleteFunc(slices.Clone(l.Addresses), stopped)
+		l.Failed = slices.DeleteFunc(slices.Clone(l.Failed), stopped)
+		return l
 	}
-	return members
-}
-
-// missing returns the members whose stores are not among those that take part.
-func (old oldClusters) missing(takesPart func(Member) bool) (ids []NodeID) {
-	for _, m := range membersOf(old) {
-		if !takesPart(m) {
-			ids = append(ids, m.ID)
+	rest := r
+	rest.Lookup = unlist(r.Lookup)
+	rest.Answers = nil
+	for _, a := range r.Answers {
+		named := r.any(func(other Answer) bool { return other.Node == a.Node && stopped(other.At) })
+		if !named || !a.Report.Failed {
+			a.Lookup = unlist(a.Lookup)
+			rest.Answers = append(rest.Answers, a)
 		}
 	}
-	slices.Sort(ids)
-	return slices.Compact(ids)
+	return rest
 }
 
-// checkLost returns an error unless r declares all missing members as lost. It takes their names from known.
+// A RetireCause says why a process retires its store. The values appear in the log.
+type RetireCause string
+
+// The causes.
+const (
+	CauseLost  RetireCause = "lost"  // no cluster is whole
+	CauseOrder RetireCause = "order" // an operator has ordered it
+	CauseYield RetireCause = "yield" // another cluster of the same name continues instead
+)
+
+// A Decision is what a process does after a round. The zero value is to do nothing.
+type Decision struct {
+	Retire RetireCause // empty if the process keeps its store
+	Order  *Order      // set with CauseOrder
+	Join   *Catalog    // the cluster in which the process continues, or nil
+}
+
+// A Decider makes the decisions of one process. It is kept in memory, and must be reset to the zero
+// value whenever the process omits a round because its cluster works.
+type Decider struct {
+	pending RetireCause // what the latest rounds have agreed on
+	since   time.Time   // the end of the first of them
+	last    time.Time   // the end of the latest round
+}
+
+// Pending reports whether the process will retire if its next rounds agree with the last.
+func (d *Decider) Pending() bool { return d.pending != "" }
+
+// Decide returns what the process self does after the round r.
+func (d *Decider) Decide(r Round, self Answer) Decision {
+	decision, atOnce := r.decide(self)
+	if decision.Retire != d.pending || r.Ended.Sub(d.last) > maxRoundGap {
+		d.pending = decision.Retire
+		d.since = r.Ended
+	}
+	d.last = r.Ended
+	if atOnce || r.Began.Sub(d.since) >= RetireAfter {
+		return decision
+	}
+	return Decision{}
+}
+
+// decide returns the decision that follows from r. Unless atOnce is set, it must hold for RetireAfter.
+func (r Round) decide(self Answer) (_ Decision, atOnce bool) {
+	own := self.Catalog
+	order := r.order()
+	whole := r.without(order).whole()
+	heard, hasHeard := find(r.Answers, func(a Answer) bool { return a.Catalog != nil })
+	switch {
+	case own == nil && len(whole) > 0:
+		// This may be the cluster that the process has retired from, if its members have returned.
+		return Decision{Join: whole[0]}, true
+	case own == nil && self.Retired == nil && hasHeard:
+		// As a spare of the lost cluster, the process remembers it when the last member is gone.
+		return Decision{Join: heard.Catalog}, true
+	case !self.mustRetire():
+		return Decision{}, true
+	case order != nil && (own == nil || order.covers(own)):
+		return Decision{Retire: CauseOrder, Order: order}, true
+	case len(whole) > 0:
+		return r.decideYield(self, whole)
+	case r.isLost() && r.manualReason() == "":
+		return Decision{Retire: CauseLost}, r.followsPeer(self)
+	}
+	return Decision{}, true
+}
+
+// isLost reports whether r is complete, has enough processes for a new cluster, and finds no whole one.
 //
-// The wait must not start while an old member can still renew leases. An empty store at its address does
-// not prove that it cannot: the old store may run at another address, behind a partition. So the old store
-// itself must retire, or the operator must declare it lost.
-func (r *Recovery) checkLost(known []Member, missing []NodeID) error {
-	for _, id := range missing {
-		if !slices.Contains(r.Lost, id) {
-			return ErrUnsafeChange.Errorf("%s does not answer with its data directory: start it with that directory, "+
-				"or make sure that the directory never runs again and use `palisadectl recover --lost %s`", labels(known, id), labels(known, missing...))
-		}
-	}
-	return nil
+// Every cluster counts, and not only that of the highest generation. Suppose that all disks are lost, and
+// that new processes start again from generation 0. One late store of the dead cluster must not end theirs.
+func (r Round) isLost() bool {
+	return len(r.Silent()) == 0 && r.checkSize() == nil && len(r.whole()) == 0
 }
 
-// Propose returns version 0 of the new cluster's catalog, once all members of r have committed it. It checks
-// that the old clusters have stopped, sets the wait and the counters, and places the replicas. The error says
-// what it waits for.
-func (r *Recovery) Propose(reports Reports, now time.Time) (*Catalog, error) {
-	c := &Catalog{Settings: r.Settings, Created: now.UnixMicro(), Groups: make([]Group, r.Groups)}
-	c.MachineVersion = reports[r.Members[0].ID].MachineVersion
-	var catalogs []*Catalog
-	for _, m := range r.Members {
-		report := reports[m.ID]
-		if report.Bootstrap == nil || report.Bootstrap.Recovery.ID() != r.ID() {
-			return nil, fmt.Errorf("waiting for %s to commit the same plan", m.Label())
-		}
-		c.Members = append(c.Members, report.member(m.ID))
-		c.MachineVersion = min(c.MachineVersion, report.MachineVersion)
-		if report.Retired != nil {
-			catalogs = append(catalogs, &report.Retired.Catalog)
-			c.InitialCounter = max(c.InitialCounter, report.Retired.Counter)
-		}
+// manualReason says why the processes in r must not retire by themselves, or returns "".
+//
+// With persistent storage, a complete round proves nothing: a process that waits for its volume has
+// its data, but no address.
+func (r Round) manualReason() string {
+	if r.any(func(a Answer) bool { return !a.Report.Ephemeral }) {
+		return "the storage is persistent"
 	}
-	old := newOldClusters(catalogs)
-	missing := old.missing(func(m Member) bool {
-		_, takesPart := r.Member(m.ID)
-		report := reports[m.ID]
-		return takesPart && hasOrHad(report.Store, report.Retired, m.Store)
+	if slices.ContainsFunc(r.clusters(), func(c *Catalog) bool { return c.AutoRepair.Disabled }) {
+		return "automatic repair is off"
+	}
+	return ""
+}
+
+// followsPeer reports whether self has no replica, and another process has already retired from its cluster.
+// It then need not wait itself. Otherwise each new process of a rollout would delay the recovery by RetireAfter.
+func (r Round) followsPeer(self Answer) bool {
+	own := self.Catalog
+	if own == nil || own.hasAnyReplica(self.Node) {
+		return false
+	}
+	return r.any(func(a Answer) bool {
+		return a.Retired != nil && a.Retired.Catalog != nil && a.Retired.Catalog.ID == own.ID
 	})
-	if err := r.checkLost(membersOf(old), missing); err != nil {
-		return nil, err
+}
+
+// decideYield is decide for a process that has a catalog and has found the given whole clusters. It has
+// dialed them itself. A process that only dials in has no effect, so that a restored copy in a test
+// environment cannot stop production.
+//
+// A cluster yields at once to one that supersedes it, even if it is whole itself. Otherwise both would
+// grant the same keys for good.
+//
+// It yields to any other only after RetireAfter, and only if it is lost or no longer listed:
+//
+//  1. A Service switches to three new processes. They find only each other, and bootstrap a cluster.
+//  2. The old members find that cluster at their seeds, and it does not supersede theirs.
+//  3. The new members never dial the old ones, so they will not yield.
+//
+// If the new members do list an old one, the old cluster stays, so that the two do not both yield. On
+// persistent storage it always stays, because a wrong selector must not cost the data. A spare has no
+// data, and leaves a lost cluster on any storage.
+func (r Round) decideYield(self Answer, whole []*Catalog) (_ Decision, atOnce bool) {
+	own := self.Catalog
+	other, found := find(whole, func(c *Catalog) bool { return c.ID != own.ID })
+	if !found {
+		return Decision{}, true
 	}
-	for _, previous := range old {
-		if previous.Generation >= r.Generation {
-			return nil, fmt.Errorf("cluster %v already has generation %d", previous.ID, previous.Generation)
+	yield := Decision{Retire: CauseYield, Join: other}
+	if other.Supersedes(own) {
+		return yield, true
+	}
+	addresses := r.listed().Addresses
+	unlisted := !r.any(func(a Answer) bool { return a.in(own) && slices.Contains(addresses, a.At) })
+	lost := !slices.ContainsFunc(whole, func(c *Catalog) bool { return c.ID == own.ID })
+	ours := Round{Answers: slices.DeleteFunc(slices.Clone(r.Answers), func(a Answer) bool { return !a.in(own) })}
+	automatic := len(r.Silent()) == 0 && ours.manualReason() == ""
+	if automatic && (lost || unlisted) || lost && own.IsSpare(self.Node) {
+		return yield, false
+	}
+	return Decision{}, true
+}
+
+// Outage tells an operator what is lost, which addresses are silent, and when locks return. r is the round
+// that Decide has last received. The result is empty if a cluster is whole, or if nobody remembers one.
+func (d *Decider) Outage(r Round) string {
+	clusters := r.clusters()
+	if len(clusters) == 0 || len(r.whole()) > 0 {
+		return ""
+	}
+	return r.describeLoss(clusters[0]) + "; " + d.describeOutlook(r)
+}
+
+// describeLoss says why the cluster of c is not whole.
+func (r Round) describeLoss(c *Catalog) string {
+	groups := r.lostGroups(c)
+	if r.order().covers(c) {
+		return "an operator has ordered a recovery"
+	}
+	loss := "no quorum in " + FormatGroups(groups, len(c.Groups))
+	if r.hasConflict(c, groupID(groups[0]-1)) {
+		return loss + ", because logs conflict"
+	}
+	var names []string
+	for _, m := range r.Missing() {
+		names = append(names, m.Label())
+	}
+	if len(names) == 0 {
+		return loss
+	}
+	return loss + ", because the data of " + strings.Join(names, ", ") + " is missing"
+}
+
+// describeOutlook says what the return of the locks waits for.
+func (d *Decider) describeOutlook(r Round) string {
+	order := r.order()
+	r = r.without(order)
+	var obstacles []string
+	if silent := r.Silent(); len(silent) > 0 {
+		obstacles = append(obstacles, r.describeSilent(silent)+", which must answer or leave the seeds")
+	} else if err := r.checkParticipants(); err != nil {
+		obstacles = append(obstacles, err.Error())
+	}
+	remaining := r.wait()
+	undecided := order == nil && r.any(Answer.mustRetire)
+	if undecided {
+		remaining += RetireAfter
+	}
+	if undecided && d.pending == CauseLost {
+		remaining -= min(r.Ended.Sub(d.since), RetireAfter)
+	}
+	remaining = remaining.Round(time.Second)
+
+	outlook := fmt.Sprintf("the cluster recovers by itself, and locks return in about %v", remaining)
+	if reason := r.manualReason(); undecided && reason != "" {
+		outlook = reason + ", so locks return only when a majority runs with its data, or after `palisadectl recover`"
+	} else if len(obstacles) > 0 {
+		outlook = fmt.Sprintf("locks return by themselves at most about %v after that", remaining)
+	}
+	return strings.Join(append(obstacles, outlook), "; ")
+}
+
+// A RecoveryPlan is what an operator confirms.
+type RecoveryPlan struct {
+	// Order is nil if Next is already running, and only its wait remains.
+	Order *Order
+	// Next has the settings, the generation and the wait of the new cluster.
+	Next *Catalog
+	// Resumed is set if some process has already retired for an order.
+	Resumed bool
+}
+
+// PlanRecovery makes an operator's decision from the round r, which must have an answer. stopped becomes
+// Order.Stopped. If replace is set, the order may also retire a whole cluster. Errors are of type *Error.
+func (r Round) PlanRecovery(stopped []string, replace bool) (RecoveryPlan, error) {
+	order := r.order().merge(&Order{Stopped: sortedSet(stopped)})
+	r = r.without(order)
+	whole := r.whole()
+	if len(whole) == 1 && whole[0].Wait > 0 && (!replace || r.Answers[0].Config.Diff(whole[0].config()) == "") {
+		return RecoveryPlan{Next: whole[0], Resumed: true}, nil
+	}
+	silent := r.Silent()
+	switch {
+	case len(whole) > 1:
+		return RecoveryPlan{}, ErrUnsafeChange.Errorf("the clusters %v and %v both have a quorum: stop the processes of one, or correct their seeds", whole[0].ID, whole[1].ID)
+	case len(whole) == 1 && !replace:
+		return RecoveryPlan{}, ErrUnsafeChange.Errorf("every group has a majority of its data, so a recovery would only end all leases: " +
+			"see `palisadectl status`, or use --replace to recover anyway")
+	case len(silent) > 0:
+		return RecoveryPlan{}, ErrUnsafeChange.Errorf("%s; a majority may be running there: "+
+			"start or reconnect those processes, or make sure that they have stopped for good and name their addresses with --stopped", r.describeSilent(silent))
+	}
+	if err := r.checkParticipants(); err != nil {
+		return RecoveryPlan{}, ErrUnsafeChange.Errorf("%v", err)
+	}
+	for _, c := range r.clusters() {
+		order = order.merge(&Order{Clusters: []ClusterID{c.ID}})
+	}
+	next := r.nextGeneration()
+	next.Wait = r.wait()
+	return RecoveryPlan{Order: order, Next: next, Resumed: r.order() != nil}, nil
+}
+
+// Progress reports whether the round r has found a cluster that replaces those of o, which may be nil. The
+// error is nil once that cluster grants locks, and otherwise says what it waits for.
+func (o *Order) Progress(r Round) (started bool, _ error) {
+	next, started := find(r.whole(), func(c *Catalog) bool { return !o.covers(c) })
+	if !started {
+		if err := r.without(o).checkBootstrap(); err != nil {
+			return false, err
 		}
-		c.Replaces = append(c.Replaces, previous.Replaces...)
-		c.Replaces = append(c.Replaces, previous.ID)
-		c.AutoRepair.Disabled = c.AutoRepair.Disabled || previous.AutoRepair.Disabled
+		return false, errBootstrapping
 	}
-	c.Recovery = r.ID()
-	c.Wait = r.Wait
-	if !r.HoldersStopped {
-		c.Wait = max(c.Wait, old.safeWait())
+	waits := func(a Answer) bool { return a.in(next) && a.Catalog.Wait > 0 && !a.Report.Failed }
+	if a, found := find(r.Answers, waits); found {
+		return true, fmt.Errorf("cluster %v is running, and grants locks %v after its start", next.ID, a.Catalog.Wait)
 	}
-
-	c.shrink(reports) // every old member that runs takes part, even beyond the size
-	c.finishProposal(reports)
-	return c, nil
+	return true, nil
 }
-
-// hasOrHad reports whether store is a node's current store, or the one that it has retired.
-func hasOrHad(current StoreID, retired *Retired, store StoreID) bool {
-	return current == store || retired != nil && retired.Store == store
-}
-
-func compareMembers(a, b Member) int { return cmp.Compare(a.ID, b.ID) }

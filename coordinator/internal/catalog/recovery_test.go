@@ -7,191 +7,286 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/statemachine"
 )
 
-// healthySurvey returns the survey of a cluster with a MaxTTL of one minute and two groups.
-func healthySurvey(t *testing.T, members, replicas int) (s Survey) {
-	c := newCluster(t, 1, members, 2, replicas).Catalog
-	for _, m := range c.Members {
-		configured := Bootstrap{Settings: Settings{Size: 3, MaxTTL: 20 * time.Second}, Groups: 4}
-		s = append(s, NodeState{Node: m.ID, Store: m.Store, Address: m.Address, Configured: configured, TTL: 15 * time.Second, Catalog: c})
+// emptyAnswer returns the answer of a process with an empty, ephemeral store.
+func emptyAnswer(node NodeID) Answer {
+	return Answer{
+		Node:   node,
+		At:     address(node),
+		Report: Report{Address: address(node), Store: StoreID(fmt.Sprint("store-", node)), Ephemeral: true},
+		Config: Bootstrap{Settings: Settings{Size: 3, MaxTTL: time.Minute}, Groups: 2},
 	}
-	return s
 }
 
-func (s Survey) wipe(ids ...NodeID) Survey {
-	for _, id := range ids {
-		s[id-1].Store = StoreID(fmt.Sprint("empty", id))
-		s[id-1].Catalog = nil
-	}
-	return s
-}
-
-// commit changes the nodes as package datadir does.
-func (s Survey) commit(r *Recovery, ids ...NodeID) Survey {
-	for _, id := range ids {
-		n := &s[id-1]
-		n.Committed = r
-		if n.Catalog != nil {
-			n.Retired = n.Catalog.Retire(n.Store, 0)
-			s.wipe(id)
-		}
-	}
-	return s
-}
-
-func mustPlan(t *testing.T, s Survey, request RecoveryRequest) *Recovery {
-	t.Helper()
-	r, err := s.Plan(request)
-	require.NoError(t, err)
+// roundOf returns a complete round of the given nodes. All have the catalog c, which may be nil.
+func roundOf(c *Catalog, nodes ...NodeID) (r Round) {
+	r.add(c, nodes...)
 	return r
 }
 
-func TestSurvey_Plan(t *testing.T) {
-	type request = RecoveryRequest
-	three := 3
-	lost23 := request{Lost: []NodeID{3, 2}}
-	healthy := func(s Survey) Survey { return s }
-	twoWiped := func(s Survey) Survey { return s.wipe(2, 3) }
-	allWiped := func(s Survey) Survey { return s.wipe(1, 2, 3) }
-	failed := func(s Survey) Survey {
-		s[1].Failure = "EIO"
-		return s.wipe(3)
+// add lists further nodes, which answer with c.
+func (r *Round) add(c *Catalog, nodes ...NodeID) {
+	for _, node := range nodes {
+		a := emptyAnswer(node)
+		a.Catalog = c
+		r.Answers = append(r.Answers, a)
+		r.Lookup.Addresses = append(r.Lookup.Addresses, a.At)
 	}
-	begun := func(s Survey) Survey { return s.commit(mustPlan(t, s, request{Groups: 5}), 1) }
-	for name, tc := range map[string]struct {
-		state   func(Survey) Survey
-		request request
-		want    string // part of the error, or of the plan's summary
-	}{
-		"two disks lost":        {twoWiped, lost23, "generation 1, 2 groups, wait 2m6s, 3 members"},
-		"lost members are down": {func(s Survey) Survey { return s[:1] }, lost23, "1 members"},
-		"loss not declared":     {twoWiped, request{Lost: []NodeID{2}}, "--lost node 2,node 3"},
-		"unknown member":        {twoWiped, request{Lost: []NodeID{2, 3, 4}}, "node 4 is named as lost, but is not a member"},
-		"lost but running":      {healthy, request{Lost: []NodeID{2, 3}, Groups: 3}, "node 2 is named as lost, but it is running"},
-		"quorum":                {func(s Survey) Survey { return s.wipe(3) }, request{Lost: []NodeID{3}}, "every group has a quorum"},
-		"same settings":         {healthy, request{Groups: 2, MaxTTL: time.Minute}, "every group has a quorum"},
-		"new replicas":          {healthy, request{Replicas: &three}, "generation 1"},
-		"new MaxTTL":            {healthy, request{MaxTTL: 20 * time.Second}, "wait 2m6s"},
-		"MaxTTL below TTL":      {healthy, request{MaxTTL: time.Second}, "TTL of 15s"},
-		"forced":                {healthy, request{Force: true}, "generation 1"},
-		"conflict": {func(s Survey) Survey {
-			s[1].Conflict = true
-			return s
-		}, request{}, "generation 1"},
-		"short wait":             {healthy, request{Force: true, Wait: time.Minute}, "can last 2m6s"},
-		"holders stopped":        {healthy, request{Force: true, HoldersStopped: true}, "wait 0s"},
-		"no survivor":            {allWiped, request{Force: true}, "generation 1, 4 groups, wait 42s, 3 members"},
-		"survivors not found":    {allWiped, request{}, "use --force"},
-		"failed storage":         {failed, request{Lost: []NodeID{3}}, "restart its process"},
-		"failed and lost":        {failed, lost23, "2 members"},
-		"resumed":                {begun, request{}, "generation 1, 5 groups"},
-		"replaced":               {begun, request{MaxTTL: time.Hour}, "generation 2, 5 groups"},
-		"wiped while unfinished": {func(s Survey) Survey { return begun(s).wipe(2) }, request{Lost: []NodeID{2}}, "generation 2"},
-		"prepared by another": {func(s Survey) Survey {
-			s[0].Prepared = mustPlan(t, s, request{Groups: 5})
-			return s
-		}, request{Groups: 6}, "generation 2"},
-		"two processes": {func(s Survey) Survey {
-			return slices.Insert(s, 1, NodeState{Node: 1, Store: "other"})
-		}, request{Force: true}, "two processes run as node 1"},
-	} {
-		r, err := tc.state(healthySurvey(t, 3, 0)).Plan(tc.request)
-		got := fmt.Sprint(err)
-		if err == nil {
-			got = fmt.Sprintf("generation %d, %d groups, wait %v, %d members", r.Generation, r.Groups, r.Wait, len(r.Members))
+}
+
+// retire makes a the answer of a process that has retired its store.
+func (a *Answer) retire(order *Order) {
+	a.Retired = &Retirement{Catalog: a.Remembered(), Order: order}
+	a.Catalog = nil
+	a.Report.Store += "'"
+}
+
+// clusterOf returns the first catalog of the given nodes. The lower the first one's ID, the older the cluster.
+func clusterOf(t testing.TB, nodes ...NodeID) *Catalog {
+	r := roundOf(nil, nodes...)
+	r.Ended = time.Unix(int64(nodes[0]), 0)
+	c, err := r.Propose(nodes[0])
+	require.NoError(t, err)
+	c.Wait = 0
+	return c
+}
+
+// at returns r as if it were made at the given second.
+func (r Round) at(second int64) Round {
+	r.Began = time.Unix(second, 0)
+	r.Ended = r.Began
+	return r
+}
+
+// outcome repeats r once a second, and describes the first decision of its first process.
+func outcome(r Round) string {
+	var d Decider
+	for second := range int64(100) {
+		switch decision := d.Decide(r.at(second), r.Answers[0]); {
+		case decision.Retire != "":
+			return fmt.Sprintf("%s after %ds", decision.Retire, second)
+		case decision.Join != nil:
+			return fmt.Sprint("joins ", decision.Join.Members[0].ID)
 		}
-		require.Contains(t, got, tc.want, name)
 	}
+	return "stays"
 }
 
-func TestSurvey_PlanWhenOneGroupLacksQuorum(t *testing.T) {
-	s := healthySurvey(t, 6, 3)
-	voters := s[0].Catalog.Groups[1].Initial
-	lost := []NodeID{voters[0].Node(), voters[1].Node()}
-	require.Len(t, mustPlan(t, s.wipe(lost...), RecoveryRequest{Lost: lost}).Members, 6)
-}
-
-func TestRecovery_Bootstrap(t *testing.T) {
-	// Nodes 1 and 2 have retired. The old cluster may have changed between their checks and that.
-	var s Survey
-	newer := func() *Catalog {
-		s[1].Retired.Catalog.Version++
-		return &s[1].Retired.Catalog
-	}
-	addMember := func(m Member) {
-		c := newer()
-		c.Members = append(slices.Clone(c.Members), m)
+// Each case starts from a round of node 1, the only member that is left, with the spares 4 and 5.
+func TestDecide_Loss(t *testing.T) {
+	const stays, retires = "stays", "lost after 60s"
+	learner := Replica{ID: 9, Store: "store-9"}
+	report := func(r *Round, replica ReplicaReport) {
+		r.Answers[0].Report.Replicas = map[statemachine.GroupID]ReplicaReport{2: replica}
 	}
 	for name, tc := range map[string]struct {
-		change func()
-		want   string // part of the error, or the wait
+		want   string
+		change func(*Round, *Catalog)
 	}{
-		"default wait":       {func() {}, "2m6s"},
-		"longer MaxTTL":      {func() { newer().MaxTTL = 3 * time.Minute }, "4m12s"},
-		"unfinished wait":    {func() { newer().Wait = 190 * time.Second }, "3m10s"},
-		"same generation":    {func() { newer().Generation = 1 }, "already has generation 1"},
-		"empty directory":    {func() { s[0].Retired = nil }, "node 1 does not answer with its data directory"},
-		"replaced directory": {func() { s[0].Retired.Store = "old" }, "node 1 does not answer with its data directory"},
-		"member added":       {func() { addMember(Member{ID: 4, Store: "4a"}) }, "node 4 does not answer"},
+		"two of three lost":       {retires, func(*Round, *Catalog) {}},
+		"majority answers":        {stays, func(r *Round, c *Catalog) { r.add(c, 2) }},
+		"member has no catalog":   {stays, func(r *Round, _ *Catalog) { r.add(nil, 2) }},
+		"member has another":      {retires, func(r *Round, _ *Catalog) { r.add(clusterOf(t, 2, 7, 8), 2) }},
+		"silent address":          {stays, func(r *Round, _ *Catalog) { r.Lookup.Addresses = append(r.Lookup.Addresses, address(2)) }},
+		"a peer's silent address": {stays, func(r *Round, _ *Catalog) { r.Answers[1].Lookup.Addresses = []string{address(2)} }},
+		"failed lookup":           {stays, func(r *Round, _ *Catalog) { r.Lookup.Failed = []string{"peers:1"} }},
+		"a peer's failed lookup":  {stays, func(r *Round, _ *Catalog) { r.Answers[1].Lookup.Failed = []string{"peers:1"} }},
+		"one is stopping":         {stays, func(r *Round, _ *Catalog) { r.Answers[1].Report.Stopping = true }},
+		"one at two addresses":    {stays, func(r *Round, _ *Catalog) { r.Answers[2].Node = 4 }},
+		"one has a higher size":   {stays, func(r *Round, _ *Catalog) { r.Answers[1].Config.Size = 5 }},
+		"one is persistent":       {stays, func(r *Round, _ *Catalog) { r.Answers[1].Report.Ephemeral = false }},
+		"repair is off":           {stays, func(_ *Round, c *Catalog) { c.AutoRepair.Disabled = true }},
+		"member after a peer":     {retires, func(r *Round, _ *Catalog) { r.Answers[1].retire(nil) }},
+		"spare":                   {retires, func(r *Round, _ *Catalog) { slices.Reverse(r.Answers) }},
+		"empty":                   {"joins 1", func(r *Round, _ *Catalog) { r.Answers[0] = emptyAnswer(6) }},
+		"retired":                 {stays, func(r *Round, _ *Catalog) { r.Answers[0].retire(nil) }},
+		"order":                   {"order after 0s", func(r *Round, c *Catalog) { r.Answers[1].retire(&Order{Clusters: []ClusterID{c.ID}}) }},
+		"order for another cluster": {stays, func(r *Round, c *Catalog) {
+			r.Lookup.Addresses = append(r.Lookup.Addresses, address(2))
+			r.Answers[1].retire(&Order{Clusters: []ClusterID{c.ID + 1}, Stopped: []string{address(2)}})
+		}},
+		"spare after a peer": {"lost after 0s", func(r *Round, _ *Catalog) {
+			r.Answers[0].retire(nil)
+			slices.Reverse(r.Answers)
+		}},
+		"spare after a peer of another cluster": {retires, func(r *Round, _ *Catalog) {
+			r.add(clusterOf(t, 6, 7, 8), 6)
+			r.Answers[3].retire(nil)
+			slices.Reverse(r.Answers[:3])
+		}},
+		"unreadable catalog": {retires, func(r *Round, _ *Catalog) {
+			*r = roundOf(nil, 1, 4, 5)
+			r.Answers[0].Rejoin = true
+		}},
+		"retired, and the majority returns": {"joins 1", func(r *Round, c *Catalog) {
+			r.Answers[0].retire(nil)
+			r.add(c, 2, 3)
+		}},
+		"majority with a failed store": {stays, func(r *Round, c *Catalog) {
+			r.add(c, 2)
+			r.Answers[3].Report.Failed = true
+		}},
+		"majority, and a late store of a higher generation": {stays, func(r *Round, c *Catalog) {
+			dead := clusterOf(t, 6, 7, 8)
+			dead.Origin = c.Origin
+			dead.Generation = 5
+			r.add(dead, 6)
+			r.add(c, 2)
+		}},
+		"majority in a newer catalog": {stays, func(r *Round, c *Catalog) {
+			newer := c.next()
+			newer.Groups = clusterOf(t, 1, 4, 5).Groups
+			r.Answers[2].Catalog = newer
+		}},
+		"majority with a conflict": {retires, func(r *Round, c *Catalog) {
+			r.add(c, 2)
+			report(r, ReplicaReport{Term: 1, Conflicts: []ReplicaID{2}})
+		}},
+		"majority unless a lost learner votes": {retires, func(r *Round, c *Catalog) {
+			r.add(c, 2)
+			c.Groups[1].Replicas = append(c.Groups[1].Replicas, learner)
+		}},
+		"the same with a leader": {stays, func(r *Round, c *Catalog) {
+			r.add(c, 2)
+			c.Groups[1].Replicas = append(c.Groups[1].Replicas, learner)
+			report(r, ReplicaReport{Term: 1})
+		}},
+		"majority unless a voter was removed": {retires, func(r *Round, c *Catalog) {
+			r.add(c, 2, 9)
+			c.Groups[1].Replicas = append(c.Groups[1].Replicas, learner)
+			c.Groups[1].Replicas[1].Leaving = true
+		}},
 	} {
-		s = healthySurvey(t, 3, 0).wipe(3)
-		old := s[0].Catalog
-		r := mustPlan(t, s, RecoveryRequest{Lost: []NodeID{3}, MaxTTL: 20 * time.Second})
-		s.commit(r, 1, 2, 3)
-		tc.change()
-		c, err := propose(r, s)
-		if err != nil {
-			require.ErrorContains(t, err, tc.want, name)
-			continue
+		c := clusterOf(t, 1, 2, 3)
+		r := roundOf(c, 1, 4, 5)
+		tc.change(&r, c)
+		require.Equal(t, tc.want, outcome(r), name)
+	}
+}
+
+func TestDecide_NeedsConsecutiveRounds(t *testing.T) {
+	c := clusterOf(t, 1, 2, 3)
+	lost := roundOf(c, 1, 4, 5)
+	slow := lost.at(65)
+	slow.Began = time.Unix(55, 0)
+	for name, rounds := range map[string][]Round{
+		"one finds a majority": {lost.at(0), lost.at(20), roundOf(c, 1, 2, 5).at(30), lost.at(40), lost.at(60)},
+		"the process pauses":   {lost.at(0), lost.at(60)},
+		"the lookup is early":  {lost.at(0), lost.at(20), lost.at(40), slow},
+	} {
+		var d Decider
+		for _, r := range rounds {
+			require.Zero(t, d.Decide(r, r.Answers[0]), name)
 		}
-		require.Equal(t, tc.want, c.Wait.String(), name)
-		require.False(t, c.Supersedes(old), "before the bootstrap completes")
-		require.True(t, c.next().Supersedes(old))
 	}
 }
 
-func propose(r *Recovery, s Survey) (*Catalog, error) {
-	b := r.Bootstrap()
-	reports := Reports{}
-	for _, n := range s {
-		reports[n.Node] = Report{Address: n.Address, Store: n.Store, Bootstrap: &b, Retired: n.Retired}
+// Each case starts from a round of node 1, whose seeds lead only to a later cluster.
+func TestDecide_TwoClusters(t *testing.T) {
+	const stays, yields, superseded = "stays", "yield after 60s", "yield after 0s"
+	for name, tc := range map[string]struct {
+		want   string
+		change func(r *Round, own, other *Catalog)
+	}{
+		"unlisted":             {yields, func(*Round, *Catalog, *Catalog) {}},
+		"listed by the other":  {stays, func(r *Round, _, _ *Catalog) { r.Answers[3].Lookup.Addresses = []string{address(2)} }},
+		"silent address":       {stays, func(r *Round, _, _ *Catalog) { r.Lookup.Addresses = append(r.Lookup.Addresses, address(9)) }},
+		"persistent":           {stays, func(r *Round, _, _ *Catalog) { r.Answers[1].Report.Ephemeral = false }},
+		"repair is off":        {stays, func(_ *Round, own, _ *Catalog) { own.AutoRepair.Disabled = true }},
+		"older first ancestor": {superseded, func(_ *Round, own, other *Catalog) { other.Origin = own.Origin - 1 }},
+		"older, but lost": {stays, func(r *Round, own, other *Catalog) {
+			other.Origin = own.Origin - 1
+			r.Answers = r.Answers[:4]
+		}},
+		"next generation": {superseded, func(_ *Round, own, other *Catalog) {
+			other.Origin = own.Origin
+			other.Generation = 1
+		}},
+		"unrelated higher generation": {stays, func(r *Round, _, other *Catalog) {
+			r.Lookup.Addresses = append(r.Lookup.Addresses, address(1))
+			other.Generation = 1
+		}},
+		"listed, but lost": {yields, func(r *Round, _, _ *Catalog) {
+			r.Lookup.Addresses = append(r.Lookup.Addresses, address(1))
+			r.Answers = slices.Delete(r.Answers, 1, 3)
+		}},
+	} {
+		own, other := clusterOf(t, 1, 2, 3), clusterOf(t, 4, 5, 6)
+		r := roundOf(own, 1, 2, 3)
+		r.Lookup = Lookup{}
+		r.add(other, 4, 5, 6)
+		tc.change(&r, own, other)
+		require.Equal(t, tc.want, outcome(r), name)
+		require.NotEqual(t, own.Supersedes(other), other.Supersedes(own), name)
 	}
-	return r.Propose(reports, time.Unix(0, 0))
 }
 
-func TestRecovery_TwoEmptyNodes(t *testing.T) {
-	s := healthySurvey(t, 3, 0)
-	old := s[0].Catalog
-	s = s.wipe(1, 2)[:2]
-	r := mustPlan(t, s, RecoveryRequest{Force: true})
-	c, err := propose(r, s.commit(r, 1, 2))
+func TestOutage(t *testing.T) {
+	c := clusterOf(t, 1, 2, 3)
+	r := roundOf(c, 1, 4, 5)
+	var d Decider
+	d.Decide(r.at(0), r.Answers[0])
+	require.Equal(t, "no quorum in any group, because the data of node 2, node 3 is missing; "+
+		"the cluster recovers by itself, and locks return in about 1m53s", d.Outage(r.at(10)))
+
+	d = Decider{}
+	r.Answers[1].Lookup.Addresses = []string{"silent:1"}
+	require.Regexp(t, "no answer from silent:1.*2m3s after that", d.Outage(r))
+	c.AutoRepair.Disabled = true
+	require.Regexp(t, "silent:1.*automatic repair is off.*palisadectl recover", d.Outage(r))
+	r.add(c, 2)
+	require.Empty(t, d.Outage(r))
+}
+
+func TestPlanRecovery(t *testing.T) {
+	stopped := []string{address(2)}
+	for want, tc := range map[string]struct {
+		change  func(*Round, *Catalog)
+		stopped []string // these two overcome the refusal, if either is set
+		replace bool
+	}{
+		"no answer from " + address(2): {stopped: stopped, change: func(r *Round, _ *Catalog) { r.Answers[1].Lookup.Addresses = stopped }},
+		"cannot resolve":               {stopped: stopped, change: func(r *Round, _ *Catalog) { r.Lookup.Failed = stopped }},
+		"--replace":                    {replace: true, change: func(r *Round, c *Catalog) { r.add(c, 2) }},
+		"lead to 2 of the 3":           {change: func(r *Round, c *Catalog) { *r = roundOf(c, 1, 4) }},
+		"Groups is 2 and 3":            {change: func(r *Round, _ *Catalog) { r.Answers[1].Config.Groups = 3 }},
+		"stopped using its store":      {change: func(r *Round, _ *Catalog) { r.Answers[1].Report.Failed = true }},
+		"majority of its data": {stopped: stopped, change: func(r *Round, c *Catalog) {
+			r.add(c, 2)
+			r.Answers[3].Report.Failed = true
+		}},
+		"both have a quorum": {change: func(r *Round, c *Catalog) {
+			r.add(c, 2)
+			r.add(clusterOf(t, 6, 7, 8), 6, 7)
+		}},
+	} {
+		c := clusterOf(t, 1, 2, 3)
+		r := roundOf(c, 1, 4, 5)
+		tc.change(&r, c)
+		_, err := r.PlanRecovery(nil, false)
+		require.ErrorIs(t, err, ErrUnsafeChange, want)
+		require.ErrorContains(t, err, want)
+
+		_, err = r.PlanRecovery(stopped, false)
+		require.Equal(t, tc.stopped != nil, err == nil, want)
+		_, err = r.PlanRecovery(nil, true)
+		require.Equal(t, tc.replace, err == nil, want)
+	}
+}
+
+func TestOrder_TakesEffectOnce(t *testing.T) {
+	r := roundOf(clusterOf(t, 1, 2, 3), 1, 4, 5)
+	plan, err := r.PlanRecovery([]string{address(2)}, false)
 	require.NoError(t, err)
-	require.NoError(t, c.Check())
-	require.Len(t, c.Members, 2)
-	for _, g := range c.Groups {
-		require.Equal(t, []ReplicaID{1}, g.Initial)
-	}
-	require.True(t, c.next().Supersedes(old), "a directory that was declared lost must be superseded")
-}
+	self := r.Answers[0]
+	require.Equal(t, Decision{Retire: CauseOrder, Order: plan.Order}, plan.Order.Decide(self))
+	self.retire(plan.Order)
+	require.Zero(t, plan.Order.Decide(self))
 
-// All old members must retire and confirm, but only one stays.
-func TestRecovery_ToOneMember(t *testing.T) {
-	s := healthySurvey(t, 3, 0)
-	r := mustPlan(t, s, RecoveryRequest{Size: 1})
-	c, err := propose(r, s.commit(r, 1, 2, 3))
-	require.NoError(t, err)
-	require.Len(t, c.Members, 3)
-	c = c.next().Plan(Reports{}, Times{})
-	require.NoError(t, c.Check())
-	require.Len(t, c.Members, 1)
-}
-
-// A process whose storage has failed keeps an old catalog, in which another node may have a member's name.
-func TestSurvey_QualifiesReusedName(t *testing.T) {
-	s := healthySurvey(t, 3, 0).wipe(2, 3)
-	s[0].Catalog.Members[2].Name = "c"
-	outdated := &Catalog{ID: s[0].Catalog.ID, Members: []Member{{ID: 9, Name: "c"}}}
-	_, err := append(s, NodeState{Node: 8, Failure: "EIO", Catalog: outdated}).Plan(RecoveryRequest{})
-	require.ErrorContains(t, err, "--lost node 2,c#3`")
+	wider := &Order{Stopped: []string{address(3)}}
+	require.Equal(t, []string{address(2), address(3)}, wider.Decide(self).Order.Stopped)
+	require.Zero(t, plan.Order.Decide(Answer{Catalog: clusterOf(t, 1, 4, 5)}), "in the next cluster")
 }

@@ -43,17 +43,3 @@ func TestAutoRepair_KeepsLatestAndCountsAll(t *testing.T) {
 	require.Equal(t, c.Groups[0].Replicas[2].ID.Version(), c.AutoRepair.Recent[maxRepairs-1].Version)
 	require.Equal(t, map[RepairKind]uint64{RepairReplace: repairs}, c.AutoRepair.Totals)
 }
-
-func TestAutoRepair_StaysOffAfterRecovery(t *testing.T) {
-	c := newCluster(t, 1, 3, 1, 0)
-	require.NoError(t, c.change(Change{Op: OpDisableRepair}))
-	recovery := &Recovery{Settings: Settings{Size: 3, Generation: 1, MaxTTL: time.Minute}, Groups: 1, Members: c.Members}
-	b := recovery.Bootstrap()
-	reports := Reports{}
-	for _, m := range c.Members {
-		reports[m.ID] = Report{Store: "new" + m.Store, Bootstrap: &b, Retired: c.Retire(m.Store, 0)}
-	}
-	next, err := recovery.Propose(reports, time.Unix(0, 0))
-	require.NoError(t, err)
-	require.True(t, next.AutoRepair.Disabled)
-}

@@ -46,6 +46,7 @@ type Status struct {
 	Warnings       []string             `cbor:"8,keyasint,omitzero"`
 	AutoRepair     AutoRepair           `cbor:"9,keyasint,omitzero"`
 	Spares         []MemberStatus       `cbor:"10,keyasint,omitzero"`
+	Outage         string               `cbor:"11,keyasint,omitzero"` // see Decider.Outage
 }
 
 // MemberStatus describes a member.
@@ -177,6 +178,19 @@ func (c *Catalog) canCommit(group statemachine.GroupID, reports Reports) bool {
 	return reports.leader(group, g).ID != 0 && majority(g.voters(), working) && len(c.conflicting(group, reports)) == 0
 }
 
+// CanCommitAll reports whether every group can commit. It is false if c is nil.
+func (c *Catalog) CanCommitAll(reports Reports) bool {
+	if c == nil {
+		return false
+	}
+	for i := range c.Groups {
+		if !c.canCommit(groupID(i), reports) {
+			return false
+		}
+	}
+	return true
+}
+
 // problem explains why m cannot run its replicas, or returns "".
 func (c *Catalog) problem(m Member, reports Reports) string {
 	switch {
@@ -227,7 +241,7 @@ func (c *Catalog) policyWarnings(reports Reports) (warnings []string) {
 func (c *Catalog) pending(reports Reports, elapsed time.Duration) (steps []Pending) {
 	if c.Wait > 0 {
 		left := max(0, c.Wait-elapsed).Round(time.Second)
-		steps = append(steps, Pending{Action: "finish recovery", Blocked: fmt.Sprintf("old leases may be valid for another %v", left)})
+		steps = append(steps, Pending{Action: "finish recovery", Blocked: fmt.Sprintf("leases of an earlier cluster may still be valid, so locks are granted in %v", left)})
 	}
 	problems := map[NodeID]string{}
 	for _, m := range c.Members {

@@ -1,18 +1,15 @@
 package catalog
 
-import (
-	"slices"
-	"time"
-)
+import "slices"
 
 // HasQuorum reports whether a majority of the voters of StorageGroup run from their stores.
 // A node that has their reports learns of every later version of c from one of them. The result
 // does not depend on Raft traffic, so it also holds for a node that has no replica.
-// It is false unless c is bootstrapped.
+// It is false if c is nil.
 //
 // It is weaker than canCommit, which also requires a leader and voters that are not stalled.
 func (c *Catalog) HasQuorum(reports Reports) bool {
-	if !c.Bootstrapped() {
+	if c == nil {
 		return false
 	}
 	voters := c.Groups[StorageGroup-1].voters()
@@ -32,10 +29,10 @@ func (c *Catalog) HasQuorum(reports Reports) bool {
 // Only processes that c does not admit can tell it so.
 func (c *Catalog) Trusts(offered *Catalog, admitted, quorumLost bool) bool {
 	switch {
-	case !c.Bootstrapped():
+	case c == nil:
 		return true
 	case offered.ID != c.ID:
-		return false // see Yields
+		return false // see Round.decideYield
 	case quorumLost:
 		return true
 	}
@@ -45,32 +42,10 @@ func (c *Catalog) Trusts(offered *Catalog, admitted, quorumLost bool) bool {
 	return admitted || soleVoter
 }
 
-// Yields reports whether node, whose catalog is c, must leave its cluster for that of offered. The
-// node has dialed an address of its seeds or from c, and the process there has answered with
-// its catalog, offered, and its report, theirs. A process that has dialed in does not count: anyone with
-// a member's certificate could do that.
-//
-// It does not matter whether the node's own cluster has a quorum. Suppose that A is recovered while
-// B and C run behind a partition, which then heals. Both clusters have a quorum, and would grant
-// the same keys for good.
-//
-// But the other cluster must have one. Suppose that a cluster has lost its quorum, and its members are
-// started empty. One old store then returns. It must not stop the cluster that works. Nor does its
-// node yield, because its cluster is the earlier one, so an operator must delete that store.
-//
-// A spare has no data to lose, so it also follows a cluster that does not supersede its own. It first waits
-// until withoutQuorum, the time since it last had a quorum, is so long that its leases have ended.
-func (c *Catalog) Yields(node NodeID, withoutQuorum time.Duration, offered *Catalog, theirs Report) bool {
-	if c == nil || !offered.ReachesQuorum(theirs) || offered.ID == c.ID {
-		return false
-	}
-	return offered.Supersedes(c) || c.IsSpare(node) && withoutQuorum >= c.MaxTTL
-}
-
 // ReachesQuorum is like HasQuorum, for another node that has sent c and the report theirs.
 func (c *Catalog) ReachesQuorum(theirs Report) bool {
 	runs := func(r Replica) bool {
 		return r.Store == theirs.Store || slices.Contains(theirs.Connected, r.Store)
 	}
-	return c.Bootstrapped() && majority(c.Groups[StorageGroup-1].voters(), runs)
+	return c != nil && majority(c.Groups[StorageGroup-1].voters(), runs)
 }

@@ -2,7 +2,6 @@ package catalog
 
 import (
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -56,36 +55,5 @@ func TestTrusts(t *testing.T) {
 		"sole voter, other cluster": {sole, unknown, recovered, false, false},
 	} {
 		require.Equal(t, tc.want, tc.own.Trusts(tc.offered, tc.admitted, tc.quorumLost), name)
-	}
-}
-
-func TestYields(t *testing.T) {
-	own := voterCatalog("a", "b", "c")
-	own.Generation = 1
-	own.MaxTTL = time.Minute
-	own.Created = 10
-	quorum := Report{Store: "x", Connected: []StoreID{"y"}}
-	for name, tc := range map[string]struct {
-		generation uint64
-		created    int64
-		theirs     Report
-		want       bool
-	}{
-		"later generation":   {2, 11, quorum, true},
-		"earlier generation": {0, 9, quorum, false},
-		"earlier bootstrap":  {1, 9, quorum, true},
-		"later bootstrap":    {1, 11, quorum, false},
-		"higher ID":          {1, 10, quorum, false},
-		"no quorum":          {2, 9, Report{Store: "x", Connected: []StoreID{"a"}}, false},
-	} {
-		other := voterCatalog("x", "y", "z")
-		other.ID = 2
-		other.Generation = tc.generation
-		other.Created = tc.created
-		require.Equal(t, tc.want, own.Yields(1, time.Hour, other, tc.theirs), name)
-		const spare = 4
-		require.Equal(t, tc.want, own.Yields(spare, own.MaxTTL-1, other, tc.theirs), name)
-		require.Equal(t, name != "no quorum", own.Yields(spare, own.MaxTTL, other, tc.theirs), name)
-		require.NotEqual(t, own.Supersedes(other), other.Supersedes(own), name)
 	}
 }

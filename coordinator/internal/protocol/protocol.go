@@ -155,6 +155,11 @@ var (
 	ErrDiskSpace      = errors.New("low disk space")
 )
 
+// An OutageError says what a cluster has lost, and when its locks return; see catalog.Decider.Outage.
+type OutageError string
+
+func (e OutageError) Error() string { return string(e) }
+
 // ErrNoMemberReached ends the errors of a client that has never connected.
 var ErrNoMemberReached = errors.New("check that the members are running, and that this client has their addresses as its seeds")
 
@@ -169,9 +174,8 @@ const Version = 1
 const (
 	ServiceRelay    = "relay"    // see package wire
 	ServiceReports  = "reports"  // see package admission
-	ServiceSeeds    = "seeds"    // see package admission
+	ServiceSeeds    = "seeds"    // see package seeds; also for admins
 	ServiceRaft     = "raft"     // Raft messages, from the dialer to the listener
-	ServiceRecovery = "recovery" // see package recoveryrpc
 	ServiceSnapshot = "snapshot" // the chunks of one snapshot
 )
 
@@ -241,6 +245,7 @@ type Cluster struct {
 	Groups          int               `cbor:"3,keyasint,omitzero"`
 	ElectionTimeout time.Duration     `cbor:"4,keyasint,omitzero"`
 	MaxTTL          time.Duration     `cbor:"5,keyasint,omitzero"`
+	Origin          int64             `cbor:"14,keyasint,omitzero"` // see catalog.Catalog.Origin
 
 	// The remaining fields can change.
 	Version    uint64                         `cbor:"6,keyasint,omitzero"`  // of the catalog
@@ -552,6 +557,7 @@ type Health struct {
 	Spare          bool   // the cluster has no need for the node as a member
 	MemberErr      error  // why Admitted and Spare are false
 	StorageErr     error  // why the replicas have stopped; wraps ErrStorageFailed
+	Outage         string // see catalog.Decider.Outage
 	CatchUpErr     error  // what the node's replicas have waited for since they started, or nil
 	Peers          []Peer // sorted by ID
 }

@@ -21,8 +21,8 @@ type otherCluster struct {
 // shouldFollow reports whether the process should leave its cluster for the one at the other end of
 // conn. It reads through conn, which the caller must then close.
 //
-// The other cluster must have a quorum. If it is of a later generation, that suffices, because an
-// operator has replaced the process's cluster. Otherwise its members may have been started empty after
+// The other cluster must have a quorum. If it is a later generation of the process's cluster,
+// that suffices. Otherwise its members may have been started empty after
 // a loss of all disks, or by mistake beside a cluster that works:
 //
 //  1. A client's cluster has an election, so the client dials its seeds.
@@ -31,9 +31,12 @@ type otherCluster struct {
 //
 // So a client waits until its leases have ended, and the other cluster has answered with a quorum for
 // one TTL in which no route to its own was ready.
-// A member leaves that decision to its host; see catalog.Catalog.Yields.
+//
+// A member follows its host instead, so that the two never disagree; see catalog.Decider. Only one whose
+// replicas have stopped moves to a later generation by itself.
 func (r *Router) shouldFollow(ctx context.Context, conn *remote.Conn) bool {
-	if conn.Cluster.Generation > r.cluster.Generation {
+	recovered := conn.Cluster.Origin == r.cluster.Origin && conn.Cluster.Generation > r.cluster.Generation
+	if recovered && r.runningLocal() == nil {
 		return r.hasQuorum(ctx, conn)
 	}
 	if r.cfg.Local != nil || !r.hasQuorum(ctx, conn) {

@@ -27,8 +27,12 @@ func (r *Router) followHost() {
 		if !r.setLocal(local) {
 			recovered = r.recovered
 		}
+		connect := func(next *Router) {
+			next.cfg.Secret = wire.NewSecret() // the process may return to a cluster that has its old sessions
+			next.setLocal(local)
+		}
 		select {
-		case recovered <- func(next *Router) { next.setLocal(local) }:
+		case recovered <- connect:
 			return
 		case <-changed:
 		case <-r.ctx.Done():
@@ -45,8 +49,8 @@ func (r *Router) setLocal(local protocol.Local) (ok bool) {
 	case local.Replicas == nil:
 		return true
 	case r.Connected() && local.Cluster.ID != r.cluster.ID:
-		// The generation is lower if this process has followed a recovery that its replicas missed.
-		return local.Cluster.Generation < r.cluster.Generation
+		// Replicas that have stopped cannot learn of a recovery that this process has followed.
+		return wait.IsClosed(local.Done)
 	}
 	m := r.local.Load()
 	if m == nil || m.replicas != local.Replicas {

@@ -482,9 +482,10 @@ func (r *Router) Peers() (peers []protocol.Peer) {
 }
 
 // reportsSeed reports whether the result of dialing a seed is worth logging and listing in Peers.
-// Before the first connection, every failure is. Afterwards, only a seed of another cluster is.
+// Before the first connection, every failure is. Afterwards, only a seed of another cluster is, or
+// one that explains an outage.
 func (r *Router) reportsSeed(err error) bool {
-	return err != nil && !r.Connected() || errors.Is(err, protocol.ErrClusterChanged)
+	return err != nil && !r.Connected() || errors.Is(err, protocol.ErrClusterChanged) || errors.As(err, new(protocol.OutageError))
 }
 
 // checkTime estimates how much of a check of a member is spent between this process and that

@@ -16,13 +16,10 @@ import (
 )
 
 // Most JSON names of the catalog are its Go names. After a rename, a stored catalog would still
-// decode, but without that field. The ID of a recovery is a hash of its JSON, on which members of
-// adjacent versions must agree.
+// decode, but without that field.
 func TestGolden_Catalog(t *testing.T) {
 	filledCatalog := wiretest.Filled[catalog.Catalog]()
-	recovery := wiretest.Filled[catalog.Recovery]()
-	text := fmt.Sprintf("%s\nrecovery ID %d\n", filledCatalog.Encode(), recovery.ID())
-	testutil.Golden(t, fmt.Sprintf("catalog-machine-v%d.txt", statemachine.CurrentVersion), text)
+	testutil.Golden(t, fmt.Sprintf("catalog-machine-v%d.txt", statemachine.CurrentVersion), filledCatalog.Encode()+"\n")
 }
 
 func TestGolden_IdentityFile(t *testing.T) {

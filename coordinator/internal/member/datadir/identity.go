@@ -99,28 +99,32 @@ type State struct {
 	// SupersededBy is the catalog of a cluster to which that of Catalog has yielded. The next Open or
 	// Reopen creates a store in that cluster.
 	SupersededBy *catalog.Catalog `json:"superseded_by,omitzero"`
-	// Prepared is the recovery plan that the node has last validated. It has no effect unless it is
-	// committed.
-	Prepared *catalog.Recovery `json:"prepared,omitzero"`
-	// Recovery is the plan that the node has committed, until the new cluster runs; see Retiring. The
-	// node then accepts no cluster of an earlier generation.
-	Recovery *catalog.Recovery `json:"recovery,omitzero"`
-	// Counter is the highest token counter of the replicas when the node committed Recovery.
+	// Retired is set from the time that the node retires a store until the next store has a catalog.
+	Retired *catalog.Retirement `json:"retired,omitzero"`
+	// Counter is the highest token counter of the stores that the node has retired.
 	Counter uint64 `json:"counter,omitzero"`
-	// Retired is set from the start of a recovery until the new cluster runs.
-	Retired *catalog.Retired `json:"retired,omitzero"`
 	// Rejoin is set if the previous store has lost its identity file, and so the catalog that would have
-	// kept it from bootstrapping a second cluster. The node then takes part in no bootstrap.
+	// kept it from bootstrapping a second cluster. The node must then retire before it takes part in one.
 	Rejoin bool `json:"rejoin,omitzero"`
 }
 
 // Admitted reports whether the catalog admits this store.
 func (s State) Admitted() bool { return s.Catalog.Admits(s.Node, s.Store) }
 
-// Retiring reports whether the node has committed a recovery that replaces the cluster of its
-// catalog. The next Open or Reopen then leaves that cluster.
-func (s State) Retiring() bool {
-	return s.Recovery != nil && s.Catalog != nil && s.Catalog.Generation < s.Recovery.Generation
+// Retire carries out a decision to retire the store. counter is the highest token counter of its
+// replicas, which must have stopped. The next Open or Reopen creates another store.
+func (s *State) Retire(d catalog.Decision, counter uint64) {
+	s.Counter = max(s.Counter, counter)
+	if d.Join != nil {
+		s.SupersededBy = d.Join
+		return
+	}
+	retirement := &catalog.Retirement{Catalog: s.Catalog, Order: d.Order}
+	if s.Catalog == nil && s.Retired != nil {
+		retirement.Catalog = s.Retired.Catalog
+	}
+	s.Retired = retirement
+	s.Discard = Retired
 }
 
 // Removed reports whether the catalog once admitted this store and no longer does.
@@ -131,8 +135,7 @@ func (s State) Removed() bool { return s.WasAdmitted && !s.Admitted() }
 func (s *State) SetCatalog(c *catalog.Catalog) {
 	s.Catalog = c
 	s.Rejoin = false
-	if c.Bootstrapped() && !s.Retiring() {
-		s.Recovery = nil
+	if s.Discard != Retired { // a catalog of the old cluster can arrive just after Retire
 		s.Retired = nil
 	}
 	s.Peers = maps.Clone(s.Peers)
@@ -285,7 +288,7 @@ func (id *Identity) open(cluster string, node catalog.NodeID) error {
 	if err != nil {
 		return err
 	}
-	if s.Catalog == nil && s.Recovery == nil && !s.Rejoin && (s.Cluster != cluster || s.Node != node) {
+	if s.Catalog == nil && s.Retired == nil && !s.Rejoin && (s.Cluster != cluster || s.Node != node) {
 		// The store has never belonged to a cluster, so it has nothing to protect. Let the operator correct a
 		// wrong cluster name without having to delete it.
 		return id.createStore(id.nextStart(newState(cluster, node)))
@@ -387,8 +390,8 @@ func read(dir string) (s State, err error) {
 		err = fmt.Errorf("invalid store ID %.64q", s.Store)
 	case s.Incarnation == 0 || s.Incarnation > math.MaxInt64:
 		err = fmt.Errorf("invalid incarnation %d", s.Incarnation)
-	case s.Recovery != nil && s.Recovery.Validate() != nil:
-		err = errors.New("invalid recovery plan")
+	case s.Retired != nil && s.Retired.Catalog != nil:
+		err = s.Retired.Catalog.Check()
 	case s.SupersededBy != nil:
 		err = s.SupersededBy.Check()
 	case s.Catalog != nil:

@@ -30,11 +30,11 @@ func testBootstrap() catalog.Bootstrap {
 func memberDir(t *testing.T, change func(*State)) (string, State) {
 	t.Helper()
 	id, b := mustOpen(t, t.TempDir()), testBootstrap()
-	c, err := b.ProposeAmong(catalog.Reports{
-		1: {Address: "a:1", Store: id.State().Store, Bootstrap: &b},
-		2: {Address: "b:1", Store: catalog.StoreID(fmt.Sprintf("%032d", 2)), Bootstrap: &b},
-		3: {Address: "c:1", Store: catalog.StoreID(fmt.Sprintf("%032d", 3)), Bootstrap: &b},
-	}, 1, time.Now())
+	c, err := catalog.Round{Answers: []catalog.Answer{
+		{Node: 1, Config: b, Report: catalog.Report{Address: "a:1", Store: id.State().Store}},
+		{Node: 2, Config: b, Report: catalog.Report{Address: "b:1", Store: catalog.StoreID(fmt.Sprintf("%032d", 2))}},
+		{Node: 3, Config: b, Report: catalog.Report{Address: "c:1", Store: catalog.StoreID(fmt.Sprintf("%032d", 3))}},
+	}}.Propose(1)
 	require.NoError(t, err)
 	require.NoError(t, id.Update(func(s *State) bool {
 		s.SetCatalog(c)

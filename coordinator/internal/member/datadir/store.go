@@ -25,7 +25,7 @@ type Cause string
 // The causes.
 const (
 	RolledBack Cause = "rolled back" // the store proved to be an old copy
-	Recovered  Cause = "recovered"   // the node has left its cluster for a recovery
+	Retired    Cause = "retired"     // the node has left its cluster for a recovery
 	Superseded Cause = "superseded"  // its cluster has yielded to another
 	Corrupt    Cause = "corrupt"     // a file was missing or damaged at a start
 	Removed    Cause = "removed"     // the catalog no longer admitted the store
@@ -38,47 +38,22 @@ func (s State) next() State {
 	if s.Removed() {
 		s.Discard = cmp.Or(s.Discard, Removed)
 	}
-	c := s.Catalog
+	next.Counter = s.Counter
+	next.Discarded = s.Discard
 	switch {
-	case c == nil && s.Discard != "":
-		next.Discarded = s.Discard
+	case s.Discard == Retired:
 		next.Retired = s.Retired
-		next.Recovery = s.Recovery
-		next.Rejoin = s.Rejoin
-		return next
-	case c == nil:
-		// Without a catalog, the store has run no replica under this ID.
-		return s
-	case s.Retiring():
-		return s.retire(next)
 	case s.SupersededBy != nil:
 		next.Catalog = s.SupersededBy
 		next.Discarded = Superseded
-		return next
 	case s.Discard != "":
-		// The cluster itself continues, so keep its catalog.
-		next.Catalog = c
-		next.Discarded = s.Discard
-		return next
+		// Only the data is unusable, so the node keeps what it knows of its cluster.
+		next.Catalog = s.Catalog
+		next.Retired = s.Retired
+		next.Rejoin = s.Rejoin
+	default:
+		return s
 	}
-	return s
-}
-
-// retire returns the state of a store that has left its cluster for s.Recovery. empty is the
-// state of an empty store.
-func (s State) retire(empty State) State {
-	next := empty
-	next.Discarded = Recovered
-	if !s.Catalog.Bootstrapped() {
-		// No replica has run under a mere proposal, so the store can stay.
-		next = s
-		next.Catalog = nil
-		next.WasAdmitted = false
-		next.Peers = nil
-	}
-	next.Prepared = nil
-	next.Recovery = s.Recovery
-	next.Retired = s.Catalog.Retire(s.Store, s.Counter)
 	return next
 }
 
@@ -99,7 +74,7 @@ func stateAfterLoss(cluster string, node catalog.NodeID) State {
 // provisional reports whether the store exists only because its predecessor seemed corrupt, and
 // nothing depends on it yet.
 func (s State) provisional() bool {
-	return s.Discarded == Corrupt && !s.WasAdmitted && s.Recovery == nil && s.SupersededBy == nil
+	return s.Discarded == Corrupt && !s.WasAdmitted && s.Retired == nil && s.SupersededBy == nil
 }
 
 // Stores returns the paths of the stores in dir, newest first.

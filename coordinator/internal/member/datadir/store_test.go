@@ -5,7 +5,6 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"time"
 
 	"github.com/google/uuid"
 	"github.com/stretchr/testify/require"
@@ -15,11 +14,7 @@ import (
 
 func rolledBack(s *State) { s.Discard = RolledBack }
 
-var testRecovery = &catalog.Recovery{
-	Settings: catalog.Settings{Size: 1, Generation: 4, MaxTTL: time.Minute}, Groups: 1, Members: []catalog.Member{{ID: 1, Address: "a:1"}},
-}
-
-func recovered(s *State) { s.Recovery = testRecovery }
+func retired(s *State) { s.Retire(catalog.Decision{Retire: catalog.CauseLost}, 7) }
 
 // newest returns the path of the newest store in dir.
 func newest(t *testing.T, dir string) string {
@@ -29,7 +24,7 @@ func newest(t *testing.T, dir string) string {
 }
 
 func TestOpen_ReplacesStore(t *testing.T) {
-	for cause, change := range map[Cause]func(*State){RolledBack: rolledBack, Recovered: recovered} {
+	for cause, change := range map[Cause]func(*State){RolledBack: rolledBack, Retired: retired} {
 		t.Run(string(cause), func(t *testing.T) {
 			dir, old := memberDir(t, change)
 			previous := newest(t, dir)
@@ -40,8 +35,8 @@ func TestOpen_ReplacesStore(t *testing.T) {
 			if cause == RolledBack {
 				want.Catalog = old.Catalog
 			} else {
-				want.Recovery = testRecovery
-				want.Retired = old.Catalog.Retire(old.Store, 0)
+				want.Counter = 7
+				want.Retired = &catalog.Retirement{Catalog: old.Catalog}
 			}
 			for _, replaced := range []string{previous, ""} {
 				id := mustOpen(t, dir)
@@ -65,11 +60,11 @@ func TestOpen_ResumesIntactStore(t *testing.T) {
 		old, provisional func(*State)
 		resumes          bool
 	}{
-		"found by Open":           {unchanged, unchanged, true},
-		"found by the replicas":   {func(s *State) { s.Discard = Corrupt }, unchanged, true},
-		"rolled back":             {rolledBack, unchanged, false},
-		"new store is bound":      {unchanged, func(s *State) { s.WasAdmitted = true }, false},
-		"new store is recovering": {unchanged, recovered, false},
+		"found by Open":         {unchanged, unchanged, true},
+		"found by the replicas": {func(s *State) { s.Discard = Corrupt }, unchanged, true},
+		"rolled back":           {rolledBack, unchanged, false},
+		"new store is bound":    {unchanged, func(s *State) { s.WasAdmitted = true }, false},
+		"new store has retired": {unchanged, retired, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir, old := memberDir(t, tc.old)
@@ -97,13 +92,14 @@ func TestOpen_RefusesMergedDirectories(t *testing.T) {
 	require.ErrorContains(t, openErr(t, dir, "billing", 1), "different data directories")
 }
 
-// A catalog of the old cluster may be stored between the commit of a recovery and the next start.
-func TestSetCatalog_KeepsCommittedRecovery(t *testing.T) {
-	_, s := memberDir(t, recovered)
+// A catalog of the old cluster may be stored between a retirement and the next start.
+func TestSetCatalog_KeepsRetirement(t *testing.T) {
+	_, s := memberDir(t, retired)
 	newer := *s.Catalog
 	newer.Version++
 	s.SetCatalog(&newer)
-	require.True(t, s.Retiring())
+	require.NotNil(t, s.next().Retired)
+	require.Nil(t, s.next().Catalog)
 }
 
 func TestDeleteOldStores_KeepsOtherEntries(t *testing.T) {

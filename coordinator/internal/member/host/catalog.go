@@ -1,30 +1,19 @@
 package host
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"sync"
-	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/host/admission"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/seeds"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
-
-// bootstrap returns the configuration with which an empty store would start a cluster. That is
-// the committed recovery plan, if there is one.
-func (cfg *Config) bootstrap(s datadir.State) catalog.Bootstrap {
-	if s.Recovery != nil {
-		return s.Recovery.Bootstrap()
-	}
-	return cfg.Bootstrap
-}
 
 // accepts reports whether the node should act on c, a catalog from a peer.
 //
@@ -33,24 +22,20 @@ func (cfg *Config) bootstrap(s datadir.State) catalog.Bootstrap {
 // A store that has never been admitted also accepts an earlier version that admits it. Its own
 // catalog may come from a discarded copy, which has committed versions together with other copies.
 //
-// A node without a catalog accepts one whose generation is high enough, which excludes the cluster
-// that it is recovering from. If c is only the proposal of a recovery, it must also list this node's
-// store.
-func (cfg *Config) accepts(s datadir.State, c *catalog.Catalog) bool {
-	if s.Catalog != nil {
-		sameCluster := c.ID == s.Catalog.ID && len(c.Groups) == len(s.Catalog.Groups)
-		admits := !s.WasAdmitted && !s.Admitted() && c.Admits(s.Node, s.Store)
-		return sameCluster && (c.Version > s.Catalog.Version || admits)
+// A node without a catalog accepts any that admission.Gate passes on.
+func accepts(s datadir.State, c *catalog.Catalog) bool {
+	if s.Catalog == nil {
+		return true
 	}
-	b := cfg.bootstrap(s)
-	return c.Generation >= b.Generation && (c.Bootstrapped() || c.Admits(s.Node, s.Store))
+	sameCluster := c.ID == s.Catalog.ID && len(c.Groups) == len(s.Catalog.Groups)
+	admits := !s.WasAdmitted && !s.Admitted() && c.Admits(s.Node, s.Store)
+	return sameCluster && (c.Version > s.Catalog.Version || admits)
 }
 
 // catalogInbox holds the best catalog that peers have sent, for the catalogStore to store. One
-// catalog is better than another if Config.accepts would replace the other with it. A
+// catalog is better than another if accepts would replace the other with it. A
 // catalogInbox is safe for concurrent use.
 type catalogInbox struct {
-	cfg     *Config
 	id      *datadir.Identity
 	changed *wait.Signal
 
@@ -64,10 +49,10 @@ func (in *catalogInbox) offer(c *catalog.Catalog) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	s := in.id.State()
-	if in.offered != nil && in.cfg.accepts(s, in.offered) {
+	if in.offered != nil && accepts(s, in.offered) {
 		s.Catalog = in.offered
 	}
-	if in.cfg.accepts(s, c) {
+	if accepts(s, c) {
 		in.offered = c
 		in.changed.Broadcast()
 	}
@@ -99,35 +84,18 @@ type catalogStore struct {
 	stopSoleVoter func(error)                     // see incarnation.stopSoleVoter
 }
 
-// advanceBootstrap returns the next catalog of a bootstrap, or the reason why there is none yet.
-//
-// In a recovery, only the member with the lowest ID may propose version 0. The others call Propose too, but
-// only for its error, which says what the recovery waits for.
-func (cs *catalogStore) advanceBootstrap(s datadir.State) (*catalog.Catalog, error) {
-	switch {
-	case s.Catalog != nil:
-		return s.Catalog.Confirm(cs.gate.Reports())
-	case s.Recovery != nil:
-		c, err := s.Recovery.Propose(cs.gate.Reports(), time.Now())
-		if first := s.Recovery.Members[0]; err == nil && first.ID != s.Node {
-			return nil, fmt.Errorf("waiting for %s to bootstrap the cluster", first.Label())
-		}
-		return c, err
-	case len(cs.cfg.Seeds) == 0:
-		return cs.cfg.bootstrap(s).ProposeAmong(cs.gate.Reports(), s.Node, time.Now())
-	}
-	return nil, cs.gate.BootstrapProblem() // the catalog arrives through the inbox
-}
-
 // newer returns a catalog that s.Catalog should advance to, or nil.
-func (cs *catalogStore) newer(s datadir.State) *catalog.Catalog {
+func (cs *catalogStore) newer(ctx context.Context, s datadir.State) *catalog.Catalog {
 	c := cs.inbox.best()
 	switch {
-	case c != nil && cs.cfg.accepts(s, c):
+	case c != nil && accepts(s, c):
 		return c
-	case !s.Catalog.Bootstrapped():
-		c, _ = cs.advanceBootstrap(s) // memberErr reports the error
+	case s.Catalog == nil && len(cs.cfg.Seeds) == 0:
+		// A node without a network is the only process in its round, and needs no promise.
+		c, _ = cs.gate.SeedsClient().Round(ctx, seeds.Question{}).Propose(s.Node) // fails only if the node is stopping
 		return c
+	case s.Catalog == nil:
+		return nil
 	}
 	c = cs.latest()
 	if c.Version > s.Catalog.Version {
@@ -168,7 +136,7 @@ func (cs *catalogStore) update(ctx context.Context) error {
 			cs.discard(func(s *datadir.State) { s.Discard = datadir.Removed })
 			return nil
 		}
-		c := cs.newer(old)
+		c := cs.newer(ctx, old)
 		if c == nil {
 			return nil
 		}
@@ -222,13 +190,8 @@ func (cs *catalogStore) step(ctx context.Context) (retry bool) { return cs.updat
 func (cs *catalogStore) memberErr(s datadir.State) error {
 	const notMember = catalog.ErrNotMember
 	switch {
-	case s.Recovery != nil:
-		_, err := cs.advanceBootstrap(s)
-		return notMember.Errorf("the recovery to generation %d has not finished: %v; if this lasts, repeat `palisadectl recover`",
-			s.Recovery.Generation, cmp.Or(err, errors.New("bootstrapping")))
-	case !s.Catalog.Bootstrapped():
-		_, err := cs.advanceBootstrap(s)
-		return notMember.Errorf("no running cluster yet: %v", cmp.Or(err, errors.New("bootstrapping")))
+	case s.Catalog == nil:
+		return notMember.Errorf("no running cluster yet: %v", cs.gate.BootstrapProblem())
 	case s.Admitted(), s.Catalog.IsSpare(s.Node):
 		return nil
 	}

@@ -21,25 +21,19 @@ import (
 
 func TestAccepts(t *testing.T) {
 	type cat = catalog.Catalog
-	generation := func(e uint64) catalog.Settings { return catalog.Settings{Generation: e} }
-	var cfg Config
-	recovering := datadir.State{Recovery: &catalog.Recovery{Settings: generation(1)}}
 	member, empty := datadir.State{Catalog: &cat{ID: 1, Version: 5}}, datadir.State{Node: 1, Store: "a"}
 	for name, tc := range map[string]struct {
 		state   datadir.State
 		offered cat
 		want    bool
 	}{
-		"newer version":             {member, cat{ID: 1, Version: 6}, true},
-		"same version":              {member, cat{ID: 1, Version: 5}, false},
-		"other group count":         {member, cat{ID: 1, Version: 6, Groups: make([]catalog.Group, 1)}, false},
-		"other cluster":             {member, cat{ID: 2, Version: 6, Created: 1}, false},
-		"running cluster":           {empty, cat{ID: 1, Version: 1}, true},
-		"cluster being recovered":   {recovering, cat{ID: 9, Version: 1}, false},
-		"proposal":                  {empty, cat{ID: 1, Members: []catalog.Member{{ID: 1, Store: "a"}}}, true},
-		"proposal with an old disk": {empty, cat{ID: 1, Members: []catalog.Member{{ID: 1, Store: "b"}}}, false},
+		"newer version":     {member, cat{ID: 1, Version: 6}, true},
+		"same version":      {member, cat{ID: 1, Version: 5}, false},
+		"other group count": {member, cat{ID: 1, Version: 6, Groups: make([]catalog.Group, 1)}, false},
+		"other cluster":     {member, cat{ID: 2, Version: 6, Created: 1}, false},
+		"running cluster":   {empty, cat{ID: 1, Version: 1}, true},
 	} {
-		require.Equal(t, tc.want, cfg.accepts(tc.state, &tc.offered), name)
+		require.Equal(t, tc.want, accepts(tc.state, &tc.offered), name)
 	}
 }
 
@@ -48,7 +42,7 @@ func TestBootstrap_NeedsAllMembers(t *testing.T) {
 		cl.start(1, 2)
 		time.Sleep(5 * election)
 		for _, n := range cl.nodes {
-			require.ErrorContains(t, n.Health().MemberErr, "lacks 1: node-3:1")
+			require.ErrorContains(t, n.Health().MemberErr, "no answer from node-3:1")
 			require.Nil(t, n.in().raft.node())
 			cl.requireIdle(n)
 		}
@@ -350,8 +344,8 @@ func TestSpare_FollowsRebuiltCluster(t *testing.T) {
 		cl.waitReady(1, 2, 3)
 		cl.network.HealAll()
 		follows := func() bool { return cl.nodes[4].Membership().ID == cl.nodes[1].Membership().ID }
-		time.Sleep(cl.nodes[4].cfg.Bootstrap.MaxTTL / 2)
-		require.False(t, follows(), "its leases may still be valid")
+		time.Sleep(catalog.RetireAfter / 2)
+		require.False(t, follows(), "its own cluster may only be unreachable")
 		cl.waitFor(follows)
 	})
 }

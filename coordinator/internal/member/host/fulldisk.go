@@ -30,7 +30,7 @@ func canPostpone(s datadir.State, err error) bool {
 	if errors.Is(err, raftnode.ErrAbandoned) {
 		return false // the directory must not be used again in this process
 	}
-	return osutil.IsDiskFull(err) && s.Catalog.Bootstrapped() && s.Replaceable()
+	return osutil.IsDiskFull(err) && s.Catalog != nil && s.Replaceable()
 }
 
 // postpone stops an incarnation whose start has failed for lack of disk space.

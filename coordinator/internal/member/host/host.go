@@ -76,6 +76,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/seeds"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/internal/osutil"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
@@ -100,8 +101,7 @@ type Config struct {
 	Endpoint        *transport.Endpoint // may be nil if Listen is empty; Close closes it
 	Bootstrap       catalog.Bootstrap
 	ElectionTimeout time.Duration
-	TTL             time.Duration // the default of the process's own leases
-	Logger          *slog.Logger  // must not block
+	Logger          *slog.Logger // must not block
 	Env             hooks.Env
 
 	// WrapRejection converts a rejected handshake into the error that the Host
@@ -131,6 +131,7 @@ type Host struct {
 	shortage *shortage.Waiter
 	policies *policyfile.File
 	address  *admission.Address
+	seeds    *admission.Seeds
 	stopping atomic.Bool // set by BeginHandover
 	onFatal  func(error) // set by Start
 
@@ -141,7 +142,6 @@ type Host struct {
 	current atomic.Pointer[incarnation]
 	changed wait.Signal // broadcast when the result of Local changes
 
-	recovery       *recoveryServer
 	storesReplaced atomic.Uint64 // see protocol.Health.StoresReplaced
 
 	published atomic.Bool       // set once Local has described a cluster to the router
@@ -158,7 +158,7 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	h.policies = policyfile.New(cfg.PolicyFile, protocol.MinTTL(cfg.ElectionTimeout), h.log)
 	h.shortage = shortage.New(h.log)
 	h.address = admission.NewAddress(cfg.Advertise, cfg.Listen)
-	h.recovery = newRecoveryServer(h)
+	h.seeds = admission.NewSeeds(cfg.Seeds)
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 
 	// These checks come first so that a failure leaves the directory untouched.
@@ -327,6 +327,9 @@ func (h *Host) Query(ctx context.Context, group statemachine.GroupID, q protocol
 func (h *Host) Admin(ctx context.Context, r protocol.AdminRequest) (protocol.AdminResult, error) {
 	return h.current.Load().Admin(ctx, r)
 }
+
+// SeedsClient implements bridge.Host.
+func (h *Host) SeedsClient() seeds.Client { return h.current.Load().gate.SeedsClient() }
 
 // Accepting implements protocol.Host.
 func (h *Host) Accepting() error {

@@ -233,8 +233,8 @@ func TestPropose_FailsDuringRecoveryWait(t *testing.T) {
 		cl.peers = []nodeID{1}
 		cl.start(1)
 		cl.waitReady(1)
-		cl.recover(cl.plan(catalog.RecoveryRequest{Force: true}))
-		cl.waitReady(1)
+		require.NoError(t, cl.sendOrder(admin, 1))
+		cl.requireGeneration(1, 1)
 		done := make(chan error, 1)
 		cl.nodes[1].in().Propose(1, protocol.OpenBatch(protocol.MemberSession(statemachine.Owner{1}, 1)), time.Minute, func(err error) { done <- err })
 		require.ErrorIs(t, <-done, errRecovering)

@@ -86,7 +86,7 @@ func (in *incarnation) createParts() {
 	in.loops = newLoops(in.host.ctx, in.id, cfg.ElectionTimeout)
 	changed := &in.loops.changed
 	in.raft = newRaftHandle(cfg.Env.Clock)
-	inbox := &catalogInbox{cfg: cfg, id: in.id, changed: changed}
+	inbox := &catalogInbox{id: in.id, changed: changed}
 	in.reporter = &reporter{
 		cfg: cfg, id: in.id, inbox: inbox, raft: in.raft, changed: changed, address: in.host.address, stopping: &in.host.stopping, policies: in.host.policies,
 		progress: map[statemachine.GroupID]catalog.ReplicaReport{},
@@ -96,14 +96,15 @@ func (in *incarnation) createParts() {
 	in.gate = admission.New(admission.Config{
 		Clocks:           clocks,
 		Identity:         in.id,
-		Seeds:            cfg.Seeds,
+		Seeds:            in.host.seeds,
+		Bootstrap:        cfg.Bootstrap,
 		Address:          in.host.address,
 		Offered:          inbox.best,
 		Endpoint:         cfg.Endpoint,
 		RetryInterval:    cfg.ElectionTimeout / redialsPerElection,
 		ExchangeInterval: exchangeInterval,
 		OnCatalog:        inbox.offer,
-		OnYield:          in.yield,
+		OnRetire:         in.retire,
 		OnChange:         changed.Broadcast,
 		OnDown:           func(node statemachine.NodeID, closed time.Time) { in.raft.node().SetPeerDown(node, closed) },
 		OnRejected: func(r *transport.RejectedError) {
@@ -139,7 +140,7 @@ func (in *incarnation) start() error {
 	if err := in.catalogs.update(in.loops.ctx); err != nil {
 		return in.startFailed(err)
 	}
-	if c := in.id.State().Catalog; c.Bootstrapped() && in.loops.ctx.Err() == nil {
+	if c := in.id.State().Catalog; c != nil && in.loops.ctx.Err() == nil {
 		if err := in.startRaft(c); err != nil {
 			return in.startFailed(err)
 		}
@@ -156,9 +157,8 @@ func (in *incarnation) start() error {
 // startRaft starts the replicas, the server for clients and the membership loops.
 func (in *incarnation) startRaft(c *catalog.Catalog) error {
 	in.log.Info("starting replicas", "cluster_id", c.ID.String(), "generation", c.Generation, "members", len(c.Members), "groups", len(c.Groups), "recovery_wait", c.Wait)
-	// A difference is no mistake after a recovery, which can change the settings.
-	if b := in.cfg.Bootstrap; c.Recovery == 0 && (b.Groups != len(c.Groups) || b.Replicas != c.Replicas || b.MaxTTL != c.MaxTTL) {
-		in.log.Warn("Groups, Replicas and MaxTTL are fixed at bootstrap, and only `palisadectl recover` changes them; using the cluster's values", "groups", len(c.Groups), "replicas", c.Replicas, "max_ttl", c.MaxTTL)
+	if b := in.cfg.Bootstrap; b.Groups != len(c.Groups) || b.Replicas != c.Replicas || b.MaxTTL != c.MaxTTL {
+		in.log.Warn("Groups, Replicas and MaxTTL are fixed at bootstrap, and only `palisadectl recover --replace` changes them; using the cluster's values", "groups", len(c.Groups), "replicas", c.Replicas, "max_ttl", c.MaxTTL)
 	}
 	server := relay.NewServer(in, in.publisher.describe(c), in.cfg.ClientLimits, in.log)
 	server.AlwaysCrowded = in.cfg.Env.Crowded
@@ -233,7 +233,7 @@ func (in *incarnation) replicaLoop() func(context.Context) time.Duration {
 	var applied *catalog.Catalog
 	return func(context.Context) time.Duration {
 		c := in.id.State().Catalog
-		if c.Bootstrapped() && c != applied {
+		if c != nil && c != applied {
 			applied = c
 			if err := in.updateReplicas(c); err != nil {
 				in.fail(err)
@@ -293,6 +293,7 @@ func (in *incarnation) health() protocol.Health {
 	health := protocol.Health{Incarnation: in.id.Incarnation, DiskFreeBytes: free, Slow: in.raft.node().Slow(), MemberErr: err, Peers: in.gate.Peers()}
 	health.Spare = err == nil && in.id.State().Catalog.IsSpare(in.cfg.Node)
 	health.Admitted = err == nil && !health.Spare
+	health.Outage = in.gate.Outage()
 	health.StoresReplaced = in.host.storesReplaced.Load()
 	health.StorageErr = in.host.storage.Err()
 	if health.StorageErr != nil {
@@ -325,12 +326,11 @@ func (in *incarnation) fail(err error) {
 	}
 }
 
-// yield leaves the node's cluster for that of c; see catalog.Catalog.Yields.
-func (in *incarnation) yield(c *catalog.Catalog) {
-	if in.loops.ctx.Err() == nil {
-		in.log.Warn("another cluster of this name supersedes this one; joining it", "cluster_id", c.ID.String(), "generation", c.Generation)
-		in.discard(func(s *datadir.State) { s.SupersededBy = c })
-	}
+// retire makes the node leave its cluster; see catalog.Decision.
+func (in *incarnation) retire(d catalog.Decision) {
+	in.disconnect() // so that no token follows the counter
+	counter := in.replicas.raiser.highest()
+	in.discard(func(s *datadir.State) { s.Retire(d, counter) })
 }
 
 // discard stops the replicas, and has the Host continue with an empty store. mark must change

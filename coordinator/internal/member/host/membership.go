@@ -47,6 +47,8 @@ func (a *administrator) Membership() catalog.Status {
 func (a *administrator) status(c *catalog.Catalog, reports catalog.Reports) catalog.Status {
 	s := c.Status(a.gate.AddSpares(c, reports), a.raft.sinceBootstrap())
 	s.Warnings = append(s.Warnings, a.raiser.warnings(c)...)
+	s.Warnings = append(s.Warnings, a.gate.Warnings()...)
+	s.Outage = a.gate.Outage()
 	for i, m := range s.Members {
 		if _, reported := reports[m.ID]; reported {
 			continue

@@ -44,12 +44,12 @@ func (h *Host) serve(request *transport.Request) {
 		request.Reject(protocol.CodeFailed, reasonDiskFull)
 	case service == protocol.ServiceRelay:
 		in.serveRelay(request)
-	case service == protocol.ServiceRecovery:
-		h.recovery.serve(request)
-	case request.Peer.Node == 0:
-		request.Reject(transport.CodeIdentity, fmt.Sprintf("only a member may use service %.32q", service))
+	case service == protocol.ServiceSeeds && request.Peer.Node == 0 && !request.Peer.Admin:
+		request.Reject(transport.CodeIdentity, "a recovery needs an admin certificate")
 	case service == protocol.ServiceSeeds:
 		in.gate.ServeSeeds(request)
+	case request.Peer.Node == 0:
+		request.Reject(transport.CodeIdentity, fmt.Sprintf("only a member may use service %.32q", service))
 	case service == protocol.ServiceReports:
 		in.gate.ServeReports(request)
 	case service == protocol.ServiceRaft, service == protocol.ServiceSnapshot:
@@ -69,6 +69,10 @@ func (in *incarnation) serveRelay(request *transport.Request) {
 	err := in.catalogs.memberErr(in.id.State())
 	if in.id.State().Catalog.IsSpare(in.cfg.Node) {
 		err = errSpare
+	}
+	// If no member is left, this refusal is all that a client can learn.
+	if outage := in.gate.Outage(); err != nil && outage != "" {
+		err = protocol.OutageError(outage)
 	}
 	if err != nil || in.raft.node() == nil || in.loops.ctx.Err() != nil {
 		relay.Refuse(request, cmp.Or(in.host.storage.Err(), err, errNotRunning))

@@ -19,6 +19,9 @@ func TestServe_ClientsReachOnlyRelay(t *testing.T) {
 			client := cl.endpoint(self, "client")
 			defer client.Close()
 			for _, service := range []string{protocol.ServiceSeeds, protocol.ServiceReports, protocol.ServiceRaft, protocol.ServiceSnapshot, "other", ""} {
+				if self.Admin && service == protocol.ServiceSeeds {
+					continue // for a recovery
+				}
 				_, _, err := client.Dial(t.Context(), address(1), service, nil)
 				var rejected *transport.RejectedError
 				require.ErrorAs(t, err, &rejected, service)

@@ -169,15 +169,14 @@ func TestReadiness_DistrustsStoredCatalog(t *testing.T) {
 func TestBootstrap_SurvivesWipe(t *testing.T) {
 	for _, victim := range []nodeID{1, 3} {
 		withCluster(t, func(t *testing.T, cl *cluster) {
-			reports := catalog.Reports{}
-			var b catalog.Bootstrap
+			var round catalog.Round
 			for _, id := range cl.peers {
 				cl.start(id)
-				reports[id] = cl.nodes[id].in().reporter.report()
-				b = *reports[id].Bootstrap
+				n := cl.nodes[id]
+				round.Answers = append(round.Answers, catalog.Answer{Node: id, Report: n.in().reporter.report(), Config: n.cfg.Bootstrap})
 				cl.stop(id)
 			}
-			proposal, err := b.ProposeAmong(reports, 1, time.Unix(0, 0))
+			proposal, err := round.Propose(1)
 			require.NoError(t, err)
 			cl.start(2)
 			require.NoError(t, cl.nodes[2].in().id.Update(func(s *datadir.State) bool {

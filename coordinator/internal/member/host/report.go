@@ -84,17 +84,6 @@ func (rp *reporter) report() catalog.Report {
 		BadPolicyFile:   policies.Problem != "",
 	}
 	if s.Catalog == nil {
-		b := rp.cfg.bootstrap(s)
-		r.Generation = b.Generation
-		// A node that is about to store a peer's catalog must not help to bootstrap another
-		// cluster. Its disk may be slow, and the others would propose one meanwhile.
-		offered := rp.inbox.best()
-		joining := offered != nil && rp.cfg.accepts(s, offered)
-		mustRejoin := s.Rejoin && s.Recovery == nil
-		if !mustRejoin && !joining {
-			r.Bootstrap = &b
-			r.Retired = s.Retired
-		}
 		return r
 	}
 	r.Cluster = s.Catalog.ID
@@ -160,7 +149,7 @@ func (p *publisher) publish() {
 // describe returns the part of c that routers need.
 func (p *publisher) describe(c *catalog.Catalog) protocol.Cluster {
 	cluster := protocol.Cluster{
-		ID: c.ID, Generation: c.Generation, Groups: len(c.Groups), ElectionTimeout: p.cfg.ElectionTimeout, MaxTTL: c.MaxTTL,
+		ID: c.ID, Origin: c.Origin, Generation: c.Generation, Groups: len(c.Groups), ElectionTimeout: p.cfg.ElectionTimeout, MaxTTL: c.MaxTTL,
 		Version: c.Version, Recovering: c.Wait > 0, Members: map[statemachine.NodeID]string{}, Stores: map[statemachine.NodeID]string{},
 	}
 	for _, m := range c.Members {

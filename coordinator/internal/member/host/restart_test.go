@@ -40,7 +40,7 @@ func TestDiscard_EndsReadiness(t *testing.T) {
 	})
 }
 
-// The recovery service does not stop with an incarnation, so it can call discard at any later time.
+// The seeds service does not stop with an incarnation, so it can call discard at any later time.
 func TestDiscard_LateCallKeepsNextIncarnation(t *testing.T) {
 	withRunningCluster(t, func(t *testing.T, cl *cluster) {
 		n := cl.nodes[3]
@@ -72,9 +72,8 @@ func TestDiscard_WaitsForSpaceToCreateStore(t *testing.T) {
 		cl.start(1)
 		cl.waitReady(1)
 		n := cl.nodes[1]
-		plan := cl.plan(catalog.RecoveryRequest{Force: true})
 		old := n.in()
-		require.NoError(t, old.mark(func(s *datadir.State) { s.Recovery = plan }))
+		require.NoError(t, old.mark(func(s *datadir.State) { s.Retire(catalog.Decision{}, 0) }))
 		cl.failNextIdentityWrite(1)
 		wait.Notify(old.needsRestart)
 		time.Sleep(election)

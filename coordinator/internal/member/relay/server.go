@@ -222,6 +222,7 @@ func (s *Server) Serve(request *transport.Request) {
 // because a client gives up when its seeds reject it.
 func Refuse(request *transport.Request, reason error) {
 	welcome := wire.Welcome{Error: reason.Error(), OverQuota: errors.Is(reason, errLimit), Denied: errors.Is(reason, errDenied)}
+	welcome.Outage = errors.As(reason, new(protocol.OutageError))
 	_, _ = request.Accept(wire.Encode(welcome))
 }
 

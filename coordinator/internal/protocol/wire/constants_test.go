@@ -22,11 +22,10 @@ import (
 // it also notices a new value, which an older process would not understand.
 func TestGolden_Constants(t *testing.T) {
 	lines := []string{fmt.Sprintln("services:", protocol.ServiceRelay, protocol.ServiceReports,
-		protocol.ServiceRaft, protocol.ServiceRecovery, protocol.ServiceSnapshot)}
+		protocol.ServiceSeeds, protocol.ServiceRaft, protocol.ServiceSnapshot)}
 	for dir, typeNames := range map[string][]string{
 		"../../catalog":        {"Action", "DiskLevel", "LagCause", "Op", "Reason", "RepairKind", "State"},
 		"../../member/datadir": {"Cause"},
-		"../recoveryrpc":       {"Op"},
 		"../../protocol":       {"DetachedOp"},
 	} {
 		for _, typeName := range typeNames {

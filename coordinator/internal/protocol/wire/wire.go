@@ -59,6 +59,8 @@ type Welcome struct {
 	// OverQuota is set in addition to Error if the reason is the limit on connections.
 	OverQuota bool `cbor:"4,keyasint,omitzero"`
 	Crowded   bool `cbor:"5,keyasint,omitzero"` // see Response
+	// Outage is set if Error is a protocol.OutageError.
+	Outage bool `cbor:"7,keyasint,omitzero"`
 }
 
 // Op is the type of a request. The values are part of the protocol.

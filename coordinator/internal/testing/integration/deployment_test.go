@@ -295,31 +295,6 @@ func TestDeployment_AddsPalisade(t *testing.T) {
 	})
 }
 
-func TestDeployment_RollsOutAndRecoversWithoutQuorum(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		d := newDeployment(t)
-		d.add(3)
-		client := d.connect()
-		before := nextToken(t, client)
-		var lost []coordinator.NodeID
-		for _, pod := range d.pods {
-			lost = append(lost, coordinator.NodeID(pod.ID()))
-		}
-		d.kill(2)
-		d.add(4)
-		require.NoError(t, d.pods[0].Coordinator().Close()) // it waits in vain for the other voters
-		d.kill(1)
-		time.Sleep(gracePeriod)
-		require.Error(t, d.pods[0].Coordinator().Ready(), "the spares must not start a second cluster")
-
-		plan, err := admin.PlanRecovery(harness.Context(t), client, admin.RecoveryOptions{Lost: lost})
-		require.NoError(t, err)
-		require.NoError(t, plan.Execute(harness.Context(t), nil))
-		require.EqualValues(t, 1, d.requireSettled(3, gracePeriod).Generation)
-		require.Greater(t, nextToken(t, client), before)
-	})
-}
-
 func TestDeployment_TwoClustersBecomeOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDeployment(t)

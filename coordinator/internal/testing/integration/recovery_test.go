@@ -16,19 +16,18 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
-	"github.com/palisade-go/palisade/token"
 )
 
-const (
-	maxLockDelay = harness.TTL // limited by MaxTTL
-	// recoveryWait is the default wait of a recovery after newRecoveryCluster.
-	recoveryWait = (harness.TTL + maxLockDelay) * 105 / 100
-)
+// recoveryWait is the wait of a recovery after newRecoveryCluster.
+const recoveryWait = harness.TTL * 105 / 100
+
+var replace = admin.RecoveryOptions{Replace: true}
 
 // newRecoveryCluster starts three members with one group, whose default TTL is MaxTTL.
 func newRecoveryCluster(t *testing.T) *harness.Cluster {
@@ -109,11 +108,12 @@ func TestRecovery_OutlastsPartitionedHolder(t *testing.T) {
 				n.Close()
 				lease := holder.Acquire(t, "key")
 				c.Isolate(holder.ID())
-				opts := admin.RecoveryOptions{Lost: lost}
+				var opts admin.RecoveryOptions
 				if len(lost) == 3 {
 					// A seed that does not answer keeps the empty processes from starting a cluster by themselves.
-					c.AddNode().Kill()
-					opts = admin.RecoveryOptions{Force: true}
+					silent := c.AddNode()
+					silent.Kill()
+					opts.Stopped = []string{silent.Address()}
 				}
 				loseDisks(c, lost...)
 				n.Restart()
@@ -121,12 +121,12 @@ func TestRecovery_OutlastsPartitionedHolder(t *testing.T) {
 				next := n.StartAcquire(t, "key")
 				plan := startRecovery(t, c.AddClient().Coordinator(), opts)
 				require.Equal(t, recoveryWait, plan.Wait)
-				require.Equal(t, len(lost) == 3, plan.NoSurvivor)
+				require.Equal(t, len(lost) == 3, plan.Generation == 0)
 				requireRecovering(t, n.Coordinator())
 				require.True(t, lease.Held())
 
 				require.Greater(t, next.Lease().Token(), lease.Token())
-				require.GreaterOrEqual(t, time.Since(start), harness.TTL+maxLockDelay)
+				require.GreaterOrEqual(t, time.Since(start), harness.TTL)
 				require.Less(t, time.Since(start), recoveryWait+10*locktest.ElectionTimeout)
 				require.False(t, lease.Held())
 				require.NoError(t, c.WaitReady(harness.Context(t)))
@@ -144,7 +144,7 @@ func TestRecovery_WaitStartsAfterLastSurvivorRetires(t *testing.T) {
 		n := c.Node(1)
 		time.Sleep(recoveryWait)
 		lease := n.Acquire(t, "key")
-		startRecovery(t, n.Coordinator(), admin.RecoveryOptions{Force: true})
+		startRecovery(t, n.Coordinator(), replace)
 		requireRecovering(t, n.Coordinator())
 		require.Greater(t, nextToken(t, n.Coordinator()), lease.Token())
 	})
@@ -158,22 +158,19 @@ func TestRecovery_InterruptedWait(t *testing.T) {
 		c := newRecoveryCluster(t)
 		n := c.Node(1)
 		lease := n.Acquire(t, "key")
-		const pastShortWait = 2*shortTTL*105/100 + time.Second
-		shorten := admin.RecoveryOptions{MaxTTL: shortTTL}
-		_, err := admin.PlanRecovery(harness.Context(t), n.Coordinator(), shorten)
-		require.ErrorIs(t, err, coordinator.ErrInvalid, "MaxTTL is below the members' TTL")
-		crashAndRestart(t, c, func(cfg *member.Config) { cfg.TTL = shortTTL })
-		startRecovery(t, n.Coordinator(), shorten)
+		const pastShortWait = shortTTL*105/100 + time.Second
+		crashAndRestart(t, c, func(cfg *member.Config) { cfg.TTL, cfg.MaxTTL = shortTTL, shortTTL })
+		startRecovery(t, n.Coordinator(), replace)
 
 		crashAndRestart(t, c)
 		time.Sleep(pastShortWait)
 		requireRecovering(t, n.Coordinator())
-		repeated := startRecovery(t, n.Coordinator(), shorten)
+		repeated := startRecovery(t, n.Coordinator(), replace)
 		require.True(t, repeated.Resumed)
 		require.EqualValues(t, 1, repeated.Generation)
 
 		loseDisks(c, 2, 3)
-		startRecovery(t, n.Coordinator(), admin.RecoveryOptions{Lost: nodeIDs{2, 3}})
+		startRecovery(t, n.Coordinator(), admin.RecoveryOptions{})
 		time.Sleep(pastShortWait)
 		requireRecovering(t, n.Coordinator())
 
@@ -182,35 +179,25 @@ func TestRecovery_InterruptedWait(t *testing.T) {
 	})
 }
 
-// A member's callers lose their leases and keep waiting, with more groups and with fewer. The
-// members' configurations stay as they were.
+// A member's callers lose their leases and keep waiting, with more groups and with fewer.
 func TestRecovery_ChangesSettings(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newRecoveryCluster(t)
 		n := c.Node(1)
-		lease := n.Acquire(t, "held")
 		for _, groups := range []int{4, 2} {
+			crashAndRestart(t, c, func(cfg *member.Config) { cfg.Groups, cfg.MaxTTL = groups, 2*harness.TTL })
+			lease := n.Acquire(t, "held")
 			waiter := n.StartAcquire(t, "held")
 			n.WaitQueueLen(t, "held", 1)
-			n.AllowEarlyExpiry() // it has not stopped
-			harness.Recover(t, c.Node(2).Coordinator(), admin.RecoveryOptions{Groups: groups, Replicas: 3, MaxTTL: 2 * harness.TTL, HoldersStopped: true})
-			next := waiter.Lease()
-			require.Greater(t, next.Token(), lease.Token())
+			harness.Recover(t, c.Node(2).Coordinator(), replace)
+			require.Greater(t, waiter.Lease().Token(), lease.Token())
 			require.ErrorIs(t, lease.Err(), coordinator.ErrClusterChanged)
 			require.Len(t, n.Status().Groups, groups)
-			lease = next
+			harness.Release(t, waiter.Lease())
 		}
-
-		id := n.Status().ClusterID
-		c.Node(2).Restart()
-		c.Node(3).Wipe()
-		c.Node(3).Restart()
-		replaceNode3(t, c)
-		require.Equal(t, id, c.Node(3).Status().ClusterID)
 		harness.Release(t, c.Node(3).Acquire(t, "long", coordinator.WithTTL(2*harness.TTL)))
-		harness.Release(t, lease)
 	})
 }
 
@@ -220,7 +207,8 @@ func TestRecovery_ReturnsToOneMember(t *testing.T) {
 		c := newRecoveryCluster(t)
 		client := c.AddClient().Coordinator()
 		before := nextToken(t, client)
-		harness.Recover(t, client, admin.RecoveryOptions{Size: 1, HoldersStopped: true})
+		crashAndRestart(t, c, func(cfg *member.Config) { cfg.Size = 1 })
+		harness.Recover(t, client, replace)
 		info := waitCluster(t, client, func(info admin.Cluster) bool { return len(info.Spares) == 2 })
 		for _, spare := range info.Spares {
 			c.Node(int(spare.ID)).Kill()
@@ -232,43 +220,16 @@ func TestRecovery_ReturnsToOneMember(t *testing.T) {
 func TestRecovery_SoleMemberWithoutNetwork(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, err := member.Open(harness.Context(t), member.Config{Dir: t.TempDir(), Size: 1})
+		c, err := member.Open(harness.Context(t), member.Config{Dir: t.TempDir(), Size: 1, TTL: time.Second, MaxTTL: time.Second})
 		require.NoError(t, err)
 		defer func() { require.NoError(t, c.Close()) }()
 		before := nextToken(t, c)
 		_, err = admin.PlanRecovery(harness.Context(t), c, admin.RecoveryOptions{})
 		require.ErrorIs(t, err, admin.ErrUnsafeChange)
-		harness.Recover(t, c, admin.RecoveryOptions{Groups: 2, HoldersStopped: true})
+		harness.Recover(t, c, replace)
 		require.Greater(t, nextToken(t, c), before)
-		require.Len(t, c.Status().Groups, 2)
+		require.EqualValues(t, 1, c.Status().Generation)
 	})
-}
-
-// A member that was left out joins when it starts, even with its old directory.
-func TestRecovery_AbsentMembersJoin(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
-	for name, running := range map[string]int{"one node": 1, "two nodes": 2} {
-		runInBubble(t, name, func(t *testing.T) {
-			c := newRecoveryCluster(t)
-			n := c.Node(1)
-			c.Node(3).Kill()
-			c.Node(2).Wipe()
-			if running == 2 {
-				c.Node(2).Restart()
-			}
-			plan := harness.Recover(t, n.Coordinator(), admin.RecoveryOptions{Lost: nodeIDs{2, 3}, HoldersStopped: true})
-			require.Len(t, plan.Members, running)
-			lease := n.Acquire(t, "held")
-
-			c.Node(2).Restart()
-			c.Node(3).Restart()
-			require.NoError(t, c.Node(3).WaitVoter(harness.Context(t)))
-			requireVoters(t, n.Coordinator(), 1, 2, 3)
-			require.Greater(t, nextToken(t, c.Node(3).Coordinator()), lease.Token())
-			harness.Release(t, lease)
-		})
-	}
 }
 
 // Members that have all lost their disks form a cluster of generation 0.
@@ -277,7 +238,7 @@ func TestRecovery_TokensRiseAfterLaterRebuild(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newRecoveryCluster(t)
 		client := c.AddClient()
-		harness.Recover(t, c.Node(1).Coordinator(), admin.RecoveryOptions{Force: true, HoldersStopped: true})
+		harness.Recover(t, c.Node(1).Coordinator(), replace)
 		before := nextToken(t, client.Coordinator())
 		for _, n := range c.Nodes() {
 			n.Wipe()
@@ -290,32 +251,59 @@ func TestRecovery_TokensRiseAfterLaterRebuild(t *testing.T) {
 	})
 }
 
-// Each isolated member is recovered alone, although the others still run.
+// The operator wrongly names two members as stopped, which run behind a partition.
 func TestRecovery_BehindPartition(t *testing.T) {
 	t.Parallel()
-	for name, isolated := range map[string][]int{"one recovery": {3}, "two recoveries": {3, 1}} {
-		runInBubble(t, name, func(t *testing.T) {
-			c := newRecoveryCluster(t)
-			client := c.AddClient()
-			nextToken(t, client.Coordinator())
-			var highest token.Token
-			for _, id := range isolated {
-				c.Isolate(id)
-				lost := slices.Delete(nodeIDs{1, 2, 3}, id-1, id)
-				harness.Recover(t, c.Node(id).Coordinator(), admin.RecoveryOptions{Lost: lost, HoldersStopped: true})
-				highest = nextToken(t, c.Node(id).Coordinator())
-			}
-			first := c.Node(3).Status().ClusterID
+	synctest.Test(t, func(t *testing.T) {
+		c := newRecoveryCluster(t)
+		c.AddNode()
+		c.AddNode()
+		c.Node(3).Restart() // with seeds that list the spares
+		client := c.AddClient()
+		nextToken(t, client.Coordinator())
+		separate(c, c.Nodes()[2:], []*harness.Node{c.Node(1), c.Node(2), client})
+		harness.Recover(t, c.Node(3).Coordinator(), admin.RecoveryOptions{Stopped: []string{c.Node(1).Address(), c.Node(2).Address()}})
+		highest := nextToken(t, c.Node(3).Coordinator())
 
-			c.Heal()
-			time.Sleep(time.Minute)
-			for _, n := range append(c.Nodes(), client) {
-				require.Equal(t, first, n.Status().ClusterID, "node %d", n.ID())
-			}
-			require.Greater(t, nextToken(t, c.Node(3).Coordinator()), highest)
-			requireVoters(t, client.Coordinator(), 1, 2, 3)
-		})
+		c.Heal()
+		time.Sleep(time.Minute)
+		for _, n := range append(c.Nodes(), client) {
+			require.EqualValues(t, 1, n.Status().Generation, "node %d", n.ID())
+		}
+		require.Greater(t, nextToken(t, client.Coordinator()), highest)
+	})
+}
+
+// separate drops all traffic between two sets of nodes.
+func separate(c *harness.Cluster, left, right []*harness.Node) {
+	for _, a := range left {
+		for _, b := range right {
+			c.Network.BlackHole(a.Address(), b.Address())
+			c.Network.BlackHole(b.Address(), a.Address())
+		}
 	}
+}
+
+func TestRecovery_StrayMemberLeavesClusterAlone(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newRecoveryCluster(t)
+		client := c.AddClient()
+		lease := client.Acquire(t, "key")
+		id := client.Status().ClusterID
+		stray := c.Node(3)
+		stray.Wipe()
+		stray.Restart(func(cfg *member.Config) { cfg.Size, cfg.Seeds = 1, []string{stray.Address()} })
+		require.NoError(t, stray.Coordinator().WaitReady(harness.Context(t)))
+		harness.Recover(t, stray.Coordinator(), replace)
+		c.Node(2).Restart() // so that the client looks for other members
+
+		time.Sleep(catalog.RetireAfter + time.Minute/2)
+		harness.RequireHeld(t, lease)
+		for _, n := range []*harness.Node{c.Node(1), c.Node(2), client} {
+			require.Equal(t, id, n.Status().ClusterID, "node %d", n.ID())
+		}
+	})
 }
 
 // The application's files have the names of those in a store.
@@ -326,12 +314,13 @@ func TestRecovery_LeavesApplicationFiles(t *testing.T) {
 		files := fstest.MapFS{"raft/log": {}, "identity.json": {}}
 		require.NoError(t, os.CopyFS(dir, files))
 		c := harness.New(t, 3, locktest.WithConfig(func(node int, cfg *member.Config) {
+			cfg.MaxTTL = harness.TTL
 			if node == 1 {
 				cfg.Dir = dir
 			}
 		}))
 		old := forge.Store(dir)
-		harness.Recover(t, c.Node(1).Coordinator(), admin.RecoveryOptions{Force: true, HoldersStopped: true})
+		harness.Recover(t, c.Node(1).Coordinator(), replace)
 		require.NoError(t, c.Node(1).WaitVoter(harness.Context(t)))
 		synctest.Wait()
 		require.NoDirExists(t, old)
@@ -341,23 +330,26 @@ func TestRecovery_LeavesApplicationFiles(t *testing.T) {
 	})
 }
 
-func TestRecovery_TwoOperators(t *testing.T) {
-	testutil.Integration(t)
+func TestRecovery_OutdatedPlan(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newRecoveryCluster(t)
-		var plans [2]*admin.RecoveryPlan
-		var errs [2]error
-		for i := range plans {
-			plans[i], errs[i] = admin.PlanRecovery(harness.Context(t), c.AddClient().Coordinator(), admin.RecoveryOptions{Groups: i + 2, HoldersStopped: true})
-			require.NoError(t, errs[i])
-		}
-		harness.Parallel(len(plans), func(i int) { errs[i] = plans[i].Execute(harness.Context(t), nil) })
-		winner := slices.Index(errs[:], nil)
-		require.NotEqual(t, -1, winner, "%v", errs)
-		require.ErrorIs(t, errs[1-winner], admin.ErrConflict)
-		nextToken(t, c.Node(1).Coordinator())
-		require.Len(t, c.Node(1).Status().Groups, plans[winner].Groups)
+		c.AddNode()
+		operator := c.AddNode().Coordinator()
+		c.Node(1).Restart() // with seeds that list the spares
+		c.Node(2).Kill()
+		c.Node(3).Kill()
+		time.Sleep(harness.TTL)
+		plan, err := admin.PlanRecovery(harness.Context(t), operator, admin.RecoveryOptions{Stopped: []string{c.Node(2).Address(), c.Node(3).Address()}})
+		require.NoError(t, err)
+		c.Node(2).Restart()
+		require.ErrorIs(t, plan.Execute(harness.Context(t), nil), admin.ErrUnsafeChange, "the cluster has healed")
+
+		c.Node(2).Kill()
+		require.NoError(t, plan.Execute(harness.Context(t), nil))
+		lease := c.Node(1).Acquire(t, "key")
+		require.NoError(t, plan.Execute(harness.Context(t), nil))
+		harness.RequireRenewal(t, lease, harness.TTL)
 	})
 }
 

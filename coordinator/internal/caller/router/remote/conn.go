@@ -94,6 +94,8 @@ func Dial(ctx context.Context, endpoint *transport.Endpoint, address string, sec
 		err = catalog.ErrPermissionDenied.Errorf("%s", w.Error)
 	case w.OverQuota:
 		err = fmt.Errorf("%w: %s", protocol.ErrOverQuota, w.Error)
+	case w.Outage:
+		err = protocol.OutageError(w.Error)
 	case w.Error != "":
 		err = errors.New(w.Error)
 	case !w.Cluster.Valid():

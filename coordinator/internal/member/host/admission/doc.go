@@ -5,11 +5,11 @@
 //
 // A node has a stream to every member. It exchanges a catalog.Report with the peer
 // when either side changes, on demand, and periodically. The side with the newer
-// catalog passes it on, and catalog.Catalog.Trusts decides whether it is used. For the catalog of
-// another cluster, catalog.Catalog.Yields decides. Any node with a member's certificate can take part.
+// catalog passes it on, and catalog.Catalog.Trusts decides whether it is used.
+// Any node with a member's certificate can take part.
 //
-// A spare has streams to the members, but they only check that they can dial it. A node gets its first
-// catalog from its seeds; see seeds.go.
+// A spare has streams to the members, but they only check that they can dial it. A node finds its cluster, and leaves
+// one that is lost, by asking its seeds; see seeds.go.
 //
 // # Admission
 //

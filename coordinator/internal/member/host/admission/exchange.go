@@ -1,7 +1,6 @@
 package admission
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -62,10 +61,6 @@ type message struct {
 	Peers []recordedStart `cbor:"8,keyasint,omitzero"`
 	// DialError is set in a response if Gate.dialBack has failed.
 	DialError string `cbor:"9,keyasint,omitzero"`
-
-	// These fields are set only in the seeds service, by a node without a catalog; see Gate.answerTo.
-	Known    []string `cbor:"10,keyasint,omitzero"`
-	Promised bool     `cbor:"11,keyasint,omitzero"`
 }
 
 // sender describes the process that has sent m.
@@ -349,7 +344,7 @@ func (g *Gate) Publish(self catalog.Report) {
 			g.wg.Go(func() { g.checkPreviousAddress(m.Address) })
 		}
 	}
-	if !g.published && len(g.cfg.Seeds) > 0 {
+	if !g.published && len(g.cfg.Seeds.names) > 0 {
 		g.wg.Go(g.watchSeeds)
 	}
 	g.published = true
@@ -388,11 +383,6 @@ func (g *Gate) wantedPeers() map[catalog.NodeID]string {
 	addresses := map[catalog.NodeID]string{}
 	if s.Catalog != nil {
 		for _, m := range s.Catalog.Members {
-			addresses[m.ID] = m.Address
-		}
-	}
-	if s.Recovery != nil {
-		for _, m := range s.Recovery.Members {
 			addresses[m.ID] = m.Address
 		}
 	}
@@ -740,9 +730,6 @@ func (g *Gate) handleResponse(p *peer, address string, m message) error {
 	}
 	g.mu.Unlock()
 	g.offerCatalog(p.node, m)
-	if g.isExpectedAt(p.node, address) && g.yields(m) {
-		g.cfg.OnYield(m.Catalog)
-	}
 	report := g.trustedReport(p.node, m)
 	if r := checkCluster(self, m.Report); r != nil {
 		g.record(p, peerForeign, p.address, report, about(node, address, r))
@@ -756,12 +743,8 @@ func (g *Gate) handleResponse(p *peer, address string, m message) error {
 
 // checkCluster rejects a peer that cannot be in the same cluster as this node.
 func checkCluster(ours, theirs catalog.Report) *transport.RejectedError {
-	switch {
-	case ours.Cluster != 0 && theirs.Cluster != 0 && ours.Cluster != theirs.Cluster:
+	if ours.Cluster != 0 && theirs.Cluster != 0 && ours.Cluster != theirs.Cluster {
 		return reject(transport.CodeCluster, "cluster ID is %v (generation %d) here and %v (generation %d) there", ours.Cluster, ours.Generation, theirs.Cluster, theirs.Generation)
-	case ours.Cluster != 0 && ours.Generation < theirs.Generation, theirs.Cluster != 0 && theirs.Generation < ours.Generation:
-		return reject(transport.CodeCluster, "Generation is %d here and %d there, and the node with the lower one is still in cluster %v",
-			ours.Generation, theirs.Generation, cmp.Or(ours.Cluster, theirs.Cluster))
 	}
 	return nil
 }
@@ -946,8 +929,8 @@ func (g *Gate) Peers() (all []protocol.Peer) {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	s := g.cfg.Identity.State()
-	if s.Catalog == nil && s.Recovery == nil {
-		all = slices.Clone(g.seeds.unanswered)
+	if s.Catalog == nil {
+		all = slices.Clone(g.found.unanswered)
 	}
 	for _, node := range slices.Sorted(maps.Keys(g.peers)) {
 		p := g.peers[node]

@@ -21,8 +21,10 @@ import (
 // Config configures a Gate. All fields are required. Its functions must not block for long.
 type Config struct {
 	Identity *datadir.Identity
-	// Seeds are the host:port addresses at which the node looks for other processes.
-	Seeds []string
+	// Seeds are where the node looks for other processes.
+	Seeds *Seeds
+	// Bootstrap is the configuration with which the node would start a cluster.
+	Bootstrap catalog.Bootstrap
 	// Address is this node's own address.
 	Address *Address
 	// Endpoint dials the peers. It may be nil if the node never has any.
@@ -35,8 +37,8 @@ type Config struct {
 
 	// OnCatalog receives the catalog of a trusted peer, which may be old or from another cluster.
 	OnCatalog func(*catalog.Catalog)
-	// OnYield receives the catalog of another cluster, for which the node must leave its own.
-	OnYield func(*catalog.Catalog)
+	// OnRetire receives a decision to retire the store. It must stop the Gate.
+	OnRetire func(catalog.Decision)
 	// Offered returns the best catalog that OnCatalog has received, or nil.
 	Offered func() *catalog.Catalog
 	// OnChange is called when a peer's report or address changes.
@@ -74,7 +76,7 @@ type Gate struct {
 	hadQuorum time.Time // when this node last had a quorum, or else started; see quorumLost
 	// applicants holds the last request of each node that has a stream to this one. The spares are among them.
 	applicants map[catalog.NodeID]applicant
-	seeds      seedState
+	found      findings
 
 	receiving sync.RWMutex                                                       // held while raft handles a frame
 	raft      func(stream *transport.Stream, service string, frame []byte) error // nil while Raft is not running
@@ -92,8 +94,8 @@ func New(cfg Config, self catalog.Report) *Gate {
 	g := &Gate{cfg: cfg, node: cfg.Identity.State().Node, self: self, peers: map[catalog.NodeID]*peer{}}
 	g.hadQuorum = time.Now()
 	g.applicants = map[catalog.NodeID]applicant{}
-	for _, seed := range cfg.Seeds {
-		g.seeds.unanswered = append(g.seeds.unanswered, protocol.Peer{Address: seed})
+	for _, seed := range cfg.Seeds.names {
+		g.found.unanswered = append(g.found.unanswered, protocol.Peer{Address: seed})
 	}
 	g.logLimit = rate.NewLimiter(rate.Every(unreachableLogDelay), 1)
 	g.ctx, g.cancel = context.WithCancel(context.Background())

@@ -53,15 +53,17 @@ func withCluster(t *testing.T, test func(*testing.T, *cluster)) {
 	synctest.Test(t, func(t *testing.T) {
 		cl := &cluster{t: t, network: memnet.New(1), dirs: map[catalog.NodeID]string{}}
 		b := catalog.Bootstrap{Groups: 1, Settings: catalog.Settings{Size: 3, MaxTTL: time.Minute}}
-		reports := catalog.Reports{}
+		var round catalog.Round
 		for _, node := range []catalog.NodeID{1, 2, 3} {
 			id, err := datadir.Options{}.Open(t.TempDir(), "test", node)
 			require.NoError(t, err)
 			require.NoError(t, id.Close())
-			cl.dirs[node], reports[node] = id.Dir, catalog.Report{Address: address(node), Store: id.State().Store, Bootstrap: &b}
+			cl.dirs[node] = id.Dir
+			report := catalog.Report{Address: address(node), Store: id.State().Store}
+			round.Answers = append(round.Answers, catalog.Answer{Node: node, Report: report, Config: b})
 		}
 		var err error
-		cl.catalog, err = b.ProposeAmong(reports, 1, time.Unix(0, 0))
+		cl.catalog, err = round.Propose(1)
 		require.NoError(t, err)
 		test(t, cl)
 	})
@@ -122,10 +124,11 @@ func (cl *cluster) startAdvertising(id catalog.NodeID, dir, at, advertised strin
 		Clocks:        tokenclock.New(time.Now),
 		Identity:      n.id,
 		Address:       NewAddress(advertised, at),
-		Seeds:         cl.seeds,
+		Seeds:         NewSeeds(cl.seeds),
+		Bootstrap:     catalog.Bootstrap{Settings: c.Settings, Groups: len(c.Groups)},
 		Endpoint:      endpoint,
 		RetryInterval: time.Second / 4, ExchangeInterval: exchangeInterval,
-		OnCatalog: n.offered.Store, OnYield: n.offered.Store, Offered: n.offered.Load,
+		OnCatalog: n.offered.Store, OnRetire: func(d catalog.Decision) { n.offered.Store(d.Join) }, Offered: n.offered.Load,
 		OnChange: func() {}, OnRejected: n.rejected.Store,
 		OnDown:  func(peer catalog.NodeID, closed time.Time) { n.down.Store(peer, closed) },
 		Explain: func(r *transport.RejectedError) error { return r },

@@ -5,365 +5,411 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
-	"net"
+	"maps"
 	"slices"
 	"sync"
 	"time"
 
-	"github.com/fxamacker/cbor/v2"
-
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/seeds"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/transport"
 )
 
-// This file asks the processes at Config.Seeds what they know. That finds the cluster or bootstraps it (see
-// catalog/seeds.go), finds members that have all moved or been replaced, and finds a second cluster with the
-// same name. A stream of the seeds service has a question in its handshake, and carries one message.
+// This file asks and answers in rounds, and carries out what package catalog decides from them; see
+// catalog.Round. Rounds also find members that have all moved or been replaced.
 
 const (
-	// seedBatch is the number of addresses that a node asks at once.
-	seedBatch = 8
-	// maxSeedAddresses limits the addresses in a bootstrap.
-	maxSeedAddresses = 1024
-	// seedTimeout limits one question, including the dial.
-	seedTimeout = 10 * time.Second
-	// maxPromise limits question.PromiseFor.
-	maxPromise = catalog.PromiseElections * protocol.MaxElectionTimeout
+	// maxRoundInterval limits the time between the rounds of a small cluster, whatever its election timeout.
+	maxRoundInterval = time.Second
+	// addressesPerInterval stretches that time in a large cluster, where n processes ask n² questions.
+	addressesPerInterval = 16
+	// outageLogDelay is how long an outage lasts before it is logged, which spares members that start together.
+	// It also limits the questions of the first round, so that the log can name the silent addresses by then.
+	outageLogDelay = 3 * time.Second
+	// firstLookupDelay is how long an answer waits for the process's first lookup, without which the round is incomplete.
+	firstLookupDelay = 250 * time.Millisecond
+	// warningInterval is how often a lasting outage or a second cluster is logged.
+	warningInterval = 30 * time.Second
 )
 
 var errAskingSeeds = errors.New("waiting for answers from the seeds")
 
-// question is the handshake data of a stream of the seeds service.
-type question struct {
-	// PromiseTo is the address of the sender if that asks for a catalog.Promise, and otherwise empty.
-	PromiseTo string `cbor:"1,keyasint,omitzero"`
-	// PromiseFor is the time within which the sender will decide.
-	PromiseFor time.Duration `cbor:"2,keyasint,omitzero"`
+// Seeds holds what a process has learned from its seeds. It outlasts a Gate: a process that has just retired
+// must not forget its promise, or make the rounds of others incomplete for lack of a lookup. It is safe for
+// concurrent use.
+type Seeds struct {
+	names    []string
+	lookedUp chan struct{} // closed by the first call of setLookup
+
+	mu      sync.Mutex
+	lookup  catalog.Lookup // the latest
+	promise catalog.Promise
 }
 
-// answer is the result of a question.
-type answer struct {
-	message
-	node catalog.NodeID
-	err  error
+// NewSeeds returns the state for the given host:port addresses.
+func NewSeeds(names []string) *Seeds {
+	return &Seeds{names: names, lookedUp: make(chan struct{}), lookup: catalog.Lookup{Failed: names}}
 }
 
-// seedState is what a node has learned from its seeds. Gate.mu guards it.
-type seedState struct {
-	addresses  []string // of the last successful lookup of all seeds; nil before that
-	promise    catalog.Promise
+func (s *Seeds) setLookup(l catalog.Lookup) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.lookup = l
+	if !wait.IsClosed(s.lookedUp) {
+		close(s.lookedUp)
+	}
+}
+
+// leadTo reports whether address is a seed, or is in the latest lookup.
+func (s *Seeds) leadTo(address string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Contains(s.names, address) || slices.Contains(s.lookup.Addresses, address)
+}
+
+// expirePromise calls catalog.Promise.Expire.
+func (s *Seeds) expirePromise(asked time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.promise.Expire(asked)
+}
+
+// findings is what the rounds have to tell an operator. Gate.mu guards it.
+type findings struct {
 	problem    error           // why the last attempt to bootstrap has failed
-	unanswered []protocol.Peer // in that attempt; before the first has ended, all seeds
+	outage     string          // see catalog.Decider.Outage
+	unanswered []protocol.Peer // in the last round; before the first has ended, all seeds
+
+	otherCluster string    // describes another cluster of this name
+	otherLogged  time.Time // when that was last logged
 }
 
-// known returns the addresses that must take part in any bootstrap that includes this node. That of the
-// promised proposer comes first.
-func (s seedState) known() []string {
-	if s.promise.Proposer == 0 {
-		return s.addresses
+// SeedsClient returns a client whose rounds start with this node.
+func (g *Gate) SeedsClient() seeds.Client {
+	client := seeds.Client{
+		Seeds:    g.cfg.Seeds.names,
+		Local:    func(q seeds.Question) catalog.Answer { return g.answer(transport.Identity{Node: uint64(g.node)}, q) },
+		OnLookup: g.cfg.Seeds.setLookup,
+		OnAnswer: g.observeAnswer,
 	}
-	return slices.Concat([]string{s.promise.Address}, s.addresses)
+	if len(client.Seeds) > 0 {
+		client.Endpoint = g.cfg.Endpoint
+	}
+	return client
 }
 
-// ServeSeeds answers a question.
+// ServeSeeds answers a question of a node or an admin. It does so even after the Gate has stopped.
 func (g *Gate) ServeSeeds(request *transport.Request) {
-	var q question
-	err := wire.DecodeUTF8(request.Data, &q)
-	if err == nil && q.PromiseTo != "" {
-		_, err = hostport.ParsePeer(q.PromiseTo)
-	}
-	if err != nil || q.PromiseFor > maxPromise {
+	q, err := seeds.DecodeQuestion(request.Data)
+	if err != nil {
 		request.Reject(transport.CodeHandshake, "malformed question")
-		return
-	}
-	if g.ctx.Err() != nil {
-		request.Reject(protocol.CodeFailed, "the node has stopped")
 		return
 	}
 	stream, err := request.Accept(nil)
 	if err != nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(g.ctx, seedTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), seeds.Timeout)
 	defer cancel()
 	stream.CloseOnDone(ctx)
 	g.observeStream(stream)
-	if g.send(stream, g.answerTo(catalog.NodeID(request.Peer.Node), q)) == nil {
+	g.observeCluster(q.Cluster, q.From)
+	wait.For(ctx, g.cfg.Seeds.lookedUp, firstLookupDelay)
+	if stream.Send(seeds.Encode(g.answer(request.Peer, q))) == nil {
 		_, _ = stream.Receive(0, nil) // closing first could discard the answer
 	}
 }
 
-// answerTo returns the answer to a node's question, without this node's report.
-func (g *Gate) answerTo(node catalog.NodeID, q question) message {
-	g.mu.Lock()
-	defer g.mu.Unlock()
+// describe returns this node's answer, without the fields that come from Seeds.
+func (g *Gate) describe() catalog.Answer {
+	id := g.cfg.Identity
+	s := id.State()
+	a := catalog.Answer{Node: g.node, Incarnation: id.Incarnation, BootID: id.BootID, Config: g.cfg.Bootstrap, Counter: s.Counter}
+	a.Report = g.Reports()[g.node]
+	a.Report.Address = g.cfg.Address.String() // it may be newer than the report
+	if g.ctx.Err() != nil {
+		a.Report.Failed = true
+		a.Report.Replicas = nil
+		a.Report.Connected = nil
+	}
 	// A catalog that is not stored yet counts, because the disk may take longer than a promise lasts.
-	if c := cmp.Or(g.cfg.Identity.State().Catalog, g.cfg.Offered()); c != nil {
-		return message{Catalog: c}
+	a.Catalog = cmp.Or(s.Catalog, g.cfg.Offered())
+	if a.Catalog == nil {
+		a.Retired = s.Retired
+		a.Rejoin = s.Rejoin
 	}
-	m := message{Known: g.seeds.known()}
-	// Until its own lookup has succeeded, this node cannot name the addresses that the proposer may lack.
-	if q.PromiseTo != "" && g.seeds.addresses != nil {
-		m.Promised = g.seeds.promise.Grant(catalog.Promise{Proposer: node, Address: q.PromiseTo, Until: time.Now().Add(q.PromiseFor)})
-	}
-	return m
+	return a
 }
 
-// BootstrapProblem says why a node with seeds has no catalog yet.
+// answer acts on a question, and returns this node's answer.
+func (g *Gate) answer(from transport.Identity, q seeds.Question) catalog.Answer {
+	a := g.describe()
+	if q.Order != nil {
+		g.carryOut(q.Order.Decide(a), "by", from.String())
+	}
+	s := g.cfg.Seeds
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	a.Lookup = s.lookup
+	if a.Catalog != nil {
+		s.promise = catalog.Promise{} // it is kept, and its address must not be listed at a later recovery
+		return a
+	}
+	if q.PromiseFor > 0 && from.Node != 0 {
+		a.Promised = s.promise.Grant(catalog.Promise{Proposer: catalog.NodeID(from.Node), Address: q.From, Until: time.Now().Add(q.PromiseFor)})
+	}
+	// The proposer may have succeeded, so any bootstrap that includes this node must ask it.
+	if s.promise.Proposer != 0 {
+		a.Lookup.Addresses = append(slices.Clone(a.Lookup.Addresses), s.promise.Address)
+	}
+	return a
+}
+
+// carryOut passes a decision to the host. attrs are added to its log record.
+func (g *Gate) carryOut(d catalog.Decision, attrs ...any) {
+	switch {
+	case g.ctx.Err() != nil:
+	case d.Retire != "":
+		g.cfg.Logger.With(attrs...).Warn("retiring the store", "cluster_id", g.Reports()[g.node].Cluster.String(), "cause", string(d.Retire))
+		g.cfg.OnRetire(d)
+	case d.Join != nil:
+		g.cfg.OnCatalog(d.Join)
+	}
+}
+
+// watchSeeds makes rounds for as long as they are needed, until the Gate stops.
+func (g *Gate) watchSeeds() {
+	var (
+		current  *series   // nil while no round is needed
+		lookedUp time.Time // when the seeds were last checked for unknown processes
+		electing bool      // a group could not commit at the previous check
+	)
+	for g.ctx.Err() == nil {
+		began := time.Now()
+		interval := min(pollRetries*g.cfg.RetryInterval, maxRoundInterval)
+		c := g.cfg.Identity.State().Catalog
+		reports := g.Reports()
+		// A normal election ends before the next check, and should not make all processes dial each other.
+		wasElecting := electing
+		electing = c != nil && !c.CanCommitAll(reports)
+		needed := !c.HasQuorum(reports) || electing && wasElecting || current != nil && current.decider.Pending() || g.hasForeignPeer()
+		if !needed {
+			current = nil
+			g.setFindings(catalog.Round{}, "", nil)
+		}
+		if !needed && time.Since(lookedUp) >= g.cfg.ExchangeInterval {
+			lookedUp = began
+			lookup, _ := g.SeedsClient().Lookup(g.ctx) // a spare needs the result only for its answers
+			needed = !c.IsSpare(g.node) && slices.ContainsFunc(lookup.Addresses, g.isUnknown)
+		}
+		if needed {
+			current = cmp.Or(current, &series{})
+			round := g.makeRound(current)
+			intervals := 1 + len(round.Lookup.Addresses)/addressesPerInterval
+			interval = min(time.Duration(intervals)*interval, g.cfg.ExchangeInterval)
+		}
+		wait.Sleep(g.ctx, interval-time.Since(began))
+	}
+}
+
+// A series is the state of consecutive rounds.
+type series struct {
+	decider  catalog.Decider
+	began    time.Time // zero before the first round
+	logged   string    // the outage that was last logged, without its progress
+	loggedAt time.Time
+}
+
+// makeRound makes the next round of s, and acts on it.
+func (g *Gate) makeRound(s *series) catalog.Round {
+	client := g.SeedsClient()
+	if s.began.IsZero() {
+		s.began = time.Now()
+		client.Timeout = outageLogDelay
+	}
+	q := seeds.Question{From: g.cfg.Address.String()}
+	if c := g.cfg.Identity.State().Catalog; c.HasQuorum(g.Reports()) && q.From != "" {
+		q.Cluster = c.ID
+	}
+	round := client.Round(g.ctx, q)
+	self := g.describe()
+	decision := s.decider.Decide(round, self)
+	g.carryOut(decision)
+	if g.ctx.Err() != nil {
+		return round
+	}
+	var problem error
+	if self.Catalog == nil && decision.Join == nil {
+		g.cfg.Seeds.expirePromise(round.Began)
+		problem = g.bootstrap(round, self.Report)
+	}
+
+	outage := s.decider.Outage(round)
+	g.setFindings(round, outage, problem)
+	state := new(catalog.Decider).Outage(round)
+	due := state != s.logged || time.Since(s.loggedAt) >= warningInterval
+	if outage != "" && due && time.Since(s.began) >= outageLogDelay {
+		s.logged = state
+		s.loggedAt = time.Now()
+		g.cfg.Logger.Warn("the cluster cannot grant locks", "cause", outage)
+	}
+	return round
+}
+
+// bootstrap starts a cluster if round allows it and every process then promises. It passes the catalog to
+// Config.OnCatalog, or else returns what it waits for.
+func (g *Gate) bootstrap(round catalog.Round, self catalog.Report) error {
+	if _, err := round.Propose(g.node); err != nil {
+		return err
+	}
+	// The promises must last for another round like the first, which can be slow if it has many addresses.
+	limit := min(catalog.PromiseElections*self.ElectionTimeout+2*round.Ended.Sub(round.Began), seeds.MaxPromise)
+	q := seeds.Question{From: self.Address, PromiseFor: limit}
+	client := g.SeedsClient()
+	if !client.Local(q).Promised {
+		return errors.New("waiting for another process to bootstrap the cluster")
+	}
+	round = client.Round(g.ctx, q)
+	c, err := round.Propose(g.node)
+	if err := cmp.Or(err, round.CheckPromises()); err != nil {
+		return err
+	}
+	if time.Since(round.Began) >= limit || g.cfg.Offered() != nil || g.ctx.Err() != nil {
+		return errAskingSeeds
+	}
+	g.cfg.Logger.Info("bootstrapping a cluster", "cluster_id", c.ID.String(), "generation", c.Generation, "processes", len(round.Processes()))
+	g.cfg.OnCatalog(c)
+	return nil
+}
+
+// setFindings stores the results of a round.
+func (g *Gate) setFindings(round catalog.Round, outage string, problem error) {
+	silent := round.Silent()
+	var unanswered []protocol.Peer
+	for _, address := range slices.Sorted(maps.Keys(round.Errors)) {
+		err := round.Errors[address]
+		var rejected *transport.RejectedError
+		if errors.As(err, &rejected) {
+			err = g.cfg.Explain(rejected)
+		}
+		if slices.Contains(silent, address) {
+			unanswered = append(unanswered, protocol.Peer{Address: address, Err: err})
+		}
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if fmt.Sprint(problem) != fmt.Sprint(g.found.problem) {
+		g.cfg.OnChange()
+	}
+	g.found.problem = problem
+	g.found.outage = outage
+	g.found.unanswered = unanswered
+}
+
+// BootstrapProblem says why a node has no catalog yet.
 func (g *Gate) BootstrapProblem() error {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
-	return cmp.Or(g.seeds.problem, errAskingSeeds)
+	return cmp.Or(g.found.problem, errAskingSeeds)
 }
 
-// watchSeeds asks the seeds until the Gate stops. With a quorum, only a member does, and rarely.
-func (g *Gate) watchSeeds() {
-	var asked time.Time
-	for g.ctx.Err() == nil {
-		s := g.cfg.Identity.State()
-		switch {
-		case s.Catalog == nil && s.Recovery == nil:
-			err := g.bootstrap()
-			g.mu.Lock()
-			if fmt.Sprint(err) != fmt.Sprint(g.seeds.problem) {
-				g.cfg.OnChange()
-			}
-			g.seeds.problem = err
-			g.mu.Unlock()
-		case !s.Catalog.HasQuorum(g.Reports()), s.Admitted() && time.Since(asked) >= g.cfg.ExchangeInterval:
-			asked = time.Now()
-			addresses, _ := g.lookUpSeeds() // the seeds that resolve may be enough
-			addresses = slices.DeleteFunc(addresses, g.isConnectedTo)
-			g.askBatch(addresses[:min(len(addresses), seedBatch)], question{})
-		}
-		wait.Sleep(g.ctx, pollRetries*g.cfg.RetryInterval)
+// Outage returns the result of catalog.Decider.Outage for the last round, unless that is known to be outdated.
+func (g *Gate) Outage() string {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	if g.found.outage == "" || g.ctx.Err() != nil || g.cfg.Identity.State().Catalog.CanCommitAll(g.reportsLocked()) {
+		return ""
 	}
+	return g.found.outage
 }
 
-// isConnectedTo reports whether address is that of a responding peer, or of a spare of this cluster.
-func (g *Gate) isConnectedTo(address string) bool {
+// Warnings returns a warning if this node has recently been in contact with another cluster of its name.
+func (g *Gate) Warnings() []string {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	if time.Since(g.found.otherLogged) >= 2*warningInterval {
+		return nil
+	}
+	return []string{g.found.otherCluster}
+}
+
+// observeCluster warns if the process at address has a quorum in another cluster than this node's. id is 0
+// if it has none.
+func (g *Gate) observeCluster(id catalog.ClusterID, address string) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if id == 0 || g.self.Cluster == 0 || id == g.self.Cluster || time.Since(g.found.otherLogged) < warningInterval {
+		return
+	}
+	g.found.otherLogged = time.Now()
+	g.found.otherCluster = fmt.Sprintf("another cluster of this name, %v, runs at %s, so a key can have two holders: "+
+		"if this lasts, make the seeds of both list all processes, or stop one of them", id, address)
+	g.cfg.Logger.Warn("found another cluster of this name", "cause", g.found.otherCluster)
+}
+
+// hasForeignPeer reports whether a member's node responds from another cluster.
+func (g *Gate) hasForeignPeer() bool {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	for _, p := range g.peers {
-		if p.inCluster() && p.address == address {
-			return true
-		}
-	}
-	for _, a := range g.applicants {
-		if a.report.Address == address && a.report.Cluster == g.self.Cluster {
+		if p.state == peerForeign {
 			return true
 		}
 	}
 	return false
 }
 
-// lookUpSeeds returns the addresses of the seeds in random order. If a lookup fails, it also returns an error.
-func (g *Gate) lookUpSeeds() ([]string, error) {
-	found := make([][]string, len(g.cfg.Seeds))
-	failures := make([]error, len(g.cfg.Seeds))
-	var lookups sync.WaitGroup
-	for i, seed := range g.cfg.Seeds {
-		lookups.Go(func() {
-			name, port, _ := net.SplitHostPort(seed) // validated by Open
-			hosts, err := g.cfg.Endpoint.LookupHost(g.ctx, name)
-			if err != nil {
-				failures[i] = fmt.Errorf("cannot resolve the seed %s: %w; check Seeds", seed, err)
-			}
-			for _, host := range hosts {
-				found[i] = append(found[i], net.JoinHostPort(host, port))
-			}
-		})
-	}
-	lookups.Wait()
-	addresses := slices.Concat(found...)
-	rand.Shuffle(len(addresses), func(i, j int) { addresses[i], addresses[j] = addresses[j], addresses[i] })
-	failure := cmp.Or(failures...)
-	if failure == nil {
-		g.mu.Lock()
-		g.seeds.addresses = slices.Clone(addresses)
-		g.mu.Unlock()
-	}
-	return addresses, failure
-}
-
-// bootstrap makes one attempt to find or start a cluster. It passes the catalog to Config.OnCatalog, or else
-// returns what it waits for.
-func (g *Gate) bootstrap() error {
-	addresses, lookupErr := g.lookUpSeeds()
-	g.mu.Lock()
-	addresses = slices.Concat(g.seeds.known(), addresses)
-	asked := time.Now()
-	g.mu.Unlock()
-
-	participants, err := g.askAll(addresses, question{})
-	if g.cfg.Offered() != nil {
-		return nil
-	}
-	g.mu.Lock()
-	g.seeds.promise.Expire(asked)
-	g.mu.Unlock()
-	if err := cmp.Or(lookupErr, err); err != nil {
-		return err
-	}
-	self := participants[g.node]
-	if self.Bootstrap == nil {
-		return errors.New("waiting to reach a member of a running cluster")
-	}
-	if _, err := self.Bootstrap.ProposeAmong(participants, g.node, time.Now()); err != nil {
-		return err
-	}
-
-	// The promises must last for another round like the first, which can be slow if it has many addresses.
-	limit := min(catalog.PromiseElections*self.ElectionTimeout+2*time.Since(asked), maxPromise)
-	q := question{PromiseTo: self.Address, PromiseFor: limit}
-	asked = time.Now()
-	if !g.answerTo(g.node, q).Promised {
-		return errors.New("waiting for another process to bootstrap the cluster")
-	}
-	participants, err = g.askAll(addresses, q)
-	if err != nil {
-		return err
-	}
-	c, err := self.Bootstrap.ProposeAmong(participants, g.node, time.Now())
-	if err != nil {
-		return err
-	}
-	if time.Since(asked) >= limit || g.cfg.Offered() != nil {
-		return errAskingSeeds
-	}
-	g.cfg.Logger.Info("bootstrapping a cluster", "cluster_id", c.ID.String(), "processes", len(participants))
-	g.cfg.OnCatalog(c)
-	return nil
-}
-
-// askAll asks at the given addresses, and at those that the answers name. It returns the reports of the
-// processes there and of this one. It fails unless all answer, and give the promise that q may ask for.
-//
-// askAll ends early once it has found a cluster, or a process with a lower ID. That one asks the rest, so
-// that n processes need far fewer than n² questions.
-func (g *Gate) askAll(addresses []string, q question) (participants catalog.Reports, failure error) {
-	var all []string
-	add := func(addresses []string) {
-		for _, address := range addresses {
-			if len(all) <= maxSeedAddresses && !slices.Contains(all, address) {
-				all = append(all, address)
-			}
+// isUnknown reports whether address is not known to be that of a member or a spare of this cluster.
+func (g *Gate) isUnknown(address string) bool {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	for _, p := range g.peers {
+		if p.address == address && p.report.Cluster == g.self.Cluster {
+			return false
 		}
 	}
-	add(addresses)
-	participants = catalog.Reports{}
-	var unanswered []protocol.Peer
-	var found *catalog.Catalog
-	done := false
-	for next := 0; next < len(all) && !done; {
-		batch := all[next:min(next+seedBatch, len(all))]
-		next += len(batch)
-		for i, a := range g.askBatch(batch, q) {
-			switch {
-			case errors.Is(a.err, transport.ErrUnreachable) && batch[i] == g.cfg.Address.String():
-				continue // behind NAT, a process may be unable to dial the address that it advertises
-			case a.err != nil:
-				unanswered = append(unanswered, protocol.Peer{Address: batch[i], Err: a.err})
-				continue
-			case a.Catalog.Bootstrapped():
-				found = a.Catalog
-			case q.PromiseTo != "" && !a.Promised:
-				failure = fmt.Errorf("the process at %s cannot resolve its seeds, or is helping another process to bootstrap", batch[i])
-			}
-			participants[a.node] = a.Report
-			add(a.Known)
-			done = done || a.Catalog == nil && a.node < g.node || g.cfg.Offered() != nil
+	for _, a := range g.applicants {
+		if a.report.Address == address && a.report.Cluster == g.self.Cluster {
+			return false
 		}
 	}
-	slices.SortFunc(unanswered, func(a, b protocol.Peer) int { return cmp.Compare(a.Address, b.Address) })
-	g.mu.Lock()
-	g.seeds.unanswered = unanswered
-	g.mu.Unlock()
-	// observeAnswer has taken any cluster that has a quorum. One without is only the second choice: it may be
-	// an old store that has returned after the cluster was rebuilt.
-	if found != nil {
-		if !done {
-			g.cfg.OnCatalog(found)
-		}
-		return nil, errAskingSeeds
-	}
-	if len(unanswered) > 0 {
-		first := unanswered[0]
-		failure = fmt.Errorf("a new cluster needs an answer from every address of the seeds, and lacks %d: %s: %w", len(unanswered), first.Address, first.Err)
-	}
-	if len(all) > maxSeedAddresses {
-		failure = fmt.Errorf("the seeds have more than %d addresses: start the cluster with fewer processes", maxSeedAddresses)
-	}
-	self := g.Reports()[g.node]
-	self.Address = g.cfg.Address.String()
-	participants[g.node] = self
-	return participants, failure
+	return address != g.self.Address
 }
 
-// askBatch asks at all addresses at once, and acts on each answer as soon as it arrives.
-func (g *Gate) askBatch(addresses []string, q question) []answer {
-	answers := make([]answer, len(addresses))
-	var asking sync.WaitGroup
-	for i, address := range addresses {
-		asking.Go(func() {
-			answers[i] = g.ask(address, q)
-			if answers[i].err == nil {
-				g.observeAnswer(address, answers[i])
-			}
-		})
-	}
-	asking.Wait()
-	return answers
-}
-
-func (g *Gate) ask(address string, q question) answer {
-	ctx, cancel := context.WithTimeout(g.ctx, seedTimeout)
-	defer cancel()
-	data, _ := cbor.Marshal(q) // every field can be encoded
-	stream, _, err := g.cfg.Endpoint.Dial(ctx, address, protocol.ServiceSeeds, data)
-	var rejected *transport.RejectedError
-	if errors.As(err, &rejected) {
-		err = g.cfg.Explain(rejected)
-	}
-	if err != nil {
-		return answer{err: err}
-	}
-	defer stream.Close()
-	stream.CloseOnDone(ctx)
+// observeAnswer checks an answer, and acts on the parts that need no other. A round can take seconds longer.
+func (g *Gate) observeAnswer(stream *transport.Stream, a catalog.Answer) error {
 	g.observeStream(stream)
-	a := answer{node: catalog.NodeID(stream.Peer().Node)}
-	a.message, a.err = g.receive(stream)
-	if a.err == nil && a.node == g.node && a.Start != g.cfg.Identity.Start {
-		a.err = errors.New("it runs from a copy of this node's data directory: give each process an empty one")
+	m := message{Start: datadir.Start{Incarnation: a.Incarnation, BootID: a.BootID}, Report: a.Report, Catalog: a.Catalog}
+	if err := m.check(); err != nil {
+		return err
 	}
-	return a
-}
-
-// observeAnswer acts on what the process at a seed's address has said.
-func (g *Gate) observeAnswer(address string, a answer) {
-	if a.node == g.node {
-		if g.cfg.Address.offer(address, reachedAddress) {
+	if a.Node == g.node && m.Start != g.cfg.Identity.Start {
+		return errors.New("it runs from a copy of this node's data directory: give each process an empty one")
+	}
+	if a.Node == g.node {
+		if g.cfg.Seeds.leadTo(a.At) && g.cfg.Address.offer(a.At, reachedAddress) {
 			g.cfg.OnChange()
 		}
-		return
+		return nil
+	}
+	if a.Report.Failed {
+		return nil // it may be a refused copy
 	}
 	g.mu.Lock()
-	if p := g.peers[a.node]; p != nil && !p.responds() {
+	if p := g.peers[a.Node]; p != nil && !p.responds() {
 		p.moveTo(a.Report.Address)
 	}
 	g.mu.Unlock()
 
-	switch c := g.cfg.Identity.State().Catalog; {
-	case g.yields(a.message):
-		g.cfg.OnYield(a.Catalog)
-	case !c.Bootstrapped() && a.Catalog.ReachesQuorum(a.Report):
-		g.cfg.OnCatalog(a.Catalog)
-	case c != nil:
-		g.offerCatalog(a.node, a.message)
+	g.offerCatalog(a.Node, m)
+	if a.Catalog.ReachesQuorum(a.Report) {
+		g.observeCluster(a.Catalog.ID, a.At)
+		if s := g.cfg.Identity.State(); s.Catalog == nil && s.Retired == nil {
+			g.cfg.OnCatalog(a.Catalog)
+		}
 	}
+	return nil
 }

@@ -6,6 +6,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/seeds"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -170,8 +171,9 @@ func (g *Gate) checkRecords(c candidate) *transport.RejectedError {
 // moved. Copies whose seeds lead only to each other may never contact a member that could tell them
 // so, and the copy of a sole member has no peer at all.
 func (g *Gate) checkPreviousAddress(address string) {
-	other := g.ask(address, question{})
-	if other.Report.Store == g.cfg.Identity.State().Store && other.Start != g.cfg.Identity.Start {
+	other, err := seeds.Client{Endpoint: g.cfg.Endpoint}.Ask(g.ctx, address, seeds.Question{})
+	running := err == nil && !other.Report.Failed
+	if running && other.Report.Store == g.cfg.Identity.State().Store && other.BootID != g.cfg.Identity.BootID {
 		rejected := duplicateError(g.node, address)
 		rejected.ByPeer = true
 		_ = about(uint64(g.node), address, rejected)

@@ -1,7 +1,6 @@
 package admission
 
 import (
-	"slices"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
@@ -25,14 +24,9 @@ func (g *Gate) offerCatalog(node catalog.NodeID, m message) {
 		return
 	}
 	s := g.cfg.Identity.State()
-	// During a recovery, this node has no catalog by which to judge the sender. If all members of the plan
-	// were replaced while it was down, it learns that from its seeds.
-	if _, planned := s.Recovery.Member(node); s.Recovery != nil && !planned {
-		return
-	}
 	// An empty node finds its cluster through its seeds, unless a bootstrap has just chosen it. A wrong catalog
 	// would keep it out of that cluster.
-	if s.Catalog == nil && s.Recovery == nil && !m.Catalog.Admits(s.Node, s.Store) {
+	if s.Catalog == nil && !m.Catalog.Admits(s.Node, s.Store) {
 		return
 	}
 	// The catalog must list its sender's store. A node that has discarded a copy keeps the copy's
@@ -46,10 +40,8 @@ func (g *Gate) offerCatalog(node catalog.NodeID, m message) {
 // isExpectedAt reports whether the seeds lead to address, or the catalog has it for node. Any other
 // address was advertised by a process that dialed in.
 func (g *Gate) isExpectedAt(node catalog.NodeID, address string) bool {
-	g.mu.RLock()
-	defer g.mu.RUnlock()
 	member, _ := g.cfg.Identity.State().Catalog.Member(node)
-	return address == member.Address || slices.Contains(g.cfg.Seeds, address) || slices.Contains(g.seeds.addresses, address)
+	return address == member.Address || g.cfg.Seeds.leadTo(address)
 }
 
 // isFirstContact reports whether address is where p is expected, and no admitted process of p has
@@ -85,11 +77,6 @@ func (g *Gate) withoutQuorum() time.Duration {
 		return 0
 	}
 	return time.Since(g.hadQuorum)
-}
-
-// yields reports whether this node must leave its cluster for that of m, the answer at an address that it has dialed.
-func (g *Gate) yields(m message) bool {
-	return m.Catalog != nil && g.cfg.Identity.State().Catalog.Yields(g.node, g.withoutQuorum(), m.Catalog, m.Report)
 }
 
 // trustedReport returns the part of m's report that this node may plan with. A process that is not

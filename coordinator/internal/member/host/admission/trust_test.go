@@ -87,6 +87,7 @@ func TestTrust_WaitsForFirstDials(t *testing.T) {
 func TestTrust_OtherClusterCountsOnlyAtExpectedAddress(t *testing.T) {
 	for at, yields := range map[string]bool{address(2): true, "elsewhere:1": false} {
 		withCluster(t, func(t *testing.T, cl *cluster) {
+			cl.seeds = []string{address(1)}
 			recovered := *cl
 			recovered.catalog = cl.recovered()
 			one := cl.start(1)
@@ -95,9 +96,7 @@ func TestTrust_OtherClusterCountsOnlyAtExpectedAddress(t *testing.T) {
 			require.Nil(t, one.offered.Load(), "the other cluster has no quorum")
 
 			report := two.Reports()[2]
-			for _, m := range recovered.catalog.Members {
-				report.Connected = append(report.Connected, m.Store)
-			}
+			report.Replicas = map[statemachine.GroupID]catalog.ReplicaReport{1: {ID: 2, Term: 1}}
 			two.Publish(report)
 			time.Sleep(time.Minute)
 			require.Equal(t, yields, one.offered.Load() != nil, at)
