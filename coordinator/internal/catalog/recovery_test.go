@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"testing"
@@ -104,6 +105,10 @@ func TestDecide_Loss(t *testing.T) {
 		"empty":                   {"joins 1", func(r *Round, _ *Catalog) { r.Answers[0] = emptyAnswer(6) }},
 		"retired":                 {stays, func(r *Round, _ *Catalog) { r.Answers[0].retire(nil) }},
 		"order":                   {"order after 0s", func(r *Round, c *Catalog) { r.Answers[1].retire(&Order{Clusters: []ClusterID{c.ID}}) }},
+		"refused connection": {stays, func(r *Round, _ *Catalog) {
+			r.Lookup.Addresses = append(r.Lookup.Addresses, address(2))
+			r.Errors = map[string]error{address(2): errors.New("connection refused")}
+		}},
 		"order for another cluster": {stays, func(r *Round, c *Catalog) {
 			r.Lookup.Addresses = append(r.Lookup.Addresses, address(2))
 			r.Answers[1].retire(&Order{Clusters: []ClusterID{c.ID + 1}, Stopped: []string{address(2)}})

@@ -76,3 +76,12 @@ func TestRecovery_RetiredMemberRejoinsWholeCluster(t *testing.T) {
 		require.Equal(t, old.Membership().ID, n.Membership().ID)
 	})
 }
+
+func TestRecovery_AsksUnlistedMembers(t *testing.T) {
+	withRunningCluster(t, func(t *testing.T, cl *cluster) {
+		cl.stop(1)
+		cl.peers = []nodeID{1}
+		cl.start(1)
+		require.Len(t, cl.nodes[1].SeedsClient().Round(t.Context(), seeds.Question{}).Processes(), 3)
+	})
+}

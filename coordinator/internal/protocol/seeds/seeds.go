@@ -161,6 +161,16 @@ func (c Client) Lookup(ctx context.Context) (l catalog.Lookup, errs map[string]e
 func (c Client) Round(ctx context.Context, q Question) catalog.Round {
 	round := catalog.Round{Began: time.Now()}
 	round.Lookup, round.Errors = c.Lookup(ctx)
+	return c.askAll(ctx, round, q)
+}
+
+// Repeat is like Round, but uses the lookup of a round that has just ended. A name server may take many seconds.
+func (c Client) Repeat(ctx context.Context, previous catalog.Round, q Question) catalog.Round {
+	return c.askAll(ctx, catalog.Round{Began: time.Now(), Lookup: previous.Lookup, Errors: map[string]error{}}, q)
+}
+
+// askAll finishes a round that has its lookup.
+func (c Client) askAll(ctx context.Context, round catalog.Round, q Question) catalog.Round {
 	list := worklist{listed: map[string]bool{}}
 	list.add(round.Lookup.Addresses, true)
 	var local catalog.Answer

@@ -272,7 +272,7 @@ func (g *Gate) bootstrap(round catalog.Round, self catalog.Report) error {
 	if !client.Local(q).Promised {
 		return errors.New("waiting for another process to bootstrap the cluster")
 	}
-	round = client.Round(g.ctx, q)
+	round = client.Repeat(g.ctx, round, q)
 	c, err := round.Propose(g.node)
 	if err := cmp.Or(err, round.CheckPromises()); err != nil {
 		return err
