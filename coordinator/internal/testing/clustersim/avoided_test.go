@@ -2,6 +2,7 @@ package clustersim
 
 import (
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -9,9 +10,9 @@ import (
 //
 // No fault produces these:
 //
-//   - A recovery while a fault lasts, such as behind a partition, and two recoveries at once.
+//   - A recovery by an operator while a fault lasts, such as behind a partition, and two of them at once.
 //   - A fault of the kind healthyCluster that begins while another lasts.
-//   - Any fault during a loss of acknowledged state, and a split history with spares or more than three members.
+//   - Any fault during run.loseData, and a split history with spares or more than three members.
 //   - A member whose storage has failed, and that nobody restarts.
 //   - A member that never catches up: every fault ends with its round.
 //   - A backup from before a loss of acknowledged state is restored after it.
@@ -19,7 +20,11 @@ import (
 //   - A fault of the admin client, which runs the membership changes and the recoveries.
 //   - A clone of a running process, a running copy of a spare, and concurrent workers with one request ID.
 //   - A crash or a new fault of a process that is already terminating.
-//   - A sole member that is terminated without its disk, and two concurrent calls of admin.Resize.
+//   - Two concurrent calls of admin.Resize.
+//   - On ephemeral storage: DNS records that are more than a minute old, a deleted node that still runs, and
+//     disks that return after a quorum has lost them. Automatic recovery assumes that these do not occur.
+//   - Processes keep different values of Config.Size after their cluster is lost. They would not bootstrap.
+//   - On persistent storage: bad releases, crash loops and slow drains.
 //
 // The faults could produce the histories below, but ask run.avoids first. The flag -allow lets them.
 
@@ -27,12 +32,10 @@ import (
 type avoidedHistory string
 
 const (
-	// Half of a group's voters may have lost their data. Repair needs a quorum, so the cluster waits
-	// for a recovery. Only the faults "recovery" and "lost majority" run one.
-	// If other faults have kept a terminated member from handing over, it restarts with its disk; see finishTermination.
+	// On persistent storage, half of a group's voters may have lost their data. The cluster then waits for
+	// an operator, and only the faults "recovery" and "lost majority" run the command. A terminated
+	// member keeps its volume if a quorum needs it. On ephemeral storage, this history is not avoided.
 	lostQuorum avoidedHistory = "lost-quorum"
-	// The membership changes, or another disk is lost, after the operator has chosen the options of a recovery.
-	changeBeforeRecovery avoidedHistory = "change-before-recovery"
 	// A member is restored from a backup before the others have replicated the entries that it had
 	// acknowledged. It can look as if it had only crashed, and a committed entry can be lost.
 	promptRestore avoidedHistory = "prompt-restore"
@@ -56,6 +59,7 @@ const (
 	// DNS fails before a process has resolved its peers once. It has no addresses to fall back on.
 	noFirstLookup avoidedHistory = "no-first-lookup"
 	// Acknowledged state is lost while a counter is ahead of a member's wall clock. Tokens can repeat.
+	// Ephemeral disks can be lost at any time, so there only one of several clocks jumps, and during no other fault.
 	lossWithCounterAhead avoidedHistory = "loss-with-counter-ahead"
 	// A client outlives a split history. It stops when it finds committed entries missing.
 	clientOutlivesSplit avoidedHistory = "client-outlives-split"
@@ -67,7 +71,7 @@ const (
 )
 
 var avoidedHistories = []avoidedHistory{
-	lostQuorum, changeBeforeRecovery, promptRestore, promptLogDamage, copyMeetsRestart,
+	lostQuorum, promptRestore, promptLogDamage, copyMeetsRestart,
 	soleMemberRestored, soleMemberCopied, soleMemberForgery, soleStorageFailure,
 	otherClusterFirst, noFirstLookup, disjointAnswers,
 	lossWithCounterAhead, clientOutlivesSplit, splitWithLaterTerm,
@@ -85,22 +89,18 @@ func (r *run) awaitReplication() {
 
 // avoidsFault reports whether a fault of kind k on n would lead to an avoided history.
 func (r *run) avoidsFault(k faultKind, n *node) bool {
-	if !k.changesMembership() {
-		return false
-	}
-	if r.recovery != nil && r.avoids(changeBeforeRecovery) {
-		return true
-	}
 	// A sole member gets its disk back after it has refused a damaged one.
 	return k.target == memberData && r.size > 1 && r.avoidsDeletion(n)
 }
 
 // avoidsDeletion reports whether n must keep its store.
-func (r *run) avoidsDeletion(n *node) bool { return r.avoids(lostQuorum) && r.needsStore(n) }
+func (r *run) avoidsDeletion(n *node) bool {
+	return !r.Ephemeral && r.avoids(lostQuorum) && r.needsStore(n)
+}
 
 // avoidsReuse reports whether an empty process must not take over an address. Only the first DNS record is in
 // every answer. If that is stale and leads to an empty process, an answer may have no process of the cluster.
 func (r *run) avoidsReuse(address string) bool {
-	inEveryAnswer := address == (*r.hosts.Load())[0]+portSuffix
-	return r.avoids(disjointAnswers) && r.staleDNS && inEveryAnswer
+	stale := r.staleHosts.Load()
+	return r.avoids(disjointAnswers) && stale != nil && slices.Index(*stale, strings.TrimSuffix(address, portSuffix)) == 0
 }

@@ -95,7 +95,7 @@ func (r *run) canaryLockDelay() time.Duration { return min(r.TTL, catalog.MaxLoc
 // Meanwhile it checks that the lease is not held past its deadline (G3), or past a recovery.
 func (p *process) relyOn(ctx context.Context, lease *coordinator.Lease) time.Time {
 	var validUntil time.Time
-	generation := p.Coordinator.Status().Generation
+	cluster := p.Coordinator.Status().ClusterID
 	recovered := false
 	for ; ctx.Err() == nil; wait.For(ctx, p.exiting, p.TTL/10) {
 		// After a pause, this goroutine continues before any timer of the process has fired.
@@ -116,7 +116,7 @@ func (p *process) relyOn(ctx context.Context, lease *coordinator.Lease) time.Tim
 		if recovered {
 			p.Report(fmt.Sprintf("%s holds %q of the old cluster after a recovery", p.Name, lease.Key()))
 		}
-		recovered = p.Coordinator.Status().Generation > generation
+		recovered = p.Coordinator.Status().ClusterID != cluster
 	}
 	if now := time.Now(); now.Before(validUntil) {
 		return now

@@ -21,7 +21,12 @@ import (
 
 // eventually repeats check until it succeeds. It fails the run after the progress timeout.
 func (r *run) eventually(what string, check func(context.Context) error) {
-	ctx, cancel := context.WithTimeout(r.ctx, r.progressTimeout())
+	r.within(r.progressTimeout(), what, check)
+}
+
+// within is like eventually, with another timeout.
+func (r *run) within(timeout time.Duration, what string, check func(context.Context) error) {
+	ctx, cancel := context.WithTimeout(r.ctx, timeout)
 	defer cancel()
 	for {
 		err := check(ctx)
@@ -36,8 +41,11 @@ func (r *run) eventually(what string, check func(context.Context) error) {
 // checkProgress checks that the cluster works again after the faults have healed.
 func (r *run) checkProgress() {
 	r.finishRollout()
-	if r.recovery != nil {
-		r.recover(*r.recovery)
+	if r.needsRecovery {
+		r.recover()
+	}
+	if r.Ephemeral {
+		r.checkHeals()
 	}
 	r.checkSize()
 	r.eventually("finish membership changes", func(ctx context.Context) error {
@@ -65,8 +73,10 @@ func (r *run) checkProgress() {
 	for _, n := range r.clients {
 		n.process.Overloading.Store(false)
 	}
-	r.recovery = nil
+	r.needsRecovery = false
+	r.cluster = r.admin.process.Coordinator.Status().ClusterID
 	r.healthy = true
+	r.mayLoseQuorum = false
 	r.soleMember = nil
 	if r.size == 1 {
 		r.soleMember = r.activeMembers()[0]

@@ -47,8 +47,8 @@ func (r *run) loseFiles(n *node) effect {
 // hideFiles starts all members while a part of each store is missing, and then brings it back. The
 // cluster must resume at the next start.
 func (r *run) hideFiles(*node) effect {
-	if r.size == 1 {
-		return skipped // it refuses to start
+	if r.size == 1 || r.Ephemeral {
+		return skipped // a sole member refuses to start
 	}
 	hidden := map[*node]string{}
 	for _, n := range r.members {

@@ -30,6 +30,8 @@ var loggedPaths = []string{
 	conflictMessage,
 }
 
+const automaticRecoveries = "automatic recoveries"
+
 // conditionalPaths are the other paths that a run counts only when it reaches them.
 var conditionalPaths = []string{
 	"proposals during a recovery wait",
@@ -52,7 +54,8 @@ var conditionalPaths = []string{
 	"terminated nodes deleted",
 	"recovery waits checked",
 	"recoveries interrupted",
-	"recoveries resumed",
+	automaticRecoveries,
+	"automatic retirements checked",
 	"needless recoveries refused",
 	"old binaries refused",
 	"silent leaders replaced early",

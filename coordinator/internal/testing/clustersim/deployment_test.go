@@ -28,6 +28,11 @@ const (
 	minSize     = 3
 	maxSpares   = 3
 	gracePeriod = time.Minute
+	maxDNSDelay = time.Minute // automatic recovery assumes this
+
+	// The kubelet restarts a container at once after its first crash, and then doubles the delay.
+	minBackoff = 10 * time.Second
+	maxBackoff = 5 * time.Minute
 
 	orchestrationsPerElection = 20
 )
@@ -38,13 +43,14 @@ type deployment struct {
 	size           int // the number of members
 	processes      int // the number of members and spares
 	strategy       strategy
-	createAfter    time.Time // no node is created earlier
-	scaleDownAfter time.Time // no surplus node is terminated earlier
-	terminating    []*node   // Shutdown has been called; they are not in run.members
-	freed          []string  // addresses that no node has any more
+	crashesAfter   time.Duration // of new nodes; see node.crashesAfter
+	createAfter    time.Time     // no node is created earlier
+	scaleDownAfter time.Time     // no surplus node is terminated earlier
+	terminating    []*node       // they have got the signal; they are not in run.members
+	freed          []string      // addresses that no node has any more
 
 	hosts      atomic.Pointer[[]string] // the DNS records of serviceHost, oldest node first
-	staleDNS   bool                     // hosts is not updated
+	staleHosts atomic.Pointer[[]string] // unless nil, the answers have these instead
 	partialDNS atomic.Bool              // answers omit some of hosts
 }
 
@@ -53,6 +59,8 @@ type strategy struct {
 	surge       int  // how many more processes may run
 	unavailable int  // how many fewer may have passed Started
 	volumes     bool // a node restarts with its disk, instead of being replaced
+	recreate    bool // no node is created until all old ones are gone
+	slowDrain   bool // the work of a process outlasts the grace period
 }
 
 // rollout is among the kinds of every plan.
@@ -79,7 +87,10 @@ var deploymentFaults = []faultKind{
 	{"removed member", membership, (*run).removeMember},
 	{"resize", membership, (*run).resize},
 	{"stale DNS", anyNode, func(r *run, _ *node) effect {
-		r.staleDNS = true
+		stale := r.hosts.Load()
+		if r.staleHosts.CompareAndSwap(nil, stale) && r.Ephemeral {
+			time.AfterFunc(maxDNSDelay, func() { r.staleHosts.CompareAndSwap(stale, nil) })
+		}
 		return affects()
 	}},
 	{"partial DNS", anyNode, func(r *run, _ *node) effect {
@@ -87,6 +98,37 @@ var deploymentFaults = []faultKind{
 		return affects()
 	}},
 	{"lost majority", healthyCluster, (*run).loseMajority},
+	{"long partition", anyMember, (*run).partitionForLong},
+	{"forced deletion", membership, losingDisks((*run).deleteWithForce)},
+	{"recreation", membership, losingDisks(func(r *run) { r.beginRollout(strategy{unavailable: r.processes, recreate: true}) })},
+	{"slow drain", membership, losingDisks(func(r *run) {
+		r.beginRollout(r.pickStrategy())
+		r.strategy.slowDrain = true
+	})},
+	{"bad release", membership, losingDisks(func(r *run) {
+		r.crashesAfter = 1 + r.upTo(2*r.TTL)
+		r.beginRollout(r.pickStrategy())
+		r.sleep(r.upTo(maxBackoff))
+	})},
+	{"crash loop", membership, losingDisks(func(r *run) {
+		r.crashesAfter = 1 + r.upTo(r.TTL)
+		for _, n := range r.members {
+			n.crashesAfter = r.crashesAfter
+		}
+		r.sleep(r.upTo(maxBackoff))
+	})},
+}
+
+// losingDisks returns a fault that can cost any number of ephemeral disks.
+func losingDisks(inject func(*run)) func(*run, *node) effect {
+	return func(r *run, _ *node) effect {
+		if !r.Ephemeral {
+			return skipped
+		}
+		r.mayLoseQuorum = true
+		inject(r)
+		return affects(r.nodes()...)
+	}
 }
 
 // lookUpHost is the name server. It may be called on any goroutine.
@@ -94,7 +136,7 @@ func (r *run) lookUpHost(_ context.Context, _, name string) (hosts []string, _ e
 	if name != serviceHost {
 		return []string{name}, nil
 	}
-	for i, host := range *r.hosts.Load() {
+	for i, host := range *cmp.Or(r.staleHosts.Load(), r.hosts.Load()) {
 		if !r.partialDNS.Load() || rand.N(2) == 0 || i == 0 && r.avoids(disjointAnswers) {
 			hosts = append(hosts, host)
 		}
@@ -109,9 +151,7 @@ func (r *run) updateDNS() {
 			hosts = append(hosts, strings.TrimSuffix(n.address, portSuffix))
 		}
 	}
-	if !r.staleDNS {
-		r.hosts.Store(&hosts)
-	}
+	r.hosts.Store(&hosts)
 }
 
 // startDeployment starts the first processes at about the same time, often with partial DNS answers.
@@ -129,7 +169,7 @@ func (r *run) startDeployment() {
 }
 
 func (r *run) healDNS() {
-	r.staleDNS = false
+	r.staleHosts.Store(nil)
 	r.partialDNS.Store(false)
 	r.updateDNS()
 	r.network.SetLookup(r.lookUpHost)
@@ -153,16 +193,24 @@ func (r *run) orchestrate() (unfinished bool) {
 			r.finishTermination(n)
 		}
 	}
+	crashing := filter(r.members, func(n *node) bool { return n.crashesAfter > 0 })
+	for _, n := range crashing {
+		r.runCrashLoop(n)
+	}
 	restarting := len(filter(r.terminating, func(n *node) bool { return n.keepsVolume }))
 	outdated := filter(r.members, func(n *node) bool { return n.outdated })
 	surplus := func() int { return len(r.members) + restarting - r.processes }
-	for surplus() < min(r.strategy.surge, len(outdated)) && !time.Now().Before(r.createAfter) {
+	mayCreate := !time.Now().Before(r.createAfter) && (!r.strategy.recreate || len(outdated)+len(r.terminating) == 0)
+	for mayCreate && surplus() < min(r.strategy.surge, len(outdated)) {
 		r.deploy(r.newNode(false))
 	}
-	hasStarted := func(n *node) bool { return n.running() && n.process.Coordinator.Started() == nil }
-	for _, n := range filter(outdated, (*node).running) {
-		if len(filter(without(r.members, n), hasStarted)) >= r.processes-r.strategy.unavailable {
+	for _, n := range outdated {
+		switch {
+		case !r.mayTerminate(n):
+		case n.running():
 			r.terminate(n, r.strategy.volumes)
+		case n.process == nil && r.Ephemeral:
+			r.deleteNode(n)
 		}
 	}
 	if len(outdated) == 0 && surplus() > 0 && !time.Now().Before(r.scaleDownAfter) {
@@ -171,7 +219,47 @@ func (r *run) orchestrate() (unfinished bool) {
 			r.terminate(n, false)
 		}
 	}
-	return len(outdated) > 0 || len(r.terminating) > 0 || surplus() != 0
+	if len(outdated) > 0 || len(r.terminating) > 0 || len(crashing) > 0 || surplus() != 0 {
+		return true
+	}
+	r.strategy = strategy{}
+	return false
+}
+
+// mayTerminate reports whether enough nodes are available without the outdated node n. If n itself is not
+// available, a Deployment also counts the other outdated ones, so that a fix can replace a broken release.
+func (r *run) mayTerminate(n *node) bool {
+	hasStarted := func(n *node) bool { return n.running() && n.process.Coordinator.Started() == nil }
+	broken := r.Ephemeral && !hasStarted(n)
+	available := filter(without(r.members, n), func(other *node) bool { return hasStarted(other) || broken && other.outdated })
+	return len(available) >= r.processes-r.strategy.unavailable
+}
+
+// runCrashLoop crashes or restarts n if that is due. The node keeps its disk, its address and its DNS record.
+func (r *run) runCrashLoop(n *node) {
+	switch {
+	case n.running() && time.Since(n.process.startedAt) >= n.crashesAfter:
+		r.logf("  %v panics, and restarts after %v", n, n.backoff)
+		r.crash(n, afterKill)
+		n.restartAt = time.Now().Add(n.backoff)
+		n.backoff = min(max(2*n.backoff, minBackoff), maxBackoff)
+	case n.process == nil && !time.Now().Before(n.restartAt):
+		r.healMachine(n)
+		r.start(n)
+		r.startWorkers(n.process)
+	}
+}
+
+// undoRelease replaces the nodes of a bad release, and keeps those that it has not replaced yet.
+func (r *run) undoRelease() {
+	if r.crashesAfter == 0 {
+		return
+	}
+	r.crashesAfter = 0
+	r.beginRollout(r.pickStrategy())
+	for _, n := range r.members {
+		n.outdated = n.crashesAfter > 0
+	}
 }
 
 // deploy starts n at a new address, or at one that was in use before.
@@ -182,6 +270,7 @@ func (r *run) deploy(n *node) {
 		r.freed = without(r.freed, n.address)
 		r.network.Rejoin(n.address)
 	}
+	n.crashesAfter = r.crashesAfter
 	r.logf("  start %v at %s", n, n.address)
 	r.members = append(r.members, n)
 	r.resetLinks(n)
@@ -191,7 +280,7 @@ func (r *run) deploy(n *node) {
 	r.startWorkers(n.process)
 }
 
-// terminate calls Shutdown on n in the background.
+// terminate calls Shutdown on n in the background. In a slow drain, n instead works until it is killed.
 func (r *run) terminate(n *node, keepVolume bool) {
 	r.logf("  terminate %v", n)
 	n.outdated = false
@@ -199,6 +288,13 @@ func (r *run) terminate(n *node, keepVolume bool) {
 	r.members = without(r.members, n)
 	r.terminating = append(r.terminating, n)
 	p := n.process
+	if r.strategy.slowDrain {
+		time.AfterFunc(gracePeriod, func() { p.exited.Store(true) })
+		if r.rng.IntN(2) == 0 { // otherwise the program would call Shutdown after its work
+			go p.runAfterSignal()
+		}
+		return
+	}
 	deadline := time.Now().Add(gracePeriod)
 	p.ShutdownDeadline.Store(&deadline)
 	r.beginExit(p)
@@ -214,15 +310,27 @@ func (r *run) terminate(n *node, keepVolume bool) {
 	}()
 }
 
-// finishTermination restarts or deletes n, whose Shutdown has returned.
+// runAfterSignal calls Run as if the signal had arrived, with work that lasts until p is killed.
+func (p *process) runAfterSignal() {
+	signaled, cancel := context.WithCancel(context.Background())
+	cancel()
+	_ = p.Coordinator.Run(signaled, func(_ context.Context, c *coordinator.Coordinator) error {
+		<-c.Done()
+		return nil
+	})
+}
+
+// finishTermination restarts or deletes n, whose process has exited.
 func (r *run) finishTermination(n *node) {
 	r.terminating = without(r.terminating, n)
-	n.process.closeFailed = n.process.Close() != nil
+	if n.process.ShutdownDeadline.Load() != nil {
+		n.process.closeFailed = n.process.Close() != nil
+	}
 	r.crash(n, afterKill)
 	if !n.keepsVolume && r.needsStore(n) {
-		require.False(r.t, r.singleFault, "%v has exited, although a quorum needs its store", n)
+		require.False(r.t, r.singleFault && !r.mayLoseQuorum, "%v has exited, although a quorum needs its store", n)
 		r.logf("  a quorum may need the store of %v", n)
-		n.keepsVolume = r.avoids(lostQuorum)
+		n.keepsVolume = r.avoidsDeletion(n)
 		// Give the cluster time to replace n. Otherwise:
 		//  1. All members are stopping, so n exits before its successor votes.
 		//  2. n restarts here. Its successor also counts as a process, so n is terminated as surplus.
@@ -240,6 +348,7 @@ func (r *run) finishTermination(n *node) {
 
 // deleteNode takes a stopped node and its disk away for good.
 func (r *run) deleteNode(n *node) {
+	r.logf("  delete %v", n)
 	n.deleted = true
 	r.members = without(r.members, n)
 	r.freeAddress(n)
@@ -256,16 +365,18 @@ func (r *run) freeAddress(n *node) {
 	}
 }
 
-// newestCatalog returns the newest catalog of the real cluster on any disk.
+// newestCatalog returns the newest catalog of the real cluster on any disk. A deleted disk counts only
+// if its cluster is still the newest on the others, because generations begin anew after a loss of all disks.
 func (r *run) newestCatalog() *catalog.Catalog {
 	newest := &catalog.Catalog{}
-	for _, n := range filter(r.allNodes, func(n *node) bool { return !n.client }) {
+	deleted := filter(r.allNodes, func(n *node) bool { return n.deleted })
+	for _, n := range slices.Concat(r.members, r.terminating, deleted) {
 		state, _ := forge.ReadState(n.Dir) // a fault may have damaged it
 		c := state.Catalog
 		if c == nil && state.Retired != nil {
-			c = &state.Retired.Catalog
+			c = state.Retired.Catalog
 		}
-		if c == nil {
+		if c == nil || n.deleted && c.ID != newest.ID {
 			continue
 		}
 		_, unrelated := r.otherClusters.Load(coordinator.ClusterID(c.ID))
@@ -276,9 +387,9 @@ func (r *run) newestCatalog() *catalog.Catalog {
 	return newest
 }
 
-// isListed reports whether the newest catalog has a member with this ID.
-func (r *run) isListed(id coordinator.NodeID) bool {
-	_, listed := r.newestCatalog().Member(catalog.NodeID(id))
+// isListed reports whether the newest catalog has n as a member.
+func (r *run) isListed(n *node) bool {
+	_, listed := r.newestCatalog().Member(catalog.NodeID(n.id))
 	return listed
 }
 
@@ -309,7 +420,7 @@ func (r *run) activeMembers() []*node {
 
 // finishRollout runs the orchestrator until it has nothing to do.
 func (r *run) finishRollout() {
-	deadline := time.Now().Add(time.Duration(r.processes) * r.progressTimeout())
+	deadline := time.Now().Add(time.Duration(r.processes) * max(r.progressTimeout(), r.healingTimeout()))
 	for r.orchestrate() {
 		require.True(r.t, time.Now().Before(deadline), "the rollout does not finish")
 		r.sleep(r.ElectionTimeout)
@@ -337,22 +448,44 @@ func (r *run) checkSize() {
 
 // rollOut replaces or restarts every member and spare.
 func (r *run) rollOut(*node) effect {
-	restartAll := strategy{unavailable: r.processes, volumes: true}
-	r.strategy = workload.Pick(r.rng,
-		strategy{surge: 1}, strategy{unavailable: 1}, strategy{surge: 1, unavailable: 1}, strategy{surge: r.processes},
-		strategy{unavailable: 1, volumes: true}, restartAll)
-	if r.soleMember != nil {
-		r.strategy = restartAll // it cannot hand over
+	r.beginRollout(r.pickStrategy())
+	if r.soleMember != nil || r.strategy.unavailable == r.processes {
+		r.mayLoseQuorum = true
 	}
-	r.logf("  %+v", r.strategy)
+	return affects(slices.Clone(r.members)...)
+}
+
+func (r *run) pickStrategy() strategy {
+	restartAll := strategy{unavailable: r.processes, volumes: true}
+	switch {
+	case r.Ephemeral:
+		return workload.Pick(r.rng, strategy{surge: 1}, strategy{unavailable: 1}, strategy{surge: 1, unavailable: 1}, strategy{surge: r.processes})
+	case r.soleMember != nil:
+		return restartAll // it cannot hand over
+	default:
+		return workload.Pick(r.rng, strategy{surge: 1}, strategy{unavailable: 1, volumes: true}, restartAll)
+	}
+}
+
+func (r *run) beginRollout(s strategy) {
+	r.logf("  roll out with %+v", s)
+	r.strategy = s
 	r.members = workload.Shuffled(r.rng, r.members)
 	for _, n := range r.members {
 		n.outdated = true
 	}
-	if r.strategy == restartAll {
-		return affects(r.nodes()...)
+}
+
+// deleteWithForce deletes some or all nodes without a grace period. It often returns just before the
+// others retire, so that the next fault interrupts the recovery.
+func (r *run) deleteWithForce() {
+	for _, n := range workload.Shuffled(r.rng, r.members)[r.rng.IntN(len(r.members)):] {
+		if n.process != nil {
+			r.crash(n, afterKill)
+		}
+		r.deleteNode(n)
 	}
-	return affects(slices.Clone(r.members)...)
+	r.sleep(workload.Pick(r.rng, 0, catalog.RetireAfter))
 }
 
 // evictTwo terminates two processes together. Their successors start within the grace period.
@@ -362,8 +495,11 @@ func (r *run) evictTwo(*node) effect {
 	if len(running) < minSize || r.soleMember != nil {
 		return skipped
 	}
-	r.terminate(running[0], false)
-	r.terminate(running[1], false)
+	r.terminate(running[0], !r.Ephemeral)
+	r.terminate(running[1], !r.Ephemeral)
+	if !r.Ephemeral {
+		r.mayLoseQuorum = true // they do not wait for successors
+	}
 	r.createAfter = time.Now().Add(r.upTo(gracePeriod / 4))
 	if r.rng.IntN(2) == 0 || r.TTL > gracePeriod/2 { // slow elections could use up the grace period
 		return affects()
@@ -405,8 +541,8 @@ func (r *run) resize(*node) effect {
 	return affects()
 }
 
-// loseMajority deletes most or all voters of the group that stores the catalog, and has the cluster recovered.
-// One process survives, perhaps only a spare. It must keep the new ones from starting a cluster, which would
+// loseMajority deletes most or all voters of the group that stores the catalog. On persistent storage,
+// it has the cluster recovered. One process survives, perhaps only a spare. It must keep the new ones from starting a cluster, which would
 // not wait for the leases.
 func (r *run) loseMajority(*node) effect {
 	if len(r.members) == 1 || r.avoidsLoss() {
@@ -422,5 +558,9 @@ func (r *run) loseMajority(*node) effect {
 	for _, n := range lost {
 		r.deleteNode(n)
 	}
-	return r.scheduleRecovery(lost)
+	if r.Ephemeral {
+		r.mayLoseQuorum = true
+		return affects(r.nodes()...)
+	}
+	return r.scheduleRecovery()
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 // This file has the faults that damage or exchange a member's data directory.
@@ -116,8 +117,9 @@ func (r *run) startAsOtherCluster(n *node) effect {
 		cfg.Size = 1
 		cfg.Replicas = 0
 	}))
-	r.waitUntilReady(other)
-	r.otherClusters.Store(other.process.Coordinator.Status().ClusterID, true)
+	testutil.Poll(r.t, "the other cluster", func() bool { return r.storedState(other).Catalog != nil })
+	r.otherClusters.Store(coordinator.ClusterID(r.storedState(other).Catalog.ID), true)
+	r.eventually("grant keys in the other cluster", other.process.Coordinator.WaitReady)
 	time.Sleep(r.outage())
 	r.requireUnused(other)
 	if r.rng.IntN(2) == 0 {

@@ -8,12 +8,17 @@
 // # A run
 //
 // A seed chooses a plan: the layout, the timeouts, the pace of the workload, whether to use TLS,
-// and the faults of each round. Each process also gets one of two adjacent protocol versions.
+// the storage, which is mostly ephemeral, and the faults of each round.
+// Each process also gets one of two adjacent protocol versions.
 // If the seed is a multiple of 3, the members tell their clients that they are crowded.
 //
 // The members and spares find each other through one DNS name, and bootstrap with partial answers and a
 // crash. An orchestrator then starts and stops them as Kubernetes does, while the other faults last; see
 // deployment_test.go. A process that starts with an empty directory has a new node ID, often at an old address.
+//
+// A deleted node loses its ephemeral disk, whether or not a quorum needs it. Releases can panic after each
+// start, with the kubelet's backoff, until they are undone. Work can outlast the grace period, nodes are
+// deleted with force or all at once, and DNS can be a minute late.
 //
 // The run is a series of rounds. In a round, every process runs the workers of
 // package workload and a canary, which is one lease and one waiting call. A round also starts:
@@ -25,6 +30,8 @@
 // Each round injects one or more faults. They overlap each other, and the repairs and membership
 // changes that earlier ones have started. The round then heals them, and checks that:
 //
+//   - on ephemeral storage, locks return without a command, within plan.healingTimeout of the last rollout's end;
+//   - no process retired by itself on persistent storage, or while a majority of a cluster was running;
 //   - every rollout finishes, the cluster then has its size, and all other processes are its spares;
 //   - if there was only one fault, Shutdown did not return while a quorum needed the member's store;
 //   - every membership change finishes, every member catches up and becomes ready, and every
@@ -77,9 +84,9 @@
 // the same voters must have the same leader.
 //
 // The cluster may then lose acknowledged state: all disks are wiped, or a restored copy and a
-// stale member form a quorum. Leases from before such a loss may overlap later ones, but tokens must
-// still rise. Clients must follow a rebuilt cluster without a restart. If logs conflict, the status must
-// give a command that recovers the cluster. See loss_test.go.
+// stale member form a quorum. Tokens must still rise, but leases from before such a loss may overlap later
+// ones, unless ephemeral disks were wiped. Clients must follow a rebuilt cluster without a restart. If logs
+// conflict, the cluster must recover, by itself or on a command. See loss_test.go.
 //
 // Throughout, testcluster.Monitor checks the messages between replicas against the safety properties
 // of Raft. At the end, the history must pass history.Check. Labels such as G12 refer to the

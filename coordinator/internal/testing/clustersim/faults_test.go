@@ -193,6 +193,23 @@ func (r *run) partitionFromMembers(n *node) effect {
 	return affects(n)
 }
 
+// partitionForLong separates a minority of the members, and the spares, from the rest, for long enough to
+// retire a store. There may be enough of them for a new cluster. Like a firewall, it may refuse connections.
+func (r *run) partitionForLong(*node) effect {
+	active := workload.Shuffled(r.rng, r.activeMembers())
+	majority := active[:min(len(active), r.size/2+1)]
+	cut := workload.Pick(r.rng, r.network.BlackHole, r.network.Partition)
+	r.logf("  around %v", majority)
+	for _, n := range filter(r.members, func(n *node) bool { return !slices.Contains(majority, n) }) {
+		for _, peer := range majority {
+			cut(n.address, peer.address)
+			cut(peer.address, n.address)
+		}
+	}
+	r.sleep(catalog.RetireAfter + r.upTo(catalog.RetireAfter/2))
+	return affects(r.nodes()...)
+}
+
 // catchUpSlowly restarts n after it has missed more entries than Raft's stream may carry at once,
 // and limits the links to it. Later faults of the round then meet a catch-up or a snapshot transfer.
 func (r *run) catchUpSlowly(n *node) effect {
@@ -584,12 +601,13 @@ func (r *run) heal() {
 	r.healedAt = time.Now()
 	r.network.HealAll()
 	r.healDNS()
+	r.undoRelease()
 	for _, n := range r.allNodes {
 		r.resetLinks(n)
 		r.healMachine(n)
 	}
 	for _, n := range r.nodes() {
-		if n.process == nil {
+		if n.process == nil && n.crashesAfter == 0 {
 			r.start(n)
 		}
 	}

@@ -327,7 +327,7 @@ func (c *faultyConn) checkReads() {
 // nothing while Cluster.Recovering is set, but this one does. If an earlier cluster had a quorum
 // so recently that a lease or its lock-delay may remain, the member had to drop the proposal.
 func (c *faultyConn) checkRecoveryWait() {
-	longest := c.Cluster.MaxTTL + catalog.MaxLockDelay(c.Cluster.MaxTTL)
+	longest := c.Cluster.MaxTTL
 	for id, old := range c.clusters {
 		if _, unrelated := c.r.otherClusters.Load(coordinator.ClusterID(id)); unrelated {
 			continue

@@ -24,7 +24,7 @@ func (s *scenario) listHeldKeys() {
 	for i := range keyCount {
 		keys = append(keys, fmt.Sprintf("%s%03d", prefix, i))
 	}
-	generation := s.subject.Coordinator.Status().Generation
+	cluster := s.subject.Coordinator.Status().ClusterID
 	var sets []*coordinator.LeaseSet
 	for chunk := range slices.Chunk(keys, keysPerSet) {
 		set, err := s.subject.Coordinator.AcquireAll(s.r.ctx, chunk)
@@ -36,7 +36,7 @@ func (s *scenario) listHeldKeys() {
 	}
 
 	reader := s.other.Coordinator
-	sameCluster := s.subject.Coordinator.Status().Generation == generation && reader.Status().Generation == generation
+	sameCluster := s.subject.Coordinator.Status().ClusterID == cluster && reader.Status().ClusterID == cluster
 	var listed []string
 	complete := true
 	for info, err := range reader.List(s.r.ctx, prefix) {
@@ -52,7 +52,7 @@ func (s *scenario) listHeldKeys() {
 
 	// A recovered cluster has none of the leases, although their holder may not know that yet.
 	for _, set := range sets {
-		if !set.Held() || !sameCluster || reader.Status().Generation != generation {
+		if !set.Held() || !sameCluster || reader.Status().ClusterID != cluster {
 			return
 		}
 	}

@@ -4,9 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"testing/synctest"
 	"time"
@@ -34,6 +32,9 @@ const (
 
 // jumpWallClock must have no effect but on the size of tokens.
 func (r *run) jumpWallClock(n *node) effect {
+	if r.Ephemeral && r.avoids(lossWithCounterAhead) && (!r.singleFault || r.size == 1) {
+		return skipped
+	}
 	jump := workload.Pick(r.rng, -50*year, -year, -time.Hour, time.Minute, year, 200*year)
 	r.logf("  by %v", jump)
 	n.SetFaults(func(f *testcluster.Faults) { f.WallJump = jump })
@@ -42,13 +43,17 @@ func (r *run) jumpWallClock(n *node) effect {
 
 // raiseTokens must have no effect but on the size of tokens.
 func (r *run) raiseTokens(n *node) effect {
-	above := token.Token(tokenclock.At(time.Now().Add(testcluster.TokenClockOffset + r.upTo(time.Minute))))
+	ahead := r.upTo(time.Minute)
+	above := token.Token(tokenclock.At(time.Now().Add(testcluster.TokenClockOffset + ahead)))
 	r.eventually("raise the tokens", func(ctx context.Context) error {
 		return admin.RaiseTokens(ctx, r.admin.process.Coordinator, above, admin.RaiseOptions{})
 	})
 	lease := r.acquire(n.process, r.pickFreeKeys(n)[0])
 	require.Greater(r.t, lease.Token(), above, "the token after a raise")
 	_ = lease.ReleaseAsync()
+	if r.Ephemeral && r.avoids(lossWithCounterAhead) {
+		time.Sleep(ahead)
+	}
 	return affects()
 }
 
@@ -62,6 +67,7 @@ func (r *run) loseData() {
 	if r.avoidsLoss() {
 		return
 	}
+	r.singleFault = false
 	if r.size == 3 && r.rng.IntN(4) > 0 {
 		r.splitHistory()
 	} else {
@@ -73,6 +79,7 @@ func (r *run) loseData() {
 	r.checkProgress()
 	r.conflicts = r.countConflicts()
 	r.network.Monitor.SetSplit(false)
+	r.split.Store(false)
 	r.work(r.nodes()...)
 	r.checkSettled()
 }
@@ -117,11 +124,10 @@ func (r *run) rebuildCluster() {
 		r.crash(n, afterPowerLoss)
 		r.replaceDisk(n)
 	}
-	for _, n := range filter(r.allNodes, func(n *node) bool { return n.deleted }) {
-		require.NoError(r.t, n.Wipe()) // for newestCatalog
+	if !r.Ephemeral { // the new cluster does not wait for the old leases
+		time.Sleep(2 * r.maxTTL()) // a client can grant its cached keys until their leases end
+		r.recordLoss()
 	}
-	time.Sleep(2 * r.maxTTL()) // a client can grant its cached keys until their leases end
-	r.recordLoss()
 	r.heal()
 	r.reached.add("data loss: rebuilt cluster", 1)
 }
@@ -130,6 +136,7 @@ func (r *run) rebuildCluster() {
 // member has committed. That member then returns. If the status names a conflict, the command
 // that it gives must repair the cluster. The leases of the lost history must end.
 func (r *run) splitHistory() {
+	r.reconfigure()
 	r.processes = r.size // a spare would replace the stale member
 	r.checkProgress()
 	shuffled := workload.Shuffled(r.rng, r.members)
@@ -154,6 +161,7 @@ func (r *run) splitHistory() {
 	r.recordLoss()
 
 	r.network.Monitor.SetSplit(true)
+	r.split.Store(true)
 	r.mount(copied, image)
 	if r.SnapshotEntries == 0 && r.rng.IntN(2) == 0 {
 		// The third member returns when only some groups may have continued without it.
@@ -219,10 +227,7 @@ func (r *run) continueWithout(lost []*coordinator.Lease, lostTerms []uint64, cop
 	}
 }
 
-// conflictAdvice matches the problem that a conflict causes. Only the copy can have lost its store.
-var conflictAdvice = regexp.MustCompile("conflict in group .*`palisadectl recover(?: --lost node-([0-9]+))?`")
-
-// recoverFromConflict runs the command that the status gives, if the members find a conflict.
+// recoverFromConflict recovers the cluster, or waits until it does so itself, if the members find a conflict.
 func (r *run) recoverFromConflict() {
 	const meetingTime = 30 * time.Second // for new streams, elections and reports
 	time.Sleep(meetingTime + 10*r.ElectionTimeout)
@@ -234,16 +239,20 @@ func (r *run) recoverFromConflict() {
 	if problem == "" {
 		return // a replica that found the conflict was in the copy, which has been replaced
 	}
-	advice := conflictAdvice.FindStringSubmatch(problem)
-	require.NotNil(r.t, advice, "the status says: %s", problem)
-	var opts admin.RecoveryOptions
-	if id, err := strconv.Atoi(advice[1]); err == nil {
-		opts.Lost = append(opts.Lost, coordinator.NodeID(id))
-	}
 	r.logf("  %s", problem)
-	plan, err := admin.PlanRecovery(r.ctx, operator, opts)
-	require.NoError(r.t, err, problem)
-	r.eventually("recover from the conflict", func(ctx context.Context) error { return plan.Execute(ctx, nil) })
+	if r.Ephemeral {
+		// If only the member that has found the conflict retires, the others continue without a new cluster.
+		time.Sleep(r.healingTimeout())
+		for _, n := range r.members {
+			require.NoError(r.t, n.process.Coordinator.Ready(), "%v after the conflict", n)
+			require.Empty(r.t, r.storedState(n).Conflicts, "%v", n)
+		}
+	} else {
+		require.Regexp(r.t, "conflict in group .*palisadectl help recover", problem)
+		plan, err := admin.PlanRecovery(r.ctx, operator, admin.RecoveryOptions{})
+		require.NoError(r.t, err, problem)
+		r.eventually("recover from the conflict", func(ctx context.Context) error { return plan.Execute(ctx, nil) })
+	}
 	r.reached.add("conflicts recovered", 1)
 }
 

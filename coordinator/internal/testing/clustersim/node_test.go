@@ -39,6 +39,10 @@ type node struct {
 	outdated    bool // a rollout has yet to terminate the node
 	keepsVolume bool // it restarts after its termination
 	deleted     bool
+
+	crashesAfter time.Duration // each process panics this long after its start; 0 in a good release
+	backoff      time.Duration // between the next panic and the restart
+	restartAt    time.Time     // after the last panic
 }
 
 func (n *node) running() bool { return n.process != nil && !n.Faults().Paused }
@@ -57,9 +61,11 @@ type process struct {
 	// Coordinator is that of both embedded types.
 	Coordinator      *coordinator.Coordinator
 	maxCloseDuration time.Duration
+	layout           layout
+	startedAt        time.Time
 	exiting          chan struct{} // closed when a crash or close begins
 	closeFailed      bool          // Close timed out, and the stop continues in the background
-	exited           atomic.Bool   // the call of Shutdown by run.terminate has returned
+	exited           atomic.Bool   // after run.terminate, Shutdown has returned or the grace period has ended
 
 	cancelWorkers context.CancelFunc // nil unless workers are running
 	workers       sync.WaitGroup
@@ -135,7 +141,7 @@ func (r *run) start(n *node) { require.NoError(r.t, r.tryStart(n), "start %v", n
 // error of Open or Connect.
 func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 	r.starts++
-	p := &process{instance: n.NewProcess(n.address), exiting: make(chan struct{})}
+	p := &process{instance: n.NewProcess(n.address), layout: r.layout(), startedAt: time.Now(), exiting: make(chan struct{})}
 	p.Process = &workload.Process{
 		Name: fmt.Sprintf("%v/%d", n, r.starts), Counters: &r.counters, WaitRunning: p.WaitResumed, Report: r.report,
 		TTL: r.TTL, MinTTL: protocol.MinTTL(r.ElectionTimeout), MaxTTL: r.maxTTL(), Pace: r.Pace, AllFeatures: true, LongHolds: true, Admin: true,
@@ -157,7 +163,7 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 	env.MachineVersion = statemachine.CurrentVersion + 1
 	env.ProtocolVersion = protocol.Version + uint16(r.rng.IntN(2)) // the second exists only in tests
 	expires := func() time.Time { return n.Faults().CertificateExpires }
-	logger := slog.New(slog.NewTextHandler(&r.log, nil))
+	logger := slog.New(slog.NewTextHandler(nodeLog{r, n}, nil))
 	seeds := []string{serviceHost + portSuffix}
 	var err error
 	if n.client {
@@ -167,8 +173,11 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 	} else {
 		cfg := member.Config{
 			Dir: n.Dir, Storage: member.Persistent, Cluster: clusterName, Seeds: seeds, Size: r.size,
-			Groups: r.Groups, Replicas: r.Replicas, MaxTTL: r.maxTTL(),
+			Groups: p.layout.groups, Replicas: r.Replicas, MaxTTL: r.maxTTL(),
 			TTL: r.TTL, ElectionTimeout: r.ElectionTimeout, Logger: logger,
+		}
+		if r.Ephemeral {
+			cfg.Storage = member.Ephemeral
 		}
 		cfg.Zone = n.zone
 		cfg.PolicyFile = r.policyFile()
@@ -186,6 +195,7 @@ func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 		p.Coordinator = p.instance.Coordinator
 		p.Process.Coordinator = p.Coordinator
 		n.process = p
+		r.directories.Store(p, n.Dir)
 	}
 	return err
 }
@@ -278,6 +288,7 @@ func (r *run) close(n *node) {
 }
 
 func (r *run) stopped(n *node) {
+	r.directories.Delete(n.process)
 	n.process.stopWorkers()
 	r.reached.addProcess(n.process)
 	n.process = nil

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/member"
 )
@@ -43,6 +44,7 @@ type settings struct {
 	WriteDelay                         time.Duration // the longest on a healthy disk
 	SnapshotEntries                    uint64        // 0 selects the production interval
 	TLS                                bool
+	Ephemeral                          bool // otherwise the storage is persistent
 	Crowded                            bool // see hooks.Env.Crowded
 	Allowed                            []avoidedHistory
 }
@@ -199,6 +201,7 @@ func newSettings(rng *rand.Rand) settings {
 	const smallLoad = 15 // five workers and three replicas
 	load := (p.Members + p.Spares + p.Clients) * p.Workers * cmp.Or(p.Replicas, p.Members)
 	p.Pace = min(p.Pace*time.Duration(max(load, smallLoad))/smallLoad, p.TTL/2)
+	p.Ephemeral = rng.IntN(4) > 0
 	return p
 }
 
@@ -208,6 +211,15 @@ func (p plan) maxTTL() time.Duration { return 2 * p.TTL }
 // progressTimeout bounds each wait for the cluster to make progress. It allows for the wait
 // that follows a recovery, or for the expiry of a lease and its delays.
 func (p plan) progressTimeout() time.Duration { return 8 * p.TTL }
+
+// recoveryWait is how long a new cluster grants nothing. The members' clocks may run 5% fast.
+func (p plan) recoveryWait() time.Duration { return p.maxTTL() * 105 / 100 }
+
+// healingTimeout bounds an automatic recovery. With the default settings, it is 150 seconds.
+func (p plan) healingTimeout() time.Duration {
+	const slackElections = 27
+	return catalog.RetireAfter + p.recoveryWait() + slackElections*p.ElectionTimeout
+}
 
 // filter returns the elements of all for which keep returns true.
 func filter[T any](all []T, keep func(T) bool) []T {

@@ -32,7 +32,7 @@ const (
 // policyFile returns the path of the members' policy file, which it creates at first.
 func (r *run) policyFile() string {
 	if r.policies == "" {
-		r.policies = filepath.Join(r.t.TempDir(), "policies.json")
+		r.policies = filepath.Join(r.dir, "policies.json")
 		r.restricted = &faultyClient{r: r, rng: r.newRand(), name: restrictedName, secret: wire.NewSecret()}
 		r.changePolicy()
 	}

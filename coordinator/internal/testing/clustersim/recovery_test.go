@@ -3,19 +3,21 @@ package clustersim
 import (
 	"cmp"
 	"context"
-	"errors"
+	"fmt"
+	"regexp"
 	"slices"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/seeds"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/forge"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 )
 
-// This file has the recoveries, which the admin client runs against the running members.
+// This file has the recoveries that the admin client orders, and the checks of the automatic ones.
 
 // recoverCluster wipes some members and spares other than survivor, and has the cluster recovered.
 func (r *run) recoverCluster(survivor *node) effect {
@@ -24,92 +26,74 @@ func (r *run) recoverCluster(survivor *node) effect {
 	if len(lost) > 0 && r.avoidsLoss() {
 		lost = nil
 	}
-	lostMembers := filter(r.activeMembers(), func(n *node) bool { return slices.Contains(lost, n) })
-	r.checkRecoveryRefused(lostMembers)
+	r.checkRecoveryRefused()
 	for _, n := range lost {
 		r.crash(n, afterPowerLoss)
 		r.replaceDisk(n)
 	}
-	return r.scheduleRecovery(lostMembers)
+	return r.scheduleRecovery()
 }
 
 // checkRecoveryRefused checks that a healthy cluster is not recovered.
-func (r *run) checkRecoveryRefused(lost []*node) {
-	_, err := admin.PlanRecovery(r.ctx, r.admin.process.Coordinator, admin.RecoveryOptions{Lost: nodeIDs(lost)})
+func (r *run) checkRecoveryRefused() {
+	_, err := admin.PlanRecovery(r.ctx, r.admin.process.Coordinator, admin.RecoveryOptions{})
 	require.ErrorIs(r.t, err, admin.ErrUnsafeChange, "recover a healthy cluster")
 	r.reached.add("needless recoveries refused", 1)
 }
 
-func nodeIDs(nodes []*node) (ids []coordinator.NodeID) {
-	for _, n := range nodes {
-		ids = append(ids, n.id)
-	}
-	return ids
-}
-
-// scheduleRecovery makes the next checkProgress recover the cluster, often with other settings.
-//
-// The number of groups is always r.Groups or a multiple, so that keys that the plan puts in different
-// groups stay apart. The members keep r.Groups in their configuration.
-func (r *run) scheduleRecovery(lost []*node) effect {
-	r.recovery = &admin.RecoveryOptions{Lost: nodeIDs(lost), Groups: r.Groups}
-	if r.Groups <= maxWorkloadGroups && r.rng.IntN(2) == 0 {
-		r.recovery.Groups *= 2
-	}
-	if r.size > 1 && r.rng.IntN(2) == 0 {
-		r.Replicas = workload.Pick(r.rng, 0, 3)
-	}
-	if r.size > 1 && r.rng.IntN(4) == 0 {
-		r.recovery.Size = workload.Pick(r.rng, 1, minSize)
-		r.Replicas = 0
-	}
-	r.recovery.Replicas = cmp.Or(r.Replicas, admin.EveryMember)
-	r.logf("  recovery %+v", *r.recovery)
+// scheduleRecovery makes the next checkProgress recover the cluster.
+func (r *run) scheduleRecovery() effect {
+	r.needsRecovery = true
+	r.mayLoseQuorum = true
 	return affects(r.nodes()...)
 }
 
-// recover runs a recovery. Before it lets that finish, it may crash the command and a member at
-// random points. It checks that no key is granted while a lease or a lock-delay of the old cluster
-// may remain. The members' clocks may run 5% fast.
-func (r *run) recover(opts admin.RecoveryOptions) {
-	const maxInterruptions = 3
-	r.size = cmp.Or(opts.Size, r.size)
-	start := time.Now()
-	for range r.rng.IntN(maxInterruptions + 1) {
-		r.interruptRecovery(r.planRecovery(&opts))
-	}
-	r.eventually("recover the cluster", func(ctx context.Context) error { return r.planRecovery(&opts).Execute(ctx, nil) })
-	longest := r.maxTTL() + catalog.MaxLockDelay(r.maxTTL())
-	require.GreaterOrEqual(r.t, time.Since(start), longest*105/100, "time until the first grant after a recovery")
-	r.reached.add("recovery waits checked", 1)
+// layout is the part of a configuration on which the processes of a new cluster must agree.
+type layout struct{ size, groups, replicas int }
 
-	// Until a process has moved to the new cluster, its calls may fail.
-	r.eventually("follow the recovery", func(ctx context.Context) error { return r.admin.process.Coordinator.WaitReady(ctx) })
+func (r *run) layout() layout { return layout{r.size, cmp.Or(r.doubledGroups, r.Groups), r.Replicas} }
+
+// reconfigure restarts the processes that were started with an earlier layout.
+func (r *run) reconfigure() {
+	for _, n := range r.members {
+		if n.process.layout != r.layout() {
+			r.logf("  restart %v with %+v", n, r.layout())
+			r.crash(n, afterKill)
+			r.start(n)
+		}
+	}
 }
 
-// planRecovery returns a plan. If that is refused, it corrects opts as the error advises: the wiped
-// members may have left a quorum, and some may have been replaced since.
-func (r *run) planRecovery(opts *admin.RecoveryOptions) (plan *admin.RecoveryPlan) {
-	operator := r.admin.process.Coordinator
+// recover orders a recovery, often with another layout. Before it lets that finish, it may crash the command
+// and a member at random points. It checks that no key is granted while a lease of the old cluster may remain.
+func (r *run) recover() {
+	const maxInterruptions = 3
+	if r.Groups <= maxWorkloadGroups && r.rng.IntN(3) == 0 {
+		r.doubledGroups = 2 * r.Groups // keys that the plan puts in different groups stay apart
+	}
+	if r.size > 1 && r.rng.IntN(3) == 0 {
+		r.size = minSize
+		r.Replicas = workload.Pick(r.rng, 0, minSize)
+	}
+	r.reconfigure()
+	r.logf("recover with %+v", r.layout())
+	var plan *admin.RecoveryPlan
 	r.eventually("plan a recovery", func(ctx context.Context) (err error) {
-		plan, err = admin.PlanRecovery(ctx, operator, *opts)
-		if err != nil {
-			r.logf("  refused: %v", err)
-		}
-		if errors.Is(err, admin.ErrUnsafeChange) {
-			opts.Force = true
-		}
-		if errors.Is(err, coordinator.ErrNotMember) {
-			opts.Lost = filter(opts.Lost, r.isListed)
-		}
+		plan, err = admin.PlanRecovery(ctx, r.admin.process.Coordinator, admin.RecoveryOptions{Replace: true})
 		return err
 	})
-	// All old members that run take part, even if they are more than the size.
-	require.GreaterOrEqual(r.t, len(plan.Members), r.size, "members of the recovered cluster")
-	if plan.Resumed {
-		r.reached.add("recoveries resumed", 1)
+	start := time.Now()
+	for range r.rng.IntN(maxInterruptions + 1) {
+		r.interruptRecovery(plan)
 	}
-	return plan
+	r.eventually("recover the cluster", func(ctx context.Context) error { return plan.Execute(ctx, nil) })
+	if !plan.Resumed { // otherwise the processes have recovered by themselves
+		require.GreaterOrEqual(r.t, time.Since(start), r.recoveryWait(), "time until the first grant after a recovery")
+		r.reached.add("recovery waits checked", 1)
+	}
+
+	// Until a process has moved to the new cluster, its calls may fail.
+	r.eventually("follow the recovery", r.admin.process.Coordinator.WaitReady)
 }
 
 // interruptRecovery executes plan until a member loses power, and then restarts that member.
@@ -125,4 +109,85 @@ func (r *run) interruptRecovery(plan *admin.RecoveryPlan) {
 	r.logf("  crashed %v during the recovery: %v", n, <-done)
 	r.start(n)
 	r.reached.add("recoveries interrupted", 1)
+}
+
+// checkHeals checks that every group grants a key again without a command. All listed processes must be running.
+func (r *run) checkHeals() {
+	mayRecover := !r.singleFault || r.mayLoseQuorum
+	if mayRecover {
+		r.reconfigure()
+	}
+	start := time.Now()
+	c := r.admin.process.Coordinator
+	r.within(r.healingTimeout(), "grant locks again without a command", func(ctx context.Context) error {
+		set, err := c.AcquireAll(ctx, workload.KeyPerGroup("healed", r.Groups))
+		if err != nil {
+			return err
+		}
+		return set.Release(ctx)
+	})
+	r.slowestHealing = max(r.slowestHealing, time.Since(start))
+	if r.cluster != 0 && r.cluster != c.Status().ClusterID && !r.needsRecovery {
+		require.True(r.t, mayRecover, "one fault has ended the cluster")
+		r.reached.add(automaticRecoveries, 1)
+		// The processes may have started the cluster before they were reconfigured.
+		r.eventually("resize the new cluster", func(ctx context.Context) error { return admin.Resize(ctx, c, r.size) })
+	}
+}
+
+// nodeLog receives the log records of a node, one in each call of Write.
+type nodeLog struct {
+	r *run
+	n *node
+}
+
+var (
+	automaticRetirement = regexp.MustCompile(`msg="retiring the store".* cause=lost`)
+	bootstrapRecord     = regexp.MustCompile(`msg="bootstrapping a cluster"`)
+)
+
+func (l nodeLog) Write(record []byte) (int, error) {
+	switch {
+	case automaticRetirement.Match(record):
+		l.r.checkRetirement(l.n)
+		l.r.announceStep(memberStep{node: l.n, action: "retire"})
+	case bootstrapRecord.Match(record):
+		l.r.announceStep(memberStep{node: l.n, action: "bootstrap"})
+	}
+	return l.r.log.Write(record)
+}
+
+// checkRetirement is called on any goroutine when n finds its cluster lost. No cluster may be running with a
+// majority of each group. The check reads the disks, so no partition can hide one. It omits processes that
+// may have started after the last round of n.
+func (r *run) checkRetirement(n *node) {
+	r.reached.add("automatic retirements checked", 1)
+	if !r.Ephemeral {
+		r.report(fmt.Sprintf("%v has retired a persistent store without an order", n))
+	}
+	if r.split.Load() {
+		return
+	}
+	running := map[catalog.StoreID]bool{}
+	clusters := map[catalog.ClusterID]*catalog.Catalog{}
+	for p, dir := range r.directories.Range {
+		state, _ := forge.ReadState(dir.(string)) // a client has none
+		c := state.Catalog
+		if c == nil {
+			continue
+		}
+		running[state.Store] = state.Discard == "" && time.Since(p.(*process).startedAt) > seeds.Timeout
+		if known := clusters[c.ID]; known == nil || known.Version < c.Version {
+			clusters[c.ID] = c
+		}
+	}
+	lacksMajority := func(g catalog.Group) bool {
+		voters := filter(g.Replicas, func(replica catalog.Replica) bool { return replica.Stable() && running[replica.Store] })
+		return 2*len(voters) <= len(g.Replicas)
+	}
+	for _, c := range clusters {
+		if !slices.ContainsFunc(c.Groups, lacksMajority) {
+			r.report(fmt.Sprintf("%v has retired, although a majority of cluster %v is running", n, c.ID))
+		}
+	}
 }

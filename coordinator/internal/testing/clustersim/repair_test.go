@@ -156,7 +156,7 @@ func (r *run) cutPower(nodes []*node) {
 // awaitExchange checks that the members among the nodes that have just failed stay for Config.ReplaceAfter,
 // and are then exchanged if there are enough spares. All groups must have a quorum.
 func (r *run) awaitExchange(lost []*node) {
-	lost = filter(lost, func(n *node) bool { return r.isListed(n.id) })
+	lost = filter(lost, r.isListed)
 	if len(lost) == 0 {
 		return
 	}
@@ -165,7 +165,7 @@ func (r *run) awaitExchange(lost []*node) {
 
 	if len(filter(r.members, (*node).running)) >= r.size {
 		r.eventually(fmt.Sprint("exchange ", lost), func(context.Context) error {
-			if slices.ContainsFunc(nodeIDs(lost), r.isListed) || len(r.activeMembers()) != r.size {
+			if slices.ContainsFunc(lost, r.isListed) || len(r.activeMembers()) != r.size {
 				return fmt.Errorf("the catalog has %+v", r.newestCatalog().Members)
 			}
 			return nil
@@ -199,7 +199,7 @@ func (r *run) requireNoExchange(members []*node, when string) {
 // return before, during or after the replacement. Members whose volumes a group needs for its quorum
 // must not be replaced.
 func (r *run) unmountVolumes(n *node) effect {
-	if r.size == 1 {
+	if r.size == 1 || r.Ephemeral {
 		return skipped
 	}
 	victims := []*node{n}
@@ -247,7 +247,7 @@ func (r *run) loseDiskTwice(n *node) effect {
 	}
 	r.waitForStep(func(s memberStep) bool { return s.done })
 	time.Sleep(r.upTo(20 * (r.LinkDelay + r.WriteDelay)))
-	if slices.Contains(r.members, empty) { // the orchestrator may have terminated it
+	if slices.Contains(r.members, empty) && empty.running() { // the orchestrator may have stopped it
 		r.restartEmpty(empty)
 	}
 	return affects()

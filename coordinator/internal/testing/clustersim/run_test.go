@@ -15,7 +15,7 @@ import (
 	"github.com/lni/goutils/random"
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/admin"
+	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/testcluster"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
@@ -41,17 +41,20 @@ type run struct {
 	starts   int   // processes started so far
 
 	// checkProgress resets these fields.
-	healthy    bool    // no fault has been injected since
-	soleMember *node   // the only member at that time, or nil if there were more
-	damaged    []*node // members that may have lost their data, and are not known to be repaired
+	healthy       bool                  // no fault has been injected since
+	cluster       coordinator.ClusterID // at that time
+	mayLoseQuorum bool                  // a fault stops members that cannot hand over
+	soleMember    *node                 // the only member at that time, or nil if there were more
+	damaged       []*node               // members that may have lost their data, and are not known to be repaired
 
 	steps chan memberStep // unbuffered; a step that nobody waits for is not sent
 
-	singleFault    bool                   // the round has only one fault
-	healedAt       time.Time              // of the last call of heal
-	recovery       *admin.RecoveryOptions // nil unless the cluster must be recovered after the next heal
-	changes        sync.WaitGroup         // the goroutines of run.change
-	pendingChanges atomic.Int64           // membership requests that the cluster has not recorded
+	singleFault    bool           // the round has only one fault
+	healedAt       time.Time      // of the last call of heal
+	needsRecovery  bool           // an operator recovers the cluster after the next heal
+	doubledGroups  int            // if not 0, a recovery has changed the number of groups to this
+	changes        sync.WaitGroup // the goroutines of run.change
+	pendingChanges atomic.Int64   // membership requests that the cluster has not recorded
 
 	keys      workload.Keys
 	freeTags  []string // hash tags that no worker uses, one in each group
@@ -59,8 +62,10 @@ type run struct {
 	register  register
 	counters  workload.Counters
 	losses    []history.Instant // when the cluster lost acknowledged state; see loseData
+	split     atomic.Bool       // logs may conflict; see splitHistory
 	conflicts int               // log records of conflicts that split histories explain
 
+	directories   sync.Map // the data directory of each running *process; empty for a client
 	otherClusters sync.Map // the IDs of the clusters that startAsOtherCluster has formed
 
 	scenarios  sync.Map      // the running *scenario values
@@ -69,8 +74,9 @@ type run struct {
 	extra      *node         // see startExtraClient
 	policies   string        // see policyFile
 
-	reached   *coverage
-	authority *authority // nil without TLS
+	slowestHealing time.Duration // see checkHeals
+	reached        *coverage
+	authority      *authority // nil without TLS
 
 	faults testutil.Buffer // the lines from logf
 	log    testutil.Buffer // the same lines, interleaved with the nodes' logs
@@ -166,6 +172,9 @@ func (r *run) round(planned plannedRound) {
 
 	r.singleFault = len(planned.faults) == 1
 	effect := r.injectAll(planned)
+	if r.soleMember != nil && r.soleMember.deleted {
+		r.mayLoseQuorum = true
+	}
 	before := r.nodes()
 	end := time.Now().Add(r.outage())
 	if r.singleFault && effect.responsive {
@@ -181,7 +190,7 @@ func (r *run) round(planned plannedRound) {
 	var unaffected []*node
 	isAffected := func(n *node) bool { return slices.Contains(effect.affected, n) }
 	// An effect that lists all nodes also stands for those that were created after the fault.
-	noQuorum := isAffected(r.soleMember) || len(filter(before, isAffected)) == len(before)
+	noQuorum := r.mayLoseQuorum || isAffected(r.soleMember) || len(filter(before, isAffected)) == len(before)
 	if r.singleFault && !noQuorum {
 		unaffected = slices.DeleteFunc(r.nodes(), isAffected)
 	}
@@ -229,6 +238,7 @@ func (r *run) report(violation string) {
 func (r *run) finish(t *testing.T, res *result) {
 	log := r.log.String()
 	r.reached.addLog(log)
+	res.SlowestHealing = r.slowestHealing
 	res.Reached = r.reached.counts
 	if exact {
 		var records []string

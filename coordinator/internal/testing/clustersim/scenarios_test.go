@@ -185,7 +185,6 @@ func (s *scenario) hold(interrupt func(*coordinator.Lease)) {
 		return nil
 	}
 
-	generation := s.subject.Coordinator.Status().Generation
 	requested := time.Now()
 	func() {
 		defer func() {
@@ -206,8 +205,8 @@ func (s *scenario) hold(interrupt func(*coordinator.Lease)) {
 	if early := lockedUntil.Sub(nextAt); early > 0 {
 		s.reportf("the next holder started %v early (lost: %t, panicked: %t, lock-delay: %v)", early, lost, panics, lockDelay)
 	}
-	// A recovery discards minimum holds.
-	if early := requested.Add(minHold).Sub(nextAt); early > 0 && s.other.Coordinator.Status().Generation == generation {
+	// A recovery discards minimum holds, but its wait outlasts this one.
+	if early := requested.Add(minHold).Sub(nextAt); early > 0 {
 		s.reportf("the next holder started %v before the end of the minimum hold", early)
 	}
 }

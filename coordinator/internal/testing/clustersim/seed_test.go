@@ -61,9 +61,10 @@ func (in input) runtimeSeed() uint64 { return newRand(in.seed, in.schedule).Uint
 
 // result describes a finished run. The child reports the exported fields, unless it panics or hangs.
 type result struct {
-	Simulated time.Duration
-	Reached   map[string]uint64 // see coverage
-	Hash      string            // of the goroutine switches, the logs and the history; only in an exact replay
+	Simulated      time.Duration
+	SlowestHealing time.Duration     // see run.checkHeals
+	Reached        map[string]uint64 // see coverage
+	Hash           string            // of the goroutine switches, the logs and the history; only in an exact replay
 
 	cpu     time.Duration
 	output  string
@@ -74,7 +75,7 @@ func (res result) String() string {
 	if res.failure != "" {
 		return fmt.Sprint("FAILED ", res.Hash, " ", res.failureKind())
 	}
-	return strings.TrimSpace(fmt.Sprintf("ok %.3f hours %s", res.Simulated.Hours(), res.Hash))
+	return strings.TrimSpace(fmt.Sprintf("ok %.3f hours, %d recoveries, healed within %v %s", res.Simulated.Hours(), res.Reached[automaticRecoveries], res.SlowestHealing.Round(time.Second), res.Hash))
 }
 
 var (

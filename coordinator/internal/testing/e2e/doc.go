@@ -39,7 +39,8 @@
 //
 // TestTorture runs three or four members, up to two spares, and two clients. It injects process,
 // network and disk faults while the cluster is resized, and while members are removed, hand over,
-// or return with an empty or corrupt data directory. After healing the faults,
+// or return with an empty or corrupt data directory. The storage is ephemeral, most or all disks are sometimes
+// lost together, and no store is restored. After healing the faults,
 // it requires the change to finish, every worker to acquire a key in
 // every group, and every member to return to its own replicas. By default it
 // injects each kind of fault once and checks that the fault had an effect:

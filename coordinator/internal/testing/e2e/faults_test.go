@@ -17,8 +17,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -56,7 +54,6 @@ var processFaults = []faultKind{
 	{name: "pause shorter than TTL", inject: (*nemesis).pauseShort},
 	{name: "pause longer than TTL", inject: (*nemesis).pauseLong, needsHealthy: true},
 	{name: "pause all members", inject: (*nemesis).pauseAll},
-	{name: "wipe data directory", inject: (*nemesis).wipe, needsHealthy: true, restarts: true},
 	{name: "rolling restart", inject: (*nemesis).rollingRestart, needsHealthy: true, restarts: true},
 	{name: "client: pause longer than TTL", inject: (*nemesis).pauseLong, needsHealthy: true, client: true},
 	{name: "client: clean restart", inject: (*nemesis).rollingRestart, needsHealthy: true, restarts: true, client: true},
@@ -94,6 +91,7 @@ var membershipChanges = []faultKind{
 	{name: "membership: hand over", inject: (*nemesis).handOver, restarts: true},
 	{name: "membership: remove", inject: (*nemesis).removeMember},
 	wipeAndReplace,
+	{name: "membership: lose most disks", inject: (*nemesis).loseMajority, restarts: true},
 	{name: "membership: corrupt and replace", inject: (*nemesis).corruptMember, restarts: true},
 }
 
@@ -136,6 +134,7 @@ func (n *nemesis) removeMember() fault {
 }
 
 // handOver shuts down a member and deletes its data directory, as the rollout of a Deployment does.
+// The seeds are fixed, so its successor takes its address.
 func (n *nemesis) handOver() fault {
 	id, ok := n.pickMember()
 	if !ok {
@@ -154,7 +153,7 @@ func (n *nemesis) handOver() fault {
 		}
 		p.kill()
 		require.NoError(n.t, os.RemoveAll(n.dataDir(id)))
-		n.ids = n.except(id)
+		n.restart(id)
 	}}
 }
 
@@ -163,57 +162,31 @@ func (n *nemesis) replaceMember() fault {
 }
 
 // replaceAfter kills a member, calls destroy with its data directory, and restarts it. The cluster must
-// repair itself before the round can end, except in the case of lostSecondVoter.
+// repair itself before the round can end.
 func (n *nemesis) replaceAfter(destroy func(dir string)) fault {
 	id, ok := n.pickMember()
 	if !ok {
 		return noFault
 	}
-	victim := n.sample(id).NodeID
 	n.kill(id)
-	dir := n.dataDir(id)
-	intact := dir + "-intact"
-	require.NoError(n.t, os.CopyFS(intact, os.DirFS(dir)))
-	destroy(dir)
+	destroy(n.dataDir(id))
 	n.restart(id)
-	return fault{settle: func() {
-		if n.lostSecondVoter(victim) {
-			n.logf("the quorum needs the destroyed store of node %d; restoring it", id)
-			n.kill(id)
-			require.NoError(n.t, os.RemoveAll(dir))
-			require.NoError(n.t, os.Rename(intact, dir))
-			n.restart(id)
-		}
-		require.NoError(n.t, os.RemoveAll(intact))
-	}}
+	return fault{}
 }
 
-// lostSecondVoter reports whether a group has no quorum, because the store of victim was destroyed during
-// the exchange of another voter:
-//
-//  1. A, B and C vote. Another fault stops A, and the cluster exchanges it for D.
-//  2. The group removes A. Before it has promoted D, B loses its store.
-//  3. A returns, but no longer votes. Two of three voters are lost, which only an operator can repair.
-//
-// Any other loss of a quorum fails the round.
-func (n *nemesis) lostSecondVoter(victim coordinator.NodeID) bool {
-	const elections = 20
-	if awaitCall(n.admin.send("WaitReady", nil, nil), elections*n.config.ElectionTimeout) == nil {
-		return false
+// loseMajority restarts most or all nodes with empty data directories. Unless each group keeps a majority
+// of its stores, the nodes must start another cluster by themselves.
+func (n *nemesis) loseMajority() fault {
+	ids := workload.Shuffled(n.rng, n.healthy())
+	_, err := os.Stat(n.ballastPath())
+	if diskFull := err == nil; diskFull || len(ids) < n.replicas() {
+		return noFault
 	}
-	var info admin.Cluster
-	n.admin.call("Cluster", nil, &info)
-	exchanged := func(id coordinator.NodeID) bool {
-		return slices.ContainsFunc(info.Members, func(m admin.Member) bool { return m.ID == id && m.Exchange != "" })
-	}
-	leaderless := slices.DeleteFunc(info.Groups, func(g admin.Group) bool { return g.Leader != 0 })
-	for _, g := range leaderless {
-		staying := slices.DeleteFunc(g.Voters, exchanged)
-		if len(g.Learners) == 0 || len(staying) != 2 || !slices.Contains(staying, victim) {
-			return false
-		}
-	}
-	return len(leaderless) > 0
+	ids = ids[n.rng.IntN(2):]
+	before := n.sample(ids[0]).ClusterID
+	n.loseDisks(ids...)
+	n.restarted = append(n.restarted, ids...)
+	return fault{hadEffect: func() bool { return n.sample(ids[0]).ClusterID != before }}
 }
 
 // inBackground lets a call run until all faults are healed, and then requires it to succeed.
@@ -253,6 +226,7 @@ func (n *nemesis) killLeader() fault {
 		}
 	}
 	require.NotZero(n.t, led, "healthy cluster has no leader")
+	cluster := n.sample(victim).ClusterID
 	want := n.termSum() + uint64(led)
 	f := n.killNodes(victim)
 	f.verify = func() {
@@ -260,7 +234,7 @@ func (n *nemesis) killLeader() fault {
 			for id := range n.running {
 				n.sample(id)
 			}
-			return n.termSum() >= want
+			return n.termSum() >= want || n.sample(victim).ClusterID != cluster // another fault has ended the cluster
 		})
 	}
 	return f
@@ -325,24 +299,6 @@ func (n *nemesis) pauseLong() fault {
 		},
 		verify: func() { require.Greater(n.t, n.register.staleWrites(), before, "paused holder was not fenced off") },
 	}
-}
-
-// wipe restarts a node with an empty data directory, and kills it while it is still a
-// spare. Healing restores the original directory.
-func (n *nemesis) wipe() fault {
-	id := n.victim()
-	n.kill(id)
-	dir, backup := n.dataDir(id), n.dataDir(id)+"-backup"
-	require.NoError(n.t, os.Rename(dir, backup))
-	n.start(id)
-	p := n.remove(id)
-	p.waitSpare()
-	p.kill()
-	return fault{heal: func() {
-		require.NoError(n.t, os.RemoveAll(dir))
-		require.NoError(n.t, os.Rename(backup, dir))
-		n.restart(id)
-	}}
 }
 
 func (n *nemesis) rollingRestart() fault {

@@ -71,6 +71,7 @@ type NodeConfig struct {
 	ReplaceAfter         time.Duration
 	TLS                  transport.TLS
 	Client               bool
+	Ephemeral            bool // otherwise the storage is persistent
 	Groups, Replicas     int
 	ElectionTimeout, TTL time.Duration
 	MaxTTL               time.Duration // the default is longTTL
@@ -169,8 +170,12 @@ func (n *Node) Open(cfg NodeConfig, _ *Empty) (err error) {
 	if _, port, err := net.SplitHostPort(cfg.Address); err == nil { // a single node has no address
 		listen = net.JoinHostPort("127.0.0.1", port)
 	}
+	storage := member.Persistent
+	if cfg.Ephemeral {
+		storage = member.Ephemeral
+	}
 	n.coord, err = member.Open(hooks.With(context.Background(), env), member.Config{
-		Dir: cfg.Dir, Storage: member.Persistent, Cluster: clusterName, Name: cfg.ID.name(), Seeds: cfg.Seeds, Listen: listen, Advertise: cfg.Address, TLS: cfg.TLS,
+		Dir: cfg.Dir, Storage: storage, Cluster: clusterName, Name: cfg.ID.name(), Seeds: cfg.Seeds, Listen: listen, Advertise: cfg.Address, TLS: cfg.TLS,
 		Groups: cfg.Groups, Replicas: cfg.Replicas, ElectionTimeout: cfg.ElectionTimeout, TTL: cfg.TTL, MaxTTL: cmp.Or(cfg.MaxTTL, longTTL),
 		Size: cfg.Size, ReplaceAfter: cfg.ReplaceAfter, Zone: cfg.Zones[cfg.ID], Logger: logger, Observers: observers,
 	})
@@ -312,7 +317,7 @@ func (n *Node) Acquire(key string, tok *token.Token) error {
 func (n *Node) RenewSessions(Empty, *Empty) error {
 	ctx, cancel := waitContext()
 	defer cancel()
-	set, err := n.coord.AcquireAll(ctx, workload.KeyPerGroup("renew", n.config.Groups), coordinator.WithTTL(longTTL))
+	set, err := n.coord.AcquireAll(ctx, workload.KeyPerGroup("renew", n.config.Groups), coordinator.WithTTL(cmp.Or(n.config.MaxTTL, longTTL)))
 	if err != nil {
 		return err
 	}
@@ -386,6 +391,7 @@ func (n *Node) TransferLeadership(to coordinator.NodeID, _ *Empty) error {
 // Sample is a summary of a node's status.
 type Sample struct {
 	NodeID       coordinator.NodeID
+	ClusterID    coordinator.ClusterID
 	Err          string // Status.Err
 	MemberErr    string
 	StorageErr   string
@@ -443,6 +449,7 @@ func (n *Node) Sample(_ Empty, s *Sample) error {
 		return nil
 	}
 	s.NodeID = st.NodeID
+	s.ClusterID = st.ClusterID
 	s.Spare = st.Member.Spare
 	if st.Member.StorageErr != nil {
 		s.StorageErr = st.Member.StorageErr.Error()

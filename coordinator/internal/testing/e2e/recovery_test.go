@@ -65,7 +65,7 @@ func TestRecovery_WithoutRestart(t *testing.T) {
 	require.NoError(t, err)
 	defer func() { require.NoError(t, operator.Close()) }()
 
-	opts := admin.RecoveryOptions{LostNames: []string{"node-2", "node-3"}, Groups: 2, Replicas: 3, MaxTTL: time.Minute}
+	opts := admin.RecoveryOptions{}
 	_, err = admin.PlanRecovery(testContext(t), operator, opts)
 	require.ErrorIs(t, err, admin.ErrUnsafeChange, "the members are healthy")
 
@@ -73,20 +73,18 @@ func TestRecovery_WithoutRestart(t *testing.T) {
 	start := time.Now()
 	plan, err := admin.PlanRecovery(testContext(t), operator, opts)
 	require.NoError(t, err)
-	require.Len(t, plan.Members, 3)
+	require.Equal(t, 3, plan.Size)
 	require.NoError(t, plan.Execute(testContext(t), func(state string) { c.logf("%s", state) }))
 	last = c.requireHigherTokens(last)
 	t.Logf("granted after %v, with a wait of %v", time.Since(start), plan.Wait)
 
 	c.kill(1)
-	c.start(1) // with the old settings
+	c.start(1)
 	c.waitReady(1)
 	c.requireHigherTokens(last)
 	info, err := admin.Describe(testContext(t), operator)
 	require.NoError(t, err)
 	require.EqualValues(t, 1, info.Generation)
-	require.Len(t, info.Groups, 2)
-	require.Equal(t, time.Minute, info.MaxTTL)
 }
 
 // TestRecovery_Runbook follows "Lost quorum" in docs/operations.md with the default settings.
@@ -105,7 +103,7 @@ func TestRecovery_Runbook(t *testing.T) {
 	c.loseDisks(2, 3)
 
 	start := time.Now()
-	cmd := exec.CommandContext(t.Context(), binary, "recover", "--lost", "node-2,node-3",
+	cmd := exec.CommandContext(t.Context(), binary, "recover",
 		"--endpoints", c.addrs[1], "--cacert", c.adminTLS.CAFile, "--cert", c.adminTLS.CertFile, "--key", c.adminTLS.KeyFile)
 	cmd.Stdin = strings.NewReader("yes\n")
 	out, err = cmd.CombinedOutput()

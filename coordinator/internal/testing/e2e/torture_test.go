@@ -17,6 +17,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
@@ -46,6 +47,8 @@ func TestTorture(t *testing.T) {
 	c.addClient()
 	c.config.Replicas, c.config.Workers = 3, 3
 	c.config.ReplaceAfter = catalog.ReplaceElections * c.config.ElectionTimeout // so that long faults cause exchanges
+	c.config.Ephemeral = true
+	c.config.MaxTTL = 3 * c.config.TTL // each new cluster waits for this long
 	c.newNode()
 	c.addProxies()
 	n := newNemesis(ctx, c)
@@ -205,6 +208,9 @@ func (n *nemesis) runRound(outage time.Duration, kinds ...faultKind) {
 	recovery := time.Since(healed).Round(time.Millisecond)
 	n.slowestRecovery = max(n.slowestRecovery, recovery)
 	n.logf("recovered in %v", recovery)
+	if n.config.Ephemeral { // a new cluster has the configured size
+		require.NoError(n.t, awaitCall(n.resize(n.size), waitTimeout))
+	}
 	n.repairs = n.waitSettled().AutoRepair.Totals
 	n.waitReady(n.ids...)
 	n.resumeWorkers()
@@ -235,17 +241,19 @@ func (n *nemesis) randomTTLs(low, high float64) time.Duration {
 	return time.Duration((low + n.rng.Float64()*(high-low)) * float64(n.config.TTL))
 }
 
-// termSum adds up the highest sampled term of each group. Every election
+// termSum adds up the highest sampled term of each group of each cluster. Every election
 // increases it.
 func (n *nemesis) termSum() (sum uint64) {
 	for group := range n.config.Groups {
-		var highest uint64
+		highest := map[coordinator.ClusterID]uint64{}
 		for _, s := range n.samples {
 			if s.Terms != nil {
-				highest = max(highest, s.Terms[group])
+				highest[s.ClusterID] = max(highest[s.ClusterID], s.Terms[group])
 			}
 		}
-		sum += highest
+		for _, term := range highest {
+			sum += term
+		}
 	}
 	return sum
 }
