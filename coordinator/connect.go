@@ -74,6 +74,7 @@ func (configInternals) OpenMember(ctx context.Context, cfg ClientConfig, m bridg
 
 	c := newCoordinator(cfg, statemachine.Process{Node: m.Node, Instance: m.Name}, hooks.From(ctx))
 	c.configuredElection = m.ElectionTimeout
+	c.configuredMaxTTL = m.MaxTTL
 	err := c.openEndpoint(ctx, cfg.TLS, transport.Identity{Cluster: cfg.Cluster, Node: uint64(m.Node)})
 	if err != nil {
 		c.events.close()

@@ -46,6 +46,7 @@ type Coordinator struct {
 	dedup    dedupTable
 
 	configuredElection time.Duration // member.Config.ElectionTimeout, or 0 on a client
+	configuredMaxTTL   time.Duration // member.Config.MaxTTL, or 0 on a client
 	usesDefaultTTL     bool          // ClientConfig.TTL was zero
 	// defaultSecret is the default of WithSecret. It is fixed, so that a repeated Detach has the same handle.
 	defaultSecret string

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/policy"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -118,7 +118,8 @@ func WithMinHold(d time.Duration) AcquireOption {
 // An end is unclean if the lease is lost for any reason, including revocation and Close, or
 // if the function passed to Do panics. Releasing a held lease causes no delay.
 //
-// d must be positive, and at most 1 minute or member.Config.MaxTTL, whichever is less. Clock drift,
+// d must be positive and at most 1 minute. Together with the TTL, it must not exceed
+// member.Config.MaxTTL, which leaves 45 seconds with the defaults. Clock drift,
 // restarts and lock modes affect it as they do [WithMinHold]. Like a minimum hold, it does not
 // apply to keys that the acquire call never returned.
 func WithLockDelay(d time.Duration) AcquireOption {
@@ -248,10 +249,10 @@ func (c *Coordinator) validate(r *request, p problems) error {
 	// A client that has not connected does not know the cluster's settings. It applies the
 	// widest limits now, and route validates the request again once it has connected.
 	e := cmp.Or(c.configuredElection, protocol.MinElectionTimeout)
-	maxTTL := protocol.MaxTTL
+	maxTTL := cmp.Or(c.configuredMaxTTL, protocol.MaxTTL)
 	if cluster, ok := r.view.router.Cluster(); ok {
 		e = cluster.ElectionTimeout
-		maxTTL = cluster.MaxTTL
+		maxTTL = min(maxTTL, cluster.MaxTTL)
 		r.validated = true
 	}
 	if n := len(r.keys); n == 0 || n > c.cfg.Limits.MaxKeys {
@@ -294,8 +295,12 @@ func (c *Coordinator) validate(r *request, p problems) error {
 	case r.hasMinHold && r.hasMaxHold && r.minHold > r.maxHold:
 		p.addf("minimum hold is %v: must not exceed the max hold of %v", r.minHold, r.maxHold)
 	}
-	if limit := catalog.MaxLockDelay(maxTTL); r.hasLockDelay && (r.lockDelay <= 0 || r.lockDelay > limit) {
-		p.addf("lock-delay is %v: must be positive and at most %v (the lesser of 1m and Config.MaxTTL)", r.lockDelay, limit)
+	switch {
+	case !r.hasLockDelay:
+	case r.lockDelay <= 0 || r.lockDelay > statemachine.MaxLockDelay:
+		p.addf("lock-delay is %v: must be positive and at most %v", r.lockDelay, statemachine.MaxLockDelay)
+	case policy.ExceedsMaxTTL(r.ttl, r.lockDelay, maxTTL):
+		p.addf("lock-delay is %v and TTL is %v: together they must be at most %v (Config.MaxTTL)", r.lockDelay, r.ttl, maxTTL)
 	}
 	return p.err(r.op, r.keys...)
 }

@@ -3,6 +3,7 @@ package coordinator
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
@@ -59,13 +60,16 @@ func (c *Coordinator) deniedError(d statemachine.Denial, claims []statemachine.C
 	return &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: policy.Explain(c.process.Client, d, claims)}
 }
 
-// policyError returns the error for a rejection that the policy has caused, or nil for any other.
+// policyError returns the error for a rejection that the policy or a member's MaxTTL has caused, or nil for any other.
 func (cl *call) policyError(reason statemachine.CommandRejectReason, d statemachine.Denial) error {
 	c := cl.group.c
 	switch reason {
 	case statemachine.RejectedDenied:
 		if d.Right == statemachine.RightRate { // not ErrPermissionDenied, which callers take as final
 			return fmt.Errorf("%w: %s", ErrQueueFull, policy.Explain(c.process.Client, d, cl.claims))
+		}
+		if d.Right == statemachine.RightMemberTTL {
+			return fmt.Errorf("%w: TTL and lock-delay together must be at most %v (Config.MaxTTL of the member that got the request)", ErrInvalid, time.Duration(d.Limit))
 		}
 		return c.deniedError(d, cl.claims)
 	case statemachine.RejectedQueueFull:

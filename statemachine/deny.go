@@ -31,9 +31,9 @@ type Right uint8
 // The rights. The values are part of the log format.
 const (
 	RightLock      Right = 1 // to lock a key
-	RightTTL       Right = 2 // to use a TTL of that length
+	RightTTL       Right = 2 // to use a TTL and a lock-delay of that total length
 	RightMinHold   Right = 3
-	RightLockDelay Right = 4
+	RightMemberTTL Right = 4 // like RightTTL, for the limit of a member instead of a policy
 	RightQueue     Right = 5 // to join a queue of that length
 	RightRate      Right = 6 // to make another request so soon
 )

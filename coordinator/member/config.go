@@ -138,9 +138,13 @@ type Config struct {
 	// stop. Zone may change at a restart. A member without one, the default, counts as a zone of its own.
 	Zone string
 
-	// MaxTTL is the longest TTL that any process may request, up to 24 hours. Leases are
-	// renewed, so it does not limit how long a lock is held. The default is 1 minute.
-	// A recovery, and any new cluster on ephemeral storage, grants no locks for 1.05 × MaxTTL.
+	// MaxTTL is the longest that the TTL and the lock-delay of a request may be together, up to 24 hours.
+	// Leases are renewed, so it does not limit how long a lock is held. The default is 1 minute.
+	// A recovery grants no locks for 1.05 × MaxTTL.
+	//
+	// A member applies the lower of this value and the cluster's to new requests, both its own and those that it
+	// passes on. Existing leases keep their TTL. End the longer ones before you lower it: after the loss of all
+	// disks, the new cluster waits only for the configured value.
 	// If it is below coordinator.DefaultTTL, also set TTL on all members and clients.
 	MaxTTL time.Duration
 

@@ -79,7 +79,7 @@ The exit code is the command's, or:
 	o.addLockFlags(f)
 	f.DurationVar(&o.ttl, "ttl", coordinator.DefaultTTL, "how long the lock outlives its last renewal")
 	f.DurationVar(&o.grace, "grace-period", 0, "time between SIGTERM and SIGKILL, at most TTL/3 (default: TTL/5)")
-	f.DurationVar(&o.lockDelay, "lock-delay", 0, "keep the key locked for this long if the command is killed")
+	f.DurationVar(&o.lockDelay, "lock-delay", 0, "keep the key locked for this long if the command is killed; at most the cluster's MaxTTL minus --ttl")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if !f.Changed("grace-period") {
 			o.grace = defaultGrace(o.ttl)

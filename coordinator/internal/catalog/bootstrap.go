@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
-	"github.com/palisade-go/palisade/statemachine"
 )
 
 // This file starts a cluster from processes that know only their seeds, both the first time and in a recovery.
@@ -50,11 +49,6 @@ func (b Bootstrap) Diff(other Bootstrap) string {
 	compare("MaxTTL", b.MaxTTL, other.MaxTTL)
 	return strings.Join(diffs, ", ")
 }
-
-// MaxLockDelay returns the longest lock-delay in a cluster. A recovery must wait for the
-// longest lease and then for its lock-delay. Limiting the delay to maxTTL lets an operator
-// shorten both parts of that wait with one setting.
-func MaxLockDelay(maxTTL time.Duration) time.Duration { return min(maxTTL, statemachine.MaxLockDelay) }
 
 // PromiseElections is the number of election timeouts for which a Promise lasts at least.
 const PromiseElections = 5

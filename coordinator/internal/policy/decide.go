@@ -36,16 +36,18 @@ func (p *Policy) CheckAcquire(a statemachine.Acquire) (_ statemachine.Denial, de
 		}
 	}
 	switch {
-	case exceeds(a.TTL, p.MaxTTL):
+	case p.MaxTTL != 0 && ExceedsMaxTTL(a.TTL, a.LockDelay, p.MaxTTL):
 		return statemachine.Denial{Right: statemachine.RightTTL, Limit: int64(p.MaxTTL)}, true
 	case exceeds(a.MinHold, p.MaxMinHold):
 		return statemachine.Denial{Right: statemachine.RightMinHold, Limit: int64(p.MaxMinHold)}, true
-	case exceeds(a.LockDelay, p.MaxTTL):
-		// The limit on the TTL says how long a dead process may keep a key locked. A lock-delay adds
-		// to that time. The cluster's MaxTTL limits it for the same reason.
-		return statemachine.Denial{Right: statemachine.RightLockDelay, Limit: int64(p.MaxTTL)}, true
 	}
 	return statemachine.Denial{}, false
+}
+
+// ExceedsMaxTTL reports whether a TTL and a lock-delay together exceed maxTTL. Their sum is how long a
+// dead process keeps a key locked. It is not computed, because a client could make it overflow.
+func ExceedsMaxTTL(ttl, lockDelay, maxTTL time.Duration) bool {
+	return ttl > maxTTL || lockDelay > maxTTL-ttl
 }
 
 func exceeds(d, limit time.Duration) bool { return limit != 0 && d > limit }
@@ -157,11 +159,9 @@ func Explain(name string, d statemachine.Denial, claims []statemachine.Claim) st
 	case d.Right == statemachine.RightLock && int(d.Claim) < len(claims):
 		problem = fmt.Sprintf("does not allow locking %.64q: %s", claims[d.Claim].Key, prefixAdvice)
 	case d.Right == statemachine.RightTTL:
-		problem = fmt.Sprintf("allows a TTL of at most %v: use a shorter one%s", limit, orRaise)
+		problem = fmt.Sprintf("allows a TTL of at most %v, including any lock-delay: use a shorter one%s", limit, orRaise)
 	case d.Right == statemachine.RightMinHold:
 		problem = fmt.Sprintf("allows a minimum hold of at most %v, also for detached locks: use a shorter one%s", limit, orRaise)
-	case d.Right == statemachine.RightLockDelay:
-		problem = fmt.Sprintf("allows a lock-delay of at most %v, as for the TTL: use a shorter one%s", limit, orRaise)
 	case d.Right == statemachine.RightRate:
 		problem = fmt.Sprintf("allows at most %d acquires a second: try again later%s", d.Limit, orRaise)
 	case d.Right == statemachine.RightQueue:

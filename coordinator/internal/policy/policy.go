@@ -34,7 +34,7 @@ type Policy struct {
 	Read []string `cbor:"3,keyasint,omitzero"`
 
 	// Zero means no limit.
-	MaxTTL     time.Duration `cbor:"4,keyasint,omitzero"` // also limits the lock-delay
+	MaxTTL     time.Duration `cbor:"4,keyasint,omitzero"` // see ExceedsMaxTTL
 	MaxMinHold time.Duration `cbor:"5,keyasint,omitzero"`
 	MaxWaiters int           `cbor:"6,keyasint,omitzero"` // see statemachine.Acquire.MaxWaiters
 	MaxRate    int           `cbor:"7,keyasint,omitzero"` // of acquires, and of reads, per second and member

@@ -2,6 +2,7 @@ package policy
 
 import (
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -47,8 +48,8 @@ func TestPolicy_Keys(t *testing.T) {
 func TestPolicy_Restrict(t *testing.T) {
 	// atLimits is allowed as it is.
 	atLimits := sm.Acquire{
-		Seq: 7, Claims: []sm.Claim{{Key: "billing/1"}}, Wait: true, TTL: time.Minute, MaxWaiters: 10,
-		Options: sm.Options{MinHold: time.Hour, LockDelay: time.Minute},
+		Seq: 7, Claims: []sm.Claim{{Key: "billing/1"}}, Wait: true, TTL: 40 * time.Second, MaxWaiters: 10,
+		Options: sm.Options{MinHold: time.Hour, LockDelay: 20 * time.Second},
 	}
 	with := func(change func(*sm.Acquire)) sm.Acquire {
 		a := atLimits
@@ -75,7 +76,8 @@ func TestPolicy_Restrict(t *testing.T) {
 		"read lock":       {withClaim(sm.Claim{Key: "shared/1", Mode: sm.Shared}), deny(sm.RightLock, 1, 0), `locking "shared/1"`},
 		"TTL":             {with(func(a *sm.Acquire) { a.TTL++ }), deny(sm.RightTTL, 0, time.Minute), "TTL of at most 1m0s"},
 		"minimum hold":    {with(func(a *sm.Acquire) { a.MinHold++ }), deny(sm.RightMinHold, 0, time.Hour), "hold of at most 1h0m0s"},
-		"lock-delay":      {with(func(a *sm.Acquire) { a.LockDelay++ }), deny(sm.RightLockDelay, 0, time.Minute), "lock-delay of at most 1m0s"},
+		"lock-delay":      {with(func(a *sm.Acquire) { a.LockDelay++ }), deny(sm.RightTTL, 0, time.Minute), "including any lock-delay"},
+		"overflow":        {with(func(a *sm.Acquire) { a.LockDelay = math.MaxInt64 }), deny(sm.RightTTL, 0, time.Minute), "including any lock-delay"},
 	} {
 		batch := func(c sm.Command) []sm.Command { return []sm.Command{sm.Release{Seq: 1}, c, sm.Cancel{Seq: 2}, c} }
 		commands := batch(tc.request)

@@ -650,7 +650,7 @@ func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 		r.cfg.Logger.Info("connected to cluster", "member", conn.Node, "cluster_id", c.ID.String(), "generation", c.Generation)
 	case c.ID != r.cluster.ID || c.Groups != r.cluster.Groups:
 		return false, r.otherClusterError(conn)
-	case c.Version > r.latest.Load().Version:
+	case c.Version > r.latest.Load().Version, !reflect.DeepEqual(c.Policy, r.Policy()):
 		r.learnLocked(c)
 	}
 	m := r.members[conn.Node]

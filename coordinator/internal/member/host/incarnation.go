@@ -162,6 +162,7 @@ func (in *incarnation) startRaft(c *catalog.Catalog) error {
 	}
 	server := relay.NewServer(in, in.publisher.describe(c), in.cfg.ClientLimits, in.log)
 	server.AlwaysCrowded = in.cfg.Env.Crowded
+	server.MaxTTL = in.cfg.Bootstrap.MaxTTL
 	in.relay.Store(server)
 	in.publisher.publish()
 	in.host.published.Store(true)

@@ -39,10 +39,10 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/time/rate"
 
-	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/budget"
 	"github.com/palisade-go/palisade/coordinator/internal/member/fair"
 	"github.com/palisade-go/palisade/coordinator/internal/policy"
@@ -94,6 +94,9 @@ const (
 type Server struct {
 	// AlwaysCrowded is hooks.Env.Crowded. It must not change after the first call of Serve.
 	AlwaysCrowded bool
+	// MaxTTL is the member's own setting, which applies in addition to the cluster's. It must not change
+	// after the first call of Serve.
+	MaxTTL time.Duration
 
 	replicas protocol.Replicas
 	cluster  protocol.Cluster // as of NewServer
@@ -136,6 +139,7 @@ func NewServer(replicas protocol.Replicas, cluster protocol.Cluster, limits Limi
 		limits.MaxConnections = min(limits.MaxConnections, int(min(files/3, math.MaxInt32)))
 	}
 	s := &Server{
+		MaxTTL:      cluster.MaxTTL,
 		replicas:    replicas,
 		cluster:     cluster,
 		limits:      limits,
@@ -382,13 +386,13 @@ func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, ri
 			// would keep it busy. The bound is that of the shortest election timeout and not of
 			// this member's, because the peer may have learned a shorter one from another member.
 			shortest := protocol.MinTTL(protocol.MinElectionTimeout)
-			if c.TTL < shortest || c.TTL > s.cluster.MaxTTL || c.MaxHold != 0 && c.MaxHold < shortest {
+			if c.TTL < shortest || c.MaxHold != 0 && c.MaxHold < shortest {
 				return nil, fmt.Errorf("TTL %v or max hold %v is out of range", c.TTL, c.MaxHold)
 			}
-			// A recovery forgets all lock-delays, and waits long enough for the longest allowed
-			// one to elapse. With a longer one, the key could be granted too early.
-			if c.LockDelay > catalog.MaxLockDelay(s.cluster.MaxTTL) {
-				return nil, fmt.Errorf("lock-delay %v is out of range", c.LockDelay)
+			// A recovery forgets all leases and lock-delays, and waits for MaxTTL. If the two could
+			// last longer together, the key could be granted too early.
+			if policy.ExceedsMaxTTL(c.TTL, c.LockDelay, s.cluster.MaxTTL) {
+				return nil, fmt.Errorf("TTL %v with lock-delay %v is out of range", c.TTL, c.LockDelay)
 			}
 			// Groups do not know about each other's keys. If this one granted a key of another
 			// group, that group could grant it as well, and the key would have two holders.
@@ -404,9 +408,30 @@ func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, ri
 		}
 	}
 	restricted := rights.Restrict(batch.Commands)
+	tooLong := s.limitTTLs(batch.Commands)
 	limited := r.limitAcquires(rights, batch.Commands)
-	if restricted || limited {
+	if restricted || tooLong || limited {
 		return statemachine.AppendBatch(nil, batch)
 	}
 	return data, nil
+}
+
+// limitTTLs replaces each Acquire that exceeds s.MaxTTL with a Deny, and reports whether there was one.
+// Without this:
+//
+//  1. A cluster starts with a MaxTTL of an hour. A rollout lowers the members' setting to a minute.
+//  2. A client takes a lease with a TTL of an hour, which the catalog still allows.
+//  3. All disks are lost. The new processes know only their setting, and grant the key after a minute.
+//
+// The peer knows only the cluster's value, so it is not at fault. To refuse the whole batch would also
+// drop the renewal of its other leases.
+func (s *Server) limitTTLs(commands []statemachine.Command) (changed bool) {
+	denial := statemachine.Denial{Right: statemachine.RightMemberTTL, Limit: int64(s.MaxTTL)}
+	for i, c := range commands {
+		if a, ok := c.(statemachine.Acquire); ok && policy.ExceedsMaxTTL(a.TTL, a.LockDelay, s.MaxTTL) {
+			commands[i] = statemachine.Deny{Seq: a.Seq, Denial: denial}
+			changed = true
+		}
+	}
+	return changed
 }

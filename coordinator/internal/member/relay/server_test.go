@@ -77,7 +77,7 @@ var badRequests = map[string]struct {
 	"control_reason":  {revokeFrame("k", "\x1b[2J"), "malformed"},
 	"revoke":          {proposal(2, attacker, sm.Revoke{Key: "k", Token: 1}), "not allowed"},
 	"advance_timer":   {proposal(2, attacker, sm.AdvanceTimer{}), "not allowed"},
-	"long_lock_delay": {optionsProposal(sm.Options{LockDelay: sm.MaxLockDelay + 1}), "out of range"},
+	"long_lock_delay": {optionsProposal(sm.Options{LockDelay: fakehost.MaxTTL}), "out of range"},
 	"malformed_batch": {marshal(wire.Request{Op: wire.OpPropose, Group: 1, Batch: []byte{0}}), "malformed"},
 	"raise_counter":   {marshal(wire.Request{Op: wire.OpPropose, Group: 1, Batch: encodeBatch(sm.Batch{Session: 2, Owner: attacker.Owner(), Number: 9, RaiseCounter: 1})}), "not allowed"},
 	"control_batch":   {proposal(0, attacker), "control batch"},

@@ -10,9 +10,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -86,7 +86,7 @@ func (r *run) startCanaries() (canaries []*canary) {
 }
 
 // canaryLockDelay often outlasts the outage in which a canary loses its lease.
-func (r *run) canaryLockDelay() time.Duration { return min(r.TTL, catalog.MaxLockDelay(r.maxTTL())) }
+func (r *run) canaryLockDelay() time.Duration { return min(r.TTL, statemachine.MaxLockDelay) }
 
 // relyOn uses a lease until ctx is done or p begins to exit. Like an application that cannot
 // interrupt a step, it continues after a loss until the last result of Remaining has run out.

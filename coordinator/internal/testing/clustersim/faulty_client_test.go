@@ -74,7 +74,7 @@ var misuses = []misuse{
 	{"long TTL", inAcquire(func(c *faultyConn, a *statemachine.Acquire) { a.TTL = c.above(c.Cluster.MaxTTL) })},
 	{"short max hold", inAcquire(func(c *faultyConn, a *statemachine.Acquire) { a.MaxHold = c.tooShort() })},
 	{"long lock-delay", inAcquire(func(c *faultyConn, a *statemachine.Acquire) {
-		a.LockDelay = c.above(catalog.MaxLockDelay(c.Cluster.MaxTTL))
+		a.LockDelay = c.above(c.Cluster.MaxTTL - a.TTL)
 	})},
 	{"key of another group", func(c *faultyConn) bool {
 		if c.Cluster.Groups == 1 {

@@ -116,7 +116,7 @@ func acquireBeyondPolicy(c *faultyConn) bool {
 		func() { a.Claims = []statemachine.Claim{other, a.Claims[0]} },
 		func() { a.TTL++ },
 		func() { a.MinHold = restrictedMinHold + 1 },
-		func() { a.LockDelay = a.TTL + 1 },
+		func() { a.LockDelay = 1 },
 	)()
 	batch := c.batch(a)
 	batch.Commands = append(batch.Commands, statemachine.Cancel{Seq: a.Seq})

@@ -68,7 +68,7 @@ func TestPolicy_DeniesAtOnce(t *testing.T) {
 		requireDenied(t, election.New(app, secret).Run(ctx, "", lead), locking)
 		requireDenied(t, errorOf(app.Acquire(ctx, "app/1", coordinator.WithTTL(harness.TTL+1))), "a TTL of at most")
 		requireDenied(t, errorOf(app.Acquire(ctx, "app/1", coordinator.WithMinHold(time.Hour))), "a minimum hold of at most 1s")
-		requireDenied(t, errorOf(app.Acquire(ctx, "app/1", coordinator.WithLockDelay(time.Minute))), "a lock-delay of at most")
+		requireDenied(t, errorOf(app.Acquire(ctx, "app/1", coordinator.WithLockDelay(time.Minute))), "including any lock-delay")
 		requireDenied(t, errorOf(app.Inspect(ctx, secret)), reading)
 		requireDenied(t, errorOf(app.Inspect(ctx, secret, coordinator.WithStaleRead())), reading)
 		requireDenied(t, errorOf(app.LookupRequest(ctx, secret, "id")), reading)
@@ -336,5 +336,41 @@ func TestPolicy_MissingAndDifferingFiles(t *testing.T) {
 		require.Empty(t, warnings())
 		files[3].Set(t, "invalid")
 		require.Contains(t, warnings(), "enforces the previous one")
+	})
+}
+
+// The version of the catalog does not show that the policy has changed.
+func TestPolicy_ChangesWhileDisconnected(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		policies := harness.NewPolicyFile(t, "")
+		c := harness.New(t, 1, policies.Option())
+		client := c.AddClientAs("app", func(cfg *coordinator.ClientConfig) { cfg.TTL = 0 })
+		client.Inspect(t, "key")
+		policies.Set(t, `"app": {"deny": true}`)
+		policies.Set(t, `"app": {"lock": [""], "max_ttl": "5s"}`)
+		time.Sleep(3 * locktest.ElectionTimeout)
+		client.Acquire(t, "key")
+		require.Equal(t, 5*time.Second, client.Inspect(t, "key").TTL)
+	})
+}
+
+func TestMaxTTL_LowerSettingOfMemberApplies(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const maxTTL = harness.TTL + time.Second
+		c := harness.New(t, 1)
+		client := c.AddClient()
+		held := client.Acquire(t, "held")
+		c.Node(1).Kill()
+		c.Node(1).Restart(func(cfg *member.Config) { cfg.MaxTTL = maxTTL })
+		for _, n := range []*harness.Node{client, c.Node(1)} {
+			harness.Release(t, n.Acquire(t, "key", coordinator.WithLockDelay(time.Second)))
+			for _, tooLong := range []coordinator.AcquireOption{coordinator.WithTTL(maxTTL + 1), coordinator.WithLockDelay(time.Second + 1)} {
+				_, err := n.Coordinator().Acquire(harness.Context(t), "key", tooLong)
+				require.ErrorIs(t, err, coordinator.ErrInvalid)
+				require.ErrorContains(t, err, maxTTL.String()+" (Config.MaxTTL")
+				require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err))
+			}
+		}
+		harness.RequireRenewal(t, held, harness.TTL)
 	})
 }

@@ -34,7 +34,7 @@ func (w *Worker) randomFeatures(set []string) (keys []string, opts []coordinator
 		opts = append(opts, coordinator.WithMinHold(1+w.upTo(w.MinTTL/10)))
 	}
 	if w.chance(25) {
-		opts = append(opts, coordinator.WithLockDelay(1+w.upTo(w.TTL/4)))
+		opts = append(opts, coordinator.WithLockDelay(max(1, w.upTo(w.maxLockDelay()))))
 	}
 	return keys, opts
 }
@@ -247,3 +247,6 @@ func CountFeatures(counts map[string]uint64, records []history.Record) {
 		add("fenced reads", r.Kind == history.Read)
 	}
 }
+
+// maxLockDelay returns the longest lock-delay of the workload. MaxTTL must allow it with the default TTL.
+func (w *Worker) maxLockDelay() time.Duration { return w.TTL / 4 }

@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -24,7 +23,7 @@ func (w *Worker) lockInvalid(ctx context.Context, key string) {
 		invalid{"short TTL", coordinator.WithTTL(w.MinTTL - 1)},
 		invalid{"long TTL", coordinator.WithTTL(maxTTL + 1)},
 		invalid{"short max hold", coordinator.WithMaxHold(w.MinTTL - 1)},
-		invalid{"long lock-delay", coordinator.WithLockDelay(catalog.MaxLockDelay(maxTTL) + 1)},
+		invalid{"long lock-delay", coordinator.WithLockDelay(maxTTL - w.TTL + 1)},
 		invalid{"long minimum hold", coordinator.WithMinHold(statemachine.MaxMinHold + 1)},
 		invalid{"long cache time", coordinator.WithCache(protocol.MaxTTL + 1)},
 		invalid{"too many permits", coordinator.WithPermits(2, 1)},

@@ -1,6 +1,7 @@
 package workload
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
 	"github.com/palisade-go/palisade/token"
@@ -92,7 +94,8 @@ func (w *Worker) lock(ctx context.Context, keys []string, opts ...coordinator.Ac
 
 	r := request{try: w.chance(30), hasMaxHold: w.chance(5), revocable: w.chance(50)}
 	if w.chance(25) && !w.FixedTTL {
-		opts = append(opts, coordinator.WithTTL(w.MinTTL+w.upTo(w.TTL)))
+		longest := cmp.Or(w.MaxTTL, protocol.MaxTTL) - w.maxLockDelay()
+		opts = append(opts, coordinator.WithTTL(min(w.MinTTL+w.upTo(w.TTL), longest)))
 	}
 	if r.hasMaxHold {
 		opts = append(opts, coordinator.WithMaxHold(w.MinTTL+w.upTo(w.TTL)))
