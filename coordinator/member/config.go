@@ -140,7 +140,7 @@ type Config struct {
 
 	// MaxTTL is the longest that the TTL and the lock-delay of a request may be together, up to 24 hours.
 	// Leases are renewed, so it does not limit how long a lock is held. The default is 1 minute.
-	// A recovery grants no locks for 1.05 × MaxTTL.
+	// A recovery, and any new cluster on ephemeral storage, grants no locks for 1.05 × MaxTTL.
 	//
 	// A member applies the lower of this value and the cluster's to new requests, both its own and those that it
 	// passes on. Existing leases keep their TTL. End the longer ones before you lower it: after the loss of all
