@@ -43,10 +43,10 @@ const batchFormat = 1
 //	11 Revoke         key (bin), token, revocation, end delay (bool)
 //	12 ConfirmUse     seq
 //	13 Deny           seq, right, claim, limit (int)
-//	15 Resume         key (bin)
-//	16 Detach           lock, session, seq, owner (bin 16), duration (int)
-//	17 ExtendDetached   lock, duration (int)
-//	18 ReleaseDetached  lock
+//	14 Resume         key (bin)
+//	15 Detach           lock, session, seq, owner (bin 16), duration (int)
+//	16 ExtendDetached   lock, duration (int)
+//	17 ReleaseDetached  lock
 //
 //	lock        key (bin), token, digest (bin 16)
 //	options     permits, capacity, minimum hold (int), lock-delay (int), tokens,
@@ -238,10 +238,10 @@ const (
 	codeRevoke          = 11
 	codeConfirmUse      = 12
 	codeDeny            = 13
-	codeResume          = 15
-	codeDetach          = 16
-	codeExtendDetached  = 17
-	codeReleaseDetached = 18
+	codeResume          = 14
+	codeDetach          = 15
+	codeExtendDetached  = 16
+	codeReleaseDetached = 17
 )
 
 // commandHeader identifies a command's encoding by its code and the machine

@@ -19,7 +19,7 @@ const (
 	recordWaiter  recordKind = 4
 	recordCatalog recordKind = 5
 	recordDelay   recordKind = 6
-	recordTraffic recordKind = 8
+	recordTraffic recordKind = 7
 )
 
 // recordLengthBytes is the size of the length that precedes each record.
