@@ -228,9 +228,7 @@ func (c *Coordinator) unavailable(cause error) error {
 	err := fmt.Errorf("%w: %w", ErrUnavailable, cause)
 	health := c.health()
 	if health.Outage != "" {
-		// The other peers may have been deleted, and the outage names those that matter.
-		rejected := slices.DeleteFunc(health.Peers, func(p protocol.Peer) bool { return !protocol.RejectsWorkingPeer(p.Err) })
-		return appendPeerErrors(fmt.Errorf("%w; %s", err, health.Outage), rejected)
+		err = fmt.Errorf("%w; %s", err, health.Outage)
 	}
 	if health.MemberErr != nil {
 		err = fmt.Errorf("%w; this node: %v", err, health.MemberErr)
@@ -238,9 +236,9 @@ func (c *Coordinator) unavailable(cause error) error {
 	if c.recovering() {
 		err = fmt.Errorf("%w; the cluster is new, and waits for 1.05 × MaxTTL so that earlier leases can end", err)
 	}
-	err = appendPeerErrors(err, health.Peers)
+	err = appendPeerErrors(err, health.PeersToReport())
 	full := slices.ContainsFunc(health.Peers, func(p protocol.Peer) bool { return errors.Is(p.Err, protocol.ErrOverQuota) })
-	if c.host == nil && !c.view().router.Connected() && !full && !errors.Is(err, ErrPeerRejected) {
+	if c.host == nil && !c.view().router.Connected() && !full && health.Outage == "" && !errors.Is(err, ErrPeerRejected) {
 		err = fmt.Errorf("%w; %w", err, protocol.ErrNoMemberReached)
 	}
 	return err

@@ -135,14 +135,13 @@ func (c *Coordinator) watchStartup() {
 		}
 
 		health := c.health()
-		peers := c.peerProblems(health.Peers, errors.Is(err, errNotConnected))
+		peers := c.peerProblems(health.PeersToReport(), errors.Is(err, errNotConnected) && health.Outage == "")
 		localErr := cmp.Or(health.StorageErr, health.MemberErr)
 		if localErr == nil && len(peers) == 0 && waited < electionGrace {
 			continue
 		}
 		if health.Outage != "" {
 			localErr = protocol.OutageError(health.Outage)
-			peers = nil // they may have been deleted, and the outage names those that matter
 		}
 		attrs := []any{"waited", waited, "cause", cmp.Or(localErr, err).Error()}
 		if len(peers) > 0 {

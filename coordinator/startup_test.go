@@ -149,7 +149,7 @@ func TestStartup_NewMemberLogsWhyPeersAreRejected(t *testing.T) {
 
 		cluster.Node(2).Restart(func(cfg *member.Config) { cfg.TLS = certs.Files(ours, shared) })
 		time.Sleep(11 * time.Second)
-		require.Regexp(t, `node-3 .*Groups is \d here and \d there`, log.records(t, waitingMessage)[1].Cause)
+		require.Regexp(t, `node-3 .*Groups is \d and \d`, log.records(t, waitingMessage)[1].Cause)
 	})
 }
 

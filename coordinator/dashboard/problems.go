@@ -393,7 +393,11 @@ func (h health) outageSteps() []string {
 	if outage := cmp.Or(h.status.Outage, h.cluster.Outage); outage != "" {
 		return []string{"Diagnosis: " + outage + ".", partition}
 	}
-	return []string{partition}
+	return []string{
+		"If these members are down, start them with their data directories. The cluster then resumes by itself.",
+		partition,
+		"Only if their data is lost for good, see `palisadectl help recover`. A recovery ends all leases in all groups.",
+	}
 }
 
 // votesIn reports whether a member is a voter of any of the groups.

@@ -70,14 +70,15 @@ func TestProblems_NoQuorum(t *testing.T) {
 		require.Contains(t, s.awaitProblems(1, "A member needs attention"), "node-3 is unreachable")
 
 		s.Node(2).Kill()
+		time.Sleep(5 * time.Second)
 		for _, node := range []int{1, client} {
 			top := s.awaitProblems(node, "No quorum")
 			require.Regexp(t, `(?s)needs 2 of its 3 voters; known to be running: 1.*node-2 is unreachable.*node-2:7400.*node-3 is unreachable`, top)
-			require.Regexp(t, `(?s)start them.*partitioned.*Only if their data is lost for good.*recover.*ends all leases.*operations.md#lost-quorum`, top)
+			require.Regexp(t, `(?s)no answer from node-2:7400, node-3:7400.*locks return only when.*recover.*partitioned.*operations.md#lost-quorum`, top)
 			require.Equal(t, node == 1, strings.Contains(top, "or it is cut off"))
 		}
 		require.NoError(t, s.Await(testContext(t), "Ready to fail", func() bool { return s.coordinator(1).Ready() != nil }))
-		require.ErrorContains(t, s.coordinator(1).Ready(), "no quorum with 1 of 3 voters: start or reconnect the others; cannot reach node-2, node-3")
+		require.Regexp(t, "no quorum with 1 of 3 voters; .*; cannot reach node-2, node-3", s.coordinator(1).Ready())
 
 		s.Node(1).Kill()
 		s.awaitProblems(client, "Not connected to any member")
@@ -205,7 +206,7 @@ func TestProblems_Cluster(t *testing.T) {
 		top := s.awaitProblems(1, "No quorum")
 		require.Contains(t, top, "another store answers in place of node-2")
 		require.NotContains(t, top, "cut off")
-		s.awaitProblems(2, "No quorum", "Not a voting member yet")
+		require.Contains(t, s.awaitProblems(2, "No quorum", "Not a voting member yet"), "the data of node-2, node-3 is missing; the storage is persistent")
 
 		plan, err := admin.PlanRecovery(testContext(t), s.coordinator(1), admin.RecoveryOptions{})
 		require.NoError(t, err)

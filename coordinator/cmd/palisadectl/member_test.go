@@ -9,6 +9,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/admin"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
@@ -22,9 +23,11 @@ func TestMember_SparesAndNames(t *testing.T) {
 	t.Setenv("PALISADE_INSECURE", "true")
 	t.Setenv("PALISADE_COMMAND_TIMEOUT", "1m")
 	var processes []*coordinator.Coordinator
+	var controls []hooks.Controls
+	ctx := hooks.With(t.Context(), hooks.Env{OnOpen: func(c hooks.Controls) { controls = append(controls, c) }})
 	start := func(names ...string) {
 		for _, name := range names {
-			c, err := member.Open(t.Context(), member.Config{
+			c, err := member.Open(ctx, member.Config{
 				Dir: t.TempDir(), Storage: member.Persistent, Cluster: "billing", Seeds: addrs[:3], TLS: transport.Insecure,
 				Name: name, Listen: addrs[len(processes)], Groups: 1, ElectionTimeout: 300 * time.Millisecond, TTL: 2 * time.Second, MaxTTL: 2 * time.Second,
 			})
@@ -56,6 +59,14 @@ func TestMember_SparesAndNames(t *testing.T) {
 	expect(t, recovery+" --stopped "+addrs[2], 0, "generation 1, size: 3", `\n  a answers at `, "the data of c, last at", "Finished")
 	awaitOutput(t, "status", 0, ` spare `, `\n1 +[a-d] +[a-d],[a-d],[a-d] `)
 	expect(t, "member resize 1", exitRefused, "recover --replace")
+
+	t.Log("Only a spare is left.")
+	for i, c := range processes {
+		if !c.Status().Member.Spare {
+			require.NoError(t, controls[i].Kill())
+		}
+	}
+	awaitOutput(t, "status", exitUnavailable, `^palisadectl: no quorum in group 1, because the data of .* is missing; no answer from .*palisadectl recover`)
 }
 
 func TestStatus_ShowsExchange(t *testing.T) {

@@ -242,6 +242,10 @@ func statusTable(t table, info admin.Cluster) {
 	t.row("Auto repair:", autoRepairSummary(info.AutoRepair))
 	code, reason := health(info)
 	t.wrappedRow(fieldWidth, "Health:", strings.TrimSuffix(healthNames[code]+": "+reason, ": "))
+	if quorumProblem(info) != "" && info.Outage == "" { // an outage has its own advice
+		t.wrappedRow(fieldWidth, "Next step:", "start those members with their data directories; if they are running, repair the network or the problem below")
+		t.wrappedRow(fieldWidth, "Last resort:", "only if their data is lost for good, see `palisadectl help recover`; a recovery ends all leases")
+	}
 	for _, warning := range info.Warnings {
 		t.wrappedRow(fieldWidth, "Warning:", warning)
 	}

@@ -568,7 +568,15 @@ type Peer struct {
 	Name      string // empty if unknown
 	Address   string
 	Reachable bool
+	Listed    bool // the seeds of this process lead to Address; set only on a node
 	Err       error
+}
+
+// PeersToReport returns the peers whose errors are worth showing to a person. During an outage it omits those that
+// have left the seeds and do not respond, because they were probably deleted.
+func (h Health) PeersToReport() []Peer {
+	gone := func(p Peer) bool { return h.Outage != "" && !p.Listed && !RejectsWorkingPeer(p.Err) }
+	return slices.DeleteFunc(slices.Clone(h.Peers), gone)
 }
 
 // GroupStatus is the state of a local replica.

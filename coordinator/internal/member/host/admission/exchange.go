@@ -935,7 +935,7 @@ func (g *Gate) Peers() (all []protocol.Peer) {
 	for _, node := range slices.Sorted(maps.Keys(g.peers)) {
 		p := g.peers[node]
 		m, _ := s.Catalog.Member(node)
-		all = append(all, protocol.Peer{Node: node, Name: m.Name, Address: p.address, Reachable: p.state == peerConnected, Err: p.err})
+		all = append(all, protocol.Peer{Node: node, Name: m.Name, Address: p.address, Reachable: p.state == peerConnected, Listed: g.cfg.Seeds.leadTo(p.address), Err: p.err})
 	}
 	return all
 }

@@ -296,7 +296,7 @@ func (g *Gate) setFindings(round catalog.Round, outage string, problem error) {
 			err = g.cfg.Explain(rejected)
 		}
 		if slices.Contains(silent, address) {
-			unanswered = append(unanswered, protocol.Peer{Address: address, Err: err})
+			unanswered = append(unanswered, protocol.Peer{Address: address, Listed: true, Err: err})
 		}
 	}
 	g.mu.Lock()
