@@ -227,7 +227,7 @@ func (c *Coordinator) peerRejectedError(r *transport.RejectedError) error {
 func (c *Coordinator) unavailable(cause error) error {
 	err := fmt.Errorf("%w: %w", ErrUnavailable, cause)
 	health := c.health()
-	if health.Outage != "" {
+	if health.Outage != "" && !health.Admitted { // a member counts its voters itself
 		err = fmt.Errorf("%w; %s", err, health.Outage)
 	}
 	if health.MemberErr != nil {

@@ -167,7 +167,7 @@ func (c *Coordinator) noRouteError(g *group, peers []protocol.Peer) error {
 	if status.HasQuorum() {
 		return errNoRoute
 	}
-	return fmt.Errorf("no quorum with %d of %d voters", status.Running, len(status.Voters))
+	return fmt.Errorf("no quorum with %d of %d voters: see `palisadectl status`", status.Running, len(status.Voters))
 }
 
 // WaitReady blocks until this process can take locks in every group. Unlike Ready,

@@ -78,7 +78,7 @@ func TestProblems_NoQuorum(t *testing.T) {
 			require.Equal(t, node == 1, strings.Contains(top, "or it is cut off"))
 		}
 		require.NoError(t, s.Await(testContext(t), "Ready to fail", func() bool { return s.coordinator(1).Ready() != nil }))
-		require.Regexp(t, "no quorum with 1 of 3 voters; .*; cannot reach node-2, node-3", s.coordinator(1).Ready())
+		require.ErrorContains(t, s.coordinator(1).Ready(), "no quorum with 1 of 3 voters: see `palisadectl status`; cannot reach node-2, node-3")
 
 		s.Node(1).Kill()
 		s.awaitProblems(client, "Not connected to any member")

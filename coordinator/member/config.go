@@ -185,7 +185,8 @@ type Config struct {
 	//
 	// The member reads the file every second. If it is missing, empty or invalid, the member keeps the last
 	// valid policies. If there were none since Open, it serves no clients other than admins, but still votes and
-	// takes its own locks. Open does not fail. Logger gets the cause, and admin.Describe has a warning.
+	// takes its own locks. Open does not fail, but Coordinator.Started does, which stops a rollout.
+	// Logger gets the cause, and admin.Describe has a warning.
 	PolicyFile string
 
 	// Logger receives log records from Raft, storage and the transport. While the node

@@ -57,7 +57,7 @@ func TestMember_SparesAndNames(t *testing.T) {
 	const recovery = "recover --yes --replace"
 	expect(t, recovery, exitRefused, "no answer from "+addrs[2], "--stopped")
 	expect(t, recovery+" --stopped "+addrs[2], 0, "generation 1, size: 3", `\n  a answers at `, "the data of c, last at", "Finished")
-	awaitOutput(t, "status", 0, ` spare `, `\n1 +[a-d] +[a-d],[a-d],[a-d] `)
+	awaitOutput(t, "status", 0, ` spare `, ` 3/3\n`)
 	expect(t, "member resize 1", exitRefused, "recover --replace")
 
 	t.Log("Only a spare is left.")

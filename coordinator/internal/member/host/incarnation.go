@@ -126,7 +126,7 @@ func (in *incarnation) createParts() {
 	}
 	in.replicas = &replicas{id: in.id, raiser: raiser, raft: in.raft, stopped: in.loops.ctx.Done()}
 	in.administrator = &administrator{cfg: cfg, raiser: raiser, log: in.log, id: in.id, gate: in.gate, raft: in.raft, catalogs: in.catalogs, server: &in.relay}
-	in.readiness = newReadiness(in.catalogs)
+	in.readiness = newReadiness(in.catalogs, in.host.policies)
 	in.leaders = &leaderMover{
 		log: in.log, id: in.id, gate: in.gate, raft: in.raft, loops: in.loops,
 		planner:      leadership.New(leadership.Config{Node: cfg.Node, ElectionTimeout: cfg.ElectionTimeout, Balance: !cfg.Env.DisableLeaderBalancing}),

@@ -9,12 +9,14 @@ import (
 	"sync/atomic"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/policyfile"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
 var (
 	errStarting     = errors.New("waiting for this member's replicas to start")
+	errNoPolicies   = errors.New("waiting for a valid policy file; the log says what is wrong with it")
 	errStaleCatalog = errors.New("waiting to learn the current membership from the other members")
 )
 
@@ -24,6 +26,7 @@ var (
 // goroutine at a time may call step.
 type readiness struct {
 	catalogs *catalogStore
+	policies *policyfile.File
 	// restarted is the store with which a member has restarted, or "" if the store is new to the cluster.
 	restarted catalog.StoreID
 
@@ -32,8 +35,8 @@ type readiness struct {
 	caughtUp [catalog.MaxGroups]catalog.ReplicaID
 }
 
-func newReadiness(catalogs *catalogStore) *readiness {
-	r := &readiness{catalogs: catalogs}
+func newReadiness(catalogs *catalogStore, policies *policyfile.File) *readiness {
+	r := &readiness{catalogs: catalogs, policies: policies}
 	if s := catalogs.id.State(); s.WasAdmitted {
 		r.restarted = s.Store
 	}
@@ -69,6 +72,10 @@ func (r *readiness) step(ctx context.Context) (retry bool) {
 	switch {
 	case problem != "":
 		err = errors.New(problem)
+	case r.policies.State().Rules.Unknown:
+		// The running members keep their last valid policies after a bad edit of the file. If a rollout
+		// replaced them all, none would serve clients.
+		err = errNoPolicies
 	case behind > 0:
 		err = fmt.Errorf("waiting for this member's replicas to catch up (%d left)", behind)
 	case !s.Catalog.IsCurrent(reports) || r.catalogs.latest().Version > s.Catalog.Version:

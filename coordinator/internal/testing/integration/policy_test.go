@@ -308,7 +308,10 @@ func TestPolicy_MissingAndDifferingFiles(t *testing.T) {
 			files[node] = harness.NewPolicyFile(t, "")
 			require.NoError(t, os.Remove(string(files[node])))
 		}
-		c := harness.New(t, 3, locktest.WithConfig(func(node int, cfg *member.Config) { cfg.PolicyFile = string(files[node]) }))
+		c := harness.New(t, 3, harness.Stopped, locktest.WithConfig(func(node int, cfg *member.Config) { cfg.PolicyFile = string(files[node]) }))
+		for _, n := range c.Nodes() {
+			n.Start()
+		}
 		operator := c.AddClient().Coordinator()
 		warnings := func() string {
 			cluster, err := admin.Describe(harness.Context(t), operator)
@@ -321,6 +324,7 @@ func TestPolicy_MissingAndDifferingFiles(t *testing.T) {
 		require.ErrorIs(t, err, coordinator.ErrUnavailable)
 		require.ErrorContains(t, err, "until it can load its policy file")
 		require.Equal(t, 3, strings.Count(warnings(), "serves no clients"))
+		require.ErrorContains(t, c.Node(1).Coordinator().Started(), "policy file")
 
 		// One member that accepts a tenant is enough.
 		files[1].Set(t, "")
@@ -334,6 +338,7 @@ func TestPolicy_MissingAndDifferingFiles(t *testing.T) {
 		files[2].Set(t, "")
 		files[3].Set(t, "")
 		require.Empty(t, warnings())
+		require.NoError(t, c.Node(1).Coordinator().Started())
 		files[3].Set(t, "invalid")
 		require.Contains(t, warnings(), "enforces the previous one")
 	})
