@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -28,7 +29,7 @@ const signalHandoverWait = 5 * time.Minute
 // If work panics, Run stops the coordinator without waiting for a handover, and the panic continues.
 //
 // Run returns the errors of work and Close, and any fatal error. It omits an error of work that wraps the
-// error or cause of its canceled context, so it returns nil after a normal stop.
+// error or cause of its canceled context and is joined with no other, so it returns nil after a normal stop.
 func (c *Coordinator) Run(ctx context.Context, work func(context.Context, *Coordinator) error) error {
 	defer func() { _ = c.close(leaveGroups) }() // has no effect after closeAfterHandover
 	if ctx == nil || work == nil {
@@ -41,7 +42,7 @@ func (c *Coordinator) Run(ctx context.Context, work func(context.Context, *Coord
 	defer stopWatching()
 
 	workErr := work(working, c)
-	if errors.Is(workErr, working.Err()) || errors.Is(workErr, context.Cause(working)) {
+	if isCancellation(working, workErr) {
 		workErr = nil
 	}
 	cancel(nil)
@@ -55,4 +56,12 @@ func (c *Coordinator) Run(ctx context.Context, work func(context.Context, *Coord
 		return errors.Join(&Error{"Run", "", OutcomeApplied, fatal}, workErr, closeErr)
 	}
 	return errors.Join(workErr, closeErr)
+}
+
+// isCancellation reports whether err says only that ctx has ended.
+func isCancellation(ctx context.Context, err error) bool {
+	if joined, ok := err.(interface{ Unwrap() []error }); ok && err != context.Cause(ctx) {
+		return !slices.ContainsFunc(joined.Unwrap(), func(part error) bool { return !isCancellation(ctx, part) })
+	}
+	return errors.Is(err, ctx.Err()) || errors.Is(err, context.Cause(ctx))
 }

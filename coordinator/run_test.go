@@ -2,6 +2,8 @@ package coordinator
 
 import (
 	"context"
+	"errors"
+	"io"
 	"testing"
 	"testing/synctest"
 
@@ -54,5 +56,15 @@ func TestRun_Panic(t *testing.T) {
 			_ = c.Run(t.Context(), func(context.Context, *Coordinator) error { panic("bug") })
 		})
 		require.ErrorIs(t, lease.Err(), ErrClosed)
+	})
+}
+
+func TestRun_ReturnsErrorJoinedWithCancellation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, _ := openFake(t, ClientConfig{})
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		err := c.Run(ctx, func(context.Context, *Coordinator) error { return errors.Join(ctx.Err(), io.ErrShortWrite) })
+		require.ErrorIs(t, err, io.ErrShortWrite)
 	})
 }

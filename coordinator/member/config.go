@@ -67,8 +67,9 @@ type Config struct {
 	// With [Ephemeral], the running processes replace the cluster with an empty one by themselves, once it
 	// has been lost for a minute. That ends all leases, minimum holds and detached locks. Every new cluster,
 	// including the first, grants nothing for 1.05 × MaxTTL, so that earlier leases can end. This is safe
-	// only if Seeds list every running process, at most a minute late. If most members run unlisted and
-	// unreachable, two clusters grant locks until they meet. admin.SetAutoRepair can choose an outage instead.
+	// only if Seeds list every running process, at most a minute late. If most members run unlisted, two
+	// clusters can grant locks until one has yielded to the other. Turning off admin.SetAutoRepair chooses an
+	// outage instead of a recovery, but also stops the handovers that a rollout needs.
 	//
 	// With [Persistent], the cluster waits for its data to return, or for `palisadectl recover`.
 	Storage Storage
@@ -101,7 +102,7 @@ type Config struct {
 	// Size is the number of members with which a new cluster starts: 1, or 3 to 64. The default is 3.
 	// Later, admin.Resize changes it, and only a recovery returns it to 1.
 	//
-	// No spare can replace a sole member, so that needs a persistent disk.
+	// No spare can replace a sole member, so on ephemeral storage each of its replacements is a recovery.
 	// The default is never 1: a process that runs alone must say so. Otherwise each replica of a service whose
 	// Seeds are missing would start a cluster of its own, and all would grant the same keys.
 	Size int

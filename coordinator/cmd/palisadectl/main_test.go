@@ -319,7 +319,7 @@ func TestLock_WatchAndRevoke(t *testing.T) {
 func TestExecute_Errors(t *testing.T) {
 	for line, want := range map[string]string{
 		"lock revoke k 1":                   "--reason is required",
-		"lock revoke k x":                   "must be a token",
+		"lock revoke k x --reason r":        "must be a token",
 		"stats":                             "unknown command",
 		"member delete 1":                   "unknown command",
 		"member remove":                     "remove NAME",

@@ -175,14 +175,15 @@ type Settings struct {
 
 // Member is a node that may host replicas.
 type Member struct {
-	ID       NodeID  `cbor:"1,keyasint,omitzero"`
-	Address  string  `cbor:"2,keyasint,omitzero"`
-	Store    StoreID `cbor:"3,keyasint,omitzero"`
-	Leaving  bool    `cbor:"5,keyasint,omitzero" json:",omitzero"`  // the member is dropped with its last replica
-	Zone     string  `cbor:"7,keyasint,omitzero" json:",omitzero"`  // as last reported; may be empty
-	Name     string  `cbor:"8,keyasint,omitzero" json:",omitzero"`  // as last reported
-	Stopping bool    `cbor:"9,keyasint,omitzero" json:",omitzero"`  // as last reported, so a restart clears it
-	Unwanted bool    `cbor:"10,keyasint,omitzero" json:",omitzero"` // set by OpRemove: the next spare replaces the member
+	ID        NodeID  `cbor:"1,keyasint,omitzero"`
+	Address   string  `cbor:"2,keyasint,omitzero"`
+	Store     StoreID `cbor:"3,keyasint,omitzero"`
+	Leaving   bool    `cbor:"5,keyasint,omitzero" json:",omitzero"`  // the member is dropped with its last replica
+	Zone      string  `cbor:"7,keyasint,omitzero" json:",omitzero"`  // as last reported; may be empty
+	Name      string  `cbor:"8,keyasint,omitzero" json:",omitzero"`  // as last reported
+	Stopping  bool    `cbor:"9,keyasint,omitzero" json:",omitzero"`  // as last reported, so a restart clears it
+	Unwanted  bool    `cbor:"10,keyasint,omitzero" json:",omitzero"` // set by OpRemove: the next spare replaces the member
+	Ephemeral bool    `cbor:"12,keyasint,omitzero" json:",omitzero"` // as last reported
 	// Exchange says which spare replaces the member and why, or is empty. The member is dropped with its last
 	// replica. Unlike Leaving, Exchange is cleared if the member returns in time.
 	Exchange string `cbor:"11,keyasint,omitzero" json:",omitzero"`

@@ -61,6 +61,7 @@ func (c *Catalog) updateMembers(reports Reports) {
 			m.Address = r.Address
 			m.Zone = r.Zone
 			m.Name = r.Name
+			m.Ephemeral = r.Ephemeral
 			m.Stopping = r.Stopping
 			c.Members[i] = m
 		}

@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -18,8 +19,8 @@ import (
 // assumes that the seeds list every running process, at most RetireAfter late.
 
 const (
-	// RetireAfter is how long all rounds of a process must agree before it leaves its cluster by itself. One
-	// round is not enough:
+	// RetireAfter is how long the complete rounds of a process must agree before it leaves its cluster by itself.
+	// One round is not enough:
 	//
 	//  1. A is cut off, and a rollout replaces B and C with D and E.
 	//  2. A's name server still has the old answer. Two new, empty processes have the addresses of B and C.
@@ -139,7 +140,7 @@ type Decision struct {
 type Decider struct {
 	pending RetireCause // what the latest rounds have agreed on
 	since   time.Time   // the end of the first of them
-	last    time.Time   // the end of the latest round
+	last    time.Time   // the end of the last of them
 }
 
 // Pending reports whether the process will retire if its next rounds agree with the last.
@@ -148,7 +149,15 @@ func (d *Decider) Pending() bool { return d.pending != "" }
 // Decide returns what the process self does after the round r.
 func (d *Decider) Decide(r Round, self Answer) Decision {
 	decision, atOnce := r.decide(self)
-	if decision.Retire != d.pending || r.Ended.Sub(d.last) > maxRoundGap {
+	consecutive := r.Ended.Sub(d.last) <= maxRoundGap
+	// A minute of rounds has hundreds of lookups and handshakes. If each that fails started the minute again,
+	// a lossy network or a starved CPU would prevent the recovery for good. So a round that shows nothing
+	// either way counts as not made.
+	inconclusive := decision == Decision{} && len(r.Silent()) > 0 && len(r.whole()) == 0
+	if inconclusive && consecutive {
+		return Decision{}
+	}
+	if decision.Retire != d.pending || !consecutive {
 		d.pending = decision.Retire
 		d.since = r.Ended
 	}
@@ -195,13 +204,24 @@ func (r Round) isLost() bool {
 // manualReason says why the processes in r must not retire by themselves, or returns "".
 //
 // With persistent storage, a complete round proves nothing: a process that waits for its volume has
-// its data, but no address.
+// its data, but no address. So the members that have not answered count too.
+//
+// Nor does a round prove anything if a member of a larger cluster has been restarted with a Size of 1, and
+// with only itself as its seed. It would recover alone, and the healthy members would later yield to it.
 func (r Round) manualReason() string {
+	const persistent = "the storage is persistent"
 	if r.any(func(a Answer) bool { return !a.Report.Ephemeral }) {
-		return "the storage is persistent"
+		return persistent
 	}
-	if slices.ContainsFunc(r.clusters(), func(c *Catalog) bool { return c.AutoRepair.Disabled }) {
-		return "automatic repair is off"
+	for _, c := range r.clusters() {
+		switch {
+		case slices.ContainsFunc(c.Members, func(m Member) bool { return !m.Ephemeral }):
+			return persistent
+		case c.AutoRepair.Disabled:
+			return "automatic repair is off"
+		case c.Size > 1 && !r.any(func(a Answer) bool { return a.Config.Size > 1 }):
+			return "Size is 1, but the cluster had more members"
+		}
 	}
 	return ""
 }
@@ -300,7 +320,7 @@ func (d *Decider) describeOutlook(r Round) string {
 	if undecided {
 		remaining += RetireAfter
 	}
-	if undecided && d.pending == CauseLost {
+	if undecided && d.pending == CauseLost && len(obstacles) == 0 {
 		remaining -= min(r.Ended.Sub(d.since), RetireAfter)
 	}
 	remaining = remaining.Round(time.Second)
@@ -359,6 +379,9 @@ func (r Round) PlanRecovery(stopped []string, replace bool) (RecoveryPlan, error
 // error is nil once that cluster grants locks, and otherwise says what it waits for.
 func (o *Order) Progress(r Round) (started bool, _ error) {
 	next, started := find(r.whole(), func(c *Catalog) bool { return !o.covers(c) })
+	if !started && r.any(func(a Answer) bool { return a.Catalog != nil && !o.covers(a.Catalog) }) {
+		return false, errors.New("the new cluster has no quorum: start its members, or if their data is lost too, begin another recovery")
+	}
 	if !started {
 		if err := r.without(o).checkBootstrap(); err != nil {
 			return false, err

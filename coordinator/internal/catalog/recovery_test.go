@@ -87,24 +87,29 @@ func TestDecide_Loss(t *testing.T) {
 		want   string
 		change func(*Round, *Catalog)
 	}{
-		"two of three lost":       {retires, func(*Round, *Catalog) {}},
-		"majority answers":        {stays, func(r *Round, c *Catalog) { r.add(c, 2) }},
-		"member has no catalog":   {stays, func(r *Round, _ *Catalog) { r.add(nil, 2) }},
-		"member has another":      {retires, func(r *Round, _ *Catalog) { r.add(clusterOf(t, 2, 7, 8), 2) }},
-		"silent address":          {stays, func(r *Round, _ *Catalog) { r.Lookup.Addresses = append(r.Lookup.Addresses, address(2)) }},
-		"a peer's silent address": {stays, func(r *Round, _ *Catalog) { r.Answers[1].Lookup.Addresses = []string{address(2)} }},
-		"failed lookup":           {stays, func(r *Round, _ *Catalog) { r.Lookup.Failed = []string{"peers:1"} }},
-		"a peer's failed lookup":  {stays, func(r *Round, _ *Catalog) { r.Answers[1].Lookup.Failed = []string{"peers:1"} }},
-		"one is stopping":         {stays, func(r *Round, _ *Catalog) { r.Answers[1].Report.Stopping = true }},
-		"one at two addresses":    {stays, func(r *Round, _ *Catalog) { r.Answers[2].Node = 4 }},
-		"one has a higher size":   {stays, func(r *Round, _ *Catalog) { r.Answers[1].Config.Size = 5 }},
-		"one is persistent":       {stays, func(r *Round, _ *Catalog) { r.Answers[1].Report.Ephemeral = false }},
-		"repair is off":           {stays, func(_ *Round, c *Catalog) { c.AutoRepair.Disabled = true }},
-		"member after a peer":     {retires, func(r *Round, _ *Catalog) { r.Answers[1].retire(nil) }},
-		"spare":                   {retires, func(r *Round, _ *Catalog) { slices.Reverse(r.Answers) }},
-		"empty":                   {"joins 1", func(r *Round, _ *Catalog) { r.Answers[0] = emptyAnswer(6) }},
-		"retired":                 {stays, func(r *Round, _ *Catalog) { r.Answers[0].retire(nil) }},
-		"order":                   {"order after 0s", func(r *Round, c *Catalog) { r.Answers[1].retire(&Order{Clusters: []ClusterID{c.ID}}) }},
+		"two of three lost":           {retires, func(*Round, *Catalog) {}},
+		"majority answers":            {stays, func(r *Round, c *Catalog) { r.add(c, 2) }},
+		"member has no catalog":       {stays, func(r *Round, _ *Catalog) { r.add(nil, 2) }},
+		"member has another":          {retires, func(r *Round, _ *Catalog) { r.add(clusterOf(t, 2, 7, 8), 2) }},
+		"silent address":              {stays, func(r *Round, _ *Catalog) { r.Lookup.Addresses = append(r.Lookup.Addresses, address(2)) }},
+		"a peer's silent address":     {stays, func(r *Round, _ *Catalog) { r.Answers[1].Lookup.Addresses = []string{address(2)} }},
+		"failed lookup":               {stays, func(r *Round, _ *Catalog) { r.Lookup.Failed = []string{"peers:1"} }},
+		"a peer's failed lookup":      {stays, func(r *Round, _ *Catalog) { r.Answers[1].Lookup.Failed = []string{"peers:1"} }},
+		"one is stopping":             {stays, func(r *Round, _ *Catalog) { r.Answers[1].Report.Stopping = true }},
+		"one at two addresses":        {stays, func(r *Round, _ *Catalog) { r.Answers[2].Node = 4 }},
+		"one has a higher size":       {stays, func(r *Round, _ *Catalog) { r.Answers[1].Config.Size = 5 }},
+		"one is persistent":           {stays, func(r *Round, _ *Catalog) { r.Answers[1].Report.Ephemeral = false }},
+		"repair is off":               {stays, func(_ *Round, c *Catalog) { c.AutoRepair.Disabled = true }},
+		"member after a peer":         {retires, func(r *Round, _ *Catalog) { r.Answers[1].retire(nil) }},
+		"spare":                       {retires, func(r *Round, _ *Catalog) { slices.Reverse(r.Answers) }},
+		"empty":                       {"joins 1", func(r *Round, _ *Catalog) { r.Answers[0] = emptyAnswer(6) }},
+		"retired":                     {stays, func(r *Round, _ *Catalog) { r.Answers[0].retire(nil) }},
+		"order":                       {"order after 0s", func(r *Round, c *Catalog) { r.Answers[1].retire(&Order{Clusters: []ClusterID{c.ID}}) }},
+		"a missing one is persistent": {stays, func(_ *Round, c *Catalog) { c.Members[1].Ephemeral = false }},
+		"restarted alone with size 1": {stays, func(r *Round, c *Catalog) {
+			*r = roundOf(c, 1)
+			r.Answers[0].Config.Size = 1
+		}},
 		"refused connection": {stays, func(r *Round, _ *Catalog) {
 			r.Lookup.Addresses = append(r.Lookup.Addresses, address(2))
 			r.Errors = map[string]error{address(2): errors.New("connection refused")}
@@ -175,18 +180,29 @@ func TestDecide_Loss(t *testing.T) {
 func TestDecide_NeedsConsecutiveRounds(t *testing.T) {
 	c := clusterOf(t, 1, 2, 3)
 	lost := roundOf(c, 1, 4, 5)
+	incomplete := roundOf(c, 1, 4, 5)
+	incomplete.Lookup.Failed = []string{"peers:1"}
 	slow := lost.at(65)
 	slow.Began = time.Unix(55, 0)
 	for name, rounds := range map[string][]Round{
-		"one finds a majority": {lost.at(0), lost.at(20), roundOf(c, 1, 2, 5).at(30), lost.at(40), lost.at(60)},
-		"the process pauses":   {lost.at(0), lost.at(60)},
-		"the lookup is early":  {lost.at(0), lost.at(20), lost.at(40), slow},
+		"one finds a majority":    {lost.at(0), lost.at(20), roundOf(c, 1, 2, 5).at(30), lost.at(40), lost.at(60)},
+		"the first is incomplete": {incomplete.at(0), lost.at(20), lost.at(40), lost.at(60)},
+		"the last is incomplete":  {lost.at(0), lost.at(20), lost.at(40), incomplete.at(60)},
+		"most are incomplete":     {lost.at(0), incomplete.at(20), incomplete.at(40), lost.at(60)},
+		"the process pauses":      {lost.at(0), lost.at(60)},
+		"the lookup is early":     {lost.at(0), lost.at(20), lost.at(40), slow},
 	} {
 		var d Decider
 		for _, r := range rounds {
 			require.Zero(t, d.Decide(r, r.Answers[0]), name)
 		}
 	}
+
+	var d Decider
+	for _, r := range []Round{lost.at(0), lost.at(20), incomplete.at(30), lost.at(40)} {
+		d.Decide(r, r.Answers[0])
+	}
+	require.Equal(t, CauseLost, d.Decide(lost.at(60), lost.Answers[0]).Retire, "one failed lookup does not start the minute again")
 }
 
 // Each case starts from a round of node 1, whose seeds lead only to a later cluster.

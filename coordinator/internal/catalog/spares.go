@@ -49,7 +49,7 @@ func (c *Catalog) canList(r Report) bool {
 
 // member returns the catalog's entry for the node that has sent r.
 func (r Report) member(node NodeID) Member {
-	return Member{ID: node, Name: r.Name, Address: r.Address, Store: r.Store, Zone: r.Zone}
+	return Member{ID: node, Name: r.Name, Address: r.Address, Store: r.Store, Zone: r.Zone, Ephemeral: r.Ephemeral}
 }
 
 // sharingZone returns the number of candidates in zone, other than except.

@@ -186,6 +186,7 @@ func (c Client) askAll(ctx context.Context, round catalog.Round, q Question) cat
 		err     error
 	}
 	results := make(chan result)
+	var giveUp <-chan time.Time // set while only unlisted addresses remain
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	for c.Endpoint != nil && len(list.waiting)+len(list.running) > 0 {
@@ -195,8 +196,9 @@ func (c Client) askAll(ctx context.Context, round catalog.Round, q Question) cat
 				results <- result{address, answer, err}
 			}()
 		}
-		var giveUp <-chan time.Time
-		if !list.awaitsListed() {
+		if list.awaitsListed() {
+			giveUp = nil
+		} else if giveUp == nil {
 			giveUp = time.After(unlistedDelay)
 		}
 		var next result

@@ -117,6 +117,9 @@ func (g *Gate) ServeSeeds(request *transport.Request) {
 	stream.CloseOnDone(ctx)
 	g.observeStream(stream)
 	g.observeCluster(q.Cluster, q.From)
+	if g.failure.Load() != nil {
+		g.SeedsClient().Lookup(ctx) // watchSeeds has ended, and its last lookup may list deleted processes
+	}
 	wait.For(ctx, g.cfg.Seeds.lookedUp, firstLookupDelay)
 	if stream.Send(seeds.Encode(g.answer(request.Peer, q))) == nil {
 		_, _ = stream.Receive(0, nil) // closing first could discard the answer
@@ -247,6 +250,10 @@ func (g *Gate) makeRound(s *series) catalog.Round {
 		problem = g.bootstrap(round, self.Report)
 	}
 
+	if wasRetired := round.Answers[0].Retired != nil; wasRetired && g.describe().Catalog != nil {
+		g.setFindings(round, "", nil) // the round describes the time before the new cluster
+		return round
+	}
 	outage := s.decider.Outage(round)
 	g.setFindings(round, outage, problem)
 	state := new(catalog.Decider).Outage(round)
