@@ -258,7 +258,7 @@ func TestCatalog_Limits(t *testing.T) {
 	// Every field has its longest value, and every replica is being replaced three times over.
 	long, dir := strings.Repeat("x", 260), StoreID(strings.Repeat("f", 32))
 	r := Replica{ID: 1<<64 - 1, Store: dir, Voter: true, Replaces: 1<<64 - 1, Leaving: true}
-	c.Members = slices.Repeat([]Member{{MaxNodeID, long, dir, true, long[:63], long[:63], true, true, long}}, maxListed)
+	c.Members = slices.Repeat([]Member{{MaxNodeID, long, dir, true, long[:63], long[:63], true, true, true, long}}, maxListed)
 	c.Changes = slices.Repeat([]Change{{ID: 1<<64 - 1, Op: OpDisableRepair, Node: MaxNodeID, By: long + long}}, maxChanges)
 	c.Groups = slices.Repeat([]Group{{slices.Repeat([]ReplicaID{MaxNodeID}, MaxReplicas), slices.Repeat([]Replica{r}, 4*MaxReplicas), slices.Repeat([]NodeID{MaxNodeID}, MaxReplicas)}}, MaxGroups)
 	c.AutoRepair.Recent = slices.Repeat([]Repair{{1<<64 - 1, 1<<63 - 1, RepairReinstate, MaxNodeID, long}}, maxRepairs)
