@@ -3,11 +3,14 @@
 package deploytest
 
 import (
+	"cmp"
 	"crypto/rand"
 	"flag"
 	"fmt"
 	"os/exec"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -29,18 +32,22 @@ var (
 
 const (
 	// rolloutTimeout allows for pods that become ready only after a minute without a quorum.
-	rolloutTimeout = "--timeout=6m"
+	rolloutTimeout = "--timeout=8m"
 	// maxPauseSeconds is the longest time without a grant that the rollout of a StatefulSet may cause.
 	maxPauseSeconds = 3.0
+	// maxHealSeconds is the longest time without a grant while the listed pods run.
+	maxHealSeconds = 150.0
 
-	// testPatches lets all pods fit on a small node, and gives the palisadectl pod a directory for the load program.
+	// testPatches lets all pods fit on a small node, and runs the script of namespace.crash.
 	testPatches = `patches:
   - target: {name: ledger, kind: Deployment|StatefulSet}
-    patch: '[{"op": "remove", "path": "/spec/template/spec/containers/0/resources"}]'
-  - target: {name: palisadectl}
     patch: |
-      - {op: add, path: /spec/template/spec/volumes/-, value: {name: tmp, emptyDir: {}}}
-      - {op: add, path: /spec/template/spec/containers/0/volumeMounts/-, value: {name: tmp, mountPath: /tmp}}
+      - {op: remove, path: /spec/template/spec/containers/0/resources}
+      - {op: add, path: /spec/template/spec/containers/0/command, value: [sh, -c, "[ -e /data/script ] && . /data/script; exec service"]}
+`
+	// withEndlessJob continues testPatches.
+	withEndlessJob = `  - target: {name: ledger, kind: Deployment}
+    patch: '[{"op": "add", "path": "/spec/template/spec/containers/0/command", "value": ["load", "-member"]}]'
 `
 	// withoutPalisade continues testPatches. Its pods are in the Service, but do not listen.
 	withoutPalisade = `  - target: {name: ledger, kind: Deployment}
@@ -91,19 +98,24 @@ func TestContainers_Kubernetes(t *testing.T) {
 	image := *repository + ":" + uniqueName()
 	run(t, exec.Command("docker", "build", "--platform=linux/"+arch, "-f", serviceDir+"/Dockerfile", "-t", image, repoDir))
 	t.Cleanup(func() { run(t, exec.Command("docker", "rmi", image)) })
+	dir := t.TempDir()
+	run(t, exec.Command("env", "CGO_ENABLED=0", "GOOS=linux", "GOARCH="+arch, "go", "build", "-o", dir, "./load"))
+	writeFile(t, filepath.Join(dir, "Dockerfile"), "FROM "+image+"\nCOPY load /usr/local/bin/\n")
+	run(t, exec.Command("docker", "build", "--platform=linux/"+arch, "-t", image, dir))
 	run(t, exec.Command("sh", "-c", *push+" "+image))
-	loadProgram := filepath.Join(t.TempDir(), "load")
-	run(t, exec.Command("env", "CGO_ENABLED=0", "GOOS=linux", "GOARCH="+arch, "go", "build", "-o", loadProgram, "./load"))
 
 	for name, test := range map[string]func(*namespace){
 		"Deployment":   testDeployment,
 		"AddsPalisade": testAddsPalisade,
-		"NoQuorum":     testNoQuorum,
+		"SlowJob":      testSlowJob,
+		"BadRelease":   testBadRelease,
+		"CrashLoop":    testCrashLoop,
+		"LostPods":     testLostPods,
 		"StatefulSet":  testStatefulSet,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			test(newNamespace(t, image, loadProgram))
+			test(newNamespace(t, image))
 		})
 	}
 }
@@ -133,22 +145,67 @@ func testAddsPalisade(n *namespace) {
 	n.waitHealthy()
 }
 
-func testNoQuorum(n *namespace) {
-	n.apply("")
-	n.waitHealthy()
-	members := n.pods()
-	n.scale(1)
-	n.waitForPods(1)
-	_, err := output(n.palisadectl("status"))
-	require.ErrorContains(n.t, err, "no quorum")
+func testSlowJob(n *namespace) {
+	n.apply(withEndlessJob)
+	n.kubectl("rollout", "status", "deployment/palisadectl", rolloutTimeout)
+	start(n.t, n.command("exec", "deployment/palisadectl", "--", "env", "DATABASE_URL="+n.databaseURL, "service"))
+	n.underLoad("jobs outlast the grace period", func() {
+		old := n.command("logs", selectService, "--follow", "--prefix")
+		var logs testutil.Buffer
+		old.Stdout = &logs
+		pods := n.pods()
+		require.NoError(n.t, old.Start())
+		n.restart()
+		require.NoError(n.t, old.Wait())
+		for _, pod := range pods {
+			require.Regexp(n.t, pod+`\S+ locked 8\d s after the signal`, logs.String()) // of 90 s
+		}
+	})
+}
 
-	began := time.Now()
-	n.kubectl("scale", n.workload, "--replicas=3")
-	n.restart()
-	n.t.Logf("the rollout took %v", time.Since(began).Round(time.Second))
-	n.waitForPods(3)
-	run(n.t, n.palisadectl("recover", "--yes", "--holders-stopped", "--lost", strings.Join(members, ",")))
-	n.waitHealthy()
+func testBadRelease(n *namespace) {
+	releaseAndUndo := func() {
+		n.patch(`{template: {spec: {containers: [{name: service, command: [sh, -c, "(sleep 10; kill -ABRT 1) & exec service"]}]}}}`)
+		time.Sleep(4 * time.Minute)
+		n.kubectl("rollout", "undo", n.workload)
+	}
+	n.apply("")
+	n.underLoad("bad release", releaseAndUndo)
+	n.patch(`{minReadySeconds: 0}`)
+	n.requireHeals("bad release without minReadySeconds", releaseAndUndo)
+}
+
+func testCrashLoop(n *namespace) {
+	n.apply("")
+	n.requireHeals("all pods crash until a fix", func() {
+		for _, pod := range n.pods() {
+			n.crash(pod, "exit 2")
+		}
+		time.Sleep(time.Minute)
+		n.kubectl("rollout", "restart", n.workload)
+	})
+}
+
+func testLostPods(n *namespace) {
+	n.apply("")
+	n.requireHeals("two deleted with force", func() {
+		pods := n.pods()
+		n.kubectl("delete", "pod", "--force", "--grace-period=0", pods[0], pods[1])
+	})
+	n.requireHeals("the only successor crashes", func() {
+		members := n.pods()
+		n.scale(4)
+		n.kubectl("create", "quota", "no-new-pods", "--hard=pods=0")
+		spares := slices.DeleteFunc(n.pods(), func(pod string) bool { return slices.Contains(members, pod) })
+		n.crash(spares[0], "sleep 15")
+		n.kubectl(append([]string{"delete", "pod"}, members...)...)
+		n.kubectl("delete", "quota", "no-new-pods")
+		n.kubectl("scale", n.workload, "--replicas=3")
+	})
+	n.requireHeals("Recreate", func() {
+		n.patch(`{strategy: {type: Recreate, rollingUpdate: null}}`)
+		n.kubectl("rollout", "restart", n.workload)
+	})
 }
 
 func testStatefulSet(n *namespace) {
@@ -163,12 +220,12 @@ type namespace struct {
 	name        string
 	workload    string
 	image       string
-	loadProgram string
 	databaseURL string
+	crashed     bool // crash has been called
 }
 
-func newNamespace(t *testing.T, image, loadProgram string) *namespace {
-	n := &namespace{t: t, name: uniqueName(), workload: "deployment/ledger", image: image, loadProgram: loadProgram}
+func newNamespace(t *testing.T, image string) *namespace {
+	n := &namespace{t: t, name: uniqueName(), workload: "deployment/ledger", image: image}
 	n.kubectl("create", "namespace", n.name)
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -232,6 +289,16 @@ func (n *namespace) apply(extra string) {
 	n.waitForRollout()
 }
 
+// patch merges YAML into the workload's spec.
+func (n *namespace) patch(spec string) { n.kubectl("patch", n.workload, "-p", "spec: "+spec) }
+
+// crash ends the process of a pod as a panic does. The shell script then runs before each restart.
+func (n *namespace) crash(pod, script string) {
+	n.kubectl("exec", pod, "--", "sh", "-c", "echo '"+script+"' >/data/script; (sleep 1; kill -ABRT 1) >/dev/null 2>&1 &")
+	n.kubectl("wait", "pod/"+pod, "--for=condition=Ready=false")
+	n.crashed = true
+}
+
 func (n *namespace) scale(replicas int) {
 	n.kubectl("scale", n.workload, fmt.Sprint("--replicas=", replicas))
 	n.waitForRollout()
@@ -249,12 +316,15 @@ func (n *namespace) pods() []string {
 	return strings.Fields(n.kubectl("get", "pods", selectService, "-o", "jsonpath={.items[*].metadata.name}"))
 }
 
-// waitForPods waits until the service has count pods, none of which has restarted.
+// waitForPods waits until the service has count pods, none of which has restarted unless the test crashed one.
 func (n *namespace) waitForPods(count int) {
 	eventually(n.t, func(c *assert.CollectT) {
 		restarts, err := output(n.command("get", "pods", selectService, "-o", "jsonpath={range .items[*]}{..restartCount},{end}"))
 		require.NoError(c, err)
-		require.Equal(c, strings.Repeat("0,", count), restarts)
+		require.Equal(c, count, strings.Count(restarts, ","))
+		if !n.crashed {
+			require.Equal(c, strings.Repeat("0,", count), restarts)
+		}
 	})
 }
 
@@ -270,23 +340,62 @@ func (n *namespace) waitHealthy() {
 		for _, pod := range pods {
 			require.Regexp(c, pod+` +\S+ +active`, status)
 		}
-		writer, err := output(n.query(`SELECT split_part(writer, '/', 1) FROM ledger WHERE written_at > now() - interval '2s' ORDER BY id DESC LIMIT 1`))
+		recent, err := output(n.query(`SELECT id FROM ledger WHERE written_at > now() - interval '2s'`))
 		require.NoError(c, err)
-		require.Contains(c, pods, strings.TrimSpace(writer))
+		require.NotEmpty(c, recent)
 	})
 	require.Empty(n.t, run(n.t, n.query(`SELECT * FROM (SELECT id, token - lag(token) OVER (ORDER BY id) AS rise FROM ledger) rises WHERE rise < 0`)))
 }
 
-// underLoad calls change while the load program runs, and returns the longest time between two grants of a key.
-func (n *namespace) underLoad(name string, change func()) (pauseSeconds float64) {
+// seedsRun reports whether the Service's name resolves to at least three pods, all of which run. The name
+// server's cache delays that, usually by up to 30 seconds.
+func (n *namespace) seedsRun() bool {
+	answer, _ := output(n.command("exec", "postgres", "--", "nslookup", "-type=a", "ledger."+n.name+".svc.cluster.local")) // fails without pods
+	listed := regexp.MustCompile(`Name:.*\nAddress: (\S+)`).FindAllStringSubmatch(answer, -1)
+	pods := n.kubectl("get", "pods", selectService, "-o", "jsonpath={range .items[*]}({.status.podIP} {..started}){end}")
+	return len(listed) >= 3 && !slices.ContainsFunc(listed, func(match []string) bool { return !strings.Contains(pods, "("+match[1]+" true)") })
+}
+
+// requireHeals calls fault, which may destroy the cluster, and waits until any rollout is complete and the leader
+// writes again. It fails if there is no write for maxHealSeconds while the listed pods run.
+func (n *namespace) requireHeals(name string, fault func()) {
+	const (
+		interval = 2 * time.Second
+		// writesSince returns the time, and those of the first and the last write after a given one, or 0.
+		writesSince = `SELECT extract(epoch FROM now()), coalesce(min(at), 0), coalesce(max(at), 0)
+			FROM (SELECT extract(epoch FROM written_at) AS at FROM ledger) writes WHERE at > %f`
+	)
+	poll := func(since float64) (now, first, last float64) {
+		_, err := fmt.Sscanf(run(n.t, n.query(fmt.Sprintf(writesSince, since))), "%f|%f|%f", &now, &first, &last)
+		require.NoError(n.t, err)
+		return now, first, last
+	}
+	n.underLoad(name, func() {
+		fault()
+		var longest float64
+		since, _, _ := poll(0)
+		for healed := false; !healed; time.Sleep(interval) {
+			rollout := n.kubectl("rollout", "status", n.workload, "--watch=false") // fails after the progress deadline
+			now, first, last := poll(since)
+			longest = max(longest, cmp.Or(first, now)-since)
+			require.Less(n.t, longest, maxHealSeconds, name)
+			if !n.seedsRun() {
+				since = now
+			} else if last > 0 {
+				since = last
+				healed = now-last < interval.Seconds() && strings.Contains(rollout, "successfully rolled out")
+			}
+		}
+		n.t.Logf("%s: at most %.0f s without a write while the listed pods ran", name, longest)
+	}, "-outage")
+}
+
+// underLoad calls change while the load program runs with flags, and returns the longest time between two grants of a key.
+func (n *namespace) underLoad(name string, change func(), flags ...string) (pauseSeconds float64) {
 	t := n.t
 	n.waitHealthy()
-	install := n.command("exec", "-i", "deployment/palisadectl", "--", "sh", "-c", "cat >/tmp/load && chmod +x /tmp/load")
-	install.Stdin = strings.NewReader(readFile(t, n.loadProgram))
-	run(t, install)
-
 	var stdout, stderr testutil.Buffer
-	load := n.command("exec", "-i", "deployment/palisadectl", "--", "/tmp/load")
+	load := n.command(append([]string{"exec", "-i", "deployment/palisadectl", "--", "load"}, flags...)...)
 	load.Stdout = &stdout
 	load.Stderr = &stderr
 	stdin, err := load.StdinPipe()

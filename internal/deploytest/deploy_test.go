@@ -34,7 +34,7 @@ const (
 	baseDir    = serviceDir + "/kubernetes"
 
 	waitTimeout  = 2 * time.Minute
-	pollInterval = 500 * time.Millisecond
+	pollInterval = 2 * time.Second
 )
 
 func requireTools(t *testing.T) {
