@@ -178,7 +178,7 @@ func (h health) connectionProblems() []problem {
 		return []problem{{
 			Title:    "No quorum",
 			Blocking: true,
-			Summary:  "The cluster has lost a majority of its members, so no process can take or renew locks.",
+			Summary:  "Too few members are running, so this process cannot take or renew locks.",
 			Steps:    h.outageSteps(),
 			Doc:      "docs/operations.md#lost-quorum",
 		}}

@@ -206,7 +206,7 @@ func TestProblems_Cluster(t *testing.T) {
 		top := s.awaitProblems(1, "No quorum")
 		require.Contains(t, top, "another store answers in place of node-2")
 		require.NotContains(t, top, "cut off")
-		require.Contains(t, s.awaitProblems(2, "No quorum", "Not a voting member yet"), "the data of node-2, node-3 is missing; the storage is persistent")
+		require.Contains(t, s.awaitProblems(2, "No quorum", "Not a voting member yet"), "the data of node-2, node-3 is lost or unreachable; the storage is persistent")
 
 		plan, err := admin.PlanRecovery(testContext(t), s.coordinator(1), admin.RecoveryOptions{})
 		require.NoError(t, err)

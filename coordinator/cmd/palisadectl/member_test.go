@@ -66,7 +66,7 @@ func TestMember_SparesAndNames(t *testing.T) {
 			require.NoError(t, controls[i].Kill())
 		}
 	}
-	awaitOutput(t, "status", exitUnavailable, `^palisadectl: no quorum in group 1, because the data of .* is missing; no answer from .*palisadectl recover`)
+	awaitOutput(t, "status", exitUnavailable, `^palisadectl: no quorum in group 1, because the data of .* is lost or unreachable; no answer from .*palisadectl recover`)
 }
 
 func TestStatus_ShowsExchange(t *testing.T) {

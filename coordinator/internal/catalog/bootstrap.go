@@ -24,6 +24,9 @@ import (
 // MaxTTL is the highest value of Settings.MaxTTL.
 const MaxTTL = 24 * time.Hour
 
+// ErrIncomplete means that a bootstrap waits for a complete round.
+var ErrIncomplete = errors.New("a new cluster needs an answer from every address of the seeds")
+
 var errBootstrapping = errors.New("the processes are forming the new cluster; if this lasts, check that the seeds of each list all others")
 
 // Bootstrap is the configuration of a new cluster. All participants must agree on it.
@@ -78,6 +81,9 @@ func (p *Promise) Grant(requested Promise) bool {
 
 // Expire ends p if its time had passed when the process began to ask its proposer for a catalog, at the time
 // asked. Time alone must not end it, because a proposer tells only the members that it has succeeded.
+//
+// The proposer need not have answered, or its crash would prevent every later bootstrap. If it still runs, the
+// seeds list it, and no round is complete without it.
 func (p *Promise) Expire(asked time.Time) {
 	if asked.After(p.Until) {
 		*p = Promise{}
@@ -136,7 +142,7 @@ func (r Round) Propose(proposer NodeID) (*Catalog, error) {
 // after the last moment at which any old replica could have renewed a lease.
 func (r Round) checkBootstrap() error {
 	if silent := r.Silent(); len(silent) > 0 {
-		return fmt.Errorf("a new cluster needs an answer from every address of the seeds: %s", r.describeSilent(silent))
+		return fmt.Errorf("%w: %s", ErrIncomplete, r.describeSilent(silent))
 	}
 	if a, found := find(r.Answers, Answer.mustRetire); found {
 		return fmt.Errorf("%s has been part of a cluster, and has not left it", a.label())
@@ -155,11 +161,19 @@ func (r Round) checkParticipants() error {
 			return fmt.Errorf("%s at %s has stopped using its store: if this lasts, restart it, or name its address with `palisadectl recover --stopped`",
 				a.label(), cmp.Or(a.At, a.Report.Address))
 		}
+	}
+	return cmp.Or(r.checkConfigs(), r.checkSize())
+}
+
+// checkConfigs returns an error unless all processes in r have the same bootstrap config.
+func (r Round) checkConfigs() error {
+	processes := r.Processes()
+	for _, a := range processes {
 		if diff := processes[0].Config.Diff(a.Config); diff != "" {
 			return fmt.Errorf("%s and %s have different bootstrap configs: %s", processes[0].label(), a.label(), diff)
 		}
 	}
-	return r.checkSize()
+	return nil
 }
 
 // nextGeneration returns version 0 of the cluster that follows those in r, without members and without a wait.
@@ -187,8 +201,8 @@ func (r Round) nextGeneration() *Catalog {
 // wait returns how long a lease and its lock-delay can last after an earlier cluster has stopped.
 //
 // It uses MaxTTL instead of the leases in a survivor's lock table, because the survivor may have been
-// behind and never seen the longest lease. If nobody remembers the earlier cluster, the configured value
-// stands for that of its members, which enforce theirs as well as the catalog's.
+// behind and never seen the longest lease. If nobody remembers the earlier cluster, wait assumes
+// that its members had the same configured MaxTTL, which has limited their leases.
 //
 // An unfinished wait counts too. If a cluster is lost during its wait, the leases of the one before it
 // may still be valid, and that one may have had a longer MaxTTL.

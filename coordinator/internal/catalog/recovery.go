@@ -102,7 +102,7 @@ func (r Round) without(o *Order) Round {
 	stopped := func(address string) bool { return slices.Contains(o.Stopped, address) }
 	unlist := func(l Lookup) Lookup {
 		l.Addresses = slices.DeleteFunc(slices.Clone(l.Addresses), stopped)
-		l.Failed = slices.DeleteFunc(slices.Clone(l.Failed), stopped)
+		l.Unresolved = slices.DeleteFunc(slices.Clone(l.Unresolved), stopped)
 		return l
 	}
 	rest := r
@@ -193,12 +193,12 @@ func (r Round) decide(self Answer) (_ Decision, atOnce bool) {
 	return Decision{}, true
 }
 
-// isLost reports whether r is complete, has enough processes for a new cluster, and finds no whole one.
+// isLost reports whether r is complete, has processes that could form a new cluster, and finds no whole one.
 //
 // Every cluster counts, and not only that of the highest generation. Suppose that all disks are lost, and
 // that new processes start again from generation 0. One late store of the dead cluster must not end theirs.
 func (r Round) isLost() bool {
-	return len(r.Silent()) == 0 && r.checkSize() == nil && len(r.whole()) == 0
+	return len(r.Silent()) == 0 && r.checkSize() == nil && r.checkConfigs() == nil && len(r.whole()) == 0
 }
 
 // manualReason says why the processes in r must not retire by themselves, or returns "".
@@ -269,7 +269,9 @@ func (r Round) decideYield(self Answer, whole []*Catalog) (_ Decision, atOnce bo
 	lost := !slices.ContainsFunc(whole, func(c *Catalog) bool { return c.ID == own.ID })
 	ours := Round{Answers: slices.DeleteFunc(slices.Clone(r.Answers), func(a Answer) bool { return !a.in(own) })}
 	automatic := len(r.Silent()) == 0 && ours.manualReason() == ""
-	if automatic && (lost || unlisted) || lost && own.IsSpare(self.Node) {
+	clusterYields := automatic && (lost || unlisted)
+	spareLeaves := lost && own.IsSpare(self.Node)
+	if clusterYields || spareLeaves {
 		return yield, false
 	}
 	return Decision{}, true
@@ -295,14 +297,15 @@ func (r Round) describeLoss(c *Catalog) string {
 	if r.hasConflict(c, groupID(groups[0]-1)) {
 		return loss + ", because logs conflict"
 	}
-	var names []string
-	for _, m := range r.Missing() {
-		names = append(names, m.Label())
-	}
-	if len(names) == 0 {
+	missing := r.Missing()
+	if len(missing) == 0 {
 		return loss
 	}
-	return loss + ", because the data of " + strings.Join(names, ", ") + " is missing"
+	var names []string
+	for _, m := range missing {
+		names = append(names, labels(slices.Concat(missing, c.Members), m.ID))
+	}
+	return loss + ", because the data of " + strings.Join(names, ", ") + " is lost or unreachable"
 }
 
 // describeOutlook says what the return of the locks waits for.
@@ -350,8 +353,12 @@ func (r Round) PlanRecovery(stopped []string, replace bool) (RecoveryPlan, error
 	order := r.order().merge(&Order{Stopped: sortedSet(stopped)})
 	r = r.without(order)
 	whole := r.whole()
-	if len(whole) == 1 && whole[0].Wait > 0 && (!replace || r.Answers[0].Config.Diff(whole[0].config()) == "") {
-		return RecoveryPlan{Next: whole[0], Resumed: true}, nil
+	if waiting := len(whole) == 1 && whole[0].Wait > 0; waiting {
+		// A command that is repeated during the wait must not start over, unless it is to change the settings.
+		changesSettings := replace && r.Answers[0].Config.Diff(whole[0].config()) != ""
+		if !changesSettings {
+			return RecoveryPlan{Next: whole[0], Resumed: true}, nil
+		}
 	}
 	silent := r.Silent()
 	switch {
@@ -362,7 +369,7 @@ func (r Round) PlanRecovery(stopped []string, replace bool) (RecoveryPlan, error
 			"see `palisadectl status`, or use --replace to recover anyway")
 	case len(silent) > 0:
 		return RecoveryPlan{}, ErrUnsafeChange.Errorf("%s; a majority may be running there: "+
-			"start or reconnect those processes, or make sure that they have stopped for good and name their addresses with --stopped", r.describeSilent(silent))
+			"start or reconnect those processes, or make sure that they have stopped for good, start others in their place, and name their addresses with --stopped", r.describeSilent(silent))
 	}
 	if err := r.checkParticipants(); err != nil {
 		return RecoveryPlan{}, ErrUnsafeChange.Errorf("%v", err)

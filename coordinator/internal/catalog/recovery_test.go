@@ -93,11 +93,12 @@ func TestDecide_Loss(t *testing.T) {
 		"member has another":          {retires, func(r *Round, _ *Catalog) { r.add(clusterOf(t, 2, 7, 8), 2) }},
 		"silent address":              {stays, func(r *Round, _ *Catalog) { r.Lookup.Addresses = append(r.Lookup.Addresses, address(2)) }},
 		"a peer's silent address":     {stays, func(r *Round, _ *Catalog) { r.Answers[1].Lookup.Addresses = []string{address(2)} }},
-		"failed lookup":               {stays, func(r *Round, _ *Catalog) { r.Lookup.Failed = []string{"peers:1"} }},
-		"a peer's failed lookup":      {stays, func(r *Round, _ *Catalog) { r.Answers[1].Lookup.Failed = []string{"peers:1"} }},
+		"failed lookup":               {stays, func(r *Round, _ *Catalog) { r.Lookup.Unresolved = []string{"peers:1"} }},
+		"a peer's failed lookup":      {stays, func(r *Round, _ *Catalog) { r.Answers[1].Lookup.Unresolved = []string{"peers:1"} }},
 		"one is stopping":             {stays, func(r *Round, _ *Catalog) { r.Answers[1].Report.Stopping = true }},
 		"one at two addresses":        {stays, func(r *Round, _ *Catalog) { r.Answers[2].Node = 4 }},
 		"one has a higher size":       {stays, func(r *Round, _ *Catalog) { r.Answers[1].Config.Size = 5 }},
+		"one has other groups":        {stays, func(r *Round, _ *Catalog) { r.Answers[1].Config.Groups = 5 }},
 		"one is persistent":           {stays, func(r *Round, _ *Catalog) { r.Answers[1].Report.Ephemeral = false }},
 		"repair is off":               {stays, func(_ *Round, c *Catalog) { c.AutoRepair.Disabled = true }},
 		"member after a peer":         {retires, func(r *Round, _ *Catalog) { r.Answers[1].retire(nil) }},
@@ -181,7 +182,7 @@ func TestDecide_NeedsConsecutiveRounds(t *testing.T) {
 	c := clusterOf(t, 1, 2, 3)
 	lost := roundOf(c, 1, 4, 5)
 	incomplete := roundOf(c, 1, 4, 5)
-	incomplete.Lookup.Failed = []string{"peers:1"}
+	incomplete.Lookup.Unresolved = []string{"peers:1"}
 	slow := lost.at(65)
 	slow.Began = time.Unix(55, 0)
 	for name, rounds := range map[string][]Round{
@@ -250,7 +251,7 @@ func TestOutage(t *testing.T) {
 	r := roundOf(c, 1, 4, 5)
 	var d Decider
 	d.Decide(r.at(0), r.Answers[0])
-	require.Equal(t, "no quorum in any group, because the data of node 2, node 3 is missing; "+
+	require.Equal(t, "no quorum in any group, because the data of node 2, node 3 is lost or unreachable; "+
 		"the cluster recovers by itself, and locks return in about 1m53s", d.Outage(r.at(10)))
 
 	d = Decider{}
@@ -270,7 +271,7 @@ func TestPlanRecovery(t *testing.T) {
 		replace bool
 	}{
 		"no answer from " + address(2): {stopped: stopped, change: func(r *Round, _ *Catalog) { r.Answers[1].Lookup.Addresses = stopped }},
-		"cannot resolve":               {stopped: stopped, change: func(r *Round, _ *Catalog) { r.Lookup.Failed = stopped }},
+		"cannot resolve":               {stopped: stopped, change: func(r *Round, _ *Catalog) { r.Lookup.Unresolved = stopped }},
 		"--replace":                    {replace: true, change: func(r *Round, c *Catalog) { r.add(c, 2) }},
 		"lead to 2 of the 3":           {change: func(r *Round, c *Catalog) { *r = roundOf(c, 1, 4) }},
 		"Groups is 2 and 3":            {change: func(r *Round, _ *Catalog) { r.Answers[1].Config.Groups = 3 }},

@@ -23,7 +23,7 @@ type Round struct {
 	// Answers has one element for each address that has answered, so a process can appear more than once.
 	// If the asker is a node, its own answer is among them.
 	Answers []Answer
-	// Errors holds the error of each address that has not answered, and of each of Lookup.Failed.
+	// Errors holds the error of each address that has not answered, and of each of Lookup.Unresolved.
 	Errors map[string]error
 	// Began precedes the lookup, and Ended follows the last answer.
 	Began, Ended time.Time
@@ -31,8 +31,8 @@ type Round struct {
 
 // A Lookup is the result of resolving the seeds of one process.
 type Lookup struct {
-	Addresses []string `cbor:"1,keyasint,omitzero"`
-	Failed    []string `cbor:"2,keyasint,omitzero"` // the seeds for which the name server has given no answer
+	Addresses  []string `cbor:"1,keyasint,omitzero"`
+	Unresolved []string `cbor:"2,keyasint,omitzero"` // the seeds for which the name server has given no answer
 }
 
 // An Answer is a process's description of itself in a Round.
@@ -89,12 +89,12 @@ func (r Round) Processes() []Answer {
 // listed merges the lookups of all processes.
 func (r Round) listed() Lookup {
 	addresses := slices.Clone(r.Lookup.Addresses)
-	failed := slices.Clone(r.Lookup.Failed)
+	unresolved := slices.Clone(r.Lookup.Unresolved)
 	for _, a := range r.Answers {
 		addresses = append(addresses, a.Lookup.Addresses...)
-		failed = append(failed, a.Lookup.Failed...)
+		unresolved = append(unresolved, a.Lookup.Unresolved...)
 	}
-	return Lookup{Addresses: sortedSet(addresses), Failed: sortedSet(failed)}
+	return Lookup{Addresses: sortedSet(addresses), Unresolved: sortedSet(unresolved)}
 }
 
 // Silent returns the listed addresses that have not answered, and the seeds that some process could not
@@ -107,16 +107,16 @@ func (r Round) Silent() []string {
 	listed := r.listed()
 	answered := func(address string) bool { return r.any(func(a Answer) bool { return a.At == address }) }
 	unanswered := slices.DeleteFunc(listed.Addresses, answered)
-	return sortedSet(append(unanswered, listed.Failed...))
+	return sortedSet(append(unanswered, listed.Unresolved...))
 }
 
 // describeSilent describes a result of Silent that is not empty.
 func (r Round) describeSilent(silent []string) string {
 	const maxNamed = 8
-	failed := r.listed().Failed
+	unresolved := r.listed().Unresolved
 	var names []string
 	for _, address := range silent[:min(len(silent), maxNamed)] {
-		if slices.Contains(failed, address) {
+		if slices.Contains(unresolved, address) {
 			address += " (a process cannot resolve this seed: check Seeds and DNS)"
 		}
 		names = append(names, address)
@@ -158,8 +158,8 @@ func (r Round) whole() []*Catalog {
 	return slices.DeleteFunc(r.clusters(), func(c *Catalog) bool { return len(r.lostGroups(c)) > 0 || order.covers(c) })
 }
 
-// present reports whether a store of the cluster of c has answered. It may have failed, because its data
-// is then still there after a restart. It may also have yet to learn that a bootstrap has chosen it.
+// present reports whether a store of the cluster of c has answered. A failed store counts, because a
+// restart brings its data back. So does one that has yet to learn that a bootstrap has chosen it.
 func (r Round) present(c *Catalog, store StoreID) bool {
 	return r.any(func(a Answer) bool { return a.Report.Store == store && (a.Catalog == nil || a.in(c)) })
 }

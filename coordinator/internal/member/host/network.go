@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
@@ -73,6 +74,8 @@ func (in *incarnation) serveRelay(request *transport.Request) {
 	// If no member is left, this refusal is all that a client can learn.
 	if outage := in.gate.Outage(); err != nil && outage != "" {
 		err = protocol.OutageError(outage)
+	} else if in.id.State().Catalog == nil && errors.Is(in.gate.BootstrapProblem(), catalog.ErrIncomplete) {
+		err = protocol.OutageError(fmt.Sprint("no process has the data of a cluster; ", in.gate.BootstrapProblem()))
 	}
 	if err != nil || in.raft.node() == nil || in.loops.ctx.Err() != nil {
 		relay.Refuse(request, cmp.Or(in.host.storage.Err(), err, errNotRunning))

@@ -141,7 +141,7 @@ func (c Client) Lookup(ctx context.Context) (l catalog.Lookup, errs map[string]e
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {
-				l.Failed = append(l.Failed, seed)
+				l.Unresolved = append(l.Unresolved, seed)
 				errs[seed] = fmt.Errorf("cannot resolve the seed: %w", err)
 			}
 			for _, host := range hosts {

@@ -201,9 +201,17 @@ func TestHealing_SparesExplainOutage(t *testing.T) {
 		time.Sleep(4 * time.Second)
 		client := d.connect()
 		time.Sleep(time.Second)
-		want := "the data of node-2, node-3, node-4 is missing; no answer from " + silent.Address() + ".*locks return by themselves"
+		want := "the data of node-2, node-3, node-4 is lost or unreachable; no answer from " + silent.Address() + ".*locks return by themselves"
 		for _, text := range []string{log.String(), spare.Status().Outage, client.Status().Outage, client.Ready().Error()} {
 			require.Regexp(t, want, text)
 		}
+
+		t.Log("No process remembers the cluster.")
+		d.kill(3)
+		d.create(2)
+		time.Sleep(4 * time.Second)
+		client = d.connect()
+		time.Sleep(time.Second)
+		require.Regexp(t, "no process has the data.*no answer from "+silent.Address(), client.Status().Outage)
 	})
 }

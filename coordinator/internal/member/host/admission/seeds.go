@@ -26,7 +26,7 @@ const (
 	maxRoundInterval = time.Second
 	// addressesPerInterval stretches that time in a large cluster, where n processes ask n² questions.
 	addressesPerInterval = 16
-	// outageLogDelay is how long an outage lasts before it is logged, which spares members that start together.
+	// outageLogDelay is how long an outage lasts before it is logged, so that members which start together log none.
 	// It also limits the questions of the first round, so that the log can name the silent addresses by then.
 	outageLogDelay = 3 * time.Second
 	// firstLookupDelay is how long an answer waits for the process's first lookup, without which the round is incomplete.
@@ -51,7 +51,7 @@ type Seeds struct {
 
 // NewSeeds returns the state for the given host:port addresses.
 func NewSeeds(names []string) *Seeds {
-	return &Seeds{names: names, lookedUp: make(chan struct{}), lookup: catalog.Lookup{Failed: names}}
+	return &Seeds{names: names, lookedUp: make(chan struct{}), lookup: catalog.Lookup{Unresolved: names}}
 }
 
 func (s *Seeds) setLookup(l catalog.Lookup) {
@@ -158,7 +158,8 @@ func (g *Gate) answer(from transport.Identity, q seeds.Question) catalog.Answer 
 	defer s.mu.Unlock()
 	a.Lookup = s.lookup
 	if a.Catalog != nil {
-		s.promise = catalog.Promise{} // it is kept, and its address must not be listed at a later recovery
+		// The bootstrap is over. Forget the promise, or a later recovery would wait for the proposer's address.
+		s.promise = catalog.Promise{}
 		return a
 	}
 	if q.PromiseFor > 0 && from.Node != 0 {
@@ -187,7 +188,7 @@ func (g *Gate) carryOut(d catalog.Decision, attrs ...any) {
 func (g *Gate) watchSeeds() {
 	var (
 		current  *series   // nil while no round is needed
-		lookedUp time.Time // when the seeds were last checked for unknown processes
+		checked  time.Time // when the seeds were last checked for unknown processes
 		electing bool      // a group could not commit at the previous check
 	)
 	for g.ctx.Err() == nil {
@@ -198,13 +199,15 @@ func (g *Gate) watchSeeds() {
 		// A normal election ends before the next check, and should not make all processes dial each other.
 		wasElecting := electing
 		electing = c != nil && !c.CanCommitAll(reports)
-		needed := !c.HasQuorum(reports) || electing && wasElecting || current != nil && current.decider.Pending() || g.hasForeignPeer()
+		unavailable := !c.HasQuorum(reports) || electing && wasElecting
+		mayRetire := current != nil && current.decider.Pending()
+		needed := unavailable || mayRetire || g.hasForeignPeer()
 		if !needed {
 			current = nil
 			g.setFindings(catalog.Round{}, "", nil)
 		}
-		if !needed && time.Since(lookedUp) >= g.cfg.ExchangeInterval {
-			lookedUp = began
+		if !needed && time.Since(checked) >= g.cfg.ExchangeInterval {
+			checked = began
 			lookup, _ := g.SeedsClient().Lookup(g.ctx) // a spare needs the result only for its answers
 			needed = !c.IsSpare(g.node) && slices.ContainsFunc(lookup.Addresses, g.isUnknown)
 		}
@@ -256,6 +259,7 @@ func (g *Gate) makeRound(s *series) catalog.Round {
 	}
 	outage := s.decider.Outage(round)
 	g.setFindings(round, outage, problem)
+	// The countdown alone is no reason for another record. A new Decider has none.
 	state := new(catalog.Decider).Outage(round)
 	due := state != s.logged || time.Since(s.loggedAt) >= warningInterval
 	if outage != "" && due && time.Since(s.began) >= outageLogDelay {
@@ -386,7 +390,7 @@ func (g *Gate) isUnknown(address string) bool {
 	return address != g.self.Address
 }
 
-// observeAnswer checks an answer, and acts on the parts that need no other. A round can take seconds longer.
+// observeAnswer checks an answer, and acts on it without waiting for the round, which can take seconds longer.
 func (g *Gate) observeAnswer(stream *transport.Stream, a catalog.Answer) error {
 	g.observeStream(stream)
 	m := message{Start: datadir.Start{Incarnation: a.Incarnation, BootID: a.BootID}, Report: a.Report, Catalog: a.Catalog}
@@ -403,7 +407,7 @@ func (g *Gate) observeAnswer(stream *transport.Stream, a catalog.Answer) error {
 		return nil
 	}
 	if a.Report.Failed {
-		return nil // it may be a refused copy
+		return nil // it may run from a copy of a member's store, and have stopped because the members refused it
 	}
 	g.mu.Lock()
 	if p := g.peers[a.Node]; p != nil && !p.responds() {
