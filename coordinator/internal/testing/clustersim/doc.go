@@ -113,7 +113,7 @@
 //
 // # Commands
 //
-//	go test ./coordinator/internal/testing/clustersim        # seed 1, in any order of goroutines
+//	go test ./coordinator/internal/testing/clustersim        # one seed, in any order of goroutines
 //	go run ./internal/replay -time 10m                       # fresh seeds, each of which replays exactly
 //	go run ./internal/replay -seed 7 -log 1000000            # one seed; a failure prints more of its logs
 //	go run ./internal/replay -seed 7 -shrink                 # find the faults that its failure needs

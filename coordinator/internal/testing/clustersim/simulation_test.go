@@ -1,6 +1,7 @@
 package clustersim
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"math/rand/v2"
@@ -18,8 +19,11 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
+// defaultSeed gives a short run with an automatic recovery.
+const defaultSeed = 40
+
 var (
-	firstSeed = flag.Uint64("seed", 0, "the first seed; 0 selects a random one with -time, and otherwise 1")
+	firstSeed = flag.Uint64("seed", 0, "the first seed; 0 selects a random one with -time, and otherwise defaultSeed")
 	seedCount = flag.Uint64("seeds", 1, "run at least this many consecutive seeds")
 	reach     = flag.Uint("reach", 0, "then run up to this many seeds whose faults lead to the missed rare paths, and fail if one remains")
 	stride    = flag.Uint64("stride", 1, "the difference between consecutive seeds")
@@ -118,7 +122,7 @@ func inputFromFlags(t *testing.T) input {
 	require.True(t, exact || !*shrink && *schedule == 0, "-shrink and -schedule need an exact replay: use %s", replayCommand)
 	omitted, err := sim.ParseRanges(*omitFaults)
 	require.NoError(t, err, "-without")
-	in := input{seed: max(*firstSeed, 1), schedule: *schedule, faults: *onlyFaults, without: omitted, allow: *allowed}
+	in := input{seed: cmp.Or(*firstSeed, defaultSeed), schedule: *schedule, faults: *onlyFaults, without: omitted, allow: *allowed}
 	if *firstSeed == 0 && *realTime > 0 {
 		in.seed = 1 + rand.Uint64N(1<<40)
 	}
