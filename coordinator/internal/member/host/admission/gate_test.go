@@ -295,7 +295,7 @@ func TestGate_RemovedMemberWithZeroBootID(t *testing.T) {
 		stream, _, err := cl.endpoint(1, address(1)).Dial(t.Context(), address(2), protocol.ServiceRaft, data)
 		require.NoError(t, err)
 		require.True(t, two.receives(stream))
-		two.update(func(s *datadir.State) { s.SetCatalog(&catalog.Catalog{Members: s.Catalog.Members[1:]}) })
+		two.update(removeFirstMember)
 		require.False(t, two.receives(stream))
 	})
 }
@@ -306,7 +306,7 @@ func TestGate_DropsFrames(t *testing.T) {
 		"of an earlier start": func(s *datadir.State) {
 			s.SetPeer(s.Catalog.Members[0].Store, datadir.Start{Incarnation: 9, BootID: uuid.New()})
 		},
-		"of a removed member": func(s *datadir.State) { s.SetCatalog(&catalog.Catalog{Members: s.Catalog.Members[1:]}) },
+		"of a removed member": removeFirstMember,
 	} {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, func(t *testing.T, cl *cluster) {
@@ -376,4 +376,11 @@ func TestGate_IgnoresRejectionByUntrustedPeer(t *testing.T) {
 			require.Nil(t, one.rejected.Load())
 		})
 	}
+}
+
+func removeFirstMember(s *datadir.State) {
+	c := *s.Catalog
+	c.Members = c.Members[1:]
+	c.Groups = []catalog.Group{{Replicas: c.Groups[0].Replicas[1:]}}
+	s.SetCatalog(&c)
 }
