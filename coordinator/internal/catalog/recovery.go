@@ -368,8 +368,12 @@ func (r Round) PlanRecovery(stopped []string, replace bool) (RecoveryPlan, error
 		return RecoveryPlan{}, ErrUnsafeChange.Errorf("every group has a majority of its data, so a recovery would only end all leases: " +
 			"see `palisadectl status`, or use --replace to recover anyway")
 	case len(silent) > 0:
+		problem := r.describeSilent(silent)
+		if err := r.Errors[silent[0]]; err != nil {
+			problem += fmt.Sprintf(" (%v)", err)
+		}
 		return RecoveryPlan{}, ErrUnsafeChange.Errorf("%s; a majority may be running there: "+
-			"start or reconnect those processes, or make sure that they have stopped for good, start others in their place, and name their addresses with --stopped", r.describeSilent(silent))
+			"start or reconnect those processes, or make sure that they have stopped for good, start others in their place, and name their addresses with --stopped", problem)
 	}
 	if err := r.checkParticipants(); err != nil {
 		return RecoveryPlan{}, ErrUnsafeChange.Errorf("%v", err)

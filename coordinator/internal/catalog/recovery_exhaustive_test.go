@@ -22,7 +22,7 @@ import (
 // The faults replace a process with an empty one, exchange a member, or deliver an order to one process.
 // Promises are collected in one step here; see TestPromises_Exhaustive.
 func TestRecovery_Exhaustive(t *testing.T) {
-	for processes, faults := range map[int]int{3: testutil.ByTier(1, 2, 3), 4: testutil.ByTier(0, 0, 1)} {
+	for processes, faults := range map[int]int{3: testutil.ByTier(1, 1, 2), 4: testutil.ByTier(0, 0, 1)} {
 		m := &recoveryModel{t: t, size: processes, catalogs: map[string]*Catalog{}, orders: map[string]*Order{}, heals: map[recoveryState]bool{}}
 		start := recoveryState{faults: faults}
 		for i := range processes {

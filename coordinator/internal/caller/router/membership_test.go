@@ -62,9 +62,12 @@ func TestRouter_FollowsHigherGenerationAtOnce(t *testing.T) {
 		f.start("all:1")
 		f.serving()
 		f.holdsLease.Store(true)
-		for generation := range uint64(2) {
+		for generation := range uint64(3) {
 			other := fakehost.New(generation)
 			other.Config.ID = 99
+			if generation > 1 {
+				other.Config.Origin++ // it was not recovered from this cluster
+			}
 			f.rebuild(other)
 			if next := f.router.Next(f.within(time.Minute), f.newSink); next != nil {
 				next.Close()
