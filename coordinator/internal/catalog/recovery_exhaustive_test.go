@@ -17,12 +17,13 @@ import (
 //   - no process decides that a cluster is lost while any has such a majority;
 //   - from every state, rounds alone lead to one cluster that has all processes.
 //
-// A round may miss any set of processes, which covers partitions and crashes, and its decision may be
-// carried out arbitrarily late. No decision waits for RetireAfter, which is needed only against stale seeds.
+// A round may miss any set of processes, which covers partitions and crashes. Among three processes, its
+// decision may be carried out arbitrarily late; among four, that would take too many states.
+// No decision waits for RetireAfter, which is needed only against stale seeds.
 // The faults replace a process with an empty one, exchange a member, or deliver an order to one process.
 // Promises are collected in one step here; see TestPromises_Exhaustive.
 func TestRecovery_Exhaustive(t *testing.T) {
-	for processes, faults := range map[int]int{3: testutil.ByTier(1, 1, 2), 4: testutil.ByTier(0, 0, 1)} {
+	for processes, faults := range map[int]int{3: testutil.ByTier(1, 1, 2), 4: testutil.ByTier(1, 1, 2)} {
 		m := &recoveryModel{t: t, size: processes, catalogs: map[string]*Catalog{}, orders: map[string]*Order{}, heals: map[recoveryState]bool{}}
 		start := recoveryState{faults: faults}
 		for i := range processes {
@@ -34,6 +35,11 @@ func TestRecovery_Exhaustive(t *testing.T) {
 			require.LessOrEqual(t, len(m.working(s)), 1, "%+v", s)
 			m.requireHeals(s, 0)
 			for _, next := range m.successors(s) {
+				if processes > minReplicas {
+					for i := range processes {
+						next.processes[i].carryOut()
+					}
+				}
 				if !seen[next] {
 					seen[next] = true
 					queue = append(queue, next)
@@ -41,7 +47,7 @@ func TestRecovery_Exhaustive(t *testing.T) {
 			}
 		}
 		t.Logf("%d processes, %d faults: %d states, %d recoveries", processes, faults, len(seen), m.recoveries)
-		require.Equal(t, faults > 0, m.recoveries > 0)
+		require.Positive(t, m.recoveries)
 	}
 }
 
