@@ -106,7 +106,7 @@ func TestAdmission_RoutineChangesLogNoWarnings(t *testing.T) {
 	waitLogged("continuing with an empty store")
 	c.Node(1).Close()
 	for line := range strings.Lines(logs.String()) {
-		assert.Regexp(t, "level=INFO|insecure mode", line)
+		require.Regexp(t, "level=INFO|insecure mode", line, "%s", logs.String())
 	}
 }
 
