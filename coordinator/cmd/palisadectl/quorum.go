@@ -32,15 +32,8 @@ func (c *cli) withQuorum(ctx context.Context, needs groupFilter, fn func(context
 
 // requireQuorum calls fn, and cancels it if a group that it needs has no quorum.
 func requireQuorum(ctx context.Context, client *coordinator.Coordinator, needs groupFilter, fn func(context.Context) error) error {
-	ctx, cancel := context.WithCancel(ctx)
-	found := make(chan string, 1)
-	go func() {
-		found <- awaitQuorumProblem(ctx, client, needs)
-		cancel()
-	}()
-	err := fn(ctx)
-	cancel()
-	problem := <-found
+	watch := func(ctx context.Context) string { return awaitQuorumProblem(ctx, client, needs) }
+	problem, err := callUntilProblem(ctx, watch, fn)
 	if err == nil || problem == "" {
 		return err
 	}
@@ -49,6 +42,19 @@ func requireQuorum(ctx context.Context, client *coordinator.Coordinator, needs g
 		problem += "; the change may still take effect"
 	}
 	return exitf(exitUnavailable, "%s: see 'palisadectl status'", problem)
+}
+
+// callUntilProblem calls fn, and cancels it if watch finds a problem first. watch must return "" once its context is done.
+func callUntilProblem(ctx context.Context, watch func(context.Context) string, fn func(context.Context) error) (problem string, _ error) {
+	ctx, cancel := context.WithCancel(ctx)
+	found := make(chan string, 1)
+	go func() {
+		found <- watch(ctx)
+		cancel()
+	}()
+	err := fn(ctx)
+	cancel()
+	return <-found, err
 }
 
 // describeTimeout limits one poll. Describe waits half of it for a quorum, and then asks any member.

@@ -184,15 +184,13 @@ Exit codes:
 
 // readCluster reads the cluster's description, and warns if it is stale.
 func (c *cli) readCluster(ctx context.Context, client *coordinator.Coordinator) (admin.Cluster, error) {
-	ctx, cancel := context.WithCancel(ctx)
-	found := make(chan string, 1)
-	go func() {
-		found <- awaitOutage(ctx, client)
-		cancel()
-	}()
-	info, err := retry(ctx, c, describer(client))
-	cancel()
-	if outage := <-found; err != nil && outage != "" {
+	var info admin.Cluster
+	watch := func(ctx context.Context) string { return awaitOutage(ctx, client) }
+	outage, err := callUntilProblem(ctx, watch, func(ctx context.Context) (err error) {
+		info, err = retry(ctx, c, describer(client))
+		return err
+	})
+	if err != nil && outage != "" {
 		return info, exitf(exitUnavailable, "%s", outage)
 	}
 	if err == nil && info.Stale {
