@@ -35,8 +35,8 @@ func (c *Catalog) conflictProblem(node NodeID, reports Reports) string {
 	}
 	for i, g := range c.Groups {
 		if nodes := c.conflicting(groupID(i), reports); len(nodes) > 0 && g.hasReplicaOn(node) {
-			return fmt.Sprintf("the logs of %s conflict in group %d, because a member has run from a copy or a backup: see `palisadectl help recover`",
-				c.Label(nodes...), groupID(i))
+			return fmt.Sprintf("the logs of %s conflict in group %d, because a member has run from a copy or a backup: %s",
+				c.Label(nodes...), groupID(i), c.recoveryAdvice())
 		}
 	}
 	return ""

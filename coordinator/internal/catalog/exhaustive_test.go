@@ -143,7 +143,7 @@ func (e *exploration) moves() []func(*exploration) bool {
 
 // planOverdue plans as if every outage had lasted long enough.
 func (e *exploration) planOverdue(reports Reports) bool {
-	return e.commit(e.Catalog, e.Plan(reports, Times{SinceBootstrap: time.Hour, Held: e.outages(reports)}))
+	return e.commit(e.Catalog, e.Plan(reports, Times{Waited: time.Hour, Held: e.outages(reports)}))
 }
 
 func (e *exploration) deliverAll() {

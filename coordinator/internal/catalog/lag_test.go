@@ -47,4 +47,9 @@ func TestStatus_Conflict(t *testing.T) {
 		require.Regexp(t, "node 1,node 3 conflict in group 1.*`palisadectl help recover`", m.Problem)
 	}
 	require.False(t, c.canCommit(1, reports), "a repair would make the command outdated")
+
+	for i := range c.Members {
+		c.Members[i].Ephemeral = true
+	}
+	require.Regexp(t, "conflict in group 1.*: the cluster recovers by itself$", c.Status(reports, 0).Members[0].Problem)
 }

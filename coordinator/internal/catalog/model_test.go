@@ -306,7 +306,7 @@ func (c *cluster) plan() bool {
 // times observes the outages as the leader of group 1 does.
 func (c *cluster) times(cached *Catalog, reports Reports) Times {
 	held, _ := c.timers.Observe(cached, reports, c.elapsed)
-	return Times{SinceBootstrap: c.elapsed, Held: held}
+	return Times{Waited: c.elapsed, Held: held}
 }
 
 // wait lets time pass after the planner has seen the current state, and then plans once.

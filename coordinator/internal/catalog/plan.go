@@ -17,7 +17,7 @@ import (
 // reports includes those of the spares.
 func (c *Catalog) Plan(reports Reports, times Times) *Catalog {
 	next := c.next()
-	if times.SinceBootstrap >= c.Wait {
+	if times.Waited >= c.Wait {
 		next.Wait = 0
 	}
 	next.recordProgress(reports)

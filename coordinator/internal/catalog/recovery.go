@@ -146,6 +146,9 @@ type Decider struct {
 // Pending reports whether the process will retire if its next rounds agree with the last.
 func (d *Decider) Pending() bool { return d.pending != "" }
 
+// Yielding reports whether the process will yield to another cluster if its next rounds agree with the last.
+func (d *Decider) Yielding() bool { return d.pending == CauseYield }
+
 // Decide returns what the process self does after the round r.
 func (d *Decider) Decide(r Round, self Answer) Decision {
 	decision, atOnce := r.decide(self)
@@ -209,21 +212,39 @@ func (r Round) isLost() bool {
 // Nor does a round prove anything if a member of a larger cluster has been restarted with a Size of 1, and
 // with only itself as its seed. It would recover alone, and the healthy members would later yield to it.
 func (r Round) manualReason() string {
-	const persistent = "the storage is persistent"
 	if r.any(func(a Answer) bool { return !a.Report.Ephemeral }) {
-		return persistent
+		return reasonPersistent
 	}
 	for _, c := range r.clusters() {
-		switch {
-		case slices.ContainsFunc(c.Members, func(m Member) bool { return !m.Ephemeral }):
-			return persistent
-		case c.AutoRepair.Disabled:
-			return "automatic repair is off"
-		case c.Size > 1 && !r.any(func(a Answer) bool { return a.Config.Size > 1 }):
+		if reason := c.manualReason(); reason != "" {
+			return reason
+		}
+		if c.Size > 1 && !r.any(func(a Answer) bool { return a.Config.Size > 1 }) {
 			return "Size is 1, but the cluster had more members"
 		}
 	}
 	return ""
+}
+
+const reasonPersistent = "the storage is persistent"
+
+// manualReason is the part of Round.manualReason that follows from one catalog.
+func (c *Catalog) manualReason() string {
+	switch {
+	case slices.ContainsFunc(c.Members, func(m Member) bool { return !m.Ephemeral }):
+		return reasonPersistent
+	case c.AutoRepair.Disabled:
+		return "automatic repair is off"
+	}
+	return ""
+}
+
+// recoveryAdvice ends a message about a loss that only a recovery can repair.
+func (c *Catalog) recoveryAdvice() string {
+	if c.manualReason() == "" {
+		return "the cluster recovers by itself"
+	}
+	return "see `palisadectl help recover`"
 }
 
 // followsPeer reports whether self has no replica, and another process has already retired from its cluster.

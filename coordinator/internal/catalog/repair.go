@@ -53,8 +53,16 @@ func (c *Catalog) recordRepair(kind RepairKind, node NodeID, times Times, reason
 
 // Times is what Plan knows about time. The caller measures it.
 type Times struct {
-	// SinceBootstrap is a lower bound on the time since the bootstrap completed.
-	SinceBootstrap time.Duration
+	// Waited is how much of Catalog.Wait has passed. It is at most the time since the bootstrap, and at most the
+	// time since a process of another cluster last said that it is about to yield. Without the latter:
+	//
+	//  1. A Service switches to three new processes, which bootstrap a cluster and begin its wait.
+	//  2. The old members find that cluster. They go on renewing leases for RetireAfter, and then yield.
+	//  3. The wait ends a few seconds later, while those leases are still valid.
+	//
+	// This is the only effect of a process that dials in from another cluster. It cannot stop a cluster that
+	// already grants locks, and it ends when that process has yielded.
+	Waited time.Duration
 	// Held is the time for which each outage has lasted without interruption; see Timers.
 	Held map[Outage]time.Duration
 	// Unix is the wall clock in seconds. It is only copied to Repair.Time.
@@ -164,7 +172,7 @@ func (c *Catalog) quorumProblem(node NodeID, reports Reports) string {
 	for i, g := range c.Groups {
 		if g.hasReplicaOn(node) && !c.canCommit(groupID(i), reports) {
 			return fmt.Sprintf("group %d has no quorum without %s: start its other voters with their data directories, "+
-				"or if those are lost, see `palisadectl help recover`", groupID(i), c.Label(node))
+				"or if those are lost, %s", groupID(i), c.Label(node), c.recoveryAdvice())
 		}
 	}
 	return ""
@@ -218,7 +226,7 @@ func (c *Catalog) RepairAdvice(node NodeID, reports Reports) string {
 			return c.seemsLost(m, r.Store, reports)
 		})
 		if len(voters)-lost < Quorum(len(voters)) {
-			return fmt.Sprintf("%d of the %d voters of group %d do not have their data; if that data is lost for good, see `palisadectl help recover`", lost, len(voters), groupID(i))
+			return fmt.Sprintf("%d of the %d voters of group %d do not have their data; if that data is lost for good, %s", lost, len(voters), groupID(i), c.recoveryAdvice())
 		}
 	}
 	m, _ := c.Member(node)

@@ -101,7 +101,7 @@ type Pending struct {
 	Blocked string               `cbor:"4,keyasint,omitzero"` // why the step cannot proceed, or ""
 }
 
-// Status describes the cluster. elapsed is Times.SinceBootstrap.
+// Status describes the cluster. elapsed is Times.Waited.
 func (c *Catalog) Status(reports Reports, elapsed time.Duration) Status {
 	s := Status{ID: c.ID, Version: c.Version, Settings: c.Settings, MachineVersion: c.MachineVersion, AutoRepair: c.AutoRepair}
 	hosted := map[NodeID]int{}
@@ -127,7 +127,7 @@ func (c *Catalog) Status(reports Reports, elapsed time.Duration) Status {
 	s.Warnings = slices.Concat(c.diskWarnings(reports), c.zoneWarnings(), c.sizeWarnings(reports), c.electionTimeoutWarnings(reports), c.policyWarnings(reports))
 	s.Pending = c.pending(reports, elapsed)
 	if len(s.Pending) == 0 {
-		s.Pending = c.Plan(reports, Times{SinceBootstrap: elapsed}).pending(reports, elapsed) // moves that are about to start
+		s.Pending = c.Plan(reports, Times{Waited: elapsed}).pending(reports, elapsed) // moves that are about to start
 	}
 	return s
 }

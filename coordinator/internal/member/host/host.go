@@ -372,8 +372,14 @@ func (h *Host) BeginHandover() {
 	h.current.Load().loops.changed.Broadcast()
 }
 
-// WaitHandover implements protocol.Host.
+// handoverLogDelay keeps a normal handover from being logged.
+const handoverLogDelay = 10 * time.Second
+
+// WaitHandover implements protocol.Host. It logs what a long handover waits for, because the supervisor
+// may kill the process before the caller can log the result.
 func (h *Host) WaitHandover(ctx context.Context) error {
+	began := time.Now()
+	var logged string
 	for h.stopping.Load() {
 		in := h.current.Load()
 		changed := in.loops.changed.Next()
@@ -388,6 +394,10 @@ func (h *Host) WaitHandover(ctx context.Context) error {
 		problem := c.HandoverProblem(h.cfg.Node, reports)
 		if stopped := in.loops.ctx.Err() != nil; stopped || problem == "" {
 			break
+		}
+		if problem != logged && time.Since(began) >= handoverLogDelay {
+			logged = problem
+			h.log.Warn("the handover has not finished", "cause", problem)
 		}
 		if !wait.For(ctx, changed, in.loops.retryDelay) {
 			return errors.New(problem)

@@ -88,7 +88,7 @@ func (in *incarnation) createParts() {
 	in.raft = newRaftHandle(cfg.Env.Clock)
 	inbox := &catalogInbox{id: in.id, changed: changed}
 	in.reporter = &reporter{
-		cfg: cfg, id: in.id, inbox: inbox, raft: in.raft, changed: changed, address: in.host.address, stopping: &in.host.stopping, policies: in.host.policies,
+		cfg: cfg, id: in.id, raft: in.raft, changed: changed, address: in.host.address, stopping: &in.host.stopping, policies: in.host.policies,
 		progress: map[statemachine.GroupID]catalog.ReplicaReport{},
 	}
 	clocks := tokenclock.New(cfg.Env.TokenClock)

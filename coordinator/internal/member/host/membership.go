@@ -45,7 +45,7 @@ func (a *administrator) Membership() catalog.Status {
 // status is like c.Status, which calls every member without a report unreachable. It gives the
 // actual reason if there is another.
 func (a *administrator) status(c *catalog.Catalog, reports catalog.Reports) catalog.Status {
-	s := c.Status(a.gate.AddSpares(c, reports), a.raft.sinceBootstrap())
+	s := c.Status(a.gate.AddSpares(c, reports), a.waited())
 	s.Warnings = append(s.Warnings, a.raiser.warnings(c)...)
 	s.Warnings = append(s.Warnings, a.gate.Warnings()...)
 	s.Outage = a.gate.Outage()
@@ -174,8 +174,8 @@ func (a *administrator) commit(ctx context.Context, next *catalog.Catalog) error
 func (a *administrator) plan(ctx context.Context) (retry bool) {
 	c := a.catalogs.latest()
 	reports := a.planningReports(c, a.gate.Reports())
-	times := catalog.Times{SinceBootstrap: a.raft.sinceBootstrap(), Unix: time.Now().Unix()}
-	times.Held, retry = a.timers.Observe(c, reports, times.SinceBootstrap)
+	times := catalog.Times{Waited: a.waited(), Unix: time.Now().Unix()}
+	times.Held, retry = a.timers.Observe(c, reports, a.raft.sinceBootstrap())
 	// Only a leader reports a term.
 	if r, _ := a.raft.node().Report(catalog.StorageGroup); r.Term == 0 {
 		return false
@@ -196,6 +196,11 @@ func (a *administrator) plan(ctx context.Context) (retry bool) {
 		}
 	}
 	return true
+}
+
+// waited returns the value of catalog.Times.Waited.
+func (a *administrator) waited() time.Duration {
+	return min(a.raft.sinceBootstrap(), a.gate.SinceYielding())
 }
 
 // planningReports adds the spares and the members whose stores have failed to reports, which it returns.

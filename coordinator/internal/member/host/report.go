@@ -24,7 +24,6 @@ import (
 type reporter struct {
 	cfg      *Config
 	id       *datadir.Identity
-	inbox    *catalogInbox
 	raft     *raftHandle
 	changed  *wait.Signal
 	address  *admission.Address

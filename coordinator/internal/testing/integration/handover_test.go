@@ -13,6 +13,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/admin"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/member"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 // runAfterSignal calls job in Coordinator.Run, for a process that has been told to stop.
@@ -61,8 +62,10 @@ func TestHandover_LongNotice(t *testing.T) {
 		},
 	} {
 		runInBubble(t, name, func(t *testing.T) {
+			var log testutil.Buffer
 			d := newDeployment(t)
-			d.add(3)
+			d.create(1, logTo(&log))
+			d.add(2)
 			requireUndisturbed(t, d.connect(), func() {
 				for _, pod := range d.pods[:2] {
 					d.terminating.Go(func() {
@@ -72,6 +75,7 @@ func TestHandover_LongNotice(t *testing.T) {
 				}
 				d.pods = d.pods[2:]
 				time.Sleep(75 * time.Second)
+				require.Regexp(t, "the handover has not finished.*waiting for a spare", log.String())
 				d.add(2)
 				d.requireSettled(3, gracePeriod)
 			})

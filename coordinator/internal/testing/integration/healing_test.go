@@ -24,6 +24,10 @@ const maxHealingTime = 150 * time.Second
 
 func defaultMaxTTL(cfg *member.Config) { cfg.MaxTTL = member.DefaultMaxTTL }
 
+func logTo(log *testutil.Buffer) func(*member.Config) {
+	return func(cfg *member.Config) { cfg.Logger = slog.New(slog.NewTextHandler(log, nil)) }
+}
+
 // crashLoop lets all pods crash 10 seconds after each start, with the kubelet's backoff. It leaves them down.
 func (d *deployment) crashLoop(duration time.Duration) {
 	end := time.Now().Add(duration)
@@ -113,25 +117,41 @@ func TestHealing(t *testing.T) {
 
 func TestHealing_ServiceSwitchesToNewPods(t *testing.T) {
 	testutil.Integration(t)
-	for _, storage := range []member.Storage{member.Ephemeral, member.Persistent} {
-		runInBubble(t, string(storage), func(t *testing.T) {
+	use := func(storage member.Storage) func(*member.Config) {
+		return func(cfg *member.Config) { cfg.Storage = storage }
+	}
+	for name, storage := range map[string]struct{ old, next member.Storage }{
+		"ephemeral":  {member.Ephemeral, member.Ephemeral},
+		"persistent": {member.Persistent, member.Persistent},
+		"mixed":      {member.Persistent, member.Ephemeral}, // the old cluster stays, and must not prolong the wait
+	} {
+		runInBubble(t, name, func(t *testing.T) {
 			d := newDeployment(t)
-			useStorage := func(cfg *member.Config) { cfg.Storage = storage }
-			old := d.create(3, useStorage)[0]
-			first := d.requireSettled(3, gracePeriod).ID
+			old := d.create(3, use(storage.old), defaultMaxTTL)[0]
+			first := d.requireSettled(3, maxHealingTime).ID
+			held, err := d.connect().Acquire(harness.Context(t), "key", coordinator.WithTTL(member.DefaultMaxTTL))
+			require.NoError(t, err)
 			d.listed.Clear()
-			next := d.create(3, useStorage)[0]
+			next := d.create(3, use(storage.next), defaultMaxTTL)[0]
 
 			time.Sleep(gracePeriod / 2)
 			for _, pod := range []*harness.Node{old, next} {
 				require.Contains(t, fmt.Sprint(admin.DescribeLocal(pod.Coordinator()).Warnings), "another cluster of this name")
 			}
 			second := next.Status().ClusterID
-			time.Sleep(catalog.RetireAfter + gracePeriod)
-			if storage == member.Ephemeral {
+			if storage.old == member.Ephemeral {
+				ctx, cancel := context.WithTimeout(t.Context(), maxHealingTime-gracePeriod/2)
+				defer cancel()
+				lease, err := next.Coordinator().Acquire(ctx, "key")
+				require.NoError(t, err)
+				require.False(t, held.Held())
+				require.Greater(t, lease.Token(), held.Token())
 				require.Equal(t, second, d.requireSettled(3, time.Second).ID)
 				return
 			}
+			time.Sleep(catalog.RetireAfter + gracePeriod)
+			harness.RequireHeld(t, held)
+			require.NoError(t, next.Coordinator().Ready())
 			require.Equal(t, first, old.Status().ClusterID)
 			require.Equal(t, second, next.Status().ClusterID)
 		})
@@ -188,7 +208,7 @@ func TestHealing_SparesExplainOutage(t *testing.T) {
 		var log testutil.Buffer
 		d := newDeployment(t)
 		d.add(3)
-		spare := d.create(3, func(cfg *member.Config) { cfg.Logger = slog.New(slog.NewTextHandler(&log, nil)) })[0]
+		spare := d.create(3, logTo(&log))[0]
 		d.requireSettled(3, gracePeriod)
 		silent := d.pods[0]
 		for _, pod := range d.pods[:3] {

@@ -77,7 +77,7 @@ func (s *Seeds) expirePromise(asked time.Time) {
 	s.promise.Expire(asked)
 }
 
-// findings is what the rounds have to tell an operator. Gate.mu guards it.
+// findings is what the rounds and the questions of other processes have shown. Gate.mu guards it.
 type findings struct {
 	problem    error           // why the last attempt to bootstrap has failed
 	outage     string          // see catalog.Decider.Outage
@@ -85,6 +85,7 @@ type findings struct {
 
 	otherCluster string    // describes another cluster of this name
 	otherLogged  time.Time // when that was last logged
+	otherYields  time.Time // when another cluster last said that it is about to yield
 }
 
 // SeedsClient returns a client whose rounds start with this node.
@@ -117,6 +118,9 @@ func (g *Gate) ServeSeeds(request *transport.Request) {
 	stream.CloseOnDone(ctx)
 	g.observeStream(stream)
 	g.observeCluster(q.Cluster, q.From)
+	if q.Yielding {
+		g.observeYielding(q.Cluster)
+	}
 	if g.failure.Load() != nil {
 		g.SeedsClient().Lookup(ctx) // watchSeeds has ended, and its last lookup may list deleted processes
 	}
@@ -239,6 +243,7 @@ func (g *Gate) makeRound(s *series) catalog.Round {
 	q := seeds.Question{From: g.cfg.Address.String()}
 	if c := g.cfg.Identity.State().Catalog; c.HasQuorum(g.Reports()) && q.From != "" {
 		q.Cluster = c.ID
+		q.Yielding = s.decider.Yielding()
 	}
 	round := client.Round(g.ctx, q)
 	self := g.describe()
@@ -359,6 +364,23 @@ func (g *Gate) observeCluster(id catalog.ClusterID, address string) {
 	g.found.otherCluster = fmt.Sprintf("another cluster of this name, %v, runs at %s, so a key can have two holders: "+
 		"if this lasts, make the seeds of both list all processes, or stop one of them", id, address)
 	g.cfg.Logger.Warn("found another cluster of this name", "cause", g.found.otherCluster)
+}
+
+// observeYielding notes that the cluster id is about to yield, unless it is this node's.
+func (g *Gate) observeYielding(id catalog.ClusterID) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if id != g.self.Cluster {
+		g.found.otherYields = time.Now()
+	}
+}
+
+// SinceYielding returns the time since a process of another cluster last said that it is about to yield.
+// If none has, the result is the longest duration.
+func (g *Gate) SinceYielding() time.Duration {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	return time.Since(g.found.otherYields)
 }
 
 // hasForeignPeer reports whether a member's node responds from another cluster.
