@@ -138,25 +138,30 @@ type Decision struct {
 // A Decider makes the decisions of one process. It is kept in memory, and must be reset to the zero
 // value whenever the process omits a round because its cluster works.
 type Decider struct {
-	pending RetireCause // what the latest rounds have agreed on
-	since   time.Time   // the end of the first of them
-	last    time.Time   // the end of the last of them
+	pending  RetireCause // what the latest rounds have agreed on
+	since    time.Time   // the end of the first of them
+	last     time.Time   // the end of the last of them
+	mayYield bool        // see MayYield
 }
 
-// Pending reports whether the process will retire if its next rounds agree with the last.
-func (d *Decider) Pending() bool { return d.pending != "" }
+// Pending reports whether the process may retire after its next rounds, and so must go on making them.
+func (d *Decider) Pending() bool { return d.pending != "" || d.mayYield }
 
-// Yielding reports whether the process will yield to another cluster if its next rounds agree with the last.
-func (d *Decider) Yielding() bool { return d.pending == CauseYield }
+// MayYield reports whether the last round has found a cluster to which the process yields, once RetireAfter has
+// passed and any silent addresses have answered. The process tells that cluster; see Times.Waited.
+func (d *Decider) MayYield() bool { return d.mayYield }
 
 // Decide returns what the process self does after the round r.
 func (d *Decider) Decide(r Round, self Answer) Decision {
 	decision, atOnce := r.decide(self)
+	ifComplete, _ := r.without(&Order{Stopped: r.Silent()}).decide(self)
+	d.mayYield = ifComplete.Retire == CauseYield
 	consecutive := r.Ended.Sub(d.last) <= maxRoundGap
 	// A minute of rounds has hundreds of lookups and handshakes. If each that fails started the minute again,
 	// a lossy network or a starved CPU would prevent the recovery for good. So a round that shows nothing
 	// either way counts as not made.
-	inconclusive := decision == Decision{} && len(r.Silent()) > 0 && len(r.whole()) == 0
+	mayRetire := len(r.whole()) == 0 || d.mayYield
+	inconclusive := decision == Decision{} && len(r.Silent()) > 0 && mayRetire
 	if inconclusive && consecutive {
 		return Decision{}
 	}
@@ -260,8 +265,8 @@ func (r Round) followsPeer(self Answer) bool {
 }
 
 // decideYield is decide for a process that has a catalog and has found the given whole clusters. It has
-// dialed them itself. A process that only dials in has no effect, so that a restored copy in a test
-// environment cannot stop production.
+// dialed them itself. A process that only dials in never makes a cluster yield, so that a restored copy in
+// a test environment cannot stop production.
 //
 // A cluster yields at once to one that supersedes it, even if it is whole itself. Otherwise both would
 // grant the same keys for good.
@@ -422,7 +427,7 @@ func (o *Order) Progress(r Round) (started bool, _ error) {
 	}
 	waits := func(a Answer) bool { return a.in(next) && a.Catalog.Wait > 0 && !a.Report.Failed }
 	if a, found := find(r.Answers, waits); found {
-		return true, fmt.Errorf("cluster %v is running, and grants locks %v after its start", next.ID, a.Catalog.Wait)
+		return true, fmt.Errorf("cluster %v is running, and grants locks after a wait of %v", next.ID, a.Catalog.Wait)
 	}
 	return true, nil
 }

@@ -246,6 +246,27 @@ func TestDecide_TwoClusters(t *testing.T) {
 	}
 }
 
+func TestDecide_YieldDespiteSilentAddress(t *testing.T) {
+	complete := roundOf(clusterOf(t, 1, 2, 3), 1, 2, 3)
+	complete.Lookup = Lookup{}
+	complete.add(clusterOf(t, 4, 5, 6), 4, 5, 6)
+	self := complete.Answers[0]
+	incomplete := complete
+	incomplete.Lookup.Unresolved = []string{"peers:1"}
+
+	var d Decider
+	for _, r := range []Round{incomplete.at(0), complete.at(10), incomplete.at(20), complete.at(40), incomplete.at(70)} {
+		require.Zero(t, d.Decide(r, self))
+		require.True(t, d.MayYield())
+		require.True(t, d.Pending())
+	}
+	require.Equal(t, CauseYield, d.Decide(complete.at(70), self).Retire)
+
+	incomplete.Lookup.Addresses = []string{self.At}
+	d.Decide(incomplete.at(71), self)
+	require.False(t, d.MayYield(), "a cluster that is listed stays")
+}
+
 func TestOutage(t *testing.T) {
 	c := clusterOf(t, 1, 2, 3)
 	r := roundOf(c, 1, 4, 5)

@@ -54,14 +54,14 @@ func (c *Catalog) recordRepair(kind RepairKind, node NodeID, times Times, reason
 // Times is what Plan knows about time. The caller measures it.
 type Times struct {
 	// Waited is how much of Catalog.Wait has passed. It is at most the time since the bootstrap, and at most the
-	// time since a process of another cluster last said that it is about to yield. Without the latter:
+	// time since a process of another cluster last said that it may yield; see Decider.MayYield. Without the latter:
 	//
 	//  1. A Service switches to three new processes, which bootstrap a cluster and begin its wait.
 	//  2. The old members find that cluster. They go on renewing leases for RetireAfter, and then yield.
 	//  3. The wait ends a few seconds later, while those leases are still valid.
 	//
-	// This is the only effect of a process that dials in from another cluster. It cannot stop a cluster that
-	// already grants locks, and it ends when that process has yielded.
+	// This cannot stop a cluster that already grants locks. It ends when the other process has yielded, which,
+	// like a recovery, needs an answer from every listed address.
 	Waited time.Duration
 	// Held is the time for which each outage has lasted without interruption; see Timers.
 	Held map[Outage]time.Duration

@@ -101,8 +101,8 @@ type Pending struct {
 	Blocked string               `cbor:"4,keyasint,omitzero"` // why the step cannot proceed, or ""
 }
 
-// Status describes the cluster. elapsed is Times.Waited.
-func (c *Catalog) Status(reports Reports, elapsed time.Duration) Status {
+// Status describes the cluster. waited is Times.Waited.
+func (c *Catalog) Status(reports Reports, waited time.Duration) Status {
 	s := Status{ID: c.ID, Version: c.Version, Settings: c.Settings, MachineVersion: c.MachineVersion, AutoRepair: c.AutoRepair}
 	hosted := map[NodeID]int{}
 	led := map[NodeID]int{}
@@ -125,9 +125,9 @@ func (c *Catalog) Status(reports Reports, elapsed time.Duration) Status {
 		s.Spares = append(s.Spares, memberStatus(m, StateSpare, reports[m.ID]))
 	}
 	s.Warnings = slices.Concat(c.diskWarnings(reports), c.zoneWarnings(), c.sizeWarnings(reports), c.electionTimeoutWarnings(reports), c.policyWarnings(reports))
-	s.Pending = c.pending(reports, elapsed)
+	s.Pending = c.pending(reports, waited)
 	if len(s.Pending) == 0 {
-		s.Pending = c.Plan(reports, Times{Waited: elapsed}).pending(reports, elapsed) // moves that are about to start
+		s.Pending = c.Plan(reports, Times{Waited: waited}).pending(reports, waited) // moves that are about to start
 	}
 	return s
 }
@@ -238,9 +238,9 @@ func (c *Catalog) policyWarnings(reports Reports) (warnings []string) {
 
 // pending lists the unfinished steps: the recovery wait, then those of members, then those of
 // replicas.
-func (c *Catalog) pending(reports Reports, elapsed time.Duration) (steps []Pending) {
+func (c *Catalog) pending(reports Reports, waited time.Duration) (steps []Pending) {
 	if c.Wait > 0 {
-		left := max(0, c.Wait-elapsed).Round(time.Second)
+		left := max(0, c.Wait-waited).Round(time.Second)
 		steps = append(steps, Pending{Action: "finish recovery", Blocked: fmt.Sprintf("leases of an earlier cluster may still be valid, so locks are granted in %v", left)})
 	}
 	problems := map[NodeID]string{}

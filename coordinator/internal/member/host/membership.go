@@ -200,7 +200,7 @@ func (a *administrator) plan(ctx context.Context) (retry bool) {
 
 // waited returns the value of catalog.Times.Waited.
 func (a *administrator) waited() time.Duration {
-	return min(a.raft.sinceBootstrap(), a.gate.SinceYielding())
+	return min(a.raft.sinceBootstrap(), a.gate.SinceYieldHeard())
 }
 
 // planningReports adds the spares and the members whose stores have failed to reports, which it returns.

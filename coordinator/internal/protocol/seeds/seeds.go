@@ -54,8 +54,8 @@ type Question struct {
 	Cluster catalog.ClusterID `cbor:"3,keyasint,omitzero"`
 	// Order is set only by an operator.
 	Order *catalog.Order `cbor:"4,keyasint,omitzero"`
-	// Yielding is set if Cluster still grants locks, but is about to yield; see catalog.Times.Waited.
-	Yielding bool `cbor:"5,keyasint,omitzero"`
+	// MayYield is the sender's catalog.Decider.MayYield. It is set only with Cluster.
+	MayYield bool `cbor:"5,keyasint,omitzero"`
 }
 
 // Check returns an error if q is malformed or too large.

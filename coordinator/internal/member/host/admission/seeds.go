@@ -85,7 +85,7 @@ type findings struct {
 
 	otherCluster string    // describes another cluster of this name
 	otherLogged  time.Time // when that was last logged
-	otherYields  time.Time // when another cluster last said that it is about to yield
+	yieldHeard   time.Time // when another cluster last said that it may yield
 }
 
 // SeedsClient returns a client whose rounds start with this node.
@@ -118,8 +118,8 @@ func (g *Gate) ServeSeeds(request *transport.Request) {
 	stream.CloseOnDone(ctx)
 	g.observeStream(stream)
 	g.observeCluster(q.Cluster, q.From)
-	if q.Yielding {
-		g.observeYielding(q.Cluster)
+	if q.MayYield {
+		g.observeMayYield(q.Cluster)
 	}
 	if g.failure.Load() != nil {
 		g.SeedsClient().Lookup(ctx) // watchSeeds has ended, and its last lookup may list deleted processes
@@ -243,7 +243,7 @@ func (g *Gate) makeRound(s *series) catalog.Round {
 	q := seeds.Question{From: g.cfg.Address.String()}
 	if c := g.cfg.Identity.State().Catalog; c.HasQuorum(g.Reports()) && q.From != "" {
 		q.Cluster = c.ID
-		q.Yielding = s.decider.Yielding()
+		q.MayYield = s.decider.MayYield()
 	}
 	round := client.Round(g.ctx, q)
 	self := g.describe()
@@ -366,21 +366,21 @@ func (g *Gate) observeCluster(id catalog.ClusterID, address string) {
 	g.cfg.Logger.Warn("found another cluster of this name", "cause", g.found.otherCluster)
 }
 
-// observeYielding notes that the cluster id is about to yield, unless it is this node's.
-func (g *Gate) observeYielding(id catalog.ClusterID) {
+// observeMayYield notes that the cluster id may yield, unless it is this node's.
+func (g *Gate) observeMayYield(id catalog.ClusterID) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if id != g.self.Cluster {
-		g.found.otherYields = time.Now()
+		g.found.yieldHeard = time.Now()
 	}
 }
 
-// SinceYielding returns the time since a process of another cluster last said that it is about to yield.
+// SinceYieldHeard returns the time since a process of another cluster last said that it may yield.
 // If none has, the result is the longest duration.
-func (g *Gate) SinceYielding() time.Duration {
+func (g *Gate) SinceYieldHeard() time.Duration {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
-	return time.Since(g.found.otherYields)
+	return time.Since(g.found.yieldHeard)
 }
 
 // hasForeignPeer reports whether a member's node responds from another cluster.
