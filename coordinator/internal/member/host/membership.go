@@ -15,6 +15,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/seeds"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -200,7 +201,9 @@ func (a *administrator) plan(ctx context.Context) (retry bool) {
 
 // waited returns the value of catalog.Times.Waited.
 func (a *administrator) waited() time.Duration {
-	return min(a.raft.sinceBootstrap(), a.gate.SinceYieldHeard())
+	// A process announces the yield as it asks, but yields only when its slowest question has been answered.
+	sinceYield := a.gate.SinceYieldHeard() - seeds.Timeout
+	return max(0, min(a.raft.sinceBootstrap(), sinceYield))
 }
 
 // planningReports adds the spares and the members whose stores have failed to reports, which it returns.
