@@ -395,6 +395,7 @@ type Sample struct {
 	Err          string // Status.Err
 	MemberErr    string
 	StorageErr   string
+	Outage       string // Status.Outage
 	Client       bool
 	Spare        bool
 	DiskLow      bool
@@ -450,6 +451,7 @@ func (n *Node) Sample(_ Empty, s *Sample) error {
 	}
 	s.NodeID = st.NodeID
 	s.ClusterID = st.ClusterID
+	s.Outage = st.Outage
 	s.Spare = st.Member.Spare
 	if st.Member.StorageErr != nil {
 		s.StorageErr = st.Member.StorageErr.Error()

@@ -52,6 +52,21 @@ func (c *cluster) loseDisks(ids ...nodeID) {
 	c.start(ids...)
 }
 
+// waitNeedsRecovery waits until a member reports that data is lost, and that locks wait for nothing but
+// an operator. Before that, admin.PlanRecovery may refuse:
+//
+//  1. Node 1 leads every group, and the other two members lose their disks.
+//  2. Node 1 remains the leader until it has missed their responses for an election timeout or two.
+//  3. PlanRecovery finds a leader in every group, and so no reason for a recovery.
+func (c *cluster) waitNeedsRecovery(id nodeID) {
+	c.t.Helper()
+	// Any other obstacle, such as an address that does not answer, would be between the two clauses.
+	const outage = "is lost or unreachable; the storage is persistent"
+	testutil.Poll(c.t, id.name()+" to report the loss", func() bool {
+		return strings.Contains(c.sample(id).Outage, outage)
+	})
+}
+
 func TestRecovery_WithoutRestart(t *testing.T) {
 	integration(t)
 	c := newCluster(t)
@@ -70,6 +85,7 @@ func TestRecovery_WithoutRestart(t *testing.T) {
 	require.ErrorIs(t, err, admin.ErrUnsafeChange, "the members are healthy")
 
 	c.loseDisks(2, 3)
+	c.waitNeedsRecovery(1)
 	start := time.Now()
 	plan, err := admin.PlanRecovery(testContext(t), operator, opts)
 	require.NoError(t, err)
@@ -101,6 +117,7 @@ func TestRecovery_Runbook(t *testing.T) {
 	c.waitReady(c.ids...)
 	last := c.requireHigherTokens(0)
 	c.loseDisks(2, 3)
+	c.waitNeedsRecovery(1)
 
 	start := time.Now()
 	cmd := exec.CommandContext(t.Context(), binary, "recover",
