@@ -47,6 +47,26 @@ func TestCongestion_RegainsShareWhileLate(t *testing.T) {
 	require.InDelta(t, minGroupWindow, c.window, 0.01)
 }
 
+// After a late batch, the acquires beyond the window wait in the session.
+func TestCongestion_LateBatchLimitsAcquires(t *testing.T) {
+	fx := newFixture(t)
+	s := fx.session
+	prompt := at(time.Millisecond)
+	s.Acquire(1, waitFor("prompt", time.Minute), 0)
+	fx.deliver(only[Send](fx.flush(0))[0], prompt)
+	late := prompt.Add(s.cfg.Attempt / 2)
+	s.Acquire(2, waitFor("late", time.Minute), prompt)
+	fx.deliver(only[Send](fx.flush(prompt))[0], late)
+
+	// The group has no other busy session, so this one keeps all of minGroupWindow.
+	for i := range 2 * minGroupWindow {
+		s.Acquire(Ref(3+i), waitFor(fmt.Sprint(i), time.Minute), late)
+	}
+	s.Flush(late)
+	require.Equal(t, minGroupWindow, s.batcher.InflightAcquires())
+	require.Equal(t, minGroupWindow, s.batcher.PendingAcquires())
+}
+
 // During a pause, only the release is sent. Afterwards, the request that has too little time left is skipped.
 func TestCongestion_PausesAndSheds(t *testing.T) {
 	const latency = 100 * time.Millisecond
