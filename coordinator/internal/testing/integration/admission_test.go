@@ -93,20 +93,38 @@ func TestAdmission_WipedNodeCannotVote(t *testing.T) {
 	})
 }
 
+// The cluster runs in virtual time, because a member that a busy machine delays has reason to warn.
+//
+// Dragonboat has one logger per process, and its records go only to the members outside a bubble. So an
+// idle member outside the bubble collects them. The test is not parallel, or that member would
+// also collect the records of other tests.
 func TestAdmission_RoutineChangesLogNoWarnings(t *testing.T) {
-	testutil.Integration(t) // not parallel, because Dragonboat's logger is global; a bubble would not receive its output
-	var logs testutil.Buffer
-	c := newTCPCluster(t, locktest.WithLogger(slog.New(slog.NewTextHandler(&logs, nil))))
-	ctx, operator := harness.Context(t), c.Node(2).Coordinator()
-	waitLogged := func(text string) { c.WaitFor(t, func() bool { return strings.Contains(logs.String(), text) }) }
-	n := c.AddNode()
-	c.WaitFor(t, func() bool { return n.Coordinator().Ready() == nil })
-	require.NoError(t, admin.RemoveMember(ctx, operator, 1))
-	require.NoError(t, n.WaitVoter(ctx))
-	waitLogged("continuing with an empty store")
-	c.Node(1).Close()
-	for line := range strings.Lines(logs.String()) {
-		require.Regexp(t, "level=INFO|insecure mode", line, "%s", logs.String())
+	testutil.Integration(t)
+	var collectorLogs testutil.Buffer
+	collector := harness.New(t, 1, locktest.WithLogger(slog.New(slog.NewTextHandler(&collectorLogs, nil))))
+
+	synctest.Test(t, func(t *testing.T) {
+		var logs testutil.Buffer
+		c := harness.New(t, 3, locktest.WithLogger(slog.New(slog.NewTextHandler(&logs, nil))))
+		ctx := harness.Context(t)
+		spare := c.AddNode()
+		c.WaitFor(t, func() bool { return spare.Coordinator().Ready() == nil })
+		require.NoError(t, admin.RemoveMember(ctx, c.Node(2).Coordinator(), 1))
+		require.NoError(t, spare.WaitVoter(ctx))
+		c.WaitFor(t, func() bool { return strings.Contains(logs.String(), "continuing with an empty store") })
+		c.Node(1).Close()
+		synctest.Wait()
+		for line := range strings.Lines(logs.String()) {
+			require.Regexp(t, "level=INFO|insecure mode", line, "%s", logs.String())
+		}
+	})
+
+	collector.Node(1).Close() // flushes its log
+	for line := range strings.Lines(collectorLogs.String()) {
+		fromDragonboat := strings.Contains(line, " engine=")
+		if fromDragonboat {
+			require.Contains(t, line, "level=INFO", "%s", collectorLogs.String())
+		}
 	}
 }
 
